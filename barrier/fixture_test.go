@@ -261,10 +261,7 @@ func (c *cluster) ReadView(context.Context) (*fsm.View, error) { return c.machin
 
 // Apply implements replica.Applier.
 func (c *cluster) Apply(_ context.Context, meta fsm.Meta, command fsm.Command) (fsm.Result, error) {
-	data, err := fsm.Encode(meta, command)
-	if err != nil {
-		return fsm.Result{}, err
-	}
+	data := fsm.Encode(meta, command)
 	c.mu.Lock()
 	c.index++
 	result := c.machine.Apply(c.index, data)

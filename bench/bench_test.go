@@ -108,16 +108,13 @@ func newLab(b *testing.B) *lab {
 // sampleCommand has the size that a CreateShare has in the log.
 func sampleCommand(b *testing.B) []byte {
 	b.Helper()
-	data, err := fsm.Encode(fsm.Meta{Token: "01900000-0000-7000-8000-000000000000", At: time.Now().UnixNano(), Actor: "user/admin"}, &fsm.CreateShare{
+	data := fsm.Encode(fsm.Meta{Token: "01900000-0000-7000-8000-000000000000", At: time.Now().UnixNano(), Actor: "user/admin"}, &fsm.CreateShare{
 		Share: cairn.Share{
 			ID: "01900000-0000-7000-8000-000000000000", Project: cairn.DefaultProject, Name: "round-1-1000",
 			Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: shareType, Size: 1 << 20,
 		},
 		Replicas: []fsm.Placement{{ID: "01900000-0000-7000-8000-000000000000", Pool: "01900000-0000-7000-8000-000000000000/data"}},
 	})
-	if err != nil {
-		b.Fatal(err)
-	}
 	return data
 }
 

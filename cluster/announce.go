@@ -20,14 +20,8 @@ func (n *Node) Announce(ctx context.Context, node cairn.Node, pools []cairn.Pool
 		node.CommandVersion = fsm.CurrentVersion
 	}
 	meta := fsm.Meta{At: n.config.Now().UnixNano(), Actor: "node/" + string(node.ID)}
-	registration, err := fsm.Encode(meta, &fsm.RegisterNode{Node: node})
-	if err != nil {
-		return err
-	}
-	inventory, err := fsm.Encode(meta, &fsm.RegisterPools{Node: node.ID, Pools: pools})
-	if err != nil {
-		return err
-	}
+	registration := fsm.Encode(meta, &fsm.RegisterNode{Node: node})
+	inventory := fsm.Encode(meta, &fsm.RegisterPools{Node: node.ID, Pools: pools})
 	for {
 		attempt, cancel := context.WithTimeout(ctx, n.config.Timing.Call)
 		index, err := n.announceOnce(attempt, registration, inventory)

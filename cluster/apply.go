@@ -21,10 +21,7 @@ func (n *Node) Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm.Res
 	if old := n.View().Outdated(fsm.Version(c)); len(old) > 0 {
 		return fsm.Result{}, fmt.Errorf("%s: runs an older version of Cairn that does not know this request; upgrade it first: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
 	}
-	data, err := fsm.Encode(meta.KnownTo(n.View().CommandVersion()), c)
-	if err != nil {
-		return fsm.Result{}, err
-	}
+	data := fsm.Encode(meta.KnownTo(n.View().CommandVersion()), c)
 	ctx, cancel := bounded(ctx, n.config.Timing.Call)
 	defer cancel()
 	if speaksFor(n.identity.Node, data) == nil {
@@ -168,10 +165,7 @@ func (n *Node) meta() fsm.Meta { return fsm.Meta{At: n.config.Now().UnixNano(), 
 
 // lead-only commands go to this node's engine and nowhere else: in another node's term they would be wrong.
 func (n *Node) applyHere(ctx context.Context, c fsm.Command) (fsm.Result, error) {
-	data, err := fsm.Encode(n.meta(), c)
-	if err != nil {
-		return fsm.Result{}, err
-	}
+	data := fsm.Encode(n.meta(), c)
 	result, err := n.engine.Apply(ctx, data)
 	if err != nil {
 		return fsm.Result{}, err

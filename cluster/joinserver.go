@@ -76,12 +76,9 @@ func (n *Node) admitHere(ctx context.Context, request *peerv1.JoinRequest) (*pee
 	if err != nil {
 		return &peerv1.JoinResponse{Refused: failure(err)}, nil
 	}
-	command, err := fsm.Encode(n.meta(), &fsm.ConsumeJoinToken{
+	command := fsm.Encode(n.meta(), &fsm.ConsumeJoinToken{
 		ID: cairn.TokenID(request.GetTokenId()), SecretHash: identity.SecretHash(request.GetSecret()), KeyHash: keyHash,
 	})
-	if err != nil {
-		return nil, err
-	}
 	if token := n.View().Token(cairn.TokenID(request.GetTokenId())); token != nil && token.Rejoin && len(token.UsedBy) == 0 {
 		if err := n.outOfRaft(ctx, token.Node); err != nil {
 			return nil, err
@@ -140,10 +137,7 @@ func (n *Node) grant(node cairn.NodeID, csr []byte) (*peerv1.JoinResponse, error
 	for pool := range view.PoolsOf(node) {
 		had.Pools = append(had.Pools, *pool)
 	}
-	pools, err := fsm.Encode(n.meta(), had)
-	if err != nil {
-		return nil, err
-	}
+	pools := fsm.Encode(n.meta(), had)
 	certPEM, keyPEM, err := n.identity.EncodeAuthorities()
 	if err != nil {
 		return nil, err

@@ -414,10 +414,7 @@ func TestNodesSpeakForThemselvesOnly(t *testing.T) {
 		{"in a user's name", fsm.Meta{At: 1, Actor: "user/admin"}, &fsm.RegisterPools{Node: own}, codes.PermissionDenied},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			data, err := fsm.Encode(test.meta, test.command)
-			if err != nil {
-				t.Fatal(err)
-			}
+			data := fsm.Encode(test.meta, test.command)
 			var answer *peerv1.ApplyResponse
 			inOneTerm(func() {
 				answer, err = peerv1.NewPeerServiceClient(conn).Apply(t.Context(), &peerv1.ApplyRequest{Command: data})
@@ -427,10 +424,7 @@ func TestNodesSpeakForThemselvesOnly(t *testing.T) {
 			}
 		})
 	}
-	pools, err := fsm.Encode(meta(own), &fsm.RegisterPools{Node: own})
-	if err != nil {
-		t.Fatal(err)
-	}
+	pools := fsm.Encode(meta(own), &fsm.RegisterPools{Node: own})
 	if _, err := peerv1.NewPeerServiceClient(conn).Apply(t.Context(), &peerv1.ApplyRequest{Command: fsm.Bundle([][]byte{pools, pools})}); status.Code(err) != codes.InvalidArgument {
 		t.Errorf("a bundle: got %v, want %v", err, codes.InvalidArgument)
 	}

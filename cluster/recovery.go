@@ -201,10 +201,7 @@ func (r *Recovery) GoOn(lost []*cairn.Node) error {
 	var commands [][]byte
 	meta := fsm.Meta{At: time.Now().UnixNano(), Actor: "node/" + string(r.identity.Node)}
 	for _, node := range lost {
-		command, err := fsm.Encode(meta, &fsm.SetNodeState{Node: node.ID, State: cairn.NodeDown, Lost: true})
-		if err != nil {
-			return err
-		}
+		command := fsm.Encode(meta, &fsm.SetNodeState{Node: node.ID, State: cairn.NodeDown, Lost: true})
 		commands = append(commands, command)
 	}
 	return r.log.GoOn(servers, commands...)

@@ -82,10 +82,7 @@ func (r *Restore) pools(node *cairn.Node) (pools []cairn.Pool) {
 // commands are what the state goes on with.
 func (r *Restore) commands(node *cairn.Node, admin cairn.User) (commands [][]byte, err error) {
 	for _, c := range []fsm.Command{&fsm.RestoreState{Node: node.ID, Taken: r.Backup.At}, &fsm.CreateUser{User: admin}} {
-		command, err := fsm.Encode(fsm.Meta{At: r.Now.UnixNano(), Actor: "node/" + string(node.ID)}, c)
-		if err != nil {
-			return nil, err
-		}
+		command := fsm.Encode(fsm.Meta{At: r.Now.UnixNano(), Actor: "node/" + string(node.ID)}, c)
 		commands = append(commands, command)
 	}
 	return commands, nil

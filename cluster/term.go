@@ -156,11 +156,7 @@ func (t *term) keepCheckpoints(ctx context.Context) {
 			return
 		}
 		previous, digest := t.node.machine.LastCheckpoint()
-		data, err := fsm.Encode(t.node.meta(), &fsm.Checkpoint{PrevIndex: previous, PrevDigest: digest})
-		if err != nil {
-			t.node.config.Logger.Error("checkpoint", "error", err)
-			return
-		}
+		data := fsm.Encode(t.node.meta(), &fsm.Checkpoint{PrevIndex: previous, PrevDigest: digest})
 		result, err := t.node.engine.Apply(ctx, data)
 		if err != nil {
 			return // the next one compares as much

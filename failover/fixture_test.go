@@ -97,10 +97,7 @@ func pool(id cairn.NodeID) cairn.Pool {
 func hash() []byte { return bytes.Repeat([]byte{7}, 32) }
 
 func (f *fixture) apply(meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
-	data, err := fsm.Encode(meta, c)
-	if err != nil {
-		return fsm.Result{}, err
-	}
+	data := fsm.Encode(meta, c)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.index++

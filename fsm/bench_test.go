@@ -25,10 +25,7 @@ func encodedShare(b *testing.B, i int) []byte {
 	b.Helper()
 	c := createShare(fmt.Sprintf("0190f3c2-7e7a-7b3e-9a54-%012x", i), 1<<20)
 	c.Share.Metadata = map[string]string{"owner": "alice"}
-	data, err := Encode(Meta{Token: fmt.Sprintf("3f0e4a52-94f5-4f55-8d4c-%012x", i), At: int64(i), Actor: "user/alice"}, c)
-	if err != nil {
-		b.Fatal(err)
-	}
+	data := Encode(Meta{Token: fmt.Sprintf("3f0e4a52-94f5-4f55-8d4c-%012x", i), At: int64(i), Actor: "user/alice"}, c)
 	return data
 }
 
@@ -70,13 +67,10 @@ func BenchmarkReport(b *testing.B) {
 	m := fullMachine(b)
 	entries := make([][]byte, 2)
 	for i, code := range []cairn.FaultCode{"", cairn.FaultExport} {
-		data, err := Encode(Meta{At: 1}, &ReportReplica{
+		data := Encode(Meta{At: 1}, &ReportReplica{
 			Node: "n1", Replica: m.View().Share("s1").Active, Generation: m.View().Replica("r-s1").Generation, Epoch: 1,
 			Have: cairn.ReplicaHave{Presence: cairn.Present, Size: 1 << 30, Fault: cairn.Fault{Code: code, Message: "x"}},
 		})
-		if err != nil {
-			b.Fatal(err)
-		}
 		entries[i] = data
 	}
 	b.ReportAllocs()

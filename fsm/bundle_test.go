@@ -24,10 +24,7 @@ func (s *story) bundle(d *datadriven.TestData) string {
 	for _, line := range lines {
 		meta, c := s.command(line)
 		s.told[c.op()] = true
-		data, err := Encode(meta, c)
-		if err != nil {
-			s.t.Fatalf("%s: %v", line, err)
-		}
+		data := Encode(meta, c)
 		commands = append(commands, data)
 	}
 	before := s.m.View()
@@ -56,7 +53,7 @@ func TestBundleFormat(t *testing.T) {
 		if d.Cmd == "bundle" {
 			return hex.EncodeToString(Bundle(parts)) + "\n"
 		}
-		commands, err := decodeEntry(bytes.Join(parts, nil))
+		commands, err := decodeEntry(bytes.Join(parts, nil), nil)
 		if err != nil {
 			return "refused: " + err.Error() + "\n"
 		}
@@ -81,7 +78,7 @@ func FuzzEntry(f *testing.F) {
 	f.Add(Bundle([][]byte{one, one, two}))
 	f.Add(Bundle([][]byte{one, Bundle([][]byte{one, two})}))
 	f.Fuzz(func(t *testing.T, entry []byte) {
-		commands, err := decodeEntry(entry)
+		commands, err := decodeEntry(entry, nil)
 		if err != nil {
 			if !errors.Is(err, cairn.ErrCorrupt) && !errors.Is(err, cairn.ErrUpgrade) {
 				t.Fatal(err)
@@ -114,10 +111,7 @@ func FuzzEntry(f *testing.F) {
 
 func encoded(t testing.TB, c Command) []byte {
 	t.Helper()
-	data, err := Encode(Meta{At: 1, Actor: "user/alice"}, c)
-	if err != nil {
-		t.Fatal(err)
-	}
+	data := Encode(Meta{At: 1, Actor: "user/alice"}, c)
 	return data
 }
 

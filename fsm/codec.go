@@ -1,11 +1,10 @@
 package fsm
 
 import (
-	"bytes"
 	"fmt"
 	"reflect"
 
-	"github.com/vmihailenco/msgpack/v5"
+	"github.com/tinylib/msgp/msgp"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -221,7 +220,7 @@ func (m Meta) KnownTo(version uint32) Meta {
 }
 
 // CurrentVersion is the newest version of the command set that this program understands. The first release has version 2.
-const CurrentVersion uint32 = 5
+const CurrentVersion uint32 = 6
 
 // Version returns the version of the command set that introduced the command, or the newest of the fields that it uses. It may be
 // proposed only when View.CommandVersion is at least that.
@@ -237,29 +236,22 @@ func Version(c Command) uint32 {
 	case OpReplaceAuthority, OpFinishAuthority, OpRefreshUser, OpReportFill:
 		introduced = 4
 	}
-	return max(introduced, versionOf(reflect.ValueOf(c).Elem()))
+	return max(introduced, layoutOf(reflect.TypeOf(c)).version(reflect.ValueOf(c)))
 }
 
 // Encode renders a command for the log: the op number, then the msgpack array [Meta, Command].
-func Encode(meta Meta, c Command) ([]byte, error) {
-	var buf bytes.Buffer
-	buf.WriteByte(byte(c.op()))
-	enc := newEncoder(&buf)
-	if err := enc.EncodeArrayLen(2); err != nil {
-		return nil, fmt.Errorf("command %T: %w", c, err)
-	}
-	if err := encodeValue(enc, reflect.ValueOf(meta)); err != nil {
-		return nil, fmt.Errorf("command %T: %w", c, err)
-	}
-	if err := encodeValue(enc, reflect.ValueOf(c).Elem()); err != nil {
-		return nil, fmt.Errorf("command %T: %w", c, err)
-	}
-	return buf.Bytes(), nil
+func Encode(meta Meta, c Command) []byte {
+	const room = 512 // for most commands
+	data := msgp.AppendArrayHeader(append(make([]byte, 0, room), byte(c.op())), 2)
+	data = layoutOf(reflect.TypeFor[Meta]()).append(data, reflect.ValueOf(meta))
+	return layoutOf(reflect.TypeOf(c)).append(data, reflect.ValueOf(c))
 }
 
 // Decode reads what Encode wrote. Bytes that Encode cannot have written are cairn.ErrCorrupt, and an op number that this
 // program does not know is cairn.ErrUpgrade.
-func Decode(data []byte) (Meta, Command, error) {
+func Decode(data []byte) (Meta, Command, error) { return decodeCommand(data, nil) }
+
+func decodeCommand(data []byte, recent *recentStrings) (Meta, Command, error) {
 	if len(data) == 0 {
 		return Meta{}, nil, fmt.Errorf("command: empty: %w", cairn.ErrCorrupt)
 	}
@@ -268,34 +260,14 @@ func Decode(data []byte) (Meta, Command, error) {
 		return Meta{}, nil, fmt.Errorf("command: op %d is not known to this version: %w", data[0], cairn.ErrUpgrade)
 	}
 	meta, c := Meta{}, construct()
-	if err := decodePair(data[1:], &meta, c); err != nil {
+	d := decoder{rest: data[1:], recent: recent}
+	if next(&d, msgp.ReadArrayHeaderBytes) != 2 {
+		return Meta{}, nil, fmt.Errorf("command %T: want an array of 2: %w", c, cairn.ErrCorrupt)
+	}
+	d.value(layoutOf(reflect.TypeFor[Meta]()), reflect.ValueOf(&meta).Elem())
+	d.value(layoutOf(reflect.TypeOf(c)).element, reflect.ValueOf(c).Elem())
+	if err := d.end(); err != nil {
 		return Meta{}, nil, fmt.Errorf("command %T: %w", c, err)
 	}
 	return meta, c, nil
-}
-
-func decodePair(data []byte, meta *Meta, c Command) error {
-	if err := wellFormed(data); err != nil {
-		return err
-	}
-	dec := msgpack.GetDecoder()
-	defer msgpack.PutDecoder(dec)
-	dec.Reset(bytes.NewReader(data))
-	if n, err := dec.DecodeArrayLen(); err != nil || n != 2 {
-		return fmt.Errorf("want an array of 2: %w", cairn.ErrCorrupt)
-	}
-	if err := decodeValue(dec, reflect.ValueOf(meta).Elem()); err != nil {
-		return err
-	}
-	return decodeValue(dec, reflect.ValueOf(c).Elem())
-}
-
-// newEncoder sets the one encoding of commands and rows. Structs are arrays, so a field costs no name; map keys are sorted
-// and integers are as short as possible, so equal values have equal bytes.
-func newEncoder(w *bytes.Buffer) *msgpack.Encoder {
-	enc := msgpack.NewEncoder(w)
-	enc.UseArrayEncodedStructs(true)
-	enc.SetSortMapKeys(true)
-	enc.UseCompactInts(true)
-	return enc
 }

@@ -36,11 +36,7 @@ func TestGoldenBytes(t *testing.T) {
 		meta, n := Meta{}, 0
 		fill(reflect.ValueOf(&meta).Elem(), &n)
 		fill(reflect.ValueOf(c).Elem(), &n)
-		data, err := Encode(meta, c)
-		if err != nil {
-			t.Errorf("op %d: %v", op, err)
-			continue
-		}
+		data := Encode(meta, c)
 		line := fmt.Sprintf("%d %s %s", op, reflect.TypeOf(c).Elem().Name(), hex.EncodeToString(data))
 		switch golden[op] {
 		case line:
@@ -88,11 +84,7 @@ func TestGoldenRows(t *testing.T) {
 		name := string(table.tableName())
 		row, n := reflect.New(rowType(table)).Elem(), 0
 		fill(row, &n)
-		var buf bytes.Buffer
-		if err := encodeValue(newEncoder(&buf), row); err != nil {
-			t.Errorf("%s: %v", name, err)
-		}
-		if line := name + " " + hex.EncodeToString(buf.Bytes()); line != golden[name] {
+		if line := name + " " + hex.EncodeToString(layoutOf(row.Type()).append(nil, row)); line != golden[name] {
 			t.Errorf("rows of %s are encoded differently from what older snapshots hold:\n got %s\nwant %s", name, line, golden[name])
 		}
 		delete(golden, name)
@@ -172,10 +164,7 @@ func TestMapsAreSorted(t *testing.T) {
 }
 
 func TestDecodeRefuses(t *testing.T) {
-	good, err := Encode(Meta{Token: "t"}, &DeleteShare{ID: "s"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	good := Encode(Meta{Token: "t"}, &DeleteShare{ID: "s"})
 	for _, c := range []struct {
 		name string
 		data []byte
@@ -206,10 +195,7 @@ func FuzzDecode(f *testing.F) {
 	for op := range ops {
 		c, n := ops[op](), 0
 		fill(reflect.ValueOf(c).Elem(), &n)
-		data, err := Encode(Meta{}, c)
-		if err != nil {
-			f.Fatal(err)
-		}
+		data := Encode(Meta{}, c)
 		f.Add(data)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
@@ -217,10 +203,7 @@ func FuzzDecode(f *testing.F) {
 		if err != nil {
 			return
 		}
-		again, err := Encode(meta, c)
-		if err != nil {
-			t.Fatal(err)
-		}
+		again := Encode(meta, c)
 		meta2, c2, err := Decode(again)
 		if err != nil || meta2 != meta || !reflect.DeepEqual(c2, c) {
 			t.Fatalf("second round: %+v %+v, %v", meta2, c2, err)
@@ -280,9 +263,6 @@ func apply(t rapid.TB, m *Machine, c Command) Result {
 // try applies the command as the next entry of the log.
 func try(t rapid.TB, m *Machine, meta Meta, c Command) Result {
 	t.Helper()
-	data, err := Encode(meta, c)
-	if err != nil {
-		t.Fatal(err)
-	}
+	data := Encode(meta, c)
 	return m.Apply(m.live.index+1, data)
 }

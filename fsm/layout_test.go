@@ -5,9 +5,11 @@ import (
 	"encoding/hex"
 	"errors"
 	"reflect"
+	"strings"
 	"testing"
 
 	"github.com/vmihailenco/msgpack/v5"
+	"pgregory.net/rapid"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -37,17 +39,60 @@ type (
 	}
 )
 
-func encodedValue(t *testing.T, value any) []byte {
-	t.Helper()
-	var buf bytes.Buffer
-	if err := encodeValue(newEncoder(&buf), reflect.ValueOf(value)); err != nil {
-		t.Fatal(err)
-	}
-	return buf.Bytes()
+func encodedValue[T any](value T) []byte {
+	return layoutOf(reflect.TypeFor[T]()).append(nil, reflect.ValueOf(value))
 }
 
 func decodedValue[T any](data []byte) (value T, err error) {
-	return value, decodeValue(msgpack.NewDecoder(bytes.NewReader(data)), reflect.ValueOf(&value).Elem())
+	d := decoder{rest: data, recent: new(recentStrings)}
+	d.value(layoutOf(reflect.TypeFor[T]()), reflect.ValueOf(&value).Elem())
+	return value, d.end()
+}
+
+// TestBytesOfTheFirstRelease compares with the library and the settings that the first release wrote with.
+func TestBytesOfTheFirstRelease(t *testing.T) {
+	type everyKind struct {
+		Text     cairn.Status
+		Long     string
+		Flag     *bool
+		Name     *string
+		Signed   []int64
+		Short    int32
+		Unsigned []uint64
+		Op       Op
+		Bytes    []byte
+		Words    []string
+		IDs      []cairn.ShareID
+		Pairs    map[string]string
+		Parts    []partOld
+	}
+	compare := func(t rapid.TB, value everyKind) {
+		var want bytes.Buffer
+		released := msgpack.NewEncoder(&want)
+		released.UseArrayEncodedStructs(true)
+		released.SetSortMapKeys(true)
+		released.UseCompactInts(true)
+		var back everyKind
+		if err := errors.Join(released.Encode(value), msgpack.Unmarshal(want.Bytes(), &back)); err != nil {
+			t.Fatal(err)
+		}
+		if got := encodedValue(value); !bytes.Equal(got, want.Bytes()) {
+			t.Fatalf("encoded as %x, want %x", got, want.Bytes())
+		}
+		if got, err := decodedValue[everyKind](want.Bytes()); err != nil || !reflect.DeepEqual(got, back) {
+			t.Fatalf("decoded %#v, %v; want %#v", got, err, back)
+		}
+	}
+	compare(t, everyKind{})
+	for bit := range 64 { // where the forms of msgpack change
+		for _, n := range []int64{1<<bit - 1, 1 << bit, 1<<bit + 1} {
+			size := int(uint64(n) % (1 << 17))
+			compare(t, everyKind{
+				Signed: []int64{n, -n}, Unsigned: []uint64{uint64(n)}, Long: strings.Repeat("x", size), Bytes: make([]byte, size), Words: make([]string, size),
+			})
+		}
+	}
+	rapid.Check(t, func(t *rapid.T) { compare(t, rapid.Make[everyKind]().Draw(t, "value")) })
 }
 
 func TestLayout(t *testing.T) {
@@ -66,9 +111,9 @@ func TestLayout(t *testing.T) {
 		{"one behind an embedded struct", rowV5{rowV4{Name: "a"}, 9}, false, "96" + "a161" + "c2" + "c0" + "a0" + "c0" + "09", 5},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			data := encodedValue(t, c.value)
+			data := encodedValue(c.value)
 			if c.old {
-				c.bytes = hex.EncodeToString(encodedValue(t, old))
+				c.bytes = hex.EncodeToString(encodedValue(old))
 			}
 			if got := hex.EncodeToString(data); got != c.bytes {
 				t.Errorf("encoded as %s, want %s", got, c.bytes)
@@ -76,7 +121,7 @@ func TestLayout(t *testing.T) {
 			if again, err := decodedValue[rowV5](data); err != nil || !reflect.DeepEqual(again, c.value) {
 				t.Errorf("decoded %+v, %v", again, err)
 			}
-			if got := versionOf(reflect.ValueOf(c.value)); got != c.version {
+			if got := layoutOf(reflect.TypeFor[rowV5]()).version(reflect.ValueOf(c.value)); got != c.version {
 				t.Errorf("needs version %d, want %d", got, c.version)
 			}
 			if _, err := decodedValue[rowV1](data); c.old != (err == nil) || err != nil && !errors.Is(err, cairn.ErrUpgrade) {

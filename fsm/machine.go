@@ -27,6 +27,7 @@ type Machine struct {
 	live        *View
 	frozen      *View // of live; nil after a change
 	codec       *rowCodec
+	recent      recentStrings
 	checkpoints checkpoints
 	subscribers []*subscriber
 }
@@ -39,7 +40,7 @@ func New() *Machine { return &Machine{live: newView(), codec: newRowCodec()} }
 // Apply decodes one log entry and applies it: a command, or a bundle of them. It panics on an entry that it cannot decode,
 // and on an index that does not rise: going on would let this node's state differ from the others'.
 func (m *Machine) Apply(index uint64, entry []byte) Result {
-	commands, err := decodeEntry(entry)
+	commands, err := decodeEntry(entry, &m.recent)
 	if err != nil {
 		panic(fmt.Errorf("fsm: log entry %d: %w", index, err))
 	}
@@ -86,15 +87,12 @@ func (m *Machine) apply(index uint64, commands []stamped) ([]Result, []Change, [
 
 // DryRun answers what Apply would answer now, by the same code, and keeps nothing.
 func (m *Machine) DryRun(meta Meta, c Command) Result {
-	data, err := Encode(meta, c)
-	if err == nil {
-		meta, c, err = Decode(data) // rows never share memory with the caller's command
-	}
+	meta, c, err := Decode(Encode(meta, c)) // rows never share memory with the caller's command
 	if err != nil {
 		return Result{Err: err}
 	}
 	m.mu.Lock()
-	scratch := m.live.clone()
+	scratch := m.live.clone(toWrite)
 	m.mu.Unlock()
 	scratch.index++
 	return newTx(scratch, meta, newRowCodec()).run(c)
@@ -105,7 +103,7 @@ func (m *Machine) View() *View {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.frozen == nil {
-		m.frozen = m.live.clone()
+		m.frozen = m.live.clone(toRead)
 	}
 	return m.frozen
 }

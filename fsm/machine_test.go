@@ -13,10 +13,7 @@ import (
 )
 
 func TestApplyPanics(t *testing.T) {
-	good, err := Encode(Meta{}, &Checkpoint{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	good := Encode(Meta{}, &Checkpoint{})
 	for name, apply := range map[string]func(*Machine){
 		"entry that cannot be decoded": func(m *Machine) { m.Apply(2, []byte{200}) },
 		"entry that was applied":       func(m *Machine) { m.Apply(1, good) },

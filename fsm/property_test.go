@@ -252,10 +252,7 @@ func (h *history) step() ([]byte, Result) {
 	}
 	c := h.command()
 	h.Logf("%d %T %+v", h.n, c, c)
-	data, err := Encode(meta, c)
-	if err != nil {
-		h.Fatal(err)
-	}
+	data := Encode(meta, c)
 	before := h.a.View()
 	if h.chance(5) {
 		h.b = restored(h, h.b)

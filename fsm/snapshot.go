@@ -11,7 +11,6 @@ import (
 	"reflect"
 
 	"github.com/cespare/xxhash/v2"
-	"github.com/vmihailenco/msgpack/v5"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -131,7 +130,7 @@ func readState(r io.Reader) (*View, error) {
 	for _, t := range v.tables() {
 		byName[t.tableName()] = t
 	}
-	codec := newRowCodec()
+	codec, recent := newRowCodec(), new(recentStrings)
 	for count := uint64(0); ; count++ {
 		name, err := in.tableName()
 		if err != nil {
@@ -148,7 +147,7 @@ func readState(r io.Reader) (*View, error) {
 		if err != nil {
 			return nil, fmt.Errorf("row %d of %s: %w", count, t.tableName(), err)
 		}
-		hash, err := t.load(codec, data)
+		hash, err := t.load(codec, recent, data)
 		if err != nil {
 			return nil, fmt.Errorf("row %d of %s: %w", count, t.tableName(), err)
 		}
@@ -266,28 +265,17 @@ func (t *table[R]) len() int         { return t.rows.Len() }
 
 func (t *table[R]) encoded(c *rowCodec) iter.Seq2[string, []byte] {
 	return func(yield func(string, []byte) bool) {
-		t.rows.Ascend(func(r row[R]) bool {
-			data, err := c.encode(reflect.ValueOf(r.value).Elem())
-			if err != nil {
-				panic(fmt.Errorf("fsm: row %q of %s cannot be encoded: %w", r.key, t.name, err)) // it was, when it was put
-			}
-			return yield(r.key, data)
-		})
+		t.rows.Ascend(func(r row[R]) bool { return yield(r.key, t.encode(c, r.value)) })
 	}
 }
 
-func (t *table[R]) load(c *rowCodec, data []byte) (uint64, error) {
-	if err := wellFormed(data); err != nil {
+func (t *table[R]) load(c *rowCodec, recent *recentStrings, data []byte) (uint64, error) {
+	value, d := new(R), decoder{rest: data, recent: recent}
+	d.value(t.layout, reflect.ValueOf(value).Elem())
+	if err := d.end(); err != nil {
 		return 0, err
 	}
-	value := new(R)
-	dec := msgpack.GetDecoder()
-	defer msgpack.PutDecoder(dec)
-	dec.Reset(bytes.NewReader(data))
-	if err := decodeValue(dec, reflect.ValueOf(value).Elem()); err != nil {
-		return 0, err
-	}
-	if again, err := c.encode(reflect.ValueOf(value).Elem()); err != nil || !bytes.Equal(again, data) {
+	if !bytes.Equal(t.encode(c, value), data) {
 		return 0, cause(cairn.ErrCorrupt, "is not encoded as this program would")
 	}
 	key := t.key(value)

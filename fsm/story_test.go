@@ -95,10 +95,7 @@ func (s *story) each(d *datadriven.TestData, do func(line string) string) string
 func (s *story) do(line string) string {
 	meta, c := s.command(line)
 	s.told[c.op()] = true
-	data, err := Encode(meta, c)
-	if err != nil {
-		s.t.Fatalf("%s: %v", line, err)
-	}
+	data := Encode(meta, c)
 	before := s.m.View()
 	var changes []Change
 	cancel := s.m.Subscribe(func(more []Change) { changes = append(changes, more...) })

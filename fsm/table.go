@@ -1,14 +1,12 @@
 package fsm
 
 import (
-	"bytes"
 	"iter"
 	"reflect"
 	"strings"
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/google/btree"
-	"github.com/vmihailenco/msgpack/v5"
 )
 
 // treeDegree trades the price of a lookup against the price of the first write to a node after a clone, which copies it.
@@ -21,6 +19,8 @@ type table[R any] struct {
 	key     func(*R) string
 	rows    *btree.BTreeG[row[R]]
 	indexes []*index[R]
+	layout  *layout
+	frozen  *table[R] // a clone for readers; nil after a change
 }
 
 type row[R any] struct {
@@ -39,7 +39,7 @@ type entry struct{ key, primary string }
 
 func newTable[R any](name Table, key func(*R) string, by ...func(*R) string) *table[R] {
 	t := &table[R]{
-		name: name, key: key,
+		name: name, key: key, layout: layoutOf(reflect.TypeFor[R]()),
 		rows: btree.NewG(treeDegree, func(a, b row[R]) bool { return a.key < b.key }),
 	}
 	for _, f := range by {
@@ -48,10 +48,27 @@ func newTable[R any](name Table, key func(*R) string, by ...func(*R) string) *ta
 	return t
 }
 
-func lessEntry(a, b entry) bool { return a.key < b.key || a.key == b.key && a.primary < b.primary }
+func lessEntry(a, b entry) bool {
+	order := strings.Compare(a.key, b.key)
+	return order < 0 || order == 0 && a.primary < b.primary
+}
 
-func (t *table[R]) clone() *table[R] {
-	c := &table[R]{name: t.name, key: t.key, rows: t.rows.Clone(), indexes: make([]*index[R], len(t.indexes))}
+// purpose says what a clone is for. Readers share the clone of a table until it changes, and most entries change few tables.
+type purpose bool
+
+const (
+	toRead  purpose = false
+	toWrite purpose = true
+)
+
+func (t *table[R]) clone(use purpose) *table[R] {
+	if use == toRead {
+		if t.frozen == nil {
+			t.frozen = t.clone(toWrite)
+		}
+		return t.frozen
+	}
+	c := &table[R]{name: t.name, key: t.key, layout: t.layout, rows: t.rows.Clone(), indexes: make([]*index[R], len(t.indexes))}
 	for i, x := range t.indexes {
 		c.indexes[i] = &index[R]{key: x.key, entries: x.entries.Clone()}
 	}
@@ -74,9 +91,12 @@ func (t *table[R]) all(prefix string) iter.Seq[*R] {
 }
 
 // by yields the rows whose key in the n-th index starts with prefix, in order of that key.
-func (t *table[R]) by(n int, prefix string) iter.Seq[*R] {
+func (t *table[R]) by(n int, prefix string) iter.Seq[*R] { return t.byFrom(n, prefix, prefix) }
+
+// byFrom is by without the keys before from.
+func (t *table[R]) byFrom(n int, prefix, from string) iter.Seq[*R] {
 	return func(yield func(*R) bool) {
-		t.indexes[n].entries.AscendGreaterOrEqual(entry{key: prefix}, func(e entry) bool {
+		t.indexes[n].entries.AscendGreaterOrEqual(entry{key: max(prefix, from)}, func(e entry) bool {
 			return strings.HasPrefix(e.key, prefix) && yield(t.get(e.primary))
 		})
 	}
@@ -92,6 +112,7 @@ func first[R any](seq iter.Seq[*R]) *R {
 
 // replace puts the row, or removes what is there if it is the zero row, and returns what was there.
 func (t *table[R]) replace(key string, next row[R]) (old row[R]) {
+	t.frozen = nil
 	if next.value == nil {
 		old, _ = t.rows.Delete(row[R]{key: key})
 	} else {
@@ -124,24 +145,16 @@ func (x *index[R]) move(primary, from, to string) {
 
 // rowCodec encodes and hashes rows; it reuses its buffer and is not safe for concurrent use.
 type rowCodec struct {
-	buf  bytes.Buffer
-	enc  *msgpack.Encoder
+	buf  []byte
 	hash *xxhash.Digest
 }
 
-func newRowCodec() *rowCodec {
-	c := &rowCodec{hash: xxhash.New()}
-	c.enc = newEncoder(&c.buf)
-	return c
-}
+func newRowCodec() *rowCodec { return &rowCodec{hash: xxhash.New()} }
 
-// encode returns the bytes of the row; they are good until the next call.
-func (c *rowCodec) encode(row reflect.Value) ([]byte, error) {
-	c.buf.Reset()
-	if err := encodeValue(c.enc, row); err != nil {
-		return nil, err
-	}
-	return c.buf.Bytes(), nil
+// encode returns the bytes of the row; they are good until the codec is used again.
+func (t *table[R]) encode(c *rowCodec, value *R) []byte {
+	c.buf = t.layout.append(c.buf[:0], reflect.ValueOf(value).Elem())
+	return c.buf
 }
 
 // sum hashes one row. The separators keep ("ab", "c") apart from ("a", "bc").

@@ -223,7 +223,7 @@ type anyTable interface {
 	// encoded yields every row in order of key, with its key and its bytes; they are good until the next one.
 	encoded(c *rowCodec) iter.Seq2[string, []byte]
 	// load decodes a row and adds it; it returns its hash. A row whose key does not follow the last one's is an error.
-	load(c *rowCodec, data []byte) (hash uint64, err error)
+	load(c *rowCodec, recent *recentStrings, data []byte) (hash uint64, err error)
 }
 
 // tables lists all tables in the order of snapshots.
@@ -236,17 +236,17 @@ func (v *View) tables() []anyTable {
 }
 
 // clone freezes the state: neither of the two sees what the other changes from now on.
-func (v *View) clone() *View {
+func (v *View) clone(use purpose) *View {
 	return &View{
 		index: v.index, digest: v.digest,
 		fleet: fleet{
-			v.clusters.clone(), v.nodes.clone(), v.pools.clone(), v.provisioned.clone(), v.types.clone(), v.quotas.clone(),
-			v.usage.clone(), v.users.clone(), v.tokens.clone(),
+			v.clusters.clone(use), v.nodes.clone(use), v.pools.clone(use), v.provisioned.clone(use), v.types.clone(use), v.quotas.clone(use),
+			v.usage.clone(use), v.users.clone(use), v.tokens.clone(use),
 		},
 		work: work{
-			v.shares.clone(), v.replicas.clone(), v.snapshots.clone(), v.instances.clone(), v.origins.clone(), v.rules.clone(), v.tasks.clone(),
-			v.addresses.clone(), v.groups.clone(), v.groupSnapshots.clone(), v.moves.clone(),
+			v.shares.clone(use), v.replicas.clone(use), v.snapshots.clone(use), v.instances.clone(use), v.origins.clone(use), v.rules.clone(use), v.tasks.clone(use),
+			v.addresses.clone(use), v.groups.clone(use), v.groupSnapshots.clone(use), v.moves.clone(use),
 		},
-		journal: journal{v.events.clone(), v.requests.clone()},
+		journal: journal{v.events.clone(use), v.requests.clone(use)},
 	}
 }

@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"fmt"
-	"reflect"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -34,12 +33,8 @@ type Change struct {
 
 // put writes the row. A row that is equal to the one that is there changes nothing.
 func put[R any](tx *Tx, t *table[R], value *R) {
-	data, err := tx.codec.encode(reflect.ValueOf(value).Elem())
-	if err != nil {
-		panic(fmt.Errorf("fsm: row of %s cannot be encoded: %w", t.name, err)) // a type that msgpack does not know
-	}
 	key := t.key(value)
-	next := row[R]{key, value, tx.codec.sum(t.name, key, data)}
+	next := row[R]{key, value, tx.codec.sum(t.name, key, t.encode(tx.codec, value))}
 	if old := t.replace(key, next); old.value == nil || old.hash != next.hash {
 		wrote(tx, t, key, old, next)
 	}

@@ -41,6 +41,11 @@ func (v *View) Shares(project cairn.ProjectID) iter.Seq[*cairn.Share] {
 	return v.shares.by(sharesByName, projectPrefix(project))
 }
 
+// SharesStartingAt is Shares without those that come before the name in the project from. A page of a list begins there.
+func (v *View) SharesStartingAt(project, from cairn.ProjectID, name string) iter.Seq[*cairn.Share] {
+	return v.shares.byFrom(sharesByName, projectPrefix(project), projectPrefix(from)+name)
+}
+
 // SharesFrom yields the shares that were created from the snapshot.
 func (v *View) SharesFrom(id cairn.SnapshotID) iter.Seq[*cairn.Share] {
 	return v.shares.by(sharesBySource, string(id)+"\x00")
@@ -329,6 +334,12 @@ func (v *View) Outdated(version uint32) (names []string) {
 // holds: the rows of nodes are replicated, so every node, and every replay of an old log, decides alike at the same entry. Without
 // nodes it is false.
 func (v *View) knows(version uint32) bool { return v.understood() >= version }
+
+// journalVersion is the command version of the first program that reads a log with a journal.
+const journalVersion = 6
+
+// AllowsJournal reports whether every node reads a log with a journal. From then on no node goes back to a program that does not.
+func (v *View) AllowsJournal() bool { return v.knows(journalVersion) }
 
 // understood is the newest version that every node understands; 0 without nodes.
 func (v *View) understood() uint32 {

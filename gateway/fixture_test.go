@@ -150,8 +150,7 @@ func (r *rig) must(err error) {
 
 func (r *rig) apply(command fsm.Command) {
 	r.Helper()
-	data, err := fsm.Encode(fsm.Meta{At: 1}, command)
-	r.must(err)
+	data := fsm.Encode(fsm.Meta{At: 1}, command)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.index++

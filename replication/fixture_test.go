@@ -64,8 +64,7 @@ func (l *lab) register(node cairn.NodeID) {
 
 func (l *lab) apply(command fsm.Command) {
 	l.t.Helper()
-	data, err := fsm.Encode(fsm.Meta{At: 1}, command)
-	must(l.t, err)
+	data := fsm.Encode(fsm.Meta{At: 1}, command)
 	must(l.t, l.machine.Apply(l.machine.View().Index()+1, data).Err)
 }
 

@@ -61,10 +61,7 @@ func (f *fixture) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (result
 }
 
 func (f *fixture) apply(meta fsm.Meta, c fsm.Command) fsm.Result {
-	data, err := fsm.Encode(meta, c)
-	if err != nil {
-		f.Fatal(err)
-	}
+	data := fsm.Encode(meta, c)
 	f.index++
 	return f.machine.Apply(f.index, data)
 }

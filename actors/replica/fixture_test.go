@@ -56,10 +56,7 @@ func (s *state) View() *fsm.View                             { return s.machine.
 func (s *state) ReadView(context.Context) (*fsm.View, error) { return s.machine.View(), nil }
 
 func (s *state) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
-	data, err := fsm.Encode(meta, c)
-	if err != nil {
-		return fsm.Result{}, err
-	}
+	data := fsm.Encode(meta, c)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if _, ok := c.(*fsm.ReportReplica); ok {

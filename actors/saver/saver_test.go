@@ -49,9 +49,9 @@ func (m *machine) ReadView(context.Context) (*fsm.View, error) { return m.View()
 func (m *machine) must(commands ...fsm.Command) {
 	m.t.Helper()
 	for _, c := range commands {
-		data, err := fsm.Encode(fsm.Meta{At: 1, Actor: "user/admin"}, c)
+		data := fsm.Encode(fsm.Meta{At: 1, Actor: "user/admin"}, c)
 		m.index++
-		if err := errors.Join(err, m.Apply(m.index, data).Err); err != nil {
+		if err := m.Apply(m.index, data).Err; err != nil {
 			m.t.Fatalf("%T: %v", c, err)
 		}
 	}

@@ -36,9 +36,9 @@ func (f *fixture) View() *fsm.View {
 func (f *fixture) ReadView(context.Context) (*fsm.View, error) { return f.machine.View(), nil }
 
 func (f *fixture) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
-	data, err := fsm.Encode(meta, c)
+	data := fsm.Encode(meta, c)
 	f.index++
-	return f.machine.Apply(f.index, data), err
+	return f.machine.Apply(f.index, data), nil
 }
 
 func (f *fixture) must(commands ...fsm.Command) {

@@ -48,10 +48,7 @@ func (all engines) leader(t *testing.T) (leader *Engine) {
 
 // apply asks until a leader has decided. The command has a token, so it is done once.
 func (all engines) apply(ctx context.Context, token string, c fsm.Command) (fsm.Result, error) {
-	data, err := fsm.Encode(fsm.Meta{At: 1, Actor: "user/test", Token: token}, c)
-	if err != nil {
-		return fsm.Result{}, err
-	}
+	data := fsm.Encode(fsm.Meta{At: 1, Actor: "user/test", Token: token}, c)
 	for {
 		for _, e := range all {
 			if result, err := e.Apply(ctx, data); err == nil {

@@ -119,10 +119,7 @@ func waitFor(t *testing.T, what string, holds func() bool) {
 
 func command(t *testing.T, name string) []byte {
 	t.Helper()
-	data, err := fsm.Encode(fsm.Meta{At: 1, Actor: "user/test"}, &fsm.CreateType{Type: cairn.ShareType{Name: name, Format: cairn.FormatFiles}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	data := fsm.Encode(fsm.Meta{At: 1, Actor: "user/test"}, &fsm.CreateType{Type: cairn.ShareType{Name: name, Format: cairn.FormatFiles}})
 	return data
 }
 

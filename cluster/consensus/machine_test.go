@@ -177,9 +177,6 @@ func TestAnyReplay(t *testing.T) {
 }
 
 func encoded(t *rapid.T, name string) []byte {
-	data, err := fsm.Encode(fsm.Meta{At: 1, Actor: "user/test"}, &fsm.CreateType{Type: cairn.ShareType{Name: name, Format: cairn.FormatFiles}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	data := fsm.Encode(fsm.Meta{At: 1, Actor: "user/test"}, &fsm.CreateType{Type: cairn.ShareType{Name: name, Format: cairn.FormatFiles}})
 	return data
 }

@@ -24,7 +24,7 @@ type Stopped struct {
 // OpenStopped reads everything that the node has, committed or not. While its server runs it is cairn.ErrInUse.
 func OpenStopped(dir string, logger *slog.Logger) (_ *Stopped, err error) {
 	s := &Stopped{machine: fsm.New()}
-	if s.stores, err = openStores(&Config{Dir: dir, Logger: logger}, make(chan struct{})); err != nil {
+	if s.stores, err = openStores(&Config{Dir: dir, Machine: s.machine, Logger: logger}, make(chan struct{})); err != nil {
 		return nil, err
 	}
 	if err := errors.Join(s.restore(), s.replay()); err != nil {

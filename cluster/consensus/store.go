@@ -5,21 +5,16 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"time"
 
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
-	"go.etcd.io/bbolt"
-	bolterrors "go.etcd.io/bbolt/errors"
 
-	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/guard"
+	"github.com/cairn-storage/cairn/cluster/raftlog"
 )
 
-const (
-	logFile  = "log.db"
-	voteFile = "vote.db"
-)
+// voteFile is opened first, and its lock stands for the whole directory.
+const voteFile = "vote.db"
 
 // snapshotsKept is how many snapshots stay on disk: one that is good while the next is written.
 const snapshotsKept = 2
@@ -29,7 +24,7 @@ const logCache = 2 * maxAppendEntries
 
 // stores is everything durable of the engine. It outlives a Raft instance that is restarted in place.
 type stores struct {
-	log       *raftboltdb.BoltStore
+	log       *raftlog.Log
 	stable    *raftboltdb.BoltStore
 	logs      raft.LogStore // the log, watched
 	vote      *guard.VoteStore
@@ -48,12 +43,12 @@ func openStores(c *Config, stopped <-chan struct{}) (_ *stores, err error) {
 			err = errors.Join(err, s.close())
 		}
 	}()
-	if s.log, err = openBolt(filepath.Join(c.Dir, logFile)); err != nil {
-		return nil, err
-	}
 	// Term and vote live in a file of their own. Raft has no answer to a term that cannot be written but to panic, and a
 	// disk that the log has filled must not bring that about: this file reuses its few pages and does not grow.
-	if s.stable, err = openBolt(filepath.Join(c.Dir, voteFile)); err != nil {
+	if s.stable, err = raftlog.OpenDatabase(filepath.Join(c.Dir, voteFile)); err != nil {
+		return nil, err
+	}
+	if s.log, err = raftlog.Open(c.Dir, func() bool { return c.Machine.View().AllowsJournal() }); err != nil {
 		return nil, err
 	}
 	// failpoint: opening
@@ -91,32 +86,14 @@ func removeUnfinished(dir string) error {
 	return nil
 }
 
-func openBolt(path string) (*raftboltdb.BoltStore, error) {
-	store, err := raftboltdb.New(raftboltdb.Options{
-		Path: path,
-		BoltOptions: &bbolt.Options{
-			Timeout:        time.Second,
-			NoFreelistSync: true, // or every append writes the list of the pages that a truncation freed
-			FreelistType:   bbolt.FreelistMapType,
-		},
-	})
-	if errors.Is(err, bolterrors.ErrTimeout) {
-		return nil, fmt.Errorf("%s: is in use by another process: %w", path, cairn.ErrInUse)
+func (s *stores) close() (err error) {
+	if s.log != nil {
+		err = s.log.Close()
 	}
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", path, err)
+	if s.stable != nil {
+		err = errors.Join(err, s.stable.Close())
 	}
-	return store, nil
-}
-
-func (s *stores) close() error {
-	var failed []error
-	for _, store := range []*raftboltdb.BoltStore{s.log, s.stable} {
-		if store != nil {
-			failed = append(failed, store.Close())
-		}
-	}
-	return errors.Join(failed...)
+	return err
 }
 
 // Keys of Raft in the stable store.

@@ -42,10 +42,7 @@ func newFleet(t testing.TB, nodes int) *fleet {
 
 func (f *fleet) must(t testing.TB, c fsm.Command) {
 	t.Helper()
-	data, err := fsm.Encode(fsm.Meta{At: 1, Actor: "test"}, c)
-	if err != nil {
-		t.Fatal(err)
-	}
+	data := fsm.Encode(fsm.Meta{At: 1, Actor: "test"}, c)
 	f.index++
 	if result := f.machine.Apply(f.index, data); result.Err != nil {
 		t.Fatalf("%T: %v", c, result.Err)

@@ -15,10 +15,7 @@ func TestCandidates(t *testing.T) {
 	apply := func(c fsm.Command) {
 		t.Helper()
 		index++
-		data, err := fsm.Encode(fsm.Meta{At: int64(index)}, c)
-		if err != nil {
-			t.Fatal(err)
-		}
+		data := fsm.Encode(fsm.Meta{At: int64(index)}, c)
 		if result := m.Apply(index, data); result.Err != nil {
 			t.Fatal(result.Err)
 		}

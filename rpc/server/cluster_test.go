@@ -150,10 +150,7 @@ func (c *testCluster) node(name string) *testNode {
 func (c *testCluster) apply(meta fsm.Meta, commands ...fsm.Command) fsm.Result {
 	var encoded [][]byte
 	for _, cmd := range commands {
-		data, err := fsm.Encode(meta, cmd)
-		if err != nil {
-			return fsm.Result{Err: err}
-		}
+		data := fsm.Encode(meta, cmd)
 		encoded = append(encoded, data)
 	}
 	c.mu.Lock()

@@ -4,10 +4,12 @@ import (
 	"encoding/base64"
 	"fmt"
 	"iter"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
 )
 
 const (
@@ -43,6 +45,14 @@ func page[R any, M proto.Message](rows iter.Seq[R], size int32, token string, ke
 		out, last, bytes = append(out, message), k, bytes+proto.Size(message)
 	}
 	return out, "", nil
+}
+
+// sharesOnPage skips the shares before a page token that begins with a project and a name, so a late page costs no more than the first.
+func sharesOnPage(v *fsm.View, project cairn.ProjectID, token string) iter.Seq[*cairn.Share] {
+	key, _ := base64.RawURLEncoding.DecodeString(token) // page refuses a bad one
+	from, rest, _ := strings.Cut(string(key), "\x00")
+	name, _, _ := strings.Cut(rest, "\x00")
+	return v.SharesStartingAt(project, cairn.ProjectID(from), name)
 }
 
 // fit cuts a list of texts off before the answer is larger than clients take. The last text then says how many more there are.

@@ -48,7 +48,7 @@ func (s *shareService) ListShares(ctx context.Context, req *pb.ListSharesRequest
 	key := func(s *cairn.Share) string {
 		return string(s.Project) + "\x00" + s.Name + "\x00" + string(s.Format) + "\x00" + fmt.Sprintf("%020d", s.Bin.At)
 	}
-	all := v.Shares(project)
+	all := sharesOnPage(v, project, req.GetPageToken())
 	if req.GetDeleted() {
 		all = v.InBin(project)
 	}

@@ -81,7 +81,7 @@ func (s *snapshotService) ListSnapshots(ctx context.Context, req *pb.ListSnapsho
 	if err != nil {
 		return nil, err
 	}
-	rows := snapshotsIn(v, project)
+	rows := snapshotsOf(v, sharesOnPage(v, project, req.GetPageToken()))
 	if req.GetShare() != "" {
 		share, err := caller.share(v, req.GetShare(), string(project))
 		if err != nil {
@@ -98,10 +98,10 @@ func (s *snapshotService) ListSnapshots(ctx context.Context, req *pb.ListSnapsho
 	return &pb.ListSnapshotsResponse{Snapshots: snaps, NextPageToken: next}, err
 }
 
-// snapshotsIn yields the snapshots of a project, or of all, by project and share, and of each share the oldest first.
-func snapshotsIn(v *fsm.View, project cairn.ProjectID) iter.Seq[*cairn.Snapshot] {
+// snapshotsOf yields the snapshots of the shares, and of each share the oldest first.
+func snapshotsOf(v *fsm.View, shares iter.Seq[*cairn.Share]) iter.Seq[*cairn.Snapshot] {
 	return func(yield func(*cairn.Snapshot) bool) {
-		for share := range v.Shares(project) {
+		for share := range shares {
 			for snap := range v.SnapshotsOf(share.ID) {
 				if !yield(snap) {
 					return

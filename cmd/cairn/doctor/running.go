@@ -34,10 +34,10 @@ func serving(a address, dataDir string) bool {
 	return err == nil && listens
 }
 
-// running is the process that has a data directory open; 0 if there is none. The kernel knows: the server locks its log.
+// running is the process that has a data directory open; 0 if there is none. The kernel knows: the server locks the file with its vote.
 func running(dataDir string) int {
-	var log syscall.Stat_t
-	if syscall.Stat(filepath.Join(dataDir, "raft", "log.db"), &log) != nil {
+	var vote syscall.Stat_t
+	if syscall.Stat(filepath.Join(dataDir, "raft", "vote.db"), &vote) != nil {
 		return 0
 	}
 	locks, err := os.ReadFile("/proc/locks")
@@ -46,7 +46,7 @@ func running(dataDir string) int {
 	}
 	for line := range strings.Lines(string(locks)) { // 1: FLOCK  ADVISORY  WRITE 4711 fe:00:131 0 EOF
 		fields := strings.Fields(line)
-		if len(fields) > 5 && fields[1] == "FLOCK" && strings.HasSuffix(fields[5], fmt.Sprintf(":%d", log.Ino)) {
+		if len(fields) > 5 && fields[1] == "FLOCK" && strings.HasSuffix(fields[5], fmt.Sprintf(":%d", vote.Ino)) {
 			if pid, err := strconv.Atoi(fields[4]); err == nil && pid > 0 {
 				return pid
 			}

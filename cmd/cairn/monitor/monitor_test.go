@@ -1,7 +1,6 @@
 package monitor
 
 import (
-	"errors"
 	"fmt"
 	"iter"
 	"strings"
@@ -41,9 +40,9 @@ func newState(t *testing.T) *state {
 func (s *state) must(commands ...fsm.Command) {
 	s.t.Helper()
 	for _, c := range commands {
-		data, err := fsm.Encode(fsm.Meta{At: time.Now().UnixNano(), Actor: "user/admin"}, c)
+		data := fsm.Encode(fsm.Meta{At: time.Now().UnixNano(), Actor: "user/admin"}, c)
 		s.index++
-		if err := errors.Join(err, s.Apply(s.index, data).Err); err != nil {
+		if err := s.Apply(s.index, data).Err; err != nil {
 			s.t.Fatalf("%T: %v", c, err)
 		}
 	}

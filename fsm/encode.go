@@ -1,0 +1,58 @@
+package fsm
+
+import (
+	"maps"
+	"reflect"
+	"slices"
+
+	"github.com/tinylib/msgp/msgp"
+)
+
+// append writes v as msgpack. Structs are arrays, so a field costs no name. Map keys are sorted and integers are as short as possible, so equal
+// values have equal bytes.
+func (l *layout) append(out []byte, v reflect.Value) []byte {
+	switch l.kind {
+	case kindString:
+		return msgp.AppendString(out, v.String())
+	case kindBool:
+		return msgp.AppendBool(out, v.Bool())
+	case kindUint:
+		return msgp.AppendUint64(out, v.Uint())
+	case kindInt:
+		if v.Int() >= 0 {
+			return msgp.AppendUint64(out, uint64(v.Int()))
+		}
+		return msgp.AppendInt64(out, v.Int())
+	case kindStruct:
+		fields := l.fields[:l.length(v)]
+		out = msgp.AppendArrayHeader(out, uint32(len(fields)))
+		for _, f := range fields {
+			out = f.layout.append(out, v.FieldByIndex(f.index))
+		}
+		return out
+	}
+	if v.IsNil() {
+		return msgp.AppendNil(out)
+	}
+	switch l.kind {
+	case kindPointer:
+		return l.element.append(out, v.Elem())
+	case kindBytes:
+		return msgp.AppendBytes(out, v.Bytes())
+	case kindMap:
+		return appendMap(out, v.Interface().(map[string]string))
+	}
+	out = msgp.AppendArrayHeader(out, uint32(v.Len()))
+	for i := range v.Len() {
+		out = l.element.append(out, v.Index(i))
+	}
+	return out
+}
+
+func appendMap(out []byte, pairs map[string]string) []byte {
+	out = msgp.AppendMapHeader(out, uint32(len(pairs)))
+	for _, key := range slices.Sorted(maps.Keys(pairs)) {
+		out = msgp.AppendString(msgp.AppendString(out, key), pairs[key])
+	}
+	return out
+}
