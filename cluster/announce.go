@@ -162,6 +162,11 @@ func speaksFor(sender cairn.NodeID, data []byte) error {
 	if err != nil {
 		return fmt.Errorf("command: %w: %w", err, cairn.ErrInvalid)
 	}
+	return checkSender(sender, meta, command)
+}
+
+// checkSender is speaksFor of a command that is decoded.
+func checkSender(sender cairn.NodeID, meta fsm.Meta, command fsm.Command) error {
 	var about cairn.NodeID
 	switch c := command.(type) {
 	case *fsm.RegisterNode:

@@ -24,7 +24,7 @@ func (n *Node) Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm.Res
 	data := fsm.Encode(meta.KnownTo(n.View().CommandVersion()), c)
 	ctx, cancel := bounded(ctx, n.config.Timing.Call)
 	defer cancel()
-	if speaksFor(n.identity.Node, data) == nil {
+	if checkSender(n.identity.Node, meta, c) == nil {
 		return n.applyAnywhere(ctx, data)
 	}
 	// Only the leader could decide what such a command should say, so another leader must be asked from the start.

@@ -189,7 +189,7 @@ func TestPatience(t *testing.T) {
 	}
 	patient := usual.times(6)
 	if patient.Lease != (lease.Terms{TTL: 12 * time.Second, Margin: 3 * time.Second}) || patient.Heartbeat != 1500*time.Millisecond ||
-		patient.Raft.Heartbeat != 1800*time.Millisecond || patient.Raft.Commit != 60*time.Millisecond {
+		patient.Raft.Heartbeat != 1800*time.Millisecond || patient.Raft.Commit != 600*time.Millisecond {
 		t.Errorf("six times the patience is %+v", patient)
 	}
 }

@@ -26,6 +26,8 @@ const (
 	// silenceLimit ends a connection whose data nobody has acknowledged for so long: a peer that was unplugged closes
 	// nothing, and TCP by itself would wait for a quarter of an hour.
 	silenceLimit = 5 * time.Second
+	// window is fixed for calls, or gRPC would send a ping after each answer to find the best size.
+	window = 1 << 20
 )
 
 // peers holds the connections to other nodes, one each, made when first used.
@@ -66,7 +68,7 @@ func (p *peers) conn(id cairn.NodeID) (*grpc.ClientConn, error) {
 	if conn := p.conns[id]; conn != nil {
 		return conn, nil
 	}
-	conn, err := p.open(id)
+	conn, err := p.open(id, grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window))
 	if err != nil {
 		return nil, err
 	}

@@ -91,6 +91,7 @@ func (s *peerServer) ReadIndex(ctx context.Context, _ *peerv1.ReadIndexRequest) 
 	if _, err := s.member(ctx); err != nil {
 		return nil, toStatus(err)
 	}
+	s.node.engine.SpreadNow()
 	index, err := s.node.engine.ReadIndex(ctx)
 	if errors.Is(err, consensus.ErrNotLeader) {
 		err = s.node.notLeader()

@@ -100,6 +100,8 @@ const (
 	OpFinishAuthority  Op = 133
 	OpRefreshUser      Op = 134
 	OpReportFill       Op = 135
+
+	OpCreateShares Op = 136
 )
 
 // ops is the one place that says which command a number stands for.
@@ -189,6 +191,8 @@ var ops = map[Op]func() Command{
 	OpFinishAuthority:  func() Command { return new(FinishAuthority) },
 	OpRefreshUser:      func() Command { return new(RefreshUser) },
 	OpReportFill:       func() Command { return new(ReportFill) },
+
+	OpCreateShares: func() Command { return new(CreateShares) },
 }
 
 // Command is one change of the replicated state. The commands of this package are all there are.
@@ -235,6 +239,8 @@ func Version(c Command) uint32 {
 		introduced = 3
 	case OpReplaceAuthority, OpFinishAuthority, OpRefreshUser, OpReportFill:
 		introduced = 4
+	case OpCreateShares:
+		introduced = 6
 	}
 	return max(introduced, layoutOf(reflect.TypeOf(c)).version(reflect.ValueOf(c)))
 }

@@ -293,6 +293,16 @@ func checkGroups(t rapid.TB, v *View) {
 // checkIndexes compares the indexes, which are kept in small steps, with those that a restore has built anew.
 func checkIndexes(t rapid.TB, kept, built *View) {
 	t.Helper()
+	for pool := range kept.Pools() {
+		for _, role := range []cairn.Role{cairn.RoleActive, cairn.RoleStandby} {
+			other := func(r *cairn.Replica) bool { return r.Role != role }
+			in := len(slices.DeleteFunc(slices.Collect(built.ReplicasIn(pool.ID)), other))
+			on := len(slices.DeleteFunc(slices.Collect(built.ReplicasOn(pool.Node)), other))
+			if kept.CountIn(pool.ID, role) != in || kept.CountOn(pool.Node, role) != on {
+				t.Errorf("pool %s and its node count %d and %d as %s, want %d and %d", pool.ID, kept.CountIn(pool.ID, role), kept.CountOn(pool.Node, role), role, in, on)
+			}
+		}
+	}
 	sameIndexes(t, kept.nodes, built.nodes)
 	sameIndexes(t, kept.shares, built.shares)
 	sameIndexes(t, kept.replicas, built.replicas)

@@ -86,16 +86,29 @@ func (m *Machine) apply(index uint64, commands []stamped) ([]Result, []Change, [
 }
 
 // DryRun answers what Apply would answer now, by the same code, and keeps nothing.
-func (m *Machine) DryRun(meta Meta, c Command) Result {
+func (m *Machine) DryRun(meta Meta, c Command) Result { return m.Draft().Try(meta, c) }
+
+// Draft is a private copy of the state, on which commands can be tried one after the other. It is for one goroutine.
+type Draft struct {
+	*View // changes with each command
+	codec *rowCodec
+}
+
+// Draft begins with the newest state.
+func (m *Machine) Draft() *Draft {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return &Draft{m.live.clone(toWrite), newRowCodec()}
+}
+
+// Try applies the command to the draft.
+func (d *Draft) Try(meta Meta, c Command) Result {
 	meta, c, err := Decode(Encode(meta, c)) // rows never share memory with the caller's command
 	if err != nil {
 		return Result{Err: err}
 	}
-	m.mu.Lock()
-	scratch := m.live.clone(toWrite)
-	m.mu.Unlock()
-	scratch.index++
-	return newTx(scratch, meta, newRowCodec()).run(c)
+	d.index++
+	return newTx(d.View, meta, d.codec).run(c)
 }
 
 // View returns the newest state, frozen. It is cheap and made once per change.

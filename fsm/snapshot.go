@@ -47,9 +47,9 @@ func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
 	out.number(s.view.index)
 	count, codec := uint64(0), newRowCodec()
 	for _, t := range s.view.tables() {
+		name := append([]byte{byte(len(t.tableName()))}, t.tableName()...)
 		for _, data := range t.encoded(codec) {
-			out.write([]byte{byte(len(t.tableName()))})
-			out.write([]byte(t.tableName()))
+			out.write(name)
 			out.number(uint64(len(data)))
 			out.write(data)
 			count++
@@ -73,10 +73,11 @@ func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
 
 // summedWriter counts and sums what it writes; after the first error it writes nothing more.
 type summedWriter struct {
-	w   *bufio.Writer
-	sum *xxhash.Digest
-	n   int64
-	err error
+	w       *bufio.Writer
+	sum     *xxhash.Digest
+	n       int64
+	scratch [8]byte
+	err     error
 }
 
 func (o *summedWriter) write(data []byte) {
@@ -90,8 +91,7 @@ func (o *summedWriter) write(data []byte) {
 }
 
 func (o *summedWriter) number(n uint64) {
-	var buf [8]byte
-	o.write(binary.BigEndian.AppendUint64(buf[:0], n))
+	o.write(binary.BigEndian.AppendUint64(o.scratch[:0], n))
 }
 
 // Restore replaces the state by that of a snapshot stream. The stream is read and verified aside: if it is short, corrupt,
@@ -157,9 +157,10 @@ func readState(r io.Reader) (*View, error) {
 
 // summedReader sums what it reads.
 type summedReader struct {
-	r   *bufio.Reader
-	sum *xxhash.Digest
-	buf bytes.Buffer
+	r       *bufio.Reader
+	sum     *xxhash.Digest
+	buf     bytes.Buffer
+	scratch [255]byte
 }
 
 func (in *summedReader) header(v *View) error {
@@ -212,7 +213,7 @@ func (in *summedReader) trailer(v *View, rows uint64) error {
 
 // tableName reads the name that a row starts with; "" is the trailer.
 func (in *summedReader) tableName() (Table, error) {
-	var buf [255]byte
+	buf := in.scratch[:]
 	if err := in.full(buf[:1]); err != nil {
 		return "", err
 	}
@@ -239,9 +240,8 @@ func (in *summedReader) row() ([]byte, error) {
 }
 
 func (in *summedReader) number() (uint64, error) {
-	var buf [8]byte
-	err := in.full(buf[:])
-	return binary.BigEndian.Uint64(buf[:]), err
+	err := in.full(in.scratch[:8])
+	return binary.BigEndian.Uint64(in.scratch[:]), err
 }
 
 func (in *summedReader) full(buf []byte) error {

@@ -19,6 +19,7 @@ type table[R any] struct {
 	key     func(*R) string
 	rows    *btree.BTreeG[row[R]]
 	indexes []*index[R]
+	tally   *tally[R]
 	layout  *layout
 	frozen  *table[R] // a clone for readers; nil after a change
 }
@@ -68,7 +69,7 @@ func (t *table[R]) clone(use purpose) *table[R] {
 		}
 		return t.frozen
 	}
-	c := &table[R]{name: t.name, key: t.key, layout: t.layout, rows: t.rows.Clone(), indexes: make([]*index[R], len(t.indexes))}
+	c := &table[R]{name: t.name, key: t.key, layout: t.layout, tally: t.tally.clone(), rows: t.rows.Clone(), indexes: make([]*index[R], len(t.indexes))}
 	for i, x := range t.indexes {
 		c.indexes[i] = &index[R]{key: x.key, entries: x.entries.Clone()}
 	}
@@ -119,16 +120,17 @@ func (t *table[R]) replace(key string, next row[R]) (old row[R]) {
 		old, _ = t.rows.ReplaceOrInsert(next)
 	}
 	for _, x := range t.indexes {
-		x.move(key, x.of(old.value), x.of(next.value))
+		x.move(key, keyOf(x.key, old.value), keyOf(x.key, next.value))
 	}
+	t.tally.replace(old.value, next.value)
 	return old
 }
 
-func (x *index[R]) of(value *R) string {
+func keyOf[R any](key func(*R) string, value *R) string {
 	if value == nil {
 		return ""
 	}
-	return x.key(value)
+	return key(value)
 }
 
 func (x *index[R]) move(primary, from, to string) {

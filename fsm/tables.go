@@ -81,7 +81,8 @@ type provision struct {
 // The indexes of the tables that have them, in the order of newTables. Parts of a key end with a zero byte, which no name
 // and no identifier can hold, so a prefix never matches half a part.
 const (
-	nodesByName = 0
+	nodesByName    = 0
+	nodesByVersion = 1
 
 	sharesByName   = 0
 	sharesBySource = 1
@@ -110,7 +111,7 @@ func newView() *View {
 	return &View{
 		fleet: fleet{
 			clusters:    newTable(TableCluster, func(*cairn.Cluster) string { return "cluster" }),
-			nodes:       newTable(TableNodes, func(n *cairn.Node) string { return string(n.ID) }, func(n *cairn.Node) string { return n.Name + "\x00" }),
+			nodes:       newTable(TableNodes, func(n *cairn.Node) string { return string(n.ID) }, func(n *cairn.Node) string { return n.Name + "\x00" }, versionKey),
 			pools:       newTable(TablePools, func(p *cairn.Pool) string { return string(p.ID) }),
 			provisioned: newTable(TableProvisioned, func(p *provision) string { return string(p.Pool) }),
 			types:       newTable(TableTypes, func(t *cairn.ShareType) string { return t.Name }),
@@ -162,7 +163,8 @@ func newWork() work {
 			}),
 		replicas: newTable(TableReplicas, func(r *cairn.Replica) string { return string(r.ID) },
 			func(r *cairn.Replica) string { return string(r.Share) + "\x00" },
-			func(r *cairn.Replica) string { return string(r.Pool) + "\x00" }),
+			func(r *cairn.Replica) string { return string(r.Pool) + "\x00" }).
+			countedBy(func(r *cairn.Replica) string { return string(r.Role) + "\x00" + string(r.Pool) + "\x00" }),
 		snapshots: newTable(TableSnapshots, func(s *cairn.Snapshot) string { return string(s.ID) },
 			func(s *cairn.Snapshot) string { return string(s.Share) + "\x00" + numberKey(s.Order) },
 			func(s *cairn.Snapshot) string {
@@ -192,6 +194,14 @@ func newWork() work {
 		moves: newTable(TableMoves, func(m *cairn.Move) string { return string(m.Share) },
 			func(m *cairn.Move) string { return string(m.Project) + "\x00" + string(m.Share) + "\x00" }),
 	}
+}
+
+// versionKey leaves out lost nodes: they never apply a command again.
+func versionKey(n *cairn.Node) string {
+	if n.Lost {
+		return ""
+	}
+	return numberKey(uint64(n.CommandVersion))
 }
 
 func shareNameKey(project cairn.ProjectID, format cairn.Format, name string) string {

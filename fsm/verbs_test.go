@@ -108,6 +108,13 @@ var verbs = map[string]func(*story, *args) Command{
 		from, address := cairn.ReplicaID(a.value("from", "")), a.value("address", "")
 		return &CreateFromSnapshot{CreateFencedShare{*s.createShare(a).(*CreateShare), address}, from}
 	},
+	"create-batch": func(s *story, a *args) Command {
+		c := &CreateShares{}
+		for _, name := range a.pos {
+			c.Shares = append(c.Shares, CreateFromSnapshot{Create: CreateFencedShare{Create: *s.createShare(parseArgs(s.t, "create-share "+name)).(*CreateShare)}})
+		}
+		return c
+	},
 	"set-address": func(s *story, a *args) Command {
 		return &SetServiceAddress{cairn.ShareID(a.at(0)), a.value("to", "")}
 	},

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"iter"
 	"net/netip"
 	"strings"
@@ -100,6 +101,16 @@ func (v *View) ReplicasIn(id cairn.PoolID) iter.Seq[*cairn.Replica] {
 	return v.replicas.by(replicasByPool, string(id)+"\x00")
 }
 
+// CountOn returns how many replicas with the role a node hosts, without looking at them.
+func (v *View) CountOn(id cairn.NodeID, role cairn.Role) int {
+	return v.replicas.tally.sum(string(role) + "\x00" + string(id) + "/")
+}
+
+// CountIn is CountOn for a pool.
+func (v *View) CountIn(id cairn.PoolID, role cairn.Role) int {
+	return v.replicas.tally.sum(string(role) + "\x00" + string(id) + "\x00")
+}
+
 // Snapshot returns the snapshot.
 func (v *View) Snapshot(id cairn.SnapshotID) *cairn.Snapshot { return v.snapshots.get(string(id)) }
 
@@ -186,6 +197,9 @@ func (v *View) NodeByName(name string) *cairn.Node {
 
 // Nodes yields all nodes.
 func (v *View) Nodes() iter.Seq[*cairn.Node] { return v.nodes.all("") }
+
+// NodesByName yields all nodes in order of name.
+func (v *View) NodesByName() iter.Seq[*cairn.Node] { return v.nodes.by(nodesByName, "") }
 
 // Pool returns the pool.
 func (v *View) Pool(id cairn.PoolID) *cairn.Pool { return v.pools.get(string(id)) }
@@ -311,17 +325,14 @@ func (v *View) LastEvent() uint64 {
 
 // CommandVersion returns the newest version of the command set that every node understands.
 func (v *View) CommandVersion() uint32 {
-	oldest := CurrentVersion
-	for n := range v.Nodes() {
-		if !n.Lost {
-			oldest = min(oldest, n.CommandVersion)
-		}
-	}
-	return oldest
+	return min(CurrentVersion, cmp.Or(v.understood(), CurrentVersion))
 }
 
 // Outdated lists the names of the nodes that do not understand the version of the command set.
 func (v *View) Outdated(version uint32) (names []string) {
+	if v.knows(version) {
+		return nil
+	}
 	for n := range v.Nodes() {
 		if n.CommandVersion < version && !n.Lost {
 			names = append(names, n.Name)
@@ -343,13 +354,10 @@ func (v *View) AllowsJournal() bool { return v.knows(journalVersion) }
 
 // understood is the newest version that every node understands; 0 without nodes.
 func (v *View) understood() uint32 {
-	oldest := uint32(0)
-	for n := range v.Nodes() {
-		if !n.Lost && (oldest == 0 || n.CommandVersion < oldest) {
-			oldest = n.CommandVersion
-		}
+	if oldest, ok := v.nodes.indexes[nodesByVersion].entries.Min(); ok {
+		return v.nodes.get(oldest.primary).CommandVersion
 	}
-	return oldest
+	return 0
 }
 
 func projectPrefix(project cairn.ProjectID) string {

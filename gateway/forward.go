@@ -77,7 +77,7 @@ func (g *Gateway) there(w http.ResponseWriter, r *http.Request, p place) outcome
 		Rewrite:        func(p *httputil.ProxyRequest) { a.rewrite(p) },
 		Transport:      g.transport,
 		BufferPool:     &g.buffers,
-		FlushInterval:  -1, // what has come is passed on
+		FlushInterval:  10 * time.Millisecond, // what has come is passed on soon, and a small answer in one write
 		ModifyResponse: g.judge,
 		ErrorHandler:   func(_ http.ResponseWriter, _ *http.Request, err error) { a.err = err },
 		ErrorLog:       log.New(io.Discard, "", 0), // an answer that breaks off is seen by the client

@@ -36,6 +36,10 @@ type Reading struct {
 const (
 	every = 10 * time.Second
 	rest  = 9
+	// perPlace stretches that for a pool with many replicas: with 6,000 of them, an idle node would use 14 % of a core.
+	perPlace = 10 * time.Millisecond
+	// burst is how long it counts before it rests. Waking up costs more than counting a small share.
+	burst = 10 * time.Millisecond
 	// patience is how long a pool may take to answer.
 	patience = 5 * time.Minute
 )
@@ -74,10 +78,16 @@ func (m *Meter) Run(ctx context.Context) {
 						m.Logger.Debug("usage is not known", "pool", id, "error", err) // readings that get old tell people
 					}
 				}
-				pause(ctx, every-time.Since(begin))
+				pause(ctx, m.interval(id)-time.Since(begin))
 			}
 		})
 	}
+}
+
+func (m *Meter) interval(id cairn.PoolID) time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return min(max(every, perPlace*time.Duration(len(m.readings[id]))), 2*time.Minute)
 }
 
 // measure replaces the readings of a pool, then counts files where the pool does not know. Until that is done the last count stays.
@@ -90,8 +100,10 @@ func (m *Meter) measure(ctx context.Context, id cairn.PoolID, pool drivers.Measu
 		return err
 	}
 	for _, c := range m.replace(id, all) {
-		pause(ctx, rest*time.Since(begin))
-		begin = time.Now()
+		if took := time.Since(begin); took >= burst {
+			pause(ctx, rest*took)
+			begin = time.Now()
+		}
 		size, err := calls.Do(ctx, &m.counting, string(id), func() (tree.Size, error) { return tree.SizeOf(ctx, unix.AT_FDCWD, c.files) })
 		if ctx.Err() != nil {
 			return ctx.Err()

@@ -28,8 +28,8 @@ type Config struct {
 type Timing struct {
 	// Heartbeat is how long a follower waits for the leader before it stands, and a candidate for votes.
 	Heartbeat time.Duration
-	// Commit is how soon a follower learns of a commit if the message that says so at once (see spread) has not reached it. With 10 ms each idle
-	// node takes one percent of a core more than with 50 ms.
+	// Commit is how soon a follower learns of a commit if the message that says so (see spread) has not reached it. An idle leader
+	// sends each node a message that often.
 	Commit time.Duration
 	// DiskLimit is how long a local write may take before a leader falls silent.
 	DiskLimit time.Duration
@@ -50,7 +50,7 @@ type Timing struct {
 func DefaultTiming() Timing {
 	return Timing{
 		Heartbeat:     300 * time.Millisecond,
-		Commit:        10 * time.Millisecond,
+		Commit:        100 * time.Millisecond,
 		DiskLimit:     time.Second,
 		RPC:           3 * time.Second,
 		Read:          2 * time.Second,

@@ -26,7 +26,8 @@ type Engine struct {
 	terms    chan bool
 	ready    atomic.Uint64 // the term in which this node has committed an entry as leader; 0 = none
 	reads    *Rounds
-	queue    *queue // of commands that become entries
+	queue    *queue      // of commands that become entries
+	news     *time.Timer // runs while other nodes have not been told of a commit
 	transfer *guard.Transfer
 	rewind   *guard.Rewind
 	failed   chan error
@@ -70,7 +71,8 @@ func Open(config Config, found *raft.Configuration) (*Engine, error) {
 		lifetime: lifetime{ctx: ctx, cancel: cancel, watched: make(chan struct{})},
 	}
 	e.reads = NewRounds(ctx, e.readRound)
-	e.queue = newQueue(e.proposeEntry, e.room, e.spread)
+	e.queue = newQueue(e.proposeEntry, e.room, e.spreadSoon)
+	e.news = time.AfterFunc(spreadDelay, e.spread)
 	e.transfer = &guard.Transfer{Probe: e.probe, Limit: 2 * config.Timing.Heartbeat, Interval: config.Timing.Heartbeat / 4}
 	var err error
 	if e.stores, err = openStores(&config, ctx.Done()); err != nil {

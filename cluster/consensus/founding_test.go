@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/cairn-storage/cairn/fsm"
 )
 
 // TestKilledWhileFounding: Raft founds a cluster in two writes, the term and then its first entry. A node that was killed between
@@ -27,7 +29,7 @@ func TestKilledWhileFounding(t *testing.T) {
 		}, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s, err := openStores(&Config{Dir: t.TempDir(), Logger: slog.New(slog.DiscardHandler)}, t.Context().Done())
+			s, err := openStores(&Config{Dir: t.TempDir(), Machine: fsm.New(), Logger: slog.New(slog.DiscardHandler)}, t.Context().Done())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -42,7 +44,7 @@ func TestKilledWhileFounding(t *testing.T) {
 		})
 	}
 	at, dir := address(t), t.TempDir()
-	s, err := openStores(&Config{Dir: dir, Logger: slog.New(slog.DiscardHandler)}, t.Context().Done())
+	s, err := openStores(&Config{Dir: dir, Machine: fsm.New(), Logger: slog.New(slog.DiscardHandler)}, t.Context().Done())
 	if err == nil {
 		err = errors.Join(s.vote.SetUint64(keyTerm, foundingTerm), s.close())
 	}

@@ -25,7 +25,12 @@ func TestReadAfterWriteAtAFollower(t *testing.T) {
 			if err := w.apply(leader, name); err != nil {
 				t.Fatal(err)
 			}
-			began := time.Now()
+			began, most := time.Now(), spreadDelay
+			if i%2 == 1 { // as when a follower asks for the index
+				synctest.Wait()
+				leader.SpreadNow()
+				most = 0
+			}
 			index, err := leader.ReadIndex(t.Context())
 			if err != nil {
 				t.Fatal(err)
@@ -38,7 +43,7 @@ func TestReadAfterWriteAtAFollower(t *testing.T) {
 					t.Errorf("%s has not %s", e.config.ID, name)
 				}
 			}
-			if waited := time.Since(began); waited > timing.Heartbeat/100 {
+			if waited := time.Since(began); waited > most {
 				t.Errorf("write %d: read at all nodes after %v", i, waited)
 			}
 		}

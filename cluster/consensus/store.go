@@ -59,7 +59,7 @@ func openStores(c *Config, stopped <-chan struct{}) (_ *stores, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("raft snapshots: %w", err)
 	}
-	if s.snapshots, err = guard.NewInstalls(files); err != nil {
+	if s.snapshots, err = guard.NewInstalls(pacedSnapshots{files, c.Dir}); err != nil {
 		return nil, fmt.Errorf("raft: %w", err)
 	}
 	insisting := guard.Persistence{Stopped: stopped, Logger: c.Logger}

@@ -66,7 +66,7 @@ func (f *fleet) share(t testing.TB, name string, size int64, nodes ...int) {
 }
 
 func (f *fleet) candidates() []Candidate {
-	return Candidates(f.machine.View(), func(cairn.PoolID) int64 { return -1 }, nil)
+	return Candidates(f.machine.View(), func(cairn.PoolID) int64 { return -1 })
 }
 
 func TestBalance(t *testing.T) {

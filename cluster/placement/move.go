@@ -34,13 +34,12 @@ func Unfit(req Request, c Candidate) (string, error) {
 
 // Mover places copies of shares that leave their nodes. Free reports the free bytes of a pool, -1 if they are not known.
 type Mover struct {
-	Free   func(cairn.PoolID) int64
-	census Census
+	Free func(cairn.PoolID) int64
 }
 
 // PlaceMove chooses a pool on another node for a copy of a share, or says why there is none.
 func (m *Mover) PlaceMove(v *fsm.View, share *cairn.Share, from *cairn.Replica) (cairn.PoolID, error) {
-	pool, err := Place(MoveRequest(v, share, from), Candidates(v, m.Free, m.census.Leaders(v)))
+	pool, err := Place(MoveRequest(v, share, from), Candidates(v, m.Free))
 	if err != nil {
 		return "", err
 	}
@@ -57,7 +56,7 @@ func (m *Mover) PlaceNew(v *fsm.View, share *cairn.Share) (cairn.PoolID, error) 
 			req.Apart = append(req.Apart, r.Node)
 		}
 	}
-	candidates := slices.DeleteFunc(Candidates(v, m.Free, m.census.Leaders(v)), func(c Candidate) bool { return c.Pool.ID == failed })
+	candidates := slices.DeleteFunc(Candidates(v, m.Free), func(c Candidate) bool { return c.Pool.ID == failed })
 	if last := v.Move(share.ID); last != nil {
 		fresh := slices.DeleteFunc(slices.Clone(candidates), func(c Candidate) bool { return c.Pool.ID == last.Source })
 		if pool, err := Place(req, fresh); err == nil {

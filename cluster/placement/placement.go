@@ -94,9 +94,8 @@ func Explain(req Request, candidates []Candidate) ([]Verdict, error) {
 	return j.verdicts(candidates), nil
 }
 
-// Candidates gathers every pool of the view. free reports the free bytes of a pool, -1 if they are not known; leaders is
-// how many active replicas each node has, by a Census.
-func Candidates(v *fsm.View, free func(cairn.PoolID) int64, leaders map[cairn.NodeID]int) []Candidate {
+// Candidates gathers every pool of the view. free reports the free bytes of a pool, -1 if they are not known.
+func Candidates(v *fsm.View, free func(cairn.PoolID) int64) []Candidate {
 	var all []Candidate
 	for p := range v.Pools() {
 		all = append(all, Candidate{
@@ -104,7 +103,7 @@ func Candidates(v *fsm.View, free func(cairn.PoolID) int64, leaders map[cairn.No
 			Node:        v.Node(p.Node),
 			Provisioned: v.Provisioned(p.ID),
 			Free:        free(p.ID),
-			Leaders:     leaders[p.Node],
+			Leaders:     v.CountOn(p.Node, cairn.RoleActive),
 		})
 	}
 	return all

@@ -100,7 +100,7 @@ func (c calls) fill(req any) (filled any, changes bool) {
 	}
 	fields := original.ProtoReflect().Descriptor().Fields()
 	mutation := fields.ByName("mutation")
-	if mutation == nil && !names(fields, "project") && !names(fields, "target") {
+	if mutation == nil && (c.project == "" || !names(fields, "project") && !names(fields, "target")) {
 		return req, false
 	}
 	message := proto.Clone(original).ProtoReflect()

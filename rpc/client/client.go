@@ -35,6 +35,9 @@ type Client struct {
 	conn *grpc.ClientConn
 }
 
+// window is fixed, or gRPC would send a ping after each answer to find the best size.
+const window = 1 << 20
+
 // Dial prepares the connection. It fails only if the configuration is wrong: nodes that cannot be reached show at the
 // first call.
 func Dial(cfg Config) (*Client, error) {
@@ -61,6 +64,7 @@ func Dial(cfg Config) (*Client, error) {
 			MinConnectTimeout: 3 * time.Second,
 		}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
+		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window),
 		grpc.WithChainUnaryInterceptor(calls.unary),
 		grpc.WithChainStreamInterceptor(calls.stream),
 	)

@@ -44,8 +44,24 @@ type whereabouts struct {
 
 // CreateShare is described in the proto file.
 func (s *shareService) CreateShare(ctx context.Context, req *pb.CreateShareRequest) (*pb.CreateShareResponse, error) {
+	c, err := newCreation(callerOf(ctx), req.GetProject(), req)
+	if err != nil {
+		return nil, err
+	}
+	out, err := s.create(ctx, req.GetMutation(), c)
+	if err != nil {
+		return nil, err
+	}
+	share, err := s.created(out)
+	if err != nil {
+		return nil, err
+	}
+	return s.answerCreation(c, out, share), nil
+}
+
+func newCreation(who *caller, project string, req *pb.CreateShareRequest) (*creation, error) {
 	c := &creation{
-		caller: callerOf(ctx), source: req.GetSourceSnapshot(), copyOf: req.GetSourceShare(), cut: newID(),
+		caller: who, source: req.GetSourceSnapshot(), copyOf: req.GetSourceShare(), cut: newID(),
 		where: whereabouts{req.GetZone(), req.GetNear(), req.GetApartFrom()}, copies: max(1, int(req.GetReplicas())),
 	}
 	if req.GetReplicas() < 0 || req.GetReplicas() > fsm.MaxReplicas {
@@ -60,22 +76,15 @@ func (s *shareService) CreateShare(ctx context.Context, req *pb.CreateShareReque
 		Name: req.GetName(), Description: req.GetDescription(), Size: req.GetSize(), Type: req.GetType(), Metadata: req.GetMetadata(), Format: cairn.Format(req.GetFormat()),
 	}
 	c.asked = req.GetProtocol()
-	if err := c.check(req.GetProject()); err != nil {
-		return nil, err
-	}
-	out, err := s.create(ctx, req.GetMutation(), c)
-	if err != nil {
-		return nil, err
-	}
-	share, err := s.created(out)
-	if err != nil {
-		return nil, err
-	}
-	answer := &pb.CreateShareResponse{Share: share, Existed: !out.replayed && out.id != string(c.share.ID), Event: out.view.LastEvent()}
+	return c, c.check(project)
+}
+
+func (s *Server) answerCreation(c *creation, out outcome, share *pb.Share) *pb.CreateShareResponse {
+	answer := &pb.CreateShareResponse{Share: share, Existed: !out.replayed && share.GetId() != string(c.share.ID), Event: out.view.LastEvent()}
 	if !answer.GetExisted() {
 		answer.Notes = s.notes(share, out.view)
 	}
-	return answer, nil
+	return answer
 }
 
 // ManageShare is described in the proto file.

@@ -32,6 +32,7 @@ func (s *Server) Options(creds credentials.TransportCredentials) []grpc.ServerOp
 	onPanic := recovery.WithRecoveryHandlerContext(s.recovered)
 	return []grpc.ServerOption{
 		grpc.Creds(creds),
+		grpc.StaticStreamWindowSize(window), grpc.StaticConnWindowSize(window),
 		grpc.NumStreamWorkers(streamWorkers),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 20 * time.Second, Timeout: 10 * time.Second}),
@@ -55,6 +56,9 @@ func (s *Server) Options(creds credentials.TransportCredentials) []grpc.ServerOp
 		),
 	}
 }
+
+// window is fixed, or gRPC would send a ping after each request to find the best size.
+const window = 1 << 20
 
 // streamWorkers is how many calls at once run on goroutines that stay, whose stacks have grown to what a call needs; a new one
 // copies its own several times. Calls beyond that get a goroutine each.

@@ -35,6 +35,7 @@ const onLeader = true
 // methods is every method that a user may call. A method that is missing here is refused.
 var methods = map[string]rule{
 	pb.ShareService_CreateShare_FullMethodName:       {cairn.UserMember, scopeProject, onLeader},
+	pb.ShareService_CreateShares_FullMethodName:      {cairn.UserMember, scopeProject, onLeader},
 	pb.ShareService_GetShare_FullMethodName:          {cairn.UserReader, scopeProject, false},
 	pb.ShareService_ListShares_FullMethodName:        {cairn.UserReader, scopeProject, false},
 	pb.ShareService_DeleteShare_FullMethodName:       {cairn.UserMember, scopeProject, onLeader},

@@ -32,17 +32,17 @@ func page[R any, M proto.Message](rows iter.Seq[R], size int32, token string, ke
 	if err != nil {
 		return nil, "", fmt.Errorf("page token: was not made by this API: %w", cairn.ErrInvalid)
 	}
-	last, bytes := "", 0
+	var last R
+	bytes := 0
 	for row := range rows {
-		k := key(row)
-		if token != "" && k <= string(after) {
+		if token != "" && len(out) == 0 && key(row) <= string(after) {
 			continue
 		}
 		if len(out) == int(size) || bytes >= pageBytes {
-			return out, base64.RawURLEncoding.EncodeToString([]byte(last)), nil
+			return out, base64.RawURLEncoding.EncodeToString([]byte(key(last))), nil
 		}
 		message := render(row)
-		out, last, bytes = append(out, message), k, bytes+proto.Size(message)
+		out, last, bytes = append(out, message), row, bytes+proto.Size(message)
 	}
 	return out, "", nil
 }

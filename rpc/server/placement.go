@@ -14,7 +14,7 @@ import (
 )
 
 func (s *Server) candidates(v *fsm.View) []placement.Candidate {
-	return placement.Candidates(v, s.cfg.PoolFree, s.census.Leaders(v))
+	return placement.Candidates(v, s.cfg.PoolFree)
 }
 
 // neighbours are shares that the caller names, with the nodes that nodes finds for each.

@@ -2,8 +2,8 @@ package server
 
 import (
 	"cmp"
-	"net/url"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -75,19 +75,20 @@ func doors(v *fsm.View, node cairn.NodeID, protocol cairn.Protocol, served []cai
 	if !protocol.Traits().Relayed || len(served) == 0 {
 		return nil
 	}
-	at, err := url.Parse(served[0].URL)
-	if err != nil {
+	scheme, rest, _ := strings.Cut(served[0].URL, "://")
+	_, path, ok := strings.Cut(rest, "/")
+	if !ok {
 		return nil // it is shown as it is, and nothing can be made of it
 	}
-	for _, other := range slices.SortedFunc(v.Nodes(), func(a, b *cairn.Node) int { return cmp.Compare(a.Name, b.Name) }) {
+	for other := range v.NodesByName() {
 		if other.ID == node || other.State != cairn.NodeUp || other.HTTPAddress == "" {
 			continue
 		}
 		if len(out) == maxDoors {
 			break
 		}
-		at.Host = other.HTTPAddress
-		out = append(out, &pb.ExportLocation{Url: at.String(), ReadOnly: served[0].ReadOnly})
+		host := strings.ReplaceAll(other.HTTPAddress, "%", "%25") // the zone of an IPv6 address
+		out = append(out, &pb.ExportLocation{Url: scheme + "://" + host + "/" + path, ReadOnly: served[0].ReadOnly})
 	}
 	return out
 }
@@ -183,9 +184,7 @@ func poolPB(v *fsm.View, p *cairn.Pool, free int64, raft Status) *pb.Pool {
 		Frozen: p.Frozen, Fault: faultPB(fault), Capabilities: texts(p.Capabilities), Protocols: texts(p.Protocols),
 		Notes: p.Notes,
 	}
-	for range v.ReplicasIn(p.ID) {
-		out.Replicas++
-	}
+	out.Replicas = int64(v.CountIn(p.ID, cairn.RoleActive) + v.CountIn(p.ID, cairn.RoleStandby))
 	return out
 }
 
@@ -194,9 +193,7 @@ func nodePB(v *fsm.View, n *cairn.Node, raft Status) *pb.Node {
 		Id: string(n.ID), Name: n.Name, Address: n.Address, HttpAddress: n.HTTPAddress, Zone: n.Zone, Labels: n.Labels, State: string(raft.state(n)),
 		Draining: n.Draining, RaftRole: raft.role(n.ID), CommandVersion: n.CommandVersion, JoinedAt: timestamp(n.JoinedAt), Lost: n.Lost,
 	}
-	for range v.ReplicasOn(n.ID) {
-		out.Replicas++
-	}
+	out.Replicas = int64(v.CountOn(n.ID, cairn.RoleActive) + v.CountOn(n.ID, cairn.RoleStandby))
 	for _, m := range raft.Members {
 		if m.Node == n.ID {
 			out.Version = m.Version

@@ -19,7 +19,6 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/audit"
-	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/fsm"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -182,7 +181,6 @@ type Storage struct {
 type Server struct {
 	cfg    Config
 	limits limits
-	census placement.Census
 }
 
 // limits are the times that a server waits; tests make them shorter.

@@ -152,11 +152,20 @@ func (s *shareService) UpdateShare(ctx context.Context, req *pb.UpdateShareReque
 			ID: id, Name: req.Name, Description: req.Description, SetMetadata: req.GetSetMetadata(), RemoveMetadata: req.GetRemoveMetadata(), Bootable: req.Bootable, Protected: req.Protected,
 		}
 	}
-	out, found, err := s.onShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
-		func(_ *fsm.View, share *cairn.Share) (fsm.Command, error) {
-			_, err := cairn.ParseSquash(share.Protocol, changedMetadata(share.Metadata, req))
-			return command(share.ID), err
-		}, command)
+	var found *cairn.Share
+	c := change{mutation: req.GetMutation(), again: func(id string) fsm.Command { return command(cairn.ShareID(id)) }}
+	c.build = func(v *fsm.View) (_ fsm.Command, err error) {
+		if found, err = callerOf(ctx).share(v, req.GetShare(), req.GetProject()); err != nil {
+			return nil, err
+		}
+		_, err = cairn.ParseSquash(found.Protocol, changedMetadata(found.Metadata, req))
+		return command(found.ID), err
+	}
+	// In an old copy a name may belong to another share, and a share to another project. Otherwise there is no need to ask the followers first.
+	if isID(req.GetShare()) && callerOf(ctx).bound() == "" && !req.GetMutation().GetDryRun() {
+		c.own = c.build
+	}
+	out, err := s.commit(ctx, c)
 	if err != nil {
 		return nil, err
 	}

@@ -63,7 +63,7 @@ and you can use it while the server runs. Each problem is one line on stderr; th
 		hangups := make(chan os.Signal, 1)
 		signal.Notify(hangups, syscall.SIGHUP)
 		defer signal.Stop(hangups)
-		return node.Run(ctx, cfg, a.Stderr, hangups, func() (node.Config, error) { return node.LoadConfig(path) }, node.SupervisorOf(a.Getenv))
+		return node.Run(ctx, cfg, node.Drivers(), a.Stderr, hangups, func() (node.Config, error) { return node.LoadConfig(path) }, node.SupervisorOf(a.Getenv))
 	})
 	cmd.Flags().BoolVar(&check, "check", false, "check the configuration and exit without starting a server")
 	serve := cmd.RunE

@@ -2975,6 +2975,116 @@ func (x *CutOverShareResponse) GetPauseMs() int64 {
 	return 0
 }
 
+// CreateSharesRequest is a batch of at most 64 KiB.
+type CreateSharesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Token and dry run, for the whole batch.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// Empty means the caller's project.
+	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
+	// 1 to 250, without mutation and project. They are placed in this order, so near and apart_from may name earlier ones.
+	Shares        []*CreateShareRequest `protobuf:"bytes,3,rep,name=shares,proto3" json:"shares,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateSharesRequest) Reset() {
+	*x = CreateSharesRequest{}
+	mi := &file_cairn_v1_share_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateSharesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateSharesRequest) ProtoMessage() {}
+
+func (x *CreateSharesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_share_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateSharesRequest.ProtoReflect.Descriptor instead.
+func (*CreateSharesRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *CreateSharesRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *CreateSharesRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *CreateSharesRequest) GetShares() []*CreateShareRequest {
+	if x != nil {
+		return x.Shares
+	}
+	return nil
+}
+
+// CreateSharesResponse holds the shares as they are now.
+type CreateSharesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// In the order of the request.
+	Shares        []*CreateShareResponse `protobuf:"bytes,1,rep,name=shares,proto3" json:"shares,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateSharesResponse) Reset() {
+	*x = CreateSharesResponse{}
+	mi := &file_cairn_v1_share_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateSharesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateSharesResponse) ProtoMessage() {}
+
+func (x *CreateSharesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_share_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateSharesResponse.ProtoReflect.Descriptor instead.
+func (*CreateSharesResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *CreateSharesResponse) GetShares() []*CreateShareResponse {
+	if x != nil {
+		return x.Shares
+	}
+	return nil
+}
+
 var File_cairn_v1_share_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_share_proto_rawDesc = "" +
@@ -3224,9 +3334,17 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\x15\n" +
 	"\x06lag_ms\x18\x03 \x01(\x03R\x05lagMs\x12\x1b\n" +
 	"\tlag_bytes\x18\x04 \x01(\x03R\blagBytes\x12\x19\n" +
-	"\bpause_ms\x18\x05 \x01(\x03R\apauseMs2\xd7\t\n" +
+	"\bpause_ms\x18\x05 \x01(\x03R\apauseMs\"\x95\x01\n" +
+	"\x13CreateSharesRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
+	"\aproject\x18\x02 \x01(\tR\aproject\x124\n" +
+	"\x06shares\x18\x03 \x03(\v2\x1c.cairn.v1.CreateShareRequestR\x06shares\"M\n" +
+	"\x14CreateSharesResponse\x125\n" +
+	"\x06shares\x18\x01 \x03(\v2\x1d.cairn.v1.CreateShareResponseR\x06shares2\xa6\n" +
+	"\n" +
 	"\fShareService\x12J\n" +
-	"\vCreateShare\x12\x1c.cairn.v1.CreateShareRequest\x1a\x1d.cairn.v1.CreateShareResponse\x12A\n" +
+	"\vCreateShare\x12\x1c.cairn.v1.CreateShareRequest\x1a\x1d.cairn.v1.CreateShareResponse\x12M\n" +
+	"\fCreateShares\x12\x1d.cairn.v1.CreateSharesRequest\x1a\x1e.cairn.v1.CreateSharesResponse\x12A\n" +
 	"\bGetShare\x12\x19.cairn.v1.GetShareRequest\x1a\x1a.cairn.v1.GetShareResponse\x12G\n" +
 	"\n" +
 	"ListShares\x12\x1b.cairn.v1.ListSharesRequest\x1a\x1c.cairn.v1.ListSharesResponse\x12J\n" +
@@ -3257,7 +3375,7 @@ func file_cairn_v1_share_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_share_proto_rawDescData
 }
 
-var file_cairn_v1_share_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
+var file_cairn_v1_share_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_cairn_v1_share_proto_goTypes = []any{
 	(*Share)(nil),                     // 0: cairn.v1.Share
 	(*Replica)(nil),                   // 1: cairn.v1.Replica
@@ -3294,94 +3412,101 @@ var file_cairn_v1_share_proto_goTypes = []any{
 	(*AcceptShareResponse)(nil),       // 32: cairn.v1.AcceptShareResponse
 	(*CutOverShareRequest)(nil),       // 33: cairn.v1.CutOverShareRequest
 	(*CutOverShareResponse)(nil),      // 34: cairn.v1.CutOverShareResponse
-	nil,                               // 35: cairn.v1.Share.MetadataEntry
-	nil,                               // 36: cairn.v1.CreateShareRequest.MetadataEntry
-	nil,                               // 37: cairn.v1.UpdateShareRequest.SetMetadataEntry
-	(*Fault)(nil),                     // 38: cairn.v1.Fault
-	(*ExportLocation)(nil),            // 39: cairn.v1.ExportLocation
-	(*Usage)(nil),                     // 40: cairn.v1.Usage
-	(*Mutation)(nil),                  // 41: cairn.v1.Mutation
-	(*Read)(nil),                      // 42: cairn.v1.Read
+	(*CreateSharesRequest)(nil),       // 35: cairn.v1.CreateSharesRequest
+	(*CreateSharesResponse)(nil),      // 36: cairn.v1.CreateSharesResponse
+	nil,                               // 37: cairn.v1.Share.MetadataEntry
+	nil,                               // 38: cairn.v1.CreateShareRequest.MetadataEntry
+	nil,                               // 39: cairn.v1.UpdateShareRequest.SetMetadataEntry
+	(*Fault)(nil),                     // 40: cairn.v1.Fault
+	(*ExportLocation)(nil),            // 41: cairn.v1.ExportLocation
+	(*Usage)(nil),                     // 42: cairn.v1.Usage
+	(*Mutation)(nil),                  // 43: cairn.v1.Mutation
+	(*Read)(nil),                      // 44: cairn.v1.Read
 }
 var file_cairn_v1_share_proto_depIdxs = []int32{
-	38, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
+	40, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
 	2,  // 1: cairn.v1.Share.task:type_name -> cairn.v1.Task
-	35, // 2: cairn.v1.Share.metadata:type_name -> cairn.v1.Share.MetadataEntry
-	39, // 3: cairn.v1.Share.locations:type_name -> cairn.v1.ExportLocation
+	37, // 2: cairn.v1.Share.metadata:type_name -> cairn.v1.Share.MetadataEntry
+	41, // 3: cairn.v1.Share.locations:type_name -> cairn.v1.ExportLocation
 	1,  // 4: cairn.v1.Share.replicas:type_name -> cairn.v1.Replica
 	2,  // 5: cairn.v1.Share.move:type_name -> cairn.v1.Task
-	40, // 6: cairn.v1.Share.usage:type_name -> cairn.v1.Usage
-	38, // 7: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
-	39, // 8: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
-	38, // 9: cairn.v1.Task.fault:type_name -> cairn.v1.Fault
-	41, // 10: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	36, // 11: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
+	42, // 6: cairn.v1.Share.usage:type_name -> cairn.v1.Usage
+	40, // 7: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
+	41, // 8: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
+	40, // 9: cairn.v1.Task.fault:type_name -> cairn.v1.Fault
+	43, // 10: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	38, // 11: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
 	0,  // 12: cairn.v1.CreateShareResponse.share:type_name -> cairn.v1.Share
-	42, // 13: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
+	44, // 13: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
 	0,  // 14: cairn.v1.GetShareResponse.share:type_name -> cairn.v1.Share
-	42, // 15: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
+	44, // 15: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
 	0,  // 16: cairn.v1.ListSharesResponse.shares:type_name -> cairn.v1.Share
-	41, // 17: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
-	41, // 18: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
+	43, // 17: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
+	43, // 18: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 19: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
-	41, // 20: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	43, // 20: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 21: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
-	41, // 22: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
+	43, // 22: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 23: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
-	41, // 24: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	37, // 25: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
+	43, // 24: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	39, // 25: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
 	0,  // 26: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
-	41, // 27: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
+	43, // 27: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 28: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
-	41, // 29: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	43, // 29: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 30: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
-	41, // 31: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	41, // 32: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
+	43, // 31: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	43, // 32: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 33: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
-	41, // 34: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	43, // 34: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 35: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
-	41, // 36: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
-	41, // 37: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
+	43, // 36: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
+	43, // 37: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 38: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
-	41, // 39: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
+	43, // 39: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 40: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
-	3,  // 41: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
-	5,  // 42: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
-	7,  // 43: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
-	9,  // 44: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
-	11, // 45: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
-	13, // 46: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
-	15, // 47: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
-	17, // 48: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
-	19, // 49: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
-	21, // 50: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
-	23, // 51: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
-	25, // 52: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
-	27, // 53: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
-	29, // 54: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
-	31, // 55: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
-	33, // 56: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
-	4,  // 57: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
-	6,  // 58: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
-	8,  // 59: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
-	10, // 60: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
-	12, // 61: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
-	14, // 62: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
-	16, // 63: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
-	18, // 64: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
-	20, // 65: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
-	22, // 66: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
-	24, // 67: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
-	26, // 68: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
-	28, // 69: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
-	30, // 70: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
-	32, // 71: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
-	34, // 72: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
-	57, // [57:73] is the sub-list for method output_type
-	41, // [41:57] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	43, // 41: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
+	3,  // 42: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
+	4,  // 43: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
+	3,  // 44: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
+	35, // 45: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
+	5,  // 46: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
+	7,  // 47: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
+	9,  // 48: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
+	11, // 49: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
+	13, // 50: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
+	15, // 51: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
+	17, // 52: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
+	19, // 53: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
+	21, // 54: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
+	23, // 55: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
+	25, // 56: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
+	27, // 57: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
+	29, // 58: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
+	31, // 59: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
+	33, // 60: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
+	4,  // 61: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
+	36, // 62: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
+	6,  // 63: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
+	8,  // 64: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
+	10, // 65: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
+	12, // 66: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
+	14, // 67: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
+	16, // 68: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
+	18, // 69: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
+	20, // 70: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
+	22, // 71: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
+	24, // 72: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
+	26, // 73: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
+	28, // 74: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
+	30, // 75: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
+	32, // 76: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
+	34, // 77: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
+	61, // [61:78] is the sub-list for method output_type
+	44, // [44:61] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_share_proto_init() }
@@ -3398,7 +3523,7 @@ func file_cairn_v1_share_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_share_proto_rawDesc), len(file_cairn_v1_share_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   38,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

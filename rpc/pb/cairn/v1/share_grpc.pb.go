@@ -20,6 +20,7 @@ const _ = grpc.SupportPackageIsVersion9
 
 const (
 	ShareService_CreateShare_FullMethodName       = "/cairn.v1.ShareService/CreateShare"
+	ShareService_CreateShares_FullMethodName      = "/cairn.v1.ShareService/CreateShares"
 	ShareService_GetShare_FullMethodName          = "/cairn.v1.ShareService/GetShare"
 	ShareService_ListShares_FullMethodName        = "/cairn.v1.ShareService/ListShares"
 	ShareService_DeleteShare_FullMethodName       = "/cairn.v1.ShareService/DeleteShare"
@@ -46,6 +47,8 @@ type ShareServiceClient interface {
 	// CreateShare makes a share. The same name with the same specification is the same share; with another one it is ALREADY_EXISTS.
 	// The answer comes as soon as the wish is committed; the share is usable when its status is "available".
 	CreateShare(ctx context.Context, in *CreateShareRequest, opts ...grpc.CallOption) (*CreateShareResponse, error)
+	// CreateShares creates up to 250 shares or volumes as CreateShare does, in one step: all of them, or none.
+	CreateShares(ctx context.Context, in *CreateSharesRequest, opts ...grpc.CallOption) (*CreateSharesResponse, error)
 	// GetShare returns one share with its replicas, task and export locations.
 	GetShare(ctx context.Context, in *GetShareRequest, opts ...grpc.CallOption) (*GetShareResponse, error)
 	// ListShares returns shares in order of project and name.
@@ -91,6 +94,16 @@ func (c *shareServiceClient) CreateShare(ctx context.Context, in *CreateShareReq
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(CreateShareResponse)
 	err := c.cc.Invoke(ctx, ShareService_CreateShare_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *shareServiceClient) CreateShares(ctx context.Context, in *CreateSharesRequest, opts ...grpc.CallOption) (*CreateSharesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CreateSharesResponse)
+	err := c.cc.Invoke(ctx, ShareService_CreateShares_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -256,6 +269,8 @@ type ShareServiceServer interface {
 	// CreateShare makes a share. The same name with the same specification is the same share; with another one it is ALREADY_EXISTS.
 	// The answer comes as soon as the wish is committed; the share is usable when its status is "available".
 	CreateShare(context.Context, *CreateShareRequest) (*CreateShareResponse, error)
+	// CreateShares creates up to 250 shares or volumes as CreateShare does, in one step: all of them, or none.
+	CreateShares(context.Context, *CreateSharesRequest) (*CreateSharesResponse, error)
 	// GetShare returns one share with its replicas, task and export locations.
 	GetShare(context.Context, *GetShareRequest) (*GetShareResponse, error)
 	// ListShares returns shares in order of project and name.
@@ -299,6 +314,9 @@ type UnimplementedShareServiceServer struct{}
 
 func (UnimplementedShareServiceServer) CreateShare(context.Context, *CreateShareRequest) (*CreateShareResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateShare not implemented")
+}
+func (UnimplementedShareServiceServer) CreateShares(context.Context, *CreateSharesRequest) (*CreateSharesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CreateShares not implemented")
 }
 func (UnimplementedShareServiceServer) GetShare(context.Context, *GetShareRequest) (*GetShareResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetShare not implemented")
@@ -380,6 +398,24 @@ func _ShareService_CreateShare_Handler(srv interface{}, ctx context.Context, dec
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ShareServiceServer).CreateShare(ctx, req.(*CreateShareRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ShareService_CreateShares_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CreateSharesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ShareServiceServer).CreateShares(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ShareService_CreateShares_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ShareServiceServer).CreateShares(ctx, req.(*CreateSharesRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -664,6 +700,10 @@ var ShareService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CreateShare",
 			Handler:    _ShareService_CreateShare_Handler,
+		},
+		{
+			MethodName: "CreateShares",
+			Handler:    _ShareService_CreateShares_Handler,
 		},
 		{
 			MethodName: "GetShare",

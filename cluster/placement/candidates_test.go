@@ -9,7 +9,7 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestCandidates reads pools, promises and leaders from a real state machine, and counts the leaders not for every call.
+// TestCandidates reads pools, promises and leaders from a real state machine.
 func TestCandidates(t *testing.T) {
 	m, index := fsm.New(), uint64(0)
 	apply := func(c fsm.Command) {
@@ -27,10 +27,6 @@ func TestCandidates(t *testing.T) {
 	apply(&fsm.RegisterNode{Node: cairn.Node{ID: "id-n1", Name: "n1", Address: "127.0.0.1:1", CommandVersion: 1}})
 	apply(&fsm.CreateType{Type: cairn.ShareType{Name: "plain", Format: cairn.FormatFiles}})
 	apply(&fsm.RegisterPools{Node: "id-n1", Pools: []cairn.Pool{*pool("n1", "data").Pool}})
-	var census Census
-	leaders := func() int {
-		return Candidates(m.View(), func(cairn.PoolID) int64 { return 5 }, census.Leaders(m.View()))[0].Leaders
-	}
 	create := func(n int) {
 		apply(&fsm.CreateShare{
 			Share: cairn.Share{
@@ -41,21 +37,9 @@ func TestCandidates(t *testing.T) {
 		})
 	}
 	create(0)
-	if got := leaders(); got != 1 {
-		t.Errorf("%d leaders, want 1", got)
-	}
 	create(1)
-	if got := leaders(); got != 1 {
-		t.Errorf("%d leaders one entry later, want the old count", got)
-	}
-	for n := 2; n < 2+censusMin; n++ {
-		create(n)
-	}
-	if got := leaders(); got != 2+censusMin {
-		t.Errorf("%d leaders after %d entries, want a new count", got, censusMin)
-	}
-	c := Candidates(m.View(), func(cairn.PoolID) int64 { return 5 }, nil)[0]
-	if c.Provisioned != (2+censusMin)*gib || c.Free != 5 || c.Node.Name != "n1" || c.Pool.Name != "data" {
+	c := Candidates(m.View(), func(cairn.PoolID) int64 { return 5 })[0]
+	if c.Provisioned != 2*gib || c.Leaders != 2 || c.Free != 5 || c.Node.Name != "n1" || c.Pool.Name != "data" {
 		t.Errorf("candidate %+v", c)
 	}
 }

@@ -1,0 +1,48 @@
+package consensus
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+
+	"github.com/hashicorp/raft"
+)
+
+// flushEvery bounds the part of a snapshot that the log may have to wait behind. Raft's store flushes only at the end, and a leader whose log
+// waits for a second steps down.
+const flushEvery = 2 << 20
+
+// pacedSnapshots writes snapshots to the disk bit by bit.
+type pacedSnapshots struct {
+	*raft.FileSnapshotStore
+	dir string
+}
+
+// Create implements raft.SnapshotStore.
+func (p pacedSnapshots) Create(version raft.SnapshotVersion, index, term uint64, servers raft.Configuration, serversIndex uint64, transport raft.Transport) (raft.SnapshotSink, error) {
+	sink, err := p.FileSnapshotStore.Create(version, index, term, servers, serversIndex, transport)
+	if err != nil {
+		return nil, err
+	}
+	return &pacedSink{SnapshotSink: sink, path: filepath.Join(p.dir, "snapshots", sink.ID()+".tmp", "state.bin")}, nil
+}
+
+type pacedSink struct {
+	raft.SnapshotSink
+	path      string // the store does not hand out its file
+	unflushed int
+}
+
+// Write implements io.Writer.
+func (s *pacedSink) Write(data []byte) (int, error) {
+	n, err := s.SnapshotSink.Write(data)
+	if s.unflushed += n; err != nil || s.unflushed < flushEvery {
+		return n, err
+	}
+	s.unflushed = 0
+	file, err := os.Open(s.path)
+	if err != nil {
+		return n, err
+	}
+	return n, errors.Join(file.Sync(), file.Close())
+}

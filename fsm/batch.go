@@ -1,0 +1,43 @@
+package fsm
+
+import (
+	"fmt"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// MaxBatch bounds CreateShares. Every other command waits while it is applied.
+const MaxBatch = 250
+
+// CreateShares creates all of the shares, in order, or none. Their sources and fences are optional.
+type CreateShares struct{ Shares []CreateFromSnapshot }
+
+func (*CreateShares) op() Op { return OpCreateShares }
+
+// target leaves out the formats, which a repeated request knows only if it can still find its types.
+func (c *CreateShares) target() string {
+	names := xxhash.New()
+	for i := range c.Shares {
+		share := &c.Shares[i].Create.Create.Share
+		names.WriteString(string(share.Project) + "/" + share.Name + "\x00")
+	}
+	return fmt.Sprintf("batch/%016x", names.Sum64())
+}
+
+func (c *CreateShares) apply(tx *Tx) (string, error) {
+	if len(c.Shares) == 0 || len(c.Shares) > MaxBatch {
+		return "", cause(cairn.ErrInvalid, "batch of %d shares: want 1 to %d", len(c.Shares), MaxBatch)
+	}
+	for i := range c.Shares {
+		var one Command = &c.Shares[i]
+		if c.Shares[i].Create.Create.Share.Source == "" {
+			one = &c.Shares[i].Create
+		}
+		if _, err := one.apply(tx); err != nil {
+			return "", err
+		}
+	}
+	return "", nil
+}

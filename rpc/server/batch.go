@@ -1,0 +1,97 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// maxBatchBytes keeps the log entry of a batch near the size of the largest other ones.
+const maxBatchBytes = 64 << 10
+
+// CreateShares is described in the proto file.
+func (s *shareService) CreateShares(ctx context.Context, req *pb.CreateSharesRequest) (*pb.CreateSharesResponse, error) {
+	batch, err := newBatch(callerOf(ctx), req)
+	if err != nil {
+		return nil, err
+	}
+	var draft *fsm.Draft
+	out, err := s.commit(ctx, change{
+		mutation: req.GetMutation(),
+		build: func(*fsm.View) (fsm.Command, error) {
+			draft = s.cfg.State.Machine().Draft()
+			return s.planBatch(draft, batch)
+		},
+		again: func(string) fsm.Command {
+			cmd := &fsm.CreateShares{Shares: make([]fsm.CreateFromSnapshot, len(batch))}
+			for i, c := range batch {
+				cmd.Shares[i].Create.Create.Share = c.share
+			}
+			return cmd
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	v, answer := out.view, &pb.CreateSharesResponse{}
+	if out.dry && !out.replayed {
+		v = draft.View
+	}
+	for _, c := range batch {
+		format := cmp.Or(c.share.Format, cairn.FormatFiles)
+		if kind := v.Type(c.share.Type); kind != nil { // a repeated request may not have been planned
+			format = kind.Format
+		}
+		row := v.ShareByName(c.share.Project, format, c.share.Name)
+		if row == nil {
+			return nil, gone(cairn.KindShare, c.share.Name)
+		}
+		answer.Shares = append(answer.Shares, s.answerCreation(c, out, sharePB(v, row, v.Task(row.ID))))
+	}
+	return answer, nil
+}
+
+func newBatch(who *caller, req *pb.CreateSharesRequest) (batch []*creation, err error) {
+	if n := len(req.GetShares()); n == 0 || n > fsm.MaxBatch {
+		return nil, fmt.Errorf("batch of %d shares: want 1 to %d: %w", n, fsm.MaxBatch, cairn.ErrInvalid)
+	}
+	if size := proto.Size(req); size > maxBatchBytes {
+		return nil, fmt.Errorf("batch: has %d bytes, at most %d are allowed; send fewer shares at a time: %w", size, maxBatchBytes, cairn.ErrInvalid)
+	}
+	for i, one := range req.GetShares() {
+		if one.GetMutation() != nil || one.GetProject() != "" {
+			return nil, inBatch(i, fmt.Errorf("has a mutation or project of its own; set them for the whole batch: %w", cairn.ErrInvalid))
+		}
+		c, err := newCreation(who, req.GetProject(), one)
+		if err != nil {
+			return nil, inBatch(i, err)
+		}
+		batch = append(batch, c)
+	}
+	return batch, nil
+}
+
+// planBatch places each share in a state that has those before it. Otherwise all of them would go to the one best pool.
+func (s *Server) planBatch(draft *fsm.Draft, batch []*creation) (fsm.Command, error) {
+	all := &fsm.CreateShares{Shares: make([]fsm.CreateFromSnapshot, len(batch))}
+	for i, c := range batch {
+		cmd, err := s.plan(draft.View, c)
+		if err == nil {
+			err = draft.Try(fsm.Meta{At: s.at()}, cmd).Err
+		}
+		if err != nil {
+			return nil, inBatch(i, err)
+		}
+		create, address := creationOf(cmd)
+		all.Shares[i] = fsm.CreateFromSnapshot{Create: fsm.CreateFencedShare{Create: *create, Address: address}, From: c.from}
+	}
+	return all, nil
+}
+
+func inBatch(i int, err error) error { return fmt.Errorf("shares[%d]: %w", i, err) }
