@@ -10,7 +10,7 @@ FROM    ?= d41cd92
 UNIT     = $$($(GO) list ./... | grep -v /systemtest)
 SWEPT    = ./drivers/... ./actors/...
 
-.PHONY: all build packages packages-test demo test test-root race lint sweep system console-test upgrade chaos failpoints virtual bugs lab lab-test lab-sweep lab-bench lab-shell record bench fuzz smbtorture generate clean FORCE
+.PHONY: all build packages packages-test demo test test-root race lint sweep system console-test upgrade chaos failpoints virtual bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check scale fuzz smbtorture generate clean FORCE
 
 all: build
 
@@ -106,8 +106,14 @@ lab-shell: ## a prompt in it
 record: ## the transcripts in testdata, anew, from the real tools
 	deploy/lab/lab record $(PKG)
 
-bench: ## ratios to limits probed in the same run
-	$(GO) test -run '^$$' -bench . -benchtime 1x -timeout 20m ./bench/...
+bench: ## writes docs/performance.md, in half an hour; bench/README.md says what it needs
+	CAIRN_BENCH_PAGE=write $(GO) test -v -run '^$$' -bench . -benchtime 1x -timeout 90m ./bench
+
+bench-check: ## fails if a ratio to etcd is 30 % below that on the page
+	CAIRN_BENCH_PAGE=compare $(GO) test -v -run '^$$' -bench 'Cairn/etcd/-(128|512)$$' -benchtime 1x -timeout 15m ./bench
+
+scale: ## 200 nodes in virtual time, six minutes (docs/scale.md)
+	CAIRN_VIRTUAL_NODES=200 CAIRN_VIRTUAL_SHARES=1000 $(GO) test -v -count=1 -timeout 30m -run '^TestScale$$' ./chaos/virtual
 
 fuzz: ## each fuzz target for $(FUZZ)
 	@git grep -o '^func Fuzz[A-Za-z]*' -- '*_test.go' | sed 's|/[^/]*:func | |' | while read -r dir name; do \

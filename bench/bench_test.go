@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -23,26 +22,40 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// BenchmarkCairn measures everything that has a target, each beside its limit, and prints a table. A target that is missed is
-// reported and fails nothing: what a machine can do on a bad day is no property of the code.
+const pageFile = "../docs/performance.md"
+
+// BenchmarkCairn measures everything that has a goal. A missed goal is reported and fails nothing: what a machine can do on a bad day is not a
+// property of the code. CAIRN_BENCH_PAGE=write writes the page, and =compare fails if a ratio is far below that on the page.
 func BenchmarkCairn(b *testing.B) {
 	r := &report{}
+	b.Run("etcd", r.etcd)
 	b.Run("disk", r.disk)
+	b.Run("log", r.log)
 	b.Run("api", r.api)
+	b.Run("batch", r.batch)
+	b.Run("watchers", r.watchers)
 	b.Run("idle-actor", r.idleActor)
+	b.Run("webdav", r.webdav)
+	b.Run("nbd", r.nbd)
+	b.Run("stream", r.stream)
 	b.Run("failover", r.failover)
 	b.Run("takeover", r.takeover)
-	b.Run("upload", r.upload)
 	b.Run("fleet", r.fleet)
+	b.Run("restart", r.restart)
+	b.Run("zone", r.zone)
+	b.Run("size", r.size)
 	b.Run("soak", r.soak)
-	r.print(os.Stdout)
-}
-
-// once tells the framework that the benchmark has done its work: what counts is in the metrics.
-func once(b *testing.B, metrics map[string]float64) {
-	b.ReportMetric(0, "ns/op")
-	for name, value := range metrics {
-		b.ReportMetric(value, name)
+	switch mode := os.Getenv("CAIRN_BENCH_PAGE"); {
+	case b.Failed():
+	case mode == "write":
+		check(b, os.WriteFile("../docs/images/cost.svg", []byte(plot(r.curves)), 0o644))
+		check(b, os.WriteFile(pageFile, []byte(r.page(processor(b))), 0o644))
+	case mode == "compare":
+		page, err := os.ReadFile(pageFile)
+		check(b, err)
+		for _, loss := range r.losses(string(page)) {
+			b.Error(loss)
+		}
 	}
 }
 
@@ -63,8 +76,7 @@ func (r *report) disk(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	r.probe("append 512 B and fdatasync", result.String())
-	once(b, map[string]float64{"syncs/s": result.perSecond})
+	r.result(row{what: "the disk: append of 512 bytes and fdatasync", figures: []float64{milliseconds(result.p50)}, unit: "ms"})
 }
 
 // Clients at once, and calls in all, of the measurements.
@@ -165,19 +177,14 @@ func (r *report) createOne(b *testing.B, l *lab) {
 	}
 	samples := turns(b, 1, writesOne, func() { l.cluster.clear(kept) },
 		always(echo), always(l.raw), func(round int) func(context.Context, int) error { return create(l.leader, fmt.Sprintf("one%d", round)) })
-	limits := make([]sample, rounds)
-	for i := range limits {
-		limits[i].p50 = samples[0][i].p50 + samples[1][i].p50
+	one := row{
+		what: "committed creation, 1 client: time against an echo plus raw Raft", unit: "×", goal: atMost(1.25), why: "changes-with-one-client",
+		detail: fmt.Sprintf("%v; echo: %v; raw Raft: %v", median(samples[2]), median(samples[0]), median(samples[1])),
 	}
-	ratio := ratioOf(samples[2], limits, func(s sample) float64 { return float64(s.p50) })
-	result := median(samples[2])
-	r.probe("gRPC echo over mTLS, clients: 1", median(samples[0]).String())
-	r.probe("raw Raft Apply on 3 members, clients: 1", median(samples[1]).String())
-	r.result(row{
-		what: "committed CreateShare, clients: 1", value: result.String(), limit: fmt.Sprintf("echo + Apply: p50 %v", median(limits).p50.Round(time.Microsecond)),
-		ratio: fmt.Sprintf("%.2fx", ratio), target: "at most 2x", met: ratio <= 2,
-	})
-	once(b, map[string]float64{"p50-us": float64(result.p50.Microseconds()), "of-limit": ratio})
+	for i := range rounds {
+		one.figures = append(one.figures, float64(samples[2][i].p50)/float64(samples[0][i].p50+samples[1][i].p50))
+	}
+	r.result(one)
 }
 
 func (r *report) createMany(b *testing.B, l *lab) {
@@ -186,14 +193,7 @@ func (r *report) createMany(b *testing.B, l *lab) {
 		always(l.raw), func(round int) func(context.Context, int) error {
 			return create(l.leader, fmt.Sprintf("many%d", round))
 		})
-	ratio := ratioOf(samples[1], samples[0], rate)
-	limit, result := median(samples[0]), median(samples[1])
-	r.probe(fmt.Sprintf("raw Raft Apply on 3 members, clients: %d", many), limit.String())
-	r.result(row{
-		what: fmt.Sprintf("committed CreateShare, clients: %d", many), value: result.String(), limit: fmt.Sprintf("Apply: %.0f/s", limit.perSecond),
-		ratio: fmt.Sprintf("%.2fx", ratio), target: "at least 0.5x", met: ratio >= 0.5,
-	})
-	once(b, map[string]float64{"creates/s": result.perSecond, "of-limit": ratio})
+	r.result(versus("committed creation, "+clientsText(many), samples[1], "raw Raft", samples[0]))
 }
 
 // get compares a linearizable read, of the leader and of any server, with an echo of the same answer.
@@ -205,36 +205,27 @@ func (r *report) get(b *testing.B, l *lab, clients, calls int) {
 		}
 	}
 	samples := turns(b, clients, calls, func() {}, always(read(l.echo)), always(read(l.leader.Shares())), always(read(l.cluster.all.Shares())))
-	limit := median(samples[0])
-	r.probe(fmt.Sprintf("gRPC echo over mTLS, clients: %d", clients), limit.String())
-	metrics := map[string]float64{}
-	for i, which := range []string{"leader", "any-server"} {
-		ratio := ratioOf(samples[i+1], samples[0], rate)
-		one := row{
-			what: fmt.Sprintf("linearizable GetShare of %s, clients: %d", which, clients), value: median(samples[i+1]).String(),
-			limit: fmt.Sprintf("echo: %.0f/s", limit.perSecond), ratio: fmt.Sprintf("%.2fx", ratio),
-		}
-		if clients > 1 || which == "leader" { // README.md says why one client of any server has no target
-			one.target, one.met = "at least 0.5x", ratio >= 0.5
+	for i, where := range []string{"the leader", "any node"} {
+		one := versus(fmt.Sprintf("linearizable get at %s, %s", where, clientsText(clients)), samples[i+1], "an echo", samples[0])
+		if clients == 1 {
+			one.goal, one.why = atLeast([]float64{0.6, 0.4}[i]), "reads-with-one-client"
 		}
 		r.result(one)
-		metrics[which+"-of-limit"] = ratio
 	}
-	once(b, metrics)
 }
 
 // getAfterWrite changes a share through the leader and reads it through a follower, which has to hear of the commit first.
 func (r *report) getAfterWrite(b *testing.B, l *lab) {
 	follower := l.cluster.follower()
-	var reads []time.Duration
-	result, err := load(b.Context(), 1, writesOne, func(ctx context.Context, n int) error {
+	var reads []float64
+	result, err := load(b.Context(), 1, rounds*writesOne, func(ctx context.Context, n int) error {
 		_, err := l.leader.Shares().UpdateShare(ctx, &cairnv1.UpdateShareRequest{Share: kept, SetMetadata: map[string]string{"n": strconv.Itoa(n)}})
 		if err != nil {
 			return err
 		}
 		began := time.Now()
 		answer, err := follower.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: kept})
-		reads = append(reads, time.Since(began))
+		reads = append(reads, milliseconds(time.Since(began)))
 		if err == nil && answer.GetShare().GetMetadata()["n"] != strconv.Itoa(n) {
 			return fmt.Errorf("stale read: %v, want n=%d", answer.GetShare().GetMetadata(), n)
 		}
@@ -243,11 +234,10 @@ func (r *report) getAfterWrite(b *testing.B, l *lab) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	slices.Sort(reads)
-	read := reads[len(reads)/2]
-	r.result(row{what: "UpdateShare of leader, then GetShare of a follower, clients: 1", value: result.String()})
-	r.result(row{what: "that GetShare alone", value: "p50 " + read.Round(time.Microsecond).String()})
-	once(b, map[string]float64{"p50-us": float64(result.p50.Microseconds()), "read-p50-us": float64(read.Microseconds())})
+	r.result(row{
+		what: "get at a follower right after a change", figures: each(slices.Collect(slices.Chunk(reads, writesOne)), middle), unit: "ms", goal: atMost(1),
+		detail: "both calls: " + result.String(),
+	})
 }
 
 // idleActors is how many actors there are that have nothing to do.
@@ -279,13 +269,7 @@ func (r *report) idleActor(b *testing.B) {
 	}
 	heapAfter, goroutinesAfter := memory()
 	bytes, more := (heapAfter-heap)/idleActors, goroutinesAfter-goroutines
-	r.result(row{
-		what: fmt.Sprintf("idle actor, of %d", idleActors), value: fmt.Sprintf("%.0f B", bytes), target: "less than 200 B", met: bytes < 200,
-	})
-	r.result(row{
-		what: fmt.Sprintf("goroutines of %d idle actors", idleActors), value: fmt.Sprintf("%.0f", more), target: "none of their own", met: more <= 1,
-	})
-	once(b, map[string]float64{"B/actor": bytes, "goroutines": more})
+	r.result(row{what: "idle actor", figures: []float64{bytes}, unit: "bytes", goal: atMost(200), detail: fmt.Sprintf("%d of them add %.0f goroutines", idleActors, max(0, more))})
 	if err := runtime.Close(b.Context()); err != nil {
 		b.Fatal(err)
 	}
@@ -306,24 +290,7 @@ const kills = 10
 // failover kills the leader of three real server processes with SIGKILL, and takes the time until the first write that began
 // after it is committed.
 func (r *report) failover(b *testing.B) {
-	dir := b.TempDir()
-	binary := filepath.Join(dir, "cairn")
-	if out, err := exec.Command("go", "build", "-o", binary, "../cmd/cairn").CombinedOutput(); err != nil {
-		b.Fatalf("build of cairn: %v\n%s", err, out)
-	}
-	c, err := local.New(local.Config{Dir: dir, Executable: binary, PoolSize: "10GiB"})
-	if err != nil {
-		b.Fatal(err)
-	}
-	defer func() {
-		if err := c.Close(); err != nil {
-			b.Error(err)
-		}
-	}()
-	ctx := b.Context()
-	if err := c.Start(ctx, 3); err != nil {
-		b.Fatal(err)
-	}
+	c, ctx := newServers(b, "10GiB"), b.Context()
 	if _, err := c.Run(ctx, "share", "create", "bench", "--size", "1GiB"); err != nil {
 		b.Fatal(err)
 	}
@@ -338,12 +305,8 @@ func (r *report) failover(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
-	slices.Sort(took)
-	middle := (took[kills/2-1] + took[kills/2]) / 2
 	r.result(row{
-		what:  fmt.Sprintf("kill -9 of the leader to the next committed write, median of %d", kills),
-		value: fmt.Sprintf("%v (%v to %v)", middle.Round(time.Millisecond), took[0].Round(time.Millisecond), took[kills-1].Round(time.Millisecond)),
-		limit: "heartbeat time-out: " + consensusHeartbeat().String(), target: "less than 1 s", met: middle < time.Second,
+		what: "kill -9 of the leader to the next committed change", figures: each(took, time.Duration.Seconds), unit: "s", goal: atMost(1),
+		detail: "heartbeat time-out: " + consensusHeartbeat().String(),
 	})
-	once(b, map[string]float64{"ms": float64(middle.Milliseconds())})
 }

@@ -16,7 +16,6 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/chaos/local"
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
-	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/rpc/client"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -48,7 +47,6 @@ func newInProcess(b *testing.B, dir string) *inProcess {
 		p.check(err)
 		config, err := node.LoadConfig(server.File)
 		p.check(err)
-		config.Pools[0].Driver = "noop"
 		p.configs = append(p.configs, config)
 		if i == 0 {
 			p.found()
@@ -89,12 +87,7 @@ func (p *inProcess) join(config node.Config) {
 }
 
 func (p *inProcess) serve(ctx context.Context, config node.Config) {
-	drivers := map[string]node.OpenPool{
-		"noop": func(context.Context, cairn.PoolID, node.PoolConfig, bool, *slog.Logger) (drivers.Pool, error) {
-			return newNoop(filepath.Join(config.DataDir, "noop"))
-		},
-	}
-	n, err := node.Open(ctx, config, drivers, slog.New(slog.DiscardHandler))
+	n, err := node.Open(ctx, config, noopDrivers(config), slog.New(slog.DiscardHandler))
 	p.check(err)
 	p.serving.Go(func() error { return n.Serve(ctx) })
 }
@@ -216,15 +209,14 @@ func (p *inProcess) remove(ctx context.Context, ids []string) error {
 	return group.Wait()
 }
 
-// mostShares is how many shares may be there at the same time: all servers are in this process, and each share takes a few
-// open files of the limit.
+// mostShares is how many shares one process can serve: each takes three open files of the limit.
 func mostShares(b *testing.B) int {
 	b.Helper()
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
 		b.Fatal(err)
 	}
-	return min(4000, int(limit.Cur/5))
+	return int(limit.Cur / 10 * 3)
 }
 
 // tempDir is on the disk that the probes measure.

@@ -10,6 +10,7 @@ import (
 	"crypto/x509/pkix"
 	"math/big"
 	"net"
+	"net/url"
 	"testing"
 	"time"
 
@@ -39,15 +40,24 @@ func (e *echo) GetShare(context.Context, *cairnv1.GetShareRequest) (*cairnv1.Get
 // newEcho serves the share and returns a client.
 func newEcho(b *testing.B, share *cairnv1.Share) cairnv1.ShareServiceClient {
 	b.Helper()
+	return serveShares(b, func(creds credentials.TransportCredentials) *grpc.Server {
+		server := grpc.NewServer(grpc.Creds(creds))
+		cairnv1.RegisterShareServiceServer(server, &echo{share: share})
+		return server
+	})
+}
+
+// serveShares runs a server with mutual TLS, and returns a client of the user admin.
+func serveShares(b *testing.B, newServer func(credentials.TransportCredentials) *grpc.Server) cairnv1.ShareServiceClient {
+	b.Helper()
 	certificate, pool := selfSigned(b)
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		b.Fatal(err)
 	}
-	server := grpc.NewServer(grpc.Creds(credentials.NewTLS(&tls.Config{
+	server := newServer(credentials.NewTLS(&tls.Config{
 		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{certificate}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: pool,
-	})))
-	cairnv1.RegisterShareServiceServer(server, &echo{share: share})
+	}))
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(listener) }()
 	conn, err := grpc.NewClient(listener.Addr().String(), grpc.WithTransportCredentials(credentials.NewTLS(&tls.Config{
@@ -74,7 +84,7 @@ func selfSigned(b *testing.B) (tls.Certificate, *x509.CertPool) {
 		b.Fatal(err)
 	}
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "echo"},
+		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "echo"}, URIs: []*url.URL{{Scheme: "cairn", Host: "user", Path: "/admin"}},
 		NotBefore: time.Now().Add(-time.Minute), NotAfter: time.Now().Add(time.Hour),
 		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true,
 		KeyUsage:    x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign,

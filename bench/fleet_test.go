@@ -159,27 +159,21 @@ func put(ctx context.Context, files *http.Client, url, password string) error {
 // fleet kills a node with many active replicas until all of them can be written elsewhere.
 func (r *report) fleet(b *testing.B) {
 	n := fleetSize()
-	began := time.Now()
 	f := newFleet(b, n)
 	f.settled(n)
-	made := time.Since(began)
 	old, asked := f.Servers()[0], f.Servers()[1]
-	began = time.Now()
+	began := time.Now()
 	sound := slices.Max(f.write(began, asked))
 	f.settled(n)
 	began = time.Now()
 	f.check(old.Kill())
 	took := f.write(began, asked)
-	all, half := slices.Max(took), slices.Sorted(slices.Values(took))[n/2]
+	all := slices.Max(took)
 	down, decided, promoted := f.milestones(asked, began)
 	r.result(row{
-		what: fmt.Sprintf("kill -9 of a node with %d active replicas to a write to each elsewhere; half of them", n), value: fmt.Sprintf("%v; %v", all.Round(time.Millisecond), half.Round(time.Millisecond)),
-		target: "at most 15 s", met: all <= 15*time.Second,
+		what: fmt.Sprintf("kill -9 of a node with %d active replicas to a write to each", n), figures: []float64{all.Seconds()}, unit: "s", goal: atMost(15),
+		detail: fmt.Sprintf("lease over after %v, decided after %v, taken over after %v; the writes alone: %v", down, decided, promoted, sound.Round(time.Millisecond)),
 	})
-	r.probe("  until it was committed as down; the last failover; the last standby has taken over", fmt.Sprintf("%v; %v; %v", down, decided, promoted))
-	r.probe("  to write to each while nothing is wrong, in the same way", sound.Round(time.Millisecond).String())
-	r.probe(fmt.Sprintf("  to make %d shares of two copies, all in sync", n), made.Round(time.Second).String())
-	once(b, map[string]float64{"all-ms": float64(all.Milliseconds()), "half-ms": float64(half.Milliseconds())})
 }
 
 // milestones are when the node was down, the last share had failed over, and the last one had been taken over, as events say.

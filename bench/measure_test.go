@@ -19,11 +19,14 @@ type sample struct {
 }
 
 func (s sample) String() string {
-	return fmt.Sprintf("p50 %v, p99 %v, %.0f/s", s.p50.Round(time.Microsecond), s.p99.Round(time.Microsecond), s.perSecond)
+	return fmt.Sprintf("%s/s, p50 %s ms", short(s.perSecond), short(milliseconds(s.p50)))
 }
 
 // load has a number of clients make calls, calls in all, each client one after the other.
 func load(ctx context.Context, clients, calls int, call func(ctx context.Context, n int) error) (sample, error) {
+	if calls == 0 {
+		return sample{}, nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
 	var group sync.WaitGroup
@@ -54,29 +57,44 @@ func load(ctx context.Context, clients, calls int, call func(ctx context.Context
 	return sample{took[calls/2], took[calls*99/100], float64(calls) / elapsed.Seconds()}, nil
 }
 
-// ratioOf is the median of the ratios of each round: what disturbed a round is in both.
-func ratioOf(measured, limit []sample, value func(sample) float64) float64 {
-	ratios := make([]float64, len(measured))
-	for i := range measured {
-		ratios[i] = value(measured[i]) / value(limit[i])
+// inRounds measures once for each round.
+func inRounds(measure func() float64) (figures []float64) {
+	for range rounds {
+		figures = append(figures, measure())
 	}
-	slices.Sort(ratios)
-	return ratios[len(ratios)/2]
+	return figures
 }
 
-func rate(s sample) float64 { return s.perSecond }
-
-// median is of each value by itself.
-func median(samples []sample) sample {
-	middle := len(samples) / 2
-	pick := func(less func(a, b sample) int) sample {
-		sorted := slices.Clone(samples)
-		slices.SortFunc(sorted, less)
-		return sorted[middle]
+// each takes one figure from each measurement.
+func each[T any](all []T, figure func(T) float64) (figures []float64) {
+	for _, one := range all {
+		figures = append(figures, figure(one))
 	}
+	return figures
+}
+
+// versus compares rates round by round: what disturbed a round is in both.
+func versus(what string, ours []sample, peer string, theirs []sample) row {
+	one := row{what: what + ": rate against " + peer, unit: "×", detail: fmt.Sprintf("%v; %s: %v", median(ours), peer, median(theirs))}
+	for i := range ours {
+		one.figures = append(one.figures, ours[i].perSecond/theirs[i].perSecond)
+	}
+	return one
+}
+
+func milliseconds(d time.Duration) float64 { return d.Seconds() * 1000 }
+
+func clientsText(n int) string {
+	if n == 1 {
+		return "1 client"
+	}
+	return fmt.Sprint(n, " clients")
+}
+
+// median is of p50 and of the rate, each by itself.
+func median(samples []sample) sample {
 	return sample{
-		p50:       pick(func(a, b sample) int { return int(a.p50 - b.p50) }).p50,
-		p99:       pick(func(a, b sample) int { return int(a.p99 - b.p99) }).p99,
-		perSecond: pick(func(a, b sample) int { return int(a.perSecond - b.perSecond) }).perSecond,
+		p50:       time.Duration(middle(each(samples, func(s sample) float64 { return float64(s.p50) }))),
+		perSecond: middle(each(samples, func(s sample) float64 { return s.perSecond })),
 	}
 }

@@ -3,6 +3,7 @@ package bench
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
@@ -10,6 +11,7 @@ import (
 	"sync"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/node"
 	"github.com/cairn-storage/cairn/drivers"
 )
 
@@ -32,6 +34,15 @@ func newNoop(dir string) (*noop, error) {
 		}
 	}
 	return p, nil
+}
+
+// noopDrivers puts it in the place of directories.
+func noopDrivers(config node.Config) map[string]node.OpenPool {
+	return map[string]node.OpenPool{
+		node.DriverDir: func(context.Context, cairn.PoolID, node.PoolConfig, bool, *slog.Logger) (drivers.Pool, error) {
+			return newNoop(filepath.Join(config.DataDir, "noop"))
+		},
+	}
 }
 
 // Info implements drivers.Pool.

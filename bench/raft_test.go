@@ -12,10 +12,9 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
-	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
-	"go.etcd.io/bbolt"
 
 	"github.com/cairn-storage/cairn/cluster/consensus"
+	"github.com/cairn-storage/cairn/cluster/raftlog"
 )
 
 // The settings that package cluster/consensus gives Raft beyond its timing, but for the entries in a group: its callers do not
@@ -30,7 +29,7 @@ const (
 type rawRaft struct {
 	*raft.Raft
 	transport *raft.NetworkTransport
-	stores    []*raftboltdb.BoltStore
+	stores    []io.Closer
 }
 
 // rawCluster is three members.
@@ -105,18 +104,16 @@ func openRawRaft(dir string, id raft.ServerID) (*rawRaft, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
-	r := &rawRaft{}
-	for _, name := range []string{"log.db", "vote.db"} {
-		store, err := raftboltdb.New(raftboltdb.Options{
-			Path:        filepath.Join(dir, name),
-			BoltOptions: &bbolt.Options{Timeout: time.Second, NoFreelistSync: true, FreelistType: bbolt.FreelistMapType},
-		})
-		if err != nil {
-			return nil, err
-		}
-		r.stores = append(r.stores, store)
+	log, err := raftlog.Open(dir, func() bool { return true })
+	if err != nil {
+		return nil, err
 	}
-	logs, err := raft.NewLogCache(logCache, r.stores[0])
+	votes, err := raftlog.OpenDatabase(filepath.Join(dir, "vote.db"))
+	if err != nil {
+		return nil, err
+	}
+	r := &rawRaft{stores: []io.Closer{log, votes}}
+	logs, err := raft.NewLogCache(logCache, log)
 	if err != nil {
 		return nil, err
 	}
@@ -134,7 +131,7 @@ func openRawRaft(dir string, id raft.ServerID) (*rawRaft, error) {
 	config.LeaderLeaseTimeout, config.CommitTimeout = timing.Heartbeat/2, timing.Commit
 	config.MaxAppendEntries, config.TrailingLogs = maxAppendEntries, timing.TrailingLogs
 	config.SnapshotThreshold, config.SnapshotInterval = timing.SnapshotEvery, timing.SnapshotCheck
-	r.Raft, err = raft.NewRaft(config, nothing{}, logs, r.stores[1], raft.NewDiscardSnapshotStore(), r.transport)
+	r.Raft, err = raft.NewRaft(config, nothing{}, logs, votes, raft.NewDiscardSnapshotStore(), r.transport)
 	return r, err
 }
 
@@ -169,3 +166,20 @@ func (nothing) Release() {}
 
 // consensusHeartbeat is how long a follower waits for a dead leader before it stands.
 func consensusHeartbeat() time.Duration { return consensus.DefaultTiming().Heartbeat }
+
+// log compares the log with its journal and without.
+func (r *report) log(b *testing.B) {
+	command := sampleCommand(b)
+	appending := func(journal bool) thing {
+		log, err := raftlog.Open(b.TempDir(), func() bool { return journal })
+		check(b, err)
+		b.Cleanup(func() { check(b, log.Close()) })
+		index := uint64(0)
+		return always(func(context.Context, int) error {
+			index++
+			return log.StoreLog(&raft.Log{Index: index, Term: 1, Data: command})
+		})
+	}
+	samples := turns(b, 1, 1000, func() {}, appending(false), appending(true))
+	r.result(versus("append to the log", samples[1], "bbolt alone", samples[0]))
+}

@@ -2,68 +2,142 @@ package bench
 
 import (
 	"fmt"
-	"io"
+	"os"
 	"runtime"
 	"slices"
-	"text/tabwriter"
+	"strconv"
+	"strings"
+	"testing"
 )
+
+// goal is a bound on a figure. The zero value is none.
+type goal struct {
+	relation string
+	bound    float64
+}
+
+func atLeast(bound float64) goal { return goal{"≥", bound} }
+func atMost(bound float64) goal  { return goal{"≤", bound} }
+
+func (g goal) missedBy(figure float64) bool {
+	return g.relation == "≥" && figure < g.bound || g.relation == "≤" && figure > g.bound
+}
 
 // row is one thing that was measured.
 type row struct {
-	probe  bool // a limit
-	what   string
-	value  string
-	limit  string // what it is compared with
-	ratio  string
-	target string
-	met    bool
+	what    string
+	figures []float64 // one for each round
+	unit    string
+	goal    goal
+	detail  string
+	why     string // the section of README.md that explains a miss
+	// guarded: CI fails if this ratio of rates falls. It must be bound by the processors, or it would change with the machine's disk.
+	guarded bool
 }
 
-// report collects rows and prints them as a table.
-type report struct{ rows []row }
+func middle(figures []float64) float64 { return slices.Sorted(slices.Values(figures))[len(figures)/2] }
 
-func (r *report) probe(what, value string) {
-	r.rows = append(r.rows, row{probe: true, what: what, value: value})
+// short renders three digits, and all of those before the point.
+func short(figure float64) string {
+	if figure >= 100 {
+		return fmt.Sprintf("%.0f", figure)
+	}
+	return fmt.Sprintf("%.3g", figure)
 }
 
-// result adds a row. The framework runs a benchmark that is over quickly again: the last one counts.
+func (r row) String() string {
+	var spread, verdict string
+	if len(r.figures) > 1 {
+		spread = short(slices.Min(r.figures)) + " to " + short(slices.Max(r.figures))
+	}
+	switch bound := r.goal.relation + " " + short(r.goal.bound); {
+	case r.goal == goal{}:
+	case !r.goal.missedBy(middle(r.figures)):
+		verdict = bound + ": met"
+	case r.why == "":
+		verdict = bound + ": **missed**"
+	default:
+		verdict = fmt.Sprintf("%s: **[missed](../bench/README.md#%s)**", bound, r.why)
+	}
+	return fmt.Sprintf("| %s | %s %s | %s | %s | %s |", r.what, short(middle(r.figures)), r.unit, spread, verdict, r.detail)
+}
+
+// report collects what the page shows.
+type report struct {
+	rows   []row
+	curves []curve
+}
+
+// result adds a row, and shows it at once.
 func (r *report) result(one row) {
-	again := slices.IndexFunc(r.rows, func(old row) bool { return !old.probe && old.what == one.what })
-	if again < 0 {
-		r.rows = append(r.rows, one)
-		return
-	}
-	r.rows[again] = one
+	r.rows = append(r.rows, one)
+	fmt.Println(one)
 }
 
-func (r *report) print(out io.Writer) {
-	if len(r.rows) == 0 {
-		return
-	}
-	fmt.Fprintf(out, "\n%s, %d CPUs, one machine, one disk for all three members\n", runtime.Version(), runtime.GOMAXPROCS(0))
-	table := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
-	fmt.Fprintln(table, "WHAT\tMEASURED\tLIMIT\tRATIO\tTARGET\tVERDICT")
+const pageFormat = `# Performance
+
+` + "`make bench`" + ` writes this page. All servers and clients share one machine and one disk: %d cores of %s, %s.
+A result is the median of the rounds, mostly five, in which Cairn and its peer take turns. [How each row is measured](../bench/README.md), and [how far a cluster grows](scale.md).
+
+| what | result | spread | goal | detail |
+|---|---|---|---|---|
+%s
+![Cost against the number of shares](images/cost.svg)
+`
+
+func (r *report) page(processor string) string {
+	var table strings.Builder
 	for _, row := range r.rows {
-		verdict := "met"
-		switch {
-		case row.probe:
-			verdict = "probe"
-		case row.target == "":
-			verdict = "no target"
-		case !row.met:
-			verdict = "MISSED"
-		}
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\n", row.what, row.value, dash(row.limit), dash(row.ratio), dash(row.target), verdict)
+		fmt.Fprintln(&table, row)
 	}
-	if err := table.Flush(); err != nil {
-		fmt.Fprintln(out, err)
-	}
-	fmt.Fprintln(out)
+	return fmt.Sprintf(pageFormat, runtime.NumCPU(), processor, runtime.Version(), &table)
 }
 
-func dash(text string) string {
-	if text == "" {
-		return "-"
+func processor(b *testing.B) string {
+	info, err := os.ReadFile("/proc/cpuinfo")
+	check(b, err)
+	for line := range strings.Lines(string(info)) {
+		if name, found := strings.CutPrefix(line, "model name"); found {
+			return strings.Trim(name, "\t: \n")
+		}
 	}
-	return text
+	return runtime.GOARCH
+}
+
+// tolerated is the part of a ratio that may be lost.
+const tolerated = 0.3
+
+// losses compares the guarded rows with an earlier page. The best round counts: a busy machine spoils some rounds, and slower code all.
+func (r *report) losses(page string) (losses []string) {
+	guarded := slices.DeleteFunc(slices.Clone(r.rows), func(r row) bool { return !r.guarded })
+	if len(guarded) == 0 {
+		return []string{"no guarded row was measured"}
+	}
+	for _, row := range guarded {
+		_, rest, _ := strings.Cut(page, "| "+row.what+" | ")
+		text, _, _ := strings.Cut(rest, " ")
+		if before, err := strconv.ParseFloat(text, 64); err != nil {
+			losses = append(losses, row.what+": is not on the page; run: make bench")
+		} else if now := slices.Max(row.figures); now < before*(1-tolerated) {
+			losses = append(losses, fmt.Sprintf("%s: fell from %s to %s", row.what, text, short(now)))
+		}
+	}
+	return losses
+}
+
+func TestLosses(t *testing.T) {
+	page := (&report{rows: []row{{what: "gets", figures: []float64{1, 2, 9}, unit: "×"}}}).page("any")
+	for name, c := range map[string]struct {
+		now  row
+		want string
+	}{
+		"one good round": {row{what: "gets", figures: []float64{0.1, 1.41, 0.2}, guarded: true}, ""},
+		"slower":         {row{what: "gets", figures: []float64{1.39, 1.3}, guarded: true}, "gets: fell from 2 to 1.39"},
+		"renamed":        {row{what: "reads", figures: []float64{2}, guarded: true}, "reads: is not on the page; run: make bench"},
+		"not measured":   {row{what: "gets", figures: []float64{2}}, "no guarded row was measured"},
+	} {
+		if got := strings.Join((&report{rows: []row{c.now}}).losses(page), "\n"); got != c.want {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
 }

@@ -195,7 +195,7 @@ func (r *report) soak(b *testing.B) {
 	s.check(err)
 	title := fmt.Sprintf("%v of %d operations beside %d busy processes on %d CPUs: ", long, done, beside*runtime.NumCPU(), runtime.NumCPU())
 	elections := after.GetTerm() - before.GetTerm()
-	r.result(row{what: title + "elections, failed operations", value: fmt.Sprintf("%d, %d", elections, failed), target: "none", met: elections+uint64(failed) == 0})
+	r.result(row{what: title + "elections and failed operations", figures: []float64{float64(elections) + float64(failed)}, goal: atMost(0), detail: fmt.Sprint(elections, " elections")})
 	for _, what := range []struct {
 		name  string
 		value func(sizes) float64
@@ -203,9 +203,8 @@ func (r *report) soak(b *testing.B) {
 		{"memory of three servers, MiB", func(s sizes) float64 { return s.memory / (1 << 20) }}, {"descriptors", func(s sizes) float64 { return s.descriptors }},
 		{"goroutines", func(s sizes) float64 { return s.goroutines }}, {"state and log on disk, MiB", func(s sizes) float64 { return s.state / (1 << 20) }},
 	} {
-		r.result(row{what: "  " + what.name + ", in the second sixth, and in the last one", value: fmt.Sprintf("%.1f, %.1f", sixth(all, 1, what.value), sixth(all, 5, what.value))})
+		r.result(row{what: what.name + ", in the last sixth", figures: []float64{sixth(all, 5, what.value)}, detail: "in the second: " + short(sixth(all, 1, what.value))})
 	}
-	once(b, map[string]float64{"elections": float64(elections), "failed": float64(failed)})
 }
 
 // watch takes samples, each of all servers together.

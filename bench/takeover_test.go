@@ -5,9 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -15,7 +12,6 @@ import (
 
 	"github.com/cairn-storage/cairn/chaos/dav"
 	"github.com/cairn-storage/cairn/chaos/local"
-	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/rpc/client"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -25,7 +21,7 @@ func takeovers() int {
 	if n, err := strconv.Atoi(os.Getenv("CAIRN_BENCH_TAKEOVERS")); err == nil && n > 0 {
 		return n
 	}
-	return 3
+	return rounds
 }
 
 // replicated is a share on three real servers with the timing that they have by default.
@@ -52,17 +48,8 @@ func newReplicated(b *testing.B) *replicated {
 // newServers runs three servers that know a type whose shares fail over by themselves.
 func newServers(b *testing.B, poolSize string) *replicated {
 	b.Helper()
-	dir := b.TempDir()
-	binary := filepath.Join(dir, "cairn")
-	if out, err := exec.Command("go", "build", "-o", binary, "../cmd/cairn").CombinedOutput(); err != nil {
-		b.Fatalf("build of cairn: %v\n%s", err, out)
-	}
-	c, err := local.New(local.Config{Dir: dir, Executable: binary, PoolSize: poolSize})
-	s := &replicated{Cluster: c, b: b}
-	s.check(err)
-	b.Cleanup(func() { s.check(c.Close()) })
-	s.check(c.Start(b.Context(), 3))
-	_, err = s.api(c.Servers()[0]).Types().CreateType(b.Context(), &cairnv1.CreateTypeRequest{Type: &cairnv1.ShareType{
+	s := startServers(b, 3, poolSize, directories)
+	_, err := s.leader().Types().CreateType(b.Context(), &cairnv1.CreateTypeRequest{Type: &cairnv1.ShareType{
 		Name: "copies", Format: "files", Specs: map[string]string{"replication_type": "dr", "failover": "auto"},
 	}})
 	s.check(err)
@@ -168,48 +155,23 @@ func (r *report) takeover(b *testing.B) {
 	for range takeovers() {
 		all = append(all, s.takeover())
 	}
-	part := func(of func(phases) time.Duration) string {
-		p50, p99 := percentiles(all, of)
-		return fmt.Sprintf("%v, %v", p50.Round(time.Millisecond), p99.Round(time.Millisecond))
+	part := func(of func(phases) time.Duration) []float64 {
+		return each(all, func(p phases) float64 { return of(p).Seconds() })
 	}
-	lease := cluster.DefaultTiming().Lease
-	p50, p99 := percentiles(all, func(p phases) time.Duration { return p.writable })
 	r.result(row{
-		what: fmt.Sprintf("kill -9 of the active replica's node to a write elsewhere, p50 and p99 of %d", len(all)), value: fmt.Sprintf("%v, %v", p50.Round(time.Millisecond), p99.Round(time.Millisecond)),
-		limit: fmt.Sprintf("lease and margin: %v", lease.TTL+lease.Margin), target: "p99 at most 5 s", met: p99 <= 5*time.Second,
+		what: "kill -9 of a share's node to a write elsewhere", figures: part(func(p phases) time.Duration { return p.writable }), unit: "s", goal: atMost(5),
+		detail: fmt.Sprintf("lease over after %.2f s, decided after %.2f s, taken over after %.2f s", middle(part(func(p phases) time.Duration { return p.down })),
+			middle(part(func(p phases) time.Duration { return p.decided })), middle(part(func(p phases) time.Duration { return p.promoted }))),
 	})
-	r.probe("  until its lease was certainly over and it was committed as down", part(func(p phases) time.Duration { return p.down }))
-	r.probe("  to ask the standbys and commit the failover", part(func(p phases) time.Duration { return p.decided - p.down }))
-	r.probe("  to make the standby's data the sync point's", part(func(p phases) time.Duration { return p.promoted - p.decided }))
-	r.probe("  to export it, and for the client to find it", part(func(p phases) time.Duration { return p.writable - p.promoted }))
-	moved := s.promotions(5)
-	r.result(row{
-		what: "planned promotion of an idle share to a write at its new place, median of 5", value: moved.Round(time.Millisecond).String(),
-		target: "less than 1 s", met: moved < time.Second,
-	})
-	once(b, map[string]float64{"p50-ms": float64(p50.Milliseconds()), "p99-ms": float64(p99.Milliseconds()), "promote-ms": float64(moved.Milliseconds())})
+	r.result(row{what: "planned promotion of an idle share to a write at its new place", figures: inRounds(s.promotion), unit: "s", goal: atMost(1)})
 }
 
-func percentiles(all []phases, of func(phases) time.Duration) (p50, p99 time.Duration) {
-	var took []time.Duration
-	for _, p := range all {
-		took = append(took, of(p))
-	}
-	slices.Sort(took)
-	return took[len(took)/2], took[len(took)*99/100]
-}
-
-// promotions is the median of the times that planned promotions took.
-func (s *replicated) promotions(n int) time.Duration {
+// promotion returns how many seconds a planned one takes.
+func (s *replicated) promotion() float64 {
 	s.b.Helper()
-	var took []time.Duration
-	for range n {
-		old, _ := s.inSync()
-		began := time.Now()
-		_, err := s.api(old).Replicas().PromoteShare(s.b.Context(), &cairnv1.PromoteShareRequest{Share: "bench"})
-		s.check(err)
-		took = append(took, s.writable(old, old).Sub(began))
-	}
-	slices.Sort(took)
-	return took[n/2]
+	old, _ := s.inSync()
+	began := time.Now()
+	_, err := s.api(old).Replicas().PromoteShare(s.b.Context(), &cairnv1.PromoteShareRequest{Share: "bench"})
+	s.check(err)
+	return s.writable(old, old).Sub(began).Seconds()
 }

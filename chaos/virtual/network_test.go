@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"os"
@@ -34,11 +35,22 @@ type network struct {
 	late    map[string]time.Duration // how much longer what is sent to a host takes
 	loss    int                      // percent of packets
 	packets map[string]*packets
+	sent    map[string]traffic // by host, on streams
+}
+
+type traffic struct{ messages, bytes int }
+
+// takeTraffic returns what was sent since the last call.
+func (n *network) takeTraffic() map[string]traffic {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	defer clear(n.sent)
+	return maps.Clone(n.sent)
 }
 
 func newNetwork(random *rand.Rand) *network {
 	return &network{
-		random: random, ports: make(map[string]*port), conns: make(map[*conn]bool), cut: make(map[[2]string]bool),
+		random: random, sent: make(map[string]traffic), ports: make(map[string]*port), conns: make(map[*conn]bool), cut: make(map[[2]string]bool),
 		frozen: make(map[string]bool), late: make(map[string]time.Duration), packets: make(map[string]*packets), slow: 2 * time.Millisecond,
 	}
 }
@@ -243,6 +255,8 @@ func newFlow(n *network, from, to string) *flow {
 
 func (f *flow) send(data []byte, last bool) {
 	f.network.mu.Lock()
+	sent := f.network.sent[f.from]
+	f.network.sent[f.from] = traffic{sent.messages + 1, sent.bytes + len(data)}
 	delay, open := f.network.delay()+f.network.late[f.to], f.network.open(f.from, f.to)
 	f.network.mu.Unlock()
 	f.mu.Lock()

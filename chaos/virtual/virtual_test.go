@@ -93,17 +93,12 @@ func (w *world) live(long time.Duration) {
 		if t.users != nil {
 			t.leave()
 		}
-		for _, m := range w.machines {
-			if m.process != nil {
-				m.process.die(false)
-			}
-		}
-		time.Sleep(10 * time.Minute) // what has a deadline comes to its end
+		w.end()
 		if w.t.Failed() {
 			w.t.Logf("again: CAIRN_VIRTUAL_SEED=%d CAIRN_VIRTUAL_HOURS=%.0f", w.seed, long.Hours())
 		}
 	}()
-	if !w.found() {
+	if !w.found() || !w.populate() {
 		return
 	}
 	t.users = w.invite()
@@ -125,6 +120,15 @@ func (w *world) live(long time.Duration) {
 	if len(t.turns) == 0 { // whose only copies would be lost
 		t.loseMost()
 	}
+}
+
+func (w *world) end() {
+	for _, m := range w.machines {
+		if m.process != nil {
+			m.process.die(false)
+		}
+	}
+	time.Sleep(10 * time.Minute) // what has a deadline comes to its end
 }
 
 // judge reports what the history has found so far.

@@ -177,7 +177,7 @@ func (w *world) found() bool {
 		}
 		m.process = m.boot()
 	}
-	return w.allVote() && w.populate()
+	return w.allVote()
 }
 
 // join makes a machine a member, which then can start.
@@ -213,31 +213,43 @@ func (w *world) allVote() bool {
 				votes++
 			}
 		}
-		return votes == len(w.machines)
+		return votes == min(len(w.machines), 5) && len(slices.Collect(p.member.View().Pools())) >= len(w.machines)
 	})
 }
 
 func (w *world) meta() fsm.Meta { return fsm.Meta{At: time.Now().UnixNano(), Actor: "user/test"} }
 
-// populate makes the shares, each with replicas on two or three nodes.
-func (w *world) populate() bool {
+func (w *world) createType() {
 	w.must(&fsm.CreateType{Type: cairn.ShareType{
 		Name: "ha", Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, Failover: cairn.FailoverAuto,
 		Snapshots: true, Revert: true, Specs: map[string]string{replica.IntervalSpec: (scale * 10 * time.Second).String()},
 	}})
-	for n := range 1 + w.pick(3) {
-		share := cairn.ShareID(fmt.Sprint("s", n+1))
-		create := &fsm.CreateShare{Share: cairn.Share{
-			ID: share, Project: cairn.DefaultProject, Name: string(share), Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: "ha", Size: 1 << 30,
-		}}
-		homes := w.order(len(w.machines))[:2+w.pick(2)]
-		for i, home := range homes {
-			create.Replicas = append(create.Replicas, fsm.Placement{
-				ID: cairn.ReplicaID(fmt.Sprintf("%s-r%d", share, i+1)), Pool: cairn.MakePoolID(w.machines[home].process.self, "tank"),
-			})
+}
+
+// newShare names one more share, and returns the command that creates it on the machines.
+func (w *world) newShare(homes ...*machine) *fsm.CreateShare {
+	share := cairn.ShareID(fmt.Sprint("s", len(w.shares)+1))
+	create := &fsm.CreateShare{Share: cairn.Share{
+		ID: share, Project: cairn.DefaultProject, Name: string(share), Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: "ha", Size: 1 << 30,
+	}}
+	for i, home := range homes {
+		create.Replicas = append(create.Replicas, fsm.Placement{
+			ID: cairn.ReplicaID(fmt.Sprintf("%s-r%d", share, i+1)), Pool: cairn.MakePoolID(home.process.self, "tank"),
+		})
+	}
+	w.shares = append(w.shares, share)
+	return create
+}
+
+// populate makes the shares, each with replicas on two or three nodes.
+func (w *world) populate() bool {
+	w.createType()
+	for range 1 + w.pick(3) {
+		var homes []*machine
+		for _, i := range w.order(len(w.machines))[:2+w.pick(2)] {
+			homes = append(homes, w.machines[i])
 		}
-		w.must(create)
-		w.shares = append(w.shares, share)
+		w.must(w.newShare(homes...))
 	}
 	w.team()
 	for _, share := range slices.Concat(w.shares, w.turns) {

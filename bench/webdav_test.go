@@ -6,6 +6,7 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -20,39 +21,50 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Files that each client saves in a turn, their size, and clients at once.
+// Sizes of files, and clients at once.
 const (
-	uploads    = 500
-	uploadSize = 4096
-	uploaders  = 8
+	smallFile = 4 << 10
+	largeFile = 1 << 30
+	uploaders = 8
 )
 
-// upload compares saving small files with Apache on the same disk. Apache answers before anything is durable, so each of its files is flushed
-// after it.
-func (r *report) upload(b *testing.B) {
+// webdav compares with Apache on the same disk. Apache answers before anything is durable, so each of its files is flushed after it.
+func (r *report) webdav(b *testing.B) {
 	if _, err := exec.LookPath("apache2"); err != nil {
-		b.Skip("needs apache2: apt-get install apache2-bin")
+		b.Fatal("needs apache2: apt-get install apache2-bin")
 	}
 	direct, passed := cairnDoors(b)
 	peer, dir := startApache(b)
-	metrics := map[string]float64{}
-	for _, clients := range []int{1, uploaders} {
-		samples := turns(b, clients, uploads*clients, func() {}, saving(b, peer, dir), saving(b, direct, ""), saving(b, passed, ""))
-		limit := median(samples[0]).String()
-		for i, where := range []string{"", " through another node"} {
-			ratio := ratioOf(samples[i+1], samples[0], func(s sample) float64 { return 1 / s.perSecond })
-			one := row{
-				what: fmt.Sprintf("upload of 4 KiB%s, clients: %d", where, clients), value: median(samples[i+1]).String(),
-				limit: "Apache and a flush: " + limit, ratio: fmt.Sprintf("%.2fx", ratio),
+	for i, c := range []struct {
+		name           string
+		size           int64
+		clients, files int
+		goal           float64
+		why            string
+	}{
+		{"4 KiB, 1 client", smallFile, 1, 1000, 1, "small-files"}, {"4 KiB, 8 clients", smallFile, uploaders, 1000, 1, "small-files"}, {"1 GiB", largeFile, 1, 1, 1.5, "large-files"},
+	} {
+		b.Run(c.name, func(b *testing.B) {
+			var up, down []thing
+			for n, config := range []dav.Config{peer, direct, passed} {
+				files, err := dav.New(config)
+				check(b, err)
+				defer files.Close()
+				t := &transfers{files: files, prefix: fmt.Sprint(i, "-", n), size: c.size}
+				if n == 0 {
+					t.unflushed = dir
+				}
+				up, down = append(up, t.upload), append(down, t.download)
 			}
-			if where == "" {
-				one.target, one.met = "at most 1.2x", ratio <= 1.2
+			for n, things := range [][]thing{up, down} {
+				what, samples := "WebDAV "+[]string{"upload", "download"}[n]+" of "+c.name, turns(b, c.clients, c.files, func() {}, things...)
+				here, there := versus(what, samples[1], "Apache", samples[0]), versus(what+", through another node", samples[2], "Apache", samples[0])
+				here.goal, here.why, there.goal, there.why = atLeast(c.goal), c.why, atLeast(0.9), c.why
+				r.result(here)
+				r.result(there)
 			}
-			r.result(one)
-			metrics[fmt.Sprintf("%d-clients-%d-hops", clients, i)] = ratio
-		}
+		})
 	}
-	once(b, metrics)
 }
 
 // cairnDoors are two ways to a share without copies: the node that has it, and another one.
@@ -60,7 +72,7 @@ func cairnDoors(b *testing.B) (direct, passed dav.Config) {
 	b.Helper()
 	s := newServers(b, "10GiB")
 	api := s.api(s.Servers()[0])
-	_, err := api.Shares().CreateShare(b.Context(), &cairnv1.CreateShareRequest{Name: "bench", Size: 1 << 30})
+	_, err := api.Shares().CreateShare(b.Context(), &cairnv1.CreateShareRequest{Name: "bench", Size: 8 << 30})
 	s.check(err)
 	access, err := api.Access().AllowAccess(b.Context(), &cairnv1.AllowAccessRequest{
 		Target: &cairnv1.AccessTarget{Share: "bench"}, Kind: "user", Who: "bench", Level: "rw",
@@ -82,23 +94,51 @@ func cairnDoors(b *testing.B) (direct, passed dav.Config) {
 	return direct, passed
 }
 
-// saving puts small files with names of their own, and flushes each in dir if the server has not.
-func saving(b *testing.B, config dav.Config, dir string) thing {
-	b.Helper()
-	files, err := dav.New(config)
-	if err != nil {
-		b.Fatal(err)
+// transfers writes files of one size to a server, and reads them again.
+type transfers struct {
+	files     *dav.Client
+	prefix    string
+	size      int64
+	unflushed string // the server's directory, if it does not flush by itself
+}
+
+// name is new for each small file. A large one is overwritten, to spare the disk.
+func (t *transfers) name(round, n int) string {
+	if t.size == largeFile {
+		return t.prefix
 	}
-	b.Cleanup(files.Close)
-	data := strings.Repeat("x", uploadSize)
-	return func(round int) func(context.Context, int) error {
-		return func(ctx context.Context, n int) error {
-			name := fmt.Sprintf("file-%d-%d", round, n)
-			if err := files.Put(ctx, name, strings.NewReader(data), uploadSize); err != nil || dir == "" {
-				return err
-			}
-			return errors.Join(flush(filepath.Join(dir, name)), flush(dir))
+	return fmt.Sprintf("%s-%d-%d", t.prefix, round, n)
+}
+
+func (t *transfers) upload(round int) func(context.Context, int) error {
+	block := strings.Repeat("x", int(min(t.size, 1<<20)))
+	return func(ctx context.Context, n int) error {
+		blocks := make([]io.Reader, t.size/int64(len(block)))
+		for i := range blocks {
+			blocks[i] = strings.NewReader(block)
 		}
+		name, body := t.name(round, n), blocks[0]
+		if len(blocks) > 1 {
+			body = io.MultiReader(blocks...)
+		}
+		if err := t.files.Put(ctx, name, body, t.size); err != nil || t.unflushed == "" {
+			return err
+		}
+		return errors.Join(flush(filepath.Join(t.unflushed, name)), flush(t.unflushed))
+	}
+}
+
+func (t *transfers) download(round int) func(context.Context, int) error {
+	return func(ctx context.Context, n int) error {
+		body, err := t.files.Get(ctx, t.name(round, n))
+		if err != nil {
+			return err
+		}
+		size, err := io.Copy(io.Discard, body)
+		if err == nil && size != t.size {
+			err = fmt.Errorf("download: has %d of %d bytes", size, t.size)
+		}
+		return errors.Join(err, body.Close())
 	}
 }
 
@@ -154,10 +194,7 @@ func startApache(b *testing.B) (config dav.Config, dir string) {
 	ca := writeCertificate(b, home)
 	// The password is "secret", in the form that htpasswd -s gives it.
 	check(b, os.WriteFile(filepath.Join(home, "users"), []byte("bench:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n"), 0o644))
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	check(b, err)
-	address := listener.Addr().String()
-	check(b, listener.Close())
+	address := freeAddresses(b, 1)[0]
 	user := ""
 	if os.Getuid() == 0 {
 		user = "User www-data\nGroup www-data"

@@ -1,0 +1,59 @@
+package bench
+
+import (
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// metricsOf runs a benchmark that needs the insides of another package, and returns its figures by their unit.
+func metricsOf(b *testing.B, pkg, name string, count int) func(unit string) []float64 {
+	b.Helper()
+	var out []byte
+	for range count {
+		one, err := exec.CommandContext(b.Context(), "go", "test", "-v", "-run", "^$", "-bench", name, "-benchtime", "1x", pkg).CombinedOutput()
+		if err != nil {
+			b.Fatalf("%s: %v\n%s", name, err, one)
+		}
+		out = append(out, one...)
+	}
+	return func(unit string) (figures []float64) {
+		words := strings.Fields(string(out))
+		for i := 1; i < len(words); i++ {
+			if figure, err := strconv.ParseFloat(words[i-1], 64); err == nil && words[i] == unit {
+				figures = append(figures, figure)
+			}
+		}
+		if len(figures) == 0 {
+			b.Fatalf("%s: reports no %s:\n%s", name, unit, out)
+		}
+		return figures
+	}
+}
+
+func (r *report) nbd(b *testing.B) {
+	for _, job := range []string{"randread-4k-depth-32", "randwrite-4k-depth-32", "read-1m-depth-4", "write-1m-depth-4"} {
+		metric := metricsOf(b, "../drivers/nbd", "Fio/(?i)tls/^"+job, 1)
+		r.result(row{
+			what: "NBD with TLS, " + job + ": rate against the faster of qemu-nbd and nbdkit", unit: "×", goal: atLeast(0.9),
+			figures: []float64{min(metric("of-qemu-nbd")[0], metric("of-nbdkit")[0])}, detail: short(metric("iops")[0]) + "/s; median of nine rounds",
+		})
+	}
+}
+
+func (r *report) stream(b *testing.B) {
+	if os.Getuid() != 0 {
+		b.Skip("needs root, to mount btrfs")
+	}
+	metric := metricsOf(b, "../replication", "Btrfs", rounds)
+	r.result(row{
+		what: "stream between two nodes: rate against btrfs send and receive", figures: metric("ratio"), unit: "×", goal: atLeast(0.8), why: "streams-between-btrfs",
+		detail: short(middle(metric("MiB/s"))) + " MiB/s",
+	})
+	r.result(row{
+		what: "that stream: processor time of both nodes", figures: metric("cpu-s/GiB"), unit: "s/GiB",
+		detail: "the tools take another " + short(middle(metric("tools-cpu-s/GiB"))),
+	})
+}
