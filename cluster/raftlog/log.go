@@ -79,7 +79,7 @@ func (l *Log) StoreLogs(entries []*raft.Log) error {
 		if err := l.emptyJournal(); err != nil {
 			return err
 		}
-		return l.database.StoreLogs(entries)
+		return l.sealOnError(l.database.StoreLogs(entries))
 	}
 	if err := l.journal.append(entries); err != nil {
 		return fmt.Errorf("raft journal: %w", err)
@@ -90,6 +90,14 @@ func (l *Log) StoreLogs(entries []*raft.Log) error {
 		l.recent = append(l.recent, *entry)
 	}
 	return nil
+}
+
+// sealOnError keeps the journal from building on a database whose last entry on disk is not known. Its next commit settles that.
+func (l *Log) sealOnError(err error) error {
+	if err != nil && l.journal != nil {
+		l.journal.seal()
+	}
+	return err
 }
 
 // continues reports whether the entries follow the last one of a log that is not empty.
@@ -158,7 +166,7 @@ func (l *Log) delete(from, to uint64) error {
 			return err
 		}
 	}
-	return l.database.DeleteRange(from, to)
+	return l.sealOnError(l.database.DeleteRange(from, to))
 }
 
 // Close closes the files. It writes nothing, so every start takes the same path as one after a crash.

@@ -177,6 +177,9 @@ func (h *history) check(t *rapid.T) {
 	if !same(got, h.want) && !slices.ContainsFunc(h.unknown, func(other []*raft.Log) bool { return same(got, other) }) {
 		t.Fatalf("has %d entries, which are not the %d acknowledged ones", len(got), len(h.want))
 	}
+	if len(h.unknown) > 0 && !h.log.journal.sealed() {
+		t.Fatal("the journal takes entries after a write of unknown outcome")
+	}
 	h.want = got
 }
 
