@@ -1,13 +1,16 @@
 package local
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn/rpc/client"
@@ -218,8 +221,22 @@ type State struct {
 // Agree waits until all running servers have applied the same entry, and returns their state there. Two digests at the same
 // entry are an error at once: waiting does not mend that.
 func (c *Cluster) Agree(ctx context.Context) (State, error) {
+	return c.awaitEntries(ctx, "all servers at the same entry", func(oldest, newest uint64) bool { return oldest == newest })
+}
+
+// catchUp waits until all running servers have the entries that any of them has now. While clients write, they hardly ever agree.
+func (c *Cluster) catchUp(ctx context.Context) error {
+	var target uint64
+	_, err := c.awaitEntries(ctx, "all servers to catch up", func(oldest, newest uint64) bool {
+		target = cmp.Or(target, newest)
+		return oldest >= target
+	})
+	return err
+}
+
+func (c *Cluster) awaitEntries(ctx context.Context, what string, enough func(oldest, newest uint64) bool) (State, error) {
 	var state State
-	err := Await(ctx, "all servers at the same entry", func(ctx context.Context) (bool, error) {
+	err := Await(ctx, what, func(ctx context.Context) (bool, error) {
 		seen := map[uint64]State{}
 		for _, s := range c.running() {
 			status, err := c.Status(ctx, s)
@@ -232,7 +249,8 @@ func (c *Cluster) Agree(ctx context.Context) (State, error) {
 			}
 			seen[state.Index] = state
 		}
-		return len(seen) == 1, nil
+		entries := slices.Sorted(maps.Keys(seen))
+		return len(entries) > 0 && enough(entries[0], entries[len(entries)-1]), nil
 	})
 	return state, err
 }

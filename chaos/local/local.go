@@ -168,7 +168,7 @@ func (c *Cluster) Join(ctx context.Context) (*Server, error) {
 	return s, c.admit(ctx, s, false)
 }
 
-// Revive starts a dead server again and waits until it is up, votes, and has the same state as the others.
+// Revive starts a dead server again and waits until it is up, votes, and has caught up with the others.
 func (c *Cluster) Revive(ctx context.Context, s *Server) error {
 	if err := s.Start(); err != nil {
 		return err
@@ -179,8 +179,7 @@ func (c *Cluster) Revive(ctx context.Context, s *Server) error {
 	if err := c.AwaitVoters(ctx, voters(len(c.running()))); err != nil {
 		return err
 	}
-	_, err := c.Agree(ctx)
-	return err
+	return c.catchUp(ctx)
 }
 
 // Prepare writes the configuration of one more server, which is not a member of anything yet.
