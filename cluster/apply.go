@@ -79,7 +79,10 @@ func (n *Node) applyAnywhere(ctx context.Context, data []byte) (result fsm.Resul
 
 // forward sends a command to the leader, once.
 func (n *Node) forward(ctx context.Context, leader cairn.NodeID, data []byte) (fsm.Result, error) {
-	conn, err := n.peers.ready(ctx, leader)
+	// gRPC tries a dead leader again and again. After the time of an election another one leads.
+	connecting, cancel := context.WithTimeout(ctx, n.config.Timing.Election)
+	defer cancel()
+	conn, err := n.peers.ready(connecting, leader)
 	if err != nil {
 		return fsm.Result{}, err
 	}

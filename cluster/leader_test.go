@@ -10,10 +10,13 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/connectivity"
+
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cluster/clustertest"
 	"github.com/cairn-storage/cairn/cluster/identity"
+	"github.com/cairn-storage/cairn/fsm"
 )
 
 func TestTransferLeadership(t *testing.T) {
@@ -160,4 +163,25 @@ func TestDuties(t *testing.T) {
 		}
 		return begun[here].Load() > terms
 	})
+}
+
+// TestCommandDoesNotWaitForADeadLeader: all reports of a node would wait behind it, also that of a standby which has taken over.
+func TestCommandDoesNotWaitForADeadLeader(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 3)
+	leader := c.Leader()
+	dead, follower := leader.Identity().Node, c.Servers[(c.Index(leader)+1)%3]
+	conn, err := follower.Reach(t.Context(), dead)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	c.Kill(c.Index(leader))
+	conn.WaitForStateChange(ctx, connectivity.Ready)
+	self := follower.Identity().Node
+	_, err = follower.Apply(ctx, fsm.Meta{At: 1, Actor: "node/" + string(self)}, &fsm.ReportReplicas{Node: self})
+	if ctx.Err() != nil {
+		t.Fatalf("waited until its deadline: %v", err)
+	}
 }
