@@ -39,7 +39,7 @@ func layOut(cfg Config) ([]member, error) {
 			return nil, fmt.Errorf("data directory: %w", err)
 		}
 		if _, err := os.Stat(m.file); os.IsNotExist(err) {
-			if err := writeConfig(m.file, dir, name, cfg.PoolSize); err != nil {
+			if err := writeConfig(m.file, dir, name, cfg.PoolSize, i); err != nil {
 				return nil, err
 			}
 		} else if err != nil {
@@ -58,12 +58,13 @@ func layOut(cfg Config) ([]member, error) {
 // which could else have a server's port while that is down.
 const firstPort, lastPort = 20000, 32767
 
-// freePorts finds ports of the loopback address that nobody listens on.
-func freePorts() (ports [4]int, err error) {
+// freePorts finds ports of the loopback address that nobody listens on. Each member has a range of its own, because none listens yet.
+func freePorts(member int) (ports [4]int, err error) {
+	const each = (lastPort - firstPort + 1) / MaxNodes
 	for i := range ports {
 		var listener net.Listener
 		for range 100 {
-			ports[i] = firstPort + rand.IntN(lastPort-firstPort+1)
+			ports[i] = firstPort + member*each + rand.IntN(each)
 			if listener, err = net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", ports[i])); err == nil {
 				break
 			}
@@ -77,8 +78,8 @@ func freePorts() (ports [4]int, err error) {
 }
 
 // writeConfig writes a configuration with free ports. They stay the same afterwards.
-func writeConfig(file, dir, name, poolSize string) error {
-	ports, err := freePorts()
+func writeConfig(file, dir, name, poolSize string, number int) error {
+	ports, err := freePorts(number)
 	if err != nil {
 		return err
 	}
