@@ -13,7 +13,6 @@ import (
 	"time"
 
 	dav "golang.org/x/net/webdav"
-	"golang.org/x/sys/unix"
 )
 
 // errChanged tells x/net/webdav to stop; its answer is not sent.
@@ -205,9 +204,9 @@ func (q *request) receive(to entry, room *reservation, part part) (entry, string
 	if err != nil {
 		return entry{}, "", err
 	}
-	var body io.Writer = &writeBehind{file: file}
+	var body io.Writer = file
 	if q.ContentLength < 0 {
-		body = &metered{body, room}
+		body = &metered{file, room}
 	}
 	if part.some {
 		err = q.keepRest(to, file, room, part)
@@ -242,21 +241,6 @@ func (q *request) modified() time.Time {
 	}
 	q.out.Header().Set("X-OC-Mtime", "accepted")
 	return time.Unix(seconds, 0)
-}
-
-// writeBehind has the disk write a large file while the rest arrives, which leaves little for the final flush.
-type writeBehind struct {
-	file    *os.File
-	waiting int
-}
-
-func (w *writeBehind) Write(p []byte) (int, error) {
-	const step = 8 << 20
-	if w.waiting += len(p); w.waiting >= step {
-		w.waiting = 0
-		_ = unix.SyncFileRange(int(w.file.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WRITE) // only a hint: the flush reports errors
-	}
-	return w.file.Write(p)
 }
 
 // metered reserves room before it writes.
