@@ -37,7 +37,7 @@ func (r *report) nbd(b *testing.B) {
 	for _, job := range []string{"randread-4k-depth-32", "randwrite-4k-depth-32", "read-1m-depth-4", "write-1m-depth-4"} {
 		metric := metricsOf(b, "../drivers/nbd", "Fio/(?i)tls/^"+job, 1)
 		r.result(row{
-			what: "NBD with TLS, " + job + ": rate against the faster of qemu-nbd and nbdkit", unit: "×", goal: atLeast(0.9),
+			what: "NBD with TLS, " + job + ": rate against the faster of qemu-nbd and nbdkit", unit: "×", goal: atLeast(0.9), why: "volumes",
 			figures: []float64{min(metric("of-qemu-nbd")[0], metric("of-nbdkit")[0])}, detail: short(metric("iops")[0]) + "/s; median of nine rounds",
 		})
 	}

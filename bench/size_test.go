@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"runtime"
+	"runtime/debug"
 	"testing"
 	"time"
 
@@ -85,6 +86,7 @@ func startLone(b *testing.B, shares int) *lone {
 // size measures the same calls with 1,000 shares and with each tenfold, up to a million. That needs 12 GiB of memory.
 func (r *report) size(b *testing.B) {
 	const most = 1_000_000
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(12 << 30))
 	r.curves = []curve{{name: "get of any share"}, {name: "last page of 1,000 shares"}, {name: "creation with two copies"}, {name: "memory for each share"}}
 	for shares := 1000; shares <= most; shares *= 10 {
 		b.Run(fmt.Sprint(shares), func(b *testing.B) {
