@@ -170,7 +170,7 @@ func TestCommandDoesNotWaitForADeadLeader(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
 	leader := c.Leader()
-	dead, follower := leader.Identity().Node, c.Servers[(c.Index(leader)+1)%3]
+	dead, follower := leader.Identity().Node, c.Nodes[(c.Index(leader)+1)%3]
 	conn, err := follower.Reach(t.Context(), dead)
 	if err != nil {
 		t.Fatal(err)
