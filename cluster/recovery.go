@@ -76,7 +76,7 @@ func (r *Recovery) Check(ctx context.Context, names []string) ([]*cairn.Node, er
 		switch {
 		case node == nil:
 			return nil, fmt.Errorf("node %s: is not a member of the cluster: %w", name, cairn.ErrNotFound)
-		case node == self:
+		case node.ID == self.ID:
 			return nil, fmt.Errorf("node %s: is this node: %w", name, cairn.ErrInvalid)
 		}
 		lost = append(lost, node)
@@ -92,7 +92,7 @@ func (r *Recovery) others(ctx context.Context, lost []*cairn.Node) []member {
 	var members []member
 	for node := range r.View().Nodes() {
 		if node.ID != r.identity.Node && !node.Lost {
-			members = append(members, member{Node: node, votes: r.votes(node.ID), lost: slices.Contains(lost, node)})
+			members = append(members, member{Node: node, votes: r.votes(node.ID), lost: slices.ContainsFunc(lost, func(n *cairn.Node) bool { return n.ID == node.ID })})
 		}
 	}
 	var calls sync.WaitGroup

@@ -33,7 +33,7 @@ func (t *term) emptyBin(ctx context.Context) {
 		}
 	}
 	slices.SortFunc(oldest, func(a, b *cairn.Share) int { return cmp.Compare(a.ID, b.ID) })
-	for _, share := range slices.Compact(oldest) {
+	for _, share := range slices.CompactFunc(oldest, func(a, b *cairn.Share) bool { return a.ID == b.ID }) {
 		t.purge(ctx, share)
 	}
 }

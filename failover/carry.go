@@ -62,7 +62,7 @@ func (t *term) carry(ctx context.Context, view *fsm.View, from *cairn.Replica, b
 	case *running >= movesAtOnce:
 		return reason{text: fmt.Sprintf("%s, and it waits for its turn: %d shares are copied at a time", because, movesAtOnce)}, nil
 	}
-	if old := t.reasons.of(share.ID); old.refused == next {
+	if old := t.reasons.of(share.ID); old.refused.is(next) {
 		return old, nil
 	}
 	pool, err := t.Placer.PlaceMove(view, share, from)

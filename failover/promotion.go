@@ -97,7 +97,7 @@ func leaving(view *fsm.View) (shares []*cairn.Share) {
 func (t *term) promote(ctx context.Context, view *fsm.View, share *cairn.Share, to *standby) (why reason, err error) {
 	from := view.Replica(share.Active)
 	next := attempt{share, view.Task(share.ID), from, to.row, view.Node(from.Node), to.node, "", view.Type(share.Type)}
-	if old := t.reasons.of(share.ID); old.refused == next {
+	if old := t.reasons.of(share.ID); old.refused.is(next) {
 		return old, nil
 	}
 	result, err := t.propose(ctx, &fsm.PromoteShare{Share: share.ID, Replica: to.row.ID, Task: cairn.TaskID(newID())})

@@ -3,6 +3,7 @@ package failover
 import (
 	"log/slog"
 	"maps"
+	"reflect"
 	"slices"
 	"sync"
 
@@ -21,7 +22,7 @@ func undecided(err error) reason {
 	return reason{cause: "the cluster did not decide", text: "the cluster did not decide: " + err.Error()}
 }
 
-// attempt is a decision with the rows that it rests on. Rows are never changed in place, so equal pointers are equal rows.
+// attempt is a decision with the rows that it rests on.
 type attempt struct {
 	share        *cairn.Share
 	task         *cairn.Task
@@ -31,6 +32,8 @@ type attempt struct {
 	newest       cairn.SnapshotID
 	withinPolicy *cairn.ShareType
 }
+
+func (a attempt) is(other attempt) bool { return reflect.DeepEqual(a, other) }
 
 // reasons is what shares wait for, as the last pass found it.
 type reasons struct {

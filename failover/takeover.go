@@ -96,7 +96,7 @@ func (t *term) failOver(ctx context.Context, view *fsm.View, found map[cairn.Sha
 			},
 			attempt{s.share, view.Task(s.share.ID), s.from, best.row, s.node, best.node, best.newest, s.kind},
 		}
-		if old := t.reasons.of(s.share.ID); old.refused == next.attempt {
+		if old := t.reasons.of(s.share.ID); old.refused.is(next.attempt) {
 			found[s.share.ID] = old
 			continue
 		}

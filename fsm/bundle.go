@@ -40,9 +40,9 @@ type stamped struct {
 
 // decodeEntry reads a log entry: what Encode wrote, or Bundle. All of it is decoded before anything is applied. Bytes that
 // neither can have written are cairn.ErrCorrupt.
-func decodeEntry(entry []byte, recent *recentStrings) ([]stamped, error) {
+func decodeEntry(entry []byte) ([]stamped, error) {
 	if len(entry) == 0 || entry[0] != bundleMark {
-		meta, c, err := decodeCommand(entry, recent)
+		meta, c, err := Decode(entry)
 		return []stamped{{meta, c}}, err
 	}
 	var commands []stamped
@@ -51,7 +51,7 @@ func decodeEntry(entry []byte, recent *recentStrings) ([]stamped, error) {
 			return nil, fmt.Errorf("bundle: command %d ends early: %w", len(commands)+1, cairn.ErrCorrupt)
 		}
 		size := 4 + int(binary.BigEndian.Uint32(rest))
-		meta, c, err := decodeBundled(rest[4:size], recent)
+		meta, c, err := decodeBundled(rest[4:size])
 		if err != nil {
 			return nil, fmt.Errorf("bundle: command %d: %w", len(commands)+1, err)
 		}
@@ -63,9 +63,9 @@ func decodeEntry(entry []byte, recent *recentStrings) ([]stamped, error) {
 	return commands, nil
 }
 
-func decodeBundled(data []byte, recent *recentStrings) (Meta, Command, error) {
+func decodeBundled(data []byte) (Meta, Command, error) {
 	if len(data) > 0 && data[0] == bundleMark {
 		return Meta{}, nil, fmt.Errorf("is a bundle itself: %w", cairn.ErrCorrupt)
 	}
-	return decodeCommand(data, recent)
+	return Decode(data)
 }

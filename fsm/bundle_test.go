@@ -53,7 +53,7 @@ func TestBundleFormat(t *testing.T) {
 		if d.Cmd == "bundle" {
 			return hex.EncodeToString(Bundle(parts)) + "\n"
 		}
-		commands, err := decodeEntry(bytes.Join(parts, nil), nil)
+		commands, err := decodeEntry(bytes.Join(parts, nil))
 		if err != nil {
 			return "refused: " + err.Error() + "\n"
 		}
@@ -78,7 +78,7 @@ func FuzzEntry(f *testing.F) {
 	f.Add(Bundle([][]byte{one, one, two}))
 	f.Add(Bundle([][]byte{one, Bundle([][]byte{one, two})}))
 	f.Fuzz(func(t *testing.T, entry []byte) {
-		commands, err := decodeEntry(entry, nil)
+		commands, err := decodeEntry(entry)
 		if err != nil {
 			if !errors.Is(err, cairn.ErrCorrupt) && !errors.Is(err, cairn.ErrUpgrade) {
 				t.Fatal(err)
@@ -157,12 +157,12 @@ func sameAnswers(got, want []Result) error {
 // timeless renders all rows but for the index in events.
 func timeless(t rapid.TB, m *Machine) []string {
 	var rows []string
-	v, codec := m.View(), newRowCodec()
+	v := m.View()
 	for _, table := range v.tables() {
 		if table.tableName() == TableEvents {
 			continue
 		}
-		for key, data := range table.encoded(codec) {
+		for key, data := range table.encoded() {
 			rows = append(rows, fmt.Sprintf("%s %s %x", table.tableName(), key, data))
 		}
 	}

@@ -255,9 +255,7 @@ func Encode(meta Meta, c Command) []byte {
 
 // Decode reads what Encode wrote. Bytes that Encode cannot have written are cairn.ErrCorrupt, and an op number that this
 // program does not know is cairn.ErrUpgrade.
-func Decode(data []byte) (Meta, Command, error) { return decodeCommand(data, nil) }
-
-func decodeCommand(data []byte, recent *recentStrings) (Meta, Command, error) {
+func Decode(data []byte) (Meta, Command, error) {
 	if len(data) == 0 {
 		return Meta{}, nil, fmt.Errorf("command: empty: %w", cairn.ErrCorrupt)
 	}
@@ -266,7 +264,7 @@ func decodeCommand(data []byte, recent *recentStrings) (Meta, Command, error) {
 		return Meta{}, nil, fmt.Errorf("command: op %d is not known to this version: %w", data[0], cairn.ErrUpgrade)
 	}
 	meta, c := Meta{}, construct()
-	d := decoder{rest: data[1:], recent: recent}
+	d := decoder{rest: data[1:]}
 	if next(&d, msgp.ReadArrayHeaderBytes) != 2 {
 		return Meta{}, nil, fmt.Errorf("command %T: want an array of 2: %w", c, cairn.ErrCorrupt)
 	}

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"reflect"
 
-	"github.com/cespare/xxhash/v2"
 	"github.com/tinylib/msgp/msgp"
 
 	"github.com/cairn-storage/cairn"
@@ -15,7 +14,7 @@ import (
 type decoder struct {
 	rest   []byte
 	err    error
-	recent *recentStrings // may be nil
+	shares bool // strings are parts of the input, not copies
 }
 
 // next reads one value with a function of the library.
@@ -54,7 +53,13 @@ func (d *decoder) value(l *layout, v reflect.Value) {
 	}
 }
 
-func (d *decoder) string() string { return d.recent.of(next(d, msgp.ReadStringZC)) }
+func (d *decoder) string() string {
+	text := next(d, msgp.ReadStringZC)
+	if d.shares && len(text) > 0 {
+		return shared(text)
+	}
+	return string(text)
+}
 
 func (d *decoder) fields(l *layout, v reflect.Value) {
 	switch n := int(next(d, msgp.ReadArrayHeaderBytes)); {
@@ -99,21 +104,4 @@ func (d *decoder) nillable(l *layout, v reflect.Value) {
 			d.value(l.element, v.Index(i))
 		}
 	}
-}
-
-// recentStrings lets rows share the strings that they repeat, such as states, projects and the identifiers of nodes.
-type recentStrings [4096]string
-
-// longestShared bounds the memory that recentStrings keeps alive.
-const longestShared = 64
-
-func (r *recentStrings) of(text []byte) string {
-	if r == nil || len(text) == 0 || len(text) > longestShared {
-		return string(text)
-	}
-	slot := &r[xxhash.Sum64(text)%uint64(len(r))]
-	if *slot != string(text) {
-		*slot = string(text)
-	}
-	return *slot
 }

@@ -35,7 +35,7 @@ func (tx *Tx) eventOf(share cairn.ShareID, what string, project cairn.ProjectID,
 		row.Text, row.Args, row.Variant = row.Message(), nil, ""
 	}
 	put(tx, tx.events, row)
-	if tx.events.rows.Len() > eventsKept {
+	if tx.events.len() > eventsKept {
 		remove(tx, tx.events, numberKey(tx.FirstEvent()))
 	}
 }

@@ -33,10 +33,9 @@ func checkState(t rapid.TB, m *Machine) {
 
 // recomputed builds the digest from nothing but the rows.
 func recomputed(v *View) (digest uint64) {
-	codec, hasher := newRowCodec(), newRowCodec()
 	for _, table := range v.tables() {
-		for key, data := range table.encoded(codec) {
-			digest ^= hasher.sum(table.tableName(), key, data)
+		for key, data := range table.encoded() {
+			digest ^= rowHash(table.tableName(), key, data)
 		}
 	}
 	return digest
@@ -319,17 +318,9 @@ func checkIndexes(t rapid.TB, kept, built *View) {
 func sameIndexes[R any](t rapid.TB, a, b *table[R]) {
 	t.Helper()
 	for n := range a.indexes {
-		var left, right []entry
-		a.indexes[n].entries.Ascend(func(e entry) bool { left = append(left, e); return true })
-		b.indexes[n].entries.Ascend(func(e entry) bool { right = append(right, e); return true })
-		if len(left) != len(right) {
-			t.Errorf("index %d of %s has %d entries, want %d", n, a.name, len(left), len(right))
-			continue
-		}
-		for i := range left {
-			if left[i] != right[i] {
-				t.Errorf("index %d of %s: entry %v, want %v", n, a.name, left[i], right[i])
-			}
+		kept, built := slices.Collect(a.indexes[n].entries.From("")), slices.Collect(b.indexes[n].entries.From(""))
+		if !slices.Equal(kept, built) {
+			t.Errorf("index %d of %s has %q, want %q", n, a.name, kept, built)
 		}
 	}
 }

@@ -44,7 +44,7 @@ func encodedValue[T any](value T) []byte {
 }
 
 func decodedValue[T any](data []byte) (value T, err error) {
-	d := decoder{rest: data, recent: new(recentStrings)}
+	d := decoder{rest: data}
 	d.value(layoutOf(reflect.TypeFor[T]()), reflect.ValueOf(&value).Elem())
 	return value, d.end()
 }

@@ -26,8 +26,7 @@ type Machine struct {
 	mu          sync.Mutex
 	live        *View
 	frozen      *View // of live; nil after a change
-	codec       *rowCodec
-	recent      recentStrings
+	scratch     []byte
 	checkpoints checkpoints
 	subscribers []*subscriber
 }
@@ -35,12 +34,12 @@ type Machine struct {
 type subscriber struct{ notify func([]Change) }
 
 // New returns a machine without any rows.
-func New() *Machine { return &Machine{live: newView(), codec: newRowCodec()} }
+func New() *Machine { return &Machine{live: newView()} }
 
 // Apply decodes one log entry and applies it: a command, or a bundle of them. It panics on an entry that it cannot decode,
 // and on an index that does not rise: going on would let this node's state differ from the others'.
 func (m *Machine) Apply(index uint64, entry []byte) Result {
-	commands, err := decodeEntry(entry, &m.recent)
+	commands, err := decodeEntry(entry)
 	if err != nil {
 		panic(fmt.Errorf("fsm: log entry %d: %w", index, err))
 	}
@@ -69,7 +68,7 @@ func (m *Machine) apply(index uint64, commands []stamped) ([]Result, []Change, [
 	var changes []Change
 	checked := false
 	for i, c := range commands {
-		tx := newTx(m.live, c.Meta, m.codec)
+		tx := newTx(m.live, c.Meta, &m.scratch)
 		results[i] = tx.run(c.Command)
 		changes = append(changes, tx.changes...)
 		if check, ok := c.Command.(*Checkpoint); ok && results[i].Err == nil {
@@ -90,25 +89,25 @@ func (m *Machine) DryRun(meta Meta, c Command) Result { return m.Draft().Try(met
 
 // Draft is a private copy of the state, on which commands can be tried one after the other. It is for one goroutine.
 type Draft struct {
-	*View // changes with each command
-	codec *rowCodec
+	*View   // changes with each command
+	scratch []byte
 }
 
 // Draft begins with the newest state.
 func (m *Machine) Draft() *Draft {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return &Draft{m.live.clone(toWrite), newRowCodec()}
+	return &Draft{View: m.live.clone(toWrite)}
 }
 
 // Try applies the command to the draft.
 func (d *Draft) Try(meta Meta, c Command) Result {
-	meta, c, err := Decode(Encode(meta, c)) // rows never share memory with the caller's command
+	meta, c, err := Decode(Encode(meta, c)) // as the log would have it
 	if err != nil {
 		return Result{Err: err}
 	}
 	d.index++
-	return newTx(d.View, meta, d.codec).run(c)
+	return newTx(d.View, meta, &d.scratch).run(c)
 }
 
 // View returns the newest state, frozen. It is cheap and made once per change.

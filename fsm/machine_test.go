@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -69,10 +70,10 @@ func TestViewsAreFrozenAndCached(t *testing.T) {
 	digest, share := v.Digest(), v.Share("s1")
 	name := "renamed"
 	apply(t, m, &UpdateShare{ID: "s1", Name: &name, SetMetadata: map[string]string{"k": "v"}})
-	if v.Digest() != digest || v.Share("s1") != share || share.Name != "s1" || share.Metadata["k"] != "" {
+	if v.Digest() != digest || !reflect.DeepEqual(v.Share("s1"), share) || share.Name != "s1" || share.Metadata["k"] != "" {
 		t.Error("a view has changed with the machine")
 	}
-	if v.ShareByName("web", cairn.FormatFiles, "s1") != share || v.ShareByName("web", cairn.FormatFiles, name) != nil {
+	if !reflect.DeepEqual(v.ShareByName("web", cairn.FormatFiles, "s1"), share) || v.ShareByName("web", cairn.FormatFiles, name) != nil {
 		t.Error("the names of a view have changed with the machine")
 	}
 	if now := m.View(); now.ShareByName("web", cairn.FormatFiles, name) == nil || now.ShareByName("web", cairn.FormatFiles, "s1") != nil {
@@ -156,12 +157,11 @@ func TestRequestsAreForgottenInOrder(t *testing.T) {
 }
 
 func TestDigestTellsRowsApart(t *testing.T) {
-	c := newRowCodec()
 	seen := map[uint64]string{}
 	for _, row := range []struct{ table, key, value string }{
 		{"ab", "c", "d"}, {"a", "bc", "d"}, {"a", "b", "cd"}, {"", "abc", "d"}, {"ab", "cd", ""}, {"abc", "d", ""},
 	} {
-		sum := c.sum(Table(row.table), row.key, []byte(row.value))
+		sum := rowHash(Table(row.table), []byte(row.key), []byte(row.value))
 		if other, ok := seen[sum]; ok {
 			t.Errorf("%v has the hash of %s", row, other)
 		}
@@ -212,7 +212,7 @@ func TestCommandVersion(t *testing.T) {
 func TestAttemptTakesBackItsOwnPart(t *testing.T) {
 	m := smallMachine(t)
 	before := m.View()
-	tx := newTx(m.live, Meta{}, m.codec)
+	tx := newTx(m.live, Meta{}, &m.scratch)
 	write := func(limit int64) {
 		put(tx, tx.quotas, &cairn.Quota{Project: "web", Limits: cairn.Limits{Shares: limit}})
 	}

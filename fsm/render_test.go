@@ -325,8 +325,8 @@ func (s *story) show(d *datadriven.TestData) string {
 		if len(d.CmdArgs) > 0 && !d.HasArg(string(t.tableName())) || len(d.CmdArgs) == 0 && t.tableName() == TableEvents {
 			continue
 		}
-		for key := range t.encoded(newRowCodec()) {
-			if text := renderRow(v, Change{Table: t.tableName(), Key: key}); text != "" {
+		for key := range t.encoded() {
+			if text := renderRow(v, Change{Table: t.tableName(), Key: string(key)}); text != "" {
 				fmt.Fprintln(&out, text)
 			}
 		}

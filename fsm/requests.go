@@ -33,13 +33,12 @@ func (tx *Tx) remember(c Command, id string) {
 	if tx.meta.Token == "" {
 		return
 	}
-	seq, ages := uint64(1), tx.requests.indexes[requestsByAge].entries
-	if newest, ok := ages.Max(); ok {
-		seq += tx.requests.get(newest.primary).Seq
+	seq := uint64(1)
+	if newest := tx.requests.lastBy(requestsByAge); newest != nil {
+		seq += newest.Seq
 	}
 	put(tx, tx.requests, &request{Token: tx.meta.Token, Seq: seq, Op: c.op(), Actor: tx.meta.Actor, Target: c.target(), ID: id})
-	if ages.Len() > requestsKept {
-		oldest, _ := ages.Min()
-		remove(tx, tx.requests, oldest.primary)
+	if tx.requests.len() > requestsKept {
+		remove(tx, tx.requests, tx.requests.firstBy(requestsByAge).Token)
 	}
 }

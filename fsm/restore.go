@@ -139,7 +139,7 @@ func (tx *Tx) compare(id cairn.ShareID) {
 	put(tx, tx.shares, &row)
 	active := tx.Replica(share.Active)
 	newest, certain := tx.newest(active)
-	if newest != active {
+	if newest.ID != active.ID {
 		tx.lead(&row, newest, cairn.Keep{})
 		tx.stand(tx.Share(id), tx.Replica(active.ID), cairn.ReplicaOutOfSync)
 		tx.event("share.restored", share.Project, share.Ref(), share.Name, tx.Node(active.Node).Name, tx.Node(newest.Node).Name)
@@ -166,7 +166,7 @@ func (tx *Tx) newest(active *cairn.Replica) (best *cairn.Replica, certain bool) 
 			best, certain = r, true
 		case order == 0:
 			certain = best.Have.Epoch <= 1 // then roles have never changed
-			if led := cmp.Compare(of(r.Have.Led), of(best.Have.Led)); led > 0 || led == 0 && r == active {
+			if led := cmp.Compare(of(r.Have.Led), of(best.Have.Led)); led > 0 || led == 0 && r.ID == active.ID {
 				best = r
 			}
 		}

@@ -280,7 +280,7 @@ func (tx *Tx) placeReplica(s *cairn.Share, where Placement, row, instead *cairn.
 		return cause(cairn.ErrExists, "replica %s: that identifier is taken", where.ID)
 	}
 	for other := range tx.ReplicasOf(s.ID) {
-		if other.Node == pool.Node && other != instead {
+		if other.Node == pool.Node && (instead == nil || other.ID != instead.ID) {
 			return cause(cairn.ErrPrecondition, "share %s: already has a replica on node %s; a second one there adds no protection", s.Name, tx.Node(pool.Node).Name)
 		}
 	}

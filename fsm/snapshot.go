@@ -2,13 +2,13 @@ package fsm
 
 import (
 	"bufio"
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"iter"
-	"reflect"
+	"slices"
+	"sync"
 
 	"github.com/cespare/xxhash/v2"
 
@@ -45,10 +45,10 @@ func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
 	out.write([]byte(streamMagic))
 	out.write([]byte{streamVersion})
 	out.number(s.view.index)
-	count, codec := uint64(0), newRowCodec()
+	count := uint64(0)
 	for _, t := range s.view.tables() {
 		name := append([]byte{byte(len(t.tableName()))}, t.tableName()...)
-		for _, data := range t.encoded(codec) {
+		for _, data := range t.encoded() {
 			out.write(name)
 			out.number(uint64(len(data)))
 			out.write(data)
@@ -126,32 +126,26 @@ func readState(r io.Reader) (*View, error) {
 	if err := in.header(v); err != nil {
 		return nil, err
 	}
-	byName := make(map[Table]anyTable)
-	for _, t := range v.tables() {
-		byName[t.tableName()] = t
-	}
-	codec, recent := newRowCodec(), new(recentStrings)
-	for count := uint64(0); ; count++ {
-		name, err := in.tableName()
+	var indexing sync.WaitGroup
+	defer indexing.Wait()
+	for tables := v.tables(); ; {
+		name, err := in.nextTable()
+		i := slices.IndexFunc(tables, func(t anyTable) bool { return t.tableName() == name })
+		switch {
+		case err != nil:
+			return nil, err
+		case name == "":
+			return v, in.trailer(v)
+		case i < 0:
+			return nil, cause(cairn.ErrUpgrade, "row %d: table %q is not known to this version", in.rows, name)
+		case tables[i].len() > 0:
+			return nil, cause(cairn.ErrCorrupt, "row %d: table %s comes twice", in.rows, name)
+		}
+		digest, err := in.table(tables[i], &indexing)
 		if err != nil {
-			return nil, fmt.Errorf("row %d: %w", count, err)
+			return nil, err
 		}
-		if name == "" {
-			return v, in.trailer(v, count)
-		}
-		t := byName[name]
-		if t == nil {
-			return nil, cause(cairn.ErrUpgrade, "row %d: table %q is not known to this version", count, name)
-		}
-		data, err := in.row()
-		if err != nil {
-			return nil, fmt.Errorf("row %d of %s: %w", count, t.tableName(), err)
-		}
-		hash, err := t.load(codec, recent, data)
-		if err != nil {
-			return nil, fmt.Errorf("row %d of %s: %w", count, t.tableName(), err)
-		}
-		v.digest ^= hash
+		v.digest ^= digest
 	}
 }
 
@@ -159,8 +153,8 @@ func readState(r io.Reader) (*View, error) {
 type summedReader struct {
 	r       *bufio.Reader
 	sum     *xxhash.Digest
-	buf     bytes.Buffer
-	scratch [255]byte
+	rows    uint64 // read so far
+	scratch [8]byte
 }
 
 func (in *summedReader) header(v *View) error {
@@ -181,7 +175,10 @@ func (in *summedReader) header(v *View) error {
 	return nil
 }
 
-func (in *summedReader) trailer(v *View, rows uint64) error {
+func (in *summedReader) trailer(v *View) error {
+	if err := in.full(in.scratch[:1]); err != nil {
+		return fmt.Errorf("trailer: %w", err)
+	}
 	count, err := in.number()
 	if err != nil {
 		return fmt.Errorf("trailer: %w", err)
@@ -197,8 +194,8 @@ func (in *summedReader) trailer(v *View, rows uint64) error {
 		return fmt.Errorf("trailer: %w", err)
 	case sum != computed:
 		return cause(cairn.ErrCorrupt, "trailer: checksum %016x, but the stream has %016x", sum, computed)
-	case count != rows:
-		return cause(cairn.ErrCorrupt, "trailer: %d rows, but %d were read", count, rows)
+	case count != in.rows:
+		return cause(cairn.ErrCorrupt, "trailer: %d rows, but %d were read", count, in.rows)
 	case digest != v.digest:
 		return cause(cairn.ErrCorrupt, "trailer: digest %016x, but the rows have %016x", digest, v.digest)
 	}
@@ -211,32 +208,63 @@ func (in *summedReader) trailer(v *View, rows uint64) error {
 	return nil
 }
 
-// tableName reads the name that a row starts with; "" is the trailer.
-func (in *summedReader) tableName() (Table, error) {
-	buf := in.scratch[:]
-	if err := in.full(buf[:1]); err != nil {
-		return "", err
+// batchSize is how many bytes of rows are worth a goroutine.
+const batchSize = 256 << 10
+
+// nextTable returns the table of the next row without reading it; "" before the trailer.
+func (in *summedReader) nextTable() (Table, error) {
+	head, err := in.r.Peek(1)
+	if err == nil {
+		head, err = in.r.Peek(1 + int(head[0]))
 	}
-	name := buf[:buf[0]]
-	err := in.full(name)
-	return Table(name), err
+	if err != nil {
+		return "", fmt.Errorf("row %d: %w", in.rows, short(err))
+	}
+	return Table(head[1:]), nil
 }
 
-// row reads a length and as many bytes. They are good until the next call.
-func (in *summedReader) row() ([]byte, error) {
-	n, err := in.number()
-	if err != nil {
-		return nil, err
+// batch reads some of the next rows, as long as they are of the table.
+func (in *summedReader) batch(name Table) (rows [][]byte, _ error) {
+	var buf []byte
+	for size := 0; size < batchSize; in.rows++ {
+		head, err := in.r.Peek(1 + len(name) + 8) // which is less than a trailer
+		if err != nil {
+			return nil, fmt.Errorf("row %d: %w", in.rows, short(err))
+		}
+		if int(head[0]) != len(name) || string(head[1:1+len(name)]) != string(name) {
+			break
+		}
+		length := binary.BigEndian.Uint64(head[1+len(name):])
+		if length > maxRow {
+			return nil, cause(cairn.ErrCorrupt, "row %d of %s: length %d", in.rows, name, length)
+		}
+		n := len(head) + int(length)
+		if n > len(buf) {
+			buf = make([]byte, max(n, min(size, batchSize/8))) // for the next rows, too
+		}
+		if err := in.full(buf[:n]); err != nil {
+			return nil, fmt.Errorf("row %d of %s: %w", in.rows, name, err)
+		}
+		rows, buf, size = append(rows, buf[len(head):n]), buf[n:], size+n
 	}
-	if n > maxRow {
-		return nil, cause(cairn.ErrCorrupt, "length %d", n)
+	return rows, nil
+}
+
+// table reads all rows of a table, and returns their digest.
+func (in *summedReader) table(t anyTable, indexing *sync.WaitGroup) (uint64, error) {
+	into := t.load()
+	for {
+		rows, err := in.batch(t.tableName())
+		if err != nil {
+			return 0, err
+		}
+		if len(rows) == 0 {
+			return into.finish(indexing)
+		}
+		if err := into.add(rows); err != nil {
+			return 0, err
+		}
 	}
-	in.buf.Reset()
-	if _, err := io.CopyN(&in.buf, in.r, int64(n)); err != nil {
-		return nil, short(err)
-	}
-	in.sum.Write(in.buf.Bytes())
-	return in.buf.Bytes(), nil
 }
 
 func (in *summedReader) number() (uint64, error) {
@@ -261,28 +289,14 @@ func short(err error) error {
 }
 
 func (t *table[R]) tableName() Table { return t.name }
-func (t *table[R]) len() int         { return t.rows.Len() }
 
-func (t *table[R]) encoded(c *rowCodec) iter.Seq2[string, []byte] {
-	return func(yield func(string, []byte) bool) {
-		t.rows.Ascend(func(r row[R]) bool { return yield(r.key, t.encode(c, r.value)) })
+func (t *table[R]) encoded() iter.Seq2[[]byte, []byte] {
+	return func(yield func(key, data []byte) bool) {
+		buf := make([]byte, 0, 4096)
+		for e := range t.rows.From("") {
+			if !yield(e.Unpack(buf)) {
+				return
+			}
+		}
 	}
-}
-
-func (t *table[R]) load(c *rowCodec, recent *recentStrings, data []byte) (uint64, error) {
-	value, d := new(R), decoder{rest: data, recent: recent}
-	d.value(t.layout, reflect.ValueOf(value).Elem())
-	if err := d.end(); err != nil {
-		return 0, err
-	}
-	if !bytes.Equal(t.encode(c, value), data) {
-		return 0, cause(cairn.ErrCorrupt, "is not encoded as this program would")
-	}
-	key := t.key(value)
-	if last, ok := t.rows.Max(); ok && last.key >= key {
-		return 0, cause(cairn.ErrCorrupt, "key %q comes after %q", key, last.key)
-	}
-	hash := c.sum(t.name, key, data)
-	t.replace(key, row[R]{key, value, hash})
-	return hash, nil
 }

@@ -5,53 +5,32 @@ import (
 	"reflect"
 	"strings"
 
-	"github.com/cespare/xxhash/v2"
-	"github.com/google/btree"
+	"github.com/cairn-storage/cairn/fsm/packed"
 )
 
-// treeDegree trades the price of a lookup against the price of the first write to a node after a clone, which copies it.
-const treeDegree = 16
-
-// table is an ordered set of rows of one type. A row is never changed: it is replaced by another one. A clone costs a few
-// allocations however large the table is; whoever writes next copies the tree nodes that it touches.
+// table is an ordered set of rows of one type. It keeps them encoded, and decodes those that are read. A clone costs a few
+// allocations however large the table is; whoever writes next copies the pages that it touches.
 type table[R any] struct {
-	name    Table
-	key     func(*R) string
-	rows    *btree.BTreeG[row[R]]
-	indexes []*index[R]
-	tally   *tally[R]
-	layout  *layout
+	*schema[R]
+	rows    *packed.Map
+	indexes []index
+	tally   tally
+	version uint64    // tables of a schema that have the same version have the same rows
 	frozen  *table[R] // a clone for readers; nil after a change
 }
 
-type row[R any] struct {
-	key   string
-	value *R
-	hash  uint64 // of table name, key and encoded value
-}
-
-// index finds rows by something else than their key.
-type index[R any] struct {
-	key     func(*R) string // "" leaves the row out
-	entries *btree.BTreeG[entry]
-}
-
-type entry struct{ key, primary string }
-
 func newTable[R any](name Table, key func(*R) string, by ...func(*R) string) *table[R] {
-	t := &table[R]{
-		name: name, key: key, layout: layoutOf(reflect.TypeFor[R]()),
-		rows: btree.NewG(treeDegree, func(a, b row[R]) bool { return a.key < b.key }),
-	}
-	for _, f := range by {
-		t.indexes = append(t.indexes, &index[R]{key: f, entries: btree.NewG(treeDegree, lessEntry)})
+	t := &table[R]{schema: &schema[R]{name: name, key: key, indexed: by, layout: layoutOf(reflect.TypeFor[R]())}, rows: packed.New()}
+	for range by {
+		t.indexes = append(t.indexes, index{packed.New()})
 	}
 	return t
 }
 
-func lessEntry(a, b entry) bool {
-	order := strings.Compare(a.key, b.key)
-	return order < 0 || order == 0 && a.primary < b.primary
+// countedBy gives a new table a tally.
+func (t *table[R]) countedBy(key func(*R) string) *table[R] {
+	t.counted, t.tally = key, newTally()
+	return t
 }
 
 // purpose says what a clone is for. Readers share the clone of a table until it changes, and most entries change few tables.
@@ -69,25 +48,52 @@ func (t *table[R]) clone(use purpose) *table[R] {
 		}
 		return t.frozen
 	}
-	c := &table[R]{name: t.name, key: t.key, layout: t.layout, tally: t.tally.clone(), rows: t.rows.Clone(), indexes: make([]*index[R], len(t.indexes))}
+	c := &table[R]{schema: t.schema, version: t.version, tally: t.tally.clone(), rows: t.rows.Clone(), indexes: make([]index, len(t.indexes))}
 	for i, x := range t.indexes {
-		c.indexes[i] = &index[R]{key: x.key, entries: x.entries.Clone()}
+		c.indexes[i] = index{x.entries.Clone()}
 	}
 	return c
 }
 
+func (t *table[R]) len() int { return t.rows.Len() }
+
 // get returns the row of the key, or nil.
 func (t *table[R]) get(key string) *R {
-	r, _ := t.rows.Get(row[R]{key: key})
-	return r.value
+	if t.len() == 0 {
+		return nil
+	}
+	if known := t.slot(key).Load(); known != nil && known.seenIn.Load() == t.version && known.key == key {
+		return &known.row
+	}
+	return t.row(key, t.rows.Get(key))
+}
+
+// row decodes the entry that the key has; "" is nil.
+func (t *table[R]) row(key string, e packed.Entry) *R {
+	if e == "" {
+		return nil
+	}
+	slot := t.slot(key)
+	known := slot.Load()
+	if known == nil || known.entry != e {
+		known = t.unpack(e)
+		slot.Store(known)
+	}
+	known.seenIn.Store(t.version)
+	return &known.row
 }
 
 // all yields the rows whose key starts with prefix, in order of key.
-func (t *table[R]) all(prefix string) iter.Seq[*R] {
+func (t *table[R]) all(prefix string) iter.Seq[*R] { return t.allFrom(prefix, prefix) }
+
+// allFrom is all without the keys before from.
+func (t *table[R]) allFrom(prefix, from string) iter.Seq[*R] {
 	return func(yield func(*R) bool) {
-		t.rows.AscendGreaterOrEqual(row[R]{key: prefix}, func(r row[R]) bool {
-			return strings.HasPrefix(r.key, prefix) && yield(r.value)
-		})
+		for e := range t.rows.From(max(prefix, from)) {
+			if key := e.Key(); !strings.HasPrefix(key, prefix) || !yield(t.row(key, e)) {
+				return
+			}
+		}
 	}
 }
 
@@ -97,11 +103,28 @@ func (t *table[R]) by(n int, prefix string) iter.Seq[*R] { return t.byFrom(n, pr
 // byFrom is by without the keys before from.
 func (t *table[R]) byFrom(n int, prefix, from string) iter.Seq[*R] {
 	return func(yield func(*R) bool) {
-		t.indexes[n].entries.AscendGreaterOrEqual(entry{key: max(prefix, from)}, func(e entry) bool {
-			return strings.HasPrefix(e.key, prefix) && yield(t.get(e.primary))
-		})
+		for e := range t.indexes[n].entries.From(max(prefix, from)) {
+			if key, primary := splitIndexEntry(e); !strings.HasPrefix(key, prefix) || !yield(t.get(primary)) {
+				return
+			}
+		}
 	}
 }
+
+// rowOf returns the row that an entry of an index points to; "" is nil.
+func (t *table[R]) rowOf(e packed.Entry) *R {
+	if e == "" {
+		return nil
+	}
+	_, primary := splitIndexEntry(e)
+	return t.get(primary)
+}
+
+// firstBy returns the row with the lowest key in the n-th index, or nil.
+func (t *table[R]) firstBy(n int) *R { return t.rowOf(t.indexes[n].entries.First()) }
+
+// lastBy returns the row with the highest key in the n-th index, or nil.
+func (t *table[R]) lastBy(n int) *R { return t.rowOf(t.indexes[n].entries.Last()) }
 
 // first returns the first row of a sequence, or nil.
 func first[R any](seq iter.Seq[*R]) *R {
@@ -111,61 +134,29 @@ func first[R any](seq iter.Seq[*R]) *R {
 	return nil
 }
 
-// replace puts the row, or removes what is there if it is the zero row, and returns what was there.
-func (t *table[R]) replace(key string, next row[R]) (old row[R]) {
+// replace gives the key that entry, or removes the key if it is "", and returns the entry that it had.
+func (t *table[R]) replace(key string, next packed.Entry) (old packed.Entry) {
+	if old = t.rows.Replace(key, next); old == next {
+		return old
+	}
 	t.frozen = nil
-	if next.value == nil {
-		old, _ = t.rows.Delete(row[R]{key: key})
-	} else {
-		old, _ = t.rows.ReplaceOrInsert(next)
+	if len(t.indexes) == 0 && t.counted == nil {
+		t.version = t.versions.Add(1)
+		return old
 	}
-	for _, x := range t.indexes {
-		x.move(key, keyOf(x.key, old.value), keyOf(x.key, next.value))
+	from := t.row(key, old)
+	t.version = t.versions.Add(1)
+	to := t.row(key, next)
+	for i, keyIn := range t.indexed {
+		t.indexes[i].move(key, keyOf(keyIn, from), keyOf(keyIn, to))
 	}
-	t.tally.replace(old.value, next.value)
+	t.tally.move(keyOf(t.counted, from), keyOf(t.counted, to))
 	return old
 }
 
-func keyOf[R any](key func(*R) string, value *R) string {
-	if value == nil {
+func keyOf[R any](key func(*R) string, row *R) string {
+	if key == nil || row == nil {
 		return ""
 	}
-	return key(value)
-}
-
-func (x *index[R]) move(primary, from, to string) {
-	if from == to {
-		return
-	}
-	if from != "" {
-		x.entries.Delete(entry{from, primary})
-	}
-	if to != "" {
-		x.entries.ReplaceOrInsert(entry{to, primary})
-	}
-}
-
-// rowCodec encodes and hashes rows; it reuses its buffer and is not safe for concurrent use.
-type rowCodec struct {
-	buf  []byte
-	hash *xxhash.Digest
-}
-
-func newRowCodec() *rowCodec { return &rowCodec{hash: xxhash.New()} }
-
-// encode returns the bytes of the row; they are good until the codec is used again.
-func (t *table[R]) encode(c *rowCodec, value *R) []byte {
-	c.buf = t.layout.append(c.buf[:0], reflect.ValueOf(value).Elem())
-	return c.buf
-}
-
-// sum hashes one row. The separators keep ("ab", "c") apart from ("a", "bc").
-func (c *rowCodec) sum(name Table, key string, value []byte) uint64 {
-	c.hash.Reset()
-	c.hash.WriteString(string(name))
-	c.hash.WriteString("\x00")
-	c.hash.WriteString(key)
-	c.hash.WriteString("\x00")
-	c.hash.Write(value)
-	return c.hash.Sum64()
+	return key(row)
 }

@@ -226,14 +226,21 @@ func numberKey(n uint64) string {
 	return string(key[:])
 }
 
+// numberOf reverses numberKey; "" is 0.
+func numberOf(key string) (n uint64) {
+	for _, digit := range []byte(key) {
+		n = 10*n + uint64(digit-'0')
+	}
+	return n
+}
+
 // anyTable is what digests and snapshots need of a table.
 type anyTable interface {
 	tableName() Table
 	len() int
-	// encoded yields every row in order of key, with its key and its bytes; they are good until the next one.
-	encoded(c *rowCodec) iter.Seq2[string, []byte]
-	// load decodes a row and adds it; it returns its hash. A row whose key does not follow the last one's is an error.
-	load(c *rowCodec, recent *recentStrings, data []byte) (hash uint64, err error)
+	// encoded yields the key and the bytes of every row, in order of key; they are good until the next one.
+	encoded() iter.Seq2[[]byte, []byte]
+	load() loader
 }
 
 // tables lists all tables in the order of snapshots.

@@ -6,10 +6,9 @@ import (
 	"github.com/google/btree"
 )
 
-// tally counts the rows of a table by a key. Like an index it follows from the rows, so it is neither in the digest nor in snapshots. nil counts nothing.
-type tally[R any] struct {
-	key    func(*R) string
-	counts *btree.BTreeG[count]
+// tally counts the rows of a table by a key. Like an index it follows from the rows, so it is neither in the digest nor in snapshots.
+type tally struct {
+	counts *btree.BTreeG[count] // nil in a table that counts nothing
 }
 
 type count struct {
@@ -17,31 +16,27 @@ type count struct {
 	rows int
 }
 
-// countedBy gives a new table a tally.
-func (t *table[R]) countedBy(key func(*R) string) *table[R] {
-	t.tally = &tally[R]{key, btree.NewG(treeDegree, func(a, b count) bool { return a.key < b.key })}
-	return t
+func newTally() tally {
+	const degree = 16
+	return tally{btree.NewG(degree, func(a, b count) bool { return a.key < b.key })}
 }
 
-func (t *tally[R]) clone() *tally[R] {
-	if t == nil {
-		return nil
+func (t tally) clone() tally {
+	if t.counts == nil {
+		return t
 	}
-	return &tally[R]{t.key, t.counts.Clone()}
+	return tally{t.counts.Clone()}
 }
 
-// replace counts next instead of old. Either may be nil.
-func (t *tally[R]) replace(old, next *R) {
-	if t == nil {
-		return
-	}
-	if from, to := keyOf(t.key, old), keyOf(t.key, next); from != to {
+// move counts a row under another key; "" is none.
+func (t tally) move(from, to string) {
+	if from != to {
 		t.add(from, -1)
 		t.add(to, 1)
 	}
 }
 
-func (t *tally[R]) add(key string, rows int) {
+func (t tally) add(key string, rows int) {
 	if key == "" {
 		return
 	}
@@ -53,7 +48,7 @@ func (t *tally[R]) add(key string, rows int) {
 }
 
 // sum returns how many rows have a key that starts with prefix.
-func (t *tally[R]) sum(prefix string) (rows int) {
+func (t tally) sum(prefix string) (rows int) {
 	t.counts.AscendGreaterOrEqual(count{key: prefix}, func(c count) bool {
 		if !strings.HasPrefix(c.key, prefix) {
 			return false

@@ -2,8 +2,13 @@ package fsm
 
 import (
 	"fmt"
+	"reflect"
+	"strings"
+
+	"github.com/cespare/xxhash/v2"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm/packed"
 )
 
 // Tx is the state while one command is applied. It reads through View and sees its own writes. What it replaced it
@@ -11,16 +16,16 @@ import (
 type Tx struct {
 	*View
 	meta    Meta
-	codec   *rowCodec
+	scratch *[]byte // to encode rows in
 	undo    []func()
 	changes []Change
 	each    []error // of a command that has parts
 }
 
 // newTx has room for what most commands write.
-func newTx(v *View, meta Meta, codec *rowCodec) *Tx {
+func newTx(v *View, meta Meta, scratch *[]byte) *Tx {
 	const room = 16
-	return &Tx{View: v, meta: meta, codec: codec, undo: make([]func(), 0, room), changes: make([]Change, 0, room)}
+	return &Tx{View: v, meta: meta, scratch: scratch, undo: make([]func(), 0, room), changes: make([]Change, 0, room)}
 }
 
 // Change says that a row was written or removed. It carries no payload: whoever cares reads the newest View, so changes may
@@ -31,31 +36,42 @@ type Change struct {
 	Token string // of the request that asked for it; "" if the cluster did it by itself
 }
 
-// put writes the row. A row that is equal to the one that is there changes nothing.
-func put[R any](tx *Tx, t *table[R], value *R) {
-	key := t.key(value)
-	next := row[R]{key, value, tx.codec.sum(t.name, key, t.encode(tx.codec, value))}
-	if old := t.replace(key, next); old.value == nil || old.hash != next.hash {
-		wrote(tx, t, key, old, next)
-	}
+// put writes the row as it is now. A row that is equal to the one that is there changes nothing.
+func put[R any](tx *Tx, t *table[R], row *R) {
+	key := t.key(row)
+	*tx.scratch = t.layout.append((*tx.scratch)[:0], reflect.ValueOf(row).Elem())
+	write(tx, t, key, packed.Pack(key, *tx.scratch))
 }
 
 // remove deletes the row; it is nothing if there is none.
-func remove[R any](tx *Tx, t *table[R], key string) {
-	if old := t.replace(key, row[R]{}); old.value != nil {
-		wrote(tx, t, key, old, row[R]{})
-	}
-}
+func remove[R any](tx *Tx, t *table[R], key string) { write(tx, t, key, "") }
 
-// wrote keeps the digest, and remembers how to go back.
-func wrote[R any](tx *Tx, t *table[R], key string, old, next row[R]) {
-	digest := tx.digest
-	tx.digest ^= old.hash ^ next.hash // the zero row has the hash 0
+// write keeps the digest, and remembers how to go back.
+func write[R any](tx *Tx, t *table[R], key string, next packed.Entry) {
+	old, digest := t.replace(key, next), tx.digest
+	if old == next {
+		return
+	}
+	for _, e := range [...]packed.Entry{old, next} {
+		if e != "" {
+			key, data := e.Unpack((*tx.scratch)[:0])
+			tx.digest ^= rowHash(t.name, key, data)
+		}
+	}
+	old = packed.Entry(strings.Clone(string(old))) // or a command with many rows would keep a page alive for each
 	tx.undo = append(tx.undo, func() {
 		t.replace(key, old)
 		tx.digest = digest
 	})
 	tx.changes = append(tx.changes, Change{t.name, key, tx.meta.Token})
+}
+
+// rowHash is a row's part in the digest. The separators keep ("ab", "c") apart from ("a", "bc").
+func rowHash(name Table, key, data []byte) uint64 {
+	var room [512]byte
+	text := append(append(room[:0], name...), 0)
+	text = append(append(text, key...), 0)
+	return xxhash.Sum64(append(text, data...))
 }
 
 // wake names the replicas of a share as changed, whose rows are not: what they are served with depends on the share's.

@@ -10,7 +10,7 @@ import (
 )
 
 // View is the state after one log entry, frozen. All pointers that it returns are rows that nobody may change; nil means
-// that there is certainly no such row. Iterators yield in order of key unless they say otherwise. A View is safe for
+// that there is certainly no such row. Two reads of one row may return different pointers. Iterators yield in order of key unless they say otherwise. A View is safe for
 // concurrent use and never blocks the machine; it keeps the rows of its time in memory as long as it is held.
 type View struct {
 	index  uint64
@@ -300,28 +300,14 @@ func (v *View) Tokens() iter.Seq[*cairn.JoinToken] { return v.tokens.all("") }
 // Events yields the events with a higher Seq, oldest first. The oldest ones are forgotten: if FirstEvent is above after+1,
 // some have been missed.
 func (v *View) Events(after uint64) iter.Seq[*cairn.Event] {
-	return func(yield func(*cairn.Event) bool) {
-		v.events.rows.AscendGreaterOrEqual(row[cairn.Event]{key: numberKey(after + 1)}, func(r row[cairn.Event]) bool {
-			return yield(r.value)
-		})
-	}
+	return v.events.allFrom("", numberKey(after+1))
 }
 
 // FirstEvent returns the Seq of the oldest event that is kept, 0 if there is none.
-func (v *View) FirstEvent() uint64 {
-	if r, ok := v.events.rows.Min(); ok {
-		return r.value.Seq
-	}
-	return 0
-}
+func (v *View) FirstEvent() uint64 { return numberOf(v.events.rows.First().Key()) }
 
 // LastEvent returns the Seq of the newest event, 0 if there is none.
-func (v *View) LastEvent() uint64 {
-	if r, ok := v.events.rows.Max(); ok {
-		return r.value.Seq
-	}
-	return 0
-}
+func (v *View) LastEvent() uint64 { return numberOf(v.events.rows.Last().Key()) }
 
 // CommandVersion returns the newest version of the command set that every node understands.
 func (v *View) CommandVersion() uint32 {
@@ -354,8 +340,8 @@ func (v *View) AllowsJournal() bool { return v.knows(journalVersion) }
 
 // understood is the newest version that every node understands; 0 without nodes.
 func (v *View) understood() uint32 {
-	if oldest, ok := v.nodes.indexes[nodesByVersion].entries.Min(); ok {
-		return v.nodes.get(oldest.primary).CommandVersion
+	if oldest := v.nodes.firstBy(nodesByVersion); oldest != nil {
+		return oldest.CommandVersion
 	}
 	return 0
 }

@@ -73,7 +73,7 @@ func groupPB(v *fsm.View, g *cairn.Group, members []*cairn.Share) *pb.Group {
 		Failover: cmp.Or(string(g.Failover), newestData),
 	}
 	slices.SortFunc(members, func(a, b *cairn.Share) int { return cmp.Compare(a.ID, b.ID) })
-	for _, s := range slices.Compact(members) {
+	for _, s := range slices.CompactFunc(members, func(a, b *cairn.Share) bool { return a.ID == b.ID }) {
 		out.Members = append(out.Members, &pb.GroupMember{
 			Share: string(s.ID), Name: s.Ref().String(), Status: cairn.ManilaStatus(s, v.Task(s.ID)), Fault: faultPB(s.Fault),
 		})
@@ -212,7 +212,9 @@ func (s *groupService) UpdateGroup(ctx context.Context, req *pb.UpdateGroupReque
 		if failover != nil {
 			row.Failover = *failover
 		}
-		members := slices.DeleteFunc(slices.Collect(out.view.Members(found.ID)), func(s *cairn.Share) bool { return slices.Contains(leaving, s) })
+		members := slices.DeleteFunc(slices.Collect(out.view.Members(found.ID)), func(s *cairn.Share) bool {
+			return slices.ContainsFunc(leaving, func(other *cairn.Share) bool { return other.ID == s.ID })
+		})
 		return &pb.UpdateGroupResponse{Group: groupPB(out.view, &row, append(members, joining...))}, nil
 	}
 	group, err := storedGroup(out.view, out.id)

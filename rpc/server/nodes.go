@@ -188,7 +188,7 @@ func sharesOn(v *fsm.View, node cairn.NodeID) []*cairn.Share {
 	slices.SortFunc(shares, func(a, b *cairn.Share) int {
 		return cmp.Or(cmp.Compare(a.Project, b.Project), cmp.Compare(a.Name, b.Name))
 	})
-	return slices.Compact(shares)
+	return slices.CompactFunc(shares, func(a, b *cairn.Share) bool { return a.ID == b.ID })
 }
 
 // onlyCopies returns those of them that have no replica elsewhere.

@@ -41,7 +41,7 @@ func (s *taskService) ListTasks(ctx context.Context, req *pb.ListTasksRequest) (
 func tasksOf(v *fsm.View, project cairn.ProjectID) iter.Seq[*cairn.Task] {
 	return func(yield func(*cairn.Task) bool) {
 		for task := range v.Tasks(project) {
-			if move := v.Move(task.Share); (task.Running() || newestTask(v, task.Share) == task || move == nil) && !yield(task) {
+			if move := v.Move(task.Share); (task.Running() || move == nil || newestTask(v, task.Share).Kind == task.Kind) && !yield(task) {
 				return
 			}
 		}

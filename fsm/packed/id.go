@@ -1,0 +1,75 @@
+package packed
+
+import (
+	"encoding/binary"
+	"strings"
+)
+
+// A UUID is packed only in its canonical form, such as 0190f3c2-7e7a-7b3e-9a54-000000000001, so unpacking gives the same text.
+const (
+	idText    = 36
+	idBytes   = 16
+	firstDash = 8
+)
+
+// findID returns the offset of the first UUID in the text, or -1.
+func findID(text string) (at int, id [idBytes]byte) {
+	for ; at+idText <= len(text); at++ {
+		skip := strings.IndexByte(text[at+firstDash:len(text)-idText+firstDash+1], '-')
+		if skip < 0 {
+			break
+		}
+		at += skip
+		if id, ok := parseID([]byte(text[at : at+idText])); ok {
+			return at, id
+		}
+	}
+	return -1, id
+}
+
+func parseID(t []byte) (id [idBytes]byte, ok bool) {
+	if t[13] != '-' || t[18] != '-' || t[23] != '-' {
+		return id, false
+	}
+	be := binary.BigEndian
+	a, b := be.Uint64(t), uint64(be.Uint32(t[9:]))<<32|uint64(be.Uint32(t[14:]))
+	c, d := uint64(be.Uint32(t[19:]))<<32|uint64(be.Uint32(t[24:])), be.Uint64(t[28:])
+	w, x, y, z := fromHex(a), fromHex(b), fromHex(c), fromHex(d)
+	be.PutUint64(id[:], uint64(w)<<32|uint64(x))
+	be.PutUint64(id[8:], uint64(y)<<32|uint64(z))
+	return id, toHex(w) == a && toHex(x) == b && toHex(y) == c && toHex(z) == d
+}
+
+func appendID(out []byte, id string) []byte {
+	be, raw := binary.BigEndian, []byte(id)
+	out = append(out, "00000000-0000-0000-0000-000000000000"...)
+	t, b, c := out[len(out)-idText:], toHex(be.Uint32(raw[4:])), toHex(be.Uint32(raw[8:]))
+	be.PutUint64(t, toHex(be.Uint32(raw)))
+	be.PutUint32(t[9:], uint32(b>>32))
+	be.PutUint32(t[14:], uint32(b))
+	be.PutUint32(t[19:], uint32(c>>32))
+	be.PutUint32(t[24:], uint32(c))
+	be.PutUint64(t[28:], toHex(be.Uint32(raw[12:])))
+	return out
+}
+
+// ones has a 1 in each byte. toHex and fromHex work on eight digits at once.
+const ones = 0x0101010101010101
+
+// toHex returns the eight lower-case digits of n.
+func toHex(n uint32) uint64 {
+	x := uint64(n)
+	x = (x | x<<16) & 0x0000ffff0000ffff
+	x = (x | x<<8) & 0x00ff00ff00ff00ff
+	x = (x | x<<4) & (0x0f * ones)
+	letters := (x + 6*ones) >> 4 & ones
+	return x + '0'*ones + letters*('a'-'0'-10)
+}
+
+// fromHex reverses toHex. It returns any number for other bytes.
+func fromHex(digits uint64) uint32 {
+	x := digits&(0x0f*ones) + (digits>>6&ones)*9
+	x = (x | x>>4) & 0x00ff00ff00ff00ff
+	x = (x | x>>8) & 0x0000ffff0000ffff
+	return uint32(x | x>>16)
+}
