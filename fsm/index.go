@@ -19,12 +19,21 @@ func indexEntry(both string, primary int) packed.Entry {
 }
 
 func splitIndexEntry(e packed.Entry) (key, primary string) {
+	if e == "" {
+		return "", ""
+	}
 	var room [packed.KeyRoom]byte
 	text, value := e.Unpack(room[:0])
 	length, _ := binary.Uvarint(value)
 	both, at := string(text), len(text)-int(length)
 	return both[:at-1], both[at:]
 }
+
+// first returns the lowest key with its primary key; both are "" if there is none.
+func (x index) first() (key, primary string) { return splitIndexEntry(x.entries.First()) }
+
+// last returns the highest one.
+func (x index) last() (key, primary string) { return splitIndexEntry(x.entries.Last()) }
 
 // move changes the key of a row; "" is none.
 func (x index) move(primary, from, to string) {

@@ -33,12 +33,11 @@ func (tx *Tx) remember(c Command, id string) {
 	if tx.meta.Token == "" {
 		return
 	}
-	seq := uint64(1)
-	if newest := tx.requests.lastBy(requestsByAge); newest != nil {
-		seq += newest.Seq
-	}
-	put(tx, tx.requests, &request{Token: tx.meta.Token, Seq: seq, Op: c.op(), Actor: tx.meta.Actor, Target: c.target(), ID: id})
+	ages := tx.requests.indexes[requestsByAge]
+	newest, _ := ages.last()
+	put(tx, tx.requests, &request{Token: tx.meta.Token, Seq: numberOf(newest) + 1, Op: c.op(), Actor: tx.meta.Actor, Target: c.target(), ID: id})
 	if tx.requests.len() > requestsKept {
-		remove(tx, tx.requests, tx.requests.firstBy(requestsByAge).Token)
+		_, oldest := ages.first()
+		remove(tx, tx.requests, oldest)
 	}
 }

@@ -111,21 +111,6 @@ func (t *table[R]) byFrom(n int, prefix, from string) iter.Seq[*R] {
 	}
 }
 
-// rowOf returns the row that an entry of an index points to; "" is nil.
-func (t *table[R]) rowOf(e packed.Entry) *R {
-	if e == "" {
-		return nil
-	}
-	_, primary := splitIndexEntry(e)
-	return t.get(primary)
-}
-
-// firstBy returns the row with the lowest key in the n-th index, or nil.
-func (t *table[R]) firstBy(n int) *R { return t.rowOf(t.indexes[n].entries.First()) }
-
-// lastBy returns the row with the highest key in the n-th index, or nil.
-func (t *table[R]) lastBy(n int) *R { return t.rowOf(t.indexes[n].entries.Last()) }
-
 // first returns the first row of a sequence, or nil.
 func first[R any](seq iter.Seq[*R]) *R {
 	for r := range seq {
@@ -134,23 +119,19 @@ func first[R any](seq iter.Seq[*R]) *R {
 	return nil
 }
 
-// replace gives the key that entry, or removes the key if it is "", and returns the entry that it had.
-func (t *table[R]) replace(key string, next packed.Entry) (old packed.Entry) {
+// replace gives the key the entry of a row, or removes the key if they are "" and nil. It returns the entry that the key had.
+func (t *table[R]) replace(key string, next packed.Entry, to *R) (old packed.Entry) {
 	if old = t.rows.Replace(key, next); old == next {
 		return old
 	}
-	t.frozen = nil
-	if len(t.indexes) == 0 && t.counted == nil {
-		t.version = t.versions.Add(1)
-		return old
+	if len(t.indexes) > 0 || t.counted != nil {
+		from := t.row(key, old)
+		for i, keyIn := range t.indexed {
+			t.indexes[i].move(key, keyOf(keyIn, from), keyOf(keyIn, to))
+		}
+		t.tally.move(keyOf(t.counted, from), keyOf(t.counted, to))
 	}
-	from := t.row(key, old)
-	t.version = t.versions.Add(1)
-	to := t.row(key, next)
-	for i, keyIn := range t.indexed {
-		t.indexes[i].move(key, keyOf(keyIn, from), keyOf(keyIn, to))
-	}
-	t.tally.move(keyOf(t.counted, from), keyOf(t.counted, to))
+	t.frozen, t.version = nil, t.versions.Add(1)
 	return old
 }
 

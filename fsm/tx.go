@@ -40,15 +40,15 @@ type Change struct {
 func put[R any](tx *Tx, t *table[R], row *R) {
 	key := t.key(row)
 	*tx.scratch = t.layout.append((*tx.scratch)[:0], reflect.ValueOf(row).Elem())
-	write(tx, t, key, packed.Pack(key, *tx.scratch))
+	write(tx, t, key, packed.Pack(key, *tx.scratch), row)
 }
 
 // remove deletes the row; it is nothing if there is none.
-func remove[R any](tx *Tx, t *table[R], key string) { write(tx, t, key, "") }
+func remove[R any](tx *Tx, t *table[R], key string) { write(tx, t, key, "", nil) }
 
 // write keeps the digest, and remembers how to go back.
-func write[R any](tx *Tx, t *table[R], key string, next packed.Entry) {
-	old, digest := t.replace(key, next), tx.digest
+func write[R any](tx *Tx, t *table[R], key string, next packed.Entry, row *R) {
+	old, digest := t.replace(key, next, row), tx.digest
 	if old == next {
 		return
 	}
@@ -60,7 +60,11 @@ func write[R any](tx *Tx, t *table[R], key string, next packed.Entry) {
 	}
 	old = packed.Entry(strings.Clone(string(old))) // or a command with many rows would keep a page alive for each
 	tx.undo = append(tx.undo, func() {
-		t.replace(key, old)
+		var row *R
+		if old != "" {
+			row = &t.unpack(old).row
+		}
+		t.replace(key, old, row)
 		tx.digest = digest
 	})
 	tx.changes = append(tx.changes, Change{t.name, key, tx.meta.Token})

@@ -340,10 +340,8 @@ func (v *View) AllowsJournal() bool { return v.knows(journalVersion) }
 
 // understood is the newest version that every node understands; 0 without nodes.
 func (v *View) understood() uint32 {
-	if oldest := v.nodes.firstBy(nodesByVersion); oldest != nil {
-		return oldest.CommandVersion
-	}
-	return 0
+	oldest, _ := v.nodes.indexes[nodesByVersion].first()
+	return uint32(numberOf(oldest))
 }
 
 func projectPrefix(project cairn.ProjectID) string {

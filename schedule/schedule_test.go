@@ -129,7 +129,7 @@ func cutAt(s *cairn.Snapshot) int64 { return s.CreatedAt }
 
 func without(all []*cairn.Snapshot, gone *cairn.Snapshot) (rest []*cairn.Snapshot) {
 	for _, s := range all {
-		if s != gone {
+		if s.CreatedAt != gone.CreatedAt {
 			rest = append(rest, s)
 		}
 	}

@@ -3,6 +3,7 @@ package placement
 import (
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -220,7 +221,7 @@ func TestPlaceProperties(t *testing.T) {
 		}
 		shuffled := rapid.Permutation(candidates).Draw(t, "order")
 		again, verdictsAgain, _ := decide(req, shuffled)
-		if again != chosen || fmt.Sprint(verdicts) != fmt.Sprint(verdictsAgain) {
+		if !reflect.DeepEqual(again, chosen) || fmt.Sprint(verdicts) != fmt.Sprint(verdictsAgain) {
 			t.Fatalf("the order of the candidates changed the answer: %v, then %v", chosen, again)
 		}
 	})

@@ -20,18 +20,19 @@ func findID(text string) (at int, id [idBytes]byte) {
 			break
 		}
 		at += skip
-		if id, ok := parseID([]byte(text[at : at+idText])); ok {
+		if id, ok := leadingID(text[at:]); ok {
 			return at, id
 		}
 	}
 	return -1, id
 }
 
-func parseID(t []byte) (id [idBytes]byte, ok bool) {
-	if t[13] != '-' || t[18] != '-' || t[23] != '-' {
+// leadingID returns the UUID that the text begins with.
+func leadingID(text string) (id [idBytes]byte, ok bool) {
+	if len(text) < idText || text[8] != '-' || text[13] != '-' || text[18] != '-' || text[23] != '-' {
 		return id, false
 	}
-	be := binary.BigEndian
+	be, t := binary.BigEndian, []byte(text[:idText])
 	a, b := be.Uint64(t), uint64(be.Uint32(t[9:]))<<32|uint64(be.Uint32(t[14:]))
 	c, d := uint64(be.Uint32(t[19:]))<<32|uint64(be.Uint32(t[24:])), be.Uint64(t[28:])
 	w, x, y, z := fromHex(a), fromHex(b), fromHex(c), fromHex(d)

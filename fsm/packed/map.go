@@ -9,8 +9,14 @@ import (
 	"github.com/google/btree"
 )
 
-// degree trades the price of a lookup against that of the first write to a node of the tree after a clone, which copies it.
-const degree = 8
+const (
+	// degree trades the price of a lookup against that of the first write to a node of the tree after a clone, which copies it.
+	degree = 8
+
+	smallPage   = 768
+	largePage   = 3072
+	manyEntries = 70_000
+)
 
 // Map keeps entries in order of key. Any number of goroutines may read it while none writes or clones it.
 type Map struct {
@@ -68,7 +74,7 @@ func (m *Map) Replace(key string, e Entry) (old Entry) {
 	if old == e {
 		return old
 	}
-	entries := make([]Entry, 0, 96)
+	entries := make([]Entry, 0, 96) // on the stack
 	for i := range p.len() {
 		entries = append(entries, p.entry(i))
 	}
@@ -85,12 +91,21 @@ func (m *Map) Replace(key string, e Entry) (old Entry) {
 	return old
 }
 
+// pageSize trades the price of a write, which copies a page, against the hundred bytes that the tree needs for each page. So pages are small
+// while memory does not matter. Only a page with one entry may be larger.
+func (m *Map) pageSize() int {
+	if m.len < manyEntries {
+		return smallPage
+	}
+	return largePage
+}
+
 // store replaces the page that begins at from, by several if the entries do not fit one.
 func (m *Map) store(from string, entries []Entry) {
 	switch half := len(entries) / 2; {
 	case len(entries) == 0:
 		m.pages.Delete(page{from: from})
-	case half == 0 || sizeOf(entries) <= pageSize:
+	case half == 0 || sizeOf(entries) <= m.pageSize():
 		m.pages.ReplaceOrInsert(newPage(from, entries))
 	default:
 		m.store(from, entries[:half])
@@ -113,7 +128,7 @@ func (m *Map) Append(entries []Entry) {
 	for len(entries) > 0 {
 		n, size := 1, sizeOf(entries[:1])
 		for ; n < len(entries); n++ {
-			if size += sizeOf(entries[n : n+1]); size > pageSize {
+			if size += sizeOf(entries[n : n+1]); size > m.pageSize() {
 				break
 			}
 		}

@@ -71,7 +71,7 @@ func TestAnyChanges(t *testing.T) {
 	part := rapid.SampledFrom([]string{"", "\x00", "0", "a", "z", id, id[:20], "0190f3c2-7e7a-7b3e-9a54-0123456789ac", "f190f3c2-7e7a-7b3e-9a54-0123456789ab"})
 	keys := rapid.Custom(func(t *rapid.T) string { return part.Draw(t, "first") + part.Draw(t, "second") })
 	entry := func(t *rapid.T, key string) Entry {
-		return Pack(key, bytes.Repeat([]byte{rapid.Byte().Draw(t, "byte")}, rapid.SampledFrom([]int{0, 200, 900, 2 * pageSize}).Draw(t, "length")))
+		return Pack(key, bytes.Repeat([]byte{rapid.Byte().Draw(t, "byte")}, rapid.SampledFrom([]int{0, 50, 200, 70_000}).Draw(t, "length")))
 	}
 	rapid.Check(t, func(t *rapid.T) {
 		all := []modelled{{New(), make(map[string]Entry)}}
@@ -132,7 +132,7 @@ func TestPagesAreWellFilled(t *testing.T) {
 		m.Replace(key, Pack(key, make([]byte, 100)))
 	}
 	m.pages.Ascend(func(p page) bool {
-		if size := len(p.data); size > pageSize || size < pageSize/3 {
+		if size := len(p.data); size > smallPage || size < smallPage/3 {
 			t.Errorf("page %q has %d bytes", p.from, size)
 		}
 		return true

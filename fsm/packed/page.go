@@ -7,10 +7,6 @@ import (
 	"unsafe"
 )
 
-// pageSize trades the price of a write, which copies a page, against the hundred bytes that the tree needs for each page. Only a page with
-// one entry may be larger.
-const pageSize = 3072
-
 // page holds the entries whose keys are at least from, and less than the next page's. It is never changed. The garbage collector does not look into it.
 type page struct {
 	from string
@@ -54,8 +50,15 @@ func (p page) entry(i int) Entry {
 // find returns the position that the key has or would have, and its entry.
 func (p page) find(key string) (int, Entry) {
 	var room [KeyRoom]byte
+	id, hasID := leadingID(key)
 	i, there := sort.Find(p.len(), func(i int) int {
-		return strings.Compare(key, text(p.entry(i).AppendKey(room[:0])))
+		e := p.entry(i)
+		if hasID && e[0] == newID { // UUIDs have the order of their bytes, and most keys differ in the one that they begin with
+			if order := strings.Compare(text(id[:]), string(e[1:1+idBytes])); order != 0 {
+				return order
+			}
+		}
+		return strings.Compare(key, text(e.AppendKey(room[:0])))
 	})
 	if !there {
 		return i, ""

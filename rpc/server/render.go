@@ -36,6 +36,10 @@ func locationsPB(locations []cairn.ExportLocation) []*pb.ExportLocation {
 
 // sharePB renders a share with its newest task, which may be nil.
 func sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.Share {
+	return doorsOf(v).sharePB(v, s, task)
+}
+
+func (d doors) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.Share {
 	out := &pb.Share{
 		Id: string(s.ID), Project: string(s.Project), Name: s.Name, Description: s.Description, Format: string(s.Format),
 		Protocol: string(s.Protocol), Type: s.Type, Size: s.Size, Status: string(s.Status), ManilaStatus: cairn.ManilaStatus(s, task),
@@ -60,7 +64,7 @@ func sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.Share {
 		out.Replicas = append(out.Replicas, replicaPB(v, r))
 		if r.ID == s.Active {
 			at := writtenAt(r)
-			out.Locations = append(locationsPB(at), doors(v, r.Node, s.Protocol, at)...)
+			out.Locations = append(locationsPB(at), d.to(r.Node, s.Protocol, at)...)
 		}
 	}
 	return out
@@ -69,9 +73,24 @@ func sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.Share {
 // maxDoors is how many nodes besides the active replica's are listed: enough to survive the loss of some.
 const maxDoors = 7
 
-// doors are the other nodes that lead to what is served at node, for protocols that every node passes on. They stay as they
+// doors are the nodes that answers name as leading to shares on other nodes. A list looks for them once.
+type doors []*cairn.Node
+
+func doorsOf(v *fsm.View) (d doors) {
+	for node := range v.NodesByName() {
+		if node.State == cairn.NodeUp && node.HTTPAddress != "" {
+			d = append(d, node)
+		}
+		if len(d) > maxDoors { // one may be the share's own
+			break
+		}
+	}
+	return d
+}
+
+// to returns the other locations of what is served at node, for protocols that every node passes on. They stay as they
 // are when the share moves; the node itself is the shortest way.
-func doors(v *fsm.View, node cairn.NodeID, protocol cairn.Protocol, served []cairn.ExportLocation) (out []*pb.ExportLocation) {
+func (d doors) to(node cairn.NodeID, protocol cairn.Protocol, served []cairn.ExportLocation) (out []*pb.ExportLocation) {
 	if !protocol.Traits().Relayed || len(served) == 0 {
 		return nil
 	}
@@ -80,12 +99,9 @@ func doors(v *fsm.View, node cairn.NodeID, protocol cairn.Protocol, served []cai
 	if !ok {
 		return nil // it is shown as it is, and nothing can be made of it
 	}
-	for other := range v.NodesByName() {
-		if other.ID == node || other.State != cairn.NodeUp || other.HTTPAddress == "" {
+	for _, other := range d {
+		if other.ID == node || len(out) == maxDoors {
 			continue
-		}
-		if len(out) == maxDoors {
-			break
 		}
 		host := strings.ReplaceAll(other.HTTPAddress, "%", "%25") // the zone of an IPv6 address
 		out = append(out, &pb.ExportLocation{Url: scheme + "://" + host + "/" + path, ReadOnly: served[0].ReadOnly})
@@ -151,7 +167,7 @@ func snapshotPB(v *fsm.View, s *cairn.Snapshot) *pb.Snapshot {
 				out.Locations = locationsPB(instance.Locations)
 				if holder := v.Replica(instance.Replica); holder != nil && len(out.Locations) > 0 {
 					out.Locations[0].Preferred = true // read-only ones are not by themselves
-					out.Locations = append(out.Locations, doors(v, holder.Node, share.Protocol, instance.Locations)...)
+					out.Locations = append(out.Locations, doorsOf(v).to(holder.Node, share.Protocol, instance.Locations)...)
 				}
 			}
 		}

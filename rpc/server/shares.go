@@ -59,8 +59,9 @@ func (s *shareService) ListShares(ctx context.Context, req *pb.ListSharesRequest
 			}
 		}
 	}
+	doors := doorsOf(v)
 	shares, next, err := page(rows, req.GetPageSize(), req.GetPageToken(), key,
-		func(share *cairn.Share) *pb.Share { return sharePB(v, share, v.Task(share.ID)) })
+		func(share *cairn.Share) *pb.Share { return doors.sharePB(v, share, v.Task(share.ID)) })
 	s.measureShares(ctx, v, req.GetRead(), shares...)
 	return &pb.ListSharesResponse{Shares: shares, NextPageToken: next}, err
 }
