@@ -337,6 +337,7 @@ func TestRecall(t *testing.T) {
 	r.nodes["n1"].before(func(_ http.ResponseWriter, q *http.Request, _ http.Handler) {
 		stuck <- struct{}{}
 		<-q.Context().Done()
+		panic(http.ErrAbortHandler) // returning would send a 200, which can reach the gateway while it closes the connection
 	})
 	put, mkcol := make(chan reply, 1), make(chan reply, 1)
 	go func() { put <- d.ask(client, "PUT", "x", "text") }()
