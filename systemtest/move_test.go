@@ -77,6 +77,7 @@ func TestMoveOnOneNode(t *testing.T) {
 	c.check(os.WriteFile(server.File, fmt.Appendf(text, "[[pool]]\nname = \"more\"\ndriver = \"dir\"\npath = %q\n", more), 0o600))
 	c.check(server.Kill())
 	c.check(server.Start())
+	c.await(time.Minute, "the new pool", func(context.Context) (bool, error) { return c.cli("pool", "show", server.Name+"/more").code == 0, nil })
 	c.must(nil, "share", "create", "docs", "--size", "1GiB")
 	c.must(nil, "volume", "create", "db", "--size", "16MiB")
 	var access cairnv1.AllowAccessResponse
