@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 
 	"github.com/cairn-storage/cairn"
@@ -342,6 +343,11 @@ func (h *history) attachment() cairn.AccessRule {
 	}
 }
 
+// spare reports whether the cluster can continue without the node. If all nodes were lost, none would apply the next command, and no command version would hold.
+func (h *history) spare(node cairn.NodeID) bool {
+	return slices.ContainsFunc(slices.Collect(h.a.View().Nodes()), func(n *cairn.Node) bool { return n.ID != node && !n.Lost })
+}
+
 func (h *history) fleet() Command {
 	node := cairn.NodeID(h.pick("n1", "n2", "n3"))
 	if h.chance(2) {
@@ -350,10 +356,11 @@ func (h *history) fleet() Command {
 	if row := h.a.View().Node(node); row != nil && row.Lost && h.chance(50) {
 		return rejoin(h.a.View(), row)
 	}
+	spare := h.spare(node)
 	switch h.choose.IntN(12) {
 	case 0:
 		return &CreateJoinToken{cairn.JoinToken{
-			ID: cairn.TokenID(h.id("k")), Node: node, Name: string(node), SecretHash: hashOf("s"), ExpiresAt: 1 << 40, Rejoin: h.chance(70),
+			ID: cairn.TokenID(h.id("k")), Node: node, Name: string(node), SecretHash: hashOf("s"), ExpiresAt: 1 << 40, Rejoin: h.chance(70) && spare,
 		}}
 	case 1:
 		return &ConsumeJoinToken{ID: h.token(), SecretHash: hashOf("s"), KeyHash: hashOf("k")}
@@ -365,12 +372,12 @@ func (h *history) fleet() Command {
 		return &RegisterNode{Node: row}
 	case 3, 8, 9, 10, 11:
 		c := &SetNodeState{Node: node, State: cairn.NodeState(h.pick("up", "down"))}
-		c.Lost = c.State == cairn.NodeDown && h.chance(5)
+		c.Lost = c.State == cairn.NodeDown && h.chance(5) && spare
 		return c
 	case 4:
 		return &DrainNode{Node: node, Draining: h.chance(50)}
 	case 5:
-		if h.chance(70) {
+		if h.chance(70) || !spare && h.a.View().nodes.len() > 1 {
 			return &FreezePool{Pool: "n1/fast", Frozen: h.chance(50)}
 		}
 		return &RemoveNode{Node: node, Force: h.chance(50)}
