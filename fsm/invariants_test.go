@@ -234,11 +234,11 @@ func checkInSync(t rapid.TB, v *View, r *cairn.Replica) {
 }
 
 // checkAcknowledged: of a snapshot that was acknowledged the active replica has a copy, or a fault says that it has lost it:
-// it would cut one that it is said never to have had. Nobody is asked for a diverged one that does not have it.
+// it would cut one that it is said never to have had. While replicas are compared, it cuts nothing. Nobody is asked for a diverged one that does not have it.
 func checkAcknowledged(t rapid.TB, v *View, s *cairn.Share) {
 	t.Helper()
 	for snap := range v.SnapshotsOf(s.ID) {
-		if i := v.Instance(snap.ID, s.Active); snap.Status == cairn.StatusAvailable && !snap.Diverged &&
+		if i := v.Instance(snap.ID, s.Active); snap.Status == cairn.StatusAvailable && !snap.Diverged && !v.comparing(s) &&
 			(i == nil || i.Want != cairn.Present || i.Have != cairn.Present && i.Fault.Healthy()) {
 			t.Errorf("snapshot %s is available, but the active replica has %+v", snap.ID, i)
 		}

@@ -242,8 +242,11 @@ func (c *RemoveNode) apply(tx *Tx) (string, error) {
 
 // lose forgets a replica with its node, and the share if that was its last copy.
 func (tx *Tx) lose(r *cairn.Replica, node *cairn.Node) error {
-	if other := tx.otherThan(r); other != nil {
-		if share := tx.Share(r.Share); share.Active == r.ID { // of a share that is being deleted: it has an active one to its end
+	if tx.Replica(r.ID) == nil { // its share was lost with another replica on this node
+		return nil
+	}
+	if other := tx.heirOf(r); other != nil {
+		if share := tx.Share(r.Share); share.Active == r.ID { // the share is being deleted or compared, and always needs an active one
 			tx.lead(share, other, cairn.Keep{})
 		} else if tx.promotes(r) {
 			tx.callOff(tx.Task(share.ID), cairn.TaskFailed, cairn.Fault{
@@ -270,12 +273,27 @@ func (tx *Tx) lose(r *cairn.Replica, node *cairn.Node) error {
 	return nil
 }
 
-// otherThan returns another replica of the same share, or nil. Those on lost nodes count only after a restore, from which all nodes come back.
+// otherThan returns another replica of the same share, or nil.
 func (tx *Tx) otherThan(r *cairn.Replica) *cairn.Replica {
 	for other := range tx.ReplicasOf(r.Share) {
-		if other.ID != r.ID && (!tx.Node(other.Node).Lost || tx.Share(r.Share).Restored != 0) {
+		if tx.outlives(other, r) {
 			return other
 		}
 	}
 	return nil
+}
+
+// heirOf returns a replica with which the share can continue when r is lost, or nil.
+func (tx *Tx) heirOf(r *cairn.Replica) *cairn.Replica {
+	for other := range tx.ReplicasOf(r.Share) {
+		if tx.outlives(other, r) && (tx.Share(r.Share).Active != r.ID || tx.mayLead(other)) {
+			return other
+		}
+	}
+	return nil
+}
+
+// outlives reports whether other remains when r is lost. Replicas on lost nodes count only after a restore, from which all nodes come back.
+func (tx *Tx) outlives(other, r *cairn.Replica) bool {
+	return other.ID != r.ID && (!tx.Node(other.Node).Lost || tx.Share(r.Share).Restored != 0)
 }

@@ -167,7 +167,9 @@ func (tx *Tx) unseal(task *cairn.Task, state cairn.TaskState, fault cairn.Fault)
 // has had none either: it goes on as the standby that it was, whose data may be older than its sync points.
 func (tx *Tx) lead(share *cairn.Share, to *cairn.Replica, keep cairn.Keep) {
 	tx.failCuts(share, cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
-	tx.leaveBehind(share, to)
+	if !tx.comparing(share) {
+		tx.leaveBehind(share, to)
+	}
 	tx.abandonCopies(share, tx.Replica(share.Active))
 	unserved := tx.unserved(share)
 	all := slices.Collect(tx.ReplicasOf(share.ID))

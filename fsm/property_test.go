@@ -272,7 +272,7 @@ func (h *history) step() ([]byte, Result) {
 	if got.Err != nil && !slices.ContainsFunc(cairn.Sentinels(), func(s error) bool { return strings.HasSuffix(got.Err.Error(), s.Error()) }) {
 		h.Fatalf("%T: %v does not end with a sentinel", c, got.Err)
 	}
-	checkLife(h, before, after)
+	checkLife(h, before, after, c)
 	checkCommitted(h, before, after, c)
 	checkLimits(h, before, after)
 	checkKept(h, before, after)
@@ -294,7 +294,7 @@ func checkKept(t rapid.TB, before, after *View) {
 }
 
 // checkLife holds every change of a share's status against the legal table, and every row that is gone.
-func checkLife(t rapid.TB, before, after *View) {
+func checkLife(t rapid.TB, before, after *View, c Command) {
 	for old := range before.Shares("") {
 		now := after.Share(old.ID)
 		switch {
@@ -318,10 +318,31 @@ func checkLife(t rapid.TB, before, after *View) {
 	}
 	for old := range before.Snapshots("") {
 		now := after.Snapshot(old.ID)
-		if now == nil && old.Status == cairn.StatusAvailable && after.Share(old.Share) != nil && !old.Diverged {
+		if now == nil && old.Status == cairn.StatusAvailable && after.Share(old.Share) != nil && !old.Diverged && !foundNowhere(before, after, c, old) {
 			t.Fatalf("snapshot %s was available, and is gone", old.ID)
 		}
 	}
+}
+
+// foundNowhere reports whether the command ends the comparison after a restore, and no remaining replica has the snapshot.
+func foundNowhere(before, after *View, c Command, snap *cairn.Snapshot) bool {
+	if before.Share(snap.Share).Restored == 0 || after.Share(snap.Share).Restored != 0 {
+		return false
+	}
+	for i := range before.InstancesOf(snap.ID) {
+		have := i.Have
+		if report, ok := c.(*ReportReplica); ok && report.Replica == i.Replica {
+			for _, s := range report.Snapshots {
+				if s.Snapshot == snap.ID {
+					have = s.Have
+				}
+			}
+		}
+		if have == cairn.Present && after.Replica(i.Replica) != nil {
+			return false
+		}
+	}
+	return true
 }
 
 // checkCommitted: a group snapshot counts as cut by the word of the node that had it cut, and never otherwise.

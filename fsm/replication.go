@@ -107,6 +107,14 @@ func (v *View) holdsNothingAlone(share *cairn.Share, row *cairn.Replica) error {
 	if v.holdsDiverged(row) {
 		return cause(cairn.ErrInUse, "%s: has data of %s that no other replica has; list it with `cairn replica list --diverged`, copy what you need from these snapshots, and delete them", row.Ref(), share.Ref())
 	}
+	if !v.comparing(share) {
+		return nil
+	}
+	for snap := range v.SnapshotsOf(share.ID) {
+		if v.holds(row.ID, snap.ID) && !v.holds(share.Active, snap.ID) {
+			return cause(cairn.ErrInUse, "%s: may have the only copy of snapshot %s; wait until %s is served again", row.Ref(), snap.Name, share.Ref())
+		}
+	}
 	return nil
 }
 

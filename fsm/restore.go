@@ -104,6 +104,21 @@ func (tx *Tx) question(share *cairn.Share) {
 	tx.settleSnapshots(&row)
 }
 
+// comparedVersion is the command version from which on compare decides about the snapshots that the active replica lacks, and a replica that is being
+// removed does not become the active one of an available share.
+const comparedVersion = 7
+
+// comparing reports whether decisions about a share's snapshots must wait for compare. Until a replica has answered, the rows of its snapshots are
+// those of the backup: it may have received any of them since.
+func (v *View) comparing(share *cairn.Share) bool {
+	return share.Restored != 0 && v.knows(comparedVersion)
+}
+
+// mayLead reports whether a replica may become the active one. One that is being removed would delete the data of an available share.
+func (v *View) mayLead(r *cairn.Replica) bool {
+	return r.Want.Presence == cairn.Present || v.Share(r.Share).Status != cairn.StatusAvailable || !v.knows(comparedVersion)
+}
+
 // answered reports whether a replica has said what it has since the cluster was restored. That something could not be read is no answer.
 func answered(r *cairn.Replica) bool {
 	return r.Have.Generation == r.Generation && (r.Have.Fault.Healthy() || r.Have.Fault.Code == cairn.FaultMissing)
@@ -144,6 +159,10 @@ func (tx *Tx) compare(id cairn.ShareID) {
 		tx.stand(tx.Share(id), tx.Replica(active.ID), cairn.ReplicaOutOfSync)
 		tx.event("share.restored", share.Project, share.Ref(), share.Name, tx.Node(active.Node).Name, tx.Node(newest.Node).Name)
 	}
+	if tx.knows(comparedVersion) { // the active replica may have got its role from RemoveNode
+		tx.leaveBehind(tx.Share(id), newest)
+		tx.settleSnapshots(tx.Share(id))
+	}
 	for _, r := range slices.Collect(tx.ReplicasOf(id)) {
 		if there(r) && r.Have.Sealed == "" && (r.ID != newest.ID || !certain) {
 			tx.keepNewest(r)
@@ -162,6 +181,7 @@ func (tx *Tx) newest(active *cairn.Replica) (best *cairn.Replica, certain bool) 
 	certain = true
 	for r := range tx.ReplicasOf(active.Share) {
 		switch order := compareFound(r, cmp.Or(best, r)); {
+		case r.ID != active.ID && !tx.mayLead(r):
 		case best == nil || order > 0:
 			best, certain = r, true
 		case order == 0:
