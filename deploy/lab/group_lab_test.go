@@ -47,10 +47,11 @@ func TestLabGroup(t *testing.T) {
 	g.cut()
 	g.join(onOthers)
 	g.cut()
-	died := make(chan error, 1)
-	go func() { died <- g.dies(g.cluster.Server("n3")) }()
+	n3, revived := g.cluster.Server("n3"), make(chan error, 1)
+	g.doom(n3)
+	go func() { revived <- g.revive(n3) }()
 	g.cut()
-	check(t, <-died)
+	check(t, <-revived)
 	g.end()
 }
 
@@ -164,7 +165,8 @@ func (g *group) cut() {
 			return true, protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(out, &snapshot)
 		}
 		g.phase(err.Error())
-		if !strings.Contains(err.Error(), "you can repeat the command") {
+		// A server that takes longer to restart than its lease lasts is down meanwhile.
+		if !strings.Contains(err.Error(), "you can repeat the command") && !strings.Contains(err.Error(), "which has it, is down") {
 			err = local.Fatal(err)
 		}
 		return false, err
@@ -187,19 +189,40 @@ func (g *group) cut() {
 	g.phase(fmt.Sprintf("it has %d records", newest))
 }
 
-// dies kills a server while its node holds clients back, and starts it again. Its kernel answers them meanwhile.
-func (g *group) dies(server *local.Server) error {
-	node := g.node(server)
-	if err := local.Await(g.Context(), "clients that are held", func(ctx context.Context) (bool, error) {
-		tables, err := node.Run(ctx, tool.Cmd{Name: "nft", Args: []string{"list", "tables"}})
-		return strings.Contains(string(tables.Stdout), "_held"), err
-	}); err != nil {
-		return err
-	}
-	if err := server.Kill(); err != nil {
+// killer stands in for zfs, and kills the server that asks for a snapshot.
+const killer = `#!/bin/sh
+[ "$1" = snapshot ] || exec %s "$@"
+kill -s KILL "$PPID"
+`
+
+// doom has a server killed when it cuts its next snapshot, which is while its node holds clients back. Watching for that moment from outside
+// would not do: one run of nft can take longer than the hold.
+func (g *group) doom(server *local.Server) {
+	g.Helper()
+	zfs, err := tool.Find("zfs")
+	check(g.T, err)
+	script := filepath.Join(server.ToolDir(), "killer")
+	check(g.T, os.MkdirAll(server.ToolDir(), 0o755))
+	check(g.T, os.WriteFile(script, fmt.Appendf(nil, killer, zfs), 0o755))
+	check(g.T, os.Rename(script, filepath.Join(server.ToolDir(), "zfs"))) // the server must not find half of it
+}
+
+// revive waits until a doomed server is dead, and starts it again. Its kernel answers clients meanwhile.
+func (g *group) revive(server *local.Server) error {
+	if err := local.Await(g.Context(), server.Name+" to die", func(context.Context) (bool, error) { return !server.Running(), nil }); err != nil {
 		return err
 	}
 	g.phase(server.Name + " is dead")
+	tables, err := g.node(server).Run(g.Context(), tool.Cmd{Name: "nft", Args: []string{"list", "tables"}})
+	if err != nil {
+		return err
+	}
+	if !strings.Contains(string(tables.Stdout), "_held") {
+		g.Errorf("%s held no clients when it died: its tables are %q", server.Name, tables.Stdout)
+	}
+	if err := os.RemoveAll(server.ToolDir()); err != nil {
+		return err
+	}
 	return server.Start()
 }
 
