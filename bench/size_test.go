@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"net"
-	"runtime"
 	"runtime/debug"
 	"testing"
 	"time"
@@ -31,8 +30,12 @@ type lone struct {
 	engine            *consensus.Engine
 	machine           *fsm.Machine
 	shares            cairnv1.ShareServiceClient
-	restore, start    time.Duration
+	dir               string
+	grown             float64   // bytes of the state as commands have built it
+	restores, starts  []float64 // seconds
 }
+
+const loneID = "lone"
 
 func (l *lone) IsLeader() bool        { return l.engine.Leading() }
 func (l *lone) Machine() *fsm.Machine { return l.machine }
@@ -54,26 +57,18 @@ func (noPeers) Dial(raft.ServerAddress, time.Duration) (net.Conn, error) { retur
 
 // startLone starts from a snapshot of so many shares.
 func startLone(b *testing.B, shares int) *lone {
-	port, err := net.Listen("tcp", "127.0.0.1:0")
-	check(b, err)
-	l := &lone{machine: fsm.New()}
-	config := consensus.Config{
-		Dir: tempDir(b, "raft"), ID: "lone", Machine: l.machine, Clock: lease.Boottime, Logger: slog.New(slog.DiscardHandler),
-		Streams: func() raft.StreamLayer { return noPeers{port} },
+	l := &lone{dir: tempDir(b, "raft")}
+	before, _ := memory()
+	state := newState(b, shares).machine.Snapshot()
+	after, _ := memory()
+	l.grown = after - before
+	check(b, consensus.Begin(l.dir, state, 1, raft.Server{ID: loneID, Address: "127.0.0.1:1"}, slog.New(slog.DiscardHandler)))
+	for range rounds - 1 {
+		l.open(b)
+		check(b, l.engine.Close())
 	}
-	self := raft.Server{ID: config.ID, Address: raft.ServerAddress(port.Addr().String())}
-	check(b, consensus.Begin(config.Dir, newState(b, shares).machine.Snapshot(), 1, self, config.Logger))
-	runtime.GC()
-	began := time.Now()
-	l.engine, err = consensus.Open(config, nil)
-	check(b, err)
-	l.restore = time.Since(began)
+	l.open(b)
 	b.Cleanup(func() { check(b, l.engine.Close()) })
-	check(b, local.Await(b.Context(), "the leader", func(ctx context.Context) (bool, error) {
-		err := l.engine.Begin(ctx)
-		return err == nil, err
-	}))
-	l.start = time.Since(began)
 	api := server.New(server.Config{State: l, Leadership: l, Storage: server.Storage{PoolFree: func(cairn.PoolID) int64 { return -1 }}})
 	l.shares = serveShares(b, func(creds credentials.TransportCredentials) *grpc.Server {
 		g := grpc.NewServer(api.Options(creds)...)
@@ -83,10 +78,29 @@ func startLone(b *testing.B, shares int) *lone {
 	return l
 }
 
-// size measures the same calls with 1,000 shares and with each tenfold, up to a million. That needs 12 GiB of memory.
+// open restores the snapshot, and waits until the voter leads.
+func (l *lone) open(b *testing.B) {
+	port, err := net.Listen("tcp", "127.0.0.1:0")
+	check(b, err)
+	l.machine, l.engine = fsm.New(), nil
+	debug.FreeOSMemory() // a new process has to get its memory from the kernel, too
+	began := time.Now()
+	l.engine, err = consensus.Open(consensus.Config{
+		Dir: l.dir, ID: loneID, Machine: l.machine, Clock: lease.Boottime, Logger: slog.New(slog.DiscardHandler),
+		Streams: func() raft.StreamLayer { return noPeers{port} },
+	}, nil)
+	check(b, err)
+	l.restores = append(l.restores, time.Since(began).Seconds())
+	check(b, local.Await(b.Context(), "the leader", func(ctx context.Context) (bool, error) {
+		err := l.engine.Begin(ctx)
+		return err == nil, err
+	}))
+	l.starts = append(l.starts, time.Since(began).Seconds())
+}
+
+// size measures the same calls with 1,000 shares and with each tenfold, up to a million.
 func (r *report) size(b *testing.B) {
 	const most = 1_000_000
-	defer debug.SetMemoryLimit(debug.SetMemoryLimit(12 << 30))
 	r.curves = []curve{{name: "get of any share"}, {name: "last page of 1,000 shares"}, {name: "creation with two copies"}, {name: "memory for each share"}}
 	for shares := 1000; shares <= most; shares *= 10 {
 		b.Run(fmt.Sprint(shares), func(b *testing.B) {
@@ -102,12 +116,13 @@ func (r *report) size(b *testing.B) {
 			}
 			for _, one := range []row{
 				{what: "live heap", figures: []float64{(after - before) / (1 << 30)}, unit: "GiB", goal: atMost(1.5), detail: "each has two copies, a rule and a snapshot: 7 rows"},
+				{what: "live heap without a restart", figures: []float64{l.grown / (1 << 30)}, unit: "GiB", goal: atMost(1.5), detail: "pages are less full than after a restore"},
 				{what: r.curves[0].name, figures: get, unit: "ms"},
 				{what: r.curves[1].name, figures: page, unit: "ms", goal: atMost(5)},
 				{what: r.curves[2].name, figures: create, unit: "ms"},
 				{what: "slowest change during a snapshot of the state", figures: inRounds(func() float64 { return l.stall(b) }), unit: "ms", goal: atMost(20)},
-				{what: "restore of each million rows", figures: []float64{l.restore.Seconds() * 1e6 / float64(rowsPerShare*shares)}, unit: "s", goal: atMost(1)},
-				{what: "from the start until the node leads", figures: []float64{l.start.Seconds()}, unit: "s", goal: atMost(3)},
+				{what: "restore of each million rows", figures: each(l.restores, func(s float64) float64 { return s / rowsPerShare }), unit: "s", goal: atMost(1)},
+				{what: "from the start until the node leads", figures: l.starts, unit: "s", goal: atMost(3)},
 			} {
 				one.what, one.why = "a million shares: "+one.what, "large-states"
 				r.result(one)

@@ -368,6 +368,11 @@ func checkLimits(t rapid.TB, before, after *View) {
 		if slices.ContainsFunc(slices.Collect(after.Snapshots(p)), func(s *cairn.Snapshot) bool { return s.Diverged && before.Snapshot(s.ID) == nil }) {
 			continue
 		}
+		if slices.ContainsFunc(slices.Collect(before.Moves(p)), func(m *cairn.Move) bool {
+			return m.Running() && m.Lost && !after.Move(m.Share).Running() && after.Replica(m.From) != nil
+		}) {
+			continue // a lost copy stays beside the new one, and both count
+		}
 		for _, r := range resources {
 			for _, volumes := range []bool{false, true} {
 				old, now := r.boundOf(before.Usage(p), after.Quota(p), volumes), r.boundOf(after.Usage(p), after.Quota(p), volumes)

@@ -162,6 +162,9 @@ func (o *op) emptyStagings() error {
 		return err
 	}
 	for _, id := range ids {
+		if left, err := os.ReadDir(filepath.Join(o.home(id), "staging")); err == nil && len(left) == 0 {
+			continue
+		}
 		replica := &op{Pool: o.Pool, ctx: o.ctx, id: id}
 		object, err := replica.stat()
 		if err == nil && object.Staging != "" {

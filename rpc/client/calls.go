@@ -105,7 +105,8 @@ func (c calls) fill(req any) (filled any, changes bool) {
 	}
 	message := proto.Clone(original).ProtoReflect()
 	if mutation != nil {
-		setEmpty(message.Mutable(mutation).Message(), "token", uuid.NewString())
+		// Tokens in the order of time are added at one end of the cluster's table of them, and leave at the other.
+		setEmpty(message.Mutable(mutation).Message(), "token", uuid.Must(uuid.NewV7()).String())
 	}
 	c.fillProject(message)
 	return message.Interface(), mutation != nil
