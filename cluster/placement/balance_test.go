@@ -2,6 +2,7 @@ package placement
 
 import (
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -94,7 +95,7 @@ func TestBalanceProperties(t *testing.T) {
 		}
 		v, before := f.machine.View(), f.candidates()
 		shifts := Balance(v, before)
-		if again := Balance(v, before); fmt.Sprint(shifts) != fmt.Sprint(again) {
+		if again := Balance(v, before); !reflect.DeepEqual(shifts, again) {
 			r.Fatalf("another answer: %v, then %v", shifts, again)
 		}
 		fullest := func(all []Candidate) (most int64) {

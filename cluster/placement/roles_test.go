@@ -2,6 +2,7 @@ package placement
 
 import (
 	"fmt"
+	"reflect"
 	"slices"
 	"testing"
 
@@ -69,7 +70,7 @@ func TestRolesProperties(t *testing.T) {
 		f.sync(t)
 		v := f.machine.View()
 		turns := Roles(v)
-		if again := Roles(v); fmt.Sprint(turns) != fmt.Sprint(again) {
+		if again := Roles(v); !reflect.DeepEqual(turns, again) {
 			r.Fatalf("another answer: %v, then %v", turns, again)
 		}
 		serves := map[cairn.NodeID]int{}

@@ -30,14 +30,14 @@ func (a *App) rebalance() *cobra.Command {
 within a tenth stay as they are. The command first lists what will move; with --dry-run it stops there.
 
 With --roles no data is copied. Instead, standbys take over until nodes serve equally many shares, for example after
-maintenance of a node. Clients of a share that changes cannot write for about a second.
+maintenance of a node. Eight shares change at a time, and their clients cannot write for about a second.
 
 You can interrupt and repeat the command. A move that has started continues.`,
 		example: "cairn rebalance --dry-run\ncairn rebalance --roles",
 		takes:   prints | mutates | waits,
 		run: func(ctx context.Context, r *request, _ []string) error {
 			if !r.flags.change.wait {
-				return usagef("rebalance: cannot be used with --wait=false: it changes one share at a time and waits for each")
+				return usagef("rebalance: cannot be used with --wait=false: it waits for each change before it starts more")
 			}
 			plan, err := r.PlanRebalance(ctx, in)
 			if err != nil {
@@ -51,12 +51,10 @@ You can interrupt and repeat the command. A move that has started continues.`,
 			if err := r.print(res); err != nil {
 				return err
 			}
-			for _, s := range plan.GetShifts() {
-				if err := r.shift(ctx, s, in.GetRoles()); err != nil {
-					return err
-				}
+			if in.GetRoles() {
+				return r.promoteAll(ctx, plan.GetShifts())
 			}
-			return nil
+			return r.moveAll(ctx, plan.GetShifts())
 		},
 	})
 	cmd.Flags().BoolVar(&in.Roles, "roles", false, "copy nothing: standbys take over until nodes serve equally many shares")
@@ -70,26 +68,49 @@ func even(roles bool) string {
 	return "all pools are equally full, as far as replicas can be moved"
 }
 
-// shift carries out one line of the plan, and waits until it is done.
-func (r *request) shift(ctx context.Context, s *pb.Shift, roles bool) error {
-	if roles {
+// promotionsAtOnce bounds how many shares refuse writes at the same time.
+const promotionsAtOnce = 8
+
+// promoteAll carries out a plan for roles, and waits until it is done.
+func (r *request) promoteAll(ctx context.Context, plan []*pb.Shift) error {
+	var running []*pb.PromoteShareResponse
+	await := func(left int) error {
+		for ; len(running) > left; running = running[1:] {
+			if _, err := r.awaitTask(ctx, running[0].GetShare(), running[0].GetEvent()); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	for _, s := range plan {
 		if r.would("promote the replica of %s on %s", shiftView.ref(s), s.GetTo()) {
-			return nil
+			continue
 		}
 		answer, err := r.PromoteShare(ctx, &pb.PromoteShareRequest{Share: s.GetId(), Replica: s.GetReplica()})
 		if err != nil {
 			return err
 		}
-		_, err = r.awaitTask(ctx, answer.GetShare(), answer.GetEvent())
-		return err
+		running = append(running, answer)
+		if err := await(promotionsAtOnce - 1); err != nil {
+			return err
+		}
 	}
-	if r.would("move %s from %s to %s", shiftView.ref(s), s.GetFrom(), s.GetTo()) {
-		return nil
+	return await(0)
+}
+
+// moveAll carries out a plan for pools, one move after the other.
+func (r *request) moveAll(ctx context.Context, plan []*pb.Shift) error {
+	for _, s := range plan {
+		if r.would("move %s from %s to %s", shiftView.ref(s), s.GetFrom(), s.GetTo()) {
+			continue
+		}
+		answer, err := r.MoveShare(ctx, &pb.MoveShareRequest{Share: s.GetId(), Replica: s.GetReplica(), Pool: s.GetTo()})
+		if err != nil {
+			return err
+		}
+		if _, err := r.awaitMove(ctx, answer.GetShare(), answer.GetEvent()); err != nil {
+			return err
+		}
 	}
-	answer, err := r.MoveShare(ctx, &pb.MoveShareRequest{Share: s.GetId(), Replica: s.GetReplica(), Pool: s.GetTo()})
-	if err != nil {
-		return err
-	}
-	_, err = r.awaitMove(ctx, answer.GetShare(), answer.GetEvent())
-	return err
+	return nil
 }
