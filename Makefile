@@ -36,7 +36,7 @@ test-root: ## what changes packet filters and addresses, in network namespaces o
 race: ## the same under the race detector
 	GORACE="suppressions=$(CURDIR)/cluster/race.supp" $(GOTEST) -race -timeout 30m $(UNIT)
 
-lint: ## formatting, vet, staticcheck, the API's style, and that programs for the first release still understand it
+lint: ## formatting, vet, staticcheck, comparisons of rows, the API's style, and that programs for the first release still understand it
 	@test -z "$$(gofmt -l $$(git ls-files '*.go'))" || { gofmt -l $$(git ls-files '*.go'); echo "gofmt: the files above are not formatted"; exit 1; }
 	$(GO) vet -tags lab ./...
 	$(TOOL) staticcheck -tags lab ./...

@@ -89,7 +89,7 @@ func TestRestoreRefuses(t *testing.T) {
 }
 
 // TestRestoreChecksMeaning changes streams and makes their checksum fit again: what is left are the checks of count, digest,
-// order and encoding.
+// tables and rows.
 func TestRestoreChecksMeaning(t *testing.T) {
 	good := stream(t, smallMachine(t))
 	trailer := len(good) - 1 - 8 - 8 - 8
@@ -108,7 +108,7 @@ func TestRestoreChecksMeaning(t *testing.T) {
 	count, digest := bytes.Clone(good), bytes.Clone(good)
 	count[trailer+8]++
 	digest[trailer+16]++
-	huge := append([]byte{5}, "nodes"...)
+	huge := append([]byte{8}, "requests"...)
 	huge = binary.BigEndian.AppendUint64(huge, 1<<62)
 	for _, c := range []struct {
 		name string
@@ -118,10 +118,10 @@ func TestRestoreChecksMeaning(t *testing.T) {
 		{"another count", resum(count), cairn.ErrCorrupt},
 		{"another digest", resum(digest), cairn.ErrCorrupt},
 		{"a table of a later version", insert(row("wormholes", 0xc0)), cairn.ErrUpgrade},
-		{"a row that is no row", insert(row("nodes", 0xa1, 'x')), cairn.ErrCorrupt},
-		{"a row that is no value", insert(row("nodes", 0xc1)), cairn.ErrCorrupt},
-		{"a row out of order", insert(row("provisioned", 0x92, 0xa1, 'a', 0x01)), cairn.ErrCorrupt},
-		{"a row in another encoding", insert(row("requests", 0x96, 0xa1, 'a', 0xcc, 0x01, 0x01, 0xa0, 0xa0, 0xa0)), cairn.ErrCorrupt},
+		{"a row that is no row", insert(row("requests", 0xa1, 'x')), cairn.ErrCorrupt},
+		{"a row that is no value", insert(row("requests", 0xc1)), cairn.ErrCorrupt},
+		{"a row of a later version", insert(row("requests", 0x97, 0xa1, 'z', 1, 1, 0xa0, 0xa0, 0xa0, 1)), cairn.ErrUpgrade},
+		{"a table that comes twice", insert(row("provisioned", 0x92, 0xa1, 'a', 0x01)), cairn.ErrCorrupt},
 		{"a length beyond all rows", insert(huge), cairn.ErrCorrupt},
 	} {
 		if err := New().Restore(bytes.NewReader(c.data)); !errors.Is(err, c.want) {

@@ -108,3 +108,22 @@ func TestRolesProperties(t *testing.T) {
 		}
 	})
 }
+
+// BenchmarkTurns gives 50 of 200 nodes their part of 100,000 shares back.
+func BenchmarkTurns(b *testing.B) {
+	const nodes, empty, shares = 200, 50, 100_000
+	node := func(n int) cairn.NodeID { return cairn.NodeID(fmt.Sprintf("0190f3c2-7e7a-7b3e-9a54-%012x", n)) }
+	for b.Loop() {
+		serves, routes := map[cairn.NodeID]int{}, make([]route, (nodes-empty)*nodes)
+		for i := range shares {
+			at := i % len(routes)
+			r := &routes[at]
+			r.from, r.to = node(empty+at%(nodes-empty)), node(at/(nodes-empty))
+			r.turns = append(r.turns, Turn{Share: &cairn.Share{ID: cairn.ShareID(fmt.Sprint(i))}})
+			serves[r.from]++
+		}
+		if turns := evenOut(serves, routes); len(turns) < shares/5 {
+			b.Fatalf("%d turns", len(turns))
+		}
+	}
+}

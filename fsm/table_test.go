@@ -1,0 +1,79 @@
+package fsm
+
+import (
+	"errors"
+	"fmt"
+	"reflect"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// TestClonesReadTheirOwnRows: all clones share the rows that were read last, also those that have changed equally often.
+func TestClonesReadTheirOwnRows(t *testing.T) {
+	m := smallMachine(t)
+	describe := func(text string) Command { return &UpdateShare{ID: "s1", Description: &text} }
+	apply(t, m, describe("old"))
+	old, left, right := m.View(), m.Draft(), m.Draft()
+	left.Try(Meta{}, describe("left"))
+	right.Try(Meta{}, describe("right"))
+	apply(t, m, describe("new"))
+	var reading sync.WaitGroup
+	for want, v := range map[string]*View{"old": old, "left": left.View, "right": right.View, "new": m.View()} {
+		reading.Go(func() {
+			for range 1000 {
+				if got := v.Share("s1").Description; got != want {
+					t.Errorf("the state with %q reads %q", want, got)
+					return
+				}
+			}
+		})
+	}
+	reading.Wait()
+}
+
+// TestManyRows has more rows than are kept decoded, and than are restored in one batch.
+func TestManyRows(t *testing.T) {
+	const shares = 3000
+	m := smallMachine(t)
+	id := func(i int) string { return fmt.Sprintf("0190f3c2-7e7a-7b3e-9a54-%012x", i*7919%shares) }
+	for i := range shares {
+		apply(t, m, createShare(id(i), 1))
+	}
+	checkState(t, m)
+	for _, v := range []*View{m.View(), restored(t, m).View()} {
+		for i := range shares {
+			if s := v.Share(cairn.ShareID(id(i))); s == nil || s.Name != id(i) || first(v.ReplicasOf(s.ID)).ID != s.Active {
+				t.Fatalf("share %s is %+v", id(i), s)
+			}
+		}
+	}
+}
+
+func TestLoadChecksOrder(t *testing.T) {
+	for name, c := range map[string]struct {
+		batches string
+		want    error
+	}{
+		"in order":           {"ab cd", nil},
+		"within a batch":     {"ba", cairn.ErrCorrupt},
+		"between batches":    {"ac bd", cairn.ErrCorrupt},
+		"twice, in a batch":  {"aa", cairn.ErrCorrupt},
+		"twice, across them": {"ab bc", cairn.ErrCorrupt},
+	} {
+		table := newView().provisioned
+		into, refused := table.load(), error(nil)
+		for batch := range strings.FieldsSeq(c.batches) {
+			var rows [][]byte
+			for _, key := range batch {
+				rows = append(rows, table.layout.append(nil, reflect.ValueOf(provision{Pool: cairn.PoolID(string(key))})))
+			}
+			refused = errors.Join(refused, into.add(rows))
+		}
+		if _, err := into.finish(new(sync.WaitGroup)); !errors.Is(errors.Join(refused, err), c.want) {
+			t.Errorf("%s: %v, want %v", name, errors.Join(refused, err), c.want)
+		}
+	}
+}
