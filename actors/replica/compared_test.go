@@ -129,6 +129,7 @@ func TestRestoredStateThroughEverything(t *testing.T) {
 		first := rand.Uint64()
 		t.Logf("seeds %d and the 39 after it", first)
 		seeds = []uint64{5923216653865988052, 10906595708445840262} // a standby that was rolled back looks as if it had taken over
+		seeds = append(seeds, 17597926054206627696)                 // a standby lacks a snapshot that is older than one without a row
 		for i := range uint64(40) {
 			seeds = append(seeds, first+i)
 		}

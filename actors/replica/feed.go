@@ -163,6 +163,7 @@ func choose(source []cairn.SnapshotID, request PullRequest, wanted map[cairn.Sna
 	base, lost := -1, -1
 	for i, id := range source {
 		switch {
+		case lost < 0 && !wanted[id] && overtaken(request.Have, id, offer.Base):
 		case slices.Contains(request.Have, id) && lost < 0:
 			base, offer.Base = i, id
 		case slices.Contains(request.Have, id):
@@ -186,6 +187,14 @@ func choose(source []cairn.SnapshotID, request PullRequest, wanted map[cairn.Sna
 		}
 	}
 	return offer, found
+}
+
+// overtaken reports whether a standby has received base after id, although id is the newer one. That happens to a snapshot without a row, after the
+// cluster's state was restored: the standby never deletes it. As the next base it would make the standby delete and fetch the older one without end.
+func overtaken(have []cairn.SnapshotID, id, base cairn.SnapshotID) bool {
+	_, point := ParseSyncPoint(id)
+	at := slices.Index(have, id)
+	return !point && at >= 0 && at < slices.Index(have, base)
 }
 
 // feed is what standbys are known to have of an active replica, in one epoch: what one had when this replica was active
