@@ -224,7 +224,7 @@ func (m Meta) KnownTo(version uint32) Meta {
 }
 
 // CurrentVersion is the newest version of the command set that this program understands. The first release has version 2.
-const CurrentVersion uint32 = 7
+const CurrentVersion uint32 = 8
 
 // Version returns the version of the command set that introduced the command, or the newest of the fields that it uses. It may be
 // proposed only when View.CommandVersion is at least that.
