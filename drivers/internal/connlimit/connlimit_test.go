@@ -1,0 +1,115 @@
+package connlimit
+
+import (
+	"errors"
+	"net"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// peer is a connection that records whether it was closed.
+type peer struct {
+	net.Conn
+	address  *net.TCPAddr
+	isClosed bool
+}
+
+func (p *peer) RemoteAddr() net.Addr { return p.address }
+func (p *peer) Close() error         { p.isClosed = true; return nil }
+
+type port struct {
+	net.Listener
+	next *peer
+}
+
+func (p *port) Accept() (net.Conn, error) { return p.next, nil }
+
+func connect(t *testing.T, l *Listener, host string) *Conn {
+	t.Helper()
+	l.Listener.(*port).next = &peer{address: &net.TCPAddr{IP: net.ParseIP(host)}}
+	conn, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return conn.(*Conn)
+}
+
+func isClosed(c *Conn) bool { return c.Conn.(*peer).isClosed }
+
+func TestFloodDisplacesOnlyItsOwnIdleConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := Listen(&port{}, Limits{Idle: 8, Active: 2, PerClient: 2})
+		other, pinned, busy := connect(t, l, "127.0.0.2"), connect(t, l, "127.0.0.1"), connect(t, l, "127.0.0.1")
+		pinned.Pin()
+		release, err := busy.Acquire("a")
+		if err != nil {
+			t.Fatal(err)
+		}
+		var flood []*Conn
+		for range 1000 {
+			flood = append(flood, connect(t, l, "127.0.0.1"))
+		}
+		for i, c := range flood {
+			if want := i < len(flood)-7; isClosed(c) != want {
+				t.Fatalf("connection %d: closed is %v", i, isClosed(c))
+			}
+		}
+		if isClosed(other) || isClosed(pinned) || isClosed(busy) {
+			t.Errorf("closed: other address %v, pinned %v, acquired %v", isClosed(other), isClosed(pinned), isClosed(busy))
+		}
+		release()
+		for range 8 {
+			connect(t, l, "127.0.0.1")
+		}
+		if _, err := busy.Acquire("a"); !isClosed(busy) || err == nil {
+			t.Errorf("a released connection was not displaced: %v", err)
+		}
+	})
+}
+
+func TestNewConnectionHasTimeForItsHandshake(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, start := Listen(&port{}, Limits{Idle: 1, Active: 1, PerClient: 1}), time.Now()
+		connect(t, l, "127.0.0.1")
+		connect(t, l, "127.0.0.1")
+		if waited := time.Since(start); waited != grace {
+			t.Errorf("displaced after %v, want %v", waited, grace)
+		}
+	})
+}
+
+func TestAcquisitionsAreLimited(t *testing.T) {
+	l := Listen(&port{}, Limits{Idle: 1, Active: 3, PerClient: 2})
+	c := connect(t, l, "127.0.0.1")
+	var releases []func()
+	for i, step := range []struct {
+		client string
+		want   error
+	}{{"a", nil}, {"a", nil}, {"a", cairn.ErrUnavailable}, {"b", nil}, {"c", cairn.ErrUnavailable}} {
+		release, err := c.Acquire(step.client)
+		if !errors.Is(err, step.want) {
+			t.Fatalf("step %d: %v, want %v", i, err, step.want)
+		} else if err == nil {
+			releases = append(releases, release)
+		}
+	}
+	_ = c.Close()
+	for _, release := range releases {
+		release()
+	}
+	if left := l.active + len(l.activeOf) + len(l.idleFrom) + l.idle.Len(); left != 0 {
+		t.Errorf("%d entries are left", left)
+	}
+}
+
+func TestLimitsFitTheDescriptors(t *testing.T) {
+	limits := Limits{Idle: 1024, Active: 2048, PerClient: 1024}
+	for descriptors, want := range map[uint64]Limits{1024: {128, 128, 64}, 1 << 20: limits, ^uint64(0): limits} {
+		if got := limits.within(descriptors); got != want {
+			t.Errorf("%d descriptors: %+v, want %+v", descriptors, got, want)
+		}
+	}
+}
