@@ -17,7 +17,7 @@ import (
 // Config is what a node needs. DataDir, Listener, Advertise and Logger are required.
 type Config struct {
 	DataDir  string
-	Listener net.Listener // the cluster port; the node owns it, also if Open fails
+	Listener net.Listener // the cluster port; the node owns it, also if Open fails. It limits the connections: see package mux
 	// Advertise is the host:port at which other nodes reach Listener.
 	Advertise string
 	// Hosts are the names and addresses that the node's certificate is for, as in Init and Join; nil leaves them as they are.

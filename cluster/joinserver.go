@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 // Strangers get little: one kind of small message, few at a time, and no connection that lies idle.
 const (
 	joinMessageLimit = 16 << 10
+	joinWindow       = 64 << 10
 	joinStreams      = 4
 	joinIdle         = 30 * time.Second
 )
@@ -25,6 +27,8 @@ func newJoinServer(n *Node) *grpc.Server {
 	server := grpc.NewServer(
 		grpc.Creds(handshaken{}),
 		grpc.MaxRecvMsgSize(joinMessageLimit),
+		grpc.MaxHeaderListSize(joinMessageLimit),
+		grpc.StaticStreamWindowSize(joinWindow), grpc.StaticConnWindowSize(joinWindow),
 		grpc.MaxConcurrentStreams(joinStreams),
 		grpc.ConnectionTimeout(n.config.Timing.Dial),
 		grpc.KeepaliveParams(keepaliveFor(joinIdle)),
@@ -76,9 +80,17 @@ func (n *Node) admitHere(ctx context.Context, request *peerv1.JoinRequest) (*pee
 	if err != nil {
 		return &peerv1.JoinResponse{Refused: failure(err)}, nil
 	}
-	command := fsm.Encode(n.meta(), &fsm.ConsumeJoinToken{
+	consume := &fsm.ConsumeJoinToken{
 		ID: cairn.TokenID(request.GetTokenId()), SecretHash: identity.SecretHash(request.GetSecret()), KeyHash: keyHash,
-	})
+	}
+	// A client without a valid token must not cause a write to every node's log.
+	if _, err := n.ReadView(ctx); err != nil {
+		return nil, err
+	}
+	if result := n.machine.DryRun(n.meta(), consume); errors.Is(result.Err, cairn.ErrNotFound) || errors.Is(result.Err, cairn.ErrDenied) {
+		return &peerv1.JoinResponse{Refused: failure(result.Err)}, nil
+	}
+	command := fsm.Encode(n.meta(), consume)
 	if token := n.View().Token(cairn.TokenID(request.GetTokenId())); token != nil && token.Rejoin && len(token.UsedBy) == 0 {
 		if err := n.outOfRaft(ctx, token.Node); err != nil {
 			return nil, err

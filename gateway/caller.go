@@ -40,6 +40,16 @@ func (g *Gateway) unwrap(r *http.Request) (*http.Request, error) {
 	return passed, nil
 }
 
+// ClientAddress returns the IP address of a request's client, also if another node forwarded it.
+func (g *Gateway) ClientAddress(r *http.Request) string {
+	address := r.RemoteAddr
+	if forwarded := r.Header.Get(headerClient); forwarded != "" && g.fromNode(r) {
+		address = forwarded
+	}
+	client, _ := netip.ParseAddrPort(address) // invalid addresses count as one client
+	return client.Addr().Unmap().String()
+}
+
 // fromNode reports whether a node of the cluster is at the other end of the request's connection.
 func (g *Gateway) fromNode(r *http.Request) bool {
 	if r.TLS == nil || len(r.TLS.VerifiedChains) == 0 {

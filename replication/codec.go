@@ -13,7 +13,10 @@ import (
 )
 
 // ServerOption is what a gRPC server needs that a Server is registered with.
-func ServerOption() grpc.ServerOption { return grpc.ForceServerCodecV2(newCodec()) }
+func ServerOption() grpc.ServerOption { return grpc.ForceServerCodecV2(ServerCodec()) }
+
+// ServerCodec is the codec of ServerOption, for a server that wraps it.
+func ServerCodec() encoding.CodecV2 { return newCodec() }
 
 // codec is gRPC's own for all messages but those of a stream. Their bytes are the same, but protobuf copies a chunk twice on its
 // way, into memory that is cleared before. That is a fifth of what a stream costs.

@@ -86,6 +86,16 @@ func Open(c Config) (*Gossip, error) {
 		}
 		config.AdvertiseAddr, config.AdvertisePort = address.IP.String(), address.Port
 	}
+	if config.Transport == nil {
+		transport, err := listen(config.BindAddr, config.BindPort, config.Logger)
+		if err != nil {
+			return nil, err
+		}
+		if config.Transport = transport; config.BindPort == 0 {
+			config.BindPort = transport.GetAutoBindPort()
+			config.AdvertisePort = config.BindPort
+		}
+	}
 	list, err := memberlist.Create(config)
 	if err != nil {
 		return nil, fmt.Errorf("gossip: %w", err)

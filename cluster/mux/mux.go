@@ -2,6 +2,9 @@
 //
 // It knows nothing of what is spoken inside: it accepts, shakes hands under a deadline, and hands the connection to the
 // listener of its protocol. What is not TLS, names no known protocol or does not finish its handshake is dropped.
+//
+// The mux never makes a new connection wait for another one's handshake. The listener that it is
+// given limits their number; the mux exempts other nodes from that limit.
 package mux
 
 import (
@@ -14,15 +17,15 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/cairn-storage/cairn/cluster/identity"
 )
 
-const (
-	// maxHandshakes bounds what strangers can make the node do at once. The accept loop waits while it is reached, so
-	// at worst a flood slows newcomers for as long as a handshake may take; connections that exist are not affected.
-	maxHandshakes = 256
-	// backlog is how many finished connections wait for their listener before they are dropped.
-	backlog = 64
-)
+// backlog is how many finished connections wait for their listener before they are dropped.
+const backlog = 1024
+
+// pinner is a connection of a listener that closes idle connections when it has too many.
+type pinner interface{ Pin() }
 
 // Protocols maps an ALPN name to the TLS configuration that answers it.
 type Protocols map[string]*tls.Config
@@ -35,7 +38,6 @@ type Mux struct {
 	patience  time.Duration // with a handshake
 	logger    *slog.Logger
 	refused   func(peer net.Addr, why error)
-	slots     chan struct{}
 	ctx       context.Context
 	cancel    context.CancelFunc
 	running   sync.WaitGroup
@@ -51,7 +53,6 @@ func New(inner net.Listener, protocols Protocols, patience time.Duration, logger
 		patience:  patience,
 		logger:    logger,
 		refused:   refused,
-		slots:     make(chan struct{}, maxHandshakes),
 		ctx:       ctx,
 		cancel:    cancel,
 	}
@@ -96,14 +97,8 @@ func (m *Mux) Close() error {
 
 func (m *Mux) accept() {
 	for {
-		select {
-		case m.slots <- struct{}{}:
-		case <-m.ctx.Done():
-			return
-		}
 		conn, err := m.listener.Accept()
 		if err != nil {
-			<-m.slots
 			if m.ctx.Err() != nil {
 				return
 			}
@@ -116,10 +111,7 @@ func (m *Mux) accept() {
 				return
 			}
 		}
-		m.running.Go(func() {
-			defer func() { <-m.slots }()
-			m.handshake(conn)
-		})
+		m.running.Go(func() { m.handshake(conn) })
 	}
 }
 
@@ -134,6 +126,11 @@ func (m *Mux) handshake(conn net.Conn) {
 		}
 		_ = conn.Close() // nothing was agreed on
 		return
+	}
+	if limited, ok := conn.(pinner); ok {
+		if peer, err := identity.PeerOf(secure.ConnectionState()); err == nil && peer.Kind == identity.SubjectNode {
+			limited.Pin()
+		}
 	}
 	l := m.listeners[secure.ConnectionState().NegotiatedProtocol]
 	if l == nil || !l.offer(secure) {

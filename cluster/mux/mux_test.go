@@ -12,9 +12,10 @@ import (
 
 	"github.com/cairn-storage/cairn/cluster/identity"
 	"github.com/cairn-storage/cairn/cluster/mux"
+	"github.com/cairn-storage/cairn/drivers"
 )
 
-// port serves the three protocols of a node; each answers every connection with its own name.
+// port serves the three protocols of a node; each answers with its own name, then echoes.
 func port(t *testing.T, refused func(net.Addr, error)) (*identity.Identity, string) {
 	t.Helper()
 	id, err := identity.Found(t.TempDir(), "n1", "demo", []string{"127.0.0.1"}, 0, time.Now())
@@ -25,11 +26,11 @@ func port(t *testing.T, refused func(net.Addr, error)) (*identity.Identity, stri
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := mux.New(inner, mux.Protocols{
+	m := mux.New(drivers.LimitConnections(inner, drivers.ConnLimits{Idle: 256, Active: 1, PerClient: 1}), mux.Protocols{
 		identity.ProtocolGRPC: id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolGRPC),
 		identity.ProtocolRaft: id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolRaft),
 		identity.ProtocolJoin: id.ServerConfig(tls.NoClientCert, identity.ProtocolJoin),
-	}, 5*time.Second, slog.New(slog.DiscardHandler), refused)
+	}, time.Minute, slog.New(slog.DiscardHandler), refused)
 	t.Cleanup(func() {
 		if err := m.Close(); err != nil {
 			t.Error(err)
@@ -43,7 +44,10 @@ func port(t *testing.T, refused func(net.Addr, error)) (*identity.Identity, stri
 					return
 				}
 				_, _ = io.WriteString(conn, name)
-				_ = conn.Close()
+				go func() {
+					_, _ = io.Copy(conn, conn)
+					_ = conn.Close()
+				}()
 			}
 		}()
 	}
@@ -60,6 +64,7 @@ func ask(address string, config *tls.Config) (string, error) {
 	if err := conn.SetDeadline(time.Now().Add(5 * time.Second)); err != nil {
 		return "", err
 	}
+	_ = conn.CloseWrite() // a rejection shows on the read
 	answer, err := io.ReadAll(conn)
 	return string(answer), err
 }
@@ -149,7 +154,15 @@ func TestPlaintextIsDropped(t *testing.T) {
 
 func TestSilentPeersDoNotBlockOthers(t *testing.T) {
 	id, address := port(t, nil)
-	for range 32 {
+	node, err := tls.Dial("tcp", address, id.ClientConfig(identity.ProtocolRaft, id.Node))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer node.Close()
+	if _, err := io.ReadFull(node, make([]byte, len(identity.ProtocolRaft))); err != nil {
+		t.Fatal(err)
+	}
+	for range 1000 {
 		conn, err := net.Dial("tcp", address)
 		if err != nil {
 			t.Fatal(err)
@@ -158,5 +171,9 @@ func TestSilentPeersDoNotBlockOthers(t *testing.T) {
 	}
 	if got, err := ask(address, id.ClientConfig(identity.ProtocolRaft, id.Node)); err != nil || got != identity.ProtocolRaft {
 		t.Errorf("got %q, %v", got, err)
+	}
+	_, _ = io.WriteString(node, "x") // a failure shows on the read
+	if _, err := io.ReadFull(node, make([]byte, 1)); err != nil {
+		t.Errorf("the idle connection of a node was closed: %v", err)
 	}
 }

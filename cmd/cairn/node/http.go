@@ -15,8 +15,10 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cluster/identity"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
 	"github.com/cairn-storage/cairn/console"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/gateway"
 )
 
 // headerTimeout bounds how long a client may take to send its request line and headers; bodies are the exporter's to bound.
@@ -24,8 +26,8 @@ const headerTimeout = 20 * time.Second
 
 // pages are what the HTTPS port serves, besides health.
 type pages struct {
-	shares  http.Handler // and mounted snapshots
-	folders http.Handler // above them
+	shares  *gateway.Gateway // and mounted snapshots
+	folders http.Handler     // above them
 	metrics http.Handler
 	console *console.Console
 }
@@ -36,13 +38,13 @@ func httpServer(member *cluster.Node, own *credentials, oldest uint16, pages pag
 		switch path := r.URL.Path; {
 		// Not by a ServeMux, which would answer paths with dots and double slashes itself: the exporter judges its paths.
 		case isFolder(path):
-			pages.folders.ServeHTTP(w, r)
+			admission.WithWriteTimeout(pages.folders).ServeHTTP(w, r)
 		case strings.HasPrefix(path, "/shares/"), strings.HasPrefix(path, filesPath), strings.HasPrefix(path, "/snapshots/"), strings.HasPrefix(path, "/replicas/"):
 			pages.shares.ServeHTTP(w, r)
 		case path == "/metrics":
-			pages.metrics.ServeHTTP(w, r)
+			admission.WithWriteTimeout(pages.metrics).ServeHTTP(w, r)
 		case strings.HasPrefix(path+"/", console.Path):
-			pages.console.ServeHTTP(w, r)
+			admission.WithWriteTimeout(pages.console).ServeHTTP(w, r)
 		case path == "/healthz":
 			health(w, member)
 		default:
@@ -53,14 +55,21 @@ func httpServer(member *cluster.Node, own *credentials, oldest uint16, pages pag
 	// large files gain nothing from it.
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
-	return &http.Server{
+	server := &http.Server{
 		Handler:           http.HandlerFunc(route),
 		Protocols:         protocols,
 		TLSConfig:         clientTLS(member.Identity(), own, oldest, "http/1.1"),
 		ReadHeaderTimeout: headerTimeout,
 		IdleTimeout:       2 * time.Minute,
-		ErrorLog:          slog.NewLogLogger(logger.Handler(), slog.LevelDebug), // handshakes that clients give up
+		ErrorLog:          slog.NewLogLogger(admission.Logger(logger, "http").Handler(), slog.LevelDebug), // handshakes that clients give up
 	}
+	admission.LimitHTTP(server, func(r *http.Request) string {
+		if r.URL.Path == "/healthz" {
+			return "" // a busy node is still healthy
+		}
+		return pages.shares.ClientAddress(r)
+	})
+	return server
 }
 
 // clientTLS takes certificates of the cluster's users where a client offers one, and asks none of those who do not.

@@ -25,6 +25,7 @@ import (
 	"github.com/cairn-storage/cairn/audit"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cluster/placement"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
 	"github.com/cairn-storage/cairn/console"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/fence"
@@ -139,9 +140,9 @@ func openMember(ctx context.Context, config Config, free *freeSpace, duty func(c
 		return nil, err
 	}
 	return cluster.Open(ctx, cluster.Config{
-		DataDir: config.DataDir, Listener: listener, Advertise: config.advertised(config.Listen), Seeds: config.Seeds, Hosts: config.Hosts(),
+		DataDir: config.DataDir, Listener: admission.APIPort(listener), Advertise: config.advertised(config.Listen), Seeds: config.Seeds, Hosts: config.Hosts(),
 		Gossip: cluster.GossipPort{Bind: config.Gossip, Advertise: config.advertised(config.Gossip)},
-		Free:   free.bytes, Duties: []func(context.Context){duty}, Refused: refused, Logger: logger,
+		Free:   free.bytes, Duties: []func(context.Context){duty}, Refused: refused, Logger: admission.Logger(logger, "cluster"),
 	})
 }
 
@@ -152,7 +153,7 @@ func (n *Node) assemble(ctx context.Context) error {
 	n.credentials.cluster = id
 	guard := &replica.Guard{Node: self, Viewer: n.member, LeaseValid: n.member.LeaseValid}
 	files := webdav.New(webdav.Config{
-		BaseURL: cmp.Or(n.config.HTTPS.URL, "https://"+n.config.advertised(n.port.Addr().String())), Guard: guard, Logger: n.logger, Named: named(n.member),
+		BaseURL: cmp.Or(n.config.HTTPS.URL, "https://"+n.config.advertised(n.port.Addr().String())), Guard: guard, Logger: admission.Logger(n.logger, "webdav"), Named: named(n.member),
 	})
 	n.exporters, n.gates = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: files}, make(map[cairn.Protocol]*fence.Keeper)
 	shared, err := openNFS(n.config, guard, n.logger)
@@ -180,7 +181,7 @@ func (n *Node) assemble(ctx context.Context) error {
 		}
 	}
 	if n.config.NBD != nil {
-		if n.volumes, err = openNBD(n.config, id, &n.credentials, guard, n.logger); err != nil {
+		if n.volumes, err = openNBD(n.config, id, &n.credentials, guard, admission.Logger(n.logger, "nbd")); err != nil {
 			return err
 		}
 		n.exporters[cairn.ProtocolNBD] = n.volumes
@@ -218,7 +219,7 @@ func (n *Node) assemble(ctx context.Context) error {
 		Patience: n.member.Identity().Patience, Free: n.member.PoolFree,
 	})
 	n.fencer = &replica.Fencer{Actor: actor, Guard: guard, Wake: n.runtime.Wake, Protocols: slices.Sorted(maps.Keys(n.gates))}
-	n.gateway = newGateway(n.config, n.member, auditFiles(n.member, n.audit.Write, files), n.logger)
+	n.gateway = newGateway(n.config, n.member, auditFiles(n.member, n.audit.Write, files), admission.Logger(n.logger, "gateway"))
 	n.meter = newMeter(n.pools, n.member, n.logger)
 	if n.console, err = newConsole(n); err != nil {
 		return err
@@ -238,9 +239,10 @@ func (n *Node) assemble(ctx context.Context) error {
 				return n.console.CreateLogin(console.Person{User: user, Serial: serial})
 			},
 		},
-		Audit: n.audit.Write, Trace: traces.Call, Logger: n.logger, Registry: registry,
+		Audit: n.audit.Write, Trace: traces.Call, Logger: admission.Logger(n.logger, "api"), Registry: registry,
 	})
-	n.grpc = grpc.NewServer(append(api.Options(n.member.ServerCredentials()), replication.ServerOption())...)
+	options := append(admission.APIOptions(), grpc.ForceServerCodecV2(admission.Codec(replication.ServerCodec())))
+	n.grpc = grpc.NewServer(append(options, api.Options(admission.APICredentials(n.member.ServerCredentials()))...)...)
 	api.Register(n.grpc)
 	n.member.RegisterPeer(n.grpc)
 	peerv1.RegisterActorServiceServer(n.grpc, explainer)
@@ -265,7 +267,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	context.AfterFunc(serving, n.console.Close)       // likewise
 	group.Go(func() error { n.copies.watcher.Run(serving); return nil })
 	group.Go(func() error { return serveGRPC(serving, n.grpc, n.member.APIListener()) })
-	group.Go(func() error { return serveHTTP(serving, n.http, n.port) })
+	group.Go(func() error { return serveHTTP(serving, n.http, admission.HTTPPort(n.port)) })
 	group.Go(func() error {
 		replica.CatchUp(serving, n.member, announceInterval)
 		n.waker.run(serving)

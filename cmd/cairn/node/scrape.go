@@ -14,6 +14,9 @@ import (
 	"github.com/cairn-storage/cairn/cmd/cairn/monitor"
 )
 
+// maxScrapes bounds concurrent requests for /metrics: each builds all series in memory.
+const maxScrapes = 16
+
 // MetricsConfig says who may read /metrics.
 type MetricsConfig struct {
 	Allow []string `toml:"allow"`
@@ -41,8 +44,8 @@ func (n *Node) metrics(registry *prometheus.Registry) http.Handler {
 	networks, _ := n.config.Metrics.networks() // was checked when the configuration was read
 	shares := prometheus.NewRegistry()
 	shares.MustRegister(monitor.NewShares(n.watched()))
-	everything := promhttp.HandlerFor(prometheus.Gatherers{registry, shares}, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError})
-	common := promhttp.HandlerFor(registry, promhttp.HandlerOpts{})
+	everything := promhttp.HandlerFor(prometheus.Gatherers{registry, shares}, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError, MaxRequestsInFlight: maxScrapes})
+	common := promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case comesFrom(networks, r.RemoteAddr) || n.seesAll(r.TLS):

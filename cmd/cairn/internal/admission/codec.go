@@ -1,0 +1,53 @@
+package admission
+
+import (
+	"fmt"
+
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// maxFields bounds the values in a request of the public API. An empty message takes two bytes on
+// the wire and hundreds once decoded, so the size limit alone does not bound memory.
+const maxFields = 16384
+
+// Codec rejects requests of the public API that have too many values, before inner decodes them.
+func Codec(inner encoding.CodecV2) encoding.CodecV2 { return codec{inner} }
+
+type codec struct{ encoding.CodecV2 }
+
+// Unmarshal implements encoding.CodecV2.
+func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
+	// Every field takes at least two bytes.
+	if m, ok := v.(proto.Message); ok && data.Len() > 2*maxFields {
+		message := m.ProtoReflect().Descriptor()
+		if message.ParentFile().Package() == "cairn.v1" && countFields(data.Materialize(), message, maxFields) > maxFields {
+			return fmt.Errorf("request: has more than %d values; split it: %w", maxFields, cairn.ErrInvalid)
+		}
+	}
+	return c.CodecV2.Unmarshal(data, v)
+}
+
+// countFields counts nested fields too. It stops above limit, and at an error in the encoding,
+// which the decoder then reports.
+func countFields(data []byte, message protoreflect.MessageDescriptor, limit int) (count int) {
+	for len(data) > 0 && count <= limit {
+		number, kind, size := protowire.ConsumeField(data)
+		if size < 0 {
+			break
+		}
+		count++
+		if field := message.Fields().ByNumber(number); kind == protowire.BytesType && field != nil && field.Message() != nil {
+			_, _, tag := protowire.ConsumeTag(data)
+			value, _ := protowire.ConsumeBytes(data[tag:])
+			count += countFields(value, field.Message(), limit-count)
+		}
+		data = data[size:]
+	}
+	return count
+}

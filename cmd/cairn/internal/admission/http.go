@@ -1,0 +1,82 @@
+// Package admission bounds what clients can make a node spend on its HTTP and API ports, before a
+// request reaches its handler: connections, concurrent requests, request sizes and log lines.
+// docs/limits.md lists the values.
+package admission
+
+import (
+	"context"
+	"crypto/tls"
+	"net"
+	"net/http"
+	"time"
+
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+const (
+	// maxHeaderBytes has space for a long path, the same path as Destination, and a certificate.
+	maxHeaderBytes = 64 << 10
+	// stallTimeout applies to a request's body and response unless its handler sets deadlines.
+	stallTimeout = 2 * time.Minute
+)
+
+// HTTPPort limits the connections of the HTTP port. Its server must be set up with LimitHTTP.
+func HTTPPort(inner net.Listener) net.Listener {
+	return drivers.LimitConnections(inner, drivers.ConnLimits{Idle: 1024, Active: 2048, PerClient: 1024})
+}
+
+type connKey struct{}
+
+// LimitHTTP makes a TLS server count its requests against the limits of its port. clientOf names
+// whose limit applies to a request, or returns "" for a request that is always served.
+func LimitHTTP(server *http.Server, clientOf func(*http.Request) string) {
+	next := server.Handler
+	server.MaxHeaderBytes = maxHeaderBytes
+	server.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
+		return context.WithValue(ctx, connKey{}, limitedConn(conn))
+	}
+	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// The server reads what the handler leaves of the body and flushes the response, both
+		// without a deadline of its own. Errors mean that the connection is gone already.
+		control := http.NewResponseController(w)
+		limitBody := func() {
+			if r.ContentLength != 0 {
+				_ = control.SetReadDeadline(time.Now().Add(stallTimeout))
+			}
+		}
+		limitBody()
+		defer func() {
+			limitBody()
+			_ = control.SetWriteDeadline(time.Now().Add(stallTimeout))
+		}()
+		conn, _ := r.Context().Value(connKey{}).(*drivers.LimitedConn)
+		if client := clientOf(r); conn != nil && client != "" {
+			release, err := conn.Acquire(client)
+			if err != nil {
+				w.Header().Set("Retry-After", "2")
+				w.Header().Set("Connection", "close")
+				http.Error(w, err.Error(), http.StatusServiceUnavailable)
+				return
+			}
+			defer release()
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// WithWriteTimeout disconnects clients that do not read the response of next.
+func WithWriteTimeout(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(stallTimeout)) // see LimitHTTP
+		next.ServeHTTP(w, r)
+	})
+}
+
+// limitedConn returns the connection below TLS, or nil if its listener has no limits.
+func limitedConn(conn net.Conn) *drivers.LimitedConn {
+	if secure, ok := conn.(*tls.Conn); ok {
+		conn = secure.NetConn()
+	}
+	limited, _ := conn.(*drivers.LimitedConn)
+	return limited
+}

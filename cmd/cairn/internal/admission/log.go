@@ -1,0 +1,94 @@
+package admission
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+)
+
+const (
+	linesPerWindow = 200
+	logWindow      = time.Minute
+	// maxValueBytes leaves space for a stack trace at the error level.
+	maxValueBytes      = 1 << 10
+	maxErrorValueBytes = 8 << 10
+)
+
+// Logger returns a logger for a component whose lines clients can cause. It bounds the length of
+// values and the lines per minute, separately for each level so that noise cannot hide errors, and
+// reports how many lines it dropped.
+func Logger(inner *slog.Logger, component string) *slog.Logger {
+	budget := &logBudget{logger: inner, component: component, windows: make(map[slog.Level]int)}
+	return slog.New(limitedHandler{inner.Handler(), budget})
+}
+
+type logBudget struct {
+	logger    *slog.Logger
+	component string
+	mu        sync.Mutex
+	windows   map[slog.Level]int // lines offered since the level's window started
+}
+
+func (b *logBudget) allow(level slog.Level) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.windows[level]++; b.windows[level] == 1 {
+		time.AfterFunc(logWindow, func() { b.closeWindow(level) })
+	}
+	return b.windows[level] <= linesPerWindow
+}
+
+func (b *logBudget) closeWindow(level slog.Level) {
+	b.mu.Lock()
+	omitted := b.windows[level] - linesPerWindow
+	delete(b.windows, level)
+	b.mu.Unlock()
+	if omitted > 0 {
+		b.logger.Log(context.Background(), level, "log lines omitted", "component", b.component, "omitted", omitted)
+	}
+}
+
+type limitedHandler struct {
+	slog.Handler
+	budget *logBudget
+}
+
+// Handle implements slog.Handler.
+func (h limitedHandler) Handle(ctx context.Context, record slog.Record) error {
+	if !h.budget.allow(record.Level) {
+		return nil
+	}
+	limit := maxValueBytes
+	if record.Level >= slog.LevelError {
+		limit = maxErrorValueBytes
+	}
+	short := slog.NewRecord(record.Time, record.Level, truncate(record.Message, limit), record.PC)
+	record.Attrs(func(a slog.Attr) bool {
+		if text := a.Value.Resolve().String(); len(text) > limit {
+			a.Value = slog.StringValue(truncate(text, limit))
+		}
+		short.AddAttrs(a)
+		return true
+	})
+	return h.Handler.Handle(ctx, short)
+}
+
+// WithAttrs implements slog.Handler.
+func (h limitedHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return limitedHandler{h.Handler.WithAttrs(attrs), h.budget}
+}
+
+// WithGroup implements slog.Handler.
+func (h limitedHandler) WithGroup(name string) slog.Handler {
+	return limitedHandler{h.Handler.WithGroup(name), h.budget}
+}
+
+// truncate keeps both ends, because an error's cause comes last.
+func truncate(text string, limit int) string {
+	if len(text) <= limit {
+		return text
+	}
+	return fmt.Sprintf("%s[%d bytes omitted]%s", text[:limit/2], len(text)-limit, text[len(text)-limit/2:])
+}
