@@ -117,7 +117,10 @@ func (q *request) put() (int, error) {
 	if err := mayPut(old); err != nil {
 		return 0, err
 	}
-	room := q.terms.ledger.reserve(old.bytes)
+	room, err := q.reserveOver(to, old)
+	if err != nil {
+		return 0, err
+	}
 	defer room.drop()
 	from, tag, err := q.receive(to, room, part)
 	if err != nil {
@@ -130,6 +133,13 @@ func (q *request) put() (int, error) {
 	}
 	q.out.Header().Set("ETag", tag)
 	return created(replaced), nil
+}
+
+// reserveOver starts the reservation of a write that replaces old, which is at to.
+func (q *request) reserveOver(to entry, old status) (room *reservation, err error) {
+	room = q.terms.ledger.reserve(old.bytes)
+	room.overheadCredit, err = to.overhead(room.ledger)
+	return room, err
 }
 
 func mayPut(old status) error {
@@ -198,6 +208,13 @@ func created(replaced bool) int {
 // receive stores the body in the staging directory, durably and with the attributes of what is at to, and returns the entry and its tag.
 func (q *request) receive(to entry, room *reservation, part part) (entry, string, error) {
 	if err := room.grow(max(0, q.ContentLength)); err != nil {
+		return entry{}, "", err
+	}
+	overhead := int64(nameCost)
+	if q.ContentLength > 0 && !part.some { // otherwise the size is known only at the commit
+		overhead += slack(q.ContentLength)
+	}
+	if err := room.addEntry(overhead); err != nil {
 		return entry{}, "", err
 	}
 	en, file, err := q.x.createFor(to)
@@ -348,17 +365,22 @@ func (q *request) transfer() (int, error) {
 	case q.place.at != q.place.leads && path.Dir(q.place.at) != path.Dir(q.to.leads):
 		return q.moveLink(source, dest, may)
 	}
-	replaced, err := q.publish(source, dest, q.terms.ledger.reserve(0), may)
+	room := q.terms.ledger.reserve(0)
+	defer room.drop()
+	replaced, err := q.publish(source, dest, room, may)
 	return created(replaced), err
 }
 
 // copy prepares the whole copy in the staging directory, so it may go into its own source.
 func (q *request) copy(source, dest entry, old status, may func(old status) error) (int, error) {
-	room := q.terms.ledger.reserve(old.bytes)
+	room, err := q.reserveOver(dest, old)
+	if err != nil {
+		return 0, err
+	}
 	defer room.drop()
 	c := copier{ctx: q.Context(), disk: q.x.owner.disk, deep: q.Header.Get("Depth") != "0", room: room}
 	from := q.x.stagingEntry()
-	err := c.copy(source, from)
+	err = c.copy(source, from)
 	if err == nil {
 		from.successorOf, err = c.finish(from, dest)
 	}

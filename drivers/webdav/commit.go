@@ -145,7 +145,7 @@ func (q *request) publish(from, to entry, room *reservation, may func(old status
 	trash := q.x.stagingEntry()
 	var buried bool
 	err = q.commit(func() error {
-		if err := q.x.keepAttributes(from, to); err != nil {
+		if err := q.x.inherit(from, to, room.ledger); err != nil {
 			return err
 		}
 		if replaced, buried, err = q.x.place(from, to, trash, room, may); err != nil {
@@ -162,6 +162,41 @@ func (q *request) publish(from, to entry, room *reservation, may func(old status
 		q.x.empty(trash.name, room.ledger)
 	}
 	return replaced, err
+}
+
+// inherit is keepAttributes. An entry that a client moves counts already, so the properties that it
+// inherits are booked here; they never need space, because their previous owner is being replaced.
+func (x *export) inherit(from, to entry, l *ledger) error {
+	if from.dir == x.stagingDir {
+		return x.keepAttributes(from, to)
+	}
+	before, err := from.overhead(l)
+	if err != nil {
+		return err
+	}
+	keepErr := x.keepAttributes(from, to)
+	after, err := from.overhead(l)
+	if err == nil {
+		l.free(0, before-after)
+	}
+	return errors.Join(keepErr, err)
+}
+
+// finalDemand returns the exact demand of putting from in the place of to. What is buried gives no
+// credit: it is freed when the trash is emptied.
+func (x *export) finalDemand(from, to entry, room *reservation, old status, buried bool) (d demand, err error) {
+	d.bytes = room.bytes
+	if from.dir == x.stagingDir {
+		if d.overhead, err = from.overhead(room.ledger); err != nil {
+			return demand{}, err
+		}
+		d.overhead += room.overhead - room.top
+	}
+	if !buried {
+		d.credit = old.bytes
+		d.overheadCredit, err = to.overhead(room.ledger)
+	}
+	return d, err
 }
 
 // place renames from to to and books the change of used bytes. A file replaces a file in one rename. Where a directory is involved, what
@@ -185,11 +220,11 @@ func (x *export) place(from, to, trash entry, room *reservation, may func(old st
 		return false, false, err
 	}
 	buried = old.exists && (old.dir || fresh.dir)
-	credit := old.bytes
-	if buried {
-		credit = 0 // freed when the trash is emptied
+	needed, err := x.finalDemand(from, to, room, old, buried)
+	if err == nil {
+		err = room.set(needed)
 	}
-	if err := room.set(room.bytes, credit); err != nil {
+	if err != nil {
 		return false, false, err
 	}
 	switch {
@@ -266,7 +301,11 @@ func (q *request) createEmpty() error {
 	}
 	defer en.close()
 	return q.commit(func() error {
-		file, err := tree.OpenFile(int(en.dir.Fd()), en.name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666)
+		var file *os.File
+		err := q.terms.ledger.change(0, nameCost, func() (err error) {
+			file, err = tree.OpenFile(int(en.dir.Fd()), en.name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666)
+			return err
+		})
 		if err != nil {
 			return err
 		}
@@ -278,11 +317,22 @@ func (q *request) createEmpty() error {
 // makeDir makes a directory, durably.
 func (q *request) makeDir(en entry) error {
 	return q.commit(func() error {
-		err := unix.Mkdirat(int(en.dir.Fd()), en.name, 0o777)
+		errExists := refuse(http.StatusMethodNotAllowed, "this name exists already")
+		if old, err := en.status(); err != nil {
+			return err
+		} else if old.exists {
+			return errExists // also in a full share: clients create the parents of every upload
+		}
+		err := q.terms.ledger.change(0, dirCost, func() error {
+			if err := unix.Mkdirat(int(en.dir.Fd()), en.name, 0o777); err != nil {
+				return fmt.Errorf("make directory %s: %w", en.name, err)
+			}
+			return nil
+		})
 		if errors.Is(err, unix.EEXIST) {
-			return refuse(http.StatusMethodNotAllowed, "this name exists already")
+			return errExists
 		} else if err != nil {
-			return fmt.Errorf("make directory %s: %w", en.name, err)
+			return err
 		}
 		// failpoint: directory-made
 		return q.x.sync(en)

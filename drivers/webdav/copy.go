@@ -97,9 +97,12 @@ func (c *copier) remember(dir *tree.Dir) error {
 	}
 	defer file.Close()
 	had, err := attributesOf(file)
+	if err != nil {
+		return err
+	}
 	had.mode |= 0o700 // so that the server can remove it again
 	c.had = append(c.had, had)
-	return err
+	return c.room.addEntry(dirCost + propertiesCost(len(had.extended[propertiesAttribute])))
 }
 
 // complete gives the directory where the walk is in the copy what the original had.
@@ -130,6 +133,9 @@ func (c *copier) copyOne(from int, name string, to int, as string, st *unix.Stat
 	if strings.HasPrefix(name, lockLink) && strings.HasPrefix(target, lockMark) {
 		return nil // a copy is not locked
 	}
+	if err := c.room.addEntry(dirCost); err != nil {
+		return err
+	}
 	if err := unix.Symlinkat(target, to, as); err != nil {
 		return &fs.PathError{Op: "symlink", Path: as, Err: err}
 	}
@@ -155,6 +161,9 @@ func (c *copier) copyFile(from int, name string, to int, as string) error {
 		return err
 	}
 	if err := c.room.grow(info.Size()); err != nil {
+		return err
+	}
+	if err := c.room.addEntry(nameCost + slack(info.Size()) + propertiesCost(len(had.extended[propertiesAttribute]))); err != nil {
 		return err
 	}
 	out, err := tree.OpenFile(to, as, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)

@@ -28,6 +28,7 @@ type export struct {
 	stagingDir *os.File
 	left       leftovers
 	terms      atomic.Pointer[terms]
+	memoryUsed int64 // part of the owner's memory budget, whose mutex guards it
 
 	requests gate       // every request is inside
 	writes   gate       // every commit is inside
@@ -175,8 +176,15 @@ func count(ctx context.Context, root *os.Root) (*ledger, error) {
 		return nil, err
 	}
 	defer top.Close()
-	size, err := tree.SizeOf(ctx, int(top.Fd()), ".")
-	return &ledger{used: size.Used}, err
+	en := entry{dir: top, name: "."}
+	size, below, err := en.measure(ctx)
+	if err != nil {
+		return nil, err
+	}
+	l := &ledger{used: size.Used}
+	own, err := en.overhead(l)
+	l.overhead = own + below
+	return l, err
 }
 
 // close gives back what open took; no request may be in progress.

@@ -321,6 +321,15 @@ func (f *fixture) countedRight() {
 	if got := f.used(); got != size.Used {
 		f.Errorf("exporter counts %d used bytes, the directory holds %d", got, size.Used)
 	}
+	x, _ := f.e.known(f.spec.ID)
+	fresh, err := count(f.ctx, x.root)
+	f.must(err)
+	l := x.terms.Load().ledger
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.overhead != fresh.overhead || l.reservedTotal != 0 {
+		f.Errorf("exporter counts an overhead of %d with %d reserved, the directory has %d", l.overhead, l.reservedTotal, fresh.overhead)
+	}
 }
 
 // eventually waits for a condition that another goroutine of the exporter brings about.

@@ -27,7 +27,7 @@ func TestSizeIsEnforced(t *testing.T) {
 	const kib = 1024
 	f := newSizedFixture(t, 100*kib)
 	f.write("dir/before", strings.Repeat("b", 30*kib))
-	f.must(os.Symlink("before", filepath.Join(f.spec.Root, "dir/link"))) // costs nothing
+	f.must(os.Symlink("before", filepath.Join(f.spec.Root, "dir/link"))) // has no contents
 	f.export()
 	f.want(201, "PUT", "/a", strings.Repeat("a", 50*kib))
 	refused := f.want(507, "PUT", "/b", strings.Repeat("b", 21*kib))
@@ -186,7 +186,7 @@ func TestCountSurvivesAnything(t *testing.T) {
 			pick := func() string { return paths[random.IntN(len(paths))] }
 			for range 60 {
 				var res result
-				switch random.IntN(6) {
+				switch random.IntN(7) {
 				case 0:
 					res = f.do("DELETE", pick(), "")
 				case 1:
@@ -195,6 +195,8 @@ func TestCountSurvivesAnything(t *testing.T) {
 					res = f.do("COPY", pick(), "", "Destination: "+pick())
 				case 3:
 					res = f.do("MKCOL", pick(), "")
+				case 4:
+					res = f.do("PROPPATCH", pick(), setProperty(random.IntN(3000)))
 				default:
 					res = f.do("PUT", pick(), strings.Repeat("x", random.IntN(5000)))
 				}

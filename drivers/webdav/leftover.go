@@ -16,6 +16,7 @@ type leftover struct {
 	ledger    *ledger
 	counted   bool
 	bytes     int64
+	overhead  int64
 }
 
 // tidyEvery is how often it is tried to remove what a disk has kept that failed.
@@ -70,18 +71,23 @@ func (x *export) remove(e *leftover) error {
 	}
 	defer dir.Close()
 	staging := int(dir.Fd())
-	if e.committed && !e.counted {
-		size, err := tree.SizeOf(x.ctx, staging, e.name)
+	if e.committed && e.ledger != nil && !e.counted {
+		en := entry{dir: dir, name: e.name}
+		size, below, err := en.measure(x.ctx)
 		if err != nil {
 			return err
 		}
-		e.counted, e.bytes = true, size.Own
+		own, err := en.overhead(e.ledger)
+		if err != nil {
+			return err
+		}
+		e.counted, e.bytes, e.overhead = true, size.Own, own+below
 	}
 	if err := tree.Remove(x.ctx, staging, e.name, tree.Freely); err != nil {
 		return err
 	}
 	if e.committed {
-		e.ledger.free(e.bytes)
+		e.ledger.free(e.bytes, e.overhead)
 	}
 	return nil
 }

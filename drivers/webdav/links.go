@@ -159,7 +159,9 @@ func (q *request) moveLink(source, dest entry, may func(old status) error) (int,
 	if err := unix.Symlinkat(text, int(from.dir.Fd()), from.name); err != nil {
 		return 0, fmt.Errorf("make symbolic link: %w", err)
 	}
-	replaced, err := q.publish(from, dest, q.terms.ledger.reserve(0), may)
+	room := q.terms.ledger.reserve(0)
+	defer room.drop()
+	replaced, err := q.publish(from, dest, room, may)
 	if err != nil {
 		q.x.discard(from)
 		return 0, err

@@ -276,13 +276,3 @@ func (e *Exporter) EndLocks(ctx context.Context, dir string) error {
 	}
 	return errors.Join(e.disk.sync(file), file.Close())
 }
-
-// withoutLocks is what clients see of the root.
-func (x *export) withoutLocks(infos []fs.FileInfo) ([]fs.FileInfo, error) {
-	var failed error
-	return slices.DeleteFunc(infos, func(info fs.FileInfo) bool {
-		_, ours, err := readLock(x.root, info.Name(), info.Mode())
-		failed = cmp.Or(failed, err)
-		return ours
-	}), failed
-}

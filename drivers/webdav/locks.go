@@ -2,6 +2,7 @@ package webdav
 
 import (
 	"errors"
+	"fmt"
 	"net/http"
 	"path"
 	"slices"
@@ -19,6 +20,13 @@ const maxLockTime = "Second-3600"
 
 // lockMargin is how much longer than promised a lock is on disk, at most: most refreshes then need not write.
 const lockMargin = 10 * time.Minute
+
+// maxSharedLocks bounds the locks on one path, all of which are listed with it.
+const maxSharedLocks = 256
+
+// lockLimit is how many locks a share of that size may have. Each takes a block on the disk. They do
+// not count against the size, because editors lock a file to open it, also in a full share.
+func lockLimit(size int64) int { return int(min(max(size/(256<<10), 256), 16384)) }
 
 // endless is the duration of all locks in the lock system of x/net/webdav.
 const endless = -1
@@ -44,6 +52,8 @@ type lockTable struct {
 	held   map[string]*lock    // by token
 	paths  map[string][]string // the tokens on each path
 	ended  []*lock             // may still be on disk
+	// creating makes "is there a free slot, take it" one step.
+	creating sync.Mutex
 	// recording makes "what is the lock now, write that" one step.
 	recording sync.Mutex
 }
@@ -57,6 +67,19 @@ func (t *lockTable) add(l *lock) {
 	defer t.mu.Unlock()
 	t.held[l.token] = l
 	t.paths[l.Path] = append(t.paths[l.Path], l.token)
+}
+
+// checkLimit reports why no lock can be added on the path.
+func (t *lockTable) checkLimit(name string, limit int) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch {
+	case len(t.held) >= limit:
+		return refuse(http.StatusInsufficientStorage, fmt.Sprintf("this share has %d locks, which is its limit; release locks or wait until they expire", limit))
+	case len(t.paths[name]) >= maxSharedLocks:
+		return refuse(http.StatusInsufficientStorage, fmt.Sprintf("this path has %d shared locks, which is the limit; release locks or wait until they expire", maxSharedLocks))
+	}
+	return nil
 }
 
 // acquire makes the lock in the inner system, or joins the one of other shared locks.
@@ -188,9 +211,11 @@ type requestLocks struct {
 	// tag returns the entity tag of a path, "" if nothing is there.
 	tag func(path string) (string, error)
 	// where returns the path that locks are kept by.
-	where   func(path string) string
-	shared  bool // what the request asks for
-	blocked bool // somebody else has a lock, which is another refusal than a condition that does not hold
+	where     func(path string) string
+	shared    bool  // what the request asks for
+	blocked   bool  // somebody else has a lock, which is another refusal than a condition that does not hold
+	size      int64 // of the share
+	overLimit error // set if the request would exceed a limit on locks
 	// taken was created or refreshed by the request, and ended was unlocked: what has to be recorded.
 	taken, ended *lock
 }
@@ -209,13 +234,21 @@ func (r *requestLocks) Create(now time.Time, details dav.LockDetails) (string, e
 	if r.method != "LOCK" {
 		return r.system.Create(now, details)
 	}
+	r.creating.Lock()
+	defer r.creating.Unlock()
+	if r.overLimit = r.checkLimit(details.Root, lockLimit(r.size)); r.overLimit != nil {
+		return "", r.overLimit
+	}
+	// A lock outlives its request, so it must not refer to the request's headers or body.
+	holder := r.client.holder()
+	holder.Name = strings.Clone(holder.Name)
+	details.Root, details.OwnerXML = strings.Clone(details.Root), ownerOf(details.OwnerXML, holder)
 	inner, err := r.acquire(now, details, r.shared)
 	if err != nil {
 		return "", err
 	}
-	holder := r.client.holder()
 	l := &lock{token: uuid.New().URN(), inner: inner, expires: expires, lockRecord: lockRecord{
-		Path: details.Root, Deep: !details.ZeroDepth, Shared: r.shared, Holder: holder, Owner: ownerOf(details.OwnerXML, holder), Taken: now.UnixMilli(),
+		Path: details.Root, Deep: !details.ZeroDepth, Shared: r.shared, Holder: holder, Owner: details.OwnerXML, Taken: now.UnixMilli(),
 	}}
 	r.add(l)
 	r.taken = l

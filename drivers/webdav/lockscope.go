@@ -24,21 +24,17 @@ func (l *lock) scope() string {
 }
 
 // readScope finds out whether the client wants to share the lock.
-func (q *request) readScope(locks *requestLocks) error {
-	body, err := q.readXML()
-	if err != nil {
-		return err
-	}
+func (q *request) readScope(body []byte, locks *requestLocks) {
 	decoder := xml.NewDecoder(bytes.NewReader(body))
 	for {
 		token, err := decoder.Token()
 		if err != nil {
-			return nil // at the end, or where x/net/webdav finds the same mistake
+			return // at the end, or where x/net/webdav finds the same mistake
 		}
 		if part, ok := token.(xml.StartElement); ok && part.Name == davName("shared") {
 			locks.shared = true
 			q.Body = io.NopCloser(bytes.NewReader(scope.ReplaceAll(body, []byte("${1}exclusive${3}"))))
-			return nil
+			return
 		}
 	}
 }

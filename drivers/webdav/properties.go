@@ -6,7 +6,6 @@ import (
 	"encoding/xml"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"net/http"
 	"os"
@@ -19,6 +18,7 @@ import (
 	dav "golang.org/x/net/webdav"
 	"golang.org/x/sys/unix"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
@@ -64,24 +64,35 @@ func storedProperties(file *os.File) (map[xml.Name]dav.Property, error) {
 	return stored, nil
 }
 
-// storeProperties replaces them.
-func storeProperties(file *os.File, stored map[xml.Name]dav.Property) error {
+// storeProperties replaces them, within the size of the share.
+func storeProperties(file *os.File, stored map[xml.Name]dav.Property, l *ledger) error {
 	kept := make([]propertyLayout, 0, len(stored))
 	for name, p := range stored {
 		kept = append(kept, propertyLayout{name.Space, name.Local, p.Lang, string(p.InnerXML)})
 	}
 	slices.SortFunc(kept, func(a, b propertyLayout) int { return strings.Compare(a.Space+"\x00"+a.Name, b.Space+"\x00"+b.Name) })
-	if len(kept) == 0 {
-		if err := unix.Fremovexattr(int(file.Fd()), propertiesAttribute); err != nil && !errors.Is(err, unix.ENODATA) {
+	var data []byte
+	if len(kept) > 0 {
+		var err error
+		if data, err = json.Marshal(kept); err != nil {
 			return err
 		}
-		return nil
 	}
-	data, err := json.Marshal(kept)
-	if err != nil {
+	before, err := unix.Fgetxattr(int(file.Fd()), propertiesAttribute, nil)
+	if errors.Is(err, unix.ENODATA) {
+		before = 0
+	} else if err != nil {
 		return err
 	}
-	return unix.Fsetxattr(int(file.Fd()), propertiesAttribute, data, 0)
+	return l.change(propertiesCost(before), propertiesCost(len(data)), func() error {
+		switch {
+		case len(data) > 0:
+			return unix.Fsetxattr(int(file.Fd()), propertiesAttribute, data, 0)
+		case before > 0:
+			return unix.Fremovexattr(int(file.Fd()), propertiesAttribute)
+		}
+		return nil
+	})
 }
 
 // question is what a PROPFIND asks for.
@@ -133,16 +144,6 @@ func (q *request) ask() error {
 			depth--
 		}
 	}
-}
-
-// readXML reads the body, which can be read again.
-func (q *request) readXML() ([]byte, error) {
-	body, err := io.ReadAll(q.Body)
-	if err != nil {
-		return nil, refuse(http.StatusBadRequest, "the request's XML is larger than 1 MiB, or broke off")
-	}
-	q.Body = io.NopCloser(bytes.NewReader(body))
-	return body, nil
 }
 
 // DeadProps gives x/net/webdav the properties that it does not know.
@@ -223,9 +224,8 @@ func (q *request) room() ([2]int64, error) {
 	}
 	free := int64(disk.Bavail) * disk.Frsize
 	if l := q.terms.ledger; l != nil {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		return [2]int64{max(0, min(free, l.size-l.used-l.reserved)), l.used}, nil
+		available, used := l.quota()
+		return [2]int64{min(free, available), used}, nil
 	}
 	return [2]int64{free, int64(disk.Blocks-disk.Bfree) * disk.Frsize}, nil
 }
@@ -248,13 +248,13 @@ func (p patched) Patch(patches []dav.Proppatch) ([]dav.Propstat, error) {
 			return err
 		}
 		defer file.Close()
-		if err := patch(file, patches); err != nil {
+		if err := patch(file, patches, q.terms.ledger); err != nil {
 			return err
 		}
 		return q.x.owner.disk.sync(file)
 	})
 	switch {
-	case errors.Is(err, unix.ENOSPC), errors.Is(err, unix.E2BIG), errors.Is(err, unix.ERANGE), errors.Is(err, unix.EDQUOT):
+	case errors.Is(err, cairn.ErrNoSpace), errors.Is(err, unix.ENOSPC), errors.Is(err, unix.E2BIG), errors.Is(err, unix.ERANGE), errors.Is(err, unix.EDQUOT):
 		answer.Status = http.StatusInsufficientStorage
 	case errors.Is(err, unix.ENOTSUP), errors.Is(err, unix.EPERM), errors.Is(err, unix.EACCES):
 		answer.Status = http.StatusForbidden
@@ -264,7 +264,7 @@ func (p patched) Patch(patches []dav.Proppatch) ([]dav.Propstat, error) {
 	return []dav.Propstat{answer}, nil
 }
 
-func patch(file *os.File, patches []dav.Proppatch) error {
+func patch(file *os.File, patches []dav.Proppatch, l *ledger) error {
 	stored, err := storedProperties(file)
 	if err != nil {
 		return err
@@ -286,7 +286,7 @@ func patch(file *os.File, patches []dav.Proppatch) error {
 			}
 		}
 	}
-	if err := storeProperties(file, stored); err != nil {
+	if err := storeProperties(file, stored, l); err != nil {
 		return err
 	}
 	if executable != "" {

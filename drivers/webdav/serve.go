@@ -9,8 +9,8 @@ import (
 	dav "golang.org/x/net/webdav"
 )
 
-// maxXML bounds the request bodies that x/net/webdav parses in memory.
-const maxXML = 1 << 20
+// maxRanges bounds the parts of a response, each of which has its own headers and its own seek.
+const maxRanges = 256
 
 // request is one request that an export has let in.
 type request struct {
@@ -23,6 +23,7 @@ type request struct {
 	base   string   // of the URLs by which the client knows the export
 	path   string   // within the export
 	asked  question // of a PROPFIND
+	memory memoryClaim
 	// place is that of the path in a request that writes, and to that of the destination of a COPY or MOVE.
 	place, to place
 }
@@ -60,7 +61,8 @@ func (e *Exporter) serve(out *wire, r *http.Request) error {
 	r = r.WithContext(ctx)
 	r.Body = &body{ReadCloser: r.Body, wire: out}
 	now := x.terms.Load()
-	q := &request{Request: r, out: out, x: x, terms: now, client: now.identify(r), base: base}
+	q := &request{Request: r, out: out, x: x, terms: now, client: now.identify(r), base: base, memory: memoryClaim{export: x}}
+	defer func() { q.memory.release(q.memory.bytes) }()
 	return q.serve()
 }
 
@@ -190,6 +192,9 @@ func (q *request) get() error {
 	// A page that somebody has put into a share must not run scripts in the origin of the node.
 	header.Set("Content-Security-Policy", "sandbox")
 	header.Set("X-Content-Type-Options", "nosniff")
+	if strings.Count(q.Header.Get("Range"), ",") >= maxRanges {
+		q.Header.Del("Range") // RFC 9110, section 14.2: the complete file is a valid response
+	}
 	http.ServeContent(q.out, q.Request, q.path, info.ModTime(), file)
 	return nil
 }
@@ -198,18 +203,22 @@ func (q *request) get() error {
 func (q *request) properties() error {
 	view := &files{request: q}
 	if q.Method == "PROPFIND" {
-		if _, err := view.Stat(q.Context(), q.path); err != nil {
+		info, err := view.Stat(q.Context(), q.path)
+		if err != nil {
 			return err
 		}
-	}
-	q.limitXML()
-	if q.Method == "PROPFIND" {
 		if err := q.ask(); err != nil {
 			return err
 		}
+		// The library sends the status before it lists. It handles other errors when it lists again.
+		if info.IsDir() && q.Header.Get("Depth") != "0" {
+			if _, err := view.list(q.path); view.isIncomplete {
+				return err
+			}
+		}
 	}
 	q.handler(view, q.locks()).ServeHTTP(q.out, q.Request)
-	if _, known := refusalOf(view.err); view.err != nil && (!known || view.tooDeep) {
+	if _, known := refusalOf(view.err); view.err != nil && (!known || view.isIncomplete) {
 		return view.err
 	}
 	return nil
@@ -218,17 +227,20 @@ func (q *request) properties() error {
 // lock serves the methods of x/net/webdav that concern locks and properties.
 func (q *request) lock() error {
 	boundLock(q.Header)
-	q.limitXML()
+	body, err := q.readXML()
+	if err != nil {
+		return err
+	}
 	view, answer, locks := &files{request: q}, &recorder{header: http.Header{}}, q.locks()
 	if q.Method == "LOCK" {
-		if err := q.readScope(locks); err != nil {
-			return err
-		}
+		q.readScope(body, locks)
 	}
 	q.handler(view, locks).ServeHTTP(answer, q.Request)
 	switch {
 	case view.err != nil:
 		return view.err
+	case locks.overLimit != nil:
+		return locks.overLimit
 	case locks.blocked:
 		answer.status = dav.StatusLocked
 	}
@@ -241,12 +253,11 @@ func (q *request) lock() error {
 	return answer.send(q.out)
 }
 
-func (q *request) limitXML() {
-	q.Body = http.MaxBytesReader(q.out, q.Body, maxXML)
-}
-
 func (q *request) locks() *requestLocks {
-	return &requestLocks{lockTable: q.terms.locks, method: q.Method, path: q.path, header: q.Header.Get("If"), client: q.client, tag: q.x.tag, where: q.where}
+	return &requestLocks{
+		lockTable: q.terms.locks, method: q.Method, path: q.path, header: q.Header.Get("If"), client: q.client, tag: q.x.tag, where: q.where,
+		size: q.terms.spec.Size,
+	}
 }
 
 func (q *request) handler(system dav.FileSystem, locks *requestLocks) *dav.Handler {

@@ -16,6 +16,9 @@ import (
 	dav "golang.org/x/net/webdav"
 )
 
+// maxPathNames bounds the depth of a request's path: the lock system has a node for each level.
+const maxPathNames = 2048
+
 // cleanPath returns the path within the export, beginning with a slash. Clients resolve "." and ".." themselves, so a
 // path that holds them, in whatever encoding, is an attempt at something else.
 func cleanPath(u *url.URL, prefix string) (string, error) {
@@ -23,6 +26,8 @@ func cleanPath(u *url.URL, prefix string) (string, error) {
 	switch {
 	case !ok || rest != "" && rest[0] != '/':
 		return "", refuse(http.StatusNotFound, "this path is not in the share")
+	case strings.Count(rest, "/") > maxPathNames:
+		return "", refuse(http.StatusRequestURITooLong, fmt.Sprintf("a path cannot have more than %d names", maxPathNames))
 	case strings.ContainsRune(rest, 0):
 		return "", refuse(http.StatusBadRequest, "a name cannot hold a NUL character")
 	case strings.Contains(strings.ToLower(u.RawPath), "%2f"):
@@ -121,11 +126,10 @@ func contentType(name string) string {
 type files struct {
 	request *request
 	err     error
-	tooDeep bool // err is that the list would go deeper than mostLevels
+	// isIncomplete is set if a limit kept a directory from being listed.
+	isIncomplete bool
+	listings     []listing // from the top of the walk to its current directory
 }
-
-// mostLevels is how deep a list goes with Depth: infinity. The library is recursive, and keeps the whole path of every level.
-const mostLevels = 1000
 
 // note keeps the error. PROPFIND leaves out whatever has an *fs.PathError; wrapped, one that is not understood ends the
 // list instead, since a list without the file would say that it does not exist.
@@ -195,21 +199,13 @@ func (n *node) Stat() (fs.FileInfo, error) { return n.info, nil }
 
 func (n *node) Close() error { return nil }
 
-func (n *node) Readdir(count int) ([]fs.FileInfo, error) {
-	if strings.Count(n.name, "/")-strings.Count(n.files.request.path, "/") > mostLevels {
-		n.files.tooDeep = true
-		return nil, n.files.note(refuse(http.StatusForbidden, "the directories are too deep for one list; list them with Depth: 1"))
+// Readdir returns all entries, which is the only way that x/net/webdav calls it.
+func (n *node) Readdir(int) ([]fs.FileInfo, error) {
+	entries, err := n.files.list(n.name)
+	if n.files.isIncomplete {
+		n.files.err = err
 	}
-	dir, _, err := readable(n.files.request.x.root, n.name)
-	if err != nil {
-		return nil, n.files.note(err)
-	}
-	defer dir.Close()
-	infos, err := dir.Readdir(count)
-	if local(n.name) == "." && err == nil {
-		infos, err = n.files.request.x.withoutLocks(infos)
-	}
-	return infos, n.files.note(err)
+	return entries, n.files.note(err)
 }
 
 func (n *node) Read([]byte) (int, error) { return 0, n.files.note(errors.ErrUnsupported) }

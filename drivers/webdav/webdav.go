@@ -46,6 +46,7 @@ type Exporter struct {
 	stall    time.Duration
 	disk     disk
 	counters counters
+	memory   memoryBudget
 
 	mu      sync.RWMutex
 	exports map[drivers.ExportID]*export

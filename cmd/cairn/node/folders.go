@@ -60,6 +60,9 @@ func (f folders) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
+	if !webdav.CheckPropfind(w, r) {
+		return
+	}
 	seen.add("/files", time.Time{})
 	seen.add("/shares", time.Time{})
 	handler := dav.Handler{FileSystem: seen, LockSystem: dav.NewMemLS()}

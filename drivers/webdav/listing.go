@@ -1,0 +1,97 @@
+package webdav
+
+import (
+	"errors"
+	"io"
+	"io/fs"
+	"net/http"
+	"path"
+	"strings"
+	"time"
+)
+
+// mostLevels is how deep a list goes with Depth: infinity. The library is recursive, and keeps the whole path of every level.
+const mostLevels = 1000
+
+// memoryPerName is what a listed entry needs besides the bytes of its name.
+const memoryPerName = 64
+
+// listing is a directory that x/net/webdav is walking.
+type listing struct {
+	path    string
+	entries []fs.FileInfo
+	memory  int64
+}
+
+// list returns the entries of a directory, within the request's memory claim. The walk is
+// depth-first, so it has finished with every earlier directory that is not above this one.
+func (f *files) list(name string) ([]fs.FileInfo, error) {
+	q := f.request
+	if strings.Count(name, "/")-strings.Count(q.path, "/") > mostLevels {
+		f.isIncomplete = true
+		return nil, refuse(http.StatusForbidden, "the directories are too deep for one list; list them with Depth: 1")
+	}
+	name = path.Clean("/" + name)
+	for len(f.listings) > 0 {
+		last := f.listings[len(f.listings)-1]
+		if last.path == name {
+			return last.entries, nil
+		} else if within(name, last.path) {
+			break
+		}
+		q.memory.release(last.memory)
+		f.listings[len(f.listings)-1] = listing{}
+		f.listings = f.listings[:len(f.listings)-1]
+	}
+	found := listing{path: name}
+	if err := f.readNames(&found); err != nil {
+		q.memory.release(found.memory)
+		return nil, err
+	}
+	f.listings = append(f.listings, found)
+	return found.entries, nil
+}
+
+func (f *files) readNames(into *listing) error {
+	q := f.request
+	dir, _, err := readable(q.x.root, into.path)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	for {
+		names, err := dir.Readdirnames(256)
+		if errors.Is(err, io.EOF) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		memory := int64(len(into.path))
+		for _, name := range names {
+			if into.path == "/" {
+				if isLock, err := q.x.isLock("/" + name); err != nil {
+					return err
+				} else if isLock {
+					continue
+				}
+			}
+			into.entries = append(into.entries, listedName(name))
+			memory += int64(len(name)) + memoryPerName
+		}
+		if err := q.memory.grow(memory); err != nil {
+			f.isIncomplete = true
+			return err
+		}
+		into.memory += memory
+	}
+}
+
+// listedName is an entry of a listing. x/net/webdav uses only the name and calls Stat for the rest.
+type listedName string
+
+func (n listedName) Name() string     { return string(n) }
+func (listedName) Size() int64        { return 0 }
+func (listedName) Mode() fs.FileMode  { return 0 }
+func (listedName) ModTime() time.Time { return time.Time{} }
+func (listedName) IsDir() bool        { return false }
+func (listedName) Sys() any           { return nil }
