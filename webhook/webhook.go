@@ -28,11 +28,16 @@ const (
 	// answerTime is what a receiver may take for one event, and longestPause what lies between two attempts at most.
 	answerTime   = 30 * time.Second
 	longestPause = 5 * time.Minute
+	// maxRetryAfter caps what a receiver may ask for: the cluster retains only so many events.
+	maxRetryAfter = time.Hour
 	// unsaved is how many events that nobody wants may pass before their number is kept.
 	unsaved = 100
 )
 
-// Config is what a webhook is made of. All fields but Kinds are needed.
+// ErrGone is reported when the receiver has responded with 410 Gone. Run then returns.
+var ErrGone = errors.New("the receiver responded 410 Gone, so the webhook is disabled; correct or remove its url and restart the server")
+
+// Config is what a webhook is made of. All fields but Kinds and Report are needed.
 type Config struct {
 	URL    string
 	Secret string   // whsec_ and base64, as the receiver has it
@@ -43,6 +48,9 @@ type Config struct {
 	Data   func(*cairn.Event) ([]byte, error)
 	Pause  time.Duration // after a failure; each further one is twice as long
 	Logger *slog.Logger
+	// Report is called with nil whenever the sender makes progress or has nothing to send, and with
+	// the error of every failed attempt. It must not block. Errors never contain the URL.
+	Report func(error)
 }
 
 // Log has the events that a node knows, as fsm.View has them. Old ones are forgotten.
@@ -54,14 +62,15 @@ type Log interface {
 
 // Sender is one webhook.
 type Sender struct {
-	config Config
-	signer *standardwebhooks.Webhook
-	client *http.Client
-	wake   chan struct{} // depth one: it says only "look again"
-	pause  time.Duration
-	sent   uint64 // the last event that was sent, or that nobody wants
-	saved  uint64 // what the file says
-	file   *os.File
+	config     Config
+	signer     *standardwebhooks.Webhook
+	client     *http.Client
+	wake       chan struct{} // depth one: it says only "look again"
+	pause      time.Duration
+	retryAfter time.Duration // requested by the last failed response
+	sent       uint64        // the last event that was sent, or that nobody wants
+	saved      uint64        // what the file says
+	file       *os.File
 }
 
 // New checks the secret.
@@ -69,6 +78,9 @@ func New(config Config) (*Sender, error) {
 	signer, err := standardwebhooks.NewWebhook(config.Secret)
 	if err != nil {
 		return nil, fmt.Errorf("secret: is not whsec_ and base64: %w", cairn.ErrInvalid) // what the library says may show part of it
+	}
+	if config.Report == nil {
+		config.Report = func(error) {}
 	}
 	return &Sender{
 		config: config, signer: signer, wake: make(chan struct{}, 1), pause: config.Pause,
@@ -84,10 +96,11 @@ func (s *Sender) Wake() {
 	}
 }
 
-// Run sends until the context ends. The first time it begins with what happens from then on, and later where it has stopped.
+// Run sends until the context ends or the receiver is gone. The first time it begins with what happens from then on, and later where it has stopped.
 func (s *Sender) Run(ctx context.Context) {
 	if err := s.open(); err != nil {
 		s.config.Logger.Error("webhook: no event is sent until the server is started again, because the last one cannot be kept", "error", err)
+		s.config.Report(err)
 		return
 	}
 	defer s.file.Close()
@@ -95,6 +108,11 @@ func (s *Sender) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		err := s.catchUp(ctx)
 		if ctx.Err() != nil {
+			return
+		}
+		s.config.Report(err)
+		if errors.Is(err, ErrGone) {
+			s.config.Logger.Error("webhook: no more events are sent", "error", err)
 			return
 		}
 		if failed := err != nil; failed != failing {
@@ -109,8 +127,8 @@ func (s *Sender) Run(ctx context.Context) {
 			continue
 		}
 		select {
-		case <-time.After(s.pause):
-			s.pause = min(2*s.pause, longestPause)
+		case <-time.After(max(s.pause, s.retryAfter)):
+			s.pause, s.retryAfter = min(2*s.pause, longestPause), 0
 		case <-ctx.Done():
 		}
 	}
@@ -227,11 +245,27 @@ func (s *Sender) post(ctx context.Context, id, kind string, at time.Time, data j
 	}
 	defer answer.Body.Close()
 	_, _ = io.CopyN(io.Discard, answer.Body, 64<<10) // so that the connection can be used again
+	if answer.StatusCode == http.StatusGone {
+		return ErrGone
+	}
 	if answer.StatusCode/100 != 2 {
+		s.retryAfter = parseRetryAfter(answer.Header.Get("Retry-After"))
 		return fmt.Errorf("the receiver answers %s: %w", answer.Status, cairn.ErrUnavailable)
 	}
 	s.pause = s.config.Pause
+	s.config.Report(nil)
 	return nil
+}
+
+// parseRetryAfter reads seconds or a date (RFC 9110, section 10.2.3). Anything else is 0.
+func parseRetryAfter(value string) time.Duration {
+	if seconds, err := strconv.ParseUint(value, 10, 32); err == nil || errors.Is(err, strconv.ErrRange) {
+		return min(time.Duration(seconds)*time.Second, maxRetryAfter)
+	}
+	if at, err := http.ParseTime(value); err == nil {
+		return min(time.Until(at), maxRetryAfter)
+	}
+	return 0
 }
 
 func (s *Sender) send(ctx context.Context, id string, body []byte) (*http.Response, error) {
