@@ -62,6 +62,7 @@ type Person struct {
 type Console struct {
 	config  Config
 	logins  logins
+	pages   openPages
 	handler http.Handler
 	closing context.Context
 	close   context.CancelFunc

@@ -40,6 +40,12 @@ func (c *Console) live(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusNoContent) // tells the browser not to connect again; the page finds out why
 		return
 	}
+	release, err := c.pages.acquire(s.User)
+	if err != nil {
+		refuse(w, statusOf(err), err)
+		return
+	}
+	defer release()
 	ctx, cancel := context.WithDeadline(r.Context(), s.ends())
 	defer cancel()
 	defer context.AfterFunc(c.closing, cancel)()

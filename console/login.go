@@ -17,6 +17,8 @@ const (
 	loginTime = time.Minute
 	// maxLogins bounds the links that nobody has opened yet.
 	maxLogins = 10_000
+	// maxLoginsPerUser keeps one user from taking them all.
+	maxLoginsPerUser = 100
 )
 
 // login is a link that nobody has opened yet.
@@ -34,10 +36,16 @@ type logins struct {
 func (l *logins) add(who Person, now time.Time) (string, login, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	ofUser := 0
 	for secret, one := range l.open {
 		if !now.Before(one.ends) {
 			delete(l.open, secret)
+		} else if one.who.User == who.User {
+			ofUser++
 		}
+	}
+	if ofUser >= maxLoginsPerUser {
+		return "", login{}, fmt.Errorf("login: user %s has %d open links; try again in a minute: %w", who.User, ofUser, cairn.ErrBusy)
 	}
 	if len(l.open) >= maxLogins {
 		return "", login{}, fmt.Errorf("login: %d links are open; try again in a minute: %w", maxLogins, cairn.ErrBusy)

@@ -1,0 +1,42 @@
+package console
+
+import (
+	"fmt"
+	"sync"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// Limits of the pages that receive live updates from one node. Each retains a digest of its rows.
+const (
+	maxPages        = 256
+	maxPagesPerUser = 64
+)
+
+// openPages counts them. The zero value is ready.
+type openPages struct {
+	mu     sync.Mutex
+	total  int
+	byUser map[string]int
+}
+
+func (p *openPages) acquire(user string) (release func(), err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.total >= maxPages || p.byUser[user] >= maxPagesPerUser {
+		return nil, fmt.Errorf("page: a node updates at most %d pages, and %d for one user; close some: %w", maxPages, maxPagesPerUser, cairn.ErrBusy)
+	}
+	if p.byUser == nil {
+		p.byUser = make(map[string]int)
+	}
+	p.total++
+	p.byUser[user]++
+	return func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.total--
+		if p.byUser[user]--; p.byUser[user] == 0 {
+			delete(p.byUser, user)
+		}
+	}, nil
+}
