@@ -89,7 +89,11 @@ func TestJoinRefusals(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			dir := t.TempDir()
+			before := c.Leader().View().Index()
 			_, err := cluster.Join(t.Context(), cluster.JoinConfig{DataDir: dir, Token: test.token, Now: test.now})
+			if isGuess := test.name == "unknown" || test.name == "wrong secret"; isGuess && c.Leader().View().Index() != before {
+				t.Error("a client without a valid token caused a log entry")
+			}
 			if err == nil || test.want != nil && !errors.Is(err, test.want) {
 				t.Fatalf("got %v, want %v", err, test.want)
 			}

@@ -241,7 +241,7 @@ func (n *Node) assemble(ctx context.Context) error {
 		},
 		Audit: n.audit.Write, Trace: traces.Call, Logger: admission.Logger(n.logger, "api"), Registry: registry,
 	})
-	options := append(admission.APIOptions(), grpc.ForceServerCodecV2(admission.Codec(replication.ServerCodec())))
+	options := admission.APIOptions(replication.ServerCodec())
 	n.grpc = grpc.NewServer(append(options, api.Options(admission.APICredentials(n.member.ServerCredentials()))...)...)
 	api.Register(n.grpc)
 	n.member.RegisterPeer(n.grpc)

@@ -34,7 +34,7 @@ type Limits struct {
 func (l Limits) within(descriptors uint64) Limits {
 	share := int(max(2, min(descriptors/8, 1<<30)))
 	if l.Active > share {
-		l.Active, l.PerClient = share, max(1, l.PerClient*share/l.Active)
+		l.Active, l.PerClient = share, min(l.PerClient, share/2)
 	}
 	l.Idle = min(l.Idle, share)
 	return l

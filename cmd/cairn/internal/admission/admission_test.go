@@ -120,12 +120,15 @@ func (bareTLS) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, er
 // serveAPI serves the health service, with two calls per user, and returns how to connect to it.
 func serveAPI(t *testing.T) func(subject string) *grpc.ClientConn {
 	port := bufconn.Listen(1 << 16)
-	server := grpc.NewServer(append(APIOptions(), grpc.Creds(APICredentials(bareTLS{})))...)
-	healthpb.RegisterHealthServer(server, health.NewServer())
+	server := grpc.NewServer(append(APIOptions(encoding.GetCodecV2("proto")), grpc.Creds(APICredentials(bareTLS{})))...)
+	service := health.NewServer()
+	service.SetServingStatus(strings.Repeat("x", 1<<20-1), healthpb.HealthCheckResponse_SERVING) // makes List large
+	healthpb.RegisterHealthServer(server, service)
 	go server.Serve(drivers.LimitConnections(port, drivers.ConnLimits{Idle: 8, Active: 8, PerClient: 2}))
 	t.Cleanup(server.Stop)
 	return func(subject string) *grpc.ClientConn {
 		conn := must(grpc.NewClient("passthrough:///node",
+			grpc.WithStaticStreamWindowSize(1<<16),
 			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return port.DialContext(ctx) }),
 			grpc.WithTransportCredentials(credentials.NewTLS(&tls.Config{Certificates: []tls.Certificate{certificateOf(subject)}, InsecureSkipVerify: true}))))
 		t.Cleanup(func() { conn.Close() })
@@ -187,6 +190,34 @@ func TestRequestsAreBoundedInTimeAndRate(t *testing.T) {
 	})
 }
 
+func TestUnreadResponsesAreBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dial, calls := serveAPI(t), maxUnsentBytes>>20+2
+		reader, idler := dial("user/a"), dial("user/a")
+		list := func(n int) {
+			for range n {
+				synctest.Wait()
+				if _, err := healthpb.NewHealthClient(reader).List(t.Context(), &healthpb.HealthListRequest{}); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+		list(calls)
+		var streams []grpc.ClientStream
+		for range calls {
+			synctest.Wait()
+			stream := must(idler.NewStream(t.Context(), &grpc.StreamDesc{}, healthpb.Health_List_FullMethodName))
+			_ = stream.SendMsg(&healthpb.HealthListRequest{}) // a failure shows below
+			streams = append(streams, stream)
+		}
+		synctest.Wait()
+		if err := streams[0].RecvMsg(&healthpb.HealthListResponse{}); status.Code(err) != codes.Unavailable {
+			t.Errorf("a client that reads nothing stayed connected: %v", err)
+		}
+		list(4)
+	})
+}
+
 func TestDecodingIsBounded(t *testing.T) {
 	batch := func(n int, share *pb.CreateShareRequest) []byte {
 		return bytes.Repeat(must(proto.Marshal(&pb.CreateSharesRequest{Shares: []*pb.CreateShareRequest{share}})), n)
@@ -201,7 +232,7 @@ func TestDecodingIsBounded(t *testing.T) {
 	} {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		err := Codec(encoding.GetCodecV2("proto")).Unmarshal(mem.BufferSlice{mem.SliceBuffer(test.data)}, &pb.CreateSharesRequest{})
+		err := newCodec(encoding.GetCodecV2("proto")).Unmarshal(mem.BufferSlice{mem.SliceBuffer(test.data)}, &pb.CreateSharesRequest{})
 		runtime.ReadMemStats(&after)
 		if allocated := after.TotalAlloc - before.TotalAlloc; !errors.Is(err, test.want) || allocated > 16<<20 {
 			t.Errorf("%s: allocated %d MiB: %v, want %v", name, allocated>>20, err, test.want)

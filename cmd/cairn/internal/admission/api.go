@@ -5,11 +5,13 @@ import (
 	"crypto/tls"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/tap"
 
@@ -38,16 +40,18 @@ func APIPort(inner net.Listener) net.Listener {
 
 // APICredentials marks the connections of users, whose calls are limited. Those of nodes are not.
 func APICredentials(inner credentials.TransportCredentials) credentials.TransportCredentials {
-	return &userCredentials{TransportCredentials: inner, rates: make(map[string]*rate.Limiter)}
+	return &userCredentials{TransportCredentials: inner, users: make(map[string]*user)}
 }
 
-// APIOptions limits the calls on connections that APICredentials has marked.
-func APIOptions() []grpc.ServerOption {
+// APIOptions limits the calls on connections that APICredentials has marked. They must
+// precede other interceptors.
+func APIOptions(inner encoding.CodecV2) []grpc.ServerOption {
 	return []grpc.ServerOption{
+		grpc.ForceServerCodecV2(newCodec(inner)),
 		grpc.MaxHeaderListSize(maxMetadataBytes),
 		grpc.MaxConcurrentStreams(maxStreams),
 		grpc.InTapHandle(admitCall),
-		grpc.ChainUnaryInterceptor(unaryReceived),
+		grpc.ChainUnaryInterceptor(limitUnary),
 		grpc.ChainStreamInterceptor(timeStreamReceives),
 	}
 }
@@ -55,7 +59,14 @@ func APIOptions() []grpc.ServerOption {
 type userCredentials struct {
 	credentials.TransportCredentials
 	mu    sync.Mutex
-	rates map[string]*rate.Limiter // by user
+	users map[string]*user
+}
+
+// user is what all connections of a user share.
+type user struct {
+	name   string
+	rate   *rate.Limiter
+	unsent atomic.Int64
 }
 
 // ServerHandshake implements credentials.TransportCredentials.
@@ -71,39 +82,50 @@ func (c *userCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.A
 	if limited == nil || err == nil && subject.Kind == identity.SubjectNode {
 		return conn, info, nil
 	}
-	user := subject.String()
+	name := subject.String()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.rates[user] == nil {
-		c.rates[user] = rate.NewLimiter(userBytesPerSecond, userBytesPerSecond)
+	if c.users[name] == nil {
+		c.users[name] = &user{name: name, rate: rate.NewLimiter(userBytesPerSecond, userBytesPerSecond)}
 	}
-	return &userConn{Conn: conn, rate: c.rates[user], address: &userAddress{conn.RemoteAddr(), limited, user}}, info, nil
+	return &userConn{Conn: conn, limited: limited, user: c.users[name], unsent: unsent{ofUser: &c.users[name].unsent}}, info, nil
 }
 
 type userConn struct {
 	net.Conn
-	rate    *rate.Limiter
-	address *userAddress
+	limited *drivers.LimitedConn
+	user    *user
+	unsent  unsent
 }
 
 // userAddress lets a call find its connection: gRPC exposes only the address.
 type userAddress struct {
 	net.Addr
-	conn *drivers.LimitedConn
-	user string
+	conn *userConn
 }
 
 // RemoteAddr implements net.Conn.
-func (c *userConn) RemoteAddr() net.Addr { return c.address }
+func (c *userConn) RemoteAddr() net.Addr { return userAddress{c.Conn.RemoteAddr(), c} }
+
+// Close implements net.Conn.
+func (c *userConn) Close() error {
+	c.unsent.close()
+	return c.Conn.Close()
+}
 
 func (c *userConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p[:min(len(p), maxRead)])
-	time.Sleep(c.rate.ReserveN(time.Now(), n).Delay())
+	time.Sleep(c.user.rate.ReserveN(time.Now(), n).Delay())
 	return n, err
 }
 
-// receiveTimerKey is the context key of a *time.Timer that cancels the call.
-type receiveTimerKey struct{}
+// userCall is the context value of a user's call.
+type userCall struct {
+	conn  *userConn
+	timer *time.Timer // cancels the call; runs while a request is being received
+}
+
+type userCallKey struct{}
 
 // admitCall runs when the headers of a call have arrived. It must not block.
 func admitCall(ctx context.Context, _ *tap.Info) (context.Context, error) {
@@ -111,30 +133,36 @@ func admitCall(ctx context.Context, _ *tap.Info) (context.Context, error) {
 	if !ok {
 		return ctx, nil
 	}
-	address, ok := from.Addr.(*userAddress)
+	address, ok := from.Addr.(userAddress)
 	if !ok {
 		return ctx, nil
 	}
-	release, err := address.conn.Acquire(address.user)
+	release, err := address.conn.limited.Acquire(address.conn.user.name)
 	if err != nil {
 		return ctx, errs.ToStatus(err)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	timer := time.AfterFunc(receiveTimeout, cancel)
 	context.AfterFunc(ctx, func() { timer.Stop(); release() })
-	return context.WithValue(ctx, receiveTimerKey{}, timer), nil
+	return context.WithValue(ctx, userCallKey{}, userCall{address.conn, timer}), nil
 }
 
-func unaryReceived(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	if timer, ok := ctx.Value(receiveTimerKey{}).(*time.Timer); ok {
-		timer.Stop()
+func limitUnary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	call, ok := ctx.Value(userCallKey{}).(userCall)
+	if !ok {
+		return handler(ctx, req)
 	}
-	return handler(ctx, req)
+	call.timer.Stop()
+	response, err := handler(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	return userResponse{response, call.conn}, nil
 }
 
 func timeStreamReceives(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-	if timer, ok := stream.Context().Value(receiveTimerKey{}).(*time.Timer); ok {
-		stream = timedStream{stream, timer}
+	if call, ok := stream.Context().Value(userCallKey{}).(userCall); ok {
+		stream = timedStream{stream, call.timer}
 	}
 	return handler(srv, stream)
 }

@@ -16,10 +16,16 @@ import (
 // the wire and hundreds once decoded, so the size limit alone does not bound memory.
 const maxFields = 16384
 
-// Codec rejects requests of the public API that have too many values, before inner decodes them.
-func Codec(inner encoding.CodecV2) encoding.CodecV2 { return codec{inner} }
+// newCodec rejects requests of the public API that have too many values, before inner decodes them.
+// It also counts the responses that users have not read.
+func newCodec(inner encoding.CodecV2) encoding.CodecV2 {
+	return codec{inner, make([]byte, 0, 2<<10)}
+}
 
-type codec struct{ encoding.CodecV2 }
+type codec struct {
+	encoding.CodecV2
+	empty []byte // with enough capacity that gRPC returns it to its pool
+}
 
 // Unmarshal implements encoding.CodecV2.
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {

@@ -1,0 +1,79 @@
+package admission
+
+import (
+	"sync"
+	"sync/atomic"
+
+	"google.golang.org/grpc/mem"
+)
+
+// A call ends when its response is queued. If the client does not read, the responses stay in
+// memory although no call is in progress, so they have a budget of their own.
+const (
+	maxUnsentBytes = 128 << 20 // per user
+	memoryPerCall  = 4 << 10   // what gRPC retains besides the response
+)
+
+// unsent is one connection's part of its user's budget.
+type unsent struct {
+	ofUser *atomic.Int64
+
+	mu       sync.Mutex
+	bytes    int64
+	isClosed bool
+}
+
+// add reports whether the user is still within the budget.
+func (u *unsent) add(bytes int64) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.isClosed {
+		return true
+	}
+	u.bytes += bytes
+	return u.ofUser.Add(bytes) <= maxUnsentBytes
+}
+
+// close returns everything: gRPC does not free the buffers of a connection that failed.
+func (u *unsent) close() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.ofUser.Add(-u.bytes)
+	u.bytes, u.isClosed = 0, true
+}
+
+// userResponse tells the codec which connection a response is for.
+type userResponse struct {
+	message any
+	conn    *userConn
+}
+
+// Marshal implements encoding.CodecV2. It disconnects a user who exceeds the budget: an error
+// instead of the response would claim that the call failed.
+func (c codec) Marshal(v any) (mem.BufferSlice, error) {
+	response, ok := v.(userResponse)
+	if !ok {
+		return c.CodecV2.Marshal(v)
+	}
+	data, err := c.CodecV2.Marshal(response.message)
+	if err != nil {
+		return nil, err
+	}
+	marker := &sentMarker{conn: response.conn, bytes: int64(data.Len()) + memoryPerCall, empty: c.empty}
+	if !response.conn.unsent.add(marker.bytes) {
+		_ = response.conn.limited.Close() // gRPC sees the error on its next read
+	}
+	return append(data, mem.NewBuffer(&marker.empty, marker)), nil
+}
+
+// sentMarker is the pool of an empty buffer after a response. gRPC returns that buffer when it has
+// written or dropped the response.
+type sentMarker struct {
+	mem.NopBufferPool
+	conn  *userConn
+	bytes int64
+	empty []byte
+}
+
+// Put implements mem.BufferPool.
+func (m *sentMarker) Put(*[]byte) { m.conn.unsent.add(-m.bytes) }
