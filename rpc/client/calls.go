@@ -119,7 +119,8 @@ func (c calls) fillProject(message protoreflect.Message) {
 		return
 	}
 	setEmpty(message, "project", c.project)
-	if target := fields.ByName("target"); target != nil && message.Has(target) {
+	// The target of an access rule is a message with its own project; that of a schedule is a string.
+	if target := fields.ByName("target"); target != nil && target.Message() != nil && message.Has(target) {
 		setEmpty(message.Mutable(target).Message(), "project", c.project)
 	}
 }

@@ -1,0 +1,40 @@
+package client
+
+import (
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+)
+
+// TestFillEveryRequest: fill finds fields by name, so it must cope with every message of the API
+// whichever field is set.
+func TestFillEveryRequest(t *testing.T) {
+	checked := 0
+	protoregistry.GlobalTypes.RangeMessages(func(typ protoreflect.MessageType) bool {
+		if typ.Descriptor().ParentFile().Package() != "cairn.v1" || !strings.HasSuffix(string(typ.Descriptor().Name()), "Request") {
+			return true
+		}
+		fields := typ.Descriptor().Fields()
+		for i := range fields.Len() {
+			field, request := fields.Get(i), typ.New()
+			if field.Kind() == protoreflect.StringKind && !field.IsList() {
+				request.Set(field, protoreflect.ValueOfString("web"))
+			} else {
+				request.Set(field, request.NewField(field))
+			}
+			filled, _ := calls{project: "web"}.fill(request.Interface())
+			if project := fields.ByName("project"); project != nil && field.Name() != "id" {
+				if checked++; filled.(proto.Message).ProtoReflect().Get(project).String() != "web" {
+					t.Errorf("with %s set, the request has no project", field.FullName())
+				}
+			}
+		}
+		return true
+	})
+	if checked == 0 {
+		t.Error("no request was checked")
+	}
+}
