@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -38,8 +39,9 @@ func (a *App) clusterBackup() *cobra.Command {
 		Long: `Write an encrypted file from which cairn cluster restore can make the cluster again: what shares, snapshots, users and rules there are,
 and the keys of the cluster. It has no data of shares; that is what cairn backup is for. Run it on a node whose server runs.
 
-If --out is a directory, the file gets the name of the cluster and the time, and --keep deletes the oldest of these files. Keep the
-passphrase somewhere else: without it nobody can read the file, and whoever has both can act for everybody in the cluster.`,
+If --out is a directory, the file gets the name of the cluster and the time, and --keep deletes the oldest of these files. With --keep,
+a missing directory is created. Keep the passphrase somewhere else: without it nobody can read the file, and whoever has both can
+act for everybody in the cluster.`,
 	}, nil, func(ctx context.Context, cfg node.Config, _ string, _ []string) error {
 		return a.writeState(ctx, cfg, in)
 	})
@@ -59,9 +61,10 @@ func (a *App) writeState(ctx context.Context, cfg node.Config, in *stateBackup) 
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("backup: %w", err)
 	}
-	directory := err == nil && info.IsDir()
+	create := err != nil && in.keep > 0
+	directory := create || err == nil && info.IsDir()
 	if in.keep < 0 || in.keep > 0 && !directory {
-		return usagef("--keep %d: want a number from 1, and a directory that exists in --out", in.keep)
+		return usagef("--keep %d: want a number from 1, and a directory in --out", in.keep)
 	}
 	passphrase, err := a.passphrase(ctx, in.passphrase, true)
 	if err != nil {
@@ -77,6 +80,15 @@ func (a *App) writeState(ctx context.Context, cfg node.Config, in *stateBackup) 
 	backup, err := openState(bytes.NewReader(data), passphrase) // before anybody relies on it
 	if err != nil {
 		return err
+	}
+	if create { // not its parents: they may be on a disk that is not mounted
+		if err := os.Mkdir(in.out, 0o700); err != nil {
+			return fmt.Errorf("backup: %w; mount its disk or create the parent directory", err)
+		}
+		if err := syncDir(filepath.Dir(filepath.Clean(in.out))); err != nil {
+			return fmt.Errorf("backup: %w", err)
+		}
+		a.notef("directory %s is created", in.out)
 	}
 	path := in.out
 	if directory {
@@ -104,8 +116,10 @@ func (a *App) forgetStates(dir, name string, keep int) error {
 		return fmt.Errorf("backup: %w", err)
 	}
 	entries = slices.DeleteFunc(entries, func(e fs.DirEntry) bool {
-		_, err := time.Parse(name+"-"+backupTime+backupSuffix, e.Name())
-		return err != nil
+		// The name must not be part of the layout, where "dc1" would match "dc2" as a month.
+		at, own := strings.CutPrefix(e.Name(), name+"-")
+		_, err := time.Parse(backupTime+backupSuffix, at)
+		return !own || err != nil
 	})
 	for _, old := range entries[:max(0, len(entries)-keep)] {
 		if err := os.Remove(filepath.Join(dir, old.Name())); err != nil {
