@@ -17,22 +17,23 @@ type Keep []rule
 // rule keeps the newest snapshot of each of the last periods that have one. Without a period it keeps the newest ones.
 type rule struct {
 	count  int
-	period time.Duration
+	period interval
 }
 
 // most is how many snapshots a rule may keep.
 const most = 10_000
 
-// ParseKeep reads rules such as "24x1h,14x1d,8x1w": one snapshot for each of the last 24 hours, 14 days and 8 weeks. "10" keeps the newest ten.
+// ParseKeep reads rules such as "24x1h,14x1d,8x1w": one snapshot for each of the last 24 hours, 14 days and 8 weeks. "12x1mo" keeps one for each of 12 calendar
+// months, and "10" keeps the newest ten.
 func ParseKeep(text string) (Keep, error) {
 	var keep Keep
 	for part := range strings.SplitSeq(text, ",") {
-		number, interval, periodic := strings.Cut(strings.TrimSpace(part), "x")
+		number, length, periodic := strings.Cut(strings.TrimSpace(part), "x")
 		count, err := strconv.ParseUint(number, 10, 32)
-		period, ok := parseInterval(interval)
+		period, ok := parseInterval(length)
 		switch {
 		case err != nil, periodic && !ok:
-			return nil, fmt.Errorf("keep %q: want numbers of intervals such as 24x1h,14x1d,8x1w, or just a number: %w", text, cairn.ErrInvalid)
+			return nil, fmt.Errorf("keep %q: want numbers of intervals such as 24x1h,14x1d,8x1w,12x1mo, or just a number: %w", text, cairn.ErrInvalid)
 		case count < 1 || count > most:
 			return nil, fmt.Errorf("keep %q: want 1 to %d snapshots: %w", text, most, cairn.ErrInvalid)
 		}
@@ -52,8 +53,8 @@ func Expired[S comparable](k Keep, snapshots []S, at func(S) int64) []S {
 		count, last := 0, int64(-1)
 		for i, s := range newestFirst {
 			period := int64(i)
-			if r.period > 0 {
-				period = int64(time.Unix(0, at(s)).Sub(monday) / r.period)
+			if r.period.count > 0 {
+				period = r.period.index(time.Unix(0, at(s)))
 			}
 			if period == last && i > 0 {
 				continue

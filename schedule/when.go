@@ -5,7 +5,6 @@ package schedule
 
 import (
 	"fmt"
-	"strconv"
 	"strings"
 	"time"
 
@@ -16,55 +15,36 @@ import (
 
 // When is a series of times.
 type When struct {
-	every time.Duration
+	every interval
 	at    cron.Schedule
 }
 
-// ParseWhen reads an interval, such as 15m, 1h, 1d or 1w, or a line as of crontab(5), such as "30 2 * * *", which may begin with a time zone:
-// "CRON_TZ=Europe/Berlin 30 2 * * *".
+// ParseWhen reads an interval, such as 15m, 1h, 1d, 1w or 1mo, or a line as of crontab(5), such as "30 2 * * *", which may begin with a time zone:
+// "CRON_TZ=Europe/Berlin 30 2 * * *". Without one the line is in UTC.
 func ParseWhen(text string) (When, error) {
 	if every, ok := parseInterval(text); ok {
 		return When{every: every}, nil
 	}
 	if strings.HasPrefix(text, "@") || !strings.Contains(text, " ") {
-		return When{}, fmt.Errorf("schedule %q: want an interval of minutes or longer, such as 15m, 1h, 1d or 1w, or a cron expression such as \"30 2 * * *\": %w", text, cairn.ErrInvalid)
+		return When{}, fmt.Errorf("schedule %q: want an interval of minutes or longer, such as 15m, 1h, 1d, 1w or 1mo, or a cron expression such as \"30 2 * * *\": %w", text, cairn.ErrInvalid)
 	}
 	at, err := cron.MustNewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.DowOrDom).Parse(text)
 	if err != nil {
 		return When{}, fmt.Errorf("schedule %q: %w: %w", text, err, cairn.ErrInvalid)
 	}
-	if at.Next(time.Unix(0, 0)).IsZero() {
+	if at.Next(time.Unix(0, 0).UTC()).IsZero() {
 		return When{}, fmt.Errorf("schedule %q: there is no such day: %w", text, cairn.ErrInvalid)
 	}
 	return When{at: at}, nil
 }
 
-// units are those of intervals.
-var units = map[string]time.Duration{"m": time.Minute, "h": time.Hour, "d": 24 * time.Hour, "w": 7 * 24 * time.Hour}
-
-// parseInterval reads a number above 0 with a unit. ok is false of anything else, and of more than ten years.
-func parseInterval(text string) (d time.Duration, ok bool) {
-	if text == "" {
-		return 0, false
-	}
-	number, unit := text[:len(text)-1], units[text[len(text)-1:]]
-	n, err := strconv.ParseUint(number, 10, 32)
-	if err != nil || n == 0 || unit == 0 || time.Duration(n) > 10*365*24*time.Hour/unit {
-		return 0, false
-	}
-	return time.Duration(n) * unit, true
-}
-
-// monday is where intervals are counted from, so that weeks begin on one.
-var monday = time.Date(1970, 1, 5, 0, 0, 0, 0, time.UTC)
-
 // Next returns the first time after t. Intervals begin at full hours and midnight, UTC: their times do not depend on when somebody has
 // asked for them.
 func (w When) Next(t time.Time) time.Time {
 	if w.at != nil {
-		return w.at.Next(t)
+		return w.at.Next(t.UTC()) // a line without a time zone uses that of the argument
 	}
-	return monday.Add((t.Sub(monday)/w.every + 1) * w.every)
+	return w.every.start(w.every.index(t) + 1)
 }
 
 // Parse reads both texts of a schedule.

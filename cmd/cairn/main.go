@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+	_ "time/tzdata" // a schedule's time zone must be known on every node that may run it
 
 	"github.com/cairn-storage/cairn/cmd/cairn/cli"
 )

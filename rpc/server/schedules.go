@@ -15,7 +15,7 @@ import (
 
 // SetSchedule is described in the proto file.
 func (s *snapshotService) SetSchedule(ctx context.Context, req *pb.SetScheduleRequest) (*pb.SetScheduleResponse, error) {
-	plan, err := parseSchedule(req.GetWhen(), req.GetKeep())
+	plan, err := s.parseSchedule(req.GetWhen(), req.GetKeep())
 	if err != nil {
 		return nil, err
 	}
@@ -84,8 +84,11 @@ func (s *snapshotService) setGroupSchedule(ctx context.Context, req *pb.SetSched
 	return &pb.SetScheduleResponse{Schedule: s.groupSchedulePB(&row)}, nil
 }
 
-// parseSchedule also makes sure that this machine knows the time zone.
-func parseSchedule(when, keep string) (plan cairn.Schedule, err error) {
+// monthsVersion is the command version of the first program that parses the unit "mo".
+const monthsVersion = 8
+
+// parseSchedule validates a new schedule of snapshots or backups.
+func (s *Server) parseSchedule(when, keep string) (plan cairn.Schedule, err error) {
 	plan = cairn.Schedule{When: when, Keep: keep}
 	switch {
 	case when == "" && keep == "", when == cairn.Never && keep == "":
@@ -93,8 +96,14 @@ func parseSchedule(when, keep string) (plan cairn.Schedule, err error) {
 	case when == "" || when == cairn.Never:
 		return plan, fmt.Errorf("keep %s: needs a schedule: %w", shown(keep), cairn.ErrInvalid)
 	}
-	_, _, err = schedule.Parse(plan)
-	return plan, err
+	if err := schedule.Check(plan); err != nil {
+		return plan, err
+	}
+	// An older node would skip the schedule.
+	if old := s.cfg.State.View().Outdated(monthsVersion); len(old) > 0 && schedule.UsesMonths(plan) {
+		return plan, fmt.Errorf("schedule: the unit mo needs a newer version on %s; upgrade first, or use 30d: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
+	}
+	return plan, nil
 }
 
 // schedulePB renders the schedule that holds for a share; nil if none does.

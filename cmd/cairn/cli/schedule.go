@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -56,11 +57,12 @@ func (a *App) scheduleSet() *cobra.Command {
 		long: `Set when snapshots are taken and which ones are kept: for a share, for all shares of a type that have no schedule of their
 own, or for a group, with all members at one moment. Members of a group keep their own schedules and those of their types.
 
-WHEN is an interval, such as 15m, 1h, 1d or 1w, or a cron expression, in UTC unless it names a time zone. "never" stops the
-schedule of its type for a share.
+WHEN is an interval, such as 15m, 1h, 1d, 1w or 1mo, or a cron expression, in UTC unless it names a time zone. "never" stops
+the schedule of its type for a share.
 
 --keep 24x1h,14x1d,8x1w keeps the newest snapshot of each of the last 24 hours, 14 days and 8 weeks that have any. --keep 10
-keeps the newest ten. Snapshots that were taken by hand stay.`,
+keeps the newest ten. The unit m is minutes, and mo is calendar months. A rule cannot be shorter than the time between two
+snapshots. Snapshots that were taken by hand stay.`,
 		example: `
 cairn schedule set docs 1h --keep 24x1h,14x1d,8x1w
 cairn schedule set volume/db "CRON_TZ=Europe/Berlin 30 2 * * *" --keep 14
@@ -143,6 +145,9 @@ schedule set. --dry-run lists the snapshots. Group snapshots stay, and so do sna
 				return err
 			}
 			share := bare(cairn.KindShare, args[0])
+			if err := r.checkPrune(ctx, share, rules); err != nil {
+				return err
+			}
 			all, err := r.snapshots(ctx, &pb.ListSnapshotsRequest{Share: share})
 			if err != nil {
 				return err
@@ -167,6 +172,28 @@ schedule set. --dry-run lists the snapshots. Group snapshots stay, and so do sna
 	})
 	cmd.Flags().StringVar(&keep, "keep", "", "which snapshots to keep, such as 24x1h,14x1d,8x1w, or how many")
 	return cmd
+}
+
+// checkPrune rejects rules that would delete snapshots which the user means to keep.
+func (r *request) checkPrune(ctx context.Context, share string, keep schedule.Keep) error {
+	if err := keep.CheckUnits(); err != nil {
+		return err
+	}
+	answer, err := r.ListSchedules(ctx, &pb.ListSchedulesRequest{Share: share})
+	if err != nil && !errors.Is(err, cairn.ErrNotSupported) { // the first release has no schedules
+		return err
+	}
+	for _, s := range answer.GetSchedules() {
+		if s.GetWhen() == cairn.Never {
+			continue
+		}
+		when, err := schedule.ParseWhen(s.GetWhen())
+		if err != nil {
+			return err
+		}
+		return keep.CheckPeriod(when)
+	}
+	return nil
 }
 
 // expiredOf are the snapshots that no rule keeps. What is still being cut is kept, and what no other replica has.
