@@ -280,6 +280,8 @@ func TestLastWords(t *testing.T) {
 		is       error
 		contains string
 	}{
+		{1, "Fatal: unable to open config file: Lstat: file does not exist\nIs there a repository at the following location?\nsftp:h:/r\n", cairn.ErrPrecondition, "does not exist at"},
+		{1, "Fatal: unable to open config file: Stat: Access Denied.\nIs there a repository at the following location?\ns3:h/r\n", cairn.ErrPrecondition, "config file: Stat: Access Denied."},
 		{10, `{"message_type":"exit_error","code":10,"message":"Fatal: repository does not exist: unable to open config file"}`, cairn.ErrPrecondition, "does not exist at"},
 		{11, `{"message_type":"exit_error","code":11,"message":"unable to create lock in backend: repository is already locked"}`, cairn.ErrBusy, "try again later"},
 		{12, `{"message_type":"exit_error","code":12,"message":"Fatal: wrong password or no key found"}`, cairn.ErrPrecondition, "its password differs"},

@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 
@@ -25,7 +27,8 @@ var texts = []struct {
 	text *regexp.Regexp
 	code int
 }{
-	{regexp.MustCompile(`(?m)^Is there a repository at the following location\?$`), exitMissing},
+	// Restic 0.14 asks this after any error, so the cause must be that of a directory, SFTP or S3 for an absent file.
+	{regexp.MustCompile(`(?m)(no such file or directory|file does not exist|The specified (key|bucket) does not exist\.?)\nIs there a repository at the following location\?$`), exitMissing},
 	{regexp.MustCompile(`(?m)^unable to create lock in backend: repository is already locked`), exitLocked},
 	{regexp.MustCompile(`(?m)^Fatal: wrong password or no key found$`), exitPassword},
 }
@@ -49,8 +52,11 @@ func (r *Repository) explain(err error) error {
 	}
 	said := lastWords(exit.Stderr)
 	switch {
+	case code == exitMissing && r.hasKeys():
+		return fmt.Errorf("repository %s: %s on node %s has keys but no file config; restore that file from a copy, and do not run restic init there: %w",
+			r.Name, r.Location, r.Node, cairn.ErrPrecondition)
 	case code == exitMissing:
-		return fmt.Errorf("repository %s: does not exist at %s; create it with `restic --repo '%[2]s' --password-file '%s' init` on node %s: %w",
+		return fmt.Errorf("repository %s: does not exist at %s; if it did before, mount its disk; otherwise create it with `restic --repo '%[2]s' --password-file '%s' init` on node %s: %w",
 			r.Name, r.Location, r.PasswordFile, r.Node, cairn.ErrPrecondition)
 	case code == exitLocked:
 		return fmt.Errorf("repository %s: is in use, or was in use when a machine failed less than half an hour ago; try again later: %w", r.Name, cairn.ErrBusy)
@@ -62,6 +68,34 @@ func (r *Repository) explain(err error) error {
 		return r.incomplete(said)
 	}
 	return fmt.Errorf("repository %s: restic on node %s: %s: %w", r.Name, r.Node, said, cairn.ErrPrecondition)
+}
+
+// hasKeys reports whether the location is a local directory with the remains of a repository.
+func (r *Repository) hasKeys() bool {
+	if !filepath.IsAbs(r.Location) {
+		return false
+	}
+	keys, _ := os.ReadDir(filepath.Join(r.Location, "keys")) // only selects the message
+	return len(keys) > 0
+}
+
+// explainListing reads the stderr of "restic snapshots", which exits with 0 even if it could not
+// read some of the backups, or any.
+func (r *Repository) explainListing(stderr []byte) (warnings []string, err error) {
+	var unreadable []string
+	for line := range strings.Lines(string(stderr)) {
+		switch line = strings.TrimSpace(line); {
+		case strings.HasPrefix(line, "could not load snapshots:"):
+			return nil, fmt.Errorf("repository %s: restic on node %s: %s: %w", r.Name, r.Node, line, cairn.ErrPrecondition)
+		case strings.HasPrefix(line, "could not load snapshot "), strings.HasPrefix(line, `Ignoring "`):
+			unreadable = append(unreadable, line)
+		}
+	}
+	if len(unreadable) == 0 {
+		return nil, nil
+	}
+	return []string{fmt.Sprintf("repository %s: %d of its backups cannot be read and are left out (%s); run restic check on node %s",
+		r.Name, len(unreadable), strings.ToValidUTF8(unreadable[0], "?"), r.Node)}, nil
 }
 
 // incomplete is the error for a share that restic cannot read all of.

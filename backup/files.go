@@ -13,8 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/drivers/tool"
-	"github.com/cairn-storage/cairn/drivers/tool/version"
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
@@ -36,6 +34,9 @@ func (r *Repository) SaveFiles(ctx context.Context, b Backup, dir string) (Backu
 	case empty:
 		return r.save(ctx, b, restic{args: []string{"--stdin", "--stdin-filename", emptyName}, stdin: strings.NewReader("\n")})
 	}
+	if err := r.survey(ctx, &b, dir); err != nil {
+		return Backup{}, err
+	}
 	// From within the directory, for then the paths in the repository are those in the share, wherever its snapshot lies.
 	one := restic{dir: dir, args: []string{"."}}
 	for _, before := range all {
@@ -44,32 +45,6 @@ func (r *Repository) SaveFiles(ctx context.Context, b Backup, dir string) (Backu
 		}
 	}
 	return r.save(ctx, b, one)
-}
-
-// RestoreFiles fills a directory that is empty.
-func (r *Repository) RestoreFiles(ctx context.Context, id, dir string) error {
-	b, err := r.find(ctx, id)
-	if err != nil {
-		return err
-	}
-	switch empty, err := isEmpty(dir); {
-	case err != nil:
-		return fmt.Errorf("backup %s: %w", id, err)
-	case !empty:
-		return fmt.Errorf("backup %s: the share already has files, and nothing is overwritten: %w", id, cairn.ErrExists)
-	}
-	args := []string{"restore", b.ID, "--no-lock", "--exclude", "/" + emptyName, "--target", dir}
-	found, err := version.Restic().Read(ctx, tool.NewMachine())
-	if err != nil {
-		return r.explain(err)
-	}
-	if version.AtLeast(found, "0.15") {
-		args = append(args, "--sparse")
-	}
-	if _, err := r.run(ctx, restic{args: args}); err != nil {
-		return err
-	}
-	return b.writeTop(dir)
 }
 
 // isEmpty ignores what a new file system has.
@@ -114,7 +89,7 @@ func readTop(dir string) (string, error) {
 }
 
 // writeTop also makes everything below the directory durable.
-func (b *Backup) writeTop(dir string) error {
+func (b *Backup) writeTop(dir string, mapACL ACLMapper) error {
 	var was top
 	text, err := base64.RawURLEncoding.DecodeString(b.top)
 	if err == nil {
@@ -128,6 +103,9 @@ func (b *Backup) writeTop(dir string) error {
 		return err
 	}
 	defer d.Close()
+	if acl, ok := was.Attributes[aclAttribute]; ok && mapACL != nil {
+		was.Attributes[aclAttribute] = mapACL(acl, was.UID)
+	}
 	modified := unix.NsecToTimespec(was.Modified.UnixNano())
 	st := &unix.Stat_t{Mode: was.Mode, Uid: was.UID, Gid: was.GID, Atim: modified, Mtim: modified}
 	if err := tree.SetAttributes(int(d.Fd()), st, was.Attributes); err != nil {

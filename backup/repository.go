@@ -3,6 +3,7 @@
 package backup
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -38,7 +39,11 @@ type Backup struct {
 	Planned bool
 	// Files, Bytes and Stored are of one that has just been made: how much it has, and how much of that was new to the repository.
 	Files, Bytes, Stored int64
-	top                  string // of a file share: what restic does not keep of its top directory
+	// Space estimates the bytes that the files need with their holes filled. It is 0 for volumes
+	// and for backups of earlier versions.
+	Space int64
+	top   string // of a file share: what restic does not keep of its top directory
+	links string // of a file share: see encodeLinks
 }
 
 // clearTimeout bounds the removal of a backup that is not whole.
@@ -48,12 +53,25 @@ const clearTimeout = 10 * time.Minute
 const shortID = 8
 
 // List returns the backups that Cairn has made, the oldest first.
-func (r *Repository) List(ctx context.Context) ([]Backup, error) { return r.list(ctx, mark) }
+func (r *Repository) List(ctx context.Context) ([]Backup, error) {
+	all, _, err := r.list(ctx, mark)
+	return all, err
+}
 
-func (r *Repository) list(ctx context.Context, tag string) ([]Backup, error) {
-	said, err := r.run(ctx, restic{args: []string{"snapshots", "--no-lock", "--tag", tag}})
+// ListChecked is List with a warning if some backups cannot be read. That is not an error, because
+// one damaged backup must not block the restore of the others.
+func (r *Repository) ListChecked(ctx context.Context) (all []Backup, warnings []string, err error) {
+	return r.list(ctx, mark)
+}
+
+func (r *Repository) list(ctx context.Context, tag string) (all []Backup, warnings []string, err error) {
+	var stderr bytes.Buffer
+	said, err := r.run(ctx, restic{args: []string{"snapshots", "--no-lock", "--tag", tag}, stderr: &stderr})
 	if err != nil {
-		return nil, err
+		return nil, nil, err
+	}
+	if warnings, err = r.explainListing(stderr.Bytes()); err != nil {
+		return nil, nil, err
 	}
 	var snapshots []struct {
 		ID       string    `json:"id"`
@@ -62,58 +80,75 @@ func (r *Repository) list(ctx context.Context, tag string) ([]Backup, error) {
 		Tags     []string  `json:"tags"`
 	}
 	if err := json.Unmarshal(said, &snapshots); err != nil {
-		return nil, fmt.Errorf("repository %s: list of backups: %w", r.Name, err)
+		return nil, nil, fmt.Errorf("repository %s: list of backups: %w", r.Name, err)
 	}
-	var all []Backup
 	for _, s := range snapshots {
 		b := Backup{ID: s.ID[:min(len(s.ID), shortID)], At: s.Time, Host: s.Hostname}
 		if err := b.read(s.Tags); err != nil {
-			return nil, fmt.Errorf("repository %s: backup %s: %w", r.Name, b.ID, err)
+			return nil, nil, fmt.Errorf("repository %s: backup %s: %w", r.Name, b.ID, err)
 		}
 		all = append(all, b)
 	}
 	slices.SortFunc(all, func(a, b Backup) int { return cmp.Or(a.At.Compare(b.At), cmp.Compare(a.ID, b.ID)) })
-	return all, nil
+	return all, warnings, nil
 }
 
 // find returns one backup.
 func (r *Repository) find(ctx context.Context, id string) (Backup, error) {
-	all, err := r.List(ctx)
+	all, warnings, err := r.ListChecked(ctx)
 	if err != nil {
 		return Backup{}, err
 	}
-	return r.among(all, id)
+	return r.among(all, warnings, id)
 }
 
-func (r *Repository) among(all []Backup, id string) (Backup, error) {
-	i := slices.IndexFunc(all, func(b Backup) bool { return b.ID == id })
-	if i < 0 {
-		return Backup{}, fmt.Errorf("repository %s: backup %s: %w", r.Name, id, cairn.ErrNotFound)
+func (r *Repository) among(all []Backup, warnings []string, id string) (Backup, error) {
+	switch i := slices.IndexFunc(all, func(b Backup) bool { return b.ID == id }); {
+	case i >= 0:
+		return all[i], nil
+	case len(warnings) > 0:
+		return Backup{}, fmt.Errorf("backup %s: %s: %w", id, warnings[0], cairn.ErrCorrupt)
 	}
-	return all[i], nil
+	return Backup{}, fmt.Errorf("repository %s: backup %s: %w", r.Name, id, cairn.ErrNotFound)
 }
 
 // Delete removes backups, and what no other one needs of them.
 func (r *Repository) Delete(ctx context.Context, ids ...string) error {
-	all, err := r.List(ctx)
+	all, warnings, err := r.ListChecked(ctx)
 	if err != nil {
 		return err
 	}
 	for _, id := range ids { // restic ignores what it does not find
-		if _, err := r.among(all, id); err != nil {
+		if _, err := r.among(all, warnings, id); err != nil {
 			return err
 		}
 	}
 	return r.forget(ctx, ids...)
 }
 
-// forget needs the repository for itself.
+// forget needs the repository for itself. It does not use "forget --prune": if restic 0.18 cannot
+// remove a backup, it exits with 0 and prunes the data of that backup, which stays in the list.
 func (r *Repository) forget(ctx context.Context, ids ...string) error {
 	if err := r.unlock(ctx); err != nil {
 		return err
 	}
-	_, err := r.run(ctx, restic{args: append([]string{"forget", "--prune"}, ids...)})
-	return err
+	var stderr bytes.Buffer
+	_, err := r.run(ctx, restic{args: append([]string{"forget"}, ids...), stderr: &stderr})
+	if err != nil && !errors.Is(err, cairn.ErrCorrupt) { // restic 0.19 reuses the exit code of an incomplete backup
+		return err
+	}
+	left, err := r.List(ctx)
+	if err != nil {
+		return err
+	}
+	if i := slices.IndexFunc(left, func(b Backup) bool { return slices.Contains(ids, b.ID) }); i >= 0 {
+		return fmt.Errorf("repository %s: backup %s was not deleted: %s; check that node %s may delete files there: %w",
+			r.Name, left[i].ID, lastWords(stderr.Bytes()), r.Node, cairn.ErrPrecondition)
+	}
+	if _, err := r.run(ctx, restic{args: []string{"prune"}}); err != nil {
+		return fmt.Errorf("the backup is deleted, but its space is freed only by the next deletion: %w", err)
+	}
+	return nil
 }
 
 // unlock removes the locks of a restic that was killed: at once if that ran on this machine, else after half an hour. Restic heeds them until somebody
@@ -191,7 +226,7 @@ func (r *Repository) save(ctx context.Context, b Backup, one restic) (Backup, er
 func (r *Repository) clear(ctx context.Context, run string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), clearTimeout)
 	defer cancel()
-	left, err := r.list(ctx, run)
+	left, _, err := r.list(ctx, run)
 	if err != nil || len(left) == 0 {
 		return err
 	}

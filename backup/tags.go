@@ -26,6 +26,12 @@ func (b *Backup) tags() string {
 	if b.top != "" {
 		tags = append(tags, "top="+b.top)
 	}
+	if b.Space > 0 {
+		tags = append(tags, "space="+strconv.FormatInt(b.Space, 10))
+	}
+	if b.links != "" {
+		tags = append(tags, "links="+b.links)
+	}
 	return strings.Join(tags, ",")
 }
 
@@ -51,6 +57,12 @@ func (b *Backup) read(tags []string) (err error) {
 			if b.Of.Size, err = strconv.ParseInt(value, 10, 64); err != nil {
 				return fmt.Errorf("tag %s: %w", tag, cairn.ErrCorrupt)
 			}
+		case "space":
+			if b.Space, err = strconv.ParseInt(value, 10, 64); err != nil {
+				return fmt.Errorf("tag %s: %w", tag, cairn.ErrCorrupt)
+			}
+		case "links":
+			b.links = value
 		case "top":
 			b.top = value
 		}

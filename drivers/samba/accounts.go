@@ -29,7 +29,7 @@ func idOf(name string) uint32 {
 
 // domainSID is what security identifiers of the cluster's users begin with: access lists in files are the same on every node.
 func domainSID(cluster string) string {
-	sum := sha256.Sum256([]byte("smb\x00" + cluster))
+	sum := domainHash(cluster)
 	return fmt.Sprintf("S-1-5-21-%d-%d-%d", binary.BigEndian.Uint32(sum[:]), binary.BigEndian.Uint32(sum[4:]), binary.BigEndian.Uint32(sum[8:]))
 }
 

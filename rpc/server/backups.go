@@ -21,6 +21,15 @@ type Backups interface {
 	Delete(ctx context.Context, repository, backup string) error
 }
 
+// BackupChecker is an optional interface of Backups.
+type BackupChecker interface {
+	// CheckRepository returns cairn.ErrPrecondition if a node's configuration lacks the repository.
+	CheckRepository(ctx context.Context, node cairn.NodeID, repository string) error
+	// ListChecked and LoadChecked are List and Load, and also return warnings for the user.
+	ListChecked(ctx context.Context, repository string) ([]*pb.Backup, []string, error)
+	LoadChecked(ctx context.Context, node cairn.NodeID, share cairn.ShareID, repository, backup string) ([]string, error)
+}
+
 // backupService implements pb.BackupServiceServer.
 type backupService struct {
 	pb.UnimplementedBackupServiceServer
@@ -74,11 +83,16 @@ func (s *backupService) ListBackups(ctx context.Context, req *pb.ListBackupsRequ
 	if err != nil {
 		return nil, err
 	}
-	all, err := s.cfg.Backups.List(ctx, req.GetRepository())
+	var all []*pb.Backup
+	answer := &pb.ListBackupsResponse{}
+	if checker, ok := s.cfg.Backups.(BackupChecker); ok {
+		all, answer.Warnings, err = checker.ListChecked(ctx, req.GetRepository())
+	} else {
+		all, err = s.cfg.Backups.List(ctx, req.GetRepository())
+	}
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.ListBackupsResponse{}
 	for _, b := range all {
 		if project == "" || b.GetProject() == string(project) {
 			answer.Backups = append(answer.Backups, b)
@@ -118,15 +132,21 @@ func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackup
 	if err != nil {
 		return nil, err
 	}
-	if err := s.cfg.Backups.Load(ctx, node, share.ID, req.GetRepository(), req.GetId()); err != nil {
+	answer := &pb.RestoreBackupResponse{}
+	if checker, ok := s.cfg.Backups.(BackupChecker); ok {
+		answer.Warnings, err = checker.LoadChecked(ctx, node, share.ID, req.GetRepository(), req.GetId())
+	} else {
+		err = s.cfg.Backups.Load(ctx, node, share.ID, req.GetRepository(), req.GetId())
+	}
+	if err != nil {
 		return nil, err
 	}
-	return &pb.RestoreBackupResponse{}, nil
+	return answer, nil
 }
 
-// PlanBackups is described in the proto file. Whether the share's node has that repository shows when it uses it.
+// PlanBackups is described in the proto file.
 func (s *backupService) PlanBackups(ctx context.Context, req *pb.PlanBackupsRequest) (*pb.PlanBackupsResponse, error) {
-	times, err := parseSchedule(req.GetWhen(), req.GetKeep())
+	times, err := s.parseSchedule(req.GetWhen(), req.GetKeep())
 	if err != nil {
 		return nil, err
 	}
@@ -138,7 +158,9 @@ func (s *backupService) PlanBackups(ctx context.Context, req *pb.PlanBackupsRequ
 	plan := cairn.BackupPlan{When: times.When, Keep: times.Keep, Repository: req.GetRepository()}
 	command := func(id cairn.ShareID) fsm.Command { return &fsm.PlanBackups{Share: id, Plan: plan} }
 	out, share, err := s.onShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
-		func(_ *fsm.View, share *cairn.Share) (fsm.Command, error) { return command(share.ID), nil }, command)
+		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
+			return command(share.ID), s.checkConfigured(ctx, v, share, plan.Repository)
+		}, command)
 	if err != nil {
 		return nil, err
 	}
@@ -148,6 +170,19 @@ func (s *backupService) PlanBackups(ctx context.Context, req *pb.PlanBackupsRequ
 		}
 	}
 	return &pb.PlanBackupsResponse{Plan: backupPlanPB(share, plan)}, nil
+}
+
+// checkConfigured rejects a repository that the node of the share's active replica does not have.
+func (s *backupService) checkConfigured(ctx context.Context, v *fsm.View, share *cairn.Share, repository string) error {
+	checker, ok := s.cfg.Backups.(BackupChecker)
+	active := v.Replica(share.Active)
+	if !ok || repository == "" || active == nil {
+		return nil
+	}
+	if err := checker.CheckRepository(ctx, active.Node, repository); err != nil {
+		return fmt.Errorf("%s: %w", share.Ref(), err)
+	}
+	return nil
 }
 
 func backupPlanPB(share *cairn.Share, plan cairn.BackupPlan) *pb.BackupPlan {

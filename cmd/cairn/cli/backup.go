@@ -99,6 +99,7 @@ func (r *request) backups(ctx context.Context, repository, named string) ([]*pb.
 	ctx, cancel := lengthy(ctx)
 	defer cancel()
 	answer, err := r.ListBackups(ctx, &pb.ListBackupsRequest{Repository: repository})
+	r.warn(answer.GetWarnings())
 	if err != nil || named == "" {
 		return answer.GetBackups(), err
 	}
@@ -110,6 +111,13 @@ func (r *request) backups(ctx context.Context, repository, named string) ([]*pb.
 		}
 	}
 	return found, nil
+}
+
+// warn prints the warnings of a response.
+func (r *request) warn(warnings []string) {
+	for _, warning := range warnings {
+		r.notef("warning: %s", warning)
+	}
 }
 
 // backupNamed is the newest that the text names, and how many there are.

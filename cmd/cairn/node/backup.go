@@ -1,7 +1,9 @@
 package node
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -16,9 +18,11 @@ import (
 	"github.com/cairn-storage/cairn/backup"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/samba"
 	"github.com/cairn-storage/cairn/rpc/errs"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+	"github.com/cairn-storage/cairn/rpc/server"
 )
 
 // BackupConfig is a repository of restic.
@@ -48,6 +52,8 @@ type backups struct {
 	visitor *replica.Visitor
 	config  Config
 }
+
+var _ server.BackupChecker = (*backups)(nil)
 
 // newBackups also makes the actor that plans wake.
 func newBackups(n *Node, visitor *replica.Visitor) *backups {
@@ -128,30 +134,59 @@ func (b *backups) share(ctx context.Context, id cairn.ShareID) (*cairn.Share, er
 
 // LoadShare implements peerv1.BackupServiceServer.
 func (b *backups) LoadShare(ctx context.Context, request *peerv1.LoadShareRequest) (*peerv1.LoadShareResponse, error) {
-	if err := b.load(ctx, cairn.ShareID(request.GetShare()), request.GetRepository(), request.GetBackup()); err != nil {
+	warnings, err := b.load(ctx, cairn.ShareID(request.GetShare()), request.GetRepository(), request.GetBackup())
+	if err != nil {
 		return nil, errs.ToStatus(err)
 	}
-	return &peerv1.LoadShareResponse{}, nil
+	return &peerv1.LoadShareResponse{Warnings: warnings}, nil
 }
 
-func (b *backups) load(ctx context.Context, id cairn.ShareID, name, saved string) error {
+// load checks the repository's name before the share; CheckRepository depends on that order.
+func (b *backups) load(ctx context.Context, id cairn.ShareID, name, saved string) (warnings []string, err error) {
 	repository, err := b.repository(name)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	share, err := b.share(ctx, id)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	err = b.visitor.Fill(ctx, share.Active, func(object drivers.Object) error {
+	clusterID := string(b.member.Identity().Cluster.ID)
+	adopt := func(acl []byte, owner uint32) []byte { return samba.AdoptACL(acl, owner, clusterID) }
+	err = b.visitor.Fill(ctx, share.Active, func(object drivers.Object) (err error) {
 		// failpoint: restoring
 		if share.Volume() {
 			return repository.RestoreVolume(ctx, saved, object.Root, object.Size)
 		}
-		return repository.RestoreFiles(ctx, saved, object.Root)
+		warnings, err = repository.RestoreTree(ctx, saved, object.Root, adopt)
+		return err
 	})
 	// failpoint: restored
-	return err
+	return warnings, err
+}
+
+// checkRepositoryTimeout bounds the query for another node's repositories.
+const checkRepositoryTimeout = 5 * time.Second
+
+// CheckRepository implements server.BackupChecker. It requests a restore into no share: nodes of
+// every version check the repository first, and then report the share as not found.
+func (b *backups) CheckRepository(ctx context.Context, node cairn.NodeID, name string) error {
+	id := b.member.Identity()
+	_, local := b.repository(name)
+	if node == id.Node {
+		return local
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkRepositoryTimeout*time.Duration(max(1, id.Patience)))
+	defer cancel()
+	switch err := b.Load(ctx, node, "", name, ""); {
+	case errors.Is(err, cairn.ErrPrecondition):
+		return err
+	case errors.Is(err, cairn.ErrNotFound), local == nil: // a name that this node knows is not a typo
+		return nil
+	default:
+		return fmt.Errorf("repository %s: node %s does not have it, and the share's node does not respond (%v); check the name, or try again later: %w",
+			name, id.Name, err, cairn.ErrUnavailable)
+	}
 }
 
 // Save implements server.Backups.
@@ -169,32 +204,44 @@ func (b *backups) Save(ctx context.Context, node cairn.NodeID, share cairn.Share
 
 // Load implements server.Backups.
 func (b *backups) Load(ctx context.Context, node cairn.NodeID, share cairn.ShareID, repository, saved string) error {
+	_, err := b.LoadChecked(ctx, node, share, repository, saved)
+	return err
+}
+
+// LoadChecked implements server.BackupChecker.
+func (b *backups) LoadChecked(ctx context.Context, node cairn.NodeID, share cairn.ShareID, repository, saved string) ([]string, error) {
 	if node == b.member.Identity().Node {
 		return b.load(ctx, share, repository, saved)
 	}
 	conn, err := b.member.Conn(ctx, node)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	_, err = peerv1.NewBackupServiceClient(conn).LoadShare(ctx, &peerv1.LoadShareRequest{Share: string(share), Repository: repository, Backup: saved})
-	return errs.FromCall(err, true, false)
+	answer, err := peerv1.NewBackupServiceClient(conn).LoadShare(ctx, &peerv1.LoadShareRequest{Share: string(share), Repository: repository, Backup: saved})
+	return answer.GetWarnings(), errs.FromCall(err, true, false)
 }
 
 // List implements server.Backups.
 func (b *backups) List(ctx context.Context, name string) ([]*pb.Backup, error) {
+	list, _, err := b.ListChecked(ctx, name)
+	return list, err
+}
+
+// ListChecked implements server.BackupChecker.
+func (b *backups) ListChecked(ctx context.Context, name string) ([]*pb.Backup, []string, error) {
 	repository, err := b.repository(name)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	all, err := repository.List(ctx)
+	all, warnings, err := repository.ListChecked(ctx)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	list := make([]*pb.Backup, len(all))
 	for i, one := range all {
 		list[i] = backupPB(name, one)
 	}
-	return list, nil
+	return list, warnings, nil
 }
 
 // Delete implements server.Backups.
@@ -213,7 +260,7 @@ func backupPB(repository string, b backup.Backup) *pb.Backup {
 	}
 	return &pb.Backup{
 		Id: b.ID, Repository: repository, Share: name, Project: string(b.Of.Project), ShareId: string(b.Of.ID), Protocol: string(b.Of.Protocol), Type: b.Of.Type,
-		Size: b.Of.Size, CreatedAt: b.At.UTC().Format(time.RFC3339), Host: b.Host, Bytes: b.Bytes, Stored: b.Stored,
+		Size: b.Of.Size, CreatedAt: b.At.UTC().Format(time.RFC3339), Host: b.Host, Bytes: cmp.Or(b.Bytes, b.Space), Stored: b.Stored,
 	}
 }
 

@@ -44,7 +44,7 @@ type Backup struct {
 	CreatedAt string `protobuf:"bytes,9,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	// Host name of the machine that made it.
 	Host string `protobuf:"bytes,10,opt,name=host,proto3" json:"host,omitempty"`
-	// What was read, bytes; only of one that has just been made.
+	// Of one that has just been made: what was read, bytes. In a list: the space that its files need, or 0 if that was not recorded.
 	Bytes int64 `protobuf:"varint,11,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// How much of that was new to the repository, bytes; only of one that has just been made.
 	Stored        int64 `protobuf:"varint,12,opt,name=stored,proto3" json:"stored,omitempty"`
@@ -335,7 +335,9 @@ func (x *ListBackupsRequest) GetProject() string {
 type ListBackupsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Oldest first.
-	Backups       []*Backup `protobuf:"bytes,1,rep,name=backups,proto3" json:"backups,omitempty"`
+	Backups []*Backup `protobuf:"bytes,1,rep,name=backups,proto3" json:"backups,omitempty"`
+	// Why the list may be incomplete, one line each.
+	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -373,6 +375,13 @@ func (*ListBackupsResponse) Descriptor() ([]byte, []int) {
 func (x *ListBackupsResponse) GetBackups() []*Backup {
 	if x != nil {
 		return x.Backups
+	}
+	return nil
+}
+
+func (x *ListBackupsResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -533,9 +542,11 @@ func (x *RestoreBackupRequest) GetId() string {
 	return ""
 }
 
-// RestoreBackupResponse has no fields.
+// RestoreBackupResponse reports a completed restore.
 type RestoreBackupResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// What may differ from the original, one line each.
+	Warnings      []string `protobuf:"bytes,1,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -568,6 +579,13 @@ func (x *RestoreBackupResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use RestoreBackupResponse.ProtoReflect.Descriptor instead.
 func (*RestoreBackupResponse) Descriptor() ([]byte, []int) {
 	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *RestoreBackupResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
 }
 
 // BackupPlan says when a share is backed up.
@@ -924,9 +942,10 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
 	"repository\x12\x18\n" +
-	"\aproject\x18\x02 \x01(\tR\aproject\"A\n" +
+	"\aproject\x18\x02 \x01(\tR\aproject\"]\n" +
 	"\x13ListBackupsResponse\x12*\n" +
-	"\abackups\x18\x01 \x03(\v2\x10.cairn.v1.BackupR\abackups\"E\n" +
+	"\abackups\x18\x01 \x03(\v2\x10.cairn.v1.BackupR\abackups\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"E\n" +
 	"\x13DeleteBackupRequest\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
@@ -938,8 +957,9 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"repository\x18\x02 \x01(\tR\n" +
 	"repository\x12\x0e\n" +
-	"\x02id\x18\x03 \x01(\tR\x02id\"\x17\n" +
-	"\x15RestoreBackupResponse\"\x84\x01\n" +
+	"\x02id\x18\x03 \x01(\tR\x02id\"3\n" +
+	"\x15RestoreBackupResponse\x12\x1a\n" +
+	"\bwarnings\x18\x01 \x03(\tR\bwarnings\"\x84\x01\n" +
 	"\n" +
 	"BackupPlan\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +

@@ -187,9 +187,11 @@ func (x *LoadShareRequest) GetBackup() string {
 	return ""
 }
 
-// LoadShareResponse has no fields.
+// LoadShareResponse reports a completed restore.
 type LoadShareResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// What may differ from the original, one line each.
+	Warnings      []string `protobuf:"bytes,1,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -224,6 +226,13 @@ func (*LoadShareResponse) Descriptor() ([]byte, []int) {
 	return file_cairn_peer_v1_backup_proto_rawDescGZIP(), []int{3}
 }
 
+func (x *LoadShareResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
 var File_cairn_peer_v1_backup_proto protoreflect.FileDescriptor
 
 const file_cairn_peer_v1_backup_proto_rawDesc = "" +
@@ -241,8 +250,9 @@ const file_cairn_peer_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"repository\x18\x02 \x01(\tR\n" +
 	"repository\x12\x16\n" +
-	"\x06backup\x18\x03 \x01(\tR\x06backup\"\x13\n" +
-	"\x11LoadShareResponse2\xaf\x01\n" +
+	"\x06backup\x18\x03 \x01(\tR\x06backup\"/\n" +
+	"\x11LoadShareResponse\x12\x1a\n" +
+	"\bwarnings\x18\x01 \x03(\tR\bwarnings2\xaf\x01\n" +
 	"\rBackupService\x12N\n" +
 	"\tSaveShare\x12\x1f.cairn.peer.v1.SaveShareRequest\x1a .cairn.peer.v1.SaveShareResponse\x12N\n" +
 	"\tLoadShare\x12\x1f.cairn.peer.v1.LoadShareRequest\x1a .cairn.peer.v1.LoadShareResponseB<Z:github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1;peerv1b\x06proto3"

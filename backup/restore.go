@@ -1,0 +1,163 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/tool"
+	"github.com/cairn-storage/cairn/drivers/tool/version"
+	"github.com/cairn-storage/cairn/drivers/tree"
+)
+
+// aclAttribute is the extended attribute in which Samba stores a file's Windows access list.
+const aclAttribute = "security.NTACL"
+
+// ACLMapper returns the Windows access list that a restored file gets, given the saved list and
+// the file's user ID. It must not modify its argument.
+type ACLMapper func(acl []byte, owner uint32) []byte
+
+// RestoreFiles is RestoreTree with unchanged access lists and without the warnings.
+func (r *Repository) RestoreFiles(ctx context.Context, id, dir string) error {
+	_, err := r.RestoreTree(ctx, id, dir, nil)
+	return err
+}
+
+// RestoreTree restores a backup of files into an empty directory. The warnings name what may differ
+// from the original. The error is cairn.ErrNoSpace if the files do not fit. mapACL may be nil.
+func (r *Repository) RestoreTree(ctx context.Context, id, dir string, mapACL ACLMapper) (warnings []string, err error) {
+	b, err := r.find(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	switch empty, err := isEmpty(dir); {
+	case err != nil:
+		return nil, fmt.Errorf("backup %s: %w", id, err)
+	case !empty:
+		return nil, fmt.Errorf("backup %s: the share already has files, and nothing is overwritten: %w", id, cairn.ErrExists)
+	}
+	fix := &repair{mapACL: mapACL, buffer: make([]byte, 64<<10)} // the kernel's limit for an attribute
+	if fix.targets, err = decodeLinks(b.links); err != nil {
+		return nil, fmt.Errorf("backup %s: tag links: %w: %w", id, err, cairn.ErrCorrupt)
+	}
+	found, err := r.version(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := r.extract(ctx, id, dir, version.AtLeast(found, "0.15")); err != nil {
+		return nil, err
+	}
+	if err = walk(ctx, dir, fix.visit); err != nil {
+		err = fmt.Errorf("backup %s: %w", id, err)
+	} else {
+		err = b.writeTop(dir, mapACL)
+	}
+	if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
+		return nil, errTooSmall(id)
+	}
+	// A backup without Space is from before links were recorded.
+	unrecorded := b.Space == 0 || b.links == tooManyLinks && !version.AtLeast(found, rawLinks)
+	if err == nil && unrecorded && fix.suspects > 0 {
+		warnings = append(warnings, fmt.Sprintf("restic before %s corrupts link targets that are not UTF-8; check the symbolic links with U+FFFD in their target: %d, such as %s",
+			rawLinks, fix.suspects, fix.firstSuspect))
+	}
+	return warnings, err
+}
+
+// extract runs the restore. It stops restic at the first file that does not fit, because restic
+// would download all remaining files and report each of them.
+func (r *Repository) extract(ctx context.Context, id, dir string, sparse bool) error {
+	args := []string{"restore", id, "--no-lock", "--exclude", "/" + emptyName, "--target", dir}
+	if sparse {
+		args = append(args, "--sparse")
+	}
+	ctx, kill := context.WithCancelCause(ctx)
+	defer kill(nil)
+	_, err := r.run(ctx, restic{args: args, stderr: &tool.Lines{Each: func(line string) {
+		full := strings.Contains(line, unix.ENOSPC.Error()) || strings.Contains(line, unix.EDQUOT.Error())
+		if full && !strings.Contains(line, r.Cache) {
+			kill(errTooSmall(id))
+		}
+	}}})
+	if why := context.Cause(ctx); errors.Is(why, cairn.ErrNoSpace) {
+		return why
+	}
+	return err
+}
+
+func errTooSmall(id string) error {
+	return fmt.Errorf("backup %s: the share or its pool is full; give a larger --size, or free space on the pool: %w", id, cairn.ErrNoSpace)
+}
+
+// repair corrects restored files: the targets of symbolic links, and access lists.
+type repair struct {
+	targets map[string]string // recorded link targets, by path
+	mapACL  ACLMapper
+	buffer  []byte
+	// suspects counts the links that look corrupted and have no recorded target.
+	suspects     int
+	firstSuspect string
+}
+
+func (p *repair) visit(n *tree.Node) (err error) {
+	switch {
+	case isLink(n):
+		err = p.fixLink(n)
+	case p.mapACL != nil:
+		err = p.fixACL(n)
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", tree.Short(n.Path()), err)
+	}
+	return nil
+}
+
+func (p *repair) fixLink(n *tree.Node) error {
+	target, err := tree.Readlink(n.Dir.FD(), n.Name)
+	if err != nil || !strings.Contains(target, "\uFFFD") {
+		return err
+	}
+	original, recorded := p.targets[n.Path()]
+	if !recorded {
+		if p.suspects++; p.suspects == 1 {
+			p.firstSuspect = tree.Short(n.Path())
+		}
+		return nil
+	}
+	var parent unix.Stat_t
+	fd := n.Dir.FD()
+	if err := unix.Fstat(fd, &parent); err != nil {
+		return err
+	}
+	mode := parent.Mode & 0o7777
+	if err := unix.Fchmod(fd, mode|0o200); err != nil { // for a server that is not root
+		return err
+	}
+	if err := unix.Unlinkat(fd, n.Name, 0); err != nil {
+		return err
+	}
+	if err := n.Dir.MakeLink(n.Name, original, &n.Stat); err != nil {
+		return err
+	}
+	return errors.Join(unix.Fchmod(fd, mode), tree.SetTimes(fd, parent.Atim, parent.Mtim))
+}
+
+func (p *repair) fixACL(n *tree.Node) error {
+	path := fmt.Sprintf("/proc/self/fd/%d/%s", n.Dir.FD(), n.Name) // short at any depth
+	size, err := unix.Lgetxattr(path, aclAttribute, p.buffer)
+	switch {
+	case errors.Is(err, unix.ENODATA), errors.Is(err, unix.ENOTSUP):
+		return nil
+	case err != nil:
+		return err
+	}
+	if acl := p.mapACL(p.buffer[:size], n.Stat.Uid); !bytes.Equal(acl, p.buffer[:size]) {
+		return unix.Lsetxattr(path, aclAttribute, acl, 0)
+	}
+	return nil
+}

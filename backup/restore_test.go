@@ -1,0 +1,174 @@
+package backup
+
+import (
+	"bytes"
+	"crypto/rand"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/tool"
+	"github.com/cairn-storage/cairn/drivers/tool/version"
+)
+
+func hasRawLinks(t *testing.T, r *Repository) bool {
+	t.Helper()
+	found, err := r.version(t.Context())
+	must(t, err)
+	return version.AtLeast(found, rawLinks)
+}
+
+// TestLinksNotUTF8: link targets are restored byte for byte with every version of restic. A backup
+// of an earlier Cairn has no record of them, and its restore warns.
+func TestLinksNotUTF8(t *testing.T) {
+	r, ctx, from, to := newRepository(t), t.Context(), t.TempDir(), t.TempDir()
+	links := map[string]string{"link": "caf\xe9", "d\xe9/l\xe9,": "../\xff\xfe", "valid": "\uFFFD"}
+	must(t, os.Mkdir(filepath.Join(from, "d\xe9"), 0o750))
+	for name, target := range links {
+		must(t, os.Symlink(target, filepath.Join(from, name)))
+	}
+	must(t, os.Chtimes(filepath.Join(from, "d\xe9"), noon(1), noon(1)))
+	b, err := r.SaveFiles(ctx, docs(21), from)
+	must(t, err)
+	if warnings, err := r.RestoreTree(ctx, b.ID, to, nil); err != nil || len(warnings) > 0 {
+		t.Fatalf("restore: %q, %v", warnings, err)
+	}
+	for name, want := range links {
+		if got, err := os.Readlink(filepath.Join(to, name)); err != nil || got != want {
+			t.Errorf("link %q: %q, %v; want %q", name, got, err, want)
+		}
+	}
+	if info, err := os.Stat(filepath.Join(to, "d\xe9")); err != nil || !info.ModTime().Equal(noon(1)) || info.Mode().Perm() != 0o750 {
+		t.Errorf("directory of a repaired link: %v, %v", info, err)
+	}
+
+	must(t, os.Remove(filepath.Join(from, "valid")))
+	b.Space, b.links = 0, ""
+	b, err = r.save(ctx, b, restic{dir: from, args: []string{"."}})
+	must(t, err)
+	if warnings, err := r.RestoreTree(ctx, b.ID, t.TempDir(), nil); err != nil || (len(warnings) == 0) != hasRawLinks(t, r) {
+		t.Errorf("restore of an old backup: %q, %v", warnings, err)
+	}
+}
+
+func TestTooManyLinksNotUTF8(t *testing.T) {
+	r, dir := newRepository(t), t.TempDir()
+	for i := range 40 {
+		target := "\xff"
+		for len(target) < 2000 {
+			target += rand.Text()
+		}
+		must(t, os.Symlink(target, filepath.Join(dir, fmt.Sprint(i))))
+	}
+	_, err := r.SaveFiles(t.Context(), docs(21), dir)
+	if hasRawLinks(t, r) {
+		must(t, err)
+	} else if !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(err.Error(), "install restic 0.16") {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestRestoreMapsACLs(t *testing.T) {
+	r, from, to := newRepository(t), t.TempDir(), t.TempDir()
+	must(t, os.Mkdir(filepath.Join(from, "dir"), 0o700))
+	must(t, os.WriteFile(filepath.Join(from, "dir/file"), nil, 0o600))
+	names := []string{".", "dir", "dir/file"}
+	for _, name := range names {
+		if err := unix.Setxattr(filepath.Join(from, name), aclAttribute, []byte("old"), 0); err != nil {
+			t.Skipf("needs root and extended attributes: %v", err)
+		}
+	}
+	b, err := r.SaveFiles(t.Context(), docs(21), from)
+	must(t, err)
+	_, err = r.RestoreTree(t.Context(), b.ID, to, func(acl []byte, _ uint32) []byte { return bytes.ToUpper(acl) })
+	must(t, err)
+	for _, name := range names {
+		acl := make([]byte, 3)
+		if _, err := unix.Getxattr(filepath.Join(to, name), aclAttribute, acl); err != nil || string(acl) != "OLD" {
+			t.Errorf("%s: %q, %v", name, acl, err)
+		}
+	}
+}
+
+// TestUnreadableConfig: only a repository that is certainly absent gets the advice to create one.
+func TestUnreadableConfig(t *testing.T) {
+	for name, c := range map[string]struct {
+		replace func(config string) error
+		want    string
+	}{
+		"stat fails":     {func(config string) error { return os.Symlink("config", config) }, "too many levels of symbolic links"},
+		"config is lost": {func(string) error { return nil }, "do not run restic init"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRepository(t)
+			if name == "stat fails" && hasRawLinks(t, r) {
+				t.Skip("newer versions of restic retry for 15 minutes")
+			}
+			config := filepath.Join(r.Location, "config")
+			must(t, errors.Join(os.Remove(config), c.replace(config)))
+			if _, err := r.List(t.Context()); err == nil || !strings.Contains(err.Error(), c.want) || strings.Contains(err.Error(), "create it") {
+				t.Errorf("got %v, want %q", err, c.want)
+			}
+		})
+	}
+}
+
+// TestUnreadableBackup: a damaged backup is reported, not absent, and the others stay usable.
+func TestUnreadableBackup(t *testing.T) {
+	r, ctx := newRepository(t), t.Context()
+	good, err := r.SaveFiles(ctx, docs(21), t.TempDir())
+	must(t, err)
+	// The name is the SHA-256 of the content, so restic does not retry; decryption fails.
+	content := bytes.Repeat([]byte("x"), 100)
+	id := fmt.Sprintf("%x", sha256.Sum256(content))
+	must(t, os.WriteFile(filepath.Join(r.Location, "snapshots", id), content, 0o600))
+	if all, warnings, err := r.ListChecked(ctx); err != nil || len(all) != 1 || len(warnings) != 1 {
+		t.Errorf("list: %v, %q, %v", all, warnings, err)
+	}
+	if err := r.RestoreFiles(ctx, id[:shortID], t.TempDir()); !errors.Is(err, cairn.ErrCorrupt) {
+		t.Errorf("restore of the damaged backup: %v", err)
+	}
+	must(t, r.RestoreFiles(ctx, good.ID, t.TempDir()))
+}
+
+// TestUnreadableList: restic exits with 0 and prints an empty list if it cannot list the backups.
+func TestUnreadableList(t *testing.T) {
+	r := &Repository{Name: "offsite"}
+	if _, err := r.explainListing([]byte("could not load snapshots: open /r/snapshots: permission denied\n")); !errors.Is(err, cairn.ErrPrecondition) {
+		t.Errorf("got %v", err)
+	}
+}
+
+// TestForgetFails: if restic cannot remove a backup, 0.18 exits with 0 and 0.19 with 3. A wrapper
+// gives these results with any version. The deletion fails, and nothing is pruned.
+func TestForgetFails(t *testing.T) {
+	r := newRepository(t)
+	b, err := r.SaveFiles(t.Context(), docs(21), t.TempDir())
+	must(t, err)
+	program, err := tool.Find("restic")
+	must(t, err)
+	for _, code := range []int{0, exitIncomplete} {
+		t.Run(fmt.Sprint("exit ", code), func(t *testing.T) {
+			bin := t.TempDir()
+			wrapper := fmt.Sprintf(`#!/bin/sh
+case "$*" in
+*prune*) echo "Fatal: pruned" >&2; exit 1;;
+*" forget "*) echo "unable to remove snapshot/%s from the repository" >&2; exit %d;;
+esac
+exec %s "$@"
+`, b.ID, code, program)
+			must(t, os.WriteFile(filepath.Join(bin, "restic"), []byte(wrapper), 0o700))
+			t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
+			if err := r.Delete(t.Context(), b.ID); !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(err.Error(), "was not deleted: unable to remove") {
+				t.Errorf("got %v", err)
+			}
+		})
+	}
+}

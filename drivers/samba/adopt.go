@@ -1,0 +1,45 @@
+package samba
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+)
+
+// A security identifier S-1-5-21-A-B-C-RID is stored as sidPrefix, the domain A-B-C and the RID, in
+// little-endian words of 32 bits ([MS-DTYP] 2.4.2.2).
+const (
+	sidPrefix  = "\x01\x05\x00\x00\x00\x00\x00\x05\x15\x00\x00\x00"
+	domainSize = 12
+	// firstRID is the lowest RID of a Cairn user. Active Directory stays below 2^30 by default.
+	firstRID = 2*firstID + 1000
+	guestRID = 501
+	guestUID = 65534
+)
+
+// AdoptACL returns a value of security.NTACL in which the users of any Cairn cluster are replaced by
+// those of the same name in this cluster. owner is the user ID of the file.
+//
+// A RID depends only on the user's name, so only the domain changes. A domain is a Cairn cluster's
+// if the list names a Cairn user in it, or the guest who owns the file; other domains stay. The
+// hashes in the value cover the file system's own permissions, not the list, and remain valid.
+func AdoptACL(acl []byte, owner uint32, cluster string) []byte {
+	var own []byte
+	sum := domainHash(cluster)
+	for i := 0; i < domainSize; i += 4 {
+		own = binary.LittleEndian.AppendUint32(own, binary.BigEndian.Uint32(sum[i:]))
+	}
+	adopted := acl
+	for rest := acl; ; {
+		_, rest, _ = bytes.Cut(rest, []byte(sidPrefix))
+		if len(rest) < domainSize+4 {
+			return adopted
+		}
+		domain, rid := rest[:domainSize], binary.LittleEndian.Uint32(rest[domainSize:])
+		if rid >= firstRID || rid == guestRID && owner == guestUID {
+			adopted = bytes.ReplaceAll(adopted, append([]byte(sidPrefix), domain...), append([]byte(sidPrefix), own...))
+		}
+	}
+}
+
+func domainHash(cluster string) [sha256.Size]byte { return sha256.Sum256([]byte("smb\x00" + cluster)) }
