@@ -1,0 +1,159 @@
+package systemtest
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// newRepository returns the configuration section of an empty repository "vault", whose key is
+// cheap to derive.
+func newRepository(t *testing.T) string {
+	t.Helper()
+	if _, err := exec.LookPath("restic"); err != nil {
+		t.Skip("needs restic: apt-get install restic")
+	}
+	repository, password := filepath.Join(t.TempDir(), "repository"), filepath.Join(t.TempDir(), "password")
+	if err := errors.Join(os.CopyFS(repository, os.DirFS("../backup/testdata/repository")), os.WriteFile(password, []byte("secret\n"), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	return fmt.Sprintf("[backup.vault]\nrepository = %q\npassword_file = %q\n\n", repository, password)
+}
+
+// startSMBOnBtrfs starts a new cluster of one node that has the repository.
+func startSMBOnBtrfs(t *testing.T, repository string) *smbShares {
+	t.Helper()
+	c := prepare(t)
+	for _, program := range []string{"smbd", "mkfs.btrfs"} {
+		if _, err := exec.LookPath(program); err != nil || os.Geteuid() != 0 {
+			t.Skipf("needs root and %s: apt-get install samba libnss-wrapper btrfs-progs", program)
+		}
+	}
+	s, err := c.Prepare()
+	c.check(err)
+	text, err := os.ReadFile(s.File)
+	c.check(err)
+	more := fmt.Sprintf("%s[smb]\nport = %d\n\n[[pool]]", repository, freePort(t))
+	c.check(os.WriteFile(s.File, []byte(strings.NewReplacer("[[pool]]", more, `"dir"`, `"btrfs"`).Replace(string(text))), 0o600))
+	mountBtrfs(t, s.PoolDir())
+	c.check(c.Start(t.Context(), 1))
+	t.Cleanup(func() { // a killed server would leave its mounts
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+		defer cancel()
+		c.check(s.Stop(ctx))
+	})
+	return &smbShares{c}
+}
+
+// TestRestoreInNewCluster restores a full SMB share without options. Its size stays, and a private
+// file belongs to the user of the same name.
+func TestRestoreInNewCluster(t *testing.T) {
+	t.Parallel()
+	repository, ctx := newRepository(t), t.Context()
+	lost := startSMBOnBtrfs(t, repository)
+	var share cairnv1.Share
+	lost.must(&share, "share", "create", "docs", "--size", "10MiB", "--proto", "smb")
+	at, ann := cairn.ExportLocation{URL: share.GetLocations()[0].GetUrl()}, lost.as(lost.allow("docs", "default", "ann", "rw"))
+	lost.check(errors.Join(ann.Write(ctx, at, "private", []byte("hello")), ann.Keep(ctx, at, "private")))
+	large := make([]byte, 20<<20)
+	_, _ = rand.Read(large) // never fails
+	if ann.Write(ctx, at, "large", large) == nil {
+		t.Fatal("the share does not fill up")
+	}
+	large, err := ann.Read(ctx, at, "large")
+	lost.check(err)
+	lost.must(nil, "backup", "create", "docs", "--to", "vault")
+
+	fresh := startSMBOnBtrfs(t, repository)
+	fresh.must(&share, "backup", "restore", "vault", "docs")
+	if share.GetSize() != 10<<20 {
+		t.Errorf("restored with %d bytes", share.GetSize())
+	}
+	at.URL, ann = share.GetLocations()[0].GetUrl(), fresh.as(fresh.allow("docs", "default", "ann", "rw"))
+	for name, want := range map[string][]byte{"private": []byte("hello"), "large": large} {
+		if got, err := ann.Read(ctx, at, name); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("%s: %d bytes of %d, %v", name, len(got), len(want), err)
+		}
+	}
+	_, err = fresh.as(fresh.allow("docs", "default", "bob", "rw")).Read(ctx, at, "private")
+	fresh.refused("another user reads the private file", err)
+}
+
+// TestImpossibleSchedules: a schedule that can never do what it says is rejected at once. Only the
+// node that does not lead has the repository.
+func TestImpossibleSchedules(t *testing.T) {
+	t.Parallel()
+	c, repository := prepare(t), newRepository(t)
+	for _, more := range []string{"", repository} {
+		s, err := c.Prepare()
+		c.check(err)
+		text, err := os.ReadFile(s.File)
+		c.check(err)
+		c.check(os.WriteFile(s.File, append(text, more...), 0o600))
+	}
+	c.check(c.Start(t.Context(), 2))
+	c.must(nil, "share", "create", "near", "--size", "16MiB", "--zone", c.Servers()[0].Zone())
+	c.must(nil, "share", "create", "docs", "--size", "16MiB", "--zone", c.Servers()[1].Zone())
+	c.must(nil, "group", "create", "shop", "--member", "share/docs")
+	c.must(nil, "backup", "schedule", "docs", "1d", "--keep", "7x1d,12x1mo", "--to", "vault", "--dry-run")
+	c.must(nil, "schedule", "set", "near", "1d", "--keep", "7")
+	for _, bad := range []struct {
+		line string
+		code int
+		want string
+	}{
+		{"backup schedule docs 1d --keep 7 --to valut", exitPrecondition, "node n2; it has vault"},
+		{"backup schedule near 1d --keep 7 --to vault", exitPrecondition, "node n1; it has none"},
+		{"backup create docs --to valut", exitPrecondition, "valut"},
+		{"backup restore valut docs --as again", exitPrecondition, "valut"},
+		{"backup schedule docs 1d --keep 7x1d,12x1m --to vault", exitUsage, "12x1mo"},
+		{"schedule set docs 1d --keep 7x1d,4x1w,12x1m", exitUsage, "12x1mo"},
+		{"schedule set group/shop 1d --keep 12x1m", exitUsage, "12x1mo"},
+		{"schedule set type/default 1w --keep 7x1d", exitUsage, "shorter"},
+		{"snapshot prune near --keep 12x1m --yes", exitUsage, "12x1mo"},
+		{"snapshot prune docs --keep 7x1d,12x1m --yes", exitUsage, "12x1mo"},
+	} {
+		c.cli(strings.Fields(bad.line)...).refused(t, bad.code, bad.want)
+	}
+}
+
+// TestDocumentedStateBackup runs the backup commands of the disaster recovery page twice, with its
+// absolute paths moved below an otherwise empty directory.
+func TestDocumentedStateBackup(t *testing.T) {
+	t.Parallel()
+	c, root := start(t, 1), t.TempDir()
+	page, err := os.ReadFile("../docs/operations/disaster.md")
+	c.check(err)
+	_, script, _ := strings.Cut(string(page), "<!-- install: backup -->\n```sh\n")
+	script, _, _ = strings.Cut(script, "```")
+	script = strings.NewReplacer(" /etc/", " "+root+"/etc/", " /mnt/", " "+root+"/mnt/").Replace(script)
+	c.check(errors.Join(os.MkdirAll(root+"/etc/cairn", 0o755), os.Mkdir(root+"/mnt", 0o755), os.Symlink(c.Servers()[0].File, root+"/etc/cairn/cairn.toml")))
+	var passphrases []string
+	for range 2 {
+		if out, err := exec.CommandContext(t.Context(), "sh", "-ec", script).CombinedOutput(); err != nil {
+			t.Fatalf("%s: %v: %s", script, err, out)
+		}
+		passphrase, err := os.ReadFile(root + "/etc/cairn/passphrase")
+		c.check(err)
+		passphrases = append(passphrases, string(passphrase))
+		files, err := filepath.Glob(root + "/mnt/backup/*.cairn")
+		if c.check(err); len(files) != 1 {
+			t.Fatalf("backups: %q", files)
+		}
+		c.check(os.Remove(files[0])) // the next one may get the same name
+	}
+	if passphrases[0] != passphrases[1] {
+		t.Error("the second run replaced the passphrase of earlier backups")
+	}
+}
