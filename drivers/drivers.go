@@ -351,6 +351,8 @@ type ExportSpec struct {
 	Squash cairn.Squash `json:",omitzero"`
 	// Rate is what clients may do per second, for protocols whose Traits are Paced.
 	Rate cairn.Rate `json:",omitzero"`
+	// MultiAttach is set for volumes that several hosts may attach at once, unless the protocol is Gated.
+	MultiAttach bool `json:",omitempty"`
 }
 
 // ServedAt are the addresses for clients: the export's own, or those of the node.

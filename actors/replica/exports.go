@@ -49,6 +49,7 @@ func wantedExports(w *Want, h *Have) wantedExportList {
 				Address:     w.Address,
 				Squash:      w.Squash,
 				Rate:        w.Rate,
+				MultiAttach: w.Share.Volume() && !w.Share.Protocol.Traits().Gated && (&cairn.ShareType{Specs: w.Specs}).MultiAttach(),
 			},
 		})
 	}
@@ -82,6 +83,7 @@ func wantedExports(w *Want, h *Have) wantedExportList {
 func sameExport(a, b drivers.ExportSpec) bool {
 	return a.ID == b.ID && a.Share == b.Share && a.Root == b.Root && a.Staging == b.Staging && a.Epoch == b.Epoch &&
 		a.ReadOnly == b.ReadOnly && a.Standby == b.Standby && a.Version == b.Version && a.Size == b.Size && a.EnforceSize == b.EnforceSize && a.Fenced == b.Fenced && a.Address == b.Address && a.Squash == b.Squash && a.Rate == b.Rate &&
+		a.MultiAttach == b.MultiAttach &&
 		slices.EqualFunc(a.Rules, b.Rules, sameRule)
 }
 

@@ -69,6 +69,12 @@ func nameOf(spec drivers.ExportSpec) string {
 	return string(spec.Share)
 }
 
+// excludes reports whether a connection relies on something that these terms no longer grant: its
+// level of access, or being the volume's only writer.
+func (t *terms) excludes(c *connection) bool {
+	return t.levelOf(c.credential) < c.level || c.knowsState && t.spec.MultiAttach && !c.state.IsShared
+}
+
 // levelOf is the highest level of all rules that the credential fits.
 func (t *terms) levelOf(c credential) level {
 	have := levelNone

@@ -2,7 +2,9 @@ package nbd
 
 import (
 	"math/bits"
+	"runtime"
 	"sync"
+	"sync/atomic"
 )
 
 const (
@@ -32,6 +34,8 @@ func (b *buffer) with(header []byte) []byte {
 // buffers are used again; each pool has those of twice the size of the one before.
 type buffers struct {
 	pools [sizes]sync.Pool
+	// allocated is the size of all buffers that the garbage collector has not freed.
+	allocated atomic.Int64
 }
 
 func poolOf(length int) int { return bits.Len(uint(max(length, 1)-1) / smallest) }
@@ -42,7 +46,16 @@ func (b *buffers) get(length int) *buffer {
 		used.length = length
 		return used
 	}
-	return &buffer{bytes: make([]byte, headroom+smallest<<pool), length: length}
+	size := int64(smallest) << pool
+	created := &buffer{bytes: make([]byte, headroom+size), length: length}
+	b.allocated.Add(size)
+	runtime.AddCleanup(created, func(size int64) { b.allocated.Add(-size) }, size)
+	return created
 }
 
-func (b *buffers) put(used *buffer) { b.pools[poolOf(len(used.bytes)-headroom)].Put(used) }
+// put keeps a buffer for reuse, within a limit: clients could otherwise fill one pool after another.
+func (b *buffers) put(used *buffer) {
+	if b.allocated.Load() <= nodeMemory {
+		b.pools[poolOf(len(used.bytes)-headroom)].Put(used)
+	}
+}

@@ -68,13 +68,27 @@ func (c *connection) serve() error {
 // stays with the processor that has received it.
 func (c *connection) lead() {
 	for c.ctx.Err() == nil {
-		q, payload, err := c.receive()
+		q, err := c.receive()
 		if err != nil {
 			var broken violation
 			if errors.As(err, &broken) {
 				c.failure = broken
 			}
 			return
+		}
+		if !c.volume.memory.reserve(q.footprint()) {
+			if c.runSerially(q) != nil {
+				return
+			}
+			continue
+		}
+		var payload *buffer
+		if q.command == cmdWrite {
+			payload = c.buffers.get(int(q.length))
+			if c.fill(payload.data()) != nil {
+				c.release(q, payload)
+				return
+			}
 		}
 		refused := c.judge(q)
 		if refused == codeOK && !c.pace(q) {
@@ -102,33 +116,28 @@ type violation string
 
 func (v violation) Error() string { return string(v) }
 
-// receive reads a request with what it writes, when there is room for it. An error is the end of the connection.
-func (c *connection) receive() (request, *buffer, error) {
+// receive reads the header of a request, and waits until the connection's budget has room for it.
+// An error is the end of the connection.
+func (c *connection) receive() (request, error) {
 	var header [requestSize]byte
 	if err := c.fill(header[:]); err != nil {
-		return request{}, nil, err
+		return request{}, err
 	}
 	q, ok := parseRequest(header[:])
 	switch {
 	case !ok:
-		return q, nil, violation("no request where one has to begin")
+		return q, violation("no request where one has to begin")
 	case q.command == cmdDisconnect:
 		c.flush()
-		return q, nil, io.EOF
+		return q, io.EOF
 	case q.command == cmdWrite && q.length > maxPayload:
-		return q, nil, violation("a write that is larger than it may be")
+		return q, violation("a write that is larger than it may be")
 	}
-	if !c.budget.TryAcquire(q.cost()) {
-		c.flush()
-		if err := c.budget.Acquire(c.ctx, q.cost()); err != nil {
-			return q, nil, err
-		}
+	if c.budget.TryAcquire(q.cost()) {
+		return q, nil
 	}
-	if q.command != cmdWrite {
-		return q, nil, nil
-	}
-	payload := c.buffers.get(int(q.length))
-	return q, payload, c.fill(payload.data())
+	c.flush()
+	return q, c.budget.Acquire(c.ctx, q.cost())
 }
 
 // cost is the part of a connection's budget that a request takes: its data, and for many short ones their number.
@@ -144,6 +153,7 @@ func (c *connection) release(q request, payload *buffer) {
 	if payload != nil {
 		c.buffers.put(payload)
 	}
+	c.volume.memory.release(q.footprint())
 	c.budget.Release(q.cost())
 }
 

@@ -77,7 +77,7 @@ func (d *device) zero(offset, length int64, hole, fast bool) error {
 	if fast {
 		return errSlow
 	}
-	zeros := make([]byte, min(length, 1<<20))
+	zeros := make([]byte, min(length, piece))
 	for length > 0 {
 		n := min(length, int64(len(zeros)))
 		if err := d.write(zeros[:n], offset); err != nil {

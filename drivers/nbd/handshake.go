@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"io"
 	"net"
+
+	nbdclient "github.com/cairn-storage/cairn/drivers/nbd/client"
 )
 
 // What a client may send before it has shown a credential.
@@ -37,13 +39,34 @@ func (r *refusal) Error() string { return r.text }
 
 // offer is a volume as a client gets it.
 type offer struct {
-	volume *volume
-	level  level
-	size   int64
+	volume   *volume   // nil if another node serves the volume
+	upstream *upstream // the connection to that node
+	level    level
+	size     int64
+	state    nbdclient.State
+}
+
+// release closes the connection to the other node, if there is one.
+func (o offer) release() {
+	if o.upstream != nil {
+		o.upstream.close()
+	}
+}
+
+// query is a client's request for a volume.
+type query struct {
+	credential
+	nbdclient.Forwarded // what the client has negotiated
+
+	isForwarded bool // by another node
+	isProbe     bool // only the client's access matters; nothing is opened
 }
 
 // flags says what the client can do with the volume.
 func (o offer) flags(structured bool) uint16 {
+	if o.upstream != nil {
+		return o.upstream.server.Flags
+	}
 	flags := volumeHasFlags | volumeFlush | volumeFUA | volumeMultiConn | volumeCache
 	if o.level < levelWrite {
 		flags |= volumeReadOnly
@@ -64,9 +87,10 @@ type handshake struct {
 	// plain lets clients in without TLS.
 	plain bool
 	// find says what a client gets; its errors are *refusal.
-	find func(credential) (offer, error)
+	find func(query) (offer, error)
 
 	encrypted   bool
+	isForwarded bool
 	certificate string
 	agreed      agreement
 	// mapped is the name of the volume that the client has chosen base:allocation for.
@@ -80,6 +104,7 @@ type agreement struct {
 	credential credential
 	structured bool
 	allocation bool
+	knowsState bool // the client has requested infoState
 }
 
 // run returns what the client and we have agreed on, or errEnded, or why there is no way to go on.
@@ -165,7 +190,7 @@ func (h *handshake) negotiate(option option, data []byte) error {
 			return &refusal{repErrInvalid, "TLS has begun already."}
 		}
 		return errMalformed
-	case optList, optInfo, optGo, optStructuredReply, optListContexts, optSetContexts:
+	case optList, optInfo, optGo, optStructuredReply, optListContexts, optSetContexts, optForwarded:
 	default:
 		if err := h.needTLS(); err != nil {
 			return err
@@ -180,6 +205,8 @@ func (h *handshake) negotiate(option option, data []byte) error {
 		return h.info(option, data)
 	case optListContexts, optSetContexts:
 		return h.contexts(option, data)
+	case optForwarded:
+		return h.forwarded(data)
 	}
 	if len(data) > 0 {
 		return errMalformed
@@ -193,12 +220,26 @@ func (h *handshake) negotiate(option option, data []byte) error {
 
 var errMalformed = &refusal{repErrInvalid, "the data of the option is malformed."}
 
+// forwarded notes that the peer forwards a client's connection. The option only takes rights away,
+// so the peer need not prove that it is a node.
+func (h *handshake) forwarded(data []byte) error {
+	if len(data) != 1 {
+		return errMalformed
+	}
+	if h.isForwarded = true; data[0] != 0 && !h.plain {
+		return errNeedsTLS
+	}
+	return h.reply(optForwarded, repAck, nil)
+}
+
+var errNeedsTLS = &refusal{repErrTLSReqd, "this server needs TLS: use nbds://, or the TLS options of the client."}
+
 // needTLS refuses what a client may only ask within TLS.
 func (h *handshake) needTLS() error {
 	if h.encrypted || h.plain {
 		return nil
 	}
-	return &refusal{repErrTLSReqd, "this server needs TLS: use nbds://, or the TLS options of the client."}
+	return errNeedsTLS
 }
 
 // startTLS goes on with the same connection, encrypted, and forgets what was agreed before.
@@ -219,13 +260,13 @@ func (h *handshake) startTLS(ctx context.Context) error {
 
 // choose makes the named volume the one that is agreed on.
 func (h *handshake) choose(name string) error {
-	who := newCredential(name, h.certificate)
-	found, err := h.find(who)
+	q := query{credential: newCredential(name, h.certificate), isForwarded: h.isForwarded}
+	q.IsPlain, q.IsStructured, q.HasAllocation = !h.encrypted, h.agreed.structured, h.mapped != nil && *h.mapped == name
+	found, err := h.find(q)
 	if err != nil {
 		return err
 	}
-	h.agreed.offer, h.agreed.credential = found, who
-	h.agreed.allocation = h.mapped != nil && *h.mapped == name
+	h.agreed.offer, h.agreed.credential, h.agreed.allocation, h.agreed.knowsState = found, q.credential, q.HasAllocation, false
 	return nil
 }
 
@@ -255,16 +296,22 @@ func (h *handshake) info(option option, data []byte) error {
 	if err := h.choose(name); err != nil {
 		return err
 	}
+	if option == optInfo {
+		h.agreed.release()
+	}
 	answer := binary.BigEndian.AppendUint16(nil, infoExport)
 	answer = binary.BigEndian.AppendUint64(answer, uint64(h.agreed.size))
 	answer = binary.BigEndian.AppendUint16(answer, h.agreed.flags(h.agreed.structured))
 	if err := h.reply(option, repInfo, answer); err != nil {
 		return err
 	}
+	var wantsBlockSize bool
 	for wanted := rest[2:]; len(wanted) > 0; wanted = wanted[2:] {
-		if binary.BigEndian.Uint16(wanted) != infoBlockSize {
-			continue
-		}
+		kind := binary.BigEndian.Uint16(wanted)
+		wantsBlockSize = wantsBlockSize || kind == infoBlockSize
+		h.agreed.knowsState = h.agreed.knowsState || kind == infoState
+	}
+	if wantsBlockSize {
 		answer := binary.BigEndian.AppendUint16(nil, infoBlockSize)
 		for _, size := range []uint32{minBlock, preferredBlock, maxPayload} {
 			answer = binary.BigEndian.AppendUint32(answer, size)
@@ -272,9 +319,24 @@ func (h *handshake) info(option option, data []byte) error {
 		if err := h.reply(option, repInfo, answer); err != nil {
 			return err
 		}
-		break
+	}
+	if h.agreed.knowsState {
+		if err := h.reply(option, repInfo, encodeState(h.agreed.state)); err != nil {
+			return err
+		}
 	}
 	return h.reply(option, repAck, nil)
+}
+
+func encodeState(state nbdclient.State) []byte {
+	var flags byte
+	if state.IsShared {
+		flags |= stateShared
+	}
+	if state.IsForwarded {
+		flags |= stateForwarded
+	}
+	return append(append(binary.BigEndian.AppendUint16(nil, infoState), flags), state.Verifier...)
 }
 
 // contexts lists or chooses what BLOCK_STATUS tells of a volume: base:allocation or nothing.
@@ -299,7 +361,7 @@ func (h *handshake) contexts(option option, data []byte) error {
 	if len(rest) > 0 {
 		return errMalformed
 	}
-	if _, err := h.find(newCredential(name, h.certificate)); err != nil {
+	if _, err := h.find(query{credential: newCredential(name, h.certificate), isForwarded: h.isForwarded, isProbe: true}); err != nil {
 		return err
 	}
 	if found {

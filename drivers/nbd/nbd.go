@@ -40,15 +40,16 @@ type Config struct {
 	Plain  bool
 	Guard  drivers.Guard
 	Logger *slog.Logger
+	// Forwarding lets clients reach the volumes of other nodes through this one; nil does not.
+	Forwarding *Forwarding
 }
 
 // Exporter implements drivers.Exporter and drivers.Quiescer. Goroutines are those of Serve.
 type Exporter struct {
-	config     Config
-	buffers    buffers
-	clients    *semaphore.Weighted
-	handshakes *semaphore.Weighted
-	threads    *semaphore.Weighted
+	config  Config
+	buffers buffers
+	memory  allowance
+	threads *semaphore.Weighted
 
 	mu      sync.RWMutex
 	volumes map[drivers.ExportID]*volume
@@ -66,12 +67,11 @@ func New(config Config) (*Exporter, error) {
 		return nil, fmt.Errorf("nbd: neither TLS nor plain connections are allowed: %w", cairn.ErrInvalid)
 	}
 	return &Exporter{
-		config:     config,
-		clients:    semaphore.NewWeighted(maxClients),
-		handshakes: semaphore.NewWeighted(maxHandshakes),
-		threads:    semaphore.NewWeighted(allThreads),
-		volumes:    make(map[drivers.ExportID]*volume),
-		fences:     make(map[cairn.ReplicaID]uint64),
+		config:  config,
+		memory:  allowance{limit: nodeMemory},
+		threads: semaphore.NewWeighted(allThreads),
+		volumes: make(map[drivers.ExportID]*volume),
+		fences:  make(map[cairn.ReplicaID]uint64),
 	}, nil
 }
 
@@ -207,6 +207,8 @@ func (e *Exporter) Quiesce(ctx context.Context, id drivers.ExportID) (resume fun
 	return func() { stop(); release() }, nil
 }
 
+var errNotServed = &refusal{repErrShut, "this server may not serve the volume now: try again."}
+
 // find says what a client gets. Whoever has no right to a volume is told what would be the answer if there were none.
 func (e *Exporter) find(who credential) (offer, error) {
 	var best offer
@@ -224,6 +226,7 @@ func (e *Exporter) find(who credential) (offer, error) {
 		// Two replicas of a volume may be on this node: the active one is meant.
 		if best.volume == nil || readOnly(of) && !readOnly(now.spec) || readOnly(of) == readOnly(now.spec) && of.Epoch < now.spec.Epoch {
 			best, of = offer{volume: v, level: have, size: now.size}, now.spec
+			best.state.Verifier, best.state.IsShared = v.verifier, now.spec.MultiAttach
 		}
 	}
 	e.mu.RUnlock()
@@ -231,7 +234,7 @@ func (e *Exporter) find(who credential) (offer, error) {
 	case best.volume == nil:
 		return offer{}, &refusal{repErrUnknown, "this server has no such volume for you: check its location and secret."}
 	case best.volume.check() != nil:
-		return offer{}, &refusal{repErrShut, "this server may not serve the volume now: try again."}
+		return offer{}, errNotServed
 	case best.volume.full():
 		return offer{}, &refusal{repErrPolicy, fmt.Sprintf("the volume has %d connections already.", maxConnections)}
 	}

@@ -59,6 +59,15 @@ const (
 	infoBlockSize uint16 = 3
 )
 
+// Cairn's extensions; see DESIGN.md.
+const (
+	optForwarded option = 0x43414901
+	infoState    uint16 = 0x4341
+
+	stateShared    byte = 1 << 0
+	stateForwarded byte = 1 << 1
+)
+
 // Flags of a volume during transmission.
 const (
 	volumeHasFlags   uint16 = 1 << 0

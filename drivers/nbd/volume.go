@@ -2,6 +2,7 @@ package nbd
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"log/slog"
 	"math"
@@ -40,9 +41,14 @@ type volume struct {
 	// threads of this volume, and of all.
 	threads, shared *semaphore.Weighted
 	pacer           pacer
+	memory          allowance
+	// verifier identifies this opening of the device. While it lasts, an acknowledged write is either
+	// kept or makes every later flush fail.
+	verifier string
 
-	warned atomic.Int64 // when an error of the device was last logged
-	busy   atomic.Int64 // until when writes are expected to wait for the disk
+	deviceErrors, protocolErrors throttle
+
+	busy atomic.Int64 // until when writes are expected to wait for the disk
 
 	mu          sync.Mutex
 	connections map[*connection]struct{}
@@ -58,6 +64,7 @@ func (e *Exporter) openVolume(ctx context.Context, spec drivers.ExportSpec) (*vo
 	v := &volume{
 		device: opened, guard: e.config.Guard, logger: e.config.Logger.With("volume", nameOf(spec)),
 		writers: semaphore.NewWeighted(allWriters), threads: semaphore.NewWeighted(volumeThreads), shared: e.threads,
+		memory: allowance{limit: volumeMemory, parent: &e.memory}, verifier: rand.Text(),
 		connections: make(map[*connection]struct{}),
 	}
 	if err := v.adopt(ctx, spec); err != nil {
@@ -73,7 +80,7 @@ func (v *volume) adopt(ctx context.Context, spec drivers.ExportSpec) error {
 	if now := v.terms.Load(); now != nil {
 		next.size = now.size
 		v.terms.Store(next)
-		if err := v.end(ctx, func(c *connection) bool { return next.levelOf(c.credential) < c.level }); err != nil {
+		if err := v.end(ctx, next.excludes); err != nil {
 			return err
 		}
 	}
@@ -95,7 +102,7 @@ func (v *volume) serves(spec drivers.ExportSpec) bool {
 func (v *volume) enter(c *connection) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.closed || len(v.connections) >= maxConnections || v.terms.Load().levelOf(c.credential) < c.level {
+	if v.closed || len(v.connections) >= maxConnections || v.terms.Load().excludes(c) {
 		return false
 	}
 	v.connections[c] = struct{}{}
@@ -159,11 +166,17 @@ func (v *volume) check() error {
 
 // warn tells the operator that the device fails. A client learns only that something has.
 func (v *volume) warn(q request, err error) {
-	const pause = time.Minute
-	now, last := time.Now().UnixNano(), v.warned.Load()
-	if (last == 0 || now-last > int64(pause)) && v.warned.CompareAndSwap(last, now) {
+	if v.deviceErrors.allow() {
 		v.logger.Error("the device of a volume fails, and its clients get errors; others within a minute are not logged", "command", q.command, "offset", q.offset, "err", err)
 	}
+}
+
+// throttle limits a kind of log message to one a minute.
+type throttle struct{ last atomic.Int64 }
+
+func (t *throttle) allow() bool {
+	now, last := time.Now().UnixNano(), t.last.Load()
+	return (last == 0 || now-last > int64(time.Minute)) && t.last.CompareAndSwap(last, now)
 }
 
 // await returns what do does, or when the context ends, for a disk that hangs cannot be interrupted. What do brings after that is given to

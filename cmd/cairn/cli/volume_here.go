@@ -187,6 +187,7 @@ func (f *finder) open(ctx context.Context) (*client.Client, error) {
 	for pause := shortest; ; pause = min(2*pause, longest) {
 		if f.url != "" {
 			if server, err := client.Dial(ctx, f.url, f.ca, diskPatience); err == nil {
+				server = f.preferDirect(ctx, server)
 				f.size.Store(server.Size)
 				return server, nil
 			}
@@ -201,6 +202,22 @@ func (f *finder) open(ctx context.Context) (*client.Client, error) {
 			return nil, ctx.Err()
 		}
 	}
+}
+
+// preferDirect replaces a forwarded connection with one to the volume's node, if it can.
+func (f *finder) preferDirect(ctx context.Context, server *client.Client) *client.Client {
+	if !server.State.IsForwarded {
+		return server
+	}
+	forwarder := f.url
+	if f.locate(ctx) == nil {
+		if direct, err := client.Dial(ctx, f.url, f.ca, diskPatience); err == nil {
+			_ = server.Close() // it has had no requests
+			return direct
+		}
+	}
+	f.url = forwarder
+	return server
 }
 
 // locate asks the cluster. Only cairn.ErrNotFound is an answer.

@@ -12,6 +12,7 @@ type journal struct {
 	changes  []*exchange // in the order in which they were answered; after is their number
 	size     int64       // bytes
 	answered uint64      // changes, ever
+	verifier string      // of the server that has all of changes
 	lost     bool        // one is gone for good, and the next flush has to say so
 }
 

@@ -37,7 +37,11 @@ type Config struct {
 }
 
 // Relay answers the kernel's requests. A server that is gone, restarted or has lost its power is not noticed by who uses the disk, apart from
-// the time it takes: what had no answer is sent again, after everything that was answered since the last flush, for that may have been lost.
+// the time it takes: what had no answer is sent again. If the server may have lost writes that it
+// acknowledged since the last flush, the relay replays those first.
+//
+// On a volume that other hosts may write, a replay could overwrite their newer data. There the relay
+// makes each change durable before it acknowledges the change, so it has nothing to replay.
 type Relay struct {
 	config Config
 
@@ -47,9 +51,11 @@ type Relay struct {
 	settled *sync.Cond // when a request has been answered, and at the end
 	server  net.Conn   // the newest connection
 	ready   bool       // it takes requests
-	ended   bool
-	waiting map[uint64]*exchange // requests without an answer, by cookie
-	unsafe  journal
+	// isShared is set while changes are sent with FUA and not journaled. It changes between connections.
+	isShared bool
+	ended    bool
+	waiting  map[uint64]*exchange // requests without an answer, by cookie
+	unsafe   journal
 }
 
 // exchange is a request with what it writes.
@@ -90,7 +96,7 @@ func (r *Relay) Run(ctx context.Context) error {
 // follow uses one connection after the other.
 func (r *Relay) follow(ctx context.Context) (err error) {
 	for server := r.config.Server; ; {
-		r.serve(server.Conn())
+		r.serve(server.Conn(), server.State)
 		size := server.Size
 		if server, err = r.config.Open(ctx); err != nil {
 			return err
@@ -172,16 +178,23 @@ func (r *Relay) submit(x *exchange) {
 	r.mu.Lock()
 	x.after = r.unsafe.answered
 	r.waiting[x.Cookie] = x
-	server, ready := r.server, r.ready
+	server, ready, isShared := r.server, r.ready, r.isShared
 	r.mu.Unlock()
 	if ready {
-		send(server, x) // if that fails the connection has ended, which whoever reads its answers notices
+		send(server, x, isShared) // if that fails the connection has ended, which whoever reads its answers notices
 	}
 }
 
-func send(server net.Conn, x *exchange) error {
+// isChange reports whether the request modifies the volume.
+func (x *exchange) isChange() bool { return x.Command != client.Read && x.Command != client.Flush }
+
+func send(server net.Conn, x *exchange, isShared bool) error {
+	q := x.Request
+	if isShared && x.isChange() {
+		q.Flags |= client.FlagFUA
+	}
 	const small = 16 << 10 // what is cheaper to copy than to send by itself
-	message, rest := x.Append(make([]byte, 0, client.RequestSize+min(len(x.data), small))), x.data
+	message, rest := q.Append(make([]byte, 0, client.RequestSize+min(len(x.data), small))), x.data
 	if len(rest) <= small {
 		message, rest = append(message, rest...), nil
 	}
@@ -193,24 +206,24 @@ func send(server net.Conn, x *exchange) error {
 }
 
 // serve uses a connection until it ends.
-func (r *Relay) serve(server net.Conn) {
+func (r *Relay) serve(server net.Conn, state client.State) {
 	defer server.Close()
 	r.mu.Lock()
 	r.server = server
 	ended := r.ended
 	r.mu.Unlock()
 	in := bufio.NewReaderSize(server, 64<<10)
-	if ended || r.repeat(server, in) != nil {
+	if ended || r.resume(server, in, state) != nil {
 		return
 	}
 	sent := make(chan struct{})
 	r.sending.Lock()
-	waiting := r.open()
+	waiting := r.open(state.IsShared)
 	go func() { // beside the answers: a server whose answers are not read may stop reading requests
 		defer close(sent)
 		defer r.sending.Unlock()
 		for _, x := range waiting {
-			if send(server, x) != nil {
+			if send(server, x, state.IsShared) != nil {
 				return
 			}
 		}
@@ -224,31 +237,53 @@ func (r *Relay) serve(server net.Conn) {
 }
 
 // open lets requests be sent, and returns those that wait already.
-func (r *Relay) open() []*exchange {
+func (r *Relay) open(isShared bool) []*exchange {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.ready = true
+	r.ready, r.isShared = true, isShared
 	return slices.Collect(maps.Values(r.waiting))
 }
 
-// repeat does again what was answered and may have been lost, one change after the other, since they may overlap.
-func (r *Relay) repeat(server net.Conn, in io.Reader) error {
-	for _, x := range r.unsafe.changes {
-		if err := send(server, x); err != nil {
-			return err
+// resume brings a new connection up to date with the journal.
+func (r *Relay) resume(server net.Conn, in io.Reader, state client.State) error {
+	if state.Verifier == "" || state.Verifier != r.unsafe.verifier {
+		for _, x := range r.unsafe.changes { // one after the other, since they may overlap
+			reply, err := roundTrip(server, in, x)
+			if err != nil {
+				return err
+			}
+			if reply.Error != 0 {
+				r.unsafe.lost = true
+			}
 		}
-		reply, err := readReply(in)
-		if err != nil {
-			return err
-		}
-		if reply.Cookie != x.Cookie {
-			return errStray
-		}
-		if reply.Error != 0 {
-			r.unsafe.lost = true
-		}
+		r.unsafe.verifier = state.Verifier // only now: an interrupted replay starts again
 	}
+	if !state.IsShared || len(r.unsafe.changes) == 0 {
+		return nil
+	}
+	// The volume has become shared. Flush the journal, so that it is never replayed.
+	flush := &exchange{Request: client.Request{Command: client.Flush, Cookie: ownCookie}, after: r.unsafe.answered}
+	reply, err := roundTrip(server, in, flush)
+	if err != nil {
+		return err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.unsafe.note(flush, &reply)
+	r.settled.Broadcast()
 	return nil
+}
+
+// roundTrip runs a request on a connection that has no other request in progress.
+func roundTrip(server net.Conn, in io.Reader, x *exchange) (client.Reply, error) {
+	if err := send(server, x, false); err != nil {
+		return client.Reply{}, err
+	}
+	reply, err := readReply(in)
+	if err == nil && reply.Cookie != x.Cookie {
+		err = errStray
+	}
+	return reply, err
 }
 
 var errStray = errors.New("an answer without a request")
@@ -297,6 +332,8 @@ func (r *Relay) settle(x *exchange, reply *client.Reply) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.waiting, x.Cookie)
-	r.unsafe.note(x, reply)
+	if !r.isShared || !x.isChange() {
+		r.unsafe.note(x, reply)
+	}
 	r.settled.Broadcast()
 }

@@ -214,6 +214,63 @@ func TestServerLosesPower(t *testing.T) {
 	m.reads(4096, "3rd of two")
 }
 
+// otherHostWrites writes durably on a connection of its own.
+func (m *machine) otherHostWrites(offset int64, text string) {
+	m.Helper()
+	other, err := client.Dial(m.ctx, m.address, m.ca, patience)
+	m.must(err)
+	m.must(errors.Join(other.Write([]byte(text), offset), other.Close()))
+}
+
+// TestReconnectDoesNotReplay: a server that has lost nothing gets nothing twice, and the journal is
+// still there when it does lose something.
+func TestReconnectDoesNotReplay(t *testing.T) {
+	m := start(t, size)
+	m.write(0, "older")
+	m.write(4096, "unflushed")
+	m.otherHostWrites(0, "newer")
+	m.relay.Reconnect()
+	m.reads(0, "newer")
+	m.losePower(make([]byte, size))
+	m.reads(4096, "unflushed")
+}
+
+// TestSharedVolumeIsNeverReplayed: after a restart or a move, the relay does not overwrite what another
+// host wrote, even with a write from before the volume became shared.
+func TestSharedVolumeIsNeverReplayed(t *testing.T) {
+	m := start(t, size)
+	m.write(0, "older")
+	m.spec.MultiAttach = true
+	m.serve()
+	m.write(4096, "older")
+	m.otherHostWrites(0, "newer")
+	m.otherHostWrites(4096, "newer")
+	m.withdraw()
+	m.serve()
+	m.reads(0, "newer")
+	m.reads(4096, "newer")
+}
+
+// TestSharedWritesAreDurable: a change that is not journaled is sent with FUA.
+func TestSharedWritesAreDurable(t *testing.T) {
+	for _, command := range []uint16{client.Write, client.Trim, client.WriteZeroes} {
+		kernel, ours := net.Pipe()
+		server, theirs := net.Pipe()
+		r := &Relay{config: Config{Kernel: ours}, waiting: make(map[uint64]*exchange)}
+		r.settled = sync.NewCond(&r.mu)
+		var running sync.WaitGroup
+		running.Go(func() { r.serve(theirs, client.State{Verifier: "v", IsShared: true}) })
+		running.Go(func() { r.submit(&exchange{Request: client.Request{Command: command, Cookie: 1}}) })
+		header := make([]byte, client.RequestSize)
+		_, err := io.ReadFull(server, header)
+		if q, _ := client.ParseRequest(header); err != nil || q.Flags&client.FlagFUA == 0 {
+			t.Errorf("command %d was sent as %+v (%v), want FUA", command, q, err)
+		}
+		_ = errors.Join(server.Close(), kernel.Close())
+		running.Wait()
+	}
+}
+
 // TestServerIsAway: a request that finds no server is answered when there is one again.
 func TestServerIsAway(t *testing.T) {
 	m := start(t, size)

@@ -181,7 +181,7 @@ func (n *Node) assemble(ctx context.Context) error {
 		}
 	}
 	if n.config.NBD != nil {
-		if n.volumes, err = openNBD(n.config, id, &n.credentials, guard, admission.Logger(n.logger, "nbd")); err != nil {
+		if n.volumes, err = openNBD(n.config, n.member, &n.credentials, guard, admission.Logger(n.logger, "nbd")); err != nil {
 			return err
 		}
 		n.exporters[cairn.ProtocolNBD] = n.volumes

@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/url"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/nbd"
+	"github.com/cairn-storage/cairn/fsm"
 )
 
 // NBDConfig says how the node serves volumes over NBD. Without it, it does not.
@@ -41,14 +43,18 @@ func (s *volumeServer) Close() error {
 }
 
 // openNBD binds the port and makes the exporter. Hosts see the same certificate there as on the HTTP port.
-func openNBD(config Config, id *cluster.Identity, own *credentials, guard drivers.Guard, logger *slog.Logger) (_ *volumeServer, err error) {
+func openNBD(config Config, member *cluster.Node, own *credentials, guard drivers.Guard, logger *slog.Logger) (_ *volumeServer, err error) {
 	host, text, _ := net.SplitHostPort(config.advertised(config.NBD.Listen))
 	port, err := net.LookupPort("tcp", text)
 	if err != nil {
 		return nil, at("nbd.listen", fmt.Errorf("nbd.listen %q: %w", config.NBD.Listen, err))
 	}
+	id := member.Identity()
 	// nbd-client, of Linux, knows no newer TLS than 1.2.
-	exporter, err := nbd.New(nbd.Config{Host: host, Port: port, TLS: clientTLS(id, own, tls.VersionTLS12), Plain: config.NBD.Plain, Guard: guard, Logger: logger})
+	exporter, err := nbd.New(nbd.Config{
+		Host: host, Port: port, TLS: clientTLS(id, own, tls.VersionTLS12), Plain: config.NBD.Plain, Guard: guard, Logger: logger,
+		Forwarding: nbdForwarding(config, member),
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -57,4 +63,40 @@ func openNBD(config Config, id *cluster.Identity, own *credentials, guard driver
 		return nil, err
 	}
 	return &volumeServer{exporter, listener}, nil
+}
+
+// nbdForwarding lets hosts reach every volume through this node.
+func nbdForwarding(config Config, member *cluster.Node) *nbd.Forwarding {
+	wait, _ := config.Gateway.wait() // was checked when the configuration was read
+	id := member.Identity()
+	return &nbd.Forwarding{
+		Wait:  wait,
+		Route: func(volume cairn.ShareID) nbd.Route { return routeOf(member.View(), id.Node, volume) },
+		TLS: func(node cairn.NodeID) *tls.Config {
+			secure := id.ClientConfig("nbd", node)
+			secure.GetClientCertificate = nil // a forwarded client gets no rights from this node
+			return secure
+		},
+	}
+}
+
+// routeOf finds the node of a volume's active replica.
+func routeOf(v *fsm.View, self cairn.NodeID, volume cairn.ShareID) nbd.Route {
+	share := v.Share(volume)
+	if share == nil || share.Deleted() || share.Protocol != cairn.ProtocolNBD {
+		return nbd.Route{}
+	}
+	route := nbd.Route{Rules: rulesOf(v, volume)}
+	active := v.Replica(share.Active)
+	if active == nil || active.Node == self {
+		return route
+	}
+	route.Node = active.Node
+	for _, location := range active.Have.Locations {
+		if at, err := url.Parse(location.URL); err == nil && !location.ReadOnly {
+			route.Address = at.Host
+			break
+		}
+	}
+	return route
 }

@@ -28,20 +28,60 @@ const (
 	magicSimple   = 0x67446698
 	flagsOfClient = 3 // fixed newstyle, no zeroes
 
-	optStartTLS = 5
-	optGo       = 7
-	repAck      = 1
-	repInfo     = 3
-	infoExport  = 0
+	optStartTLS        = 5
+	optGo              = 7
+	optStructuredReply = 8
+	optSetContexts     = 10
+	repAck             = 1
+	repInfo            = 3
+	repContext         = 4
+	repErrUnsup        = 1<<31 + 1
+	infoExport         = 0
 )
+
+// Cairn's extensions; see the server's DESIGN.md.
+const (
+	optForwarded = 0x43414901
+	infoState    = 0x4341
+
+	stateShared    = 1 << 0
+	stateForwarded = 1 << 1
+)
+
+// State is what a Cairn server reports about an open volume. It is zero for other servers and for
+// older releases.
+type State struct {
+	// Verifier changes whenever the server may have lost writes that it acknowledged but did not flush.
+	Verifier string
+	// IsShared is set if several hosts may write to the volume.
+	IsShared bool
+	// IsForwarded is set if the server forwards the connection to another node.
+	IsForwarded bool
+}
 
 // Client has a volume open.
 type Client struct {
 	Size    int64
 	Flags   uint16 // what the server can do, as it says it
+	State   State
 	conn    net.Conn
 	timeout time.Duration
 	cookie  uint64
+}
+
+// RejectedError is the server's error reply to an option of the handshake.
+type RejectedError struct {
+	Reply uint32
+	Text  string
+}
+
+func (e *RejectedError) Error() string { return fmt.Sprintf("refused (%#x): %s", e.Reply, e.Text) }
+
+// Forwarded describes the client on whose behalf a node opens a volume.
+type Forwarded struct {
+	IsPlain       bool // the client connected without TLS
+	IsStructured  bool // the client negotiated structured replies
+	HasAllocation bool // the client selected base:allocation
 }
 
 // Dial opens the volume of a URL such as nbds://host:port/name. timeout bounds this, and each request.
@@ -50,14 +90,33 @@ func Dial(ctx context.Context, address string, ca *x509.CertPool, timeout time.D
 	if err != nil || u.Scheme != "nbds" {
 		return nil, fmt.Errorf("volume: %.20q is not the URL of a volume over TLS", address)
 	}
+	secure := &tls.Config{RootCAs: ca, ServerName: u.Hostname(), MinVersion: tls.VersionTLS12}
+	return dial(ctx, u.Host, strings.TrimPrefix(u.Path, "/"), secure, timeout, nil)
+}
+
+// DialFor opens an export on behalf of another client. The server does not forward the connection
+// again. Only Conn and Close can be used afterwards.
+func DialFor(ctx context.Context, origin Forwarded, hostPort, name string, secure *tls.Config, timeout time.Duration) (*Client, error) {
+	return dial(ctx, hostPort, name, secure, timeout, &origin)
+}
+
+func dial(ctx context.Context, hostPort, name string, secure *tls.Config, timeout time.Duration, origin *Forwarded) (*Client, error) {
 	// A server whose machine has lost its power says nothing: it is given up after some 20 seconds of that.
-	dialer := net.Dialer{Timeout: timeout, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 5 * time.Second, Count: 3}, Control: impatient}
-	conn, err := dialer.DialContext(ctx, "tcp", u.Host)
+	dialer := net.Dialer{Timeout: timeout, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 5 * time.Second, Count: 3}}
+	if origin == nil { // a forwarded client may be unable to reconnect, so it waits for a busy server
+		dialer.Control = impatient
+	}
+	conn, err := dialer.DialContext(ctx, "tcp", hostPort)
 	if err != nil {
 		return nil, fmt.Errorf("volume: %w", err)
 	}
 	c := &Client{conn: conn, timeout: timeout}
-	if err := c.open(ctx, strings.TrimPrefix(u.Path, "/"), &tls.Config{RootCAs: ca, ServerName: u.Hostname(), MinVersion: tls.VersionTLS12}); err != nil {
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	err = c.open(ctx, name, secure, origin)
+	if !stop() {
+		return nil, fmt.Errorf("volume: %w", ctx.Err())
+	}
+	if err != nil {
 		return nil, errors.Join(fmt.Errorf("volume: %w", err), conn.Close())
 	}
 	return c, nil
@@ -72,7 +131,7 @@ func impatient(_, _ string, raw syscall.RawConn) (err error) {
 	return errors.Join(failed, err)
 }
 
-func (c *Client) open(ctx context.Context, name string, secure *tls.Config) error {
+func (c *Client) open(ctx context.Context, name string, secure *tls.Config, origin *Forwarded) error {
 	if err := c.conn.SetDeadline(time.Now().Add(c.timeout)); err != nil {
 		return err
 	}
@@ -94,20 +153,55 @@ func (c *Client) open(ctx context.Context, name string, secure *tls.Config) erro
 		return err
 	}
 	c.conn = within
-	wish := append(binary.BigEndian.AppendUint32(nil, uint32(len(name))), name...)
-	info, err := c.negotiate(optGo, append(wish, 0, 0))
+	if origin != nil {
+		if err := c.announce(name, *origin); err != nil {
+			return err
+		}
+	}
+	wish := binary.BigEndian.AppendUint16(appendString(nil, name), 1)
+	infos, err := c.negotiate(optGo, binary.BigEndian.AppendUint16(wish, infoState))
 	if err != nil {
 		return err
 	}
-	if len(info) < 12 || binary.BigEndian.Uint16(info) != infoExport {
+	export := infos[infoExport]
+	if len(export) < 10 {
 		return errors.New("the server does not say how large it is")
 	}
-	c.Size, c.Flags = int64(binary.BigEndian.Uint64(info[2:])), binary.BigEndian.Uint16(info[10:])
+	c.Size, c.Flags = int64(binary.BigEndian.Uint64(export)), binary.BigEndian.Uint16(export[8:])
+	if state := infos[infoState]; len(state) > 0 {
+		c.State = State{Verifier: string(state[1:]), IsShared: state[0]&stateShared != 0, IsForwarded: state[0]&stateForwarded != 0}
+	}
 	return c.conn.SetDeadline(time.Time{})
 }
 
-// negotiate sends an option, and returns what the server tells before it agrees.
-func (c *Client) negotiate(option uint32, data []byte) (info []byte, err error) {
+// announce marks the connection as forwarded, and repeats what the original client negotiated.
+func (c *Client) announce(name string, origin Forwarded) error {
+	plain := []byte{0}
+	if origin.IsPlain {
+		plain[0] = 1
+	}
+	_, err := c.negotiate(optForwarded, plain)
+	// An older server never forwards, but it cannot decide about a client without TLS.
+	var rejected *RejectedError
+	if errors.As(err, &rejected) && rejected.Reply == repErrUnsup && !origin.IsPlain {
+		err = nil
+	}
+	if err == nil && origin.IsStructured {
+		_, err = c.negotiate(optStructuredReply, nil)
+	}
+	if err == nil && origin.HasAllocation {
+		_, err = c.negotiate(optSetContexts, appendString(binary.BigEndian.AppendUint32(appendString(nil, name), 1), "base:allocation"))
+	}
+	return err
+}
+
+func appendString(b []byte, s string) []byte {
+	return append(binary.BigEndian.AppendUint32(b, uint32(len(s))), s...)
+}
+
+// negotiate sends an option, and returns the information in the replies, by its type.
+func (c *Client) negotiate(option uint32, data []byte) (map[uint16][]byte, error) {
+	infos := make(map[uint16][]byte)
 	b := binary.BigEndian.AppendUint64(nil, magicOption)
 	b = binary.BigEndian.AppendUint32(b, option)
 	b = binary.BigEndian.AppendUint32(b, uint32(len(data)))
@@ -129,11 +223,14 @@ func (c *Client) negotiate(option uint32, data []byte) (info []byte, err error) 
 		}
 		switch kind {
 		case repAck:
-			return info, nil
+			return infos, nil
 		case repInfo:
-			info = text
+			if len(text) >= 2 {
+				infos[binary.BigEndian.Uint16(text)] = text[2:]
+			}
+		case repContext:
 		default:
-			return nil, fmt.Errorf("refused (%#x): %s", kind, text)
+			return nil, &RejectedError{kind, string(text)}
 		}
 	}
 }
@@ -148,8 +245,14 @@ func (c *Client) Read(p []byte, offset int64) error {
 
 // Write returns when p is on the disk of the server.
 func (c *Client) Write(p []byte, offset int64) error {
-	return c.request(Request{Command: Write, Flags: flagFUA, Offset: uint64(offset), Length: uint32(len(p))}, p)
+	return c.request(Request{Command: Write, Flags: FlagFUA, Offset: uint64(offset), Length: uint32(len(p))}, p)
 }
+
+// Flush returns when every write that the server has acknowledged, on any connection, is durable.
+func (c *Client) Flush() error { return c.request(Request{Command: Flush}, nil) }
+
+// SetTimeout changes the time limit of each later request.
+func (c *Client) SetTimeout(timeout time.Duration) { c.timeout = timeout }
 
 // request does one command. After an error nobody knows what the server has done, and the client can only be closed.
 func (c *Client) request(q Request, p []byte) error {
@@ -177,7 +280,7 @@ func (c *Client) request(q Request, p []byte) error {
 	case reply.Cookie != c.cookie:
 		return errors.New("an answer to another question")
 	case reply.Error != 0:
-		return fmt.Errorf("error %d of the server", reply.Error)
+		return fmt.Errorf("error %d of the server: %w", reply.Error, syscall.Errno(reply.Error))
 	case q.Command != Read:
 		return nil
 	}

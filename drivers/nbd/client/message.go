@@ -23,7 +23,8 @@ const (
 	WriteZeroes uint16 = 6
 )
 
-const flagFUA uint16 = 1
+// FlagFUA makes a change durable before it is acknowledged.
+const FlagFUA uint16 = 1
 
 // Request is one command, without what it writes.
 type Request struct {

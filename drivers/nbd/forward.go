@@ -1,0 +1,156 @@
+package nbd
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	nbdclient "github.com/cairn-storage/cairn/drivers/nbd/client"
+)
+
+const (
+	// maxForwardWait leaves time to reply before the handshake's deadline.
+	maxForwardWait = 15 * time.Second
+	dialTimeout    = 5 * time.Second
+	retryInterval  = 100 * time.Millisecond
+	// recallInterval is how often a forwarded connection checks that its route is still valid.
+	recallInterval = time.Second
+)
+
+// Forwarding is how an exporter reaches volumes that other nodes serve.
+type Forwarding struct {
+	// Route looks a volume up in this node's state, which may be stale. It must not block.
+	Route func(volume cairn.ShareID) Route
+	// TLS verifies that the peer is the given node. It must offer no client certificate.
+	TLS func(cairn.NodeID) *tls.Config
+	// Wait is how long a client waits in its handshake for a volume that no node serves.
+	Wait time.Duration
+}
+
+// Route is where a volume is served. It is zero for an unknown volume.
+type Route struct {
+	Rules   []cairn.AccessRule
+	Node    cairn.NodeID // of the active replica; "" if that is on this node
+	Address string       // host:port of that node; "" while it does not serve the volume
+}
+
+// admits reports whether a rule has the client's secret. The serving node decides about access;
+// this check keeps other clients from causing connections or learning that the volume exists.
+func (r Route) admits(who credential) bool {
+	who.certificate = "" // is not forwarded
+	return (&terms{spec: drivers.ExportSpec{Rules: r.Rules}}).levelOf(who) != levelNone
+}
+
+// upstream is the connection to the node that serves a forwarded client.
+type upstream struct {
+	server *nbdclient.Client
+	node   cairn.NodeID
+}
+
+// close does not send TLS's closing alert, which could block.
+func (u *upstream) close() { _ = u.server.Conn().(*tls.Conn).NetConn().Close() }
+
+// locate finds a volume on this node or, through Forwarding, on another one. A forwarded query is
+// never forwarded again, so nodes with different views of the state create no loop.
+func (e *Exporter) locate(ctx context.Context, q query, slot *clientSlot) (offer, error) {
+	f, start := e.config.Forwarding, time.Now()
+	for {
+		found, err := e.find(q.credential)
+		if err == nil {
+			return found, slot.acquire()
+		}
+		if f == nil || q.isForwarded || !isTransient(err) {
+			return offer{}, err
+		}
+		route := f.Route(cairn.ShareID(q.volume))
+		if !route.admits(q.credential) {
+			return offer{}, err
+		}
+		if err := slot.acquire(); err != nil || q.isProbe {
+			return offer{}, err
+		}
+		if route.Address != "" {
+			if found, err = f.connect(ctx, route, q); !isTransient(err) {
+				return found, err
+			}
+			e.config.Logger.Debug("nbd: cannot forward a client", "volume", q.volume, "to", route.Address, "err", err)
+		}
+		if time.Since(start) >= min(f.Wait, maxForwardWait) {
+			return offer{}, errNotServed
+		}
+		select {
+		case <-time.After(retryInterval):
+		case <-ctx.Done():
+			return offer{}, errNotServed
+		}
+	}
+}
+
+// isTransient reports whether the volume may be available elsewhere or later.
+func isTransient(err error) bool {
+	var refused *refusal
+	if errors.As(err, &refused) {
+		return refused.reply == repErrUnknown || refused.reply == repErrShut
+	}
+	return err != nil
+}
+
+// connect opens the volume on its node with the client's own secret.
+func (f *Forwarding) connect(ctx context.Context, route Route, q query) (offer, error) {
+	server, err := nbdclient.DialFor(ctx, q.Forwarded, route.Address, q.volume+"/"+q.secret, f.TLS(route.Node), dialTimeout)
+	var rejected *nbdclient.RejectedError
+	switch {
+	case errors.As(err, &rejected) && optionReply(rejected.Reply) == repErrUnsup:
+		return offer{}, errNeedsTLS // an older release
+	case errors.As(err, &rejected):
+		return offer{}, &refusal{optionReply(rejected.Reply), rejected.Text}
+	case err != nil:
+		return offer{}, err
+	}
+	state := server.State
+	state.IsForwarded = true
+	return offer{upstream: &upstream{server, route.Node}, size: server.Size, state: state}, nil
+}
+
+// splice copies the transmission phase in both directions, until either side closes or the volume
+// has another node. It acknowledges, buffers and repeats nothing. raw is the client below TLS.
+func (f *Forwarding) splice(ctx context.Context, agreed agreement, raw net.Conn) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	server := agreed.upstream.server.Conn().(*tls.Conn)
+	var copies sync.WaitGroup
+	defer copies.Wait()
+	defer agreed.release()
+	defer raw.Close()
+	copies.Go(func() {
+		defer cancel()
+		if _, err := io.Copy(agreed.conn, server); err == nil {
+			_ = agreed.conn.Close() // TLS clients expect the closing alert
+		}
+	})
+	copies.Go(func() {
+		defer cancel()
+		if _, err := io.Copy(server, agreed.conn); err != nil || server.CloseWrite() != nil {
+			return
+		}
+		select { // the client may still read replies
+		case <-ctx.Done():
+		case <-time.After(lastRequests):
+		}
+	})
+	ticker := time.NewTicker(recallInterval)
+	defer ticker.Stop()
+	for f.Route(cairn.ShareID(agreed.credential.volume)).Node == agreed.upstream.node {
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+	}
+}

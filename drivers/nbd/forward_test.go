@@ -1,0 +1,173 @@
+package nbd
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"os/exec"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	nbdclient "github.com/cairn-storage/cairn/drivers/nbd/client"
+)
+
+// testNode is an exporter on a port, whose view of the volume the test sets.
+type testNode struct {
+	*fixture
+	address      string
+	certificates string
+	route        atomic.Pointer[Route]
+	dials        atomic.Int64
+	routed       chan struct{} // receives when the node looks up a route
+}
+
+// startNodes returns two nodes. The second serves the volume, and the first forwards to it.
+func startNodes(t *testing.T, wait time.Duration) (front, back *testNode) {
+	dir := t.TempDir()
+	secure := certify(t, dir)
+	start := func() *testNode {
+		n := &testNode{certificates: dir, routed: make(chan struct{}, 1)}
+		n.route.Store(&Route{})
+		n.fixture = newFixture(t, func(c *Config) {
+			c.TLS, c.Forwarding = secure, &Forwarding{
+				Wait: wait,
+				Route: func(cairn.ShareID) Route {
+					select {
+					case n.routed <- struct{}{}:
+					default:
+					}
+					return *n.route.Load()
+				},
+				TLS: func(cairn.NodeID) *tls.Config {
+					n.dials.Add(1)
+					return &tls.Config{RootCAs: secure.ClientCAs, ServerName: "127.0.0.1"}
+				},
+			}
+		})
+		n.address = n.listen()
+		return n
+	}
+	front, back = start(), start()
+	front.must(front.e.Unexport(front.ctx, front.spec.ID))
+	front.routeTo(back)
+	return front, back
+}
+
+// listen serves the exporter on a port of the loopback interface until the test ends.
+func (f *fixture) listen() string {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	f.must(err)
+	ctx, cancel := context.WithCancel(f.ctx)
+	ended := make(chan error, 1)
+	go func() { ended <- f.e.Serve(ctx, listener) }()
+	f.Cleanup(func() { cancel(); f.must(<-ended) })
+	return listener.Addr().String()
+}
+
+func (n *testNode) routeTo(other *testNode) {
+	n.route.Store(&Route{Rules: n.spec.Rules, Node: cairn.NodeID(other.address), Address: other.address})
+}
+
+func (n *testNode) open(secret string) (*nbdclient.Client, error) {
+	c, err := nbdclient.Dial(n.ctx, "nbds://"+n.address+"/"+testVolume+"/"+secret, n.e.config.TLS.ClientCAs, patience)
+	if err == nil {
+		n.Cleanup(func() { _ = c.Close() })
+	}
+	return c, err
+}
+
+func (n *testNode) wantRejection(secret string, want optionReply) {
+	n.Helper()
+	var rejected *nbdclient.RejectedError
+	if _, err := n.open(secret); !errors.As(err, &rejected) || optionReply(rejected.Reply) != want {
+		n.Errorf("open: %v, want reply %#x", err, uint32(want))
+	}
+}
+
+func TestForwardedAccess(t *testing.T) {
+	front, back := startNodes(t, 0)
+	front.wantRejection("wrong", repErrUnknown)
+	if front.dials.Load() != 0 {
+		t.Error("a client without a secret caused a connection to another node")
+	}
+
+	c, err := front.open(writer)
+	front.must(err)
+	front.must(c.Write([]byte("forwarded"), 512))
+	back.onDisk(512, "forwarded")
+	direct, err := back.open(writer)
+	back.must(err)
+	if !c.State.IsForwarded || direct.State.IsForwarded || c.State.Verifier != direct.State.Verifier || c.Size != testSize {
+		t.Errorf("forwarded: %+v with %d bytes; direct: %+v", c.State, c.Size, direct.State)
+	}
+	readOnly, err := front.open(reader)
+	front.must(err)
+	if readOnly.Flags&volumeReadOnly == 0 || readOnly.Write([]byte("x"), 0) == nil {
+		t.Error("a reader can write through another node")
+	}
+
+	back.spec.Rules = back.spec.Rules[1:] // the first node has not learned of it
+	back.export()
+	if c.Write([]byte("x"), 0) == nil {
+		t.Error("a detached host can write through another node")
+	}
+	front.wantRejection(writer, repErrShut)
+	back.guard.answer(func() error { return cairn.ErrStale })
+	front.wantRejection(reader, repErrShut)
+}
+
+// TestForwardingKeepsTLSPolicy: the node with the volume decides whether its clients need TLS.
+func TestForwardingKeepsTLSPolicy(t *testing.T) {
+	front, back := startNodes(t, 0)
+	strict := newFixture(t, func(c *Config) { c.Plain, c.TLS = false, back.e.config.TLS })
+	front.must(front.attached(writer).write(0, "plain"))
+	front.routeTo(&testNode{address: strict.listen()})
+	if _, err := front.attach(testVolume + "/" + writer); err == nil || !strings.Contains(err.Error(), "needs TLS") {
+		t.Errorf("a client without TLS: %v", err)
+	}
+}
+
+func TestForwardingHasNoLoops(t *testing.T) {
+	front, back := startNodes(t, 0)
+	back.must(back.e.Unexport(back.ctx, back.spec.ID))
+	back.routeTo(front)
+	front.wantRejection(writer, repErrShut)
+	if front.dials.Load() != 1 || back.dials.Load() != 0 {
+		t.Errorf("the nodes dialed %d and %d times, want 1 and 0", front.dials.Load(), back.dials.Load())
+	}
+}
+
+// TestForwardingWaitsAndRecalls: a client waits for a volume that is changing its node, and is
+// disconnected from a node that has lost the volume.
+func TestForwardingWaitsAndRecalls(t *testing.T) {
+	front, back := startNodes(t, patience)
+	front.route.Store(&Route{Rules: front.spec.Rules})
+	go func() { <-front.routed; <-front.routed; front.routeTo(back) }()
+	c, err := front.open(writer)
+	front.must(err)
+	front.must(c.Flush())
+	front.routeTo(front)
+	if _, err := c.Conn().Read(make([]byte, 1)); !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
+		t.Errorf("read after the volume changed its node: %v, want the end of the connection", err)
+	}
+}
+
+// TestForwardedBlockStatus: structured replies and base:allocation reach the client.
+func TestForwardedBlockStatus(t *testing.T) {
+	if _, err := exec.LookPath("nbdinfo"); err != nil {
+		t.Skip("needs nbdinfo: apt-get install libnbd-bin")
+	}
+	front, back := startNodes(t, 0)
+	back.must(back.attached(writer).write(0, "data"))
+	mapOf := func(n *testNode) string {
+		return (&served{fixture: n.fixture}).run("nbdinfo", "--map", "nbds://"+n.address+"/"+testVolume+"/"+reader+"?tls-certificates="+n.certificates)
+	}
+	if got, want := mapOf(front), mapOf(back); got != want || !strings.Contains(got, "hole") {
+		t.Errorf("map through the other node:\n%swant:\n%s", got, want)
+	}
+}

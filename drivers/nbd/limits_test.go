@@ -1,0 +1,144 @@
+package nbd
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"runtime"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/internal/connlimit"
+)
+
+// TestIdleConnectionsDoNotBlock: a client gets its volume although 1,000 connections from its own
+// address are idle, and an attached client is not evicted.
+func TestIdleConnectionsDoNotBlock(t *testing.T) {
+	f := newFixture(t, nil)
+	address := f.listen()
+	dial := func() net.Conn {
+		conn, err := net.Dial("tcp", address)
+		f.must(err)
+		f.Cleanup(func() { _ = conn.Close() })
+		return conn
+	}
+	before, err := f.greet(dial(), testVolume+"/"+writer)
+	f.must(err)
+	f.must(before.flush())
+	oldest := dial()
+	_, err = io.ReadFull(oldest, make([]byte, 18))
+	f.must(err)
+	f.must(oldest.SetDeadline(time.Now().Add(handshakeTime - time.Second)))
+	for range 1000 {
+		_, err := io.ReadFull(dial(), make([]byte, 18))
+		f.must(err)
+	}
+	after, err := f.greet(dial(), testVolume+"/"+writer)
+	f.must(err)
+	f.must(after.write(0, "new"))
+	f.must(before.write(512, "old"))
+	if _, err := oldest.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
+		t.Errorf("the oldest idle connection: %v, want it closed", err)
+	}
+}
+
+// TestClientsPerAddress: a client beyond the limit is told why, and gets in when another one has left.
+func TestClientsPerAddress(t *testing.T) {
+	f := newFixture(t, nil)
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	f.must(err)
+	defer listener.Close()
+	limited := connlimit.Listen(listener, connlimit.Limits{Idle: 4, Active: 4, PerClient: 1})
+	attach := func() (*client, error) {
+		conn, err := net.Dial("tcp", listener.Addr().String())
+		f.must(err)
+		accepted, err := limited.Accept()
+		f.must(err)
+		f.served.Go(func() { f.e.ServeConn(f.ctx, accepted) })
+		return f.greet(conn, testVolume+"/"+writer)
+	}
+	for range 2 {
+		first, err := attach()
+		f.must(err)
+		if _, err := attach(); err == nil || !strings.Contains(err.Error(), "too many connections") {
+			t.Errorf("second client: %v", err)
+		}
+		f.must(first.Close())
+		f.served.Wait()
+	}
+}
+
+// TestStalledClientsHoldBoundedMemory: clients start 4 GiB of requests and then stall. The heap stays
+// within the limit, other clients are served, and all memory is released afterwards.
+func TestStalledClientsHoldBoundedMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, nil)
+		f.ctx = t.Context()
+		heap := func() int64 {
+			var stats runtime.MemStats
+			runtime.GC()
+			runtime.ReadMemStats(&stats)
+			return int64(stats.HeapAlloc)
+		}
+		before := heap()
+		var stalled []*client
+		for v := range 8 {
+			spec := f.spec
+			spec.Share, spec.ID.Replica = cairn.ShareID(fmt.Sprint("v", v)), cairn.ReplicaID(fmt.Sprint("r", v))
+			spec.Root, spec.Size = f.file("large", maxPayload), maxPayload
+			_, err := f.e.Export(f.ctx, spec)
+			f.must(err)
+			for i := range 16 {
+				c, err := f.attach(string(spec.Share) + "/" + writer)
+				f.must(err)
+				command := cmdWrite // without its payload
+				if i == 1 {
+					command = cmdRead // whose reply is never read
+				}
+				f.must(c.begin(command, 0, 0, maxPayload, ""))
+				stalled = append(stalled, c)
+			}
+		}
+		synctest.Wait()
+		if grown, limit := heap()-before, int64(nodeMemory+len(stalled)*256<<10); grown > limit {
+			t.Errorf("the heap grew by %d MiB, want at most %d MiB", grown>>20, limit>>20)
+		}
+		other := f.attached(writer)
+		f.must(other.write(0, strings.Repeat("x", testSize)))
+		for _, c := range append(stalled, other) {
+			f.must(c.Close())
+		}
+		f.served.Wait()
+		if used := f.e.memory.used.Load(); used != 0 {
+			t.Errorf("%d bytes are still reserved", used)
+		}
+	})
+}
+
+// TestRequestsWithoutMemory: with no memory left, requests are slower but have the same results.
+func TestRequestsWithoutMemory(t *testing.T) {
+	f := newFixture(t, nil)
+	f.e.memory.used.Store(nodeMemory)
+	c, data := f.attached(writer), strings.Repeat("0123456", 3*piece/7+100)
+	f.must(c.write(5, data))
+	f.onDisk(5, data)
+	for _, length := range []int{0, 10, piece, len(data)} {
+		if got, err := c.read(5, length); err != nil || got != data[:length] {
+			t.Errorf("read of %d bytes returns other data (%v)", length, err)
+		}
+	}
+	if c.write(testSize-piece, data) == nil || f.attached(reader).write(0, data) == nil {
+		t.Error("an invalid write succeeded")
+	}
+	f.onDisk(testSize-piece, "\x00")
+	f.must(c.flush())
+	f.must(os.Truncate(f.spec.Root, 2*piece))
+	if _, err := c.read(0, 3*piece); err == nil || !strings.Contains(err.Error(), "error 5") {
+		t.Errorf("read that fails in its last piece: %v, want EIO", err)
+	}
+}
