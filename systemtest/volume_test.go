@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -117,6 +118,22 @@ func (h *volumeHost) images(content []byte) {
 	}
 }
 
+// roundTrip imports a compressed raw disk, and exports it again by the extension of the file.
+func (h *volumeHost) roundTrip(name string, size int) {
+	h.t.Helper()
+	content, raw, back := make([]byte, size), filepath.Join(h.dir, name+".raw"), filepath.Join(h.dir, name+"-back.raw")
+	_, _ = rand.Read(content[size/2:]) // never fails
+	h.check(os.WriteFile(raw, content, 0o600))
+	h.check(h.run("gzip", raw))
+	h.must(nil, "volume", "import", name, raw+".gz")
+	if o := h.cli("volume", "export", name, back); o.code != 0 {
+		h.t.Fatalf("%s: exit %d: %s", o.command, o.code, o.stderr)
+	}
+	if got, err := os.ReadFile(back); err != nil || !bytes.Equal(got, content) {
+		h.t.Errorf("%s: a disk of %d bytes came back as another of %d (%v)", name, size, len(got), err)
+	}
+}
+
 // TestVolume: what a host has flushed is there after kill -9, a snapshot holds every byte, and nobody else reaches the volume: not another host,
 // and not this one when it is detached.
 func TestVolume(t *testing.T) {
@@ -165,6 +182,7 @@ func TestVolume(t *testing.T) {
 	}
 	h.must(nil, "volume", "detach", "db", "--host", "web1")
 	h.images(before)
+	h.roundTrip("unaligned", 1_000_000)
 	if second == first || h.run("nbdinfo", "--size", h.trusted(first)) == nil {
 		t.Error("a new attachment brought back the URL of the old one")
 	}
@@ -217,6 +235,18 @@ func (h *volumeHost) overISCSI(server *local.Server) {
 	if qemu(first, "read 0 512") == nil {
 		h.t.Error("a host that is detached can log in")
 	}
+
+	// Import uses iSCSI where no node serves NBD.
+	config, err := os.ReadFile(server.File)
+	h.check(err)
+	h.check(server.Kill())
+	h.check(os.WriteFile(server.File, regexp.MustCompile(`\[nbd\]\n.*\n`).ReplaceAll(config, nil), 0o600))
+	h.check(server.Start())
+	h.await(time.Minute, "a pool without NBD", func(context.Context) (bool, error) {
+		o := h.cli("pool", "list", "-o", "json")
+		return o.code == 0 && !strings.Contains(o.stdout, `"nbd"`), nil
+	})
+	h.roundTrip("imported", 1<<20)
 }
 
 // TestVolumeDrill tries out a failover of a volume: the standby's clone answers a client over NBD, and holds what the active replica has.

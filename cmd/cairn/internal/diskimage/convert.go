@@ -1,0 +1,106 @@
+package diskimage
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/tool"
+)
+
+// Disk describes a volume to qemu-img.
+type Disk struct {
+	Options string // for --image-opts
+	Object  string // for --object; may be empty
+	Secret  string // is removed from errors
+}
+
+func (d Disk) command(name string, args ...string) []string {
+	if d.Object == "" {
+		return append([]string{name}, args...)
+	}
+	return append([]string{name, "--object", d.Object}, args...)
+}
+
+// Escape quotes a value in a list of QEMU options.
+func Escape(value string) string { return strings.ReplaceAll(value, ",", ",,") }
+
+// Cache selects when the writes of CopyTo become durable.
+type Cache string
+
+const (
+	// WriteBack leaves the flush to the caller: qemu-img ignores the result of its last flush.
+	WriteBack Cache = "writeback"
+	// WriteThrough makes each write durable, and reports its failure.
+	WriteThrough Cache = "writethrough"
+)
+
+// CopyTo writes the first size bytes of the image to a disk that reads as zeros. It skips zeros, so
+// a thin disk stays thin. size is a multiple of SectorSize, and less than the size of the image
+// only for raw images.
+func (i *Image) CopyTo(ctx context.Context, disk Disk, size int64, cache Cache) error {
+	if size == 0 {
+		return nil
+	}
+	source := i.options()
+	if size < i.Size {
+		source += fmt.Sprintf(",size=%d", size)
+	}
+	_, err := i.run(ctx, disk.Secret, disk.command("convert", "-n", "--target-is-zero", "-t", string(cache),
+		"--image-opts", "--target-image-opts", source, disk.Options)...)
+	return err
+}
+
+// Tail returns the bytes after the last complete sector. Only raw images can have any.
+func (i *Image) Tail() ([]byte, error) {
+	tail := make([]byte, i.Size%SectorSize)
+	if _, err := i.file.ReadAt(tail, i.Size-int64(len(tail))); err != nil {
+		return nil, fmt.Errorf("image %s: %w", i.label, err)
+	}
+	return tail, nil
+}
+
+// FirstSector returns the start of the disk in the image.
+func (i *Image) FirstSector(ctx context.Context, tempDir string) ([]byte, error) {
+	if i.Format == Raw {
+		return readHead(i.file)
+	}
+	out, err := newPartial(tempDir, "sector")
+	if err != nil {
+		return nil, err
+	}
+	defer out.remove()
+	if _, err := i.run(ctx, "", "dd", "--image-opts", "-O", Raw, "bs=512", "count=1", "if="+i.options(), "of="+out.file.Name()); err != nil {
+		return nil, err
+	}
+	return readHead(out.file)
+}
+
+// qemuImg returns the program's output, also if it fails.
+func qemuImg(ctx context.Context, secret string, args ...string) ([]byte, error) {
+	result, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "qemu-img", Args: args, Redact: []string{secret}})
+	var exit *tool.ExitError
+	switch {
+	case ctx.Err() != nil:
+		return nil, fmt.Errorf("qemu-img: %w", ctx.Err())
+	case errors.Is(err, cairn.ErrNotSupported):
+		return nil, errNotInstalled("qemu-img", "qemu-utils")
+	case errors.As(err, &exit) && exit.Code > 0:
+		text := string(bytes.TrimSpace(exit.Stderr))
+		if text == "" { // compare reports differences on stdout
+			text = "qemu-img: " + string(bytes.TrimSpace(exit.Stdout))
+		}
+		if secret != "" {
+			text = strings.ReplaceAll(text, secret, "***")
+		}
+		return exit.Stdout, failf(cairn.ErrPrecondition, "%s", text)
+	}
+	return result.Stdout, err
+}
+
+func errNotInstalled(program, pkg string) error {
+	return failf(cairn.ErrPrecondition, "%s: is not installed on this machine; the package is %s", program, pkg)
+}

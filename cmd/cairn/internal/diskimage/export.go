@@ -1,0 +1,158 @@
+package diskimage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// Export is an image that is being written. It gets its name when it is complete and durable.
+type Export struct {
+	Path   string // absolute
+	Format string
+	// Resembles is the format that a raw image could be mistaken for, or "". CopyFrom sets it.
+	Resembles string
+
+	partial *partial
+}
+
+// NewExport starts an image at a path that must not exist. The caller must call Close.
+func NewExport(path, format string) (*Export, error) {
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return nil, fmt.Errorf("image: %w", err)
+	}
+	if err := checkAbsent(path); err != nil {
+		return nil, err
+	}
+	part, err := newPartial(filepath.Dir(path), filepath.Base(path))
+	if err != nil {
+		return nil, err
+	}
+	return &Export{Path: path, Format: format, partial: part}, nil
+}
+
+// Close removes the image unless it was committed.
+func (e *Export) Close() { e.partial.remove() }
+
+// CopyFrom writes a disk of the given size to the image, and makes the data durable.
+func (e *Export) CopyFrom(ctx context.Context, disk Disk, size int64) error {
+	file := e.partial.file
+	args := []string{"-t", string(WriteBack), "--image-opts", "-O", e.Format}
+	if e.Format == VPC { // by default QEMU rounds the size up to a CHS geometry
+		args = append(args, "-o", "force_size=on")
+	}
+	if _, err := qemuImg(ctx, disk.Secret, disk.command("convert", append(args, disk.Options, file.Name())...)...); err != nil {
+		return err
+	}
+	if e.Format == Raw {
+		if err := e.finishRaw(size); err != nil {
+			return fmt.Errorf("image %s: %w", e.Path, err)
+		}
+	}
+	// The descriptor is older than qemu-img's, so it also reports errors that qemu-img ignored.
+	if err := file.Sync(); err != nil {
+		return failf(cairn.ErrPrecondition, "image %s: cannot be stored: %v; check the disk and its free space", e.Path, errors.Unwrap(err))
+	}
+	if e.Format == Raw {
+		return nil
+	}
+	// qemu-img writes tables when it closes the image, and ignores errors then.
+	image := &Image{Format: e.Format, label: e.Path, file: file, path: file.Name()}
+	if _, err := image.run(ctx, disk.Secret, disk.command("compare", "--image-opts", disk.Options, image.options())...); err != nil {
+		return fmt.Errorf("image %s: verification failed: %w", e.Path, err)
+	}
+	return nil
+}
+
+func (e *Export) finishRaw(size int64) error {
+	file := e.partial.file
+	info, err := file.Stat()
+	if err != nil {
+		return err
+	}
+	if padding := info.Size() - size; padding > 0 && padding < SectorSize { // added by qemu-img
+		if err := file.Truncate(size); err != nil {
+			return err
+		}
+	}
+	if e.Resembles, err = detect(&layout{file: file, size: min(size, info.Size())}, Raw); e.Resembles != "" {
+		_ = unix.Fsetxattr(int(file.Fd()), rawTag, []byte("1"), 0) // not every file system has attributes
+	}
+	return err
+}
+
+// Commit gives the image its name. It replaces no file.
+func (e *Export) Commit() error {
+	// An open file cannot be renamed on some network file systems.
+	if err := e.partial.file.Close(); err != nil {
+		return fmt.Errorf("image %s: %w", e.Path, err)
+	}
+	if err := renameNew(e.partial.file.Name(), e.Path); err != nil {
+		return err
+	}
+	dir, err := os.Open(filepath.Dir(e.Path))
+	if errors.Is(err, fs.ErrPermission) {
+		return nil // a directory that can be written but not read cannot be synced
+	} else if err != nil {
+		return fmt.Errorf("image %s: %w", e.Path, err)
+	}
+	defer dir.Close()
+	if err := dir.Sync(); err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, errors.ErrUnsupported) {
+		return fmt.Errorf("image %s: %w", e.Path, err)
+	}
+	return nil
+}
+
+// renameNew uses the safest method that the file system has: NFS lacks the first, and exFAT over
+// FUSE lacks the first two.
+func renameNew(from, to string) error {
+	if unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE) == nil || os.Link(from, to) == nil {
+		return nil
+	}
+	if err := checkAbsent(to); err != nil {
+		return err
+	}
+	if err := os.Rename(from, to); err != nil {
+		return fmt.Errorf("image: %w", err)
+	}
+	return nil
+}
+
+func checkAbsent(path string) error {
+	switch _, err := os.Lstat(path); {
+	case err == nil:
+		return failf(cairn.ErrExists, "image %s: exists; choose another name", path)
+	case !errors.Is(err, fs.ErrNotExist):
+		return fmt.Errorf("image: %w", err)
+	}
+	return nil
+}
+
+// partial is a file in a temporary directory. It already has its final base name, because a VMDK
+// records the name under which it was created.
+type partial struct{ file *os.File }
+
+func newPartial(parent, name string) (*partial, error) {
+	dir, err := os.MkdirTemp(parent, "cairn-part-")
+	if err != nil {
+		return nil, fmt.Errorf("image: %w", err)
+	}
+	file, err := os.OpenFile(filepath.Join(dir, name), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("image: %w", err), os.Remove(dir))
+	}
+	return &partial{file}, nil
+}
+
+func (p *partial) remove() {
+	_ = p.file.Close() // Commit may have closed it
+	_ = os.RemoveAll(filepath.Dir(p.file.Name()))
+}

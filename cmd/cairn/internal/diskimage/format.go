@@ -1,0 +1,178 @@
+package diskimage
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// Formats of disk images, by QEMU's names.
+const (
+	Raw   = "raw"
+	QCOW2 = "qcow2"
+	VDI   = "vdi"
+	VHDX  = "vhdx"
+	VMDK  = "vmdk"
+	VPC   = "vpc" // VHD
+)
+
+// Formats lists the formats that can be imported and exported.
+func Formats() []string { return []string{Raw, QCOW2, VDI, VHDX, VMDK, VPC} }
+
+// Packings are the layers around an image.
+const (
+	packGzip  = "gzip"
+	packXZ    = "xz"
+	packZstd  = "zstd"
+	packBzip2 = "bzip2"
+	packTar   = "tar"
+)
+
+func isPacking(kind string) bool {
+	return slices.Contains([]string{packGzip, packXZ, packZstd, packBzip2, packTar}, kind)
+}
+
+const (
+	// headSize covers every signature.
+	headSize = 512
+	// maxPadding is how much may follow an image or archive that only its content identifies.
+	maxPadding = 128 << 10
+)
+
+// signatureOf names the format or packing that head begins, or returns "". It also knows
+// unsupported formats, so that they are not mistaken for raw disks.
+func signatureOf(head []byte) string {
+	for _, s := range []struct {
+		offset      int
+		magic, kind string
+	}{
+		{0, "QFI\xfb\x00\x00\x00\x01", "qcow (version 1)"}, {0, "QFI\xfb", QCOW2},
+		{0, "vhdxfile", VHDX}, {0, "conectix", VPC}, {0x40, "\x7f\x10\xda\xbe", VDI},
+		{0, "KDMV", VMDK}, {0, "COWD", VMDK}, {0, "# Disk DescriptorFile", VMDK},
+		{0, "\xbe\xba\xfe\xca\x00\x00\x00\x00", VMDK}, // seSparse
+		{0, "\x1f\x8b\x08", packGzip}, {0, "\xfd7zXZ\x00", packXZ}, {4, "1AY&SY", packBzip2},
+		{0, "\x28\xb5\x2f\xfd", packZstd}, {0, "\x50\x2a\x4d\x18", packZstd}, // pzstd: a skippable frame
+		{257, "ustar", packTar},
+		{0, "QED\x00", "qed"}, {0, "WithoutFreeSpace", "parallels"}, {0, "WithouFreSpacExt", "parallels"},
+		{0, "Bochs Virtual HD", "bochs"}, {0, "#!/bin/sh\n#V2.0 Format", "cloop"}, {0, "VMA\x00", "vma"},
+		{0, "PK\x03\x04", "zip"}, {0, "7z\xbc\xaf\x27\x1c", "7z"}, {0, "Rar!\x1a\x07", "rar"},
+		{0, "\x04\x22\x4d\x18", "lz4"}, {0, "\x02\x21\x4c\x18", "lz4"}, {0, "LZIP\x01", "lzip"},
+		{0, "\x89LZO\x00", "lzop"}, {0, "\x1f\x9d\x90", "compress"},
+		{0, "\x3a\xff\x26\xed", "Android sparse"}, {0, "MSWIM\x00", "wim"}, {0, "age-encryption.org/", "age"},
+		{0, "<?xml", "XML"}, {0, "<!DOCTYPE", "HTML"}, {0, "<!doctype", "HTML"}, {0, "<html", "HTML"},
+	} {
+		if len(head) >= s.offset && bytes.HasPrefix(head[s.offset:], []byte(s.magic)) {
+			return s.kind
+		}
+	}
+	if bytes.Contains(head, []byte("\ncreateType=\"")) && head[0] != 0 {
+		return VMDK // a descriptor without the usual first line
+	}
+	return ""
+}
+
+func readHead(file io.ReaderAt) ([]byte, error) {
+	head := make([]byte, headSize)
+	n, err := file.ReadAt(head, 0)
+	if errors.Is(err, io.EOF) {
+		err = nil
+	}
+	return head[:n], err
+}
+
+// detect returns the signature at the start of a file, or else that in its last sector. Either
+// place may hold a guest's data, so the last sector comes first if a VHD is expected.
+func detect(file *layout, expected string) (string, error) {
+	head, err := readHead(file.file)
+	if err != nil {
+		return "", err
+	}
+	if file.size >= 2*SectorSize && (expected == VPC || signatureOf(head) == "") {
+		tail := make([]byte, SectorSize)
+		if _, err := file.file.ReadAt(tail, file.size-SectorSize); err != nil {
+			return "", err
+		}
+		switch {
+		case bytes.HasPrefix(tail, []byte("conectix")):
+			return VPC, nil
+		case bytes.HasPrefix(tail, []byte("koly\x00\x00\x00\x04")):
+			return "dmg", nil
+		}
+	}
+	return signatureOf(head), nil
+}
+
+func extension(name string) string { return strings.ToLower(filepath.Ext(name)) }
+
+// formatOfName returns the format or packing that a file name specifies, or "". ".img" specifies
+// none: distributions use it for both raw and qcow2 images.
+func formatOfName(name string) string {
+	switch ext := extension(name); ext {
+	case ".raw", ".qcow2", ".vdi", ".vhdx", ".vmdk", ".vpc":
+		return ext[1:]
+	case ".vhd":
+		return VPC
+	case ".gz", ".tgz":
+		return packGzip
+	case ".xz", ".txz":
+		return packXZ
+	case ".zst", ".zstd":
+		return packZstd
+	case ".bz2":
+		return packBzip2
+	case ".ova", ".tar":
+		return packTar
+	case ".zip", ".7z", ".rar", ".lz4", ".lz", ".lzma", ".lzo", ".br", ".qed", ".dmg", ".ovf":
+		return ext[1:] // unsupported
+	}
+	return ""
+}
+
+// chooseFormat reconciles the signature of a file with its name and the declared format.
+func chooseFormat(found, name, declared string) (string, error) {
+	named := formatOfName(name)
+	switch {
+	case declared == Raw || declared != "" && declared == found:
+		return declared, nil
+	case declared != "":
+		return "", invalidf("is not a %s image, but looks like %s; check --format", declared, cmp.Or(found, "a raw disk"))
+	case found == "" && named != "" && named != Raw:
+		return "", invalidf("is named like a %s file, but is not one that can be imported; if it is a raw disk, pass --format raw", named)
+	case found == "":
+		return Raw, nil
+	case !slices.Contains(Formats(), found):
+		return "", invalidf("has format %s; want one of %s; if it is a raw disk, pass --format raw", found, strings.Join(Formats(), ", "))
+	case named == Raw:
+		return "", errAmbiguous(found)
+	}
+	return found, nil
+}
+
+// FormatFor returns the format of an export to the named file: the declared one, else that of the
+// file's extension, else qcow2.
+func FormatFor(name, declared string) (string, error) {
+	named := formatOfName(name)
+	if named != "" && !slices.Contains(Formats(), named) {
+		return "", invalidf("image %s: cannot export a %s file; use one of the extensions .raw, .img, .qcow2, .vdi, .vhd, .vhdx, .vmdk", name, extension(name))
+	}
+	if ext := extension(name); ext == ".img" || ext == ".iso" {
+		named = Raw
+	}
+	return cmp.Or(declared, named, QCOW2), nil
+}
+
+// rawTag is an extended attribute on raw exports that look like another format. It has the same
+// effect as the extension .raw.
+const rawTag = "user.cairn.raw"
+
+func hasRawTag(file *os.File) bool {
+	_, err := unix.Fgetxattr(int(file.Fd()), rawTag, nil)
+	return err == nil
+}

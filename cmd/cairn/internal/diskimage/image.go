@@ -1,0 +1,230 @@
+// Package diskimage opens disk images for import, and creates them for export.
+//
+// qemu-img converts the data, but does not choose the format: its probing mistakes a guest's data
+// for a header, and it reads the missing part of a truncated image as zeros. This package
+// identifies the format, rejects ambiguous input, and checks that an image is complete and
+// self-contained before qemu-img opens it. It does not know the cluster.
+package diskimage
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// SectorSize is the unit in which qemu-img addresses disks.
+const SectorSize = 512
+
+// Options are the user's statements about an input.
+type Options struct {
+	Format  string // of the image after unpacking; "" detects it
+	Unpack  string // one of UnpackModes; "" is UnpackAuto
+	TempDir string // for the unpacked copy
+}
+
+// Image is a complete, self-contained disk image.
+type Image struct {
+	Format string
+	Size   int64 // of the disk, in bytes
+
+	label string // names the input in messages
+	file  *os.File
+	path  string // by which qemu-img opens file
+}
+
+// Open checks the image in a file, device or pipe, and unpacks it if necessary.
+func Open(ctx context.Context, path string, options Options) (*Image, error) {
+	abs, err := filepath.Abs(path)
+	if err != nil {
+		return nil, fmt.Errorf("image: %w", err)
+	}
+	file, err := os.Open(abs)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, failf(cairn.ErrPrecondition, "image %s: does not exist; check the path", abs)
+	} else if err != nil {
+		return nil, fmt.Errorf("image: %w", err)
+	}
+	image := &Image{label: abs, file: file, path: abs}
+	return image.checked(image.load(ctx, options))
+}
+
+// Read is Open for a stream. It copies the stream to a temporary file.
+func Read(ctx context.Context, in io.Reader, options Options) (*Image, error) {
+	image := &Image{label: "on standard input"}
+	return image.checked(image.spool(ctx, in, "", options))
+}
+
+func (i *Image) checked(err error) (*Image, error) {
+	if err != nil {
+		i.Close()
+		return nil, fmt.Errorf("image %s: %w", i.label, err)
+	}
+	return i, nil
+}
+
+// Close releases the image and its temporary copy.
+func (i *Image) Close() {
+	if i.file != nil {
+		_ = i.file.Close() // read-only, or temporary
+	}
+}
+
+func (i *Image) load(ctx context.Context, options Options) error {
+	source, name := i.file, filepath.Base(i.path)
+	info, err := source.Stat()
+	switch {
+	case err != nil:
+		return err
+	case info.IsDir():
+		return invalidf("is a directory; name the image file")
+	case info.Mode()&fs.ModeCharDevice != 0:
+		return invalidf("is a character device; name a file or a block device")
+	case info.Mode()&fs.ModeDevice != 0 || hasRawTag(source):
+		name = "disk.raw"
+	}
+	if info.Mode().IsRegular() || info.Mode()&fs.ModeDevice != 0 {
+		head, err := readHead(source)
+		if err != nil {
+			return err
+		}
+		if packing, err := packingOf(head, name, options); err != nil {
+			return err
+		} else if packing == "" {
+			return i.inspect(ctx, name, options.Format)
+		}
+	}
+	i.file = nil
+	defer source.Close()
+	return i.spool(ctx, source, name, options)
+}
+
+// inspect determines the format and size of the unpacked image.
+func (i *Image) inspect(ctx context.Context, name, declared string) error {
+	size, err := i.file.Seek(0, io.SeekEnd)
+	if err != nil {
+		return err
+	}
+	if size == 0 {
+		return invalidf("is empty; download or copy it again")
+	}
+	file := &layout{file: i.file, size: size}
+	found, err := detect(file, cmp.Or(declared, formatOfName(name)))
+	if err != nil {
+		return err
+	}
+	if i.Format, err = chooseFormat(found, name, declared); err != nil {
+		return err
+	}
+	if i.Format == Raw {
+		i.Size = size
+		if declared == Raw {
+			return nil
+		}
+		return checkPartitions(file)
+	}
+	isGuess := declared == "" && formatOfName(name) != i.Format
+	if err := file.check(i.Format); err != nil {
+		if isGuess && errors.Is(err, cairn.ErrInvalid) {
+			return invalidf("%v; if the file is a raw disk, pass --format raw", err)
+		}
+		return err
+	}
+	if err := i.querySize(ctx); err != nil || !isGuess {
+		return err
+	}
+	return i.checkGuess(ctx, file)
+}
+
+func (i *Image) querySize(ctx context.Context) error {
+	out, err := i.run(ctx, "", "info", "--output=json", "--image-opts", i.options())
+	if err != nil {
+		return err
+	}
+	var info struct {
+		Size    int64  `json:"virtual-size"`
+		Backing string `json:"backing-filename"`
+	}
+	if err := json.Unmarshal(out, &info); err != nil {
+		return fmt.Errorf("qemu-img info: %w", err)
+	}
+	if info.Backing != "" {
+		return errNeedsParent()
+	}
+	i.Size = info.Size
+	return nil
+}
+
+// checkGuess accepts a format that only the content indicates if the image fills the file. A raw
+// disk on which a guest stores an image continues after the end of that image.
+func (i *Image) checkGuess(ctx context.Context, file *layout) error {
+	end := file.end
+	if i.Format == QCOW2 { // snapshots and bitmaps may follow the data
+		out, err := i.run(ctx, "", "check", "--output=json", "--image-opts", i.options())
+		var report struct {
+			End int64 `json:"image-end-offset"`
+		}
+		if json.Unmarshal(out, &report) != nil && err != nil { // leaks are reported with an exit code
+			return err
+		}
+		end = max(end, report.End)
+	}
+	if file.size-end > maxPadding || file.isFixedVHD {
+		return errAmbiguous(i.Format)
+	}
+	return nil
+}
+
+// options describes the image to qemu-img.
+func (i *Image) options() string {
+	protocol := "file"
+	if info, err := i.file.Stat(); err == nil && info.Mode()&fs.ModeDevice != 0 {
+		protocol = "host_device"
+	}
+	options := fmt.Sprintf("driver=%s,file.driver=%s,file.filename=%s", i.Format, protocol, Escape(i.path))
+	if i.Format == VPC { // by default QEMU cuts some disks to their CHS geometry
+		options += ",force_size_calc=current_size"
+	}
+	return options
+}
+
+func (i *Image) run(ctx context.Context, secret string, args ...string) ([]byte, error) {
+	out, err := qemuImg(ctx, secret, args...)
+	var failed *failure
+	if errors.As(err, &failed) {
+		failed.text = strings.ReplaceAll(failed.text, i.path, i.label)
+	}
+	return out, err
+}
+
+// failure is an error whose text is complete without that of its sentinel.
+type failure struct {
+	text string
+	kind error
+}
+
+func (f *failure) Error() string { return f.text }
+
+func (f *failure) Unwrap() error { return f.kind }
+
+func failf(kind error, format string, args ...any) error {
+	return &failure{fmt.Sprintf(format, args...), kind}
+}
+
+func invalidf(format string, args ...any) error { return failf(cairn.ErrInvalid, format, args...) }
+
+func errNeedsParent() error {
+	return invalidf("needs a parent image (backing file); merge them into one image first")
+}
+
+func errAmbiguous(format string) error {
+	return invalidf("is either a %s image or a raw disk that contains one; pass --format %[1]s or --format raw", format)
+}

@@ -1,0 +1,123 @@
+package diskimage
+
+import (
+	"bytes"
+	"encoding/binary"
+	"io"
+	"math"
+)
+
+// maxTable bounds a table that is read into memory. QEMU's own limits for valid images of any
+// usual geometry are lower.
+const maxTable = 512 << 20
+
+// layout follows the tables of an image to verify that everything they reference is in the file.
+// It leaves all other validation to qemu-img. After the first error, reads return zeros.
+type layout struct {
+	file io.ReaderAt
+	size int64
+
+	end        int64 // of the last part that the image references
+	isFixedVHD bool
+	err        error
+}
+
+// check rejects an image that is truncated or needs other files.
+func (l *layout) check(format string) error {
+	switch format {
+	case QCOW2:
+		l.checkQCOW2()
+	case VDI:
+		l.checkVDI()
+	case VHDX:
+		l.checkVHDX()
+	case VMDK:
+		l.checkVMDK()
+	case VPC:
+		l.checkVPC()
+	}
+	return l.err
+}
+
+func (l *layout) fail(err error) {
+	if l.err == nil {
+		l.err = err
+	}
+}
+
+func (l *layout) failTruncated() {
+	l.fail(invalidf("is incomplete: a part of the image lies beyond the end of the file (%d bytes); download or copy it again", l.size))
+}
+
+func (l *layout) failDamaged(part string) {
+	l.fail(invalidf("is damaged: its %s is invalid; download or copy it again", part))
+}
+
+// need records that the image references a range of the file.
+func (l *layout) need(offset, length uint64) {
+	if offset > uint64(l.size) || length > uint64(l.size)-offset {
+		l.failTruncated()
+		return
+	}
+	l.end = max(l.end, int64(offset+length))
+}
+
+// read returns a structure of a fixed, small length.
+func (l *layout) read(offset, length uint64) []byte {
+	data := make([]byte, length)
+	if l.need(offset, length); l.err == nil && length > 0 {
+		if _, err := l.file.ReadAt(data, int64(offset)); err != nil {
+			l.fail(err)
+		}
+	}
+	return data
+}
+
+// table returns a range whose length the image specifies, or nil after an error.
+func (l *layout) table(offset, length uint64) []byte {
+	if l.need(offset, length); length > maxTable {
+		l.failDamaged("table size")
+	}
+	if l.err != nil {
+		return nil
+	}
+	return l.read(offset, length)
+}
+
+func be32(b []byte, at int) uint64 { return uint64(binary.BigEndian.Uint32(b[at:])) }
+func be64(b []byte, at int) uint64 { return binary.BigEndian.Uint64(b[at:]) }
+func le16(b []byte, at int) uint64 { return uint64(binary.LittleEndian.Uint16(b[at:])) }
+func le32(b []byte, at int) uint64 { return uint64(binary.LittleEndian.Uint32(b[at:])) }
+func le64(b []byte, at int) uint64 { return binary.LittleEndian.Uint64(b[at:]) }
+
+// checkPartitions rejects a raw disk that ends before its partitions do. A raw disk has no other
+// record of its length.
+func checkPartitions(l *layout) error {
+	const gptProtective, gptMagic = 0xee, "EFI PART"
+	if l.size < SectorSize {
+		return nil
+	}
+	start := l.read(0, uint64(min(l.size, 8<<10)))
+	if l.err != nil || start[510] != 0x55 || start[511] != 0xaa {
+		return l.err
+	}
+	var end uint64
+	for entry := 446; entry < 510; entry += 16 {
+		if start[entry]&0x7f != 0 {
+			return nil // boot code, not a partition table
+		}
+		if kind := start[entry+4]; kind != 0 && kind != gptProtective {
+			end = max(end, (le32(start, entry+8)+le32(start, entry+12))*SectorSize)
+		}
+	}
+	for _, sector := range []int{512, 4096} {
+		if len(start) >= sector+40 && bytes.HasPrefix(start[sector:], []byte(gptMagic)) {
+			backup := min(le64(start, sector+32), math.MaxInt64/4096)
+			end = max(end, (backup+1)*uint64(sector))
+		}
+	}
+	if end > uint64(l.size) {
+		return invalidf("is incomplete: its partition table describes %d bytes, but it has %d; download or copy it again, or pass --format raw to import it as it is", end, l.size)
+	}
+	return nil
+}

@@ -1,0 +1,111 @@
+package diskimage
+
+import (
+	"compress/flate"
+	"io"
+	"math/bits"
+
+	"github.com/klauspost/compress/zstd"
+)
+
+// Fields of qcow2, from docs/interop/qcow2.txt of QEMU.
+const (
+	qcowDataFile   = 1 << 2 // incompatible features
+	qcowZstd       = 1 << 3
+	qcowExtendedL2 = 1 << 4
+
+	qcowOffset     = 1<<56 - 1<<9 // table entries
+	qcowCompressed = 1 << 62
+	qcowZero       = 1
+)
+
+type qcow2 struct {
+	*layout
+	clusterBits, cluster, diskSize, features uint64
+}
+
+func (l *layout) checkQCOW2() {
+	header := l.read(0, 104)
+	q := qcow2{layout: l, clusterBits: be32(header, 20), diskSize: be64(header, 24)}
+	if be32(header, 4) >= 3 {
+		q.features = be64(header, 72)
+	}
+	switch {
+	case be64(header, 8) != 0:
+		l.fail(errNeedsParent())
+	case q.features&qcowDataFile != 0:
+		l.fail(invalidf("needs an external data file; convert it to a single file with qemu-img convert first"))
+	case be32(header, 32) != 0:
+		l.fail(invalidf("is encrypted; decrypt it with qemu-img convert first"))
+	case q.clusterBits < 9 || q.clusterBits > 21:
+		l.failDamaged("cluster size")
+	}
+	if l.err != nil {
+		return
+	}
+	q.cluster = 1 << q.clusterBits
+	refcounts := l.table(be64(header, 48), be32(header, 56)*q.cluster)
+	for at := 0; at < len(refcounts); at += 8 {
+		if block := be64(refcounts, at) & qcowOffset; block != 0 {
+			l.need(block, q.cluster)
+		}
+	}
+	l1 := l.table(be64(header, 40), be32(header, 36)*8)
+	for i := 0; i < len(l1)/8 && l.err == nil; i++ {
+		// qemu-img rejects tables that are not aligned.
+		if l2 := be64(l1, 8*i) & qcowOffset; l2 != 0 && l2%q.cluster == 0 {
+			q.checkL2(uint64(i), l.table(l2, q.cluster))
+		}
+	}
+}
+
+func (q qcow2) checkL2(index uint64, table []byte) {
+	width := 8
+	if q.features&qcowExtendedL2 != 0 {
+		width = 16
+	}
+	entries := len(table) / width
+	for i := 0; i < entries && q.err == nil; i++ {
+		entry, guest := be64(table, i*width), (index*uint64(entries)+uint64(i))*q.cluster
+		if guest >= q.diskSize {
+			return
+		}
+		used := min(q.cluster, q.diskSize-guest)
+		if width == 16 { // up to the last allocated one of 32 subclusters
+			used = min(used, uint64(bits.Len64(be32(table, i*width+12)))*q.cluster/32)
+		}
+		switch {
+		case entry&qcowCompressed != 0:
+			q.checkCompressed(entry)
+		case entry&qcowOffset != 0 && entry&qcowZero == 0 && used > 0:
+			q.need(entry&qcowOffset, used)
+		}
+	}
+}
+
+// checkCompressed checks a compressed cluster. Its length is rounded up to sectors, so a complete
+// file may end inside it: only decompression can tell.
+func (q qcow2) checkCompressed(entry uint64) {
+	shift := 62 - (q.clusterBits - 8)
+	offset := entry & (1<<shift - 1)
+	length := (entry&(qcowCompressed-1)>>shift+1)*SectorSize - offset%SectorSize
+	if q.need(offset, 1); q.err != nil || offset+length <= uint64(q.size) {
+		q.need(offset, length)
+		return
+	}
+	rest := io.NewSectionReader(q.file, int64(offset), q.size-int64(offset))
+	var content io.Reader = flate.NewReader(rest)
+	if q.features&qcowZstd != 0 {
+		decoder, err := zstd.NewReader(rest, zstd.WithDecoderConcurrency(1))
+		if err != nil {
+			q.fail(err)
+			return
+		}
+		defer decoder.Close()
+		content = decoder
+	}
+	if _, err := io.CopyN(io.Discard, content, int64(q.cluster)); err != nil {
+		q.failTruncated()
+	}
+	q.end = q.size
+}

@@ -1,0 +1,317 @@
+package diskimage
+
+import (
+	"archive/tar"
+	"bufio"
+	"bytes"
+	"compress/bzip2"
+	"context"
+	"encoding/xml"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/klauspost/compress/gzip"
+	"github.com/klauspost/compress/zstd"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/tool"
+)
+
+// Values of Options.Unpack.
+const (
+	UnpackAuto   = "auto"
+	UnpackAlways = "always"
+	UnpackNever  = "never"
+)
+
+// UnpackModes lists the values of Options.Unpack.
+func UnpackModes() []string { return []string{UnpackAuto, UnpackAlways, UnpackNever} }
+
+const (
+	maxLayers     = 4 // a compressed archive with a compressed disk has three
+	maxMembers    = 10_000
+	maxDescriptor = 16 << 20 // bytes of an OVF file
+	maxZstdWindow = 2 << 30  // zstd --long=31
+)
+
+// packingOf returns the packing to remove from an input, or "" if the input is the image.
+func packingOf(head []byte, name string, options Options) (string, error) {
+	found, named := signatureOf(head), formatOfName(name)
+	isRawName := named == Raw || extension(name) == ".img"
+	switch {
+	case options.Unpack == UnpackNever || len(head) == 0:
+		return "", nil
+	case !isPacking(found) && isPacking(named):
+		return "", invalidf("is named like a %s file, but is not one; if it is already unpacked, rename it", named)
+	case !isPacking(found):
+		return "", nil
+	case isPacking(named) || options.Unpack == UnpackAlways:
+		return found, nil
+	case options.Format == Raw && isRawName:
+		return "", nil
+	case options.Format == Raw || options.Format == "" && named == Raw:
+		return "", errAmbiguousPacking(found)
+	}
+	return found, nil
+}
+
+func errAmbiguousPacking(packing string) error {
+	return invalidf("is either a %s file or a raw disk that contains one; pass --unpack always, or --format raw --unpack never", packing)
+}
+
+// spool unpacks a stream into a temporary file, and inspects that. The file has no name, so not
+// even a killed process leaves it behind.
+func (i *Image) spool(ctx context.Context, in io.Reader, name string, options Options) error {
+	process, err := os.Readlink("/proc/self")
+	if err != nil {
+		return fmt.Errorf("temporary copy: %w", err)
+	}
+	if i.file, err = os.CreateTemp(options.TempDir, "cairn-image-"); err != nil {
+		return errTemporary(err)
+	}
+	i.path = fmt.Sprintf("/proc/%s/fd/%d", process, i.file.Fd())
+	if err := os.Remove(i.file.Name()); err != nil {
+		return errTemporary(err)
+	}
+	u := &unpacker{options: options, out: i.file}
+	done := make(chan error, 1)
+	go func() { done <- u.unpack(ctx, in, name, 0) }() // a read of standard input cannot be canceled
+	select {
+	case err = <-done:
+	case <-ctx.Done():
+	}
+	switch {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case err != nil:
+		return err
+	}
+	return i.inspect(ctx, u.name, options.Format)
+}
+
+func errTemporary(err error) error {
+	return failf(cairn.ErrPrecondition, "cannot write a temporary copy: %v; set TMPDIR to a directory with enough free space", err)
+}
+
+// unpacker removes the layers around an image.
+type unpacker struct {
+	options Options
+	out     *os.File
+	name    string // of the image inside the layers
+}
+
+// unpack reads in to its end, so that the checksums of all layers are verified.
+func (u *unpacker) unpack(ctx context.Context, in io.Reader, name string, depth int) error {
+	source := bufio.NewReaderSize(in, 1<<20)
+	head, err := source.Peek(headSize)
+	if err != nil && err != io.EOF {
+		return err
+	}
+	options := u.options
+	if depth > 0 { // --unpack is about the outermost layer
+		options.Unpack = UnpackAuto
+	}
+	packing, err := packingOf(head, name, options)
+	switch {
+	case err != nil:
+		return err
+	case packing == "":
+		u.name = name
+		return u.copySparse(source)
+	case depth == maxLayers:
+		return invalidf("is packed more than %d times; unpack it first", maxLayers)
+	}
+	isGuess := !isPacking(formatOfName(name)) && options.Unpack != UnpackAlways
+	if packing == packTar {
+		err = u.extract(ctx, source, isGuess, depth)
+	} else {
+		err = decompress(ctx, packing, source, isGuess, func(content io.Reader) error {
+			return u.unpack(ctx, content, innerName(name), depth+1)
+		})
+	}
+	var explained *failure
+	if err == nil || errors.As(err, &explained) {
+		return err
+	}
+	advice := "download or copy it again"
+	if isGuess {
+		advice += ", or, if it is a raw disk, pass --format raw --unpack never"
+	}
+	return invalidf("is an incomplete or damaged %s file (%v); %s", packing, err, advice)
+}
+
+// innerName is the name of a compressed file after decompression.
+func innerName(name string) string {
+	if format := formatOfName(name); !isPacking(format) || format == packTar {
+		return name
+	}
+	return strings.TrimSuffix(name, path.Ext(name))
+}
+
+func decompress(ctx context.Context, packing string, in io.Reader, isGuess bool, use func(io.Reader) error) error {
+	switch packing {
+	case packGzip:
+		content, err := gzip.NewReader(in)
+		if err != nil {
+			return err
+		}
+		return use(content)
+	case packZstd:
+		content, err := zstd.NewReader(in, zstd.WithDecoderMaxWindow(maxZstdWindow))
+		if err != nil {
+			return err
+		}
+		defer content.Close()
+		return use(content)
+	case packBzip2:
+		return use(bzip2.NewReader(in))
+	}
+	last := &lastByte{}
+	if err := runXZ(ctx, io.TeeReader(in, last), use); err != nil {
+		return err
+	}
+	if isGuess && last.value == 0 { // xz accepts any number of zeros after its footer
+		return errAmbiguousPacking(packXZ)
+	}
+	return nil
+}
+
+type lastByte struct{ value byte }
+
+func (l *lastByte) Write(p []byte) (int, error) {
+	if len(p) > 0 {
+		l.value = p[len(p)-1]
+	}
+	return len(p), nil
+}
+
+func runXZ(ctx context.Context, in io.Reader, use func(io.Reader) error) error {
+	content, out := io.Pipe()
+	defer content.Close() // stops xz if use fails
+	go func() {
+		_, err := tool.NewMachine().Stream(ctx, tool.Cmd{Name: "xz", Args: []string{"--decompress", "--stdout"}}, in, out)
+		var exit *tool.ExitError
+		switch {
+		case errors.Is(err, cairn.ErrNotSupported):
+			err = errNotInstalled("xz", "xz-utils")
+		case errors.As(err, &exit) && exit.Code > 0:
+			err = errors.New(strings.TrimSpace(string(exit.Stderr)))
+		}
+		out.CloseWithError(err)
+	}()
+	return use(content)
+}
+
+// extract unpacks the only disk of an OVA or other tar archive.
+func (u *unpacker) extract(ctx context.Context, in io.Reader, isGuess bool, depth int) error {
+	var disk string
+	var members, required []string
+	for archive := tar.NewReader(in); ; {
+		member, err := archive.Next()
+		if err == io.EOF {
+			break
+		} else if err != nil {
+			return err
+		}
+		name := path.Base(member.Name)
+		switch {
+		case len(members) == maxMembers || len(name) > 255:
+			return invalidf("has more than %d files, or a name of more than 255 bytes; extract the disk first", maxMembers)
+		case member.Typeflag != tar.TypeReg && member.Typeflag != tar.TypeGNUSparse:
+		case strings.HasPrefix(name, "._"): // metadata that tar adds on macOS
+		case extension(name) == ".ovf":
+			required, err = referencesOf(archive)
+		case !isDiskName(name):
+		case disk != "":
+			return invalidf("contains several disks (%s, %s); extract them with tar and import each one", disk, name)
+		default:
+			disk, err = name, u.unpack(ctx, archive, name, depth+1)
+		}
+		if err != nil {
+			return err
+		}
+		members = append(members, name)
+	}
+	padding, err := io.Copy(io.Discard, in)
+	switch {
+	case err != nil:
+		return err
+	case isGuess && padding > maxPadding:
+		return errAmbiguousPacking(packTar)
+	case disk == "":
+		return invalidf("is an archive without a disk image; extract the disk first, or, if it is a raw disk, pass --format raw --unpack never")
+	}
+	for _, name := range required {
+		if !slices.Contains(members, path.Base(name)) {
+			return invalidf("is incomplete: its descriptor lists %s, which is missing; download or copy it again", name)
+		}
+	}
+	return nil
+}
+
+func isDiskName(name string) bool {
+	name = innerName(name)
+	return extension(name) == ".img" || slices.Contains(Formats(), formatOfName(name))
+}
+
+// referencesOf returns the files that an OVF descriptor lists.
+func referencesOf(descriptor io.Reader) (files []string, err error) {
+	var envelope struct {
+		Files []struct {
+			Name string `xml:"href,attr"`
+		} `xml:"References>File"`
+		Disks []struct {
+			Parent string `xml:"parentRef,attr"`
+		} `xml:"DiskSection>Disk"`
+	}
+	decoder := xml.NewDecoder(io.LimitReader(descriptor, maxDescriptor))
+	decoder.CharsetReader = func(_ string, in io.Reader) (io.Reader, error) { return in, nil }
+	if err := decoder.Decode(&envelope); err != nil {
+		return nil, fmt.Errorf("OVF descriptor: %w", err)
+	}
+	for _, disk := range envelope.Disks {
+		if disk.Parent != "" {
+			return nil, errNeedsParent()
+		}
+	}
+	for _, file := range envelope.Files {
+		files = append(files, file.Name)
+	}
+	return files, nil
+}
+
+// copySparse writes a stream to the temporary file, with holes for blocks of zeros.
+func (u *unpacker) copySparse(in io.Reader) error {
+	block, zeros := make([]byte, 64<<10), make([]byte, 64<<10)
+	for size := int64(0); size <= cairn.MaxSize; {
+		// Not io.ReadFull: its error for a short last block is that of a truncated stream.
+		var n int
+		var err error
+		for n < len(block) && err == nil {
+			var more int
+			more, err = in.Read(block[n:])
+			n += more
+		}
+		if err != nil && err != io.EOF {
+			return err
+		}
+		if !bytes.Equal(block[:n], zeros[:n]) {
+			if _, err := u.out.WriteAt(block[:n], size); err != nil {
+				return errTemporary(err)
+			}
+		}
+		if size += int64(n); err == io.EOF {
+			// Sync reports write errors that the file system deferred.
+			if err := errors.Join(u.out.Truncate(size), u.out.Sync()); err != nil {
+				return errTemporary(err)
+			}
+			return nil
+		}
+	}
+	return invalidf("is larger than the largest volume, %s; check the file", cairn.FormatSize(cairn.MaxSize))
+}

@@ -1,0 +1,79 @@
+package diskimage
+
+import (
+	"bytes"
+	"math"
+	"regexp"
+	"strings"
+)
+
+// Fields of a sparse extent, from VMware's Virtual Disk Format 5.0.
+const (
+	vmdkMagic     = "KDMV"
+	vmdkInFooter  = math.MaxUint64 // as the offset of the grain directory
+	vmdkHasMarker = 1 << 17
+)
+
+// checkVMDK accepts the two kinds of VMDK that are a single file. For the others QEMU would open
+// any file that the descriptor names.
+func (l *layout) checkVMDK() {
+	if magic := l.read(0, 4); l.err == nil && string(magic) != vmdkMagic {
+		l.fail(errSeveralFiles())
+	}
+	header := l.read(0, SectorSize)
+	if le64(header, 12) == 0 {
+		l.fail(errSeveralFiles())
+	}
+	l.checkDescriptor(l.table(le64(header, 28)*SectorSize, min(le64(header, 36), 2048)*SectorSize))
+	if l.err == nil && le64(header, 56) == vmdkInFooter {
+		header = l.read(uint64(l.size)-2*SectorSize, 2*SectorSize)
+		if !bytes.HasPrefix(header, []byte(vmdkMagic)) {
+			l.failTruncated()
+		}
+	}
+	capacity, grain, entries := le64(header, 12), le64(header, 20), le32(header, 44)
+	if grain == 0 || grain > 1<<21 || entries == 0 || entries > 512 || capacity > 1<<54 {
+		l.failDamaged("header")
+	}
+	if l.err != nil {
+		return
+	}
+	l.need(0, le64(header, 64)*SectorSize)
+	var last, lastLength uint64 // the grain that is stored last
+	directory := l.table(le64(header, 56)*SectorSize, (capacity+grain*entries-1)/(grain*entries)*4)
+	for i := 0; i < len(directory)/4 && l.err == nil; i++ {
+		if le32(directory, 4*i) == 0 {
+			continue
+		}
+		table := l.table(le32(directory, 4*i)*SectorSize, entries*4)
+		for j := range len(table) / 4 {
+			guest := (uint64(i)*entries + uint64(j)) * grain
+			if sector := le32(table, 4*j); sector > max(last, 1) && guest < capacity { // 1 is a grain of zeros
+				last, lastLength = sector, min(grain, capacity-guest)*SectorSize
+			}
+		}
+	}
+	if last != 0 && le32(header, 8)&vmdkHasMarker != 0 {
+		lastLength = 12 + le32(l.read(last*SectorSize, 12), 8)
+	}
+	l.need(last*SectorSize, lastLength)
+}
+
+func (l *layout) checkDescriptor(descriptor []byte) {
+	value := func(key string) string {
+		if match := regexp.MustCompile(`(?m)^\s*` + key + `\s*=\s*"?(\w+)`).FindSubmatch(descriptor); match != nil {
+			return strings.ToLower(string(match[1]))
+		}
+		return ""
+	}
+	if parent := value("parentCID"); parent != "" && parent != "ffffffff" {
+		l.fail(errNeedsParent())
+	}
+	if kind := value("createType"); kind != "monolithicsparse" && kind != "streamoptimized" {
+		l.fail(errSeveralFiles())
+	}
+}
+
+func errSeveralFiles() error {
+	return invalidf("is a part of a VMDK that consists of several files; convert it to a single file with qemu-img convert first")
+}
