@@ -44,6 +44,22 @@ func TestFormats(t *testing.T) {
 	}
 }
 
+// TestEveryTruncation cuts the formats whose missing data QEMU reads as zeros at every sector.
+func TestEveryTruncation(t *testing.T) {
+	f := newFixture(t)
+	for _, args := range []string{"qcow2", "qcow2 -c", "qcow2 -o cluster_size=512", "vdi", "vmdk", "vmdk -o subformat=streamOptimized"} {
+		content := f.convert(args)
+		for length := len(bytes.TrimRight(content, "\x00")) - 1; length > 0; length = (length - 1) &^ (SectorSize - 1) {
+			cut := &layout{file: bytes.NewReader(content[:length]), size: int64(length)}
+			// The end of a compressed cluster may be a marker without data.
+			if cut.check(strings.Fields(args)[0]) == nil && (length%SectorSize == 0 || args != "qcow2 -c") {
+				t.Errorf("%s: %d of %d bytes were accepted", args, length, len(content))
+				break
+			}
+		}
+	}
+}
+
 func TestUnpack(t *testing.T) {
 	f := newFixture(t)
 	qcow, stream := f.convert("qcow2"), f.convert("vmdk -o subformat=streamOptimized")
@@ -112,6 +128,14 @@ func TestRejectedImages(t *testing.T) {
 	binary.LittleEndian.PutUint64(gpt[544:], 4095)
 	corrupt := f.run("gzip", f.archive(member{"a.vmdk", vmdk}))
 	corrupt[len(corrupt)-6]++
+	nested := f.disk[:SectorSize]
+	for range maxLayers + 1 {
+		nested = f.run("gzip", nested)
+	}
+	repeated := bytes.Clone(qcow)
+	l1 := int(be64(repeated, 40))
+	binary.BigEndian.PutUint32(repeated[36:], 1000)
+	copy(repeated[l1:], bytes.Repeat(repeated[l1:l1+8], 1000))
 	listed := member{"vm.ovf", []byte(`<Envelope xmlns:ovf="o"><References><File ovf:href="a.vmdk"/><File ovf:href="b.vmdk"/></References></Envelope>`)}
 	for _, c := range []struct {
 		name    string
@@ -130,6 +154,8 @@ func TestRejectedImages(t *testing.T) {
 		{"one-of-two.ova", f.archive(listed, member{"a.vmdk", vmdk}), "b.vmdk"},
 		{"none.ova", f.archive(listed), "without a disk"},
 		{"checksum.ova.gz", corrupt, "damaged"},
+		{"nested.gz", nested, "packed more than"},
+		{"repeated-table.qcow2", repeated, "table size"},
 		{"other.img", f.convert("qed"), "format qed"},
 		{"zip.img", []byte("PK\x03\x04 and more"), "format zip"},
 		{"error-page.qcow2", []byte("404 Not Found"), "--format raw"},

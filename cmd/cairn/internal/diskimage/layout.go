@@ -17,7 +17,8 @@ type layout struct {
 	file io.ReaderAt
 	size int64
 
-	end        int64 // of the last part that the image references
+	end        int64  // of the last part that the image references
+	tableBytes uint64 // read so far
 	isFixedVHD bool
 	err        error
 }
@@ -75,7 +76,9 @@ func (l *layout) read(offset, length uint64) []byte {
 
 // table returns a range whose length the image specifies, or nil after an error.
 func (l *layout) table(offset, length uint64) []byte {
-	if l.need(offset, length); length > maxTable {
+	l.need(offset, length)
+	// Tables do not overlap. Without this limit, a small image could reference one for hours.
+	if l.tableBytes += length; length > maxTable || l.tableBytes > uint64(l.size) {
 		l.failDamaged("table size")
 	}
 	if l.err != nil {
