@@ -21,7 +21,7 @@ func Leave(ctx context.Context, name string, args []string, log *os.File) (strin
 	}
 	defer stdout.Close()
 	cmd := exec.Command(name, args...)
-	cmd.Stdout, cmd.Stderr = in, log
+	cmd.Env, cmd.Stdout, cmd.Stderr = inherited(), in, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	err = cmd.Start()
 	in.Close()

@@ -17,7 +17,7 @@ type Spec struct {
 	Name string // looked up in PATH unless it has a slash
 	Args []string
 	Dir  string   // "" is the directory of this process
-	Env  []string // added to the environment of this process
+	Env  []string // added to what every child inherits
 	// Stdin is what the child reads; nil is nothing.
 	Stdin io.Reader
 	// Stdout and Stderr are where output goes, as it comes; nil discards it.
@@ -46,9 +46,7 @@ type Process struct {
 func Start(s Spec) (*Process, error) {
 	cmd := exec.Command(s.Name, s.Args...)
 	cmd.Dir, cmd.Stdin, cmd.Stdout, cmd.Stderr = s.Dir, s.Stdin, s.Stdout, s.Stderr
-	if len(s.Env) > 0 {
-		cmd.Env = slices.Concat(cmd.Environ(), s.Env)
-	}
+	cmd.Env = slices.Concat(inherited(), s.Env)
 	cmd.WaitDelay = outputDelay
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: s.OwnGroup, Pdeathsig: syscall.SIGKILL}
 	p := &Process{cmd: cmd, ownGroup: s.OwnGroup, done: make(chan struct{})}

@@ -228,16 +228,6 @@ func oneLine(text []byte) string {
 	return line
 }
 
-// environment is that of this process with the C locale and UTC, so that output does not depend on who started it. For that reason it does not
-// name a cluster either: cairn itself is run as a tool by whoever has one of his own.
-func environment() []string {
-	env := slices.DeleteFunc(os.Environ(), func(entry string) bool {
-		name, _, _ := strings.Cut(entry, "=")
-		return strings.HasPrefix(name, "LC_") || strings.HasPrefix(name, "LANG") || name == "TZ" || name == "CAIRN_ADDR" || name == "CAIRN_CONFIG"
-	})
-	return append(env, "LC_ALL=C", "TZ=UTC")
-}
-
 // killGroup kills a process and everything that it started and did not move to another group.
 func killGroup(pid int) error {
 	err := syscall.Kill(-pid, syscall.SIGKILL)
