@@ -36,8 +36,10 @@ type Config struct {
 	// IgnoreSize serves replicas whose pool holds nobody to their size. Samba does not either: a share may grow until the pool is full. Without it
 	// such an export is cairn.ErrNotSupported.
 	IgnoreSize bool
-	Guard      drivers.Guard
-	Logger     *slog.Logger
+	// Used returns how many bytes an export occupies, without blocking. Nil counts as 0 bytes.
+	Used   func(drivers.ExportID) int64
+	Guard  drivers.Guard
+	Logger *slog.Logger
 }
 
 // DefaultConfig has what a node uses unless it is told otherwise.
@@ -72,6 +74,7 @@ type terms struct {
 	epoch    uint64
 	fenced   bool
 	audience audience
+	quota    quota
 }
 
 // include reports whether clients that have connected by these terms may go on by the next.
@@ -112,6 +115,8 @@ func (c Config) render(dir string, services map[string]service) []byte {
 	workgroup = CAIRN
 	disable netbios = yes
 	smb ports = %[2]d
+	# With Samba's default, a second Samba could bind the port and receive half of the clients.
+	socket options = TCP_NODELAY SO_REUSEPORT=0
 	passdb backend = smbpasswd:%[1]s/smbpasswd
 	private dir = %[1]s/private
 	lock directory = %[1]s/lock
@@ -140,6 +145,9 @@ func (c Config) render(dir string, services map[string]service) []byte {
 			out.WriteString("\tserver smb encrypt = desired\n")
 		}
 		fmt.Fprintf(&out, "\tshadow:mountpoint = %s\n\tshadow:snapdir = %s\n", s.point, filepath.Join(dir, versionsDir, name))
+		if s.quota.size > 0 {
+			fmt.Fprintf(&out, "\tdfree command = %s\n", filepath.Join(dir, spaceMount, name))
+		}
 		if s.fenced { // after a failover nobody knows what a client had open
 			out.WriteString("\tdurable handles = no\n")
 		}

@@ -56,13 +56,16 @@ func userRule(_ *testing.T, user string, level cairn.AccessLevel) (cairn.AccessR
 	}, password
 }
 
-func newExporter(t *testing.T, guard drivers.Guard) (*samba.Exporter, samba.Config) {
+func newExporter(t *testing.T, guard drivers.Guard, options ...func(*samba.Config)) (*samba.Exporter, samba.Config) {
 	t.Helper()
 	config := samba.DefaultConfig()
 	config.StateDir, config.RunDir, config.Port = t.TempDir(), "/tmp", freePort(t, 20000+uint16(os.Getpid()%10000)) // which no outgoing connection gets
 	config.ServiceAddresses = []netip.Addr{netip.MustParseAddr("127.0.0.1")}
 	config.Cluster, config.Account, config.Guard = "test", account, guard
 	config.Logger = slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug}))
+	for _, option := range options {
+		option(&config)
+	}
 	e, err := samba.New(config)
 	if err != nil {
 		t.Fatal(err)
@@ -108,11 +111,11 @@ type share struct {
 	password string
 }
 
-func newShare(t *testing.T) *share {
+func newShare(t *testing.T, options ...func(*samba.Config)) *share {
 	t.Helper()
 	needsSamba(t)
 	rule, password := userRule(t, "alice", cairn.AccessRW)
-	e, _ := newExporter(t, anyone{})
+	e, _ := newExporter(t, anyone{}, options...)
 	s := &share{T: t, e: e, password: password, spec: drivers.ExportSpec{
 		ID: drivers.ExportID{Replica: "0198c000-0000-7000-8000-0000000000a1"}, Share: "0198c000-0000-7000-8000-0000000000b1",
 		Root: t.TempDir(), Epoch: 1, Rules: []cairn.AccessRule{rule},

@@ -19,6 +19,9 @@ const nssWrapper = "libnss_wrapper.so"
 // modules are what shares need of Samba: previous versions, streams of Windows, and access lists.
 var modules = []string{"shadow_copy2", "streams_xattr", "acl_xattr"}
 
+// CheckInstalled returns an error that names a library or module which smbd needs and lacks.
+func (c Config) CheckInstalled(ctx context.Context) error { return complete(ctx, c.Binary) }
+
 // complete returns nil if everything that smbd needs is installed. It would start without, and refuse its clients.
 func complete(ctx context.Context, binary string) error {
 	result, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "env", Args: []string{"LD_PRELOAD=" + nssWrapper, binary, "--build-options"}})

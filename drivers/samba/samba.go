@@ -54,6 +54,7 @@ type books struct {
 	mounts    map[string]place   // what is mounted for a service, or may be
 	versions  map[string]version // by the name of the snapshot
 	doors     int
+	space     map[string]string // the content of each service's space file
 }
 
 var (
@@ -75,6 +76,7 @@ func New(config Config) (*Exporter, error) {
 		books: books{
 			record: record.New(), terms: make(map[drivers.ExportID]terms), passwords: make(map[string]string), services: make(map[string]service),
 			leaving: make(map[string]string), mounts: make(map[string]place), versions: make(map[string]version),
+			space: make(map[string]string),
 		},
 	}
 	e.running, e.cancel = context.WithCancel(context.Background())
@@ -119,6 +121,7 @@ func (c Config) makeDir() (string, error) {
 	err = errors.Join(os.Symlink(dir, link), os.Mkdir(filepath.Join(dir, doorsDir), 0o700), os.Mkdir(filepath.Join(dir, rootsDir), 0o711),
 		os.Mkdir(filepath.Join(dir, versionsDir), 0o711),
 		os.WriteFile(filepath.Join(dir, enterFile), []byte(enter), 0o600),
+		os.Mkdir(filepath.Join(dir, spaceDir), 0o711), os.WriteFile(filepath.Join(dir, spaceDir, spaceScriptFile), []byte(spaceScript), 0o755),
 		os.Chown(dir, 0, group), os.Chmod(dir, 0o710))
 	return dir, err
 }
@@ -172,7 +175,13 @@ func (e *Exporter) export(ctx context.Context, spec drivers.ExportSpec) error {
 		return err
 	}
 	var at place
-	err = calls.Within(ctx, func() error { at, err = e.placeOf(spec); return err })
+	var limit quota
+	err = calls.Within(ctx, func() (err error) {
+		if at, err = e.placeOf(spec); err == nil {
+			limit, err = quotaOf(spec)
+		}
+		return err
+	})
 	if err != nil {
 		return err
 	}
@@ -180,7 +189,7 @@ func (e *Exporter) export(ctx context.Context, spec drivers.ExportSpec) error {
 		if err := e.record.Put(spec); err != nil {
 			return err
 		}
-		e.terms[spec.ID] = terms{at, spec.Epoch, spec.Fenced, admitted}
+		e.terms[spec.ID] = terms{at, spec.Epoch, spec.Fenced, admitted, limit}
 		for _, account := range admitted.accounts() {
 			e.passwords[account.Name] = account.Password
 		}
@@ -189,7 +198,10 @@ func (e *Exporter) export(ctx context.Context, spec drivers.ExportSpec) error {
 	if err != nil {
 		return err
 	}
-	e.start.Do(func() { e.wg.Go(func() { e.server.run(e.running) }) })
+	e.start.Do(func() {
+		e.wg.Go(func() { e.server.run(e.running) })
+		e.wg.Go(func() { e.refreshSpace(e.running) })
+	})
 	return e.server.up(ctx)
 }
 

@@ -55,6 +55,9 @@ func (s *server) once(ctx context.Context) error {
 	if err := complete(ctx, s.binary); err != nil {
 		return s.ended(err)
 	}
+	if err := fence.Foreign(s.port, func() int { return 0 }); err != nil {
+		return s.ended(err)
+	}
 	if err := s.clear(); err != nil {
 		return s.ended(err)
 	}
@@ -65,7 +68,6 @@ func (s *server) once(ctx context.Context) error {
 		Args: []string{"--foreground", "--no-process-group", "--debug-stdout", "--configfile=" + filepath.Join(s.dir, configFile)},
 		Env: []string{
 			"LD_PRELOAD=" + nssWrapper, "NSS_WRAPPER_PASSWD=" + filepath.Join(s.dir, "passwd"), "NSS_WRAPPER_GROUP=" + filepath.Join(s.dir, "group"),
-			"NOTIFY_SOCKET=", // that of Cairn is not for others
 		},
 		Stdout: log, Stderr: log, OwnGroup: true,
 	})

@@ -113,7 +113,9 @@ func release(ctx context.Context, point string, group int) error {
 			return err
 		}
 		for _, pid := range pids {
-			if !uses(pid, point) {
+			if open, err := uses(pid, group, point); err != nil {
+				return err
+			} else if !open {
 				continue
 			}
 			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
@@ -124,14 +126,21 @@ func release(ctx context.Context, point string, group int) error {
 }
 
 // uses reports whether a process has something open below a directory. One that has ended has nothing.
-func uses(pid int, dir string) bool {
+func uses(pid, group int, dir string) (bool, error) {
 	links, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid))
 	for _, link := range append(links, fmt.Sprintf("/proc/%d/cwd", pid)) {
-		if at, err := os.Readlink(link); err == nil && (at == dir || strings.HasPrefix(at, dir+"/")) {
-			return true
+		at, err := os.Readlink(link)
+		if errors.Is(err, fs.ErrPermission) { // also the result for a process that has just exited
+			if alive, failed := runs(pid, group); !alive {
+				return false, failed
+			}
+			return false, fmt.Errorf("process %d of smbd: %w; give the server the capability CAP_SYS_PTRACE", pid, err)
+		}
+		if err == nil && (at == dir || strings.HasPrefix(at, dir+"/")) {
+			return true, nil
 		}
 	}
-	return false
+	return false, nil
 }
 
 // runs reports whether a process of the group is at work. What has ended and was not waited for is not.

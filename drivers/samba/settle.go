@@ -127,6 +127,9 @@ func (e *Exporter) publish(name string, at place) error {
 		now.terms = next
 		e.services[name] = now
 	}
+	if err := e.writeSpace(name); err != nil {
+		return err
+	}
 	if err := e.write(); err != nil {
 		return err
 	}
