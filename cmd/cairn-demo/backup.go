@@ -18,7 +18,7 @@ const (
 // backUp deletes a share with all that it has, and makes it anew from a backup outside the cluster.
 func (d *demo) backUp(ctx context.Context) (string, error) {
 	if !d.restic {
-		return "restic is not installed (Debian: restic), so there are no backups", nil
+		return "", fmt.Errorf("%w: restic is not installed (Debian: restic)", errSkipped)
 	}
 	if err := d.cairn(ctx, nil, "share", "create", savedShare, "--size", "1GiB"); err != nil {
 		return "", err

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -40,6 +41,7 @@ type demo struct {
 	failover local.Failover
 	beside   *takeover // goes on beside other steps
 	restic   bool      // there are backups
+	skipped  []int     // numbers of the steps that did not run
 }
 
 // step is one thing that is shown. done says in a line what was found.
@@ -47,6 +49,9 @@ type step struct {
 	title string
 	run   func(ctx context.Context) (done string, err error)
 }
+
+// errSkipped is returned, with the reason, by a step that this machine cannot run.
+var errSkipped = errors.New("skipped")
 
 func (d *demo) steps() []step {
 	return []step{
@@ -62,7 +67,7 @@ func (d *demo) steps() []step {
 		{"read the snapshot itself, mounted read-only", d.readSnapshot},
 		{"beside that: kill -9 the server of the replicated share; another one takes over, and what is missing is found again", d.tellTakeover},
 		{"two shares on two servers, and a program that writes to both: one snapshot of one point in time, and one share moves to another server", d.group},
-		{"a volume: written over NBD by a program that is not ours, snapshot, damage, revert, every byte compared", d.volume},
+		{"a volume: written over NBD, snapshot, damage, revert, every byte compared", d.volume},
 		{"a share is backed up outside the cluster and deleted; a new one is made of the backup, and every byte compared", d.backUp},
 		{"delete everything: nothing is left in any pool", d.remove},
 	}
@@ -85,11 +90,19 @@ func (d *demo) run(ctx context.Context) error {
 			<-d.beside.done
 		}
 	}()
-	steps := d.steps()
+	return d.runSteps(ctx, d.steps())
+}
+
+func (d *demo) runSteps(ctx context.Context, steps []step) error {
 	for i, step := range steps {
 		d.printf("\n[%2d/%d] %s", i+1, len(steps), step.title)
 		began := time.Now()
 		done, err := step.run(ctx)
+		if errors.Is(err, errSkipped) {
+			d.printf("        %v", err)
+			d.skipped = append(d.skipped, i+1)
+			continue
+		}
 		if err != nil {
 			return fmt.Errorf("step %d (%s): %w", i+1, step.title, err)
 		}
@@ -97,6 +110,10 @@ func (d *demo) run(ctx context.Context) error {
 			d.printf("        %s", line)
 		}
 		d.printf("        ok, %s", round(time.Since(began)))
+	}
+	if len(d.skipped) > 0 {
+		d.printf("\n%d of %d steps skipped; the others passed, in %s", len(d.skipped), len(steps), round(time.Since(d.began)))
+		return nil
 	}
 	d.printf("\neverything was as it should be, in %s", round(time.Since(d.began)))
 	return nil
@@ -112,9 +129,10 @@ func (d *demo) result() any {
 		PromoteMS  int64  `json:"promote_ms"`
 		Lost       int    `json:"records_lost"`
 		RPOMS      int64  `json:"rpo_ms"`
+		Skipped    []int  `json:"skipped_steps,omitempty"`
 	}{
 		"ok", len(d.original), d.bytes, d.failover.Took.Milliseconds(),
-		d.beside.took.Milliseconds(), len(d.beside.lost.records), d.beside.window.Milliseconds(),
+		d.beside.took.Milliseconds(), len(d.beside.lost.records), d.beside.window.Milliseconds(), d.skipped,
 	}
 }
 

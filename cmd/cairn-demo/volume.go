@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"os"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	nbd "github.com/cairn-storage/cairn/drivers/nbd/client"
 	"github.com/cairn-storage/cairn/drivers/tool"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -22,12 +24,14 @@ const (
 	// copier copies between files and NBD servers. It is of libnbd.
 	copier      = "nbdcopy"
 	copyTimeout = time.Minute
+	requestSize = 1 << 20
 )
 
 // volume has a disk written, damaged and taken back. A host attaches it anew after the revert, so it has another URL then.
 func (d *demo) volume(ctx context.Context) (string, error) {
+	copyDisk, client := d.copyWithLibnbd, copier
 	if _, err := tool.Find(copier); errors.Is(err, cairn.ErrNotSupported) {
-		return copier + " is not installed (Debian: libnbd-bin), so nobody is there to use a volume", nil
+		copyDisk, client = d.copyWithOwnClient, "Cairn's own NBD client ("+copier+" is not installed)"
 	} else if err != nil {
 		return "", err
 	}
@@ -44,9 +48,9 @@ func (d *demo) volume(ctx context.Context) (string, error) {
 		return "", err
 	}
 	steps := []func() error{
-		func() error { return d.copy(ctx, original, url) },
+		func() error { return copyDisk(ctx, original, url) },
 		func() error { return d.cairn(ctx, nil, "snapshot", "create", "volume/"+volumeName, snapshotName) },
-		func() error { return d.copy(ctx, other, url) },
+		func() error { return copyDisk(ctx, other, url) },
 		func() error { return d.cairn(ctx, nil, "volume", "detach", volumeName) },
 		func() error { return d.cairn(ctx, nil, "volume", "revert", volumeName, snapshotName, "--yes") },
 	}
@@ -55,13 +59,13 @@ func (d *demo) volume(ctx context.Context) (string, error) {
 			return "", err
 		}
 	}
-	if err := d.copy(ctx, url, back); err == nil {
+	if err := copyDisk(ctx, url, back); err == nil {
 		return "", errors.New("a host that was detached can still read the volume")
 	}
 	if url, err = d.attach(ctx, files); err != nil {
 		return "", err
 	}
-	if err := d.copy(ctx, url, back); err != nil {
+	if err := copyDisk(ctx, url, back); err != nil {
 		return "", err
 	}
 	sum, err := same(original, back)
@@ -75,7 +79,7 @@ func (d *demo) volume(ctx context.Context) (string, error) {
 			return "", err
 		}
 	}
-	return fmt.Sprintf("%s, all the same; the URL from before it was detached is refused\nsha256: %x", cairn.FormatSize(volumeSize), sum), nil
+	return fmt.Sprintf("%s with %s, all the same; the URL from before it was detached is refused\nsha256: %x", cairn.FormatSize(volumeSize), client, sum), nil
 }
 
 // images makes two disks of random bytes, and the directory in which the copier looks for the cluster's CA.
@@ -112,11 +116,46 @@ func (d *demo) attach(ctx context.Context, certificates string) (string, error) 
 	return attachment.GetUrls()[0] + "?tls-certificates=" + certificates, nil
 }
 
-func (d *demo) copy(ctx context.Context, from, to string) error {
+func (d *demo) copyWithLibnbd(ctx context.Context, from, to string) error {
 	ctx, cancel := context.WithTimeout(ctx, copyTimeout)
 	defer cancel()
 	_, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: copier, Args: []string{"--flush", from, to}})
 	return err
+}
+
+// copyWithOwnClient copies a file to the volume at a URL, or that volume to a file.
+func (d *demo) copyWithOwnClient(ctx context.Context, from, to string) error {
+	ca, err := d.cluster.CA()
+	if err != nil {
+		return err
+	}
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(ca)
+	url, isUpload := from, filepath.IsAbs(from)
+	if isUpload {
+		url = to
+	}
+	volume, err := nbd.Dial(ctx, url, roots, copyTimeout)
+	if err != nil {
+		return err
+	}
+	defer volume.Close() // each write is durable when it returns
+	data, transfer := make([]byte, volume.Size), volume.Read
+	if isUpload {
+		if data, err = os.ReadFile(from); err != nil {
+			return err
+		}
+		transfer = volume.Write
+	}
+	for offset := 0; offset < len(data); offset += requestSize {
+		if err := transfer(data[offset:min(offset+requestSize, len(data))], int64(offset)); err != nil {
+			return fmt.Errorf("volume: offset %d: %w", offset, err)
+		}
+	}
+	if isUpload {
+		return nil
+	}
+	return os.WriteFile(to, data, 0o600)
 }
 
 func same(a, b string) (sum [sha256.Size]byte, err error) {
