@@ -73,6 +73,12 @@ func checkMetadata(metadata map[string]string) error {
 	return nil
 }
 
+// CheckZone returns the error with which RegisterNode would reject a zone.
+func CheckZone(zone string) error { return checkText("zone", zone, cairn.MaxNameLength, false) }
+
+// CheckLabels returns the error with which RegisterNode would reject labels.
+func CheckLabels(labels map[string]string) error { return checkMetadata(labels) }
+
 // changedMetadata is what metadata becomes when keys are removed, and then others set.
 func changedMetadata(old, set map[string]string, remove []string) map[string]string {
 	row := make(map[string]string, len(old)+len(set))

@@ -81,10 +81,10 @@ func checkNode(tx *Tx, n *cairn.Node) error {
 	if err := cairn.CheckName("node", n.Name); err != nil {
 		return err
 	}
-	if err := checkMetadata(n.Labels); err != nil {
+	if err := CheckLabels(n.Labels); err != nil {
 		return fmt.Errorf("node %s: labels: %w", n.Name, err)
 	}
-	if err := checkText("zone", n.Zone, cairn.MaxNameLength, false); err != nil {
+	if err := CheckZone(n.Zone); err != nil {
 		return err
 	}
 	old, named := tx.Node(n.ID), tx.NodeByName(n.Name)

@@ -25,6 +25,9 @@ import (
 // binary is how the tests call cairn: TestMain builds it and puts it first in PATH.
 const binary = "cairn"
 
+// launcher starts every server and command with an unusual environment.
+const launcher = "testdata/environment.sh"
+
 func TestMain(m *testing.M) {
 	flag.Parse()
 	if testing.Short() || inNamespace() {
@@ -81,6 +84,16 @@ func prepare(t *testing.T) *cluster {
 func prepareWith(t *testing.T, cfg local.Config) *cluster {
 	t.Helper()
 	cfg.Dir, cfg.PoolSize = t.TempDir(), "10GiB"
+	if !cfg.FirstRelease { // which depends on its environment
+		cfg.Launcher = launcher
+	}
+	if strings.Contains(cfg.Executable, "/") { // the launcher changes the directory
+		path, err := filepath.Abs(cfg.Executable)
+		if err != nil {
+			t.Fatal(err)
+		}
+		cfg.Executable = path
+	}
 	inner, err := local.New(cfg)
 	if err != nil {
 		t.Fatal(err)

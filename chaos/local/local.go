@@ -38,6 +38,9 @@ type Config struct {
 	FirstRelease bool
 	// Patience is that of the cluster, 1 if it is 0.
 	Patience int
+	// Launcher is an optional shell script that starts servers and commands: it changes the
+	// environment, and then executes its arguments.
+	Launcher string
 }
 
 // Cluster is a number of servers. Its methods may be called concurrently, except Start, Join and Close.
@@ -192,6 +195,7 @@ func (c *Cluster) Prepare() (*Server, error) {
 	s := &Server{
 		Name: name, Host: hostAt(c.base + uint32(number)), Dir: dir,
 		File: filepath.Join(dir, "cairn.toml"), Log: filepath.Join(dir, "server.log"), executable: c.config.Executable, repository: c.repository,
+		launcher: c.config.Launcher,
 	}
 	if clients := c.config.Clients; clients.Is4() {
 		s.NFSHost = hostAt(binary.BigEndian.Uint32(clients.AsSlice()) + uint32(number))
@@ -219,7 +223,8 @@ func (c *Cluster) Enrol(ctx context.Context, s *Server, token string) error {
 
 // Tool runs the command line without a client configuration, as the commands need it that work on a server's own.
 func (c *Cluster) Tool(ctx context.Context, stdin []byte, args ...string) error {
-	_, err := c.tools.Run(ctx, tool.Cmd{Name: c.config.Executable, Args: args, Stdin: stdin})
+	name, args := withLauncher(c.config.Launcher, c.config.Executable, args)
+	_, err := c.tools.Run(ctx, tool.Cmd{Name: name, Args: args, Stdin: stdin})
 	return err
 }
 
@@ -235,7 +240,8 @@ func (c *Cluster) RunAt(ctx context.Context, servers []*Server, args ...string) 
 	if err != nil {
 		return nil, err
 	}
-	result, err := c.tools.Run(ctx, tool.Cmd{Name: c.config.Executable, Args: append(args, "--config", file)})
+	name, args := withLauncher(c.config.Launcher, c.config.Executable, append(args, "--config", file))
+	result, err := c.tools.Run(ctx, tool.Cmd{Name: name, Args: args})
 	return result.Stdout, err
 }
 

@@ -38,6 +38,7 @@ type Server struct {
 	Log       string
 
 	executable string
+	launcher   string                       // see Config.Launcher
 	repository string                       // see AddRepository
 	ahead      atomic.Int64                 // see SetClock
 	process    atomic.Pointer[tool.Process] // the one that was started last; nil before
@@ -123,6 +124,7 @@ func (s *Server) Start() error {
 	}
 	defer log.Close() // the child has its own descriptor
 	name, args := withClock(s.Clock(), s.executable, []string{"server", "--config", s.File})
+	name, args = withLauncher(s.launcher, name, args)
 	process, err := tool.Start(tool.Spec{
 		Name: name, Args: args, Env: []string{"PATH=" + s.ToolDir() + ":" + os.Getenv("PATH")}, Stdout: log, Stderr: log, OwnGroup: true,
 	})
@@ -131,6 +133,13 @@ func (s *Server) Start() error {
 	}
 	s.process.Store(process)
 	return nil
+}
+
+func withLauncher(script, name string, args []string) (string, []string) {
+	if script == "" {
+		return name, args
+	}
+	return "sh", append([]string{script, name}, args...)
 }
 
 // Started reports whether there has been a process.

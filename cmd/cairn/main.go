@@ -9,9 +9,11 @@ import (
 	_ "time/tzdata" // a schedule's time zone must be known on every node that may run it
 
 	"github.com/cairn-storage/cairn/cmd/cairn/cli"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/process"
 )
 
 func main() {
+	process.Normalize()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal ends the process at once
 	os.Exit(cli.Main(ctx, os.Args[1:], os.Getenv, os.Stdin, os.Stdout, os.Stderr))

@@ -109,7 +109,8 @@ func (c Config) location(addr netip.Addr, name string) string {
 
 const nfsPort = 2049
 
-func (c Config) validate() error {
+// Validate returns cairn.ErrInvalid for a configuration that New rejects.
+func (c Config) Validate() error {
 	switch {
 	case !isPlainPath(c.Root):
 		return fmt.Errorf("root %q: want a clean absolute path of letters, digits and ._-/: %w", c.Root, cairn.ErrInvalid)

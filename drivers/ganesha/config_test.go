@@ -87,7 +87,7 @@ func TestValidate(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			config := testConfig()
 			tt.change(&config)
-			if err := config.validate(); !errors.Is(err, tt.want) {
+			if err := config.Validate(); !errors.Is(err, tt.want) {
 				t.Errorf("validate: %v; want %v", err, tt.want)
 			}
 		})

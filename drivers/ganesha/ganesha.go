@@ -87,7 +87,7 @@ var _ drivers.Exporter = (*Exporter)(nil)
 // New returns an exporter that serves nothing, and remembers the fences of the one before. Close it.
 // Errors: cairn.ErrInvalid for a config, and those of the state directory.
 func New(config Config) (*Exporter, error) {
-	if err := config.validate(); err != nil {
+	if err := config.Validate(); err != nil {
 		return nil, fmt.Errorf("ganesha: %w", err)
 	}
 	if err := os.MkdirAll(filepath.Join(config.StateDir, "recovery"), 0o700); err != nil {

@@ -55,7 +55,8 @@ func DefaultConfig() Config {
 	return Config{Root: "/srv/cairn", ExportsFile: "/etc/exports.d/cairn.exports", Squash: SquashNone}
 }
 
-func (c Config) validate() error {
+// Validate returns cairn.ErrInvalid for a configuration that New rejects.
+func (c Config) Validate() error {
 	switch {
 	case !filepath.IsAbs(c.Root) || filepath.Clean(c.Root) != c.Root || strings.ContainsFunc(c.Root, unsafeInPath):
 		return fmt.Errorf("root %q: want a clean absolute path of letters, digits and ._-/: %w", c.Root, cairn.ErrInvalid)
@@ -104,7 +105,7 @@ func (*Exporter) CheckPool(info drivers.Info) error {
 // New returns an exporter that goes on with what its exports file says. It does not ask the kernel: see Check.
 // Errors: cairn.ErrInvalid for a config, and those of reading the file.
 func New(config Config) (*Exporter, error) {
-	if err := config.validate(); err != nil {
+	if err := config.Validate(); err != nil {
 		return nil, fmt.Errorf("nfs: %w", err)
 	}
 	text, err := record.ReadFile(config.ExportsFile)

@@ -68,11 +68,8 @@ var _ iscsi.Server = (*Server)(nil)
 
 // New returns a server that does not run yet. Errors: cairn.ErrInvalid for a config, and those of the state directory.
 func New(config Config) (*Server, error) {
-	if len(config.Listen) == 0 {
-		return nil, fmt.Errorf("tgt: no address to listen on: %w", cairn.ErrInvalid)
-	}
-	if most := 90; len(config.StateDir) > most { // a socket's name has 107 bytes
-		return nil, fmt.Errorf("tgt: state directory %s: has more than %d bytes: %w", config.StateDir, most, cairn.ErrInvalid)
+	if err := config.Validate(); err != nil {
+		return nil, err
 	}
 	if err := os.MkdirAll(config.StateDir, 0o700); err != nil {
 		return nil, fmt.Errorf("tgt: state directory: %w", err)
@@ -81,6 +78,17 @@ func New(config Config) (*Server, error) {
 	s := &Server{config: config, changed: make(chan struct{}), wanted: make(map[string]iscsi.Door)}
 	s.running, s.cancel = context.WithCancel(context.Background())
 	return s, nil
+}
+
+// Validate returns cairn.ErrInvalid for a configuration that New rejects.
+func (c Config) Validate() error {
+	if len(c.Listen) == 0 {
+		return fmt.Errorf("tgt: no address to listen on: %w", cairn.ErrInvalid)
+	}
+	if most := 90; len(c.StateDir) > most { // a socket's name has 107 bytes
+		return fmt.Errorf("tgt: state directory %s: has more than %d bytes: %w", c.StateDir, most, cairn.ErrInvalid)
+	}
+	return nil
 }
 
 // Close ends tgtd, and returns when it has ended.

@@ -99,7 +99,7 @@ func Open(ctx context.Context, cfg Config) (*Pool, error) {
 	if p.runner == nil {
 		p.runner = tool.NewMachine()
 	}
-	if err := cfg.check(); err != nil {
+	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("zfs dataset %s: %w", cfg.Dataset, err)
 	}
 	_, err := calls.Do(ctx, &p.calls, "", func() (struct{}, error) {
@@ -111,8 +111,8 @@ func Open(ctx context.Context, cfg Config) (*Pool, error) {
 	return p, nil
 }
 
-// check refuses names that would mean something else to a tool.
-func (cfg Config) check() error {
+// Validate rejects names that would mean something else to a tool.
+func (cfg Config) Validate() error {
 	for _, part := range strings.Split(cfg.Dataset, "/") {
 		if err := checkComponent(part); err != nil {
 			return err

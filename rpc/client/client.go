@@ -57,6 +57,7 @@ func Dial(cfg Config) (*Client, error) {
 	calls := calls{project: cfg.Project}
 	conn, err := grpc.NewClient("cairn:///cluster",
 		grpc.WithResolvers(nodes),
+		grpc.WithNoProxy(), // HTTPS_PROXY is meant for the internet, and NO_PROXY could not exempt a node
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig":[{"round_robin":{}}]}`),
 		grpc.WithTransportCredentials(credentials.NewTLS(tlsConfig)),
 		grpc.WithConnectParams(grpc.ConnectParams{

@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/term"
 
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/process"
 	"github.com/cairn-storage/cairn/rpc/client"
 )
 
@@ -33,6 +34,9 @@ type App struct {
 	Initiator func() (string, error)
 	// Dial connects to a cluster.
 	Dial func(client.Config) (*client.Client, error)
+
+	// prepareServer changes process-wide settings. It is nil where the App does not own the process.
+	prepareServer func() error
 }
 
 // Main runs one command of the process and returns its exit code. Cancelling ctx interrupts it.
@@ -40,6 +44,7 @@ func Main(ctx context.Context, args []string, getenv func(string) string, stdin 
 	app := &App{
 		Getenv: getenv, Stdin: stdin, Stdout: stdout, Stderr: stderr,
 		Terminal: isTerminal, Now: time.Now, Hostname: os.Hostname, Initiator: machineInitiator, Dial: client.Dial,
+		prepareServer: process.PrepareServer,
 	}
 	return app.Run(ctx, args)
 }

@@ -7,6 +7,7 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"time"
 
@@ -32,7 +33,7 @@ func (a *App) checkConfiguration(ctx context.Context, path string) error {
 		}
 	}
 	if len(problems) == 0 {
-		a.notef("%s is good", path)
+		a.notef("%s%s is good", node.SupervisorOf(a.Getenv).LinePrefix(a.Stderr, slog.LevelInfo), path)
 		return nil
 	}
 	last := len(problems) - 1

@@ -50,7 +50,7 @@ func (a *App) localFile(cmd *cobra.Command, args []arg, run func(ctx context.Con
 }
 
 func (a *App) server() *cobra.Command {
-	check := false
+	var check, loadModules bool
 	cmd := a.localFile(&cobra.Command{
 		Use: "server", Short: "Run a node of the cluster", Example: "  cairn server --config /etc/cairn/cairn.toml\n  cairn server --check --config /etc/cairn/cairn.toml",
 		Long: `Run a node of the cluster until SIGTERM or SIGINT stops it. Before the first start, make the machine a member with cairn cluster
@@ -58,16 +58,33 @@ init or cairn node join. The log goes to stderr. On SIGHUP the server reads its 
 names changes that need a restart.
 
 --check checks the configuration and what it needs: directories, pools and their tools, certificates, ports. It changes nothing,
-and you can use it while the server runs. Each problem is one line on stderr; the exit code is 1 if there are any, else 0.`,
+and you can use it while the server runs. Each problem is one line on stderr; the exit code is 1 if there are any, else 0.
+
+--load-modules loads the kernel modules that the configuration needs. The packaged unit runs it before each start, because the
+server itself lacks the capability to load modules.`,
 	}, nil, func(ctx context.Context, cfg node.Config, path string, _ []string) error {
+		if loadModules {
+			return node.LoadModules(ctx, cfg)
+		}
+		path, err := filepath.Abs(path) // the server leaves its working directory
+		if err == nil && a.prepareServer != nil {
+			err = a.prepareServer()
+		}
+		if err != nil {
+			return fmt.Errorf("server: %w", err)
+		}
 		hangups := make(chan os.Signal, 1)
 		signal.Notify(hangups, syscall.SIGHUP)
 		defer signal.Stop(hangups)
 		return node.Run(ctx, cfg, node.Drivers(), a.Stderr, hangups, func() (node.Config, error) { return node.LoadConfig(path) }, node.SupervisorOf(a.Getenv))
 	})
 	cmd.Flags().BoolVar(&check, "check", false, "check the configuration and exit without starting a server")
+	cmd.Flags().BoolVar(&loadModules, "load-modules", false, "load the kernel modules that the configuration needs, and exit")
 	serve := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if check && loadModules {
+			return usagef("server: --check changes nothing, so it cannot be combined with --load-modules")
+		}
 		if path := cmd.Flag("config").Value.String(); check && path != "" {
 			return a.checkConfiguration(cmd.Context(), path)
 		}

@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -24,32 +23,10 @@ func Machine(config node.Config) []Check {
 		{"space for state", func(context.Context) Finding { return stateSpace(config.DataDir) }},
 		{"clock", func(context.Context) Finding { return clock() }},
 	}
-	for _, name := range modules(config) {
+	for _, name := range node.Modules(config) {
 		checks = append(checks, Check{"module " + name, func(context.Context) Finding { return module("/", name) }})
 	}
 	return checks
-}
-
-// modules are those of the kernel that the configuration needs.
-func modules(config node.Config) (names []string) {
-	of := map[string][]string{node.DriverZFS: {"zfs"}, node.DriverBtrfs: {"btrfs"}, node.DriverLVM: {"dm_mod", "dm_thin_pool"}}
-	for _, pool := range config.Pools {
-		names = append(names, of[pool.Driver]...)
-		if pool.LVM != nil && pool.LVM.FileSystem != "" {
-			names = append(names, pool.LVM.FileSystem)
-		}
-	}
-	if config.NFS != nil || config.SMB != nil {
-		names = append(names, "nf_tables") // the gate
-	}
-	if config.NFS != nil && config.NFS.Server == node.NFSKernel {
-		names = append(names, "nfsd")
-	}
-	if config.ISCSI != nil && config.ISCSI.Server == node.ISCSILIO {
-		names = append(names, "target_core_mod", "iscsi_target_mod")
-	}
-	slices.Sort(names)
-	return slices.Compact(names)
 }
 
 // module looks for one that is loaded, built in, or there to be loaded, in this order. root is "/" but for tests.

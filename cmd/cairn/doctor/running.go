@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -30,8 +31,27 @@ func serving(a address, dataDir string) bool {
 	if err != nil {
 		return false
 	}
-	listens, err := fence.Listens(uint16(number), running(dataDir))
-	return err == nil && listens
+	pid := running(dataDir)
+	if pid == 0 {
+		return false
+	}
+	return slices.ContainsFunc(append(children(pid), pid), func(pid int) bool {
+		listens, err := fence.Listens(uint16(number), pid)
+		return err == nil && listens
+	})
+}
+
+// children returns the processes that a process has started, such as smbd.
+func children(parent int) (pids []int) {
+	paths, _ := filepath.Glob("/proc/[0-9]*/status") // the pattern is valid
+	for _, path := range paths {
+		status, err := os.ReadFile(path) // fails if the process has exited
+		if err == nil && strings.Contains(string(status), fmt.Sprintf("\nPPid:\t%d\n", parent)) {
+			pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(path)))
+			pids = append(pids, pid)
+		}
+	}
+	return pids
 }
 
 // running is the process that has a data directory open; 0 if there is none. The kernel knows: the server locks the file with its vote.

@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -45,7 +46,7 @@ func Server(config node.Config) []Check {
 	for name, hook := range config.Webhooks {
 		checks = append(checks, Check{"webhook " + name, func(context.Context) Finding { return webhookSecret(name, hook) }})
 	}
-	return append(checks, ports(config)...)
+	return slices.Concat(checks, startChecks(config), ports(config))
 }
 
 func dataDir(config node.Config) Finding {
@@ -56,6 +57,9 @@ func dataDir(config node.Config) Finding {
 		return problem("%v", err)
 	case !info.IsDir():
 		return problem("data_dir %s: is not a directory; remove the file, or name another one", config.DataDir)
+	}
+	if err := unix.Access(config.DataDir, unix.W_OK); errors.Is(err, unix.EROFS) {
+		return problem("data_dir %s: %v; mount it for writing", config.DataDir, err)
 	}
 	id, err := cluster.LoadIdentity(config.DataDir)
 	switch {
@@ -145,8 +149,10 @@ func directory(config node.Config, pool node.PoolConfig) Finding {
 	}
 	info, err := os.Stat(pool.Path)
 	if errors.Is(err, fs.ErrNotExist) && !used && pool.Driver == node.DriverDir {
-		if _, err := os.Stat(filepath.Dir(pool.Path)); err == nil {
+		if err := unix.Access(filepath.Dir(pool.Path), unix.W_OK); err == nil {
 			return ok("%s will be created", pool.Path)
+		} else if !errors.Is(err, fs.ErrNotExist) {
+			return problem("pool %q: cannot create %s: %v; correct path, or run this command as the server's user", pool.Name, pool.Path, err)
 		}
 		return problem("pool %q: directory %s does not exist; mount its disk, or create it", pool.Name, filepath.Dir(pool.Path))
 	}
@@ -162,6 +168,9 @@ func directory(config node.Config, pool node.PoolConfig) Finding {
 	}
 	if pool.Driver == node.DriverBtrfs && uint32(space.Type) != unix.BTRFS_SUPER_MAGIC {
 		return problem("pool %q: %s is not on btrfs; mount its disk, or choose driver = \"dir\"", pool.Name, pool.Path)
+	}
+	if err := unix.Access(pool.Path, unix.W_OK); err != nil {
+		return problem("pool %q: cannot write to %s: %v; correct path, or run this command as the server's user", pool.Name, pool.Path, err)
 	}
 	if id, err := cluster.LoadIdentity(config.DataDir); err == nil {
 		err := pooldir.Check(pool.Path, cairn.MakePoolID(id.Node, pool.Name))
@@ -204,6 +213,9 @@ func ports(config node.Config) (checks []Check) {
 	all := []address{{"listen", "tcp", config.Listen}, {"gossip", "tcp", config.Gossip}, {"gossip over UDP", "udp", config.Gossip}, {"http", "tcp", config.HTTP}}
 	if config.NBD != nil {
 		all = append(all, address{"nbd.listen", "tcp", config.NBD.Listen})
+	}
+	for _, one := range node.ProtocolPorts(config) {
+		all = append(all, address{one.Key, "tcp", one.Address})
 	}
 	for i, one := range all {
 		checks = append(checks, Check{"port " + one.key, func(ctx context.Context) Finding {

@@ -36,6 +36,9 @@ func TestServer(t *testing.T) {
 		"certificate":               {free + "[https]\ncertificate = \"DIR/c\"\nkey = \"DIR/k\"\n", "https.certificate DIR/c with key DIR/k: "},
 		"empty password":            {free + "[backup.a]\nrepository = \"/r\"\npassword_file = \"DIR/file\"\n", "password_file DIR/file: is empty"},
 		"no password":               {free + "[backup.a]\nrepository = \"/r\"\npassword_file = \"DIR/none\"\n", "password_file: open DIR/none: no such file"},
+		"two pools, one directory":  {pool("dir", "DIR/pool") + "[[pool]]\nname = \"b\"\ndriver = \"dir\"\npath = \"DIR/pool/\"\n", `pool "b": path DIR/pool/ is also the directory of pool "data"`},
+		"advertise with a port":     {"advertise = \"127.0.0.1:7450\"\n" + free, `advertise "127.0.0.1:7450": `},
+		"audit log below nothing":   {free + "[log]\naudit = \"DIR/no/audit\"\n", "log.audit DIR/no/audit: "},
 		"no program":                {free + "[iscsi]\nserver = \"tgt\"\n", "tgtd: is not installed; install the package tgt"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -75,6 +78,30 @@ func TestServer(t *testing.T) {
 				t.Errorf("looking has changed %q to %q", before, after)
 			}
 		})
+	}
+}
+
+// TestProtocolPorts: the ports of the servers that Cairn starts are checked like its own.
+func TestProtocolPorts(t *testing.T) {
+	taken, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer taken.Close()
+	number := taken.Addr().(*net.TCPAddr).Port
+	for key, section := range map[string]string{
+		"smb.port":     "[smb]\nport = %d\n",
+		"nfs.port":     "[nfs]\nserver = \"ganesha\"\nport = %d\n",
+		"iscsi.listen": "[iscsi]\nserver = \"tgt\"\nlisten = [\"127.0.0.1:%d\"]\n",
+	} {
+		config, err := node.ParseConfig(fmt.Appendf(nil, "data_dir = \"/nonexistent\"\n"+section, number))
+		if err != nil {
+			t.Fatal(err)
+		}
+		findings := Run(t.Context(), ports(config))
+		if last := findings[len(findings)-1]; last.Level != Problem || !strings.HasPrefix(last.Text, key) || !strings.Contains(last.Text, "another program") {
+			t.Errorf("%s: %+v", key, last)
+		}
 	}
 }
 

@@ -144,7 +144,11 @@ func parse(data []byte) (Config, []error) {
 	if _, unknown := errors.AsType[*toml.StrictMissingError](err); err != nil && !unknown {
 		return Config{}, mistakes // what comes after it was not read
 	}
-	for _, err := range config.check() {
+	found := config.check()
+	if errors.Join(found...) == nil { // these checks combine sections, so each must be valid
+		found = config.checkStart()
+	}
+	for _, err := range found {
 		if err != nil {
 			mistakes = append(mistakes, locate(text, err))
 		}
@@ -334,15 +338,29 @@ func (c *Config) advertised(address string) string {
 	host, port, _ := net.SplitHostPort(address)
 	if c.Advertise != "" {
 		host = c.Advertise
+	} else if isWildcard(host) {
+		host, _, _ = net.SplitHostPort(c.Listen)
 	}
 	return net.JoinHostPort(host, port)
+}
+
+// httpURL is the URL of the HTTP port. Its host is the configured one, which the certificate
+// contains; only the port is taken from the bound address.
+func (c *Config) httpURL(bound net.Addr) string {
+	host, _, _ := net.SplitHostPort(c.advertised(c.HTTP))
+	_, port, _ := net.SplitHostPort(bound.String())
+	return "https://" + net.JoinHostPort(host, port)
 }
 
 // Hosts are the names and addresses that the node's certificate is made for.
 func (c *Config) Hosts() []string {
 	var hosts []string
 	seen := map[string]bool{}
-	for _, address := range []string{c.Listen, c.HTTP} {
+	addresses := []string{c.Listen, c.HTTP}
+	if c.NBD != nil {
+		addresses = append(addresses, c.NBD.Listen)
+	}
+	for _, address := range addresses {
 		host, _, _ := net.SplitHostPort(c.advertised(address))
 		if host != "" && !isWildcard(host) && !seen[host] {
 			seen[host] = true

@@ -94,29 +94,48 @@ func openNFS(config Config, guard drivers.Guard, logger *slog.Logger) (drivers.E
 	if c == nil {
 		return nil, nil
 	}
-	addresses, err := serviceAddresses("nfs", c.Addresses, config.advertised(config.Listen))
-	if err != nil {
-		return nil, err
-	}
 	if c.Server == NFSKernel {
-		own := nfs.DefaultConfig()
-		own.ServiceAddresses, own.Guard, own.Logger, own.Runner = addresses, guard, logger, tool.NewMachine()
-		own.Root, own.ExportsFile, own.Squash = cmp.Or(c.Root, own.Root), cmp.Or(c.ExportsFile, own.ExportsFile), nfs.Squash(cmp.Or(c.Squash, string(own.Squash)))
+		own, err := c.kernelConfig(config)
+		if err != nil {
+			return nil, err
+		}
+		own.Guard, own.Logger, own.Runner = guard, logger, tool.NewMachine()
 		exporter, err := nfs.New(own)
 		return exporter, errIn("nfs", err)
 	}
-	own := ganesha.DefaultConfig()
-	own.ServiceAddresses, own.Guard, own.Logger = addresses, guard, logger
-	own.StateDir, own.IgnoreSize = filepath.Join(config.DataDir, "ganesha"), c.IgnoreSize
-	own.Subvolumes = c.Subvolumes
-	own.Root, own.Squash, own.Port = cmp.Or(c.Root, own.Root), ganesha.Squash(cmp.Or(c.Squash, string(own.Squash))), cmp.Or(c.Port, own.Port)
-	grace, err := c.grace()
+	own, err := c.ganeshaConfig(config)
 	if err != nil {
 		return nil, err
 	}
-	own.Grace = cmp.Or(grace, own.Grace)
+	own.Guard, own.Logger = guard, logger
 	exporter, err := ganesha.New(own)
 	return exporter, errIn("nfs", err)
+}
+
+// kernelConfig returns the validated settings of the exporter for the kernel's server.
+func (c *NFSConfig) kernelConfig(config Config) (own nfs.Config, err error) {
+	own = nfs.DefaultConfig()
+	if own.ServiceAddresses, err = serviceAddresses("nfs", c.Addresses, config.advertised(config.Listen)); err != nil {
+		return own, err
+	}
+	own.Root, own.ExportsFile, own.Squash = cmp.Or(c.Root, own.Root), cmp.Or(c.ExportsFile, own.ExportsFile), nfs.Squash(cmp.Or(c.Squash, string(own.Squash)))
+	return own, errIn("nfs", own.Validate())
+}
+
+// ganeshaConfig returns the validated settings of the exporter for Ganesha.
+func (c *NFSConfig) ganeshaConfig(config Config) (own ganesha.Config, err error) {
+	own = ganesha.DefaultConfig()
+	if own.ServiceAddresses, err = serviceAddresses("nfs", c.Addresses, config.advertised(config.Listen)); err != nil {
+		return own, err
+	}
+	own.StateDir, own.IgnoreSize, own.Subvolumes = filepath.Join(config.DataDir, "ganesha"), c.IgnoreSize, c.Subvolumes
+	own.Root, own.Squash, own.Port = cmp.Or(c.Root, own.Root), ganesha.Squash(cmp.Or(c.Squash, string(own.Squash))), cmp.Or(c.Port, own.Port)
+	grace, err := c.grace()
+	if err != nil {
+		return own, err
+	}
+	own.Grace = cmp.Or(grace, own.Grace)
+	return own, errIn("nfs", own.Validate())
 }
 
 // gateTable is the table of the packet filter that is Cairn's, for the servers of a protocol.

@@ -87,11 +87,15 @@ func (c *ISCSIConfig) server(ctx context.Context, listen []netip.AddrPort, dataD
 		server, err := lio.New(ctx, lio.Config{Listen: listen, Logger: logger})
 		return server, nil, err
 	}
-	server, err := tgt.New(tgt.Config{StateDir: filepath.Join(dataDir, "tgt"), Listen: listen, Logger: logger})
+	server, err := tgt.New(tgtConfig(dataDir, listen, logger))
 	if err != nil {
 		return nil, nil, err
 	}
 	return server, func() error { return fence.Foreign(listen[0].Port(), server.PID) }, nil
+}
+
+func tgtConfig(dataDir string, listen []netip.AddrPort, logger *slog.Logger) tgt.Config {
+	return tgt.Config{StateDir: filepath.Join(dataDir, "tgt"), Listen: listen, Logger: logger}
 }
 
 // openISCSI makes the exporter, behind a gate: its server is a process of its own, or the kernel.

@@ -153,7 +153,7 @@ func (n *Node) assemble(ctx context.Context) error {
 	n.credentials.cluster = id
 	guard := &replica.Guard{Node: self, Viewer: n.member, LeaseValid: n.member.LeaseValid}
 	files := webdav.New(webdav.Config{
-		BaseURL: cmp.Or(n.config.HTTPS.URL, "https://"+n.config.advertised(n.port.Addr().String())), Guard: guard, Logger: admission.Logger(n.logger, "webdav"), Named: named(n.member),
+		BaseURL: cmp.Or(n.config.HTTPS.URL, n.config.httpURL(n.port.Addr())), Guard: guard, Logger: admission.Logger(n.logger, "webdav"), Named: named(n.member),
 	})
 	n.exporters, n.gates = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: files}, make(map[cairn.Protocol]*fence.Keeper)
 	shared, err := openNFS(n.config, guard, n.logger)
@@ -169,7 +169,7 @@ func (n *Node) assemble(ctx context.Context) error {
 		n.exporters[cairn.ProtocolNFS], n.gates[cairn.ProtocolNFS] = gate, gate
 	}
 	if n.config.SMB != nil {
-		gate, err := openSMB(ctx, n.config, guard, n.member, n.logger)
+		gate, err := openSMB(ctx, n.config, guard, n.member, n.usedBytes, n.logger)
 		if err != nil {
 			return errIn("smb", err)
 		}
@@ -241,7 +241,7 @@ func (n *Node) assemble(ctx context.Context) error {
 		},
 		Audit: n.audit.Write, Trace: traces.Call, Logger: admission.Logger(n.logger, "api"), Registry: registry,
 	})
-	options := admission.APIOptions(replication.ServerCodec())
+	options := append(admission.APIOptions(replication.ServerCodec()), grpc.ChainUnaryInterceptor(retryWhenAnnounced(n.member)))
 	n.grpc = grpc.NewServer(append(options, api.Options(admission.APICredentials(n.member.ServerCredentials()))...)...)
 	api.Register(n.grpc)
 	n.member.RegisterPeer(n.grpc)

@@ -34,7 +34,7 @@ func (c *SMBConfig) serviceAddresses(config Config) ([]netip.Addr, error) {
 }
 
 // openSMB makes the exporter, behind a gate: its server is a process of its own.
-func openSMB(ctx context.Context, config Config, guard drivers.Guard, member *cluster.Node, logger *slog.Logger) (*fence.Keeper, error) {
+func openSMB(ctx context.Context, config Config, guard drivers.Guard, member *cluster.Node, used func(drivers.ExportID) int64, logger *slog.Logger) (*fence.Keeper, error) {
 	addresses, err := config.SMB.serviceAddresses(config)
 	if err != nil {
 		return nil, err
@@ -43,6 +43,7 @@ func openSMB(ctx context.Context, config Config, guard drivers.Guard, member *cl
 	own := samba.DefaultConfig()
 	own.StateDir, own.ServiceAddresses, own.Port, own.IgnoreSize = filepath.Join(config.DataDir, "samba"), addresses, config.SMB.port(), config.SMB.IgnoreSize
 	own.Cluster, own.Encrypt, own.Guard, own.Logger = string(id.Cluster.ID), config.SMB.Encrypt, guard, logger
+	own.Used = used
 	own.Account = func(rule cairn.AccessRule) (samba.Account, error) {
 		password := cairn.LoginPassword(id.ClusterKey, rule.Secret.Salt)
 		if !rule.Secret.Matches(password) {

@@ -18,7 +18,7 @@ import (
 func Run(ctx context.Context, config Config, drivers map[string]OpenPool, out io.Writer, hangups <-chan os.Signal, read func() (Config, error), supervisor Supervisor) error {
 	defer runtime.KeepAlive(make([]byte, ballast))
 	level := new(slog.LevelVar)
-	logger := config.Log.newLogger(out, level)
+	logger := supervisor.newLogger(config.Log, out, level)
 	n, err := Open(ctx, config, drivers, logger)
 	if err != nil {
 		return err
@@ -29,7 +29,7 @@ func Run(ctx context.Context, config Config, drivers map[string]OpenPool, out io
 	defer beside.Wait()
 	defer cancel()
 	beside.Go(func() {
-		n.awaitCluster(ctx)
+		awaitAnnounced(ctx, n.member)
 		if ctx.Err() != nil {
 			return
 		}
@@ -61,34 +61,17 @@ func Run(ctx context.Context, config Config, drivers map[string]OpenPool, out io
 // a second, which takes 14 % of a busy leader's time and 24 % of a follower's.
 const ballast = 32 << 20
 
-// readyPatience is how long a server that runs waits for the cluster to know it before it says that it is ready. The first one of several
-// that are started after each other has no majority yet.
-const readyPatience = 10 * time.Second
-
-// awaitCluster waits until the cluster has heard of this server, so that whoever starts it can use it at once.
-func (n *Node) awaitCluster(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, readyPatience)
-	defer cancel()
-	ticker := time.NewTicker(50 * time.Millisecond)
-	defer ticker.Stop()
-	for !n.member.Announced() {
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return
-		}
-	}
-}
-
 // Supervisor is who started the server and wants to know how it is, in the words of sd_notify(3). The zero value is nobody.
 type Supervisor struct {
 	Socket   string        // where it is told; "" is nowhere
 	Watchdog time.Duration // it kills a server that has said nothing for so long; 0 is never
+
+	journalStream string // device and inode of the connection to the journal, as "8:1234"
 }
 
 // SupervisorOf reads what systemd tells a service by its environment.
 func SupervisorOf(getenv func(string) string) Supervisor {
-	s := Supervisor{Socket: getenv("NOTIFY_SOCKET")}
+	s := Supervisor{Socket: getenv("NOTIFY_SOCKET"), journalStream: getenv("JOURNAL_STREAM")}
 	micros, err := strconv.ParseInt(getenv("WATCHDOG_USEC"), 10, 64)
 	if pid := getenv("WATCHDOG_PID"); err == nil && (pid == "" || pid == strconv.Itoa(os.Getpid())) {
 		s.Watchdog = time.Duration(micros) * time.Microsecond

@@ -44,6 +44,16 @@ func newMeter(pools []pool, state interface{ View() *fsm.View }, logger *slog.Lo
 	return m
 }
 
+// usedBytes returns the newest measurement of an export, or 0 before the first one.
+func (n *Node) usedBytes(id drivers.ExportID) int64 {
+	for _, p := range n.pools {
+		if reading, ok := n.meter.Read(p.id, usage.Place{Replica: id.Replica, Snapshot: id.Snapshot}); ok {
+			return reading.Bytes
+		}
+	}
+	return 0
+}
+
 // ReadUsage implements peerv1.StorageServiceServer.
 func (s *storageService) ReadUsage(_ context.Context, request *peerv1.ReadUsageRequest) (*peerv1.ReadUsageResponse, error) {
 	answer := &peerv1.ReadUsageResponse{}

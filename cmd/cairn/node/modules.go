@@ -1,0 +1,49 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cairn-storage/cairn/drivers/tool"
+)
+
+const modprobeTimeout = time.Minute
+
+// Modules returns the kernel modules that the configuration needs, sorted.
+func Modules(config Config) (names []string) {
+	of := map[string][]string{DriverZFS: {"zfs"}, DriverBtrfs: {"btrfs"}, DriverLVM: {"dm_mod", "dm_snapshot", "dm_thin_pool"}}
+	for _, pool := range config.Pools {
+		names = append(names, of[pool.Driver]...)
+		if pool.LVM != nil && pool.LVM.FileSystem != "" {
+			names = append(names, pool.LVM.FileSystem)
+		}
+	}
+	if config.NFS != nil || config.SMB != nil || config.ISCSI != nil {
+		names = append(names, "nf_tables") // the packet filter fence
+	}
+	if config.NFS != nil && config.NFS.Server == NFSKernel {
+		names = append(names, "nfsd")
+	}
+	if config.ISCSI != nil && config.ISCSI.Server == ISCSILIO {
+		names = append(names, "target_core_mod", "target_core_file", "target_core_iblock", "iscsi_target_mod")
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// LoadModules loads the kernel modules that the configuration needs. One that is missing does not
+// prevent the others from being loaded.
+func LoadModules(ctx context.Context, config Config) error {
+	names := Modules(config)
+	if len(names) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, modprobeTimeout)
+	defer cancel()
+	if _, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "modprobe", Args: append([]string{"-a"}, names...)}); err != nil {
+		return fmt.Errorf("kernel modules: %w; see which are missing: cairn doctor", err)
+	}
+	return nil
+}
