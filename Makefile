@@ -20,7 +20,7 @@ build: ## bin/cairn and bin/cairn-demo
 packages: ## deb, rpm and tar for amd64 and arm64, in bin/packages; ARCH chooses one (docs/operations/install.md)
 	deploy/packages/build $(ARCH)
 
-packages-test: build ## what the page on installing says, word for word, with the deb in clean Debian roots, and the demo there: as root
+packages-test: build ## the deb under a real systemd: the page on installing word for word, the demo, every protocol, restarts: as root
 	deploy/packages/build "$$(dpkg --print-architecture)"
 	deploy/packages/test
 

@@ -1,0 +1,84 @@
+# Part of the package test: machines that boot a real systemd with systemd-nspawn. They share the
+# test's network namespace, which has only loopback.
+
+work=$(mktemp -d)
+said=$work/said
+declare -A init=() # process ID of each machine's systemd
+cgroups=()
+
+cleanup() {
+  local status=$? name group
+  for name in "${!init[@]}"; do
+    ((status == 0)) || { echo "--- journal of $name" && nsenter -a -t "${init[$name]}" journalctl -u 'cairn*' -n 25 --no-pager; } >&2 || true
+    kill -KILL "${init[$name]}" 2>/dev/null || true
+  done
+  wait
+  for group in "${cgroups[@]}"; do find "$group" -depth -type d -delete || true; done
+  umount -q "$work/btrfs" || true
+  rm -rf --one-file-system "$work"
+}
+trap cleanup EXIT
+
+mount -t tmpfs tmpfs /run # systemd-nspawn keeps files there
+ip link set lo up
+for n in 1 2 3 4; do ip address add "10.0.0.$n/24" dev lo; done
+
+# await WHAT COMMAND...: repeats the command until it succeeds.
+await() {
+  local end=$((SECONDS + 180))
+  until "${@:2}" >"$work/awaited" 2>&1; do
+    ((SECONDS < end)) || { cat "$work/awaited" >&2 && die "timed out waiting for $1"; }
+    sleep 0.5
+  done
+}
+
+# own_cgroups prints the directories of this process in the hierarchies that systemd manages.
+own_cgroups() {
+  local dir
+  for dir in $(findmnt -n -o TARGET -t cgroup2); do echo "$dir$(sed -n 's/^0:://p' /proc/self/cgroup)"; done
+  for dir in $(findmnt -n -o TARGET -t cgroup -O name=systemd); do echo "$dir$(sed -n 's/^[0-9]*:name=systemd://p' /proc/self/cgroup)"; done
+}
+
+# has_booted NAME PID: the child of systemd-nspawn is a systemd that has started its services.
+has_booted() {
+  local child
+  child=$(pgrep -P "$2" -x systemd) || { cat "$work/$1.console" && return 1; }
+  init[$1]=$child
+  nsenter -a -t "$child" systemctl --quiet is-active multi-user.target
+}
+
+# machine NAME ROOT [OPTION...]: boots ROOT.tar, with the package in /root.
+machine() {
+  local name=$1 root=$work/$1 parent groups=()
+  mkdir "$root"
+  tar -C "$root" -xf "$store/$2.tar"
+  : >"$root/etc/machine-id"
+  cp "$deb" "$root/root"
+  # In a shared cgroup, each systemd would take the units of the others for its own.
+  for parent in $(own_cgroups); do groups+=("$(mktemp -d "$parent/cairn-$name.XXXXXX")"); done
+  cgroups+=("${groups[@]}")
+  (
+    for parent in "${groups[@]}"; do echo 0 >"$parent/cgroup.procs"; done
+    exec systemd-nspawn --directory "$root" --machine "$name" --boot --register=no --keep-unit --console=pipe --resolv-conf=off \
+      --link-journal=no --capability=CAP_IPC_LOCK,CAP_NET_ADMIN --system-call-filter='open_by_handle_at quotactl quotactl_fd' "${@:3}"
+  ) </dev/null >"$work/$name.console" 2>&1 &
+  await "$name to boot" has_booted "$name" $!
+}
+
+# try NAME: runs commands there, from stdin, until one fails. Their output is in $said.
+try() {
+  nsenter -a -t "${init[$1]}" /usr/bin/env -i HOME=/root PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive LC_ALL=C.UTF-8 \
+    bash -euo pipefail -c 'cd; trap "echo failed: \$BASH_COMMAND" ERR; eval "$0"' "$(cat)" </dev/null >"$said" 2>&1
+}
+
+# on NAME: like try, but a failure ends the test.
+on() {
+  try "$1" || {
+    cat "$said" >&2
+    die "a command has failed on $1"
+  }
+}
+
+# eventually NAME COMMANDS: repeats them until they succeed.
+eventually() { await "this on $1: $2" attempt "$@"; }
+attempt() { try "$1" <<<"$2" || { cat "$said" && return 1; }; }

@@ -1,0 +1,118 @@
+# Part of the package test: the commands of the manual, on three clean machines.
+
+# page MARK: what the pages have for it.
+page() {
+  awk -v mark="$1" '/^<!-- install:/ { on = index($0 " ", " " mark " ") } /^```/ { code = !code; on = on && code; next } code && on' docs/operations/{install,disaster,ca,monitoring}.md
+}
+
+# joins NUMBER: one more machine.
+joins() {
+  machine "n$1" clean
+  cp "$work/n1/root/token" "$work/n$1/root"
+  { page one | sed -n 's/^apt-get install/& -y/p' && page two; } | sed "s/n1/n$1/; s/10\.0\.0\.1/10.0.0.$1/" | on "n$1"
+}
+
+# up NUMBER: so many nodes are up, and the share is served.
+up() {
+  on n1 <<<'cairn node list; cairn share show docs'
+  [[ $(grep -c ' up ' "$said") == "$1" ]] || { cat "$said" >&2 && die "$1 nodes are to be up"; }
+}
+
+step "the first machine"
+machine n1 clean
+page one | sed 's/^apt-get install/& -y/' | on n1
+on n1 <<<'cairn share create docs --size 1MiB; cairn --version; test "$(stat -c %s /usr/bin/cairn)" -lt 60000000'
+
+step "two more machines"
+joins 2
+on n1 <<<'cairn node token create --name n3 > token'
+joins 3
+up 3
+
+step "another CA"
+page ca | sed 's/ca finish/& --yes/' | on n1
+up 3
+
+step "alerts"
+cp "$(command -v prometheus)" "$(command -v promtool)" "$work/n1/usr/local/bin" # they come from Debian, and there is no network here
+{ echo 'global: {scrape_interval: 1s, evaluation_interval: 1s}' && page prometheus.yml; } >"$work/n1/root/prometheus.yml"
+page prometheus | on n1
+on n1 <<<'sed -i "s/for: 1m/for: 2s/" alerts.yaml; setsid prometheus --config.file=prometheus.yml >prometheus.log 2>&1 & echo $! >prometheus.pid'
+alert() {
+  for _ in {1..60}; do
+    on n1 <<<'promtool query instant http://127.0.0.1:9090 "ALERTS{alertstate=\"firing\"}" || true'
+    ! grep "\"$1\"" "$said" || return 0
+    sleep 1
+  done
+  cat "$work/n1/root/prometheus.log" >&2
+  die "there is no alert $1"
+}
+
+step "a backup of the state"
+mkdir -p "$work/n1/mnt/backup"
+page backup | on n1
+on n1 <<<'rm /mnt/backup/*; systemctl start cairn-backup.service' # what the timer does
+
+step "most voters are lost"
+for name in n2 n3; do on "$name" <<<'systemctl stop cairn; rm -r /var/lib/cairn'; done
+alert CairnNodeDown
+on n1 <<<'kill "$(cat prometheus.pid)"'
+page recover | sed '/dry-run/! s/--lost/--yes --lost/' | on n1
+up 1
+page forget | sed 's/$/ --yes/' | on n1
+
+step "all data directories are lost"
+on n1 <<<'systemctl stop cairn; rm -r /var/lib/cairn'
+saved=$(cd "$work/n1/mnt/backup" && ls)
+page restore | sed "s/berlin-[^ ]*\.cairn/$saved/; s/--node/--yes --passphrase-file \/etc\/cairn\/passphrase --node/; s/^export/# &/" | on n1
+on n1 <<<'install -m 600 /var/lib/cairn-restored.toml ~/.config/cairn/config.toml'
+for name in n2 n3; do
+  page rejoin | sed -n "s/ *# on n1$//p" | sed "s/n2/$name/" | on n1
+  cp "$work/n1/root/token" "$work/$name/root"
+  page rejoin | sed -n "s/ *# on n2$//p" | on "$name"
+done
+up 3
+
+step "the demo, with the restrictions of the unit, and without nbdcopy and restic"
+cp bin/cairn-demo "$work/n1/root"
+on n1 <<'END'
+mkdir tree
+for i in 1 2 3 4; do cp -r /usr/share/. tree/$i; done
+sed -e '/^Exec/d; /^Restart/d; /^Watchdog/d; /^TimeoutStart/d' \
+  -e 's|^Type=.*|Type=oneshot\nStandardOutput=file:/root/demo.out\nExecStart=/root/cairn-demo --cairn /usr/bin/cairn --source /root/tree --parallel 4|' \
+  /usr/lib/systemd/system/cairn.service >/run/systemd/system/cairn-demo.service
+systemctl daemon-reload
+systemctl start cairn-demo || { cat demo.out; false; }
+grep "Cairn's own NBD client" demo.out
+grep 'skipped: restic' demo.out
+rm -r cairn-demo tree
+tail -n 1 demo.out
+END
+tail -n 1 "$said"
+
+step "the units"
+on n1 <<<'systemd-analyze verify --man=no cairn.service cairn-backup.service cairn-backup.timer'
+
+step "upgrade"
+on n2 <<<'cd /tmp; dpkg-deb -R ~/cairn_*.deb new; sed -i "s/^Version: .*/&.1/" new/DEBIAN/control; rm ~/cairn_*.deb; dpkg-deb -Zgzip -z1 -b new ~/cairn_new.deb; rm -r new'
+echo '# of the operator' >>"$work/n2/etc/cairn/cairn.toml"
+page upgrade | sed 's/^apt-get install/& -y/' | on n2
+grep -q 'until it is restarted' "$said" || die "an upgrade does not say that the server is still the old one"
+
+step "removal, and back"
+page remove | sed 's/remove/& -y/' | on n2
+[[ ! -e $work/n2/usr/bin/cairn ]] || die "the program is still there"
+grep -q 'of the operator' "$work/n2/etc/cairn/cairn.toml" || die "the configuration has not survived"
+on n2 <<<'apt-get install -y ./cairn_new.deb; systemctl start cairn'
+up 3
+
+step "purge"
+page purge | sed 's/purge/& -y/' | on n2
+grep -q '/var/lib/cairn stays' "$said" || die "purge does not say what it leaves"
+[[ -d $work/n2/var/lib/cairn/identity && -d $work/n2/srv/cairn ]] || die "purge has deleted data"
+left=$(find "$work/n2"/{etc,usr} -xdev -iname '*cairn*' ! -name Pitcairn)
+[[ -z $left ]] || die "purge leaves $left"
+step "the archive"
+cp bin/packages/cairn-*-linux-"$(dpkg --print-architecture)".tar.gz "$work/n2/root"
+page archive | on n2
+on n2 <<<'cairn server --check --config /etc/cairn/cairn.toml; test -x /usr/bin/cairn'
