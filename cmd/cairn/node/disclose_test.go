@@ -24,7 +24,7 @@ name = "b"
 driver = "zfs"
 [pool.zfs]
 dataset = "tank/b"
-create = { keylocation = "hunter2" }
+create = { compression = "hunter2" }
 [backup.offsite]
 repository = "s3:https://host/hunter2"
 password_file = "/hunter2"
