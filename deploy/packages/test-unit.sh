@@ -1,0 +1,156 @@
+# Part of the package test: one machine that serves every protocol under the shipped unit.
+
+step "a machine with Samba, Ganesha, tgt and restic"
+mkdir "$work/btrfs"
+truncate -s 512M "$work/btrfs.img"
+mkfs.btrfs -q "$work/btrfs.img" >/dev/null
+mount -o loop "$work/btrfs.img" "$work/btrfs"
+btrfs quota enable "$work/btrfs"
+machine nas storage --bind "$work/btrfs:/mnt/pool" --bind-ro /sys/fs/btrfs
+
+# A container cannot load modules, so its modprobe records the call. restic is the real one.
+on nas <<'END'
+printf '#!/bin/sh\n{ echo "$@"; grep CapBnd /proc/self/status; } >/run/modprobe.called\n' >/usr/local/sbin/modprobe
+printf '#!/bin/sh\nenv >/run/restic.env\nexec /usr/bin/restic "$@"\n' >/usr/local/bin/restic
+chmod +x /usr/local/sbin/modprobe /usr/local/bin/restic
+apt-get install -y ./cairn_*.deb
+cat >/etc/cairn/cairn.toml <<TOML
+name = "nas"
+data_dir = "/var/lib/cairn"
+listen = "10.0.0.4:7450"
+gossip = "10.0.0.4:7451"
+http = "10.0.0.4:7452"
+[smb]
+[nfs]
+server = "ganesha"
+grace = "3s"
+ignore_size = true
+[iscsi]
+server = "tgt"
+[backup.usb]
+repository = "/mnt/usb"
+password_file = "/etc/cairn/usb.password"
+[[pool]]
+name = "btrfs"
+driver = "btrfs"
+path = "/mnt/pool"
+[[pool]]
+name = "dir"
+driver = "dir"
+path = "/srv/cairn"
+TOML
+cp /etc/cairn/cairn.toml good.toml
+echo secret >/etc/cairn/usb.password
+/usr/bin/restic --repo /mnt/usb --password-file /etc/cairn/usb.password init
+cairn cluster init --config /etc/cairn/cairn.toml --patience 5
+install -D -m 600 /var/lib/cairn-admin.toml ~/.config/cairn/config.toml
+systemctl enable --now cairn
+head -c 1000 /dev/urandom >data
+
+cat >lib.sh <<'LIB'
+field() { sed -n "s/.*\"$1\": *\"\([^\"]*\)\".*/\1/p" | sed -n 1p; }
+url() { cairn share show "$1" -o json | field url; }
+smb() { smbclient "//10.0.0.4/$(basename "$(url docs)")" -U "ann%$(cat ann)" "$@"; }
+nfs() { echo "nfs://$(url home | tr -d :)/$(cat nfs.name)?version=4"; }
+disk() { echo "iscsi://$(field auth_username <db.json)%$(field auth_password <db.json)@$(field target_portal <db.json)/$(field target_iqn <db.json)/1"; }
+unit() { systemctl show --value -p "$1" cairn; }
+all_served() {
+  smb -c 'get data back' && cmp data back && nfs-cat "$(nfs)" | cmp data && iscsi-readcapacity16 -i iqn.2026-01.test:web1 "$(disk)"
+}
+LIB
+END
+
+step "SMB, NFS and iSCSI"
+on nas <<'END'
+. lib.sh
+cairn type create versions --spec snapshot_support=true --spec mount_snapshot_support=true
+cairn share create docs --proto smb --size 20MiB --type versions
+cairn access allow docs user ann rw -o json | field password >ann
+smb -c 'put data; ls' >listing
+grep '20480 blocks of size 1024' listing
+cairn share create home --proto nfs --size 20MiB
+cairn access allow home ip 10.0.0.0/24 rw
+cairn volume create db --proto iscsi --size 16MiB
+cairn volume attach db --host web1 --initiator iqn.2026-01.test:web1 -o json >db.json
+END
+eventually nas '. lib.sh; echo $RANDOM >nfs.name; nfs-cp data "$(nfs)"' # after the grace period
+on nas <<<'. lib.sh; all_served'
+
+step "a snapshot is deleted while an SMB client has it open"
+on nas <<'END'
+. lib.sh
+cairn snapshot create docs before
+END
+eventually nas '. lib.sh; smb -c "allinfo data" | grep ^@GMT >version'
+on nas <<'END'
+. lib.sh
+{ echo "open $(cat version)/data"; sleep 600; } 2>/dev/null | smb >/dev/null 2>&1 &
+END
+eventually nas '(ls -l /proc/[0-9]*/fd || true) | grep "@GMT.*/data"'
+on nas <<<'cairn snapshot delete docs before --timeout 2m'
+
+step "a backup, and what children inherit"
+on nas <<'END'
+cairn backup create docs --to usb
+cairn backup restore usb docs --as copy
+grep -x HOME=/root /run/restic.env
+for name in ganesha.nfsd tgtd smbd; do
+  pids=$(grep -lsx "$name" /proc/[0-9]*/comm || true)
+  tr '\0' '\n' <"$(dirname "${pids%%$'\n'*}")/environ"
+done >children.env
+if grep -aE '^(NOTIFY_SOCKET|WATCHDOG_|JOURNAL_STREAM|INVOCATION_ID)' /run/restic.env children.env; then false; fi
+END
+
+step "reload, and levels in the journal"
+on nas <<'END'
+. lib.sh
+pid=$(unit MainPID)
+systemctl reload cairn
+for mistake in 'lisen = 1' 'zone = "a\\nb"'; do
+  sed "1i $mistake" good.toml >/etc/cairn/cairn.toml
+  if systemctl reload cairn; then false; fi
+done
+sed 's/^grace = .*/grace = "4s"/' good.toml >/etc/cairn/cairn.toml
+systemctl reload cairn
+cp good.toml /etc/cairn/cairn.toml
+[[ $(unit MainPID) == "$pid" && $(unit ActiveState) == active ]]
+END
+eventually nas '
+at() { journalctl -u cairn -o cat -p "$1..$1"; }
+at info | grep "^time=.*level=INFO"
+at info | grep "is good"
+at warning | grep "level=WARN.*need a restart"
+at err | grep "level=ERROR.*was not reloaded"
+at err | grep "^cairn: .*lisen"'
+
+step "restart after a crash"
+on nas <<<'. lib.sh; kill -SEGV "$(unit MainPID)"'
+eventually nas '. lib.sh; [[ $(unit NRestarts) == 1 && $(unit ActiveState) == active ]]'
+eventually nas '. lib.sh; all_served'
+
+step "restart after the watchdog"
+on nas <<'END'
+. lib.sh
+mkdir -p /run/systemd/system/cairn.service.d
+printf '[Service]\nWatchdogSec=10s\n' >/run/systemd/system/cairn.service.d/watchdog.conf
+systemctl daemon-reload
+systemctl restart cairn
+kill -STOP "$(unit MainPID)"
+END
+eventually nas '. lib.sh; journalctl -u cairn | grep "Watchdog timeout"; [[ $(unit NRestarts) != 0 && $(unit ActiveState) == active ]]'
+on nas <<<'rm -r /run/systemd/system/cairn.service.d; systemctl daemon-reload'
+eventually nas '. lib.sh; all_served'
+
+step "modules are loaded with all capabilities; a wrong configuration is not retried"
+on nas <<'END'
+systemctl stop cairn
+printf '[[pool]]\nname = "lvm"\ndriver = "lvm"\n[pool.lvm]\nvolume_group = "data"\n' >>/etc/cairn/cairn.toml
+if systemctl start cairn; then false; fi # LVM is not installed
+systemctl stop cairn
+grep -w dm_snapshot /run/modprobe.called
+grep -Fx "$(grep CapBnd /proc/1/status)" /run/modprobe.called
+echo 'lisen = 1' >/etc/cairn/cairn.toml
+if systemctl start cairn; then false; fi
+. lib.sh
+[[ $(unit ActiveState) == failed && $(unit ExecMainStatus) == 2 ]]
+END
