@@ -29,7 +29,7 @@ import (
 // fencePatience is how long a fence waits for requests to end.
 const fencePatience = 5 * time.Second
 
-// Exporter implements drivers.Exporter. From the first Export until Close one goroutine keeps smbd running.
+// Exporter implements drivers.Exporter. From the first Export until Close one goroutine keeps smbd running, and another refreshes the free space.
 type Exporter struct {
 	config Config
 	server *server
