@@ -49,7 +49,6 @@ alert() {
 }
 
 step "a backup of the state"
-mkdir -p "$work/n1/mnt/backup"
 page backup | on n1
 on n1 <<<'rm /mnt/backup/*; systemctl start cairn-backup.service' # what the timer does
 
