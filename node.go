@@ -234,3 +234,6 @@ type Cluster struct {
 	CreatedAt     int64
 	NextCA        string `since:"4"` // fingerprint of the CA that is replacing it; "" if none is
 }
+
+// WarningPrefix starts each note of a pool that needs an operator's action. Other notes only inform.
+const WarningPrefix = "warning: "

@@ -38,6 +38,9 @@ type Share struct {
 	Pinned bool `since:"3"`
 	// Restored is when the cluster was restored from a backup, until it is known which replica has the newest data. Nobody is served before that.
 	Restored int64 `since:"3"`
+	// SectorSize is the logical sector size of a volume in bytes, and never changes. 0 leaves it to
+	// the server: LIO shows that of a block device, and otherwise it is 512.
+	SectorSize int64 `since:"8"`
 }
 
 // Offer lets whoever has the key take a share over until that time, in Unix nanoseconds. The zero value offers nothing.

@@ -72,7 +72,10 @@ type Info struct {
 	SameUUID bool
 	// LinkedClones: a clone needs its snapshot for as long as it exists.
 	LinkedClones bool
+	// Lacks lists capabilities that the driver has but this machine cannot provide now. A note gives the reason.
+	Lacks []cairn.Capability
 	// Notes are plain sentences for the operator, such as "no reflink: clones and snapshots are full copies".
+	// Those that need an action start with cairn.WarningPrefix.
 	Notes []string
 }
 
@@ -338,6 +341,8 @@ type ExportSpec struct {
 	// rules it is served to nobody else.
 	Version int64 `json:",omitempty"`
 	Size    int64 // bytes; the exporter refuses writes beyond it if EnforceSize
+	// SectorSize is the logical sector size of a volume in bytes; 0 leaves it to the exporter.
+	SectorSize int64 `json:",omitempty"`
 	// EnforceSize is set where the pool says EnforcedByExporter.
 	EnforceSize bool
 	Rules       []cairn.AccessRule // the whole set; empty means nobody

@@ -265,6 +265,9 @@ func renderShare(v *View, s *cairn.Share) string {
 	for _, key := range sortedKeys(s.Metadata) {
 		text += " " + key + "=" + s.Metadata[key]
 	}
+	if s.SectorSize != 0 {
+		text += fmt.Sprintf(", sectors of %d", s.SectorSize)
+	}
 	if s.Group != "" {
 		text += " in " + string(s.Group)
 	}

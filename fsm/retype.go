@@ -164,7 +164,7 @@ func (tx *Tx) mayHaveType(s *cairn.Share, t *cairn.ShareType) error {
 	if lacks != "" {
 		return cause(cairn.ErrPrecondition, "%s: cannot get type %s, which does not offer %s", s.Ref(), t.Name, lacks)
 	}
-	return nil
+	return tx.checkSectorSize(s, t)
 }
 
 // unpaced reports whether a type has limits that the server of a protocol cannot hold volumes to.

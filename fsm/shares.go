@@ -76,6 +76,9 @@ func (c *CreateShare) create(tx *Tx, may grants) (string, error) {
 	}
 	row := c.Share
 	row.Status, row.Fault, row.Active, row.CreatedAt = "", cairn.Fault{}, c.Replicas[0].ID, tx.meta.At
+	if err := c.fixSectorSize(tx, &row); err != nil {
+		return "", err
+	}
 	if err := become(row.Ref(), &row.Status, cairn.StatusCreating); err != nil {
 		return "", err
 	}

@@ -143,6 +143,9 @@ func (c *SetSize) apply(tx *Tx) (string, error) {
 	if share.Volume() && c.Kind == cairn.TaskShrink {
 		return "", cause(cairn.ErrNotSupported, "%s: a volume cannot shrink, because Cairn does not know which part of it is in use", share.Ref())
 	}
+	if err := checkSectorMultiple(share, c.Size); err != nil {
+		return "", err
+	}
 	if err := tx.needs(share, cairn.CapResize); err != nil {
 		return "", err
 	}

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -82,11 +83,18 @@ func (tx *Tx) checkInitiator(to accessTo, rule *cairn.AccessRule) error {
 		switch {
 		case other.Who == rule.Who && other.Initiator != rule.Initiator:
 			return cause(cairn.ErrExists, "%s: is attached to host %s with initiator %s; to change it, detach the volume first", to.ref(), other.Who, other.Initiator)
-		case other.Who != rule.Who && other.Initiator == rule.Initiator && rule.Initiator != "":
+		case other.Who != rule.Who && tx.isSameInitiator(other.Initiator, rule.Initiator) && rule.Initiator != "":
 			return cause(cairn.ErrExists, "%s: is attached to host %s with the same initiator, %s; each host needs its own", to.ref(), other.Who, other.Initiator)
 		}
 	}
 	return nil
+}
+
+// foldedInitiatorsVersion is the command version from which initiator names are compared without case.
+const foldedInitiatorsVersion = 8
+
+func (tx *Tx) isSameInitiator(a, b string) bool {
+	return a == b || tx.knows(foldedInitiatorsVersion) && strings.EqualFold(a, b)
 }
 
 // checkAttachment refuses a second writer, and a host whose last attachment has not ended everywhere: a new one has a secret of its own,

@@ -43,6 +43,7 @@ func wantedExports(w *Want, h *Have) wantedExportList {
 				Staging:     object.Staging,
 				Epoch:       row.Epoch,
 				Size:        min(row.Want.Size, object.Size), // the smaller one while it grows or shrinks
+				SectorSize:  w.Share.SectorSize,
 				EnforceSize: h.Info.Enforcement == drivers.EnforcedByExporter,
 				Rules:       w.Rules,
 				Fenced:      w.Fenced,
@@ -83,7 +84,7 @@ func wantedExports(w *Want, h *Have) wantedExportList {
 func sameExport(a, b drivers.ExportSpec) bool {
 	return a.ID == b.ID && a.Share == b.Share && a.Root == b.Root && a.Staging == b.Staging && a.Epoch == b.Epoch &&
 		a.ReadOnly == b.ReadOnly && a.Standby == b.Standby && a.Version == b.Version && a.Size == b.Size && a.EnforceSize == b.EnforceSize && a.Fenced == b.Fenced && a.Address == b.Address && a.Squash == b.Squash && a.Rate == b.Rate &&
-		a.MultiAttach == b.MultiAttach &&
+		a.MultiAttach == b.MultiAttach && a.SectorSize == b.SectorSize &&
 		slices.EqualFunc(a.Rules, b.Rules, sameRule)
 }
 

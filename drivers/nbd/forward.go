@@ -115,7 +115,7 @@ func (f *Forwarding) connect(ctx context.Context, route Route, q query) (offer, 
 	}
 	state := server.State
 	state.IsForwarded = true
-	return offer{upstream: &upstream{server, route.Node}, size: server.Size, state: state}, nil
+	return offer{upstream: &upstream{server, route.Node}, size: server.Size, sectorSize: int64(server.MinBlock), state: state}, nil
 }
 
 // splice copies the transmission phase in both directions, until either side closes or the volume

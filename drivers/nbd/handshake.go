@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 
+	"github.com/cairn-storage/cairn"
 	nbdclient "github.com/cairn-storage/cairn/drivers/nbd/client"
 )
 
@@ -39,11 +40,21 @@ func (r *refusal) Error() string { return r.text }
 
 // offer is a volume as a client gets it.
 type offer struct {
-	volume   *volume   // nil if another node serves the volume
-	upstream *upstream // the connection to that node
-	level    level
-	size     int64
-	state    nbdclient.State
+	volume     *volume   // nil if another node serves the volume
+	upstream   *upstream // the connection to that node
+	level      level
+	size       int64
+	sectorSize int64
+	state      nbdclient.State
+}
+
+// minBlock is the minimum block size to announce. NBD has no other way to report a sector size, and
+// clients assume 512 bytes.
+func (o offer) minBlock() uint32 {
+	if o.sectorSize == cairn.LargeSectorSize {
+		return cairn.LargeSectorSize
+	}
+	return minBlock
 }
 
 // release closes the connection to the other node, if there is one.
@@ -313,7 +324,7 @@ func (h *handshake) info(option option, data []byte) error {
 	}
 	if wantsBlockSize {
 		answer := binary.BigEndian.AppendUint16(nil, infoBlockSize)
-		for _, size := range []uint32{minBlock, preferredBlock, maxPayload} {
+		for _, size := range []uint32{h.agreed.minBlock(), preferredBlock, maxPayload} {
 			answer = binary.BigEndian.AppendUint32(answer, size)
 		}
 		if err := h.reply(option, repInfo, answer); err != nil {

@@ -225,7 +225,7 @@ func (e *Exporter) find(who credential) (offer, error) {
 		}
 		// Two replicas of a volume may be on this node: the active one is meant.
 		if best.volume == nil || readOnly(of) && !readOnly(now.spec) || readOnly(of) == readOnly(now.spec) && of.Epoch < now.spec.Epoch {
-			best, of = offer{volume: v, level: have, size: now.size}, now.spec
+			best, of = offer{volume: v, level: have, size: now.size, sectorSize: now.spec.SectorSize}, now.spec
 			best.state.Verifier, best.state.IsShared = v.verifier, now.spec.MultiAttach
 		}
 	}

@@ -145,6 +145,7 @@ var specValues = map[string][]string{
 var volumeSpecs = map[string]func(key, value string) error{
 	"multiattach":        oneOf("true", "false"),
 	"reattach":           oneOf("auto", "manual"),
+	cairn.SpecSectorSize: oneOf(strconv.Itoa(cairn.DefaultSectorSize), strconv.Itoa(cairn.LargeSectorSize)),
 	cairn.SpecOperations: checkRate,
 	cairn.SpecBytes:      checkRate,
 	cairn.SpecConsumer:   oneOf(cairn.ConsumerFrontEnd, cairn.ConsumerBackEnd),
@@ -200,7 +201,15 @@ func (s *typeService) CreateType(ctx context.Context, req *pb.CreateTypeRequest)
 	if err != nil {
 		return nil, err
 	}
-	out, err := s.commit(ctx, plainly(req.GetMutation(), &fsm.CreateType{Type: row}))
+	create := plainly(req.GetMutation(), &fsm.CreateType{Type: row})
+	create.build = func(v *fsm.View) (fsm.Command, error) {
+		if row.SectorSize() != 0 && v.CommandVersion() < fsm.SectorSizeVersion {
+			return nil, fmt.Errorf("extra spec %s: can be used when every node is upgraded: %w", cairn.SpecSectorSize, cairn.ErrNotSupported)
+		}
+		return &fsm.CreateType{Type: row}, nil
+	}
+	create.own = create.build
+	out, err := s.commit(ctx, create)
 	if err != nil {
 		return nil, err
 	}

@@ -20,6 +20,8 @@ func TestVolumeSpecs(t *testing.T) {
 		{"block", "total_iops_sec", "500", "500", ""},
 		{"block", "total_bytes_sec", "50MiB", "50MiB", ""},
 		{"block", "consumer", "front-end", "front-end", ""},
+		{"block", "sector_size", "4096", "4096", ""},
+		{"block", "sector_size", "1024", "", "want 512 or 4096"},
 		{"block", "consumer", "both", "", "want front-end or back-end"},
 		{"block", "multiattach", "yes", "", "want true or false"},
 		{"block", "total_iops_sec", "0", "", "such as 500"},

@@ -41,6 +41,7 @@ WebDAV). The type does not offer what you leave out.
 Types for volumes (--format block) also take:
   multiattach=true                 several hosts can attach a volume at the same time
   reattach=auto                    attachments stay after a failover
+  sector_size=4096                 logical sector size of new volumes (default 512); it never changes
   total_iops_sec, total_bytes_sec  limits for all hosts of a volume together, enforced over NBD
   consumer=front-end               tells these limits to each host, also over iSCSI, and leaves it to the host to apply them`,
 		example: `

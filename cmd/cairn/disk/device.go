@@ -74,9 +74,13 @@ func (d *Driver) Close() error { return d.conn.Close() }
 
 // Connect makes a device of the volume, whose requests come over the socket.
 func (d *Driver) Connect(volume string, size int64, flags uint16, socket *os.File) (device string, err error) {
+	return d.connect(volume, size, blockSize, flags, socket)
+}
+
+func (d *Driver) connect(volume string, size int64, sectorSize uint32, flags uint16, socket *os.File) (device string, err error) {
 	answer, err := d.ask(cmdConnect, netlink.Request, func(a *netlink.AttributeEncoder) {
 		a.Uint64(attrSize, uint64(size))
-		a.Uint64(attrBlockSize, blockSize)
+		a.Uint64(attrBlockSize, uint64(sectorSize))
 		a.Uint64(attrServerFlags, uint64(flags))
 		a.Uint64(attrDeadTimeout, deadTimeout)
 		a.String(attrBackend, volume)

@@ -83,7 +83,7 @@ func (d *Driver) attach(volume string, server *client.Client, socket *os.File) (
 	case device != "":
 		return device, d.Resume(device, volume, server.Size, socket)
 	}
-	return d.Connect(volume, server.Size, server.Flags, socket)
+	return d.connect(volume, server.Size, max(blockSize, server.MinBlock), server.Flags, socket)
 }
 
 // socketPair is a connection between this process and the kernel.

@@ -37,6 +37,7 @@ const (
 	repContext         = 4
 	repErrUnsup        = 1<<31 + 1
 	infoExport         = 0
+	infoBlockSize      = 3
 )
 
 // Cairn's extensions; see the server's DESIGN.md.
@@ -61,12 +62,13 @@ type State struct {
 
 // Client has a volume open.
 type Client struct {
-	Size    int64
-	Flags   uint16 // what the server can do, as it says it
-	State   State
-	conn    net.Conn
-	timeout time.Duration
-	cookie  uint64
+	Size     int64
+	Flags    uint16 // what the server can do, as it says it
+	State    State
+	MinBlock uint32 // the minimum block size that the server has announced, or 0
+	conn     net.Conn
+	timeout  time.Duration
+	cookie   uint64
 }
 
 // RejectedError is the server's error reply to an option of the handshake.
@@ -158,7 +160,8 @@ func (c *Client) open(ctx context.Context, name string, secure *tls.Config, orig
 			return err
 		}
 	}
-	wish := binary.BigEndian.AppendUint16(appendString(nil, name), 1)
+	wish := binary.BigEndian.AppendUint16(appendString(nil, name), 2)
+	wish = binary.BigEndian.AppendUint16(wish, infoBlockSize)
 	infos, err := c.negotiate(optGo, binary.BigEndian.AppendUint16(wish, infoState))
 	if err != nil {
 		return err
@@ -168,6 +171,9 @@ func (c *Client) open(ctx context.Context, name string, secure *tls.Config, orig
 		return errors.New("the server does not say how large it is")
 	}
 	c.Size, c.Flags = int64(binary.BigEndian.Uint64(export)), binary.BigEndian.Uint16(export[8:])
+	if sizes := infos[infoBlockSize]; len(sizes) >= 4 {
+		c.MinBlock = binary.BigEndian.Uint32(sizes)
+	}
 	if state := infos[infoState]; len(state) > 0 {
 		c.State = State{Verifier: string(state[1:]), IsShared: state[0]&stateShared != 0, IsForwarded: state[0]&stateForwarded != 0}
 	}
