@@ -6,10 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"log/slog"
 	"net/netip"
-	"os"
 	"slices"
 	"sync"
 	"time"
@@ -25,6 +23,12 @@ type Door struct {
 	Disk Disk
 	Root string // a file or a block device
 	Size int64  // of what hosts see; a device may be larger
+	// SectorSize is the logical block size that hosts see, in bytes. 0 leaves it to the server.
+	SectorSize int64
+	// DeviceSectorSize is the logical block size of Root if it is a block device, and 0 for a file.
+	DeviceSectorSize int64
+	// FileID identifies the inode or device at Root. It changes when a revert replaces the disk.
+	FileID string
 	// Epoch of the role in which it is served: no session outlives it.
 	Epoch uint64
 }
@@ -36,6 +40,14 @@ type Server interface {
 	Open(ctx context.Context, door Door) error
 	// Shut takes a door away, and returns when no request is in progress there. Of what is not open it succeeds.
 	Shut(ctx context.Context, name string) error
+}
+
+// Pauser is a Server that keeps a target's disk, and with it the SCSI persistent reservations,
+// until Shut. Its Open also resumes a paused target, and accepts a larger size for an open one.
+type Pauser interface {
+	// Pause closes the target's sessions and rejects logins until the next Open. It returns when no
+	// request is in progress. It succeeds for a target that is not open.
+	Pause(ctx context.Context, name string) error
 }
 
 // Config is what an exporter needs from its node.
@@ -65,6 +77,7 @@ type export struct {
 	spec    drivers.ExportSpec
 	doors   []Door
 	settled bool // all of it is as asked for
+	paused  bool // by Quiesce, and not exported since
 }
 
 var (
@@ -94,7 +107,7 @@ func (*Exporter) CheckPool(info drivers.Info) error {
 	return nil
 }
 
-// Export serves spec to its hosts. When the volume has grown, their sessions end and begin again: they see the new size then.
+// Export serves spec to its hosts. They see a new size after a rescan.
 //
 // Errors: cairn.ErrInvalid and cairn.ErrNotSupported for a spec that cannot be served, cairn.ErrNotFound if Root is certainly absent,
 // cairn.ErrPrecondition if it is smaller than the volume, cairn.ErrStale for an epoch below the one that is served or fenced. The guard's
@@ -142,6 +155,7 @@ func (e *Exporter) serve(ctx context.Context, spec drivers.ExportSpec, targets [
 		return err
 	}
 	err = e.do(ctx, spec, func() error {
+		x.paused = false
 		if err := e.evict(ctx, spec); err != nil {
 			return err
 		}
@@ -150,7 +164,7 @@ func (e *Exporter) serve(ctx context.Context, spec drivers.ExportSpec, targets [
 	if err != nil {
 		return err
 	}
-	size, err := calls.Do(ctx, &e.calls, "", func() (int64, error) { return measure(spec) })
+	disk, err := calls.Do(ctx, &e.calls, "", func() (geometry, error) { return measure(spec) })
 	if err != nil {
 		return err
 	}
@@ -160,9 +174,13 @@ func (e *Exporter) serve(ctx context.Context, spec drivers.ExportSpec, targets [
 		}
 		wanted := make([]Door, len(targets))
 		for i, target := range targets {
-			wanted[i] = Door{Target: target, Disk: DiskOf(spec), Root: spec.Root, Size: size, Epoch: spec.Epoch}
+			wanted[i] = Door{
+				Target: target, Disk: DiskOf(spec), Root: spec.Root, FileID: disk.fileID, Epoch: spec.Epoch,
+				Size: disk.size, SectorSize: spec.SectorSize, DeviceSectorSize: disk.deviceSectorSize,
+			}
 		}
-		if err := x.shut(ctx, e.config.Server, func(old Door) bool { return old.Size != size }); err != nil {
+		_, grows := e.config.Server.(Pauser)
+		if err := x.shut(ctx, e.config.Server, func(old Door) bool { return old.Size > disk.size || old.Size < disk.size && !grows }); err != nil {
 			return err
 		}
 		if err := x.open(ctx, e.config.Server, wanted); err != nil {
@@ -291,38 +309,17 @@ func (x *export) open(ctx context.Context, server Server, wanted []Door) error {
 	return nil
 }
 
-// measure returns what hosts are to see of the file or the device.
-func measure(spec drivers.ExportSpec) (int64, error) {
-	file, err := os.Open(spec.Root)
-	if errors.Is(err, fs.ErrNotExist) {
-		return 0, fmt.Errorf("%w: %w", cairn.ErrNotFound, err)
-	} else if err != nil {
-		return 0, err
+// pause stops all requests. A server that cannot pause loses its reservations.
+func (x *export) pause(ctx context.Context, server Server) error {
+	stop := server.Shut
+	if pauser, ok := server.(Pauser); ok {
+		stop = pauser.Pause
 	}
-	defer file.Close()
-	info, err := file.Stat()
-	if err != nil {
-		return 0, err
-	}
-	if mode := info.Mode(); !mode.IsRegular() && mode.Type() != fs.ModeDevice {
-		return 0, fmt.Errorf("%s: is neither a file nor a block device: %w", spec.Root, cairn.ErrInvalid)
-	}
-	size, err := file.Seek(0, io.SeekEnd)
-	if err != nil {
-		return 0, err
-	}
-	return cmp.Or(spec.Size, size), fits(spec, size, !info.Mode().IsRegular())
-}
-
-// fits refuses a disk that is too small, and a device that is larger than the volume: targets show all of it, and what a host keeps in the rest
-// would neither be replicated nor move along.
-func fits(spec drivers.ExportSpec, size int64, device bool) error {
-	switch {
-	case size < spec.Size || size == 0:
-		return fmt.Errorf("%s: has %d bytes, the volume %d: %w", spec.Root, size, spec.Size, cairn.ErrPrecondition)
-	case device && spec.Size > 0 && size > spec.Size:
-		return fmt.Errorf("%s: the pool has rounded the volume up from %d to %d bytes, and hosts would use the rest over iSCSI; extend the volume to %s: %w",
-			spec.Root, spec.Size, size, cairn.FormatSize(size), cairn.ErrNotSupported)
+	x.paused = true
+	for _, door := range x.doors {
+		if err := stop(ctx, door.Name); err != nil {
+			return err
+		}
 	}
 	return nil
 }
@@ -408,18 +405,14 @@ func (e *Exporter) Quiesce(ctx context.Context, id drivers.ExportID) (resume fun
 	if x == nil {
 		return func() {}, nil
 	}
-	var paused []Door
-	if err := e.do(ctx, spec, func() error {
-		paused = slices.Clone(x.doors)
-		return x.shut(ctx, e.config.Server, all)
-	}); err != nil {
+	if err := e.do(ctx, spec, func() error { return x.pause(ctx, e.config.Server) }); err != nil {
 		e.unsettle(x) // some hosts may be locked out already
 		return nil, fmt.Errorf("quiesce %s: %w", id, err)
 	}
 	reopen := sync.OnceFunc(func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), resumeTimeout)
 		defer cancel()
-		if err := e.do(ctx, spec, func() error { return e.reopen(ctx, x, spec, paused) }); err != nil {
+		if err := e.do(ctx, spec, func() error { return e.reopen(ctx, x, spec) }); err != nil {
 			e.config.Logger.Error("a volume is not served again after a snapshot", "volume", idOf(spec), "error", err)
 		}
 	})
@@ -427,11 +420,12 @@ func (e *Exporter) Quiesce(ctx context.Context, id drivers.ExportID) (resume fun
 	return func() { stop(); reopen() }, nil
 }
 
-func (e *Exporter) reopen(ctx context.Context, x *export, spec drivers.ExportSpec, doors []Door) error {
-	if e.current(x, spec) != nil || len(x.doors) > 0 {
-		return nil // somebody else has decided what is served
+func (e *Exporter) reopen(ctx context.Context, x *export, spec drivers.ExportSpec) error {
+	if e.current(x, spec) != nil || !x.paused {
+		return nil // another call has decided what is served
 	}
-	err := x.open(ctx, e.config.Server, doors)
+	x.paused = false
+	err := x.open(ctx, e.config.Server, slices.Clone(x.doors))
 	if err != nil {
 		e.unsettle(x)
 	}

@@ -26,7 +26,7 @@ func newExporter(t *testing.T, guard drivers.Guard) *iscsi.Exporter {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if err := server.clear(t.Context()); err != nil {
+		if err := server.clear(t.Context(), false); err != nil {
 			t.Error(err)
 		}
 	})

@@ -12,7 +12,9 @@ import (
 	"log/slog"
 	"net/netip"
 	"path"
+	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 
 	"github.com/cairn-storage/cairn"
@@ -33,14 +35,21 @@ type Config struct {
 type Server struct {
 	config Config
 	files  Files
+
+	mu       sync.Mutex
+	retained map[string]retained // by the disk's serial number
 }
 
-var _ iscsi.Server = (*Server)(nil)
+var (
+	_ iscsi.Server = (*Server)(nil)
+	_ iscsi.Pauser = (*Server)(nil)
+)
 
 // adapter is the number of the ones that hold Cairn's disks; tools count theirs from 0.
 const adapter = "_3260"
 
-// New takes away what an earlier process has left: nothing is served before it is exported anew. Errors: cairn.ErrInvalid for a config,
+// New takes away what an earlier process has left: nothing is served before it is exported anew. A target with a persistent
+// reservation is only paused, for retainFor. Errors: cairn.ErrInvalid for a config,
 // cairn.ErrNotSupported if the kernel has no target.
 func New(ctx context.Context, config Config) (*Server, error) {
 	if len(config.Listen) == 0 {
@@ -49,15 +58,16 @@ func New(ctx context.Context, config Config) (*Server, error) {
 	if config.Files == nil {
 		config.Files = Configfs("/sys/kernel/config/target")
 	}
-	s := &Server{config: config, files: config.Files}
+	s := &Server{config: config, files: config.Files, retained: make(map[string]retained)}
 	var one calls.Calls // a disk that hangs does not let go of its target
-	if _, err := calls.Do(ctx, &one, "", func() (struct{}, error) { return struct{}{}, s.clear(ctx) }); err != nil {
+	if _, err := calls.Do(ctx, &one, "", func() (struct{}, error) { return struct{}{}, s.clear(ctx, true) }); err != nil {
 		return nil, fmt.Errorf("lio: %w", err)
 	}
 	return s, nil
 }
 
-func (s *Server) clear(ctx context.Context) error {
+// clear removes all of Cairn's targets and disks, or all that have no reservation.
+func (s *Server) clear(ctx context.Context, keepReserved bool) error {
 	if _, err := s.files.List("core"); errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("the kernel has no target, or configfs is not mounted; try: modprobe -a target_core_mod iscsi_target_mod: %w", cairn.ErrNotSupported)
 	}
@@ -69,10 +79,15 @@ func (s *Server) clear(ctx context.Context) error {
 		return err
 	}
 	for _, name := range targets {
-		if strings.HasPrefix(name, iscsi.Prefix) {
-			if err := s.Shut(ctx, name); err != nil {
-				return err
-			}
+		if !strings.HasPrefix(name, iscsi.Prefix) {
+			continue
+		}
+		withdraw := s.Shut
+		if keepReserved {
+			withdraw = s.retainOrShut
+		}
+		if err := withdraw(ctx, name); err != nil {
+			return err
 		}
 	}
 	for _, kind := range []string{"fileio", "iblock"} {
@@ -81,7 +96,7 @@ func (s *Server) clear(ctx context.Context) error {
 			return err
 		}
 		for _, disk := range disks {
-			if err := s.remove("core/" + kind + adapter + "/" + disk); err != nil && disk != "hba_info" && disk != "hba_mode" {
+			if err := s.remove("core/" + kind + adapter + "/" + disk); err != nil && !s.isRetained(disk) && disk != "hba_info" && disk != "hba_mode" {
 				return err
 			}
 		}
@@ -105,6 +120,12 @@ func (s *Server) remove(name string) error {
 	return nil
 }
 
+// read returns a file's value.
+func (s *Server) read(name string) (string, error) {
+	text, err := s.files.Read(name)
+	return strings.TrimSpace(text), err
+}
+
 // setting is a file with what is written into it.
 type setting struct{ file, text string }
 
@@ -117,42 +138,43 @@ func (s *Server) set(dir string, all ...setting) error {
 	return nil
 }
 
-// Open implements iscsi.Server. When a host goes, the sessions of all end, and the others log in again: it would get errors if its disk went
-// first, and its name cannot go before its disk.
+// link creates a link that may exist.
+func (s *Server) link(to, name string) error {
+	if err := s.files.Link(to, name); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return nil
+}
+
+// Open implements iscsi.Server. It changes an existing target in place, because the kernel drops a
+// host's persistent reservations with the host's ACL.
 func (s *Server) Open(ctx context.Context, door iscsi.Door) error {
-	group := groupOf(door.Name)
-	have, err := s.files.List(group + "/acls")
+	if err := s.adopt(ctx, door); err != nil {
+		return err
+	}
+	door.Hosts = foldInitiators(door.Hosts)
+	acls, err := s.files.List(groupOf(door.Name) + "/acls")
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return s.create(ctx, door)
 	case err != nil:
 		return err
 	}
-	enabled, err := s.files.Read(group + "/enable")
-	if err != nil {
-		return err
-	}
-	known := make(map[string]bool)
-	for _, host := range door.Hosts {
-		known[host.Initiator] = true
-	}
-	for _, initiator := range have {
-		if !known[initiator] || strings.TrimSpace(enabled) != "1" { // or it was left half made
-			if err := s.Shut(ctx, door.Name); err != nil {
-				return err
-			}
-			return s.create(ctx, door)
-		}
-		delete(known, initiator)
-	}
-	for _, host := range door.Hosts {
-		if known[host.Initiator] {
-			if err := s.admit(door, host); err != nil {
-				return err
-			}
+	for _, initiator := range acls {
+		if err := s.revokeIfDetached(ctx, door, initiator); err != nil {
+			return err
 		}
 	}
-	return nil
+	return s.build(door)
+}
+
+// Pause implements iscsi.Pauser. Disabling a target closes its sessions and waits for their requests.
+func (s *Server) Pause(_ context.Context, name string) error {
+	err := s.set(groupOf(name), setting{"enable", "0"})
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.EINVAL) { // it is disabled already
+		return nil
+	}
+	return err
 }
 
 func groupOf(target string) string { return "iscsi/" + target + "/tpgt_1" }
@@ -166,6 +188,7 @@ func (s *Server) create(ctx context.Context, door iscsi.Door) error {
 	return err
 }
 
+// build adds to a target whatever it lacks, and enables it.
 func (s *Server) build(door iscsi.Door) error {
 	disk, err := s.disk(door)
 	if err != nil {
@@ -173,14 +196,11 @@ func (s *Server) build(door iscsi.Door) error {
 	}
 	group := groupOf(door.Name)
 	for _, dir := range []string{path.Dir(group), group, lunOf(group)} {
-		if err := s.files.Mkdir(dir); err != nil {
+		if err := s.make(dir); err != nil {
 			return err
 		}
 	}
-	if err := s.files.Link(disk, lunOf(group)+"/disk"); err != nil {
-		return err
-	}
-	if err := s.set(group+"/attrib", setting{"authentication", "1"}, setting{"generate_node_acls", "0"}, setting{"demo_mode_discovery", "0"}); err != nil {
+	if err := s.link(disk, lunOf(group)+"/disk"); err != nil {
 		return err
 	}
 	for _, host := range door.Hosts {
@@ -188,8 +208,14 @@ func (s *Server) build(door iscsi.Door) error {
 			return err
 		}
 	}
+	if enabled, err := s.read(group + "/enable"); err != nil || enabled == "1" {
+		return err
+	}
+	if err := s.set(group+"/attrib", setting{"authentication", "1"}, setting{"generate_node_acls", "0"}, setting{"demo_mode_discovery", "0"}); err != nil {
+		return err
+	}
 	for _, at := range s.config.Listen {
-		if err := s.files.Mkdir(group + "/np/" + at.String()); errors.Is(err, syscall.EADDRINUSE) {
+		if err := s.make(group + "/np/" + at.String()); errors.Is(err, syscall.EADDRINUSE) {
 			return fmt.Errorf("another server, such as tgtd, listens on %s: %w", at, cairn.ErrInUse)
 		} else if err != nil {
 			return fmt.Errorf("listen on %s: %w", at, err)
@@ -209,7 +235,8 @@ func (s *Server) disk(door iscsi.Door) (string, error) {
 		return "", err
 	case strings.ContainsAny(door.Root, ",\n"):
 		return "", fmt.Errorf("the kernel's target cannot use a path with a comma or a line break: %q: %w", door.Root, cairn.ErrNotSupported)
-	case device:
+	case device && (door.SectorSize == 0 || door.SectorSize >= door.DeviceSectorSize):
+		// Smaller sectors than the device's need the page cache, and so fileio.
 		kind, control = "iblock", "udev_path="+door.Root+",readonly=0"
 	}
 	dir := "core/" + kind + adapter + "/" + door.Disk.Serial
@@ -218,16 +245,26 @@ func (s *Server) disk(door iscsi.Door) (string, error) {
 	}
 	switch err := s.files.Mkdir(dir); {
 	case errors.Is(err, fs.ErrExist):
-		return dir, s.same(dir, door)
+		if err := s.same(dir, door); err != nil || device {
+			return dir, err // the kernel follows the size of a device by itself
+		}
+		return dir, s.set(dir, setting{"control", fmt.Sprintf("fd_dev_size=%d", door.Size)})
 	case err != nil:
 		return "", err
 	}
 	// All paths are to one kernel, so they are equally good. Of its own accord it would let any host change that for the others.
-	err = s.set(dir, setting{"control", control}, setting{"udev_path", door.Root}, setting{"wwn/vendor_id", iscsi.Vendor}, setting{"wwn/product_id", iscsi.Product},
+	err = s.set(dir, setting{"control", control}, setting{"udev_path", door.Root}, setting{"alias", identity(door)},
+		setting{"wwn/vendor_id", iscsi.Vendor}, setting{"wwn/product_id", iscsi.Product},
 		setting{"wwn/revision", iscsi.Revision}, setting{"enable", "1"}, setting{"wwn/vpd_unit_serial", door.Disk.Serial},
 		setting{"alua/default_tg_pt_gp/alua_access_type", "1"})
+	if err == nil && door.SectorSize != 0 {
+		err = s.set(dir+"/attrib", setting{"block_size", strconv.FormatInt(door.SectorSize, 10)})
+	}
 	if err != nil {
 		return "", errors.Join(err, s.remove(dir))
+	}
+	if device && kind == "fileio" {
+		return dir, nil // its discards would bypass the page cache, and fail for parts of a device's sector
 	}
 	if err := s.set(dir+"/attrib", setting{"emulate_tpu", "1"}, setting{"emulate_tpws", "1"}); err != nil {
 		s.config.Logger.Info("a volume takes no discards: its device does not", "volume", door.Disk.Serial, "error", err)
@@ -237,41 +274,19 @@ func (s *Server) disk(door iscsi.Door) (string, error) {
 
 // same makes sure that the disk which is there is the one behind the door.
 func (s *Server) same(dir string, door iscsi.Door) error {
-	at, err := s.files.Read(dir + "/udev_path")
-	if err == nil && strings.TrimSpace(at) != door.Root {
-		err = fmt.Errorf("%s: is still served from %s: %w", door.Disk.Serial, strings.TrimSpace(at), cairn.ErrInUse)
+	at, err := s.read(dir + "/udev_path")
+	if err == nil && at != door.Root {
+		err = fmt.Errorf("%s: is still served from %s: %w", door.Disk.Serial, at, cairn.ErrInUse)
 	}
 	return err
 }
 
-// admit lets a host in. Its password comes last: without one the kernel refuses it, and by then the disk has its rights.
-func (s *Server) admit(door iscsi.Door, host iscsi.Host) error {
-	group := groupOf(door.Name)
-	acl := group + "/acls/" + host.Initiator
-	lun := fmt.Sprintf("%s/lun_%d", acl, iscsi.LUN)
-	for _, dir := range []string{acl, lun} {
-		if err := s.files.Mkdir(dir); err != nil {
-			return err
-		}
-	}
-	if err := s.files.Link(lunOf(group), lun+"/disk"); err != nil {
+// Shut implements iscsi.Server.
+func (s *Server) Shut(ctx context.Context, name string) error {
+	if err := s.Pause(ctx, name); err != nil {
 		return err
 	}
-	if door.ReadOnly {
-		if err := s.set(lun, setting{"write_protect", "1"}); err != nil {
-			return err
-		}
-	}
-	return s.set(acl+"/auth", setting{"userid_mutual", host.CHAP.TargetUser}, setting{"password_mutual", host.CHAP.TargetPassword},
-		setting{"userid", host.CHAP.User}, setting{"password", host.CHAP.Password})
-}
-
-// Shut implements iscsi.Server. Switching the target off ends its sessions, and waits for their requests.
-func (s *Server) Shut(_ context.Context, name string) error {
 	group := groupOf(name)
-	if err := s.set(group, setting{"enable", "0"}); err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.EINVAL) { // it is off already
-		return err
-	}
 	disk, err := s.files.Target(lunOf(group) + "/disk")
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -282,8 +297,7 @@ func (s *Server) Shut(_ context.Context, name string) error {
 	}
 	var parts []string
 	for _, host := range acls {
-		lun := fmt.Sprintf("%s/acls/%s/lun_%d", group, host, iscsi.LUN)
-		parts = append(parts, lun+"/disk", lun, path.Dir(lun))
+		parts = append(parts, aclParts(group+"/acls/"+host)...)
 	}
 	parts = append(parts, lunOf(group)+"/disk", lunOf(group))
 	portals, err := s.files.List(group + "/np")

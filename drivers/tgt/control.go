@@ -58,13 +58,14 @@ type request struct {
 type refusal uint32
 
 const (
-	noTarget     refusal = 4
-	noSession    refusal = 6
-	noConnection refusal = 7
-	noBinding    refusal = 13
-	noUser       refusal = 15
-	targetActive refusal = 19
-	lunActive    refusal = 20
+	noTarget      refusal = 4
+	noSession     refusal = 6
+	noConnection  refusal = 7
+	bindingExists refusal = 12
+	noBinding     refusal = 13
+	noUser        refusal = 15
+	targetActive  refusal = 19
+	lunActive     refusal = 20
 )
 
 // Error implements error.

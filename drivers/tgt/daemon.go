@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -17,6 +19,8 @@ import (
 // daemon is one process of tgtd, with what it was told. Nobody else talks to it.
 type daemon struct {
 	control control
+	listen  []netip.AddrPort
+	logger  *slog.Logger
 
 	mu      sync.Mutex
 	last    int32
@@ -25,12 +29,19 @@ type daemon struct {
 
 // target is a door as tgtd has it.
 type target struct {
-	id    int32
-	door  iscsi.Door
-	whole bool // every call for it has succeeded
+	id   int32
+	door iscsi.Door // Hosts lists every host that may have an account
+	// hasDisk: the target and its disk exist.
+	hasDisk bool
+	// isServing: the last open has succeeded, and no pause has followed.
+	isServing bool
+	// isDirty: a change of accounts has failed, so some of them may be missing.
+	isDirty bool
 }
 
-func newDaemon(c control) *daemon { return &daemon{control: c, targets: make(map[string]*target)} }
+func newDaemon(c control, config Config) *daemon {
+	return &daemon{control: c, listen: config.Listen, logger: config.Logger, targets: make(map[string]*target)}
+}
 
 // pollEvery is how often tgtd is asked for something that it does not tell by itself.
 const pollEvery = 10 * time.Millisecond
@@ -53,7 +64,7 @@ func poll(ctx context.Context, what string, done func() (bool, error)) error {
 
 // listens waits until tgtd answers, and makes sure that it listens where it should: it goes on without an address that is taken, and falls
 // back to all addresses of the machine.
-func (d *daemon) listens(ctx context.Context, want []netip.AddrPort) error {
+func (d *daemon) listens(ctx context.Context) error {
 	var shown string
 	err := poll(ctx, "has not started", func() (bool, error) {
 		var err error
@@ -73,7 +84,7 @@ func (d *daemon) listens(ctx context.Context, want []netip.AddrPort) error {
 		}
 		have[at] = true
 	}
-	for _, at := range want {
+	for _, at := range d.listen {
 		if !have[at] {
 			return fmt.Errorf("tgtd cannot listen on %s: another server, such as the tgt of the distribution, uses it, or this machine does not have the address: %w", at, cairn.ErrInUse)
 		}
@@ -104,15 +115,21 @@ func (d *daemon) make(door iscsi.Door) *target {
 	return t
 }
 
-// open serves the door. When a host goes, the target is made anew, and the others log in again: a login that is under way cannot be taken
-// back otherwise.
+// open serves the door. It keeps an existing target if it can, because the target's disk holds the
+// persistent reservations.
 func (d *daemon) open(ctx context.Context, door iscsi.Door) error {
 	t := d.find(door.Name)
-	if t != nil && (!t.whole || !t.serves(door)) {
-		if err := d.shut(ctx, door.Name); err != nil {
+	if t != nil {
+		kept, err := d.update(ctx, t, door)
+		if err != nil {
 			return err
 		}
-		t = nil
+		if !kept {
+			if err := d.shut(ctx, door.Name); err != nil {
+				return err
+			}
+			t = nil
+		}
 	}
 	if t == nil {
 		t = d.make(door)
@@ -121,27 +138,53 @@ func (d *daemon) open(ctx context.Context, door iscsi.Door) error {
 			return err
 		}
 	}
-	t.whole = false
-	for _, host := range door.Hosts[len(t.door.Hosts):] {
+	if !t.isServing {
+		if err := d.setReadOnly(ctx, t, door.ReadOnly); err != nil {
+			return err
+		}
+	}
+	for _, host := range door.Hosts {
 		if err := d.admit(ctx, t, host); err != nil {
 			return err
 		}
 	}
-	t.door, t.whole = door, true
+	t.isServing = true
 	return nil
 }
 
-// serves reports whether the target becomes the door by letting more hosts in.
-func (t *target) serves(door iscsi.Door) bool {
-	if t.door.Root != door.Root || t.door.Size != door.Size || t.door.Epoch != door.Epoch || len(t.door.Hosts) > len(door.Hosts) {
-		return false
+// update gives a target the door's size and removes the hosts that the door lacks. It reports
+// false if the target has to be re-created instead.
+func (d *daemon) update(ctx context.Context, t *target, door iscsi.Door) (kept bool, err error) {
+	if !t.hasDisk || t.door.Root != door.Root || t.door.Epoch != door.Epoch {
+		return false, nil
 	}
-	for i, host := range t.door.Hosts {
-		if host != door.Hosts[i] {
-			return false
+	revokes := t.isDirty || slices.ContainsFunc(t.door.Hosts, func(h iscsi.Host) bool { return !slices.Contains(door.Hosts, h) })
+	if !revokes && t.door.Size == door.Size {
+		return true, nil
+	}
+	isSealed, err := d.pause(ctx, t)
+	if err != nil {
+		return false, err
+	}
+	if revokes && !isSealed {
+		d.logger.Warn("tgt: re-creating a target to lock out a detached host, because a login is in progress; its persistent reservations are lost", "target", door.Name)
+		return false, nil
+	}
+	if revokes {
+		t.isDirty = true
+		if err := d.deleteAccounts(ctx, t); err != nil {
+			return false, err
 		}
+		t.door.Hosts, t.isDirty = nil, false
 	}
-	return true
+	if t.door.Size != door.Size {
+		// tgtd reads the size when it opens the path, and only an offline disk can be opened again.
+		if err := d.configureDisk(ctx, t, "online=0,path="+door.Root); err != nil {
+			return false, fmt.Errorf("%s: %w", door.Root, err)
+		}
+		t.door.Size = door.Size
+	}
+	return true, nil
 }
 
 // create makes a target with its disk that lets nobody in.
@@ -149,32 +192,88 @@ func (d *daemon) create(ctx context.Context, t *target) error {
 	if _, err := d.control.call(ctx, request{Mode: modeTarget, Op: opNew, Target: t.id}, "targetname="+t.door.Name); err != nil {
 		return err
 	}
-	disk := request{Mode: modeDevice, Op: opNew, Target: t.id, LUN: iscsi.LUN}
-	if _, err := d.control.call(ctx, disk, "path="+t.door.Root+",bstype=rdwr"); err != nil {
+	disk := "path=" + t.door.Root + ",bstype=rdwr"
+	if t.door.SectorSize != 0 {
+		disk += ",blocksize=" + strconv.FormatInt(t.door.SectorSize, 10)
+	}
+	if _, err := d.control.call(ctx, request{Mode: modeDevice, Op: opNew, Target: t.id, LUN: iscsi.LUN}, disk); err != nil {
 		return fmt.Errorf("%s: %w", t.door.Root, err)
 	}
-	disk.Op = opUpdate
-	_, err := d.control.call(ctx, disk, strings.Join([]string{
+	// No version of tgtd discards correctly on a block device: see DESIGN.md.
+	err := d.configureDisk(ctx, t, strings.Join([]string{
 		"vendor_id=" + iscsi.Vendor, "product_id=" + iscsi.Product, "product_rev=" + iscsi.Revision, "scsi_sn=" + t.door.Disk.Serial, "scsi_id=" + t.door.Disk.NAA,
-		"thin_provisioning=1", "readonly=" + strconv.Itoa(map[bool]int{true: 1}[t.door.ReadOnly]),
+		"thin_provisioning=" + flag(t.door.DeviceSectorSize == 0),
 	}, ","))
+	t.hasDisk = err == nil
 	return err
+}
+
+func flag(on bool) string {
+	if on {
+		return "1"
+	}
+	return "0"
+}
+
+func (d *daemon) configureDisk(ctx context.Context, t *target, settings string) error {
+	_, err := d.control.call(ctx, request{Mode: modeDevice, Op: opUpdate, Target: t.id, LUN: iscsi.LUN}, settings)
+	return err
+}
+
+func (d *daemon) setReadOnly(ctx context.Context, t *target, readOnly bool) error {
+	return d.configureDisk(ctx, t, "readonly="+flag(readOnly))
 }
 
 // admit lets a host in. Its password comes first: a target without any would ask for none. tgtd has one name and password of its own for a
 // target, which are those for the first host.
 func (d *daemon) admit(ctx context.Context, t *target, host iscsi.Host) error {
-	if err := d.account(ctx, t, host.CHAP.User, host.CHAP.Password, 0); err != nil {
-		return err
+	if !slices.Contains(t.door.Hosts, host) {
+		t.door.Hosts, t.isDirty = append(t.door.Hosts, host), true
+		if err := d.account(ctx, t, host.CHAP.User, host.CHAP.Password, 0); err != nil {
+			return err
+		}
+		if len(t.door.Hosts) == 1 {
+			if err := d.account(ctx, t, host.CHAP.TargetUser, host.CHAP.TargetPassword, outgoing); err != nil {
+				return err
+			}
+		}
+		t.isDirty = false
 	}
-	if len(t.door.Hosts) == 0 {
-		if err := d.account(ctx, t, host.CHAP.TargetUser, host.CHAP.TargetPassword, outgoing); err != nil {
+	return d.bind(ctx, t, host, opBind)
+}
+
+// bind adds or removes a host's initiator name. tgtd compares names exactly, and a host may send its
+// name as it was attached or in lower case, which is the normal form (RFC 3722).
+func (d *daemon) bind(ctx context.Context, t *target, host iscsi.Host, change op) error {
+	for _, name := range slices.Compact([]string{host.Initiator, strings.ToLower(host.Initiator)}) {
+		_, err := d.control.call(ctx, request{Mode: modeTarget, Op: change, Target: t.id}, "initiator-name="+name)
+		if err != nil && !refused(err, bindingExists, noBinding) {
 			return err
 		}
 	}
-	t.door.Hosts = append(t.door.Hosts, host)
-	_, err := d.control.call(ctx, request{Mode: modeTarget, Op: opBind, Target: t.id}, "initiator-name="+host.Initiator)
-	return err
+	return nil
+}
+
+// rejectLogins removes the initiator names of all hosts.
+func (d *daemon) rejectLogins(ctx context.Context, t *target) error {
+	t.isServing = false
+	for _, host := range t.door.Hosts {
+		if err := d.bind(ctx, t, host, opUnbind); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d *daemon) deleteAccounts(ctx context.Context, t *target) error {
+	for _, host := range t.door.Hosts {
+		for _, user := range []string{host.CHAP.User, host.CHAP.TargetUser} {
+			if _, err := d.control.call(ctx, request{Mode: modeAccount, Op: opDelete}, "user="+user); err != nil && !refused(err, noUser) {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 func (d *daemon) account(ctx context.Context, t *target, user, password string, direction uint32) error {
@@ -191,16 +290,13 @@ func (d *daemon) shut(ctx context.Context, name string) error {
 	if t == nil {
 		return nil
 	}
-	t.whole = false
-	for _, host := range t.door.Hosts {
-		_, err := d.control.call(ctx, request{Mode: modeTarget, Op: opUnbind, Target: t.id}, "initiator-name="+host.Initiator)
-		if err != nil && !refused(err, noBinding, noTarget) {
-			return err
-		}
+	t.hasDisk = false
+	if err := d.rejectLogins(ctx, t); err != nil && !refused(err, noTarget) {
+		return err
 	}
 	closed := make(map[session]bool)
 	err := poll(ctx, "requests in progress", func() (bool, error) {
-		if err := d.end(ctx, t, closed); err != nil {
+		if _, err := d.end(ctx, t, closed); err != nil {
 			return false, err
 		}
 		_, err := d.control.call(ctx, request{Mode: modeTarget, Op: opDelete, Target: t.id}, "")
@@ -212,12 +308,8 @@ func (d *daemon) shut(ctx context.Context, name string) error {
 	if err != nil && !refused(err, noTarget) {
 		return err
 	}
-	for _, host := range t.door.Hosts {
-		for _, user := range []string{host.CHAP.User, host.CHAP.TargetUser} {
-			if _, err := d.control.call(ctx, request{Mode: modeAccount, Op: opDelete}, "user="+user); err != nil && !refused(err, noUser) {
-				return err
-			}
-		}
+	if err := d.deleteAccounts(ctx, t); err != nil {
+		return err
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -244,23 +336,25 @@ type session struct {
 	connection uint32
 }
 
-// end closes the connections of a target that it has not closed before.
-func (d *daemon) end(ctx context.Context, t *target, closed map[session]bool) error {
+// end closes the connections of a target that it has not closed before. It reports whether the
+// target had none: tgtd lists a closed connection until its last request has completed.
+func (d *daemon) end(ctx context.Context, t *target, closed map[session]bool) (isIdle bool, err error) {
 	shown, err := d.control.call(ctx, request{Mode: modeConnection, Op: opShow, Target: t.id}, "")
 	if err != nil {
-		return err
+		return false, err
 	}
-	for _, s := range sessions(shown) {
+	open := sessions(shown)
+	for _, s := range open {
 		if closed[s] {
 			continue
 		}
 		_, err := d.control.call(ctx, request{Mode: modeConnection, Op: opDelete, Target: t.id, Session: s.id, Connection: s.connection}, "")
 		if err != nil && !refused(err, noSession, noConnection) {
-			return err
+			return false, err
 		}
 		closed[s] = true
 	}
-	return nil
+	return len(open) == 0, nil
 }
 
 // sessions reads what tgtd shows of the connections of a target.

@@ -64,7 +64,10 @@ type Server struct {
 	words   []string
 }
 
-var _ iscsi.Server = (*Server)(nil)
+var (
+	_ iscsi.Server = (*Server)(nil)
+	_ iscsi.Pauser = (*Server)(nil)
+)
 
 // New returns a server that does not run yet. Errors: cairn.ErrInvalid for a config, and those of the state directory.
 func New(config Config) (*Server, error) {
@@ -145,6 +148,23 @@ func plain(path string) bool { return !strings.ContainsAny(path, ",\n\x00") }
 
 // Shut implements iscsi.Server. A tgtd that does not run serves nobody.
 func (s *Server) Shut(ctx context.Context, name string) error {
+	return s.withdraw(ctx, name, func(d *daemon) error { return d.shut(ctx, name) })
+}
+
+// Pause implements iscsi.Pauser.
+func (s *Server) Pause(ctx context.Context, name string) error {
+	return s.withdraw(ctx, name, func(d *daemon) error {
+		t := d.find(name)
+		if t == nil || !t.hasDisk {
+			return d.shut(ctx, name)
+		}
+		_, err := d.pause(ctx, t)
+		return err
+	})
+}
+
+// withdraw keeps the next tgtd from serving a target, and calls stop if one is running.
+func (s *Server) withdraw(ctx context.Context, name string, stop func(*daemon) error) error {
 	s.update(func() { delete(s.wanted, name) })
 	daemon, err := s.up(ctx)
 	switch {
@@ -153,7 +173,7 @@ func (s *Server) Shut(ctx context.Context, name string) error {
 	case err != nil:
 		return err
 	}
-	return daemon.shut(ctx, name)
+	return stop(daemon)
 }
 
 // update changes the state and wakes those who wait.
@@ -229,7 +249,7 @@ func (s *Server) once(ctx context.Context) error {
 	defer stop()
 	var serving sync.WaitGroup
 	killed := ""
-	serving.Go(func() { killed = s.serve(ctx, process, newDaemon(control(socket+"."+controlPort))) })
+	serving.Go(func() { killed = s.serve(ctx, process, newDaemon(control(socket+"."+controlPort), s.config)) })
 	err = process.Wait()
 	cancel()
 	serving.Wait()
@@ -270,7 +290,7 @@ func (s *Server) serve(ctx context.Context, process *tool.Process, d *daemon) (k
 func (s *Server) begin(ctx context.Context, d *daemon) error {
 	ctx, cancel := context.WithTimeout(ctx, maxStart)
 	defer cancel()
-	if err := d.listens(ctx, s.config.Listen); err != nil {
+	if err := d.listens(ctx); err != nil {
 		return err
 	}
 	for {
