@@ -188,6 +188,12 @@ func TestNamesItsDisks(t *testing.T) {
 	must(t, p.DeleteSnapshot(t.Context(), "r1", 1, "s1"))
 	must(t, p.Delete(t.Context(), "r1", 1))
 	for _, c := range seen.ran {
+		if c.Name == "modprobe" {
+			continue
+		}
+		if c.Steady && !strings.Contains(c.String(), "--config backup/archive=0") {
+			t.Errorf("%s archives the metadata", c)
+		}
 		if len(c.Args) < 2 || c.Args[0] != "--devices" || c.Args[1] != m.disk {
 			t.Errorf("%s does not begin with its disks", c)
 		}

@@ -57,11 +57,24 @@ func (o *op) tool(name string, args ...string) error {
 	if err != nil {
 		return err
 	}
-	c := tool.Cmd{Name: name, Args: slices.Concat(on, args), Steady: true}
+	c := tool.Cmd{Name: name, Args: slices.Concat(on, withoutArchive(args)), Steady: true}
 	return o.do(c.String(), func() error {
 		_, err := o.run(c)
 		return err
 	})
+}
+
+// withoutArchive keeps LVM from copying all metadata of the volume group to /etc/lvm/archive, which it
+// would do for every sync point. LVM accepts --config only once.
+func withoutArchive(args []string) []string {
+	const setting = "backup/archive=0"
+	at := slices.Index(args, "--config")
+	if at < 0 {
+		return slices.Concat([]string{"--config", setting}, args)
+	}
+	args = slices.Clone(args)
+	args[at+1] += " " + setting
+	return args
 }
 
 // run runs a tool and gives its failure the meaning that its message has.
@@ -82,7 +95,9 @@ var (
 	// errNoGroup: none of the disks that LVM may read has the volume group.
 	errNoGroup = fmt.Errorf("no disk has it: %w", cairn.ErrUnavailable)
 	// errExtend: the kernel extends an ext4 in use only for who may exceed quotas.
-	errExtend = fmt.Errorf("the server needs the capability CAP_SYS_RESOURCE for this: %w", cairn.ErrDenied)
+	errExtend       = fmt.Errorf("the server needs the capability CAP_SYS_RESOURCE for this: %w", cairn.ErrDenied)
+	errMetadataFull = fmt.Errorf("the metadata area of the volume group is full; delete snapshots, or move volumes to another group: %w", cairn.ErrNoSpace)
+	errNoTarget     = fmt.Errorf("a kernel module is not loaded; run: modprobe -a dm-snapshot dm-thin-pool: %w", cairn.ErrUnavailable)
 	// errNumbers: see lastNumber.
 	errNumbers = fmt.Errorf("LVM has no number left for a volume of this thin pool; move its volumes to a new one: %w", cairn.ErrNoSpace)
 )
@@ -94,6 +109,8 @@ var messages = tool.Messages{
 	{regexp.MustCompile(`(?i)while PVs are missing|is missing PVs|Couldn't find device with uuid`), cairn.ErrUnavailable},
 	{regexp.MustCompile(`^device-mapper: message ioctl on \S+ +failed: Device or resource busy`), cairn.ErrInUse},
 	{regexp.MustCompile(`Permission denied to resize filesystem`), errExtend},
+	{regexp.MustCompile(`Required device-mapper target\(s\) not detected`), errNoTarget},
+	{regexp.MustCompile(`exceeds maximum metadata size|too large for circular buffer`), errMetadataFull},
 	{regexp.MustCompile(`(?i)permission denied|operation not permitted`), cairn.ErrDenied},
 	{regexp.MustCompile(`Logical volume \S+ (in use|is used by another device)|contains a filesystem in use`), cairn.ErrInUse},
 	{regexp.MustCompile(`already exists in volume group`), cairn.ErrExists},

@@ -22,6 +22,9 @@ type span struct {
 // delta lists what differs between two volumes of the thin pool, in order, without reading either. If they are the same one it is all that was
 // ever written.
 func (o *op) delta(from, to volume) ([]span, error) {
+	if err := o.checkThinDelta(); err != nil {
+		return nil, err
+	}
 	return calls.Do(o.ctx, &o.calls, "metadata snapshot", func() ([]span, error) { // of which a thin pool can have one
 		err := o.message("reserve_metadata_snap")
 		if errors.Is(err, cairn.ErrInUse) { // an earlier process has left it

@@ -34,11 +34,12 @@ type kind struct {
 //
 // Clones and snapshots have the UUID of their origin, which xfs refuses to mount twice without nouuid. nrext64 is off since an older node of the
 // cluster may not know it. A new thin volume is all zeros, so there is nothing to discard, and ext4 need not write its tables.
+// Sectors and blocks have 4096 bytes, so that a replica also mounts on disks with such sectors.
 func kinds() map[string]kind {
 	return map[string]kind{
 		"xfs": {
 			name: "xfs", pkg: "xfsprogs", tools: []string{"mkfs.xfs", "xfs_growfs"}, least: 300 << 20,
-			make:     []string{"mkfs.xfs", "-q", "-K", "-i", "nrext64=0"},
+			make:     []string{"mkfs.xfs", "-q", "-K", "-s", "size=4096", "-i", "nrext64=0"},
 			grow:     func(_, root string) tool.Cmd { return tool.Cmd{Name: "xfs_growfs", Args: []string{"-d", root}} },
 			writable: "nouuid", readOnly: "nouuid,norecovery", repair: "xfs_repair",
 		},

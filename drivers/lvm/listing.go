@@ -24,7 +24,7 @@ const (
 	volumeColumns = "lv_name,lv_size,lv_tags,lv_path,pool_lv,origin,thin_id,vg_extent_size,vg_missing_pv_count"
 	// thickColumns are what thick volumes have besides, and what says whose volume group it is.
 	thickColumns = volumeColumns + ",lv_layout,lv_role,lv_permissions,origin_size," + groupColumns
-	poolColumns  = "lv_name,lv_size,lv_tags,vg_missing_pv_count,data_percent,metadata_percent,lv_health_status,lv_when_full,zero"
+	poolColumns  = "lv_name,lv_size,lv_tags,vg_missing_pv_count,data_percent,metadata_percent,lv_health_status,lv_when_full,zero," + metadataColumns
 )
 
 // volume is a logical volume as lvs lists it.
@@ -109,7 +109,7 @@ func (v volume) number(tag string) (uint64, error) {
 // listing is every logical volume of the group at one moment.
 type listing struct {
 	volumes []volume
-	free    int64 // bytes of the volume group that no logical volume has; of a thin pool 0
+	group   group // zero for a thin pool
 }
 
 // named returns the volume of that name, or nil.

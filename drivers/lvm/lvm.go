@@ -18,6 +18,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
@@ -59,18 +60,19 @@ type Pool struct{ *store }
 // Calls that change a replica exclude each other, for as long as their tools run. Those that only look do not wait for them, and share the
 // listings of the volume group that they wait for.
 type store struct {
-	group, thin string
-	poolID      cairn.PoolID
-	disks       disks
-	log         *slog.Logger
-	runner      Runner
-	step        func(name string, do func() error) error
-	calls       calls.Calls
-	claims      calls.Claims
-	listings    listings
-	devices     devices
-	written     written
-	files       *files // nil in a pool of volumes
+	group, thin  string
+	poolID       cairn.PoolID
+	disks        disks
+	log          *slog.Logger
+	runner       Runner
+	step         func(name string, do func() error) error
+	calls        calls.Calls
+	claims       calls.Claims
+	listings     listings
+	devices      devices
+	written      written
+	files        *files      // nil in a pool of volumes
+	hasThinDelta atomic.Bool // its version has been checked
 }
 
 var (
@@ -122,7 +124,12 @@ func openStore(ctx context.Context, cfg Config, open func(o *op, mustExist bool)
 		p.step = func(_ string, do func() error) error { return do() }
 	}
 	_, err := calls.Do(ctx, &p.calls, "", func() (struct{}, error) {
-		return struct{}{}, open(&op{store: p, ctx: ctx}, cfg.MustExist)
+		o := &op{store: p, ctx: ctx}
+		if err := open(o, cfg.MustExist); err != nil {
+			return struct{}{}, err
+		}
+		o.loadSnapshotModule()
+		return struct{}{}, nil
 	})
 	if err != nil {
 		return nil, calls.Classify(err)

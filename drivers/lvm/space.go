@@ -33,34 +33,50 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 			return drivers.Info{}, errNoPool
 		}
 		total := int64(pool.Size)
-		return drivers.Info{
+		info := drivers.Info{
 			Total: total, Free: total - int64(float64(total)/100*float64(pool.full())),
 			Enforcement: drivers.EnforcedByFileSystem, Layout: drivers.LayoutDevice, Volumes: true, AtomicSnapshots: true,
 			Notes: o.notes(pool),
-		}, nil
+		}
+		return o.withoutMissing(info), nil
 	})
 }
 
 // full is how full the pool is, by data or by metadata.
 func (p thinPool) full() percent { return min(100, max(p.Data, p.Metadata)) }
 
+// warning formats a note that needs an operator's action.
+func warning(format string, args ...any) string {
+	return cairn.WarningPrefix + fmt.Sprintf(format, args...)
+}
+
+// groupNotes warns when the metadata area of the volume group is nearly full. The area holds the old
+// and the new version of the metadata, so LVM reports half of it as free in an empty group.
+func (o *op) groupNotes(g group) []string {
+	if usable := g.MetadataSize / 2; g.MetadataFree*100 >= usable*(100-warnAt) {
+		return nil
+	}
+	return []string{warning("the metadata area of volume group %s is more than %d%% full; when it is full, LVM creates no volumes or snapshots; "+
+		"delete snapshots, or move volumes to a group created with a larger --metadatasize", o.group, warnAt)}
+}
+
 // notes do not change with every percent, for the whole cluster is told of them.
 func (o *op) notes(pool thinPool) []string {
-	var notes []string
+	notes := o.groupNotes(pool.group)
 	at := o.path(o.thin)
 	if pool.Data >= warnAt {
-		notes = append(notes, fmt.Sprintf("thin pool %s is more than %d%% full; when it is full, writes to its volumes fail; run: lvextend -l +10%%LV %s", at, warnAt, at))
+		notes = append(notes, warning("thin pool %s is more than %d%% full; when it is full, writes to its volumes fail; run: lvextend -l +10%%LV %s", at, warnAt, at))
 	}
 	if pool.Metadata >= warnMetadataAt {
-		notes = append(notes, fmt.Sprintf("the metadata of thin pool %s is more than %d%% full; from 75%% on LVM creates no snapshots, so replicas fall behind; run: lvextend --poolmetadatasize +256M %s",
+		notes = append(notes, warning("the metadata of thin pool %s is more than %d%% full; from 75%% on LVM creates no snapshots, so replicas fall behind; run: lvextend --poolmetadatasize +256M %s",
 			at, warnMetadataAt, at))
 	}
 	if o.listings.highest.Load() > lastNumber-manyBefore {
-		notes = append(notes, fmt.Sprintf("LVM has used more than 90%% of the numbers for volumes of thin pool %s, and creates no volume or snapshot after the last one; "+
+		notes = append(notes, warning("LVM has used more than 90%% of the numbers for volumes of thin pool %s, and creates no volume or snapshot after the last one; "+
 			"move its volumes to a new thin pool", at))
 	}
 	if pool.Health != "" {
-		notes = append(notes, fmt.Sprintf("thin pool %s is not healthy: %s", at, pool.Health))
+		notes = append(notes, warning("thin pool %s is not healthy: %s", at, pool.Health))
 	}
 	if pool.WhenFull == "queue" {
 		notes = append(notes, fmt.Sprintf("when thin pool %s is full, writes to its volumes hang for a minute before they fail; to let them fail at once, run: lvchange --errorwhenfull y %s", at, at))

@@ -67,6 +67,19 @@ func TestMetadataNearlyFull(t *testing.T) {
 	}
 }
 
+// TestGroupMetadataNearlyFull: a thin pool warns before its volume group has no room for another volume.
+func TestGroupMetadataNearlyFull(t *testing.T) {
+	l := newLuck(t)
+	for percent, want := range map[int]bool{0: false, 79: false, 81: true, 100: true} {
+		l.sim.FillGroupMetadata(percent)
+		info, err := l.p.Info(t.Context())
+		must(t, err)
+		if hasWarning(info, "--metadatasize") != want {
+			t.Errorf("%d%% full: notes %q; want a warning: %t", percent, info.Notes, want)
+		}
+	}
+}
+
 // fill writes to the first bytes of a device.
 func fill(root string, size int64) error {
 	f, err := os.OpenFile(root, os.O_RDWR, 0)

@@ -58,9 +58,15 @@ type thick struct {
 type group struct {
 	GroupTags string `json:"vg_tags"`
 	Free      number `json:"vg_free"`
+	// MetadataSize and MetadataFree describe the smallest metadata area, in bytes.
+	MetadataSize number `json:"vg_mda_size"`
+	MetadataFree number `json:"vg_mda_free"`
 }
 
-const groupColumns = "vg_tags,vg_free"
+const (
+	metadataColumns = "vg_mda_size,vg_mda_free"
+	groupColumns    = "vg_tags,vg_free," + metadataColumns
+)
 
 // measure tells the size of a device from what it takes: lvs says of a snapshot how much it can hold of what is overwritten.
 func (v *volume) measure() {
@@ -118,7 +124,7 @@ func (o *op) checkGroup(all *listing) error {
 	if err := o.checkOwner(parseTags(g.GroupTags)["pool"]); err != nil {
 		return fmt.Errorf("volume group %s: %w", o.group, err)
 	}
-	all.free = int64(g.Free)
+	all.group = g
 	return nil
 }
 
@@ -129,16 +135,18 @@ func (t *Thick) Info(ctx context.Context) (drivers.Info, error) {
 		if err != nil {
 			return drivers.Info{}, err
 		}
-		total := all.free
+		total := int64(all.group.Free)
 		for _, v := range all.volumes {
 			if v.Pool == "" && v.tags["id"]+v.tags["of"] != "" {
 				total += v.room
 			}
 		}
-		return drivers.Info{
-			Total: total, Free: all.free,
+		info := drivers.Info{
+			Total: total, Free: int64(all.group.Free),
 			Enforcement: drivers.EnforcedByFileSystem, Layout: drivers.LayoutDevice, Volumes: true, AtomicSnapshots: true, Thick: true,
-		}, nil
+			Notes: o.groupNotes(all.group),
+		}
+		return o.withoutMissing(info), nil
 	})
 }
 

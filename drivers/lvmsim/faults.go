@@ -16,6 +16,8 @@ type faults struct {
 	pulled   []string      // disks
 	kill     Moment        // at which the next lvcreate is killed
 	metadata float64       // how full that of the thin pool is, in percent; 0: nearly empty
+	// groupMetadata is how full the metadata area of the volume group is, in percent.
+	groupMetadata int
 }
 
 func (f *faults) next() (string, bool) {
@@ -86,6 +88,19 @@ func (l *LVM) FillMetadata(percent float64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.faults.metadata = percent
+}
+
+// The default metadata area of a volume group, and what is free of it in an empty group, in bytes.
+const (
+	groupMetadataSize = 1044480
+	groupMetadataFree = 520192
+)
+
+// FillGroupMetadata sets how full LVM reports the metadata area of the volume group, in percent.
+func (l *LVM) FillGroupMetadata(percent int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.faults.groupMetadata = percent
 }
 
 // Lose makes the kernel give a thick snapshot up, as after an error of the disk.

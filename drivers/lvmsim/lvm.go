@@ -176,16 +176,16 @@ var verbs = map[string]struct {
 	do      func(*LVM, *call) error
 }{
 	"dmsetup":    {"", (*LVM).message},
-	"lvchange":   {"--devices: --addtag: --deltag: -a: -K -p: --refresh -y", (*LVM).change},
-	"lvconvert":  {"--devices: -y --splitsnapshot", (*LVM).split},
-	"lvcreate":   {"--devices: -y -W: -V: --thinpool: -n: --addtag: -s -k: -p: -L: -c:", (*LVM).create},
-	"lvextend":   {"--devices: -L:", (*LVM).extend},
+	"lvchange":   {"--devices: --config: --addtag: --deltag: -a: -K -p: --refresh -y", (*LVM).change},
+	"lvconvert":  {"--devices: --config: -y --splitsnapshot", (*LVM).split},
+	"lvcreate":   {"--devices: --config: -y -W: -V: --thinpool: -n: --addtag: -s -k: -p: -L: -c:", (*LVM).create},
+	"lvextend":   {"--devices: --config: -L:", (*LVM).extend},
 	"lvremove":   {"--devices: -f --config:", (*LVM).remove},
-	"lvrename":   {"--devices:", (*LVM).rename},
+	"lvrename":   {"--devices: --config:", (*LVM).rename},
 	"lvs":        {"--devices: --config: --reportformat: --units: --nosuffix -o:", (*LVM).report},
 	"pvs":        {"--devices: --config: --reportformat: -o:", (*LVM).reportDisks},
-	"thin_delta": {"-m --thin1: --thin2:", (*LVM).delta},
-	"vgchange":   {"--devices: --addtag: --deltag:", (*LVM).tagGroup},
+	"thin_delta": {"-V -m --thin1: --thin2:", (*LVM).delta},
+	"vgchange":   {"--devices: --config: --addtag: --deltag:", (*LVM).tagGroup},
 	"vgrename":   {"--devices:", (*LVM).renameGroup},
 	"vgs":        {"--devices: --config: --reportformat: --units: --nosuffix -o:", (*LVM).reportGroup},
 }

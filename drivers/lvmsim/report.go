@@ -83,6 +83,10 @@ func (l *LVM) groupColumn(run *call, name string) (value string, ok bool) {
 		return strconv.Itoa(run.missing), true
 	case "vg_tags":
 		return strings.Join(l.group.Tags, ","), true
+	case "vg_mda_size":
+		return strconv.Itoa(groupMetadataSize), true
+	case "vg_mda_free":
+		return strconv.Itoa(groupMetadataFree * (100 - l.faults.groupMetadata) / 100), true
 	case "vg_free":
 		return strconv.Itoa(len(l.free()) * extent), true
 	}

@@ -136,6 +136,10 @@ Options:
 
 // delta is thin_delta, on the metadata snapshot.
 func (l *LVM) delta(run *call) error {
+	if slices.Equal(run.cmd.Args, []string{"-V"}) {
+		run.stdout.WriteString("0.9.0\n")
+		return nil
+	}
 	if len(run.options["-m"]) != 1 || !slices.Equal(run.args, []string{filepath.Join("/dev/mapper", l.mapped("_tmeta"))}) {
 		return unknown("%s", run.cmd)
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/fence"
 	"github.com/cairn-storage/cairn/drivers/lvm"
 	"github.com/cairn-storage/cairn/drivers/zfs"
+	"github.com/cairn-storage/cairn/fsm"
 )
 
 // OpenPool opens a pool with one driver. A pool that was used before must be there: without its mark it is a disk that is not
@@ -208,7 +209,7 @@ func (p pool) row(ctx context.Context, exporters map[cairn.Protocol]drivers.Expo
 	node, name := p.id.Split()
 	protocols, notes := served(exporters, info)
 	info.Notes = append(info.Notes, notes...)
-	capabilities := drivers.CapabilitiesOf(driver)
+	capabilities := slices.DeleteFunc(drivers.CapabilitiesOf(driver), func(c cairn.Capability) bool { return slices.Contains(info.Lacks, c) })
 	for capability, has := range map[cairn.Capability]bool{
 		cairn.CapLiveSnapshot: info.AtomicSnapshots, cairn.CapLinkedClone: info.LinkedClones, cairn.CapThick: info.Thick,
 	} {
@@ -239,7 +240,7 @@ func (p pool) row(ctx context.Context, exporters map[cairn.Protocol]drivers.Expo
 		Total:                   info.Total,
 		ReservedPercent:         p.config.ReservedPercent,
 		OverSubscriptionPercent: p.config.OverSubscriptionPercent,
-		Notes:                   info.Notes,
+		Notes:                   fsm.FitNotes(info.Notes),
 	}, nil
 }
 

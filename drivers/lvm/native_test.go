@@ -1,0 +1,114 @@
+package lvm_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cairn-storage/cairn/drivers/lvm"
+	"github.com/cairn-storage/cairn/drivers/tool"
+)
+
+// runNative runs a program, and skips the test on a machine that lacks it.
+func runNative(t *testing.T, name string, args ...string) string {
+	t.Helper()
+	if _, err := exec.LookPath(name); err != nil || os.Geteuid() != 0 {
+		t.Skipf("needs root and %s", name)
+	}
+	result, err := tool.NewMachine().Run(context.WithoutCancel(t.Context()), tool.Cmd{Name: name, Args: args})
+	must(t, err)
+	return strings.TrimSpace(string(result.Stdout))
+}
+
+func sparseFile(t *testing.T, size int64) string {
+	file := filepath.Join(t.TempDir(), "disk")
+	must(t, errors.Join(os.WriteFile(file, nil, 0o600), os.Truncate(file, size)))
+	return file
+}
+
+func loopDevice(t *testing.T, file, sectorSize string) string {
+	if _, err := os.Stat("/dev/loop-control"); err != nil {
+		t.Skip(err)
+	}
+	device := runNative(t, "losetup", "--find", "--show", "--sector-size", sectorSize, file)
+	t.Cleanup(func() { runNative(t, "losetup", "--detach", device) })
+	return device
+}
+
+// privateLVM runs the real LVM with its own directory in place of /etc/lvm, and without the device mapper.
+type privateLVM struct {
+	lvm.Runner
+	dir string
+}
+
+func (r privateLVM) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
+	if c.Name == "modprobe" {
+		return tool.Result{}, errors.New("the test leaves the kernel alone")
+	}
+	c.Name, c.Args = "env", slices.Concat([]string{"LVM_SYSTEM_DIR=" + r.dir, c.Name}, c.Args)
+	return r.Runner.Run(ctx, c)
+}
+
+// TestNativeGroupMetadata checks with the real LVM that the driver's changes are not archived, and that
+// the pool warns before the metadata area is full.
+func TestNativeGroupMetadata(t *testing.T) {
+	if _, err := exec.LookPath("vgcreate"); err != nil {
+		t.Skip(err)
+	}
+	dir := t.TempDir()
+	must(t, os.WriteFile(filepath.Join(dir, "lvm.conf"), []byte("global { activation=0 }\n"), 0o600))
+	m := machine{Runner: privateLVM{tool.NewMachine(), dir}, group: fmt.Sprint("cairn-test-", os.Getpid()), disk: loopDevice(t, sparseFile(t, gib), "512")}
+	_, err := m.run("vgcreate", "--setautoactivation", "n", m.group, m.disk)
+	must(t, err)
+	archives := func() int {
+		files, err := filepath.Glob(filepath.Join(dir, "archive", "*"))
+		must(t, err)
+		return len(files)
+	}
+	before := archives()
+	p, err := lvm.OpenThick(t.Context(), storage{m}.config(nil)) // tags the group
+	must(t, err)
+	if added := archives() - before; added != 0 {
+		t.Errorf("the driver's change added %d archives", added)
+	}
+	// Each round fills 29% of the usable metadata area.
+	for round, wantWarning := range []bool{false, false, true} {
+		args := []string{m.group}
+		for i := range 150 {
+			args = append(args, "--addtag", fmt.Sprintf("%d-%01000d", round, i))
+		}
+		_, err := m.run("vgchange", args...)
+		must(t, err)
+		info, err := p.Info(t.Context())
+		must(t, err)
+		if hasWarning(info, "--metadatasize") != wantWarning {
+			t.Errorf("round %d: notes %q; want a warning: %t", round, info.Notes, wantWarning)
+		}
+	}
+	if archives() == before {
+		t.Error("LVM did not archive the test's own changes either, so the test shows nothing")
+	}
+}
+
+// TestNativeLargeSectors checks that a file system created on 512-byte sectors mounts on 4096-byte ones.
+func TestNativeLargeSectors(t *testing.T) {
+	known, err := os.ReadFile("/proc/filesystems")
+	must(t, err)
+	for _, fileSystem := range lvm.FileSystems() {
+		t.Run(fileSystem, func(t *testing.T) {
+			if !strings.Contains(string(known), fileSystem) {
+				t.Skipf("the kernel has no %s", fileSystem)
+			}
+			file, mkfs, root := sparseFile(t, 300<<20), lvm.Mkfs(fileSystem), t.TempDir()
+			runNative(t, mkfs[0], append(mkfs[1:], loopDevice(t, file, "512"))...)
+			runNative(t, "mount", "-t", fileSystem, loopDevice(t, file, "4096"), root)
+			runNative(t, "umount", root)
+		})
+	}
+}
