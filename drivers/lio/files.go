@@ -27,6 +27,8 @@ type Files interface {
 // Configfs is the directory where configfs has the target.
 type Configfs string
 
+const defaultFiles = Configfs("/sys/kernel/config/target")
+
 func (c Configfs) at(name string) string { return filepath.Join(string(c), name) }
 
 // Mkdir implements Files.
@@ -88,4 +90,15 @@ func (c Configfs) List(dir string) (names []string, err error) {
 func (Configfs) Device(disk string) (bool, error) {
 	info, err := os.Stat(disk)
 	return err == nil && info.Mode().Type() == fs.ModeDevice, err
+}
+
+// CreateReservationDir creates the directory in which the kernel notes each registration for a
+// persistent reservation, and returns its path. Without it, hosts get an error when they register.
+func CreateReservationDir() (string, error) {
+	root, err := defaultFiles.Read("dbroot")
+	if err != nil {
+		return "", err
+	}
+	dir := filepath.Join(strings.TrimSpace(root), "pr")
+	return dir, os.MkdirAll(dir, 0o700)
 }

@@ -56,7 +56,7 @@ func New(ctx context.Context, config Config) (*Server, error) {
 		return nil, fmt.Errorf("lio: no address to listen on: %w", cairn.ErrInvalid)
 	}
 	if config.Files == nil {
-		config.Files = Configfs("/sys/kernel/config/target")
+		config.Files = defaultFiles
 	}
 	s := &Server{config: config, files: config.Files, retained: make(map[string]retained)}
 	var one calls.Calls // a disk that hangs does not let go of its target

@@ -4,6 +4,7 @@ package lio
 
 import (
 	"cmp"
+	"os"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
@@ -22,6 +23,15 @@ func newVolume(t *testing.T) drivers.ExportSpec {
 
 func TestLabReservations(t *testing.T) {
 	spec := newVolume(t)
+	dir, err := CreateReservationDir()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { // TestLabSuite compares with a bare disk, whose second host needs no password
+		if err := os.RemoveAll(dir); err != nil {
+			t.Error(err)
+		}
+	})
 	start := func() *iscsi.Exporter { return newExporter(t, open{}) }
 	iscsitest.Reservations(t, start(), spec, start)
 }

@@ -85,7 +85,13 @@ func (c *ISCSIConfig) server(ctx context.Context, listen []netip.AddrPort, dataD
 		ctx, cancel := context.WithTimeout(ctx, clearTimeout)
 		defer cancel()
 		server, err := lio.New(ctx, lio.Config{Listen: listen, Logger: logger})
-		return server, nil, err
+		if err != nil {
+			return nil, nil, err
+		}
+		if dir, err := lio.CreateReservationDir(); err != nil {
+			logger.Warn("lio: hosts cannot register for persistent reservations until this directory exists; create it", "directory", dir, "error", err)
+		}
+		return server, nil, nil
 	}
 	server, err := tgt.New(tgtConfig(dataDir, listen, logger))
 	if err != nil {
