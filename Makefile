@@ -44,8 +44,8 @@ lint: ## formatting, vet, staticcheck, comparisons of rows, the API's style, and
 	$(TOOL) buf lint
 	$(TOOL) buf breaking --against rpc/testdata/released.binpb # the API of the first release
 
-sweep: ## every crash point of every driver and of the actors, and real kills
-	CAIRN_SWEEP_EVERY=1 $(GOTEST) -v -count=1 -timeout 30m -run 'Crash|Kill' $(SWEPT)
+sweep: ## every crash point of every driver and of the actors, real kills, and a full disk at every step
+	CAIRN_SWEEP_EVERY=1 $(GOTEST) -v -count=1 -timeout 30m -run 'Crash|Kill|FullDiskSweep' $(SWEPT)
 
 # Servers wait more than they compute: with twice as many tests at a time as there are processors, two of them need 214 s and not 360.
 system: build ## clusters of real server processes

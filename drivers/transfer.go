@@ -105,4 +105,5 @@ type ReceiveSpec struct {
 	Snapshot   cairn.SnapshotID
 	Base       cairn.SnapshotID // as in SendSpec
 	Exchange   bool             // as in SendSpec
+	Estimate   int64            // the sender's SendSize; 0 if unknown
 }

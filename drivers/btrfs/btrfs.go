@@ -65,11 +65,12 @@ type Config struct {
 type Pool struct {
 	path    string // absolute
 	poolID  cairn.PoolID
-	max     int64
 	log     *slog.Logger
 	runner  Runner
 	step    func(name string, do func() error) error
 	dir     *os.File // the pool directory, locked against other processes
+	size    *pooldir.Size
+	budget  *pooldir.Budget
 	quota   quota
 	dropped dropped
 	calls   calls.Calls
@@ -99,7 +100,7 @@ func Open(ctx context.Context, cfg Config) (*Pool, error) {
 	if err != nil {
 		return nil, fmt.Errorf("pool directory %s: %w", cfg.Path, err)
 	}
-	p := &Pool{path: path, poolID: cfg.PoolID, max: cfg.MaxBytes, log: cmp.Or(cfg.Logger, slog.Default()), runner: cfg.Runner, step: cfg.Step, calls: calls.Calls{Pool: cfg.PoolID}}
+	p := &Pool{path: path, poolID: cfg.PoolID, log: cmp.Or(cfg.Logger, slog.Default()), runner: cfg.Runner, step: cfg.Step, calls: calls.Calls{Pool: cfg.PoolID}}
 	if p.runner == nil {
 		p.runner = tool.NewMachine()
 	}
@@ -112,6 +113,7 @@ func Open(ctx context.Context, cfg Config) (*Pool, error) {
 		}
 		return nil, fmt.Errorf("pool directory %s: %w", path, calls.Classify(err))
 	}
+	p.size, p.budget = pooldir.NewSize(p.dir, p.poolID, cfg.MaxBytes), pooldir.NewBudget(p.dir)
 	return p, nil
 }
 
@@ -121,6 +123,7 @@ func (p *Pool) Calls() *calls.Calls { return &p.calls }
 // Close waits for calls that are still at work, and lets another process open the pool.
 func (p *Pool) Close() error {
 	p.calls.Wait()
+	p.size.Close()
 	return pooldir.Unlock(p.dir)
 }
 
@@ -176,13 +179,13 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 		if err := o.checkPoolMark(); err != nil {
 			return drivers.Info{}, err
 		}
-		var st unix.Statfs_t
-		if err := unix.Fstatfs(int(o.dir.Fd()), &st); err != nil {
-			return drivers.Info{}, fmt.Errorf("statfs: %w", err)
+		total, free, err := o.size.Read(true)
+		if err != nil {
+			return drivers.Info{}, err
 		}
 		info := drivers.Info{
-			Total:           int64(st.Blocks) * st.Bsize,
-			Free:            int64(st.Bavail) * st.Bsize,
+			Total:           total,
+			Free:            free,
 			Enforcement:     drivers.EnforcedByFileSystem,
 			Layout:          drivers.LayoutSubvolume,
 			Volumes:         true,
@@ -191,9 +194,6 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 		}
 		if !o.quota.on() {
 			info.Enforcement = drivers.EnforcedByExporter
-		}
-		if o.max > 0 {
-			info.Total, info.Free = min(info.Total, o.max), min(info.Free, o.max)
 		}
 		return info, nil
 	})

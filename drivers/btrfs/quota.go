@@ -13,6 +13,7 @@ import (
 	"unsafe"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/calls"
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
@@ -187,7 +188,9 @@ func (o *op) settleAll() error {
 	}
 	for _, id := range ids {
 		one := &op{Pool: o.Pool, ctx: o.ctx, id: id}
-		if err := one.settle(); err != nil {
+		if err := one.settle(); errors.Is(calls.Classify(err), cairn.ErrNoSpace) { // a full pool must open
+			o.log.Warn("pool is too full to set a quota; free some space and restart the server", "replica", id, "error", err)
+		} else if err != nil {
 			return fmt.Errorf("replica %s: %w", id, err)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
 // Receive has the tool make a subvolume of the stream. In a replica that comes into being this is the snapshot: the replica is
@@ -102,7 +103,14 @@ func (o *op) receiveBeside(spec drivers.ReceiveSpec, r io.Reader, leftOut *strin
 }
 
 // receive makes the stream a subvolume, alone in its directory. leftOut gets what the stream could not bring.
-func (o *op) receive(path string, spec drivers.ReceiveSpec, r io.Reader, leftOut *string) (err error) {
+// Compression and shared blocks make its cost unknown: it runs while the pool has its headroom.
+func (o *op) receive(path string, spec drivers.ReceiveSpec, r io.Reader, leftOut *string) error {
+	return o.budget.Run(o.ctx, pooldir.Cost{}, func(ctx context.Context) error {
+		return (&op{Pool: o.Pool, ctx: ctx, id: o.id}).applyStream(path, spec, r, leftOut)
+	})
+}
+
+func (o *op) applyStream(path string, spec drivers.ReceiveSpec, r io.Reader, leftOut *string) (err error) {
 	if spec.Exchange {
 		*leftOut, err = o.receiveFiles(path, spec, r)
 	} else {

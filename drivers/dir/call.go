@@ -33,7 +33,10 @@ func (o *op) do(name string, change func() error) error {
 
 // call runs f, which may change the replica.
 func call[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
-	return calls.Change(ctx, &p.calls, id, what, func() (T, error) { return f(&op{Pool: p, ctx: ctx, id: id}) })
+	return calls.Change(ctx, &p.calls, id, what, func() (T, error) {
+		defer p.reserve.refill()
+		return f(&op{Pool: p, ctx: ctx, id: id})
+	})
 }
 
 // change is call for what returns no value.
@@ -62,6 +65,16 @@ func (o *op) mkdir(name, path string) error {
 // rename is pooldir.Rename as a step.
 func (o *op) rename(name, from, to string) error {
 	return o.do(name, func() error { return pooldir.Rename(from, to) })
+}
+
+// takeAway is the rename that starts a removal. It may use the reserve.
+func (o *op) takeAway(name, from, to string) error {
+	return o.do(name, func() error { return o.reserve.use(func() error { return pooldir.Rename(from, to) }) })
+}
+
+// budgeted runs a copy within the pool's budget, as an op that is cancelled when space runs out.
+func (o *op) budgeted(cost pooldir.Cost, run func(*op) error) error {
+	return o.budget.Run(o.ctx, cost, func(ctx context.Context) error { return run(&op{Pool: o.Pool, ctx: ctx, id: o.id}) })
 }
 
 // syncAll makes everything on the file system durable: one call for a tree of any number of files.

@@ -56,12 +56,14 @@ type Config struct {
 type Pool struct {
 	path    string // absolute
 	poolID  cairn.PoolID
-	max     int64
 	log     *slog.Logger
 	step    func(name string, do func() error) error
 	dir     *os.File // the pool directory, locked against other processes
 	device  uint64   // of the file system, to notice another one mounted inside
 	reflink bool
+	size    *pooldir.Size
+	budget  *pooldir.Budget
+	reserve reserve
 	quota   quota
 	claims  calls.Claims
 	indexes indexes
@@ -88,7 +90,7 @@ func Open(ctx context.Context, cfg Config) (*Pool, error) {
 	if err != nil {
 		return nil, fmt.Errorf("pool directory %s: %w", cfg.Path, err)
 	}
-	p := &Pool{path: path, poolID: cfg.PoolID, max: cfg.MaxBytes, log: cfg.Logger, step: cfg.Step, calls: calls.Calls{Pool: cfg.PoolID}}
+	p := &Pool{path: path, poolID: cfg.PoolID, log: cfg.Logger, step: cfg.Step, calls: calls.Calls{Pool: cfg.PoolID}}
 	if p.log == nil {
 		p.log = slog.Default()
 	}
@@ -102,6 +104,7 @@ func Open(ctx context.Context, cfg Config) (*Pool, error) {
 		}
 		return nil, fmt.Errorf("pool directory %s: %w", path, calls.Classify(err))
 	}
+	p.size, p.budget = pooldir.NewSize(p.dir, p.poolID, cfg.MaxBytes), pooldir.NewBudget(p.dir)
 	return p, nil
 }
 
@@ -111,7 +114,8 @@ func (p *Pool) Calls() *calls.Calls { return &p.calls }
 // Close waits for calls that are still at work, and lets another process open the pool.
 func (p *Pool) Close() error {
 	p.calls.Wait()
-	return pooldir.Unlock(p.dir)
+	p.size.Close()
+	return errors.Join(p.reserve.close(), pooldir.Unlock(p.dir))
 }
 
 func (o *op) open(mustExist bool) error {
@@ -145,13 +149,16 @@ func (o *op) open(mustExist bool) error {
 	if err := o.syncAll(); err != nil {
 		return err
 	}
-	if err := o.probe(); err != nil {
+	if err := o.detectFeatures(); err != nil {
 		return err
 	}
 	if err := o.settleProjects(); err != nil {
 		return err
 	}
-	return o.emptyStagings()
+	if err := o.emptyStagings(); err != nil {
+		return err
+	}
+	return o.reserve.open(o.path)
 }
 
 // emptyStagings removes what exporters of an earlier process were preparing when it died: nothing of it was acknowledged. An exporter
@@ -177,49 +184,19 @@ func (o *op) emptyStagings() error {
 	return nil
 }
 
-// probe finds out what the file system can do by doing it.
-func (o *op) probe() error {
-	dir := filepath.Join(o.workRoot(), ".probe")
-	if err := o.removeTree(dir); err != nil {
-		return err
-	}
-	if err := o.mkdir("make probe", dir); err != nil {
-		return err
-	}
-	a, b := filepath.Join(dir, "a"), filepath.Join(dir, "b")
-	err := o.do("probe", func() error {
-		if err := os.WriteFile(a, []byte("cairn"), 0o600); err != nil {
-			return err
-		}
-		if err := os.WriteFile(b, nil, 0o600); err != nil {
-			return err
-		}
-		if err := unix.Renameat2(unix.AT_FDCWD, a, unix.AT_FDCWD, b, unix.RENAME_EXCHANGE); err != nil {
-			return fmt.Errorf("file system cannot exchange two directories (%w), which a revert needs: %w", err, cairn.ErrNotSupported)
-		}
-		o.reflink = canReflink(b, a)
-		o.quota.why = o.probeQuota(dir)
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	return o.removeTree(dir)
-}
-
-// Info reports the size of the file system, or the cap on it. It walks nothing.
+// Info reports the size of the file system, or the cap on it.
 func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 	return look(ctx, p, "", "info", func(o *op) (drivers.Info, error) {
 		if err := o.checkPoolMark(); err != nil {
 			return drivers.Info{}, err
 		}
-		var st unix.Statfs_t
-		if err := unix.Fstatfs(int(o.dir.Fd()), &st); err != nil {
-			return drivers.Info{}, fmt.Errorf("statfs: %w", err)
+		total, free, err := o.size.Read(o.reflink)
+		if err != nil {
+			return drivers.Info{}, err
 		}
 		info := drivers.Info{
-			Total:       int64(st.Blocks) * st.Frsize,
-			Free:        int64(st.Bavail) * st.Frsize,
+			Total:       total,
+			Free:        free,
 			Enforcement: drivers.EnforcedByFileSystem,
 			Layout:      drivers.LayoutDirectory,
 			Volumes:     true,
@@ -227,9 +204,6 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 		if !o.quota.on() {
 			info.Enforcement = drivers.EnforcedByExporter
 			info.Notes = append(info.Notes, "sizes are enforced by the exporter and not by quotas: "+o.quota.why)
-		}
-		if o.max > 0 {
-			info.Total, info.Free = min(info.Total, o.max), min(info.Free, o.max)
 		}
 		if !o.reflink {
 			info.Notes = append(info.Notes, "no reflink: clones, snapshots and reverts are full copies")

@@ -60,7 +60,9 @@ func (o *op) writeMark(dir string, m mark) error {
 }
 
 func write[M any](o *op, what, file string, m M) error {
-	if err := o.do("write "+what, func() error { return pooldir.Write(file, m) }); err != nil {
+	// Replacing a mark frees as much as it takes, so it may use the reserve.
+	err := o.do("write "+what, func() error { return o.reserve.use(func() error { return pooldir.Write(file, m) }) })
+	if err != nil {
 		return err
 	}
 	return o.do("replace "+what, func() error { return pooldir.Replace(file) })

@@ -36,24 +36,17 @@ const unlimited = 0
 // probeQuota finds out whether the kernel refuses a write beyond a quota, by trying it in dir. A process with
 // CAP_SYS_RESOURCE may exceed the quotas of ext4, so reading how the file system is mounted would not tell.
 func (o *op) probeQuota(dir string) (why string) {
-	if outer, err := projectOf(unix.AT_FDCWD, o.path); err != nil {
-		return fmt.Sprintf("the file system has no project IDs (%v)", err)
-	} else if outer != 0 {
-		return fmt.Sprintf("the pool directory itself belongs to project %d", outer)
-	}
-	probe, err := o.freeProject(".probe")
-	if errors.Is(err, unix.EPERM) {
-		return "this process may not set quotas: that takes CAP_SYS_ADMIN"
-	} else if err != nil {
-		return fmt.Sprintf("the file system is not mounted with prjquota (%v)", err)
+	probe, why := o.checkQuotaSupport()
+	if why != "" {
+		return why
 	}
 	const limit = 64 << 10
 	limited := filepath.Join(dir, "limited")
-	err = errors.Join(os.Mkdir(limited, 0o700), setProject(unix.AT_FDCWD, limited, probe), o.setQuota(probe, limit))
+	err := errors.Join(os.Mkdir(limited, 0o700), setProject(unix.AT_FDCWD, limited, probe), o.setQuota(probe, limit))
 	if err == nil {
 		err = os.WriteFile(filepath.Join(limited, "large"), make([]byte, 2*limit), 0o600)
 		switch {
-		case errors.Is(err, unix.EDQUOT), errors.Is(err, unix.ENOSPC):
+		case isFull(err):
 			err = nil
 		case err == nil:
 			err = errors.New("a write beyond one is accepted; drop CAP_SYS_RESOURCE, and mount so that they are enforced")
@@ -63,6 +56,22 @@ func (o *op) probeQuota(dir string) (why string) {
 		return fmt.Sprintf("project quotas do not hold this process (%v)", err)
 	}
 	return ""
+}
+
+// checkQuotaSupport returns an unused project, or why quotas cannot be set. It writes nothing.
+func (o *op) checkQuotaSupport() (unused project, why string) {
+	if outer, err := projectOf(unix.AT_FDCWD, o.path); err != nil {
+		return 0, fmt.Sprintf("the file system has no project IDs (%v)", err)
+	} else if outer != 0 {
+		return 0, fmt.Sprintf("the pool directory itself belongs to project %d", outer)
+	}
+	unused, err := o.freeProject(".probe")
+	if errors.Is(err, unix.EPERM) {
+		return 0, "this process may not set quotas: that takes CAP_SYS_ADMIN"
+	} else if err != nil {
+		return 0, fmt.Sprintf("the file system is not mounted with prjquota (%v)", err)
+	}
+	return unused, ""
 }
 
 // settleProjects brings the replicas that are there in line with quotas: which projects are taken, trees without a project,
@@ -88,7 +97,9 @@ func (o *op) settleProjects() error {
 		}
 	}
 	for _, f := range ready {
-		if err := (&op{Pool: o.Pool, ctx: o.ctx, id: f.ID}).enforce(f.mark); err != nil {
+		if err := (&op{Pool: o.Pool, ctx: o.ctx, id: f.ID}).enforce(f.mark); isFull(err) {
+			o.log.Warn("pool is too full to set a quota; free some space and restart the server", "replica", f.ID, "error", err)
+		} else if err != nil {
 			return fmt.Errorf("replica %s: project: %w", f.ID, err)
 		}
 	}

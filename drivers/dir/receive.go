@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/archive"
+	"github.com/cairn-storage/cairn/drivers/pooldir"
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
@@ -43,6 +45,11 @@ func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reade
 		want.Order = []cairn.SnapshotID{spec.Snapshot}
 		_, err = o.make(spec.CreateSpec, &want, func(data string) error {
 			snapshot := filepath.Join(filepath.Dir(data), "snapshots", string(spec.Snapshot))
+			if !o.reflink { // the snapshot, and its copy as the data
+				if err := o.budget.Check(pooldir.Cost{Bytes: 2 * o.streamCost(spec).Bytes}); err != nil {
+					return err
+				}
+			}
 			if err := o.unpack(&want, spec, "", snapshot, r); err != nil {
 				return err
 			}
@@ -93,10 +100,13 @@ func (o *op) receiveInto(f *found, spec drivers.ReceiveSpec, r io.Reader) error 
 	if err == nil {
 		err = o.append(f, spec.Snapshot)
 	}
+	if err == nil {
+		err = o.rename("COMMIT place snapshot", work, o.snapshot(o.id, spec.Snapshot))
+	}
 	if err != nil {
 		return o.undo(err, func() error { return o.removeTree(work) })
 	}
-	return o.rename("COMMIT place snapshot", work, o.snapshot(o.id, spec.Snapshot))
+	return nil
 }
 
 // Partial is always empty: a stream that broke off begins anew.
@@ -118,8 +128,25 @@ func (p *Pool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) er
 	})
 }
 
-// unpack makes the tree to of the base and a stream, durably. The mark gets to know what it lacks.
+// streamCost is what a stream is known to need. A dir sender counts each changed file in full, which is
+// too much where the file shares blocks with the base. Other drivers count in other ways.
+func (o *op) streamCost(spec drivers.ReceiveSpec) pooldir.Cost {
+	if spec.Exchange || o.reflink && spec.Base != "" {
+		return pooldir.Cost{}
+	}
+	return pooldir.Cost{Bytes: min(max(spec.Estimate, 0), math.MaxInt64/4)}
+}
+
+// unpack makes the tree to of the base and a stream, durably and within the budget. The mark gets to know what it lacks.
 func (o *op) unpack(m *mark, spec drivers.ReceiveSpec, base, to string, r io.Reader) error {
+	err := o.budgeted(o.streamCost(spec), func(o *op) error { return o.applyStream(m, spec, base, to, o.budget.Limit(r)) })
+	if err != nil {
+		return err
+	}
+	return o.syncAll()
+}
+
+func (o *op) applyStream(m *mark, spec drivers.ReceiveSpec, base, to string, r io.Reader) error {
 	stream, err := archive.Open(r, archive.Label{Tree: string(spec.Snapshot), Base: string(spec.Base)})
 	if err != nil {
 		return err
@@ -137,7 +164,7 @@ func (o *op) unpack(m *mark, spec drivers.ReceiveSpec, base, to string, r io.Rea
 		return err
 	}
 	m.LeftOut, m.Unmade = missing.LeftOut, missing.Unmade
-	return o.syncAll()
+	return nil
 }
 
 // begin makes the tree that a stream changes: a directory with the files of the base.

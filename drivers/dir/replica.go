@@ -381,7 +381,7 @@ func (o *op) unplace(f found) error {
 	if err := o.discard(); err != nil {
 		return err
 	}
-	return o.rename("COMMIT take replica away", o.home(o.id), o.work(o.id))
+	return o.takeAway("COMMIT take replica away", o.home(o.id), o.work(o.id))
 }
 
 // discard removes what is in the work directory of the replica, its mark last.

@@ -91,15 +91,27 @@ func (o *op) cut(f *found, snap cairn.SnapshotID) error {
 	return o.rename("COMMIT place snapshot", work, o.snapshot(o.id, snap))
 }
 
-// copyAside makes a durable copy of a project in a place that holds nothing but remains.
+// copyAside makes a durable copy of a project in a place that holds nothing but remains. A full copy
+// starts only if it fits into the budget.
 func (o *op) copyAside(src, dst string, p project) error {
 	if err := o.removeTree(dst); err != nil {
 		return err
 	}
-	if err := o.copyTree(src, dst, p); err != nil {
+	if err := o.copyBudgeted(src, dst, p); err != nil {
 		return err
 	}
 	return o.syncAll()
+}
+
+func (o *op) copyBudgeted(src, dst string, p project) error {
+	if o.reflink {
+		return o.copyTree(src, dst, p)
+	}
+	cost, err := pooldir.CostOf(o.ctx, src)
+	if err != nil {
+		return err
+	}
+	return o.budgeted(cost, func(o *op) error { return o.copyTree(src, dst, p) })
 }
 
 // DeleteSnapshot takes the snapshot out of sight in one step, then removes it. Copies made from it do not depend on it;
@@ -141,7 +153,7 @@ func (o *op) removeSnapshot(snap cairn.SnapshotID) error {
 	case err != nil:
 		return err
 	default:
-		if err := o.rename("COMMIT take snapshot away", o.snapshot(o.id, snap), work); err != nil {
+		if err := o.takeAway("COMMIT take snapshot away", o.snapshot(o.id, snap), work); err != nil {
 			return err
 		}
 		if err := o.removeTree(work); err != nil {

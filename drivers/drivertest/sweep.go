@@ -185,6 +185,11 @@ func CrashSweep(t *testing.T, h Harness) {
 //
 // Of what takes long a sample is tried, of one crash point in h.Every, that seed chooses.
 func Sweep(t *testing.T, h Harness, seed uint64) Report {
+	return sweepScenarios(t, h, seed, (*sweeper).crashAtEachPoint)
+}
+
+// sweepScenarios calls disturb for a sample of the scenarios, with the number of steps and the result of the clean run.
+func sweepScenarios(t *testing.T, h Harness, seed uint64, disturb func(s *sweeper, steps int, want Observation)) Report {
 	few, inFew := sparse(h.Every)
 	scenarios := scenariosOf(h.Data)
 	wanted := int64((len(scenarios) + few - 1) / few)
@@ -199,7 +204,7 @@ func Sweep(t *testing.T, h Harness, seed uint64) Report {
 			}
 			s := &sweepers[at]
 			*s = sweeper{t: t, h: h, sc: scenarios[at], every: inFew, r: rand.New(rand.NewPCG(seed, uint64(at)))}
-			s.run()
+			s.run(disturb)
 			if s.report.Points > 0 {
 				swept.Add(1)
 				t.Logf("%s: %d of %d", s.sc.name, s.report.Covered, s.report.Points)
@@ -240,7 +245,7 @@ func (s *sweeper) failf(format string, args ...any) {
 	s.report.Failures = append(s.report.Failures, s.sc.name+": "+fmt.Sprintf(format, args...))
 }
 
-func (s *sweeper) run() {
+func (s *sweeper) run(disturb func(s *sweeper, steps int, want Observation)) {
 	var want Observation
 	counter := &crasher{}
 	err := s.try(func(tr *trial) error {
@@ -259,14 +264,23 @@ func (s *sweeper) run() {
 		s.failf("without a crash: %v", err)
 		return
 	}
-	points := s.r.Perm(2 * len(counter.names))
+	disturb(s, len(counter.names), want)
+}
+
+// sample chooses one in s.every of the numbers below n, in order.
+func (s *sweeper) sample(n int) []int {
+	points := s.r.Perm(n)
 	points = points[:(len(points)+s.every-1)/s.every]
 	slices.Sort(points)
-	for _, point := range points {
+	return points
+}
+
+func (s *sweeper) crashAtEachPoint(steps int, want Observation) {
+	for _, point := range s.sample(2 * steps) {
 		s.report.Points++
 		crash := &crasher{at: 1 + point/2, after: point%2 == 1}
 		if err := s.try(func(tr *trial) error { return s.point(tr, crash, want) }); err != nil {
-			s.failf("crash %s step %d of %d (%s): %v", beforeOrAfter(crash.after), crash.at, len(counter.names), lastStep(crash), err)
+			s.failf("crash %s step %d of %d (%s): %v", beforeOrAfter(crash.after), crash.at, steps, lastStep(crash), err)
 		}
 	}
 }
@@ -436,28 +450,32 @@ func (tr *trial) checkRemains(after Observation) error {
 		if err != nil {
 			return err
 		}
-		for name, print := range got.Prints {
-			if print != tr.before.Prints[name] && print != after.Prints[name] {
-				return fmt.Errorf("%s says that it is ready and holds neither what it held before nor what it will hold:\n%s", name, print)
-			}
-		}
-		for name := range tr.before.Prints {
-			_, stays := after.Prints[name]
-			if _, there := got.Prints[name]; stays && !there {
-				return fmt.Errorf("%s is not there any more", name)
-			}
-		}
-		for _, object := range got.Objects {
-			old, new := tr.before.object(object.ID), after.object(object.ID)
-			if object.Ready && object.Epoch < old.Epoch {
-				return fmt.Errorf("%s has forgotten epoch %d and has %d", object.ID, old.Epoch, object.Epoch)
-			}
-			if object.Ready && object.Size != old.Size && object.Size != new.Size {
-				return fmt.Errorf("%s has size %d, neither %d nor %d", object.ID, object.Size, old.Size, new.Size)
-			}
-		}
-		return nil
+		return tr.checkIntact(got, after)
 	})
+}
+
+func (tr *trial) checkIntact(got, after Observation) error {
+	for name, print := range got.Prints {
+		if print != tr.before.Prints[name] && print != after.Prints[name] {
+			return fmt.Errorf("%s says that it is ready and holds neither what it held before nor what it will hold:\n%s", name, print)
+		}
+	}
+	for name := range tr.before.Prints {
+		_, stays := after.Prints[name]
+		if _, there := got.Prints[name]; stays && !there {
+			return fmt.Errorf("%s is not there any more", name)
+		}
+	}
+	for _, object := range got.Objects {
+		old, new := tr.before.object(object.ID), after.object(object.ID)
+		if object.Ready && object.Epoch < old.Epoch {
+			return fmt.Errorf("%s has forgotten epoch %d and has %d", object.ID, old.Epoch, object.Epoch)
+		}
+		if object.Ready && object.Size != old.Size && object.Size != new.Size {
+			return fmt.Errorf("%s has size %d, neither %d nor %d", object.ID, object.Size, old.Size, new.Size)
+		}
+	}
+	return nil
 }
 
 // checkLasting looks once more after a restart, without acting, and makes sure that nobody with an older epoch can touch

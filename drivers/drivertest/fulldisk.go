@@ -1,0 +1,155 @@
+package drivertest
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"sync"
+	"syscall"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+// needsNoSpace matches the names of steps that work on a full disk.
+var needsNoSpace = regexp.MustCompile(`^(remove|delete|drop|sync|make removable|COMMIT take \w+ away)`)
+
+// FullDisk is a disk that fills up at a chosen step. That step fails with ENOSPC, and so does every
+// later one that needs space. The zero value has space.
+type FullDisk struct {
+	mu    sync.Mutex
+	steps int
+	at    int
+	first string
+}
+
+// FillAt restarts the count of steps and makes the disk full from that step on; 0 frees it.
+func (d *FullDisk) FillAt(step int) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.steps, d.at, d.first = 0, step, ""
+}
+
+// Steps returns the number of steps since FillAt, and the name of the first that failed, if any.
+func (d *FullDisk) Steps() (count int, failed string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.steps, d.first
+}
+
+// Step is a Step.
+func (d *FullDisk) Step(name string, do func() error) error {
+	if d.fails(name) {
+		return fmt.Errorf("%s: %w", name, syscall.ENOSPC)
+	}
+	return do()
+}
+
+func (d *FullDisk) fails(name string) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.steps++; d.steps == d.at {
+		d.first = name
+		return true
+	}
+	return d.first != "" && !needsNoSpace.MatchString(name)
+}
+
+// FullDiskSweep runs every scenario of CrashSweep with a disk that fills up at each step. The action
+// must fail with cairn.ErrNoSpace, damage nothing and leave no partial copy. Once there is space, it
+// must succeed in the same process. CAIRN_SWEEP_EVERY and CAIRN_SEED choose the sample.
+func FullDiskSweep(t *testing.T, h Harness) {
+	seed := sweepSeed(t)
+	h.Every = Every(t, cmp.Or(h.Every, usualEvery))
+	t.Logf("full-disk sweep CAIRN_SEED=%d, one step in %d", seed, h.Every)
+	report := sweepScenarios(t, h, seed, (*sweeper).fillAtEachStep)
+	t.Logf("steps covered: %d of %d in %d scenarios", report.Covered, report.Points, report.Scenarios)
+	if report.Covered != report.Points || report.Points == 0 {
+		t.Errorf("steps covered: %d of %d", report.Covered, report.Points)
+	}
+	for _, failure := range report.Failures {
+		t.Error(failure)
+	}
+}
+
+// fillAtEachStep counts the steps again, without those of opening the pool.
+func (s *sweeper) fillAtEachStep(_ int, want Observation) {
+	disk := &FullDisk{}
+	err := s.try(func(tr *trial) error {
+		return tr.open(disk.Step, func(p drivers.Pool) error {
+			disk.FillAt(0)
+			return tr.do(p, tr.sc.action)
+		})
+	})
+	if err != nil {
+		s.failf("with space: %v", err)
+		return
+	}
+	steps, _ := disk.Steps()
+	for _, step := range s.sample(steps) {
+		s.report.Points++
+		disk.FillAt(0)
+		err := s.try(func(tr *trial) error {
+			return tr.open(disk.Step, func(p drivers.Pool) error { return s.fillAt(tr, p, disk, step+1, want) })
+		})
+		if err != nil {
+			s.failf("disk full from step %d of %d: %v", step+1, steps, err)
+		}
+	}
+}
+
+func (s *sweeper) fillAt(tr *trial, p drivers.Pool, disk *FullDisk, step int, want Observation) error {
+	disk.FillAt(step)
+	err := tr.do(p, tr.sc.action)
+	count, failed := disk.Steps()
+	if failed == "" {
+		return fmt.Errorf("the run took only %d steps this time", count)
+	}
+	s.report.Covered++
+	if err != nil && !errors.Is(err, cairn.ErrNoSpace) {
+		return fmt.Errorf("%s: %w; want cairn.ErrNoSpace", failed, err)
+	}
+	got, err := Observe(tr.ctx, p, tr.storage, tr.h.Data)
+	if err == nil {
+		err = tr.checkIntact(got, want)
+	}
+	if err == nil && !needsNoSpace.MatchString(failed) { // else the cleanup itself has failed
+		err = tr.checkNoPartialCopy(got, want)
+	}
+	if err != nil {
+		return fmt.Errorf("%s: while the disk is full: %w", failed, err)
+	}
+	disk.FillAt(0)
+	if err = tr.do(p, tr.sc.action); err == nil {
+		got, err = Observe(tr.ctx, p, tr.storage, tr.h.Data)
+	}
+	if err == nil {
+		err = tr.sameOutcome(got, want)
+	}
+	if err != nil {
+		return fmt.Errorf("%s: with space again: %w", failed, err)
+	}
+	return nil
+}
+
+// checkNoPartialCopy rejects anything incomplete that the action was creating. An adoption copies
+// nothing, and may have to keep its mark.
+func (tr *trial) checkNoPartialCopy(got, want Observation) error {
+	if len(got.Debris) > 0 && !slices.Equal(got.Debris, tr.before.Debris) {
+		return fmt.Errorf("leaves %v", got.Debris)
+	}
+	for _, object := range got.Objects {
+		if !object.Ready && want.object(object.ID).Ready && tr.before.object(object.ID).ID == "" && tr.sc.name != "adopt" {
+			return fmt.Errorf("leaves an incomplete replica %s", object.ID)
+		}
+		for _, snap := range object.Snapshots {
+			if _, isWanted := want.Prints[string(object.ID)+"@"+string(snap.ID)]; isWanted && !snap.Ready {
+				return fmt.Errorf("leaves an incomplete snapshot %s", snap.ID)
+			}
+		}
+	}
+	return nil
+}
