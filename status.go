@@ -47,6 +47,7 @@ const (
 	FaultNone      FaultCode = ""
 	FaultMissing   FaultCode = "missing"     // the object is certainly gone from the pool
 	FaultNoSpace   FaultCode = "no_space"    // the pool is full
+	FaultNoRevert  FaultCode = "no_revert"   // a revert does not fit into the pool, and has not changed the data
 	FaultInUse     FaultCode = "in_use"      // something still holds the object
 	FaultExport    FaultCode = "export"      // data is there, but cannot be served
 	FaultDataLoss  FaultCode = "data_loss"   // refused because data would be lost

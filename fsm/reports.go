@@ -203,6 +203,9 @@ func (r *report) settleTask() {
 		r.refuseShrink(task)
 		return
 	case task.Kind == cairn.TaskPromote: // advancePromotion's
+	case task.Kind == cairn.TaskRevert && r.canRejectRevert(task):
+		r.rejectRevert(task)
+		return
 	case task.Kind == cairn.TaskRevert:
 		if r.replica.ID == r.share.Active && r.served() && r.replica.Want.Revert == "" && !r.wants {
 			r.endTask(task, cairn.TaskSucceeded, cairn.Fault{})

@@ -127,7 +127,7 @@ func (p *pass) receiveCopy(ctx context.Context, receiver drivers.Receiver, offer
 			return err
 		}
 	}
-	return receiver.Receive(ctx, drivers.ReceiveSpec{CreateSpec: p.createSpec(), Snapshot: offer.Snapshot}, r)
+	return receiver.Receive(ctx, drivers.ReceiveSpec{CreateSpec: p.createSpec(), Snapshot: offer.Snapshot, Estimate: offer.Size}, r)
 }
 
 // part makes a received replica one of its own. Nobody has ever been served it, so going to the snapshot again takes nothing

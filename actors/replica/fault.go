@@ -21,6 +21,7 @@ var faultCodes = []struct {
 	code cairn.FaultCode
 }{
 	{errExport, cairn.FaultExport},
+	{errNotReverted, cairn.FaultNoRevert},
 	{context.DeadlineExceeded, cairn.FaultTimeout},
 	{cairn.ErrTimeout, cairn.FaultTimeout},
 	{cairn.ErrNoSpace, cairn.FaultNoSpace},

@@ -62,7 +62,7 @@ func (p *pass) cut(ctx context.Context) error {
 		next.Seq = newest.Seq + 1
 	}
 	if err := p.quiesced(ctx, Step{Op: OpSnapshot, Snapshot: next.ID()}); err != nil {
-		return err
+		return p.pruneIfFull(ctx, err, *p.have.Object, p.kept(p.view, row, inOrder(p.have.Object.Snapshots)))
 	}
 	p.mu.Lock()
 	p.feedOf(row).cut = p.cfg.Now().Sub(next.At)
@@ -153,7 +153,7 @@ func (p *pass) change(ctx context.Context, s Step) error {
 func (p *pass) revert(ctx context.Context, pool drivers.Pool, reverter drivers.Reverter, to cairn.SnapshotID) error {
 	if !p.have.AtRevert { // else certainly nothing differs
 		if err := reverter.Revert(ctx, p.id, p.epoch(), p.have.head(to)); err != nil {
-			return err
+			return p.classifyRevert(ctx, pool, to, err)
 		}
 	}
 	if err := p.record(ctx); err != nil {

@@ -178,14 +178,14 @@ func (p *pass) receive(ctx context.Context, receiver drivers.Receiver, object dr
 		}
 	}
 	p.note(func(s *SyncState) { s.Received, s.Total, s.Error = 0, offer.Size, "" })
-	spec := drivers.ReceiveSpec{CreateSpec: p.createSpec(), Snapshot: offer.Snapshot, Base: offer.Base, Exchange: p.want.Exchange}
+	spec := drivers.ReceiveSpec{CreateSpec: p.createSpec(), Snapshot: offer.Snapshot, Base: offer.Base, Exchange: p.want.Exchange, Estimate: offer.Size}
 	// failpoint: receiving
 	err := receiver.Receive(ctx, spec, io.TeeReader(r, progress{p}))
 	// failpoint: received
 	if errors.Is(err, cairn.ErrPrecondition) && offer.Base != "" {
 		return p.rollBack(ctx, object, offer.Base, err)
 	}
-	return err
+	return p.pruneIfFull(ctx, err, object, append(slices.Clone(offer.Keep), offer.Base))
 }
 
 // rolledBack ends a stream that could not be used, because the standby was not at its base. It is there now, so the next stream

@@ -71,7 +71,8 @@ func (p *pass) failure() error {
 			return err
 		}
 	}
-	for _, key := range []stepKey{{OpCopy, p.want.Replica.Want.Source}, {OpPart, p.want.Replica.Want.Source}, {OpRevert, p.want.Replica.Want.Revert}} {
+	want := p.want.Replica.Want
+	for _, key := range []stepKey{{OpCopy, want.Source}, {OpPart, want.Source}, {OpSnapshot, want.Keep.Snapshot}, {OpRevert, want.Revert}} {
 		if err := p.failed[key]; err != nil {
 			return err
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/dir"
+	"github.com/cairn-storage/cairn/drivers/drivertest"
 	"github.com/cairn-storage/cairn/drivers/webdav"
 	"github.com/cairn-storage/cairn/fsm"
 )
@@ -19,6 +20,7 @@ type rig struct {
 	// crashAt is the point at which the process dies: from then on no call does anything. Points are counted before and
 	// after every call, and before and after every change that the pool makes to its disk. 0 is never.
 	crashAt int
+	disk    drivertest.FullDisk
 
 	mu     sync.Mutex
 	points int
@@ -41,11 +43,11 @@ func (r *rig) point() error {
 	return nil
 }
 
-func (r *rig) step(_ string, do func() error) error {
+func (r *rig) step(name string, do func() error) error {
 	if err := r.point(); err != nil {
 		return err
 	}
-	if err := do(); err != nil {
+	if err := r.disk.Step(name, do); err != nil {
 		return err
 	}
 	return r.point()

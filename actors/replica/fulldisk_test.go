@@ -1,0 +1,220 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/dir"
+	"github.com/cairn-storage/cairn/drivers/drivertest"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// TestFullDiskSweep fills the pool's disk at each step of every scenario. Shares that the scenario
+// does not withdraw stay served, and unfinished work shows a fault with the reason. With space again,
+// the same process reaches the result of the undisturbed run.
+func TestFullDiskSweep(t *testing.T) {
+	for _, sc := range crashScenarios {
+		t.Run(sc.name, func(t *testing.T) {
+			t.Parallel()
+			start := func(fullAt int) *fixture {
+				f := newCrashFixture(t)
+				if strings.Contains(sc.name, "orphan") {
+					f.addOrphans()
+				}
+				f.rig.disk.FillAt(fullAt)
+				f.do(sc.commands)
+				return f
+			}
+			clean := start(0)
+			ok(t, clean.settleAll())
+			steps, _ := clean.rig.disk.Steps()
+			want := clean.observe()
+			sweep(t, steps, 3, func(at int) error {
+				f := start(at)
+				defer func() { _ = f.pool.Close() }()
+				stuck := f.settleAll()
+				_, step := f.rig.disk.Steps()
+				if step == "" {
+					return errNotReached
+				}
+				if stuck != nil && !f.reportsNoSpace() {
+					return fmt.Errorf("%s: no fault reports the full disk: %w", step, stuck)
+				}
+				if err := f.checkServed(); err != nil {
+					return fmt.Errorf("%s: %w", step, err)
+				}
+				f.rig.disk.FillAt(0)
+				if err := f.settleAll(); err != nil {
+					return fmt.Errorf("%s: %w", step, err)
+				}
+				if got := f.observe(); got != want {
+					return fmt.Errorf("%s: got\n%s\nwant\n%s", step, got, want)
+				}
+				return nil
+			})
+		})
+	}
+}
+
+func (f *fixture) reportsNoSpace() bool {
+	for row := range f.View().ReplicasOn(node1) {
+		if row.Have.Fault.Code == cairn.FaultNoSpace {
+			return true
+		}
+		for instance := range f.View().InstancesOn(row.ID) {
+			if instance.Fault.Code == cairn.FaultNoSpace {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// checkServed requires an export of every available share that is not being reverted.
+func (f *fixture) checkServed() error {
+	exports, err := f.exporter.Exports(context.Background())
+	served := make(map[drivers.ExportID]bool)
+	for _, spec := range exports {
+		served[spec.ID] = true
+	}
+	for share := range f.View().Shares("") {
+		want := f.View().Replica(share.Active).Want
+		if share.Status == cairn.StatusAvailable && want.Presence == cairn.Present && want.Revert == "" && !served[drivers.ExportID{Replica: share.Active}] {
+			err = errors.Join(err, fmt.Errorf("share %s is not served", share.Name))
+		}
+	}
+	return err
+}
+
+// dirFleet is an active replica r1 and a standby r2 on dir pools whose disks can fill up.
+type dirFleet struct {
+	*fleet
+	base  string
+	disks map[cairn.NodeID]*drivertest.FullDisk
+}
+
+func newDirFleet(t *testing.T) *dirFleet {
+	f := &dirFleet{base: scratch(t), disks: map[cairn.NodeID]*drivertest.FullDisk{"node-1": {}, "node-2": {}}}
+	f.fleet = newFleetOn(t, 2, cairn.FailoverAuto, drivers.CapabilitiesOf(&dir.Pool{}), func(m *member) drivers.Pool {
+		pool, err := dir.Open(t.Context(), dir.Config{
+			Path: filepath.Join(f.base, string(m.id)), PoolID: cairn.MakePoolID(m.id, "data"), Logger: slog.New(slog.DiscardHandler), Step: f.disks[m.id].Step,
+		})
+		ok(t, err)
+		t.Cleanup(func() { _ = pool.Close() })
+		return pool
+	})
+	return f
+}
+
+// TestFullDiskSweepOfReplication fills either node's disk at each step of a write's way to the standby.
+func TestFullDiskSweepOfReplication(t *testing.T) {
+	for _, node := range []cairn.NodeID{"node-1", "node-2"} {
+		t.Run(string(node), func(t *testing.T) {
+			t.Parallel()
+			start := func(fullAt int) *dirFleet {
+				f := newDirFleet(t)
+				ok(t, os.WriteFile(filepath.Join(f.base, "node-1/r1/data/x"), []byte("new"), 0o644))
+				f.disks[node].FillAt(fullAt)
+				f.wait()
+				return f
+			}
+			steps, _ := start(0).disks[node].Steps()
+			sweep(t, steps, 3, func(at int) error {
+				f := start(at)
+				_, step := f.disks[node].Steps()
+				if _, served := f.nodes["node-1"].exporter.specs[drivers.ExportID{Replica: "r1"}]; !served {
+					return fmt.Errorf("%s: the share is not served", step)
+				}
+				if row := f.View().Replica("r2"); node == "node-2" && !f.standbyHas("new") && row.Have.Fault.Code != cairn.FaultNoSpace {
+					return fmt.Errorf("%s: the standby is behind, with fault %+v", step, row.Have.Fault)
+				}
+				f.disks[node].FillAt(0)
+				f.wait()
+				if row := f.View().Replica("r2"); !f.standbyHas("new") || row.State != cairn.ReplicaInSync || !row.Have.Fault.Healthy() {
+					return fmt.Errorf("%s: the standby does not catch up: %+v", step, row)
+				}
+				return nil
+			})
+		})
+	}
+}
+
+func (f *dirFleet) standbyHas(text string) bool {
+	object, err := f.nodes["node-2"].pool.Stat(f.Context(), "r2")
+	ok(f, err)
+	data, _ := os.ReadFile(filepath.Join(f.base, "node-2/r2/snapshots", string(newestSyncPoint(inOrder(object.Snapshots))), "x"))
+	return string(data) == text
+}
+
+// An obsolete sync point is deleted although the next one does not fit: it may be what takes the space.
+func TestFullPoolPrunesSyncPoints(t *testing.T) {
+	f := newDirFleet(t)
+	write := func(text string) {
+		ok(t, os.WriteFile(filepath.Join(f.base, "node-1/r1/data/x"), []byte(text), 0o644))
+	}
+	points := func() int {
+		object, err := f.nodes["node-1"].pool.Stat(t.Context(), "r1")
+		ok(t, err)
+		return len(object.Snapshots)
+	}
+	write("one")
+	f.wait()
+	if points() != 2 {
+		t.Fatalf("%d sync points, want the newest and an obsolete one", points())
+	}
+	write("two")
+	f.disks["node-1"].FillAt(1)
+	f.wait()
+	if points() != 1 {
+		t.Errorf("%d sync points on a full pool, want 1", points())
+	}
+}
+
+func TestRevertThatDoesNotFit(t *testing.T) {
+	revert := &fsm.RevertShare{ID: "s-a", Snapshot: "snap1", Task: "task-1"}
+	t.Run("fails, and the share is served again", func(t *testing.T) {
+		f := newCrashFixture(t)
+		f.rig.before = failing("revert", drivers.ErrOverBudget)
+		f.must(t, revert)
+		f.settle("a")
+		task := f.View().Task("s-a")
+		wantFault(t, "task", task.Fault, cairn.FaultNoSpace, "the data is unchanged")
+		data, err := os.ReadFile(filepath.Join(f.path, "r-a/data/x"))
+		if task.State != cairn.TaskFailed || string(data) != "two" || !f.share("a").Fault.Healthy() {
+			t.Errorf("task %s, data %q (%v), fault %+v", task.State, data, err, f.share("a").Fault)
+		}
+		ok(t, f.checkServed())
+	})
+	t.Run("succeeds if an earlier attempt has reverted the data", func(t *testing.T) {
+		f := newCrashFixture(t)
+		f.rig.after = failing("revert", drivers.ErrOverBudget)
+		f.must(t, revert)
+		f.settle("a")
+		if task := f.View().Task("s-a"); task.State != cairn.TaskSucceeded {
+			t.Errorf("task: %+v", task)
+		}
+	})
+	t.Run("waits if the replica is taking over", func(t *testing.T) {
+		f := newDirFleet(t)
+		ok(t, os.WriteFile(filepath.Join(f.base, "node-1/r1/data/x"), []byte("new"), 0o644))
+		f.must(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "snap1", Share: fleetShare, Name: "snap1"}})
+		f.wait()
+		f.nodes["node-1"].cut = true
+		f.must(t, &fsm.RevertShare{ID: fleetShare, Snapshot: "snap1", Task: "task-1"})
+		standby := f.nodes["node-2"]
+		standby.actor.SetPool("node-2/data", riggedPool{standby.pool.(*dir.Pool), &rig{before: failing("revert", drivers.ErrOverBudget)}})
+		f.down("node-1")
+		f.failover("r2", "kept")
+		if task := f.View().Task(fleetShare); !task.Running() || len(standby.exporter.specs) > 0 {
+			t.Errorf("the standby's old data may be served: task %+v, exports %v", task, standby.exporter.specs)
+		}
+	})
+}
