@@ -65,6 +65,9 @@ func (n *Node) confess(ctx context.Context, meta fsm.Meta, node cairn.Node) {
 }
 
 func (n *Node) announceOnce(ctx context.Context, registration, inventory []byte) (uint64, error) {
+	if err := n.LogError(); err != nil { // an announcement would mark the node as up
+		return 0, err
+	}
 	leader, err := n.findLeader(ctx)
 	if err != nil {
 		return 0, err

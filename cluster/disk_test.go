@@ -134,3 +134,38 @@ func TestHungDiskUnderTheLeader(t *testing.T) {
 	}
 	c.WaitFor("it is back with a lease", func() bool { return old.LeaseValid() && old.View().Type("y") != nil })
 }
+
+// TestFullDiskUnderAFollower: its reads fail without waiting, the leader marks it down and knows why,
+// and it returns by itself.
+func TestFullDiskUnderAFollower(t *testing.T) {
+	t.Parallel()
+	c, logs := startFaulty(t, 3)
+	index := (c.Index(c.Leader()) + 1) % 3
+	full := c.Nodes[index]
+	state := func() (cairn.NodeState, string) {
+		for _, m := range c.Leader().Status().Members {
+			if m.Node.ID == full.Identity().Node {
+				return m.Node.State, m.LogError
+			}
+		}
+		return "", ""
+	}
+	logs[index].full.Store(true)
+	c.WaitFor("a write", func() bool { return clustertest.Write(t.Context(), c.Leader(), "x") == nil })
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	c.WaitFor("a read that reports the full disk", func() bool {
+		_, err := full.ReadView(ctx)
+		return errors.Is(err, cairn.ErrUnavailable) && strings.Contains(err.Error(), "free some space") && ctx.Err() == nil
+	})
+	c.WaitFor("the node is down", func() bool {
+		now, why := state()
+		return now == cairn.NodeDown && why == syscall.ENOSPC.Error() && !full.LeaseValid()
+	})
+	logs[index].full.Store(false)
+	c.WaitFor("the node is up", func() bool {
+		now, why := state()
+		return now == cairn.NodeUp && why == "" && full.LeaseValid()
+	})
+	mustRead(t, c, full, "x")
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
@@ -163,6 +164,9 @@ func (n *Node) heartbeat(sequence uint64) *peerv1.HeartbeatRequest {
 	request := &peerv1.HeartbeatRequest{
 		Sequence: sequence, WallTime: n.config.Now().UnixNano(),
 		LastLogIndex: lastIndex, LastLogTerm: lastTerm, AppliedIndex: n.engine.Applied(), DivergedAt: diverged, Version: version,
+	}
+	if err := n.engine.LogError(); err != nil {
+		request.LogError = strings.ToValidUTF8(err.Error(), "?")
 	}
 	for pool, free := range n.config.Free() {
 		request.Pools = append(request.Pools, &peerv1.PoolTelemetry{PoolId: string(pool), FreeBytes: free})

@@ -24,7 +24,13 @@ func Init(c InitConfig) (*Identity, error) {
 }
 
 // LoadIdentity reads the identity of a data directory; cairn.ErrNotFound if it has none.
-func LoadIdentity(dataDir string) (*Identity, error) { return identity.Load(dataDir) }
+func LoadIdentity(dataDir string) (*Identity, error) {
+	id, err := identity.Load(dataDir)
+	if err != nil && id != nil { // the name is known
+		return id, adviseOnDamage(err, dataDir, id.Name)
+	}
+	return id, adviseOnDamage(err, dataDir, "NAME")
+}
 
 // ParseToken reads what CreateToken returned.
 func ParseToken(text string) (Token, error) { return identity.ParseToken(text) }

@@ -19,6 +19,9 @@ func (t *term) heard(node cairn.NodeID, request *peerv1.HeartbeatRequest) (*peer
 	}
 	t.reports.put(node, request, t.node.config.Now())
 	answer := &peerv1.HeartbeatResponse{Sequence: request.GetSequence()}
+	if request.GetLogError() != "" && t.hasWritingMajority() { // the node steps aside, as if it were silent
+		return answer, nil
+	}
 	grant, condemned := t.leases.Heard(node, request.GetAppliedIndex())
 	if condemned || row.State != cairn.NodeUp {
 		answer.Revoked = true
@@ -97,5 +100,9 @@ func (t *term) judge(ctx context.Context, id cairn.NodeID) {
 		return // judged again at the next tick; until then it gets no lease
 	}
 	t.leases.Settle(id, verdict == cairn.NodeUp, result.Index)
-	t.node.config.Logger.Warn("node: is "+string(verdict), "node", node.Name, "silent", t.leases.Silent(id).Round(time.Millisecond))
+	logger := t.node.config.Logger
+	if newest, _, _ := t.reports.of(id); newest.logError != "" {
+		logger = logger.With("log_error", newest.logError)
+	}
+	logger.Warn("node: is "+string(verdict), "node", node.Name, "silent", t.leases.Silent(id).Round(time.Millisecond))
 }

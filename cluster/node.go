@@ -105,7 +105,7 @@ func Open(_ context.Context, config Config) (_ *Node, err error) {
 		return nil, err
 	}
 	if n.engine, err = consensus.Open(n.consensusConfig(), n.founding()); err != nil {
-		return nil, err
+		return nil, adviseOnDamage(err, config.DataDir, id.Name)
 	}
 	n.start()
 	return n, nil

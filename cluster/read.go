@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -14,6 +15,7 @@ import (
 func (n *Node) ReadView(ctx context.Context) (*fsm.View, error) {
 	ctx, cancel := bounded(ctx, n.config.Timing.Call)
 	defer cancel()
+	var stalled error
 	err := n.atLeader(ctx, func(leader cairn.NodeID) error {
 		if leader == n.identity.Node {
 			_, err := n.engine.ReadIndex(ctx) // which waits for this node's own state
@@ -23,9 +25,14 @@ func (n *Node) ReadView(ctx context.Context) (*fsm.View, error) {
 		if err != nil {
 			return err
 		}
-		return n.engine.WaitApplied(ctx, index)
+		if err = n.engine.WaitApplied(ctx, index); err != nil {
+			if stalled = n.LogError(); stalled != nil {
+				return nil // another attempt would not help
+			}
+		}
+		return err
 	})
-	if err != nil {
+	if err = cmp.Or(stalled, err); err != nil {
 		return nil, err
 	}
 	return n.View(), nil

@@ -28,6 +28,7 @@ type report struct {
 	applied  uint64
 	diverged uint64
 	version  string // of its program
+	logError string // why it cannot write its log
 }
 
 func newReports(clock lease.Clock) *reports {
@@ -41,7 +42,7 @@ func (r *reports) put(node cairn.NodeID, request *peerv1.HeartbeatRequest, now t
 	r.nodes[node] = report{
 		at: r.clock(), skew: time.Duration(request.GetWallTime() - now.UnixNano()),
 		lastLog: request.GetLastLogIndex(), lastTerm: request.GetLastLogTerm(),
-		applied: request.GetAppliedIndex(), diverged: request.GetDivergedAt(), version: request.GetVersion(),
+		applied: request.GetAppliedIndex(), diverged: request.GetDivergedAt(), version: request.GetVersion(), logError: request.GetLogError(),
 	}
 	owned := func(id cairn.PoolID) bool { owner, _ := id.Split(); return owner == node }
 	maps.DeleteFunc(r.pools, func(id cairn.PoolID, _ int64) bool { return owned(id) })

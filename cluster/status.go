@@ -33,6 +33,7 @@ type Member struct {
 	Applied   uint64
 	Diverged  uint64 // log index of the first checkpoint at which its state differed from the leader's; 0 = none
 	Version   string // of its program
+	LogError  string // why it cannot write its log; empty if it can
 	LeaseGood bool   // it may have a lease
 }
 
@@ -57,6 +58,7 @@ func (n *Node) Status() Status {
 			var newest report
 			newest, m.Silent, m.Heard = t.reports.of(node.ID)
 			m.Skew, m.LastLog, m.Applied, m.Diverged, m.Version = newest.skew, newest.lastLog, newest.applied, newest.diverged, newest.version
+			m.LogError = newest.logError
 			m.LeaseGood = m.Heard && node.State == cairn.NodeUp && m.Silent < n.config.Timing.Lease.TTL
 		}
 		status.Members = append(status.Members, m)

@@ -79,6 +79,7 @@ func Open(config Config, found *raft.Configuration) (*Engine, error) {
 		cancel()
 		return nil, err
 	}
+	e.stores.fault.changed, e.machine.stalled = e.machine.moved.fire, e.LogError
 	e.rewind = guard.NewRewind(config.ID, e, e.stores.stable, guard.RewindTiming{
 		Answer: config.Timing.Heartbeat, Patience: 2000 * config.Timing.Heartbeat,
 	}, config.Logger)
@@ -102,6 +103,7 @@ func (e *Engine) start(found *raft.Configuration) error {
 		MsgpackUseNewTimeFormat: true,
 	})
 	i.transport = guard.NewTransport(wire, e.stores.disk, e.config.Timing.DiskLimit, i.ledger, e.rewind)
+	i.transport.Unfit = func() error { return e.stores.fault.within(abstainFor * e.config.Timing.Heartbeat) }
 	cached, err := raft.NewLogCache(logCache, e.stores.logs)
 	if err != nil {
 		return fmt.Errorf("raft: %w", err)

@@ -17,7 +17,8 @@ import (
 type machine struct {
 	*fsm.Machine
 
-	moved signal
+	moved   signal
+	stalled func() error // why no entry will arrive; may be nil
 
 	mu      sync.Mutex
 	applied uint64 // newest entry that the machine has seen or that certainly holds nothing for it
@@ -100,6 +101,11 @@ func (m *machine) wait(ctx context.Context, index uint64) error {
 		moved := m.moved.wait()
 		if applied, _ := m.position(); applied >= index {
 			return nil
+		}
+		if m.stalled != nil {
+			if err := m.stalled(); err != nil {
+				return err
+			}
 		}
 		select {
 		case <-moved:

@@ -30,14 +30,24 @@ type stores struct {
 	vote      *guard.VoteStore
 	snapshots *guard.Installs
 	disk      *guard.Disk
+	fault     *diskFault
 }
 
 // openStores opens or creates them. Writes that Raft cannot do without are repeated until stopped is closed.
-func openStores(c *Config, stopped <-chan struct{}) (_ *stores, err error) {
+func openStores(c *Config, stopped <-chan struct{}) (s *stores, err error) {
+	spare := newReserve(c.Dir, c.Logger)
+	err = spare.use(func() error {
+		s, err = openFiles(c, spare, stopped)
+		return err
+	})
+	return s, err
+}
+
+func openFiles(c *Config, spare *reserve, stopped <-chan struct{}) (_ *stores, err error) {
 	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("raft: %w", err)
 	}
-	s := &stores{disk: guard.NewDisk()}
+	s := &stores{disk: guard.NewDisk(), fault: &diskFault{}}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, s.close())
@@ -59,7 +69,10 @@ func openStores(c *Config, stopped <-chan struct{}) (_ *stores, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("raft snapshots: %w", err)
 	}
-	if s.snapshots, err = guard.NewInstalls(pacedSnapshots{files, c.Dir}); err != nil {
+	if err := s.verify(c.Dir, files, c.Logger); err != nil {
+		return nil, err
+	}
+	if s.snapshots, err = guard.NewInstalls(notedSnapshots{pacedSnapshots{files, c.Dir}, s.log, s.fault}); err != nil {
 		return nil, fmt.Errorf("raft: %w", err)
 	}
 	insisting := guard.Persistence{Stopped: stopped, Logger: c.Logger}
@@ -68,6 +81,7 @@ func openStores(c *Config, stopped <-chan struct{}) (_ *stores, err error) {
 	if c.Middleware != nil {
 		logs = c.Middleware(logs)
 	}
+	logs = notedLog{logs, s.fault, spare}
 	s.logs = s.snapshots.Watch(s.disk.Watch(&guard.Suffix{LogStore: logs, Persistence: insisting}))
 	return s, nil
 }

@@ -126,6 +126,11 @@ func (t *Transport) RequestVote(id raft.ServerID, to raft.ServerAddress, request
 
 // stands says why this node may not ask that one for its vote.
 func (t *Transport) stands(id raft.ServerID, to raft.ServerAddress, term uint64, last Point) error {
+	if t.Unfit != nil {
+		if err := t.Unfit(); err != nil {
+			return fmt.Errorf("this node cannot write its log: %w", err)
+		}
+	}
 	switch {
 	case t.rewind == nil:
 		return nil

@@ -30,6 +30,9 @@ type Inner interface {
 // Replication is not pipelined: a pipeline sends without asking the guard, and measured with group commit it is slower.
 type Transport struct {
 	Inner
+	// Unfit, if it is set before Serve, returns why this node should not stand for election now.
+	Unfit func() error
+
 	disk   *Disk
 	limit  time.Duration
 	ledger *Ledger

@@ -62,7 +62,11 @@ func Load(dataDir string) (*Identity, error) {
 	if len(i.GossipKey) != KeyBytes || len(i.ClusterKey) != KeyBytes {
 		return nil, fmt.Errorf("%s: the keys have the wrong length: %w", filepath.Join(dir, fileIdentity), cairn.ErrCorrupt)
 	}
-	return i, i.loadCertificates(dir)
+	err = i.loadCertificates(dir)
+	if err != nil && !errors.Is(err, cairn.ErrCorrupt) && !errors.Is(err, fs.ErrPermission) {
+		err = fmt.Errorf("%s: is damaged: %v: %w", dir, err, cairn.ErrCorrupt)
+	}
+	return i, err
 }
 
 func (i *Identity) loadCertificates(dir string) error {

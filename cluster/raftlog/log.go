@@ -53,6 +53,13 @@ func (l *Log) GetLog(index uint64, entry *raft.Log) error {
 	return l.database.GetLog(index, entry)
 }
 
+// HasJournal reports whether the log has format 2.
+func (l *Log) HasJournal() bool {
+	l.writing.Lock()
+	defer l.writing.Unlock()
+	return l.journal != nil
+}
+
 func (l *Log) journaled() []raft.Log {
 	l.mu.RLock()
 	defer l.mu.RUnlock()

@@ -1,6 +1,7 @@
 package raftlog
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -24,6 +25,7 @@ const (
 	databaseFile = "entries.db" // and in format 2
 	journalFile  = "journal"
 	seedKey      = "JournalSeed"
+	lockTimeout  = time.Second
 
 	// notice takes the place of firstFile. An earlier program fails to open it, where it would otherwise start without the newest entries.
 	notice = "This log has format 2 (entries.db and journal), which earlier versions of Cairn cannot read. Keep this file.\n"
@@ -48,23 +50,25 @@ func Open(dir string, upgraded func() bool) (*Log, error) {
 
 func databasePath(dir string) (string, error) {
 	path := filepath.Join(dir, databaseFile)
-	_, err := os.Stat(path)
+	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
+		if _, err := os.Stat(filepath.Join(dir, journalFile)); err == nil {
+			return "", fmt.Errorf("%s: is missing: %w", path, cairn.ErrCorrupt)
+		}
 		return filepath.Join(dir, firstFile), nil
+	}
+	if err == nil && info.Size() == 0 { // only a complete database gets this name
+		return "", fmt.Errorf("%s: is empty: %w", path, cairn.ErrCorrupt)
 	}
 	return path, err
 }
 
-// OpenDatabase opens or creates a bbolt file, and locks it. If another process has it, the error is cairn.ErrInUse.
-func OpenDatabase(path string) (*raftboltdb.BoltStore, error) {
-	store, err := raftboltdb.New(raftboltdb.Options{
-		Path: path,
-		BoltOptions: &bbolt.Options{
-			Timeout:        time.Second,
-			NoFreelistSync: true, // or every append writes the list of the pages that a truncation freed
-			FreelistType:   bbolt.FreelistMapType,
-		},
-	})
+// OpenDatabase opens or creates a bbolt file, and locks it. If another process has it, the error is cairn.ErrInUse; if it is
+// damaged, cairn.ErrCorrupt.
+func OpenDatabase(path string) (store *raftboltdb.BoltStore, err error) {
+	if err = checkDatabase(path); err == nil {
+		store, err = openBolt(path)
+	}
 	if errors.Is(err, bolterrors.ErrTimeout) {
 		return nil, fmt.Errorf("%s: is in use by another process: %w", path, cairn.ErrInUse)
 	}
@@ -74,16 +78,39 @@ func OpenDatabase(path string) (*raftboltdb.BoltStore, error) {
 	return store, nil
 }
 
+func openBolt(path string) (_ *raftboltdb.BoltStore, err error) {
+	defer func() {
+		if p := recover(); p != nil { // checkDatabase does not read a stored list of free pages
+			err = damaged(fmt.Errorf("%v", p))
+		}
+	}()
+	return raftboltdb.New(raftboltdb.Options{
+		Path: path,
+		BoltOptions: &bbolt.Options{
+			Timeout:        lockTimeout,
+			NoFreelistSync: true, // or every append writes the list of the pages that a truncation freed
+			FreelistType:   bbolt.FreelistMapType,
+		},
+	})
+}
+
 // replay reads the journal, if there is one. It needs no free space: a node whose disk is full must start, and vote.
 func (l *Log) replay() error {
-	seed, err := l.database.GetUint64([]byte(seedKey))
+	stored, err := l.database.Get([]byte(seedKey))
 	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
+	if len(stored) != 8 {
+		return fmt.Errorf("its seed has %d bytes: %w", len(stored), cairn.ErrCorrupt)
+	}
+	seed := binary.BigEndian.Uint64(stored)
 	file, err := openJournal(l.dir, 0)
+	if errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%w: %w", err, cairn.ErrCorrupt)
+	}
 	if err != nil {
 		return err
 	}

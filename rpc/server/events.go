@@ -209,6 +209,9 @@ func (f *follower) pump() error {
 // catchUp sends the events that the node has beyond the last one, as far as the client wants them, and returns the last one
 // that was looked at.
 func (f *follower) catchUp() (uint64, error) {
+	if err := f.logError(); err != nil { // no new event would arrive here
+		return 0, err
+	}
 	v := f.cfg.State.View()
 	if err := f.caller.claim.check(v, f.at()); err != nil {
 		return 0, err

@@ -23,8 +23,13 @@ import (
 // refuses it, so requests cannot go round in circles.
 func (s *Server) forward(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	if !methods[info.FullMethod].leader || s.cfg.Leadership.IsLeader() || readsStale(req) {
-		return handler(ctx, req)
+		return s.handleHere(ctx, req, info, handler)
 	}
+	return s.sendToLeader(ctx, req, info)
+}
+
+// sendToLeader calls the leader in the caller's name, with additional metadata as keys and values.
+func (s *Server) sendToLeader(ctx context.Context, req any, info *grpc.UnaryServerInfo, extra ...string) (any, error) {
 	caller := callerOf(ctx)
 	if caller.forwarded {
 		return nil, fmt.Errorf("node %s: is no longer the leader; try again: %w", s.cfg.Self, cairn.ErrUnavailable)
@@ -47,7 +52,7 @@ func (s *Server) forward(ctx context.Context, req any, info *grpc.UnaryServerInf
 	out := metadata.NewOutgoingContext(ctx, metadata.Pairs(
 		forwardedFor, caller.claim.user, forwardedSerial, caller.claim.serial, forwardedAddress, caller.address, forwardedVia, caller.via))
 	reached := &peer.Peer{}
-	err = conn.Invoke(out, info.FullMethod, req, answer, grpc.Peer(reached))
+	err = conn.Invoke(metadata.AppendToOutgoingContext(out, extra...), info.FullMethod, req, answer, grpc.Peer(reached))
 	if status.Code(err) == codes.Canceled && ctx.Err() == nil {
 		// Nobody has given up: this node has closed the connection, since the leader was removed, perhaps by this very request.
 		err = status.Error(codes.Unavailable, status.Convert(err).Message())

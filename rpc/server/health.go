@@ -18,7 +18,7 @@ type healthService struct {
 
 func (s *healthService) status() healthpb.HealthCheckResponse_ServingStatus {
 	leader, _ := s.cfg.Leadership.Leader()
-	if _, diverged := s.cfg.State.Machine().Divergence(); diverged || leader == "" {
+	if _, diverged := s.cfg.State.Machine().Divergence(); diverged || leader == "" || s.logError() != nil {
 		return healthpb.HealthCheckResponse_NOT_SERVING
 	}
 	return healthpb.HealthCheckResponse_SERVING

@@ -117,6 +117,8 @@ func health(w http.ResponseWriter, member *cluster.Node) {
 	leader, _ := member.Leader()
 	index, diverged := member.Machine().Divergence()
 	switch {
+	case member.LogError() != nil:
+		http.Error(w, "this node cannot write its log; its disk may be full", http.StatusServiceUnavailable)
 	case diverged:
 		http.Error(w, fmt.Sprintf("state differs from the leader's since log entry %d", index), http.StatusServiceUnavailable)
 	case leader == "":

@@ -218,7 +218,15 @@ func rememberPool(dataDir string, config PoolConfig) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("remember: %w", err)
 	}
-	if err := os.WriteFile(filepath.Join(dir, config.Name), []byte(text), 0o600); err != nil {
+	// The file is rewritten only if it changes, and may stay as it is on a full system disk: that
+	// must not make the pool missing.
+	path := filepath.Join(dir, config.Name)
+	old, unread := os.ReadFile(path)
+	if unread == nil && string(old) == text {
+		return nil
+	}
+	err := os.WriteFile(path, []byte(text), 0o600)
+	if err != nil && (unread != nil || !errors.Is(err, unix.ENOSPC)) {
 		return fmt.Errorf("remember: %w", err)
 	}
 	return nil

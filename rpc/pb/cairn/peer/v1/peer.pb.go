@@ -355,7 +355,9 @@ type HeartbeatRequest struct {
 	// Log index of the first checkpoint at which the node's state differed from the leader's; 0 if none did.
 	DivergedAt uint64 `protobuf:"varint,7,opt,name=diverged_at,json=divergedAt,proto3" json:"diverged_at,omitempty"`
 	// Of the node's program, such as v1.2.0.
-	Version       string `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
+	Version string `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
+	// Why the node cannot write its Raft log; empty if it can. Such a heartbeat does not renew the lease.
+	LogError      string `protobuf:"bytes,9,opt,name=log_error,json=logError,proto3" json:"log_error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -442,6 +444,13 @@ func (x *HeartbeatRequest) GetDivergedAt() uint64 {
 func (x *HeartbeatRequest) GetVersion() string {
 	if x != nil {
 		return x.Version
+	}
+	return ""
+}
+
+func (x *HeartbeatRequest) GetLogError() string {
+	if x != nil {
+		return x.LogError
 	}
 	return ""
 }
@@ -1467,7 +1476,7 @@ const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\arefused\x18\x01 \x01(\v2\x16.cairn.peer.v1.FailureR\arefused\"\x12\n" +
 	"\x10ReadIndexRequest\")\n" +
 	"\x11ReadIndexResponse\x12\x14\n" +
-	"\x05index\x18\x01 \x01(\x04R\x05index\"\xa9\x02\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index\"\xc6\x02\n" +
 	"\x10HeartbeatRequest\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x1b\n" +
 	"\twall_time\x18\x02 \x01(\x03R\bwallTime\x122\n" +
@@ -1477,7 +1486,8 @@ const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\rapplied_index\x18\x06 \x01(\x04R\fappliedIndex\x12\x1f\n" +
 	"\vdiverged_at\x18\a \x01(\x04R\n" +
 	"divergedAt\x12\x18\n" +
-	"\aversion\x18\b \x01(\tR\aversion\"G\n" +
+	"\aversion\x18\b \x01(\tR\aversion\x12\x1b\n" +
+	"\tlog_error\x18\t \x01(\tR\blogError\"G\n" +
 	"\rPoolTelemetry\x12\x17\n" +
 	"\apool_id\x18\x01 \x01(\tR\x06poolId\x12\x1d\n" +
 	"\n" +

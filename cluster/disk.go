@@ -1,0 +1,41 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// LogError returns why this node cannot write its Raft log, or nil. The error wraps
+// cairn.ErrUnavailable: the node's state is out of date, and other nodes must answer.
+func (n *Node) LogError() error {
+	err := n.engine.LogError()
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("node %s: cannot write its log (%v); free some space in %s, or repair that disk: %w",
+		n.identity.Name, err, n.config.DataDir, cairn.ErrUnavailable)
+}
+
+// hasWritingMajority reports whether most voters answer and can write their logs. Only then does a
+// node that cannot write lose its lease: otherwise nothing could take over its shares.
+func (t *term) hasWritingMajority() bool {
+	voters, writing := t.node.engine.Voters(), 0
+	for _, id := range voters {
+		newest, age, heard := t.reports.of(cairn.NodeID(id))
+		if heard && newest.logError == "" && age < t.node.config.Timing.Lease.TTL {
+			writing++
+		}
+	}
+	return writing > len(voters)/2
+}
+
+// adviseOnDamage adds the next step to an error about a damaged file in the data directory.
+func adviseOnDamage(err error, dataDir, node string) error {
+	if !errors.Is(err, cairn.ErrCorrupt) {
+		return err
+	}
+	return fmt.Errorf("%w; the pools are not affected: check the disk, move %s away, and join again with a token from "+
+		"`cairn node token create --name %s --rejoin`; without other nodes, use `cairn cluster restore`", err, dataDir, node)
+}
