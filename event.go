@@ -67,6 +67,9 @@ var eventTexts = map[string]string{
 	"groupsnapshot.deleted":  "snapshot %s of group %s is being deleted, on all members",
 	"groupsnapshot.failed":   "snapshot %s of group %s failed and was not kept: %s",
 
+	"loop.failing":   "%s: %s fails on node %s: %s",
+	"loop.recovered": "%s: %s no longer fails on node %s",
+
 	"node.down":      "node %s is down",
 	"node.draining":  "node %s takes no new replicas",
 	"node.joined":    "node %s joined at %s",

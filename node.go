@@ -23,6 +23,8 @@ type Node struct {
 	// Incarnation tells the data directories of a node apart. It grows when the node is declared lost, and what has a certificate of an
 	// earlier one is refused. 0 is the first.
 	Incarnation int64 `since:"3"`
+	// DownAt is when the node was declared down; 0 while it is up, or if that is unknown.
+	DownAt int64 `since:"8"`
 }
 
 // Ref points to the node.
@@ -44,6 +46,7 @@ type Pool struct {
 	Fault                   Fault
 	Notes                   []string // what the operator should know of it, such as who enforces sizes; in the driver's words
 	Filled                  int64    `since:"4"` // percent of the disk that the last event about that told of; 0 is less than it tells of
+	FilledAt                int64    `since:"8"` // when Filled last changed to a level above 0
 }
 
 // Ref points to the pool.

@@ -100,6 +100,8 @@ type Replica struct {
 	Want       ReplicaWant
 	Have       ReplicaHave
 	CreatedAt  int64
+	// OutOfSyncAt is when the replica last became out of sync; 0 if it has been since its creation.
+	OutOfSyncAt int64 `since:"8"`
 }
 
 // Settled reports whether the node has answered the newest generation without a fault.

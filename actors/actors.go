@@ -38,6 +38,9 @@ type Outcome struct {
 	// Again is when to look again without being woken, give or take a tenth so that resources that started together do
 	// not stay together. 0: not before the next wake.
 	Again time.Duration
+	// Blocked is why work that is due could not be done, such as a scheduled snapshot that exceeds
+	// a quota. Unlike an error it causes no early retry.
+	Blocked error
 }
 
 // Until returns the outcome of a pass that waits for a time. The runtime may be late by a tenth, so a long time is waited for in steps.

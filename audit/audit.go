@@ -4,6 +4,7 @@ package audit
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"sync"
 	"time"
@@ -52,8 +53,9 @@ type Log struct {
 
 	mu       sync.Mutex
 	second   int64
-	refusals int // in this second
-	omitted  int // not written, and not told yet
+	refusals int   // in this second
+	omitted  int   // not written, and not told yet
+	err      error // of the last write
 }
 
 // Open starts a log. Entries go to the file of that path, as JSON, or to the logger if it is "". The logger also hears when the file cannot be written.
@@ -190,5 +192,19 @@ func (l *Log) handle(record slog.Record) error {
 	if !l.handler.Enabled(context.Background(), record.Level) {
 		return nil
 	}
-	return l.handler.Handle(context.Background(), record)
+	err := l.handler.Handle(context.Background(), record)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.err = err
+	return err
+}
+
+// Err returns why entries are not being written, or nil.
+func (l *Log) Err() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.err == nil && len(l.entries) == waiting {
+		return errors.New("audit log: the disk does not keep up, so entries are omitted")
+	}
+	return l.err
 }

@@ -180,6 +180,8 @@ func checkSender(sender cairn.NodeID, meta fsm.Meta, command fsm.Command) error 
 		about = c.Node
 	case *fsm.ReportReplicas:
 		about = c.Node
+	case *fsm.ReportLoops:
+		about = c.Node
 	case *fsm.GiveWay:
 		about = c.Node
 	case *fsm.PutAside:

@@ -43,6 +43,8 @@ type Config struct {
 	Logger     *slog.Logger
 	// Refused hears of peers at the cluster port that show no good certificate, such as an expired one. It must not block. May be nil.
 	Refused func(peer net.Addr, why error)
+	// Renewed receives the result of each attempt to renew the node's certificate. It must not block. May be nil.
+	Renewed func(error)
 }
 
 // GossipPort is where a node gossips, as host:port.

@@ -33,7 +33,11 @@ func (n *Node) renew() {
 		if n.config.Now().Before(n.identity.RenewAt()) && sameHosts(identity.Hosts(n.identity.Credential().Leaf), n.hosts()) {
 			continue
 		}
-		if err := n.renewNow(n.life.ctx); err != nil {
+		err := n.renewNow(n.life.ctx)
+		if n.config.Renewed != nil {
+			n.config.Renewed(err)
+		}
+		if err != nil {
 			n.config.Logger.Warn("certificate: renew", "until", n.identity.Credential().Leaf.NotAfter, "error", err)
 			next = renewRetry
 		}

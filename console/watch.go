@@ -32,6 +32,7 @@ const (
 var reads = []string{
 	pb.AccessService_ListAccess_FullMethodName,
 	pb.ClusterService_GetClusterStatus_FullMethodName,
+	pb.ClusterService_GetHealth_FullMethodName,
 	pb.ClusterService_GetHistory_FullMethodName,
 	pb.ClusterService_Why_FullMethodName,
 	pb.GroupService_ListGroups_FullMethodName,

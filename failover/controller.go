@@ -69,8 +69,10 @@ type Config struct {
 	// Patience is how many times as long as usual the nodes of the cluster wait for each other: 1 unless set.
 	Patience int
 	// Free reports the free bytes of a pool, -1 if they are not known. nil: no pool ever runs full.
-	Free   func(cairn.PoolID) int64
-	Timing Timing // DefaultTiming with that patience if it is the zero value
+	Free func(cairn.PoolID) int64
+	// Observe is called before each round of decisions; done receives the round's last error. May be nil.
+	Observe func() (done func(error))
+	Timing  Timing // DefaultTiming with that patience if it is the zero value
 }
 
 // Timing is every duration of a controller.
@@ -108,6 +110,9 @@ func New(config Config) *Controller {
 	if config.Timing == (Timing{}) {
 		config.Timing = DefaultTiming().times(config.Patience)
 	}
+	if config.Observe == nil {
+		config.Observe = func() func(error) { return func(error) {} }
+	}
 	return &Controller{config: config}
 }
 
@@ -120,6 +125,7 @@ func (c *Controller) Run(ctx context.Context) {
 	t.watch.changed(nil)
 	c.term.Store(t)
 	defer c.term.Store(nil)
+	defer func() { c.config.Observe()(nil) }() // a follower has no failing round
 	tick := time.NewTicker(c.config.Timing.Interval)
 	defer tick.Stop()
 	var emptied, measured time.Time
@@ -130,6 +136,8 @@ func (c *Controller) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
+		done := c.config.Observe()
+		t.failed = nil
 		t.pass(ctx)
 		t.elsewhere(ctx, t.Viewer.View())
 		if time.Since(emptied) >= binInterval {
@@ -140,6 +148,7 @@ func (c *Controller) Run(ctx context.Context) {
 			t.tellFill(ctx)
 			measured = time.Now()
 		}
+		done(t.failed)
 	}
 }
 
@@ -161,6 +170,7 @@ type term struct {
 	watch      *watch
 	reasons    reasons
 	failedOver *atomic.Uint64 // counts shares
+	failed     error          // the last read or proposal of this round that was not decided
 }
 
 // pass looks at everything that waits for a decision. What it decides rests on a state that contains every earlier
@@ -174,6 +184,7 @@ func (t *term) pass(ctx context.Context) {
 	defer cancel()
 	view, err := t.Viewer.ReadView(read)
 	if err != nil {
+		t.failed = err
 		if ctx.Err() == nil {
 			t.Logger.Warn("failover: cannot read the state, and looks again in "+t.Timing.Interval.String(), "error", err)
 		}
@@ -195,5 +206,9 @@ func (t *term) pass(ctx context.Context) {
 func (t *term) propose(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, t.Timing.Call)
 	defer cancel()
-	return t.Applier.Apply(ctx, fsm.Meta{At: time.Now().UnixNano(), Actor: "cluster"}, c)
+	result, err := t.Applier.Apply(ctx, fsm.Meta{At: time.Now().UnixNano(), Actor: "cluster"}, c)
+	if err != nil {
+		t.failed = err
+	}
+	return result, err
 }

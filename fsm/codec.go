@@ -102,6 +102,8 @@ const (
 	OpReportFill       Op = 135
 
 	OpCreateShares Op = 136
+
+	OpReportLoops Op = 185
 )
 
 // ops is the one place that says which command a number stands for.
@@ -142,6 +144,7 @@ var ops = map[Op]func() Command{
 	OpAllowAccess:      func() Command { return new(AllowAccess) },
 	OpDenyAccess:       func() Command { return new(DenyAccess) },
 	OpSetAccess:        func() Command { return new(SetAccess) },
+	OpReportLoops:      func() Command { return new(ReportLoops) },
 	OpReportReplica:    func() Command { return new(ReportReplica) },
 	OpReportReplicas:   func() Command { return new(ReportReplicas) },
 	OpAddReplica:       func() Command { return new(AddReplica) },
@@ -241,6 +244,8 @@ func Version(c Command) uint32 {
 		introduced = 4
 	case OpCreateShares:
 		introduced = 6
+	case OpReportLoops:
+		introduced = 8
 	}
 	return max(introduced, layoutOf(reflect.TypeOf(c)).version(reflect.ValueOf(c)))
 }

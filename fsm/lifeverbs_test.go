@@ -35,6 +35,15 @@ var lifeVerbs = map[string]func(*story, *args) Command{
 		c := s.createShare(a).(*CreateShare)
 		return &DeleteOrphan{Share: c.Share, Replica: c.Replicas[0], Epoch: c.Found.Epoch}
 	},
+	"loop-fails": func(s *story, a *args) Command {
+		node := cairn.NodeID(a.at(0))
+		return &ReportLoops{Node: node, Failing: []cairn.LoopFailure{{
+			Node: cairn.NodeID(a.value("node", string(node))), ID: cairn.LoopID{Loop: cairn.Loop(a.at(1))}, Owner: a.at(2), Message: a.value("error", "broken"), Since: s.at,
+		}}}
+	},
+	"loop-recovers": func(_ *story, a *args) Command {
+		return &ReportLoops{Node: cairn.NodeID(a.at(0)), Recovered: []cairn.LoopID{{Loop: cairn.Loop(a.at(1))}}}
+	},
 	"replace-ca": func(_ *story, a *args) Command {
 		return &ReplaceAuthority{a.at(0), nodeIDs(a.value("nodes", ""))}
 	},

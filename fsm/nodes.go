@@ -54,7 +54,7 @@ func (c *RegisterNode) apply(tx *Tx) (string, error) {
 	if err := checkNode(tx, &row); err != nil {
 		return "", err
 	}
-	row.State, row.Lost = cairn.NodeUp, false
+	row.State, row.Lost, row.DownAt = cairn.NodeUp, false, 0
 	old := tx.Node(row.ID)
 	if old == nil {
 		row.Draining, row.JoinedAt = false, tx.meta.At
@@ -129,6 +129,11 @@ func (c *SetNodeState) apply(tx *Tx) (string, error) {
 	}
 	row := *old
 	row.State = c.State
+	if c.State == cairn.NodeUp {
+		row.DownAt = 0
+	} else if old.State == cairn.NodeUp {
+		row.DownAt = tx.conditionStart()
+	}
 	if c.Lost {
 		tx.giveUp(&row)
 	}
@@ -235,6 +240,7 @@ func (c *RemoveNode) apply(tx *Tx) (string, error) {
 			remove(tx, tx.tokens, string(t.ID))
 		}
 	}
+	tx.dropLoopFailures(c.Node)
 	remove(tx, tx.nodes, string(c.Node))
 	tx.event("node.removed", "", node.Ref(), node.Name)
 	return string(c.Node), nil

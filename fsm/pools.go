@@ -93,13 +93,13 @@ func checkPool(node *cairn.Node, p *cairn.Pool) error {
 func (tx *Tx) registerPool(node *cairn.Node, row *cairn.Pool) {
 	old := tx.Pool(row.ID)
 	if old == nil {
-		row.Frozen, row.Filled, row.Fault = false, 0, tx.since(cairn.Fault{}, row.Fault)
+		row.Frozen, row.Filled, row.FilledAt, row.Fault = false, 0, 0, tx.since(cairn.Fault{}, row.Fault)
 		put(tx, tx.pools, row)
 		tx.event("pool.registered", "", row.Ref(), node.Name, row.Name, row.Total)
 		tx.poolHealth(node, cairn.Fault{}, row)
 		return
 	}
-	row.Frozen, row.Filled, row.Fault = old.Frozen, old.Filled, tx.since(old.Fault, row.Fault)
+	row.Frozen, row.Filled, row.FilledAt, row.Fault = old.Frozen, old.Filled, old.FilledAt, tx.since(old.Fault, row.Fault)
 	put(tx, tx.pools, row)
 	tx.poolHealth(node, old.Fault, row)
 }
@@ -156,8 +156,8 @@ func (c *FreezePool) apply(tx *Tx) (string, error) {
 }
 
 // poolLabel names a pool for people: node name and pool name.
-func (tx *Tx) poolLabel(p *cairn.Pool) string {
-	if node := tx.Node(p.Node); node != nil {
+func (v *View) poolLabel(p *cairn.Pool) string {
+	if node := v.Node(p.Node); node != nil {
 		return node.Name + "/" + p.Name
 	}
 	return string(p.ID)
@@ -215,7 +215,10 @@ func (c *ReportFill) apply(tx *Tx) (string, error) {
 		return string(c.Pool), nil
 	}
 	row := *old
-	row.Filled = c.Percent
+	row.Filled, row.FilledAt = c.Percent, 0
+	if c.Percent > 0 {
+		row.FilledAt = tx.conditionStart()
+	}
 	put(tx, tx.pools, &row)
 	switch node := tx.Node(old.Node); {
 	case c.Percent > old.Filled:

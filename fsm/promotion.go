@@ -188,6 +188,7 @@ func (tx *Tx) lead(share *cairn.Share, to *cairn.Replica, keep cairn.Keep) {
 		case share.Active:
 			row.Role, row.State, row.Want.Revert = cairn.RoleStandby, cairn.ReplicaOutOfSync, ""
 			row.Want.Source, row.Want.SourceReplica, row.Want.Adopt = "", "", ""
+			row.OutOfSyncAt = tx.conditionStart()
 			switch {
 			case keep.Snapshot == "" && row.Want.Keep == (cairn.Keep{}) && tx.sound(&row):
 				row.State = cairn.ReplicaInSync

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -176,6 +177,10 @@ func renderWork(v *View, c Change) string {
 			}
 			return text + fmt.Sprintf(" %v", s.Snapshots) + renderFault(s.Fault)
 		})
+	case TableFailures:
+		return line(v.failures.get(c.Key), func(f *cairn.LoopFailure) string {
+			return fmt.Sprintf("%s of %s fails on %s since %ds: %s", f.ID.Loop, f.Owner, f.Node, f.Since/second, f.Message)
+		})
 	case TableMoves:
 		return line(v.moves.get(c.Key), func(m *cairn.Move) string {
 			text := fmt.Sprintf("move %s of %s: %s in %s to %s in %s %s", m.ID, m.Share, m.From, m.Source, m.To, m.Target, m.State)
@@ -346,6 +351,12 @@ func (s *story) special(d *datadriven.TestData) string {
 	case "restore": // the machine goes on from its own snapshot
 		s.m = restored(s.t, s.m)
 		return "ok\n"
+	case "health":
+		var out strings.Builder
+		for c := range s.m.View().Conditions() {
+			fmt.Fprintf(&out, "%s %s %s since %ds: %s\n", c.Resource, c.Health, c.Reason, c.Since/second, c.Message)
+		}
+		return cmp.Or(out.String(), "healthy\n")
 	case "diverged":
 		index, diverged := s.m.Divergence()
 		return fmt.Sprintf("%v %d\n", diverged, index)

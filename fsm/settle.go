@@ -86,6 +86,9 @@ func (tx *Tx) settleState(id cairn.ReplicaID, inSync bool) {
 func (tx *Tx) stand(share *cairn.Share, old *cairn.Replica, state cairn.ReplicaState) {
 	row := *old
 	row.State = state
+	if state == cairn.ReplicaOutOfSync && old.State != state {
+		row.OutOfSyncAt = tx.conditionStart()
+	}
 	put(tx, tx.replicas, &row)
 	tx.settleSnapshots(share)
 }

@@ -31,6 +31,7 @@ const (
 	TableGroups         Table = "groups"
 	TableGroupSnapshots Table = "groupsnapshots"
 	TableMoves          Table = "moves"
+	TableFailures       Table = "failures"
 	TableEvents         Table = "events"
 	TableRequests       Table = "requests"
 	TableDivergence     Table = "divergence"
@@ -62,6 +63,7 @@ type work struct {
 	groups         *table[cairn.Group]
 	groupSnapshots *table[cairn.GroupSnapshot]
 	moves          *table[cairn.Move]
+	failures       *table[cairn.LoopFailure]
 }
 
 // journal is the tables of what happened.
@@ -89,12 +91,15 @@ const (
 	sharesByGroup  = 2
 	sharesInBin    = 3
 	sharesCreating = 4
+	sharesFaulty   = 5
 
-	replicasByShare = 0
-	replicasByPool  = 1
+	replicasByShare   = 0
+	replicasByPool    = 1
+	replicasOutOfSync = 2
 
 	snapshotsByOrder = 0
 	snapshotsByName  = 1
+	snapshotsFaulty  = 2
 
 	instancesByReplica    = 0
 	rulesByTarget         = 0
@@ -105,6 +110,7 @@ const (
 	groupSnapshotsByGroup = 0
 	requestsByAge         = 0
 	movesByProject        = 0
+	failuresByOwner       = 0
 )
 
 func newView() *View {
@@ -160,16 +166,18 @@ func newWork() work {
 					return ""
 				}
 				return string(s.ID)
-			}),
+			},
+			func(s *cairn.Share) string { return faultyKey(s.Fault, s.ID) }),
 		replicas: newTable(TableReplicas, func(r *cairn.Replica) string { return string(r.ID) },
 			func(r *cairn.Replica) string { return string(r.Share) + "\x00" },
-			func(r *cairn.Replica) string { return string(r.Pool) + "\x00" }).
+			func(r *cairn.Replica) string { return string(r.Pool) + "\x00" }, outOfSyncKey).
 			countedBy(func(r *cairn.Replica) string { return string(r.Role) + "\x00" + string(r.Pool) + "\x00" }),
 		snapshots: newTable(TableSnapshots, func(s *cairn.Snapshot) string { return string(s.ID) },
 			func(s *cairn.Snapshot) string { return string(s.Share) + "\x00" + numberKey(s.Order) },
 			func(s *cairn.Snapshot) string {
 				return string(s.Project) + "\x00" + string(s.Share) + "\x00" + s.Name + "\x00"
-			}),
+			},
+			func(s *cairn.Snapshot) string { return faultyKey(s.Fault, s.Share) }),
 		instances: newTable(TableInstances, func(i *cairn.SnapshotInstance) string { return instanceKey(i.Snapshot, i.Replica) },
 			func(i *cairn.SnapshotInstance) string { return string(i.Replica) + "\x00" }),
 		origins: newTable(TableOrigins, func(o *cairn.SnapshotOrigin) string { return string(o.Snapshot) }),
@@ -193,6 +201,8 @@ func newWork() work {
 			func(s *cairn.GroupSnapshot) string { return string(s.Group) + "\x00" }),
 		moves: newTable(TableMoves, func(m *cairn.Move) string { return string(m.Share) },
 			func(m *cairn.Move) string { return string(m.Project) + "\x00" + string(m.Share) + "\x00" }),
+		failures: newTable(TableFailures, func(f *cairn.LoopFailure) string { return failureKey(f.Node, f.ID) },
+			func(f *cairn.LoopFailure) string { return f.Owner + "\x00" }),
 	}
 }
 
@@ -247,7 +257,7 @@ type anyTable interface {
 func (v *View) tables() []anyTable {
 	return []anyTable{
 		v.clusters, v.nodes, v.pools, v.provisioned, v.types, v.quotas, v.usage, v.users, v.tokens,
-		v.shares, v.replicas, v.snapshots, v.instances, v.rules, v.tasks, v.origins, v.addresses, v.groups, v.groupSnapshots, v.moves,
+		v.shares, v.replicas, v.snapshots, v.instances, v.rules, v.tasks, v.origins, v.addresses, v.groups, v.groupSnapshots, v.moves, v.failures,
 		v.events, v.requests,
 	}
 }
@@ -262,7 +272,7 @@ func (v *View) clone(use purpose) *View {
 		},
 		work: work{
 			v.shares.clone(use), v.replicas.clone(use), v.snapshots.clone(use), v.instances.clone(use), v.origins.clone(use), v.rules.clone(use), v.tasks.clone(use),
-			v.addresses.clone(use), v.groups.clone(use), v.groupSnapshots.clone(use), v.moves.clone(use),
+			v.addresses.clone(use), v.groups.clone(use), v.groupSnapshots.clone(use), v.moves.clone(use), v.failures.clone(use),
 		},
 		journal: journal{v.events.clone(use), v.requests.clone(use)},
 	}

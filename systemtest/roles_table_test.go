@@ -18,6 +18,8 @@ type commandCase struct {
 	// code is the exit code for a user who may run the command. It is not 0 where success needs
 	// something that the test's cluster does not have.
 	code int
+	// denied is the exit code for a user who may not run the command, if it is not 1.
+	denied int
 	// eventually repeats the command until it succeeds, because it needs a node that has caught up.
 	eventually bool
 }
@@ -34,6 +36,7 @@ func localCommands() []string {
 func commandCases() []commandCase {
 	return []commandCase{
 		{who: projectMember, line: "share create docs --size 16MiB"},
+		{who: projectReader, line: "status", denied: 3},
 		{who: projectReader, line: "share list"},
 		{who: projectReader, line: "share show docs"},
 		{who: projectMember, line: "share extend docs +16MiB"},

@@ -1,6 +1,7 @@
 package systemtest
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"os"
@@ -131,7 +132,7 @@ func (c *cluster) runCommandCases(project string, withFlag bool, users []roleUse
 			}
 			o := runAs(c.t.Context(), user.config, args...)
 			if !slices.Contains(user.may, one.who) {
-				if o.code != 1 || !strings.Contains(o.stderr, "permission denied") {
+				if o.code != cmp.Or(one.denied, 1) || !strings.Contains(o.stderr, "permission denied") {
 					c.t.Errorf("%s as %s: exit %d, want permission denied: %s", o.command, user.name, o.code, o.stderr)
 				}
 				continue

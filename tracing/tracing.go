@@ -8,6 +8,7 @@ package tracing
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -28,12 +29,14 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Config is what a Tracer is made of. All fields are needed.
+// Config is what a Tracer is made of. All fields but Observe are needed.
 type Config struct {
 	URL     string // of the collector, which speaks OTLP over HTTP
 	Node    string // its name
 	Version string
 	Logger  *slog.Logger
+	// Observe receives the result of each export of spans.
+	Observe func(error)
 }
 
 // Tracer sends spans. A nil Tracer does nothing.
@@ -177,8 +180,13 @@ type quiet struct {
 
 // ExportSpans implements sdk.SpanExporter.
 func (q *quiet) ExportSpans(ctx context.Context, spans []sdk.ReadOnlySpan) error {
-	if err := q.SpanExporter.ExportSpans(ctx, spans); err != nil {
-		q.cfg.Logger.Warn("traces: were not sent", "spans", len(spans), "error", hide(err.Error(), q.cfg.URL))
+	err := q.SpanExporter.ExportSpans(ctx, spans)
+	if err != nil {
+		err = errors.New(hide(err.Error(), q.cfg.URL))
+		q.cfg.Logger.Warn("traces: were not sent", "spans", len(spans), "error", err)
+	}
+	if q.cfg.Observe != nil {
+		q.cfg.Observe(err)
 	}
 	return nil
 }

@@ -50,7 +50,9 @@ type Meter struct {
 	Pools map[cairn.PoolID]func() drivers.Pool
 	// Wanted says whether anybody will ask for a snapshot, so that files are not counted for nothing.
 	Wanted func(cairn.SnapshotID) bool
-	Logger *slog.Logger
+	// Observe receives the result of each measurement of a pool. May be nil.
+	Observe func(cairn.PoolID, error)
+	Logger  *slog.Logger
 
 	counting calls.Calls // so that a disk that hangs holds up nobody else
 	mu       sync.Mutex
@@ -74,7 +76,11 @@ func (m *Meter) Run(ctx context.Context) {
 			for ctx.Err() == nil {
 				begin := time.Now()
 				if pool, ok := driver().(drivers.Measurer); ok {
-					if err := m.measure(ctx, id, pool); err != nil && ctx.Err() == nil {
+					err := m.measure(ctx, id, pool)
+					if m.Observe != nil && ctx.Err() == nil {
+						m.Observe(id, err)
+					}
+					if err != nil && ctx.Err() == nil {
 						m.Logger.Debug("usage is not known", "pool", id, "error", err) // readings that get old tell people
 					}
 				}

@@ -3,6 +3,8 @@ package group
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -22,6 +24,7 @@ type plan struct {
 	group   *cairn.Group
 	due     time.Time // when the next snapshot is; zero if never
 	expired []*cairn.GroupSnapshot
+	blocked error // why the last snapshot that was due does not exist
 }
 
 func (a *Actor) plan(view *fsm.View, id cairn.GroupID) plan {
@@ -31,7 +34,7 @@ func (a *Actor) plan(view *fsm.View, id cairn.GroupID) plan {
 	}
 	when, keep, err := schedule.Parse(g.Schedule)
 	if err != nil { // of a newer version, or a time zone that this machine does not know
-		return plan{}
+		return plan{blocked: err}
 	}
 	p := plan{group: g, due: when.After(g.Scheduled, a.Now())}
 	var cut, failed []*cairn.GroupSnapshot
@@ -50,6 +53,7 @@ func (a *Actor) plan(view *fsm.View, id cairn.GroupID) plan {
 		if retry := time.Unix(0, failed[n-1].Fault.At).Add(schedule.Retry); retry.Before(p.due) {
 			p.due = retry
 		}
+		p.blocked = errors.New("scheduled snapshot: " + failed[n-1].Fault.Message)
 		failed = failed[:n-1]
 	}
 	p.expired = append(p.expired, failed...)
@@ -90,18 +94,25 @@ func (a *Actor) followSchedule(ctx context.Context, id cairn.GroupID) (actors.Ou
 		if err != nil {
 			return actors.Outcome{}, err
 		}
+		if _, due := c.(*fsm.CutScheduledGroup); due && refused != nil && !errors.Is(refused, cairn.ErrStale) {
+			p.blocked = fmt.Errorf("scheduled snapshot: %w", refused)
+		}
 		if refused != nil {
-			return actors.Outcome{Again: schedule.Retry}, nil
+			return actors.Outcome{Again: schedule.Retry, Blocked: p.blocked}, nil
 		}
 	}
 	return a.later(a.plan(a.Viewer.View(), id)), nil
 }
 
 func (a *Actor) later(p plan) actors.Outcome {
-	if p.due.IsZero() {
-		return actors.Outcome{}
+	outcome := actors.Outcome{Blocked: p.blocked}
+	switch {
+	case !p.due.IsZero():
+		outcome.Again = actors.Until(p.due, a.Now()).Again
+	case p.blocked != nil:
+		outcome.Again = schedule.Retry
 	}
-	return actors.Until(p.due, a.Now())
+	return outcome
 }
 
 // next begins the snapshot that is due. Its name is none that a schedule of a member takes.

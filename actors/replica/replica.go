@@ -55,8 +55,11 @@ type Config struct {
 	// Patience is how many times as long as usual the nodes of the cluster wait for each other: 1 unless set.
 	Patience int
 	// Hint tells a node that one of its standbys may lack something. It must not block; nil tells nobody.
-	Hint   func(node cairn.NodeID, standby cairn.ReplicaID)
-	Logger *slog.Logger
+	Hint func(node cairn.NodeID, standby cairn.ReplicaID)
+	// ObserveReplication receives the result of each attempt to create a sync point or to update
+	// a standby. It must not block. May be nil.
+	ObserveReplication func(cairn.ReplicaID, error)
+	Logger             *slog.Logger
 	// Now is time.Now unless set.
 	Now func() time.Time
 	// StepTimeout bounds a driver call that moves no data, a look, and a report: 1 minute unless set. A call that may walk
@@ -260,6 +263,7 @@ func (p *pass) run(ctx context.Context) (actors.Outcome, error) {
 	if err := p.work(ctx); err != nil {
 		return actors.Outcome{}, err
 	}
+	p.observeReplication()
 	if err := p.report(ctx); err != nil {
 		return actors.Outcome{}, err
 	}

@@ -5,6 +5,7 @@
 package saver
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"iter"
@@ -93,8 +94,8 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	plan := share.Backups
 	when, whenErr := schedule.ParseWhen(plan.When)
 	keep, keepErr := schedule.ParseKeep(plan.Keep)
-	if whenErr != nil || keepErr != nil { // of a newer version, or a time zone that this machine does not know
-		return actors.Outcome{}, nil
+	if err := cmp.Or(whenErr, keepErr); err != nil { // of a newer version, or a time zone that this machine does not know
+		return actors.Outcome{Again: schedule.Retry, Blocked: err}, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, longest)
 	defer cancel()

@@ -6,6 +6,7 @@ package share
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -55,12 +56,12 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 		return actors.Outcome{}, fmt.Errorf("share: %w", err)
 	}
 	p.look(view)
-	refused, err := p.work(ctx)
+	retry, err := p.work(ctx)
 	if err != nil {
 		return actors.Outcome{}, fmt.Errorf("share: %w", err)
 	}
-	if refused {
-		return actors.Outcome{Again: schedule.Retry}, nil
+	if retry {
+		return actors.Outcome{Again: schedule.Retry, Blocked: p.blocked}, nil
 	}
 	p.look(a.Viewer.View())
 	return p.later(), nil
@@ -75,10 +76,11 @@ type pass struct {
 	expired []*cairn.Snapshot
 	step    fsm.Command   // of a move; nil if there is none to take now
 	again   time.Duration // after which a move is looked at again; 0 if there is none
+	blocked error         // why the snapshot that is due cannot be created
 }
 
 func (p *pass) look(view *fsm.View) {
-	p.share, p.due, p.expired, p.step, p.again = nil, time.Time{}, nil, nil, 0
+	p.share, p.due, p.expired, p.step, p.again, p.blocked = nil, time.Time{}, nil, nil, 0, nil
 	share := view.Share(p.id)
 	if Moves(view, share, p.Node) {
 		p.step, p.again = p.nextStep(view, view.Move(p.id))
@@ -88,6 +90,7 @@ func (p *pass) look(view *fsm.View) {
 	}
 	when, keep, err := schedule.Parse(view.ScheduleOf(share))
 	if err != nil { // of a newer version, or a time zone that this machine does not know
+		p.blocked = err
 		return
 	}
 	p.share, p.due = share, when.After(share.Scheduled, p.Now())
@@ -106,6 +109,9 @@ func (p *pass) busy() bool { return p.cutDue() || len(p.expired) > 0 || p.step !
 
 // later is when to look again without being woken.
 func (p *pass) later() actors.Outcome {
+	if p.blocked != nil {
+		return actors.Outcome{Again: schedule.Retry, Blocked: p.blocked}
+	}
 	if p.share == nil || p.due.IsZero() {
 		return actors.Outcome{Again: p.again}
 	}
@@ -136,6 +142,9 @@ func (p *pass) work(ctx context.Context) (refused bool, err error) {
 			return false, err
 		}
 		refused = refused || result.Err != nil
+		if _, due := c.(*fsm.CutScheduled); due && result.Err != nil && !errors.Is(result.Err, cairn.ErrStale) {
+			p.blocked = fmt.Errorf("scheduled snapshot: %w", result.Err)
+		}
 	}
 	return refused, nil
 }

@@ -102,6 +102,12 @@ func Table() []Fault {
 	}
 }
 
+// Lasting reports whether the fault harms the cluster for as long as it is not healed, so that the
+// cluster's health must show it.
+func (f Fault) Lasting() bool {
+	return slices.Contains([]string{"kill", "stall", "partition", "mute", "full-pool", "full-log", "hang", "io-error", "pool-hang", "pool-error"}, f.Name)
+}
+
 // Choose returns the kinds with the names, all if there are none, that can be done here, and why others cannot.
 func (w *World) Choose(names []string) (chosen []Fault, cannot []string) {
 	has := w.has()

@@ -73,6 +73,7 @@ type run struct {
 	mu      sync.Mutex
 	// subvolumes is what Ganeshas find the pools' data by; nil without NFS.
 	subvolumes *nfs.Subvolumes
+	visibility validate.Verdict
 }
 
 // overhead is how long a run may take beyond its traffic and its rest: to make the cluster, heal it, and look at everything.
@@ -100,6 +101,9 @@ func Run(ctx context.Context, cfg Config) (result Result, err error) {
 	r.say("%d clients' worth of traffic for %s, %d faults", r.slots()*2, cfg.Duration, len(r.result.Plan))
 	r.traffic.Start(ctx)
 	err = r.disturb(ctx)
+	if err == nil {
+		err = r.checkVisibility(ctx, faults)
+	}
 	healed := r.traffic.Now()
 	r.traffic.Stop()
 	if err != nil {
@@ -247,9 +251,11 @@ func (r *run) disturb(ctx context.Context) error {
 		first := r.victim(ctx, step.Victim, nil)
 		var group sync.WaitGroup
 		var errs [2]error
-		group.Go(func() { errs[0] = r.fault(ctx, step, first) })
+		group.Go(func() { errs[0] = r.fault(ctx, step, first, holdFor(step)) })
 		if step.With != nil {
-			group.Go(func() { errs[1] = r.fault(ctx, *step.With, r.victim(ctx, step.With.Victim, first)) })
+			group.Go(func() {
+				errs[1] = r.fault(ctx, *step.With, r.victim(ctx, step.With.Victim, first), holdFor(*step.With))
+			})
 		}
 		group.Wait()
 		if err := errors.Join(errs[:]...); err != nil {
@@ -266,8 +272,13 @@ func (r *run) disturb(ctx context.Context) error {
 // healTimeout is when a fault that cannot be ended ends the run.
 const healTimeout = 2 * time.Minute
 
-// fault does one fault, waits, and heals it.
-func (r *run) fault(ctx context.Context, step Step, target *local.Server) error {
+// holdFor waits for as long as the plan lets a fault last.
+func holdFor(step Step) func(context.Context) {
+	return func(ctx context.Context) { local.Pause(ctx, step.Hold) }
+}
+
+// fault injects one fault, calls hold, and heals it.
+func (r *run) fault(ctx context.Context, step Step, target *local.Server, hold func(context.Context)) error {
 	f := model.Fault{Kind: step.Fault.Name, Target: r.target(step.Fault, target), From: r.traffic.Now()}
 	r.say("%s: %s", f.Target, f.Kind)
 	within, cancel := context.WithTimeout(ctx, healTimeout)
@@ -276,7 +287,7 @@ func (r *run) fault(ctx context.Context, step Step, target *local.Server) error 
 	if err != nil {
 		r.note("%s of %s was not done completely: %v", f.Kind, f.Target, err)
 	} else {
-		local.Pause(ctx, step.Hold)
+		hold(ctx)
 	}
 	if heal != nil {
 		err := local.Await(context.WithoutCancel(within), "the end of "+f.Kind+" of "+f.Target, func(ctx context.Context) (bool, error) {
@@ -362,7 +373,7 @@ func (r *run) judge() {
 	for _, odd := range r.traffic.Odd() {
 		answers.Violations = append(answers.Violations, validate.Violation{Subject: "a client was told", Message: odd})
 	}
-	r.result.Verdicts = append(r.result.Verdicts, answers, r.panics())
+	r.result.Verdicts = append(r.result.Verdicts, answers, r.visibility, r.panics())
 }
 
 // panics looks for what servers say only when something is broken beyond repair.

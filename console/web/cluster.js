@@ -2,8 +2,8 @@
 
 import { command } from './command.js';
 import { h, show } from './dom.js';
-import { percent, plural, size } from './format.js';
-import { active, bar, errorOf, eventList, heading, link, mark, nodeLink, poolBar, poolOf, staleNote, work } from './parts.js';
+import { clock, percent, plural, size } from './format.js';
+import { active, bar, errorOf, eventList, heading, healthMark, link, mark, nodeLink, poolBar, poolOf, staleNote, work } from './parts.js';
 
 const SHOWN = 8; // of a list that has a page of its own
 
@@ -16,19 +16,20 @@ export const wants = () => ({
     { call: 'PoolService/ListPools' },
     { call: 'ShareService/ListShares', request: { project: '*', read: { stale: true } }, fields: ['name', 'format', 'protocol', 'fault', 'task', 'move', 'replicas'] },
     { call: 'TaskService/ListTasks', request: { project: '*', running: true, read: { stale: true } }, fields: ['share', 'received', 'total'] },
+    { call: 'ClusterService/GetHealth' },
   ],
   project: '*',
   history: 40,
 });
 
-export function draw(main, [status, list, disks, shares, tasks], events) {
+export function draw(main, [status, list, disks, shares, tasks, health], events) {
   if (!list.value) return show(main, errorOf(list) || h('p', { class: 'empty' }, 'Loading …'));
   const cluster = status.value ?? {}, nodes = list.value.nodes ?? [], pools = disks.value?.pools ?? [], all = [...shares.rows.values()];
   const here = hosted(all);
   document.getElementById('cluster').textContent = cluster.name || 'Cairn';
   show(main,
     h('h1', { class: 'unseen' }, 'Cluster'),
-    verdict(cluster, nodes, pools, all),
+    verdict(health, cluster, nodes, all.length),
     staleNote([disks]),
     h('div', { class: 'zones' }, [...Map.groupBy(nodes, node => node.zone || '')].sort().map(([zone, members]) =>
       h('section', { class: 'zone', 'aria-label': zone ? `Zone ${zone}` : 'Nodes without a zone' },
@@ -39,22 +40,34 @@ export function draw(main, [status, list, disks, shares, tasks], events) {
       h('section', {}, heading('What happens', command('events', '--follow', '--project', '*')), eventList(events.slice(0, SHOWN * 2)))));
 }
 
-// verdict is the first thing to read: whether somebody has to do something.
-function verdict(cluster, nodes, pools, shares) {
-  const down = nodes.filter(node => node.state !== 'up'), faults = shares.filter(share => share.fault), sick = pools.filter(pool => pool.fault);
-  const lines = [
-    !cluster.leader && 'No node leads: nothing can be changed until most voters are up.',
-    cluster.diverged && 'Two nodes disagree about the state. Take a support bundle before anything else: cairn support-bundle',
-    down.length > 0 && [down.map((node, i) => [i > 0 && ', ', nodeLink(node.name)]), down.length === 1 ? ' is down.' : ' are down.'],
-    sick.map(pool => `Pool ${pool.name}: ${pool.fault.message}. `),
-    faults.length > 0 && [plural(faults.length, 'share'), ' with a fault: ', faults.slice(0, 3).map((share, i) => [i > 0 && ', ', link(share)]), faults.length > 3 && ' …'],
-  ].filter(line => line && line.length !== 0);
-  return h('div', { class: lines.length ? 'verdict bad' : 'verdict good' },
-    h('p', { class: 'large' }, lines.length ? mark('bad', 'Look at this') : mark('good', 'All is well')),
-    lines.map(line => h('p', {}, line)),
-    h('p', { class: 'small' }, `${nodes.length - down.length} of ${plural(nodes.length, 'node')} up · ${plural(shares.length, 'share and volume', 'shares and volumes')}`,
+/**
+ * verdict shows what `cairn status` shows.
+ * @param {{value: ?{health: string, conditions?: Condition[], omitted?: string}, error: ?{message: string}}} health
+ * @param {{leader?: string, answeredBy?: string}} cluster
+ * @param {{state: string}[]} nodes
+ * @param {number} shares how many shares and volumes there are
+ */
+function verdict(health, cluster, nodes, shares) {
+  if (!health.value) return errorOf(health);
+  const conditions = health.value.conditions ?? [], up = nodes.filter(node => node.state === 'up');
+  const more = Math.max(0, conditions.length - SHOWN) + Number(health.value.omitted ?? 0);
+  return h('div', { class: conditions.length ? 'verdict bad' : 'verdict good' },
+    h('p', { class: 'large' }, conditions.length ? healthMark(health.value.health) : mark('good', 'All is well')),
+    errorOf(health),
+    conditions.length > 0 && h('ul', { class: 'conditions' }, conditions.slice(0, SHOWN).map(conditionItem), more > 0 && h('li', {}, `and ${more} more`)),
+    h('p', { class: 'small' }, `${up.length} of ${plural(nodes.length, 'node')} up · ${plural(shares, 'share and volume', 'shares and volumes')}`,
       cluster.leader && ` · ${cluster.leader} leads`, cluster.answeredBy && ` · answered by ${cluster.answeredBy}`),
-    command('cluster', 'status'));
+    command('status'));
+}
+
+/** @typedef {{resource: string, id: string, health: string, message: string, since?: string, nextStep: string}} Condition */
+
+/** @param {Condition} condition */
+function conditionItem({ resource, id, health, message, since, nextStep }) {
+  const [kind, name] = resource.split('/');
+  const page = { share: `#/share/${id}`, volume: `#/volume/${id}`, node: `#/node/${encodeURIComponent(name)}` }[kind];
+  return h('li', {}, healthMark(health), ' ', page ? h('a', { href: page }, resource) : resource, `: ${message}`,
+    h('p', { class: 'small' }, since && `Since ${clock(since)}. `, `Next step: ${nextStep}`));
 }
 
 // hosted counts by node the shares that it serves, and its standbys.

@@ -29,7 +29,7 @@ function page({ name, words, calls, noun, empty, columns, select, makes }) {
 
 const project = session => !session.project && { name: 'Project', value: row => row.project };
 
-const shareFields = ['project', 'name', 'format', 'protocol', 'type', 'size', 'status', 'manila_status', 'fault', 'task', 'move', 'replicas', 'usage'];
+const shareFields = ['project', 'name', 'format', 'protocol', 'type', 'size', 'status', 'manila_status', 'fault', 'health', 'conditions', 'task', 'move', 'replicas', 'usage'];
 
 const sharePage = (name, noun, format, fits) => page({
   name, noun, makes: true, words: [noun, 'list'], empty: `There is no ${noun} yet: cairn ${noun} create NAME --size 10GiB`,
@@ -38,7 +38,7 @@ const sharePage = (name, noun, format, fits) => page({
   columns: session => [
     { name: 'Name', value: row => row.name, cell: link },
     project(session),
-    { name: 'State', value: row => (row.fault ? ` ${row.fault.code}` : row.manilaStatus), cell: statusOf },
+    { name: 'State', value: row => (row.fault ? ` ${row.fault.code}` : row.conditions?.length ? ` ${row.health}` : row.manilaStatus), cell: statusOf },
     { name: 'Size', value: row => Number(row.size), cell: row => size(row.size), number: true },
     { name: 'Type', value: row => row.type },
     { name: 'Served by', value: row => poolOf(active(row)) },

@@ -28,10 +28,14 @@ export const nodeLink = name => h('a', { href: `#/node/${encodeURIComponent(name
 // work is what is being done with a share: its task, or its move.
 export const work = share => [share.task, share.move].filter(task => task?.state === 'running');
 
+/** @param {string} health healthy, degraded, at_risk or unavailable */
+export const healthMark = health => mark({ healthy: 'good', degraded: 'busy' }[health] ?? 'bad', health.replaceAll('_', ' '));
+
 export function statusOf(share) {
   if (share.fault) return mark('bad', share.fault.code.replaceAll('_', ' '));
   const [task] = work(share);
   if (task) return mark('busy', task.step ? `${task.kind}: ${task.step}` : task.kind);
+  if (share.conditions?.length) return [`${share.manilaStatus} `, healthMark(share.health)];
   return mark(share.status === 'available' ? 'good' : 'busy', share.manilaStatus || share.status);
 }
 
@@ -63,7 +67,7 @@ export function eventList(events) {
     event.user && h('span', { class: 'small' }, ` by ${event.user}`))));
 }
 
-const weight = event => (/failed|\.(down|faulty|lost|diverged|rewound|failover|error)$/.test(event.kind) ? 'bad' : null);
+const weight = event => (/failed|\.(down|faulty|lost|diverged|failing|rewound|failover|error)$/.test(event.kind) ? 'bad' : null);
 
 export function errorOf(answer) {
   return answer.error && h('p', { class: 'fault', role: 'alert' }, answer.error.message);

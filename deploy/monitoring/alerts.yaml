@@ -44,6 +44,27 @@ groups:
         annotations:
           summary: "{{ $labels.resource }} of project {{ $labels.project }} has a fault: {{ $labels.code }}."
           description: "See why: cairn why {{ $labels.resource }} --project {{ $labels.project }}."
+      - alert: CairnAtRisk
+        expr: cairn_health_condition{health="at_risk", reason!="pool_full"} == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.resource }} is at risk: {{ $labels.reason }}."
+          description: "See the cause and the next step: cairn status."
+      - alert: CairnDegraded
+        expr: cairn_health_condition{health="degraded", reason!="pool_full"} == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.resource }} is degraded: {{ $labels.reason }}."
+          description: "See the cause and the next step: cairn status."
+      - alert: CairnLoopFails
+        expr: cairn_loop_failing > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The background loop {{ $labels.loop }} fails on node {{ $labels.instance }}.
+          description: "See the error: cairn status, or the node's log."
       - alert: CairnShareStuck
         expr: cairn_share_transition_seconds > 3600
         labels: {severity: warning}

@@ -183,3 +183,33 @@ tests:
             exp_annotations:
               summary: Calls to pool n1/data have timed out.
               description: "Look at its disks, and at the log of the node."
+  - interval: 1m
+    input_series:
+      - {series: 'cairn_health_condition{project="web", resource="share/docs", reason="backup_failing", health="at_risk"}', values: 1x40}
+      - {series: 'cairn_health_condition{project="web", resource="volume/db", reason="standby_out_of_sync", health="degraded"}', values: 1x40}
+      - {series: 'cairn_health_condition{resource="pool/n1/data", reason="pool_full", health="at_risk"}', values: 1x40}
+      - {series: 'cairn_loop_failing{instance="n1", loop="webhook"}', values: 1x40}
+      - {series: 'cairn_loop_failing{instance="n1", loop="audit"}', values: 0x40}
+    alert_rule_test:
+      - alertname: CairnAtRisk
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: critical, project: web, resource: share/docs, reason: backup_failing, health: at_risk}
+            exp_annotations:
+              summary: "share/docs is at risk: backup_failing."
+              description: "See the cause and the next step: cairn status."
+      - {alertname: CairnDegraded, eval_time: 29m, exp_alerts: []}
+      - alertname: CairnDegraded
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: {severity: warning, project: web, resource: volume/db, reason: standby_out_of_sync, health: degraded}
+            exp_annotations:
+              summary: "volume/db is degraded: standby_out_of_sync."
+              description: "See the cause and the next step: cairn status."
+      - alertname: CairnLoopFails
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1, loop: webhook}
+            exp_annotations:
+              summary: The background loop webhook fails on node n1.
+              description: "See the error: cairn status, or the node's log."

@@ -32,6 +32,7 @@ type Keeper struct {
 
 	books    sync.Mutex
 	unfit    error // why this machine cannot have a gate, for all that is known
+	lastErr  error // of the last step
 	entering map[drivers.ExportID]drivers.ExportSpec
 	// fenced are the exports that may be reachable and must be fenced, with the service address that is to be held for them.
 	fenced map[drivers.ExportID]netip.Prefix
@@ -158,7 +159,6 @@ func (k *Keeper) step(ctx context.Context) time.Duration {
 	var err error
 	switch beside := k.beside(); {
 	case k.state == absent:
-		return 0
 	case k.idle():
 		err = k.disarm(ctx)
 	case beside != nil:
@@ -187,6 +187,16 @@ func (k *Keeper) report(ctx context.Context, err error) {
 		k.config.Logger.Warn("clients are not let through, or not for long", "protocol", k.config.Protocol, "error", err)
 	}
 	k.trouble = text
+	k.books.Lock()
+	defer k.books.Unlock()
+	k.lastErr = err
+}
+
+// Err returns why the last attempt to open, renew or close the gate failed, or nil.
+func (k *Keeper) Err() error {
+	k.books.Lock()
+	defer k.books.Unlock()
+	return k.lastErr
 }
 
 // shut closes the gate because the lease is over; the kernel has done it, or is about to.

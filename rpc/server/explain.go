@@ -55,6 +55,7 @@ func (q *question) share(s *cairn.Share) *pb.WhyResponse {
 	task, active := q.view.Task(s.ID), q.view.Replica(s.Active)
 	var f facts
 	f.add("status", "%s (Manila: %s)", s.Status, cairn.ManilaStatus(s, task))
+	q.explainConditions(&f, q.view.ShareConditions(s))
 	f.fault("fault", q, s.Fault)
 	if task != nil {
 		f.add("task", "%s", q.taskText(task))
@@ -110,6 +111,9 @@ func (q *question) shareSummary(s *cairn.Share, task *cairn.Task, active *cairn.
 		if behind := q.behind(r); behind != "" {
 			return " is available, and " + behind
 		}
+	}
+	if unhealthy := butUnhealthy(q.view.ShareConditions(s)); unhealthy != "" {
+		return " is available" + unhealthy
 	}
 	return " is available" + q.attached(s) + "; nothing is pending"
 }
@@ -300,6 +304,8 @@ func (q *question) node(n *cairn.Node) *pb.WhyResponse {
 	var f facts
 	state := q.raft.state(n)
 	f.add("state", "%s", state)
+	conditions := q.view.NodeConditions(q.raft.current(n))
+	q.explainConditions(&f, conditions)
 	f.add("raft", "%s", cmp.Or(q.raft.role(n.ID), "not a member"))
 	if n.Draining {
 		f.add("draining", "takes no new replicas; to allow them again: cairn node drain --undo %s", n.Name)
@@ -324,6 +330,8 @@ func (q *question) node(n *cairn.Node) *pb.WhyResponse {
 		summary = fmt.Sprintf("node %s is %s%s: its %s cannot be reached until it is back", n.Name, state, q.downFor(n), plural(len(served), "share"))
 	case n.Draining:
 		summary += "; it is draining"
+	case state == cairn.NodeUp:
+		summary += butUnhealthy(conditions)
 	}
 	return &pb.WhyResponse{Summary: summary, Lines: f}
 }
@@ -332,6 +340,8 @@ func (q *question) pool(p *cairn.Pool) *pb.WhyResponse {
 	var f facts
 	left := max(0, p.Provisionable()-q.view.Provisioned(p.ID))
 	f.add("capacity", "%s of %s can still be promised", cairn.FormatSize(left), cairn.FormatSize(p.Provisionable()))
+	conditions := q.view.PoolConditions(p)
+	q.explainConditions(&f, conditions)
 	f.fault("fault", q, p.Fault)
 	var against []string
 	n := q.view.Node(p.Node)
@@ -352,7 +362,7 @@ func (q *question) pool(p *cairn.Pool) *pb.WhyResponse {
 	if left == 0 {
 		against = append(against, "all its capacity is promised")
 	}
-	summary := fmt.Sprintf("pool %s takes new shares", poolName(q.view, p.ID))
+	summary := fmt.Sprintf("pool %s takes new shares", poolName(q.view, p.ID)) + butUnhealthy(conditions)
 	if len(against) > 0 {
 		summary = fmt.Sprintf("pool %s takes no new shares: %s", poolName(q.view, p.ID), strings.Join(against, ", "))
 	}
@@ -372,6 +382,9 @@ func (q *question) downFor(n *cairn.Node) string {
 
 // downAt is when a node went down last, 0 if no event tells.
 func (q *question) downAt(id cairn.NodeID) (at int64) {
+	if n := q.view.Node(id); n != nil && n.DownAt != 0 {
+		return n.DownAt
+	}
 	for e := range q.view.Events(0) {
 		if e.Kind == "node.down" && e.Ref.ID == string(id) {
 			at = e.At

@@ -114,6 +114,7 @@ var methods = map[string]rule{
 	pb.EventService_FollowEvents_FullMethodName: {cairn.UserReader, scopeProject, false},
 
 	pb.ClusterService_GetClusterStatus_FullMethodName:   {cairn.UserReader, scopeCluster, false},
+	pb.ClusterService_GetHealth_FullMethodName:          {cairn.UserReader, scopeProject, false},
 	pb.ClusterService_TransferLeadership_FullMethodName: {cairn.UserOperator, scopeCluster, onLeader},
 	pb.ClusterService_Why_FullMethodName:                {cairn.UserReader, scopeProject, false},
 	pb.ClusterService_GetHistory_FullMethodName:         {cairn.UserReader, scopeProject, false},

@@ -48,6 +48,7 @@ func (d doors) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.Share 
 	if s.CopyOf != "" {
 		out.SourceSnapshot = "" // one that nobody sees
 	}
+	out.Health, out.Conditions = healthPB(v.ShareConditions(s))
 	out.OfferedUntil = timestamp(s.Offer.Until)
 	if s.Bin.At != 0 {
 		out.Status = map[bool]string{false: string(cairn.StatusDeleting), true: "deleted"}[s.Bin.Closed]
@@ -200,6 +201,7 @@ func poolPB(v *fsm.View, p *cairn.Pool, free int64, raft Status) *pb.Pool {
 		Frozen: p.Frozen, Fault: faultPB(fault), Capabilities: texts(p.Capabilities), Protocols: texts(p.Protocols),
 		Notes: p.Notes,
 	}
+	out.Health, out.Conditions = healthPB(v.PoolConditions(p))
 	out.Replicas = int64(v.CountIn(p.ID, cairn.RoleActive) + v.CountIn(p.ID, cairn.RoleStandby))
 	return out
 }
@@ -209,6 +211,7 @@ func nodePB(v *fsm.View, n *cairn.Node, raft Status) *pb.Node {
 		Id: string(n.ID), Name: n.Name, Address: n.Address, HttpAddress: n.HTTPAddress, Zone: n.Zone, Labels: n.Labels, State: string(raft.state(n)),
 		Draining: n.Draining, RaftRole: raft.role(n.ID), CommandVersion: n.CommandVersion, JoinedAt: timestamp(n.JoinedAt), Lost: n.Lost,
 	}
+	out.Health, out.Conditions = healthPB(v.NodeConditions(raft.current(n)))
 	out.Replicas = int64(v.CountOn(n.ID, cairn.RoleActive) + v.CountOn(n.ID, cairn.RoleStandby))
 	for _, m := range raft.Members {
 		if m.Node == n.ID {
@@ -226,6 +229,13 @@ func (s Status) state(n *cairn.Node) cairn.NodeState {
 		return cairn.NodeDown
 	}
 	return n.State
+}
+
+// current returns the node's row with the state that state returns.
+func (s Status) current(n *cairn.Node) *cairn.Node {
+	row := *n
+	row.State = s.state(n)
+	return &row
 }
 
 // role is the node's part in Raft, "" if it has none.

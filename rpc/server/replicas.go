@@ -195,6 +195,9 @@ func syncPB(v *fsm.View, row *cairn.Replica, state *SyncState) *pb.ReplicaSync {
 	out := &pb.ReplicaSync{Replica: replicaPB(v, row)}
 	switch {
 	case row.Role == cairn.RoleActive:
+		if f := v.LoopFailure(row.Node, cairn.LoopID{Loop: cairn.LoopReplication, Instance: string(row.ID)}); f != nil {
+			out.Error = f.Message
+		}
 	case state == nil:
 		out.LagMs, out.LagBytes = -1, -1
 	default:

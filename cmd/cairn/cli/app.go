@@ -8,6 +8,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -64,6 +65,12 @@ func (a *App) Run(ctx context.Context, args []string) int {
 	err := root.ExecuteContext(ctx)
 	if err == nil {
 		return exitOK
+	}
+	if exit, ok := errors.AsType[*statusExit](err); ok {
+		if exit.err != nil {
+			fmt.Fprintln(a.Stderr, errorLine(exit.err))
+		}
+		return exit.code
 	}
 	fmt.Fprintln(a.Stderr, errorLine(err))
 	return exitCode(err)

@@ -40,22 +40,23 @@ func fixedData() data {
 		nodes: []*pb.Node{
 			{
 				Id: n1ID, Name: "n1", Address: "10.0.0.1:7450", HttpAddress: "10.0.0.1:7452", Zone: "a", State: "up", RaftRole: "leader",
-				Replicas: 2, CommandVersion: 1, JoinedAt: ago(400 * 24 * time.Hour), Labels: map[string]string{"rack": "r1", "disk": "ssd"},
+				Replicas: 2, CommandVersion: 1, JoinedAt: ago(400 * 24 * time.Hour), Labels: map[string]string{"rack": "r1", "disk": "ssd"}, Health: "healthy",
 			},
 			{
 				Id: n2ID, Name: "n2", Address: "10.0.0.2:7450", HttpAddress: "10.0.0.2:7452", Zone: "b", State: "down", Draining: true,
-				RaftRole: "voter", CommandVersion: 1, JoinedAt: ago(5 * 24 * time.Hour),
+				RaftRole: "voter", CommandVersion: 1, JoinedAt: ago(5 * 24 * time.Hour), Health: "unavailable",
+				Conditions: []*pb.Condition{{Health: "unavailable", Reason: "node_down", Message: "node n2 is down", Since: ago(time.Minute)}},
 			},
 		},
 		pools: []*pb.Pool{
 			{
 				Name: "n1/data", Node: "n1", Driver: "dir", Capabilities: []string{"snapshot", "revert", "clone"}, Protocols: []string{"webdav"},
 				Total: 100 << 30, Free: 73<<30 + 1, Provisioned: 3 << 30, Provisionable: 180 << 30, ReservedPercent: 10, Notes: []string{"sizes are enforced by the exporter"},
-				OverSubscriptionPercent: 200, Replicas: 2,
+				OverSubscriptionPercent: 200, Replicas: 2, Health: "healthy",
 			},
 			{
 				Name: "n2/data", Node: "n2", Driver: "dir", Total: 100 << 30, Free: -1, Provisionable: 100 << 30,
-				OverSubscriptionPercent: 100, Frozen: true,
+				OverSubscriptionPercent: 100, Frozen: true, Health: "unavailable",
 				Fault: &pb.Fault{Code: "node_down", Message: "node n2 holds no lease", At: ago(time.Minute)},
 			},
 		},
@@ -65,7 +66,7 @@ func fixedData() data {
 func docsShare() *pb.Share {
 	return &pb.Share{
 		Id: docsID, Project: "default", Name: "docs", Description: "the team's documents", Format: "files", Protocol: "webdav", Type: "default",
-		Size: 1 << 30, Status: "available", ManilaStatus: "available", Metadata: map[string]string{"owner": "ann", "site": "ber"},
+		Size: 1 << 30, Status: "available", ManilaStatus: "available", Health: "healthy", Metadata: map[string]string{"owner": "ann", "site": "ber"},
 		Locations: []*pb.ExportLocation{
 			{Url: "https://10.0.0.9:7452/shares/" + docsID + "/"},
 			{Url: "https://10.0.0.1:7452/shares/" + docsID + "/", Preferred: true},
@@ -79,7 +80,7 @@ func mediaShare() *pb.Share {
 	unwell := &pb.Fault{Code: "no_space", Message: "pool n1/data is full:\n0 bytes are left", At: ago(time.Minute)}
 	return &pb.Share{
 		Id: mediaID, Project: "default", Name: "media", Format: "files", Protocol: "webdav", Type: "fast",
-		Size: 1536 << 20, Status: "available", ManilaStatus: "extending_error", Fault: unwell,
+		Size: 1536 << 20, Status: "available", ManilaStatus: "extending_error", Fault: unwell, Health: "degraded",
 		Task: &pb.Task{
 			Id: taskID, Share: mediaID, Kind: "extend", State: "running", Size: 2 << 30, Fault: unwell, StartedAt: ago(3 * time.Minute),
 		},

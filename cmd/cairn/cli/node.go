@@ -28,6 +28,8 @@ var nodeView = view[*pb.Node]{
 		{Header: "LABELS", Wide: true, Cell: func(_ format, n *pb.Node) string { return pairs(n.GetLabels()) }},
 		{Header: "ID", Wide: true, Cell: func(_ format, n *pb.Node) string { return n.GetId() }},
 		{Header: "VERSION", Wide: true, Cell: func(_ format, n *pb.Node) string { return n.GetVersion() }},
+		healthColumn[*pb.Node](),
+		conditionsColumn[*pb.Node](),
 	},
 }
 

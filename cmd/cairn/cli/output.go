@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -22,6 +23,8 @@ type Column[T any] struct {
 	Min int
 	// Cell renders one item. Several values are separated by line breaks.
 	Cell func(format, T) string
+	// listed columns are left out of the row that a change prints, because they are still changing.
+	listed bool
 }
 
 // view says how a kind of message is shown. It is data; one function renders every table.
@@ -57,6 +60,7 @@ func (v view[T]) list(items []T, none string) result {
 
 // row is a table of one item: what a command that changed it prints.
 func (v view[T]) row(item T) result {
+	v.columns = slices.DeleteFunc(slices.Clone(v.columns), func(c Column[T]) bool { return c.listed })
 	return result{
 		refs: []string{v.ref(item)}, messages: []proto.Message{item},
 		text: func(out *bytes.Buffer, p printer) { v.table(out, p, []T{item}) },

@@ -34,6 +34,8 @@ var poolView = view[*pb.Pool]{
 			}
 			return percent(p.GetTotal()-p.GetFree(), p.GetTotal())
 		}},
+		healthColumn[*pb.Pool](),
+		conditionsColumn[*pb.Pool](),
 	},
 }
 

@@ -45,6 +45,8 @@ var shareView = view[*pb.Share]{
 		{Header: "USED", Wide: true, Cell: func(f format, s *pb.Share) string { return f.used(s.GetUsage()) }},
 		{Header: "FULL", Wide: true, Cell: fullness},
 		{Header: "LAG", Wide: true, Cell: lags},
+		healthColumn[*pb.Share](),
+		conditionsColumn[*pb.Share](),
 	},
 }
 

@@ -115,6 +115,25 @@ func expect(t *testing.T, c prometheus.Collector, want string) {
 	}
 }
 
+func TestConditions(t *testing.T) {
+	s := newState(t)
+	s.create("docs")
+	s.ready("docs")
+	expect(t, NewConditions(s.node()), "")
+	s.must(&fsm.ReportLoops{Node: "id-1", Failing: []cairn.LoopFailure{
+		{Node: "id-1", ID: cairn.LoopID{Loop: cairn.LoopBackup, Instance: "s-docs"}, Owner: "s-docs", Message: "unplugged"},
+		{Node: "id-1", ID: cairn.LoopID{Loop: cairn.LoopWebhook, Instance: "one"}, Owner: "id-1", Message: "410"},
+		{Node: "id-1", ID: cairn.LoopID{Loop: cairn.LoopWebhook, Instance: "two"}, Owner: "id-1", Message: "500"},
+	}})
+	expect(t, NewConditions(s.node()), `
+health_condition at_risk default backup_failing share/docs: 1
+health_condition degraded  webhook_failing node/n1: 1
+`)
+	follower := s.node()
+	follower.Leads = func() bool { return false }
+	expect(t, NewConditions(follower), "")
+}
+
 func TestPools(t *testing.T) {
 	s := newState(t)
 	s.create("docs")

@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/history"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 	"github.com/cairn-storage/cairn/usage"
@@ -20,7 +21,9 @@ func (n *Node) remember(ctx context.Context) {
 		n.logger.Warn("the use of the last day is not known", "error", err)
 	}
 	save := func() {
-		if err := n.past.Save(path, time.Now()); err != nil {
+		err := n.past.Save(path, time.Now())
+		n.observe(cairn.LoopHistory)(err)
+		if err != nil {
 			n.logger.Warn("the use of the last day is not kept", "error", err)
 		}
 	}

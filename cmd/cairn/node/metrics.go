@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/loops"
 	"github.com/cairn-storage/cairn/cmd/cairn/monitor"
 	"github.com/cairn-storage/cairn/drivers/calls"
 	"github.com/cairn-storage/cairn/drivers/webdav"
@@ -86,6 +87,7 @@ func newRegistry(n *Node, files *webdav.Exporter) *prometheus.Registry {
 			newSample(counter, "gateway_lost_total", "Requests whose connection to another node broke before the answer.", func() float64 { return float64(door.Counters().Lost) }),
 		},
 		monitor.NewPools(n.watched()),
+		loops.NewCollector(&n.loops),
 	)
 	return registry
 }

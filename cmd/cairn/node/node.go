@@ -26,6 +26,7 @@ import (
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/loops"
 	"github.com/cairn-storage/cairn/console"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/fence"
@@ -58,6 +59,7 @@ type Node struct {
 	runtime   *actors.Runtime
 	actor     *replica.Actor
 	waker     *waker
+	loops     loops.Tracker
 	fencer    *replica.Fencer
 	// gates stand before the exporters whose servers go on without this process.
 	gates   map[cairn.Protocol]*fence.Keeper
@@ -114,7 +116,7 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 	if n.port, err = listen("http", config.HTTP); err != nil {
 		return nil, err
 	}
-	n.free = newFreeSpace(n.pools, id.Patience, n.again, n.logger)
+	n.free = newFreeSpace(n.pools, id.Patience, n.again, &n.loops, n.logger)
 	n.free.measure(ctx)
 	assembled := make(chan struct{})
 	duty := func(ctx context.Context) { // the member may lead before the rest is there
@@ -124,7 +126,7 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 		case <-ctx.Done():
 		}
 	}
-	if n.member, err = openMember(ctx, config, n.free, duty, auditLogins(n.audit.Write), n.logger); err != nil {
+	if n.member, err = openMember(ctx, config, n.free, duty, auditLogins(n.audit.Write), n.observe(cairn.LoopCertificate), n.logger); err != nil {
 		return nil, err
 	}
 	if err := n.assemble(ctx); err != nil {
@@ -134,7 +136,7 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 	return n, nil
 }
 
-func openMember(ctx context.Context, config Config, free *freeSpace, duty func(context.Context), refused func(net.Addr, error), logger *slog.Logger) (*cluster.Node, error) {
+func openMember(ctx context.Context, config Config, free *freeSpace, duty func(context.Context), refused func(net.Addr, error), renewed func(error), logger *slog.Logger) (*cluster.Node, error) {
 	listener, err := listen("listen", config.Listen)
 	if err != nil {
 		return nil, err
@@ -142,7 +144,7 @@ func openMember(ctx context.Context, config Config, free *freeSpace, duty func(c
 	return cluster.Open(ctx, cluster.Config{
 		DataDir: config.DataDir, Listener: admission.APIPort(listener), Advertise: config.advertised(config.Listen), Seeds: config.Seeds, Hosts: config.Hosts(),
 		Gossip: cluster.GossipPort{Bind: config.Gossip, Advertise: config.advertised(config.Gossip)},
-		Free:   free.bytes, Duties: []func(context.Context){duty}, Refused: refused, Logger: admission.Logger(logger, "cluster"),
+		Free:   free.bytes, Duties: []func(context.Context){duty}, Refused: refused, Renewed: renewed, Logger: admission.Logger(logger, "cluster"),
 	})
 }
 
@@ -190,6 +192,9 @@ func (n *Node) assemble(ctx context.Context) error {
 	actor := replica.New(replica.Config{
 		Node: self, Viewer: n.member, Applier: replica.NewGatherer(n.member), Pools: handOver(n.pools),
 		Exporters: n.exporters, Puller: n.copies.client, Asker: n.copies.client, Patience: n.member.Identity().Patience, Hint: n.copies.hints.Publish, Logger: n.logger,
+		ObserveReplication: func(id cairn.ReplicaID, err error) {
+			n.loops.Record(cairn.LoopID{Loop: cairn.LoopReplication, Instance: string(id)}, err)
+		},
 	})
 	n.actor = actor
 	traces, err := openTraces(ctx, n)
@@ -197,17 +202,17 @@ func (n *Node) assemble(ctx context.Context) error {
 		return errIn("log", err)
 	}
 	n.runtime = actors.New(actors.Config{Logger: n.logger})
-	n.runtime.Handle(cairn.KindReplica, traces.Actor(cairn.KindReplica, actor, n.shareOfReplica))
-	n.runtime.Handle(cairn.KindPool, &replica.Sweeper{Actor: actor, Wake: n.runtime.Wake})
-	n.runtime.Handle(cairn.KindShare, traces.Actor(cairn.KindShare, &share.Actor{
+	n.runtime.Handle(cairn.KindReplica, traces.Actor(cairn.KindReplica, n.loops.Actor(cairn.LoopReconcile, copyLimit, actor), n.shareOfReplica))
+	n.runtime.Handle(cairn.KindPool, n.loops.Actor(cairn.LoopSweep, sweepLimit, &replica.Sweeper{Actor: actor, Wake: n.runtime.Wake}))
+	n.runtime.Handle(cairn.KindShare, traces.Actor(cairn.KindShare, n.loops.Actor(cairn.LoopSchedule, decisionLimit, &share.Actor{
 		Node: self, Viewer: n.member, Applier: n.member, Now: time.Now, NewID: newID, Patience: n.member.Identity().Patience,
-	}, func(id string) cairn.ShareID { return cairn.ShareID(id) }))
+	}), func(id string) cairn.ShareID { return cairn.ShareID(id) }))
 	visitor := &replica.Visitor{Actor: actor, Wake: n.runtime.Wake}
 	coordinator, party := newBarrier(n.member, visitor)
-	n.runtime.Handle(cairn.KindGroup, &group.Actor{
+	n.runtime.Handle(cairn.KindGroup, n.loops.Actor(cairn.LoopSchedule, decisionLimit, &group.Actor{
 		Node: self, Viewer: n.member, Applier: n.member, Barrier: coordinator, Now: time.Now, NewID: newID,
 		Patience: n.member.Identity().Patience,
-	})
+	}))
 	outside := newBackups(n, visitor)
 	n.copies.feed(n.config, n.member, actor, n.runtime.Wake)
 	n.waker = newWaker(self, n.member.Machine(), traces, func(key actors.Key) {
@@ -217,10 +222,11 @@ func (n *Node) assemble(ctx context.Context) error {
 	n.failover = failover.New(failover.Config{
 		Viewer: n.member, Applier: n.member, Asker: n.copies.client, Leases: n.member, Placer: &placement.Mover{Free: n.member.PoolFree}, Changes: n.member.Machine(), Logger: n.logger,
 		Patience: n.member.Identity().Patience, Free: n.member.PoolFree,
+		Observe: func() func(error) { return n.loops.Begin(cairn.LoopID{Loop: cairn.LoopFailover}, decisionLimit) },
 	})
 	n.fencer = &replica.Fencer{Actor: actor, Guard: guard, Wake: n.runtime.Wake, Protocols: slices.Sorted(maps.Keys(n.gates))}
 	n.gateway = newGateway(n.config, n.member, auditFiles(n.member, n.audit.Write, files), admission.Logger(n.logger, "gateway"))
-	n.meter = newMeter(n.pools, n.member, n.logger)
+	n.meter = newMeter(n.pools, n.member, &n.loops, n.logger)
 	if n.console, err = newConsole(n); err != nil {
 		return err
 	}
@@ -276,6 +282,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	group.Go(func() error { n.gateway.Run(serving); return nil })
 	group.Go(func() error { n.gauges.run(serving); return nil })
 	group.Go(func() error { n.remember(serving); return nil })
+	group.Go(func() error { n.watchLoops(serving); return nil })
 	group.Go(func() error { n.fence(serving); return nil })
 	for _, gate := range n.gates {
 		group.Go(func() error { gate.Run(serving); return nil })

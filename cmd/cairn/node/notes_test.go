@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/loops"
 	"github.com/cairn-storage/cairn/drivers"
 )
 
@@ -25,7 +26,7 @@ func TestNotesAreTold(t *testing.T) {
 	s := seek(t.Context(), false, func(context.Context, bool) (drivers.Pool, error) { return driver, nil })
 	<-s.looked
 	again, log := make(chan struct{}, 1), &strings.Builder{}
-	f := newFreeSpace([]pool{{config: PoolConfig{Name: "fast"}, id: "n1/fast", storage: s}}, 1, again, slog.New(slog.NewTextHandler(log, nil)))
+	f := newFreeSpace([]pool{{config: PoolConfig{Name: "fast"}, id: "n1/fast", storage: s}}, 1, again, &loops.Tracker{}, slog.New(slog.NewTextHandler(log, nil)))
 	for _, step := range []struct {
 		notes []string
 		told  int

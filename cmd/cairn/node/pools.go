@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/loops"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/btrfs"
 	"github.com/cairn-storage/cairn/drivers/dir"
@@ -255,15 +256,16 @@ type freeSpace struct {
 	every  time.Duration
 	logger *slog.Logger
 	again  chan<- struct{}
+	loops  *loops.Tracker
 	notes  map[cairn.PoolID][]string // of the last measurement
 
 	mu   sync.Mutex
 	free map[cairn.PoolID]int64
 }
 
-func newFreeSpace(pools []pool, patience int, again chan<- struct{}, logger *slog.Logger) *freeSpace {
+func newFreeSpace(pools []pool, patience int, again chan<- struct{}, tracker *loops.Tracker, logger *slog.Logger) *freeSpace {
 	return &freeSpace{
-		pools: pools, every: freeInterval * time.Duration(max(1, patience)), logger: logger, again: again,
+		pools: pools, every: freeInterval * time.Duration(max(1, patience)), logger: logger, again: again, loops: tracker,
 		notes: map[cairn.PoolID][]string{}, free: map[cairn.PoolID]int64{},
 	}
 }
@@ -278,7 +280,9 @@ func (f *freeSpace) bytes() map[cairn.PoolID]int64 {
 func (f *freeSpace) measure(ctx context.Context) {
 	for _, p := range f.pools {
 		ctx, cancel := context.WithTimeout(ctx, f.every)
+		done := f.loops.Begin(cairn.LoopID{Loop: cairn.LoopCapacity, Instance: string(p.id)}, 2*f.every)
 		info, err := p.storage.pool().Info(ctx)
+		done(err)
 		cancel()
 		f.mu.Lock()
 		if err != nil {

@@ -43,7 +43,7 @@ func (c *MetricsConfig) networks() ([]netip.Prefix, error) {
 func (n *Node) metrics(registry *prometheus.Registry) http.Handler {
 	networks, _ := n.config.Metrics.networks() // was checked when the configuration was read
 	shares := prometheus.NewRegistry()
-	shares.MustRegister(monitor.NewShares(n.watched()))
+	shares.MustRegister(monitor.NewShares(n.watched()), monitor.NewConditions(n.watched()))
 	everything := promhttp.HandlerFor(prometheus.Gatherers{registry, shares}, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError, MaxRequestsInFlight: maxScrapes})
 	common := promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

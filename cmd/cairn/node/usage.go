@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/loops"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/history"
@@ -32,10 +33,13 @@ func (g *gauges) run(ctx context.Context) {
 }
 
 // newMeter makes a meter that counts the snapshots of users, and not the sync points of replication.
-func newMeter(pools []pool, state interface{ View() *fsm.View }, logger *slog.Logger) *usage.Meter {
+func newMeter(pools []pool, state interface{ View() *fsm.View }, tracker *loops.Tracker, logger *slog.Logger) *usage.Meter {
 	m := &usage.Meter{
 		Pools:  make(map[cairn.PoolID]func() drivers.Pool),
 		Wanted: func(id cairn.SnapshotID) bool { return state.View().Snapshot(id) != nil },
+		Observe: func(id cairn.PoolID, err error) {
+			tracker.Record(cairn.LoopID{Loop: cairn.LoopUsage, Instance: string(id)}, err)
+		},
 		Logger: logger,
 	}
 	for _, p := range pools {

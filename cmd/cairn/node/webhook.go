@@ -79,7 +79,8 @@ func openWebhooks(n *Node) (all []*webhook.Sender, err error) {
 			Data: func(e *cairn.Event) ([]byte, error) {
 				return protojson.MarshalOptions{EmitDefaultValues: true}.Marshal(server.EventPB(e))
 			},
-			Pause: time.Second, Logger: n.logger.With("webhook", name),
+			Report: func(err error) { n.loops.Record(cairn.LoopID{Loop: cairn.LoopWebhook, Instance: name}, err) },
+			Pause:  time.Second, Logger: n.logger.With("webhook", name),
 		})
 		if err != nil {
 			return nil, fmt.Errorf("webhook.%s: %w", name, err)

@@ -260,6 +260,124 @@ func (x *Fault) GetAt() string {
 	return ""
 }
 
+// Condition is one reason why a resource is not healthy.
+type Condition struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The resource as commands accept it, such as share/docs, pool/n1/data or cluster/prod.
+	Resource string `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"`
+	// ID of the resource.
+	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	// Project of a share, volume or group; otherwise empty.
+	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
+	// One of: degraded, at_risk, unavailable.
+	Health string `protobuf:"bytes,4,opt,name=health,proto3" json:"health,omitempty"`
+	// The cause, such as standby_down or backup_failing (docs/operations/health.md lists all).
+	Reason string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
+	// One line that describes the cause.
+	Message string `protobuf:"bytes,6,opt,name=message,proto3" json:"message,omitempty"`
+	// When the condition began, RFC 3339; empty if that is unknown.
+	Since string `protobuf:"bytes,7,opt,name=since,proto3" json:"since,omitempty"`
+	// When a failing background loop last ran without an error, RFC 3339; empty if that is unknown.
+	LastSuccess string `protobuf:"bytes,8,opt,name=last_success,json=lastSuccess,proto3" json:"last_success,omitempty"`
+	// What an operator should do next.
+	NextStep      string `protobuf:"bytes,9,opt,name=next_step,json=nextStep,proto3" json:"next_step,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Condition) Reset() {
+	*x = Condition{}
+	mi := &file_cairn_v1_common_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Condition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Condition) ProtoMessage() {}
+
+func (x *Condition) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_common_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Condition.ProtoReflect.Descriptor instead.
+func (*Condition) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_common_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Condition) GetResource() string {
+	if x != nil {
+		return x.Resource
+	}
+	return ""
+}
+
+func (x *Condition) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Condition) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *Condition) GetHealth() string {
+	if x != nil {
+		return x.Health
+	}
+	return ""
+}
+
+func (x *Condition) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *Condition) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *Condition) GetSince() string {
+	if x != nil {
+		return x.Since
+	}
+	return ""
+}
+
+func (x *Condition) GetLastSuccess() string {
+	if x != nil {
+		return x.LastSuccess
+	}
+	return ""
+}
+
+func (x *Condition) GetNextStep() string {
+	if x != nil {
+		return x.NextStep
+	}
+	return ""
+}
+
 // ExportLocation is where clients reach a share or a mounted snapshot.
 type ExportLocation struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -275,7 +393,7 @@ type ExportLocation struct {
 
 func (x *ExportLocation) Reset() {
 	*x = ExportLocation{}
-	mi := &file_cairn_v1_common_proto_msgTypes[4]
+	mi := &file_cairn_v1_common_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -287,7 +405,7 @@ func (x *ExportLocation) String() string {
 func (*ExportLocation) ProtoMessage() {}
 
 func (x *ExportLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_common_proto_msgTypes[4]
+	mi := &file_cairn_v1_common_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -300,7 +418,7 @@ func (x *ExportLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportLocation.ProtoReflect.Descriptor instead.
 func (*ExportLocation) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_common_proto_rawDescGZIP(), []int{4}
+	return file_cairn_v1_common_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ExportLocation) GetUrl() string {
@@ -344,7 +462,17 @@ const file_cairn_v1_common_proto_rawDesc = "" +
 	"\x05Fault\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x0e\n" +
-	"\x02at\x18\x03 \x01(\tR\x02at\"]\n" +
+	"\x02at\x18\x03 \x01(\tR\x02at\"\xf1\x01\n" +
+	"\tCondition\x12\x1a\n" +
+	"\bresource\x18\x01 \x01(\tR\bresource\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\x12\x16\n" +
+	"\x06health\x18\x04 \x01(\tR\x06health\x12\x16\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x18\n" +
+	"\amessage\x18\x06 \x01(\tR\amessage\x12\x14\n" +
+	"\x05since\x18\a \x01(\tR\x05since\x12!\n" +
+	"\flast_success\x18\b \x01(\tR\vlastSuccess\x12\x1b\n" +
+	"\tnext_step\x18\t \x01(\tR\bnextStep\"]\n" +
 	"\x0eExportLocation\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x1c\n" +
 	"\tpreferred\x18\x02 \x01(\bR\tpreferred\x12\x1b\n" +
@@ -362,13 +490,14 @@ func file_cairn_v1_common_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_common_proto_rawDescData
 }
 
-var file_cairn_v1_common_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_cairn_v1_common_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_cairn_v1_common_proto_goTypes = []any{
 	(*Mutation)(nil),       // 0: cairn.v1.Mutation
 	(*Read)(nil),           // 1: cairn.v1.Read
 	(*Usage)(nil),          // 2: cairn.v1.Usage
 	(*Fault)(nil),          // 3: cairn.v1.Fault
-	(*ExportLocation)(nil), // 4: cairn.v1.ExportLocation
+	(*Condition)(nil),      // 4: cairn.v1.Condition
+	(*ExportLocation)(nil), // 5: cairn.v1.ExportLocation
 }
 var file_cairn_v1_common_proto_depIdxs = []int32{
 	0, // [0:0] is the sub-list for method output_type
@@ -390,7 +519,7 @@ func file_cairn_v1_common_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_common_proto_rawDesc), len(file_cairn_v1_common_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

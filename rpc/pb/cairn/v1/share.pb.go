@@ -77,7 +77,11 @@ type Share struct {
 	// Until when AcceptShare can take it over into another project; empty: nobody can.
 	OfferedUntil string `protobuf:"bytes,26,opt,name=offered_until,json=offeredUntil,proto3" json:"offered_until,omitempty"`
 	// How full it is. Absent if not asked for, or not known.
-	Usage         *Usage `protobuf:"bytes,27,opt,name=usage,proto3" json:"usage,omitempty"`
+	Usage *Usage `protobuf:"bytes,27,opt,name=usage,proto3" json:"usage,omitempty"`
+	// One of: healthy, degraded, at_risk, unavailable.
+	Health string `protobuf:"bytes,28,opt,name=health,proto3" json:"health,omitempty"`
+	// Why it is not healthy, worst first.
+	Conditions    []*Condition `protobuf:"bytes,29,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -297,6 +301,20 @@ func (x *Share) GetOfferedUntil() string {
 func (x *Share) GetUsage() *Usage {
 	if x != nil {
 		return x.Usage
+	}
+	return nil
+}
+
+func (x *Share) GetHealth() string {
+	if x != nil {
+		return x.Health
+	}
+	return ""
+}
+
+func (x *Share) GetConditions() []*Condition {
+	if x != nil {
+		return x.Conditions
 	}
 	return nil
 }
@@ -3089,7 +3107,7 @@ var File_cairn_v1_share_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xc8\a\n" +
+	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\x95\b\n" +
 	"\x05Share\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -3120,7 +3138,11 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"deleted_at\x18\x18 \x01(\tR\tdeletedAt\x12)\n" +
 	"\x10restorable_until\x18\x19 \x01(\tR\x0frestorableUntil\x12#\n" +
 	"\roffered_until\x18\x1a \x01(\tR\fofferedUntil\x12%\n" +
-	"\x05usage\x18\x1b \x01(\v2\x0f.cairn.v1.UsageR\x05usage\x1a;\n" +
+	"\x05usage\x18\x1b \x01(\v2\x0f.cairn.v1.UsageR\x05usage\x12\x16\n" +
+	"\x06health\x18\x1c \x01(\tR\x06health\x123\n" +
+	"\n" +
+	"conditions\x18\x1d \x03(\v2\x13.cairn.v1.ConditionR\n" +
+	"conditions\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8d\x02\n" +
@@ -3420,8 +3442,9 @@ var file_cairn_v1_share_proto_goTypes = []any{
 	(*Fault)(nil),                     // 40: cairn.v1.Fault
 	(*ExportLocation)(nil),            // 41: cairn.v1.ExportLocation
 	(*Usage)(nil),                     // 42: cairn.v1.Usage
-	(*Mutation)(nil),                  // 43: cairn.v1.Mutation
-	(*Read)(nil),                      // 44: cairn.v1.Read
+	(*Condition)(nil),                 // 43: cairn.v1.Condition
+	(*Mutation)(nil),                  // 44: cairn.v1.Mutation
+	(*Read)(nil),                      // 45: cairn.v1.Read
 }
 var file_cairn_v1_share_proto_depIdxs = []int32{
 	40, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
@@ -3431,82 +3454,83 @@ var file_cairn_v1_share_proto_depIdxs = []int32{
 	1,  // 4: cairn.v1.Share.replicas:type_name -> cairn.v1.Replica
 	2,  // 5: cairn.v1.Share.move:type_name -> cairn.v1.Task
 	42, // 6: cairn.v1.Share.usage:type_name -> cairn.v1.Usage
-	40, // 7: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
-	41, // 8: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
-	40, // 9: cairn.v1.Task.fault:type_name -> cairn.v1.Fault
-	43, // 10: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	38, // 11: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
-	0,  // 12: cairn.v1.CreateShareResponse.share:type_name -> cairn.v1.Share
-	44, // 13: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
-	0,  // 14: cairn.v1.GetShareResponse.share:type_name -> cairn.v1.Share
-	44, // 15: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
-	0,  // 16: cairn.v1.ListSharesResponse.shares:type_name -> cairn.v1.Share
-	43, // 17: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
-	43, // 18: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 19: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
-	43, // 20: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 21: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
-	43, // 22: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 23: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
-	43, // 24: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	39, // 25: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
-	0,  // 26: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
-	43, // 27: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 28: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
-	43, // 29: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 30: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
-	43, // 31: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	43, // 32: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 33: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
-	43, // 34: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 35: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
-	43, // 36: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
-	43, // 37: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 38: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
-	43, // 39: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 40: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
-	43, // 41: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
-	3,  // 42: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
-	4,  // 43: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
-	3,  // 44: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
-	35, // 45: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
-	5,  // 46: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
-	7,  // 47: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
-	9,  // 48: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
-	11, // 49: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
-	13, // 50: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
-	15, // 51: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
-	17, // 52: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
-	19, // 53: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
-	21, // 54: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
-	23, // 55: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
-	25, // 56: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
-	27, // 57: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
-	29, // 58: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
-	31, // 59: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
-	33, // 60: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
-	4,  // 61: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
-	36, // 62: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
-	6,  // 63: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
-	8,  // 64: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
-	10, // 65: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
-	12, // 66: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
-	14, // 67: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
-	16, // 68: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
-	18, // 69: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
-	20, // 70: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
-	22, // 71: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
-	24, // 72: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
-	26, // 73: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
-	28, // 74: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
-	30, // 75: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
-	32, // 76: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
-	34, // 77: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
-	61, // [61:78] is the sub-list for method output_type
-	44, // [44:61] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	43, // 7: cairn.v1.Share.conditions:type_name -> cairn.v1.Condition
+	40, // 8: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
+	41, // 9: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
+	40, // 10: cairn.v1.Task.fault:type_name -> cairn.v1.Fault
+	44, // 11: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	38, // 12: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
+	0,  // 13: cairn.v1.CreateShareResponse.share:type_name -> cairn.v1.Share
+	45, // 14: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
+	0,  // 15: cairn.v1.GetShareResponse.share:type_name -> cairn.v1.Share
+	45, // 16: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
+	0,  // 17: cairn.v1.ListSharesResponse.shares:type_name -> cairn.v1.Share
+	44, // 18: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
+	44, // 19: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 20: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
+	44, // 21: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 22: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
+	44, // 23: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 24: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
+	44, // 25: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	39, // 26: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
+	0,  // 27: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
+	44, // 28: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 29: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
+	44, // 30: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 31: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
+	44, // 32: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	44, // 33: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 34: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
+	44, // 35: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 36: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
+	44, // 37: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
+	44, // 38: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 39: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
+	44, // 40: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 41: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
+	44, // 42: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
+	3,  // 43: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
+	4,  // 44: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
+	3,  // 45: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
+	35, // 46: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
+	5,  // 47: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
+	7,  // 48: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
+	9,  // 49: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
+	11, // 50: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
+	13, // 51: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
+	15, // 52: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
+	17, // 53: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
+	19, // 54: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
+	21, // 55: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
+	23, // 56: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
+	25, // 57: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
+	27, // 58: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
+	29, // 59: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
+	31, // 60: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
+	33, // 61: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
+	4,  // 62: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
+	36, // 63: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
+	6,  // 64: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
+	8,  // 65: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
+	10, // 66: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
+	12, // 67: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
+	14, // 68: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
+	16, // 69: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
+	18, // 70: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
+	20, // 71: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
+	22, // 72: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
+	24, // 73: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
+	26, // 74: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
+	28, // 75: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
+	30, // 76: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
+	32, // 77: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
+	34, // 78: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
+	62, // [62:79] is the sub-list for method output_type
+	45, // [45:62] is the sub-list for method input_type
+	45, // [45:45] is the sub-list for extension type_name
+	45, // [45:45] is the sub-list for extension extendee
+	0,  // [0:45] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_share_proto_init() }

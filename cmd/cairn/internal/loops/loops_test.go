@@ -1,0 +1,233 @@
+package loops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// fixture is a real state machine with one node, whose share "docs" has a backup schedule.
+type fixture struct {
+	*testing.T
+	*fsm.Machine
+	tracker *Tracker
+	stop    func()
+	offline atomic.Bool
+
+	mu    sync.Mutex
+	index uint64
+}
+
+func (f *fixture) LeaseValid() bool { return !f.offline.Load() }
+
+func (f *fixture) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.index++
+	return f.Machine.Apply(f.index, fsm.Encode(meta, c)), nil
+}
+
+func (f *fixture) must(commands ...fsm.Command) {
+	f.Helper()
+	for _, c := range commands {
+		if result, _ := f.Apply(f.Context(), fsm.Meta{At: time.Now().UnixNano(), Actor: "user/admin"}, c); result.Err != nil {
+			f.Fatalf("%T: %v", c, result.Err)
+		}
+	}
+}
+
+// report answers the newest generation of the share's replica.
+func (f *fixture) report(fault cairn.Fault) {
+	r := f.View().Replica("r1")
+	f.must(&fsm.ReportReplica{Node: "n1", Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{
+		Presence: cairn.Present, Size: r.Want.Size, Fault: fault, Locations: []cairn.ExportLocation{{URL: "https://127.0.0.1/"}},
+	}})
+}
+
+// restart replaces the tracker and the reporter, as a restart of the server does.
+func (f *fixture) restart() {
+	f.stop()
+	f.tracker = &Tracker{}
+	ctx, cancel := context.WithCancel(f.Context())
+	var running sync.WaitGroup
+	reporter := &Reporter{Node: "n1", Tracker: f.tracker, Cluster: f, Logger: slog.New(slog.DiscardHandler)}
+	running.Go(func() { reporter.Run(ctx) })
+	f.stop = func() { cancel(); running.Wait() }
+}
+
+// expectAfter advances virtual time and compares the cluster's conditions.
+func (f *fixture) expectAfter(d time.Duration, want ...string) {
+	f.Helper()
+	<-time.After(d)
+	synctest.Wait()
+	var got []string
+	for c := range f.View().Conditions() {
+		got = append(got, fmt.Sprintf("%s %s: %s", c.Resource, c.Health, c.Message))
+	}
+	if !slices.Equal(got, want) {
+		f.Fatalf("conditions are %q, want %q", got, want)
+	}
+}
+
+func (f *fixture) loopEvents() (kinds []string) {
+	for e := range f.View().Events(0) {
+		if strings.HasPrefix(e.Kind, "loop.") {
+			kinds = append(kinds, e.Kind)
+		}
+	}
+	return kinds
+}
+
+func run(t *testing.T, test func(*fixture)) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fixture{T: t, Machine: fsm.New(), stop: func() {}}
+		f.must(&fsm.InitCluster{
+			Cluster: cairn.Cluster{ID: "c1", Name: "test", CAFingerprint: strings.Repeat("0", 64)},
+			Admin:   cairn.User{Name: "admin", Role: cairn.UserAdmin, Serial: "01"},
+		}, &fsm.RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "127.0.0.1:1", CommandVersion: fsm.CurrentVersion}},
+			&fsm.RegisterPools{Node: "n1", Pools: []cairn.Pool{{
+				ID: "n1/data", Node: "n1", Name: "data", Driver: "dir", Total: 1 << 40, OverSubscriptionPercent: 100,
+				Protocols:    []cairn.Protocol{cairn.ProtocolWebDAV},
+				Capabilities: []cairn.Capability{cairn.CapClone, cairn.CapResize, cairn.CapRevert, cairn.CapSnapshot},
+			}}},
+			&fsm.CreateShare{Share: cairn.Share{
+				ID: "s1", Project: "web", Name: "docs", Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: cairn.DefaultType, Size: 1 << 20,
+			}, Replicas: []fsm.Placement{{ID: "r1", Pool: "n1/data"}}})
+		f.report(cairn.Fault{})
+		f.must(&fsm.PlanBackups{Share: "s1", Plan: cairn.BackupPlan{When: "1h", Keep: "3", Repository: "offsite"}})
+		f.restart()
+		defer func() { f.stop() }()
+		test(f)
+	})
+}
+
+type actorFunc func() (actors.Outcome, error)
+
+func (a actorFunc) Reconcile(context.Context, string) (actors.Outcome, error) { return a() }
+
+func TestReporter(t *testing.T) {
+	backup := cairn.LoopID{Loop: cairn.LoopBackup, Instance: "s1"}
+	webhook := cairn.LoopID{Loop: cairn.LoopWebhook, Instance: "ops"}
+	broken := errors.New("broken")
+	const backupFails = "share/docs at_risk: backup fails on node n1: broken"
+	const webhookFails = "node/n1 degraded: webhook fails on node n1: broken"
+
+	for name, test := range map[string]func(*fixture){
+		"a lasting failure is a condition until the loop succeeds": func(f *fixture) {
+			f.tracker.Record(backup, nil)
+			succeeded := time.Now()
+			f.expectAfter(time.Hour)
+			f.tracker.Record(backup, broken)
+			began := time.Now()
+			f.expectAfter(backupGrace+reportInterval, backupFails)
+			if row := f.View().LoopFailure("n1", backup); row.Since != began.UnixNano() || row.LastSuccess != succeeded.UnixNano() {
+				f.Errorf("row %+v, want failure at %s and success at %s", row, began, succeeded)
+			}
+			f.tracker.Record(backup, nil)
+			f.expectAfter(reportInterval)
+			if got := f.loopEvents(); !slices.Equal(got, []string{"loop.failing", "loop.recovered"}) {
+				f.Errorf("events %q", got)
+			}
+		},
+		"an error that a retry fixes writes nothing": func(f *fixture) {
+			before := f.View().Index()
+			f.tracker.Record(webhook, broken)
+			f.expectAfter(grace - reportInterval)
+			f.tracker.Record(webhook, nil)
+			if f.expectAfter(time.Hour); f.View().Index() != before {
+				f.Errorf("%d log entries", f.View().Index()-before)
+			}
+		},
+		"changing messages cost one entry a minute and one event": func(f *fixture) {
+			before := f.View().Index()
+			for i := range 600 {
+				f.tracker.Record(webhook, fmt.Errorf("attempt %d", i))
+				<-time.After(time.Second)
+			}
+			if entries := f.View().Index() - before; entries != 10 || len(f.loopEvents()) != 1 {
+				f.Errorf("%d entries, events %q", entries, f.loopEvents())
+			}
+		},
+		"a run that does not finish is a failure": func(f *fixture) {
+			done := f.tracker.Begin(cairn.LoopID{Loop: cairn.LoopCapacity, Instance: "n1/data"}, time.Minute)
+			f.expectAfter(time.Minute)
+			f.expectAfter(grace+reportInterval, "pool/n1/data degraded: capacity fails on node n1: a run has not finished within 1m0s")
+			done(nil)
+			f.expectAfter(reportInterval)
+		},
+		"a restart does not hide a failure": func(f *fixture) {
+			f.tracker.Record(backup, broken)
+			f.expectAfter(time.Minute, backupFails)
+			since := f.View().LoopFailure("n1", backup).Since
+			f.restart()
+			done := f.tracker.Begin(backup, time.Hour)
+			f.expectAfter(10*time.Minute, backupFails)
+			done(errors.New("still broken"))
+			f.expectAfter(time.Minute, "share/docs at_risk: backup fails on node n1: still broken")
+			if row := f.View().LoopFailure("n1", backup); row.Since != since || len(f.loopEvents()) != 1 {
+				f.Errorf("row %+v, events %q", row, f.loopEvents())
+			}
+		},
+		"a loop that a restart removes stops failing": func(f *fixture) {
+			f.tracker.Record(webhook, broken)
+			f.expectAfter(time.Minute, webhookFails)
+			f.restart()
+			f.expectAfter(startTimeout + 2*reportInterval)
+		},
+		"a deleted schedule stops failing": func(f *fixture) {
+			f.tracker.Record(backup, broken)
+			f.expectAfter(time.Minute, backupFails)
+			f.must(&fsm.PlanBackups{Share: "s1"})
+			f.expectAfter(reportInterval)
+		},
+		"errors during a loss of the leader get time for a retry": func(f *fixture) {
+			f.offline.Store(true)
+			f.tracker.Record(webhook, broken)
+			f.expectAfter(time.Hour)
+			f.offline.Store(false)
+			f.expectAfter(time.Minute)
+			f.expectAfter(time.Minute, webhookFails)
+		},
+		"a replica's fault is not reported twice": func(f *fixture) {
+			f.report(cairn.Fault{Code: cairn.FaultNoSpace, Message: "resize: no space"})
+			f.tracker.Record(cairn.LoopID{Loop: cairn.LoopReconcile, Instance: "r1"}, broken)
+			f.expectAfter(time.Minute, "share/docs degraded: resize: no space")
+		},
+		"an actor that is blocked fails": func(f *fixture) {
+			actor := f.tracker.Actor(cairn.LoopSchedule, time.Minute, actorFunc(func() (actors.Outcome, error) { return actors.Outcome{Blocked: broken}, nil }))
+			if _, err := actor.Reconcile(f.Context(), "s1"); err != nil {
+				f.Fatal(err)
+			}
+			f.expectAfter(time.Minute, "share/docs degraded: schedule fails on node n1: broken")
+		},
+		"an actor that panics fails": func(f *fixture) {
+			func() {
+				defer func() { _ = recover() }()
+				_, _ = f.tracker.Actor(cairn.LoopReconcile, time.Minute, actorFunc(func() (actors.Outcome, error) { panic("bug") })).Reconcile(f.Context(), "r1")
+			}()
+			f.expectAfter(time.Minute, "share/docs degraded: reconcile fails on node n1: the actor panicked; the server's log has the stack")
+		},
+		"loops of deleted replicas are forgotten": func(f *fixture) {
+			f.tracker.Record(cairn.LoopID{Loop: cairn.LoopReconcile, Instance: "gone"}, nil)
+			f.tracker.Record(backup, nil)
+			f.expectAfter(pruneInterval + reportInterval)
+			if all := f.tracker.Summaries(); len(all) != 1 || all[cairn.LoopBackup].LastSuccess.IsZero() {
+				f.Errorf("summaries %+v", all)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) { run(t, test) })
+	}
+}

@@ -1,0 +1,179 @@
+// Package loops records the last success and the last error of a node's background loops, and
+// reports lasting failures to the cluster, where they become health conditions and events.
+package loops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors"
+)
+
+// Tracker holds the state of every loop of one node. The zero value is ready for use, and all
+// methods are safe for concurrent use.
+type Tracker struct {
+	mu    sync.Mutex
+	loops map[cairn.LoopID]state
+}
+
+// state is what a Tracker knows of one loop.
+type state struct {
+	started      time.Time     // of the run in progress; zero between runs
+	limit        time.Duration // after which that run counts as stalled
+	lastSuccess  time.Time
+	failingSince time.Time // first error since lastSuccess; zero if the last run succeeded
+	lastError    string
+}
+
+// failure returns since when and why the loop fails or stalls. The message is "" if it does neither.
+func (s state) failure(now time.Time) (since time.Time, message string) {
+	switch {
+	case s.lastError != "":
+		return s.failingSince, s.lastError
+	case !s.started.IsZero() && now.Sub(s.started) > s.limit:
+		return s.started.Add(s.limit), fmt.Sprintf("a run has not finished within %s", s.limit)
+	}
+	return time.Time{}, ""
+}
+
+func (t *Tracker) update(id cairn.LoopID, change func(*state)) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.loops == nil {
+		t.loops = make(map[cairn.LoopID]state)
+	}
+	s := t.loops[id]
+	change(&s)
+	t.loops[id] = s
+}
+
+// Record notes the result of one run of a loop.
+func (t *Tracker) Record(id cairn.LoopID, err error) {
+	now := time.Now()
+	t.update(id, func(s *state) {
+		s.started = time.Time{}
+		if err == nil {
+			s.lastSuccess, s.failingSince, s.lastError = now, time.Time{}, ""
+			return
+		}
+		if s.lastError == "" {
+			s.failingSince = now
+		}
+		s.lastError = strings.ToValidUTF8(err.Error(), "?") // errors can quote file names
+	})
+}
+
+// Begin notes the start of a run, which counts as stalled after limit. Call done with its result.
+func (t *Tracker) Begin(id cairn.LoopID, limit time.Duration) (done func(error)) {
+	now := time.Now()
+	t.update(id, func(s *state) { s.started, s.limit = now, limit })
+	return func(err error) { t.Record(id, err) }
+}
+
+// Poll runs check at an interval until the context is cancelled, and records its results.
+func (t *Tracker) Poll(ctx context.Context, id cairn.LoopID, interval time.Duration, check func(context.Context) error) {
+	tick := time.NewTicker(interval)
+	defer tick.Stop()
+	for {
+		done := t.Begin(id, 2*interval)
+		attempt, cancel := context.WithTimeout(ctx, interval)
+		done(check(attempt))
+		cancel()
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// Actor returns an actor that runs the given one and records each pass as a run of the loop.
+func (t *Tracker) Actor(loop cairn.Loop, limit time.Duration, actor actors.Actor) actors.Actor {
+	return &trackedActor{t, loop, limit, actor}
+}
+
+type trackedActor struct {
+	tracker *Tracker
+	loop    cairn.Loop
+	limit   time.Duration
+	actor   actors.Actor
+}
+
+// Reconcile implements actors.Actor.
+func (a *trackedActor) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
+	done := a.tracker.Begin(cairn.LoopID{Loop: a.loop, Instance: id}, a.limit)
+	result := errors.New("the actor panicked; the server's log has the stack") // if it does not return
+	defer func() { done(result) }()
+	outcome, err := a.actor.Reconcile(ctx, id)
+	result = cmp.Or(err, outcome.Blocked)
+	return outcome, err
+}
+
+// Summary describes all instances of one kind of loop.
+type Summary struct {
+	Failing     int       // instances that fail or stall
+	LastSuccess time.Time // of any instance; zero if none has succeeded
+}
+
+// Summaries returns a summary for each kind of loop that has run.
+func (t *Tracker) Summaries() map[cairn.Loop]Summary {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	all, now := make(map[cairn.Loop]Summary), time.Now()
+	for id, s := range t.loops {
+		sum := all[id.Loop]
+		if _, message := s.failure(now); message != "" {
+			sum.Failing++
+		}
+		if s.lastSuccess.After(sum.LastSuccess) {
+			sum.LastSuccess = s.lastSuccess
+		}
+		all[id.Loop] = sum
+	}
+	return all
+}
+
+// failing returns the loops that fail or stall.
+func (t *Tracker) failing(now time.Time) map[cairn.LoopID]state {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	found := make(map[cairn.LoopID]state)
+	for id, s := range t.loops {
+		if _, message := s.failure(now); message != "" {
+			found[id] = s
+		}
+	}
+	return found
+}
+
+func (t *Tracker) get(id cairn.LoopID) (state, bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s, ok := t.loops[id]
+	return s, ok
+}
+
+// forget drops the loops for which gone returns true. It calls gone without holding the lock.
+func (t *Tracker) forget(gone func(cairn.LoopID) bool) {
+	t.mu.Lock()
+	all := maps.Clone(t.loops)
+	t.mu.Unlock()
+	for id := range all {
+		if gone(id) {
+			t.drop(id)
+		}
+	}
+}
+
+func (t *Tracker) drop(id cairn.LoopID) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.loops, id)
+}

@@ -1,0 +1,46 @@
+package monitor
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// Conditions is a prometheus.Collector of health conditions. Only the leader exports them, so each
+// has one series. Its labels name users' resources.
+type Conditions struct {
+	node      Node
+	condition *prometheus.Desc
+}
+
+// NewConditions returns the collector.
+func NewConditions(node Node) *Conditions {
+	return &Conditions{node, gauge("health_condition", "1 for each reason why a resource is not healthy, on the leader.", "project", "resource", "reason", "health")}
+}
+
+// Describe implements prometheus.Collector.
+func (c *Conditions) Describe(out chan<- *prometheus.Desc) { out <- c.condition }
+
+// Collect implements prometheus.Collector.
+func (c *Conditions) Collect(out chan<- prometheus.Metric) {
+	if !c.node.Leads() {
+		return
+	}
+	// Two standbys can have the same condition, and a deleted share the name of another one.
+	type series struct {
+		project  cairn.ProjectID
+		resource string
+		reason   cairn.Reason
+		health   cairn.Health
+	}
+	sent := make(map[series]bool)
+	for condition := range c.node.State.View().Conditions() {
+		s := series{condition.Project, condition.Resource.String(), condition.Reason, condition.Health}
+		if !sent[s] {
+			set(out, c.condition, 1, string(s.project), s.resource, string(s.reason), string(s.health))
+		}
+		if sent[s] = true; len(sent) == maxShares {
+			return
+		}
+	}
+}

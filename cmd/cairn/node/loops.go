@@ -1,0 +1,68 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/replica"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/loops"
+)
+
+// After these times one run of a loop counts as stalled.
+const (
+	decisionLimit = 10 * time.Minute // loops that only read the state and propose commands
+	sweepLimit    = time.Hour
+	copyLimit     = 25 * time.Hour // loops that copy a share; one copy may take a day
+)
+
+// checkInterval is how often the node polls the parts that keep their own last error.
+const checkInterval = 5 * time.Second
+
+// observe returns a function that records the results of a loop.
+func (n *Node) observe(loop cairn.Loop) func(error) {
+	return func(err error) { n.loops.Record(cairn.LoopID{Loop: loop}, err) }
+}
+
+// watchLoops reports failing background loops to the cluster until the context is cancelled.
+func (n *Node) watchLoops(ctx context.Context) {
+	replica.CatchUp(ctx, n.member, announceInterval)
+	id := n.member.Identity()
+	var running sync.WaitGroup
+	defer running.Wait()
+	poll := func(loop cairn.Loop, instance string, check func(context.Context) error) {
+		running.Go(func() {
+			n.loops.Poll(ctx, cairn.LoopID{Loop: loop, Instance: instance}, checkInterval*time.Duration(max(1, id.Patience)), check)
+		})
+	}
+	poll(cairn.LoopState, "", n.checkState)
+	poll(cairn.LoopAudit, "", func(context.Context) error { return n.audit.Err() })
+	for protocol, gate := range n.gates {
+		poll(cairn.LoopFence, string(protocol), func(context.Context) error { return gate.Err() })
+	}
+	reporter := &loops.Reporter{Node: id.Node, Tracker: &n.loops, Cluster: n.member, Logger: n.logger, TimeoutScale: id.Patience}
+	reporter.Run(ctx)
+}
+
+// checkState returns why the node's copy of the replicated state is wrong, outdated or in danger.
+func (n *Node) checkState(ctx context.Context) error {
+	if _, diverged := n.member.Machine().Divergence(); diverged {
+		return errors.New("its state differs from the leader's")
+	}
+	var disk unix.Statfs_t
+	if err := unix.Statfs(n.config.DataDir, &disk); err != nil {
+		return fmt.Errorf("data directory %s: %w", n.config.DataDir, err)
+	}
+	if disk.Bavail < disk.Blocks/20 && disk.Bavail*uint64(disk.Bsize) < 1<<30 {
+		return fmt.Errorf("data directory %s: its disk is more than 95%% full", n.config.DataDir)
+	}
+	if _, err := n.member.ReadView(ctx); err != nil {
+		return fmt.Errorf("it does not keep up with the leader's log: %w", err)
+	}
+	return nil
+}

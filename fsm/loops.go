@@ -1,0 +1,95 @@
+package fsm
+
+import (
+	"iter"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// ReportLoops reports which background loops of a node have begun to fail and which have
+// recovered. It is idempotent. A failure that is already recorded gets the new message and keeps
+// its start time.
+type ReportLoops struct {
+	Node      cairn.NodeID
+	Failing   []cairn.LoopFailure
+	Recovered []cairn.LoopID
+}
+
+// healthVersion is the command version from which rows record when a condition began.
+const healthVersion = 8
+
+func (*ReportLoops) op() Op           { return OpReportLoops }
+func (c *ReportLoops) target() string { return "node/" + string(c.Node) }
+
+func (c *ReportLoops) apply(tx *Tx) (string, error) {
+	node := tx.Node(c.Node)
+	if node == nil {
+		return "", missing(cairn.KindNode, c.Node)
+	}
+	for _, id := range c.Recovered {
+		old := tx.failures.get(failureKey(c.Node, id))
+		if old == nil {
+			continue
+		}
+		remove(tx, tx.failures, failureKey(c.Node, id))
+		if ref, project, ok := tx.LoopOwner(old.Owner); ok {
+			tx.event("loop.recovered", project, ref, ref, id.Loop, node.Name)
+		}
+	}
+	for _, row := range c.Failing {
+		if row.Node != c.Node {
+			return "", cause(cairn.ErrDenied, "node %s: reports for node %s", c.Node, row.Node)
+		}
+		ref, project, ok := tx.LoopOwner(row.Owner)
+		if !ok { // deleted since the node looked
+			continue
+		}
+		row.Message = brief(row.Message)
+		if old := tx.failures.get(failureKey(c.Node, row.ID)); old != nil {
+			row.Since, row.LastSuccess = old.Since, old.LastSuccess
+		} else {
+			tx.event("loop.failing", project, ref, ref, row.ID.Loop, node.Name, row.Message)
+		}
+		put(tx, tx.failures, &row)
+	}
+	return string(c.Node), nil
+}
+
+// dropLoopFailures removes the rows of a node that will never report again.
+func (tx *Tx) dropLoopFailures(node cairn.NodeID) {
+	for _, f := range slices.Collect(tx.LoopFailuresOn(node)) {
+		remove(tx, tx.failures, failureKey(f.Node, f.ID))
+	}
+}
+
+func failureKey(node cairn.NodeID, id cairn.LoopID) string {
+	return string(node) + "/" + string(id.Loop) + "/" + id.Instance
+}
+
+// LoopFailuresOn yields the failures that a node has reported.
+func (v *View) LoopFailuresOn(node cairn.NodeID) iter.Seq[*cairn.LoopFailure] {
+	return v.failures.all(string(node) + "/")
+}
+
+// LoopFailure returns the recorded failure of a node's loop.
+func (v *View) LoopFailure(node cairn.NodeID, id cairn.LoopID) *cairn.LoopFailure {
+	return v.failures.get(failureKey(node, id))
+}
+
+// LoopOwner returns the share, group, pool or node with the given ID, and its project.
+func (v *View) LoopOwner(id string) (ref cairn.Ref, project cairn.ProjectID, ok bool) {
+	if s := v.Share(cairn.ShareID(id)); s != nil {
+		return s.Ref(), s.Project, true
+	}
+	if g := v.Group(cairn.GroupID(id)); g != nil {
+		return g.Ref(), g.Project, true
+	}
+	if p := v.Pool(cairn.PoolID(id)); p != nil {
+		return v.poolRef(p), "", true
+	}
+	if n := v.Node(cairn.NodeID(id)); n != nil {
+		return n.Ref(), "", true
+	}
+	return cairn.Ref{}, "", false
+}

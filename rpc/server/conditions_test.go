@@ -1,0 +1,93 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+func TestGetHealth(t *testing.T) {
+	backupFails := func(s *scene) {
+		node := s.node("n1").id
+		s.must(&fsm.ReportLoops{Node: node, Failing: []cairn.LoopFailure{{
+			Node: node, ID: cairn.LoopID{Loop: cairn.LoopBackup, Instance: string(sceneShare)}, Owner: string(sceneShare), Message: "unplugged", Since: 1,
+		}}})
+	}
+	down := func(name string) func(*scene) {
+		return func(s *scene) { s.must(&fsm.SetNodeState{Node: s.node(name).id, State: cairn.NodeDown}) }
+	}
+	for name, test := range map[string]struct {
+		arrange func(*scene)
+		bound   cairn.ProjectID // of the user
+		project string          // in the request
+		want    []string        // the verdict, then resource and reason of each condition
+		err     error
+	}{
+		"healthy":            {arrange: func(*scene) {}, want: []string{"healthy"}},
+		"failing backup":     {arrange: backupFails, want: []string{"at_risk", "share/backups backup_failing"}},
+		"of the own project": {arrange: backupFails, bound: "default", want: []string{"at_risk", "share/backups backup_failing"}},
+		"of another project": {arrange: backupFails, bound: "web", want: []string{"healthy"}},
+		"one project":        {arrange: backupFails, project: "web", want: []string{"healthy"}},
+		"a foreign project":  {arrange: backupFails, bound: "web", project: "default", err: cairn.ErrDenied},
+		"a voter is down":    {arrange: down("n2"), want: []string{"at_risk", "node/n2 node_down", "cluster/test quorum_at_risk"}},
+		"members see no nodes": {
+			arrange: down("n2"), bound: "default", want: []string{"healthy"},
+		},
+		"the node of a share is down": {
+			arrange: down("n1"), want: []string{"unavailable", "node/n1 node_down", "cluster/test quorum_at_risk", "share/backups node_down"},
+		},
+		"a pool fills up": {
+			arrange: func(s *scene) { s.must(&fsm.ReportFill{Pool: s.pool("n2"), Percent: 80}) }, want: []string{"degraded", "pool/n2/data pool_full"},
+		},
+		"no quorum": {
+			arrange: func(s *scene) { s.fail(cairn.ErrUnavailable) }, bound: "web", want: []string{"unavailable", "cluster/test no_leader"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newScene(t)
+			s.report(cairn.Fault{})
+			api := s.user("ann", cairn.UserReader, test.bound)
+			test.arrange(s)
+			answer, err := api.Cluster().GetHealth(t.Context(), &pb.GetHealthRequest{Project: test.project})
+			if !errors.Is(err, test.err) {
+				t.Fatalf("error %v, want %v", err, test.err)
+			}
+			if err != nil {
+				return
+			}
+			got := []string{answer.GetHealth()}
+			for _, c := range answer.GetConditions() {
+				got = append(got, c.GetResource()+" "+c.GetReason())
+				if c.GetNextStep() == "" || c.GetSince() == "" && c.GetReason() != string(cairn.ReasonNoLeader) {
+					t.Errorf("condition lacks a next step or a start: %v", c)
+				}
+			}
+			if !slices.Equal(got, test.want) {
+				t.Errorf("got %q, want %q", got, test.want)
+			}
+		})
+	}
+}
+
+func TestGetHealthIsBounded(t *testing.T) {
+	s := newScene(t)
+	for i := range maxConditions {
+		s.must(&fsm.CreateShare{
+			Share:    cairn.Share{ID: cairn.ShareID(newID7(1000 + i)), Project: "web", Name: fmt.Sprint("s", i), Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: "default", Size: 1 << 20},
+			Replicas: []fsm.Placement{{ID: cairn.ReplicaID(newID7(2000 + i)), Pool: s.pool("n2")}},
+		})
+	}
+	s.must(&fsm.SetNodeState{Node: s.node("n2").id, State: cairn.NodeDown})
+	answer, err := s.admin().Cluster().GetHealth(t.Context(), &pb.GetHealthRequest{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if all := answer.GetConditions(); len(all) != maxConditions || answer.GetOmitted() != 2 || all[0].GetResource() != "node/n2" {
+		t.Errorf("%d conditions and %d omitted; the first is %v", len(all), answer.GetOmitted(), all[0])
+	}
+}

@@ -1,0 +1,122 @@
+package systemtest
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cairn-storage/cairn/chaos/local"
+	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// awaitStatus waits until cairn status prints all the words, and returns its exit code. Callers
+// name a project, because the disk below the pools may be full enough to degrade the cluster.
+func (c *cluster) awaitStatus(project string, words ...string) (code int) {
+	c.t.Helper()
+	c.await(time.Minute, fmt.Sprintf("cairn status to show %q", words), func(context.Context) (bool, error) {
+		o := c.cli("status", "--project", project)
+		code = o.code
+		for _, word := range words {
+			if !strings.Contains(o.stdout, word) {
+				return false, fmt.Errorf("it shows: %s%s", o.stdout, o.stderr)
+			}
+		}
+		return true, nil
+	})
+	return code
+}
+
+// expectOutput runs a command and checks that it prints all the words.
+func (c *cluster) expectOutput(args []string, words ...string) {
+	c.t.Helper()
+	o := c.cli(args...)
+	for _, word := range words {
+		if !strings.Contains(o.stdout, word) {
+			c.t.Errorf("cairn %s does not show %q:\n%s%s", strings.Join(args, " "), word, o.stdout, o.stderr)
+		}
+	}
+}
+
+// TestHealth: scheduled backups and snapshots fail in the background, and every interface shows it
+// until they work again.
+func TestHealth(t *testing.T) {
+	t.Parallel()
+	if _, err := exec.LookPath("restic"); err != nil {
+		t.Skip("needs restic: apt-get install restic")
+	}
+	c := prepare(t)
+	c.check(c.AddRepository(t.Context()))
+	c.check(c.Start(t.Context(), 1))
+	server := c.Servers()[0]
+	repository := filepath.Join(filepath.Dir(server.Dir), local.Repository)
+	c.makeShare("docs", "16MiB")
+	c.must(nil, "share", "create", "other", "--size", "16MiB", "--project", "web")
+	if code := c.awaitStatus("default", "project default is healthy"); code != 0 {
+		t.Errorf("healthy: exit code %d", code)
+	}
+
+	c.must(nil, "quota", "set", "web", "--snapshots", "0")
+	c.must(nil, "schedule", "set", "other", "1h", "--keep", "3", "--project", "web")
+	c.must(nil, "backup", "schedule", "docs", "1h", "--keep", "3", "--to", "offsite")
+	c.check(os.Rename(repository, repository+".unplugged"))
+	c.must(nil, "share", "set", "docs", "--description", "wakes the actor")
+	if code := c.awaitStatus("default", "is at risk", "share/docs", "backup fails on node "+server.Name, "next step"); code != 2 {
+		t.Errorf("at risk: exit code %d", code)
+	}
+	c.expectOutput([]string{"why", "share/docs"}, "is available, but is at risk: backup fails")
+	c.expectOutput([]string{"share", "list"}, "at_risk")
+	c.expectOutput([]string{"events", "share/docs"}, "backup fails on node")
+
+	c.check(os.Rename(repository+".unplugged", repository))
+	c.must(nil, "share", "set", "docs", "--description", "wakes the actor again")
+	c.awaitStatus("default", "is healthy")
+	c.expectOutput([]string{"events", "share/docs"}, "backup no longer fails")
+
+	if code := c.awaitStatus("web", "is degraded", "share/other", "scheduled snapshot", "quota"); code != 1 {
+		t.Errorf("degraded: exit code %d", code)
+	}
+	c.check(server.Kill())
+	if o := c.cli("status", "--timeout", "1s"); o.code != 3 {
+		t.Errorf("no server: exit code %d: %s", o.code, o.stderr)
+	}
+}
+
+// TestStalledReplication: the active replica's disk has no space for another sync point. The
+// standby stays in sync by its state, so only the share's health shows that it no longer follows.
+func TestStalledReplication(t *testing.T) {
+	t.Parallel()
+	withMounts(t, func(t *testing.T) {
+		c := prepare(t)
+		for range 3 {
+			server, err := c.Prepare()
+			c.check(err)
+			mountSmall(t, server.PoolDir(), 256<<20)
+		}
+		c.check(c.Cluster.Start(t.Context(), 3))
+		s := c.makeCopiedBy("auto", "1s", "docs", "64MiB", 2)
+		s.write("large", string(bytes.Repeat([]byte("large "), 4<<20)))
+		s.follow()
+		c.awaitStatus("default", "is healthy")
+
+		active := s.host()
+		ballast := filepath.Join(active.PoolDir(), "ballast")
+		fill(t, ballast, 12<<20)
+		s.write("small", "one more")
+		c.awaitStatus("default", "is at risk", "replication fails on node "+active.Name, "space")
+		c.expectOutput([]string{"replica", "list", "docs", "-o", "wide"}, "sync point")
+		c.check(os.Remove(ballast))
+		c.awaitStatus("default", "is healthy")
+
+		var share cairnv1.Share
+		c.must(&share, "share", "show", "docs")
+		standby := c.Server(share.GetReplicas()[1].GetNode())
+		c.check(standby.Kill())
+		c.awaitStatus("*", "is at risk", "node/"+standby.Name+": unavailable since", "2 of 3 voters", "the standby in pool "+standby.Name)
+	})
+}
