@@ -39,8 +39,8 @@ type Backup struct {
 	Planned bool
 	// Files, Bytes and Stored are of one that has just been made: how much it has, and how much of that was new to the repository.
 	Files, Bytes, Stored int64
-	// Space estimates the bytes that the files need with their holes filled. It is 0 for volumes
-	// and for backups of earlier versions.
+	// Space estimates the bytes that the files need when the restic that saved them restores them.
+	// It is 0 for volumes and for backups of earlier versions.
 	Space int64
 	top   string // of a file share: what restic does not keep of its top directory
 	links string // of a file share: see encodeLinks

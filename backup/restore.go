@@ -15,6 +15,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
+// sparseRestore is the first version of restic that restores holes.
+const sparseRestore = "0.15"
+
 // aclAttribute is the extended attribute in which Samba stores a file's Windows access list.
 const aclAttribute = "security.NTACL"
 
@@ -49,7 +52,7 @@ func (r *Repository) RestoreTree(ctx context.Context, id, dir string, mapACL ACL
 	if err != nil {
 		return nil, err
 	}
-	if err := r.extract(ctx, id, dir, version.AtLeast(found, "0.15")); err != nil {
+	if err := r.extract(ctx, id, dir, version.AtLeast(found, sparseRestore)); err != nil {
 		return nil, err
 	}
 	if err = walk(ctx, dir, fix.visit); err != nil {

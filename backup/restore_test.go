@@ -75,6 +75,23 @@ func TestTooManyLinksNotUTF8(t *testing.T) {
 	}
 }
 
+// TestSpace: a hole counts only if this restic fills it, and a file with two names counts once.
+func TestSpace(t *testing.T) {
+	r, dir := newRepository(t), t.TempDir()
+	file := filepath.Join(dir, "sparse")
+	must(t, errors.Join(os.WriteFile(file, nil, 0o600), os.Truncate(file, 8<<20), os.Link(file, file+"2")))
+	found, err := r.version(t.Context())
+	must(t, err)
+	want := int64(8)
+	if version.AtLeast(found, sparseRestore) {
+		want = 0
+	}
+	var b Backup
+	if err := r.survey(t.Context(), &b, dir); err != nil || b.Space>>20 != want {
+		t.Errorf("space %d, %v; want %d MiB", b.Space, err, want)
+	}
+}
+
 func TestRestoreMapsACLs(t *testing.T) {
 	r, from, to := newRepository(t), t.TempDir(), t.TempDir()
 	must(t, os.Mkdir(filepath.Join(from, "dir"), 0o700))

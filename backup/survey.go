@@ -34,10 +34,18 @@ const (
 // survey records what a restore needs besides restic's data: the space, and the links.
 func (r *Repository) survey(ctx context.Context, b *Backup, dir string) error {
 	const block = 4096
+	found, err := r.version(ctx)
+	if err != nil {
+		return err
+	}
+	keepsHoles := version.AtLeast(found, sparseRestore)
 	var links []byte // path, NUL, target, NUL, and so on
 	b.Space = block
-	err := walk(ctx, dir, func(n *tree.Node) error {
+	err = walk(ctx, dir, func(n *tree.Node) error {
 		space := (min(n.Stat.Size, cairn.MaxSize) + block - 1) / block * block
+		if keepsHoles {
+			space = min(space, n.Stat.Blocks*512)
+		}
 		if tree.IsFile(&n.Stat) {
 			space /= max(1, int64(n.Stat.Nlink))
 		}
@@ -57,11 +65,7 @@ func (r *Repository) survey(ctx context.Context, b *Backup, dir string) error {
 	case err != nil:
 		return r.incomplete(strings.ToValidUTF8(err.Error(), "?"))
 	}
-	if b.links, err = encodeLinks(links); err != nil || b.links != tooManyLinks {
-		return err
-	}
-	found, err := r.version(ctx)
-	if err != nil || version.AtLeast(found, rawLinks) {
+	if b.links, err = encodeLinks(links); err != nil || b.links != tooManyLinks || version.AtLeast(found, rawLinks) {
 		return err
 	}
 	first, _, _ := bytes.Cut(links, []byte{0})

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -86,5 +87,27 @@ func TestSchedules(t *testing.T) {
 	}
 	if got := list("") + list("docs"); got != "" {
 		t.Errorf("after all were deleted: %s", got)
+	}
+}
+
+// TestMonthsNeedUpgradedNodes: a node that cannot parse a schedule would silently skip it.
+func TestMonthsNeedUpgradedNodes(t *testing.T) {
+	c := newCluster(t, 1)
+	api := c.admin("n1")
+	c.share(api, "docs", gib)
+	set := func(keep string) error {
+		_, err := api.Snapshots().SetSchedule(t.Context(), &pb.SetScheduleRequest{Target: "docs", When: "1d", Keep: keep})
+		return err
+	}
+	for node := range c.machine.View().Nodes() {
+		old := *node
+		old.CommandVersion = monthsVersion - 1
+		c.must(&fsm.RegisterNode{Node: old})
+	}
+	if err := set("12x1mo"); !errors.Is(err, cairn.ErrUpgrade) {
+		t.Errorf("months: %v", err)
+	}
+	if err := set("12x30d"); err != nil {
+		t.Errorf("days: %v", err)
 	}
 }

@@ -107,7 +107,7 @@ func restoreSizes(size, needed int64) []int64 {
 	const mib = 1 << 20
 	data := min(max(size, needed), cairn.MaxSize)
 	larger := min((data+data/8+min(data, 1024*mib))/mib*mib+32*mib, cairn.MaxSize)
-	if needed > size-size/8 {
+	if needed > size-size/16 {
 		return []int64{larger, size}
 	}
 	return []int64{size, larger}
