@@ -1,0 +1,21 @@
+package systemtest
+
+import (
+	"os/exec"
+	"strings"
+	"testing"
+)
+
+// TestSectorSize checks that a type's sector size reaches the hosts of a volume and of its copy.
+func TestSectorSize(t *testing.T) {
+	t.Parallel()
+	h := startNBD(t)
+	h.must(nil, "type", "create", "large", "--format", "block", "--spec", "sector_size=4096",
+		"--spec", "snapshot_support=true", "--spec", "create_share_from_snapshot_support=true")
+	h.must(nil, "volume", "create", "origin", "--size", "8MiB", "--type", "large")
+	h.must(nil, "volume", "create", "db", "--from", "origin", "--type", "volume")
+	out, err := exec.CommandContext(t.Context(), "nbdinfo", h.trusted(h.attach())).CombinedOutput()
+	if err != nil || !strings.Contains(string(out), "block_size_minimum: 4096") {
+		t.Errorf("nbdinfo of the copy: %v; want a minimum block size of 4096:\n%s", err, out)
+	}
+}
