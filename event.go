@@ -48,6 +48,9 @@ var eventTexts = map[string]string{
 	"access.error":   "%s %s on %s: %s",
 	"access.removed": "%s %s has no access to %s any more",
 
+	"access.login":    "user %s logs in to %s as %s: its login collided with that of another user",
+	"access.password": "user %s gets a new password for %s",
+
 	"backup.planned":   "%s is backed up to %s on schedule %q, keeping %s",
 	"backup.unplanned": "%s is no longer backed up by a schedule",
 
@@ -89,6 +92,7 @@ var eventTexts = map[string]string{
 	"pool.thawed":     "pool %s takes new replicas again",
 
 	"quota.set":         "quota of project %s set to %d shares, %b, %d snapshots, %b of snapshots",
+	"quota.set/records": "quota of project %s set to %d records and %b of metadata",
 	"quota.set/volumes": "quota of project %s set to %d shares, %b, %d snapshots, %b of snapshots; for volumes alone %d, %b, %d snapshots, %b of snapshots",
 
 	"replica.adding":      "share %s gets a replica in pool %s",

@@ -180,6 +180,9 @@ type Quota struct {
 	Project ProjectID
 	Limits  Limits
 	Volumes VolumeLimits `since:"3"`
+	// Records and MetadataBytes bound what members add to the replicated state. Zero selects the default.
+	Records       OwnLimit `since:"8"`
+	MetadataBytes OwnLimit `since:"8"`
 }
 
 // Usage is what a project has now, counted by the state machine in the same step that changes it.

@@ -257,6 +257,10 @@ type AccessRule struct {
 	CreatedAt int64
 	// Initiator is what the client calls itself to the server: the iSCSI name of a host, or the login of a user where protocols have logins.
 	Initiator string `json:",omitempty" since:"3"`
+	// UID is the user ID of the login if it does not derive from Initiator, else 0.
+	UID uint32 `json:",omitempty" since:"8"`
+	// Project is the share's project, whose limits count the rule. Rules from before command version 8 have none.
+	Project ProjectID `json:",omitempty" since:"8"`
 }
 
 // Secret is the salted SHA-256 of a password that Cairn made. The password has 160 random bits, so a slow hash would

@@ -152,11 +152,15 @@ func (c *AllowAccess) apply(tx *Tx) (string, error) {
 	if old != nil && !old.State.Denied() && old.Level != rule.Level && !tx.knows(levelVersion) {
 		return "", cause(cairn.ErrExists, "%s: %s %s has %s; its level can be changed when every node is upgraded", to.ref(), rule.Kind, rule.Who, old.Level)
 	}
+	count := tx.rules.len()
 	id, changed, err := tx.setRule(to, &rule)
+	if err != nil {
+		return "", err
+	}
 	if changed {
 		tx.want(to.share.ID, nil)
 	}
-	return string(id), err
+	return string(id), tx.checkRuleCount(to.share, count)
 }
 
 // checkRule refuses rules that can never be applied, and brings Who into its canonical form.
@@ -212,9 +216,9 @@ func (tx *Tx) grant(to accessTo, old, rule *cairn.AccessRule) (id cairn.RuleID, 
 		return "", false, cause(cairn.ErrExists, "access %s: that identifier is taken", rule.ID)
 	case old != nil && !old.State.Denied() && old.State != cairn.RuleError:
 		return old.ID, false, nil
-	case old != nil && old.State == cairn.RuleError:
+	case old != nil && old.State == cairn.RuleError && !tx.hasForeignLogin(old):
 		row = *old
-	case rule.Kind.HasSecret() && (len(rule.Secret.Salt) == 0 || len(rule.Secret.Hash) == 0):
+	case rule.Kind.HasSecret() && !isSecret(rule.Secret):
 		return "", false, cause(cairn.ErrInvalid, "%s: a new %s rule needs a secret", to.ref(), rule.Kind)
 	case old != nil:
 		row.ID, row.CreatedAt = old.ID, old.CreatedAt
@@ -223,8 +227,9 @@ func (tx *Tx) grant(to accessTo, old, rule *cairn.AccessRule) (id cairn.RuleID, 
 	if !row.Kind.HasSecret() {
 		row.Secret = cairn.Secret{}
 	}
-	if known := tx.login(&row); known != nil {
-		row.Secret = known.Secret
+	tx.joinLogin(to.share.Project, &row)
+	if tx.knows(tenancyVersion) {
+		row.Project = to.share.Project
 	}
 	if old == nil {
 		row.CreatedAt = tx.meta.At
@@ -232,19 +237,6 @@ func (tx *Tx) grant(to accessTo, old, rule *cairn.AccessRule) (id cairn.RuleID, 
 	tx.setState(to, &row, cairn.RuleQueuedToApply)
 	tx.accessEvent("access.allowed", to, row.Kind, row.Who, row.Level, to.ref())
 	return row.ID, true, nil
-}
-
-// login returns another rule by which the user of this one logs in, or nil: the server knows one password for a name.
-func (tx *Tx) login(rule *cairn.AccessRule) *cairn.AccessRule {
-	if rule.Kind != cairn.AccessUser || rule.Initiator == "" {
-		return nil
-	}
-	for other := range tx.rules.by(rulesByLogin, rule.Initiator+"\x00") {
-		if other.ID != rule.ID && !other.State.Denied() {
-			return other
-		}
-	}
-	return nil
 }
 
 func (tx *Tx) accessEvent(kind string, to accessTo, args ...any) {
@@ -284,7 +276,7 @@ func (c *SetAccess) apply(tx *Tx) (string, error) {
 	}
 	before := slices.Collect(tx.RulesOf(c.Share, c.Snapshot))
 	kept := make(map[cairn.RuleID]bool, len(c.Rules))
-	anything := false
+	anything, count := false, tx.rules.len()
 	for i := range c.Rules {
 		rule := c.Rules[i]
 		if err := checkRule(to, &rule); err != nil {
@@ -309,7 +301,7 @@ func (c *SetAccess) apply(tx *Tx) (string, error) {
 	if anything {
 		tx.want(c.Share, nil)
 	}
-	return string(c.Share), nil
+	return string(c.Share), tx.checkRuleCount(to.share, count)
 }
 
 // setRule grants a rule, or changes its level.

@@ -51,6 +51,7 @@ const (
 	OpAllowAccess      Op = 40
 	OpDenyAccess       Op = 41
 	OpSetAccess        Op = 42
+	OpResetPassword    Op = 140
 	OpReportReplica    Op = 50
 	OpReportReplicas   Op = 51
 	OpAddReplica       Op = 60
@@ -144,6 +145,7 @@ var ops = map[Op]func() Command{
 	OpAllowAccess:      func() Command { return new(AllowAccess) },
 	OpDenyAccess:       func() Command { return new(DenyAccess) },
 	OpSetAccess:        func() Command { return new(SetAccess) },
+	OpResetPassword:    func() Command { return new(ResetPassword) },
 	OpReportLoops:      func() Command { return new(ReportLoops) },
 	OpReportReplica:    func() Command { return new(ReportReplica) },
 	OpReportReplicas:   func() Command { return new(ReportReplicas) },
@@ -244,7 +246,7 @@ func Version(c Command) uint32 {
 		introduced = 4
 	case OpCreateShares:
 		introduced = 6
-	case OpReportLoops:
+	case OpReportLoops, OpResetPassword:
 		introduced = 8
 	}
 	return max(introduced, layoutOf(reflect.TypeOf(c)).version(reflect.ValueOf(c)))

@@ -2,13 +2,24 @@ package fsm
 
 import (
 	"fmt"
+	"iter"
 	"strings"
 
 	"github.com/cairn-storage/cairn"
 )
 
-// eventsKept bounds the journal of events: the newest ones are kept.
-const eventsKept = 16384
+// Each project retains its newest eventsKept events, and so does the cluster. maxEvents bounds the
+// sum. Before tenancyVersion, eventsKept bounded the sum.
+const (
+	eventsKept = 16384
+	maxEvents  = 8 * eventsKept
+)
+
+// horizon is the newest event of a project that has been evicted.
+type horizon struct {
+	Project cairn.ProjectID // "" is the cluster
+	Seq     uint64
+}
 
 // argsVersion is the command version from which events have arguments instead of a text.
 const argsVersion = 3
@@ -35,10 +46,40 @@ func (tx *Tx) eventOf(share cairn.ShareID, what string, project cairn.ProjectID,
 		row.Text, row.Args, row.Variant = row.Message(), nil, ""
 	}
 	put(tx, tx.events, row)
-	if tx.events.len() > eventsKept {
+	if tx.events.len() <= eventsKept {
+		return
+	}
+	if !tx.knows(tenancyVersion) {
 		remove(tx, tx.events, numberKey(tx.FirstEvent()))
+		return
+	}
+	if old := evictable(tx.events, retention{eventsKept, maxEvents}, eventsByProject, row, func(e *cairn.Event) uint64 { return e.Seq }); old != nil {
+		remove(tx, tx.events, numberKey(old.Seq))
+		put(tx, tx.horizons, &horizon{old.Project, old.Seq})
 	}
 }
+
+// EventsOf is Events for one project; "" selects the events of the cluster itself.
+func (v *View) EventsOf(project cairn.ProjectID, after uint64) iter.Seq[*cairn.Event] {
+	return v.events.byFrom(eventsByProject, ownerKey(project), indexKey(ownerKey(project), numberKey(after+1)))
+}
+
+// EventHorizon returns the Seq after which no event of the project has been evicted. "" selects all
+// projects and the cluster.
+func (v *View) EventHorizon(project cairn.ProjectID) uint64 {
+	seq := max(v.FirstEvent(), 1) - 1
+	if project == "" {
+		newest, _ := v.horizons.indexes[horizonsBySeq].last()
+		return max(seq, numberOf(newest))
+	}
+	if h := v.horizons.get(ownerKey(project)); h != nil {
+		return max(seq, h.Seq)
+	}
+	return seq
+}
+
+// HasEvent reports whether the event is retained.
+func (v *View) HasEvent(seq uint64) bool { return v.events.get(numberKey(seq)) != nil }
 
 // ownerOf is the share of a snapshot or replica; "" of anything else.
 func (tx *Tx) ownerOf(ref cairn.Ref) cairn.ShareID {

@@ -302,6 +302,17 @@ func checkIndexes(t rapid.TB, kept, built *View) {
 			}
 		}
 	}
+	for project := range kept.Projects() {
+		if got, want := kept.Footprint(project), built.Footprint(project); got != want {
+			t.Errorf("project %s has the footprint %+v, want %+v", project, got, want)
+		}
+	}
+	for r := range kept.rules.all("") {
+		if share := kept.Share(r.Share); r.Project != "" && r.Project != share.Project {
+			t.Errorf("rule %s counts for project %s, but its share belongs to %s", r.ID, r.Project, share.Project)
+		}
+	}
+	sameIndexes(t, kept.events, built.events)
 	sameIndexes(t, kept.nodes, built.nodes)
 	sameIndexes(t, kept.shares, built.shares)
 	sameIndexes(t, kept.replicas, built.replicas)

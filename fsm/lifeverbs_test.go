@@ -26,7 +26,11 @@ var lifeVerbs = map[string]func(*story, *args) Command{
 		return c
 	},
 	"accept": func(s *story, a *args) Command {
-		return &AcceptShare{cairn.ShareID(a.at(0)), cairn.HashSecret([]byte{1}, a.value("key", "sesame")).Hash, cairn.ProjectID(a.at(1)), a.value("name", ""), a.flag("closed")}
+		c := &AcceptShare{cairn.ShareID(a.at(0)), cairn.HashSecret([]byte{1}, a.value("key", "sesame")).Hash, cairn.ProjectID(a.at(1)), a.value("name", ""), a.flag("closed"), nil}
+		for user := range strings.FieldsFuncSeq(a.value("secrets", ""), func(r rune) bool { return r == ',' }) {
+			c.Secrets = append(c.Secrets, UserSecret{user, cairn.HashSecret([]byte{1}, user)})
+		}
+		return c
 	},
 	"elsewhere": func(s *story, a *args) Command {
 		return &PlaceElsewhere{cairn.ShareID(a.at(0)), s.task(a), cairn.ReplicaID(a.at(1)), Placement{cairn.ReplicaID(a.at(2)), cairn.PoolID(a.at(3))}}

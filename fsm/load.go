@@ -33,7 +33,7 @@ type batch struct {
 	entries     []packed.Entry
 	first, last string // keys
 	indexed     [][]indexed
-	counts      map[string]int
+	counts      map[string]count
 	digest      uint64
 	err         error
 }
@@ -56,7 +56,7 @@ func (l *loading[R]) add(rows [][]byte) error {
 }
 
 func (s *schema[R]) prepare(rows [][]byte) batch {
-	b := batch{entries: make([]packed.Entry, len(rows)), indexed: make([][]indexed, len(s.indexed)), counts: make(map[string]int)}
+	b := batch{entries: make([]packed.Entry, len(rows)), indexed: make([][]indexed, len(s.indexed)), counts: make(map[string]count)}
 	var row, zero R
 	for i, data := range rows {
 		row = zero
@@ -77,7 +77,8 @@ func (s *schema[R]) prepare(rows [][]byte) batch {
 			}
 		}
 		if s.counted != nil {
-			b.counts[s.counted(&row)]++
+			c := s.countOf(&row)
+			b.counts[c.key] = b.counts[c.key].plus(c)
 		}
 	}
 	return b
@@ -105,8 +106,8 @@ func (l *loading[R]) collect(pending int) error {
 		for n := range b.indexed {
 			l.unsorted[n] = append(l.unsorted[n], b.indexed[n])
 		}
-		for key, rows := range b.counts {
-			l.tally.add(key, rows)
+		for _, c := range b.counts {
+			l.tally.add(c)
 		}
 	}
 	return nil

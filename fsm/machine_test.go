@@ -198,7 +198,7 @@ func TestCommandVersion(t *testing.T) {
 		t.Errorf("without nodes: %d", v)
 	}
 	apply(t, m, &InitCluster{Cluster: cairn.Cluster{ID: "c", Name: "c"}, Admin: cairn.User{Name: "a", Role: cairn.UserAdmin}})
-	apply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "a", CommandVersion: 7}})
+	apply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "a", CommandVersion: CurrentVersion + 1}})
 	if v := m.View().CommandVersion(); v != CurrentVersion {
 		t.Errorf("with a newer node: %d; a node cannot propose what it does not know itself", v)
 	}

@@ -22,6 +22,9 @@ type ChangeQuota struct {
 	VolumeBytes         *cairn.OwnLimit `since:"3"`
 	VolumeSnapshots     *cairn.OwnLimit `since:"3"`
 	VolumeSnapshotBytes *cairn.OwnLimit `since:"3"`
+	// Limits of the project's Footprint; zero restores the default.
+	Records       *cairn.OwnLimit `since:"8"`
+	MetadataBytes *cairn.OwnLimit `since:"8"`
 }
 
 func (*SetQuota) op() Op           { return OpSetQuota }
@@ -44,6 +47,8 @@ func (c *ChangeQuota) Change(q cairn.Quota) cairn.Quota {
 	change(&q.Volumes.Bytes, c.VolumeBytes)
 	change(&q.Volumes.Snapshots, c.VolumeSnapshots)
 	change(&q.Volumes.SnapshotBytes, c.VolumeSnapshotBytes)
+	change(&q.Records, c.Records)
+	change(&q.MetadataBytes, c.MetadataBytes)
 	return q
 }
 
@@ -64,6 +69,14 @@ func (c *SetQuota) apply(tx *Tx) (string, error) {
 			return "", cause(cairn.ErrInvalid, "quota of project %s: %s: limit %d: want 0 or more, or -1 for no limit", row.Project, r.name, limit)
 		}
 	}
+	limits := MaxFootprint(row)
+	if limit := min(limits.Records, limits.MetadataBytes); limit < cairn.Unlimited {
+		return "", cause(cairn.ErrInvalid, "quota of project %s: records or metadata: limit %d: want 0 or more, or -1 for no limit", row.Project, limit)
+	}
+	ref := cairn.Ref{Kind: cairn.KindQuota, Name: string(row.Project)}
+	if limits != MaxFootprint(tx.Quota(row.Project)) {
+		tx.event("quota.set/records", row.Project, ref, row.Project, limits.Records, limits.MetadataBytes)
+	}
 	put(tx, tx.quotas, &row)
 	l := row.Limits
 	kind, args := "quota.set", []any{row.Project, l.Shares, l.Bytes, l.Snapshots, l.SnapshotBytes}
@@ -77,7 +90,7 @@ func (c *SetQuota) apply(tx *Tx) (string, error) {
 			}
 		}
 	}
-	tx.event(kind, row.Project, cairn.Ref{Kind: cairn.KindQuota, Name: string(row.Project)}, args...)
+	tx.event(kind, row.Project, ref, args...)
 	return string(row.Project), nil
 }
 

@@ -140,6 +140,9 @@ func renderWork(v *View, c Change) string {
 			if r.Kind == cairn.AccessUser && r.Initiator != "" {
 				text += fmt.Sprintf(", logs in as %s with %x", r.Initiator, r.Secret.Hash[:2])
 			}
+			if r.UID != 0 {
+				text += fmt.Sprintf(" and user ID %d", r.UID)
+			}
 			return text
 		})
 	case TableTasks:

@@ -2,8 +2,12 @@ package fsm
 
 import "github.com/cairn-storage/cairn"
 
-// requestsKept bounds the memory of idempotency tokens: the newest ones count.
-const requestsKept = 65536
+// Each actor retains its newest requestsKept idempotency tokens. maxRequests bounds the sum. Before
+// tenancyVersion, requestsKept bounded the sum.
+const (
+	requestsKept = 65536
+	maxRequests  = 2 * requestsKept
+)
 
 // request remembers what a command with an idempotency token did, so that a retry gets the same answer. Commands that were
 // refused are not remembered: they changed nothing, and a retry may find that the reason is gone.
@@ -35,9 +39,17 @@ func (tx *Tx) remember(c Command, id string) {
 	}
 	ages := tx.requests.indexes[requestsByAge]
 	newest, _ := ages.last()
-	put(tx, tx.requests, &request{Token: tx.meta.Token, Seq: numberOf(newest) + 1, Op: c.op(), Actor: tx.meta.Actor, Target: c.target(), ID: id})
-	if tx.requests.len() > requestsKept {
+	row := &request{Token: tx.meta.Token, Seq: numberOf(newest) + 1, Op: c.op(), Actor: tx.meta.Actor, Target: c.target(), ID: id}
+	put(tx, tx.requests, row)
+	if tx.requests.len() <= requestsKept {
+		return
+	}
+	if !tx.knows(tenancyVersion) {
 		_, oldest := ages.first()
 		remove(tx, tx.requests, oldest)
+		return
+	}
+	if old := evictable(tx.requests, retention{requestsKept, maxRequests}, requestsByActor, row, func(r *request) uint64 { return r.Seq }); old != nil {
+		remove(tx, tx.requests, old.Token)
 	}
 }

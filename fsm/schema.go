@@ -17,6 +17,7 @@ type schema[R any] struct {
 	key     func(*R) string
 	indexed []func(*R) string // the row's key in each index; "" leaves it out
 	counted func(*R) string   // its key in the tally; may be nil
+	weight  func(*R) int      // its bytes in the tally; may be nil
 	layout  *layout
 
 	versions atomic.Uint64 // counts the changes of all clones
@@ -29,6 +30,15 @@ type decoded[R any] struct {
 	entry  packed.Entry
 	row    R
 	seenIn atomic.Uint64 // a version of the table that has this entry
+}
+
+// countOf returns what a row counts for in the tally. The row may be nil.
+func (s *schema[R]) countOf(row *R) count {
+	c := count{key: keyOf(s.counted, row), rows: 1}
+	if s.weight != nil && row != nil {
+		c.bytes = s.weight(row)
+	}
+	return c
 }
 
 func (s *schema[R]) slot(key string) *atomic.Pointer[decoded[R]] {

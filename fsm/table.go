@@ -5,6 +5,7 @@ import (
 	"reflect"
 	"strings"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm/packed"
 )
 
@@ -31,6 +32,12 @@ func newTable[R any](name Table, key func(*R) string, by ...func(*R) string) *ta
 func (t *table[R]) countedBy(key func(*R) string) *table[R] {
 	t.counted, t.tally = key, newTally()
 	return t
+}
+
+// records counts the rows of a new table, and the bytes of their metadata, in their project's Footprint.
+func (t *table[R]) records(project func(*R) cairn.ProjectID, bytes func(*R) int) *table[R] {
+	t.weight = bytes
+	return t.countedBy(func(row *R) string { return string(project(row)) })
 }
 
 // purpose says what a clone is for. Readers share the clone of a table until it changes, and most entries change few tables.
@@ -129,7 +136,7 @@ func (t *table[R]) replace(key string, next packed.Entry, to *R) (old packed.Ent
 		for i, keyIn := range t.indexed {
 			t.indexes[i].move(key, keyOf(keyIn, from), keyOf(keyIn, to))
 		}
-		t.tally.move(keyOf(t.counted, from), keyOf(t.counted, to))
+		t.tally.move(t.countOf(from), t.countOf(to))
 	}
 	t.frozen, t.version = nil, t.versions.Add(1)
 	return old

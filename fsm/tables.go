@@ -34,6 +34,7 @@ const (
 	TableFailures       Table = "failures"
 	TableEvents         Table = "events"
 	TableRequests       Table = "requests"
+	TableHorizons       Table = "horizons"
 	TableDivergence     Table = "divergence"
 )
 
@@ -70,6 +71,7 @@ type work struct {
 type journal struct {
 	events   *table[cairn.Event]
 	requests *table[request]
+	horizons *table[horizon]
 }
 
 // provision is how many bytes have been promised on a pool. It is a row of its own, beside the pool that the node reports.
@@ -104,11 +106,16 @@ const (
 	instancesByReplica    = 0
 	rulesByTarget         = 0
 	rulesByLogin          = 1
+	rulesByFoldedLogin    = 2
+	rulesByUID            = 3
 	tasksByProject        = 0
 	addressesByAddress    = 0
 	groupsByName          = 0
 	groupSnapshotsByGroup = 0
 	requestsByAge         = 0
+	requestsByActor       = 1
+	eventsByProject       = 0
+	horizonsBySeq         = 0
 	movesByProject        = 0
 	failuresByOwner       = 0
 )
@@ -126,11 +133,20 @@ func newView() *View {
 			users:       newTable(TableUsers, func(u *cairn.User) string { return u.Name }),
 			tokens:      newTable(TableTokens, func(t *cairn.JoinToken) string { return string(t.ID) }),
 		},
-		work: newWork(),
-		journal: journal{
-			events:   newTable(TableEvents, func(e *cairn.Event) string { return numberKey(e.Seq) }),
-			requests: newTable(TableRequests, func(r *request) string { return r.Token }, func(r *request) string { return numberKey(r.Seq) }),
-		},
+		work:    newWork(),
+		journal: newJournal(),
+	}
+}
+
+func newJournal() journal {
+	project := func(e *cairn.Event) string { return ownerKey(e.Project) }
+	return journal{
+		events: newTable(TableEvents, func(e *cairn.Event) string { return numberKey(e.Seq) }, project).countedBy(project),
+		requests: newTable(TableRequests, func(r *request) string { return r.Token },
+			func(r *request) string { return numberKey(r.Seq) },
+			func(r *request) string { return ownerKey(r.Actor) + numberKey(r.Seq) }).
+			countedBy(func(r *request) string { return ownerKey(r.Actor) }),
+		horizons: newTable(TableHorizons, func(h *horizon) string { return ownerKey(h.Project) }, func(h *horizon) string { return numberKey(h.Seq) }),
 	}
 }
 
@@ -167,7 +183,8 @@ func newWork() work {
 				}
 				return string(s.ID)
 			},
-			func(s *cairn.Share) string { return faultyKey(s.Fault, s.ID) }),
+			func(s *cairn.Share) string { return faultyKey(s.Fault, s.ID) }).
+			records(func(r *cairn.Share) cairn.ProjectID { return r.Project }, func(r *cairn.Share) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		replicas: newTable(TableReplicas, func(r *cairn.Replica) string { return string(r.ID) },
 			func(r *cairn.Replica) string { return string(r.Share) + "\x00" },
 			func(r *cairn.Replica) string { return string(r.Pool) + "\x00" }, outOfSyncKey).
@@ -177,7 +194,8 @@ func newWork() work {
 			func(s *cairn.Snapshot) string {
 				return string(s.Project) + "\x00" + string(s.Share) + "\x00" + s.Name + "\x00"
 			},
-			func(s *cairn.Snapshot) string { return faultyKey(s.Fault, s.Share) }),
+			func(s *cairn.Snapshot) string { return faultyKey(s.Fault, s.Share) }).
+			records(func(r *cairn.Snapshot) cairn.ProjectID { return r.Project }, func(r *cairn.Snapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		instances: newTable(TableInstances, func(i *cairn.SnapshotInstance) string { return instanceKey(i.Snapshot, i.Replica) },
 			func(i *cairn.SnapshotInstance) string { return string(i.Replica) + "\x00" }),
 		origins: newTable(TableOrigins, func(o *cairn.SnapshotOrigin) string { return string(o.Snapshot) }),
@@ -185,20 +203,18 @@ func newWork() work {
 			func(r *cairn.AccessRule) string {
 				return ruleTargetKey(r.Share, r.Snapshot) + string(r.Kind) + "\x00" + r.Who + "\x00"
 			},
-			func(r *cairn.AccessRule) string {
-				if r.Kind != cairn.AccessUser || r.Initiator == "" {
-					return ""
-				}
-				return r.Initiator + "\x00"
-			}),
+			loginIndex(loginOwner), loginIndex(foldedLogin), loginIndex(uidKey)).
+			records(func(r *cairn.AccessRule) cairn.ProjectID { return r.Project }, func(r *cairn.AccessRule) int { return len(r.Who) + len(r.Initiator) }),
 		tasks: newTable(TableTasks, func(t *cairn.Task) string { return string(t.Share) },
 			func(t *cairn.Task) string { return string(t.Project) + "\x00" + string(t.Share) + "\x00" }),
 		addresses: newTable(TableAddresses, func(a *cairn.ServiceAddress) string { return string(a.Share) },
 			func(a *cairn.ServiceAddress) string { return addressKey(a.Address) }),
 		groups: newTable(TableGroups, func(g *cairn.Group) string { return string(g.ID) },
-			func(g *cairn.Group) string { return string(g.Project) + "\x00" + g.Name + "\x00" }),
+			func(g *cairn.Group) string { return string(g.Project) + "\x00" + g.Name + "\x00" }).
+			records(func(r *cairn.Group) cairn.ProjectID { return r.Project }, func(r *cairn.Group) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		groupSnapshots: newTable(TableGroupSnapshots, func(s *cairn.GroupSnapshot) string { return string(s.ID) },
-			func(s *cairn.GroupSnapshot) string { return string(s.Group) + "\x00" }),
+			func(s *cairn.GroupSnapshot) string { return string(s.Group) + "\x00" }).
+			records(func(r *cairn.GroupSnapshot) cairn.ProjectID { return r.Project }, func(r *cairn.GroupSnapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		moves: newTable(TableMoves, func(m *cairn.Move) string { return string(m.Share) },
 			func(m *cairn.Move) string { return string(m.Project) + "\x00" + string(m.Share) + "\x00" }),
 		failures: newTable(TableFailures, func(f *cairn.LoopFailure) string { return failureKey(f.Node, f.ID) },
@@ -258,7 +274,7 @@ func (v *View) tables() []anyTable {
 	return []anyTable{
 		v.clusters, v.nodes, v.pools, v.provisioned, v.types, v.quotas, v.usage, v.users, v.tokens,
 		v.shares, v.replicas, v.snapshots, v.instances, v.rules, v.tasks, v.origins, v.addresses, v.groups, v.groupSnapshots, v.moves, v.failures,
-		v.events, v.requests,
+		v.events, v.requests, v.horizons,
 	}
 }
 
@@ -274,6 +290,6 @@ func (v *View) clone(use purpose) *View {
 			v.shares.clone(use), v.replicas.clone(use), v.snapshots.clone(use), v.instances.clone(use), v.origins.clone(use), v.rules.clone(use), v.tasks.clone(use),
 			v.addresses.clone(use), v.groups.clone(use), v.groupSnapshots.clone(use), v.moves.clone(use), v.failures.clone(use),
 		},
-		journal: journal{v.events.clone(use), v.requests.clone(use)},
+		journal: journal{v.events.clone(use), v.requests.clone(use), v.horizons.clone(use)},
 	}
 }

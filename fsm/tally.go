@@ -12,8 +12,9 @@ type tally struct {
 }
 
 type count struct {
-	key  string
-	rows int
+	key   string // "" counts nothing
+	rows  int
+	bytes int // sum of the rows' weights
 }
 
 func newTally() tally {
@@ -28,23 +29,33 @@ func (t tally) clone() tally {
 	return tally{t.counts.Clone()}
 }
 
-// move counts a row under another key; "" is none.
-func (t tally) move(from, to string) {
+// move replaces what a row counts for.
+func (t tally) move(from, to count) {
 	if from != to {
-		t.add(from, -1)
-		t.add(to, 1)
+		t.add(count{from.key, -from.rows, -from.bytes})
+		t.add(to)
 	}
 }
 
-func (t tally) add(key string, rows int) {
-	if key == "" {
+func (t tally) add(c count) {
+	if c.key == "" {
 		return
 	}
-	if old, _ := t.counts.Get(count{key: key}); old.rows+rows == 0 {
-		t.counts.Delete(old)
+	if sum := t.get(c.key).plus(c); sum.rows == 0 {
+		t.counts.Delete(sum)
 	} else {
-		t.counts.ReplaceOrInsert(count{key, old.rows + rows})
+		t.counts.ReplaceOrInsert(sum)
 	}
+}
+
+// get returns the count of a key; zero if no row has it.
+func (t tally) get(key string) count {
+	c, _ := t.counts.Get(count{key: key})
+	return c
+}
+
+func (c count) plus(more count) count {
+	return count{more.key, c.rows + more.rows, c.bytes + more.bytes}
 }
 
 // sum returns how many rows have a key that starts with prefix.

@@ -23,7 +23,18 @@ type AcceptShare struct {
 	Name    string // "": the one that it has
 	// Closed takes all access rules away. Else clients go on.
 	Closed bool
+	// Secrets are for the users with logins who have no password in the new project yet.
+	Secrets []UserSecret `since:"8"`
 }
+
+// UserSecret is the secret of a user's new password.
+type UserSecret struct {
+	User   string
+	Secret cairn.Secret
+}
+
+// TransferSecretsVersion is the command version from which AcceptShare may have Secrets.
+const TransferSecretsVersion uint32 = tenancyVersion
 
 func (*OfferShare) op() Op           { return OpOfferShare }
 func (c *OfferShare) target() string { return "share/" + string(c.ID) + "/offer" }
@@ -86,6 +97,9 @@ func (c *AcceptShare) apply(tx *Tx) (string, error) {
 	if err := tx.charge(&row, used); err != nil {
 		return "", err
 	}
+	if tx.knows(tenancyVersion) {
+		row.Schedule, row.Backups = cairn.Schedule{}, cairn.BackupPlan{}
+	}
 	tx.moveInto(&row)
 	if c.Closed {
 		for _, rule := range slices.Collect(tx.allRulesOf(row.ID)) {
@@ -95,10 +109,46 @@ func (c *AcceptShare) apply(tx *Tx) (string, error) {
 		}
 		tx.want(row.ID, nil)
 	}
+	if tx.knows(tenancyVersion) {
+		tx.transferRules(&row, c.Secrets)
+		tx.scheduled(row.Project, row.Ref(), old.Schedule, row.Schedule)
+		if old.Backups != row.Backups {
+			tx.event("backup.unplanned", row.Project, row.Ref(), row.Ref())
+		}
+	}
 	for _, project := range []cairn.ProjectID{old.Project, row.Project} { // each hears of its own things only
 		tx.event("share.transferred", project, row.Ref(), row.Name, old.Project, row.Project)
 	}
 	return string(c.ID), nil
+}
+
+// transferRules moves the rules of a share to its new project. A rule with a login gets the login and
+// password of that project's user: the old password would open the new project's other shares. A
+// rule for which there is no password is denied.
+func (tx *Tx) transferRules(s *cairn.Share, secrets []UserSecret) {
+	fresh := make(map[string]cairn.Secret, len(secrets))
+	for _, one := range secrets {
+		fresh[one.User] = one.Secret
+	}
+	for _, old := range slices.Collect(tx.allRulesOf(s.ID)) {
+		row := *old
+		row.Project = s.Project
+		if !hasLogin(&row) || row.State.Denied() {
+			put(tx, tx.rules, &row)
+			continue
+		}
+		next := row
+		if tx.hasForeignLogin(&row) { // else the share returns to the project of its login
+			next.Secret = fresh[row.Who]
+			tx.joinLogin(s.Project, &next)
+		}
+		if isSecret(next.Secret) {
+			tx.reapply(&next)
+			continue
+		}
+		tx.deny(tx.targetOf(&row), &row)
+		tx.want(s.ID, nil)
+	}
 }
 
 // mayLeave refuses to give a share away that something of its project depends on.

@@ -94,12 +94,16 @@ func (tx *Tx) run(c Command) Result {
 		}
 		return result
 	}
+	hadTenancy := tx.knows(tenancyVersion)
 	result.Err = tx.attempt(func() (err error) {
-		result.ID, err = c.apply(tx)
+		result.ID, err = tx.applyLimited(c)
 		return err
 	})
 	if result.Err != nil {
 		return Result{Index: tx.index, Err: result.Err}
+	}
+	if !hadTenancy && tx.knows(tenancyVersion) { // the last older node was upgraded, removed or lost
+		tx.separateLogins()
 	}
 	result.Each = tx.each
 	tx.remember(c, result.ID)

@@ -96,7 +96,7 @@ var verbs = map[string]func(*story, *args) Command{
 		}
 		return &ChangeQuota{
 			cairn.ProjectID(a.at(0)), limit("shares"), limit("bytes"), limit("snapshots"), limit("snapshot-bytes"),
-			own("volumes"), own("volume-bytes"), own("volume-snapshots"), own("volume-snapshot-bytes"),
+			own("volumes"), own("volume-bytes"), own("volume-snapshots"), own("volume-snapshot-bytes"), own("records"), own("metadata"),
 		}
 	},
 	"create-share": (*story).createShare,
@@ -193,6 +193,13 @@ var verbs = map[string]func(*story, *args) Command{
 		return &AllowAccess{s.rule(a, cairn.ShareID(a.at(0)), cairn.SnapshotID(a.value("snapshot", "")), a.pos[1:])}
 	},
 	"deny": func(s *story, a *args) Command { return &DenyAccess{cairn.RuleID(a.at(0))} },
+	"reset-password": func(s *story, a *args) Command {
+		c := &ResetPassword{Rule: cairn.RuleID(a.at(0))}
+		if !a.flag("secretless") {
+			c.Secret = cairn.HashSecret([]byte{1}, "new for "+a.at(0))
+		}
+		return c
+	},
 	"set-access": func(s *story, a *args) Command {
 		c := &SetAccess{Share: cairn.ShareID(a.at(0)), Snapshot: cairn.SnapshotID(a.value("snapshot", ""))}
 		for _, rule := range a.pos[1:] {

@@ -164,9 +164,13 @@ func (v *View) RulesOf(share cairn.ShareID, snapshot cairn.SnapshotID) iter.Seq[
 	return v.rules.by(rulesByTarget, ruleTargetKey(share, snapshot))
 }
 
-// allRulesOf yields the access rules of a share and of all its snapshots.
 func (v *View) allRulesOf(share cairn.ShareID) iter.Seq[*cairn.AccessRule] {
 	return v.rules.by(rulesByTarget, string(share)+"\x00")
+}
+
+// AllRulesOf yields the access rules of a share and of all its snapshots.
+func (v *View) AllRulesOf(share cairn.ShareID) iter.Seq[*cairn.AccessRule] {
+	return v.allRulesOf(share)
 }
 
 // ServiceAddress returns the service address of the share; it is not valid if there is none.
@@ -297,8 +301,8 @@ func (v *View) Token(id cairn.TokenID) *cairn.JoinToken { return v.tokens.get(st
 // Tokens yields all join tokens.
 func (v *View) Tokens() iter.Seq[*cairn.JoinToken] { return v.tokens.all("") }
 
-// Events yields the events with a higher Seq, oldest first. The oldest ones are forgotten: if FirstEvent is above after+1,
-// some have been missed.
+// Events yields the events with a higher Seq, oldest first. The oldest ones of each project are evicted: if EventHorizon
+// is above after, some are missing.
 func (v *View) Events(after uint64) iter.Seq[*cairn.Event] {
 	return v.events.allFrom("", numberKey(after+1))
 }

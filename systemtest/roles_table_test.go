@@ -55,6 +55,7 @@ func commandCases() []commandCase {
 
 		{who: projectMember, line: "access allow docs user ann rw"},
 		{who: projectReader, line: "access list docs"},
+		{who: projectMember, line: "access reset-password docs ann"},
 		{who: projectMember, line: "access deny docs user ann"},
 		{who: projectMember, line: "access set docs ip:127.0.0.1:ro --yes"},
 

@@ -176,12 +176,12 @@ func (s *Sender) catchUp(ctx context.Context) error {
 	if last := log.LastEvent(); s.sent > last { // the cluster was restored from a backup
 		s.sent = last
 	}
-	if first := log.FirstEvent(); first > s.sent+1 {
-		if err := s.tellMissed(ctx, s.sent+1, first-1); err != nil {
-			return err
-		}
-	}
 	for e := range log.Events(s.sent) {
+		if e.Seq > s.sent+1 { // each project evicts its own events, so gaps can be anywhere
+			if err := s.tellMissed(ctx, s.sent+1, e.Seq-1); err != nil {
+				return err
+			}
+		}
 		if s.wants(e.Kind) {
 			data, err := s.config.Data(e)
 			if err != nil {

@@ -175,6 +175,22 @@ func TestResume(t *testing.T) {
 	}
 }
 
+// TestGapBetweenEvents: a project evicts its own events, so older ones of other projects remain.
+func TestGapBetweenEvents(t *testing.T) {
+	s := newStage(t)
+	s.happen(1, 1)
+	s.send(1, func() { s.happen(2, 2) })
+	s.happen(3, 4)
+	s.happen(7, 7)
+	want := []string{
+		"3-3 node.down event 3", "4-4 share.created event 4",
+		"missed-5-6 events.missed events 5 to 6 were not sent, and the cluster no longer has them", "7-7 share.created event 7",
+	}
+	if got := s.send(4, func() {}); !slices.Equal(got, want) {
+		t.Errorf("got %q\nwant %q", got, want)
+	}
+}
+
 // TestSecret: an error about a secret does not show it.
 func TestSecret(t *testing.T) {
 	if _, err := New(Config{Secret: "whsec_!hunter2"}); err == nil || err.Error() != "secret: is not whsec_ and base64: invalid" {

@@ -89,6 +89,6 @@ func sameExport(a, b drivers.ExportSpec) bool {
 }
 
 func sameRule(a, b cairn.AccessRule) bool {
-	return a.ID == b.ID && a.Kind == b.Kind && a.Who == b.Who && a.Initiator == b.Initiator && a.Level == b.Level &&
+	return a.ID == b.ID && a.Kind == b.Kind && a.Who == b.Who && a.Initiator == b.Initiator && a.UID == b.UID && a.Level == b.Level &&
 		bytes.Equal(a.Secret.Salt, b.Secret.Salt) && bytes.Equal(a.Secret.Hash, b.Secret.Hash)
 }

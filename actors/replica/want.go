@@ -129,7 +129,7 @@ func (w *Want) granted(v *fsm.View, snapshot cairn.SnapshotID) []cairn.AccessRul
 			continue
 		}
 		r := *rule
-		r.State, r.CreatedAt = "", 0
+		r.State, r.CreatedAt, r.Project = "", 0, ""
 		rules = append(rules, r)
 	}
 	return rules

@@ -2,29 +2,43 @@ package samba
 
 import (
 	"bytes"
-	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 	"unicode/utf16"
 
 	//lint:ignore SA1019 NTLM knows a password by this ([MS-NLMP] 3.3.2); passwords of logins have 160 random bits
 	"golang.org/x/crypto/md4"
+
+	"github.com/cairn-storage/cairn"
 )
 
-// Users are numbered by a hash of their name, so that files have the same owner on every node. Samba makes identifiers of 2n+1000 from that,
-// in 32 bits (algorithmic rid base in smb.conf), and numbers from 2^29 on are no machine's own users.
-const (
-	firstID = 1 << 29
-	ids     = 1 << 29
-	group   = firstID // of everybody
-)
+// group is the group of all users.
+const group = cairn.LoginGID
 
-func idOf(name string) uint32 {
-	sum := sha256.Sum256([]byte(name))
-	return firstID + 1 + binary.BigEndian.Uint32(sum[:])%(ids-1)
+func (a Account) uid() uint32 {
+	if a.UID != 0 {
+		return a.UID
+	}
+	return cairn.LoginUID(a.Name)
+}
+
+// unambiguous splits accounts with different names into those that Samba can tell apart, and the
+// names of the others. It ignores the case of names, and checks access by user ID.
+func unambiguous(accounts []Account) (distinct []Account, ambiguous []string) {
+	names, ids := make(map[string]int), make(map[uint32]int)
+	for _, account := range accounts {
+		names[strings.ToLower(account.Name)]++
+		ids[account.uid()]++
+	}
+	for _, account := range accounts {
+		if names[strings.ToLower(account.Name)] > 1 || ids[account.uid()] > 1 {
+			ambiguous = append(ambiguous, account.Name)
+		} else {
+			distinct = append(distinct, account)
+		}
+	}
+	return distinct, ambiguous
 }
 
 // domainSID is what security identifiers of the cluster's users begin with: access lists in files are the same on every node.
@@ -34,12 +48,12 @@ func domainSID(cluster string) string {
 }
 
 // accountFiles are the users as Samba looks for them: as those of the machine, where it finds only these, and with their passwords (smbpasswd(5)).
-func accountFiles(accounts map[string]string) (passwd, groups, secrets []byte) {
+func accountFiles(accounts []Account) (passwd, groups, secrets []byte) {
 	var users, hashes bytes.Buffer
 	fmt.Fprintf(&users, "root:x:0:0::/:/bin/false\n%s:x:65534:%d::/:/bin/false\n", guest, group)
-	for _, name := range slices.Sorted(maps.Keys(accounts)) {
-		fmt.Fprintf(&users, "%s:x:%d:%d::/:/bin/false\n", name, idOf(name), group)
-		fmt.Fprintf(&hashes, "%s:%d:%s:%X:[U          ]:LCT-00000001:\n", name, idOf(name), strings.Repeat("X", 32), ntHash(accounts[name]))
+	for _, a := range accounts {
+		fmt.Fprintf(&users, "%s:x:%d:%d::/:/bin/false\n", a.Name, a.uid(), group)
+		fmt.Fprintf(&hashes, "%s:%d:%s:%X:[U          ]:LCT-00000001:\n", a.Name, a.uid(), strings.Repeat("X", 32), ntHash(a.Password))
 	}
 	return users.Bytes(), fmt.Appendf(nil, "root:x:0:\ncairn:x:%d:\n", group), hashes.Bytes()
 }

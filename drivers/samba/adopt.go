@@ -12,7 +12,7 @@ const (
 	sidPrefix  = "\x01\x05\x00\x00\x00\x00\x00\x05\x15\x00\x00\x00"
 	domainSize = 12
 	// firstRID is the lowest RID of a Cairn user. Active Directory stays below 2^30 by default.
-	firstRID = 2*firstID + 1000
+	firstRID = 2*group + 1000
 	guestRID = 501
 	guestUID = 65534
 )

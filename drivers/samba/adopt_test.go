@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/cairn-storage/cairn"
 )
 
 func TestAdoptACL(t *testing.T) {
@@ -25,17 +27,17 @@ func TestAdoptACL(t *testing.T) {
 		}
 		return acl
 	}
-	lost, own, ann := domainSID("lost"), domainSID("new"), fmt.Sprint("-", 2*idOf("ann")+1000)
+	lost, own, ann := domainSID("lost"), domainSID("new"), fmt.Sprint("-", 2*cairn.LoginUID("ann")+1000)
 	const foreign, system = "S-1-5-21-1-2-3-1104", "S-1-5-18"
 	for name, c := range map[string]struct {
 		owner     uint32
 		acl, want []byte
 	}{
-		"user and group":  {idOf("ann"), list(lost+"-513", lost+ann, system, foreign), list(own+"-513", own+ann, system, foreign)},
-		"same cluster":    {idOf("ann"), list(own + ann), list(own + ann)},
+		"user and group":  {cairn.LoginUID("ann"), list(lost+"-513", lost+ann, system, foreign), list(own+"-513", own+ann, system, foreign)},
+		"same cluster":    {cairn.LoginUID("ann"), list(own + ann), list(own + ann)},
 		"guest":           {guestUID, list(lost + "-501"), list(own + "-501")},
 		"foreign guest":   {0, list(lost + "-501"), list(lost + "-501")},
-		"truncated value": {idOf("ann"), list(lost + ann)[:27], list(lost + ann)[:27]},
+		"truncated value": {cairn.LoginUID("ann"), list(lost + ann)[:27], list(lost + ann)[:27]},
 	} {
 		before := bytes.Clone(c.acl)
 		if got := AdoptACL(c.acl, c.owner, "new"); !bytes.Equal(got, c.want) || !bytes.Equal(c.acl, before) {

@@ -12,7 +12,11 @@ import (
 )
 
 // Account is what a user logs in as. Samba knows one password for each name, whatever share it is for.
-type Account struct{ Name, Password string }
+type Account struct {
+	Name, Password string
+	// UID is the user ID; 0 derives it from Name.
+	UID uint32
+}
 
 // audience is who may use an export: users with a password, or everybody who comes from some networks.
 type audience struct {

@@ -151,7 +151,7 @@ func (c Config) render(dir string, services map[string]service) []byte {
 		if s.fenced { // after a failover nobody knows what a client had open
 			out.WriteString("\tdurable handles = no\n")
 		}
-		fmt.Fprintf(&out, "\troot preexec = /bin/sh %s %s %%d\n", filepath.Join(dir, enterFile), s.door)
+		fmt.Fprintf(&out, "\troot preexec = /bin/sh %s %s %%d %%u\n", filepath.Join(dir, enterFile), s.door)
 	}
 	return out.Bytes()
 }

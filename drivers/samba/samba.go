@@ -45,16 +45,18 @@ type Exporter struct {
 
 // books are what the exporter was told, and how far smbd has followed.
 type books struct {
-	mu        sync.Mutex // held while nothing is waited for
-	record    *record.Record
-	terms     map[drivers.ExportID]terms
-	passwords map[string]string // by account, as they were told last
-	services  map[string]service
-	leaving   map[string]string  // the services whose clients may still be there, by door, which is gone
-	mounts    map[string]place   // what is mounted for a service, or may be
-	versions  map[string]version // by the name of the snapshot
-	doors     int
-	space     map[string]string // the content of each service's space file
+	mu       sync.Mutex // held while nothing is waited for
+	record   *record.Record
+	terms    map[drivers.ExportID]terms
+	accounts map[string]Account // by name, as they were told last
+	services map[string]service
+	leaving  map[string]string  // the services whose clients may still be there, by door, which is gone
+	mounts   map[string]place   // what is mounted for a service, or may be
+	versions map[string]version // by the name of the snapshot
+	doors    int
+	space    map[string]string // the content of each service's space file
+
+	revocations revocations
 }
 
 var (
@@ -74,7 +76,7 @@ func New(config Config) (*Exporter, error) {
 	e := &Exporter{
 		config: config, server: &server{binary: config.Binary, dir: dir, port: config.Port, cluster: config.Cluster, logger: config.Logger},
 		books: books{
-			record: record.New(), terms: make(map[drivers.ExportID]terms), passwords: make(map[string]string), services: make(map[string]service),
+			record: record.New(), terms: make(map[drivers.ExportID]terms), accounts: make(map[string]Account), services: make(map[string]service),
 			leaving: make(map[string]string), mounts: make(map[string]place), versions: make(map[string]version),
 			space: make(map[string]string),
 		},
@@ -191,7 +193,7 @@ func (e *Exporter) export(ctx context.Context, spec drivers.ExportSpec) error {
 		}
 		e.terms[spec.ID] = terms{at, spec.Epoch, spec.Fenced, admitted, limit}
 		for _, account := range admitted.accounts() {
-			e.passwords[account.Name] = account.Password
+			e.accounts[account.Name] = account
 		}
 		return nil
 	})

@@ -22,11 +22,21 @@ const (
 )
 
 // enter is a script that Samba runs before a client is connected, with the number of the process that serves it. It notes that process, and then looks
-// for the door. So whoever takes a door away finds the processes of all that came through it.
+// for the door. So whoever takes a door away finds the processes of all that came through it. Last, it compares the start time of the
+// process with revokedFile.
 const (
 	enterFile = "enter"
 	enter     = `dir=${0%/*}
-: > "$dir/` + sessionsDir + `/$1.$2" && test -e "$dir/` + doorsDir + `/$1"
+: > "$dir/` + sessionsDir + `/$1.$2" && test -e "$dir/` + doorsDir + `/$1" || exit 1
+pid=$2 user=$3
+read -r stat < "/proc/$pid/stat" || exit 1
+set -- ${stat##*) }
+while read -r name at; do
+	if { [ "$name" = "$user" ] || [ "$name" = ` + allAccounts + ` ]; } && [ "${20}" -lt "$at" ]; then
+		kill "$pid"
+		exit 1
+	fi
+done < "$dir/` + revokedFile + `"
 `
 )
 

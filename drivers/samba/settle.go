@@ -8,7 +8,9 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/calls"
@@ -83,7 +85,10 @@ func (e *Exporter) follow(ctx context.Context, name string) error {
 			return err
 		}
 	}
-	return e.publish(name, next.place)
+	if err := e.publish(name, next.place); err != nil {
+		return err
+	}
+	return e.awaitRevocations(ctx)
 }
 
 // part ends the clients that came through doors of the service that are gone.
@@ -138,21 +143,42 @@ func (e *Exporter) publish(name string, at place) error {
 
 // write writes the files that smbd reads, users before what is theirs.
 func (e *Exporter) write() error {
-	accounts := make(map[string]string)
-	for _, s := range e.services {
-		for _, account := range s.audience.accounts() {
-			accounts[account.Name] = e.passwords[account.Name]
-		}
+	accounts, ambiguous := unambiguous(e.servedAccounts())
+	if len(ambiguous) > 0 {
+		e.config.Logger.Warn("samba: users cannot log in, because their names differ only in case or have the same user ID; they get distinct logins when every node is upgraded",
+			"count", len(ambiguous), "first", ambiguous[0])
 	}
 	users, groups, secrets := accountFiles(accounts)
-	for _, file := range []struct {
-		name string
-		text []byte
-		mode os.FileMode
-	}{{"passwd", users, 0o644}, {"group", groups, 0o644}, {"smbpasswd", secrets, 0o600}, {configFile, e.config.render(e.server.dir, e.services), 0o600}} {
-		if err := record.WriteFile(filepath.Join(e.server.dir, file.name), file.text, file.mode); err != nil {
-			return err
+	write := func(name string, text []byte, mode os.FileMode) error {
+		return record.WriteFile(filepath.Join(e.server.dir, name), text, mode)
+	}
+	if err := errors.Join(write("passwd", users, 0o644), write("group", groups, 0o644), write("smbpasswd", secrets, 0o600)); err != nil {
+		return err
+	}
+	revoked, err := e.revocations.publish(accounts) // only now: later processes cannot see an old password
+	if err != nil {
+		return err
+	}
+	if err := write(revokedFile, revoked, 0o600); err != nil {
+		return err
+	}
+	return write(configFile, e.config.render(e.server.dir, e.services), 0o600)
+}
+
+// servedAccounts returns the accounts of all services, by name. It forgets those that no export has.
+func (e *Exporter) servedAccounts() []Account {
+	exported, served := make(map[string]bool), make(map[string]Account)
+	for _, t := range e.terms {
+		for _, account := range t.audience.accounts() {
+			exported[account.Name] = true
 		}
 	}
-	return nil
+	for _, s := range e.services {
+		for _, account := range s.audience.accounts() {
+			served[account.Name] = e.accounts[account.Name]
+			exported[account.Name] = true
+		}
+	}
+	maps.DeleteFunc(e.accounts, func(name string, _ Account) bool { return !exported[name] })
+	return slices.SortedFunc(maps.Values(served), func(a, b Account) int { return strings.Compare(a.Name, b.Name) })
 }

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"fmt"
+	"iter"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -39,6 +40,14 @@ func (s selection) has(e *cairn.Event) bool {
 		(s.id == "" || e.Ref.ID == s.id || s.parts && string(e.Share) == s.id)
 }
 
+// candidates yields the events after a Seq that may be selected, oldest first.
+func (s selection) candidates(v *fsm.View, after uint64) iter.Seq[*cairn.Event] {
+	if s.project == "" {
+		return v.Events(after)
+	}
+	return v.EventsOf(s.project, after)
+}
+
 // historyOf selects the events of a resource, kind/name or kind/ID. Those of one that is deleted are found by its last name.
 func (c *caller) historyOf(v *fsm.View, resource, project string) (selection, error) {
 	kind, name, _ := strings.Cut(resource, "/")
@@ -60,7 +69,7 @@ func (c *caller) historyOf(v *fsm.View, resource, project string) (selection, er
 	if err != nil {
 		return selection{}, err
 	}
-	for e := range v.Events(0) {
+	for e := range history.candidates(v, 0) {
 		if e.Ref.Kind == cairn.Kind(kind) && e.Ref.Name == name && c.sees(e.Project) && (in == "" || e.Project == "" || e.Project == in) {
 			history.id = e.Ref.ID
 		}
@@ -113,11 +122,15 @@ func (s *eventService) ListEvents(ctx context.Context, req *pb.ListEventsRequest
 		answer.Resource = kind + "/" + want.id
 	}
 	want.since = since
-	if err := kept(v, req.GetAfter()); err != nil {
-		return nil, err
+	answer.CompleteAfter = v.EventHorizon(want.project)
+	// A list of all projects has gaps, so its next page may start before the horizon.
+	if isNextPage := want.project == "" && v.HasEvent(req.GetAfter()); !isNextPage {
+		if err := want.kept(v, req.GetAfter()); err != nil {
+			return nil, err
+		}
 	}
 	rows := func(yield func(*cairn.Event) bool) {
-		for e := range v.Events(req.GetAfter()) {
+		for e := range want.candidates(v, req.GetAfter()) {
 			if want.has(e) && !yield(e) {
 				return
 			}
@@ -130,8 +143,8 @@ func (s *eventService) ListEvents(ctx context.Context, req *pb.ListEventsRequest
 
 // kept refuses to go on from an event whose successor is forgotten: something would be missing. 0 is the beginning of what
 // there is.
-func kept(v *fsm.View, after uint64) error {
-	if first := v.FirstEvent(); after != 0 && first > after+1 {
+func (s selection) kept(v *fsm.View, after uint64) error {
+	if first := v.EventHorizon(s.project) + 1; after != 0 && first > after+1 {
 		return fmt.Errorf("events: those after %d are no longer kept; the oldest is %d, so check the resources themselves and continue after %d: %w",
 			after, first, first-1, cairn.ErrStale)
 	}
@@ -217,10 +230,10 @@ func (f *follower) catchUp() (uint64, error) {
 		return 0, err
 	}
 	seq := f.sent.Load()
-	if err := kept(v, seq); err != nil {
+	if err := f.want.kept(v, seq); err != nil {
 		return 0, err
 	}
-	for e := range v.Events(seq) {
+	for e := range f.want.candidates(v, seq) {
 		if f.want.has(e) {
 			if err := f.send(&pb.FollowEventsResponse{Event: f.caller.eventPB(e), Seq: e.Seq}); err != nil {
 				return 0, err
@@ -228,6 +241,7 @@ func (f *follower) catchUp() (uint64, error) {
 		}
 		f.sent.Store(e.Seq)
 	}
+	f.sent.Store(max(seq, v.LastEvent()))
 	return f.sent.Load(), nil
 }
 

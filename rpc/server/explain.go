@@ -385,7 +385,7 @@ func (q *question) downAt(id cairn.NodeID) (at int64) {
 	if n := q.view.Node(id); n != nil && n.DownAt != 0 {
 		return n.DownAt
 	}
-	for e := range q.view.Events(0) {
+	for e := range q.view.EventsOf("", 0) {
 		if e.Kind == "node.down" && e.Ref.ID == string(id) {
 			at = e.At
 		}

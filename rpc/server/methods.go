@@ -92,10 +92,11 @@ var methods = map[string]rule{
 	pb.BackupService_PlanBackups_FullMethodName:     {cairn.UserOperator, scopeCluster, onLeader},
 	pb.BackupService_ListBackupPlans_FullMethodName: {cairn.UserOperator, scopeCluster, false},
 
-	pb.AccessService_AllowAccess_FullMethodName: {cairn.UserMember, scopeProject, onLeader},
-	pb.AccessService_DenyAccess_FullMethodName:  {cairn.UserMember, scopeProject, onLeader},
-	pb.AccessService_SetAccess_FullMethodName:   {cairn.UserMember, scopeProject, onLeader},
-	pb.AccessService_ListAccess_FullMethodName:  {cairn.UserReader, scopeProject, false},
+	pb.AccessService_AllowAccess_FullMethodName:   {cairn.UserMember, scopeProject, onLeader},
+	pb.AccessService_DenyAccess_FullMethodName:    {cairn.UserMember, scopeProject, onLeader},
+	pb.AccessService_SetAccess_FullMethodName:     {cairn.UserMember, scopeProject, onLeader},
+	pb.AccessService_ResetPassword_FullMethodName: {cairn.UserMember, scopeProject, onLeader},
+	pb.AccessService_ListAccess_FullMethodName:    {cairn.UserReader, scopeProject, false},
 
 	pb.TaskService_ListTasks_FullMethodName:  {cairn.UserReader, scopeProject, false},
 	pb.TaskService_GetTask_FullMethodName:    {cairn.UserReader, scopeProject, false},

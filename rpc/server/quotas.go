@@ -43,15 +43,19 @@ func (s *quotaService) SetQuota(ctx context.Context, req *pb.SetQuotaRequest) (*
 	}
 	command := &fsm.ChangeQuota{Project: project, Shares: req.Shares, Bytes: req.Bytes, Snapshots: req.Snapshots, SnapshotBytes: req.SnapshotBytes}
 	for _, own := range []struct {
-		name  string
-		asked *int64
-		limit **cairn.OwnLimit
+		name, unset string
+		asked       *int64
+		limit       **cairn.OwnLimit
 	}{
-		{"volumes", req.Volumes, &command.Volumes}, {"volume bytes", req.VolumeBytes, &command.VolumeBytes},
-		{"volume snapshots", req.VolumeSnapshots, &command.VolumeSnapshots}, {"volume snapshot bytes", req.VolumeSnapshotBytes, &command.VolumeSnapshotBytes},
+		{"volumes", withShares, req.Volumes, &command.Volumes},
+		{"volume bytes", withShares, req.VolumeBytes, &command.VolumeBytes},
+		{"volume snapshots", withShares, req.VolumeSnapshots, &command.VolumeSnapshots},
+		{"volume snapshot bytes", withShares, req.VolumeSnapshotBytes, &command.VolumeSnapshotBytes},
+		{"records", byDefault, req.Records, &command.Records},
+		{"metadata bytes", byDefault, req.MetadataBytes, &command.MetadataBytes},
 	} {
 		var err error
-		if *own.limit, err = ownLimit(own.name, own.asked); err != nil {
+		if *own.limit, err = ownLimit(own.name, own.unset, own.asked); err != nil {
 			return nil, err
 		}
 	}
@@ -71,17 +75,21 @@ func (s *quotaService) SetQuota(ctx context.Context, req *pb.SetQuotaRequest) (*
 	return &pb.SetQuotaResponse{Quota: quotaPB(out.view, quota)}, nil
 }
 
-// sharedLimit is what requests call the limit of volumes that count among the shares.
-const sharedLimit = -2
+// sharedLimit in a request removes a limit. withShares and byDefault describe what applies then.
+const (
+	sharedLimit = -2
+	withShares  = "to count them with shares"
+	byDefault   = "for the default"
+)
 
-func ownLimit(name string, asked *int64) (*cairn.OwnLimit, error) {
+func ownLimit(name, unset string, asked *int64) (*cairn.OwnLimit, error) {
 	if asked == nil {
 		return nil, nil
 	}
 	limit := cairn.OwnLimit(0)
 	switch {
 	case *asked < sharedLimit || *asked == math.MaxInt64:
-		return nil, fmt.Errorf("quota of %s: %d: want a number that is not negative, -1 for unlimited, or -2 to count them with shares: %w", name, *asked, cairn.ErrInvalid)
+		return nil, fmt.Errorf("quota of %s: %d: want a number that is not negative, -1 for unlimited, or -2 %s: %w", name, *asked, unset, cairn.ErrInvalid)
 	case *asked != sharedLimit:
 		limit = cairn.MakeOwnLimit(*asked)
 	}

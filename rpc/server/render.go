@@ -177,9 +177,13 @@ func snapshotPB(v *fsm.View, s *cairn.Snapshot) *pb.Snapshot {
 }
 
 func rulePB(r *cairn.AccessRule) *pb.AccessRule {
-	return &pb.AccessRule{
+	rule := &pb.AccessRule{
 		Id: string(r.ID), Kind: string(r.Kind), Who: r.Who, Level: string(r.Level), State: string(r.State), CreatedAt: timestamp(r.CreatedAt),
 	}
+	if r.Kind == cairn.AccessUser {
+		rule.Login = r.Initiator
+	}
+	return rule
 }
 
 func rulesPB(v *fsm.View, share cairn.ShareID, snapshot cairn.SnapshotID) []*pb.AccessRule {
@@ -265,7 +269,12 @@ func quotaPB(v *fsm.View, q cairn.Quota) *pb.Quota {
 		VolumeLimits: &pb.VolumeLimits{
 			Volumes: ownPB(own.Volumes), Bytes: ownPB(own.Bytes), Snapshots: ownPB(own.Snapshots), SnapshotBytes: ownPB(own.SnapshotBytes),
 		},
+		FootprintLimits: footprintPB(fsm.MaxFootprint(q)), Footprint: footprintPB(v.Footprint(q.Project)),
 	}
+}
+
+func footprintPB(f fsm.Footprint) *pb.Footprint {
+	return &pb.Footprint{Records: f.Records, MetadataBytes: f.MetadataBytes}
 }
 
 func ownPB(l cairn.OwnLimit) *int64 {

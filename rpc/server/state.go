@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -80,7 +81,7 @@ func (s *Server) commit(ctx context.Context, c change) (outcome, error) {
 	}
 	if c.mutation.GetDryRun() {
 		result := s.cfg.State.Machine().DryRun(meta, cmd)
-		return outcome{result.ID, cmd, v, true, result.Replayed}, result.Err
+		return outcome{result.ID, cmd, v, true, result.Replayed}, cmp.Or(result.Err, callerOf(ctx).checkReplay(v, result))
 	}
 	result, err := s.cfg.State.Apply(ctx, meta, cmd)
 	if err == nil {
@@ -89,8 +90,30 @@ func (s *Server) commit(ctx context.Context, c change) (outcome, error) {
 	if err != nil {
 		return outcome{}, undecided(err)
 	}
-	v, err = s.readBack(ctx, result.Index)
+	if v, err = s.readBack(ctx, result.Index); err == nil {
+		err = callerOf(ctx).checkReplay(v, result)
+	}
 	return outcome{result.ID, cmd, v, false, result.Replayed}, err
+}
+
+// checkReplay rejects a repeated request whose share has been transferred to another project since.
+// The response would show the share as it is now.
+func (c *caller) checkReplay(v *fsm.View, result fsm.Result) error {
+	if !result.Replayed {
+		return nil
+	}
+	kind, share := cairn.KindShare, cairn.ShareID(result.ID)
+	if snap := v.Snapshot(cairn.SnapshotID(result.ID)); snap != nil {
+		kind, share = cairn.KindSnapshot, snap.Share
+	} else if rule := v.Rule(cairn.RuleID(result.ID)); rule != nil {
+		kind, share = cairn.KindRule, rule.Share
+	} else if replica := v.Replica(cairn.ReplicaID(result.ID)); replica != nil {
+		kind, share = cairn.KindReplica, replica.Share
+	}
+	if row := v.Share(share); row != nil && !c.sees(row.Project) {
+		return gone(kind, result.ID)
+	}
+	return nil
 }
 
 // repeated returns the command of a request that has been carried out before under the same token, nil of any other. What

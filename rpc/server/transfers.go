@@ -61,15 +61,17 @@ func (s *shareService) AcceptShare(ctx context.Context, req *pb.AcceptShareReque
 			return nil, err
 		}
 	}
+	mutation, passwords := mutationWithToken(req.GetMutation()), map[string]string{}
 	command := func(v *fsm.View) fsm.Command {
 		c := &fsm.AcceptShare{ID: cairn.ShareID(strings.ToLower(id)), Project: project, Name: req.GetName(), Closed: req.GetCloseAccess()}
 		if share := v.Share(c.ID); share != nil && len(share.Offer.Secret.Salt) > 0 {
 			c.Hash = cairn.HashSecret(share.Offer.Secret.Salt, password).Hash
 		}
+		c.Secrets = s.transferSecrets(v, mutation, c.ID, passwords)
 		return c // of what is not offered the state machine says no more than of a wrong key
 	}
 	out, err := s.commit(ctx, change{
-		mutation: req.GetMutation(),
+		mutation: mutation,
 		build:    func(v *fsm.View) (fsm.Command, error) { return command(v), nil },
 		again:    func(string) fsm.Command { return command(s.cfg.State.View()) },
 	})
@@ -77,5 +79,29 @@ func (s *shareService) AcceptShare(ctx context.Context, req *pb.AcceptShareReque
 		return nil, err
 	}
 	share, err := storedShare(out.view, out.id)
-	return &pb.AcceptShareResponse{Share: share}, err
+	answer := &pb.AcceptShareResponse{Share: share, Event: out.view.LastEvent()}
+	for rule := range out.view.AllRulesOf(cairn.ShareID(out.id)) {
+		if password, ok := passwords[rule.Who]; ok && rule.Secret.Matches(password) {
+			answer.Passwords = append(answer.Passwords, newPassword(rule, password))
+			delete(passwords, rule.Who)
+		}
+	}
+	return answer, err
+}
+
+// transferSecrets derives a password for each user who logs in to the share, stores it in passwords,
+// and returns the secrets. The state machine uses those of the users who are new to the project.
+func (s *Server) transferSecrets(v *fsm.View, m *pb.Mutation, id cairn.ShareID, passwords map[string]string) (secrets []fsm.UserSecret) {
+	clear(passwords)
+	share := v.Share(id)
+	if share == nil || !share.Protocol.Traits().Logins || v.CommandVersion() < fsm.TransferSecretsVersion {
+		return nil
+	}
+	for old := range v.AllRulesOf(id) {
+		if rule := *old; rule.Kind == cairn.AccessUser && passwords[rule.Who] == "" {
+			passwords[rule.Who] = s.address(&rule, m, target{share: id}, share.Protocol)
+			secrets = append(secrets, fsm.UserSecret{User: rule.Who, Secret: rule.Secret})
+		}
+	}
+	return secrets
 }

@@ -182,7 +182,7 @@ func (q *question) attachments(f *facts, s *cairn.Share) {
 
 // ended lists the hosts that the last failover took the volume from, if nobody has attached it since. Events that are old are forgotten.
 func (q *question) ended(s *cairn.Share) (hosts []string) {
-	for e := range q.view.Events(0) {
+	for e := range q.view.EventsOf(s.Project, 0) {
 		switch {
 		case e.Ref.ID != string(s.ID):
 		case e.Kind == "access.allowed":

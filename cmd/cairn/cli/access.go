@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,6 +25,7 @@ var ruleView = view[*pb.AccessRule]{
 		{Header: "STATE", Cell: func(_ format, r *pb.AccessRule) string { return r.GetState() }},
 		{Header: "AGE", Cell: func(f format, r *pb.AccessRule) string { return f.age(r.GetCreatedAt()) }},
 		{Header: "ID", Wide: true, Cell: func(_ format, r *pb.AccessRule) string { return r.GetId() }},
+		{Header: "LOGIN", Wide: true, Cell: func(_ format, r *pb.AccessRule) string { return r.GetLogin() }},
 	},
 }
 
@@ -39,7 +41,7 @@ KIND is ip (WHO is an address or CIDR), user (a name) or cert (the common name o
 password for each new user and shows it only once, because it stores only a hash.`
 
 func (a *App) access() *cobra.Command {
-	return a.group("access", "Access rules of shares", a.accessAllow(), a.accessDeny(), a.accessSet(), a.accessList())
+	return a.group("access", "Access rules of shares", a.accessAllow(), a.accessDeny(), a.accessSet(), a.accessResetPassword(), a.accessList())
 }
 
 // target is what rules open: a share, or one of its snapshots.
@@ -95,7 +97,7 @@ func allowAccess(ctx context.Context, r *request, target *pb.AccessTarget, kind,
 	if answer.GetPassword() != nil {
 		passwords = append(passwords, answer.GetPassword())
 	} else if rule.GetKind() == string(cairn.AccessUser) && !r.flags.change.dryRun {
-		r.notef("user %s keeps its password", rule.GetWho())
+		r.notef("user %s keeps its password", cmp.Or(rule.GetLogin(), rule.GetWho()))
 	}
 	res := ruleView.row(rule)
 	res.messages[0] = answer

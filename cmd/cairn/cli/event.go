@@ -112,6 +112,9 @@ func (l *eventLog) list(ctx context.Context, since string) error {
 		if l.resource != "" && page.GetResource() == "" {
 			return fmt.Errorf("events of %s: this node runs an older version of Cairn that can only show all events: %w", l.resource, cairn.ErrUpgrade)
 		}
+		if !l.begun && l.next != 0 && l.next < page.GetCompleteAfter() {
+			l.notef("warning: some events between %d and %d are no longer kept", l.next, page.GetCompleteAfter()+1)
+		}
 		l.resource = page.GetResource() // with the ID, which stays
 		events := page.GetEvents()
 		if err := l.show(events...); err != nil {

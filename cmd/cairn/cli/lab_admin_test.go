@@ -232,6 +232,7 @@ func fixedQuota() *pb.Quota {
 		Project: "team-a", Limits: &pb.Amounts{Shares: 10, Bytes: 1 << 40, Snapshots: -1, SnapshotBytes: -1},
 		Usage:        &pb.Amounts{Shares: 2, Bytes: 2560 << 20, Snapshots: 1, SnapshotBytes: 1 << 30},
 		VolumeLimits: &pb.VolumeLimits{Volumes: proto.Int64(5)}, VolumeUsage: &pb.Amounts{Shares: 3, Bytes: 3 << 30},
+		FootprintLimits: &pb.Footprint{Records: 100_000, MetadataBytes: 32 << 20}, Footprint: &pb.Footprint{Records: 8, MetadataBytes: 2048},
 	}
 }
 

@@ -366,6 +366,19 @@ func (l *lab) AllowAccess(_ context.Context, in *pb.AllowAccessRequest) (*pb.All
 	})
 }
 
+func (l *lab) ResetPassword(_ context.Context, in *pb.ResetPasswordRequest) (*pb.ResetPasswordResponse, error) {
+	return locked(l, func() (*pb.ResetPasswordResponse, error) {
+		answer := &pb.ResetPasswordResponse{Targets: []*pb.AccessTarget{{Share: docsID}}, Event: l.newest()}
+		at := slices.IndexFunc(l.rules, func(r *pb.AccessRule) bool { return r.GetWho() == in.GetUser() })
+		if at >= 0 && !in.GetMutation().GetDryRun() {
+			rule := l.rules[at]
+			rule.State, answer.Password = "updating", &pb.NewPassword{Who: in.GetUser(), Password: "MFRGGZDFMZTWQ2LK"}
+			l.coming = append(l.coming, func() { rule.State = "active" })
+		}
+		return answer, nil
+	})
+}
+
 func (l *lab) DenyAccess(_ context.Context, in *pb.DenyAccessRequest) (*pb.DenyAccessResponse, error) {
 	return locked(l, func() (*pb.DenyAccessResponse, error) {
 		if !in.GetMutation().GetDryRun() {

@@ -40,6 +40,12 @@ var quotaView = view[*pb.Quota]{
 		{Header: "VOLUME-SNAPSHOT-SIZE", Wide: true, Cell: func(f format, q *pb.Quota) string {
 			return f.ofVolumes(q.GetVolumeUsage().GetSnapshotBytes(), volumeLimits(q).SnapshotBytes, f.size)
 		}},
+		{Header: "RECORDS", Wide: true, Cell: func(f format, q *pb.Quota) string {
+			return f.ofFootprint(q, (*pb.Footprint).GetRecords, number)
+		}},
+		{Header: "METADATA", Wide: true, Cell: func(f format, q *pb.Quota) string {
+			return f.ofFootprint(q, (*pb.Footprint).GetMetadataBytes, f.size)
+		}},
 	},
 }
 
@@ -65,6 +71,14 @@ func (f format) ofVolumes(used int64, limit *int64, render func(int64) string) s
 		return number(used) + "/" + withShares
 	}
 	return render(used) + "/" + withShares
+}
+
+// ofFootprint is of, for one amount of a project's footprint. Older servers report none.
+func (f format) ofFootprint(q *pb.Quota, amount func(*pb.Footprint) int64, render func(int64) string) string {
+	if q.GetFootprintLimits() == nil {
+		return ""
+	}
+	return f.of(amount(q.GetFootprint()), amount(q.GetFootprintLimits()), render)
 }
 
 // volumeLimits are none from a server of the first release.
@@ -120,7 +134,11 @@ func (a *App) quotaSet() *cobra.Command {
 		long: `Change limits of a project. Limits that you do not give stay as they are, and existing shares are not affected.
 
 Volumes count against the share limits until they have limits of their own: with --volumes 10 a project may have 10 volumes in
-addition to its shares. --volumes shared removes that limit again. The other volume limits work the same way.`,
+addition to its shares. --volumes shared removes that limit again. The other volume limits work the same way.
+
+--records and --metadata bound what the project's members add to the state that every node keeps in memory. They also apply
+to a project without a quota: 100000 records and 32MiB. Shares, volumes, snapshots, access rules, attachments, groups and group
+snapshots are records, also in the recycle bin.`,
 		example: `
 cairn quota set team-a --shares 20 --size 1TiB --snapshots unlimited
 cairn quota set team-a --volumes 10 --volume-size 500GiB`,
@@ -129,9 +147,9 @@ cairn quota set team-a --volumes 10 --volume-size 500GiB`,
 			in.Mutation, in.Project = r.mutation(), bare(cairn.KindQuota, args[0])
 			given := func(limit *int64) bool { return limit != nil }
 			if !slices.ContainsFunc([]*int64{
-				in.Shares, in.Bytes, in.Snapshots, in.SnapshotBytes, in.Volumes, in.VolumeBytes, in.VolumeSnapshots, in.VolumeSnapshotBytes,
+				in.Shares, in.Bytes, in.Snapshots, in.SnapshotBytes, in.Volumes, in.VolumeBytes, in.VolumeSnapshots, in.VolumeSnapshotBytes, in.Records, in.MetadataBytes,
 			}, given) {
-				return usagef("quota %s: nothing to set; give --shares, --size, --snapshots, --snapshot-size, --volumes or --volume-size", in.Project)
+				return usagef("quota %s: nothing to set; give --shares, --size, --snapshots, --snapshot-size, --volumes, --volume-size, --records or --metadata", in.Project)
 			}
 			answer, err := r.SetQuota(ctx, in)
 			if err != nil {
@@ -145,17 +163,19 @@ cairn quota set team-a --volumes 10 --volume-size 500GiB`,
 	cmd.Flags().Var(&limit{&in.Bytes, parseLimit}, "size", "sum of their sizes, or unlimited")
 	cmd.Flags().Var(&limit{&in.Snapshots, parseCount}, "snapshots", "number of snapshots, or unlimited")
 	cmd.Flags().Var(&limit{&in.SnapshotBytes, parseLimit}, "snapshot-size", "sum of their shares' sizes, or unlimited")
-	cmd.Flags().Var(&limit{&in.Volumes, orShared(parseCount)}, "volumes", "number of volumes, unlimited, or shared")
-	cmd.Flags().Var(&limit{&in.VolumeBytes, orShared(parseLimit)}, "volume-size", "sum of their sizes, unlimited, or shared")
-	cmd.Flags().Var(&limit{&in.VolumeSnapshots, orShared(parseCount)}, "volume-snapshots", "number of snapshots of volumes, unlimited, or shared")
-	cmd.Flags().Var(&limit{&in.VolumeSnapshotBytes, orShared(parseLimit)}, "volume-snapshot-size", "sum of their volumes' sizes, unlimited, or shared")
+	cmd.Flags().Var(&limit{&in.Volumes, orUnset(withShares, parseCount)}, "volumes", "number of volumes, unlimited, or shared")
+	cmd.Flags().Var(&limit{&in.VolumeBytes, orUnset(withShares, parseLimit)}, "volume-size", "sum of their sizes, unlimited, or shared")
+	cmd.Flags().Var(&limit{&in.VolumeSnapshots, orUnset(withShares, parseCount)}, "volume-snapshots", "number of snapshots of volumes, unlimited, or shared")
+	cmd.Flags().Var(&limit{&in.VolumeSnapshotBytes, orUnset(withShares, parseLimit)}, "volume-snapshot-size", "sum of their volumes' sizes, unlimited, or shared")
+	cmd.Flags().Var(&limit{&in.Records, orUnset("default", parseCount)}, "records", "number of records, unlimited, or default")
+	cmd.Flags().Var(&limit{&in.MetadataBytes, orUnset("default", parseLimit)}, "metadata", "size of their names, descriptions and metadata, unlimited, or default")
 	return cmd
 }
 
-// orShared also reads the word for volumes that have no limit of their own, which requests call -2.
-func orShared(parse func(string) (int64, error)) func(string) (int64, error) {
+// orUnset also reads the word that removes a limit, which requests call -2.
+func orUnset(word string, parse func(string) (int64, error)) func(string) (int64, error) {
 	return func(text string) (int64, error) {
-		if text == withShares {
+		if text == word {
 			return -2, nil
 		}
 		return parse(text)

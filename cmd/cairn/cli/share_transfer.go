@@ -2,6 +2,8 @@ package cli
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -49,9 +51,12 @@ func (a *App) shareAccept(n noun) *cobra.Command {
 	cmd := n.command(a, spec{
 		use: "accept", args: []arg{{name: "KEY"}}, short: "Take over a share from another project",
 		long: `Take over a share that was offered with cairn share transfer, with its data, snapshots and access rules. It then counts for the
-quota of your project. The command refuses if it is in a group, or is an attached volume.`,
+quota of your project. The command refuses if it is in a group, or is an attached volume.
+
+Its schedules for snapshots and backups end. Its SMB users log in as users of your project from now on; the command prints the
+passwords of those who are new to it.`,
 		example: "cairn share accept KEY --as docs-of-ann",
-		takes:   prints | inProject | mutates,
+		takes:   prints | inProject | mutates | waits,
 		run: func(ctx context.Context, r *request, args []string) error {
 			in.Mutation, in.Key = r.mutation(), args[0]
 			answer, err := r.AcceptShare(ctx, in)
@@ -59,7 +64,17 @@ quota of your project. The command refuses if it is in a group, or is an attache
 				return err
 			}
 			r.would("take over %s", shareRef(answer.GetShare()))
-			return r.print(shareView.row(answer.GetShare()))
+			var waiting error
+			if share := answer.GetShare(); cairn.Protocol(share.GetProtocol()).Traits().Logins && !r.flags.change.dryRun {
+				waiting = r.awaitRules(ctx, r.target(share.GetId(), ""), answer.GetEvent(), func(rules []*pb.AccessRule) (bool, error) {
+					return !slices.ContainsFunc(rules, isBeingUpdated), nil
+				})
+			}
+			res := shareView.row(answer.GetShare())
+			if len(answer.GetPasswords()) > 0 {
+				res.messages[0] = answer
+			}
+			return errors.Join(r.printAccess(res, answer.GetPasswords()), waiting)
 		},
 	})
 	cmd.Flags().StringVar(&in.Name, "as", "", "new `NAME`")

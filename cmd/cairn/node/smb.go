@@ -49,7 +49,7 @@ func openSMB(ctx context.Context, config Config, guard drivers.Guard, member *cl
 		if !rule.Secret.Matches(password) {
 			return samba.Account{}, fmt.Errorf("user %s: has the password of another cluster; remove the rule and add it again: %w", rule.Who, cairn.ErrNotSupported)
 		}
-		return samba.Account{Name: rule.Initiator, Password: password}, nil
+		return samba.Account{Name: rule.Initiator, Password: password, UID: rule.UID}, nil
 	}
 	exporter, err := samba.New(own)
 	if err != nil {

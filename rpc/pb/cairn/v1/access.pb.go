@@ -99,7 +99,9 @@ type AccessRule struct {
 	// Manila's state: queued_to_apply, applying, active, queued_to_update, updating, queued_to_deny, denying or error.
 	State string `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`
 	// RFC 3339.
-	CreatedAt     string `protobuf:"bytes,6,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	CreatedAt string `protobuf:"bytes,6,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	// The name that a user logs in with over SMB; empty for other rules.
+	Login         string `protobuf:"bytes,7,opt,name=login,proto3" json:"login,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -172,6 +174,13 @@ func (x *AccessRule) GetState() string {
 func (x *AccessRule) GetCreatedAt() string {
 	if x != nil {
 		return x.CreatedAt
+	}
+	return ""
+}
+
+func (x *AccessRule) GetLogin() string {
+	if x != nil {
+		return x.Login
 	}
 	return ""
 }
@@ -642,6 +651,134 @@ func (x *SetAccessResponse) GetEvent() uint64 {
 	return 0
 }
 
+// ResetPasswordRequest names a user rule.
+type ResetPasswordRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Token and dry run.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// A share or snapshot that the user has access to.
+	Target *AccessTarget `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
+	// The user, as in the rule.
+	User          string `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResetPasswordRequest) Reset() {
+	*x = ResetPasswordRequest{}
+	mi := &file_cairn_v1_access_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResetPasswordRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResetPasswordRequest) ProtoMessage() {}
+
+func (x *ResetPasswordRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_access_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResetPasswordRequest.ProtoReflect.Descriptor instead.
+func (*ResetPasswordRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_access_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ResetPasswordRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *ResetPasswordRequest) GetTarget() *AccessTarget {
+	if x != nil {
+		return x.Target
+	}
+	return nil
+}
+
+func (x *ResetPasswordRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+// ResetPasswordResponse holds the new password.
+type ResetPasswordResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Absent in a dry run.
+	Password *NewPassword `protobuf:"bytes,1,opt,name=password,proto3" json:"password,omitempty"`
+	// The shares and snapshots that the password opens, by ID. It is enforced on each when the user's rule there is active.
+	Targets []*AccessTarget `protobuf:"bytes,2,rep,name=targets,proto3" json:"targets,omitempty"`
+	// Sequence number of the newest event; follow from here to wait.
+	Event         uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResetPasswordResponse) Reset() {
+	*x = ResetPasswordResponse{}
+	mi := &file_cairn_v1_access_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResetPasswordResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResetPasswordResponse) ProtoMessage() {}
+
+func (x *ResetPasswordResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_access_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResetPasswordResponse.ProtoReflect.Descriptor instead.
+func (*ResetPasswordResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_access_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *ResetPasswordResponse) GetPassword() *NewPassword {
+	if x != nil {
+		return x.Password
+	}
+	return nil
+}
+
+func (x *ResetPasswordResponse) GetTargets() []*AccessTarget {
+	if x != nil {
+		return x.Targets
+	}
+	return nil
+}
+
+func (x *ResetPasswordResponse) GetEvent() uint64 {
+	if x != nil {
+		return x.Event
+	}
+	return 0
+}
+
 // ListAccessRequest names the target.
 type ListAccessRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -655,7 +792,7 @@ type ListAccessRequest struct {
 
 func (x *ListAccessRequest) Reset() {
 	*x = ListAccessRequest{}
-	mi := &file_cairn_v1_access_proto_msgTypes[9]
+	mi := &file_cairn_v1_access_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -667,7 +804,7 @@ func (x *ListAccessRequest) String() string {
 func (*ListAccessRequest) ProtoMessage() {}
 
 func (x *ListAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_access_proto_msgTypes[9]
+	mi := &file_cairn_v1_access_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -680,7 +817,7 @@ func (x *ListAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessRequest.ProtoReflect.Descriptor instead.
 func (*ListAccessRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_access_proto_rawDescGZIP(), []int{9}
+	return file_cairn_v1_access_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListAccessRequest) GetTarget() *AccessTarget {
@@ -708,7 +845,7 @@ type ListAccessResponse struct {
 
 func (x *ListAccessResponse) Reset() {
 	*x = ListAccessResponse{}
-	mi := &file_cairn_v1_access_proto_msgTypes[10]
+	mi := &file_cairn_v1_access_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -720,7 +857,7 @@ func (x *ListAccessResponse) String() string {
 func (*ListAccessResponse) ProtoMessage() {}
 
 func (x *ListAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_access_proto_msgTypes[10]
+	mi := &file_cairn_v1_access_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -733,7 +870,7 @@ func (x *ListAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessResponse.ProtoReflect.Descriptor instead.
 func (*ListAccessResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_access_proto_rawDescGZIP(), []int{10}
+	return file_cairn_v1_access_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListAccessResponse) GetRules() []*AccessRule {
@@ -751,7 +888,7 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\fAccessTarget\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x18\n" +
-	"\aproject\x18\x03 \x01(\tR\aproject\"\x8d\x01\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\"\xa3\x01\n" +
 	"\n" +
 	"AccessRule\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -760,7 +897,8 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\x05level\x18\x04 \x01(\tR\x05level\x12\x14\n" +
 	"\x05state\x18\x05 \x01(\tR\x05state\x12\x1d\n" +
 	"\n" +
-	"created_at\x18\x06 \x01(\tR\tcreatedAt\";\n" +
+	"created_at\x18\x06 \x01(\tR\tcreatedAt\x12\x14\n" +
+	"\x05login\x18\a \x01(\tR\x05login\";\n" +
 	"\vNewPassword\x12\x10\n" +
 	"\x03who\x18\x01 \x01(\tR\x03who\x12\x1a\n" +
 	"\bpassword\x18\x02 \x01(\tR\bpassword\"\xb0\x01\n" +
@@ -790,17 +928,26 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\x11SetAccessResponse\x12*\n" +
 	"\x05rules\x18\x01 \x03(\v2\x14.cairn.v1.AccessRuleR\x05rules\x123\n" +
 	"\tpasswords\x18\x02 \x03(\v2\x15.cairn.v1.NewPasswordR\tpasswords\x12\x14\n" +
+	"\x05event\x18\x03 \x01(\x04R\x05event\"\x8a\x01\n" +
+	"\x14ResetPasswordRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12.\n" +
+	"\x06target\x18\x02 \x01(\v2\x16.cairn.v1.AccessTargetR\x06target\x12\x12\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\"\x92\x01\n" +
+	"\x15ResetPasswordResponse\x121\n" +
+	"\bpassword\x18\x01 \x01(\v2\x15.cairn.v1.NewPasswordR\bpassword\x120\n" +
+	"\atargets\x18\x02 \x03(\v2\x16.cairn.v1.AccessTargetR\atargets\x12\x14\n" +
 	"\x05event\x18\x03 \x01(\x04R\x05event\"g\n" +
 	"\x11ListAccessRequest\x12.\n" +
 	"\x06target\x18\x01 \x01(\v2\x16.cairn.v1.AccessTargetR\x06target\x12\"\n" +
 	"\x04read\x18\x02 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"@\n" +
 	"\x12ListAccessResponse\x12*\n" +
-	"\x05rules\x18\x01 \x03(\v2\x14.cairn.v1.AccessRuleR\x05rules2\xb3\x02\n" +
+	"\x05rules\x18\x01 \x03(\v2\x14.cairn.v1.AccessRuleR\x05rules2\x85\x03\n" +
 	"\rAccessService\x12J\n" +
 	"\vAllowAccess\x12\x1c.cairn.v1.AllowAccessRequest\x1a\x1d.cairn.v1.AllowAccessResponse\x12G\n" +
 	"\n" +
 	"DenyAccess\x12\x1b.cairn.v1.DenyAccessRequest\x1a\x1c.cairn.v1.DenyAccessResponse\x12D\n" +
-	"\tSetAccess\x12\x1a.cairn.v1.SetAccessRequest\x1a\x1b.cairn.v1.SetAccessResponse\x12G\n" +
+	"\tSetAccess\x12\x1a.cairn.v1.SetAccessRequest\x1a\x1b.cairn.v1.SetAccessResponse\x12P\n" +
+	"\rResetPassword\x12\x1e.cairn.v1.ResetPasswordRequest\x1a\x1f.cairn.v1.ResetPasswordResponse\x12G\n" +
 	"\n" +
 	"ListAccess\x12\x1b.cairn.v1.ListAccessRequest\x1a\x1c.cairn.v1.ListAccessResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
 
@@ -816,50 +963,58 @@ func file_cairn_v1_access_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_access_proto_rawDescData
 }
 
-var file_cairn_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_cairn_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_cairn_v1_access_proto_goTypes = []any{
-	(*AccessTarget)(nil),        // 0: cairn.v1.AccessTarget
-	(*AccessRule)(nil),          // 1: cairn.v1.AccessRule
-	(*NewPassword)(nil),         // 2: cairn.v1.NewPassword
-	(*AllowAccessRequest)(nil),  // 3: cairn.v1.AllowAccessRequest
-	(*AllowAccessResponse)(nil), // 4: cairn.v1.AllowAccessResponse
-	(*DenyAccessRequest)(nil),   // 5: cairn.v1.DenyAccessRequest
-	(*DenyAccessResponse)(nil),  // 6: cairn.v1.DenyAccessResponse
-	(*SetAccessRequest)(nil),    // 7: cairn.v1.SetAccessRequest
-	(*SetAccessResponse)(nil),   // 8: cairn.v1.SetAccessResponse
-	(*ListAccessRequest)(nil),   // 9: cairn.v1.ListAccessRequest
-	(*ListAccessResponse)(nil),  // 10: cairn.v1.ListAccessResponse
-	(*Mutation)(nil),            // 11: cairn.v1.Mutation
-	(*Read)(nil),                // 12: cairn.v1.Read
+	(*AccessTarget)(nil),          // 0: cairn.v1.AccessTarget
+	(*AccessRule)(nil),            // 1: cairn.v1.AccessRule
+	(*NewPassword)(nil),           // 2: cairn.v1.NewPassword
+	(*AllowAccessRequest)(nil),    // 3: cairn.v1.AllowAccessRequest
+	(*AllowAccessResponse)(nil),   // 4: cairn.v1.AllowAccessResponse
+	(*DenyAccessRequest)(nil),     // 5: cairn.v1.DenyAccessRequest
+	(*DenyAccessResponse)(nil),    // 6: cairn.v1.DenyAccessResponse
+	(*SetAccessRequest)(nil),      // 7: cairn.v1.SetAccessRequest
+	(*SetAccessResponse)(nil),     // 8: cairn.v1.SetAccessResponse
+	(*ResetPasswordRequest)(nil),  // 9: cairn.v1.ResetPasswordRequest
+	(*ResetPasswordResponse)(nil), // 10: cairn.v1.ResetPasswordResponse
+	(*ListAccessRequest)(nil),     // 11: cairn.v1.ListAccessRequest
+	(*ListAccessResponse)(nil),    // 12: cairn.v1.ListAccessResponse
+	(*Mutation)(nil),              // 13: cairn.v1.Mutation
+	(*Read)(nil),                  // 14: cairn.v1.Read
 }
 var file_cairn_v1_access_proto_depIdxs = []int32{
-	11, // 0: cairn.v1.AllowAccessRequest.mutation:type_name -> cairn.v1.Mutation
+	13, // 0: cairn.v1.AllowAccessRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 1: cairn.v1.AllowAccessRequest.target:type_name -> cairn.v1.AccessTarget
 	1,  // 2: cairn.v1.AllowAccessResponse.rule:type_name -> cairn.v1.AccessRule
 	2,  // 3: cairn.v1.AllowAccessResponse.password:type_name -> cairn.v1.NewPassword
-	11, // 4: cairn.v1.DenyAccessRequest.mutation:type_name -> cairn.v1.Mutation
+	13, // 4: cairn.v1.DenyAccessRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 5: cairn.v1.DenyAccessRequest.target:type_name -> cairn.v1.AccessTarget
-	11, // 6: cairn.v1.SetAccessRequest.mutation:type_name -> cairn.v1.Mutation
+	13, // 6: cairn.v1.SetAccessRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 7: cairn.v1.SetAccessRequest.target:type_name -> cairn.v1.AccessTarget
 	1,  // 8: cairn.v1.SetAccessRequest.rules:type_name -> cairn.v1.AccessRule
 	1,  // 9: cairn.v1.SetAccessResponse.rules:type_name -> cairn.v1.AccessRule
 	2,  // 10: cairn.v1.SetAccessResponse.passwords:type_name -> cairn.v1.NewPassword
-	0,  // 11: cairn.v1.ListAccessRequest.target:type_name -> cairn.v1.AccessTarget
-	12, // 12: cairn.v1.ListAccessRequest.read:type_name -> cairn.v1.Read
-	1,  // 13: cairn.v1.ListAccessResponse.rules:type_name -> cairn.v1.AccessRule
-	3,  // 14: cairn.v1.AccessService.AllowAccess:input_type -> cairn.v1.AllowAccessRequest
-	5,  // 15: cairn.v1.AccessService.DenyAccess:input_type -> cairn.v1.DenyAccessRequest
-	7,  // 16: cairn.v1.AccessService.SetAccess:input_type -> cairn.v1.SetAccessRequest
-	9,  // 17: cairn.v1.AccessService.ListAccess:input_type -> cairn.v1.ListAccessRequest
-	4,  // 18: cairn.v1.AccessService.AllowAccess:output_type -> cairn.v1.AllowAccessResponse
-	6,  // 19: cairn.v1.AccessService.DenyAccess:output_type -> cairn.v1.DenyAccessResponse
-	8,  // 20: cairn.v1.AccessService.SetAccess:output_type -> cairn.v1.SetAccessResponse
-	10, // 21: cairn.v1.AccessService.ListAccess:output_type -> cairn.v1.ListAccessResponse
-	18, // [18:22] is the sub-list for method output_type
-	14, // [14:18] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	13, // 11: cairn.v1.ResetPasswordRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 12: cairn.v1.ResetPasswordRequest.target:type_name -> cairn.v1.AccessTarget
+	2,  // 13: cairn.v1.ResetPasswordResponse.password:type_name -> cairn.v1.NewPassword
+	0,  // 14: cairn.v1.ResetPasswordResponse.targets:type_name -> cairn.v1.AccessTarget
+	0,  // 15: cairn.v1.ListAccessRequest.target:type_name -> cairn.v1.AccessTarget
+	14, // 16: cairn.v1.ListAccessRequest.read:type_name -> cairn.v1.Read
+	1,  // 17: cairn.v1.ListAccessResponse.rules:type_name -> cairn.v1.AccessRule
+	3,  // 18: cairn.v1.AccessService.AllowAccess:input_type -> cairn.v1.AllowAccessRequest
+	5,  // 19: cairn.v1.AccessService.DenyAccess:input_type -> cairn.v1.DenyAccessRequest
+	7,  // 20: cairn.v1.AccessService.SetAccess:input_type -> cairn.v1.SetAccessRequest
+	9,  // 21: cairn.v1.AccessService.ResetPassword:input_type -> cairn.v1.ResetPasswordRequest
+	11, // 22: cairn.v1.AccessService.ListAccess:input_type -> cairn.v1.ListAccessRequest
+	4,  // 23: cairn.v1.AccessService.AllowAccess:output_type -> cairn.v1.AllowAccessResponse
+	6,  // 24: cairn.v1.AccessService.DenyAccess:output_type -> cairn.v1.DenyAccessResponse
+	8,  // 25: cairn.v1.AccessService.SetAccess:output_type -> cairn.v1.SetAccessResponse
+	10, // 26: cairn.v1.AccessService.ResetPassword:output_type -> cairn.v1.ResetPasswordResponse
+	12, // 27: cairn.v1.AccessService.ListAccess:output_type -> cairn.v1.ListAccessResponse
+	23, // [23:28] is the sub-list for method output_type
+	18, // [18:23] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_access_proto_init() }
@@ -874,7 +1029,7 @@ func file_cairn_v1_access_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_access_proto_rawDesc), len(file_cairn_v1_access_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

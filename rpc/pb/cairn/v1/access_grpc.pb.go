@@ -19,10 +19,11 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	AccessService_AllowAccess_FullMethodName = "/cairn.v1.AccessService/AllowAccess"
-	AccessService_DenyAccess_FullMethodName  = "/cairn.v1.AccessService/DenyAccess"
-	AccessService_SetAccess_FullMethodName   = "/cairn.v1.AccessService/SetAccess"
-	AccessService_ListAccess_FullMethodName  = "/cairn.v1.AccessService/ListAccess"
+	AccessService_AllowAccess_FullMethodName   = "/cairn.v1.AccessService/AllowAccess"
+	AccessService_DenyAccess_FullMethodName    = "/cairn.v1.AccessService/DenyAccess"
+	AccessService_SetAccess_FullMethodName     = "/cairn.v1.AccessService/SetAccess"
+	AccessService_ResetPassword_FullMethodName = "/cairn.v1.AccessService/ResetPassword"
+	AccessService_ListAccess_FullMethodName    = "/cairn.v1.AccessService/ListAccess"
 )
 
 // AccessServiceClient is the client API for AccessService service.
@@ -38,6 +39,9 @@ type AccessServiceClient interface {
 	DenyAccess(ctx context.Context, in *DenyAccessRequest, opts ...grpc.CallOption) (*DenyAccessResponse, error)
 	// SetAccess makes the given rules the whole set, in one step.
 	SetAccess(ctx context.Context, in *SetAccessRequest, opts ...grpc.CallOption) (*SetAccessResponse, error)
+	// ResetPassword gives a user a new password, which is shown in this response only. The old one stops working, and SMB sessions
+	// that used it end. An SMB user has one password for all SMB shares of a project.
+	ResetPassword(ctx context.Context, in *ResetPasswordRequest, opts ...grpc.CallOption) (*ResetPasswordResponse, error)
 	// ListAccess returns the rules of a share or snapshot.
 	ListAccess(ctx context.Context, in *ListAccessRequest, opts ...grpc.CallOption) (*ListAccessResponse, error)
 }
@@ -80,6 +84,16 @@ func (c *accessServiceClient) SetAccess(ctx context.Context, in *SetAccessReques
 	return out, nil
 }
 
+func (c *accessServiceClient) ResetPassword(ctx context.Context, in *ResetPasswordRequest, opts ...grpc.CallOption) (*ResetPasswordResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ResetPasswordResponse)
+	err := c.cc.Invoke(ctx, AccessService_ResetPassword_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *accessServiceClient) ListAccess(ctx context.Context, in *ListAccessRequest, opts ...grpc.CallOption) (*ListAccessResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListAccessResponse)
@@ -103,6 +117,9 @@ type AccessServiceServer interface {
 	DenyAccess(context.Context, *DenyAccessRequest) (*DenyAccessResponse, error)
 	// SetAccess makes the given rules the whole set, in one step.
 	SetAccess(context.Context, *SetAccessRequest) (*SetAccessResponse, error)
+	// ResetPassword gives a user a new password, which is shown in this response only. The old one stops working, and SMB sessions
+	// that used it end. An SMB user has one password for all SMB shares of a project.
+	ResetPassword(context.Context, *ResetPasswordRequest) (*ResetPasswordResponse, error)
 	// ListAccess returns the rules of a share or snapshot.
 	ListAccess(context.Context, *ListAccessRequest) (*ListAccessResponse, error)
 	mustEmbedUnimplementedAccessServiceServer()
@@ -123,6 +140,9 @@ func (UnimplementedAccessServiceServer) DenyAccess(context.Context, *DenyAccessR
 }
 func (UnimplementedAccessServiceServer) SetAccess(context.Context, *SetAccessRequest) (*SetAccessResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetAccess not implemented")
+}
+func (UnimplementedAccessServiceServer) ResetPassword(context.Context, *ResetPasswordRequest) (*ResetPasswordResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ResetPassword not implemented")
 }
 func (UnimplementedAccessServiceServer) ListAccess(context.Context, *ListAccessRequest) (*ListAccessResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListAccess not implemented")
@@ -202,6 +222,24 @@ func _AccessService_SetAccess_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AccessService_ResetPassword_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ResetPasswordRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AccessServiceServer).ResetPassword(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AccessService_ResetPassword_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AccessServiceServer).ResetPassword(ctx, req.(*ResetPasswordRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AccessService_ListAccess_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListAccessRequest)
 	if err := dec(in); err != nil {
@@ -238,6 +276,10 @@ var AccessService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SetAccess",
 			Handler:    _AccessService_SetAccess_Handler,
+		},
+		{
+			MethodName: "ResetPassword",
+			Handler:    _AccessService_ResetPassword_Handler,
 		},
 		{
 			MethodName: "ListAccess",

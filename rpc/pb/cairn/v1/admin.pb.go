@@ -504,7 +504,11 @@ type Quota struct {
 	// What volumes it may have; -1 means unlimited. What is absent has no limit of its own: volumes count against that of shares.
 	VolumeLimits *VolumeLimits `protobuf:"bytes,4,opt,name=volume_limits,json=volumeLimits,proto3" json:"volume_limits,omitempty"`
 	// What volumes it has.
-	VolumeUsage   *Amounts `protobuf:"bytes,5,opt,name=volume_usage,json=volumeUsage,proto3" json:"volume_usage,omitempty"`
+	VolumeUsage *Amounts `protobuf:"bytes,5,opt,name=volume_usage,json=volumeUsage,proto3" json:"volume_usage,omitempty"`
+	// What its members may add to the replicated state; -1 means unlimited.
+	FootprintLimits *Footprint `protobuf:"bytes,6,opt,name=footprint_limits,json=footprintLimits,proto3" json:"footprint_limits,omitempty"`
+	// What it has there.
+	Footprint     *Footprint `protobuf:"bytes,7,opt,name=footprint,proto3" json:"footprint,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -574,6 +578,75 @@ func (x *Quota) GetVolumeUsage() *Amounts {
 	return nil
 }
 
+func (x *Quota) GetFootprintLimits() *Footprint {
+	if x != nil {
+		return x.FootprintLimits
+	}
+	return nil
+}
+
+func (x *Quota) GetFootprint() *Footprint {
+	if x != nil {
+		return x.Footprint
+	}
+	return nil
+}
+
+// Footprint is a project's part of the state that every node keeps in memory.
+type Footprint struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Number of shares and volumes, also in the recycle bin, snapshots, access rules, attachments, groups and group snapshots.
+	Records int64 `protobuf:"varint,1,opt,name=records,proto3" json:"records,omitempty"`
+	// Length of their names, descriptions and metadata.
+	MetadataBytes int64 `protobuf:"varint,2,opt,name=metadata_bytes,json=metadataBytes,proto3" json:"metadata_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Footprint) Reset() {
+	*x = Footprint{}
+	mi := &file_cairn_v1_admin_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Footprint) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Footprint) ProtoMessage() {}
+
+func (x *Footprint) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_admin_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Footprint.ProtoReflect.Descriptor instead.
+func (*Footprint) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Footprint) GetRecords() int64 {
+	if x != nil {
+		return x.Records
+	}
+	return 0
+}
+
+func (x *Footprint) GetMetadataBytes() int64 {
+	if x != nil {
+		return x.MetadataBytes
+	}
+	return 0
+}
+
 // VolumeLimits bounds volumes apart from file shares.
 type VolumeLimits struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -591,7 +664,7 @@ type VolumeLimits struct {
 
 func (x *VolumeLimits) Reset() {
 	*x = VolumeLimits{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[10]
+	mi := &file_cairn_v1_admin_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -603,7 +676,7 @@ func (x *VolumeLimits) String() string {
 func (*VolumeLimits) ProtoMessage() {}
 
 func (x *VolumeLimits) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[10]
+	mi := &file_cairn_v1_admin_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -616,7 +689,7 @@ func (x *VolumeLimits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeLimits.ProtoReflect.Descriptor instead.
 func (*VolumeLimits) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{10}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *VolumeLimits) GetVolumes() int64 {
@@ -664,7 +737,7 @@ type Amounts struct {
 
 func (x *Amounts) Reset() {
 	*x = Amounts{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[11]
+	mi := &file_cairn_v1_admin_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -676,7 +749,7 @@ func (x *Amounts) String() string {
 func (*Amounts) ProtoMessage() {}
 
 func (x *Amounts) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[11]
+	mi := &file_cairn_v1_admin_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -689,7 +762,7 @@ func (x *Amounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amounts.ProtoReflect.Descriptor instead.
 func (*Amounts) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{11}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Amounts) GetShares() int64 {
@@ -733,7 +806,7 @@ type GetQuotaRequest struct {
 
 func (x *GetQuotaRequest) Reset() {
 	*x = GetQuotaRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[12]
+	mi := &file_cairn_v1_admin_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -745,7 +818,7 @@ func (x *GetQuotaRequest) String() string {
 func (*GetQuotaRequest) ProtoMessage() {}
 
 func (x *GetQuotaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[12]
+	mi := &file_cairn_v1_admin_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -758,7 +831,7 @@ func (x *GetQuotaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetQuotaRequest.ProtoReflect.Descriptor instead.
 func (*GetQuotaRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{12}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GetQuotaRequest) GetProject() string {
@@ -786,7 +859,7 @@ type GetQuotaResponse struct {
 
 func (x *GetQuotaResponse) Reset() {
 	*x = GetQuotaResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[13]
+	mi := &file_cairn_v1_admin_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -798,7 +871,7 @@ func (x *GetQuotaResponse) String() string {
 func (*GetQuotaResponse) ProtoMessage() {}
 
 func (x *GetQuotaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[13]
+	mi := &file_cairn_v1_admin_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -811,7 +884,7 @@ func (x *GetQuotaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetQuotaResponse.ProtoReflect.Descriptor instead.
 func (*GetQuotaResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GetQuotaResponse) GetQuota() *Quota {
@@ -844,13 +917,17 @@ type SetQuotaRequest struct {
 	VolumeSnapshots *int64 `protobuf:"varint,9,opt,name=volume_snapshots,json=volumeSnapshots,proto3,oneof" json:"volume_snapshots,omitempty"`
 	// Bytes of snapshots of volumes; likewise.
 	VolumeSnapshotBytes *int64 `protobuf:"varint,10,opt,name=volume_snapshot_bytes,json=volumeSnapshotBytes,proto3,oneof" json:"volume_snapshot_bytes,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// Records of the project's Footprint; -1 means unlimited, and -2 the default.
+	Records *int64 `protobuf:"varint,11,opt,name=records,proto3,oneof" json:"records,omitempty"`
+	// Metadata bytes of the project's Footprint; likewise.
+	MetadataBytes *int64 `protobuf:"varint,12,opt,name=metadata_bytes,json=metadataBytes,proto3,oneof" json:"metadata_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetQuotaRequest) Reset() {
 	*x = SetQuotaRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[14]
+	mi := &file_cairn_v1_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -862,7 +939,7 @@ func (x *SetQuotaRequest) String() string {
 func (*SetQuotaRequest) ProtoMessage() {}
 
 func (x *SetQuotaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[14]
+	mi := &file_cairn_v1_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -875,7 +952,7 @@ func (x *SetQuotaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuotaRequest.ProtoReflect.Descriptor instead.
 func (*SetQuotaRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SetQuotaRequest) GetMutation() *Mutation {
@@ -948,6 +1025,20 @@ func (x *SetQuotaRequest) GetVolumeSnapshotBytes() int64 {
 	return 0
 }
 
+func (x *SetQuotaRequest) GetRecords() int64 {
+	if x != nil && x.Records != nil {
+		return *x.Records
+	}
+	return 0
+}
+
+func (x *SetQuotaRequest) GetMetadataBytes() int64 {
+	if x != nil && x.MetadataBytes != nil {
+		return *x.MetadataBytes
+	}
+	return 0
+}
+
 // SetQuotaResponse holds the quota.
 type SetQuotaResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -959,7 +1050,7 @@ type SetQuotaResponse struct {
 
 func (x *SetQuotaResponse) Reset() {
 	*x = SetQuotaResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[15]
+	mi := &file_cairn_v1_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -971,7 +1062,7 @@ func (x *SetQuotaResponse) String() string {
 func (*SetQuotaResponse) ProtoMessage() {}
 
 func (x *SetQuotaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[15]
+	mi := &file_cairn_v1_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -984,7 +1075,7 @@ func (x *SetQuotaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuotaResponse.ProtoReflect.Descriptor instead.
 func (*SetQuotaResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SetQuotaResponse) GetQuota() *Quota {
@@ -1005,7 +1096,7 @@ type ListQuotasRequest struct {
 
 func (x *ListQuotasRequest) Reset() {
 	*x = ListQuotasRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[16]
+	mi := &file_cairn_v1_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1017,7 +1108,7 @@ func (x *ListQuotasRequest) String() string {
 func (*ListQuotasRequest) ProtoMessage() {}
 
 func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[16]
+	mi := &file_cairn_v1_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1030,7 +1121,7 @@ func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasRequest.ProtoReflect.Descriptor instead.
 func (*ListQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListQuotasRequest) GetRead() *Read {
@@ -1051,7 +1142,7 @@ type ListQuotasResponse struct {
 
 func (x *ListQuotasResponse) Reset() {
 	*x = ListQuotasResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[17]
+	mi := &file_cairn_v1_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1063,7 +1154,7 @@ func (x *ListQuotasResponse) String() string {
 func (*ListQuotasResponse) ProtoMessage() {}
 
 func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[17]
+	mi := &file_cairn_v1_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1076,7 +1167,7 @@ func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasResponse.ProtoReflect.Descriptor instead.
 func (*ListQuotasResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{17}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListQuotasResponse) GetQuotas() []*Quota {
@@ -1105,7 +1196,7 @@ type ListTasksRequest struct {
 
 func (x *ListTasksRequest) Reset() {
 	*x = ListTasksRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[18]
+	mi := &file_cairn_v1_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1117,7 +1208,7 @@ func (x *ListTasksRequest) String() string {
 func (*ListTasksRequest) ProtoMessage() {}
 
 func (x *ListTasksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[18]
+	mi := &file_cairn_v1_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1130,7 +1221,7 @@ func (x *ListTasksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTasksRequest.ProtoReflect.Descriptor instead.
 func (*ListTasksRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{18}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListTasksRequest) GetProject() string {
@@ -1181,7 +1272,7 @@ type ListTasksResponse struct {
 
 func (x *ListTasksResponse) Reset() {
 	*x = ListTasksResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[19]
+	mi := &file_cairn_v1_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1193,7 +1284,7 @@ func (x *ListTasksResponse) String() string {
 func (*ListTasksResponse) ProtoMessage() {}
 
 func (x *ListTasksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[19]
+	mi := &file_cairn_v1_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1206,7 +1297,7 @@ func (x *ListTasksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTasksResponse.ProtoReflect.Descriptor instead.
 func (*ListTasksResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{19}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListTasksResponse) GetTasks() []*Task {
@@ -1238,7 +1329,7 @@ type GetTaskRequest struct {
 
 func (x *GetTaskRequest) Reset() {
 	*x = GetTaskRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[20]
+	mi := &file_cairn_v1_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1250,7 +1341,7 @@ func (x *GetTaskRequest) String() string {
 func (*GetTaskRequest) ProtoMessage() {}
 
 func (x *GetTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[20]
+	mi := &file_cairn_v1_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1263,7 +1354,7 @@ func (x *GetTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTaskRequest.ProtoReflect.Descriptor instead.
 func (*GetTaskRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{20}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GetTaskRequest) GetShare() string {
@@ -1298,7 +1389,7 @@ type GetTaskResponse struct {
 
 func (x *GetTaskResponse) Reset() {
 	*x = GetTaskResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[21]
+	mi := &file_cairn_v1_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1310,7 +1401,7 @@ func (x *GetTaskResponse) String() string {
 func (*GetTaskResponse) ProtoMessage() {}
 
 func (x *GetTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[21]
+	mi := &file_cairn_v1_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1323,7 +1414,7 @@ func (x *GetTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTaskResponse.ProtoReflect.Descriptor instead.
 func (*GetTaskResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{21}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GetTaskResponse) GetTask() *Task {
@@ -1348,7 +1439,7 @@ type CancelTaskRequest struct {
 
 func (x *CancelTaskRequest) Reset() {
 	*x = CancelTaskRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[22]
+	mi := &file_cairn_v1_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1360,7 +1451,7 @@ func (x *CancelTaskRequest) String() string {
 func (*CancelTaskRequest) ProtoMessage() {}
 
 func (x *CancelTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[22]
+	mi := &file_cairn_v1_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1373,7 +1464,7 @@ func (x *CancelTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelTaskRequest.ProtoReflect.Descriptor instead.
 func (*CancelTaskRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{22}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CancelTaskRequest) GetMutation() *Mutation {
@@ -1408,7 +1499,7 @@ type CancelTaskResponse struct {
 
 func (x *CancelTaskResponse) Reset() {
 	*x = CancelTaskResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[23]
+	mi := &file_cairn_v1_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1420,7 +1511,7 @@ func (x *CancelTaskResponse) String() string {
 func (*CancelTaskResponse) ProtoMessage() {}
 
 func (x *CancelTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[23]
+	mi := &file_cairn_v1_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1433,7 +1524,7 @@ func (x *CancelTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelTaskResponse.ProtoReflect.Descriptor instead.
 func (*CancelTaskResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{23}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CancelTaskResponse) GetTask() *Task {
@@ -1460,7 +1551,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[24]
+	mi := &file_cairn_v1_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1472,7 +1563,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[24]
+	mi := &file_cairn_v1_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1485,7 +1576,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{24}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *User) GetName() string {
@@ -1533,7 +1624,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[25]
+	mi := &file_cairn_v1_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1545,7 +1636,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[25]
+	mi := &file_cairn_v1_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1558,7 +1649,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{25}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CreateUserRequest) GetMutation() *Mutation {
@@ -1604,7 +1695,7 @@ type CreateUserResponse struct {
 
 func (x *CreateUserResponse) Reset() {
 	*x = CreateUserResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[26]
+	mi := &file_cairn_v1_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1616,7 +1707,7 @@ func (x *CreateUserResponse) String() string {
 func (*CreateUserResponse) ProtoMessage() {}
 
 func (x *CreateUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[26]
+	mi := &file_cairn_v1_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1629,7 +1720,7 @@ func (x *CreateUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserResponse.ProtoReflect.Descriptor instead.
 func (*CreateUserResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{26}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CreateUserResponse) GetUser() *User {
@@ -1664,7 +1755,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[27]
+	mi := &file_cairn_v1_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1676,7 +1767,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[27]
+	mi := &file_cairn_v1_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1689,7 +1780,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{27}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListUsersRequest) GetRead() *Read {
@@ -1710,7 +1801,7 @@ type ListUsersResponse struct {
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[28]
+	mi := &file_cairn_v1_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1722,7 +1813,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[28]
+	mi := &file_cairn_v1_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1735,7 +1826,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{28}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListUsersResponse) GetUsers() []*User {
@@ -1758,7 +1849,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[29]
+	mi := &file_cairn_v1_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1770,7 +1861,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[29]
+	mi := &file_cairn_v1_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1783,7 +1874,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DeleteUserRequest) GetMutation() *Mutation {
@@ -1809,7 +1900,7 @@ type DeleteUserResponse struct {
 
 func (x *DeleteUserResponse) Reset() {
 	*x = DeleteUserResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[30]
+	mi := &file_cairn_v1_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1821,7 +1912,7 @@ func (x *DeleteUserResponse) String() string {
 func (*DeleteUserResponse) ProtoMessage() {}
 
 func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[30]
+	mi := &file_cairn_v1_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1834,7 +1925,7 @@ func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserResponse.ProtoReflect.Descriptor instead.
 func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{31}
 }
 
 // RefreshUserRequest holds the caller's certificate.
@@ -1850,7 +1941,7 @@ type RefreshUserRequest struct {
 
 func (x *RefreshUserRequest) Reset() {
 	*x = RefreshUserRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[31]
+	mi := &file_cairn_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1862,7 +1953,7 @@ func (x *RefreshUserRequest) String() string {
 func (*RefreshUserRequest) ProtoMessage() {}
 
 func (x *RefreshUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[31]
+	mi := &file_cairn_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1875,7 +1966,7 @@ func (x *RefreshUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshUserRequest.ProtoReflect.Descriptor instead.
 func (*RefreshUserRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RefreshUserRequest) GetMutation() *Mutation {
@@ -1905,7 +1996,7 @@ type RefreshUserResponse struct {
 
 func (x *RefreshUserResponse) Reset() {
 	*x = RefreshUserResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[32]
+	mi := &file_cairn_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1917,7 +2008,7 @@ func (x *RefreshUserResponse) String() string {
 func (*RefreshUserResponse) ProtoMessage() {}
 
 func (x *RefreshUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[32]
+	mi := &file_cairn_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1930,7 +2021,7 @@ func (x *RefreshUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshUserResponse.ProtoReflect.Descriptor instead.
 func (*RefreshUserResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RefreshUserResponse) GetCertificate() string {
@@ -1956,7 +2047,7 @@ type CreateLoginRequest struct {
 
 func (x *CreateLoginRequest) Reset() {
 	*x = CreateLoginRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[33]
+	mi := &file_cairn_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1968,7 +2059,7 @@ func (x *CreateLoginRequest) String() string {
 func (*CreateLoginRequest) ProtoMessage() {}
 
 func (x *CreateLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[33]
+	mi := &file_cairn_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1981,7 +2072,7 @@ func (x *CreateLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateLoginRequest.ProtoReflect.Descriptor instead.
 func (*CreateLoginRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 // CreateLoginResponse holds the link, which is a secret.
@@ -1997,7 +2088,7 @@ type CreateLoginResponse struct {
 
 func (x *CreateLoginResponse) Reset() {
 	*x = CreateLoginResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[34]
+	mi := &file_cairn_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2009,7 +2100,7 @@ func (x *CreateLoginResponse) String() string {
 func (*CreateLoginResponse) ProtoMessage() {}
 
 func (x *CreateLoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[34]
+	mi := &file_cairn_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2022,7 +2113,7 @@ func (x *CreateLoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateLoginResponse.ProtoReflect.Descriptor instead.
 func (*CreateLoginResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CreateLoginResponse) GetUrl() string {
@@ -2070,7 +2161,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[35]
+	mi := &file_cairn_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2082,7 +2173,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[35]
+	mi := &file_cairn_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2095,7 +2186,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Event) GetSeq() uint64 {
@@ -2200,7 +2291,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[36]
+	mi := &file_cairn_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2212,7 +2303,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[36]
+	mi := &file_cairn_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2225,7 +2316,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListEventsRequest) GetAfter() uint64 {
@@ -2285,14 +2376,17 @@ type ListEventsResponse struct {
 	// Sequence number of the newest event in the cluster.
 	Newest uint64 `protobuf:"varint,2,opt,name=newest,proto3" json:"newest,omitempty"`
 	// The resource that was asked for, as kind/ID. Empty from nodes that do not know the field resource: they list all events.
-	Resource      string `protobuf:"bytes,3,opt,name=resource,proto3" json:"resource,omitempty"`
+	Resource string `protobuf:"bytes,3,opt,name=resource,proto3" json:"resource,omitempty"`
+	// No selected event after this sequence number has been evicted. Each project retains its own newest events, so a list of all
+	// projects has gaps before it.
+	CompleteAfter uint64 `protobuf:"varint,4,opt,name=complete_after,json=completeAfter,proto3" json:"complete_after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[37]
+	mi := &file_cairn_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2304,7 +2398,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[37]
+	mi := &file_cairn_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2317,7 +2411,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListEventsResponse) GetEvents() []*Event {
@@ -2341,6 +2435,13 @@ func (x *ListEventsResponse) GetResource() string {
 	return ""
 }
 
+func (x *ListEventsResponse) GetCompleteAfter() uint64 {
+	if x != nil {
+		return x.CompleteAfter
+	}
+	return 0
+}
+
 // FollowEventsRequest says where to begin.
 type FollowEventsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2359,7 +2460,7 @@ type FollowEventsRequest struct {
 
 func (x *FollowEventsRequest) Reset() {
 	*x = FollowEventsRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[38]
+	mi := &file_cairn_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2371,7 +2472,7 @@ func (x *FollowEventsRequest) String() string {
 func (*FollowEventsRequest) ProtoMessage() {}
 
 func (x *FollowEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[38]
+	mi := &file_cairn_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2384,7 +2485,7 @@ func (x *FollowEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowEventsRequest.ProtoReflect.Descriptor instead.
 func (*FollowEventsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *FollowEventsRequest) GetAfter() uint64 {
@@ -2428,7 +2529,7 @@ type FollowEventsResponse struct {
 
 func (x *FollowEventsResponse) Reset() {
 	*x = FollowEventsResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[39]
+	mi := &file_cairn_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2440,7 +2541,7 @@ func (x *FollowEventsResponse) String() string {
 func (*FollowEventsResponse) ProtoMessage() {}
 
 func (x *FollowEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[39]
+	mi := &file_cairn_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2453,7 +2554,7 @@ func (x *FollowEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowEventsResponse.ProtoReflect.Descriptor instead.
 func (*FollowEventsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *FollowEventsResponse) GetEvent() *Event {
@@ -2503,13 +2604,18 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\x11DeleteTypeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\x14\n" +
-	"\x12DeleteTypeResponse\"\xe8\x01\n" +
+	"\x12DeleteTypeResponse\"\xdb\x02\n" +
 	"\x05Quota\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12)\n" +
 	"\x06limits\x18\x02 \x01(\v2\x11.cairn.v1.AmountsR\x06limits\x12'\n" +
 	"\x05usage\x18\x03 \x01(\v2\x11.cairn.v1.AmountsR\x05usage\x12;\n" +
 	"\rvolume_limits\x18\x04 \x01(\v2\x16.cairn.v1.VolumeLimitsR\fvolumeLimits\x124\n" +
-	"\fvolume_usage\x18\x05 \x01(\v2\x11.cairn.v1.AmountsR\vvolumeUsage\"\xce\x01\n" +
+	"\fvolume_usage\x18\x05 \x01(\v2\x11.cairn.v1.AmountsR\vvolumeUsage\x12>\n" +
+	"\x10footprint_limits\x18\x06 \x01(\v2\x13.cairn.v1.FootprintR\x0ffootprintLimits\x121\n" +
+	"\tfootprint\x18\a \x01(\v2\x13.cairn.v1.FootprintR\tfootprint\"L\n" +
+	"\tFootprint\x12\x18\n" +
+	"\arecords\x18\x01 \x01(\x03R\arecords\x12%\n" +
+	"\x0emetadata_bytes\x18\x02 \x01(\x03R\rmetadataBytes\"\xce\x01\n" +
 	"\fVolumeLimits\x12\x1d\n" +
 	"\avolumes\x18\x01 \x01(\x03H\x00R\avolumes\x88\x01\x01\x12\x19\n" +
 	"\x05bytes\x18\x02 \x01(\x03H\x01R\x05bytes\x88\x01\x01\x12!\n" +
@@ -2530,7 +2636,7 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12\"\n" +
 	"\x04read\x18\x02 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"9\n" +
 	"\x10GetQuotaResponse\x12%\n" +
-	"\x05quota\x18\x01 \x01(\v2\x0f.cairn.v1.QuotaR\x05quota\"\x94\x04\n" +
+	"\x05quota\x18\x01 \x01(\v2\x0f.cairn.v1.QuotaR\x05quota\"\xfe\x04\n" +
 	"\x0fSetQuotaRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x1b\n" +
@@ -2542,7 +2648,9 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\fvolume_bytes\x18\b \x01(\x03H\x05R\vvolumeBytes\x88\x01\x01\x12.\n" +
 	"\x10volume_snapshots\x18\t \x01(\x03H\x06R\x0fvolumeSnapshots\x88\x01\x01\x127\n" +
 	"\x15volume_snapshot_bytes\x18\n" +
-	" \x01(\x03H\aR\x13volumeSnapshotBytes\x88\x01\x01B\t\n" +
+	" \x01(\x03H\aR\x13volumeSnapshotBytes\x88\x01\x01\x12\x1d\n" +
+	"\arecords\x18\v \x01(\x03H\bR\arecords\x88\x01\x01\x12*\n" +
+	"\x0emetadata_bytes\x18\f \x01(\x03H\tR\rmetadataBytes\x88\x01\x01B\t\n" +
 	"\a_sharesB\b\n" +
 	"\x06_bytesB\f\n" +
 	"\n" +
@@ -2552,7 +2660,10 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\b_volumesB\x0f\n" +
 	"\r_volume_bytesB\x13\n" +
 	"\x11_volume_snapshotsB\x18\n" +
-	"\x16_volume_snapshot_bytes\"9\n" +
+	"\x16_volume_snapshot_bytesB\n" +
+	"\n" +
+	"\b_recordsB\x11\n" +
+	"\x0f_metadata_bytes\"9\n" +
 	"\x10SetQuotaResponse\x12%\n" +
 	"\x05quota\x18\x01 \x01(\v2\x0f.cairn.v1.QuotaR\x05quota\"7\n" +
 	"\x11ListQuotasRequest\x12\"\n" +
@@ -2635,11 +2746,12 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\aproject\x18\x04 \x01(\tR\aproject\x12\"\n" +
 	"\x04read\x18\x05 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12\x14\n" +
 	"\x05since\x18\x06 \x01(\tR\x05since\x12\x1a\n" +
-	"\bresource\x18\a \x01(\tR\bresource\"q\n" +
+	"\bresource\x18\a \x01(\tR\bresource\"\x98\x01\n" +
 	"\x12ListEventsResponse\x12'\n" +
 	"\x06events\x18\x01 \x03(\v2\x0f.cairn.v1.EventR\x06events\x12\x16\n" +
 	"\x06newest\x18\x02 \x01(\x04R\x06newest\x12\x1a\n" +
-	"\bresource\x18\x03 \x01(\tR\bresource\"q\n" +
+	"\bresource\x18\x03 \x01(\tR\bresource\x12%\n" +
+	"\x0ecomplete_after\x18\x04 \x01(\x04R\rcompleteAfter\"q\n" +
 	"\x13FollowEventsRequest\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\x04R\x05after\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
@@ -2690,7 +2802,7 @@ func file_cairn_v1_admin_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_admin_proto_rawDescData
 }
 
-var file_cairn_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_cairn_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_cairn_v1_admin_proto_goTypes = []any{
 	(*ShareType)(nil),            // 0: cairn.v1.ShareType
 	(*CreateTypeRequest)(nil),    // 1: cairn.v1.CreateTypeRequest
@@ -2702,116 +2814,119 @@ var file_cairn_v1_admin_proto_goTypes = []any{
 	(*DeleteTypeRequest)(nil),    // 7: cairn.v1.DeleteTypeRequest
 	(*DeleteTypeResponse)(nil),   // 8: cairn.v1.DeleteTypeResponse
 	(*Quota)(nil),                // 9: cairn.v1.Quota
-	(*VolumeLimits)(nil),         // 10: cairn.v1.VolumeLimits
-	(*Amounts)(nil),              // 11: cairn.v1.Amounts
-	(*GetQuotaRequest)(nil),      // 12: cairn.v1.GetQuotaRequest
-	(*GetQuotaResponse)(nil),     // 13: cairn.v1.GetQuotaResponse
-	(*SetQuotaRequest)(nil),      // 14: cairn.v1.SetQuotaRequest
-	(*SetQuotaResponse)(nil),     // 15: cairn.v1.SetQuotaResponse
-	(*ListQuotasRequest)(nil),    // 16: cairn.v1.ListQuotasRequest
-	(*ListQuotasResponse)(nil),   // 17: cairn.v1.ListQuotasResponse
-	(*ListTasksRequest)(nil),     // 18: cairn.v1.ListTasksRequest
-	(*ListTasksResponse)(nil),    // 19: cairn.v1.ListTasksResponse
-	(*GetTaskRequest)(nil),       // 20: cairn.v1.GetTaskRequest
-	(*GetTaskResponse)(nil),      // 21: cairn.v1.GetTaskResponse
-	(*CancelTaskRequest)(nil),    // 22: cairn.v1.CancelTaskRequest
-	(*CancelTaskResponse)(nil),   // 23: cairn.v1.CancelTaskResponse
-	(*User)(nil),                 // 24: cairn.v1.User
-	(*CreateUserRequest)(nil),    // 25: cairn.v1.CreateUserRequest
-	(*CreateUserResponse)(nil),   // 26: cairn.v1.CreateUserResponse
-	(*ListUsersRequest)(nil),     // 27: cairn.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),    // 28: cairn.v1.ListUsersResponse
-	(*DeleteUserRequest)(nil),    // 29: cairn.v1.DeleteUserRequest
-	(*DeleteUserResponse)(nil),   // 30: cairn.v1.DeleteUserResponse
-	(*RefreshUserRequest)(nil),   // 31: cairn.v1.RefreshUserRequest
-	(*RefreshUserResponse)(nil),  // 32: cairn.v1.RefreshUserResponse
-	(*CreateLoginRequest)(nil),   // 33: cairn.v1.CreateLoginRequest
-	(*CreateLoginResponse)(nil),  // 34: cairn.v1.CreateLoginResponse
-	(*Event)(nil),                // 35: cairn.v1.Event
-	(*ListEventsRequest)(nil),    // 36: cairn.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),   // 37: cairn.v1.ListEventsResponse
-	(*FollowEventsRequest)(nil),  // 38: cairn.v1.FollowEventsRequest
-	(*FollowEventsResponse)(nil), // 39: cairn.v1.FollowEventsResponse
-	nil,                          // 40: cairn.v1.ShareType.SpecsEntry
-	(*Mutation)(nil),             // 41: cairn.v1.Mutation
-	(*Read)(nil),                 // 42: cairn.v1.Read
-	(*Task)(nil),                 // 43: cairn.v1.Task
+	(*Footprint)(nil),            // 10: cairn.v1.Footprint
+	(*VolumeLimits)(nil),         // 11: cairn.v1.VolumeLimits
+	(*Amounts)(nil),              // 12: cairn.v1.Amounts
+	(*GetQuotaRequest)(nil),      // 13: cairn.v1.GetQuotaRequest
+	(*GetQuotaResponse)(nil),     // 14: cairn.v1.GetQuotaResponse
+	(*SetQuotaRequest)(nil),      // 15: cairn.v1.SetQuotaRequest
+	(*SetQuotaResponse)(nil),     // 16: cairn.v1.SetQuotaResponse
+	(*ListQuotasRequest)(nil),    // 17: cairn.v1.ListQuotasRequest
+	(*ListQuotasResponse)(nil),   // 18: cairn.v1.ListQuotasResponse
+	(*ListTasksRequest)(nil),     // 19: cairn.v1.ListTasksRequest
+	(*ListTasksResponse)(nil),    // 20: cairn.v1.ListTasksResponse
+	(*GetTaskRequest)(nil),       // 21: cairn.v1.GetTaskRequest
+	(*GetTaskResponse)(nil),      // 22: cairn.v1.GetTaskResponse
+	(*CancelTaskRequest)(nil),    // 23: cairn.v1.CancelTaskRequest
+	(*CancelTaskResponse)(nil),   // 24: cairn.v1.CancelTaskResponse
+	(*User)(nil),                 // 25: cairn.v1.User
+	(*CreateUserRequest)(nil),    // 26: cairn.v1.CreateUserRequest
+	(*CreateUserResponse)(nil),   // 27: cairn.v1.CreateUserResponse
+	(*ListUsersRequest)(nil),     // 28: cairn.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),    // 29: cairn.v1.ListUsersResponse
+	(*DeleteUserRequest)(nil),    // 30: cairn.v1.DeleteUserRequest
+	(*DeleteUserResponse)(nil),   // 31: cairn.v1.DeleteUserResponse
+	(*RefreshUserRequest)(nil),   // 32: cairn.v1.RefreshUserRequest
+	(*RefreshUserResponse)(nil),  // 33: cairn.v1.RefreshUserResponse
+	(*CreateLoginRequest)(nil),   // 34: cairn.v1.CreateLoginRequest
+	(*CreateLoginResponse)(nil),  // 35: cairn.v1.CreateLoginResponse
+	(*Event)(nil),                // 36: cairn.v1.Event
+	(*ListEventsRequest)(nil),    // 37: cairn.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),   // 38: cairn.v1.ListEventsResponse
+	(*FollowEventsRequest)(nil),  // 39: cairn.v1.FollowEventsRequest
+	(*FollowEventsResponse)(nil), // 40: cairn.v1.FollowEventsResponse
+	nil,                          // 41: cairn.v1.ShareType.SpecsEntry
+	(*Mutation)(nil),             // 42: cairn.v1.Mutation
+	(*Read)(nil),                 // 43: cairn.v1.Read
+	(*Task)(nil),                 // 44: cairn.v1.Task
 }
 var file_cairn_v1_admin_proto_depIdxs = []int32{
-	40, // 0: cairn.v1.ShareType.specs:type_name -> cairn.v1.ShareType.SpecsEntry
-	41, // 1: cairn.v1.CreateTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	41, // 0: cairn.v1.ShareType.specs:type_name -> cairn.v1.ShareType.SpecsEntry
+	42, // 1: cairn.v1.CreateTypeRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 2: cairn.v1.CreateTypeRequest.type:type_name -> cairn.v1.ShareType
 	0,  // 3: cairn.v1.CreateTypeResponse.type:type_name -> cairn.v1.ShareType
-	42, // 4: cairn.v1.ListTypesRequest.read:type_name -> cairn.v1.Read
+	43, // 4: cairn.v1.ListTypesRequest.read:type_name -> cairn.v1.Read
 	0,  // 5: cairn.v1.ListTypesResponse.types:type_name -> cairn.v1.ShareType
-	42, // 6: cairn.v1.GetTypeRequest.read:type_name -> cairn.v1.Read
+	43, // 6: cairn.v1.GetTypeRequest.read:type_name -> cairn.v1.Read
 	0,  // 7: cairn.v1.GetTypeResponse.type:type_name -> cairn.v1.ShareType
-	41, // 8: cairn.v1.DeleteTypeRequest.mutation:type_name -> cairn.v1.Mutation
-	11, // 9: cairn.v1.Quota.limits:type_name -> cairn.v1.Amounts
-	11, // 10: cairn.v1.Quota.usage:type_name -> cairn.v1.Amounts
-	10, // 11: cairn.v1.Quota.volume_limits:type_name -> cairn.v1.VolumeLimits
-	11, // 12: cairn.v1.Quota.volume_usage:type_name -> cairn.v1.Amounts
-	42, // 13: cairn.v1.GetQuotaRequest.read:type_name -> cairn.v1.Read
-	9,  // 14: cairn.v1.GetQuotaResponse.quota:type_name -> cairn.v1.Quota
-	41, // 15: cairn.v1.SetQuotaRequest.mutation:type_name -> cairn.v1.Mutation
-	9,  // 16: cairn.v1.SetQuotaResponse.quota:type_name -> cairn.v1.Quota
-	42, // 17: cairn.v1.ListQuotasRequest.read:type_name -> cairn.v1.Read
-	9,  // 18: cairn.v1.ListQuotasResponse.quotas:type_name -> cairn.v1.Quota
-	42, // 19: cairn.v1.ListTasksRequest.read:type_name -> cairn.v1.Read
-	43, // 20: cairn.v1.ListTasksResponse.tasks:type_name -> cairn.v1.Task
-	42, // 21: cairn.v1.GetTaskRequest.read:type_name -> cairn.v1.Read
-	43, // 22: cairn.v1.GetTaskResponse.task:type_name -> cairn.v1.Task
-	41, // 23: cairn.v1.CancelTaskRequest.mutation:type_name -> cairn.v1.Mutation
-	43, // 24: cairn.v1.CancelTaskResponse.task:type_name -> cairn.v1.Task
-	41, // 25: cairn.v1.CreateUserRequest.mutation:type_name -> cairn.v1.Mutation
-	24, // 26: cairn.v1.CreateUserRequest.user:type_name -> cairn.v1.User
-	24, // 27: cairn.v1.CreateUserResponse.user:type_name -> cairn.v1.User
-	42, // 28: cairn.v1.ListUsersRequest.read:type_name -> cairn.v1.Read
-	24, // 29: cairn.v1.ListUsersResponse.users:type_name -> cairn.v1.User
-	41, // 30: cairn.v1.DeleteUserRequest.mutation:type_name -> cairn.v1.Mutation
-	41, // 31: cairn.v1.RefreshUserRequest.mutation:type_name -> cairn.v1.Mutation
-	42, // 32: cairn.v1.ListEventsRequest.read:type_name -> cairn.v1.Read
-	35, // 33: cairn.v1.ListEventsResponse.events:type_name -> cairn.v1.Event
-	35, // 34: cairn.v1.FollowEventsResponse.event:type_name -> cairn.v1.Event
-	1,  // 35: cairn.v1.TypeService.CreateType:input_type -> cairn.v1.CreateTypeRequest
-	3,  // 36: cairn.v1.TypeService.ListTypes:input_type -> cairn.v1.ListTypesRequest
-	5,  // 37: cairn.v1.TypeService.GetType:input_type -> cairn.v1.GetTypeRequest
-	7,  // 38: cairn.v1.TypeService.DeleteType:input_type -> cairn.v1.DeleteTypeRequest
-	12, // 39: cairn.v1.QuotaService.GetQuota:input_type -> cairn.v1.GetQuotaRequest
-	14, // 40: cairn.v1.QuotaService.SetQuota:input_type -> cairn.v1.SetQuotaRequest
-	16, // 41: cairn.v1.QuotaService.ListQuotas:input_type -> cairn.v1.ListQuotasRequest
-	18, // 42: cairn.v1.TaskService.ListTasks:input_type -> cairn.v1.ListTasksRequest
-	20, // 43: cairn.v1.TaskService.GetTask:input_type -> cairn.v1.GetTaskRequest
-	22, // 44: cairn.v1.TaskService.CancelTask:input_type -> cairn.v1.CancelTaskRequest
-	25, // 45: cairn.v1.UserService.CreateUser:input_type -> cairn.v1.CreateUserRequest
-	27, // 46: cairn.v1.UserService.ListUsers:input_type -> cairn.v1.ListUsersRequest
-	29, // 47: cairn.v1.UserService.DeleteUser:input_type -> cairn.v1.DeleteUserRequest
-	33, // 48: cairn.v1.UserService.CreateLogin:input_type -> cairn.v1.CreateLoginRequest
-	31, // 49: cairn.v1.UserService.RefreshUser:input_type -> cairn.v1.RefreshUserRequest
-	36, // 50: cairn.v1.EventService.ListEvents:input_type -> cairn.v1.ListEventsRequest
-	38, // 51: cairn.v1.EventService.FollowEvents:input_type -> cairn.v1.FollowEventsRequest
-	2,  // 52: cairn.v1.TypeService.CreateType:output_type -> cairn.v1.CreateTypeResponse
-	4,  // 53: cairn.v1.TypeService.ListTypes:output_type -> cairn.v1.ListTypesResponse
-	6,  // 54: cairn.v1.TypeService.GetType:output_type -> cairn.v1.GetTypeResponse
-	8,  // 55: cairn.v1.TypeService.DeleteType:output_type -> cairn.v1.DeleteTypeResponse
-	13, // 56: cairn.v1.QuotaService.GetQuota:output_type -> cairn.v1.GetQuotaResponse
-	15, // 57: cairn.v1.QuotaService.SetQuota:output_type -> cairn.v1.SetQuotaResponse
-	17, // 58: cairn.v1.QuotaService.ListQuotas:output_type -> cairn.v1.ListQuotasResponse
-	19, // 59: cairn.v1.TaskService.ListTasks:output_type -> cairn.v1.ListTasksResponse
-	21, // 60: cairn.v1.TaskService.GetTask:output_type -> cairn.v1.GetTaskResponse
-	23, // 61: cairn.v1.TaskService.CancelTask:output_type -> cairn.v1.CancelTaskResponse
-	26, // 62: cairn.v1.UserService.CreateUser:output_type -> cairn.v1.CreateUserResponse
-	28, // 63: cairn.v1.UserService.ListUsers:output_type -> cairn.v1.ListUsersResponse
-	30, // 64: cairn.v1.UserService.DeleteUser:output_type -> cairn.v1.DeleteUserResponse
-	34, // 65: cairn.v1.UserService.CreateLogin:output_type -> cairn.v1.CreateLoginResponse
-	32, // 66: cairn.v1.UserService.RefreshUser:output_type -> cairn.v1.RefreshUserResponse
-	37, // 67: cairn.v1.EventService.ListEvents:output_type -> cairn.v1.ListEventsResponse
-	39, // 68: cairn.v1.EventService.FollowEvents:output_type -> cairn.v1.FollowEventsResponse
-	52, // [52:69] is the sub-list for method output_type
-	35, // [35:52] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	42, // 8: cairn.v1.DeleteTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	12, // 9: cairn.v1.Quota.limits:type_name -> cairn.v1.Amounts
+	12, // 10: cairn.v1.Quota.usage:type_name -> cairn.v1.Amounts
+	11, // 11: cairn.v1.Quota.volume_limits:type_name -> cairn.v1.VolumeLimits
+	12, // 12: cairn.v1.Quota.volume_usage:type_name -> cairn.v1.Amounts
+	10, // 13: cairn.v1.Quota.footprint_limits:type_name -> cairn.v1.Footprint
+	10, // 14: cairn.v1.Quota.footprint:type_name -> cairn.v1.Footprint
+	43, // 15: cairn.v1.GetQuotaRequest.read:type_name -> cairn.v1.Read
+	9,  // 16: cairn.v1.GetQuotaResponse.quota:type_name -> cairn.v1.Quota
+	42, // 17: cairn.v1.SetQuotaRequest.mutation:type_name -> cairn.v1.Mutation
+	9,  // 18: cairn.v1.SetQuotaResponse.quota:type_name -> cairn.v1.Quota
+	43, // 19: cairn.v1.ListQuotasRequest.read:type_name -> cairn.v1.Read
+	9,  // 20: cairn.v1.ListQuotasResponse.quotas:type_name -> cairn.v1.Quota
+	43, // 21: cairn.v1.ListTasksRequest.read:type_name -> cairn.v1.Read
+	44, // 22: cairn.v1.ListTasksResponse.tasks:type_name -> cairn.v1.Task
+	43, // 23: cairn.v1.GetTaskRequest.read:type_name -> cairn.v1.Read
+	44, // 24: cairn.v1.GetTaskResponse.task:type_name -> cairn.v1.Task
+	42, // 25: cairn.v1.CancelTaskRequest.mutation:type_name -> cairn.v1.Mutation
+	44, // 26: cairn.v1.CancelTaskResponse.task:type_name -> cairn.v1.Task
+	42, // 27: cairn.v1.CreateUserRequest.mutation:type_name -> cairn.v1.Mutation
+	25, // 28: cairn.v1.CreateUserRequest.user:type_name -> cairn.v1.User
+	25, // 29: cairn.v1.CreateUserResponse.user:type_name -> cairn.v1.User
+	43, // 30: cairn.v1.ListUsersRequest.read:type_name -> cairn.v1.Read
+	25, // 31: cairn.v1.ListUsersResponse.users:type_name -> cairn.v1.User
+	42, // 32: cairn.v1.DeleteUserRequest.mutation:type_name -> cairn.v1.Mutation
+	42, // 33: cairn.v1.RefreshUserRequest.mutation:type_name -> cairn.v1.Mutation
+	43, // 34: cairn.v1.ListEventsRequest.read:type_name -> cairn.v1.Read
+	36, // 35: cairn.v1.ListEventsResponse.events:type_name -> cairn.v1.Event
+	36, // 36: cairn.v1.FollowEventsResponse.event:type_name -> cairn.v1.Event
+	1,  // 37: cairn.v1.TypeService.CreateType:input_type -> cairn.v1.CreateTypeRequest
+	3,  // 38: cairn.v1.TypeService.ListTypes:input_type -> cairn.v1.ListTypesRequest
+	5,  // 39: cairn.v1.TypeService.GetType:input_type -> cairn.v1.GetTypeRequest
+	7,  // 40: cairn.v1.TypeService.DeleteType:input_type -> cairn.v1.DeleteTypeRequest
+	13, // 41: cairn.v1.QuotaService.GetQuota:input_type -> cairn.v1.GetQuotaRequest
+	15, // 42: cairn.v1.QuotaService.SetQuota:input_type -> cairn.v1.SetQuotaRequest
+	17, // 43: cairn.v1.QuotaService.ListQuotas:input_type -> cairn.v1.ListQuotasRequest
+	19, // 44: cairn.v1.TaskService.ListTasks:input_type -> cairn.v1.ListTasksRequest
+	21, // 45: cairn.v1.TaskService.GetTask:input_type -> cairn.v1.GetTaskRequest
+	23, // 46: cairn.v1.TaskService.CancelTask:input_type -> cairn.v1.CancelTaskRequest
+	26, // 47: cairn.v1.UserService.CreateUser:input_type -> cairn.v1.CreateUserRequest
+	28, // 48: cairn.v1.UserService.ListUsers:input_type -> cairn.v1.ListUsersRequest
+	30, // 49: cairn.v1.UserService.DeleteUser:input_type -> cairn.v1.DeleteUserRequest
+	34, // 50: cairn.v1.UserService.CreateLogin:input_type -> cairn.v1.CreateLoginRequest
+	32, // 51: cairn.v1.UserService.RefreshUser:input_type -> cairn.v1.RefreshUserRequest
+	37, // 52: cairn.v1.EventService.ListEvents:input_type -> cairn.v1.ListEventsRequest
+	39, // 53: cairn.v1.EventService.FollowEvents:input_type -> cairn.v1.FollowEventsRequest
+	2,  // 54: cairn.v1.TypeService.CreateType:output_type -> cairn.v1.CreateTypeResponse
+	4,  // 55: cairn.v1.TypeService.ListTypes:output_type -> cairn.v1.ListTypesResponse
+	6,  // 56: cairn.v1.TypeService.GetType:output_type -> cairn.v1.GetTypeResponse
+	8,  // 57: cairn.v1.TypeService.DeleteType:output_type -> cairn.v1.DeleteTypeResponse
+	14, // 58: cairn.v1.QuotaService.GetQuota:output_type -> cairn.v1.GetQuotaResponse
+	16, // 59: cairn.v1.QuotaService.SetQuota:output_type -> cairn.v1.SetQuotaResponse
+	18, // 60: cairn.v1.QuotaService.ListQuotas:output_type -> cairn.v1.ListQuotasResponse
+	20, // 61: cairn.v1.TaskService.ListTasks:output_type -> cairn.v1.ListTasksResponse
+	22, // 62: cairn.v1.TaskService.GetTask:output_type -> cairn.v1.GetTaskResponse
+	24, // 63: cairn.v1.TaskService.CancelTask:output_type -> cairn.v1.CancelTaskResponse
+	27, // 64: cairn.v1.UserService.CreateUser:output_type -> cairn.v1.CreateUserResponse
+	29, // 65: cairn.v1.UserService.ListUsers:output_type -> cairn.v1.ListUsersResponse
+	31, // 66: cairn.v1.UserService.DeleteUser:output_type -> cairn.v1.DeleteUserResponse
+	35, // 67: cairn.v1.UserService.CreateLogin:output_type -> cairn.v1.CreateLoginResponse
+	33, // 68: cairn.v1.UserService.RefreshUser:output_type -> cairn.v1.RefreshUserResponse
+	38, // 69: cairn.v1.EventService.ListEvents:output_type -> cairn.v1.ListEventsResponse
+	40, // 70: cairn.v1.EventService.FollowEvents:output_type -> cairn.v1.FollowEventsResponse
+	54, // [54:71] is the sub-list for method output_type
+	37, // [37:54] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_admin_proto_init() }
@@ -2821,15 +2936,15 @@ func file_cairn_v1_admin_proto_init() {
 	}
 	file_cairn_v1_common_proto_init()
 	file_cairn_v1_share_proto_init()
-	file_cairn_v1_admin_proto_msgTypes[10].OneofWrappers = []any{}
-	file_cairn_v1_admin_proto_msgTypes[14].OneofWrappers = []any{}
+	file_cairn_v1_admin_proto_msgTypes[11].OneofWrappers = []any{}
+	file_cairn_v1_admin_proto_msgTypes[15].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_admin_proto_rawDesc), len(file_cairn_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   41,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   5,
 		},

@@ -2805,7 +2805,11 @@ func (x *AcceptShareRequest) GetCloseAccess() bool {
 type AcceptShareResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// In its new project.
-	Share         *Share `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
+	Share *Share `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
+	// One for each SMB user of the share who had no password in the new project.
+	Passwords []*NewPassword `protobuf:"bytes,2,rep,name=passwords,proto3" json:"passwords,omitempty"`
+	// Sequence number of the newest event; follow from here to wait.
+	Event         uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2845,6 +2849,20 @@ func (x *AcceptShareResponse) GetShare() *Share {
 		return x.Share
 	}
 	return nil
+}
+
+func (x *AcceptShareResponse) GetPasswords() []*NewPassword {
+	if x != nil {
+		return x.Passwords
+	}
+	return nil
+}
+
+func (x *AcceptShareResponse) GetEvent() uint64 {
+	if x != nil {
+		return x.Event
+	}
+	return 0
 }
 
 // CutOverShareRequest names a share that moves.
@@ -3107,7 +3125,7 @@ var File_cairn_v1_share_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\x95\b\n" +
+	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\x95\b\n" +
 	"\x05Share\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -3344,9 +3362,11 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12!\n" +
-	"\fclose_access\x18\x05 \x01(\bR\vcloseAccess\"<\n" +
+	"\fclose_access\x18\x05 \x01(\bR\vcloseAccess\"\x87\x01\n" +
 	"\x13AcceptShareResponse\x12%\n" +
-	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\"u\n" +
+	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x123\n" +
+	"\tpasswords\x18\x02 \x03(\v2\x15.cairn.v1.NewPasswordR\tpasswords\x12\x14\n" +
+	"\x05event\x18\x03 \x01(\x04R\x05event\"u\n" +
 	"\x13CutOverShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
@@ -3445,6 +3465,7 @@ var file_cairn_v1_share_proto_goTypes = []any{
 	(*Condition)(nil),                 // 43: cairn.v1.Condition
 	(*Mutation)(nil),                  // 44: cairn.v1.Mutation
 	(*Read)(nil),                      // 45: cairn.v1.Read
+	(*NewPassword)(nil),               // 46: cairn.v1.NewPassword
 }
 var file_cairn_v1_share_proto_depIdxs = []int32{
 	40, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
@@ -3487,50 +3508,51 @@ var file_cairn_v1_share_proto_depIdxs = []int32{
 	44, // 37: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
 	44, // 38: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 39: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
-	44, // 40: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 41: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
-	44, // 42: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
-	3,  // 43: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
-	4,  // 44: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
-	3,  // 45: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
-	35, // 46: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
-	5,  // 47: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
-	7,  // 48: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
-	9,  // 49: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
-	11, // 50: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
-	13, // 51: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
-	15, // 52: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
-	17, // 53: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
-	19, // 54: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
-	21, // 55: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
-	23, // 56: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
-	25, // 57: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
-	27, // 58: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
-	29, // 59: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
-	31, // 60: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
-	33, // 61: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
-	4,  // 62: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
-	36, // 63: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
-	6,  // 64: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
-	8,  // 65: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
-	10, // 66: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
-	12, // 67: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
-	14, // 68: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
-	16, // 69: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
-	18, // 70: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
-	20, // 71: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
-	22, // 72: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
-	24, // 73: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
-	26, // 74: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
-	28, // 75: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
-	30, // 76: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
-	32, // 77: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
-	34, // 78: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
-	62, // [62:79] is the sub-list for method output_type
-	45, // [45:62] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	46, // 40: cairn.v1.AcceptShareResponse.passwords:type_name -> cairn.v1.NewPassword
+	44, // 41: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 42: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
+	44, // 43: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
+	3,  // 44: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
+	4,  // 45: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
+	3,  // 46: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
+	35, // 47: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
+	5,  // 48: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
+	7,  // 49: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
+	9,  // 50: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
+	11, // 51: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
+	13, // 52: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
+	15, // 53: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
+	17, // 54: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
+	19, // 55: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
+	21, // 56: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
+	23, // 57: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
+	25, // 58: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
+	27, // 59: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
+	29, // 60: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
+	31, // 61: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
+	33, // 62: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
+	4,  // 63: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
+	36, // 64: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
+	6,  // 65: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
+	8,  // 66: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
+	10, // 67: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
+	12, // 68: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
+	14, // 69: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
+	16, // 70: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
+	18, // 71: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
+	20, // 72: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
+	22, // 73: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
+	24, // 74: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
+	26, // 75: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
+	28, // 76: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
+	30, // 77: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
+	32, // 78: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
+	34, // 79: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
+	63, // [63:80] is the sub-list for method output_type
+	46, // [46:63] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_share_proto_init() }
@@ -3538,6 +3560,7 @@ func file_cairn_v1_share_proto_init() {
 	if File_cairn_v1_share_proto != nil {
 		return
 	}
+	file_cairn_v1_access_proto_init()
 	file_cairn_v1_common_proto_init()
 	file_cairn_v1_share_proto_msgTypes[1].OneofWrappers = []any{}
 	file_cairn_v1_share_proto_msgTypes[17].OneofWrappers = []any{}

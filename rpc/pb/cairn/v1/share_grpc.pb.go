@@ -77,6 +77,7 @@ type ShareServiceClient interface {
 	// OfferShare makes a key with which somebody can take the share over into another project, once.
 	OfferShare(ctx context.Context, in *OfferShareRequest, opts ...grpc.CallOption) (*OfferShareResponse, error)
 	// AcceptShare takes an offered share over, with its data and snapshots. It needs no right on the project that it comes from.
+	// The share loses its schedules for snapshots and backups, and its SMB users get the logins of the new project.
 	AcceptShare(ctx context.Context, in *AcceptShareRequest, opts ...grpc.CallOption) (*AcceptShareResponse, error)
 	// CutOverShare lets a move go on that was held.
 	CutOverShare(ctx context.Context, in *CutOverShareRequest, opts ...grpc.CallOption) (*CutOverShareResponse, error)
@@ -299,6 +300,7 @@ type ShareServiceServer interface {
 	// OfferShare makes a key with which somebody can take the share over into another project, once.
 	OfferShare(context.Context, *OfferShareRequest) (*OfferShareResponse, error)
 	// AcceptShare takes an offered share over, with its data and snapshots. It needs no right on the project that it comes from.
+	// The share loses its schedules for snapshots and backups, and its SMB users get the logins of the new project.
 	AcceptShare(context.Context, *AcceptShareRequest) (*AcceptShareResponse, error)
 	// CutOverShare lets a move go on that was held.
 	CutOverShare(context.Context, *CutOverShareRequest) (*CutOverShareResponse, error)

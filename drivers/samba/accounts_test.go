@@ -1,0 +1,79 @@
+package samba_test
+
+import (
+	"log/slog"
+	"net/netip"
+	"net/url"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/samba"
+)
+
+// A session that logged in with a password and then left its share must not come back after the
+// password has changed.
+func TestSessionEndsWithItsPassword(t *testing.T) {
+	needsSamba(t)
+	config := samba.DefaultConfig()
+	config.StateDir, config.RunDir, config.Port = t.TempDir(), "/tmp", freePort(t, 20000+uint16(os.Getpid()%10000))
+	config.ServiceAddresses, config.Guard = []netip.Addr{netip.MustParseAddr("127.0.0.1")}, anyone{}
+	config.Logger = slog.New(slog.NewTextHandler(t.Output(), nil))
+	config.Account = func(rule cairn.AccessRule) (samba.Account, error) {
+		return samba.Account{Name: rule.Who, Password: string(rule.Secret.Salt)}, nil
+	}
+	e, err := samba.New(config)
+	check(t, err)
+	t.Cleanup(func() { check(t, e.Close()) })
+	export := func(password string) string {
+		spec := specOf(t, "1", cairn.AccessRule{ID: "a", Kind: cairn.AccessUser, Who: "shop+ann", Level: cairn.AccessRW, Secret: cairn.Secret{Salt: []byte(password)}})
+		at, err := e.Export(t.Context(), spec)
+		check(t, err)
+		return at[0].URL
+	}
+	at := export("old")
+	u, err := url.Parse(at)
+	check(t, err)
+	idle, _, err := samba.Connect(t.Context(), "smb://"+u.Host+"/IPC$", "shop+ann", "old", netip.Addr{})
+	check(t, err)
+
+	export("new")
+	if _, err := idle.WithContext(t.Context()).Mount(strings.TrimPrefix(u.Path, "/")); err == nil {
+		t.Error("a session with the old password opens the share")
+	}
+	session, _, err := samba.Connect(t.Context(), at, "shop+ann", "new", netip.Addr{})
+	check(t, err)
+	check(t, session.Logoff())
+}
+
+// Until every node is upgraded, the state may have logins that Samba takes for one.
+func TestAmbiguousLoginsOpenNothing(t *testing.T) {
+	needsSamba(t)
+	for name, users := range map[string][2]string{"case": {"shop+ann", "Shop+ann"}, "user ID": {"web+u47568", "api+u1895"}} {
+		t.Run(name, func(t *testing.T) {
+			e, _ := newExporter(t, anyone{})
+			victim, _ := userRule(t, users[0], cairn.AccessRW)
+			other, password := userRule(t, users[1], cairn.AccessRW)
+			bob, bobsPassword := userRule(t, "bob", cairn.AccessRW)
+			at, err := e.Export(t.Context(), specOf(t, "1", victim, bob))
+			check(t, err)
+			_, err = e.Export(t.Context(), specOf(t, "2", other))
+			check(t, err)
+			if _, _, err := samba.Connect(t.Context(), at[0].URL, users[1], password, netip.Addr{}); err == nil {
+				t.Errorf("%s opens the share of %s", users[1], users[0])
+			}
+			session, _, err := samba.Connect(t.Context(), at[0].URL, "bob", bobsPassword, netip.Addr{})
+			check(t, err)
+			check(t, session.Logoff())
+		})
+	}
+}
+
+func specOf(t *testing.T, digit string, rules ...cairn.AccessRule) drivers.ExportSpec {
+	return drivers.ExportSpec{
+		ID:    drivers.ExportID{Replica: cairn.ReplicaID("0198c000-0000-7000-8000-0000000000a" + digit)},
+		Share: cairn.ShareID("0198c000-0000-7000-8000-0000000000b" + digit), Root: t.TempDir(), Epoch: 1, Rules: rules,
+	}
+}

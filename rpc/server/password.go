@@ -1,0 +1,71 @@
+package server
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// ResetPassword is described in the proto file.
+func (s *accessService) ResetPassword(ctx context.Context, req *pb.ResetPasswordRequest) (*pb.ResetPasswordResponse, error) {
+	user, err := parseWho(cairn.AccessUser, req.GetUser())
+	if err != nil {
+		return nil, err
+	}
+	mutation, password := mutationWithToken(req.GetMutation()), ""
+	out, err := s.commit(ctx, change{
+		mutation: mutation,
+		build: func(v *fsm.View) (fsm.Command, error) {
+			on, err := callerOf(ctx).target(v, req.GetTarget())
+			if err != nil {
+				return nil, err
+			}
+			share, old := v.Share(on.share), findRule(v, on, "", string(cairn.AccessUser), user)
+			if old == nil || old.State.Denied() {
+				return nil, fmt.Errorf("%s: user %s has no access rule; `cairn access allow` adds one: %w", share.Ref(), shown(user), cairn.ErrNotFound)
+			}
+			rule := *old
+			password = s.address(&rule, mutation, on, share.Protocol)
+			return &fsm.ResetPassword{Rule: rule.ID, Secret: rule.Secret}, nil
+		},
+		again: func(id string) fsm.Command { return &fsm.ResetPassword{Rule: cairn.RuleID(id)} },
+	})
+	if err != nil {
+		return nil, err
+	}
+	rule := out.view.Rule(cairn.RuleID(out.id))
+	if rule == nil {
+		return nil, gone(cairn.KindRule, out.id)
+	}
+	answer := &pb.ResetPasswordResponse{Targets: passwordTargets(out.view, rule), Event: out.view.LastEvent()}
+	switch {
+	case out.dry:
+	case rule.Secret.Matches(password):
+		answer.Password = newPassword(rule, password)
+	default:
+		return nil, fmt.Errorf("user %s: another request has replaced the new password already: %w", shown(user), cairn.ErrStale)
+	}
+	return answer, nil
+}
+
+// passwordTargets lists the shares and snapshots that the password of a rule opens. Shares in the
+// recycle bin are left out, because no node serves them.
+func passwordTargets(v *fsm.View, rule *cairn.AccessRule) []*pb.AccessTarget {
+	project := v.Share(rule.Share).Project
+	targetOf := func(r *cairn.AccessRule) *pb.AccessTarget {
+		return &pb.AccessTarget{Share: string(r.Share), Snapshot: string(r.Snapshot), Project: string(project)}
+	}
+	targets := []*pb.AccessTarget{targetOf(rule)}
+	if rule.Initiator == "" {
+		return targets
+	}
+	for other := range v.RulesOfLogin(project, rule.Who) {
+		if other.ID != rule.ID && !v.Share(other.Share).Deleted() {
+			targets = append(targets, targetOf(other))
+		}
+	}
+	return targets
+}
