@@ -7,14 +7,15 @@ declare -A init=() # process ID of each machine's systemd
 cgroups=()
 
 cleanup() {
-  local status=$? name group
+  local status=$? name job group
   for name in "${!init[@]}"; do
     ((status == 0)) || { echo "--- journal of $name" && nsenter -a -t "${init[$name]}" journalctl -u 'cairn*' -n 25 --no-pager; } >&2 || true
     kill -KILL "${init[$name]}" 2>/dev/null || true
   done
+  for job in $(jobs -p); do kill "$job" 2>/dev/null || true; done # a machine that has not booted
   wait
   for group in "${cgroups[@]}"; do find "$group" -depth -type d -delete || true; done
-  umount -q "$work/btrfs" || true
+  [[ ! -d $work/btrfs ]] || umount "$work/btrfs" || true
   rm -rf --one-file-system "$work"
 }
 trap cleanup EXIT

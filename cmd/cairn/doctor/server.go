@@ -169,6 +169,9 @@ func directory(config node.Config, pool node.PoolConfig) Finding {
 	if pool.Driver == node.DriverBtrfs && uint32(space.Type) != unix.BTRFS_SUPER_MAGIC {
 		return problem("pool %q: %s is not on btrfs; mount its disk, or choose driver = \"dir\"", pool.Name, pool.Path)
 	}
+	if space.Blocks == 0 {
+		return problem("pool %q: %s is on a file system without a size; correct path", pool.Name, pool.Path)
+	}
 	if err := unix.Access(pool.Path, unix.W_OK); err != nil {
 		return problem("pool %q: cannot write to %s: %v; correct path, or run this command as the server's user", pool.Name, pool.Path, err)
 	}
@@ -232,10 +235,13 @@ func ports(config node.Config) (checks []Check) {
 
 // meets reports whether two addresses cannot be had together.
 func (a address) meets(b address) bool {
-	host, number, _ := net.SplitHostPort(a.address)
-	other, same, _ := net.SplitHostPort(b.address)
-	all := func(host string) bool { return host == "" || host == "0.0.0.0" || host == "::" }
-	return a.network == b.network && number == same && number != "0" && (host == other || all(host) || all(other))
+	x, errX := net.ResolveTCPAddr("tcp", a.address)
+	y, errY := net.ResolveTCPAddr("tcp", b.address)
+	if errX != nil || errY != nil { // binding the address reports the error
+		return false
+	}
+	all := func(ip net.IP) bool { return ip == nil || ip.IsUnspecified() }
+	return a.network == b.network && x.Port == y.Port && x.Port != 0 && (x.IP.Equal(y.IP) || all(x.IP) || all(y.IP))
 }
 
 // port takes an address for a moment, unless the server of this data directory has it.

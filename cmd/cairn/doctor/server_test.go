@@ -39,6 +39,8 @@ func TestServer(t *testing.T) {
 		"two pools, one directory":  {pool("dir", "DIR/pool") + "[[pool]]\nname = \"b\"\ndriver = \"dir\"\npath = \"DIR/pool/\"\n", `pool "b": path DIR/pool/ is also the directory of pool "data"`},
 		"advertise with a port":     {"advertise = \"127.0.0.1:7450\"\n" + free, `advertise "127.0.0.1:7450": `},
 		"audit log below nothing":   {free + "[log]\naudit = \"DIR/no/audit\"\n", "log.audit DIR/no/audit: "},
+		"one port by two names":     {"listen = \"localhost:7459\"\ngossip = \"127.0.0.1:0\"\nhttp = \"127.0.0.1:7459\"\n", `http "127.0.0.1:7459": is also the port of listen`},
+		"pool without a disk":       {pool("dir", "/proc"), `pool "data": /proc is on a file system without a size`},
 		"no program":                {free + "[iscsi]\nserver = \"tgt\"\n", "tgtd: is not installed; install the package tgt"},
 	} {
 		t.Run(name, func(t *testing.T) {
