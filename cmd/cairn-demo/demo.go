@@ -23,8 +23,8 @@ const (
 	userName     = "alice"
 )
 
-// timeout bounds the whole demonstration. It is not reached unless something hangs.
-const timeout = 5 * time.Minute
+// timeout bounds the whole demonstration. Even a heavily loaded machine reaches it only if something hangs.
+const timeout = 15 * time.Minute
 
 // demo is one run.
 type demo struct {

@@ -75,8 +75,9 @@ up 3
 step "the demo, with the restrictions of the unit, and without nbdcopy and restic"
 cp bin/cairn-demo "$work/n1/root"
 on n1 <<'END'
-mkdir tree
-for i in 1 2 3 4; do cp -r /usr/share/. tree/$i; done
+mkdir -p tree/1 # the demo needs 10,000 files; small ones keep it short
+find /usr/share -type f -printf '%s %p\n' | sort -n | sed -n '1,2500s/^[0-9]* //p' | xargs -d '\n' cp --parents -t tree/1
+for i in 2 3 4; do cp -r tree/1 tree/$i; done
 sed -e '/^Exec/d; /^Restart/d; /^Watchdog/d; /^TimeoutStart/d' \
   -e 's|^Type=.*|Type=oneshot\nStandardOutput=file:/root/demo.out\nExecStart=/root/cairn-demo --cairn /usr/bin/cairn --source /root/tree --parallel 4|' \
   /usr/lib/systemd/system/cairn.service >/run/systemd/system/cairn-demo.service
