@@ -78,8 +78,9 @@ on n1 <<'END'
 mkdir -p tree/1 # the demo needs 10,000 files; small ones keep it short
 find /usr/share -type f -printf '%s %p\n' | sort -n | sed -n '1,2500s/^[0-9]* //p' | xargs -d '\n' cp --parents -t tree/1
 for i in 2 3 4; do cp -r tree/1 tree/$i; done
+# It works in /var/tmp, because /tmp is a tmpfs that is too small for its shares.
 sed -e '/^Exec/d; /^Restart/d; /^Watchdog/d; /^TimeoutStart/d' \
-  -e 's|^Type=.*|Type=oneshot\nStandardOutput=file:/root/demo.out\nExecStart=/root/cairn-demo --cairn /usr/bin/cairn --source /root/tree --parallel 4|' \
+  -e 's|^Type=.*|Type=oneshot\nStandardOutput=file:/root/demo.out\nExecStart=/root/cairn-demo --cairn /usr/bin/cairn --dir /var/tmp --source /root/tree --parallel 4|' \
   /usr/lib/systemd/system/cairn.service >/run/systemd/system/cairn-demo.service
 systemctl daemon-reload
 systemctl start cairn-demo || { cat demo.out; false; }
