@@ -29,6 +29,8 @@ type Traits struct {
 	Gated bool
 	// Holds: the exporter can hold writers while a snapshot is cut.
 	Holds bool
+	// Disconnects: the exporter cannot hold writers, but it can disconnect them during a snapshot.
+	Disconnects bool
 	// Relayed: every node passes requests on to the node that serves the share.
 	Relayed bool
 	// Squashes: the server maps users of its clients, as metadata of the share says.
@@ -55,7 +57,7 @@ func (p Protocol) Traits() Traits {
 	case ProtocolNBD:
 		return Traits{Format: FormatBlock, Holds: true, Paced: true}
 	case ProtocolISCSI:
-		return Traits{Format: FormatBlock, Gated: true, Initiators: true}
+		return Traits{Format: FormatBlock, Gated: true, Disconnects: true, Initiators: true}
 	}
 	return Traits{}
 }

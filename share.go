@@ -102,6 +102,9 @@ type Replica struct {
 	CreatedAt  int64
 	// OutOfSyncAt is when the replica last became out of sync; 0 if it has been since its creation.
 	OutOfSyncAt int64 `since:"8"`
+	// Corrupt is what a drill found wrong with a standby. It stays until the data is discarded, or
+	// the replica is promoted by force.
+	Corrupt Fault `since:"8"`
 }
 
 // Settled reports whether the node has answered the newest generation without a fault.
@@ -132,6 +135,11 @@ type ReplicaWant struct {
 	Keep Keep
 	// Back is for when it has taken over: before it is served, what is newer than Back.Base is kept as Back.Snapshot, and taken back.
 	Back Keep `since:"3"`
+	// CheckOnly holds Revert back: the node withdraws the share and checks that the revert can
+	// succeed, but changes no data.
+	CheckOnly bool `since:"8"`
+	// Discard makes a corrupt standby delete its data, so that it receives a full copy.
+	Discard bool `since:"8"`
 }
 
 // Keep is what a replica may hold that no other one has: it was active, and another one was promoted from Base without it.

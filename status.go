@@ -51,6 +51,7 @@ const (
 	FaultInUse     FaultCode = "in_use"      // something still holds the object
 	FaultExport    FaultCode = "export"      // data is there, but cannot be served
 	FaultDataLoss  FaultCode = "data_loss"   // refused because data would be lost
+	FaultCorrupt   FaultCode = "corrupt"     // a drill could not confirm the data of a standby
 	FaultForeign   FaultCode = "foreign"     // an object that Cairn does not own stands in the way
 	FaultTimeout   FaultCode = "timeout"     // a storage call did not return in time; outcome unknown
 	FaultPool      FaultCode = "pool"        // the pool itself does not answer

@@ -39,8 +39,23 @@ type Task struct {
 	// StartedAt and EndedAt are Unix nanoseconds; EndedAt is 0 while it runs.
 	StartedAt int64
 	EndedAt   int64
-	// Group, of promote: all of its members that are promoted change roles in one step, or none does.
+	// Group, of promote and revert: all of its members change roles or start to revert in one step, or none does.
 	Group GroupID `since:"3"`
+	// Previous and Base, of promote once the roles have changed: the replica that was active, and
+	// the sync point at which it was sealed.
+	Previous ReplicaID  `since:"8"`
+	Base     SnapshotID `since:"8"`
+	// Rollback, of promote: why the active role is returning to the original replica. Replica and
+	// Previous are swapped then.
+	Rollback Fault `since:"8"`
+}
+
+// Target returns the replica that a promotion was requested for, also after a rollback.
+func (t *Task) Target() ReplicaID {
+	if t.Rollback.Healthy() {
+		return t.Replica
+	}
+	return t.Previous
 }
 
 // Running reports whether the task holds the lock. A nil task does not.

@@ -184,6 +184,8 @@ func checkSender(sender cairn.NodeID, meta fsm.Meta, command fsm.Command) error 
 		about = c.Node
 	case *fsm.GiveWay:
 		about = c.Node
+	case *fsm.MarkCorrupt:
+		about = c.Node
 	case *fsm.PutAside:
 		about = c.Node
 	case *fsm.CutScheduled:

@@ -199,6 +199,14 @@ type Reverter interface {
 	Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error
 }
 
+// RevertSizer is implemented by pools whose Revert copies data.
+type RevertSizer interface {
+	// RevertSize returns how many bytes a Revert to the snapshot copies. It may walk the snapshot.
+	RevertSize(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) (int64, error)
+	// CheckCopy returns cairn.ErrNoSpace if a copy of that size does not fit now. It is cheap.
+	CheckCopy(ctx context.Context, bytes int64) error
+}
+
 // Cloner creates a replica from a snapshot of another replica on the same pool. Idempotent like Create. It may be larger than the snapshot;
 // less than what that holds is cairn.ErrDataLoss.
 type Cloner interface {

@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -65,6 +66,7 @@ func (s *standby) hear(state replica.SyncState) {
 		return
 	}
 	s.newest, s.point, s.asOf = state.Newest, point, state.AsOf
+	s.obstacle = cmp.Or(s.obstacle, state.Obstacle)
 	if s.asOf.IsZero() {
 		s.asOf = point.At
 	}

@@ -19,13 +19,19 @@ type standby struct {
 	point  replica.SyncPoint
 	asOf   time.Time
 	silent error // why the node does not answer
+	// obstacle is why the replica could not serve the share now; "" if no reason is known.
+	obstacle string
 }
 
 // standbysOf returns the replicas of a share that are not active.
 func standbysOf(view *fsm.View, share *cairn.Share) (out []standby) {
 	for row := range view.ReplicasOf(share.ID) {
 		if row.ID != share.Active {
-			out = append(out, standby{row: row, node: view.Node(row.Node)})
+			s := standby{row: row, node: view.Node(row.Node)}
+			if err := view.CheckServes(row); err != nil {
+				s.obstacle = "cannot be served: " + err.Error()
+			}
+			out = append(out, s)
 		}
 	}
 	return out
@@ -39,7 +45,9 @@ func (s *standby) complete() bool {
 }
 
 // ready reports whether the replica may become active without an operator's word.
-func (s *standby) ready() bool { return s.complete() && s.row.State == cairn.ReplicaInSync }
+func (s *standby) ready() bool {
+	return s.complete() && s.row.State == cairn.ReplicaInSync && s.obstacle == ""
+}
 
 // condition says what stands in the way of a replica; otherwise is said of the node of one that is ready.
 func (s *standby) condition(otherwise string) string {
@@ -54,6 +62,10 @@ func (s *standby) condition(otherwise string) string {
 		return "the replica on node " + s.node.Name + " " + s.row.Have.Fault.Message
 	case s.row.Have.Fault.Code == cairn.FaultPool:
 		return "the pool of the replica on node " + s.node.Name + " is missing"
+	case !s.row.Corrupt.Healthy():
+		return "the replica on node " + s.node.Name + " is corrupt"
+	case s.obstacle != "":
+		return "the replica on node " + s.node.Name + " " + s.obstacle
 	case s.row.State != cairn.ReplicaInSync:
 		return fmt.Sprintf("the replica on node %s is %s", s.node.Name, s.row.State)
 	case s.silent != nil:

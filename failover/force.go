@@ -127,7 +127,7 @@ func activeNode(v *fsm.View, id cairn.ShareID) (cairn.NodeID, error) {
 func eligible(view *fsm.View, share *cairn.Share, to cairn.ReplicaID) (out []standby, err error) {
 	all := standbysOf(view, share)
 	for _, s := range all {
-		if s.complete() && (to == "" || s.row.ID == to) {
+		if s.complete() && (to == "" && s.row.Corrupt.Healthy() || s.row.ID == to) {
 			out = append(out, s)
 		}
 	}

@@ -11,18 +11,28 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// callOff ends planned promotions that have kept a share from being written to for too long. One whose roles have changed
-// has no way back, and needs none: its new active replica only has to be served.
+// callOff ends planned promotions that have kept a share from being written to for too long.
 func (t *term) callOff(ctx context.Context, view *fsm.View) {
-	_, overdue := t.watch.running()
-	for _, p := range overdue {
+	for _, p := range t.watch.running() {
 		share, task := view.Share(p.task.Share), view.Task(p.task.Share)
-		if share == nil || !task.Running() || task.ID != p.task.ID || share.Active == task.Replica {
+		if share == nil || !task.Running() || task.ID != p.task.ID || task.Replica != p.task.Replica {
+			continue
+		}
+		limit := t.Timing.Promotion
+		if share.Active == task.Replica {
+			if !view.CanRollBack(task) {
+				continue
+			}
+			if !task.Fault.Healthy() { // leaves time for the rollback
+				limit /= 4
+			}
+		}
+		if time.Since(p.seen) < limit {
 			continue
 		}
 		stop := &fsm.StopTask{Share: share.ID, Task: task.ID}
 		if view.CommandVersion() >= fsm.OverdueVersion {
-			stop.Overdue = int64(t.Timing.Promotion)
+			stop.Overdue = int64(limit)
 		}
 		result, err := t.propose(ctx, stop)
 		switch {
@@ -31,7 +41,7 @@ func (t *term) callOff(ctx context.Context, view *fsm.View) {
 		case result.Err != nil:
 			t.Logger.Warn("promotion: is overdue and was not called off", "share", share.ID, "error", result.Err)
 		default:
-			t.Logger.Warn("promotion: called off, because it was not done in "+t.Timing.Promotion.String(), "share", share.ID, "replica", task.Replica)
+			t.Logger.Warn("promotion: called off, because it was not done in "+limit.String(), "share", share.ID, "replica", task.Replica)
 		}
 	}
 }
@@ -39,10 +49,12 @@ func (t *term) callOff(ctx context.Context, view *fsm.View) {
 // drain moves active replicas away from nodes that are draining, a few at a time, and adds to found why one does not move. What has no other
 // replica is copied.
 func (t *term) drain(ctx context.Context, view *fsm.View, found map[cairn.ShareID]reason, copies *int) {
-	running, _ := t.watch.running()
+	running := len(t.watch.running())
 	load := make(leaders)
-	for _, share := range leaving(view) {
-		if from := view.Replica(share.Active); moves(view, from) != nil || len(standbysOf(view, share)) == 0 {
+	shares := leaving(view)
+	standbys := t.askStandbys(ctx, view, shares)
+	for _, share := range shares {
+		if from := view.Replica(share.Active); moves(view, from) != nil || len(standbys[share.ID]) == 0 {
 			why, err := t.carry(ctx, view, from, "its node is draining", copies)
 			if err != nil {
 				found[share.ID] = undecided(err)
@@ -53,7 +65,7 @@ func (t *term) drain(ctx context.Context, view *fsm.View, found map[cairn.ShareI
 			}
 			continue
 		}
-		to, why := t.successor(view, share, load)
+		to, why := t.successor(view, share, standbys[share.ID], load)
 		switch {
 		case to == nil:
 			found[share.ID] = why
@@ -74,6 +86,25 @@ func (t *term) drain(ctx context.Context, view *fsm.View, found map[cairn.ShareI
 			load[to.node.ID] = load.of(view, to.node.ID) + 1
 		}
 	}
+}
+
+// askStandbys returns the standbys of the shares, with the obstacles that their nodes report. Only
+// pools without live snapshots copy data to take over, so the nodes of others are not queried. A
+// pass queries a bounded number: a promotion that meets an obstacle anyway is called off at once.
+func (t *term) askStandbys(ctx context.Context, view *fsm.View, shares []*cairn.Share) map[cairn.ShareID][]standby {
+	all := make(map[cairn.ShareID][]standby)
+	var asked []*standby
+	for _, share := range shares {
+		standbys := standbysOf(view, share)
+		all[share.ID] = standbys
+		for i := range standbys {
+			if s := &standbys[i]; len(asked) < askedTogether && s.ready() && !slices.Contains(view.Pool(s.row.Pool).Capabilities, cairn.CapLiveSnapshot) {
+				asked = append(asked, s)
+			}
+		}
+	}
+	ask(ctx, t.Config, asked)
+	return all
 }
 
 // leaving returns the shares that are served by nodes that are draining. Of a node that is down failOver takes care.
@@ -109,8 +140,8 @@ func (t *term) promote(ctx context.Context, view *fsm.View, share *cairn.Share, 
 
 // successor chooses who serves a share whose node is draining, or says why nobody can. All that are in sync end with the
 // same data, so the one whose node serves the fewest shares is the best.
-func (t *term) successor(view *fsm.View, share *cairn.Share, load leaders) (*standby, reason) {
-	standbys, task := standbysOf(view, share), view.Task(share.ID)
+func (t *term) successor(view *fsm.View, share *cairn.Share, standbys []standby, load leaders) (*standby, reason) {
+	task := view.Task(share.ID)
 	tried, left := t.watch.restOf(share.ID)
 	switch {
 	case share.Status != cairn.StatusAvailable:

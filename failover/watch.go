@@ -1,6 +1,8 @@
 package failover
 
 import (
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -137,15 +139,15 @@ func (w *watch) seeTask(share cairn.ShareID, task *cairn.Task) {
 	old, known := w.promotions[share]
 	switch {
 	case task.Running() && task.Kind == cairn.TaskPromote:
-		if !known || old.task.ID != task.ID {
+		if !known || old.task.ID != task.ID || old.task.Replica != task.Replica { // a rollback gets its own time
 			w.promotions[share] = promotion{*task, time.Now()}
 		}
 	case known:
 		delete(w.promotions, share)
 		if task == nil {
 			delete(w.rests, share)
-		} else if task.ID == old.task.ID && (task.State == cairn.TaskCancelled || task.Fault.Code == cairn.FaultTimeout) {
-			w.rests[share] = rest{task.Replica, time.Now()}
+		} else if task.ID == old.task.ID && task.State != cairn.TaskSucceeded && task.Fault.Code != cairn.FaultNodeDown {
+			w.rests[share] = rest{task.Target(), time.Now()}
 		}
 	}
 }
@@ -168,16 +170,11 @@ func (w *watch) lastWrite(node cairn.NodeID) time.Time {
 	return time.Now()
 }
 
-// running returns how many planned promotions run, and those that have run for too long.
-func (w *watch) running() (n int, overdue []promotion) {
+// running returns the planned promotions that run.
+func (w *watch) running() []promotion {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, p := range w.promotions {
-		if time.Since(p.seen) >= w.timing.Promotion {
-			overdue = append(overdue, p)
-		}
-	}
-	return len(w.promotions), overdue
+	return slices.Collect(maps.Values(w.promotions))
 }
 
 // restOf returns the replica that a promotion of the share was to make active when it was called off, and for how much

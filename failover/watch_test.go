@@ -30,8 +30,8 @@ func TestWatchAfterARestore(t *testing.T) {
 		if since := time.Since(w.lastWrite("n1")); since != 0 {
 			t.Errorf("n1 is believed to have been silent for %s", since)
 		}
-		if n, overdue := w.running(); n != 1 || len(overdue) != 0 {
-			t.Errorf("%d promotions run, %d of them overdue", n, len(overdue))
+		if running := w.running(); len(running) != 1 || time.Since(running[0].seen) >= promotionTimeout {
+			t.Errorf("promotions %+v; want one that is not overdue", running)
 		}
 		if !w.busy() {
 			t.Error("nothing is waited for")

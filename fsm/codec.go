@@ -61,6 +61,7 @@ const (
 	OpFailoverShares   Op = 64
 	OpGiveWay          Op = 65
 	OpPutAside         Op = 66
+	OpMarkCorrupt      Op = 160
 
 	OpCreateFromSnapshot Op = 26
 	OpCreateFencedShare  Op = 70
@@ -156,6 +157,7 @@ var ops = map[Op]func() Command{
 	OpFailoverShares:   func() Command { return new(FailoverShares) },
 	OpGiveWay:          func() Command { return new(GiveWay) },
 	OpPutAside:         func() Command { return new(PutAside) },
+	OpMarkCorrupt:      func() Command { return new(MarkCorrupt) },
 
 	OpCreateFromSnapshot: func() Command { return new(CreateFromSnapshot) },
 	OpCreateFencedShare:  func() Command { return new(CreateFencedShare) },
@@ -242,6 +244,8 @@ func Version(c Command) uint32 {
 		OpCreateGroupSnapshot, OpCutGroupSnapshot, OpCommitGroupSnapshot, OpFailGroupSnapshot, OpDeleteGroupSnapshot, OpRevertGroup, OpCreateGroupFrom, OpMoveShare, OpCutOver, OpAdvanceMove,
 		OpCutScheduledGroup, OpExpireGroupSnapshot, OpPromoteGroup, OpPlanBackups, OpRestoreShare, OpRetypeShare, OpOfferShare, OpAcceptShare, OpPlaceElsewhere, OpDeleteOrphan:
 		introduced = 3
+	case OpMarkCorrupt:
+		introduced = corruptVersion
 	case OpReplaceAuthority, OpFinishAuthority, OpRefreshUser, OpReportFill:
 		introduced = 4
 	case OpCreateShares:

@@ -93,7 +93,7 @@ func (tx *Tx) copyable(s *cairn.Share) error {
 	case s.Size < origin.Size:
 		return cause(cairn.ErrInvalid, "share %s: %s is smaller than %s, which has %s", s.Name, cairn.FormatSize(s.Size), origin.Ref(), cairn.FormatSize(origin.Size))
 	}
-	return tx.needs(origin, cairn.CapSnapshot)
+	return tx.checkSnapshots(origin)
 }
 
 // cutFor has the snapshot cut that the share is copied from, and returns the replica that has it.

@@ -88,6 +88,7 @@ func (f *Failover) takeOver(tx *Tx, share *cairn.Share, to *cairn.Replica) error
 	if task := tx.Task(share.ID); task.Running() && task.Kind == cairn.TaskPromote {
 		tx.callOff(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, At: tx.meta.At, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
 	}
+	tx.abortRevert(share.ID, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
 	tx.lead(tx.Share(f.Share), tx.Replica(f.Replica), cairn.Keep{Snapshot: f.Keep, Base: f.Snapshot})
 	tx.endAttachments(tx.Share(f.Share))
 	if task := tx.Task(share.ID); f.Back != (cairn.Keep{}) && !task.Running() { // else a user takes it back to another one

@@ -38,6 +38,11 @@ func (c *RevertGroup) apply(tx *Tx) (string, error) {
 		if _, err := (&RevertShare{ID: snap.Share, Snapshot: id, Task: c.Tasks[i]}).apply(tx); err != nil {
 			return "", err
 		}
+		if tx.knows(checkedRevertVersion) {
+			task := *tx.Task(snap.Share)
+			task.Group = of.Group
+			put(tx, tx.tasks, &task)
+		}
 		reverted = append(reverted, snap.Share)
 	}
 	for share := range tx.Members(of.Group) {

@@ -128,7 +128,7 @@ func (tx *Tx) mayJoinGroup(g *cairn.Group, s *cairn.Share) error {
 	case !tx.Type(s.Type).Snapshots:
 		return cause(cairn.ErrNotSupported, "%s: cannot be in a group, because type %s does not offer snapshots", s.Ref(), s.Type)
 	}
-	return tx.needs(s, cairn.CapSnapshot)
+	return tx.checkSnapshots(s)
 }
 
 func (tx *Tx) setGroup(s *cairn.Share, id cairn.GroupID) {

@@ -72,7 +72,7 @@ func (h *history) command() Command {
 	case 6:
 		c := &StopTask{Share: h.share()}
 		if task := h.a.View().Task(c.Share); task != nil {
-			c.Task = task.ID
+			c.Task, c.Overdue = task.ID, h.choose.Int64N(2)
 		}
 		return c
 	case 7, 13, 14, 15:
@@ -253,7 +253,13 @@ func (h *history) replica(of cairn.ShareID) cairn.ReplicaID {
 
 func (h *history) replication() Command {
 	share := h.share()
-	switch h.choose.IntN(12) {
+	switch h.choose.IntN(13) {
+	case 12:
+		c := &MarkCorrupt{Replica: h.replica(share), Finding: "f"}
+		if r := h.a.View().Replica(c.Replica); r != nil {
+			c.Node, c.Epoch = r.Node, r.Epoch
+		}
+		return c
 	case 10:
 		return h.giveWay(share)
 	case 11:
@@ -445,7 +451,8 @@ func (h *history) report() Command {
 		case h.chance(80):
 			c.Snapshots = append(c.Snapshots, SnapshotHave{Snapshot: i.Snapshot, Have: i.Want})
 		case h.chance(30):
-			c.Snapshots = append(c.Snapshots, SnapshotHave{Snapshot: i.Snapshot, Have: cairn.Absent})
+			fault := cairn.Fault{Code: cairn.FaultCode(h.pick("", "", "unsupported")), Message: "m"}
+			c.Snapshots = append(c.Snapshots, SnapshotHave{Snapshot: i.Snapshot, Have: cairn.Absent, Fault: fault})
 		}
 	}
 	return c

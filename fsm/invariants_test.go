@@ -196,6 +196,12 @@ func checkReplication(t rapid.TB, v *View) {
 			if r.Want.Sealed != (isActive && promoting && task.Replica != r.ID) || r.Want.SyncTo != "" && !(promoting && task.Replica == r.ID && !isActive) {
 				t.Errorf("replica %s: wants %+v with task %+v", r.ID, r.Want, task)
 			}
+			if r.Want.CheckOnly && (r.Want.Revert == "" || !task.Running() || task.Kind != cairn.TaskRevert || v.Node(r.Node).State != cairn.NodeUp) {
+				t.Errorf("replica %s: checks a revert to %q with task %+v", r.ID, r.Want.Revert, task)
+			}
+			if corrupt := !r.Corrupt.Healthy(); corrupt && r.State != cairn.ReplicaOutOfSync || r.Want.Discard && !corrupt {
+				t.Errorf("replica %s: is %s, wants %+v, corrupt: %+v", r.ID, r.State, r.Want, r.Corrupt)
+			}
 			if !isActive && r.Want.Revert != "" {
 				t.Errorf("standby %s is to be reverted", r.ID)
 			}
@@ -272,11 +278,15 @@ func checkGroups(t rapid.TB, v *View) {
 		}
 	}
 	for g := range v.Groups("") {
-		roles := make(map[bool]int)
+		roles, checking := make(map[bool]int), make(map[bool]int)
 		for s := range v.Members(g.ID) {
 			if task := v.Task(s.ID); task.Running() && task.Group == g.ID {
 				roles[s.Active == task.Replica]++
+				checking[v.Replica(s.Active).Want.CheckOnly]++
 			}
+		}
+		if len(checking) > 1 {
+			t.Errorf("group %s: %d members revert, and %d still check", g.ID, checking[false], checking[true])
 		}
 		if len(roles) > 1 {
 			t.Errorf("group %s: %d members have changed roles, and %d that are promoted with them have not", g.ID, roles[true], roles[false])

@@ -127,7 +127,7 @@ const promotionRest = 5 * time.Minute
 // MoveRests returns until when a move waits after its promotion was called off, as Unix nanoseconds; 0 if none was.
 func (v *View) MoveRests(m *cairn.Move) int64 {
 	task := v.Task(m.Share)
-	if task == nil || task.Kind != cairn.TaskPromote || task.Replica != m.To || task.State == cairn.TaskRunning || task.State == cairn.TaskSucceeded {
+	if task == nil || task.Kind != cairn.TaskPromote || task.Target() != m.To || task.State == cairn.TaskRunning || task.State == cairn.TaskSucceeded {
 		return 0
 	}
 	return task.EndedAt + int64(promotionRest)

@@ -161,7 +161,12 @@ func (tx *Tx) turned(node *cairn.Node) {
 	for _, r := range slices.Collect(tx.ReplicasOn(node.ID)) {
 		switch {
 		case r.Role == cairn.RoleActive && node.State == cairn.NodeDown:
-			tx.failCuts(tx.Share(r.Share), cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + node.Name + " is down"})
+			down := cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + node.Name + " is down"}
+			tx.failCuts(tx.Share(r.Share), down)
+			tx.abortRevert(r.Share, cairn.TaskFailed, down)
+			if tx.promotes(r) {
+				tx.rollBack(tx.Task(r.Share), down)
+			}
 		case r.Role != cairn.RoleStandby:
 		case node.State == cairn.NodeDown:
 			tx.strand(r)
@@ -250,6 +255,9 @@ func (c *RemoveNode) apply(tx *Tx) (string, error) {
 func (tx *Tx) lose(r *cairn.Replica, node *cairn.Node) error {
 	if tx.Replica(r.ID) == nil { // its share was lost with another replica on this node
 		return nil
+	}
+	if r.Role == cairn.RoleActive {
+		tx.abortRevert(r.Share, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + node.Name + " was removed"})
 	}
 	if other := tx.heirOf(r); other != nil {
 		if share := tx.Share(r.Share); share.Active == r.ID { // the share is being deleted or compared, and always needs an active one

@@ -44,8 +44,13 @@ func (c *PromoteShare) apply(tx *Tx) (string, error) {
 			share.Ref(), tx.Node(from.Node).Name)
 	case node.State != cairn.NodeUp:
 		return "", cause(cairn.ErrPrecondition, "%s: its node %s is down", to.Ref(), node.Name)
+	case !to.Corrupt.Healthy():
+		return "", cause(cairn.ErrPrecondition, "%s: %s", to.Ref(), to.Corrupt.Message)
 	case to.State != cairn.ReplicaInSync:
 		return "", cause(cairn.ErrPrecondition, "%s: is %s; wait until it is in_sync", to.Ref(), to.State)
+	}
+	if err := tx.checkPromotion(share, to); err != nil {
+		return "", err
 	}
 	tx.startTask(share, &cairn.Task{ID: c.Task, Kind: cairn.TaskPromote, Replica: to.ID})
 	tx.wantOf(from, func(w *cairn.ReplicaWant) { w.Sealed = true })
@@ -64,6 +69,9 @@ func (tx *Tx) promotes(r *cairn.Replica) bool {
 func (tx *Tx) advancePromotion(id cairn.ShareID) {
 	share, task := tx.Share(id), tx.Task(id)
 	if share == nil || !task.Running() || task.Kind != cairn.TaskPromote {
+		return
+	}
+	if tx.abortPromotion(task) {
 		return
 	}
 	from, to := tx.Replica(share.Active), tx.Replica(task.Replica)
@@ -90,6 +98,7 @@ func (tx *Tx) changeRoles(tasks []*cairn.Task) {
 	}
 	for _, task := range tasks {
 		share := tx.Share(task.Share)
+		tx.recordPrevious(task)
 		tx.lead(share, tx.Replica(task.Replica), cairn.Keep{Base: tx.Replica(share.Active).Have.Sealed})
 	}
 }
@@ -115,11 +124,15 @@ func (tx *Tx) hasSnapshotsOf(standby, active *cairn.Replica) bool {
 
 // promoted ends the promotion, and hands over the changes of rules that had to wait for that.
 func (tx *Tx) promoted(share *cairn.Share, task *cairn.Task, to *cairn.Replica) {
-	tx.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
+	state, event, detail := cairn.TaskSucceeded, "share.promoted", tx.Node(to.Node).Name
+	if !task.Rollback.Healthy() {
+		state, event, detail = cairn.TaskFailed, "share.promotion_failed", task.Rollback.Message
+	}
+	tx.endTask(task, state, task.Rollback)
 	if tx.handOver(share) {
 		tx.want(share.ID, nil)
 	}
-	tx.event("share.promoted", share.Project, share.Ref(), share.Name, tx.Node(to.Node).Name)
+	tx.event(event, share.Project, share.Ref(), share.Name, detail)
 }
 
 // overdue says what a promotion still waits for after so long.
@@ -185,6 +198,7 @@ func (tx *Tx) lead(share *cairn.Share, to *cairn.Replica, keep cairn.Keep) {
 		case to.ID:
 			row.Role, row.State = cairn.RoleActive, cairn.ReplicaActive
 			row.Want.Revert = tx.headOf(share, to, keep.Base)
+			clearCorrupt(&row)
 		case share.Active:
 			row.Role, row.State, row.Want.Revert = cairn.RoleStandby, cairn.ReplicaOutOfSync, ""
 			row.Want.Source, row.Want.SourceReplica, row.Want.Adopt = "", "", ""

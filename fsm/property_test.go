@@ -112,6 +112,9 @@ func settles(t rapid.TB, m *Machine) {
 			if r = m.View().Replica(r.ID); r == nil {
 				continue
 			}
+			if !r.Corrupt.Healthy() && !r.Want.Discard && try(t, m, Meta{}, &ResyncReplica{r.ID}).Err == nil {
+				r = m.View().Replica(r.ID)
+			}
 			if c := honest(m.View(), r); news(m.View(), r, c) {
 				quiet = false
 				tell(t, m, c)
@@ -168,12 +171,15 @@ func checkSettled(t rapid.TB, v *View) {
 		}
 	}
 	for m := range v.Moves("") {
-		if m.Running() && v.StepOf(m) != MoveHeld && !(&Tx{View: v}).holdsDiverged(v.Replica(m.From)) {
+		if m.Running() && v.StepOf(m) != MoveHeld && !(&Tx{View: v}).holdsDiverged(v.Replica(m.From)) && v.Replica(m.To).Corrupt.Healthy() {
 			t.Errorf("move %+v does not get on", m)
 		}
 	}
 	for r := range v.Replicas() {
 		w := r.Want
+		if !r.Corrupt.Healthy() && v.holdsDiverged(r) { // waits for an operator
+			continue
+		}
 		if w.Presence != cairn.Present || w.Sealed || w.SyncTo != "" || w.Revert != "" || w.Keep != (cairn.Keep{}) || r.State == cairn.ReplicaOutOfSync {
 			t.Errorf("replica %s is %s and wants %+v", r.ID, r.State, w)
 		}
@@ -212,6 +218,10 @@ func honest(v *View, r *cairn.Replica) *ReportReplica {
 	share, source := v.Share(r.Share), v.Instance(r.Want.Source, r.Want.SourceReplica)
 	if share.CopyOf != "" && share.Status == cairn.StatusCreating && share.Active == r.ID && (source == nil || source.Have != cairn.Present) {
 		c.Have.Presence, c.Have.Size = cairn.Absent, 0 // there is nothing yet to make it from
+	}
+	if r.Want.Discard && r.Want.Presence == cairn.Present {
+		c.Have.Presence, c.Have.Size = cairn.Absent, 0
+		return c
 	}
 	if r.Want.Sealed {
 		c.Have.Sealed = "sealed-" + cairn.SnapshotID(r.ID)

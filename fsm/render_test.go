@@ -308,6 +308,12 @@ func renderReplica(r *cairn.Replica) string {
 		{"cloned from", string(r.Want.Source)}, {"adopting", r.Want.Adopt}, {"reverted to", string(r.Want.Revert)}, {"left as", r.Want.Release},
 		{"sealed", sealed}, {"synced to", string(r.Want.SyncTo)}, {"keep", string(r.Want.Keep.Snapshot)}, {"of what follows", string(r.Want.Keep.Base)},
 	})
+	if r.Want.CheckOnly {
+		text += " (check only)"
+	}
+	if r.Want.Discard {
+		text += " discarded"
+	}
 	text += fmt.Sprintf("; has %s %s", r.Have.Presence, cairn.FormatSize(r.Have.Size))
 	text += renderMore([]more{{"sealed at", string(r.Have.Sealed)}, {"synced to", string(r.Have.Synced)}, {"kept", string(r.Have.Kept)}})
 	if r.Have.Diverged {

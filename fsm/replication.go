@@ -23,7 +23,7 @@ type RemoveReplica struct {
 	Force   bool
 }
 
-// ResyncReplica has a standby look at once instead of at the end of its interval.
+// ResyncReplica has a standby look at once instead of at the end of its interval. A corrupt standby is copied again in full.
 type ResyncReplica struct{ Replica cairn.ReplicaID }
 
 func (*AddReplica) op() Op           { return OpAddReplica }
@@ -233,6 +233,16 @@ func (c *ResyncReplica) apply(tx *Tx) (string, error) {
 		return "", cause(cairn.ErrPrecondition, "%s: is the active replica, which the others follow", row.Ref())
 	case row.Want.Presence != cairn.Present:
 		return "", cause(cairn.ErrPrecondition, "%s: is being removed", row.Ref())
+	}
+	if tx.knows(corruptVersion) {
+		for _, r := range []*cairn.Replica{row, tx.Replica(tx.Share(row.Share).Active)} {
+			if node := tx.Node(r.Node); node.State != cairn.NodeUp {
+				return "", cause(cairn.ErrPrecondition, "%s: cannot be updated, because node %s is down; it resumes when the node is back", row.Ref(), node.Name)
+			}
+		}
+	}
+	if !row.Corrupt.Healthy() {
+		return string(c.Replica), tx.discardCorrupt(row)
 	}
 	tx.wantOf(row, nil)
 	return string(c.Replica), nil

@@ -108,12 +108,14 @@ func (c *ReportReplica) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	r.kept()
+	r.discarded()
 	r.reverted()
 	r.settleTask()
 	r.settleRules()
 	r.finish()
 	tx.settleState(r.replica.ID, c.Have.InSync && replica.Want.Keep == (cairn.Keep{}))
 	tx.advancePromotion(r.share.ID)
+	tx.advanceRevert(r.share.ID)
 	tx.closeBin(r.share.ID)
 	return string(c.Replica), nil
 }
@@ -227,7 +229,7 @@ const keptFirstVersion = 3
 // reverted takes the wish back from a replica whose data is back, so that it may be served again. Who waits for the task
 // waits for the next report, and finds the share served. What is to be kept is kept first; the node reverts in answer to that.
 func (r *report) reverted() {
-	if r.wants && r.knows(keptFirstVersion) {
+	if r.wants && r.knows(keptFirstVersion) || r.replica.Want.CheckOnly {
 		return
 	}
 	if r.replica.Want.Revert != "" && r.served() && r.replica.Want.Keep == (cairn.Keep{}) {

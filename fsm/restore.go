@@ -85,6 +85,7 @@ func (tx *Tx) question(share *cairn.Share) {
 		row := *old
 		row.Epoch, row.Generation = row.Epoch+epochsSince, row.Generation+1
 		row.Want.Revert, row.Want.Sealed, row.Want.SyncTo, row.Want.Back = "", false, "", cairn.Keep{}
+		row.Want.CheckOnly, row.Want.Discard = false, false
 		if row.Role == cairn.RoleStandby {
 			row.State = cairn.ReplicaOutOfSync
 		}

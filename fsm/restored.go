@@ -45,6 +45,9 @@ func (c *GiveWay) apply(tx *Tx) (string, error) {
 	if from.Node != c.Node {
 		return "", cause(cairn.ErrStale, "%s: its active replica is not on node %s", share.Ref(), c.Node)
 	}
+	if !to.Corrupt.Healthy() {
+		return "", cause(cairn.ErrPrecondition, "%s: %s", to.Ref(), to.Corrupt.Message)
+	}
 	if err := f.takeOver(tx, share, to); err != nil {
 		return "", err
 	}

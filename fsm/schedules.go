@@ -63,6 +63,11 @@ func (c *SetSchedule) apply(tx *Tx) (string, error) {
 	case !tx.Type(old.Type).Snapshots:
 		return "", cause(cairn.ErrNotSupported, "%s: type %s does not offer snapshots", old.Ref(), old.Type)
 	}
+	if c.Schedule.Keep != "" { // a schedule can always be stopped
+		if err := tx.checkWriters(old); err != nil {
+			return "", err
+		}
+	}
 	row := *old
 	row.Schedule = c.Schedule
 	put(tx, tx.shares, &row)

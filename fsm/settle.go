@@ -37,6 +37,9 @@ func (r *report) settleInstance(have *SnapshotHave) error {
 		row.Fault = r.since(old.Fault, cairn.Fault{Code: cairn.FaultMissing, Message: "snapshot is not on its replica any more"})
 	}
 	put(r.Tx, r.instances, &row)
+	if r.rejected(snap, &row) {
+		return nil
+	}
 	if snap.Status == cairn.StatusCreating && have.Have == cairn.Present && have.Cut > snap.CreatedAt && snap.GroupSnapshot == "" {
 		late := *snap
 		late.CreatedAt = have.Cut
@@ -96,7 +99,7 @@ func (tx *Tx) stand(share *cairn.Share, old *cairn.Replica, state cairn.ReplicaS
 // sound reports whether a standby that is up to date may count as in sync: it is there and stays, it is reachable, and it has
 // every available snapshot that the active one feeds it with.
 func (tx *Tx) sound(r *cairn.Replica) bool {
-	if r.Want.Presence != cairn.Present || r.Have.Presence != cairn.Present || !r.Have.Fault.Healthy() || tx.Node(r.Node).State != cairn.NodeUp {
+	if r.Want.Presence != cairn.Present || r.Have.Presence != cairn.Present || !r.Have.Fault.Healthy() || !r.Corrupt.Healthy() || tx.Node(r.Node).State != cairn.NodeUp {
 		return false
 	}
 	for i := range tx.InstancesOn(r.ID) {

@@ -31,7 +31,7 @@ func (c *CreateSnapshot) apply(tx *Tx) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if err := tx.needs(share, cairn.CapSnapshot); err != nil {
+	if err := tx.checkSnapshots(share); err != nil {
 		return "", err
 	}
 	if err := tx.addSnapshot(share, &row); err != nil {

@@ -24,7 +24,7 @@ type ResizeShare struct {
 	Task cairn.TaskID
 }
 
-// RevertShare takes a share back to its newest snapshot.
+// RevertShare takes a share back to its newest snapshot. revertcheck.go has the steps.
 type RevertShare struct {
 	ID       cairn.ShareID
 	Snapshot cairn.SnapshotID
@@ -38,8 +38,8 @@ type UnmanageShare struct {
 	Release string
 }
 
-// StopTask ends a task of a share where that is possible: a resize that has not happened, a promotion or a move whose roles have not
-// changed, or a manage, which leaves the object under its own name.
+// StopTask ends a task of a share where that is possible: a resize that has not happened, a promotion whose target is not served, a move whose roles have not
+// changed, a revert that has not started, or a manage, which leaves the object under its own name.
 type StopTask struct {
 	Share cairn.ShareID
 	Task  cairn.TaskID
@@ -301,9 +301,12 @@ func (c *RevertShare) apply(tx *Tx) (string, error) {
 	case snap.Size > share.Size:
 		return "", cause(cairn.ErrPrecondition, "%s: snapshot %s has size %s; extend the share to that size first", share.Ref(), snap.Name, cairn.FormatSize(snap.Size))
 	}
+	if err := tx.checkRevert(share, snap); err != nil {
+		return "", err
+	}
 	tx.startTask(share, &cairn.Task{ID: c.Task, Kind: cairn.TaskRevert, Snapshot: snap.ID})
 	// Only the active one goes back: the others follow it, as they follow every write.
-	tx.wantOf(tx.Replica(share.Active), func(w *cairn.ReplicaWant) { w.Revert = snap.ID })
+	tx.wantOf(tx.Replica(share.Active), func(w *cairn.ReplicaWant) { w.Revert, w.CheckOnly = snap.ID, tx.knows(checkedRevertVersion) })
 	tx.event("share.reverting", share.Project, share.Ref(), share.Name, snap.Name)
 	return string(c.Task), nil
 }
@@ -396,7 +399,7 @@ func (c *StopTask) apply(tx *Tx) (string, error) {
 		}
 	case cairn.TaskPromote:
 		if row.Active == task.Replica {
-			return "", cause(cairn.ErrPrecondition, "%s: replica %s is already active, so the promotion cannot be cancelled", share.Ref(), task.Replica)
+			return string(task.ID), tx.stopChangedPromotion(task, time.Duration(c.Overdue))
 		}
 		if c.Overdue > 0 {
 			tx.callOff(task, cairn.TaskFailed, tx.overdue(task, time.Duration(c.Overdue)))
@@ -404,7 +407,9 @@ func (c *StopTask) apply(tx *Tx) (string, error) {
 		}
 		tx.callOff(task, cairn.TaskCancelled, cairn.Fault{})
 	default:
-		return "", cause(cairn.ErrPrecondition, "%s: task %s (%s) may be half done and cannot be cancelled", share.Ref(), task.ID, task.Kind)
+		if !tx.abortRevert(share.ID, cairn.TaskCancelled, cairn.Fault{}) {
+			return "", cause(cairn.ErrPrecondition, "%s: task %s (%s) may be half done and cannot be cancelled", share.Ref(), task.ID, task.Kind)
+		}
 	}
 	tx.event("task.cancelled", row.Project, row.Ref(), task.Kind, row.Name)
 	return string(task.ID), nil

@@ -216,6 +216,13 @@ var verbs = map[string]func(*story, *args) Command{
 		return &RemoveReplica{cairn.ReplicaID(a.at(0)), a.flag("force")}
 	},
 	"resync": func(s *story, a *args) Command { return &ResyncReplica{cairn.ReplicaID(a.at(0))} },
+	"mark-corrupt": func(s *story, a *args) Command {
+		c := &MarkCorrupt{Replica: cairn.ReplicaID(a.at(0)), Finding: "it differs"}
+		if r := s.m.View().Replica(c.Replica); r != nil {
+			c.Node, c.Epoch = r.Node, r.Epoch-uint64(a.number("epochs-behind"))
+		}
+		return c
+	},
 	"promote": func(s *story, a *args) Command {
 		return &PromoteShare{cairn.ShareID(a.at(0)), cairn.ReplicaID(a.at(1)), s.task(a)}
 	},

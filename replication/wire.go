@@ -72,6 +72,7 @@ func stateMessage(s replica.SyncState, now time.Time) *peerv1.SyncState {
 	return &peerv1.SyncState{
 		Replica: string(s.Replica), Newest: string(s.Newest), AsOfAgeMs: age, Behind: s.Behind,
 		Received: s.Received, Total: s.Total, Error: text(s.Error), LeftOut: text(s.LeftOut), PauseMs: s.Pause.Milliseconds(),
+		Obstacle: s.Obstacle,
 	}
 }
 
@@ -79,6 +80,7 @@ func syncState(m *peerv1.SyncState, now time.Time) replica.SyncState {
 	state := replica.SyncState{
 		Replica: cairn.ReplicaID(m.GetReplica()), Newest: cairn.SnapshotID(m.GetNewest()), Behind: m.GetBehind(),
 		Received: m.GetReceived(), Total: m.GetTotal(), Error: m.GetError(), LeftOut: m.GetLeftOut(), Pause: milliseconds(m.GetPauseMs()),
+		Obstacle: m.GetObstacle(),
 	}
 	if age := m.GetAsOfAgeMs(); age >= 0 {
 		state.AsOf = now.Add(-milliseconds(age))

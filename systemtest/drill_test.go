@@ -122,4 +122,8 @@ func (s *copied) damaged(standby *local.Server) {
 	if left := s.clones(standby); len(left) > 0 {
 		s.t.Errorf("left: %v", left)
 	}
+	s.cli("share", "promote", "docs", "--to", standby.Name).refused(s.t, exitPrecondition, "is corrupt")
+	s.must(nil, "replica", "resync", "docs", standby.Name)
+	s.awaitSync(2)
+	s.must(nil, "drill", "docs")
 }

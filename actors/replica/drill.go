@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -17,7 +18,7 @@ import (
 )
 
 // Driller tries out on this node what a failover to one of its standbys would give, with a clone and without any effect on
-// the standby or the active replica.
+// the data of the standby or the active replica.
 //
 // The process that runs a drill owns its clone, and nobody else has to know of it: the clone's identifier says what it is and
 // of which standby. What such an object is found after a restart, or after a drill that could not remove it, no drill runs
@@ -151,11 +152,12 @@ type drill struct {
 	pool     drivers.Cloner
 	object   drivers.Object // of the standby
 	specs    map[string]string
+	readErr  error // from cloning or reading the standby's data
 }
 
 // Drill clones the newest sync point of a standby of this node, serves the clone read-only, asks it as a client, compares what
-// it holds with the snapshot at the active replica, and removes it. Errors: cairn.ErrPrecondition if the standby is not in
-// sync, ErrBusy while another drill runs here, ErrNoSpace if the pool has no room for a clone that is a copy.
+// it holds with the snapshot at the active replica, and removes it. It marks a standby that fails the comparison as corrupt.
+// Errors: cairn.ErrPrecondition if the standby is not in sync, ErrBusy while another drill runs here, ErrNoSpace if the pool has no room for a clone that is a copy.
 func (d *Driller) Drill(ctx context.Context, id cairn.ReplicaID) (Drill, error) {
 	began := time.Now()
 	run, err := d.prepare(ctx, id)
@@ -169,6 +171,9 @@ func (d *Driller) Drill(ctx context.Context, id cairn.ReplicaID) (Drill, error) 
 		return Drill{}, err
 	}
 	result, err := run.try(ctx, began)
+	if finding := run.finding(result, err); finding != "" {
+		err = cmp.Or(run.markCorrupt(ctx, finding), err)
+	}
 	if left := run.clear(ctx); err == nil {
 		err = left
 	}
@@ -242,6 +247,7 @@ func (d *drill) try(ctx context.Context, began time.Time) (result Drill, err err
 		root, err := d.serve(ctx, began, &result)
 		if err == nil {
 			result.Content, err = readContent(ctx, root)
+			d.readErr = err
 		}
 		return errIn("clone", err)
 	})
@@ -264,6 +270,7 @@ func (d *drill) serve(ctx context.Context, began time.Time, result *Drill) (root
 	spec := drivers.CreateSpec{ID: d.id, Epoch: d.standby.Epoch, Size: d.object.Size, Format: d.protocol.Traits().Format, Specs: d.specs}
 	clone, err := d.pool.Clone(ctx, spec, d.standby.ID, result.Snapshot)
 	if err != nil {
+		d.readErr = err
 		return "", err
 	}
 	result.Cloned = time.Since(began)

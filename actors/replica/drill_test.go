@@ -175,6 +175,9 @@ func TestDrillFindsADifference(t *testing.T) {
 				t.Error("not noticed")
 			}
 			f.clean()
+			if row := f.View().Replica("r2"); row.State != cairn.ReplicaOutOfSync || row.Have.Fault.Code != cairn.FaultCorrupt {
+				t.Errorf("the standby is %s with fault %+v", row.State, row.Have.Fault)
+			}
 		})
 	}
 }

@@ -286,6 +286,7 @@ func (a *Actor) SyncStates(ctx context.Context, ids []cairn.ReplicaID) []SyncSta
 			states = append(states, state)
 		}
 	}
+	a.addObstacles(ctx, states)
 	slices.SortFunc(states, func(x, y SyncState) int { return compareID(cairn.SnapshotID(x.Replica), cairn.SnapshotID(y.Replica)) })
 	return states
 }

@@ -207,8 +207,9 @@ func TestRevertThatDoesNotFit(t *testing.T) {
 		ok(t, os.WriteFile(filepath.Join(f.base, "node-1/r1/data/x"), []byte("new"), 0o644))
 		f.must(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "snap1", Share: fleetShare, Name: "snap1"}})
 		f.wait()
-		f.nodes["node-1"].cut = true
 		f.must(t, &fsm.RevertShare{ID: fleetShare, Snapshot: "snap1", Task: "task-1"})
+		f.pass(f.nodes["node-1"]) // the check phase
+		f.nodes["node-1"].cut = true
 		standby := f.nodes["node-2"]
 		standby.actor.SetPool("node-2/data", riggedPool{standby.pool.(*dir.Pool), &rig{before: failing("revert", drivers.ErrOverBudget)}})
 		f.down("node-1")

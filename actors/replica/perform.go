@@ -121,6 +121,10 @@ func (p *pass) change(ctx context.Context, s Step) error {
 		if d, ok := pool.(drivers.Sealer); ok {
 			return d.Unseal(ctx, row.ID, epoch)
 		}
+	case OpPrepare:
+		return p.catchUp(ctx, s.Snapshot)
+	case OpCheckRevert:
+		return p.checkRevert(ctx, pool, s.Snapshot)
 	case OpRevert:
 		if d, ok := pool.(drivers.Reverter); ok {
 			return p.revert(ctx, pool, d, s.Snapshot)

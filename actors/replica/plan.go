@@ -21,6 +21,8 @@ const (
 	OpAdopt          Op = "adopt"
 	OpResize         Op = "resize"
 	OpRevert         Op = "revert"
+	OpCheckRevert    Op = "check snapshot"
+	OpPrepare        Op = "prepare to take over from"
 	OpSnapshot       Op = "snapshot"
 	OpDeleteSnapshot Op = "delete snapshot"
 	// Of snapshots that somebody else has cut.
@@ -46,7 +48,7 @@ func (op Op) changesData() bool { return op != OpExport && op != OpUnexport }
 // at; an export may be repeated only for its locations; clients go on writing behind a sync point; one that is being sent
 // cannot be pruned.
 func (op Op) leavesNothing() bool {
-	return op == OpRevert || op == OpExport || op == OpSync || op == OpPull || op == OpPrune
+	return op == OpRevert || op == OpCheckRevert || op == OpPrepare || op == OpExport || op == OpSync || op == OpPull || op == OpPrune
 }
 
 // Step is one idempotent driver call.
@@ -64,6 +66,8 @@ func (s Step) String() string {
 		return string(s.Op)
 	case s.Op == OpCopy || s.Op == OpPart:
 		return fmt.Sprintf("%s snapshot %s", s.Op, s.Snapshot)
+	case s.Op == OpCheckRevert:
+		return "check the revert to snapshot " + string(s.Snapshot)
 	case s.Op == OpRevert:
 		return "revert to snapshot " + string(s.Snapshot)
 	case s.Op == OpExport || s.Op == OpUnexport:
@@ -169,6 +173,11 @@ func planSync(w *Want, h *Have) []Step {
 	if isServed || h.Seals && !h.Object.Sealed {
 		return nil
 	}
+	// The target of a promotion brings its own data to the last sync point before the roles change:
+	// that may be a full copy, which can fail.
+	if last := row.Want.SyncTo; last != "" && last == newestSyncPoint(inOrder(h.Object.Snapshots)) {
+		return []Step{{Op: OpPull}, {Op: OpPrepare, Snapshot: last}}
+	}
 	return []Step{{Op: OpPull}}
 }
 
@@ -251,6 +260,9 @@ func planChange(w *Want, h *Have) []Step {
 	if want.Revert != "" {
 		if isServed {
 			return nil
+		}
+		if want.CheckOnly {
+			return []Step{{Op: OpCheckRevert, Snapshot: want.Revert}}
 		}
 		return []Step{{Op: OpRevert, Snapshot: want.Revert}}
 	}

@@ -115,6 +115,9 @@ func (p *pass) pullOne(ctx context.Context) (again bool, err error) {
 	case err != nil && !errors.Is(err, cairn.ErrNotFound):
 		return false, poolError("stat", err)
 	}
+	if row.Want.Discard {
+		return false, p.discard(ctx, receiver, object)
+	}
 	if request.Resume, request.Resuming, err = receiver.Partial(ctx, p.id); err != nil && !errors.Is(err, cairn.ErrNotFound) {
 		return false, fmt.Errorf("receive: look for a partial stream: %w", err)
 	}

@@ -270,6 +270,9 @@ func (p *pass) run(ctx context.Context) (actors.Outcome, error) {
 	if err := p.trouble(); err != nil {
 		return actors.Outcome{}, err
 	}
+	if err := p.measureTakeover(ctx); err != nil {
+		return actors.Outcome{}, fmt.Errorf("measure the space for a takeover: %w", err)
+	}
 	if p.want.Replica.Want.Presence != cairn.Present {
 		return actors.Outcome{}, nil // the row goes; nothing is left to look at
 	}

@@ -72,10 +72,16 @@ func (p *pass) failure() error {
 		}
 	}
 	want := p.want.Replica.Want
-	for _, key := range []stepKey{{OpCopy, want.Source}, {OpPart, want.Source}, {OpSnapshot, want.Keep.Snapshot}, {OpRevert, want.Revert}} {
+	for _, key := range []stepKey{
+		{OpCopy, want.Source}, {OpPart, want.Source}, {OpSnapshot, want.Keep.Snapshot},
+		{OpCheckRevert, want.Revert}, {OpRevert, want.Revert}, {OpPrepare, want.SyncTo},
+	} {
 		if err := p.failed[key]; err != nil {
 			return err
 		}
+	}
+	if err := p.failed[stepKey{OpSync, ""}]; err != nil && want.Sealed { // a promotion waits for it
+		return err
 	}
 	if err := p.failed[stepKey{OpExport, ""}]; err != nil {
 		return fmt.Errorf("%w: %w", errExport, err)
@@ -121,7 +127,7 @@ func (p *pass) replicaHave(failure error) cairn.ReplicaHave {
 	row := p.want.Replica
 	have := row.Have
 	have.Generation, have.Led = 0, false // the first is the state machine's to set
-	have.Fault = p.fault(row.Have.Fault, failure)
+	have.Fault = cmp.Or(p.fault(row.Have.Fault, failure), p.standingFault())
 	if p.looked != nil {
 		return have
 	}
@@ -130,7 +136,7 @@ func (p *pass) replicaHave(failure error) cairn.ReplicaHave {
 		have.Presence, have.Size = cairn.Present, object.Size
 	case row.Want.Presence == cairn.Released && object == nil:
 		have.Presence, have.Size = cairn.Released, 0
-	case row.Want.Presence == cairn.Absent && object == nil:
+	case (row.Want.Presence == cairn.Absent || row.Want.Discard) && object == nil:
 		have.Presence, have.Size = cairn.Absent, 0
 	case row.Have.Presence == cairn.Present:
 		// Missing or damaged. It stays on record as one that was there, or the next pass would make it again, empty.
@@ -253,7 +259,7 @@ func (p *pass) replication(have *cairn.ReplicaHave, failure error) {
 		if row.Want.SyncTo != "" && newest != row.Have.Synced {
 			have.Synced = newest
 		}
-		have.InSync = failure == nil && (p.inSync || p.source != nil && row.State == cairn.ReplicaInSync)
+		have.InSync = failure == nil && row.Corrupt.Healthy() && (p.inSync || p.source != nil && row.State == cairn.ReplicaInSync)
 		if have.InSync && row.Want.Keep == (cairn.Keep{}) { // what was put aside before says nothing of what follows
 			have.Kept, have.Diverged = "", false
 		}

@@ -156,11 +156,11 @@ func (p *pass) catchUp(ctx context.Context, newest cairn.SnapshotID) error {
 	return reverter.Revert(ctx, p.id, row.Epoch, newest)
 }
 
-func (p *pass) propose(ctx context.Context, c fsm.Command) error {
-	ctx, cancel := context.WithTimeout(ctx, p.cfg.StepTimeout)
+func (a *Actor) propose(ctx context.Context, c fsm.Command) error {
+	ctx, cancel := context.WithTimeout(ctx, a.cfg.StepTimeout)
 	defer cancel()
-	meta := fsm.Meta{At: p.cfg.Now().UnixNano(), Actor: "node/" + string(p.cfg.Node)}
-	result, err := p.cfg.Applier.Apply(ctx, meta, c)
+	meta := fsm.Meta{At: a.cfg.Now().UnixNano(), Actor: "node/" + string(a.cfg.Node)}
+	result, err := a.cfg.Applier.Apply(ctx, meta, c)
 	return cmp.Or(err, result.Err)
 }
 
@@ -207,7 +207,7 @@ func (p *pass) newestElsewhere(ctx context.Context) (best SyncState, err error) 
 	own, _ := ParseSyncPoint(newest)
 	for _, standby := range p.want.Standbys {
 		node := p.view.Node(standby.Node)
-		if standby.Have.Presence != cairn.Present || standby.Want.Presence != cairn.Present || node == nil || node.State != cairn.NodeUp {
+		if standby.Have.Presence != cairn.Present || standby.Want.Presence != cairn.Present || !standby.Corrupt.Healthy() || node == nil || node.State != cairn.NodeUp {
 			continue
 		}
 		state, silent := p.ask(ctx, standby)

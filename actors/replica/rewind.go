@@ -191,6 +191,6 @@ func (p *pass) clear(ctx context.Context, object drivers.Object) error {
 	if err := pool.Delete(ctx, p.id, epoch); err != nil {
 		return fmt.Errorf("delete: %w", err)
 	}
-	p.cfg.Logger.Warn("standby had nothing in common with the active replica any more and is copied again", "replica", p.id, "share", p.want.Share.ID)
+	p.cfg.Logger.Warn("standby is corrupt or has nothing in common with the active replica, and is copied again", "replica", p.id, "share", p.want.Share.ID)
 	return nil
 }

@@ -85,6 +85,11 @@ func (s *simulation) Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (f
 		return fsm.Result{}, cairn.ErrUnknownOutcome
 	}
 	result, err := s.state.Apply(ctx, meta, c)
+	for row := range s.View().Replicas() { // a report commits a revert
+		if row.Want.Revert != "" && !row.Want.CheckOnly {
+			s.content[row.ID] = s.disk.objects[row.ID].snapshots[row.Want.Revert]
+		}
+	}
 	s.Tracef("report %d %v %x", result.Index, result.Err, s.View().Digest())
 	if s.unlucky() {
 		return fsm.Result{}, cairn.ErrUnknownOutcome
@@ -105,15 +110,11 @@ func (s *simulation) users() {
 		if err != nil {
 			s.refusals++
 		}
-		if revert, ok := c.(*fsm.RevertShare); ok && err == nil {
-			replica := s.View().Share(revert.ID).Active
-			s.content[replica] = s.disk.objects[replica].snapshots[revert.Snapshot]
-		}
 	}
 	s.usersDone, s.faults = true, false
 }
 
-// write is a client's. It is acknowledged if the replica is served; while a revert is wanted it may be lost all the same.
+// write is a client's. It is acknowledged if the replica is served; once a revert is committed it may be lost all the same.
 func (s *simulation) write() {
 	share := s.pick()
 	if share == nil {
@@ -126,7 +127,7 @@ func (s *simulation) write() {
 	s.count++
 	object.data = fmt.Sprint("write ", s.count)
 	s.disk.objects[share.Active] = object
-	if s.View().Replica(share.Active).Want.Revert == "" {
+	if want := s.View().Replica(share.Active).Want; want.Revert == "" || want.CheckOnly {
 		s.content[share.Active] = object.data
 	}
 }

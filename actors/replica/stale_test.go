@@ -55,6 +55,7 @@ func TestOldViewCannotRepeatARevert(t *testing.T) {
 	f.must(t, snapshotOf("a", "snap1"))
 	f.settle("a")
 	f.must(t, &fsm.RevertShare{ID: "s-a", Snapshot: "snap1", Task: "task-1"})
+	ok(t, f.pass("a")) // the check phase
 	old := f.View()
 	f.settle("a")
 	written := filepath.Join(f.path, "r-a", "data", "x")
@@ -213,6 +214,7 @@ func TestShareStaysUnexportedUntilTheRevertIsReported(t *testing.T) {
 	f.settle("a")
 	f.write("r-a/data/x", "later")
 	f.must(t, &fsm.RevertShare{ID: "s-a", Snapshot: "snap1", Task: "task-1"})
+	ok(t, f.pass("a")) // the check phase
 	reverts := 0
 	f.rig.before = func(ctx context.Context, call string) error {
 		switch call {
@@ -251,7 +253,7 @@ func TestRevertIsNotReportedWhenTheExporterKeepsServing(t *testing.T) {
 	if err := f.pass("a"); err == nil {
 		t.Fatal("pass found nothing wrong")
 	}
-	if task := f.View().Task("s-a"); !task.Running() || f.row("a").Want.Revert == "" {
-		t.Errorf("task %+v: want it running until the revert is done", task)
+	if task := f.View().Task("s-a"); task.State != cairn.TaskFailed || f.row("a").Want.Revert != "" {
+		t.Errorf("task %+v: want it failed in the check phase", task)
 	}
 }

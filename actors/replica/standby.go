@@ -26,7 +26,7 @@ const (
 // shows reports whether clients may read the replica while it is a standby, wherever the exporter can do that.
 func (w *Want) shows() bool {
 	r := w.Replica
-	return w.Readable && r.Role == cairn.RoleStandby && r.Want.Presence == cairn.Present && r.Want.Keep == (cairn.Keep{})
+	return w.Readable && r.Role == cairn.RoleStandby && r.Want.Presence == cairn.Present && r.Want.Keep == (cairn.Keep{}) && r.Corrupt.Healthy()
 }
 
 // told reports whether clients have been told of what is exported in this role: locations of another one say nothing.

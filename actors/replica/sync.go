@@ -94,4 +94,8 @@ type SyncState struct {
 	Pause   time.Duration
 	Error   string
 	LeftOut string // as in drivers.Object
+	// Obstacle is why the standby could not take over now, such as a full pool; "" if none is known.
+	Obstacle string
+
+	cost takeoverCost
 }

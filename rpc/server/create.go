@@ -271,7 +271,7 @@ func (s *Server) place(req placement.Request, v *fsm.View, c *creation) ([]cairn
 	var sender *cairn.Replica
 	for instance := range v.InstancesOf(cairn.SnapshotID(c.source)) {
 		home := v.Replica(instance.Replica)
-		if home == nil || instance.Have != cairn.Present || instance.Want != cairn.Present {
+		if home == nil || !home.Corrupt.Healthy() || instance.Have != cairn.Present || instance.Want != cairn.Present {
 			continue
 		}
 		clone := req

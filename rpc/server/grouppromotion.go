@@ -18,7 +18,7 @@ func (s *groupService) PromoteGroup(ctx context.Context, req *pb.PromoteGroupReq
 			if err != nil {
 				return nil, err
 			}
-			return promotionOf(v, g, req.GetNode())
+			return s.promotionOf(ctx, v, g, req.GetNode())
 		},
 		again: func(id string) fsm.Command { return &fsm.PromoteGroup{Group: cairn.GroupID(id)} },
 	})
@@ -34,7 +34,7 @@ func lastPromoted(v *fsm.View, id cairn.GroupID) (members []string) {
 	began := int64(0)
 	for share := range v.Members(id) {
 		task := v.Task(share.ID)
-		if task == nil || task.Group != id || task.StartedAt < began {
+		if task == nil || task.Kind != cairn.TaskPromote || task.Group != id || task.StartedAt < began {
 			continue
 		}
 		if task.StartedAt > began {
@@ -46,13 +46,13 @@ func lastPromoted(v *fsm.View, id cairn.GroupID) (members []string) {
 }
 
 // promotionOf chooses the replicas that become active: those on the node, or on one that can take all members, or else any that are in sync.
-func promotionOf(v *fsm.View, g *cairn.Group, node string) (*fsm.PromoteGroup, error) {
+func (s *Server) promotionOf(ctx context.Context, v *fsm.View, g *cairn.Group, node string) (*fsm.PromoteGroup, error) {
 	if node == "" {
 		node = commonNode(v, g)
 	}
 	c := &fsm.PromoteGroup{Group: g.ID}
 	for share := range v.Members(g.ID) {
-		to, err := successor(v, share, node)
+		to, err := s.promotionTarget(ctx, v, share, node)
 		if err != nil {
 			return nil, fmt.Errorf("group %s: was not promoted: %w", g.Name, err)
 		}

@@ -129,19 +129,6 @@ func (s *shareService) CutOverShare(ctx context.Context, req *pb.CutOverShareReq
 	return answer, err
 }
 
-// staying says of each share whose only copy is on the node why it cannot leave it; what can is left out.
-func (s *Server) staying(v *fsm.View, node cairn.NodeID) (names []string) {
-	for _, share := range sharesOn(v, node) {
-		if len(copiedTo(v, share)) != 1 || share.Status != cairn.StatusAvailable {
-			continue
-		}
-		if _, _, err := s.placeMove(v, share, v.Replica(share.Active), ""); err != nil {
-			names = append(names, err.Error())
-		}
-	}
-	return names
-}
-
 // movePB renders the newest move of a share as a task, nil if there is none.
 func movePB(v *fsm.View, move *cairn.Move) *pb.Task {
 	out := taskPB(move.Task())

@@ -172,7 +172,7 @@ func (s *nodeService) DrainNode(ctx context.Context, req *pb.DrainNodeRequest) (
 	}
 	answer.Shares = fit(answer.Shares)
 	if n.Draining {
-		answer.Staying = fit(s.staying(out.view, n.ID))
+		answer.Staying = fit(s.staying(ctx, out.view, n.ID))
 	}
 	return answer, nil
 }

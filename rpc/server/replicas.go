@@ -123,9 +123,13 @@ func (s *replicaService) RemoveReplica(ctx context.Context, req *pb.RemoveReplic
 
 // ResyncReplica is described in the proto file.
 func (s *replicaService) ResyncReplica(ctx context.Context, req *pb.ResyncReplicaRequest) (*pb.ResyncReplicaResponse, error) {
-	_, err := s.onReplica(ctx, req.GetMutation(), req.GetShare(), req.GetProject(), req.GetReplica(),
+	out, err := s.onReplica(ctx, req.GetMutation(), req.GetShare(), req.GetProject(), req.GetReplica(),
 		func(id cairn.ReplicaID) fsm.Command { return &fsm.ResyncReplica{Replica: id} })
-	return &pb.ResyncReplicaResponse{}, err
+	if err != nil {
+		return nil, err
+	}
+	row := out.view.Replica(cairn.ReplicaID(out.id))
+	return &pb.ResyncReplicaResponse{Rebuilding: row != nil && !row.Corrupt.Healthy()}, nil
 }
 
 // ListReplicas is described in the proto file.
@@ -220,7 +224,7 @@ func (s *replicaService) PromoteShare(ctx context.Context, req *pb.PromoteShareR
 	}
 	out, found, err := s.onShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
-			row, err := successor(v, share, req.GetReplica())
+			row, err := s.promotionTarget(ctx, v, share, req.GetReplica())
 			if err != nil {
 				return nil, err
 			}
@@ -251,6 +255,42 @@ func successor(v *fsm.View, share *cairn.Share, text string) (*cairn.Replica, er
 		states = append(states, nodeName(v, r.Node)+" "+string(r.State))
 	}
 	return nil, fmt.Errorf("share %s: no replica is in sync (%s): %w", share.Name, strings.Join(states, ", "), cairn.ErrPrecondition)
+}
+
+// promotionTarget is successor for a planned promotion. It skips or rejects a standby whose node
+// reports that it could not take over, so clients are not stopped in vain.
+func (s *Server) promotionTarget(ctx context.Context, v *fsm.View, share *cairn.Share, text string) (*cairn.Replica, error) {
+	row, err := successor(v, share, text)
+	if err != nil || row.State != cairn.ReplicaInSync {
+		return row, err
+	}
+	rows := []*cairn.Replica{row}
+	if text == "" {
+		rows = slices.DeleteFunc(slices.Collect(v.ReplicasOf(share.ID)), func(r *cairn.Replica) bool {
+			return r.State != cairn.ReplicaInSync || v.Node(r.Node).Draining
+		})
+	}
+	states := s.syncStates(ctx, v, rows)
+	for _, r := range rows {
+		if obstacle(v, r, states[r.ID]) == "" {
+			return r, nil
+		}
+	}
+	return nil, fmt.Errorf("%s: the replica on node %s %s; fix that, or promote another replica: %w",
+		share.Ref(), nodeName(v, row.Node), obstacle(v, row, states[row.ID]), cairn.ErrPrecondition)
+}
+
+// obstacle returns why a standby could not take over even if it were in sync, or "".
+func obstacle(v *fsm.View, r *cairn.Replica, state *SyncState) string {
+	switch err := v.CheckServes(r); {
+	case !r.Corrupt.Healthy():
+		return "is corrupt"
+	case err != nil:
+		return "cannot be served: " + err.Error()
+	case state != nil:
+		return state.Obstacle
+	}
+	return ""
 }
 
 // force takes over without the active replica. It is not repeated under a token: a second one finds the first one done.

@@ -127,6 +127,7 @@ type SyncState struct {
 	Pause           time.Duration // estimate of how long clients would wait if it took over by plan; 0 if that is not known
 	Error           string
 	LeftOut         string // what the active replica has and the standby cannot have; "" if there is nothing
+	Obstacle        string // why the standby could not take over now; "" if no reason is known
 }
 
 // Config is what a server is made of. All fields are needed except those that say otherwise.

@@ -92,6 +92,10 @@ func (q *question) candidate(r, active *cairn.Replica) (text string, complete bo
 		return fmt.Sprintf("the replica on node %s cannot take over: it is incomplete or being removed", name), false
 	case r.Have.Fault.Code == cairn.FaultMissing, r.Have.Fault.Code == cairn.FaultPool:
 		return fmt.Sprintf("the replica on node %s cannot take over: %s", name, r.Have.Fault.Message), false
+	case !r.Corrupt.Healthy():
+		return fmt.Sprintf("the replica on node %s %s", name, r.Corrupt.Message), true
+	case obstacle(q.view, r, state) != "":
+		return fmt.Sprintf("the replica on node %s %s", name, obstacle(q.view, r, state)), true
 	case state == nil || state.Lag < 0:
 		return fmt.Sprintf("the replica on node %s is %s, and the node does not report its lag", name, r.State), true
 	}

@@ -51,10 +51,11 @@ func (a *App) drill() *cobra.Command {
 		use: "drill", args: []arg{anyShareArg}, short: "Test a failover of a share without causing one",
 		long: `Test a failover of a share without causing one. The standby's node clones its newest sync point and exports the clone
 read-only. A test client reads it, and its whole contents are compared with the same snapshot on the active replica. Then the
-clone is removed. The share and its replicas do not change. For a volume over iSCSI only the contents are compared.
+clone is removed. No data changes. For a volume over iSCSI only the contents are compared.
 
 RTO is the time from the start until the clone has answered; a real failover takes 2.5s more, to detect that the node is down.
-RPO and BEHIND show what a failover at that moment would have lost. The command fails if the contents differ.`,
+RPO and BEHIND show what a failover at that moment would have lost. The command fails if the contents differ.
+The standby is then corrupt: it takes over only by force until cairn replica resync has copied it again.`,
 		example: "cairn drill docs -o json",
 		takes:   prints | inProject | endless,
 		run: func(ctx context.Context, r *request, args []string) error {
@@ -69,8 +70,8 @@ RPO and BEHIND show what a failover at that moment would have lost. The command 
 				return err
 			}
 			if !answer.GetIdentical() {
-				return fmt.Errorf("%s: snapshot %s on %s differs from the one on the active replica: %w",
-					refOf(share), answer.GetSnapshot(), answer.GetReplica().GetNode(), cairn.ErrCorrupt)
+				return fmt.Errorf("%s: snapshot %s on %s differs from the one on the active replica: %w; see: %s",
+					refOf(share), answer.GetSnapshot(), answer.GetReplica().GetNode(), cairn.ErrCorrupt, r.advise("cairn replica list %s -o wide", share))
 			}
 			return nil
 		},

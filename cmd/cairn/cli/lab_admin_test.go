@@ -116,7 +116,7 @@ func (l *lab) DrainNode(_ context.Context, in *pb.DrainNodeRequest) (*pb.DrainNo
 			l.step(node.GetId())
 		}
 		node.Draining = !in.GetUndo()
-		return &pb.DrainNodeResponse{Node: node, Shares: l.held}, nil
+		return &pb.DrainNodeResponse{Node: node, Shares: l.held, Staying: l.staying}, nil
 	})
 }
 

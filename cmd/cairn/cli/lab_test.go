@@ -81,6 +81,7 @@ type data struct {
 	nodes     []*pb.Node
 	pools     []*pb.Pool
 	held      []string // shares on the node that is drained
+	staying   []string // why some of them cannot leave it
 }
 
 func newLab(t *testing.T) *lab {

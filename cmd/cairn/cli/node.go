@@ -93,7 +93,8 @@ there, a few at a time and without loss; clients cannot write for about a second
 by cairn share move, two at a time. Standbys stay on the node.
 
 The command returns at once and lists what is still on the node and what cannot leave it. Such a share stays there and is
-served as before: cairn replica list says what it waits for. When cairn node ok-to-stop agrees, you can switch the machine off.
+served as before: cairn replica list says what it waits for. The exit code is 5 then, and the other shares still leave.
+When cairn node ok-to-stop agrees, you can switch the machine off.
 --undo allows new replicas on the node again, but moves nothing back.`,
 		takes: prints | mutates,
 		run: func(ctx context.Context, r *request, args []string) error {
@@ -112,7 +113,10 @@ served as before: cairn replica list says what it waits for. When cairn node ok-
 					r.notef("%s", why)
 				}
 			}
-			return r.print(nodeView.row(answer.GetNode()))
+			if err := r.print(nodeView.row(answer.GetNode())); err != nil || len(answer.GetStaying()) == 0 {
+				return err
+			}
+			return refusef("node/%s: cannot be drained completely; the shares above stay there until their problems are fixed", answer.GetNode().GetName())
 		},
 	})
 	cmd.Flags().BoolVar(&undo, "undo", false, "allow new replicas there again")

@@ -189,6 +189,10 @@ them (cairn share create --from-snapshot) and delete them (cairn snapshot delete
 func (a *App) replicaResync() *cobra.Command {
 	return a.command(spec{
 		use: "resync", args: []arg{anyShareArg, replicaArg}, short: "Update a standby now instead of at the next interval",
+		long: `Update a standby now instead of at the next interval.
+
+A standby that cairn drill found corrupt is deleted and copied again in full. A drill cannot tell which side is damaged, so
+check the data of the active replica first.`,
 		takes: prints | inProject | mutates,
 		run: func(ctx context.Context, r *request, args []string) error {
 			share, replica := bare(cairn.KindShare, args[0]), bare(cairn.KindReplica, args[1])
@@ -196,9 +200,13 @@ func (a *App) replicaResync() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			r.would("resync the replica of %s on %s", refOf(share), replica)
-			ref := string(cairn.KindReplica) + "/" + replica
-			return r.print(sentence(ref, "replica of "+refOf(share)+" on "+replica+" "+r.done("follows now", "follows now"), answer))
+			ref, what := string(cairn.KindReplica)+"/"+replica, "replica of "+refOf(share)+" on "+replica
+			action, result := "resync the %s", "follows now"
+			if answer.GetRebuilding() {
+				action, result = "delete the corrupt %s and copy it again", "is being copied again; see: "+r.advise("cairn replica list %s", share)
+			}
+			r.would(action, what)
+			return r.print(sentence(ref, what+" "+r.done(result, result), answer))
 		},
 	})
 }

@@ -88,7 +88,7 @@ func (r *request) cutOver(ctx context.Context, name string) error {
 
 // awaitMove waits until the move of a share has ended, or waits for its operator.
 func (r *request) awaitMove(ctx context.Context, share *pb.Share, after uint64) (*pb.Share, error) {
-	move := share.GetMove().GetId()
+	move, earlier := share.GetMove().GetId(), share.GetTask().GetId()
 	err := r.wait(ctx, shareRef(share), share.GetId(), after, func(ctx context.Context) (string, bool, error) {
 		answer, err := r.GetShare(ctx, &pb.GetShareRequest{Share: share.GetId()})
 		if err != nil {
@@ -100,6 +100,9 @@ func (r *request) awaitMove(ctx context.Context, share *pb.Share, after uint64) 
 			return "", false, fmt.Errorf("%s: another move started before the result of this one was known: %w", shareRef(share), cairn.ErrUnknownOutcome)
 		}
 		ended := now.GetState() != string(cairn.TaskRunning)
+		if task := share.GetTask(); !ended && task.GetId() != earlier && task.GetKind() == string(cairn.TaskPromote) && task.GetState() == string(cairn.TaskFailed) {
+			return "", true, fmt.Errorf("%w; the move tries again in a few minutes, to cancel it: %s", taskError(shareRef(share), task), r.advise("cairn task cancel %s", shareRef(share)))
+		}
 		return moveState(now), ended || now.GetStep() == moveHeld, taskError(shareRef(share), now)
 	})
 	return share, err

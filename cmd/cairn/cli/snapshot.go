@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -103,6 +104,9 @@ func (a *App) snapshotCreate() *cobra.Command {
 func (r *request) awaitSnapshot(ctx context.Context, snap *pb.Snapshot, after uint64) (*pb.Snapshot, error) {
 	err := r.wait(ctx, snapshotRef(snap), snap.GetId(), after, func(ctx context.Context) (string, bool, error) {
 		answer, err := r.GetSnapshot(ctx, &pb.GetSnapshotRequest{Snapshot: snap.GetId()})
+		if errors.Is(err, cairn.ErrNotFound) || answer.GetSnapshot().GetStatus() == string(cairn.StatusDeleting) {
+			return "", true, r.snapshotFailure(ctx, snap)
+		}
 		if err != nil {
 			return "", false, err
 		}
@@ -110,6 +114,21 @@ func (r *request) awaitSnapshot(ctx context.Context, snap *pb.Snapshot, after ui
 		return snapshotState(snap), snap.GetStatus() == string(cairn.StatusAvailable), nil
 	})
 	return snap, err
+}
+
+// snapshotFailure explains a snapshot that was deleted before it became available. Only its
+// events have the reason.
+func (r *request) snapshotFailure(ctx context.Context, snap *pb.Snapshot) error {
+	page, err := r.ListEvents(ctx, &pb.ListEventsRequest{Id: snap.GetId()})
+	if err != nil {
+		return fmt.Errorf("%s: was deleted before it was complete, and its events cannot be read: %w", snapshotRef(snap), err)
+	}
+	for _, e := range page.GetEvents() {
+		if e.GetKind() == "snapshot.failed" {
+			return refusef("%s", e.GetMessage())
+		}
+	}
+	return refusef("%s: was deleted before it was complete", snapshotRef(snap))
 }
 
 // snapshotState is what progress shows of a snapshot.

@@ -142,7 +142,7 @@ func (a *App) taskShow() *cobra.Command {
 func (a *App) taskCancel() *cobra.Command {
 	return a.command(spec{
 		use: "cancel", args: []arg{anyShareArg}, short: "Cancel the running task of a share",
-		long:  "Cancel the running task of a share. Extend, shrink, manage and move can be cancelled without loss, a revert cannot.",
+		long:  "Cancel the running task of a share. Extend, shrink, manage, promote and move can be cancelled without loss, a revert only\nwhile it waits for its nodes.",
 		takes: prints | inProject | mutates,
 		run: func(ctx context.Context, r *request, args []string) error {
 			name := bare(cairn.KindShare, args[0])

@@ -231,6 +231,16 @@ func TestLeaveTakesDrainBack(t *testing.T) {
 	}
 }
 
+func TestDrainFailsIfSharesStay(t *testing.T) {
+	for _, args := range [][]string{{"node", "drain", "n1"}, {"node", "drain", "n1", "--dry-run"}} {
+		l := newLab(t)
+		l.staying = []string{"share/huge: cannot move: no pool fits"}
+		if o := l.cairn(t.Context(), run{args: args}); o.code != exitPrecondition || !strings.Contains(o.stderr, l.staying[0]) {
+			t.Errorf("%s: exit code %d: %s", args, o.code, o.stderr)
+		}
+	}
+}
+
 // TestSecretFileIsNotReplaced: what appears while the key is made is not overwritten either.
 func TestSecretFileIsNotReplaced(t *testing.T) {
 	path := t.TempDir() + "/key"

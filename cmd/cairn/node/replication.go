@@ -96,7 +96,7 @@ func (s *standbys) SyncStates(ctx context.Context, node cairn.NodeID, ids []cair
 	for i, state := range states {
 		out[i] = server.SyncState{
 			Replica: state.Replica, Lag: -1, Behind: state.Behind, Received: state.Received, Total: state.Total, Error: state.Error,
-			LeftOut: state.LeftOut, Pause: state.Pause,
+			LeftOut: state.LeftOut, Pause: state.Pause, Obstacle: state.Obstacle,
 		}
 		if !state.AsOf.IsZero() {
 			out[i].Lag = max(0, now.Sub(state.AsOf))

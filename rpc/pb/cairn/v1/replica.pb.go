@@ -587,9 +587,11 @@ func (x *ResyncReplicaRequest) GetReplica() string {
 	return ""
 }
 
-// ResyncReplicaResponse has no fields.
+// ResyncReplicaResponse tells what the standby does.
 type ResyncReplicaResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Set if the standby was corrupt, so that it is deleted and copied again in full.
+	Rebuilding    bool `protobuf:"varint,1,opt,name=rebuilding,proto3" json:"rebuilding,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -622,6 +624,13 @@ func (x *ResyncReplicaResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use ResyncReplicaResponse.ProtoReflect.Descriptor instead.
 func (*ResyncReplicaResponse) Descriptor() ([]byte, []int) {
 	return file_cairn_v1_replica_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *ResyncReplicaResponse) GetRebuilding() bool {
+	if x != nil {
+		return x.Rebuilding
+	}
+	return false
 }
 
 // PromoteShareRequest says which copy becomes active.
@@ -1022,8 +1031,11 @@ const file_cairn_v1_replica_proto_rawDesc = "" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x18\n" +
-	"\areplica\x18\x04 \x01(\tR\areplica\"\x17\n" +
-	"\x15ResyncReplicaResponse\"\xa5\x01\n" +
+	"\areplica\x18\x04 \x01(\tR\areplica\"7\n" +
+	"\x15ResyncReplicaResponse\x12\x1e\n" +
+	"\n" +
+	"rebuilding\x18\x01 \x01(\bR\n" +
+	"rebuilding\"\xa5\x01\n" +
 	"\x13PromoteShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +

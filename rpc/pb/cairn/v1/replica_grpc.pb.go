@@ -39,12 +39,12 @@ type ReplicaServiceClient interface {
 	RemoveReplica(ctx context.Context, in *RemoveReplicaRequest, opts ...grpc.CallOption) (*RemoveReplicaResponse, error)
 	// ListReplicas returns the copies of a share with how far behind they are.
 	ListReplicas(ctx context.Context, in *ListReplicasRequest, opts ...grpc.CallOption) (*ListReplicasResponse, error)
-	// ResyncReplica has a copy follow at once.
+	// ResyncReplica has a copy follow at once. A corrupt one is deleted and copied again in full.
 	ResyncReplica(ctx context.Context, in *ResyncReplicaRequest, opts ...grpc.CallOption) (*ResyncReplicaResponse, error)
 	// PromoteShare makes another copy active: without loss, or by force when the active one's node is gone.
 	PromoteShare(ctx context.Context, in *PromoteShareRequest, opts ...grpc.CallOption) (*PromoteShareResponse, error)
 	// DrillShare tries out what a failover would give, with a clone on a standby's node that is removed again. It changes
-	// neither the share nor its copies.
+	// no data. A standby whose data differs or cannot be read gets the fault "corrupt" and is no longer in sync.
 	DrillShare(ctx context.Context, in *DrillShareRequest, opts ...grpc.CallOption) (*DrillShareResponse, error)
 }
 
@@ -128,12 +128,12 @@ type ReplicaServiceServer interface {
 	RemoveReplica(context.Context, *RemoveReplicaRequest) (*RemoveReplicaResponse, error)
 	// ListReplicas returns the copies of a share with how far behind they are.
 	ListReplicas(context.Context, *ListReplicasRequest) (*ListReplicasResponse, error)
-	// ResyncReplica has a copy follow at once.
+	// ResyncReplica has a copy follow at once. A corrupt one is deleted and copied again in full.
 	ResyncReplica(context.Context, *ResyncReplicaRequest) (*ResyncReplicaResponse, error)
 	// PromoteShare makes another copy active: without loss, or by force when the active one's node is gone.
 	PromoteShare(context.Context, *PromoteShareRequest) (*PromoteShareResponse, error)
 	// DrillShare tries out what a failover would give, with a clone on a standby's node that is removed again. It changes
-	// neither the share nor its copies.
+	// no data. A standby whose data differs or cannot be read gets the fault "corrupt" and is no longer in sync.
 	DrillShare(context.Context, *DrillShareRequest) (*DrillShareResponse, error)
 	mustEmbedUnimplementedReplicaServiceServer()
 }

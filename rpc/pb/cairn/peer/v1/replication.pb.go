@@ -633,7 +633,9 @@ type SyncState struct {
 	// What the active replica has and the standby cannot have, in words; empty if there is nothing.
 	LeftOut string `protobuf:"bytes,8,opt,name=left_out,json=leftOut,proto3" json:"left_out,omitempty"`
 	// Estimate of how long clients would wait if it took over by plan, milliseconds; 0 if that is not known.
-	PauseMs       int64 `protobuf:"varint,9,opt,name=pause_ms,json=pauseMs,proto3" json:"pause_ms,omitempty"`
+	PauseMs int64 `protobuf:"varint,9,opt,name=pause_ms,json=pauseMs,proto3" json:"pause_ms,omitempty"`
+	// Why the standby could not take over now, such as a full pool; empty if no reason is known.
+	Obstacle      string `protobuf:"bytes,10,opt,name=obstacle,proto3" json:"obstacle,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -729,6 +731,13 @@ func (x *SyncState) GetPauseMs() int64 {
 		return x.PauseMs
 	}
 	return 0
+}
+
+func (x *SyncState) GetObstacle() string {
+	if x != nil {
+		return x.Obstacle
+	}
+	return ""
 }
 
 // DrillRequest names a standby on the asked node.
@@ -1084,7 +1093,7 @@ const file_cairn_peer_v1_replication_proto_rawDesc = "" +
 	"\x14GetSyncStatesRequest\x12\x1a\n" +
 	"\bstandbys\x18\x01 \x03(\tR\bstandbys\"I\n" +
 	"\x15GetSyncStatesResponse\x120\n" +
-	"\x06states\x18\x01 \x03(\v2\x18.cairn.peer.v1.SyncStateR\x06states\"\xf4\x01\n" +
+	"\x06states\x18\x01 \x03(\v2\x18.cairn.peer.v1.SyncStateR\x06states\"\x90\x02\n" +
 	"\tSyncState\x12\x18\n" +
 	"\areplica\x18\x01 \x01(\tR\areplica\x12\x16\n" +
 	"\x06newest\x18\x02 \x01(\tR\x06newest\x12\x1f\n" +
@@ -1094,7 +1103,9 @@ const file_cairn_peer_v1_replication_proto_rawDesc = "" +
 	"\x05total\x18\x06 \x01(\x03R\x05total\x12\x14\n" +
 	"\x05error\x18\a \x01(\tR\x05error\x12\x19\n" +
 	"\bleft_out\x18\b \x01(\tR\aleftOut\x12\x19\n" +
-	"\bpause_ms\x18\t \x01(\x03R\apauseMs\"(\n" +
+	"\bpause_ms\x18\t \x01(\x03R\apauseMs\x12\x1a\n" +
+	"\bobstacle\x18\n" +
+	" \x01(\tR\bobstacle\"(\n" +
 	"\fDrillRequest\x12\x18\n" +
 	"\astandby\x18\x01 \x01(\tR\astandby\"\x9b\x02\n" +
 	"\rDrillResponse\x12\x1a\n" +
