@@ -27,8 +27,9 @@ func TestSessionEndsWithItsPassword(t *testing.T) {
 	e, err := samba.New(config)
 	check(t, err)
 	t.Cleanup(func() { check(t, e.Close()) })
+	spec := specOf(t, "1")
 	export := func(password string) string {
-		spec := specOf(t, "1", cairn.AccessRule{ID: "a", Kind: cairn.AccessUser, Who: "shop+ann", Level: cairn.AccessRW, Secret: cairn.Secret{Salt: []byte(password)}})
+		spec.Rules = []cairn.AccessRule{{ID: "a", Kind: cairn.AccessUser, Who: "shop+ann", Level: cairn.AccessRW, Secret: cairn.Secret{Salt: []byte(password)}}}
 		at, err := e.Export(t.Context(), spec)
 		check(t, err)
 		return at[0].URL
@@ -36,12 +37,22 @@ func TestSessionEndsWithItsPassword(t *testing.T) {
 	at := export("old")
 	u, err := url.Parse(at)
 	check(t, err)
-	idle, _, err := samba.Connect(t.Context(), "smb://"+u.Host+"/IPC$", "shop+ann", "old", netip.Addr{})
-	check(t, err)
+	logIn := func() (mount func() error) {
+		idle, _, err := samba.Connect(t.Context(), "smb://"+u.Host+"/IPC$", "shop+ann", "old", netip.Addr{})
+		check(t, err)
+		return func() error {
+			_, err := idle.WithContext(t.Context()).Mount(strings.TrimPrefix(u.Path, "/"))
+			return err
+		}
+	}
+	before, after := logIn(), logIn()
+	check(t, before())
 
 	export("new")
-	if _, err := idle.WithContext(t.Context()).Mount(strings.TrimPrefix(u.Path, "/")); err == nil {
-		t.Error("a session with the old password opens the share")
+	for range 20 { // until its process has read the new configuration, the old door rejects it anyway
+		if after() == nil {
+			t.Fatal("a session with the old password opens the share")
+		}
 	}
 	session, _, err := samba.Connect(t.Context(), at, "shop+ann", "new", netip.Addr{})
 	check(t, err)
