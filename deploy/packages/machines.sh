@@ -56,7 +56,9 @@ machine() {
   : >"$root/etc/machine-id"
   cp "$deb" "$root/root"
   # In a shared cgroup, each systemd would take the units of the others for its own.
-  for parent in $(own_cgroups); do groups+=("$(mktemp -d "$parent/cairn-$name.XXXXXX")"); done
+  # The name is the same in both hierarchies, or systemd-nspawn would create a third cgroup.
+  for parent in $(own_cgroups); do groups+=("$parent/cairn-$name-${work##*.}"); done
+  mkdir "${groups[@]}"
   cgroups+=("${groups[@]}")
   (
     for parent in "${groups[@]}"; do echo 0 >"$parent/cgroup.procs"; done
