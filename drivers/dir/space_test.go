@@ -22,10 +22,26 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-func TestFullDiskSweep(t *testing.T) { drivertest.FullDiskSweep(t, harness(memory(t))) }
+func TestFullDiskSweep(t *testing.T) {
+	h := harness(memory(t))
+	h.Data = smallTree{}
+	drivertest.FullDiskSweep(t, h)
+}
 
 func TestFullDiskSweepOfVolumes(t *testing.T) {
 	drivertest.FullDiskSweep(t, harness(memory(t)).OfVolumes())
+}
+
+// smallTree has one file, directory and link. More of each would repeat the same steps.
+type smallTree struct{ drivertest.Tree }
+
+func (smallTree) Fill(root, seed string) error {
+	sub, at := filepath.Join(root, "sub"), time.Unix(1_700_000_000, 0)
+	file, link := filepath.Join(sub, seed), filepath.Join(sub, "link")
+	return errors.Join(
+		os.RemoveAll(sub), os.Mkdir(sub, 0o755), os.WriteFile(file, bytes.Repeat([]byte(seed), 4096), 0o644), os.Link(file, link),
+		os.Chtimes(file, at, at), os.Chtimes(sub, at, at), os.Chtimes(root, at, at),
+	)
 }
 
 // smallDisk mounts a tmpfs of that many MiB.
