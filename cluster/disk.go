@@ -1,10 +1,12 @@
 package cluster
 
 import (
+	"context"
 	"errors"
 	"fmt"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
 )
 
 // LogError returns why this node cannot write its Raft log, or nil. The error wraps
@@ -29,6 +31,22 @@ func (t *term) hasWritingMajority() bool {
 		}
 	}
 	return writing > len(voters)/2
+}
+
+// reportLogError records why a node is about to be marked down. The node cannot do that without a
+// lease; it reports the recovery itself.
+func (t *term) reportLogError(ctx context.Context, id cairn.NodeID) {
+	newest, _, _ := t.reports.of(id)
+	c := &fsm.ReportLoops{Node: id, Failing: []cairn.LoopFailure{{
+		Node: id, ID: cairn.LoopID{Loop: cairn.LoopState}, Owner: string(id), Since: t.node.config.Now().UnixNano(),
+		Message: "it cannot write its log; free some space on the disk of its data directory, or repair that disk: " + newest.logError,
+	}}}
+	if newest.logError == "" || t.node.View().CommandVersion() < fsm.Version(c) {
+		return
+	}
+	if _, err := t.node.applyHere(ctx, c); err != nil {
+		t.node.config.Logger.Warn("node: cannot record why it is down", "node", t.node.nameOf(id), "error", err)
+	}
 }
 
 // adviseOnDamage adds the next step to an error about a damaged file in the data directory.

@@ -162,6 +162,10 @@ func TestFullDiskUnderAFollower(t *testing.T) {
 		now, why := state()
 		return now == cairn.NodeDown && why == syscall.ENOSPC.Error() && !full.LeaseValid()
 	})
+	view := c.Leader().View()
+	if got := view.NodeConditions(view.Node(full.Identity().Node)); len(got) == 0 || !strings.Contains(got[0].Message, syscall.ENOSPC.Error()) {
+		t.Errorf("the node's conditions do not name the full disk: %+v", got)
+	}
 	logs[index].full.Store(false)
 	c.WaitFor("the node is up", func() bool {
 		now, why := state()

@@ -95,6 +95,9 @@ func (t *term) judge(ctx context.Context, id cairn.NodeID) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, t.node.config.Timing.Call)
 	defer cancel()
+	if verdict == cairn.NodeDown {
+		t.reportLogError(ctx, id)
+	}
 	result, err := t.node.applyHere(ctx, &fsm.SetNodeState{Node: id, State: verdict})
 	if err != nil {
 		return // judged again at the next tick; until then it gets no lease

@@ -119,7 +119,11 @@ func (v *View) PoolConditions(p *cairn.Pool) []cairn.Condition {
 func (v *View) NodeConditions(n *cairn.Node) []cairn.Condition {
 	var all []cairn.Condition
 	if n.State == cairn.NodeDown {
-		all = append(all, downCondition(n))
+		down := downCondition(n)
+		if f := v.LoopFailure(n.ID, cairn.LoopID{Loop: cairn.LoopState}); f != nil { // such as a full system disk
+			down.Message += "; last report: " + f.Message
+		}
+		all = append(all, down)
 	}
 	return v.withLoops(n.Ref(), "", all)
 }

@@ -43,6 +43,13 @@ func TestFullSystemDiskStepsAside(t *testing.T) {
 			return node.GetState() == "down", nil
 		})
 		c.mustAt(alone, nil, "share", "create", "more", "--size", "10MiB")
+		api, err := c.API(victim)
+		c.check(err)
+		health, err := api.Cluster().GetHealth(t.Context(), &cairnv1.GetHealthRequest{})
+		c.check(err)
+		if text := health.String(); !strings.Contains(text, "no space left") || strings.Contains(text, "no_leader") {
+			t.Errorf("the cluster's health, through the node: %s", text)
+		}
 		if got := c.get(docs, "file"); string(got) != "text" {
 			t.Errorf("the node's share has %q", got)
 		}

@@ -317,7 +317,10 @@ func (p *pass) work(ctx context.Context) error {
 		if err := p.giveWay(ctx); err != nil {
 			return err
 		}
-		if err := p.lead(ctx); err != nil {
+		if err := p.lead(ctx); errors.Is(err, cairn.ErrNoSpace) { // reported as a fault
+			p.planned = err
+			return nil
+		} else if err != nil {
 			return err
 		}
 		var steps []Step

@@ -27,17 +27,32 @@ func (s *Server) logError() error {
 	return nil
 }
 
-// handleHere runs a request on this node. A read that fails because the node cannot write its log
-// goes to the leader, since the client may know no other node.
+// handleHere runs a request on this node. While the node cannot write its log, reads go to the leader,
+// since the client may know no other node.
 func (s *Server) handleHere(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	answer, err := handler(ctx, req)
-	_, isRead := req.(interface{ GetRead() *pb.Read })
-	if !isRead || !errors.Is(err, cairn.ErrUnavailable) || readsStale(req) || s.logError() == nil {
-		return answer, err
+	if !needsCurrentState(req) {
+		return handler(ctx, req)
 	}
-	answer, failed := s.sendToLeader(ctx, req, info, forwardedRead, "true")
-	if errors.Is(failed, cairn.ErrUnavailable) || errors.Is(failed, cairn.ErrDenied) {
-		return nil, err // the client tries another node
+	if s.logError() == nil {
+		answer, err := handler(ctx, req)
+		if !errors.Is(err, cairn.ErrUnavailable) || s.logError() == nil {
+			return answer, err
+		}
 	}
-	return answer, failed
+	answer, err := s.sendToLeader(ctx, req, info, forwardedRead, "true")
+	if errors.Is(err, cairn.ErrUnavailable) || errors.Is(err, cairn.ErrDenied) {
+		return handler(ctx, req) // which reports the full disk, so that the client tries another node
+	}
+	return answer, err
+}
+
+// needsCurrentState reports whether a request is a linearizable read.
+func needsCurrentState(req any) bool {
+	switch req.(type) {
+	case *pb.GetHealthRequest:
+		return true
+	case interface{ GetRead() *pb.Read }:
+		return mutationOf(req) == nil && !readsStale(req)
+	}
+	return false
 }
