@@ -2,6 +2,7 @@ package actors
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"math"
@@ -298,6 +299,9 @@ func (r *Runtime) finish(m *mailbox, outcome Outcome, err error) {
 	r.log(m.kind.name, m.id, failedBefore, wait, err)
 }
 
+// noSpaceRetry bounds the backoff after a short pass that failed on a full disk.
+const noSpaceRetry = 10 * time.Second
+
 // settle counts the result of a pass and returns how long the actor waits if nobody wakes it; 0 is for ever.
 func (r *Runtime) settle(m *mailbox, outcome Outcome, err error) time.Duration {
 	if err != nil {
@@ -309,7 +313,12 @@ func (r *Runtime) settle(m *mailbox, outcome Outcome, err error) time.Duration {
 		if m.attempts < math.MaxUint16 {
 			m.attempts++
 		}
-		return r.backoff(m.attempts)
+		wait := r.backoff(m.attempts)
+		if errors.Is(err, cairn.ErrNoSpace) {
+			// Nothing wakes the actor when space is freed. A long attempt may hold clients' writes.
+			wait = min(wait, max(noSpaceRetry, 20*(r.now()-m.pass.since)))
+		}
+		return wait
 	}
 	m.attempts = 0
 	m.pass = nil

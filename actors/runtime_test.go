@@ -135,6 +135,18 @@ func TestBackoffDoublesUpToMaxAndStartsAgainAfterSuccess(t *testing.T) {
 	})
 }
 
+func TestFullDiskIsRetriedSoon(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := start(t, Config{}, func(context.Context, string) (Outcome, error) { return Outcome{}, cairn.ErrNoSpace })
+		r.Wake(key("a"))
+		advance(10 * time.Minute)
+		synctest.Wait()
+		if status, _ := r.Status(key("a")); status.Attempts < int(10*time.Minute/noSpaceRetry) {
+			t.Errorf("%d attempts in 10 minutes, want one every %s", status.Attempts, noSpaceRetry)
+		}
+	})
+}
+
 func TestBackoffNeverOverflows(t *testing.T) {
 	r := New(Config{Backoff: Backoff{Min: time.Hour, Max: 1000 * time.Hour}})
 	for attempts := uint16(1); attempts < 5000; attempts++ {

@@ -38,9 +38,9 @@ func TestFullSystemDiskStepsAside(t *testing.T) {
 		c.await(60*time.Second, "the node is marked down", func(context.Context) (bool, error) {
 			n++
 			c.mustAt(alone, nil, "share", "set", "docs", "k="+strings.Repeat("x", 900+n%100))
-			var node cairnv1.Node
+			var node cairnv1.GetNodeResponse
 			c.mustAt(alone, &node, "node", "show", victim.Name)
-			return node.GetState() == "down", nil
+			return node.GetNode().GetState() == "down", nil
 		})
 		c.mustAt(alone, nil, "share", "create", "more", "--size", "10MiB")
 		api, err := c.API(victim)
