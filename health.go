@@ -71,6 +71,7 @@ const (
 	LoopBackup      Loop = "backup"      // scheduled backups
 	LoopSweep       Loop = "sweep"       // the search of a pool for orphans
 	LoopCapacity    Loop = "capacity"    // the measurement of a pool's free space
+	LoopPoolCheck   Loop = "check"       // the warnings of a pool's driver
 	LoopUsage       Loop = "usage"       // the measurement of the data in shares
 	LoopFailover    Loop = "failover"    // the leader's decisions about shares
 	LoopFence       Loop = "fence"       // the packet filter fence of a protocol

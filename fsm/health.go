@@ -137,7 +137,8 @@ func downCondition(n *cairn.Node) cairn.Condition {
 func (v *View) withLoops(ref cairn.Ref, project cairn.ProjectID, all []cairn.Condition) []cairn.Condition {
 	for f := range v.failures.by(failuresByOwner, ref.ID+"\x00") {
 		node := v.Node(f.Node)
-		if node.State == cairn.NodeDown { // its last report may be outdated
+		// The last report of a node that is down may be outdated, unless it tells why the node is down.
+		if node.State == cairn.NodeDown && f.ID.Loop != cairn.LoopState {
 			continue
 		}
 		all = append(all, cairn.Condition{

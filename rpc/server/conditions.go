@@ -157,6 +157,8 @@ func nextStep(c cairn.Condition) string {
 		return "remove the cause, such as a full quota or pool; the node retries every minute"
 	case cairn.LoopSweep.Reason(), cairn.LoopCapacity.Reason(), cairn.LoopUsage.Reason():
 		return "check the pool's disks and the node's log"
+	case cairn.LoopPoolCheck.Reason():
+		return "do what the warning says; all notes of the pool: cairn pool show " + c.Resource.Name
 	case cairn.LoopState.Reason():
 		return "check the disk of the node's data directory; if its state differs, remove the node and let it join again"
 	case cairn.LoopWebhook.Reason(), cairn.LoopTraces.Reason():

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
@@ -54,6 +55,9 @@ func (n *Node) checkState(ctx context.Context) error {
 	if _, diverged := n.member.Machine().Divergence(); diverged {
 		return errors.New("its state differs from the leader's")
 	}
+	if err := n.member.LogError(); err != nil {
+		return err
+	}
 	var disk unix.Statfs_t
 	if err := unix.Statfs(n.config.DataDir, &disk); err != nil {
 		return fmt.Errorf("data directory %s: %w", n.config.DataDir, err)
@@ -61,8 +65,22 @@ func (n *Node) checkState(ctx context.Context) error {
 	if disk.Bavail < disk.Blocks/20 && disk.Bavail*uint64(disk.Bsize) < 1<<30 {
 		return fmt.Errorf("data directory %s: its disk is more than 95%% full", n.config.DataDir)
 	}
-	if _, err := n.member.ReadView(ctx); err != nil {
+	if _, err := n.member.ReadView(ctx); err != nil && n.member.LeaseValid() {
 		return fmt.Errorf("it does not keep up with the leader's log: %w", err)
 	}
 	return nil
+}
+
+// warningsOf returns the notes of a pool that need an operator's action as one error, or nil.
+func warningsOf(notes []string) error {
+	var warnings []string
+	for _, note := range notes {
+		if text, ok := strings.CutPrefix(note, cairn.WarningPrefix); ok {
+			warnings = append(warnings, text)
+		}
+	}
+	if len(warnings) == 0 {
+		return nil
+	}
+	return errors.New(strings.Join(warnings, "; "))
 }

@@ -293,6 +293,7 @@ func (f *freeSpace) measure(ctx context.Context) {
 		f.mu.Unlock()
 		if err == nil {
 			f.note(p, info.Notes)
+			f.loops.Record(cairn.LoopID{Loop: cairn.LoopPoolCheck, Instance: string(p.id)}, warningsOf(info.Notes))
 		}
 	}
 }

@@ -70,14 +70,18 @@ func (r *Reporter) Run(ctx context.Context) {
 		if err != nil && !warned && ctx.Err() == nil {
 			r.Logger.Warn("cannot report failing background loops; retrying", "error", err)
 		}
-		warned = err != nil
+		// A node that cannot apply the log gets an error although its command was committed.
+		if warned = err != nil; warned {
+			tick.Reset(resendInterval / 2)
+		} else {
+			tick.Reset(reportInterval)
+		}
 	}
 }
 
 func (r *Reporter) report(ctx context.Context, view *fsm.View, now time.Time) error {
 	if !r.Cluster.LeaseValid() {
 		r.offline = now
-		return nil
 	}
 	c := &fsm.ReportLoops{Node: r.Node, Recovered: r.recovered(view, now), Failing: r.failing(view, now)}
 	if len(c.Failing)+len(c.Recovered) == 0 || view.CommandVersion() < fsm.Version(c) {
@@ -112,8 +116,7 @@ func (r *Reporter) failing(view *fsm.View, now time.Time) (rows []cairn.LoopFail
 		if now.Sub(since) < r.grace(id.Loop) || now.Sub(r.sent[id]) < resendInterval || len(rows) == maxChanges {
 			continue
 		}
-		// Without a leader nearly every loop fails. Actors retry within a minute after it is back.
-		if since.Before(r.offline.Add(r.scaled(callTimeout))) && now.Sub(r.offline) < time.Minute+r.scaled(grace) {
+		if r.awaitsRetry(id.Loop, since, now) {
 			continue
 		}
 		owner := r.owner(view, id)
@@ -131,6 +134,14 @@ func (r *Reporter) failing(view *fsm.View, now time.Time) (rows []cairn.LoopFail
 		rows = append(rows, row)
 	}
 	return rows
+}
+
+// awaitsRetry reports whether a failure may be due to a loss of the leader, during which nearly
+// every loop fails. Actors retry within a minute after the leader is back. The state loop has only
+// local errors, and they can be the reason why the node has no lease.
+func (r *Reporter) awaitsRetry(loop cairn.Loop, since, now time.Time) bool {
+	beganOffline := since.Before(r.offline.Add(r.scaled(callTimeout)))
+	return loop != cairn.LoopState && beganOffline && now.Sub(r.offline) < time.Minute+r.scaled(grace)
 }
 
 func (r *Reporter) grace(loop cairn.Loop) time.Duration {
@@ -170,7 +181,7 @@ func (r *Reporter) owner(view *fsm.View, id cairn.LoopID) string {
 		if s != nil && !s.Deleted() && s.Backups != (cairn.BackupPlan{}) && view.Replica(s.Active).Node == r.Node {
 			return id.Instance
 		}
-	case cairn.LoopSchedule, cairn.LoopSweep, cairn.LoopCapacity, cairn.LoopUsage:
+	case cairn.LoopSchedule, cairn.LoopSweep, cairn.LoopCapacity, cairn.LoopPoolCheck, cairn.LoopUsage:
 		if _, _, exists := view.LoopOwner(id.Instance); exists {
 			return id.Instance
 		}
