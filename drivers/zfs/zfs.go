@@ -255,14 +255,14 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 		used, free := parent.number("used"), parent.number("available")
 		info := drivers.Info{Total: used + free, Free: free, Enforcement: drivers.EnforcedByFileSystem, Layout: drivers.LayoutFileSystem, Volumes: true, AtomicSnapshots: true, LinkedClones: true}
 		if health == "DEGRADED" {
-			info.Notes = append(info.Notes, fmt.Sprintf("zpool %s is DEGRADED: it has lost redundancy; see zpool status", p.zpool))
+			info.Notes = append(info.Notes, cairn.WarningPrefix+fmt.Sprintf("zpool %s is DEGRADED: it has lost redundancy; see zpool status", p.zpool))
 		}
 		if root := parent["encryptionroot"]; root != "" {
 			info.Notes = append(info.Notes, fmt.Sprintf("replicas are encrypted with the key of %s; those in other pools are encrypted only if their pool is, "+
 				"unless the share type has zfs:encryption", root))
 		}
 		if parent["keystatus"] == "unavailable" {
-			info.Notes = append(info.Notes, fmt.Sprintf("dataset %s: %v", o.dataset, keyMissing(parent)))
+			info.Notes = append(info.Notes, cairn.WarningPrefix+fmt.Sprintf("dataset %s: %v", o.dataset, keyMissing(parent)))
 		}
 		return info, nil
 	})
