@@ -149,13 +149,13 @@ func TestStandbyOnASmallDiskReportsAnObstacle(t *testing.T) {
 		t.Cleanup(func() { ok(t, syscall.Unmount(small, syscall.MNT_DETACH)) })
 		f := newFleetOn(t, 2, cairn.FailoverManual, drivers.CapabilitiesOf(&dir.Pool{}), func(m *member) drivers.Pool {
 			pool, err := dir.Open(t.Context(), dir.Config{
-				Path: filepath.Join(base, string(m.id), "pool"), PoolID: cairn.MakePoolID(m.id, "data"), Logger: slog.New(slog.DiscardHandler),
+				Path: filepath.Join(base, string(m.id)), PoolID: cairn.MakePoolID(m.id, "data"), Logger: slog.New(slog.DiscardHandler),
 			})
 			ok(t, err)
 			t.Cleanup(func() { _ = pool.Close() })
 			return pool
 		})
-		ok(t, os.WriteFile(filepath.Join(base, "node-1/pool/r1/data/x"), bytes.Repeat([]byte{1}, 20<<20), 0o644))
+		ok(t, os.WriteFile(filepath.Join(base, "node-1/r1/data/x"), bytes.Repeat([]byte{1}, 20<<20), 0o644))
 		f.wait()
 		if obstacle := f.ask("r2").Obstacle; !strings.Contains(obstacle, "of free space") {
 			t.Errorf("obstacle %q", obstacle)
