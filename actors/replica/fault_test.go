@@ -452,7 +452,10 @@ func TestSnapshotIsNotTornByWritersThatNobodyHolds(t *testing.T) {
 	if err := f.pass("a"); !errors.Is(err, cairn.ErrNotSupported) {
 		t.Errorf("a pass that would tear the snapshot: %v; want cairn.ErrNotSupported", err)
 	}
-	wantFault(t, "snapshot", f.View().Snapshot("snap1").Fault, cairn.FaultUnsupport, "cannot be made to wait")
+	wantFault(t, "snapshot", f.View().Instance("snap1", "r-a").Fault, cairn.FaultUnsupport, "cannot be made to wait")
+	if f.settle("a"); f.View().Snapshot("snap1") != nil {
+		t.Error("the snapshot is still being retried")
+	}
 	if object, err := f.pool.Stat(t.Context(), "r-a"); err != nil || len(object.Snapshots) > 0 {
 		t.Errorf("the pool has %+v, %v; want no snapshot", object, err)
 	}

@@ -420,6 +420,7 @@ func TestOldActiveTakesOverAgain(t *testing.T) {
 		}
 		f.pass(f.nodes[cairn.NodeID(fmt.Sprint("node-", 1+turn%2))])
 	}
+	f.pass(f.nodes["node-2"]) // it may export now, so the promotion is not rolled back
 	f.down("node-2")
 	f.failover("r1", "kept-1")
 	f.expect("r1", cairn.ReplicaActive, "more 2")

@@ -118,7 +118,8 @@ func (n *testNode) start() {
 			defer n.mu.Unlock()
 			return n.actors[r].status, n.actors[r].err
 		},
-		Storage: Storage{PoolFree: func(cairn.PoolID) int64 { return 90 * gib }, SurveyPool: n.survey},
+		Replication: silentStandbys{},
+		Storage:     Storage{PoolFree: func(cairn.PoolID) int64 { return 90 * gib }, SurveyPool: n.survey},
 		Audit: func(e audit.Entry) {
 			n.mu.Lock()
 			defer n.mu.Unlock()
@@ -460,4 +461,11 @@ func (c *testCluster) snapshot(api *client.Client, share, name string) *pb.Snaps
 	}
 	c.settle()
 	return answer.GetSnapshot()
+}
+
+// silentStandbys are nodes that know nothing of their standbys yet.
+type silentStandbys struct{ Replication }
+
+func (silentStandbys) SyncStates(context.Context, cairn.NodeID, []cairn.ReplicaID) ([]SyncState, error) {
+	return nil, nil
 }
