@@ -137,8 +137,7 @@ func downCondition(n *cairn.Node) cairn.Condition {
 func (v *View) withLoops(ref cairn.Ref, project cairn.ProjectID, all []cairn.Condition) []cairn.Condition {
 	for f := range v.failures.by(failuresByOwner, ref.ID+"\x00") {
 		node := v.Node(f.Node)
-		// The last report of a node that is down may be outdated, unless it tells why the node is down.
-		if node.State == cairn.NodeDown && f.ID.Loop != cairn.LoopState {
+		if node.State == cairn.NodeDown { // its last report may be outdated
 			continue
 		}
 		all = append(all, cairn.Condition{

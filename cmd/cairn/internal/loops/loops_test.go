@@ -200,14 +200,6 @@ func TestReporter(t *testing.T) {
 			f.expectAfter(time.Minute)
 			f.expectAfter(time.Minute, webhookFails)
 		},
-		"a node that has lost its lease says why": func(f *fixture) {
-			f.offline.Store(true)
-			f.must(&fsm.SetNodeState{Node: "n1", State: cairn.NodeDown})
-			f.tracker.Record(webhook, broken)
-			f.tracker.Record(cairn.LoopID{Loop: cairn.LoopState}, errors.New("cannot write its log"))
-			f.expectAfter(time.Hour, "node/n1 unavailable: node n1 is down", "node/n1 at_risk: state fails on node n1: cannot write its log",
-				"share/docs unavailable: node n1 is down")
-		},
 		"a replica's fault is not reported twice": func(f *fixture) {
 			f.report(cairn.Fault{Code: cairn.FaultNoSpace, Message: "resize: no space"})
 			f.tracker.Record(cairn.LoopID{Loop: cairn.LoopReconcile, Instance: "r1"}, broken)

@@ -82,6 +82,7 @@ func (r *Reporter) Run(ctx context.Context) {
 func (r *Reporter) report(ctx context.Context, view *fsm.View, now time.Time) error {
 	if !r.Cluster.LeaseValid() {
 		r.offline = now
+		return nil
 	}
 	c := &fsm.ReportLoops{Node: r.Node, Recovered: r.recovered(view, now), Failing: r.failing(view, now)}
 	if len(c.Failing)+len(c.Recovered) == 0 || view.CommandVersion() < fsm.Version(c) {
@@ -116,7 +117,8 @@ func (r *Reporter) failing(view *fsm.View, now time.Time) (rows []cairn.LoopFail
 		if now.Sub(since) < r.grace(id.Loop) || now.Sub(r.sent[id]) < resendInterval || len(rows) == maxChanges {
 			continue
 		}
-		if r.awaitsRetry(id.Loop, since, now) {
+		// Without a leader nearly every loop fails. Actors retry within a minute after it is back.
+		if since.Before(r.offline.Add(r.scaled(callTimeout))) && now.Sub(r.offline) < time.Minute+r.scaled(grace) {
 			continue
 		}
 		owner := r.owner(view, id)
@@ -134,14 +136,6 @@ func (r *Reporter) failing(view *fsm.View, now time.Time) (rows []cairn.LoopFail
 		rows = append(rows, row)
 	}
 	return rows
-}
-
-// awaitsRetry reports whether a failure may be due to a loss of the leader, during which nearly
-// every loop fails. Actors retry within a minute after the leader is back. The state loop has only
-// local errors, and they can be the reason why the node has no lease.
-func (r *Reporter) awaitsRetry(loop cairn.Loop, since, now time.Time) bool {
-	beganOffline := since.Before(r.offline.Add(r.scaled(callTimeout)))
-	return loop != cairn.LoopState && beganOffline && now.Sub(r.offline) < time.Minute+r.scaled(grace)
 }
 
 func (r *Reporter) grace(loop cairn.Loop) time.Duration {
