@@ -67,7 +67,11 @@ func (c *DeleteShare) apply(tx *Tx) (string, error) {
 	if err := leave(old); err != nil {
 		return "", err
 	}
-	if err := tx.detached(old); err != nil {
+	switch err := tx.detached(old); {
+	case err == nil, tx.isDetachStuck(old) && keep == 0: // the node withdraws the export first
+	case tx.isDetachStuck(old):
+		return "", cause(cairn.ErrInUse, "%s: cannot finish detaching because of its fault (%s); repair it, or delete it for good with --now", old.Ref(), old.Fault.Message)
+	default:
 		return "", err
 	}
 	if keep > 0 {
@@ -77,6 +81,23 @@ func (c *DeleteShare) apply(tx *Tx) (string, error) {
 	}
 	tx.event("share.deleting", old.Project, old.Ref(), old.Name)
 	return string(c.ID), nil
+}
+
+// stuckDetachVersion is the command version from which a faulty volume can be deleted while it detaches.
+const stuckDetachVersion = 8
+
+// isDetachStuck reports whether every host of a volume is being detached, and a fault of its replica
+// keeps the node from confirming that.
+func (tx *Tx) isDetachStuck(s *cairn.Share) bool {
+	if !tx.knows(stuckDetachVersion) || tx.Replica(s.Active).Have.Fault.Healthy() {
+		return false
+	}
+	for rule := range tx.RulesOf(s.ID, "") {
+		if !rule.State.Denied() {
+			return false
+		}
+	}
+	return true
 }
 
 // doom wants nothing left of a share.

@@ -45,9 +45,8 @@ func (v *View) faultCondition(s *cairn.Share) cairn.Condition {
 		c.Reason = cairn.ReasonNodeDown
 	case cairn.FaultPool:
 		c.Reason = cairn.ReasonPoolFault
-	case cairn.FaultMissing, cairn.FaultExport, cairn.FaultTimeout:
-	default:
-		if active := v.Replica(s.Active); active != nil && s.Restored == 0 && len(active.Have.Locations) > 0 {
+	case cairn.FaultNoSpace, cairn.FaultInUse, cairn.FaultDataLoss, cairn.FaultUnsupport, cairn.FaultNoRevert:
+		if active := v.Replica(s.Active); active != nil && len(active.Have.Locations) > 0 {
 			c.Health = cairn.HealthDegraded // a change failed, but clients are served
 		}
 	}

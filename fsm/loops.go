@@ -33,6 +33,9 @@ func (c *ReportLoops) apply(tx *Tx) (string, error) {
 			continue
 		}
 		remove(tx, tx.failures, failureKey(c.Node, id))
+		if s := tx.Share(cairn.ShareID(old.Owner)); id.Loop == cairn.LoopBackup && s != nil && s.Backups == (cairn.BackupPlan{}) {
+			continue // the schedule has ended; no backup has succeeded
+		}
 		if ref, project, ok := tx.LoopOwner(old.Owner); ok {
 			tx.event("loop.recovered", project, ref, ref, id.Loop, node.Name)
 		}

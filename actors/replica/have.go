@@ -53,6 +53,10 @@ func (p *pass) look(ctx context.Context) (*Have, error) {
 	case err == nil:
 		have.Object = &object
 		have.Unparted = p.want.Copied && object.Ready && have.snapshot(p.want.Replica.Want.Source) != nil
+	case errors.Is(err, cairn.ErrCorrupt) && p.want.Replica.Want.Presence == cairn.Absent:
+		have.Object = &drivers.Object{} // not ready, so it is withdrawn and deleted with all that is left
+	case errors.Is(err, cairn.ErrCorrupt):
+		return nil, fmt.Errorf("stat: %w", err)
 	case !errors.Is(err, cairn.ErrNotFound):
 		return nil, poolError("stat", err)
 	}

@@ -263,7 +263,7 @@ func (p *pass) run(ctx context.Context) (actors.Outcome, error) {
 	if err := p.work(ctx); err != nil {
 		return actors.Outcome{}, err
 	}
-	p.observeReplication()
+	p.observeReplication(ctx)
 	if err := p.report(ctx); err != nil {
 		return actors.Outcome{}, err
 	}

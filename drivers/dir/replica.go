@@ -358,7 +358,8 @@ func (p *Pool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) err
 		if err := o.admit(&f, epoch); err != nil {
 			return err
 		}
-		if err := o.checkNoSnapshots(); err != nil {
+		// Stat cannot list the snapshots of a damaged replica, so the caller cannot delete them first.
+		if err := o.checkNoSnapshots(); err != nil && !f.damaged() {
 			return err
 		}
 		return o.remove(f)

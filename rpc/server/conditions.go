@@ -144,13 +144,15 @@ func nextStep(c cairn.Condition) string {
 	case cairn.ReasonPoolFault:
 		return "check the pool's disk: cairn why " + target
 	case cairn.ReasonPoolFull:
-		return "extend the pool, or delete or move data: cairn share list --usage --project '*'"
+		return "extend the pool, or delete snapshots or shares: cairn share list --usage --project '*'"
 	case cairn.ReasonStandbyDown:
 		return "start the node, or add another replica: cairn replica list " + target
 	case cairn.ReasonStandbyOutOfSync:
 		return "wait for the transfer: cairn replica list " + target
-	case cairn.ReasonStandbyFault, cairn.LoopReplication.Reason():
-		return "check the space and disks of both pools, and the network between them: cairn replica list " + target + " -o wide"
+	case cairn.ReasonStandbyFault:
+		return "repair the standby's pool, or replace the standby with cairn replica remove and add: cairn replica list " + target + " -o wide"
+	case cairn.LoopReplication.Reason():
+		return "an operator should check the space and disks of both pools, and the network between them: cairn replica list " + target + " -o wide"
 	case cairn.LoopBackup.Reason():
 		return "repair the repository or the node's access to it; the node retries every minute"
 	case cairn.LoopSchedule.Reason():

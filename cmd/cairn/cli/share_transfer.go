@@ -19,7 +19,7 @@ func (a *App) shareTransfer(n noun) *cobra.Command {
 		use: "transfer", args: []arg{shareArg}, short: "Offer a share to another project",
 		long: `Offer a share to another project, with its data and snapshots. The command prints a key that works once, for a day: anyone who has
 it can take over the share with cairn share accept. Until then nothing changes. A new key replaces the previous one, and
---cancel withdraws the offer.`,
+--cancel withdraws the offer. The transfer ends the schedules for snapshots and backups.`,
 		example: "cairn share transfer docs\ncairn share transfer docs --cancel",
 		takes:   prints | inProject | mutates,
 		run: func(ctx context.Context, r *request, args []string) error {

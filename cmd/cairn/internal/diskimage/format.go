@@ -67,6 +67,7 @@ func signatureOf(head []byte) string {
 		{0, "\x89LZO\x00", "lzop"}, {0, "\x1f\x9d\x90", "compress"},
 		{0, "\x3a\xff\x26\xed", "Android sparse"}, {0, "MSWIM\x00", "wim"}, {0, "age-encryption.org/", "age"},
 		{0, "<?xml", "XML"}, {0, "<!DOCTYPE", "HTML"}, {0, "<!doctype", "HTML"}, {0, "<html", "HTML"},
+		{0, "version https://git-lfs.", "Git LFS pointer"},
 	} {
 		if len(head) >= s.offset && bytes.HasPrefix(head[s.offset:], []byte(s.magic)) {
 			return s.kind

@@ -158,6 +158,7 @@ func TestRejectedImages(t *testing.T) {
 		{"repeated-table.qcow2", repeated, "table size"},
 		{"other.img", f.convert("qed"), "format qed"},
 		{"zip.img", []byte("PK\x03\x04 and more"), "format zip"},
+		{"lfs.img", []byte("version https://git-lfs.github.com/spec/v1\noid sha256:00\nsize 1\n"), "Git LFS pointer"},
 		{"error-page.qcow2", []byte("404 Not Found"), "--format raw"},
 		{"unpacked.raw.xz", f.disk, "rename"},
 		{"qcow2.raw", qcow, "--format qcow2 or --format raw"},

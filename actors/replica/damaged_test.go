@@ -1,0 +1,41 @@
+package replica
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// TestDamagedReplicaCanBeDeleted: a replica that has lost its data is unavailable and is left
+// alone, until its share is deleted.
+func TestDamagedReplicaCanBeDeleted(t *testing.T) {
+	f := newQuietFixture(t)
+	f.create("a")
+	f.settle("a")
+	f.must(t, snapshotOf("a", "snap1"))
+	f.settle("a")
+	home := filepath.Join(f.path, "r-a")
+	if err := os.RemoveAll(filepath.Join(home, "data")); err != nil {
+		t.Fatal(err)
+	}
+	if err := f.pass("a"); !errors.Is(err, cairn.ErrCorrupt) {
+		t.Fatalf("pass: %v, want cairn.ErrCorrupt", err)
+	}
+	if got := cairn.HealthOf(f.View().ShareConditions(f.share("a"))); got != cairn.HealthUnavailable {
+		t.Errorf("health %s, want unavailable", got)
+	}
+	if _, err := os.Stat(filepath.Join(home, "snapshots", "snap1")); err != nil {
+		t.Errorf("the snapshot of a share that is still wanted: %v", err)
+	}
+
+	f.must(t, &fsm.DeleteShare{ID: "s-a", Snapshots: true})
+	f.settle("a")
+	if _, err := os.Stat(home); !errors.Is(err, fs.ErrNotExist) || f.share("a") != nil {
+		t.Errorf("after the deletion: %v, row %+v", err, f.share("a"))
+	}
+}
