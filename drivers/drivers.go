@@ -72,6 +72,8 @@ type Info struct {
 	SameUUID bool
 	// LinkedClones: a clone needs its snapshot for as long as it exists.
 	LinkedClones bool
+	// ReadOnly is set while the pool's storage rejects all writes. The pool then gets no new shares.
+	ReadOnly bool
 	// Lacks lists capabilities that the driver has but this machine cannot provide now. A note gives the reason.
 	Lacks []cairn.Capability
 	// Notes are plain sentences for the operator, such as "no reflink: clones and snapshots are full copies".

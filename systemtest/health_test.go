@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -85,6 +86,27 @@ func TestHealth(t *testing.T) {
 	if o := c.cli("status", "--timeout", "1s"); o.code != 3 {
 		t.Errorf("no server: exit code %d: %s", o.code, o.stderr)
 	}
+}
+
+// TestReadOnlyPool: a pool whose file system has turned read-only is shown, and gets no new share.
+func TestReadOnlyPool(t *testing.T) {
+	t.Parallel()
+	withMounts(t, func(t *testing.T) {
+		c := prepare(t)
+		server, err := c.Prepare()
+		c.check(err)
+		mountSmall(t, server.PoolDir(), 64<<20)
+		c.check(c.Cluster.Start(t.Context(), 1))
+		c.check(syscall.Mount("", server.PoolDir(), "", syscall.MS_REMOUNT|syscall.MS_BIND|syscall.MS_RDONLY, ""))
+		c.awaitStatus("*", "pool/"+server.Name, "read-only")
+		if o := c.cli("share", "create", "docs", "--size", "1MiB", "--timeout", "10s"); o.code != exitPrecondition {
+			t.Errorf("share create: exit code %d: %s", o.code, o.stderr)
+		}
+		c.check(syscall.Mount("", server.PoolDir(), "", syscall.MS_REMOUNT|syscall.MS_BIND, ""))
+		c.await(time.Minute, "a new share", func(context.Context) (bool, error) {
+			return c.cli("share", "create", "docs", "--size", "1MiB").code == 0, nil
+		})
+	})
 }
 
 // TestStalledReplication: the active replica's disk has no space for another sync point. The

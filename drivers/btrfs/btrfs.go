@@ -195,6 +195,7 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 		if !o.quota.on() {
 			info.Enforcement = drivers.EnforcedByExporter
 		}
+		pooldir.CheckWritable(p.path, &info)
 		return info, nil
 	})
 }

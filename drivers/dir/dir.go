@@ -208,6 +208,7 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 		if !o.reflink {
 			info.Notes = append(info.Notes, "no reflink: clones, snapshots and reverts are full copies")
 		}
+		pooldir.CheckWritable(p.path, &info)
 		return info, nil
 	})
 }

@@ -154,9 +154,9 @@ func nextStep(c cairn.Condition) string {
 	case cairn.LoopReplication.Reason():
 		return "an operator should check the space and disks of both pools, and the network between them: cairn replica list " + target + " -o wide"
 	case cairn.LoopBackup.Reason():
-		return "repair the repository or the node's access to it; the node retries every minute"
+		return "repair the repository or the node's access to it; the node retries every minute; the backups so far: cairn backup list --help"
 	case cairn.LoopSchedule.Reason():
-		return "remove the cause, such as a full quota or pool; the node retries every minute"
+		return "remove the cause, such as a full quota or pool; the node retries within five minutes"
 	case cairn.LoopSweep.Reason(), cairn.LoopCapacity.Reason(), cairn.LoopUsage.Reason():
 		return "check the pool's disks and the node's log"
 	case cairn.LoopPoolCheck.Reason():

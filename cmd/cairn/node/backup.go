@@ -58,7 +58,7 @@ var _ server.BackupChecker = (*backups)(nil)
 // newBackups also makes the actor that plans wake.
 func newBackups(n *Node, visitor *replica.Visitor) *backups {
 	b := &backups{member: n.member, visitor: visitor, config: n.config}
-	n.runtime.Handle(cairn.KindBackup, n.loops.Actor(cairn.LoopBackup, copyLimit, &saver.Actor{
+	n.runtime.Handle(cairn.KindBackup, n.loops.Actor(cairn.LoopBackup, n.backupLimit, &saver.Actor{
 		Node: n.member.Identity().Node, Viewer: n.member, Store: plannedBackups{b}, Now: time.Now, Turns: make(chan struct{}, backupsAtOnce),
 		Patience: n.member.Identity().Patience,
 	}))

@@ -13,6 +13,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/loops"
+	"github.com/cairn-storage/cairn/schedule"
 )
 
 // After these times one run of a loop counts as stalled.
@@ -28,6 +29,26 @@ const checkInterval = 5 * time.Second
 // observe returns a function that records the results of a loop.
 func (n *Node) observe(loop cairn.Loop) func(error) {
 	return func(err error) { n.loops.Record(cairn.LoopID{Loop: loop}, err) }
+}
+
+// backupLimit is how long a scheduled backup of a share may take.
+func (n *Node) backupLimit(id string) time.Duration {
+	share := n.member.View().Share(cairn.ShareID(id))
+	if share == nil {
+		return copyLimit
+	}
+	return scheduleLimit(share.Backups.When, time.Now())
+}
+
+// scheduleLimit returns the time between the next two runs of a schedule, within bounds: a run that
+// takes longer makes the schedule miss one.
+func scheduleLimit(text string, now time.Time) time.Duration {
+	when, err := schedule.ParseWhen(text)
+	if err != nil { // the actor reports that
+		return copyLimit
+	}
+	next := when.Next(now)
+	return min(max(when.Next(next).Sub(next), decisionLimit), copyLimit)
 }
 
 // watchLoops reports failing background loops to the cluster until the context is cancelled.

@@ -33,7 +33,6 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/drivers/webdav"
 	"github.com/cairn-storage/cairn/failover"
-	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/gateway"
 	"github.com/cairn-storage/cairn/replication"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
@@ -202,14 +201,14 @@ func (n *Node) assemble(ctx context.Context) error {
 		return errIn("log", err)
 	}
 	n.runtime = actors.New(actors.Config{Logger: n.logger})
-	n.runtime.Handle(cairn.KindReplica, traces.Actor(cairn.KindReplica, n.loops.Actor(cairn.LoopReconcile, copyLimit, actor), n.shareOfReplica))
-	n.runtime.Handle(cairn.KindPool, n.loops.Actor(cairn.LoopSweep, sweepLimit, &replica.Sweeper{Actor: actor, Wake: n.runtime.Wake}))
-	n.runtime.Handle(cairn.KindShare, traces.Actor(cairn.KindShare, n.loops.Actor(cairn.LoopSchedule, decisionLimit, &share.Actor{
+	n.runtime.Handle(cairn.KindReplica, traces.Actor(cairn.KindReplica, n.loops.Actor(cairn.LoopReconcile, loops.Within(copyLimit), actor), n.shareOfReplica))
+	n.runtime.Handle(cairn.KindPool, n.loops.Actor(cairn.LoopSweep, loops.Within(sweepLimit), &replica.Sweeper{Actor: actor, Wake: n.runtime.Wake}))
+	n.runtime.Handle(cairn.KindShare, traces.Actor(cairn.KindShare, n.loops.Actor(cairn.LoopSchedule, loops.Within(decisionLimit), &share.Actor{
 		Node: self, Viewer: n.member, Applier: n.member, Now: time.Now, NewID: newID, Patience: n.member.Identity().Patience,
 	}), func(id string) cairn.ShareID { return cairn.ShareID(id) }))
 	visitor := &replica.Visitor{Actor: actor, Wake: n.runtime.Wake}
 	coordinator, party := newBarrier(n.member, visitor)
-	n.runtime.Handle(cairn.KindGroup, n.loops.Actor(cairn.LoopSchedule, decisionLimit, &group.Actor{
+	n.runtime.Handle(cairn.KindGroup, n.loops.Actor(cairn.LoopSchedule, loops.Within(decisionLimit), &group.Actor{
 		Node: self, Viewer: n.member, Applier: n.member, Barrier: coordinator, Now: time.Now, NewID: newID,
 		Patience: n.member.Identity().Patience,
 	}))
@@ -363,143 +362,6 @@ func serveGRPC(ctx context.Context, server *grpc.Server, listener net.Listener) 
 		return nil
 	}
 	return fmt.Errorf("cluster port: %w", err)
-}
-
-// announceInterval is how long the node waits before it tells the cluster of itself again, after that failed.
-const announceInterval = 500 * time.Millisecond
-
-// announceAll announces the node, and again when that has changed: a pool that was missing is there, the configuration was read anew, or
-// the node has learned to keep clients away.
-func (n *Node) announceAll(ctx context.Context) error {
-	for returned := false; ; {
-		if err := n.announce(ctx); err != nil {
-			return err
-		}
-		if returned {
-			n.waker.changed(nil) // replicas have waited for it
-		}
-		returned = false
-		select {
-		case <-n.returned:
-			returned = true
-		case <-n.again:
-		case <-ctx.Done():
-			return nil
-		}
-	}
-}
-
-// announceFit tells the cluster when a node that could not keep clients away can.
-func (n *Node) announceFit(ctx context.Context, gate *fence.Keeper) {
-	if gate.Unfit() == nil {
-		return
-	}
-	select {
-	case <-gate.Fit():
-		n.tellAgain()
-	case <-ctx.Done():
-	}
-}
-
-// awaitPools hands pools that were missing to the actors when they are there. Those begin when the cluster knows of it.
-func (n *Node) awaitPools(ctx context.Context) {
-	missing := slices.DeleteFunc(slices.Clone(n.pools), func(p pool) bool { return !p.missing })
-	ticker := time.NewTicker(time.Second)
-	defer ticker.Stop()
-	for len(missing) > 0 {
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return
-		}
-		missing = slices.DeleteFunc(missing, func(p pool) bool {
-			if p.storage.Missing() != nil {
-				return false
-			}
-			n.logger.Info("pool is available again", "pool", p.config.Name)
-			n.actor.SetPool(p.id, p.storage.pool())
-			select {
-			case n.returned <- struct{}{}:
-			default: // the next announcement tells of this one, too
-			}
-			return true
-		})
-	}
-}
-
-// announce tells the cluster where this node is and what it has, until it is heard. What can be mended by waiting, such as
-// a cluster without a leader, is waited for; a refusal ends the server.
-func (n *Node) announce(ctx context.Context) error {
-	timer := time.NewTicker(announceInterval)
-	defer timer.Stop()
-	for told := false; ; {
-		err := n.announceOnce(ctx)
-		switch {
-		case err == nil:
-			n.logger.Info("node is a member", "address", n.config.advertised(n.config.Listen), "pools", len(n.pools))
-			for _, pool := range n.pools {
-				n.runtime.Wake(actors.Key{Kind: cairn.KindPool, ID: string(pool.id)})
-			}
-			return nil
-		case ctx.Err() != nil:
-			return nil
-		case !passing(err):
-			return fmt.Errorf("announce: %w", err)
-		case !told:
-			n.logger.Warn("cluster does not answer; the node keeps asking", "error", err)
-			told = true
-		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-timer.C:
-		}
-	}
-}
-
-// passing reports whether an error may go away by itself.
-func passing(err error) bool {
-	return errors.Is(err, cairn.ErrUnavailable) || errors.Is(err, cairn.ErrUnknownOutcome) || errors.Is(err, cairn.ErrTimeout) ||
-		errors.Is(err, context.DeadlineExceeded)
-}
-
-func (n *Node) announceOnce(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
-	defer cancel()
-	id, live := n.member.Identity(), n.live.Load()
-	var rows []cairn.Pool
-	for _, p := range n.pools {
-		p.config = *live.pool(p.config.Name)
-		if why := p.storage.Missing(); why != nil {
-			rows = append(rows, p.missingRow(id.Name, n.known(ctx, p.id), why))
-			continue
-		}
-		row, err := p.row(ctx, n.exporters, n.gates)
-		if err != nil {
-			return err
-		}
-		rows = append(rows, row)
-	}
-	return n.member.Announce(ctx, cairn.Node{
-		ID: id.Node, Name: id.Name, Address: n.config.advertised(n.config.Listen), HTTPAddress: n.config.advertised(n.config.HTTP),
-		Zone: live.Zone, Labels: live.Labels, State: cairn.NodeUp, CommandVersion: fsm.CurrentVersion,
-	}, rows)
-}
-
-// known is what the cluster knows of a pool; nil if this node cannot find out. One that has just joined again gets no state before it has announced
-// itself, and goes by what it was told when it joined.
-func (n *Node) known(ctx context.Context, id cairn.PoolID) *cairn.Pool {
-	if n.member.Blank() {
-		_, name := id.Split()
-		return hadPool(n.member.Identity(), name)
-	}
-	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
-	defer cancel()
-	view, err := n.member.ReadView(ctx)
-	if err != nil {
-		view = n.member.View()
-	}
-	return view.Pool(id)
 }
 
 // newID mints an identifier for what an actor makes.

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/loops"
 	"github.com/cairn-storage/cairn/drivers"
 )
@@ -49,15 +48,5 @@ func TestNotesAreTold(t *testing.T) {
 	}
 	if err := s.close(); err != nil {
 		t.Error(err)
-	}
-}
-
-func TestWarningsOf(t *testing.T) {
-	if err := warningsOf([]string{"no reflink"}); err != nil {
-		t.Errorf("a note that only informs: %v", err)
-	}
-	err := warningsOf([]string{cairn.WarningPrefix + "one", "no reflink", cairn.WarningPrefix + "two"})
-	if err == nil || err.Error() != "one; two" {
-		t.Errorf("got %v, want both warnings", err)
 	}
 }

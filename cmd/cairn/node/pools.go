@@ -170,6 +170,9 @@ func handOver(pools []pool) map[cairn.PoolID]drivers.Pool {
 
 // served returns the protocols by which the pool's replicas are served, sorted, and why not by the others of the node.
 func served(exporters map[cairn.Protocol]drivers.Exporter, info drivers.Info) (protocols []cairn.Protocol, notes []string) {
+	if info.ReadOnly { // placement and promotion skip a pool without protocols
+		return nil, nil
+	}
 	for _, protocol := range slices.Sorted(maps.Keys(exporters)) {
 		if info.Layout == drivers.LayoutDevice && protocol.Traits().Format != cairn.FormatBlock {
 			notes = append(notes, fmt.Sprintf("serves nothing over %s: the driver has only volumes", protocol))

@@ -126,16 +126,16 @@ func TestReporter(t *testing.T) {
 
 	for name, test := range map[string]func(*fixture){
 		"a lasting failure is a condition until the loop succeeds": func(f *fixture) {
-			f.tracker.Record(backup, nil)
+			f.tracker.Record(webhook, nil)
 			succeeded := time.Now()
 			f.expectAfter(time.Hour)
-			f.tracker.Record(backup, broken)
+			f.tracker.Record(webhook, broken)
 			began := time.Now()
-			f.expectAfter(backupGrace+reportInterval, backupFails)
-			if row := f.View().LoopFailure("n1", backup); row.Since != began.UnixNano() || row.LastSuccess != succeeded.UnixNano() {
+			f.expectAfter(grace+reportInterval, webhookFails)
+			if row := f.View().LoopFailure("n1", webhook); row.Since != began.UnixNano() || row.LastSuccess != succeeded.UnixNano() {
 				f.Errorf("row %+v, want failure at %s and success at %s", row, began, succeeded)
 			}
-			f.tracker.Record(backup, nil)
+			f.tracker.Record(webhook, nil)
 			f.expectAfter(reportInterval)
 			if got := f.loopEvents(); !slices.Equal(got, []string{"loop.failing", "loop.recovered"}) {
 				f.Errorf("events %q", got)
@@ -187,8 +187,12 @@ func TestReporter(t *testing.T) {
 			f.expectAfter(startTimeout + 2*reportInterval)
 		},
 		"a deleted schedule stops failing": func(f *fixture) {
+			f.tracker.Record(backup, nil)
 			f.tracker.Record(backup, broken)
-			f.expectAfter(time.Minute, backupFails)
+			f.expectAfter(backupGrace+reportInterval, backupFails)
+			if row := f.View().LoopFailure("n1", backup); row.LastSuccess != 0 {
+				f.Errorf("row %+v claims a backup", row)
+			}
 			f.must(&fsm.PlanBackups{Share: "s1"})
 			f.expectAfter(reportInterval)
 		},
@@ -206,7 +210,7 @@ func TestReporter(t *testing.T) {
 			f.expectAfter(time.Minute, "share/docs degraded: resize: no space")
 		},
 		"an actor that is blocked fails": func(f *fixture) {
-			actor := f.tracker.Actor(cairn.LoopSchedule, time.Minute, actorFunc(func() (actors.Outcome, error) { return actors.Outcome{Blocked: broken}, nil }))
+			actor := f.tracker.Actor(cairn.LoopSchedule, Within(time.Minute), actorFunc(func() (actors.Outcome, error) { return actors.Outcome{Blocked: broken}, nil }))
 			if _, err := actor.Reconcile(f.Context(), "s1"); err != nil {
 				f.Fatal(err)
 			}
@@ -215,7 +219,7 @@ func TestReporter(t *testing.T) {
 		"an actor that panics fails": func(f *fixture) {
 			func() {
 				defer func() { _ = recover() }()
-				_, _ = f.tracker.Actor(cairn.LoopReconcile, time.Minute, actorFunc(func() (actors.Outcome, error) { panic("bug") })).Reconcile(f.Context(), "r1")
+				_, _ = f.tracker.Actor(cairn.LoopReconcile, Within(time.Minute), actorFunc(func() (actors.Outcome, error) { panic("bug") })).Reconcile(f.Context(), "r1")
 			}()
 			f.expectAfter(time.Minute, "share/docs degraded: reconcile fails on node n1: the actor panicked; the server's log has the stack")
 		},

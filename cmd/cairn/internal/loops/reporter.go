@@ -130,7 +130,8 @@ func (r *Reporter) failing(view *fsm.View, now time.Time) (rows []cairn.LoopFail
 			continue
 		}
 		row := cairn.LoopFailure{Node: r.Node, ID: id, Owner: owner, Message: message, Since: since.UnixNano()}
-		if !s.lastSuccess.IsZero() {
+		// Most runs of the backup loop find nothing due, and their time would pass for that of a backup.
+		if !s.lastSuccess.IsZero() && id.Loop != cairn.LoopBackup {
 			row.LastSuccess = s.lastSuccess.UnixNano()
 		}
 		rows = append(rows, row)
@@ -198,8 +199,8 @@ func isExplained(view *fsm.View, id cairn.LoopID, owner, message string) bool {
 	if id.Loop != cairn.LoopReconcile && id.Loop != cairn.LoopReplication {
 		return false
 	}
-	if !view.Replica(cairn.ReplicaID(id.Instance)).Have.Fault.Healthy() {
-		return true
+	if r := view.Replica(cairn.ReplicaID(id.Instance)); !r.Have.Fault.Healthy() {
+		return r.Role == cairn.RoleActive || r.Want.Presence == cairn.Present // a standby that is being removed has no condition
 	}
 	for _, c := range view.ShareConditions(share) {
 		if c.Health == cairn.HealthUnavailable {

@@ -95,20 +95,26 @@ func (t *Tracker) Poll(ctx context.Context, id cairn.LoopID, interval time.Durat
 }
 
 // Actor returns an actor that runs the given one and records each pass as a run of the loop.
-func (t *Tracker) Actor(loop cairn.Loop, limit time.Duration, actor actors.Actor) actors.Actor {
+// limit returns how long a pass for the given ID may take.
+func (t *Tracker) Actor(loop cairn.Loop, limit func(id string) time.Duration, actor actors.Actor) actors.Actor {
 	return &trackedActor{t, loop, limit, actor}
+}
+
+// Within returns the same limit for every pass of an actor.
+func Within(limit time.Duration) func(id string) time.Duration {
+	return func(string) time.Duration { return limit }
 }
 
 type trackedActor struct {
 	tracker *Tracker
 	loop    cairn.Loop
-	limit   time.Duration
+	limit   func(id string) time.Duration
 	actor   actors.Actor
 }
 
 // Reconcile implements actors.Actor.
 func (a *trackedActor) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
-	done := a.tracker.Begin(cairn.LoopID{Loop: a.loop, Instance: id}, a.limit)
+	done := a.tracker.Begin(cairn.LoopID{Loop: a.loop, Instance: id}, a.limit(id))
 	result := errors.New("the actor panicked; the server's log has the stack") // if it does not return
 	defer func() { done(result) }()
 	outcome, err := a.actor.Reconcile(ctx, id)

@@ -1,0 +1,25 @@
+package pooldir
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+// CheckWritable marks info as read-only if the pool's file system rejects writes, as it does after
+// disk errors. It opens the pool's mark for writing and writes nothing: newer kernels leave the
+// mount flags unchanged when ext4 turns read-only by itself.
+func CheckWritable(pool string, info *drivers.Info) {
+	file, err := os.OpenFile(filepath.Join(pool, PoolFile), os.O_WRONLY, 0)
+	if err == nil {
+		_ = file.Close() // nothing was written
+	}
+	if errors.Is(err, syscall.EROFS) {
+		info.ReadOnly = true
+		info.Notes = append(info.Notes, cairn.WarningPrefix+"the file system is read-only, so all writes fail; see the kernel's log, repair it and mount it again")
+	}
+}
