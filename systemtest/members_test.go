@@ -58,8 +58,8 @@ func TestVotersAndOthers(t *testing.T) {
 	t.Parallel()
 	c := start(t, 7)
 	c.await(time.Minute, "the versions of all nodes", func(context.Context) (bool, error) {
-		list := c.cli("node", "list", "-o", "wide", "-H").stdout
-		return strings.Count(list, "\n") == 7 && !strings.Contains(list, " -\n"), nil
+		list := c.cli("node", "list", "-o", "json").stdout
+		return strings.Count(list, `"version": "`) == 7 && !strings.Contains(list, `"version": ""`), nil
 	})
 	c.must(nil, "share", "create", "docs", "--size", "1GiB")
 	status, err := c.Status(t.Context(), c.Servers()[0])

@@ -101,6 +101,7 @@ func labelsOf(scraped string) map[string][]string {
 	}
 	rare := make(chan *prometheus.Desc, 100)
 	monitor.NewShares(monitor.Node{}).Describe(rare)
+	monitor.NewConditions(monitor.Node{}).Describe(rare)
 	close(rare)
 	for desc := range rare {
 		parts := regexp.MustCompile(`fqName: "(\w+)".*variableLabels: \{([^}]*)\}`).FindStringSubmatch(desc.String())

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -57,10 +58,14 @@ func startNFS(t *testing.T) *nfsShare {
 	return &nfsShare{c, &made, strings.Replace(where, hostPort, s.Host, 1) + "/%s?version=4&nfsport=" + fmt.Sprint(port)}
 }
 
+// portsTried keeps parallel tests from getting the same port before either has bound it.
+var portsTried atomic.Int32
+
 // freePort is one that nobody listens on and that no outgoing connection gets.
 func freePort(t *testing.T) int {
 	t.Helper()
-	for port := 20000 + os.Getpid()%10000; port < 32000; port++ {
+	next := func() int { return 20000 + os.Getpid()%10000 + int(portsTried.Add(1)) }
+	for port := next(); port < 32000; port = next() {
 		if listener, err := net.Listen("tcp", fmt.Sprintf(":%d", port)); err == nil {
 			if err := listener.Close(); err != nil {
 				t.Fatal(err)
