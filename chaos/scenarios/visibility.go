@@ -15,7 +15,7 @@ import (
 )
 
 // checkVisibility injects one more fault, chosen by the seed, and does not heal it before the
-// cluster reports a new condition that names its node. The planned faults are too short for that.
+// cluster reports a new condition for it. The planned faults are too short for that.
 func (r *run) checkVisibility(ctx context.Context, faults []fault.Fault) error {
 	r.visibility = validate.Verdict{Check: "faults are visible"}
 	lasting := slices.DeleteFunc(slices.Clone(faults), func(f fault.Fault) bool { return !f.Lasting() })
@@ -42,7 +42,7 @@ func (r *run) checkVisibility(ctx context.Context, faults []fault.Fault) error {
 	})
 }
 
-// conditionOf returns a condition that names the node and began after the given time, or nil.
+// conditionOf returns a condition that concerns the node and began after the given time, or nil.
 func (r *run) conditionOf(ctx context.Context, node string, after time.Time) (*pb.Condition, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -51,7 +51,10 @@ func (r *run) conditionOf(ctx context.Context, node string, after time.Time) (*p
 		since, _ := time.Parse(time.RFC3339, c.GetSince()) // an unknown start is before any time
 		// A node that is down stays down from an earlier fault if this one began before it was back.
 		isNew := since.After(after) || c.GetReason() == string(cairn.ReasonNodeDown)
-		if isNew && c.GetReason() != string(cairn.ReasonStandbyOutOfSync) && strings.Contains(c.GetResource()+" "+c.GetMessage(), node) {
+		// The text of a replica's or snapshot's fault is the driver's, which does not know the node.
+		isFault := c.GetReason() == string(cairn.ReasonReplicaFault) || c.GetReason() == string(cairn.ReasonSnapshotFault)
+		namesNode := strings.Contains(c.GetResource()+" "+c.GetMessage(), node) && c.GetReason() != string(cairn.ReasonStandbyOutOfSync)
+		if isNew && (isFault || namesNode) {
 			return c, nil
 		}
 	}
