@@ -337,9 +337,9 @@ func (p *pass) work(ctx context.Context) error {
 			return errUnconfirmed
 		}
 		actors.Doing(ctx, step.String())
-		// failpoint: before(step.Op) create clone adopt resize revert snapshot delete_snapshot export unexport delete release create_a_sync_point pull prune_sync_points
+		// failpoint: before(step.Op) create clone adopt resize revert snapshot delete_snapshot export unexport delete release create_a_sync_point pull prune_sync_points check_snapshot prepare_to_take_over_from
 		err := p.perform(ctx, step)
-		// failpoint: after(step.Op) create clone adopt resize revert snapshot delete_snapshot export unexport delete release create_a_sync_point pull prune_sync_points
+		// failpoint: after(step.Op) create clone adopt resize revert snapshot delete_snapshot export unexport delete release create_a_sync_point pull prune_sync_points check_snapshot prepare_to_take_over_from
 		switch {
 		case errors.Is(err, errSource):
 			p.source = err
