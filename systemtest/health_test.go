@@ -97,15 +97,14 @@ func TestReadOnlyPool(t *testing.T) {
 		c.check(err)
 		mountSmall(t, server.PoolDir(), 64<<20)
 		c.check(c.Cluster.Start(t.Context(), 1))
-		c.check(syscall.Mount("", server.PoolDir(), "", syscall.MS_REMOUNT|syscall.MS_BIND|syscall.MS_RDONLY, ""))
+		// This is what ext4 does after a disk error, with errors=remount-ro.
+		if err := syscall.Mount("", server.PoolDir(), "", syscall.MS_REMOUNT, "abort"); err != nil {
+			t.Skipf("needs ext4 on a loop device: %v", err)
+		}
 		c.awaitStatus("*", "pool/"+server.Name, "read-only")
 		if o := c.cli("share", "create", "docs", "--size", "1MiB", "--timeout", "10s"); o.code != exitPrecondition {
 			t.Errorf("share create: exit code %d: %s", o.code, o.stderr)
 		}
-		c.check(syscall.Mount("", server.PoolDir(), "", syscall.MS_REMOUNT|syscall.MS_BIND, ""))
-		c.await(time.Minute, "a new share", func(context.Context) (bool, error) {
-			return c.cli("share", "create", "docs", "--size", "1MiB").code == 0, nil
-		})
 	})
 }
 
