@@ -76,10 +76,11 @@ func playMoves(t testing.TB, seed uint64, actions int) string {
 			h.settle()
 		}
 		h.finish = func() {
+			h.awaitCooldown()
 			h.discard()
 			if move := h.View().Move(fleetShare); move.Running() {
 				if !move.Held {
-					h.Errorf("healed, but the move is %s: %v", h.View().StepOf(move), h.View().MoveWaits(move))
+					h.Errorf("healed, but the move is %s: %v; task %+v", h.View().StepOf(move), h.View().MoveWaits(move), h.View().Task(fleetShare))
 				}
 				ended++ // one copy more
 			}
@@ -89,6 +90,16 @@ func playMoves(t testing.TB, seed uint64, actions int) string {
 		}
 	})
 	return history
+}
+
+// awaitCooldown lets a move continue whose promotion was rolled back.
+func (h *havoc) awaitCooldown() {
+	if move := h.View().Move(fleetShare); move.Running() && h.View().MoveRests(move) > h.now().UnixNano() {
+		h.elapsed.Add(h.View().MoveRests(move) - h.now().UnixNano())
+		for range 4 {
+			h.wait()
+		}
+	}
 }
 
 // discard is an operator's who has seen what the old copy of a move has alone. The move waits for that.

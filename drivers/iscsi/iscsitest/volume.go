@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/drivertest"
@@ -138,6 +140,8 @@ func SectorSize(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec) Capaci
 	disk, err := os.Open(spec.Root)
 	must(t, err)
 	defer disk.Close()
+	// A target bypasses a device's page cache, which stays filled while udev has the device open.
+	must(t, unix.Fadvise(int(disk.Fd()), 0, 0, unix.FADV_DONTNEED))
 	last := make([]byte, got.SectorSize)
 	if _, err := disk.ReadAt(last, got.Size-got.SectorSize); err != nil || bytes.Count(last, []byte{fill}) != len(last) {
 		t.Errorf("the last sector starts with %q, %v; want it full of %q", last[:8], err, fill)
