@@ -251,9 +251,10 @@ func TestLostDataIsNotHalfMade(t *testing.T) {
 	_, err = p.Create(t.Context(), drivers.CreateSpec{ID: "r1", Epoch: 1, Size: gib})
 	is(t, "Create", err, cairn.ErrCorrupt)
 	is(t, "Release", p.Release(t.Context(), "r1", 1, "out"), cairn.ErrCorrupt)
-	is(t, "Delete with a snapshot", p.Delete(t.Context(), "r1", 1), cairn.ErrInUse)
-	must(t, p.DeleteSnapshot(t.Context(), "r1", 1, "s1"))
+	// Stat cannot list its snapshots, so Delete removes them too.
 	must(t, p.Delete(t.Context(), "r1", 1))
+	_, err = p.Stat(t.Context(), "r1")
+	is(t, "Stat after Delete", err, cairn.ErrNotFound)
 }
 
 // Adopted data is no different.

@@ -35,6 +35,9 @@ func TestRestartRetainsReservation(t *testing.T) {
 				if s, err = newServer(t, k); err != nil || k.nodes[groupOf(door.Name)+"/enable"] != "0" {
 					t.Fatalf("after the restart the target is not paused: %v", err)
 				}
+				if !s.isRetained(door.Disk.Serial) { // its lock also orders the reads above before the expiry
+					t.Fatal("after the restart the target is not retained")
+				}
 				test.change(&door)
 				openDoor(t, s, door)
 				time.Sleep(2 * retainFor)
