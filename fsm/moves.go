@@ -106,7 +106,7 @@ func (v *View) MoveWaits(m *cairn.Move) error {
 	case step == MovePromotes && clone != nil && clone.CopyOf != "":
 		return v.copying(share, clone)
 	case step == MovePromotes:
-		return nil
+		return v.checkPromotion(share, v.Replica(m.To))
 	case clone != nil:
 		return cause(cairn.ErrInUse, "%s: %s is being created from a snapshot on it", from.Ref(), clone.Ref())
 	}

@@ -171,6 +171,9 @@ func checkSettled(t rapid.TB, v *View) {
 		}
 	}
 	for m := range v.Moves("") {
+		if m.Running() && v.CheckServes(v.Replica(m.To)) != nil && v.MoveWaits(m) != nil {
+			continue // the target pool has failed, and the move reports that
+		}
 		if m.Running() && v.StepOf(m) != MoveHeld && !(&Tx{View: v}).holdsDiverged(v.Replica(m.From)) && v.Replica(m.To).Corrupt.Healthy() {
 			t.Errorf("move %+v does not get on", m)
 		}

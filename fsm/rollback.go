@@ -29,11 +29,11 @@ func (v *View) CheckServes(r *cairn.Replica) error {
 }
 
 // checkPromotion rejects a promotion that would stop clients and then fail.
-func (tx *Tx) checkPromotion(share *cairn.Share, to *cairn.Replica) error {
-	if !tx.knows(rollbackVersion) {
+func (v *View) checkPromotion(share *cairn.Share, to *cairn.Replica) error {
+	if !v.knows(rollbackVersion) {
 		return nil
 	}
-	if err := tx.CheckServes(to); err != nil {
+	if err := v.CheckServes(to); err != nil {
 		return cause(cairn.ErrPrecondition, "%s: cannot be promoted: %v", share.Ref(), err)
 	}
 	if code := share.Fault.Code; code == cairn.FaultPool || code == cairn.FaultMissing {
