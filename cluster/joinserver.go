@@ -124,12 +124,9 @@ func (n *Node) outOfRaft(ctx context.Context, node cairn.NodeID) error {
 	return fmt.Errorf("node %s: is still being taken out of Raft's configuration; try again: %w", n.nameOf(node), cairn.ErrUnavailable)
 }
 
-// firstVersion is what the first release understands, which does not say so.
-const firstVersion = 2
-
 // checkVersion refuses a machine that could not read the state. The token stays good.
 func (n *Node) checkVersion(joiner uint32) error {
-	if needed := n.View().CommandVersion(); max(joiner, firstVersion) < needed {
+	if needed := n.View().CommandVersion(); max(joiner, fsm.FirstVersion) < needed {
 		return fmt.Errorf("this machine has an older version of Cairn than the cluster; install the version of the other nodes: %w", cairn.ErrUpgrade)
 	}
 	return nil

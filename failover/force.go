@@ -42,7 +42,7 @@ func (c *Controller) prepare(ctx context.Context, id cairn.ShareID, to cairn.Rep
 		return fsm.Failover{}, fmt.Errorf("%s: no replica has a sync point to start from: %w", share.Ref(), cairn.ErrPrecondition)
 	}
 	from := view.Replica(share.Active)
-	gone := view.Pool(from.Pool).Fault.Code == cairn.FaultPool && view.CommandVersion() >= missingVersion
+	gone := view.Pool(from.Pool).Fault.Code == cairn.FaultPool && view.CommandVersion() >= fsm.MissingPoolVersion
 	return fsm.Failover{
 		Share: id, Replica: best.row.ID, Epoch: from.Epoch, Snapshot: best.newest, Window: int64(best.window(c.lastWrite(from.Node))),
 		Keep: cairn.SnapshotID(newID()), Forced: true, Missing: gone,

@@ -48,9 +48,6 @@ func strandedShares(view *fsm.View) (out []stranded) {
 	return out
 }
 
-// missingVersion is the version of the command set in which a share may leave a pool that is missing on a node that is up.
-const missingVersion = 3
-
 // lastWrite is the latest moment at which the active one can have written, or why nobody may take over yet.
 func (t *term) lastWrite(view *fsm.View, s *stranded) (time.Time, reason) {
 	if !s.missing {
@@ -58,7 +55,7 @@ func (t *term) lastWrite(view *fsm.View, s *stranded) (time.Time, reason) {
 	}
 	since, lost := t.watch.missingSince(s.from.Pool)
 	switch {
-	case view.CommandVersion() < missingVersion:
+	case view.CommandVersion() < fsm.MissingPoolVersion:
 		return since, reason{cause: "some nodes have to be upgraded first", text: "its pool is missing, and other replicas take over when all nodes are upgraded"}
 	case !lost:
 		return since, reason{text: "its pool is missing, and may come back in a moment"}

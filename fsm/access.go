@@ -11,12 +11,6 @@ import (
 // level, keeps its ID and secret, and is the answer.
 type AllowAccess struct{ Rule cairn.AccessRule }
 
-// levelVersion is the command version from which AllowAccess changes levels. Before, another level was refused.
-const levelVersion = 3
-
-// loginsVersion is the command version from which there are protocols with logins.
-const loginsVersion = 5
-
 // DenyAccess takes an access rule away. Its row goes when the node has reported that it is enforced.
 type DenyAccess struct{ Rule cairn.RuleID }
 

@@ -10,10 +10,6 @@ import (
 // bundleMark is the first byte of a log entry that holds several commands. It is no op number and never becomes one.
 const bundleMark = 0xff
 
-// BundleVersion is the version of the command set that introduced bundles. They may be proposed only when
-// View.CommandVersion is at least that.
-const BundleVersion uint32 = 2
-
 // Bundle renders commands, each as Encode wrote it, as one log entry: the byte 0xff, then of each command its length (4
 // bytes, big-endian) and its bytes. There are at least two, and none is a bundle.
 //

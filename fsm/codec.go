@@ -230,32 +230,6 @@ func (m Meta) KnownTo(version uint32) Meta {
 	return m
 }
 
-// CurrentVersion is the newest version of the command set that this program understands. The first release has version 2.
-const CurrentVersion uint32 = 8
-
-// Version returns the version of the command set that introduced the command, or the newest of the fields that it uses. It may be
-// proposed only when View.CommandVersion is at least that.
-func Version(c Command) uint32 {
-	introduced := uint32(1)
-	switch c.op() {
-	case OpSetSize, OpStopTask, OpManageSnapshot, OpUnmanageSnapshot, OpCreateFencedShare, OpSetServiceAddress, OpChangeQuota, OpCreateFromSnapshot:
-		introduced = 2
-	case OpGiveWay, OpPutAside, OpSetSchedule, OpCutScheduled, OpExpireSnapshot, OpCreateGroup, OpUpdateGroup, OpDeleteGroup,
-		OpCreateGroupSnapshot, OpCutGroupSnapshot, OpCommitGroupSnapshot, OpFailGroupSnapshot, OpDeleteGroupSnapshot, OpRevertGroup, OpCreateGroupFrom, OpMoveShare, OpCutOver, OpAdvanceMove,
-		OpCutScheduledGroup, OpExpireGroupSnapshot, OpPromoteGroup, OpPlanBackups, OpRestoreShare, OpRetypeShare, OpOfferShare, OpAcceptShare, OpPlaceElsewhere, OpDeleteOrphan:
-		introduced = 3
-	case OpMarkCorrupt:
-		introduced = corruptVersion
-	case OpReplaceAuthority, OpFinishAuthority, OpRefreshUser, OpReportFill:
-		introduced = 4
-	case OpCreateShares:
-		introduced = 6
-	case OpReportLoops, OpResetPassword:
-		introduced = 8
-	}
-	return max(introduced, layoutOf(reflect.TypeOf(c)).version(reflect.ValueOf(c)))
-}
-
 // Encode renders a command for the log: the op number, then the msgpack array [Meta, Command].
 func Encode(meta Meta, c Command) []byte {
 	const room = 512 // for most commands

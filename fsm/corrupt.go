@@ -7,9 +7,6 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// corruptVersion is the command version from which on a standby can be marked as corrupt.
-const corruptVersion = 8
-
 // MarkCorrupt records that a drill could not confirm the data of a standby. The standby is not in
 // sync until ResyncReplica has discarded that data. Its node proposes the command.
 type MarkCorrupt struct {

@@ -83,9 +83,6 @@ func (c *DeleteShare) apply(tx *Tx) (string, error) {
 	return string(c.ID), nil
 }
 
-// stuckDetachVersion is the command version from which a faulty volume can be deleted while it detaches.
-const stuckDetachVersion = 8
-
 // isDetachStuck reports whether every host of a volume is being detached, and a fault of its replica
 // keeps the node from confirming that.
 func (tx *Tx) isDetachStuck(s *cairn.Share) bool {

@@ -21,9 +21,6 @@ type horizon struct {
 	Seq     uint64
 }
 
-// argsVersion is the command version from which events have arguments instead of a text.
-const argsVersion = 3
-
 // event appends to the journal what happened: a kind of event, or kind/variant, of cairn's table of texts, with the arguments of that text. Seq has
 // no gaps, so a reader can tell that it missed nothing.
 func (tx *Tx) event(what string, project cairn.ProjectID, ref cairn.Ref, args ...any) {

@@ -39,7 +39,7 @@ var fitRules = []struct {
 	{"driver", true, 0, (*Fit).driver},
 	{"protocol", true, 0, (*Fit).protocol},
 	{"protocol", true, 0, (*Fit).gate},
-	{"protocol", true, 3, (*Fit).writers},
+	{"protocol", true, writersVersion, (*Fit).writers},
 	{"capability", true, 0, (*Fit).capability},
 	{"node", false, 0, func(_ *Fit, n *cairn.Node, _ *cairn.Pool) string {
 		if n == nil {

@@ -15,9 +15,6 @@ import (
 // name and a user ID that no other user has. They derive from cairn.Login unless another user has
 // them already.
 
-// tenancyVersion is the command version that separates projects: their logins, records and events.
-const tenancyVersion = 8
-
 // ResetPassword replaces the password of a user rule. Where protocols have logins, it does so in all
 // rules of that user in the project.
 type ResetPassword struct {

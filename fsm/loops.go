@@ -16,9 +16,6 @@ type ReportLoops struct {
 	Recovered []cairn.LoopID
 }
 
-// healthVersion is the command version from which rows record when a condition began.
-const healthVersion = 8
-
 func (*ReportLoops) op() Op           { return OpReportLoops }
 func (c *ReportLoops) target() string { return "node/" + string(c.Node) }
 

@@ -219,9 +219,6 @@ func (tx *Tx) lead(share *cairn.Share, to *cairn.Replica, keep cairn.Keep) {
 	tx.settleSnapshots(&row)
 }
 
-// unservedVersion is the command version from which on a replica puts nothing aside that has not been served since it was made active.
-const unservedVersion = 3
-
 // unserved reports whether the active replica has yet to take over from a sync point. A user's revert is another matter: before that it was served.
 func (tx *Tx) unserved(share *cairn.Share) bool {
 	task := tx.Task(share.ID)

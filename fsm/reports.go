@@ -23,9 +23,6 @@ type ReportReplica struct {
 	Refused []cairn.RuleID `since:"3"`
 }
 
-// RefusedRulesVersion is the version of the command set from which on a report names the rules that were refused.
-const RefusedRulesVersion uint32 = 3
-
 // SnapshotHave is what the node found of one snapshot on the replica. Absent means that it is certainly not there.
 type SnapshotHave struct {
 	Snapshot  cairn.SnapshotID
@@ -35,12 +32,6 @@ type SnapshotHave struct {
 	// Cut is when the data was cut, by the clock of the node that cut it; 0 if it did not, or does not know.
 	Cut int64 `since:"3"`
 }
-
-// CutVersion is the command version from which reports may say when a snapshot was cut.
-const CutVersion uint32 = 3
-
-// LeadVersion is the command version from which reports may say that an object carries the epoch of its active replica.
-const LeadVersion uint32 = 3
 
 func (*ReportReplica) op() Op           { return OpReportReplica }
 func (c *ReportReplica) target() string { return "replica/" + string(c.Replica) }
@@ -222,9 +213,6 @@ func (r *report) settleTask() {
 	row.Fault = r.since(task.Fault, r.taskFault(&r.share, task))
 	put(r.Tx, r.tasks, &row)
 }
-
-// keptFirstVersion is the command version from which on a report that something is kept does not count as one of the revert, too.
-const keptFirstVersion = 3
 
 // reverted takes the wish back from a replica whose data is back, so that it may be served again. Who waits for the task
 // waits for the next report, and finds the share served. What is to be kept is kept first; the node reverts in answer to that.

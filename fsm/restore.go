@@ -105,10 +105,6 @@ func (tx *Tx) question(share *cairn.Share) {
 	tx.settleSnapshots(&row)
 }
 
-// comparedVersion is the command version from which on compare decides about the snapshots that the active replica lacks, and a replica that is being
-// removed does not become the active one of an available share.
-const comparedVersion = 7
-
 // comparing reports whether decisions about a share's snapshots must wait for compare. Until a replica has answered, the rows of its snapshots are
 // those of the backup: it may have received any of them since.
 func (v *View) comparing(share *cairn.Share) bool {

@@ -2,9 +2,6 @@ package fsm
 
 import "github.com/cairn-storage/cairn"
 
-// RejectRevertVersion is the command version from which on a revert that does not fit into its pool fails.
-const RejectRevertVersion = 8
-
 // canRejectRevert reports whether the active replica has found that a user's revert does not fit.
 func (r *report) canRejectRevert(task *cairn.Task) bool {
 	return r.knows(RejectRevertVersion) && r.replica.ID == r.share.Active &&

@@ -9,9 +9,6 @@ import "github.com/cairn-storage/cairn"
 //	commit   all nodes have passed, and one step clears CheckOnly for all members. From then on no
 //	         member is served until it is reverted, on whichever replica is active by then.
 
-// checkedRevertVersion is the command version from which on a revert has the check phase.
-const checkedRevertVersion = 8
-
 // checkRevert rejects a revert that the active replica is known to be unable to carry out.
 func (tx *Tx) checkRevert(share *cairn.Share, snap *cairn.Snapshot) error {
 	if !tx.knows(checkedRevertVersion) {

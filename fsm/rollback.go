@@ -15,9 +15,6 @@ import (
 //	the target was never exported    the roles change back in one step
 //	the target may have had writes   the promotion runs in reverse, so those writes move back
 
-// rollbackVersion is the command version from which on promotions are checked and rolled back.
-const rollbackVersion = 8
-
 // CheckServes returns an error if the replica's pool is known to be unable to serve its share.
 func (v *View) CheckServes(r *cairn.Replica) error {
 	share, pool := v.Share(r.Share), v.Pool(r.Pool)

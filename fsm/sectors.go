@@ -6,9 +6,6 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// SectorSizeVersion is the command version from which new volumes have a fixed sector size.
-const SectorSizeVersion = 8
-
 // fixSectorSize sets the sector size of a new volume. Partition tables and file systems depend on it,
 // so a clone has that of its origin, and a managed disk gets one only if its type specifies it.
 func (c *CreateShare) fixSectorSize(tx *Tx, row *cairn.Share) error {

@@ -6,10 +6,6 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// unsupportedVersion is the command version from which on a snapshot that can never be taken is
-// rejected or fails, instead of being retried.
-const unsupportedVersion = 8
-
 // checkSnapshots rejects a share of which no snapshot can be taken.
 func (tx *Tx) checkSnapshots(s *cairn.Share) error {
 	if err := tx.needs(s, cairn.CapSnapshot); err != nil {

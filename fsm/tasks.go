@@ -47,9 +47,6 @@ type StopTask struct {
 	Overdue int64 `since:"3"`
 }
 
-// OverdueVersion is the command version from which StopTask.Overdue may be set.
-const OverdueVersion uint32 = 3
-
 // CancelTask is StopTask of whichever task is running. It is in older logs; nobody proposes it any more.
 type CancelTask struct{ Share cairn.ShareID }
 

@@ -33,9 +33,6 @@ type UserSecret struct {
 	Secret cairn.Secret
 }
 
-// TransferSecretsVersion is the command version from which AcceptShare may have Secrets.
-const TransferSecretsVersion uint32 = tenancyVersion
-
 func (*OfferShare) op() Op           { return OpOfferShare }
 func (c *OfferShare) target() string { return "share/" + string(c.ID) + "/offer" }
 

@@ -96,9 +96,6 @@ func typeDifference(a, b *cairn.ShareType) string {
 	return ""
 }
 
-// replicasVersion is the command version from which the first type of a cluster offers replicas.
-const replicasVersion = 3
-
 // OffersReplicas reports whether shares of the type can have standbys. The types that every cluster starts with offer everything that
 // pools can, and its row is from before they could feed standbys; so there it is up to the pools, and a share with one replica needs
 // none that can.

@@ -336,9 +336,6 @@ func (v *View) Outdated(version uint32) (names []string) {
 // nodes it is false.
 func (v *View) knows(version uint32) bool { return v.understood() >= version }
 
-// journalVersion is the command version of the first program that reads a log with a journal.
-const journalVersion = 6
-
 // AllowsJournal reports whether every node reads a log with a journal. From then on no node goes back to a program that does not.
 func (v *View) AllowsJournal() bool { return v.knows(journalVersion) }
 

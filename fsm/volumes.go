@@ -7,9 +7,6 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// volumesVersion is the command version from which volumes are devices. Before, they were directories that nobody could reach.
-const volumesVersion = 3
-
 // reattach = "auto" is the extra spec of types whose volumes keep their attachments through a failover: for programs that open the disk anew
 // and do not mind that it is older.
 const reattach = "reattach"
@@ -89,9 +86,6 @@ func (tx *Tx) checkInitiator(to accessTo, rule *cairn.AccessRule) error {
 	}
 	return nil
 }
-
-// foldedInitiatorsVersion is the command version from which initiator names are compared without case.
-const foldedInitiatorsVersion = 8
 
 func (tx *Tx) isSameInitiator(a, b string) bool {
 	return a == b || tx.knows(foldedInitiatorsVersion) && strings.EqualFold(a, b)

@@ -250,9 +250,6 @@ func (p place) why() string {
 	return fmt.Sprintf("node %s with the active replica of this %s does not serve it now", p.row.Name, p.what)
 }
 
-// filesSince is the command version of nodes that know /files/.
-const filesSince = 4
-
 // locate finds the node that serves a path /shares/<share id>/…, /files/<project>/<name>/… or /snapshots/<snapshot id>/….
 func (g *Gateway) locate(path string) place {
 	parts := strings.SplitN(path, "/", 5)
@@ -270,7 +267,7 @@ func (g *Gateway) locate(path string) place {
 			return place{}
 		}
 		p := locateShare(v, share.ID)
-		p.served = p.served && p.row.CommandVersion >= filesSince
+		p.served = p.served && p.row.CommandVersion >= fsm.FilesPathVersion
 		return p
 	case "shares":
 		return locateShare(v, cairn.ShareID(parts[2]))

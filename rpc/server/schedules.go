@@ -84,9 +84,6 @@ func (s *snapshotService) setGroupSchedule(ctx context.Context, req *pb.SetSched
 	return &pb.SetScheduleResponse{Schedule: s.groupSchedulePB(&row)}, nil
 }
 
-// monthsVersion is the command version of the first program that parses the unit "mo".
-const monthsVersion = 8
-
 // parseSchedule validates a new schedule of snapshots or backups.
 func (s *Server) parseSchedule(when, keep string) (plan cairn.Schedule, err error) {
 	plan = cairn.Schedule{When: when, Keep: keep}
@@ -100,7 +97,7 @@ func (s *Server) parseSchedule(when, keep string) (plan cairn.Schedule, err erro
 		return plan, err
 	}
 	// An older node would skip the schedule.
-	if old := s.cfg.State.View().Outdated(monthsVersion); len(old) > 0 && schedule.UsesMonths(plan) {
+	if old := s.cfg.State.View().Outdated(fsm.MonthsVersion); len(old) > 0 && schedule.UsesMonths(plan) {
 		return plan, fmt.Errorf("schedule: the unit mo needs a newer version on %s; upgrade first, or use 30d: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
 	}
 	return plan, nil

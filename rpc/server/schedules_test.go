@@ -101,7 +101,7 @@ func TestMonthsNeedUpgradedNodes(t *testing.T) {
 	}
 	for node := range c.machine.View().Nodes() {
 		old := *node
-		old.CommandVersion = monthsVersion - 1
+		old.CommandVersion = fsm.MonthsVersion - 1
 		c.must(&fsm.RegisterNode{Node: old})
 	}
 	if err := set("12x1mo"); !errors.Is(err, cairn.ErrUpgrade) {

@@ -1,0 +1,72 @@
+package fsm
+
+import "reflect"
+
+// CurrentVersion is the newest command version that this program understands.
+const CurrentVersion uint32 = 8
+
+// The command version that introduced each behaviour. A behaviour applies once every node
+// understands its version. New commands are listed in Version; new fields have a `since` tag.
+const (
+	FirstVersion         = 2 // the first release, which does not report its version when it joins
+	BundleVersion uint32 = 2 // several commands share a log entry
+
+	CutVersion          uint32 = 3 // reports state when a snapshot was taken
+	LeadVersion         uint32 = 3 // reports state that an object has the epoch of its active replica
+	OverdueVersion      uint32 = 3 // StopTask.Overdue may be set
+	RefusedRulesVersion uint32 = 3 // reports name the rejected rules
+	MissingPoolVersion         = 3 // a share may leave a missing pool of a node that is up
+	argsVersion                = 3 // events have arguments instead of a text
+	keptFirstVersion           = 3 // a report of preserved data does not also complete the revert
+	levelVersion               = 3 // AllowAccess changes the level of a rule instead of failing
+	replicasVersion            = 3 // the first type of a cluster offers replicas
+	unservedVersion            = 3 // a replica preserves nothing unless it was served since it became active
+	volumesVersion             = 3 // volumes are devices, not directories
+	writersVersion             = 3 // the state machine checks Fit.writers
+
+	FilesPathVersion = 4 // nodes serve /files/
+
+	loginsVersion = 5 // protocols with logins exist
+
+	journalVersion = 6 // nodes read a log with a journal
+
+	// The comparison after a restore decides about snapshots that the active replica lacks, and a
+	// replica that is being removed does not become the active one of an available share.
+	comparedVersion = 7
+
+	MonthsVersion                  = 8 // schedules accept the unit "mo"
+	RejectRevertVersion            = 8 // a revert that does not fit into its pool fails
+	SectorSizeVersion              = 8 // new volumes have a fixed sector size
+	TransferSecretsVersion  uint32 = 8 // AcceptShare may have Secrets
+	checkedRevertVersion           = 8 // a revert has a check phase
+	corruptVersion                 = 8 // a standby can be marked as corrupt
+	foldedInitiatorsVersion        = 8 // initiator names are compared without case
+	healthVersion                  = 8 // rows record when a condition began
+	rollbackVersion                = 8 // promotions are checked and rolled back
+	stuckDetachVersion             = 8 // a faulty volume can be deleted while it detaches
+	tenancyVersion                 = 8 // projects have separate logins, records and events
+	unsupportedVersion             = 8 // a snapshot that can never be taken fails instead of being retried
+)
+
+// Version returns the version of the command set that introduced the command, or the newest of the fields that it uses. It may be
+// proposed only when View.CommandVersion is at least that.
+func Version(c Command) uint32 {
+	introduced := uint32(1)
+	switch c.op() {
+	case OpSetSize, OpStopTask, OpManageSnapshot, OpUnmanageSnapshot, OpCreateFencedShare, OpSetServiceAddress, OpChangeQuota, OpCreateFromSnapshot:
+		introduced = 2
+	case OpGiveWay, OpPutAside, OpSetSchedule, OpCutScheduled, OpExpireSnapshot, OpCreateGroup, OpUpdateGroup, OpDeleteGroup,
+		OpCreateGroupSnapshot, OpCutGroupSnapshot, OpCommitGroupSnapshot, OpFailGroupSnapshot, OpDeleteGroupSnapshot, OpRevertGroup, OpCreateGroupFrom, OpMoveShare, OpCutOver, OpAdvanceMove,
+		OpCutScheduledGroup, OpExpireGroupSnapshot, OpPromoteGroup, OpPlanBackups, OpRestoreShare, OpRetypeShare, OpOfferShare, OpAcceptShare, OpPlaceElsewhere, OpDeleteOrphan:
+		introduced = 3
+	case OpMarkCorrupt:
+		introduced = corruptVersion
+	case OpReplaceAuthority, OpFinishAuthority, OpRefreshUser, OpReportFill:
+		introduced = 4
+	case OpCreateShares:
+		introduced = 6
+	case OpReportLoops, OpResetPassword:
+		introduced = 8
+	}
+	return max(introduced, layoutOf(reflect.TypeOf(c)).version(reflect.ValueOf(c)))
+}
