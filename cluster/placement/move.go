@@ -14,9 +14,7 @@ func MoveRequest(v *fsm.View, share *cairn.Share, from *cairn.Replica) Request {
 	if home := v.Pool(from.Pool); home != nil {
 		req.Driver = home.Driver
 	}
-	for r := range v.ReplicasOf(share.ID) {
-		req.Apart = append(req.Apart, r.Node)
-	}
+	req.Apart = NodesOf(v, share)
 	return req
 }
 
@@ -32,14 +30,17 @@ func Unfit(req Request, c Candidate) (string, error) {
 	return cmp.Or(clears(req, c), wishes.refuses(req, c)), nil
 }
 
-// Mover places copies of shares that leave their nodes. Free reports the free bytes of a pool, -1 if they are not known.
-type Mover struct {
-	Free func(cairn.PoolID) int64
+// Planner chooses the pools of new shares and of replicas that move.
+type Planner struct {
+	Free func(cairn.PoolID) int64 // free bytes of a pool, -1 if unknown
 }
 
+// Mover is the former name of Planner.
+type Mover = Planner
+
 // PlaceMove chooses a pool on another node for a copy of a share, or says why there is none.
-func (m *Mover) PlaceMove(v *fsm.View, share *cairn.Share, from *cairn.Replica) (cairn.PoolID, error) {
-	pool, err := Place(MoveRequest(v, share, from), Candidates(v, m.Free))
+func (p *Planner) PlaceMove(v *fsm.View, share *cairn.Share, from *cairn.Replica) (cairn.PoolID, error) {
+	pool, err := Place(MoveRequest(v, share, from), Candidates(v, p.Free))
 	if err != nil {
 		return "", err
 	}
@@ -47,7 +48,7 @@ func (m *Mover) PlaceMove(v *fsm.View, share *cairn.Share, from *cairn.Replica) 
 }
 
 // PlaceNew chooses another pool for a share that cannot be made where it was placed, and not the one that was tried before that, if there is a third one.
-func (m *Mover) PlaceNew(v *fsm.View, share *cairn.Share) (cairn.PoolID, error) {
+func (p *Planner) PlaceNew(v *fsm.View, share *cairn.Share) (cairn.PoolID, error) {
 	failed := v.Replica(share.Active).Pool
 	req := Request{Fit: fsm.Fit{Protocol: share.Protocol, Type: v.Type(share.Type)}, Size: share.Size}
 	for r := range v.ReplicasOf(share.ID) {
@@ -56,7 +57,7 @@ func (m *Mover) PlaceNew(v *fsm.View, share *cairn.Share) (cairn.PoolID, error) 
 			req.Apart = append(req.Apart, r.Node)
 		}
 	}
-	candidates := slices.DeleteFunc(Candidates(v, m.Free), func(c Candidate) bool { return c.Pool.ID == failed })
+	candidates := slices.DeleteFunc(Candidates(v, p.Free), func(c Candidate) bool { return c.Pool.ID == failed })
 	if last := v.Move(share.ID); last != nil {
 		fresh := slices.DeleteFunc(slices.Clone(candidates), func(c Candidate) bool { return c.Pool.ID == last.Source })
 		if pool, err := Place(req, fresh); err == nil {

@@ -1,5 +1,6 @@
 // Package placement decides which pool takes a replica, and says why: filters that a pool passes or not, then weighers
 // that order those that pass. Pure functions of their arguments: no clock, no randomness, no map order.
+// Planner builds the commands that create shares from these decisions; only its replica IDs are random.
 //
 // It knows no Raft and no driver. What it decides is written into a command, and package fsm checks capacity again when
 // it applies that command; so two decisions made at the same time cannot overfill a pool.

@@ -31,7 +31,7 @@ func (s *shareService) CreateShares(ctx context.Context, req *pb.CreateSharesReq
 		again: func(string) fsm.Command {
 			cmd := &fsm.CreateShares{Shares: make([]fsm.CreateFromSnapshot, len(batch))}
 			for i, c := range batch {
-				cmd.Shares[i].Create.Create.Share = c.share
+				cmd.Shares[i].Create.Create.Share = c.Share
 			}
 			return cmd
 		},
@@ -44,13 +44,13 @@ func (s *shareService) CreateShares(ctx context.Context, req *pb.CreateSharesReq
 		v = draft.View
 	}
 	for _, c := range batch {
-		format := cmp.Or(c.share.Format, cairn.FormatFiles)
-		if kind := v.Type(c.share.Type); kind != nil { // a repeated request may not have been planned
+		format := cmp.Or(c.Share.Format, cairn.FormatFiles)
+		if kind := v.Type(c.Share.Type); kind != nil { // a repeated request may not have been planned
 			format = kind.Format
 		}
-		row := v.ShareByName(c.share.Project, format, c.share.Name)
+		row := v.ShareByName(c.Share.Project, format, c.Share.Name)
 		if row == nil {
-			return nil, gone(cairn.KindShare, c.share.Name)
+			return nil, gone(cairn.KindShare, c.Share.Name)
 		}
 		answer.Shares = append(answer.Shares, s.answerCreation(c, out, sharePB(v, row, v.Task(row.ID))))
 	}
@@ -89,7 +89,7 @@ func (s *Server) planBatch(draft *fsm.Draft, batch []*creation) (fsm.Command, er
 			return nil, inBatch(i, err)
 		}
 		create, address := creationOf(cmd)
-		all.Shares[i] = fsm.CreateFromSnapshot{Create: fsm.CreateFencedShare{Create: *create, Address: address}, From: c.from}
+		all.Shares[i] = fsm.CreateFromSnapshot{Create: fsm.CreateFencedShare{Create: *create, Address: address}, From: c.From}
 	}
 	return all, nil
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/fsm"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -61,14 +62,14 @@ func (s *groupService) cloneMember(ctx context.Context, v *fsm.View, id cairn.Sn
 	if snap == nil {
 		return nil, fmt.Errorf("snapshot %s: the snapshot of a member was lost: %w", id, cairn.ErrPrecondition)
 	}
-	c := &creation{caller: callerOf(ctx), source: string(id), copies: 1}
-	c.share.Name = group.Name + "-" + v.Share(snap.Share).Name
+	c := &creation{caller: callerOf(ctx), Creation: placement.Creation{Source: string(id), Replicas: 1}}
+	c.Share.Name = group.Name + "-" + v.Share(snap.Share).Name
 	if err := c.check(string(group.Project)); err != nil {
 		return nil, err
 	}
 	command, err := s.plan(v, c)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", c.share.Name, err)
+		return nil, fmt.Errorf("%s: %w", c.Share.Name, err)
 	}
 	return command.(*fsm.CreateFromSnapshot), nil
 }

@@ -48,34 +48,34 @@ func (s *Server) takeOver(ctx context.Context, c *creation) error {
 	if err != nil {
 		return err
 	}
-	_, found, err := s.orphan(ctx, v, c.pool, c.adopt)
+	_, found, err := s.orphan(ctx, v, c.Pool, c.Adopt)
 	if err != nil {
 		return err
 	}
-	size, format, row := found.GetSize(), cairn.Format(found.GetFormat()), v.Replica(cairn.ReplicaID(c.adopt))
-	c.found = foundOf(found.GetOrphan())
+	size, format, row := found.GetSize(), cairn.Format(found.GetFormat()), v.Replica(cairn.ReplicaID(c.Adopt))
+	c.Found = foundOf(found.GetOrphan())
 	switch {
-	case row != nil && v.Share(row.Share).Name != c.share.Name:
-		return fmt.Errorf("object %s: belongs to %s: %w", c.adopt, v.Share(row.Share).Ref(), cairn.ErrExists)
+	case row != nil && v.Share(row.Share).Name != c.Share.Name:
+		return fmt.Errorf("object %s: belongs to %s: %w", c.Adopt, v.Share(row.Share).Ref(), cairn.ErrExists)
 	case row != nil: // the request is repeated
-		size, format, c.found.Epoch = v.Share(row.Share).Size, v.Share(row.Share).Format, row.Epoch
-	case found == nil && c.share.Size == 0:
-		return fmt.Errorf("pool %s: has no orphan %s; see: cairn pool objects %[1]s: %[3]w", c.pool, c.adopt, cairn.ErrNotFound)
+		size, format, c.Found.Epoch = v.Share(row.Share).Size, v.Share(row.Share).Format, row.Epoch
+	case found == nil && c.Share.Size == 0:
+		return fmt.Errorf("pool %s: has no orphan %s; see: cairn pool objects %[1]s: %[3]w", c.Pool, c.Adopt, cairn.ErrNotFound)
 	case found == nil:
 		return nil
 	}
 	switch {
-	case c.share.Size != 0 && c.share.Size != size:
+	case c.Share.Size != 0 && c.Share.Size != size:
 		return fmt.Errorf("size %s: orphan %s has %s; leave the size out, and change that of the share later: %w",
-			cairn.FormatSize(c.share.Size), c.adopt, cairn.FormatSize(size), cairn.ErrInvalid)
-	case c.share.Format != "" && c.share.Format != format:
+			cairn.FormatSize(c.Share.Size), c.Adopt, cairn.FormatSize(size), cairn.ErrInvalid)
+	case c.Share.Format != "" && c.Share.Format != format:
 		kind := cairn.KindShare
 		if format == cairn.FormatBlock {
 			kind = cairn.KindVolume
 		}
-		return fmt.Errorf("object %s: is a %s; use: cairn %[2]s manage: %[3]w", c.adopt, kind, cairn.ErrInvalid)
+		return fmt.Errorf("object %s: is a %s; use: cairn %[2]s manage: %[3]w", c.Adopt, kind, cairn.ErrInvalid)
 	}
-	c.share.Size, c.share.Format = size, format
+	c.Share.Size, c.Share.Format = size, format
 	return nil
 }
 

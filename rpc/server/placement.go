@@ -17,38 +17,6 @@ func (s *Server) candidates(v *fsm.View) []placement.Candidate {
 	return placement.Candidates(v, s.cfg.PoolFree)
 }
 
-// neighbours are shares that the caller names, with the nodes that nodes finds for each.
-func (c *caller) neighbours(v *fsm.View, shares []string, project string, nodes func(*fsm.View, *cairn.Share) []cairn.NodeID) (all []placement.Neighbour, err error) {
-	for _, text := range shares {
-		share, err := c.share(v, text, project)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, placement.Neighbour{Name: share.Ref().String(), Nodes: nodes(v, share)})
-	}
-	return all, nil
-}
-
-// beside adds to a request what it is to be near to, and far from.
-func (c *caller) beside(v *fsm.View, req *placement.Request, near, far []string, project string) (err error) {
-	if req.Near, err = c.neighbours(v, near, project, servedBy); err != nil {
-		return err
-	}
-	req.Far, err = c.neighbours(v, far, project, copiedTo)
-	return err
-}
-
-func servedBy(v *fsm.View, share *cairn.Share) []cairn.NodeID {
-	return []cairn.NodeID{v.Replica(share.Active).Node}
-}
-
-func copiedTo(v *fsm.View, share *cairn.Share) (nodes []cairn.NodeID) {
-	for r := range v.ReplicasOf(share.ID) {
-		nodes = append(nodes, r.Node)
-	}
-	return nodes
-}
-
 // notes are what to know of the pools that a new share was placed in.
 func (s *Server) notes(share *pb.Share, v *fsm.View) (notes []string) {
 	for _, r := range share.GetReplicas() {
@@ -81,7 +49,8 @@ func (s *clusterService) ExplainPlacement(ctx context.Context, req *pb.ExplainPl
 		return nil, err
 	}
 	want := placement.Request{Fit: fsm.Fit{Protocol: protocol, Type: kind}, Size: req.GetSize(), Zone: req.GetZone()}
-	if err := callerOf(ctx).beside(v, &want, req.GetNear(), req.GetApartFrom(), ""); err != nil {
+	find := func(v *fsm.View, text string) (*cairn.Share, error) { return callerOf(ctx).share(v, text, "") }
+	if err := want.AddNeighbours(v, req.GetNear(), req.GetApartFrom(), find); err != nil {
 		return nil, err
 	}
 	candidates := s.candidates(v)

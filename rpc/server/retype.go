@@ -57,7 +57,7 @@ func (s *Server) leaves(v *fsm.View, share *cairn.Share, kind *cairn.ShareType) 
 	if why := v.MadeOtherwise(share, kind); why != "" {
 		return why, nil
 	}
-	copies := copiedTo(v, share)
+	copies := placement.NodesOf(v, share)
 	req := placement.Request{Fit: fsm.Fit{Type: kind, Protocol: share.Protocol, Replicated: len(copies) > 1}, Size: share.Size}
 	candidates := s.candidates(v)
 	for r := range v.ReplicasOf(share.ID) {

@@ -1,0 +1,287 @@
+package placement
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/google/uuid"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// Creation describes a new share: an empty one, a clone, or an existing object to manage.
+type Creation struct {
+	Share    cairn.Share // the fields that do not depend on the state
+	Protocol string      // "" is the default of the format
+	Replicas int
+	Address  string // service address, or ""
+
+	Zone      string
+	Near, Far []string // IDs or names of shares
+
+	Source string           // ID of the snapshot to clone, or ""
+	CopyOf string           // ID or name of the share to clone, or ""
+	Cut    cairn.SnapshotID // the snapshot that is taken of CopyOf
+
+	Adoption
+	Decision
+}
+
+// Adoption names an existing object that becomes the share.
+type Adoption struct {
+	Pool  string    // "node/pool"
+	Adopt string    // the object's name; "" creates a new object
+	Found fsm.Found // the object's observed state, if it is an orphan
+	Task  cairn.TaskID
+}
+
+// Decision is what the last call of Planner.Create decided.
+type Decision struct {
+	Exists bool            // the name is in use, so the share was not placed
+	From   cairn.ReplicaID // the replica that sends the snapshot; "" for a clone within a pool
+	fenced bool            // the share needs a network fence
+}
+
+// Resolver resolves the names in a Creation. It hides what the caller may not see.
+type Resolver interface {
+	FindShare(v *fsm.View, text string) (*cairn.Share, error)
+	FindSnapshot(v *fsm.View, id string) (*cairn.Snapshot, error)
+	FindPool(v *fsm.View, text string) (*cairn.Pool, error)
+	FindProtocol(v *fsm.View, text string, format cairn.Format) (cairn.Protocol, error)
+}
+
+// IsDerived reports whether the share starts with the data of another one.
+func (c *Creation) IsDerived() bool { return c.Source != "" || c.CopyOf != "" }
+
+// Repeat returns the command without pools. It is sufficient to replay an idempotency token.
+func (c *Creation) Repeat() fsm.Command {
+	share := c.Share
+	share.Format = cmp.Or(share.Format, cairn.FormatFiles)
+	return c.command(share, make([]cairn.PoolID, c.Replicas))
+}
+
+func (c *Creation) command(share cairn.Share, pools []cairn.PoolID) fsm.Command {
+	cmd := &fsm.CreateShare{Share: share, Adopt: c.Adopt, Task: c.Task, Found: c.Found}
+	for _, pool := range pools {
+		id := uuid.Must(uuid.NewV7()).String()
+		if c.Found.Epoch > 0 {
+			id = c.Adopt
+		}
+		cmd.Replicas = append(cmd.Replicas, fsm.Placement{ID: cairn.ReplicaID(id), Pool: pool})
+	}
+	fenced := fsm.CreateFencedShare{Create: *cmd, Address: c.Address}
+	switch {
+	case c.IsDerived(): // the same however it is placed: a token is for one command
+		return &fsm.CreateFromSnapshot{Create: fenced, From: c.From}
+	case c.fenced:
+		return &fenced
+	}
+	return cmd
+}
+
+// Create fills in the defaults, places the share and returns the command that creates it. A share
+// whose name is in use is not placed: package fsm decides whether it is the same share.
+func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command, error) {
+	share := c.Share
+	share.Pinned = v.CommandVersion() >= fsm.Version(&fsm.PlaceElsewhere{}) && (c.Zone != "" || len(c.Near)+len(c.Far) > 0)
+	c.From = ""
+	origin, err := c.inherit(v, &share, names)
+	if err != nil {
+		return nil, err
+	}
+	kind, err := typeOf(v, &share)
+	if err != nil {
+		return nil, err
+	}
+	share.Type, share.Format, c.Share.Format = kind.Name, kind.Format, kind.Format
+	old := v.ShareByName(share.Project, share.Format, share.Name)
+	switch {
+	case c.Protocol == "" && share.Protocol == "" && old != nil:
+		share.Protocol = old.Protocol // the default may have been another one then
+	case c.Protocol != "" || share.Protocol == "":
+		if share.Protocol, err = names.FindProtocol(v, c.Protocol, share.Format); err != nil {
+			return nil, err
+		}
+	}
+	if _, err := cairn.ParseSquash(share.Protocol, share.Metadata); err != nil {
+		return nil, err
+	}
+	c.fenced = kind.NeedsGate(share.Protocol)
+	if c.Address != "" && !c.fenced {
+		return nil, fmt.Errorf("service address %.60q: needs protocol nfs or iscsi, and a type with failover=auto: %w", c.Address, cairn.ErrNotSupported)
+	}
+	if c.Exists = old != nil; c.Exists {
+		return c.command(share, make([]cairn.PoolID, c.Replicas)), nil
+	}
+	req := Request{Fit: fsm.Fit{Protocol: share.Protocol, Type: kind, Replicated: c.Replicas > 1}, Size: share.Size, Zone: c.Zone}
+	if c.Adopt != "" {
+		pool, err := names.FindPool(v, c.Pool)
+		if err != nil {
+			return nil, err
+		}
+		req.Pool, req.Needs = pool.ID, []cairn.Capability{cairn.CapAdopt}
+	}
+	if err := req.AddNeighbours(v, c.Near, c.Far, names.FindShare); err != nil {
+		return nil, err
+	}
+	var pools []cairn.PoolID
+	set := replicaSet{Candidates(v, p.Free), c.Replicas}
+	switch {
+	case c.CopyOf != "":
+		pools, err = set.placeCopy(req, v.Pool(v.Replica(origin.Active).Pool))
+	case c.Source != "":
+		pools, c.From, err = set.placeClone(req, v, cairn.SnapshotID(c.Source))
+	default:
+		pools, err = set.place(req)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return c.command(share, pools), nil
+}
+
+// typeOf returns the type that a new share names, or the default type of its format.
+func typeOf(v *fsm.View, share *cairn.Share) (*cairn.ShareType, error) {
+	name := cmp.Or(share.Type, cairn.DefaultType)
+	if share.Type == "" && share.Format == cairn.FormatBlock {
+		name = cairn.VolumeType
+	}
+	kind := v.OfferedType(name)
+	switch {
+	case kind == nil && name == cairn.VolumeType:
+		return nil, fmt.Errorf("volume %s: no node serves volumes yet; add a section [nbd] or [iscsi] to the configuration of a node with a pool: %w", share.Name, cairn.ErrNotSupported)
+	case kind == nil:
+		return nil, fmt.Errorf("type %.60q: %w", name, cairn.ErrNotFound)
+	case share.Format != "" && share.Format != kind.Format:
+		return nil, fmt.Errorf("type %s: is for format %s, not %s: %w", kind.Name, kind.Format, share.Format, cairn.ErrInvalid)
+	}
+	return kind, nil
+}
+
+// inherit copies what the caller left out from the source of a clone, and returns the source's
+// share. It returns nil for a share without a source.
+func (c *Creation) inherit(v *fsm.View, share *cairn.Share, names Resolver) (origin *cairn.Share, err error) {
+	var size int64
+	var from string
+	switch {
+	case c.Source != "":
+		snap, err := names.FindSnapshot(v, c.Source)
+		if err != nil {
+			return nil, err
+		}
+		origin, size, from, share.Source = v.Share(snap.Share), snap.Size, "snapshot "+snap.Name, snap.ID
+	case c.CopyOf != "":
+		if origin, err = names.FindShare(v, c.CopyOf); err != nil {
+			return nil, err
+		}
+		size, from, share.CopyOf, share.Source = origin.Size, origin.Name, origin.ID, c.Cut
+		if origin.Volume() {
+			from = origin.Ref().String()
+		}
+	default:
+		return nil, nil
+	}
+	if share.Size = cmp.Or(share.Size, size); share.Size < size {
+		return nil, fmt.Errorf("size %s: is smaller than %s, which has %s: %w", cairn.FormatSize(share.Size), from, cairn.FormatSize(size), cairn.ErrInvalid)
+	}
+	share.Type, share.Bootable, share.Protocol = cmp.Or(share.Type, origin.Type), origin.Bootable, origin.Protocol
+	return origin, nil
+}
+
+// AddNeighbours requires the node of the active replica of each share in near, and excludes the
+// nodes of all replicas of the shares in far.
+func (r *Request) AddNeighbours(v *fsm.View, near, far []string, find func(*fsm.View, string) (*cairn.Share, error)) error {
+	for i, text := range slices.Concat(near, far) {
+		share, err := find(v, text)
+		if err != nil {
+			return err
+		}
+		if name := share.Ref().String(); i < len(near) {
+			r.Near = append(r.Near, Neighbour{name, []cairn.NodeID{v.Replica(share.Active).Node}})
+		} else {
+			r.Far = append(r.Far, Neighbour{name, NodesOf(v, share)})
+		}
+	}
+	return nil
+}
+
+// NodesOf returns the nodes that have a replica of the share.
+func NodesOf(v *fsm.View, share *cairn.Share) (nodes []cairn.NodeID) {
+	for r := range v.ReplicasOf(share.ID) {
+		nodes = append(nodes, r.Node)
+	}
+	return nodes
+}
+
+// replicaSet places all replicas of one new share.
+type replicaSet struct {
+	candidates []Candidate
+	count      int
+}
+
+// place places the active replica, and then each standby apart from the replicas before it. Only
+// the active replica is bound to the pool of a source and to the nodes of other shares.
+func (s replicaSet) place(req Request) (pools []cairn.PoolID, err error) {
+	for range s.count {
+		pool, err := Place(req, s.candidates)
+		if err != nil {
+			return nil, fmt.Errorf("replica %d of %d: %w", len(pools)+1, s.count, err)
+		}
+		pools = append(pools, pool.ID)
+		req.Pool, req.Needs, req.Driver, req.Near = "", nil, pool.Driver, nil
+		req.Apart = append(req.Apart, pool.Node)
+	}
+	return pools, nil
+}
+
+// placeIn places a clone in the pool of its source, which copies no data.
+func (s replicaSet) placeIn(req Request, pool cairn.PoolID) ([]cairn.PoolID, error) {
+	req.Pool, req.Needs = pool, []cairn.Capability{cairn.CapClone}
+	return s.place(req)
+}
+
+// placeReceiver places a clone whose data is sent from a pool of that driver.
+func (s replicaSet) placeReceiver(req Request, source *cairn.Pool) ([]cairn.PoolID, error) {
+	req.Driver, req.Needs = source.Driver, []cairn.Capability{cairn.CapReplicate}
+	return s.place(req)
+}
+
+// placeClone prefers a pool that has the snapshot. If none accepts the share, it also returns the
+// replica that sends the snapshot to another pool.
+func (s replicaSet) placeClone(req Request, v *fsm.View, snapshot cairn.SnapshotID) ([]cairn.PoolID, cairn.ReplicaID, error) {
+	var rejection error
+	var sender *cairn.Replica
+	for instance := range v.InstancesOf(snapshot) {
+		home := v.Replica(instance.Replica)
+		if home == nil || !home.Corrupt.Healthy() || instance.Have != cairn.Present || instance.Want != cairn.Present {
+			continue
+		}
+		pools, err := s.placeIn(req, home.Pool)
+		if err == nil {
+			return pools, "", nil
+		}
+		rejection = cmp.Or(rejection, err)
+		if node := v.Node(home.Node); sender == nil && node != nil && node.State == cairn.NodeUp {
+			sender = home
+		}
+	}
+	if sender == nil {
+		return nil, "", cmp.Or(rejection, fmt.Errorf("snapshot %s: is not on any pool yet: %w", snapshot, cairn.ErrPrecondition))
+	}
+	pools, err := s.placeReceiver(req, v.Pool(sender.Pool))
+	if err != nil {
+		return nil, "", err
+	}
+	return pools, sender.ID, nil
+}
+
+// placeCopy places the clone of a share whose active replica is in the pool source.
+func (s replicaSet) placeCopy(req Request, source *cairn.Pool) ([]cairn.PoolID, error) {
+	pools, err := s.placeIn(req, source.ID)
+	if err == nil || !slices.Contains(source.Capabilities, cairn.CapReplicate) {
+		return pools, err
+	}
+	return s.placeReceiver(req, source)
+}
