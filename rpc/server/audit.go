@@ -36,7 +36,7 @@ func (s *Server) admit(ctx context.Context) (context.Context, error) {
 func (s *Server) audited(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	answer, err := handler(ctx, req)
 	mutation, who := mutationOf(req), callerOf(ctx)
-	worth := mutation != nil && !mutation.GetDryRun() || refused(err)
+	worth := methods[info.FullMethod].changes() && !mutation.GetDryRun() || refused(err)
 	if message, ok := req.(proto.Message); ok && worth && who.user != nil && !who.forwarded {
 		s.tell(audit.Entry{
 			User: who.user.Name, Role: string(who.user.Role), Address: who.address, Via: who.via, Call: callOf(info.FullMethod),

@@ -95,7 +95,7 @@ func (s *Server) authenticate(ctx context.Context) (context.Context, error) {
 		if isHealthMethod(method) {
 			return context.WithValue(ctx, callerKey{}, c), nil
 		}
-		if c.claim, c.forwarded = forwardedClaim(ctx); !c.forwarded || !methods[method].leader && !isForwardedRead(ctx) {
+		if c.claim, c.forwarded = forwardedClaim(ctx); !c.forwarded || !methods[method].runsOnLeader() && !isForwardedRead(ctx) {
 			return nil, fmt.Errorf("%s: a node may not call %s in its own name: %w", who, method, cairn.ErrDenied)
 		}
 		c.address = strings.Join(metadata.ValueFromIncomingContext(ctx, forwardedAddress), "")

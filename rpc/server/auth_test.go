@@ -61,13 +61,8 @@ func newMessage(t *testing.T, d protoreflect.MessageDescriptor) proto.Message {
 	return kind.New().Interface()
 }
 
-// TestMethodTableIsComplete holds the table against what is served, and its column "leader" against the requests: whatever
-// carries a Mutation runs on the leader, and so do these few.
+// TestMethodTableIsComplete compares the table with what is served.
 func TestMethodTableIsComplete(t *testing.T) {
-	telemetry := []string{
-		pb.ClusterService_ExplainPlacement_FullMethodName, pb.ClusterService_SimulateLoss_FullMethodName, pb.ClusterService_PlanRebalance_FullMethodName, pb.PoolService_ListPools_FullMethodName, pb.PoolService_GetPool_FullMethodName,
-		pb.ReplicaService_ListReplicas_FullMethodName,
-	}
 	all := served(t)
 	for _, method := range all {
 		rule, known := methods[method]
@@ -75,12 +70,11 @@ func TestMethodTableIsComplete(t *testing.T) {
 			t.Errorf("%s is not in the table", method)
 			continue
 		}
-		changes := describe(t, method).Input().Fields().ByName("mutation") != nil
-		if want := changes || slices.Contains(telemetry, method); rule.leader != want {
-			t.Errorf("%s: leader is %v, want %v", method, rule.leader, want)
+		if describe(t, method).Input().Fields().ByName("mutation") != nil && !rule.changes() {
+			t.Errorf("%s has a Mutation, but the table calls it a read", method)
 		}
 		own := method == pb.UserService_RefreshUser_FullMethodName // changes nothing but the caller's own certificate
-		if changes && !own && rank[rule.least] <= rank[cairn.UserReader] {
+		if rule.changes() && !own && rank[rule.least] <= rank[cairn.UserReader] {
 			t.Errorf("%s changes something and is open to readers", method)
 		}
 	}

@@ -22,7 +22,7 @@ import (
 // forward hands a request that belongs on the leader to the leader, as it is and once: a leader that is none any more
 // refuses it, so requests cannot go round in circles.
 func (s *Server) forward(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	if !methods[info.FullMethod].leader || s.cfg.Leadership.IsLeader() || readsStale(req) {
+	if !methods[info.FullMethod].runsOnLeader() || s.cfg.Leadership.IsLeader() || readsStale(req) {
 		return s.handleHere(ctx, req, info, handler)
 	}
 	return s.sendToLeader(ctx, req, info)

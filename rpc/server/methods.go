@@ -21,140 +21,153 @@ const (
 	scopeCluster
 )
 
-// rule is what a method asks of its caller, and where it runs.
+// effect says whether a method changes something, and where it runs.
+type effect uint8
+
+const (
+	// isRead changes nothing, and runs on the node that was called.
+	isRead effect = iota
+	// isLeaderRead changes nothing, and needs the telemetry that only the leader has.
+	isLeaderRead
+	// isChange is forwarded to the leader. Every change is audited, and its request has a Mutation.
+	isChange
+	// isLocalChange is a change that the called node handles itself.
+	isLocalChange
+)
+
+func (e effect) changes() bool      { return e == isChange || e == isLocalChange }
+func (e effect) runsOnLeader() bool { return e == isChange || e == isLeaderRead }
+
+// rule is what a method requires of its caller, and what it does.
 type rule struct {
 	least cairn.UserRole
 	scope scope
-	// leader: the request is handed to the leader. So is everything that changes something, since placement needs the
-	// telemetry that only the leader has, and what shows that telemetry.
-	leader bool
+	effect
 }
-
-const onLeader = true
 
 // methods is every method that a user may call. A method that is missing here is refused.
 var methods = map[string]rule{
-	pb.ShareService_CreateShare_FullMethodName:       {cairn.UserMember, scopeProject, onLeader},
-	pb.ShareService_CreateShares_FullMethodName:      {cairn.UserMember, scopeProject, onLeader},
-	pb.ShareService_GetShare_FullMethodName:          {cairn.UserReader, scopeProject, false},
-	pb.ShareService_ListShares_FullMethodName:        {cairn.UserReader, scopeProject, false},
-	pb.ShareService_DeleteShare_FullMethodName:       {cairn.UserMember, scopeProject, onLeader},
-	pb.ShareService_RestoreShare_FullMethodName:      {cairn.UserMember, scopeProject, onLeader},
-	pb.ShareService_ResizeShare_FullMethodName:       {cairn.UserMember, scopeProject, onLeader},
-	pb.ShareService_RevertShare_FullMethodName:       {cairn.UserMember, scopeProject, onLeader},
-	pb.ShareService_UpdateShare_FullMethodName:       {cairn.UserMember, scopeProject, onLeader},
-	pb.ShareService_SetServiceAddress_FullMethodName: {cairn.UserOperator, scopeCluster, onLeader},
-	pb.ShareService_ManageShare_FullMethodName:       {cairn.UserOperator, scopeCluster, onLeader},
-	pb.ShareService_UnmanageShare_FullMethodName:     {cairn.UserOperator, scopeCluster, onLeader},
-	pb.ShareService_MoveShare_FullMethodName:         {cairn.UserOperator, scopeProject, onLeader},
-	pb.ShareService_RetypeShare_FullMethodName:       {cairn.UserMember, scopeProject, onLeader},
-	pb.ShareService_OfferShare_FullMethodName:        {cairn.UserMember, scopeProject, onLeader},
-	pb.ShareService_AcceptShare_FullMethodName:       {cairn.UserMember, scopeProject, onLeader},
-	pb.ShareService_CutOverShare_FullMethodName:      {cairn.UserOperator, scopeProject, onLeader},
+	pb.ShareService_CreateShare_FullMethodName:       {cairn.UserMember, scopeProject, isChange},
+	pb.ShareService_CreateShares_FullMethodName:      {cairn.UserMember, scopeProject, isChange},
+	pb.ShareService_GetShare_FullMethodName:          {cairn.UserReader, scopeProject, isRead},
+	pb.ShareService_ListShares_FullMethodName:        {cairn.UserReader, scopeProject, isRead},
+	pb.ShareService_DeleteShare_FullMethodName:       {cairn.UserMember, scopeProject, isChange},
+	pb.ShareService_RestoreShare_FullMethodName:      {cairn.UserMember, scopeProject, isChange},
+	pb.ShareService_ResizeShare_FullMethodName:       {cairn.UserMember, scopeProject, isChange},
+	pb.ShareService_RevertShare_FullMethodName:       {cairn.UserMember, scopeProject, isChange},
+	pb.ShareService_UpdateShare_FullMethodName:       {cairn.UserMember, scopeProject, isChange},
+	pb.ShareService_SetServiceAddress_FullMethodName: {cairn.UserOperator, scopeCluster, isChange},
+	pb.ShareService_ManageShare_FullMethodName:       {cairn.UserOperator, scopeCluster, isChange},
+	pb.ShareService_UnmanageShare_FullMethodName:     {cairn.UserOperator, scopeCluster, isChange},
+	pb.ShareService_MoveShare_FullMethodName:         {cairn.UserOperator, scopeProject, isChange},
+	pb.ShareService_RetypeShare_FullMethodName:       {cairn.UserMember, scopeProject, isChange},
+	pb.ShareService_OfferShare_FullMethodName:        {cairn.UserMember, scopeProject, isChange},
+	pb.ShareService_AcceptShare_FullMethodName:       {cairn.UserMember, scopeProject, isChange},
+	pb.ShareService_CutOverShare_FullMethodName:      {cairn.UserOperator, scopeProject, isChange},
 
-	pb.VolumeService_AttachVolume_FullMethodName:    {cairn.UserMember, scopeProject, onLeader},
-	pb.VolumeService_DetachVolume_FullMethodName:    {cairn.UserMember, scopeProject, onLeader},
-	pb.VolumeService_ListAttachments_FullMethodName: {cairn.UserReader, scopeProject, false},
+	pb.VolumeService_AttachVolume_FullMethodName:    {cairn.UserMember, scopeProject, isChange},
+	pb.VolumeService_DetachVolume_FullMethodName:    {cairn.UserMember, scopeProject, isChange},
+	pb.VolumeService_ListAttachments_FullMethodName: {cairn.UserReader, scopeProject, isRead},
 
-	pb.ReplicaService_AddReplica_FullMethodName:    {cairn.UserMember, scopeProject, onLeader},
-	pb.ReplicaService_RemoveReplica_FullMethodName: {cairn.UserMember, scopeProject, onLeader},
-	pb.ReplicaService_ListReplicas_FullMethodName:  {cairn.UserReader, scopeProject, onLeader},
-	pb.ReplicaService_ResyncReplica_FullMethodName: {cairn.UserMember, scopeProject, onLeader},
-	pb.ReplicaService_PromoteShare_FullMethodName:  {cairn.UserOperator, scopeProject, onLeader},
-	pb.ReplicaService_DrillShare_FullMethodName:    {cairn.UserOperator, scopeProject, false},
+	pb.ReplicaService_AddReplica_FullMethodName:    {cairn.UserMember, scopeProject, isChange},
+	pb.ReplicaService_RemoveReplica_FullMethodName: {cairn.UserMember, scopeProject, isChange},
+	pb.ReplicaService_ListReplicas_FullMethodName:  {cairn.UserReader, scopeProject, isLeaderRead},
+	pb.ReplicaService_ResyncReplica_FullMethodName: {cairn.UserMember, scopeProject, isChange},
+	pb.ReplicaService_PromoteShare_FullMethodName:  {cairn.UserOperator, scopeProject, isChange},
+	pb.ReplicaService_DrillShare_FullMethodName:    {cairn.UserOperator, scopeProject, isRead},
 
-	pb.SnapshotService_CreateSnapshot_FullMethodName:   {cairn.UserMember, scopeProject, onLeader},
-	pb.SnapshotService_GetSnapshot_FullMethodName:      {cairn.UserReader, scopeProject, false},
-	pb.SnapshotService_ListSnapshots_FullMethodName:    {cairn.UserReader, scopeProject, false},
-	pb.SnapshotService_DeleteSnapshot_FullMethodName:   {cairn.UserMember, scopeProject, onLeader},
-	pb.SnapshotService_ManageSnapshot_FullMethodName:   {cairn.UserOperator, scopeProject, onLeader},
-	pb.SnapshotService_UnmanageSnapshot_FullMethodName: {cairn.UserOperator, scopeProject, onLeader},
-	pb.SnapshotService_SetSchedule_FullMethodName:      {cairn.UserMember, scopeProject, onLeader},
-	pb.SnapshotService_ListSchedules_FullMethodName:    {cairn.UserReader, scopeProject, false},
+	pb.SnapshotService_CreateSnapshot_FullMethodName:   {cairn.UserMember, scopeProject, isChange},
+	pb.SnapshotService_GetSnapshot_FullMethodName:      {cairn.UserReader, scopeProject, isRead},
+	pb.SnapshotService_ListSnapshots_FullMethodName:    {cairn.UserReader, scopeProject, isRead},
+	pb.SnapshotService_DeleteSnapshot_FullMethodName:   {cairn.UserMember, scopeProject, isChange},
+	pb.SnapshotService_ManageSnapshot_FullMethodName:   {cairn.UserOperator, scopeProject, isChange},
+	pb.SnapshotService_UnmanageSnapshot_FullMethodName: {cairn.UserOperator, scopeProject, isChange},
+	pb.SnapshotService_SetSchedule_FullMethodName:      {cairn.UserMember, scopeProject, isChange},
+	pb.SnapshotService_ListSchedules_FullMethodName:    {cairn.UserReader, scopeProject, isRead},
 
-	pb.GroupService_CreateGroup_FullMethodName: {cairn.UserMember, scopeProject, onLeader},
-	pb.GroupService_GetGroup_FullMethodName:    {cairn.UserReader, scopeProject, false},
-	pb.GroupService_ListGroups_FullMethodName:  {cairn.UserReader, scopeProject, false},
-	pb.GroupService_UpdateGroup_FullMethodName: {cairn.UserMember, scopeProject, onLeader},
-	pb.GroupService_DeleteGroup_FullMethodName: {cairn.UserMember, scopeProject, onLeader},
+	pb.GroupService_CreateGroup_FullMethodName: {cairn.UserMember, scopeProject, isChange},
+	pb.GroupService_GetGroup_FullMethodName:    {cairn.UserReader, scopeProject, isRead},
+	pb.GroupService_ListGroups_FullMethodName:  {cairn.UserReader, scopeProject, isRead},
+	pb.GroupService_UpdateGroup_FullMethodName: {cairn.UserMember, scopeProject, isChange},
+	pb.GroupService_DeleteGroup_FullMethodName: {cairn.UserMember, scopeProject, isChange},
 
-	pb.GroupService_CreateGroupSnapshot_FullMethodName: {cairn.UserMember, scopeProject, onLeader},
-	pb.GroupService_GetGroupSnapshot_FullMethodName:    {cairn.UserReader, scopeProject, false},
-	pb.GroupService_ListGroupSnapshots_FullMethodName:  {cairn.UserReader, scopeProject, false},
-	pb.GroupService_DeleteGroupSnapshot_FullMethodName: {cairn.UserMember, scopeProject, onLeader},
-	pb.GroupService_RevertGroup_FullMethodName:         {cairn.UserMember, scopeProject, onLeader},
-	pb.GroupService_PromoteGroup_FullMethodName:        {cairn.UserOperator, scopeProject, onLeader},
+	pb.GroupService_CreateGroupSnapshot_FullMethodName: {cairn.UserMember, scopeProject, isChange},
+	pb.GroupService_GetGroupSnapshot_FullMethodName:    {cairn.UserReader, scopeProject, isRead},
+	pb.GroupService_ListGroupSnapshots_FullMethodName:  {cairn.UserReader, scopeProject, isRead},
+	pb.GroupService_DeleteGroupSnapshot_FullMethodName: {cairn.UserMember, scopeProject, isChange},
+	pb.GroupService_RevertGroup_FullMethodName:         {cairn.UserMember, scopeProject, isChange},
+	pb.GroupService_PromoteGroup_FullMethodName:        {cairn.UserOperator, scopeProject, isChange},
 
-	pb.BackupService_CreateBackup_FullMethodName:    {cairn.UserOperator, scopeCluster, false},
-	pb.BackupService_ListBackups_FullMethodName:     {cairn.UserOperator, scopeCluster, false},
-	pb.BackupService_DeleteBackup_FullMethodName:    {cairn.UserOperator, scopeCluster, false},
-	pb.BackupService_RestoreBackup_FullMethodName:   {cairn.UserOperator, scopeCluster, false},
-	pb.BackupService_PlanBackups_FullMethodName:     {cairn.UserOperator, scopeCluster, onLeader},
-	pb.BackupService_ListBackupPlans_FullMethodName: {cairn.UserOperator, scopeCluster, false},
+	pb.BackupService_CreateBackup_FullMethodName:    {cairn.UserOperator, scopeCluster, isLocalChange},
+	pb.BackupService_ListBackups_FullMethodName:     {cairn.UserOperator, scopeCluster, isRead},
+	pb.BackupService_DeleteBackup_FullMethodName:    {cairn.UserOperator, scopeCluster, isLocalChange},
+	pb.BackupService_RestoreBackup_FullMethodName:   {cairn.UserOperator, scopeCluster, isLocalChange},
+	pb.BackupService_PlanBackups_FullMethodName:     {cairn.UserOperator, scopeCluster, isChange},
+	pb.BackupService_ListBackupPlans_FullMethodName: {cairn.UserOperator, scopeCluster, isRead},
 
-	pb.AccessService_AllowAccess_FullMethodName:   {cairn.UserMember, scopeProject, onLeader},
-	pb.AccessService_DenyAccess_FullMethodName:    {cairn.UserMember, scopeProject, onLeader},
-	pb.AccessService_SetAccess_FullMethodName:     {cairn.UserMember, scopeProject, onLeader},
-	pb.AccessService_ResetPassword_FullMethodName: {cairn.UserMember, scopeProject, onLeader},
-	pb.AccessService_ListAccess_FullMethodName:    {cairn.UserReader, scopeProject, false},
+	pb.AccessService_AllowAccess_FullMethodName:   {cairn.UserMember, scopeProject, isChange},
+	pb.AccessService_DenyAccess_FullMethodName:    {cairn.UserMember, scopeProject, isChange},
+	pb.AccessService_SetAccess_FullMethodName:     {cairn.UserMember, scopeProject, isChange},
+	pb.AccessService_ResetPassword_FullMethodName: {cairn.UserMember, scopeProject, isChange},
+	pb.AccessService_ListAccess_FullMethodName:    {cairn.UserReader, scopeProject, isRead},
 
-	pb.TaskService_ListTasks_FullMethodName:  {cairn.UserReader, scopeProject, false},
-	pb.TaskService_GetTask_FullMethodName:    {cairn.UserReader, scopeProject, false},
-	pb.TaskService_CancelTask_FullMethodName: {cairn.UserMember, scopeProject, onLeader},
+	pb.TaskService_ListTasks_FullMethodName:  {cairn.UserReader, scopeProject, isRead},
+	pb.TaskService_GetTask_FullMethodName:    {cairn.UserReader, scopeProject, isRead},
+	pb.TaskService_CancelTask_FullMethodName: {cairn.UserMember, scopeProject, isChange},
 
-	pb.TypeService_CreateType_FullMethodName: {cairn.UserAdmin, scopeCluster, onLeader},
-	pb.TypeService_ListTypes_FullMethodName:  {cairn.UserReader, scopeProject, false},
-	pb.TypeService_GetType_FullMethodName:    {cairn.UserReader, scopeProject, false},
-	pb.TypeService_DeleteType_FullMethodName: {cairn.UserAdmin, scopeCluster, onLeader},
+	pb.TypeService_CreateType_FullMethodName: {cairn.UserAdmin, scopeCluster, isChange},
+	pb.TypeService_ListTypes_FullMethodName:  {cairn.UserReader, scopeProject, isRead},
+	pb.TypeService_GetType_FullMethodName:    {cairn.UserReader, scopeProject, isRead},
+	pb.TypeService_DeleteType_FullMethodName: {cairn.UserAdmin, scopeCluster, isChange},
 
-	pb.QuotaService_GetQuota_FullMethodName:   {cairn.UserReader, scopeProject, false},
-	pb.QuotaService_SetQuota_FullMethodName:   {cairn.UserAdmin, scopeCluster, onLeader},
-	pb.QuotaService_ListQuotas_FullMethodName: {cairn.UserReader, scopeCluster, false},
+	pb.QuotaService_GetQuota_FullMethodName:   {cairn.UserReader, scopeProject, isRead},
+	pb.QuotaService_SetQuota_FullMethodName:   {cairn.UserAdmin, scopeCluster, isChange},
+	pb.QuotaService_ListQuotas_FullMethodName: {cairn.UserReader, scopeCluster, isRead},
 
-	pb.EventService_ListEvents_FullMethodName:   {cairn.UserReader, scopeProject, false},
-	pb.EventService_FollowEvents_FullMethodName: {cairn.UserReader, scopeProject, false},
+	pb.EventService_ListEvents_FullMethodName:   {cairn.UserReader, scopeProject, isRead},
+	pb.EventService_FollowEvents_FullMethodName: {cairn.UserReader, scopeProject, isRead},
 
-	pb.ClusterService_GetClusterStatus_FullMethodName:   {cairn.UserReader, scopeCluster, false},
-	pb.ClusterService_GetHealth_FullMethodName:          {cairn.UserReader, scopeProject, false},
-	pb.ClusterService_TransferLeadership_FullMethodName: {cairn.UserOperator, scopeCluster, onLeader},
-	pb.ClusterService_Why_FullMethodName:                {cairn.UserReader, scopeProject, false},
-	pb.ClusterService_GetHistory_FullMethodName:         {cairn.UserReader, scopeProject, false},
-	pb.ClusterService_ExplainPlacement_FullMethodName:   {cairn.UserReader, scopeCluster, onLeader},
-	pb.ClusterService_SimulateLoss_FullMethodName:       {cairn.UserReader, scopeCluster, onLeader},
-	pb.ClusterService_PlanRebalance_FullMethodName:      {cairn.UserReader, scopeCluster, onLeader},
-	pb.ClusterService_GetAuthority_FullMethodName:       {cairn.UserReader, scopeProject, false},
-	pb.ClusterService_ReplaceAuthority_FullMethodName:   {cairn.UserAdmin, scopeCluster, onLeader},
-	pb.ClusterService_FinishAuthority_FullMethodName:    {cairn.UserAdmin, scopeCluster, onLeader},
+	pb.ClusterService_GetClusterStatus_FullMethodName:   {cairn.UserReader, scopeCluster, isRead},
+	pb.ClusterService_GetHealth_FullMethodName:          {cairn.UserReader, scopeProject, isRead},
+	pb.ClusterService_TransferLeadership_FullMethodName: {cairn.UserOperator, scopeCluster, isChange},
+	pb.ClusterService_Why_FullMethodName:                {cairn.UserReader, scopeProject, isRead},
+	pb.ClusterService_GetHistory_FullMethodName:         {cairn.UserReader, scopeProject, isRead},
+	pb.ClusterService_ExplainPlacement_FullMethodName:   {cairn.UserReader, scopeCluster, isLeaderRead},
+	pb.ClusterService_SimulateLoss_FullMethodName:       {cairn.UserReader, scopeCluster, isLeaderRead},
+	pb.ClusterService_PlanRebalance_FullMethodName:      {cairn.UserReader, scopeCluster, isLeaderRead},
+	pb.ClusterService_GetAuthority_FullMethodName:       {cairn.UserReader, scopeProject, isRead},
+	pb.ClusterService_ReplaceAuthority_FullMethodName:   {cairn.UserAdmin, scopeCluster, isChange},
+	pb.ClusterService_FinishAuthority_FullMethodName:    {cairn.UserAdmin, scopeCluster, isChange},
 
-	pb.NodeService_CreateNodeToken_FullMethodName: {cairn.UserAdmin, scopeCluster, onLeader},
-	pb.NodeService_ListNodeTokens_FullMethodName:  {cairn.UserAdmin, scopeCluster, false},
-	pb.NodeService_DeleteNodeToken_FullMethodName: {cairn.UserAdmin, scopeCluster, onLeader},
-	pb.NodeService_ListNodes_FullMethodName:       {cairn.UserReader, scopeCluster, false},
-	pb.NodeService_GetNode_FullMethodName:         {cairn.UserReader, scopeCluster, false},
-	pb.NodeService_DrainNode_FullMethodName:       {cairn.UserOperator, scopeCluster, onLeader},
-	pb.NodeService_RemoveNode_FullMethodName:      {cairn.UserAdmin, scopeCluster, onLeader},
-	pb.NodeService_CheckNodeStop_FullMethodName:   {cairn.UserReader, scopeCluster, false},
+	pb.NodeService_CreateNodeToken_FullMethodName: {cairn.UserAdmin, scopeCluster, isChange},
+	pb.NodeService_ListNodeTokens_FullMethodName:  {cairn.UserAdmin, scopeCluster, isRead},
+	pb.NodeService_DeleteNodeToken_FullMethodName: {cairn.UserAdmin, scopeCluster, isChange},
+	pb.NodeService_ListNodes_FullMethodName:       {cairn.UserReader, scopeCluster, isRead},
+	pb.NodeService_GetNode_FullMethodName:         {cairn.UserReader, scopeCluster, isRead},
+	pb.NodeService_DrainNode_FullMethodName:       {cairn.UserOperator, scopeCluster, isChange},
+	pb.NodeService_RemoveNode_FullMethodName:      {cairn.UserAdmin, scopeCluster, isChange},
+	pb.NodeService_CheckNodeStop_FullMethodName:   {cairn.UserReader, scopeCluster, isRead},
 
-	pb.PoolService_ListPools_FullMethodName:        {cairn.UserReader, scopeCluster, onLeader},
-	pb.PoolService_GetPool_FullMethodName:          {cairn.UserReader, scopeCluster, onLeader},
-	pb.PoolService_FreezePool_FullMethodName:       {cairn.UserOperator, scopeCluster, onLeader},
-	pb.PoolService_ReplacePool_FullMethodName:      {cairn.UserAdmin, scopeCluster, onLeader},
-	pb.PoolService_ListPoolObjects_FullMethodName:  {cairn.UserOperator, scopeCluster, false},
-	pb.PoolService_DeletePoolObject_FullMethodName: {cairn.UserOperator, scopeCluster, onLeader},
+	pb.PoolService_ListPools_FullMethodName:        {cairn.UserReader, scopeCluster, isLeaderRead},
+	pb.PoolService_GetPool_FullMethodName:          {cairn.UserReader, scopeCluster, isLeaderRead},
+	pb.PoolService_FreezePool_FullMethodName:       {cairn.UserOperator, scopeCluster, isChange},
+	pb.PoolService_ReplacePool_FullMethodName:      {cairn.UserAdmin, scopeCluster, isChange},
+	pb.PoolService_ListPoolObjects_FullMethodName:  {cairn.UserOperator, scopeCluster, isRead},
+	pb.PoolService_DeletePoolObject_FullMethodName: {cairn.UserOperator, scopeCluster, isChange},
 
-	pb.UserService_CreateUser_FullMethodName: {cairn.UserAdmin, scopeCluster, onLeader},
-	pb.UserService_ListUsers_FullMethodName:  {cairn.UserAdmin, scopeCluster, false},
-	pb.UserService_DeleteUser_FullMethodName: {cairn.UserAdmin, scopeCluster, onLeader},
+	pb.UserService_CreateUser_FullMethodName: {cairn.UserAdmin, scopeCluster, isChange},
+	pb.UserService_ListUsers_FullMethodName:  {cairn.UserAdmin, scopeCluster, isRead},
+	pb.UserService_DeleteUser_FullMethodName: {cairn.UserAdmin, scopeCluster, isChange},
 	// Any user may open the console, which gives nobody more than his role.
-	pb.UserService_CreateLogin_FullMethodName: {cairn.UserReader, scopeProject, false},
-	pb.UserService_RefreshUser_FullMethodName: {cairn.UserReader, scopeProject, onLeader},
+	pb.UserService_CreateLogin_FullMethodName: {cairn.UserReader, scopeProject, isRead},
+	pb.UserService_RefreshUser_FullMethodName: {cairn.UserReader, scopeProject, isChange},
 
-	healthpb.Health_Check_FullMethodName: {cairn.UserReader, scopeProject, false},
-	healthpb.Health_List_FullMethodName:  {cairn.UserReader, scopeProject, false},
-	healthpb.Health_Watch_FullMethodName: {cairn.UserReader, scopeProject, false},
+	healthpb.Health_Check_FullMethodName: {cairn.UserReader, scopeProject, isRead},
+	healthpb.Health_List_FullMethodName:  {cairn.UserReader, scopeProject, isRead},
+	healthpb.Health_Watch_FullMethodName: {cairn.UserReader, scopeProject, isRead},
 
-	reflectionpb.ServerReflection_ServerReflectionInfo_FullMethodName:    {cairn.UserReader, scopeProject, false},
-	reflectionalpha.ServerReflection_ServerReflectionInfo_FullMethodName: {cairn.UserReader, scopeProject, false},
+	reflectionpb.ServerReflection_ServerReflectionInfo_FullMethodName:    {cairn.UserReader, scopeProject, isRead},
+	reflectionalpha.ServerReflection_ServerReflectionInfo_FullMethodName: {cairn.UserReader, scopeProject, isRead},
 }
 
 // rank orders the roles.
