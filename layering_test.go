@@ -26,6 +26,7 @@ var layers = map[string][]string{
 	"actors/replica":          {"", "fsm", "drivers", "actors"},
 	"actors/share":            {"", "fsm", "actors", "schedule"},
 	"actors/saver":            {"", "fsm", "actors", "schedule"},
+	"actors/wake":             {"", "fsm", "actors"},
 	"actors/sim":              {"", "actors"},
 	"audit":                   {},
 	"backup":                  {"", "drivers/tool", "drivers/tree"},

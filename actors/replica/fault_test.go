@@ -18,6 +18,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/actors/wake"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 )
@@ -351,10 +352,9 @@ func (f *fixture) run() *actors.Runtime {
 	runtime := actors.New(actors.Config{})
 	runtime.Handle(cairn.KindReplica, f.actor)
 	runtime.Handle(cairn.KindPool, &Sweeper{Actor: f.actor, Wake: runtime.Wake})
-	cancel := f.machine.Subscribe(func(changes []fsm.Change) { runtime.WakeAll(Woken(f.View(), node1, changes)) })
-	runtime.WakeAll(Keys(f.View(), node1))
+	dispatcher := &wake.Dispatcher{Node: node1, Machine: f.machine, Sources: []wake.Source{Woken}, Wake: runtime.Wake}
+	go dispatcher.Run(f.Context())
 	f.Cleanup(func() {
-		cancel()
 		if err := runtime.Close(context.Background()); err != nil {
 			f.Error(err)
 		}

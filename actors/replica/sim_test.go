@@ -15,6 +15,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/actors/sim"
+	"github.com/cairn-storage/cairn/actors/wake"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 )
@@ -54,8 +55,9 @@ func newSimulation(t testing.TB, seed uint64, actions int) *simulation {
 	s.runtime = actors.New(actors.Config{Clock: s.World, Executor: s.World, Random: rand.NewPCG(seed, 1), Parallel: 3})
 	s.runtime.Handle(cairn.KindReplica, actor)
 	s.runtime.Handle(cairn.KindPool, &Sweeper{Actor: actor, Wake: s.runtime.Wake})
-	s.machine.Subscribe(func(changes []fsm.Change) { s.runtime.WakeAll(Woken(s.View(), node1, changes)) })
-	s.runtime.WakeAll(Keys(s.View(), node1))
+	dispatcher := &wake.Dispatcher{Node: node1, Machine: s.machine, Sources: []wake.Source{Woken}, Wake: s.runtime.Wake}
+	s.machine.Subscribe(dispatcher.Dispatch) // Run would need a goroutine that the seed does not control
+	dispatcher.Dispatch(nil)
 	s.Go(s.users)
 	return s
 }

@@ -12,17 +12,22 @@ const moveRecheck = time.Minute
 
 // Moves reports whether the node takes the steps of a move of the share.
 func Moves(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
-	return s != nil && s.Status == cairn.StatusAvailable && v.Move(s.ID).Running() && isHome(v, s, node)
+	return isHome(v, s, node) && isLive(s) && v.Move(s.ID).Running()
 }
 
-// nextStep returns the command that takes a running move on, and else when to look again without being woken.
-func (p *pass) nextStep(view *fsm.View, move *cairn.Move) (next fsm.Command, again time.Duration) {
-	rest := time.Unix(0, view.MoveRests(move)).Sub(p.Now())
-	switch err := view.MoveWaits(move); {
-	case err != nil:
-		return nil, moveRecheck
-	case rest > 0 && view.StepOf(move) == fsm.MovePromotes:
-		return nil, rest
+// planMove advances a running move when the rows allow its next step.
+func (p *planner) planMove() {
+	if !Moves(p.view, p.share, p.Node) {
+		return
 	}
-	return &fsm.AdvanceMove{Node: p.Node, Share: move.Share, Move: move.ID, Promotion: cairn.TaskID(p.NewID())}, 0
+	move := p.view.Move(p.share.ID)
+	cooldown := time.Unix(0, p.view.MoveRests(move)).Sub(p.Now)
+	switch {
+	case p.view.MoveWaits(move) != nil:
+		p.planAgain(moveRecheck)
+	case cooldown > 0 && p.view.StepOf(move) == fsm.MovePromotes:
+		p.planAgain(cooldown)
+	default:
+		p.propose(AdvanceMove, &fsm.AdvanceMove{Node: p.Node, Share: move.Share, Move: move.ID, Promotion: cairn.TaskID(p.NewID())})
+	}
 }

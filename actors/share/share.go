@@ -1,5 +1,5 @@
-// Package share is the actor of a share, on the node that has its active replica: what belongs to no single copy. That is the schedule of
-// its snapshots, which it has cut when they are due and deleted when they are not to be kept any more, and its move to another pool.
+// Package share is the actor of a share. It runs on the node of the active replica, and does what
+// belongs to no single replica. Plan decides; DESIGN.md says who runs which step.
 //
 // It touches no storage. It knows views and commands of package fsm, and package actors.
 package share
@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -38,113 +39,56 @@ type Actor struct {
 	NewID   func() string // mints an identifier
 	// Patience is how many times as long as usual the nodes of the cluster wait for each other: 1 unless set.
 	Patience int
+	// Workers run the long steps, by action.
+	Workers map[Action]Worker
+
+	running sync.Map // cairn.ShareID to *work
 }
 
 // callTimeout bounds a read and a proposal.
 const callTimeout = 10 * time.Second
 
-// Reconcile has one snapshot cut if it is due, the expired ones deleted, and the next step of a move taken.
+// Reconcile runs the short steps of the share's plan.
 func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
-	p := pass{Actor: a, id: cairn.ShareID(id)}
-	if p.look(a.Viewer.View()); !p.busy() {
-		return p.later(), nil
+	if plan := a.plan(a.Viewer.View(), id); len(plan.Steps) == 0 {
+		return plan.Outcome, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, callTimeout*time.Duration(max(1, a.Patience)))
-	defer cancel()
-	view, err := a.Viewer.ReadView(ctx) // by an old schedule it would delete what is to be kept by today's
+	view, err := a.readView(ctx) // an old schedule would delete what today's schedule retains
 	if err != nil {
 		return actors.Outcome{}, fmt.Errorf("share: %w", err)
 	}
-	p.look(view)
-	retry, err := p.work(ctx)
-	if err != nil {
-		return actors.Outcome{}, fmt.Errorf("share: %w", err)
+	plan, retry := a.plan(view, id), false
+	for _, step := range plan.Steps {
+		actors.Doing(ctx, string(step.Action))
+		rejected, err := a.propose(ctx, step.Command)
+		if err != nil {
+			return actors.Outcome{}, fmt.Errorf("share: %w", err)
+		}
+		retry = retry || rejected != nil
+		if step.Action == TakeSnapshot && rejected != nil && !errors.Is(rejected, cairn.ErrStale) {
+			plan.Blocked = fmt.Errorf("%s: %w", step.Action, rejected)
+		}
 	}
 	if retry {
-		return actors.Outcome{Again: schedule.Retry, Blocked: p.blocked}, nil
+		return actors.Outcome{Again: schedule.Retry, Blocked: plan.Blocked}, nil
 	}
-	p.look(a.Viewer.View())
-	return p.later(), nil
+	return a.plan(a.Viewer.View(), id).Outcome, nil
 }
 
-// pass is one run of the actor for one share.
-type pass struct {
-	*Actor
-	id      cairn.ShareID
-	share   *cairn.Share // nil if there is nothing to do for it here
-	due     time.Time    // when the next snapshot is; zero if never
-	expired []*cairn.Snapshot
-	step    fsm.Command   // of a move; nil if there is none to take now
-	again   time.Duration // after which a move is looked at again; 0 if there is none
-	blocked error         // why the snapshot that is due cannot be created
+func (a *Actor) plan(view *fsm.View, id string) Decision {
+	return Plan(view, view.Share(cairn.ShareID(id)), Input{Node: a.Node, Now: a.Now(), NewID: a.NewID})
 }
 
-func (p *pass) look(view *fsm.View) {
-	p.share, p.due, p.expired, p.step, p.again, p.blocked = nil, time.Time{}, nil, nil, 0, nil
-	share := view.Share(p.id)
-	if Moves(view, share, p.Node) {
-		p.step, p.again = p.nextStep(view, view.Move(p.id))
-	}
-	if !Scheduled(view, share, p.Node) {
-		return
-	}
-	when, keep, err := schedule.Parse(view.ScheduleOf(share))
-	if err != nil { // of a newer version, or a time zone that this machine does not know
-		p.blocked = err
-		return
-	}
-	p.share, p.due = share, when.After(share.Scheduled, p.Now())
-	var cut []*cairn.Snapshot
-	for s := range view.SnapshotsOf(p.id) {
-		if s.Scheduled && s.Status == cairn.StatusAvailable && s.Fault.Healthy() && !s.Diverged {
-			cut = append(cut, s)
-		}
-	}
-	p.expired = schedule.Expired(keep, cut, func(s *cairn.Snapshot) int64 { return s.CreatedAt })
+func (a *Actor) readView(ctx context.Context) (*fsm.View, error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout*time.Duration(max(1, a.Patience)))
+	defer cancel()
+	return a.Viewer.ReadView(ctx)
 }
 
-func (p *pass) cutDue() bool { return p.share != nil && !p.due.IsZero() && !p.due.After(p.Now()) }
-
-func (p *pass) busy() bool { return p.cutDue() || len(p.expired) > 0 || p.step != nil }
-
-// later is when to look again without being woken.
-func (p *pass) later() actors.Outcome {
-	if p.blocked != nil {
-		return actors.Outcome{Again: schedule.Retry, Blocked: p.blocked}
-	}
-	if p.share == nil || p.due.IsZero() {
-		return actors.Outcome{Again: p.again}
-	}
-	next := actors.Until(p.due, p.Now())
-	if p.again > 0 {
-		next.Again = min(next.Again, p.again)
-	}
-	return next
-}
-
-// work proposes what is to be done, and reports whether the cluster has refused any of it.
-func (p *pass) work(ctx context.Context) (refused bool, err error) {
-	var commands []fsm.Command
-	if p.cutDue() {
-		commands = append(commands, &fsm.CutScheduled{Node: p.Node, After: p.share.Scheduled, Snapshot: cairn.Snapshot{
-			ID: cairn.SnapshotID(p.NewID()), Share: p.id, Name: "auto-" + p.Now().UTC().Format("20060102-1504"),
-		}})
-	}
-	for _, s := range p.expired {
-		commands = append(commands, &fsm.ExpireSnapshot{Node: p.Node, ID: s.ID})
-	}
-	if p.step != nil { // last: a change of roles locks the share
-		commands = append(commands, p.step)
-	}
-	for _, c := range commands {
-		result, err := p.Applier.Apply(ctx, fsm.Meta{At: p.Now().UnixNano(), Actor: "node/" + string(p.Node)}, c)
-		if err != nil {
-			return false, err
-		}
-		refused = refused || result.Err != nil
-		if _, due := c.(*fsm.CutScheduled); due && result.Err != nil && !errors.Is(result.Err, cairn.ErrStale) {
-			p.blocked = fmt.Errorf("scheduled snapshot: %w", result.Err)
-		}
-	}
-	return refused, nil
+// propose returns why the state machine rejected the command, or an error if its outcome is unknown.
+func (a *Actor) propose(ctx context.Context, c fsm.Command) (rejected, err error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout*time.Duration(max(1, a.Patience)))
+	defer cancel()
+	result, err := a.Applier.Apply(ctx, fsm.Meta{At: a.Now().UnixNano(), Actor: "node/" + string(a.Node)}, c)
+	return result.Err, err
 }

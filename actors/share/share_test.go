@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 type fixture struct {
 	*testing.T
 	machine *fsm.Machine
+	mu      sync.Mutex // orders commands
 	index   uint64
 	now     time.Time
 	old     *fsm.View // what View returns, if it is set
@@ -37,6 +39,8 @@ func (f *fixture) ReadView(context.Context) (*fsm.View, error) { return f.machin
 
 func (f *fixture) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
 	data := fsm.Encode(meta, c)
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	f.index++
 	return f.machine.Apply(f.index, data), nil
 }
@@ -55,8 +59,9 @@ func (f *fixture) must(commands ...fsm.Command) {
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{T: t, machine: fsm.New(), now: time.Date(2026, 12, 22, 1, 20, 0, 0, time.UTC)}
 	clock := func() time.Time { return f.now }
-	mint := func() string { return fmt.Sprint("id-", f.index) }
-	f.first, f.second = &Actor{"n1", f, f, clock, mint, 0}, &Actor{"n2", f, f, clock, mint, 0}
+	mint := func() string { return fmt.Sprint("id-", f.machine.View().Index()) }
+	f.first = &Actor{Node: "n1", Viewer: f, Applier: f, Now: clock, NewID: mint}
+	f.second = &Actor{Node: "n2", Viewer: f, Applier: f, Now: clock, NewID: mint}
 	f.must(&fsm.InitCluster{
 		Cluster: cairn.Cluster{ID: "cluster-1", Name: "test", CAFingerprint: strings.Repeat("0", 64)},
 		Admin:   cairn.User{Name: "admin", Role: cairn.UserAdmin, Serial: "01"},

@@ -10,20 +10,39 @@ import (
 
 // Scheduled reports whether the node has snapshots of the share to cut or to delete, now or later.
 func Scheduled(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
-	return s != nil && s.Status == cairn.StatusAvailable && v.ScheduleOf(s) != (cairn.Schedule{}) && isHome(v, s, node)
+	return isHome(v, s, node) && isLive(s) && v.ScheduleOf(s) != (cairn.Schedule{})
 }
 
-// isHome reports whether the node has the active replica of the share. One in the recycle bin is left as it is.
+// isHome reports whether the node has the active replica of the share, which may be nil.
 func isHome(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
+	if s == nil {
+		return false
+	}
 	active := v.Replica(s.Active)
-	return !s.Deleted() && active != nil && active.Node == node
+	return active != nil && active.Node == node
+}
+
+// isLive reports whether the share is available and not in the recycle bin.
+func isLive(s *cairn.Share) bool { return s.Status == cairn.StatusAvailable && !s.Deleted() }
+
+// hasShortSteps reports whether Plan can return a short step for the node, now or as time passes.
+func hasShortSteps(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
+	return Scheduled(v, s, node) ||
+		Moves(v, s, node)
 }
 
 // Woken yields the actors of the node that the changes concern; of nil, which is "everything may have changed", all of them.
 func Woken(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key] {
 	return func(yield func(actors.Key) bool) {
 		for _, id := range concerned(v, node, changes) {
-			if s := v.Share(id); (Scheduled(v, s, node) || Moves(v, s, node)) && !yield(actors.Key{Kind: cairn.KindShare, ID: string(id)}) {
+			s := v.Share(id)
+			if !isHome(v, s, node) {
+				continue
+			}
+			if hasShortSteps(v, s, node) && !yield(actors.Key{Kind: cairn.KindShare, ID: string(id)}) {
+				return
+			}
+			if len(longSteps(v, s)) > 0 && !yield(actors.Key{Kind: KindWork, ID: string(id)}) {
 				return
 			}
 		}

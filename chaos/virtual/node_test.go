@@ -22,6 +22,7 @@ import (
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/actors/saver"
 	"github.com/cairn-storage/cairn/actors/share"
+	"github.com/cairn-storage/cairn/actors/wake"
 	"github.com/cairn-storage/cairn/barrier"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cluster/placement"
@@ -147,14 +148,18 @@ func (m *machine) boot() *process {
 	p.runtime.Handle(cairn.KindReplica, p.actor)
 	p.runtime.Handle(cairn.KindPool, &replica.Sweeper{Actor: p.actor, Wake: p.runtime.Wake})
 	visitor := visits{p.visitor()}
-	p.runtime.Handle(cairn.KindShare, &share.Actor{Node: p.self, Viewer: p.member, Applier: p.member, Now: m.now, NewID: w.token, Patience: scale})
+	shares := &share.Actor{Node: p.self, Viewer: p.member, Applier: p.member, Now: m.now, NewID: w.token, Patience: scale}
+	p.runtime.Handle(cairn.KindShare, shares)
 	p.runtime.Handle(cairn.KindGroup, &group.Actor{
 		Node: p.self, Viewer: p.member, Applier: p.member, Now: m.now, NewID: w.token, Patience: scale,
 		Barrier: &barrier.Coordinator{Self: p.self, Storage: visitor, Conn: p.member.Reach, Patience: scale},
 	})
-	p.runtime.Handle(cairn.KindBackup, &saver.Actor{Node: p.self, Viewer: p.member, Store: backups{p}, Now: m.now, Turns: make(chan struct{}, 2), Patience: scale})
+	shares.Workers = map[share.Action]share.Worker{
+		share.ScheduledBackup: share.RunActor(&saver.Actor{Node: p.self, Viewer: p.member, Store: backups{p}, Now: m.now, Turns: make(chan struct{}, 2), Patience: scale}),
+	}
+	p.runtime.Handle(share.KindWork, shares.Work())
 	p.copies = replication.NewServer(replication.ServerConfig{Self: p.self, Viewer: p.member, Source: p.actor, Hints: hints, Caller: cluster.Caller})
-	watcher := &replication.Watcher{Self: p.self, State: p.member.Machine(), Conn: p.conns.Conn, Wake: func(id cairn.ReplicaID) { p.wake(string(id)) }}
+	watcher := &replication.Watcher{Self: p.self, State: p.member.Machine(), Conn: p.conns.Conn, Wake: func(id cairn.ReplicaID) { p.wake(actors.Key{Kind: cairn.KindReplica, ID: string(id)}) }}
 	decider = failover.New(failover.Config{Viewer: p.member, Applier: p.member, Asker: client, Leases: p.member, Placer: &placement.Mover{Free: p.member.PoolFree}, Changes: p.member.Machine(), Logger: logger, Free: p.member.PoolFree, Timing: failoverTiming()})
 	close(assembled)
 	p.grpc = grpc.NewServer(replication.ServerOption(), grpc.Creds(p.member.ServerCredentials()),
@@ -166,7 +171,11 @@ func (m *machine) boot() *process {
 	p.running.Go(func() { watcher.Run(ctx) })
 	p.running.Go(func() {
 		replica.CatchUp(ctx, p.member, scale*500*time.Millisecond)
-		p.follow(ctx)
+		(&wake.Dispatcher{
+			Node: p.self, Machine: p.member.Machine(), Wake: p.wake,
+			Sources:   []wake.Source{replica.Woken, share.Woken, group.Woken},
+			Observers: []func(*fsm.View, []fsm.Change){shares.Interrupt},
+		}).Run(ctx)
 	})
 	p.running.Go(func() { p.announce(ctx) })
 	p.running.Go(func() {
@@ -179,44 +188,9 @@ func (m *machine) boot() *process {
 	return p
 }
 
-func (p *process) wake(id string) {
-	p.actor.Interrupt(p.member.View(), cairn.ReplicaID(id))
-	p.runtime.Wake(actors.Key{Kind: cairn.KindReplica, ID: id})
-}
-
-// follow wakes actors after changes.
-func (p *process) follow(ctx context.Context) {
-	changes := make(chan []fsm.Change, 1)
-	changes <- nil
-	defer p.member.Machine().Subscribe(func(some []fsm.Change) {
-		select {
-		case changes <- some:
-		default: // what is merged is everything
-			select {
-			case <-changes:
-			default:
-			}
-			changes <- nil
-		}
-	})()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case some := <-changes:
-			view := p.member.View()
-			for key := range replica.Woken(view, p.self, some) {
-				if key.Kind == cairn.KindReplica {
-					p.wake(key.ID)
-				} else {
-					p.runtime.Wake(key)
-				}
-			}
-			p.runtime.WakeAll(share.Woken(view, p.self, some))
-			p.runtime.WakeAll(group.Woken(view, p.self, some))
-			p.runtime.WakeAll(saver.Woken(view, p.self, some))
-		}
-	}
+func (p *process) wake(key actors.Key) {
+	p.actor.Interrupt(p.member.View(), cairn.ReplicaID(key.ID))
+	p.runtime.Wake(key)
 }
 
 // announce tells the cluster of the node until it is heard.

@@ -15,6 +15,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/actors/saver"
+	"github.com/cairn-storage/cairn/actors/share"
 	"github.com/cairn-storage/cairn/backup"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/drivers"
@@ -55,10 +56,10 @@ type backups struct {
 
 var _ server.BackupChecker = (*backups)(nil)
 
-// newBackups also makes the actor that plans wake.
-func newBackups(n *Node, visitor *replica.Visitor) *backups {
+// newBackups also adds the workers for backups to the share actor.
+func newBackups(n *Node, visitor *replica.Visitor, shares *share.Actor) *backups {
 	b := &backups{member: n.member, visitor: visitor, config: n.config}
-	n.runtime.Handle(cairn.KindBackup, n.loops.Actor(cairn.LoopBackup, n.backupLimit, &saver.Actor{
+	shares.Workers[share.ScheduledBackup] = share.RunActor(n.loops.Actor(cairn.LoopBackup, n.backupLimit, &saver.Actor{
 		Node: n.member.Identity().Node, Viewer: n.member, Store: plannedBackups{b}, Now: time.Now, Turns: make(chan struct{}, backupsAtOnce),
 		Patience: n.member.Identity().Patience,
 	}))

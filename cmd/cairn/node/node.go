@@ -22,6 +22,7 @@ import (
 	"github.com/cairn-storage/cairn/actors/group"
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/actors/share"
+	"github.com/cairn-storage/cairn/actors/wake"
 	"github.com/cairn-storage/cairn/audit"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cluster/placement"
@@ -33,10 +34,12 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/drivers/webdav"
 	"github.com/cairn-storage/cairn/failover"
+	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/gateway"
 	"github.com/cairn-storage/cairn/replication"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 	"github.com/cairn-storage/cairn/rpc/server"
+	"github.com/cairn-storage/cairn/tracing"
 	"github.com/cairn-storage/cairn/webhook"
 )
 
@@ -57,7 +60,8 @@ type Node struct {
 	exporters map[cairn.Protocol]drivers.Exporter
 	runtime   *actors.Runtime
 	actor     *replica.Actor
-	waker     *waker
+	waker     *wake.Dispatcher
+	traces    *tracing.Tracer
 	loops     loops.Tracker
 	fencer    *replica.Fencer
 	// gates stand before the exporters whose servers go on without this process.
@@ -203,21 +207,31 @@ func (n *Node) assemble(ctx context.Context) error {
 	n.runtime = actors.New(actors.Config{Logger: n.logger})
 	n.runtime.Handle(cairn.KindReplica, traces.Actor(cairn.KindReplica, n.loops.Actor(cairn.LoopReconcile, loops.Within(copyLimit), actor), n.shareOfReplica))
 	n.runtime.Handle(cairn.KindPool, n.loops.Actor(cairn.LoopSweep, loops.Within(sweepLimit), &replica.Sweeper{Actor: actor, Wake: n.runtime.Wake}))
-	n.runtime.Handle(cairn.KindShare, traces.Actor(cairn.KindShare, n.loops.Actor(cairn.LoopSchedule, loops.Within(decisionLimit), &share.Actor{
-		Node: self, Viewer: n.member, Applier: n.member, Now: time.Now, NewID: newID, Patience: n.member.Identity().Patience,
-	}), func(id string) cairn.ShareID { return cairn.ShareID(id) }))
+	shares := &share.Actor{
+		Node: self, Viewer: n.member, Applier: n.member, Now: time.Now, NewID: newID, Patience: id.Patience,
+		Workers: make(map[share.Action]share.Worker),
+	}
+	n.runtime.Handle(share.KindWork, shares.Work())
+	n.runtime.Handle(cairn.KindShare, traces.Actor(cairn.KindShare, n.loops.Actor(cairn.LoopSchedule, loops.Within(decisionLimit), shares),
+		func(id string) cairn.ShareID { return cairn.ShareID(id) }))
 	visitor := &replica.Visitor{Actor: actor, Wake: n.runtime.Wake}
 	coordinator, party := newBarrier(n.member, visitor)
 	n.runtime.Handle(cairn.KindGroup, n.loops.Actor(cairn.LoopSchedule, loops.Within(decisionLimit), &group.Actor{
 		Node: self, Viewer: n.member, Applier: n.member, Barrier: coordinator, Now: time.Now, NewID: newID,
 		Patience: n.member.Identity().Patience,
 	}))
-	outside := newBackups(n, visitor)
+	outside := newBackups(n, visitor, shares)
 	n.copies.feed(n.config, n.member, actor, n.runtime.Wake)
-	n.waker = newWaker(self, n.member.Machine(), traces, func(key actors.Key) {
-		actor.Interrupt(n.member.View(), cairn.ReplicaID(key.ID))
-		n.runtime.Wake(key)
-	})
+	n.traces = traces
+	n.waker = &wake.Dispatcher{
+		Node: self, Machine: n.member.Machine(),
+		Sources:   []wake.Source{replica.Woken, share.Woken, group.Woken},
+		Observers: []func(*fsm.View, []fsm.Change){traces.Follow, shares.Interrupt},
+		Wake: func(key actors.Key) {
+			actor.Interrupt(n.member.View(), cairn.ReplicaID(key.ID))
+			n.runtime.Wake(key)
+		},
+	}
 	n.failover = failover.New(failover.Config{
 		Viewer: n.member, Applier: n.member, Asker: n.copies.client, Leases: n.member, Placer: &placement.Mover{Free: n.member.PoolFree}, Changes: n.member.Machine(), Logger: n.logger,
 		Patience: n.member.Identity().Patience, Free: n.member.PoolFree,
@@ -275,7 +289,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	group.Go(func() error { return serveHTTP(serving, n.http, admission.HTTPPort(n.port)) })
 	group.Go(func() error {
 		replica.CatchUp(serving, n.member, announceInterval)
-		n.waker.run(serving)
+		n.waker.Run(serving)
 		return nil
 	})
 	group.Go(func() error { n.gateway.Run(serving); return nil })
@@ -307,7 +321,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	grace, stop := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer stop()
 	defer n.audit.Close()
-	return errors.Join(err, n.runtime.Close(grace), n.waker.traces.Close(grace), n.copies.connections.Close(), closeExporters(n.exporters), n.member.Close(), closePools(n.pools))
+	return errors.Join(err, n.runtime.Close(grace), n.traces.Close(grace), n.copies.connections.Close(), closeExporters(n.exporters), n.member.Close(), closePools(n.pools))
 }
 
 // handOver returns a context that ends after ctx: as soon as this node has given the leadership away. Meanwhile it still

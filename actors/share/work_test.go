@@ -1,0 +1,77 @@
+package share
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/actors/wake"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// run runs an actor as a node does, until the test ends.
+func (f *fixture) run(a *Actor) {
+	runtime := actors.New(actors.Config{})
+	runtime.Handle(cairn.KindShare, a)
+	runtime.Handle(KindWork, a.Work())
+	go (&wake.Dispatcher{
+		Node: a.Node, Machine: f.machine, Wake: runtime.Wake,
+		Sources: []wake.Source{Woken}, Observers: []func(*fsm.View, []fsm.Change){a.Interrupt},
+	}).Run(f.Context())
+	f.Cleanup(func() {
+		if err := runtime.Close(context.Background()); err != nil {
+			f.Error(err)
+		}
+	})
+}
+
+// after lets virtual time pass.
+func after(d time.Duration) {
+	<-time.After(d)
+	synctest.Wait()
+}
+
+// A long step delays no short step, and is cancelled when it leaves the plan.
+func TestLongStep(t *testing.T) {
+	for name, end := range map[string]func(*fixture){
+		"the plan is removed":  func(f *fixture) { f.must(&fsm.PlanBackups{Share: "s"}) },
+		"the share is deleted": func(f *fixture) { f.must(&fsm.DeleteShare{ID: "s", Snapshots: true}) },
+		"the share leaves the node": func(f *fixture) {
+			f.must(&fsm.PromoteShare{Share: "s", Replica: "r2", Task: "t"})
+			f.report()
+			f.report()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f, causes := newFixture(t), make(chan error, 2)
+				f.first.Workers = map[Action]Worker{
+					ScheduledBackup: func(ctx context.Context, _ *fsm.View, _ *cairn.Share, _ Step) (actors.Outcome, error) {
+						<-ctx.Done()
+						causes <- context.Cause(ctx)
+						return actors.Outcome{}, ctx.Err()
+					},
+				}
+				f.run(f.first)
+				f.scheduleBackups()
+				after(time.Hour)
+				f.scheduleSnapshots()
+				after(time.Second)
+				f.report()
+				f.wants("during the backup", "auto-20261222-0120")
+				if len(causes) > 0 {
+					t.Fatalf("the step ended early: %v", <-causes)
+				}
+				end(f)
+				after(time.Second)
+				if len(causes) != 1 || !errors.Is(<-causes, ErrInterrupted) {
+					t.Error("the step was not interrupted")
+				}
+			})
+		})
+	}
+}
