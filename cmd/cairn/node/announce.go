@@ -24,7 +24,7 @@ func (n *Node) announceAll(ctx context.Context) error {
 			return err
 		}
 		if returned {
-			n.waker.changed(nil) // replicas have waited for it
+			n.waker.Dispatch(nil) // replicas have waited for it
 		}
 		returned = false
 		select {
