@@ -94,7 +94,7 @@ func (r *Repository) extract(ctx context.Context, id, dir string, sparse bool) e
 }
 
 func errTooSmall(id string) error {
-	return fmt.Errorf("backup %s: the share or its pool is full; give a larger --size, or free space on the pool: %w", id, cairn.ErrNoSpace)
+	return cairn.CauseRestoreTooSmall.Wrap(fmt.Errorf("backup %s: the share or its pool is full; choose a larger size, or free space on the pool: %w", id, cairn.ErrNoSpace), id)
 }
 
 // repair corrects restored files: the targets of symbolic links, and access lists.

@@ -58,7 +58,8 @@ func (n *Node) FinishAuthority(ctx context.Context, meta fsm.Meta, force bool) e
 	}
 	next := n.identity.Successor()
 	if next == nil || next.Fingerprint() != cluster.NextCA {
-		return fmt.Errorf("CA: the leader %s does not have the key of the new one; run `cairn cluster leader transfer` and try again: %w", n.identity.Name, cairn.ErrPrecondition)
+		return cairn.CauseLeaderLacksKey.Wrap(fmt.Errorf("CA: the leader %s does not have the key of the new one; transfer the leadership and try again: %w", n.identity.Name, cairn.ErrPrecondition),
+			n.identity.Name)
 	}
 	if command.Nodes, err = n.handOut(ctx, next, true); err != nil {
 		return err
@@ -122,7 +123,7 @@ func (n *Node) toAll(nodes []cairn.NodeID, do func(cairn.NodeID) error) error {
 	for i, id := range nodes {
 		calls.Go(func() {
 			if err := do(id); err != nil {
-				failed[i] = fmt.Errorf("CA: every node has to take part, but node %s does not; start it, or remove it with `cairn node remove`: %w", n.nameOf(id), err)
+				failed[i] = cairn.CauseNodeAbsent.Wrap(fmt.Errorf("CA: every node has to take part, but node %s does not; start it, or remove it: %w", n.nameOf(id), err), n.nameOf(id))
 			}
 		})
 	}

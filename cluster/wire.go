@@ -18,7 +18,8 @@ func failure(err error) *peerv1.Failure {
 	if err == nil {
 		return nil
 	}
-	f := &peerv1.Failure{Message: err.Error()}
+	cause, args := cairn.CauseOf(err)
+	f := &peerv1.Failure{Message: err.Error(), Cause: string(cause), Arguments: args}
 	for _, sentinel := range cairn.Sentinels() {
 		if errors.Is(err, sentinel) {
 			f.Sentinel = sentinel.Error()
@@ -41,12 +42,16 @@ func failureError(f *peerv1.Failure) error {
 	if f == nil {
 		return nil
 	}
+	err := &remote{message: f.GetMessage()}
 	for _, sentinel := range cairn.Sentinels() {
 		if sentinel.Error() == f.GetSentinel() {
-			return &remote{f.GetMessage(), sentinel}
+			err.sentinel = sentinel
 		}
 	}
-	return errors.New(f.GetMessage())
+	if f.GetCause() == "" {
+		return err
+	}
+	return &cairn.CauseError{Cause: cairn.Cause(f.GetCause()), Args: f.GetArguments(), Err: err}
 }
 
 var statusCodes = []struct {

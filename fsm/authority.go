@@ -43,7 +43,7 @@ func (c *ReplaceAuthority) apply(tx *Tx) (string, error) {
 	case c.Next == "" || c.Next == cluster.CAFingerprint:
 		return "", cause(cairn.ErrInvalid, "CA: the new one needs a fingerprint of its own")
 	case cluster.NextCA != "":
-		return "", cause(cairn.ErrExists, "CA: is being replaced already; complete that with `cairn cluster ca finish`")
+		return "", cairn.CauseRotationRunning.Wrap(cause(cairn.ErrExists, "CA: is being replaced already; finish that rotation first"))
 	}
 	if err := tx.allHave(c.Nodes); err != nil {
 		return "", err
@@ -58,7 +58,7 @@ func (c *ReplaceAuthority) apply(tx *Tx) (string, error) {
 func (c *FinishAuthority) apply(tx *Tx) (string, error) {
 	cluster := tx.Cluster()
 	if cluster == nil || cluster.NextCA == "" {
-		return "", cause(cairn.ErrPrecondition, "CA: is not being replaced; begin with `cairn cluster ca replace`")
+		return "", cairn.CauseNoRotation.Wrap(cause(cairn.ErrPrecondition, "CA: is not being replaced; start a rotation first"))
 	}
 	if err := tx.allHave(c.Nodes); err != nil {
 		return "", err
@@ -69,7 +69,7 @@ func (c *FinishAuthority) apply(tx *Tx) (string, error) {
 		if more := len(behind) - shown; more > 0 {
 			names += " and " + plural(more, "other", "others")
 		}
-		return "", cause(cairn.ErrPrecondition, "CA: these users would be locked out: %s; each runs `cairn user refresh` first, or lock them out with --force", names)
+		return "", cairn.CauseUsersLockedOut.Wrap(cause(cairn.ErrPrecondition, "CA: these users would be locked out: %s; let them refresh their certificates first, or force the end of the rotation", names))
 	}
 	row := *cluster
 	row.CAFingerprint, row.NextCA = cluster.NextCA, ""
@@ -93,7 +93,8 @@ func (tx *Tx) allHave(nodes []cairn.NodeID) error {
 	}
 	for token := range tx.Tokens() {
 		if len(token.UsedBy) > 0 && tx.Node(token.Node) == nil {
-			return cause(cairn.ErrPrecondition, "CA: node %s is joining; try again when it has joined, or run `cairn node token delete %s`", token.Name, token.ID)
+			return cairn.CauseNodeJoining.Wrap(cause(cairn.ErrPrecondition, "CA: node %s is joining; try again when it has joined, or delete join token %s", token.Name, token.ID),
+				token.Name, token.ID)
 		}
 	}
 	return nil

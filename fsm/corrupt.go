@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"fmt"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
@@ -29,8 +28,7 @@ func (c *MarkCorrupt) apply(tx *Tx) (string, error) {
 	}
 	share, node := tx.Share(old.Share), tx.Node(old.Node).Name
 	row := *old
-	row.Corrupt = cairn.Fault{Code: cairn.FaultCorrupt, At: tx.meta.At, Message: brief(fmt.Sprintf(
-		"is corrupt: %s; to copy it again: `cairn replica resync %s %s --project %s`", c.Finding, share.Ref(), node, share.Project))}
+	row.Corrupt = cairn.Fault{Code: cairn.FaultCorrupt, At: tx.meta.At, Message: brief("is corrupt: " + c.Finding + "; resync it to copy it again")}
 	row.Have.Fault = row.Corrupt
 	row.Generation++
 	put(tx, tx.replicas, &row)
@@ -80,4 +78,9 @@ func clearCorrupt(r *cairn.Replica) {
 	if r.Have.Fault.Code == cairn.FaultCorrupt {
 		r.Have.Fault = cairn.Fault{}
 	}
+}
+
+// corruptError rejects the promotion of a corrupt standby.
+func (tx *Tx) corruptError(share *cairn.Share, r *cairn.Replica) error {
+	return cairn.CauseReplicaCorrupt.Wrap(cause(cairn.ErrPrecondition, "%s: %s", r.Ref(), r.Corrupt.Message), share.Ref(), tx.Node(r.Node).Name, share.Project)
 }

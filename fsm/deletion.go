@@ -49,7 +49,8 @@ func (c *DeleteShare) apply(tx *Tx) (string, error) {
 		return string(c.ID), nil
 	}
 	if old.Protected {
-		return "", cause(cairn.ErrPrecondition, "%s: is protected from deletion; to delete it, first run `cairn %s set %s --protected=false`", old.Ref(), old.Ref().Kind, old.Name)
+		return "", cairn.CauseProtected.Wrap(cause(cairn.ErrPrecondition, "%s: is protected from deletion; to delete it, first remove the protection", old.Ref()),
+			old.Ref().Kind, old.Name, old.Project)
 	}
 	if err := tx.ungrouped(old); err != nil {
 		return "", err
@@ -70,7 +71,7 @@ func (c *DeleteShare) apply(tx *Tx) (string, error) {
 	switch err := tx.detached(old); {
 	case err == nil, tx.isDetachStuck(old) && keep == 0: // the node withdraws the export first
 	case tx.isDetachStuck(old):
-		return "", cause(cairn.ErrInUse, "%s: cannot finish detaching because of its fault (%s); repair it, or delete it for good with --now", old.Ref(), old.Fault.Message)
+		return "", cairn.CauseDetachStuck.Wrap(cause(cairn.ErrInUse, "%s: cannot finish detaching because of its fault (%s); repair it, or delete it permanently", old.Ref(), old.Fault.Message))
 	default:
 		return "", err
 	}
@@ -302,11 +303,12 @@ func (c *RestoreShare) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	if other := tx.ShareByName(row.Project, row.Format, row.Name); other != nil && other.ID != row.ID {
-		return "", cause(cairn.ErrExists, "%s: cannot be restored: project %s has another one with this name; choose a new name: `cairn %s restore %s --as NAME`",
-			old.Ref(), row.Project, old.Ref().Kind, row.ID)
+		return "", cairn.CauseRestoreNameTaken.Wrap(cause(cairn.ErrExists, "%s: cannot be restored: project %s has another one with this name; choose a new name",
+			old.Ref(), row.Project), old.Ref().Kind, row.ID)
 	}
 	if t := tx.OfferedType(row.Type); t == nil || t.Format != row.Format {
-		return "", cause(cairn.ErrPrecondition, "%s: cannot be restored: its type %s was deleted; an administrator can create it again with `cairn type create %[2]s`", old.Ref(), row.Type)
+		return "", cairn.CauseTypeDeleted.Wrap(cause(cairn.ErrPrecondition, "%s: cannot be restored: its type %s was deleted; an administrator can create it again", old.Ref(), row.Type),
+			row.Type)
 	}
 	if err := tx.charge(&row, tx.usedBy(&row)); err != nil {
 		return "", err

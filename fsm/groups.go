@@ -143,7 +143,7 @@ func (tx *Tx) ungrouped(s *cairn.Share) error {
 		return nil
 	}
 	g := tx.Group(s.Group)
-	return cause(cairn.ErrInUse, "%s: is in group %s; remove it first: `cairn group remove %s %s --project %s`", s.Ref(), g.Name, g.Name, s.Ref(), g.Project)
+	return cairn.CauseInGroup.Wrap(cause(cairn.ErrInUse, "%s: is in group %s; remove it from the group first", s.Ref(), g.Name), s.Ref(), g.Name, g.Project)
 }
 
 func (c *UpdateGroup) apply(tx *Tx) (string, error) {
@@ -195,12 +195,12 @@ func (c *DeleteGroup) apply(tx *Tx) (string, error) {
 	}
 	members := slices.Collect(tx.Members(c.ID))
 	if len(members) > 0 && !c.Members {
-		return "", cause(cairn.ErrInUse, "%s: has %s; remove them with `cairn group remove`, or add --with-members to delete them with their data",
-			old.Ref(), plural(len(members), "member", "members"))
+		return "", cairn.CauseGroupHasMembers.Wrap(cause(cairn.ErrInUse, "%s: has %s; remove them first, or delete them and their data with the group",
+			old.Ref(), plural(len(members), "member", "members")), old.Name)
 	}
 	for _, cut := range slices.Collect(tx.GroupSnapshots(c.ID)) {
 		if !c.Snapshots && cut.State != cairn.GroupSnapshotError {
-			return "", cause(cairn.ErrInUse, "%s: has snapshot %s; add --snapshots to delete its snapshots, too", old.Ref(), cut.Name)
+			return "", cairn.CauseGroupHasSnapshots.Wrap(cause(cairn.ErrInUse, "%s: has snapshot %s; delete its snapshots first, or with the group", old.Ref(), cut.Name), old.Name)
 		}
 		if _, err := (&DeleteGroupSnapshot{ID: cut.ID}).apply(tx); err != nil {
 			return "", err

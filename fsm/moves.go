@@ -168,7 +168,8 @@ func (tx *Tx) movable(share *cairn.Share, from *cairn.Replica, c *MoveShare) err
 	last, pool := tx.Move(share.ID), tx.Pool(to)
 	switch {
 	case last.Running():
-		return cause(cairn.ErrBusy, "%s: is moving to pool %s; to cancel that: `cairn task cancel %[1]s`", share.Ref(), tx.labelOf(last.Target))
+		return cairn.CauseMoving.Wrap(cause(cairn.ErrBusy, "%s: is moving to pool %s; wait for the move, or cancel it", share.Ref(), tx.labelOf(last.Target)),
+			share.Ref(), share.Project)
 	case last != nil && last.State != cairn.TaskSucceeded && tx.Replica(last.To) != nil:
 		return cause(cairn.ErrBusy, "%s: what its last move left in pool %s is still being removed; try again in a moment", share.Ref(), tx.labelOf(last.Target))
 	case from.Want.Presence != cairn.Present:
@@ -198,8 +199,8 @@ func (tx *Tx) exchangeable(share *cairn.Share, home, pool *cairn.Pool) error {
 	}
 	for r := range tx.ReplicasOf(share.ID) {
 		if r.ID != share.Active {
-			return cause(cairn.ErrPrecondition, "%s: has several replicas, and pool %s has another driver; remove the others first with `cairn replica remove`, and add them again after the move",
-				share.Ref(), tx.poolLabel(pool))
+			return cairn.CauseSeveralReplicas.Wrap(cause(cairn.ErrPrecondition, "%s: has several replicas, and pool %s has another driver; remove the others first, and add them again after the move",
+				share.Ref(), tx.poolLabel(pool)), share.Ref())
 		}
 	}
 	return nil

@@ -219,8 +219,8 @@ func (c *RemoveNode) apply(tx *Tx) (string, error) {
 	unused := tx.goneWithBin(tx.ReplicasOn(c.Node))
 	replicas := slices.Collect(tx.ReplicasOn(c.Node))
 	if !unused && !c.Force {
-		return "", cause(cairn.ErrInUse, "node %s: has %s; how to empty it: `cairn node leave --help`",
-			node.Name, plural(len(replicas), "replica", "replicas"))
+		return "", cairn.CauseNodeNotEmpty.Wrap(cause(cairn.ErrInUse, "node %s: has %s; empty it first",
+			node.Name, plural(len(replicas), "replica", "replicas")), node.Name)
 	}
 	for _, r := range replicas {
 		share := tx.Share(r.Share)

@@ -40,12 +40,12 @@ func (c *PromoteShare) apply(tx *Tx) (string, error) {
 	case to.Want.Presence != cairn.Present:
 		return "", cause(cairn.ErrPrecondition, "%s: is being removed", to.Ref())
 	case tx.Node(from.Node).State != cairn.NodeUp:
-		return "", cause(cairn.ErrPrecondition, "%s: node %s with the active replica is down; wait for it, or use --force, and the new one lacks what was written since the last sync",
-			share.Ref(), tx.Node(from.Node).Name)
+		return "", cairn.CauseNeedsForce.Wrap(cause(cairn.ErrPrecondition, "%s: node %s with the active replica is down; wait for it, or force the promotion, and the new one lacks what was written since the last sync",
+			share.Ref(), tx.Node(from.Node).Name), share.Ref())
 	case node.State != cairn.NodeUp:
 		return "", cause(cairn.ErrPrecondition, "%s: its node %s is down", to.Ref(), node.Name)
 	case !to.Corrupt.Healthy():
-		return "", cause(cairn.ErrPrecondition, "%s: %s", to.Ref(), to.Corrupt.Message)
+		return "", tx.corruptError(share, to)
 	case to.State != cairn.ReplicaInSync:
 		return "", cause(cairn.ErrPrecondition, "%s: is %s; wait until it is in_sync", to.Ref(), to.State)
 	}

@@ -100,7 +100,7 @@ type resource struct {
 	text             func(int64) string
 	of               func(*cairn.Limits) *int64
 	own              func(*cairn.VolumeLimits) *cairn.OwnLimit
-	flag             string // of `cairn quota set`
+	flag             string // the limit's name in cairn.CauseQuotaLimit
 }
 
 var resources = []resource{
@@ -156,12 +156,16 @@ func (tx *Tx) charge(s *cairn.Share, amounts cairn.Limits) error {
 	usage, quota := tx.Usage(s.Project), tx.Quota(s.Project)
 	for _, r := range resources {
 		b, asked := r.boundOf(usage, quota, s.Volume()), *r.of(&amounts)
-		limit, advice := b.limit, fmt.Sprintf("; an administrator can raise it: `cairn quota set %s --%s %s`", s.Project, b.flag, r.enough(b.used, asked))
+		limit := b.limit
 		if limit == cairn.Unlimited {
-			limit, advice = math.MaxInt64, ""
+			limit = math.MaxInt64
 		}
 		if asked > 0 && (b.used > limit || asked > limit-b.used) {
-			return cause(cairn.ErrQuota, "project %s: %s: %s used and %s asked, but the limit is %s%s", s.Project, b.name, r.text(b.used), r.text(asked), r.text(limit), advice)
+			text := fmt.Sprintf("project %s: %s: %s used and %s asked, but the limit is %s", s.Project, b.name, r.text(b.used), r.text(asked), r.text(limit))
+			if b.limit == cairn.Unlimited {
+				return cause(cairn.ErrQuota, "%s", text)
+			}
+			return cairn.CauseQuotaLimit.Wrap(cause(cairn.ErrQuota, "%s; an administrator can raise it", text), s.Project, b.flag, enough(r.text, b.used+asked))
 		}
 	}
 	tx.use(s, amounts, +1)
@@ -176,13 +180,12 @@ func volumeFlag(flag string) string {
 	return "volume-" + flag
 }
 
-// enough is a limit, as the command line reads it, that lets in what was asked for.
-func (r *resource) enough(used, asked int64) string {
-	sum := used + asked
+// enough formats the lowest limit that admits sum, without rounding.
+func enough(format func(int64) string, sum int64) string {
 	if sum < 0 || sum > cairn.MaxSize {
 		return "unlimited"
 	}
-	if text := r.text(sum); !strings.Contains(text, ".") {
+	if text := format(sum); !strings.Contains(text, ".") {
 		return text
 	}
 	return countText(sum) + "B" // exactly

@@ -118,8 +118,8 @@ func (tx *Tx) applyLimited(c Command) (id string, err error) {
 		{"names, descriptions and metadata", "metadata", cairn.FormatSize, before.MetadataBytes, after.MetadataBytes, limits.MetadataBytes},
 	} {
 		if r.after > r.before && r.limit != cairn.Unlimited && r.after > r.limit && tx.hasMember(project) {
-			return "", cause(cairn.ErrQuota, "project %s: %s: %s used, the recycle bin included, and %s asked, but the limit is %s; an administrator can raise it: `cairn quota set %[1]s --%[6]s LIMIT`",
-				project, r.name, r.text(r.before), r.text(r.after-r.before), r.text(r.limit), r.flag)
+			return "", cairn.CauseQuotaLimit.Wrap(cause(cairn.ErrQuota, "project %s: %s: %s used, the recycle bin included, and %s asked, but the limit is %s; an administrator can raise it",
+				project, r.name, r.text(r.before), r.text(r.after-r.before), r.text(r.limit)), project, r.flag, enough(r.text, r.after))
 		}
 	}
 	return id, nil

@@ -75,7 +75,8 @@ func TestRecordLimits(t *testing.T) {
 				t.Errorf("at the limit of records: %v", err)
 			}
 			apply(t, m, &ChangeQuota{Project: "web", Records: new(cairn.OwnLimit), MetadataBytes: ownLimit(has.MetadataBytes)})
-			if err := try(t, m, test.by, test.command).Err; !errors.Is(err, cairn.ErrQuota) || !strings.Contains(err.Error(), "cairn quota set web --metadata") {
+			err := try(t, m, test.by, test.command).Err
+			if _, args := cairn.CauseOf(err); !errors.Is(err, cairn.ErrQuota) || args["limit"] != "metadata" {
 				t.Errorf("at the limit of metadata: %v", err)
 			}
 			if err := m.DryRun(admin, test.command).Err; err != nil && test.by == member {

@@ -93,7 +93,8 @@ func (c *RemoveReplica) apply(tx *Tx) (string, error) {
 	case row.Want.Presence != cairn.Present:
 		return string(c.Replica), nil
 	case tx.moving(row):
-		return "", cause(cairn.ErrBusy, "%s: %s is moving to or from it; to cancel that: `cairn task cancel %[2]s`", row.Ref(), share.Ref())
+		return "", cairn.CauseMoving.Wrap(cause(cairn.ErrBusy, "%s: %s is moving to or from it; wait for the move, or cancel it", row.Ref(), share.Ref()),
+			share.Ref(), share.Project)
 	case !c.Force:
 		if err := tx.holdsNothingAlone(share, row); err != nil {
 			return "", err
@@ -105,7 +106,8 @@ func (c *RemoveReplica) apply(tx *Tx) (string, error) {
 // holdsNothingAlone refuses to take a replica away that has what no other one has.
 func (v *View) holdsNothingAlone(share *cairn.Share, row *cairn.Replica) error {
 	if v.holdsDiverged(row) {
-		return cause(cairn.ErrInUse, "%s: has data of %s that no other replica has; list it with `cairn replica list --diverged`, copy what you need from these snapshots, and delete them", row.Ref(), share.Ref())
+		return cairn.CauseDiverged.Wrap(cause(cairn.ErrInUse, "%s: has data of %s that no other replica has; copy what you need from its diverged snapshots, and delete them", row.Ref(), share.Ref()),
+			share.Ref(), share.Project)
 	}
 	if !v.comparing(share) {
 		return nil

@@ -46,7 +46,7 @@ func (c *GiveWay) apply(tx *Tx) (string, error) {
 		return "", cause(cairn.ErrStale, "%s: its active replica is not on node %s", share.Ref(), c.Node)
 	}
 	if !to.Corrupt.Healthy() {
-		return "", cause(cairn.ErrPrecondition, "%s: %s", to.Ref(), to.Corrupt.Message)
+		return "", tx.corruptError(share, to)
 	}
 	if err := f.takeOver(tx, share, to); err != nil {
 		return "", err

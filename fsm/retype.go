@@ -33,7 +33,8 @@ func (c *RetypeShare) apply(tx *Tx) (string, error) {
 	case t.Name == share.Type:
 		return string(c.Share), nil
 	case tx.Move(c.Share).Running():
-		return "", cause(cairn.ErrBusy, "%s: is moving to pool %s; to cancel that: `cairn task cancel %[1]s`", share.Ref(), tx.labelOf(tx.Move(c.Share).Target))
+		return "", cairn.CauseMoving.Wrap(cause(cairn.ErrBusy, "%s: is moving to pool %s; wait for the move, or cancel it", share.Ref(), tx.labelOf(tx.Move(c.Share).Target)),
+			share.Ref(), share.Project)
 	}
 	if err := tx.mayHaveType(share, t); err != nil {
 		return "", err

@@ -34,7 +34,8 @@ func (v *View) checkPromotion(share *cairn.Share, to *cairn.Replica) error {
 		return cause(cairn.ErrPrecondition, "%s: cannot be promoted: %v", share.Ref(), err)
 	}
 	if code := share.Fault.Code; code == cairn.FaultPool || code == cairn.FaultMissing {
-		return cause(cairn.ErrPrecondition, "%s: the active replica cannot send its last changes: %s; repair it, or use --force", share.Ref(), share.Fault.Message)
+		return cairn.CauseNeedsForce.Wrap(cause(cairn.ErrPrecondition, "%s: the active replica cannot send its last changes: %s; repair it, or force the promotion", share.Ref(), share.Fault.Message),
+			share.Ref())
 	}
 	return nil
 }

@@ -140,8 +140,8 @@ func (tx *Tx) alone(old *cairn.Snapshot) error {
 	if of == nil {
 		return nil
 	}
-	return cause(cairn.ErrInUse, "%s: belongs to snapshot %s of group %s, and can only be deleted with it: `cairn group snapshot delete %s %s --project %s`",
-		old.Ref(), of.Name, tx.Group(of.Group).Name, tx.Group(of.Group).Name, of.Name, of.Project)
+	return cairn.CauseInGroupSnapshot.Wrap(cause(cairn.ErrInUse, "%s: belongs to snapshot %s of group %s, and can only be deleted with it",
+		old.Ref(), of.Name, tx.Group(of.Group).Name), tx.Group(of.Group).Name, of.Name, of.Project)
 }
 
 // unused refuses to take a snapshot away that something under way needs.

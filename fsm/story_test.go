@@ -111,6 +111,9 @@ func (s *story) do(line string) string {
 func answer(r Result) string {
 	switch {
 	case r.Err != nil:
+		if cause, args := cairn.CauseOf(r.Err); cause != "" && cause != cairn.CauseNoSuchObject {
+			return fmt.Sprintf("refused: %v (%s %s)", r.Err, cause, strings.TrimPrefix(fmt.Sprint(args), "map"))
+		}
 		return "refused: " + r.Err.Error()
 	case r.Replayed:
 		return "ok " + r.ID + " (as before)"

@@ -97,7 +97,7 @@ func (v *View) idle(id cairn.ShareID) (*cairn.Share, error) {
 		return nil, cause(cairn.ErrPrecondition, "%s: %s", s.Ref(), s.Fault.Message)
 	}
 	if s.Bin.At != 0 {
-		return nil, cause(cairn.ErrPrecondition, "%s: is deleted; to restore it: `cairn %s restore %s`", s.Ref(), s.Ref().Kind, s.Name)
+		return nil, cairn.CauseDeleted.Wrap(cause(cairn.ErrPrecondition, "%s: is deleted; restore it first", s.Ref()), s.Ref().Kind, s.Name, s.Project)
 	}
 	if of := v.cutting(id); of != nil {
 		return nil, cause(cairn.ErrBusy, "%s: snapshot %s of group %s is being created", s.Ref(), of.Name, v.Group(of.Group).Name)

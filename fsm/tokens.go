@@ -87,7 +87,8 @@ func mayAwait(tx *Tx, token *cairn.JoinToken, node *cairn.Node) error {
 	case node != nil:
 		return cause(cairn.ErrExists, "token for node %s: node identifier %s is taken", token.Name, token.Node)
 	case tx.NodeByName(token.Name) != nil:
-		return cause(cairn.ErrExists, "token for node %s: a node of that name is a member; if its data directory is lost, add --rejoin", token.Name)
+		return cairn.CauseNodeIsMember.Wrap(cause(cairn.ErrExists, "token for node %s: a node of that name is a member; if its data directory is lost, create a token for rejoining", token.Name),
+			token.Name)
 	}
 	return nil
 }

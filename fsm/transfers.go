@@ -87,7 +87,7 @@ func (c *AcceptShare) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	if other := tx.ShareByName(row.Project, row.Format, row.Name); other != nil {
-		return "", cause(cairn.ErrExists, "%s: project %s has another one with this name; choose a new name with --as NAME", row.Ref(), row.Project)
+		return "", cairn.CauseTransferNameTaken.Wrap(cause(cairn.ErrExists, "%s: project %s has another one with this name; choose a new name", row.Ref(), row.Project))
 	}
 	used := tx.usedBy(old)
 	tx.giveBack(old, used)

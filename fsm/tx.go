@@ -131,7 +131,7 @@ func cause(sentinel error, format string, args ...any) error {
 
 // missing says that there is no such object.
 func missing[ID ~string](kind cairn.Kind, id ID) error {
-	return fmt.Errorf("%s %q: %w", kind, string(id), cairn.ErrNotFound)
+	return cairn.CauseNoSuchObject.Wrap(fmt.Errorf("%s %q: %w", kind, string(id), cairn.ErrNotFound), kind, id)
 }
 
 // plural renders "1 snapshot" or "3 snapshots".

@@ -53,7 +53,7 @@ func (tx *Tx) detached(s *cairn.Share) error {
 		return nil
 	}
 	if rule := tx.attachment(s, ""); rule != nil {
-		return cause(cairn.ErrInUse, "%s: is attached to host %s; detach it first: `cairn volume detach %s --host %s --project %s`", s.Ref(), rule.Who, s.Name, rule.Who, s.Project)
+		return cairn.CauseAttached.Wrap(cause(cairn.ErrInUse, "%s: is attached to host %s; detach it first", s.Ref(), rule.Who), s.Name, rule.Who, s.Project)
 	}
 	return nil
 }

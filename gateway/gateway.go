@@ -245,7 +245,7 @@ func (p place) why() string {
 	case p.hopeless():
 		return fmt.Sprintf("node %s with the only replica of this %s is %s", p.row.Name, p.what, p.row.State)
 	case p.row.State != cairn.NodeUp:
-		return fmt.Sprintf("node %s with the active replica of this %s is %s, and no other replica has taken over; to see why: cairn why", p.row.Name, p.what, p.row.State)
+		return fmt.Sprintf("node %s with the active replica of this %s is %s, and no other replica has taken over; ask an operator", p.row.Name, p.what, p.row.State)
 	}
 	return fmt.Sprintf("node %s with the active replica of this %s does not serve it now", p.row.Name, p.what)
 }

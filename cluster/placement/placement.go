@@ -193,7 +193,7 @@ func refusal(req Request, verdicts []Verdict) error {
 		}
 	}
 	if more := len(verdicts) - len(reasons); more > 0 {
-		reasons = append(reasons, fmt.Sprintf("and %d more pools, see `cairn placement explain`", more))
+		reasons = append(reasons, fmt.Sprintf("and %d more pools", more))
 	}
-	return fmt.Errorf("no pool fits a share of %s: %s: %w", cairn.FormatSize(req.Size), strings.Join(reasons, "; "), cause)
+	return cairn.CauseNoPoolFits.Wrap(fmt.Errorf("no pool fits a share of %s: %s: %w", cairn.FormatSize(req.Size), strings.Join(reasons, "; "), cause), req.Size)
 }

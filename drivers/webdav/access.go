@@ -107,7 +107,7 @@ func (t *terms) allow(r *http.Request, want level) error {
 	case !passed && (t.users >= want || have == levelNone && t.users > levelNone):
 		return refuse(http.StatusUnauthorized, "this share needs the user and password of one of its access rules")
 	case have == levelNone:
-		return refuse(http.StatusForbidden, "no access rule of this share allows this client; to add one: cairn access allow")
+		return refuse(http.StatusForbidden, "no access rule of this share allows this client; ask its owner to add one")
 	}
 	return refuse(http.StatusForbidden, "the access rules of this share allow this client only to read")
 }

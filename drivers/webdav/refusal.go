@@ -63,7 +63,7 @@ func refusalOf(err error) (answer *refusal, known bool) {
 		return answer, true
 	case errors.Is(err, cairn.ErrStale):
 		// 410 would be read as "deleted for ever" by programs that synchronise directories.
-		return refuseRole("this node does not serve the share in this role now; to find its location: cairn share show"), true
+		return refuseRole("this node does not serve the share in this role now; look up the share's current location"), true
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		return refuse(http.StatusServiceUnavailable, "the export was withdrawn during the request"), true
 	case errors.As(err, &errno):

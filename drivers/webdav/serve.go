@@ -107,7 +107,7 @@ func (e *Exporter) resolve(path string) (at, base string) {
 }
 
 func errNotServed() error {
-	return refuseRole("this node does not serve that share, snapshot or replica now; to find its location: cairn share show")
+	return refuseRole("this node does not serve that share, snapshot or replica now; look up the share's current location")
 }
 
 func (q *request) serve() (err error) {
@@ -173,7 +173,7 @@ func (q *request) mayWrite() error {
 }
 
 func errReplaced() error {
-	return refuseRole("the share changed its role before or during the request; nothing was changed; to find its location: cairn share show")
+	return refuseRole("the share changed its role before or during the request; nothing was changed; look up the share's current location")
 }
 
 func (q *request) get() error {

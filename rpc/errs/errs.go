@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"strings"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
@@ -17,6 +18,15 @@ import (
 
 // Domain is the ErrorInfo domain of Cairn's reasons.
 const Domain = "cairn"
+
+// The reasons of errors without a sentinel.
+const (
+	canceled = "CANCELED"
+	internal = "INTERNAL"
+)
+
+// causeKey is the key of a cairn.Cause in the metadata of an ErrorInfo. The other keys are its arguments.
+const causeKey = "cause"
 
 // table is the one place that says how a sentinel travels. Several sentinels share a code; the reason tells them apart.
 var table = []struct {
@@ -57,59 +67,74 @@ var foreign = map[codes.Code]error{
 	codes.PermissionDenied:  cairn.ErrDenied,
 }
 
-// ToStatus returns the error as a gRPC status error with one line of text. What is a status already, such as the answer to
-// a forwarded request, stays as it is; an error that wraps no sentinel becomes codes.Internal.
+// ToStatus returns the error as a gRPC status error with one line of text and an ErrorInfo. A status that has one, such as the
+// answer to a forwarded request, stays as it is; an error that wraps no sentinel becomes codes.Internal.
 func ToStatus(err error) error {
 	if err == nil {
 		return nil
 	}
 	st, isStatus := status.FromError(err)
-	if isStatus && reasonOf(st) != "" {
+	if isStatus && infoOf(st) != nil {
 		return st.Err()
 	}
+	if code, reason := classify(err); reason != internal || !isStatus {
+		return withInfo(status.New(code, oneLine(err.Error())), reason, err)
+	}
+	if st.Code() == codes.Unavailable {
+		return st.Err() // a broken connection: a reason would promise that nothing was changed
+	}
+	_, reason := classify(foreign[st.Code()])
+	return withInfo(st, reason, err)
+}
+
+// classify returns the code and the reason of an error.
+func classify(err error) (codes.Code, string) {
 	for _, row := range table {
 		if errors.Is(err, row.sentinel) {
-			return withReason(row.code, row.reason, oneLine(err.Error()))
+			return row.code, row.reason
 		}
 	}
 	switch {
-	case isStatus:
-		return st.Err()
 	case errors.Is(err, context.DeadlineExceeded):
-		return withReason(codes.DeadlineExceeded, "TIMEOUT", oneLine(err.Error()))
+		return classify(cairn.ErrTimeout)
 	case errors.Is(err, context.Canceled):
-		return status.Error(codes.Canceled, oneLine(err.Error()))
+		return codes.Canceled, canceled
 	}
-	return status.Error(codes.Internal, oneLine(err.Error()))
+	return codes.Internal, internal
 }
 
-func withReason(code codes.Code, reason, message string) error {
-	st := status.New(code, message)
-	detailed, err := st.WithDetails(&errdetails.ErrorInfo{Domain: Domain, Reason: reason})
+// withInfo puts the cause into the metadata: released clients accept only the reasons of the table.
+func withInfo(st *status.Status, reason string, err error) error {
+	info := &errdetails.ErrorInfo{Domain: Domain, Reason: reason}
+	if cause, args := cairn.CauseOf(err); cause != "" {
+		info.Metadata = map[string]string{causeKey: string(cause)}
+		maps.Copy(info.Metadata, args)
+	}
+	detailed, err := st.WithDetails(info)
 	if err != nil {
 		return st.Err() // the code alone still tells most of it
 	}
 	return detailed.Err()
 }
 
-// FromStatus turns the error of a call into one with the same text that wraps the same sentinel. An error that is no status
+// FromStatus turns the error of a call into one with the same text, sentinel and cause. An error that is no status
 // is returned as it is; a status that says nothing known wraps no sentinel, so nobody retries it.
 func FromStatus(err error) error {
 	st, ok := status.FromError(err)
 	if err == nil || !ok {
 		return err
 	}
-	if reason := reasonOf(st); reason != "" {
-		for _, row := range table {
-			if row.reason == reason {
-				return &remote{st, row.sentinel}
-			}
+	info, r := infoOf(st), &remote{status: st, sentinel: foreign[st.Code()]}
+	for _, row := range table {
+		if row.reason == info.GetReason() {
+			r.sentinel = row.sentinel
 		}
 	}
-	if sentinel := foreign[st.Code()]; sentinel != nil {
-		return &remote{st, sentinel}
+	if args := info.GetMetadata(); args[causeKey] != "" {
+		r.cause = &cairn.CauseError{Cause: cairn.Cause(args[causeKey]), Args: args, Err: errors.New(st.Message())}
+		delete(args, causeKey)
 	}
-	return &remote{st, nil}
+	return r
 }
 
 // FromCall is FromStatus for a call of which it is known whether it reached a server, and whether it changes something. A
@@ -117,7 +142,7 @@ func FromStatus(err error) error {
 // a deadline that passed before any server was reached is no server's fault, and nothing was changed.
 func FromCall(err error, reached, changes bool) error {
 	st, ok := status.FromError(err)
-	if err == nil || !ok || reasonOf(st) != "" {
+	if err == nil || !ok || infoOf(st) != nil {
 		return FromStatus(err)
 	}
 	switch code := st.Code(); {
@@ -146,20 +171,21 @@ func dialing(text string) string {
 	return text
 }
 
-// reasonOf is the ErrorInfo reason of a status that Cairn made, "" of any other.
-func reasonOf(st *status.Status) string {
+// infoOf returns the ErrorInfo of a status that Cairn created, and nil for any other.
+func infoOf(st *status.Status) *errdetails.ErrorInfo {
 	for _, detail := range st.Details() {
 		if info, ok := detail.(*errdetails.ErrorInfo); ok && info.GetDomain() == Domain {
-			return info.GetReason()
+			return info
 		}
 	}
-	return ""
+	return nil
 }
 
 // remote is an error that came over the wire.
 type remote struct {
 	status   *status.Status
-	sentinel error // nil if nobody knows
+	sentinel error             // nil if nobody knows
+	cause    *cairn.CauseError // nil if the error has none
 }
 
 // Error is the text that the server wrote.
@@ -173,6 +199,9 @@ func (r *remote) Error() string {
 
 // Unwrap is the sentinel.
 func (r *remote) Unwrap() error { return r.sentinel }
+
+// As returns the cause to cairn.CauseOf.
+func (r *remote) As(target any) bool { return r.cause != nil && errors.As(r.cause, target) }
 
 // GRPCStatus lets a server hand on an answer that it got from another one.
 func (r *remote) GRPCStatus() *status.Status { return r.status }

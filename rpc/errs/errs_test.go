@@ -4,9 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"os"
 	"strings"
 	"testing"
 
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -44,6 +47,54 @@ func TestEverySentinelComesBack(t *testing.T) {
 		}
 		if again := wire(t, got); status.Code(again) != status.Code(over) || !errors.Is(errs.FromStatus(again), sentinel) {
 			t.Errorf("%v was handed on as %v", sentinel, again)
+		}
+	}
+}
+
+// TestErrorInfo pins what clients in other languages and released clients read.
+func TestErrorInfo(t *testing.T) {
+	inGroup := fmt.Errorf("delete: %w", cairn.CauseInGroup.Wrap(cairn.ErrInUse, "share/docs", "shop", "w\xffb"))
+	args := map[string]string{"cause": "IN_GROUP", "resource": "share/docs", "group": "shop", "project": "w?b"}
+	for name, test := range map[string]struct {
+		err      error
+		reason   string
+		metadata map[string]string
+	}{
+		"cause":          {inGroup, "IN_USE", args},
+		"forwarded":      {fmt.Errorf("leader: %w", errs.FromStatus(wire(t, inGroup))), "IN_USE", args},
+		"no cause":       {cairn.ErrBusy, "BUSY", nil},
+		"no sentinel":    {errors.New("a surprise"), "INTERNAL", nil},
+		"canceled":       {context.Canceled, "CANCELED", nil},
+		"status of gRPC": {status.Error(codes.ResourceExhausted, "too large"), "INVALID", nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			over := wire(t, test.err)
+			details := status.Convert(over).Details()
+			if len(details) != 1 {
+				t.Fatalf("details: %v", details)
+			}
+			info, _ := details[0].(*errdetails.ErrorInfo)
+			if info.GetDomain() != "cairn" || info.GetReason() != test.reason || !maps.Equal(info.GetMetadata(), test.metadata) {
+				t.Errorf("got %v", info)
+			}
+			cause, got := cairn.CauseOf(errs.FromStatus(over))
+			if wantCause, want := cairn.CauseOf(test.err); cause != wantCause || !maps.Equal(got, want) {
+				t.Errorf("the client sees %q with %v", cause, got)
+			}
+		})
+	}
+}
+
+func TestReasonsAreDocumented(t *testing.T) {
+	page, err := os.ReadFile("../../docs/errors.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, err := range append(cairn.Sentinels(), context.Canceled, errors.New("other")) {
+		st := status.Convert(errs.ToStatus(err))
+		row := fmt.Sprintf("| `%s` | %s |", st.Details()[0].(*errdetails.ErrorInfo).GetReason(), st.Code())
+		if !strings.Contains(string(page), row) {
+			t.Errorf("docs/errors.md lacks %s", row)
 		}
 	}
 }

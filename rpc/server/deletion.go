@@ -96,7 +96,7 @@ func (c *caller) deleted(v *fsm.View, text, project string) (*cairn.Share, error
 	if s := deletedByName(v, in, kind, name); s != nil {
 		return s, nil
 	}
-	return nil, fmt.Errorf("%s %s: the recycle bin of project %s has none with that name; see `cairn %[1]s list --deleted`: %[4]w", kind, shown(name), in, cairn.ErrNotFound)
+	return nil, cairn.CauseNotInBin.Wrap(fmt.Errorf("%s %s: the recycle bin of project %s has none with that name: %w", kind, shown(name), in, cairn.ErrNotFound), kind, in)
 }
 
 func deletedByName(v *fsm.View, project cairn.ProjectID, kind cairn.Kind, name string) *cairn.Share {

@@ -196,6 +196,9 @@ func (q *question) holders(f *facts, s *cairn.Share) {
 func (q *question) replicaFacts(f *facts, r *cairn.Replica) {
 	f.add("replica", "%s in pool %s, wanted %s at generation %d, answered generation %d", r.State, poolName(q.view, r.Pool), r.Want.Presence, r.Generation, r.Have.Generation)
 	f.fault("replica fault", q, r.Have.Fault)
+	if s := q.view.Share(r.Share); s != nil && r.Role == cairn.RoleStandby && !r.Corrupt.Healthy() {
+		f.add("repair", "cairn replica resync %s %s --project %s", s.Ref(), nodeName(q.view, r.Node), s.Project)
+	}
 	if n := q.view.Node(r.Node); n == nil || n.State != cairn.NodeUp {
 		f.add("node", "%s", q.holder(r))
 		return

@@ -30,6 +30,13 @@ func TestForwarding(t *testing.T) {
 	if _, err := admin.Shares().DeleteShare(ctx, &pb.DeleteShareRequest{Share: "none"}); !errors.Is(err, cairn.ErrNotFound) || !strings.Contains(err.Error(), "none") {
 		t.Errorf("the leader's refusal arrives as %v", err)
 	}
+	_, err = ann.Shares().GetShare(ctx, &pb.GetShareRequest{Share: "none"})
+	_, forwarded := ann.Shares().DeleteShare(ctx, &pb.DeleteShareRequest{Share: "none"})
+	for _, err := range []error{err, forwarded} {
+		if cause, args := cairn.CauseOf(err); cause != cairn.CauseNoSuchObject || args["name"] != "none" {
+			t.Errorf("%v: has cause %q with %v", err, cause, args)
+		}
+	}
 	pools, err := admin.Pools().ListPools(ctx, &pb.ListPoolsRequest{})
 	if err != nil || len(pools.GetPools()) != 2 || pools.GetPools()[0].GetFree() != 90*gib {
 		t.Errorf("pools: %v, %v", pools, err)
@@ -65,7 +72,7 @@ func TestNoQuorum(t *testing.T) {
 	}
 	ctx, cancel = context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()
-	if _, err := api.Shares().GetShare(ctx, &pb.GetShareRequest{Share: "a"}); !errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "--stale") {
+	if _, err := api.Shares().GetShare(ctx, &pb.GetShareRequest{Share: "a"}); !errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "stale read") {
 		t.Errorf("read: %v", err)
 	}
 	ctx = t.Context()

@@ -52,7 +52,7 @@ func TestGroups(t *testing.T) {
 	if _, err := stranger.Groups().GetGroup(t.Context(), &pb.GetGroupRequest{Group: "shop"}); !errors.Is(err, cairn.ErrNotFound) {
 		t.Errorf("a group of another project: %v", err)
 	}
-	if _, err := admin.Shares().DeleteShare(t.Context(), &pb.DeleteShareRequest{Share: "docs"}); !errors.Is(err, cairn.ErrInUse) || !strings.Contains(err.Error(), "cairn group remove shop share/docs") {
+	if _, err := admin.Shares().DeleteShare(t.Context(), &pb.DeleteShareRequest{Share: "docs"}); !errors.Is(err, cairn.ErrInUse) || !strings.Contains(err.Error(), "share/docs: is in group shop") {
 		t.Errorf("delete of a member: %v", err)
 	}
 	for _, dry := range []bool{true, false} {

@@ -219,8 +219,8 @@ func (s *nodeService) RemoveNode(ctx context.Context, req *pb.RemoveNodeRequest)
 			return nil, err
 		}
 		if lost = onlyCopies(v, n.ID); len(lost) > 0 && !req.GetForce() {
-			return nil, fmt.Errorf("node %s: has the only replica of %s; move them to another node first, see `cairn node leave --help`: %w",
-				n.Name, some(lost), cairn.ErrInUse)
+			return nil, cairn.CauseNodeNotEmpty.Wrap(fmt.Errorf("node %s: has the only replica of %s; move them to another node first: %w",
+				n.Name, some(lost), cairn.ErrInUse), n.Name)
 		}
 		return &fsm.RemoveNode{Node: n.ID, Force: req.GetForce()}, nil
 	}

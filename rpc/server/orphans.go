@@ -60,7 +60,7 @@ func (s *Server) takeOver(ctx context.Context, c *creation) error {
 	case row != nil: // the request is repeated
 		size, format, c.Found.Epoch = v.Share(row.Share).Size, v.Share(row.Share).Format, row.Epoch
 	case found == nil && c.Share.Size == 0:
-		return fmt.Errorf("pool %s: has no orphan %s; see: cairn pool objects %[1]s: %[3]w", c.Pool, c.Adopt, cairn.ErrNotFound)
+		return cairn.CauseNoOrphan.Wrap(fmt.Errorf("pool %s: has no orphan %s: %w", c.Pool, c.Adopt, cairn.ErrNotFound), c.Pool)
 	case found == nil:
 		return nil
 	}
@@ -73,7 +73,7 @@ func (s *Server) takeOver(ctx context.Context, c *creation) error {
 		if format == cairn.FormatBlock {
 			kind = cairn.KindVolume
 		}
-		return fmt.Errorf("object %s: is a %s; use: cairn %[2]s manage: %[3]w", c.Adopt, kind, cairn.ErrInvalid)
+		return cairn.CauseOrphanKind.Wrap(fmt.Errorf("object %s: is a %s; adopt it as a %[2]s: %[3]w", c.Adopt, kind, cairn.ErrInvalid), kind)
 	}
 	c.Share.Size, c.Share.Format = size, format
 	return nil

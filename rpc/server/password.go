@@ -25,7 +25,7 @@ func (s *accessService) ResetPassword(ctx context.Context, req *pb.ResetPassword
 			}
 			share, old := v.Share(on.share), findRule(v, on, "", string(cairn.AccessUser), user)
 			if old == nil || old.State.Denied() {
-				return nil, fmt.Errorf("%s: user %s has no access rule; `cairn access allow` adds one: %w", share.Ref(), shown(user), cairn.ErrNotFound)
+				return nil, cairn.CauseNoRule.Wrap(fmt.Errorf("%s: user %s has no access rule; add one first: %w", share.Ref(), shown(user), cairn.ErrNotFound))
 			}
 			rule := *old
 			password = s.address(&rule, mutation, on, share.Protocol)

@@ -296,7 +296,7 @@ func obstacle(v *fsm.View, r *cairn.Replica, state *SyncState) string {
 // force takes over without the active replica. It is not repeated under a token: a second one finds the first one done.
 func (s *replicaService) force(ctx context.Context, req *pb.PromoteShareRequest) (*pb.PromoteShareResponse, error) {
 	if req.GetMutation().GetDryRun() {
-		return nil, fmt.Errorf("promote: --force cannot be combined with --dry-run, because the result depends on the replica's state at that moment; see `cairn replica list`: %w", cairn.ErrNotSupported)
+		return nil, cairn.CauseForcedDryRun.Wrap(fmt.Errorf("promote: a forced promotion has no dry run, because the result depends on the replica's state at that moment: %w", cairn.ErrNotSupported))
 	}
 	meta, err := s.meta(ctx, req.GetMutation())
 	if err != nil {

@@ -81,9 +81,9 @@ func (c *caller) share(v *fsm.View, text, project string) (*cairn.Share, error) 
 		return nil, fmt.Errorf("share %s: project %s has only a volume with that name; call it volume/%s: %w", text, in, text, cairn.ErrNotFound)
 	}
 	if deletedByName(v, in, kind, text) != nil {
-		return nil, fmt.Errorf("%s %s: was deleted; restore it with `cairn %[1]s restore %[3]s`: %[4]w", kind, shown(text), text, cairn.ErrNotFound)
+		return nil, cairn.CauseDeleted.Wrap(fmt.Errorf("%s %s: was deleted; restore it from the recycle bin: %w", kind, shown(text), cairn.ErrNotFound), kind, text, in)
 	}
-	return nil, fmt.Errorf("%s %s: project %s has none with that name: %w", kind, shown(text), in, cairn.ErrNotFound)
+	return nil, cairn.CauseNoSuchObject.Wrap(fmt.Errorf("%s %s: project %s has none with that name: %w", kind, shown(text), in, cairn.ErrNotFound), kind, text)
 }
 
 // callName is what requests call a share by its name.

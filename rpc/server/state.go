@@ -25,7 +25,7 @@ func (s *Server) view(ctx context.Context, read *pb.Read) (*fsm.View, error) {
 	}
 	v, err := s.cfg.State.ReadView(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("this node cannot read the current state; --stale shows what it last knew: %w", undecided(err))
+		return nil, cairn.CauseNoCurrentState.Wrap(fmt.Errorf("this node cannot read the current state; a stale read shows what it last knew: %w", undecided(err)))
 	}
 	return v, callerOf(ctx).claim.check(v, s.at())
 }

@@ -50,7 +50,7 @@ func (s *shareService) OfferShare(ctx context.Context, req *pb.OfferShareRequest
 func (s *shareService) AcceptShare(ctx context.Context, req *pb.AcceptShareRequest) (*pb.AcceptShareResponse, error) {
 	id, password, ok := strings.Cut(strings.TrimSpace(req.GetKey()), ".")
 	if !ok || !isID(id) {
-		return nil, fmt.Errorf("key: want the one that `cairn share transfer` printed: %w", cairn.ErrInvalid)
+		return nil, cairn.CauseTransferKey.Wrap(fmt.Errorf("key: want the one that was returned when the transfer was offered: %w", cairn.ErrInvalid))
 	}
 	project, err := callerOf(ctx).project(req.GetProject())
 	if err != nil {

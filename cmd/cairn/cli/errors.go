@@ -76,6 +76,9 @@ func errorLine(err error) string {
 	if rest, ok := strings.CutSuffix(text, ": "+cairn.ErrInvalid.Error()); ok {
 		text = strings.TrimSpace(rest) // what is wrong with it stands before
 	}
+	if advice := adviceFor(err); advice != "" {
+		return "cairn: " + text + "; " + advice
+	}
 	if strings.Contains(text, "; ") {
 		return "cairn: " + text
 	}

@@ -30,7 +30,11 @@ type Failure struct {
 	// The sentinel's text, such as "not found".
 	Sentinel string `protobuf:"bytes,1,opt,name=sentinel,proto3" json:"sentinel,omitempty"`
 	// The whole message for people.
-	Message       string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	// The cause, such as "IN_GROUP"; empty if the error has none.
+	Cause string `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`
+	// The arguments of the cause.
+	Arguments     map[string]string `protobuf:"bytes,4,rep,name=arguments,proto3" json:"arguments,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -77,6 +81,20 @@ func (x *Failure) GetMessage() string {
 		return x.Message
 	}
 	return ""
+}
+
+func (x *Failure) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
+func (x *Failure) GetArguments() map[string]string {
+	if x != nil {
+		return x.Arguments
+	}
+	return nil
 }
 
 // ApplyRequest carries one command.
@@ -1458,10 +1476,15 @@ var File_cairn_peer_v1_peer_proto protoreflect.FileDescriptor
 
 const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x18cairn/peer/v1/peer.proto\x12\rcairn.peer.v1\"?\n" +
+	"\x18cairn/peer/v1/peer.proto\x12\rcairn.peer.v1\"\xd8\x01\n" +
 	"\aFailure\x12\x1a\n" +
 	"\bsentinel\x18\x01 \x01(\tR\bsentinel\x12\x18\n" +
-	"\amessage\x18\x02 \x01(\tR\amessage\"(\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\x12\x14\n" +
+	"\x05cause\x18\x03 \x01(\tR\x05cause\x12C\n" +
+	"\targuments\x18\x04 \x03(\v2%.cairn.peer.v1.Failure.ArgumentsEntryR\targuments\x1a<\n" +
+	"\x0eArgumentsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"(\n" +
 	"\fApplyRequest\x12\x18\n" +
 	"\acommand\x18\x01 \x01(\fR\acommand\"\xe8\x01\n" +
 	"\rApplyResponse\x12\x0e\n" +
@@ -1580,7 +1603,7 @@ func file_cairn_peer_v1_peer_proto_rawDescGZIP() []byte {
 	return file_cairn_peer_v1_peer_proto_rawDescData
 }
 
-var file_cairn_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_cairn_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_cairn_peer_v1_peer_proto_goTypes = []any{
 	(*Failure)(nil),                  // 0: cairn.peer.v1.Failure
 	(*ApplyRequest)(nil),             // 1: cairn.peer.v1.ApplyRequest
@@ -1606,42 +1629,44 @@ var file_cairn_peer_v1_peer_proto_goTypes = []any{
 	(*TakeAuthorityResponse)(nil),    // 21: cairn.peer.v1.TakeAuthorityResponse
 	(*BackupRequest)(nil),            // 22: cairn.peer.v1.BackupRequest
 	(*BackupResponse)(nil),           // 23: cairn.peer.v1.BackupResponse
+	nil,                              // 24: cairn.peer.v1.Failure.ArgumentsEntry
 }
 var file_cairn_peer_v1_peer_proto_depIdxs = []int32{
-	0,  // 0: cairn.peer.v1.ApplyResponse.refused:type_name -> cairn.peer.v1.Failure
-	0,  // 1: cairn.peer.v1.ApplyResponse.undecided:type_name -> cairn.peer.v1.Failure
-	3,  // 2: cairn.peer.v1.ApplyResponse.each:type_name -> cairn.peer.v1.PartResult
-	0,  // 3: cairn.peer.v1.PartResult.refused:type_name -> cairn.peer.v1.Failure
-	7,  // 4: cairn.peer.v1.HeartbeatRequest.pools:type_name -> cairn.peer.v1.PoolTelemetry
-	15, // 5: cairn.peer.v1.JoinResponse.cluster:type_name -> cairn.peer.v1.ClusterInfo
-	0,  // 6: cairn.peer.v1.JoinResponse.refused:type_name -> cairn.peer.v1.Failure
-	13, // 7: cairn.peer.v1.AdmitRequest.request:type_name -> cairn.peer.v1.JoinRequest
-	14, // 8: cairn.peer.v1.AdmitResponse.response:type_name -> cairn.peer.v1.JoinResponse
-	1,  // 9: cairn.peer.v1.PeerService.Apply:input_type -> cairn.peer.v1.ApplyRequest
-	4,  // 10: cairn.peer.v1.PeerService.ReadIndex:input_type -> cairn.peer.v1.ReadIndexRequest
-	6,  // 11: cairn.peer.v1.PeerService.Heartbeat:input_type -> cairn.peer.v1.HeartbeatRequest
-	9,  // 12: cairn.peer.v1.PeerService.Hello:input_type -> cairn.peer.v1.HelloRequest
-	11, // 13: cairn.peer.v1.PeerService.Announce:input_type -> cairn.peer.v1.AnnounceRequest
-	16, // 14: cairn.peer.v1.PeerService.Admit:input_type -> cairn.peer.v1.AdmitRequest
-	18, // 15: cairn.peer.v1.PeerService.RenewCertificate:input_type -> cairn.peer.v1.RenewCertificateRequest
-	20, // 16: cairn.peer.v1.PeerService.TakeAuthority:input_type -> cairn.peer.v1.TakeAuthorityRequest
-	22, // 17: cairn.peer.v1.PeerService.Backup:input_type -> cairn.peer.v1.BackupRequest
-	13, // 18: cairn.peer.v1.JoinService.Join:input_type -> cairn.peer.v1.JoinRequest
-	2,  // 19: cairn.peer.v1.PeerService.Apply:output_type -> cairn.peer.v1.ApplyResponse
-	5,  // 20: cairn.peer.v1.PeerService.ReadIndex:output_type -> cairn.peer.v1.ReadIndexResponse
-	8,  // 21: cairn.peer.v1.PeerService.Heartbeat:output_type -> cairn.peer.v1.HeartbeatResponse
-	10, // 22: cairn.peer.v1.PeerService.Hello:output_type -> cairn.peer.v1.HelloResponse
-	12, // 23: cairn.peer.v1.PeerService.Announce:output_type -> cairn.peer.v1.AnnounceResponse
-	17, // 24: cairn.peer.v1.PeerService.Admit:output_type -> cairn.peer.v1.AdmitResponse
-	19, // 25: cairn.peer.v1.PeerService.RenewCertificate:output_type -> cairn.peer.v1.RenewCertificateResponse
-	21, // 26: cairn.peer.v1.PeerService.TakeAuthority:output_type -> cairn.peer.v1.TakeAuthorityResponse
-	23, // 27: cairn.peer.v1.PeerService.Backup:output_type -> cairn.peer.v1.BackupResponse
-	14, // 28: cairn.peer.v1.JoinService.Join:output_type -> cairn.peer.v1.JoinResponse
-	19, // [19:29] is the sub-list for method output_type
-	9,  // [9:19] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	24, // 0: cairn.peer.v1.Failure.arguments:type_name -> cairn.peer.v1.Failure.ArgumentsEntry
+	0,  // 1: cairn.peer.v1.ApplyResponse.refused:type_name -> cairn.peer.v1.Failure
+	0,  // 2: cairn.peer.v1.ApplyResponse.undecided:type_name -> cairn.peer.v1.Failure
+	3,  // 3: cairn.peer.v1.ApplyResponse.each:type_name -> cairn.peer.v1.PartResult
+	0,  // 4: cairn.peer.v1.PartResult.refused:type_name -> cairn.peer.v1.Failure
+	7,  // 5: cairn.peer.v1.HeartbeatRequest.pools:type_name -> cairn.peer.v1.PoolTelemetry
+	15, // 6: cairn.peer.v1.JoinResponse.cluster:type_name -> cairn.peer.v1.ClusterInfo
+	0,  // 7: cairn.peer.v1.JoinResponse.refused:type_name -> cairn.peer.v1.Failure
+	13, // 8: cairn.peer.v1.AdmitRequest.request:type_name -> cairn.peer.v1.JoinRequest
+	14, // 9: cairn.peer.v1.AdmitResponse.response:type_name -> cairn.peer.v1.JoinResponse
+	1,  // 10: cairn.peer.v1.PeerService.Apply:input_type -> cairn.peer.v1.ApplyRequest
+	4,  // 11: cairn.peer.v1.PeerService.ReadIndex:input_type -> cairn.peer.v1.ReadIndexRequest
+	6,  // 12: cairn.peer.v1.PeerService.Heartbeat:input_type -> cairn.peer.v1.HeartbeatRequest
+	9,  // 13: cairn.peer.v1.PeerService.Hello:input_type -> cairn.peer.v1.HelloRequest
+	11, // 14: cairn.peer.v1.PeerService.Announce:input_type -> cairn.peer.v1.AnnounceRequest
+	16, // 15: cairn.peer.v1.PeerService.Admit:input_type -> cairn.peer.v1.AdmitRequest
+	18, // 16: cairn.peer.v1.PeerService.RenewCertificate:input_type -> cairn.peer.v1.RenewCertificateRequest
+	20, // 17: cairn.peer.v1.PeerService.TakeAuthority:input_type -> cairn.peer.v1.TakeAuthorityRequest
+	22, // 18: cairn.peer.v1.PeerService.Backup:input_type -> cairn.peer.v1.BackupRequest
+	13, // 19: cairn.peer.v1.JoinService.Join:input_type -> cairn.peer.v1.JoinRequest
+	2,  // 20: cairn.peer.v1.PeerService.Apply:output_type -> cairn.peer.v1.ApplyResponse
+	5,  // 21: cairn.peer.v1.PeerService.ReadIndex:output_type -> cairn.peer.v1.ReadIndexResponse
+	8,  // 22: cairn.peer.v1.PeerService.Heartbeat:output_type -> cairn.peer.v1.HeartbeatResponse
+	10, // 23: cairn.peer.v1.PeerService.Hello:output_type -> cairn.peer.v1.HelloResponse
+	12, // 24: cairn.peer.v1.PeerService.Announce:output_type -> cairn.peer.v1.AnnounceResponse
+	17, // 25: cairn.peer.v1.PeerService.Admit:output_type -> cairn.peer.v1.AdmitResponse
+	19, // 26: cairn.peer.v1.PeerService.RenewCertificate:output_type -> cairn.peer.v1.RenewCertificateResponse
+	21, // 27: cairn.peer.v1.PeerService.TakeAuthority:output_type -> cairn.peer.v1.TakeAuthorityResponse
+	23, // 28: cairn.peer.v1.PeerService.Backup:output_type -> cairn.peer.v1.BackupResponse
+	14, // 29: cairn.peer.v1.JoinService.Join:output_type -> cairn.peer.v1.JoinResponse
+	20, // [20:30] is the sub-list for method output_type
+	10, // [10:20] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_cairn_peer_v1_peer_proto_init() }
@@ -1655,7 +1680,7 @@ func file_cairn_peer_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_peer_v1_peer_proto_rawDesc), len(file_cairn_peer_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   24,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -1,0 +1,124 @@
+package cairn
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+)
+
+// Cause is a stable code that says more precisely than a sentinel why a request failed. Clients
+// select their own advice by it, so messages name no command of any client. docs/errors.md
+// describes each cause.
+type Cause string
+
+// The causes. Programs select by them and by the names of their arguments, so neither changes.
+const (
+	CauseNoSuchObject      Cause = "NO_SUCH_OBJECT"
+	CauseDeleted           Cause = "DELETED"
+	CauseNotInBin          Cause = "NOT_IN_RECYCLE_BIN"
+	CauseRestoreNameTaken  Cause = "RESTORE_NAME_TAKEN"
+	CauseTransferNameTaken Cause = "TRANSFER_NAME_TAKEN"
+	CauseTransferKey       Cause = "BAD_TRANSFER_KEY"
+	CauseTypeDeleted       Cause = "TYPE_DELETED"
+	CauseProtected         Cause = "PROTECTED"
+	CauseDetachStuck       Cause = "DETACH_STUCK"
+	CauseAttached          Cause = "ATTACHED"
+	CauseNoRule            Cause = "NO_ACCESS_RULE"
+	CauseInGroup           Cause = "IN_GROUP"
+	CauseGroupHasMembers   Cause = "GROUP_HAS_MEMBERS"
+	CauseGroupHasSnapshots Cause = "GROUP_HAS_SNAPSHOTS"
+	CauseInGroupSnapshot   Cause = "IN_GROUP_SNAPSHOT"
+	CauseQuotaLimit        Cause = "QUOTA_LIMIT"
+	CauseNoPoolFits        Cause = "NO_POOL_FITS"
+	CauseRestoreTooSmall   Cause = "RESTORE_TOO_SMALL"
+	CauseMoving            Cause = "MOVING"
+	CauseSeveralReplicas   Cause = "SEVERAL_REPLICAS"
+	CauseDiverged          Cause = "DIVERGED"
+	CauseReplicaCorrupt    Cause = "REPLICA_CORRUPT"
+	CauseNeedsForce        Cause = "PROMOTION_NEEDS_FORCE"
+	CauseForcedDryRun      Cause = "FORCED_DRY_RUN"
+	CauseNoOrphan          Cause = "NO_SUCH_ORPHAN"
+	CauseOrphanKind        Cause = "ORPHAN_KIND"
+	CauseNodeNotEmpty      Cause = "NODE_NOT_EMPTY"
+	CauseNodeIsMember      Cause = "NODE_IS_MEMBER"
+	CauseNoCurrentState    Cause = "NO_CURRENT_STATE"
+	CauseRotationRunning   Cause = "CA_ROTATION_RUNNING"
+	CauseNoRotation        Cause = "NO_CA_ROTATION"
+	CauseUsersLockedOut    Cause = "USERS_LOCKED_OUT"
+	CauseNodeJoining       Cause = "NODE_JOINING"
+	CauseLeaderLacksKey    Cause = "LEADER_LACKS_CA_KEY"
+	CauseNodeAbsent        Cause = "NODE_ABSENT"
+)
+
+// Causes lists every cause with the names of its arguments.
+func Causes() map[Cause][]string {
+	return map[Cause][]string{
+		CauseNoSuchObject:      {"kind", "name"},
+		CauseDeleted:           {"kind", "name", "project"},
+		CauseNotInBin:          {"kind", "project"},
+		CauseRestoreNameTaken:  {"kind", "id"},
+		CauseTransferNameTaken: nil,
+		CauseTransferKey:       nil,
+		CauseTypeDeleted:       {"type"},
+		CauseProtected:         {"kind", "name", "project"},
+		CauseDetachStuck:       nil,
+		CauseAttached:          {"volume", "host", "project"},
+		CauseNoRule:            nil,
+		CauseInGroup:           {"resource", "group", "project"},
+		CauseGroupHasMembers:   {"group"},
+		CauseGroupHasSnapshots: {"group"},
+		CauseInGroupSnapshot:   {"group", "snapshot", "project"},
+		CauseQuotaLimit:        {"project", "limit", "needed"},
+		CauseNoPoolFits:        {"size"},
+		CauseRestoreTooSmall:   {"backup"},
+		CauseMoving:            {"resource", "project"},
+		CauseSeveralReplicas:   {"resource"},
+		CauseDiverged:          {"resource", "project"},
+		CauseReplicaCorrupt:    {"resource", "node", "project"},
+		CauseNeedsForce:        {"resource"},
+		CauseForcedDryRun:      nil,
+		CauseNoOrphan:          {"pool"},
+		CauseOrphanKind:        {"kind"},
+		CauseNodeNotEmpty:      {"node"},
+		CauseNodeIsMember:      {"node"},
+		CauseNoCurrentState:    nil,
+		CauseRotationRunning:   nil,
+		CauseNoRotation:        nil,
+		CauseUsersLockedOut:    nil,
+		CauseNodeJoining:       {"node", "token_id"},
+		CauseLeaderLacksKey:    {"node"},
+		CauseNodeAbsent:        {"node"},
+	}
+}
+
+// Wrap adds the cause to err, whose text and sentinel stay the same. The values are the cause's
+// arguments, in the order of Causes.
+func (c Cause) Wrap(err error, values ...any) error {
+	names, args := Causes()[c], map[string]string{}
+	for i := range min(len(names), len(values)) {
+		args[names[i]] = strings.ToValidUTF8(fmt.Sprint(values[i]), "?") // protobuf rejects other strings
+	}
+	return &CauseError{Cause: c, Args: args, Err: err}
+}
+
+// CauseError is an error with a cause.
+type CauseError struct {
+	Cause Cause
+	Args  map[string]string
+	Err   error
+}
+
+// Error returns the text of Err.
+func (e *CauseError) Error() string { return e.Err.Error() }
+
+// Unwrap returns Err.
+func (e *CauseError) Unwrap() error { return e.Err }
+
+// CauseOf returns the outermost cause in err with its arguments, or "" if there is none.
+func CauseOf(err error) (Cause, map[string]string) {
+	var found *CauseError
+	if !errors.As(err, &found) {
+		return "", nil
+	}
+	return found.Cause, found.Args
+}

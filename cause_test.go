@@ -1,0 +1,112 @@
+package cairn_test
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+)
+
+func TestCausesAreDocumented(t *testing.T) {
+	page, err := os.ReadFile("docs/errors.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for cause, args := range cairn.Causes() {
+		var quoted []string
+		for _, name := range args {
+			quoted = append(quoted, "`"+name+"`")
+		}
+		if row := "| `" + string(cause) + "` | " + strings.Join(quoted, ", ") + " |"; !strings.Contains(string(page), row) {
+			t.Errorf("docs/errors.md lacks %s", row)
+		}
+	}
+}
+
+// inspectServer calls visit for the syntax of the code whose messages reach API and file clients.
+func inspectServer(t *testing.T, visit func(at token.Position, n ast.Node) bool) {
+	t.Helper()
+	files := token.NewFileSet()
+	for _, dir := range []string{"actors", "backup", "barrier", "cluster", "drivers/webdav", "failover", "fsm", "gateway", "replication", "rpc/server", "schedule"} {
+		err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+			if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
+				return err
+			}
+			file, err := parser.ParseFile(files, path, nil, parser.SkipObjectResolution)
+			if err != nil {
+				return err
+			}
+			ast.Inspect(file, func(n ast.Node) bool { return n != nil && visit(files.Position(n.Pos()), n) })
+			return nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// calledMethod returns the selector of a call such as x.y(), or nil.
+func calledMethod(n ast.Node) *ast.SelectorExpr {
+	call, ok := n.(*ast.CallExpr)
+	if !ok {
+		return nil
+	}
+	method, _ := call.Fun.(*ast.SelectorExpr)
+	return method
+}
+
+func TestServerMessagesNameNoCommand(t *testing.T) {
+	exempt := []string{
+		// These run inside the command that an operator has started on the machine.
+		"cluster/disk.go", "cluster/identity/store.go", "cluster/identity/token.go", "cluster/recovery.go", "cluster/restore.go",
+		"backup/explain.go",        // names a command of restic
+		"rpc/server/conditions.go", // next steps for operators
+		"rpc/server/explain.go",    // cairn why
+		"rpc/server/moves.go",      // cairn why
+	}
+	command := regexp.MustCompile("\\bcairn [a-z%]|[ (`]--[a-z%]")
+	inspectServer(t, func(at token.Position, n ast.Node) bool {
+		if method := calledMethod(n); method != nil && slices.Contains([]string{"add", "Info", "Warn"}, method.Sel.Name) {
+			return false // a line of cairn why, or of the log
+		}
+		if text, ok := n.(*ast.BasicLit); ok && command.MatchString(text.Value) {
+			t.Errorf("%s: %s names a command or flag; give the error a cause, and put the advice into cmd/cairn/cli/advice.go", at, text.Value)
+		}
+		return !slices.Contains(exempt, at.Filename)
+	})
+}
+
+// TestCausesGetTheirArguments: the compiler does not count the values of Cause.Wrap.
+func TestCausesGetTheirArguments(t *testing.T) {
+	source, err := os.ReadFile("cause.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	causes := map[string]cairn.Cause{}
+	for _, match := range regexp.MustCompile(`(Cause\w+) +Cause = "(\w+)"`).FindAllStringSubmatch(string(source), -1) {
+		causes[match[1]] = cairn.Cause(match[2])
+	}
+	if len(causes) != len(cairn.Causes()) {
+		t.Errorf("%d causes are declared, and Causes lists %d", len(causes), len(cairn.Causes()))
+	}
+	inspectServer(t, func(at token.Position, n ast.Node) bool {
+		method := calledMethod(n)
+		if method == nil || method.Sel.Name != "Wrap" {
+			return true
+		}
+		if name, ok := method.X.(*ast.SelectorExpr); ok && causes[name.Sel.Name] != "" {
+			if want := cairn.Causes()[causes[name.Sel.Name]]; len(n.(*ast.CallExpr).Args) != 1+len(want) {
+				t.Errorf("%s: %s has the arguments %v", at, name.Sel.Name, want)
+			}
+		}
+		return true
+	})
+}

@@ -1,0 +1,84 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/errs"
+)
+
+// TestAdviceParses: each command in an advice exists and accepts its flags and arguments.
+func TestAdviceParses(t *testing.T) {
+	var hasFlag func(cmd *cobra.Command, name string) bool
+	hasFlag = func(cmd *cobra.Command, name string) bool {
+		found := cmd.Flags().Lookup(name) != nil
+		for _, child := range cmd.Commands() {
+			found = found || hasFlag(child, name)
+		}
+		return found
+	}
+	commands, flags := regexp.MustCompile("`cairn ([^`]+)`"), regexp.MustCompile(`--([a-z-]+)`)
+	for cause := range causeAdvice {
+		for kind, limit := range map[string]string{"share": "records", "volume": "volume-snapshot-size"} {
+			samples := map[string]string{"kind": kind, "limit": limit, "needed": "4194304", "size": "4096"}
+			var values []any
+			for _, name := range cairn.Causes()[cause] {
+				values = append(values, cmp.Or(samples[name], "x"))
+			}
+			advice := adviceFor(cause.Wrap(cairn.ErrBusy, values...))
+			if advice == "" {
+				t.Errorf("%s: the advice uses an argument that the cause lacks", cause)
+			}
+			for _, match := range flags.FindAllStringSubmatch(commands.ReplaceAllString(advice, ""), -1) {
+				if !hasFlag((&App{}).root(), match[1]) {
+					t.Errorf("%s: no command has %s", cause, match[0])
+				}
+			}
+			for _, match := range commands.FindAllStringSubmatch(advice, -1) {
+				if err := parseAdvice(match[1], strings.HasPrefix(advice, "run: ")); err != nil {
+					t.Errorf("%s: %s: %v", cause, match[0], err)
+				}
+			}
+		}
+	}
+}
+
+func parseAdvice(line string, isComplete bool) error {
+	cmd, rest, err := (&App{}).root().Find(strings.Fields(line))
+	if err != nil {
+		return err
+	}
+	if cmd.HasSubCommands() {
+		return fmt.Errorf("%s has no command %v", cmd.CommandPath(), rest)
+	}
+	cmd.InitDefaultHelpFlag()
+	if err := cmd.ParseFlags(rest); err != nil || !isComplete && cmd.Flags().NArg() == 0 {
+		return err
+	}
+	return cmd.ValidateArgs(cmd.Flags().Args())
+}
+
+func TestAdviceInErrorLine(t *testing.T) {
+	attached := fmt.Errorf("volume/db: detach it first: %w", cairn.ErrInUse)
+	for name, test := range map[string]struct {
+		err  error
+		want string
+	}{
+		"arguments":        {cairn.CauseAttached.Wrap(attached, "db", "web1", "web"), "run: `cairn volume detach db --host web1 --project web`"},
+		"safe to paste":    {cairn.CauseAttached.Wrap(attached, "db", "a b'$x", "web"), "run: `cairn volume detach db --host 'a b'\\''$x' --project web`"},
+		"missing argument": {cairn.CauseAttached.Wrap(attached, "db"), "remove what depends on it first"},
+		"newer server":     {cairn.Cause("FUTURE").Wrap(attached), "remove what depends on it first"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if got := errorLine(errs.FromStatus(errs.ToStatus(test.err))); got != "cairn: "+attached.Error()+"; "+test.want {
+				t.Errorf("got %s", got)
+			}
+		})
+	}
+}
