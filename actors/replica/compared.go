@@ -10,13 +10,13 @@ import (
 // replicas have said what they have, none of them is touched or served.
 
 // compared reports whether the replica is only to be looked at.
-func (p *pass) compared() bool {
-	return p.want.Share.Restored != 0 && p.want.Replica.Want.Presence == cairn.Present
+func (s *subject) compared() bool {
+	return s.want.Share.Restored != 0 && s.want.Replica.Want.Presence == cairn.Present
 }
 
-// missed says that what there was of the replica is gone, as Plan does.
-func (p *pass) missed() error {
-	if p.have.ready() || p.want.Replica.Have.Presence != cairn.Present {
+// missed returns an error if the replica existed and is gone, as Plan does.
+func (h *Have) missed(w *Want) error {
+	if h.ready() || w.Replica.Have.Presence != cairn.Present {
 		return nil
 	}
 	return fmt.Errorf("dataset is gone from the pool: %w", cairn.ErrNotFound)
@@ -24,12 +24,12 @@ func (p *pass) missed() error {
 
 // found is what tells replicas apart: the epoch of the object, its newest sync point, whether somebody may have written since, and whether it seems
 // to have taken over with that epoch.
-func (p *pass) found(have *cairn.ReplicaHave) {
+func (a *async) found(have *cairn.ReplicaHave) {
 	have.Epoch, have.Synced, have.Sealed, have.InSync = 0, "", "", false
-	if p.looked != nil || !p.have.ready() {
+	if a.looked != nil || !a.have.ready() {
 		return
 	}
-	object := p.have.Object
+	object := a.have.Object
 	have.Epoch, have.Synced = object.Epoch, newestSyncPoint(inOrder(object.Snapshots))
 	point, took := ParseSyncPoint(object.Reverted)
 	have.Led = took && point.Epoch+1 == object.Epoch // or it was rolled back there, to follow

@@ -72,68 +72,64 @@ func Origin(v *fsm.View, row *cairn.Replica, on cairn.NodeID) (origin *cairn.Rep
 	return origin
 }
 
+// copier creates a replica from a snapshot of another pool.
+type copier struct{ *subject }
+
 // copySnapshot receives the snapshot that the replica is made from.
-func (p *pass) copySnapshot(ctx context.Context) error {
-	row := p.want.Replica
-	pool := p.pools()[row.Pool]
+func (c copier) copySnapshot(ctx context.Context) error {
+	row := c.want.Replica
+	pool := c.pool()
 	receiver, ok := pool.(drivers.Receiver)
-	origin := Origin(p.view, row, "")
+	origin := Origin(c.view, row, "")
 	switch {
-	case !ok || p.cfg.Puller == nil:
+	case !ok || c.cfg.Puller == nil:
 		return fmt.Errorf("pool %s: cannot receive: %w", row.Pool, cairn.ErrNotSupported)
 	case origin == nil:
 		return fmt.Errorf("no replica has the snapshot any more; delete the share: %w", cairn.ErrNotFound)
 	}
-	ctx, end := p.interruptible(ctx)
+	ctx, _, end := startTransfer(ctx, c.subject)
 	defer end()
-	request := PullRequest{Share: row.Share, Standby: p.id, Epoch: row.Epoch, Version: drivers.StreamVersion(receiver)}
+	request := PullRequest{Share: row.Share, Standby: c.id, Epoch: row.Epoch, Version: drivers.StreamVersion(receiver)}
 	var err error
-	if request.Resume, request.Resuming, err = receiver.Partial(ctx, p.id); err != nil && !errors.Is(err, cairn.ErrNotFound) {
+	if request.Resume, request.Resuming, err = receiver.Partial(ctx, c.id); err != nil && !errors.Is(err, cairn.ErrNotFound) {
 		return fmt.Errorf("look for a partial copy: %w", err)
 	}
-	var own error // what went wrong on this side
-	_, err = p.cfg.Puller.Pull(ctx, origin.Node, request, func(offer Offer, r io.Reader) error {
-		actors.Doing(ctx, fmt.Sprintf("receive snapshot %s, about %s, from node %s", offer.Snapshot, cairn.FormatSize(offer.Size), p.nodeName(origin.Node)))
-		stream := &watched{Reader: r}
-		own = p.receiveCopy(ctx, receiver, offer, stream)
-		if own != nil && stream.err != nil { // the stream broke: that the tool complains then says nothing
-			own = nil
-			return stream.err
-		}
-		return own
+	_, own, err := fetch(ctx, c.cfg.Puller, origin.Node, request, func(offer Offer, r io.Reader) error {
+		actors.Doing(ctx, fmt.Sprintf("receive snapshot %s, about %s, from node %s", offer.Snapshot, cairn.FormatSize(offer.Size), c.nodeName(origin.Node)))
+		return c.receiveCopy(ctx, receiver, offer, r)
 	})
 	switch {
-	case context.Cause(ctx) == errChanged:
+	case errors.Is(context.Cause(ctx), errChanged):
 		return fmt.Errorf("%w: %w", errChanged, cairn.ErrStale)
 	case own != nil:
 		return own
 	case err == nil:
 		return nil
 	case errors.Is(err, cairn.ErrNotFound) && request.Resume != "": // what is here does not fit what is there
-		if err := receiver.Abandon(ctx, p.id, row.Epoch); err != nil {
+		if err := receiver.Abandon(ctx, c.id, row.Epoch); err != nil {
 			return fmt.Errorf("delete the partial copy: %w", err)
 		}
 	}
 	// Whatever it is, it is not this replica that it says something about: no sentinel of the other side is one of ours.
-	return fmt.Errorf("node %s: %v: %w", p.nodeName(origin.Node), err, cairn.ErrUnavailable)
+	return fmt.Errorf("node %s: %v: %w", c.nodeName(origin.Node), err, cairn.ErrUnavailable)
 }
 
-func (p *pass) receiveCopy(ctx context.Context, receiver drivers.Receiver, offer Offer, r io.Reader) error {
-	if offer.Snapshot != p.want.Replica.Want.Source || offer.Base != "" {
+func (c copier) receiveCopy(ctx context.Context, receiver drivers.Receiver, offer Offer, r io.Reader) error {
+	if offer.Snapshot != c.want.Replica.Want.Source || offer.Base != "" {
 		return fmt.Errorf("was offered snapshot %q based on %q: %w", offer.Snapshot, offer.Base, cairn.ErrCorrupt)
 	}
 	if offer.Resume == "" {
-		if err := receiver.Abandon(ctx, p.id, p.want.Replica.Epoch); err != nil && !errors.Is(err, cairn.ErrNotFound) {
+		if err := c.abandon(ctx, receiver); err != nil {
 			return err
 		}
 	}
-	return receiver.Receive(ctx, drivers.ReceiveSpec{CreateSpec: p.createSpec(), Snapshot: offer.Snapshot, Estimate: offer.Size}, r)
+	return receiver.Receive(ctx, drivers.ReceiveSpec{CreateSpec: c.createSpec(), Snapshot: offer.Snapshot, Estimate: offer.Size}, r)
 }
 
 // part makes a received replica one of its own. Nobody has ever been served it, so going to the snapshot again takes nothing
 // from anybody.
-func (p *pass) part(ctx context.Context, pool drivers.Pool) error {
-	row := p.want.Replica
+func (c copier) part(ctx context.Context, pool drivers.Pool) error {
+	row := c.want.Replica
 	source := row.Want.Source
 	snapshotter, cuts := pool.(drivers.Snapshotter)
 	reverter, reverts := pool.(drivers.Reverter)
@@ -141,23 +137,23 @@ func (p *pass) part(ctx context.Context, pool drivers.Pool) error {
 	if !cuts || !reverts || !tells {
 		return fmt.Errorf("pool %s: cannot delete a snapshot: %w", row.Pool, cairn.ErrNotSupported)
 	}
-	if snap := p.have.snapshot(source); snap.Ready { // else its deletion has begun, and the data was there before
-		changed, err := sender.Changed(ctx, p.id, source)
+	if snap := c.have.snapshot(source); snap.Ready { // else its deletion has begun, and the data was there before
+		changed, err := sender.Changed(ctx, c.id, source)
 		if err != nil {
 			return err
 		}
 		if changed != 0 {
-			if err := reverter.Revert(ctx, p.id, row.Epoch, source); err != nil {
+			if err := reverter.Revert(ctx, c.id, row.Epoch, source); err != nil {
 				return err
 			}
 		}
 	}
-	return snapshotter.DeleteSnapshot(ctx, p.id, row.Epoch, source)
+	return snapshotter.DeleteSnapshot(ctx, c.id, row.Epoch, source)
 }
 
 // nodeName is what people call a node.
-func (p *pass) nodeName(id cairn.NodeID) string {
-	if node := p.view.Node(id); node != nil {
+func (c copier) nodeName(id cairn.NodeID) string {
+	if node := c.view.Node(id); node != nil {
 		return node.Name
 	}
 	return string(id)

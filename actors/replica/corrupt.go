@@ -7,7 +7,6 @@ import (
 	"syscall"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -38,25 +37,4 @@ func (d *drill) markCorrupt(ctx context.Context, finding string) error {
 		return fmt.Errorf("%s, but the standby could not be marked (%v); do not promote it: %w", finding, err, cairn.ErrCorrupt)
 	}
 	return nil
-}
-
-// discard deletes the data of a corrupt standby, after the active replica has proved that it can
-// send a full copy. The copy starts when the state machine has cleared Want.Discard.
-func (p *pass) discard(ctx context.Context, receiver drivers.Receiver, object drivers.Object) error {
-	if err := receiver.Abandon(ctx, p.id, p.want.Replica.Epoch); err != nil && !errors.Is(err, cairn.ErrNotFound) {
-		return err
-	}
-	if object.ID == "" {
-		return nil
-	}
-	return p.rewind(ctx, object, Offer{})
-}
-
-// standingFault is the fault of a replica whose own steps all succeeded. After a restore of the
-// cluster the mark may be outdated, so it does not decide which replica has the newest data.
-func (p *pass) standingFault() cairn.Fault {
-	if row := p.want.Replica; row.Want.Presence == cairn.Present && !p.compared() {
-		return row.Corrupt
-	}
-	return cairn.Fault{}
 }

@@ -23,7 +23,7 @@ func TestDeadlines(t *testing.T) {
 		{"the largest share does not overflow", OpRevert, cairn.MaxSize, time.Minute + 24*time.Hour, false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			p := &pass{
+			p := &subject{
 				Actor: New(Config{}), have: &Have{Object: &drivers.Object{Size: tc.size}, Info: drivers.Info{Thick: tc.thick}},
 				want: &Want{Replica: &cairn.Replica{}},
 			}

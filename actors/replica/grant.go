@@ -13,7 +13,7 @@ import (
 
 // grant exports with the rules that are wanted. If the exporter refuses the set, the share is served with all of them that it takes,
 // and the others are reported: one bad rule neither locks anybody out nor keeps others from getting and losing access.
-func (p *pass) grant(ctx context.Context, table *served, s Step) ([]cairn.ExportLocation, error) {
+func (p *publisher) grant(ctx context.Context, table *served, s Step) ([]cairn.ExportLocation, error) {
 	locations, err := table.export(ctx, s.Export)
 	all := s.Export.Rules
 	taken := p.want.proven(all)

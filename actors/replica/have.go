@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
@@ -35,85 +34,64 @@ type Have struct {
 
 // look asks the pool and the exporters. Nothing is remembered from earlier passes but what cannot change behind our back:
 // how the pool is configured, and what the exporters of this process were told.
-func (p *pass) look(ctx context.Context) (*Have, error) {
-	ctx, cancel := context.WithTimeout(ctx, p.cfg.StepTimeout)
-	defer cancel()
-	id := p.want.Replica.Pool
-	pool := p.pools()[id]
+func (s *subject) look(ctx context.Context) (*Have, error) {
+	id := s.want.Replica.Pool
+	pool := s.pools()[id]
 	if pool == nil {
 		_, name := id.Split()
 		return nil, fmt.Errorf("pool %s: not configured on this node: %w", name, errPool)
 	}
 	have := &Have{}
 	var err error
-	if have.Info, err = p.info(ctx, id, pool); err != nil {
+	if have.Info, err = s.info(ctx, id, pool); err != nil {
 		return nil, poolError("info", err)
 	}
-	switch object, err := pool.Stat(ctx, p.id); {
+	switch object, err := pool.Stat(ctx, s.id); {
 	case err == nil:
 		have.Object = &object
-		have.Unparted = p.want.Copied && object.Ready && have.snapshot(p.want.Replica.Want.Source) != nil
-	case errors.Is(err, cairn.ErrCorrupt) && p.want.Replica.Want.Presence == cairn.Absent:
+		have.Unparted = s.want.Copied && object.Ready && have.snapshot(s.want.Replica.Want.Source) != nil
+	case errors.Is(err, cairn.ErrCorrupt) && s.want.Replica.Want.Presence == cairn.Absent:
 		have.Object = &drivers.Object{} // not ready, so it is withdrawn and deleted with all that is left
 	case errors.Is(err, cairn.ErrCorrupt):
 		return nil, fmt.Errorf("stat: %w", err)
 	case !errors.Is(err, cairn.ErrNotFound):
 		return nil, poolError("stat", err)
 	}
-	if have.Served, err = p.exports(ctx); err != nil {
+	if have.Served, err = s.exports(ctx); err != nil {
 		return nil, err
 	}
-	if err := p.readers(ctx, have); err != nil {
+	if err := s.readers(ctx, have); err != nil {
 		return nil, err
 	}
 	_, have.Seals = pool.(drivers.Sealer)
 	if tuner, ok := pool.(drivers.Tuner); ok && have.ready() {
-		asked := tuner.Tuning(p.want.Specs)
+		asked := tuner.Tuning(s.want.Specs)
 		have.Untuned = asked != "" && have.Object.Tuning != asked
 	}
 	if sender, ok := pool.(drivers.Sender); ok && have.ready() {
-		if err := p.lookAtChanges(ctx, sender, have); err != nil {
+		want := s.want.Replica.Want
+		var n int64
+		if want.Revert != "" {
+			n, err = have.changed(ctx, sender, s.id, have.head(want.Revert))
+			have.AtRevert = n == 0
+		}
+		if want.Keep != (cairn.Keep{}) && err == nil {
+			n, err = have.changed(ctx, sender, s.id, want.Keep.Base)
+			have.Ahead = n > 0
+		}
+		if err != nil {
 			return nil, poolError("changes", err)
 		}
 	}
 	return have, nil
 }
 
-// lookAtChanges asks what has been written since the snapshots that matter. Of a share with one replica none does, unless it
-// is to be reverted.
-func (p *pass) lookAtChanges(ctx context.Context, sender drivers.Sender, have *Have) (err error) {
-	row := p.want.Replica
-	changed := func(since cairn.SnapshotID) int64 {
-		snap := have.snapshot(since)
-		if err != nil || snap == nil || !snap.Ready {
-			return 1 // there may be something
-		}
-		var n int64
-		n, err = sender.Changed(ctx, p.id, since)
-		return n
+// changed estimates the bytes written since a snapshot. It returns 1 if the snapshot is not ready.
+func (h *Have) changed(ctx context.Context, sender drivers.Sender, id cairn.ReplicaID, since cairn.SnapshotID) (int64, error) {
+	if snap := h.snapshot(since); snap == nil || !snap.Ready {
+		return 1, nil
 	}
-	if row.Want.Revert != "" {
-		have.AtRevert = changed(have.head(row.Want.Revert)) == 0
-	}
-	if row.Want.Keep != (cairn.Keep{}) {
-		have.Ahead = changed(row.Want.Keep.Base) > 0
-	}
-	if len(p.want.Standbys) > 0 {
-		source := inOrder(have.Object.Snapshots)
-		have.SyncPoint = newestSyncPoint(source)
-		have.Surplus = len(syncPoints(source)) > len(p.kept(p.view, row, source))
-		point, _ := ParseSyncPoint(have.SyncPoint)
-		// A failover goes back to a sync point. One that follows a snapshot of a user's at once lets it go back no further than that.
-		overtaken := len(source) > 0 && source[len(source)-1] != have.SyncPoint
-		if have.Due = !p.untold() && (p.due || overtaken || row.Want.Sealed || point.Epoch != row.Epoch); have.Due {
-			have.Behind = changed(have.SyncPoint)
-			have.Barred = overtaken && slices.ContainsFunc(p.want.Standbys, func(r *cairn.Replica) bool { return r.State == cairn.ReplicaOutOfSync })
-		}
-	} else if row.Role == cairn.RoleActive { // what was cut for the last standby would keep the space of all that is deleted since
-		have.Surplus = newestSyncPoint(inOrder(have.Object.Snapshots)) != ""
-		have.Due = have.Surplus
-	}
-	return err
+	return sender.Changed(ctx, id, since)
 }
 
 // head is the snapshot that the data must be as when a revert is wanted. A standby may follow its active replica for a moment after its
@@ -124,40 +102,7 @@ func (h *Have) head(wanted cairn.SnapshotID) cairn.SnapshotID {
 	if _, told := ParseSyncPoint(wanted); !told {
 		return wanted
 	}
-	return max(wanted, newestSyncPoint(inOrder(h.Object.Snapshots)))
-}
-
-// untold reports whether this pass has made an export that clients do not know of yet. Telling them comes before a sync point,
-// which takes a while and holds writers: of many shares that fail over together, the last would wait for all the others' cuts.
-func (p *pass) untold() bool {
-	return len(p.locations[""]) > 0 && !p.want.told()
-}
-
-// intervalOver reports whether an active replica may be cut again, and begins a new interval when it may. Nine tenths of one are enough, for
-// that early the runtime may look again (actors.Outcome): else the next look would come a whole interval later.
-func (p *pass) intervalOver() bool {
-	if len(p.want.Standbys) == 0 {
-		return false
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	now := p.cfg.Now()
-	if last, ok := p.cuts[p.id]; ok && now.Sub(last) < p.want.Interval-p.want.Interval/10 {
-		return false
-	}
-	p.cuts[p.id] = now
-	return true
-}
-
-// untilCut is what is left of an active replica's interval. A pass that took longer than that is followed by a whole one, for clients
-// that are held at each cut.
-func (p *pass) untilCut() time.Duration {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if left := p.want.Interval - p.cfg.Now().Sub(p.cuts[p.id]); left > 0 {
-		return left
-	}
-	return p.want.Interval
+	return max(wanted, h.newestPoint())
 }
 
 // info is read once per pool: all of it but the free bytes, which the actor does not use, is configuration.
@@ -179,12 +124,12 @@ func (a *Actor) info(ctx context.Context, id cairn.PoolID, pool drivers.Pool) (d
 }
 
 // exports lists what the share's exporter serves of this replica.
-func (p *pass) exports(ctx context.Context) ([]drivers.ExportSpec, error) {
-	table := p.served[p.want.Share.Protocol]
+func (s *subject) exports(ctx context.Context) ([]drivers.ExportSpec, error) {
+	table := s.served[s.want.Share.Protocol]
 	if table == nil {
 		return nil, nil
 	}
-	list, err := table.of(ctx, p.id)
+	list, err := table.of(ctx, s.id)
 	if err != nil {
 		return nil, fmt.Errorf("exports: %w: %w", errExport, err)
 	}
@@ -212,6 +157,9 @@ func (h *Have) snapshot(id cairn.SnapshotID) *drivers.SnapshotObject {
 	}
 	return &h.Object.Snapshots[i]
 }
+
+// newestPoint returns the newest sync point of the object, which must exist; "" if it has none.
+func (h *Have) newestPoint() cairn.SnapshotID { return newestSyncPoint(inOrder(h.Object.Snapshots)) }
 
 // ready reports whether the object is there and complete.
 func (h *Have) ready() bool { return h.Object != nil && h.Object.Ready && !h.Unparted }

@@ -115,48 +115,54 @@ func (a *Actor) Orphans() []Orphan {
 	return list
 }
 
-// gone deals with a replica that has no row: nothing of it is served, a half-made object is removed, and so is the clone of a
+// leftover is what remains on this node of a replica that has no row, or whose row names another node.
+type leftover struct {
+	*Actor
+	id cairn.ReplicaID
+}
+
+// clean deals with a replica that has no row: nothing of it is served, a half-made object is removed, and so is the clone of a
 // drill that does not run any more; every other complete one is kept as an orphan. It runs under the actor's lock like everything else that touches the replica.
-func (p *pass) gone(ctx context.Context) error {
-	if p.drilling(p.id) {
+func (l leftover) clean(ctx context.Context, confirmed bool) error {
+	if l.drilling(l.id) {
 		return nil
 	}
-	if err := p.withdraw(ctx); err != nil {
+	if err := l.withdraw(ctx); err != nil {
 		return err
 	}
-	if !p.confirmed {
+	if !confirmed {
 		return errUnconfirmed
 	}
 	var problems []error
-	for _, id := range slices.Sorted(maps.Keys(p.pools())) {
-		if err := p.goneFrom(ctx, id); err != nil {
+	for _, id := range slices.Sorted(maps.Keys(l.pools())) {
+		if err := l.cleanPool(ctx, id); err != nil {
 			problems = append(problems, err)
 		}
 	}
 	return errors.Join(problems...)
 }
 
-func (p *pass) goneFrom(ctx context.Context, id cairn.PoolID) error {
-	ctx, cancel := context.WithTimeout(ctx, p.cfg.StepTimeout)
+func (l leftover) cleanPool(ctx context.Context, id cairn.PoolID) error {
+	ctx, cancel := context.WithTimeout(ctx, l.cfg.StepTimeout)
 	defer cancel()
-	pool := p.pools()[id]
-	object, err := pool.Stat(ctx, p.id)
-	_, left := drilled(p.id)
+	pool := l.pools()[id]
+	object, err := pool.Stat(ctx, l.id)
+	_, left := drilled(l.id)
 	switch {
 	case errors.Is(err, cairn.ErrNotFound):
-		p.forgetOrphan(id)
+		l.forgetOrphan(id)
 		return nil
 	case err != nil:
 		return poolError("stat", err)
 	case object.Ready && !left:
-		p.keepOrphan(Orphan{Replica: p.id, Pool: id, Size: object.Size, Snapshots: len(object.Snapshots)})
+		l.keepOrphan(Orphan{Replica: l.id, Pool: id, Size: object.Size, Snapshots: len(object.Snapshots)})
 		return nil
 	}
 	actors.Doing(ctx, "delete an incomplete object")
-	if err := pool.Delete(ctx, p.id, object.Epoch); err != nil {
+	if err := pool.Delete(ctx, l.id, object.Epoch); err != nil {
 		return fmt.Errorf("delete incomplete object without a row: %w", err)
 	}
-	p.cfg.Logger.Info("removed leftovers of a replica that no longer exists, or of a drill", "replica", p.id, "pool", id)
+	l.cfg.Logger.Info("removed leftovers of a replica that no longer exists, or of a drill", "replica", l.id, "pool", id)
 	return nil
 }
 
@@ -171,21 +177,21 @@ func (a *Actor) keepOrphan(o Orphan) {
 	}
 }
 
-func (p *pass) forgetOrphan(pool cairn.PoolID) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.orphans[p.id].Pool == pool {
-		delete(p.orphans, p.id)
+func (l leftover) forgetOrphan(pool cairn.PoolID) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.orphans[l.id].Pool == pool {
+		delete(l.orphans, l.id)
 	}
 }
 
 // withdraw stops serving the replica and its snapshots through every exporter.
-func (p *pass) withdraw(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, p.cfg.StepTimeout)
+func (l leftover) withdraw(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, l.cfg.StepTimeout)
 	defer cancel()
-	for _, protocol := range slices.Sorted(maps.Keys(p.served)) {
-		table := p.served[protocol]
-		list, err := table.of(ctx, p.id)
+	for _, protocol := range slices.Sorted(maps.Keys(l.served)) {
+		table := l.served[protocol]
+		list, err := table.of(ctx, l.id)
 		if err != nil {
 			return fmt.Errorf("exports: %w", err)
 		}

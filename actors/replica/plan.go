@@ -175,7 +175,7 @@ func planSync(w *Want, h *Have) []Step {
 	}
 	// The target of a promotion brings its own data to the last sync point before the roles change:
 	// that may be a full copy, which can fail.
-	if last := row.Want.SyncTo; last != "" && last == newestSyncPoint(inOrder(h.Object.Snapshots)) {
+	if last := row.Want.SyncTo; last != "" && last == h.newestPoint() {
 		return []Step{{Op: OpPull}, {Op: OpPrepare, Snapshot: last}}
 	}
 	return []Step{{Op: OpPull}}

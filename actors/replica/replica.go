@@ -89,7 +89,7 @@ type Actor struct {
 	infos   map[cairn.PoolID]drivers.Info
 	orphans map[cairn.ReplicaID]Orphan
 	// Soft state of replication: what standbys here are doing, and what standbys elsewhere have of the active ones here.
-	pulls   map[cairn.ReplicaID]pulling
+	pulls   map[cairn.ReplicaID]*transfer
 	syncs   map[cairn.ReplicaID]SyncState
 	glances map[cairn.ReplicaID]glance // of standbys that are not in syncs yet
 	feeds   map[cairn.ReplicaID]*feed
@@ -124,7 +124,7 @@ func New(cfg Config) *Actor {
 		served:  make(map[cairn.Protocol]*served),
 		infos:   make(map[cairn.PoolID]drivers.Info),
 		orphans: make(map[cairn.ReplicaID]Orphan),
-		pulls:   make(map[cairn.ReplicaID]pulling),
+		pulls:   make(map[cairn.ReplicaID]*transfer),
 		syncs:   make(map[cairn.ReplicaID]SyncState),
 		glances: make(map[cairn.ReplicaID]glance),
 		feeds:   make(map[cairn.ReplicaID]*feed),
@@ -186,33 +186,13 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 // errUnconfirmed: the next step changes data, and this node's own view may be too old to decide that.
 var errUnconfirmed = errors.New("decision not confirmed")
 
-// pass is one run of the actor for one replica. Nothing of it outlives Reconcile.
+// pass is one call of Reconcile. It chooses the view that each attempt acts on.
 type pass struct {
 	*Actor
 	id        cairn.ReplicaID
 	view      *fsm.View
 	confirmed bool // view is linearizable
-
-	want *Want
-	have *Have
-	// done and failed hold the steps that were taken, so that each is taken once in a pass.
-	done      map[stepKey]Step
-	failed    map[stepKey]error
-	locations map[cairn.SnapshotID][]cairn.ExportLocation // of the exports made in this pass
-	inSync    bool                                        // a standby that has all there is, as of this pass
-	due       bool                                        // an active replica's interval is over
-	asked     bool                                        // standbys have said whether they have newer data
-	obstacles
-}
-
-// obstacles are what kept a pass from going on; nil did not.
-type obstacles struct {
-	looked  error // why the look failed
-	planned error // why the plan could not go on
-	refused error // why the exporter did not take the newest rules
-	// without are the rules that it did not take. Empty: all that no exporter has taken yet, though it may take some.
-	without []cairn.RuleID
-	source  error // why the active replica's node sent nothing
+	async     asyncMemory
 }
 
 // begin takes the local view, but the first one of a process is linearizable. A process starts with the state of its last snapshot of the
@@ -246,37 +226,21 @@ func (p *pass) confirm(ctx context.Context) error {
 
 func (p *pass) run(ctx context.Context) (actors.Outcome, error) {
 	row := p.view.Replica(p.id)
+	rest := leftover{p.Actor, p.id}
 	if row == nil {
-		return actors.Outcome{}, p.gone(ctx)
+		return actors.Outcome{}, rest.clean(ctx, p.confirmed)
 	}
-	p.forgetOrphan(row.Pool)
+	rest.forgetOrphan(row.Pool)
 	if row.Node != p.cfg.Node {
-		return actors.Outcome{}, p.withdraw(ctx)
+		return actors.Outcome{}, rest.withdraw(ctx)
 	}
 	if p.awaited(row.Pool) {
 		return actors.Outcome{Again: time.Second}, nil
 	}
-	p.want, p.refused, p.without, p.source, p.inSync = gather(p.view, row), nil, nil, nil, false
-	p.due = p.due || p.intervalOver() // also when the pass starts again
-	p.done, p.failed = make(map[stepKey]Step), make(map[stepKey]error)
-	p.locations = make(map[cairn.SnapshotID][]cairn.ExportLocation)
-	if err := p.work(ctx); err != nil {
-		return actors.Outcome{}, err
-	}
-	p.observeReplication(ctx)
-	if err := p.report(ctx); err != nil {
-		return actors.Outcome{}, err
-	}
-	if err := p.trouble(); err != nil {
-		return actors.Outcome{}, err
-	}
-	if err := p.measureTakeover(ctx); err != nil {
-		return actors.Outcome{}, fmt.Errorf("measure the space for a takeover: %w", err)
-	}
-	if p.want.Replica.Want.Presence != cairn.Present {
-		return actors.Outcome{}, nil // the row goes; nothing is left to look at
-	}
-	return actors.Outcome{Again: p.again()}, nil
+	s := p.newSubject(p.view, row)
+	a := &attempt{subject: s, confirmed: p.confirmed, results: newResults(), publisher: newPublisher(s), mutator: mutator{s}}
+	a.replication = newAsync(s, a.results, a.publisher, &p.async)
+	return a.run(ctx)
 }
 
 // awaited reports whether a pool is there that the cluster counts as missing. Until the cluster knows better it may give the shares there to
@@ -287,99 +251,4 @@ func (p *pass) awaited(id cairn.PoolID) bool {
 		return false
 	}
 	return row.Fault.Code == cairn.FaultPool
-}
-
-// again is when a healthy replica is looked at without being woken: an active one with standbys when its interval is over, whatever has
-// woken it meanwhile, and a standby as often.
-func (p *pass) again() time.Duration {
-	switch {
-	case len(p.want.Standbys) > 0:
-		return min(p.cfg.Recheck, p.untilCut())
-	case p.want.Replica.Role == cairn.RoleStandby:
-		return min(p.cfg.Recheck, p.want.Interval)
-	}
-	return p.cfg.Recheck
-}
-
-// work looks, plans and takes the first step that it has not taken yet, until there is none. A step that failed does not
-// keep the others from being taken. The error ends the pass without a report.
-func (p *pass) work(ctx context.Context) error {
-	for range maxSteps {
-		p.have, p.looked = p.look(ctx)
-		p.tell()
-		if p.looked != nil {
-			return cancelled(ctx)
-		}
-		if p.compared() {
-			p.planned = p.missed()
-			return nil
-		}
-		if err := p.giveWay(ctx); err != nil {
-			return err
-		}
-		if err := p.lead(ctx); errors.Is(err, cairn.ErrNoSpace) { // reported as a fault
-			p.planned = err
-			return nil
-		} else if err != nil {
-			return err
-		}
-		var steps []Step
-		steps, p.planned = Plan(p.want, p.have)
-		if errors.Is(p.planned, cairn.ErrStale) {
-			return p.planned
-		}
-		step, ok := p.next(steps)
-		if !ok {
-			p.doubt(steps)
-			return nil
-		}
-		if step.Op.changesData() && !p.confirmed {
-			return errUnconfirmed
-		}
-		actors.Doing(ctx, step.String())
-		// failpoint: before(step.Op) create clone adopt resize revert snapshot delete_snapshot export unexport delete release create_a_sync_point pull prune_sync_points check_snapshot prepare_to_take_over_from
-		err := p.perform(ctx, step)
-		// failpoint: after(step.Op) create clone adopt resize revert snapshot delete_snapshot export unexport delete release create_a_sync_point pull prune_sync_points check_snapshot prepare_to_take_over_from
-		switch {
-		case errors.Is(err, errSource):
-			p.source = err
-		case errors.Is(err, cairn.ErrStale):
-			return fmt.Errorf("%s: %w", step, err)
-		case err != nil && cancelled(ctx) != nil:
-			return cancelled(ctx)
-		case err != nil:
-			p.failed[step.key()] = fmt.Errorf("%s: %w", step, err)
-		}
-		p.done[step.key()] = step
-	}
-	return fmt.Errorf("not done after %d steps", maxSteps)
-}
-
-// next is the first step that this pass has not taken. An export is another step if it serves something else.
-func (p *pass) next(steps []Step) (Step, bool) {
-	for _, s := range steps {
-		taken, ok := p.done[s.key()]
-		if !ok || s.Op == OpExport && !sameExport(taken.Export, s.Export) {
-			return s, true
-		}
-	}
-	return Step{}, false
-}
-
-// doubt makes failures of the steps that were taken, reported success, and are still to be done: to report the replica as
-// settled would be believing the call more than the look.
-func (p *pass) doubt(steps []Step) {
-	for _, s := range steps {
-		if p.failed[s.key()] == nil && !s.Op.leavesNothing() {
-			p.failed[s.key()] = fmt.Errorf("%s: reported success but had no effect", s)
-		}
-	}
-}
-
-// cancelled is the error of a pass whose runtime ends: not a fault of the replica.
-func cancelled(ctx context.Context) error {
-	if err := ctx.Err(); err != nil {
-		return fmt.Errorf("pass ended: %w", err)
-	}
-	return nil
 }

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,83 +21,100 @@ import (
 // errRewind ends a stream that starts before something that is there.
 var errRewind = errors.New("has to be rolled back first")
 
-// rewinds reports whether an offer can be taken only after snapshots of users were deleted: nothing is in common any more, or
-// one is missing here that is older than others.
-func (p *pass) rewinds(object drivers.Object, offer Offer) bool {
-	if offer.Base == "" {
-		return true
-	}
-	return slices.ContainsFunc(laterThan(object, offer.Base), func(id cairn.SnapshotID) bool { return p.fed(id) != nil })
+// rewinder takes a standby back to what it has in common with the active replica, during a transfer.
+type rewinder struct {
+	*transfer
+	points points
 }
 
-// laterThan lists the snapshots after base, oldest first: all of them if base is "".
-func laterThan(object drivers.Object, base cairn.SnapshotID) []cairn.SnapshotID {
-	ids := inOrder(object.Snapshots)
-	return ids[slices.Index(ids, base)+1:]
+// goBack takes the standby to the base of an offer.
+func (r rewinder) goBack(ctx context.Context, l lineage) error {
+	if l.rewinds() {
+		return r.rewind(ctx, l)
+	}
+	return r.rollBack(ctx, l.object, l.offer.Base, errRewind)
 }
 
-// fed returns the row of a snapshot that the active replica feeds this one with; nil for every other snapshot.
-func (p *pass) fed(id cairn.SnapshotID) *WantSnapshot {
-	for i := range p.want.Snapshots {
-		if s := &p.want.Snapshots[i]; s.Snapshot == id && s.Want == cairn.Present && !s.Diverged {
-			return s
-		}
+// putAside asks the state machine to have the standby's data kept. The next plan does it. Where nothing was written since the base, the sync points
+// that the active replica lacks say nothing new.
+func (r rewinder) putAside(ctx context.Context, l lineage) error {
+	newest := l.ahead()
+	if err := r.points.catchUp(ctx, newest); err != nil {
+		return fmt.Errorf("keep what the active replica lacks: %w", err)
 	}
-	return nil
+	if differs, err := r.points.differs(ctx, l.offer.Base); err != nil || !differs {
+		return cmp.Or(err, r.goBack(ctx, l))
+	}
+	r.cfg.Logger.Warn("standby has data that the active replica lacks, and keeps it before it follows",
+		"replica", r.id, "share", r.want.Share.ID, "node", r.want.ActiveNode, "sync_point", newest)
+	return r.points.keep(ctx, cairn.Keep{Snapshot: keepID(r.id, newest), Base: l.offer.Base})
+}
+
+// discard deletes the data of a corrupt standby, after the active replica has proved that it can
+// send a full copy. The copy starts when the state machine has cleared Want.Discard.
+func (r rewinder) discard(ctx context.Context, receiver drivers.Receiver, object drivers.Object) error {
+	if err := r.abandon(ctx, receiver); err != nil {
+		return err
+	}
+	if object.ID == "" {
+		return nil
+	}
+	return r.rewind(ctx, lineage{want: r.want, object: object})
 }
 
 // rewind takes the replica back to the base of an offer, or away if there is none, so that what follows can be fetched.
-func (p *pass) rewind(ctx context.Context, object drivers.Object, offer Offer) error {
-	if err := p.uncounted(); err != nil {
+func (r rewinder) rewind(ctx context.Context, l lineage) error {
+	object, offer := l.object, l.offer
+	if err := r.uncounted(); err != nil {
 		return err
 	}
 	later := laterThan(object, offer.Base)
 	kept := inOrder(object.Snapshots)
-	sendable, err := p.rehearse(ctx, kept[:len(kept)-len(later)])
+	sendable, err := r.rehearse(ctx, kept[:len(kept)-len(later)])
 	if err != nil {
 		return err
 	}
 	for _, id := range later {
-		if p.fed(id) != nil && !slices.Contains(sendable, id) {
-			if p.ahead(object, offer) != "" {
-				return p.keep(ctx, cairn.Keep{})
+		if r.want.fed(id) != nil && !slices.Contains(sendable, id) {
+			if l.ahead() != "" {
+				return r.points.keep(ctx, cairn.Keep{})
 			}
 			return fmt.Errorf("must be fetched again from %q on, but has snapshot %s, which the active replica does not have: %w", offer.Base, id, cairn.ErrInUse)
 		}
 	}
 	if offer.Base == "" {
-		return p.clear(ctx, object)
+		return r.clear(ctx, object)
 	}
-	return p.rollBack(ctx, object, offer.Base, errRewind)
+	return r.rollBack(ctx, object, offer.Base, errRewind)
 }
 
 // uncounted refuses to touch what the cluster counts on: who is in sync may be made active at any moment. That it is not is
 // reported at the end of this pass, and the next one goes on.
-func (p *pass) uncounted() error {
-	if p.want.Replica.State != cairn.ReplicaInSync {
+func (r rewinder) uncounted() error {
+	if r.want.Replica.State != cairn.ReplicaInSync {
 		return nil
 	}
 	return fmt.Errorf("must be fetched again in part, but still counts as in sync: %w", cairn.ErrBusy)
 }
 
 // rehearse has the active replica send everything after what is had, and throws it away. It returns what was sent.
-func (p *pass) rehearse(ctx context.Context, have []cairn.SnapshotID) (sent []cairn.SnapshotID, err error) {
-	row := p.want.Replica
+func (r rewinder) rehearse(ctx context.Context, have []cairn.SnapshotID) (sent []cairn.SnapshotID, err error) {
+	row := r.want.Replica
 	actors.Doing(ctx, "read what the active replica has, before deleting anything here")
-	request := PullRequest{Share: row.Share, Standby: p.id, Epoch: row.Epoch, Have: slices.Clone(have)}
+	request := PullRequest{Share: row.Share, Standby: r.id, Epoch: row.Epoch, Have: slices.Clone(have)}
 	var newest cairn.SnapshotID // when this began: what is cut while it goes on has no end
 	for {
-		offer, err := p.cfg.Puller.Pull(ctx, p.want.ActiveNode, request, func(_ Offer, r io.Reader) error {
-			_, err := io.Copy(io.Discard, r)
+		offer, err := r.cfg.Puller.Pull(ctx, r.want.ActiveNode, request, func(_ Offer, stream io.Reader) error {
+			_, err := io.Copy(io.Discard, stream)
 			return err
 		})
 		switch {
 		case err != nil:
-			return nil, fmt.Errorf("%w from node %s, so the data here is kept: %w", errSource, p.want.ActiveNode, err)
+			return nil, fmt.Errorf("%w from node %s, so the data here is kept: %w", errSource, r.want.ActiveNode, err)
 		case offer.Snapshot == "":
 			return sent, nil
 		case slices.Contains(request.Have, offer.Snapshot):
-			return nil, fmt.Errorf("%w from node %s: snapshot %s was offered twice", errSource, p.want.ActiveNode, offer.Snapshot)
+			return nil, fmt.Errorf("%w from node %s: snapshot %s was offered twice", errSource, r.want.ActiveNode, offer.Snapshot)
 		}
 		sent, request.Have = append(sent, offer.Snapshot), append(request.Have, offer.Snapshot)
 		if newest == "" {
@@ -111,32 +129,32 @@ func (p *pass) rehearse(ctx context.Context, have []cairn.SnapshotID) (sent []ca
 // rollBack takes a standby's own data back to the base. Nothing is lost by that: what it wrote as an active replica has
 // been put aside before (Want.Keep), and everything else came from an active one. Sync points behind the base are of a line
 // that nobody follows any more; snapshots of users there were rehearsed.
-func (p *pass) rollBack(ctx context.Context, object drivers.Object, base cairn.SnapshotID, why error) error {
-	epoch := p.want.Replica.Epoch
-	pool := p.pools()[p.want.Replica.Pool]
+func (r rewinder) rollBack(ctx context.Context, object drivers.Object, base cairn.SnapshotID, why error) error {
+	epoch := r.want.Replica.Epoch
+	pool := r.pool()
 	snapshotter, cuts := pool.(drivers.Snapshotter)
 	reverter, reverts := pool.(drivers.Reverter)
 	if !cuts || !reverts {
 		return errors.Join(why, cairn.ErrNotSupported)
 	}
 	for _, id := range doomed(laterThan(object, base)) {
-		if _, ok := ParseSyncPoint(id); !ok && p.fed(id) == nil {
+		if _, ok := ParseSyncPoint(id); !ok && r.want.fed(id) == nil {
 			continue
 		}
-		if err := p.uncounted(); err != nil {
+		if err := r.uncounted(); err != nil {
 			return err
 		}
-		p.forgetAfter(base) // whoever asks now must not be told what is about to go
-		if err := p.remove(ctx, snapshotter, id); err != nil {
+		r.forgetAfter(base) // whoever asks now must not be told what is about to go
+		if err := r.remove(ctx, snapshotter, id); err != nil {
 			return fmt.Errorf("delete snapshot %s: %w", id, err)
 		}
 	}
-	if err := reverter.Revert(ctx, p.id, epoch, base); err != nil {
+	if err := reverter.Revert(ctx, r.id, epoch, base); err != nil {
 		return fmt.Errorf("roll back to %s: %w", base, err)
 	}
-	p.forgetAfter(base)
-	p.cfg.Logger.Info("standby rolled back to the newest snapshot that it has in common with the active replica",
-		"replica", p.id, "share", p.want.Share.ID, "snapshot", base)
+	r.forgetAfter(base)
+	r.cfg.Logger.Info("standby rolled back to the newest snapshot that it has in common with the active replica",
+		"replica", r.id, "share", r.want.Share.ID, "snapshot", base)
 	return &rolledBack{base, why}
 }
 
@@ -154,8 +172,8 @@ func doomed(ids []cairn.SnapshotID) []cairn.SnapshotID {
 }
 
 // forgetAfter: what is told of the standby's progress is not there any more.
-func (p *pass) forgetAfter(base cairn.SnapshotID) {
-	p.note(func(s *SyncState) {
+func (r rewinder) forgetAfter(base cairn.SnapshotID) {
+	r.noteSync(r.id, func(s *SyncState) {
 		if s.Newest != base {
 			s.Newest, s.AsOf = "", time.Time{}
 		}
@@ -164,19 +182,19 @@ func (p *pass) forgetAfter(base cairn.SnapshotID) {
 
 // clear removes a standby that has nothing in common with the active replica, so that it can be fetched anew. What only it
 // has is a snapshot of a user's share by now, and keeps it from being removed.
-func (p *pass) clear(ctx context.Context, object drivers.Object) error {
-	for _, s := range p.want.Snapshots {
+func (r rewinder) clear(ctx context.Context, object drivers.Object) error {
+	for _, s := range r.want.Snapshots {
 		if s.Diverged {
 			return fmt.Errorf("has no snapshot in common with the active replica, but has diverged snapshot %s; delete that one, and Cairn copies the replica again: %w",
 				s.Snapshot, cairn.ErrInUse)
 		}
 	}
-	pool, epoch := p.pools()[p.want.Replica.Pool], p.want.Replica.Epoch
+	pool, epoch := r.pool(), r.want.Replica.Epoch
 	snapshotter, ok := pool.(drivers.Snapshotter)
 	if !ok {
-		return fmt.Errorf("pool %s: cannot delete snapshots: %w", p.want.Replica.Pool, cairn.ErrNotSupported)
+		return fmt.Errorf("pool %s: cannot delete snapshots: %w", r.want.Replica.Pool, cairn.ErrNotSupported)
 	}
-	p.forgetAfter("")
+	r.forgetAfter("")
 	all := inOrder(object.Snapshots)
 	for _, snap := range object.Snapshots {
 		if !snap.Ready {
@@ -184,13 +202,13 @@ func (p *pass) clear(ctx context.Context, object drivers.Object) error {
 		}
 	}
 	for _, id := range doomed(all) {
-		if err := p.remove(ctx, snapshotter, id); err != nil {
+		if err := r.remove(ctx, snapshotter, id); err != nil {
 			return fmt.Errorf("delete snapshot %s: %w", id, err)
 		}
 	}
-	if err := pool.Delete(ctx, p.id, epoch); err != nil {
+	if err := pool.Delete(ctx, r.id, epoch); err != nil {
 		return fmt.Errorf("delete: %w", err)
 	}
-	p.cfg.Logger.Warn("standby is corrupt or has nothing in common with the active replica, and is copied again", "replica", p.id, "share", p.want.Share.ID)
+	r.cfg.Logger.Warn("standby is corrupt or has nothing in common with the active replica, and is copied again", "replica", r.id, "share", r.want.Share.ID)
 	return nil
 }

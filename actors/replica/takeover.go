@@ -22,31 +22,31 @@ type takeoverCost struct {
 
 // measureTakeover updates the takeover cost of a standby, once for each sync point. The comparison
 // may read all data, so it runs only when the copy does not fit.
-func (p *pass) measureTakeover(ctx context.Context) error {
-	row := p.want.Replica
-	pool := p.pools()[row.Pool]
+func (a *async) measureTakeover(ctx context.Context) error {
+	row := a.want.Replica
+	pool := a.pool()
 	sizer, copies := pool.(drivers.RevertSizer)
-	if !copies || row.Role != cairn.RoleStandby || p.looked != nil || !p.have.ready() {
+	if !copies || row.Role != cairn.RoleStandby || a.looked != nil || !a.have.ready() {
 		return nil
 	}
-	newest := newestSyncPoint(inOrder(p.have.Object.Snapshots))
+	newest := a.have.newestPoint()
 	if newest == "" {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, p.deadline(OpRevert))
+	ctx, cancel := context.WithTimeout(ctx, a.deadline(OpRevert))
 	defer cancel()
-	p.mu.Lock()
-	cost := p.syncs[p.id].cost
-	p.mu.Unlock()
-	if _, prepared := p.done[stepKey{OpPrepare, newest}]; cost.point != newest || prepared {
-		bytes, err := sizer.RevertSize(ctx, p.id, newest)
+	a.mu.Lock()
+	cost := a.syncs[a.id].cost
+	a.mu.Unlock()
+	if _, prepared := a.results.done[stepKey{OpPrepare, newest}]; cost.point != newest || prepared {
+		bytes, err := sizer.RevertSize(ctx, a.id, newest)
 		if err != nil {
 			return err
 		}
 		cost = takeoverCost{pool: row.Pool, point: newest, bytes: bytes}
 	}
 	if !cost.compared && obstacle(ctx, sizer, cost.bytes) != "" {
-		differs, err := p.differs(ctx, newest)
+		differs, err := a.points.differs(ctx, newest)
 		if err != nil {
 			return err
 		}
@@ -54,7 +54,7 @@ func (p *pass) measureTakeover(ctx context.Context) error {
 			cost.bytes = 0
 		}
 	}
-	p.note(func(s *SyncState) { s.cost = cost })
+	a.noteSync(a.id, func(s *SyncState) { s.cost = cost })
 	return nil
 }
 
@@ -75,23 +75,4 @@ func obstacle(ctx context.Context, pool drivers.RevertSizer, bytes int64) string
 	}
 	const unit = 1 << 20
 	return fmt.Sprintf("needs %s of free space to copy its data, and its pool is too full", cairn.FormatSize((bytes+unit-1)/unit*unit))
-}
-
-// checkRevert returns an error if a revert to the snapshot is bound to fail. It changes nothing.
-func (p *pass) checkRevert(ctx context.Context, pool drivers.Pool, to cairn.SnapshotID) error {
-	if snap := p.have.snapshot(to); snap == nil || !snap.Ready {
-		return fmt.Errorf("snapshot is gone from the pool: %w", cairn.ErrNotFound)
-	}
-	sizer, copies := pool.(drivers.RevertSizer)
-	if !copies || p.have.AtRevert {
-		return nil
-	}
-	needed, err := sizer.RevertSize(ctx, p.id, to)
-	if err != nil {
-		return err
-	}
-	if why := obstacle(ctx, sizer, needed); why != "" {
-		return fmt.Errorf("%s: %w", why, cairn.ErrNoSpace)
-	}
-	return nil
 }
