@@ -1,7 +1,7 @@
 package cairn
 
 // Move is how one copy of a share gets to another pool: To is added and follows like any standby, becomes active if From is active, and then
-// From is removed. A share has at most one row. It is not a lock: whatever else is asked of the share goes on meanwhile.
+// From is removed. A share has at most one row. Most other tasks may run meanwhile.
 type Move struct {
 	ID       TaskID
 	Share    ShareID

@@ -10,6 +10,12 @@ const (
 	StatusDeleting  Status = "deleting"
 )
 
+// Statuses that the API derives from a share's task (see ShownStatus). They are never stored.
+const (
+	StatusRestoring Status = "restoring"
+	StatusImporting Status = "importing"
+)
+
 // legalStatus is the whole life cycle: from -> to. Removal of the row is legal from "deleting" only.
 var legalStatus = map[Status][]Status{
 	"":              {StatusCreating},
@@ -59,6 +65,11 @@ const (
 	FaultUnknown   FaultCode = "unknown"     // the storage said something that Cairn does not recognise
 	FaultUnsupport FaultCode = "unsupported" // the pool cannot do what is wanted
 )
+
+// IsPermanent reports whether retrying cannot clear the fault, so that a user has to act.
+func (c FaultCode) IsPermanent() bool {
+	return c == FaultMissing || c == FaultDataLoss || c == FaultForeign || c == FaultUnsupport
+}
 
 // Role is what a replica is wanted to be.
 type Role string

@@ -138,6 +138,9 @@ func (c *AllowAccess) apply(tx *Tx) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	if _, err := tx.admit(c.Rule.Share, cairn.TaskAllow); err != nil {
+		return "", err
+	}
 	rule := c.Rule
 	if err := checkRule(to, &rule); err != nil {
 		return "", err
@@ -267,6 +270,9 @@ func (c *SetAccess) apply(tx *Tx) (string, error) {
 	}
 	if to.share.Volume() {
 		return "", cause(cairn.ErrNotSupported, "%s: is a volume, which hosts attach; access rules are for file shares", to.ref())
+	}
+	if _, err := tx.admit(c.Share, cairn.TaskAllow); err != nil {
+		return "", err
 	}
 	before := slices.Collect(tx.RulesOf(c.Share, c.Snapshot))
 	kept := make(map[cairn.RuleID]bool, len(c.Rules))

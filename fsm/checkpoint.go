@@ -8,9 +8,13 @@ type Checkpoint struct {
 	PrevDigest uint64
 }
 
-func (*Checkpoint) op() Op                    { return OpCheckpoint }
-func (*Checkpoint) target() string            { return "cluster" }
-func (*Checkpoint) apply(*Tx) (string, error) { return "", nil }
+func (*Checkpoint) op() Op         { return OpCheckpoint }
+func (*Checkpoint) target() string { return "cluster" }
+
+func (*Checkpoint) apply(tx *Tx) (string, error) {
+	tx.expireTasks(maxExpiredPerCheckpoint)
+	return "", nil
+}
 
 // checkpointsKept is how many digests a node remembers of its own.
 const checkpointsKept = 16

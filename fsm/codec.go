@@ -220,12 +220,18 @@ type Meta struct {
 	// Address and Via say from where a user asks. They are only for nodes that know them: see KnownTo.
 	Address string `since:"3"`
 	Via     string `since:"3"`
+	// Task is the ID for the command's task, if IsTask reports that it has one. A command that has
+	// a task ID of its own keeps that.
+	Task cairn.TaskID `since:"8"`
 }
 
 // KnownTo returns what nodes of that command version can read.
 func (m Meta) KnownTo(version uint32) Meta {
 	if version < argsVersion {
 		m.Address, m.Via = "", ""
+	}
+	if version < TasksVersion {
+		m.Task = ""
 	}
 	return m
 }

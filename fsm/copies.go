@@ -80,7 +80,7 @@ func (tx *Tx) copyable(s *cairn.Share) error {
 	if err := checkID(cairn.KindSnapshot, s.Source); err != nil {
 		return err
 	}
-	origin, err := tx.idle(s.CopyOf)
+	origin, err := tx.admit(s.CopyOf, cairn.TaskSnapshot)
 	switch {
 	case err != nil:
 		return err

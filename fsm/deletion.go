@@ -32,12 +32,13 @@ func (*RestoreShare) op() Op           { return OpRestoreShare }
 func (c *RestoreShare) target() string { return "share/" + string(c.ID) }
 
 func (c *DeleteShare) apply(tx *Tx) (string, error) {
-	old := tx.Share(c.ID)
-	if old == nil {
-		return "", missing(cairn.KindShare, c.ID)
+	old, err := tx.admit(c.ID, cairn.TaskDelete)
+	if err != nil {
+		return "", err
 	}
-	if task := tx.Task(c.ID); task.Running() {
-		return "", tx.busy(old, task)
+	if task := tx.Task(c.ID); task.Running() { // a restore or import
+		tx.abortTask(task, cairn.TaskCancelled, cairn.Fault{})
+		old = tx.Share(c.ID)
 	}
 	if c.Binned != old.Bin.At && c.Binned != 0 {
 		return "", cause(cairn.ErrStale, "%s: was restored in the meantime", old.Ref())

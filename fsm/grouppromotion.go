@@ -39,7 +39,7 @@ func (c *PromoteGroup) apply(tx *Tx) (string, error) {
 	}
 	promoted := false
 	for _, m := range c.Members {
-		share, err := tx.idle(m.Share)
+		share, err := tx.admit(m.Share, cairn.TaskPromote)
 		if err != nil {
 			return "", err
 		}

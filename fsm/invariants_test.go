@@ -330,6 +330,8 @@ func checkIndexes(t rapid.TB, kept, built *View) {
 	sameIndexes(t, kept.instances, built.instances)
 	sameIndexes(t, kept.rules, built.rules)
 	sameIndexes(t, kept.tasks, built.tasks)
+	sameIndexes(t, kept.running, built.running)
+	sameIndexes(t, kept.ended, built.ended)
 	sameIndexes(t, kept.moves, built.moves)
 	sameIndexes(t, kept.requests, built.requests)
 	sameIndexes(t, kept.groups, built.groups)

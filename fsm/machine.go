@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+
+	"github.com/cairn-storage/cairn"
 )
 
 // Result is the answer to a command. It is the same on every node that applies the same log.
@@ -18,6 +20,8 @@ type Result struct {
 	// Bundle answers for the commands of a bundle, in their order. Then everything else but Index is empty. It is nil if the
 	// entry is one command.
 	Bundle []Result
+	// Task is the task that the command started or joined; "" if it has none.
+	Task cairn.TaskID
 }
 
 // Machine holds the newest state. Apply and Restore are called by one goroutine, that of the log; everything else is safe

@@ -96,7 +96,7 @@ func (v *View) MoveWaits(m *cairn.Move) error {
 	if step == MoveCopies || step == MoveHeld || from.Want.Presence != cairn.Present {
 		return cause(cairn.ErrStale, "%s: is %s", share.Ref(), step)
 	}
-	if _, err := v.idle(m.Share); err != nil {
+	if _, err := v.admit(m.Share, cairn.TaskPromote); err != nil {
 		return err
 	}
 	clone := v.cloningFrom(from)
@@ -140,7 +140,7 @@ func (c *MoveShare) apply(tx *Tx) (string, error) {
 	if err := checkID(cairn.KindReplica, c.To.ID); err != nil {
 		return "", err
 	}
-	share, err := tx.idle(c.Share)
+	share, err := tx.admit(c.Share, cairn.TaskMove)
 	if err != nil {
 		return "", err
 	}
@@ -167,9 +167,6 @@ func (tx *Tx) movable(share *cairn.Share, from *cairn.Replica, c *MoveShare) err
 	to := c.To.Pool
 	last, pool := tx.Move(share.ID), tx.Pool(to)
 	switch {
-	case last.Running():
-		return cairn.CauseMoving.Wrap(cause(cairn.ErrBusy, "%s: is moving to pool %s; wait for the move, or cancel it", share.Ref(), tx.labelOf(last.Target)),
-			share.Ref(), share.Project)
 	case last != nil && last.State != cairn.TaskSucceeded && tx.Replica(last.To) != nil:
 		return cause(cairn.ErrBusy, "%s: what its last move left in pool %s is still being removed; try again in a moment", share.Ref(), tx.labelOf(last.Target))
 	case from.Want.Presence != cairn.Present:
@@ -303,6 +300,7 @@ func (tx *Tx) endMove(share *cairn.Share, state cairn.TaskState, fault cairn.Fau
 	row := *tx.Move(share.ID)
 	row.State, row.Fault, row.EndedAt = state, fault, tx.meta.At
 	put(tx, tx.moves, &row)
+	tx.retain(moveTask(&row))
 	if to := tx.Replica(row.To); state == cairn.TaskSucceeded && to != nil {
 		tx.use(share, cairn.Limits{Bytes: reserved(share, to)}, +1)
 	}

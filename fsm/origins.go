@@ -65,7 +65,7 @@ func (c *UnmanageSnapshot) apply(tx *Tx) (string, error) {
 	case old.Diverged:
 		return "", cause(cairn.ErrNotSupported, "%s: has data that no other replica has, so it must stay managed", old.Ref())
 	}
-	share, err := tx.idle(old.Share)
+	share, err := tx.admit(old.Share, cairn.TaskSnapshot)
 	if err != nil {
 		return "", err
 	}

@@ -164,9 +164,9 @@ func (v *View) poolLabel(p *cairn.Pool) string {
 }
 
 // labelOf is poolLabel of a pool that may be gone.
-func (tx *Tx) labelOf(id cairn.PoolID) string {
-	if pool := tx.Pool(id); pool != nil {
-		return tx.poolLabel(pool)
+func (v *View) labelOf(id cairn.PoolID) string {
+	if pool := v.Pool(id); pool != nil {
+		return v.poolLabel(pool)
 	}
 	return string(id)
 }

@@ -23,7 +23,7 @@ func (c *PromoteShare) apply(tx *Tx) (string, error) {
 	if err := checkID(cairn.KindTask, c.Task); err != nil {
 		return "", err
 	}
-	share, err := tx.idle(c.Share)
+	share, err := tx.admit(c.Share, cairn.TaskPromote)
 	if err != nil {
 		return "", err
 	}
@@ -235,6 +235,7 @@ func (tx *Tx) leaveBehind(share *cairn.Share, to *cairn.Replica) {
 		case here == nil || here.Want != cairn.Present || here.Have == cairn.Present || snap.Diverged:
 		case snap.Status == cairn.StatusCreating:
 			tx.discard(snap, cairn.Absent)
+			tx.failSnapshotTask(snap, cairn.FaultNodeDown, "was not finished before node "+tx.Node(to.Node).Name+" took over; it is deleted")
 			tx.event("snapshot.failed", snap.Project, snap.Ref(), snap.Name, share.Name, tx.Node(to.Node).Name)
 		case snap.Status == cairn.StatusAvailable:
 			tx.diverge(snap)

@@ -25,6 +25,7 @@ func TestAnyHistory(t *testing.T) {
 			checkReplication(t, h.a.View())
 			checkGroups(t, h.a.View())
 			checkAttachments(t, h.a.View())
+			checkTasks(t, h.a.View())
 		}
 		checkState(t, h.a)
 		if recomputed(h.b.View()) != h.a.View().Digest() {
@@ -165,6 +166,11 @@ func settled(want cairn.Presence) cairn.Presence {
 
 // checkSettled looks for what waits for somebody who has nothing more to say.
 func checkSettled(t rapid.TB, v *View) {
+	for task := range v.running.all("") {
+		if r := v.Replica(cairn.ReplicaID(task.Subject)); r == nil || r.Corrupt.Healthy() { // else it waits for an operator
+			t.Errorf("task %+v has not ended", v.Describe(task))
+		}
+	}
 	for s := range v.Shares("") {
 		if task := v.Task(s.ID); s.Status != cairn.StatusAvailable || task.Running() {
 			t.Errorf("share %s is %s with task %+v", s.ID, s.Status, task)
@@ -264,6 +270,9 @@ func (h *history) step() ([]byte, Result) {
 		meta.Token = h.pick("x", "y", "z")
 	}
 	c := h.command()
+	if IsTask(c) {
+		meta.Task = cairn.TaskID(h.id("request-"))
+	}
 	h.Logf("%d %T %+v", h.n, c, c)
 	data := Encode(meta, c)
 	before := h.a.View()
@@ -285,6 +294,7 @@ func (h *history) step() ([]byte, Result) {
 	if got.Err != nil && !slices.ContainsFunc(cairn.Sentinels(), func(s error) bool { return strings.HasSuffix(got.Err.Error(), s.Error()) }) {
 		h.Fatalf("%T: %v does not end with a sentinel", c, got.Err)
 	}
+	checkRequestTask(h, before, after, c, got)
 	checkLife(h, before, after, c)
 	checkCommitted(h, before, after, c)
 	checkLimits(h, before, after)

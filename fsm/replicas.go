@@ -54,6 +54,7 @@ func (tx *Tx) dropShare(s *cairn.Share) {
 	for _, rule := range slices.Collect(tx.allRulesOf(s.ID)) {
 		remove(tx, tx.rules, string(rule.ID))
 	}
+	tx.endWithShare(s.ID)
 	remove(tx, tx.tasks, string(s.ID))
 	remove(tx, tx.moves, string(s.ID))
 	remove(tx, tx.addresses, string(s.ID))

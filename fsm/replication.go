@@ -39,7 +39,7 @@ func (c *AddReplica) apply(tx *Tx) (string, error) {
 	if err := checkID(cairn.KindReplica, c.Replica.ID); err != nil {
 		return "", err
 	}
-	share, err := tx.idle(c.Share)
+	share, err := tx.admit(c.Share, cairn.TaskAddReplica)
 	if err != nil {
 		return "", err
 	}

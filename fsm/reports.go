@@ -191,6 +191,8 @@ func (r *report) settleTask() {
 		return
 	}
 	switch {
+	case isDriven(task): // its own commands end it
+		return
 	case r.share.Status != cairn.StatusAvailable:
 	case task.Kind == cairn.TaskShrink && r.replica.Have.Fault.Code == cairn.FaultDataLoss:
 		r.refuseShrink(task)

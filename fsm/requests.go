@@ -18,6 +18,7 @@ type request struct {
 	Actor  string
 	Target string
 	ID     string
+	Task   cairn.TaskID `since:"8"`
 }
 
 // match returns an error unless the command repeats the request.
@@ -39,7 +40,7 @@ func (tx *Tx) remember(c Command, id string) {
 	}
 	ages := tx.requests.indexes[requestsByAge]
 	newest, _ := ages.last()
-	row := &request{Token: tx.meta.Token, Seq: numberOf(newest) + 1, Op: c.op(), Actor: tx.meta.Actor, Target: c.target(), ID: id}
+	row := &request{Token: tx.meta.Token, Seq: numberOf(newest) + 1, Op: c.op(), Actor: tx.meta.Actor, Target: c.target(), ID: id, Task: tx.task}
 	put(tx, tx.requests, row)
 	if tx.requests.len() <= requestsKept {
 		return

@@ -37,6 +37,11 @@ func (c *RestoreState) apply(tx *Tx) (string, error) {
 		put(tx, tx.nodes, &row)
 	}
 	tx.letGo()
+	for _, task := range slices.Collect(tx.RunningTasks("")) {
+		if isDriven(task) {
+			tx.abortTask(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultUnknown, At: tx.meta.At, Message: "the cluster was restored from a backup"})
+		}
+	}
 	for _, share := range slices.Collect(tx.shares.all("")) {
 		tx.question(share)
 	}

@@ -22,7 +22,11 @@ func (*RetypeShare) op() Op           { return OpRetypeShare }
 func (c *RetypeShare) target() string { return "share/" + string(c.Share) + "/type" }
 
 func (c *RetypeShare) apply(tx *Tx) (string, error) {
-	share, err := tx.idle(c.Share)
+	kind := cairn.TaskRetype
+	if s := tx.Share(c.Share); s != nil && s.Type == c.Type && tx.Move(c.Share).Running() {
+		kind = cairn.TaskTransfer // nothing changes, so the move is no obstacle
+	}
+	share, err := tx.admit(c.Share, kind)
 	if err != nil {
 		return "", err
 	}
@@ -32,9 +36,6 @@ func (c *RetypeShare) apply(tx *Tx) (string, error) {
 		return "", missing(cairn.KindType, c.Type)
 	case t.Name == share.Type:
 		return string(c.Share), nil
-	case tx.Move(c.Share).Running():
-		return "", cairn.CauseMoving.Wrap(cause(cairn.ErrBusy, "%s: is moving to pool %s; wait for the move, or cancel it", share.Ref(), tx.labelOf(tx.Move(c.Share).Target)),
-			share.Ref(), share.Project)
 	}
 	if err := tx.mayHaveType(share, t); err != nil {
 		return "", err
@@ -100,6 +101,10 @@ func (tx *Tx) retyped(share *cairn.Share, m *cairn.Move) {
 	}
 	if err != nil {
 		tx.event("share.retype_failed", share.Project, share.Ref(), share.Name, share.Type, err)
+		failed := moveTask(tx.Move(share.ID))
+		failed.State = cairn.TaskFailed
+		failed.Fault = cairn.Fault{Code: cairn.FaultUnsupport, At: tx.meta.At, Message: "it has moved, but type " + m.Type + " no longer exists or no longer fits it"}
+		tx.retain(failed)
 		return
 	}
 	tx.retype(share, t)

@@ -18,6 +18,7 @@ type schema[R any] struct {
 	indexed []func(*R) string // the row's key in each index; "" leaves it out
 	counted func(*R) string   // its key in the tally; may be nil
 	weight  func(*R) int      // its bytes in the tally; may be nil
+	owner   func(*R) string   // the share or group snapshot whose tasks depend on the row; may be nil
 	layout  *layout
 
 	versions atomic.Uint64 // counts the changes of all clones

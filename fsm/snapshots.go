@@ -64,7 +64,7 @@ func (tx *Tx) addSnapshot(share *cairn.Share, row *cairn.Snapshot) error {
 
 // mayHave returns the share of a new snapshot, if it can have one with that identifier and name.
 func (tx *Tx) mayHave(row *cairn.Snapshot) (*cairn.Share, error) {
-	share, err := tx.idle(row.Share)
+	share, err := tx.admit(row.Share, cairn.TaskSnapshot)
 	switch {
 	case err != nil:
 		return nil, err

@@ -33,6 +33,7 @@ func (r *report) rejected(snap *cairn.Snapshot, i *cairn.SnapshotInstance) bool 
 		return false
 	}
 	r.event("snapshot.failed/rejected", snap.Project, snap.Ref(), snap.Name, r.share.Name, i.Fault.Message)
+	r.failSnapshotTask(snap, cairn.FaultUnsupport, "cannot be created: "+i.Fault.Message)
 	r.discard(snap, cairn.Absent)
 	r.wantOfAll(nil)
 	return true

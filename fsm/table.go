@@ -34,6 +34,12 @@ func (t *table[R]) countedBy(key func(*R) string) *table[R] {
 	return t
 }
 
+// ownedBy makes a change of a row settle the running tasks of its owner.
+func (t *table[R]) ownedBy(owner func(*R) string) *table[R] {
+	t.owner = owner
+	return t
+}
+
 // records counts the rows of a new table, and the bytes of their metadata, in their project's Footprint.
 func (t *table[R]) records(project func(*R) cairn.ProjectID, bytes func(*R) int) *table[R] {
 	t.weight = bytes

@@ -27,6 +27,8 @@ const (
 	TableOrigins        Table = "origins"
 	TableRules          Table = "rules"
 	TableTasks          Table = "tasks"
+	TableRunningTasks   Table = "runningtasks"
+	TableEndedTasks     Table = "endedtasks"
 	TableAddresses      Table = "addresses"
 	TableGroups         Table = "groups"
 	TableGroupSnapshots Table = "groupsnapshots"
@@ -59,7 +61,8 @@ type work struct {
 	instances      *table[cairn.SnapshotInstance]
 	origins        *table[cairn.SnapshotOrigin]
 	rules          *table[cairn.AccessRule]
-	tasks          *table[cairn.Task]
+	tasks          *table[cairn.Task] // the newest exclusive task of each share
+	running        *table[cairn.Task] // all other running tasks, except moves
 	addresses      *table[cairn.ServiceAddress]
 	groups         *table[cairn.Group]
 	groupSnapshots *table[cairn.GroupSnapshot]
@@ -72,6 +75,7 @@ type journal struct {
 	events   *table[cairn.Event]
 	requests *table[request]
 	horizons *table[horizon]
+	ended    *table[cairn.Task]
 }
 
 // provision is how many bytes have been promised on a pool. It is a row of its own, beside the pool that the node reports.
@@ -109,6 +113,12 @@ const (
 	rulesByFoldedLogin    = 2
 	rulesByUID            = 3
 	tasksByProject        = 0
+	tasksByID             = 1
+	tasksByParent         = 2
+	runningByOwner        = 0
+	runningByParent       = 1
+	endedByProject        = 0
+	endedByAge            = 1
 	addressesByAddress    = 0
 	groupsByName          = 0
 	groupSnapshotsByGroup = 0
@@ -117,6 +127,7 @@ const (
 	eventsByProject       = 0
 	horizonsBySeq         = 0
 	movesByProject        = 0
+	movesByID             = 1
 	failuresByOwner       = 0
 )
 
@@ -146,6 +157,10 @@ func newJournal() journal {
 			func(r *request) string { return numberKey(r.Seq) },
 			func(r *request) string { return ownerKey(r.Actor) + numberKey(r.Seq) }).
 			countedBy(func(r *request) string { return ownerKey(r.Actor) }),
+		ended: newTable(TableEndedTasks, taskID,
+			func(t *cairn.Task) string { return ownerKey(t.Project) + numberKey(uint64(t.EndedAt)) },
+			func(t *cairn.Task) string { return numberKey(uint64(t.EndedAt)) }).
+			countedBy(func(t *cairn.Task) string { return ownerKey(t.Project) }),
 		horizons: newTable(TableHorizons, func(h *horizon) string { return ownerKey(h.Project) }, func(h *horizon) string { return numberKey(h.Seq) }),
 	}
 }
@@ -184,10 +199,12 @@ func newWork() work {
 				return string(s.ID)
 			},
 			func(s *cairn.Share) string { return faultyKey(s.Fault, s.ID) }).
+			ownedBy(func(r *cairn.Share) string { return string(r.ID) }).
 			records(func(r *cairn.Share) cairn.ProjectID { return r.Project }, func(r *cairn.Share) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		replicas: newTable(TableReplicas, func(r *cairn.Replica) string { return string(r.ID) },
 			func(r *cairn.Replica) string { return string(r.Share) + "\x00" },
 			func(r *cairn.Replica) string { return string(r.Pool) + "\x00" }, outOfSyncKey).
+			ownedBy(func(r *cairn.Replica) string { return string(r.Share) }).
 			countedBy(func(r *cairn.Replica) string { return string(r.Role) + "\x00" + string(r.Pool) + "\x00" }),
 		snapshots: newTable(TableSnapshots, func(s *cairn.Snapshot) string { return string(s.ID) },
 			func(s *cairn.Snapshot) string { return string(s.Share) + "\x00" + numberKey(s.Order) },
@@ -195,6 +212,7 @@ func newWork() work {
 				return string(s.Project) + "\x00" + string(s.Share) + "\x00" + s.Name + "\x00"
 			},
 			func(s *cairn.Snapshot) string { return faultyKey(s.Fault, s.Share) }).
+			ownedBy(func(r *cairn.Snapshot) string { return string(r.Share) }).
 			records(func(r *cairn.Snapshot) cairn.ProjectID { return r.Project }, func(r *cairn.Snapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		instances: newTable(TableInstances, func(i *cairn.SnapshotInstance) string { return instanceKey(i.Snapshot, i.Replica) },
 			func(i *cairn.SnapshotInstance) string { return string(i.Replica) + "\x00" }),
@@ -204,9 +222,12 @@ func newWork() work {
 				return ruleTargetKey(r.Share, r.Snapshot) + string(r.Kind) + "\x00" + r.Who + "\x00"
 			},
 			loginIndex(loginOwner), loginIndex(foldedLogin), loginIndex(uidKey)).
+			ownedBy(func(r *cairn.AccessRule) string { return string(r.Share) }).
 			records(func(r *cairn.AccessRule) cairn.ProjectID { return r.Project }, func(r *cairn.AccessRule) int { return len(r.Who) + len(r.Initiator) }),
 		tasks: newTable(TableTasks, func(t *cairn.Task) string { return string(t.Share) },
-			func(t *cairn.Task) string { return string(t.Project) + "\x00" + string(t.Share) + "\x00" }),
+			func(t *cairn.Task) string { return string(t.Project) + "\x00" + string(t.Share) + "\x00" },
+			func(t *cairn.Task) string { return ownerKey(t.ID) }, parentKey),
+		running: newTable(TableRunningTasks, taskID, runningKey, parentKey),
 		addresses: newTable(TableAddresses, func(a *cairn.ServiceAddress) string { return string(a.Share) },
 			func(a *cairn.ServiceAddress) string { return addressKey(a.Address) }),
 		groups: newTable(TableGroups, func(g *cairn.Group) string { return string(g.ID) },
@@ -214,9 +235,11 @@ func newWork() work {
 			records(func(r *cairn.Group) cairn.ProjectID { return r.Project }, func(r *cairn.Group) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		groupSnapshots: newTable(TableGroupSnapshots, func(s *cairn.GroupSnapshot) string { return string(s.ID) },
 			func(s *cairn.GroupSnapshot) string { return string(s.Group) + "\x00" }).
+			ownedBy(func(r *cairn.GroupSnapshot) string { return string(r.ID) }).
 			records(func(r *cairn.GroupSnapshot) cairn.ProjectID { return r.Project }, func(r *cairn.GroupSnapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
 		moves: newTable(TableMoves, func(m *cairn.Move) string { return string(m.Share) },
-			func(m *cairn.Move) string { return string(m.Project) + "\x00" + string(m.Share) + "\x00" }),
+			func(m *cairn.Move) string { return string(m.Project) + "\x00" + string(m.Share) + "\x00" },
+			func(m *cairn.Move) string { return ownerKey(m.ID) }),
 		failures: newTable(TableFailures, func(f *cairn.LoopFailure) string { return failureKey(f.Node, f.ID) },
 			func(f *cairn.LoopFailure) string { return f.Owner + "\x00" }),
 	}
@@ -274,7 +297,7 @@ func (v *View) tables() []anyTable {
 	return []anyTable{
 		v.clusters, v.nodes, v.pools, v.provisioned, v.types, v.quotas, v.usage, v.users, v.tokens,
 		v.shares, v.replicas, v.snapshots, v.instances, v.rules, v.tasks, v.origins, v.addresses, v.groups, v.groupSnapshots, v.moves, v.failures,
-		v.events, v.requests, v.horizons,
+		v.events, v.requests, v.horizons, v.running, v.ended,
 	}
 }
 
@@ -287,9 +310,9 @@ func (v *View) clone(use purpose) *View {
 			v.usage.clone(use), v.users.clone(use), v.tokens.clone(use),
 		},
 		work: work{
-			v.shares.clone(use), v.replicas.clone(use), v.snapshots.clone(use), v.instances.clone(use), v.origins.clone(use), v.rules.clone(use), v.tasks.clone(use),
+			v.shares.clone(use), v.replicas.clone(use), v.snapshots.clone(use), v.instances.clone(use), v.origins.clone(use), v.rules.clone(use), v.tasks.clone(use), v.running.clone(use),
 			v.addresses.clone(use), v.groups.clone(use), v.groupSnapshots.clone(use), v.moves.clone(use), v.failures.clone(use),
 		},
-		journal: journal{v.events.clone(use), v.requests.clone(use), v.horizons.clone(use)},
+		journal: journal{v.events.clone(use), v.requests.clone(use), v.horizons.clone(use), v.ended.clone(use)},
 	}
 }

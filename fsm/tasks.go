@@ -68,50 +68,6 @@ func (c *StopTask) target() string { return "share/" + string(c.Share) }
 func (*CancelTask) op() Op           { return OpCancelTask }
 func (c *CancelTask) target() string { return "share/" + string(c.Share) }
 
-// startTask records the task that holds the share's lock from now on. A share remembers only its newest task.
-func (tx *Tx) startTask(s *cairn.Share, t *cairn.Task) {
-	t.Share, t.Project, t.State, t.StartedAt = s.ID, s.Project, cairn.TaskRunning, tx.meta.At
-	put(tx, tx.tasks, t)
-}
-
-// endTask gives the lock back.
-func (tx *Tx) endTask(old *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
-	row := *old
-	row.State, row.Fault, row.EndedAt = state, fault, tx.meta.At
-	put(tx, tx.tasks, &row)
-}
-
-// idle returns the share if it is available, its active replica has the data that it should have, and no task holds its lock.
-func (v *View) idle(id cairn.ShareID) (*cairn.Share, error) {
-	s := v.Share(id)
-	if s == nil {
-		return nil, missing(cairn.KindShare, id)
-	}
-	if task := v.Task(id); task.Running() {
-		return nil, v.busy(s, task)
-	}
-	if s.Status != cairn.StatusAvailable {
-		return nil, cause(cairn.ErrPrecondition, "%s: is %s, not available", s.Ref(), s.Status)
-	}
-	if s.Restored != 0 {
-		return nil, cause(cairn.ErrPrecondition, "%s: %s", s.Ref(), s.Fault.Message)
-	}
-	if s.Bin.At != 0 {
-		return nil, cairn.CauseDeleted.Wrap(cause(cairn.ErrPrecondition, "%s: is deleted; restore it first", s.Ref()), s.Ref().Kind, s.Name, s.Project)
-	}
-	if of := v.cutting(id); of != nil {
-		return nil, cause(cairn.ErrBusy, "%s: snapshot %s of group %s is being created", s.Ref(), of.Name, v.Group(of.Group).Name)
-	}
-	if v.Replica(s.Active).Want.Revert != "" { // without a task that says so: a failover
-		return nil, cause(cairn.ErrBusy, "%s: replica %s is still taking over", s.Ref(), s.Active)
-	}
-	return s, nil
-}
-
-func (v *View) busy(s *cairn.Share, t *cairn.Task) error {
-	return cause(cairn.ErrBusy, "%s: task %s (%s) is running", s.Ref(), t.ID, t.Kind)
-}
-
 func (c *ResizeShare) apply(tx *Tx) (string, error) {
 	next := SetSize{c.ID, cairn.TaskShrink, c.Size, c.Task}
 	if share := tx.Share(c.ID); share != nil && c.Size > share.Size {
@@ -127,7 +83,11 @@ func (c *SetSize) apply(tx *Tx) (string, error) {
 	if err := checkID(cairn.KindTask, c.Task); err != nil {
 		return "", err
 	}
-	share, err := tx.idle(c.ID)
+	kind := cairn.TaskExtend // checkDirection rejects a kind that is no resize
+	if c.Kind == cairn.TaskShrink {
+		kind = c.Kind
+	}
+	share, err := tx.admit(c.ID, kind)
 	if err != nil {
 		return "", err
 	}
@@ -270,7 +230,7 @@ func (c *RevertShare) apply(tx *Tx) (string, error) {
 	if err := checkID(cairn.KindTask, c.Task); err != nil {
 		return "", err
 	}
-	share, err := tx.idle(c.ID)
+	share, err := tx.admit(c.ID, cairn.TaskRevert)
 	if err != nil {
 		return "", err
 	}
@@ -315,7 +275,7 @@ func (c *UnmanageShare) apply(tx *Tx) (string, error) {
 	if err := checkObjectName(c.Release); err != nil {
 		return "", err
 	}
-	share, err := tx.idle(c.ID)
+	share, err := tx.admit(c.ID, cairn.TaskUnmanage)
 	if err != nil {
 		return "", err
 	}
@@ -362,6 +322,9 @@ func (c *CancelTask) apply(tx *Tx) (string, error) {
 }
 
 func (c *StopTask) apply(tx *Tx) (string, error) {
+	if task := tx.running.get(string(c.Task)); task != nil && task.Share == c.Share {
+		return string(c.Task), tx.cancelTask(task)
+	}
 	share, task, move := tx.Share(c.Share), tx.Task(c.Share), tx.Move(c.Share)
 	switch {
 	case share == nil:
@@ -382,6 +345,8 @@ func (c *StopTask) apply(tx *Tx) (string, error) {
 	case cairn.TaskExtend, cairn.TaskShrink:
 		tx.endTask(task, cairn.TaskCancelled, cairn.Fault{})
 		tx.undoResize(&row, task)
+	case cairn.TaskRestore, cairn.TaskImport:
+		tx.abortTask(task, cairn.TaskCancelled, cairn.Fault{})
 	case cairn.TaskManage:
 		if err := become(row.Ref(), &row.Status, cairn.StatusDeleting); err != nil {
 			return "", err

@@ -74,7 +74,7 @@ func (c *AcceptShare) apply(tx *Tx) (string, error) {
 	if offered == nil || offered.Offer.Until <= tx.meta.At || subtle.ConstantTimeCompare(offered.Offer.Secret.Hash, c.Hash) != 1 {
 		return "", cause(cairn.ErrDenied, "the key is not valid, or no longer; ask for a new one")
 	}
-	old, err := tx.idle(c.ID)
+	old, err := tx.admit(c.ID, cairn.TaskTransfer)
 	if err != nil {
 		return "", err
 	}
@@ -170,6 +170,7 @@ func (tx *Tx) moveInto(row *cairn.Share) {
 		snap.Project = row.Project
 		put(tx, tx.snapshots, &snap)
 	}
+	tx.transferTasks(row)
 	if old := tx.Task(row.ID); old != nil {
 		task := *old
 		task.Project = row.Project

@@ -19,7 +19,9 @@ type Tx struct {
 	scratch *[]byte // to encode rows in
 	undo    []func()
 	changes []Change
-	each    []error // of a command that has parts
+	each    []error      // of a command that has parts
+	task    cairn.TaskID // that the command started or joined
+	touched []string     // shares and group snapshots whose running tasks may have ended
 }
 
 // newTx has room for what most commands write.
@@ -51,6 +53,12 @@ func write[R any](tx *Tx, t *table[R], key string, next packed.Entry, row *R) {
 	old, digest := t.replace(key, next, row), tx.digest
 	if old == next {
 		return
+	}
+	if t.owner != nil && tx.running.len() > 0 {
+		if row == nil {
+			row = &t.unpack(old).row
+		}
+		tx.touch(t.owner(row))
 	}
 	for _, e := range [...]packed.Entry{old, next} {
 		if e != "" {
@@ -90,13 +98,13 @@ func (tx *Tx) run(c Command) Result {
 	result := Result{Index: tx.index}
 	if done := tx.requests.get(tx.meta.Token); done != nil {
 		if result.Err = done.match(tx.meta, c); result.Err == nil {
-			result.ID, result.Replayed = done.ID, true
+			result.ID, result.Task, result.Replayed = done.ID, done.Task, true
 		}
 		return result
 	}
 	hadTenancy := tx.knows(tenancyVersion)
 	result.Err = tx.attempt(func() (err error) {
-		result.ID, err = tx.applyLimited(c)
+		result.ID, err = tx.applyTracked(c)
 		return err
 	})
 	if result.Err != nil {
@@ -105,7 +113,8 @@ func (tx *Tx) run(c Command) Result {
 	if !hadTenancy && tx.knows(tenancyVersion) { // the last older node was upgraded, removed or lost
 		tx.separateLogins()
 	}
-	result.Each = tx.each
+	tx.settleTasks()
+	result.Each, result.Task = tx.each, tx.task
 	tx.remember(c, result.ID)
 	return result
 }

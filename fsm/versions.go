@@ -37,6 +37,7 @@ const (
 	MonthsVersion                  = 8 // schedules accept the unit "mo"
 	RejectRevertVersion            = 8 // a revert that does not fit into its pool fails
 	SectorSizeVersion              = 8 // new volumes have a fixed sector size
+	TasksVersion                   = 8 // requests have task records, and ended tasks are retained
 	TransferSecretsVersion  uint32 = 8 // AcceptShare may have Secrets
 	checkedRevertVersion           = 8 // a revert has a check phase
 	corruptVersion                 = 8 // a standby can be marked as corrupt

@@ -183,10 +183,10 @@ func (v *View) ServiceAddress(id cairn.ShareID) netip.Prefix {
 	return prefix
 }
 
-// Task returns the newest task of the share.
+// Task returns the newest exclusive task of the share: see isExclusive.
 func (v *View) Task(id cairn.ShareID) *cairn.Task { return v.tasks.get(string(id)) }
 
-// Tasks yields the tasks of a project, or of all if it is "", by project and share.
+// Tasks yields the newest exclusive task of each share of a project, or of all if it is "", by project and share.
 func (v *View) Tasks(project cairn.ProjectID) iter.Seq[*cairn.Task] {
 	return v.tasks.by(tasksByProject, projectPrefix(project))
 }

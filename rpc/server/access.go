@@ -84,7 +84,7 @@ func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequ
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.AllowAccessResponse{Event: out.view.LastEvent()}
+	answer := &pb.AllowAccessResponse{Event: out.view.LastEvent(), Task: out.taskPB()}
 	row := out.view.Rule(cairn.RuleID(out.id))
 	switch {
 	case row == nil && out.dry:
@@ -150,7 +150,7 @@ func (s *accessService) DenyAccess(ctx context.Context, req *pb.DenyAccessReques
 	if err != nil {
 		return nil, err
 	}
-	return &pb.DenyAccessResponse{Id: out.id, Event: out.view.LastEvent()}, nil
+	return &pb.DenyAccessResponse{Id: out.id, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
 func findRule(v *fsm.View, on target, id, kind, who string) *cairn.AccessRule {
@@ -189,7 +189,7 @@ func (s *accessService) SetAccess(ctx context.Context, req *pb.SetAccessRequest)
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.SetAccessResponse{Event: out.view.LastEvent()}
+	answer := &pb.SetAccessResponse{Event: out.view.LastEvent(), Task: out.taskPB()}
 	if out.dry {
 		answer.Rules = wouldBe(out.view, on, rules)
 		return answer, nil

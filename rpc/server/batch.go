@@ -39,7 +39,7 @@ func (s *shareService) CreateShares(ctx context.Context, req *pb.CreateSharesReq
 	if err != nil {
 		return nil, err
 	}
-	v, answer := out.view, &pb.CreateSharesResponse{}
+	v, answer := out.view, &pb.CreateSharesResponse{Task: out.taskPB()}
 	if out.dry && !out.replayed {
 		v = draft.View
 	}
@@ -52,7 +52,9 @@ func (s *shareService) CreateShares(ctx context.Context, req *pb.CreateSharesReq
 		if row == nil {
 			return nil, gone(cairn.KindShare, c.Share.Name)
 		}
-		answer.Shares = append(answer.Shares, s.answerCreation(c, out, sharePB(v, row, v.Task(row.ID))))
+		part := out
+		part.task = fsm.PartID(out.task, string(row.ID))
+		answer.Shares = append(answer.Shares, s.answerCreation(c, part, sharePB(v, row, v.Task(row.ID))))
 	}
 	return answer, nil
 }

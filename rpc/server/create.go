@@ -55,7 +55,7 @@ func newCreation(who *caller, project string, req *pb.CreateShareRequest) (*crea
 }
 
 func (s *Server) answerCreation(c *creation, out outcome, share *pb.Share) *pb.CreateShareResponse {
-	answer := &pb.CreateShareResponse{Share: share, Existed: !out.replayed && share.GetId() != string(c.Share.ID), Event: out.view.LastEvent()}
+	answer := &pb.CreateShareResponse{Share: share, Existed: !out.replayed && share.GetId() != string(c.Share.ID), Event: out.view.LastEvent(), Task: out.taskPB()}
 	if !answer.GetExisted() {
 		answer.Notes = s.notes(share, out.view)
 	}
@@ -88,7 +88,7 @@ func (s *shareService) ManageShare(ctx context.Context, req *pb.ManageShareReque
 	if err != nil {
 		return nil, err
 	}
-	return &pb.ManageShareResponse{Share: share, Event: out.view.LastEvent()}, nil
+	return &pb.ManageShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
 // check refuses what is wrong whatever the state is, and fills in what the caller left out.

@@ -38,7 +38,7 @@ func (s *shareService) DeleteShare(ctx context.Context, req *pb.DeleteShareReque
 	if err != nil {
 		return nil, err
 	}
-	return &pb.DeleteShareResponse{Id: out.id, Event: out.view.LastEvent()}, nil
+	return &pb.DeleteShareResponse{Id: out.id, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
 // RestoreShare is described in the proto file.
@@ -73,7 +73,7 @@ func (s *shareService) RestoreShare(ctx context.Context, req *pb.RestoreShareReq
 		return &pb.RestoreShareResponse{Share: sharePB(out.view, &back, out.view.Task(back.ID))}, nil
 	}
 	share, err := storedShare(out.view, out.id)
-	return &pb.RestoreShareResponse{Share: share, Event: out.view.LastEvent()}, err
+	return &pb.RestoreShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB()}, err
 }
 
 // deleted finds a share that can be restored, as share finds those that exist: of several of a name the one that was deleted last.

@@ -53,7 +53,7 @@ func (s *groupService) createGroupFrom(ctx context.Context, req *pb.CreateGroupR
 		return &pb.CreateGroupResponse{Group: groupPB(out.view, &row, made)}, nil
 	}
 	group, err := storedGroup(out.view, out.id)
-	return &pb.CreateGroupResponse{Group: group, Event: out.view.LastEvent()}, err
+	return &pb.CreateGroupResponse{Group: group, Event: out.view.LastEvent(), Task: out.taskPB()}, err
 }
 
 // cloneMember places a new share with the data of a snapshot. Its name is that of the old one behind that of the group.

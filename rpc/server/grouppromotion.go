@@ -26,7 +26,7 @@ func (s *groupService) PromoteGroup(ctx context.Context, req *pb.PromoteGroupReq
 		return nil, err
 	}
 	group, err := storedGroup(out.view, out.id)
-	return &pb.PromoteGroupResponse{Group: group, Event: out.view.LastEvent(), Members: lastPromoted(out.view, cairn.GroupID(out.id))}, err
+	return &pb.PromoteGroupResponse{Group: group, Event: out.view.LastEvent(), Task: out.taskPB(), Members: lastPromoted(out.view, cairn.GroupID(out.id))}, err
 }
 
 // lastPromoted are the members that the newest promotion of the group is about, or was. Their tasks have begun at one time.

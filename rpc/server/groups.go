@@ -246,6 +246,6 @@ func (s *groupService) DeleteGroup(ctx context.Context, req *pb.DeleteGroupReque
 	if err != nil {
 		return nil, err
 	}
-	answer.Id, answer.Event = out.id, out.view.LastEvent()
+	answer.Id, answer.Event, answer.Task = out.id, out.view.LastEvent(), out.taskPB()
 	return answer, nil
 }

@@ -118,7 +118,7 @@ func (s *groupService) CreateGroupSnapshot(ctx context.Context, req *pb.CreateGr
 	if of == nil && !out.dry {
 		return nil, gone(cairn.KindGroupSnapshot, out.id)
 	}
-	answer := &pb.CreateGroupSnapshotResponse{Event: out.view.LastEvent()}
+	answer := &pb.CreateGroupSnapshotResponse{Event: out.view.LastEvent(), Task: out.taskPB()}
 	if of != nil {
 		answer.Snapshot = groupSnapshotPB(out.view, of)
 		return answer, nil
@@ -203,7 +203,7 @@ func (s *groupService) DeleteGroupSnapshot(ctx context.Context, req *pb.DeleteGr
 	if err != nil {
 		return nil, err
 	}
-	answer.Id, answer.Event = out.id, out.view.LastEvent()
+	answer.Id, answer.Event, answer.Task = out.id, out.view.LastEvent(), out.taskPB()
 	return answer, nil
 }
 
@@ -228,5 +228,5 @@ func (s *groupService) RevertGroup(ctx context.Context, req *pb.RevertGroupReque
 		return nil, err
 	}
 	group, err := storedGroup(out.view, out.id)
-	return &pb.RevertGroupResponse{Group: group, Event: out.view.LastEvent()}, err
+	return &pb.RevertGroupResponse{Group: group, Event: out.view.LastEvent(), Task: out.taskPB()}, err
 }

@@ -116,7 +116,7 @@ type callLog struct {
 
 // PostCall is called at the end of the call.
 func (l *callLog) PostCall(err error, took time.Duration) {
-	slow := l.call.Typ == interceptors.Unary && took >= l.server.limits.slowCall
+	slow := l.call.Typ == interceptors.Unary && took >= l.server.limits.slowCall && l.call.Method != "WaitTask"
 	if err == nil && !slow {
 		return
 	}

@@ -113,6 +113,7 @@ var methods = map[string]rule{
 
 	pb.TaskService_ListTasks_FullMethodName:  {cairn.UserReader, scopeProject, isRead},
 	pb.TaskService_GetTask_FullMethodName:    {cairn.UserReader, scopeProject, isRead},
+	pb.TaskService_WaitTask_FullMethodName:   {cairn.UserReader, scopeProject, isRead},
 	pb.TaskService_CancelTask_FullMethodName: {cairn.UserMember, scopeProject, isChange},
 
 	pb.TypeService_CreateType_FullMethodName: {cairn.UserAdmin, scopeCluster, isChange},

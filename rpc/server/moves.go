@@ -33,7 +33,7 @@ func (s *shareService) MoveShare(ctx context.Context, req *pb.MoveShareRequest) 
 		return nil, err
 	}
 	c := out.cmd.(*fsm.MoveShare)
-	answer := &pb.MoveShareResponse{Pool: poolName(out.view, c.To.Pool), Why: why, Event: out.view.LastEvent()}
+	answer := &pb.MoveShareResponse{Pool: poolName(out.view, c.To.Pool), Why: why, Event: out.view.LastEvent(), Task: out.taskPB()}
 	if out.dry && found != nil {
 		answer.Share = sharePB(out.view, found, out.view.Task(found.ID))
 		return answer, nil
@@ -116,7 +116,7 @@ func (s *shareService) CutOverShare(ctx context.Context, req *pb.CutOverShareReq
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.CutOverShareResponse{Event: out.view.LastEvent(), LagMs: -1, LagBytes: -1}
+	answer := &pb.CutOverShareResponse{Event: out.view.LastEvent(), Task: out.taskPB(), LagMs: -1, LagBytes: -1}
 	if to != nil {
 		state := s.syncStates(ctx, out.view, []*cairn.Replica{to})[to.ID]
 		copied := syncPB(out.view, to, state)

@@ -40,7 +40,7 @@ func (s *accessService) ResetPassword(ctx context.Context, req *pb.ResetPassword
 	if rule == nil {
 		return nil, gone(cairn.KindRule, out.id)
 	}
-	answer := &pb.ResetPasswordResponse{Targets: passwordTargets(out.view, rule), Event: out.view.LastEvent()}
+	answer := &pb.ResetPasswordResponse{Targets: passwordTargets(out.view, rule), Event: out.view.LastEvent(), Task: out.taskPB()}
 	switch {
 	case out.dry:
 	case rule.Secret.Matches(password):

@@ -42,7 +42,7 @@ func sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.Share {
 func (d doors) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.Share {
 	out := &pb.Share{
 		Id: string(s.ID), Project: string(s.Project), Name: s.Name, Description: s.Description, Format: string(s.Format),
-		Protocol: string(s.Protocol), Type: s.Type, Size: s.Size, Status: string(s.Status), ManilaStatus: cairn.ManilaStatus(s, task),
+		Protocol: string(s.Protocol), Type: s.Type, Size: s.Size, Status: string(cairn.ShownStatus(s, task)), ManilaStatus: cairn.ManilaStatus(s, task),
 		Fault: faultPB(s.Fault), Task: taskPB(task), Move: movePB(v, v.Move(s.ID)), Metadata: s.Metadata, SourceSnapshot: string(s.Source), SourceShare: string(s.CopyOf), Bootable: s.Bootable, Protected: s.Protected, CreatedAt: timestamp(s.CreatedAt),
 	}
 	if s.CopyOf != "" {
@@ -140,16 +140,6 @@ func readAt(r *cairn.Replica) (locations []cairn.ExportLocation) {
 // writtenAt is where the active replica is reached. What its node reported while it was not active is not that.
 func writtenAt(r *cairn.Replica) []cairn.ExportLocation {
 	return slices.DeleteFunc(slices.Clone(r.Have.Locations), func(l cairn.ExportLocation) bool { return l.ReadOnly })
-}
-
-func taskPB(t *cairn.Task) *pb.Task {
-	if t == nil {
-		return nil
-	}
-	return &pb.Task{
-		Id: string(t.ID), Share: string(t.Share), Kind: string(t.Kind), State: string(t.State), Size: t.Size, Snapshot: string(t.Snapshot),
-		Fault: faultPB(t.Fault), StartedAt: timestamp(t.StartedAt), EndedAt: timestamp(t.EndedAt), Replica: string(t.Replica),
-	}
 }
 
 // snapshotPB renders a snapshot of the share, which is nil only if both are gone.

@@ -60,7 +60,7 @@ func (s *replicaService) AddReplica(ctx context.Context, req *pb.AddReplicaReque
 	case row == nil:
 		return nil, gone(cairn.KindReplica, out.id)
 	}
-	return &pb.AddReplicaResponse{Replica: replicaPB(out.view, row), Event: out.view.LastEvent()}, nil
+	return &pb.AddReplicaResponse{Replica: replicaPB(out.view, row), Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
 // placeAnother chooses a pool for one more replica.
@@ -118,7 +118,7 @@ func (s *replicaService) RemoveReplica(ctx context.Context, req *pb.RemoveReplic
 	if err != nil {
 		return nil, err
 	}
-	return &pb.RemoveReplicaResponse{Id: out.id, Event: out.view.LastEvent()}, nil
+	return &pb.RemoveReplicaResponse{Id: out.id, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
 // ResyncReplica is described in the proto file.
@@ -129,7 +129,7 @@ func (s *replicaService) ResyncReplica(ctx context.Context, req *pb.ResyncReplic
 		return nil, err
 	}
 	row := out.view.Replica(cairn.ReplicaID(out.id))
-	return &pb.ResyncReplicaResponse{Rebuilding: row != nil && !row.Corrupt.Healthy()}, nil
+	return &pb.ResyncReplicaResponse{Rebuilding: row != nil && !row.Corrupt.Healthy(), Task: out.taskPB()}, nil
 }
 
 // ListReplicas is described in the proto file.
@@ -238,7 +238,7 @@ func (s *replicaService) PromoteShare(ctx context.Context, req *pb.PromoteShareR
 	if err != nil {
 		return nil, err
 	}
-	return &pb.PromoteShareResponse{Share: share, Event: out.view.LastEvent()}, nil
+	return &pb.PromoteShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
 // successor is the replica that the request names, or the first that is in sync.
@@ -314,6 +314,7 @@ func (s *replicaService) force(ctx context.Context, req *pb.PromoteShareRequest)
 	if err != nil {
 		return nil, err
 	}
+	meta.Task = cairn.TaskID(newID())
 	window, err := s.cfg.Replication.Force(ctx, meta, share.ID, row.ID)
 	if err != nil {
 		return nil, err
@@ -323,5 +324,11 @@ func (s *replicaService) force(ctx context.Context, req *pb.PromoteShareRequest)
 		return nil, err
 	}
 	answer, err := storedShare(after, string(share.ID))
-	return &pb.PromoteShareResponse{Share: answer, Event: after.LastEvent(), LeftBehindMs: window.Milliseconds()}, err
+	task := after.TaskByID(meta.Task)
+	for _, running := range after.RunningTasksOf(share.ID) {
+		if running.Kind == cairn.TaskFailover { // the request may have joined an earlier one
+			task = running
+		}
+	}
+	return &pb.PromoteShareResponse{Share: answer, Event: after.LastEvent(), Task: taskPB(after.Describe(task)), LeftBehindMs: window.Milliseconds()}, err
 }

@@ -47,7 +47,7 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 		answer.Share = sharePB(out.view, found, out.view.Task(found.ID))
 		return answer, nil
 	}
-	answer.Event = out.view.LastEvent()
+	answer.Event, answer.Task = out.view.LastEvent(), out.taskPB()
 	answer.Share, err = storedShare(out.view, string(c.Share))
 	return answer, err
 }

@@ -105,7 +105,7 @@ func (s *shareService) ResizeShare(ctx context.Context, req *pb.ResizeShareReque
 	if err != nil {
 		return nil, err
 	}
-	return &pb.ResizeShareResponse{Share: share, Event: out.view.LastEvent()}, nil
+	return &pb.ResizeShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
 // withTask renders the share after a task was started; of a dry run, as it would be.
@@ -140,7 +140,7 @@ func (s *shareService) RevertShare(ctx context.Context, req *pb.RevertShareReque
 	if err != nil {
 		return nil, err
 	}
-	return &pb.RevertShareResponse{Share: share, Event: out.view.LastEvent()}, nil
+	return &pb.RevertShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
 // UpdateShare is described in the proto file.
@@ -271,7 +271,7 @@ func (s *shareService) UnmanageShare(ctx context.Context, req *pb.UnmanageShareR
 	if err != nil {
 		return nil, err
 	}
-	return &pb.UnmanageShareResponse{Id: string(out.cmd.(*fsm.UnmanageShare).ID), Object: object, Event: out.view.LastEvent()}, nil
+	return &pb.UnmanageShareResponse{Id: string(out.cmd.(*fsm.UnmanageShare).ID), Object: object, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
 // left says where the data of a share stays: node, pool and name.

@@ -39,7 +39,7 @@ func (s *snapshotService) CreateSnapshot(ctx context.Context, req *pb.CreateSnap
 		return nil, err
 	}
 	snap, err := s.newSnapshot(out, share, row)
-	return &pb.CreateSnapshotResponse{Snapshot: snap, Event: out.view.LastEvent()}, err
+	return &pb.CreateSnapshotResponse{Snapshot: snap, Event: out.view.LastEvent(), Task: out.taskPB()}, err
 }
 
 // newSnapshot is the snapshot that a command has made of row, or would make.
@@ -128,7 +128,7 @@ func (s *snapshotService) DeleteSnapshot(ctx context.Context, req *pb.DeleteSnap
 	if err != nil {
 		return nil, err
 	}
-	return &pb.DeleteSnapshotResponse{Id: out.id, Event: out.view.LastEvent()}, nil
+	return &pb.DeleteSnapshotResponse{Id: out.id, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
 // ManageSnapshot is described in the proto file.
@@ -155,7 +155,7 @@ func (s *snapshotService) ManageSnapshot(ctx context.Context, req *pb.ManageSnap
 		return nil, err
 	}
 	snap, err := s.newSnapshot(out, share, row)
-	return &pb.ManageSnapshotResponse{Snapshot: snap, Event: out.view.LastEvent()}, err
+	return &pb.ManageSnapshotResponse{Snapshot: snap, Event: out.view.LastEvent(), Task: out.taskPB()}, err
 }
 
 // UnmanageSnapshot is described in the proto file.
@@ -176,5 +176,5 @@ func (s *snapshotService) UnmanageSnapshot(ctx context.Context, req *pb.Unmanage
 	if err != nil {
 		return nil, err
 	}
-	return &pb.UnmanageSnapshotResponse{Id: out.id, Object: object, Event: out.view.LastEvent()}, nil
+	return &pb.UnmanageSnapshotResponse{Id: out.id, Object: object, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }

@@ -65,6 +65,7 @@ type outcome struct {
 	dry  bool
 	// replayed: the token was known, so this is the answer of the first time.
 	replayed bool
+	task     cairn.TaskID // that the command started or joined; "" if it has none
 }
 
 // commit carries out a change on this node, which leads, or tries it.
@@ -79,9 +80,12 @@ func (s *Server) commit(ctx context.Context, c change) (outcome, error) {
 			return outcome{}, err
 		}
 	}
+	if fsm.IsTask(cmd) {
+		meta.Task = cairn.TaskID(newID())
+	}
 	if c.mutation.GetDryRun() {
 		result := s.cfg.State.Machine().DryRun(meta, cmd)
-		return outcome{result.ID, cmd, v, true, result.Replayed}, cmp.Or(result.Err, callerOf(ctx).checkReplay(v, result))
+		return outcome{result.ID, cmd, v, true, result.Replayed, result.Task}, cmp.Or(result.Err, callerOf(ctx).checkReplay(v, result))
 	}
 	result, err := s.cfg.State.Apply(ctx, meta, cmd)
 	if err == nil {
@@ -93,7 +97,7 @@ func (s *Server) commit(ctx context.Context, c change) (outcome, error) {
 	if v, err = s.readBack(ctx, result.Index); err == nil {
 		err = callerOf(ctx).checkReplay(v, result)
 	}
-	return outcome{result.ID, cmd, v, false, result.Replayed}, err
+	return outcome{result.ID, cmd, v, false, result.Replayed, result.Task}, err
 }
 
 // checkReplay rejects a repeated request whose share has been transferred to another project since.

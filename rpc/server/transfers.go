@@ -79,7 +79,7 @@ func (s *shareService) AcceptShare(ctx context.Context, req *pb.AcceptShareReque
 		return nil, err
 	}
 	share, err := storedShare(out.view, out.id)
-	answer := &pb.AcceptShareResponse{Share: share, Event: out.view.LastEvent()}
+	answer := &pb.AcceptShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB()}
 	for rule := range out.view.AllRulesOf(cairn.ShareID(out.id)) {
 		if password, ok := passwords[rule.Who]; ok && rule.Secret.Matches(password) {
 			answer.Passwords = append(answer.Passwords, newPassword(rule, password))

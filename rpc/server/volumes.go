@@ -70,7 +70,7 @@ func (s *volumeService) AttachVolume(ctx context.Context, req *pb.AttachVolumeRe
 	case row == nil:
 		return nil, gone(cairn.KindRule, out.id)
 	}
-	return &pb.AttachVolumeResponse{Attachment: s.attachmentPB(out.view, row, !out.dry), Event: out.view.LastEvent()}, nil
+	return &pb.AttachVolumeResponse{Attachment: s.attachmentPB(out.view, row, !out.dry), Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
 // DetachVolume is described in the proto file.
@@ -93,7 +93,7 @@ func (s *volumeService) DetachVolume(ctx context.Context, req *pb.DetachVolumeRe
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.DetachVolumeResponse{Id: out.id, Host: req.GetHost(), Event: out.view.LastEvent()}
+	answer := &pb.DetachVolumeResponse{Id: out.id, Host: req.GetHost(), Event: out.view.LastEvent(), Task: out.taskPB()}
 	if found != nil {
 		answer.Host = found.Who
 	}

@@ -330,7 +330,9 @@ type AllowAccessResponse struct {
 	// Set for a new user rule.
 	Password *NewPassword `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -384,6 +386,13 @@ func (x *AllowAccessResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *AllowAccessResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // DenyAccessRequest names the rule to take away.
@@ -474,7 +483,9 @@ type DenyAccessResponse struct {
 	// The rule's ID; it is in ListAccess until it is enforced everywhere.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -521,6 +532,13 @@ func (x *DenyAccessResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *DenyAccessResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // SetAccessRequest is a whole set.
@@ -595,7 +613,9 @@ type SetAccessResponse struct {
 	// One for each user that is new.
 	Passwords []*NewPassword `protobuf:"bytes,2,rep,name=passwords,proto3" json:"passwords,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -649,6 +669,13 @@ func (x *SetAccessResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *SetAccessResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // ResetPasswordRequest names a user rule.
@@ -723,7 +750,9 @@ type ResetPasswordResponse struct {
 	// The shares and snapshots that the password opens, by ID. It is enforced on each when the user's rule there is active.
 	Targets []*AccessTarget `protobuf:"bytes,2,rep,name=targets,proto3" json:"targets,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -777,6 +806,13 @@ func (x *ResetPasswordResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *ResetPasswordResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // ListAccessRequest names the target.
@@ -907,36 +943,40 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\x06target\x18\x02 \x01(\v2\x16.cairn.v1.AccessTargetR\x06target\x12\x12\n" +
 	"\x04kind\x18\x03 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03who\x18\x04 \x01(\tR\x03who\x12\x14\n" +
-	"\x05level\x18\x05 \x01(\tR\x05level\"\x88\x01\n" +
+	"\x05level\x18\x05 \x01(\tR\x05level\"\xac\x01\n" +
 	"\x13AllowAccessResponse\x12(\n" +
 	"\x04rule\x18\x01 \x01(\v2\x14.cairn.v1.AccessRuleR\x04rule\x121\n" +
 	"\bpassword\x18\x02 \x01(\v2\x15.cairn.v1.NewPasswordR\bpassword\x12\x14\n" +
-	"\x05event\x18\x03 \x01(\x04R\x05event\"\xad\x01\n" +
+	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xad\x01\n" +
 	"\x11DenyAccessRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12.\n" +
 	"\x06target\x18\x02 \x01(\v2\x16.cairn.v1.AccessTargetR\x06target\x12\x12\n" +
 	"\x04rule\x18\x03 \x01(\tR\x04rule\x12\x12\n" +
 	"\x04kind\x18\x04 \x01(\tR\x04kind\x12\x10\n" +
-	"\x03who\x18\x05 \x01(\tR\x03who\":\n" +
+	"\x03who\x18\x05 \x01(\tR\x03who\"^\n" +
 	"\x12DenyAccessResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
-	"\x05event\x18\x02 \x01(\x04R\x05event\"\x9e\x01\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x9e\x01\n" +
 	"\x10SetAccessRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12.\n" +
 	"\x06target\x18\x02 \x01(\v2\x16.cairn.v1.AccessTargetR\x06target\x12*\n" +
-	"\x05rules\x18\x03 \x03(\v2\x14.cairn.v1.AccessRuleR\x05rules\"\x8a\x01\n" +
+	"\x05rules\x18\x03 \x03(\v2\x14.cairn.v1.AccessRuleR\x05rules\"\xae\x01\n" +
 	"\x11SetAccessResponse\x12*\n" +
 	"\x05rules\x18\x01 \x03(\v2\x14.cairn.v1.AccessRuleR\x05rules\x123\n" +
 	"\tpasswords\x18\x02 \x03(\v2\x15.cairn.v1.NewPasswordR\tpasswords\x12\x14\n" +
-	"\x05event\x18\x03 \x01(\x04R\x05event\"\x8a\x01\n" +
+	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x8a\x01\n" +
 	"\x14ResetPasswordRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12.\n" +
 	"\x06target\x18\x02 \x01(\v2\x16.cairn.v1.AccessTargetR\x06target\x12\x12\n" +
-	"\x04user\x18\x03 \x01(\tR\x04user\"\x92\x01\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\"\xb6\x01\n" +
 	"\x15ResetPasswordResponse\x121\n" +
 	"\bpassword\x18\x01 \x01(\v2\x15.cairn.v1.NewPasswordR\bpassword\x120\n" +
 	"\atargets\x18\x02 \x03(\v2\x16.cairn.v1.AccessTargetR\atargets\x12\x14\n" +
-	"\x05event\x18\x03 \x01(\x04R\x05event\"g\n" +
+	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"g\n" +
 	"\x11ListAccessRequest\x12.\n" +
 	"\x06target\x18\x01 \x01(\v2\x16.cairn.v1.AccessTargetR\x06target\x12\"\n" +
 	"\x04read\x18\x02 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"@\n" +
@@ -979,42 +1019,47 @@ var file_cairn_v1_access_proto_goTypes = []any{
 	(*ListAccessRequest)(nil),     // 11: cairn.v1.ListAccessRequest
 	(*ListAccessResponse)(nil),    // 12: cairn.v1.ListAccessResponse
 	(*Mutation)(nil),              // 13: cairn.v1.Mutation
-	(*Read)(nil),                  // 14: cairn.v1.Read
+	(*Task)(nil),                  // 14: cairn.v1.Task
+	(*Read)(nil),                  // 15: cairn.v1.Read
 }
 var file_cairn_v1_access_proto_depIdxs = []int32{
 	13, // 0: cairn.v1.AllowAccessRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 1: cairn.v1.AllowAccessRequest.target:type_name -> cairn.v1.AccessTarget
 	1,  // 2: cairn.v1.AllowAccessResponse.rule:type_name -> cairn.v1.AccessRule
 	2,  // 3: cairn.v1.AllowAccessResponse.password:type_name -> cairn.v1.NewPassword
-	13, // 4: cairn.v1.DenyAccessRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 5: cairn.v1.DenyAccessRequest.target:type_name -> cairn.v1.AccessTarget
-	13, // 6: cairn.v1.SetAccessRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 7: cairn.v1.SetAccessRequest.target:type_name -> cairn.v1.AccessTarget
-	1,  // 8: cairn.v1.SetAccessRequest.rules:type_name -> cairn.v1.AccessRule
-	1,  // 9: cairn.v1.SetAccessResponse.rules:type_name -> cairn.v1.AccessRule
-	2,  // 10: cairn.v1.SetAccessResponse.passwords:type_name -> cairn.v1.NewPassword
-	13, // 11: cairn.v1.ResetPasswordRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 12: cairn.v1.ResetPasswordRequest.target:type_name -> cairn.v1.AccessTarget
-	2,  // 13: cairn.v1.ResetPasswordResponse.password:type_name -> cairn.v1.NewPassword
-	0,  // 14: cairn.v1.ResetPasswordResponse.targets:type_name -> cairn.v1.AccessTarget
-	0,  // 15: cairn.v1.ListAccessRequest.target:type_name -> cairn.v1.AccessTarget
-	14, // 16: cairn.v1.ListAccessRequest.read:type_name -> cairn.v1.Read
-	1,  // 17: cairn.v1.ListAccessResponse.rules:type_name -> cairn.v1.AccessRule
-	3,  // 18: cairn.v1.AccessService.AllowAccess:input_type -> cairn.v1.AllowAccessRequest
-	5,  // 19: cairn.v1.AccessService.DenyAccess:input_type -> cairn.v1.DenyAccessRequest
-	7,  // 20: cairn.v1.AccessService.SetAccess:input_type -> cairn.v1.SetAccessRequest
-	9,  // 21: cairn.v1.AccessService.ResetPassword:input_type -> cairn.v1.ResetPasswordRequest
-	11, // 22: cairn.v1.AccessService.ListAccess:input_type -> cairn.v1.ListAccessRequest
-	4,  // 23: cairn.v1.AccessService.AllowAccess:output_type -> cairn.v1.AllowAccessResponse
-	6,  // 24: cairn.v1.AccessService.DenyAccess:output_type -> cairn.v1.DenyAccessResponse
-	8,  // 25: cairn.v1.AccessService.SetAccess:output_type -> cairn.v1.SetAccessResponse
-	10, // 26: cairn.v1.AccessService.ResetPassword:output_type -> cairn.v1.ResetPasswordResponse
-	12, // 27: cairn.v1.AccessService.ListAccess:output_type -> cairn.v1.ListAccessResponse
-	23, // [23:28] is the sub-list for method output_type
-	18, // [18:23] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	14, // 4: cairn.v1.AllowAccessResponse.task:type_name -> cairn.v1.Task
+	13, // 5: cairn.v1.DenyAccessRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 6: cairn.v1.DenyAccessRequest.target:type_name -> cairn.v1.AccessTarget
+	14, // 7: cairn.v1.DenyAccessResponse.task:type_name -> cairn.v1.Task
+	13, // 8: cairn.v1.SetAccessRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 9: cairn.v1.SetAccessRequest.target:type_name -> cairn.v1.AccessTarget
+	1,  // 10: cairn.v1.SetAccessRequest.rules:type_name -> cairn.v1.AccessRule
+	1,  // 11: cairn.v1.SetAccessResponse.rules:type_name -> cairn.v1.AccessRule
+	2,  // 12: cairn.v1.SetAccessResponse.passwords:type_name -> cairn.v1.NewPassword
+	14, // 13: cairn.v1.SetAccessResponse.task:type_name -> cairn.v1.Task
+	13, // 14: cairn.v1.ResetPasswordRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 15: cairn.v1.ResetPasswordRequest.target:type_name -> cairn.v1.AccessTarget
+	2,  // 16: cairn.v1.ResetPasswordResponse.password:type_name -> cairn.v1.NewPassword
+	0,  // 17: cairn.v1.ResetPasswordResponse.targets:type_name -> cairn.v1.AccessTarget
+	14, // 18: cairn.v1.ResetPasswordResponse.task:type_name -> cairn.v1.Task
+	0,  // 19: cairn.v1.ListAccessRequest.target:type_name -> cairn.v1.AccessTarget
+	15, // 20: cairn.v1.ListAccessRequest.read:type_name -> cairn.v1.Read
+	1,  // 21: cairn.v1.ListAccessResponse.rules:type_name -> cairn.v1.AccessRule
+	3,  // 22: cairn.v1.AccessService.AllowAccess:input_type -> cairn.v1.AllowAccessRequest
+	5,  // 23: cairn.v1.AccessService.DenyAccess:input_type -> cairn.v1.DenyAccessRequest
+	7,  // 24: cairn.v1.AccessService.SetAccess:input_type -> cairn.v1.SetAccessRequest
+	9,  // 25: cairn.v1.AccessService.ResetPassword:input_type -> cairn.v1.ResetPasswordRequest
+	11, // 26: cairn.v1.AccessService.ListAccess:input_type -> cairn.v1.ListAccessRequest
+	4,  // 27: cairn.v1.AccessService.AllowAccess:output_type -> cairn.v1.AllowAccessResponse
+	6,  // 28: cairn.v1.AccessService.DenyAccess:output_type -> cairn.v1.DenyAccessResponse
+	8,  // 29: cairn.v1.AccessService.SetAccess:output_type -> cairn.v1.SetAccessResponse
+	10, // 30: cairn.v1.AccessService.ResetPassword:output_type -> cairn.v1.ResetPasswordResponse
+	12, // 31: cairn.v1.AccessService.ListAccess:output_type -> cairn.v1.ListAccessResponse
+	27, // [27:32] is the sub-list for method output_type
+	22, // [22:27] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_access_proto_init() }

@@ -1189,7 +1189,11 @@ type ListTasksRequest struct {
 	// At most so many; 0 means 1000.
 	PageSize int32 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// From the previous answer.
-	PageToken     string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	PageToken string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	// Also every ended task that is retained.
+	All bool `protobuf:"varint,6,opt,name=all,proto3" json:"all,omitempty"`
+	// Only the tasks of the share with this ID or name.
+	Share         string `protobuf:"bytes,7,opt,name=share,proto3" json:"share,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1259,6 +1263,20 @@ func (x *ListTasksRequest) GetPageToken() string {
 	return ""
 }
 
+func (x *ListTasksRequest) GetAll() bool {
+	if x != nil {
+		return x.All
+	}
+	return false
+}
+
+func (x *ListTasksRequest) GetShare() string {
+	if x != nil {
+		return x.Share
+	}
+	return ""
+}
+
 // ListTasksResponse holds the tasks.
 type ListTasksResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1314,7 +1332,7 @@ func (x *ListTasksResponse) GetNextPageToken() string {
 	return ""
 }
 
-// GetTaskRequest names a share.
+// GetTaskRequest names a task or a share.
 type GetTaskRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID or name of the share.
@@ -1322,7 +1340,9 @@ type GetTaskRequest struct {
 	// Project of a name; empty means the caller's.
 	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
 	// How fresh.
-	Read          *Read `protobuf:"bytes,3,opt,name=read,proto3" json:"read,omitempty"`
+	Read *Read `protobuf:"bytes,3,opt,name=read,proto3" json:"read,omitempty"`
+	// ID of the task, instead of share.
+	Id            string `protobuf:"bytes,4,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1378,6 +1398,13 @@ func (x *GetTaskRequest) GetRead() *Read {
 	return nil
 }
 
+func (x *GetTaskRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
 // GetTaskResponse holds the task.
 type GetTaskResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1424,7 +1451,117 @@ func (x *GetTaskResponse) GetTask() *Task {
 	return nil
 }
 
-// CancelTaskRequest names a share.
+// WaitTaskRequest names a task.
+type WaitTaskRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the task.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Task.etag as last seen: the call returns when the task has ended or has another one. Empty: when it has ended or is blocked.
+	Etag string `protobuf:"bytes,2,opt,name=etag,proto3" json:"etag,omitempty"`
+	// The longest wait, in milliseconds: up to 60000; 0 means 20000. The call returns before its own deadline.
+	TimeoutMs     int64 `protobuf:"varint,3,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WaitTaskRequest) Reset() {
+	*x = WaitTaskRequest{}
+	mi := &file_cairn_v1_admin_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WaitTaskRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WaitTaskRequest) ProtoMessage() {}
+
+func (x *WaitTaskRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_admin_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WaitTaskRequest.ProtoReflect.Descriptor instead.
+func (*WaitTaskRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *WaitTaskRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *WaitTaskRequest) GetEtag() string {
+	if x != nil {
+		return x.Etag
+	}
+	return ""
+}
+
+func (x *WaitTaskRequest) GetTimeoutMs() int64 {
+	if x != nil {
+		return x.TimeoutMs
+	}
+	return 0
+}
+
+// WaitTaskResponse holds the task, which may still be running.
+type WaitTaskResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The task.
+	Task          *Task `protobuf:"bytes,1,opt,name=task,proto3" json:"task,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WaitTaskResponse) Reset() {
+	*x = WaitTaskResponse{}
+	mi := &file_cairn_v1_admin_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WaitTaskResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WaitTaskResponse) ProtoMessage() {}
+
+func (x *WaitTaskResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_admin_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WaitTaskResponse.ProtoReflect.Descriptor instead.
+func (*WaitTaskResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *WaitTaskResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
+// CancelTaskRequest names a task or a share.
 type CancelTaskRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Token and dry run.
@@ -1432,14 +1569,16 @@ type CancelTaskRequest struct {
 	// ID or name of the share.
 	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
 	// Project of a name; empty means the caller's.
-	Project       string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
+	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
+	// ID of the task, instead of share.
+	Id            string `protobuf:"bytes,4,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CancelTaskRequest) Reset() {
 	*x = CancelTaskRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[23]
+	mi := &file_cairn_v1_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1451,7 +1590,7 @@ func (x *CancelTaskRequest) String() string {
 func (*CancelTaskRequest) ProtoMessage() {}
 
 func (x *CancelTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[23]
+	mi := &file_cairn_v1_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1464,7 +1603,7 @@ func (x *CancelTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelTaskRequest.ProtoReflect.Descriptor instead.
 func (*CancelTaskRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{23}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CancelTaskRequest) GetMutation() *Mutation {
@@ -1488,6 +1627,13 @@ func (x *CancelTaskRequest) GetProject() string {
 	return ""
 }
 
+func (x *CancelTaskRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
 // CancelTaskResponse holds the task.
 type CancelTaskResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1499,7 +1645,7 @@ type CancelTaskResponse struct {
 
 func (x *CancelTaskResponse) Reset() {
 	*x = CancelTaskResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[24]
+	mi := &file_cairn_v1_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1511,7 +1657,7 @@ func (x *CancelTaskResponse) String() string {
 func (*CancelTaskResponse) ProtoMessage() {}
 
 func (x *CancelTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[24]
+	mi := &file_cairn_v1_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1524,7 +1670,7 @@ func (x *CancelTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelTaskResponse.ProtoReflect.Descriptor instead.
 func (*CancelTaskResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{24}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CancelTaskResponse) GetTask() *Task {
@@ -1551,7 +1697,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[25]
+	mi := &file_cairn_v1_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1563,7 +1709,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[25]
+	mi := &file_cairn_v1_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1576,7 +1722,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{25}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *User) GetName() string {
@@ -1624,7 +1770,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[26]
+	mi := &file_cairn_v1_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1636,7 +1782,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[26]
+	mi := &file_cairn_v1_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1649,7 +1795,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{26}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CreateUserRequest) GetMutation() *Mutation {
@@ -1695,7 +1841,7 @@ type CreateUserResponse struct {
 
 func (x *CreateUserResponse) Reset() {
 	*x = CreateUserResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[27]
+	mi := &file_cairn_v1_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1707,7 +1853,7 @@ func (x *CreateUserResponse) String() string {
 func (*CreateUserResponse) ProtoMessage() {}
 
 func (x *CreateUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[27]
+	mi := &file_cairn_v1_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1720,7 +1866,7 @@ func (x *CreateUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserResponse.ProtoReflect.Descriptor instead.
 func (*CreateUserResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{27}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CreateUserResponse) GetUser() *User {
@@ -1755,7 +1901,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[28]
+	mi := &file_cairn_v1_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1767,7 +1913,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[28]
+	mi := &file_cairn_v1_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1780,7 +1926,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{28}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ListUsersRequest) GetRead() *Read {
@@ -1801,7 +1947,7 @@ type ListUsersResponse struct {
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[29]
+	mi := &file_cairn_v1_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1813,7 +1959,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[29]
+	mi := &file_cairn_v1_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1826,7 +1972,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ListUsersResponse) GetUsers() []*User {
@@ -1849,7 +1995,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[30]
+	mi := &file_cairn_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1861,7 +2007,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[30]
+	mi := &file_cairn_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1874,7 +2020,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DeleteUserRequest) GetMutation() *Mutation {
@@ -1900,7 +2046,7 @@ type DeleteUserResponse struct {
 
 func (x *DeleteUserResponse) Reset() {
 	*x = DeleteUserResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[31]
+	mi := &file_cairn_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1912,7 +2058,7 @@ func (x *DeleteUserResponse) String() string {
 func (*DeleteUserResponse) ProtoMessage() {}
 
 func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[31]
+	mi := &file_cairn_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1925,7 +2071,7 @@ func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserResponse.ProtoReflect.Descriptor instead.
 func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 // RefreshUserRequest holds the caller's certificate.
@@ -1941,7 +2087,7 @@ type RefreshUserRequest struct {
 
 func (x *RefreshUserRequest) Reset() {
 	*x = RefreshUserRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[32]
+	mi := &file_cairn_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1953,7 +2099,7 @@ func (x *RefreshUserRequest) String() string {
 func (*RefreshUserRequest) ProtoMessage() {}
 
 func (x *RefreshUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[32]
+	mi := &file_cairn_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1966,7 +2112,7 @@ func (x *RefreshUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshUserRequest.ProtoReflect.Descriptor instead.
 func (*RefreshUserRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RefreshUserRequest) GetMutation() *Mutation {
@@ -1996,7 +2142,7 @@ type RefreshUserResponse struct {
 
 func (x *RefreshUserResponse) Reset() {
 	*x = RefreshUserResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[33]
+	mi := &file_cairn_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2008,7 +2154,7 @@ func (x *RefreshUserResponse) String() string {
 func (*RefreshUserResponse) ProtoMessage() {}
 
 func (x *RefreshUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[33]
+	mi := &file_cairn_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2021,7 +2167,7 @@ func (x *RefreshUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshUserResponse.ProtoReflect.Descriptor instead.
 func (*RefreshUserResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RefreshUserResponse) GetCertificate() string {
@@ -2047,7 +2193,7 @@ type CreateLoginRequest struct {
 
 func (x *CreateLoginRequest) Reset() {
 	*x = CreateLoginRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[34]
+	mi := &file_cairn_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2059,7 +2205,7 @@ func (x *CreateLoginRequest) String() string {
 func (*CreateLoginRequest) ProtoMessage() {}
 
 func (x *CreateLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[34]
+	mi := &file_cairn_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2072,7 +2218,7 @@ func (x *CreateLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateLoginRequest.ProtoReflect.Descriptor instead.
 func (*CreateLoginRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 // CreateLoginResponse holds the link, which is a secret.
@@ -2088,7 +2234,7 @@ type CreateLoginResponse struct {
 
 func (x *CreateLoginResponse) Reset() {
 	*x = CreateLoginResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[35]
+	mi := &file_cairn_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2100,7 +2246,7 @@ func (x *CreateLoginResponse) String() string {
 func (*CreateLoginResponse) ProtoMessage() {}
 
 func (x *CreateLoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[35]
+	mi := &file_cairn_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2113,7 +2259,7 @@ func (x *CreateLoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateLoginResponse.ProtoReflect.Descriptor instead.
 func (*CreateLoginResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CreateLoginResponse) GetUrl() string {
@@ -2161,7 +2307,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[36]
+	mi := &file_cairn_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2173,7 +2319,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[36]
+	mi := &file_cairn_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2186,7 +2332,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Event) GetSeq() uint64 {
@@ -2291,7 +2437,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[37]
+	mi := &file_cairn_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2303,7 +2449,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[37]
+	mi := &file_cairn_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2316,7 +2462,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListEventsRequest) GetAfter() uint64 {
@@ -2386,7 +2532,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[38]
+	mi := &file_cairn_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2398,7 +2544,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[38]
+	mi := &file_cairn_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2411,7 +2557,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListEventsResponse) GetEvents() []*Event {
@@ -2460,7 +2606,7 @@ type FollowEventsRequest struct {
 
 func (x *FollowEventsRequest) Reset() {
 	*x = FollowEventsRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[39]
+	mi := &file_cairn_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2472,7 +2618,7 @@ func (x *FollowEventsRequest) String() string {
 func (*FollowEventsRequest) ProtoMessage() {}
 
 func (x *FollowEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[39]
+	mi := &file_cairn_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2485,7 +2631,7 @@ func (x *FollowEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowEventsRequest.ProtoReflect.Descriptor instead.
 func (*FollowEventsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *FollowEventsRequest) GetAfter() uint64 {
@@ -2529,7 +2675,7 @@ type FollowEventsResponse struct {
 
 func (x *FollowEventsResponse) Reset() {
 	*x = FollowEventsResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[40]
+	mi := &file_cairn_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2541,7 +2687,7 @@ func (x *FollowEventsResponse) String() string {
 func (*FollowEventsResponse) ProtoMessage() {}
 
 func (x *FollowEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[40]
+	mi := &file_cairn_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2554,7 +2700,7 @@ func (x *FollowEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowEventsResponse.ProtoReflect.Descriptor instead.
 func (*FollowEventsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *FollowEventsResponse) GetEvent() *Event {
@@ -2575,7 +2721,7 @@ var File_cairn_v1_admin_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/admin.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\xe8\x01\n" +
+	"\x14cairn/v1/admin.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xe8\x01\n" +
 	"\tShareType\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\vdescription\x18\x02 \x01(\tR\vdescription\x12\x16\n" +
@@ -2669,27 +2815,38 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\x11ListQuotasRequest\x12\"\n" +
 	"\x04read\x18\x01 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"=\n" +
 	"\x12ListQuotasResponse\x12'\n" +
-	"\x06quotas\x18\x01 \x03(\v2\x0f.cairn.v1.QuotaR\x06quotas\"\xa6\x01\n" +
+	"\x06quotas\x18\x01 \x03(\v2\x0f.cairn.v1.QuotaR\x06quotas\"\xce\x01\n" +
 	"\x10ListTasksRequest\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12\x18\n" +
 	"\arunning\x18\x02 \x01(\bR\arunning\x12\"\n" +
 	"\x04read\x18\x03 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12\x1b\n" +
 	"\tpage_size\x18\x04 \x01(\x05R\bpageSize\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x05 \x01(\tR\tpageToken\"a\n" +
+	"page_token\x18\x05 \x01(\tR\tpageToken\x12\x10\n" +
+	"\x03all\x18\x06 \x01(\bR\x03all\x12\x14\n" +
+	"\x05share\x18\a \x01(\tR\x05share\"a\n" +
 	"\x11ListTasksResponse\x12$\n" +
 	"\x05tasks\x18\x01 \x03(\v2\x0e.cairn.v1.TaskR\x05tasks\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"d\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"t\n" +
 	"\x0eGetTaskRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\"\n" +
-	"\x04read\x18\x03 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"5\n" +
+	"\x04read\x18\x03 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12\x0e\n" +
+	"\x02id\x18\x04 \x01(\tR\x02id\"5\n" +
 	"\x0fGetTaskResponse\x12\"\n" +
-	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"s\n" +
+	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"T\n" +
+	"\x0fWaitTaskRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04etag\x18\x02 \x01(\tR\x04etag\x12\x1d\n" +
+	"\n" +
+	"timeout_ms\x18\x03 \x01(\x03R\ttimeoutMs\"6\n" +
+	"\x10WaitTaskResponse\x12\"\n" +
+	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x83\x01\n" +
 	"\x11CancelTaskRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
-	"\aproject\x18\x03 \x01(\tR\aproject\"8\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\x12\x0e\n" +
+	"\x02id\x18\x04 \x01(\tR\x02id\"8\n" +
 	"\x12CancelTaskResponse\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"g\n" +
 	"\x04User\x12\x12\n" +
@@ -2771,10 +2928,11 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\bGetQuota\x12\x19.cairn.v1.GetQuotaRequest\x1a\x1a.cairn.v1.GetQuotaResponse\x12A\n" +
 	"\bSetQuota\x12\x19.cairn.v1.SetQuotaRequest\x1a\x1a.cairn.v1.SetQuotaResponse\x12G\n" +
 	"\n" +
-	"ListQuotas\x12\x1b.cairn.v1.ListQuotasRequest\x1a\x1c.cairn.v1.ListQuotasResponse2\xdc\x01\n" +
+	"ListQuotas\x12\x1b.cairn.v1.ListQuotasRequest\x1a\x1c.cairn.v1.ListQuotasResponse2\x9f\x02\n" +
 	"\vTaskService\x12D\n" +
 	"\tListTasks\x12\x1a.cairn.v1.ListTasksRequest\x1a\x1b.cairn.v1.ListTasksResponse\x12>\n" +
-	"\aGetTask\x12\x18.cairn.v1.GetTaskRequest\x1a\x19.cairn.v1.GetTaskResponse\x12G\n" +
+	"\aGetTask\x12\x18.cairn.v1.GetTaskRequest\x1a\x19.cairn.v1.GetTaskResponse\x12A\n" +
+	"\bWaitTask\x12\x19.cairn.v1.WaitTaskRequest\x1a\x1a.cairn.v1.WaitTaskResponse\x12G\n" +
 	"\n" +
 	"CancelTask\x12\x1b.cairn.v1.CancelTaskRequest\x1a\x1c.cairn.v1.CancelTaskResponse2\xfd\x02\n" +
 	"\vUserService\x12G\n" +
@@ -2802,7 +2960,7 @@ func file_cairn_v1_admin_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_admin_proto_rawDescData
 }
 
-var file_cairn_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_cairn_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_cairn_v1_admin_proto_goTypes = []any{
 	(*ShareType)(nil),            // 0: cairn.v1.ShareType
 	(*CreateTypeRequest)(nil),    // 1: cairn.v1.CreateTypeRequest
@@ -2827,106 +2985,111 @@ var file_cairn_v1_admin_proto_goTypes = []any{
 	(*ListTasksResponse)(nil),    // 20: cairn.v1.ListTasksResponse
 	(*GetTaskRequest)(nil),       // 21: cairn.v1.GetTaskRequest
 	(*GetTaskResponse)(nil),      // 22: cairn.v1.GetTaskResponse
-	(*CancelTaskRequest)(nil),    // 23: cairn.v1.CancelTaskRequest
-	(*CancelTaskResponse)(nil),   // 24: cairn.v1.CancelTaskResponse
-	(*User)(nil),                 // 25: cairn.v1.User
-	(*CreateUserRequest)(nil),    // 26: cairn.v1.CreateUserRequest
-	(*CreateUserResponse)(nil),   // 27: cairn.v1.CreateUserResponse
-	(*ListUsersRequest)(nil),     // 28: cairn.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),    // 29: cairn.v1.ListUsersResponse
-	(*DeleteUserRequest)(nil),    // 30: cairn.v1.DeleteUserRequest
-	(*DeleteUserResponse)(nil),   // 31: cairn.v1.DeleteUserResponse
-	(*RefreshUserRequest)(nil),   // 32: cairn.v1.RefreshUserRequest
-	(*RefreshUserResponse)(nil),  // 33: cairn.v1.RefreshUserResponse
-	(*CreateLoginRequest)(nil),   // 34: cairn.v1.CreateLoginRequest
-	(*CreateLoginResponse)(nil),  // 35: cairn.v1.CreateLoginResponse
-	(*Event)(nil),                // 36: cairn.v1.Event
-	(*ListEventsRequest)(nil),    // 37: cairn.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),   // 38: cairn.v1.ListEventsResponse
-	(*FollowEventsRequest)(nil),  // 39: cairn.v1.FollowEventsRequest
-	(*FollowEventsResponse)(nil), // 40: cairn.v1.FollowEventsResponse
-	nil,                          // 41: cairn.v1.ShareType.SpecsEntry
-	(*Mutation)(nil),             // 42: cairn.v1.Mutation
-	(*Read)(nil),                 // 43: cairn.v1.Read
-	(*Task)(nil),                 // 44: cairn.v1.Task
+	(*WaitTaskRequest)(nil),      // 23: cairn.v1.WaitTaskRequest
+	(*WaitTaskResponse)(nil),     // 24: cairn.v1.WaitTaskResponse
+	(*CancelTaskRequest)(nil),    // 25: cairn.v1.CancelTaskRequest
+	(*CancelTaskResponse)(nil),   // 26: cairn.v1.CancelTaskResponse
+	(*User)(nil),                 // 27: cairn.v1.User
+	(*CreateUserRequest)(nil),    // 28: cairn.v1.CreateUserRequest
+	(*CreateUserResponse)(nil),   // 29: cairn.v1.CreateUserResponse
+	(*ListUsersRequest)(nil),     // 30: cairn.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),    // 31: cairn.v1.ListUsersResponse
+	(*DeleteUserRequest)(nil),    // 32: cairn.v1.DeleteUserRequest
+	(*DeleteUserResponse)(nil),   // 33: cairn.v1.DeleteUserResponse
+	(*RefreshUserRequest)(nil),   // 34: cairn.v1.RefreshUserRequest
+	(*RefreshUserResponse)(nil),  // 35: cairn.v1.RefreshUserResponse
+	(*CreateLoginRequest)(nil),   // 36: cairn.v1.CreateLoginRequest
+	(*CreateLoginResponse)(nil),  // 37: cairn.v1.CreateLoginResponse
+	(*Event)(nil),                // 38: cairn.v1.Event
+	(*ListEventsRequest)(nil),    // 39: cairn.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),   // 40: cairn.v1.ListEventsResponse
+	(*FollowEventsRequest)(nil),  // 41: cairn.v1.FollowEventsRequest
+	(*FollowEventsResponse)(nil), // 42: cairn.v1.FollowEventsResponse
+	nil,                          // 43: cairn.v1.ShareType.SpecsEntry
+	(*Mutation)(nil),             // 44: cairn.v1.Mutation
+	(*Read)(nil),                 // 45: cairn.v1.Read
+	(*Task)(nil),                 // 46: cairn.v1.Task
 }
 var file_cairn_v1_admin_proto_depIdxs = []int32{
-	41, // 0: cairn.v1.ShareType.specs:type_name -> cairn.v1.ShareType.SpecsEntry
-	42, // 1: cairn.v1.CreateTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	43, // 0: cairn.v1.ShareType.specs:type_name -> cairn.v1.ShareType.SpecsEntry
+	44, // 1: cairn.v1.CreateTypeRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 2: cairn.v1.CreateTypeRequest.type:type_name -> cairn.v1.ShareType
 	0,  // 3: cairn.v1.CreateTypeResponse.type:type_name -> cairn.v1.ShareType
-	43, // 4: cairn.v1.ListTypesRequest.read:type_name -> cairn.v1.Read
+	45, // 4: cairn.v1.ListTypesRequest.read:type_name -> cairn.v1.Read
 	0,  // 5: cairn.v1.ListTypesResponse.types:type_name -> cairn.v1.ShareType
-	43, // 6: cairn.v1.GetTypeRequest.read:type_name -> cairn.v1.Read
+	45, // 6: cairn.v1.GetTypeRequest.read:type_name -> cairn.v1.Read
 	0,  // 7: cairn.v1.GetTypeResponse.type:type_name -> cairn.v1.ShareType
-	42, // 8: cairn.v1.DeleteTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	44, // 8: cairn.v1.DeleteTypeRequest.mutation:type_name -> cairn.v1.Mutation
 	12, // 9: cairn.v1.Quota.limits:type_name -> cairn.v1.Amounts
 	12, // 10: cairn.v1.Quota.usage:type_name -> cairn.v1.Amounts
 	11, // 11: cairn.v1.Quota.volume_limits:type_name -> cairn.v1.VolumeLimits
 	12, // 12: cairn.v1.Quota.volume_usage:type_name -> cairn.v1.Amounts
 	10, // 13: cairn.v1.Quota.footprint_limits:type_name -> cairn.v1.Footprint
 	10, // 14: cairn.v1.Quota.footprint:type_name -> cairn.v1.Footprint
-	43, // 15: cairn.v1.GetQuotaRequest.read:type_name -> cairn.v1.Read
+	45, // 15: cairn.v1.GetQuotaRequest.read:type_name -> cairn.v1.Read
 	9,  // 16: cairn.v1.GetQuotaResponse.quota:type_name -> cairn.v1.Quota
-	42, // 17: cairn.v1.SetQuotaRequest.mutation:type_name -> cairn.v1.Mutation
+	44, // 17: cairn.v1.SetQuotaRequest.mutation:type_name -> cairn.v1.Mutation
 	9,  // 18: cairn.v1.SetQuotaResponse.quota:type_name -> cairn.v1.Quota
-	43, // 19: cairn.v1.ListQuotasRequest.read:type_name -> cairn.v1.Read
+	45, // 19: cairn.v1.ListQuotasRequest.read:type_name -> cairn.v1.Read
 	9,  // 20: cairn.v1.ListQuotasResponse.quotas:type_name -> cairn.v1.Quota
-	43, // 21: cairn.v1.ListTasksRequest.read:type_name -> cairn.v1.Read
-	44, // 22: cairn.v1.ListTasksResponse.tasks:type_name -> cairn.v1.Task
-	43, // 23: cairn.v1.GetTaskRequest.read:type_name -> cairn.v1.Read
-	44, // 24: cairn.v1.GetTaskResponse.task:type_name -> cairn.v1.Task
-	42, // 25: cairn.v1.CancelTaskRequest.mutation:type_name -> cairn.v1.Mutation
-	44, // 26: cairn.v1.CancelTaskResponse.task:type_name -> cairn.v1.Task
-	42, // 27: cairn.v1.CreateUserRequest.mutation:type_name -> cairn.v1.Mutation
-	25, // 28: cairn.v1.CreateUserRequest.user:type_name -> cairn.v1.User
-	25, // 29: cairn.v1.CreateUserResponse.user:type_name -> cairn.v1.User
-	43, // 30: cairn.v1.ListUsersRequest.read:type_name -> cairn.v1.Read
-	25, // 31: cairn.v1.ListUsersResponse.users:type_name -> cairn.v1.User
-	42, // 32: cairn.v1.DeleteUserRequest.mutation:type_name -> cairn.v1.Mutation
-	42, // 33: cairn.v1.RefreshUserRequest.mutation:type_name -> cairn.v1.Mutation
-	43, // 34: cairn.v1.ListEventsRequest.read:type_name -> cairn.v1.Read
-	36, // 35: cairn.v1.ListEventsResponse.events:type_name -> cairn.v1.Event
-	36, // 36: cairn.v1.FollowEventsResponse.event:type_name -> cairn.v1.Event
-	1,  // 37: cairn.v1.TypeService.CreateType:input_type -> cairn.v1.CreateTypeRequest
-	3,  // 38: cairn.v1.TypeService.ListTypes:input_type -> cairn.v1.ListTypesRequest
-	5,  // 39: cairn.v1.TypeService.GetType:input_type -> cairn.v1.GetTypeRequest
-	7,  // 40: cairn.v1.TypeService.DeleteType:input_type -> cairn.v1.DeleteTypeRequest
-	13, // 41: cairn.v1.QuotaService.GetQuota:input_type -> cairn.v1.GetQuotaRequest
-	15, // 42: cairn.v1.QuotaService.SetQuota:input_type -> cairn.v1.SetQuotaRequest
-	17, // 43: cairn.v1.QuotaService.ListQuotas:input_type -> cairn.v1.ListQuotasRequest
-	19, // 44: cairn.v1.TaskService.ListTasks:input_type -> cairn.v1.ListTasksRequest
-	21, // 45: cairn.v1.TaskService.GetTask:input_type -> cairn.v1.GetTaskRequest
-	23, // 46: cairn.v1.TaskService.CancelTask:input_type -> cairn.v1.CancelTaskRequest
-	26, // 47: cairn.v1.UserService.CreateUser:input_type -> cairn.v1.CreateUserRequest
-	28, // 48: cairn.v1.UserService.ListUsers:input_type -> cairn.v1.ListUsersRequest
-	30, // 49: cairn.v1.UserService.DeleteUser:input_type -> cairn.v1.DeleteUserRequest
-	34, // 50: cairn.v1.UserService.CreateLogin:input_type -> cairn.v1.CreateLoginRequest
-	32, // 51: cairn.v1.UserService.RefreshUser:input_type -> cairn.v1.RefreshUserRequest
-	37, // 52: cairn.v1.EventService.ListEvents:input_type -> cairn.v1.ListEventsRequest
-	39, // 53: cairn.v1.EventService.FollowEvents:input_type -> cairn.v1.FollowEventsRequest
-	2,  // 54: cairn.v1.TypeService.CreateType:output_type -> cairn.v1.CreateTypeResponse
-	4,  // 55: cairn.v1.TypeService.ListTypes:output_type -> cairn.v1.ListTypesResponse
-	6,  // 56: cairn.v1.TypeService.GetType:output_type -> cairn.v1.GetTypeResponse
-	8,  // 57: cairn.v1.TypeService.DeleteType:output_type -> cairn.v1.DeleteTypeResponse
-	14, // 58: cairn.v1.QuotaService.GetQuota:output_type -> cairn.v1.GetQuotaResponse
-	16, // 59: cairn.v1.QuotaService.SetQuota:output_type -> cairn.v1.SetQuotaResponse
-	18, // 60: cairn.v1.QuotaService.ListQuotas:output_type -> cairn.v1.ListQuotasResponse
-	20, // 61: cairn.v1.TaskService.ListTasks:output_type -> cairn.v1.ListTasksResponse
-	22, // 62: cairn.v1.TaskService.GetTask:output_type -> cairn.v1.GetTaskResponse
-	24, // 63: cairn.v1.TaskService.CancelTask:output_type -> cairn.v1.CancelTaskResponse
-	27, // 64: cairn.v1.UserService.CreateUser:output_type -> cairn.v1.CreateUserResponse
-	29, // 65: cairn.v1.UserService.ListUsers:output_type -> cairn.v1.ListUsersResponse
-	31, // 66: cairn.v1.UserService.DeleteUser:output_type -> cairn.v1.DeleteUserResponse
-	35, // 67: cairn.v1.UserService.CreateLogin:output_type -> cairn.v1.CreateLoginResponse
-	33, // 68: cairn.v1.UserService.RefreshUser:output_type -> cairn.v1.RefreshUserResponse
-	38, // 69: cairn.v1.EventService.ListEvents:output_type -> cairn.v1.ListEventsResponse
-	40, // 70: cairn.v1.EventService.FollowEvents:output_type -> cairn.v1.FollowEventsResponse
-	54, // [54:71] is the sub-list for method output_type
-	37, // [37:54] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	45, // 21: cairn.v1.ListTasksRequest.read:type_name -> cairn.v1.Read
+	46, // 22: cairn.v1.ListTasksResponse.tasks:type_name -> cairn.v1.Task
+	45, // 23: cairn.v1.GetTaskRequest.read:type_name -> cairn.v1.Read
+	46, // 24: cairn.v1.GetTaskResponse.task:type_name -> cairn.v1.Task
+	46, // 25: cairn.v1.WaitTaskResponse.task:type_name -> cairn.v1.Task
+	44, // 26: cairn.v1.CancelTaskRequest.mutation:type_name -> cairn.v1.Mutation
+	46, // 27: cairn.v1.CancelTaskResponse.task:type_name -> cairn.v1.Task
+	44, // 28: cairn.v1.CreateUserRequest.mutation:type_name -> cairn.v1.Mutation
+	27, // 29: cairn.v1.CreateUserRequest.user:type_name -> cairn.v1.User
+	27, // 30: cairn.v1.CreateUserResponse.user:type_name -> cairn.v1.User
+	45, // 31: cairn.v1.ListUsersRequest.read:type_name -> cairn.v1.Read
+	27, // 32: cairn.v1.ListUsersResponse.users:type_name -> cairn.v1.User
+	44, // 33: cairn.v1.DeleteUserRequest.mutation:type_name -> cairn.v1.Mutation
+	44, // 34: cairn.v1.RefreshUserRequest.mutation:type_name -> cairn.v1.Mutation
+	45, // 35: cairn.v1.ListEventsRequest.read:type_name -> cairn.v1.Read
+	38, // 36: cairn.v1.ListEventsResponse.events:type_name -> cairn.v1.Event
+	38, // 37: cairn.v1.FollowEventsResponse.event:type_name -> cairn.v1.Event
+	1,  // 38: cairn.v1.TypeService.CreateType:input_type -> cairn.v1.CreateTypeRequest
+	3,  // 39: cairn.v1.TypeService.ListTypes:input_type -> cairn.v1.ListTypesRequest
+	5,  // 40: cairn.v1.TypeService.GetType:input_type -> cairn.v1.GetTypeRequest
+	7,  // 41: cairn.v1.TypeService.DeleteType:input_type -> cairn.v1.DeleteTypeRequest
+	13, // 42: cairn.v1.QuotaService.GetQuota:input_type -> cairn.v1.GetQuotaRequest
+	15, // 43: cairn.v1.QuotaService.SetQuota:input_type -> cairn.v1.SetQuotaRequest
+	17, // 44: cairn.v1.QuotaService.ListQuotas:input_type -> cairn.v1.ListQuotasRequest
+	19, // 45: cairn.v1.TaskService.ListTasks:input_type -> cairn.v1.ListTasksRequest
+	21, // 46: cairn.v1.TaskService.GetTask:input_type -> cairn.v1.GetTaskRequest
+	23, // 47: cairn.v1.TaskService.WaitTask:input_type -> cairn.v1.WaitTaskRequest
+	25, // 48: cairn.v1.TaskService.CancelTask:input_type -> cairn.v1.CancelTaskRequest
+	28, // 49: cairn.v1.UserService.CreateUser:input_type -> cairn.v1.CreateUserRequest
+	30, // 50: cairn.v1.UserService.ListUsers:input_type -> cairn.v1.ListUsersRequest
+	32, // 51: cairn.v1.UserService.DeleteUser:input_type -> cairn.v1.DeleteUserRequest
+	36, // 52: cairn.v1.UserService.CreateLogin:input_type -> cairn.v1.CreateLoginRequest
+	34, // 53: cairn.v1.UserService.RefreshUser:input_type -> cairn.v1.RefreshUserRequest
+	39, // 54: cairn.v1.EventService.ListEvents:input_type -> cairn.v1.ListEventsRequest
+	41, // 55: cairn.v1.EventService.FollowEvents:input_type -> cairn.v1.FollowEventsRequest
+	2,  // 56: cairn.v1.TypeService.CreateType:output_type -> cairn.v1.CreateTypeResponse
+	4,  // 57: cairn.v1.TypeService.ListTypes:output_type -> cairn.v1.ListTypesResponse
+	6,  // 58: cairn.v1.TypeService.GetType:output_type -> cairn.v1.GetTypeResponse
+	8,  // 59: cairn.v1.TypeService.DeleteType:output_type -> cairn.v1.DeleteTypeResponse
+	14, // 60: cairn.v1.QuotaService.GetQuota:output_type -> cairn.v1.GetQuotaResponse
+	16, // 61: cairn.v1.QuotaService.SetQuota:output_type -> cairn.v1.SetQuotaResponse
+	18, // 62: cairn.v1.QuotaService.ListQuotas:output_type -> cairn.v1.ListQuotasResponse
+	20, // 63: cairn.v1.TaskService.ListTasks:output_type -> cairn.v1.ListTasksResponse
+	22, // 64: cairn.v1.TaskService.GetTask:output_type -> cairn.v1.GetTaskResponse
+	24, // 65: cairn.v1.TaskService.WaitTask:output_type -> cairn.v1.WaitTaskResponse
+	26, // 66: cairn.v1.TaskService.CancelTask:output_type -> cairn.v1.CancelTaskResponse
+	29, // 67: cairn.v1.UserService.CreateUser:output_type -> cairn.v1.CreateUserResponse
+	31, // 68: cairn.v1.UserService.ListUsers:output_type -> cairn.v1.ListUsersResponse
+	33, // 69: cairn.v1.UserService.DeleteUser:output_type -> cairn.v1.DeleteUserResponse
+	37, // 70: cairn.v1.UserService.CreateLogin:output_type -> cairn.v1.CreateLoginResponse
+	35, // 71: cairn.v1.UserService.RefreshUser:output_type -> cairn.v1.RefreshUserResponse
+	40, // 72: cairn.v1.EventService.ListEvents:output_type -> cairn.v1.ListEventsResponse
+	42, // 73: cairn.v1.EventService.FollowEvents:output_type -> cairn.v1.FollowEventsResponse
+	56, // [56:74] is the sub-list for method output_type
+	38, // [38:56] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_admin_proto_init() }
@@ -2935,7 +3098,6 @@ func file_cairn_v1_admin_proto_init() {
 		return
 	}
 	file_cairn_v1_common_proto_init()
-	file_cairn_v1_share_proto_init()
 	file_cairn_v1_admin_proto_msgTypes[11].OneofWrappers = []any{}
 	file_cairn_v1_admin_proto_msgTypes[15].OneofWrappers = []any{}
 	type x struct{}
@@ -2944,7 +3106,7 @@ func file_cairn_v1_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_admin_proto_rawDesc), len(file_cairn_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   42,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   5,
 		},

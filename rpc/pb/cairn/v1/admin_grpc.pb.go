@@ -437,6 +437,7 @@ var QuotaService_ServiceDesc = grpc.ServiceDesc{
 const (
 	TaskService_ListTasks_FullMethodName  = "/cairn.v1.TaskService/ListTasks"
 	TaskService_GetTask_FullMethodName    = "/cairn.v1.TaskService/GetTask"
+	TaskService_WaitTask_FullMethodName   = "/cairn.v1.TaskService/WaitTask"
 	TaskService_CancelTask_FullMethodName = "/cairn.v1.TaskService/CancelTask"
 )
 
@@ -446,10 +447,12 @@ const (
 //
 // TaskService looks at operations on shares.
 type TaskServiceClient interface {
-	// ListTasks returns the newest task of each share, running ones first.
+	// ListTasks returns the running tasks, then the newest resize, revert, promotion or move of each share.
 	ListTasks(ctx context.Context, in *ListTasksRequest, opts ...grpc.CallOption) (*ListTasksResponse, error)
-	// GetTask returns the newest task of a share.
+	// GetTask returns a task by its ID, or the newest task that locks or moves a share.
 	GetTask(ctx context.Context, in *GetTaskRequest, opts ...grpc.CallOption) (*GetTaskResponse, error)
+	// WaitTask returns a task when it has ended or changed, or after a timeout. A failed task is not an error of this call.
+	WaitTask(ctx context.Context, in *WaitTaskRequest, opts ...grpc.CallOption) (*WaitTaskResponse, error)
 	// CancelTask gives up a task that can be given up without loss.
 	CancelTask(ctx context.Context, in *CancelTaskRequest, opts ...grpc.CallOption) (*CancelTaskResponse, error)
 }
@@ -482,6 +485,16 @@ func (c *taskServiceClient) GetTask(ctx context.Context, in *GetTaskRequest, opt
 	return out, nil
 }
 
+func (c *taskServiceClient) WaitTask(ctx context.Context, in *WaitTaskRequest, opts ...grpc.CallOption) (*WaitTaskResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WaitTaskResponse)
+	err := c.cc.Invoke(ctx, TaskService_WaitTask_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *taskServiceClient) CancelTask(ctx context.Context, in *CancelTaskRequest, opts ...grpc.CallOption) (*CancelTaskResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(CancelTaskResponse)
@@ -498,10 +511,12 @@ func (c *taskServiceClient) CancelTask(ctx context.Context, in *CancelTaskReques
 //
 // TaskService looks at operations on shares.
 type TaskServiceServer interface {
-	// ListTasks returns the newest task of each share, running ones first.
+	// ListTasks returns the running tasks, then the newest resize, revert, promotion or move of each share.
 	ListTasks(context.Context, *ListTasksRequest) (*ListTasksResponse, error)
-	// GetTask returns the newest task of a share.
+	// GetTask returns a task by its ID, or the newest task that locks or moves a share.
 	GetTask(context.Context, *GetTaskRequest) (*GetTaskResponse, error)
+	// WaitTask returns a task when it has ended or changed, or after a timeout. A failed task is not an error of this call.
+	WaitTask(context.Context, *WaitTaskRequest) (*WaitTaskResponse, error)
 	// CancelTask gives up a task that can be given up without loss.
 	CancelTask(context.Context, *CancelTaskRequest) (*CancelTaskResponse, error)
 	mustEmbedUnimplementedTaskServiceServer()
@@ -519,6 +534,9 @@ func (UnimplementedTaskServiceServer) ListTasks(context.Context, *ListTasksReque
 }
 func (UnimplementedTaskServiceServer) GetTask(context.Context, *GetTaskRequest) (*GetTaskResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetTask not implemented")
+}
+func (UnimplementedTaskServiceServer) WaitTask(context.Context, *WaitTaskRequest) (*WaitTaskResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method WaitTask not implemented")
 }
 func (UnimplementedTaskServiceServer) CancelTask(context.Context, *CancelTaskRequest) (*CancelTaskResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CancelTask not implemented")
@@ -580,6 +598,24 @@ func _TaskService_GetTask_Handler(srv interface{}, ctx context.Context, dec func
 	return interceptor(ctx, in, info, handler)
 }
 
+func _TaskService_WaitTask_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(WaitTaskRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TaskServiceServer).WaitTask(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: TaskService_WaitTask_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TaskServiceServer).WaitTask(ctx, req.(*WaitTaskRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _TaskService_CancelTask_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(CancelTaskRequest)
 	if err := dec(in); err != nil {
@@ -612,6 +648,10 @@ var TaskService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetTask",
 			Handler:    _TaskService_GetTask_Handler,
+		},
+		{
+			MethodName: "WaitTask",
+			Handler:    _TaskService_WaitTask_Handler,
 		},
 		{
 			MethodName: "CancelTask",

@@ -442,6 +442,268 @@ func (x *ExportLocation) GetReadOnly() bool {
 	return false
 }
 
+// Task is an operation that continues after its request is committed. An ended task is retained for 24 hours.
+type Task struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// UUIDv7.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The share's ID. Empty if the task spans several shares.
+	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
+	// Such as create, delete, extend, move, snapshot or backup (docs/tasks.md lists all).
+	Kind string `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
+	// running, succeeded, failed or cancelled.
+	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
+	// Wanted size in bytes, of extend and shrink.
+	Size int64 `protobuf:"varint,5,opt,name=size,proto3" json:"size,omitempty"`
+	// Snapshot ID, of revert.
+	Snapshot string `protobuf:"bytes,6,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// Why it failed, or why it makes no progress.
+	Fault *Fault `protobuf:"bytes,7,opt,name=fault,proto3" json:"fault,omitempty"`
+	// RFC 3339.
+	StartedAt string `protobuf:"bytes,8,opt,name=started_at,json=startedAt,proto3" json:"started_at,omitempty"`
+	// RFC 3339; empty while it runs.
+	EndedAt string `protobuf:"bytes,9,opt,name=ended_at,json=endedAt,proto3" json:"ended_at,omitempty"`
+	// Replica ID, of promote and move: the one that becomes active, or replaces another one.
+	Replica string `protobuf:"bytes,10,opt,name=replica,proto3" json:"replica,omitempty"`
+	// What a running task does now. Of a move: copying, in sync (it waits for CutOverShare), cutting over, or removing the old copy.
+	Step string `protobuf:"bytes,11,opt,name=step,proto3" json:"step,omitempty"`
+	// Of a running task that copies data, from TaskService: bytes of the transfer under way, and the estimate of all; 0 if there is none.
+	Received int64 `protobuf:"varint,12,opt,name=received,proto3" json:"received,omitempty"`
+	// See received.
+	Total int64 `protobuf:"varint,13,opt,name=total,proto3" json:"total,omitempty"`
+	// Of a move: why the share could not be made where it was placed first; empty of every other one.
+	Reason string `protobuf:"bytes,14,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Of a running move, from TaskService: estimate of how long clients will wait when the new copy takes over, milliseconds; 0 if that is not known.
+	PauseMs int64 `protobuf:"varint,15,opt,name=pause_ms,json=pauseMs,proto3" json:"pause_ms,omitempty"`
+	// Empty if the task belongs to the cluster.
+	Project string `protobuf:"bytes,16,opt,name=project,proto3" json:"project,omitempty"`
+	// ID of the snapshot, access rule, attachment, replica or group snapshot that it changes.
+	Subject string `protobuf:"bytes,17,opt,name=subject,proto3" json:"subject,omitempty"`
+	// ID of the task that this one is a part of.
+	Parent string `protobuf:"bytes,18,opt,name=parent,proto3" json:"parent,omitempty"`
+	// The task is running, but waits for a user: for CutOverShare, or because of the fault.
+	Blocked bool `protobuf:"varint,19,opt,name=blocked,proto3" json:"blocked,omitempty"`
+	// What it produced, such as the ID of a backup.
+	Result string `protobuf:"bytes,20,opt,name=result,proto3" json:"result,omitempty"`
+	// Problems that did not fail it.
+	Warnings []string `protobuf:"bytes,21,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Opaque; changes with state, step, fault and blocked. See WaitTaskRequest.
+	Etag string `protobuf:"bytes,22,opt,name=etag,proto3" json:"etag,omitempty"`
+	// Of backup and restore.
+	Repository string `protobuf:"bytes,23,opt,name=repository,proto3" json:"repository,omitempty"`
+	// ID of the backup that is restored.
+	Backup string `protobuf:"bytes,24,opt,name=backup,proto3" json:"backup,omitempty"`
+	// RFC 3339: when it expires unless its client continues. Empty if it depends on no client.
+	Deadline      string `protobuf:"bytes,25,opt,name=deadline,proto3" json:"deadline,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Task) Reset() {
+	*x = Task{}
+	mi := &file_cairn_v1_common_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Task) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Task) ProtoMessage() {}
+
+func (x *Task) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_common_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Task.ProtoReflect.Descriptor instead.
+func (*Task) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_common_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Task) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Task) GetShare() string {
+	if x != nil {
+		return x.Share
+	}
+	return ""
+}
+
+func (x *Task) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Task) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *Task) GetSize() int64 {
+	if x != nil {
+		return x.Size
+	}
+	return 0
+}
+
+func (x *Task) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
+}
+
+func (x *Task) GetFault() *Fault {
+	if x != nil {
+		return x.Fault
+	}
+	return nil
+}
+
+func (x *Task) GetStartedAt() string {
+	if x != nil {
+		return x.StartedAt
+	}
+	return ""
+}
+
+func (x *Task) GetEndedAt() string {
+	if x != nil {
+		return x.EndedAt
+	}
+	return ""
+}
+
+func (x *Task) GetReplica() string {
+	if x != nil {
+		return x.Replica
+	}
+	return ""
+}
+
+func (x *Task) GetStep() string {
+	if x != nil {
+		return x.Step
+	}
+	return ""
+}
+
+func (x *Task) GetReceived() int64 {
+	if x != nil {
+		return x.Received
+	}
+	return 0
+}
+
+func (x *Task) GetTotal() int64 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
+func (x *Task) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *Task) GetPauseMs() int64 {
+	if x != nil {
+		return x.PauseMs
+	}
+	return 0
+}
+
+func (x *Task) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *Task) GetSubject() string {
+	if x != nil {
+		return x.Subject
+	}
+	return ""
+}
+
+func (x *Task) GetParent() string {
+	if x != nil {
+		return x.Parent
+	}
+	return ""
+}
+
+func (x *Task) GetBlocked() bool {
+	if x != nil {
+		return x.Blocked
+	}
+	return false
+}
+
+func (x *Task) GetResult() string {
+	if x != nil {
+		return x.Result
+	}
+	return ""
+}
+
+func (x *Task) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+func (x *Task) GetEtag() string {
+	if x != nil {
+		return x.Etag
+	}
+	return ""
+}
+
+func (x *Task) GetRepository() string {
+	if x != nil {
+		return x.Repository
+	}
+	return ""
+}
+
+func (x *Task) GetBackup() string {
+	if x != nil {
+		return x.Backup
+	}
+	return ""
+}
+
+func (x *Task) GetDeadline() string {
+	if x != nil {
+		return x.Deadline
+	}
+	return ""
+}
+
 var File_cairn_v1_common_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_common_proto_rawDesc = "" +
@@ -476,7 +738,37 @@ const file_cairn_v1_common_proto_rawDesc = "" +
 	"\x0eExportLocation\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x1c\n" +
 	"\tpreferred\x18\x02 \x01(\bR\tpreferred\x12\x1b\n" +
-	"\tread_only\x18\x03 \x01(\bR\breadOnlyB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
+	"\tread_only\x18\x03 \x01(\bR\breadOnly\"\xfc\x04\n" +
+	"\x04Task\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
+	"\x05share\x18\x02 \x01(\tR\x05share\x12\x12\n" +
+	"\x04kind\x18\x03 \x01(\tR\x04kind\x12\x14\n" +
+	"\x05state\x18\x04 \x01(\tR\x05state\x12\x12\n" +
+	"\x04size\x18\x05 \x01(\x03R\x04size\x12\x1a\n" +
+	"\bsnapshot\x18\x06 \x01(\tR\bsnapshot\x12%\n" +
+	"\x05fault\x18\a \x01(\v2\x0f.cairn.v1.FaultR\x05fault\x12\x1d\n" +
+	"\n" +
+	"started_at\x18\b \x01(\tR\tstartedAt\x12\x19\n" +
+	"\bended_at\x18\t \x01(\tR\aendedAt\x12\x18\n" +
+	"\areplica\x18\n" +
+	" \x01(\tR\areplica\x12\x12\n" +
+	"\x04step\x18\v \x01(\tR\x04step\x12\x1a\n" +
+	"\breceived\x18\f \x01(\x03R\breceived\x12\x14\n" +
+	"\x05total\x18\r \x01(\x03R\x05total\x12\x16\n" +
+	"\x06reason\x18\x0e \x01(\tR\x06reason\x12\x19\n" +
+	"\bpause_ms\x18\x0f \x01(\x03R\apauseMs\x12\x18\n" +
+	"\aproject\x18\x10 \x01(\tR\aproject\x12\x18\n" +
+	"\asubject\x18\x11 \x01(\tR\asubject\x12\x16\n" +
+	"\x06parent\x18\x12 \x01(\tR\x06parent\x12\x18\n" +
+	"\ablocked\x18\x13 \x01(\bR\ablocked\x12\x16\n" +
+	"\x06result\x18\x14 \x01(\tR\x06result\x12\x1a\n" +
+	"\bwarnings\x18\x15 \x03(\tR\bwarnings\x12\x12\n" +
+	"\x04etag\x18\x16 \x01(\tR\x04etag\x12\x1e\n" +
+	"\n" +
+	"repository\x18\x17 \x01(\tR\n" +
+	"repository\x12\x16\n" +
+	"\x06backup\x18\x18 \x01(\tR\x06backup\x12\x1a\n" +
+	"\bdeadline\x18\x19 \x01(\tR\bdeadlineB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
 
 var (
 	file_cairn_v1_common_proto_rawDescOnce sync.Once
@@ -490,7 +782,7 @@ func file_cairn_v1_common_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_common_proto_rawDescData
 }
 
-var file_cairn_v1_common_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_cairn_v1_common_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_cairn_v1_common_proto_goTypes = []any{
 	(*Mutation)(nil),       // 0: cairn.v1.Mutation
 	(*Read)(nil),           // 1: cairn.v1.Read
@@ -498,13 +790,15 @@ var file_cairn_v1_common_proto_goTypes = []any{
 	(*Fault)(nil),          // 3: cairn.v1.Fault
 	(*Condition)(nil),      // 4: cairn.v1.Condition
 	(*ExportLocation)(nil), // 5: cairn.v1.ExportLocation
+	(*Task)(nil),           // 6: cairn.v1.Task
 }
 var file_cairn_v1_common_proto_depIdxs = []int32{
-	0, // [0:0] is the sub-list for method output_type
-	0, // [0:0] is the sub-list for method input_type
-	0, // [0:0] is the sub-list for extension type_name
-	0, // [0:0] is the sub-list for extension extendee
-	0, // [0:0] is the sub-list for field type_name
+	3, // 0: cairn.v1.Task.fault:type_name -> cairn.v1.Fault
+	1, // [1:1] is the sub-list for method output_type
+	1, // [1:1] is the sub-list for method input_type
+	1, // [1:1] is the sub-list for extension type_name
+	1, // [1:1] is the sub-list for extension extendee
+	0, // [0:1] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_common_proto_init() }
@@ -519,7 +813,7 @@ func file_cairn_v1_common_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_common_proto_rawDesc), len(file_cairn_v1_common_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -310,7 +310,9 @@ type CreateGroupResponse struct {
 	// The group.
 	Group *Group `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	// Of a group from a snapshot. Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -357,6 +359,13 @@ func (x *CreateGroupResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *CreateGroupResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // GetGroupRequest names a group.
@@ -860,7 +869,9 @@ type DeleteGroupResponse struct {
 	// IDs of the members that are being deleted; GetShare says NOT_FOUND when one is gone.
 	Members []string `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -914,6 +925,13 @@ func (x *DeleteGroupResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *DeleteGroupResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // GroupSnapshot is a snapshot of each member that a group had, all of one point in time.
@@ -1231,7 +1249,9 @@ type CreateGroupSnapshotResponse struct {
 	// The snapshot.
 	Snapshot *GroupSnapshot `protobuf:"bytes,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1278,6 +1298,13 @@ func (x *CreateGroupSnapshotResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *CreateGroupSnapshotResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // GetGroupSnapshotRequest names a snapshot of a group.
@@ -1617,7 +1644,9 @@ type DeleteGroupSnapshotResponse struct {
 	// IDs of the members' snapshots; GetSnapshot says NOT_FOUND when one is gone.
 	Snapshots []string `protobuf:"bytes,2,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1671,6 +1700,13 @@ func (x *DeleteGroupSnapshotResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *DeleteGroupSnapshotResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // RevertGroupRequest names the snapshot to go back to.
@@ -1752,7 +1788,9 @@ type RevertGroupResponse struct {
 	// The group. Each member has a task.
 	Group *Group `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1799,6 +1837,13 @@ func (x *RevertGroupResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *RevertGroupResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // PromoteGroupRequest says where the members go.
@@ -1882,7 +1927,9 @@ type PromoteGroupResponse struct {
 	// Sequence number of the newest event; follow from here to wait.
 	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
 	// IDs of the members that change over. Each has a task.
-	Members       []string `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
+	Members []string `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1938,6 +1985,13 @@ func (x *PromoteGroupResponse) GetMembers() []string {
 	return nil
 }
 
+func (x *PromoteGroupResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
 var File_cairn_v1_group_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_group_proto_rawDesc = "" +
@@ -1971,10 +2025,11 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\x0fsource_snapshot\x18\a \x01(\tR\x0esourceSnapshot\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"R\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"v\n" +
 	"\x13CreateGroupResponse\x12%\n" +
 	"\x05group\x18\x01 \x01(\v2\x0f.cairn.v1.GroupR\x05group\x12\x14\n" +
-	"\x05event\x18\x02 \x01(\x04R\x05event\"e\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"e\n" +
 	"\x0fGetGroupRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\"\n" +
@@ -2015,11 +2070,12 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x18\n" +
 	"\amembers\x18\x04 \x01(\bR\amembers\x12\x1c\n" +
-	"\tsnapshots\x18\x05 \x01(\bR\tsnapshots\"U\n" +
+	"\tsnapshots\x18\x05 \x01(\bR\tsnapshots\"y\n" +
 	"\x13DeleteGroupResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\amembers\x18\x02 \x03(\tR\amembers\x12\x14\n" +
-	"\x05event\x18\x03 \x01(\x04R\x05event\"\xd4\x03\n" +
+	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xd4\x03\n" +
 	"\rGroupSnapshot\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x1d\n" +
@@ -2053,10 +2109,11 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\bmetadata\x18\x06 \x03(\v22.cairn.v1.CreateGroupSnapshotRequest.MetadataEntryR\bmetadata\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"h\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8c\x01\n" +
 	"\x1bCreateGroupSnapshotResponse\x123\n" +
 	"\bsnapshot\x18\x01 \x01(\v2\x17.cairn.v1.GroupSnapshotR\bsnapshot\x12\x14\n" +
-	"\x05event\x18\x02 \x01(\x04R\x05event\"\x89\x01\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x89\x01\n" +
 	"\x17GetGroupSnapshotRequest\x12\x1a\n" +
 	"\bsnapshot\x18\x01 \x01(\tR\bsnapshot\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x18\n" +
@@ -2078,28 +2135,31 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x14\n" +
 	"\x05group\x18\x03 \x01(\tR\x05group\x12\x18\n" +
-	"\aproject\x18\x04 \x01(\tR\aproject\"a\n" +
+	"\aproject\x18\x04 \x01(\tR\aproject\"\x85\x01\n" +
 	"\x1bDeleteGroupSnapshotResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
 	"\tsnapshots\x18\x02 \x03(\tR\tsnapshots\x12\x14\n" +
-	"\x05event\x18\x03 \x01(\x04R\x05event\"\x90\x01\n" +
+	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x90\x01\n" +
 	"\x12RevertGroupRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x14\n" +
 	"\x05group\x18\x03 \x01(\tR\x05group\x12\x18\n" +
-	"\aproject\x18\x04 \x01(\tR\aproject\"R\n" +
+	"\aproject\x18\x04 \x01(\tR\aproject\"v\n" +
 	"\x13RevertGroupResponse\x12%\n" +
 	"\x05group\x18\x01 \x01(\v2\x0f.cairn.v1.GroupR\x05group\x12\x14\n" +
-	"\x05event\x18\x02 \x01(\x04R\x05event\"\x89\x01\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x89\x01\n" +
 	"\x13PromoteGroupRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
-	"\x04node\x18\x04 \x01(\tR\x04node\"m\n" +
+	"\x04node\x18\x04 \x01(\tR\x04node\"\x91\x01\n" +
 	"\x14PromoteGroupResponse\x12%\n" +
 	"\x05group\x18\x01 \x01(\v2\x0f.cairn.v1.GroupR\x05group\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\x18\n" +
-	"\amembers\x18\x03 \x03(\tR\amembers2\x9d\a\n" +
+	"\amembers\x18\x03 \x03(\tR\amembers\x12\"\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task2\x9d\a\n" +
 	"\fGroupService\x12J\n" +
 	"\vCreateGroup\x12\x1c.cairn.v1.CreateGroupRequest\x1a\x1d.cairn.v1.CreateGroupResponse\x12A\n" +
 	"\bGetGroup\x12\x19.cairn.v1.GetGroupRequest\x1a\x1a.cairn.v1.GetGroupResponse\x12G\n" +
@@ -2161,7 +2221,8 @@ var file_cairn_v1_group_proto_goTypes = []any{
 	nil,                                 // 30: cairn.v1.CreateGroupSnapshotRequest.MetadataEntry
 	(*Fault)(nil),                       // 31: cairn.v1.Fault
 	(*Mutation)(nil),                    // 32: cairn.v1.Mutation
-	(*Read)(nil),                        // 33: cairn.v1.Read
+	(*Task)(nil),                        // 33: cairn.v1.Task
+	(*Read)(nil),                        // 34: cairn.v1.Read
 }
 var file_cairn_v1_group_proto_depIdxs = []int32{
 	26, // 0: cairn.v1.Group.metadata:type_name -> cairn.v1.Group.MetadataEntry
@@ -2170,56 +2231,62 @@ var file_cairn_v1_group_proto_depIdxs = []int32{
 	32, // 3: cairn.v1.CreateGroupRequest.mutation:type_name -> cairn.v1.Mutation
 	27, // 4: cairn.v1.CreateGroupRequest.metadata:type_name -> cairn.v1.CreateGroupRequest.MetadataEntry
 	0,  // 5: cairn.v1.CreateGroupResponse.group:type_name -> cairn.v1.Group
-	33, // 6: cairn.v1.GetGroupRequest.read:type_name -> cairn.v1.Read
-	0,  // 7: cairn.v1.GetGroupResponse.group:type_name -> cairn.v1.Group
-	33, // 8: cairn.v1.ListGroupsRequest.read:type_name -> cairn.v1.Read
-	0,  // 9: cairn.v1.ListGroupsResponse.groups:type_name -> cairn.v1.Group
-	32, // 10: cairn.v1.UpdateGroupRequest.mutation:type_name -> cairn.v1.Mutation
-	28, // 11: cairn.v1.UpdateGroupRequest.set_metadata:type_name -> cairn.v1.UpdateGroupRequest.SetMetadataEntry
-	0,  // 12: cairn.v1.UpdateGroupResponse.group:type_name -> cairn.v1.Group
-	32, // 13: cairn.v1.DeleteGroupRequest.mutation:type_name -> cairn.v1.Mutation
-	31, // 14: cairn.v1.GroupSnapshot.fault:type_name -> cairn.v1.Fault
-	29, // 15: cairn.v1.GroupSnapshot.metadata:type_name -> cairn.v1.GroupSnapshot.MetadataEntry
-	13, // 16: cairn.v1.GroupSnapshot.members:type_name -> cairn.v1.GroupSnapshotMember
-	32, // 17: cairn.v1.CreateGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	30, // 18: cairn.v1.CreateGroupSnapshotRequest.metadata:type_name -> cairn.v1.CreateGroupSnapshotRequest.MetadataEntry
-	12, // 19: cairn.v1.CreateGroupSnapshotResponse.snapshot:type_name -> cairn.v1.GroupSnapshot
-	33, // 20: cairn.v1.GetGroupSnapshotRequest.read:type_name -> cairn.v1.Read
-	12, // 21: cairn.v1.GetGroupSnapshotResponse.snapshot:type_name -> cairn.v1.GroupSnapshot
-	33, // 22: cairn.v1.ListGroupSnapshotsRequest.read:type_name -> cairn.v1.Read
-	12, // 23: cairn.v1.ListGroupSnapshotsResponse.snapshots:type_name -> cairn.v1.GroupSnapshot
-	32, // 24: cairn.v1.DeleteGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	32, // 25: cairn.v1.RevertGroupRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 26: cairn.v1.RevertGroupResponse.group:type_name -> cairn.v1.Group
-	32, // 27: cairn.v1.PromoteGroupRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 28: cairn.v1.PromoteGroupResponse.group:type_name -> cairn.v1.Group
-	2,  // 29: cairn.v1.GroupService.CreateGroup:input_type -> cairn.v1.CreateGroupRequest
-	4,  // 30: cairn.v1.GroupService.GetGroup:input_type -> cairn.v1.GetGroupRequest
-	6,  // 31: cairn.v1.GroupService.ListGroups:input_type -> cairn.v1.ListGroupsRequest
-	8,  // 32: cairn.v1.GroupService.UpdateGroup:input_type -> cairn.v1.UpdateGroupRequest
-	10, // 33: cairn.v1.GroupService.DeleteGroup:input_type -> cairn.v1.DeleteGroupRequest
-	14, // 34: cairn.v1.GroupService.CreateGroupSnapshot:input_type -> cairn.v1.CreateGroupSnapshotRequest
-	16, // 35: cairn.v1.GroupService.GetGroupSnapshot:input_type -> cairn.v1.GetGroupSnapshotRequest
-	18, // 36: cairn.v1.GroupService.ListGroupSnapshots:input_type -> cairn.v1.ListGroupSnapshotsRequest
-	20, // 37: cairn.v1.GroupService.DeleteGroupSnapshot:input_type -> cairn.v1.DeleteGroupSnapshotRequest
-	22, // 38: cairn.v1.GroupService.RevertGroup:input_type -> cairn.v1.RevertGroupRequest
-	24, // 39: cairn.v1.GroupService.PromoteGroup:input_type -> cairn.v1.PromoteGroupRequest
-	3,  // 40: cairn.v1.GroupService.CreateGroup:output_type -> cairn.v1.CreateGroupResponse
-	5,  // 41: cairn.v1.GroupService.GetGroup:output_type -> cairn.v1.GetGroupResponse
-	7,  // 42: cairn.v1.GroupService.ListGroups:output_type -> cairn.v1.ListGroupsResponse
-	9,  // 43: cairn.v1.GroupService.UpdateGroup:output_type -> cairn.v1.UpdateGroupResponse
-	11, // 44: cairn.v1.GroupService.DeleteGroup:output_type -> cairn.v1.DeleteGroupResponse
-	15, // 45: cairn.v1.GroupService.CreateGroupSnapshot:output_type -> cairn.v1.CreateGroupSnapshotResponse
-	17, // 46: cairn.v1.GroupService.GetGroupSnapshot:output_type -> cairn.v1.GetGroupSnapshotResponse
-	19, // 47: cairn.v1.GroupService.ListGroupSnapshots:output_type -> cairn.v1.ListGroupSnapshotsResponse
-	21, // 48: cairn.v1.GroupService.DeleteGroupSnapshot:output_type -> cairn.v1.DeleteGroupSnapshotResponse
-	23, // 49: cairn.v1.GroupService.RevertGroup:output_type -> cairn.v1.RevertGroupResponse
-	25, // 50: cairn.v1.GroupService.PromoteGroup:output_type -> cairn.v1.PromoteGroupResponse
-	40, // [40:51] is the sub-list for method output_type
-	29, // [29:40] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	33, // 6: cairn.v1.CreateGroupResponse.task:type_name -> cairn.v1.Task
+	34, // 7: cairn.v1.GetGroupRequest.read:type_name -> cairn.v1.Read
+	0,  // 8: cairn.v1.GetGroupResponse.group:type_name -> cairn.v1.Group
+	34, // 9: cairn.v1.ListGroupsRequest.read:type_name -> cairn.v1.Read
+	0,  // 10: cairn.v1.ListGroupsResponse.groups:type_name -> cairn.v1.Group
+	32, // 11: cairn.v1.UpdateGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	28, // 12: cairn.v1.UpdateGroupRequest.set_metadata:type_name -> cairn.v1.UpdateGroupRequest.SetMetadataEntry
+	0,  // 13: cairn.v1.UpdateGroupResponse.group:type_name -> cairn.v1.Group
+	32, // 14: cairn.v1.DeleteGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	33, // 15: cairn.v1.DeleteGroupResponse.task:type_name -> cairn.v1.Task
+	31, // 16: cairn.v1.GroupSnapshot.fault:type_name -> cairn.v1.Fault
+	29, // 17: cairn.v1.GroupSnapshot.metadata:type_name -> cairn.v1.GroupSnapshot.MetadataEntry
+	13, // 18: cairn.v1.GroupSnapshot.members:type_name -> cairn.v1.GroupSnapshotMember
+	32, // 19: cairn.v1.CreateGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	30, // 20: cairn.v1.CreateGroupSnapshotRequest.metadata:type_name -> cairn.v1.CreateGroupSnapshotRequest.MetadataEntry
+	12, // 21: cairn.v1.CreateGroupSnapshotResponse.snapshot:type_name -> cairn.v1.GroupSnapshot
+	33, // 22: cairn.v1.CreateGroupSnapshotResponse.task:type_name -> cairn.v1.Task
+	34, // 23: cairn.v1.GetGroupSnapshotRequest.read:type_name -> cairn.v1.Read
+	12, // 24: cairn.v1.GetGroupSnapshotResponse.snapshot:type_name -> cairn.v1.GroupSnapshot
+	34, // 25: cairn.v1.ListGroupSnapshotsRequest.read:type_name -> cairn.v1.Read
+	12, // 26: cairn.v1.ListGroupSnapshotsResponse.snapshots:type_name -> cairn.v1.GroupSnapshot
+	32, // 27: cairn.v1.DeleteGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	33, // 28: cairn.v1.DeleteGroupSnapshotResponse.task:type_name -> cairn.v1.Task
+	32, // 29: cairn.v1.RevertGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 30: cairn.v1.RevertGroupResponse.group:type_name -> cairn.v1.Group
+	33, // 31: cairn.v1.RevertGroupResponse.task:type_name -> cairn.v1.Task
+	32, // 32: cairn.v1.PromoteGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 33: cairn.v1.PromoteGroupResponse.group:type_name -> cairn.v1.Group
+	33, // 34: cairn.v1.PromoteGroupResponse.task:type_name -> cairn.v1.Task
+	2,  // 35: cairn.v1.GroupService.CreateGroup:input_type -> cairn.v1.CreateGroupRequest
+	4,  // 36: cairn.v1.GroupService.GetGroup:input_type -> cairn.v1.GetGroupRequest
+	6,  // 37: cairn.v1.GroupService.ListGroups:input_type -> cairn.v1.ListGroupsRequest
+	8,  // 38: cairn.v1.GroupService.UpdateGroup:input_type -> cairn.v1.UpdateGroupRequest
+	10, // 39: cairn.v1.GroupService.DeleteGroup:input_type -> cairn.v1.DeleteGroupRequest
+	14, // 40: cairn.v1.GroupService.CreateGroupSnapshot:input_type -> cairn.v1.CreateGroupSnapshotRequest
+	16, // 41: cairn.v1.GroupService.GetGroupSnapshot:input_type -> cairn.v1.GetGroupSnapshotRequest
+	18, // 42: cairn.v1.GroupService.ListGroupSnapshots:input_type -> cairn.v1.ListGroupSnapshotsRequest
+	20, // 43: cairn.v1.GroupService.DeleteGroupSnapshot:input_type -> cairn.v1.DeleteGroupSnapshotRequest
+	22, // 44: cairn.v1.GroupService.RevertGroup:input_type -> cairn.v1.RevertGroupRequest
+	24, // 45: cairn.v1.GroupService.PromoteGroup:input_type -> cairn.v1.PromoteGroupRequest
+	3,  // 46: cairn.v1.GroupService.CreateGroup:output_type -> cairn.v1.CreateGroupResponse
+	5,  // 47: cairn.v1.GroupService.GetGroup:output_type -> cairn.v1.GetGroupResponse
+	7,  // 48: cairn.v1.GroupService.ListGroups:output_type -> cairn.v1.ListGroupsResponse
+	9,  // 49: cairn.v1.GroupService.UpdateGroup:output_type -> cairn.v1.UpdateGroupResponse
+	11, // 50: cairn.v1.GroupService.DeleteGroup:output_type -> cairn.v1.DeleteGroupResponse
+	15, // 51: cairn.v1.GroupService.CreateGroupSnapshot:output_type -> cairn.v1.CreateGroupSnapshotResponse
+	17, // 52: cairn.v1.GroupService.GetGroupSnapshot:output_type -> cairn.v1.GetGroupSnapshotResponse
+	19, // 53: cairn.v1.GroupService.ListGroupSnapshots:output_type -> cairn.v1.ListGroupSnapshotsResponse
+	21, // 54: cairn.v1.GroupService.DeleteGroupSnapshot:output_type -> cairn.v1.DeleteGroupSnapshotResponse
+	23, // 55: cairn.v1.GroupService.RevertGroup:output_type -> cairn.v1.RevertGroupResponse
+	25, // 56: cairn.v1.GroupService.PromoteGroup:output_type -> cairn.v1.PromoteGroupResponse
+	46, // [46:57] is the sub-list for method output_type
+	35, // [35:46] is the sub-list for method input_type
+	35, // [35:35] is the sub-list for extension type_name
+	35, // [35:35] is the sub-list for extension extendee
+	0,  // [0:35] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_group_proto_init() }

@@ -109,7 +109,9 @@ type AddReplicaResponse struct {
 	// The copy.
 	Replica *Replica `protobuf:"bytes,1,opt,name=replica,proto3" json:"replica,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -156,6 +158,13 @@ func (x *AddReplicaResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *AddReplicaResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // RemoveReplicaRequest names the copy.
@@ -246,7 +255,9 @@ type RemoveReplicaResponse struct {
 	// The copy's ID.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -293,6 +304,13 @@ func (x *RemoveReplicaResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *RemoveReplicaResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // ListReplicasRequest names a share.
@@ -591,7 +609,9 @@ func (x *ResyncReplicaRequest) GetReplica() string {
 type ResyncReplicaResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Set if the standby was corrupt, so that it is deleted and copied again in full.
-	Rebuilding    bool `protobuf:"varint,1,opt,name=rebuilding,proto3" json:"rebuilding,omitempty"`
+	Rebuilding bool `protobuf:"varint,1,opt,name=rebuilding,proto3" json:"rebuilding,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,2,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -631,6 +651,13 @@ func (x *ResyncReplicaResponse) GetRebuilding() bool {
 		return x.Rebuilding
 	}
 	return false
+}
+
+func (x *ResyncReplicaResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // PromoteShareRequest says which copy becomes active.
@@ -723,7 +750,9 @@ type PromoteShareResponse struct {
 	// Sequence number of the newest event; follow from here to wait.
 	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
 	// By force: how much time of writes stays behind, milliseconds.
-	LeftBehindMs  int64 `protobuf:"varint,3,opt,name=left_behind_ms,json=leftBehindMs,proto3" json:"left_behind_ms,omitempty"`
+	LeftBehindMs int64 `protobuf:"varint,3,opt,name=left_behind_ms,json=leftBehindMs,proto3" json:"left_behind_ms,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -777,6 +806,13 @@ func (x *PromoteShareResponse) GetLeftBehindMs() int64 {
 		return x.LeftBehindMs
 	}
 	return 0
+}
+
+func (x *PromoteShareResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // DrillShareRequest names a share, and the copy that is tried.
@@ -999,19 +1035,21 @@ const file_cairn_v1_replica_proto_rawDesc = "" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
 	"\x04zone\x18\x04 \x01(\tR\x04zone\x12\x12\n" +
-	"\x04pool\x18\x05 \x01(\tR\x04pool\"W\n" +
+	"\x04pool\x18\x05 \x01(\tR\x04pool\"{\n" +
 	"\x12AddReplicaResponse\x12+\n" +
 	"\areplica\x18\x01 \x01(\v2\x11.cairn.v1.ReplicaR\areplica\x12\x14\n" +
-	"\x05event\x18\x02 \x01(\x04R\x05event\"\xa6\x01\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xa6\x01\n" +
 	"\x14RemoveReplicaRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x18\n" +
 	"\areplica\x18\x04 \x01(\tR\areplica\x12\x14\n" +
-	"\x05force\x18\x05 \x01(\bR\x05force\"=\n" +
+	"\x05force\x18\x05 \x01(\bR\x05force\"a\n" +
 	"\x15RemoveReplicaResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
-	"\x05event\x18\x02 \x01(\x04R\x05event\"i\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"i\n" +
 	"\x13ListReplicasRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\"\n" +
@@ -1031,21 +1069,23 @@ const file_cairn_v1_replica_proto_rawDesc = "" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x18\n" +
-	"\areplica\x18\x04 \x01(\tR\areplica\"7\n" +
+	"\areplica\x18\x04 \x01(\tR\areplica\"[\n" +
 	"\x15ResyncReplicaResponse\x12\x1e\n" +
 	"\n" +
 	"rebuilding\x18\x01 \x01(\bR\n" +
-	"rebuilding\"\xa5\x01\n" +
+	"rebuilding\x12\"\n" +
+	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xa5\x01\n" +
 	"\x13PromoteShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x18\n" +
 	"\areplica\x18\x04 \x01(\tR\areplica\x12\x14\n" +
-	"\x05force\x18\x05 \x01(\bR\x05force\"y\n" +
+	"\x05force\x18\x05 \x01(\bR\x05force\"\x9d\x01\n" +
 	"\x14PromoteShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12$\n" +
-	"\x0eleft_behind_ms\x18\x03 \x01(\x03R\fleftBehindMs\"]\n" +
+	"\x0eleft_behind_ms\x18\x03 \x01(\x03R\fleftBehindMs\x12\"\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"]\n" +
 	"\x11DrillShareRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x18\n" +
@@ -1103,39 +1143,44 @@ var file_cairn_v1_replica_proto_goTypes = []any{
 	(*DrillShareResponse)(nil),    // 12: cairn.v1.DrillShareResponse
 	(*Mutation)(nil),              // 13: cairn.v1.Mutation
 	(*Replica)(nil),               // 14: cairn.v1.Replica
-	(*Read)(nil),                  // 15: cairn.v1.Read
-	(*Snapshot)(nil),              // 16: cairn.v1.Snapshot
-	(*Share)(nil),                 // 17: cairn.v1.Share
+	(*Task)(nil),                  // 15: cairn.v1.Task
+	(*Read)(nil),                  // 16: cairn.v1.Read
+	(*Snapshot)(nil),              // 17: cairn.v1.Snapshot
+	(*Share)(nil),                 // 18: cairn.v1.Share
 }
 var file_cairn_v1_replica_proto_depIdxs = []int32{
 	13, // 0: cairn.v1.AddReplicaRequest.mutation:type_name -> cairn.v1.Mutation
 	14, // 1: cairn.v1.AddReplicaResponse.replica:type_name -> cairn.v1.Replica
-	13, // 2: cairn.v1.RemoveReplicaRequest.mutation:type_name -> cairn.v1.Mutation
-	15, // 3: cairn.v1.ListReplicasRequest.read:type_name -> cairn.v1.Read
-	6,  // 4: cairn.v1.ListReplicasResponse.replicas:type_name -> cairn.v1.ReplicaSync
-	16, // 5: cairn.v1.ListReplicasResponse.diverged:type_name -> cairn.v1.Snapshot
-	14, // 6: cairn.v1.ReplicaSync.replica:type_name -> cairn.v1.Replica
-	13, // 7: cairn.v1.ResyncReplicaRequest.mutation:type_name -> cairn.v1.Mutation
-	13, // 8: cairn.v1.PromoteShareRequest.mutation:type_name -> cairn.v1.Mutation
-	17, // 9: cairn.v1.PromoteShareResponse.share:type_name -> cairn.v1.Share
-	14, // 10: cairn.v1.DrillShareResponse.replica:type_name -> cairn.v1.Replica
-	0,  // 11: cairn.v1.ReplicaService.AddReplica:input_type -> cairn.v1.AddReplicaRequest
-	2,  // 12: cairn.v1.ReplicaService.RemoveReplica:input_type -> cairn.v1.RemoveReplicaRequest
-	4,  // 13: cairn.v1.ReplicaService.ListReplicas:input_type -> cairn.v1.ListReplicasRequest
-	7,  // 14: cairn.v1.ReplicaService.ResyncReplica:input_type -> cairn.v1.ResyncReplicaRequest
-	9,  // 15: cairn.v1.ReplicaService.PromoteShare:input_type -> cairn.v1.PromoteShareRequest
-	11, // 16: cairn.v1.ReplicaService.DrillShare:input_type -> cairn.v1.DrillShareRequest
-	1,  // 17: cairn.v1.ReplicaService.AddReplica:output_type -> cairn.v1.AddReplicaResponse
-	3,  // 18: cairn.v1.ReplicaService.RemoveReplica:output_type -> cairn.v1.RemoveReplicaResponse
-	5,  // 19: cairn.v1.ReplicaService.ListReplicas:output_type -> cairn.v1.ListReplicasResponse
-	8,  // 20: cairn.v1.ReplicaService.ResyncReplica:output_type -> cairn.v1.ResyncReplicaResponse
-	10, // 21: cairn.v1.ReplicaService.PromoteShare:output_type -> cairn.v1.PromoteShareResponse
-	12, // 22: cairn.v1.ReplicaService.DrillShare:output_type -> cairn.v1.DrillShareResponse
-	17, // [17:23] is the sub-list for method output_type
-	11, // [11:17] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	15, // 2: cairn.v1.AddReplicaResponse.task:type_name -> cairn.v1.Task
+	13, // 3: cairn.v1.RemoveReplicaRequest.mutation:type_name -> cairn.v1.Mutation
+	15, // 4: cairn.v1.RemoveReplicaResponse.task:type_name -> cairn.v1.Task
+	16, // 5: cairn.v1.ListReplicasRequest.read:type_name -> cairn.v1.Read
+	6,  // 6: cairn.v1.ListReplicasResponse.replicas:type_name -> cairn.v1.ReplicaSync
+	17, // 7: cairn.v1.ListReplicasResponse.diverged:type_name -> cairn.v1.Snapshot
+	14, // 8: cairn.v1.ReplicaSync.replica:type_name -> cairn.v1.Replica
+	13, // 9: cairn.v1.ResyncReplicaRequest.mutation:type_name -> cairn.v1.Mutation
+	15, // 10: cairn.v1.ResyncReplicaResponse.task:type_name -> cairn.v1.Task
+	13, // 11: cairn.v1.PromoteShareRequest.mutation:type_name -> cairn.v1.Mutation
+	18, // 12: cairn.v1.PromoteShareResponse.share:type_name -> cairn.v1.Share
+	15, // 13: cairn.v1.PromoteShareResponse.task:type_name -> cairn.v1.Task
+	14, // 14: cairn.v1.DrillShareResponse.replica:type_name -> cairn.v1.Replica
+	0,  // 15: cairn.v1.ReplicaService.AddReplica:input_type -> cairn.v1.AddReplicaRequest
+	2,  // 16: cairn.v1.ReplicaService.RemoveReplica:input_type -> cairn.v1.RemoveReplicaRequest
+	4,  // 17: cairn.v1.ReplicaService.ListReplicas:input_type -> cairn.v1.ListReplicasRequest
+	7,  // 18: cairn.v1.ReplicaService.ResyncReplica:input_type -> cairn.v1.ResyncReplicaRequest
+	9,  // 19: cairn.v1.ReplicaService.PromoteShare:input_type -> cairn.v1.PromoteShareRequest
+	11, // 20: cairn.v1.ReplicaService.DrillShare:input_type -> cairn.v1.DrillShareRequest
+	1,  // 21: cairn.v1.ReplicaService.AddReplica:output_type -> cairn.v1.AddReplicaResponse
+	3,  // 22: cairn.v1.ReplicaService.RemoveReplica:output_type -> cairn.v1.RemoveReplicaResponse
+	5,  // 23: cairn.v1.ReplicaService.ListReplicas:output_type -> cairn.v1.ListReplicasResponse
+	8,  // 24: cairn.v1.ReplicaService.ResyncReplica:output_type -> cairn.v1.ResyncReplicaResponse
+	10, // 25: cairn.v1.ReplicaService.PromoteShare:output_type -> cairn.v1.PromoteShareResponse
+	12, // 26: cairn.v1.ReplicaService.DrillShare:output_type -> cairn.v1.DrillShareResponse
+	21, // [21:27] is the sub-list for method output_type
+	15, // [15:21] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_replica_proto_init() }

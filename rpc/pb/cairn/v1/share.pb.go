@@ -40,7 +40,7 @@ type Share struct {
 	Type string `protobuf:"bytes,7,opt,name=type,proto3" json:"type,omitempty"`
 	// Bytes that are granted.
 	Size int64 `protobuf:"varint,8,opt,name=size,proto3" json:"size,omitempty"`
-	// creating, available or deleting; deleted for those that can be restored.
+	// creating, available, restoring, importing or deleting; deleted for those that can be restored.
 	Status string `protobuf:"bytes,9,opt,name=status,proto3" json:"status,omitempty"`
 	// The status that Manila would show, such as "extending" or "error".
 	ManilaStatus string `protobuf:"bytes,10,opt,name=manila_status,json=manilaStatus,proto3" json:"manila_status,omitempty"`
@@ -438,178 +438,6 @@ func (x *Replica) GetLagMs() int64 {
 	return 0
 }
 
-// Task is an operation on a share. While it runs it is the share's lock.
-type Task struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// UUIDv7.
-	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// The share's ID.
-	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
-	// extend, shrink, revert, manage, unmanage, promote or move. A move is not a lock.
-	Kind string `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
-	// running, succeeded, failed or cancelled.
-	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
-	// Wanted size in bytes, of extend and shrink.
-	Size int64 `protobuf:"varint,5,opt,name=size,proto3" json:"size,omitempty"`
-	// Snapshot ID, of revert.
-	Snapshot string `protobuf:"bytes,6,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	// Why it failed, or why it does not get on.
-	Fault *Fault `protobuf:"bytes,7,opt,name=fault,proto3" json:"fault,omitempty"`
-	// RFC 3339.
-	StartedAt string `protobuf:"bytes,8,opt,name=started_at,json=startedAt,proto3" json:"started_at,omitempty"`
-	// RFC 3339; empty while it runs.
-	EndedAt string `protobuf:"bytes,9,opt,name=ended_at,json=endedAt,proto3" json:"ended_at,omitempty"`
-	// Replica ID, of promote and move: the one that becomes active, or replaces another one.
-	Replica string `protobuf:"bytes,10,opt,name=replica,proto3" json:"replica,omitempty"`
-	// Of a running move: copying, in sync (it waits for CutOverShare), cutting over, or removing the old copy.
-	Step string `protobuf:"bytes,11,opt,name=step,proto3" json:"step,omitempty"`
-	// Of a running move, from TaskService: bytes that have arrived in the transfer under way, and the estimate of all; 0 if there is none.
-	Received int64 `protobuf:"varint,12,opt,name=received,proto3" json:"received,omitempty"`
-	// See received.
-	Total int64 `protobuf:"varint,13,opt,name=total,proto3" json:"total,omitempty"`
-	// Of a move: why the share could not be made where it was placed first; empty of every other one.
-	Reason string `protobuf:"bytes,14,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Of a running move, from TaskService: estimate of how long clients will wait when the new copy takes over, milliseconds; 0 if that is not known.
-	PauseMs       int64 `protobuf:"varint,15,opt,name=pause_ms,json=pauseMs,proto3" json:"pause_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Task) Reset() {
-	*x = Task{}
-	mi := &file_cairn_v1_share_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Task) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Task) ProtoMessage() {}
-
-func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Task.ProtoReflect.Descriptor instead.
-func (*Task) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *Task) GetId() string {
-	if x != nil {
-		return x.Id
-	}
-	return ""
-}
-
-func (x *Task) GetShare() string {
-	if x != nil {
-		return x.Share
-	}
-	return ""
-}
-
-func (x *Task) GetKind() string {
-	if x != nil {
-		return x.Kind
-	}
-	return ""
-}
-
-func (x *Task) GetState() string {
-	if x != nil {
-		return x.State
-	}
-	return ""
-}
-
-func (x *Task) GetSize() int64 {
-	if x != nil {
-		return x.Size
-	}
-	return 0
-}
-
-func (x *Task) GetSnapshot() string {
-	if x != nil {
-		return x.Snapshot
-	}
-	return ""
-}
-
-func (x *Task) GetFault() *Fault {
-	if x != nil {
-		return x.Fault
-	}
-	return nil
-}
-
-func (x *Task) GetStartedAt() string {
-	if x != nil {
-		return x.StartedAt
-	}
-	return ""
-}
-
-func (x *Task) GetEndedAt() string {
-	if x != nil {
-		return x.EndedAt
-	}
-	return ""
-}
-
-func (x *Task) GetReplica() string {
-	if x != nil {
-		return x.Replica
-	}
-	return ""
-}
-
-func (x *Task) GetStep() string {
-	if x != nil {
-		return x.Step
-	}
-	return ""
-}
-
-func (x *Task) GetReceived() int64 {
-	if x != nil {
-		return x.Received
-	}
-	return 0
-}
-
-func (x *Task) GetTotal() int64 {
-	if x != nil {
-		return x.Total
-	}
-	return 0
-}
-
-func (x *Task) GetReason() string {
-	if x != nil {
-		return x.Reason
-	}
-	return ""
-}
-
-func (x *Task) GetPauseMs() int64 {
-	if x != nil {
-		return x.PauseMs
-	}
-	return 0
-}
-
 // CreateShareRequest describes the share to make.
 type CreateShareRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -653,7 +481,7 @@ type CreateShareRequest struct {
 
 func (x *CreateShareRequest) Reset() {
 	*x = CreateShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[3]
+	mi := &file_cairn_v1_share_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -665,7 +493,7 @@ func (x *CreateShareRequest) String() string {
 func (*CreateShareRequest) ProtoMessage() {}
 
 func (x *CreateShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[3]
+	mi := &file_cairn_v1_share_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -678,7 +506,7 @@ func (x *CreateShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateShareRequest.ProtoReflect.Descriptor instead.
 func (*CreateShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{3}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *CreateShareRequest) GetMutation() *Mutation {
@@ -803,14 +631,16 @@ type CreateShareResponse struct {
 	// Sequence number of the newest event at that time; follow from here to wait.
 	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
 	// What to know of its pools, such as that one promises more than it has.
-	Notes         []string `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`
+	Notes []string `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,5,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateShareResponse) Reset() {
 	*x = CreateShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[4]
+	mi := &file_cairn_v1_share_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -822,7 +652,7 @@ func (x *CreateShareResponse) String() string {
 func (*CreateShareResponse) ProtoMessage() {}
 
 func (x *CreateShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[4]
+	mi := &file_cairn_v1_share_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -835,7 +665,7 @@ func (x *CreateShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateShareResponse.ProtoReflect.Descriptor instead.
 func (*CreateShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{4}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *CreateShareResponse) GetShare() *Share {
@@ -866,6 +696,13 @@ func (x *CreateShareResponse) GetNotes() []string {
 	return nil
 }
 
+func (x *CreateShareResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
 // GetShareRequest names a share.
 type GetShareRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -881,7 +718,7 @@ type GetShareRequest struct {
 
 func (x *GetShareRequest) Reset() {
 	*x = GetShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[5]
+	mi := &file_cairn_v1_share_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -893,7 +730,7 @@ func (x *GetShareRequest) String() string {
 func (*GetShareRequest) ProtoMessage() {}
 
 func (x *GetShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[5]
+	mi := &file_cairn_v1_share_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -906,7 +743,7 @@ func (x *GetShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShareRequest.ProtoReflect.Descriptor instead.
 func (*GetShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{5}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *GetShareRequest) GetShare() string {
@@ -943,7 +780,7 @@ type GetShareResponse struct {
 
 func (x *GetShareResponse) Reset() {
 	*x = GetShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[6]
+	mi := &file_cairn_v1_share_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -955,7 +792,7 @@ func (x *GetShareResponse) String() string {
 func (*GetShareResponse) ProtoMessage() {}
 
 func (x *GetShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[6]
+	mi := &file_cairn_v1_share_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -968,7 +805,7 @@ func (x *GetShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShareResponse.ProtoReflect.Descriptor instead.
 func (*GetShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{6}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetShareResponse) GetShare() *Share {
@@ -1006,7 +843,7 @@ type ListSharesRequest struct {
 
 func (x *ListSharesRequest) Reset() {
 	*x = ListSharesRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[7]
+	mi := &file_cairn_v1_share_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1018,7 +855,7 @@ func (x *ListSharesRequest) String() string {
 func (*ListSharesRequest) ProtoMessage() {}
 
 func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[7]
+	mi := &file_cairn_v1_share_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1031,7 +868,7 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
 func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{7}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListSharesRequest) GetProject() string {
@@ -1089,7 +926,7 @@ type ListSharesResponse struct {
 
 func (x *ListSharesResponse) Reset() {
 	*x = ListSharesResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[8]
+	mi := &file_cairn_v1_share_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1101,7 +938,7 @@ func (x *ListSharesResponse) String() string {
 func (*ListSharesResponse) ProtoMessage() {}
 
 func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[8]
+	mi := &file_cairn_v1_share_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1114,7 +951,7 @@ func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
 func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{8}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListSharesResponse) GetShares() []*Share {
@@ -1150,7 +987,7 @@ type DeleteShareRequest struct {
 
 func (x *DeleteShareRequest) Reset() {
 	*x = DeleteShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[9]
+	mi := &file_cairn_v1_share_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1162,7 +999,7 @@ func (x *DeleteShareRequest) String() string {
 func (*DeleteShareRequest) ProtoMessage() {}
 
 func (x *DeleteShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[9]
+	mi := &file_cairn_v1_share_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1175,7 +1012,7 @@ func (x *DeleteShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShareRequest.ProtoReflect.Descriptor instead.
 func (*DeleteShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{9}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DeleteShareRequest) GetMutation() *Mutation {
@@ -1219,14 +1056,16 @@ type DeleteShareResponse struct {
 	// The share's ID; GetShare says NOT_FOUND when it is gone.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeleteShareResponse) Reset() {
 	*x = DeleteShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[10]
+	mi := &file_cairn_v1_share_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1238,7 +1077,7 @@ func (x *DeleteShareResponse) String() string {
 func (*DeleteShareResponse) ProtoMessage() {}
 
 func (x *DeleteShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[10]
+	mi := &file_cairn_v1_share_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1251,7 +1090,7 @@ func (x *DeleteShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShareResponse.ProtoReflect.Descriptor instead.
 func (*DeleteShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{10}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DeleteShareResponse) GetId() string {
@@ -1266,6 +1105,13 @@ func (x *DeleteShareResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *DeleteShareResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // RestoreShareRequest names a deleted share.
@@ -1285,7 +1131,7 @@ type RestoreShareRequest struct {
 
 func (x *RestoreShareRequest) Reset() {
 	*x = RestoreShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[11]
+	mi := &file_cairn_v1_share_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1297,7 +1143,7 @@ func (x *RestoreShareRequest) String() string {
 func (*RestoreShareRequest) ProtoMessage() {}
 
 func (x *RestoreShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[11]
+	mi := &file_cairn_v1_share_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1310,7 +1156,7 @@ func (x *RestoreShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreShareRequest.ProtoReflect.Descriptor instead.
 func (*RestoreShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{11}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RestoreShareRequest) GetMutation() *Mutation {
@@ -1347,14 +1193,16 @@ type RestoreShareResponse struct {
 	// The share.
 	Share *Share `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RestoreShareResponse) Reset() {
 	*x = RestoreShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[12]
+	mi := &file_cairn_v1_share_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1366,7 +1214,7 @@ func (x *RestoreShareResponse) String() string {
 func (*RestoreShareResponse) ProtoMessage() {}
 
 func (x *RestoreShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[12]
+	mi := &file_cairn_v1_share_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1379,7 +1227,7 @@ func (x *RestoreShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreShareResponse.ProtoReflect.Descriptor instead.
 func (*RestoreShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{12}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RestoreShareResponse) GetShare() *Share {
@@ -1394,6 +1242,13 @@ func (x *RestoreShareResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *RestoreShareResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // ResizeShareRequest asks for a new size.
@@ -1415,7 +1270,7 @@ type ResizeShareRequest struct {
 
 func (x *ResizeShareRequest) Reset() {
 	*x = ResizeShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[13]
+	mi := &file_cairn_v1_share_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1427,7 +1282,7 @@ func (x *ResizeShareRequest) String() string {
 func (*ResizeShareRequest) ProtoMessage() {}
 
 func (x *ResizeShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[13]
+	mi := &file_cairn_v1_share_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1440,7 +1295,7 @@ func (x *ResizeShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeShareRequest.ProtoReflect.Descriptor instead.
 func (*ResizeShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ResizeShareRequest) GetMutation() *Mutation {
@@ -1484,14 +1339,16 @@ type ResizeShareResponse struct {
 	// The share.
 	Share *Share `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ResizeShareResponse) Reset() {
 	*x = ResizeShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[14]
+	mi := &file_cairn_v1_share_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1503,7 +1360,7 @@ func (x *ResizeShareResponse) String() string {
 func (*ResizeShareResponse) ProtoMessage() {}
 
 func (x *ResizeShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[14]
+	mi := &file_cairn_v1_share_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1516,7 +1373,7 @@ func (x *ResizeShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeShareResponse.ProtoReflect.Descriptor instead.
 func (*ResizeShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ResizeShareResponse) GetShare() *Share {
@@ -1531,6 +1388,13 @@ func (x *ResizeShareResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *ResizeShareResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // RevertShareRequest names the snapshot to go back to.
@@ -1550,7 +1414,7 @@ type RevertShareRequest struct {
 
 func (x *RevertShareRequest) Reset() {
 	*x = RevertShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[15]
+	mi := &file_cairn_v1_share_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1562,7 +1426,7 @@ func (x *RevertShareRequest) String() string {
 func (*RevertShareRequest) ProtoMessage() {}
 
 func (x *RevertShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[15]
+	mi := &file_cairn_v1_share_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1575,7 +1439,7 @@ func (x *RevertShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertShareRequest.ProtoReflect.Descriptor instead.
 func (*RevertShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RevertShareRequest) GetMutation() *Mutation {
@@ -1612,14 +1476,16 @@ type RevertShareResponse struct {
 	// The share.
 	Share *Share `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RevertShareResponse) Reset() {
 	*x = RevertShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[16]
+	mi := &file_cairn_v1_share_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1631,7 +1497,7 @@ func (x *RevertShareResponse) String() string {
 func (*RevertShareResponse) ProtoMessage() {}
 
 func (x *RevertShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[16]
+	mi := &file_cairn_v1_share_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1644,7 +1510,7 @@ func (x *RevertShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertShareResponse.ProtoReflect.Descriptor instead.
 func (*RevertShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RevertShareResponse) GetShare() *Share {
@@ -1659,6 +1525,13 @@ func (x *RevertShareResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *RevertShareResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // UpdateShareRequest changes what the user chose.
@@ -1688,7 +1561,7 @@ type UpdateShareRequest struct {
 
 func (x *UpdateShareRequest) Reset() {
 	*x = UpdateShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[17]
+	mi := &file_cairn_v1_share_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1700,7 +1573,7 @@ func (x *UpdateShareRequest) String() string {
 func (*UpdateShareRequest) ProtoMessage() {}
 
 func (x *UpdateShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[17]
+	mi := &file_cairn_v1_share_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1713,7 +1586,7 @@ func (x *UpdateShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateShareRequest.ProtoReflect.Descriptor instead.
 func (*UpdateShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{17}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *UpdateShareRequest) GetMutation() *Mutation {
@@ -1790,7 +1663,7 @@ type UpdateShareResponse struct {
 
 func (x *UpdateShareResponse) Reset() {
 	*x = UpdateShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[18]
+	mi := &file_cairn_v1_share_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1802,7 +1675,7 @@ func (x *UpdateShareResponse) String() string {
 func (*UpdateShareResponse) ProtoMessage() {}
 
 func (x *UpdateShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[18]
+	mi := &file_cairn_v1_share_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1815,7 +1688,7 @@ func (x *UpdateShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateShareResponse.ProtoReflect.Descriptor instead.
 func (*UpdateShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{18}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *UpdateShareResponse) GetShare() *Share {
@@ -1842,7 +1715,7 @@ type SetServiceAddressRequest struct {
 
 func (x *SetServiceAddressRequest) Reset() {
 	*x = SetServiceAddressRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[19]
+	mi := &file_cairn_v1_share_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1854,7 +1727,7 @@ func (x *SetServiceAddressRequest) String() string {
 func (*SetServiceAddressRequest) ProtoMessage() {}
 
 func (x *SetServiceAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[19]
+	mi := &file_cairn_v1_share_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1867,7 +1740,7 @@ func (x *SetServiceAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServiceAddressRequest.ProtoReflect.Descriptor instead.
 func (*SetServiceAddressRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{19}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SetServiceAddressRequest) GetMutation() *Mutation {
@@ -1909,7 +1782,7 @@ type SetServiceAddressResponse struct {
 
 func (x *SetServiceAddressResponse) Reset() {
 	*x = SetServiceAddressResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[20]
+	mi := &file_cairn_v1_share_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1921,7 +1794,7 @@ func (x *SetServiceAddressResponse) String() string {
 func (*SetServiceAddressResponse) ProtoMessage() {}
 
 func (x *SetServiceAddressResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[20]
+	mi := &file_cairn_v1_share_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1934,7 +1807,7 @@ func (x *SetServiceAddressResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServiceAddressResponse.ProtoReflect.Descriptor instead.
 func (*SetServiceAddressResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{20}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SetServiceAddressResponse) GetShare() *Share {
@@ -1973,7 +1846,7 @@ type ManageShareRequest struct {
 
 func (x *ManageShareRequest) Reset() {
 	*x = ManageShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[21]
+	mi := &file_cairn_v1_share_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1985,7 +1858,7 @@ func (x *ManageShareRequest) String() string {
 func (*ManageShareRequest) ProtoMessage() {}
 
 func (x *ManageShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[21]
+	mi := &file_cairn_v1_share_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1998,7 +1871,7 @@ func (x *ManageShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManageShareRequest.ProtoReflect.Descriptor instead.
 func (*ManageShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{21}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ManageShareRequest) GetMutation() *Mutation {
@@ -2077,14 +1950,16 @@ type ManageShareResponse struct {
 	// The share.
 	Share *Share `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ManageShareResponse) Reset() {
 	*x = ManageShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[22]
+	mi := &file_cairn_v1_share_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2096,7 +1971,7 @@ func (x *ManageShareResponse) String() string {
 func (*ManageShareResponse) ProtoMessage() {}
 
 func (x *ManageShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[22]
+	mi := &file_cairn_v1_share_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2109,7 +1984,7 @@ func (x *ManageShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManageShareResponse.ProtoReflect.Descriptor instead.
 func (*ManageShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{22}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ManageShareResponse) GetShare() *Share {
@@ -2124,6 +1999,13 @@ func (x *ManageShareResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *ManageShareResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // UnmanageShareRequest names the share to let go of.
@@ -2143,7 +2025,7 @@ type UnmanageShareRequest struct {
 
 func (x *UnmanageShareRequest) Reset() {
 	*x = UnmanageShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[23]
+	mi := &file_cairn_v1_share_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2155,7 +2037,7 @@ func (x *UnmanageShareRequest) String() string {
 func (*UnmanageShareRequest) ProtoMessage() {}
 
 func (x *UnmanageShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[23]
+	mi := &file_cairn_v1_share_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2168,7 +2050,7 @@ func (x *UnmanageShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnmanageShareRequest.ProtoReflect.Descriptor instead.
 func (*UnmanageShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{23}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *UnmanageShareRequest) GetMutation() *Mutation {
@@ -2207,14 +2089,16 @@ type UnmanageShareResponse struct {
 	// Node, pool and name of the object that stays.
 	Object string `protobuf:"bytes,2,opt,name=object,proto3" json:"object,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *UnmanageShareResponse) Reset() {
 	*x = UnmanageShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[24]
+	mi := &file_cairn_v1_share_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2226,7 +2110,7 @@ func (x *UnmanageShareResponse) String() string {
 func (*UnmanageShareResponse) ProtoMessage() {}
 
 func (x *UnmanageShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[24]
+	mi := &file_cairn_v1_share_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2239,7 +2123,7 @@ func (x *UnmanageShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnmanageShareResponse.ProtoReflect.Descriptor instead.
 func (*UnmanageShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{24}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *UnmanageShareResponse) GetId() string {
@@ -2263,6 +2147,13 @@ func (x *UnmanageShareResponse) GetEvent() uint64 {
 	return 0
 }
 
+func (x *UnmanageShareResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
 // MoveShareRequest says which copy moves, and where to.
 type MoveShareRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2284,7 +2175,7 @@ type MoveShareRequest struct {
 
 func (x *MoveShareRequest) Reset() {
 	*x = MoveShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[25]
+	mi := &file_cairn_v1_share_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2296,7 +2187,7 @@ func (x *MoveShareRequest) String() string {
 func (*MoveShareRequest) ProtoMessage() {}
 
 func (x *MoveShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[25]
+	mi := &file_cairn_v1_share_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2309,7 +2200,7 @@ func (x *MoveShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShareRequest.ProtoReflect.Descriptor instead.
 func (*MoveShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{25}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *MoveShareRequest) GetMutation() *Mutation {
@@ -2364,14 +2255,16 @@ type MoveShareResponse struct {
 	// Where it goes, as "node/pool".
 	Pool string `protobuf:"bytes,3,opt,name=pool,proto3" json:"pool,omitempty"`
 	// Why the cluster chose that pool; empty if the request named it.
-	Why           string `protobuf:"bytes,4,opt,name=why,proto3" json:"why,omitempty"`
+	Why string `protobuf:"bytes,4,opt,name=why,proto3" json:"why,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,5,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MoveShareResponse) Reset() {
 	*x = MoveShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[26]
+	mi := &file_cairn_v1_share_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2383,7 +2276,7 @@ func (x *MoveShareResponse) String() string {
 func (*MoveShareResponse) ProtoMessage() {}
 
 func (x *MoveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[26]
+	mi := &file_cairn_v1_share_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2396,7 +2289,7 @@ func (x *MoveShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShareResponse.ProtoReflect.Descriptor instead.
 func (*MoveShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{26}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MoveShareResponse) GetShare() *Share {
@@ -2427,6 +2320,13 @@ func (x *MoveShareResponse) GetWhy() string {
 	return ""
 }
 
+func (x *MoveShareResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
 // RetypeShareRequest names the type.
 type RetypeShareRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2446,7 +2346,7 @@ type RetypeShareRequest struct {
 
 func (x *RetypeShareRequest) Reset() {
 	*x = RetypeShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[27]
+	mi := &file_cairn_v1_share_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2458,7 +2358,7 @@ func (x *RetypeShareRequest) String() string {
 func (*RetypeShareRequest) ProtoMessage() {}
 
 func (x *RetypeShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[27]
+	mi := &file_cairn_v1_share_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2471,7 +2371,7 @@ func (x *RetypeShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetypeShareRequest.ProtoReflect.Descriptor instead.
 func (*RetypeShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{27}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RetypeShareRequest) GetMutation() *Mutation {
@@ -2519,14 +2419,16 @@ type RetypeShareResponse struct {
 	// Where it moves, as "node/pool"; empty: it stays where it is.
 	Pool string `protobuf:"bytes,3,opt,name=pool,proto3" json:"pool,omitempty"`
 	// Why it cannot stay where it is.
-	Why           string `protobuf:"bytes,4,opt,name=why,proto3" json:"why,omitempty"`
+	Why string `protobuf:"bytes,4,opt,name=why,proto3" json:"why,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,5,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RetypeShareResponse) Reset() {
 	*x = RetypeShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[28]
+	mi := &file_cairn_v1_share_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2538,7 +2440,7 @@ func (x *RetypeShareResponse) String() string {
 func (*RetypeShareResponse) ProtoMessage() {}
 
 func (x *RetypeShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[28]
+	mi := &file_cairn_v1_share_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2551,7 +2453,7 @@ func (x *RetypeShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetypeShareResponse.ProtoReflect.Descriptor instead.
 func (*RetypeShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{28}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RetypeShareResponse) GetShare() *Share {
@@ -2582,6 +2484,13 @@ func (x *RetypeShareResponse) GetWhy() string {
 	return ""
 }
 
+func (x *RetypeShareResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
 // OfferShareRequest names the share to give away.
 type OfferShareRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2601,7 +2510,7 @@ type OfferShareRequest struct {
 
 func (x *OfferShareRequest) Reset() {
 	*x = OfferShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[29]
+	mi := &file_cairn_v1_share_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2613,7 +2522,7 @@ func (x *OfferShareRequest) String() string {
 func (*OfferShareRequest) ProtoMessage() {}
 
 func (x *OfferShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[29]
+	mi := &file_cairn_v1_share_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2626,7 +2535,7 @@ func (x *OfferShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfferShareRequest.ProtoReflect.Descriptor instead.
 func (*OfferShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{29}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *OfferShareRequest) GetMutation() *Mutation {
@@ -2677,7 +2586,7 @@ type OfferShareResponse struct {
 
 func (x *OfferShareResponse) Reset() {
 	*x = OfferShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[30]
+	mi := &file_cairn_v1_share_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2689,7 +2598,7 @@ func (x *OfferShareResponse) String() string {
 func (*OfferShareResponse) ProtoMessage() {}
 
 func (x *OfferShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[30]
+	mi := &file_cairn_v1_share_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2702,7 +2611,7 @@ func (x *OfferShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfferShareResponse.ProtoReflect.Descriptor instead.
 func (*OfferShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{30}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *OfferShareResponse) GetKey() string {
@@ -2738,7 +2647,7 @@ type AcceptShareRequest struct {
 
 func (x *AcceptShareRequest) Reset() {
 	*x = AcceptShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[31]
+	mi := &file_cairn_v1_share_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2750,7 +2659,7 @@ func (x *AcceptShareRequest) String() string {
 func (*AcceptShareRequest) ProtoMessage() {}
 
 func (x *AcceptShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[31]
+	mi := &file_cairn_v1_share_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2763,7 +2672,7 @@ func (x *AcceptShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptShareRequest.ProtoReflect.Descriptor instead.
 func (*AcceptShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{31}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *AcceptShareRequest) GetMutation() *Mutation {
@@ -2809,14 +2718,16 @@ type AcceptShareResponse struct {
 	// One for each SMB user of the share who had no password in the new project.
 	Passwords []*NewPassword `protobuf:"bytes,2,rep,name=passwords,proto3" json:"passwords,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AcceptShareResponse) Reset() {
 	*x = AcceptShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[32]
+	mi := &file_cairn_v1_share_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2828,7 +2739,7 @@ func (x *AcceptShareResponse) String() string {
 func (*AcceptShareResponse) ProtoMessage() {}
 
 func (x *AcceptShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[32]
+	mi := &file_cairn_v1_share_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2841,7 +2752,7 @@ func (x *AcceptShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptShareResponse.ProtoReflect.Descriptor instead.
 func (*AcceptShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{32}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *AcceptShareResponse) GetShare() *Share {
@@ -2865,6 +2776,13 @@ func (x *AcceptShareResponse) GetEvent() uint64 {
 	return 0
 }
 
+func (x *AcceptShareResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
 // CutOverShareRequest names a share that moves.
 type CutOverShareRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2880,7 +2798,7 @@ type CutOverShareRequest struct {
 
 func (x *CutOverShareRequest) Reset() {
 	*x = CutOverShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[33]
+	mi := &file_cairn_v1_share_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2892,7 +2810,7 @@ func (x *CutOverShareRequest) String() string {
 func (*CutOverShareRequest) ProtoMessage() {}
 
 func (x *CutOverShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[33]
+	mi := &file_cairn_v1_share_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2905,7 +2823,7 @@ func (x *CutOverShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutOverShareRequest.ProtoReflect.Descriptor instead.
 func (*CutOverShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{33}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CutOverShareRequest) GetMutation() *Mutation {
@@ -2941,14 +2859,16 @@ type CutOverShareResponse struct {
 	// Estimate of what it lacks, bytes; -1 if not known. Clients wait while it gets that.
 	LagBytes int64 `protobuf:"varint,4,opt,name=lag_bytes,json=lagBytes,proto3" json:"lag_bytes,omitempty"`
 	// Estimate of how long clients will wait, milliseconds; 0 if that is not known.
-	PauseMs       int64 `protobuf:"varint,5,opt,name=pause_ms,json=pauseMs,proto3" json:"pause_ms,omitempty"`
+	PauseMs int64 `protobuf:"varint,5,opt,name=pause_ms,json=pauseMs,proto3" json:"pause_ms,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,6,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CutOverShareResponse) Reset() {
 	*x = CutOverShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[34]
+	mi := &file_cairn_v1_share_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2960,7 +2880,7 @@ func (x *CutOverShareResponse) String() string {
 func (*CutOverShareResponse) ProtoMessage() {}
 
 func (x *CutOverShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[34]
+	mi := &file_cairn_v1_share_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2973,7 +2893,7 @@ func (x *CutOverShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutOverShareResponse.ProtoReflect.Descriptor instead.
 func (*CutOverShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{34}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CutOverShareResponse) GetShare() *Share {
@@ -3011,6 +2931,13 @@ func (x *CutOverShareResponse) GetPauseMs() int64 {
 	return 0
 }
 
+func (x *CutOverShareResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
 // CreateSharesRequest is a batch of at most 64 KiB.
 type CreateSharesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3026,7 +2953,7 @@ type CreateSharesRequest struct {
 
 func (x *CreateSharesRequest) Reset() {
 	*x = CreateSharesRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[35]
+	mi := &file_cairn_v1_share_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3038,7 +2965,7 @@ func (x *CreateSharesRequest) String() string {
 func (*CreateSharesRequest) ProtoMessage() {}
 
 func (x *CreateSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[35]
+	mi := &file_cairn_v1_share_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3051,7 +2978,7 @@ func (x *CreateSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSharesRequest.ProtoReflect.Descriptor instead.
 func (*CreateSharesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{35}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CreateSharesRequest) GetMutation() *Mutation {
@@ -3079,14 +3006,16 @@ func (x *CreateSharesRequest) GetShares() []*CreateShareRequest {
 type CreateSharesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// In the order of the request.
-	Shares        []*CreateShareResponse `protobuf:"bytes,1,rep,name=shares,proto3" json:"shares,omitempty"`
+	Shares []*CreateShareResponse `protobuf:"bytes,1,rep,name=shares,proto3" json:"shares,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,2,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateSharesResponse) Reset() {
 	*x = CreateSharesResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[36]
+	mi := &file_cairn_v1_share_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3098,7 +3027,7 @@ func (x *CreateSharesResponse) String() string {
 func (*CreateSharesResponse) ProtoMessage() {}
 
 func (x *CreateSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[36]
+	mi := &file_cairn_v1_share_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3111,12 +3040,19 @@ func (x *CreateSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSharesResponse.ProtoReflect.Descriptor instead.
 func (*CreateSharesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{36}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CreateSharesResponse) GetShares() []*CreateShareResponse {
 	if x != nil {
 		return x.Shares
+	}
+	return nil
+}
+
+func (x *CreateSharesResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
 	}
 	return nil
 }
@@ -3174,25 +3110,7 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x05fault\x18\a \x01(\v2\x0f.cairn.v1.FaultR\x05fault\x126\n" +
 	"\tlocations\x18\b \x03(\v2\x18.cairn.v1.ExportLocationR\tlocations\x12\x1a\n" +
 	"\x06lag_ms\x18\t \x01(\x03H\x00R\x05lagMs\x88\x01\x01B\t\n" +
-	"\a_lag_ms\"\xfa\x02\n" +
-	"\x04Task\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
-	"\x05share\x18\x02 \x01(\tR\x05share\x12\x12\n" +
-	"\x04kind\x18\x03 \x01(\tR\x04kind\x12\x14\n" +
-	"\x05state\x18\x04 \x01(\tR\x05state\x12\x12\n" +
-	"\x04size\x18\x05 \x01(\x03R\x04size\x12\x1a\n" +
-	"\bsnapshot\x18\x06 \x01(\tR\bsnapshot\x12%\n" +
-	"\x05fault\x18\a \x01(\v2\x0f.cairn.v1.FaultR\x05fault\x12\x1d\n" +
-	"\n" +
-	"started_at\x18\b \x01(\tR\tstartedAt\x12\x19\n" +
-	"\bended_at\x18\t \x01(\tR\aendedAt\x12\x18\n" +
-	"\areplica\x18\n" +
-	" \x01(\tR\areplica\x12\x12\n" +
-	"\x04step\x18\v \x01(\tR\x04step\x12\x1a\n" +
-	"\breceived\x18\f \x01(\x03R\breceived\x12\x14\n" +
-	"\x05total\x18\r \x01(\x03R\x05total\x12\x16\n" +
-	"\x06reason\x18\x0e \x01(\tR\x06reason\x12\x19\n" +
-	"\bpause_ms\x18\x0f \x01(\x03R\apauseMs\"\xcd\x04\n" +
+	"\a_lag_ms\"\xcd\x04\n" +
 	"\x12CreateShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -3214,12 +3132,13 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"apart_from\x18\x10 \x03(\tR\tapartFrom\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x82\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa6\x01\n" +
 	"\x13CreateShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x18\n" +
 	"\aexisted\x18\x02 \x01(\bR\aexisted\x12\x14\n" +
 	"\x05event\x18\x03 \x01(\x04R\x05event\x12\x14\n" +
-	"\x05notes\x18\x04 \x03(\tR\x05notes\"e\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\x12\"\n" +
+	"\x04task\x18\x05 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"e\n" +
 	"\x0fGetShareRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\"\n" +
@@ -3243,35 +3162,39 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x1c\n" +
 	"\tsnapshots\x18\x04 \x01(\bR\tsnapshots\x12\x10\n" +
-	"\x03now\x18\x05 \x01(\bR\x03now\";\n" +
+	"\x03now\x18\x05 \x01(\bR\x03now\"_\n" +
 	"\x13DeleteShareResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
-	"\x05event\x18\x02 \x01(\x04R\x05event\"\x89\x01\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x89\x01\n" +
 	"\x13RestoreShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
-	"\x04name\x18\x04 \x01(\tR\x04name\"S\n" +
+	"\x04name\x18\x04 \x01(\tR\x04name\"w\n" +
 	"\x14RestoreShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
-	"\x05event\x18\x02 \x01(\x04R\x05event\"\xa0\x01\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xa0\x01\n" +
 	"\x12ResizeShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
 	"\x04size\x18\x04 \x01(\x03R\x04size\x12\x16\n" +
-	"\x06shrink\x18\x05 \x01(\bR\x06shrink\"R\n" +
+	"\x06shrink\x18\x05 \x01(\bR\x06shrink\"v\n" +
 	"\x13ResizeShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
-	"\x05event\x18\x02 \x01(\x04R\x05event\"\x90\x01\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x90\x01\n" +
 	"\x12RevertShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x1a\n" +
-	"\bsnapshot\x18\x04 \x01(\tR\bsnapshot\"R\n" +
+	"\bsnapshot\x18\x04 \x01(\tR\bsnapshot\"v\n" +
 	"\x13RevertShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
-	"\x05event\x18\x02 \x01(\x04R\x05event\"\xe7\x03\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xe7\x03\n" +
 	"\x12UpdateShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
@@ -3310,42 +3233,46 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x04type\x18\b \x01(\tR\x04type\x12\x1a\n" +
 	"\bprotocol\x18\t \x01(\tR\bprotocol\x12\x16\n" +
 	"\x06format\x18\n" +
-	" \x01(\tR\x06format\"R\n" +
+	" \x01(\tR\x06format\"v\n" +
 	"\x13ManageShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
-	"\x05event\x18\x02 \x01(\x04R\x05event\"\x8e\x01\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x8e\x01\n" +
 	"\x14UnmanageShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x16\n" +
-	"\x06object\x18\x04 \x01(\tR\x06object\"U\n" +
+	"\x06object\x18\x04 \x01(\tR\x06object\"y\n" +
 	"\x15UnmanageShareResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06object\x18\x02 \x01(\tR\x06object\x12\x14\n" +
-	"\x05event\x18\x03 \x01(\x04R\x05event\"\xb4\x01\n" +
+	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xb4\x01\n" +
 	"\x10MoveShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
 	"\x04pool\x18\x04 \x01(\tR\x04pool\x12\x18\n" +
 	"\areplica\x18\x05 \x01(\tR\areplica\x12\x12\n" +
-	"\x04hold\x18\x06 \x01(\bR\x04hold\"v\n" +
+	"\x04hold\x18\x06 \x01(\bR\x04hold\"\x9a\x01\n" +
 	"\x11MoveShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\x12\n" +
 	"\x04pool\x18\x03 \x01(\tR\x04pool\x12\x10\n" +
-	"\x03why\x18\x04 \x01(\tR\x03why\"\x9c\x01\n" +
+	"\x03why\x18\x04 \x01(\tR\x03why\x12\"\n" +
+	"\x04task\x18\x05 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x9c\x01\n" +
 	"\x12RetypeShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
 	"\x04type\x18\x04 \x01(\tR\x04type\x12\x12\n" +
-	"\x04stay\x18\x05 \x01(\bR\x04stay\"x\n" +
+	"\x04stay\x18\x05 \x01(\bR\x04stay\"\x9c\x01\n" +
 	"\x13RetypeShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\x12\n" +
 	"\x04pool\x18\x03 \x01(\tR\x04pool\x12\x10\n" +
-	"\x03why\x18\x04 \x01(\tR\x03why\"\xb0\x01\n" +
+	"\x03why\x18\x04 \x01(\tR\x03why\x12\"\n" +
+	"\x04task\x18\x05 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xb0\x01\n" +
 	"\x11OfferShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
@@ -3362,27 +3289,30 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12!\n" +
-	"\fclose_access\x18\x05 \x01(\bR\vcloseAccess\"\x87\x01\n" +
+	"\fclose_access\x18\x05 \x01(\bR\vcloseAccess\"\xab\x01\n" +
 	"\x13AcceptShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x123\n" +
 	"\tpasswords\x18\x02 \x03(\v2\x15.cairn.v1.NewPasswordR\tpasswords\x12\x14\n" +
-	"\x05event\x18\x03 \x01(\x04R\x05event\"u\n" +
+	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"u\n" +
 	"\x13CutOverShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
-	"\aproject\x18\x03 \x01(\tR\aproject\"\xa2\x01\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\"\xc6\x01\n" +
 	"\x14CutOverShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\x15\n" +
 	"\x06lag_ms\x18\x03 \x01(\x03R\x05lagMs\x12\x1b\n" +
 	"\tlag_bytes\x18\x04 \x01(\x03R\blagBytes\x12\x19\n" +
-	"\bpause_ms\x18\x05 \x01(\x03R\apauseMs\"\x95\x01\n" +
+	"\bpause_ms\x18\x05 \x01(\x03R\apauseMs\x12\"\n" +
+	"\x04task\x18\x06 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x95\x01\n" +
 	"\x13CreateSharesRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x124\n" +
-	"\x06shares\x18\x03 \x03(\v2\x1c.cairn.v1.CreateShareRequestR\x06shares\"M\n" +
+	"\x06shares\x18\x03 \x03(\v2\x1c.cairn.v1.CreateShareRequestR\x06shares\"q\n" +
 	"\x14CreateSharesResponse\x125\n" +
-	"\x06shares\x18\x01 \x03(\v2\x1d.cairn.v1.CreateShareResponseR\x06shares2\xa6\n" +
+	"\x06shares\x18\x01 \x03(\v2\x1d.cairn.v1.CreateShareResponseR\x06shares\x12\"\n" +
+	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task2\xa6\n" +
 	"\n" +
 	"\fShareService\x12J\n" +
 	"\vCreateShare\x12\x1c.cairn.v1.CreateShareRequest\x1a\x1d.cairn.v1.CreateShareResponse\x12M\n" +
@@ -3417,49 +3347,49 @@ func file_cairn_v1_share_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_share_proto_rawDescData
 }
 
-var file_cairn_v1_share_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_cairn_v1_share_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_cairn_v1_share_proto_goTypes = []any{
 	(*Share)(nil),                     // 0: cairn.v1.Share
 	(*Replica)(nil),                   // 1: cairn.v1.Replica
-	(*Task)(nil),                      // 2: cairn.v1.Task
-	(*CreateShareRequest)(nil),        // 3: cairn.v1.CreateShareRequest
-	(*CreateShareResponse)(nil),       // 4: cairn.v1.CreateShareResponse
-	(*GetShareRequest)(nil),           // 5: cairn.v1.GetShareRequest
-	(*GetShareResponse)(nil),          // 6: cairn.v1.GetShareResponse
-	(*ListSharesRequest)(nil),         // 7: cairn.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),        // 8: cairn.v1.ListSharesResponse
-	(*DeleteShareRequest)(nil),        // 9: cairn.v1.DeleteShareRequest
-	(*DeleteShareResponse)(nil),       // 10: cairn.v1.DeleteShareResponse
-	(*RestoreShareRequest)(nil),       // 11: cairn.v1.RestoreShareRequest
-	(*RestoreShareResponse)(nil),      // 12: cairn.v1.RestoreShareResponse
-	(*ResizeShareRequest)(nil),        // 13: cairn.v1.ResizeShareRequest
-	(*ResizeShareResponse)(nil),       // 14: cairn.v1.ResizeShareResponse
-	(*RevertShareRequest)(nil),        // 15: cairn.v1.RevertShareRequest
-	(*RevertShareResponse)(nil),       // 16: cairn.v1.RevertShareResponse
-	(*UpdateShareRequest)(nil),        // 17: cairn.v1.UpdateShareRequest
-	(*UpdateShareResponse)(nil),       // 18: cairn.v1.UpdateShareResponse
-	(*SetServiceAddressRequest)(nil),  // 19: cairn.v1.SetServiceAddressRequest
-	(*SetServiceAddressResponse)(nil), // 20: cairn.v1.SetServiceAddressResponse
-	(*ManageShareRequest)(nil),        // 21: cairn.v1.ManageShareRequest
-	(*ManageShareResponse)(nil),       // 22: cairn.v1.ManageShareResponse
-	(*UnmanageShareRequest)(nil),      // 23: cairn.v1.UnmanageShareRequest
-	(*UnmanageShareResponse)(nil),     // 24: cairn.v1.UnmanageShareResponse
-	(*MoveShareRequest)(nil),          // 25: cairn.v1.MoveShareRequest
-	(*MoveShareResponse)(nil),         // 26: cairn.v1.MoveShareResponse
-	(*RetypeShareRequest)(nil),        // 27: cairn.v1.RetypeShareRequest
-	(*RetypeShareResponse)(nil),       // 28: cairn.v1.RetypeShareResponse
-	(*OfferShareRequest)(nil),         // 29: cairn.v1.OfferShareRequest
-	(*OfferShareResponse)(nil),        // 30: cairn.v1.OfferShareResponse
-	(*AcceptShareRequest)(nil),        // 31: cairn.v1.AcceptShareRequest
-	(*AcceptShareResponse)(nil),       // 32: cairn.v1.AcceptShareResponse
-	(*CutOverShareRequest)(nil),       // 33: cairn.v1.CutOverShareRequest
-	(*CutOverShareResponse)(nil),      // 34: cairn.v1.CutOverShareResponse
-	(*CreateSharesRequest)(nil),       // 35: cairn.v1.CreateSharesRequest
-	(*CreateSharesResponse)(nil),      // 36: cairn.v1.CreateSharesResponse
-	nil,                               // 37: cairn.v1.Share.MetadataEntry
-	nil,                               // 38: cairn.v1.CreateShareRequest.MetadataEntry
-	nil,                               // 39: cairn.v1.UpdateShareRequest.SetMetadataEntry
-	(*Fault)(nil),                     // 40: cairn.v1.Fault
+	(*CreateShareRequest)(nil),        // 2: cairn.v1.CreateShareRequest
+	(*CreateShareResponse)(nil),       // 3: cairn.v1.CreateShareResponse
+	(*GetShareRequest)(nil),           // 4: cairn.v1.GetShareRequest
+	(*GetShareResponse)(nil),          // 5: cairn.v1.GetShareResponse
+	(*ListSharesRequest)(nil),         // 6: cairn.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),        // 7: cairn.v1.ListSharesResponse
+	(*DeleteShareRequest)(nil),        // 8: cairn.v1.DeleteShareRequest
+	(*DeleteShareResponse)(nil),       // 9: cairn.v1.DeleteShareResponse
+	(*RestoreShareRequest)(nil),       // 10: cairn.v1.RestoreShareRequest
+	(*RestoreShareResponse)(nil),      // 11: cairn.v1.RestoreShareResponse
+	(*ResizeShareRequest)(nil),        // 12: cairn.v1.ResizeShareRequest
+	(*ResizeShareResponse)(nil),       // 13: cairn.v1.ResizeShareResponse
+	(*RevertShareRequest)(nil),        // 14: cairn.v1.RevertShareRequest
+	(*RevertShareResponse)(nil),       // 15: cairn.v1.RevertShareResponse
+	(*UpdateShareRequest)(nil),        // 16: cairn.v1.UpdateShareRequest
+	(*UpdateShareResponse)(nil),       // 17: cairn.v1.UpdateShareResponse
+	(*SetServiceAddressRequest)(nil),  // 18: cairn.v1.SetServiceAddressRequest
+	(*SetServiceAddressResponse)(nil), // 19: cairn.v1.SetServiceAddressResponse
+	(*ManageShareRequest)(nil),        // 20: cairn.v1.ManageShareRequest
+	(*ManageShareResponse)(nil),       // 21: cairn.v1.ManageShareResponse
+	(*UnmanageShareRequest)(nil),      // 22: cairn.v1.UnmanageShareRequest
+	(*UnmanageShareResponse)(nil),     // 23: cairn.v1.UnmanageShareResponse
+	(*MoveShareRequest)(nil),          // 24: cairn.v1.MoveShareRequest
+	(*MoveShareResponse)(nil),         // 25: cairn.v1.MoveShareResponse
+	(*RetypeShareRequest)(nil),        // 26: cairn.v1.RetypeShareRequest
+	(*RetypeShareResponse)(nil),       // 27: cairn.v1.RetypeShareResponse
+	(*OfferShareRequest)(nil),         // 28: cairn.v1.OfferShareRequest
+	(*OfferShareResponse)(nil),        // 29: cairn.v1.OfferShareResponse
+	(*AcceptShareRequest)(nil),        // 30: cairn.v1.AcceptShareRequest
+	(*AcceptShareResponse)(nil),       // 31: cairn.v1.AcceptShareResponse
+	(*CutOverShareRequest)(nil),       // 32: cairn.v1.CutOverShareRequest
+	(*CutOverShareResponse)(nil),      // 33: cairn.v1.CutOverShareResponse
+	(*CreateSharesRequest)(nil),       // 34: cairn.v1.CreateSharesRequest
+	(*CreateSharesResponse)(nil),      // 35: cairn.v1.CreateSharesResponse
+	nil,                               // 36: cairn.v1.Share.MetadataEntry
+	nil,                               // 37: cairn.v1.CreateShareRequest.MetadataEntry
+	nil,                               // 38: cairn.v1.UpdateShareRequest.SetMetadataEntry
+	(*Fault)(nil),                     // 39: cairn.v1.Fault
+	(*Task)(nil),                      // 40: cairn.v1.Task
 	(*ExportLocation)(nil),            // 41: cairn.v1.ExportLocation
 	(*Usage)(nil),                     // 42: cairn.v1.Usage
 	(*Condition)(nil),                 // 43: cairn.v1.Condition
@@ -3468,91 +3398,102 @@ var file_cairn_v1_share_proto_goTypes = []any{
 	(*NewPassword)(nil),               // 46: cairn.v1.NewPassword
 }
 var file_cairn_v1_share_proto_depIdxs = []int32{
-	40, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
-	2,  // 1: cairn.v1.Share.task:type_name -> cairn.v1.Task
-	37, // 2: cairn.v1.Share.metadata:type_name -> cairn.v1.Share.MetadataEntry
+	39, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
+	40, // 1: cairn.v1.Share.task:type_name -> cairn.v1.Task
+	36, // 2: cairn.v1.Share.metadata:type_name -> cairn.v1.Share.MetadataEntry
 	41, // 3: cairn.v1.Share.locations:type_name -> cairn.v1.ExportLocation
 	1,  // 4: cairn.v1.Share.replicas:type_name -> cairn.v1.Replica
-	2,  // 5: cairn.v1.Share.move:type_name -> cairn.v1.Task
+	40, // 5: cairn.v1.Share.move:type_name -> cairn.v1.Task
 	42, // 6: cairn.v1.Share.usage:type_name -> cairn.v1.Usage
 	43, // 7: cairn.v1.Share.conditions:type_name -> cairn.v1.Condition
-	40, // 8: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
+	39, // 8: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
 	41, // 9: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
-	40, // 10: cairn.v1.Task.fault:type_name -> cairn.v1.Fault
-	44, // 11: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	38, // 12: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
-	0,  // 13: cairn.v1.CreateShareResponse.share:type_name -> cairn.v1.Share
+	44, // 10: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	37, // 11: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
+	0,  // 12: cairn.v1.CreateShareResponse.share:type_name -> cairn.v1.Share
+	40, // 13: cairn.v1.CreateShareResponse.task:type_name -> cairn.v1.Task
 	45, // 14: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
 	0,  // 15: cairn.v1.GetShareResponse.share:type_name -> cairn.v1.Share
 	45, // 16: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
 	0,  // 17: cairn.v1.ListSharesResponse.shares:type_name -> cairn.v1.Share
 	44, // 18: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
-	44, // 19: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 20: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
-	44, // 21: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 22: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
-	44, // 23: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 24: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
-	44, // 25: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	39, // 26: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
-	0,  // 27: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
-	44, // 28: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 29: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
-	44, // 30: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 31: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
-	44, // 32: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	44, // 33: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 34: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
-	44, // 35: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 36: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
-	44, // 37: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
-	44, // 38: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 39: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
-	46, // 40: cairn.v1.AcceptShareResponse.passwords:type_name -> cairn.v1.NewPassword
-	44, // 41: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 42: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
-	44, // 43: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
-	3,  // 44: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
-	4,  // 45: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
-	3,  // 46: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
-	35, // 47: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
-	5,  // 48: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
-	7,  // 49: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
-	9,  // 50: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
-	11, // 51: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
-	13, // 52: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
-	15, // 53: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
-	17, // 54: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
-	19, // 55: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
-	21, // 56: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
-	23, // 57: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
-	25, // 58: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
-	27, // 59: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
-	29, // 60: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
-	31, // 61: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
-	33, // 62: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
-	4,  // 63: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
-	36, // 64: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
-	6,  // 65: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
-	8,  // 66: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
-	10, // 67: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
-	12, // 68: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
-	14, // 69: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
-	16, // 70: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
-	18, // 71: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
-	20, // 72: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
-	22, // 73: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
-	24, // 74: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
-	26, // 75: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
-	28, // 76: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
-	30, // 77: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
-	32, // 78: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
-	34, // 79: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
-	63, // [63:80] is the sub-list for method output_type
-	46, // [46:63] is the sub-list for method input_type
-	46, // [46:46] is the sub-list for extension type_name
-	46, // [46:46] is the sub-list for extension extendee
-	0,  // [0:46] is the sub-list for field type_name
+	40, // 19: cairn.v1.DeleteShareResponse.task:type_name -> cairn.v1.Task
+	44, // 20: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 21: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
+	40, // 22: cairn.v1.RestoreShareResponse.task:type_name -> cairn.v1.Task
+	44, // 23: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 24: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
+	40, // 25: cairn.v1.ResizeShareResponse.task:type_name -> cairn.v1.Task
+	44, // 26: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 27: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
+	40, // 28: cairn.v1.RevertShareResponse.task:type_name -> cairn.v1.Task
+	44, // 29: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	38, // 30: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
+	0,  // 31: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
+	44, // 32: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 33: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
+	44, // 34: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 35: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
+	40, // 36: cairn.v1.ManageShareResponse.task:type_name -> cairn.v1.Task
+	44, // 37: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	40, // 38: cairn.v1.UnmanageShareResponse.task:type_name -> cairn.v1.Task
+	44, // 39: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 40: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
+	40, // 41: cairn.v1.MoveShareResponse.task:type_name -> cairn.v1.Task
+	44, // 42: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 43: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
+	40, // 44: cairn.v1.RetypeShareResponse.task:type_name -> cairn.v1.Task
+	44, // 45: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
+	44, // 46: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 47: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
+	46, // 48: cairn.v1.AcceptShareResponse.passwords:type_name -> cairn.v1.NewPassword
+	40, // 49: cairn.v1.AcceptShareResponse.task:type_name -> cairn.v1.Task
+	44, // 50: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 51: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
+	40, // 52: cairn.v1.CutOverShareResponse.task:type_name -> cairn.v1.Task
+	44, // 53: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
+	2,  // 54: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
+	3,  // 55: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
+	40, // 56: cairn.v1.CreateSharesResponse.task:type_name -> cairn.v1.Task
+	2,  // 57: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
+	34, // 58: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
+	4,  // 59: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
+	6,  // 60: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
+	8,  // 61: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
+	10, // 62: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
+	12, // 63: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
+	14, // 64: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
+	16, // 65: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
+	18, // 66: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
+	20, // 67: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
+	22, // 68: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
+	24, // 69: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
+	26, // 70: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
+	28, // 71: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
+	30, // 72: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
+	32, // 73: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
+	3,  // 74: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
+	35, // 75: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
+	5,  // 76: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
+	7,  // 77: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
+	9,  // 78: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
+	11, // 79: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
+	13, // 80: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
+	15, // 81: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
+	17, // 82: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
+	19, // 83: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
+	21, // 84: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
+	23, // 85: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
+	25, // 86: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
+	27, // 87: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
+	29, // 88: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
+	31, // 89: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
+	33, // 90: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
+	74, // [74:91] is the sub-list for method output_type
+	57, // [57:74] is the sub-list for method input_type
+	57, // [57:57] is the sub-list for extension type_name
+	57, // [57:57] is the sub-list for extension extendee
+	0,  // [0:57] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_share_proto_init() }
@@ -3563,14 +3504,14 @@ func file_cairn_v1_share_proto_init() {
 	file_cairn_v1_access_proto_init()
 	file_cairn_v1_common_proto_init()
 	file_cairn_v1_share_proto_msgTypes[1].OneofWrappers = []any{}
-	file_cairn_v1_share_proto_msgTypes[17].OneofWrappers = []any{}
+	file_cairn_v1_share_proto_msgTypes[16].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_share_proto_rawDesc), len(file_cairn_v1_share_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   40,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -290,7 +290,9 @@ type CreateSnapshotResponse struct {
 	// The snapshot.
 	Snapshot *Snapshot `protobuf:"bytes,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -337,6 +339,13 @@ func (x *CreateSnapshotResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *CreateSnapshotResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // GetSnapshotRequest names a snapshot.
@@ -683,7 +692,9 @@ type DeleteSnapshotResponse struct {
 	// The snapshot's ID; GetSnapshot says NOT_FOUND when it is gone.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -730,6 +741,13 @@ func (x *DeleteSnapshotResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *DeleteSnapshotResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // ManageSnapshotRequest names a snapshot that exists on a pool.
@@ -829,7 +847,9 @@ type ManageSnapshotResponse struct {
 	// The snapshot.
 	Snapshot *Snapshot `protobuf:"bytes,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -876,6 +896,13 @@ func (x *ManageSnapshotResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *ManageSnapshotResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // UnmanageSnapshotRequest names the snapshot to let go of.
@@ -959,7 +986,9 @@ type UnmanageSnapshotResponse struct {
 	// Its name on the pool from then on.
 	Object string `protobuf:"bytes,2,opt,name=object,proto3" json:"object,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1013,6 +1042,13 @@ func (x *UnmanageSnapshotResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *UnmanageSnapshotResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // Schedule is by which snapshots are cut and deleted.
@@ -1418,10 +1454,11 @@ const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\bmetadata\x18\x06 \x03(\v2-.cairn.v1.CreateSnapshotRequest.MetadataEntryR\bmetadata\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"^\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x82\x01\n" +
 	"\x16CreateSnapshotResponse\x12.\n" +
 	"\bsnapshot\x18\x01 \x01(\v2\x12.cairn.v1.SnapshotR\bsnapshot\x12\x14\n" +
-	"\x05event\x18\x02 \x01(\x04R\x05event\"\x84\x01\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x84\x01\n" +
 	"\x12GetSnapshotRequest\x12\x1a\n" +
 	"\bsnapshot\x18\x01 \x01(\tR\bsnapshot\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
@@ -1444,29 +1481,32 @@ const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x14\n" +
 	"\x05share\x18\x03 \x01(\tR\x05share\x12\x18\n" +
-	"\aproject\x18\x04 \x01(\tR\aproject\">\n" +
+	"\aproject\x18\x04 \x01(\tR\aproject\"b\n" +
 	"\x16DeleteSnapshotResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
-	"\x05event\x18\x02 \x01(\x04R\x05event\"\xc5\x01\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xc5\x01\n" +
 	"\x15ManageSnapshotRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x16\n" +
 	"\x06object\x18\x04 \x01(\tR\x06object\x12\x12\n" +
 	"\x04name\x18\x05 \x01(\tR\x04name\x12 \n" +
-	"\vdescription\x18\x06 \x01(\tR\vdescription\"^\n" +
+	"\vdescription\x18\x06 \x01(\tR\vdescription\"\x82\x01\n" +
 	"\x16ManageSnapshotResponse\x12.\n" +
 	"\bsnapshot\x18\x01 \x01(\v2\x12.cairn.v1.SnapshotR\bsnapshot\x12\x14\n" +
-	"\x05event\x18\x02 \x01(\x04R\x05event\"\x95\x01\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x95\x01\n" +
 	"\x17UnmanageSnapshotRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x14\n" +
 	"\x05share\x18\x03 \x01(\tR\x05share\x12\x18\n" +
-	"\aproject\x18\x04 \x01(\tR\aproject\"X\n" +
+	"\aproject\x18\x04 \x01(\tR\aproject\"|\n" +
 	"\x18UnmanageSnapshotResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06object\x18\x02 \x01(\tR\x06object\x12\x14\n" +
-	"\x05event\x18\x03 \x01(\x04R\x05event\"\xaa\x01\n" +
+	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xaa\x01\n" +
 	"\bSchedule\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -1541,7 +1581,8 @@ var file_cairn_v1_snapshot_proto_goTypes = []any{
 	(*ExportLocation)(nil),           // 21: cairn.v1.ExportLocation
 	(*Usage)(nil),                    // 22: cairn.v1.Usage
 	(*Mutation)(nil),                 // 23: cairn.v1.Mutation
-	(*Read)(nil),                     // 24: cairn.v1.Read
+	(*Task)(nil),                     // 24: cairn.v1.Task
+	(*Read)(nil),                     // 25: cairn.v1.Read
 }
 var file_cairn_v1_snapshot_proto_depIdxs = []int32{
 	20, // 0: cairn.v1.Snapshot.fault:type_name -> cairn.v1.Fault
@@ -1551,39 +1592,43 @@ var file_cairn_v1_snapshot_proto_depIdxs = []int32{
 	23, // 4: cairn.v1.CreateSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
 	19, // 5: cairn.v1.CreateSnapshotRequest.metadata:type_name -> cairn.v1.CreateSnapshotRequest.MetadataEntry
 	0,  // 6: cairn.v1.CreateSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
-	24, // 7: cairn.v1.GetSnapshotRequest.read:type_name -> cairn.v1.Read
-	0,  // 8: cairn.v1.GetSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
-	24, // 9: cairn.v1.ListSnapshotsRequest.read:type_name -> cairn.v1.Read
-	0,  // 10: cairn.v1.ListSnapshotsResponse.snapshots:type_name -> cairn.v1.Snapshot
-	23, // 11: cairn.v1.DeleteSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	23, // 12: cairn.v1.ManageSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 13: cairn.v1.ManageSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
-	23, // 14: cairn.v1.UnmanageSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	23, // 15: cairn.v1.SetScheduleRequest.mutation:type_name -> cairn.v1.Mutation
-	13, // 16: cairn.v1.SetScheduleResponse.schedule:type_name -> cairn.v1.Schedule
-	24, // 17: cairn.v1.ListSchedulesRequest.read:type_name -> cairn.v1.Read
-	13, // 18: cairn.v1.ListSchedulesResponse.schedules:type_name -> cairn.v1.Schedule
-	1,  // 19: cairn.v1.SnapshotService.CreateSnapshot:input_type -> cairn.v1.CreateSnapshotRequest
-	3,  // 20: cairn.v1.SnapshotService.GetSnapshot:input_type -> cairn.v1.GetSnapshotRequest
-	5,  // 21: cairn.v1.SnapshotService.ListSnapshots:input_type -> cairn.v1.ListSnapshotsRequest
-	7,  // 22: cairn.v1.SnapshotService.DeleteSnapshot:input_type -> cairn.v1.DeleteSnapshotRequest
-	9,  // 23: cairn.v1.SnapshotService.ManageSnapshot:input_type -> cairn.v1.ManageSnapshotRequest
-	11, // 24: cairn.v1.SnapshotService.UnmanageSnapshot:input_type -> cairn.v1.UnmanageSnapshotRequest
-	14, // 25: cairn.v1.SnapshotService.SetSchedule:input_type -> cairn.v1.SetScheduleRequest
-	16, // 26: cairn.v1.SnapshotService.ListSchedules:input_type -> cairn.v1.ListSchedulesRequest
-	2,  // 27: cairn.v1.SnapshotService.CreateSnapshot:output_type -> cairn.v1.CreateSnapshotResponse
-	4,  // 28: cairn.v1.SnapshotService.GetSnapshot:output_type -> cairn.v1.GetSnapshotResponse
-	6,  // 29: cairn.v1.SnapshotService.ListSnapshots:output_type -> cairn.v1.ListSnapshotsResponse
-	8,  // 30: cairn.v1.SnapshotService.DeleteSnapshot:output_type -> cairn.v1.DeleteSnapshotResponse
-	10, // 31: cairn.v1.SnapshotService.ManageSnapshot:output_type -> cairn.v1.ManageSnapshotResponse
-	12, // 32: cairn.v1.SnapshotService.UnmanageSnapshot:output_type -> cairn.v1.UnmanageSnapshotResponse
-	15, // 33: cairn.v1.SnapshotService.SetSchedule:output_type -> cairn.v1.SetScheduleResponse
-	17, // 34: cairn.v1.SnapshotService.ListSchedules:output_type -> cairn.v1.ListSchedulesResponse
-	27, // [27:35] is the sub-list for method output_type
-	19, // [19:27] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	24, // 7: cairn.v1.CreateSnapshotResponse.task:type_name -> cairn.v1.Task
+	25, // 8: cairn.v1.GetSnapshotRequest.read:type_name -> cairn.v1.Read
+	0,  // 9: cairn.v1.GetSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
+	25, // 10: cairn.v1.ListSnapshotsRequest.read:type_name -> cairn.v1.Read
+	0,  // 11: cairn.v1.ListSnapshotsResponse.snapshots:type_name -> cairn.v1.Snapshot
+	23, // 12: cairn.v1.DeleteSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	24, // 13: cairn.v1.DeleteSnapshotResponse.task:type_name -> cairn.v1.Task
+	23, // 14: cairn.v1.ManageSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 15: cairn.v1.ManageSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
+	24, // 16: cairn.v1.ManageSnapshotResponse.task:type_name -> cairn.v1.Task
+	23, // 17: cairn.v1.UnmanageSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	24, // 18: cairn.v1.UnmanageSnapshotResponse.task:type_name -> cairn.v1.Task
+	23, // 19: cairn.v1.SetScheduleRequest.mutation:type_name -> cairn.v1.Mutation
+	13, // 20: cairn.v1.SetScheduleResponse.schedule:type_name -> cairn.v1.Schedule
+	25, // 21: cairn.v1.ListSchedulesRequest.read:type_name -> cairn.v1.Read
+	13, // 22: cairn.v1.ListSchedulesResponse.schedules:type_name -> cairn.v1.Schedule
+	1,  // 23: cairn.v1.SnapshotService.CreateSnapshot:input_type -> cairn.v1.CreateSnapshotRequest
+	3,  // 24: cairn.v1.SnapshotService.GetSnapshot:input_type -> cairn.v1.GetSnapshotRequest
+	5,  // 25: cairn.v1.SnapshotService.ListSnapshots:input_type -> cairn.v1.ListSnapshotsRequest
+	7,  // 26: cairn.v1.SnapshotService.DeleteSnapshot:input_type -> cairn.v1.DeleteSnapshotRequest
+	9,  // 27: cairn.v1.SnapshotService.ManageSnapshot:input_type -> cairn.v1.ManageSnapshotRequest
+	11, // 28: cairn.v1.SnapshotService.UnmanageSnapshot:input_type -> cairn.v1.UnmanageSnapshotRequest
+	14, // 29: cairn.v1.SnapshotService.SetSchedule:input_type -> cairn.v1.SetScheduleRequest
+	16, // 30: cairn.v1.SnapshotService.ListSchedules:input_type -> cairn.v1.ListSchedulesRequest
+	2,  // 31: cairn.v1.SnapshotService.CreateSnapshot:output_type -> cairn.v1.CreateSnapshotResponse
+	4,  // 32: cairn.v1.SnapshotService.GetSnapshot:output_type -> cairn.v1.GetSnapshotResponse
+	6,  // 33: cairn.v1.SnapshotService.ListSnapshots:output_type -> cairn.v1.ListSnapshotsResponse
+	8,  // 34: cairn.v1.SnapshotService.DeleteSnapshot:output_type -> cairn.v1.DeleteSnapshotResponse
+	10, // 35: cairn.v1.SnapshotService.ManageSnapshot:output_type -> cairn.v1.ManageSnapshotResponse
+	12, // 36: cairn.v1.SnapshotService.UnmanageSnapshot:output_type -> cairn.v1.UnmanageSnapshotResponse
+	15, // 37: cairn.v1.SnapshotService.SetSchedule:output_type -> cairn.v1.SetScheduleResponse
+	17, // 38: cairn.v1.SnapshotService.ListSchedules:output_type -> cairn.v1.ListSchedulesResponse
+	31, // [31:39] is the sub-list for method output_type
+	23, // [23:31] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_snapshot_proto_init() }

@@ -501,7 +501,9 @@ type AttachVolumeResponse struct {
 	// The attachment.
 	Attachment *Attachment `protobuf:"bytes,1,opt,name=attachment,proto3" json:"attachment,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -548,6 +550,13 @@ func (x *AttachVolumeResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *AttachVolumeResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // DetachVolumeRequest names an attachment by its host.
@@ -631,7 +640,9 @@ type DetachVolumeResponse struct {
 	// Name of its host.
 	Host string `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -685,6 +696,13 @@ func (x *DetachVolumeResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *DetachVolumeResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // ListAttachmentsRequest names a volume.
@@ -864,21 +882,23 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
 	"\x04host\x18\x04 \x01(\tR\x04host\x12\x14\n" +
 	"\x05level\x18\x05 \x01(\tR\x05level\x12\x1c\n" +
-	"\tinitiator\x18\x06 \x01(\tR\tinitiator\"b\n" +
+	"\tinitiator\x18\x06 \x01(\tR\tinitiator\"\x86\x01\n" +
 	"\x14AttachVolumeResponse\x124\n" +
 	"\n" +
 	"attachment\x18\x01 \x01(\v2\x14.cairn.v1.AttachmentR\n" +
 	"attachment\x12\x14\n" +
-	"\x05event\x18\x02 \x01(\x04R\x05event\"\x8b\x01\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x8b\x01\n" +
 	"\x13DetachVolumeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
-	"\x04host\x18\x04 \x01(\tR\x04host\"P\n" +
+	"\x04host\x18\x04 \x01(\tR\x04host\"t\n" +
 	"\x14DetachVolumeResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x14\n" +
-	"\x05event\x18\x03 \x01(\x04R\x05event\"n\n" +
+	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"n\n" +
 	"\x16ListAttachmentsRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\"\n" +
@@ -915,7 +935,8 @@ var file_cairn_v1_volume_proto_goTypes = []any{
 	(*ListAttachmentsResponse)(nil), // 8: cairn.v1.ListAttachmentsResponse
 	nil,                             // 9: cairn.v1.ConnectionData.QosSpecsEntry
 	(*Mutation)(nil),                // 10: cairn.v1.Mutation
-	(*Read)(nil),                    // 11: cairn.v1.Read
+	(*Task)(nil),                    // 11: cairn.v1.Task
+	(*Read)(nil),                    // 12: cairn.v1.Read
 }
 var file_cairn_v1_volume_proto_depIdxs = []int32{
 	1,  // 0: cairn.v1.Attachment.connection:type_name -> cairn.v1.Connection
@@ -923,20 +944,22 @@ var file_cairn_v1_volume_proto_depIdxs = []int32{
 	9,  // 2: cairn.v1.ConnectionData.qos_specs:type_name -> cairn.v1.ConnectionData.QosSpecsEntry
 	10, // 3: cairn.v1.AttachVolumeRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 4: cairn.v1.AttachVolumeResponse.attachment:type_name -> cairn.v1.Attachment
-	10, // 5: cairn.v1.DetachVolumeRequest.mutation:type_name -> cairn.v1.Mutation
-	11, // 6: cairn.v1.ListAttachmentsRequest.read:type_name -> cairn.v1.Read
-	0,  // 7: cairn.v1.ListAttachmentsResponse.attachments:type_name -> cairn.v1.Attachment
-	3,  // 8: cairn.v1.VolumeService.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
-	5,  // 9: cairn.v1.VolumeService.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
-	7,  // 10: cairn.v1.VolumeService.ListAttachments:input_type -> cairn.v1.ListAttachmentsRequest
-	4,  // 11: cairn.v1.VolumeService.AttachVolume:output_type -> cairn.v1.AttachVolumeResponse
-	6,  // 12: cairn.v1.VolumeService.DetachVolume:output_type -> cairn.v1.DetachVolumeResponse
-	8,  // 13: cairn.v1.VolumeService.ListAttachments:output_type -> cairn.v1.ListAttachmentsResponse
-	11, // [11:14] is the sub-list for method output_type
-	8,  // [8:11] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	11, // 5: cairn.v1.AttachVolumeResponse.task:type_name -> cairn.v1.Task
+	10, // 6: cairn.v1.DetachVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	11, // 7: cairn.v1.DetachVolumeResponse.task:type_name -> cairn.v1.Task
+	12, // 8: cairn.v1.ListAttachmentsRequest.read:type_name -> cairn.v1.Read
+	0,  // 9: cairn.v1.ListAttachmentsResponse.attachments:type_name -> cairn.v1.Attachment
+	3,  // 10: cairn.v1.VolumeService.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
+	5,  // 11: cairn.v1.VolumeService.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
+	7,  // 12: cairn.v1.VolumeService.ListAttachments:input_type -> cairn.v1.ListAttachmentsRequest
+	4,  // 13: cairn.v1.VolumeService.AttachVolume:output_type -> cairn.v1.AttachVolumeResponse
+	6,  // 14: cairn.v1.VolumeService.DetachVolume:output_type -> cairn.v1.DetachVolumeResponse
+	8,  // 15: cairn.v1.VolumeService.ListAttachments:output_type -> cairn.v1.ListAttachmentsResponse
+	13, // [13:16] is the sub-list for method output_type
+	10, // [10:13] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_volume_proto_init() }

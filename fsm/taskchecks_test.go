@@ -1,0 +1,40 @@
+package fsm
+
+import (
+	"pgregory.net/rapid"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// checkTasks: no task is recorded as running whose rows show that it has ended. That would mean
+// that a change did not reach its task.
+func checkTasks(t rapid.TB, v *View) {
+	for task := range v.running.all("") {
+		if o := v.observe(task); o.state != cairn.TaskRunning {
+			t.Fatalf("task %+v is recorded as running, but its rows show %+v", task, o)
+		}
+		if s := v.Share(task.Share); s != nil && s.Project != task.Project {
+			t.Fatalf("task %+v: its share belongs to project %s", task, s.Project)
+		}
+	}
+	for task := range v.RunningTasks("") {
+		if shown := v.Describe(task); shown.Step == "" && !isDriven(task) {
+			t.Fatalf("task %+v has no step", shown)
+		}
+	}
+}
+
+// checkRequestTask: each request has a task that can be looked up, and no running task disappears.
+func checkRequestTask(t rapid.TB, before, after *View, c Command, result Result) {
+	if !before.knows(TasksVersion) || !after.knows(TasksVersion) {
+		return
+	}
+	if _, isFailover := c.(*FailoverShares); IsTask(c) && !isFailover && result.Err == nil && !result.Replayed && after.TaskByID(result.Task) == nil {
+		t.Fatalf("%T: has no task: %+v", c, result)
+	}
+	for task := range before.RunningTasks("") {
+		if after.TaskByID(task.ID) == nil {
+			t.Fatalf("%T: task %+v has disappeared", c, task)
+		}
+	}
+}
