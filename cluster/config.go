@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net"
@@ -23,6 +24,8 @@ type Config struct {
 	// Hosts are the names and addresses that the node's certificate is for, as in Init and Join; nil leaves them as they are.
 	Hosts  []string
 	Gossip GossipPort
+	// Deprecated: Use Gossip. These two apply where its fields are empty.
+	GossipBind, GossipAdvertise string
 	// Seeds are addresses of members to ask for the leader when nothing else is known, such as after all moved at once.
 	Seeds []string
 	// Free reports the free bytes of the node's pools; it is called with every heartbeat and must not block. May be nil.
@@ -131,6 +134,7 @@ func (c *Config) setDefaults(patience int) {
 	if c.Now == nil {
 		c.Now = time.Now
 	}
+	c.Gossip = GossipPort{Bind: cmp.Or(c.Gossip.Bind, c.GossipBind), Advertise: cmp.Or(c.Gossip.Advertise, c.GossipAdvertise)}
 	if c.Gossip.Bind == "" {
 		host, _, _ := net.SplitHostPort(c.Advertise) // Open has checked it
 		if net.ParseIP(host) == nil {

@@ -29,14 +29,12 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Config is what a Tracer is made of. All fields but Observe are needed.
+// Config is what a Tracer is made of. All fields are needed.
 type Config struct {
 	URL     string // of the collector, which speaks OTLP over HTTP
 	Node    string // its name
 	Version string
 	Logger  *slog.Logger
-	// Observe receives the result of each export of spans.
-	Observe func(error)
 }
 
 // Tracer sends spans. A nil Tracer does nothing.
@@ -59,13 +57,18 @@ const longest = 10 * time.Minute
 
 // New returns a Tracer, which connects when it has something to send.
 func New(ctx context.Context, cfg Config) (*Tracer, error) {
+	return NewObserved(ctx, cfg, func(error) {})
+}
+
+// NewObserved is New with a function that receives the result of each export of spans.
+func NewObserved(ctx context.Context, cfg Config, observe func(error)) (*Tracer, error) {
 	collector, err := otlptracehttp.New(ctx, otlptracehttp.WithEndpointURL(cfg.URL))
 	if err != nil {
 		return nil, fmt.Errorf("traces: %w", err)
 	}
 	about := resource.NewSchemaless(
 		attribute.String("service.name", "cairn"), attribute.String("service.instance.id", cfg.Node), attribute.String("service.version", cfg.Version))
-	provider := sdk.NewTracerProvider(sdk.WithBatcher(&quiet{collector, cfg}), sdk.WithIDGenerator(ids{}), sdk.WithResource(about))
+	provider := sdk.NewTracerProvider(sdk.WithBatcher(&quiet{collector, cfg, observe}), sdk.WithIDGenerator(ids{}), sdk.WithResource(about))
 	return &Tracer{provider: provider, tracer: provider.Tracer("github.com/cairn-storage/cairn"), causes: make(map[cairn.ShareID]cause)}, nil
 }
 
@@ -175,7 +178,8 @@ func (ids) NewSpanID(context.Context, trace.TraceID) (id trace.SpanID) {
 // quiet logs that spans could not be sent, and keeps nobody from working. They are lost then.
 type quiet struct {
 	sdk.SpanExporter
-	cfg Config
+	cfg     Config
+	observe func(error)
 }
 
 // ExportSpans implements sdk.SpanExporter.
@@ -185,9 +189,7 @@ func (q *quiet) ExportSpans(ctx context.Context, spans []sdk.ReadOnlySpan) error
 		err = errors.New(hide(err.Error(), q.cfg.URL))
 		q.cfg.Logger.Warn("traces: were not sent", "spans", len(spans), "error", err)
 	}
-	if q.cfg.Observe != nil {
-		q.cfg.Observe(err)
-	}
+	q.observe(err)
 	return nil
 }
 

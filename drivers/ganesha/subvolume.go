@@ -30,14 +30,14 @@ func (e *Exporter) CheckPool(info drivers.Info) error {
 	case info.SameUUID:
 		return errors.New("snapshots and clones there have the UUID of their origin, by which Ganesha tells file systems apart; use server = \"kernel\"")
 	case info.Layout == drivers.LayoutSubvolume && !e.config.Subvolumes:
-		return checkSubvolumes(e.config.Binary)
+		return CheckSubvolumes(e.config.Binary)
 	}
 	return nil
 }
 
-// checkSubvolumes returns nil if the Ganesha of that name was built to find the subvolumes of btrfs: it serves none that is not
+// CheckSubvolumes returns nil if the Ganesha of that name was built to find the subvolumes of btrfs: it serves none that is not
 // mounted otherwise. cairn.ErrNotSupported if it certainly was not; any other error says that this cannot be told.
-func checkSubvolumes(binary string) error {
+func CheckSubvolumes(binary string) error {
 	path, err := tool.Find(binary)
 	if err != nil {
 		return fmt.Errorf("ganesha: %w", err)

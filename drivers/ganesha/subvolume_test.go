@@ -47,14 +47,14 @@ func TestCheckSubvolumes(t *testing.T) {
 		{"without", build("without", program, "-l:libganesha_nfsd.so.5"), cairn.ErrNotSupported},
 		{"not there", filepath.Join(dir, "none"), os.ErrNotExist},
 	} {
-		if err := checkSubvolumes(c.binary); !errors.Is(err, c.want) {
+		if err := CheckSubvolumes(c.binary); !errors.Is(err, c.want) {
 			t.Errorf("%s: %v, want %v", c.name, err, c.want)
 		}
 	}
 	if err := os.Remove(filepath.Join(dir, "libganesha_nfsd.so.5")); err != nil {
 		t.Fatal(err)
 	}
-	err = checkSubvolumes(filepath.Join(dir, "without"))
+	err = CheckSubvolumes(filepath.Join(dir, "without"))
 	if err == nil || errors.Is(err, cairn.ErrNotSupported) || !strings.Contains(fmt.Sprint(err), "libganesha_nfsd.so.5") {
 		t.Errorf("a library is missing: %v", err)
 	}

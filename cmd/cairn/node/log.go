@@ -19,6 +19,9 @@ func (l LogConfig) level() (slog.Level, error) {
 	return level, nil
 }
 
+// NewLogger returns the logger that the configuration describes, with a fixed level.
+func (l LogConfig) NewLogger(out io.Writer) *slog.Logger { return l.newLogger(out, new(slog.LevelVar)) }
+
 // newLogger makes the logger that the configuration describes. Its level can be changed.
 func (l LogConfig) newLogger(out io.Writer, level *slog.LevelVar) *slog.Logger {
 	initial, _ := l.level() // checked when the configuration was read

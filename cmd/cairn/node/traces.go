@@ -31,7 +31,7 @@ func openTraces(ctx context.Context, n *Node) (*tracing.Tracer, error) {
 		return nil, nil
 	}
 	version, commit := program.Version()
-	return tracing.New(ctx, tracing.Config{URL: n.config.Log.Traces, Node: n.member.Identity().Name, Version: cmp.Or(version, commit), Observe: n.observe(cairn.LoopTraces), Logger: n.logger})
+	return tracing.NewObserved(ctx, tracing.Config{URL: n.config.Log.Traces, Node: n.member.Identity().Name, Version: cmp.Or(version, commit), Logger: n.logger}, n.observe(cairn.LoopTraces))
 }
 
 // shareOfReplica is "" for a replica that is gone.
