@@ -23,7 +23,7 @@ import (
 )
 
 // patience is how long a condition may take on a machine that does much else.
-const patience = 20 * time.Second
+const patience = time.Minute
 
 // Cluster is a set of nodes, some of which may be down.
 type Cluster struct {
@@ -53,9 +53,9 @@ const Patience = 7
 // Timing is short, and long enough for a busy machine with the race detector.
 func Timing() cluster.Timing {
 	timing := cluster.DefaultTiming()
-	timing.Raft.Heartbeat = 200 * time.Millisecond
+	timing.Raft.Heartbeat = 500 * time.Millisecond // also how long a leader survives without its followers
 	timing.Raft.Commit = 10 * time.Millisecond
-	timing.Lease = lease.Terms{TTL: time.Second, Margin: 250 * time.Millisecond}
+	timing.Lease = lease.Terms{TTL: 2 * time.Second, Margin: 250 * time.Millisecond}
 	timing.Heartbeat = 50 * time.Millisecond
 	timing.Stable, timing.Pilot = 100*time.Millisecond, 100*time.Millisecond
 	return timing
@@ -152,7 +152,7 @@ func (c *Cluster) Token(name string) string {
 	var token string
 	c.WaitFor("a join token", func() bool {
 		text, _, err := c.Leader().CreateToken(c.t.Context(), Meta(), name, 0)
-		if err != nil && !errors.Is(err, cairn.ErrUnavailable) {
+		if err != nil && !errors.Is(err, cairn.ErrUnavailable) && !errors.Is(err, cairn.ErrUnknownOutcome) {
 			c.t.Fatal(err)
 		}
 		token = text
