@@ -23,6 +23,7 @@ import (
 	"github.com/cairn-storage/cairn/chaos/validate"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/dir"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/rpc/errs"
@@ -266,8 +267,7 @@ func TestOneAfterTheOther(t *testing.T) {
 
 // TestNodeDies in the middle of cuts, the coordinator's too: what counts as good is, and after the others clients go on.
 func TestNodeDies(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testseed.Get(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	g := newWriting(newCluster(t, three, onDir(t), nil), three, both, 5)
 	underWrites(g, func() {

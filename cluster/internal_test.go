@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/lease"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
 // parseElectors reads "1L 2v 3V 4s 5n": leader, voter, failed voter (capital V), stable and new non-voter.
@@ -71,8 +72,7 @@ func TestVoters(t *testing.T) {
 
 // TestVotersSettle plays random clusters against what must always hold, and that repeating the choice comes to rest.
 func TestVotersSettle(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testseed.Get(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	for range 2000 {
 		servers := parseElectors("0L")

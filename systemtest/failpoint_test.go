@@ -15,6 +15,7 @@ import (
 
 	"github.com/cairn-storage/cairn/chaos/failpoint"
 	"github.com/cairn-storage/cairn/chaos/local"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
 // failpointKills says how many points are killed at: a number, "all" of them, or those that have it in their name. `make
@@ -45,7 +46,7 @@ func TestFailpoints(t *testing.T) {
 		t.Skip("needs a binary of its own: make failpoints")
 	}
 	p := newPoints(t)
-	seed := randomSeed(t)
+	seed := testseed.Get(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	var all []killing
 	missing := slices.Clone(p.all)

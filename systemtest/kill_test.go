@@ -4,11 +4,11 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
-	"strconv"
 	"testing"
 	"time"
+
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
 const (
@@ -18,27 +18,13 @@ const (
 	convergence = 30 * time.Second
 )
 
-// randomSeed is from the clock, unless CAIRN_SEED repeats an earlier run.
-func randomSeed(t *testing.T) uint64 {
-	t.Helper()
-	seed := uint64(time.Now().UnixNano())
-	if text := os.Getenv("CAIRN_SEED"); text != "" {
-		var err error
-		if seed, err = strconv.ParseUint(text, 10, 64); err != nil {
-			t.Fatalf("CAIRN_SEED: %v", err)
-		}
-	}
-	t.Logf("CAIRN_SEED=%d", seed)
-	return seed
-}
-
 // TestKills kills servers with SIGKILL at random moments while clients create, resize, snapshot and delete shares and write
 // files. Afterwards everything converges, every acknowledged file is there, and the pools hold what the state says and nothing
 // else.
 func TestKills(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3)
-	seed := randomSeed(t)
+	seed := testseed.Get(t)
 	docs := c.makeShare("docs", "1GiB")
 	l := startLoad(c, docs, seed)
 	random := rand.New(rand.NewPCG(seed, 0))

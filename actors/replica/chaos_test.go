@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -24,7 +25,7 @@ func TestReplicasThroughEverything(t *testing.T) {
 		return
 	}
 	const runs = 60
-	first := rand.Uint64()
+	first := testseed.Get(t)
 	t.Logf("seeds %d and the %d after it", first, runs-1)
 	for i := range uint64(runs) {
 		playHavoc(t, first+i, 40)
@@ -33,8 +34,7 @@ func TestReplicasThroughEverything(t *testing.T) {
 
 // TestSameSeedSameHistory: three nodes, their actors, pools and the state machine do the same again, with the same state after each step.
 func TestSameSeedSameHistory(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testseed.Get(t)
 	const actions = 8
 	want, others := playHavoc(t, seed, actions), make(map[string]bool)
 	for i := range uint64(100) {

@@ -4,12 +4,12 @@ import (
 	"bytes"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -126,7 +126,7 @@ func TestRestoredState(t *testing.T) {
 func TestRestoredStateThroughEverything(t *testing.T) {
 	seeds := []uint64{*simSeed}
 	if *simSeed == 0 {
-		first := rand.Uint64()
+		first := testseed.Get(t)
 		t.Logf("seeds %d and the 39 after it", first)
 		seeds = []uint64{5923216653865988052, 10906595708445840262} // a standby that was rolled back looks as if it had taken over
 		seeds = append(seeds, 17597926054206627696)                 // a standby lacks a snapshot that is older than one without a row

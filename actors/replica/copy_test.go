@@ -19,6 +19,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/btrfs"
 	"github.com/cairn-storage/cairn/drivers/dir"
 	"github.com/cairn-storage/cairn/drivers/drivertest"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/drivers/sim"
 	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/drivers/zfs"
@@ -164,7 +165,7 @@ func sweepCopies(t *testing.T, disks func(*testing.T) *disks, usual int) {
 		t.Fatalf("left behind:\n%s\nbefore:\n%s", left, before)
 	}
 	source := clean.disks.left(t, "node-1")
-	seed, every := rand.Uint64(), drivertest.Every(t, usual)
+	seed, every := testseed.Get(t), drivertest.Every(t, usual)
 	t.Logf("seed %d, one crash point in %d of %v", seed, every, points)
 	random := rand.New(rand.NewPCG(seed, 0))
 	for _, id := range slices.Sorted(maps.Keys(points)) {

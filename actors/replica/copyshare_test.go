@@ -10,6 +10,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/drivertest"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -55,7 +56,7 @@ func sweepCopiesOfShare(t *testing.T, disks func(*testing.T) *disks, pool cairn.
 	if err := clean.isCopy(pool); err != nil {
 		t.Fatal(err)
 	}
-	seed, every := rand.Uint64(), drivertest.Every(t, usual)
+	seed, every := testseed.Get(t), drivertest.Every(t, usual)
 	t.Logf("seed %d, one crash point in %d of %v", seed, every, points)
 	random := rand.New(rand.NewPCG(seed, 0))
 	for _, id := range slices.Sorted(maps.Keys(points)) {

@@ -16,6 +16,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/drivertest"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -120,7 +121,7 @@ var errNotReached = errors.New("was not reached")
 // asked to.
 func sweep(t *testing.T, points, usual int, play func(at int) error) {
 	t.Helper()
-	seed, every, covered := rand.Uint64(), drivertest.Every(t, usual), 0
+	seed, every, covered := testseed.Get(t), drivertest.Every(t, usual), 0
 	t.Logf("seed %d, one crash point in %d", seed, every)
 	r := rand.New(rand.NewPCG(seed, 0))
 	for at := 1; at <= points; at++ {

@@ -12,6 +12,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/dir"
 	"github.com/cairn-storage/cairn/drivers/drivertest"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -52,7 +53,7 @@ func sweepMoves(t *testing.T, from, to func(*testing.T) *disks, usual int) {
 	if err := check(); err != nil {
 		t.Fatal(err)
 	}
-	seed, every := rand.Uint64(), drivertest.Every(t, usual)
+	seed, every := testseed.Get(t), drivertest.Every(t, usual)
 	t.Logf("seed %d, one crash point in %d of %v", seed, every, points)
 	random := rand.New(rand.NewPCG(seed, 0))
 	for _, id := range slices.Sorted(maps.Keys(points)) {

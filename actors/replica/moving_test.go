@@ -5,13 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/share"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -55,7 +55,7 @@ func TestMovesThroughEverything(t *testing.T) {
 		return
 	}
 	const runs = 60
-	first := rand.Uint64()
+	first := testseed.Get(t)
 	t.Logf("seeds %d and the %d after it", first, runs-1)
 	for i := range uint64(runs) {
 		playMoves(t, first+i, 50)

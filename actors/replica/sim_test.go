@@ -17,6 +17,7 @@ import (
 	"github.com/cairn-storage/cairn/actors/sim"
 	"github.com/cairn-storage/cairn/actors/wake"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -266,7 +267,7 @@ func TestSimulation(t *testing.T) {
 		t.Logf("trace %x", simulate(t, *simSeed, 100))
 		return
 	}
-	first := rand.Uint64()
+	first := testseed.Get(t)
 	t.Logf("seeds %d and the 49 after it", first)
 	for i := range uint64(50) {
 		simulate(t, first+i, 100)
@@ -274,8 +275,7 @@ func TestSimulation(t *testing.T) {
 }
 
 func TestSameSeedSameTrace(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testseed.Get(t)
 	want, others := simulate(t, seed, 25), make(map[uint64]bool)
 	for i := range uint64(100) {
 		if got := simulate(t, seed, 25); got != want {

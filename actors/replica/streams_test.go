@@ -18,6 +18,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/btrfs"
 	"github.com/cairn-storage/cairn/drivers/dir"
 	"github.com/cairn-storage/cairn/drivers/drivertest"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -111,8 +112,7 @@ func mountBtrfs(t *testing.T, path string) string {
 }
 
 func promoteAround(t *testing.T, open func(*member) drivers.Pool, caps []cairn.Capability) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testseed.Get(t)
 	random := rand.New(rand.NewPCG(seed, 1))
 	s := &streams{newFleetOn(t, 3, cairn.FailoverManual, caps, open, readable), random}
 	const files, size = 32, 64 << 10

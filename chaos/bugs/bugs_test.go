@@ -19,6 +19,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
 // root is the directory of the module.
@@ -75,15 +77,15 @@ func TestEveryBugApplies(t *testing.T) {
 	}
 }
 
-// TestEveryBugCompiles is the other half of that: a bug that does not compile proves nothing. With "today" each one has its turn within four days.
+// TestEveryBugCompiles is the other half of that: a bug that does not compile proves nothing. "sample" compiles a quarter.
 func TestEveryBugCompiles(t *testing.T) {
 	which := os.Getenv("CAIRN_BUGS")
 	if which == "" {
 		t.Skip("compiles a good part of the project once for every bug: make bugs")
 	}
 	all := bugs(t)
-	if which == "today" {
-		all = inTurn(t, all, 4)
+	if which == "sample" {
+		all = sample(t, all, 4)
 	}
 	for _, b := range all {
 		t.Run(b.name, func(t *testing.T) {
@@ -99,7 +101,7 @@ func TestEveryBugCompiles(t *testing.T) {
 	}
 }
 
-// TestRepro plants the bugs that CAIRN_BUGS names, or those whose turn it is ("today"), and searches.
+// TestRepro plants the bugs that CAIRN_BUGS names, or those that are soon found ("all", or an eighth of them with "sample"), and searches.
 func TestRepro(t *testing.T) {
 	which := os.Getenv("CAIRN_BUGS")
 	if which == "" {
@@ -107,8 +109,11 @@ func TestRepro(t *testing.T) {
 	}
 	all := bugs(t)
 	budget := 10 * time.Minute
-	if which == "today" {
-		all = inTurn(t, slices.DeleteFunc(all, func(b *bug) bool { return b.found == "" }), 8) // of those that are soon found
+	if which == "sample" || which == "all" {
+		all = slices.DeleteFunc(all, func(b *bug) bool { return b.found == "" })
+		if which == "sample" {
+			all = sample(t, all, 8)
+		}
 	} else {
 		all = slices.DeleteFunc(all, func(b *bug) bool { return !slices.Contains(strings.Split(which, ","), b.name) })
 		if len(all) == 0 {
@@ -120,24 +125,17 @@ func TestRepro(t *testing.T) {
 	}
 }
 
-// inTurn returns the bugs whose turn it is: a few every day, and all of them within so many days.
-func inTurn(t *testing.T, all []*bug, days int) []*bug {
+// sample returns one in n of the bugs. The seed selects which.
+func sample(t *testing.T, all []*bug, n uint64) []*bug {
 	t.Helper()
-	day := int(time.Now().Unix() / 86400)
-	if text := os.Getenv("CAIRN_BUGS_DAY"); text != "" {
-		n, err := strconv.Atoi(text)
-		if err != nil {
-			t.Fatal(err)
-		}
-		day = n
-	}
+	seed := testseed.Get(t)
 	var some []*bug
 	for i, b := range all {
-		if i%days == day%days {
+		if uint64(i)%n == seed%n {
 			some = append(some, b)
 		}
 	}
-	t.Logf("day %d: %d of %d bugs (CAIRN_BUGS_DAY=%d repeats the choice)", day, len(some), len(all), day)
+	t.Logf("%d of %d bugs", len(some), len(all))
 	return some
 }
 
@@ -155,8 +153,11 @@ func (b *bug) mustBeFound(t *testing.T, budget time.Duration) {
 	ctx, cancel := context.WithTimeout(t.Context(), budget)
 	defer cancel()
 	began := time.Now()
-	for tries := 1; ; tries++ {
-		out, err := command(ctx, filepath.Join(root, b.pkg), b.env, search, "-test.v", "-test.count=1", "-test.timeout=10m", "-test.run=^("+b.run+")$")
+	first := testseed.Get(t)
+	for tries := uint64(1); ; tries++ {
+		seed := first + (tries-1)*1000 // a search uses the seeds that follow its own
+		env := append([]string{fmt.Sprint("CAIRN_SEED=", seed), fmt.Sprint("RAPID_SEED=", seed)}, b.env...)
+		out, err := command(ctx, filepath.Join(root, b.pkg), env, search, "-test.v", "-test.count=1", "-test.timeout=10m", "-test.run=^("+b.run+")$")
 		var failed *exec.ExitError
 		switch {
 		case ctx.Err() != nil:

@@ -5,5 +5,5 @@
 // test that knows nothing of the bug: random histories that are judged by what must always hold.
 //
 //	make repro-NAME   # plants one bug and runs its search until it is found, 10 minutes at most
-//	make bugs         # all patches apply and compile, and some of the bugs, other ones every day, are found
+//	make bugs         # all patches apply; a sample that SEED selects compiles and is found
 package bugs

@@ -21,8 +21,7 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestClusters runs clusters side by side until they have lived CAIRN_VIRTUAL_HOURS hours together, from CAIRN_VIRTUAL_SEED on. make virtual
-// draws one.
+// TestClusters runs clusters side by side until they have lived CAIRN_VIRTUAL_HOURS hours together, from CAIRN_VIRTUAL_SEED on.
 func TestClusters(t *testing.T) {
 	hours, seed := number(t, "CAIRN_VIRTUAL_HOURS", 4), number(t, "CAIRN_VIRTUAL_SEED", 1)
 	life := min(hours, number(t, "CAIRN_VIRTUAL_LIFE", 20)) // of one cluster

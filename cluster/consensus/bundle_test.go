@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -251,8 +252,7 @@ func TestQueueBesideAnOlderNode(t *testing.T) {
 // TestQueueAnswersOnce plays random callers, deadlines and failures: each command is in at most one entry, who is told that it
 // was not done is in none, and who gets a result gets its own.
 func TestQueueAnswersOnce(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testseed.Get(t)
 	synctest.Test(t, func(t *testing.T) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		var mu sync.Mutex

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/lease"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
 var terms = lease.Terms{TTL: 2 * time.Second, Margin: 500 * time.Millisecond}
@@ -147,8 +148,7 @@ func TestADownNodeOfAnEarlierTermIsNotBackUntilHeard(t *testing.T) {
 // TestNoLeaseOutlivesItsNodesDownState plays random delays, pauses, lost messages and changes of leader against the rule
 // that everything else rests on: when a leader commits that a node is down, the node holds no lease.
 func TestNoLeaseOutlivesItsNodesDownState(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testseed.Get(t)
 	for round := range uint64(200) {
 		playLeases(t, rand.New(rand.NewPCG(seed, round)))
 		if t.Failed() {

@@ -10,13 +10,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/archive"
 	"github.com/cairn-storage/cairn/drivers/drivertest"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
@@ -89,8 +89,7 @@ func TestLabel(t *testing.T) {
 // TestChangesOfLargeFiles changes a file at random, and sends no more than the changes.
 func TestChangesOfLargeFiles(t *testing.T) {
 	const size = 8 << 20
-	seed := uint64(time.Now().UnixNano())
-	t.Logf("seed %d", seed)
+	seed := testseed.Get(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	from, to := newTree(t), newTree(t)
 	file := filepath.Join(from, "disk")

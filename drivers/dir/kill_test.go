@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn/drivers/drivertest"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
 // killedActions is how long the life is that the children live through, until one of them reaches its end.
@@ -28,8 +29,8 @@ func TestKill(t *testing.T) {
 		liveOn(t, path)
 		return
 	}
-	for range 3 {
-		seed := rand.Uint64()
+	first := testseed.Get(t)
+	for seed := first; seed != first+3; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { testKill(t, seed) })
 	}
 }

@@ -3,12 +3,13 @@ package drivertest
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
 // small is the harness of the small pool with one defect. It is the Data of its disks too, and finds them by the names that
@@ -150,8 +151,7 @@ func TestSweepFindsDefects(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(string(tt.defect), func(t *testing.T) {
-			seed := rand.Uint64()
-			t.Logf("seed %d", seed)
+			seed := testseed.Get(t)
 			report := Sweep(t, smallHarness(tt.defect), seed)
 			if !strings.Contains(strings.Join(report.Failures, "\n"), tt.want) {
 				t.Errorf("no failure says %q: %d failures\n%s", tt.want, len(report.Failures), strings.Join(report.Failures, "\n"))

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
 // needsNoSpace matches the names of steps that work on a full disk.
@@ -62,7 +63,7 @@ func (d *FullDisk) fails(name string) bool {
 // must fail with cairn.ErrNoSpace, damage nothing and leave no partial copy. Once there is space, it
 // must succeed in the same process. CAIRN_SWEEP_EVERY and CAIRN_SEED choose the sample.
 func FullDiskSweep(t *testing.T, h Harness) {
-	seed := sweepSeed(t)
+	seed := testseed.Get(t)
 	h.Every = Every(t, cmp.Or(h.Every, usualEvery))
 	t.Logf("full-disk sweep CAIRN_SEED=%d, one step in %d", seed, h.Every)
 	report := sweepScenarios(t, h, seed, (*sweeper).fillAtEachStep)

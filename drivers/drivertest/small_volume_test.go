@@ -4,13 +4,13 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"strings"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
 // The mistakes of those who keep volumes.
@@ -205,8 +205,7 @@ func TestConformanceFindsDefectsOfVolumes(t *testing.T) {
 }
 
 func TestSweepFindsDefectsOfVolumes(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testseed.Get(t)
 	report := Sweep(t, smallVolumeHarness(growsByMark), seed)
 	if failures := strings.Join(report.Failures, "\n"); !strings.Contains(failures, "grow: crash after") || !strings.Contains(failures, "its volume is another one") {
 		t.Errorf("the sweep did not find it: %d failures\n%s", len(report.Failures), failures)

@@ -19,6 +19,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
 // usualEvery is one in how many crash points CrashSweep tries where nothing else is said.
@@ -145,26 +146,9 @@ func Every(t *testing.T, usual int) int {
 	return every
 }
 
-// seedEnv is the environment's word on which sweep is done again.
-const seedEnv = "CAIRN_SEED"
-
-// sweepSeed is drawn, unless CAIRN_SEED repeats an earlier sweep.
-func sweepSeed(t *testing.T) uint64 {
-	t.Helper()
-	set, ok := os.LookupEnv(seedEnv)
-	if !ok {
-		return rand.Uint64()
-	}
-	seed, err := strconv.ParseUint(set, 10, 64)
-	if err != nil {
-		t.Fatalf("%s=%q: want the number that a sweep has printed", seedEnv, set)
-	}
-	return seed
-}
-
 // CrashSweep fails the test for everything that Sweep finds.
 func CrashSweep(t *testing.T, h Harness) {
-	seed := sweepSeed(t)
+	seed := testseed.Get(t)
 	h.Every = Every(t, cmp.Or(h.Every, usualEvery))
 	few, inFew := sparse(h.Every)
 	t.Logf("crash sweep CAIRN_SEED=%d, one crash point in %d, of one scenario in %d", seed, inFew, few)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
@@ -328,8 +329,7 @@ func TestLateCommand(t *testing.T) {
 
 // Random histories of leases, failovers, stops, restarts and calls: nothing is ever reachable that must not be.
 func TestNeverReachableWithoutALease(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testseed.Get(t)
 	for round := range uint64(50) {
 		synctest.Test(t, func(t *testing.T) { history(t, rand.New(rand.NewPCG(seed, round))) })
 		if t.Failed() {

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
 func ipRules(text string) (rules []cairn.AccessRule) {
@@ -60,7 +61,7 @@ var (
 
 // Whatever network is spelled, Ganesha reads it, and what it reads is that network.
 func TestSpell(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testseed.Get(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	for round := range 3000 {
 		var raw [16]byte

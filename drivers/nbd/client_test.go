@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
 // Real clients, with the name and the secret in the forms that their users write.
@@ -171,8 +172,7 @@ func (s *served) try(name string, args ...string) (string, error) {
 // image is a file with data and holes.
 func (s *served) image() (path string, content []byte) {
 	s.Helper()
-	seed := uint64(time.Now().UnixNano())
-	s.Logf("seed %d", seed)
+	seed := testseed.Get(s)
 	random := mathrand.New(mathrand.NewPCG(seed, 0))
 	path, content = s.file("image", volumeSize), make([]byte, volumeSize)
 	file, err := os.OpenFile(path, os.O_WRONLY, 0)

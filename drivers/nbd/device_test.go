@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
 // loop makes a block device of an image.
@@ -41,8 +42,7 @@ func TestDeviceKeepsWhatIsWritten(t *testing.T) {
 			d, err := openDevice(path, false)
 			f.must(err)
 			defer d.close()
-			seed := rand.Uint64()
-			t.Logf("seed %d", seed)
+			seed := testseed.Get(t)
 			f.compare(d, rand.New(rand.NewPCG(seed, 0)))
 		})
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/drivers/record"
 )
 
@@ -199,7 +200,7 @@ func parseRules(text string) (rules []cairn.AccessRule) {
 
 // Whatever the rules are, a client gets the highest level of those that match it, and networks never overlap.
 func TestClientsAreTheHighestLevel(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testseed.Get(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	for round := range 500 {
 		var rules []cairn.AccessRule

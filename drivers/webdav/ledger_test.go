@@ -12,9 +12,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
 func newSizedFixture(t *testing.T, size int64) *fixture {
@@ -174,8 +174,7 @@ func TestReservationNeverOverflows(t *testing.T) {
 // TestCountSurvivesAnything runs random changes from many clients on few names, so that they collide, and compares the
 // count with the directory.
 func TestCountSurvivesAnything(t *testing.T) {
-	seed := uint64(time.Now().UnixNano())
-	t.Logf("seed %d", seed)
+	seed := testseed.Get(t)
 	f := newSizedFixture(t, 50_000)
 	f.export()
 	paths := []string{"/a", "/b", "/d", "/d/a", "/d/b", "/d/e", "/d/e/a", "/f", "/f/a"}
