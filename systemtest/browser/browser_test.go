@@ -63,7 +63,7 @@ func chromium(t *testing.T) string {
 // start makes a cluster of three servers.
 func start(t *testing.T) *local.Cluster {
 	t.Helper()
-	build := exec.Command("go", "build", "-o", binary, "../../cmd/cairn")
+	build := exec.Command("go", "build", "-C", "../..", "-o", binary, "./cmd/cairn")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build of cairn: %v: %s", err, out)
 	}

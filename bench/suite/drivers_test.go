@@ -1,4 +1,4 @@
-package bench
+package suite
 
 import (
 	"os"
@@ -13,7 +13,7 @@ func metricsOf(b *testing.B, pkg, name string, count int) func(unit string) []fl
 	b.Helper()
 	var out []byte
 	for range count {
-		one, err := exec.CommandContext(b.Context(), "go", "test", "-v", "-run", "^$", "-bench", name, "-benchtime", "1x", pkg).CombinedOutput()
+		one, err := exec.CommandContext(b.Context(), "go", "test", "-C", "../..", "-v", "-run", "^$", "-bench", name, "-benchtime", "1x", pkg).CombinedOutput()
 		if err != nil {
 			b.Fatalf("%s: %v\n%s", name, err, one)
 		}
@@ -35,7 +35,7 @@ func metricsOf(b *testing.B, pkg, name string, count int) func(unit string) []fl
 
 func (r *report) nbd(b *testing.B) {
 	for _, job := range []string{"randread-4k-depth-32", "randwrite-4k-depth-32", "read-1m-depth-4", "write-1m-depth-4"} {
-		metric := metricsOf(b, "../drivers/nbd", "Fio/(?i)tls/^"+job, 1)
+		metric := metricsOf(b, "./drivers/nbd", "Fio/(?i)tls/^"+job, 1)
 		r.result(row{
 			what: "NBD with TLS, " + job + ": rate against the faster of qemu-nbd and nbdkit", unit: "×", goal: atLeast(0.9), why: "volumes",
 			figures: []float64{min(metric("of-qemu-nbd")[0], metric("of-nbdkit")[0])}, detail: short(metric("iops")[0]) + "/s; median of nine rounds",
@@ -47,7 +47,7 @@ func (r *report) stream(b *testing.B) {
 	if os.Getuid() != 0 {
 		b.Skip("needs root, to mount btrfs")
 	}
-	metric := metricsOf(b, "../replication", "Btrfs", rounds)
+	metric := metricsOf(b, "./replication", "Btrfs", rounds)
 	r.result(row{
 		what: "stream between two nodes: rate against btrfs send and receive", figures: metric("ratio"), unit: "×", goal: atLeast(0.8), why: "streams-between-btrfs",
 		detail: short(middle(metric("MiB/s"))) + " MiB/s",

@@ -1,4 +1,4 @@
-package bench
+package suite
 
 import (
 	"context"
@@ -29,10 +29,10 @@ func freeAddresses(b *testing.B, n int) (addresses []string) {
 	return addresses
 }
 
-// startEtcd runs three members of the version in etcd/go.mod, with their default settings, and returns a client of the leader.
+// startEtcd runs three members of the version in ../etcd/go.mod, with their default settings, and returns a client of the leader.
 func startEtcd(b *testing.B) *etcd.Client {
 	b.Helper()
-	program, addresses := build(b, "etcd", "go.etcd.io/etcd/server/v3"), freeAddresses(b, 6)
+	program, addresses := build(b, "../etcd", "go.etcd.io/etcd/server/v3"), freeAddresses(b, 6)
 	clients, peers := addresses[:3], addresses[3:]
 	var members []string
 	for i, peer := range peers {

@@ -1,4 +1,4 @@
-package bench
+package suite
 
 import (
 	"context"
@@ -22,7 +22,7 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-const pageFile = "../docs/performance.md"
+const pageFile = "../../docs/performance.md"
 
 // BenchmarkCairn measures everything that has a goal. A missed goal is reported and fails nothing: what a machine can do on a bad day is not a
 // property of the code. CAIRN_BENCH_PAGE=write writes the page, and =compare fails if a ratio is far below that on the page.
@@ -48,7 +48,7 @@ func BenchmarkCairn(b *testing.B) {
 	switch mode := os.Getenv("CAIRN_BENCH_PAGE"); {
 	case b.Failed():
 	case mode == "write":
-		check(b, os.WriteFile("../docs/images/cost.svg", []byte(plot(r.curves)), 0o644))
+		check(b, os.WriteFile("../../docs/images/cost.svg", []byte(plot(r.curves)), 0o644))
 		check(b, os.WriteFile(pageFile, []byte(r.page(processor(b))), 0o644))
 	case mode == "compare":
 		page, err := os.ReadFile(pageFile)

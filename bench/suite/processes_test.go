@@ -1,4 +1,4 @@
-package bench
+package suite
 
 import (
 	"context"
@@ -49,7 +49,7 @@ const (
 // startServers runs n server processes with default timings.
 func startServers(b *testing.B, n int, poolSize string, kind pools) *replicated {
 	b.Helper()
-	c, err := local.New(local.Config{Dir: b.TempDir(), Executable: build(b, "..", "./cmd/cairn"), PoolSize: poolSize})
+	c, err := local.New(local.Config{Dir: b.TempDir(), Executable: build(b, "../..", "./cmd/cairn"), PoolSize: poolSize})
 	check(b, err)
 	b.Cleanup(func() { check(b, c.Close()) })
 	self, err := os.Executable()
@@ -71,7 +71,7 @@ func startServers(b *testing.B, n int, poolSize string, kind pools) *replicated 
 // build compiles a program of the module in dir, unless bin has it already.
 func build(b *testing.B, dir, program string) string {
 	b.Helper()
-	binary, err := filepath.Abs(filepath.Join("..", "bin", "bench", program))
+	binary, err := filepath.Abs(filepath.Join("..", "..", "bin", "bench", program))
 	check(b, err)
 	if out, err := exec.CommandContext(b.Context(), "go", "build", "-C", dir, "-o", binary, program).CombinedOutput(); err != nil {
 		b.Fatalf("build of %s: %v\n%s", program, err, out)
