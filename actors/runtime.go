@@ -306,7 +306,7 @@ const noSpaceRetry = 10 * time.Second
 func (r *Runtime) settle(m *mailbox, outcome Outcome, err error) time.Duration {
 	if err != nil {
 		r.stats.Failures++
-		if _, ok := err.(*panicked); ok {
+		if _, ok := errors.AsType[*panicked](err); ok {
 			r.stats.Panics++
 		}
 		m.pass.err = err.Error()
@@ -341,7 +341,7 @@ func (r *Runtime) backoff(attempts uint16) time.Duration {
 // log says that an actor began to fail and that it recovered; the attempts in between are for those who look closely.
 func (r *Runtime) log(kind cairn.Kind, id string, failedBefore uint16, wait time.Duration, err error) {
 	actor := Key{kind, id}.String()
-	if p, ok := err.(*panicked); ok {
+	if p, ok := errors.AsType[*panicked](err); ok {
 		r.cfg.Logger.Error("actor panicked; it tries again", "actor", actor, "error", err, "in", wait.Round(time.Millisecond), "stack", p.stack)
 		return
 	}

@@ -155,7 +155,7 @@ func TestFailuresKeepTheirSentinel(t *testing.T) {
 		if got := fmt.Sprint(err); got != "share x: "+sentinel.Error() {
 			t.Errorf("got %q", got)
 		}
-		if unwrapped := err.(*remote).Unwrap(); unwrapped != sentinel {
+		if unwrapped := err.(*remote).Unwrap(); unwrapped != sentinel { //nolint:errorlint // tests the identity
 			t.Errorf("%v became %v", sentinel, unwrapped)
 		}
 	}

@@ -146,7 +146,7 @@ func TestSenderBreaksOff(t *testing.T) {
 			}))
 			var got taken
 			_, err := l.client("n2", "n1", h).Pull(t.Context(), "n1", request(), got.take)
-			if !errors.Is(err, cairn.ErrUnavailable) || trouble != cairn.ErrUnavailable && errors.Is(err, trouble) || got.whole {
+			if !errors.Is(err, cairn.ErrUnavailable) || !errors.Is(trouble, cairn.ErrUnavailable) && errors.Is(err, trouble) || got.whole {
 				t.Errorf("%v after %d bytes: %v, whole %t", trouble, size, err, got.whole)
 			}
 		}

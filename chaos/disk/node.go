@@ -79,7 +79,7 @@ func (n *node) Create(ctx context.Context, name string, flags uint32, mode uint3
 	}
 	child := inode.Operations().(*node) // WrapChild makes no other
 	if closer, ok := handle.(fs.FileReleaser); ok {
-		closer.Release(ctx)
+		_ = closer.Release(ctx)
 	}
 	file, err := os.OpenFile(filepath.Join(n.path(), name), int(flags)&syscall.O_ACCMODE, 0)
 	if err != nil {

@@ -33,7 +33,7 @@ func TestKilledWhileFounding(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer s.close()
+			defer func() { _ = s.close() }()
 			if err := c.left(s); err != nil {
 				t.Fatal(err)
 			}

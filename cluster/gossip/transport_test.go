@@ -14,7 +14,7 @@ func TestStreamsAreBounded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer transport.Shutdown()
+	defer func() { _ = transport.Shutdown() }()
 	var clients []net.Conn
 	var newest net.Conn
 	for range maxStreams + 1 {

@@ -2,6 +2,7 @@ package guard_test
 
 import (
 	"bytes"
+	"errors"
 	"log/slog"
 	"strings"
 	"sync/atomic"
@@ -97,7 +98,7 @@ func TestSuffixLetsOtherErrorsPass(t *testing.T) {
 	check(t, log.DeleteRange(1, 1)) // what a snapshot has made needless
 	for range 2 {
 		full.writes.Store(1)
-		if err := log.StoreLog(&raft.Log{Index: 4}); err != syscall.ENOSPC {
+		if err := log.StoreLog(&raft.Log{Index: 4}); !errors.Is(err, syscall.ENOSPC) {
 			t.Errorf("write on a full disk: %v", err)
 		}
 		check(t, log.DeleteRange(3, 3))

@@ -20,6 +20,7 @@ export async function ask(call, request) {
   return answer;
 }
 
+/** @param {{name: string, label: string, value?: string, options?: string[][], type?: string, hint?: string, required?: boolean}} spec */
 function field({ name, label, value = '', options, type = 'text', hint, ...more }) {
   const input = options
     ? h('select', { name, ...more }, options.map(([key, text]) => h('option', { value: key, selected: key === value }, text)))
@@ -31,7 +32,8 @@ function field({ name, label, value = '', options, type = 'text', hint, ...more 
 export function perform(action, on, session) {
   let token = crypto.randomUUID(); // of the change, however often it is sent
   const words = h('p', {}), outcome = h('div', { role: 'status' });
-  const values = () => Object.fromEntries([...form.elements].filter(one => one.name).map(one => [one.name, one.type === 'checkbox' ? one.checked : one.value.trim()]));
+  const inputs = () => /** @type {HTMLInputElement[]} */ ([...form.elements]);
+  const values = () => Object.fromEntries(inputs().filter(one => one.name).map(one => [one.name, one.type === 'checkbox' ? one.checked : one.value.trim()]));
   const go = h('button', { class: 'main' }, action.label), dry = h('button', { type: 'button' }, 'Dry run'), close = h('button', { type: 'button' }, 'Cancel');
   const risk = action.risk?.(on);
   const form = h('form', { method: 'dialog' },
@@ -43,7 +45,7 @@ export function perform(action, on, session) {
 
   const told = (...lines) => outcome.replaceChildren(...lines.flat().filter(Boolean));
   const send = async dryRun => {
-    if (dryRun ? [...form.elements].some(one => one.name !== 'sure' && !one.reportValidity()) : !form.reportValidity()) return null;
+    if (dryRun ? inputs().some(one => one.name !== 'sure' && !one.reportValidity()) : !form.reportValidity()) return null;
     for (const one of [go, dry]) one.disabled = true;
     told(h('p', { class: 'small' }, 'Asking the cluster …'));
     const answer = await ask(action.call, { ...action.request(on, values()), mutation: dryRun ? { dryRun } : { token } });
@@ -56,7 +58,7 @@ export function perform(action, on, session) {
   const again = () => words.replaceChildren(command(...action.words(on, values(), session)));
 
   form.addEventListener('input', event => {
-    if (event.target.name !== 'sure') token = crypto.randomUUID(); // a revert whose answer was lost must not be made twice
+    if (/** @type {HTMLInputElement} */ (event.target).name !== 'sure') token = crypto.randomUUID(); // a revert whose answer was lost must not be made twice
     again();
     told();
   });

@@ -15,6 +15,7 @@ const connection = document.getElementById('connection');
 const pages = { cluster, shares: lists.shares, volumes: lists.volumes, snapshots: lists.snapshots, groups: lists.groups, tasks: lists.tasks, events: lists.events };
 const details = { share, volume: share, node };
 
+/** @type {import('./login.js').Session} */
 let session = {};
 let stop = () => {};
 let wait = 0;
@@ -106,13 +107,14 @@ function enter(newest) {
 
 // What elements do that dom.js draws anew.
 document.addEventListener('click', async event => {
-  if (event.target.closest?.('.skip')) { // the part of the address behind # is the page
+  const target = /** @type {HTMLElement} */ (event.target);
+  if (target.closest?.('.skip')) { // the part of the address behind # is the page
     event.preventDefault();
     return main.focus();
   }
-  const act = event.target.closest?.('[data-act]');
+  const act = /** @type {HTMLElement} */ (target.closest?.('[data-act]'));
   if (act) return perform(actions[act.dataset.act], JSON.parse(act.dataset.on), session);
-  const button = event.target.closest?.('[data-copy]');
+  const button = /** @type {HTMLElement} */ (target.closest?.('[data-copy]'));
   if (!button) return;
   await navigator.clipboard.writeText(button.dataset.copy);
   announce('Copied');

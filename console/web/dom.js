@@ -3,14 +3,21 @@
 const SVG = 'http://www.w3.org/2000/svg';
 const drawn = new Set(['svg', 'rect', 'path']);
 
-// h makes an element. Attributes that are null or false are left out; children that are null or false, too.
+/**
+ * h creates an element. It leaves out attributes and children that are null or false.
+ * @template {string} Name
+ * @param {Name} name
+ * @param {Record<string, any>} attributes
+ * @param {...any} children
+ * @returns {Name extends keyof HTMLElementTagNameMap ? HTMLElementTagNameMap[Name] : SVGElement}
+ */
 export function h(name, attributes = {}, ...children) {
   const element = drawn.has(name) ? document.createElementNS(SVG, name) : document.createElement(name);
   for (const [key, value] of Object.entries(attributes)) {
     if (value !== null && value !== undefined && value !== false) element.setAttribute(key, value === true ? '' : value);
   }
   element.append(...children.flat(Infinity).filter(child => child !== null && child !== undefined && child !== false));
-  return element;
+  return /** @type {any} */ (element);
 }
 
 // show makes the children of an element equal to the given ones, and keeps what is equal already: focus, selection and scroll positions stay.

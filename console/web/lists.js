@@ -9,7 +9,7 @@ import { active, errorOf, eventList, isVolume, link, mark, poolOf, staleNote, st
 import { table } from './table.js';
 
 // page makes a page of a table: its first call has the rows.
-function page({ name, words, calls, noun, empty, columns, select, makes }) {
+function page({ name, words, calls, noun, empty, columns, select = undefined, makes = false }) {
   let rows = null, top = null;
   return {
     title: () => name,

@@ -16,7 +16,14 @@ export async function session() {
 
 export const leave = () => ask('DELETE');
 
-// login shows how to get in; entered() is called with the session.
+/** @typedef {{user?: string, role?: string, project?: string, certificate?: string, error?: {message: string}}} Session */
+
+/**
+ * login shows how to log in.
+ * @param {HTMLElement} main
+ * @param {Session} session
+ * @param {(session: Session) => void} entered
+ */
 export function login(main, { certificate, error }, entered) {
   const problem = h('p', { class: 'fault', role: 'alert', hidden: !error }, error?.message ?? '');
   const enter = h('button', { type: 'button', class: 'main' }, `Log in as ${certificate}`);

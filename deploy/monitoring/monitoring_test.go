@@ -89,7 +89,7 @@ func TestDashboardSchema(t *testing.T) {
 	runtime.RegisterPanelcfgVariant(timeseries.VariantConfig())
 	runtime.RegisterPanelcfgVariant(bargauge.VariantConfig())
 	runtime.RegisterDataqueryVariant(prometheus.VariantConfig())
-	//lint:ignore SA1019 this is the format that every Grafana since 9 reads
+	//nolint:staticcheck // this is the format that every Grafana since 9 reads
 	var board dashboard.Dashboard
 	var problems cog.BuildErrors
 	if err := board.UnmarshalJSONStrict(text); err != nil && !errors.As(err, &problems) {

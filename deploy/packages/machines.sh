@@ -1,3 +1,4 @@
+# shellcheck shell=bash disable=SC2154 # the script `test` sets the variables
 # Part of the package test: machines that boot a real systemd with systemd-nspawn. They share the
 # test's network namespace, which has only loopback.
 

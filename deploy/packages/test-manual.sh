@@ -1,3 +1,4 @@
+# shellcheck shell=bash disable=SC2154 # machines.sh sets the variables
 # Part of the package test: the commands of the manual, on three clean machines.
 
 # page MARK: what the pages have for it.

@@ -1,3 +1,4 @@
+# shellcheck shell=bash disable=SC2154 # machines.sh sets the variables
 # Part of the package test: one machine that serves every protocol under the shipped unit.
 
 step "a machine with Samba, Ganesha, tgt and restic"

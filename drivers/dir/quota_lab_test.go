@@ -131,7 +131,7 @@ func (s leanStorage) Open(ctx context.Context, step drivertest.Step) (drivers.Po
 		}
 		var done error
 		err := step(name, func() error { done = do(); return done })
-		if err != done {
+		if !errors.Is(err, done) {
 			dead.Store(&err)
 		}
 		return err

@@ -56,7 +56,7 @@ func TestReplay(t *testing.T) {
 func replayed(t *testing.T, as string) {
 	t.Log("begins")
 	t.Run("a b", func(t *testing.T) {
-		t.Run("c/d", func(*testing.T) { os.Stdout.WriteString("prints no newline") })
+		t.Run("c/d", func(*testing.T) { _, _ = os.Stdout.WriteString("prints no newline") })
 		t.Run("skipped", func(t *testing.T) { t.Skip("skipped clause: the pool cannot") })
 		t.Run("broken", func(t *testing.T) {
 			if as == "fails" {

@@ -104,7 +104,7 @@ func (s *socket) wait(do func(net.Conn) error) error {
 	if err != nil {
 		return err
 	}
-	defer control(s.eager, func(fd int) error { return unix.SetNonblock(fd, false) }) // which FileConn has changed for both
+	defer func() { _ = control(s.eager, func(fd int) error { return unix.SetNonblock(fd, false) }) }() // which FileConn has changed for both
 	defer conn.Close()
 	if err := conn.SetWriteDeadline(s.patience); err != nil {
 		return err

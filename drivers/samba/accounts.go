@@ -7,7 +7,7 @@ import (
 	"strings"
 	"unicode/utf16"
 
-	//lint:ignore SA1019 NTLM knows a password by this ([MS-NLMP] 3.3.2); passwords of logins have 160 random bits
+	//nolint:staticcheck // NTLM knows a password by this ([MS-NLMP] 3.3.2); passwords of logins have 160 random bits
 	"golang.org/x/crypto/md4"
 
 	"github.com/cairn-storage/cairn"

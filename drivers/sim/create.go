@@ -154,7 +154,7 @@ func (z *ZFS) set(c *call) error {
 		if err == nil {
 			err = z.apply(e, set, what)
 		}
-		if f, ok := err.(*failure); ok {
+		if f, ok := errors.AsType[*failure](err); ok {
 			c.warn("%s", f.text)
 		} else if err != nil {
 			return err

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"cmp"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -295,7 +296,7 @@ func checkName(name string, want kinds) error {
 
 // refuse puts what was being done before the reason, if err is one that zfs gives.
 func refuse(what string, err error) error {
-	if f, ok := err.(*failure); ok {
+	if f, ok := errors.AsType[*failure](err); ok {
 		return &failure{text: what + ": " + f.text, code: f.code}
 	}
 	return err

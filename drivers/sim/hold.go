@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -18,7 +19,7 @@ func (z *ZFS) held(c *call, verb string) ([]*snapshot, error) {
 			continue
 		}
 		d, err := z.openSet(at)
-		if f, ok := err.(*failure); ok {
+		if f, ok := errors.AsType[*failure](err); ok {
 			c.warn("%s", f.text)
 			continue
 		}
@@ -87,7 +88,7 @@ func (z *ZFS) holds(c *call) error {
 	}
 	for _, full := range c.args {
 		s, err := z.openSnapshot(full)
-		if f, ok := err.(*failure); ok && len(c.args) == 1 {
+		if f, ok := errors.AsType[*failure](err); ok && len(c.args) == 1 {
 			return fail("%s\nno datasets available", f.text)
 		}
 		if err != nil {
@@ -104,7 +105,7 @@ func (z *ZFS) holds(c *call) error {
 func (z *ZFS) bookmark(c *call) error {
 	from, to := c.args[0], c.args[1]
 	e, err := z.open(from, snapshotKind|bookmarkKind)
-	if f, ok := err.(*failure); ok {
+	if f, ok := errors.AsType[*failure](err); ok {
 		return &failure{text: f.text + "\n" + bookmarkUsage, code: 2}
 	}
 	if err != nil {

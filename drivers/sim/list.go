@@ -2,6 +2,7 @@ package sim
 
 import (
 	"cmp"
+	"errors"
 	"maps"
 	"slices"
 	"strconv"
@@ -67,7 +68,7 @@ func (z *ZFS) collect(c *call, names []string, want kinds, depth int) ([]entity,
 			return nil, unknown("the path %s in the place of a dataset", name)
 		}
 		e, err := z.open(name, everything)
-		if f, ok := err.(*failure); ok {
+		if f, ok := errors.AsType[*failure](err); ok {
 			c.warn("%s", f.text)
 			continue
 		}

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -317,7 +318,7 @@ func (z *ZFS) partialOf(d *dataset) *partial {
 // abandon throws away what a receive that broke off has left.
 func (z *ZFS) abandon(c *call) error {
 	d, err := z.openSet(c.args[0])
-	if f, ok := err.(*failure); ok {
+	if f, ok := errors.AsType[*failure](err); ok {
 		return &failure{text: f.text + "\n" + receiveUsage, code: 2}
 	}
 	if err != nil {

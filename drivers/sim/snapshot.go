@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -16,7 +17,7 @@ func (z *ZFS) snapshot(c *call) error {
 			return &failure{text: snapshotUsage, code: 2}
 		}
 		d, err := z.openSet(at)
-		if f, ok := err.(*failure); ok {
+		if f, ok := errors.AsType[*failure](err); ok {
 			return &failure{text: f.text + "\n" + snapshotUsage, code: 2}
 		}
 		if err != nil {
@@ -31,7 +32,7 @@ func (z *ZFS) snapshot(c *call) error {
 		}
 	}
 	err := z.cutAll(c, cuts)
-	if f, ok := err.(*failure); ok && (len(c.args) > 1 || c.has('r')) {
+	if f, ok := errors.AsType[*failure](err); ok && (len(c.args) > 1 || c.has('r')) {
 		return &failure{text: f.text + "\nno snapshots were created", code: 1}
 	}
 	return err

@@ -97,7 +97,7 @@ func countConnections(portals []netip.AddrPort) (int, error) {
 		return 0, fmt.Errorf("connections of tgtd: %w", err)
 	}
 	count := 0
-	//lint:ignore SA1019 reading /proc is fast enough for a check that runs only while a target pauses
+	//nolint:staticcheck // reading /proc is fast enough for a check that runs only while a target pauses
 	for _, read := range []func() (procfs.NetTCP, error){proc.NetTCP, proc.NetTCP6} {
 		sockets, err := read()
 		if err != nil && !errors.Is(err, fs.ErrNotExist) { // a kernel without IPv6

@@ -145,7 +145,7 @@ func TestKillsTheGroup(t *testing.T) {
 			file := filepath.Join(t.TempDir(), "pid")
 			ctx, cancel := tt.end(t.Context())
 			defer cancel()
-			if tt.want != cairn.ErrTimeout {
+			if !errors.Is(tt.want, cairn.ErrTimeout) {
 				go func() { readPid(t, file); cancel() }()
 			}
 			_, err := tool.NewMachine().Run(ctx, sh(`sleep 1000 & echo $! > "$1.tmp"; mv "$1.tmp" "$1"; wait`, file))

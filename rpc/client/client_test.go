@@ -144,7 +144,7 @@ func (c *ca) serve(uri string, s *script) string {
 	})))
 	pb.RegisterShareServiceServer(g, s)
 	pb.RegisterAccessServiceServer(g, s)
-	go g.Serve(listener)
+	go func() { _ = g.Serve(listener) }()
 	c.t.Cleanup(g.Stop)
 	return listener.Addr().String()
 }
@@ -199,7 +199,7 @@ func TestRetries(t *testing.T) {
 				t.Errorf("got %v, want %v", err, test.want)
 			}
 			for _, sentinel := range cairn.Sentinels() {
-				if errors.Is(err, sentinel) && sentinel != test.want {
+				if errors.Is(err, sentinel) && sentinel != test.want { //nolint:errorlint // compares two sentinels
 					t.Errorf("%v is also %v", err, sentinel)
 				}
 			}

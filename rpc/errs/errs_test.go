@@ -37,7 +37,7 @@ func TestEverySentinelComesBack(t *testing.T) {
 			t.Errorf("%v: text is %q, want %q", sentinel, got, sent)
 		}
 		for _, other := range cairn.Sentinels() {
-			if is := errors.Is(got, other); is != (other == sentinel) {
+			if is := errors.Is(got, other); is != (other == sentinel) { //nolint:errorlint // compares two sentinels
 				t.Errorf("%v came back; errors.Is(%v) is %v", sentinel, other, is)
 			}
 		}

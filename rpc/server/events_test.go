@@ -181,7 +181,7 @@ func TestSlowReader(t *testing.T) {
 		if err != nil {
 			var told uint64
 			if _, text, ok := strings.Cut(err.Error(), "resume after "); ok {
-				fmt.Sscan(strings.TrimSuffix(strings.Fields(text)[0], ":"), &told)
+				_, _ = fmt.Sscan(strings.TrimSuffix(strings.Fields(text)[0], ":"), &told)
 			}
 			if !errors.Is(errs.FromStatus(err), cairn.ErrUnavailable) || told != seq && told+1 != seq {
 				t.Errorf("after event %d the stream ended with: %v", seq, err)

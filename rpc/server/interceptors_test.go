@@ -39,12 +39,12 @@ func TestPanicEndsOneCall(t *testing.T) {
 func TestFailedAndSlowCallsAreLogged(t *testing.T) {
 	c := newCluster(t, 1)
 	api := c.admin()
-	api.Shares().GetShare(t.Context(), &pb.GetShareRequest{Share: "nothing"})
+	_, _ = api.Shares().GetShare(t.Context(), &pb.GetShareRequest{Share: "nothing"})
 	if line := c.awaitLog("nothing"); !strings.Contains(line, "level=INFO") || !strings.Contains(line, "user/admin") || !strings.Contains(line, "GetShare") {
 		t.Errorf("a failed call: %s", line)
 	}
 	c.node("n1").server.limits.slowCall = 0
-	api.Types().ListTypes(t.Context(), &pb.ListTypesRequest{})
+	_, _ = api.Types().ListTypes(t.Context(), &pb.ListTypesRequest{})
 	if line := c.awaitLog("slow"); !strings.Contains(line, "ListTypes") {
 		t.Errorf("a slow call: %s", line)
 	}
@@ -64,7 +64,7 @@ func TestEveryCallHasADeadline(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 	defer cancel()
 	want, _ := ctx.Deadline()
-	s.deadline(ctx, nil, nil, func(ctx context.Context, _ any) (any, error) {
+	_, _ = s.deadline(ctx, nil, nil, func(ctx context.Context, _ any) (any, error) {
 		if got, _ := ctx.Deadline(); !got.Equal(want) {
 			t.Errorf("the caller's deadline %v became %v", want, got)
 		}

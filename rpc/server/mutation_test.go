@@ -223,7 +223,7 @@ func TestPasswords(t *testing.T) {
 		t.Errorf("rules: %v, %v", rules, err)
 	}
 	for _, token := range []string{"", ""} {
-		n1.Access().DenyAccess(ctx, &pb.DenyAccessRequest{Target: on, Kind: "user", Who: "eve"})
+		_, _ = n1.Access().DenyAccess(ctx, &pb.DenyAccessRequest{Target: on, Kind: "user", Who: "eve"})
 		c.settle()
 		shown = append(shown, ask(n1, token, "eve").GetPassword())
 	}

@@ -1,3 +1,4 @@
+# shellcheck shell=dash
 # usage: sh environment.sh COMMAND...
 #
 # Executes a server or a command with settings that it must not depend on.
@@ -11,7 +12,7 @@ export LVM_SYSTEM_DIR=/nonexistent LVM_VG_NAME=unknown
 export JOURNAL_STREAM=1:1 # of a parent whose output went elsewhere
 
 # Without the directories of the storage tools, as under cron.
-path= IFS=:
+path='' IFS=:
 for dir in $PATH; do
   case $dir in */sbin) ;; *) path=$path${path:+:}$dir ;; esac
 done
@@ -20,5 +21,5 @@ PATH=$path
 umask 0377
 ulimit -Sn 64
 trap '' HUP INT QUIT PIPE
-cd /proc
+cd /proc || exit
 exec "$@"

@@ -1,3 +1,4 @@
+# shellcheck shell=bash disable=SC1091,SC2154 # the archive has ./env, and the test sets the variables
 # Three servers go on with the data of the first release, and what was done with its commands is done again.
 # $archive holds that data, $dir is empty.
 tar -xzf "$archive" -C "$dir"

@@ -3,6 +3,7 @@ package cli
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -56,7 +57,7 @@ no node responds.`,
 	run := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		err := run(cmd, args)
-		if _, hasVerdict := err.(*statusExit); err == nil || hasVerdict {
+		if _, hasVerdict := errors.AsType[*statusExit](err); err == nil || hasVerdict {
 			return err
 		}
 		return &statusExit{code: exitUnknown, err: err}

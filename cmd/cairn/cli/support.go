@@ -66,7 +66,7 @@ func (a *App) writeBundle(ctx context.Context, in *bundle) (err error) {
 	parts := []support.Part{{Name: "version.txt", About: "this program and this machine", Get: machineVersions}}
 	r, unusable := a.connect(&in.client)
 	if unusable == nil {
-		defer r.close()
+		defer func() { _ = r.close() }()
 	} else {
 		a.notef("the archive has nothing about the cluster: %s", strings.TrimPrefix(errorLine(unusable), "cairn: "))
 	}

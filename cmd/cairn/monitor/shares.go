@@ -126,7 +126,8 @@ func (s *Shares) decided(v *fsm.View, out chan<- prometheus.Metric) {
 			set(out, s.faults, 1, append(labels(share), string(share.Fault.Code))...)
 			sent++
 		}
-		task, since := v.Task(share.ID), time.Time{}
+		task := v.Task(share.ID)
+		var since time.Time
 		switch {
 		case share.Status == cairn.StatusDeleting: // nobody has written down since when
 			if since = s.deleting[share.ID]; since.IsZero() {

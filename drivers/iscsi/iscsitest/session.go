@@ -176,7 +176,7 @@ func (s *Session) Capacity() (Capacity, error) {
 	const size = 32
 	status, in, err := s.execute([]byte{0: 0x9e, 1: 0x10, 13: size}, nil, size)
 	if err != nil || status != StatusGood || len(in) < size {
-		return Capacity{}, fmt.Errorf("read capacity: status %#x, %d bytes, error %v", status, len(in), err)
+		return Capacity{}, fmt.Errorf("read capacity: status %#x, %d bytes, error %v", status, len(in), err) //nolint:errorlint // may be nil
 	}
 	sector := int64(binary.BigEndian.Uint32(in[8:]))
 	return Capacity{Size: int64(binary.BigEndian.Uint64(in)+1) * sector, SectorSize: sector, CanDiscard: in[14]&0x80 != 0}, nil

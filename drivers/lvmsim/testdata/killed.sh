@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # usage: killed.sh N VOLUME COMMAND...
 # Runs a command that makes a volume, and kills it when the metadata has the volume and LVM is about to send the thin pool the message N: the first
 # makes the volume, the second makes it valid. How many calls come before differs by a few from run to run, so it begins too early.

@@ -87,7 +87,7 @@ func TestBodyThatNeverArrivesIsDisconnected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		port, server := bufconn.Listen(1<<16), &http.Server{Handler: http.NotFoundHandler()}
 		LimitHTTP(server, func(*http.Request) string { return "a" })
-		go server.Serve(HTTPPort(port))
+		go func() { _ = server.Serve(HTTPPort(port)) }()
 		defer server.Close()
 		conn := must(port.Dial())
 		defer conn.Close()
@@ -124,7 +124,9 @@ func serveAPI(t *testing.T) func(subject string) *grpc.ClientConn {
 	service := health.NewServer()
 	service.SetServingStatus(strings.Repeat("x", 1<<20-1), healthpb.HealthCheckResponse_SERVING) // makes List large
 	healthpb.RegisterHealthServer(server, service)
-	go server.Serve(drivers.LimitConnections(port, drivers.ConnLimits{Idle: 8, Active: 8, PerClient: 2}))
+	go func() {
+		_ = server.Serve(drivers.LimitConnections(port, drivers.ConnLimits{Idle: 8, Active: 8, PerClient: 2}))
+	}()
 	t.Cleanup(server.Stop)
 	return func(subject string) *grpc.ClientConn {
 		conn := must(grpc.NewClient("passthrough:///node",
