@@ -29,7 +29,8 @@ func TestQuickStart(t *testing.T) {
 		t.Fatal(err)
 	}
 	out := shell(t, clone, strings.Join(marked(t, string(readme)), "\n"),
-		"HOME="+t.TempDir(), "GOPATH="+goEnv(t, "GOPATH"), "GOCACHE="+goEnv(t, "GOCACHE"), "GOFLAGS=-buildvcs=false")
+		"HOME="+t.TempDir(), "GOPATH="+goEnv(t, "GOPATH"), "GOCACHE="+goEnv(t, "GOCACHE"),
+		"RELEASE_FLAGS=-buildvcs=false "+goEnv(t, "GOFLAGS")) // the flags of this test, whose packages are compiled already
 	if !strings.Contains(out, "\nsame\n") {
 		t.Error("the quick start did not say that the file which it read is the one that it wrote")
 	}
