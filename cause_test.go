@@ -68,6 +68,7 @@ func TestServerMessagesNameNoCommand(t *testing.T) {
 		// These run inside the command that an operator has started on the machine.
 		"cluster/disk.go", "cluster/identity/store.go", "cluster/identity/token.go", "cluster/recovery.go", "cluster/restore.go",
 		"backup/explain.go",        // names a command of restic
+		"cluster/pools/row.go",     // next step for operators, in the fault of a missing pool
 		"rpc/server/conditions.go", // next steps for operators
 		"rpc/server/explain.go",    // cairn why
 		"rpc/server/moves.go",      // cairn why

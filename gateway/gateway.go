@@ -5,7 +5,9 @@
 // What may have been carried out is never sent twice. A request is repeated only if no connection was had, if the other node
 // says that it has changed nothing, or if it lacked the body without which it has no effect.
 //
-// It does not know what WebDAV is, how access rules are judged, or what a lease is: all of that is decided by the node that
+// Index serves the folders above the shares.
+//
+// Forwarding does not know what WebDAV is, how access rules are judged, or what a lease is: all of that is decided by the node that
 // serves the share. Nor does it know where a request is to be sent to but by the state as this node has it, which may be old:
 // a node that does not serve a share says so.
 package gateway

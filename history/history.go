@@ -5,6 +5,7 @@
 package history
 
 import (
+	"context"
 	"encoding/gob"
 	"errors"
 	"fmt"
@@ -147,4 +148,27 @@ func (r *Recorder) Load(path string) error {
 	defer r.mu.Unlock()
 	r.lines = saved
 	return nil
+}
+
+// sampleInterval is how often Run takes samples.
+const sampleInterval = 15 * time.Second
+
+// Run calls sample periodically until the context ends. It saves the series after each Step and at
+// the end, and passes each result to saved. A crash loses the samples since the last save.
+func (r *Recorder) Run(ctx context.Context, path string, sample func(now time.Time), saved func(error)) {
+	defer func() { saved(r.Save(path, time.Now())) }()
+	tick := time.NewTicker(sampleInterval)
+	defer tick.Stop()
+	for last := time.Now(); ; {
+		sample(time.Now())
+		if time.Since(last) >= Step {
+			saved(r.Save(path, time.Now()))
+			last = time.Now()
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+	}
 }

@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/cluster/pools"
 	"github.com/cairn-storage/cairn/drivers/fence"
 	"github.com/cairn-storage/cairn/fsm"
 )
@@ -51,28 +51,14 @@ func (n *Node) announceFit(ctx context.Context, gate *fence.Keeper) {
 
 // awaitPools hands pools that were missing to the actors when they are there. Those begin when the cluster knows of it.
 func (n *Node) awaitPools(ctx context.Context) {
-	missing := slices.DeleteFunc(slices.Clone(n.pools), func(p pool) bool { return !p.missing })
-	ticker := time.NewTicker(time.Second)
-	defer ticker.Stop()
-	for len(missing) > 0 {
+	n.pools.AwaitMissing(ctx, func(p *pools.Pool) {
+		n.logger.Info("pool is available again", "pool", p.Config.Name)
+		n.actor.SetPool(p.ID, p.Driver())
 		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return
+		case n.returned <- struct{}{}:
+		default: // the next announcement tells of this one, too
 		}
-		missing = slices.DeleteFunc(missing, func(p pool) bool {
-			if p.storage.Missing() != nil {
-				return false
-			}
-			n.logger.Info("pool is available again", "pool", p.config.Name)
-			n.actor.SetPool(p.id, p.storage.pool())
-			select {
-			case n.returned <- struct{}{}:
-			default: // the next announcement tells of this one, too
-			}
-			return true
-		})
-	}
+	})
 }
 
 // announce tells the cluster where this node is and what it has, until it is heard. What can be mended by waiting, such as
@@ -86,7 +72,7 @@ func (n *Node) announce(ctx context.Context) error {
 		case err == nil:
 			n.logger.Info("node is a member", "address", n.config.advertised(n.config.Listen), "pools", len(n.pools))
 			for _, pool := range n.pools {
-				n.runtime.Wake(actors.Key{Kind: cairn.KindPool, ID: string(pool.id)})
+				n.runtime.Wake(actors.Key{Kind: cairn.KindPool, ID: string(pool.ID)})
 			}
 			return nil
 		case ctx.Err() != nil:
@@ -117,15 +103,15 @@ func (n *Node) announceOnce(ctx context.Context) error {
 	id, live := n.member.Identity(), n.live.Load()
 	var rows []cairn.Pool
 	for _, p := range n.pools {
-		p.config = *live.pool(p.config.Name)
-		if why := p.storage.Missing(); why != nil {
-			rows = append(rows, p.missingRow(id.Name, n.known(ctx, p.id), why))
-			continue
-		}
-		row, err := p.row(ctx, n.exporters, n.gates)
-		if err != nil {
+		var row cairn.Pool
+		var err error
+		if why := p.Missing(); why != nil {
+			row = p.MissingRow(id.Name, n.known(ctx, p.ID), why)
+		} else if row, err = p.Row(ctx, n.exporters, n.gates); err != nil {
 			return err
 		}
+		config := live.pool(p.Config.Name)
+		row.ReservedPercent, row.OverSubscriptionPercent = config.ReservedPercent, config.OverSubscriptionPercent
 		rows = append(rows, row)
 	}
 	return n.member.Announce(ctx, cairn.Node{
@@ -139,7 +125,7 @@ func (n *Node) announceOnce(ctx context.Context) error {
 func (n *Node) known(ctx context.Context, id cairn.PoolID) *cairn.Pool {
 	if n.member.Blank() {
 		_, name := id.Split()
-		return hadPool(n.member.Identity(), name)
+		return pools.Former(n.member.Identity(), name)
 	}
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/audit"
+	"github.com/cairn-storage/cairn/gateway"
 )
 
 // auditFiles tells the audit log of clients that the access rules of a share refuse. A client that has shown no password yet is only asked for one.
@@ -31,9 +32,9 @@ func auditFiles(state viewer, tell func(audit.Entry), next http.Handler) http.Ha
 		}
 		e.Address, _, _ = net.SplitHostPort(r.RemoteAddr)
 		switch parts := strings.SplitN(r.URL.Path, "/", 5); { // the name of a file is not for this log
-		case len(parts) > 3 && strings.HasPrefix(r.URL.Path, filesPath):
+		case len(parts) > 3 && strings.HasPrefix(r.URL.Path, gateway.FilesPath):
 			e.Resource = map[string]string{string(cairn.KindShare): parts[2] + "/" + parts[3]}
-		case isFolder(r.URL.Path): // of nothing in particular
+		case gateway.IsFolder(r.URL.Path): // of nothing in particular
 		case len(parts) > 2:
 			e.Resource = map[string]string{strings.TrimSuffix(parts[1], "s"): parts[2]}
 		}

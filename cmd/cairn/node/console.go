@@ -55,9 +55,12 @@ func (n *Node) personOf(r *http.Request) (console.Person, bool) {
 	return console.Person{User: user.Name, Serial: user.Serial}, true
 }
 
+// redeemTimeout limits the request to the node that created a login link.
+const redeemTimeout = 2 * time.Second
+
 // redeemLogin asks the node that has made the link.
 func (n *Node) redeemLogin(ctx context.Context, node cairn.NodeID, secret string) (console.Person, error) {
-	ctx, cancel := context.WithTimeout(ctx, explainTimeout)
+	ctx, cancel := context.WithTimeout(ctx, redeemTimeout)
 	defer cancel()
 	conn, err := n.member.Conn(ctx, node)
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
@@ -15,8 +16,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nfs/compound"
 	"github.com/cairn-storage/cairn/drivers/samba"
 	"github.com/cairn-storage/cairn/drivers/webdav"
-	"github.com/cairn-storage/cairn/rpc/server"
 )
+
+// drillTimeout limits how long a drill's client takes to connect.
+const drillTimeout = 2 * time.Second
 
 // newDriller tries out standbys of this node. Its client comes over the network, as others do. Over WebDAV it is without a
 // certificate of its own: the password has to do, as over NBD. Over NFS and SMB it asks whether the server lets it as far as the directory, from
@@ -26,7 +29,7 @@ func newDriller(config Config, member *cluster.Node, actor *replica.Actor, copie
 	secure := id.ClientConfig("http/1.1", id.Node)
 	secure.Certificates, secure.GetClientCertificate = nil, nil
 	files := &http.Client{Transport: &http.Transport{
-		DialContext: (&net.Dialer{Timeout: explainTimeout}).DialContext, TLSClientConfig: secure, DisableKeepAlives: true,
+		DialContext: (&net.Dialer{Timeout: drillTimeout}).DialContext, TLSClientConfig: secure, DisableKeepAlives: true,
 	}}
 	clients := map[cairn.Protocol]replica.DrillClient{cairn.ProtocolWebDAV: {
 		Reach: func(ctx context.Context, url, user, password string) error {
@@ -35,7 +38,7 @@ func newDriller(config Config, member *cluster.Node, actor *replica.Actor, copie
 	}}
 	if config.NBD != nil {
 		clients[cairn.ProtocolNBD] = replica.DrillClient{Reach: func(ctx context.Context, url, _, password string) error {
-			volume, err := client.Dial(ctx, url+"/"+password, id.Roots(), explainTimeout)
+			volume, err := client.Dial(ctx, url+"/"+password, id.Roots(), drillTimeout)
 			if err != nil {
 				return err
 			}
@@ -62,19 +65,4 @@ func texts(addresses []netip.Addr) (texts []string) {
 		texts = append(texts, address.String())
 	}
 	return texts
-}
-
-// Drill implements server.Replication.
-func (s *standbys) Drill(ctx context.Context, node cairn.NodeID, standby cairn.ReplicaID) (server.Drill, error) {
-	drill, err := s.client.Drill(ctx, node, standby)
-	if err != nil {
-		return server.Drill{}, err
-	}
-	content := func(c replica.Content) server.Content {
-		return server.Content{SHA256: c.SHA256[:], Files: c.Files, Bytes: c.Bytes}
-	}
-	return server.Drill{
-		Snapshot: drill.Snapshot, Cloned: drill.Cloned, Exported: drill.Exported, Answered: drill.Answered,
-		Lag: drill.Lag, Behind: drill.Behind, Content: content(drill.Content), Source: content(drill.Source),
-	}, nil
 }

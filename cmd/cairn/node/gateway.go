@@ -13,6 +13,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cluster/identity"
+	"github.com/cairn-storage/cairn/console"
 	"github.com/cairn-storage/cairn/drivers/webdav"
 	"github.com/cairn-storage/cairn/gateway"
 )
@@ -43,6 +44,10 @@ func newGateway(config Config, member *cluster.Node, files http.Handler, logger 
 		Self: id.Node, State: member.Machine(), Local: knownCertificates(member, files), Unchanged: webdav.Unchanged,
 		Dial: dialHTTP(id), Node: nodeOf, Roots: id.Roots, Wait: wait, Logger: logger,
 	})
+}
+
+func newIndex(member *cluster.Node) http.Handler {
+	return knownCertificates(member, gateway.Index{State: member, Home: console.Path, MayRead: webdav.MayRead, CheckPropfind: webdav.CheckPropfind})
 }
 
 // nodeOf is the node that a connection's peer has proven to be.

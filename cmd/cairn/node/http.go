@@ -37,9 +37,9 @@ func httpServer(member *cluster.Node, own *credentials, oldest uint16, pages pag
 	route := func(w http.ResponseWriter, r *http.Request) {
 		switch path := r.URL.Path; {
 		// Not by a ServeMux, which would answer paths with dots and double slashes itself: the exporter judges its paths.
-		case isFolder(path):
+		case gateway.IsFolder(path):
 			admission.WithWriteTimeout(pages.folders).ServeHTTP(w, r)
-		case strings.HasPrefix(path, "/shares/"), strings.HasPrefix(path, filesPath), strings.HasPrefix(path, "/snapshots/"), strings.HasPrefix(path, "/replicas/"):
+		case strings.HasPrefix(path, "/shares/"), strings.HasPrefix(path, gateway.FilesPath), strings.HasPrefix(path, "/snapshots/"), strings.HasPrefix(path, "/replicas/"):
 			pages.shares.ServeHTTP(w, r)
 		case path == "/metrics":
 			admission.WithWriteTimeout(pages.metrics).ServeHTTP(w, r)

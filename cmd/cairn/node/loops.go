@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"sync"
 	"time"
 
@@ -90,18 +89,4 @@ func (n *Node) checkState(ctx context.Context) error {
 		return fmt.Errorf("it does not keep up with the leader's log: %w", err)
 	}
 	return nil
-}
-
-// warningsOf returns the notes of a pool that need an operator's action as one error, or nil.
-func warningsOf(notes []string) error {
-	var warnings []string
-	for _, note := range notes {
-		if text, ok := strings.CutPrefix(note, cairn.WarningPrefix); ok {
-			warnings = append(warnings, text)
-		}
-	}
-	if len(warnings) == 0 {
-		return nil
-	}
-	return errors.New(strings.Join(warnings, "; "))
 }

@@ -3,8 +3,6 @@ package node
 import (
 	"testing"
 	"time"
-
-	"github.com/cairn-storage/cairn"
 )
 
 func TestScheduleLimit(t *testing.T) {
@@ -15,15 +13,5 @@ func TestScheduleLimit(t *testing.T) {
 		if got := scheduleLimit(when, now); got != want {
 			t.Errorf("%s: %s, want %s", when, got, want)
 		}
-	}
-}
-
-func TestWarningsOf(t *testing.T) {
-	if err := warningsOf([]string{"no reflink"}); err != nil {
-		t.Errorf("a note that only informs: %v", err)
-	}
-	err := warningsOf([]string{cairn.WarningPrefix + "one", "no reflink", cairn.WarningPrefix + "two"})
-	if err == nil || err.Error() != "one; two" {
-		t.Errorf("got %v, want both warnings", err)
 	}
 }

@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"iter"
-	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -95,7 +94,7 @@ func newRegistry(n *Node, files *webdav.Exporter) *prometheus.Registry {
 // watched is what the collectors of storage ask.
 func (n *Node) watched() monitor.Node {
 	return monitor.Node{
-		ID: n.member.Identity().Node, State: n.member, Leads: n.member.IsLeader, Free: n.free.bytes, Usage: n.meter.Read,
+		ID: n.member.Identity().Node, State: n.member, Leads: n.member.IsLeader, Free: n.free.Bytes, Usage: n.meter.Read,
 		Lags: func() map[cairn.ReplicaID]time.Duration {
 			lags := make(map[cairn.ReplicaID]time.Duration)
 			for _, state := range n.actor.SyncStates(context.Background(), nil) { // those that it knows
@@ -106,9 +105,8 @@ func (n *Node) watched() monitor.Node {
 			return lags
 		},
 		Calls: func(id cairn.PoolID) iter.Seq2[calls.Kind, calls.Total] {
-			at := slices.IndexFunc(n.pools, func(p pool) bool { return p.id == id })
-			if at >= 0 {
-				if driver, ok := n.pools[at].storage.pool().(interface{ Calls() *calls.Calls }); ok {
+			if p := n.pools.Find(id); p != nil {
+				if driver, ok := p.Driver().(interface{ Calls() *calls.Calls }); ok {
 					return driver.Calls().Totals
 				}
 			}

@@ -26,6 +26,7 @@ import (
 	"github.com/cairn-storage/cairn/audit"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cluster/placement"
+	"github.com/cairn-storage/cairn/cluster/pools"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/loops"
 	"github.com/cairn-storage/cairn/console"
@@ -38,6 +39,7 @@ import (
 	"github.com/cairn-storage/cairn/gateway"
 	"github.com/cairn-storage/cairn/replication"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
+	"github.com/cairn-storage/cairn/rpc/peer"
 	"github.com/cairn-storage/cairn/rpc/server"
 	"github.com/cairn-storage/cairn/tracing"
 	"github.com/cairn-storage/cairn/webhook"
@@ -55,7 +57,7 @@ type Node struct {
 	config Config
 	logger *slog.Logger
 	member *cluster.Node
-	pools  []pool
+	pools  pools.Set
 	// exporters serve the shares of this node, by protocol.
 	exporters map[cairn.Protocol]drivers.Exporter
 	runtime   *actors.Runtime
@@ -119,8 +121,8 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 	if n.port, err = listen("http", config.HTTP); err != nil {
 		return nil, err
 	}
-	n.free = newFreeSpace(n.pools, id.Patience, n.again, &n.loops, n.logger)
-	n.free.measure(ctx)
+	n.free = pools.NewFreeSpace(n.pools, id.Patience, n.again, &n.loops, n.logger)
+	n.free.Measure(ctx)
 	assembled := make(chan struct{})
 	duty := func(ctx context.Context) { // the member may lead before the rest is there
 		select {
@@ -139,7 +141,7 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 	return n, nil
 }
 
-func openMember(ctx context.Context, config Config, free *freeSpace, duty func(context.Context), refused func(net.Addr, error), renewed func(error), logger *slog.Logger) (*cluster.Node, error) {
+func openMember(ctx context.Context, config Config, free *pools.FreeSpace, duty func(context.Context), refused func(net.Addr, error), renewed func(error), logger *slog.Logger) (*cluster.Node, error) {
 	listener, err := listen("listen", config.Listen)
 	if err != nil {
 		return nil, err
@@ -147,7 +149,7 @@ func openMember(ctx context.Context, config Config, free *freeSpace, duty func(c
 	return cluster.Open(ctx, cluster.Config{
 		DataDir: config.DataDir, Listener: admission.APIPort(listener), Advertise: config.advertised(config.Listen), Seeds: config.Seeds, Hosts: config.Hosts(),
 		Gossip: cluster.GossipPort{Bind: config.Gossip, Advertise: config.advertised(config.Gossip)},
-		Free:   free.bytes, Duties: []func(context.Context){duty}, Refused: refused, Renewed: renewed, Logger: admission.Logger(logger, "cluster"),
+		Free:   free.Bytes, Duties: []func(context.Context){duty}, Refused: refused, Renewed: renewed, Logger: admission.Logger(logger, "cluster"),
 	})
 }
 
@@ -158,7 +160,7 @@ func (n *Node) assemble(ctx context.Context) error {
 	n.credentials.cluster = id
 	guard := &replica.Guard{Node: self, Viewer: n.member, LeaseValid: n.member.LeaseValid}
 	files := webdav.New(webdav.Config{
-		BaseURL: cmp.Or(n.config.HTTPS.URL, n.config.httpURL(n.port.Addr())), Guard: guard, Logger: admission.Logger(n.logger, "webdav"), Named: named(n.member),
+		BaseURL: cmp.Or(n.config.HTTPS.URL, n.config.httpURL(n.port.Addr())), Guard: guard, Logger: admission.Logger(n.logger, "webdav"), Named: gateway.Named(n.member),
 	})
 	n.exporters, n.gates = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: files}, make(map[cairn.Protocol]*fence.Keeper)
 	shared, err := openNFS(n.config, guard, n.logger)
@@ -193,7 +195,7 @@ func (n *Node) assemble(ctx context.Context) error {
 	}
 	n.copies = newReplicator(n.member)
 	actor := replica.New(replica.Config{
-		Node: self, Viewer: n.member, Applier: replica.NewGatherer(n.member), Pools: handOver(n.pools),
+		Node: self, Viewer: n.member, Applier: replica.NewGatherer(n.member), Pools: n.pools.Drivers(),
 		Exporters: n.exporters, Puller: n.copies.client, Asker: n.copies.client, Patience: n.member.Identity().Patience, Hint: n.copies.hints.Publish, Logger: n.logger,
 		ObserveReplication: func(id cairn.ReplicaID, err error) {
 			n.loops.Record(cairn.LoopID{Loop: cairn.LoopReplication, Instance: string(id)}, err)
@@ -233,7 +235,7 @@ func (n *Node) assemble(ctx context.Context) error {
 		},
 	}
 	n.failover = failover.New(failover.Config{
-		Viewer: n.member, Applier: n.member, Asker: n.copies.client, Leases: n.member, Placer: &placement.Mover{Free: n.member.PoolFree}, Changes: n.member.Machine(), Logger: n.logger,
+		Viewer: n.member, Applier: n.member, Asker: n.copies.client, Leases: n.member, Placer: &placement.Planner{Free: n.member.PoolFree}, Changes: n.member.Machine(), Logger: n.logger,
 		Patience: n.member.Identity().Patience, Free: n.member.PoolFree,
 		Observe: func() func(error) { return n.loops.Begin(cairn.LoopID{Loop: cairn.LoopFailover}, decisionLimit) },
 	})
@@ -247,11 +249,13 @@ func (n *Node) assemble(ctx context.Context) error {
 		return err
 	}
 	registry := newRegistry(n, files)
-	explainer, disks := &actorService{runtime: n.runtime}, &storageService{dataDir: n.config.DataDir, pools: n.pools, viewer: n.member, meter: n.meter, past: &n.past}
+	explainer, disks := &peer.Actors{Runtime: n.runtime}, &peer.Storage{Pools: n.pools, Viewer: n.member, Meter: n.meter, History: &n.past}
+	storage := disks.Routes(n.member, self)
+	storage.PoolFree, storage.Backups = n.member.PoolFree, outside
 	api := server.New(server.Config{
 		Self: self, State: n.member, Leadership: n.member, Membership: membership{n.member}, Authority: n.member,
-		Explain: explainer.explain(n.member, self), Replication: &standbys{n.copies.client, n.failover},
-		Storage: disks.storage(n.member, outside),
+		Explain: explainer.Explain(n.member, self), Replication: &peer.Standbys{Client: n.copies.client, Failover: n.failover},
+		Storage: storage,
 		Proof: server.Proof{
 			PasswordKey: id.Secret, AttachmentKey: id.ClusterKey,
 			Login: func(user, serial string) (string, time.Time, error) {
@@ -270,7 +274,7 @@ func (n *Node) assemble(ctx context.Context) error {
 	peerv1.RegisterBarrierServiceServer(n.grpc, party)
 	peerv1.RegisterBackupServiceServer(n.grpc, outside)
 	peerv1.RegisterConsoleServiceServer(n.grpc, &console.Logins{Console: n.console})
-	n.http = httpServer(n.member, &n.credentials, n.config.HTTPS.oldest(), pages{n.gateway, auditFiles(n.member, n.audit.Write, knownCertificates(n.member, folders{n.member})), n.metrics(registry), n.console}, n.logger)
+	n.http = httpServer(n.member, &n.credentials, n.config.HTTPS.oldest(), pages{n.gateway, auditFiles(n.member, n.audit.Write, newIndex(n.member)), n.metrics(registry), n.console}, n.logger)
 	return nil
 }
 
@@ -321,7 +325,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	grace, stop := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer stop()
 	defer n.audit.Close()
-	return errors.Join(err, n.runtime.Close(grace), n.traces.Close(grace), n.copies.connections.Close(), closeExporters(n.exporters), n.member.Close(), closePools(n.pools))
+	return errors.Join(err, n.runtime.Close(grace), n.traces.Close(grace), n.copies.connections.Close(), closeExporters(n.exporters), n.member.Close(), n.pools.Close())
 }
 
 // handOver returns a context that ends after ctx: as soon as this node has given the leadership away. Meanwhile it still
@@ -355,7 +359,7 @@ func (n *Node) abandon() error {
 	if n.port != nil {
 		err = errors.Join(err, n.port.Close())
 	}
-	return errors.Join(err, closeExporters(n.exporters), closePools(n.pools))
+	return errors.Join(err, closeExporters(n.exporters), n.pools.Close())
 }
 
 // serveGRPC serves until the context ends, then lets calls in progress finish for a while.

@@ -1,18 +1,13 @@
 package node
 
 import (
-	"context"
 	"fmt"
-	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/cluster"
-	"github.com/cairn-storage/cairn/failover"
-	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/replication"
-	"github.com/cairn-storage/cairn/rpc/server"
 )
 
 // ReplicationConfig says how what this node sends to standbys on other nodes is sent.
@@ -75,40 +70,6 @@ func (r *replicator) feed(config Config, member *cluster.Node, actor *replica.Ac
 	})
 	r.watcher = &replication.Watcher{
 		Self: self, State: member.Machine(), Conn: r.connections.Conn,
-		Wake: func(id cairn.ReplicaID) { wake(replicaKey(id)) },
+		Wake: func(id cairn.ReplicaID) { wake(actors.Key{Kind: cairn.KindReplica, ID: string(id)}) },
 	}
-}
-
-// standbys is what the API shows of replication, and does on an operator's word.
-type standbys struct {
-	client   *replication.Client
-	failover *failover.Controller
-}
-
-// SyncStates implements server.Replication.
-func (s *standbys) SyncStates(ctx context.Context, node cairn.NodeID, ids []cairn.ReplicaID) ([]server.SyncState, error) {
-	states, err := s.client.SyncStates(ctx, node, ids)
-	if err != nil {
-		return nil, err
-	}
-	now := time.Now()
-	out := make([]server.SyncState, len(states))
-	for i, state := range states {
-		out[i] = server.SyncState{
-			Replica: state.Replica, Lag: -1, Behind: state.Behind, Received: state.Received, Total: state.Total, Error: state.Error,
-			LeftOut: state.LeftOut, Pause: state.Pause, Obstacle: state.Obstacle,
-		}
-		if !state.AsOf.IsZero() {
-			out[i].Lag = max(0, now.Sub(state.AsOf))
-		}
-	}
-	return out, nil
-}
-
-// Waits implements server.Replication.
-func (s *standbys) Waits(share cairn.ShareID) string { return s.failover.Reason(share) }
-
-// Force implements server.Replication.
-func (s *standbys) Force(ctx context.Context, meta fsm.Meta, share cairn.ShareID, replica cairn.ReplicaID) (time.Duration, error) {
-	return s.failover.Force(ctx, meta, share, replica)
 }

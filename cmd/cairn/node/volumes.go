@@ -13,6 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/nbd"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/gateway"
 )
 
 // NBDConfig says how the node serves volumes over NBD. Without it, it does not.
@@ -86,7 +87,7 @@ func routeOf(v *fsm.View, self cairn.NodeID, volume cairn.ShareID) nbd.Route {
 	if share == nil || share.Deleted() || share.Protocol != cairn.ProtocolNBD {
 		return nbd.Route{}
 	}
-	route := nbd.Route{Rules: rulesOf(v, volume)}
+	route := nbd.Route{Rules: gateway.RulesOf(v, volume)}
 	active := v.Replica(share.Active)
 	if active == nil || active.Node == self {
 		return route

@@ -1,11 +1,9 @@
-package node
+package peer
 
 import (
 	"context"
 	"strings"
 	"time"
-
-	"google.golang.org/grpc"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
@@ -17,15 +15,15 @@ import (
 // explainTimeout bounds the question to another node: `cairn why` has to answer when that node is in trouble.
 const explainTimeout = 2 * time.Second
 
-// actorService answers other nodes that ask what an actor of this one is doing.
-type actorService struct {
+// Actors answers other nodes that ask what an actor of this one is doing.
+type Actors struct {
 	peerv1.UnimplementedActorServiceServer
-	runtime *actors.Runtime
+	Runtime *actors.Runtime
 }
 
 // GetActorStatus implements peerv1.ActorServiceServer. Times are told as durations: clocks differ between nodes.
-func (s *actorService) GetActorStatus(_ context.Context, request *peerv1.GetActorStatusRequest) (*peerv1.GetActorStatusResponse, error) {
-	status, ok := s.runtime.Status(replicaKey(cairn.ReplicaID(request.GetReplica())))
+func (s *Actors) GetActorStatus(_ context.Context, request *peerv1.GetActorStatusRequest) (*peerv1.GetActorStatusResponse, error) {
+	status, ok := s.Runtime.Status(actors.Key{Kind: cairn.KindReplica, ID: request.GetReplica()})
 	if !ok {
 		return &peerv1.GetActorStatusResponse{}, nil
 	}
@@ -42,17 +40,8 @@ func (s *actorService) GetActorStatus(_ context.Context, request *peerv1.GetActo
 	return answer, nil
 }
 
-func replicaKey(id cairn.ReplicaID) actors.Key {
-	return actors.Key{Kind: cairn.KindReplica, ID: string(id)}
-}
-
-// dialer is how one node reaches another.
-type dialer interface {
-	Conn(ctx context.Context, node cairn.NodeID) (*grpc.ClientConn, error)
-}
-
-// explain asks the node that hosts a replica what its actor is doing.
-func (s *actorService) explain(peers dialer, self cairn.NodeID) func(context.Context, cairn.NodeID, cairn.ReplicaID) (server.ActorStatus, error) {
+// Explain returns a function that asks the node that hosts a replica what its actor is doing.
+func (s *Actors) Explain(peers Dialer, self cairn.NodeID) func(context.Context, cairn.NodeID, cairn.ReplicaID) (server.ActorStatus, error) {
 	return func(ctx context.Context, node cairn.NodeID, replica cairn.ReplicaID) (server.ActorStatus, error) {
 		ctx, cancel := context.WithTimeout(ctx, explainTimeout)
 		defer cancel()

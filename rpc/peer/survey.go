@@ -1,4 +1,4 @@
-package node
+package peer
 
 import (
 	"cmp"
@@ -15,7 +15,7 @@ import (
 )
 
 // SurveyStorage implements peerv1.StorageServiceServer.
-func (s *storageService) SurveyStorage(ctx context.Context, request *peerv1.SurveyStorageRequest) (*peerv1.SurveyStorageResponse, error) {
+func (s *Storage) SurveyStorage(ctx context.Context, request *peerv1.SurveyStorageRequest) (*peerv1.SurveyStorageResponse, error) {
 	answer, err := s.survey(ctx, request)
 	if err != nil {
 		return nil, errs.ToStatus(err)
@@ -23,17 +23,17 @@ func (s *storageService) SurveyStorage(ctx context.Context, request *peerv1.Surv
 	return answer, nil
 }
 
-func (s *storageService) survey(ctx context.Context, request *peerv1.SurveyStorageRequest) (*peerv1.SurveyStorageResponse, error) {
-	i := slices.IndexFunc(s.pools, func(p pool) bool { return string(p.id) == request.GetPool() })
-	if i < 0 {
+func (s *Storage) survey(ctx context.Context, request *peerv1.SurveyStorageRequest) (*peerv1.SurveyStorageResponse, error) {
+	local := s.Pools.Find(cairn.PoolID(request.GetPool()))
+	if local == nil {
 		return nil, fmt.Errorf("is not in the configuration of its node: %w", cairn.ErrPrecondition)
 	}
-	if err := s.pools[i].storage.Missing(); err != nil {
+	if err := local.Missing(); err != nil {
 		return nil, err
 	}
-	pool := s.pools[i].storage.pool()
+	pool := local.Driver()
 	if id := request.GetOrphan(); id != "" {
-		object, err := replica.FindOrphan(ctx, pool, s.viewer, cairn.ReplicaID(id))
+		object, err := replica.FindOrphan(ctx, pool, s.Viewer, cairn.ReplicaID(id))
 		if err != nil {
 			return nil, err
 		}
@@ -41,7 +41,7 @@ func (s *storageService) survey(ctx context.Context, request *peerv1.SurveyStora
 	}
 	surveyor, ok := pool.(drivers.Surveyor)
 	if !ok {
-		return nil, fmt.Errorf("driver %s cannot list what it does not manage: %w", s.pools[i].config.Driver, cairn.ErrNotSupported)
+		return nil, fmt.Errorf("driver %s cannot list what it does not manage: %w", local.Config.Driver, cairn.ErrNotSupported)
 	}
 	found, more, err := surveyor.Survey(ctx, request.GetAfter(), int(request.GetLimit()))
 	if err != nil {
@@ -53,7 +53,7 @@ func (s *storageService) survey(ctx context.Context, request *peerv1.SurveyStora
 			Key: f.Key(), Name: f.Name, Replica: string(f.Replica), Format: string(f.Format), Size: f.Size, Unfit: f.Unfit,
 		})
 	}
-	orphans, err := replica.FindOrphans(ctx, pool, s.viewer)
+	orphans, err := replica.FindOrphans(ctx, pool, s.Viewer)
 	if err != nil { // one replica that cannot be read does not hide the rest
 		answer.OrphansFault = err.Error()
 	}
@@ -87,13 +87,4 @@ func orphanPB(o drivers.Object) *peerv1.ForeignObject {
 		}
 	}
 	return &peerv1.ForeignObject{Key: string(o.ID), Name: string(o.ID), Format: string(o.Format), Size: o.Size, Orphan: orphan}
-}
-
-// surveyor asks the node that has a pool.
-func (s *storageService) surveyor(peers dialer, self cairn.NodeID) func(context.Context, *peerv1.SurveyStorageRequest) (*peerv1.SurveyStorageResponse, error) {
-	ask := anyNode(peers, self, s.survey, peerv1.StorageServiceClient.SurveyStorage)
-	return func(ctx context.Context, request *peerv1.SurveyStorageRequest) (*peerv1.SurveyStorageResponse, error) {
-		node, _ := cairn.PoolID(request.GetPool()).Split()
-		return ask(ctx, node, request)
-	}
 }

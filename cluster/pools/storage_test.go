@@ -1,4 +1,4 @@
-package node
+package pools
 
 import (
 	"context"
@@ -11,25 +11,36 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/dir"
 )
 
-// twoDisks is a node with a pool on each of two disks, which it has used.
-func twoDisks(t *testing.T) (config Config, second string) {
-	t.Helper()
-	dir := t.TempDir()
-	second = filepath.Join(dir, "second")
-	config = Config{DataDir: filepath.Join(dir, "data"), Pools: []PoolConfig{
-		{Name: "first", Driver: DriverDir, Path: filepath.Join(dir, "first"), OverSubscriptionPercent: 100},
-		{Name: "second", Driver: DriverDir, Path: second, OverSubscriptionPercent: 100},
+// node is the configuration of a node.
+type node struct {
+	dataDir string
+	pools   []Config
+}
+
+func dirPool(path string) Config {
+	return Config{Name: filepath.Base(path), Driver: "dir", Path: path, Open: func(ctx context.Context, id cairn.PoolID, used bool) (drivers.Pool, error) {
+		return dir.Open(ctx, dir.Config{Path: path, PoolID: id, MustExist: used, Logger: slog.New(slog.DiscardHandler)})
 	}}
+}
+
+// twoDisks is a node with a pool on each of two disks, which it has used.
+func twoDisks(t *testing.T) (config node, second string) {
+	t.Helper()
+	root := t.TempDir()
+	second = filepath.Join(root, "second")
+	config = node{filepath.Join(root, "data"), []Config{dirPool(filepath.Join(root, "first")), dirPool(second)}}
 	pools := openAll(t, config)
 	for _, p := range pools {
-		if _, err := p.storage.pool().Create(t.Context(), drivers.CreateSpec{ID: replicaID, Epoch: 1, Size: 1 << 20}); err != nil {
+		if _, err := p.Driver().Create(t.Context(), drivers.CreateSpec{ID: replicaID, Epoch: 1, Size: 1 << 20}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := closePools(pools); err != nil {
+	if err := pools.Close(); err != nil {
 		t.Fatal(err)
 	}
 	return config, second
@@ -37,9 +48,9 @@ func twoDisks(t *testing.T) (config Config, second string) {
 
 const replicaID cairn.ReplicaID = "01900000-0000-7000-8000-000000000001"
 
-func openAll(t *testing.T, config Config) []pool {
+func openAll(t *testing.T, config node) Set {
 	t.Helper()
-	pools, err := openPools(t.Context(), "n1", config, Drivers(), slog.New(slog.DiscardHandler))
+	pools, err := Open(t.Context(), "n1", config.dataDir, config.pools, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,11 +65,11 @@ func TestMissingDisk(t *testing.T) {
 		away := disk + "-away"
 		check(t, errors.Join(os.Rename(disk, away), os.Mkdir(disk, 0o755)))
 		pools := openAll(t, config)
-		defer func() { check(t, closePools(pools)) }()
-		if _, err := pools[0].storage.pool().Stat(t.Context(), replicaID); err != nil {
+		defer func() { check(t, pools.Close()) }()
+		if _, err := pools[0].Driver().Stat(t.Context(), replicaID); err != nil {
 			t.Errorf("the pool that is there: %v", err)
 		}
-		missing := pools[1].storage.pool()
+		missing := pools[1].Driver().(replica.Missing) // the actor relies on this interface
 		if _, err := missing.Stat(t.Context(), replicaID); !errors.Is(err, cairn.ErrUnavailable) || errors.Is(err, cairn.ErrNotFound) {
 			t.Errorf("a replica of the missing pool: %v", err)
 		}
@@ -68,7 +79,7 @@ func TestMissingDisk(t *testing.T) {
 		}
 		check(t, errors.Join(os.Remove(disk), os.Rename(away, disk)))
 		time.Sleep(2 * openInterval)
-		if _, err := pools[1].storage.pool().Stat(t.Context(), replicaID); err != nil {
+		if _, err := pools[1].Driver().Stat(t.Context(), replicaID); err != nil {
 			t.Errorf("when the disk is back: %v", err)
 		}
 	})
@@ -81,23 +92,23 @@ func TestReplaceDisk(t *testing.T) {
 		away := disk + "-away"
 		check(t, errors.Join(os.Rename(disk, away), os.Mkdir(disk, 0o755)))
 		pools := openAll(t, config)
-		if err := pools[0].storage.replace(t.Context()); !errors.Is(err, cairn.ErrPrecondition) {
+		if err := pools[0].Replace(t.Context(), false); !errors.Is(err, cairn.ErrPrecondition) {
 			t.Errorf("replace a healthy pool: %v", err)
 		}
-		check(t, pools[1].storage.replace(t.Context()))
-		if _, err := pools[1].storage.pool().Stat(t.Context(), replicaID); !errors.Is(err, cairn.ErrNotFound) {
+		check(t, pools[1].Replace(t.Context(), false))
+		if _, err := pools[1].Driver().Stat(t.Context(), replicaID); !errors.Is(err, cairn.ErrNotFound) {
 			t.Errorf("what was on the old disk: %v", err)
 		}
-		check(t, closePools(pools))
+		check(t, pools.Close())
 
 		check(t, errors.Join(os.RemoveAll(disk), os.Mkdir(disk, 0o755)))
 		pools = openAll(t, config)
-		defer func() { check(t, closePools(pools)) }()
+		defer func() { check(t, pools.Close()) }()
 		check(t, errors.Join(os.Remove(disk), os.Rename(away, disk)))
-		if err := pools[1].storage.replace(t.Context()); !errors.Is(err, cairn.ErrPrecondition) {
+		if err := pools[1].Replace(t.Context(), false); !errors.Is(err, cairn.ErrPrecondition) {
 			t.Errorf("replace a disk that is there again: %v", err)
 		}
-		if _, err := pools[1].storage.pool().Stat(t.Context(), replicaID); err != nil {
+		if _, err := pools[1].Driver().Stat(t.Context(), replicaID); err != nil {
 			t.Errorf("what is on it: %v", err)
 		}
 	})
@@ -107,14 +118,13 @@ func TestReplaceDisk(t *testing.T) {
 func TestHangingDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		config, _ := twoDisks(t)
-		known, hangs := Drivers(), make(chan struct{})
-		known["hangs"] = func(context.Context, cairn.PoolID, PoolConfig, bool, *slog.Logger) (drivers.Pool, error) {
+		hangs := make(chan struct{})
+		config.pools[1].Open = func(context.Context, cairn.PoolID, bool) (drivers.Pool, error) {
 			<-hangs
 			return nil, cairn.ErrUnavailable
 		}
-		config.Pools[1].Driver = "hangs"
 		began := time.Now()
-		pools, err := openPools(t.Context(), "n1", config, known, slog.New(slog.DiscardHandler))
+		pools, err := Open(t.Context(), "n1", config.dataDir, config.pools, slog.New(slog.DiscardHandler))
 		check(t, err)
 		if pools[0].storage.Missing() != nil || pools[1].storage.Missing() == nil {
 			t.Errorf("missing: %v and %v", pools[0].storage.Missing(), pools[1].storage.Missing())
@@ -124,7 +134,7 @@ func TestHangingDisk(t *testing.T) {
 		if err := pools[1].storage.replace(ctx); !errors.Is(err, cairn.ErrTimeout) {
 			t.Errorf("replace: %v", err)
 		}
-		check(t, closePools(pools))
+		check(t, pools.Close())
 		if took := time.Since(began); took > openPatience+closeTimeout+2*time.Second {
 			t.Errorf("took %s", took)
 		}

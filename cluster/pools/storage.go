@@ -1,4 +1,4 @@
-package node
+package pools
 
 import (
 	"context"
@@ -14,7 +14,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/drivers"
 )
@@ -24,6 +23,8 @@ const (
 	openPatience = 20 * time.Second
 	// openInterval is how often missing storage is looked for.
 	openInterval = 2 * time.Second
+	// closeTimeout is how long Close waits for a disk that hangs.
+	closeTimeout = 5 * time.Second
 )
 
 // storage is what a pool is on. It may be missing when the server starts: a disk that is dead, not mounted or not imported. The node
@@ -45,8 +46,6 @@ type storage struct {
 	mu  sync.Mutex
 	why error
 }
-
-var _ replica.Missing = (*storage)(nil)
 
 // seek starts to look for storage.
 func seek(ctx context.Context, used bool, open func(ctx context.Context, used bool) (drivers.Pool, error)) *storage {
@@ -180,10 +179,10 @@ func (s *storage) Delete(context.Context, cairn.ReplicaID, uint64) error { retur
 // file is empty.
 const ownFileSystem = "own file system\n"
 
-// PoolUsed reports whether this node has opened a pool of that name before, and whether that was on a file system of its own. A node that has
+// Used reports whether this node has opened a pool of that name before, and whether that was on a file system of its own. A node that has
 // lost its data directory and joined again has no file for it. Then it goes by what the cluster told it when it joined: or it would take an
 // empty mount point for a new pool.
-func PoolUsed(dataDir, name string) (used, own bool, err error) {
+func Used(dataDir, name string) (used, own bool, err error) {
 	data, err := os.ReadFile(filepath.Join(dataDir, "pools", name))
 	if !errors.Is(err, os.ErrNotExist) {
 		return err == nil, string(data) == ownFileSystem, err
@@ -192,11 +191,11 @@ func PoolUsed(dataDir, name string) (used, own bool, err error) {
 	if errors.Is(err, cairn.ErrNotFound) {
 		return false, false, nil
 	}
-	return err == nil && hadPool(id, name) != nil, false, err
+	return err == nil && Former(id, name) != nil, false, err
 }
 
-// hadPool returns a pool that the node had when it joined again, or nil.
-func hadPool(id *cluster.Identity, name string) *cairn.Pool {
+// Former returns a pool that the node had when it joined again, or nil.
+func Former(id *cluster.Identity, name string) *cairn.Pool {
 	for i := range id.Pools {
 		if id.Pools[i].Name == name {
 			return &id.Pools[i]
@@ -207,7 +206,7 @@ func hadPool(id *cluster.Identity, name string) *cairn.Pool {
 
 // rememberPool records that the pool has its mark. Should power fail before, the next start takes it for a new pool, and an
 // unmounted disk for an empty one: its shares are then missing, which is a fault and makes nothing new in their place.
-func rememberPool(dataDir string, config PoolConfig) error {
+func rememberPool(dataDir string, config Config) error {
 	text := ""
 	if own, err := onOwnFileSystem(config.Path); err != nil {
 		return fmt.Errorf("remember: %w", err)

@@ -1,4 +1,4 @@
-package node
+package pools
 
 import (
 	"net/netip"

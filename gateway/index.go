@@ -1,4 +1,4 @@
-package node
+package gateway
 
 import (
 	"context"
@@ -13,23 +13,21 @@ import (
 	dav "golang.org/x/net/webdav"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/console"
-	"github.com/cairn-storage/cairn/drivers/webdav"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// filesPath has a folder for each project, with its shares by name. Clients such as Windows look at every folder above a share before they open it, and
+// FilesPath has a folder for each project, with its shares by name. Clients such as Windows look at every folder above a share before they open it, and
 // people find their shares there.
-const filesPath = "/files/"
+const FilesPath = "/files/"
 
-// isFolder reports whether a path is above all shares.
-func isFolder(path string) bool {
+// IsFolder reports whether a path is above all shares.
+func IsFolder(path string) bool {
 	path = strings.TrimSuffix(path, "/")
-	return path == "" || path == "/shares" || path == "/files" || strings.HasPrefix(path, filesPath) && strings.Count(path, "/") == 2
+	return path == "" || path == "/shares" || path == "/files" || strings.HasPrefix(path, FilesPath) && strings.Count(path, "/") == 2
 }
 
-// named finds shares by the names in their paths.
-func named(state viewer) func(project, name string) cairn.ShareID {
+// Named returns a function that finds shares by the names in their paths.
+func Named(state Viewer) func(project, name string) cairn.ShareID {
 	return func(project, name string) cairn.ShareID {
 		if share := state.View().ShareByName(cairn.ProjectID(project), cairn.FormatFiles, name); share != nil {
 			return share.ID
@@ -38,14 +36,24 @@ func named(state viewer) func(project, name string) cairn.ShareID {
 	}
 }
 
-// folders shows each client the shares that it may read.
-type folders struct{ state viewer }
+// Viewer reads the node's own copy of the state.
+type Viewer interface{ View() *fsm.View }
+
+// Index serves the folders above the shares. Each client sees the shares that it may read.
+type Index struct {
+	State Viewer
+	Home  string // where a browser that requests / is redirected to
+	// MayRead reports whether the rules of a share admit the client.
+	MayRead func([]cairn.AccessRule, *http.Request) bool
+	// CheckPropfind validates the request, and writes the error response if it returns false.
+	CheckPropfind func(http.ResponseWriter, *http.Request) bool
+}
 
 // ServeHTTP implements http.Handler.
-func (f folders) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (f Index) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case r.Method == http.MethodGet && r.URL.Path == "/":
-		http.Redirect(w, r, console.Path, http.StatusFound) // somebody has typed the node's address
+		http.Redirect(w, r, f.Home, http.StatusFound) // a user has typed the node's address
 		return
 	case r.Method != http.MethodOptions && r.Method != "PROPFIND":
 		w.Header().Set("Allow", "OPTIONS, PROPFIND")
@@ -60,7 +68,7 @@ func (f folders) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	if !webdav.CheckPropfind(w, r) {
+	if !f.CheckPropfind(w, r) {
 		return
 	}
 	seen.add("/files", time.Time{})
@@ -70,20 +78,21 @@ func (f folders) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // visible is what the client may read, with the folders above.
-func (f folders) visible(r *http.Request) listing {
-	view, seen := f.state.View(), listing{}
+func (f Index) visible(r *http.Request) listing {
+	view, seen := f.State.View(), listing{}
 	for share := range view.Shares("") {
-		if share.Deleted() || !share.Protocol.Traits().Relayed || !webdav.MayRead(rulesOf(view, share.ID), r) {
+		if share.Deleted() || !share.Protocol.Traits().Relayed || !f.MayRead(RulesOf(view, share.ID), r) {
 			continue
 		}
 		created := time.Unix(0, share.CreatedAt)
 		seen.add("/shares/"+string(share.ID), created)
-		seen.add(filesPath+string(share.Project)+"/"+share.Name, created)
+		seen.add(FilesPath+string(share.Project)+"/"+share.Name, created)
 	}
 	return seen
 }
 
-func rulesOf(view *fsm.View, share cairn.ShareID) (rules []cairn.AccessRule) {
+// RulesOf returns the access rules of a share, without those of its snapshots.
+func RulesOf(view *fsm.View, share cairn.ShareID) (rules []cairn.AccessRule) {
 	for rule := range view.RulesOf(share, "") {
 		rules = append(rules, *rule)
 	}

@@ -1,0 +1,175 @@
+// Package pools manages the pools of one node: it opens them, waits for missing disks, replaces
+// lost ones, measures free space, and describes each pool to the cluster.
+//
+// It knows no particular driver, no actor and no RPC.
+package pools
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+// Config describes one pool.
+type Config struct {
+	Name, Driver string
+	Path         string // "" for drivers without a directory
+	// Open opens the driver. If used is true, it must not create the pool.
+	Open func(ctx context.Context, id cairn.PoolID, used bool) (drivers.Pool, error)
+}
+
+// Pool is a configured pool, whose disk may be missing.
+type Pool struct {
+	ID     cairn.PoolID
+	Config Config
+
+	dataDir string
+	storage *storage
+	late    bool // its disk was missing when Drivers was called
+}
+
+// Driver returns the pool's driver. While the disk is missing, every call of it fails with the reason.
+func (p *Pool) Driver() drivers.Pool { return p.storage.pool() }
+
+// Missing returns why the disk is missing, or nil.
+func (p *Pool) Missing() error { return p.storage.Missing() }
+
+// Replace creates an empty pool on the disk that replaces a lost one. A dry run only checks that it could.
+func (p *Pool) Replace(ctx context.Context, dry bool) error {
+	if p.Missing() == nil {
+		return fmt.Errorf("its disk is available, so it is not replaced: %w", cairn.ErrPrecondition)
+	}
+	if err := p.checkMounted(); err != nil || dry {
+		return err
+	}
+	return p.storage.replace(ctx)
+}
+
+// checkMounted refuses to make a pool in an empty mount point, where the disk of the system would fill up.
+func (p *Pool) checkMounted() error {
+	_, own, err := Used(p.dataDir, p.Config.Name)
+	if err != nil || !own {
+		return err
+	}
+	if own, err = onOwnFileSystem(p.Config.Path); err != nil {
+		return fmt.Errorf("look at the new disk: %w: %w", err, cairn.ErrPrecondition)
+	}
+	if !own {
+		return fmt.Errorf("nothing is mounted at %s; mount the new disk there first: %w", p.Config.Path, cairn.ErrPrecondition)
+	}
+	return nil
+}
+
+func (p *Pool) open(ctx context.Context, used bool) (drivers.Pool, error) {
+	driver, err := p.Config.Open(ctx, p.ID, used)
+	if err != nil {
+		return nil, err
+	}
+	// failpoint: pool-opened
+	err = rememberPool(p.dataDir, p.Config)
+	// failpoint: pool-remembered
+	if closer, ok := driver.(io.Closer); ok && err != nil {
+		err = errors.Join(err, closer.Close())
+	}
+	return driver, err
+}
+
+// Set contains the pools of a node.
+type Set []*Pool
+
+// Open opens the pools. A missing pool that was used before does not keep the others from being
+// served. A new pool that cannot be opened is an error, because the operator who added it is there
+// to read it. The caller must close the set after an error, too.
+func Open(ctx context.Context, node cairn.NodeID, dataDir string, configs []Config, logger *slog.Logger) (pools Set, err error) {
+	for _, config := range configs {
+		used, _, err := Used(dataDir, config.Name)
+		if err != nil {
+			return pools, fmt.Errorf("pool %q: %w", config.Name, err)
+		}
+		p := &Pool{ID: cairn.MakePoolID(node, config.Name), Config: config, dataDir: dataDir}
+		p.storage = seek(ctx, used, p.open)
+		pools = append(pools, p)
+	}
+	patience, cancel := context.WithTimeout(ctx, openPatience)
+	defer cancel()
+	for _, p := range pools {
+		select {
+		case <-p.storage.looked:
+		case <-patience.Done():
+		}
+		switch why := p.storage.cause(); {
+		case p.storage.Missing() == nil:
+		case ctx.Err() != nil:
+			return pools, ctx.Err()
+		case (p.storage.used || patience.Err() != nil) && !mistaken(why):
+			logger.Error("pool is missing; the node starts without it and keeps looking for it", "pool", p.Config.Name, "error", why)
+		default:
+			return pools, fmt.Errorf("pool %q: %w", p.Config.Name, why)
+		}
+	}
+	return pools, nil
+}
+
+// mistaken tells what an operator has to change in the configuration, or a server that runs already, from storage that is missing.
+func mistaken(err error) bool {
+	for _, mistake := range []error{cairn.ErrInUse, cairn.ErrPrecondition, cairn.ErrInvalid, cairn.ErrUpgrade, cairn.ErrNotSupported} {
+		if errors.Is(err, mistake) {
+			return true
+		}
+	}
+	return false
+}
+
+// Close lets other processes open the pools.
+func (s Set) Close() (err error) {
+	for _, p := range s {
+		err = errors.Join(err, p.storage.close())
+	}
+	return err
+}
+
+// Find returns the pool with that ID, or nil.
+func (s Set) Find(id cairn.PoolID) *Pool {
+	if i := slices.IndexFunc(s, func(p *Pool) bool { return p.ID == id }); i >= 0 {
+		return s[i]
+	}
+	return nil
+}
+
+// Drivers returns the drivers that the actors start with. AwaitMissing delivers those that are missing now.
+func (s Set) Drivers() map[cairn.PoolID]drivers.Pool {
+	all := make(map[cairn.PoolID]drivers.Pool, len(s))
+	for _, p := range s {
+		all[p.ID] = p.Driver()
+		_, p.late = all[p.ID].(*storage)
+	}
+	return all
+}
+
+// AwaitMissing calls found for each pool that Drivers returned as missing, when its disk is back.
+func (s Set) AwaitMissing(ctx context.Context, found func(*Pool)) {
+	missing := slices.DeleteFunc(slices.Clone(s), func(p *Pool) bool { return !p.late })
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
+	for len(missing) > 0 {
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+		missing = slices.DeleteFunc(missing, func(p *Pool) bool {
+			if p.Missing() != nil {
+				return false
+			}
+			found(p)
+			return true
+		})
+	}
+}

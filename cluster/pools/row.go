@@ -1,0 +1,91 @@
+package pools
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/fence"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// served returns the protocols by which the pool's replicas are served, sorted, and why not by the others of the node.
+func served(exporters map[cairn.Protocol]drivers.Exporter, info drivers.Info) (protocols []cairn.Protocol, notes []string) {
+	if info.ReadOnly { // placement and promotion skip a pool without protocols
+		return nil, nil
+	}
+	for _, protocol := range slices.Sorted(maps.Keys(exporters)) {
+		if info.Layout == drivers.LayoutDevice && protocol.Traits().Format != cairn.FormatBlock {
+			notes = append(notes, fmt.Sprintf("serves nothing over %s: the driver has only volumes", protocol))
+			continue
+		}
+		if picky, ok := exporters[protocol].(drivers.PoolChecker); ok {
+			if err := picky.CheckPool(info); err != nil {
+				notes = append(notes, fmt.Sprintf("serves nothing over %s: %v", protocol, err))
+				continue
+			}
+		}
+		protocols = append(protocols, protocol)
+	}
+	return protocols, notes
+}
+
+// MissingRow is a pool whose storage is missing, as the cluster is told of it: what it was, old, and what is wrong. old may be nil.
+func (p *Pool) MissingRow(nodeName string, old *cairn.Pool, why error) cairn.Pool {
+	node, name := p.ID.Split()
+	row := cairn.Pool{ID: p.ID, Node: node, Name: name, Driver: p.Config.Driver}
+	if old != nil {
+		row = *old
+	}
+	row.Fault = cairn.Fault{Code: cairn.FaultPool, Message: fmt.Sprintf(
+		"%s; the pool is used again when its disk is back; if the disk is lost: cairn pool replace %s/%s",
+		strings.TrimSuffix(why.Error(), ": "+cairn.ErrUnavailable.Error()), nodeName, name)}
+	return row
+}
+
+// Row is the pool as the cluster is told of it.
+func (p *Pool) Row(ctx context.Context, exporters map[cairn.Protocol]drivers.Exporter, gates map[cairn.Protocol]*fence.Keeper) (cairn.Pool, error) {
+	driver := p.Driver()
+	info, err := driver.Info(ctx)
+	if err != nil {
+		return cairn.Pool{}, fmt.Errorf("pool %q: %w", p.Config.Name, err)
+	}
+	node, name := p.ID.Split()
+	protocols, notes := served(exporters, info)
+	info.Notes = append(info.Notes, notes...)
+	capabilities := slices.DeleteFunc(drivers.CapabilitiesOf(driver), func(c cairn.Capability) bool { return slices.Contains(info.Lacks, c) })
+	for capability, has := range map[cairn.Capability]bool{
+		cairn.CapLiveSnapshot: info.AtomicSnapshots, cairn.CapLinkedClone: info.LinkedClones, cairn.CapThick: info.Thick,
+	} {
+		if has {
+			capabilities = append(capabilities, capability)
+		}
+	}
+	slices.Sort(capabilities)
+	gated, fit := 0, 0
+	for _, protocol := range protocols {
+		if gate := gates[protocol]; gate == nil {
+			continue
+		} else if unfit := gate.Unfit(); unfit != nil {
+			info.Notes = append(info.Notes, fmt.Sprintf("no automatic failover over %s: %v", protocol, unfit))
+		} else {
+			fit++
+		}
+		gated++
+	}
+	if gated > 0 && fit == gated {
+		capabilities = append(capabilities, cairn.CapFence)
+		slices.Sort(capabilities)
+	}
+	return cairn.Pool{
+		ID: p.ID, Node: node, Name: name, Driver: p.Config.Driver,
+		Capabilities: capabilities,
+		Protocols:    protocols,
+		Total:        info.Total,
+		Notes:        fsm.FitNotes(info.Notes),
+	}, nil
+}

@@ -1,0 +1,35 @@
+// Package peer connects the API server with the parts of any node: its disks, its actors and its
+// standbys. It implements the services that other nodes call for that.
+package peer
+
+import (
+	"context"
+
+	"google.golang.org/grpc"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/errs"
+	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
+)
+
+// Dialer connects to other nodes.
+type Dialer interface {
+	Conn(ctx context.Context, node cairn.NodeID) (*grpc.ClientConn, error)
+}
+
+// localOrRemote returns a function that runs a request here or sends it to the given node.
+func localOrRemote[Q, A any](peers Dialer, self cairn.NodeID, local func(context.Context, Q) (A, error),
+	remote func(peerv1.StorageServiceClient, context.Context, Q, ...grpc.CallOption) (A, error),
+) func(context.Context, cairn.NodeID, Q) (A, error) {
+	return func(ctx context.Context, node cairn.NodeID, request Q) (response A, err error) {
+		if node == self {
+			return local(ctx, request)
+		}
+		conn, err := peers.Conn(ctx, node)
+		if err != nil {
+			return response, err
+		}
+		response, err = remote(peerv1.NewStorageServiceClient(conn), ctx, request)
+		return response, errs.FromCall(err, true, false)
+	}
+}

@@ -1,0 +1,87 @@
+package peer
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/replica"
+	"github.com/cairn-storage/cairn/cluster/pools"
+	"github.com/cairn-storage/cairn/history"
+	"github.com/cairn-storage/cairn/rpc/errs"
+	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
+	"github.com/cairn-storage/cairn/rpc/server"
+	"github.com/cairn-storage/cairn/usage"
+)
+
+// Storage serves the requests that only the node with the disks can answer.
+type Storage struct {
+	peerv1.UnimplementedStorageServiceServer
+	Pools   pools.Set
+	Viewer  replica.Viewer
+	Meter   *usage.Meter
+	History *history.Recorder
+}
+
+// Routes returns the functions by which the API reaches the disks of any node.
+func (s *Storage) Routes(peers Dialer, self cairn.NodeID) server.Storage {
+	replace := localOrRemote(peers, self, s.replace, peerv1.StorageServiceClient.ReplaceStorage)
+	survey := localOrRemote(peers, self, s.survey, peerv1.StorageServiceClient.SurveyStorage)
+	return server.Storage{
+		ReplacePool: func(ctx context.Context, id cairn.PoolID, dry bool) error {
+			node, _ := id.Split()
+			_, err := replace(ctx, node, &peerv1.ReplaceStorageRequest{Pool: string(id), DryRun: dry})
+			return err
+		},
+		SurveyPool: func(ctx context.Context, request *peerv1.SurveyStorageRequest) (*peerv1.SurveyStorageResponse, error) {
+			node, _ := cairn.PoolID(request.GetPool()).Split()
+			return survey(ctx, node, request)
+		},
+		ReadUsage:   localOrRemote(peers, self, s.ReadUsage, peerv1.StorageServiceClient.ReadUsage),
+		ReadHistory: localOrRemote(peers, self, s.ReadHistory, peerv1.StorageServiceClient.ReadHistory),
+	}
+}
+
+// ReplaceStorage implements peerv1.StorageServiceServer.
+func (s *Storage) ReplaceStorage(ctx context.Context, request *peerv1.ReplaceStorageRequest) (*peerv1.ReplaceStorageResponse, error) {
+	response, err := s.replace(ctx, request)
+	if err != nil {
+		return nil, errs.ToStatus(err)
+	}
+	return response, nil
+}
+
+func (s *Storage) replace(ctx context.Context, request *peerv1.ReplaceStorageRequest) (*peerv1.ReplaceStorageResponse, error) {
+	pool := s.Pools.Find(cairn.PoolID(request.GetPool()))
+	if pool == nil {
+		return nil, fmt.Errorf("is not in the configuration of its node; add it there and restart the server: %w", cairn.ErrPrecondition)
+	}
+	return &peerv1.ReplaceStorageResponse{}, pool.Replace(ctx, request.GetDryRun())
+}
+
+// ReadUsage implements peerv1.StorageServiceServer.
+func (s *Storage) ReadUsage(_ context.Context, request *peerv1.ReadUsageRequest) (*peerv1.ReadUsageResponse, error) {
+	answer := &peerv1.ReadUsageResponse{}
+	for _, place := range request.GetPlaces() {
+		at := usage.Place{Replica: cairn.ReplicaID(place.GetReplica()), Snapshot: cairn.SnapshotID(place.GetSnapshot())}
+		reading, known := s.Meter.Read(cairn.PoolID(place.GetPool()), at)
+		answer.Readings = append(answer.Readings, &peerv1.UsageReading{
+			Known: known, Bytes: reading.Bytes, Exclusive: reading.Exclusive, AgeMs: time.Since(reading.At).Milliseconds(),
+		})
+	}
+	return answer, nil
+}
+
+// ReadHistory implements peerv1.StorageServiceServer.
+func (s *Storage) ReadHistory(_ context.Context, request *peerv1.ReadHistoryRequest) (*peerv1.ReadHistoryResponse, error) {
+	answer := &peerv1.ReadHistoryResponse{}
+	for _, name := range request.GetNames() {
+		one := &peerv1.HistorySeries{}
+		if series, known := s.History.Read(name, time.Now()); known {
+			one = &peerv1.HistorySeries{Began: series.Began.UnixNano(), Step: int64(history.Step), Values: series.Values}
+		}
+		answer.Series = append(answer.Series, one)
+	}
+	return answer, nil
+}
