@@ -111,7 +111,7 @@ func (n *Node) register(ctx context.Context, sender cairn.NodeID, request *peerv
 		return 0, err
 	}
 	for _, data := range [][]byte{request.GetRegisterNode(), request.GetRegisterPools()} {
-		if err := speaksFor(sender, data); err != nil {
+		if err := n.speaksFor(sender, data); err != nil {
 			return 0, err
 		}
 	}
@@ -160,10 +160,15 @@ func (n *Node) checkClock(theirs int64) error {
 }
 
 // speaksFor refuses a command of a node that is about another one, or that nodes do not send.
-func speaksFor(sender cairn.NodeID, data []byte) error {
+func (n *Node) speaksFor(sender cairn.NodeID, data []byte) error {
 	meta, command, err := fsm.Decode(data)
 	if err != nil {
 		return fmt.Errorf("command: %w: %w", err, cairn.ErrInvalid)
+	}
+	if _, purges := command.(*fsm.ExpireShare); purges { // one wrong clock must not empty the recycle bin
+		if err := n.checkClock(meta.At); err != nil {
+			return err
+		}
 	}
 	return checkSender(sender, meta, command)
 }
@@ -201,6 +206,10 @@ func checkSender(sender cairn.NodeID, meta fsm.Meta, command fsm.Command) error 
 	case *fsm.CutScheduledGroup:
 		about = c.Node
 	case *fsm.ExpireGroupSnapshot:
+		about = c.Node
+	case *fsm.ExpireShare:
+		about = c.Node
+	case *fsm.ExpireTask:
 		about = c.Node
 	case *fsm.AdvanceMove:
 		about = c.Node

@@ -70,7 +70,7 @@ func (s *peerServer) Apply(ctx context.Context, request *peerv1.ApplyRequest) (*
 	if err != nil {
 		return nil, toStatus(err)
 	}
-	if err := speaksFor(id, request.GetCommand()); err != nil {
+	if err := s.node.speaksFor(id, request.GetCommand()); err != nil {
 		return nil, toStatus(err)
 	}
 	result, err := s.node.engine.Apply(ctx, request.GetCommand())

@@ -9,12 +9,25 @@ import (
 	"sync"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/actors/replica"
 )
 
 // askedTogether is how many standbys a call asks about. An answer has about 150 bytes for each, and the error of its last attempt; gRPC refuses
 // one of more than 4 MiB.
 const askedTogether = 512
+
+// QueryObstacles adds to each standby the obstacle that its node reports, or that the node is silent.
+func (c *Controller) QueryObstacles(ctx context.Context, standbys []*handover.Standby) {
+	queried := make([]*standby, len(standbys))
+	for i, s := range standbys {
+		queried[i] = &standby{Standby: *s}
+	}
+	ask(ctx, c.config, queried)
+	for i, s := range standbys {
+		*s = queried[i].Standby
+	}
+}
 
 // ask lets the nodes of all candidates say how far these are, all at once. What is not answered in
 // time stays unknown; a node that does not answer is silent, and nothing else is concluded from that.
@@ -23,7 +36,7 @@ func ask(ctx context.Context, config Config, candidates []*standby) {
 	defer cancel()
 	byNode := make(map[cairn.NodeID][]*standby)
 	for _, s := range candidates {
-		byNode[s.node.ID] = append(byNode[s.node.ID], s)
+		byNode[s.Node.ID] = append(byNode[s.Node.ID], s)
 	}
 	var calls sync.WaitGroup
 	for node, standbys := range byNode {
@@ -38,7 +51,7 @@ func askNode(ctx context.Context, config Config, node cairn.NodeID, standbys []*
 	ids := make([]cairn.ReplicaID, len(standbys))
 	about := make(map[cairn.ReplicaID]*standby, len(standbys))
 	for i, s := range standbys {
-		ids[i], about[s.row.ID] = s.row.ID, s
+		ids[i], about[s.Row.ID] = s.Row.ID, s
 	}
 	slices.Sort(ids)
 	states, err := config.Asker.SyncStates(ctx, node, ids)
@@ -47,7 +60,7 @@ func askNode(ctx context.Context, config Config, node cairn.NodeID, standbys []*
 			err = fmt.Errorf("not within %s", config.Timing.Ask)
 		}
 		for _, s := range standbys {
-			s.silent = err
+			s.Silent = err
 		}
 		return
 	}
@@ -66,7 +79,7 @@ func (s *standby) hear(state replica.SyncState) {
 		return
 	}
 	s.newest, s.point, s.asOf = state.Newest, point, state.AsOf
-	s.obstacle = cmp.Or(s.obstacle, state.Obstacle)
+	s.Obstacle = cmp.Or(s.Obstacle, state.Obstacle)
 	if s.asOf.IsZero() {
 		s.asOf = point.At
 	}

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/replication"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
@@ -51,12 +52,12 @@ func TestMoreStandbysThanAMessageHolds(t *testing.T) {
 
 	candidates := make([]*standby, 28_000)
 	for i := range candidates {
-		candidates[i] = &standby{node: f.View().Node("n2"), row: &cairn.Replica{ID: cairn.ReplicaID(fmt.Sprintf("01900000-0000-7000-8000-%012x", i))}}
+		candidates[i] = &standby{Standby: handover.Standby{Node: f.View().Node("n2"), Row: &cairn.Replica{ID: cairn.ReplicaID(fmt.Sprintf("01900000-0000-7000-8000-%012x", i))}}}
 	}
 	ask(t.Context(), Config{Asker: asker, Timing: Timing{Ask: time.Minute}}, candidates)
 	for _, s := range candidates {
-		if s.silent != nil || s.newest == "" {
-			t.Fatalf("%s: newest %q, %v", s.row.ID, s.newest, s.silent)
+		if s.Silent != nil || s.newest == "" {
+			t.Fatalf("%s: newest %q, %v", s.Row.ID, s.newest, s.Silent)
 		}
 	}
 }

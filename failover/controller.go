@@ -7,22 +7,20 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/actors/replica"
+	"github.com/cairn-storage/cairn/actors/share"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
 const (
-	interval         = time.Second
-	askTimeout       = 500 * time.Millisecond
-	callTimeout      = 5 * time.Second
-	promotionTimeout = 60 * time.Second
-	promotionRest    = 5 * time.Minute
-	missingTimeout   = 10 * time.Second
-	binInterval      = 10 * time.Second
+	interval       = time.Second
+	askTimeout     = 500 * time.Millisecond
+	callTimeout    = 5 * time.Second
+	promotionRest  = 5 * time.Minute
+	missingTimeout = 10 * time.Second
 	// batch is how many shares one command fails over: an entry of some 50 KiB.
 	batch = 256
-	// promotionsAtOnce is how many shares move at a time while nodes are drained; operators' promotions count, too.
-	promotionsAtOnce = 8
 )
 
 // Viewer reads the replicated state.
@@ -57,7 +55,16 @@ type Changes interface {
 	Subscribe(notify func(changes []fsm.Change)) (cancel func())
 }
 
-// Config is what a Controller works with. What is not said to have a default is required.
+// Placer chooses pools.
+type Placer interface {
+	// PlaceMove chooses a pool on another node for a replica, or returns why there is none.
+	PlaceMove(view *fsm.View, share *cairn.Share, from *cairn.Replica) (cairn.PoolID, error)
+	// PlaceNew chooses another pool for a share that cannot be created where it was placed.
+	PlaceNew(view *fsm.View, share *cairn.Share) (cairn.PoolID, error)
+}
+
+// Config is what the leader's jobs work with. Fields without a default are required. A Controller
+// does not use Placer, Free, Timing.Promotion and Timing.Rest: the jobs of package actors/leader do.
 type Config struct {
 	Viewer  Viewer
 	Applier Applier
@@ -87,7 +94,7 @@ type Timing struct {
 
 // DefaultTiming is for machines in one network.
 func DefaultTiming() Timing {
-	return Timing{Interval: interval, Ask: askTimeout, Call: callTimeout, Promotion: promotionTimeout, Rest: promotionRest, Missing: missingTimeout}
+	return Timing{Interval: interval, Ask: askTimeout, Call: callTimeout, Promotion: share.PromotionTimeout, Rest: promotionRest, Missing: missingTimeout}
 }
 
 // times is t with more patience: whatever waits for nodes does that n times as long.
@@ -116,7 +123,10 @@ func New(config Config) *Controller {
 	return &Controller{config: config}
 }
 
-// Run decides about shares until the context ends, which is when the leader's term does. One Run at a time. Nothing of it
+// Timing returns the configured durations, with their defaults.
+func (c *Controller) Timing() Timing { return c.config.Timing }
+
+// Run fails shares over until the context ends, which is when the leader's term does. One Run at a time. Nothing of it
 // survives: the next leader finds everything in the state.
 func (c *Controller) Run(ctx context.Context) {
 	t := &term{Config: c.config, watch: newWatch(c.config.Viewer, c.config.Timing), failedOver: &c.done}
@@ -128,7 +138,6 @@ func (c *Controller) Run(ctx context.Context) {
 	defer func() { c.config.Observe()(nil) }() // a follower has no failing round
 	tick := time.NewTicker(c.config.Timing.Interval)
 	defer tick.Stop()
-	var emptied, measured time.Time
 	for {
 		select {
 		case <-t.watch.wake: // the first time at once
@@ -139,24 +148,15 @@ func (c *Controller) Run(ctx context.Context) {
 		done := c.config.Observe()
 		t.failed = nil
 		t.pass(ctx)
-		t.elsewhere(ctx, t.Viewer.View())
-		if time.Since(emptied) >= binInterval {
-			t.emptyBin(ctx)
-			emptied = time.Now()
-		}
-		if time.Since(measured) >= fillInterval {
-			t.tellFill(ctx)
-			measured = time.Now()
-		}
 		done(t.failed)
 	}
 }
 
-// Reason says why a share that should fail over, or leave a node that is drained, does not; "" if there is no reason, and on
+// Reason says why a share that should fail over does not; "" if there is no reason, and on
 // a node that does not lead.
 func (c *Controller) Reason(share cairn.ShareID) string {
 	if t := c.term.Load(); t != nil {
-		return t.reasons.of(share).text
+		return t.reasons.Of(share).Text
 	}
 	return ""
 }
@@ -168,7 +168,7 @@ func (c *Controller) Failovers() uint64 { return c.done.Load() }
 type term struct {
 	Config
 	watch      *watch
-	reasons    reasons
+	reasons    handover.Reasons
 	failedOver *atomic.Uint64 // counts shares
 	failed     error          // the last read or proposal of this round that was not decided
 }
@@ -177,7 +177,7 @@ type term struct {
 // decision, also one whose outcome this leader never learned.
 func (t *term) pass(ctx context.Context) {
 	if !t.watch.busy() {
-		t.reasons.replace(t.Logger, nil)
+		t.reasons.Replace(t.Logger, "failover", nil)
 		return
 	}
 	read, cancel := context.WithTimeout(ctx, t.Timing.Call)
@@ -192,18 +192,14 @@ func (t *term) pass(ctx context.Context) {
 	}
 	found := make(map[cairn.ShareID]reason)
 	t.failOver(ctx, view, found)
-	t.callOff(ctx, view)
-	copies := copying(view)
-	t.drain(ctx, view, found, &copies)
-	t.rebuild(ctx, view, found, &copies)
 	if ctx.Err() == nil {
-		t.reasons.replace(t.Logger, found)
+		t.reasons.Replace(t.Logger, "failover", found)
 	}
 }
 
 // propose stamps a command of the leader's own and returns what became of it. Commands carry no token: what is not known to
 // have happened is looked up in the next pass, and the state machine refuses what has happened already.
-func (t *term) propose(ctx context.Context, c fsm.Command) (fsm.Result, error) {
+func (t *term) propose(ctx context.Context, c *fsm.FailoverShares) (fsm.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, t.Timing.Call)
 	defer cancel()
 	result, err := t.Applier.Apply(ctx, fsm.Meta{At: time.Now().UnixNano(), Actor: "cluster"}, c)

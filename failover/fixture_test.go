@@ -212,16 +212,6 @@ func describe(c fsm.Command) string {
 			text += fmt.Sprintf(" %s -%s", p.Replica, time.Duration(p.Window).Round(time.Millisecond))
 		}
 		return text
-	case *fsm.PromoteShare:
-		return "promote " + string(c.Replica)
-	case *fsm.MoveShare:
-		return fmt.Sprintf("move %s to %s", c.From, c.To.Pool)
-	case *fsm.StopTask:
-		return "cancel " + string(c.Share)
-	case *fsm.PlaceElsewhere:
-		return fmt.Sprintf("make %s in %s", c.Share, c.To.Pool)
-	case *fsm.DeleteShare:
-		return "purge " + string(c.ID)
 	}
 	return fmt.Sprintf("%T", c)
 }
@@ -253,28 +243,6 @@ func (f *fixture) SyncStates(ctx context.Context, node cairn.NodeID, ids []cairn
 	return states, nil
 }
 
-// PlaceMove takes the last node that has no copy, unless that one is draining.
-func (f *fixture) PlaceMove(view *fsm.View, share *cairn.Share, _ *cairn.Replica) (cairn.PoolID, error) {
-	for _, node := range slices.Backward(slices.Collect(view.Nodes())) {
-		copied := slices.ContainsFunc(slices.Collect(view.ReplicasOf(share.ID)), func(r *cairn.Replica) bool { return r.Node == node.ID })
-		if !copied && !node.Draining {
-			return cairn.MakePoolID(node.ID, "p"), nil
-		}
-	}
-	return "", fmt.Errorf("no pool can take it: %w", cairn.ErrCapacity)
-}
-
-// PlaceNew takes the last node that has not been tried.
-func (f *fixture) PlaceNew(view *fsm.View, share *cairn.Share) (cairn.PoolID, error) {
-	last := view.Move(share.ID)
-	for _, node := range slices.Backward(slices.Collect(view.Nodes())) {
-		if pool := cairn.MakePoolID(node.ID, "p"); pool != view.Replica(share.Active).Pool && (last == nil || last.Source != pool) {
-			return pool, nil
-		}
-	}
-	return "", cairn.ErrCapacity
-}
-
 // Withhold remembers when, and when it was over.
 func (f *fixture) Withhold(_ context.Context, node cairn.NodeID) (holds func() bool, release func(uint64), err error) {
 	note := func(text string) {
@@ -288,7 +256,7 @@ func (f *fixture) Withhold(_ context.Context, node cairn.NodeID) (holds func() b
 }
 
 func (f *fixture) controller() *Controller {
-	return New(Config{Viewer: f, Applier: f, Asker: f, Leases: f, Placer: f, Changes: f, Logger: slog.New(slog.NewTextHandler(&f.logged, nil))})
+	return New(Config{Viewer: f, Applier: f, Asker: f, Leases: f, Changes: f, Logger: slog.New(slog.NewTextHandler(&f.logged, nil))})
 }
 
 // lead runs a term and returns what ends it.

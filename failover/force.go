@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -32,9 +33,9 @@ func (c *Controller) prepare(ctx context.Context, id cairn.ShareID, to cairn.Rep
 	}
 	ask(ctx, c.config, asked)
 	for _, s := range chosen {
-		if s.silent != nil {
+		if s.Silent != nil {
 			return fsm.Failover{}, fmt.Errorf("%s: node %s does not report the lag of its replica (%v)%s: %w",
-				share.Ref(), s.node.Name, s.silent, advice(to), cairn.ErrUnavailable)
+				share.Ref(), s.Node.Name, s.Silent, advice(to), cairn.ErrUnavailable)
 		}
 	}
 	best := freshest(chosen)
@@ -44,7 +45,7 @@ func (c *Controller) prepare(ctx context.Context, id cairn.ShareID, to cairn.Rep
 	from := view.Replica(share.Active)
 	gone := view.Pool(from.Pool).Fault.Code == cairn.FaultPool && view.CommandVersion() >= fsm.MissingPoolVersion
 	return fsm.Failover{
-		Share: id, Replica: best.row.ID, Epoch: from.Epoch, Snapshot: best.newest, Window: int64(best.window(c.lastWrite(from.Node))),
+		Share: id, Replica: best.Row.ID, Epoch: from.Epoch, Snapshot: best.newest, Window: int64(best.window(c.DownSince(from.Node))),
 		Keep: cairn.SnapshotID(newID()), Forced: true, Missing: gone,
 	}, nil
 }
@@ -127,7 +128,7 @@ func activeNode(v *fsm.View, id cairn.ShareID) (cairn.NodeID, error) {
 func eligible(view *fsm.View, share *cairn.Share, to cairn.ReplicaID) (out []standby, err error) {
 	all := standbysOf(view, share)
 	for _, s := range all {
-		if s.complete() && (to == "" && s.row.Corrupt.Healthy() || s.row.ID == to) {
+		if s.IsComplete() && (to == "" && s.Row.Corrupt.Healthy() || s.Row.ID == to) {
 			out = append(out, s)
 		}
 	}
@@ -138,18 +139,19 @@ func eligible(view *fsm.View, share *cairn.Share, to cairn.ReplicaID) (out []sta
 	case to == "" && len(all) == 0:
 		return nil, fmt.Errorf("%s: has no other replica: %w", share.Ref(), cairn.ErrPrecondition)
 	case to == "":
-		return nil, fmt.Errorf("%s: no replica can take over: %s: %w", share.Ref(), conditions(all, "has no sync point of it"), cairn.ErrPrecondition)
+		return nil, fmt.Errorf("%s: no replica can take over: %s: %w", share.Ref(), handover.Conditions(all, "has no sync point of it"), cairn.ErrPrecondition)
 	case row == nil || row.Share != share.ID:
 		return nil, fmt.Errorf("%s: has no replica %q: %w", share.Ref(), to, cairn.ErrNotFound)
 	case to == share.Active:
 		return nil, fmt.Errorf("%s: is the active replica already: %w", row.Ref(), cairn.ErrInvalid)
 	}
-	s := standby{row: row, node: view.Node(row.Node)}
-	return nil, fmt.Errorf("%s: cannot take over: %s: %w", row.Ref(), s.condition("is ready"), cairn.ErrPrecondition)
+	s := handover.Standby{Row: row, Node: view.Node(row.Node)}
+	return nil, fmt.Errorf("%s: cannot take over: %s: %w", row.Ref(), s.Condition("is ready"), cairn.ErrPrecondition)
 }
 
-// lastWrite is that of the term. On a node that does not lead every moment up to now counts, which is the safe answer.
-func (c *Controller) lastWrite(node cairn.NodeID) time.Time {
+// DownSince returns when this leader first saw the node as down, which is the latest moment at which
+// it can have written. For a node that is up, and on a follower, that is now.
+func (c *Controller) DownSince(node cairn.NodeID) time.Time {
 	if t := c.term.Load(); t != nil {
 		return t.watch.lastWrite(node)
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -56,9 +57,9 @@ func (t *term) lastWrite(view *fsm.View, s *stranded) (time.Time, reason) {
 	since, lost := t.watch.missingSince(s.from.Pool)
 	switch {
 	case view.CommandVersion() < fsm.MissingPoolVersion:
-		return since, reason{cause: "some nodes have to be upgraded first", text: "its pool is missing, and other replicas take over when all nodes are upgraded"}
+		return since, reason{Cause: "some nodes have to be upgraded first", Text: "its pool is missing, and other replicas take over when all nodes are upgraded"}
 	case !lost:
-		return since, reason{text: "its pool is missing, and may come back in a moment"}
+		return since, reason{Text: "its pool is missing, and may come back in a moment"}
 	}
 	return since, reason{}
 }
@@ -66,7 +67,7 @@ func (t *term) lastWrite(view *fsm.View, s *stranded) (time.Time, reason) {
 // takeover is a decision.
 type takeover struct {
 	part    fsm.Failover
-	attempt attempt
+	attempt handover.Attempt
 }
 
 // failOver decides for every stranded share, and adds to found why it cannot.
@@ -88,12 +89,14 @@ func (t *term) failOver(ctx context.Context, view *fsm.View, found map[cairn.Sha
 		}
 		next := takeover{
 			fsm.Failover{
-				Share: s.share.ID, Replica: best.row.ID, Epoch: s.from.Epoch, Snapshot: best.newest, Window: int64(window), Missing: s.missing,
+				Share: s.share.ID, Replica: best.Row.ID, Epoch: s.from.Epoch, Snapshot: best.newest, Window: int64(window), Missing: s.missing,
 				Back: cairn.Keep{Base: groupPoint(view, s.share)},
 			},
-			attempt{s.share, view.Task(s.share.ID), s.from, best.row, s.node, best.node, best.newest, s.kind},
+			handover.Attempt{
+				Share: s.share, Task: view.Task(s.share.ID), Type: s.kind, From: s.from, To: best.Row, FromNode: s.node, ToNode: best.Node, SyncPoint: best.newest,
+			},
 		}
-		if old := t.reasons.of(s.share.ID); old.refused.is(next.attempt) {
+		if old := t.reasons.Of(s.share.ID); old.Rejected.Equal(next.attempt) {
 			found[s.share.ID] = old
 			continue
 		}
@@ -130,7 +133,7 @@ func candidates(shares []stranded) (out []*standby) {
 			continue
 		}
 		for i := range s.standbys {
-			if s.standbys[i].ready() {
+			if s.standbys[i].IsReady() {
 				out = append(out, &s.standbys[i])
 			}
 		}
@@ -151,14 +154,14 @@ func (t *term) commit(ctx context.Context, decided []takeover, found map[cairn.S
 		}
 		if err != nil {
 			for _, d := range decided {
-				found[d.part.Share] = undecided(err)
+				found[d.part.Share] = handover.Undecided(err)
 			}
 			break
 		}
 		decided = decided[len(some):]
 		for i, refusal := range result.Each {
 			if refusal != nil {
-				found[some[i].part.Share] = reason{cause: "refused", text: "refused: " + refusal.Error(), refused: some[i].attempt}
+				found[some[i].part.Share] = some[i].attempt.Reject(refusal)
 			} else {
 				done++
 			}

@@ -364,3 +364,22 @@ func TestMissingPool(t *testing.T) {
 		}
 	})
 }
+
+// The controller leaves drains, overdue promotions and the recycle bin to the leader's other jobs.
+func TestProposesOnlyFailovers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, 3)
+		f.share("stranded", "auto", 3, 2)
+		f.share("drained", "manual", 1, 2)
+		f.share("promoted", "manual", 2, 1)
+		f.must(&fsm.CreateType{Type: cairn.ShareType{Name: "brief", Format: cairn.FormatFiles, ExtraSpecs: map[string]string{cairn.SpecBin: "1m"}}})
+		f.share("deleted", "brief", 1)
+		f.must(&fsm.DeleteShare{ID: "deleted", Recycle: true})
+		f.must(&fsm.PromoteShare{Share: "promoted", Replica: "promoted-1", Task: "t"})
+		f.must(&fsm.DrainNode{Node: "n1", Draining: true})
+		defer f.lead(f.controller())()
+		f.down(3)
+		after(time.Hour)
+		f.wantCommands("failover stranded-2 -1s")
+	})
+}

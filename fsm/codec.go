@@ -106,6 +106,12 @@ const (
 	OpCreateShares Op = 136
 
 	OpReportLoops Op = 185
+
+	OpExpireShare Op = 210
+	OpExpireTask  Op = 211
+	OpStartRebalance Op = 212
+	OpAdvanceRebalance Op = 213
+	OpFinishRebalance Op = 214
 )
 
 // ops is the one place that says which command a number stands for.
@@ -172,6 +178,11 @@ var ops = map[Op]func() Command{
 	OpOfferShare:   func() Command { return new(OfferShare) },
 	OpAcceptShare:  func() Command { return new(AcceptShare) },
 
+	OpExpireShare:    func() Command { return new(ExpireShare) },
+	OpExpireTask:     func() Command { return new(ExpireTask) },
+	OpStartRebalance: func() Command { return new(StartRebalance) },
+	OpAdvanceRebalance: func() Command { return new(AdvanceRebalance) },
+	OpFinishRebalance: func() Command { return new(FinishRebalance) },
 	OpPlaceElsewhere: func() Command { return new(PlaceElsewhere) },
 	OpDeleteOrphan:   func() Command { return new(DeleteOrphan) },
 

@@ -56,6 +56,9 @@ func (h *history) command() Command {
 	if h.chance(10) {
 		return h.delete()
 	}
+	if h.chance(10) {
+		return h.rebalance()
+	}
 	switch h.choose.IntN(18) {
 	case 0, 1:
 		return h.create()
@@ -73,6 +76,9 @@ func (h *history) command() Command {
 		c := &StopTask{Share: h.share()}
 		if task := h.a.View().Task(c.Share); task != nil {
 			c.Task, c.Overdue = task.ID, h.choose.Int64N(2)
+			if h.chance(30) {
+				return &ExpireTask{Share: c.Share, Task: task.ID, Replica: task.Replica, Overdue: 1}
+			}
 		}
 		return c
 	case 7, 13, 14, 15:
@@ -129,6 +135,9 @@ func (h *history) delete() Command {
 			return &RestoreShare{ID: c.ID, Name: h.pick("", "", "back")}
 		}
 		c.Binned = s.Bin.At
+		if active := h.a.View().Replica(s.Active); active != nil && h.chance(50) {
+			return &ExpireShare{Node: active.Node, ID: c.ID, Binned: c.Binned}
+		}
 	}
 	return c
 }

@@ -11,6 +11,20 @@ var lifeVerbs = map[string]func(*story, *args) Command{
 	"delete-share": func(_ *story, a *args) Command {
 		return &DeleteShare{cairn.ShareID(a.at(0)), a.flag("snapshots"), a.flag("recycle"), a.number("binned") * second}
 	},
+	"expire-share": func(_ *story, a *args) Command {
+		return &ExpireShare{cairn.NodeID(a.value("node", "n1")), cairn.ShareID(a.at(0)), a.number("binned") * second}
+	},
+	"expire-task": func(s *story, a *args) Command {
+		return &ExpireTask{cairn.NodeID(a.value("node", "")), cairn.ShareID(a.at(0)), cairn.TaskID(a.at(1)), cairn.ReplicaID(a.value("to", "")), 60 * second}
+	},
+	"rebalance": func(s *story, a *args) Command {
+		return &StartRebalance{cairn.TaskID(a.at(0)), a.flag("roles"), a.number("total")}
+	},
+	"shift": func(s *story, a *args) Command {
+		to := Placement{"r-next", cairn.PoolID(a.value("to", ""))}
+		return &AdvanceRebalance{cairn.TaskID(a.at(0)), a.number("handled"), cairn.ShareID(a.at(1)), cairn.ReplicaID(a.at(2)), to, s.task(a), a.value("skip", "")}
+	},
+	"finish-rebalance": func(_ *story, a *args) Command { return &FinishRebalance{cairn.TaskID(a.at(0))} },
 	"retype": func(s *story, a *args) Command {
 		c := &RetypeShare{Share: cairn.ShareID(a.at(0)), Type: a.at(1), Held: a.flag("held")}
 		if pool := a.value("to", ""); pool != "" {

@@ -130,6 +130,9 @@ func settles(t rapid.TB, m *Machine) {
 			break
 		}
 	}
+	if r := m.View().Rebalance(); r != nil && try(t, m, Meta{}, &FinishRebalance{r.Task.ID}).Err != nil {
+		apply(t, m, &StopTask{Task: r.Task.ID})
+	}
 	checkState(t, m)
 	checkSettled(t, m.View())
 }

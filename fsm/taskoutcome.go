@@ -211,6 +211,8 @@ func (v *View) Describe(t *cairn.Task) *cairn.Task {
 	case part != nil && !isDriven(t):
 		part = v.Describe(part)
 		out.Step, out.Fault, out.Blocked = part.Step, v.partFault(part), part.Blocked
+	case t.Kind == cairn.TaskRebalance:
+		v.describeRebalance(&out)
 	case move.Running() && move.ID == t.ID:
 		out.Step = string(v.StepOf(move))
 		out.Blocked = out.Step == string(MoveHeld)

@@ -34,6 +34,7 @@ const (
 	// replica that is being removed does not become the active one of an available share.
 	comparedVersion = 7
 
+	ExpiryVersion                  = 8 // actors purge the recycle bin and cancel overdue tasks
 	MonthsVersion                  = 8 // schedules accept the unit "mo"
 	RejectRevertVersion            = 8 // a revert that does not fit into its pool fails
 	SectorSizeVersion              = 8 // new volumes have a fixed sector size
@@ -60,6 +61,10 @@ func Version(c Command) uint32 {
 		OpCreateGroupSnapshot, OpCutGroupSnapshot, OpCommitGroupSnapshot, OpFailGroupSnapshot, OpDeleteGroupSnapshot, OpRevertGroup, OpCreateGroupFrom, OpMoveShare, OpCutOver, OpAdvanceMove,
 		OpCutScheduledGroup, OpExpireGroupSnapshot, OpPromoteGroup, OpPlanBackups, OpRestoreShare, OpRetypeShare, OpOfferShare, OpAcceptShare, OpPlaceElsewhere, OpDeleteOrphan:
 		introduced = 3
+	case OpStartRebalance, OpAdvanceRebalance, OpFinishRebalance:
+		introduced = TasksVersion
+	case OpExpireShare, OpExpireTask:
+		introduced = ExpiryVersion
 	case OpMarkCorrupt:
 		introduced = corruptVersion
 	case OpReplaceAuthority, OpFinishAuthority, OpRefreshUser, OpReportFill:

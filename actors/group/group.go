@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/actors/share"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -35,6 +37,8 @@ type Actor struct {
 	NewID   func() string // mints an identifier
 	// Patience is how many times as long as usual the nodes of the cluster wait for each other: 1 unless set.
 	Patience int
+
+	ages sync.Map // cairn.GroupID to *share.Stopwatch
 }
 
 func (a *Actor) within(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
@@ -48,8 +52,12 @@ const (
 	cutTimeout = time.Minute
 )
 
-// Reconcile takes the next step of each group snapshot that is being cut from here, and what the group's schedule asks for.
+// Reconcile cancels an overdue promotion or revert of the group. It then takes the next step of each group snapshot that is being cut from here, and what the group's schedule asks for.
 func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
+	deadline, err := a.expireTasks(ctx, cairn.GroupID(id))
+	if err != nil {
+		return actors.Outcome{}, fmt.Errorf("group: %w", err)
+	}
 	for _, of := range pending(a.Viewer.View(), a.Node, cairn.GroupID(id)) {
 		if err := a.advance(ctx, of); err != nil {
 			return actors.Outcome{}, fmt.Errorf("group: %w", err)
@@ -59,6 +67,7 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	if err != nil {
 		return actors.Outcome{}, fmt.Errorf("group: %w", err)
 	}
+	outcome.Again = share.Sooner(outcome.Again, deadline)
 	return outcome, nil
 }
 

@@ -13,7 +13,7 @@ import (
 func Woken(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key] {
 	return func(yield func(actors.Key) bool) {
 		for _, id := range concerned(v, changes) {
-			if (len(pending(v, node, id)) > 0 || scheduled(v, v.Group(id), node)) && !yield(actors.Key{Kind: cairn.KindGroup, ID: string(id)}) {
+			if (len(pending(v, node, id)) > 0 || scheduled(v, v.Group(id), node) || hasTasks(v, node, id)) && !yield(actors.Key{Kind: cairn.KindGroup, ID: string(id)}) {
 				return
 			}
 		}
@@ -33,6 +33,10 @@ func concerned(v *fsm.View, changes []fsm.Change) (groups []cairn.GroupID) {
 		case fsm.TableGroupSnapshots:
 			if of := v.GroupSnapshot(cairn.GroupSnapshotID(change.Key)); of != nil {
 				groups = append(groups, of.Group)
+			}
+		case fsm.TableTasks:
+			if task := v.Task(cairn.ShareID(change.Key)); task.Running() && task.Group != "" {
+				groups = append(groups, task.Group)
 			}
 		case fsm.TableShares: // the first member may have become active on another node
 			if s := v.Share(cairn.ShareID(change.Key)); s != nil && s.Group != "" {

@@ -1,10 +1,12 @@
 package share
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/schedule"
 )
@@ -17,6 +19,12 @@ const (
 	TakeSnapshot   Action = "scheduled snapshot"
 	ExpireSnapshot Action = "expire snapshot"
 	AdvanceMove    Action = "advance move"
+	Purge          Action = "purge"
+	ExpireTask     Action = "cancel overdue task"
+	Drain          Action = "drain"    // a promotion, which needs a slot
+	Evacuate       Action = "evacuate" // a move, which needs a slot and a pool
+	Rebuild        Action = "rebuild"  // likewise
+	Relocate       Action = "relocate" // creation in another pool, which needs a pool
 )
 
 // Step is one thing to do for a share. A short step is a command to propose. A long step has no
@@ -26,19 +34,40 @@ type Step struct {
 	Command fsm.Command
 	// Task is the task that a long step works on, or "" if it has none.
 	Task cairn.TaskID
+	// Because is why a step that needs a slot is due, such as "its node is draining".
+	Because string
 }
+
+// Runner is who runs a plan. Each gets the steps that it is responsible for.
+type Runner int
+
+// The runners. DESIGN.md lists their steps.
+const (
+	ByShare   Runner = iota // the share's actor
+	ByGroup                 // the actor of the share's group
+	ByDeputy                // the leader, in place of an actor that is down or does not act
+	ByLimiter               // the leader, for steps that need a slot or its telemetry
+)
 
 // Input is everything that Plan reads besides the replicated state.
 type Input struct {
-	Node  cairn.NodeID // the node that runs the plan
-	Now   time.Time
-	NewID func() string // identifiers for the rows that steps create
+	Runner Runner
+	Node   cairn.NodeID // the node of the actor; "" for the leader's jobs
+	Now    time.Time
+	NewID  func() string // identifiers for the rows that steps create
+	// TaskAge is how long the runner has seen the share's task running, by its monotonic clock.
+	TaskAge time.Duration
+	// Timeout bounds a planned promotion. The default is PromotionTimeout.
+	Timeout   time.Duration
+	Telemetry Telemetry // for ByLimiter
 }
 
 // Decision is the result of Plan.
 type Decision struct {
 	Steps []Step // short steps, in the order in which they are proposed
 	Long  []Step // long steps, which run beside the short ones
+	// Waits is why a replica that must leave its node does not.
+	Waits handover.Reason
 	// Outcome is when to plan again without a wake, and why due work cannot be done.
 	actors.Outcome
 }
@@ -46,7 +75,19 @@ type Decision struct {
 // Plan decides what to do next for a share, which may be nil. It is a pure function.
 func Plan(view *fsm.View, share *cairn.Share, in Input) Decision {
 	p := planner{Input: in, view: view, share: share}
-	if isHome(view, share, in.Node) {
+	p.Timeout = cmp.Or(in.Timeout, PromotionTimeout)
+	switch {
+	case share == nil:
+	case in.Runner == ByLimiter:
+		p.planPlacement()
+	case in.Runner == ByDeputy:
+		p.planDeadline()
+		p.planPurge()
+	case in.Runner == ByGroup:
+		p.planDeadline()
+	case isHome(view, share, in.Node):
+		p.planDeadline()
+		p.planPurge()
 		p.planSnapshots()
 		p.planMove() // last, because a change of roles locks the share
 		p.Long = longSteps(view, share)
@@ -67,13 +108,13 @@ func (p *planner) propose(action Action, c fsm.Command) {
 }
 
 // planAgain requests another plan after d at the latest.
-func (p *planner) planAgain(d time.Duration) { p.Again = sooner(p.Again, d) }
+func (p *planner) planAgain(d time.Duration) { p.Again = Sooner(p.Again, d) }
 
 // planAgainAt requests another plan at a wall clock time.
 func (p *planner) planAgainAt(due time.Time) { p.planAgain(actors.Until(due, p.Now).Again) }
 
-// sooner returns the shorter of two waits, of which 0 means forever.
-func sooner(a, b time.Duration) time.Duration {
+// Sooner returns the shorter of two waits, of which 0 means forever.
+func Sooner(a, b time.Duration) time.Duration {
 	if a == 0 || b == 0 {
 		return max(a, b)
 	}

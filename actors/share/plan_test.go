@@ -1,11 +1,13 @@
 package share
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -79,5 +81,98 @@ func TestPlan(t *testing.T) {
 		"on the standby":  {prepare: everything, in: Input{Node: "n2"}},
 	} {
 		t.Run(name, func(t *testing.T) { c.check(t) })
+	}
+}
+
+func TestPlanExpiry(t *testing.T) {
+	recycle := func(after time.Duration) func(*fixture) {
+		return func(f *fixture) {
+			f.must(&fsm.DeleteShare{ID: "s", Recycle: true})
+			f.now = time.Unix(0, f.View().Share("s").Bin.Until).Add(after)
+		}
+	}
+	promote := func(f *fixture) { f.must(&fsm.PromoteShare{Share: "s", Replica: "r2", Task: "t"}) }
+	revertGroup := func(f *fixture) {
+		f.must(&fsm.CreateGroup{Group: cairn.Group{ID: "g", Project: cairn.DefaultProject, Name: "g"}, Members: []cairn.ShareID{"s"}},
+			&fsm.CreateGroupSnapshot{Snapshot: cairn.GroupSnapshot{ID: "c", Group: "g", Name: "c"}, Members: []fsm.MemberSnapshot{{Share: "s", Snapshot: "p"}}},
+			&fsm.CutGroupSnapshot{Node: "n1", ID: "c"},
+			&fsm.CommitGroupSnapshot{Node: "n1", ID: "c", At: f.now.UnixNano(), Cuts: []fsm.Cut{{Snapshot: "p", Replica: "r1", Epoch: 1}}})
+		f.report()
+		f.must(&fsm.RevertGroup{Snapshot: "c", Tasks: []cairn.TaskID{"t"}})
+	}
+	const poll, cancel = PromotionTimeout / 4, string(ExpireTask)
+	for name, c := range map[string]planCase{
+		"in the bin":                    {prepare: recycle(-10 * time.Hour), again: 9 * time.Hour},
+		"expired":                       {prepare: recycle(0), steps: "purge"},
+		"expired, deputy waits":         {prepare: recycle(0), in: Input{Runner: ByDeputy}, again: 54 * time.Second},
+		"expired, deputy acts":          {prepare: recycle(time.Minute), in: Input{Runner: ByDeputy}, steps: "purge"},
+		"the pool needs space":          {prepare: recycle(-time.Hour), in: Input{Runner: ByLimiter, Telemetry: Telemetry{NeedsSpace: true}}, steps: "purge"},
+		"promotion in time":             {prepare: promote, in: Input{TaskAge: 50 * time.Second}, again: 9 * time.Second},
+		"promotion overdue":             {prepare: promote, in: Input{TaskAge: time.Minute}, steps: cancel, again: poll},
+		"group revert in time":          {prepare: revertGroup, in: Input{Runner: ByGroup, TaskAge: 9 * time.Minute}, again: poll},
+		"group revert overdue":          {prepare: revertGroup, in: Input{Runner: ByGroup, TaskAge: 10 * time.Minute}, steps: cancel, again: poll},
+		"group revert, member's actor":  {prepare: revertGroup, in: Input{TaskAge: time.Hour}, again: poll},
+		"group revert, past its checks": {prepare: func(f *fixture) { revertGroup(f); f.report() }, in: Input{Runner: ByGroup, TaskAge: time.Hour}, again: poll},
+	} {
+		t.Run(name, func(t *testing.T) { c.check(t) })
+	}
+}
+
+func TestPlanPlacement(t *testing.T) {
+	drain := &fsm.DrainNode{Node: "n1", Draining: true}
+	down := func(node cairn.NodeID) fsm.Command { return &fsm.SetNodeState{Node: node, State: cairn.NodeDown} }
+	gone := func(node cairn.NodeID, d time.Duration) Telemetry {
+		return Telemetry{DownFor: map[cairn.NodeID]time.Duration{node: d}}
+	}
+	for name, c := range map[string]struct {
+		share     cairn.ShareID
+		commands  []fsm.Command
+		telemetry Telemetry
+		want      string // the action, or why the share waits
+	}{
+		"nothing to do":   {share: "s"},
+		"drain":           {share: "s", commands: []fsm.Command{drain}, want: "drain"},
+		"drain, cooldown": {share: "s", commands: []fsm.Command{drain}, telemetry: Telemetry{Cooldown: time.Minute}, want: "left alone for another 1m0s"},
+		"drain, standby is down": {
+			share: "s", commands: []fsm.Command{drain, down("n2")}, want: "its node is draining, and no replica can take over: node n2 is down",
+		},
+		"drain, no standby":          {share: "single", commands: []fsm.Command{drain}, want: "evacuate"},
+		"standby is briefly down":    {share: "healing", commands: []fsm.Command{down("n2")}, telemetry: gone("n2", time.Minute)},
+		"standby is lost":            {share: "healing", commands: []fsm.Command{down("n2")}, telemetry: gone("n2", time.Hour), want: "rebuild"},
+		"drain, standby is lost":     {share: "healing", commands: []fsm.Command{drain, down("n2")}, telemetry: gone("n2", time.Hour), want: "rebuild"},
+		"the active replica is lost": {share: "healing", commands: []fsm.Command{down("n1")}, telemetry: gone("n1", time.Hour)},
+		"creation fails":             {share: "new", want: "relocate"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			create := func(id cairn.ShareID, pools ...cairn.PoolID) {
+				c := &fsm.CreateShare{Share: cairn.Share{
+					ID: id, Project: cairn.DefaultProject, Name: string(id), Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: "healing", Size: 1 << 20,
+				}}
+				for i, pool := range pools {
+					c.Replicas = append(c.Replicas, fsm.Placement{ID: cairn.ReplicaID(fmt.Sprint(id, i)), Pool: pool})
+				}
+				f.must(c)
+			}
+			f.must(&fsm.CreateType{Type: cairn.ShareType{Name: "healing", Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, RebuildAfter: int64(time.Hour)}})
+			create("single", "n1/data")
+			create("healing", "n1/data", "n2/data")
+			f.report()
+			create("new", "n1/data")
+			f.must(&fsm.ReportReplica{Node: "n1", Replica: "new0", Generation: 1, Epoch: 1, Have: cairn.ReplicaHave{
+				Presence: cairn.Absent, Fault: cairn.Fault{Code: cairn.FaultNoSpace, Message: "full"},
+			}})
+			f.must(c.commands...)
+			share := f.View().Share(c.share)
+			c.telemetry.Standbys = handover.Standbys(f.View(), share)
+			plan := Plan(f.View(), share, Input{Runner: ByLimiter, Now: f.now.Add(time.Minute), NewID: f.first.NewID, Telemetry: c.telemetry})
+			got := plan.Waits.Text
+			if len(plan.Steps) > 0 {
+				got = string(plan.Steps[0].Action)
+			}
+			if !strings.HasSuffix(got, c.want) || c.want == "" && got != "" {
+				t.Errorf("got %q, want %q", got, c.want)
+			}
+		})
 	}
 }

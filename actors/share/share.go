@@ -42,6 +42,7 @@ type Actor struct {
 	// Workers run the long steps, by action.
 	Workers map[Action]Worker
 
+	ages    Stopwatch
 	running sync.Map // cairn.ShareID to *work
 }
 
@@ -76,7 +77,13 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 }
 
 func (a *Actor) plan(view *fsm.View, id string) Decision {
-	return Plan(view, view.Share(cairn.ShareID(id)), Input{Node: a.Node, Now: a.Now(), NewID: a.NewID})
+	share, in := view.Share(cairn.ShareID(id)), Input{Node: a.Node, Now: a.Now(), NewID: a.NewID}
+	var task *cairn.Task
+	if isHome(view, share, a.Node) {
+		task = view.Task(share.ID)
+	}
+	in.TaskAge, in.Timeout = a.ages.Observe(cairn.ShareID(id), task), PromotionTimeout*time.Duration(max(1, a.Patience))
+	return Plan(view, share, in)
 }
 
 func (a *Actor) readView(ctx context.Context) (*fsm.View, error) {

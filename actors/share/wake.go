@@ -28,6 +28,8 @@ func isLive(s *cairn.Share) bool { return s.Status == cairn.StatusAvailable && !
 // hasShortSteps reports whether Plan can return a short step for the node, now or as time passes.
 func hasShortSteps(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 	return Scheduled(v, s, node) ||
+		isRecycled(s) ||
+		HasDeadline(v.Task(s.ID)) ||
 		Moves(v, s, node)
 }
 

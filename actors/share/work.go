@@ -61,7 +61,7 @@ type workActor struct{ *Actor }
 func (a workActor) Reconcile(ctx context.Context, id string) (outcome actors.Outcome, err error) {
 	for _, step := range a.plan(a.Viewer.View(), id).Long {
 		next, failed := a.runLong(ctx, cairn.ShareID(id), step)
-		outcome = actors.Outcome{Again: sooner(outcome.Again, next.Again), Blocked: cmp.Or(outcome.Blocked, next.Blocked)}
+		outcome = actors.Outcome{Again: Sooner(outcome.Again, next.Again), Blocked: cmp.Or(outcome.Blocked, next.Blocked)}
 		err = errors.Join(err, failed)
 	}
 	return outcome, err

@@ -15,7 +15,7 @@ type trouble struct {
 // happen lets one thing go wrong, or end.
 func (t *trouble) happen() {
 	m := t.machines[t.pick(len(t.machines))]
-	switch t.pick(18) {
+	switch t.pick(19) {
 	case 0, 1:
 		t.partition(m)
 	case 2, 3, 4:
@@ -53,6 +53,8 @@ func (t *trouble) happen() {
 		t.promoteGroup()
 	case 17:
 		t.moveCopy()
+	case 18:
+		t.rebalance()
 	}
 }
 

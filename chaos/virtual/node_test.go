@@ -19,6 +19,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/actors/group"
+	"github.com/cairn-storage/cairn/actors/leader"
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/actors/saver"
 	"github.com/cairn-storage/cairn/actors/share"
@@ -111,7 +112,7 @@ func (m *machine) boot() *process {
 	ip := fmt.Sprintf("10.0.0.%d", m.number)
 	began := time.Now()
 	assembled := make(chan struct{})
-	var decider *failover.Controller
+	var decider *leader.Leader
 	var err error
 	p.member, err = cluster.Open(ctx, cluster.Config{
 		DataDir: m.dir, Listener: w.network.listen(m.name, m.address), Advertise: m.address, Gossip: cluster.GossipPort{Bind: ip + ":7451"},
@@ -160,7 +161,7 @@ func (m *machine) boot() *process {
 	p.runtime.Handle(share.KindWork, shares.Work())
 	p.copies = replication.NewServer(replication.ServerConfig{Self: p.self, Viewer: p.member, Source: p.actor, Hints: hints, Caller: cluster.Caller})
 	watcher := &replication.Watcher{Self: p.self, State: p.member.Machine(), Conn: p.conns.Conn, Wake: func(id cairn.ReplicaID) { p.wake(actors.Key{Kind: cairn.KindReplica, ID: string(id)}) }}
-	decider = failover.New(failover.Config{Viewer: p.member, Applier: p.member, Asker: client, Leases: p.member, Placer: &placement.Mover{Free: p.member.PoolFree}, Changes: p.member.Machine(), Logger: logger, Free: p.member.PoolFree, Timing: failoverTiming()})
+	decider = leader.New(failover.Config{Viewer: p.member, Applier: p.member, Asker: client, Leases: p.member, Placer: &placement.Mover{Free: p.member.PoolFree}, Changes: p.member.Machine(), Logger: logger, Free: p.member.PoolFree, Timing: failoverTiming()}, nil)
 	close(assembled)
 	p.grpc = grpc.NewServer(replication.ServerOption(), grpc.Creds(p.member.ServerCredentials()),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true})) // as package rpc/server has it

@@ -147,6 +147,7 @@ func (t *trouble) recover() {
 	if !t.wait("everything is well again", scale*time.Minute, func() bool { t.revive(); t.operate(); return t.healthy() }) {
 		return
 	}
+	t.checkRebalance()
 	t.history.oneWriter()
 	t.history.linearizable()
 	t.judge()

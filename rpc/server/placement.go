@@ -115,28 +115,3 @@ func (s *clusterService) SimulateLoss(ctx context.Context, req *pb.SimulateLossR
 	}
 	return answer, nil
 }
-
-// PlanRebalance is described in the proto file.
-func (s *clusterService) PlanRebalance(ctx context.Context, req *pb.PlanRebalanceRequest) (*pb.PlanRebalanceResponse, error) {
-	v, err := s.view(ctx, nil)
-	if err != nil {
-		return nil, err
-	}
-	answer := &pb.PlanRebalanceResponse{}
-	add := func(share *cairn.Share, replica cairn.ReplicaID, from, to cairn.PoolID) {
-		answer.Shifts = append(answer.Shifts, &pb.Shift{
-			Id: string(share.ID), Project: string(share.Project), Share: share.Name, Format: string(share.Format), Size: share.Size,
-			Replica: string(replica), From: poolName(v, from), To: poolName(v, to),
-		})
-	}
-	if req.GetRoles() {
-		for _, turn := range placement.Roles(v) {
-			add(turn.Share, turn.To.ID, turn.From.Pool, turn.To.Pool)
-		}
-		return answer, nil
-	}
-	for _, shift := range placement.Balance(v, s.candidates(v)) {
-		add(shift.Share, shift.From.ID, shift.From.Pool, shift.To)
-	}
-	return answer, nil
-}

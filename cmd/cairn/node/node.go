@@ -20,6 +20,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/actors/group"
+	"github.com/cairn-storage/cairn/actors/leader"
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/actors/share"
 	"github.com/cairn-storage/cairn/actors/wake"
@@ -74,7 +75,7 @@ type Node struct {
 	gateway  *gateway.Gateway
 	console  *console.Console
 	webhooks []*webhook.Sender
-	failover *failover.Controller
+	failover *leader.Leader
 	grpc     *grpc.Server
 	http     *http.Server
 	port     net.Listener  // of http
@@ -234,10 +235,11 @@ func (n *Node) assemble(ctx context.Context) error {
 			n.runtime.Wake(key)
 		},
 	}
-	n.failover = failover.New(failover.Config{
+	n.failover = leader.New(failover.Config{
 		Viewer: n.member, Applier: n.member, Asker: n.copies.client, Leases: n.member, Placer: &placement.Planner{Free: n.member.PoolFree}, Changes: n.member.Machine(), Logger: n.logger,
 		Patience: n.member.Identity().Patience, Free: n.member.PoolFree,
-		Observe: func() func(error) { return n.loops.Begin(cairn.LoopID{Loop: cairn.LoopFailover}, decisionLimit) },
+	}, func(job string) func(error) {
+		return n.loops.Begin(cairn.LoopID{Loop: cairn.LoopFailover, Instance: job}, decisionLimit)
 	})
 	n.fencer = &replica.Fencer{Actor: actor, Guard: guard, Wake: n.runtime.Wake, Protocols: slices.Sorted(maps.Keys(n.gates))}
 	n.gateway = newGateway(n.config, n.member, auditFiles(n.member, n.audit.Write, files), admission.Logger(n.logger, "gateway"))

@@ -1,4 +1,4 @@
-package failover
+package leader
 
 import (
 	"testing"
@@ -8,6 +8,8 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
 )
+
+const creationPatience = 10 * time.Second
 
 // TestElsewhere: a share that cannot be made gets another pool after a while, and the next one after a longer while.
 func TestElsewhere(t *testing.T) {

@@ -1,4 +1,4 @@
-package failover
+package leader
 
 import (
 	"slices"
@@ -16,13 +16,13 @@ func TestTellFill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, 1)
 		var used atomic.Int64 // percent; negative: not known
-		c := f.controller()
-		c.config.Free = func(cairn.PoolID) int64 {
+		f.free = func(cairn.PoolID) int64 {
 			if percent := used.Load(); percent >= 0 {
 				return (1 << 50) / 100 * (100 - percent)
 			}
 			return -1
 		}
+		c := f.controller()
 		told := func() (all []string) {
 			for e := range f.machine.View().Events(0) {
 				if e.Kind == "pool.full" {

@@ -1,4 +1,4 @@
-package failover
+package leader
 
 import (
 	"testing"
@@ -18,11 +18,7 @@ func newCurrentFixture(t *testing.T, nodes int) *fixture {
 }
 
 func (f *fixture) obstruct(share string, node int, obstacle string) {
-	f.set(func() {
-		state := f.states[copyOf(share, node)]
-		state.Obstacle = obstacle
-		f.states[state.Replica] = state
-	})
+	f.set(func() { f.obstacles[copyOf(share, node)] = obstacle })
 }
 
 // A drain whose target cannot export rolls back, and does not try again at once.
@@ -37,7 +33,7 @@ func TestFailingTargetIsRolledBack(t *testing.T) {
 		f.changeRoles("a", 1, 2)
 		f.report("a", 2, func(*cairn.ReplicaHave) {})
 		f.report("a", 2, func(h *cairn.ReplicaHave) { h.Fault = cairn.Fault{Code: cairn.FaultExport, Message: "broken"} })
-		after(promotionTimeout/4 - time.Second)
+		after(promotionTimeout/4 + grace - time.Second)
 		f.wantCommands()
 		after(time.Second)
 		f.wantCommands("cancel a")
@@ -54,7 +50,7 @@ func TestStandbyThatCannotTakeOverIsSkipped(t *testing.T) {
 		leave func(*fixture)
 		want  string
 	}{
-		"failover": {func(f *fixture) { f.down(1) }, "failover a-3 -1s"},
+		"failover": {func(f *fixture) { f.down(1) }, "failover a-3 -0s"},
 		"drain":    {func(f *fixture) { f.must(&fsm.DrainNode{Node: "n1", Draining: true}) }, "promote a-3"},
 	} {
 		t.Run(name, func(t *testing.T) {

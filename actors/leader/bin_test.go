@@ -1,4 +1,4 @@
-package failover
+package leader
 
 import (
 	"sync/atomic"
@@ -16,9 +16,8 @@ func TestEmptyBin(t *testing.T) {
 		f := newFixture(t, 1)
 		var free atomic.Int64
 		free.Store(1 << 49)
-		c := f.controller()
-		c.config.Free = func(cairn.PoolID) int64 { return free.Load() }
-		defer f.lead(c)()
+		f.free = func(cairn.PoolID) int64 { return free.Load() }
+		defer f.lead(f.controller())()
 		gone := func(h *cairn.ReplicaHave) { h.Presence, h.Size = cairn.Absent, 0 }
 		for _, name := range []string{"c", "b", "a"} { // not in the order of their names
 			f.share(name, "manual", 1)

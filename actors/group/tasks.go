@@ -1,0 +1,44 @@
+package group
+
+import (
+	"context"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/share"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// hasTasks reports whether the node supervises a running promotion or revert of the group.
+func hasTasks(v *fsm.View, node cairn.NodeID, id cairn.GroupID) bool {
+	for member := range v.Members(id) {
+		if task := v.Task(member.ID); share.HasDeadline(task) && task.Group == id {
+			return v.HomeOfGroup(id) == node
+		}
+	}
+	return false
+}
+
+// expireTasks cancels the group's promotion or revert if a member is overdue, and returns when to
+// check again. The state machine cancels all members together, and rejects what an old view proposes.
+func (a *Actor) expireTasks(ctx context.Context, id cairn.GroupID) (again time.Duration, err error) {
+	view := a.Viewer.View()
+	if !hasTasks(view, a.Node, id) {
+		a.ages.Delete(id)
+		return 0, nil
+	}
+	ages, _ := a.ages.LoadOrStore(id, new(share.Stopwatch))
+	for member := range view.Members(id) {
+		plan := share.Plan(view, member, share.Input{
+			Runner: share.ByGroup, Node: a.Node, Now: a.Now(), Timeout: share.PromotionTimeout * time.Duration(max(1, a.Patience)),
+			TaskAge: ages.(*share.Stopwatch).Observe(member.ID, view.Task(member.ID)),
+		})
+		for _, step := range plan.Steps {
+			if rejected, err := a.propose(ctx, step.Command); err != nil || rejected == nil {
+				return time.Second, err // the view is outdated for the other members
+			}
+		}
+		again = share.Sooner(again, plan.Again)
+	}
+	return again, nil
+}

@@ -1,0 +1,79 @@
+// Package handover is what failovers and drains have in common: which standbys can become active,
+// and why a share waits. It decides nothing.
+package handover
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// Standby is a candidate for the active role.
+type Standby struct {
+	Row      *cairn.Replica
+	Node     *cairn.Node
+	Silent   error  // why its node did not respond to a query
+	Obstacle string // why it could not serve the share now; "" if no reason is known
+}
+
+// Standbys returns the replicas of a share that are not active.
+func Standbys(view *fsm.View, share *cairn.Share) (out []Standby) {
+	for row := range view.ReplicasOf(share.ID) {
+		if row.ID != share.Active {
+			s := Standby{Row: row, Node: view.Node(row.Node)}
+			if err := view.CheckServes(row); err != nil {
+				s.Obstacle = "cannot be served: " + err.Error()
+			}
+			out = append(out, s)
+		}
+	}
+	return out
+}
+
+// IsComplete reports whether the replica exists and is on a node that is up.
+func (s Standby) IsComplete() bool {
+	have := s.Row.Have
+	return s.Node.State == cairn.NodeUp && s.Row.Want.Presence == cairn.Present && have.Presence == cairn.Present &&
+		have.Fault.Code != cairn.FaultMissing && have.Fault.Code != cairn.FaultPool
+}
+
+// IsReady reports whether the replica may become active without force.
+func (s Standby) IsReady() bool {
+	return s.IsComplete() && s.Row.State == cairn.ReplicaInSync && s.Obstacle == ""
+}
+
+// Condition describes why the replica cannot become active. otherwise describes the node of one that is ready.
+func (s Standby) Condition(otherwise string) string {
+	switch {
+	case s.Node.State != cairn.NodeUp:
+		return fmt.Sprintf("node %s is %s", s.Node.Name, s.Node.State)
+	case s.Row.Want.Presence != cairn.Present:
+		return "the replica on node " + s.Node.Name + " is being removed"
+	case s.Row.Have.Presence != cairn.Present:
+		return "the replica on node " + s.Node.Name + " has never been complete"
+	case s.Row.Have.Fault.Code == cairn.FaultMissing:
+		return "the replica on node " + s.Node.Name + " " + s.Row.Have.Fault.Message
+	case s.Row.Have.Fault.Code == cairn.FaultPool:
+		return "the pool of the replica on node " + s.Node.Name + " is missing"
+	case !s.Row.Corrupt.Healthy():
+		return "the replica on node " + s.Node.Name + " is corrupt"
+	case s.Obstacle != "":
+		return "the replica on node " + s.Node.Name + " " + s.Obstacle
+	case s.Row.State != cairn.ReplicaInSync:
+		return fmt.Sprintf("the replica on node %s is %s", s.Node.Name, s.Row.State)
+	case s.Silent != nil:
+		return fmt.Sprintf("node %s does not answer: %v", s.Node.Name, s.Silent)
+	}
+	return "node " + s.Node.Name + " " + otherwise
+}
+
+// Conditions joins the conditions of all standbys.
+func Conditions[S interface{ Condition(string) string }](standbys []S, otherwise string) string {
+	var texts []string
+	for _, s := range standbys {
+		texts = append(texts, s.Condition(otherwise))
+	}
+	return strings.Join(texts, "; ")
+}

@@ -1,0 +1,199 @@
+package leader
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/handover"
+	"github.com/cairn-storage/cairn/actors/share"
+	"github.com/cairn-storage/cairn/failover"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+const (
+	// maxMoves is how many shares are copied concurrently: each takes what a disk and the network
+	// can give. maxPromotions is how many reject writes concurrently. Operators' tasks count too.
+	maxMoves      = 2
+	maxPromotions = 8
+	// maxQueried bounds the standbys that a round queries. A promotion that meets an obstacle
+	// anyway is cancelled immediately.
+	maxQueried = 512
+)
+
+// limiter admits the steps that need a cluster-wide slot, and chooses their pools.
+type limiter struct {
+	job
+	failover *failover.Controller
+	reasons  handover.Reasons
+	plan rebalancePlan
+	// The slots in use and the shares that each node serves, counted again in each round.
+	moves, promotions int
+	load              map[cairn.NodeID]int
+}
+
+func (l *limiter) round(ctx context.Context) {
+	if view := l.Viewer.View(); len(l.candidates(view)) == 0 && view.Rebalance() == nil {
+		l.reasons.Replace(l.Logger, l.name, nil)
+	} else if view = l.readView(ctx); view != nil {
+		l.countSlots(view)
+		found := l.admitAll(ctx, view)
+		if ctx.Err() == nil {
+			l.reasons.Replace(l.Logger, l.name, found)
+		}
+		l.rebalance(ctx, view) // last, so that drains and rebuilds get free slots first
+	}
+	if l.isScanDue() {
+		l.reclaimSpace(ctx, l.Viewer.View())
+		l.reportPoolUsage(ctx, l.Viewer.View())
+	}
+}
+
+// candidates returns the shares whose plans can have a step for the limiter, each of them once.
+func (l *limiter) candidates(view *fsm.View) (shares []*cairn.Share) {
+	seen := make(map[cairn.ShareID]bool)
+	add := func(s *cairn.Share, isCandidate bool) {
+		if isCandidate && !seen[s.ID] {
+			seen[s.ID], shares = true, append(shares, s)
+		}
+	}
+	for s := range view.Creating() {
+		add(s, view.Misplaced(s))
+	}
+	for node := range view.Nodes() {
+		if !node.Draining && node.State != cairn.NodeDown {
+			continue
+		}
+		for row := range view.ReplicasOn(node.ID) {
+			s := view.Share(row.Share)
+			add(s, s.Active == row.ID && share.IsLeaving(view, s) || node.State == cairn.NodeDown && view.Type(s.Type).RebuildAfter > 0)
+		}
+	}
+	return shares
+}
+
+func (l *limiter) countSlots(view *fsm.View) {
+	l.moves, l.promotions, l.load = 0, 0, make(map[cairn.NodeID]int)
+	for move := range view.Moves("") {
+		if move.Running() && !move.Held && view.StepOf(move) == fsm.MoveCopies {
+			l.moves++
+		}
+	}
+	for _, seen := range l.watch.tasks.Running() {
+		if seen.Task.Kind == cairn.TaskPromote {
+			l.promotions++
+		}
+	}
+}
+
+// admitAll runs the plans of all candidates, and returns why shares wait.
+func (l *limiter) admitAll(ctx context.Context, view *fsm.View) map[cairn.ShareID]handover.Reason {
+	shares, found := l.candidates(view), make(map[cairn.ShareID]handover.Reason)
+	standbys := l.queryStandbys(ctx, view, shares)
+	in := l.input(share.ByLimiter)
+	in.Telemetry.Load, in.Telemetry.DownFor = l.load, make(map[cairn.NodeID]time.Duration)
+	for node := range view.Nodes() {
+		if node.State == cairn.NodeDown {
+			in.Telemetry.DownFor[node.ID] = time.Since(l.failover.DownSince(node.ID))
+		}
+	}
+	for _, s := range shares {
+		in.Telemetry.Standbys = standbys[s.ID]
+		in.Telemetry.Tried, in.Telemetry.Cooldown = l.watch.cooldown(s.ID, l.Timing.Rest)
+		plan := share.Plan(view, s, in)
+		for _, step := range plan.Steps {
+			why, err := l.admit(ctx, view, s, step)
+			if err != nil {
+				found[s.ID] = handover.Undecided(err)
+				return found // the next round reads the outcome
+			}
+			plan.Waits = cmp.Or(why, plan.Waits)
+		}
+		if plan.Waits != (handover.Reason{}) {
+			found[s.ID] = plan.Waits
+		}
+	}
+	return found
+}
+
+// queryStandbys returns the standbys of the shares that leave a draining node, and counts the load of
+// their nodes. Only pools without live snapshots copy data to take over, so only those are queried.
+func (l *limiter) queryStandbys(ctx context.Context, view *fsm.View, shares []*cairn.Share) map[cairn.ShareID][]handover.Standby {
+	all := make(map[cairn.ShareID][]handover.Standby)
+	var queried []*handover.Standby
+	for _, s := range shares {
+		if !share.IsLeaving(view, s) {
+			continue
+		}
+		all[s.ID] = handover.Standbys(view, s)
+		for i, standby := range all[s.ID] {
+			if _, counted := l.load[standby.Node.ID]; !counted {
+				l.load[standby.Node.ID] = countServed(view, standby.Node.ID)
+			}
+			if len(queried) < maxQueried && standby.IsReady() && !slices.Contains(view.Pool(standby.Row.Pool).Capabilities, cairn.CapLiveSnapshot) {
+				queried = append(queried, &all[s.ID][i])
+			}
+		}
+	}
+	l.failover.QueryObstacles(ctx, queried)
+	return all
+}
+
+// countServed returns how many shares a node serves, or will serve after the running promotions.
+func countServed(view *fsm.View, node cairn.NodeID) (n int) {
+	for row := range view.ReplicasOn(node) {
+		task := view.Task(row.Share)
+		if row.Role == cairn.RoleActive || task.Running() && task.Kind == cairn.TaskPromote && task.Replica == row.ID {
+			n++
+		}
+	}
+	return n
+}
+
+// admit proposes a step if a slot is free and a pool fits, or returns why the share waits.
+func (l *limiter) admit(ctx context.Context, view *fsm.View, s *cairn.Share, step share.Step) (why handover.Reason, err error) {
+	attempt := handover.Attempt{Share: s, Task: view.Task(s.ID), Type: view.Type(s.Type), From: view.Replica(s.Active)}
+	var slots *int
+	switch c := step.Command.(type) {
+	case *fsm.PromoteShare:
+		if l.promotions >= maxPromotions {
+			return handover.Waiting(step.Because, "", fmt.Sprintf("it waits for its turn: %d shares move at a time", maxPromotions)), nil
+		}
+		slots, attempt.To = &l.promotions, view.Replica(c.Replica)
+		attempt.ToNode = view.Node(attempt.To.Node)
+	case *fsm.MoveShare:
+		if l.moves >= maxMoves {
+			return handover.Waiting(step.Because, "", fmt.Sprintf("it waits for its turn: %d shares are copied at a time", maxMoves)), nil
+		}
+		slots, attempt.From = &l.moves, view.Replica(c.From)
+		if c.To.Pool, err = l.Placer.PlaceMove(view, s, attempt.From); err != nil {
+			return handover.Waiting(step.Because, "no pool fits the replica", err.Error()), nil
+		}
+	case *fsm.PlaceElsewhere:
+		if c.To.Pool, err = l.Placer.PlaceNew(view, s); err != nil {
+			return why, nil // the share's fault explains why it waits
+		}
+		_, err = l.propose(ctx, c)
+		return why, err
+	default:
+		return why, fmt.Errorf("%s: needs no admission: %w", step.Action, cairn.ErrInvalid)
+	}
+	attempt.FromNode = view.Node(attempt.From.Node)
+	if old := l.reasons.Of(s.ID); old.Rejected.Equal(attempt) {
+		return old, nil
+	}
+	switch rejected, err := l.propose(ctx, step.Command); {
+	case err != nil:
+		return why, err
+	case rejected != nil:
+		return attempt.Reject(rejected), nil
+	}
+	*slots++
+	if attempt.To != nil {
+		l.load[attempt.To.Node]++
+	}
+	return why, nil
+}

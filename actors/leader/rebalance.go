@@ -1,0 +1,73 @@
+package leader
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster/placement"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// rebalancePlan is the plan of the running rebalance, as this leader computed it.
+type rebalancePlan struct {
+	task   cairn.TaskID
+	first  int64 // how many shifts the task had handled by then
+	shifts []placement.Change
+}
+
+// rebalance starts the next shifts of the running rebalance while slots are free, or ends it.
+func (l *limiter) rebalance(ctx context.Context, view *fsm.View) {
+	for r := view.Rebalance(); r != nil; r = view.Rebalance() {
+		command := l.nextShift(view, r)
+		if command == nil {
+			return
+		}
+		rejected, err := l.propose(ctx, command)
+		if c, ok := command.(*fsm.AdvanceRebalance); ok && rejected != nil && !errors.Is(rejected, cairn.ErrStale) {
+			c.Skip = rejected.Error()
+			rejected, err = l.propose(ctx, c)
+		}
+		if err != nil || rejected != nil {
+			return // the next round reads the outcome
+		}
+		view = l.Viewer.View()
+		l.countSlots(view)
+	}
+}
+
+// nextShift returns the command that advances a rebalance, or nil if it has to wait.
+func (l *limiter) nextShift(view *fsm.View, r *fsm.Rebalance) fsm.Command {
+	finish, isIdle := &fsm.FinishRebalance{Task: r.Task.ID}, len(r.Parts) == 0
+	if r.Failed != nil {
+		return finish
+	}
+	if l.plan.task != r.Task.ID {
+		if !isIdle {
+			return nil // a share that is moving would count in two pools
+		}
+		l.plan = rebalancePlan{r.Task.ID, r.Handled, placement.Rebalance(view, l.free, r.Roles)}
+	}
+	next := r.Handled - l.plan.first
+	switch isLast := r.Handled >= r.Total || next >= int64(len(l.plan.shifts)); {
+	case isLast && isIdle:
+		return finish
+	case isLast, r.Roles && l.promotions >= maxPromotions, !r.Roles && (!isIdle || l.moves >= maxMoves):
+		return nil
+	}
+	shift := l.plan.shifts[next]
+	c := &fsm.AdvanceRebalance{Task: r.Task.ID, Handled: r.Handled, Share: shift.Share.ID, Replica: shift.Replica, Part: cairn.TaskID(newID())}
+	if r.Roles {
+		return c
+	}
+	c.To = fsm.Placement{ID: cairn.ReplicaID(newID()), Pool: shift.To}
+	if s, from := view.Share(c.Share), view.Replica(c.Replica); from != nil { // the plan may be hours old
+		target := slices.DeleteFunc(placement.Candidates(view, l.free), func(c placement.Candidate) bool { return c.Pool.ID != shift.To })
+		if _, err := placement.Place(placement.MoveRequest(view, s, from), target); err != nil {
+			c.Skip = fmt.Sprintf("%s: %v", s.Ref(), err)
+		}
+	}
+	return c
+}

@@ -1,0 +1,28 @@
+package placement
+
+import (
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// Change is one entry of the plan of a rebalance: a replica that moves between two pools, or a
+// standby in To that takes over from the active replica in From.
+type Change struct {
+	Share    *cairn.Share
+	Replica  cairn.ReplicaID
+	From, To cairn.PoolID
+}
+
+// Rebalance returns the result of Roles, or else of Balance.
+func Rebalance(v *fsm.View, free func(cairn.PoolID) int64, roles bool) (plan []Change) {
+	if roles {
+		for _, turn := range Roles(v) {
+			plan = append(plan, Change{turn.Share, turn.To.ID, turn.From.Pool, turn.To.Pool})
+		}
+		return plan
+	}
+	for _, shift := range Balance(v, Candidates(v, free)) {
+		plan = append(plan, Change{shift.Share, shift.From.ID, shift.From.Pool, shift.To})
+	}
+	return plan
+}

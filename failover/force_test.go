@@ -1,0 +1,113 @@
+package failover
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+func TestForce(t *testing.T) {
+	for _, test := range []struct {
+		name    string
+		to      cairn.ReplicaID
+		prepare func(f *fixture)
+		want    error
+		text    string
+		active  int
+		window  time.Duration
+	}{
+		{"the freshest", "", func(f *fixture) { f.synced("a", 3, 1, 5, 40*time.Second) }, nil, "", 3, 40 * time.Second},
+		{"the named one", "a-2", func(f *fixture) { f.synced("a", 3, 1, 5, 2*time.Second) }, nil, "", 2, time.Second},
+		{"one that is out of sync", "a-2", func(f *fixture) {
+			f.report("a", 2, func(*cairn.ReplicaHave) {})
+			f.synced("a", 2, 1, 1, time.Hour)
+		}, nil, "", 2, time.Hour},
+		{"a node that is down", "a-2", func(f *fixture) { f.down(2) }, cairn.ErrPrecondition, "node n2 is down", 1, 0},
+		{"silent", "a-2", func(f *fixture) { f.slow["n2"] = time.Hour }, cairn.ErrUnavailable, "node n2 does not report the lag", 1, 0},
+		{"one of two is silent", "", func(f *fixture) { f.slow["n2"] = time.Hour }, cairn.ErrUnavailable, "name a replica to continue without", 1, 0},
+		{"the other one of two", "a-3", func(f *fixture) { f.slow["n2"] = time.Hour }, nil, "", 3, time.Second},
+		{"no sync point", "a-2", func(f *fixture) { clear(f.states) }, cairn.ErrPrecondition, "no replica has a sync point", 1, 0},
+		{"the active one", "a-1", func(*fixture) {}, cairn.ErrInvalid, "is the active replica already", 1, 0},
+		{"another share's", "b-2", func(*fixture) {}, cairn.ErrNotFound, "has no replica", 1, 0},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := newFixture(t, 3)
+				f.share("a", "manual", 1, 2, 3)
+				f.share("b", "manual", 1, 2, 3)
+				test.prepare(f)
+				window, err := f.controller().Force(t.Context(), fsm.Meta{Actor: "user/admin"}, "a", test.to)
+				if !errors.Is(err, test.want) || err != nil && !strings.Contains(err.Error(), test.text) {
+					t.Errorf("error %v, want %v with %q", err, test.want, test.text)
+				}
+				if window != test.window {
+					t.Errorf("window %s, want %s", window, test.window)
+				}
+				f.wantActive("a", test.active)
+				want := []string{"n1 withheld, commands 0", "n1 released at true, commands 1"}
+				if test.want == nil && !slices.Equal(f.withheld, want) || test.want != nil && len(f.withheld) > 0 {
+					t.Errorf("leases: %q; want %q around the command, and nothing without one", f.withheld, want)
+				}
+			})
+		})
+	}
+}
+
+// TestForceChangesItsMind: what became impossible while the lease ran out is refused, and the node gets its lease back.
+func TestForceChangesItsMind(t *testing.T) {
+	for name, meanwhile := range map[string]func(f *fixture){
+		"the node is down": func(f *fixture) { f.down(2) },
+		"another leader":   func(f *fixture) { f.deposed = true },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := newFixture(t, 3)
+				f.share("a", "manual", 1, 2, 3)
+				asked := 0
+				f.between = func() {
+					if asked++; asked == 2 {
+						meanwhile(f)
+					}
+				}
+				before := len(f.commands)
+				_, err := f.controller().Force(t.Context(), fsm.Meta{Actor: "user/admin"}, "a", "a-2")
+				if err == nil || len(f.withheld) != 2 {
+					t.Errorf("error %v after %q, leases %q; want a refusal and the lease given back", err, f.commands[before:], f.withheld)
+				}
+			})
+		})
+	}
+}
+
+// TestForceWithoutAnAnswer: the node gets its lease back when certainly nothing was decided, and not when something may have been.
+func TestForceWithoutAnAnswer(t *testing.T) {
+	for _, test := range []struct {
+		err  error
+		want int // entries of whose lease was withheld and given back
+	}{
+		{cairn.ErrUnavailable, 2},
+		{cairn.ErrUpgrade, 2},
+		{cairn.ErrUnknownOutcome, 1},
+		{fmt.Errorf("%w: %w", cairn.ErrUnavailable, cairn.ErrUnknownOutcome), 1},
+		{errors.New("disk"), 1},
+	} {
+		t.Run(test.err.Error(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := newFixture(t, 3)
+				f.share("a", "manual", 1, 2, 3)
+				f.before = func(fsm.Command) (bool, error) { return false, test.err }
+				_, err := f.controller().Force(t.Context(), fsm.Meta{Actor: "user/admin"}, "a", "a-2")
+				if !errors.Is(err, test.err) || len(f.withheld) != test.want {
+					t.Errorf("error %v, leases %q; want %v and %d entries", err, f.withheld, test.err, test.want)
+				}
+			})
+		})
+	}
+}

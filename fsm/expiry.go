@@ -1,0 +1,65 @@
+package fsm
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// ExpireShare purges a share whose time in the recycle bin is over. The node of its active replica
+// sends it. Binned is when the share was deleted, so a share that was restored since is safe.
+type ExpireShare struct {
+	Node   cairn.NodeID
+	ID     cairn.ShareID
+	Binned int64
+}
+
+// ExpireTask fails a promotion, or a revert in its check phase, that has run for Overdue nanoseconds.
+// Node is the node of the share's or the group's actor, or "" for the leader. Replica is that of the
+// task: a rollback changes it, so a second ExpireTask cannot cancel the rollback.
+type ExpireTask struct {
+	Node    cairn.NodeID
+	Share   cairn.ShareID
+	Task    cairn.TaskID
+	Replica cairn.ReplicaID
+	Overdue int64
+}
+
+func (*ExpireShare) op() Op           { return OpExpireShare }
+func (c *ExpireShare) target() string { return "share/" + string(c.ID) }
+
+func (*ExpireTask) op() Op           { return OpExpireTask }
+func (c *ExpireTask) target() string { return "share/" + string(c.Share) }
+
+func (c *ExpireShare) apply(tx *Tx) (string, error) {
+	share, err := tx.home(c.ID, c.Node)
+	if err != nil {
+		return "", err
+	}
+	if c.Binned == 0 {
+		return "", cause(cairn.ErrInvalid, "%s: only a share in the recycle bin can expire", share.Ref())
+	}
+	return (&DeleteShare{ID: c.ID, Binned: c.Binned}).apply(tx)
+}
+
+func (c *ExpireTask) apply(tx *Tx) (string, error) {
+	task := tx.Task(c.Share)
+	if !task.Running() || task.ID != c.Task || task.Replica != c.Replica {
+		return "", cause(cairn.ErrStale, "task %s: has ended or is being rolled back", c.Task)
+	}
+	if c.Node != "" && (task.Group == "" || tx.HomeOfGroup(task.Group) != c.Node) {
+		if _, err := tx.home(c.Share, c.Node); err != nil {
+			return "", err
+		}
+	}
+	if task.Kind == cairn.TaskPromote {
+		return (&StopTask{Share: c.Share, Task: c.Task, Overdue: c.Overdue}).apply(tx)
+	}
+	node := tx.Node(tx.Replica(tx.Share(c.Share).Active).Node)
+	why := fmt.Sprintf("node %s did not finish its check within %s", node.Name, time.Duration(c.Overdue))
+	if !tx.abortRevert(c.Share, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultTimeout, Message: why}) {
+		return "", cause(cairn.ErrStale, "task %s: has no deadline", c.Task)
+	}
+	return string(c.Task), nil
+}

@@ -1,0 +1,180 @@
+package fsm
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// A rebalance is a task that starts moves or promotions, its parts. The task records how many it may
+// start and which ones run, but not the plan: a plan for roles can have 25,000 entries, and every
+// leader can compute the rest of it from the rows.
+
+// maxRebalanceWarnings is how many skipped shifts a task describes.
+const maxRebalanceWarnings = 10
+
+// StartRebalance starts a rebalance of at most Total shifts, or joins a running one of the same kind.
+type StartRebalance struct {
+	Task  cairn.TaskID
+	Roles bool // promotions instead of moves
+	Total int64
+}
+
+// AdvanceRebalance starts the next shift as the task Part: it promotes Replica, or moves it to To.
+// With Skip it records why the shift was rejected instead. Handled is Rebalance.Handled as the leader
+// saw it, so a repeated command is rejected.
+type AdvanceRebalance struct {
+	Task    cairn.TaskID
+	Handled int64
+	Share   cairn.ShareID
+	Replica cairn.ReplicaID
+	To      Placement
+	Part    cairn.TaskID
+	Skip    string
+}
+
+// FinishRebalance ends a rebalance of which a part has failed, or no part runs.
+type FinishRebalance struct {
+	Task cairn.TaskID
+}
+
+func (*StartRebalance) op() Op         { return OpStartRebalance }
+func (*StartRebalance) target() string { return "rebalance" }
+
+func (*AdvanceRebalance) op() Op         { return OpAdvanceRebalance }
+func (*AdvanceRebalance) target() string { return "rebalance" }
+
+func (*FinishRebalance) op() Op         { return OpFinishRebalance }
+func (*FinishRebalance) target() string { return "rebalance" }
+
+// Rebalance is a running rebalance. Its task's Params is the JSON encoding.
+type Rebalance struct {
+	Roles   bool           `json:"roles"`
+	Total   int64          `json:"total"`
+	Handled int64          `json:"handled"` // shifts that were started or skipped
+	Skipped int64          `json:"skipped"`
+	Parts   []cairn.TaskID `json:"parts"` // those that have not succeeded
+
+	Task   *cairn.Task `json:"-"`
+	Failed *cairn.Task `json:"-"` // a part that failed or was cancelled
+}
+
+// Rebalance returns the running rebalance, or nil.
+func (v *View) Rebalance() *Rebalance {
+	task := first(v.running.by(runningByOwner, runningKey(&cairn.Task{Kind: cairn.TaskRebalance})))
+	if task == nil {
+		return nil
+	}
+	r := &Rebalance{Task: task}
+	_ = json.Unmarshal([]byte(task.Params), r) // only row writes it
+	r.Parts = slices.DeleteFunc(r.Parts, func(id cairn.TaskID) bool {
+		part := v.TaskByID(id)
+		if part == nil || part.State == cairn.TaskSucceeded { // nil: its share is gone
+			return true
+		}
+		if !part.Running() {
+			r.Failed = part
+		}
+		return false
+	})
+	return r
+}
+
+// row returns a copy of the task with the current parameters.
+func (r *Rebalance) row() *cairn.Task {
+	row := *r.Task
+	params, _ := json.Marshal(r) // numbers and strings cannot fail
+	row.Params = string(params)
+	return &row
+}
+
+// describeRebalance adds the progress of the running rebalance, and the state of its move.
+func (v *View) describeRebalance(out *cairn.Task) {
+	r := v.Rebalance()
+	if r == nil {
+		return
+	}
+	out.Step = fmt.Sprintf("%d of %d done", r.Handled-int64(len(r.Parts)), r.Total)
+	if len(r.Parts) == 0 {
+		out.Step += ", waiting for a slot"
+	} else if part := v.Describe(v.TaskByID(r.Parts[0])); part.Running() && !r.Roles {
+		out.Step += fmt.Sprintf(", %s: %s", v.Share(part.Share).Ref(), part.Step)
+		out.Fault, out.Blocked = v.partFault(part), part.Blocked
+	}
+}
+
+func (c *StartRebalance) apply(tx *Tx) (string, error) {
+	if err := checkID(cairn.KindTask, c.Task); err != nil {
+		return "", err
+	}
+	switch r := tx.Rebalance(); {
+	case r == nil:
+		tx.startTask(nil, (&Rebalance{Roles: c.Roles, Total: c.Total, Task: &cairn.Task{ID: c.Task, Kind: cairn.TaskRebalance}}).row())
+	case r.Roles == c.Roles:
+		tx.task = r.Task.ID
+	default:
+		return "", cause(cairn.ErrBusy, "rebalance: task %s is a rebalance of the other kind; wait for it, or cancel it", r.Task.ID)
+	}
+	return string(tx.task), nil
+}
+
+func (tx *Tx) rebalance(id cairn.TaskID) (*Rebalance, error) {
+	if r := tx.Rebalance(); r != nil && r.Task.ID == id {
+		return r, nil
+	}
+	return nil, cause(cairn.ErrStale, "rebalance: task %s has ended", id)
+}
+
+func (c *AdvanceRebalance) apply(tx *Tx) (string, error) {
+	r, err := tx.rebalance(c.Task)
+	if err != nil {
+		return "", err
+	}
+	switch {
+	case r.Handled != c.Handled || r.Handled >= r.Total || r.Failed != nil:
+		err = cause(cairn.ErrStale, "rebalance: shift %d is not the next one", c.Handled+1)
+	case c.Skip != "":
+		r.Skipped++
+	case r.Roles:
+		r.Parts = append(r.Parts, c.Part)
+		_, err = (&PromoteShare{Share: c.Share, Replica: c.Replica, Task: c.Part}).apply(tx)
+	default:
+		r.Parts = append(r.Parts, c.Part)
+		_, err = (&MoveShare{Share: c.Share, Task: c.Part, From: c.Replica, To: c.To}).apply(tx)
+	}
+	if err != nil {
+		return "", err
+	}
+	r.Handled++
+	row := r.row()
+	if c.Skip != "" && r.Skipped <= maxRebalanceWarnings {
+		row.Warnings += "skipped " + c.Skip + "\n"
+	}
+	tx.updateTask(row)
+	return string(c.Task), nil
+}
+
+func (c *FinishRebalance) apply(tx *Tx) (string, error) {
+	r, err := tx.rebalance(c.Task)
+	if err != nil {
+		return "", err
+	}
+	state, fault := cairn.TaskSucceeded, cairn.Fault{}
+	switch {
+	case r.Failed != nil:
+		part := *r.Failed
+		part.Fault = cmp.Or(part.Fault, cairn.Fault{Code: cairn.FaultUnknown, Message: fmt.Sprintf("task %s (%s) was cancelled", part.ID, part.Kind), At: tx.meta.At})
+		state, fault = cairn.TaskFailed, tx.partFault(&part)
+	case len(r.Parts) > 0:
+		return "", cause(cairn.ErrStale, "rebalance: task %s is still running", r.Parts[0])
+	case r.Skipped > 0 && r.Skipped == r.Handled:
+		state, fault = cairn.TaskFailed, cairn.Fault{Code: cairn.FaultUnknown, Message: "no shift could start; the task's warnings have the reasons", At: tx.meta.At}
+	}
+	row := r.row()
+	row.Result = fmt.Sprintf("%d of %d done", r.Handled-r.Skipped-int64(len(r.Parts)), r.Total)
+	tx.endTask(row, state, fault)
+	return string(c.Task), nil
+}
