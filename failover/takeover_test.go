@@ -372,7 +372,7 @@ func TestProposesOnlyFailovers(t *testing.T) {
 		f.share("stranded", "auto", 3, 2)
 		f.share("drained", "manual", 1, 2)
 		f.share("promoted", "manual", 2, 1)
-		f.must(&fsm.CreateType{Type: cairn.ShareType{Name: "brief", Format: cairn.FormatFiles, ExtraSpecs: map[string]string{cairn.SpecBin: "1m"}}})
+		f.must(&fsm.CreateType{Type: cairn.ShareType{Name: "brief", Format: cairn.FormatFiles, Specs: map[string]string{cairn.SpecBin: "1m"}}})
 		f.share("deleted", "brief", 1)
 		f.must(&fsm.DeleteShare{ID: "deleted", Recycle: true})
 		f.must(&fsm.PromoteShare{Share: "promoted", Replica: "promoted-1", Task: "t"})

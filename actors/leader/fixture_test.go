@@ -49,8 +49,8 @@ func newFixture(t *testing.T, nodes int) *fixture {
 	for i := 1; i <= nodes; i++ {
 		id, hash := nodeID(i), make([]byte, 32)
 		if i > 1 {
-			f.must(&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: "k", Node: id, Name: string(id), SecretHash: hash, ExpiresAt: 1 << 62}},
-				&fsm.ConsumeJoinToken{ID: "k", SecretHash: hash, KeyHash: hash})
+			f.must(&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: cairn.TokenID(id), Node: id, Name: string(id), SecretHash: hash, ExpiresAt: 1 << 62}},
+				&fsm.ConsumeJoinToken{ID: cairn.TokenID(id), SecretHash: hash, KeyHash: hash})
 		}
 		f.must(&fsm.RegisterNode{Node: cairn.Node{ID: id, Name: string(id), Address: "a", CommandVersion: 1}},
 			&fsm.RegisterPools{Node: id, Pools: []cairn.Pool{{
@@ -58,7 +58,7 @@ func newFixture(t *testing.T, nodes int) *fixture {
 				Capabilities: []cairn.Capability{cairn.CapReplicate}, Protocols: []cairn.Protocol{cairn.ProtocolWebDAV},
 			}}})
 	}
-	for name, mode := range map[string]cairn.Failover{"auto": cairn.FailoverAuto, "manual": cairn.FailoverManual} {
+	for name, mode := range map[string]cairn.FailoverPolicy{"auto": cairn.FailoverAuto, "manual": cairn.FailoverManual} {
 		f.must(&fsm.CreateType{Type: cairn.ShareType{Name: name, Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, Failover: mode}})
 	}
 	return f

@@ -31,7 +31,7 @@ func (f *fixture) runActors(node int) {
 
 // recycle deletes shares on a node into the recycle bin, where they stay for a minute.
 func (f *fixture) recycle(node int, names ...string) {
-	f.must(&fsm.CreateType{Type: cairn.ShareType{Name: "brief", Format: cairn.FormatFiles, ExtraSpecs: map[string]string{cairn.SpecBin: "1m"}}})
+	f.must(&fsm.CreateType{Type: cairn.ShareType{Name: "brief", Format: cairn.FormatFiles, Specs: map[string]string{cairn.SpecBin: "1m"}}})
 	for _, name := range names {
 		f.share(name, "brief", node)
 		f.must(&fsm.DeleteShare{ID: cairn.ShareID(name), Recycle: true})
