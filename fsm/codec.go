@@ -107,11 +107,11 @@ const (
 
 	OpReportLoops Op = 185
 
-	OpExpireShare Op = 210
-	OpExpireTask  Op = 211
-	OpStartRebalance Op = 212
+	OpExpireShare      Op = 210
+	OpExpireTask       Op = 211
+	OpStartRebalance   Op = 212
 	OpAdvanceRebalance Op = 213
-	OpFinishRebalance Op = 214
+	OpFinishRebalance  Op = 214
 )
 
 // ops is the one place that says which command a number stands for.
@@ -178,13 +178,13 @@ var ops = map[Op]func() Command{
 	OpOfferShare:   func() Command { return new(OfferShare) },
 	OpAcceptShare:  func() Command { return new(AcceptShare) },
 
-	OpExpireShare:    func() Command { return new(ExpireShare) },
-	OpExpireTask:     func() Command { return new(ExpireTask) },
-	OpStartRebalance: func() Command { return new(StartRebalance) },
+	OpExpireShare:      func() Command { return new(ExpireShare) },
+	OpExpireTask:       func() Command { return new(ExpireTask) },
+	OpStartRebalance:   func() Command { return new(StartRebalance) },
 	OpAdvanceRebalance: func() Command { return new(AdvanceRebalance) },
-	OpFinishRebalance: func() Command { return new(FinishRebalance) },
-	OpPlaceElsewhere: func() Command { return new(PlaceElsewhere) },
-	OpDeleteOrphan:   func() Command { return new(DeleteOrphan) },
+	OpFinishRebalance:  func() Command { return new(FinishRebalance) },
+	OpPlaceElsewhere:   func() Command { return new(PlaceElsewhere) },
+	OpDeleteOrphan:     func() Command { return new(DeleteOrphan) },
 
 	OpCreateGroup: func() Command { return new(CreateGroup) },
 	OpUpdateGroup: func() Command { return new(UpdateGroup) },

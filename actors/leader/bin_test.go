@@ -18,11 +18,12 @@ func TestEmptyBin(t *testing.T) {
 		free.Store(1 << 49)
 		f.free = func(cairn.PoolID) int64 { return free.Load() }
 		defer f.lead(f.controller())()
+		f.must(&fsm.CreateType{Type: cairn.ShareType{Name: "brief", Format: cairn.FormatFiles, Specs: map[string]string{cairn.SpecBin: "1h"}}})
 		gone := func(h *cairn.ReplicaHave) { h.Presence, h.Size = cairn.Absent, 0 }
 		for _, name := range []string{"c", "b", "a"} { // not in the order of their names
-			f.share(name, "manual", 1)
+			f.share(name, "brief", 1)
 			f.must(&fsm.DeleteShare{ID: cairn.ShareID(name), Recycle: true})
-			after(time.Hour)
+			after(10 * time.Minute)
 		}
 		f.wantCommands()
 		free.Store(1 << 40)
@@ -33,9 +34,9 @@ func TestEmptyBin(t *testing.T) {
 		f.wantCommands("purge b")
 		free.Store(1 << 49)
 		f.report("b", 1, gone)
-		after(7*24*time.Hour - 2*time.Hour)
+		after(47 * time.Minute)
 		f.wantCommands()
-		after(time.Hour)
+		after(2 * time.Minute)
 		f.wantCommands("purge a")
 		f.report("a", 1, gone)
 		after(time.Hour)

@@ -160,6 +160,13 @@ func describe(c fsm.Command) string {
 		return fmt.Sprintf("make %s in %s", c.Share, c.To.Pool)
 	case *fsm.DeleteShare:
 		return "purge " + string(c.ID)
+	case *fsm.AdvanceRebalance:
+		if c.Skip != "" {
+			return "skip " + string(c.Replica)
+		}
+		return strings.TrimSpace(fmt.Sprint("shift ", c.Replica, " ", c.To.Pool))
+	case *fsm.FinishRebalance:
+		return "finish"
 	case *fsm.ExpireShare:
 		return fmt.Sprint("purge ", c.ID, " ", c.Node)
 	}

@@ -29,7 +29,7 @@ type limiter struct {
 	job
 	failover *failover.Controller
 	reasons  handover.Reasons
-	plan rebalancePlan
+	plan     rebalancePlan
 	// The slots in use and the shares that each node serves, counted again in each round.
 	moves, promotions int
 	load              map[cairn.NodeID]int

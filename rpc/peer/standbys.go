@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/leader"
 	"github.com/cairn-storage/cairn/actors/replica"
-	"github.com/cairn-storage/cairn/failover"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/replication"
 	"github.com/cairn-storage/cairn/rpc/server"
@@ -15,7 +15,7 @@ import (
 // Standbys implements server.Replication.
 type Standbys struct {
 	Client   *replication.Client
-	Failover *failover.Controller
+	Failover *leader.Leader
 }
 
 // SyncStates implements server.Replication.

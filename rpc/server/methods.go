@@ -135,7 +135,7 @@ var methods = map[string]rule{
 	pb.ClusterService_GetHistory_FullMethodName:         {cairn.UserReader, scopeProject, isRead},
 	pb.ClusterService_ExplainPlacement_FullMethodName:   {cairn.UserReader, scopeCluster, isLeaderRead},
 	pb.ClusterService_SimulateLoss_FullMethodName:       {cairn.UserReader, scopeCluster, isLeaderRead},
-	pb.ClusterService_StartRebalance_FullMethodName: {cairn.UserOperator, scopeCluster, isChange},
+	pb.ClusterService_StartRebalance_FullMethodName:     {cairn.UserOperator, scopeCluster, isChange},
 	pb.ClusterService_PlanRebalance_FullMethodName:      {cairn.UserReader, scopeCluster, isLeaderRead},
 	pb.ClusterService_GetAuthority_FullMethodName:       {cairn.UserReader, scopeProject, isRead},
 	pb.ClusterService_ReplaceAuthority_FullMethodName:   {cairn.UserAdmin, scopeCluster, isChange},

@@ -27,6 +27,7 @@ const (
 	ClusterService_ExplainPlacement_FullMethodName   = "/cairn.v1.ClusterService/ExplainPlacement"
 	ClusterService_SimulateLoss_FullMethodName       = "/cairn.v1.ClusterService/SimulateLoss"
 	ClusterService_PlanRebalance_FullMethodName      = "/cairn.v1.ClusterService/PlanRebalance"
+	ClusterService_StartRebalance_FullMethodName     = "/cairn.v1.ClusterService/StartRebalance"
 	ClusterService_GetAuthority_FullMethodName       = "/cairn.v1.ClusterService/GetAuthority"
 	ClusterService_ReplaceAuthority_FullMethodName   = "/cairn.v1.ClusterService/ReplaceAuthority"
 	ClusterService_FinishAuthority_FullMethodName    = "/cairn.v1.ClusterService/FinishAuthority"
@@ -53,8 +54,10 @@ type ClusterServiceClient interface {
 	// SimulateLoss says what would become of the shares on nodes that were lost for good. It changes nothing.
 	SimulateLoss(ctx context.Context, in *SimulateLossRequest, opts ...grpc.CallOption) (*SimulateLossResponse, error)
 	// PlanRebalance says which copies to move so that pools are equally full, or which are to take over so that nodes serve equally many shares.
-	// It changes nothing: MoveShare and PromoteShare do.
+	// It changes nothing: StartRebalance does.
 	PlanRebalance(ctx context.Context, in *PlanRebalanceRequest, opts ...grpc.CallOption) (*PlanRebalanceResponse, error)
+	// StartRebalance starts a task that carries out such a plan, or returns the running one if it is of the same kind.
+	StartRebalance(ctx context.Context, in *StartRebalanceRequest, opts ...grpc.CallOption) (*StartRebalanceResponse, error)
 	// GetAuthority returns the certificates of the cluster's CA, by which clients know its nodes.
 	GetAuthority(ctx context.Context, in *GetAuthorityRequest, opts ...grpc.CallOption) (*GetAuthorityResponse, error)
 	// ReplaceAuthority makes a new CA. Certificates that it signs count from then on, beside those of the old one. All nodes must be up.
@@ -151,6 +154,16 @@ func (c *clusterServiceClient) PlanRebalance(ctx context.Context, in *PlanRebala
 	return out, nil
 }
 
+func (c *clusterServiceClient) StartRebalance(ctx context.Context, in *StartRebalanceRequest, opts ...grpc.CallOption) (*StartRebalanceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StartRebalanceResponse)
+	err := c.cc.Invoke(ctx, ClusterService_StartRebalance_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *clusterServiceClient) GetAuthority(ctx context.Context, in *GetAuthorityRequest, opts ...grpc.CallOption) (*GetAuthorityResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetAuthorityResponse)
@@ -202,8 +215,10 @@ type ClusterServiceServer interface {
 	// SimulateLoss says what would become of the shares on nodes that were lost for good. It changes nothing.
 	SimulateLoss(context.Context, *SimulateLossRequest) (*SimulateLossResponse, error)
 	// PlanRebalance says which copies to move so that pools are equally full, or which are to take over so that nodes serve equally many shares.
-	// It changes nothing: MoveShare and PromoteShare do.
+	// It changes nothing: StartRebalance does.
 	PlanRebalance(context.Context, *PlanRebalanceRequest) (*PlanRebalanceResponse, error)
+	// StartRebalance starts a task that carries out such a plan, or returns the running one if it is of the same kind.
+	StartRebalance(context.Context, *StartRebalanceRequest) (*StartRebalanceResponse, error)
 	// GetAuthority returns the certificates of the cluster's CA, by which clients know its nodes.
 	GetAuthority(context.Context, *GetAuthorityRequest) (*GetAuthorityResponse, error)
 	// ReplaceAuthority makes a new CA. Certificates that it signs count from then on, beside those of the old one. All nodes must be up.
@@ -243,6 +258,9 @@ func (UnimplementedClusterServiceServer) SimulateLoss(context.Context, *Simulate
 }
 func (UnimplementedClusterServiceServer) PlanRebalance(context.Context, *PlanRebalanceRequest) (*PlanRebalanceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PlanRebalance not implemented")
+}
+func (UnimplementedClusterServiceServer) StartRebalance(context.Context, *StartRebalanceRequest) (*StartRebalanceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method StartRebalance not implemented")
 }
 func (UnimplementedClusterServiceServer) GetAuthority(context.Context, *GetAuthorityRequest) (*GetAuthorityResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetAuthority not implemented")
@@ -418,6 +436,24 @@ func _ClusterService_PlanRebalance_Handler(srv interface{}, ctx context.Context,
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ClusterService_StartRebalance_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StartRebalanceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).StartRebalance(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_StartRebalance_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).StartRebalance(ctx, req.(*StartRebalanceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _ClusterService_GetAuthority_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetAuthorityRequest)
 	if err := dec(in); err != nil {
@@ -510,6 +546,10 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "PlanRebalance",
 			Handler:    _ClusterService_PlanRebalance_Handler,
+		},
+		{
+			MethodName: "StartRebalance",
+			Handler:    _ClusterService_StartRebalance_Handler,
 		},
 		{
 			MethodName: "GetAuthority",

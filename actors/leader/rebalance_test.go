@@ -1,0 +1,104 @@
+package leader
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+func (f *fixture) wantRebalance(state cairn.TaskState, text string) {
+	f.Helper()
+	task := f.View().Describe(f.View().TaskByID("rebalance"))
+	if got := task.Step + task.Result + "; " + task.Fault.Message + task.Warnings; task.State != state || !strings.Contains(got, text) {
+		f.Errorf("the rebalance is %s with %q, want %s with %q", task.State, got, state, text)
+	}
+}
+
+// Eight shares change roles at a time, and the next leader continues.
+func TestRebalanceRoles(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newCurrentFixture(t, 2)
+		var first []string
+		for i := range 20 {
+			f.share(fmt.Sprintf("s%02d", i), "manual", 1, 2)
+			first = append(first, fmt.Sprintf("shift s%02d-2", i))
+		}
+		f.must(&fsm.StartRebalance{Task: "rebalance", Roles: true, Total: 10})
+		stop := f.lead(f.controller())
+		f.wantCommands(first[:8]...)
+		f.promoted("s00", 1, 2)
+		f.wantCommands("shift s08-2")
+		f.wantRebalance(cairn.TaskRunning, "1 of 10 done")
+		stop()
+		defer f.lead(f.controller())()
+		for i := 1; i <= 8; i++ {
+			f.promoted(fmt.Sprintf("s%02d", i), 1, 2)
+		}
+		f.wantCommands("shift s09-2")
+		f.promoted("s09", 1, 2)
+		f.wantCommands("finish")
+		f.wantRebalance(cairn.TaskSucceeded, "10 of 10 done")
+	})
+}
+
+func TestRebalancePools(t *testing.T) {
+	finishMove := func(f *fixture) {
+		move := f.View().Move("a")
+		const last = "sync-00000001-00000009-000000000001"
+		for f.View().Move("a").Running() {
+			for row := range f.View().ReplicasOf("a") {
+				f.reportRow(f.View().Replica(row.ID), func(h *cairn.ReplicaHave) {
+					if h.Presence, h.InSync, h.Synced = row.Want.Presence, true, row.Want.SyncTo; row.Want.Sealed {
+						h.Sealed = last
+					}
+				})
+			}
+			home := f.View().Replica(f.View().Share("a").Active).Node
+			f.commit(fsm.Meta{At: 1, Actor: "test"}, &fsm.AdvanceMove{Node: home, Share: "a", Move: move.ID, Promotion: "t"})
+		}
+	}
+	for name, c := range map[string]struct {
+		meanwhile func(*fixture)
+		commands  []string
+		state     cairn.TaskState
+		text      string
+	}{
+		"one move after the other": {finishMove, []string{"shift b-1 n2/p"}, cairn.TaskRunning, "1 of 2 done, share/b: copying"},
+		"a share was deleted": {
+			func(f *fixture) { f.must(&fsm.DeleteShare{ID: "b", Recycle: true}); finishMove(f) },
+			[]string{"shift b-1 n2/p", "skip b-1", "finish"}, cairn.TaskSucceeded, "1 of 2 done; skipped share/b: is deleted",
+		},
+		"the target is frozen": {
+			func(f *fixture) { f.must(&fsm.FreezePool{Pool: "n2/p", Frozen: true}); finishMove(f) },
+			[]string{"skip b-1", "finish"}, cairn.TaskSucceeded, "frozen",
+		},
+		"its move is cancelled": {
+			func(f *fixture) { f.must(&fsm.StopTask{Share: "a", Task: f.View().Move("a").ID}) },
+			[]string{"finish"}, cairn.TaskFailed, "(move) was cancelled",
+		},
+		"it is cancelled": {func(f *fixture) { f.must(&fsm.StopTask{Task: "rebalance"}); finishMove(f) }, nil, cairn.TaskCancelled, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := newCurrentFixture(t, 2)
+				for _, name := range []string{"a", "b", "c", "d", "e"} {
+					create := createShare(name, "manual", 1)
+					create.Share.Size = 1 << 47 // an eighth of the pool
+					f.must(create)
+					f.report(name, 1, func(*cairn.ReplicaHave) {})
+				}
+				f.must(&fsm.StartRebalance{Task: "rebalance", Total: 2})
+				defer f.lead(f.controller())()
+				after(interval)
+				f.wantCommands("shift a-1 n2/p")
+				c.meanwhile(f)
+				f.wantCommands(c.commands...)
+				f.wantRebalance(c.state, c.text)
+			})
+		})
+	}
+}
