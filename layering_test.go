@@ -70,7 +70,7 @@ var layers = map[string][]string{
 	"replication":             {"", "fsm", "actors", "rpc"},
 	"usage":                   {"", "drivers"},
 	"rpc/pb":                  {},
-	"rpc/peer":                {"", "fsm", "actors", "cluster/pools", "drivers", "actors/leader", "history", "replication", "rpc", "usage"},
+	"rpc/peer":                {"", "fsm", "actors", "cluster/pools", "drivers", "history", "replication", "rpc", "usage"},
 	"rpc/errs":                {""},
 	"rpc/client":              {"", "rpc"},
 	"rpc/server":              {"", "audit", "fsm", "cluster/placement", "rpc", "schedule"},

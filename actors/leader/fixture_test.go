@@ -55,11 +55,11 @@ func newFixture(t *testing.T, nodes int) *fixture {
 		f.must(&fsm.RegisterNode{Node: cairn.Node{ID: id, Name: string(id), Address: "a", CommandVersion: 1}},
 			&fsm.RegisterPools{Node: id, Pools: []cairn.Pool{{
 				ID: cairn.MakePoolID(id, "p"), Node: id, Name: "p", Driver: "dir", Total: 1 << 50, OverSubscriptionPercent: 100,
-				Capabilities: []cairn.Capability{cairn.CapReplicate}, Protocols: []cairn.Protocol{cairn.ProtocolWebDAV},
+				Capabilities: []cairn.Capability{cairn.CapReplicate, cairn.CapSnapshot}, Protocols: []cairn.Protocol{cairn.ProtocolWebDAV},
 			}}})
 	}
 	for name, mode := range map[string]cairn.FailoverPolicy{"auto": cairn.FailoverAuto, "manual": cairn.FailoverManual} {
-		f.must(&fsm.CreateType{Type: cairn.ShareType{Name: name, Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, Failover: mode}})
+		f.must(&fsm.CreateType{Type: cairn.ShareType{Name: name, Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, Failover: mode, Snapshots: true}})
 	}
 	return f
 }
