@@ -19,7 +19,7 @@ const maxEqualTasks = 8
 // set. Every other command either starts its task itself, or is complete when it is committed.
 func IsTask(c Command) bool {
 	switch c.op() {
-	case OpCreateShare, OpCreateFencedShare, OpCreateFromSnapshot, OpCreateShares, OpDeleteShare, OpRestoreShare, OpAcceptShare,
+	case OpCreateShare, OpCreateFencedShare, OpCreateFromSnapshot, OpCreateShares, OpDeleteShare, OpDeleteOrphan, OpRestoreShare, OpAcceptShare,
 		OpMoveShare, OpCutOver, OpRetypeShare, OpFailoverShares, OpAddReplica, OpRemoveReplica, OpResyncReplica,
 		OpCreateSnapshot, OpManageSnapshot, OpDeleteSnapshot, OpUnmanageSnapshot, OpAllowAccess, OpDenyAccess, OpSetAccess, OpResetPassword,
 		OpCreateGroupFrom, OpDeleteGroup, OpCreateGroupSnapshot, OpDeleteGroupSnapshot, OpRevertGroup, OpPromoteGroup:
@@ -167,6 +167,8 @@ func (tx *Tx) changeTask(c Command, id string) (t tracked) {
 		}
 	case *DeleteShare:
 		return tx.onShare(cairn.TaskDelete, c.ID, "")
+	case *DeleteOrphan:
+		return tx.onShare(cairn.TaskDelete, c.Share.ID, "")
 	case *RestoreShare:
 		return tx.onShare(cairn.TaskUndelete, c.ID, "")
 	case *AcceptShare:

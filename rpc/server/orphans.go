@@ -145,7 +145,7 @@ func (s *poolService) DeletePoolObject(ctx context.Context, req *pb.DeletePoolOb
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.DeletePoolObjectResponse{Id: out.id, Event: out.view.LastEvent()}
+	answer := &pb.DeletePoolObjectResponse{Id: out.id, Event: out.view.LastEvent(), Task: out.taskPB()}
 	if found != nil {
 		answer.Object = objectPB(v, p, found)
 	}

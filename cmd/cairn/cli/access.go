@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -13,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/client"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -72,23 +72,16 @@ cairn access allow docs user alice rw`,
 }
 
 func allowAccess(ctx context.Context, r *request, target *pb.AccessTarget, kind, who, level string) error {
-	answer, err := r.AllowAccess(ctx, &pb.AllowAccessRequest{Mutation: r.mutation(), Target: target, Kind: kind, Who: who, Level: level})
+	in := &pb.AllowAccessRequest{Mutation: r.mutation(), Target: target, Kind: kind, Who: who, Level: level}
+	answer, err := r.AllowAccess(ctx, in)
 	if err != nil {
 		return err
 	}
 	rule := answer.GetRule()
 	// The password is printed even if the waiting ends badly: it is in this answer and nowhere else.
-	var waiting error
-	if !r.would("give %s %s %s access to %s", kind, rule.GetWho(), level, targetRef(target)) {
-		waiting = r.awaitRules(ctx, target, answer.GetEvent(), func(rules []*pb.AccessRule) (bool, error) {
-			at := slices.IndexFunc(rules, func(seen *pb.AccessRule) bool { return seen.GetId() == rule.GetId() })
-			if at < 0 {
-				return false, fmt.Errorf("%s: the rule was removed meanwhile: %w", targetRef(target), cairn.ErrNotFound)
-			}
-			rule = rules[at]
-			return r.enforced(target, rule)
-		})
-	}
+	r.would("give %s %s %s access to %s", kind, rule.GetWho(), level, targetRef(target))
+	rules, waiting := r.waitForRules(ctx, target, nil, in, answer)
+	rule = updated(rule, rules)
 	answer.Rule = rule
 	if r.flags.change.dryRun {
 		answer.Password = nil // nobody has it
@@ -160,10 +153,7 @@ func denyAccess(ctx context.Context, r *request, target *pb.AccessTarget, rule [
 	}
 	ref := string(cairn.KindRule) + "/" + answer.GetId()
 	if !r.would("remove %s's access to %s", strings.Join(rule, " "), targetRef(target)) {
-		err := r.awaitRules(ctx, target, answer.GetEvent(), func(rules []*pb.AccessRule) (bool, error) {
-			return !slices.ContainsFunc(rules, func(seen *pb.AccessRule) bool { return seen.GetId() == answer.GetId() }), nil
-		})
-		if err != nil {
+		if err := r.waitFor(ctx, targetRef(target), in, answer); err != nil {
 			return err
 		}
 	}
@@ -212,18 +202,13 @@ func setAccess(ctx context.Context, r *request, target *pb.AccessTarget, rules [
 	if err != nil {
 		return err
 	}
-	answer, err := r.SetAccess(ctx, &pb.SetAccessRequest{Mutation: r.mutation(), Target: target, Rules: rules})
+	in := &pb.SetAccessRequest{Mutation: r.mutation(), Target: target, Rules: rules}
+	answer, err := r.SetAccess(ctx, in)
 	if err != nil {
 		return err
 	}
-	now := answer.GetRules()
-	var waiting error
-	if !r.would("replace the access rules of %s%s", targetRef(target), lost) {
-		waiting = r.awaitRules(ctx, target, answer.GetEvent(), func(seen []*pb.AccessRule) (bool, error) {
-			now = seen
-			return r.enforced(target, seen...)
-		})
-	}
+	r.would("replace the access rules of %s%s", targetRef(target), lost)
+	now, waiting := r.waitForRules(ctx, target, answer.GetRules(), in, answer)
 	if r.flags.change.dryRun {
 		answer.Passwords = nil // nobody has them
 	}
@@ -288,44 +273,15 @@ func listAccess(ctx context.Context, r *request, target *pb.AccessTarget) error 
 	return r.print(ruleView.list(answer.GetRules(), "no rules: no client has access to "+targetRef(target)))
 }
 
-// awaitRules waits until settled says that the rules of the target are as they should be.
-func (r *request) awaitRules(ctx context.Context, target *pb.AccessTarget, after uint64, settled func([]*pb.AccessRule) (bool, error)) error {
-	if !r.flags.change.wait {
-		return nil
+// waitForRules is waitFor, and returns the rules of the target as they are afterwards, or else known.
+func (r *request) waitForRules(ctx context.Context, target *pb.AccessTarget, known []*pb.AccessRule, request, response proto.Message) ([]*pb.AccessRule, error) {
+	waiting := r.waitFor(ctx, targetRef(target), request, response)
+	if failed := (*client.TaskError)(nil); !r.waits() || waiting != nil && !errors.As(waiting, &failed) {
+		return known, waiting
 	}
-	id, err := r.targetID(ctx, target)
+	now, err := r.ListAccess(ctx, &pb.ListAccessRequest{Target: target})
 	if err != nil {
-		return err
+		return known, cmp.Or(waiting, err)
 	}
-	return r.wait(ctx, targetRef(target), id, after, func(ctx context.Context) (string, bool, error) {
-		answer, err := r.ListAccess(ctx, &pb.ListAccessRequest{Target: target})
-		if err != nil {
-			return "", false, err
-		}
-		done, err := settled(answer.GetRules())
-		return "rules are being applied", done, err
-	})
-}
-
-// targetID is the resource whose events tell about rules.
-func (r *request) targetID(ctx context.Context, target *pb.AccessTarget) (string, error) {
-	if target.GetSnapshot() != "" {
-		snap, err := r.snapshot(ctx, target.GetShare(), target.GetSnapshot())
-		return snap.GetId(), err
-	}
-	answer, err := r.GetShare(ctx, &pb.GetShareRequest{Share: target.GetShare()})
-	return answer.GetShare().GetId(), err
-}
-
-// enforced reports whether all rules are active; one that cannot be applied is an error.
-func (r *request) enforced(target *pb.AccessTarget, rules ...*pb.AccessRule) (bool, error) {
-	all := true
-	for _, rule := range rules {
-		if rule.GetState() == string(cairn.RuleError) {
-			return false, fmt.Errorf("%s: the rule for %s %s cannot be applied: %w; see: %s",
-				targetRef(target), rule.GetKind(), rule.GetWho(), cairn.ErrPrecondition, r.advise("cairn why %s", targetRef(target)))
-		}
-		all = all && rule.GetState() == string(cairn.RuleActive)
-	}
-	return all, nil
+	return now.GetRules(), waiting
 }

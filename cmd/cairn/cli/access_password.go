@@ -4,11 +4,9 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"slices"
 
 	"github.com/spf13/cobra"
 
-	"github.com/cairn-storage/cairn"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -30,7 +28,8 @@ Over SMB a user has one password for all shares of a project. It changes for all
 }
 
 func resetPassword(ctx context.Context, r *request, target *pb.AccessTarget, user string) error {
-	answer, err := r.ResetPassword(ctx, &pb.ResetPasswordRequest{Mutation: r.mutation(), Target: target, User: user})
+	in := &pb.ResetPasswordRequest{Mutation: r.mutation(), Target: target, User: user}
+	answer, err := r.ResetPassword(ctx, in)
 	if err != nil {
 		return err
 	}
@@ -39,24 +38,10 @@ func resetPassword(ctx context.Context, r *request, target *pb.AccessTarget, use
 		return r.print(sentence(ref, ref+" unchanged (dry run)", answer))
 	}
 	// The password is printed even if waiting fails, because no other response has it.
-	var waiting error
-	for _, opened := range answer.GetTargets() {
-		waiting = r.awaitRules(ctx, opened, answer.GetEvent(), func(rules []*pb.AccessRule) (bool, error) {
-			return !slices.ContainsFunc(rules, func(rule *pb.AccessRule) bool { return rule.GetWho() == user && isBeingUpdated(rule) }), nil
-		})
-		if waiting != nil {
-			break
-		}
-	}
+	waiting := r.waitFor(ctx, ref, in, answer)
 	res := sentence(ref, "user "+user+" "+r.done("has a new password", "is getting a new password"), answer)
 	if waiting != nil {
 		res.text = func(out *bytes.Buffer, _ printer) { out.WriteString("the old password may still work\n") }
 	}
 	return errors.Join(r.printAccess(res, []*pb.NewPassword{answer.GetPassword()}), waiting)
-}
-
-// isBeingUpdated reports whether a node may still enforce a user rule with its previous password.
-func isBeingUpdated(rule *pb.AccessRule) bool {
-	state := cairn.RuleState(rule.GetState())
-	return rule.GetKind() == string(cairn.AccessUser) && (state == cairn.RuleQueuedToUpdate || state == cairn.RuleUpdating || state == cairn.RuleApplying)
 }

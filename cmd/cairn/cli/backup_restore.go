@@ -132,7 +132,7 @@ func (r *request) restoreInto(ctx context.Context, n noun, in *pb.CreateShareReq
 			err = errors.Join(err, r.takeBack(ctx, made.GetShare()))
 		}
 	}()
-	share, err := r.awaitShare(ctx, made.GetShare(), made.GetEvent())
+	share, err := r.waitForShare(ctx, nil, made)
 	if err != nil {
 		return nil, err
 	}
@@ -147,7 +147,7 @@ func (r *request) restoreInto(ctx context.Context, n noun, in *pb.CreateShareReq
 func (r *request) shrinkRestored(ctx context.Context, share *pb.Share, size int64) error {
 	answer, err := r.ResizeShare(ctx, &pb.ResizeShareRequest{Share: share.GetId(), Size: size, Shrink: true})
 	if err == nil {
-		_, err = r.awaitTask(ctx, answer.GetShare(), answer.GetEvent())
+		_, err = r.waitForShare(ctx, nil, answer)
 	}
 	return err
 }

@@ -78,16 +78,9 @@ cairn group create shop2 --from-snapshot shop/before-upgrade`,
 			if err != nil {
 				return err
 			}
-			if !r.would("create %s", groupRef(args[0])) && in.SourceSnapshot != "" {
-				for _, member := range answer.GetGroup().GetMembers() {
-					share, err := r.GetShare(ctx, &pb.GetShareRequest{Share: member.GetShare()})
-					if err != nil {
-						return err
-					}
-					if _, err := r.awaitShare(ctx, share.GetShare(), answer.GetEvent()); err != nil {
-						return err
-					}
-				}
+			r.would("create %s", groupRef(args[0]))
+			if err := r.waitFor(ctx, groupRef(args[0]), in, answer); err != nil {
+				return err
 			}
 			return r.print(groupView.row(answer.GetGroup()))
 		},
@@ -261,10 +254,8 @@ deletes them.`,
 				return err
 			}
 			if !r.would("delete %s", ref) {
-				for _, member := range answer.GetMembers() {
-					if err := r.awaitGone(ctx, ref, member, answer.GetEvent()); err != nil {
-						return err
-					}
+				if err := r.waitFor(ctx, ref, in, answer); err != nil {
+					return err
 				}
 			}
 			return r.print(sentence(ref, ref+" "+r.done("deleted", "deleted; its members are being deleted"), answer))
@@ -293,7 +284,7 @@ Without --to the cluster chooses a node that has a replica in sync of every memb
 				return err
 			}
 			if !r.would("promote %s", groupRef(args[0])) {
-				if err := r.awaitTasks(ctx, answer.GetMembers(), answer.GetEvent()); err != nil {
+				if err := r.waitFor(ctx, groupRef(args[0]), in, answer); err != nil {
 					return err
 				}
 			}
@@ -303,18 +294,4 @@ Without --to the cluster chooses a node that has a replica in sync of every memb
 	cmd.Flags().StringVar(&in.Node, "to", "", "`NODE` with the replicas")
 	mustComplete(cmd, "to", a.completeFlag(completeNodes))
 	return cmd
-}
-
-// awaitTasks waits until what has begun for all of these shares is done.
-func (r *request) awaitTasks(ctx context.Context, shares []string, after uint64) error {
-	for _, id := range shares {
-		share, err := r.GetShare(ctx, &pb.GetShareRequest{Share: id})
-		if err != nil {
-			return err
-		}
-		if _, err := r.awaitTask(ctx, share.GetShare(), after); err != nil {
-			return err
-		}
-	}
-	return nil
 }

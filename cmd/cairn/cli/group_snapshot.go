@@ -98,10 +98,16 @@ Clients wait meanwhile, for half a second at most. If that is not enough, no sna
 				return err
 			}
 			snap := answer.GetSnapshot()
-			if !r.would("create %s", groupSnapshotRef(snap)) {
-				if snap, err = r.awaitGroupSnapshot(ctx, snap, answer.GetEvent()); err != nil {
+			r.would("create %s", groupSnapshotRef(snap))
+			if err := r.waitFor(ctx, groupSnapshotRef(snap), in, answer); err != nil {
+				return err
+			}
+			if r.waits() {
+				now, err := r.GetGroupSnapshot(ctx, &pb.GetGroupSnapshotRequest{Snapshot: snap.GetId()})
+				if err != nil {
 					return err
 				}
+				snap = now.GetSnapshot()
 			}
 			return r.print(groupSnapshotView.row(snap))
 		},
@@ -110,24 +116,6 @@ Clients wait meanwhile, for half a second at most. If that is not enough, no sna
 	cmd.Flags().StringVar(&in.Description, "description", "", "free text")
 	cmd.Flags().Var(&metadata, "metadata", "set a pair of metadata; may be repeated")
 	return cmd
-}
-
-// awaitGroupSnapshot waits until a snapshot of a group is available, or has failed.
-func (r *request) awaitGroupSnapshot(ctx context.Context, snap *pb.GroupSnapshot, after uint64) (*pb.GroupSnapshot, error) {
-	ref := groupSnapshotRef(snap)
-	err := r.wait(ctx, ref, snap.GetId(), after, func(ctx context.Context) (string, bool, error) {
-		answer, err := r.GetGroupSnapshot(ctx, &pb.GetGroupSnapshotRequest{Snapshot: snap.GetId()})
-		if err != nil {
-			return "", false, err
-		}
-		snap = answer.GetSnapshot()
-		if snap.GetStatus() == string(cairn.GroupSnapshotError) {
-			text := fmt.Sprintf("%s: %s; no snapshot was kept, so you can repeat the command", ref, snap.GetFault().GetMessage())
-			return "", false, &sentenceError{text, cairn.ErrPrecondition}
-		}
-		return snap.GetStatus(), snap.GetStatus() == string(cairn.GroupSnapshotAvailable), nil
-	})
-	return snap, err
 }
 
 func (a *App) groupSnapshotList() *cobra.Command {
@@ -185,15 +173,14 @@ func (a *App) groupSnapshotDelete() *cobra.Command {
 		run: func(ctx context.Context, r *request, args []string) error {
 			group, name := groupSnapshotName(args...)
 			ref := string(cairn.KindGroupSnapshot) + "/" + strings.TrimPrefix(group+"/"+name, "/")
-			answer, err := r.DeleteGroupSnapshot(ctx, &pb.DeleteGroupSnapshotRequest{Mutation: r.mutation(), Snapshot: name, Group: group})
+			in := &pb.DeleteGroupSnapshotRequest{Mutation: r.mutation(), Snapshot: name, Group: group}
+			answer, err := r.DeleteGroupSnapshot(ctx, in)
 			if err != nil {
 				return err
 			}
 			if !r.would("delete %s", ref) {
-				for _, id := range answer.GetSnapshots() {
-					if err := r.awaitSnapshotGone(ctx, ref, id, answer.GetEvent()); err != nil {
-						return err
-					}
+				if err := r.waitFor(ctx, ref, in, answer); err != nil {
+					return err
 				}
 			}
 			return r.print(sentence(ref, ref+" "+r.done("deleted", "is being deleted"), answer))
@@ -214,13 +201,14 @@ attached volume, none is. ` + groupSnapshotHelp,
 			if err := r.confirm(ctx, true, "all members of the group will lose all changes since snapshot %s", strings.TrimPrefix(group+"/"+name, "/")); err != nil {
 				return err
 			}
-			answer, err := r.RevertGroup(ctx, &pb.RevertGroupRequest{Mutation: r.mutation(), Snapshot: name, Group: group})
+			in := &pb.RevertGroupRequest{Mutation: r.mutation(), Snapshot: name, Group: group}
+			answer, err := r.RevertGroup(ctx, in)
 			if err != nil {
 				return err
 			}
 			reverted := answer.GetGroup()
 			if !r.would("revert %s to snapshot %s", groupRef(reverted.GetName()), name) {
-				if err := r.awaitTasks(ctx, collect(reverted.GetMembers(), (*pb.GroupMember).GetShare), answer.GetEvent()); err != nil {
+				if err := r.waitFor(ctx, groupRef(reverted.GetName()), in, answer); err != nil {
 					return err
 				}
 			}

@@ -112,7 +112,7 @@ The command says what will be lost and asks first; where it cannot ask it needs 
 			if err != nil {
 				return err
 			}
-			if err := r.awaitGone(ctx, ref, answer.GetId(), answer.GetEvent()); err != nil {
+			if err := r.waitFor(ctx, ref, in, answer); err != nil {
 				return err
 			}
 			return r.print(sentence(ref, ref+" "+r.done("deleted", "is being deleted"), answer))

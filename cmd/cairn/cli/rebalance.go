@@ -76,7 +76,7 @@ func (r *request) promoteAll(ctx context.Context, plan []*pb.Shift) error {
 	var running []*pb.PromoteShareResponse
 	await := func(left int) error {
 		for ; len(running) > left; running = running[1:] {
-			if _, err := r.awaitTask(ctx, running[0].GetShare(), running[0].GetEvent()); err != nil {
+			if _, err := r.waitForShare(ctx, nil, running[0]); err != nil {
 				return err
 			}
 		}
@@ -108,7 +108,7 @@ func (r *request) moveAll(ctx context.Context, plan []*pb.Shift) error {
 		if err != nil {
 			return err
 		}
-		if _, err := r.awaitMove(ctx, answer.GetShare(), answer.GetEvent()); err != nil {
+		if _, err := r.waitForShare(ctx, nil, answer); err != nil {
 			return err
 		}
 	}

@@ -65,10 +65,16 @@ everything, including snapshots. Types that were created without replication_typ
 				return err
 			}
 			replica := answer.GetReplica()
-			if !r.would("add a replica of %s on %s/%s", refOf(in.GetShare()), replica.GetNode(), replica.GetPool()) {
-				if replica, err = r.awaitReplica(ctx, in.GetShare(), replica, answer.GetEvent()); err != nil {
+			r.would("add a replica of %s on %s/%s", refOf(in.GetShare()), replica.GetNode(), replica.GetPool())
+			if err := r.waitFor(ctx, string(cairn.KindReplica)+"/"+replica.GetId(), in, answer); err != nil {
+				return err
+			}
+			if r.waits() {
+				now, err := r.GetShare(ctx, &pb.GetShareRequest{Share: in.GetShare()})
+				if err != nil {
 					return err
 				}
+				replica = updated(replica, now.GetShare().GetReplicas())
 			}
 			return r.print(syncView.row(&pb.ReplicaSync{Replica: replica, LagMs: -1, LagBytes: -1}))
 		},
@@ -78,37 +84,6 @@ everything, including snapshots. Types that were created without replication_typ
 	mustComplete(cmd, "zone", a.completeFlag(completeZones))
 	mustComplete(cmd, "pool", a.completeFlag(completePools))
 	return cmd
-}
-
-// awaitReplica waits until a new replica is in sync.
-func (r *request) awaitReplica(ctx context.Context, share string, replica *pb.Replica, after uint64) (*pb.Replica, error) {
-	what := string(cairn.KindReplica) + "/" + replica.GetId()
-	err := r.wait(ctx, what, replica.GetId(), after, func(ctx context.Context) (string, bool, error) {
-		answer, err := r.ListReplicas(ctx, &pb.ListReplicasRequest{Share: share})
-		if err != nil {
-			return "", false, err
-		}
-		for _, s := range answer.GetReplicas() {
-			if s.GetReplica().GetId() == replica.GetId() {
-				replica = s.GetReplica()
-				return replicaState(s), replica.GetState() == string(cairn.ReplicaInSync), nil
-			}
-		}
-		return "", false, fmt.Errorf("%s: %w", what, cairn.ErrNotFound)
-	})
-	return replica, err
-}
-
-// replicaState is what progress shows of a replica.
-func replicaState(s *pb.ReplicaSync) string {
-	state := s.GetReplica().GetState()
-	switch {
-	case s.GetReplica().GetFault() != nil:
-		return state + ": " + s.GetReplica().GetFault().GetMessage()
-	case s.GetTotal() > 0:
-		return fmt.Sprintf("%s: %s of about %s", state, cairn.FormatSize(s.GetReceived()), cairn.FormatSize(s.GetTotal()))
-	}
-	return state
 }
 
 func (a *App) replicaRemove() *cobra.Command {
@@ -124,13 +99,14 @@ it has data that no other replica has (see cairn replica list), you need --force
 			if err := r.confirm(ctx, false, "the replica of %s on %s will be deleted", refOf(share), args[1]); err != nil {
 				return err
 			}
-			answer, err := r.RemoveReplica(ctx, &pb.RemoveReplicaRequest{Mutation: r.mutation(), Share: share, Replica: bare(cairn.KindReplica, args[1]), Force: force})
+			in := &pb.RemoveReplicaRequest{Mutation: r.mutation(), Share: share, Replica: bare(cairn.KindReplica, args[1]), Force: force}
+			answer, err := r.RemoveReplica(ctx, in)
 			if err != nil {
 				return err
 			}
 			ref := string(cairn.KindReplica) + "/" + answer.GetId()
 			if !r.would("remove %s of %s", ref, refOf(share)) {
-				if err := r.awaitReplicaGone(ctx, share, answer.GetId(), answer.GetEvent()); err != nil {
+				if err := r.waitFor(ctx, ref, in, answer); err != nil {
 					return err
 				}
 			}
@@ -139,18 +115,6 @@ it has data that no other replica has (see cairn replica list), you need --force
 	})
 	cmd.Flags().BoolVar(&force, "force", false, "even if its node is down, or it has data that no other replica has")
 	return cmd
-}
-
-func (r *request) awaitReplicaGone(ctx context.Context, share, id string, after uint64) error {
-	return r.wait(ctx, string(cairn.KindReplica)+"/"+id, id, after, func(ctx context.Context) (string, bool, error) {
-		answer, err := r.ListReplicas(ctx, &pb.ListReplicasRequest{Share: share})
-		for _, s := range answer.GetReplicas() {
-			if s.GetReplica().GetId() == id {
-				return replicaState(s), false, nil
-			}
-		}
-		return "gone", err == nil, err
-	})
 }
 
 func (a *App) replicaList() *cobra.Command {
@@ -230,18 +194,16 @@ keeps what was written since the last sync: see cairn replica list --diverged.`,
 					return err
 				}
 			}
-			answer, err := r.PromoteShare(ctx, &pb.PromoteShareRequest{Mutation: r.mutation(), Share: name, Replica: bare(cairn.KindReplica, to), Force: force})
+			in := &pb.PromoteShareRequest{Mutation: r.mutation(), Share: name, Replica: bare(cairn.KindReplica, to), Force: force}
+			answer, err := r.PromoteShare(ctx, in)
 			if err != nil {
 				return err
 			}
-			share := answer.GetShare()
-			switch {
-			case force:
+			if force {
 				r.notef("up to %s of writes will be missing", time.Duration(answer.GetLeftBehindMs())*time.Millisecond)
-				share, err = r.awaitServed(ctx, share, answer.GetEvent())
-			case !r.would("promote %s", shareRef(share)):
-				share, err = r.awaitTask(ctx, share, answer.GetEvent())
 			}
+			r.would("promote %s", shareRef(answer.GetShare()))
+			share, err := r.waitForShare(ctx, in, answer)
 			if err != nil {
 				return err
 			}
@@ -252,17 +214,4 @@ keeps what was written since the last sync: see cairn replica list --diverged.`,
 	cmd.Flags().BoolVar(&force, "force", false, "take over without the active replica")
 	mustComplete(cmd, "to", a.completeFlag(completeNodes))
 	return cmd
-}
-
-// awaitServed waits until the active replica has done everything that is wanted.
-func (r *request) awaitServed(ctx context.Context, share *pb.Share, after uint64) (*pb.Share, error) {
-	err := r.wait(ctx, shareRef(share), share.GetId(), after, func(ctx context.Context) (string, bool, error) {
-		answer, err := r.GetShare(ctx, &pb.GetShareRequest{Share: share.GetId()})
-		if err != nil {
-			return "", false, err
-		}
-		share = answer.GetShare()
-		return shareState(share), share.GetFault() == nil && len(share.GetReplicas()) > 0 && share.GetReplicas()[0].GetSettled(), nil
-	})
-	return share, err
 }

@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -163,104 +161,13 @@ func createShare(ctx context.Context, r *request, n noun, in *pb.CreateShareRequ
 	case r.would("create %s (%s) on %s", shareRef(share), cairn.FormatSize(share.GetSize()), poolsOf(share)):
 		return r.print(shareView.row(share))
 	}
-	if share, err = r.awaitShare(ctx, share, answer.GetEvent()); err != nil {
+	if share, err = r.waitForShare(ctx, in, answer); err != nil {
 		return err
 	}
 	if why := share.GetMove().GetReason(); why != "" {
 		r.notef("%s: created in another pool, because the first one failed: %s", shareRef(share), why)
 	}
 	return r.print(shareView.row(share))
-}
-
-// awaitShare waits until a share is available. It ends early on a fault that no repetition cures.
-func (r *request) awaitShare(ctx context.Context, share *pb.Share, after uint64) (*pb.Share, error) {
-	err := r.wait(ctx, shareRef(share), share.GetId(), after, func(ctx context.Context) (string, bool, error) {
-		answer, err := r.GetShare(ctx, &pb.GetShareRequest{Share: share.GetId()})
-		if err != nil {
-			return "", false, err
-		}
-		share = answer.GetShare()
-		return shareState(share), share.GetStatus() == string(cairn.StatusAvailable), r.hopeless(share)
-	})
-	return share, err
-}
-
-// hopeless is why a share that is being created will not get on unless somebody does something about it. The node goes on
-// trying, so it also says how to take the share back.
-func (r *request) hopeless(share *pb.Share) error {
-	code := cairn.FaultCode(share.GetFault().GetCode())
-	switch code {
-	case cairn.FaultMissing, cairn.FaultDataLoss, cairn.FaultForeign, cairn.FaultUnsupport:
-	default:
-		return nil
-	}
-	undo := "cairn " + string(nounOf(share).kind) + " delete " + share.GetName()
-	if share.GetTask().GetKind() == string(cairn.TaskManage) {
-		undo = "cairn task cancel " + bare(cairn.KindShare, shareRef(share))
-	}
-	return &sentenceError{fmt.Sprintf("%s: %s; Cairn keeps trying until you cancel it with: %s",
-		shareRef(share), share.GetFault().GetMessage(), r.advise("%s", undo)), faultErrors[code]}
-}
-
-// awaitTask waits until the task that share carries has ended, and says why if it ended badly.
-func (r *request) awaitTask(ctx context.Context, share *pb.Share, after uint64) (*pb.Share, error) {
-	task := share.GetTask().GetId()
-	err := r.wait(ctx, shareRef(share), share.GetId(), after, func(ctx context.Context) (string, bool, error) {
-		answer, err := r.GetShare(ctx, &pb.GetShareRequest{Share: share.GetId()})
-		if err != nil {
-			return "", false, err
-		}
-		share = answer.GetShare()
-		if share.GetTask().GetId() != task {
-			return "", false, fmt.Errorf("%s: another task started before the result of this one was known: %w", shareRef(share), cairn.ErrUnknownOutcome)
-		}
-		return shareState(share), share.GetTask().GetState() != string(cairn.TaskRunning), taskError(shareRef(share), share.GetTask())
-	})
-	return share, err
-}
-
-// taskError is why a task did not succeed; a task that runs may still succeed.
-func taskError(what string, task *pb.Task) error {
-	switch cairn.TaskState(task.GetState()) {
-	case cairn.TaskRunning, cairn.TaskSucceeded:
-		return nil
-	case cairn.TaskCancelled:
-		return fmt.Errorf("%s: %s was cancelled: %w", what, task.GetKind(), cairn.ErrPrecondition)
-	}
-	why := cairn.ErrPrecondition
-	if known, ok := faultErrors[cairn.FaultCode(task.GetFault().GetCode())]; ok {
-		why = known
-	}
-	return &sentenceError{fmt.Sprintf("%s: %s: %s", what, task.GetKind(), task.GetFault().GetMessage()), why}
-}
-
-// faultErrors says which error a fault is to whoever waited for the contrary.
-var faultErrors = map[cairn.FaultCode]error{
-	cairn.FaultMissing: cairn.ErrNotFound, cairn.FaultNoSpace: cairn.ErrNoSpace, cairn.FaultInUse: cairn.ErrInUse,
-	cairn.FaultDataLoss: cairn.ErrDataLoss, cairn.FaultForeign: cairn.ErrExists, cairn.FaultTimeout: cairn.ErrTimeout,
-	cairn.FaultPool: cairn.ErrUnavailable, cairn.FaultNodeDown: cairn.ErrUnavailable, cairn.FaultUnsupport: cairn.ErrNotSupported,
-}
-
-// awaitGone waits until there is no such share any more.
-func (r *request) awaitGone(ctx context.Context, what, id string, after uint64) error {
-	return r.wait(ctx, what, id, after, func(ctx context.Context) (string, bool, error) {
-		answer, err := r.GetShare(ctx, &pb.GetShareRequest{Share: id})
-		if errors.Is(err, cairn.ErrNotFound) {
-			return "gone", true, nil
-		}
-		return shareState(answer.GetShare()), false, err
-	})
-}
-
-// shareState is what progress shows of a share.
-func shareState(s *pb.Share) string {
-	state := s.GetManilaStatus()
-	for _, why := range []*pb.Fault{s.GetFault(), s.GetTask().GetFault()} {
-		if why != nil {
-			return state + ": " + why.GetMessage()
-		}
-	}
-	return state
 }
 
 func (a *App) shareList(n noun) *cobra.Command {

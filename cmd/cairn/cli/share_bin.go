@@ -52,7 +52,7 @@ a share that is already deleted.`,
 				return err
 			}
 			if !r.would("delete %s", ref) {
-				if err := r.awaitGone(ctx, ref, answer.GetId(), answer.GetEvent()); err != nil {
+				if err := r.waitFor(ctx, ref, in, answer); err != nil {
 					return err
 				}
 			}
@@ -84,7 +84,7 @@ address again.`,
 			}
 			share := answer.GetShare()
 			if !r.would("restore %s", shareRef(share)) {
-				if share, err = r.awaitServed(ctx, share, answer.GetEvent()); err != nil {
+				if share, err = r.waitForShare(ctx, in, answer); err != nil {
 					return err
 				}
 			}

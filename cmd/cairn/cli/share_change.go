@@ -40,13 +40,14 @@ func resizeShare(ctx context.Context, r *request, args []string, shrink bool) er
 	if err != nil {
 		return err
 	}
-	answer, err := r.ResizeShare(ctx, &pb.ResizeShareRequest{Mutation: r.mutation(), Share: name, Size: bytes, Shrink: shrink})
+	in := &pb.ResizeShareRequest{Mutation: r.mutation(), Share: name, Size: bytes, Shrink: shrink}
+	answer, err := r.ResizeShare(ctx, in)
 	if err != nil {
 		return err
 	}
 	share := answer.GetShare()
 	if !r.would("change %s from %s to %s", shareRef(share), cairn.FormatSize(share.GetSize()), cairn.FormatSize(bytes)) {
-		if share, err = r.awaitTask(ctx, share, answer.GetEvent()); err != nil {
+		if share, err = r.waitForShare(ctx, in, answer); err != nil {
 			return err
 		}
 	}
@@ -65,13 +66,14 @@ terminal, pass --yes. Clients cannot use the share meanwhile.`,
 			if err := r.confirm(ctx, true, "%s will lose all changes since snapshot %s", refOf(name), args[1]); err != nil {
 				return err
 			}
-			answer, err := r.RevertShare(ctx, &pb.RevertShareRequest{Mutation: r.mutation(), Share: name, Snapshot: args[1]})
+			in := &pb.RevertShareRequest{Mutation: r.mutation(), Share: name, Snapshot: args[1]}
+			answer, err := r.RevertShare(ctx, in)
 			if err != nil {
 				return err
 			}
 			share := answer.GetShare()
 			if !r.would("revert %s to snapshot %s", shareRef(share), args[1]) {
-				if share, err = r.awaitTask(ctx, share, answer.GetEvent()); err != nil {
+				if share, err = r.waitForShare(ctx, in, answer); err != nil {
 					return err
 				}
 			}
@@ -171,7 +173,7 @@ func manageShare(ctx context.Context, r *request, n noun, pool string, in *pb.Ma
 	}
 	share := answer.GetShare()
 	if !r.would("manage %[2]s in pool %[3]s as %[1]s", shareRef(share), in.GetObject(), pool) {
-		if share, err = r.awaitShare(ctx, share, answer.GetEvent()); err != nil {
+		if share, err = r.waitForShare(ctx, in, answer); err != nil {
 			return err
 		}
 	}
@@ -192,12 +194,13 @@ snapshots. Its access rules and their passwords are lost; on a terminal the comm
 			if err != nil {
 				return err
 			}
-			answer, err := r.UnmanageShare(ctx, &pb.UnmanageShareRequest{Mutation: r.mutation(), Share: name, Object: object})
+			in := &pb.UnmanageShareRequest{Mutation: r.mutation(), Share: name, Object: object}
+			answer, err := r.UnmanageShare(ctx, in)
 			if err != nil {
 				return err
 			}
 			if !r.would("stop managing %s and keep its data as %s%s", ref, answer.GetObject(), lost) {
-				if err := r.awaitGone(ctx, ref, answer.GetId(), answer.GetEvent()); err != nil {
+				if err := r.waitFor(ctx, ref, in, answer); err != nil {
 					return err
 				}
 			}

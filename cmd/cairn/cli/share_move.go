@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
@@ -45,7 +44,7 @@ With --cut-over manual the new replica is kept up to date until you run the comm
 				r.notef("%s moves to %s: %s", shareRef(share), answer.GetPool(), answer.GetWhy())
 			}
 			if !r.would("move %s to %s", shareRef(share), answer.GetPool()) {
-				if share, err = r.awaitMove(ctx, share, answer.GetEvent()); err != nil {
+				if share, err = r.waitForShare(ctx, in, answer); err != nil {
 					return err
 				}
 			}
@@ -66,7 +65,8 @@ With --cut-over manual the new replica is kept up to date until you run the comm
 
 // cutOver lets a move go on that was held.
 func (r *request) cutOver(ctx context.Context, name string) error {
-	answer, err := r.CutOverShare(ctx, &pb.CutOverShareRequest{Mutation: r.mutation(), Share: name})
+	in := &pb.CutOverShareRequest{Mutation: r.mutation(), Share: name}
+	answer, err := r.CutOverShare(ctx, in)
 	if err != nil {
 		return err
 	}
@@ -79,41 +79,11 @@ func (r *request) cutOver(ctx context.Context, name string) error {
 			humane(time.Duration(lag)*time.Millisecond), cairn.FormatSize(max(0, answer.GetLagBytes())))
 	}
 	if !r.would("make the new replica of %s take over", shareRef(share)) {
-		if share, err = r.awaitMove(ctx, share, answer.GetEvent()); err != nil {
+		if share, err = r.waitForShare(ctx, in, answer); err != nil {
 			return err
 		}
 	}
 	return r.print(shareView.row(share))
-}
-
-// awaitMove waits until the move of a share has ended, or waits for its operator.
-func (r *request) awaitMove(ctx context.Context, share *pb.Share, after uint64) (*pb.Share, error) {
-	move, earlier := share.GetMove().GetId(), share.GetTask().GetId()
-	err := r.wait(ctx, shareRef(share), share.GetId(), after, func(ctx context.Context) (string, bool, error) {
-		answer, err := r.GetShare(ctx, &pb.GetShareRequest{Share: share.GetId()})
-		if err != nil {
-			return "", false, err
-		}
-		share = answer.GetShare()
-		now := share.GetMove()
-		if now.GetId() != move {
-			return "", false, fmt.Errorf("%s: another move started before the result of this one was known: %w", shareRef(share), cairn.ErrUnknownOutcome)
-		}
-		ended := now.GetState() != string(cairn.TaskRunning)
-		if task := share.GetTask(); !ended && task.GetId() != earlier && task.GetKind() == string(cairn.TaskPromote) && task.GetState() == string(cairn.TaskFailed) {
-			return "", true, fmt.Errorf("%w; the move tries again in a few minutes, to cancel it: %s", taskError(shareRef(share), task), r.advise("cairn task cancel %s", shareRef(share)))
-		}
-		return moveState(now), ended || now.GetStep() == moveHeld, taskError(shareRef(share), now)
-	})
-	return share, err
-}
-
-// moveState is what progress shows of a move.
-func moveState(move *pb.Task) string {
-	if move.GetStep() == "" {
-		return move.GetState()
-	}
-	return "moving, " + move.GetStep()
 }
 
 // moveHeld is the step of a move that waits for its operator.

@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -64,12 +63,7 @@ passwords of those who are new to it.`,
 				return err
 			}
 			r.would("take over %s", shareRef(answer.GetShare()))
-			var waiting error
-			if share := answer.GetShare(); cairn.Protocol(share.GetProtocol()).Traits().Logins && !r.flags.change.dryRun {
-				waiting = r.awaitRules(ctx, r.target(share.GetId(), ""), answer.GetEvent(), func(rules []*pb.AccessRule) (bool, error) {
-					return !slices.ContainsFunc(rules, isBeingUpdated), nil
-				})
-			}
+			waiting := r.waitFor(ctx, shareRef(answer.GetShare()), in, answer)
 			res := shareView.row(answer.GetShare())
 			if len(answer.GetPasswords()) > 0 {
 				res.messages[0] = answer

@@ -2,11 +2,10 @@ package cli
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cairn-storage/cairn"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -88,7 +87,7 @@ func (a *App) snapshotCreate() *cobra.Command {
 			}
 			snap := answer.GetSnapshot()
 			if !r.would("create %s", snapshotRef(snap)) {
-				if snap, err = r.awaitSnapshot(ctx, snap, answer.GetEvent()); err != nil {
+				if snap, err = r.waitForSnapshot(ctx, snap, in, answer); err != nil {
 					return err
 				}
 			}
@@ -100,43 +99,12 @@ func (a *App) snapshotCreate() *cobra.Command {
 	return cmd
 }
 
-// awaitSnapshot waits until a snapshot is available.
-func (r *request) awaitSnapshot(ctx context.Context, snap *pb.Snapshot, after uint64) (*pb.Snapshot, error) {
-	err := r.wait(ctx, snapshotRef(snap), snap.GetId(), after, func(ctx context.Context) (string, bool, error) {
-		answer, err := r.GetSnapshot(ctx, &pb.GetSnapshotRequest{Snapshot: snap.GetId()})
-		if errors.Is(err, cairn.ErrNotFound) || answer.GetSnapshot().GetStatus() == string(cairn.StatusDeleting) {
-			return "", true, r.snapshotFailure(ctx, snap)
-		}
-		if err != nil {
-			return "", false, err
-		}
-		snap = answer.GetSnapshot()
-		return snapshotState(snap), snap.GetStatus() == string(cairn.StatusAvailable), nil
-	})
-	return snap, err
-}
-
-// snapshotFailure explains a snapshot that was deleted before it became available. Only its
-// events have the reason.
-func (r *request) snapshotFailure(ctx context.Context, snap *pb.Snapshot) error {
-	page, err := r.ListEvents(ctx, &pb.ListEventsRequest{Id: snap.GetId()})
-	if err != nil {
-		return fmt.Errorf("%s: was deleted before it was complete, and its events cannot be read: %w", snapshotRef(snap), err)
+// waitForSnapshot is waitFor, and returns the snapshot as it is afterwards.
+func (r *request) waitForSnapshot(ctx context.Context, snap *pb.Snapshot, request, response proto.Message) (*pb.Snapshot, error) {
+	if err := r.waitFor(ctx, snapshotRef(snap), request, response); err != nil || !r.waits() {
+		return snap, err
 	}
-	for _, e := range page.GetEvents() {
-		if e.GetKind() == "snapshot.failed" {
-			return refusef("%s", e.GetMessage())
-		}
-	}
-	return refusef("%s: was deleted before it was complete", snapshotRef(snap))
-}
-
-// snapshotState is what progress shows of a snapshot.
-func snapshotState(s *pb.Snapshot) string {
-	if s.GetFault() != nil {
-		return s.GetStatus() + ": " + s.GetFault().GetMessage()
-	}
-	return s.GetStatus()
+	return r.snapshot(ctx, snap.GetId())
 }
 
 func (a *App) snapshotList() *cobra.Command {
@@ -196,27 +164,18 @@ func (a *App) snapshotDelete() *cobra.Command {
 		run: func(ctx context.Context, r *request, args []string) error {
 			share, name := snapshotName(args...)
 			ref := string(cairn.KindSnapshot) + "/" + strings.TrimPrefix(share+"/"+name, "/")
-			answer, err := r.DeleteSnapshot(ctx, &pb.DeleteSnapshotRequest{Mutation: r.mutation(), Snapshot: name, Share: share})
+			in := &pb.DeleteSnapshotRequest{Mutation: r.mutation(), Snapshot: name, Share: share}
+			answer, err := r.DeleteSnapshot(ctx, in)
 			if err != nil {
 				return err
 			}
 			if !r.would("delete %s", ref) {
-				if err := r.awaitSnapshotGone(ctx, ref, answer.GetId(), answer.GetEvent()); err != nil {
+				if err := r.waitFor(ctx, ref, in, answer); err != nil {
 					return err
 				}
 			}
 			return r.print(sentence(ref, ref+" "+r.done("deleted", "is being deleted"), answer))
 		},
-	})
-}
-
-func (r *request) awaitSnapshotGone(ctx context.Context, what, id string, after uint64) error {
-	return r.wait(ctx, what, id, after, func(ctx context.Context) (string, bool, error) {
-		answer, err := r.GetSnapshot(ctx, &pb.GetSnapshotRequest{Snapshot: id})
-		if errors.Is(err, cairn.ErrNotFound) {
-			return "gone", true, nil
-		}
-		return snapshotState(answer.GetSnapshot()), false, err
 	})
 }
 

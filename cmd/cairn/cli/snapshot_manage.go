@@ -36,7 +36,7 @@ name of the share's dataset. This works on ZFS pools, for shares with one replic
 			}
 			snap := answer.GetSnapshot()
 			if !r.would("manage %[2]s as %[1]s", snapshotRef(snap), in.GetObject()) {
-				if snap, err = r.awaitSnapshot(ctx, snap, answer.GetEvent()); err != nil {
+				if snap, err = r.waitForSnapshot(ctx, snap, in, answer); err != nil {
 					return err
 				}
 			}
@@ -57,12 +57,13 @@ func (a *App) snapshotUnmanage() *cobra.Command {
 		run: func(ctx context.Context, r *request, args []string) error {
 			share, name := snapshotName(args...)
 			ref := string(cairn.KindSnapshot) + "/" + strings.TrimPrefix(share+"/"+name, "/")
-			answer, err := r.UnmanageSnapshot(ctx, &pb.UnmanageSnapshotRequest{Mutation: r.mutation(), Snapshot: name, Share: share})
+			in := &pb.UnmanageSnapshotRequest{Mutation: r.mutation(), Snapshot: name, Share: share}
+			answer, err := r.UnmanageSnapshot(ctx, in)
 			if err != nil {
 				return err
 			}
 			if !r.would("stop managing %s and keep it as %s", ref, answer.GetObject()) {
-				if err := r.awaitSnapshotGone(ctx, ref, answer.GetId(), answer.GetEvent()); err != nil {
+				if err := r.waitFor(ctx, ref, in, answer); err != nil {
 					return err
 				}
 			}

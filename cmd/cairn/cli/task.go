@@ -2,9 +2,13 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
+	"github.com/google/uuid"
 	"github.com/spf13/cobra"
 
 	"github.com/cairn-storage/cairn"
@@ -35,12 +39,13 @@ func taskView(names map[string]string) view[*pb.Task] {
 			{Header: "PROGRESS", Cell: taskProgress},
 			{Header: "SNAPSHOT", Wide: true, Cell: func(_ format, t *pb.Task) string { return t.GetSnapshot() }},
 			{Header: "FAULT", Wide: true, Cell: func(_ format, t *pb.Task) string { return fault(t.GetFault()) }},
+			{Header: "RESULT", Wide: true, Cell: func(_ format, t *pb.Task) string { return t.GetResult() }},
 			{Header: "ID", Wide: true, Cell: func(_ format, t *pb.Task) string { return t.GetId() }},
 		},
 	}
 }
 
-// taskProgress is what a move does, how much has arrived of what it is copying, and for how long clients will wait once it is told to go on.
+// taskProgress is what a task does, how much has arrived of what it is copying, and for how long clients will wait once it is told to go on.
 func taskProgress(f format, t *pb.Task) string {
 	switch {
 	case t.GetTotal() > 0:
@@ -82,16 +87,24 @@ func (f format) took(from, to string) string {
 	return end.Sub(start).Round(100 * time.Millisecond).String()
 }
 
+// taskArg names a task by its ID, or by its share.
+var taskArg = arg{"SHARE|TASK", completeAnyShare}
+
 func (a *App) task() *cobra.Command {
-	return a.group("task", "Operations on shares", a.taskList(), a.taskShow(), a.taskCancel())
+	return a.group("task", "Operations on shares", a.taskList(), a.taskShow(), a.taskWait(), a.taskCancel())
 }
 
 func (a *App) taskList() *cobra.Command {
-	var running bool
+	in := &pb.ListTasksRequest{}
 	cmd := a.command(spec{
-		use: "list", short: "List the latest task of each share, running ones first", takes: prints | inProject | reads,
-		run: func(ctx context.Context, r *request, _ []string) error {
-			tasks, err := r.tasks(ctx, &pb.ListTasksRequest{Running: running, Read: r.read()})
+		use: "list", args: []arg{{"[SHARE]", completeAnyShare}}, short: "List tasks, running ones first", takes: prints | inProject | reads,
+		long: `List the running tasks, and the latest resize, revert, promotion or move of each share. --all adds every task that has ended in
+the last 24 hours.`,
+		run: func(ctx context.Context, r *request, args []string) error {
+			if in.Read = r.read(); len(args) > 0 {
+				in.Share = bare(cairn.KindShare, args[0])
+			}
+			tasks, err := r.tasks(ctx, in)
 			if err != nil {
 				return err
 			}
@@ -106,7 +119,8 @@ func (a *App) taskList() *cobra.Command {
 			return r.print(taskView(names).list(tasks, r.ofProject("no tasks")))
 		},
 	})
-	cmd.Flags().BoolVar(&running, "running", false, "only running tasks")
+	cmd.Flags().BoolVar(&in.Running, "running", false, "only running tasks")
+	cmd.Flags().BoolVar(&in.All, "all", false, "also every task that has ended in the last 24 hours")
 	return cmd
 }
 
@@ -120,38 +134,124 @@ func (r *request) tasks(ctx context.Context, in *pb.ListTasksRequest) ([]*pb.Tas
 		}
 		all = append(all, page.GetTasks()...)
 		if in.PageToken = page.GetNextPageToken(); in.PageToken == "" {
-			return all, nil
+			break
 		}
 	}
+	if in.GetShare() == "" {
+		return all, nil
+	}
+	found, err := r.GetShare(ctx, &pb.GetShareRequest{Share: in.GetShare(), Read: in.GetRead()}) // a node of an earlier version ignores the field
+	return slices.DeleteFunc(all, func(t *pb.Task) bool { return t.GetShare() != found.GetShare().GetId() }), err
+}
+
+// taskOrShare resolves taskArg to one of the two. An ID that no share has is that of a task.
+func (r *request) taskOrShare(ctx context.Context, text string) (id, share string, err error) {
+	if id, ok := strings.CutPrefix(text, string(cairn.KindTask)+"/"); ok {
+		return id, "", nil
+	}
+	if uuid.Validate(text) == nil && len(text) == len(uuid.Nil.String()) {
+		if _, err = r.GetShare(ctx, &pb.GetShareRequest{Share: text, Read: r.read()}); errors.Is(err, cairn.ErrNotFound) {
+			return text, "", nil
+		}
+	}
+	return "", bare(cairn.KindShare, text), err
 }
 
 func (a *App) taskShow() *cobra.Command {
 	return a.command(spec{
-		use: "show", args: []arg{anyShareArg}, short: "Show the latest task of a share", takes: prints | inProject | reads,
+		use: "show", args: []arg{taskArg}, short: "Show a task, or the latest task of a share", takes: prints | inProject | reads,
 		run: func(ctx context.Context, r *request, args []string) error {
-			name := bare(cairn.KindShare, args[0])
-			answer, err := r.GetTask(ctx, &pb.GetTaskRequest{Share: name, Read: r.read()})
+			id, share, err := r.taskOrShare(ctx, args[0])
 			if err != nil {
 				return err
 			}
-			return r.print(taskView(map[string]string{answer.GetTask().GetShare(): name}).detail(answer.GetTask()))
+			answer, err := r.GetTask(ctx, &pb.GetTaskRequest{Id: id, Share: share, Read: r.read()})
+			if err != nil {
+				return err
+			}
+			return r.print(taskView(map[string]string{answer.GetTask().GetShare(): share}).detail(answer.GetTask()))
 		},
 	})
 }
 
-func (a *App) taskCancel() *cobra.Command {
+func (a *App) taskWait() *cobra.Command {
 	return a.command(spec{
-		use: "cancel", args: []arg{anyShareArg}, short: "Cancel the running task of a share",
-		long:  "Cancel the running task of a share. Extend, shrink, manage, promote and move can be cancelled without loss, a revert only\nwhile it waits for its nodes.",
-		takes: prints | inProject | mutates,
+		use: "wait", args: []arg{taskArg}, short: "Wait until a task has ended",
+		long: `Wait until a task has ended, or needs you to act. The exit code is the one that the command which started it would have had.
+With a share, wait for all of its running tasks; if none is running, report the result of the latest one.`,
+		example: "cairn share move docs --wait=false\ncairn task wait docs",
+		takes:   prints | inProject | waits,
 		run: func(ctx context.Context, r *request, args []string) error {
-			name := bare(cairn.KindShare, args[0])
-			answer, err := r.CancelTask(ctx, &pb.CancelTaskRequest{Mutation: r.mutation(), Share: name})
+			id, share, err := r.taskOrShare(ctx, args[0])
 			if err != nil {
 				return err
 			}
-			r.would("cancel the %s of %s", answer.GetTask().GetKind(), refOf(name))
-			return r.print(taskView(map[string]string{answer.GetTask().GetShare(): name}).row(answer.GetTask()))
+			tasks, err := r.tasksToWaitFor(ctx, id, share)
+			if err != nil {
+				return err
+			}
+			names := map[string]string{}
+			for i, task := range tasks {
+				what := taskRef(task)
+				if share != "" {
+					what, names[task.GetShare()] = refOf(share), share
+				}
+				if tasks[i], err = r.waitTask(ctx, what, task); err != nil {
+					return err
+				}
+				r.warn(tasks[i].GetWarnings())
+			}
+			if id != "" {
+				return r.print(taskView(names).row(tasks[0]))
+			}
+			return r.print(taskView(names).list(tasks, "no tasks of "+refOf(share)))
+		},
+	})
+}
+
+// tasksToWaitFor returns the task with the ID, or the running tasks of the share, or its latest one.
+func (r *request) tasksToWaitFor(ctx context.Context, id, share string) ([]*pb.Task, error) {
+	if id != "" {
+		answer, err := r.GetTask(ctx, &pb.GetTaskRequest{Id: id})
+		return []*pb.Task{answer.GetTask()}, err
+	}
+	tasks, err := r.tasks(ctx, &pb.ListTasksRequest{Share: share, All: true})
+	if len(tasks) == 0 || err != nil {
+		return nil, err
+	}
+	// The promotion of a move is a step of that move, which retries it.
+	tasks = slices.DeleteFunc(slices.Clone(tasks), func(t *pb.Task) bool {
+		return t.GetKind() == string(cairn.TaskPromote) && slices.ContainsFunc(tasks, func(move *pb.Task) bool {
+			return move.GetKind() != t.GetKind() && move.GetReplica() == t.GetReplica() && move.GetState() == string(cairn.TaskRunning)
+		})
+	})
+	if ended := slices.IndexFunc(tasks, func(t *pb.Task) bool { return t.GetState() != string(cairn.TaskRunning) }); ended >= 0 {
+		tasks = tasks[:max(1, ended)]
+	}
+	return tasks, nil
+}
+
+func (a *App) taskCancel() *cobra.Command {
+	return a.command(spec{
+		use: "cancel", args: []arg{taskArg}, short: "Cancel a task, or the running task of a share",
+		long: `Cancel a task, or the running task of a share. Extend, shrink, manage, promote, move, backup, restore, import, export and
+rebalance can be cancelled, a revert only while it waits for its nodes.`,
+		takes: prints | inProject | mutates,
+		run: func(ctx context.Context, r *request, args []string) error {
+			id, share, err := r.taskOrShare(ctx, args[0])
+			if err != nil {
+				return err
+			}
+			answer, err := r.CancelTask(ctx, &pb.CancelTaskRequest{Mutation: r.mutation(), Id: id, Share: share})
+			if err != nil {
+				return err
+			}
+			what := refOf(share)
+			if id != "" {
+				what = taskRef(answer.GetTask())
+			}
+			r.would("cancel the %s of %s", answer.GetTask().GetKind(), what)
+			return r.print(taskView(map[string]string{answer.GetTask().GetShare(): share}).row(answer.GetTask()))
 		},
 	})
 }

@@ -3,14 +3,15 @@ package cli
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/client"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -200,33 +201,15 @@ func (r *request) attach(ctx context.Context, in *pb.AttachVolumeRequest) (*pb.A
 		return nil, err
 	}
 	attachment, ref := answer.GetAttachment(), volumes.ref(in.GetVolume())
-	err = r.awaitAttachments(ctx, ref, attachment.GetVolume(), answer.GetEvent(), func(ctx context.Context, all []*pb.Attachment) (string, bool, error) {
-		at := slices.IndexFunc(all, func(seen *pb.Attachment) bool { return seen.GetId() == attachment.GetId() })
-		if at < 0 {
-			return "", false, fmt.Errorf("%s: was detached from host %s meanwhile: %w", ref, in.GetHost(), cairn.ErrNotFound)
-		}
-		attachment = all[at]
-		if attachment.GetState() == string(cairn.RuleError) {
-			return "", false, refusef("%s: cannot be attached to host %s; see: %s", ref, in.GetHost(), r.advise("cairn why %s", ref))
-		}
-		if attachmentURL(attachment) == "" {
-			volume, err := r.GetShare(ctx, &pb.GetShareRequest{Share: attachment.GetVolume()})
-			return "not served yet: " + shareState(volume.GetShare()), false, err
-		}
-		return "the attachment is " + attachment.GetState(), attachment.GetState() == string(cairn.RuleActive), nil
-	})
-	return attachment, err
-}
-
-// awaitAttachments waits until settled says that the attachments of the volume are as they should be.
-func (r *request) awaitAttachments(ctx context.Context, ref, id string, after uint64, settled func(context.Context, []*pb.Attachment) (string, bool, error)) error {
-	return r.wait(ctx, ref, id, after, func(ctx context.Context) (string, bool, error) {
-		answer, err := r.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: id})
-		if err != nil {
-			return "", false, err
-		}
-		return settled(ctx, answer.GetAttachments())
-	})
+	err = r.waitFor(ctx, ref, in, answer)
+	if failed := (*client.TaskError)(nil); errors.As(err, &failed) && failed.Task.GetFault().GetCode() == string(cairn.FaultExport) {
+		err = refusef("%s: cannot be attached to host %s; see: %s", ref, in.GetHost(), r.advise("cairn why %s", ref))
+	}
+	if err != nil || !r.waits() {
+		return attachment, err
+	}
+	now, err := r.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: attachment.GetVolume()})
+	return updated(attachment, now.GetAttachments()), err
 }
 
 func (a *App) volumeDetach() *cobra.Command {
@@ -279,14 +262,12 @@ func detachVolume(ctx context.Context, r *request, volume, host string, here boo
 
 // detach waits until the host cannot reach the volume any more.
 func (r *request) detach(ctx context.Context, volume *pb.Share, host string) (*pb.DetachVolumeResponse, error) {
-	answer, err := r.DetachVolume(ctx, &pb.DetachVolumeRequest{Mutation: r.mutation(), Volume: volume.GetId(), Host: host})
+	in := &pb.DetachVolumeRequest{Mutation: r.mutation(), Volume: volume.GetId(), Host: host}
+	answer, err := r.DetachVolume(ctx, in)
 	if err != nil {
 		return nil, err
 	}
-	return answer, r.awaitAttachments(ctx, shareRef(volume), volume.GetId(), answer.GetEvent(), func(_ context.Context, all []*pb.Attachment) (string, bool, error) {
-		there := slices.ContainsFunc(all, func(seen *pb.Attachment) bool { return seen.GetId() == answer.GetId() })
-		return "the attachment ends", !there, nil
-	})
+	return answer, r.waitFor(ctx, shareRef(volume), in, answer)
 }
 
 func (a *App) volumeAttachments() *cobra.Command {

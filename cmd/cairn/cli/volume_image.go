@@ -110,7 +110,7 @@ func importVolume(ctx context.Context, r *request, in *pb.CreateShareRequest, fi
 			err = errors.Join(err, r.takeBack(ctx, volume))
 		}
 	}()
-	if volume, err = r.awaitShare(ctx, volume, made.GetEvent()); err != nil {
+	if volume, err = r.waitForShare(ctx, nil, made); err != nil {
 		return err
 	}
 	if err := r.withVolume(ctx, volume, cairn.AccessRW, func(disk attachedDisk) error { return disk.fill(ctx, image) }); err != nil {
@@ -143,7 +143,7 @@ func (r *request) takeBack(ctx context.Context, volume *pb.Share) error {
 	defer cancel()
 	answer, err := r.DeleteShare(ctx, &pb.DeleteShareRequest{Share: volume.GetId(), Now: true})
 	if err == nil {
-		err = r.awaitGone(ctx, shareRef(volume), answer.GetId(), answer.GetEvent()) // so that the command can be repeated at once
+		err = r.waitFor(ctx, shareRef(volume), nil, answer) // so that the command can be repeated at once
 	}
 	if err != nil {
 		return fmt.Errorf("%s was not deleted: %w", shareRef(volume), err)

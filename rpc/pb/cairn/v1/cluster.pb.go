@@ -3945,7 +3945,9 @@ type DeletePoolObjectResponse struct {
 	// ID of a share that exists until the data is deleted; GetShare says NOT_FOUND when it is gone.
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	// Sequence number of the newest event; follow from here to wait.
-	Event         uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
+	// Pass it to WaitTask. Absent in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3999,6 +4001,13 @@ func (x *DeletePoolObjectResponse) GetEvent() uint64 {
 		return x.Event
 	}
 	return 0
+}
+
+func (x *DeletePoolObjectResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // PoolObject is something on a pool that is not managed.
@@ -4481,11 +4490,12 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x17DeletePoolObjectRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04pool\x18\x02 \x01(\tR\x04pool\x12\x16\n" +
-	"\x06object\x18\x03 \x01(\tR\x06object\"n\n" +
+	"\x06object\x18\x03 \x01(\tR\x06object\"\x92\x01\n" +
 	"\x18DeletePoolObjectResponse\x12,\n" +
 	"\x06object\x18\x01 \x01(\v2\x14.cairn.v1.PoolObjectR\x06object\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x14\n" +
-	"\x05event\x18\x03 \x01(\x04R\x05event\"\xd0\x01\n" +
+	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xd0\x01\n" +
 	"\n" +
 	"PoolObject\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
@@ -4668,64 +4678,65 @@ var file_cairn_v1_cluster_proto_depIdxs = []int32{
 	63, // 40: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
 	67, // 41: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
 	63, // 42: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
-	64, // 43: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
-	2,  // 44: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
-	0,  // 45: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
-	5,  // 46: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
-	7,  // 47: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
-	10, // 48: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
-	13, // 49: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
-	17, // 50: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
-	20, // 51: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
-	22, // 52: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
-	25, // 53: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
-	28, // 54: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
-	30, // 55: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
-	33, // 56: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
-	35, // 57: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
-	38, // 58: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
-	40, // 59: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
-	42, // 60: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
-	44, // 61: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
-	46, // 62: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	48, // 63: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
-	51, // 64: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
-	53, // 65: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
-	55, // 66: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
-	57, // 67: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
-	59, // 68: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
-	61, // 69: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
-	3,  // 70: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
-	1,  // 71: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
-	6,  // 72: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
-	8,  // 73: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
-	11, // 74: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
-	14, // 75: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
-	18, // 76: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
-	21, // 77: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
-	23, // 78: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
-	26, // 79: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
-	29, // 80: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
-	31, // 81: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
-	34, // 82: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
-	36, // 83: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
-	39, // 84: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
-	41, // 85: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
-	43, // 86: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
-	45, // 87: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
-	47, // 88: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
-	49, // 89: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
-	52, // 90: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
-	54, // 91: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
-	56, // 92: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
-	58, // 93: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
-	60, // 94: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
-	62, // 95: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
-	70, // [70:96] is the sub-list for method output_type
-	44, // [44:70] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	68, // 43: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
+	64, // 44: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
+	2,  // 45: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
+	0,  // 46: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
+	5,  // 47: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
+	7,  // 48: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
+	10, // 49: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
+	13, // 50: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
+	17, // 51: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
+	20, // 52: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
+	22, // 53: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
+	25, // 54: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
+	28, // 55: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
+	30, // 56: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
+	33, // 57: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
+	35, // 58: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
+	38, // 59: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
+	40, // 60: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
+	42, // 61: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
+	44, // 62: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
+	46, // 63: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	48, // 64: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
+	51, // 65: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
+	53, // 66: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
+	55, // 67: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
+	57, // 68: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
+	59, // 69: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
+	61, // 70: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
+	3,  // 71: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
+	1,  // 72: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
+	6,  // 73: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
+	8,  // 74: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
+	11, // 75: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
+	14, // 76: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
+	18, // 77: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
+	21, // 78: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
+	23, // 79: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
+	26, // 80: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
+	29, // 81: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
+	31, // 82: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
+	34, // 83: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
+	36, // 84: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
+	39, // 85: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
+	41, // 86: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
+	43, // 87: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
+	45, // 88: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
+	47, // 89: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
+	49, // 90: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
+	52, // 91: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
+	54, // 92: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
+	56, // 93: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
+	58, // 94: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
+	60, // 95: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
+	62, // 96: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
+	71, // [71:97] is the sub-list for method output_type
+	45, // [45:71] is the sub-list for method input_type
+	45, // [45:45] is the sub-list for extension type_name
+	45, // [45:45] is the sub-list for extension extendee
+	0,  // [0:45] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_cluster_proto_init() }

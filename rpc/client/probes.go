@@ -1,0 +1,256 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cairn-storage/cairn"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// Until every node has command version 8, responses have no task. This file derives one from the
+// resource, with calls that every release has. Calls that are newer than that need nothing here.
+
+// probe returns the current state of a task.
+type probe func(context.Context) (*pb.Task, error)
+
+var errSuperseded = fmt.Errorf("another task started before the result of this one was known: %w", cairn.ErrUnknownOutcome)
+
+// paced polls with a backoff.
+func (p probe) paced() probe {
+	var backoff pause
+	first := true
+	return func(ctx context.Context) (*pb.Task, error) {
+		if backoff = min(backoff, pause(progressPoll/4)); !first && !backoff.sleep(ctx) {
+			return nil, ctx.Err()
+		}
+		first = false
+		return p(ctx)
+	}
+}
+
+// probes returns what to wait for, one after the other, for a response without a task.
+func (c *Client) probes(request, response proto.Message) (all []probe) {
+	switch r := response.(type) {
+	case *pb.CreateShareResponse:
+		return []probe{c.probeShare(r.GetShare().GetId(), cairn.TaskCreate)}
+	case *pb.ManageShareResponse:
+		return []probe{c.probeShare(r.GetShare().GetId(), cairn.TaskManage)}
+	case *pb.RestoreShareResponse:
+		return []probe{c.probeShare(r.GetShare().GetId(), cairn.TaskUndelete)}
+	case *pb.DeleteShareResponse, *pb.UnmanageShareResponse, *pb.DeletePoolObjectResponse:
+		return []probe{c.probeShare(field(r, "id"), cairn.TaskDelete)}
+	case *pb.ResizeShareResponse, *pb.RevertShareResponse, *pb.PromoteShareResponse:
+		share := r.(interface{ GetShare() *pb.Share }).GetShare()
+		if promote, ok := request.(*pb.PromoteShareRequest); ok && promote.GetForce() {
+			return []probe{c.probeShare(share.GetId(), cairn.TaskFailover)}
+		}
+		return []probe{c.probeTask(share.GetId(), share.GetTask().GetId(), "")}
+	case *pb.MoveShareResponse, *pb.CutOverShareResponse, *pb.RetypeShareResponse:
+		if share := r.(interface{ GetShare() *pb.Share }).GetShare(); share.GetMove().GetState() == string(cairn.TaskRunning) {
+			return []probe{c.probeTask(share.GetId(), share.GetMove().GetId(), cairn.TaskMove)}
+		}
+	case *pb.CreateSnapshotResponse, *pb.ManageSnapshotResponse:
+		return []probe{c.probeSnapshot(r.(interface{ GetSnapshot() *pb.Snapshot }).GetSnapshot().GetId(), cairn.TaskSnapshot)}
+	case *pb.DeleteSnapshotResponse, *pb.UnmanageSnapshotResponse:
+		return []probe{c.probeSnapshot(field(r, "id"), cairn.TaskDeleteSnapshot)}
+	case *pb.AllowAccessResponse:
+		return []probe{c.probeRules(request, r.GetRule().GetId(), cairn.TaskAllow)}
+	case *pb.AttachVolumeResponse:
+		return []probe{c.probeRules(request, r.GetAttachment().GetId(), cairn.TaskAllow)}
+	case *pb.DenyAccessResponse, *pb.DetachVolumeResponse:
+		return []probe{c.probeRules(request, field(r, "id"), cairn.TaskDeny)}
+	case *pb.SetAccessResponse:
+		return []probe{c.probeRules(request, "", cairn.TaskSetAccess)}
+	case *pb.AddReplicaResponse:
+		return []probe{c.probeReplica(request, r.GetReplica().GetId(), cairn.TaskAddReplica)}
+	case *pb.RemoveReplicaResponse:
+		return []probe{c.probeReplica(request, r.GetId(), cairn.TaskRemoveReplica)}
+	case *pb.CreateGroupSnapshotResponse:
+		return []probe{c.probeGroupSnapshot(r.GetSnapshot().GetId())}
+	case *pb.CreateSharesResponse:
+		for _, one := range r.GetShares() {
+			all = append(all, c.probeShare(one.GetShare().GetId(), cairn.TaskCreate))
+		}
+	case *pb.CreateGroupResponse:
+		for _, member := range r.GetGroup().GetMembers() {
+			if field(request, "source_snapshot") != "" {
+				all = append(all, c.probeShare(member.GetShare(), cairn.TaskClone))
+			}
+		}
+	case *pb.DeleteGroupResponse:
+		for _, id := range r.GetMembers() {
+			all = append(all, c.probeShare(id, cairn.TaskDelete))
+		}
+	case *pb.PromoteGroupResponse:
+		for _, id := range r.GetMembers() {
+			all = append(all, c.probeTask(id, "", cairn.TaskPromote))
+		}
+	case *pb.RevertGroupResponse:
+		for _, member := range r.GetGroup().GetMembers() {
+			all = append(all, c.probeTask(member.GetShare(), "", cairn.TaskRevert))
+		}
+	case *pb.DeleteGroupSnapshotResponse:
+		for _, id := range r.GetSnapshots() {
+			all = append(all, c.probeSnapshot(id, cairn.TaskDeleteSnapshot))
+		}
+	}
+	return all
+}
+
+// field returns a string field of a message; "" if it has none.
+func field(m proto.Message, name string) string {
+	if m == nil {
+		return ""
+	}
+	f := m.ProtoReflect().Descriptor().Fields().ByTextName(name)
+	if f == nil {
+		return ""
+	}
+	return m.ProtoReflect().Get(f).String()
+}
+
+func derived(kind cairn.TaskKind, done bool, step string, fault *pb.Fault) *pb.Task {
+	if done {
+		return &pb.Task{Kind: string(kind), State: string(cairn.TaskSucceeded)}
+	}
+	return &pb.Task{Kind: string(kind), State: string(cairn.TaskRunning), Step: step, Fault: fault}
+}
+
+func failed(kind cairn.TaskKind, code cairn.FaultCode, message string) *pb.Task {
+	return &pb.Task{Kind: string(kind), State: string(cairn.TaskFailed), Fault: &pb.Fault{Code: string(code), Message: message}}
+}
+
+func (c *Client) probeShare(id string, kind cairn.TaskKind) probe {
+	return func(ctx context.Context) (*pb.Task, error) {
+		response, err := c.Shares().GetShare(ctx, &pb.GetShareRequest{Share: id})
+		if kind == cairn.TaskDelete && errors.Is(err, cairn.ErrNotFound) {
+			return derived(kind, true, "", nil), nil
+		}
+		s := response.GetShare()
+		switch kind {
+		case cairn.TaskDelete:
+			return derived(kind, false, s.GetManilaStatus(), s.GetFault()), err
+		case cairn.TaskUndelete, cairn.TaskFailover:
+			served := s.GetFault() == nil && len(s.GetReplicas()) > 0 && s.GetReplicas()[0].GetSettled()
+			return derived(kind, served, s.GetManilaStatus(), s.GetFault()), err
+		}
+		task := derived(kind, s.GetStatus() == string(cairn.StatusAvailable), s.GetManilaStatus(), s.GetFault())
+		task.Share, task.Blocked = id, cairn.FaultCode(task.GetFault().GetCode()).IsPermanent()
+		return task, err
+	}
+}
+
+// probeTask follows the task or move that a share shows. Without an ID it is the newest task of that kind.
+func (c *Client) probeTask(share, id string, kind cairn.TaskKind) probe {
+	return func(ctx context.Context) (*pb.Task, error) {
+		response, err := c.Shares().GetShare(ctx, &pb.GetShareRequest{Share: share})
+		s := response.GetShare()
+		task, move := s.GetTask(), s.GetMove()
+		switch {
+		case kind == cairn.TaskUnmanage && errors.Is(err, cairn.ErrNotFound):
+			return derived(kind, true, "", nil), nil
+		case err != nil:
+			return nil, err
+		case move != nil && move.GetId() == id:
+			move.Blocked = move.GetStep() == "in sync"
+			if move.GetState() == string(cairn.TaskRunning) && task.GetState() == string(cairn.TaskFailed) && task.GetReplica() == move.GetReplica() {
+				move.Blocked, move.Fault = true, task.GetFault()
+			}
+			return move, nil
+		case task == nil, id != "" && task.GetId() != id, id == "" && task.GetKind() != string(kind):
+			return nil, errSuperseded
+		case task.GetState() == string(cairn.TaskRunning):
+			if task.Step = s.GetManilaStatus(); s.GetFault() != nil {
+				task.Fault = s.GetFault()
+			}
+			task.Blocked = task.GetKind() == string(cairn.TaskManage) && cairn.FaultCode(s.GetFault().GetCode()).IsPermanent()
+		}
+		return task, nil
+	}
+}
+
+func (c *Client) probeSnapshot(id string, kind cairn.TaskKind) probe {
+	return func(ctx context.Context) (*pb.Task, error) {
+		response, err := c.Snapshots().GetSnapshot(ctx, &pb.GetSnapshotRequest{Snapshot: id})
+		s, gone := response.GetSnapshot(), errors.Is(err, cairn.ErrNotFound)
+		switch {
+		case kind == cairn.TaskSnapshot && (gone || s.GetStatus() == string(cairn.StatusDeleting)):
+			return failed(kind, cairn.FaultMissing, "was deleted before it was complete"), nil
+		case gone:
+			return derived(kind, true, "", nil), nil
+		}
+		return derived(kind, kind == cairn.TaskSnapshot && s.GetStatus() == string(cairn.StatusAvailable), s.GetStatus(), s.GetFault()), err
+	}
+}
+
+func (c *Client) probeGroupSnapshot(id string) probe {
+	return func(ctx context.Context) (*pb.Task, error) {
+		response, err := c.Groups().GetGroupSnapshot(ctx, &pb.GetGroupSnapshotRequest{Snapshot: id})
+		s := response.GetSnapshot()
+		if s.GetStatus() == string(cairn.GroupSnapshotError) {
+			return failed(cairn.TaskGroupSnapshot, cairn.FaultCode(s.GetFault().GetCode()), s.GetFault().GetMessage()), nil
+		}
+		return derived(cairn.TaskGroupSnapshot, s.GetStatus() == string(cairn.GroupSnapshotAvailable), s.GetStatus(), nil), err
+	}
+}
+
+func (c *Client) probeReplica(request proto.Message, id string, kind cairn.TaskKind) probe {
+	return func(ctx context.Context) (*pb.Task, error) {
+		response, err := c.Replicas().ListReplicas(ctx, &pb.ListReplicasRequest{Share: field(request, "share"), Project: field(request, "project")})
+		for _, s := range response.GetReplicas() {
+			if r := s.GetReplica(); r.GetId() == id {
+				task := derived(kind, kind == cairn.TaskAddReplica && r.GetState() != string(cairn.ReplicaOutOfSync), r.GetState(), r.GetFault())
+				task.Received, task.Total = s.GetReceived(), s.GetTotal()
+				return task, nil
+			}
+		}
+		if kind == cairn.TaskAddReplica {
+			return failed(kind, cairn.FaultMissing, "the replica was removed meanwhile"), err
+		}
+		return derived(kind, true, "", nil), err
+	}
+}
+
+// probeRules follows the rule or attachment with that ID, or without one all rules of the target.
+func (c *Client) probeRules(request proto.Message, id string, kind cairn.TaskKind) probe {
+	return func(ctx context.Context) (*pb.Task, error) {
+		rules, err := c.rules(ctx, request)
+		if err != nil {
+			return nil, err
+		}
+		rules = slices.DeleteFunc(rules, func(r *pb.AccessRule) bool { return id != "" && r.GetId() != id })
+		if kind == cairn.TaskAllow && len(rules) == 0 {
+			return failed(kind, cairn.FaultMissing, "the rule or attachment was removed meanwhile"), nil
+		}
+		done := true
+		for _, r := range rules {
+			if kind != cairn.TaskDeny && r.GetState() == string(cairn.RuleError) {
+				return failed(kind, cairn.FaultExport, fmt.Sprintf("the rule for %s %s cannot be applied", r.GetKind(), r.GetWho())), nil
+			}
+			done = done && kind != cairn.TaskDeny && r.GetState() == string(cairn.RuleActive)
+		}
+		return derived(kind, done, "rules are being applied", nil), nil
+	}
+}
+
+// rules lists the rules of a request's target, or the attachments of its volume as rules.
+func (c *Client) rules(ctx context.Context, request proto.Message) (rules []*pb.AccessRule, _ error) {
+	if r, ok := request.(interface{ GetTarget() *pb.AccessTarget }); ok {
+		response, err := c.Access().ListAccess(ctx, &pb.ListAccessRequest{Target: r.GetTarget()})
+		return response.GetRules(), err
+	}
+	response, err := c.Volumes().ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: field(request, "volume"), Project: field(request, "project")})
+	for _, a := range response.GetAttachments() {
+		rule := &pb.AccessRule{Id: a.GetId(), Kind: string(cairn.AccessHost), Who: a.GetHost(), State: a.GetState()}
+		if rule.GetState() == string(cairn.RuleActive) && len(a.GetUrls()) == 0 { // not served yet
+			rule.State = string(cairn.RuleApplying)
+		}
+		rules = append(rules, rule)
+	}
+	return rules, err
+}
