@@ -112,7 +112,7 @@ upgrade: test-build ## three servers of an earlier version are upgraded while cl
 	git archive $(FROM) | tar -x -C bin/earlier
 	$(GO) build -C bin/earlier -o ../cairn-earlier ./cmd/cairn
 	rm -rf bin/earlier
-	CAIRN_EARLIER=$(CURDIR)/bin/cairn-earlier $(GOTEST) -v -count=1 -timeout 15m -run '^TestUpgrade$$' ./systemtest
+	CAIRN_EARLIER=$(CURDIR)/bin/cairn-earlier $(GOTEST) -v -count=1 -timeout 15m -run '^TestUpgrade(WithTask)?$$' ./systemtest
 	bin/cairn chaos run --earlier bin/cairn-earlier --seed $(or $(SEED),26) --duration 40s --settle 90s --faults version,kill,power,stall,partition,restart,drain,transfer --report "$${REPORT:-$$(mktemp -d)}"
 
 chaos: test-build ## real servers under faults, three with NFS and five with a volume, by two seeds from SEED on; REPORT keeps the pages

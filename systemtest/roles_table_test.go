@@ -74,6 +74,7 @@ func commandCases() []commandCase {
 
 		{who: projectReader, line: "task list"},
 		{who: projectReader, line: "task show docs"},
+		{who: projectReader, line: "task wait docs"},
 		{who: projectMember, line: "task cancel docs", code: exitPrecondition}, // none is running
 		{who: projectReader, line: "events share/docs"},
 		{who: projectReader, line: "history share/docs"},

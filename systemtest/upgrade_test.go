@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -48,6 +49,7 @@ func TestUpgrade(t *testing.T) {
 			c.check(c.Revive(t.Context(), s))
 			c.must(nil, "node", "drain", s.Name, "--undo")
 			docs.awaitSync(3)
+			c.checkWaiting(name)
 			writer.flow(20)
 		}
 	}
@@ -61,4 +63,48 @@ func TestUpgrade(t *testing.T) {
 	_, err = api.Groups().CreateGroup(t.Context(), &cairnv1.CreateGroupRequest{Name: "new"})
 	c.check(err)
 	c.agree()
+}
+
+// checkWaiting runs commands that must return only when they are done, whichever versions the nodes have.
+func (c *cluster) checkWaiting(name string) {
+	c.t.Helper()
+	var share cairnv1.Share
+	if c.must(&share, "share", "create", name, "--size", "16MiB"); share.GetStatus() != "available" {
+		c.t.Errorf("after share create: %v", &share)
+	}
+	if c.must(&share, "share", "extend", name, "32MiB"); share.GetSize() != 32<<20 {
+		c.t.Errorf("after share extend: %v", &share)
+	}
+	c.must(nil, "task", "wait", name)
+	c.must(nil, "share", "delete", name, "--now", "--yes")
+	c.cli("share", "show", name).refused(c.t, exitNotFound, name)
+}
+
+// TestUpgradeWithTask: a task that the earlier version started can be waited for under both versions,
+// and finishes after the upgrade.
+func TestUpgradeWithTask(t *testing.T) {
+	earlier := os.Getenv(earlierEnv)
+	if earlier == "" {
+		t.Skip("runs with `make upgrade`")
+	}
+	c := prepareWith(t, local.Config{Executable: earlier, FirstRelease: true, Patience: 3})
+	c.check(c.Start(t.Context(), 1))
+	c.checkWaiting("before")
+	s := c.Servers()[0]
+	c.cli("share", "manage", "late", "--pool", s.Name+"/data", "--object", "late", "--size", "16MiB").refused(t, exitNotFound, "keeps trying")
+	c.cli("task", "wait", "late").refused(t, exitNotFound, "keeps trying")
+	var started, ended cairnv1.Task
+	c.must(&started, "task", "show", "late")
+
+	c.check(s.Stop(t.Context()))
+	c.check(plantForeign(filepath.Join(s.PoolDir(), "late")))
+	s.Use(binary)
+	c.check(c.Revive(t.Context(), s))
+	c.await(time.Minute, "the end of the task", func(context.Context) (bool, error) { // it is blocked until the node has looked again
+		return c.cli("task", "wait", started.GetId()).code == 0, nil
+	})
+	c.must(nil, "share", "extend", "late", "32MiB")
+	if c.must(&ended, "task", "show", started.GetId()); ended.GetKind() != "manage" || ended.GetState() != "succeeded" {
+		t.Errorf("the task after the upgrade: %v", &ended)
+	}
 }

@@ -33,6 +33,7 @@ const gib = int64(1) << 30
 // testCluster is a cluster without Raft: one real state machine, to which commands are applied directly, and a real gRPC
 // server with real TLS for each node.
 type testCluster struct {
+	version uint32 // of the nodes
 	t       *testing.T
 	ca      *authority
 	machine *fsm.Machine
@@ -69,7 +70,13 @@ func newID7(n int) string { return fmt.Sprintf("01990000-0000-7000-8000-%012d", 
 // newCluster starts a cluster with an administrator, and that many nodes n1, n2, … of which n1 leads; each has a pool "data".
 func newCluster(t *testing.T, nodes int) *testCluster {
 	t.Helper()
-	c := &testCluster{t: t, ca: newAuthority(t), machine: fsm.New(), nodes: map[cairn.NodeID]*testNode{}, broken: []error{nil}, logged: make(chan string, 1024)}
+	return newClusterOf(t, nodes, fsm.CurrentVersion)
+}
+
+// newClusterOf is newCluster with nodes that report that command version.
+func newClusterOf(t *testing.T, nodes int, version uint32) *testCluster {
+	t.Helper()
+	c := &testCluster{t: t, version: version, ca: newAuthority(t), machine: fsm.New(), nodes: map[cairn.NodeID]*testNode{}, broken: []error{nil}, logged: make(chan string, 1024)}
 	c.must(&fsm.InitCluster{
 		Cluster: cairn.Cluster{ID: cairn.ClusterID(newID7(1)), Name: "test", CAFingerprint: "00"},
 		Admin:   cairn.User{Name: "admin", Role: cairn.UserAdmin, Serial: serialOf("admin"), ExpiresAt: time.Now().Add(day).UnixNano()},
@@ -94,7 +101,7 @@ func (c *testCluster) addNode(i int) {
 	n.cert = c.ca.issue(c.t, "node", string(id), "ff")
 	c.nodes[id] = n
 	n.start()
-	c.must(&fsm.RegisterNode{Node: cairn.Node{ID: id, Name: name, Address: n.address, Zone: "z" + name[1:], CommandVersion: fsm.CurrentVersion}})
+	c.must(&fsm.RegisterNode{Node: cairn.Node{ID: id, Name: name, Address: n.address, Zone: "z" + name[1:], CommandVersion: c.version}})
 	c.must(&fsm.RegisterPools{Node: id, Pools: []cairn.Pool{{
 		ID: cairn.MakePoolID(id, "data"), Node: id, Name: "data", Driver: "dir", Total: 100 * gib, OverSubscriptionPercent: 100,
 		Capabilities: []cairn.Capability{cairn.CapAdopt, cairn.CapClone, cairn.CapReplicate, cairn.CapResize, cairn.CapRevert, cairn.CapSnapshot, cairn.CapUsage},

@@ -262,6 +262,16 @@ func (l *lab) GetTask(context.Context, *pb.GetTaskRequest) (*pb.GetTaskResponse,
 	return &pb.GetTaskResponse{Task: mediaShare().GetTask()}, nil
 }
 
+// WaitTask reports one step with progress, and then the end.
+func (l *lab) WaitTask(_ context.Context, in *pb.WaitTaskRequest) (*pb.WaitTaskResponse, error) {
+	task := mediaShare().GetTask()
+	task.Fault, task.Step, task.Received, task.Total, task.Etag = nil, "copying", 1<<20, 1<<30, "1"
+	if in.GetEtag() != "" {
+		task = &pb.Task{Id: task.GetId(), Share: task.GetShare(), Kind: task.GetKind(), State: "succeeded", Warnings: []string{"a file was skipped"}}
+	}
+	return &pb.WaitTaskResponse{Task: task}, nil
+}
+
 func (l *lab) CancelTask(context.Context, *pb.CancelTaskRequest) (*pb.CancelTaskResponse, error) {
 	task := mediaShare().GetTask()
 	task.State, task.EndedAt = "cancelled", ago(0)

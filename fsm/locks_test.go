@@ -1,0 +1,123 @@
+package fsm
+
+import (
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// documentedLocks reads the table of docs/tasks.md: for each running kind, whether a kind may start.
+func documentedLocks(t *testing.T) map[cairn.TaskKind]map[cairn.TaskKind]bool {
+	page, err := os.ReadFile("../docs/tasks.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, text, _ := strings.Cut(string(page), "\n| running |")
+	text, _, _ = strings.Cut(text, "\n\n")
+	lines := strings.Split(strings.ReplaceAll(text, "|", " "), "\n")
+	columns, table := strings.Fields(lines[0]), map[cairn.TaskKind]map[cairn.TaskKind]bool{}
+	for _, line := range lines[2:] {
+		cells, row := strings.Fields(line), map[cairn.TaskKind]bool{}
+		for i, column := range columns {
+			row[cairn.TaskKind(column)] = cells[i+1] == "yes"
+		}
+		table[cairn.TaskKind(cells[0])] = row
+	}
+	return table
+}
+
+// answerAll lets every replica report until nothing is left to do.
+func answerAll(t *testing.T, m *Machine) {
+	t.Helper()
+	for range 4 {
+		for old := range m.View().Replicas() {
+			if r := m.View().Replica(old.ID); r != nil {
+				tell(t, m, honest(m.View(), r))
+			}
+		}
+	}
+}
+
+// holdLock returns a state in which a task of that kind runs on the share.
+func holdLock(t *testing.T, kind cairn.TaskKind) (*Draft, cairn.ShareID) {
+	m, share := fleetMachine(t), cairn.ShareID("s1")
+	switch kind {
+	case cairn.TaskCreate, cairn.TaskManage, cairn.TaskUnmanage, cairn.TaskDelete:
+		create := createShare("x", 1<<30)
+		if share = "x"; kind == cairn.TaskManage {
+			create.Adopt, create.Task = "old", "t"
+		}
+		apply(t, m, create)
+	case cairn.TaskRevert:
+		apply(t, m, &CreateSnapshot{cairn.Snapshot{ID: "p", Share: share, Name: "p"}})
+	}
+	if kind != cairn.TaskCreate && kind != cairn.TaskManage {
+		answerAll(t, m)
+	}
+	start := map[cairn.TaskKind]Command{
+		cairn.TaskExtend:        &SetSize{ID: share, Kind: kind, Size: 2 << 30, Task: "t"},
+		cairn.TaskShrink:        &SetSize{ID: share, Kind: kind, Size: 1 << 20, Task: "t"},
+		cairn.TaskRevert:        &RevertShare{ID: share, Snapshot: "p", Task: "t"},
+		cairn.TaskPromote:       &PromoteShare{Share: share, Replica: "r-s1-2", Task: "t"},
+		cairn.TaskUnmanage:      &UnmanageShare{ID: share, Task: "t", Release: "x"},
+		cairn.TaskDelete:        &DeleteShare{ID: share},
+		cairn.TaskMove:          &MoveShare{Share: share, Task: "t", From: "r-s1-3", To: Placement{"r-new", "n3/slow"}},
+		cairn.TaskFailover:      &FailoverShares{[]Failover{{Share: share, Replica: "r-s1-2", Epoch: 1, Snapshot: "sync", Keep: "kept", Forced: true}}},
+		recovery:                &RestoreState{Node: "n1"},
+		cairn.TaskGroupSnapshot: &CreateGroupSnapshot{cairn.GroupSnapshot{ID: "gs", Group: "g1", Name: "gs"}, []MemberSnapshot{{"s1", "gs1"}, {"v1", "gs2"}}},
+	}
+	if c := start[kind]; c != nil {
+		apply(t, m, c)
+	}
+	draft := m.Draft()
+	if task := (&cairn.Task{ID: "t", Kind: kind}); isDriven(task) {
+		newTx(draft.View, Meta{}, &draft.scratch).startTask(draft.Share(share), task)
+	}
+	return draft, share
+}
+
+// TestLockTable walks all pairs of a running and a requested kind, and compares them with the
+// documentation. Each command must be rejected by the table where the table rejects its kind.
+func TestLockTable(t *testing.T) {
+	documented := documentedLocks(t)
+	if len(documented) != len(lockTable) {
+		t.Fatalf("docs/tasks.md has %d rows, the table %d", len(documented), len(lockTable))
+	}
+	for _, l := range lockTable {
+		t.Run(string(l.holder), func(t *testing.T) {
+			if at := slices.IndexFunc(l.allows, func(kind cairn.TaskKind) bool { return !documented[l.holder][kind] }); at >= 0 {
+				t.Errorf("allows %s, which docs/tasks.md does not", l.allows[at])
+			}
+			draft, id := holdLock(t, l.holder)
+			commands := map[cairn.TaskKind]Command{
+				cairn.TaskAllow:      &SetAccess{Share: id},
+				cairn.TaskDelete:     &DeleteShare{ID: id},
+				cairn.TaskExtend:     &SetSize{ID: id, Kind: cairn.TaskExtend, Size: 3 << 30, Task: "u"},
+				cairn.TaskShrink:     &SetSize{ID: id, Kind: cairn.TaskShrink, Size: 2 << 20, Task: "u"},
+				cairn.TaskRevert:     &RevertShare{ID: id, Snapshot: "p", Task: "u"},
+				cairn.TaskPromote:    &PromoteShare{Share: id, Replica: "r-s1-3", Task: "u"},
+				cairn.TaskSnapshot:   &CreateSnapshot{cairn.Snapshot{ID: "q", Share: id, Name: "q"}},
+				cairn.TaskAddReplica: &AddReplica{id, Placement{"r-more", "n2/slow"}},
+				cairn.TaskMove:       &MoveShare{Share: id, Task: "u", From: "r-s1-2", To: Placement{"r-more", "n2/slow"}},
+				cairn.TaskRetype:     &RetypeShare{Share: id, Type: "disks"},
+				cairn.TaskUnmanage:   &UnmanageShare{ID: id, Task: "u", Release: "x"},
+			}
+			for kind, allowed := range documented[l.holder] {
+				locked := draft.CheckLocks(id, kind)
+				if (locked == nil) != allowed {
+					t.Errorf("%s: %v, but documented as allowed=%v", kind, locked, allowed)
+				}
+				if locked == nil || commands[kind] == nil {
+					continue
+				}
+				err := draft.Try(Meta{}, commands[kind]).Err
+				if err == nil || err.Error() != locked.Error() && !draft.Share(id).Deleted() { // rules have their own message for that
+					t.Errorf("%s: %v, want %v", kind, err, locked)
+				}
+			}
+		})
+	}
+}
