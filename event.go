@@ -32,6 +32,7 @@ const (
 	ViaGRPC    = "grpc"
 	ViaWebDAV  = "webdav"
 	ViaConsole = "console"
+	ViaJSON    = "json"
 )
 
 // eventTexts has the text of each kind of event, or of each kind/variant. %s shows an argument as it is, %q in quotes, %d as a limit, %b as a
@@ -186,7 +187,12 @@ var eventTexts = map[string]string{
 
 	"user.created": "user %s created with role %s",
 	"user.deleted": "user %s deleted",
+	"user.granted": "user %s was granted role %s in project %s",
 	"user.renewed": "certificate of user %s renewed",
+	"user.revoked": "role of user %s in project %s revoked",
+
+	"apitoken.created": "API token %s of user %s created",
+	"apitoken.deleted": "API token %s of user %s deleted",
 }
 
 // EventKinds lists the kinds that events can have, such as share.created.

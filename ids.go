@@ -63,6 +63,7 @@ const (
 	KindQuota         Kind = "quota"
 	KindToken         Kind = "token"
 	KindUser          Kind = "user"
+	KindAPIToken      Kind = "apitoken"
 )
 
 // Ref points to a resource for people: its kind, identifier and, where it has one, its name.

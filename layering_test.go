@@ -71,6 +71,7 @@ var layers = map[string][]string{
 	"usage":                   {"", "drivers"},
 	"rpc/pb":                  {},
 	"rpc/peer":                {"", "fsm", "actors", "cluster/pools", "drivers", "history", "replication", "rpc", "usage"},
+	"rpc/jsonapi":             {"", "rpc"},
 	"rpc/errs":                {""},
 	"rpc/client":              {"", "rpc"},
 	"rpc/server":              {"", "audit", "fsm", "cluster/placement", "rpc", "schedule"},

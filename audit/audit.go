@@ -30,6 +30,7 @@ type Entry struct {
 	// Resource is what the call was about, by the names of the request's fields.
 	Resource map[string]string
 	Outcome  string // OK, or the code of the error
+	Token    string // ID of the API token that was used, if any
 	Request  string // idempotency token: a retry has the same
 	Refused  bool   // certainly nothing was changed; only so many of these are written per second
 }
@@ -158,6 +159,9 @@ func (l *Log) put(e stamped) error {
 	}
 	record.AddAttrs(text("user", e.User), text("role", e.Role), text("address", e.Address), text("via", e.Via),
 		text("call", e.Call), slog.Group("resource", resource...), text("outcome", e.Outcome), text("request", e.Request))
+	if e.Token != "" {
+		record.AddAttrs(text("token", e.Token))
+	}
 	err := l.handle(record)
 	if err != nil {
 		l.mu.Lock()

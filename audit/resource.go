@@ -4,7 +4,7 @@ import "google.golang.org/protobuf/reflect/protoreflect"
 
 // fields are what names a resource in a request. Everything else is left out, since it could be a secret, such as the key of a transfer.
 var fields = []string{
-	"project", "share", "volume", "group", "snapshot", "replica", "node", "pool", "type", "name", "id", "rule", "kind", "who", "level", "role", "host", "size",
+	"project", "share", "volume", "group", "snapshot", "replica", "node", "pool", "type", "name", "id", "rule", "kind", "who", "level", "user", "role", "host", "size",
 }
 
 // ResourceOf returns what names the resource of a request.
@@ -23,7 +23,7 @@ func collect(message protoreflect.Message, found map[string]string) {
 		}
 		found[name] = message.Get(f).String()
 	}
-	for _, part := range []protoreflect.Name{"target", "user", "type"} {
+	for _, part := range []protoreflect.Name{"target", "user", "type", "token", "grant"} {
 		if f := known.ByName(part); f != nil && !f.IsList() && f.Message() != nil && message.Has(f) {
 			collect(message.Get(f).Message(), found)
 		}

@@ -80,10 +80,11 @@ func (c *Console) call(w http.ResponseWriter, r *http.Request) {
 		refuse(w, statusOf(err), err)
 		return
 	}
-	ctx, cancel := context.WithTimeout(c.config.OnBehalf(r.Context(), s.Person, addressOf(r)), changeTime)
+	ctx, api := c.connect(r, s.Person)
+	ctx, cancel := context.WithTimeout(ctx, changeTime)
 	defer cancel()
 	result := kind.New().Interface()
-	if err := c.config.API.Invoke(ctx, method, request, result); err != nil {
+	if err := api.Invoke(ctx, method, request, result); err != nil {
 		text := status.Convert(err)
 		answer(w, http.StatusOK, struct {
 			Error problem `json:"error"`

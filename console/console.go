@@ -11,6 +11,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io/fs"
+	"iter"
 	"log/slog"
 	"net"
 	"net/http"
@@ -32,16 +33,21 @@ const Path = "/console/"
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
 
-// Config is what a console is made of. All fields are needed.
+// Config is what a console is made of. All fields are needed unless their comment says otherwise.
 type Config struct {
 	Self cairn.NodeID
 	// Key is a secret of the cluster, the same on all nodes. Sessions end when it changes.
 	Key func() []byte
 	// URL is the node's HTTPS port as browsers know it, without a path.
 	URL string
-	// API is a connection to this node's own gRPC port, which the console closes. OnBehalf makes a call one of the person's.
+	// Connect returns the API as the person has it, whose browser is at the address.
+	Connect func(who Person, address string) grpc.ClientConnInterface
+	// API and OnBehalf are used if Connect is nil. API is a connection to this node's own gRPC port,
+	// which the console closes. OnBehalf makes a call one of the person's.
 	API      *grpc.ClientConn
 	OnBehalf func(ctx context.Context, who Person, address string) context.Context
+	// Grants yields the user's roles in further projects. May be nil.
+	Grants func(user string) iter.Seq[*cairn.Grant]
 	// User is the person's user. ErrUnauthenticated says that the certificate is not the newest one of a user, and ErrUnavailable that the node does not know yet.
 	User func(Person) (*cairn.User, error)
 	// Certificate is who the client's certificate is for, if it has shown one that is good.
@@ -102,7 +108,17 @@ func (c *Console) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // Close ends all streams, so that the node can stop, and the connection to its API.
 func (c *Console) Close() {
 	c.close()
-	_ = c.config.API.Close() // only says that it was closed before
+	if c.config.API != nil {
+		_ = c.config.API.Close() // only says that it was closed before
+	}
+}
+
+// connect returns the API for a person's request, and the context of calls to it.
+func (c *Console) connect(r *http.Request, who Person) (context.Context, grpc.ClientConnInterface) {
+	if c.config.Connect == nil {
+		return c.config.OnBehalf(r.Context(), who, addressOf(r)), c.config.API
+	}
+	return r.Context(), c.config.Connect(who, addressOf(r))
 }
 
 // answer sends JSON that nobody keeps.

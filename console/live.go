@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/cairn-storage/cairn"
@@ -46,11 +47,11 @@ func (c *Console) live(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer release()
-	ctx, cancel := context.WithDeadline(r.Context(), s.ends())
+	ctx, api := c.connect(r, s.Person)
+	ctx, cancel := context.WithDeadline(ctx, s.ends())
 	defer cancel()
 	defer context.AfterFunc(c.closing, cancel)()
-	ctx = c.config.OnBehalf(ctx, s.Person, addressOf(r))
-	l := &stream{w: w, control: http.NewResponseController(w), console: c}
+	l := &stream{w: w, control: http.NewResponseController(w), api: api}
 	follow, err := l.open(ctx, r)
 	if err != nil {
 		refuse(w, statusOf(err), err)
@@ -66,7 +67,7 @@ func (c *Console) live(w http.ResponseWriter, r *http.Request) {
 
 // stream is one page that is being shown.
 type stream struct {
-	console *Console
+	api     grpc.ClientConnInterface
 	watches []*watch
 	events  bool // the page shows them
 
@@ -94,7 +95,7 @@ func (l *stream) open(ctx context.Context, r *http.Request) (pb.EventService_Fol
 		return nil, fmt.Errorf("history %q: want a number: %w", query.Get("history"), cairn.ErrInvalid)
 	}
 	l.events = history > 0
-	client, project, resource := pb.NewEventServiceClient(l.console.config.API), query.Get("project"), query.Get("resource")
+	client, project, resource := pb.NewEventServiceClient(l.api), query.Get("project"), query.Get("resource")
 	if last, err := strconv.ParseUint(r.Header.Get("Last-Event-ID"), 10, 64); err == nil {
 		l.seq.Store(last)
 	} else if resource == "" {
@@ -187,7 +188,7 @@ func (l *stream) pass(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for _, one := range l.watches {
 		group.Go(func() error {
-			return one.look(ctx, l.console.config.API, func(u update) error { return l.send("update", u) })
+			return one.look(ctx, l.api, func(u update) error { return l.send("update", u) })
 		})
 	}
 	return group.Wait()

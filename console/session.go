@@ -122,15 +122,24 @@ func cookie(value string, maxAge int) *http.Cookie {
 
 // shownSession is what the page knows of its session. Certificate is whom the browser's certificate is for, while nobody is logged in.
 type shownSession struct {
-	User        string `json:"user,omitempty"`
-	Role        string `json:"role,omitempty"`
-	Project     string `json:"project,omitempty"`
-	Ends        string `json:"ends,omitempty"`
-	Certificate string `json:"certificate,omitempty"`
+	User    string `json:"user,omitempty"`
+	Role    string `json:"role,omitempty"`
+	Project string `json:"project,omitempty"`
+	// Grants are the roles in further projects.
+	Grants      map[cairn.ProjectID]cairn.UserRole `json:"grants,omitempty"`
+	Ends        string                             `json:"ends,omitempty"`
+	Certificate string                             `json:"certificate,omitempty"`
 }
 
-func shown(s session, user *cairn.User) shownSession {
-	return shownSession{User: user.Name, Role: string(user.Role), Project: string(user.Project), Ends: s.Full.time().UTC().Format(time.RFC3339)}
+func (c *Console) shown(s session, user *cairn.User) shownSession {
+	out := shownSession{User: user.Name, Role: string(user.Role), Project: string(user.Project), Ends: s.Full.time().UTC().Format(time.RFC3339)}
+	if c.config.Grants != nil {
+		out.Grants = make(map[cairn.ProjectID]cairn.UserRole)
+		for grant := range c.config.Grants(user.Name) {
+			out.Grants[grant.Project] = grant.Role
+		}
+	}
+	return out
 }
 
 // showSession tells the page who is logged in. Nobody is no error.
@@ -138,7 +147,7 @@ func (c *Console) showSession(w http.ResponseWriter, r *http.Request) {
 	s, user, err := c.sessionOf(w, r)
 	switch {
 	case err == nil:
-		answer(w, http.StatusOK, shown(s, user))
+		answer(w, http.StatusOK, c.shown(s, user))
 	case errors.Is(err, cairn.ErrUnavailable):
 		refuse(w, statusOf(err), err)
 	default:
@@ -174,7 +183,7 @@ func (c *Console) beginSession(w http.ResponseWriter, r *http.Request) {
 	c.config.Audit(e)
 	s := newSession(who, time.Now())
 	c.give(w, s)
-	answer(w, http.StatusOK, shown(s, user))
+	answer(w, http.StatusOK, c.shown(s, user))
 }
 
 func (c *Console) identify(r *http.Request, token string) (Person, error) {

@@ -109,7 +109,7 @@ func typesOf(method string) (input, output protoreflect.MessageType, err error) 
 }
 
 // look calls, and sends what has changed. The error is that of sending, or that the user may not call any more.
-func (w *watch) look(ctx context.Context, api *grpc.ClientConn, send func(update) error) error {
+func (w *watch) look(ctx context.Context, api grpc.ClientConnInterface, send func(update) error) error {
 	if w.rows != nil {
 		return w.list(ctx, api, send)
 	}
@@ -149,7 +149,7 @@ func (w *watch) fail(ctx context.Context, err error, send func(update) error) er
 }
 
 // list sends the rows that are new or have changed, page by page, and at the end which ones are gone.
-func (w *watch) list(ctx context.Context, api *grpc.ClientConn, send func(update) error) error {
+func (w *watch) list(ctx context.Context, api grpc.ClientConnInterface, send func(update) error) error {
 	request, seen := proto.Clone(w.request), make(map[string]bool)
 	for {
 		u, next, err := w.page(ctx, api, request, seen)
@@ -170,7 +170,7 @@ func (w *watch) list(ctx context.Context, api *grpc.ClientConn, send func(update
 }
 
 // page has the changed rows of one page, and the token of the next one.
-func (w *watch) page(ctx context.Context, api *grpc.ClientConn, request proto.Message, seen map[string]bool) (u update, next string, err error) {
+func (w *watch) page(ctx context.Context, api grpc.ClientConnInterface, request proto.Message, seen map[string]bool) (u update, next string, err error) {
 	answer, stale, err := w.call(ctx, api, request)
 	if err != nil {
 		return u, "", err
@@ -225,7 +225,7 @@ func (w *watch) row(row protoreflect.Message, seen map[string]bool, u *update) e
 }
 
 // call makes the call. If the cluster cannot decide on an up-to-date answer, the node gives the one that it has.
-func (w *watch) call(ctx context.Context, api *grpc.ClientConn, request proto.Message) (answer proto.Message, stale bool, err error) {
+func (w *watch) call(ctx context.Context, api grpc.ClientConnInterface, request proto.Message) (answer proto.Message, stale bool, err error) {
 	try := func(request proto.Message) error {
 		ctx, cancel := context.WithTimeout(ctx, callTime)
 		defer cancel()

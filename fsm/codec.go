@@ -79,6 +79,11 @@ const (
 	OpPlaceElsewhere Op = 114
 	OpDeleteOrphan   Op = 115
 
+	OpCreateAPIToken Op = 220
+	OpDeleteAPIToken Op = 221
+	OpGrantRole      Op = 222
+	OpRevokeRole     Op = 223
+
 	OpCreateGroup Op = 80
 	OpUpdateGroup Op = 81
 	OpDeleteGroup Op = 82
@@ -186,6 +191,11 @@ var ops = map[Op]func() Command{
 	OpPlaceElsewhere:   func() Command { return new(PlaceElsewhere) },
 	OpDeleteOrphan:     func() Command { return new(DeleteOrphan) },
 
+	OpCreateAPIToken: func() Command { return new(CreateAPIToken) },
+	OpDeleteAPIToken: func() Command { return new(DeleteAPIToken) },
+	OpGrantRole:      func() Command { return new(GrantRole) },
+	OpRevokeRole:     func() Command { return new(RevokeRole) },
+
 	OpCreateGroup: func() Command { return new(CreateGroup) },
 	OpUpdateGroup: func() Command { return new(UpdateGroup) },
 	OpDeleteGroup: func() Command { return new(DeleteGroup) },
@@ -234,6 +244,9 @@ type Meta struct {
 	// Task is the ID for the command's task, if IsTask reports that it has one. A command that has
 	// a task ID of its own keeps that.
 	Task cairn.TaskID `since:"8"`
+	// Project is set if the request is confined to one project. The limits of members then apply
+	// to it, whatever the role of the user.
+	Project cairn.ProjectID `since:"8"`
 }
 
 // KnownTo returns what nodes of that command version can read.
@@ -243,6 +256,9 @@ func (m Meta) KnownTo(version uint32) Meta {
 	}
 	if version < TasksVersion {
 		m.Task = ""
+	}
+	if version < tenancyVersion {
+		m.Project = ""
 	}
 	return m
 }

@@ -365,6 +365,9 @@ func (h *history) spare(node cairn.NodeID) bool {
 
 func (h *history) fleet() Command {
 	node := cairn.NodeID(h.pick("n1", "n2", "n3"))
+	if h.chance(15) {
+		return h.identity()
+	}
 	if h.chance(2) {
 		return &RestoreState{Node: node}
 	}

@@ -25,6 +25,7 @@ func TestAnyHistory(t *testing.T) {
 			checkReplication(t, h.a.View())
 			checkGroups(t, h.a.View())
 			checkAttachments(t, h.a.View())
+			checkIdentities(t, h.a.View())
 			checkTasks(t, h.a.View())
 		}
 		checkState(t, h.a)

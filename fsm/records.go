@@ -57,13 +57,25 @@ func metadataBytes(name, description string, metadata map[string]string) int {
 	return n
 }
 
-// member returns the user who requested the command if its role is member, else nil.
-func (tx *Tx) member() *cairn.User {
-	name, isUser := strings.CutPrefix(tx.meta.Actor, "user/")
-	if user := tx.User(name); isUser && user != nil && user.Role == cairn.UserMember {
-		return user
+// memberProjects returns the projects in which the user who requested the command acts as a member.
+func (tx *Tx) memberProjects() (projects []cairn.ProjectID) {
+	if tx.meta.Project != "" {
+		return []cairn.ProjectID{tx.meta.Project}
 	}
-	return nil
+	name, isUser := strings.CutPrefix(tx.meta.Actor, "user/")
+	user := tx.User(name)
+	if !isUser || user == nil {
+		return nil
+	}
+	if user.Role == cairn.UserMember {
+		projects = append(projects, user.Project)
+	}
+	for grant := range tx.Grants(name) {
+		if grant.Role == cairn.UserMember {
+			projects = append(projects, grant.Project)
+		}
+	}
+	return projects
 }
 
 func (tx *Tx) hasMember(project cairn.ProjectID) bool {
@@ -72,42 +84,55 @@ func (tx *Tx) hasMember(project cairn.ProjectID) bool {
 			return true
 		}
 	}
-	return false
+	for grant := range tx.Grants("") {
+		if grant.Role == cairn.UserMember && grant.Project == project {
+			return true
+		}
+	}
+	for token := range tx.APITokens("") {
+		if token.Role == cairn.UserMember && token.Project == project {
+			return true
+		}
+	}
+	return tx.meta.Project == project
 }
 
-// limitedProject returns the project whose limits apply to the command, or "". They apply to all
+// limitedProjects returns the projects whose limits apply to the command. They apply to all
 // commands of a member, and to the snapshots of schedules, which a member can set.
-func (tx *Tx) limitedProject(c Command) cairn.ProjectID {
+func (tx *Tx) limitedProjects(c Command) []cairn.ProjectID {
 	if !tx.knows(tenancyVersion) {
-		return ""
+		return nil
 	}
 	switch c := c.(type) {
 	case *CutScheduled:
 		if share := tx.Share(c.Snapshot.Share); share != nil {
-			return share.Project
+			return []cairn.ProjectID{share.Project}
 		}
 	case *CutScheduledGroup:
 		if group := tx.Group(c.Snapshot.Group); group != nil {
-			return group.Project
+			return []cairn.ProjectID{group.Project}
 		}
 	}
-	if user := tx.member(); user != nil {
-		return user.Project
-	}
-	return ""
+	return tx.memberProjects()
 }
 
 // applyLimited applies a command, and rejects it if it leaves a project larger than before and over a
 // limit. Comparing the state covers every command, also those that are added later.
 func (tx *Tx) applyLimited(c Command) (id string, err error) {
-	project := tx.limitedProject(c)
-	if project == "" {
-		return c.apply(tx)
+	projects := tx.limitedProjects(c)
+	before := make([]Footprint, len(projects))
+	for i, project := range projects {
+		before[i] = tx.Footprint(project)
 	}
-	before := tx.Footprint(project)
-	if id, err = c.apply(tx); err != nil {
-		return id, err
+	id, err = c.apply(tx)
+	for i := 0; err == nil && i < len(projects); i++ {
+		err = tx.checkFootprint(projects[i], before[i])
 	}
+	return id, err
+}
+
+// checkFootprint returns an error if the project has grown beyond a limit.
+func (tx *Tx) checkFootprint(project cairn.ProjectID, before Footprint) error {
 	after, limits := tx.Footprint(project), MaxFootprint(tx.Quota(project))
 	for _, r := range [...]struct {
 		name, flag           string
@@ -118,17 +143,17 @@ func (tx *Tx) applyLimited(c Command) (id string, err error) {
 		{"names, descriptions and metadata", "metadata", cairn.FormatSize, before.MetadataBytes, after.MetadataBytes, limits.MetadataBytes},
 	} {
 		if r.after > r.before && r.limit != cairn.Unlimited && r.after > r.limit && tx.hasMember(project) {
-			return "", cairn.CauseQuotaLimit.Wrap(cause(cairn.ErrQuota, "project %s: %s: %s used, the recycle bin included, and %s asked, but the limit is %s; an administrator can raise it",
+			return cairn.CauseQuotaLimit.Wrap(cause(cairn.ErrQuota, "project %s: %s: %s used, the recycle bin included, and %s asked, but the limit is %s; an administrator can raise it",
 				project, r.name, r.text(r.before), r.text(r.after-r.before), r.text(r.limit)), project, r.flag, enough(r.text, r.after))
 		}
 	}
-	return id, nil
+	return nil
 }
 
 // checkRuleCount rejects a member's command that has added rules to a share with too many. before is
 // the number of all rules before the command.
 func (tx *Tx) checkRuleCount(s *cairn.Share, before int) error {
-	if tx.rules.len() <= max(before, maxRulesPerShare) || !tx.knows(tenancyVersion) || tx.member() == nil {
+	if tx.rules.len() <= max(before, maxRulesPerShare) || !tx.knows(tenancyVersion) || len(tx.memberProjects()) == 0 {
 		return nil
 	}
 	n := 0

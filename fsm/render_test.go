@@ -94,6 +94,12 @@ func renderRow(v *View, c Change) string {
 			}
 			return text
 		})
+	case TableAPITokens:
+		return line(v.apiTokens.get(c.Key), func(t *cairn.APIToken) string {
+			return fmt.Sprintf("API token %s of %s project=%q parent=%q", t.Name, t.User, t.Project, t.Parent)
+		})
+	case TableGrants:
+		return line(v.grants.get(c.Key), func(g *cairn.Grant) string { return fmt.Sprintf("grant %s %s in %s", g.User, g.Role, g.Project) })
 	case TableTokens:
 		return line(v.tokens.get(c.Key), func(t *cairn.JoinToken) string {
 			rejoin := ""

@@ -20,6 +20,8 @@ const (
 	TableUsage          Table = "usage"
 	TableUsers          Table = "users"
 	TableTokens         Table = "tokens"
+	TableAPITokens      Table = "apitokens"
+	TableGrants         Table = "grants"
 	TableShares         Table = "shares"
 	TableReplicas       Table = "replicas"
 	TableSnapshots      Table = "snapshots"
@@ -51,6 +53,8 @@ type fleet struct {
 	usage       *table[cairn.Usage]
 	users       *table[cairn.User]
 	tokens      *table[cairn.JoinToken]
+	apiTokens   *table[cairn.APIToken]
+	grants      *table[cairn.Grant]
 }
 
 // work is the tables of shares and what belongs to them.
@@ -143,6 +147,8 @@ func newView() *View {
 			usage:       newTable(TableUsage, func(u *cairn.Usage) string { return string(u.Project) }),
 			users:       newTable(TableUsers, func(u *cairn.User) string { return u.Name }),
 			tokens:      newTable(TableTokens, func(t *cairn.JoinToken) string { return string(t.ID) }),
+			apiTokens:   newAPITokens(),
+			grants:      newGrants(),
 		},
 		work:    newWork(),
 		journal: newJournal(),
@@ -295,7 +301,7 @@ type anyTable interface {
 // tables lists all tables in the order of snapshots.
 func (v *View) tables() []anyTable {
 	return []anyTable{
-		v.clusters, v.nodes, v.pools, v.provisioned, v.types, v.quotas, v.usage, v.users, v.tokens,
+		v.clusters, v.nodes, v.pools, v.provisioned, v.types, v.quotas, v.usage, v.users, v.tokens, v.apiTokens, v.grants,
 		v.shares, v.replicas, v.snapshots, v.instances, v.rules, v.tasks, v.origins, v.addresses, v.groups, v.groupSnapshots, v.moves, v.failures,
 		v.events, v.requests, v.horizons, v.running, v.ended,
 	}
@@ -307,7 +313,7 @@ func (v *View) clone(use purpose) *View {
 		index: v.index, digest: v.digest,
 		fleet: fleet{
 			v.clusters.clone(use), v.nodes.clone(use), v.pools.clone(use), v.provisioned.clone(use), v.types.clone(use), v.quotas.clone(use),
-			v.usage.clone(use), v.users.clone(use), v.tokens.clone(use),
+			v.usage.clone(use), v.users.clone(use), v.tokens.clone(use), v.apiTokens.clone(use), v.grants.clone(use),
 		},
 		work: work{
 			v.shares.clone(use), v.replicas.clone(use), v.snapshots.clone(use), v.instances.clone(use), v.origins.clone(use), v.rules.clone(use), v.tasks.clone(use), v.running.clone(use),

@@ -5,7 +5,7 @@ import "github.com/cairn-storage/cairn"
 // CreateUser records a client certificate. For a user that exists with the same role and project it is a renewal.
 type CreateUser struct{ User cairn.User }
 
-// DeleteUser revokes a user's certificate.
+// DeleteUser revokes a user's certificate, API tokens and roles.
 type DeleteUser struct{ Name string }
 
 func (*CreateUser) op() Op           { return OpCreateUser }
@@ -74,6 +74,7 @@ func (c *DeleteUser) apply(tx *Tx) (string, error) {
 			return "", cause(cairn.ErrPrecondition, "user %s: is the last administrator; create another one first", c.Name)
 		}
 	}
+	tx.removeAccessOf(c.Name)
 	remove(tx, tx.users, c.Name)
 	tx.event("user.deleted", user.Project, cairn.Ref{Kind: cairn.KindUser, Name: c.Name}, c.Name)
 	return c.Name, nil

@@ -57,7 +57,18 @@ var verbs = map[string]func(*story, *args) Command{
 			ExpiresAt: a.number("expires") * second,
 		}}
 	},
-	"delete-user": func(s *story, a *args) Command { return &DeleteUser{a.at(0)} },
+	"grant": func(_ *story, a *args) Command {
+		return &GrantRole{cairn.Grant{User: a.at(0), Project: cairn.ProjectID(a.at(1)), Role: cairn.UserRole(a.at(2))}}
+	},
+	"revoke": func(_ *story, a *args) Command { return &RevokeRole{a.at(0), cairn.ProjectID(a.at(1))} },
+	"create-api-token": func(s *story, a *args) Command {
+		c := newAPIToken(s.m.View(), a.at(0), a.at(1))
+		c.Token.ID, c.Token.Parent = cairn.TokenID(a.value("id", a.at(1))), cairn.TokenID(a.value("parent", ""))
+		c.Token.Project, c.Token.ExpiresAt = cairn.ProjectID(a.value("project", "")), a.number("expires")*second
+		return c
+	},
+	"delete-api-token": func(_ *story, a *args) Command { return &DeleteAPIToken{cairn.TokenID(a.at(0))} },
+	"delete-user":      func(s *story, a *args) Command { return &DeleteUser{a.at(0)} },
 	"create-type": func(s *story, a *args) Command {
 		return &CreateType{cairn.ShareType{
 			Name: a.at(0), Format: cairn.Format(a.value("format", "files")), Driver: a.value("driver", ""),

@@ -65,6 +65,8 @@ func Version(c Command) uint32 {
 		introduced = TasksVersion
 	case OpExpireShare, OpExpireTask:
 		introduced = ExpiryVersion
+	case OpCreateAPIToken, OpDeleteAPIToken, OpGrantRole, OpRevokeRole:
+		introduced = 8
 	case OpMarkCorrupt:
 		introduced = corruptVersion
 	case OpReplaceAuthority, OpFinishAuthority, OpRefreshUser, OpReportFill:

@@ -5,8 +5,14 @@ import { announce, h } from './dom.js';
 
 const roles = ['reader', 'member', 'operator', 'admin'];
 
+// rolesOf lists the user's roles in a project, or in all of its projects if none is given.
+function rolesOf(session, project) {
+  const granted = Object.entries(session.grants ?? {}).filter(([name]) => !project || name === project).map(([, role]) => role);
+  return !project || !session.project || session.project === project ? [session.role, ...granted] : granted;
+}
+
 // button opens the dialog of an action on something, for who may do it. on is what the action in actions.js needs to know; it has to fit into an attribute.
-export const button = (session, action, on) => roles.indexOf(session.role) >= roles.indexOf(action.least) &&
+export const button = (session, action, on) => rolesOf(session, on.project).some(role => roles.indexOf(role) >= roles.indexOf(action.least)) &&
   h('button', { type: 'button', class: 'act', 'data-act': action.name, 'data-on': JSON.stringify(on), 'aria-label': action.title(on) }, action.label);
 
 // ask makes a call in the name of who is logged in: its answer, or an error.

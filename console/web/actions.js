@@ -1,7 +1,7 @@
 // The actions of all pages. Each has the least role for it, the call of the API with its request, and the words of the command that does the same.
 
 import { ask } from './act.js';
-import { copyable, inProject } from './command.js';
+import { copyable, hasOneProject, inProject } from './command.js';
 import { h } from './dom.js';
 
 const units = { MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 };
@@ -31,7 +31,7 @@ export const actions = {
       { name: 'unit', label: 'Unit', value: 'GiB', options: Object.keys(units).map(unit => [unit, unit]) },
       { name: 'type', label: 'Type', hint: 'empty: the default one' },
       { name: 'replicas', label: 'Replicas', type: 'number', min: 1, max: 9, value: 1, required: true, hint: 'more than one needs a type with replication' },
-      ...(session.project ? [] : [{ name: 'project', label: 'Project', hint: 'empty: default' }]),
+      ...(hasOneProject(session) ? [] : [{ name: 'project', label: 'Project', hint: `empty: ${session.project || 'default'}` }]),
     ],
     request: (on, values) => ({
       name: values.name, size: sized(values), type: values.type, replicas: Number(values.replicas), project: values.project ?? '', format: on.noun === 'volume' ? 'block' : '',

@@ -16,10 +16,13 @@ export function command(...words) {
   return copyable(text, `the command ${text}`);
 }
 
+// hasOneProject reports whether the user sees a single project.
+export const hasOneProject = session => Boolean(session.project) && !session.grants;
+
 // inProject is the flag that a command needs for something in the project.
 export function inProject(session, project) {
-  return session.project || !project || project === 'default' ? [] : ['--project', project];
+  return !project || project === (session.project || 'default') ? [] : ['--project', project];
 }
 
 // everywhere is the flag for lists of everything that the user may see.
-export const everywhere = session => (session.project ? [] : ['--project', '*']);
+export const everywhere = session => (hasOneProject(session) ? [] : ['--project', '*']);

@@ -2,7 +2,7 @@
 
 import { button } from './act.js';
 import { actions } from './actions.js';
-import { command, everywhere } from './command.js';
+import { command, everywhere, hasOneProject } from './command.js';
 import { h, show } from './dom.js';
 import { clock, size } from './format.js';
 import { active, errorOf, eventList, isVolume, link, mark, poolOf, staleNote, statusOf } from './parts.js';
@@ -13,7 +13,7 @@ function page({ name, words, calls, noun, empty, columns, select = undefined, ma
   let rows = null, top = null;
   return {
     title: () => name,
-    wants: session => ({ calls: calls(session.project ? '' : '*'), project: session.project ? '' : '*' }),
+    wants: session => ({ calls: calls(hasOneProject(session) ? '' : '*'), project: hasOneProject(session) ? '' : '*' }),
     build(main, session) {
       const all = columns(session).filter(Boolean);
       rows = table({ caption: name, columns: all, noun, empty });
@@ -27,7 +27,7 @@ function page({ name, words, calls, noun, empty, columns, select = undefined, ma
   };
 }
 
-const project = session => !session.project && { name: 'Project', value: row => row.project };
+const project = session => !hasOneProject(session) && { name: 'Project', value: row => row.project };
 
 const shareFields = ['project', 'name', 'format', 'protocol', 'type', 'size', 'status', 'manila_status', 'fault', 'health', 'conditions', 'task', 'move', 'replicas', 'usage'];
 
@@ -103,7 +103,7 @@ export const tasks = page({
 
 export const events = {
   title: () => 'Events',
-  wants: session => ({ calls: [], history: 300, project: session.project ? '' : '*' }),
+  wants: session => ({ calls: [], history: 300, project: hasOneProject(session) ? '' : '*' }),
   draw: (main, _, all, session) => show(main,
     h('div', { class: 'heading' }, h('h1', {}, 'Events'), command('events', '--follow', ...everywhere(session))),
     eventList(all)),

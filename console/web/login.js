@@ -16,7 +16,7 @@ export async function session() {
 
 export const leave = () => ask('DELETE');
 
-/** @typedef {{user?: string, role?: string, project?: string, certificate?: string, error?: {message: string}}} Session */
+/** @typedef {{user?: string, role?: string, project?: string, grants?: Record<string, string>, certificate?: string, error?: {message: string}}} Session */
 
 /**
  * login shows how to log in.

@@ -33,7 +33,7 @@ export function draw(main, answers, events, session) {
   const name = reference(share), flags = inProject(session, share.project), noun = name.split('/')[0];
   const short = noun === 'volume' ? name : share.name; // where a command takes both
   const see = (...words) => command(...words, ...flags);
-  const on = { id: share.id, name, flags }, may = (action, more) => button(session, action, { ...on, ...more });
+  const on = { id: share.id, project: share.project, name, flags }, may = (action, more) => button(session, action, { ...on, ...more });
   document.title = `${share.name} · Cairn`;
   show(main,
     h('div', { class: 'heading' }, h('h1', {}, share.name), statusOf(share), may(actions.snapshot), may(actions.move),

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"strings"
+	"sync/atomic"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
@@ -19,31 +20,70 @@ func (s *Server) admit(ctx context.Context) (context.Context, error) {
 	known, err := s.identify(ctx)
 	if refused(err) {
 		who, _ := s.callerIn(ctx) // nobody if the certificate names nobody
-		if _, forwarded := forwardedClaim(ctx); !forwarded || who.claim.node == "" {
+		if who.claim.node == "" || forwardedCaller(ctx) == nil {
 			method, _ := grpc.Method(ctx)
 			role := ""
 			if user := s.cfg.State.View().User(who.claim.user); user != nil {
 				role = string(user.Role)
 			}
-			s.tell(audit.Entry{User: who.claim.name(), Role: role, Address: who.address, Via: who.via, Call: callOf(method), Refused: true}, err)
+			s.tell(audit.Entry{User: who.claim.name(), Role: role, Token: string(who.claim.token), Address: who.address, Via: who.via, Call: callOf(method), Refused: true}, err)
 		}
 	}
 	return known, err
 }
 
-// audited tells the audit log of requests that change something, with what became of them, and of others if they are refused. Dry runs change
-// nothing.
+// audited records changes with their outcome, and other calls if they are denied.
 func (s *Server) audited(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	answer, err := handler(ctx, req)
-	mutation, who := mutationOf(req), callerOf(ctx)
-	worth := methods[info.FullMethod].changes() && !mutation.GetDryRun() || refused(err)
-	if message, ok := req.(proto.Message); ok && worth && who.user != nil && !who.forwarded {
-		s.tell(audit.Entry{
-			User: who.user.Name, Role: string(who.user.Role), Address: who.address, Via: who.via, Call: callOf(info.FullMethod),
-			Resource: audit.ResourceOf(message.ProtoReflect()), Request: mutation.GetToken(), Refused: err != nil && !mayHaveChanged(err),
-		}, err)
-	}
+	s.auditCall(callerOf(ctx), info.FullMethod, req, err)
 	return answer, err
+}
+
+// auditedStream is audited for a stream, whose first message describes the call.
+func (s *Server) auditedStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	if isPeerMethod(info.FullMethod) {
+		return handler(service, stream)
+	}
+	recording := &recordingStream{ServerStream: stream}
+	err := handler(service, recording)
+	s.auditCall(callerOf(stream.Context()), info.FullMethod, recording.first.Load(), err)
+	return err
+}
+
+// recordingStream retains a copy of the first request.
+type recordingStream struct {
+	grpc.ServerStream
+	first atomic.Value
+}
+
+// RecvMsg implements grpc.ServerStream.
+func (r *recordingStream) RecvMsg(m any) error {
+	err := r.ServerStream.RecvMsg(m)
+	if message, ok := m.(proto.Message); ok && err == nil && r.first.Load() == nil {
+		r.first.Store(proto.Clone(message))
+	}
+	return err
+}
+
+// auditCall omits dry runs, which change nothing, and forwarded calls, which the first node records.
+func (s *Server) auditCall(who *caller, method string, req any, err error) {
+	mutation := mutationOf(req)
+	if isChange := methods[method].changes() && !mutation.GetDryRun(); !isChange && !refused(err) || who.user == nil || who.forwarded {
+		return
+	}
+	e := audit.Entry{
+		User: who.user.Name, Role: string(who.user.Role), Token: string(who.claim.token), Address: who.address, Via: who.via, Call: callOf(method),
+		Request: mutation.GetToken(), Refused: err != nil && !mayHaveChanged(err),
+	}
+	if message, ok := req.(proto.Message); ok {
+		e.Resource = audit.ResourceOf(message.ProtoReflect())
+	}
+	for field, value := range e.Resource {
+		if isBearer(value) { // pasted in place of a name
+			e.Resource[field] = "(secret)"
+		}
+	}
+	s.tell(e, err)
 }
 
 func (s *Server) tell(e audit.Entry, err error) {

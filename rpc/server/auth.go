@@ -1,7 +1,6 @@
 package server
 
 import (
-	"cmp"
 	"context"
 	"crypto/x509"
 	"fmt"
@@ -18,15 +17,6 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// What a node says about the user whose request it forwards. The leader believes it from node certificates only, and checks
-// the serial again, so a certificate that was revoked a moment ago does not slip through a node that has not heard of it.
-const (
-	forwardedFor     = "cairn-forwarded-for"
-	forwardedSerial  = "cairn-forwarded-serial"
-	forwardedAddress = "cairn-forwarded-address" // not from the first release
-	forwardedVia     = "cairn-forwarded-via"     // likewise
-)
-
 // What a node says about the user for whom it calls itself, since its console has checked who that is.
 const (
 	behalfOf      = "cairn-on-behalf-of"
@@ -35,17 +25,26 @@ const (
 )
 
 // OnBehalf makes calls of a node to itself those of a user, by the certificate with this serial, whose browser is at the address. The server
-// treats them as if the user had called.
+// treats them as if the user had called. A front end in the same process uses Server.Invoke instead.
 func OnBehalf(ctx context.Context, user, serial, address string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, behalfOf, user, behalfSerial, serial, behalfAddress, address)
 }
 
-// claim is who a verified certificate says the caller is.
+// claim is who a verified credential or a front end reports the caller to be.
 type claim struct {
-	node   cairn.NodeID // of a node's certificate
-	user   string       // of a user's
-	serial string       // lower-case hex
+	node cairn.NodeID // of a node's certificate
+	user string
+	// A user has exactly one of these.
+	serial       string // of the certificate, lower-case hex
+	token        cairn.TokenID
+	isVouchedFor bool
+	// The limits that a front end has set; see Principal.
+	role    cairn.UserRole
+	project cairn.ProjectID
 }
+
+// isCertificate reports whether the claim is a user's certificate without further limits.
+func (c claim) isCertificate() bool { return c.serial != "" && c.role == "" && c.project == "" }
 
 // String names the caller in log lines.
 func (c claim) String() string {
@@ -57,11 +56,16 @@ func (c claim) String() string {
 
 // caller is an authenticated user, or a node in its own name (then user is nil).
 type caller struct {
-	claim     claim
-	user      *cairn.User
-	forwarded bool // another node handed the request on
-	address   string
-	via       string // interface that the user asked by
+	claim claim
+	// user is narrowed to this call. Unless its role applies to the cluster, Project is one of
+	// visible, and Role is the lowest among them.
+	user       *cairn.User
+	visible    []cairn.ProjectID // where its role suffices for this call; nil if everywhere
+	rights     rights
+	isConfined bool // to rights.home, by a token or a front end
+	forwarded  bool // another node handed the request on
+	address    string
+	via        string // interface that the user asked by
 }
 
 type callerKey struct{}
@@ -95,25 +99,29 @@ func (s *Server) authenticate(ctx context.Context) (context.Context, error) {
 		if isHealthMethod(method) {
 			return context.WithValue(ctx, callerKey{}, c), nil
 		}
-		if c.claim, c.forwarded = forwardedClaim(ctx); !c.forwarded || !methods[method].runsOnLeader() && !isForwardedRead(ctx) {
+		if c = forwardedCaller(ctx); c == nil || !methods[method].runsOnLeader() && !isForwardedRead(ctx) {
 			return nil, fmt.Errorf("%s: a node may not call %s in its own name: %w", who, method, cairn.ErrDenied)
 		}
-		c.address = strings.Join(metadata.ValueFromIncomingContext(ctx, forwardedAddress), "")
-		c.via = cmp.Or(strings.Join(metadata.ValueFromIncomingContext(ctx, forwardedVia), ""), c.via)
 	}
 	v, err := s.confirm(ctx, c.claim)
 	if err != nil {
 		return nil, err
 	}
-	c.user = v.User(c.claim.user)
-	if err := authorise(c.user, method); err != nil {
-		return nil, err
+	known, err := c.authorised(v, method)
+	if err != nil {
+		if known = s.reauthorise(ctx, c, c.claim.rights(v), method); known == nil {
+			return nil, err
+		}
 	}
-	return context.WithValue(ctx, callerKey{}, c), nil
+	return context.WithValue(ctx, callerKey{}, known), nil
 }
 
-// callerIn is who the connection's certificate is for, or the user on whose behalf this node calls itself. Nothing is checked against the state yet.
+// callerIn returns the principal of an invoked call, or the subject of the connection's certificate,
+// or the user of OnBehalf. It checks nothing against the state.
 func (s *Server) callerIn(ctx context.Context) (*caller, error) {
+	if p, isInvoked := ctx.Value(principalKey{}).(Principal); isInvoked {
+		return p.caller(), nil
+	}
 	who, err := claimOf(ctx)
 	c := &caller{claim: who, address: addressOf(ctx), via: cairn.ViaGRPC}
 	if err != nil || who.node == "" || who.node != s.cfg.Self {
@@ -165,11 +173,13 @@ func (c claim) check(v *fsm.View, at int64) error {
 	switch {
 	case user == nil:
 		return fmt.Errorf("user %s: is not a user of this cluster, or was deleted: %w", shown(c.user), cairn.ErrUnauthenticated)
-	case user.Serial != c.serial:
+	case c.token == "" && !c.isVouchedFor && user.Serial != c.serial:
 		return fmt.Errorf("user %s: the certificate was replaced by a newer one; use that: %w", shown(c.user), cairn.ErrUnauthenticated)
 	case user.ExpiresAt <= at:
 		return fmt.Errorf("user %s: the certificate expired at %s; ask an administrator for a new one: %w",
 			shown(c.user), timestamp(user.ExpiresAt), cairn.ErrUnauthenticated)
+	case c.token != "":
+		return checkToken(v.APIToken(c.token), c.user, at)
 	}
 	return nil
 }
@@ -247,13 +257,4 @@ func claimIn(cert *x509.Certificate) (claim, error) {
 		}
 	}
 	return claim{}, fmt.Errorf("certificate: names neither a user nor a node of Cairn: %w", cairn.ErrUnauthenticated)
-}
-
-func forwardedClaim(ctx context.Context) (claim, bool) {
-	md, _ := metadata.FromIncomingContext(ctx)
-	names, serials := md.Get(forwardedFor), md.Get(forwardedSerial)
-	if len(names) != 1 || len(serials) != 1 {
-		return claim{}, false
-	}
-	return claim{user: names[0], serial: serials[0]}, true
 }

@@ -70,10 +70,11 @@ func TestMethodTableIsComplete(t *testing.T) {
 			t.Errorf("%s is not in the table", method)
 			continue
 		}
-		if describe(t, method).Input().Fields().ByName("mutation") != nil && !rule.changes() {
-			t.Errorf("%s has a Mutation, but the table calls it a read", method)
+		if hasKey := describe(t, method).Input().Fields().ByName("mutation") != nil; hasKey != rule.changes() && rule.effect != isLocalChange {
+			t.Errorf("%s: has a Mutation: %v, but is a change in the table: %v", method, hasKey, rule.changes())
 		}
-		own := method == pb.UserService_RefreshUser_FullMethodName // changes nothing but the caller's own certificate
+		// These change only the caller's own credentials.
+		own := method == pb.UserService_RefreshUser_FullMethodName || strings.Contains(method, "TokenService")
 		if rule.changes() && !own && rank[rule.least] <= rank[cairn.UserReader] {
 			t.Errorf("%s changes something and is open to readers", method)
 		}

@@ -20,10 +20,11 @@ const healthReadTimeout = 5 * time.Second
 
 // GetHealth is described in the proto file.
 func (s *clusterService) GetHealth(ctx context.Context, req *pb.GetHealthRequest) (*pb.GetHealthResponse, error) {
-	project := callerOf(ctx).bound()
+	who := callerOf(ctx)
+	project := who.onlyProject()
 	if asked := req.GetProject(); asked != "" && asked != allProjects {
 		var err error
-		if project, err = callerOf(ctx).project(asked); err != nil {
+		if project, err = who.project(asked); err != nil {
 			return nil, err
 		}
 	}
@@ -37,9 +38,9 @@ func (s *clusterService) GetHealth(ctx context.Context, req *pb.GetHealthRequest
 	if !hasQuorum {
 		v = s.cfg.State.View()
 	}
-	all := clusterConditions(v, s.cfg.Membership.Status(), s.cfg.Self, hasQuorum, project == "")
+	all := clusterConditions(v, s.cfg.Membership.Status(), s.cfg.Self, hasQuorum, project == "" && who.bound() == "")
 	for c := range v.Conditions() {
-		if project == "" || c.Project == project {
+		if (project == "" || c.Project == project) && who.sees(c.Project) {
 			all = append(all, c)
 		}
 	}
@@ -54,6 +55,8 @@ func (s *clusterService) GetHealth(ctx context.Context, req *pb.GetHealthRequest
 	}
 	if project != "" {
 		answer.Scope = "project/" + string(project)
+	} else if who.bound() != "" {
+		answer.Scope = "project/" + allProjects
 	}
 	return answer, nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"iter"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -24,19 +25,21 @@ type selection struct {
 	id      string          // "" is every resource
 	parts   bool            // with the snapshots and replicas of the share id
 	since   int64
+	// visible restricts project to the caller's projects; nil does not.
+	visible []cairn.ProjectID
 }
 
 // selects is what a request asks for. An ID is enough to find its events, so it takes no project.
 func (c *caller) selects(project, id string) (selection, error) {
 	if id != "" && project == "" {
-		return selection{project: c.bound(), id: id}, nil
+		return selection{project: c.onlyProject(), visible: c.visible, id: id}, nil
 	}
-	in, err := c.projects(project)
-	return selection{project: in, id: id}, err
+	in, err := c.projectsToFilter(project)
+	return selection{project: in, visible: c.visible, id: id}, err
 }
 
 func (s selection) has(e *cairn.Event) bool {
-	return (s.project == "" || e.Project == s.project) && e.At >= s.since &&
+	return (s.project == "" || e.Project == s.project) && (s.visible == nil || slices.Contains(s.visible, e.Project)) && e.At >= s.since &&
 		(s.id == "" || e.Ref.ID == s.id || s.parts && string(e.Share) == s.id)
 }
 
@@ -54,7 +57,7 @@ func (c *caller) historyOf(v *fsm.View, resource, project string) (selection, er
 	if kind == "" || name == "" {
 		return selection{}, fmt.Errorf("resource %s: want kind/name, such as share/docs: %w", shown(resource), cairn.ErrInvalid)
 	}
-	history := selection{project: c.bound(), parts: true}
+	history := selection{project: c.onlyProject(), visible: c.visible, parts: true}
 	if isID(name) {
 		history.id = strings.ToLower(name)
 		return history, nil
@@ -65,7 +68,7 @@ func (c *caller) historyOf(v *fsm.View, resource, project string) (selection, er
 			return history, nil
 		}
 	}
-	in, err := c.projects(project)
+	in, err := c.projectsToFilter(project)
 	if err != nil {
 		return selection{}, err
 	}
@@ -226,7 +229,7 @@ func (f *follower) catchUp() (uint64, error) {
 		return 0, err
 	}
 	v := f.cfg.State.View()
-	if err := f.caller.claim.check(v, f.at()); err != nil {
+	if err := f.caller.check(v, f.at()); err != nil {
 		return 0, err
 	}
 	seq := f.sent.Load()

@@ -41,6 +41,9 @@ func (s *Server) sendToLeader(ctx context.Context, req any, info *grpc.UnaryServ
 	if leader == s.cfg.Self {
 		return nil, fmt.Errorf("node %s: has just become the leader; try again: %w", s.cfg.Self, cairn.ErrUnavailable)
 	}
+	if node := s.cfg.State.View().Node(leader); node != nil && node.CommandVersion < principalVersion && !caller.claim.isCertificate() {
+		return nil, fmt.Errorf("leader %s: is too old for calls through %s; upgrade it: %w", node.Name, caller.via, cairn.ErrUpgrade)
+	}
 	answer, err := answerOf(info.FullMethod)
 	if err != nil {
 		return nil, err
@@ -49,15 +52,18 @@ func (s *Server) sendToLeader(ctx context.Context, req any, info *grpc.UnaryServ
 	if err != nil {
 		return nil, fmt.Errorf("leader at %s: cannot be reached: %w", address, err)
 	}
-	out := metadata.NewOutgoingContext(ctx, metadata.Pairs(
-		forwardedFor, caller.claim.user, forwardedSerial, caller.claim.serial, forwardedAddress, caller.address, forwardedVia, caller.via))
+	md, err := caller.forwardedMetadata()
+	if err != nil {
+		return nil, err
+	}
+	out := metadata.NewOutgoingContext(ctx, md)
 	reached := &peer.Peer{}
 	err = conn.Invoke(metadata.AppendToOutgoingContext(out, extra...), info.FullMethod, req, answer, grpc.Peer(reached))
 	if status.Code(err) == codes.Canceled && ctx.Err() == nil {
 		// Nobody has given up: this node has closed the connection, since the leader was removed, perhaps by this very request.
 		err = status.Error(codes.Unavailable, status.Convert(err).Message())
 	}
-	if err := errs.FromCall(err, reached.Addr != nil, mutationOf(req) != nil); err != nil {
+	if err := errs.FromCall(err, reached.Addr != nil, methods[info.FullMethod].changes()); err != nil {
 		return nil, err
 	}
 	return answer, nil

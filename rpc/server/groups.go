@@ -146,7 +146,7 @@ func (s *groupService) GetGroup(ctx context.Context, req *pb.GetGroupRequest) (*
 
 // ListGroups is described in the proto file.
 func (s *groupService) ListGroups(ctx context.Context, req *pb.ListGroupsRequest) (*pb.ListGroupsResponse, error) {
-	project, err := callerOf(ctx).projects(req.GetProject())
+	project, err := callerOf(ctx).projectsToFilter(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
@@ -154,7 +154,7 @@ func (s *groupService) ListGroups(ctx context.Context, req *pb.ListGroupsRequest
 	if err != nil {
 		return nil, err
 	}
-	groups, next, err := page(v.Groups(project), req.GetPageSize(), req.GetPageToken(),
+	groups, next, err := page(filter(v.Groups(project), callerOf(ctx).seesGroup), req.GetPageSize(), req.GetPageToken(),
 		func(g *cairn.Group) string { return string(g.Project) + "\x00" + g.Name },
 		func(g *cairn.Group) *pb.Group { return groupPB(v, g, slices.Collect(v.Members(g.ID))) })
 	return &pb.ListGroupsResponse{Groups: groups, NextPageToken: next}, err

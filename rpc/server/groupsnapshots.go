@@ -147,7 +147,7 @@ func (s *groupService) GetGroupSnapshot(ctx context.Context, req *pb.GetGroupSna
 // ListGroupSnapshots is described in the proto file.
 func (s *groupService) ListGroupSnapshots(ctx context.Context, req *pb.ListGroupSnapshotsRequest) (*pb.ListGroupSnapshotsResponse, error) {
 	caller := callerOf(ctx)
-	project, err := caller.projects(req.GetProject())
+	project, err := caller.projectsToFilter(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
@@ -155,7 +155,7 @@ func (s *groupService) ListGroupSnapshots(ctx context.Context, req *pb.ListGroup
 	if err != nil {
 		return nil, err
 	}
-	groups := v.Groups(project)
+	groups := filter(v.Groups(project), caller.seesGroup)
 	if req.GetGroup() != "" {
 		g, err := caller.group(v, req.GetGroup(), string(project))
 		if err != nil {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"time"
 
@@ -21,39 +22,46 @@ import (
 	"github.com/cairn-storage/cairn/rpc/errs"
 )
 
-// Options are what a gRPC server needs that this Server is registered with. It is called once. From the outside in: metrics,
-// log, errors to status codes, who calls, audit log, trace, deadline, forwarding to the leader, recovery from panics. Errors are mapped
-// outside of authentication and forwarding, because those refuse requests, too.
+// Options returns the options of a gRPC server that this Server is registered with.
 func (s *Server) Options(creds credentials.TransportCredentials) []grpc.ServerOption {
-	metrics := grpcprom.NewServerMetrics(grpcprom.WithServerHandlingTimeHistogram(
-		grpcprom.WithHistogramBuckets([]float64{0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30})))
-	s.cfg.Registry.MustRegister(metrics)
-	log := interceptors.CommonReportableFunc(s.report)
-	onPanic := recovery.WithRecoveryHandlerContext(s.recovered)
 	return []grpc.ServerOption{
 		grpc.Creds(creds),
 		grpc.StaticStreamWindowSize(window), grpc.StaticConnWindowSize(window),
 		grpc.NumStreamWorkers(streamWorkers),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 20 * time.Second, Timeout: 10 * time.Second}),
-		grpc.ChainUnaryInterceptor(
-			metrics.UnaryServerInterceptor(),
-			interceptors.UnaryServerInterceptor(log),
-			mapUnary,
-			auth.UnaryServerInterceptor(s.admit),
-			s.audited,
-			s.traced,
-			s.deadline,
-			s.forward,
-			recovery.UnaryServerInterceptor(onPanic),
-		),
-		grpc.ChainStreamInterceptor(
-			metrics.StreamServerInterceptor(),
-			interceptors.StreamServerInterceptor(log),
-			mapStream,
-			auth.StreamServerInterceptor(s.admit),
-			recovery.StreamServerInterceptor(onPanic),
-		),
+		grpc.ChainUnaryInterceptor(s.unaryChain...),
+		grpc.ChainStreamInterceptor(s.streamChain...),
+	}
+}
+
+// buildChains sets up the interceptors of the gRPC port and of Invoke, from the outside in. Errors
+// are mapped outside of authentication and forwarding, because those reject requests, too.
+func (s *Server) buildChains() {
+	metrics := grpcprom.NewServerMetrics(grpcprom.WithServerHandlingTimeHistogram(
+		grpcprom.WithHistogramBuckets([]float64{0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30})))
+	s.cfg.Registry.MustRegister(metrics)
+	log := interceptors.CommonReportableFunc(s.report)
+	onPanic := recovery.WithRecoveryHandlerContext(s.recovered)
+	s.unaryChain = append(slices.Clone(s.cfg.Interceptors),
+		metrics.UnaryServerInterceptor(),
+		interceptors.UnaryServerInterceptor(log),
+		mapUnary,
+		auth.UnaryServerInterceptor(s.admit),
+		s.audited,
+		s.traced,
+		s.deadline,
+		s.forward,
+		s.withCurrentRoles,
+		recovery.UnaryServerInterceptor(onPanic),
+	)
+	s.streamChain = []grpc.StreamServerInterceptor{
+		metrics.StreamServerInterceptor(),
+		interceptors.StreamServerInterceptor(log),
+		mapStream,
+		auth.StreamServerInterceptor(s.admit),
+		s.auditedStream,
+		recovery.StreamServerInterceptor(onPanic),
 	}
 }
 
@@ -120,8 +128,8 @@ func (l *callLog) PostCall(err error, took time.Duration) {
 	if err == nil && !slow {
 		return
 	}
-	who, _ := claimOf(l.ctx)
-	attrs := []slog.Attr{slog.String("method", l.call.FullMethod()), slog.String("caller", who.String()), slog.Duration("took", took)}
+	who, _ := l.server.callerIn(l.ctx) // an error leaves the name empty
+	attrs := []slog.Attr{slog.String("method", l.call.FullMethod()), slog.String("caller", who.claim.String()), slog.Duration("took", took)}
 	level, text := slog.LevelWarn, "call was slow"
 	if err != nil {
 		st := status.Convert(err)

@@ -164,12 +164,32 @@ var methods = map[string]rule{
 	pb.UserService_CreateLogin_FullMethodName: {cairn.UserReader, scopeProject, isRead},
 	pb.UserService_RefreshUser_FullMethodName: {cairn.UserReader, scopeProject, isChange},
 
+	// A token is never stronger than the caller that creates it.
+	pb.TokenService_CreateToken_FullMethodName: {cairn.UserReader, scopeProject, isChange},
+	pb.TokenService_ListTokens_FullMethodName:  {cairn.UserReader, scopeProject, isRead},
+	pb.TokenService_DeleteToken_FullMethodName: {cairn.UserReader, scopeProject, isChange},
+
+	pb.RoleService_GrantRole_FullMethodName:  {cairn.UserAdmin, scopeCluster, isChange},
+	pb.RoleService_RevokeRole_FullMethodName: {cairn.UserAdmin, scopeCluster, isChange},
+	pb.RoleService_ListRoles_FullMethodName:  {cairn.UserReader, scopeProject, isRead},
+
 	healthpb.Health_Check_FullMethodName: {cairn.UserReader, scopeProject, isRead},
 	healthpb.Health_List_FullMethodName:  {cairn.UserReader, scopeProject, isRead},
 	healthpb.Health_Watch_FullMethodName: {cairn.UserReader, scopeProject, isRead},
 
 	reflectionpb.ServerReflection_ServerReflectionInfo_FullMethodName:    {cairn.UserReader, scopeProject, isRead},
 	reflectionalpha.ServerReflection_ServerReflectionInfo_FullMethodName: {cairn.UserReader, scopeProject, isRead},
+}
+
+// needsCertificate reports whether the method issues a credential that would escape the limits of
+// an API token or a narrowed principal: it is stronger, or remains valid after a revocation.
+func needsCertificate(method string) bool {
+	switch method {
+	case pb.UserService_CreateUser_FullMethodName, pb.UserService_RefreshUser_FullMethodName,
+		pb.UserService_CreateLogin_FullMethodName, pb.NodeService_CreateNodeToken_FullMethodName:
+		return true
+	}
+	return false
 }
 
 // rank orders the roles.

@@ -47,6 +47,17 @@ func page[R any, M proto.Message](rows iter.Seq[R], size int32, token string, ke
 	return out, "", nil
 }
 
+// filter yields the rows that are selected.
+func filter[R any](rows iter.Seq[R], isSelected func(R) bool) iter.Seq[R] {
+	return func(yield func(R) bool) {
+		for row := range rows {
+			if isSelected(row) && !yield(row) {
+				return
+			}
+		}
+	}
+}
+
 // sharesOnPage skips the shares before a page token that begins with a project and a name, so a late page costs no more than the first.
 func sharesOnPage(v *fsm.View, project cairn.ProjectID, token string) iter.Seq[*cairn.Share] {
 	key, _ := base64.RawURLEncoding.DecodeString(token) // page refuses a bad one

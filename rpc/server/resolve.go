@@ -1,7 +1,9 @@
 package server
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -12,23 +14,30 @@ import (
 // allProjects is what a list takes for "of every project".
 const allProjects = "*"
 
-// bound is the project that the caller is confined to, "" if none.
+// bound returns one of the projects that the caller is confined to, or "" if it sees all.
 func (c *caller) bound() cairn.ProjectID { return c.user.Project }
 
-// sees reports whether the caller may know about things of the project; those of the cluster have none.
-func (c *caller) sees(project cairn.ProjectID) bool { return c.bound() == "" || c.bound() == project }
+// sees reports whether the caller's role in the project suffices for this call. Resources of the
+// cluster have no project.
+func (c *caller) sees(project cairn.ProjectID) bool {
+	return c.bound() == "" || c.bound() == project || slices.Contains(c.visible, project)
+}
+
+func (c *caller) seesShare(s *cairn.Share) bool { return c.sees(s.Project) }
+func (c *caller) seesGroup(g *cairn.Group) bool { return c.sees(g.Project) }
 
 // project is where the names of a request belong.
 func (c *caller) project(asked string) (cairn.ProjectID, error) {
-	switch {
-	case asked == "" && c.bound() != "":
-		return c.bound(), nil
-	case asked == "":
-		return cairn.DefaultProject, nil
-	case !c.sees(cairn.ProjectID(asked)):
-		return "", fmt.Errorf("project %s: user %s is bound to project %s: %w", shown(asked), c.user.Name, c.bound(), cairn.ErrDenied)
+	project := cmp.Or(cairn.ProjectID(asked), c.rights.home, c.bound(), cairn.DefaultProject)
+	switch role := c.rights.in(project); {
+	case c.sees(project):
+		return project, cairn.CheckName("project", string(project))
+	case role != "":
+		return "", fmt.Errorf("project %s: user %s has only role %s there: %w", shown(string(project)), c.user.Name, role, cairn.ErrDenied)
+	case len(c.rights.projects) > 1:
+		return "", fmt.Errorf("project %s: user %s has no role there: %w", shown(string(project)), c.user.Name, cairn.ErrDenied)
 	}
-	return cairn.ProjectID(asked), cairn.CheckName("project", asked)
+	return "", fmt.Errorf("project %s: user %s is bound to project %s: %w", shown(string(project)), c.user.Name, c.bound(), cairn.ErrDenied)
 }
 
 // projects is what a list is about: one project, or all ("").
@@ -40,6 +49,24 @@ func (c *caller) projects(asked string) (cairn.ProjectID, error) {
 		return "", fmt.Errorf("project *: user %s is bound to project %s: %w", c.user.Name, c.bound(), cairn.ErrDenied)
 	}
 	return "", nil
+}
+
+// projectsToFilter is projects for a list that omits the rows which the caller does not see. So a
+// user with roles in several projects can list all of them.
+func (c *caller) projectsToFilter(asked string) (cairn.ProjectID, error) {
+	if asked == allProjects && len(c.visible) > 1 {
+		return "", nil
+	}
+	return c.projects(asked)
+}
+
+// onlyProject returns the caller's project if it sees just one. Otherwise it returns "", and rows
+// must be checked with sees.
+func (c *caller) onlyProject() cairn.ProjectID {
+	if len(c.visible) > 1 {
+		return ""
+	}
+	return c.bound()
 }
 
 // share finds a share by ID, or by name in the project. A volume is volume/NAME, since a file share may have the same name, now or later:

@@ -153,7 +153,7 @@ func typeSchedulePB(t *cairn.ShareType) *pb.Schedule {
 // ListSchedules is described in the proto file.
 func (s *snapshotService) ListSchedules(ctx context.Context, req *pb.ListSchedulesRequest) (*pb.ListSchedulesResponse, error) {
 	caller := callerOf(ctx)
-	project, err := caller.projects(req.GetProject())
+	project, err := caller.projectsToFilter(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
@@ -168,7 +168,7 @@ func (s *snapshotService) ListSchedules(ctx context.Context, req *pb.ListSchedul
 		}
 		return &pb.ListSchedulesResponse{Schedules: []*pb.Schedule{found}}, nil
 	}
-	found, next, err := page(s.schedules(v, project), req.GetPageSize(), req.GetPageToken(),
+	found, next, err := page(s.schedules(v, caller, project), req.GetPageSize(), req.GetPageToken(),
 		func(one listed) string { return one.key }, func(one listed) *pb.Schedule { return one.schedule })
 	return &pb.ListSchedulesResponse{Schedules: found, NextPageToken: next}, err
 }
@@ -196,20 +196,20 @@ type listed struct {
 }
 
 // schedules yields those of types, then those that shares have of their own, then those of groups.
-func (s *snapshotService) schedules(v *fsm.View, project cairn.ProjectID) iter.Seq[listed] {
+func (s *snapshotService) schedules(v *fsm.View, caller *caller, project cairn.ProjectID) iter.Seq[listed] {
 	return func(yield func(listed) bool) {
 		for t := range v.Types() {
 			if found := typeSchedulePB(t); found != nil && !yield(listed{"0" + t.Name, found}) {
 				return
 			}
 		}
-		for share := range v.Shares(project) {
+		for share := range filter(v.Shares(project), caller.seesShare) {
 			key := "1" + string(share.Project) + "\x00" + share.Name + "\x00" + string(share.Format)
 			if share.Schedule.When != "" && !yield(listed{key, s.schedulePB(v, share)}) {
 				return
 			}
 		}
-		for group := range v.Groups(project) {
+		for group := range filter(v.Groups(project), caller.seesGroup) {
 			if found := s.groupSchedulePB(group); found != nil && !yield(listed{"2" + string(group.Project) + "\x00" + group.Name, found}) {
 				return
 			}

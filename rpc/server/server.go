@@ -143,6 +143,10 @@ type Config struct {
 	Replication Replication
 	Storage
 	Proof
+	// Limiter applies to Invoke and InvokeStream. May be nil.
+	Limiter Limiter
+	// Interceptors run around every unary call, outside of the server's own. May be nil.
+	Interceptors []grpc.UnaryServerInterceptor
 	// Audit is told of changes and refusals; it must not block. May be nil.
 	Audit func(audit.Entry)
 	// Trace begins to follow a change by its token, and end is called with what came of the call. May be nil.
@@ -182,6 +186,10 @@ type Storage struct {
 type Server struct {
 	cfg    Config
 	limits limits
+
+	endpoints   endpoints
+	unaryChain  []grpc.UnaryServerInterceptor
+	streamChain []grpc.StreamServerInterceptor
 }
 
 // limits are the times that a server waits; tests make them shorter.
@@ -207,13 +215,24 @@ func New(cfg Config) *Server {
 	if cfg.Registry == nil {
 		cfg.Registry = prometheus.NewRegistry()
 	}
-	return &Server{cfg: cfg, limits: limits{
+	if cfg.Limiter == nil {
+		cfg.Limiter = unlimited{}
+	}
+	s := &Server{cfg: cfg, endpoints: endpoints{}, limits: limits{
 		request: 30 * time.Second, check: 5 * time.Second, slowCall: time.Second, slowReader: 10 * time.Second, alive: 5 * time.Second,
 	}}
+	s.buildChains()
+	s.registerServices(s.endpoints)
+	return s
 }
 
 // Register adds every service of the API, health and reflection to g, which must have been made with Options.
 func (s *Server) Register(g *grpc.Server) {
+	s.registerServices(g)
+	reflection.Register(g)
+}
+
+func (s *Server) registerServices(g grpc.ServiceRegistrar) {
 	pb.RegisterShareServiceServer(g, &shareService{Server: s})
 	pb.RegisterVolumeServiceServer(g, &volumeService{Server: s})
 	pb.RegisterReplicaServiceServer(g, &replicaService{Server: s})
@@ -229,8 +248,9 @@ func (s *Server) Register(g *grpc.Server) {
 	pb.RegisterNodeServiceServer(g, &nodeService{Server: s})
 	pb.RegisterPoolServiceServer(g, &poolService{Server: s})
 	pb.RegisterUserServiceServer(g, &userService{Server: s})
+	pb.RegisterTokenServiceServer(g, &tokenService{Server: s})
+	pb.RegisterRoleServiceServer(g, &roleService{Server: s})
 	healthpb.RegisterHealthServer(g, &healthService{Server: s})
-	reflection.Register(g)
 }
 
 // at is the time that a command carries.

@@ -33,7 +33,7 @@ func (s *shareService) GetShare(ctx context.Context, req *pb.GetShareRequest) (*
 
 // ListShares is described in the proto file.
 func (s *shareService) ListShares(ctx context.Context, req *pb.ListSharesRequest) (*pb.ListSharesResponse, error) {
-	project, err := callerOf(ctx).projects(req.GetProject())
+	project, err := callerOf(ctx).projectsToFilter(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
@@ -53,7 +53,7 @@ func (s *shareService) ListShares(ctx context.Context, req *pb.ListSharesRequest
 		all = v.InBin(project)
 	}
 	rows := func(yield func(*cairn.Share) bool) {
-		for share := range all {
+		for share := range filter(all, callerOf(ctx).seesShare) {
 			if (format == "" || share.Volume() == (format == cairn.FormatBlock)) && !yield(share) {
 				return
 			}

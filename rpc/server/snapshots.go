@@ -73,7 +73,7 @@ func (s *snapshotService) GetSnapshot(ctx context.Context, req *pb.GetSnapshotRe
 // ListSnapshots is described in the proto file.
 func (s *snapshotService) ListSnapshots(ctx context.Context, req *pb.ListSnapshotsRequest) (*pb.ListSnapshotsResponse, error) {
 	caller := callerOf(ctx)
-	project, err := caller.projects(req.GetProject())
+	project, err := caller.projectsToFilter(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
@@ -81,7 +81,7 @@ func (s *snapshotService) ListSnapshots(ctx context.Context, req *pb.ListSnapsho
 	if err != nil {
 		return nil, err
 	}
-	rows := snapshotsOf(v, sharesOnPage(v, project, req.GetPageToken()))
+	rows := snapshotsOf(v, filter(sharesOnPage(v, project, req.GetPageToken()), caller.seesShare))
 	if req.GetShare() != "" {
 		share, err := caller.share(v, req.GetShare(), string(project))
 		if err != nil {

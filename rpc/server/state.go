@@ -27,7 +27,7 @@ func (s *Server) view(ctx context.Context, read *pb.Read) (*fsm.View, error) {
 	if err != nil {
 		return nil, cairn.CauseNoCurrentState.Wrap(fmt.Errorf("this node cannot read the current state; a stale read shows what it last knew: %w", undecided(err)))
 	}
-	return v, callerOf(ctx).claim.check(v, s.at())
+	return v, callerOf(ctx).check(v, s.at())
 }
 
 // undecided makes sure that a failure of the cluster to answer wraps a sentinel.
@@ -100,11 +100,17 @@ func (s *Server) commit(ctx context.Context, c change) (outcome, error) {
 	return outcome{result.ID, cmd, v, false, result.Replayed, result.Task}, err
 }
 
-// checkReplay rejects a repeated request whose share has been transferred to another project since.
-// The response would show the share as it is now.
+// checkReplay rejects a repeated request about a project that the caller does not see: its share was
+// transferred, or the first request had other rights. The response would show the current row.
 func (c *caller) checkReplay(v *fsm.View, result fsm.Result) error {
 	if !result.Replayed {
 		return nil
+	}
+	if g := v.Group(cairn.GroupID(result.ID)); g != nil && !c.sees(g.Project) {
+		return gone(cairn.KindGroup, result.ID)
+	}
+	if of := v.GroupSnapshot(cairn.GroupSnapshotID(result.ID)); of != nil && !c.sees(of.Project) {
+		return gone(cairn.KindGroupSnapshot, result.ID)
 	}
 	kind, share := cairn.KindShare, cairn.ShareID(result.ID)
 	if snap := v.Snapshot(cairn.SnapshotID(result.ID)); snap != nil {
@@ -158,7 +164,11 @@ func (s *Server) meta(ctx context.Context, m *pb.Mutation) (fsm.Meta, error) {
 		return fsm.Meta{}, fmt.Errorf("idempotency token: has %d characters, at most %d are allowed: %w", len(token), maxToken, cairn.ErrInvalid)
 	}
 	who := callerOf(ctx)
-	return fsm.Meta{Token: token, At: s.at(), Actor: who.claim.String(), Address: who.address, Via: who.via}, nil
+	meta := fsm.Meta{Token: token, At: s.at(), Actor: who.claim.String(), Address: who.address, Via: who.via}
+	if who.isConfined {
+		meta.Project = who.rights.home
+	}
+	return meta, nil
 }
 
 // readBack returns a state that includes the entry; newest stands for whichever is the newest.

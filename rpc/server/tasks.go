@@ -29,7 +29,7 @@ type taskService struct {
 
 // ListTasks is described in the proto file.
 func (s *taskService) ListTasks(ctx context.Context, req *pb.ListTasksRequest) (*pb.ListTasksResponse, error) {
-	project, err := callerOf(ctx).projects(req.GetProject())
+	project, err := callerOf(ctx).projectsToFilter(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
@@ -48,7 +48,7 @@ func (s *taskService) ListTasks(ctx context.Context, req *pb.ListTasksRequest) (
 	if !req.GetRunning() {
 		rows = append(rows, endedTasks(v, project, req.GetAll())...)
 	}
-	rows = slices.DeleteFunc(rows, func(t *cairn.Task) bool { return share != nil && t.Share != share.ID })
+	rows = slices.DeleteFunc(rows, func(t *cairn.Task) bool { return share != nil && t.Share != share.ID || !callerOf(ctx).sees(t.Project) })
 	slices.SortFunc(rows, func(a, b *cairn.Task) int {
 		return cmp.Or(cmp.Compare(taskGroup(a), taskGroup(b)), cmp.Compare(b.StartedAt, a.StartedAt), cmp.Compare(a.Share, b.Share), cmp.Compare(a.ID, b.ID))
 	})
@@ -225,7 +225,7 @@ func (s *Server) waitTask(ctx context.Context, id string, limit time.Duration, s
 		}
 	})()
 	v, err := s.view(ctx, nil) // this node may not have the task yet
-	for ; err == nil; err = callerOf(ctx).claim.check(v, s.at()) {
+	for ; err == nil; err = callerOf(ctx).check(v, s.at()) {
 		task, err := callerOf(ctx).task(v, id)
 		if task = v.Describe(task); err != nil || !task.Running() || stop(task) {
 			return v, task, err

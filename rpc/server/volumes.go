@@ -132,7 +132,7 @@ func (s *volumeService) ListAttachments(ctx context.Context, req *pb.ListAttachm
 	}
 	answer := &pb.ListAttachmentsResponse{}
 	for rule := range v.RulesOf(volume.ID, "") {
-		answer.Attachments = append(answer.Attachments, s.attachmentPB(v, rule, rank[caller.user.Role] >= rank[cairn.UserMember]))
+		answer.Attachments = append(answer.Attachments, s.attachmentPB(v, rule, rank[caller.rights.in(volume.Project)] >= rank[cairn.UserMember]))
 	}
 	slices.SortFunc(answer.Attachments, func(a, b *pb.Attachment) int { return cmp.Compare(a.GetHost(), b.GetHost()) })
 	return answer, nil

@@ -95,8 +95,8 @@ func (c *caller) replica(v *fsm.View, id string) (*cairn.Replica, error) {
 
 // taskShare finds the share of a task, by the task's ID or by the share.
 func (c *caller) taskShare(v *fsm.View, text, project string) (*cairn.Share, error) {
-	for task := range v.Tasks(c.bound()) {
-		if string(task.ID) == text {
+	for task := range v.Tasks(c.onlyProject()) {
+		if string(task.ID) == text && c.sees(task.Project) {
 			return v.Share(task.Share), nil
 		}
 	}

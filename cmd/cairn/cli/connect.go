@@ -32,6 +32,8 @@ type api struct {
 	pb.QuotaServiceClient
 	pb.TaskServiceClient
 	pb.UserServiceClient
+	pb.TokenServiceClient
+	pb.RoleServiceClient
 	pb.EventServiceClient
 	pb.ClusterServiceClient
 	pb.NodeServiceClient
@@ -52,7 +54,7 @@ func (a *App) connect(f *flags) (*request, error) {
 		return nil, err
 	}
 	return &request{App: a, flags: f, api: api{
-		c.Shares(), c.Volumes(), c.Replicas(), c.Snapshots(), c.Groups(), c.Backups(), c.Access(), c.Types(), c.Quotas(), c.Tasks(), c.Users(), c.Events(), c.Cluster(), c.Nodes(), c.Pools(),
+		c.Shares(), c.Volumes(), c.Replicas(), c.Snapshots(), c.Groups(), c.Backups(), c.Access(), c.Types(), c.Quotas(), c.Tasks(), c.Users(), c.Tokens(), c.Roles(), c.Events(), c.Cluster(), c.Nodes(), c.Pools(),
 		c, cfg,
 	}}, nil
 }

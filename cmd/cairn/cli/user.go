@@ -24,7 +24,8 @@ var userView = view[*pb.User]{
 func userRef(u *pb.User) string { return string(cairn.KindUser) + "/" + u.GetName() }
 
 func (a *App) user() *cobra.Command {
-	return a.group("user", "Users of the cluster", a.userCreate(), a.userLogin(), a.userRefresh(), a.userList(), a.userDelete())
+	return a.group("user", "Users of the cluster", a.userCreate(), a.userLogin(), a.userRefresh(), a.userList(), a.userDelete(),
+		a.userGrant(), a.userRevoke(), a.userRoles(), a.userToken())
 }
 
 // newUser is what user create is asked for.
@@ -127,7 +128,7 @@ func (a *App) userList() *cobra.Command {
 
 func (a *App) userDelete() *cobra.Command {
 	return a.command(spec{
-		use: "delete", args: []arg{{"USER", completeUsers}}, short: "Delete a user; its certificate stops working at once", takes: prints | mutates,
+		use: "delete", args: []arg{{"USER", completeUsers}}, short: "Delete a user; its certificate and API tokens stop working immediately", takes: prints | mutates,
 		run: func(ctx context.Context, r *request, args []string) error {
 			name := bare(cairn.KindUser, args[0])
 			answer, err := r.DeleteUser(ctx, &pb.DeleteUserRequest{Mutation: r.mutation(), Name: name})

@@ -4,30 +4,43 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"iter"
 	"net/http"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
 	"github.com/cairn-storage/cairn/console"
 	"github.com/cairn-storage/cairn/rpc/errs"
+	"github.com/cairn-storage/cairn/rpc/jsonapi"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 	"github.com/cairn-storage/cairn/rpc/server"
 )
 
-// newConsole makes the page that the node serves. It calls the node's own API, through its port.
-func newConsole(n *Node) (*console.Console, error) {
+// newConsole creates the page that the node serves.
+func newConsole(n *Node, api *server.Server) (*console.Console, error) {
 	id := n.member.Identity()
-	api, err := n.member.Dial(id.Node)
-	if err != nil {
-		return nil, err
-	}
 	return console.New(console.Config{
-		Self: id.Node, Key: id.Secret, API: api,
+		Self: id.Node, Key: id.Secret,
 		URL: cmp.Or(n.config.HTTPS.URL, "https://"+n.config.advertised(n.port.Addr().String())),
-		OnBehalf: func(ctx context.Context, who console.Person, address string) context.Context {
-			return server.OnBehalf(ctx, who.User, who.Serial, address)
+		Connect: func(who console.Person, address string) grpc.ClientConnInterface {
+			return api.Conn(server.Principal{User: who.User, Serial: who.Serial, FrontEnd: cairn.ViaConsole, Address: address})
 		},
-		User: n.userOf, Certificate: n.personOf, Redeem: n.redeemLogin, Audit: n.audit.Write, Logger: n.logger,
+		Grants: func(user string) iter.Seq[*cairn.Grant] { return n.member.View().Grants(user) },
+		User:   n.userOf, Certificate: n.personOf, Redeem: n.redeemLogin, Audit: n.audit.Write, Logger: n.logger,
+	})
+}
+
+// newJSONAPI creates the handler of JSON over HTTPS.
+func newJSONAPI(n *Node, api *server.Server, limits *admission.FrontEnds) (*jsonapi.Handler, error) {
+	return jsonapi.New(jsonapi.Config{
+		API: api, Reserve: limits.Reserve,
+		Certificate: func(r *http.Request) (user, serial string, ok bool) {
+			who, ok := n.personOf(r)
+			return who.User, who.Serial, ok
+		},
 	})
 }
 

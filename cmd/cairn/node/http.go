@@ -19,6 +19,7 @@ import (
 	"github.com/cairn-storage/cairn/console"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/gateway"
+	"github.com/cairn-storage/cairn/rpc/jsonapi"
 )
 
 // headerTimeout bounds how long a client may take to send its request line and headers; bodies are the exporter's to bound.
@@ -30,6 +31,7 @@ type pages struct {
 	folders http.Handler     // above them
 	metrics http.Handler
 	console *console.Console
+	api     http.Handler
 }
 
 // httpServer makes the server of the HTTPS port.
@@ -45,6 +47,8 @@ func httpServer(member *cluster.Node, own *credentials, oldest uint16, pages pag
 			admission.WithWriteTimeout(pages.metrics).ServeHTTP(w, r)
 		case strings.HasPrefix(path+"/", console.Path):
 			admission.WithWriteTimeout(pages.console).ServeHTTP(w, r)
+		case strings.HasPrefix(path, jsonapi.Path):
+			pages.api.ServeHTTP(w, r)
 		case path == "/healthz":
 			health(w, member)
 		default:

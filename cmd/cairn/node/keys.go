@@ -60,7 +60,7 @@ func nodeKeys() section {
 		{name: "gossip", form: "host:port in quotes", example: `"10.0.0.1:7451"`, initial: strconv.Quote(DefaultGossip),
 			meaning: "TCP and UDP address for encrypted membership messages between nodes."},
 		{name: "http", form: "host:port in quotes", example: `"10.0.0.1:7452"`, initial: strconv.Quote(DefaultHTTP),
-			meaning: "HTTPS address for WebDAV, the console, `/metrics` and `/healthz`."},
+			meaning: "HTTPS address for WebDAV, the JSON API, the console, `/metrics` and `/healthz`."},
 		{name: "advertise", form: "a host in quotes", example: `"10.0.0.1"`,
 			meaning: "Host by which others reach this node. Needed if `listen` is `0.0.0.0` or `[::]`; otherwise the host of `listen`."},
 		{name: "seeds", form: "a list of addresses", example: `["10.0.0.2:7450", "10.0.0.3:7450"]`,

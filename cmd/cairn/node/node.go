@@ -244,9 +244,6 @@ func (n *Node) assemble(ctx context.Context) error {
 	n.fencer = &replica.Fencer{Actor: actor, Guard: guard, Wake: n.runtime.Wake, Protocols: slices.Sorted(maps.Keys(n.gates))}
 	n.gateway = newGateway(n.config, n.member, auditFiles(n.member, n.audit.Write, files), admission.Logger(n.logger, "gateway"))
 	n.meter = newMeter(n.pools, n.member, &n.loops, n.logger)
-	if n.console, err = newConsole(n); err != nil {
-		return err
-	}
 	if n.webhooks, err = openWebhooks(n); err != nil {
 		return err
 	}
@@ -254,6 +251,7 @@ func (n *Node) assemble(ctx context.Context) error {
 	explainer, disks := &peer.Actors{Runtime: n.runtime}, &peer.Storage{Pools: n.pools, Viewer: n.member, Meter: n.meter, History: &n.past}
 	storage := disks.Routes(n.member, self)
 	storage.PoolFree, storage.Backups = n.member.PoolFree, outside
+	limits := &admission.FrontEnds{}
 	api := server.New(server.Config{
 		Self: self, State: n.member, Leadership: n.member, Membership: membership{n.member}, Authority: n.member,
 		Explain: explainer.Explain(n.member, self), Replication: &peer.Standbys{Client: n.copies.client, Failover: n.failover},
@@ -264,9 +262,17 @@ func (n *Node) assemble(ctx context.Context) error {
 				return n.console.CreateLogin(console.Person{User: user, Serial: serial})
 			},
 		},
+		Limiter: limits, Interceptors: []grpc.UnaryServerInterceptor{retryWhenAnnounced(n.member)},
 		Audit: n.audit.Write, Trace: traces.Call, Logger: admission.Logger(n.logger, "api"), Registry: registry,
 	})
-	options := append(admission.APIOptions(replication.ServerCodec()), grpc.ChainUnaryInterceptor(retryWhenAnnounced(n.member)))
+	if n.console, err = newConsole(n, api); err != nil {
+		return err
+	}
+	jsonAPI, err := newJSONAPI(n, api, limits)
+	if err != nil {
+		return err
+	}
+	options := admission.APIOptions(replication.ServerCodec())
 	n.grpc = grpc.NewServer(append(options, api.Options(admission.APICredentials(n.member.ServerCredentials()))...)...)
 	api.Register(n.grpc)
 	n.member.RegisterPeer(n.grpc)
@@ -276,7 +282,8 @@ func (n *Node) assemble(ctx context.Context) error {
 	peerv1.RegisterBarrierServiceServer(n.grpc, party)
 	peerv1.RegisterBackupServiceServer(n.grpc, outside)
 	peerv1.RegisterConsoleServiceServer(n.grpc, &console.Logins{Console: n.console})
-	n.http = httpServer(n.member, &n.credentials, n.config.HTTPS.oldest(), pages{n.gateway, auditFiles(n.member, n.audit.Write, newIndex(n.member)), n.metrics(registry), n.console}, n.logger)
+	n.http = httpServer(n.member, &n.credentials, n.config.HTTPS.oldest(), pages{n.gateway, auditFiles(n.member, n.audit.Write, newIndex(n.member)), n.metrics(registry), n.console, jsonAPI}, n.logger)
+	n.http.RegisterOnShutdown(jsonAPI.Close)
 	return nil
 }
 

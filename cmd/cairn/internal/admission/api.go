@@ -27,6 +27,10 @@ const (
 	receiveTimeout     = 10 * time.Second
 	maxRead            = 32 << 10
 
+	maxCalls        = 8192
+	maxCallsPerUser = 2048
+	maxRequestBytes = 4 << 20 // the default of gRPC
+
 	maxMetadataBytes = 16 << 10
 	// maxStreams is per connection. Clients queue further calls.
 	maxStreams = 4096
@@ -35,7 +39,7 @@ const (
 // APIPort limits the connections of the cluster port. Its gRPC server must be set up with
 // APICredentials and APIOptions.
 func APIPort(inner net.Listener) net.Listener {
-	return drivers.LimitConnections(inner, drivers.ConnLimits{Idle: 1024, Active: 8192, PerClient: 2048})
+	return drivers.LimitConnections(inner, drivers.ConnLimits{Idle: 1024, Active: maxCalls, PerClient: maxCallsPerUser})
 }
 
 // APICredentials marks the connections of users, whose calls are limited. Those of nodes are not.

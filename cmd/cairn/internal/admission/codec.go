@@ -31,12 +31,20 @@ type codec struct {
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	// Every field takes at least two bytes.
 	if m, ok := v.(proto.Message); ok && data.Len() > 2*maxFields {
-		message := m.ProtoReflect().Descriptor()
-		if message.ParentFile().Package() == "cairn.v1" && countFields(data.Materialize(), message, maxFields) > maxFields {
-			return fmt.Errorf("request: has more than %d values; split it: %w", maxFields, cairn.ErrInvalid)
+		if message := m.ProtoReflect().Descriptor(); message.ParentFile().Package() == "cairn.v1" {
+			if err := checkFields(data.Materialize(), message); err != nil {
+				return err
+			}
 		}
 	}
 	return c.CodecV2.Unmarshal(data, v)
+}
+
+func checkFields(data []byte, message protoreflect.MessageDescriptor) error {
+	if countFields(data, message, maxFields) > maxFields {
+		return fmt.Errorf("request: has more than %d values; split it: %w", maxFields, cairn.ErrInvalid)
+	}
+	return nil
 }
 
 // countFields counts nested fields too. It stops above limit, and at an error in the encoding,

@@ -1,0 +1,99 @@
+package admission
+
+import (
+	"context"
+	"fmt"
+	"sync"
+
+	"golang.org/x/time/rate"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// FrontEnds applies the limits of the API port to calls that arrive through other front ends. It
+// counts them separately. Its methods take the names of authenticated users only.
+type FrontEnds struct {
+	mu    sync.Mutex
+	calls int
+	users map[string]*frontEndUser
+}
+
+type frontEndUser struct {
+	calls    int
+	buffered int64
+	rate     *rate.Limiter
+}
+
+// user must be called with the mutex held.
+func (f *FrontEnds) user(name string) *frontEndUser {
+	if f.users == nil {
+		f.users = make(map[string]*frontEndUser)
+	}
+	if f.users[name] == nil {
+		f.users[name] = &frontEndUser{rate: rate.NewLimiter(userBytesPerSecond, userBytesPerSecond)}
+	}
+	return f.users[name]
+}
+
+// Acquire admits a call until release is called, once.
+func (f *FrontEnds) Acquire(name string) (release func(), err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	user := f.user(name)
+	switch {
+	case user.calls >= maxCallsPerUser:
+		return nil, fmt.Errorf("user %s: has %d calls in progress, which is the limit; try again later: %w", name, user.calls, cairn.ErrUnavailable)
+	case f.calls >= maxCalls:
+		return nil, fmt.Errorf("node: has %d calls in progress, which is the limit; try again later: %w", f.calls, cairn.ErrUnavailable)
+	}
+	f.calls, user.calls = f.calls+1, user.calls+1
+	return func() {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		f.calls, user.calls = f.calls-1, user.calls-1
+	}, nil
+}
+
+// AdmitRequest rejects a message that is too large, and waits while the user sends too fast.
+func (f *FrontEnds) AdmitRequest(ctx context.Context, name string, request proto.Message) error {
+	size := proto.Size(request)
+	if size > maxRequestBytes {
+		return fmt.Errorf("request: has %d bytes, at most %d are allowed: %w", size, maxRequestBytes, cairn.ErrInvalid)
+	}
+	if size > 2*maxFields { // every field takes at least two bytes
+		data, err := proto.Marshal(request)
+		if err != nil {
+			return fmt.Errorf("request: %w: %w", err, cairn.ErrInvalid)
+		}
+		if err := checkFields(data, request.ProtoReflect().Descriptor()); err != nil {
+			return err
+		}
+	}
+	f.mu.Lock()
+	limiter := f.user(name).rate
+	f.mu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, receiveTimeout)
+	defer cancel()
+	if err := limiter.WaitN(ctx, size); err != nil {
+		return fmt.Errorf("user %s: sends more than %s/s (%w); try again later: %w", name, cairn.FormatSize(userBytesPerSecond), err, cairn.ErrUnavailable)
+	}
+	return nil
+}
+
+// Reserve counts a buffer for a request or a response against the user's budget, until release is
+// called, once.
+func (f *FrontEnds) Reserve(name string, bytes int64) (release func(), err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	user := f.user(name)
+	if user.buffered+bytes > maxUnsentBytes {
+		return nil, fmt.Errorf("user %s: has %s of requests and responses in transit; try again later: %w", name, cairn.FormatSize(user.buffered), cairn.ErrUnavailable)
+	}
+	user.buffered += bytes
+	return func() {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		user.buffered -= bytes
+	}, nil
+}

@@ -1,0 +1,224 @@
+package jsonapi
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/errs"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+	"github.com/cairn-storage/cairn/rpc/server"
+)
+
+const (
+	maxMessageBytes = 4 << 20
+	// maxJSONTokens bounds the memory of a decoded request. It is above what the API's own limit on
+	// values allows, which can be checked only after decoding.
+	maxJSONTokens = 4 * 16384
+	// transferTimeout is for reading one request, and for writing one response.
+	transferTimeout = 10 * time.Second
+)
+
+// call is one HTTP request for a method.
+type call struct {
+	*Handler
+	route     route
+	w         *responseWriter
+	r         *http.Request
+	principal server.Principal
+}
+
+// run returns an error unless it has started the response.
+func (c *call) run() (err error) {
+	if c.principal, err = c.authenticate(c.r, c.route.fullMethod); err != nil {
+		return err
+	}
+	if c.r.URL.RawQuery != "" { // ignoring ?dryRun=true would be dangerous
+		return fmt.Errorf("URL: has a query; send all fields in the JSON body: %w", cairn.ErrInvalid)
+	}
+	c.w.reserve = func(bytes int64) (func(), error) { return c.config.Reserve(c.principal.User, bytes) }
+	ctx := runtime.NewServerMetadataContext(c.r.Context(), runtime.ServerMetadata{})
+	if text := c.r.Header.Get(timeoutHeader); text != "" {
+		timeout, err := time.ParseDuration(text)
+		if err != nil || timeout <= 0 || timeout > maxTimeout {
+			return fmt.Errorf("header %s %.40q: want a time such as 90s or 2h, at most %.0fh: %w", timeoutHeader, text, maxTimeout.Hours(), cairn.ErrInvalid)
+		}
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
+	}
+	request, err := c.readBody()
+	if err != nil {
+		return err
+	}
+	if c.route.IsStreamingServer() {
+		return c.stream(ctx, request)
+	}
+	response, err := c.config.API.Invoke(ctx, c.principal, c.route.fullMethod, request)
+	if err == nil {
+		runtime.ForwardResponseMessage(ctx, c.mux, c.json, c.w, c.r, response)
+	}
+	return err
+}
+
+// stream handles a method that returns a stream. The response has one message per line.
+func (c *call) stream(ctx context.Context, request proto.Message) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(c.closing, func() {
+		cancel(fmt.Errorf("node: is stopping; call another one: %w", cairn.ErrUnavailable))
+	})()
+	stream, err := c.config.API.InvokeStream(ctx, c.principal, c.route.fullMethod)
+	if err == nil {
+		err = stream.SendMsg(request)
+	}
+	if err != nil {
+		return err
+	}
+	runtime.ForwardResponseStream(ctx, c.mux, c.json, c.w, c.r, func() (proto.Message, error) {
+		response := c.route.response.New().Interface()
+		err := stream.RecvMsg(response)
+		if errors.Is(err, io.EOF) {
+			return nil, err
+		} else if errors.Is(err, context.Canceled) {
+			err = cmp.Or(context.Cause(ctx), err)
+		}
+		return response, errs.ToStatus(err)
+	})
+	return nil
+}
+
+// readBody reads the request. An empty body is an empty request.
+func (c *call) readBody() (proto.Message, error) {
+	size := c.r.ContentLength
+	if size > maxMessageBytes {
+		return nil, tooLarge()
+	} else if size < 0 {
+		size = maxMessageBytes
+	}
+	release, err := c.config.Reserve(c.principal.User, size)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	control := http.NewResponseController(c.w)
+	_ = control.SetReadDeadline(time.Now().Add(transferTimeout)) // reading reports a closed connection
+	body, err := io.ReadAll(http.MaxBytesReader(nil, c.r.Body, maxMessageBytes))
+	switch _, isTooLarge := errors.AsType[*http.MaxBytesError](err); {
+	case isTooLarge:
+		return nil, tooLarge()
+	case errors.Is(err, os.ErrDeadlineExceeded):
+		return nil, withStatus(http.StatusRequestTimeout, fmt.Errorf("request: did not arrive within %s: %w", transferTimeout, cairn.ErrInvalid))
+	case err != nil:
+		return nil, fmt.Errorf("request: %w: %w", err, cairn.ErrInvalid)
+	}
+	_ = control.SetReadDeadline(time.Time{}) // or it would cancel the request's context
+	return c.decode(body)
+}
+
+func tooLarge() error {
+	return withStatus(http.StatusRequestEntityTooLarge, fmt.Errorf("request: is larger than %s: %w", cairn.FormatSize(maxMessageBytes), cairn.ErrInvalid))
+}
+
+// decode rejects unknown fields: a misspelt dryRun must not run the request.
+func (c *call) decode(text []byte) (proto.Message, error) {
+	request := c.route.request.New()
+	if text = bytes.TrimSpace(bytes.TrimPrefix(text, []byte("\uFEFF"))); len(text) > 0 {
+		if hasTooManyTokens(text) {
+			return nil, fmt.Errorf("request: has too many values; split it: %w", cairn.ErrInvalid)
+		}
+		if err := protojson.Unmarshal(text, request.Interface()); err != nil {
+			cause := strings.TrimSpace(strings.TrimPrefix(err.Error(), "proto:"))
+			return nil, fmt.Errorf("request: is not a valid %s: %.200s: %w", request.Descriptor().Name(), cause, cairn.ErrInvalid)
+		}
+	}
+	if key := c.r.Header.Get(keyHeader); key != "" {
+		return request.Interface(), setIdempotencyKey(request, key)
+	}
+	return request.Interface(), nil
+}
+
+// hasTooManyTokens stops at a syntax error, which the decoder then reports.
+func hasTooManyTokens(text []byte) bool {
+	if len(text) <= maxJSONTokens {
+		return false
+	}
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.UseNumber()
+	for range maxJSONTokens {
+		if _, err := decoder.Token(); err != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// setIdempotencyKey ignores the key of a read, which is idempotent anyway.
+func setIdempotencyKey(request protoreflect.Message, key string) error {
+	field := request.Descriptor().Fields().ByName("mutation")
+	if field == nil {
+		return nil
+	}
+	key = strings.Trim(key, `"`) // a structured header field quotes its strings
+	if !utf8.ValidString(key) {
+		return fmt.Errorf("header %s: is not UTF-8: %w", keyHeader, cairn.ErrInvalid)
+	}
+	mutation := request.Mutable(field).Message().Interface().(*pb.Mutation)
+	if mutation.GetToken() != "" && mutation.GetToken() != key {
+		return fmt.Errorf("header %s: differs from mutation.token; send only one of them: %w", keyHeader, cairn.ErrInvalid)
+	}
+	mutation.Token = key
+	return nil
+}
+
+// responseWriter bounds the time and the memory of a client that does not read.
+type responseWriter struct {
+	http.ResponseWriter
+	reserve func(bytes int64) (release func(), err error) // nil until the client is authenticated
+}
+
+// unreservedBytes may always be written, so that a user over the budget still gets errors.
+const unreservedBytes = 16 << 10
+
+// Write closes the connection of a user who exceeds the budget. An error instead of the response
+// would claim that the call failed.
+func (w *responseWriter) Write(data []byte) (int, error) {
+	if w.reserve != nil && len(data) > unreservedBytes {
+		release, err := w.reserve(int64(len(data)))
+		if err != nil {
+			panic(http.ErrAbortHandler)
+		}
+		defer release()
+	}
+	_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(time.Now().Add(transferTimeout)) // Write reports a closed connection
+	return w.ResponseWriter.Write(data)
+}
+
+// WriteHeader adds the headers that HTTP defines for a status.
+func (w *responseWriter) WriteHeader(status int) {
+	switch status {
+	case http.StatusUnauthorized:
+		w.Header().Set("WWW-Authenticate", `Bearer realm="cairn"`)
+	case http.StatusServiceUnavailable:
+		w.Header().Set("Retry-After", "2")
+	}
+	w.ResponseWriter.WriteHeader(status)
+}
+
+// Unwrap is for http.ResponseController.
+func (w *responseWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
