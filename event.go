@@ -52,8 +52,12 @@ var eventTexts = map[string]string{
 	"access.login":    "user %s logs in to %s as %s: its login collided with that of another user",
 	"access.password": "user %s gets a new password for %s",
 
-	"backup.planned":   "%s is backed up to %s on schedule %q, keeping %s",
-	"backup.unplanned": "%s is no longer backed up by a schedule",
+	"backup.created":        "%s was backed up to %s as %s",
+	"backup.failed":         "the backup of %s failed: %s",
+	"backup.restoring":      "%s is being restored from backup %s in %s",
+	"backup.restore_failed": "%s could not be restored, and is being deleted: %s",
+	"backup.planned":        "%s is backed up to %s on schedule %q, keeping %s",
+	"backup.unplanned":      "%s is no longer backed up by a schedule",
 
 	"cluster.ca":          "cluster %s has a new CA beside the old one",
 	"cluster.ca/finished": "cluster %s has replaced its CA; the old one is no longer valid",

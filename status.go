@@ -64,6 +64,8 @@ const (
 	FaultNodeDown  FaultCode = "node_down"   // the node that holds the resource holds no lease
 	FaultUnknown   FaultCode = "unknown"     // the storage said something that Cairn does not recognise
 	FaultUnsupport FaultCode = "unsupported" // the pool cannot do what is wanted
+
+	FaultPrecondition FaultCode = "precondition" // an operator has to repair something outside the cluster, such as a repository
 )
 
 // IsPermanent reports whether retrying cannot clear the fault, so that a user has to act.

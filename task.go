@@ -97,6 +97,12 @@ type Task struct {
 	Deadline int64 `since:"8"`
 	// Params holds further arguments, in a format that the kind defines.
 	Params string `since:"8"`
+	// Attempts counts how often a backup or restore has started to copy.
+	Attempts int64 `since:"8"`
+	// Fallback is the size with which a restore starts again if the data does not fit; 0 for none.
+	Fallback int64 `since:"8"`
+	// Saved describes the backup that Result names.
+	Saved BackupResult `since:"8"`
 }
 
 // Target returns the replica that a promotion was requested for, also after a rollback.

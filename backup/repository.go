@@ -1,5 +1,6 @@
 // Package backup keeps copies of shares and volumes outside the cluster, in repositories of restic. It knows that program's command line and
-// answers. It knows neither the cluster nor pools: it is given a directory or a disk that nobody changes meanwhile.
+// answers. A Repository knows neither the cluster nor pools: it is given a directory or a disk that does not change meanwhile. A Store connects
+// the repositories of a node to its replicas.
 package backup
 
 import (
@@ -26,6 +27,7 @@ type Repository struct {
 	Location     string // as restic takes it: a directory, sftp:… or s3:…
 	PasswordFile string
 	Cache        string // a directory for restic alone
+	progress     *progress
 }
 
 // Backup is a share or volume as it was at one moment.
@@ -37,6 +39,8 @@ type Backup struct {
 	Of cairn.Share
 	// Planned: it was made by a schedule, which also deletes it.
 	Planned bool
+	// Task is the task that created it, or "". After a crash the task finds its backup by it.
+	Task cairn.TaskID
 	// Files, Bytes and Stored are of one that has just been made: how much it has, and how much of that was new to the repository.
 	Files, Bytes, Stored int64
 	// Space estimates the bytes that the files need when the restic that saved them restores them.
@@ -48,6 +52,9 @@ type Backup struct {
 
 // clearTimeout bounds the removal of a backup that is not whole.
 const clearTimeout = 10 * time.Minute
+
+// unlockTimeout bounds the removal of a lock after a cancellation, which delays the server's exit.
+const unlockTimeout = 30 * time.Second
 
 // shortID is as much of an identifier as restic itself shows.
 const shortID = 8
@@ -158,6 +165,13 @@ func (r *Repository) unlock(ctx context.Context) error {
 	return err
 }
 
+// unlockAfterKill removes the lock of a restic that was killed because ctx ended.
+func (r *Repository) unlockAfterKill(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unlockTimeout)
+	defer cancel()
+	return r.unlock(ctx)
+}
+
 // restic is one run of the program.
 type restic struct {
 	dir    string // that it runs in; "" is that of this process
@@ -190,6 +204,7 @@ func (r *Repository) save(ctx context.Context, b Backup, one restic) (Backup, er
 		if heard := done; json.Unmarshal([]byte(line), &heard) == nil && heard.Kind == "summary" {
 			done = heard
 		}
+		r.progress.parse(line)
 	}}
 	running, kill := context.WithCancelCause(ctx)
 	defer kill(nil)
@@ -203,7 +218,7 @@ func (r *Repository) save(ctx context.Context, b Backup, one restic) (Backup, er
 	}
 	b.At = b.At.UTC().Truncate(time.Second)
 	run := "run=" + rand.Text()
-	one.args = append([]string{"backup", "--time", b.At.Format(time.DateTime), "--tag", b.tags() + "," + run}, one.args...)
+	one.args = append([]string{"backup", r.progress.flag(), "--time", b.At.Format(time.DateTime), "--tag", b.tags() + "," + run}, one.args...)
 	_, err := r.run(running, one)
 	if err == nil && done.ID == "" {
 		err = fmt.Errorf("repository %s: restic does not say what it has saved: %w", r.Name, cairn.ErrUnknownOutcome)
@@ -213,6 +228,8 @@ func (r *Repository) save(ctx context.Context, b Backup, one restic) (Backup, er
 	}
 	if errors.Is(err, cairn.ErrCorrupt) || err != nil && done.ID != "" {
 		err = errors.Join(err, r.clear(ctx, run))
+	} else if err != nil && running.Err() != nil {
+		err = errors.Join(err, r.unlockAfterKill(ctx))
 	}
 	if err != nil {
 		return Backup{}, err
@@ -227,8 +244,11 @@ func (r *Repository) clear(ctx context.Context, run string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), clearTimeout)
 	defer cancel()
 	left, _, err := r.list(ctx, run)
-	if err != nil || len(left) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(left) == 0 {
+		return r.unlock(ctx)
 	}
 	return r.forget(ctx, left[0].ID)
 }

@@ -75,13 +75,13 @@ func (r *Repository) RestoreTree(ctx context.Context, id, dir string, mapACL ACL
 // extract runs the restore. It stops restic at the first file that does not fit, because restic
 // would download all remaining files and report each of them.
 func (r *Repository) extract(ctx context.Context, id, dir string, sparse bool) error {
-	args := []string{"restore", id, "--no-lock", "--exclude", "/" + emptyName, "--target", dir}
+	args := []string{"restore", id, r.progress.flag(), "--no-lock", "--exclude", "/" + emptyName, "--target", dir}
 	if sparse {
 		args = append(args, "--sparse")
 	}
 	ctx, kill := context.WithCancelCause(ctx)
 	defer kill(nil)
-	_, err := r.run(ctx, restic{args: args, stderr: &tool.Lines{Each: func(line string) {
+	_, err := r.run(ctx, restic{args: args, stdout: &tool.Lines{Each: r.progress.parse}, stderr: &tool.Lines{Each: func(line string) {
 		full := strings.Contains(line, unix.ENOSPC.Error()) || strings.Contains(line, unix.EDQUOT.Error())
 		if full && !strings.Contains(line, r.Cache) {
 			kill(errTooSmall(id))

@@ -14,6 +14,8 @@ const mark = "cairn"
 // planned is the tag of those that were made by a schedule.
 const planned = "planned"
 
+func taskTag(id cairn.TaskID) string { return "task=" + string(id) }
+
 // tags says of what the backup is, as restic takes and shows it: the repository alone has to tell.
 func (b *Backup) tags() string {
 	tags := []string{
@@ -22,6 +24,9 @@ func (b *Backup) tags() string {
 	}
 	if b.Planned {
 		tags = append(tags, planned)
+	}
+	if b.Task != "" {
+		tags = append(tags, taskTag(b.Task))
 	}
 	if b.top != "" {
 		tags = append(tags, "top="+b.top)
@@ -43,6 +48,8 @@ func (b *Backup) read(tags []string) (err error) {
 			b.Planned = true
 		case "share":
 			b.Of.Name = value
+		case "task":
+			b.Task = cairn.TaskID(value)
 		case "id":
 			b.Of.ID = cairn.ShareID(value)
 		case "project":

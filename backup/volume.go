@@ -21,6 +21,7 @@ func (r *Repository) SaveVolume(ctx context.Context, b Backup, device string) (B
 		return Backup{}, fmt.Errorf("backup: %w", err)
 	}
 	defer file.Close()
+	r.progress.expect(b.Of.Size)
 	ctx, kill := context.WithCancelCause(ctx)
 	defer kill(nil)
 	ended := make(chan struct{})
@@ -67,11 +68,12 @@ func (r *Repository) RestoreVolume(ctx context.Context, id, device string, size 
 	if size < b.Of.Size {
 		return fmt.Errorf("backup %s: has %s, which does not fit into %s: %w", id, cairn.FormatSize(b.Of.Size), cairn.FormatSize(size), cairn.ErrDataLoss)
 	}
+	r.progress.expect(b.Of.Size)
 	file, err := os.OpenFile(device, os.O_WRONLY, 0)
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", id, err)
 	}
-	disk := &holes{file: file}
+	disk := &holes{file: file, progress: r.progress}
 	_, err = r.run(ctx, restic{args: []string{"dump", "--no-lock", b.ID, "/" + volumeName}, stdout: disk})
 	if err == nil && disk.at != b.Of.Size {
 		err = fmt.Errorf("backup %s: is incomplete: it has %d bytes of %d; use another one: %w", id, disk.at, b.Of.Size, cairn.ErrCorrupt)
@@ -81,8 +83,9 @@ func (r *Repository) RestoreVolume(ctx context.Context, id, device string, size 
 
 // holes writes what is not zero.
 type holes struct {
-	file *os.File
-	at   int64
+	file     *os.File
+	at       int64
+	progress *progress
 }
 
 // Write implements io.Writer.
@@ -97,5 +100,6 @@ func (h *holes) Write(data []byte) (written int, err error) {
 		}
 		h.at, written, data = h.at+int64(len(part)), written+len(part), data[len(part):]
 	}
+	h.progress.advance(h.at)
 	return written, nil
 }

@@ -193,6 +193,12 @@ func checkSender(sender cairn.NodeID, meta fsm.Meta, command fsm.Command) error 
 		about = c.Node
 	case *fsm.PutAside:
 		about = c.Node
+	case *fsm.StartBackup:
+		about = c.Node
+	case *fsm.StartAttempt:
+		about = c.Node
+	case *fsm.EndAttempt:
+		about = c.Node
 	case *fsm.CutScheduled:
 		about = c.Node
 	case *fsm.ExpireSnapshot:

@@ -112,6 +112,11 @@ const (
 
 	OpReportLoops Op = 185
 
+	OpStartBackup  Op = 200
+	OpStartRestore Op = 201
+	OpStartAttempt Op = 202
+	OpEndAttempt   Op = 203
+
 	OpExpireShare      Op = 210
 	OpExpireTask       Op = 211
 	OpStartRebalance   Op = 212
@@ -213,6 +218,10 @@ var ops = map[Op]func() Command{
 	OpPromoteGroup:        func() Command { return new(PromoteGroup) },
 
 	OpPlanBackups:  func() Command { return new(PlanBackups) },
+	OpStartBackup:  func() Command { return new(StartBackup) },
+	OpStartRestore: func() Command { return new(StartRestore) },
+	OpStartAttempt: func() Command { return new(StartAttempt) },
+	OpEndAttempt:   func() Command { return new(EndAttempt) },
 	OpRestoreState: func() Command { return new(RestoreState) },
 
 	OpReplaceAuthority: func() Command { return new(ReplaceAuthority) },

@@ -32,6 +32,9 @@ func (h *history) command() Command {
 	if h.chance(12) {
 		return h.group()
 	}
+	if h.chance(8) {
+		return h.backup()
+	}
 	if h.chance(40) {
 		return h.report()
 	}

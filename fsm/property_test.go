@@ -20,10 +20,12 @@ import (
 func TestAnyHistory(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := &history{T: t, a: fleetMachine(t), b: fleetMachine(t)}
+		restores := restoreHistory{}
 		for range rapid.IntRange(60, 240).Draw(t, "length") {
 			h.step()
 			checkReplication(t, h.a.View())
 			checkGroups(t, h.a.View())
+			restores.check(t, h.a.View())
 			checkAttachments(t, h.a.View())
 			checkIdentities(t, h.a.View())
 			checkTasks(t, h.a.View())
@@ -121,6 +123,9 @@ func settles(t rapid.TB, m *Machine) {
 				quiet = false
 				tell(t, m, c)
 			}
+		}
+		if finishCopies(t, m) {
+			quiet = false
 		}
 		for move := range m.View().Moves("") {
 			if move.Running() && try(t, m, Meta{}, advance(m.View(), move, "t-last")).Err == nil {

@@ -160,6 +160,9 @@ func renderWork(v *View, c Change) string {
 			if t.Group != "" {
 				to += " with " + string(t.Group)
 			}
+			if t.Kind == cairn.TaskRestore {
+				to = fmt.Sprintf(" (step %q, attempt %d, warnings %q)", t.Step, t.Attempts, t.Warnings)
+			}
 			return fmt.Sprintf("task %s of %s: %s%s %s%s", t.ID, t.Share, t.Kind, to, t.State, renderFault(t.Fault))
 		})
 	case TableAddresses:

@@ -98,6 +98,7 @@ func (c *ReportReplica) apply(tx *Tx) (string, error) {
 	if err := r.created(); err != nil {
 		return "", err
 	}
+	r.advanceRestore()
 	r.kept()
 	r.discarded()
 	r.reverted()
@@ -108,7 +109,7 @@ func (c *ReportReplica) apply(tx *Tx) (string, error) {
 	tx.advancePromotion(r.share.ID)
 	tx.advanceRevert(r.share.ID)
 	tx.closeBin(r.share.ID)
-	return string(c.Replica), nil
+	return string(c.Replica), tx.settleRestore(r.share.ID)
 }
 
 // current refuses a report about anything but the newest state of a replica that the node hosts.
@@ -168,7 +169,7 @@ func (r *report) gone() bool {
 
 // created makes a share available whose replica is there, and ends the task of a managed one.
 func (r *report) created() error {
-	if r.share.Status != cairn.StatusCreating || r.share.Active != r.replica.ID || !r.served() {
+	if r.share.Status != cairn.StatusCreating || r.share.Active != r.replica.ID || !r.served() || r.IsIncomplete(r.share.ID) {
 		return nil
 	}
 	if err := become(r.share.Ref(), &r.share.Status, cairn.StatusAvailable); err != nil {

@@ -60,6 +60,8 @@ func (c *SetSchedule) apply(tx *Tx) (string, error) {
 		return "", missing(cairn.KindShare, c.Share)
 	case old.Deleted():
 		return "", cause(cairn.ErrPrecondition, "%s: is being deleted", old.Ref())
+	case tx.isRestoring(old.ID):
+		return "", tx.busy(old, tx.Task(old.ID))
 	case !tx.Type(old.Type).Snapshots:
 		return "", cause(cairn.ErrNotSupported, "%s: type %s does not offer snapshots", old.Ref(), old.Type)
 	}

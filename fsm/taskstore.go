@@ -159,6 +159,7 @@ func (tx *Tx) endTask(old *cairn.Task, state cairn.TaskState, fault cairn.Fault)
 // cluster is restored from a backup. The share of a backup or export may be gone.
 func (tx *Tx) abortTask(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
 	tx.endTask(task, state, fault)
+	tx.discardRestore(task)
 	if isExclusive(task) && tx.handOver(tx.Share(task.Share)) {
 		tx.want(task.Share, nil)
 	}
@@ -184,7 +185,9 @@ func (tx *Tx) endWithShare(id cairn.ShareID) {
 	}
 	row := *tx.Task(id)
 	row.State, row.Step, row.Fault, row.EndedAt = cairn.TaskSucceeded, "", cairn.Fault{}, tx.meta.At
-	if row.Kind != cairn.TaskUnmanage {
+	if task := tx.Task(id); task.Step == restoreDeleting {
+		row.State, row.Fault = cairn.TaskFailed, task.Fault
+	} else if row.Kind != cairn.TaskUnmanage {
 		row.State, row.Fault = cairn.TaskFailed, cairn.Fault{Code: cairn.FaultMissing, Message: "the share no longer exists", At: tx.meta.At}
 	}
 	tx.retain(&row)

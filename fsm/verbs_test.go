@@ -188,6 +188,22 @@ var verbs = map[string]func(*story, *args) Command{
 			Share: cairn.ShareID(a.value("share", "")), Type: a.value("type", ""), Schedule: cairn.Schedule{When: a.value("when", ""), Keep: a.value("keep", "")},
 		}
 	},
+	"start-backup": func(s *story, a *args) Command {
+		return &StartBackup{cairn.NodeID(a.value("node", "")), cairn.ShareID(a.at(0)), s.task(a), a.value("to", "offsite")}
+	},
+	"start-restore": func(s *story, a *args) Command {
+		final, fallback := a.size(a.value("final", "10GiB")), a.size(a.value("fallback", "0"))
+		return &StartRestore{CreateFencedShare{Create: *s.createShare(a).(*CreateShare)}, s.task(a), "offsite", "b1", final, fallback}
+	},
+	"start-attempt": func(_ *story, a *args) Command {
+		return &StartAttempt{cairn.NodeID(a.value("node", "n1")), cairn.TaskID(a.at(0)), a.size(a.at(1))}
+	},
+	"end-attempt": func(_ *story, a *args) Command {
+		return &EndAttempt{
+			Node: cairn.NodeID(a.value("node", "n1")), Task: cairn.TaskID(a.at(0)), Attempt: a.size(a.at(1)),
+			Fault: faultFrom(a.value("fault", "")), Retry: a.flag("retry"), Saved: cairn.BackupResult{ID: a.value("saved", "")},
+		}
+	},
 	"plan-backups": func(s *story, a *args) Command {
 		return &PlanBackups{cairn.ShareID(a.at(0)), cairn.BackupPlan{When: a.value("when", ""), Keep: a.value("keep", ""), Repository: a.value("to", "")}}
 	},

@@ -61,6 +61,8 @@ func Version(c Command) uint32 {
 		OpCreateGroupSnapshot, OpCutGroupSnapshot, OpCommitGroupSnapshot, OpFailGroupSnapshot, OpDeleteGroupSnapshot, OpRevertGroup, OpCreateGroupFrom, OpMoveShare, OpCutOver, OpAdvanceMove,
 		OpCutScheduledGroup, OpExpireGroupSnapshot, OpPromoteGroup, OpPlanBackups, OpRestoreShare, OpRetypeShare, OpOfferShare, OpAcceptShare, OpPlaceElsewhere, OpDeleteOrphan:
 		introduced = 3
+	case OpStartBackup, OpStartRestore, OpStartAttempt, OpEndAttempt:
+		introduced = TasksVersion
 	case OpStartRebalance, OpAdvanceRebalance, OpFinishRebalance:
 		introduced = TasksVersion
 	case OpExpireShare, OpExpireTask:

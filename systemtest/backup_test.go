@@ -96,12 +96,10 @@ func TestBackup(t *testing.T) {
 	}
 	c.await(20*time.Second, "a snapshot to read", func(context.Context) (bool, error) { return len(frozen()) > 0, nil })
 	c.check(home.Kill())
-	if o := <-broken; o.code == 0 {
-		t.Log("the backup was over before its node was killed")
-	} else if strings.Count(o.stderr, "\n") != 1 {
+	c.check(home.Start())
+	if o := <-broken; o.code != 0 && strings.Count(o.stderr, "\n") != 1 {
 		t.Errorf("%s: exit %d: %s", o.command, o.code, o.stderr)
 	}
-	c.check(home.Start())
 	c.await(30*time.Second, "that snapshot gone", func(context.Context) (bool, error) { return len(frozen()) == 0, nil })
 	c.must(nil, "backup", "create", "docs", "--to", "offsite")
 	c.must(nil, "backup", "delete", "offsite", "docs@"+first.GetId())

@@ -3,6 +3,7 @@ package systemtest
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/cairn-storage/cairn/chaos/local"
@@ -62,7 +63,20 @@ func (l *life) isWhole(ctx context.Context, name string) error {
 	return err
 }
 
-// checkBackups demands that a share with a name of its own is whole if it was made of a backup, and that every backup in the list can be restored.
+// awaitCopies waits for the backups and restores that have outlived their command and their server.
+func (l *life) awaitCopies() {
+	l.t.Helper()
+	l.await(convergence, "the end of backups and restores", func(ctx context.Context) (bool, error) {
+		api, err := l.API(l.Servers()[0])
+		if err != nil {
+			return false, err
+		}
+		list, err := api.Tasks().ListTasks(ctx, &cairnv1.ListTasksRequest{Running: true})
+		return err == nil && !slices.ContainsFunc(list.GetTasks(), func(t *cairnv1.Task) bool { return t.GetRepository() != "" }), err
+	})
+}
+
+// checkBackups demands that a share is complete if it was restored from a backup, and that every backup in the list can be restored.
 func (l *life) checkBackups(shares map[string]bool) {
 	l.t.Helper()
 	if len(l.Servers()) > 1 {
@@ -70,7 +84,7 @@ func (l *life) checkBackups(shares map[string]bool) {
 	}
 	ctx := l.t.Context()
 	for name := range shares {
-		if strings.HasPrefix(name, "restored-") && !strings.Contains(name, ".") {
+		if strings.HasPrefix(name, "restored-") {
 			l.cluster.check(l.isWhole(ctx, name))
 		}
 	}

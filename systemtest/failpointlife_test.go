@@ -366,6 +366,7 @@ func (l *life) check() {
 	l.t.Helper()
 	began := time.Now()
 	l.points.revive(l.cluster)
+	l.awaitCopies()
 	l.await(convergence, "order after the kill", l.wholeNow)
 	if took := time.Since(began); took > convergence/3 {
 		l.t.Logf("all in order after %s", took.Round(time.Millisecond))

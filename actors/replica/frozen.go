@@ -59,6 +59,11 @@ func (v *Visitor) Read(ctx context.Context, id cairn.ReplicaID, read func(Frozen
 	return fmt.Errorf("replica %s: was reverted meanwhile; try again: %w", id, cairn.ErrStale)
 }
 
+// ReadSnapshot is Read for callers that do not import this package.
+func (v *Visitor) ReadSnapshot(ctx context.Context, id cairn.ReplicaID, read func(at time.Time, root string, size int64) error) error {
+	return v.Read(ctx, id, func(f Frozen) error { return read(f.At, f.Root, f.Size) })
+}
+
 // freeze cuts a snapshot in the place of a pass.
 func (v *Visitor) freeze(ctx context.Context, pool drivers.Pool, cut drivers.Cut) error {
 	object, err := pool.Stat(ctx, cut.Replica)
@@ -96,6 +101,8 @@ func (v *Visitor) Fill(ctx context.Context, id cairn.ReplicaID, fill func(driver
 	switch {
 	case err != nil:
 		return poolError("stat", err)
+	case view.Replica(id).Want.Presence != cairn.Present:
+		return fmt.Errorf("replica %s: is being deleted: %w", id, cairn.ErrStale)
 	case !object.Ready || object.Sealed:
 		return fmt.Errorf("replica %s: cannot be written to now: %w", id, cairn.ErrPrecondition)
 	}
@@ -112,6 +119,42 @@ func (v *Visitor) Fill(ctx context.Context, id cairn.ReplicaID, fill func(driver
 		return fmt.Errorf("replica %s: %w", id, err)
 	}
 	return a.active(view, began)
+}
+
+// writer is a call of RestoreInto that is in progress.
+type writer struct {
+	cancel context.CancelFunc
+	done   chan struct{}
+}
+
+// RestoreInto is Fill for a replica that may be deleted meanwhile. Its actor then cancels the
+// context of write and waits for it, so that no file is created behind the deletion.
+func (v *Visitor) RestoreInto(ctx context.Context, id cairn.ReplicaID, write func(context.Context, drivers.Object) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	w := &writer{cancel, make(chan struct{})}
+	if _, busy := v.Actor.writers.LoadOrStore(id, w); busy {
+		return fmt.Errorf("replica %s: another restore is writing to it: %w", id, cairn.ErrBusy)
+	}
+	defer close(w.done)
+	defer v.Actor.writers.Delete(id)
+	return v.Fill(ctx, id, func(object drivers.Object) error { return write(ctx, object) })
+}
+
+// stopWriter ends a call of RestoreInto. One that starts later finds that the replica is not wanted.
+func (a *Actor) stopWriter(ctx context.Context, id cairn.ReplicaID) error {
+	found, ok := a.writers.Load(id)
+	if !ok {
+		return nil
+	}
+	w := found.(*writer)
+	w.cancel()
+	select {
+	case <-w.done:
+		return nil
+	case <-ctx.Done():
+		return fmt.Errorf("stop the restore that writes to it: %w", ctx.Err())
+	}
 }
 
 // servedHere finds the pool of an active replica of this node, and the epoch in which it is that.

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"os"
@@ -12,6 +13,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/fsm"
 )
 
 // TestRead reads a share as of one moment while clients write. Its snapshot is there for as long, and one that a crash has left goes.
@@ -83,5 +85,26 @@ func TestFill(t *testing.T) {
 	}
 	if err := visitor.Fill(t.Context(), "r-a", func(drivers.Object) error { return cairn.ErrNoSpace }); !errors.Is(err, cairn.ErrNoSpace) {
 		t.Errorf("what does not fit: %v", err)
+	}
+}
+
+// TestDeleteStopsRestore: the object is deleted only after its writer has stopped.
+func TestDeleteStopsRestore(t *testing.T) {
+	f := newFixture(t)
+	f.create("a")
+	f.settle("a")
+	visitor, passed := &Visitor{Actor: f.actor, Wake: func(actors.Key) {}}, make(chan error)
+	err := visitor.RestoreInto(t.Context(), "r-a", func(ctx context.Context, object drivers.Object) error {
+		f.must(t, &fsm.DeleteShare{ID: "s-a"})
+		go func() { passed <- f.pass("a") }()
+		<-ctx.Done()
+		return errors.Join(ctx.Err(), os.MkdirAll(filepath.Join(object.Root, "late"), 0o700))
+	})
+	if !errors.Is(err, context.Canceled) {
+		t.Errorf("the restore returned %v", err)
+	}
+	ok(t, <-passed)
+	if _, err := os.Stat(filepath.Join(f.path, "r-a")); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("the object is still there: %v", err)
 	}
 }

@@ -23,6 +23,9 @@ func (m mutator) change(ctx context.Context, s Step) error {
 		_, err := pool.Create(ctx, m.createSpec())
 		return err
 	case OpDelete:
+		if err := m.stopWriter(ctx, row.ID); err != nil {
+			return err
+		}
 		return pool.Delete(ctx, row.ID, epoch)
 	case OpClone:
 		if d, ok := pool.(drivers.Cloner); ok {

@@ -84,6 +84,7 @@ type Actor struct {
 	served  map[cairn.Protocol]*served
 	// caughtUp: this process has seen a linearizable view, so that every local one since holds what was committed before it began.
 	caughtUp atomic.Bool
+	writers  sync.Map // *writer by cairn.ReplicaID
 
 	mu      sync.Mutex
 	infos   map[cairn.PoolID]drivers.Info

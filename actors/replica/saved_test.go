@@ -13,6 +13,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/saver"
+	"github.com/cairn-storage/cairn/actors/share"
 	"github.com/cairn-storage/cairn/backup"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/tool"
@@ -34,57 +35,66 @@ func repositoryIn(t *testing.T, dir string) *backup.Repository {
 	return r
 }
 
-// save has the backups of share a made and deleted that are due.
+// save runs the long steps of all shares, and the replica actors, until none changes anything.
 func (h *hourly) save() error {
 	if h.repository == nil {
 		return nil
 	}
-	actor := &saver.Actor{Node: node1, Viewer: h.state, Store: store{h}, Now: h.cfg.Now, Turns: make(chan struct{}, 1)}
-	for {
-		outcome, err := actor.Reconcile(h.Context(), "s-a")
-		if err := errors.Join(err, h.settleAll()); err != nil || outcome.Again != time.Second { // after which it looks at what it has done
+	shares := &share.Actor{Node: node1, Viewer: h.state, Applier: riggedApplier{h.state, h.rig}, Now: h.cfg.Now, NewID: func() string {
+		h.minted++
+		return fmt.Sprint("id-", h.minted)
+	}}
+	store := &backup.Store{Node: "n1", Repositories: map[string]backup.Repository{"offsite": *h.repository}, Replicas: riggedReplicas{h}}
+	saver.Register(shares, riggedStore{store, h.rig}, nil)
+	for range 20 {
+		before := h.View().Digest()
+		for s := range h.View().Shares("") {
+			if _, err := shares.Work().Reconcile(h.Context(), string(s.ID)); err != nil {
+				return err
+			}
+		}
+		if err := h.settleAll(); err != nil || h.View().Digest() == before {
 			return err
 		}
 	}
+	return errors.New("the long steps never end")
 }
 
-// store is what a server makes of a repository and its pools. It implements saver.Store.
-type store struct{ *hourly }
+// riggedStore has crash points around the calls that touch no replica.
+type riggedStore struct {
+	*backup.Store
+	rig *rig
+}
 
-// Made implements saver.Store.
-func (s store) Made(ctx context.Context, _ string, of cairn.ShareID) (made []saver.Backup, err error) {
-	return rigged(ctx, s.rig, "list backups", func() ([]saver.Backup, error) {
-		all, err := s.repository.List(ctx)
-		for _, one := range all {
-			if one.Of.ID == of && one.Planned {
-				made = append(made, saver.Backup{ID: one.ID, At: one.At.UnixNano()})
-			}
-		}
-		return made, err
+func (s riggedStore) Made(ctx context.Context, repository string, of cairn.ShareID) ([]saver.Backup, error) {
+	return rigged(ctx, s.rig, "list backups", func() ([]saver.Backup, error) { return s.Store.Made(ctx, repository, of) })
+}
+
+func (s riggedStore) Remove(ctx context.Context, repository string, made []saver.Backup) error {
+	return riggedCall(ctx, s.rig, "delete backups", func() error { return s.Store.Remove(ctx, repository, made) })
+}
+
+// riggedReplicas has crash points around restic. Clients write while it reads.
+type riggedReplicas struct{ *hourly }
+
+func (r riggedReplicas) ReadSnapshot(ctx context.Context, id cairn.ReplicaID, read func(time.Time, string, int64) error) error {
+	return r.visitor().ReadSnapshot(ctx, id, func(at time.Time, root string, size int64) error {
+		r.clock = r.clock.Add(time.Second)
+		r.change()
+		return riggedCall(ctx, r.rig, "back up", func() error { return read(at, root, size) })
 	})
 }
 
-// Make implements saver.Store. Clients write while it reads.
-func (s store) Make(ctx context.Context, _ string, id cairn.ShareID) error {
-	of := s.View().Share(id)
-	return s.visitor().Read(ctx, of.Active, func(frozen Frozen) error {
-		s.clock = s.clock.Add(time.Second)
-		s.change()
-		_, err := rigged(ctx, s.rig, "back up", func() (backup.Backup, error) {
-			return s.repository.SaveFiles(ctx, backup.Backup{At: frozen.At, Of: *of, Planned: true}, frozen.Root)
-		})
-		return err
-	})
-}
-
-// Remove implements saver.Store.
-func (s store) Remove(ctx context.Context, _ string, made []saver.Backup) error {
-	return riggedCall(ctx, s.rig, "delete backups", func() error {
-		var ids []string
-		for _, one := range made {
-			ids = append(ids, one.ID)
+func (r riggedReplicas) RestoreInto(ctx context.Context, id cairn.ReplicaID, write func(context.Context, drivers.Object) error) error {
+	return r.visitor().RestoreInto(ctx, id, func(ctx context.Context, object drivers.Object) error {
+		if left := r.observe(); strings.Contains(left, "served "+string(id)) {
+			return fmt.Errorf("is served during its restore:\n%s", left)
 		}
-		return s.repository.Delete(ctx, ids...)
+		partial := filepath.Join(object.Root, fmt.Sprint("partial-", r.View().Task("s-c").Attempts))
+		if err := os.WriteFile(partial, nil, 0o600); err != nil {
+			return err
+		}
+		return riggedCall(ctx, r.rig, "restore", func() error { return errors.Join(os.Remove(partial), write(ctx, object)) })
 	})
 }
 
@@ -151,40 +161,34 @@ func TestCrashBackup(t *testing.T) {
 	sweep(t, points, 12, func(at int) error { _, err := play(at); return err })
 }
 
-// restore does what cairn backup restore does: the share has another name until it is whole, and is deleted if that fails. The server dies at a point after the
-// share is made, which TestCrashSweep covers, and is started again. Without a crash it returns how many points there were.
-func (h *hourly) restore(saved string, crashAt int) (points int, err error) {
-	h.must(h, createShare("c", func(c *fsm.CreateShare) { c.Share.Name += cairn.Restoring }))
-	if err := h.settleAll(); err != nil {
-		return 0, err
+// TestCrashBackupTask ends the process at points of a requested backup. The task succeeds, and its
+// result is the only backup.
+func TestCrashBackupTask(t *testing.T) {
+	t.Parallel()
+	play := func(at int) (points int, err error) {
+		h := newHourly(t)
+		defer func() { _ = h.pool.Close() }()
+		h.repository = repositoryIn(t, t.TempDir())
+		h.must(t, &fsm.StartBackup{Share: "s-a", Task: "t", Repository: "offsite"})
+		if points, err = h.hour(at); err != nil {
+			return 0, err
+		}
+		all, err := h.repository.List(t.Context())
+		if task := h.View().TaskByID("t"); err == nil && (len(all) != 1 || task.State != cairn.TaskSucceeded || task.Result != all[0].ID) {
+			err = fmt.Errorf("task %+v, backups %+v", task, all)
+		}
+		if left := objects(t, h.pool); strings.Contains(left, frozenPrefix) {
+			err = fmt.Errorf("left on the pool: %s", left)
+		}
+		return points, err
 	}
-	h.rig.points, h.rig.crashAt = 0, crashAt
-	err = h.visitor().Fill(h.Context(), "r-c", func(object drivers.Object) error {
-		return riggedCall(h.Context(), h.rig, "restore", func() error { return h.repository.RestoreFiles(h.Context(), saved, object.Root) })
-	})
-	name, died := "c", h.rig.dead
-	switch {
-	case err == nil:
-		h.must(h, &fsm.UpdateShare{ID: "s-c", Name: &name})
-	case died:
-		h.restart()
-		h.must(h, &fsm.DeleteShare{ID: "s-c"})
-	default:
-		return 0, err
-	}
-	err = h.settleAll()
-	if points = h.rig.points; h.rig.dead {
-		died = true
-		h.restart()
-		err = h.settleAll()
-	}
-	if crashAt > 0 && !died {
-		err = errNotReached
-	}
-	return points, err
+	points, err := play(0)
+	ok(t, err)
+	sweep(t, points, 12, func(at int) error { _, err := play(at); return err })
 }
 
-// TestCrashRestore ends the process at points of a restore. The new share is served with all that was saved, or nothing is left of it.
+// TestCrashRestore ends the process at points of a restore with extra space. In the end the share is
+// served with its final size and the data of the backup, and with nothing of an earlier attempt.
 func TestCrashRestore(t *testing.T) {
 	t.Parallel()
 	repository, from := repositoryIn(t, t.TempDir()), t.TempDir()
@@ -195,22 +199,22 @@ func TestCrashRestore(t *testing.T) {
 		h := newHourly(t)
 		defer func() { _ = h.pool.Close() }()
 		h.repository = repository
-		points, err = h.restore(saved.ID, at)
+		h.must(t, &fsm.StartRestore{Create: fsm.CreateFencedShare{Create: *createShare("c")}, Task: "t", Repository: "offsite", Backup: saved.ID, Size: 32 * mib})
+		points, err = h.hour(at)
 		return points, h.observe(), err
 	}
-	nothing := newHourly(t).observe()
-	points, whole, err := play(0)
-	if ok(t, err); !strings.Contains(whole, `r-c/data/x "saved"`) || !strings.Contains(whole, "served r-c") {
-		t.Fatalf("without a crash there is\n%s", whole)
-	}
-	outcomes := map[string]int{}
-	sweep(t, points, 2, func(at int) error {
-		_, left, err := play(at)
-		if err == nil && left != whole && left != nothing {
-			err = fmt.Errorf("left is\n%s\nwant\n%s", left, whole)
+	points, complete, err := play(0)
+	ok(t, err)
+	for _, want := range []string{`r-c/data/x "saved"`, fmt.Sprint("served r-c  size=", 32*mib), "task restore succeeded"} {
+		if !strings.Contains(complete, want) {
+			t.Fatalf("without a crash, %q is missing in\n%s", want, complete)
 		}
-		outcomes[left]++
+	}
+	sweep(t, points, 12, func(at int) error {
+		_, left, err := play(at)
+		if err == nil && left != complete {
+			err = fmt.Errorf("left is\n%s\nwant\n%s", left, complete)
+		}
 		return err
 	})
-	t.Logf("%d times it was whole in the end, %d times there was nothing", outcomes[whole], outcomes[nothing])
 }

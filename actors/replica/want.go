@@ -28,6 +28,8 @@ type Want struct {
 	WantOthers
 	// InFlight: some rules wait to hear whether they are enforced. Refused: some were not, when they were last tried.
 	InFlight, Refused, Denying bool
+
+	isIncomplete bool // a restore has yet to finish its data
 }
 
 // WantOthers is what a replica has to know of the others of its share.
@@ -59,6 +61,7 @@ func gather(v *fsm.View, row *cairn.Replica) *Want {
 	if w.Share == nil { // a replica's share outlives it
 		w.Share = &cairn.Share{ID: row.Share}
 	}
+	w.isIncomplete = v.IsIncomplete(row.Share)
 	versions := false
 	if t := v.TypeOf(w.Share, row); t != nil {
 		versions = t.MountSnapshots && w.Share.Protocol.Traits().Versions
@@ -145,7 +148,7 @@ func (s WantSnapshot) mounted() bool { return s.Want == cairn.Present && len(s.R
 
 // serves reports whether the replica itself is to be exported. While a revert is wanted it is not: see Plan.
 func (w *Want) serves() bool {
-	return w.Share.Protocol != "" && !w.Share.Deleted() && w.writable() && w.Replica.Want.Revert == ""
+	return w.Share.Protocol != "" && !w.Share.Deleted() && !w.isIncomplete && w.writable() && w.Replica.Want.Revert == ""
 }
 
 // writable reports whether anybody may write to the replica.

@@ -1,7 +1,7 @@
-// Package saver is the actor that backs a share up by its plan, on the node that has the active replica. A pass lasts as long as the backup.
+// Package saver runs the backups and restores of shares, as long steps of the share actor on the node of the active replica.
 //
-// It remembers nothing: the repository says when the last backup was made, to whichever node is asked to make the next one. So one that was missed, or that
-// broke off with its node, is made up for once. It knows views of package fsm, and neither restic nor storage.
+// The repository records when the last scheduled backup was created, so any node can create the next one, and one backup makes up for all that were
+// missed. The package knows views and commands of package fsm, and neither restic nor storage.
 package saver
 
 import (
@@ -36,7 +36,7 @@ type Store interface {
 	Remove(ctx context.Context, repository string, made []Backup) error
 }
 
-// Actor backs shares up.
+// Actor follows the backup plans of shares. A server runs it through Workers.
 type Actor struct {
 	Node   cairn.NodeID
 	Viewer Viewer
@@ -46,13 +46,12 @@ type Actor struct {
 	Turns chan struct{}
 	// Patience is how many times as long as usual the nodes of the cluster wait for each other: 1 unless set.
 	Patience int
+
+	skipped int64 // when a cancelled backup started, which counts as done until the next one is due
 }
 
-const (
-	// lookTimeout bounds a look at the state, and longest one at a repository and a backup.
-	lookTimeout = 10 * time.Second
-	longest     = 7 * 24 * time.Hour
-)
+// lookTimeout bounds a read of the state and a proposal.
+const lookTimeout = 10 * time.Second
 
 // Planned reports whether the node has backups of the share to make, now or later.
 func Planned(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
@@ -97,7 +96,7 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	if err := cmp.Or(whenErr, keepErr); err != nil { // of a newer version, or a time zone that this machine does not know
 		return actors.Outcome{Again: schedule.Retry, Blocked: err}, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, longest)
+	ctx, cancel := context.WithTimeout(ctx, MaxDuration)
 	defer cancel()
 	select {
 	case a.Turns <- struct{}{}:
@@ -109,7 +108,7 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	if err != nil {
 		return actors.Outcome{}, err
 	}
-	due := when.After(newest(made), a.Now())
+	due := when.After(max(newest(made), a.skipped), a.Now())
 	if !due.IsZero() && !due.After(a.Now()) {
 		actors.Doing(ctx, "back up to "+plan.Repository)
 		if err := a.Store.Make(ctx, plan.Repository, share.ID); err != nil {

@@ -55,6 +55,31 @@ func (f *fixture) startMove() {
 		&fsm.MoveShare{Share: "s", Task: "m", From: "r1", To: fsm.Placement{ID: "r3", Pool: "n1/spare"}})
 }
 
+func TestPlanBackupsAndRestores(t *testing.T) {
+	backUp := func(f *fixture) { f.must(&fsm.StartBackup{Share: "s", Task: "b", Repository: "vault"}) }
+	create := func(f *fixture) {
+		start := &fsm.StartRestore{Task: "t", Repository: "vault", Backup: "b", Size: f.View().Share("s").Size}
+		start.Create.Create = fsm.CreateShare{Share: *f.View().Share("s"), Replicas: []fsm.Placement{{ID: "r9", Pool: "n1/data"}}}
+		f.must(&fsm.DeleteShare{ID: "s"})
+		f.report()
+		f.must(start)
+	}
+	copying := func(f *fixture) { create(f); f.report(); f.must(&fsm.StartAttempt{Node: "n1", Task: "t", Attempt: 1}) }
+	for name, c := range map[string]planCase{
+		"backup":                 {prepare: backUp, steps: "backup"},
+		"backup before the plan": {prepare: func(f *fixture) { f.scheduleBackups(); backUp(f) }, steps: "backup, scheduled backup"},
+		"backup on the standby":  {prepare: backUp, in: Input{Node: "n2"}},
+		"backup is cancelled":    {prepare: func(f *fixture) { backUp(f); f.must(&fsm.StopTask{Share: "s", Task: "b"}) }},
+		"restore has no object":  {prepare: create},
+		"restore has its object": {prepare: func(f *fixture) { create(f); f.report() }, steps: "restore"},
+		"restore has started":    {prepare: copying, steps: "restore"},
+		"restore has copied":     {prepare: func(f *fixture) { copying(f); f.must(&fsm.EndAttempt{Node: "n1", Task: "t", Attempt: 1}) }},
+		"restore is cancelled":   {prepare: func(f *fixture) { copying(f); f.must(&fsm.StopTask{Share: "s", Task: "t"}) }},
+	} {
+		t.Run(name, func(t *testing.T) { c.check(t) })
+	}
+}
+
 func TestPlan(t *testing.T) {
 	everything := func(f *fixture) { f.scheduleSnapshots(); f.scheduleBackups(); f.startMove(); f.report() }
 	for name, c := range map[string]planCase{

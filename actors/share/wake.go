@@ -65,8 +65,12 @@ func concerned(v *fsm.View, node cairn.NodeID, changes []fsm.Change) (shares []c
 			}
 		case fsm.TableMoves, fsm.TableTasks:
 			shares = append(shares, cairn.ShareID(change.Key))
-		case fsm.TableReplicas: // the steps of a move follow from them
-			if r := v.Replica(cairn.ReplicaID(change.Key)); r != nil && v.Move(r.Share).Running() {
+		case fsm.TableRunningTasks:
+			if task := v.TaskByID(cairn.TaskID(change.Key)); task != nil && task.Kind == cairn.TaskBackup {
+				shares = append(shares, task.Share)
+			}
+		case fsm.TableReplicas: // the steps of a move or backup follow from them
+			if r := v.Replica(cairn.ReplicaID(change.Key)); r != nil && (v.Move(r.Share).Running() || len(v.BackupsOf(r.Share)) > 0) {
 				shares = append(shares, r.Share)
 			}
 		}

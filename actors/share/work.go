@@ -21,6 +21,8 @@ const (
 	// ScheduledBackup follows the share's backup plan. Only the repository knows when the last
 	// backup was created, so the worker decides whether one is due.
 	ScheduledBackup Action = "scheduled backup"
+	Backup          Action = "backup"
+	Restore         Action = "restore"
 )
 
 // ErrInterrupted is the cause of a Worker's context when its step is no longer in the plan.
@@ -39,7 +41,16 @@ func RunActor(actor actors.Actor) Worker {
 
 // longSteps returns the long steps for the node of the active replica. They depend on rows only,
 // so that a change of rows is enough to start or interrupt them.
-func longSteps(_ *fsm.View, share *cairn.Share) (steps []Step) {
+func longSteps(view *fsm.View, share *cairn.Share) (steps []Step) {
+	if task := view.Task(share.ID); task.Running() && task.Kind == cairn.TaskRestore && (task.Step == fsm.RestoreReady || task.Step == fsm.RestoreCopying) {
+		steps = append(steps, Step{Action: Restore, Task: task.ID})
+	}
+	// Until a revert or a takeover is complete, the replica does not have the share's data.
+	if view.Replica(share.Active).Want.Revert == "" {
+		for _, task := range view.BackupsOf(share.ID) {
+			steps = append(steps, Step{Action: Backup, Task: task.ID})
+		}
+	}
 	if isLive(share) && share.Backups != (cairn.BackupPlan{}) {
 		steps = append(steps, Step{Action: ScheduledBackup})
 	}
@@ -107,8 +118,14 @@ func (a *Actor) Interrupt(view *fsm.View, changes []fsm.Change) {
 		return
 	}
 	for _, change := range changes {
-		if running, ok := a.running.Load(cairn.ShareID(change.Key)); ok {
-			check(cairn.ShareID(change.Key), running)
+		id := cairn.ShareID(change.Key)
+		if change.Table == fsm.TableRunningTasks {
+			if task := view.TaskByID(cairn.TaskID(change.Key)); task != nil {
+				id = task.Share
+			}
+		}
+		if running, ok := a.running.Load(id); ok {
+			check(id, running)
 		}
 	}
 }

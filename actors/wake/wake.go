@@ -87,7 +87,7 @@ func (d *Dispatcher) gather(changes []fsm.Change) {
 	for _, change := range changes {
 		switch change.Table {
 		case fsm.TableReplicas, fsm.TableShares, fsm.TableSnapshots, fsm.TableTypes, fsm.TableGroups,
-			fsm.TableGroupSnapshots, fsm.TableMoves, fsm.TableTasks:
+			fsm.TableGroupSnapshots, fsm.TableMoves, fsm.TableTasks, fsm.TableRunningTasks:
 			d.pending = append(d.pending, change)
 		}
 	}

@@ -25,8 +25,11 @@ type vault struct {
 
 type saved struct {
 	saver.Backup
-	share cairn.ShareID
-	lines string
+	share   cairn.ShareID
+	lines   string
+	task    cairn.TaskID
+	node    string
+	planned bool
 }
 
 // hourlyBackup is the plan of all shares.
@@ -35,32 +38,43 @@ var hourlyBackup = cairn.BackupPlan{When: "1h", Keep: "3", Repository: "offsite"
 // readings is how many parts a backup is read in, or written in, with time between them for anything to happen.
 const readings = 5
 
-// backups are what a process makes of the vault. It implements saver.Store.
+// backups are what a process makes of the vault. It implements saver.Copier.
 type backups struct{ *process }
 
 func (p *process) visitor() *replica.Visitor {
 	return &replica.Visitor{Actor: p.actor, Wake: p.runtime.Wake}
 }
 
-// Made implements saver.Store.
+// Made implements saver.Copier.
 func (b backups) Made(_ context.Context, _ string, share cairn.ShareID) (made []saver.Backup, err error) {
 	if b.dead.Load() {
 		return nil, errDead
 	}
 	for _, one := range b.world.vault.of(share) {
-		made = append(made, one.Backup)
+		if one.planned {
+			made = append(made, one.Backup)
+		}
 	}
 	return made, nil
 }
 
-// Make implements saver.Store. What was acknowledged before has to be in the backup, unless a failover came in between.
-func (b backups) Make(ctx context.Context, _ string, share cairn.ShareID) error {
-	w, began := b.world, time.Now()
-	view, err := b.member.ReadView(ctx)
-	if err != nil {
-		return err
+// Recover implements saver.Copier.
+func (b backups) Recover(_ context.Context, job saver.Job) (cairn.BackupResult, error) {
+	if b.dead.Load() {
+		return cairn.BackupResult{}, errDead
 	}
-	id, one, epoch := view.Share(share).Active, saved{share: share}, uint64(0)
+	for _, one := range b.world.vault.of(job.Share.ID) {
+		if one.task == job.Task {
+			return cairn.BackupResult{ID: one.ID, At: one.At}, nil
+		}
+	}
+	return cairn.BackupResult{}, nil
+}
+
+// Save implements saver.Copier. What was acknowledged before has to be in the backup, unless a failover came in between.
+func (b backups) Save(ctx context.Context, job saver.Job) (result cairn.BackupResult, err error) {
+	w, began, share := b.world, time.Now(), job.Share.ID
+	id, one, epoch := job.Share.Active, saved{share: share, task: job.Task, node: b.name, planned: job.Planned}, uint64(0)
 	err = b.visitor().Read(ctx, id, func(frozen replica.Frozen) error {
 		for n := range readings {
 			time.Sleep(w.some(scale * time.Second))
@@ -76,7 +90,7 @@ func (b backups) Make(ctx context.Context, _ string, share cairn.ShareID) error 
 	})
 	w.note("backup", "%s is backed up on %s: %v", share, b.name, err)
 	if err != nil {
-		return err
+		return result, err
 	}
 	has := strings.Split(one.lines, "\n")
 	for _, l := range w.history.acknowledged(share) {
@@ -87,13 +101,16 @@ func (b backups) Make(ctx context.Context, _ string, share cairn.ShareID) error 
 	w.vault.mu.Lock()
 	defer w.vault.mu.Unlock()
 	if b.dead.Load() {
-		return errDead
+		return result, errDead
+	}
+	if slices.ContainsFunc(w.vault.saved, func(old saved) bool { return old.task == one.task && old.node == one.node }) {
+		w.history.accuse("node %s has created a second backup for task %s", b.name, job.Task)
 	}
 	w.vault.saved = append(w.vault.saved, one)
-	return nil
+	return cairn.BackupResult{ID: one.ID, At: one.At}, nil
 }
 
-// Remove implements saver.Store.
+// Remove implements saver.Copier.
 func (b backups) Remove(_ context.Context, _ string, made []saver.Backup) error {
 	v := &b.world.vault
 	v.mu.Lock()
@@ -130,8 +147,38 @@ func (p *pool) read(id cairn.ReplicaID, snapshot cairn.SnapshotID) (cut, error) 
 	return cut{}, fmt.Errorf("snapshot %s of replica %s: %w", snapshot, id, cairn.ErrNotFound)
 }
 
-// restoreBackups makes new shares of backups, as cairn backup restore does it: under another name until all is there. So one that has its own name is whole,
-// whatever has died meanwhile.
+// requestBackups starts backup tasks, and cancels some. One that succeeds has its backup in the vault.
+func (u *users) requestBackups() {
+	for u.pause(scale * 60 * time.Second) {
+		start := &fsm.StartBackup{Share: u.shares[u.pick(len(u.shares))], Task: cairn.TaskID(u.token()), Repository: "offsite"}
+		if u.insist(start) != nil {
+			continue
+		}
+		task := u.await(start.Share, start.Task)
+		isResult := func(one saved) bool { return one.ID == task.Result && one.task == task.ID }
+		if task.State == cairn.TaskSucceeded && !slices.ContainsFunc(u.vault.of(start.Share), isResult) {
+			u.history.accuse("task %s has succeeded, and its backup %s does not exist", task.ID, task.Result)
+		}
+	}
+}
+
+// await returns the task when it has ended; sometimes it cancels it first.
+func (u *users) await(share cairn.ShareID, id cairn.TaskID) *cairn.Task {
+	if u.pick(5) == 0 && u.pause(scale*2*time.Second) {
+		_ = u.insist(&fsm.StopTask{Share: share, Task: id}) // it may have ended
+	}
+	for u.pause(scale * time.Second) {
+		if p := u.any(); p != nil {
+			if task := p.member.View().TaskByID(id); task != nil && !task.Running() {
+				u.note(fmt.Sprint(task.Kind, " task ", task.State), "task %s of %s, after %d attempts: %s", id, share, task.Attempts, task.Fault.Message)
+				return task
+			}
+		}
+	}
+	return &cairn.Task{}
+}
+
+// restoreBackups creates shares from backups. One whose task succeeds is complete, whatever has died meanwhile.
 func (u *users) restoreBackups() {
 	for n := 1; u.pause(scale * 30 * time.Second); n++ {
 		all, home := u.vault.of(""), u.any()
@@ -139,9 +186,14 @@ func (u *users) restoreBackups() {
 			continue
 		}
 		from, id := all[u.pick(len(all))], cairn.ShareID(fmt.Sprint("restored-", n))
-		err := u.restore(id, home.self, from)
-		u.note("restored backup", "backup %s as share %s on %s: %v", from.ID, id, home.name, err)
-		for err == nil && u.pause(scale*time.Second) {
+		start := &fsm.StartRestore{Task: cairn.TaskID(u.token()), Repository: "offsite", Backup: from.ID, Size: 1 << 30}
+		start.Create.Create = fsm.CreateShare{Share: cairn.Share{
+			ID: id, Project: cairn.DefaultProject, Name: string(id), Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: "single", Size: 1 << 30, Pinned: true,
+		}, Replicas: []fsm.Placement{{ID: copyOf(id), Pool: cairn.MakePoolID(home.self, "tank")}}}
+		if u.insist(start) != nil || u.await(id, start.Task).State != cairn.TaskSucceeded {
+			continue // checkBackups looks for what is left
+		}
+		for u.pause(scale * time.Second) {
 			u.mu.Lock()
 			lines, unread := u.contents(&cairn.Replica{ID: copyOf(id), Node: home.self}, "")
 			u.mu.Unlock()
@@ -153,42 +205,28 @@ func (u *users) restoreBackups() {
 			}
 			break
 		}
-		_ = u.insist(&fsm.DeleteShare{ID: id, Snapshots: true}) // checkBackups looks for what is left
+		_ = u.insist(&fsm.DeleteShare{ID: id, Snapshots: true})
 	}
 }
 
 func copyOf(share cairn.ShareID) cairn.ReplicaID { return cairn.ReplicaID(share + "-r1") }
 
-func (u *users) restore(id cairn.ShareID, home cairn.NodeID, from saved) error {
-	name := string(id)
-	if err := u.insist(&fsm.CreateShare{Share: cairn.Share{
-		ID: id, Project: cairn.DefaultProject, Name: name + cairn.Restoring, Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: "single", Size: 1 << 30,
-	}, Replicas: []fsm.Placement{{ID: copyOf(id), Pool: cairn.MakePoolID(home, "tank")}}}); err != nil {
-		return err
+// Restore implements saver.Copier. It appends, so that data of an earlier attempt would show.
+func (b backups) Restore(ctx context.Context, job saver.Job) ([]string, error) {
+	all := b.world.vault.of("")
+	at := slices.IndexFunc(all, func(one saved) bool { return one.ID == job.Backup })
+	if at < 0 {
+		return nil, fmt.Errorf("backup %s: %w", job.Backup, cairn.ErrNotFound)
 	}
-	for range 100 {
-		u.mu.Lock()
-		serving := u.serving(id)
-		u.mu.Unlock()
-		if len(serving) > 0 {
-			if err := serving[0].fill(u.ctx, id, from.lines); err != nil {
-				return err
-			}
-			return u.insist(&fsm.UpdateShare{ID: id, Name: &name})
-		}
-		if !u.pause(scale * time.Second) {
-			break
-		}
-	}
-	return fmt.Errorf("share %s: is not served: %w", id, cairn.ErrUnavailable)
-}
-
-func (p *process) fill(ctx context.Context, share cairn.ShareID, lines string) error {
-	return p.visitor().Fill(ctx, copyOf(share), func(found drivers.Object) error {
+	lines := all[at].lines
+	return nil, b.visitor().RestoreInto(ctx, job.Share.Active, func(ctx context.Context, found drivers.Object) error {
 		for n := range readings {
-			time.Sleep(p.world.some(scale * time.Second))
-			if err := p.pool.change(ctx, found.ID, found.Epoch, func(o *object) error {
-				o.lines = lines[:len(lines)*(n+1)/readings]
+			time.Sleep(b.world.some(scale * time.Second))
+			if _, isServed := b.exporter.writable(job.Share.ID); isServed {
+				b.world.history.accuse("share %s is served during its restore", job.Share.ID)
+			}
+			if err := b.pool.change(ctx, found.ID, found.Epoch, func(o *object) error {
+				o.lines += lines[len(lines)*n/readings : len(lines)*(n+1)/readings]
 				return nil
 			}); err != nil {
 				return err
@@ -220,7 +258,7 @@ func (u *users) insist(c fsm.Command) error {
 func (t *trouble) checkBackups() {
 	for _, share := range slices.Concat(t.shares, t.turns) {
 		t.wait("a backup of "+string(share), scale*2*time.Minute, func() bool {
-			return slices.ContainsFunc(t.vault.of(share), func(one saved) bool { return time.Since(time.Unix(0, one.At)) < 2*time.Hour })
+			return slices.ContainsFunc(t.vault.of(share), func(one saved) bool { return one.planned && time.Since(time.Unix(0, one.At)) < 2*time.Hour })
 		})
 	}
 	t.wait("nothing is left of backups", scale*5*time.Minute, func() bool {

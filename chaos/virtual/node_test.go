@@ -155,9 +155,7 @@ func (m *machine) boot() *process {
 		Node: p.self, Viewer: p.member, Applier: p.member, Now: m.now, NewID: w.token, Patience: scale,
 		Barrier: &barrier.Coordinator{Self: p.self, Storage: visitor, Conn: p.member.Reach, Patience: scale},
 	})
-	shares.Workers = map[share.Action]share.Worker{
-		share.ScheduledBackup: share.RunActor(&saver.Actor{Node: p.self, Viewer: p.member, Store: backups{p}, Now: m.now, Turns: make(chan struct{}, 2), Patience: scale}),
-	}
+	saver.Register(shares, backups{p}, nil)
 	p.runtime.Handle(share.KindWork, shares.Work())
 	p.copies = replication.NewServer(replication.ServerConfig{Self: p.self, Viewer: p.member, Source: p.actor, Hints: hints, Caller: cluster.Caller})
 	watcher := &replication.Watcher{Self: p.self, State: p.member.Machine(), Conn: p.conns.Conn, Wake: func(id cairn.ReplicaID) { p.wake(actors.Key{Kind: cairn.KindReplica, ID: string(id)}) }}

@@ -39,6 +39,7 @@ func (w *world) invite() *users {
 		u.running.Go(u.writeInTurn)
 		u.running.Go(u.restoreBackups) // into single copies, which an older image of a machine would lose
 	}
+	u.running.Go(u.requestBackups)
 	u.running.Go(u.countWriters)
 	return u
 }

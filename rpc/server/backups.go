@@ -36,30 +36,6 @@ type backupService struct {
 	*Server
 }
 
-// CreateBackup is described in the proto file. Any node can answer: the one that serves the share does it all.
-func (s *backupService) CreateBackup(ctx context.Context, req *pb.CreateBackupRequest) (*pb.CreateBackupResponse, error) {
-	if err := checkRepository(req.GetRepository()); err != nil {
-		return nil, err
-	}
-	v, err := s.view(ctx, nil)
-	if err != nil {
-		return nil, err
-	}
-	share, err := callerOf(ctx).share(v, req.GetShare(), req.GetProject())
-	if err != nil {
-		return nil, err
-	}
-	node, err := homeOf(v, share)
-	if err != nil {
-		return nil, err
-	}
-	made, err := s.cfg.Backups.Save(ctx, node, share.ID, req.GetRepository())
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", share.Ref(), err)
-	}
-	return &pb.CreateBackupResponse{Backup: made}, nil
-}
-
 func checkRepository(name string) error { return cairn.CheckName("repository", name) }
 
 // homeOf is the node that serves a share which can be used.
@@ -106,17 +82,19 @@ func (s *backupService) DeleteBackup(ctx context.Context, req *pb.DeleteBackupRe
 	if err := checkRepository(req.GetRepository()); err != nil {
 		return nil, err
 	}
+	if req.GetMutation().GetDryRun() {
+		_, err := s.findBackup(ctx, req.GetRepository(), req.GetId())
+		return &pb.DeleteBackupResponse{}, err
+	}
 	if err := s.cfg.Backups.Delete(ctx, req.GetRepository(), req.GetId()); err != nil {
 		return nil, err
 	}
 	return &pb.DeleteBackupResponse{}, nil
 }
 
-// RestoreBackup is described in the proto file. The name keeps it away from shares that somebody uses.
-func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackupRequest) (*pb.RestoreBackupResponse, error) {
-	if err := checkRepository(req.GetRepository()); err != nil {
-		return nil, err
-	}
+// restoreInto serves clients of earlier releases, which create the share themselves. Its name keeps
+// the restore away from shares that are in use.
+func (s *backupService) restoreInto(ctx context.Context, req *pb.RestoreBackupRequest) (*pb.RestoreBackupResponse, error) {
 	v, err := s.view(ctx, nil)
 	if err != nil {
 		return nil, err
@@ -133,6 +111,9 @@ func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackup
 		return nil, err
 	}
 	answer := &pb.RestoreBackupResponse{}
+	if req.GetMutation().GetDryRun() {
+		return answer, nil
+	}
 	if checker, ok := s.cfg.Backups.(BackupChecker); ok {
 		answer.Warnings, err = checker.LoadChecked(ctx, node, share.ID, req.GetRepository(), req.GetId())
 	} else {

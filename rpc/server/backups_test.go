@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -58,5 +59,60 @@ func TestRestoreWantsANewShare(t *testing.T) {
 	_, err := api.Backups().RestoreBackup(t.Context(), &pb.RestoreBackupRequest{Share: "docs", Repository: "offsite", Id: "4bba301e"})
 	if !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(err.Error(), cairn.Restoring) {
 		t.Errorf("into a share that is in use: %v", err)
+	}
+}
+
+// The same token returns the same task, also through a node that does not lead.
+func TestBackupTasks(t *testing.T) {
+	c := newCluster(t, 2)
+	api, ctx := c.admin("n2"), t.Context()
+	c.share(api, "docs", gib)
+	c.settle()
+	var tasks []string
+	for _, token := range []string{"a", "a", "b"} {
+		response, err := api.Backups().CreateBackup(ctx, &pb.CreateBackupRequest{Mutation: &pb.Mutation{Token: token}, Share: "docs", Repository: "offsite", NoWait: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		tasks = append(tasks, response.GetTask().GetId())
+	}
+	if tasks[0] != tasks[1] || tasks[0] == tasks[2] {
+		t.Errorf("tasks of the tokens a, a and b: %q", tasks)
+	}
+	view := c.machine.View()
+	c.must(&fsm.EndAttempt{Node: view.Replica(view.Share(view.TaskByID(cairn.TaskID(tasks[0])).Share).Active).Node, Task: cairn.TaskID(tasks[0]), Saved: cairn.BackupResult{ID: "b1", Stored: 7}})
+	response, err := api.Backups().CreateBackup(ctx, &pb.CreateBackupRequest{Mutation: &pb.Mutation{Token: "a"}, Share: "docs", Repository: "offsite"})
+	if b := response.GetBackup(); err != nil || b.GetId() != "b1" || b.GetStored() != 7 || b.GetShare() != "docs" {
+		t.Errorf("the blocking call: %v, %v", response, err)
+	}
+}
+
+// A full share is restored with extra space, unless the quota has none.
+func TestRestoreSizes(t *testing.T) {
+	c := newCluster(t, 1)
+	api := c.admin("n1")
+	restore := func(name, token string, dry bool) (*pb.RestoreBackupResponse, error) {
+		return api.Backups().RestoreBackup(t.Context(), &pb.RestoreBackupRequest{
+			Mutation: &pb.Mutation{Token: token, DryRun: dry}, Name: name, Repository: "offsite", Id: "b1", NoWait: true,
+			Backup: &pb.Backup{Id: "b1", Share: "docs", Size: gib, Bytes: gib},
+		})
+	}
+	if _, err := restore("docs", "dry", true); err != nil || len(c.shares()) > 0 {
+		t.Fatalf("dry run: %v, shares %q", err, c.shares())
+	}
+	first, err := restore("docs", "a", false)
+	if share := first.GetShare(); err != nil || share.GetStatus() != "restoring" || share.GetSize() <= gib || first.GetTask().GetSize() != gib {
+		t.Fatalf("%v, %v", first, err)
+	}
+	if again, err := restore("docs", "a", false); err != nil || again.GetTask().GetId() != first.GetTask().GetId() {
+		t.Errorf("with the same token: %v, %v", again, err)
+	}
+	if _, err := restore("docs", "b", false); !errors.Is(err, cairn.ErrExists) {
+		t.Errorf("with another token: %v", err)
+	}
+	limits := cairn.Limits{Shares: 9, Bytes: first.GetShare().GetSize() + gib}
+	c.must(&fsm.SetQuota{Quota: cairn.Quota{Project: cairn.DefaultProject, Limits: limits}})
+	if tight, err := restore("tight", "c", false); err != nil || tight.GetShare().GetSize() != gib {
+		t.Errorf("with a tight quota: %v, %v", tight, err)
 	}
 }

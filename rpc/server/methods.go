@@ -98,10 +98,10 @@ var methods = map[string]rule{
 	pb.GroupService_RevertGroup_FullMethodName:         {cairn.UserMember, scopeProject, isChange},
 	pb.GroupService_PromoteGroup_FullMethodName:        {cairn.UserOperator, scopeProject, isChange},
 
-	pb.BackupService_CreateBackup_FullMethodName:    {cairn.UserOperator, scopeCluster, isLocalChange},
+	pb.BackupService_CreateBackup_FullMethodName:    {cairn.UserOperator, scopeCluster, isChange},
 	pb.BackupService_ListBackups_FullMethodName:     {cairn.UserOperator, scopeCluster, isRead},
 	pb.BackupService_DeleteBackup_FullMethodName:    {cairn.UserOperator, scopeCluster, isLocalChange},
-	pb.BackupService_RestoreBackup_FullMethodName:   {cairn.UserOperator, scopeCluster, isLocalChange},
+	pb.BackupService_RestoreBackup_FullMethodName:   {cairn.UserOperator, scopeCluster, isChange},
 	pb.BackupService_PlanBackups_FullMethodName:     {cairn.UserOperator, scopeCluster, isChange},
 	pb.BackupService_ListBackupPlans_FullMethodName: {cairn.UserOperator, scopeCluster, isRead},
 

@@ -131,6 +131,7 @@ func (s *Server) progress(ctx context.Context, v *fsm.View, tasks ...*pb.Task) {
 			receivers[task], replicas = id, append(replicas, r)
 		}
 	}
+	s.addCopyProgress(ctx, v, tasks)
 	states := s.syncStates(ctx, v, replicas)
 	for task, id := range receivers {
 		if state := states[id]; state != nil {

@@ -48,12 +48,12 @@ func lengthy(ctx context.Context) (context.Context, context.CancelFunc) {
 }
 
 func (a *App) backupCreate() *cobra.Command {
-	in := &pb.CreateBackupRequest{}
+	in, wait := &pb.CreateBackupRequest{}, true
 	cmd := a.command(spec{
 		use: "create", args: []arg{anyShareArg}, short: "Back up a share now",
 		long: `Back up a share or volume as it is now, while clients use it. REPO is a restic repository from a section [backup.REPO]
-in the configuration of the share's node. Only new data is stored there. The command returns when the backup is complete;
-if it is interrupted, there is no backup.`,
+in the configuration of the share's node. Only new data is stored there. The command returns when the backup is complete.
+If it is interrupted, the backup continues; cairn task cancel stops it.`,
 		example: "cairn backup create docs --to offsite",
 		takes:   prints | inProject | endless,
 		run: func(ctx context.Context, r *request, args []string) error {
@@ -62,17 +62,21 @@ if it is interrupted, there is no backup.`,
 			}
 			ctx, cancel := lengthy(ctx)
 			defer cancel()
-			in.Share = bare(cairn.KindShare, args[0])
+			in.Share, in.NoWait = bare(cairn.KindShare, args[0]), !wait
 			answer, err := r.CreateBackup(ctx, in)
 			if err != nil {
 				return err
 			}
 			made := answer.GetBackup()
+			if made == nil {
+				return r.print(taskView(map[string]string{answer.GetTask().GetShare(): in.GetShare()}).row(answer.GetTask()))
+			}
 			r.notef("%s of data, %s of it new, in %s", cairn.FormatSize(made.GetBytes()), cairn.FormatSize(made.GetStored()), made.GetRepository())
 			return r.print(backupView.row(made))
 		},
 	})
 	cmd.Flags().StringVar(&in.Repository, "to", "", "the repository, `REPO`")
+	cmd.Flags().BoolVar(&wait, "wait", true, "wait until it is done; --wait=false prints the task when it has started")
 	return cmd
 }
 

@@ -24,6 +24,9 @@ func saved() []*pb.Backup {
 }
 
 func (l *lab) CreateBackup(_ context.Context, in *pb.CreateBackupRequest) (*pb.CreateBackupResponse, error) {
+	if in.GetNoWait() {
+		return &pb.CreateBackupResponse{Task: &pb.Task{Id: "task-1", Share: docsID, Kind: "backup", State: "running", Step: "starting", StartedAt: ago(0)}}, nil
+	}
 	made := saved()[3]
 	made.CreatedAt, made.Bytes, made.Stored = ago(0), 3<<30, 12<<20
 	return &pb.CreateBackupResponse{Backup: made}, nil
@@ -40,13 +43,23 @@ func (l *lab) DeleteBackup(context.Context, *pb.DeleteBackupRequest) (*pb.Delete
 	return &pb.DeleteBackupResponse{}, nil
 }
 
-// RestoreBackup wants a share that is there.
+// RestoreBackup answers as an earlier release does if the name is "old".
 func (l *lab) RestoreBackup(_ context.Context, in *pb.RestoreBackupRequest) (*pb.RestoreBackupResponse, error) {
 	return locked(l, func() (*pb.RestoreBackupResponse, error) {
-		if share, err := l.findShare(in.GetShare()); err != nil || share.GetStatus() != "available" {
-			return nil, errs.ToStatus(fmt.Errorf("share %s: %w", in.GetShare(), cairn.ErrPrecondition))
+		if in.GetName() == "old" {
+			return nil, errs.ToStatus(fmt.Errorf("share: name or ID is missing: %w", cairn.ErrInvalid))
 		}
-		return &pb.RestoreBackupResponse{}, nil
+		if _, err := l.findShare(in.GetName()); err == nil {
+			return nil, errs.ToStatus(fmt.Errorf("share/%s: %w", in.GetName(), cairn.ErrExists))
+		}
+		share := docsShare()
+		if in.GetBackup().GetProtocol() == "nbd" {
+			share = dbVolume()
+		}
+		share.Id, share.Name, share.CreatedAt = mediaID+"9", in.GetName(), ago(0)
+		l.shares = append(l.shares, share)
+		task := &pb.Task{Id: "task-1", Share: share.GetId(), Kind: "restore", State: "succeeded"}
+		return &pb.RestoreBackupResponse{Share: share, Task: task}, nil
 	})
 }
 

@@ -22,6 +22,7 @@ import (
 	"github.com/cairn-storage/cairn/actors/group"
 	"github.com/cairn-storage/cairn/actors/leader"
 	"github.com/cairn-storage/cairn/actors/replica"
+	"github.com/cairn-storage/cairn/actors/saver"
 	"github.com/cairn-storage/cairn/actors/share"
 	"github.com/cairn-storage/cairn/actors/wake"
 	"github.com/cairn-storage/cairn/audit"
@@ -207,7 +208,7 @@ func (n *Node) assemble(ctx context.Context) error {
 	if err != nil {
 		return errIn("log", err)
 	}
-	n.runtime = actors.New(actors.Config{Logger: n.logger})
+	n.runtime = actors.New(actors.Config{Logger: n.logger, PassTimeout: saver.MaxDuration})
 	n.runtime.Handle(cairn.KindReplica, traces.Actor(cairn.KindReplica, n.loops.Actor(cairn.LoopReconcile, loops.Within(copyLimit), actor), n.shareOfReplica))
 	n.runtime.Handle(cairn.KindPool, n.loops.Actor(cairn.LoopSweep, loops.Within(sweepLimit), &replica.Sweeper{Actor: actor, Wake: n.runtime.Wake}))
 	shares := &share.Actor{

@@ -174,7 +174,11 @@ type CreateBackupRequest struct {
 	// Project of a name; empty means the caller's.
 	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
 	// Name of the repository.
-	Repository    string `protobuf:"bytes,3,opt,name=repository,proto3" json:"repository,omitempty"`
+	Repository string `protobuf:"bytes,3,opt,name=repository,proto3" json:"repository,omitempty"`
+	// Token and dry run.
+	Mutation *Mutation `protobuf:"bytes,4,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// Return when the task has started.
+	NoWait        bool `protobuf:"varint,5,opt,name=no_wait,json=noWait,proto3" json:"no_wait,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -230,11 +234,27 @@ func (x *CreateBackupRequest) GetRepository() string {
 	return ""
 }
 
+func (x *CreateBackupRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *CreateBackupRequest) GetNoWait() bool {
+	if x != nil {
+		return x.NoWait
+	}
+	return false
+}
+
 // CreateBackupResponse holds the backup.
 type CreateBackupResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The backup.
-	Backup        *Backup `protobuf:"bytes,1,opt,name=backup,proto3" json:"backup,omitempty"`
+	// The backup; absent with no_wait, and in a dry run.
+	Backup *Backup `protobuf:"bytes,1,opt,name=backup,proto3" json:"backup,omitempty"`
+	// Its result is the backup's ID. Absent while a node runs an earlier release.
+	Task          *Task `protobuf:"bytes,2,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -272,6 +292,13 @@ func (*CreateBackupResponse) Descriptor() ([]byte, []int) {
 func (x *CreateBackupResponse) GetBackup() *Backup {
 	if x != nil {
 		return x.Backup
+	}
+	return nil
+}
+
+func (x *CreateBackupResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
 	}
 	return nil
 }
@@ -392,7 +419,9 @@ type DeleteBackupRequest struct {
 	// Name of the repository.
 	Repository string `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
 	// ID of the backup.
-	Id            string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	// Dry run. The deletion is no command of the cluster, so a repeated request fails with NOT_FOUND.
+	Mutation      *Mutation `protobuf:"bytes,3,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -441,6 +470,13 @@ func (x *DeleteBackupRequest) GetId() string {
 	return ""
 }
 
+func (x *DeleteBackupRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
 // DeleteBackupResponse has no fields.
 type DeleteBackupResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -481,12 +517,28 @@ func (*DeleteBackupResponse) Descriptor() ([]byte, []int) {
 // RestoreBackupRequest says what goes where.
 type RestoreBackupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ID of the new share.
+	// For clients of earlier releases, instead of name: ID of an empty share whose name ends with ".restore". That restore has no task.
 	Share string `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
 	// Name of the repository.
 	Repository string `protobuf:"bytes,2,opt,name=repository,proto3" json:"repository,omitempty"`
 	// ID of the backup.
-	Id            string `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
+	Id string `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
+	// Token and dry run.
+	Mutation *Mutation `protobuf:"bytes,4,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// Name of the new share or volume.
+	Name string `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`
+	// Its project; empty means the caller's.
+	Project string `protobuf:"bytes,6,opt,name=project,proto3" json:"project,omitempty"`
+	// Bytes; 0 means as in the backup, with extra space during the restore if that is needed.
+	Size int64 `protobuf:"varint,7,opt,name=size,proto3" json:"size,omitempty"`
+	// Empty means as in the backup.
+	Type string `protobuf:"bytes,8,opt,name=type,proto3" json:"type,omitempty"`
+	// Empty means as in the backup.
+	Protocol string `protobuf:"bytes,9,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// The backup as ListBackups returned it. Without it, the leader needs the repository to look it up.
+	Backup *Backup `protobuf:"bytes,10,opt,name=backup,proto3" json:"backup,omitempty"`
+	// Return when the task has started.
+	NoWait        bool `protobuf:"varint,11,opt,name=no_wait,json=noWait,proto3" json:"no_wait,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -542,11 +594,71 @@ func (x *RestoreBackupRequest) GetId() string {
 	return ""
 }
 
-// RestoreBackupResponse reports a completed restore.
+func (x *RestoreBackupRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *RestoreBackupRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RestoreBackupRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *RestoreBackupRequest) GetSize() int64 {
+	if x != nil {
+		return x.Size
+	}
+	return 0
+}
+
+func (x *RestoreBackupRequest) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
+func (x *RestoreBackupRequest) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
+func (x *RestoreBackupRequest) GetBackup() *Backup {
+	if x != nil {
+		return x.Backup
+	}
+	return nil
+}
+
+func (x *RestoreBackupRequest) GetNoWait() bool {
+	if x != nil {
+		return x.NoWait
+	}
+	return false
+}
+
+// RestoreBackupResponse holds the new share.
 type RestoreBackupResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// What may differ from the original, one line each.
-	Warnings      []string `protobuf:"bytes,1,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Warnings []string `protobuf:"bytes,1,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// The share; absent if the request has no name.
+	Share *Share `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
+	// The restore; absent if the request has no name.
+	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -584,6 +696,20 @@ func (*RestoreBackupResponse) Descriptor() ([]byte, []int) {
 func (x *RestoreBackupResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *RestoreBackupResponse) GetShare() *Share {
+	if x != nil {
+		return x.Share
+	}
+	return nil
+}
+
+func (x *RestoreBackupResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
 	}
 	return nil
 }
@@ -912,7 +1038,7 @@ var File_cairn_v1_backup_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x15cairn/v1/backup.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xa8\x02\n" +
+	"\x15cairn/v1/backup.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\xa8\x02\n" +
 	"\x06Backup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1e\n" +
 	"\n" +
@@ -929,15 +1055,18 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\x04host\x18\n" +
 	" \x01(\tR\x04host\x12\x14\n" +
 	"\x05bytes\x18\v \x01(\x03R\x05bytes\x12\x16\n" +
-	"\x06stored\x18\f \x01(\x03R\x06stored\"e\n" +
+	"\x06stored\x18\f \x01(\x03R\x06stored\"\xae\x01\n" +
 	"\x13CreateBackupRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x03 \x01(\tR\n" +
-	"repository\"@\n" +
+	"repository\x12.\n" +
+	"\bmutation\x18\x04 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x17\n" +
+	"\ano_wait\x18\x05 \x01(\bR\x06noWait\"d\n" +
 	"\x14CreateBackupResponse\x12(\n" +
-	"\x06backup\x18\x01 \x01(\v2\x10.cairn.v1.BackupR\x06backup\"N\n" +
+	"\x06backup\x18\x01 \x01(\v2\x10.cairn.v1.BackupR\x06backup\x12\"\n" +
+	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"N\n" +
 	"\x12ListBackupsRequest\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
@@ -945,21 +1074,33 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\aproject\x18\x02 \x01(\tR\aproject\"]\n" +
 	"\x13ListBackupsResponse\x12*\n" +
 	"\abackups\x18\x01 \x03(\v2\x10.cairn.v1.BackupR\abackups\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"E\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"u\n" +
 	"\x13DeleteBackupRequest\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
 	"repository\x12\x0e\n" +
-	"\x02id\x18\x02 \x01(\tR\x02id\"\x16\n" +
-	"\x14DeleteBackupResponse\"\\\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\x12.\n" +
+	"\bmutation\x18\x03 \x01(\v2\x12.cairn.v1.MutationR\bmutation\"\x16\n" +
+	"\x14DeleteBackupResponse\"\xc1\x02\n" +
 	"\x14RestoreBackupRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x02 \x01(\tR\n" +
 	"repository\x12\x0e\n" +
-	"\x02id\x18\x03 \x01(\tR\x02id\"3\n" +
+	"\x02id\x18\x03 \x01(\tR\x02id\x12.\n" +
+	"\bmutation\x18\x04 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
+	"\x04name\x18\x05 \x01(\tR\x04name\x12\x18\n" +
+	"\aproject\x18\x06 \x01(\tR\aproject\x12\x12\n" +
+	"\x04size\x18\a \x01(\x03R\x04size\x12\x12\n" +
+	"\x04type\x18\b \x01(\tR\x04type\x12\x1a\n" +
+	"\bprotocol\x18\t \x01(\tR\bprotocol\x12(\n" +
+	"\x06backup\x18\n" +
+	" \x01(\v2\x10.cairn.v1.BackupR\x06backup\x12\x17\n" +
+	"\ano_wait\x18\v \x01(\bR\x06noWait\"~\n" +
 	"\x15RestoreBackupResponse\x12\x1a\n" +
-	"\bwarnings\x18\x01 \x03(\tR\bwarnings\"\x84\x01\n" +
+	"\bwarnings\x18\x01 \x03(\tR\bwarnings\x12%\n" +
+	"\x05share\x18\x02 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\"\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x84\x01\n" +
 	"\n" +
 	"BackupPlan\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +
@@ -1022,32 +1163,41 @@ var file_cairn_v1_backup_proto_goTypes = []any{
 	(*ListBackupPlansRequest)(nil),  // 12: cairn.v1.ListBackupPlansRequest
 	(*ListBackupPlansResponse)(nil), // 13: cairn.v1.ListBackupPlansResponse
 	(*Mutation)(nil),                // 14: cairn.v1.Mutation
-	(*Read)(nil),                    // 15: cairn.v1.Read
+	(*Task)(nil),                    // 15: cairn.v1.Task
+	(*Share)(nil),                   // 16: cairn.v1.Share
+	(*Read)(nil),                    // 17: cairn.v1.Read
 }
 var file_cairn_v1_backup_proto_depIdxs = []int32{
-	0,  // 0: cairn.v1.CreateBackupResponse.backup:type_name -> cairn.v1.Backup
-	0,  // 1: cairn.v1.ListBackupsResponse.backups:type_name -> cairn.v1.Backup
-	14, // 2: cairn.v1.PlanBackupsRequest.mutation:type_name -> cairn.v1.Mutation
-	9,  // 3: cairn.v1.PlanBackupsResponse.plan:type_name -> cairn.v1.BackupPlan
-	15, // 4: cairn.v1.ListBackupPlansRequest.read:type_name -> cairn.v1.Read
-	9,  // 5: cairn.v1.ListBackupPlansResponse.plans:type_name -> cairn.v1.BackupPlan
-	1,  // 6: cairn.v1.BackupService.CreateBackup:input_type -> cairn.v1.CreateBackupRequest
-	3,  // 7: cairn.v1.BackupService.ListBackups:input_type -> cairn.v1.ListBackupsRequest
-	5,  // 8: cairn.v1.BackupService.DeleteBackup:input_type -> cairn.v1.DeleteBackupRequest
-	7,  // 9: cairn.v1.BackupService.RestoreBackup:input_type -> cairn.v1.RestoreBackupRequest
-	10, // 10: cairn.v1.BackupService.PlanBackups:input_type -> cairn.v1.PlanBackupsRequest
-	12, // 11: cairn.v1.BackupService.ListBackupPlans:input_type -> cairn.v1.ListBackupPlansRequest
-	2,  // 12: cairn.v1.BackupService.CreateBackup:output_type -> cairn.v1.CreateBackupResponse
-	4,  // 13: cairn.v1.BackupService.ListBackups:output_type -> cairn.v1.ListBackupsResponse
-	6,  // 14: cairn.v1.BackupService.DeleteBackup:output_type -> cairn.v1.DeleteBackupResponse
-	8,  // 15: cairn.v1.BackupService.RestoreBackup:output_type -> cairn.v1.RestoreBackupResponse
-	11, // 16: cairn.v1.BackupService.PlanBackups:output_type -> cairn.v1.PlanBackupsResponse
-	13, // 17: cairn.v1.BackupService.ListBackupPlans:output_type -> cairn.v1.ListBackupPlansResponse
-	12, // [12:18] is the sub-list for method output_type
-	6,  // [6:12] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	14, // 0: cairn.v1.CreateBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 1: cairn.v1.CreateBackupResponse.backup:type_name -> cairn.v1.Backup
+	15, // 2: cairn.v1.CreateBackupResponse.task:type_name -> cairn.v1.Task
+	0,  // 3: cairn.v1.ListBackupsResponse.backups:type_name -> cairn.v1.Backup
+	14, // 4: cairn.v1.DeleteBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	14, // 5: cairn.v1.RestoreBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 6: cairn.v1.RestoreBackupRequest.backup:type_name -> cairn.v1.Backup
+	16, // 7: cairn.v1.RestoreBackupResponse.share:type_name -> cairn.v1.Share
+	15, // 8: cairn.v1.RestoreBackupResponse.task:type_name -> cairn.v1.Task
+	14, // 9: cairn.v1.PlanBackupsRequest.mutation:type_name -> cairn.v1.Mutation
+	9,  // 10: cairn.v1.PlanBackupsResponse.plan:type_name -> cairn.v1.BackupPlan
+	17, // 11: cairn.v1.ListBackupPlansRequest.read:type_name -> cairn.v1.Read
+	9,  // 12: cairn.v1.ListBackupPlansResponse.plans:type_name -> cairn.v1.BackupPlan
+	1,  // 13: cairn.v1.BackupService.CreateBackup:input_type -> cairn.v1.CreateBackupRequest
+	3,  // 14: cairn.v1.BackupService.ListBackups:input_type -> cairn.v1.ListBackupsRequest
+	5,  // 15: cairn.v1.BackupService.DeleteBackup:input_type -> cairn.v1.DeleteBackupRequest
+	7,  // 16: cairn.v1.BackupService.RestoreBackup:input_type -> cairn.v1.RestoreBackupRequest
+	10, // 17: cairn.v1.BackupService.PlanBackups:input_type -> cairn.v1.PlanBackupsRequest
+	12, // 18: cairn.v1.BackupService.ListBackupPlans:input_type -> cairn.v1.ListBackupPlansRequest
+	2,  // 19: cairn.v1.BackupService.CreateBackup:output_type -> cairn.v1.CreateBackupResponse
+	4,  // 20: cairn.v1.BackupService.ListBackups:output_type -> cairn.v1.ListBackupsResponse
+	6,  // 21: cairn.v1.BackupService.DeleteBackup:output_type -> cairn.v1.DeleteBackupResponse
+	8,  // 22: cairn.v1.BackupService.RestoreBackup:output_type -> cairn.v1.RestoreBackupResponse
+	11, // 23: cairn.v1.BackupService.PlanBackups:output_type -> cairn.v1.PlanBackupsResponse
+	13, // 24: cairn.v1.BackupService.ListBackupPlans:output_type -> cairn.v1.ListBackupPlansResponse
+	19, // [19:25] is the sub-list for method output_type
+	13, // [13:19] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_backup_proto_init() }
@@ -1056,6 +1206,7 @@ func file_cairn_v1_backup_proto_init() {
 		return
 	}
 	file_cairn_v1_common_proto_init()
+	file_cairn_v1_share_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

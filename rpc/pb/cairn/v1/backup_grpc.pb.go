@@ -33,13 +33,14 @@ const (
 //
 // BackupService keeps copies of shares and volumes outside the cluster, in repositories of restic that the nodes' configurations name.
 type BackupServiceClient interface {
-	// CreateBackup backs a share up as it is now, from the node that serves it. It answers when the backup is whole.
+	// CreateBackup backs a share up as it is now, from the node that serves it. It returns when the backup is complete, unless no_wait is set.
+	// The backup continues if the caller goes away. The backups of one share run one after the other.
 	CreateBackup(ctx context.Context, in *CreateBackupRequest, opts ...grpc.CallOption) (*CreateBackupResponse, error)
 	// ListBackups returns the backups in a repository, as the node that is asked finds them.
 	ListBackups(ctx context.Context, in *ListBackupsRequest, opts ...grpc.CallOption) (*ListBackupsResponse, error)
 	// DeleteBackup removes a backup, and what no other one needs of it.
 	DeleteBackup(ctx context.Context, in *DeleteBackupRequest, opts ...grpc.CallOption) (*DeleteBackupResponse, error)
-	// RestoreBackup fills a new share, whose name ends with ".restore", with what a backup has. It answers when everything is there.
+	// RestoreBackup creates a share from a backup. It returns when the share is available, unless no_wait is set. If the restore fails, the share is deleted.
 	RestoreBackup(ctx context.Context, in *RestoreBackupRequest, opts ...grpc.CallOption) (*RestoreBackupResponse, error)
 	// PlanBackups says when a share is backed up, and which of these backups stay.
 	PlanBackups(ctx context.Context, in *PlanBackupsRequest, opts ...grpc.CallOption) (*PlanBackupsResponse, error)
@@ -121,13 +122,14 @@ func (c *backupServiceClient) ListBackupPlans(ctx context.Context, in *ListBacku
 //
 // BackupService keeps copies of shares and volumes outside the cluster, in repositories of restic that the nodes' configurations name.
 type BackupServiceServer interface {
-	// CreateBackup backs a share up as it is now, from the node that serves it. It answers when the backup is whole.
+	// CreateBackup backs a share up as it is now, from the node that serves it. It returns when the backup is complete, unless no_wait is set.
+	// The backup continues if the caller goes away. The backups of one share run one after the other.
 	CreateBackup(context.Context, *CreateBackupRequest) (*CreateBackupResponse, error)
 	// ListBackups returns the backups in a repository, as the node that is asked finds them.
 	ListBackups(context.Context, *ListBackupsRequest) (*ListBackupsResponse, error)
 	// DeleteBackup removes a backup, and what no other one needs of it.
 	DeleteBackup(context.Context, *DeleteBackupRequest) (*DeleteBackupResponse, error)
-	// RestoreBackup fills a new share, whose name ends with ".restore", with what a backup has. It answers when everything is there.
+	// RestoreBackup creates a share from a backup. It returns when the share is available, unless no_wait is set. If the restore fails, the share is deleted.
 	RestoreBackup(context.Context, *RestoreBackupRequest) (*RestoreBackupResponse, error)
 	// PlanBackups says when a share is backed up, and which of these backups stay.
 	PlanBackups(context.Context, *PlanBackupsRequest) (*PlanBackupsResponse, error)

@@ -233,11 +233,94 @@ func (x *LoadShareResponse) GetWarnings() []string {
 	return nil
 }
 
+// ReadCopyProgressRequest has no fields.
+type ReadCopyProgressRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadCopyProgressRequest) Reset() {
+	*x = ReadCopyProgressRequest{}
+	mi := &file_cairn_peer_v1_backup_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadCopyProgressRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadCopyProgressRequest) ProtoMessage() {}
+
+func (x *ReadCopyProgressRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_backup_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadCopyProgressRequest.ProtoReflect.Descriptor instead.
+func (*ReadCopyProgressRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_backup_proto_rawDescGZIP(), []int{4}
+}
+
+// ReadCopyProgressResponse holds the tasks that are copying data.
+type ReadCopyProgressResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Only the ID, received and total are set.
+	Tasks         []*v1.Task `protobuf:"bytes,1,rep,name=tasks,proto3" json:"tasks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadCopyProgressResponse) Reset() {
+	*x = ReadCopyProgressResponse{}
+	mi := &file_cairn_peer_v1_backup_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadCopyProgressResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadCopyProgressResponse) ProtoMessage() {}
+
+func (x *ReadCopyProgressResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_backup_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadCopyProgressResponse.ProtoReflect.Descriptor instead.
+func (*ReadCopyProgressResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_backup_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ReadCopyProgressResponse) GetTasks() []*v1.Task {
+	if x != nil {
+		return x.Tasks
+	}
+	return nil
+}
+
 var File_cairn_peer_v1_backup_proto protoreflect.FileDescriptor
 
 const file_cairn_peer_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x1acairn/peer/v1/backup.proto\x12\rcairn.peer.v1\x1a\x15cairn/v1/backup.proto\"H\n" +
+	"\x1acairn/peer/v1/backup.proto\x12\rcairn.peer.v1\x1a\x15cairn/v1/backup.proto\x1a\x15cairn/v1/common.proto\"H\n" +
 	"\x10SaveShareRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x1e\n" +
 	"\n" +
@@ -252,10 +335,14 @@ const file_cairn_peer_v1_backup_proto_rawDesc = "" +
 	"repository\x12\x16\n" +
 	"\x06backup\x18\x03 \x01(\tR\x06backup\"/\n" +
 	"\x11LoadShareResponse\x12\x1a\n" +
-	"\bwarnings\x18\x01 \x03(\tR\bwarnings2\xaf\x01\n" +
+	"\bwarnings\x18\x01 \x03(\tR\bwarnings\"\x19\n" +
+	"\x17ReadCopyProgressRequest\"@\n" +
+	"\x18ReadCopyProgressResponse\x12$\n" +
+	"\x05tasks\x18\x01 \x03(\v2\x0e.cairn.v1.TaskR\x05tasks2\x94\x02\n" +
 	"\rBackupService\x12N\n" +
 	"\tSaveShare\x12\x1f.cairn.peer.v1.SaveShareRequest\x1a .cairn.peer.v1.SaveShareResponse\x12N\n" +
-	"\tLoadShare\x12\x1f.cairn.peer.v1.LoadShareRequest\x1a .cairn.peer.v1.LoadShareResponseB<Z:github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1;peerv1b\x06proto3"
+	"\tLoadShare\x12\x1f.cairn.peer.v1.LoadShareRequest\x1a .cairn.peer.v1.LoadShareResponse\x12c\n" +
+	"\x10ReadCopyProgress\x12&.cairn.peer.v1.ReadCopyProgressRequest\x1a'.cairn.peer.v1.ReadCopyProgressResponseB<Z:github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1;peerv1b\x06proto3"
 
 var (
 	file_cairn_peer_v1_backup_proto_rawDescOnce sync.Once
@@ -269,25 +356,31 @@ func file_cairn_peer_v1_backup_proto_rawDescGZIP() []byte {
 	return file_cairn_peer_v1_backup_proto_rawDescData
 }
 
-var file_cairn_peer_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_cairn_peer_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_cairn_peer_v1_backup_proto_goTypes = []any{
-	(*SaveShareRequest)(nil),  // 0: cairn.peer.v1.SaveShareRequest
-	(*SaveShareResponse)(nil), // 1: cairn.peer.v1.SaveShareResponse
-	(*LoadShareRequest)(nil),  // 2: cairn.peer.v1.LoadShareRequest
-	(*LoadShareResponse)(nil), // 3: cairn.peer.v1.LoadShareResponse
-	(*v1.Backup)(nil),         // 4: cairn.v1.Backup
+	(*SaveShareRequest)(nil),         // 0: cairn.peer.v1.SaveShareRequest
+	(*SaveShareResponse)(nil),        // 1: cairn.peer.v1.SaveShareResponse
+	(*LoadShareRequest)(nil),         // 2: cairn.peer.v1.LoadShareRequest
+	(*LoadShareResponse)(nil),        // 3: cairn.peer.v1.LoadShareResponse
+	(*ReadCopyProgressRequest)(nil),  // 4: cairn.peer.v1.ReadCopyProgressRequest
+	(*ReadCopyProgressResponse)(nil), // 5: cairn.peer.v1.ReadCopyProgressResponse
+	(*v1.Backup)(nil),                // 6: cairn.v1.Backup
+	(*v1.Task)(nil),                  // 7: cairn.v1.Task
 }
 var file_cairn_peer_v1_backup_proto_depIdxs = []int32{
-	4, // 0: cairn.peer.v1.SaveShareResponse.backup:type_name -> cairn.v1.Backup
-	0, // 1: cairn.peer.v1.BackupService.SaveShare:input_type -> cairn.peer.v1.SaveShareRequest
-	2, // 2: cairn.peer.v1.BackupService.LoadShare:input_type -> cairn.peer.v1.LoadShareRequest
-	1, // 3: cairn.peer.v1.BackupService.SaveShare:output_type -> cairn.peer.v1.SaveShareResponse
-	3, // 4: cairn.peer.v1.BackupService.LoadShare:output_type -> cairn.peer.v1.LoadShareResponse
-	3, // [3:5] is the sub-list for method output_type
-	1, // [1:3] is the sub-list for method input_type
-	1, // [1:1] is the sub-list for extension type_name
-	1, // [1:1] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	6, // 0: cairn.peer.v1.SaveShareResponse.backup:type_name -> cairn.v1.Backup
+	7, // 1: cairn.peer.v1.ReadCopyProgressResponse.tasks:type_name -> cairn.v1.Task
+	0, // 2: cairn.peer.v1.BackupService.SaveShare:input_type -> cairn.peer.v1.SaveShareRequest
+	2, // 3: cairn.peer.v1.BackupService.LoadShare:input_type -> cairn.peer.v1.LoadShareRequest
+	4, // 4: cairn.peer.v1.BackupService.ReadCopyProgress:input_type -> cairn.peer.v1.ReadCopyProgressRequest
+	1, // 5: cairn.peer.v1.BackupService.SaveShare:output_type -> cairn.peer.v1.SaveShareResponse
+	3, // 6: cairn.peer.v1.BackupService.LoadShare:output_type -> cairn.peer.v1.LoadShareResponse
+	5, // 7: cairn.peer.v1.BackupService.ReadCopyProgress:output_type -> cairn.peer.v1.ReadCopyProgressResponse
+	5, // [5:8] is the sub-list for method output_type
+	2, // [2:5] is the sub-list for method input_type
+	2, // [2:2] is the sub-list for extension type_name
+	2, // [2:2] is the sub-list for extension extendee
+	0, // [0:2] is the sub-list for field type_name
 }
 
 func init() { file_cairn_peer_v1_backup_proto_init() }
@@ -301,7 +394,7 @@ func file_cairn_peer_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_peer_v1_backup_proto_rawDesc), len(file_cairn_peer_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,8 +19,9 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	BackupService_SaveShare_FullMethodName = "/cairn.peer.v1.BackupService/SaveShare"
-	BackupService_LoadShare_FullMethodName = "/cairn.peer.v1.BackupService/LoadShare"
+	BackupService_SaveShare_FullMethodName        = "/cairn.peer.v1.BackupService/SaveShare"
+	BackupService_LoadShare_FullMethodName        = "/cairn.peer.v1.BackupService/LoadShare"
+	BackupService_ReadCopyProgress_FullMethodName = "/cairn.peer.v1.BackupService/ReadCopyProgress"
 )
 
 // BackupServiceClient is the client API for BackupService service.
@@ -33,6 +34,8 @@ type BackupServiceClient interface {
 	SaveShare(ctx context.Context, in *SaveShareRequest, opts ...grpc.CallOption) (*SaveShareResponse, error)
 	// LoadShare fills it with what a backup has.
 	LoadShare(ctx context.Context, in *LoadShareRequest, opts ...grpc.CallOption) (*LoadShareResponse, error)
+	// ReadCopyProgress returns how far the node's backup and restore tasks are.
+	ReadCopyProgress(ctx context.Context, in *ReadCopyProgressRequest, opts ...grpc.CallOption) (*ReadCopyProgressResponse, error)
 }
 
 type backupServiceClient struct {
@@ -63,6 +66,16 @@ func (c *backupServiceClient) LoadShare(ctx context.Context, in *LoadShareReques
 	return out, nil
 }
 
+func (c *backupServiceClient) ReadCopyProgress(ctx context.Context, in *ReadCopyProgressRequest, opts ...grpc.CallOption) (*ReadCopyProgressResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReadCopyProgressResponse)
+	err := c.cc.Invoke(ctx, BackupService_ReadCopyProgress_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // BackupServiceServer is the server API for BackupService service.
 // All implementations must embed UnimplementedBackupServiceServer
 // for forward compatibility.
@@ -73,6 +86,8 @@ type BackupServiceServer interface {
 	SaveShare(context.Context, *SaveShareRequest) (*SaveShareResponse, error)
 	// LoadShare fills it with what a backup has.
 	LoadShare(context.Context, *LoadShareRequest) (*LoadShareResponse, error)
+	// ReadCopyProgress returns how far the node's backup and restore tasks are.
+	ReadCopyProgress(context.Context, *ReadCopyProgressRequest) (*ReadCopyProgressResponse, error)
 	mustEmbedUnimplementedBackupServiceServer()
 }
 
@@ -88,6 +103,9 @@ func (UnimplementedBackupServiceServer) SaveShare(context.Context, *SaveShareReq
 }
 func (UnimplementedBackupServiceServer) LoadShare(context.Context, *LoadShareRequest) (*LoadShareResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method LoadShare not implemented")
+}
+func (UnimplementedBackupServiceServer) ReadCopyProgress(context.Context, *ReadCopyProgressRequest) (*ReadCopyProgressResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReadCopyProgress not implemented")
 }
 func (UnimplementedBackupServiceServer) mustEmbedUnimplementedBackupServiceServer() {}
 func (UnimplementedBackupServiceServer) testEmbeddedByValue()                       {}
@@ -146,6 +164,24 @@ func _BackupService_LoadShare_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _BackupService_ReadCopyProgress_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReadCopyProgressRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupServiceServer).ReadCopyProgress(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: BackupService_ReadCopyProgress_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupServiceServer).ReadCopyProgress(ctx, req.(*ReadCopyProgressRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // BackupService_ServiceDesc is the grpc.ServiceDesc for BackupService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -160,6 +196,10 @@ var BackupService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "LoadShare",
 			Handler:    _BackupService_LoadShare_Handler,
+		},
+		{
+			MethodName: "ReadCopyProgress",
+			Handler:    _BackupService_ReadCopyProgress_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -1,0 +1,169 @@
+package saver
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/actors/share"
+	"github.com/cairn-storage/cairn/actors/wake"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// node runs the share actor of n1 with the real runtime, and a repository in memory.
+type node struct {
+	*machine
+	Copier // only Restore is missing
+
+	mu     sync.Mutex
+	saved  []Backup
+	saves  int
+	fail   error // of Save
+	health error // the last result of a scheduled run
+}
+
+// saveTime is how long a backup takes.
+const saveTime = 10 * time.Second
+
+func (n *node) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.index++
+	return n.Machine.Apply(n.index, fsm.Encode(meta, c)), nil
+}
+
+func (n *node) Save(ctx context.Context, _ Job) (cairn.BackupResult, error) {
+	n.with(func() { n.saves++ })
+	select {
+	case <-ctx.Done():
+		return cairn.BackupResult{}, ctx.Err()
+	case <-time.After(saveTime):
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.fail != nil {
+		return cairn.BackupResult{}, n.fail
+	}
+	b := Backup{ID: fmt.Sprint("b", n.saves), At: time.Now().UnixNano()}
+	n.saved = append(n.saved, b)
+	return cairn.BackupResult{ID: b.ID, At: b.At}, nil
+}
+
+func (n *node) Recover(context.Context, Job) (cairn.BackupResult, error) {
+	return cairn.BackupResult{}, nil
+}
+
+func (n *node) Made(context.Context, string, cairn.ShareID) (made []Backup, _ error) {
+	n.with(func() { made = append(made, n.saved...) })
+	return made, nil
+}
+
+func (n *node) with(do func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	do()
+}
+
+func startNode(t *testing.T, fail error, commands ...fsm.Command) *node {
+	n := &node{machine: newMachine(t), fail: fail}
+	n.must(commands...)
+	shares := &share.Actor{Node: "n1", Viewer: n, Applier: n, Now: time.Now, NewID: func() string { return fmt.Sprint("t", n.View().Index()) }}
+	Register(shares, n, func(cairn.ShareID) func(error) {
+		return func(err error) { n.with(func() { n.health = err }) }
+	})
+	runtime := actors.New(actors.Config{})
+	runtime.Handle(share.KindWork, shares.Work())
+	go (&wake.Dispatcher{
+		Node: "n1", Machine: n.Machine, Wake: runtime.Wake, Sources: []wake.Source{share.Woken}, Observers: []func(*fsm.View, []fsm.Change){shares.Interrupt},
+	}).Run(t.Context())
+	t.Cleanup(func() {
+		if err := runtime.Close(context.Background()); err != nil {
+			t.Error(err)
+		}
+	})
+	return n
+}
+
+// after lets virtual time pass, and checks how many backups were started and completed until then.
+func (n *node) after(d time.Duration, saves, saved int, isHealthy bool) {
+	n.t.Helper()
+	<-time.After(d)
+	synctest.Wait()
+	n.with(func() {
+		if n.saves != saves || len(n.saved) != saved || (n.health == nil) != isHealthy {
+			n.t.Errorf("%d backups started and %d completed, health %v; want %d, %d, healthy %t", n.saves, len(n.saved), n.health, saves, saved, isHealthy)
+		}
+	})
+}
+
+func daily() fsm.Command {
+	return &fsm.PlanBackups{Share: "s", Plan: cairn.BackupPlan{When: "1d", Keep: "9", Repository: "offsite"}}
+}
+
+func TestBackupTask(t *testing.T) {
+	for name, c := range map[string]struct {
+		fail         error
+		saves, saved int
+		state        cairn.TaskState
+	}{
+		"succeeds":        {nil, 1, 1, cairn.TaskSucceeded},
+		"permanent error": {cairn.ErrPrecondition, 1, 0, cairn.TaskFailed},
+		"transient error": {cairn.ErrBusy, fsm.MaxAttempts, 0, cairn.TaskFailed},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				n := startNode(t, c.fail, &fsm.StartBackup{Share: "s", Task: "t", Repository: "offsite"})
+				n.after(time.Hour, c.saves, c.saved, true)
+				if task := n.View().TaskByID("t"); task.State != c.state || task.Fault.Code != cairn.FaultOf(c.fail).Code {
+					t.Errorf("task %+v", task)
+				}
+			})
+		})
+	}
+}
+
+// A failing plan starts one task a minute, and is unhealthy until a backup is complete.
+func TestFailingPlan(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := startNode(t, cairn.ErrNoSpace, daily())
+		n.after(time.Minute, 1, 0, false)
+		n.with(func() { n.fail = nil })
+		n.after(19*time.Second, 2, 0, false)
+		n.after(time.Hour, 2, 1, true)
+	})
+}
+
+// A scheduled backup that is cancelled stops, and is not repeated before the next one is due.
+func TestCancelPlanned(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := startNode(t, nil, daily())
+		n.after(time.Second, 1, 0, true)
+		result, _ := n.Apply(t.Context(), fsm.Meta{At: time.Now().UnixNano()}, &fsm.StopTask{Share: "s", Task: n.View().BackupsOf("s")[0].ID})
+		if result.Err != nil {
+			t.Fatal(result.Err)
+		}
+		n.after(23*time.Hour, 1, 0, true)
+		n.after(2*time.Hour, 2, 1, true)
+	})
+}
+
+// During a rolling upgrade, plans create their backups without a task.
+func TestPlanBeforeTasks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		hash := make([]byte, 32)
+		n := startNode(t, nil, daily(),
+			&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: "k", Node: "n2", Name: "n2", SecretHash: hash, ExpiresAt: 1 << 40}},
+			&fsm.ConsumeJoinToken{ID: "k", SecretHash: hash, KeyHash: hash},
+			&fsm.RegisterNode{Node: cairn.Node{ID: "n2", Name: "n2", Address: "127.0.0.1:2", CommandVersion: 7}})
+		before := n.View().Index()
+		n.after(time.Hour, 1, 1, true)
+		if n.View().Index() != before {
+			t.Error("a command was proposed")
+		}
+	})
+}

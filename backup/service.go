@@ -1,0 +1,193 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/saver"
+	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/rpc/errs"
+	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// Cluster is what a Service needs of its node's membership.
+type Cluster interface {
+	// ReadView is linearizable.
+	ReadView(ctx context.Context) (*fsm.View, error)
+	Conn(ctx context.Context, node cairn.NodeID) (*grpc.ClientConn, error)
+}
+
+// Service gives the API and other nodes access to a Store. Its backups and restores have no task:
+// they serve clients of earlier releases, and clusters in which a node does not know such tasks yet.
+type Service struct {
+	peerv1.UnimplementedBackupServiceServer
+	Self         cairn.NodeID
+	Cluster      Cluster
+	Store        *Store
+	Workers      *saver.Workers
+	TimeoutScale int // 1 unless set
+}
+
+// job checks the repository's name before the share; CheckRepository depends on that order.
+func (s *Service) job(ctx context.Context, id cairn.ShareID, repository, backup string) (saver.Job, error) {
+	if _, err := s.Store.open(repository, nil); err != nil {
+		return saver.Job{}, err
+	}
+	view, err := s.Cluster.ReadView(ctx) // the share may have been created a moment ago
+	if err != nil {
+		return saver.Job{}, fmt.Errorf("share %s: %w", id, err)
+	}
+	share := view.Share(id)
+	if share == nil {
+		return saver.Job{}, fmt.Errorf("share %s: %w", id, cairn.ErrNotFound)
+	}
+	return saver.Job{Share: share, Repository: repository, Backup: backup}, nil
+}
+
+// SaveShare implements peerv1.BackupServiceServer.
+func (s *Service) SaveShare(ctx context.Context, request *peerv1.SaveShareRequest) (*peerv1.SaveShareResponse, error) {
+	b, err := s.Save(ctx, s.Self, cairn.ShareID(request.GetShare()), request.GetRepository())
+	return &peerv1.SaveShareResponse{Backup: b}, errs.ToStatus(err)
+}
+
+// LoadShare implements peerv1.BackupServiceServer.
+func (s *Service) LoadShare(ctx context.Context, request *peerv1.LoadShareRequest) (*peerv1.LoadShareResponse, error) {
+	warnings, err := s.LoadChecked(ctx, s.Self, cairn.ShareID(request.GetShare()), request.GetRepository(), request.GetBackup())
+	return &peerv1.LoadShareResponse{Warnings: warnings}, errs.ToStatus(err)
+}
+
+// Save implements server.Backups.
+func (s *Service) Save(ctx context.Context, node cairn.NodeID, share cairn.ShareID, repository string) (*pb.Backup, error) {
+	if node != s.Self {
+		conn, err := s.Cluster.Conn(ctx, node)
+		if err != nil {
+			return nil, err
+		}
+		response, err := peerv1.NewBackupServiceClient(conn).SaveShare(ctx, &peerv1.SaveShareRequest{Share: string(share), Repository: repository})
+		return response.GetBackup(), errs.FromCall(err, true, false)
+	}
+	job, err := s.job(ctx, share, repository, "")
+	if err != nil {
+		return nil, err
+	}
+	b, err := s.Store.save(ctx, job)
+	if err != nil {
+		return nil, err
+	}
+	return backupPB(repository, b), nil
+}
+
+// Load implements server.Backups.
+func (s *Service) Load(ctx context.Context, node cairn.NodeID, share cairn.ShareID, repository, backup string) error {
+	_, err := s.LoadChecked(ctx, node, share, repository, backup)
+	return err
+}
+
+// LoadChecked implements server.BackupChecker.
+func (s *Service) LoadChecked(ctx context.Context, node cairn.NodeID, share cairn.ShareID, repository, backup string) ([]string, error) {
+	if node != s.Self {
+		conn, err := s.Cluster.Conn(ctx, node)
+		if err != nil {
+			return nil, err
+		}
+		response, err := peerv1.NewBackupServiceClient(conn).LoadShare(ctx, &peerv1.LoadShareRequest{Share: string(share), Repository: repository, Backup: backup})
+		return response.GetWarnings(), errs.FromCall(err, true, false)
+	}
+	job, err := s.job(ctx, share, repository, backup)
+	if err != nil {
+		return nil, err
+	}
+	return s.Store.Restore(ctx, job)
+}
+
+// ReadCopyProgress implements peerv1.BackupServiceServer.
+func (s *Service) ReadCopyProgress(context.Context, *peerv1.ReadCopyProgressRequest) (*peerv1.ReadCopyProgressResponse, error) {
+	response := &peerv1.ReadCopyProgressResponse{}
+	s.Workers.Progress(func(task cairn.TaskID, done, total int64) {
+		response.Tasks = append(response.Tasks, &pb.Task{Id: string(task), Received: done, Total: total})
+	})
+	return response, nil
+}
+
+// CopyProgress implements server.BackupProgress.
+func (s *Service) CopyProgress(ctx context.Context, node cairn.NodeID) ([]*pb.Task, error) {
+	if node == s.Self {
+		response, err := s.ReadCopyProgress(ctx, nil)
+		return response.GetTasks(), err
+	}
+	conn, err := s.Cluster.Conn(ctx, node)
+	if err != nil {
+		return nil, err
+	}
+	response, err := peerv1.NewBackupServiceClient(conn).ReadCopyProgress(ctx, &peerv1.ReadCopyProgressRequest{})
+	return response.GetTasks(), errs.FromCall(err, true, false)
+}
+
+// checkRepositoryTimeout bounds the query for another node's repositories.
+const checkRepositoryTimeout = 5 * time.Second
+
+// CheckRepository implements server.BackupChecker. It requests a restore into no share: nodes of
+// every version check the repository first, and then report the share as not found.
+func (s *Service) CheckRepository(ctx context.Context, node cairn.NodeID, name string) error {
+	_, local := s.Store.open(name, nil)
+	if node == s.Self {
+		return local
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkRepositoryTimeout*time.Duration(max(1, s.TimeoutScale)))
+	defer cancel()
+	switch err := s.Load(ctx, node, "", name, ""); {
+	case errors.Is(err, cairn.ErrPrecondition):
+		return err
+	case errors.Is(err, cairn.ErrNotFound), local == nil: // a name that this node knows is not a typo
+		return nil
+	default:
+		return fmt.Errorf("repository %s: node %s does not have it, and the share's node does not respond (%s); check the name, or try again later: %w",
+			name, s.Store.Node, err.Error(), cairn.ErrUnavailable)
+	}
+}
+
+// List implements server.Backups.
+func (s *Service) List(ctx context.Context, name string) ([]*pb.Backup, error) {
+	list, _, err := s.ListChecked(ctx, name)
+	return list, err
+}
+
+// ListChecked implements server.BackupChecker.
+func (s *Service) ListChecked(ctx context.Context, name string) ([]*pb.Backup, []string, error) {
+	r, err := s.Store.open(name, nil)
+	if err != nil {
+		return nil, nil, err
+	}
+	all, warnings, err := r.ListChecked(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	list := make([]*pb.Backup, len(all))
+	for i, b := range all {
+		list[i] = backupPB(name, b)
+	}
+	return list, warnings, nil
+}
+
+// Delete implements server.Backups.
+func (s *Service) Delete(ctx context.Context, name, backup string) error {
+	return s.Store.Remove(ctx, name, []saver.Backup{{ID: backup}})
+}
+
+func backupPB(repository string, b Backup) *pb.Backup {
+	name := b.Of.Name
+	if b.Of.Volume() {
+		name = b.Of.Ref().String()
+	}
+	return &pb.Backup{
+		Id: b.ID, Repository: repository, Share: name, Project: string(b.Of.Project), ShareId: string(b.Of.ID), Protocol: string(b.Of.Protocol), Type: b.Of.Type,
+		Size: b.Of.Size, CreatedAt: b.At.UTC().Format(time.RFC3339), Host: b.Host, Bytes: cmp.Or(b.Bytes, b.Space), Stored: b.Stored,
+	}
+}

@@ -1,0 +1,137 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/saver"
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+// Replicas gives access to the active replicas of this node.
+type Replicas interface {
+	// ReadSnapshot calls read with a temporary snapshot.
+	ReadSnapshot(ctx context.Context, id cairn.ReplicaID, read func(at time.Time, root string, size int64) error) error
+	// RestoreInto calls write with the replica's object, and cancels it before the object is deleted.
+	RestoreInto(ctx context.Context, id cairn.ReplicaID, write func(context.Context, drivers.Object) error) error
+}
+
+// Store copies data between the replicas and the repositories of one node. It implements saver.Copier.
+type Store struct {
+	Node         string                // the node's name, for messages
+	Repositories map[string]Repository // by name
+	Replicas     Replicas
+	MapACL       ACLMapper // may be nil
+}
+
+// open returns a repository that reports its progress to report, which may be nil.
+func (s *Store) open(name string, report func(done, total int64)) (*Repository, error) {
+	r, ok := s.Repositories[name]
+	if !ok {
+		known := cmp.Or(strings.Join(slices.Sorted(maps.Keys(s.Repositories)), ", "), "none")
+		return nil, fmt.Errorf("repository %s: is not in the configuration of node %s; it has %s; add a section [backup.%[1]s] there and restart the server: %[4]w",
+			name, s.Node, known, cairn.ErrPrecondition)
+	}
+	if report != nil {
+		r.progress = &progress{report: report}
+	}
+	return &r, nil
+}
+
+// Save implements saver.Copier.
+func (s *Store) Save(ctx context.Context, job saver.Job) (cairn.BackupResult, error) {
+	b, err := s.save(ctx, job)
+	return b.result(), err
+}
+
+func (s *Store) save(ctx context.Context, job saver.Job) (b Backup, err error) {
+	r, err := s.open(job.Repository, job.Progress)
+	if err != nil {
+		return b, err
+	}
+	save := r.SaveFiles
+	if job.Share.Volume() {
+		save = r.SaveVolume
+	}
+	err = s.Replicas.ReadSnapshot(ctx, job.Share.Active, func(at time.Time, root string, size int64) (err error) {
+		b = Backup{At: at, Of: *job.Share, Planned: job.Planned, Task: job.Task}
+		b.Of.Size = size
+		// failpoint: backing-up
+		b, err = save(ctx, b, root)
+		// failpoint: backed-up
+		return err
+	})
+	return b, err
+}
+
+// Recover implements saver.Copier.
+func (s *Store) Recover(ctx context.Context, job saver.Job) (cairn.BackupResult, error) {
+	r, err := s.open(job.Repository, nil)
+	if err != nil {
+		return cairn.BackupResult{}, err
+	}
+	if err := r.unlock(ctx); err != nil {
+		return cairn.BackupResult{}, err
+	}
+	found, _, err := r.list(ctx, taskTag(job.Task))
+	if err != nil || len(found) == 0 {
+		return cairn.BackupResult{}, err
+	}
+	return found[0].result(), nil
+}
+
+// Restore implements saver.Copier.
+func (s *Store) Restore(ctx context.Context, job saver.Job) (warnings []string, err error) {
+	r, err := s.open(job.Repository, job.Progress)
+	if err != nil {
+		return nil, err
+	}
+	err = s.Replicas.RestoreInto(ctx, job.Share.Active, func(ctx context.Context, object drivers.Object) (err error) {
+		// failpoint: restoring
+		if job.Share.Volume() {
+			return r.RestoreVolume(ctx, job.Backup, object.Root, object.Size)
+		}
+		warnings, err = r.RestoreTree(ctx, job.Backup, object.Root, s.MapACL)
+		return err
+	})
+	// failpoint: restored
+	return warnings, err
+}
+
+// Made implements saver.Copier.
+func (s *Store) Made(ctx context.Context, name string, share cairn.ShareID) (made []saver.Backup, err error) {
+	r, err := s.open(name, nil)
+	if err != nil {
+		return nil, err
+	}
+	all, err := r.List(ctx)
+	for _, b := range all {
+		if b.Of.ID == share && b.Planned {
+			made = append(made, saver.Backup{ID: b.ID, At: b.At.UnixNano()})
+		}
+	}
+	return made, err
+}
+
+// Remove implements saver.Copier.
+func (s *Store) Remove(ctx context.Context, name string, made []saver.Backup) error {
+	r, err := s.open(name, nil)
+	if err != nil {
+		return err
+	}
+	ids := make([]string, len(made))
+	for i, b := range made {
+		ids[i] = b.ID
+	}
+	return r.Delete(ctx, ids...)
+}
+
+func (b Backup) result() cairn.BackupResult {
+	return cairn.BackupResult{ID: b.ID, At: b.At.UnixNano(), Host: b.Host, Size: b.Of.Size, Bytes: cmp.Or(b.Bytes, b.Space), Stored: b.Stored}
+}

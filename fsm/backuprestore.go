@@ -1,0 +1,168 @@
+package fsm
+
+import (
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// The steps of a restore. The share's stored status is "creating" until it is exported, and its
+// replica is exported only when the data is complete.
+const (
+	RestoreCreating  = "creating"  // the replica's actor creates an empty object
+	RestoreReady     = "starting"  // the object is empty
+	RestoreCopying   = "copying"   // the object may have partial data
+	RestoreCleaning  = "cleaning"  // the replica's actor deletes partial data; then RestoreCreating follows
+	RestoreShrinking = "shrinking" // the data is complete; the extra space is removed
+	RestoreExporting = "exporting"
+	restoreDeleting  = "deleting" // instead of the remaining steps, after a failure
+)
+
+// StartRestore creates a share with one replica, and the task that restores a backup into it.
+type StartRestore struct {
+	Create     CreateFencedShare
+	Task       cairn.TaskID
+	Repository string
+	Backup     string
+	// Size is the share's final size. Create may have a larger one, for the time of the restore.
+	Size int64
+	// Fallback is the size of another attempt if the data does not fit; 0 for none.
+	Fallback int64
+}
+
+func (*StartRestore) op() Op           { return OpStartRestore }
+func (c *StartRestore) target() string { return c.Create.target() }
+
+func (c *StartRestore) apply(tx *Tx) (string, error) {
+	create := &c.Create.Create
+	s := &create.Share
+	if err := tx.checkNewCopy(c.Task, c.Repository); err != nil {
+		return "", err
+	}
+	if err := checkText("backup", c.Backup, maxMetadataKey, false); err != nil {
+		return "", err
+	}
+	switch old := tx.ShareByName(s.Project, s.Format, s.Name); {
+	case old != nil:
+		return "", cause(cairn.ErrExists, "%s: exists and is not overwritten", old.Ref())
+	case c.Backup == "" || len(create.Replicas) != 1 || create.Adopt != "" || s.Source != "":
+		return "", cause(cairn.ErrInvalid, "share %s: a restore needs a backup and one empty replica", s.Name)
+	case c.Size <= 0 || c.Size > s.Size || c.Fallback != 0 && (c.Fallback <= s.Size || c.Fallback > cairn.MaxSize):
+		return "", cause(cairn.ErrInvalid, "share %s: final size %d, first size %d and fallback %d: want them in this order", s.Name, c.Size, s.Size, c.Fallback)
+	}
+	if _, err := c.Create.apply(tx); err != nil {
+		return "", err
+	}
+	share := tx.Share(s.ID)
+	tx.startTask(share, &cairn.Task{
+		ID: c.Task, Kind: cairn.TaskRestore, Step: RestoreCreating, Repository: c.Repository, Backup: c.Backup, Size: c.Size, Fallback: c.Fallback,
+	})
+	tx.event("backup.restoring", share.Project, share.Ref(), share.Ref(), c.Backup, c.Repository)
+	return string(share.ID), nil
+}
+
+// isRestoring is for the changes that start no task, and so do not consult lockTable.
+func (v *View) isRestoring(id cairn.ShareID) bool {
+	task := v.Task(id)
+	return task.Running() && task.Kind == cairn.TaskRestore
+}
+
+// IsIncomplete reports whether a restore has yet to finish the share's data. It is not exported then.
+func (v *View) IsIncomplete(id cairn.ShareID) bool {
+	return v.isRestoring(id) && v.Task(id).Step != RestoreExporting
+}
+
+// endRestoreAttempt continues a restore whose copy has ended.
+func (c *EndAttempt) endRestoreAttempt(tx *Tx, share *cairn.Share, task *cairn.Task) error {
+	if task.Step != RestoreCopying || task.Attempts != c.Attempt {
+		return cause(cairn.ErrStale, "task %s: attempt %d is not running", task.ID, c.Attempt)
+	}
+	row, fault := *task, tx.since(cairn.Fault{}, c.Fault)
+	change := func(w *cairn.ReplicaWant) { w.Presence = cairn.Absent }
+	switch {
+	case fault.Healthy():
+		row.Step, row.Warnings = RestoreExporting, brief(c.Warnings)
+		if task.Size < share.Size {
+			row.Step = RestoreShrinking
+		}
+		change = func(w *cairn.ReplicaWant) { w.Size = task.Size }
+	case fault.Code == cairn.FaultNoSpace && task.Fallback > 0 && task.Attempts < MaxAttempts:
+		if err := tx.attempt(func() error { return tx.reserveGrowth(share, task.Fallback-share.Size) }); err != nil {
+			fault.Message = brief("backup " + task.Backup + ": does not fit into " + cairn.FormatSize(share.Size) + ", and the share cannot be larger: " + err.Error())
+			return tx.failRestore(task, fault)
+		}
+		grown := *share
+		grown.Size = task.Fallback
+		put(tx, tx.shares, &grown)
+		row.Step, row.Fallback = RestoreCleaning, 0
+		change = func(w *cairn.ReplicaWant) { w.Presence, w.Size = cairn.Absent, grown.Size }
+	case c.Retry && task.Attempts < MaxAttempts:
+		row.Step = RestoreCleaning
+	default:
+		return tx.failRestore(task, fault)
+	}
+	tx.updateTask(&row)
+	tx.wantOf(tx.Replica(share.Active), change)
+	return nil
+}
+
+// advanceRestore takes the step of a restore that a report of the active replica completes.
+func (r *report) advanceRestore() {
+	task, have := r.Task(r.share.ID), r.replica.Have
+	if !task.Running() || task.Kind != cairn.TaskRestore || task.Step == restoreDeleting || r.share.Active != r.replica.ID {
+		return
+	}
+	row := *task
+	switch {
+	case task.Step == RestoreExporting && r.share.Status == cairn.StatusAvailable:
+		row.Result = string(r.share.ID)
+		r.endTask(&row, cairn.TaskSucceeded, cairn.Fault{})
+		return
+	case task.Step == RestoreCreating && r.served():
+		row.Step = RestoreReady
+	case task.Step == RestoreCleaning && have.Presence != cairn.Present && have.Fault.Healthy():
+		row.Step, r.replica.Want.Presence, r.wants = RestoreCreating, cairn.Present, true
+	case task.Step == RestoreShrinking && r.served() && have.Size == task.Size:
+		r.returnGrowth(&r.share, r.share.Size-task.Size)
+		row.Step, r.share.Size, r.wants = RestoreExporting, task.Size, true
+	case task.Step == RestoreShrinking && !have.Fault.Healthy(): // the data is complete, so the share stays
+		warning := "the share has " + cairn.FormatSize(r.share.Size) + " instead of " + cairn.FormatSize(task.Size) + ": " + have.Fault.Message
+		row.Step, row.Warnings = RestoreExporting, strings.TrimSpace(task.Warnings+"\n"+warning)
+		r.replica.Want.Size, r.replica.Have.Fault, r.wants = r.share.Size, cairn.Fault{}, true
+	}
+	row.Fault = r.since(task.Fault, r.replica.Have.Fault)
+	r.updateTask(&row)
+}
+
+// settleRestore fails a restore whose replica has a fault that no retry clears. If the share of a
+// failed restore cannot be deleted now, the task does not wait for that.
+func (tx *Tx) settleRestore(id cairn.ShareID) error {
+	if !tx.isRestoring(id) {
+		return nil
+	}
+	switch task, fault := tx.Task(id), tx.Replica(tx.Share(id).Active).Have.Fault; {
+	case task.Step == restoreDeleting && !fault.Healthy():
+		tx.endTask(task, cairn.TaskFailed, task.Fault)
+	case task.Step != restoreDeleting && fault.Code.IsPermanent():
+		return tx.failRestore(task, fault)
+	}
+	return nil
+}
+
+// failRestore deletes the share. The task fails when the share is gone, so that its name is free
+// for the next attempt: see endWithShare.
+func (tx *Tx) failRestore(task *cairn.Task, fault cairn.Fault) error {
+	share, row := tx.Share(task.Share), *task
+	row.Step, row.Fault = restoreDeleting, fault
+	tx.updateTask(&row)
+	tx.event("backup.restore_failed", share.Project, share.Ref(), share.Ref(), fault.Message)
+	return tx.doom(share)
+}
+
+// discardRestore deletes the share of a restore that is aborted: it must never become available.
+func (tx *Tx) discardRestore(task *cairn.Task) {
+	if share := tx.Share(task.Share); task.Kind == cairn.TaskRestore && share != nil && share.Status == cairn.StatusCreating {
+		_ = tx.doom(share) // a share that is being created can always be deleted
+		tx.event("share.deleting", share.Project, share.Ref(), share.Name)
+	}
+}

@@ -1,0 +1,245 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// BackupProgress is an optional interface of Backups.
+type BackupProgress interface {
+	// CopyProgress returns ID, Received and Total of the tasks that copy data on a node.
+	CopyProgress(ctx context.Context, node cairn.NodeID) ([]*pb.Task, error)
+}
+
+// errNoTask: a node does not know backup tasks yet.
+var errNoTask = errors.New("the cluster has no backup tasks")
+
+// CreateBackup is described in the proto file.
+func (s *backupService) CreateBackup(ctx context.Context, req *pb.CreateBackupRequest) (*pb.CreateBackupResponse, error) {
+	if err := checkRepository(req.GetRepository()); err != nil {
+		return nil, err
+	}
+	start := &fsm.StartBackup{Task: cairn.TaskID(newID()), Repository: req.GetRepository()}
+	var share *cairn.Share
+	var node cairn.NodeID
+	out, err := s.commit(ctx, change{
+		mutation: req.GetMutation(),
+		build: func(v *fsm.View) (_ fsm.Command, err error) {
+			if share, err = callerOf(ctx).share(v, req.GetShare(), req.GetProject()); err != nil {
+				return nil, err
+			}
+			if node, err = homeOf(v, share); err != nil {
+				return nil, err
+			}
+			if start.Share = share.ID; v.CommandVersion() < fsm.Version(start) && !req.GetNoWait() {
+				return nil, errNoTask
+			}
+			return start, s.checkConfigured(ctx, v, share, start.Repository)
+		},
+		again: func(id string) fsm.Command { start.Share = cairn.ShareID(id); return start },
+	})
+	switch {
+	case errors.Is(err, errNoTask) && req.GetMutation().GetDryRun(), err == nil && out.dry:
+		return &pb.CreateBackupResponse{}, nil
+	case errors.Is(err, errNoTask):
+		backup, err := s.cfg.Backups.Save(ctx, node, share.ID, start.Repository)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", share.Ref(), err)
+		}
+		return &pb.CreateBackupResponse{Backup: backup}, nil
+	case err != nil:
+		return nil, err
+	}
+	share = cmp.Or(out.view.Share(start.Share), share, &cairn.Share{ID: start.Share, Name: req.GetShare()})
+	_, task, err := s.awaitCopy(ctx, out, req.GetNoWait())
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", share.Ref(), err)
+	}
+	response := &pb.CreateBackupResponse{Task: taskPB(task)}
+	if b := task.Saved; b.ID != "" {
+		response.Backup = &pb.Backup{
+			Id: b.ID, Repository: task.Repository, Share: callName(share), Project: string(task.Project), ShareId: string(share.ID), Protocol: string(share.Protocol),
+			Type: share.Type, Size: b.Size, CreatedAt: time.Unix(0, b.At).UTC().Format(time.RFC3339), Host: b.Host, Bytes: b.Bytes, Stored: b.Stored,
+		}
+	}
+	return response, nil
+}
+
+// maxNodeDown is how long a call waits for a failover or a restart of the node that runs its task.
+const maxNodeDown = time.Minute
+
+// awaitCopy returns the task of a backup or restore when it has succeeded, or at once with noWait.
+func (s *Server) awaitCopy(ctx context.Context, out outcome, noWait bool) (*fsm.View, *cairn.Task, error) {
+	if task := out.view.TaskByID(out.task); noWait && task != nil {
+		return out.view, out.view.Describe(task), nil
+	}
+	for {
+		// Each round starts with a linearizable read: a partitioned node would never learn the result.
+		v, task, err := s.waitTask(ctx, string(out.task), s.limits.alive, func(*cairn.Task) bool { return false })
+		switch {
+		case err != nil && ctx.Err() != nil:
+			return nil, nil, fmt.Errorf("task %s: %w", out.task, err)
+		case errors.Is(err, cairn.ErrUnavailable), errors.Is(err, cairn.ErrTimeout):
+			return nil, nil, fmt.Errorf("task %s: has started, but its state cannot be read (%s): %w", out.task, err.Error(), cairn.ErrUnknownOutcome)
+		case err != nil:
+			return nil, nil, err
+		case task.State == cairn.TaskSucceeded:
+			return v, task, nil
+		case task.State == cairn.TaskCancelled:
+			return nil, nil, fmt.Errorf("task %s (%s) was cancelled: %w", task.ID, task.Kind, cairn.ErrPrecondition)
+		case !task.Running():
+			return nil, nil, task.Fault.Err()
+		case task.Fault.Code == cairn.FaultNodeDown && s.at()-task.Fault.At > int64(maxNodeDown):
+			return nil, nil, fmt.Errorf("%s; task %s (%s) continues when the node is back: %w", task.Fault.Message, task.ID, task.Kind, cairn.ErrTimeout)
+		}
+	}
+}
+
+// RestoreBackup is described in the proto file.
+func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackupRequest) (*pb.RestoreBackupResponse, error) {
+	switch err := checkRepository(req.GetRepository()); {
+	case err != nil:
+		return nil, err
+	case (req.GetName() == "") == (req.GetShare() == ""):
+		return nil, fmt.Errorf("restore: want either the name of a new share, or an existing share: %w", cairn.ErrInvalid)
+	case req.GetName() == "":
+		return s.restoreInto(ctx, req)
+	}
+	out, err := s.startRestore(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	if out.dry {
+		out.cmd = &out.cmd.(*fsm.StartRestore).Create
+		share, err := s.created(out)
+		return &pb.RestoreBackupResponse{Share: share}, err
+	}
+	v, task, err := s.awaitCopy(ctx, out, req.GetNoWait())
+	if err != nil {
+		return nil, err
+	}
+	response := &pb.RestoreBackupResponse{Task: taskPB(task)}
+	response.Warnings = response.GetTask().GetWarnings()
+	if v.Share(task.Share) != nil { // else the task has the reason
+		response.Share, err = storedShare(v, string(task.Share))
+	}
+	return response, err
+}
+
+// startRestore creates the share with the first size that quota and capacity allow.
+func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupRequest) (out outcome, err error) {
+	from := req.GetBackup()
+	if from == nil {
+		if from, err = s.findBackup(ctx, req.GetRepository(), req.GetId()); err != nil {
+			return out, err
+		}
+	} else if from.GetId() != req.GetId() {
+		return out, fmt.Errorf("backup %s: the request describes backup %s: %w", shown(req.GetId()), shown(from.GetId()), cairn.ErrInvalid)
+	}
+	size := cmp.Or(req.GetSize(), from.GetSize())
+	create := &pb.CreateShareRequest{Name: req.GetName(), Size: size, Type: cmp.Or(req.GetType(), from.GetType()), Protocol: cmp.Or(req.GetProtocol(), from.GetProtocol())}
+	sizes := []int64{size}
+	switch isVolume := strings.HasPrefix(from.GetShare(), string(cairn.KindVolume)+"/"); {
+	case isVolume && size < from.GetSize():
+		return out, fmt.Errorf("backup %s: has %s, which does not fit into %s: %w", from.GetId(), cairn.FormatSize(from.GetSize()), cairn.FormatSize(size), cairn.ErrDataLoss)
+	case isVolume:
+		create.Format = string(cairn.FormatBlock)
+	case req.GetSize() == 0:
+		sizes = restoreSizes(size, from.GetBytes())
+	}
+	c, err := newCreation(callerOf(ctx), req.GetProject(), create)
+	if err != nil {
+		return out, err
+	}
+	start := &fsm.StartRestore{Task: cairn.TaskID(newID()), Repository: req.GetRepository(), Backup: req.GetId(), Size: size}
+	wrap := func(cmd fsm.Command) fsm.Command {
+		inner, _ := creationOf(cmd)
+		start.Create.Create = *inner
+		return start
+	}
+	for i := range sizes {
+		if c.Share.Size, start.Fallback = sizes[i], 0; sizes[len(sizes)-1] > sizes[i] {
+			start.Fallback = sizes[len(sizes)-1]
+		}
+		out, err = s.commit(ctx, change{
+			mutation: req.GetMutation(),
+			build: func(v *fsm.View) (fsm.Command, error) {
+				if old := v.Outdated(fsm.Version(start)); len(old) > 0 {
+					return nil, fmt.Errorf("restore: %s must be upgraded first; until then, restore with the client of the previous release: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
+				}
+				cmd, err := s.plan(v, c)
+				if err != nil {
+					return nil, err
+				}
+				return wrap(cmd), nil
+			},
+			again: func(string) fsm.Command { return wrap(c.Repeat()) },
+		})
+		if start.Fallback > 0 || !errors.Is(err, cairn.ErrQuota) && !errors.Is(err, cairn.ErrCapacity) && !errors.Is(err, cairn.ErrNoSpace) {
+			break
+		}
+	}
+	return out, err
+}
+
+// restoreSizes returns the sizes to try for a file share, in order. Writing files takes more space
+// than storing them: file systems reserve space for writes in progress, and restic 0.14 fills
+// holes. The second size is the fallback if the first is too small, or exceeds quota or capacity.
+func restoreSizes(size, needed int64) []int64 {
+	const mib = 1 << 20
+	data := min(max(size, needed), cairn.MaxSize)
+	larger := min((data+data/8+min(data, 1024*mib))/mib*mib+32*mib, cairn.MaxSize)
+	if needed > size-size/16 {
+		return []int64{larger, size}
+	}
+	return []int64{size, larger}
+}
+
+// findBackup looks a backup up with this node's configuration.
+func (s *backupService) findBackup(ctx context.Context, repository, id string) (*pb.Backup, error) {
+	all, err := s.cfg.Backups.List(ctx, repository)
+	if err != nil {
+		return nil, err
+	}
+	if i := slices.IndexFunc(all, func(b *pb.Backup) bool { return b.GetId() == id }); i >= 0 {
+		return all[i], nil
+	}
+	return nil, fmt.Errorf("repository %s: backup %s: %w", repository, shown(id), cairn.ErrNotFound)
+}
+
+// copyProgressTimeout bounds the queries of addCopyProgress.
+const copyProgressTimeout = time.Second
+
+// addCopyProgress adds the copied bytes to the running backups and restores among the tasks.
+func (s *Server) addCopyProgress(ctx context.Context, v *fsm.View, tasks []*pb.Task) {
+	source, ok := s.cfg.Backups.(BackupProgress)
+	if !ok {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, copyProgressTimeout)
+	defer cancel()
+	byNode := make(map[cairn.NodeID][]*pb.Task)
+	for _, task := range tasks {
+		row := v.TaskByID(cairn.TaskID(task.GetId()))
+		if !row.Running() || row.Attempts == 0 {
+			continue
+		}
+		if _, isKnown := byNode[row.Node]; !isKnown {
+			byNode[row.Node], _ = source.CopyProgress(ctx, row.Node) // telemetry: a node that does not respond shows none
+		}
+		for _, found := range byNode[row.Node] {
+			if found.GetId() == task.GetId() {
+				task.Received, task.Total = found.GetReceived(), found.GetTotal()
+			}
+		}
+	}
+}
