@@ -53,6 +53,10 @@ func commandCases() []commandCase {
 		{who: administrator, line: "share unmanage spare --yes --dry-run"},
 		{who: administrator, line: "share manage found --pool n1/data --object none --size 16MiB", code: exitNotFound},
 
+		{who: projectReader, line: "export"},
+		{who: projectReader, line: "diff -f testdata/apply.yaml", code: 1, denied: exitUsage},
+		{who: projectMember, line: "apply -f testdata/apply.yaml"},
+
 		{who: projectMember, line: "access allow docs user ann rw"},
 		{who: projectReader, line: "access list docs"},
 		{who: projectMember, line: "access reset-password docs ann"},

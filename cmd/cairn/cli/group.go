@@ -108,10 +108,12 @@ func (a *App) groupList() *cobra.Command {
 }
 
 // groups are all groups of the project.
-func (r *request) groups(ctx context.Context) ([]*pb.Group, error) {
+func (r *request) groups(ctx context.Context) ([]*pb.Group, error) { return r.groupsOf(ctx, "") }
+
+func (r *request) groupsOf(ctx context.Context, project string) ([]*pb.Group, error) {
 	var all []*pb.Group
 	for token := ""; ; {
-		page, err := r.ListGroups(ctx, &pb.ListGroupsRequest{PageToken: token, Read: r.read()})
+		page, err := r.ListGroups(ctx, &pb.ListGroupsRequest{Project: project, PageToken: token, Read: r.read()})
 		if err != nil {
 			return nil, err
 		}

@@ -43,6 +43,7 @@ Flags:
 func (a *App) root() *cobra.Command {
 	root := a.group("cairn", "A storage cluster in one binary",
 		a.server(), a.dev(), a.status(), a.cluster(), a.node(), a.pool(), a.shareType(), a.share(), a.volume(), a.replica(), a.drill(), a.snapshotCommands(), a.groupCommands(), a.schedule(), a.backup(), a.access(), a.quota(),
+		a.apply(), a.diff(), a.export(),
 		a.task(), a.user(), a.events(), a.history(), a.why(), a.placement(), a.rebalance(), a.chaos(), a.doctor(), a.supportBundle(), a.completion(), a.version())
 	root.Long = rootLong
 	root.SilenceErrors, root.SilenceUsage = true, true

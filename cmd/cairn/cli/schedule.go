@@ -96,19 +96,27 @@ func (a *App) scheduleList() *cobra.Command {
 				in.Share = bare(cairn.KindShare, args[0])
 				none = "no schedule for " + args[0]
 			}
-			var all []*pb.Schedule
-			for {
-				page, err := r.ListSchedules(ctx, in)
-				if err != nil {
-					return err
-				}
-				all = append(all, page.GetSchedules()...)
-				if in.PageToken = page.GetNextPageToken(); in.PageToken == "" {
-					return r.print(scheduleView.list(all, none))
-				}
+			all, err := r.schedules(ctx, in)
+			if err != nil {
+				return err
 			}
+			return r.print(scheduleView.list(all, none))
 		},
 	})
+}
+
+// schedules returns all pages of a list.
+func (r *request) schedules(ctx context.Context, in *pb.ListSchedulesRequest) ([]*pb.Schedule, error) {
+	for all := []*pb.Schedule(nil); ; {
+		page, err := r.ListSchedules(ctx, in)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, page.GetSchedules()...)
+		if in.PageToken = page.GetNextPageToken(); in.PageToken == "" {
+			return all, nil
+		}
+	}
 }
 
 func (a *App) scheduleDelete() *cobra.Command {

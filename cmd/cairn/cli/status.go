@@ -21,7 +21,7 @@ const (
 	exitUnknown  = 3
 )
 
-// statusExit ends cairn status with an exit code of its own. err is nil if a verdict was printed.
+// statusExit ends cairn status or cairn diff with an exit code of its own. err is nil if a verdict was printed.
 type statusExit struct {
 	code int
 	err  error

@@ -1,0 +1,229 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/manifest"
+)
+
+// manifestFlags are the flags of apply and diff.
+type manifestFlags struct {
+	files   []string
+	options manifest.Options
+}
+
+func (f *manifestFlags) register(cmd *cobra.Command, prune string) {
+	cmd.Flags().StringArrayVarP(&f.files, "file", "f", nil, "YAML `FILE`, or - for stdin; may be repeated")
+	cmd.Flags().BoolVar(&f.options.Prune, "prune", false, prune)
+}
+
+func (a *App) apply() *cobra.Command {
+	var f manifestFlags
+	cmd := a.command(spec{
+		use: "apply", short: "Create and change what a file declares", takes: inProject | mutates | waits | destroys,
+		long: `Create and change the types, quotas, shares, volumes, groups, access rules and schedules that a YAML file declares.
+cairn export writes such a file. The command checks all of it before the first change, and prints each change. If it is
+interrupted, repeat it. Passwords of new users are shown only once.
+
+Nothing is deleted without --prune, which asks first; without a terminal, pass --yes. It covers the lists that the file has
+for a project (shares, volumes, groups), and the rules, schedules, metadata and members of what the file declares. It deletes
+types only with --project '*'.`,
+		example: `
+echo 'shares: [{name: docs, size: 10G}]' | cairn apply -f -
+cairn apply -f web.yaml --prune`,
+		run: func(ctx context.Context, r *request, _ []string) error { return r.applyFiles(ctx, f) },
+	})
+	f.register(cmd, "also delete what the file does not declare")
+	cmd.Flags().BoolVar(&f.options.Snapshots, "snapshots", false, "with --prune: also delete shares, volumes and groups that have snapshots")
+	return cmd
+}
+
+// exitDiffers is the exit code of cairn diff for differences, as in diff(1).
+const exitDiffers = 1
+
+func (a *App) diff() *cobra.Command {
+	var f manifestFlags
+	cmd := a.command(spec{
+		use: "diff", short: "Show what cairn apply would change", takes: inProject | endless,
+		long: `Show what cairn apply would change, one line for each change: + creates, ~ updates, and - deletes. It only reads;
+cairn apply --dry-run also has the cluster check permissions, quotas and capacity.
+
+Exit codes: 0 no differences; 1 differences; 2 or more an error, as with other commands, except that 2 replaces their 1.`,
+		example: "cairn diff -f web.yaml --prune",
+		run: func(ctx context.Context, r *request, _ []string) error {
+			want, err := r.readManifest(ctx, f)
+			if err != nil {
+				return err
+			}
+			plan, err := r.compare(ctx, want, f.options)
+			if err != nil {
+				return err
+			}
+			if err := r.printChanges(plan.Changes...); err != nil {
+				return err
+			}
+			if r.noteRetained(plan); len(plan.Changes) > 0 {
+				return &statusExit{code: exitDiffers}
+			}
+			return nil
+		},
+	})
+	f.register(cmd, "also show what cairn apply --prune would delete")
+	run := cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		err := run(cmd, args)
+		if _, differs := errors.AsType[*statusExit](err); !differs && exitCode(err) == exitDiffers {
+			return &statusExit{code: exitUsage, err: err}
+		}
+		return err
+	}
+	return cmd
+}
+
+func (r *request) readManifest(ctx context.Context, f manifestFlags) (*manifest.Manifest, error) {
+	if len(f.files) == 0 {
+		return nil, usagef("-f is missing; give a file, or - for stdin")
+	}
+	var files []manifest.File
+	for _, path := range f.files {
+		file, err := r.readManifestFile(ctx, path)
+		if err != nil {
+			return nil, err
+		}
+		files = append(files, file)
+	}
+	project, err := r.defaultProject(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return manifest.Parse(manifest.Scope{Default: project, IsExclusive: r.flags.project != "" && project != manifest.AllProjects}, files...)
+}
+
+// readManifestFile abandons a read from a terminal or pipe when ctx ends; the process exits then.
+func (a *App) readManifestFile(ctx context.Context, path string) (manifest.File, error) {
+	name := path
+	if path == "-" {
+		name = "stdin"
+	}
+	var data []byte
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		in := a.Stdin
+		if path != "-" {
+			file, err := os.Open(path)
+			if err != nil {
+				done <- err
+				return
+			}
+			defer func() { _ = file.Close() }()
+			in = file
+		}
+		data, err = io.ReadAll(io.LimitReader(in, manifest.MaxFileSize+1))
+		done <- err
+	}()
+	select {
+	case <-ctx.Done():
+		return manifest.File{}, fmt.Errorf("%s: %w", name, ctx.Err())
+	case err := <-done:
+		if err != nil {
+			return manifest.File{}, usagef("%s: %v; -f wants a YAML file, or - for stdin", name, cause(err))
+		}
+		return manifest.File{Name: name, Data: data}, nil
+	}
+}
+
+func (r *request) compare(ctx context.Context, want *manifest.Manifest, o manifest.Options) (*manifest.Plan, error) {
+	listing, err := r.listProjects(ctx, want.Projects()...)
+	if err != nil {
+		return nil, err
+	}
+	o.Types = r.flags.project == manifest.AllProjects
+	return manifest.Compare(want, manifest.Current(listing), o)
+}
+
+func (r *request) applyFiles(ctx context.Context, f manifestFlags) error {
+	if f.options.Snapshots && !f.options.Prune {
+		return usagef("apply: --snapshots needs --prune")
+	}
+	want, err := r.readManifest(ctx, f)
+	if err != nil {
+		return err
+	}
+	plan, err := r.compare(ctx, want, f.options)
+	if err != nil {
+		return err
+	}
+	if len(plan.Busy) > 0 && !r.flags.change.dryRun {
+		if err := r.waitForBusy(ctx, plan.Busy); err != nil {
+			return err
+		}
+		if plan, err = r.compare(ctx, want, f.options); err != nil {
+			return err
+		}
+	}
+	for _, c := range plan.Changes {
+		if _, err := r.send(ctx, c, true); err != nil && !c.Expects(err) {
+			return changeError(c, err)
+		}
+	}
+	r.noteRetained(plan)
+	switch {
+	case len(plan.Changes) == 0:
+		r.notef("no changes")
+		return nil
+	case r.would("make these changes:"):
+		return r.printChanges(plan.Changes...)
+	}
+	if err := r.confirmDeletions(ctx, plan.Changes, f.options.Snapshots); err != nil {
+		return err
+	}
+	return r.execute(ctx, plan.Changes)
+}
+
+func (r *request) confirmDeletions(ctx context.Context, changes []manifest.Change, withSnapshots bool) error {
+	var lines []string
+	for _, c := range changes {
+		if c.Action == manifest.Delete {
+			lines = append(lines, c.String())
+		}
+	}
+	if len(lines) == 0 || r.flags.change.yes {
+		return nil
+	}
+	what := fmt.Sprintf("--prune: %d of the %d changes are deletions", len(lines), len(changes))
+	if withSnapshots {
+		what += ", which include snapshots"
+	}
+	return r.App.confirm(ctx, true, what, lines...)
+}
+
+func (r *request) printChanges(changes ...manifest.Change) error {
+	for _, c := range changes {
+		if _, err := fmt.Fprintln(r.Stdout, oneLine(c.String())); err != nil {
+			return fmt.Errorf("stdout: %w", cause(err))
+		}
+	}
+	return nil
+}
+
+func (r *request) noteRetained(plan *manifest.Plan) {
+	if plan.Retained > 0 {
+		r.notef("not declared, and retained: %d; cairn diff --prune lists them", plan.Retained)
+	}
+}
+
+// changeError names the line of a change that failed.
+func changeError(c manifest.Change, err error) error {
+	if errors.Is(err, cairn.ErrInvalid) || errors.Is(err, cairn.ErrDenied) { // these do not name the object
+		err = fmt.Errorf("%s: %w", c.Ref, err)
+	}
+	return c.Wrap(err)
+}

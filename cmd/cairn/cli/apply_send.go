@@ -1,0 +1,132 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/manifest"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// sentChange is a committed change whose task may still run.
+type sentChange struct {
+	manifest.Change
+	response proto.Message
+}
+
+// execute sends the changes of a stage, and then waits for all of them, so that their tasks
+// overlap. --wait=false skips only the wait after the last stage.
+func (r *request) execute(ctx context.Context, changes []manifest.Change) error {
+	waitsAtEnd := r.flags.change.wait
+	var sent []sentChange
+	for i, c := range changes {
+		response, err := r.send(ctx, c, false)
+		if err == nil {
+			err = r.printSent(c, response)
+		}
+		if err != nil {
+			return r.stopped(i, changes, changeError(c, err))
+		}
+		if _, isCopy := response.(*pb.AddReplicaResponse); !isCopy { // that may take hours, and blocks nothing
+			sent = append(sent, sentChange{c, response})
+		}
+		isLast := i == len(changes)-1
+		if !isLast && changes[i+1].Stage == c.Stage {
+			continue
+		}
+		r.flags.change.wait = waitsAtEnd || !isLast
+		for _, one := range sent {
+			if err := r.waitFor(ctx, one.Ref, one.Request, one.response); err != nil {
+				return r.stopped(i+1, changes, one.Wrap(err))
+			}
+		}
+		sent = nil
+	}
+	return nil
+}
+
+// waitForBusy waits for work that started before this command, even with --wait=false, because
+// the plan depends on its result.
+func (r *request) waitForBusy(ctx context.Context, shares []*pb.Share) error {
+	defer func(wait bool) { r.flags.change.wait = wait }(r.flags.change.wait)
+	r.flags.change.wait = true
+	for _, s := range shares {
+		running := s.GetMove()
+		if s.GetTask().GetState() == string(cairn.TaskRunning) {
+			running = s.GetTask()
+		}
+		var err error
+		if running.GetState() == string(cairn.TaskRunning) {
+			_, err = r.waitTask(ctx, shareRef(s), running)
+		} else {
+			err = r.waitFor(ctx, shareRef(s), nil, &pb.CreateShareResponse{Share: s})
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *request) stopped(sent int, changes []manifest.Change, err error) error {
+	r.notef("%d of %d changes were sent; repeat the command to continue", sent, len(changes))
+	return err
+}
+
+// printSent prints a change with its password, which is in this response and nowhere else.
+func (r *request) printSent(c manifest.Change, response proto.Message) error {
+	if allowed, ok := response.(*pb.AllowAccessResponse); ok && allowed.GetPassword() != nil {
+		r.notef("warning: a password is shown only once; save it now")
+		c.What += fmt.Sprintf(", login %s, password %s", allowed.GetPassword().GetWho(), allowed.GetPassword().GetPassword())
+		_, err := fmt.Fprintln(r.Stdout, c) // not oneLine, which may cut a long line
+		return err
+	}
+	return r.printChanges(c)
+}
+
+// send calls the method that takes the change's request.
+func (r *request) send(ctx context.Context, c manifest.Change, dryRun bool) (proto.Message, error) {
+	message := proto.Clone(c.Request).ProtoReflect()
+	message.Set(message.Descriptor().Fields().ByName("mutation"), protoreflect.ValueOfMessage((&pb.Mutation{DryRun: dryRun}).ProtoReflect()))
+	switch in := message.Interface().(type) {
+	case *pb.CreateTypeRequest:
+		return r.CreateType(ctx, in)
+	case *pb.DeleteTypeRequest:
+		return r.DeleteType(ctx, in)
+	case *pb.SetQuotaRequest:
+		return r.SetQuota(ctx, in)
+	case *pb.CreateShareRequest:
+		return r.CreateShare(ctx, in)
+	case *pb.RetypeShareRequest:
+		return r.RetypeShare(ctx, in)
+	case *pb.ResizeShareRequest:
+		return r.ResizeShare(ctx, in)
+	case *pb.UpdateShareRequest:
+		return r.UpdateShare(ctx, in)
+	case *pb.SetServiceAddressRequest:
+		return r.SetServiceAddress(ctx, in)
+	case *pb.AddReplicaRequest:
+		return r.AddReplica(ctx, in)
+	case *pb.DeleteShareRequest:
+		return r.DeleteShare(ctx, in)
+	case *pb.AllowAccessRequest:
+		return r.AllowAccess(ctx, in)
+	case *pb.DenyAccessRequest:
+		return r.DenyAccess(ctx, in)
+	case *pb.SetScheduleRequest:
+		return r.SetSchedule(ctx, in)
+	case *pb.PlanBackupsRequest:
+		return r.PlanBackups(ctx, in)
+	case *pb.CreateGroupRequest:
+		return r.CreateGroup(ctx, in)
+	case *pb.UpdateGroupRequest:
+		return r.UpdateGroup(ctx, in)
+	case *pb.DeleteGroupRequest:
+		return r.DeleteGroup(ctx, in)
+	}
+	return nil, fmt.Errorf("request %T: %w", c.Request, cairn.ErrNotSupported)
+}

@@ -1,0 +1,143 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/manifest"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+func (a *App) export() *cobra.Command {
+	return a.command(spec{
+		use: "export", short: "Print types, shares, volumes, groups and quotas as a file for cairn apply", takes: inProject | endless,
+		long: `Print the types, and a project's quota, shares, volumes, groups, access rules and schedules, as YAML for cairn apply.
+--project '*' exports all projects. The file contains neither data nor passwords; cairn volume export copies a volume's data.`,
+		example: "cairn export > web.yaml\ncairn export --project '*' > cluster.yaml",
+		run: func(ctx context.Context, r *request, _ []string) error {
+			project, err := r.defaultProject(ctx)
+			if err != nil {
+				return err
+			}
+			listing, err := r.listProjects(ctx, project)
+			if err != nil {
+				return err
+			}
+			data, err := manifest.Current(listing).Encode()
+			if err != nil {
+				return err
+			}
+			if listing.HidesBackups {
+				r.notef("the file has no backup schedules, because only an operator can read them")
+			}
+			if len(data) > manifest.MaxFileSize {
+				r.notef("warning: cairn apply reads files of up to %s; split this one between its documents", cairn.FormatSize(manifest.MaxFileSize))
+			}
+			if _, err := r.Stdout.Write(data); err != nil {
+				return fmt.Errorf("stdout: %w", cause(err))
+			}
+			return nil
+		},
+	})
+}
+
+// defaultProject returns the project of requests that name none. Only the server knows it if the
+// client configuration does not.
+func (r *request) defaultProject(ctx context.Context) (string, error) {
+	if r.config.Project != "" {
+		return r.config.Project, nil
+	}
+	answer, err := r.GetQuota(ctx, &pb.GetQuotaRequest{})
+	return answer.GetQuota().GetProject(), err
+}
+
+// listProjects reads the types, and everything of the projects that a manifest can declare.
+func (r *request) listProjects(ctx context.Context, projects ...string) (manifest.Listing, error) {
+	types, err := r.ListTypes(ctx, &pb.ListTypesRequest{})
+	if err != nil {
+		return manifest.Listing{}, err
+	}
+	l := manifest.Listing{Types: types.GetTypes()}
+	if len(projects) == 0 { // the schedules of types are listed with those of any project
+		l.Schedules, err = r.schedules(ctx, &pb.ListSchedulesRequest{})
+		return l, err
+	}
+	for _, project := range projects {
+		if err := r.listProject(ctx, project, &l); err != nil {
+			return l, err
+		}
+	}
+	l.Rules, err = r.rulesOf(ctx, l.Shares)
+	return l, err
+}
+
+func (r *request) listProject(ctx context.Context, project string, l *manifest.Listing) error {
+	quotas, err := r.quotasOf(ctx, project)
+	if err != nil {
+		return err
+	}
+	shares, err := r.allShares(ctx, &pb.ListSharesRequest{Project: project})
+	if err != nil {
+		return err
+	}
+	groups, err := r.groupsOf(ctx, project)
+	if err != nil {
+		return err
+	}
+	schedules, err := r.schedules(ctx, &pb.ListSchedulesRequest{Project: project})
+	if err != nil {
+		return err
+	}
+	backups, err := r.ListBackupPlans(ctx, &pb.ListBackupPlansRequest{Project: project})
+	if errors.Is(err, cairn.ErrDenied) {
+		l.HidesBackups = true
+	} else if err != nil {
+		return err
+	}
+	l.Quotas, l.Shares, l.Groups = append(l.Quotas, quotas...), append(l.Shares, shares...), append(l.Groups, groups...)
+	l.Schedules, l.Backups = append(l.Schedules, schedules...), append(l.Backups, backups.GetPlans()...)
+	return nil
+}
+
+func (r *request) quotasOf(ctx context.Context, project string) ([]*pb.Quota, error) {
+	if project == manifest.AllProjects {
+		answer, err := r.ListQuotas(ctx, &pb.ListQuotasRequest{})
+		return answer.GetQuotas(), err
+	}
+	answer, err := r.GetQuota(ctx, &pb.GetQuotaRequest{Project: project})
+	return []*pb.Quota{answer.GetQuota()}, err
+}
+
+// concurrentReads hides the round trips of one call for each share.
+const concurrentReads = 16
+
+// rulesOf returns the access rules of the file shares, by ID of the share.
+func (r *request) rulesOf(ctx context.Context, shares []*pb.Share) (map[string][]*pb.AccessRule, error) {
+	var mu sync.Mutex
+	rules := map[string][]*pb.AccessRule{}
+	calls, ctx := errgroup.WithContext(ctx)
+	calls.SetLimit(concurrentReads)
+	for _, s := range shares {
+		if nounOf(s) == volumes || s.GetStatus() == string(cairn.StatusDeleting) {
+			continue
+		}
+		calls.Go(func() error {
+			answer, err := r.ListAccess(ctx, &pb.ListAccessRequest{Target: &pb.AccessTarget{Share: s.GetId(), Project: s.GetProject()}})
+			if errors.Is(err, cairn.ErrNotFound) {
+				return &sentenceError{shareRef(s) + ": was deleted while the project was read; repeat the command", cairn.ErrStale}
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			rules[s.GetId()] = answer.GetRules()
+			return err
+		})
+	}
+	err := calls.Wait()
+	return rules, err
+}

@@ -1,0 +1,149 @@
+package manifest
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// failoverNewest is the API's name for the default failover of a group.
+const failoverNewest = "newest"
+
+// Listing is what the API returned for some projects.
+type Listing struct {
+	Types     []*pb.ShareType
+	Quotas    []*pb.Quota
+	Shares    []*pb.Share
+	Rules     map[string][]*pb.AccessRule // by ID of the share
+	Groups    []*pb.Group
+	Schedules []*pb.Schedule
+	Backups   []*pb.BackupPlan
+	// HidesBackups is set if the caller may not list backup schedules.
+	HidesBackups bool
+}
+
+// Current returns what the cluster has. It omits what is being deleted.
+func Current(l Listing) *Manifest {
+	m := &Manifest{}
+	snapshots, backups := map[[2]string]plan{}, map[[2]string]plan{}
+	for _, s := range l.Schedules {
+		snapshots[[2]string{s.GetProject(), s.GetTarget()}] = plan{when: s.GetWhen(), keep: s.GetKeep()}
+	}
+	for _, b := range l.Backups {
+		backups[[2]string{b.GetProject(), qualify(b.GetShare())}] = plan{b.GetWhen(), b.GetKeep(), b.GetRepository()}
+	}
+	for _, t := range l.Types {
+		m.types = append(m.types, &shareType{
+			name: t.GetName(), format: t.GetFormat(), description: new(t.GetDescription()), specs: normalSpecs(t.GetSpecs()),
+			snapshots: snapshots[[2]string{"", "type/" + t.GetName()}],
+		})
+	}
+	for _, q := range l.Quotas {
+		m.project(q.GetProject()).quota.limits = currentLimits(q)
+	}
+	for _, live := range l.Shares {
+		s := currentShare(live, l.Rules[live.GetId()])
+		// The first release stored shares of format block with a file protocol. No request creates those.
+		if live.GetStatus() == string(cairn.StatusDeleting) || live.GetFormat() != string(formatOf(s.kind)) {
+			continue
+		}
+		p, key := m.project(live.GetProject()), [2]string{live.GetProject(), s.ref()}
+		s.snapshots, s.backups = snapshots[key], backups[key]
+		p.shares = append(p.shares, s)
+	}
+	for _, live := range l.Groups {
+		g := &group{id: live.GetId(), name: live.GetName(), failover: live.GetFailover(), labels: labels{new(live.GetDescription()), live.GetMetadata()}}
+		for _, one := range live.GetMembers() {
+			g.members = append(g.members, member{ref: one.GetName()})
+		}
+		slices.SortFunc(g.members, func(a, b member) int { return cmp.Compare(a.ref, b.ref) })
+		p := m.project(live.GetProject())
+		g.snapshots, p.groups = snapshots[[2]string{p.name, g.ref()}], append(p.groups, g)
+	}
+	for _, p := range m.projects {
+		p.hidesBackups = l.HidesBackups
+	}
+	slices.SortFunc(m.projects, func(a, b *project) int { return cmp.Compare(a.name, b.name) })
+	return m
+}
+
+// qualify adds the kind that the name of a file share may omit.
+func qualify(name string) string {
+	if strings.Contains(name, "/") {
+		return name
+	}
+	return string(cairn.KindShare) + "/" + name
+}
+
+func currentShare(live *pb.Share, rules []*pb.AccessRule) *share {
+	s := &share{
+		live: live, kind: cairn.KindShare, name: live.GetName(), typeName: live.GetType(), protocol: live.GetProtocol(), size: live.GetSize(),
+		replicas: len(live.GetReplicas()), labels: labels{new(live.GetDescription()), live.GetMetadata()},
+		address: new(live.GetServiceAddress()), protected: new(live.GetProtected()), bootable: new(live.GetBootable()),
+	}
+	if cairn.Protocol(s.protocol).Traits().Format == cairn.FormatBlock {
+		s.kind = cairn.KindVolume
+	}
+	if isRunning(live.GetMove()) { // its source and its target are one replica
+		s.replicas = max(1, s.replicas-1)
+	}
+	for _, r := range rules {
+		if !cairn.RuleState(r.GetState()).Denied() {
+			s.rules = append(s.rules, rule{kind: r.GetKind(), who: r.GetWho(), level: r.GetLevel()})
+		}
+	}
+	return s
+}
+
+func isRunning(t *pb.Task) bool { return t.GetState() == string(cairn.TaskRunning) }
+
+// currentLimits returns the limits that differ from those of a project without a quota.
+func currentLimits(q *pb.Quota) map[string]int64 {
+	all, volumes := q.GetLimits(), cmp.Or(q.GetVolumeLimits(), &pb.VolumeLimits{})
+	set := &pb.SetQuotaRequest{
+		Shares: new(all.GetShares()), Bytes: new(all.GetBytes()), Snapshots: new(all.GetSnapshots()), SnapshotBytes: new(all.GetSnapshotBytes()),
+		Volumes: volumes.Volumes, VolumeBytes: volumes.Bytes, VolumeSnapshots: volumes.Snapshots, VolumeSnapshotBytes: volumes.SnapshotBytes,
+	}
+	if f := q.GetFootprintLimits(); f != nil {
+		set.Records, set.MetadataBytes = new(f.GetRecords()), new(f.GetMetadataBytes())
+	}
+	found := map[string]int64{}
+	for _, l := range limits() {
+		if n := *l.field(set); n != nil && l.normalize(*n) != l.initial() {
+			found[l.key] = *n
+		}
+	}
+	return found
+}
+
+// normalSpecs writes extra specs as the server does, without those that have their default.
+func normalSpecs(specs map[string]string) map[string]string {
+	normal := maps.Clone(specs)
+	for key, value := range specs {
+		switch key {
+		case "snapshot_support", "create_share_from_snapshot_support", "revert_to_snapshot_support", "mount_snapshot_support":
+			if on, err := strconv.ParseBool(strings.ToLower(strings.TrimPrefix(value, "<is> "))); on {
+				normal[key] = "true"
+			} else if err == nil {
+				delete(normal, key)
+			}
+		case "max_rpo", "rebuild_after":
+			if length, err := time.ParseDuration(value); err == nil {
+				normal[key] = length.String()
+			}
+		case "driver", "replication_type", "failover":
+			if value == "" {
+				delete(normal, key)
+			}
+		case "multiattach":
+			normal[key] = strings.Replace(value, "<is> True", "true", 1)
+		}
+	}
+	return normal
+}

@@ -1,0 +1,309 @@
+package manifest
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"regexp"
+	"slices"
+	"sort"
+	"strings"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
+	"gopkg.in/yaml.v3"
+
+	"github.com/cairn-storage/cairn"
+)
+
+const (
+	// MaxFileSize is the limit of one file, in bytes.
+	MaxFileSize = 16 << 20
+	// maxValues bounds the work for all files. A value counts each time that an alias repeats it.
+	maxValues = 2_000_000
+	// maxMergeDepth bounds merge keys within merge keys, and so ends a cycle.
+	maxMergeDepth = 8
+)
+
+// File is the content of an input file.
+type File struct {
+	Name string
+	Data []byte
+}
+
+// documents returns the root of each document of a file that is not empty.
+func (f File) documents() ([]*yaml.Node, error) {
+	if len(f.Data) > MaxFileSize {
+		return nil, fmt.Errorf("%s: is larger than %s; split it into several files: %w", f.Name, cairn.FormatSize(MaxFileSize), cairn.ErrInvalid)
+	}
+	text, err := toUTF8(f.Data)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w: %w", f.Name, err, cairn.ErrInvalid)
+	}
+	if countLines(text, exportHeader) > countLines(text, exportFooter) {
+		return nil, Position{f.Name, bytes.Count(bytes.TrimSpace(text), []byte("\n")) + 1}.invalidf(
+			"the export is truncated: its last line, %q, is missing; export again, or remove its first line if the file is complete", exportFooter)
+	}
+	roots, err := parseYAML(text)
+	if err != nil {
+		return nil, syntaxError(f.Name, text, err)
+	}
+	if len(roots) == 0 {
+		return nil, fmt.Errorf("%s: is empty; want a file as cairn export writes it: %w", f.Name, cairn.ErrInvalid)
+	}
+	return roots, nil
+}
+
+func countLines(text []byte, prefix string) (n int) {
+	for line := range bytes.Lines(text) {
+		if bytes.HasPrefix(line, []byte(prefix)) {
+			n++
+		}
+	}
+	return n
+}
+
+// toUTF8 decodes UTF-16, unifies line ends, and removes byte order marks, also those of concatenated files.
+func toUTF8(data []byte) ([]byte, error) {
+	var fallback transform.Transformer = transform.Nop
+	switch {
+	case len(data) < 2:
+	case data[0] != 0 && data[1] == 0:
+		fallback = unicode.UTF16(unicode.LittleEndian, unicode.IgnoreBOM).NewDecoder()
+	case data[0] == 0 && data[1] != 0:
+		fallback = unicode.UTF16(unicode.BigEndian, unicode.IgnoreBOM).NewDecoder()
+	}
+	text, _, err := transform.Bytes(unicode.BOMOverride(fallback), data)
+	return []byte(strings.NewReplacer("\r\n\ufeff", "\n", "\n\ufeff", "\n", "\r\n", "\n", "\r", "\n").Replace(string(text))), err
+}
+
+func parseYAML(text []byte) ([]*yaml.Node, error) {
+	var roots []*yaml.Node
+	for decoder := yaml.NewDecoder(bytes.NewReader(text)); ; {
+		var document yaml.Node
+		if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
+			return roots, nil
+		} else if err != nil {
+			return nil, err
+		}
+		if root := document.Content[0]; root.Tag != "!!null" {
+			roots = append(roots, root)
+		}
+	}
+}
+
+var yamlPrefix = regexp.MustCompile(`^yaml: (line \d+: )?`)
+
+// syntaxError finds the first line at which the text has this error. The library reports no line
+// for some errors, and the start of the enclosing block for others.
+func syntaxError(name string, text []byte, err error) error {
+	var ends []int
+	end := 0
+	for line := range bytes.Lines(text) {
+		end += len(line)
+		ends = append(ends, end)
+	}
+	line := sort.Search(len(ends)-1, func(i int) bool {
+		_, partial := parseYAML(text[:ends[i]])
+		return partial != nil && partial.Error() == err.Error()
+	})
+	problem, advice := yamlPrefix.ReplaceAllString(err.Error(), ""), "check the indentation (spaces, no tabs), and quote text that has special characters"
+	if strings.Contains(problem, "UTF-8") || strings.Contains(problem, "control characters") {
+		advice = "save the file as UTF-8 text"
+	}
+	return Position{name, line + 1}.invalidf("is not valid YAML: %s; %s", problem, advice)
+}
+
+// decoder reads nodes by their text, so that no, 1e3 and 007 stay what the user wrote. It retains
+// the first error; after that, all methods do nothing.
+type decoder struct {
+	file   string
+	values int
+	err    error
+}
+
+// field reads the value of a key.
+type field func(*yaml.Node)
+
+func (d *decoder) at(n *yaml.Node) Position { return Position{d.file, n.Line} }
+
+func (d *decoder) failf(at Position, format string, args ...any) {
+	if d.err == nil {
+		d.err = at.invalidf(format, args...)
+	}
+}
+
+// check records the error of a value's own parser.
+func (d *decoder) check(at Position, err error) {
+	if d.err == nil && err != nil {
+		d.err = at.Wrap(err)
+	}
+}
+
+// resolve follows an alias, and returns nil unless the node is of the kind.
+func (d *decoder) resolve(n *yaml.Node, kind yaml.Kind, want string) *yaml.Node {
+	at := d.at(n)
+	if n.Kind == yaml.AliasNode {
+		n = n.Alias
+	}
+	switch d.values++; {
+	case d.err != nil:
+	case d.values > maxValues:
+		d.failf(at, "the input has more than %d values when its aliases are expanded; split it", maxValues)
+	case n.Tag == "!!null" && n.Value == "":
+		d.failf(at, "the value is missing; want %s", want)
+	case n.Tag == "!!null":
+		d.failf(at, "%s is not a value in YAML; want %s, or quote it", n.Value, want)
+	case n.Style&yaml.TaggedStyle != 0 && n.Tag != "!!str":
+		d.failf(at, "tag %.40s is not supported; quote text that begins with !", n.Tag)
+	case n.Kind != kind:
+		d.failf(at, "want %s", want)
+	default:
+		return n
+	}
+	return nil
+}
+
+func (d *decoder) text(n *yaml.Node) string {
+	if n = d.resolve(n, yaml.ScalarNode, "a single value"); n == nil {
+		return ""
+	}
+	return n.Value
+}
+
+func (d *decoder) list(n *yaml.Node, item field) {
+	if n = d.resolve(n, yaml.SequenceNode, `a list of lines that begin with "- ", or [] for none`); n == nil {
+		return
+	}
+	for _, one := range n.Content {
+		if d.err == nil {
+			item(one)
+		}
+	}
+}
+
+// pair is a key with its value.
+type pair struct{ key, value *yaml.Node }
+
+// pairs returns the entries of a mapping, followed by those that a merge key adds.
+func (d *decoder) pairs(n *yaml.Node, depth int) []pair {
+	if depth > maxMergeDepth {
+		d.failf(d.at(n), "merge keys are nested more than %d deep, or refer to each other", maxMergeDepth)
+	}
+	if n = d.resolve(n, yaml.MappingNode, "lines of KEY: VALUE, or {} for none"); n == nil {
+		return nil
+	}
+	var all []pair
+	var bases []*yaml.Node
+	lines := map[string]int{}
+	for entry := range slices.Chunk(n.Content, 2) {
+		key, value := entry[0], entry[1]
+		name := d.text(key)
+		if first, ok := lines[name]; ok {
+			d.failf(d.at(key), "key %.60q: is already in line %d; remove one, or separate documents with ---", name, first)
+		}
+		switch lines[name] = key.Line; {
+		case key.Tag != "!!merge":
+			all = append(all, pair{&yaml.Node{Value: name, Line: key.Line}, value})
+		case value.Kind == yaml.SequenceNode:
+			bases = value.Content
+		default:
+			bases = []*yaml.Node{value}
+		}
+	}
+	for _, base := range bases {
+		for _, p := range d.pairs(base, depth+1) {
+			if _, ok := lines[p.key.Value]; !ok {
+				lines[p.key.Value], all = p.key.Line, append(all, p)
+			}
+		}
+	}
+	return all
+}
+
+// object reads a mapping whose keys are known. what names it in errors.
+func (d *decoder) object(n *yaml.Node, what string, fields map[string]field, required ...string) source {
+	found := source{d.at(n), map[string]Position{}}
+	for _, p := range d.pairs(n, 0) {
+		read, ok := fields[p.key.Value]
+		if !ok {
+			d.failf(d.at(p.key), "%s: unknown key %.60q; want one of %s", what, p.key.Value, strings.Join(slices.Sorted(maps.Keys(fields)), ", "))
+			break
+		}
+		found.keys[p.key.Value] = d.at(p.key)
+		read(p.value)
+	}
+	for _, key := range required {
+		if _, ok := found.keys[key]; !ok {
+			d.failf(found.Position, "%s: %s is missing", what, key)
+		}
+	}
+	return found
+}
+
+// word reads text that must not be empty: that is usually a template's variable that was not set.
+func (d *decoder) word(into *string) field {
+	return func(n *yaml.Node) {
+		if *into = d.text(n); *into == "" {
+			d.failf(d.at(n), "the value is empty; write one, or remove the key")
+		}
+	}
+}
+
+func (d *decoder) name(what string, into *string) field {
+	return func(n *yaml.Node) {
+		*into = d.text(n)
+		d.check(d.at(n), cairn.CheckName(what, *into))
+	}
+}
+
+func (d *decoder) choice(into *string, legal ...string) field {
+	return func(n *yaml.Node) {
+		if *into = strings.ToLower(d.text(n)); !slices.Contains(legal, *into) {
+			d.failf(d.at(n), "%.60q: want %s", *into, strings.Join(legal, " or "))
+		}
+	}
+}
+
+func (d *decoder) optional(into **string) field {
+	return func(n *yaml.Node) { *into = new(d.text(n)) }
+}
+
+func (d *decoder) boolean(into **bool) field {
+	return func(n *yaml.Node) {
+		switch text := d.text(n); strings.ToLower(text) {
+		case "true", "yes", "on":
+			*into = new(true)
+		case "false", "no", "off":
+			*into = new(false)
+		default:
+			d.failf(d.at(n), "%.60q: want true or false", text)
+		}
+	}
+}
+
+func (d *decoder) texts(into *map[string]string) field {
+	return func(n *yaml.Node) {
+		*into = map[string]string{}
+		for _, p := range d.pairs(n, 0) {
+			(*into)[p.key.Value] = d.text(p.value)
+		}
+	}
+}
+
+// size rejects a small number without a unit, as the command line does.
+func (d *decoder) size(n *yaml.Node) int64 {
+	text := strings.TrimSpace(d.text(n))
+	size, err := cairn.ParseSize(text)
+	d.check(d.at(n), err)
+	switch {
+	case err != nil:
+	case strings.HasPrefix(text, "+"):
+		d.failf(d.at(n), "size %q: want the complete size, such as 10GiB", text)
+	case size < 1<<20 && strings.TrimRight(text, "0123456789.") != text:
+		d.failf(d.at(n), "size %q: has no unit; want one, such as 10GiB", text)
+	}
+	return size
+}

@@ -1,0 +1,224 @@
+// Package manifest reads, writes and compares the YAML files of cairn apply, diff and export.
+// It is pure: it turns listings of the API into a Manifest, and two manifests into requests.
+package manifest
+
+import (
+	"fmt"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// AllProjects is the scope of a command that covers the cluster.
+const AllProjects = "*"
+
+// Manifest is what files declare, or what a cluster has. In a declaration, a zero or nil field
+// was omitted.
+type Manifest struct {
+	types    []*shareType
+	typesAt  Position // of the list; zero if it is omitted
+	projects []*project
+}
+
+// Position is a line of a file.
+type Position struct {
+	File string
+	Line int
+}
+
+// Wrap prefixes err with the position.
+func (p Position) Wrap(err error) error { return fmt.Errorf("%s:%d: %w", p.File, p.Line, err) }
+
+// invalidf reports a mistake in a file.
+func (p Position) invalidf(format string, args ...any) error {
+	return p.Wrap(fmt.Errorf("%s: %w", fmt.Sprintf(format, args...), cairn.ErrInvalid))
+}
+
+// rejectf reports a declaration that the cluster's state does not allow.
+func (p Position) rejectf(format string, args ...any) error {
+	return p.Wrap(fmt.Errorf("%s: %w", fmt.Sprintf(format, args...), cairn.ErrPrecondition))
+}
+
+// source is where a mapping and its keys are written.
+type source struct {
+	Position
+	keys map[string]Position
+}
+
+// at returns the position of a key, or of the mapping if the key is omitted.
+func (s source) at(key string) Position {
+	if p, ok := s.keys[key]; ok {
+		return p
+	}
+	return s.Position
+}
+
+type shareType struct {
+	source
+	name, format string
+	description  *string
+	specs        map[string]string
+	snapshots    plan
+}
+
+type project struct {
+	name   string
+	quota  quota
+	shares []*share // file shares and volumes
+	groups []*group
+	// lists has the position of each list that is present. Only these kinds are pruned.
+	lists map[cairn.Kind]Position
+	// hidesBackups: the caller may not read backup schedules.
+	hidesBackups bool
+}
+
+type quota struct {
+	source
+	limits map[string]int64 // by key of limits()
+}
+
+type share struct {
+	source
+	kind                           cairn.Kind // share or volume
+	name, typeName, protocol, zone string
+	size                           int64
+	replicas                       int
+	labels
+	address             *string
+	protected, bootable *bool
+	rules               []rule
+	snapshots, backups  plan
+	live                *pb.Share // nil in a declaration
+}
+
+func (s *share) ref() string { return string(s.kind) + "/" + s.name }
+
+type group struct {
+	source
+	name, failover string
+	labels
+	members   []member
+	snapshots plan
+	id        string // empty in a declaration
+}
+
+func (g *group) ref() string { return string(cairn.KindGroup) + "/" + g.name }
+
+type labels struct {
+	description *string
+	metadata    map[string]string
+}
+
+type member struct {
+	Position
+	ref string
+}
+
+type rule struct {
+	Position
+	kind, who, level string
+}
+
+func (r rule) client() string { return r.kind + " " + r.who }
+
+// plan is a schedule of snapshots or backups.
+type plan struct{ when, keep, repository string }
+
+// unsetLimit is the API's value for "shared" and "default".
+const unsetLimit = -2
+
+// limit is one key of a quota.
+type limit struct {
+	key    string
+	isSize bool
+	// unset is the word for unsetLimit, if the limit has that value.
+	unset string
+	// shared is the key of the limit that applies while this one is unset.
+	shared string
+	// standard applies while this limit is unset and has no shared one.
+	standard int64
+	field    func(*pb.SetQuotaRequest) **int64
+}
+
+func limits() []limit {
+	type request = pb.SetQuotaRequest
+	return []limit{
+		{"shares", false, "", "", 0, func(r *request) **int64 { return &r.Shares }},
+		{"size", true, "", "", 0, func(r *request) **int64 { return &r.Bytes }},
+		{"snapshots", false, "", "", 0, func(r *request) **int64 { return &r.Snapshots }},
+		{"snapshot_size", true, "", "", 0, func(r *request) **int64 { return &r.SnapshotBytes }},
+		{"volumes", false, "shared", "shares", 0, func(r *request) **int64 { return &r.Volumes }},
+		{"volume_size", true, "shared", "size", 0, func(r *request) **int64 { return &r.VolumeBytes }},
+		{"volume_snapshots", false, "shared", "snapshots", 0, func(r *request) **int64 { return &r.VolumeSnapshots }},
+		{"volume_snapshot_size", true, "shared", "snapshot_size", 0, func(r *request) **int64 { return &r.VolumeSnapshotBytes }},
+		{"records", false, "default", "", fsm.DefaultMaxRecords, func(r *request) **int64 { return &r.Records }},
+		{"metadata", true, "default", "", fsm.DefaultMaxMetadataBytes, func(r *request) **int64 { return &r.MetadataBytes }},
+	}
+}
+
+// initial is the value of the limit in a project without a quota.
+func (l limit) initial() int64 {
+	if l.unset != "" {
+		return unsetLimit
+	}
+	return cairn.Unlimited
+}
+
+// normalize maps the default to unsetLimit, because the API does not tell the two apart.
+func (l limit) normalize(n int64) int64 {
+	if l.standard != 0 && n == l.standard {
+		return unsetLimit
+	}
+	return n
+}
+
+func (l limit) format(n int64) string {
+	switch {
+	case n == cairn.Unlimited:
+		return "unlimited"
+	case n == unsetLimit:
+		return l.unset
+	case l.isSize && n > 0:
+		return exactSize(n)
+	}
+	return fmt.Sprint(n)
+}
+
+// exactSize formats a size so that parsing it returns the same number.
+func exactSize(n int64) string {
+	text := cairn.FormatSize(n)
+	if back, err := cairn.ParseSize(text); err == nil && back == n {
+		return text
+	}
+	return fmt.Sprintf("%dB", n)
+}
+
+// project returns the project with this name, and adds it if it is missing.
+func (m *Manifest) project(name string) *project {
+	for _, p := range m.projects {
+		if p.name == name {
+			return p
+		}
+	}
+	p := &project{name: name, lists: map[cairn.Kind]Position{}}
+	m.projects = append(m.projects, p)
+	return p
+}
+
+// Projects returns the names of the projects in the manifest.
+func (m *Manifest) Projects() []string {
+	var names []string
+	for _, p := range m.projects {
+		names = append(names, p.name)
+	}
+	return names
+}
+
+func index[T any](items []T, key func(T) string) map[string]T {
+	found := make(map[string]T, len(items))
+	for _, item := range items {
+		found[key(item)] = item
+	}
+	return found
+}

@@ -1,0 +1,208 @@
+package manifest
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+	"testing"
+
+	"github.com/cockroachdb/datadriven"
+	"golang.org/x/text/encoding/unicode"
+	"pgregory.net/rapid"
+
+	"github.com/cairn-storage/cairn"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+func liveShare(name, protocol, typeName string, size int64) *pb.Share {
+	return &pb.Share{
+		Id: "id-" + name, Project: "web", Name: name, Format: string(cairn.Protocol(protocol).Traits().Format), Protocol: protocol, Type: typeName,
+		Size: size, Status: "available", Replicas: []*pb.Replica{{}},
+	}
+}
+
+// cluster is the state of all golden files.
+func cluster() Listing {
+	docs, no, db := liveShare("docs", "nfs", "mirror", 10<<30), liveShare("no", "webdav", "default", 1e9+1), liveShare("db", "nbd", "volume", 20<<30)
+	docs.Replicas, docs.ServiceAddress, docs.Metadata = []*pb.Replica{{}, {}}, "10.0.0.9/24", map[string]string{"owner": "ann", "1e3": "007"}
+	no.Protected, no.Description, db.Bootable = true, "two\nlines", true
+	moving, creating, deleting := liveShare("moving", "smb", "default", 1<<30), liveShare("new", "webdav", "plain", 1<<30), liveShare("gone", "webdav", "default", 1<<30)
+	moving.Move, moving.Replicas, creating.Status, deleting.Status = &pb.Task{State: "running"}, []*pb.Replica{{}, {}}, "creating", "deleting"
+	return Listing{
+		Types: []*pb.ShareType{
+			{Name: "default", Format: "files", Specs: map[string]string{"snapshot_support": "true", "replication_type": "dr"}},
+			{Name: "mirror", Format: "files", Specs: map[string]string{"snapshot_support": "true", "replication_type": "dr", "failover": "auto", "max_rpo": "1m0s"}},
+			{Name: "plain", Format: "files", Specs: map[string]string{"snapshot_support": "false"}},
+			{Name: "unused", Format: "files", Description: "old"},
+			{Name: "volume", Format: "block", Specs: map[string]string{"snapshot_support": "true"}},
+		},
+		Quotas: []*pb.Quota{{
+			Project: "web", Limits: &pb.Amounts{Shares: 10, Bytes: 1 << 40, Snapshots: -1, SnapshotBytes: -1},
+			VolumeLimits: &pb.VolumeLimits{SnapshotBytes: new(int64(0))}, FootprintLimits: &pb.Footprint{Records: 100000, MetadataBytes: -1},
+		}},
+		Shares: []*pb.Share{db, docs, deleting, moving, creating, no},
+		Rules: map[string][]*pb.AccessRule{"id-docs": {
+			{Kind: "ip", Who: "10.0.0.7", Level: "rw", State: "active"}, {Kind: "ip", Who: "fd00::/64", Level: "ro", State: "active"},
+			{Kind: "ip", Who: "10.0.0.8", Level: "rw", State: "denying"},
+		}},
+		Groups: []*pb.Group{{Id: "id-shop", Project: "web", Name: "shop", Failover: "snapshot", Members: []*pb.GroupMember{{Name: "volume/db"}, {Name: "share/docs"}}}},
+		Schedules: []*pb.Schedule{
+			{Target: "type/mirror", When: "1h", Keep: "24"}, {Target: "share/docs", Project: "web", When: "never"},
+			{Target: "group/shop", Project: "web", When: "30 2 * * *", Keep: "14x1d"},
+		},
+		Backups: []*pb.BackupPlan{{Share: "volume/db", Project: "web", When: "1d", Keep: "7", Repository: "offsite"}},
+	}
+}
+
+func compare(text string, l Listing, o Options) (*Plan, error) {
+	want, err := Parse(Scope{Default: "web"}, File{"f.yaml", []byte(text)})
+	if err != nil {
+		return nil, err
+	}
+	return Compare(want, Current(l), o)
+}
+
+// TestGolden runs "export", and "plan [prune] [types] [member]" with a file. A change shows its
+// stage and line, and "?" if a dry run of it may fail.
+func TestGolden(t *testing.T) {
+	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
+		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
+			l := cluster()
+			if d.Cmd == "export" {
+				return export(t, l)
+			}
+			if d.HasArg("member") {
+				l.Backups, l.HidesBackups = nil, true
+			}
+			plan, err := compare(d.Input, l, Options{Prune: d.HasArg("prune"), Types: d.HasArg("types")})
+			if err != nil {
+				return "error: " + err.Error()
+			}
+			var out strings.Builder
+			for _, c := range plan.Changes {
+				mark := ""
+				if c.Expects(cairn.ErrNotFound) {
+					mark = " ?"
+				}
+				fmt.Fprintf(&out, "stage %d, line %d: %s%s\n", c.Stage, c.Line, c, mark)
+			}
+			for _, s := range plan.Busy {
+				fmt.Fprintf(&out, "busy: %s\n", s.GetName())
+			}
+			return fmt.Sprintf("%sretained: %d", &out, plan.Retained)
+		})
+	})
+}
+
+func export(t rapid.TB, l Listing) string {
+	t.Helper()
+	data, err := Current(l).Encode()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(data)
+}
+
+func wantNoChanges(t rapid.TB, text string, l Listing) {
+	t.Helper()
+	plan, err := compare(text, l, Options{Prune: true, Types: true})
+	if err != nil {
+		t.Fatalf("%v\n%s", err, text)
+	}
+	if len(plan.Changes) > 0 {
+		t.Fatalf("changes: %v\n%s", plan.Changes, text)
+	}
+}
+
+func TestExportThenApplyChangesNothing(t *testing.T) {
+	texts := rapid.OneOf(rapid.String(), rapid.SampledFrom([]string{"no", "1e3", "007", "null", "~", "<<", "0x1F", "2024-01-02", " a", "\n b", "a: b # c", exportHeader}))
+	rapid.Check(t, func(t *rapid.T) {
+		l, s := cluster(), liveShare(rapid.SampledFrom([]string{"1e3", "null", "007", "yes", "1.10"}).Draw(t, "name"), "webdav", "default", 0)
+		s.Size, s.Description = rapid.Int64Range(1, cairn.MaxSize).Draw(t, "size"), texts.Draw(t, "description")
+		s.Metadata, l.Shares = rapid.MapOfN(texts, texts, 0, 3).Draw(t, "metadata"), append(l.Shares, s)
+		text := export(t, l)
+		wantNoChanges(t, text, l)
+		m, err := Parse(Scope{}, File{"f.yaml", []byte(text)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := index(m.projects[0].shares, (*share).ref)["share/"+s.GetName()]; got.size != s.GetSize() || !maps.Equal(got.metadata, s.GetMetadata()) {
+			t.Fatalf("got %+v\n%s", got, text)
+		}
+	})
+}
+
+func TestFilesAsPeopleSaveThem(t *testing.T) {
+	l := cluster()
+	l.Shares[0].Description = "Größe 日本"
+	text := export(t, l)
+	utf16 := func(order unicode.Endianness, bom unicode.BOMPolicy) string {
+		encoded, err := unicode.UTF16(order, bom).NewEncoder().String(strings.ReplaceAll(text, "\n", "\r\n"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return encoded
+	}
+	for name, variant := range map[string]string{
+		"BOM":                 "\ufeff" + text,
+		"CRLF":                strings.ReplaceAll(text, "\n", "\r\n"),
+		"CR":                  strings.ReplaceAll(text, "\n", "\r"),
+		"UTF-16LE":            utf16(unicode.LittleEndian, unicode.UseBOM),
+		"UTF-16BE":            utf16(unicode.BigEndian, unicode.UseBOM),
+		"UTF-16 without BOM":  utf16(unicode.LittleEndian, unicode.IgnoreBOM),
+		"concatenated":        strings.Replace(text, "---\n", "\ufeff---\n", 1),
+		"empty documents":     "---\n" + text + "---\n---\n...\n",
+		"no final line break": strings.TrimSpace(text),
+		"other spellings":     strings.NewReplacer("10GiB", "10g", "20GiB", "20 Gi", "protected: true", "protected: Yes", "1m0s", "60s", "10.0.0.7", "10.0.0.7/32", "nfs", "NFS").Replace(text),
+	} {
+		t.Run(name, func(t *testing.T) { wantNoChanges(t, variant, l) })
+	}
+}
+
+func TestTruncatedExportIsRejected(t *testing.T) {
+	text := export(t, cluster())
+	for end := range len(text) - 1 {
+		if _, err := Parse(Scope{}, File{"f.yaml", []byte(text[:end])}); !errors.Is(err, cairn.ErrInvalid) {
+			t.Fatalf("%v for:\n%s", err, text[:end])
+		}
+	}
+}
+
+func TestRejectedInput(t *testing.T) {
+	explosion := "shares:\n- name: a\n  metadata:\n    <<:\n    - &m0 {k: v}\n"
+	for i := range 7 {
+		explosion += fmt.Sprintf("    - &m%d {<<: [%s]}\n", i+1, strings.Repeat(fmt.Sprintf("*m%d, ", i), 30))
+	}
+	one := func(text string) []File { return []File{{"f.yaml", []byte(text)}} }
+	for name, test := range map[string]struct {
+		scope Scope
+		files []File
+		want  string
+	}{
+		"too large":       {files: one(strings.Repeat("#", MaxFileSize+1)), want: "f.yaml: is larger than 16MiB"},
+		"alias explosion": {files: one(explosion), want: "more than 2000000 values"},
+		"alias cycle":     {files: one("shares:\n- &a {<<: *a}"), want: "f.yaml:2: merge keys are nested"},
+		"Latin-1":         {files: one("shares:\n- name: a\n  description: Gr\xf6\xdfe\n  size: 1G\n"), want: "f.yaml:3: is not valid YAML: invalid trailing UTF-8 octet; save"},
+		"tab":             {files: one("shares:\n- name: a\n  size: 1G\n\ttype: x\n"), want: "f.yaml:4: is not valid YAML"},
+		"two files":       {files: []File{{"a", []byte("shares: [{name: x}]")}, {"b", []byte("\nshares: [{name: x}]")}}, want: "b:2: share/x: is already declared at a:1"},
+		"other project":   {Scope{"web", true}, one("shares: []\nproject: shop"), "f.yaml:2: project shop: differs from --project web"},
+		"no project":      {Scope{Default: AllProjects}, one("shares: []"), "f.yaml:1: document: project is missing"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if _, err := Parse(test.scope, test.files...); !errors.Is(err, cairn.ErrInvalid) || !strings.Contains(err.Error(), test.want) {
+				t.Errorf("got %v", err)
+			}
+		})
+	}
+}
+
+func FuzzPlan(f *testing.F) {
+	f.Add(export(f, cluster()))
+	f.Add("shares: [&a {name: a, size: 1G}, {<<: *a, name: b}]\ngroups: [{name: g, members: [a]}]")
+	f.Fuzz(func(t *testing.T, text string) {
+		if _, err := compare(text, cluster(), Options{Prune: true, Types: true}); err != nil && !strings.HasPrefix(err.Error(), "f.yaml:") {
+			t.Errorf("the error names no file: %v", err)
+		}
+	})
+}

@@ -1,0 +1,232 @@
+package manifest
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// projectPlanner plans the shares, volumes and groups of one project.
+type projectPlanner struct {
+	*planner
+	want, have *project
+	needsQuota bool
+	// shares are those that exist after the plan, by reference.
+	shares map[string]*share
+	// pending are the shares that are created, retyped or leave a group, by reference.
+	pending map[string]bool
+}
+
+func (p *planner) planProject(want, have *project) {
+	pp := &projectPlanner{planner: p, want: want, have: have, shares: index(have.shares, (*share).ref), pending: map[string]bool{}}
+	pp.needsQuota = p.planQuota(want.name, want.quota, have.quota)
+	for _, s := range want.shares {
+		pp.planShare(s, pp.shares[s.ref()])
+	}
+	declared := index(want.shares, (*share).ref)
+	var pruned []*share
+	for _, s := range have.shares {
+		if declared[s.ref()] == nil && pp.covers(s.kind) && p.prunes() {
+			pruned = append(pruned, s)
+			delete(pp.shares, s.ref())
+		} else if t := pp.shares[s.ref()].typeName; p.types[t] == nil && p.Prune && p.Types {
+			p.fail(p.typesAt.rejectf("type/%s: is not declared, but %s in project %s has it; declare it", t, s.ref(), want.name))
+		}
+	}
+	pp.planGroups()
+	for _, s := range pruned {
+		pp.pruneShare(s)
+	}
+}
+
+func (p *projectPlanner) covers(kind cairn.Kind) bool {
+	_, ok := p.want.lists[kind]
+	return ok
+}
+
+func (p *projectPlanner) subject(ref, target string) *subject {
+	return &subject{planner: p.planner, project: p.want.name, ref: ref, target: target, isPending: p.pending[ref], needsQuota: p.needsQuota}
+}
+
+func (p *projectPlanner) pruneShare(have *share) {
+	s, at := p.subject(have.ref(), have.live.GetId()), p.want.lists[have.kind]
+	if *have.protected {
+		p.fail(at.rejectf("%s: is not declared, but is protected from deletion; declare it, or first apply it with protected: false", s.ref))
+	}
+	s.add(at, stagePrune, Delete, &pb.DeleteShareRequest{Share: s.target, Project: s.project, Snapshots: p.Snapshots}, "delete (%s)", exactSize(have.size))
+}
+
+func (p *projectPlanner) planShare(want, have *share) {
+	s, before := p.subject(want.ref(), want.ref()), len(p.Changes)
+	if have == nil {
+		have = p.createShare(s, want)
+	} else {
+		s.target = have.live.GetId()
+		s.isPending = isBusy(have.live, want.typeName)
+	}
+	wasBusy := s.isPending && have.live != nil
+	next := *have
+	next.typeName = cmp.Or(want.typeName, have.typeName)
+	p.checkShare(s, want, have, next.typeName)
+	if next.typeName != have.typeName {
+		s.isPending = s.isPending || p.pendingTypes[next.typeName]
+		s.add(want.at("type"), stageCreate, Update, &pb.RetypeShareRequest{Share: s.target, Project: s.project, Type: next.typeName},
+			"type %s -> %s", have.typeName, next.typeName)
+		s.isPending = true
+	}
+	p.shares[s.ref], p.pending[s.ref] = &next, s.isPending
+	if want.size != 0 && want.size != have.size {
+		s.add(want.at("size"), stageResize, Update, &pb.ResizeShareRequest{Share: s.target, Project: s.project, Size: want.size, Shrink: want.size < have.size},
+			"size %s -> %s", exactSize(have.size), exactSize(want.size))
+	}
+	s.planSettings(want, have)
+	s.planRules(want, have)
+	s.planSnapshots(want.at("snapshots"), want.snapshots, have.snapshots)
+	s.planSchedule(want.at("backups"), "backups", want.backups, have.backups, &pb.PlanBackupsRequest{
+		Share: s.target, Project: s.project, When: want.backups.when, Keep: want.backups.keep, Repository: want.backups.repository,
+	})
+	if wasBusy && (len(p.Changes) > before || have.live.GetStatus() == string(cairn.StatusCreating)) {
+		p.Busy = append(p.Busy, have.live)
+	}
+}
+
+// isBusy ignores a move unless it may be the one that gives the share its declared type.
+func isBusy(live *pb.Share, typeName string) bool {
+	isRetyped := isRunning(live.GetMove()) && typeName != "" && typeName != live.GetType()
+	return live.GetStatus() != string(cairn.StatusAvailable) || isRunning(live.GetTask()) || isRetyped
+}
+
+// createShare returns the share as the request creates it.
+func (p *projectPlanner) createShare(s *subject, want *share) *share {
+	have := &share{
+		kind: want.kind, name: want.name, typeName: cmp.Or(want.typeName, cairn.DefaultType), protocol: want.protocol, size: want.size,
+		replicas: max(1, want.replicas), labels: labels{cmp.Or(want.description, new("")), want.metadata},
+		address: cmp.Or(want.address, new("")), protected: new(false), bootable: new(false),
+	}
+	if want.kind == cairn.KindVolume {
+		have.typeName = cmp.Or(want.typeName, cairn.VolumeType)
+	}
+	if want.size == 0 {
+		p.fail(want.invalidf("%s: does not exist, and size is missing; add one, such as size: 10GiB", s.ref))
+	}
+	s.isPending = p.pendingTypes[have.typeName]
+	s.add(want.Position, stageCreate, Create, &pb.CreateShareRequest{
+		Project: s.project, Name: have.name, Format: string(formatOf(have.kind)), Size: have.size, Type: have.typeName, Protocol: have.protocol,
+		Replicas: int32(have.replicas), Zone: want.zone, ServiceAddress: *have.address, Description: *have.description, Metadata: have.metadata,
+	}, "create (%s, type %s)", exactSize(have.size), have.typeName)
+	s.isPending = true
+	return have
+}
+
+// checkShare rejects what no request can do, and what a dry run cannot find for a new share or type.
+func (p *projectPlanner) checkShare(s *subject, want, have *share, typeName string) {
+	t := p.types[typeName]
+	switch {
+	case t == nil:
+		p.fail(want.at("type").rejectf("%s: type %s is not declared; declare it under types, or use another one", s.ref, typeName))
+	case t.format != string(formatOf(want.kind)):
+		p.fail(want.at("type").rejectf("%s: type %s is for format %s; use a type with format %s", s.ref, t.name, t.format, formatOf(want.kind)))
+	case want.protocol != "" && want.protocol != have.protocol:
+		p.fail(want.at("protocol").rejectf("%s: has protocol %s, which cannot change; declare a %s with another name, and copy the data", s.ref, have.protocol, want.kind))
+	case want.kind == cairn.KindVolume && want.size != 0 && want.size < have.size:
+		p.fail(want.at("size").Wrap(fmt.Errorf("%s: has %s, and shrinking a volume destroys its data; write size: %[2]s, or declare a new volume: %w",
+			s.ref, exactSize(have.size), cairn.ErrDataLoss)))
+	case want.replicas != 0 && want.replicas < have.replicas:
+		p.fail(want.at("replicas").rejectf("%s: has %d replicas, and apply does not choose which to remove; use cairn replica remove, or write replicas: %[2]d", s.ref, have.replicas))
+	case want.replicas > 1 && t.specs["replication_type"] == "":
+		p.fail(want.at("replicas").rejectf("%s: type %s has no replication_type, so it allows one replica; use a type that has it", s.ref, t.name))
+	case want.backups.when != "" && p.have.hidesBackups:
+		p.fail(want.at("backups").Wrap(fmt.Errorf("%s: only an operator can read and set backup schedules; remove the key to leave the schedule as it is: %w", s.ref, cairn.ErrDenied)))
+	case want.snapshots.when != "" && want.snapshots != have.snapshots:
+		s.requireSnapshots(want.at("snapshots"), t)
+	}
+}
+
+// differs returns want if it is declared and not the current value, else nil.
+func differs[T comparable](want, have *T) *T {
+	if want == nil || *want == *have {
+		return nil
+	}
+	return want
+}
+
+// labelChanges is the difference between two labels.
+type labelChanges struct {
+	description *string
+	set         map[string]string
+	remove      []string
+	texts       []string // of description and set
+}
+
+func (s *subject) compareLabels(want, have labels) labelChanges {
+	c := labelChanges{description: differs(want.description, have.description), set: map[string]string{}}
+	if c.description != nil {
+		c.texts = append(c.texts, fmt.Sprintf("description %q -> %q", *have.description, *want.description))
+	}
+	for _, key := range slices.Sorted(maps.Keys(want.metadata)) {
+		if old, ok := have.metadata[key]; !ok || old != want.metadata[key] {
+			c.set[key] = want.metadata[key]
+			c.texts = append(c.texts, fmt.Sprintf("metadata %s=%q", key, want.metadata[key]))
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(have.metadata)) {
+		if _, ok := want.metadata[key]; !ok && s.prunes() {
+			c.remove = append(c.remove, key)
+		}
+	}
+	return c
+}
+
+func (s *subject) planSettings(want, have *share) {
+	c := s.compareLabels(want.labels, have.labels)
+	update := &pb.UpdateShareRequest{
+		Share: s.target, Project: s.project, Description: c.description, SetMetadata: c.set,
+		Protected: differs(want.protected, have.protected), Bootable: differs(want.bootable, have.bootable),
+	}
+	if update.Protected != nil {
+		c.texts = append(c.texts, fmt.Sprintf("protected %t", *want.protected))
+	}
+	if update.Bootable != nil {
+		c.texts = append(c.texts, fmt.Sprintf("bootable %t", *want.bootable))
+	}
+	if len(c.texts) > 0 {
+		s.add(want.Position, stageSettings, Update, update, "%s", strings.Join(c.texts, ", "))
+	}
+	if len(c.remove) > 0 {
+		s.add(want.at("metadata"), stagePrune, Delete, &pb.UpdateShareRequest{Share: s.target, Project: s.project, RemoveMetadata: c.remove},
+			"metadata %s", strings.Join(c.remove, ", "))
+	}
+	if differs(want.address, have.address) != nil {
+		s.add(want.at("service_address"), stageSettings, Update, &pb.SetServiceAddressRequest{Share: s.target, Project: s.project, ServiceAddress: *want.address},
+			"service_address %s -> %s", cmp.Or(*have.address, "none"), cmp.Or(*want.address, "none"))
+	}
+	for n := have.replicas; n < want.replicas; n++ {
+		s.add(want.at("replicas"), stageSettings, Create, &pb.AddReplicaRequest{Share: s.target, Project: s.project}, "replica %d", n+1)
+	}
+}
+
+// planRules changes rules one by one, so that it never replaces a rule that was added meanwhile.
+func (s *subject) planRules(want, have *share) {
+	target := &pb.AccessTarget{Share: s.target, Project: s.project}
+	current := index(have.rules, rule.client)
+	for _, r := range want.rules {
+		request := &pb.AllowAccessRequest{Target: target, Kind: r.kind, Who: r.who, Level: r.level}
+		switch old, exists := current[r.client()]; {
+		case !exists:
+			s.add(r.Position, stageSettings, Create, request, "rule %s %s", r.client(), r.level)
+		case old.level != r.level:
+			s.add(r.Position, stageSettings, Update, request, "rule %s %s -> %s", r.client(), old.level, r.level)
+		}
+		delete(current, r.client())
+	}
+	for _, r := range have.rules {
+		if _, isExtra := current[r.client()]; isExtra && s.prunes() {
+			s.add(want.at("rules"), stagePrune, Delete, &pb.DenyAccessRequest{Target: target, Kind: r.kind, Who: r.who}, "rule %s %s", r.client(), r.level)
+		}
+	}
+}

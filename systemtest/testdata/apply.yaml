@@ -1,0 +1,3 @@
+shares:
+  - name: docs
+    description: declared
