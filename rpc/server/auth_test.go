@@ -70,7 +70,7 @@ func TestMethodTableIsComplete(t *testing.T) {
 			t.Errorf("%s is not in the table", method)
 			continue
 		}
-		if hasKey := describe(t, method).Input().Fields().ByName("mutation") != nil; hasKey != rule.changes() && rule.effect != isLocalChange {
+		if hasKey := describe(t, method).Input().Fields().ByName("mutation") != nil; hasKey != rule.changes() {
 			t.Errorf("%s: has a Mutation: %v, but is a change in the table: %v", method, hasKey, rule.changes())
 		}
 		// These change only the caller's own credentials.

@@ -171,7 +171,7 @@ func TestEveryChangeIsAudited(t *testing.T) {
 			request.ProtoReflect().Set(field, protoreflect.ValueOfMessage(with(method).ProtoReflect()))
 		}
 		if methods[method].changes() {
-			want = fmt.Sprint([]string{callOf(method), mutationOf(request).GetToken()})
+			want = fmt.Sprint([]string{callOf(method), method})
 		}
 		stream, err := conn.NewStream(t.Context(), &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}, method)
 		if err == nil {
