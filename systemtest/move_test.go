@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -122,6 +123,32 @@ func TestNodeAndBack(t *testing.T) {
 	}
 	if o := c.cli("rebalance", "--roles", "-H"); o.code != 0 || o.stdout != "" {
 		t.Errorf("and again: %s%s", o.stdout, o.stderr)
+	}
+}
+
+// TestRebalanceOutlivesTheLeader: neither the command nor the leader that started it is needed to finish it.
+func TestRebalanceOutlivesTheLeader(t *testing.T) {
+	t.Parallel()
+	c := start(t, 3)
+	leader := c.leader() // it gets no share, so that its death fails no move
+	others := slices.DeleteFunc(slices.Clone(c.Servers()), func(s *local.Server) bool { return s == leader })
+	empty := others[1].Name + "/data"
+	c.must(nil, "pool", "freeze", leader.Name+"/data")
+	c.must(nil, "pool", "freeze", empty)
+	for i := range 6 {
+		c.must(nil, "share", "create", fmt.Sprint("s", i), "--size", "1536MiB")
+	}
+	c.must(nil, "pool", "thaw", empty)
+	started := c.cli("rebalance", "--wait=false", "-H")
+	c.check(leader.Kill())
+	_, task, found := strings.Cut(strings.TrimSpace(started.stderr), "runs as ")
+	planned := strings.Count(started.stdout, empty)
+	if !found || planned < 2 {
+		t.Fatalf("want a task with several moves: %s%s", started.stdout, started.stderr)
+	}
+	c.await(2*time.Minute, "the rebalance", func(context.Context) (bool, error) { return c.cliAt(others, "task", "wait", task).code == 0, nil })
+	if list := c.cliAt(others, "share", "list", "-H").stdout; strings.Count(list, " "+empty) != planned {
+		t.Errorf("want %d shares in pool %s:\n%s", planned, empty, list)
 	}
 }
 

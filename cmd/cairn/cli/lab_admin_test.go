@@ -78,6 +78,13 @@ func (l *lab) PlanRebalance(_ context.Context, in *pb.PlanRebalanceRequest) (*pb
 	})
 }
 
+// StartRebalance returns the task that WaitTask completes.
+func (l *lab) StartRebalance(ctx context.Context, in *pb.StartRebalanceRequest) (*pb.StartRebalanceResponse, error) {
+	plan, err := l.PlanRebalance(ctx, &pb.PlanRebalanceRequest{Roles: in.GetRoles()})
+	task := &pb.Task{Id: mediaShare().GetTask().GetId(), Kind: "rebalance", State: "running", Etag: "0"}
+	return &pb.StartRebalanceResponse{Shifts: plan.GetShifts(), Task: task}, err
+}
+
 func (l *lab) CreateNodeToken(_ context.Context, in *pb.CreateNodeTokenRequest) (*pb.CreateNodeTokenResponse, error) {
 	if in.GetMutation().GetDryRun() {
 		return &pb.CreateNodeTokenResponse{ExpiresAt: ago(-time.Hour)}, nil

@@ -2,10 +2,13 @@ package cli
 
 import (
 	"context"
+	"errors"
+	"fmt"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairn-storage/cairn"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -32,29 +35,39 @@ within a tenth stay as they are. The command first lists what will move; with --
 With --roles no data is copied. Instead, standbys take over until nodes serve equally many shares, for example after
 maintenance of a node. Eight shares change at a time, and their clients cannot write for about a second.
 
-You can interrupt and repeat the command. A move that has started continues.`,
+The cluster runs the rebalance as a task, which continues if you interrupt the command. Repeat the command to wait
+for it again. 'cairn task cancel' stops it; a move that has started continues.`,
 		example: "cairn rebalance --dry-run\ncairn rebalance --roles",
 		takes:   prints | mutates | waits,
 		run: func(ctx context.Context, r *request, _ []string) error {
-			if !r.flags.change.wait {
-				return usagef("rebalance: cannot be used with --wait=false: it waits for each change before it starts more")
-			}
-			plan, err := r.PlanRebalance(ctx, in)
+			shifts, task, err := r.startRebalance(ctx, in)
 			if err != nil {
 				return err
 			}
-			if len(plan.GetShifts()) == 0 {
+			if len(shifts) == 0 && task == nil {
 				r.notef("%s", even(in.GetRoles()))
 			}
-			res := shiftView.list(plan.GetShifts(), "")
-			res.messages, res.many = []proto.Message{plan}, false
+			res := shiftView.list(shifts, "")
+			res.messages, res.many = []proto.Message{&pb.PlanRebalanceResponse{Shifts: shifts}}, false
 			if err := r.print(res); err != nil {
 				return err
 			}
-			if in.GetRoles() {
-				return r.promoteAll(ctx, plan.GetShifts())
+			for _, s := range shifts {
+				if in.GetRoles() {
+					r.would("promote the replica of %s on %s", shiftView.ref(s), s.GetTo())
+				} else {
+					r.would("move %s from %s to %s", shiftView.ref(s), s.GetFrom(), s.GetTo())
+				}
 			}
-			return r.moveAll(ctx, plan.GetShifts())
+			if task == nil {
+				return nil
+			}
+			if len(shifts) == 0 || !r.flags.change.wait {
+				r.notef("the rebalance runs as %s", taskRef(task))
+			}
+			task, err = r.waitTask(ctx, "rebalance", task)
+			r.warn(task.GetWarnings())
+			return err
 		},
 	})
 	cmd.Flags().BoolVar(&in.Roles, "roles", false, "copy nothing: standbys take over until nodes serve equally many shares")
@@ -68,49 +81,15 @@ func even(roles bool) string {
 	return "all pools are equally full, as far as replicas can be moved"
 }
 
-// promotionsAtOnce bounds how many shares refuse writes at the same time.
-const promotionsAtOnce = 8
-
-// promoteAll carries out a plan for roles, and waits until it is done.
-func (r *request) promoteAll(ctx context.Context, plan []*pb.Shift) error {
-	var running []*pb.PromoteShareResponse
-	await := func(left int) error {
-		for ; len(running) > left; running = running[1:] {
-			if _, err := r.waitForShare(ctx, nil, running[0]); err != nil {
-				return err
-			}
-		}
-		return nil
+// startRebalance returns the plan and its task. A dry run only plans, which readers may do too.
+func (r *request) startRebalance(ctx context.Context, in *pb.PlanRebalanceRequest) ([]*pb.Shift, *pb.Task, error) {
+	if r.flags.change.dryRun {
+		plan, err := r.PlanRebalance(ctx, in)
+		return plan.GetShifts(), nil, err
 	}
-	for _, s := range plan {
-		if r.would("promote the replica of %s on %s", shiftView.ref(s), s.GetTo()) {
-			continue
-		}
-		answer, err := r.PromoteShare(ctx, &pb.PromoteShareRequest{Share: s.GetId(), Replica: s.GetReplica()})
-		if err != nil {
-			return err
-		}
-		running = append(running, answer)
-		if err := await(promotionsAtOnce - 1); err != nil {
-			return err
-		}
+	started, err := r.StartRebalance(ctx, &pb.StartRebalanceRequest{Mutation: r.mutation(), Roles: in.GetRoles()})
+	if errors.Is(err, cairn.ErrNotSupported) {
+		err = fmt.Errorf("rebalance: needs every node to run this version; finish the upgrade first: %w", cairn.ErrUpgrade)
 	}
-	return await(0)
-}
-
-// moveAll carries out a plan for pools, one move after the other.
-func (r *request) moveAll(ctx context.Context, plan []*pb.Shift) error {
-	for _, s := range plan {
-		if r.would("move %s from %s to %s", shiftView.ref(s), s.GetFrom(), s.GetTo()) {
-			continue
-		}
-		answer, err := r.MoveShare(ctx, &pb.MoveShareRequest{Share: s.GetId(), Replica: s.GetReplica(), Pool: s.GetTo()})
-		if err != nil {
-			return err
-		}
-		if _, err := r.waitForShare(ctx, nil, answer); err != nil {
-			return err
-		}
-	}
-	return nil
+	return started.GetShifts(), started.GetTask(), err
 }
