@@ -141,12 +141,13 @@ func TestRebalanceOutlivesTheLeader(t *testing.T) {
 	c.must(nil, "pool", "thaw", empty)
 	started := c.cli("rebalance", "--wait=false", "-H")
 	c.check(leader.Kill())
-	_, task, found := strings.Cut(strings.TrimSpace(started.stderr), "runs as ")
 	planned := strings.Count(started.stdout, empty)
-	if !found || planned < 2 {
+	if started.code != 0 || planned < 2 {
 		t.Fatalf("want a task with several moves: %s%s", started.stdout, started.stderr)
 	}
-	c.await(2*time.Minute, "the rebalance", func(context.Context) (bool, error) { return c.cliAt(others, "task", "wait", task).code == 0, nil })
+	c.await(2*time.Minute, "the rebalance", func(context.Context) (bool, error) {
+		return strings.Contains(strings.Join(strings.Fields(c.cliAt(others, "task", "list", "--all").stdout), " "), "rebalance succeeded"), nil
+	})
 	if list := c.cliAt(others, "share", "list", "-H").stdout; strings.Count(list, " "+empty) != planned {
 		t.Errorf("want %d shares in pool %s:\n%s", planned, empty, list)
 	}
