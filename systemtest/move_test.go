@@ -145,8 +145,8 @@ func TestRebalanceOutlivesTheLeader(t *testing.T) {
 	if started.code != 0 || planned < 2 {
 		t.Fatalf("want a task with several moves: %s%s", started.stdout, started.stderr)
 	}
-	c.await(2*time.Minute, "the rebalance", func(context.Context) (bool, error) {
-		return strings.Contains(strings.Join(strings.Fields(c.cliAt(others, "task", "list", "--all").stdout), " "), "rebalance succeeded"), nil
+	c.await(time.Minute, "the rebalance", func(context.Context) (bool, error) {
+		return strings.Contains(strings.Join(strings.Fields(c.cliAt(others, "task", "list", "--all", "--project", "*").stdout), " "), "rebalance succeeded"), nil
 	})
 	if list := c.cliAt(others, "share", "list", "-H").stdout; strings.Count(list, " "+empty) != planned {
 		t.Errorf("want %d shares in pool %s:\n%s", planned, empty, list)
