@@ -65,9 +65,11 @@ func TestUpgrade(t *testing.T) {
 	c.agree()
 }
 
-// checkWaiting runs commands that must return only when they are done, whichever versions the nodes have.
+// checkWaiting runs commands of this version, which must return only when they are done, whichever
+// versions the nodes have.
 func (c *cluster) checkWaiting(name string) {
 	c.t.Helper()
+	defer c.Use(c.Use(binary))
 	var share cairnv1.Share
 	if c.must(&share, "share", "create", name, "--size", "16MiB"); share.GetStatus() != "available" {
 		c.t.Errorf("after share create: %v", &share)
@@ -89,6 +91,7 @@ func TestUpgradeWithTask(t *testing.T) {
 	}
 	c := prepareWith(t, local.Config{Executable: earlier, FirstRelease: true, Patience: 3})
 	c.check(c.Start(t.Context(), 1))
+	c.Use(binary)
 	c.checkWaiting("before")
 	s := c.Servers()[0]
 	c.cli("share", "manage", "late", "--pool", s.Name+"/data", "--object", "late", "--size", "16MiB").refused(t, exitNotFound, "keeps trying")

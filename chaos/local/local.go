@@ -185,6 +185,12 @@ func (c *Cluster) Revive(ctx context.Context, s *Server) error {
 	return c.catchUp(ctx)
 }
 
+// Use selects the program for later commands and new servers, and returns the previous one.
+func (c *Cluster) Use(executable string) (previous string) {
+	previous, c.config.Executable = c.config.Executable, executable
+	return previous
+}
+
 // Prepare writes the configuration of one more server, which is not a member of anything yet.
 func (c *Cluster) Prepare() (*Server, error) {
 	c.mu.Lock()
