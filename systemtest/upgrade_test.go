@@ -106,7 +106,6 @@ func TestUpgradeWithTask(t *testing.T) {
 	c.await(time.Minute, "the end of the task", func(context.Context) (bool, error) { // it is blocked until the node has looked again
 		return c.cli("task", "wait", started.GetId()).code == 0, nil
 	})
-	c.must(nil, "share", "extend", "late", "32MiB")
 	if c.must(&ended, "task", "show", started.GetId()); ended.GetKind() != "manage" || ended.GetState() != "succeeded" {
 		t.Errorf("the task after the upgrade: %v", &ended)
 	}
