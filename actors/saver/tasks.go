@@ -53,7 +53,7 @@ type Workers struct {
 	// Semaphores for scheduled backups. With one for both, a queue of tasks would delay every listing.
 	listings, backups chan struct{}
 
-	planned  sync.Map // cairn.TaskID by cairn.ShareID: the newest scheduled backup, until one succeeds
+	planned  sync.Map // plannedRun by cairn.ShareID
 	progress sync.Map // [2]int64 by cairn.TaskID
 }
 
@@ -94,7 +94,7 @@ func (w *Workers) backUp(ctx context.Context, view *fsm.View, s *cairn.Share, st
 	defer w.progress.Delete(task.ID)
 	done := func(error) {}
 	if task.Planned {
-		w.planned.Store(s.ID, task.ID)
+		w.notePlanned(s.ID, task.ID)
 		done = w.observe(s.ID)
 		select {
 		case w.backups <- struct{}{}:

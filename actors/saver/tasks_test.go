@@ -127,14 +127,16 @@ func TestBackupTask(t *testing.T) {
 	}
 }
 
-// A failing plan starts one task a minute, and is unhealthy until a backup is complete.
+// A failing plan pauses for up to a minute between its tasks, and is unhealthy until a backup is complete.
 func TestFailingPlan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := startNode(t, cairn.ErrNoSpace, daily())
-		n.after(time.Minute, 1, 0, false)
+		n.after(19*time.Second, 1, 0, false)
+		n.after(6*time.Second, 2, 0, false)
+		n.after(30*time.Second, 2, 0, false)
 		n.with(func() { n.fail = nil })
-		n.after(19*time.Second, 2, 0, false)
-		n.after(time.Hour, 2, 1, true)
+		n.after(13*time.Second, 3, 0, false)
+		n.after(time.Hour, 3, 1, true)
 	})
 }
 
