@@ -33,3 +33,40 @@ func TestAPIExamples(t *testing.T) {
 		}
 	}
 }
+
+// TestConsoleShowsGrantedProjects logs in as a user with two projects, changes one of them through
+// a follower's console, and reads the live stream.
+func TestConsoleShowsGrantedProjects(t *testing.T) {
+	t.Parallel()
+	if _, err := exec.LookPath("curl"); err != nil {
+		t.Skip("needs curl: apt-get install curl")
+	}
+	c, dir := start(t, 2), t.TempDir()
+	ca, err := c.CA()
+	c.check(err)
+	c.check(os.WriteFile(filepath.Join(dir, "ca.pem"), ca, 0o600))
+	out := shell(t, dir, `
+cairn user create ann --role reader --project web --out ann.toml
+cairn user grant ann shop member
+cairn share create secret --size 16MiB --project other >/dev/null 2>&1
+cairn user roles --config ann.toml
+console() { curl --silent --fail --cacert ca.pem -b cookies -c cookies "https://$NODE/console/$1" "${@:2}"; }
+for _ in $(seq 100); do
+  link=$(cairn user login --config ann.toml)
+  console session -d "{\"token\": \"${link#*login=}\"}" | grep grants && break
+  sleep 0.2
+done
+console call -d '{"call": "ShareService/CreateShare", "request": {"name": "docs", "project": "shop", "size": 16777216}}' >/dev/null
+console call -d '{"call": "ShareService/CreateShare", "request": {"name": "docs", "size": 16777216}}'
+console live --no-buffer --max-time 30 --get -d 'project=*' --data-urlencode 'watch={"call": "ShareService/ListShares", "request": {"project": "*"}}' | grep -m1 '"rows"' || true
+cairn user revoke ann shop
+`, "CAIRN_CONFIG="+c.AdminFile(), "NODE="+c.follower(c.Servers()).HTTPAddress())
+	for _, want := range []string{`"grants":{"shop":"member"}`, "has only role reader there", `"name":"docs"`, "revoked"} {
+		if !strings.Contains(out, want) {
+			t.Errorf("the output lacks %q", want)
+		}
+	}
+	if strings.Contains(out, "secret") {
+		t.Error("the console shows a share of another project")
+	}
+}
