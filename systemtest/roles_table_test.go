@@ -155,8 +155,8 @@ func commandCases() []commandCase {
 
 		{who: administrator, line: "user create guest --role reader --out $DIR/guest.toml"},
 		{who: administrator, line: "user list"},
-		{who: administrator, line: "user grant guest $PROJECT member"},
-		{who: administrator, line: "user revoke guest $PROJECT"},
+		{who: administrator, line: "user grant guest lab member"},
+		{who: administrator, line: "user revoke guest lab"},
 		{who: administrator, line: "user delete guest"},
 		{who: projectReader, line: "user roles"},
 		{who: projectReader, line: "user token create ci"},
