@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/attach"
 	"github.com/cairn-storage/cairn/rpc/client"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -248,7 +249,7 @@ func detachVolume(ctx context.Context, r *request, volume, host string, here boo
 		return err
 	}
 	if here && !r.flags.change.dryRun {
-		if err := detachHere(ctx, found.GetShare().GetId()); err != nil {
+		if err := attach.Disconnect(ctx, found.GetShare().GetId()); err != nil {
 			return err
 		}
 	}

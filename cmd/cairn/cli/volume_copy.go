@@ -98,7 +98,7 @@ func (d attachedDisk) fill(ctx context.Context, image *diskimage.Image) error {
 	}
 	// This connection is open before the first write. If its flush succeeds, the server has neither
 	// restarted nor failed another flush since then.
-	server, err := client.Dial(ctx, d.url, d.ca, diskPatience)
+	server, err := client.Dial(ctx, d.url, d.ca, 10*time.Second)
 	if err != nil {
 		return fmt.Errorf("%s: %w", d.ref, err)
 	}
