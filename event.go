@@ -181,6 +181,7 @@ var eventTexts = map[string]string{
 	"snapshot.unmanaging":        "snapshot %s of share %s is let go of and stays on the pool as %q",
 
 	"task.cancelled": "task %s of share %s cancelled",
+	"task.failed":    "task %s of share %s failed: %s",
 
 	"token.created": "join token for node %s created",
 	"token.deleted": "join token for node %s deleted",

@@ -199,6 +199,10 @@ func checkSender(sender cairn.NodeID, meta fsm.Meta, command fsm.Command) error 
 		about = c.Node
 	case *fsm.EndAttempt:
 		about = c.Node
+	case *fsm.AdvanceImport:
+		about = c.Node
+	case *fsm.ExpireLease:
+		about = c.Node
 	case *fsm.CutScheduled:
 		about = c.Node
 	case *fsm.ExpireSnapshot:

@@ -252,6 +252,9 @@ func (c *DenyAccess) apply(tx *Tx) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	if err := tx.checkNotImporting(to.share); err != nil {
+		return "", err
+	}
 	tx.deny(to, rule)
 	tx.want(to.share.ID, nil)
 	return string(c.Rule), nil

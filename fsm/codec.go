@@ -79,6 +79,12 @@ const (
 	OpPlaceElsewhere Op = 114
 	OpDeleteOrphan   Op = 115
 
+	OpStartImport   Op = 205
+	OpStartExport   Op = 206
+	OpRenewLease    Op = 207
+	OpExpireLease   Op = 208
+	OpAdvanceImport Op = 209
+
 	OpCreateAPIToken Op = 220
 	OpDeleteAPIToken Op = 221
 	OpGrantRole      Op = 222
@@ -195,6 +201,11 @@ var ops = map[Op]func() Command{
 	OpFinishRebalance:  func() Command { return new(FinishRebalance) },
 	OpPlaceElsewhere:   func() Command { return new(PlaceElsewhere) },
 	OpDeleteOrphan:     func() Command { return new(DeleteOrphan) },
+	OpStartImport:      func() Command { return new(StartImport) },
+	OpStartExport:      func() Command { return new(StartExport) },
+	OpRenewLease:       func() Command { return new(RenewLease) },
+	OpExpireLease:      func() Command { return new(ExpireLease) },
+	OpAdvanceImport:    func() Command { return new(AdvanceImport) },
 
 	OpCreateAPIToken: func() Command { return new(CreateAPIToken) },
 	OpDeleteAPIToken: func() Command { return new(DeleteAPIToken) },

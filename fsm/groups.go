@@ -120,6 +120,9 @@ func (tx *Tx) mayJoinGroup(g *cairn.Group, s *cairn.Share) error {
 	if err := tx.ungrouped(s); err != nil {
 		return err
 	}
+	if err := tx.checkNotImporting(s); err != nil {
+		return err
+	}
 	switch {
 	case s.Project != g.Project:
 		return cause(cairn.ErrInvalid, "%s: belongs to project %s, but %s to %s", s.Ref(), s.Project, g.Ref(), g.Project)

@@ -35,6 +35,9 @@ func (h *history) command() Command {
 	if h.chance(8) {
 		return h.backup()
 	}
+	if h.chance(8) {
+		return h.lease()
+	}
 	if h.chance(40) {
 		return h.report()
 	}

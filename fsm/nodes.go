@@ -164,6 +164,7 @@ func (tx *Tx) turned(node *cairn.Node) {
 			down := cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + node.Name + " is down"}
 			tx.failCuts(tx.Share(r.Share), down)
 			tx.abortRevert(r.Share, cairn.TaskFailed, down)
+			tx.failLeases(r.Share, down)
 			if tx.promotes(r) {
 				tx.rollBack(tx.Task(r.Share), down)
 			}

@@ -28,6 +28,7 @@ func TestAnyHistory(t *testing.T) {
 			restores.check(t, h.a.View())
 			checkAttachments(t, h.a.View())
 			checkIdentities(t, h.a.View())
+			checkLeases(t, h.a.View())
 			checkTasks(t, h.a.View())
 		}
 		checkState(t, h.a)
@@ -101,6 +102,7 @@ func settles(t rapid.TB, m *Machine) {
 		}
 		apply(t, m, &SetNodeState{Node: n.ID, State: cairn.NodeUp})
 	}
+	expireLeases(t, m)
 	for of := range m.View().groupSnapshots.all("") {
 		home := m.View().HomeOf(of)
 		if of.State == cairn.GroupSnapshotCreating {

@@ -108,6 +108,7 @@ func (c *ReportReplica) apply(tx *Tx) (string, error) {
 	tx.settleState(r.replica.ID, c.Have.InSync && replica.Want.Keep == (cairn.Keep{}))
 	tx.advancePromotion(r.share.ID)
 	tx.advanceRevert(r.share.ID)
+	tx.advanceLeases(&r.replica)
 	tx.closeBin(r.share.ID)
 	return string(c.Replica), tx.settleRestore(r.share.ID)
 }
@@ -169,7 +170,7 @@ func (r *report) gone() bool {
 
 // created makes a share available whose replica is there, and ends the task of a managed one.
 func (r *report) created() error {
-	if r.share.Status != cairn.StatusCreating || r.share.Active != r.replica.ID || !r.served() || r.IsIncomplete(r.share.ID) {
+	if r.share.Status != cairn.StatusCreating || r.share.Active != r.replica.ID || !r.served() || r.IsIncomplete(r.share.ID) || r.Importing(r.share.ID) != nil {
 		return nil
 	}
 	if err := become(r.share.Ref(), &r.share.Status, cairn.StatusAvailable); err != nil {

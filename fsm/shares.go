@@ -349,6 +349,9 @@ func (c *UpdateShare) apply(tx *Tx) (string, error) {
 	case tx.isRestoring(old.ID):
 		return "", tx.busy(old, tx.Task(old.ID))
 	}
+	if err := tx.checkNotImporting(old); err != nil {
+		return "", err
+	}
 	row := *old
 	if c.Name != nil && *c.Name != old.Name {
 		if err := cairn.CheckName("share", *c.Name); err != nil {

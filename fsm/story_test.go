@@ -139,6 +139,9 @@ func (s *story) command(line string) (Meta, Command) {
 		build = lifeVerbs[a.verb]
 	}
 	if build == nil {
+		build = leaseVerbs[a.verb]
+	}
+	if build == nil {
 		s.t.Fatalf("no such verb: %s", line)
 	}
 	s.at += second

@@ -160,6 +160,7 @@ func (tx *Tx) endTask(old *cairn.Task, state cairn.TaskState, fault cairn.Fault)
 func (tx *Tx) abortTask(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
 	tx.endTask(task, state, fault)
 	tx.discardRestore(task)
+	tx.releaseLease(task, fault)
 	if isExclusive(task) && tx.handOver(tx.Share(task.Share)) {
 		tx.want(task.Share, nil)
 	}

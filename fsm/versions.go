@@ -71,6 +71,8 @@ func Version(c Command) uint32 {
 		introduced = 8
 	case OpMarkCorrupt:
 		introduced = corruptVersion
+	case OpStartImport, OpStartExport, OpRenewLease, OpExpireLease, OpAdvanceImport:
+		introduced = TasksVersion
 	case OpReplaceAuthority, OpFinishAuthority, OpRefreshUser, OpReportFill:
 		introduced = 4
 	case OpCreateShares:

@@ -57,7 +57,7 @@ func newLife(t *testing.T, p *points, servers int) *life {
 
 func (l *life) run(ctx context.Context) error {
 	l.number++
-	parts := []func(context.Context) error{l.restart, l.useFiles, l.useShares, l.useVolumes, l.useForeign}
+	parts := []func(context.Context) error{l.restart, l.useFiles, l.useShares, l.useVolumes, l.useImages, l.useForeign}
 	if len(l.Servers()) > 1 {
 		parts = append(parts, l.useCopies)
 	} else {
@@ -407,6 +407,7 @@ func (l *life) sweep() {
 		l.cluster.check(l.all(ctx, "snapshot delete "+s.GetShareName()+" "+s.GetName()))
 	}
 	l.checkBackups(found)
+	l.checkImports(found)
 	for name := range found {
 		if name != "docs" {
 			l.cluster.check(l.remove(ctx, name))

@@ -89,6 +89,7 @@ func Plan(view *fsm.View, share *cairn.Share, in Input) Decision {
 		p.planDeadline()
 		p.planPurge()
 		p.planSnapshots()
+		p.planLeases()
 		p.planMove() // last, because a change of roles locks the share
 		p.Long = longSteps(view, share)
 	}

@@ -30,6 +30,7 @@ func hasShortSteps(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 	return Scheduled(v, s, node) ||
 		isRecycled(s) ||
 		HasDeadline(v.Task(s.ID)) ||
+		len(v.LeasesOf(s)) > 0 ||
 		Moves(v, s, node)
 }
 
@@ -66,7 +67,7 @@ func concerned(v *fsm.View, node cairn.NodeID, changes []fsm.Change) (shares []c
 		case fsm.TableMoves, fsm.TableTasks:
 			shares = append(shares, cairn.ShareID(change.Key))
 		case fsm.TableRunningTasks:
-			if task := v.TaskByID(cairn.TaskID(change.Key)); task != nil && task.Kind == cairn.TaskBackup {
+			if task := v.TaskByID(cairn.TaskID(change.Key)); task != nil && (task.Kind == cairn.TaskBackup || task.Kind == cairn.TaskExport) {
 				shares = append(shares, task.Share)
 			}
 		case fsm.TableReplicas: // the steps of a move or backup follow from them

@@ -42,6 +42,7 @@ func RunActor(actor actors.Actor) Worker {
 // longSteps returns the long steps for the node of the active replica. They depend on rows only,
 // so that a change of rows is enough to start or interrupt them.
 func longSteps(view *fsm.View, share *cairn.Share) (steps []Step) {
+	steps = importSteps(view, share)
 	if task := view.Task(share.ID); task.Running() && task.Kind == cairn.TaskRestore && (task.Step == fsm.RestoreReady || task.Step == fsm.RestoreCopying) {
 		steps = append(steps, Step{Action: Restore, Task: task.ID})
 	}

@@ -84,6 +84,7 @@ type process struct {
 	pool     *pool
 	guard    *replica.Guard
 	exporter *exporter
+	disks    *exporter // of volumes
 	actor    *replica.Actor
 	runtime  *actors.Runtime
 	copies   *replication.Server
@@ -136,13 +137,14 @@ func (m *machine) boot() *process {
 	p.pool = &pool{m.shelf, p}
 	p.guard = &replica.Guard{Node: p.self, Viewer: p.member, LeaseValid: p.member.LeaseValid}
 	p.exporter = &exporter{process: p, specs: make(map[drivers.ExportID]drivers.ExportSpec), held: make(map[drivers.ExportID]int)}
+	p.disks = &exporter{process: p, specs: make(map[drivers.ExportID]drivers.ExportSpec)}
 	p.conns = &replication.Connections{Dial: p.member.Dial, Silence: scale * 10 * time.Second}
 	client, hints := replication.NewClient(p.conns.Conn, 0), new(replication.Hints)
 	gatherer := replica.NewGatherer(p.member)
 	gatherer.Timeout *= scale
 	p.actor = replica.New(replica.Config{
 		Node: p.self, Viewer: p.member, Applier: gatherer, Pools: map[cairn.PoolID]drivers.Pool{id: p.pool},
-		Exporters: map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: p.exporter},
+		Exporters: map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: p.exporter, cairn.ProtocolNBD: p.disks},
 		Puller:    client, Asker: client, Patience: scale, Hint: hints.Publish, Now: m.now, Logger: logger, Recheck: scale * time.Minute, StepTimeout: scale * time.Minute,
 	})
 	p.runtime = actors.New(actors.Config{Logger: logger, SlotTimeout: scale * 10 * time.Second, Backoff: actors.Backoff{Min: scale * 200 * time.Millisecond, Max: scale * time.Minute}})
@@ -156,6 +158,7 @@ func (m *machine) boot() *process {
 		Barrier: &barrier.Coordinator{Self: p.self, Storage: visitor, Conn: p.member.Reach, Patience: scale},
 	})
 	saver.Register(shares, backups{p}, nil)
+	shares.Workers[share.Import] = shares.Importer(p.receive)
 	p.runtime.Handle(share.KindWork, shares.Work())
 	p.copies = replication.NewServer(replication.ServerConfig{Self: p.self, Viewer: p.member, Source: p.actor, Hints: hints, Caller: cluster.Caller})
 	watcher := &replication.Watcher{Self: p.self, State: p.member.Machine(), Conn: p.conns.Conn, Wake: func(id cairn.ReplicaID) { p.wake(actors.Key{Kind: cairn.KindReplica, ID: string(id)}) }}
@@ -196,7 +199,7 @@ func (p *process) wake(key actors.Key) {
 func (p *process) announce(ctx context.Context) {
 	pool := cairn.Pool{
 		ID: cairn.MakePoolID(p.self, "tank"), Node: p.self, Name: "tank", Driver: "memory", Total: 1 << 40, OverSubscriptionPercent: 100,
-		Protocols: []cairn.Protocol{cairn.ProtocolWebDAV}, Capabilities: drivers.CapabilitiesOf(p.pool),
+		Protocols: []cairn.Protocol{cairn.ProtocolNBD, cairn.ProtocolWebDAV}, Capabilities: drivers.CapabilitiesOf(p.pool),
 	}
 	for ctx.Err() == nil {
 		attempt, cancel := context.WithTimeout(ctx, scale*30*time.Second)

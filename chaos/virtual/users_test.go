@@ -37,6 +37,7 @@ func (w *world) invite() *users {
 	}
 	if len(w.turns) > 0 {
 		u.running.Go(u.writeInTurn)
+		u.running.Go(u.importVolumes)
 		u.running.Go(u.restoreBackups) // into single copies, which an older image of a machine would lose
 	}
 	u.running.Go(u.requestBackups)

@@ -154,6 +154,7 @@ func (t *trouble) recover() {
 	t.checkStates()
 	t.checkLines()
 	t.checkSnapshots()
+	t.checkImports()
 	t.checkGroups()
 	t.checkBackups()
 	if t.chance(50) && !t.t.Failed() {

@@ -146,6 +146,7 @@ func (q *question) busy(r *cairn.Replica) bool {
 var taskVerb = map[cairn.TaskKind]string{
 	cairn.TaskExtend: "extending", cairn.TaskShrink: "shrinking", cairn.TaskRevert: "reverting", cairn.TaskManage: "importing",
 	cairn.TaskUnmanage: "releasing", cairn.TaskPromote: "promoting",
+	cairn.TaskImport: "importing",
 }
 
 func (q *question) taskText(t *cairn.Task) string {

@@ -67,6 +67,9 @@ var methods = map[string]rule{
 
 	pb.VolumeService_AttachVolume_FullMethodName:    {cairn.UserMember, scopeProject, isChange},
 	pb.VolumeService_DetachVolume_FullMethodName:    {cairn.UserMember, scopeProject, isChange},
+	pb.VolumeService_ExportVolume_FullMethodName:    {cairn.UserMember, scopeProject, isChange},
+	pb.VolumeService_ImportVolume_FullMethodName:    {cairn.UserMember, scopeProject, isChange},
+	pb.VolumeService_RenewLease_FullMethodName:      {cairn.UserMember, scopeProject, isChange},
 	pb.VolumeService_ListAttachments_FullMethodName: {cairn.UserReader, scopeProject, isRead},
 
 	pb.ReplicaService_AddReplica_FullMethodName:    {cairn.UserMember, scopeProject, isChange},

@@ -1,13 +1,11 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"net/url"
-	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
@@ -17,61 +15,55 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// flushTimeout bounds the last flush of an import. The server may have cached gigabytes.
-const flushTimeout = 30 * time.Minute
+// diskTimeout bounds a handshake with an NBD server, and tailTimeout the write of a partial sector.
+const (
+	diskTimeout = 10 * time.Second
+	tailTimeout = 30 * time.Minute // the server may first flush gigabytes
+)
 
-// attachedDisk is a volume that is attached to this command.
+// attachedDisk is the attachment of an import or export.
 type attachedDisk struct {
 	diskimage.Disk
-	ref  string
-	size int64
-	url  string // for NBD; empty for iSCSI
-	ca   *x509.CertPool
+	url string // for NBD; empty for iSCSI
+	ca  *x509.CertPool
 }
 
-// withVolume attaches the volume to this command while use runs.
-func (r *request) withVolume(ctx context.Context, volume *pb.Share, level cairn.AccessLevel, use func(disk attachedDisk) error) (err error) {
-	host := fmt.Sprintf("qemu-img-%d", r.Now().UnixNano()) // another name than this machine's, whose own attachment stays as it is
-	initiator := "iqn.2026-12.io.github.cairn-storage:" + host
-	attachment, err := r.attach(ctx, &pb.AttachVolumeRequest{Volume: volume.GetId(), Host: host, Level: string(level), Initiator: initiator})
-	if attachment != nil || ctx.Err() != nil { // an interrupted request may have been committed
-		defer func() {
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
-			defer cancel()
-			if _, detaching := r.detach(ctx, volume, host); detaching != nil && attachment != nil {
-				err = errors.Join(err, detaching)
-			}
-		}()
-	}
-	if err != nil {
+// transfer runs an import or export, and calls use to copy the data.
+func (r *request) transfer(ctx context.Context, ref string, task *pb.Task, use func(context.Context, attachedDisk) error) error {
+	err := r.client.Transfer(ctx, task, func(ctx context.Context, attachment *pb.Attachment) error {
+		at := attachment.GetConnection().GetData()
+		if attachment.GetConnection().GetDriverVolumeType() == string(cairn.ProtocolISCSI) {
+			return use(ctx, attachedDisk{Disk: iscsiDisk(at, attachment.GetInitiator())})
+		}
+		disk := attachedDisk{url: attachmentURL(attachment), ca: x509.NewCertPool()}
+		disk.ca.AppendCertsFromPEM(r.config.CA)
+		// qemu-img reads a CA only from a directory, which a killed command would leave behind.
+		tunnel, err := client.OpenTunnel(ctx, at.GetTargetPortal(), disk.ca, diskTimeout)
+		if err != nil {
+			return err
+		}
+		disk.Options, disk.Secret = fmt.Sprintf("driver=nbd,host=127.0.0.1,port=%d,export=%s", tunnel.Port(), at.GetExportName()), at.GetExportName()
+		err = use(ctx, disk)
+		if unreachable := tunnel.Close(); unreachable != nil {
+			return refusef("cannot reach the NBD port %s: %v; check the firewalls in between", at.GetTargetPortal(), unreachable)
+		}
 		return err
+	})
+	switch {
+	case errors.Is(err, cairn.ErrTimeout):
+		return fmt.Errorf("%s: %w; repeat the command", ref, err)
+	case err != nil:
+		return fmt.Errorf("%s: %w", ref, err)
 	}
-	disk := attachedDisk{ref: shareRef(volume), size: volume.GetSize()}
-	if to := attachment.GetConnection(); to.GetDriverVolumeType() == string(cairn.ProtocolISCSI) {
-		disk.Disk = iscsiDisk(to.GetData(), initiator)
-		return use(disk)
+	return nil
+}
+
+// explainOldServer replaces gRPC's error for a method that the server does not have.
+func explainOldServer(err error) error {
+	if err != nil && strings.Contains(err.Error(), "unknown method") {
+		return &sentenceError{"import and export of volumes: need this version on every node; finish the upgrade, or use the previous client", cairn.ErrUpgrade}
 	}
-	dir, err := os.MkdirTemp("", "cairn-ca-")
-	if err != nil {
-		return fmt.Errorf("certificate of the cluster: %w", err)
-	}
-	defer func() { _ = os.RemoveAll(dir) }()
-	if err := os.WriteFile(filepath.Join(dir, "ca-cert.pem"), r.config.CA, 0o600); err != nil {
-		return fmt.Errorf("certificate of the cluster: %w", err)
-	}
-	at, err := url.Parse(attachmentURL(attachment))
-	if err != nil {
-		return fmt.Errorf("%s: %w", shareRef(volume), err)
-	}
-	export := strings.TrimPrefix(at.Path, "/")
-	disk.Disk = diskimage.Disk{
-		Object:  "tls-creds-x509,id=cairn,endpoint=client,dir=" + diskimage.Escape(dir),
-		Options: fmt.Sprintf("driver=nbd,host=%s,port=%s,export=%s,tls-creds=cairn", at.Hostname(), at.Port(), export),
-		Secret:  export,
-	}
-	disk.url, disk.ca = at.String(), x509.NewCertPool()
-	disk.ca.AppendCertsFromPEM(r.config.CA)
-	return use(disk)
+	return err
 }
 
 // iscsiDisk is for a QEMU with its iSCSI driver, which Debian has in a package of its own.
@@ -84,46 +76,33 @@ func iscsiDisk(at *pb.ConnectionData, initiator string) diskimage.Disk {
 	}
 }
 
-// fill copies an image to a new volume, and returns when the data is durable. Every pool driver
-// creates volumes that read as zeros.
-func (d attachedDisk) fill(ctx context.Context, image *diskimage.Image) error {
+// fill copies an image to a new volume of the given size, which reads as zeros.
+func (d attachedDisk) fill(ctx context.Context, image *diskimage.Image, size int64) error {
 	const sector = diskimage.SectorSize
 	if d.url == "" {
 		padded := (image.Size + sector - 1) / sector * sector
-		if padded > d.size {
-			return usagef("%s: iSCSI serves complete sectors, and the image ends inside one; pass --size %d", d.ref, padded)
+		if padded > size {
+			return usagef("iSCSI serves complete sectors, and the image ends inside one; pass --size %d", padded)
 		}
-		// A target reports a failed flush only once, and qemu-img would ignore that report.
-		return image.CopyTo(ctx, d.Disk, padded, diskimage.WriteThrough)
+		return image.CopyTo(ctx, d.Disk, padded)
 	}
-	// This connection is open before the first write. If its flush succeeds, the server has neither
-	// restarted nor failed another flush since then.
-	server, err := client.Dial(ctx, d.url, d.ca, 10*time.Second)
-	if err != nil {
-		return fmt.Errorf("%s: %w", d.ref, err)
-	}
-	defer server.Close()
-	defer context.AfterFunc(ctx, func() { _ = server.Conn().Close() })()
 	tail, err := image.Tail()
 	if err != nil {
 		return err
 	}
 	aligned := image.Size - int64(len(tail))
-	if err := image.CopyTo(ctx, d.Disk, aligned, diskimage.WriteBack); err != nil {
+	if err := image.CopyTo(ctx, d.Disk, aligned); err != nil || len(tail) == 0 {
 		return err
 	}
-	server.SetTimeout(flushTimeout)
-	if len(tail) > 0 {
-		err = server.Write(tail, aligned)
+	server, err := client.Dial(ctx, d.url, d.ca, diskTimeout)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		err = server.Flush()
-	}
-	switch {
-	case ctx.Err() != nil:
-		return ctx.Err()
-	case err != nil:
-		return refusef("%s: the server could not store the image: %v; check the pool and its free space with: cairn pool list", d.ref, err)
+	defer func() { _ = server.Close() }() // the write is acknowledged by then
+	defer context.AfterFunc(ctx, func() { _ = server.Conn().Close() })()
+	server.SetTimeout(tailTimeout)
+	if err := server.Write(tail, aligned); err != nil {
+		return cmp.Or(ctx.Err(), refusef("the server could not store the image: %v; check the pool and its free space with: cairn pool list", err))
 	}
 	return nil
 }

@@ -1,14 +1,12 @@
 package cli
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -17,14 +15,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// importing is what a volume is called while an image is copied into it, after its name: it gets the name alone when it is whole.
-const importing = ".import"
-
-// cleanupTimeout bounds how long a command that was interrupted takes back what it has made.
-const cleanupTimeout = 30 * time.Second
-
 func (a *App) volumeImport() *cobra.Command {
-	in, options := &pb.CreateShareRequest{}, diskimage.Options{Unpack: diskimage.UnpackAuto}
+	in, options := &pb.ImportVolumeRequest{}, diskimage.Options{Unpack: diskimage.UnpackAuto}
 	var bytes size
 	cmd := a.command(spec{
 		use: "import", args: []arg{{name: "NAME"}, {name: "FILE"}}, short: "Create a volume from a disk image",
@@ -37,13 +29,14 @@ or to /var/tmp.
 
 A volume whose image begins with a boot sector is marked as bootable.
 
-Until the import is complete, the volume is called NAME` + importing + `. It is deleted if the import fails, but stays if this machine crashes.`,
+Until the import is complete, the volume has the status importing and cannot be used. The cluster deletes it if the import fails,
+or 20 seconds after this command was killed.`,
 		example: "cairn volume import db disk.qcow2\ncairn volume import db appliance.ova\ncairn volume import db - --format raw < disk.img",
 		takes:   prints | inProject | endless,
 		run: func(ctx context.Context, r *request, args []string) error {
 			in.Name, in.Size = args[0], int64(bytes)
 			options.TempDir = cmp.Or(r.Getenv("TMPDIR"), "/var/tmp") // /tmp is often in memory
-			return importVolume(ctx, r.patient(), in, args[1], options)
+			return importVolume(ctx, r, in, args[1], options)
 		},
 	})
 	cmd.Flags().Var(&bytes, "size", "size, such as 10GiB (default: the image's)")
@@ -57,25 +50,15 @@ Until the import is complete, the volume is called NAME` + importing + `. It is 
 	return cmd
 }
 
-// patient waits for each step of a command that has no flag for that.
-func (r *request) patient() *request {
-	r.flags.change.wait = true
-	if r.flags.timeout == 0 {
-		r.flags.timeout = waitTimeout
-	}
-	return r
-}
-
-func importVolume(ctx context.Context, r *request, in *pb.CreateShareRequest, file string, options diskimage.Options) (err error) {
-	name := in.GetName()
-	if err := cairn.CheckName("volume", name); err != nil {
+func importVolume(ctx context.Context, r *request, in *pb.ImportVolumeRequest, file string, options diskimage.Options) error {
+	if err := cairn.CheckName("volume", in.GetName()); err != nil {
 		return err
 	}
-	if _, err := r.GetShare(ctx, &pb.GetShareRequest{Share: volumes.ref(name)}); !errors.Is(err, cairn.ErrNotFound) {
-		if err == nil {
-			err = fmt.Errorf("%s: %w", volumes.ref(name), cairn.ErrExists)
-		}
-		return err
+	// Unpacking can take long, and consumes standard input. So first check what needs no image.
+	const anySize = 1 << 20
+	probe := &pb.ImportVolumeRequest{Mutation: &pb.Mutation{DryRun: true}, Name: in.GetName(), Type: in.GetType(), Size: cmp.Or(in.GetSize(), anySize)}
+	if _, err := r.ImportVolume(ctx, probe); err != nil && !errors.Is(err, cairn.ErrCapacity) && !errors.Is(err, cairn.ErrQuota) {
+		return explainOldServer(err)
 	}
 	image, err := r.openImage(ctx, file, options)
 	if err != nil {
@@ -88,43 +71,21 @@ func importVolume(ctx context.Context, r *request, in *pb.CreateShareRequest, fi
 	case in.GetSize() < image.Size:
 		return usagef("image %s: has %s, which does not fit into %s", file, cairn.FormatSize(image.Size), cairn.FormatSize(in.GetSize()))
 	}
-	sector, err := image.FirstSector(ctx, r.Getenv("TMPDIR"))
+	started, err := r.ImportVolume(ctx, in)
 	if err != nil {
 		return err
 	}
-	in.Name, in.Format, in.Replicas = name+importing, string(volumes.asked), 1
-	// An interrupt must not lose the response: the volume could not be deleted without it.
-	creating, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
-	made, err := r.CreateShare(creating, in)
-	cancel()
-	if made.GetExisted() || errors.Is(err, cairn.ErrExists) {
-		return &sentenceError{fmt.Sprintf("%s: exists: another import is running, or one was interrupted; if none is running, delete it with: %s",
-			volumes.ref(in.GetName()), r.advise("cairn volume delete %s", in.GetName())), cairn.ErrExists}
-	}
+	err = r.transfer(ctx, volumes.ref(in.GetName()), started.GetTask(), func(ctx context.Context, disk attachedDisk) error {
+		return disk.fill(ctx, image, in.GetSize())
+	})
 	if err != nil {
 		return err
 	}
-	volume := made.GetShare()
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, r.takeBack(ctx, volume))
-		}
-	}()
-	if volume, err = r.waitForShare(ctx, nil, made); err != nil {
-		return err
-	}
-	if err := r.withVolume(ctx, volume, cairn.AccessRW, func(disk attachedDisk) error { return disk.fill(ctx, image) }); err != nil {
-		return err
-	}
-	update := &pb.UpdateShareRequest{Share: volume.GetId(), Name: &name}
-	if boots := isBootSector(sector); boots {
-		update.Bootable = &boots
-	}
-	answer, err := r.UpdateShare(ctx, update)
+	found, err := r.GetShare(ctx, &pb.GetShareRequest{Share: started.GetVolume().GetId()})
 	if err != nil {
 		return err
 	}
-	return r.print(shareView.row(answer.GetShare()))
+	return r.print(shareView.row(found.GetShare()))
 }
 
 func (r *request) openImage(ctx context.Context, file string, options diskimage.Options) (*diskimage.Image, error) {
@@ -135,26 +96,6 @@ func (r *request) openImage(ctx context.Context, file string, options diskimage.
 		return nil, usagef("image: standard input is a terminal; redirect an image to it, or name a file")
 	}
 	return diskimage.Read(ctx, r.Stdin, options)
-}
-
-// takeBack deletes a share or volume that is not whole, also when the command is interrupted.
-func (r *request) takeBack(ctx context.Context, volume *pb.Share) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
-	defer cancel()
-	answer, err := r.DeleteShare(ctx, &pb.DeleteShareRequest{Share: volume.GetId(), Now: true})
-	if err == nil {
-		err = r.waitFor(ctx, shareRef(volume), nil, answer) // so that the command can be repeated at once
-	}
-	if err != nil {
-		return fmt.Errorf("%s was not deleted: %w", shareRef(volume), err)
-	}
-	return nil
-}
-
-// isBootSector looks for the signature and for code before it: a disk that has only a partition table has the first without the second.
-func isBootSector(sector []byte) bool {
-	const code, signature = 440, 510
-	return len(sector) >= 512 && sector[signature] == 0x55 && sector[signature+1] == 0xaa && len(bytes.Trim(sector[:code], "\x00")) > 0
 }
 
 func (a *App) volumeExport() *cobra.Command {
@@ -173,7 +114,7 @@ Without --format, the extension of FILE selects the format: .raw, .img or .iso (
 			if cmd.Flags().Changed("format") {
 				declared = format
 			}
-			return exportVolume(ctx, r.patient(), volumes.ref(args[0]), args[1], declared)
+			return exportVolume(ctx, r, volumes.ref(args[0]), args[1], declared)
 		},
 	})
 	cmd.Flags().Var(&choice{&format, diskimage.Formats()}, "format", "`FORMAT` of the image: "+strings.Join(diskimage.Formats(), ", "))
@@ -191,12 +132,12 @@ func exportVolume(ctx context.Context, r *request, ref, file, declared string) e
 		return err
 	}
 	defer image.Close()
-	found, err := r.GetShare(ctx, &pb.GetShareRequest{Share: ref})
+	started, err := r.ExportVolume(ctx, &pb.ExportVolumeRequest{Volume: ref})
 	if err != nil {
-		return err
+		return explainOldServer(err)
 	}
-	size := found.GetShare().GetSize()
-	err = r.withVolume(ctx, found.GetShare(), cairn.AccessRO, func(disk attachedDisk) error { return image.CopyFrom(ctx, disk.Disk, size) })
+	size := started.GetTask().GetSize()
+	err = r.transfer(ctx, ref, started.GetTask(), func(ctx context.Context, disk attachedDisk) error { return image.CopyFrom(ctx, disk.Disk, size) })
 	if err != nil {
 		return err
 	}

@@ -219,6 +219,7 @@ func (n *Node) assemble(ctx context.Context) error {
 	n.runtime.Handle(cairn.KindShare, traces.Actor(cairn.KindShare, n.loops.Actor(cairn.LoopSchedule, loops.Within(decisionLimit), shares),
 		func(id string) cairn.ShareID { return cairn.ShareID(id) }))
 	visitor := &replica.Visitor{Actor: actor, Wake: n.runtime.Wake}
+	shares.Workers[share.Import] = shares.Importer(visitor.ReceiveVolume)
 	coordinator, party := newBarrier(n.member, visitor)
 	n.runtime.Handle(cairn.KindGroup, n.loops.Actor(cairn.LoopSchedule, loops.Within(decisionLimit), &group.Actor{
 		Node: self, Viewer: n.member, Applier: n.member, Barrier: coordinator, Now: time.Now, NewID: newID,

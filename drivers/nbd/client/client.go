@@ -103,9 +103,14 @@ func DialFor(ctx context.Context, origin Forwarded, hostPort, name string, secur
 }
 
 func dial(ctx context.Context, hostPort, name string, secure *tls.Config, timeout time.Duration, origin *Forwarded) (*Client, error) {
+	// A forwarded client may be unable to reconnect, so it waits for a busy server.
+	return connect(ctx, hostPort, timeout, origin == nil, func(c *Client) error { return c.open(ctx, name, secure, origin) })
+}
+
+func connect(ctx context.Context, hostPort string, timeout time.Duration, isImpatient bool, handshake func(*Client) error) (*Client, error) {
 	// A server whose machine has lost its power says nothing: it is given up after some 20 seconds of that.
 	dialer := net.Dialer{Timeout: timeout, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 5 * time.Second, Count: 3}}
-	if origin == nil { // a forwarded client may be unable to reconnect, so it waits for a busy server
+	if isImpatient {
 		dialer.Control = impatient
 	}
 	conn, err := dialer.DialContext(ctx, "tcp", hostPort)
@@ -114,7 +119,7 @@ func dial(ctx context.Context, hostPort, name string, secure *tls.Config, timeou
 	}
 	c := &Client{conn: conn, timeout: timeout}
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
-	err = c.open(ctx, name, secure, origin)
+	err = handshake(c)
 	if !stop() {
 		return nil, fmt.Errorf("volume: %w", ctx.Err())
 	}
@@ -133,7 +138,7 @@ func impatient(_, _ string, raw syscall.RawConn) (err error) {
 	return errors.Join(failed, err)
 }
 
-func (c *Client) open(ctx context.Context, name string, secure *tls.Config, origin *Forwarded) error {
+func (c *Client) startTLS(ctx context.Context, secure *tls.Config) error {
 	if err := c.conn.SetDeadline(time.Now().Add(c.timeout)); err != nil {
 		return err
 	}
@@ -155,6 +160,13 @@ func (c *Client) open(ctx context.Context, name string, secure *tls.Config, orig
 		return err
 	}
 	c.conn = within
+	return nil
+}
+
+func (c *Client) open(ctx context.Context, name string, secure *tls.Config, origin *Forwarded) error {
+	if err := c.startTLS(ctx, secure); err != nil {
+		return err
+	}
 	if origin != nil {
 		if err := c.announce(name, *origin); err != nil {
 			return err

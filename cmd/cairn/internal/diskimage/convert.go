@@ -28,20 +28,10 @@ func (d Disk) command(name string, args ...string) []string {
 // Escape quotes a value in a list of QEMU options.
 func Escape(value string) string { return strings.ReplaceAll(value, ",", ",,") }
 
-// Cache selects when the writes of CopyTo become durable.
-type Cache string
-
-const (
-	// WriteBack leaves the flush to the caller: qemu-img ignores the result of its last flush.
-	WriteBack Cache = "writeback"
-	// WriteThrough makes each write durable, and reports its failure.
-	WriteThrough Cache = "writethrough"
-)
-
 // CopyTo writes the first size bytes of the image to a disk that reads as zeros. It skips zeros, so
 // a thin disk stays thin. size is a multiple of SectorSize, and less than the size of the image
-// only for raw images.
-func (i *Image) CopyTo(ctx context.Context, disk Disk, size int64, cache Cache) error {
+// only for raw images. The data is not durable: qemu-img ignores the result of its last flush.
+func (i *Image) CopyTo(ctx context.Context, disk Disk, size int64) error {
 	if size == 0 {
 		return nil
 	}
@@ -49,7 +39,7 @@ func (i *Image) CopyTo(ctx context.Context, disk Disk, size int64, cache Cache) 
 	if size < i.Size {
 		source += fmt.Sprintf(",size=%d", size)
 	}
-	_, err := i.run(ctx, disk.Secret, disk.command("convert", "-n", "--target-is-zero", "-t", string(cache),
+	_, err := i.run(ctx, disk.Secret, disk.command("convert", "-n", "--target-is-zero", "-t", "writeback",
 		"--image-opts", "--target-image-opts", source, disk.Options)...)
 	return err
 }
@@ -61,22 +51,6 @@ func (i *Image) Tail() ([]byte, error) {
 		return nil, fmt.Errorf("image %s: %w", i.label, err)
 	}
 	return tail, nil
-}
-
-// FirstSector returns the start of the disk in the image.
-func (i *Image) FirstSector(ctx context.Context, tempDir string) ([]byte, error) {
-	if i.Format == Raw {
-		return readHead(i.file)
-	}
-	out, err := newPartial(tempDir, "sector")
-	if err != nil {
-		return nil, err
-	}
-	defer out.remove()
-	if _, err := i.run(ctx, "", "dd", "--image-opts", "-O", Raw, "bs=512", "count=1", "if="+i.options(), "of="+out.file.Name()); err != nil {
-		return nil, err
-	}
-	return readHead(out.file)
 }
 
 // qemuImg returns the program's output, also if it fails.

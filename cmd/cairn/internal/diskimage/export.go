@@ -34,7 +34,7 @@ func NewExport(path, format string) (*Export, error) {
 	}
 	part, err := newPartial(filepath.Dir(path), filepath.Base(path))
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("image: %w", err)
 	}
 	return &Export{Path: path, Format: format, partial: part}, nil
 }
@@ -45,17 +45,23 @@ func (e *Export) Close() { e.partial.remove() }
 // CopyFrom writes a disk of the given size to the image, and makes the data durable.
 func (e *Export) CopyFrom(ctx context.Context, disk Disk, size int64) error {
 	file := e.partial.file
-	args := []string{"-t", string(WriteBack), "--image-opts", "-O", e.Format}
+	args := []string{"-t", "writeback", "--image-opts", "-O", e.Format}
 	if e.Format == VPC { // by default QEMU rounds the size up to a CHS geometry
 		args = append(args, "-o", "force_size=on")
 	}
-	if _, err := qemuImg(ctx, disk.Secret, disk.command("convert", append(args, disk.Options, file.Name())...)...); err != nil {
+	image := &Image{Format: e.Format, label: e.Path, file: file, path: e.partial.path}
+	_, err := image.run(ctx, disk.Secret, disk.command("convert", append(args, disk.Options, image.path)...)...)
+	if err != nil {
 		return err
 	}
-	if e.Format == Raw {
-		if err := e.finishRaw(size); err != nil {
-			return fmt.Errorf("image %s: %w", e.Path, err)
-		}
+	switch e.Format {
+	case Raw:
+		err = e.finishRaw(size)
+	case VMDK:
+		err = renameExtent(file, filepath.Base(e.partial.path), filepath.Base(e.Path))
+	}
+	if err != nil {
+		return fmt.Errorf("image %s: %w", e.Path, err)
 	}
 	// The descriptor is older than qemu-img's, so it also reports errors that qemu-img ignored.
 	if err := file.Sync(); err != nil {
@@ -65,7 +71,6 @@ func (e *Export) CopyFrom(ctx context.Context, disk Disk, size int64) error {
 		return nil
 	}
 	// qemu-img writes tables when it closes the image, and ignores errors then.
-	image := &Image{Format: e.Format, label: e.Path, file: file, path: file.Name()}
 	if _, err := image.run(ctx, disk.Secret, disk.command("compare", "--image-opts", disk.Options, image.options())...); err != nil {
 		return fmt.Errorf("image %s: verification failed: %w", e.Path, err)
 	}
@@ -91,11 +96,7 @@ func (e *Export) finishRaw(size int64) error {
 
 // Commit gives the image its name. It replaces no file.
 func (e *Export) Commit() error {
-	// An open file cannot be renamed on some network file systems.
-	if err := e.partial.file.Close(); err != nil {
-		return fmt.Errorf("image %s: %w", e.Path, err)
-	}
-	if err := renameNew(e.partial.file.Name(), e.Path); err != nil {
+	if err := e.partial.link(e.Path); err != nil {
 		return err
 	}
 	dir, err := os.Open(filepath.Dir(e.Path))
@@ -109,50 +110,4 @@ func (e *Export) Commit() error {
 		return fmt.Errorf("image %s: %w", e.Path, err)
 	}
 	return nil
-}
-
-// renameNew uses the safest method that the file system has: NFS lacks the first, and exFAT over
-// FUSE lacks the first two.
-func renameNew(from, to string) error {
-	if unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE) == nil || os.Link(from, to) == nil {
-		return nil
-	}
-	if err := checkAbsent(to); err != nil {
-		return err
-	}
-	if err := os.Rename(from, to); err != nil {
-		return fmt.Errorf("image: %w", err)
-	}
-	return nil
-}
-
-func checkAbsent(path string) error {
-	switch _, err := os.Lstat(path); {
-	case err == nil:
-		return failf(cairn.ErrExists, "image %s: exists; choose another name", path)
-	case !errors.Is(err, fs.ErrNotExist):
-		return fmt.Errorf("image: %w", err)
-	}
-	return nil
-}
-
-// partial is a file in a temporary directory. It already has its final base name, because a VMDK
-// records the name under which it was created.
-type partial struct{ file *os.File }
-
-func newPartial(parent, name string) (*partial, error) {
-	dir, err := os.MkdirTemp(parent, "cairn-part-")
-	if err != nil {
-		return nil, fmt.Errorf("image: %w", err)
-	}
-	file, err := os.OpenFile(filepath.Join(dir, name), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("image: %w", err), os.Remove(dir))
-	}
-	return &partial{file}, nil
-}
-
-func (p *partial) remove() {
-	_ = p.file.Close() // Commit may have closed it
-	_ = os.RemoveAll(filepath.Dir(p.file.Name()))
 }

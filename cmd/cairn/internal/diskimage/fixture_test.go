@@ -121,7 +121,7 @@ func (f *fixture) wantDisk(image *Image, want []byte) {
 	f.Helper()
 	defer image.Close()
 	f.must(os.Truncate(f.write("target", nil), image.Size))
-	f.must(image.CopyTo(f.Context(), f.rawDisk("target"), image.Size, WriteBack))
+	f.must(image.CopyTo(f.Context(), f.rawDisk("target"), image.Size))
 	if got := f.read("target"); !bytes.Equal(got, want) {
 		f.Errorf("imported another disk of %d bytes; want the one of %d bytes", len(got), len(want))
 	}

@@ -5,10 +5,13 @@ import (
 	"encoding/binary"
 	"errors"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -31,10 +34,6 @@ func TestFormats(t *testing.T) {
 			}
 			image, err := f.open(name, content, Options{})
 			f.must(err)
-			sector, err := image.FirstSector(t.Context(), f.dir)
-			if err != nil || !bytes.Equal(sector, f.disk[:SectorSize]) {
-				t.Errorf("the first sector differs (%v)", err)
-			}
 			f.wantDisk(image, f.disk)
 			data := len(bytes.TrimRight(content, "\x00"))
 			for _, length := range []int{3, 100, 1024, data / 2, data / 2 &^ 0xffff, (data - 20) &^ 511, data - 20} {
@@ -245,6 +244,23 @@ func TestExportOfAnImage(t *testing.T) {
 	out := f.export("db.img", "volume")
 	if _, err := Open(t.Context(), out.Path, Options{}); out.Resembles != QCOW2 || !errors.Is(err, cairn.ErrInvalid) {
 		t.Errorf("resembles %q, and import returns %v; want qcow2 and a rejection", out.Resembles, err)
+	}
+}
+
+// TestIncompleteExportHasNoName: a process that is killed before Commit leaves no file.
+func TestIncompleteExportHasNoName(t *testing.T) {
+	f, dir := newFixture(t), t.TempDir()
+	probe, err := os.OpenFile(dir, os.O_RDWR|unix.O_TMPFILE, 0o600)
+	if err != nil {
+		t.Skipf("needs a file system with O_TMPFILE: %v", err)
+	}
+	f.must(probe.Close())
+	out, err := NewExport(filepath.Join(dir, "db.qcow2"), QCOW2)
+	f.must(err)
+	defer out.Close()
+	f.must(out.CopyFrom(t.Context(), f.rawDisk("source"), diskSize))
+	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
+		t.Errorf("the directory has %v (%v), want nothing", left, err)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"archive/tar"
 	"bufio"
 	"bytes"
+	"cmp"
 	"compress/bzip2"
 	"context"
 	"encoding/xml"
@@ -67,16 +68,16 @@ func errAmbiguousPacking(packing string) error {
 // spool unpacks a stream into a temporary file, and inspects that. The file has no name, so not
 // even a killed process leaves it behind.
 func (i *Image) spool(ctx context.Context, in io.Reader, name string, options Options) error {
-	process, err := os.Readlink("/proc/self")
+	spooled, err := newPartial(cmp.Or(options.TempDir, os.TempDir()), "image")
 	if err != nil {
+		return errTemporary(err)
+	}
+	i.file = spooled.file
+	if err := os.RemoveAll(spooled.dir); err != nil { // does nothing if the file has no name
+		return errTemporary(err)
+	}
+	if i.path, err = descriptorPath(i.file); err != nil {
 		return fmt.Errorf("temporary copy: %w", err)
-	}
-	if i.file, err = os.CreateTemp(options.TempDir, "cairn-image-"); err != nil {
-		return errTemporary(err)
-	}
-	i.path = fmt.Sprintf("/proc/%s/fd/%d", process, i.file.Fd())
-	if err := os.Remove(i.file.Name()); err != nil {
-		return errTemporary(err)
 	}
 	u := &unpacker{options: options, out: i.file}
 	done := make(chan error, 1)

@@ -2,7 +2,10 @@ package diskimage
 
 import (
 	"bytes"
+	"cmp"
+	"io"
 	"math"
+	"os"
 	"regexp"
 	"strings"
 )
@@ -72,6 +75,23 @@ func (l *layout) checkDescriptor(descriptor []byte) {
 	if kind := value("createType"); kind != "monolithicsparse" && kind != "streamoptimized" {
 		l.fail(errSeveralFiles())
 	}
+}
+
+// renameExtent corrects the descriptor of a VMDK, which records the name under which the file was
+// created.
+func renameExtent(file *os.File, from, to string) error {
+	header, err := readHead(file)
+	if err != nil || len(header) < SectorSize {
+		return cmp.Or(err, io.ErrUnexpectedEOF)
+	}
+	offset, old := int64(le64(header, 28))*SectorSize, make([]byte, min(le64(header, 36), 2048)*SectorSize)
+	if _, err := file.ReadAt(old, offset); err != nil {
+		return err
+	}
+	descriptor := make([]byte, len(old)) // the text is followed by zeros
+	copy(descriptor, bytes.Replace(old, []byte(`SPARSE "`+from+`"`), []byte(`SPARSE "`+to+`"`), 1))
+	_, err = file.WriteAt(descriptor, offset)
+	return err
 }
 
 func errSeveralFiles() error {

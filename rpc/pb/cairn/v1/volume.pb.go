@@ -705,6 +705,417 @@ func (x *DetachVolumeResponse) GetTask() *Task {
 	return nil
 }
 
+// ImportVolumeRequest describes a new volume. Its fields have the meaning of those in CreateShareRequest.
+type ImportVolumeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Token and dry run.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// Must be free in the project.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// Empty means the caller's.
+	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
+	// Bytes.
+	Size int64 `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
+	// Empty means the default type of volumes.
+	Type string `protobuf:"bytes,5,opt,name=type,proto3" json:"type,omitempty"`
+	// nbd or iscsi; empty means the cluster's default.
+	Protocol string `protobuf:"bytes,6,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// Empty means any.
+	Zone string `protobuf:"bytes,7,opt,name=zone,proto3" json:"zone,omitempty"`
+	// Free text.
+	Description string `protobuf:"bytes,8,opt,name=description,proto3" json:"description,omitempty"`
+	// Keys and values of the user's choice.
+	Metadata map[string]string `protobuf:"bytes,9,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// iSCSI name of the client. Empty means a generated one, which the attachment shows.
+	Initiator     string `protobuf:"bytes,10,opt,name=initiator,proto3" json:"initiator,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportVolumeRequest) Reset() {
+	*x = ImportVolumeRequest{}
+	mi := &file_cairn_v1_volume_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportVolumeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportVolumeRequest) ProtoMessage() {}
+
+func (x *ImportVolumeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_volume_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportVolumeRequest.ProtoReflect.Descriptor instead.
+func (*ImportVolumeRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ImportVolumeRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *ImportVolumeRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ImportVolumeRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *ImportVolumeRequest) GetSize() int64 {
+	if x != nil {
+		return x.Size
+	}
+	return 0
+}
+
+func (x *ImportVolumeRequest) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
+func (x *ImportVolumeRequest) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
+func (x *ImportVolumeRequest) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
+func (x *ImportVolumeRequest) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
+}
+
+func (x *ImportVolumeRequest) GetMetadata() map[string]string {
+	if x != nil {
+		return x.Metadata
+	}
+	return nil
+}
+
+func (x *ImportVolumeRequest) GetInitiator() string {
+	if x != nil {
+		return x.Initiator
+	}
+	return ""
+}
+
+// ImportVolumeResponse holds the new volume and its import.
+type ImportVolumeResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The volume.
+	Volume *Share `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	// Absent in a dry run.
+	Task          *Task `protobuf:"bytes,2,opt,name=task,proto3" json:"task,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportVolumeResponse) Reset() {
+	*x = ImportVolumeResponse{}
+	mi := &file_cairn_v1_volume_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportVolumeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportVolumeResponse) ProtoMessage() {}
+
+func (x *ImportVolumeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_volume_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportVolumeResponse.ProtoReflect.Descriptor instead.
+func (*ImportVolumeResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *ImportVolumeResponse) GetVolume() *Share {
+	if x != nil {
+		return x.Volume
+	}
+	return nil
+}
+
+func (x *ImportVolumeResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
+// ExportVolumeRequest names a volume.
+type ExportVolumeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Token and dry run.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// ID or name.
+	Volume string `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
+	// Project of a name; empty means the caller's.
+	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
+	// iSCSI name of the client. Empty means a generated one, which the attachment shows.
+	Initiator     string `protobuf:"bytes,4,opt,name=initiator,proto3" json:"initiator,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExportVolumeRequest) Reset() {
+	*x = ExportVolumeRequest{}
+	mi := &file_cairn_v1_volume_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExportVolumeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExportVolumeRequest) ProtoMessage() {}
+
+func (x *ExportVolumeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_volume_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExportVolumeRequest.ProtoReflect.Descriptor instead.
+func (*ExportVolumeRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ExportVolumeRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *ExportVolumeRequest) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *ExportVolumeRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *ExportVolumeRequest) GetInitiator() string {
+	if x != nil {
+		return x.Initiator
+	}
+	return ""
+}
+
+// ExportVolumeResponse holds the export.
+type ExportVolumeResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Its size is that of the volume. Absent in a dry run.
+	Task          *Task `protobuf:"bytes,1,opt,name=task,proto3" json:"task,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExportVolumeResponse) Reset() {
+	*x = ExportVolumeResponse{}
+	mi := &file_cairn_v1_volume_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExportVolumeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExportVolumeResponse) ProtoMessage() {}
+
+func (x *ExportVolumeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_volume_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExportVolumeResponse.ProtoReflect.Descriptor instead.
+func (*ExportVolumeResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *ExportVolumeResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
+// RenewLeaseRequest names an import or export.
+type RenewLeaseRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Token and dry run.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// The task's ID.
+	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	// The client has copied all data. The task then finishes without further renewals.
+	Complete      bool `protobuf:"varint,3,opt,name=complete,proto3" json:"complete,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewLeaseRequest) Reset() {
+	*x = RenewLeaseRequest{}
+	mi := &file_cairn_v1_volume_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewLeaseRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewLeaseRequest) ProtoMessage() {}
+
+func (x *RenewLeaseRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_volume_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewLeaseRequest.ProtoReflect.Descriptor instead.
+func (*RenewLeaseRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *RenewLeaseRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *RenewLeaseRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *RenewLeaseRequest) GetComplete() bool {
+	if x != nil {
+		return x.Complete
+	}
+	return false
+}
+
+// RenewLeaseResponse holds the task.
+type RenewLeaseResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// With its new deadline. It has failed if its attachment was removed, or another replica became active.
+	Task          *Task `protobuf:"bytes,1,opt,name=task,proto3" json:"task,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewLeaseResponse) Reset() {
+	*x = RenewLeaseResponse{}
+	mi := &file_cairn_v1_volume_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewLeaseResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewLeaseResponse) ProtoMessage() {}
+
+func (x *RenewLeaseResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_volume_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewLeaseResponse.ProtoReflect.Descriptor instead.
+func (*RenewLeaseResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *RenewLeaseResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
 // ListAttachmentsRequest names a volume.
 type ListAttachmentsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -720,7 +1131,7 @@ type ListAttachmentsRequest struct {
 
 func (x *ListAttachmentsRequest) Reset() {
 	*x = ListAttachmentsRequest{}
-	mi := &file_cairn_v1_volume_proto_msgTypes[7]
+	mi := &file_cairn_v1_volume_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -732,7 +1143,7 @@ func (x *ListAttachmentsRequest) String() string {
 func (*ListAttachmentsRequest) ProtoMessage() {}
 
 func (x *ListAttachmentsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_volume_proto_msgTypes[7]
+	mi := &file_cairn_v1_volume_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -745,7 +1156,7 @@ func (x *ListAttachmentsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAttachmentsRequest.ProtoReflect.Descriptor instead.
 func (*ListAttachmentsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{7}
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListAttachmentsRequest) GetVolume() string {
@@ -780,7 +1191,7 @@ type ListAttachmentsResponse struct {
 
 func (x *ListAttachmentsResponse) Reset() {
 	*x = ListAttachmentsResponse{}
-	mi := &file_cairn_v1_volume_proto_msgTypes[8]
+	mi := &file_cairn_v1_volume_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -792,7 +1203,7 @@ func (x *ListAttachmentsResponse) String() string {
 func (*ListAttachmentsResponse) ProtoMessage() {}
 
 func (x *ListAttachmentsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_volume_proto_msgTypes[8]
+	mi := &file_cairn_v1_volume_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -805,7 +1216,7 @@ func (x *ListAttachmentsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAttachmentsResponse.ProtoReflect.Descriptor instead.
 func (*ListAttachmentsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{8}
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListAttachmentsResponse) GetAttachments() []*Attachment {
@@ -819,7 +1230,7 @@ var File_cairn_v1_volume_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x15cairn/v1/volume.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xfb\x01\n" +
+	"\x15cairn/v1/volume.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\xfb\x01\n" +
 	"\n" +
 	"Attachment\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
@@ -898,17 +1309,52 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x14\n" +
 	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"n\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x91\x03\n" +
+	"\x13ImportVolumeRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
+	"\x04size\x18\x04 \x01(\x03R\x04size\x12\x12\n" +
+	"\x04type\x18\x05 \x01(\tR\x04type\x12\x1a\n" +
+	"\bprotocol\x18\x06 \x01(\tR\bprotocol\x12\x12\n" +
+	"\x04zone\x18\a \x01(\tR\x04zone\x12 \n" +
+	"\vdescription\x18\b \x01(\tR\vdescription\x12G\n" +
+	"\bmetadata\x18\t \x03(\v2+.cairn.v1.ImportVolumeRequest.MetadataEntryR\bmetadata\x12\x1c\n" +
+	"\tinitiator\x18\n" +
+	" \x01(\tR\tinitiator\x1a;\n" +
+	"\rMetadataEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"c\n" +
+	"\x14ImportVolumeResponse\x12'\n" +
+	"\x06volume\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x06volume\x12\"\n" +
+	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x95\x01\n" +
+	"\x13ExportVolumeRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
+	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x18\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\x12\x1c\n" +
+	"\tinitiator\x18\x04 \x01(\tR\tinitiator\":\n" +
+	"\x14ExportVolumeResponse\x12\"\n" +
+	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"o\n" +
+	"\x11RenewLeaseRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1a\n" +
+	"\bcomplete\x18\x03 \x01(\bR\bcomplete\"8\n" +
+	"\x12RenewLeaseResponse\x12\"\n" +
+	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"n\n" +
 	"\x16ListAttachmentsRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\"\n" +
 	"\x04read\x18\x03 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"Q\n" +
 	"\x17ListAttachmentsResponse\x126\n" +
-	"\vattachments\x18\x01 \x03(\v2\x14.cairn.v1.AttachmentR\vattachments2\x85\x02\n" +
+	"\vattachments\x18\x01 \x03(\v2\x14.cairn.v1.AttachmentR\vattachments2\xec\x03\n" +
 	"\rVolumeService\x12M\n" +
 	"\fAttachVolume\x12\x1d.cairn.v1.AttachVolumeRequest\x1a\x1e.cairn.v1.AttachVolumeResponse\x12M\n" +
 	"\fDetachVolume\x12\x1d.cairn.v1.DetachVolumeRequest\x1a\x1e.cairn.v1.DetachVolumeResponse\x12V\n" +
-	"\x0fListAttachments\x12 .cairn.v1.ListAttachmentsRequest\x1a!.cairn.v1.ListAttachmentsResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
+	"\x0fListAttachments\x12 .cairn.v1.ListAttachmentsRequest\x1a!.cairn.v1.ListAttachmentsResponse\x12M\n" +
+	"\fImportVolume\x12\x1d.cairn.v1.ImportVolumeRequest\x1a\x1e.cairn.v1.ImportVolumeResponse\x12M\n" +
+	"\fExportVolume\x12\x1d.cairn.v1.ExportVolumeRequest\x1a\x1e.cairn.v1.ExportVolumeResponse\x12G\n" +
+	"\n" +
+	"RenewLease\x12\x1b.cairn.v1.RenewLeaseRequest\x1a\x1c.cairn.v1.RenewLeaseResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
 
 var (
 	file_cairn_v1_volume_proto_rawDescOnce sync.Once
@@ -922,7 +1368,7 @@ func file_cairn_v1_volume_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_volume_proto_rawDescData
 }
 
-var file_cairn_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_cairn_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_cairn_v1_volume_proto_goTypes = []any{
 	(*Attachment)(nil),              // 0: cairn.v1.Attachment
 	(*Connection)(nil),              // 1: cairn.v1.Connection
@@ -931,35 +1377,57 @@ var file_cairn_v1_volume_proto_goTypes = []any{
 	(*AttachVolumeResponse)(nil),    // 4: cairn.v1.AttachVolumeResponse
 	(*DetachVolumeRequest)(nil),     // 5: cairn.v1.DetachVolumeRequest
 	(*DetachVolumeResponse)(nil),    // 6: cairn.v1.DetachVolumeResponse
-	(*ListAttachmentsRequest)(nil),  // 7: cairn.v1.ListAttachmentsRequest
-	(*ListAttachmentsResponse)(nil), // 8: cairn.v1.ListAttachmentsResponse
-	nil,                             // 9: cairn.v1.ConnectionData.QosSpecsEntry
-	(*Mutation)(nil),                // 10: cairn.v1.Mutation
-	(*Task)(nil),                    // 11: cairn.v1.Task
-	(*Read)(nil),                    // 12: cairn.v1.Read
+	(*ImportVolumeRequest)(nil),     // 7: cairn.v1.ImportVolumeRequest
+	(*ImportVolumeResponse)(nil),    // 8: cairn.v1.ImportVolumeResponse
+	(*ExportVolumeRequest)(nil),     // 9: cairn.v1.ExportVolumeRequest
+	(*ExportVolumeResponse)(nil),    // 10: cairn.v1.ExportVolumeResponse
+	(*RenewLeaseRequest)(nil),       // 11: cairn.v1.RenewLeaseRequest
+	(*RenewLeaseResponse)(nil),      // 12: cairn.v1.RenewLeaseResponse
+	(*ListAttachmentsRequest)(nil),  // 13: cairn.v1.ListAttachmentsRequest
+	(*ListAttachmentsResponse)(nil), // 14: cairn.v1.ListAttachmentsResponse
+	nil,                             // 15: cairn.v1.ConnectionData.QosSpecsEntry
+	nil,                             // 16: cairn.v1.ImportVolumeRequest.MetadataEntry
+	(*Mutation)(nil),                // 17: cairn.v1.Mutation
+	(*Task)(nil),                    // 18: cairn.v1.Task
+	(*Share)(nil),                   // 19: cairn.v1.Share
+	(*Read)(nil),                    // 20: cairn.v1.Read
 }
 var file_cairn_v1_volume_proto_depIdxs = []int32{
 	1,  // 0: cairn.v1.Attachment.connection:type_name -> cairn.v1.Connection
 	2,  // 1: cairn.v1.Connection.data:type_name -> cairn.v1.ConnectionData
-	9,  // 2: cairn.v1.ConnectionData.qos_specs:type_name -> cairn.v1.ConnectionData.QosSpecsEntry
-	10, // 3: cairn.v1.AttachVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	15, // 2: cairn.v1.ConnectionData.qos_specs:type_name -> cairn.v1.ConnectionData.QosSpecsEntry
+	17, // 3: cairn.v1.AttachVolumeRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 4: cairn.v1.AttachVolumeResponse.attachment:type_name -> cairn.v1.Attachment
-	11, // 5: cairn.v1.AttachVolumeResponse.task:type_name -> cairn.v1.Task
-	10, // 6: cairn.v1.DetachVolumeRequest.mutation:type_name -> cairn.v1.Mutation
-	11, // 7: cairn.v1.DetachVolumeResponse.task:type_name -> cairn.v1.Task
-	12, // 8: cairn.v1.ListAttachmentsRequest.read:type_name -> cairn.v1.Read
-	0,  // 9: cairn.v1.ListAttachmentsResponse.attachments:type_name -> cairn.v1.Attachment
-	3,  // 10: cairn.v1.VolumeService.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
-	5,  // 11: cairn.v1.VolumeService.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
-	7,  // 12: cairn.v1.VolumeService.ListAttachments:input_type -> cairn.v1.ListAttachmentsRequest
-	4,  // 13: cairn.v1.VolumeService.AttachVolume:output_type -> cairn.v1.AttachVolumeResponse
-	6,  // 14: cairn.v1.VolumeService.DetachVolume:output_type -> cairn.v1.DetachVolumeResponse
-	8,  // 15: cairn.v1.VolumeService.ListAttachments:output_type -> cairn.v1.ListAttachmentsResponse
-	13, // [13:16] is the sub-list for method output_type
-	10, // [10:13] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	18, // 5: cairn.v1.AttachVolumeResponse.task:type_name -> cairn.v1.Task
+	17, // 6: cairn.v1.DetachVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	18, // 7: cairn.v1.DetachVolumeResponse.task:type_name -> cairn.v1.Task
+	17, // 8: cairn.v1.ImportVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	16, // 9: cairn.v1.ImportVolumeRequest.metadata:type_name -> cairn.v1.ImportVolumeRequest.MetadataEntry
+	19, // 10: cairn.v1.ImportVolumeResponse.volume:type_name -> cairn.v1.Share
+	18, // 11: cairn.v1.ImportVolumeResponse.task:type_name -> cairn.v1.Task
+	17, // 12: cairn.v1.ExportVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	18, // 13: cairn.v1.ExportVolumeResponse.task:type_name -> cairn.v1.Task
+	17, // 14: cairn.v1.RenewLeaseRequest.mutation:type_name -> cairn.v1.Mutation
+	18, // 15: cairn.v1.RenewLeaseResponse.task:type_name -> cairn.v1.Task
+	20, // 16: cairn.v1.ListAttachmentsRequest.read:type_name -> cairn.v1.Read
+	0,  // 17: cairn.v1.ListAttachmentsResponse.attachments:type_name -> cairn.v1.Attachment
+	3,  // 18: cairn.v1.VolumeService.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
+	5,  // 19: cairn.v1.VolumeService.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
+	13, // 20: cairn.v1.VolumeService.ListAttachments:input_type -> cairn.v1.ListAttachmentsRequest
+	7,  // 21: cairn.v1.VolumeService.ImportVolume:input_type -> cairn.v1.ImportVolumeRequest
+	9,  // 22: cairn.v1.VolumeService.ExportVolume:input_type -> cairn.v1.ExportVolumeRequest
+	11, // 23: cairn.v1.VolumeService.RenewLease:input_type -> cairn.v1.RenewLeaseRequest
+	4,  // 24: cairn.v1.VolumeService.AttachVolume:output_type -> cairn.v1.AttachVolumeResponse
+	6,  // 25: cairn.v1.VolumeService.DetachVolume:output_type -> cairn.v1.DetachVolumeResponse
+	14, // 26: cairn.v1.VolumeService.ListAttachments:output_type -> cairn.v1.ListAttachmentsResponse
+	8,  // 27: cairn.v1.VolumeService.ImportVolume:output_type -> cairn.v1.ImportVolumeResponse
+	10, // 28: cairn.v1.VolumeService.ExportVolume:output_type -> cairn.v1.ExportVolumeResponse
+	12, // 29: cairn.v1.VolumeService.RenewLease:output_type -> cairn.v1.RenewLeaseResponse
+	24, // [24:30] is the sub-list for method output_type
+	18, // [18:24] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_volume_proto_init() }
@@ -968,6 +1436,7 @@ func file_cairn_v1_volume_proto_init() {
 		return
 	}
 	file_cairn_v1_common_proto_init()
+	file_cairn_v1_share_proto_init()
 	file_cairn_v1_volume_proto_msgTypes[2].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -975,7 +1444,7 @@ func file_cairn_v1_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_volume_proto_rawDesc), len(file_cairn_v1_volume_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -22,6 +22,9 @@ const (
 	VolumeService_AttachVolume_FullMethodName    = "/cairn.v1.VolumeService/AttachVolume"
 	VolumeService_DetachVolume_FullMethodName    = "/cairn.v1.VolumeService/DetachVolume"
 	VolumeService_ListAttachments_FullMethodName = "/cairn.v1.VolumeService/ListAttachments"
+	VolumeService_ImportVolume_FullMethodName    = "/cairn.v1.VolumeService/ImportVolume"
+	VolumeService_ExportVolume_FullMethodName    = "/cairn.v1.VolumeService/ExportVolume"
+	VolumeService_RenewLease_FullMethodName      = "/cairn.v1.VolumeService/RenewLease"
 )
 
 // VolumeServiceClient is the client API for VolumeService service.
@@ -38,6 +41,14 @@ type VolumeServiceClient interface {
 	DetachVolume(ctx context.Context, in *DetachVolumeRequest, opts ...grpc.CallOption) (*DetachVolumeResponse, error)
 	// ListAttachments returns the attachments of a volume in order of host.
 	ListAttachments(ctx context.Context, in *ListAttachmentsRequest, opts ...grpc.CallOption) (*ListAttachmentsResponse, error)
+	// ImportVolume creates a volume that reads as zeros, with the status "importing" and a task of the kind "import". When the
+	// task's step is "transferring", write the data through the attachment whose ID is the task's subject (see ListAttachments),
+	// and then call RenewLease with complete. If the task fails or is cancelled, the volume is deleted.
+	ImportVolume(ctx context.Context, in *ImportVolumeRequest, opts ...grpc.CallOption) (*ImportVolumeResponse, error)
+	// ExportVolume starts a task of the kind "export". It works like that of ImportVolume, with a read-only attachment.
+	ExportVolume(ctx context.Context, in *ExportVolumeRequest, opts ...grpc.CallOption) (*ExportVolumeResponse, error)
+	// RenewLease keeps an import or export running for another 20 seconds. Call it every 5 seconds from the task's start.
+	RenewLease(ctx context.Context, in *RenewLeaseRequest, opts ...grpc.CallOption) (*RenewLeaseResponse, error)
 }
 
 type volumeServiceClient struct {
@@ -78,6 +89,36 @@ func (c *volumeServiceClient) ListAttachments(ctx context.Context, in *ListAttac
 	return out, nil
 }
 
+func (c *volumeServiceClient) ImportVolume(ctx context.Context, in *ImportVolumeRequest, opts ...grpc.CallOption) (*ImportVolumeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ImportVolumeResponse)
+	err := c.cc.Invoke(ctx, VolumeService_ImportVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *volumeServiceClient) ExportVolume(ctx context.Context, in *ExportVolumeRequest, opts ...grpc.CallOption) (*ExportVolumeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ExportVolumeResponse)
+	err := c.cc.Invoke(ctx, VolumeService_ExportVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *volumeServiceClient) RenewLease(ctx context.Context, in *RenewLeaseRequest, opts ...grpc.CallOption) (*RenewLeaseResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RenewLeaseResponse)
+	err := c.cc.Invoke(ctx, VolumeService_RenewLease_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // VolumeServiceServer is the server API for VolumeService service.
 // All implementations must embed UnimplementedVolumeServiceServer
 // for forward compatibility.
@@ -92,6 +133,14 @@ type VolumeServiceServer interface {
 	DetachVolume(context.Context, *DetachVolumeRequest) (*DetachVolumeResponse, error)
 	// ListAttachments returns the attachments of a volume in order of host.
 	ListAttachments(context.Context, *ListAttachmentsRequest) (*ListAttachmentsResponse, error)
+	// ImportVolume creates a volume that reads as zeros, with the status "importing" and a task of the kind "import". When the
+	// task's step is "transferring", write the data through the attachment whose ID is the task's subject (see ListAttachments),
+	// and then call RenewLease with complete. If the task fails or is cancelled, the volume is deleted.
+	ImportVolume(context.Context, *ImportVolumeRequest) (*ImportVolumeResponse, error)
+	// ExportVolume starts a task of the kind "export". It works like that of ImportVolume, with a read-only attachment.
+	ExportVolume(context.Context, *ExportVolumeRequest) (*ExportVolumeResponse, error)
+	// RenewLease keeps an import or export running for another 20 seconds. Call it every 5 seconds from the task's start.
+	RenewLease(context.Context, *RenewLeaseRequest) (*RenewLeaseResponse, error)
 	mustEmbedUnimplementedVolumeServiceServer()
 }
 
@@ -110,6 +159,15 @@ func (UnimplementedVolumeServiceServer) DetachVolume(context.Context, *DetachVol
 }
 func (UnimplementedVolumeServiceServer) ListAttachments(context.Context, *ListAttachmentsRequest) (*ListAttachmentsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListAttachments not implemented")
+}
+func (UnimplementedVolumeServiceServer) ImportVolume(context.Context, *ImportVolumeRequest) (*ImportVolumeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ImportVolume not implemented")
+}
+func (UnimplementedVolumeServiceServer) ExportVolume(context.Context, *ExportVolumeRequest) (*ExportVolumeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ExportVolume not implemented")
+}
+func (UnimplementedVolumeServiceServer) RenewLease(context.Context, *RenewLeaseRequest) (*RenewLeaseResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RenewLease not implemented")
 }
 func (UnimplementedVolumeServiceServer) mustEmbedUnimplementedVolumeServiceServer() {}
 func (UnimplementedVolumeServiceServer) testEmbeddedByValue()                       {}
@@ -186,6 +244,60 @@ func _VolumeService_ListAttachments_Handler(srv interface{}, ctx context.Context
 	return interceptor(ctx, in, info, handler)
 }
 
+func _VolumeService_ImportVolume_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ImportVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(VolumeServiceServer).ImportVolume(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: VolumeService_ImportVolume_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(VolumeServiceServer).ImportVolume(ctx, req.(*ImportVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _VolumeService_ExportVolume_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ExportVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(VolumeServiceServer).ExportVolume(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: VolumeService_ExportVolume_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(VolumeServiceServer).ExportVolume(ctx, req.(*ExportVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _VolumeService_RenewLease_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RenewLeaseRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(VolumeServiceServer).RenewLease(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: VolumeService_RenewLease_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(VolumeServiceServer).RenewLease(ctx, req.(*RenewLeaseRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // VolumeService_ServiceDesc is the grpc.ServiceDesc for VolumeService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -204,6 +316,18 @@ var VolumeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListAttachments",
 			Handler:    _VolumeService_ListAttachments_Handler,
+		},
+		{
+			MethodName: "ImportVolume",
+			Handler:    _VolumeService_ImportVolume_Handler,
+		},
+		{
+			MethodName: "ExportVolume",
+			Handler:    _VolumeService_ExportVolume_Handler,
+		},
+		{
+			MethodName: "RenewLease",
+			Handler:    _VolumeService_RenewLease_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

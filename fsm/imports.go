@@ -1,0 +1,90 @@
+package fsm
+
+import "github.com/cairn-storage/cairn"
+
+// StartImport creates an empty volume with one replica, and the task through which a client writes
+// its data. The stored status stays "creating" until AdvanceImport completes the task.
+type StartImport struct {
+	Create CreateFencedShare
+	Lease  Lease
+}
+
+// AdvanceImport reports that the node of the volume has completed a step, or that the import failed.
+type AdvanceImport struct {
+	Node    cairn.NodeID
+	Task    cairn.TaskID
+	Replica cairn.ReplicaID
+	Step    string // cairn.StepOpening or cairn.StepFinishing
+	// Bootable, of the last step: the data begins with a boot sector.
+	Bootable bool
+	Fault    cairn.Fault
+}
+
+func (*StartImport) op() Op           { return OpStartImport }
+func (c *StartImport) target() string { return c.Create.target() }
+
+func (*AdvanceImport) op() Op           { return OpAdvanceImport }
+func (c *AdvanceImport) target() string { return "task/" + string(c.Task) }
+
+// Importing returns the running import of a volume, or nil.
+func (v *View) Importing(id cairn.ShareID) *cairn.Task {
+	if task := v.Task(id); task.Running() && task.Kind == cairn.TaskImport {
+		return task
+	}
+	return nil
+}
+
+// checkNotImporting rejects changes that are no tasks, and so do not consult the lock table.
+func (v *View) checkNotImporting(s *cairn.Share) error { return v.checkExclusive(s, cairn.TaskImport) }
+
+func (c *StartImport) apply(tx *Tx) (string, error) {
+	create := &c.Create.Create
+	s := &create.Share
+	switch old := tx.ShareByName(s.Project, s.Format, s.Name); {
+	case old != nil && (old.Deleted() || tx.Importing(old.ID) != nil):
+		return "", cause(cairn.ErrExists, "%s: exists, and is %s; the name of an abandoned import is free after its lease has expired", old.Ref(), cairn.ShownStatus(old, tx.Task(old.ID)))
+	case old != nil:
+		return "", cause(cairn.ErrExists, "%s", old.Ref())
+	case len(create.Replicas) != 1 || create.Adopt != "" || s.Source != "":
+		return "", cause(cairn.ErrInvalid, "volume %s: an import needs one empty replica", s.Name)
+	}
+	if _, err := c.Create.apply(tx); err != nil {
+		return "", err
+	}
+	return string(s.ID), c.Lease.start(tx, tx.Share(s.ID), cairn.Task{Kind: cairn.TaskImport, Step: cairn.StepCreating}, cairn.AccessRW)
+}
+
+func (c *AdvanceImport) apply(tx *Tx) (string, error) {
+	task, err := tx.leased(c.Task)
+	if err != nil {
+		return "", err
+	}
+	if task.Kind != cairn.TaskImport {
+		return "", cause(cairn.ErrInvalid, "task %s (%s): is not an import", task.ID, task.Kind)
+	}
+	share, rule := *tx.Share(task.Share), tx.Rule(cairn.RuleID(task.Subject))
+	switch {
+	case tx.Replica(share.Active).Node != c.Node:
+		return "", cause(cairn.ErrStale, "%s: is not on node %s", share.Ref(), c.Node)
+	case !c.Fault.Healthy():
+		tx.abortTask(task, cairn.TaskFailed, cairn.Fault{Code: c.Fault.Code, Message: brief(c.Fault.Message), At: tx.meta.At})
+	case c.Replica != share.Active || c.Step != task.Step:
+		return "", cause(cairn.ErrStale, "task %s (import): is %s replica %s", task.ID, task.Step, share.Active)
+	case c.Step == cairn.StepOpening && rule != nil:
+		row := *task
+		row.Step = cairn.StepAttaching
+		tx.updateTask(&row)
+		tx.applyRuleNow(rule, cairn.RuleApplying)
+	case c.Step == cairn.StepFinishing && rule == nil:
+		if err := become(share.Ref(), &share.Status, cairn.StatusAvailable); err != nil {
+			return "", err
+		}
+		share.Bootable = c.Bootable
+		put(tx, tx.shares, &share)
+		tx.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
+		tx.event("share.created", share.Project, share.Ref(), share.Name)
+	default:
+		return "", cause(cairn.ErrPrecondition, "task %s (import): its node cannot end the step %s now", task.ID, task.Step)
+	}
+	return string(c.Task), nil
+}

@@ -1,0 +1,231 @@
+package fsm
+
+import (
+	"slices"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// An import or export owns one attachment, through which its client copies the data. The task's
+// Subject is that attachment, and its Deadline is the client's lease.
+
+// FinishTimeout bounds the last step of an import or export. A node may have cached gigabytes.
+const FinishTimeout = 30 * time.Minute
+
+// Lease is the task and the attachment of a new import or export.
+type Lease struct {
+	Task      cairn.TaskID
+	Rule      cairn.RuleID
+	Secret    cairn.Secret
+	Initiator string
+	Duration  int64 // nanoseconds
+}
+
+// StartExport attaches a volume read-only for as long as the client renews the lease.
+type StartExport struct {
+	Share cairn.ShareID
+	Lease Lease
+}
+
+// RenewLease extends the lease of an import or export by Duration nanoseconds. With Complete, the
+// client reports that it has copied all data, and the task finishes without it.
+type RenewLease struct {
+	Task     cairn.TaskID
+	Duration int64
+	Complete bool
+}
+
+// ExpireLease fails an import or export whose deadline has passed.
+type ExpireLease struct {
+	Node cairn.NodeID
+	Task cairn.TaskID
+}
+
+func (*StartExport) op() Op           { return OpStartExport }
+func (c *StartExport) target() string { return "share/" + string(c.Share) }
+
+func (*RenewLease) op() Op           { return OpRenewLease }
+func (c *RenewLease) target() string { return "task/" + string(c.Task) }
+
+func (*ExpireLease) op() Op           { return OpExpireLease }
+func (c *ExpireLease) target() string { return "task/" + string(c.Task) }
+
+func isLeased(t *cairn.Task) bool { return t.Kind == cairn.TaskImport || t.Kind == cairn.TaskExport }
+
+// LeasesOf returns the running imports and exports of a share.
+func (v *View) LeasesOf(s *cairn.Share) []*cairn.Task {
+	if !s.Volume() {
+		return nil
+	}
+	return slices.DeleteFunc(v.RunningTasksOf(s.ID), func(t *cairn.Task) bool { return !isLeased(t) })
+}
+
+// start records the task and its attachment.
+func (l *Lease) start(tx *Tx, s *cairn.Share, task cairn.Task, level cairn.AccessLevel) error {
+	if err := checkID(cairn.KindTask, l.Task); err != nil {
+		return err
+	}
+	switch {
+	case !s.Volume():
+		return cause(cairn.ErrInvalid, "%s: is not a volume", s.Ref())
+	case l.Duration <= 0 || tx.TaskByID(l.Task) != nil:
+		return cause(cairn.ErrInvalid, "task %s: needs a new identifier and a lease", l.Task)
+	}
+	rule := cairn.AccessRule{
+		ID: l.Rule, Share: s.ID, Kind: cairn.AccessHost, Who: string(task.Kind) + "-" + string(l.Task), Level: level, Secret: l.Secret, Initiator: l.Initiator,
+	}
+	if _, err := (&AllowAccess{rule}).apply(tx); err != nil {
+		return err
+	}
+	task.ID, task.Subject, task.Size, task.Deadline = l.Task, string(l.Rule), s.Size, tx.meta.At+l.Duration
+	tx.startTask(s, &task)
+	return nil
+}
+
+func (c *StartExport) apply(tx *Tx) (string, error) {
+	share, err := tx.admit(c.Share, cairn.TaskExport)
+	if err != nil {
+		return "", err
+	}
+	task := cairn.Task{Kind: cairn.TaskExport, Step: cairn.StepAttaching, Epoch: tx.Replica(share.Active).Epoch}
+	return string(share.ID), c.Lease.start(tx, share, task, cairn.AccessRO)
+}
+
+// leased returns a running import or export.
+func (tx *Tx) leased(id cairn.TaskID) (*cairn.Task, error) {
+	switch task := tx.TaskByID(id); {
+	case task == nil:
+		return nil, missing(cairn.KindTask, id)
+	case !isLeased(task):
+		return nil, cause(cairn.ErrInvalid, "task %s (%s): has no lease", id, task.Kind)
+	case !task.Running():
+		return nil, cause(cairn.ErrPrecondition, "task %s (%s): has already ended as %s", id, task.Kind, task.State)
+	default:
+		return task, nil
+	}
+}
+
+func (c *RenewLease) apply(tx *Tx) (string, error) {
+	task, err := tx.leased(c.Task)
+	switch {
+	case err != nil:
+		return "", err
+	case task.Step == cairn.StepFinishing:
+		return string(c.Task), nil
+	case c.Complete && task.Step != cairn.StepTransferring:
+		return "", cause(cairn.ErrPrecondition, "task %s (%s): is %s, so no data can have been copied; wait for the step %s", task.ID, task.Kind, task.Step, cairn.StepTransferring)
+	}
+	row := *task
+	row.Deadline = tx.meta.At + c.Duration
+	switch fault := tx.leaseFault(task); {
+	case !fault.Healthy():
+		tx.abortTask(task, cairn.TaskFailed, fault)
+		return string(c.Task), nil
+	case c.Complete:
+		row.Step, row.Deadline = cairn.StepFinishing, tx.meta.At+int64(FinishTimeout)
+		tx.revoke(task)
+	}
+	tx.updateTask(&row)
+	return string(c.Task), nil
+}
+
+// leaseFault returns why the client of a task can no longer copy the volume completely.
+func (tx *Tx) leaseFault(task *cairn.Task) cairn.Fault {
+	share, rule := tx.Share(task.Share), tx.Rule(cairn.RuleID(task.Subject))
+	fault := cairn.Fault{Code: cairn.FaultExport, At: tx.meta.At}
+	switch {
+	case share != nil && task.Kind == cairn.TaskExport && tx.Replica(share.Active).Epoch != task.Epoch:
+		fault.Message = "another replica of the volume became active"
+	case rule == nil || rule.State.Denied():
+		fault.Message = "its attachment was removed"
+	case rule.State == cairn.RuleError:
+		fault.Message = "the volume's node rejected its attachment"
+	default:
+		return cairn.Fault{}
+	}
+	return fault
+}
+
+func (c *ExpireLease) apply(tx *Tx) (string, error) {
+	task, err := tx.leased(c.Task)
+	if err != nil {
+		return "", err
+	}
+	if tx.meta.At < task.Deadline {
+		return "", cause(cairn.ErrStale, "task %s (%s): its lease was renewed", task.ID, task.Kind)
+	}
+	fault := cairn.Fault{Code: cairn.FaultTimeout, At: tx.meta.At, Message: "its client stopped renewing the lease"}
+	if task.Step == cairn.StepFinishing {
+		fault.Message = "the volume's node did not finish it in time"
+	}
+	tx.abortTask(task, cairn.TaskFailed, fault)
+	return string(c.Task), nil
+}
+
+// failLeases fails the imports and exports of a volume whose node is down: no actor can expire them.
+func (tx *Tx) failLeases(id cairn.ShareID, fault cairn.Fault) {
+	fault.At = tx.meta.At
+	for _, task := range tx.LeasesOf(tx.Share(id)) {
+		tx.abortTask(task, cairn.TaskFailed, fault)
+	}
+}
+
+// revoke removes the attachment of a task. It does not queue the change behind the task's own lock.
+func (tx *Tx) revoke(task *cairn.Task) {
+	if rule := tx.Rule(cairn.RuleID(task.Subject)); rule != nil && rule.State != cairn.RuleDenying {
+		tx.applyRuleNow(rule, cairn.RuleDenying)
+	}
+}
+
+func (tx *Tx) applyRuleNow(rule *cairn.AccessRule, state cairn.RuleState) {
+	row := *rule
+	row.State = state
+	put(tx, tx.rules, &row)
+	tx.want(row.Share, nil)
+}
+
+// releaseLease removes what an import or export that did not succeed has created.
+func (tx *Tx) releaseLease(task *cairn.Task, fault cairn.Fault) {
+	share := tx.Share(task.Share)
+	if share == nil || !isLeased(task) {
+		return
+	}
+	if !fault.Healthy() {
+		tx.event("task.failed", share.Project, share.Ref(), task.Kind, share.Name, fault.Message)
+	}
+	tx.revoke(task)
+	if task.Kind == cairn.TaskImport && tx.doom(share) == nil { // fails only if it is being deleted
+		tx.event("share.deleting", share.Project, share.Ref(), share.Name)
+	}
+}
+
+// advanceLeases takes the steps of imports and exports that a report of the active replica completes.
+func (tx *Tx) advanceLeases(replica *cairn.Replica) {
+	share := tx.Share(replica.Share)
+	if share == nil || share.Active != replica.ID {
+		return
+	}
+	for _, task := range tx.LeasesOf(share) {
+		row, rule, fault := *task, tx.Rule(cairn.RuleID(task.Subject)), tx.leaseFault(task)
+		switch {
+		case replica.Have.Fault.Code.IsPermanent():
+			tx.abortTask(task, cairn.TaskFailed, replica.Have.Fault)
+			continue
+		case task.Step == cairn.StepFinishing:
+			if rule == nil && task.Kind == cairn.TaskExport {
+				tx.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
+			}
+			continue
+		case !fault.Healthy():
+			tx.abortTask(task, cairn.TaskFailed, fault)
+			continue
+		case task.Step == cairn.StepCreating && replica.Have.Presence == cairn.Present && replica.Have.Fault.Healthy():
+			row.Step = cairn.StepOpening
+		case task.Step == cairn.StepAttaching && rule.State == cairn.RuleActive:
+			row.Step = cairn.StepTransferring
+		}
+		row.Fault = replica.Have.Fault
+		tx.updateTask(&row)
+	}
+}

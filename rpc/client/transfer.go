@@ -1,0 +1,132 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+const (
+	// renewInterval lets three renewals fail before a lease expires.
+	renewInterval = cairn.TransferLease / 4
+	// attachTimeout bounds the wait for the attachment of an import or export.
+	attachTimeout = 5 * time.Minute
+	// finishTimeout is longer than the time that the server allows for the last step.
+	finishTimeout = 35 * time.Minute
+	// abortTimeout bounds the cancellation of a failed transfer.
+	abortTimeout = 30 * time.Second
+)
+
+// Transfer is the client's part of the task that ImportVolume or ExportVolume returned. It calls
+// copyData with the task's attachment, renews the lease meanwhile, and waits for the task to end.
+//
+// If copyData fails or ctx is cancelled, Transfer cancels the task and waits until the request can
+// be repeated. If the process dies, the task fails when its lease expires.
+func (c *Client) Transfer(ctx context.Context, task *pb.Task, copyData func(context.Context, *pb.Attachment) error) error {
+	var running sync.WaitGroup
+	work, stop := context.WithCancelCause(ctx)
+	attached, ended := make(chan struct{}), make(chan error, 1)
+	signal := sync.OnceFunc(func() { close(attached) })
+	running.Go(func() { c.renewLease(work, task.GetId()) })
+	running.Go(func() {
+		_, err := c.WaitTask(work, task, func(now *pb.Task) {
+			if now.GetStep() == cairn.StepTransferring {
+				signal()
+			}
+		})
+		ended <- err
+		stop(err)
+	})
+	var err error
+	select {
+	case <-attached:
+		err = c.copyAndComplete(work, task, copyData)
+	case <-work.Done():
+		err = work.Err()
+	case <-time.After(attachTimeout):
+		err = fmt.Errorf("task %s (%s): the volume is not served after %s: %w", task.GetId(), task.GetKind(), attachTimeout, cairn.ErrTimeout)
+	}
+	if err == nil || work.Err() != nil {
+		select {
+		case err = <-ended:
+		case <-time.After(finishTimeout):
+			err = fmt.Errorf("task %s (%s): has not finished after %s: %w", task.GetId(), task.GetKind(), finishTimeout, cairn.ErrTimeout)
+		}
+	}
+	stop(nil)
+	running.Wait()
+	if err == nil {
+		return nil
+	}
+	return c.abortTransfer(context.WithoutCancel(ctx), task, err)
+}
+
+func (c *Client) renewLease(ctx context.Context, id string) {
+	ticker := time.NewTicker(renewInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		attempt, cancel := context.WithTimeout(ctx, 2*renewInterval)
+		_, _ = c.Volumes().RenewLease(attempt, &pb.RenewLeaseRequest{Id: id}) // the task reports an expired lease
+		cancel()
+	}
+}
+
+func (c *Client) copyAndComplete(ctx context.Context, task *pb.Task, copyData func(context.Context, *pb.Attachment) error) error {
+	attachment, err := c.attachmentOf(ctx, task)
+	if err != nil {
+		return err
+	}
+	if attachment.GetConnection() == nil {
+		return fmt.Errorf("task %s (%s): the volume is no longer served: %w", task.GetId(), task.GetKind(), cairn.ErrPrecondition)
+	}
+	if err := copyData(ctx, attachment); err != nil {
+		return err
+	}
+	_, err = c.Volumes().RenewLease(ctx, &pb.RenewLeaseRequest{Id: task.GetId(), Complete: true})
+	return err
+}
+
+// attachmentOf returns the attachment of an import or export, or nil if it has been removed.
+func (c *Client) attachmentOf(ctx context.Context, task *pb.Task) (*pb.Attachment, error) {
+	response, err := c.Volumes().ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: task.GetShare()})
+	all := response.GetAttachments()
+	if at := slices.IndexFunc(all, func(a *pb.Attachment) bool { return a.GetId() == task.GetSubject() }); at >= 0 {
+		return all[at], nil
+	}
+	return nil, err
+}
+
+// abortTransfer cancels the task, and returns cause unless the task has an outcome of its own.
+func (c *Client) abortTransfer(ctx context.Context, task *pb.Task, cause error) error {
+	ctx, cancel := context.WithTimeout(ctx, abortTimeout)
+	defer cancel()
+	_, err := c.Tasks().CancelTask(ctx, &pb.CancelTaskRequest{Id: task.GetId()})
+	if errors.Is(err, cairn.ErrPrecondition) { // it has ended
+		if _, cause = c.WaitTask(ctx, task, nil); cause == nil {
+			return nil
+		}
+	} else if err != nil {
+		return fmt.Errorf("%w; task %s could not be cancelled, and ends by itself", cause, task.GetId())
+	}
+	// The cluster completes the removal also if this wait fails.
+	_ = c.Wait(ctx, task.GetShare(), 0, func(ctx context.Context) (bool, error) {
+		found, err := c.Shares().GetShare(ctx, &pb.GetShareRequest{Share: task.GetShare()})
+		if err != nil || found.GetShare().GetFault().GetCode() != "" {
+			return true, nil
+		}
+		attachment, err := c.attachmentOf(ctx, task)
+		return attachment == nil && task.GetKind() == string(cairn.TaskExport), err
+	})
+	return cause
+}

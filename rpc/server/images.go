@@ -1,0 +1,111 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// newLease mints the task and the attachment of an import or export.
+func (s *Server) newLease(initiator string) fsm.Lease {
+	lease := fsm.Lease{Task: cairn.TaskID(newID()), Rule: cairn.RuleID(newID()), Duration: int64(cairn.TransferLease)}
+	lease.Initiator = cmp.Or(initiator, "iqn.2026-12.io.github.cairn-storage:"+string(lease.Task))
+	_, lease.Secret = s.attachmentSecret(lease.Rule)
+	return lease
+}
+
+func checkLeases(v *fsm.View) error {
+	if v.CommandVersion() < fsm.Version(&fsm.RenewLease{}) {
+		return fmt.Errorf("import and export of volumes: need this version on every node; finish the upgrade, or use the previous client: %w", cairn.ErrUpgrade)
+	}
+	return nil
+}
+
+// ImportVolume is described in the proto file.
+func (s *volumeService) ImportVolume(ctx context.Context, req *pb.ImportVolumeRequest) (*pb.ImportVolumeResponse, error) {
+	c, err := newCreation(callerOf(ctx), req.GetProject(), &pb.CreateShareRequest{
+		Name: req.GetName(), Size: req.GetSize(), Type: req.GetType(), Protocol: req.GetProtocol(), Zone: req.GetZone(),
+		Description: req.GetDescription(), Metadata: req.GetMetadata(), Format: string(cairn.FormatBlock),
+	})
+	if err != nil {
+		return nil, err
+	}
+	lease := s.newLease(req.GetInitiator())
+	command := func(creation fsm.Command) fsm.Command {
+		create, _ := creationOf(creation)
+		return &fsm.StartImport{Create: fsm.CreateFencedShare{Create: *create}, Lease: lease}
+	}
+	out, err := s.commit(ctx, change{
+		mutation: req.GetMutation(),
+		build: func(v *fsm.View) (fsm.Command, error) {
+			if err := checkLeases(v); err != nil {
+				return nil, err
+			}
+			creation, err := s.plan(v, c)
+			if err != nil {
+				return nil, err
+			}
+			return command(creation), nil
+		},
+		again: func(string) fsm.Command { return command(c.Repeat()) },
+	})
+	if err != nil {
+		return nil, err
+	}
+	out.cmd = &out.cmd.(*fsm.StartImport).Create
+	volume, err := s.created(out)
+	if err != nil {
+		return nil, err
+	}
+	return &pb.ImportVolumeResponse{Volume: volume, Task: out.taskPB()}, nil
+}
+
+// ExportVolume is described in the proto file.
+func (s *volumeService) ExportVolume(ctx context.Context, req *pb.ExportVolumeRequest) (*pb.ExportVolumeResponse, error) {
+	lease := s.newLease(req.GetInitiator())
+	out, err := s.commit(ctx, change{
+		mutation: req.GetMutation(),
+		build: func(v *fsm.View) (fsm.Command, error) {
+			volume, err := callerOf(ctx).volume(v, req.GetVolume(), req.GetProject())
+			if err != nil {
+				return nil, err
+			}
+			return &fsm.StartExport{Share: volume.ID, Lease: lease}, checkLeases(v)
+		},
+		again: func(id string) fsm.Command { return &fsm.StartExport{Share: cairn.ShareID(id), Lease: lease} },
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &pb.ExportVolumeResponse{Task: out.taskPB()}, nil
+}
+
+// RenewLease is described in the proto file.
+func (s *volumeService) RenewLease(ctx context.Context, req *pb.RenewLeaseRequest) (*pb.RenewLeaseResponse, error) {
+	command := func(id string) fsm.Command {
+		return &fsm.RenewLease{Task: cairn.TaskID(id), Duration: int64(cairn.TransferLease), Complete: req.GetComplete()}
+	}
+	out, err := s.commit(ctx, change{
+		mutation: req.GetMutation(),
+		build: func(v *fsm.View) (fsm.Command, error) {
+			task, err := callerOf(ctx).task(v, req.GetId())
+			if err != nil {
+				return nil, err
+			}
+			return command(string(task.ID)), nil
+		},
+		again: command,
+	})
+	if err != nil {
+		return nil, err
+	}
+	task, err := callerOf(ctx).task(out.view, out.id)
+	if err != nil {
+		return nil, err
+	}
+	return &pb.RenewLeaseResponse{Task: taskPB(out.view.Describe(task))}, nil
+}
