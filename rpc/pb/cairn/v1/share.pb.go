@@ -3333,7 +3333,7 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
 	"OfferShare\x12\x1b.cairn.v1.OfferShareRequest\x1a\x1c.cairn.v1.OfferShareResponse\x12J\n" +
 	"\vAcceptShare\x12\x1c.cairn.v1.AcceptShareRequest\x1a\x1d.cairn.v1.AcceptShareResponse\x12M\n" +
-	"\fCutOverShare\x12\x1d.cairn.v1.CutOverShareRequest\x1a\x1e.cairn.v1.CutOverShareResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
+	"\fCutOverShare\x12\x1d.cairn.v1.CutOverShareRequest\x1a\x1e.cairn.v1.CutOverShareResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1P\x01b\x06proto3"
 
 var (
 	file_cairn_v1_share_proto_rawDescOnce sync.Once
