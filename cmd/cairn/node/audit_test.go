@@ -1,9 +1,9 @@
 package node
 
 import (
-	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"reflect"
 	"testing"
 
 	"github.com/cairn-storage/cairn/audit"
@@ -14,12 +14,12 @@ func TestAuditFiles(t *testing.T) {
 	for _, test := range []struct {
 		name, password string
 		status         int
-		want           string
+		want           *audit.Entry // its user and outcome
 	}{
-		{"served", "s3cret", http.StatusOK, "[]"},
-		{"asked for a password", "", http.StatusUnauthorized, "[]"},
-		{"wrong password", "s3cret", http.StatusUnauthorized, "[{bob  192.0.2.1 webdav PUT map[share:s1] Unauthenticated  true}]"},
-		{"no rule", "", http.StatusForbidden, "[{  192.0.2.1 webdav PUT map[share:s1] PermissionDenied  true}]"},
+		{"served", "s3cret", http.StatusOK, nil},
+		{"asked for a password", "", http.StatusUnauthorized, nil},
+		{"wrong password", "s3cret", http.StatusUnauthorized, &audit.Entry{User: "bob", Outcome: "Unauthenticated"}},
+		{"no rule", "", http.StatusForbidden, &audit.Entry{Outcome: "PermissionDenied"}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			told := []audit.Entry{}
@@ -29,8 +29,15 @@ func TestAuditFiles(t *testing.T) {
 				r.SetBasicAuth("bob", test.password)
 			}
 			files.ServeHTTP(httptest.NewRecorder(), r)
-			if got := fmt.Sprint(told); got != test.want {
-				t.Errorf("got  %s\nwant %s", got, test.want)
+			want := []audit.Entry{}
+			if test.want != nil {
+				want = append(want, audit.Entry{
+					User: test.want.User, Address: "192.0.2.1", Via: "webdav", Call: "PUT",
+					Resource: map[string]string{"share": "s1"}, Outcome: test.want.Outcome, Refused: true,
+				})
+			}
+			if !reflect.DeepEqual(told, want) {
+				t.Errorf("got  %+v\nwant %+v", told, want)
 			}
 		})
 	}
