@@ -103,6 +103,8 @@ type Task struct {
 	Fallback int64 `since:"8"`
 	// Saved describes the backup that Result names.
 	Saved BackupResult `since:"8"`
+	// ShareName is the name of the share when the task started. The task can outlive its share.
+	ShareName string `since:"8"`
 }
 
 // Target returns the replica that a promotion was requested for, also after a rollback.

@@ -252,8 +252,8 @@ func (c *DenyAccess) apply(tx *Tx) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if err := tx.checkNotImporting(to.share); err != nil {
-		return "", err
+	if tx.isFilling(to.share.ID) {
+		return "", tx.busy(to.share, tx.Task(to.share.ID))
 	}
 	tx.deny(to, rule)
 	tx.want(to.share.ID, nil)

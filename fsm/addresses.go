@@ -55,7 +55,7 @@ func (c *SetServiceAddress) apply(tx *Tx) (string, error) {
 		return "", missing(cairn.KindShare, c.Share)
 	case share.Deleted():
 		return "", cause(cairn.ErrPrecondition, "%s: is being deleted", share.Ref())
-	case tx.isRestoring(share.ID):
+	case tx.isFilling(share.ID):
 		return "", tx.busy(share, tx.Task(share.ID))
 	}
 	old := tx.ServiceAddress(share.ID)

@@ -61,7 +61,6 @@ func (c *StartRestore) apply(tx *Tx) (string, error) {
 	return string(share.ID), nil
 }
 
-// isRestoring is for the changes that start no task, and so do not consult lockTable.
 func (v *View) isRestoring(id cairn.ShareID) bool {
 	task := v.Task(id)
 	return task.Running() && task.Kind == cairn.TaskRestore

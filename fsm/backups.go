@@ -25,7 +25,7 @@ func (c *PlanBackups) apply(tx *Tx) (string, error) {
 		return "", missing(cairn.KindShare, c.Share)
 	case old.Deleted():
 		return "", cause(cairn.ErrPrecondition, "%s: is being deleted", old.Ref())
-	case tx.isRestoring(old.ID):
+	case tx.isFilling(old.ID):
 		return "", tx.busy(old, tx.Task(old.ID))
 	}
 	if err := checkText("repository", plan.Repository, maxMetadataKey, false); err != nil {

@@ -120,15 +120,12 @@ func (tx *Tx) mayJoinGroup(g *cairn.Group, s *cairn.Share) error {
 	if err := tx.ungrouped(s); err != nil {
 		return err
 	}
-	if err := tx.checkNotImporting(s); err != nil {
-		return err
-	}
 	switch {
 	case s.Project != g.Project:
 		return cause(cairn.ErrInvalid, "%s: belongs to project %s, but %s to %s", s.Ref(), s.Project, g.Ref(), g.Project)
 	case s.Deleted():
 		return cause(cairn.ErrPrecondition, "%s: is being deleted", s.Ref())
-	case tx.isRestoring(s.ID):
+	case tx.isFilling(s.ID):
 		return tx.busy(s, tx.Task(s.ID))
 	case !tx.Type(s.Type).Snapshots:
 		return cause(cairn.ErrNotSupported, "%s: cannot be in a group, because type %s does not offer snapshots", s.Ref(), s.Type)

@@ -34,9 +34,6 @@ func (v *View) Importing(id cairn.ShareID) *cairn.Task {
 	return nil
 }
 
-// checkNotImporting rejects changes that are no tasks, and so do not consult the lock table.
-func (v *View) checkNotImporting(s *cairn.Share) error { return v.checkExclusive(s, cairn.TaskImport) }
-
 func (c *StartImport) apply(tx *Tx) (string, error) {
 	create := &c.Create.Create
 	s := &create.Share

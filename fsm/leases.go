@@ -29,11 +29,13 @@ type StartExport struct {
 }
 
 // RenewLease extends the lease of an import or export by Duration nanoseconds. With Complete, the
-// client reports that it has copied all data, and the task finishes without it.
+// client reports that it has copied all data, and the task finishes without it. With Failure, the
+// client reports why it could not, and the task fails.
 type RenewLease struct {
 	Task     cairn.TaskID
 	Duration int64
 	Complete bool
+	Failure  string `since:"8"`
 }
 
 // ExpireLease fails an import or export whose deadline has passed.
@@ -111,6 +113,9 @@ func (c *RenewLease) apply(tx *Tx) (string, error) {
 	switch {
 	case err != nil:
 		return "", err
+	case c.Failure != "":
+		tx.abortTask(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultUnknown, Message: brief("its client reported: " + c.Failure), At: tx.meta.At})
+		return string(c.Task), nil
 	case task.Step == cairn.StepFinishing:
 		return string(c.Task), nil
 	case c.Complete && task.Step != cairn.StepTransferring:

@@ -21,7 +21,7 @@ var leaseVerbs = map[string]func(*story, *args) Command{
 		return &StartExport{cairn.ShareID(a.at(0)), testLease(s.task(a), a.number("lease")*second)}
 	},
 	"renew-lease": func(_ *story, a *args) Command {
-		return &RenewLease{cairn.TaskID(a.at(0)), a.number("lease") * second, a.flag("complete")}
+		return &RenewLease{cairn.TaskID(a.at(0)), a.number("lease") * second, a.flag("complete"), a.value("failure", "")}
 	},
 	"expire-lease": func(_ *story, a *args) Command { return &ExpireLease{"n1", cairn.TaskID(a.at(0))} },
 	"advance-import": func(_ *story, a *args) Command {
@@ -56,7 +56,7 @@ func (h *history) lease() Command {
 	case n < 15:
 		advance.Fault = cairn.Fault{Code: cairn.FaultNoSpace, Message: "m"}
 	case n < 25 || task.Step == cairn.StepTransferring:
-		return &RenewLease{task.ID, lease.Duration, h.chance(80)}
+		return &RenewLease{task.ID, lease.Duration, h.chance(80), h.pick("", "", "", "", "", "", "", "EIO")}
 	case !active.Settled():
 		return honest(v, active)
 	}

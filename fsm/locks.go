@@ -78,6 +78,10 @@ func (v *View) CheckLocks(id cairn.ShareID, kind cairn.TaskKind) error {
 	return err
 }
 
+// isFilling reports whether a restore or import is running. It also locks out the changes that
+// start no task, and so do not consult lockTable.
+func (v *View) isFilling(id cairn.ShareID) bool { return v.isRestoring(id) || v.Importing(id) != nil }
+
 func (v *View) busy(s *cairn.Share, t *cairn.Task) error {
 	return cause(cairn.ErrBusy, "%s: task %s (%s) is running", s.Ref(), t.ID, t.Kind)
 }

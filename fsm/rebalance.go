@@ -174,6 +174,9 @@ func (c *FinishRebalance) apply(tx *Tx) (string, error) {
 		state, fault = cairn.TaskFailed, cairn.Fault{Code: cairn.FaultUnknown, Message: "no shift could start; the task's warnings have the reasons", At: tx.meta.At}
 	}
 	row := r.row()
+	if left := r.Total - r.Handled; left > 0 && state == cairn.TaskSucceeded {
+		row.Warnings += fmt.Sprintf("skipped %d of %d: the cluster has changed, and the current plan no longer has them\n", left, r.Total)
+	}
 	row.Result = fmt.Sprintf("%d of %d done", r.Handled-r.Skipped-int64(len(r.Parts)), r.Total)
 	tx.endTask(row, state, fault)
 	return string(c.Task), nil

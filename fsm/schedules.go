@@ -60,7 +60,7 @@ func (c *SetSchedule) apply(tx *Tx) (string, error) {
 		return "", missing(cairn.KindShare, c.Share)
 	case old.Deleted():
 		return "", cause(cairn.ErrPrecondition, "%s: is being deleted", old.Ref())
-	case tx.isRestoring(old.ID):
+	case tx.isFilling(old.ID):
 		return "", tx.busy(old, tx.Task(old.ID))
 	case !tx.Type(old.Type).Snapshots:
 		return "", cause(cairn.ErrNotSupported, "%s: type %s does not offer snapshots", old.Ref(), old.Type)

@@ -174,8 +174,8 @@ func (c *CreateShare) matches(tx *Tx, old *cairn.Share) error {
 	switch s := &c.Share; {
 	case old.Deleted():
 		return cause(cairn.ErrExists, "%s: is being deleted; its name is free afterwards", old.Ref())
-	case tx.isRestoring(old.ID):
-		return cause(cairn.ErrExists, "%s: is being restored from a backup", old.Ref())
+	case tx.isFilling(old.ID):
+		return cause(cairn.ErrExists, "%s: is %s", old.Ref(), cairn.ShownStatus(old, tx.Task(old.ID)))
 	case old.Type != s.Type:
 		return differs("type", old.Type, s.Type)
 	case old.Size != s.Size:
@@ -346,11 +346,8 @@ func (c *UpdateShare) apply(tx *Tx) (string, error) {
 		return "", missing(cairn.KindShare, c.ID)
 	case old.Deleted():
 		return "", cause(cairn.ErrPrecondition, "%s: is being deleted", old.Ref())
-	case tx.isRestoring(old.ID):
+	case tx.isFilling(old.ID):
 		return "", tx.busy(old, tx.Task(old.ID))
-	}
-	if err := tx.checkNotImporting(old); err != nil {
-		return "", err
 	}
 	row := *old
 	if c.Name != nil && *c.Name != old.Name {

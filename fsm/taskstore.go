@@ -116,6 +116,18 @@ func (v *View) EndedTasks(project cairn.ProjectID) iter.Seq[*cairn.Task] {
 	return v.ended.by(endedByProject, projectPrefix(project))
 }
 
+// ClusterTasks returns the tasks that belong to no project: the running ones, and with ended also
+// the retained ones.
+func (v *View) ClusterTasks(ended bool) (tasks []*cairn.Task) {
+	if r := v.Rebalance(); r != nil {
+		tasks = append(tasks, r.Task)
+	}
+	if ended {
+		tasks = slices.AppendSeq(tasks, v.ended.by(endedByProject, ownerKey("")))
+	}
+	return tasks
+}
+
 // runningPart returns one of the parts that a task still waits for, or nil.
 func (v *View) runningPart(parent cairn.TaskID) *cairn.Task {
 	return cmp.Or(first(v.tasks.by(tasksByParent, ownerKey(parent))), first(v.running.by(runningByParent, ownerKey(parent))))
@@ -126,6 +138,9 @@ func (v *View) runningPart(parent cairn.TaskID) *cairn.Task {
 func (tx *Tx) startTask(s *cairn.Share, t *cairn.Task) {
 	if s != nil {
 		t.Share, t.Project = s.ID, s.Project
+		if tx.knows(TasksVersion) {
+			t.ShareName = s.Name
+		}
 	}
 	t.State, t.StartedAt = cairn.TaskRunning, tx.meta.At
 	tx.updateTask(t)

@@ -46,7 +46,7 @@ func (c *OfferShare) apply(tx *Tx) (string, error) {
 		return "", missing(cairn.KindShare, c.ID)
 	case old.Deleted():
 		return "", cause(cairn.ErrPrecondition, "%s: is being deleted", old.Ref())
-	case tx.isRestoring(old.ID):
+	case tx.isFilling(old.ID):
 		return "", tx.busy(old, tx.Task(old.ID))
 	case c.Offer.Until == 0 && old.Offer.Until == 0:
 		return string(c.ID), nil

@@ -36,6 +36,7 @@ const (
 
 	ExpiryVersion                  = 8 // actors purge the recycle bin and cancel overdue tasks
 	MonthsVersion                  = 8 // schedules accept the unit "mo"
+	PrincipalVersion               = 8 // the leader accepts a forwarded principal
 	RejectRevertVersion            = 8 // a revert that does not fit into its pool fails
 	SectorSizeVersion              = 8 // new volumes have a fixed sector size
 	TasksVersion                   = 8 // requests have task records, and ended tasks are retained

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -116,6 +117,9 @@ func TestKillDuringImportAndExport(t *testing.T) {
 		t.Error("an import succeeded although its server was killed")
 	}
 	awaitGone("first")
+	if tasks := h.cli("task", "list", "--all").stdout; !regexp.MustCompile(`first +import +failed`).MatchString(tasks) {
+		t.Errorf("the failed import is not in the list:\n%s", tasks)
+	}
 
 	var orphans []int
 	for _, args := range [][]string{importing("second"), {"volume", "export", "db", filepath.Join(temp, "db.qcow2")}} {

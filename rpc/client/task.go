@@ -35,10 +35,12 @@ func (e *TaskError) Error() string {
 
 // Unwrap returns the sentinel.
 func (e *TaskError) Unwrap() error {
-	if kind := cairn.TaskKind(e.Task.GetKind()); kind == cairn.TaskSnapshot || kind == cairn.TaskGroupSnapshot {
-		return cairn.ErrPrecondition // whatever the cause, nothing is left and the request can be repeated
+	kind, code := cairn.TaskKind(e.Task.GetKind()), cairn.FaultCode(e.Task.GetFault().GetCode())
+	isExpired := code == cairn.FaultTimeout && (kind == cairn.TaskImport || kind == cairn.TaskExport)
+	if isExpired || kind == cairn.TaskSnapshot || kind == cairn.TaskGroupSnapshot {
+		return cairn.ErrPrecondition // the outcome is known: nothing is left, and the request can be repeated
 	}
-	switch cairn.FaultCode(e.Task.GetFault().GetCode()) {
+	switch code {
 	case cairn.FaultMissing:
 		return cairn.ErrNotFound
 	case cairn.FaultNoSpace:

@@ -26,8 +26,8 @@ const (
 // Transfer is the client's part of the task that ImportVolume or ExportVolume returned. It calls
 // copyData with the task's attachment, renews the lease meanwhile, and waits for the task to end.
 //
-// If copyData fails or ctx is cancelled, Transfer cancels the task and waits until the request can
-// be repeated. If the process dies, the task fails when its lease expires.
+// If copyData fails, the task fails; if ctx ends, it is cancelled. Transfer then waits until the
+// request can be repeated. If the process dies, the task fails when its lease expires.
 func (c *Client) Transfer(ctx context.Context, task *pb.Task, copyData func(context.Context, *pb.Attachment) error) error {
 	var running sync.WaitGroup
 	work, stop := context.WithCancelCause(ctx)
@@ -64,7 +64,7 @@ func (c *Client) Transfer(ctx context.Context, task *pb.Task, copyData func(cont
 	if err == nil {
 		return nil
 	}
-	return c.abortTransfer(context.WithoutCancel(ctx), task, err)
+	return c.abortTransfer(ctx, task, err)
 }
 
 func (c *Client) renewLease(ctx context.Context, id string) {
@@ -107,17 +107,23 @@ func (c *Client) attachmentOf(ctx context.Context, task *pb.Task) (*pb.Attachmen
 	return nil, err
 }
 
-// abortTransfer cancels the task, and returns cause unless the task has an outcome of its own.
+// abortTransfer ends the task, and returns cause unless the task has an outcome of its own.
 func (c *Client) abortTransfer(ctx context.Context, task *pb.Task, cause error) error {
-	ctx, cancel := context.WithTimeout(ctx, abortTimeout)
+	isInterrupted := ctx.Err() != nil
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
 	defer cancel()
-	_, err := c.Tasks().CancelTask(ctx, &pb.CancelTaskRequest{Id: task.GetId()})
+	var err error
+	if isInterrupted {
+		_, err = c.Tasks().CancelTask(ctx, &pb.CancelTaskRequest{Id: task.GetId()})
+	} else {
+		_, err = c.Volumes().RenewLease(ctx, &pb.RenewLeaseRequest{Id: task.GetId(), Failure: cairn.FaultOf(cause).Message})
+	}
 	if errors.Is(err, cairn.ErrPrecondition) { // it has ended
 		if _, cause = c.WaitTask(ctx, task, nil); cause == nil {
 			return nil
 		}
 	} else if err != nil {
-		return fmt.Errorf("%w; task %s could not be cancelled, and ends by itself", cause, task.GetId())
+		return fmt.Errorf("%w; task %s could not be ended, and expires by itself", cause, task.GetId())
 	}
 	// The cluster completes the removal also if this wait fails.
 	_ = c.Wait(ctx, task.GetShare(), 0, func(ctx context.Context) (bool, error) {

@@ -41,7 +41,7 @@ func checkRepository(name string) error { return cairn.CheckName("repository", n
 // homeOf is the node that serves a share which can be used.
 func homeOf(v *fsm.View, share *cairn.Share) (cairn.NodeID, error) {
 	if share.Status != cairn.StatusAvailable {
-		return "", fmt.Errorf("%s: is %s: %w", share.Ref(), share.Status, cairn.ErrPrecondition)
+		return "", fmt.Errorf("%s: is %s: %w", share.Ref(), cairn.ShownStatus(share, v.Task(share.ID)), cairn.ErrPrecondition)
 	}
 	active := v.Replica(share.Active)
 	if node := v.Node(active.Node); node == nil || node.State == cairn.NodeDown {

@@ -110,6 +110,13 @@ func TestRestoreSizes(t *testing.T) {
 	if _, err := restore("docs", "b", false); !errors.Is(err, cairn.ErrExists) {
 		t.Errorf("with another token: %v", err)
 	}
+	small := &pb.RestoreBackupRequest{Name: "small", Size: gib / 2, Repository: "offsite", Id: "b1", NoWait: true, Backup: &pb.Backup{Id: "b1", Size: gib, Bytes: gib - 1}}
+	if _, err := api.Backups().RestoreBackup(t.Context(), small); !errors.Is(err, cairn.ErrNoSpace) {
+		t.Errorf("into a share that is too small: %v", err)
+	}
+	if why, err := api.Cluster().Why(t.Context(), &pb.WhyRequest{Resource: "share/docs"}); err != nil || !strings.Contains(why.GetSummary(), "has been restoring") {
+		t.Errorf("why: %v, %v", why, err)
+	}
 	limits := cairn.Limits{Shares: 9, Bytes: first.GetShare().GetSize() + gib}
 	c.must(&fsm.SetQuota{Quota: cairn.Quota{Project: cairn.DefaultProject, Limits: limits}})
 	if tight, err := restore("tight", "c", false); err != nil || tight.GetShare().GetSize() != gib {

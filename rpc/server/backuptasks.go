@@ -155,6 +155,9 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 		create.Format = string(cairn.FormatBlock)
 	case req.GetSize() == 0:
 		sizes = restoreSizes(size, from.GetBytes())
+	case size < min(from.GetBytes(), from.GetSize()): // not every pool enforces the size
+		return out, cairn.CauseRestoreTooSmall.Wrap(fmt.Errorf("backup %s: needs about %s, which does not fit into %s; choose a larger size: %w",
+			from.GetId(), cairn.FormatSize(from.GetBytes()), cairn.FormatSize(size), cairn.ErrNoSpace), from.GetId())
 	}
 	c, err := newCreation(callerOf(ctx), req.GetProject(), create)
 	if err != nil {

@@ -54,7 +54,7 @@ func (f *facts) fault(topic string, q *question, fault cairn.Fault) {
 func (q *question) share(s *cairn.Share) *pb.WhyResponse {
 	task, active := q.view.Task(s.ID), q.view.Replica(s.Active)
 	var f facts
-	f.add("status", "%s (Manila: %s)", s.Status, cairn.ManilaStatus(s, task))
+	f.add("status", "%s (Manila: %s)", cairn.ShownStatus(s, task), cairn.ManilaStatus(s, task))
 	q.explainConditions(&f, q.view.ShareConditions(s))
 	f.fault("fault", q, s.Fault)
 	if task != nil {
@@ -85,6 +85,8 @@ func (q *question) share(s *cairn.Share) *pb.WhyResponse {
 func (q *question) shareSummary(s *cairn.Share, task *cairn.Task, active *cairn.Replica, waiting []string) string {
 	holder := q.holder(active)
 	switch {
+	case task.Running() && (task.Kind == cairn.TaskRestore || task.Kind == cairn.TaskImport):
+		return fmt.Sprintf(" has been %s for %s: step %s; %s", cairn.ShownStatus(s, task), q.since(task.StartedAt), task.Step, holder)
 	case task.Running():
 		return fmt.Sprintf(" has been %s for %s: %s", taskVerb[task.Kind], q.since(task.StartedAt), holder)
 	case s.Status == cairn.StatusCreating:
@@ -146,7 +148,6 @@ func (q *question) busy(r *cairn.Replica) bool {
 var taskVerb = map[cairn.TaskKind]string{
 	cairn.TaskExtend: "extending", cairn.TaskShrink: "shrinking", cairn.TaskRevert: "reverting", cairn.TaskManage: "importing",
 	cairn.TaskUnmanage: "releasing", cairn.TaskPromote: "promoting",
-	cairn.TaskImport: "importing",
 }
 
 func (q *question) taskText(t *cairn.Task) string {

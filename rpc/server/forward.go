@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/rpc/errs"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -41,7 +42,7 @@ func (s *Server) sendToLeader(ctx context.Context, req any, info *grpc.UnaryServ
 	if leader == s.cfg.Self {
 		return nil, fmt.Errorf("node %s: has just become the leader; try again: %w", s.cfg.Self, cairn.ErrUnavailable)
 	}
-	if node := s.cfg.State.View().Node(leader); node != nil && node.CommandVersion < principalVersion && !caller.claim.isCertificate() {
+	if node := s.cfg.State.View().Node(leader); node != nil && node.CommandVersion < fsm.PrincipalVersion && !caller.claim.isCertificate() {
 		return nil, fmt.Errorf("leader %s: is too old for calls through %s; upgrade it: %w", node.Name, caller.via, cairn.ErrUpgrade)
 	}
 	answer, err := answerOf(info.FullMethod)

@@ -4,11 +4,16 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strings"
+	"unicode"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
+
+// maxFailure is how many characters of a client's error are written to the log.
+const maxFailure = 500
 
 // newLease mints the task and the attachment of an import or export.
 func (s *Server) newLease(initiator string) fsm.Lease {
@@ -86,8 +91,9 @@ func (s *volumeService) ExportVolume(ctx context.Context, req *pb.ExportVolumeRe
 
 // RenewLease is described in the proto file.
 func (s *volumeService) RenewLease(ctx context.Context, req *pb.RenewLeaseRequest) (*pb.RenewLeaseResponse, error) {
+	failure := fmt.Sprintf("%.*s", maxFailure, strings.Join(strings.FieldsFunc(req.GetFailure(), unicode.IsControl), " "))
 	command := func(id string) fsm.Command {
-		return &fsm.RenewLease{Task: cairn.TaskID(id), Duration: int64(cairn.TransferLease), Complete: req.GetComplete()}
+		return &fsm.RenewLease{Task: cairn.TaskID(id), Duration: int64(cairn.TransferLease), Complete: req.GetComplete(), Failure: failure}
 	}
 	out, err := s.commit(ctx, change{
 		mutation: req.GetMutation(),

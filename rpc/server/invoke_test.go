@@ -99,7 +99,7 @@ func TestOldLeaderCannotWidenAPrincipal(t *testing.T) {
 	}
 	c := newCluster(t, 2)
 	old := *c.machine.View().NodeByName("n1")
-	old.CommandVersion = principalVersion - 1
+	old.CommandVersion = fsm.PrincipalVersion - 1
 	c.must(&fsm.RegisterNode{Node: old})
 	request := &pb.CreateShareRequest{Name: "docs", Size: gib}
 	if _, err := c.node("n2").server.Invoke(t.Context(), narrowed, pb.ShareService_CreateShare_FullMethodName, request); !errors.Is(err, cairn.ErrUpgrade) {

@@ -62,9 +62,6 @@ const (
 	forwardedPrincipal = "cairn-forwarded-principal-bin"
 )
 
-// principalVersion is the command version of the first program that reads forwardedPrincipal.
-const principalVersion = 8
-
 // forwardedMetadata describes the caller to the leader.
 func (c *caller) forwardedMetadata() (metadata.MD, error) {
 	who := c.claim

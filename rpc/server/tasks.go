@@ -44,7 +44,7 @@ func (s *taskService) ListTasks(ctx context.Context, req *pb.ListTasksRequest) (
 		}
 		project = share.Project
 	}
-	rows := slices.Collect(v.RunningTasks(project))
+	rows := slices.AppendSeq(v.ClusterTasks(req.GetAll() && !req.GetRunning()), v.RunningTasks(project))
 	if !req.GetRunning() {
 		rows = append(rows, endedTasks(v, project, req.GetAll())...)
 	}
@@ -298,7 +298,7 @@ func taskPB(t *cairn.Task) *pb.Task {
 		Fault: faultPB(t.Fault), StartedAt: timestamp(t.StartedAt), EndedAt: timestamp(t.EndedAt), Replica: string(t.Replica),
 		Project: string(t.Project), Subject: t.Subject, Parent: string(t.Parent), Step: t.Step, Blocked: t.Blocked, Etag: taskEtag(t),
 		Result: t.Result, Warnings: strings.FieldsFunc(t.Warnings, func(r rune) bool { return r == '\n' }),
-		Repository: t.Repository, Backup: t.Backup, Deadline: timestamp(t.Deadline),
+		Repository: t.Repository, Backup: t.Backup, Deadline: timestamp(t.Deadline), ShareName: t.ShareName,
 	}
 }
 

@@ -172,3 +172,39 @@ func TestListAndCancelTasks(t *testing.T) {
 		}
 	}
 }
+
+// A rebalance belongs to no project. Operators see it in every list, and members in none.
+func TestListRebalance(t *testing.T) {
+	c := newCluster(t, 1)
+	admin, mia, id := c.admin("n1"), c.user("mia", cairn.UserMember, "a"), cairn.TaskID(newID7(1))
+	list := func(api *client.Client, all bool) []*pb.Task {
+		response, err := api.Tasks().ListTasks(t.Context(), &pb.ListTasksRequest{All: all})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return response.GetTasks()
+	}
+	c.must(&fsm.StartRebalance{Task: id, Total: 3})
+	if got, hidden := list(admin, false), list(mia, true); len(got) != 1 || len(hidden) != 0 {
+		t.Errorf("while it runs, the operator sees %v, and the member %v", got, hidden)
+	}
+	c.must(&fsm.FinishRebalance{Task: id})
+	if got := list(admin, true); len(got) != 1 || !strings.Contains(strings.Join(got[0].GetWarnings(), ""), "skipped 3 of 3") {
+		t.Errorf("after it has ended without its planned moves: %v", got)
+	}
+}
+
+// The task of a deleted share still has its name.
+func TestTaskOutlivesItsShare(t *testing.T) {
+	c := newCluster(t, 1)
+	api := c.admin("n1")
+	c.share(api, "docs", gib)
+	deleted, err := api.Shares().DeleteShare(t.Context(), &pb.DeleteShareRequest{Share: "docs", Now: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.settle()
+	if task, err := api.WaitTask(t.Context(), &pb.Task{Id: deleted.GetTask().GetId()}, nil); err != nil || task.GetShareName() != "docs" || len(c.shares()) > 0 {
+		t.Errorf("%v, %v, shares %q", task, err, c.shares())
+	}
+}

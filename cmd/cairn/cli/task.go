@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,16 +16,13 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// taskView shows tasks of shares whose names are known; other shares are shown by ID.
+// taskView shows a task's share by its current name, or else by the name or ID in the task.
 func taskView(names map[string]string) view[*pb.Task] {
 	return view[*pb.Task]{
 		ref: taskRef,
 		columns: []Column[*pb.Task]{
 			{Header: "SHARE", Cell: func(_ format, t *pb.Task) string {
-				if name := names[t.GetShare()]; name != "" {
-					return name
-				}
-				return t.GetShare()
+				return cmp.Or(names[t.GetShare()], t.GetShareName(), t.GetShare())
 			}},
 			{Header: "KIND", Cell: func(_ format, t *pb.Task) string { return t.GetKind() }},
 			{Header: "STATE", Cell: func(_ format, t *pb.Task) string { return health(t.GetState(), t.GetFault()) }},
@@ -98,8 +96,8 @@ func (a *App) taskList() *cobra.Command {
 	in := &pb.ListTasksRequest{}
 	cmd := a.command(spec{
 		use: "list", args: []arg{{"[SHARE]", completeAnyShare}}, short: "List tasks, running ones first", takes: prints | inProject | reads,
-		long: `List the running tasks, and the latest resize, revert, promotion or move of each share. --all adds every task that has ended in
-the last 24 hours.`,
+		long: `List the running tasks, and the latest resize, revert, promotion, move, restore or import of each share. --all adds every task
+that has ended in the last 24 hours.`,
 		run: func(ctx context.Context, r *request, args []string) error {
 			if in.Read = r.read(); len(args) > 0 {
 				in.Share = bare(cairn.KindShare, args[0])

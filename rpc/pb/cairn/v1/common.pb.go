@@ -494,7 +494,9 @@ type Task struct {
 	// ID of the backup that is restored.
 	Backup string `protobuf:"bytes,24,opt,name=backup,proto3" json:"backup,omitempty"`
 	// RFC 3339: when it expires unless its client continues. Empty if it depends on no client.
-	Deadline      string `protobuf:"bytes,25,opt,name=deadline,proto3" json:"deadline,omitempty"`
+	Deadline string `protobuf:"bytes,25,opt,name=deadline,proto3" json:"deadline,omitempty"`
+	// Name of the share when the task started. Empty for moves, and for tasks that an earlier version started.
+	ShareName     string `protobuf:"bytes,26,opt,name=share_name,json=shareName,proto3" json:"share_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -704,6 +706,13 @@ func (x *Task) GetDeadline() string {
 	return ""
 }
 
+func (x *Task) GetShareName() string {
+	if x != nil {
+		return x.ShareName
+	}
+	return ""
+}
+
 var File_cairn_v1_common_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_common_proto_rawDesc = "" +
@@ -738,7 +747,7 @@ const file_cairn_v1_common_proto_rawDesc = "" +
 	"\x0eExportLocation\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x1c\n" +
 	"\tpreferred\x18\x02 \x01(\bR\tpreferred\x12\x1b\n" +
-	"\tread_only\x18\x03 \x01(\bR\breadOnly\"\xfc\x04\n" +
+	"\tread_only\x18\x03 \x01(\bR\breadOnly\"\x9b\x05\n" +
 	"\x04Task\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x12\n" +
@@ -768,7 +777,9 @@ const file_cairn_v1_common_proto_rawDesc = "" +
 	"repository\x18\x17 \x01(\tR\n" +
 	"repository\x12\x16\n" +
 	"\x06backup\x18\x18 \x01(\tR\x06backup\x12\x1a\n" +
-	"\bdeadline\x18\x19 \x01(\tR\bdeadlineB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
+	"\bdeadline\x18\x19 \x01(\tR\bdeadline\x12\x1d\n" +
+	"\n" +
+	"share_name\x18\x1a \x01(\tR\tshareNameB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
 
 var (
 	file_cairn_v1_common_proto_rawDescOnce sync.Once

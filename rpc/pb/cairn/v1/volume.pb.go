@@ -1014,7 +1014,9 @@ type RenewLeaseRequest struct {
 	// The task's ID.
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	// The client has copied all data. The task then finishes without further renewals.
-	Complete      bool `protobuf:"varint,3,opt,name=complete,proto3" json:"complete,omitempty"`
+	Complete bool `protobuf:"varint,3,opt,name=complete,proto3" json:"complete,omitempty"`
+	// Why the client could not copy the data. The task then fails, with the start of this text as its fault.
+	Failure       string `protobuf:"bytes,4,opt,name=failure,proto3" json:"failure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1068,6 +1070,13 @@ func (x *RenewLeaseRequest) GetComplete() bool {
 		return x.Complete
 	}
 	return false
+}
+
+func (x *RenewLeaseRequest) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
 }
 
 // RenewLeaseResponse holds the task.
@@ -1334,11 +1343,12 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x1c\n" +
 	"\tinitiator\x18\x04 \x01(\tR\tinitiator\":\n" +
 	"\x14ExportVolumeResponse\x12\"\n" +
-	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"o\n" +
+	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x89\x01\n" +
 	"\x11RenewLeaseRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1a\n" +
-	"\bcomplete\x18\x03 \x01(\bR\bcomplete\"8\n" +
+	"\bcomplete\x18\x03 \x01(\bR\bcomplete\x12\x18\n" +
+	"\afailure\x18\x04 \x01(\tR\afailure\"8\n" +
 	"\x12RenewLeaseResponse\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"n\n" +
 	"\x16ListAttachmentsRequest\x12\x16\n" +
