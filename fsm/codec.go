@@ -267,6 +267,8 @@ type Meta struct {
 	// Project is set if the request is confined to one project. The limits of members then apply
 	// to it, whatever the role of the user.
 	Project cairn.ProjectID `since:"8"`
+	// Fingerprint is a hash of the request's values, or 0. A retry must have the same.
+	Fingerprint uint64 `since:"8"`
 }
 
 // KnownTo returns what nodes of that command version can read.
@@ -275,7 +277,7 @@ func (m Meta) KnownTo(version uint32) Meta {
 		m.Address, m.Via = "", ""
 	}
 	if version < TasksVersion {
-		m.Task = ""
+		m.Task, m.Fingerprint = "", 0
 	}
 	if version < tenancyVersion {
 		m.Project = ""

@@ -19,6 +19,8 @@ type request struct {
 	Target string
 	ID     string
 	Task   cairn.TaskID `since:"8"`
+	// Fingerprint is that of Meta.
+	Fingerprint uint64 `since:"8"`
 }
 
 // match returns an error unless the command repeats the request.
@@ -30,6 +32,8 @@ func (r *request) match(meta Meta, c Command) error {
 		return cause(cairn.ErrInvalid, "idempotency token %q: was used by %s", r.Token, r.Actor)
 	case r.Target != c.target():
 		return cause(cairn.ErrInvalid, "idempotency token %q: was used for %s, not for %s", r.Token, r.Target, c.target())
+	case r.Fingerprint != meta.Fingerprint && r.Fingerprint != 0 && meta.Fingerprint != 0:
+		return cause(cairn.ErrInvalid, "idempotency token %q: was used for a request with other values; use a new token for each change", r.Token)
 	}
 	return nil
 }
@@ -40,7 +44,10 @@ func (tx *Tx) remember(c Command, id string) {
 	}
 	ages := tx.requests.indexes[requestsByAge]
 	newest, _ := ages.last()
-	row := &request{Token: tx.meta.Token, Seq: numberOf(newest) + 1, Op: c.op(), Actor: tx.meta.Actor, Target: c.target(), ID: id, Task: tx.task}
+	row := &request{
+		Token: tx.meta.Token, Seq: numberOf(newest) + 1, Op: c.op(), Actor: tx.meta.Actor, Target: c.target(), ID: id,
+		Task: tx.task, Fingerprint: tx.meta.Fingerprint,
+	}
 	put(tx, tx.requests, row)
 	if tx.requests.len() <= requestsKept {
 		return

@@ -96,7 +96,8 @@ func (tx *Tx) track(t tracked, id cairn.TaskID) (cairn.TaskID, error) {
 
 // onShare is a task of an existing share.
 func (tx *Tx) onShare(kind cairn.TaskKind, id cairn.ShareID, subject string) tracked {
-	return tracked{Task: cairn.Task{Kind: kind, Share: id, Project: tx.Share(id).Project, Subject: subject}}
+	s := tx.Share(id)
+	return tracked{Task: cairn.Task{Kind: kind, Share: id, ShareName: s.Name, Project: s.Project, Subject: subject}}
 }
 
 // onGroup is a task with one part for each member of the group.

@@ -61,6 +61,9 @@ func TestApply(t *testing.T) {
 	if mine != exported {
 		t.Errorf("the member exports\n%s", mine)
 	}
+	if all := runAs(t.Context(), member, "export", "--project", "*"); all.stdout != exported {
+		t.Errorf("the member exports all projects as\n%s%s", all.stdout, all.stderr)
+	}
 	runAs(t.Context(), member, "apply", "-f", c.manifest(strings.Replace(mine, "shares: 20", "shares: 21", 1))).refused(t, 1, "quota", "permission denied")
 	file = c.manifest("shares: [{name: no, size: 16M}]\ngroups: []\n")
 	runAs(t.Context(), member, "apply", "-f", file, "--prune").refused(t, exitUsage, "--yes")

@@ -72,7 +72,7 @@ func isBearer(text string) bool {
 	return hasPrefix && hasPassword && isID(id)
 }
 
-var errUnknownToken = fmt.Errorf("API token: is wrong, or was deleted: %w", cairn.ErrUnauthenticated)
+var errUnknownToken = fmt.Errorf("API token: is wrong, has expired, or was deleted: %w", cairn.ErrUnauthenticated)
 
 func checkToken(token *cairn.APIToken, user string, at int64) error {
 	switch {
@@ -166,7 +166,7 @@ func tokenRole(t *cairn.APIToken, from rights) (cairn.UserRole, error) {
 	highest := within.highest()
 	switch role := cmp.Or(t.Role, highest); {
 	case highest == "":
-		return "", fmt.Errorf("token %s: user %s has no role in project %s: %w", t.Name, t.User, t.Project, cairn.ErrDenied)
+		return "", fmt.Errorf("token %s: user %s, or the credential of this request, has no role in project %s: %w", t.Name, t.User, t.Project, cairn.ErrDenied)
 	case t.Project != "" && rank[role] > rank[cairn.UserMember]:
 		return "", fmt.Errorf("token %s: role %s applies to all projects; omit the project: %w", t.Name, role, cairn.ErrInvalid)
 	case rank[role] > rank[highest]:

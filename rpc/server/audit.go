@@ -72,7 +72,7 @@ func (s *Server) auditCall(who *caller, method string, req any, err error) {
 		return
 	}
 	e := audit.Entry{
-		User: who.user.Name, Role: string(who.user.Role), Token: string(who.claim.token), Address: who.address, Via: who.via, Call: callOf(method),
+		User: who.user.Name, Role: string(who.rights.highest()), Token: string(who.claim.token), Address: who.address, Via: who.via, Call: callOf(method),
 		Request: mutation.GetToken(), Refused: err != nil && !mayHaveChanged(err),
 	}
 	if message, ok := req.(proto.Message); ok {

@@ -52,6 +52,7 @@ func (s *Server) buildChains() {
 		s.traced,
 		s.deadline,
 		s.forward,
+		fingerprinted,
 		s.withCurrentRoles,
 		recovery.UnaryServerInterceptor(onPanic),
 	)

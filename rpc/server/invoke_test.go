@@ -192,3 +192,21 @@ func TestEveryChangeIsAudited(t *testing.T) {
 		}
 	}
 }
+
+func TestIdempotencyKeyWithOtherValues(t *testing.T) {
+	c := newCluster(t, 2)
+	c.share(c.admin("n1"), "docs", gib)
+	for _, node := range []string{"n1", "n2"} {
+		shares := pb.NewShareServiceClient(c.node(node).server.Conn(principal("admin", "", "")))
+		describe := func(text string) error {
+			_, err := shares.UpdateShare(t.Context(), &pb.UpdateShareRequest{Mutation: with(node), Share: "docs", Description: &text})
+			return err
+		}
+		if err := errors.Join(describe("first"), describe("first")); err != nil {
+			t.Errorf("a retry on %s: %v", node, err)
+		}
+		if err := describe("second"); !errors.Is(err, cairn.ErrInvalid) {
+			t.Errorf("other values on %s: got %v, want %v", node, err, cairn.ErrInvalid)
+		}
+	}
+}

@@ -164,7 +164,7 @@ func (s *Server) meta(ctx context.Context, m *pb.Mutation) (fsm.Meta, error) {
 		return fsm.Meta{}, fmt.Errorf("idempotency token: has %d characters, at most %d are allowed: %w", len(token), maxToken, cairn.ErrInvalid)
 	}
 	who := callerOf(ctx)
-	meta := fsm.Meta{Token: token, At: s.at(), Actor: who.claim.String(), Address: who.address, Via: who.via}
+	meta := fsm.Meta{Token: token, At: s.at(), Actor: who.claim.String(), Address: who.address, Via: who.via, Fingerprint: fingerprintOf(ctx)}
 	if who.isConfined {
 		meta.Project = who.rights.home
 	}

@@ -108,10 +108,30 @@ func (r *request) listProject(ctx context.Context, project string, l *manifest.L
 func (r *request) quotasOf(ctx context.Context, project string) ([]*pb.Quota, error) {
 	if project == manifest.AllProjects {
 		answer, err := r.ListQuotas(ctx, &pb.ListQuotasRequest{})
+		if errors.Is(err, cairn.ErrDenied) {
+			return r.ownQuotas(ctx)
+		}
 		return answer.GetQuotas(), err
 	}
 	answer, err := r.GetQuota(ctx, &pb.GetQuotaRequest{Project: project})
 	return []*pb.Quota{answer.GetQuota()}, err
+}
+
+// ownQuotas returns the quotas of the projects in which the caller has a role.
+func (r *request) ownQuotas(ctx context.Context) ([]*pb.Quota, error) {
+	roles, err := r.ListRoles(ctx, &pb.ListRolesRequest{}) // a user's roles fit on one page
+	if err != nil {
+		return nil, err
+	}
+	var quotas []*pb.Quota
+	for _, grant := range roles.GetGrants() {
+		answer, err := r.GetQuota(ctx, &pb.GetQuotaRequest{Project: grant.GetProject()})
+		if err != nil {
+			return nil, err
+		}
+		quotas = append(quotas, answer.GetQuota())
+	}
+	return quotas, nil
 }
 
 // concurrentReads hides the round trips of one call for each share.

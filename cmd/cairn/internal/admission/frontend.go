@@ -73,6 +73,9 @@ func (f *FrontEnds) AdmitRequest(ctx context.Context, name string, request proto
 	f.mu.Lock()
 	limiter := f.user(name).rate
 	f.mu.Unlock()
+	if err := ctx.Err(); err != nil { // the caller's deadline, not the rate
+		return fmt.Errorf("request: %w", err)
+	}
 	ctx, cancel := context.WithTimeout(ctx, receiveTimeout)
 	defer cancel()
 	if err := limiter.WaitN(ctx, size); err != nil {

@@ -186,6 +186,7 @@ func TestRejectedInput(t *testing.T) {
 		"Latin-1":         {files: one("shares:\n- name: a\n  description: Gr\xf6\xdfe\n  size: 1G\n"), want: "f.yaml:3: is not valid YAML: invalid trailing UTF-8 octet; save"},
 		"tab":             {files: one("shares:\n- name: a\n  size: 1G\n\ttype: x\n"), want: "f.yaml:4: is not valid YAML"},
 		"two files":       {files: []File{{"a", []byte("shares: [{name: x}]")}, {"b", []byte("\nshares: [{name: x}]")}}, want: "b:2: share/x: is already declared at a:1"},
+		"two types":       {files: one("types:\n- {name: t}\n- {name: t}\n- {name: t, format: block}"), want: "f.yaml:4: type/t: is already declared at f.yaml:2"},
 		"other project":   {Scope{"web", true}, one("shares: []\nproject: shop"), "f.yaml:2: project shop: differs from --project web"},
 		"no project":      {Scope{Default: AllProjects}, one("shares: []"), "f.yaml:1: document: project is missing"},
 	} {

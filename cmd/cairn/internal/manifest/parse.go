@@ -2,7 +2,10 @@ package manifest
 
 import (
 	"cmp"
+	"maps"
 	"net/netip"
+	"reflect"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -121,8 +124,21 @@ func (p *parser) shareType(n *yaml.Node) {
 		"specs":       p.texts(&t.specs),
 		"snapshots":   p.snapshots(&t.snapshots, false),
 	}, "name")
+	if slices.ContainsFunc(p.manifest.types, t.equal) { // the export of each project has all types
+		return
+	}
 	p.declare(t.Position, "", "type/"+t.name)
 	p.manifest.types = append(p.manifest.types, t)
+}
+
+// equal reports whether two declarations have the same keys and values.
+func (t *shareType) equal(other *shareType) bool {
+	if t.name != other.name {
+		return false
+	}
+	a, b := *t, *other
+	a.source, b.source = source{}, source{}
+	return reflect.DeepEqual(a, b) && maps.EqualFunc(t.keys, other.keys, func(Position, Position) bool { return true })
 }
 
 func (p *parser) quota(n *yaml.Node) quota {

@@ -1,0 +1,41 @@
+package server
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/cespare/xxhash/v2"
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/cairn-storage/cairn"
+)
+
+type fingerprintKey struct{}
+
+// fingerprinted hashes a request that has an idempotency key, so that the state machine can reject
+// the same key with other values. gRPC clients are exempt: released ones get the first response.
+func fingerprinted(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	message, ok := req.(proto.Message)
+	if !ok || mutationOf(req).GetToken() == "" || callerOf(ctx).via == cairn.ViaGRPC {
+		return handler(ctx, req)
+	}
+	values := proto.Clone(message).ProtoReflect()
+	for _, name := range []protoreflect.Name{"mutation", "no_wait"} { // these do not describe the change
+		if field := values.Descriptor().Fields().ByName(name); field != nil {
+			values.Clear(field)
+		}
+	}
+	data, err := proto.MarshalOptions{Deterministic: true}.Marshal(values.Interface())
+	if err != nil {
+		return nil, fmt.Errorf("request: %w: %w", err, cairn.ErrInvalid)
+	}
+	return handler(context.WithValue(ctx, fingerprintKey{}, xxhash.Sum64(data)), req)
+}
+
+// fingerprintOf returns 0 if the request has none.
+func fingerprintOf(ctx context.Context) uint64 {
+	sum, _ := ctx.Value(fingerprintKey{}).(uint64)
+	return sum
+}
