@@ -49,7 +49,7 @@ func (s *Server) handleHere(ctx context.Context, req any, info *grpc.UnaryServer
 // needsCurrentState reports whether a request is a linearizable read.
 func needsCurrentState(req any) bool {
 	switch req.(type) {
-	case *pb.GetHealthRequest:
+	case *pb.GetHealthRequest, *pb.WaitTaskRequest:
 		return true
 	case interface{ GetRead() *pb.Read }:
 		return mutationOf(req) == nil && !readsStale(req)
