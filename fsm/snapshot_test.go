@@ -120,7 +120,7 @@ func TestRestoreChecksMeaning(t *testing.T) {
 		{"a table of a later version", insert(row("wormholes", 0xc0)), cairn.ErrUpgrade},
 		{"a row that is no row", insert(row("requests", 0xa1, 'x')), cairn.ErrCorrupt},
 		{"a row that is no value", insert(row("requests", 0xc1)), cairn.ErrCorrupt},
-		{"a row of a later version", insert(row("requests", 0x98, 0xa1, 'z', 1, 1, 0xa0, 0xa0, 0xa0, 0xa0, 1)), cairn.ErrUpgrade},
+		{"a row of a later version", insert(row("requests", 0x99, 0xa1, 'z', 1, 1, 0xa0, 0xa0, 0xa0, 0xa0, 1, 1)), cairn.ErrUpgrade},
 		{"a table that comes twice", insert(row("provisioned", 0x92, 0xa1, 'a', 0x01)), cairn.ErrCorrupt},
 		{"a length beyond all rows", insert(huge), cairn.ErrCorrupt},
 	} {
