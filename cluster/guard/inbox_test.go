@@ -109,7 +109,9 @@ func candidate(t *testing.T, guarded bool) *lone {
 	if guarded {
 		guarding.Serve(r)
 	}
-	return &lone{r, peers, logs, guarding, <-peers.asked}
+	term := <-peers.asked
+	synctest.Wait() // until the candidate waits for votes
+	return &lone{r, peers, logs, guarding, term}
 }
 
 func (l *lone) stop(t *testing.T) {

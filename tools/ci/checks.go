@@ -9,8 +9,8 @@ import (
 
 // All costs are estimates, in seconds of wall time on two processors. docs/testing.md has the same budget.
 const (
-	alwaysCost = 1500 // the steps that always run, with every package of the project to compile
-	budget     = 1650 // the steps that are selected
+	alwaysCost = 1150 // the steps that always run, with every package of the project to compile
+	budget     = 2150 // the steps that are selected
 )
 
 // always lists the steps that run whatever has changed.
@@ -20,8 +20,8 @@ func always() []string { return []string{"lint", "test", "native", "system", "de
 // A step without a share runs only with time that the others leave.
 func shares() map[string]int {
 	return map[string]int{
-		"race": 360, "sweep": 120, "lab": 360, "virtual": 70, "chaos": 240, "failpoints": 210,
-		"upgrade-d41cd92": 170, "upgrade-2a9d78e": 120,
+		"race": 1050, "sweep": 120, "lab": 360, "virtual": 100, "chaos": 180, "failpoints": 105,
+		"upgrade-d41cd92": 115, "upgrade-2a9d78e": 110,
 	}
 }
 
@@ -44,11 +44,11 @@ const server = "cmd/cairn"
 // checksOf lists everything that can be selected.
 func checksOf(t *tree) []check {
 	checks := []check{
-		{step: "upgrade-d41cd92", sampleCost: 170, roots: []string{server}, paths: []string{"systemtest/upgrade_test.go"}},
-		{step: "upgrade-2a9d78e", sampleCost: 120, roots: []string{server}, paths: []string{"systemtest/upgrade_test.go"}},
-		{step: "chaos", sampleCost: 240, roots: []string{server}},
-		{step: "virtual", sampleCost: 70, fullCost: 320, roots: t.testRoots("chaos/virtual"), paths: []string{"chaos/virtual", "cluster", "failover"}},
-		{step: "failpoints", sampleCost: 210, paths: []string{
+		{step: "upgrade-d41cd92", sampleCost: 115, roots: []string{server}, paths: []string{"systemtest/upgrade_test.go"}},
+		{step: "upgrade-2a9d78e", sampleCost: 110, roots: []string{server}, paths: []string{"systemtest/upgrade_test.go"}},
+		{step: "chaos", sampleCost: 180, roots: []string{server}},
+		{step: "virtual", sampleCost: 100, fullCost: 320, roots: t.testRoots("chaos/virtual"), paths: []string{"chaos/virtual", "cluster", "failover"}},
+		{step: "failpoints", sampleCost: 105, paths: []string{
 			"actors", "cluster", "chaos/failpoint",
 			"systemtest/failpoint_test.go", "systemtest/failpointbackup_test.go", "systemtest/failpointlife_test.go",
 		}},

@@ -82,6 +82,8 @@ func TestLargestSelection(t *testing.T) {
 	cost := alwaysCost
 	for _, j := range p.jobs {
 		switch {
+		case j.depth == omitted && j.step == "race":
+			t.Errorf("the race detector's share does not cover %s", j.dir)
 		case j.depth == omitted:
 			if !strings.Contains(strings.SplitAfter(p.explain(), "test-all")[1], j.target(full)) {
 				t.Errorf("%s %s is omitted silently", j.step, j.target(full))
