@@ -6,6 +6,7 @@
 //     or stopped can serve a stale read.
 //   - Transport's inbox: heartbeats are taken beside the main loop, and change its term under its hands. An old leader then
 //     writes, and a candidate counts votes, under a term in which another leads: states differ for good (raft #695).
+//   - Transport's commit index: a follower commits its own entries beyond the request's, which may conflict with the leader's.
 //   - VoteStore: a vote is persisted in two writes, and a crash between them lets the voter vote twice (raft #661).
 //   - Suffix: a follower that cannot write what replaces the end of its log follows no more (a comment in Raft's appendEntries says so).
 //   - ErrLogRefuses: a follower that cannot write says what one says that lacks what comes before, and is sent ever older entries, and a

@@ -82,8 +82,11 @@ func suffixOnAFullDisk(t *testing.T, guarded bool) {
 	if full.writes.Load() == failing {
 		t.Error("no write has failed")
 	}
-	if followed := second.AppliedIndex() == first.AppliedIndex(); followed != guarded {
-		t.Errorf("the follower has applied %d entries of %d", second.AppliedIndex(), first.AppliedIndex())
+	// The applied index alone proves nothing under an unguarded leader: see TestCommitBeyondTheRequest.
+	var last raft.Log
+	hasLast := full.GetLog(first.LastIndex(), &last) == nil && last.Term == first.CurrentTerm()
+	if followed := hasLast && second.AppliedIndex() == first.AppliedIndex(); followed != guarded {
+		t.Errorf("the follower has applied %d entries of %d; it has the last one: %t", second.AppliedIndex(), first.AppliedIndex(), hasLast)
 	}
 	if guarded && !strings.Contains(said.String(), syscall.ENOSPC.Error()) {
 		t.Errorf("said: %s", said.String())

@@ -68,6 +68,8 @@ func (t *Transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, reque
 	if waiting := t.disk.Waiting(); waiting > t.limit {
 		return fmt.Errorf("%w for %s", ErrDiskHung, waiting.Round(time.Millisecond))
 	}
+	// The follower commits up to its own last entry, but the request only verifies its log this far.
+	request.LeaderCommitIndex = min(request.LeaderCommitIndex, request.PrevLogEntry+uint64(len(request.Entries)))
 	mark := t.ledger.Mark()
 	if err := t.Inner.AppendEntries(id, to, request, answer); err != nil {
 		return err
