@@ -61,9 +61,6 @@ func TestApply(t *testing.T) {
 	if mine != exported {
 		t.Errorf("the member exports\n%s", mine)
 	}
-	if all := runAs(t.Context(), member, "export", "--project", "*"); all.stdout != exported {
-		t.Errorf("the member exports all projects as\n%s%s", all.stdout, all.stderr)
-	}
 	runAs(t.Context(), member, "apply", "-f", c.manifest(strings.Replace(mine, "shares: 20", "shares: 21", 1))).refused(t, 1, "quota", "permission denied")
 	file = c.manifest("shares: [{name: no, size: 16M}]\ngroups: []\n")
 	runAs(t.Context(), member, "apply", "-f", file, "--prune").refused(t, exitUsage, "--yes")
@@ -81,4 +78,12 @@ func TestApply(t *testing.T) {
 		}
 	}
 	c.applied("volume", "show", "db", "--project", "web")
+
+	c.applied("user", "grant", "mia", "shop", "reader")
+	c.applied("share", "create", "cart", "--size", "16M", "--project", "shop")
+	c.applied("share", "create", "secret", "--size", "16M", "--project", "other")
+	all := runAs(t.Context(), member, "export", "--project", "*")
+	if !strings.Contains(all.stdout, "name: db") || !strings.Contains(all.stdout, "name: cart") || strings.Contains(all.stdout, "secret") {
+		t.Errorf("a member of two projects exports\n%s%s", all.stdout, all.stderr)
+	}
 }
