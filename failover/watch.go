@@ -47,7 +47,7 @@ func (w *watch) changed(changes []fsm.Change) {
 	w.mu.Lock()
 	view := w.viewer.View()
 	if changes == nil {
-		w.down, w.missing = nil, nil // nobody knows what was between
+		w.down, w.missing = nil, nil // the changes in between are unknown
 	}
 	if pools {
 		w.seePools(view)

@@ -19,7 +19,7 @@ var errNewer = errors.New("has data that the active replica lacks")
 // points maintains the sync points of a replica, and preserves data that is in none of them.
 type points struct{ *subject }
 
-// prune removes the sync points that no replica needs to find a common base with this one, and that nobody reads.
+// prune removes the sync points that are not being read, and that no replica needs as a common base.
 func (p points) prune(ctx context.Context, object drivers.Object, keep []cairn.SnapshotID) error {
 	snapshotter, ok := p.pool().(drivers.Snapshotter)
 	if !ok {

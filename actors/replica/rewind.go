@@ -144,7 +144,7 @@ func (r rewinder) rollBack(ctx context.Context, object drivers.Object, base cair
 		if err := r.uncounted(); err != nil {
 			return err
 		}
-		r.forgetAfter(base) // whoever asks now must not be told what is about to go
+		r.forgetAfter(base) // a concurrent query must not return snapshots that are being removed
 		if err := r.remove(ctx, snapshotter, id); err != nil {
 			return fmt.Errorf("delete snapshot %s: %w", id, err)
 		}

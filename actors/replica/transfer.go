@@ -23,11 +23,11 @@ type transfer struct {
 	exporting sync.Mutex
 }
 
-// errChanged ends a transfer whose replica is no longer what it was begun for.
+// errChanged cancels a transfer whose replica has changed since it started.
 var errChanged = errors.New("the replica's role or presence changed")
 
-// Interrupt ends a transfer that the view says is for nothing any more. The pass that runs it then looks again. Of one that goes on
-// the exports are looked at. Who wakes the actor calls it first: a transfer may take hours.
+// Interrupt cancels a transfer that the view makes obsolete; its pass then plans again. If the
+// transfer continues, the exports are checked. Call it before a wake: a transfer may take hours.
 func (a *Actor) Interrupt(v *fsm.View, id cairn.ReplicaID) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

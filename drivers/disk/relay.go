@@ -181,7 +181,7 @@ func (r *Relay) submit(x *exchange) {
 	server, ready, isShared := r.server, r.ready, r.isShared
 	r.mu.Unlock()
 	if ready {
-		_ = send(server, x, isShared) // if that fails the connection has ended, which whoever reads its answers notices
+		_ = send(server, x, isShared) // a failure closes the connection, which the response reader detects
 	}
 }
 

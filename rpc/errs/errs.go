@@ -184,7 +184,7 @@ func infoOf(st *status.Status) *errdetails.ErrorInfo {
 // remote is an error that came over the wire.
 type remote struct {
 	status   *status.Status
-	sentinel error             // nil if nobody knows
+	sentinel error             // nil if unknown
 	cause    *cairn.CauseError // nil if the error has none
 }
 
