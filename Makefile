@@ -1,4 +1,4 @@
-# Cairn. `make demo` shows it, `make test` checks it; the rest is for those who work on it.
+# `make help` lists the targets. Start with `make demo` and `make test`.
 
 GO      ?= go
 GOTEST  ?= $(GO) test
@@ -29,31 +29,34 @@ export GOFLAGS := -trimpath -vet=off -buildvcs=false '-gcflags=github.com/cairn-
 RELEASE_FLAGS ?= -trimpath
 build bench bench-check lab-bench scale: GOFLAGS := $(RELEASE_FLAGS)
 
-.PHONY: all build test-build packages packages-test demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check scale fuzz smbtorture generate clean FORCE
+.PHONY: all help build test-build packages packages-test demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check scale fuzz smbtorture generate clean FORCE
 
 all: build
 
-build: ## bin/cairn and bin/cairn-demo
+help: ## list the targets
+	@awk -F ':.* ## ' '/^[a-z%-]+:.* ## / { printf "%-14s %s\n", $$1, $$2 }' Makefile
+
+build: ## build bin/cairn and bin/cairn-demo
 	$(GO) build -o bin/ ./cmd/...
 
-test-build: ## the same, compiled like the tests
+test-build: ## build the same programs with the compiler flags of the tests
 	$(GO) build -o bin/ ./cmd/...
 
-packages: ## deb, rpm and tar for amd64 and arm64, in bin/packages; ARCH chooses one (docs/operations/install.md)
+packages: ## build deb, rpm and tar in bin/packages; ARCH selects amd64 or arm64
 	deploy/packages/build $(ARCH)
 
-packages-test: build ## the deb under a real systemd: the page on installing word for word, the demo, every protocol, restarts: as root
+packages-test: build ## test the deb and its installation page under a real systemd (root)
 	deploy/packages/build "$$(dpkg --print-architecture)"
 	deploy/packages/test
 
-demo: test-build ## three servers, real files, kill -9 of a leader and of a share's node: every byte is checked
+demo: test-build ## start three servers, kill the leader and a storage node, and verify every byte
 	bin/cairn-demo
 
-test: ## everything that needs neither root nor servers of its own; of crash points a sample
+test: ## run the unit tests, with a sample of the crash points; UNIT selects packages
 	CAIRN_SWEEP_EVERY=$${CAIRN_SWEEP_EVERY:-24} $(GOTEST) -timeout 20m -skip '$(NATIVE)' $(UNIT)
 	cd tools && $(GOTEST) ./ci
 
-test-all: ## every check at full depth, with a new seed unless SEED is set: as root, for several hours (docs/testing.md)
+test-all: ## run every check at full depth, with a new seed unless SEED is set (root, several hours)
 	@seed=$(or $(SEED),$$(($$(od -An -N3 -tu4 /dev/urandom) + 1))); echo "test-all: SEED=$$seed"; status=0; \
 	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep virtual system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints \
 	    'bugs BUGS=all' smbtorture packages-test bench-check lab-test lab-sweep; do \
@@ -61,33 +64,34 @@ test-all: ## every check at full depth, with a new seed unless SEED is set: as r
 	done; \
 	[ $$status = 0 ] || echo "test-all: failed with SEED=$$seed:$$failed"; exit $$status
 
-test-root: ## real daemons (Ganesha, Samba, tgt), LVM, and packet filters in network namespaces of their own: as root
+test-root: ## test with real daemons, LVM and packet filters (root)
 	$(GOTEST) -timeout 10m -run '$(NATIVE)' $$(git grep -l '^func TestNative' | sed 's|/[^/]*$$||; s|^|./|' | sort -u)
 	$(GOTEST) -timeout 10m ./drivers/samba
 	CAIRN_TEST_ROOT=1 $(GOTEST) -count=1 -timeout 10m -run '^TestRoot' ./drivers/fence
 
-race: ## the unit tests under the race detector, with CHECKS cases of each property
+race: ## run the unit tests under the race detector, with CHECKS cases of each property
 	CGO_ENABLED=1 GORACE="suppressions=$(CURDIR)/cluster/race.supp" CAIRN_SWEEP_EVERY=$${CAIRN_SWEEP_EVERY:-24} RAPID_CHECKS=$(or $(CHECKS),25) \
 	  $(GOTEST) -race -timeout 30m -skip '$(NATIVE)' $(UNIT)
 
-lint: lint-scripts lint-console lint-api lint-go ## all linters
+lint: lint-scripts lint-console lint-api lint-go ## run all linters
 
-lint-go: ## formatting, fixed seeds, golangci-lint (.golangci.yml), and comparisons of rows
+lint-go: ## check formatting, comment width, seeds and row comparisons, and run golangci-lint
 	@test -z "$$(gofmt -l $$(git ls-files '*.go'))" || { gofmt -l $$(git ls-files '*.go'); echo "gofmt: the files above are not formatted"; exit 1; }
 	@! git grep -nE '(seed|first).* := (rand\.Uint64|uint64\(time\.Now)\(' -- '*_test.go' || { echo "take the seeds above from testseed.Get"; exit 1; }
+	@! git grep -nP '^\t*//(?!go:|nolint|\t).{109}' -- '*.go' ':!*.pb.go' || { echo "wrap the comments above at 100 columns"; exit 1; }
 	for module in $(MODULES); do (cd $$module && $(CURDIR)/tools/golangci-lint run ./...) || exit; done
 	cd tools && ./golangci-lint run ./ci
 	$(GO) run ./fsm/rowlint ./...
 
-lint-api: ## the API's style, and that clients and Go programs written for a release still work
+lint-api: ## check the style of the API, and compatibility with the releases
 	$(TOOL) buf lint
 	$(TOOL) buf breaking --against rpc/testdata/released.binpb # the API of the first release
 	tools/apidiff/check $(RELEASES)
 
-lint-scripts: ## shellcheck, from the package of that name
+lint-scripts: ## run shellcheck
 	shellcheck $(SCRIPTS)
 
-lint-console: tools/console/node_modules ## ESLint, and TypeScript's check of the JSDoc types; needs npm
+lint-console: tools/console/node_modules ## run ESLint and TypeScript's check of the JSDoc types (needs npm)
 	$</.bin/eslint -c tools/console/eslint.config.js console/web
 	$</.bin/tsc -p tools/console
 
@@ -95,19 +99,19 @@ tools/console/node_modules: tools/console/package-lock.json
 	cd tools/console && npm ci --ignore-scripts --no-audit --no-fund --prefer-offline
 	touch $@
 
-sweep: ## every crash point of every driver and of the actors, real kills, and a full disk at every step
+sweep: ## test every crash point of the drivers and actors, and a full disk at every step
 	CAIRN_SWEEP_EVERY=$(EVERY) $(GOTEST) -v -count=1 -timeout 30m -run 'Crash|Kill|FullDiskSweep' -skip '$(NATIVE)' $(SWEPT)
 
-# Servers wait more than they compute: with twice as many tests at a time as there are processors, two of them need 214 s and not 360.
-system: test-build ## clusters of real server processes
+# Servers mostly wait, so two tests run on each processor.
+system: test-build ## test clusters of real server processes
 	(cd systemtest/browser && $(GOTEST) -count=1 -timeout 30m .) & browser=$$!; \
 	$(GOTEST) -count=1 -parallel $$(($$(nproc) * 2)) -timeout 30m ./systemtest/...; servers=$$?; \
 	wait $$browser && exit $$servers
 
-console-test: ## the console in a real browser, with Debian's package chromium; SHOTS is a folder for pictures, and SHARES=10000 makes that many
+console-test: ## test the console in chromium; SHOTS is a directory for screenshots, SHARES the number of shares
 	cd systemtest/browser && $(GOTEST) -count=1 -v -timeout 30m . -args $(if $(SHOTS),-screenshots $(abspath $(SHOTS))) $(if $(SHARES),-shares $(SHARES))
 
-upgrade: test-build ## three servers of an earlier version are upgraded while clients write, taken back, and upgraded again; then chaos with both versions; FROM is its commit
+upgrade: test-build ## test a rolling upgrade from release FROM, a rollback, and chaos with both versions
 	rm -rf bin/earlier && mkdir -p bin/earlier
 	git archive $(FROM) | tar -x -C bin/earlier
 	$(GO) build -C bin/earlier -o ../cairn-earlier ./cmd/cairn
@@ -115,13 +119,13 @@ upgrade: test-build ## three servers of an earlier version are upgraded while cl
 	CAIRN_EARLIER=$(CURDIR)/bin/cairn-earlier $(GOTEST) -v -count=1 -timeout 15m -run '^TestUpgrade(WithTask)?$$' ./systemtest
 	bin/cairn chaos run --earlier bin/cairn-earlier --seed $(or $(SEED),26) --duration 40s --settle 90s --faults version,kill,power,stall,partition,restart,drain,transfer --report "$${REPORT:-$$(mktemp -d)}"
 
-chaos: test-build ## real servers under faults, three with NFS and five with a volume, by two seeds from SEED on; REPORT keeps the pages
+chaos: test-build ## inject faults into real servers, in two runs from SEED; REPORT is a directory for the reports
 	@set -e; report="$${REPORT:-$$(mktemp -d)}"; echo "reports in $$report"; \
 	seed=$(or $(SEED),11); for run in "$$seed 3" "$$((seed + 1)) 5 webdav,nbd"; do set -- $$run; \
 	  bin/cairn chaos run --seed "$$1" --nodes "$${2:-3}" --protocols "$${3:-webdav,nfs}" --duration 30s --settle 90s --report "$$report/$$1"; \
 	done
 
-failpoints: bin/cairn-failpoints ## kill -9 at every failpoint, on one server and on three, the better part of an hour; KILLS=15 is a sample
+failpoints: bin/cairn-failpoints ## kill -9 at every failpoint (almost an hour); KILLS=15 runs a sample
 	CAIRN_FAILPOINT_KILLS=$(KILLS) $(GOTEST) -v -count=1 -timeout 120m -run '^TestFailpoints$$' ./systemtest
 
 bin/cairn-failpoints: FORCE
@@ -129,54 +133,54 @@ bin/cairn-failpoints: FORCE
 	$(GO) run ./chaos/failpoint/overlay bin/.failpoints > bin/failpoints.txt
 	$(GO) build -overlay bin/.failpoints/overlay.json -o $@ ./cmd/cairn
 
-virtual: ## whole clusters in virtual time: HOURS of them, from SEED on (chaos/virtual)
+virtual: ## simulate clusters for HOURS of virtual time, from SEED
 	CAIRN_VIRTUAL_HOURS=$(HOURS) CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) -v -count=1 -timeout 30m -run '^TestClusters$$' ./chaos/virtual
 
-bugs: ## every planted bug applies; a sample that SEED selects compiles and is found, or BUGS=all (chaos/bugs)
+bugs: ## check that the planted bugs apply and that tests find a sample of them, or BUGS=all
 	CAIRN_BUGS=$(BUGS) $(GOTEST) -v -count=1 -timeout 120m ./chaos/bugs
 
-repro-%: ## plants the bug chaos/bugs/%.patch in a copy of the sources, and expects it to be found within 10 minutes
+repro-%: ## plant chaos/bugs/%.patch in a copy of the sources, and expect its test to find it
 	CAIRN_BUGS=$* $(GO) test -v -count=1 -timeout 30m -run '^TestRepro$$' ./chaos/bugs
 
-smbtorture: ## Samba's own tests on a share, and on one of a Samba without Cairn: as root, with samba-testsuite
+smbtorture: ## compare a share with a plain Samba, using Samba's tests (root, samba-testsuite)
 	CAIRN_SMBTORTURE=1 $(GOTEST) -v -count=1 -timeout 10m -run '^TestTorture$$' ./drivers/samba
 
-lab: ## the image of a virtual machine with a real storage kernel, built once (deploy/lab)
+lab: ## build the image of the lab, a virtual machine with a real storage kernel
 	deploy/lab/lab build
 
-lab-test: ## the tests that need that kernel, in it; PKG and RUN choose
+lab-test: ## run the tests that need the lab; PKG and RUN select them
 	deploy/lab/lab test $(PKG)
 
-lab-sweep: ## every crash point on a real pool, of which lab-test takes a sample; 25 minutes of a processor
+lab-sweep: ## test every crash point on real pools in the lab (25 minutes of one processor)
 	deploy/lab/lab sweep $(PKG)
 
-lab-bench: ## a stream from one zpool to another beside the tools' own pipe; its processor has AES, and each instruction takes it equally long
+lab-bench: ## compare a stream between zpools with zfs send and receive, in the lab
 	$(GO) test -c -tags lab -o bin/lab-bench ./replication
 	LAB_MACHINE="-cpu Westmere -icount shift=1,sleep=off" LAB_CARRY=bin/lab-bench deploy/lab/lab run /job/lab-bench -test.run '^$$' -test.bench BenchmarkLab -test.benchtime 5x
 
-lab-shell: ## a prompt in it
+lab-shell: ## open a shell in the lab
 	deploy/lab/lab shell
 
-record: ## the transcripts in testdata, anew, from the real tools
+record: ## record the transcripts in testdata again from the real tools
 	deploy/lab/lab record $(PKG)
 
-bench: ## writes docs/performance.md, in half an hour; bench/README.md says what it needs
+bench: ## run the benchmarks and write docs/performance.md (half an hour; see bench/README.md)
 	CAIRN_BENCH_PAGE=write $(GO) test -C bench/suite -v -run '^$$' -bench . -benchtime 1x -timeout 90m
 
-bench-check: ## fails if a ratio to etcd is 30 % below that on the page
+bench-check: ## fail if a ratio to etcd is 30 % below the one in docs/performance.md
 	CAIRN_BENCH_PAGE=compare $(GO) test -C bench/suite -v -run '^TestLosses$$' -bench 'Cairn/etcd/-(128|512)$$' -benchtime 1x -timeout 15m
 
-scale: ## 200 nodes in virtual time, six minutes (docs/scale.md)
+scale: ## simulate 200 nodes in virtual time (six minutes)
 	CAIRN_VIRTUAL_NODES=200 CAIRN_VIRTUAL_SHARES=1000 $(GO) test -v -count=1 -timeout 30m -run '^TestScale$$' ./chaos/virtual
 
-fuzz: ## each fuzz target for $(FUZZ)
+fuzz: ## run each fuzz target for FUZZ, 20s by default
 	@git grep -o '^func Fuzz[A-Za-z]*' -- '*_test.go' | sed 's|/[^/]*:func | |' | while read -r dir name; do \
 		echo "$$dir $$name"; $(GO) test -run '^$$' -fuzz "^$$name\$$" -fuzztime $(FUZZ) ./$$dir || exit 1; done
 
-generate: ## Go code from the proto files
+generate: ## generate Go code from the proto files
 	$(GO) build -C tools -o ../bin/ google.golang.org/protobuf/cmd/protoc-gen-go google.golang.org/grpc/cmd/protoc-gen-go-grpc
 	$(TOOL) buf format -w rpc/pb
 	PATH="$(CURDIR)/bin:$$PATH" $(TOOL) buf generate
 
-clean:
+clean: ## remove bin
 	rm -rf bin
