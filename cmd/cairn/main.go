@@ -1,4 +1,5 @@
-// Command cairn is the whole product: server, cluster tools and client. See cairn help.
+// Command cairn is Cairn's only binary: the server, the cluster tools and the client. Run "cairn
+// help" for usage.
 package main
 
 import (
@@ -15,6 +16,6 @@ import (
 func main() {
 	process.Normalize()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+	context.AfterFunc(ctx, stop) // A second signal terminates the process immediately.
 	os.Exit(cli.Main(ctx, os.Args[1:], os.Getenv, os.Stdin, os.Stdout, os.Stderr))
 }

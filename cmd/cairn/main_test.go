@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// TestMain lets the test binary be cairn, too: a planted bug is in the sources that a test is compiled from, and servers are to have it.
+// TestMain lets the test binary act as the cairn binary. Planted bugs patch the sources that the
+// test is compiled from, so servers must run from this binary to contain them.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && !strings.HasPrefix(os.Args[1], "-test.") {
 		main()
@@ -15,11 +16,12 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// TestChaosRun is `cairn chaos run` with the flags of CAIRN_CHAOS_RUN, by servers of these sources.
+// TestChaosRun runs `cairn chaos run` with the flags in CAIRN_CHAOS_RUN, using the test binary for
+// the servers.
 func TestChaosRun(t *testing.T) {
 	flags := os.Getenv("CAIRN_CHAOS_RUN")
 	if flags == "" {
-		t.Skip("takes minutes, and is for planted bugs: chaos/bugs. Without one: make chaos")
+		t.Skip("takes minutes and is only for planted bugs (chaos/bugs); for a normal run, use make chaos")
 	}
 	out, err := exec.CommandContext(t.Context(), os.Args[0], append([]string{"chaos", "run"}, strings.Fields(flags)...)...).CombinedOutput()
 	t.Logf("%s", out)

@@ -19,20 +19,20 @@ import (
 var ruleView = view[*pb.AccessRule]{
 	ref: func(r *pb.AccessRule) string { return string(cairn.KindRule) + "/" + r.GetId() },
 	columns: []Column[*pb.AccessRule]{
-		{Header: "KIND", Cell: func(_ format, r *pb.AccessRule) string { return r.GetKind() }},
-		{Header: "WHO", Cell: func(_ format, r *pb.AccessRule) string { return r.GetWho() }},
-		{Header: "LEVEL", Cell: func(_ format, r *pb.AccessRule) string { return r.GetLevel() }},
-		{Header: "STATE", Cell: func(_ format, r *pb.AccessRule) string { return r.GetState() }},
-		{Header: "AGE", Cell: func(f format, r *pb.AccessRule) string { return f.age(r.GetCreatedAt()) }},
-		{Header: "ID", Wide: true, Cell: func(_ format, r *pb.AccessRule) string { return r.GetId() }},
-		{Header: "LOGIN", Wide: true, Cell: func(_ format, r *pb.AccessRule) string { return r.GetLogin() }},
+		{Header: "KIND", Cell: func(_ formatter, r *pb.AccessRule) string { return r.GetKind() }},
+		{Header: "WHO", Cell: func(_ formatter, r *pb.AccessRule) string { return r.GetWho() }},
+		{Header: "LEVEL", Cell: func(_ formatter, r *pb.AccessRule) string { return r.GetLevel() }},
+		{Header: "STATE", Cell: func(_ formatter, r *pb.AccessRule) string { return r.GetState() }},
+		{Header: "AGE", Cell: func(f formatter, r *pb.AccessRule) string { return f.formatAge(r.GetCreatedAt()) }},
+		{Header: "ID", Wide: true, Cell: func(_ formatter, r *pb.AccessRule) string { return r.GetId() }},
+		{Header: "LOGIN", Wide: true, Cell: func(_ formatter, r *pb.AccessRule) string { return r.GetLogin() }},
 	},
 }
 
 var (
-	kindArg  = arg{"KIND", oneOf("ip", "user", "cert")}
+	kindArg  = arg{"KIND", completeFixed("ip", "user", "cert")}
 	whoArg   = arg{name: "WHO"}
-	levelArg = arg{"LEVEL", oneOf("rw", "ro")}
+	levelArg = arg{"LEVEL", completeFixed("rw", "ro")}
 )
 
 const passwordHelp = `
@@ -40,73 +40,73 @@ const passwordHelp = `
 KIND is ip (WHO is an address or CIDR), user (a name) or cert (the common name of a certificate). Cairn generates a
 password for each new user and shows it only once, because it stores only a hash.`
 
-func (a *App) access() *cobra.Command {
-	return a.group("access", "Access rules of shares", a.accessAllow(), a.accessDeny(), a.accessSet(), a.accessResetPassword(), a.accessList())
+func (a *App) newAccessCmd() *cobra.Command {
+	return a.newParentCommand("access", "Access rules of shares", a.newAccessAllowCmd(), a.newAccessDenyCmd(), a.newAccessSetCmd(), a.newAccessResetPasswordCmd(), a.newAccessListCmd())
 }
 
-// target is what rules open: a share, or one of its snapshots.
-func (r *request) target(share, snapshot string) *pb.AccessTarget {
-	return &pb.AccessTarget{Share: bare(cairn.KindShare, share), Snapshot: snapshot}
+// accessTarget returns the object that access rules apply to: a share, or one of its snapshots.
+func (r *runner) accessTarget(share, snapshot string) *pb.AccessTarget {
+	return &pb.AccessTarget{Share: trimKind(cairn.KindShare, share), Snapshot: snapshot}
 }
 
 func targetRef(t *pb.AccessTarget) string {
 	if t.GetSnapshot() != "" {
 		return string(cairn.KindSnapshot) + "/" + t.GetShare() + "/" + t.GetSnapshot()
 	}
-	return refOf(t.GetShare())
+	return shareNameToRef(t.GetShare())
 }
 
-func (a *App) accessAllow() *cobra.Command {
-	return a.command(spec{
+func (a *App) newAccessAllowCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
 		use: "allow", args: []arg{shareArg, kindArg, whoArg, levelArg}, short: "Give a client access to a share",
-		long: `Give a client access to a share: LEVEL is rw (read and write) or ro (read only). If the client has access already, its
+		long: `Give a client access to a share. LEVEL is rw (read and write) or ro (read only). If the client already has access, its
 level changes and its password stays the same.` + passwordHelp,
 		example: `
 cairn access allow docs ip 10.0.0.0/8 ro
 cairn access allow docs user alice rw`,
-		takes: prints | inProject | mutates | waits,
-		run: func(ctx context.Context, r *request, args []string) error {
-			return allowAccess(ctx, r, r.target(args[0], ""), args[1], args[2], args[3])
+		features: withOutput | withProject | withDryRun | withWait,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			return allowAccess(ctx, r, r.accessTarget(args[0], ""), args[1], args[2], args[3])
 		},
 	})
 }
 
-func allowAccess(ctx context.Context, r *request, target *pb.AccessTarget, kind, who, level string) error {
-	in := &pb.AllowAccessRequest{Mutation: r.mutation(), Target: target, Kind: kind, Who: who, Level: level}
-	answer, err := r.AllowAccess(ctx, in)
+func allowAccess(ctx context.Context, r *runner, target *pb.AccessTarget, kind, who, level string) error {
+	in := &pb.AllowAccessRequest{Mutation: r.newMutation(), Target: target, Kind: kind, Who: who, Level: level}
+	resp, err := r.AllowAccess(ctx, in)
 	if err != nil {
 		return err
 	}
-	rule := answer.GetRule()
-	// The password is printed even if the waiting ends badly: it is in this answer and nowhere else.
-	r.would("give %s %s %s access to %s", kind, rule.GetWho(), level, targetRef(target))
-	rules, waiting := r.waitForRules(ctx, target, nil, in, answer)
-	rule = updated(rule, rules)
-	answer.Rule = rule
+	rule := resp.GetRule()
+	// Print the password even if waiting fails, because no other response contains it.
+	r.reportDryRun("give %s %s %s access to %s", kind, rule.GetWho(), level, targetRef(target))
+	rules, waitErr := r.waitForRules(ctx, target, nil, in, resp)
+	rule = findUpdated(rule, rules)
+	resp.Rule = rule
 	if r.flags.change.dryRun {
-		answer.Password = nil // nobody has it
+		resp.Password = nil // A dry run's password is never valid.
 	}
 	var passwords []*pb.NewPassword
-	if answer.GetPassword() != nil {
-		passwords = append(passwords, answer.GetPassword())
+	if resp.GetPassword() != nil {
+		passwords = append(passwords, resp.GetPassword())
 	} else if rule.GetKind() == string(cairn.AccessUser) && !r.flags.change.dryRun {
 		r.notef("user %s keeps its password", cmp.Or(rule.GetLogin(), rule.GetWho()))
 	}
-	res := ruleView.row(rule)
-	res.messages[0] = answer
-	return errors.Join(r.printAccess(res, passwords), waiting)
+	res := ruleView.rowResult(rule)
+	res.messages[0] = resp
+	return errors.Join(r.printRulesAndPasswords(res, passwords), waitErr)
 }
 
 var passwordView = view[*pb.NewPassword]{
 	columns: []Column[*pb.NewPassword]{
-		{Header: "USER", Cell: func(_ format, p *pb.NewPassword) string { return p.GetWho() }},
-		{Header: "PASSWORD", Cell: func(_ format, p *pb.NewPassword) string { return p.GetPassword() }},
+		{Header: "USER", Cell: func(_ formatter, p *pb.NewPassword) string { return p.GetWho() }},
+		{Header: "PASSWORD", Cell: func(_ formatter, p *pb.NewPassword) string { return p.GetPassword() }},
 	},
 }
 
-// printAccess prints rules with the passwords that are shown once. Names alone leave no room for them, so there they go to
-// stderr: nobody else has them.
-func (r *request) printAccess(res result, passwords []*pb.NewPassword) error {
+// printRulesAndPasswords prints rules together with their new passwords, which are shown only once.
+// With -o name, stdout has no place for the passwords, so they go to stderr rather than being lost.
+func (r *runner) printRulesAndPasswords(res result, passwords []*pb.NewPassword) error {
 	if len(passwords) > 0 {
 		r.notef("warning: a password is shown only once; save it now")
 	}
@@ -120,56 +120,56 @@ func (r *request) printAccess(res result, passwords []*pb.NewPassword) error {
 		rules(out, p)
 		if len(passwords) > 0 {
 			out.WriteByte('\n')
-			passwordView.table(out, p, passwords)
+			passwordView.writeTable(out, p, passwords)
 		}
 	}
 	return r.print(res)
 }
 
-func (a *App) accessDeny() *cobra.Command {
-	return a.command(spec{
+func (a *App) newAccessDenyCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
 		use: "deny", args: []arg{shareArg, {"KIND|RULE", kindArg.complete}, {name: "[WHO]"}}, short: "Remove a client's access to a share",
 		long: "Remove a client's access to a share, even if it is connected. Name the rule by kind and client, or by its ID.",
 		example: `
 cairn access deny docs user alice`,
-		takes: prints | inProject | mutates | waits,
-		run: func(ctx context.Context, r *request, args []string) error {
-			return denyAccess(ctx, r, r.target(args[0], ""), args[1:])
+		features: withOutput | withProject | withDryRun | withWait,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			return denyAccess(ctx, r, r.accessTarget(args[0], ""), args[1:])
 		},
 	})
 }
 
-// denyAccess takes a rule away: rule is KIND and WHO, or an ID.
-func denyAccess(ctx context.Context, r *request, target *pb.AccessTarget, rule []string) error {
-	in := &pb.DenyAccessRequest{Mutation: r.mutation(), Target: target}
+// denyAccess removes an access rule. The rule argument holds either KIND and WHO, or a rule ID.
+func denyAccess(ctx context.Context, r *runner, target *pb.AccessTarget, rule []string) error {
+	in := &pb.DenyAccessRequest{Mutation: r.newMutation(), Target: target}
 	if len(rule) == 2 {
 		in.Kind, in.Who = rule[0], rule[1]
 	} else {
-		in.Rule = bare(cairn.KindRule, rule[0])
+		in.Rule = trimKind(cairn.KindRule, rule[0])
 	}
-	answer, err := r.DenyAccess(ctx, in)
+	resp, err := r.DenyAccess(ctx, in)
 	if err != nil {
 		return err
 	}
-	ref := string(cairn.KindRule) + "/" + answer.GetId()
-	if !r.would("remove %s's access to %s", strings.Join(rule, " "), targetRef(target)) {
-		if err := r.waitFor(ctx, targetRef(target), in, answer); err != nil {
+	ref := string(cairn.KindRule) + "/" + resp.GetId()
+	if !r.reportDryRun("remove %s's access to %s", strings.Join(rule, " "), targetRef(target)) {
+		if err := r.waitFor(ctx, targetRef(target), in, resp); err != nil {
 			return err
 		}
 	}
-	return r.print(sentence(ref, ref+" "+r.done("removed", "is being removed"), answer))
+	return r.print(newMessageResult(ref, ref+" "+r.taskOutcomeText("removed", "is being removed"), resp))
 }
 
-func (a *App) accessSet() *cobra.Command {
+func (a *App) newAccessSetCmd() *cobra.Command {
 	var none bool
-	cmd := a.command(spec{
+	cmd := a.newCommand(commandSpec{
 		use: "set", args: []arg{shareArg, {name: "KIND:WHO:LEVEL..."}}, short: "Replace all access rules of a share",
 		long: `Replace all access rules of a share, in one step. Clients that are not listed lose access and their passwords; on a
 terminal the command lists them and asks first. Existing rules that are listed keep their passwords. To add one client or
 change its level, use cairn access allow.` + passwordHelp,
-		example: "cairn access set docs ip:10.0.0.0/8:ro ip:fd00::/64:rw user:alice:rw",
-		takes:   prints | inProject | mutates | waits | destroys,
-		run: func(ctx context.Context, r *request, args []string) error {
+		example:  "cairn access set docs ip:10.0.0.0/8:ro ip:fd00::/64:rw user:alice:rw",
+		features: withOutput | withProject | withDryRun | withWait | withConfirm,
+		run: func(ctx context.Context, r *runner, args []string) error {
 			if none != (len(args) == 1) {
 				return usagef("share %s: give the rules as KIND:WHO:LEVEL, or --none to remove all", args[0])
 			}
@@ -181,14 +181,14 @@ change its level, use cairn access allow.` + passwordHelp,
 				}
 				rules = append(rules, rule)
 			}
-			return setAccess(ctx, r, r.target(args[0], ""), rules)
+			return setAccess(ctx, r, r.accessTarget(args[0], ""), rules)
 		},
 	})
 	cmd.Flags().BoolVar(&none, "none", false, "remove all rules: no client has access")
 	return cmd
 }
 
-// parseRule reads KIND:WHO:LEVEL; WHO may hold colons.
+// parseRule parses KIND:WHO:LEVEL. WHO may contain colons.
 func parseRule(text string) (*pb.AccessRule, error) {
 	first, last := strings.Index(text, ":"), strings.LastIndex(text, ":")
 	if first < 0 || first == last {
@@ -197,47 +197,48 @@ func parseRule(text string) (*pb.AccessRule, error) {
 	return &pb.AccessRule{Kind: text[:first], Who: text[first+1 : last], Level: text[last+1:]}, nil
 }
 
-func setAccess(ctx context.Context, r *request, target *pb.AccessTarget, rules []*pb.AccessRule) error {
-	lost, err := r.confirmLoss(ctx, target, rules)
+func setAccess(ctx context.Context, r *runner, target *pb.AccessTarget, rules []*pb.AccessRule) error {
+	lost, err := r.confirmAccessLoss(ctx, target, rules)
 	if err != nil {
 		return err
 	}
-	in := &pb.SetAccessRequest{Mutation: r.mutation(), Target: target, Rules: rules}
-	answer, err := r.SetAccess(ctx, in)
+	in := &pb.SetAccessRequest{Mutation: r.newMutation(), Target: target, Rules: rules}
+	resp, err := r.SetAccess(ctx, in)
 	if err != nil {
 		return err
 	}
-	r.would("replace the access rules of %s%s", targetRef(target), lost)
-	now, waiting := r.waitForRules(ctx, target, answer.GetRules(), in, answer)
+	r.reportDryRun("replace the access rules of %s%s", targetRef(target), lost)
+	current, waitErr := r.waitForRules(ctx, target, resp.GetRules(), in, resp)
 	if r.flags.change.dryRun {
-		answer.Passwords = nil // nobody has them
+		resp.Passwords = nil // A dry run's passwords are never valid.
 	}
-	res := ruleView.list(now, "no rules: no client has access to "+targetRef(target))
-	if len(answer.GetPasswords()) > 0 {
-		answer.Rules = now
-		res.messages, res.many = []proto.Message{answer}, false
+	res := ruleView.listResult(current, "no rules: no client has access to "+targetRef(target))
+	if len(resp.GetPasswords()) > 0 {
+		resp.Rules = current
+		res.messages, res.isList = []proto.Message{resp}, false
 	}
-	return errors.Join(r.printAccess(res, answer.GetPasswords()), waiting)
+	return errors.Join(r.printRulesAndPasswords(res, resp.GetPasswords()), waitErr)
 }
 
-// confirmLoss asks before a new set of rules takes access from clients that have it, and returns what a dry run says of them.
-func (r *request) confirmLoss(ctx context.Context, target *pb.AccessTarget, rules []*pb.AccessRule) (would string, err error) {
-	if !r.asks() && !r.flags.change.dryRun {
+// confirmAccessLoss asks for confirmation if the new rules would revoke the access of any client.
+// It returns a suffix for the dry-run message that lists those clients.
+func (r *runner) confirmAccessLoss(ctx context.Context, target *pb.AccessTarget, rules []*pb.AccessRule) (dryRunSuffix string, err error) {
+	if !r.willPrompt() && !r.flags.change.dryRun {
 		return "", nil
 	}
-	now, err := r.ListAccess(ctx, &pb.ListAccessRequest{Target: target})
+	current, err := r.ListAccess(ctx, &pb.ListAccessRequest{Target: target})
 	if err != nil {
 		return "", err
 	}
-	// The server compares the rules: a dry run answers with the IDs of those that stay.
-	stay := &pb.SetAccessResponse{}
+	// Let the server compare the rules: a dry run returns the IDs of the rules that remain.
+	remaining := &pb.SetAccessResponse{}
 	if len(rules) > 0 {
-		if stay, err = r.SetAccess(ctx, &pb.SetAccessRequest{Mutation: &pb.Mutation{DryRun: true}, Target: target, Rules: rules}); err != nil {
+		if remaining, err = r.SetAccess(ctx, &pb.SetAccessRequest{Mutation: &pb.Mutation{DryRun: true}, Target: target, Rules: rules}); err != nil {
 			return "", err
 		}
 	}
-	lost := clients(slices.DeleteFunc(now.GetRules(), func(rule *pb.AccessRule) bool {
-		return slices.ContainsFunc(stay.GetRules(), func(s *pb.AccessRule) bool { return s.GetId() == rule.GetId() })
+	lost := formatClients(slices.DeleteFunc(current.GetRules(), func(rule *pb.AccessRule) bool {
+		return slices.ContainsFunc(remaining.GetRules(), func(s *pb.AccessRule) bool { return s.GetId() == rule.GetId() })
 	}))
 	if lost == "" {
 		return "", nil
@@ -245,8 +246,8 @@ func (r *request) confirmLoss(ctx context.Context, target *pb.AccessTarget, rule
 	return "; these clients lose access: " + lost, r.confirm(ctx, false, "%s: these clients lose access and their passwords: %s", targetRef(target), lost)
 }
 
-// clients names whom rules let in.
-func clients(rules []*pb.AccessRule) string {
+// formatClients returns a comma-separated list of the clients that the rules grant access to.
+func formatClients(rules []*pb.AccessRule) string {
 	var names []string
 	for _, rule := range rules {
 		if !cairn.RuleState(rule.GetState()).Denied() {
@@ -256,32 +257,33 @@ func clients(rules []*pb.AccessRule) string {
 	return strings.Join(names, ", ")
 }
 
-func (a *App) accessList() *cobra.Command {
-	return a.command(spec{
-		use: "list", args: []arg{shareArg}, short: "List the clients that have access to a share", takes: prints | inProject | reads,
-		run: func(ctx context.Context, r *request, args []string) error {
-			return listAccess(ctx, r, r.target(args[0], ""))
+func (a *App) newAccessListCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "list", args: []arg{shareArg}, short: "List the clients that have access to a share", features: withOutput | withProject | withStale,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			return listAccess(ctx, r, r.accessTarget(args[0], ""))
 		},
 	})
 }
 
-func listAccess(ctx context.Context, r *request, target *pb.AccessTarget) error {
-	answer, err := r.ListAccess(ctx, &pb.ListAccessRequest{Target: target, Read: r.read()})
+func listAccess(ctx context.Context, r *runner, target *pb.AccessTarget) error {
+	resp, err := r.ListAccess(ctx, &pb.ListAccessRequest{Target: target, Read: r.readOptions()})
 	if err != nil {
 		return err
 	}
-	return r.print(ruleView.list(answer.GetRules(), "no rules: no client has access to "+targetRef(target)))
+	return r.print(ruleView.listResult(resp.GetRules(), "no rules: no client has access to "+targetRef(target)))
 }
 
-// waitForRules is waitFor, and returns the rules of the target as they are afterwards, or else known.
-func (r *request) waitForRules(ctx context.Context, target *pb.AccessTarget, known []*pb.AccessRule, request, response proto.Message) ([]*pb.AccessRule, error) {
-	waiting := r.waitFor(ctx, targetRef(target), request, response)
-	if failed := (*client.TaskError)(nil); !r.waits() || waiting != nil && !errors.As(waiting, &failed) {
-		return known, waiting
+// waitForRules waits like waitFor and returns the target's updated rules. It returns known if it
+// does not wait or cannot fetch them.
+func (r *runner) waitForRules(ctx context.Context, target *pb.AccessTarget, known []*pb.AccessRule, request, response proto.Message) ([]*pb.AccessRule, error) {
+	waitErr := r.waitFor(ctx, targetRef(target), request, response)
+	if failed := (*client.TaskError)(nil); !r.shouldWait() || waitErr != nil && !errors.As(waitErr, &failed) {
+		return known, waitErr
 	}
-	now, err := r.ListAccess(ctx, &pb.ListAccessRequest{Target: target})
+	current, err := r.ListAccess(ctx, &pb.ListAccessRequest{Target: target})
 	if err != nil {
-		return known, cmp.Or(waiting, err)
+		return known, cmp.Or(waitErr, err)
 	}
-	return now.GetRules(), waiting
+	return current.GetRules(), waitErr
 }

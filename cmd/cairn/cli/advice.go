@@ -7,8 +7,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// causeAdvice translates what the server's message recommends into commands and flags. {name} is
-// an argument of the cause.
+// causeAdvice maps each error cause to the CLI command or flag that resolves it. A placeholder such
+// as {name} stands for an argument of the cause.
 var causeAdvice = map[cairn.Cause]string{
 	cairn.CauseDeleted:           "run: `cairn {kind} restore {name} --project {project}`",
 	cairn.CauseNotInBin:          "see: `cairn {kind} list --deleted --project {project}`",
@@ -31,7 +31,7 @@ var causeAdvice = map[cairn.Cause]string{
 	cairn.CauseSeveralReplicas:   "use `cairn replica remove` and `cairn replica add`",
 	cairn.CauseDiverged:          "see: `cairn replica list {resource} --diverged --project {project}`",
 	cairn.CauseReplicaCorrupt:    "run: `cairn replica resync {resource} {node} --project {project}`",
-	cairn.CauseNeedsForce:        "--force forces it",
+	cairn.CauseNeedsForce:        "add --force to proceed anyway",
 	cairn.CauseForcedDryRun:      "leave out --force or --dry-run, and see: `cairn replica list`",
 	cairn.CauseNoOrphan:          "see: `cairn pool objects {pool}`",
 	cairn.CauseOrphanKind:        "use `cairn {kind} manage`",
@@ -54,9 +54,9 @@ func adviceFor(err error) string {
 	cause, args := cairn.CauseOf(err)
 	isComplete := true
 	advice := placeholder.ReplaceAllStringFunc(causeAdvice[cause], func(name string) string {
-		value := oneLine(args[strings.Trim(name, "{}")])
+		value := sanitizeLine(args[strings.Trim(name, "{}")])
 		isComplete = isComplete && value != ""
-		return shellWord(value)
+		return shellQuote(value)
 	})
 	if !isComplete {
 		return ""

@@ -13,7 +13,8 @@ import (
 	"github.com/cairn-storage/cairn/rpc/errs"
 )
 
-// TestAdviceParses: each command in an advice exists and accepts its flags and arguments.
+// TestAdviceParses checks that each command suggested in causeAdvice exists and accepts its flags
+// and arguments.
 func TestAdviceParses(t *testing.T) {
 	var hasFlag func(cmd *cobra.Command, name string) bool
 	hasFlag = func(cmd *cobra.Command, name string) bool {
@@ -36,12 +37,12 @@ func TestAdviceParses(t *testing.T) {
 				t.Errorf("%s: the advice uses an argument that the cause lacks", cause)
 			}
 			for _, match := range flags.FindAllStringSubmatch(commands.ReplaceAllString(advice, ""), -1) {
-				if !hasFlag((&App{}).root(), match[1]) {
+				if !hasFlag((&App{}).newRootCmd(), match[1]) {
 					t.Errorf("%s: no command has %s", cause, match[0])
 				}
 			}
 			for _, match := range commands.FindAllStringSubmatch(advice, -1) {
-				if err := parseAdvice(match[1], strings.HasPrefix(advice, "run: ")); err != nil {
+				if err := parseSuggestedCommand(match[1], strings.HasPrefix(advice, "run: ")); err != nil {
 					t.Errorf("%s: %s: %v", cause, match[0], err)
 				}
 			}
@@ -49,8 +50,8 @@ func TestAdviceParses(t *testing.T) {
 	}
 }
 
-func parseAdvice(line string, isComplete bool) error {
-	cmd, rest, err := (&App{}).root().Find(strings.Fields(line))
+func parseSuggestedCommand(line string, isComplete bool) error {
+	cmd, rest, err := (&App{}).newRootCmd().Find(strings.Fields(line))
 	if err != nil {
 		return err
 	}
@@ -76,7 +77,7 @@ func TestAdviceInErrorLine(t *testing.T) {
 		"newer server":     {cairn.Cause("FUTURE").Wrap(attached), "remove what depends on it first"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := errorLine(errs.FromStatus(errs.ToStatus(test.err))); got != "cairn: "+attached.Error()+"; "+test.want {
+			if got := formatError(errs.FromStatus(errs.ToStatus(test.err))); got != "cairn: "+attached.Error()+"; "+test.want {
 				t.Errorf("got %s", got)
 			}
 		})

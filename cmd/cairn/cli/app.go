@@ -1,9 +1,9 @@
-// Package cli is Cairn's command line: it turns arguments into calls of the API, waits for what was asked, and prints the
-// answer as a table, JSON or YAML. Output, exit codes and error lines are a contract that scripts rely on; golden files hold
-// them.
+// Package cli implements Cairn's command line. It turns arguments into API calls, waits for the
+// resulting tasks, and prints responses as tables, JSON or YAML. Scripts rely on the output, exit
+// codes and error lines, so golden files pin them.
 //
-// It does not know Raft, the state machine or drivers, and it decides nothing: every rule is the server's. The two commands
-// that run servers hand over to cmd/cairn/node and cmd/cairn/dev.
+// The package knows nothing of Raft, the state machine or drivers, and the server enforces every
+// rule. The two commands that run servers delegate to cmd/cairn/node and cmd/cairn/dev.
 package cli
 
 import (
@@ -20,31 +20,34 @@ import (
 	"github.com/cairn-storage/cairn/rpc/client"
 )
 
-// App is the command line with what it needs of the process around it.
+// App is the CLI application. Its fields supply the process environment, so tests can replace it.
 type App struct {
 	Getenv func(string) string
 	Stdin  io.Reader
 	Stdout io.Writer
 	Stderr io.Writer
-	// Terminal reports whether one of the three streams is a terminal: questions are asked, and progress is shown, only there.
+	// Terminal reports whether a standard stream is a terminal. Prompts and live progress appear
+	// only on terminals.
 	Terminal func(stream any) bool
 	Now      func() time.Time
-	// Hostname is the name of this machine, as which it attaches volumes.
+	// Hostname returns this machine's name, the default host for volume attachments.
 	Hostname func() (string, error)
-	// Initiator is the name of this machine's iSCSI initiator, as which it attaches volumes that are served over iSCSI.
+	// Initiator returns this machine's iSCSI initiator name, the default for iSCSI attachments.
 	Initiator func() (string, error)
 	// Dial connects to a cluster.
 	Dial func(client.Config) (*client.Client, error)
 
-	// prepareServer changes process-wide settings. It is nil where the App does not own the process.
+	// prepareServer changes process-wide settings. It is nil where the App does not own the
+	// process.
 	prepareServer func() error
 }
 
-// Main runs one command of the process and returns its exit code. Cancelling ctx interrupts it.
+// Main runs the command in args and returns the process's exit code. Cancelling ctx interrupts the
+// command.
 func Main(ctx context.Context, args []string, getenv func(string) string, stdin io.Reader, stdout, stderr io.Writer) int {
 	app := &App{
 		Getenv: getenv, Stdin: stdin, Stdout: stdout, Stderr: stderr,
-		Terminal: isTerminal, Now: time.Now, Hostname: os.Hostname, Initiator: machineInitiator, Dial: client.Dial,
+		Terminal: isTerminal, Now: time.Now, Hostname: os.Hostname, Initiator: readInitiatorName, Dial: client.Dial,
 		prepareServer: process.PrepareServer,
 	}
 	return app.Run(ctx, args)
@@ -55,10 +58,10 @@ func isTerminal(stream any) bool {
 	return ok && term.IsTerminal(int(file.Fd()))
 }
 
-// Run runs one command. An error is one line on stderr.
+// Run runs the command in args and returns its exit code. It prints an error as one line on stderr.
 func (a *App) Run(ctx context.Context, args []string) int {
-	root := a.root()
-	root.SetArgs(append([]string{}, args...)) // cobra takes nil for "the arguments of the process"
+	root := a.newRootCmd()
+	root.SetArgs(append([]string{}, args...)) // Given nil, cobra would use os.Args.
 	root.SetIn(a.Stdin)
 	root.SetOut(a.Stdout)
 	root.SetErr(a.Stderr)
@@ -66,17 +69,17 @@ func (a *App) Run(ctx context.Context, args []string) int {
 	if err == nil {
 		return exitOK
 	}
-	if exit, ok := errors.AsType[*statusExit](err); ok {
+	if exit, ok := errors.AsType[*exitCodeError](err); ok {
 		if exit.err != nil {
-			fmt.Fprintln(a.Stderr, errorLine(exit.err))
+			fmt.Fprintln(a.Stderr, formatError(exit.err))
 		}
 		return exit.code
 	}
-	fmt.Fprintln(a.Stderr, errorLine(err))
+	fmt.Fprintln(a.Stderr, formatError(err))
 	return exitCode(err)
 }
 
-// notef writes a line for people. Results never go this way.
+// notef prints a one-line message for the user on stderr. Results go to stdout instead.
 func (a *App) notef(format string, args ...any) {
-	fmt.Fprintln(a.Stderr, oneLine(fmt.Sprintf(format, args...)))
+	fmt.Fprintln(a.Stderr, sanitizeLine(fmt.Sprintf(format, args...)))
 }

@@ -24,53 +24,54 @@ func (f *manifestFlags) register(cmd *cobra.Command, prune string) {
 	cmd.Flags().BoolVar(&f.options.Prune, "prune", false, prune)
 }
 
-func (a *App) apply() *cobra.Command {
+func (a *App) newApplyCmd() *cobra.Command {
 	var f manifestFlags
-	cmd := a.command(spec{
-		use: "apply", short: "Create and change what a file declares", takes: inProject | mutates | waits | destroys,
-		long: `Create and change the types, quotas, shares, volumes, groups, access rules and schedules that a YAML file declares.
-cairn export writes such a file. The command checks all of it before the first change, and prints each change. If it is
-interrupted, repeat it. Passwords of new users are shown only once.
+	cmd := a.newCommand(commandSpec{
+		use: "apply", short: "Create and update resources from a YAML file", features: withProject | withDryRun | withWait | withConfirm,
+		long: `Create and update the types, quotas, shares, volumes, groups, access rules and schedules that a YAML file declares.
+cairn export writes such a file. The command validates the whole file before the first change, and prints each change.
+If it is interrupted, repeat it. Passwords of new users are shown only once.
 
-Nothing is deleted without --prune, which asks first; without a terminal, pass --yes. It covers the lists that the file has
-for a project (shares, volumes, groups), and the rules, schedules, metadata and members of what the file declares. It deletes
-types only with --project '*'.`,
+Nothing is deleted without --prune, which asks first; without a terminal, pass --yes. Pruning applies to the lists that
+the file contains for a project (shares, volumes, groups), and to the rules, schedules, metadata and members of declared
+resources. It deletes types only with --project '*'.`,
 		example: `
 echo 'shares: [{name: docs, size: 10G}]' | cairn apply -f -
 cairn apply -f web.yaml --prune`,
-		run: func(ctx context.Context, r *request, _ []string) error { return r.applyFiles(ctx, f) },
+		run: func(ctx context.Context, r *runner, _ []string) error { return r.applyFiles(ctx, f) },
 	})
-	f.register(cmd, "also delete what the file does not declare")
+	f.register(cmd, "also delete resources that the file does not declare")
 	cmd.Flags().BoolVar(&f.options.Snapshots, "snapshots", false, "with --prune: also delete shares, volumes and groups that have snapshots")
 	return cmd
 }
 
-// exitDiffers is the exit code of cairn diff for differences, as in diff(1).
+// exitDiffers is the exit code of cairn diff when there are differences, as in diff(1).
 const exitDiffers = 1
 
-func (a *App) diff() *cobra.Command {
+func (a *App) newDiffCmd() *cobra.Command {
 	var f manifestFlags
-	cmd := a.command(spec{
-		use: "diff", short: "Show what cairn apply would change", takes: inProject | endless,
-		long: `Show what cairn apply would change, one line for each change: + creates, ~ updates, and - deletes. It only reads;
-cairn apply --dry-run also has the cluster check permissions, quotas and capacity.
+	cmd := a.newCommand(commandSpec{
+		use: "diff", short: "Show what cairn apply would change", features: withProject | noDeadline,
+		long: `Show what cairn apply would change, one line for each change: + creates, ~ updates, and - deletes. The command only
+reads; cairn apply --dry-run also checks permissions, quotas and capacity.
 
-Exit codes: 0 no differences; 1 differences; 2 or more an error, as with other commands, except that 2 replaces their 1.`,
+Exit codes: 0 no differences; 1 differences; 2 or more an error, as for other commands, except that general errors exit
+with 2 instead of 1.`,
 		example: "cairn diff -f web.yaml --prune",
-		run: func(ctx context.Context, r *request, _ []string) error {
+		run: func(ctx context.Context, r *runner, _ []string) error {
 			want, err := r.readManifest(ctx, f)
 			if err != nil {
 				return err
 			}
-			plan, err := r.compare(ctx, want, f.options)
+			plan, err := r.planChanges(ctx, want, f.options)
 			if err != nil {
 				return err
 			}
 			if err := r.printChanges(plan.Changes...); err != nil {
 				return err
 			}
-			if r.noteRetained(plan); len(plan.Changes) > 0 {
-				return &statusExit{code: exitDiffers}
+			if r.reportUndeclaredResources(plan); len(plan.Changes) > 0 {
+				return &exitCodeError{code: exitDiffers}
 			}
 			return nil
 		},
@@ -79,15 +80,15 @@ Exit codes: 0 no differences; 1 differences; 2 or more an error, as with other c
 	run := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		err := run(cmd, args)
-		if _, differs := errors.AsType[*statusExit](err); !differs && exitCode(err) == exitDiffers {
-			return &statusExit{code: exitUsage, err: err}
+		if _, differs := errors.AsType[*exitCodeError](err); !differs && exitCode(err) == exitDiffers {
+			return &exitCodeError{code: exitUsage, err: err}
 		}
 		return err
 	}
 	return cmd
 }
 
-func (r *request) readManifest(ctx context.Context, f manifestFlags) (*manifest.Manifest, error) {
+func (r *runner) readManifest(ctx context.Context, f manifestFlags) (*manifest.Manifest, error) {
 	if len(f.files) == 0 {
 		return nil, usagef("-f is missing; give a file, or - for stdin")
 	}
@@ -106,7 +107,8 @@ func (r *request) readManifest(ctx context.Context, f manifestFlags) (*manifest.
 	return manifest.Parse(manifest.Scope{Default: project, IsExclusive: r.flags.project != "" && project != manifest.AllProjects}, files...)
 }
 
-// readManifestFile abandons a read from a terminal or pipe when ctx ends; the process exits then.
+// readManifestFile reads a manifest from path, or from stdin for "-". If ctx is cancelled, it
+// abandons a blocked read, because the process is about to exit.
 func (a *App) readManifestFile(ctx context.Context, path string) (manifest.File, error) {
 	name := path
 	if path == "-" {
@@ -134,13 +136,13 @@ func (a *App) readManifestFile(ctx context.Context, path string) (manifest.File,
 		return manifest.File{}, fmt.Errorf("%s: %w", name, ctx.Err())
 	case err := <-done:
 		if err != nil {
-			return manifest.File{}, usagef("%s: %v; -f wants a YAML file, or - for stdin", name, cause(err))
+			return manifest.File{}, usagef("%s: %v; -f wants a YAML file, or - for stdin", name, unwrapPathError(err))
 		}
 		return manifest.File{Name: name, Data: data}, nil
 	}
 }
 
-func (r *request) compare(ctx context.Context, want *manifest.Manifest, o manifest.Options) (*manifest.Plan, error) {
+func (r *runner) planChanges(ctx context.Context, want *manifest.Manifest, o manifest.Options) (*manifest.Plan, error) {
 	listing, err := r.listProjects(ctx, want.Projects()...)
 	if err != nil {
 		return nil, err
@@ -149,7 +151,7 @@ func (r *request) compare(ctx context.Context, want *manifest.Manifest, o manife
 	return manifest.Compare(want, manifest.Current(listing), o)
 }
 
-func (r *request) applyFiles(ctx context.Context, f manifestFlags) error {
+func (r *runner) applyFiles(ctx context.Context, f manifestFlags) error {
 	if f.options.Snapshots && !f.options.Prune {
 		return usagef("apply: --snapshots needs --prune")
 	}
@@ -157,7 +159,7 @@ func (r *request) applyFiles(ctx context.Context, f manifestFlags) error {
 	if err != nil {
 		return err
 	}
-	plan, err := r.compare(ctx, want, f.options)
+	plan, err := r.planChanges(ctx, want, f.options)
 	if err != nil {
 		return err
 	}
@@ -165,30 +167,30 @@ func (r *request) applyFiles(ctx context.Context, f manifestFlags) error {
 		if err := r.waitForBusy(ctx, plan.Busy); err != nil {
 			return err
 		}
-		if plan, err = r.compare(ctx, want, f.options); err != nil {
+		if plan, err = r.planChanges(ctx, want, f.options); err != nil {
 			return err
 		}
 	}
 	for _, c := range plan.Changes {
-		if _, err := r.send(ctx, c, true); err != nil && !c.Expects(err) {
+		if _, err := r.sendChange(ctx, c, true); err != nil && !c.Expects(err) {
 			return changeError(c, err)
 		}
 	}
-	r.noteRetained(plan)
+	r.reportUndeclaredResources(plan)
 	switch {
 	case len(plan.Changes) == 0:
 		r.notef("no changes")
 		return nil
-	case r.would("make these changes:"):
+	case r.reportDryRun("make these changes:"):
 		return r.printChanges(plan.Changes...)
 	}
 	if err := r.confirmDeletions(ctx, plan.Changes, f.options.Snapshots); err != nil {
 		return err
 	}
-	return r.execute(ctx, plan.Changes)
+	return r.applyChanges(ctx, plan.Changes)
 }
 
-func (r *request) confirmDeletions(ctx context.Context, changes []manifest.Change, withSnapshots bool) error {
+func (r *runner) confirmDeletions(ctx context.Context, changes []manifest.Change, withSnapshots bool) error {
 	var lines []string
 	for _, c := range changes {
 		if c.Action == manifest.Delete {
@@ -198,31 +200,31 @@ func (r *request) confirmDeletions(ctx context.Context, changes []manifest.Chang
 	if len(lines) == 0 || r.flags.change.yes {
 		return nil
 	}
-	what := fmt.Sprintf("--prune: %d of the %d changes are deletions", len(lines), len(changes))
+	prompt := fmt.Sprintf("--prune: %d of the %d changes are deletions", len(lines), len(changes))
 	if withSnapshots {
-		what += ", which include snapshots"
+		prompt += ", which include snapshots"
 	}
-	return r.App.confirm(ctx, true, what, lines...)
+	return r.App.confirm(ctx, true, prompt, lines...)
 }
 
-func (r *request) printChanges(changes ...manifest.Change) error {
+func (r *runner) printChanges(changes ...manifest.Change) error {
 	for _, c := range changes {
-		if _, err := fmt.Fprintln(r.Stdout, oneLine(c.String())); err != nil {
-			return fmt.Errorf("stdout: %w", cause(err))
+		if _, err := fmt.Fprintln(r.Stdout, sanitizeLine(c.String())); err != nil {
+			return fmt.Errorf("stdout: %w", unwrapPathError(err))
 		}
 	}
 	return nil
 }
 
-func (r *request) noteRetained(plan *manifest.Plan) {
+func (r *runner) reportUndeclaredResources(plan *manifest.Plan) {
 	if plan.Retained > 0 {
-		r.notef("not declared, and retained: %d; cairn diff --prune lists them", plan.Retained)
+		r.notef("undeclared resources retained: %d; cairn diff --prune lists them", plan.Retained)
 	}
 }
 
-// changeError names the line of a change that failed.
+// changeError annotates err with the manifest line of the failed change.
 func changeError(c manifest.Change, err error) error {
-	if errors.Is(err, cairn.ErrInvalid) || errors.Is(err, cairn.ErrDenied) { // these do not name the object
+	if errors.Is(err, cairn.ErrInvalid) || errors.Is(err, cairn.ErrDenied) { // These errors do not name the object.
 		err = fmt.Errorf("%s: %w", c.Ref, err)
 	}
 	return c.Wrap(err)

@@ -18,20 +18,21 @@ type sentChange struct {
 	response proto.Message
 }
 
-// execute sends the changes of a stage, and then waits for all of them, so that their tasks
-// overlap. --wait=false skips only the wait after the last stage.
-func (r *request) execute(ctx context.Context, changes []manifest.Change) error {
+// applyChanges sends all changes of a stage before it waits for any, so that their tasks overlap.
+// --wait=false skips only the wait after the last stage.
+func (r *runner) applyChanges(ctx context.Context, changes []manifest.Change) error {
 	waitsAtEnd := r.flags.change.wait
 	var sent []sentChange
 	for i, c := range changes {
-		response, err := r.send(ctx, c, false)
+		response, err := r.sendChange(ctx, c, false)
 		if err == nil {
 			err = r.printSent(c, response)
 		}
 		if err != nil {
-			return r.stopped(i, changes, changeError(c, err))
+			return r.reportPartialApply(i, changes, changeError(c, err))
 		}
-		if _, isCopy := response.(*pb.AddReplicaResponse); !isCopy { // that may take hours, and blocks nothing
+		// Do not wait for a new replica: copying may take hours, and no later change depends on it.
+		if _, isCopy := response.(*pb.AddReplicaResponse); !isCopy {
 			sent = append(sent, sentChange{c, response})
 		}
 		isLast := i == len(changes)-1
@@ -41,7 +42,7 @@ func (r *request) execute(ctx context.Context, changes []manifest.Change) error 
 		r.flags.change.wait = waitsAtEnd || !isLast
 		for _, one := range sent {
 			if err := r.waitFor(ctx, one.Ref, one.Request, one.response); err != nil {
-				return r.stopped(i+1, changes, one.Wrap(err))
+				return r.reportPartialApply(i+1, changes, one.Wrap(err))
 			}
 		}
 		sent = nil
@@ -49,9 +50,9 @@ func (r *request) execute(ctx context.Context, changes []manifest.Change) error 
 	return nil
 }
 
-// waitForBusy waits for work that started before this command, even with --wait=false, because
-// the plan depends on its result.
-func (r *request) waitForBusy(ctx context.Context, shares []*pb.Share) error {
+// waitForBusy waits for tasks that started before this command. It waits even with --wait=false,
+// because the plan depends on their results.
+func (r *runner) waitForBusy(ctx context.Context, shares []*pb.Share) error {
 	defer func(wait bool) { r.flags.change.wait = wait }(r.flags.change.wait)
 	r.flags.change.wait = true
 	for _, s := range shares {
@@ -72,24 +73,24 @@ func (r *request) waitForBusy(ctx context.Context, shares []*pb.Share) error {
 	return nil
 }
 
-func (r *request) stopped(sent int, changes []manifest.Change, err error) error {
+func (r *runner) reportPartialApply(sent int, changes []manifest.Change, err error) error {
 	r.notef("%d of %d changes were sent; repeat the command to continue", sent, len(changes))
 	return err
 }
 
-// printSent prints a change with its password, which is in this response and nowhere else.
-func (r *request) printSent(c manifest.Change, response proto.Message) error {
+// printSent prints a sent change along with any new password, which only this response contains.
+func (r *runner) printSent(c manifest.Change, response proto.Message) error {
 	if allowed, ok := response.(*pb.AllowAccessResponse); ok && allowed.GetPassword() != nil {
 		r.notef("warning: a password is shown only once; save it now")
 		c.What += fmt.Sprintf(", login %s, password %s", allowed.GetPassword().GetWho(), allowed.GetPassword().GetPassword())
-		_, err := fmt.Fprintln(r.Stdout, c) // not oneLine, which may cut a long line
+		_, err := fmt.Fprintln(r.Stdout, c) // Avoid sanitizeLine, which may truncate the password.
 		return err
 	}
 	return r.printChanges(c)
 }
 
-// send calls the method that takes the change's request.
-func (r *request) send(ctx context.Context, c manifest.Change, dryRun bool) (proto.Message, error) {
+// sendChange calls the API method that matches the type of the change's request.
+func (r *runner) sendChange(ctx context.Context, c manifest.Change, dryRun bool) (proto.Message, error) {
 	message := proto.Clone(c.Request).ProtoReflect()
 	message.Set(message.Descriptor().Fields().ByName("mutation"), protoreflect.ValueOfMessage((&pb.Mutation{DryRun: dryRun}).ProtoReflect()))
 	switch in := message.Interface().(type) {

@@ -12,20 +12,21 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func (a *App) backupRestore() *cobra.Command {
+func (a *App) newBackupRestoreCmd() *cobra.Command {
 	in := &pb.RestoreBackupRequest{}
-	var bytes size
-	cmd := a.command(spec{
+	var bytes sizeFlag
+	cmd := a.newCommand(commandSpec{
 		use: "restore", args: backupArgs, short: "Create a share from a backup",
 		long: `Create a share or volume from a backup. Nothing is overwritten. If BACKUP matches several, the newest is used.
 
-The server runs the restore, also if this command is interrupted. Meanwhile the share has the status restoring. If the restore fails, the share is deleted.
-A full share needs extra space while it is restored: unless --size is given, the server adds that space and removes it afterwards.
-No client has access to the new share: see cairn access allow.
+The server runs the restore, which continues if this command is interrupted. Meanwhile the share has the status
+restoring. If the restore fails, the share is deleted. A full share needs extra space while it is restored: unless
+--size is given, the server adds that space and removes it afterwards. No client has access to the new share: see cairn
+access allow.
 ` + backupArgsHelp,
-		example: "cairn backup restore offsite docs@2026-12-22 --as docs2",
-		takes:   prints | inProject | waits | endless,
-		run: func(ctx context.Context, r *request, args []string) error {
+		example:  "cairn backup restore offsite docs@2026-12-22 --as docs2",
+		features: withOutput | withProject | withWait | noDeadline,
+		run: func(ctx context.Context, r *runner, args []string) error {
 			in.Size, in.Repository, in.NoWait = int64(bytes), args[0], true
 			return restoreBackup(ctx, r, in, args[1])
 		},
@@ -33,14 +34,14 @@ No client has access to the new share: see cairn access allow.
 	cmd.Flags().StringVar(&in.Name, "as", "", "`NAME` of the new share (default: its name in the backup)")
 	cmd.Flags().Var(&bytes, "size", "size, such as 10GiB (default: as in the backup)")
 	cmd.Flags().StringVar(&in.Type, "type", "", "share type (default: as in the backup)")
-	cmd.Flags().StringVar(&in.Protocol, "proto", "", "how clients reach it (default: as in the backup)")
-	mustComplete(cmd, "type", a.completeFlag(completeTypes))
+	cmd.Flags().StringVar(&in.Protocol, "proto", "", "access protocol (default: as in the backup)")
+	mustRegisterCompletion(cmd, "type", a.completeFlag(completeTypes))
 	cmd.ValidArgsFunction = cobra.NoFileCompletions
 	return cmd
 }
 
-func restoreBackup(ctx context.Context, r *request, in *pb.RestoreBackupRequest, text string) (err error) {
-	if in.Backup, _, err = r.backupNamed(ctx, in.GetRepository(), text); err != nil {
+func restoreBackup(ctx context.Context, r *runner, in *pb.RestoreBackupRequest, text string) (err error) {
+	if in.Backup, _, err = r.findNewestBackup(ctx, in.GetRepository(), text); err != nil {
 		return err
 	}
 	n := fileShares
@@ -49,31 +50,32 @@ func restoreBackup(ctx context.Context, r *request, in *pb.RestoreBackupRequest,
 		n = volumes
 	}
 	if in.GetName() != "" {
-		name = bare(n.kind, in.GetName())
+		name = trimKind(n.kind, in.GetName())
 	}
 	if err := cairn.CheckName(string(n.kind), name); err != nil {
 		return err
 	}
 	in.Name, in.Id, in.Project = name, in.GetBackup().GetId(), in.GetBackup().GetProject()
-	answer, err := r.RestoreBackup(ctx, in)
+	resp, err := r.RestoreBackup(ctx, in)
 	switch {
 	case errors.Is(err, cairn.ErrExists):
-		return &sentenceError{fmt.Sprintf("%s: exists and is not overwritten; choose another name with --as", n.ref(name)), cairn.ErrExists}
-	case errors.Is(err, cairn.ErrInvalid) && strings.Contains(err.Error(), "name or ID is missing"): // an earlier release ignores the name
-		return &sentenceError{"backup restore: a node runs an earlier release; finish the upgrade, or use the client of that release", cairn.ErrUpgrade}
+		return &messageError{fmt.Sprintf("%s: exists and is not overwritten; choose another name with --as", n.ref(name)), cairn.ErrExists}
+	case errors.Is(err, cairn.ErrInvalid) && strings.Contains(err.Error(), "name or ID is missing"):
+		// Servers of an earlier release ignore the Name field and then report it as missing.
+		return &messageError{"backup restore: a node runs an earlier release; finish the upgrade, or use the client of that release", cairn.ErrUpgrade}
 	case err != nil:
 		return err
-	case !r.waits():
-		return r.print(shareView.row(answer.GetShare()))
+	case !r.shouldWait():
+		return r.print(shareView.rowResult(resp.GetShare()))
 	}
-	task, err := r.waitTask(ctx, n.ref(name), answer.GetTask())
+	task, err := r.waitTask(ctx, n.ref(name), resp.GetTask())
 	if err != nil {
 		return err
 	}
-	r.warn(task.GetWarnings())
+	r.printWarnings(task.GetWarnings())
 	restored, err := r.GetShare(ctx, &pb.GetShareRequest{Share: task.GetShare()})
 	if err != nil {
 		return err
 	}
-	return r.print(shareView.row(restored.GetShare()))
+	return r.print(shareView.rowResult(restored.GetShare()))
 }

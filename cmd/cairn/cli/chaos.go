@@ -24,42 +24,44 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// chaosFlags are those of chaos run.
+// chaosFlags holds the flags of cairn chaos run.
 type chaosFlags struct {
 	nodes    int
 	duration time.Duration
 	settle   time.Duration
 	faults   []string
-	// protocols are those that records are written over.
+	// protocols lists the protocols over which clients write records.
 	protocols []string
 	seed      uint64
 	earlier   string
 	report    string
 	existing  bool
 	addr      string
-	// dir and isolated are for the process that is started in namespaces of its own.
+	// dir and isolated are hidden flags for the child process that runs in its own namespaces.
 	dir      string
 	isolated bool
 }
 
-func (a *App) chaos() *cobra.Command {
-	return a.group("chaos", "Test a cluster by breaking it on purpose", a.chaosRun())
+func (a *App) newChaosCmd() *cobra.Command {
+	return a.newParentCommand("chaos", "Test a cluster by breaking it on purpose", a.newChaosRunCmd())
 }
 
-func (a *App) chaosRun() *cobra.Command {
+func (a *App) newChaosRunCmd() *cobra.Command {
 	var f chaosFlags
 	cmd := &cobra.Command{
 		Use: "run", Short: "Run clients and inject faults, then check that every guarantee held",
 		Example: "  cairn chaos run --nodes 5 --duration 60s --report chaos-report\n  cairn chaos run --faults kill,partition --seed 7\n  cairn chaos run --existing --duration 30s",
-		Long: `Start a cluster of real server processes on this machine and run clients that use the whole API and write numbered records
-to shares. Inject faults meanwhile, repair them, and then check: the API is linearizable, no two replicas were writable at
-once, no acknowledged write is lost beyond what a failover reported, snapshots are complete, disks match the state, all nodes
-agree, everything settles, access rules hold, events have no gaps, and each token worked once. One seed determines topology,
-traffic, faults and times; it is printed first. As root, servers get their own networks and disks, in namespaces that end
-with the run, and with Ganesha and btrfs one share is served over NFS. The command lists what it cannot do on this machine.
+		Long: `Start a cluster of real server processes on this machine and run clients that use the whole API and write numbered
+records to shares. Inject faults meanwhile, repair them, and then check: the API is linearizable, no two replicas were
+writable at once, no acknowledged write is lost beyond what a failover reported, snapshots are complete, disks match the
+state, all nodes agree, everything settles, access rules hold, events have no gaps, and each idempotency token took
+effect once. One seed determines topology, traffic, faults and times; it is printed first. As root, servers get their
+own networks and disks, in namespaces that are removed after the run, and with Ganesha and btrfs one share is served
+over NFS. The command lists what it skips on this machine.
 
 With --existing the clients use the cluster of the client configuration, in projects of their own whose names begin with
-chaos-SEED; afterwards they delete what they created. The only faults there are those that --faults names, out of: transfer, drain.
+chaos-SEED; afterwards they delete what they created. No faults are injected there unless --faults names them; only
+transfer and drain are possible.
 
 Exit code 0 means that every check passed.
 
@@ -73,14 +75,14 @@ Faults: ` + strings.Join(chaosfault.Names(), ", ") + ".",
 			if f.nodes < 1 || f.nodes > dev.MaxNodes || f.duration <= 0 || f.settle <= 0 {
 				return usagef("chaos run: want --nodes from 1 to %d, and --duration and --settle above 0", dev.MaxNodes)
 			}
-			if err := among("--protocols", f.protocols, []string{"webdav", "nfs", "nbd"}); err != nil {
+			if err := checkFlagValues("--protocols", f.protocols, []string{"webdav", "nfs", "nbd"}); err != nil {
 				return err
 			}
-			if err := among("--faults", f.faults, chaosfault.Names()); err != nil {
+			if err := checkFlagValues("--faults", f.faults, chaosfault.Names()); err != nil {
 				return err
 			}
 			if f.earlier != "" {
-				if err := f.mix(cmd.Flags().Changed("protocols")); err != nil {
+				if err := f.setUpMixedVersions(cmd.Flags().Changed("protocols")); err != nil {
 					return err
 				}
 			}
@@ -89,9 +91,9 @@ Faults: ` + strings.Join(chaosfault.Names(), ", ") + ".",
 	}
 	flags := cmd.Flags()
 	flags.IntVar(&f.nodes, "nodes", 3, "number of servers, 1 to 9")
-	flags.DurationVar(&f.duration, "duration", time.Minute, "how long clients work and faults happen")
-	flags.DurationVar(&f.settle, "settle", 30*time.Second, "how long everything may take to settle after the last fault")
-	flags.StringSliceVar(&f.faults, "faults", nil, "only these `FAULTS` (default: all that are possible here)")
+	flags.DurationVar(&f.duration, "duration", time.Minute, "how long to run clients and inject faults")
+	flags.DurationVar(&f.settle, "settle", 30*time.Second, "how long the cluster may take to converge after the last fault")
+	flags.StringSliceVar(&f.faults, "faults", nil, "inject only these `FAULTS` (default: all that this machine supports)")
 	flags.StringSliceVar(&f.protocols, "protocols", chaosProtocols, "`PROTOCOLS` that clients write records over: webdav (always included), nfs, and nbd for a volume")
 	flags.Uint64Var(&f.seed, "seed", 0, "repeat the decisions of the run with this `SEED` (default: random)")
 	flags.StringVar(&f.earlier, "earlier", "", "an earlier version of this `PROGRAM`: servers start with it, and change versions during the run")
@@ -101,17 +103,18 @@ Faults: ` + strings.Join(chaosfault.Names(), ", ") + ".",
 	flags.StringVar(&f.dir, "dir", "", "data directory for the servers")
 	flags.BoolVar(&f.isolated, "isolated", false, "this process has its own namespaces")
 	for _, hidden := range []string{"dir", "isolated"} {
-		_ = flags.MarkHidden(hidden) // was defined in the lines before
+		_ = flags.MarkHidden(hidden) // Cannot fail: the flag is defined above.
 	}
 	return cmd
 }
 
-// mix prepares a run with servers of two versions. Clients can then use only what the earlier one has.
-func (f *chaosFlags) mix(protocols bool) (err error) {
+// setUpMixedVersions configures a run with servers of two versions. Clients are limited to the
+// features of the earlier version.
+func (f *chaosFlags) setUpMixedVersions(hasProtocolsFlag bool) (err error) {
 	switch {
 	case f.existing:
 		return usagef("chaos run: --earlier: starts servers of its own, so it cannot be used with --existing or --addr")
-	case protocols && !slices.Equal(f.protocols, []string{string(cairn.ProtocolWebDAV)}):
+	case hasProtocolsFlag && !slices.Equal(f.protocols, []string{string(cairn.ProtocolWebDAV)}):
 		return usagef("chaos run: --earlier: can only be used with --protocols webdav, which every version has")
 	}
 	f.protocols = []string{string(cairn.ProtocolWebDAV)}
@@ -119,13 +122,13 @@ func (f *chaosFlags) mix(protocols bool) (err error) {
 		f.earlier, err = filepath.Abs(f.earlier)
 	}
 	if err != nil {
-		return usagef("chaos run: --earlier: no program can be started by that name; give a path, such as ./cairn-0.1")
+		return usagef("chaos run: --earlier: executable not found; give a path, such as ./cairn-0.1")
 	}
 	return nil
 }
 
-// among refuses names that a flag does not know.
-func among(flag string, names, known []string) error {
+// checkFlagValues returns a usage error if any of names is not in known.
+func checkFlagValues(flag string, names, known []string) error {
 	for _, name := range names {
 		if !slices.Contains(known, name) {
 			return usagef("chaos run: %s: %q is not one of %s", flag, name, strings.Join(known, ", "))
@@ -134,11 +137,12 @@ func among(flag string, names, known []string) error {
 	return nil
 }
 
-// chaosProtocols are what records are written over unless the user says otherwise. Clusters that exist may have no volumes.
+// chaosProtocols is the default for --protocols. It omits NBD because an existing cluster may not
+// support volumes.
 var chaosProtocols = []string{string(cairn.ProtocolWebDAV), string(cairn.ProtocolNFS)}
 
-// command repeats the run.
-func (f chaosFlags) command() string {
+// commandLine returns the command that reproduces the run.
+func (f chaosFlags) commandLine() string {
 	text := fmt.Sprintf("cairn chaos run --seed %d --duration %s", f.seed, f.duration)
 	if f.existing {
 		text += " --existing"
@@ -159,12 +163,12 @@ func (f chaosFlags) command() string {
 func (a *App) runChaos(ctx context.Context, f chaosFlags) (err error) {
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGTERM)
 	defer stop()
-	program, err := executable()
+	program, err := executablePath()
 	if err != nil {
 		return err
 	}
 	if !f.isolated {
-		fmt.Fprintf(a.Stdout, "seed %d; repeat with: %s\n", f.seed, f.command())
+		fmt.Fprintf(a.Stdout, "seed %d; repeat with: %s\n", f.seed, f.commandLine())
 	}
 	if f.dir == "" && !f.existing {
 		if f.dir, err = os.MkdirTemp("", "cairn-chaos-"); err != nil {
@@ -172,7 +176,7 @@ func (a *App) runChaos(ctx context.Context, f chaosFlags) (err error) {
 		}
 		defer func() { err = errors.Join(err, os.RemoveAll(f.dir)) }()
 		if os.Geteuid() == 0 {
-			return a.isolate(ctx, program, f)
+			return a.runInNamespaces(ctx, program, f)
 		}
 	}
 	cfg := scenarios.Config{
@@ -180,17 +184,18 @@ func (a *App) runChaos(ctx context.Context, f chaosFlags) (err error) {
 		Limits: validate.Limits{Linear: time.Minute, Settle: f.settle}, Out: a.Stdout,
 	}
 	if f.existing {
-		if err := a.existingCluster(f, &cfg); err != nil {
+		if err := a.useExistingCluster(f, &cfg); err != nil {
 			return err
 		}
 	}
 	result, err := scenarios.Run(ctx, cfg)
-	return errors.Join(err, a.showChaos(f, result, err != nil))
+	return errors.Join(err, a.reportChaosResult(f, result, err != nil))
 }
 
-// existingCluster is the one of the client configuration. Without names no fault is done to it.
-func (a *App) existingCluster(f chaosFlags, cfg *scenarios.Config) error {
-	client, err := a.clientConfig(&flags{})
+// useExistingCluster points cfg at the cluster of the client configuration. It disables faults
+// unless --faults names some.
+func (a *App) useExistingCluster(f chaosFlags, cfg *scenarios.Config) error {
+	client, err := a.loadClientConfig(&flags{})
 	if err != nil {
 		return err
 	}
@@ -204,8 +209,8 @@ func (a *App) existingCluster(f chaosFlags, cfg *scenarios.Config) error {
 	return nil
 }
 
-// isolate does the run in a process that has namespaces of its own.
-func (a *App) isolate(ctx context.Context, program string, f chaosFlags) error {
+// runInNamespaces runs the chaos test in a child process with its own mount and network namespaces.
+func (a *App) runInNamespaces(ctx context.Context, program string, f chaosFlags) error {
 	args := []string{
 		"--mount", "--net", "--propagation", "private", "--", program, "chaos", "run", "--isolated", "--dir", f.dir,
 		"--nodes", fmt.Sprint(f.nodes), "--duration", f.duration.String(), "--settle", f.settle.String(), "--seed", fmt.Sprint(f.seed),
@@ -219,7 +224,7 @@ func (a *App) isolate(ctx context.Context, program string, f chaosFlags) error {
 	select {
 	case <-process.Done():
 	case <-ctx.Done():
-		err := errors.Join(ctx.Err(), end(process))
+		err := errors.Join(ctx.Err(), stopProcess(process))
 		if f.report != "" {
 			err = errors.Join(err, copyLogs(f.dir, f.report))
 		}
@@ -231,26 +236,28 @@ func (a *App) isolate(ctx context.Context, program string, f chaosFlags) error {
 	return nil
 }
 
-// endTimeout is how long a run may take to heal everything and to end.
-const endTimeout = 20 * time.Second
+// stopTimeout is how long an interrupted run may take to heal all faults and exit.
+const stopTimeout = 20 * time.Second
 
-// end asks a run to end, and makes it. Killed at once, what it answers for as a file system would have nobody to answer.
-func end(process *tool.Process) error {
+// stopProcess sends SIGTERM to a run and kills it after stopTimeout. An immediate kill would leave
+// the file systems that the run serves mounted without a server.
+func stopProcess(process *tool.Process) error {
 	if err := process.Signal(syscall.SIGTERM); err != nil {
 		return err
 	}
 	select {
 	case <-process.Done():
 		return nil
-	case <-time.After(endTimeout):
+	case <-time.After(stopTimeout):
 		return process.Kill()
 	}
 }
 
-// showChaos prints and writes what came of the run. A run that could not be finished has no verdicts.
-func (a *App) showChaos(f chaosFlags, result scenarios.Result, unfinished bool) error {
+// reportChaosResult prints the result and writes the HTML report. An unfinished run has no
+// verdicts.
+func (a *App) reportChaosResult(f chaosFlags, result scenarios.Result, unfinished bool) error {
 	run := report.Run{
-		Title: f.command(), Cannot: result.Cannot, Notes: result.Notes, History: result.History, Final: result.Final, Verdicts: result.Verdicts,
+		Title: f.commandLine(), Cannot: result.Cannot, Notes: result.Notes, History: result.History, Final: result.Final, Verdicts: result.Verdicts,
 	}
 	for _, step := range result.Plan {
 		run.Plan = append(run.Plan, step.String())
@@ -261,19 +268,19 @@ func (a *App) showChaos(f chaosFlags, result scenarios.Result, unfinished bool) 
 	if err := report.Text(a.Stdout, run); err != nil {
 		return err
 	}
-	bad := result.Violations()
+	violations := result.Violations()
 	if f.report != "" {
 		if err := writeReport(f.report, run); err != nil {
 			return err
 		}
-		if bad > 0 || unfinished {
+		if violations > 0 || unfinished {
 			if err := copyLogs(f.dir, f.report); err != nil {
 				return err
 			}
 		}
 	}
-	if bad > 0 {
-		return fmt.Errorf("chaos: seed %d: %d violations; repeat with: %s: %w", f.seed, bad, f.command(), cairn.ErrCorrupt)
+	if violations > 0 {
+		return fmt.Errorf("chaos: seed %d: %d violations; repeat with: %s: %w", f.seed, violations, f.commandLine(), cairn.ErrCorrupt)
 	}
 	return nil
 }
@@ -290,7 +297,7 @@ func writeReport(dir string, run report.Run) (err error) {
 	return report.HTML(file, run)
 }
 
-// copyLogs saves what the servers said, before their directories are removed.
+// copyLogs saves the server logs to the report directory before the data directories are removed.
 func copyLogs(dir, report string) error {
 	if err := os.MkdirAll(report, 0o755); err != nil {
 		return fmt.Errorf("logs: %w", err)

@@ -18,103 +18,107 @@ import (
 var authorityView = view[*pb.Authority]{
 	ref: func(a *pb.Authority) string { return "ca/" + a.GetFingerprint() },
 	columns: []Column[*pb.Authority]{
-		{Header: "FINGERPRINT", Cell: func(_ format, a *pb.Authority) string { return a.GetFingerprint() }},
-		{Header: "CREATED", Cell: func(f format, a *pb.Authority) string { return f.age(a.GetCreatedAt()) }},
-		{Header: "EXPIRES", Cell: func(f format, a *pb.Authority) string { return f.age(a.GetExpiresAt()) }},
+		{Header: "FINGERPRINT", Cell: func(_ formatter, a *pb.Authority) string { return a.GetFingerprint() }},
+		{Header: "CREATED", Cell: func(f formatter, a *pb.Authority) string { return f.formatAge(a.GetCreatedAt()) }},
+		{Header: "EXPIRES", Cell: func(f formatter, a *pb.Authority) string { return f.formatAge(a.GetExpiresAt()) }},
 	},
 }
 
-func (a *App) clusterCA() *cobra.Command {
-	return a.group("ca", "The certificate authority of the cluster", a.caShow(), a.caReplace(), a.caFinish())
+func (a *App) newClusterCACmd() *cobra.Command {
+	return a.newParentCommand("ca", "The certificate authority of the cluster", a.newCAShowCmd(), a.newCAReplaceCmd(), a.newCAFinishCmd())
 }
 
-func (a *App) caShow() *cobra.Command {
+func (a *App) newCAShowCmd() *cobra.Command {
 	var asPEM bool
-	cmd := a.command(spec{
-		use: "show", short: "Show the CA, or write its certificate for other programs", takes: prints | reads,
-		long: `Show the certificate authority by which clients know the nodes. While it is being replaced there are two, the newer one last.
+	cmd := a.newCommand(commandSpec{
+		use: "show", short: "Show the CA, or write its certificate for other programs", features: withOutput | withStale,
+		long: `Show the certificate authority (CA) that clients use to verify the nodes. During a CA rotation there are two, the newer
+one last.
 
 --pem prints the certificates, for clients of WebDAV, NBD and /metrics.`,
 		example: "cairn cluster ca show --pem > cairn-ca.pem",
-		run: func(ctx context.Context, r *request, _ []string) error {
-			answer, err := r.GetAuthority(ctx, &pb.GetAuthorityRequest{Read: r.read()})
+		run: func(ctx context.Context, r *runner, _ []string) error {
+			resp, err := r.GetAuthority(ctx, &pb.GetAuthorityRequest{Read: r.readOptions()})
 			if err != nil {
 				return err
 			}
-			res := authorityView.list(answer.GetAuthorities(), "")
-			res.many, res.messages = false, []proto.Message{answer}
+			res := authorityView.listResult(resp.GetAuthorities(), "")
+			res.isList, res.messages = false, []proto.Message{resp}
 			table := res.text
 			res.text = func(out *bytes.Buffer, p printer) {
 				if asPEM {
-					for _, authority := range answer.GetAuthorities() {
+					for _, authority := range resp.GetAuthorities() {
 						out.WriteString(authority.GetCertificate())
 					}
 					return
 				}
 				table(out, p)
-				if behind := answer.GetUsersBehind(); len(behind) > 0 {
+				if behind := resp.GetUsersBehind(); len(behind) > 0 {
 					fmt.Fprintf(out, "\nUsers without a certificate of the new CA: %s\n", strings.Join(behind, ", "))
 				}
 			}
 			return r.print(res)
 		},
 	})
-	cmd.Flags().BoolVar(&asPEM, "pem", false, "print the certificates")
+	cmd.Flags().BoolVar(&asPEM, "pem", false, "print the certificates in PEM format")
 	return cmd
 }
 
-func (a *App) caReplace() *cobra.Command {
-	return a.command(spec{
-		use: "replace", short: "Make a new CA beside the old one", takes: prints | mutates,
-		long: `Make a new certificate authority beside the old one. All nodes must be up. Nothing stops working: both count, until you run
-cairn cluster ca finish. Before that, every user runs cairn user refresh, and other clients get both certificates (cairn cluster ca show --pem).`,
-		run: func(ctx context.Context, r *request, _ []string) error {
-			answer, err := r.ReplaceAuthority(ctx, &pb.ReplaceAuthorityRequest{Mutation: r.mutation()})
+func (a *App) newCAReplaceCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "replace", short: "Start a CA rotation", features: withOutput | withDryRun,
+		long: `Start a CA rotation by creating a new certificate authority. All nodes must be up. Nothing stops working: both CAs are
+trusted until you run cairn cluster ca finish. Before that, every user must run cairn user refresh, and other clients
+need both CA certificates (cairn cluster ca show --pem).`,
+		run: func(ctx context.Context, r *runner, _ []string) error {
+			resp, err := r.ReplaceAuthority(ctx, &pb.ReplaceAuthorityRequest{Mutation: r.newMutation()})
 			if err != nil {
 				return err
 			}
-			if !r.would("make a new CA") {
-				r.notef("now every user runs `cairn user refresh`; then run `cairn cluster ca finish`")
+			if !r.reportDryRun("create a new CA") {
+				r.notef("every user must now run `cairn user refresh`; then run `cairn cluster ca finish`")
 			}
-			return r.print(sentence("ca", "CA "+r.decided("added"), answer))
+			return r.print(newMessageResult("ca", "CA "+r.outcomeText("added"), resp))
 		},
 	})
 }
 
-func (a *App) caFinish() *cobra.Command {
+func (a *App) newCAFinishCmd() *cobra.Command {
 	var force bool
-	cmd := a.command(spec{
-		use: "finish", short: "End the old CA", takes: prints | mutates | destroys,
-		long: `Give all nodes certificates of the new CA, and stop trusting the old one. All nodes must be up. Clients that know only the old CA are refused
-from then on, and so are users who did not run cairn user refresh; --force is needed if there are any. Join tokens end, and so do sessions of the console.`,
-		run: func(ctx context.Context, r *request, _ []string) error {
-			if err := r.confirm(ctx, true, "The old CA ends: clients that know only that one lose access"); err != nil {
+	cmd := a.newCommand(commandSpec{
+		use: "finish", short: "Finish a CA rotation and stop trusting the old CA", features: withOutput | withDryRun | withConfirm,
+		long: `Issue certificates from the new CA to all nodes, and stop trusting the old CA. All nodes must be up. Clients that trust
+only the old CA can no longer connect. Users who have not run cairn user refresh lose access; if there are any, the
+command requires --force. Join tokens and console sessions are revoked.`,
+		run: func(ctx context.Context, r *runner, _ []string) error {
+			if err := r.confirm(ctx, true, "the old CA will be retired, and clients that trust only that CA will lose access"); err != nil {
 				return err
 			}
-			answer, err := r.FinishAuthority(ctx, &pb.FinishAuthorityRequest{Mutation: r.mutation(), Force: force})
+			resp, err := r.FinishAuthority(ctx, &pb.FinishAuthorityRequest{Mutation: r.newMutation(), Force: force})
 			if err != nil {
 				return err
 			}
-			if !r.would("end the old CA") {
-				r.notef("run `cairn user refresh` once more, and your client configuration forgets the old CA")
+			if !r.reportDryRun("retire the old CA") {
+				r.notef("run `cairn user refresh` once more to remove the old CA from your client configuration")
 			}
-			return r.print(sentence("ca", "CA "+r.decided("replaced"), answer))
+			return r.print(newMessageResult("ca", "CA "+r.outcomeText("replaced"), resp))
 		},
 	})
-	cmd.Flags().BoolVar(&force, "force", false, "although users lose access")
+	cmd.Flags().BoolVar(&force, "force", false, "finish even if some users lose access")
 	return cmd
 }
 
-func (a *App) userRefresh() *cobra.Command {
-	return a.command(spec{
-		use: "refresh", short: "Bring your client configuration up to date with the cluster's CA", takes: prints | mutates,
-		long: `Bring your client configuration up to date while the cluster's CA is being replaced: the new CA signs your certificate, and the file gets
-the cluster's CA certificates. Key, name and end of your certificate stay as they are. The file is the one that this command uses.`,
-		run: func(ctx context.Context, r *request, _ []string) error { return refreshUser(ctx, r) },
+func (a *App) newUserRefreshCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "refresh", short: "Update your client configuration during a CA rotation", features: withOutput | withDryRun,
+		long: `Update your client configuration during a CA rotation. The new CA signs your certificate, and the cluster's current CA
+certificates are stored in the file. Your key, name and expiry date do not change. The command rewrites the
+configuration file that it connects with.`,
+		run: func(ctx context.Context, r *runner, _ []string) error { return refreshUser(ctx, r) },
 	})
 }
 
-func refreshUser(ctx context.Context, r *request) (err error) {
+func refreshUser(ctx context.Context, r *runner) (err error) {
 	path, err := r.clientConfigPath(r.flags)
 	if err == nil {
 		path, err = filepath.EvalSymlinks(path)
@@ -122,24 +126,25 @@ func refreshUser(ctx context.Context, r *request) (err error) {
 	if err != nil {
 		return err
 	}
-	cfg, err := client.LoadConfig(path) // without what flags and the environment have changed
+	// Reload the file, so that overrides from flags and the environment are not written back.
+	cfg, err := client.LoadConfig(path)
 	if err != nil {
 		return err
 	}
-	file, err := openSecret(path, true)
+	file, err := openSecretFile(path, true)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, file.close()) }()
-	answer, err := r.RefreshUser(ctx, &pb.RefreshUserRequest{Mutation: r.mutation(), Certificate: string(cfg.Certificate)})
+	resp, err := r.RefreshUser(ctx, &pb.RefreshUserRequest{Mutation: r.newMutation(), Certificate: string(cfg.Certificate)})
 	if err != nil {
 		return err
 	}
-	if !r.would("write %s", path) {
-		cfg.Certificate, cfg.CA = []byte(answer.GetCertificate()), []byte(answer.GetCa())
+	if !r.reportDryRun("write %s", path) {
+		cfg.Certificate, cfg.CA = []byte(resp.GetCertificate()), []byte(resp.GetCa())
 		if err := file.commit(cfg.TOML()); err != nil {
 			return err
 		}
 	}
-	return r.print(sentence(path, path+" "+r.decided("refreshed"), answer))
+	return r.print(newMessageResult(path, path+" "+r.outcomeText("refreshed"), resp))
 }

@@ -15,18 +15,18 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-func (a *App) clusterRecover() *cobra.Command {
+func (a *App) newClusterRecoverCmd() *cobra.Command {
 	var lost []string
 	var yes, dryRun bool
-	cmd := a.localFile(&cobra.Command{
-		Use: "recover", Short: "Continue without lost nodes when too few are left to elect a leader",
+	cmd := a.newLocalCommandWithPath(&cobra.Command{
+		Use: "recover", Short: "Recover from the permanent loss of quorum",
 		Example: "  systemctl stop cairn\n  cairn cluster recover --config /etc/cairn/cairn.toml --lost n2,n3\n  systemctl start cairn",
-		Long: `Continue without nodes that are lost for good, when too few voters are left to elect a leader. Stop the server of a remaining
+		Long: `Continue without permanently lost nodes when too few voters are left to elect a leader. Stop the server of a remaining
 node and run this command there. The servers of all other remaining nodes must be running.
 
-This node then decides alone until others join. Decisions that only the lost nodes knew are lost. The command refuses if a
-lost node answers, if the cluster has a leader, or if another node has newer decisions. It cannot tell a lost node from one
-that is only cut off: switch the lost nodes off first, and never start them again with their old data directories.
+This node becomes the only voter until others join. Changes that only the lost nodes stored are lost. The command fails
+if a lost node responds, if the cluster has a leader, or if another node has a newer log. It cannot distinguish a lost
+node from a partitioned one: power off the lost nodes first, and never start them again with their old data directories.
 --dry-run only shows what would be lost.`,
 	}, nil, func(ctx context.Context, cfg node.Config, path string, _ []string) (err error) {
 		recovery, err := node.OpenRecovery(cfg)
@@ -40,9 +40,9 @@ that is only cut off: switch the lost nodes off first, and never start them agai
 		if err != nil {
 			return err
 		}
-		lines := losses(recovery.View(), nodes)
+		lines := describeLosses(recovery.View(), nodes)
 		if !yes && !dryRun {
-			if err := a.confirm(ctx, true, fmt.Sprintf("the cluster continues without %s for good", strings.Join(lost, ", ")), lines...); err != nil {
+			if err := a.confirm(ctx, true, fmt.Sprintf("the cluster will permanently continue without %s", strings.Join(lost, ", ")), lines...); err != nil {
 				return err
 			}
 		} else {
@@ -57,38 +57,38 @@ that is only cut off: switch the lost nodes off first, and never start them agai
 		a.notef("start this node with: cairn server --config %s; then remove each lost node with: cairn node remove NODE --force", path)
 		return nil
 	})
-	cmd.Flags().StringSliceVar(&lost, "lost", nil, "`NODES` that are lost for good, separated by commas")
+	cmd.Flags().StringSliceVar(&lost, "lost", nil, "permanently lost `NODES`, separated by commas")
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show what would be lost, and change nothing")
 	return cmd
 }
 
-// losses says what a cluster lacks that goes on without nodes.
-func losses(view *fsm.View, lost []*cairn.Node) []string {
+// describeLosses describes what the cluster loses by continuing without the lost nodes.
+func describeLosses(view *fsm.View, lost []*cairn.Node) []string {
 	var lines []string
 	for e := range view.Events(max(view.LastEvent(), 1) - 1) {
-		lines = append(lines, fmt.Sprintf("the newest event that this node knows is from %s; later decisions may be lost", time.Unix(0, e.At).UTC().Format(time.RFC3339)))
+		lines = append(lines, fmt.Sprintf("the newest event on this node is from %s; later changes may be lost", time.Unix(0, e.At).UTC().Format(time.RFC3339)))
 	}
-	gone := func(r *cairn.Replica) bool {
+	isLost := func(r *cairn.Replica) bool {
 		return slices.ContainsFunc(lost, func(n *cairn.Node) bool { return n.ID == r.Node })
 	}
-	var only, behind []string
+	var unrecoverable, withStandby []string
 	for share := range view.Shares("") {
-		copies := slices.Collect(view.ReplicasOf(share.ID))
+		replicas := slices.Collect(view.ReplicasOf(share.ID))
 		active := view.Replica(share.Active)
 		switch {
-		case share.Deleted() || active == nil || !gone(active):
-		case !slices.ContainsFunc(copies, func(r *cairn.Replica) bool { return !gone(r) }):
-			only = append(only, share.Name)
+		case share.Deleted() || active == nil || !isLost(active):
+		case !slices.ContainsFunc(replicas, func(r *cairn.Replica) bool { return !isLost(r) }):
+			unrecoverable = append(unrecoverable, share.Name)
 		default:
-			behind = append(behind, share.Name)
+			withStandby = append(withStandby, share.Name)
 		}
 	}
-	if len(only) > 0 {
-		lines = append(lines, "lost, because no other node has a replica: "+countShares(only))
+	if len(unrecoverable) > 0 {
+		lines = append(lines, "lost, because no other node has a replica: "+formatShareCount(unrecoverable))
 	}
-	if len(behind) > 0 {
-		lines = append(lines, "continue from their newest standby, by failover or with cairn share promote NAME --force: "+countShares(behind))
+	if len(withStandby) > 0 {
+		lines = append(lines, "continue from their newest standby, by failover or with cairn share promote NAME --force: "+formatShareCount(withStandby))
 	}
 	return lines
 }

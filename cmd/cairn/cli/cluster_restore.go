@@ -17,21 +17,21 @@ import (
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
 )
 
-func (a *App) clusterRestore() *cobra.Command {
+func (a *App) newClusterRestoreCmd() *cobra.Command {
 	var passphrase, name string
 	var yes, dryRun bool
-	cmd := a.localFile(&cobra.Command{
-		Use: "restore", Short: "Make the cluster again from a backup and the pools that are there",
+	cmd := a.newLocalCommandWithPath(&cobra.Command{
+		Use: "restore", Short: "Re-create the cluster from a backup and the existing pools",
 		Example: "  cairn cluster restore lab-20261222T030000Z.cairn --config /etc/cairn/cairn.toml --node n1",
-		Long: `Make the cluster again when the data directories of its nodes are lost, from a file of cairn cluster backup and the pools that are there.
-Run it on one machine, with an empty data directory. That machine becomes the node that --node names, with its pools. The others join
-again, each with a token of cairn node token create --name NODE --rejoin.
+		Long: `Re-create the cluster after its nodes have lost their data directories, from a file written by cairn cluster backup and
+the existing pools. Run it on one machine, with an empty data directory. That machine becomes the node that --node
+names, with its pools. The other nodes rejoin, each with a token from cairn node token create --name NODE --rejoin.
 
-Shares keep their names, URLs, rules and snapshots. Each is served with the newest data that its replicas have, as soon as all of
-them have been found. What was created after the backup stays on the pools: cairn pool list --unmanaged. It is refused while another
-node of the cluster runs. --dry-run only shows what would be restored.`,
+Shares keep their names, URLs, rules and snapshots. Each is served with the newest data that its replicas have, as soon
+as all of them have been found. Anything created after the backup remains on the pools: see cairn pool list --unmanaged.
+The command fails while another node of the cluster is running. --dry-run only shows what would be restored.`,
 	}, []arg{{"FILE", nil}}, func(ctx context.Context, cfg node.Config, path string, args []string) error {
-		backup, err := a.readState(ctx, args[0], passphrase)
+		backup, err := a.readClusterBackup(ctx, args[0], passphrase)
 		if err != nil {
 			return err
 		}
@@ -42,9 +42,9 @@ node of the cluster runs. --dry-run only shows what would be restored.`,
 		if err := restore.Run(ctx, true); err != nil {
 			return err
 		}
-		lines := restored(backup, a.Now())
+		lines := describeRestore(backup, a.Now())
 		if !yes && !dryRun {
-			if err := a.confirm(ctx, true, fmt.Sprintf("cluster %s begins again with this machine as node %s", backup.Cluster.Name, restore.Node), lines...); err != nil {
+			if err := a.confirm(ctx, true, fmt.Sprintf("cluster %s will be re-created with this machine as node %s", backup.Cluster.Name, restore.Node), lines...); err != nil {
 				return err
 			}
 		} else {
@@ -68,7 +68,7 @@ node of the cluster runs. --dry-run only shows what would be restored.`,
 		a.notef("start this node with: cairn server --config %s; then use the cluster with: export CAIRN_CONFIG=%s", path, out)
 		for _, other := range restore.Nodes() {
 			if other != restore.Node {
-				a.notef("then let the others join again, such as with: cairn node token create --name %s --rejoin", other)
+				a.notef("then rejoin the other nodes, for example with: cairn node token create --name %s --rejoin", other)
 				break
 			}
 		}
@@ -82,34 +82,34 @@ node of the cluster runs. --dry-run only shows what would be restored.`,
 	return cmd
 }
 
-func (a *App) readState(ctx context.Context, path, passphraseFile string) (backup *cluster.Backup, err error) {
+func (a *App) readClusterBackup(ctx context.Context, path, passphraseFile string) (backup *cluster.Backup, err error) {
 	file, err := os.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("backup: %w", err)
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
-	passphrase, err := a.passphrase(ctx, passphraseFile, false)
+	passphrase, err := a.readPassphrase(ctx, passphraseFile, false)
 	if err != nil {
 		return nil, err
 	}
-	if backup, err = openState(file, passphrase); err != nil {
+	if backup, err = decryptClusterBackup(file, passphrase); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return backup, nil
 }
 
-// openState decrypts a backup and checks all of it.
-func openState(sealed io.Reader, passphrase string) (*cluster.Backup, error) {
-	data, err := unseal(sealed, passphrase)
+// decryptClusterBackup decrypts a cluster backup and verifies all of its contents.
+func decryptClusterBackup(sealed io.Reader, passphrase string) (*cluster.Backup, error) {
+	data, err := decrypt(sealed, passphrase)
 	if err != nil {
 		return nil, fmt.Errorf("backup: %w", err)
 	}
 	return cluster.ReadBackup(data)
 }
 
-// writeSecret writes a file of ours anew.
+// writeSecret writes a secret file, replacing any existing file.
 func writeSecret(path string, data []byte) (err error) {
-	file, err := openSecret(path, true)
+	file, err := openSecretFile(path, true)
 	if err != nil {
 		return err
 	}
@@ -117,11 +117,11 @@ func writeSecret(path string, data []byte) (err error) {
 	return file.commit(data)
 }
 
-// restored says what a backup has, and what comes back with it.
-func restored(backup *cluster.Backup, now time.Time) []string {
+// describeRestore describes the backup's age and contents, and what restoring it reverts.
+func describeRestore(backup *cluster.Backup, now time.Time) []string {
 	view, at := backup.View(), time.Unix(0, backup.At)
 	return []string{
-		fmt.Sprintf("the backup is of %s, %s ago, and has %d shares and volumes", at.UTC().Format(time.RFC3339), now.Sub(at).Round(time.Minute), len(slices.Collect(view.Shares("")))),
-		"rules and users that were removed after that are back; remove them again",
+		fmt.Sprintf("the backup is from %s, %s ago, and contains %d shares and volumes", at.UTC().Format(time.RFC3339), now.Sub(at).Round(time.Minute), len(slices.Collect(view.Shares("")))),
+		"access rules and users that were removed since then will be restored; remove them again",
 	}
 }

@@ -6,9 +6,10 @@ import (
 	"testing"
 )
 
-// TestCompletion asks as a shell does. Names come from the cluster; the last line is cobra's directive.
-func TestCompletion(t *testing.T) {
-	l := newLab(t)
+// TestShellCompletion requests completions as a shell does. The candidates come from the cluster,
+// and the last output line is cobra's directive.
+func TestShellCompletion(t *testing.T) {
+	srv := newFakeServer(t)
 	for _, c := range []struct{ typed, want string }{
 		{"share show |", "docs media"},
 		{"share show d|", "docs"},
@@ -38,7 +39,7 @@ func TestCompletion(t *testing.T) {
 		{"share create |", ""},
 	} {
 		typed := strings.Split(strings.TrimSuffix(c.typed, "|"), " ")
-		o := l.cairn(t.Context(), run{args: append([]string{"__complete"}, typed...)})
+		o := srv.runCommand(t.Context(), invocation{args: append([]string{"__complete"}, typed...)})
 		var got []string
 		for _, line := range strings.Split(o.stdout, "\n") {
 			if name, _, _ := strings.Cut(line, "\t"); name != "" && !strings.HasPrefix(name, ":") {
@@ -49,16 +50,17 @@ func TestCompletion(t *testing.T) {
 			t.Errorf("%s: %q, want %q (%s)", c.typed, strings.Join(got, " "), c.want, o.stderr)
 		}
 	}
-	for _, request := range l.asked() {
+	for _, request := range srv.takeRequests() {
 		if method, _, _ := strings.Cut(request, " "); !strings.HasPrefix(method, "List") || !strings.Contains(request, `"stale":true`) {
 			t.Errorf("completion asked for %s", request)
 		}
 	}
 }
 
-// TestCompletionWithoutCluster: a cluster that does not answer offers nothing, and says nothing.
+// TestCompletionWithoutCluster checks that completion prints no candidates and no error when there
+// is no cluster.
 func TestCompletionWithoutCluster(t *testing.T) {
-	o := cairnCommand(t.Context(), run{args: []string{"__complete", "share", "show", ""}})
+	o := runCLI(t.Context(), invocation{args: []string{"__complete", "share", "show", ""}})
 	if o.code != exitOK || o.stdout != ":4\n" {
 		t.Errorf("exit code %d: %q", o.code, o.stdout)
 	}
@@ -66,15 +68,15 @@ func TestCompletionWithoutCluster(t *testing.T) {
 
 func TestCompletionScripts(t *testing.T) {
 	for shell, want := range map[string]string{"bash": "__start_cairn", "zsh": "#compdef cairn", "fish": "complete -c cairn"} {
-		o := cairnCommand(t.Context(), run{args: []string{"completion", shell}})
+		o := runCLI(t.Context(), invocation{args: []string{"completion", shell}})
 		if o.code != exitOK || !strings.Contains(o.stdout, want) || o.stderr != "" {
 			t.Errorf("%s: exit code %d: %s", shell, o.code, o.stderr)
 		}
 	}
 }
 
-func TestVersion(t *testing.T) {
-	o := cairnCommand(t.Context(), run{args: []string{"version"}})
+func TestVersionOutput(t *testing.T) {
+	o := runCLI(t.Context(), invocation{args: []string{"version"}})
 	if o.code != exitOK || !regexp.MustCompile(`^cairn \S+( \S+)? go1\.\d+\S* linux/\w+\n$`).MatchString(o.stdout) {
 		t.Errorf("exit code %d: %q", o.code, o.stdout)
 	}

@@ -12,14 +12,14 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// request is one run of a command against the cluster: its flags, and every method of the API.
-type request struct {
+// runner holds the state of one command invocation: its flags and the API clients.
+type runner struct {
 	*App
 	api
 	flags *flags
 }
 
-// api is the services of a cluster under one name.
+// api embeds the clients of all API services.
 type api struct {
 	pb.ShareServiceClient
 	pb.VolumeServiceClient
@@ -39,13 +39,14 @@ type api struct {
 	pb.NodeServiceClient
 	pb.PoolServiceClient
 	client *client.Client
-	// config is what the client was made of. Its project goes into every request that names none.
+	// config is the client's configuration. Its project applies to every request that specifies
+	// none.
 	config client.Config
 }
 
-// connect reads the client's configuration and prepares the connection; nothing is sent yet.
-func (a *App) connect(f *flags) (*request, error) {
-	cfg, err := a.clientConfig(f)
+// connect loads the client configuration and creates the client. It sends no request.
+func (a *App) connect(f *flags) (*runner, error) {
+	cfg, err := a.loadClientConfig(f)
 	if err != nil {
 		return nil, err
 	}
@@ -53,17 +54,17 @@ func (a *App) connect(f *flags) (*request, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &request{App: a, flags: f, api: api{
+	return &runner{App: a, flags: f, api: api{
 		c.Shares(), c.Volumes(), c.Replicas(), c.Snapshots(), c.Groups(), c.Backups(), c.Access(), c.Types(), c.Quotas(), c.Tasks(), c.Users(), c.Tokens(), c.Roles(), c.Events(), c.Cluster(), c.Nodes(), c.Pools(),
 		c, cfg,
 	}}, nil
 }
 
-func (r *request) close() error { return r.client.Close() }
+func (r *runner) close() error { return r.client.Close() }
 
-// clientConfig is the client's configuration: from --config, $CAIRN_CONFIG or the home directory, in this order; $CAIRN_ADDR
-// and --project replace what it says.
-func (a *App) clientConfig(f *flags) (client.Config, error) {
+// loadClientConfig loads the client configuration from --config, $CAIRN_CONFIG or the home
+// directory, in that order. $CAIRN_ADDR and --project override the file's values.
+func (a *App) loadClientConfig(f *flags) (client.Config, error) {
 	path, err := a.clientConfigPath(f)
 	if err != nil {
 		return client.Config{}, err
@@ -112,56 +113,57 @@ func splitAddresses(list string) ([]string, error) {
 	return addresses, nil
 }
 
-// bare takes "share/" off "share/docs", so that what -o name prints can be given to other commands.
-func bare(kind cairn.Kind, name string) string { return strings.TrimPrefix(name, string(kind)+"/") }
+// trimKind strips the kind prefix, turning "share/docs" into "docs", so that commands accept the
+// output of -o name.
+func trimKind(kind cairn.Kind, name string) string { return strings.TrimPrefix(name, string(kind)+"/") }
 
-// advise completes a command that an error tells people to type: it must reach the cluster and the project that this one reached,
-// not a resource of the same name elsewhere.
-func (r *request) advise(format string, args ...any) string {
+// suggestCommand formats a command for the user to run next. It appends this invocation's --config
+// and --project, so that the command cannot act on a resource of the same name elsewhere.
+func (r *runner) suggestCommand(format string, args ...any) string {
 	command := fmt.Sprintf(format, args...)
 	if r.flags.config != "" {
-		command += " --config " + shellWord(r.flags.config)
+		command += " --config " + shellQuote(r.flags.config)
 	}
 	if r.flags.project != "" {
-		command += " --project " + shellWord(r.flags.project)
+		command += " --project " + shellQuote(r.flags.project)
 	}
 	return command
 }
 
-// shellWord quotes text that a shell would not take as one plain word.
-func shellWord(text string) string {
-	plain := func(r rune) bool {
+// shellQuote quotes text unless a shell would read it as one literal word.
+func shellQuote(text string) string {
+	isLiteral := func(r rune) bool {
 		return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("/._-", r)
 	}
-	if strings.ContainsFunc(text, func(r rune) bool { return !plain(r) }) {
+	if strings.ContainsFunc(text, func(r rune) bool { return !isLiteral(r) }) {
 		return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
 	}
 	return text
 }
 
-// print writes the result in the form that -o asks for.
-func (r *request) print(res result) error {
+// print writes the result in the format that -o selects.
+func (r *runner) print(res result) error {
 	p := printer{
-		format: format{exact: r.flags.output.exact, now: r.Now()},
-		style:  r.flags.output.style, headers: !r.flags.output.noHeaders, terminal: r.Terminal(r.Stdout),
+		formatter: formatter{exact: r.flags.output.exact, now: r.Now()},
+		style:     r.flags.output.style, headers: !r.flags.output.noHeaders, terminal: r.Terminal(r.Stdout),
 	}
 	return p.print(r.Stdout, r.Stderr, res)
 }
 
-// would says what a dry run found, and reports whether this is one.
-func (r *request) would(format string, args ...any) bool {
+// reportDryRun prints "would ..." if --dry-run is set, and reports whether it is set.
+func (r *runner) reportDryRun(format string, args ...any) bool {
 	if r.flags.change.dryRun {
 		r.notef("would %s", fmt.Sprintf(format, args...))
 	}
 	return r.flags.change.dryRun
 }
 
-// ofProject completes "no shares" for an empty list.
-func (r *request) ofProject(none string) string {
+// withProjectSuffix appends the current project to an empty-list message such as "no shares".
+func (r *runner) withProjectSuffix(message string) string {
 	switch project := r.config.Project; project {
 	case "", "*":
-		return none
+		return message
 	default:
-		return none + " in project " + project
+		return message + " in project " + project
 	}
 }

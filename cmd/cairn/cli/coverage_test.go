@@ -12,13 +12,14 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// TestCoverage: what docs/coverage.md names exists: commands, methods of the API, and tests.
-func TestCoverage(t *testing.T) {
+// TestCoverageDocReferencesExist checks that the commands, API methods and tests named in
+// docs/coverage.md exist.
+func TestCoverageDocReferencesExist(t *testing.T) {
 	text, err := os.ReadFile("../../../docs/coverage.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	tests, root := testsBelow(t, "../../.."), (&App{}).root()
+	tests, root := findTestNames(t, "../../.."), (&App{}).newRootCmd()
 	kinds := map[string]int{}
 	for _, code := range regexp.MustCompile("`[^`]+`").FindAllString(string(text), -1) {
 		name := strings.Trim(code, "`")
@@ -44,21 +45,21 @@ func TestCoverage(t *testing.T) {
 	}
 	for _, kind := range []string{"commands", "tests", "methods"} {
 		if kinds[kind] < 20 {
-			t.Errorf("%d %s found: the page is not read as it is written", kinds[kind], kind)
+			t.Errorf("found only %d %s: the test no longer parses the page correctly", kinds[kind], kind)
 		}
 	}
 }
 
-// testsBelow are the names of all tests in a tree.
-func testsBelow(t *testing.T, root string) map[string]bool {
+// findTestNames returns the names of all tests under root.
+func findTestNames(t *testing.T, root string) map[string]bool {
 	t.Helper()
-	found, begin := map[string]bool{}, regexp.MustCompile(`(?m)^func (Test\w+)\(`)
+	found, testDecl := map[string]bool{}, regexp.MustCompile(`(?m)^func (Test\w+)\(`)
 	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || !strings.HasSuffix(path, "_test.go") {
 			return err
 		}
 		text, err := os.ReadFile(path)
-		for _, match := range begin.FindAllSubmatch(text, -1) {
+		for _, match := range testDecl.FindAllSubmatch(text, -1) {
 			found[string(match[1])] = true
 		}
 		return err

@@ -18,12 +18,13 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// checkConfiguration prints a line for each problem of a server's configuration, the last one as the command's error.
+// checkConfiguration prints one line for each problem in a server's configuration. It returns the
+// last problem as the command's error instead of printing it.
 func (a *App) checkConfiguration(ctx context.Context, path string) error {
-	config, mistakes := node.ReadConfig(path)
+	config, configErrs := node.ReadConfig(path)
 	var problems []string
-	for _, err := range mistakes {
-		problems = append(problems, strings.TrimPrefix(errorLine(err), "cairn: "))
+	for _, err := range configErrs {
+		problems = append(problems, strings.TrimPrefix(formatError(err), "cairn: "))
 	}
 	if len(problems) == 0 {
 		for _, finding := range doctor.Run(ctx, doctor.Server(config)) {
@@ -43,44 +44,45 @@ func (a *App) checkConfiguration(ctx context.Context, path string) error {
 	return errors.New(problems[last])
 }
 
-// packagedConfig is where the packages put the server's configuration.
+// packagedConfig is the path where distribution packages install the server's configuration.
 const packagedConfig = "/etc/cairn/cairn.toml"
 
-func (a *App) doctor() *cobra.Command {
-	cmd := a.local(&cobra.Command{
+func (a *App) newDoctorCmd() *cobra.Command {
+	cmd := a.newLocalCommand(&cobra.Command{
 		Use: "doctor", Short: "Find problems on this machine and in its connections to other nodes",
 		Example: "  cairn doctor\n  cairn doctor --config n1.toml",
 		Long: `Find problems on this machine and in its connections to other nodes. The command checks everything that server --check does,
 and also versions of storage tools, kernel modules, limits, disk space, clocks, ports, the MTU between nodes, and
 certificates that expire soon.
 
-It changes nothing, and each finding says what to do. To check other nodes it asks the cluster for them, with the client
-configuration of all commands: $CAIRN_CONFIG or ~/.config/cairn/config.toml. The exit code is 1 if there is a problem.`,
+It changes nothing, and each finding says what to do. To check other nodes, it queries the cluster using the client
+configuration in $CAIRN_CONFIG or ~/.config/cairn/config.toml. The exit code is 1 if there is a problem.`,
 	}, nil, func(ctx context.Context, config node.Config, _ []string) error {
 		findings := doctor.Run(ctx, append(doctor.Server(config), doctor.Machine(config)...))
-		return a.diagnosis(append(findings, a.examineCluster(ctx, &flags{})...))
+		return a.printFindings(append(findings, a.checkCluster(ctx, &flags{})...))
 	})
 	config := cmd.Flag("config")
 	config.DefValue = packagedConfig
 	if err := config.Value.Set(packagedConfig); err != nil {
-		panic(err) // text takes every value
+		panic(err) // A string flag accepts any value.
 	}
 	return cmd
 }
 
-// diagnosis prints all findings; those to act on are marked, and a problem is an error.
-func (a *App) diagnosis(findings []doctor.Finding) error {
-	table, problems := findingsTable(findings)
+// printFindings prints all findings and highlights problems. It returns an error if there are any
+// problems.
+func (a *App) printFindings(findings []doctor.Finding) error {
+	table, problems := formatFindings(findings)
 	if _, err := a.Stdout.Write(table); err != nil {
 		return fmt.Errorf("output: %w", err)
 	}
 	if problems > 0 {
-		return fmt.Errorf("problems found: %d; what to do is listed above", problems)
+		return fmt.Errorf("problems found: %d; see the findings above", problems)
 	}
 	return nil
 }
 
-func findingsTable(findings []doctor.Finding) (table []byte, problems int) {
+func formatFindings(findings []doctor.Finding) (table []byte, problems int) {
 	var out bytes.Buffer
 	var rows [][]string
 	for _, finding := range findings {
@@ -89,33 +91,34 @@ func findingsTable(findings []doctor.Finding) (table []byte, problems int) {
 			problems++
 			level = strings.ToUpper(level)
 		}
-		rows = append(rows, []string{oneLine(finding.Check), level, oneLine(finding.Text)})
+		rows = append(rows, []string{sanitizeLine(finding.Check), level, sanitizeLine(finding.Text)})
 	}
-	align(&out, rows, make([]int, 3))
+	writeAligned(&out, rows, make([]int, 3))
 	return out.Bytes(), problems
 }
 
-// examineCluster asks the cluster for its nodes, the leader if possible, for only that knows their clocks.
-func (a *App) examineCluster(ctx context.Context, f *flags) []doctor.Finding {
-	without := func(why string) []doctor.Finding {
+// checkCluster checks the user's certificate and the connections to all nodes. It queries the
+// leader if possible, because only the leader knows the clock offsets.
+func (a *App) checkCluster(ctx context.Context, f *flags) []doctor.Finding {
+	skipCheck := func(why string) []doctor.Finding {
 		return []doctor.Finding{{Check: "other nodes", Level: doctor.Advice, Text: "not checked: " + why}}
 	}
-	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()
-	config, err := a.clientConfig(f)
+	config, err := a.loadClientConfig(f)
 	if err != nil {
-		return without("no client configuration; set CAIRN_CONFIG to a file from cairn cluster init or cairn user create")
+		return skipCheck("no client configuration; set CAIRN_CONFIG to a file from cairn cluster init or cairn user create")
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(config.CA)
-	findings := userCertificate(config.Certificate, a.Now())
-	status, nodes, err := a.members(ctx, f, config.Addresses)
+	findings := checkUserCertificate(config.Certificate, a.Now())
+	status, nodes, err := a.fetchMembers(ctx, f, config.Addresses)
 	if err != nil {
-		return append(findings, without(strings.TrimPrefix(errorLine(err), "cairn: "))...)
+		return append(findings, skipCheck(strings.TrimPrefix(formatError(err), "cairn: "))...)
 	}
 	for _, member := range status.GetMembers() {
 		if member.GetRole() == "leader" && status.GetAnsweredBy() != status.GetLeader() {
-			if asLeader, _, err := a.members(ctx, f, []string{member.GetAddress()}); err == nil {
+			if asLeader, _, err := a.fetchMembers(ctx, f, []string{member.GetAddress()}); err == nil {
 				status = asLeader
 			}
 			break
@@ -132,9 +135,9 @@ func (a *App) examineCluster(ctx context.Context, f *flags) []doctor.Finding {
 	return append(findings, doctor.Run(ctx, doctor.Network(all, roots))...)
 }
 
-// members asks one of the addresses for the state of the cluster and its nodes.
-func (a *App) members(ctx context.Context, f *flags, addresses []string) (*pb.GetClusterStatusResponse, []*pb.Node, error) {
-	config, err := a.clientConfig(f)
+// fetchMembers requests the cluster status and the node list from one of the addresses.
+func (a *App) fetchMembers(ctx context.Context, f *flags, addresses []string) (*pb.GetClusterStatusResponse, []*pb.Node, error) {
+	config, err := a.loadClientConfig(f)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -152,21 +155,22 @@ func (a *App) members(ctx context.Context, f *flags, addresses []string) (*pb.Ge
 	return status, nodes.GetNodes(), err
 }
 
-// userCertificate tells of one that ends soon: nobody renews it but an administrator.
-func userCertificate(text []byte, now time.Time) []doctor.Finding {
+// checkUserCertificate warns if the user's certificate expires soon, because only an administrator
+// can renew it.
+func checkUserCertificate(text []byte, now time.Time) []doctor.Finding {
 	const soon = 30 * 24 * time.Hour
 	block, _ := pem.Decode(text)
 	if block == nil {
-		return nil // the connection says so
+		return nil // Connecting reports the invalid certificate.
 	}
 	certificate, err := x509.ParseCertificate(block.Bytes)
 	if err != nil {
 		return nil
 	}
-	end := certificate.NotAfter
-	finding := doctor.Finding{Check: "your certificate", Level: doctor.OK, Text: "good until " + end.Format(time.DateOnly)}
-	if end.Sub(now) < soon {
-		finding.Level, finding.Text = doctor.Advice, "ends on "+end.Format(time.DateOnly)+"; an administrator can renew it: cairn user create --help"
+	expiry := certificate.NotAfter
+	finding := doctor.Finding{Check: "your certificate", Level: doctor.OK, Text: "valid until " + expiry.Format(time.DateOnly)}
+	if expiry.Sub(now) < soon {
+		finding.Level, finding.Text = doctor.Advice, "expires on "+expiry.Format(time.DateOnly)+"; an administrator can renew it: cairn user create --help"
 	}
 	return []doctor.Finding{finding}
 }

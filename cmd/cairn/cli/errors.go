@@ -23,12 +23,13 @@ const (
 	exitPrecondition = 5
 	exitTimeout      = 6
 	exitUnavailable  = 7
-	exitInterrupted  = 130 // 128 + SIGINT, as shells have it
+	exitInterrupted  = 130 // 128 + SIGINT, by shell convention
 )
 
-// outcomes says what each error means to a script, and what its reader may do when the error itself does not say so. The
-// first row that matches counts. Code 7 promises that nothing was changed, so an unknown outcome is a time-out instead.
-var outcomes = []struct {
+// errorClasses maps each sentinel error to its exit code, and to the advice for errors that carry
+// none. The first matching row applies. Exit code 7 promises that nothing changed, so an unknown
+// outcome maps to the timeout code instead.
+var errorClasses = []struct {
 	err    error
 	code   int
 	advice string
@@ -49,7 +50,7 @@ var outcomes = []struct {
 	{cairn.ErrTimeout, exitTimeout, "it may still happen; check before you repeat it"},
 	{cairn.ErrUnknownOutcome, exitTimeout, "check whether it happened before you repeat it"},
 	{context.DeadlineExceeded, exitTimeout, "check whether it happened, or raise --timeout"},
-	{errs.ErrNoServer, exitUnavailable, "is `cairn server` running there? CAIRN_ADDR names other nodes"},
+	{errs.ErrNoServer, exitUnavailable, "is `cairn server` running there? To try other nodes, set CAIRN_ADDR"},
 	{cairn.ErrUnavailable, exitUnavailable, "nothing was changed; see: cairn cluster status"},
 	{cairn.ErrDenied, exitOther, "ask an administrator for a user with another role"},
 	{cairn.ErrUnauthenticated, exitOther, "ask an administrator to renew your configuration"},
@@ -57,12 +58,12 @@ var outcomes = []struct {
 	{context.Canceled, exitInterrupted, ""},
 }
 
-// exitCode is the exit code of an error.
+// exitCode returns the exit code for err.
 func exitCode(err error) int {
 	if err == nil {
 		return exitOK
 	}
-	for _, o := range outcomes {
+	for _, o := range errorClasses {
 		if errors.Is(err, o.err) {
 			return o.code
 		}
@@ -70,11 +71,11 @@ func exitCode(err error) int {
 	return exitOther
 }
 
-// errorLine is an error for a terminal: exactly one line that says what, why and, after a semicolon, what to do.
-func errorLine(err error) string {
-	text := strings.ReplaceAll(oneLine(err.Error()), context.Canceled.Error(), "interrupted")
+// formatError formats err as exactly one line: what failed, why and, after a semicolon, what to do.
+func formatError(err error) string {
+	text := strings.ReplaceAll(sanitizeLine(err.Error()), context.Canceled.Error(), "interrupted")
 	if rest, ok := strings.CutSuffix(text, ": "+cairn.ErrInvalid.Error()); ok {
-		text = strings.TrimSpace(rest) // what is wrong with it stands before
+		text = strings.TrimSpace(rest) // The preceding text already says what is invalid.
 	}
 	if advice := adviceFor(err); advice != "" {
 		return "cairn: " + text + "; " + advice
@@ -82,7 +83,7 @@ func errorLine(err error) string {
 	if strings.Contains(text, "; ") {
 		return "cairn: " + text
 	}
-	for _, o := range outcomes {
+	for _, o := range errorClasses {
 		if errors.Is(err, o.err) && o.advice != "" {
 			return "cairn: " + text + "; " + o.advice
 		}
@@ -90,14 +91,16 @@ func errorLine(err error) string {
 	return "cairn: " + text
 }
 
-// longestLine bounds a line on a terminal, in bytes: a name of 10 kB must not push the reason out of sight.
-const longestLine = 1000
+// maxLineBytes limits the length of a printed line, so that a 10 kB name cannot push the cause off
+// the screen.
+const maxLineBytes = 1000
 
-// oneLine shows control characters, line breaks and invalid bytes as escapes, and cuts what is too long.
-func oneLine(text string) string {
+// sanitizeLine escapes control characters, line breaks and invalid bytes, and truncates text at
+// maxLineBytes.
+func sanitizeLine(text string) string {
 	var line strings.Builder
 	for i, r := range text {
-		if line.Len() >= longestLine {
+		if line.Len() >= maxLineBytes {
 			line.WriteString("…")
 			break
 		}
@@ -113,22 +116,24 @@ func oneLine(text string) string {
 	return line.String()
 }
 
-// sentenceError is an error that says all by itself, so it does not end with the word of the sentinel that it wraps.
-type sentenceError struct {
-	text string
-	is   error
+// messageError is an error with a complete message. It wraps a sentinel without appending the
+// sentinel's text.
+type messageError struct {
+	text     string
+	sentinel error
 }
 
-// usagef is a command that can never work as it was typed: what the server would call cairn.ErrInvalid.
+// usagef returns an error for an invalid command line. It wraps cairn.ErrInvalid.
 func usagef(format string, args ...any) error {
-	return &sentenceError{fmt.Sprintf(format, args...), cairn.ErrInvalid}
+	return &messageError{fmt.Sprintf(format, args...), cairn.ErrInvalid}
 }
 
-// refusef is a command that was not carried out because of the state of things.
-func refusef(format string, args ...any) error {
-	return &sentenceError{fmt.Sprintf(format, args...), cairn.ErrPrecondition}
+// preconditionf returns an error for a command that the current state does not allow. It wraps
+// cairn.ErrPrecondition.
+func preconditionf(format string, args ...any) error {
+	return &messageError{fmt.Sprintf(format, args...), cairn.ErrPrecondition}
 }
 
-func (e *sentenceError) Error() string { return e.text }
+func (e *messageError) Error() string { return e.text }
 
-func (e *sentenceError) Unwrap() error { return e.is }
+func (e *messageError) Unwrap() error { return e.sentinel }

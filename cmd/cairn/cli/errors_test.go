@@ -14,7 +14,7 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// TestExitCodes is the contract with scripts: it must not change.
+// TestExitCodes pins the exit codes. Scripts rely on them, so they must not change.
 func TestExitCodes(t *testing.T) {
 	want := map[error]int{
 		nil:                      0,
@@ -30,7 +30,7 @@ func TestExitCodes(t *testing.T) {
 		cairn.ErrInUse:           4,
 		cairn.ErrStale:           4,
 		cairn.ErrPrecondition:    5,
-		refusef("not now"):       5,
+		preconditionf("not now"): 5,
 		cairn.ErrQuota:           5,
 		cairn.ErrCapacity:        5,
 		cairn.ErrNoSpace:         5,
@@ -61,15 +61,15 @@ func TestExitCodes(t *testing.T) {
 	}
 }
 
-// TestErrorLineIsOneLine: whatever is in an error, a terminal gets one printable line of bounded length that begins with the
-// program's name.
-func TestErrorLineIsOneLine(t *testing.T) {
+// TestFormatErrorReturnsOneLine checks that any error becomes one printable line of bounded length
+// that starts with the program name.
+func TestFormatErrorReturnsOneLine(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		text := rapid.OneOf(rapid.String(), rapid.StringOfN(rapid.Rune(), 0, 3000, -1),
 			rapid.Map(rapid.SliceOf(rapid.Byte()), func(b []byte) string { return string(b) })).Draw(t, "text")
 		sentinel := rapid.SampledFrom(cairn.Sentinels()).Draw(t, "sentinel")
-		line := errorLine(fmt.Errorf("%s: %w", text, sentinel))
-		if !strings.HasPrefix(line, "cairn: ") || !utf8.ValidString(line) || len(line) > longestLine+200 {
+		line := formatError(fmt.Errorf("%s: %w", text, sentinel))
+		if !strings.HasPrefix(line, "cairn: ") || !utf8.ValidString(line) || len(line) > maxLineBytes+200 {
 			t.Fatalf("line %q", line)
 		}
 		for _, r := range line {
@@ -80,8 +80,9 @@ func TestErrorLineIsOneLine(t *testing.T) {
 	})
 }
 
-// TestOneLineKeepsText: what is printable already is left as it is, so nothing is hidden either.
-func TestOneLineKeepsText(t *testing.T) {
+// TestSanitizeLineKeepsPrintableText checks that printable text is unchanged and that other
+// characters are escaped, not dropped.
+func TestSanitizeLineKeepsPrintableText(t *testing.T) {
 	for text, want := range map[string]string{
 		"plain text, größe 10 GiB": "plain text, größe 10 GiB",
 		"two\nlines\ttab\r":        `two\nlines\ttab\r`,
@@ -90,13 +91,13 @@ func TestOneLineKeepsText(t *testing.T) {
 		"\ufffd itself":            "\ufffd itself",
 		"it's \u2028 wide":         `it's \u2028 wide`,
 	} {
-		if got := oneLine(text); got != want {
+		if got := sanitizeLine(text); got != want {
 			t.Errorf("oneLine(%q) = %q, want %q", text, got, want)
 		}
 	}
 }
 
-func TestErrorLine(t *testing.T) {
+func TestFormatError(t *testing.T) {
 	for _, c := range []struct {
 		err  error
 		want string
@@ -107,7 +108,7 @@ func TestErrorLine(t *testing.T) {
 		{cairn.ErrInvalid, "cairn: invalid"},
 		{errors.Join(errors.New("one"), errors.New("two")), `cairn: one\ntwo`},
 	} {
-		if got := errorLine(c.err); got != c.want {
+		if got := formatError(c.err); got != c.want {
 			t.Errorf("got  %s\nwant %s", got, c.want)
 		}
 	}

@@ -14,13 +14,13 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func (a *App) export() *cobra.Command {
-	return a.command(spec{
-		use: "export", short: "Print types, shares, volumes, groups and quotas as a file for cairn apply", takes: inProject | endless,
+func (a *App) newExportCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "export", short: "Print types, shares, volumes, groups and quotas as a file for cairn apply", features: withProject | noDeadline,
 		long: `Print the types, and a project's quota, shares, volumes, groups, access rules and schedules, as YAML for cairn apply.
 --project '*' exports all projects. The file contains neither data nor passwords; cairn volume export copies a volume's data.`,
 		example: "cairn export > web.yaml\ncairn export --project '*' > cluster.yaml",
-		run: func(ctx context.Context, r *request, _ []string) error {
+		run: func(ctx context.Context, r *runner, _ []string) error {
 			project, err := r.defaultProject(ctx)
 			if err != nil {
 				return err
@@ -40,32 +40,34 @@ func (a *App) export() *cobra.Command {
 				r.notef("warning: cairn apply reads files of up to %s; split this one between its documents", cairn.FormatSize(manifest.MaxFileSize))
 			}
 			if _, err := r.Stdout.Write(data); err != nil {
-				return fmt.Errorf("stdout: %w", cause(err))
+				return fmt.Errorf("stdout: %w", unwrapPathError(err))
 			}
 			return nil
 		},
 	})
 }
 
-// defaultProject returns the project of requests that name none. Only the server knows it if the
-// client configuration does not.
-func (r *request) defaultProject(ctx context.Context) (string, error) {
+// defaultProject returns the project that applies to requests that specify none. If the client
+// configuration has no project, it asks the server.
+func (r *runner) defaultProject(ctx context.Context) (string, error) {
 	if r.config.Project != "" {
 		return r.config.Project, nil
 	}
-	answer, err := r.GetQuota(ctx, &pb.GetQuotaRequest{})
-	return answer.GetQuota().GetProject(), err
+	resp, err := r.GetQuota(ctx, &pb.GetQuotaRequest{})
+	return resp.GetQuota().GetProject(), err
 }
 
-// listProjects reads the types, and everything of the projects that a manifest can declare.
-func (r *request) listProjects(ctx context.Context, projects ...string) (manifest.Listing, error) {
+// listProjects fetches the share types and every resource of the projects that a manifest can
+// declare.
+func (r *runner) listProjects(ctx context.Context, projects ...string) (manifest.Listing, error) {
 	types, err := r.ListTypes(ctx, &pb.ListTypesRequest{})
 	if err != nil {
 		return manifest.Listing{}, err
 	}
 	l := manifest.Listing{Types: types.GetTypes()}
-	if len(projects) == 0 { // the schedules of types are listed with those of any project
-		l.Schedules, err = r.schedules(ctx, &pb.ListSchedulesRequest{})
+	// Type schedules are part of any project's listing, so without projects fetch them separately.
+	if len(projects) == 0 {
+		l.Schedules, err = r.listSchedules(ctx, &pb.ListSchedulesRequest{})
 		return l, err
 	}
 	for _, project := range projects {
@@ -73,24 +75,24 @@ func (r *request) listProjects(ctx context.Context, projects ...string) (manifes
 			return l, err
 		}
 	}
-	l.Rules, err = r.rulesOf(ctx, l.Shares)
+	l.Rules, err = r.listRulesByShare(ctx, l.Shares)
 	return l, err
 }
 
-func (r *request) listProject(ctx context.Context, project string, l *manifest.Listing) error {
-	quotas, err := r.quotasOf(ctx, project)
+func (r *runner) listProject(ctx context.Context, project string, l *manifest.Listing) error {
+	quotas, err := r.listQuotas(ctx, project)
 	if err != nil {
 		return err
 	}
-	shares, err := r.allShares(ctx, &pb.ListSharesRequest{Project: project})
+	shares, err := r.listAllSharePages(ctx, &pb.ListSharesRequest{Project: project})
 	if err != nil {
 		return err
 	}
-	groups, err := r.groupsOf(ctx, project)
+	groups, err := r.listProjectGroups(ctx, project)
 	if err != nil {
 		return err
 	}
-	schedules, err := r.schedules(ctx, &pb.ListSchedulesRequest{Project: project})
+	schedules, err := r.listSchedules(ctx, &pb.ListSchedulesRequest{Project: project})
 	if err != nil {
 		return err
 	}
@@ -105,56 +107,56 @@ func (r *request) listProject(ctx context.Context, project string, l *manifest.L
 	return nil
 }
 
-func (r *request) quotasOf(ctx context.Context, project string) ([]*pb.Quota, error) {
+func (r *runner) listQuotas(ctx context.Context, project string) ([]*pb.Quota, error) {
 	if project == manifest.AllProjects {
-		answer, err := r.ListQuotas(ctx, &pb.ListQuotasRequest{})
+		resp, err := r.ListQuotas(ctx, &pb.ListQuotasRequest{})
 		if errors.Is(err, cairn.ErrDenied) {
-			return r.ownQuotas(ctx)
+			return r.listOwnQuotas(ctx)
 		}
-		return answer.GetQuotas(), err
+		return resp.GetQuotas(), err
 	}
-	answer, err := r.GetQuota(ctx, &pb.GetQuotaRequest{Project: project})
-	return []*pb.Quota{answer.GetQuota()}, err
+	resp, err := r.GetQuota(ctx, &pb.GetQuotaRequest{Project: project})
+	return []*pb.Quota{resp.GetQuota()}, err
 }
 
-// ownQuotas returns the quotas of the projects in which the caller has a role.
-func (r *request) ownQuotas(ctx context.Context) ([]*pb.Quota, error) {
-	roles, err := r.ListRoles(ctx, &pb.ListRolesRequest{}) // a user's roles fit on one page
+// listOwnQuotas returns the quotas of the projects in which the caller has a role.
+func (r *runner) listOwnQuotas(ctx context.Context) ([]*pb.Quota, error) {
+	roles, err := r.ListRoles(ctx, &pb.ListRolesRequest{}) // A user's roles fit on one page.
 	if err != nil {
 		return nil, err
 	}
 	var quotas []*pb.Quota
 	for _, grant := range roles.GetGrants() {
-		answer, err := r.GetQuota(ctx, &pb.GetQuotaRequest{Project: grant.GetProject()})
+		resp, err := r.GetQuota(ctx, &pb.GetQuotaRequest{Project: grant.GetProject()})
 		if err != nil {
 			return nil, err
 		}
-		quotas = append(quotas, answer.GetQuota())
+		quotas = append(quotas, resp.GetQuota())
 	}
 	return quotas, nil
 }
 
-// concurrentReads hides the round trips of one call for each share.
+// concurrentReads is the number of per-share requests in flight, which hides their round trips.
 const concurrentReads = 16
 
-// rulesOf returns the access rules of the file shares, by ID of the share.
-func (r *request) rulesOf(ctx context.Context, shares []*pb.Share) (map[string][]*pb.AccessRule, error) {
+// listRulesByShare returns the access rules of the file shares, keyed by share ID.
+func (r *runner) listRulesByShare(ctx context.Context, shares []*pb.Share) (map[string][]*pb.AccessRule, error) {
 	var mu sync.Mutex
 	rules := map[string][]*pb.AccessRule{}
 	calls, ctx := errgroup.WithContext(ctx)
 	calls.SetLimit(concurrentReads)
 	for _, s := range shares {
-		if nounOf(s) == volumes || s.GetStatus() == string(cairn.StatusDeleting) {
+		if kindOfShare(s) == volumes || s.GetStatus() == string(cairn.StatusDeleting) {
 			continue
 		}
 		calls.Go(func() error {
-			answer, err := r.ListAccess(ctx, &pb.ListAccessRequest{Target: &pb.AccessTarget{Share: s.GetId(), Project: s.GetProject()}})
+			resp, err := r.ListAccess(ctx, &pb.ListAccessRequest{Target: &pb.AccessTarget{Share: s.GetId(), Project: s.GetProject()}})
 			if errors.Is(err, cairn.ErrNotFound) {
-				return &sentenceError{shareRef(s) + ": was deleted while the project was read; repeat the command", cairn.ErrStale}
+				return &messageError{shareRef(s) + ": was deleted while the project was read; repeat the command", cairn.ErrStale}
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			rules[s.GetId()] = answer.GetRules()
+			rules[s.GetId()] = resp.GetRules()
 			return err
 		})
 	}

@@ -11,27 +11,27 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// takes is the set of flags that mean something to a command.
-type takes uint8
+// featureSet is a bit set that selects the common flags of a command.
+type featureSet uint8
 
 const (
-	// prints: the result has forms.
-	prints takes = 1 << iota
-	// reads: the answer may be old.
-	reads
-	// inProject: names are those of a project.
-	inProject
-	// mutates: it can be tried without effect.
-	mutates
-	// waits: what is asked for takes a while.
-	waits
-	// destroys: it asks first.
-	destroys
-	// endless: it has no deadline unless one is given.
-	endless
+	// withOutput adds -o and the other output format flags.
+	withOutput featureSet = 1 << iota
+	// withStale adds --stale, which allows possibly outdated reads.
+	withStale
+	// withProject adds --project, for commands whose names are scoped to a project.
+	withProject
+	// withDryRun adds --dry-run, for commands that change state.
+	withDryRun
+	// withWait adds --wait and --progress, for commands that start a task.
+	withWait
+	// withConfirm adds --yes, for commands that prompt before they destroy data.
+	withConfirm
+	// noDeadline makes the command run without a deadline unless --timeout is set.
+	noDeadline
 )
 
-// flags are the flags that commands share.
+// flags holds the values of the flags that are common to all commands.
 type flags struct {
 	config  string
 	project string
@@ -55,95 +55,96 @@ type changeFlags struct {
 }
 
 const (
-	answerTimeout = 15 * time.Second
-	waitTimeout   = 2 * time.Minute
+	responseTimeout = 15 * time.Second
+	waitTimeout     = 2 * time.Minute
 )
 
-func (f *flags) register(a *App, cmd *cobra.Command, has takes) {
+func (f *flags) register(a *App, cmd *cobra.Command, features featureSet) {
 	set := cmd.Flags()
 	set.StringVar(&f.config, "config", "", "client configuration `FILE` (default $CAIRN_CONFIG, or ~/.config/cairn/config.toml)")
 	switch {
-	case has&endless != 0:
-		set.DurationVar(&f.timeout, "timeout", 0, "stop after this time; 0 is never")
-	case has&waits != 0:
+	case features&noDeadline != 0:
+		set.DurationVar(&f.timeout, "timeout", 0, "stop after this time; 0 means no limit")
+	case features&withWait != 0:
 		set.DurationVar(&f.timeout, "timeout", waitTimeout, "stop waiting after this time")
 	default:
-		set.DurationVar(&f.timeout, "timeout", answerTimeout, "give up after this time")
+		set.DurationVar(&f.timeout, "timeout", responseTimeout, "give up after this time")
 	}
-	if has&inProject != 0 {
-		set.StringVar(&f.project, "project", "", "project of the names (default: from the client configuration)")
-		mustComplete(cmd, "project", a.completeFlag(completeProjects))
+	if features&withProject != 0 {
+		set.StringVar(&f.project, "project", "", "project to operate in (default: from the client configuration)")
+		mustRegisterCompletion(cmd, "project", a.completeFlag(completeProjects))
 	}
-	if has&reads != 0 {
-		set.BoolVar(&f.stale, "stale", false, "answer from the node's own state, which may be old; works without a quorum")
+	if features&withStale != 0 {
+		set.BoolVar(&f.stale, "stale", false, "read the node's local state, which may be outdated; works without a quorum")
 	}
-	if has&prints != 0 {
+	if features&withOutput != 0 {
 		f.output.register(cmd, set)
 	}
-	f.change.register(set, has)
+	f.change.register(set, features)
 }
 
 func (f *outputFlags) register(cmd *cobra.Command, set *pflag.FlagSet) {
 	f.style = "table"
-	set.VarP(&choice{&f.style, outputStyles}, "output", "o", "`FORMAT` of the result: "+strings.Join(outputStyles, ", "))
+	set.VarP(&enumFlag{&f.style, outputStyles}, "output", "o", "`FORMAT` of the result: "+strings.Join(outputStyles, ", "))
 	set.BoolVarP(&f.noHeaders, "no-headers", "H", false, "omit the headers of tables")
 	set.BoolVarP(&f.exact, "exact", "p", false, "exact values in tables: sizes in bytes, times in RFC 3339")
-	mustComplete(cmd, "output", cobra.FixedCompletions(outputStyles, cobra.ShellCompDirectiveNoFileComp))
+	mustRegisterCompletion(cmd, "output", cobra.FixedCompletions(outputStyles, cobra.ShellCompDirectiveNoFileComp))
 }
 
-func (f *changeFlags) register(set *pflag.FlagSet, has takes) {
-	if has&mutates != 0 {
-		set.BoolVar(&f.dryRun, "dry-run", false, "have the leader check the request, and change nothing")
+func (f *changeFlags) register(set *pflag.FlagSet, features featureSet) {
+	if features&withDryRun != 0 {
+		set.BoolVar(&f.dryRun, "dry-run", false, "validate the request on the leader without changing anything")
 	}
-	if has&waits != 0 {
-		set.BoolVar(&f.wait, "wait", true, "wait until it is done; --wait=false returns when the change is committed")
+	if features&withWait != 0 {
+		set.BoolVar(&f.wait, "wait", true, "wait for the operation to finish; --wait=false returns when the change is committed")
 		set.BoolVar(&f.progress, "progress", false, "show progress on stderr as plain lines, even if it is not a terminal")
 	}
-	if has&destroys != 0 {
+	if features&withConfirm != 0 {
 		set.BoolVarP(&f.yes, "yes", "y", false, "do not ask for confirmation")
 	}
 }
 
-// mustComplete ties a completion to a flag that was registered a line ago.
-func mustComplete(cmd *cobra.Command, flag string, complete cobra.CompletionFunc) {
+// mustRegisterCompletion registers the completion function of a flag. It panics if the flag does
+// not exist.
+func mustRegisterCompletion(cmd *cobra.Command, flag string, complete cobra.CompletionFunc) {
 	if err := cmd.RegisterFlagCompletionFunc(flag, complete); err != nil {
-		panic(err) // no such flag: a mistake in this package
+		panic(err)
 	}
 }
 
 var outputStyles = []string{"table", "wide", "json", "yaml", "name"}
 
-// choice is a flag with a few values.
-type choice struct {
-	value *string
-	of    []string
+// enumFlag is a flag value that accepts one of a fixed set of strings.
+type enumFlag struct {
+	value   *string
+	allowed []string
 }
 
-func (c *choice) String() string {
+func (c *enumFlag) String() string {
 	if c.value == nil {
 		return ""
 	}
 	return *c.value
 }
 
-func (c *choice) Type() string { return "string" }
+func (c *enumFlag) Type() string { return "string" }
 
-func (c *choice) Set(text string) error {
-	if !slices.Contains(c.of, text) {
-		return usagef("want one of %s", strings.Join(c.of, ", "))
+func (c *enumFlag) Set(text string) error {
+	if !slices.Contains(c.allowed, text) {
+		return usagef("want one of %s", strings.Join(c.allowed, ", "))
 	}
 	*c.value = text
 	return nil
 }
 
-// keyValues is a flag, and a list of arguments, of KEY=VALUE.
+// keyValues collects KEY=VALUE pairs from a repeated flag or from arguments.
 type keyValues map[string]string
 
 func (k *keyValues) String() string {
 	if k == nil {
 		return ""
 	}
-	return strings.ReplaceAll(pairs(*k), "\n", ",")
+	return strings.ReplaceAll(formatPairs(*k), "\n", ",")
 }
 
 func (k *keyValues) Type() string { return "KEY=VALUE" }
@@ -160,12 +161,13 @@ func (k *keyValues) Set(text string) error {
 	return nil
 }
 
-func (r *request) mutation() *pb.Mutation { return &pb.Mutation{DryRun: r.flags.change.dryRun} }
+func (r *runner) newMutation() *pb.Mutation { return &pb.Mutation{DryRun: r.flags.change.dryRun} }
 
-// read has nodes asked for what they measure only if the output shows that.
-func (r *request) read() *pb.Read {
+// readOptions returns the options for a read request. It requests usage figures, which the server
+// must gather from other nodes, only if the output format shows them.
+func (r *runner) readOptions() *pb.Read {
 	return &pb.Read{Stale: r.flags.stale, Usage: slices.Contains([]string{"wide", "json", "yaml"}, r.flags.output.style)}
 }
 
-// readAll is read for commands that show everything about one thing.
-func (r *request) readAll() *pb.Read { return &pb.Read{Stale: r.flags.stale, Usage: true} }
+// readOptionsWithUsage is like readOptions but always requests usage figures, for detail views.
+func (r *runner) readOptionsWithUsage() *pb.Read { return &pb.Read{Stale: r.flags.stale, Usage: true} }

@@ -11,14 +11,14 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// format renders values in the cells of a table: for people, or exactly (-p) for scripts.
-type format struct {
+// formatter formats the values in table cells, either human-readable or, with --exact, for scripts.
+type formatter struct {
 	exact bool
 	now   time.Time
 }
 
-// size is a number of bytes; below zero it is not known.
-func (f format) size(n int64) string {
+// formatSize formats a number of bytes. A negative number means unknown.
+func (f formatter) formatSize(n int64) string {
 	switch {
 	case f.exact:
 		return strconv.FormatInt(n, 10)
@@ -28,40 +28,40 @@ func (f format) size(n int64) string {
 	return cairn.FormatSize(n)
 }
 
-// percent is how much of a whole there is, rounded down: only what is full is 100%.
-func percent(part, whole int64) string {
+// formatPercent formats part/whole as a percentage. It rounds down, so 100% means completely full.
+func formatPercent(part, whole int64) string {
 	if whole <= 0 {
 		return ""
 	}
-	return number(int64(float64(part)/float64(whole)*100)) + "%"
+	return formatInt(int64(float64(part)/float64(whole)*100)) + "%"
 }
 
-// milliseconds is a duration; below zero it is not known.
-func (f format) milliseconds(ms int64) string {
+// formatMillis formats a duration given in milliseconds. A negative value means unknown.
+func (f formatter) formatMillis(ms int64) string {
 	switch {
 	case f.exact:
-		return number(ms)
+		return formatInt(ms)
 	case ms < 0:
 		return "-"
 	}
-	return humane(time.Duration(ms) * time.Millisecond)
+	return formatDuration(time.Duration(ms) * time.Millisecond)
 }
 
-// age is the time since an RFC 3339 time, or until it ("in 5h").
-func (f format) age(at string) string {
+// formatAge formats the time since an RFC 3339 timestamp, or the time until it ("in 5h").
+func (f formatter) formatAge(at string) string {
 	t, err := time.Parse(time.RFC3339, at)
 	if err != nil || f.exact {
 		return at
 	}
 	d := f.now.Sub(t)
 	if d < 0 {
-		return "in " + humane(-d)
+		return "in " + formatDuration(-d)
 	}
-	return humane(d)
+	return formatDuration(d)
 }
 
-// clock is an RFC 3339 time to the second, in UTC.
-func (f format) clock(at string) string {
+// formatTime formats an RFC 3339 timestamp in UTC, truncated to seconds.
+func (f formatter) formatTime(at string) string {
 	t, err := time.Parse(time.RFC3339, at)
 	if err != nil || f.exact {
 		return at
@@ -69,8 +69,8 @@ func (f format) clock(at string) string {
 	return t.UTC().Format(time.RFC3339)
 }
 
-// humane is a duration with one unit.
-func humane(d time.Duration) string {
+// formatDuration formats a duration with a single unit, such as "90s" or "3d".
+func formatDuration(d time.Duration) string {
 	const day = 24 * time.Hour
 	switch {
 	case d < 2*time.Minute:
@@ -85,17 +85,17 @@ func humane(d time.Duration) string {
 	return fmt.Sprintf("%dy", int(d/(365*day)))
 }
 
-func number[T int | int32 | int64 | uint32 | uint64](n T) string { return fmt.Sprint(n) }
+func formatInt[T int | int32 | int64 | uint32 | uint64](n T) string { return fmt.Sprint(n) }
 
-func yesNo(b bool) string {
+func formatBool(b bool) string {
 	if b {
 		return "yes"
 	}
 	return "no"
 }
 
-// pairs renders a map as k=v, in order of key.
-func pairs(m map[string]string) string {
+// formatPairs formats a map as sorted k=v lines.
+func formatPairs(m map[string]string) string {
 	all := make([]string, 0, len(m))
 	for k, v := range m {
 		all = append(all, k+"="+v)
@@ -104,24 +104,24 @@ func pairs(m map[string]string) string {
 	return strings.Join(all, "\n")
 }
 
-// fault is the whole reason, "" if there is none.
-func fault(f *pb.Fault) string {
+// formatFault returns the fault's code and message, or "" if f is nil.
+func formatFault(f *pb.Fault) string {
 	if f == nil {
 		return ""
 	}
-	return oneLine(f.GetCode() + ": " + f.GetMessage())
+	return sanitizeLine(f.GetCode() + ": " + f.GetMessage())
 }
 
-// health is a state with the code of what is wrong.
-func health(state string, f *pb.Fault) string {
+// formatStatus returns the state, followed by the fault code in parentheses if there is a fault.
+func formatStatus(state string, f *pb.Fault) string {
 	if f == nil {
 		return state
 	}
 	return state + " (" + f.GetCode() + ")"
 }
 
-// locations are the addresses, one to a line, the one to try first first.
-func locations(all []*pb.ExportLocation) string {
+// formatLocations returns the export URLs, one per line, preferred ones first.
+func formatLocations(all []*pb.ExportLocation) string {
 	lines := make([]string, 0, len(all))
 	for _, preferred := range []bool{true, false} {
 		for _, location := range all {

@@ -8,7 +8,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func TestAge(t *testing.T) {
+func TestFormatAge(t *testing.T) {
 	const day = 24 * time.Hour
 	for _, c := range []struct {
 		before time.Duration
@@ -17,23 +17,24 @@ func TestAge(t *testing.T) {
 		{0, "0s"}, {119 * time.Second, "119s"}, {2 * time.Minute, "2m"}, {119 * time.Minute, "119m"}, {2 * time.Hour, "2h"},
 		{47 * time.Hour, "47h"}, {2 * day, "2d"}, {729 * day, "729d"}, {800 * day, "2y"}, {-90 * time.Minute, "in 90m"}, {-3 * day, "in 3d"},
 	} {
-		if got := (format{now: now}).age(ago(c.before)); got != c.want {
+		if got := (formatter{now: now}).formatAge(timestampAgo(c.before)); got != c.want {
 			t.Errorf("%s before: %q, want %q", c.before, got, c.want)
 		}
 	}
-	if got := (format{now: now}).age("not a time"); got != "not a time" {
-		t.Errorf("what is no time: %q", got)
+	if got := (formatter{now: now}).formatAge("not a time"); got != "not a time" {
+		t.Errorf("invalid timestamp: got %q", got)
 	}
 }
 
-// TestTableAlignment: a cell never breaks its table, whatever its letters are.
+// TestTableAlignment checks that multi-byte and control characters in a cell do not misalign the
+// table.
 func TestTableAlignment(t *testing.T) {
 	names := view[*pb.User]{columns: []Column[*pb.User]{
-		{Header: "NAME", Cell: func(_ format, u *pb.User) string { return u.GetName() }},
-		{Header: "NEXT", Cell: func(format, *pb.User) string { return "x" }},
+		{Header: "NAME", Cell: func(_ formatter, u *pb.User) string { return u.GetName() }},
+		{Header: "NEXT", Cell: func(formatter, *pb.User) string { return "x" }},
 	}}
 	var out bytes.Buffer
-	names.table(&out, printer{headers: true}, []*pb.User{{Name: "größe"}, {Name: "two\nlines"}, {Name: "tab\tstop"}, {Name: ""}})
+	names.writeTable(&out, printer{headers: true}, []*pb.User{{Name: "größe"}, {Name: "two\nlines"}, {Name: "tab\tstop"}, {Name: ""}})
 	want := "NAME       NEXT\ngröße      x\ntwo,lines  x\ntab\\tstop  x\n-          x\n"
 	if out.String() != want {
 		t.Errorf("got\n%swant\n%s", out.String(), want)

@@ -15,85 +15,87 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// TestGolden holds what commands print, send and return. Each command runs against a new lab:
+// TestGolden compares the output, requests and exit code of commands with golden files. Each
+// command runs against a new fakeServer:
 //
 //	cairn [tty=(stdin,stdout,stderr)] [stdin=y] [fail=Method:sentinel] [held=docs] [nightly] [stuck] [iscsi=NAME]
 //	share list
 //	----
-//	what stdout got
-//	! what stderr got
-//	> requests that changed something, or failed to
+//	stdout
+//	! stderr
+//	> requests other than Get and List
 //	? exit code, unless 0
 //
-// Run with -rewrite to accept what is printed now.
+// Run with -rewrite to accept the current output.
 func TestGolden(t *testing.T) {
 	datadriven.Walk(t, "testdata/golden", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
-			l := newLab(t)
-			r := run{args: words(t, l.expand(d.Input))}
+			srv := newFakeServer(t)
+			r := invocation{args: splitCommandLine(t, srv.expandPlaceholders(d.Input))}
 			for _, arg := range d.CmdArgs {
-				l.arrange(t, &r, arg)
+				srv.applyTestOption(t, &r, arg)
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 			defer cancel()
-			return l.report(l.cairn(ctx, r))
+			return srv.formatTranscript(srv.runCommand(ctx, r))
 		})
 	})
 }
 
-func (l *lab) arrange(t *testing.T, r *run, arg datadriven.CmdArg) {
+func (srv *fakeServer) applyTestOption(t *testing.T, r *invocation, arg datadriven.CmdArg) {
 	t.Helper()
 	switch arg.Key {
 	case "tty":
 		r.terminals = strings.Join(arg.Vals, " ")
 	case "stdin":
 		r.stdin = arg.Vals[0] + "\n"
-	case "nightly": // docs has more snapshots
-		l.nightly()
+	case "nightly": // Adds daily snapshots to docs.
+		srv.addNightlySnapshots()
 	case "stuck":
-		l.stuck = true
-	case "iscsi": // volume/db is served that way, and this machine has that initiator
-		l.serveISCSI()
+		srv.isStuck = true
+	case "iscsi": // Serves volume/db over iSCSI; the value is this machine's initiator.
+		srv.switchVolumeToISCSI()
 		if len(arg.Vals) > 0 {
 			r.env = map[string]string{"INITIATOR": arg.Vals[0]}
 		}
 	case "held":
-		l.held = arg.Vals
+		srv.sharesOnNode = arg.Vals
 	case "fail":
 		method, name, _ := strings.Cut(arg.Vals[0], ":")
 		for _, sentinel := range cairn.Sentinels() {
 			if strings.ReplaceAll(sentinel.Error(), " ", "_") == name {
-				l.fail[method] = fmt.Errorf("share docs: a reason: %w", sentinel)
+				srv.fail[method] = fmt.Errorf("share docs: a reason: %w", sentinel)
 				return
 			}
 		}
 		t.Fatalf("no sentinel %q", name)
 	default:
-		t.Fatalf("what is %q?", arg.Key)
+		t.Fatalf("unknown option %q", arg.Key)
 	}
 }
 
-// expand and shown hide what differs from run to run.
-func (l *lab) expand(text string) string {
-	return strings.ReplaceAll(text, "$DIR", filepath.Dir(l.config))
+// expandPlaceholders replaces $DIR with the test's temporary directory.
+func (srv *fakeServer) expandPlaceholders(text string) string {
+	return strings.ReplaceAll(text, "$DIR", filepath.Dir(srv.config))
 }
 
-func (l *lab) shown(text string) string {
-	return strings.NewReplacer(filepath.Dir(l.config), "$DIR", l.address, "$ADDRESS").Replace(text)
+// insertPlaceholders replaces values that differ between runs with $DIR and $ADDRESS.
+func (srv *fakeServer) insertPlaceholders(text string) string {
+	return strings.NewReplacer(filepath.Dir(srv.config), "$DIR", srv.address, "$ADDRESS").Replace(text)
 }
 
-func (l *lab) report(o outcome) string {
+func (srv *fakeServer) formatTranscript(o cliOutput) string {
 	var report strings.Builder
-	report.WriteString(l.shown(o.stdout))
+	report.WriteString(srv.insertPlaceholders(o.stdout))
 	if o.stdout != "" && !strings.HasSuffix(o.stdout, "\n") {
 		report.WriteString("<no newline>\n")
 	}
-	for _, line := range strings.SplitAfter(l.shown(o.stderr), "\n") {
+	for _, line := range strings.SplitAfter(srv.insertPlaceholders(o.stderr), "\n") {
 		if line != "" {
 			fmt.Fprintf(&report, "! %s\n", strings.TrimSuffix(strings.ReplaceAll(line, clearLine, "<clear>"), "\n"))
 		}
 	}
-	for _, request := range l.asked() {
+	for _, request := range srv.takeRequests() {
 		if method, _, _ := strings.Cut(request, " "); !strings.HasPrefix(method, "Get") && !strings.HasPrefix(method, "List") {
 			fmt.Fprintf(&report, "> %s\n", request)
 		}
@@ -104,8 +106,9 @@ func (l *lab) report(o outcome) string {
 	return report.String()
 }
 
-// words splits a command line; single quotes keep spaces, and a word "…" in double quotes is one of Go.
-func words(t *testing.T, line string) []string {
+// splitCommandLine splits a command line into words. Single quotes preserve spaces, and double
+// quotes enclose a Go string literal.
+func splitCommandLine(t *testing.T, line string) []string {
 	t.Helper()
 	var all []string
 	for line = strings.TrimSpace(line); line != ""; line = strings.TrimSpace(line) {
@@ -131,14 +134,14 @@ func words(t *testing.T, line string) []string {
 	return all
 }
 
-// TestHelp holds the help of every command, in one file for each command of the first level.
+// TestHelp compares the help of every command with golden files, one per top-level command.
 func TestHelp(t *testing.T) {
 	datadriven.Walk(t, "testdata/help", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			var all strings.Builder
-			for _, cmd := range commands(t, d.CmdArgs[0].Key) {
+			for _, cmd := range listCommandTree(t, d.CmdArgs[0].Key) {
 				args := append(strings.Fields(cmd.CommandPath())[1:], "--help")
-				o := cairnCommand(t.Context(), run{args: args})
+				o := runCLI(t.Context(), invocation{args: args})
 				fmt.Fprintf(&all, "=== %s (exit %d)\n%s%s\n", cmd.CommandPath(), o.code, o.stdout, o.stderr)
 			}
 			return strings.TrimSuffix(all.String(), "\n")
@@ -146,9 +149,9 @@ func TestHelp(t *testing.T) {
 	})
 }
 
-// TestHelpIsComplete fails for a command of the first level whose help nobody has looked at.
+// TestHelpIsComplete checks that every top-level command has a golden help file.
 func TestHelpIsComplete(t *testing.T) {
-	for _, cmd := range (&App{}).root().Commands() {
+	for _, cmd := range (&App{}).newRootCmd().Commands() {
 		matches, err := filepath.Glob(filepath.Join("testdata", "help", cmd.Name()+".txt"))
 		if err != nil {
 			t.Fatal(err)
@@ -159,10 +162,11 @@ func TestHelpIsComplete(t *testing.T) {
 	}
 }
 
-// commands is a command of the first level, or the root, with those below it.
-func commands(t *testing.T, name string) []*cobra.Command {
+// listCommandTree returns the named top-level command and all its descendants. For "cairn" it
+// returns only the root.
+func listCommandTree(t *testing.T, name string) []*cobra.Command {
 	t.Helper()
-	root := (&App{}).root()
+	root := (&App{}).newRootCmd()
 	if name == "cairn" {
 		return []*cobra.Command{root}
 	}

@@ -14,106 +14,108 @@ import (
 var groupView = view[*pb.Group]{
 	ref: func(g *pb.Group) string { return groupRef(g.GetName()) },
 	columns: []Column[*pb.Group]{
-		{Header: "NAME", Cell: func(_ format, g *pb.Group) string { return g.GetName() }},
-		{Header: "MEMBERS", Cell: func(_ format, g *pb.Group) string {
-			return strings.Join(collect(g.GetMembers(), (*pb.GroupMember).GetName), "\n")
+		{Header: "NAME", Cell: func(_ formatter, g *pb.Group) string { return g.GetName() }},
+		{Header: "MEMBERS", Cell: func(_ formatter, g *pb.Group) string {
+			return strings.Join(mapToStrings(g.GetMembers(), (*pb.GroupMember).GetName), "\n")
 		}},
-		{Header: "AGE", Cell: func(f format, g *pb.Group) string { return f.age(g.GetCreatedAt()) }},
-		{Header: "FAILOVER", Wide: true, Cell: func(_ format, g *pb.Group) string { return g.GetFailover() }},
-		{Header: "PROJECT", Wide: true, Cell: func(_ format, g *pb.Group) string { return g.GetProject() }},
-		{Header: "ID", Wide: true, Cell: func(_ format, g *pb.Group) string { return g.GetId() }},
-		{Header: "METADATA", Wide: true, Cell: func(_ format, g *pb.Group) string { return pairs(g.GetMetadata()) }},
-		{Header: "DESCRIPTION", Wide: true, Cell: func(_ format, g *pb.Group) string { return oneLine(g.GetDescription()) }},
+		{Header: "AGE", Cell: func(f formatter, g *pb.Group) string { return f.formatAge(g.GetCreatedAt()) }},
+		{Header: "FAILOVER", Wide: true, Cell: func(_ formatter, g *pb.Group) string { return g.GetFailover() }},
+		{Header: "PROJECT", Wide: true, Cell: func(_ formatter, g *pb.Group) string { return g.GetProject() }},
+		{Header: "ID", Wide: true, Cell: func(_ formatter, g *pb.Group) string { return g.GetId() }},
+		{Header: "METADATA", Wide: true, Cell: func(_ formatter, g *pb.Group) string { return formatPairs(g.GetMetadata()) }},
+		{Header: "DESCRIPTION", Wide: true, Cell: func(_ formatter, g *pb.Group) string { return sanitizeLine(g.GetDescription()) }},
 	},
 }
 
 var groupMemberView = view[*pb.GroupMember]{
 	ref: (*pb.GroupMember).GetName,
 	columns: []Column[*pb.GroupMember]{
-		{Header: "MEMBER", Cell: func(_ format, m *pb.GroupMember) string { return m.GetName() }},
-		{Header: "STATUS", Cell: func(_ format, m *pb.GroupMember) string { return health(m.GetStatus(), m.GetFault()) }},
-		{Header: "FAULT", Cell: func(_ format, m *pb.GroupMember) string { return fault(m.GetFault()) }},
+		{Header: "MEMBER", Cell: func(_ formatter, m *pb.GroupMember) string { return m.GetName() }},
+		{Header: "STATUS", Cell: func(_ formatter, m *pb.GroupMember) string { return formatStatus(m.GetStatus(), m.GetFault()) }},
+		{Header: "FAULT", Cell: func(_ formatter, m *pb.GroupMember) string { return formatFault(m.GetFault()) }},
 	},
 }
 
-// groupRef names a group that was typed with or without its kind.
+// groupRef returns "group/NAME" for a name given with or without that prefix.
 func groupRef(typed string) string {
-	return string(cairn.KindGroup) + "/" + bare(cairn.KindGroup, typed)
+	return string(cairn.KindGroup) + "/" + trimKind(cairn.KindGroup, typed)
 }
 
 // groupArg is the argument that names an existing group.
 var groupArg = arg{"GROUP", completeGroups}
 
-func completeGroups(ctx context.Context, r *request, _ []string) ([]string, error) {
-	groups, err := r.groups(ctx)
-	return collect(groups, (*pb.Group).GetName), err
+func completeGroups(ctx context.Context, r *runner, _ []string) ([]string, error) {
+	groups, err := r.listGroups(ctx)
+	return mapToStrings(groups, (*pb.Group).GetName), err
 }
 
-func (a *App) groupCommands() *cobra.Command {
-	return a.group("group", "Groups of shares and volumes",
-		a.groupCreate(), a.groupList(), a.groupShow(), a.groupAdd(), a.groupRemove(), a.groupSet(), a.groupRename(), a.groupDelete(), a.groupPromote(), a.groupSnapshot())
+func (a *App) newGroupCmd() *cobra.Command {
+	return a.newParentCommand("group", "Groups of shares and volumes",
+		a.newGroupCreateCmd(), a.newGroupListCmd(), a.newGroupShowCmd(), a.newGroupAddCmd(), a.newGroupRemoveCmd(), a.newGroupSetCmd(), a.newGroupRenameCmd(), a.newGroupDeleteCmd(), a.newGroupPromoteCmd(), a.newGroupSnapshotCmd())
 }
 
-func (a *App) groupCreate() *cobra.Command {
+func (a *App) newGroupCreateCmd() *cobra.Command {
 	in := &pb.CreateGroupRequest{}
 	var metadata keyValues
-	cmd := a.command(spec{
+	cmd := a.newCommand(commandSpec{
 		use: "create", args: []arg{{name: "NAME"}}, short: "Create a group of shares and volumes",
 		long: `Create a group of shares and volumes that belong together, such as those of one database. Each can be in one group, and its
 type must allow snapshots.
 
-You can repeat the command: the same name with the same members is the same group. Other members are a conflict.
+You can repeat the command: the same name with the same members is the same group. Different members cause a conflict.
 
 With --from-snapshot the members are new and have the data of another group's snapshot: share/docs becomes share/shop2-docs.`,
 		example: `
 cairn group create shop --member share/docs --member volume/db
 cairn group create shop2 --from-snapshot shop/before-upgrade`,
-		takes: prints | inProject | mutates | waits,
-		run: func(ctx context.Context, r *request, args []string) error {
+		features: withOutput | withProject | withDryRun | withWait,
+		run: func(ctx context.Context, r *runner, args []string) error {
 			if err := cairn.CheckName("group", args[0]); err != nil {
 				return err
 			}
-			in.Mutation, in.Name, in.Metadata = r.mutation(), args[0], metadata
-			answer, err := r.CreateGroup(ctx, in)
+			in.Mutation, in.Name, in.Metadata = r.newMutation(), args[0], metadata
+			resp, err := r.CreateGroup(ctx, in)
 			if err != nil {
 				return err
 			}
-			r.would("create %s", groupRef(args[0]))
-			if err := r.waitFor(ctx, groupRef(args[0]), in, answer); err != nil {
+			r.reportDryRun("create %s", groupRef(args[0]))
+			if err := r.waitFor(ctx, groupRef(args[0]), in, resp); err != nil {
 				return err
 			}
-			return r.print(groupView.row(answer.GetGroup()))
+			return r.print(groupView.rowResult(resp.GetGroup()))
 		},
 	})
 	cmd.Flags().StringArrayVar(&in.Members, "member", nil, "`SHARE` to add, or volume/NAME; may be repeated")
 	cmd.Flags().StringVar(&in.SourceSnapshot, "from-snapshot", "", "create new members from this snapshot, as `GROUP/SNAPSHOT`")
-	cmd.Flags().StringVar(&in.Description, "description", "", "free text")
+	cmd.Flags().StringVar(&in.Description, "description", "", "free-form description")
 	cmd.Flags().Var(&metadata, "metadata", "set a metadata key; may be repeated")
-	mustComplete(cmd, "member", a.completeFlag(completeAnyShare))
+	mustRegisterCompletion(cmd, "member", a.completeFlag(completeAnyShare))
 	return cmd
 }
 
-func (a *App) groupList() *cobra.Command {
-	return a.command(spec{
-		use: "list", short: "List groups", takes: prints | inProject | reads,
+func (a *App) newGroupListCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "list", short: "List groups", features: withOutput | withProject | withStale,
 		long: "List the groups of a project by name; --project '*' lists those of all projects.",
-		run: func(ctx context.Context, r *request, _ []string) error {
-			groups, err := r.groups(ctx)
+		run: func(ctx context.Context, r *runner, _ []string) error {
+			groups, err := r.listGroups(ctx)
 			if err != nil {
 				return err
 			}
-			return r.print(groupView.list(groups, r.ofProject("no groups")))
+			return r.print(groupView.listResult(groups, r.withProjectSuffix("no groups")))
 		},
 	})
 }
 
-// groups are all groups of the project.
-func (r *request) groups(ctx context.Context) ([]*pb.Group, error) { return r.groupsOf(ctx, "") }
+// listGroups returns all groups of the current project.
+func (r *runner) listGroups(ctx context.Context) ([]*pb.Group, error) {
+	return r.listProjectGroups(ctx, "")
+}
 
-func (r *request) groupsOf(ctx context.Context, project string) ([]*pb.Group, error) {
+func (r *runner) listProjectGroups(ctx context.Context, project string) ([]*pb.Group, error) {
 	var all []*pb.Group
 	for token := ""; ; {
-		page, err := r.ListGroups(ctx, &pb.ListGroupsRequest{Project: project, PageToken: token, Read: r.read()})
+		page, err := r.ListGroups(ctx, &pb.ListGroupsRequest{Project: project, PageToken: token, Read: r.readOptions()})
 		if err != nil {
 			return nil, err
 		}
@@ -124,67 +126,67 @@ func (r *request) groupsOf(ctx context.Context, project string) ([]*pb.Group, er
 	}
 }
 
-func (a *App) groupShow() *cobra.Command {
-	return a.command(spec{
-		use: "show", args: []arg{groupArg}, short: "Show a group with its members", takes: prints | inProject | reads,
-		run: func(ctx context.Context, r *request, args []string) error {
-			answer, err := r.GetGroup(ctx, &pb.GetGroupRequest{Group: bare(cairn.KindGroup, args[0]), Read: r.read()})
+func (a *App) newGroupShowCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "show", args: []arg{groupArg}, short: "Show a group with its members", features: withOutput | withProject | withStale,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			resp, err := r.GetGroup(ctx, &pb.GetGroupRequest{Group: trimKind(cairn.KindGroup, args[0]), Read: r.readOptions()})
 			if err != nil {
 				return err
 			}
-			res := groupView.detail(answer.GetGroup())
+			res := groupView.detailResult(resp.GetGroup())
 			lines := res.text
 			res.text = func(out *bytes.Buffer, p printer) {
 				lines(out, p)
 				out.WriteByte('\n')
-				groupMemberView.table(out, p, answer.GetGroup().GetMembers())
+				groupMemberView.writeTable(out, p, resp.GetGroup().GetMembers())
 			}
 			return r.print(res)
 		},
 	})
 }
 
-// memberArgs name the members that join or leave.
+// memberArgs are the arguments of cairn group add and cairn group remove.
 var memberArgs = []arg{groupArg, anyShareArg, {"[SHARE...]", completeAnyShare}}
 
-func (a *App) groupAdd() *cobra.Command {
-	return a.command(spec{
-		use: "add", args: memberArgs, short: "Add shares and volumes to a group", takes: prints | inProject | mutates,
+func (a *App) newGroupAddCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "add", args: memberArgs, short: "Add shares and volumes to a group", features: withOutput | withProject | withDryRun,
 		long:    "Add shares and volumes to a group. Existing snapshots of the group do not change. Name a volume as volume/NAME.",
 		example: "cairn group add shop share/docs volume/db",
-		run: func(ctx context.Context, r *request, args []string) error {
+		run: func(ctx context.Context, r *runner, args []string) error {
 			return updateGroup(ctx, r, "add "+strings.Join(args[1:], ", "), &pb.UpdateGroupRequest{Group: args[0], Add: args[1:]})
 		},
 	})
 }
 
-func (a *App) groupRemove() *cobra.Command {
-	return a.command(spec{
-		use: "remove", args: memberArgs, short: "Remove shares and volumes from a group", takes: prints | inProject | mutates,
+func (a *App) newGroupRemoveCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "remove", args: memberArgs, short: "Remove shares and volumes from a group", features: withOutput | withProject | withDryRun,
 		long:    "Remove shares and volumes from a group. Their data and snapshots stay. Name a volume as volume/NAME.",
 		example: "cairn group remove shop share/docs",
-		run: func(ctx context.Context, r *request, args []string) error {
+		run: func(ctx context.Context, r *runner, args []string) error {
 			return updateGroup(ctx, r, "remove "+strings.Join(args[1:], ", "), &pb.UpdateGroupRequest{Group: args[0], Remove: args[1:]})
 		},
 	})
 }
 
-func (a *App) groupSet() *cobra.Command {
+func (a *App) newGroupSetCmd() *cobra.Command {
 	var description, failover string
 	var remove []string
 	var cmd *cobra.Command
-	cmd = a.command(spec{
+	cmd = a.newCommand(commandSpec{
 		use: "set", args: []arg{groupArg, {name: "KEY=VALUE..."}}, short: "Change metadata, description and failover of a group",
 		long: `Change metadata, description and failover of a group.
 
---failover decides where members continue after a failover. With newest, the default, each continues from its newest data,
-which loses least. With snapshot, members that fail over continue from the newest group snapshot, so that they fit together;
-newer data is kept as snapshots (cairn replica list --diverged).`,
+--failover selects the recovery point of members after a failover. With newest, the default, each member resumes from
+its newest data, which minimizes data loss. With snapshot, members that fail over resume from the newest group snapshot,
+so that they are consistent with each other; newer data is kept as snapshots (cairn replica list --diverged).`,
 		example: `
 cairn group set shop owner=ann --description "web shop"
 cairn group set shop --failover snapshot`,
-		takes: prints | inProject | mutates,
-		run: func(ctx context.Context, r *request, args []string) error {
+		features: withOutput | withProject | withDryRun,
+		run: func(ctx context.Context, r *runner, args []string) error {
 			in := &pb.UpdateGroupRequest{Group: args[0], RemoveMetadata: remove}
 			if cmd.Flags().Changed("description") {
 				in.Description = &description
@@ -205,16 +207,16 @@ cairn group set shop --failover snapshot`,
 			return updateGroup(ctx, r, "change it", in)
 		},
 	})
-	cmd.Flags().StringVar(&description, "description", "", "free text; empty removes it")
+	cmd.Flags().StringVar(&description, "description", "", "free-form description; an empty value removes it")
 	cmd.Flags().StringArrayVar(&remove, "remove", nil, "remove the metadata with this `KEY`; may be repeated")
-	cmd.Flags().StringVar(&failover, "failover", "", "where members continue after a failover: newest or snapshot")
+	cmd.Flags().StringVar(&failover, "failover", "", "recovery point of members after a failover: newest or snapshot")
 	return cmd
 }
 
-func (a *App) groupRename() *cobra.Command {
-	return a.command(spec{
-		use: "rename", args: []arg{groupArg, {name: "NEW-NAME"}}, short: "Rename a group", takes: prints | inProject | mutates,
-		run: func(ctx context.Context, r *request, args []string) error {
+func (a *App) newGroupRenameCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "rename", args: []arg{groupArg, {name: "NEW-NAME"}}, short: "Rename a group", features: withOutput | withProject | withDryRun,
+		run: func(ctx context.Context, r *runner, args []string) error {
 			if err := cairn.CheckName("group", args[1]); err != nil {
 				return err
 			}
@@ -223,26 +225,26 @@ func (a *App) groupRename() *cobra.Command {
 	})
 }
 
-func updateGroup(ctx context.Context, r *request, would string, in *pb.UpdateGroupRequest) error {
-	in.Mutation, in.Group = r.mutation(), bare(cairn.KindGroup, in.GetGroup())
-	answer, err := r.UpdateGroup(ctx, in)
+func updateGroup(ctx context.Context, r *runner, action string, in *pb.UpdateGroupRequest) error {
+	in.Mutation, in.Group = r.newMutation(), trimKind(cairn.KindGroup, in.GetGroup())
+	resp, err := r.UpdateGroup(ctx, in)
 	if err != nil {
 		return err
 	}
-	r.would("change %s: %s", groupRef(in.GetGroup()), would)
-	return r.print(groupView.row(answer.GetGroup()))
+	r.reportDryRun("change %s: %s", groupRef(in.GetGroup()), action)
+	return r.print(groupView.rowResult(resp.GetGroup()))
 }
 
-func (a *App) groupDelete() *cobra.Command {
+func (a *App) newGroupDeleteCmd() *cobra.Command {
 	in := &pb.DeleteGroupRequest{}
-	cmd := a.command(spec{
+	cmd := a.newCommand(commandSpec{
 		use: "delete", args: []arg{groupArg}, short: "Delete a group",
 		long: `Delete a group. The command refuses if the group has members, unless --with-members deletes them and their data, too: all of
 them, or none if one cannot be deleted. It also refuses if the group or such members have snapshots, unless --snapshots
 deletes them.`,
-		example: "cairn group delete shop --with-members",
-		takes:   prints | inProject | mutates | waits | destroys,
-		run: func(ctx context.Context, r *request, args []string) error {
+		example:  "cairn group delete shop --with-members",
+		features: withOutput | withProject | withDryRun | withWait | withConfirm,
+		run: func(ctx context.Context, r *runner, args []string) error {
 			ref := groupRef(args[0])
 			if in.Members || in.Snapshots {
 				what := map[bool]string{true: ", its members and their data"}[in.Members] + map[bool]string{true: ", and all of its snapshots"}[in.Snapshots]
@@ -250,17 +252,17 @@ deletes them.`,
 					return err
 				}
 			}
-			in.Mutation, in.Group = r.mutation(), bare(cairn.KindGroup, args[0])
-			answer, err := r.DeleteGroup(ctx, in)
+			in.Mutation, in.Group = r.newMutation(), trimKind(cairn.KindGroup, args[0])
+			resp, err := r.DeleteGroup(ctx, in)
 			if err != nil {
 				return err
 			}
-			if !r.would("delete %s", ref) {
-				if err := r.waitFor(ctx, ref, in, answer); err != nil {
+			if !r.reportDryRun("delete %s", ref) {
+				if err := r.waitFor(ctx, ref, in, resp); err != nil {
 					return err
 				}
 			}
-			return r.print(sentence(ref, ref+" "+r.done("deleted", "deleted; its members are being deleted"), answer))
+			return r.print(newMessageResult(ref, ref+" "+r.taskOutcomeText("deleted", "deleted; its members are being deleted"), resp))
 		},
 	})
 	cmd.Flags().BoolVar(&in.Members, "with-members", false, "delete its members and their data, too")
@@ -268,32 +270,33 @@ deletes them.`,
 	return cmd
 }
 
-func (a *App) groupPromote() *cobra.Command {
+func (a *App) newGroupPromoteCmd() *cobra.Command {
 	in := &pb.PromoteGroupRequest{}
-	cmd := a.command(spec{
-		use: "promote", args: []arg{groupArg}, short: "Make other replicas of all members active",
-		long: `Make other replicas of all members of a group active, without loss. All members switch in one step, once each replica has
-every write. Until then clients cannot write to any member, usually for about a second. If one replica cannot keep up, nothing
-changes.
+	cmd := a.newCommand(commandSpec{
+		use: "promote", args: []arg{groupArg}, short: "Promote a standby of every member",
+		long: `Promote a standby of every member of a group, without data loss. All members switch in one step, once each replica has
+every write. Until then clients cannot write to any member, usually for about a second. If one replica cannot keep up,
+nothing changes.
 
-Without --to the cluster chooses a node that has a replica in sync of every member, or else one replica for each member.`,
-		example: "cairn group promote shop --to n2",
-		takes:   prints | inProject | mutates | waits,
-		run: func(ctx context.Context, r *request, args []string) error {
-			in.Mutation, in.Group = r.mutation(), bare(cairn.KindGroup, args[0])
-			answer, err := r.PromoteGroup(ctx, in)
+Without --to the cluster chooses a node that has an in-sync replica of every member, or else one replica for each
+member.`,
+		example:  "cairn group promote shop --to n2",
+		features: withOutput | withProject | withDryRun | withWait,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			in.Mutation, in.Group = r.newMutation(), trimKind(cairn.KindGroup, args[0])
+			resp, err := r.PromoteGroup(ctx, in)
 			if err != nil {
 				return err
 			}
-			if !r.would("promote %s", groupRef(args[0])) {
-				if err := r.waitFor(ctx, groupRef(args[0]), in, answer); err != nil {
+			if !r.reportDryRun("promote %s", groupRef(args[0])) {
+				if err := r.waitFor(ctx, groupRef(args[0]), in, resp); err != nil {
 					return err
 				}
 			}
-			return r.print(sentence(groupRef(args[0]), groupRef(args[0])+" "+r.done("is served by other replicas", "is being promoted"), answer))
+			return r.print(newMessageResult(groupRef(args[0]), groupRef(args[0])+" "+r.taskOutcomeText("is served by other replicas", "is being promoted"), resp))
 		},
 	})
-	cmd.Flags().StringVar(&in.Node, "to", "", "`NODE` with the replicas")
-	mustComplete(cmd, "to", a.completeFlag(completeNodes))
+	cmd.Flags().StringVar(&in.Node, "to", "", "`NODE` whose replicas become active")
+	mustRegisterCompletion(cmd, "to", a.completeFlag(completeNodes))
 	return cmd
 }

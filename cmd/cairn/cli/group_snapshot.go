@@ -16,24 +16,24 @@ import (
 var groupSnapshotView = view[*pb.GroupSnapshot]{
 	ref: groupSnapshotRef,
 	columns: []Column[*pb.GroupSnapshot]{
-		{Header: "GROUP", Cell: func(_ format, s *pb.GroupSnapshot) string { return s.GetGroupName() }},
-		{Header: "NAME", Cell: func(_ format, s *pb.GroupSnapshot) string { return s.GetName() }},
-		{Header: "STATUS", Cell: func(_ format, s *pb.GroupSnapshot) string { return health(s.GetStatus(), s.GetFault()) }},
-		{Header: "MEMBERS", Cell: func(_ format, s *pb.GroupSnapshot) string {
-			return strings.Join(collect(s.GetMembers(), (*pb.GroupSnapshotMember).GetName), "\n")
+		{Header: "GROUP", Cell: func(_ formatter, s *pb.GroupSnapshot) string { return s.GetGroupName() }},
+		{Header: "NAME", Cell: func(_ formatter, s *pb.GroupSnapshot) string { return s.GetName() }},
+		{Header: "STATUS", Cell: func(_ formatter, s *pb.GroupSnapshot) string { return formatStatus(s.GetStatus(), s.GetFault()) }},
+		{Header: "MEMBERS", Cell: func(_ formatter, s *pb.GroupSnapshot) string {
+			return strings.Join(mapToStrings(s.GetMembers(), (*pb.GroupSnapshotMember).GetName), "\n")
 		}},
-		{Header: "HELD", Cell: func(_ format, s *pb.GroupSnapshot) string {
+		{Header: "HELD", Cell: func(_ formatter, s *pb.GroupSnapshot) string {
 			if s.GetHeldUs() == 0 {
 				return ""
 			}
 			return (time.Duration(s.GetHeldUs()) * time.Microsecond).Round(100 * time.Microsecond).String()
 		}},
-		{Header: "AGE", Cell: func(f format, s *pb.GroupSnapshot) string { return f.age(s.GetCreatedAt()) }},
-		{Header: "PROJECT", Wide: true, Cell: func(_ format, s *pb.GroupSnapshot) string { return s.GetProject() }},
-		{Header: "ID", Wide: true, Cell: func(_ format, s *pb.GroupSnapshot) string { return s.GetId() }},
-		{Header: "FAULT", Wide: true, Cell: func(_ format, s *pb.GroupSnapshot) string { return fault(s.GetFault()) }},
-		{Header: "METADATA", Wide: true, Cell: func(_ format, s *pb.GroupSnapshot) string { return pairs(s.GetMetadata()) }},
-		{Header: "DESCRIPTION", Wide: true, Cell: func(_ format, s *pb.GroupSnapshot) string { return oneLine(s.GetDescription()) }},
+		{Header: "AGE", Cell: func(f formatter, s *pb.GroupSnapshot) string { return f.formatAge(s.GetCreatedAt()) }},
+		{Header: "PROJECT", Wide: true, Cell: func(_ formatter, s *pb.GroupSnapshot) string { return s.GetProject() }},
+		{Header: "ID", Wide: true, Cell: func(_ formatter, s *pb.GroupSnapshot) string { return s.GetId() }},
+		{Header: "FAULT", Wide: true, Cell: func(_ formatter, s *pb.GroupSnapshot) string { return formatFault(s.GetFault()) }},
+		{Header: "METADATA", Wide: true, Cell: func(_ formatter, s *pb.GroupSnapshot) string { return formatPairs(s.GetMetadata()) }},
+		{Header: "DESCRIPTION", Wide: true, Cell: func(_ formatter, s *pb.GroupSnapshot) string { return sanitizeLine(s.GetDescription()) }},
 	},
 }
 
@@ -41,103 +41,105 @@ func groupSnapshotRef(s *pb.GroupSnapshot) string {
 	return string(cairn.KindGroupSnapshot) + "/" + s.GetGroupName() + "/" + s.GetName()
 }
 
-// groupSnapshotArgs name an existing snapshot of a group: by group and name, or by one argument alone.
+// groupSnapshotArgs identify an existing group snapshot, either as GROUP SNAPSHOT or in a single
+// argument.
 var groupSnapshotArgs = []arg{groupArg, {"[SNAPSHOT]", completeGroupSnapshots}}
 
 const groupSnapshotHelp = "Name the snapshot by group and name, or by one argument: GROUP/SNAPSHOT or its ID."
 
-// groupSnapshotName splits what names a snapshot of a group: the group, "" for an ID, and the name or ID.
-func groupSnapshotName(args ...string) (group, name string) {
+// parseGroupSnapshotArgs returns the group and the snapshot name that args specify. For a snapshot
+// ID, group is empty.
+func parseGroupSnapshotArgs(args ...string) (group, name string) {
 	if len(args) > 1 {
-		return bare(cairn.KindGroup, args[0]), args[1]
+		return trimKind(cairn.KindGroup, args[0]), args[1]
 	}
-	group, name, both := strings.Cut(bare(cairn.KindGroupSnapshot, args[0]), "/")
+	group, name, both := strings.Cut(trimKind(cairn.KindGroupSnapshot, args[0]), "/")
 	if !both {
 		return "", group
 	}
 	return group, name
 }
 
-func completeGroupSnapshots(ctx context.Context, r *request, args []string) ([]string, error) {
-	in := &pb.ListGroupSnapshotsRequest{Read: r.read()}
+func completeGroupSnapshots(ctx context.Context, r *runner, args []string) ([]string, error) {
+	in := &pb.ListGroupSnapshotsRequest{Read: r.readOptions()}
 	if len(args) > 0 {
-		in.Group = bare(cairn.KindGroup, args[0])
+		in.Group = trimKind(cairn.KindGroup, args[0])
 	}
-	found, err := r.groupSnapshots(ctx, in)
-	return collect(found, (*pb.GroupSnapshot).GetName), err
+	found, err := r.listGroupSnapshots(ctx, in)
+	return mapToStrings(found, (*pb.GroupSnapshot).GetName), err
 }
 
-func (a *App) groupSnapshot() *cobra.Command {
-	return a.group("snapshot", "Snapshots of all members of a group at one moment",
-		a.groupSnapshotCreate(), a.groupSnapshotList(), a.groupSnapshotShow(), a.groupSnapshotDelete(), a.groupSnapshotRevert())
+func (a *App) newGroupSnapshotCmd() *cobra.Command {
+	return a.newParentCommand("snapshot", "Crash-consistent snapshots of all members of a group",
+		a.newGroupSnapshotCreateCmd(), a.newGroupSnapshotListCmd(), a.newGroupSnapshotShowCmd(), a.newGroupSnapshotDeleteCmd(), a.newGroupSnapshotRevertCmd())
 }
 
-func (a *App) groupSnapshotCreate() *cobra.Command {
+func (a *App) newGroupSnapshotCreateCmd() *cobra.Command {
 	in := &pb.CreateGroupSnapshotRequest{}
 	var metadata keyValues
-	cmd := a.command(spec{
-		use: "create", args: []arg{groupArg}, short: "Create a snapshot of all members at one moment",
-		long: `Create a snapshot of all members of a group at one moment, while clients write. If a program wrote B after the write of A was
-acknowledged, the snapshot never contains B without A, even if they are on different members. A database that spans several
-shares and volumes therefore starts from it as after a power failure.
+	cmd := a.newCommand(commandSpec{
+		use: "create", args: []arg{groupArg}, short: "Create a crash-consistent snapshot of all members",
+		long: `Create a snapshot of all members of a group at a single point in time, while clients write. If a program wrote B after
+the write of A was acknowledged, the snapshot never contains B without A, even if they are on different members. A
+database that spans several shares and volumes can therefore recover from it as after a power failure.
 
-Clients wait meanwhile, for half a second at most. If that is not enough, no snapshot is kept, and the command says why
-(exit code 5); you can repeat it with the same name. Each member has a snapshot with that name, too: see cairn snapshot list.`,
-		example: "cairn group snapshot create shop --name before-upgrade",
-		takes:   prints | inProject | mutates | waits,
-		run: func(ctx context.Context, r *request, args []string) error {
+Clients are paused for at most half a second. If that is not enough, no snapshot is kept, and the command says why (exit
+code 5); you can repeat it with the same name. Each member has a snapshot with that name, too: see cairn snapshot list.`,
+		example:  "cairn group snapshot create shop --name before-upgrade",
+		features: withOutput | withProject | withDryRun | withWait,
+		run: func(ctx context.Context, r *runner, args []string) error {
 			if in.Name == "" {
 				in.Name = r.Now().UTC().Format("20060102-150405")
 			}
 			if err := cairn.CheckName("snapshot", in.Name); err != nil {
 				return err
 			}
-			in.Mutation, in.Group, in.Metadata = r.mutation(), bare(cairn.KindGroup, args[0]), metadata
-			answer, err := r.CreateGroupSnapshot(ctx, in)
+			in.Mutation, in.Group, in.Metadata = r.newMutation(), trimKind(cairn.KindGroup, args[0]), metadata
+			resp, err := r.CreateGroupSnapshot(ctx, in)
 			if err != nil {
 				return err
 			}
-			snap := answer.GetSnapshot()
-			r.would("create %s", groupSnapshotRef(snap))
-			if err := r.waitFor(ctx, groupSnapshotRef(snap), in, answer); err != nil {
+			snap := resp.GetSnapshot()
+			r.reportDryRun("create %s", groupSnapshotRef(snap))
+			if err := r.waitFor(ctx, groupSnapshotRef(snap), in, resp); err != nil {
 				return err
 			}
-			if r.waits() {
-				now, err := r.GetGroupSnapshot(ctx, &pb.GetGroupSnapshotRequest{Snapshot: snap.GetId()})
+			if r.shouldWait() {
+				current, err := r.GetGroupSnapshot(ctx, &pb.GetGroupSnapshotRequest{Snapshot: snap.GetId()})
 				if err != nil {
 					return err
 				}
-				snap = now.GetSnapshot()
+				snap = current.GetSnapshot()
 			}
-			return r.print(groupSnapshotView.row(snap))
+			return r.print(groupSnapshotView.rowResult(snap))
 		},
 	})
 	cmd.Flags().StringVar(&in.Name, "name", "", "`NAME` of the snapshot (default: the time, such as 20260131-120000)")
-	cmd.Flags().StringVar(&in.Description, "description", "", "free text")
-	cmd.Flags().Var(&metadata, "metadata", "set a pair of metadata; may be repeated")
+	cmd.Flags().StringVar(&in.Description, "description", "", "free-form description")
+	cmd.Flags().Var(&metadata, "metadata", "set a metadata key; may be repeated")
 	return cmd
 }
 
-func (a *App) groupSnapshotList() *cobra.Command {
-	return a.command(spec{
-		use: "list", args: []arg{{"[GROUP]", completeGroups}}, short: "List the snapshots of a group, or of all groups", takes: prints | inProject | reads,
-		run: func(ctx context.Context, r *request, args []string) error {
-			in, none := &pb.ListGroupSnapshotsRequest{Read: r.read()}, r.ofProject("no group snapshots")
+func (a *App) newGroupSnapshotListCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "list", args: []arg{{"[GROUP]", completeGroups}}, short: "List the snapshots of a group, or of all groups", features: withOutput | withProject | withStale,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			in, none := &pb.ListGroupSnapshotsRequest{Read: r.readOptions()}, r.withProjectSuffix("no group snapshots")
 			if len(args) > 0 {
-				in.Group = bare(cairn.KindGroup, args[0])
+				in.Group = trimKind(cairn.KindGroup, args[0])
 				none = "no snapshots of group " + in.Group
 			}
-			found, err := r.groupSnapshots(ctx, in)
+			found, err := r.listGroupSnapshots(ctx, in)
 			if err != nil {
 				return err
 			}
-			return r.print(groupSnapshotView.list(found, none))
+			return r.print(groupSnapshotView.listResult(found, none))
 		},
 	})
 }
 
-// groupSnapshots are the snapshots of all pages.
-func (r *request) groupSnapshots(ctx context.Context, in *pb.ListGroupSnapshotsRequest) ([]*pb.GroupSnapshot, error) {
+// listGroupSnapshots returns the group snapshots from all pages of the listing.
+func (r *runner) listGroupSnapshots(ctx context.Context, in *pb.ListGroupSnapshotsRequest) ([]*pb.GroupSnapshot, error) {
 	var all []*pb.GroupSnapshot
 	for {
 		page, err := r.ListGroupSnapshots(ctx, in)
@@ -151,70 +153,70 @@ func (r *request) groupSnapshots(ctx context.Context, in *pb.ListGroupSnapshotsR
 	}
 }
 
-func (a *App) groupSnapshotShow() *cobra.Command {
-	return a.command(spec{
-		use: "show", args: groupSnapshotArgs, short: "Show a snapshot of a group", takes: prints | inProject | reads,
+func (a *App) newGroupSnapshotShowCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "show", args: groupSnapshotArgs, short: "Show a snapshot of a group", features: withOutput | withProject | withStale,
 		long: "Show a snapshot of a group. " + groupSnapshotHelp,
-		run: func(ctx context.Context, r *request, args []string) error {
-			group, name := groupSnapshotName(args...)
-			answer, err := r.GetGroupSnapshot(ctx, &pb.GetGroupSnapshotRequest{Snapshot: name, Group: group, Read: r.read()})
+		run: func(ctx context.Context, r *runner, args []string) error {
+			group, name := parseGroupSnapshotArgs(args...)
+			resp, err := r.GetGroupSnapshot(ctx, &pb.GetGroupSnapshotRequest{Snapshot: name, Group: group, Read: r.readOptions()})
 			if err != nil {
 				return err
 			}
-			return r.print(groupSnapshotView.detail(answer.GetSnapshot()))
+			return r.print(groupSnapshotView.detailResult(resp.GetSnapshot()))
 		},
 	})
 }
 
-func (a *App) groupSnapshotDelete() *cobra.Command {
-	return a.command(spec{
-		use: "delete", args: groupSnapshotArgs, short: "Delete a snapshot of a group, on all members", takes: prints | inProject | mutates | waits,
+func (a *App) newGroupSnapshotDeleteCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "delete", args: groupSnapshotArgs, short: "Delete a snapshot of a group, on all members", features: withOutput | withProject | withDryRun | withWait,
 		long: "Delete a snapshot of a group, on all members. The data of the members stays as it is. " + groupSnapshotHelp,
-		run: func(ctx context.Context, r *request, args []string) error {
-			group, name := groupSnapshotName(args...)
+		run: func(ctx context.Context, r *runner, args []string) error {
+			group, name := parseGroupSnapshotArgs(args...)
 			ref := string(cairn.KindGroupSnapshot) + "/" + strings.TrimPrefix(group+"/"+name, "/")
-			in := &pb.DeleteGroupSnapshotRequest{Mutation: r.mutation(), Snapshot: name, Group: group}
-			answer, err := r.DeleteGroupSnapshot(ctx, in)
+			in := &pb.DeleteGroupSnapshotRequest{Mutation: r.newMutation(), Snapshot: name, Group: group}
+			resp, err := r.DeleteGroupSnapshot(ctx, in)
 			if err != nil {
 				return err
 			}
-			if !r.would("delete %s", ref) {
-				if err := r.waitFor(ctx, ref, in, answer); err != nil {
+			if !r.reportDryRun("delete %s", ref) {
+				if err := r.waitFor(ctx, ref, in, resp); err != nil {
 					return err
 				}
 			}
-			return r.print(sentence(ref, ref+" "+r.done("deleted", "is being deleted"), answer))
+			return r.print(newMessageResult(ref, ref+" "+r.taskOutcomeText("deleted", "is being deleted"), resp))
 		},
 	})
 }
 
-func (a *App) groupSnapshotRevert() *cobra.Command {
-	return a.command(spec{
+func (a *App) newGroupSnapshotRevertCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
 		use: "revert", args: groupSnapshotArgs, short: "Revert all members of a group to a snapshot",
 		long: `Revert the data of all members of a group to a group snapshot. It must be the newest snapshot of each member. Later changes
 are lost, so the command asks for confirmation; without a terminal, pass --yes. If one member cannot be reverted, such as an
 attached volume, none is. ` + groupSnapshotHelp,
-		example: "cairn group snapshot revert shop before-upgrade",
-		takes:   prints | inProject | mutates | waits | destroys,
-		run: func(ctx context.Context, r *request, args []string) error {
-			group, name := groupSnapshotName(args...)
+		example:  "cairn group snapshot revert shop before-upgrade",
+		features: withOutput | withProject | withDryRun | withWait | withConfirm,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			group, name := parseGroupSnapshotArgs(args...)
 			if err := r.confirm(ctx, true, "all members of the group will lose all changes since snapshot %s", strings.TrimPrefix(group+"/"+name, "/")); err != nil {
 				return err
 			}
-			in := &pb.RevertGroupRequest{Mutation: r.mutation(), Snapshot: name, Group: group}
-			answer, err := r.RevertGroup(ctx, in)
+			in := &pb.RevertGroupRequest{Mutation: r.newMutation(), Snapshot: name, Group: group}
+			resp, err := r.RevertGroup(ctx, in)
 			if err != nil {
 				return err
 			}
-			reverted := answer.GetGroup()
-			if !r.would("revert %s to snapshot %s", groupRef(reverted.GetName()), name) {
-				if err := r.waitFor(ctx, groupRef(reverted.GetName()), in, answer); err != nil {
+			reverted := resp.GetGroup()
+			if !r.reportDryRun("revert %s to snapshot %s", groupRef(reverted.GetName()), name) {
+				if err := r.waitFor(ctx, groupRef(reverted.GetName()), in, resp); err != nil {
 					return err
 				}
 			}
-			res := groupView.row(reverted)
+			res := groupView.rowResult(reverted)
 			res.text = func(out *bytes.Buffer, _ printer) {
-				fmt.Fprintf(out, "%s %s\n", groupRef(reverted.GetName()), r.done("is reverted to snapshot "+name, "is being reverted to snapshot "+name))
+				fmt.Fprintf(out, "%s %s\n", groupRef(reverted.GetName()), r.taskOutcomeText("is reverted to snapshot "+name, "is being reverted to snapshot "+name))
 			}
 			return r.print(res)
 		},

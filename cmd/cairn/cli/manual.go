@@ -10,8 +10,9 @@ import (
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
 )
 
-// Manual is every page of the manual, by file name: one for each command, from the texts of its help, and one for the server's
-// configuration. Cobra's own pages do not do: it takes the texts for Markdown, and breaks their lists and examples.
+// Manual returns all man pages, keyed by file name: one for each command, generated from its help,
+// and one for the server's configuration. Cobra's generator is unsuitable because it treats help
+// texts as Markdown and breaks their lists and examples.
 func Manual() map[string]string {
 	pages := map[string]string{}
 	var write func(*cobra.Command)
@@ -20,34 +21,34 @@ func Manual() map[string]string {
 			return
 		}
 		cmd.InitDefaultHelpFlag()
-		pages[pageName(cmd)+".1"] = page(cmd)
+		pages[manPageName(cmd)+".1"] = renderManPage(cmd)
 		for _, child := range cmd.Commands() {
 			write(child)
 		}
 	}
-	write((&App{}).root())
-	pages["cairn.toml.5"] = ".TH CAIRN.TOML 5 \"\" Cairn\n.SH NAME\ncairn.toml \\- configuration of a Cairn server\n.SH DESCRIPTION\n" + verbatim(node.ExampleConfiguration()) +
+	write((&App{}).newRootCmd())
+	pages["cairn.toml.5"] = ".TH CAIRN.TOML 5 \"\" Cairn\n.SH NAME\ncairn.toml \\- configuration of a Cairn server\n.SH DESCRIPTION\n" + renderVerbatim(node.ExampleConfiguration()) +
 		".SH SEE ALSO\n.BR cairn\\-server (1)\n"
 	return pages
 }
 
-func pageName(cmd *cobra.Command) string { return strings.ReplaceAll(cmd.CommandPath(), " ", "-") }
+func manPageName(cmd *cobra.Command) string { return strings.ReplaceAll(cmd.CommandPath(), " ", "-") }
 
-func page(cmd *cobra.Command) string {
+func renderManPage(cmd *cobra.Command) string {
 	var out strings.Builder
-	name := pageName(cmd)
-	fmt.Fprintf(&out, ".TH %s 1 \"\" Cairn\n.SH NAME\n%s \\- %s\n.SH SYNOPSIS\n", strings.ToUpper(roff(name)), roff(name), roff(cmd.Short))
+	name := manPageName(cmd)
+	fmt.Fprintf(&out, ".TH %s 1 \"\" Cairn\n.SH NAME\n%s \\- %s\n.SH SYNOPSIS\n", strings.ToUpper(escapeRoff(name)), escapeRoff(name), escapeRoff(cmd.Short))
 	if cmd.HasAvailableSubCommands() {
-		fmt.Fprintf(&out, "%s COMMAND\n", roff(cmd.CommandPath()))
+		fmt.Fprintf(&out, "%s COMMAND\n", escapeRoff(cmd.CommandPath()))
 	} else {
-		fmt.Fprintf(&out, "%s\n", roff(cmd.UseLine()))
+		fmt.Fprintf(&out, "%s\n", escapeRoff(cmd.UseLine()))
 	}
 	out.WriteString(".SH DESCRIPTION\n")
 	for paragraph := range strings.SplitSeq(cmd.Long, "\n\n") {
 		if strings.HasPrefix(paragraph, " ") {
-			paragraph = verbatim(paragraph)
+			paragraph = renderVerbatim(paragraph)
 		} else {
-			paragraph = roff(strings.ReplaceAll(paragraph, "\n", " ")) + "\n"
+			paragraph = escapeRoff(strings.ReplaceAll(paragraph, "\n", " ")) + "\n"
 		}
 		fmt.Fprintf(&out, ".PP\n%s", paragraph)
 	}
@@ -55,7 +56,7 @@ func page(cmd *cobra.Command) string {
 		out.WriteString(".SH COMMANDS\n")
 		for _, child := range cmd.Commands() {
 			if child.IsAvailableCommand() {
-				fmt.Fprintf(&out, ".TP\n.BR %s (1)\n%s\n", roff(pageName(child)), roff(child.Short))
+				fmt.Fprintf(&out, ".TP\n.BR %s (1)\n%s\n", escapeRoff(manPageName(child)), escapeRoff(child.Short))
 			}
 		}
 	}
@@ -69,29 +70,29 @@ func page(cmd *cobra.Command) string {
 		if flag.DefValue != "" && flag.DefValue != "false" && flag.DefValue != "0" && flag.DefValue != "[]" && flag.DefValue != "0s" {
 			usage += " (default " + flag.DefValue + ")"
 		}
-		fmt.Fprintf(&out, ".TP\n.B %s\n%s\n", roff(strings.TrimSpace(short+"--"+flag.Name+" "+value)), roff(usage))
+		fmt.Fprintf(&out, ".TP\n.B %s\n%s\n", escapeRoff(strings.TrimSpace(short+"--"+flag.Name+" "+value)), escapeRoff(usage))
 	})
 	if cmd.HasExample() {
-		fmt.Fprintf(&out, ".SH EXAMPLES\n%s", verbatim(cmd.Example))
+		fmt.Fprintf(&out, ".SH EXAMPLES\n%s", renderVerbatim(cmd.Example))
 	}
 	if cmd.HasParent() {
-		fmt.Fprintf(&out, ".SH SEE ALSO\n.BR %s (1)\n", roff(pageName(cmd.Parent())))
+		fmt.Fprintf(&out, ".SH SEE ALSO\n.BR %s (1)\n", escapeRoff(manPageName(cmd.Parent())))
 	}
 	return out.String()
 }
 
-// verbatim keeps the lines as they are.
-func verbatim(text string) string {
+// renderVerbatim returns text as a roff no-fill block, which preserves line breaks.
+func renderVerbatim(text string) string {
 	var out strings.Builder
 	out.WriteString(".nf\n")
 	for line := range strings.SplitSeq(strings.Trim(text, "\n"), "\n") {
-		out.WriteString(roff(line) + "\n")
+		out.WriteString(escapeRoff(line) + "\n")
 	}
 	return out.String() + ".fi\n"
 }
 
-// roff is text without a meaning to man.
-func roff(text string) string {
+// escapeRoff escapes the characters that roff would interpret.
+func escapeRoff(text string) string {
 	text = strings.NewReplacer(`\`, `\e`, "-", `\-`, "`", `\(ga`, "'", `\(aq`, "^", `\(ha`, "~", `\(ti`).Replace(text)
 	if strings.HasPrefix(text, ".") {
 		text = `\&` + text

@@ -5,8 +5,9 @@ import (
 	"testing"
 )
 
-// TestManual: every command has a page with its flags, and no line of text is taken for an instruction to man.
-func TestManual(t *testing.T) {
+// TestManPages checks that commands have man pages with their flags, and that no text line is
+// parsed as a roff request.
+func TestManPages(t *testing.T) {
 	pages := Manual()
 	for _, name := range []string{"cairn.1", "cairn-share-create.1", "cairn-server.1", "cairn.toml.5"} {
 		if pages[name] == "" {

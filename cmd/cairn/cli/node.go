@@ -16,24 +16,24 @@ import (
 var nodeView = view[*pb.Node]{
 	ref: func(n *pb.Node) string { return string(cairn.KindNode) + "/" + n.GetName() },
 	columns: []Column[*pb.Node]{
-		{Header: "NAME", Cell: func(_ format, n *pb.Node) string { return n.GetName() }},
-		{Header: "STATE", Cell: func(_ format, n *pb.Node) string { return nodeState(n) }},
-		{Header: "ROLE", Cell: func(_ format, n *pb.Node) string { return n.GetRaftRole() }},
-		{Header: "ZONE", Cell: func(_ format, n *pb.Node) string { return n.GetZone() }},
-		{Header: "ADDRESS", Cell: func(_ format, n *pb.Node) string { return n.GetAddress() }},
-		{Header: "REPLICAS", Cell: func(_ format, n *pb.Node) string { return number(n.GetReplicas()) }},
-		{Header: "AGE", Cell: func(f format, n *pb.Node) string { return f.age(n.GetJoinedAt()) }},
-		{Header: "HTTP", Wide: true, Cell: func(_ format, n *pb.Node) string { return n.GetHttpAddress() }},
-		{Header: "COMMANDS", Wide: true, Cell: func(_ format, n *pb.Node) string { return number(n.GetCommandVersion()) }},
-		{Header: "LABELS", Wide: true, Cell: func(_ format, n *pb.Node) string { return pairs(n.GetLabels()) }},
-		{Header: "ID", Wide: true, Cell: func(_ format, n *pb.Node) string { return n.GetId() }},
-		{Header: "VERSION", Wide: true, Cell: func(_ format, n *pb.Node) string { return n.GetVersion() }},
+		{Header: "NAME", Cell: func(_ formatter, n *pb.Node) string { return n.GetName() }},
+		{Header: "STATE", Cell: func(_ formatter, n *pb.Node) string { return formatNodeState(n) }},
+		{Header: "ROLE", Cell: func(_ formatter, n *pb.Node) string { return n.GetRaftRole() }},
+		{Header: "ZONE", Cell: func(_ formatter, n *pb.Node) string { return n.GetZone() }},
+		{Header: "ADDRESS", Cell: func(_ formatter, n *pb.Node) string { return n.GetAddress() }},
+		{Header: "REPLICAS", Cell: func(_ formatter, n *pb.Node) string { return formatInt(n.GetReplicas()) }},
+		{Header: "AGE", Cell: func(f formatter, n *pb.Node) string { return f.formatAge(n.GetJoinedAt()) }},
+		{Header: "HTTP", Wide: true, Cell: func(_ formatter, n *pb.Node) string { return n.GetHttpAddress() }},
+		{Header: "COMMANDS", Wide: true, Cell: func(_ formatter, n *pb.Node) string { return formatInt(n.GetCommandVersion()) }},
+		{Header: "LABELS", Wide: true, Cell: func(_ formatter, n *pb.Node) string { return formatPairs(n.GetLabels()) }},
+		{Header: "ID", Wide: true, Cell: func(_ formatter, n *pb.Node) string { return n.GetId() }},
+		{Header: "VERSION", Wide: true, Cell: func(_ formatter, n *pb.Node) string { return n.GetVersion() }},
 		healthColumn[*pb.Node](),
 		conditionsColumn[*pb.Node](),
 	},
 }
 
-func nodeState(n *pb.Node) string {
+func formatNodeState(n *pb.Node) string {
 	if n.GetLost() {
 		return "lost"
 	}
@@ -45,90 +45,90 @@ func nodeState(n *pb.Node) string {
 
 var nodeArg = arg{"NODE", completeNodes}
 
-func (a *App) node() *cobra.Command {
-	return a.group("node", "Nodes of the cluster",
-		a.nodeToken(), a.nodeJoin(), a.nodeList(), a.nodeShow(), a.nodeDrain(), a.nodeLeave(), a.nodeRemove(), a.nodeOkToStop())
+func (a *App) newNodeCmd() *cobra.Command {
+	return a.newParentCommand("node", "Nodes of the cluster",
+		a.newNodeTokenCmd(), a.newNodeJoinCmd(), a.newNodeListCmd(), a.newNodeShowCmd(), a.newNodeDrainCmd(), a.newNodeLeaveCmd(), a.newNodeRemoveCmd(), a.newNodeOkToStopCmd())
 }
 
-func (a *App) nodeList() *cobra.Command {
-	return a.command(spec{
-		use: "list", short: "List the nodes", takes: prints | reads,
-		run: func(ctx context.Context, r *request, _ []string) error {
-			answer, err := r.ListNodes(ctx, &pb.ListNodesRequest{Read: r.read()})
+func (a *App) newNodeListCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "list", short: "List the nodes", features: withOutput | withStale,
+		run: func(ctx context.Context, r *runner, _ []string) error {
+			resp, err := r.ListNodes(ctx, &pb.ListNodesRequest{Read: r.readOptions()})
 			if err != nil {
 				return err
 			}
-			return r.print(nodeView.list(answer.GetNodes(), "no nodes"))
+			return r.print(nodeView.listResult(resp.GetNodes(), "no nodes"))
 		},
 	})
 }
 
-func (a *App) nodeShow() *cobra.Command {
-	return a.command(spec{
-		use: "show", args: []arg{nodeArg}, short: "Show a node and its pools", takes: prints | reads,
-		run: func(ctx context.Context, r *request, args []string) error {
-			answer, err := r.GetNode(ctx, &pb.GetNodeRequest{Node: bare(cairn.KindNode, args[0]), Read: r.read()})
+func (a *App) newNodeShowCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "show", args: []arg{nodeArg}, short: "Show a node and its pools", features: withOutput | withStale,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			resp, err := r.GetNode(ctx, &pb.GetNodeRequest{Node: trimKind(cairn.KindNode, args[0]), Read: r.readOptions()})
 			if err != nil {
 				return err
 			}
-			res := nodeView.detail(answer.GetNode())
-			res.messages = []proto.Message{answer}
+			res := nodeView.detailResult(resp.GetNode())
+			res.messages = []proto.Message{resp}
 			lines := res.text
 			res.text = func(out *bytes.Buffer, p printer) {
 				lines(out, p)
 				out.WriteByte('\n')
-				poolView.table(out, p, answer.GetPools())
+				poolView.writeTable(out, p, resp.GetPools())
 			}
 			return r.print(res)
 		},
 	})
 }
 
-func (a *App) nodeDrain() *cobra.Command {
+func (a *App) newNodeDrainCmd() *cobra.Command {
 	var undo bool
-	cmd := a.command(spec{
+	cmd := a.newCommand(commandSpec{
 		use: "drain", args: []arg{nodeArg}, short: "Move everything that a node serves to other nodes",
-		long: `Move everything that a node serves to other nodes, and place no new replicas there. Shares with a standby in sync are promoted
-there, a few at a time and without loss; clients cannot write for about a second. Shares without another replica are moved as
-by cairn share move, two at a time. Standbys stay on the node.
+		long: `Move everything that a node serves to other nodes, and place no new replicas there. Shares with an in-sync standby
+switch to that standby, a few at a time and without data loss; clients cannot write for about a second. Shares without
+another replica are moved as by cairn share move, two at a time. Standbys stay on the node.
 
-The command returns at once and lists what is still on the node and what cannot leave it. Such a share stays there and is
-served as before: cairn replica list says what it waits for. The exit code is 5 then, and the other shares still leave.
-When cairn node ok-to-stop agrees, you can switch the machine off.
---undo allows new replicas on the node again, but moves nothing back.`,
-		takes: prints | mutates,
-		run: func(ctx context.Context, r *request, args []string) error {
-			answer, err := r.drain(ctx, bare(cairn.KindNode, args[0]), undo)
+The command returns immediately and lists what is still on the node and what cannot leave it. Such a share stays there
+and is served as before: cairn replica list shows what it is waiting for. The exit code is then 5, and the other shares
+still move. When cairn node ok-to-stop succeeds, you can power off the machine. --undo allows new replicas on the node
+again, but moves nothing back.`,
+		features: withOutput | withDryRun,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			resp, err := r.drainNode(ctx, trimKind(cairn.KindNode, args[0]), undo)
 			if err != nil {
 				return err
 			}
 			if undo {
-				r.would("allow new replicas on node/%s again", answer.GetNode().GetName())
+				r.reportDryRun("allow new replicas on node/%s again", resp.GetNode().GetName())
 			} else {
-				r.would("move everything that node/%s serves to other nodes, and place no new replicas there", answer.GetNode().GetName())
-				if shares := answer.GetShares(); len(shares) > 0 {
-					r.notef("node/%s still holds %s", answer.GetNode().GetName(), countShares(shares))
+				r.reportDryRun("move everything that node/%s serves to other nodes, and place no new replicas there", resp.GetNode().GetName())
+				if shares := resp.GetShares(); len(shares) > 0 {
+					r.notef("node/%s still holds %s", resp.GetNode().GetName(), formatShareCount(shares))
 				}
-				for _, why := range answer.GetStaying() {
+				for _, why := range resp.GetStaying() {
 					r.notef("%s", why)
 				}
 			}
-			if err := r.print(nodeView.row(answer.GetNode())); err != nil || len(answer.GetStaying()) == 0 {
+			if err := r.print(nodeView.rowResult(resp.GetNode())); err != nil || len(resp.GetStaying()) == 0 {
 				return err
 			}
-			return refusef("node/%s: cannot be drained completely; the shares above stay there until their problems are fixed", answer.GetNode().GetName())
+			return preconditionf("node/%s: cannot be drained completely; the shares above stay there until their problems are fixed", resp.GetNode().GetName())
 		},
 	})
-	cmd.Flags().BoolVar(&undo, "undo", false, "allow new replicas there again")
+	cmd.Flags().BoolVar(&undo, "undo", false, "allow new replicas on the node again")
 	return cmd
 }
 
-func (r *request) drain(ctx context.Context, node string, undo bool) (*pb.DrainNodeResponse, error) {
-	return r.DrainNode(ctx, &pb.DrainNodeRequest{Mutation: r.mutation(), Node: node, Undo: undo})
+func (r *runner) drainNode(ctx context.Context, node string, undo bool) (*pb.DrainNodeResponse, error) {
+	return r.DrainNode(ctx, &pb.DrainNodeRequest{Mutation: r.newMutation(), Node: node, Undo: undo})
 }
 
-// countShares is "2 shares: docs, media".
-func countShares(names []string) string {
+// formatShareCount formats share names with their count, as in "2 shares: docs, media".
+func formatShareCount(names []string) string {
 	if len(names) == 1 {
 		return "1 share: " + names[0]
 	}
@@ -139,8 +139,8 @@ func countShares(names []string) string {
 	return fmt.Sprintf("%d shares: %s", count, strings.Join(names, ", "))
 }
 
-func (a *App) nodeLeave() *cobra.Command {
-	return a.command(spec{
+func (a *App) newNodeLeaveCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
 		use: "leave", args: []arg{nodeArg}, short: "Remove an empty node from the cluster",
 		long: `Drain a node and remove it from the cluster. The command refuses if the node still has replicas, and names their shares. You
 can run it on any machine. The server on the node stops by itself; to join again, the machine needs a new token.
@@ -149,114 +149,116 @@ To empty a node without interrupting clients:
 
   cairn node drain NODE             moves everything that the node serves
   cairn replica remove SHARE NODE   for each replica that is still there`,
-		takes: prints | mutates,
-		run: func(ctx context.Context, r *request, args []string) error {
-			return leave(ctx, r, bare(cairn.KindNode, args[0]))
+		features: withOutput | withDryRun,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			return leaveCluster(ctx, r, trimKind(cairn.KindNode, args[0]))
 		},
 	})
 }
 
-// leave looks first without changing anything. Then it drains, so that nothing can be placed between the last look and the
-// removal; what was placed before that takes the drain back.
-func leave(ctx context.Context, r *request, name string) error {
-	try, err := r.DrainNode(ctx, &pb.DrainNodeRequest{Mutation: &pb.Mutation{DryRun: true}, Node: name})
+// leaveCluster removes an empty node from the cluster. It first checks with a dry run that the node
+// is empty. It then drains the node, so that no replica can be placed between the final check and
+// the removal. If a replica arrived before the drain, it undoes the drain.
+func leaveCluster(ctx context.Context, r *runner, name string) error {
+	preview, err := r.DrainNode(ctx, &pb.DrainNodeRequest{Mutation: &pb.Mutation{DryRun: true}, Node: name})
 	if err != nil {
 		return err
 	}
-	if len(try.GetShares()) > 0 {
-		return holds(try)
+	if len(preview.GetShares()) > 0 {
+		return nodeNotEmptyError(preview)
 	}
-	answer, err := r.drain(ctx, name, false)
+	resp, err := r.drainNode(ctx, name, false)
 	if err != nil {
 		return err
 	}
-	if len(answer.GetShares()) > 0 {
-		if _, err := r.drain(ctx, name, true); err != nil {
-			return fmt.Errorf("%w; it is still draining, because undoing that failed: %w", holds(answer), err)
+	if len(resp.GetShares()) > 0 {
+		if _, err := r.drainNode(ctx, name, true); err != nil {
+			return fmt.Errorf("%w; it is still draining, because undoing that failed: %w", nodeNotEmptyError(resp), err)
 		}
-		return holds(answer)
+		return nodeNotEmptyError(resp)
 	}
-	return removeNode(ctx, r, answer.GetNode(), false)
+	return removeNode(ctx, r, resp.GetNode(), false)
 }
 
-// holds is why a node cannot leave.
-func holds(answer *pb.DrainNodeResponse) error {
-	name := answer.GetNode().GetName()
-	return fmt.Errorf("node/%s: holds %s: %w; how to empty a node: cairn node leave --help", name, countShares(answer.GetShares()), cairn.ErrInUse)
+// nodeNotEmptyError returns the error for a node that cannot leave because it still has replicas.
+func nodeNotEmptyError(resp *pb.DrainNodeResponse) error {
+	name := resp.GetNode().GetName()
+	return fmt.Errorf("node/%s: holds %s: %w; how to empty a node: cairn node leave --help", name, formatShareCount(resp.GetShares()), cairn.ErrInUse)
 }
 
-func (a *App) nodeRemove() *cobra.Command {
+func (a *App) newNodeRemoveCmd() *cobra.Command {
 	var force bool
-	cmd := a.command(spec{
+	cmd := a.newCommand(commandSpec{
 		use: "remove", args: []arg{nodeArg}, short: "Remove a node from the cluster, even if it is down",
-		long: `Remove a node from the cluster, even if it does not answer. The command refuses if the node has replicas. --force removes
-them, too: shares that have no other replica are lost, and the command names them. Use it only for nodes that never come back.
-It asks for confirmation; without a terminal, pass --yes. The data on the node's disks does not change.`,
-		takes: prints | mutates | destroys,
-		run: func(ctx context.Context, r *request, args []string) error {
-			name := bare(cairn.KindNode, args[0])
+		long: `Remove a node from the cluster, even if it does not respond. The command refuses if the node has replicas. --force
+removes them, too: shares that have no other replica are lost, and the command names them. Use it only for nodes that
+never come back. It asks for confirmation; without a terminal, pass --yes. The data on the node's disks does not change.`,
+		features: withOutput | withDryRun | withConfirm,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			name := trimKind(cairn.KindNode, args[0])
 			if force {
 				if err := r.confirm(ctx, true, "node/%s will be removed, and shares without a replica elsewhere will be lost", name); err != nil {
 					return err
 				}
 			}
-			answer, err := r.GetNode(ctx, &pb.GetNodeRequest{Node: name})
+			resp, err := r.GetNode(ctx, &pb.GetNodeRequest{Node: name})
 			if err != nil {
 				return err
 			}
-			return removeNode(ctx, r, answer.GetNode(), force)
+			return removeNode(ctx, r, resp.GetNode(), force)
 		},
 	})
-	cmd.Flags().BoolVar(&force, "force", false, "even if the node has the only replica of shares, which are then lost")
+	cmd.Flags().BoolVar(&force, "force", false, "remove the node even if it has the only replica of shares, which are then lost")
 	return cmd
 }
 
-func removeNode(ctx context.Context, r *request, node *pb.Node, force bool) error {
-	answer, err := r.RemoveNode(ctx, &pb.RemoveNodeRequest{Mutation: r.mutation(), Node: node.GetId(), Force: force})
+func removeNode(ctx context.Context, r *runner, node *pb.Node, force bool) error {
+	resp, err := r.RemoveNode(ctx, &pb.RemoveNodeRequest{Mutation: r.newMutation(), Node: node.GetId(), Force: force})
 	if err != nil {
 		return err
 	}
 	ref := nodeView.ref(node)
 	lost := ""
-	if shares := answer.GetLostShares(); len(shares) > 0 {
-		lost = ", with the only replica of " + countShares(shares)
+	if shares := resp.GetLostShares(); len(shares) > 0 {
+		lost = ", with the only replica of " + formatShareCount(shares)
 	}
-	r.would("remove %s%s", ref, lost)
+	r.reportDryRun("remove %s%s", ref, lost)
 	if lost != "" && !r.flags.change.dryRun {
 		r.notef("%s is removed%s", ref, lost)
 	}
-	return r.print(sentence(ref, ref+" "+r.decided("removed"), answer))
+	return r.print(newMessageResult(ref, ref+" "+r.outcomeText("removed"), resp))
 }
 
-// decided is how a command that is done with its answer reports.
-func (r *request) decided(verb string) string {
+// outcomeText returns verb, or "unchanged (dry run)" in a dry run. It is for commands that complete
+// without a task.
+func (r *runner) outcomeText(verb string) string {
 	if r.flags.change.dryRun {
 		return "unchanged (dry run)"
 	}
 	return verb
 }
 
-func (a *App) nodeOkToStop() *cobra.Command {
-	return a.command(spec{
-		use: "ok-to-stop", args: []arg{nodeArg}, short: "Check whether a node can be stopped without harm",
-		long:  "Check whether stopping a node now would cost the quorum or interrupt shares. Exit code 0 means that it is safe, 5 that it is not.",
-		takes: prints,
-		run: func(ctx context.Context, r *request, args []string) error {
-			name := bare(cairn.KindNode, args[0])
-			answer, err := r.CheckNodeStop(ctx, &pb.CheckNodeStopRequest{Node: name})
+func (a *App) newNodeOkToStopCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "ok-to-stop", args: []arg{nodeArg}, short: "Check whether a node can be stopped safely",
+		long:     "Check whether stopping a node now would break the quorum or interrupt shares. Exit code 0 means that it is safe, 5 that it is not.",
+		features: withOutput,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			name := trimKind(cairn.KindNode, args[0])
+			resp, err := r.CheckNodeStop(ctx, &pb.CheckNodeStopRequest{Node: name})
 			if err != nil {
 				return err
 			}
 			ref := string(cairn.KindNode) + "/" + name
 			line := ref + " can be stopped"
-			if !answer.GetOk() {
-				line = strings.Join(answer.GetReasons(), "\n")
+			if !resp.GetOk() {
+				line = strings.Join(resp.GetReasons(), "\n")
 			}
-			if err := r.print(sentence(ref, line, answer)); err != nil {
+			if err := r.print(newMessageResult(ref, line, resp)); err != nil {
 				return err
 			}
-			if !answer.GetOk() {
-				return refusef("%s: is not safe to stop now; %s", ref, strings.Join(answer.GetReasons(), "; "))
+			if !resp.GetOk() {
+				return preconditionf("%s: is not safe to stop now; %s", ref, strings.Join(resp.GetReasons(), "; "))
 			}
 			return nil
 		},

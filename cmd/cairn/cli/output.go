@@ -19,80 +19,83 @@ type Column[T any] struct {
 	Header string
 	// Wide columns are shown by -o wide and in detail views only.
 	Wide bool
-	// Min is the least width, so that the lines of a table that grows stand below each other.
+	// Min is the minimum width. It keeps rows aligned when they are printed incrementally.
 	Min int
 	// Cell renders one item. Several values are separated by line breaks.
-	Cell func(format, T) string
-	// listed columns are left out of the row that a change prints, because they are still changing.
-	listed bool
+	Cell func(formatter, T) string
+	// listOnly omits the column from the row printed after a change, when its value is still
+	// settling.
+	listOnly bool
 }
 
-// view says how a kind of message is shown. It is data; one function renders every table.
+// view declares how to display one message type. The same code renders all views.
 type view[T proto.Message] struct {
-	// ref names the resource as other commands take it, such as "share/docs".
+	// ref returns the item's reference as other commands accept it, such as "share/docs".
 	ref     func(T) string
 	columns []Column[T]
 }
 
-// result is what a command prints, in whatever form is asked for.
+// result is a command's output, renderable in every output format.
 type result struct {
 	// refs are the lines of -o name.
 	refs []string
-	// messages are what JSON and YAML show: an array if many, else the first alone.
+	// messages are the JSON and YAML output: an array if isList is set, otherwise a single object.
 	messages []proto.Message
-	many     bool
-	// text writes the table.
+	isList   bool
+	// text writes the table or plain-text output.
 	text func(*bytes.Buffer, printer)
-	// none is said on stderr when a list is empty.
-	none string
+	// emptyNote is printed on stderr when a list is empty.
+	emptyNote string
 }
 
-// list is a table of items; none says on stderr that there are none.
-func (v view[T]) list(items []T, none string) result {
-	res := result{many: true, none: none}
+// listResult returns a result that shows items as a table. If there are no items, emptyNote is
+// printed on stderr.
+func (v view[T]) listResult(items []T, emptyNote string) result {
+	res := result{isList: true, emptyNote: emptyNote}
 	for _, item := range items {
 		res.refs = append(res.refs, v.ref(item))
 		res.messages = append(res.messages, item)
 	}
-	res.text = func(out *bytes.Buffer, p printer) { v.table(out, p, items) }
+	res.text = func(out *bytes.Buffer, p printer) { v.writeTable(out, p, items) }
 	return res
 }
 
-// row is a table of one item: what a command that changed it prints.
-func (v view[T]) row(item T) result {
-	v.columns = slices.DeleteFunc(slices.Clone(v.columns), func(c Column[T]) bool { return c.listed })
+// rowResult returns a result that shows one item as a table row. Commands print it after changing
+// the item.
+func (v view[T]) rowResult(item T) result {
+	v.columns = slices.DeleteFunc(slices.Clone(v.columns), func(c Column[T]) bool { return c.listOnly })
 	return result{
 		refs: []string{v.ref(item)}, messages: []proto.Message{item},
-		text: func(out *bytes.Buffer, p printer) { v.table(out, p, []T{item}) },
+		text: func(out *bytes.Buffer, p printer) { v.writeTable(out, p, []T{item}) },
 	}
 }
 
-// detail is everything about one item.
-func (v view[T]) detail(item T) result {
+// detailResult returns a result that shows all fields of one item.
+func (v view[T]) detailResult(item T) result {
 	return result{
 		refs: []string{v.ref(item)}, messages: []proto.Message{item},
-		text: func(out *bytes.Buffer, p printer) { v.lines(out, p, item) },
+		text: func(out *bytes.Buffer, p printer) { v.writeDetail(out, p, item) },
 	}
 }
 
-// sentence is one line for people with an answer for scripts.
-func sentence(ref, line string, message proto.Message) result {
+// newMessageResult returns a result that prints line as text, or message as JSON or YAML.
+func newMessageResult(ref, line string, message proto.Message) result {
 	return result{
 		refs: []string{ref}, messages: []proto.Message{message},
 		text: func(out *bytes.Buffer, _ printer) { fmt.Fprintln(out, line) },
 	}
 }
 
-// printer writes results.
+// printer writes results in the selected output format.
 type printer struct {
-	format
+	formatter
 	style   string // table, wide, json, yaml or name
 	headers bool
-	// terminal says that somebody looks at stdout.
+	// terminal is true if stdout is a terminal.
 	terminal bool
 }
 
-// print writes the result in one piece.
+// print renders the result and sends it to stdout in a single write.
 func (p printer) print(stdout, stderr io.Writer, res result) error {
 	var out bytes.Buffer
 	switch p.style {
@@ -101,7 +104,7 @@ func (p printer) print(stdout, stderr io.Writer, res result) error {
 			fmt.Fprintln(&out, ref)
 		}
 	case "json", "yaml":
-		encoded, err := encode(res)
+		encoded, err := encodeJSON(res)
 		if err == nil && p.style == "yaml" {
 			encoded, err = toYAML(encoded)
 		}
@@ -115,16 +118,16 @@ func (p printer) print(stdout, stderr io.Writer, res result) error {
 	if _, err := stdout.Write(out.Bytes()); err != nil {
 		return fmt.Errorf("output: %w", err)
 	}
-	if res.many && len(res.messages) == 0 && p.style != "json" && p.style != "yaml" {
-		fmt.Fprintln(stderr, res.none)
+	if res.isList && len(res.messages) == 0 && p.style != "json" && p.style != "yaml" {
+		fmt.Fprintln(stderr, res.emptyNote)
 	}
 	return nil
 }
 
-// table writes items below each other. A header without a line below it is only for eyes.
-func (v view[T]) table(out *bytes.Buffer, p printer, items []T) {
+// writeTable writes one row per item. For an empty table it writes the header only on a terminal.
+func (v view[T]) writeTable(out *bytes.Buffer, p printer, items []T) {
 	var rows [][]string
-	columns := v.shown(p.style == "wide")
+	columns := v.visibleColumns(p.style == "wide")
 	if p.headers && (len(items) > 0 || p.terminal) {
 		header := make([]string, len(columns))
 		for i, column := range columns {
@@ -135,7 +138,7 @@ func (v view[T]) table(out *bytes.Buffer, p printer, items []T) {
 	for _, item := range items {
 		row := make([]string, len(columns))
 		for i, column := range columns {
-			row[i] = strings.Join(cellLines(column.Cell(p.format, item)), ",")
+			row[i] = strings.Join(splitCell(column.Cell(p.formatter, item)), ",")
 		}
 		rows = append(rows, row)
 	}
@@ -143,15 +146,15 @@ func (v view[T]) table(out *bytes.Buffer, p printer, items []T) {
 	for i, column := range columns {
 		widths[i] = column.Min
 	}
-	align(out, rows, widths)
+	writeAligned(out, rows, widths)
 }
 
-// lines writes one item as a column of names and values.
-func (v view[T]) lines(out *bytes.Buffer, p printer, item T) {
+// writeDetail writes one item as lines of field names and values.
+func (v view[T]) writeDetail(out *bytes.Buffer, p printer, item T) {
 	var rows [][]string
 	for _, column := range v.columns {
 		name := column.Header
-		for _, line := range cellLines(column.Cell(p.format, item)) {
+		for _, line := range splitCell(column.Cell(p.formatter, item)) {
 			if p.headers {
 				rows = append(rows, []string{name, line})
 			} else {
@@ -160,10 +163,10 @@ func (v view[T]) lines(out *bytes.Buffer, p printer, item T) {
 			name = ""
 		}
 	}
-	align(out, rows, make([]int, 2))
+	writeAligned(out, rows, make([]int, 2))
 }
 
-func (v view[T]) shown(wide bool) []Column[T] {
+func (v view[T]) visibleColumns(wide bool) []Column[T] {
 	var columns []Column[T]
 	for _, column := range v.columns {
 		if wide || !column.Wide {
@@ -173,20 +176,22 @@ func (v view[T]) shown(wide bool) []Column[T] {
 	return columns
 }
 
-// cellLines keeps a value from breaking its table.
-func cellLines(cell string) []string {
+// splitCell splits a cell into sanitized lines, so that its value cannot break the table. An empty
+// cell becomes "-".
+func splitCell(cell string) []string {
 	if cell == "" {
 		return []string{"-"}
 	}
 	lines := strings.Split(cell, "\n")
 	for i := range lines {
-		lines[i] = oneLine(lines[i])
+		lines[i] = sanitizeLine(lines[i])
 	}
 	return lines
 }
 
-// align pads all columns but the last to the same width, at least widths, which it changes.
-func align(out *bytes.Buffer, rows [][]string, widths []int) {
+// writeAligned writes rows, padding every column but the last to a common width. widths holds the
+// minimum widths and is modified.
+func writeAligned(out *bytes.Buffer, rows [][]string, widths []int) {
 	for _, row := range rows {
 		for i, cell := range row {
 			widths[i] = max(widths[i], utf8.RuneCountInString(cell))
@@ -203,23 +208,23 @@ func align(out *bytes.Buffer, rows [][]string, widths []int) {
 	}
 }
 
-// encode renders the proto JSON of the result, indented.
-func encode(res result) ([]byte, error) {
+// encodeJSON returns the result as indented proto JSON.
+func encodeJSON(res result) ([]byte, error) {
 	var raw bytes.Buffer
-	if res.many {
+	if res.isList {
 		raw.WriteByte('[')
 	}
 	for i, message := range res.messages {
 		if i > 0 {
 			raw.WriteByte(',')
 		}
-		encoded, err := compact(message)
+		encoded, err := marshalCompactJSON(message)
 		if err != nil {
 			return nil, err
 		}
 		raw.Write(encoded)
 	}
-	if res.many {
+	if res.isList {
 		raw.WriteByte(']')
 	}
 	var out bytes.Buffer
@@ -230,9 +235,10 @@ func encode(res result) ([]byte, error) {
 	return out.Bytes(), nil
 }
 
-// compact is the proto JSON of a message on one line. All fields are there, also zero ones, so that scripts need not know
-// which are left out; protojson's spaces, which differ from build to build on purpose, are taken out.
-func compact(message proto.Message) ([]byte, error) {
+// marshalCompactJSON returns a message as single-line proto JSON. It includes zero-valued fields,
+// so scripts need no special cases. It removes the whitespace that protojson deliberately varies
+// between builds.
+func marshalCompactJSON(message proto.Message) ([]byte, error) {
 	encoded, err := protojson.MarshalOptions{EmitDefaultValues: true}.Marshal(message)
 	if err != nil {
 		return nil, err
@@ -244,13 +250,13 @@ func compact(message proto.Message) ([]byte, error) {
 	return out.Bytes(), nil
 }
 
-// toYAML renders JSON as YAML with the same names in the same order.
+// toYAML converts JSON to YAML, preserving key names and order.
 func toYAML(encoded []byte) ([]byte, error) {
 	var document yaml.Node
 	if err := yaml.Unmarshal(encoded, &document); err != nil {
 		return nil, err
 	}
-	plain(&document)
+	clearYAMLStyle(&document)
 	var out bytes.Buffer
 	encoder := yaml.NewEncoder(&out)
 	encoder.SetIndent(2)
@@ -260,12 +266,13 @@ func toYAML(encoded []byte) ([]byte, error) {
 	return out.Bytes(), encoder.Close()
 }
 
-// plain takes JSON's braces and quotes off; the encoder quotes where it must.
-func plain(node *yaml.Node) {
+// clearYAMLStyle removes JSON's braces and quotes from a node tree. The encoder adds quotes where
+// needed.
+func clearYAMLStyle(node *yaml.Node) {
 	if len(node.Content) > 0 || node.Kind == yaml.ScalarNode {
 		node.Style = 0
 	}
 	for _, child := range node.Content {
-		plain(child)
+		clearYAMLStyle(child)
 	}
 }

@@ -16,13 +16,15 @@ import (
 	"github.com/cairn-storage/cairn/rpc/client"
 )
 
-// shortestPassphrase keeps out what is guessed at once. Each guess takes a second of a processor.
-const shortestPassphrase = 12
+// minPassphraseLength rejects passphrases that are trivial to guess. Each guess costs about one
+// second of CPU time.
+const minPassphraseLength = 12
 
-// passphrase reads one from a file, or asks for it. A new one is asked for twice.
-func (a *App) passphrase(ctx context.Context, file string, isNew bool) (string, error) {
+// readPassphrase reads a passphrase from file, or prompts for it if file is empty. It prompts twice
+// for a new passphrase.
+func (a *App) readPassphrase(ctx context.Context, file string, isNew bool) (string, error) {
 	if file == "" {
-		return a.askPassphrase(ctx, isNew)
+		return a.promptPassphrase(ctx, isNew)
 	}
 	data, err := os.ReadFile(file)
 	if err != nil {
@@ -34,30 +36,31 @@ func (a *App) passphrase(ctx context.Context, file string, isNew bool) (string, 
 	return checkPassphrase(string(bytes.TrimRight(data, "\r\n")))
 }
 
-// askPassphrase reads one from the terminal, which does not show it.
-func (a *App) askPassphrase(ctx context.Context, isNew bool) (string, error) {
+// promptPassphrase reads a passphrase from the terminal without echo.
+func (a *App) promptPassphrase(ctx context.Context, isNew bool) (string, error) {
 	terminal, ok := a.Stdin.(*os.File)
 	if !ok || !a.Terminal(a.Stdin) {
 		return "", usagef("--passphrase-file is missing, and stdin is not a terminal to ask for the passphrase")
 	}
-	text, err := a.readHidden(ctx, terminal, "Passphrase of the backup: ")
+	text, err := a.readWithoutEcho(ctx, terminal, "Passphrase of the backup: ")
 	if err != nil || !isNew {
 		return text, err
 	}
 	if _, err := checkPassphrase(text); err != nil {
 		return "", err
 	}
-	switch again, err := a.readHidden(ctx, terminal, "Again: "); {
+	switch repeated, err := a.readWithoutEcho(ctx, terminal, "Repeat the passphrase: "); {
 	case err != nil:
 		return "", err
-	case again != text:
-		return "", refusef("the passphrases differ; nothing was written")
+	case repeated != text:
+		return "", preconditionf("the passphrases differ; nothing was written")
 	}
 	return text, nil
 }
 
-// readHidden returns early when the context ends, with the terminal as it was.
-func (a *App) readHidden(ctx context.Context, terminal *os.File, prompt string) (string, error) {
+// readWithoutEcho prompts for a line and reads it without echo. If ctx is cancelled, it restores
+// the terminal and returns early.
+func (a *App) readWithoutEcho(ctx context.Context, terminal *os.File, prompt string) (string, error) {
 	descriptor := int(terminal.Fd())
 	before, err := term.GetState(descriptor)
 	if err != nil {
@@ -83,14 +86,14 @@ func (a *App) readHidden(ctx context.Context, terminal *os.File, prompt string) 
 }
 
 func checkPassphrase(text string) (string, error) {
-	if n := utf8.RuneCountInString(text); n < shortestPassphrase {
-		return "", fmt.Errorf("passphrase: has %d characters, want %d at least: %w", n, shortestPassphrase, cairn.ErrInvalid)
+	if n := utf8.RuneCountInString(text); n < minPassphraseLength {
+		return "", fmt.Errorf("passphrase: has %d characters, want %d at least: %w", n, minPassphraseLength, cairn.ErrInvalid)
 	}
 	return text, nil
 }
 
-// seal encrypts data, so that only who has the passphrase can read or change it. The format is that of age.
-func seal(data []byte, passphrase string) ([]byte, error) {
+// encrypt encrypts and authenticates data with a passphrase, in the age format.
+func encrypt(data []byte, passphrase string) ([]byte, error) {
 	recipient, err := age.NewScryptRecipient(passphrase)
 	if err != nil {
 		return nil, err
@@ -103,12 +106,12 @@ func seal(data []byte, passphrase string) ([]byte, error) {
 	if _, err := out.Write(data); err != nil {
 		return nil, err
 	}
-	err = out.Close() // writes what is left
+	err = out.Close() // Close flushes the last chunk.
 	return sealed.Bytes(), err
 }
 
-// unseal reads what seal has written.
-func unseal(in io.Reader, passphrase string) (io.Reader, error) {
+// decrypt returns a reader for the plaintext of data produced by encrypt.
+func decrypt(in io.Reader, passphrase string) (io.Reader, error) {
 	identity, err := age.NewScryptIdentity(passphrase)
 	if err != nil {
 		return nil, err

@@ -14,25 +14,25 @@ import (
 var poolView = view[*pb.Pool]{
 	ref: poolRef,
 	columns: []Column[*pb.Pool]{
-		{Header: "POOL", Cell: func(_ format, p *pb.Pool) string { return p.GetName() }},
-		{Header: "DRIVER", Cell: func(_ format, p *pb.Pool) string { return p.GetDriver() }},
-		{Header: "STATE", Cell: func(_ format, p *pb.Pool) string { return poolState(p) }},
-		{Header: "TOTAL", Cell: func(f format, p *pb.Pool) string { return f.size(p.GetTotal()) }},
-		{Header: "FREE", Cell: func(f format, p *pb.Pool) string { return f.size(p.GetFree()) }},
-		{Header: "PROMISED", Cell: func(f format, p *pb.Pool) string { return f.size(p.GetProvisioned()) }},
-		{Header: "PROMISABLE", Cell: func(f format, p *pb.Pool) string { return f.size(p.GetProvisionable()) }},
-		{Header: "REPLICAS", Cell: func(_ format, p *pb.Pool) string { return number(p.GetReplicas()) }},
-		{Header: "RESERVED", Wide: true, Cell: func(_ format, p *pb.Pool) string { return number(p.GetReservedPercent()) + "%" }},
-		{Header: "OVERSUBSCRIPTION", Wide: true, Cell: func(_ format, p *pb.Pool) string { return number(p.GetOverSubscriptionPercent()) + "%" }},
-		{Header: "CAPABILITIES", Wide: true, Cell: func(_ format, p *pb.Pool) string { return strings.Join(p.GetCapabilities(), "\n") }},
-		{Header: "PROTOCOLS", Wide: true, Cell: func(_ format, p *pb.Pool) string { return strings.Join(p.GetProtocols(), "\n") }},
-		{Header: "FAULT", Wide: true, Cell: func(_ format, p *pb.Pool) string { return fault(p.GetFault()) }},
-		{Header: "NOTES", Wide: true, Cell: func(_ format, p *pb.Pool) string { return strings.Join(p.GetNotes(), "; ") }},
-		{Header: "FULL", Wide: true, Cell: func(_ format, p *pb.Pool) string {
+		{Header: "POOL", Cell: func(_ formatter, p *pb.Pool) string { return p.GetName() }},
+		{Header: "DRIVER", Cell: func(_ formatter, p *pb.Pool) string { return p.GetDriver() }},
+		{Header: "STATE", Cell: func(_ formatter, p *pb.Pool) string { return formatPoolState(p) }},
+		{Header: "TOTAL", Cell: func(f formatter, p *pb.Pool) string { return f.formatSize(p.GetTotal()) }},
+		{Header: "FREE", Cell: func(f formatter, p *pb.Pool) string { return f.formatSize(p.GetFree()) }},
+		{Header: "PROMISED", Cell: func(f formatter, p *pb.Pool) string { return f.formatSize(p.GetProvisioned()) }},
+		{Header: "PROMISABLE", Cell: func(f formatter, p *pb.Pool) string { return f.formatSize(p.GetProvisionable()) }},
+		{Header: "REPLICAS", Cell: func(_ formatter, p *pb.Pool) string { return formatInt(p.GetReplicas()) }},
+		{Header: "RESERVED", Wide: true, Cell: func(_ formatter, p *pb.Pool) string { return formatInt(p.GetReservedPercent()) + "%" }},
+		{Header: "OVERSUBSCRIPTION", Wide: true, Cell: func(_ formatter, p *pb.Pool) string { return formatInt(p.GetOverSubscriptionPercent()) + "%" }},
+		{Header: "CAPABILITIES", Wide: true, Cell: func(_ formatter, p *pb.Pool) string { return strings.Join(p.GetCapabilities(), "\n") }},
+		{Header: "PROTOCOLS", Wide: true, Cell: func(_ formatter, p *pb.Pool) string { return strings.Join(p.GetProtocols(), "\n") }},
+		{Header: "FAULT", Wide: true, Cell: func(_ formatter, p *pb.Pool) string { return formatFault(p.GetFault()) }},
+		{Header: "NOTES", Wide: true, Cell: func(_ formatter, p *pb.Pool) string { return strings.Join(p.GetNotes(), "; ") }},
+		{Header: "FULL", Wide: true, Cell: func(_ formatter, p *pb.Pool) string {
 			if p.GetFree() < 0 {
 				return ""
 			}
-			return percent(p.GetTotal()-p.GetFree(), p.GetTotal())
+			return formatPercent(p.GetTotal()-p.GetFree(), p.GetTotal())
 		}},
 		healthColumn[*pb.Pool](),
 		conditionsColumn[*pb.Pool](),
@@ -41,10 +41,10 @@ var poolView = view[*pb.Pool]{
 
 func poolRef(p *pb.Pool) string { return string(cairn.KindPool) + "/" + p.GetName() }
 
-func poolState(p *pb.Pool) string {
+func formatPoolState(p *pb.Pool) string {
 	switch {
 	case p.GetFrozen():
-		return health("frozen", p.GetFault())
+		return formatStatus("frozen", p.GetFault())
 	case p.GetFault() != nil:
 		return p.GetFault().GetCode()
 	}
@@ -53,74 +53,74 @@ func poolState(p *pb.Pool) string {
 
 var poolArg = arg{"NODE/POOL", completePools}
 
-func (a *App) pool() *cobra.Command {
-	return a.group("pool", "Storage for shares and volumes", a.poolList(), a.poolShow(), a.poolFreeze(), a.poolThaw(), a.poolReplace(), a.poolObjects(), a.poolDeleteObject())
+func (a *App) newPoolCmd() *cobra.Command {
+	return a.newParentCommand("pool", "Storage for shares and volumes", a.newPoolListCmd(), a.newPoolShowCmd(), a.newPoolFreezeCmd(), a.newPoolThawCmd(), a.newPoolReplaceCmd(), a.newPoolObjectsCmd(), a.newPoolDeleteObjectCmd())
 }
 
-// splitPool splits "node/pool".
+// splitPool splits "NODE/POOL" into its two parts.
 func splitPool(path string) (node, pool string, err error) {
-	node, pool, ok := strings.Cut(bare(cairn.KindPool, path), "/")
+	node, pool, ok := strings.Cut(trimKind(cairn.KindPool, path), "/")
 	if !ok || node == "" || pool == "" {
 		return "", "", usagef("pool %q: want NODE/POOL, such as n1/data", path)
 	}
 	return node, pool, nil
 }
 
-func (a *App) poolList() *cobra.Command {
+func (a *App) newPoolListCmd() *cobra.Command {
 	unmanaged := false
-	cmd := a.command(spec{
-		use: "list", short: "List the pools", takes: prints | reads,
-		long: `List the pools. PROMISED is the sum of the sizes of shares and volumes. PROMISABLE is how much the pool may promise: its size
-without the reserve, times the over-subscription.`,
-		run: func(ctx context.Context, r *request, _ []string) error {
+	cmd := a.newCommand(commandSpec{
+		use: "list", short: "List the pools", features: withOutput | withStale,
+		long: `List the pools. PROMISED is the provisioned capacity: the sum of the sizes of shares and volumes. PROMISABLE is the
+limit for it: the pool's size minus the reserve, times the over-subscription ratio.`,
+		run: func(ctx context.Context, r *runner, _ []string) error {
 			if unmanaged {
-				return r.listUnmanaged(ctx)
+				return r.printUnmanagedObjects(ctx)
 			}
-			answer, err := r.ListPools(ctx, &pb.ListPoolsRequest{Read: r.read()})
+			resp, err := r.ListPools(ctx, &pb.ListPoolsRequest{Read: r.readOptions()})
 			if err != nil {
 				return err
 			}
-			return r.print(poolView.list(answer.GetPools(), "no pools"))
+			return r.print(poolView.listResult(resp.GetPools(), "no pools"))
 		},
 	})
-	cmd.Flags().BoolVar(&unmanaged, "unmanaged", false, "list what is on the pools and not managed instead, as cairn pool objects does for one of them")
+	cmd.Flags().BoolVar(&unmanaged, "unmanaged", false, "list unmanaged objects on all pools instead, as cairn pool objects does for one pool")
 	return cmd
 }
 
-func (a *App) poolShow() *cobra.Command {
-	return a.command(spec{
-		use: "show", args: []arg{poolArg}, short: "Show a pool", takes: prints | reads,
-		run: func(ctx context.Context, r *request, args []string) error {
-			answer, err := r.GetPool(ctx, &pb.GetPoolRequest{Pool: bare(cairn.KindPool, args[0]), Read: r.read()})
+func (a *App) newPoolShowCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "show", args: []arg{poolArg}, short: "Show a pool", features: withOutput | withStale,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			resp, err := r.GetPool(ctx, &pb.GetPoolRequest{Pool: trimKind(cairn.KindPool, args[0]), Read: r.readOptions()})
 			if err != nil {
 				return err
 			}
-			return r.print(poolView.detail(answer.GetPool()))
+			return r.print(poolView.detailResult(resp.GetPool()))
 		},
 	})
 }
 
-func (a *App) poolFreeze() *cobra.Command {
-	return a.command(spec{
-		use: "freeze", args: []arg{poolArg}, short: "Place no new replicas on a pool", takes: prints | mutates,
+func (a *App) newPoolFreezeCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "freeze", args: []arg{poolArg}, short: "Place no new replicas on a pool", features: withOutput | withDryRun,
 		long: "Place no new replicas on a pool. Existing ones are served as before.",
-		run: func(ctx context.Context, r *request, args []string) error {
+		run: func(ctx context.Context, r *runner, args []string) error {
 			return freezePool(ctx, r, args[0], false)
 		},
 	})
 }
 
-func (a *App) poolThaw() *cobra.Command {
-	return a.command(spec{
-		use: "thaw", args: []arg{poolArg}, short: "Allow new replicas on a pool again", takes: prints | mutates,
-		run: func(ctx context.Context, r *request, args []string) error {
+func (a *App) newPoolThawCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "thaw", args: []arg{poolArg}, short: "Allow new replicas on a pool again", features: withOutput | withDryRun,
+		run: func(ctx context.Context, r *runner, args []string) error {
 			return freezePool(ctx, r, args[0], true)
 		},
 	})
 }
 
-func freezePool(ctx context.Context, r *request, pool string, thaw bool) error {
-	answer, err := r.FreezePool(ctx, &pb.FreezePoolRequest{Mutation: r.mutation(), Pool: bare(cairn.KindPool, pool), Thaw: thaw})
+func freezePool(ctx context.Context, r *runner, pool string, thaw bool) error {
+	resp, err := r.FreezePool(ctx, &pb.FreezePoolRequest{Mutation: r.newMutation(), Pool: trimKind(cairn.KindPool, pool), Thaw: thaw})
 	if err != nil {
 		return err
 	}
@@ -128,51 +128,51 @@ func freezePool(ctx context.Context, r *request, pool string, thaw bool) error {
 	if thaw {
 		verb = "thaw"
 	}
-	r.would("%s %s", verb, poolRef(answer.GetPool()))
-	return r.print(poolView.row(answer.GetPool()))
+	r.reportDryRun("%s %s", verb, poolRef(resp.GetPool()))
+	return r.print(poolView.rowResult(resp.GetPool()))
 }
 
-func (a *App) poolReplace() *cobra.Command {
-	return a.command(spec{
+func (a *App) newPoolReplaceCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
 		use: "replace", args: []arg{poolArg}, short: "Replace a lost disk with a new one",
-		long: `Replace a lost disk with a new, empty one. First mount the new disk where the old one was, or create a zpool with the old name.
-Replicas from the old disk are copied again from other nodes. Shares that had no other replica stay lost, and say so. The
-command lists what will be lost and asks for confirmation; without a terminal, pass --yes. If a disk is only missing, you do
-not need this: the pool is used again when the disk is back.`,
-		example: "cairn pool replace n1/second",
-		takes:   prints | mutates | destroys,
-		run: func(ctx context.Context, r *request, args []string) error {
-			name := bare(cairn.KindPool, args[0])
-			costs, err := r.ReplacePool(ctx, &pb.ReplacePoolRequest{Mutation: &pb.Mutation{DryRun: true}, Pool: name})
+		long: `Replace a lost disk with a new, empty one. First mount the new disk where the old one was, or create a zpool with the
+old name. Replicas from the old disk are copied again from other nodes. Shares that had no other replica are reported as
+lost. The command lists what will be lost and asks for confirmation; without a terminal, pass --yes. If a disk is only
+missing, you do not need this: the pool is used again when the disk is back.`,
+		example:  "cairn pool replace n1/second",
+		features: withOutput | withDryRun | withConfirm,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			name := trimKind(cairn.KindPool, args[0])
+			preview, err := r.ReplacePool(ctx, &pb.ReplacePoolRequest{Mutation: &pb.Mutation{DryRun: true}, Pool: name})
 			if err != nil {
 				return err
 			}
-			text := replaceCosts(costs)
-			if err := r.confirm(ctx, true, "this is on the old disk of pool/%s and will be given up: %s", name, text); err != nil {
+			text := describeReplaceLosses(preview)
+			if err := r.confirm(ctx, true, "the replicas on the old disk of pool/%s will be discarded: %s", name, text); err != nil {
 				return err
 			}
 			if r.flags.change.dryRun {
-				r.would("replace the disk of pool/%s: %s", name, text)
-				return r.print(poolView.row(costs.GetPool()))
+				r.reportDryRun("replace the disk of pool/%s: %s", name, text)
+				return r.print(poolView.rowResult(preview.GetPool()))
 			}
-			answer, err := r.ReplacePool(ctx, &pb.ReplacePoolRequest{Mutation: r.mutation(), Pool: name})
+			resp, err := r.ReplacePool(ctx, &pb.ReplacePoolRequest{Mutation: r.newMutation(), Pool: name})
 			if err != nil {
 				return err
 			}
-			r.notef("pool/%s has a new disk: %s", name, replaceCosts(answer))
-			return r.print(poolView.row(answer.GetPool()))
+			r.notef("pool/%s has a new disk: %s", name, describeReplaceLosses(resp))
+			return r.print(poolView.rowResult(resp.GetPool()))
 		},
 	})
 }
 
-// replaceCosts says what becomes of the replicas that were on a lost disk.
-func replaceCosts(c *pb.ReplacePoolResponse) string {
+// describeReplaceLosses describes what happens to the replicas that were on a lost disk.
+func describeReplaceLosses(c *pb.ReplacePoolResponse) string {
 	var parts []string
 	if shares := c.GetLostShares(); len(shares) > 0 {
-		parts = append(parts, "lost, because there is no other replica: "+someShares(shares))
+		parts = append(parts, "lost, because there is no other replica: "+summarizeNames(shares))
 	}
 	if shares := c.GetTakenOver(); len(shares) > 0 {
-		parts = append(parts, "continue from another replica, without the newest writes: "+someShares(shares))
+		parts = append(parts, "continue from another replica, without the newest writes: "+summarizeNames(shares))
 	}
 	if n := c.GetRefetched(); n > 0 {
 		parts = append(parts, fmt.Sprintf("standbys that are copied again: %d", n))
@@ -183,11 +183,11 @@ func replaceCosts(c *pb.ReplacePoolResponse) string {
 	return strings.Join(parts, "; ")
 }
 
-// someShares lists names, but not more than a person reads before an answer.
-func someShares(names []string) string {
-	const most = 10
-	if len(names) <= most {
+// summarizeNames joins up to ten names and counts the rest, to keep prompts readable.
+func summarizeNames(names []string) string {
+	const limit = 10
+	if len(names) <= limit {
 		return strings.Join(names, ", ")
 	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
 }

@@ -11,7 +11,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// objectKind is what an object of a pool can become.
+// objectKind returns the kind of resource that an unmanaged pool object can be imported as.
 func objectKind(o *pb.PoolObject) string {
 	switch {
 	case o.GetShare() != "":
@@ -22,36 +22,39 @@ func objectKind(o *pb.PoolObject) string {
 	return string(cairn.KindShare)
 }
 
-// poolObjectView shows what pools have, with the command that takes it under management. The column POOL is for lists of several.
-func poolObjectView(r *request, several bool, copies copies) view[*pb.PoolObject] {
+// poolObjectView returns the view of unmanaged pool objects, with the command that imports each.
+// The POOL column is shown by default only if isMultiPool is set.
+func poolObjectView(r *runner, isMultiPool bool, orphans orphanSet) view[*pb.PoolObject] {
 	return view[*pb.PoolObject]{
 		ref: func(o *pb.PoolObject) string { return o.GetName() },
 		columns: []Column[*pb.PoolObject]{
-			{Header: "POOL", Wide: !several, Cell: func(_ format, o *pb.PoolObject) string { return o.GetPool() }},
-			{Header: "OBJECT", Cell: func(_ format, o *pb.PoolObject) string { return o.GetName() }},
-			{Header: "KIND", Cell: func(_ format, o *pb.PoolObject) string {
+			{Header: "POOL", Wide: !isMultiPool, Cell: func(_ formatter, o *pb.PoolObject) string { return o.GetPool() }},
+			{Header: "OBJECT", Cell: func(_ formatter, o *pb.PoolObject) string { return o.GetName() }},
+			{Header: "KIND", Cell: func(_ formatter, o *pb.PoolObject) string {
 				if o.GetOrphan() != nil {
 					return objectKind(o) + " (orphan)"
 				}
 				return objectKind(o)
 			}},
-			{Header: "SIZE", Cell: func(f format, o *pb.PoolObject) string {
+			{Header: "SIZE", Cell: func(f formatter, o *pb.PoolObject) string {
 				if o.GetSize() < 0 {
 					return ""
 				}
-				return f.size(o.GetSize())
+				return f.formatSize(o.GetSize())
 			}},
-			{Header: "SHARE", Wide: true, Cell: func(_ format, o *pb.PoolObject) string { return cmp.Or(o.GetShare(), o.GetOrphan().GetFormerShare()) }},
-			{Header: "SNAPSHOTS", Wide: true, Cell: func(_ format, o *pb.PoolObject) string {
+			{Header: "SHARE", Wide: true, Cell: func(_ formatter, o *pb.PoolObject) string {
+				return cmp.Or(o.GetShare(), o.GetOrphan().GetFormerShare())
+			}},
+			{Header: "SNAPSHOTS", Wide: true, Cell: func(_ formatter, o *pb.PoolObject) string {
 				if o.GetOrphan() == nil {
 					return ""
 				}
-				return number(o.GetOrphan().GetSnapshots())
+				return formatInt(o.GetOrphan().GetSnapshots())
 			}},
-			{Header: "CREATED", Wide: true, Cell: func(f format, o *pb.PoolObject) string { return f.age(o.GetOrphan().GetCreatedAt()) }},
-			{Header: "NEWEST SNAPSHOT", Wide: true, Cell: func(f format, o *pb.PoolObject) string { return f.age(o.GetOrphan().GetNewestSnapshotAt()) }},
-			{Header: "MANAGE IT WITH", Cell: func(_ format, o *pb.PoolObject) string {
-				switch better := copies.better(o); {
+			{Header: "CREATED", Wide: true, Cell: func(f formatter, o *pb.PoolObject) string { return f.formatAge(o.GetOrphan().GetCreatedAt()) }},
+			{Header: "NEWEST SNAPSHOT", Wide: true, Cell: func(f formatter, o *pb.PoolObject) string { return f.formatAge(o.GetOrphan().GetNewestSnapshotAt()) }},
+			{Header: "MANAGE IT WITH", Cell: func(_ formatter, o *pb.PoolObject) string {
+				switch better := orphans.findBetterReplica(o); {
 				case o.GetUnfit() != "":
 					return "- (" + o.GetUnfit() + ")"
 				case o.GetOrphan().GetCopyOf() != "":
@@ -59,19 +62,20 @@ func poolObjectView(r *request, several bool, copies copies) view[*pb.PoolObject
 				case better != nil:
 					return "- (copy of " + better.GetName() + " in " + better.GetPool() + ", which is as new or newer)"
 				case o.GetOrphan() != nil:
-					return r.advise("%s", manageOrphan(o))
+					return r.suggestCommand("%s", manageOrphanCommandLine(o))
 				case o.GetSize() < 0:
 					return "- (counting its contents takes too long; see: cairn share manage --help)"
 				}
-				return r.advise("%s", manageCommand(o))
+				return r.suggestCommand("%s", manageCommandLine(o))
 			}},
 		},
 	}
 }
 
-// manageCommand takes an object under management. A share gets room for what it holds, in whole GiB, and can be extended later.
-func manageCommand(o *pb.PoolObject) string {
-	name, object := nameFor(o.GetName()), shellWord(o.GetName())
+// manageCommandLine returns the command that imports an unmanaged object. For a file share it
+// rounds the size up to the next GiB; the share can be extended later.
+func manageCommandLine(o *pb.PoolObject) string {
+	name, object := suggestName(o.GetName()), shellQuote(o.GetName())
 	if o.GetShare() != "" {
 		command := "cairn snapshot manage " + o.GetShare() + " " + object
 		if name != o.GetName() {
@@ -79,7 +83,7 @@ func manageCommand(o *pb.PoolObject) string {
 		}
 		return command + " --project " + o.GetProject()
 	}
-	size := number(o.GetSize()) + "B"
+	size := formatInt(o.GetSize()) + "B"
 	switch {
 	case objectKind(o) == string(cairn.KindVolume):
 		if text := cairn.FormatSize(o.GetSize()); !strings.Contains(text, ".") {
@@ -91,8 +95,8 @@ func manageCommand(o *pb.PoolObject) string {
 	return "cairn " + objectKind(o) + " manage " + name + " --pool " + o.GetPool() + " --object " + object + " --size " + size
 }
 
-// nameFor is a name that Cairn takes, as near to the object's as it can be.
-func nameFor(object string) string {
+// suggestName derives a valid Cairn name from an object's name, changing as little as possible.
+func suggestName(object string) string {
 	name := strings.Map(func(r rune) rune {
 		if cairn.CheckName("name", "a"+string(r)) != nil {
 			return '-'
@@ -102,35 +106,36 @@ func nameFor(object string) string {
 	return cmp.Or(strings.TrimLeft(name, "-_."), "managed")
 }
 
-func (a *App) poolObjects() *cobra.Command {
-	return a.command(spec{
-		use: "objects", args: []arg{poolArg}, short: "List data on a pool that Cairn does not manage", takes: prints,
+func (a *App) newPoolObjectsCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "objects", args: []arg{poolArg}, short: "List data on a pool that Cairn does not manage", features: withOutput,
 		long: `List data on a pool that Cairn does not manage: directories, datasets, disk images, and snapshots that were created outside
 Cairn. For each one the command shows how to manage it as a share, volume or snapshot and keep its data.
 
-An orphan is a share or volume of Cairn's that the cluster does not know: its node was removed by force, or the state of the cluster was
-restored from an older backup. It comes back with its snapshots, and without its access rules. cairn pool delete-object deletes it.`,
+An orphan is a share or volume that Cairn created but that is missing from the cluster state: its node was removed by
+force, or the state of the cluster was restored from an older backup. Managing it restores its snapshots, but not its
+access rules. cairn pool delete-object deletes it.`,
 		example: "cairn pool objects n1/data",
-		run: func(ctx context.Context, r *request, args []string) error {
-			pool := bare(cairn.KindPool, args[0])
-			all, err := r.poolObjects(ctx, pool)
+		run: func(ctx context.Context, r *runner, args []string) error {
+			pool := trimKind(cairn.KindPool, args[0])
+			all, err := r.listPoolObjects(ctx, pool)
 			if err != nil {
 				return err
 			}
-			return r.print(poolObjectView(r, false, nil).list(all, "nothing in "+pool+" that is not managed"))
+			return r.print(poolObjectView(r, false, nil).listResult(all, "no unmanaged objects in "+pool))
 		},
 	})
 }
 
-// poolObjects reads what is in a pool and not managed.
-func (r *request) poolObjects(ctx context.Context, pool string) (all []*pb.PoolObject, err error) {
+// listPoolObjects returns the unmanaged objects of a pool. It stops after about maxObjects.
+func (r *runner) listPoolObjects(ctx context.Context, pool string) (all []*pb.PoolObject, err error) {
 	for token := ""; ; {
 		page, err := r.ListPoolObjects(ctx, &pb.ListPoolObjectsRequest{Pool: pool, PageToken: token})
 		if err != nil {
 			return nil, err
 		}
 		for _, o := range page.GetObjects() {
-			o.Pool = cmp.Or(o.GetPool(), pool) // nodes of the first release do not say it
+			o.Pool = cmp.Or(o.GetPool(), pool) // Nodes of the first release omit the pool.
 			all = append(all, o)
 		}
 		token = page.GetNextPageToken()
@@ -147,5 +152,6 @@ func (r *request) poolObjects(ctx context.Context, pool string) (all []*pb.PoolO
 	}
 }
 
-// maxObjects is how many a list shows of a pool: what is managed by its commands is not listed the next time.
+// maxObjects limits how many objects are listed per pool. Imported objects drop out of the list, so
+// the next listing shows more.
 const maxObjects = 1000

@@ -14,12 +14,13 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// manageOrphan makes a share of an orphan, under its former name if the pool knows that.
-func manageOrphan(o *pb.PoolObject) string {
+// manageOrphanCommandLine returns the command that imports an orphan, under its former name if the
+// pool recorded it.
+func manageOrphanCommandLine(o *pb.PoolObject) string {
 	id := o.GetName()
 	project, name, known := strings.Cut(o.GetOrphan().GetFormerShare(), "/")
 	if !known {
-		name = "found-" + id[strings.LastIndex(id, "-")+1:] // the part of an identifier that is random
+		name = "found-" + id[strings.LastIndex(id, "-")+1:] // the random part of the ID
 	}
 	command := "cairn " + objectKind(o) + " manage " + name + " --pool " + o.GetPool() + " --object " + id
 	if known {
@@ -28,14 +29,15 @@ func manageOrphan(o *pb.PoolObject) string {
 	return command
 }
 
-// copies are orphans, of which some are replicas of the same share.
-type copies []*pb.PoolObject
+// orphanSet is a list of orphans, some of which may be replicas of the same share.
+type orphanSet []*pb.PoolObject
 
-// better returns the copy of an orphan that should become the share instead of it; nil if there is none.
-func (c copies) better(o *pb.PoolObject) *pb.PoolObject {
+// findBetterReplica returns another replica of the same share that should be imported instead of o,
+// or nil if o is the best.
+func (c orphanSet) findBetterReplica(o *pb.PoolObject) *pb.PoolObject {
 	best := o
 	for _, other := range c {
-		if sameShare(o, other) && newer(other, best) {
+		if isSameShare(o, other) && isNewerReplica(other, best) {
 			best = other
 		}
 	}
@@ -45,83 +47,87 @@ func (c copies) better(o *pb.PoolObject) *pb.PoolObject {
 	return best
 }
 
-// sameShare: replicas of a share have snapshots in common, those of replication at least.
-func sameShare(a, b *pb.PoolObject) bool {
+// isSameShare reports whether two orphans are replicas of one share. Replicas always have a
+// snapshot in common, at least a sync point.
+func isSameShare(a, b *pb.PoolObject) bool {
 	return slices.ContainsFunc(a.GetOrphan().GetSnapshotIds(), func(id string) bool { return slices.Contains(b.GetOrphan().GetSnapshotIds(), id) })
 }
 
-// newer orders the copies of a share. The one that was active has all that the standbys have.
-func newer(a, b *pb.PoolObject) bool {
+// isNewerReplica reports whether replica a has newer data than b. A formerly active replica wins,
+// because it has everything that its standbys have.
+func isNewerReplica(a, b *pb.PoolObject) bool {
 	if a.GetOrphan().GetStandby() != b.GetOrphan().GetStandby() {
 		return b.GetOrphan().GetStandby()
 	}
-	at := func(o *pb.PoolObject) time.Time {
-		t, _ := time.Parse(time.RFC3339Nano, o.GetOrphan().GetNewestSnapshotAt()) // "" is the oldest
+	newestSnapshotTime := func(o *pb.PoolObject) time.Time {
+		// An empty timestamp yields the zero time, which sorts as oldest.
+		t, _ := time.Parse(time.RFC3339Nano, o.GetOrphan().GetNewestSnapshotAt())
 		return t
 	}
-	if order := at(a).Compare(at(b)); order != 0 {
+	if order := newestSnapshotTime(a).Compare(newestSnapshotTime(b)); order != 0 {
 		return order > 0
 	}
 	return a.GetPool() < b.GetPool()
 }
 
-// listUnmanaged lists what is in any pool and not managed. A pool that cannot be asked does not hide the others.
-func (r *request) listUnmanaged(ctx context.Context) error {
-	pools, err := r.ListPools(ctx, &pb.ListPoolsRequest{Read: r.read()})
+// printUnmanagedObjects prints the unmanaged objects of all pools. If a pool fails, it still prints
+// the others.
+func (r *runner) printUnmanagedObjects(ctx context.Context) error {
+	pools, err := r.ListPools(ctx, &pb.ListPoolsRequest{Read: r.readOptions()})
 	if err != nil {
 		return err
 	}
 	var all []*pb.PoolObject
-	var silent []string
-	var why error
+	var failedPools []string
+	var firstErr error
 	for _, pool := range pools.GetPools() {
-		found, err := r.poolObjects(ctx, pool.GetName())
+		found, err := r.listPoolObjects(ctx, pool.GetName())
 		if all = append(all, found...); err != nil {
-			silent, why = append(silent, pool.GetName()), cmp.Or(why, err)
+			failedPools, firstErr = append(failedPools, pool.GetName()), cmp.Or(firstErr, err)
 		}
 	}
-	if err := r.print(poolObjectView(r, true, all).list(all, "nothing that is not managed")); err != nil || why == nil {
+	if err := r.print(poolObjectView(r, true, all).listResult(all, "no unmanaged objects")); err != nil || firstErr == nil {
 		return err
 	}
-	return fmt.Errorf("not listed: %s: %w", someShares(silent), why)
+	return fmt.Errorf("not listed: %s: %w", summarizeNames(failedPools), firstErr)
 }
 
-func (a *App) poolDeleteObject() *cobra.Command {
-	return a.command(spec{
+func (a *App) newPoolDeleteObjectCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
 		use: "delete-object", args: []arg{poolArg, {name: "OBJECT"}}, short: "Delete an orphan from a pool",
-		long: `Delete an orphan, which is a share or volume that the cluster does not know, with its snapshots. cairn pool objects lists them.
-The command says what will be lost and asks first; where it cannot ask it needs --yes.`,
-		example: "cairn pool delete-object n1/data 01990000-0000-7000-8000-000000000001",
-		takes:   prints | mutates | waits | destroys,
-		run: func(ctx context.Context, r *request, args []string) error {
-			in := &pb.DeletePoolObjectRequest{Mutation: &pb.Mutation{DryRun: true}, Pool: bare(cairn.KindPool, args[0]), Object: args[1]}
-			costs, err := r.DeletePoolObject(ctx, in)
+		long: `Delete an orphan, which is a share or volume that is missing from the cluster state, with its snapshots. cairn pool
+objects lists them. The command shows what will be lost and asks for confirmation; without a terminal, pass --yes.`,
+		example:  "cairn pool delete-object n1/data 01990000-0000-7000-8000-000000000001",
+		features: withOutput | withDryRun | withWait | withConfirm,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			in := &pb.DeletePoolObjectRequest{Mutation: &pb.Mutation{DryRun: true}, Pool: trimKind(cairn.KindPool, args[0]), Object: args[1]}
+			preview, err := r.DeletePoolObject(ctx, in)
 			if err != nil {
 				return err
 			}
-			text := orphanText(r, costs.GetObject())
-			if err := r.confirm(ctx, true, "lost for good: %s", text); err != nil {
+			text := describeOrphan(r, preview.GetObject())
+			if err := r.confirm(ctx, true, "will be permanently deleted: %s", text); err != nil {
 				return err
 			}
 			ref := "object/" + in.GetObject()
-			if r.would("delete %s", text) {
-				return r.print(sentence(ref, ref+" is still there", costs))
+			if r.reportDryRun("delete %s", text) {
+				return r.print(newMessageResult(ref, ref+" is still there", preview))
 			}
-			in.Mutation = r.mutation()
-			answer, err := r.DeletePoolObject(ctx, in)
+			in.Mutation = r.newMutation()
+			resp, err := r.DeletePoolObject(ctx, in)
 			if err != nil {
 				return err
 			}
-			if err := r.waitFor(ctx, ref, in, answer); err != nil {
+			if err := r.waitFor(ctx, ref, in, resp); err != nil {
 				return err
 			}
-			return r.print(sentence(ref, ref+" "+r.done("deleted", "is being deleted"), answer))
+			return r.print(newMessageResult(ref, ref+" "+r.taskOutcomeText("deleted", "is being deleted"), resp))
 		},
 	})
 }
 
-// orphanText says what somebody loses with an orphan.
-func orphanText(r *request, o *pb.PoolObject) string {
+// describeOrphan describes the data that is lost when an orphan is deleted.
+func describeOrphan(r *runner, o *pb.PoolObject) string {
 	orphan := o.GetOrphan()
 	text := fmt.Sprintf("orphan %s in pool/%s (%s", o.GetName(), o.GetPool(), cairn.FormatSize(o.GetSize()))
 	if n := orphan.GetSnapshots(); n > 0 {

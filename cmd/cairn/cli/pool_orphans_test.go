@@ -6,7 +6,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func TestBetterCopy(t *testing.T) {
+func TestFindBetterReplica(t *testing.T) {
 	orphan := func(pool, newest string, standby bool, ids ...string) *pb.PoolObject {
 		return &pb.PoolObject{Pool: pool, Orphan: &pb.Orphan{NewestSnapshotAt: newest, Standby: standby, SnapshotIds: ids}}
 	}
@@ -14,7 +14,7 @@ func TestBetterCopy(t *testing.T) {
 	for _, test := range []struct {
 		name      string
 		one, two  *pb.PoolObject
-		wantOther bool // of the two, the second becomes the share
+		wantOther bool // whether the second orphan should be imported instead of the first
 	}{
 		{"nothing in common", orphan("n1/a", early, false, "s1"), orphan("n2/a", late, false, "s2"), false},
 		{"no snapshots", orphan("n1/a", "", false), orphan("n2/a", "", false), false},
@@ -25,7 +25,7 @@ func TestBetterCopy(t *testing.T) {
 		{"as new, the other way round", orphan("n2/a", late, false, "s1"), orphan("n1/a", late, false, "s1"), true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			if better := (copies{test.one, test.two}).better(test.one); (better == test.two) != test.wantOther {
+			if better := (orphanSet{test.one, test.two}).findBetterReplica(test.one); (better == test.two) != test.wantOther {
 				t.Errorf("better is %v", better)
 			}
 		})

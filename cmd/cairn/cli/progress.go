@@ -7,16 +7,17 @@ import (
 	"time"
 )
 
-// progress shows how far something is: on a terminal one line that changes, with --progress a line for each state, else
-// nothing. On a terminal it owns one goroutine, which counts the seconds and which end waits for.
+// progress displays the state of a task. On a terminal it redraws one line, with --progress it
+// prints a line per state, and otherwise it is silent. On a terminal, a goroutine updates the
+// elapsed time until close is called.
 type progress struct {
-	out   io.Writer
-	what  string
-	style progressStyle
-	now   func() time.Time
-	begun time.Time
-	stop  chan struct{}
-	wg    sync.WaitGroup
+	out       io.Writer
+	resource  string
+	style     progressStyle
+	now       func() time.Time
+	startedAt time.Time
+	stop      chan struct{}
+	wg        sync.WaitGroup
 
 	mu   sync.Mutex
 	last string
@@ -30,23 +31,23 @@ const (
 	progressLive
 )
 
-// clearLine goes to the start of the terminal's line and empties it.
+// clearLine moves the cursor to the start of the line and erases the line.
 const clearLine = "\r\x1b[K"
 
-func newProgress(out io.Writer, what string, now func() time.Time, lines, terminal bool) *progress {
-	p := &progress{out: out, what: what, now: now, begun: now(), stop: make(chan struct{})}
+func newProgress(out io.Writer, resource string, now func() time.Time, lines, terminal bool) *progress {
+	p := &progress{out: out, resource: resource, now: now, startedAt: now(), stop: make(chan struct{})}
 	switch {
 	case lines:
 		p.style = progressLines
 	case terminal:
 		p.style = progressLive
-		p.wg.Go(p.tick)
+		p.wg.Go(p.redrawLoop)
 	}
 	return p
 }
 
-// tick draws the line again every second, so that it is seen that somebody waits.
-func (p *progress) tick() {
+// redrawLoop redraws the line every second, to show that the command is still waiting.
+func (p *progress) redrawLoop() {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 	for {
@@ -55,38 +56,38 @@ func (p *progress) tick() {
 			return
 		case <-ticker.C:
 			p.mu.Lock()
-			p.draw()
+			p.redraw()
 			p.mu.Unlock()
 		}
 	}
 }
 
-// state says how far it is now.
-func (p *progress) state(state string) {
+// setState records the task's current state and displays it.
+func (p *progress) setState(state string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	changed := state != p.last
 	p.last = state
 	switch {
 	case p.style == progressLive:
-		p.draw()
+		p.redraw()
 	case p.style == progressLines && changed:
-		fmt.Fprintln(p.out, p.line())
+		fmt.Fprintln(p.out, p.formatLine())
 	}
 }
 
-func (p *progress) draw() {
+func (p *progress) redraw() {
 	if p.last != "" {
-		fmt.Fprint(p.out, clearLine+p.line())
+		fmt.Fprint(p.out, clearLine+p.formatLine())
 	}
 }
 
-func (p *progress) line() string {
-	return oneLine(fmt.Sprintf("%s: %s, %s", p.what, p.last, humane(p.now().Sub(p.begun))))
+func (p *progress) formatLine() string {
+	return sanitizeLine(fmt.Sprintf("%s: %s, %s", p.resource, p.last, formatDuration(p.now().Sub(p.startedAt))))
 }
 
-// end takes the changing line away.
-func (p *progress) end() {
+// close stops the redraw goroutine and erases the progress line.
+func (p *progress) close() {
 	close(p.stop)
 	p.wg.Wait()
 	if p.style == progressLive {

@@ -15,73 +15,75 @@ import (
 var quotaView = view[*pb.Quota]{
 	ref: quotaRef,
 	columns: []Column[*pb.Quota]{
-		{Header: "PROJECT", Cell: func(_ format, q *pb.Quota) string { return q.GetProject() }},
-		{Header: "SHARES", Cell: func(f format, q *pb.Quota) string {
-			return f.of(q.GetUsage().GetShares(), q.GetLimits().GetShares(), number)
+		{Header: "PROJECT", Cell: func(_ formatter, q *pb.Quota) string { return q.GetProject() }},
+		{Header: "SHARES", Cell: func(f formatter, q *pb.Quota) string {
+			return f.formatQuota(q.GetUsage().GetShares(), q.GetLimits().GetShares(), formatInt)
 		}},
-		{Header: "SIZE", Cell: func(f format, q *pb.Quota) string {
-			return f.of(q.GetUsage().GetBytes(), q.GetLimits().GetBytes(), f.size)
+		{Header: "SIZE", Cell: func(f formatter, q *pb.Quota) string {
+			return f.formatQuota(q.GetUsage().GetBytes(), q.GetLimits().GetBytes(), f.formatSize)
 		}},
-		{Header: "SNAPSHOTS", Cell: func(f format, q *pb.Quota) string {
-			return f.of(q.GetUsage().GetSnapshots(), q.GetLimits().GetSnapshots(), number)
+		{Header: "SNAPSHOTS", Cell: func(f formatter, q *pb.Quota) string {
+			return f.formatQuota(q.GetUsage().GetSnapshots(), q.GetLimits().GetSnapshots(), formatInt)
 		}},
-		{Header: "SNAPSHOT-SIZE", Cell: func(f format, q *pb.Quota) string {
-			return f.of(q.GetUsage().GetSnapshotBytes(), q.GetLimits().GetSnapshotBytes(), f.size)
+		{Header: "SNAPSHOT-SIZE", Cell: func(f formatter, q *pb.Quota) string {
+			return f.formatQuota(q.GetUsage().GetSnapshotBytes(), q.GetLimits().GetSnapshotBytes(), f.formatSize)
 		}},
-		{Header: "VOLUMES", Cell: func(f format, q *pb.Quota) string {
-			return f.ofVolumes(q.GetVolumeUsage().GetShares(), volumeLimits(q).Volumes, number)
+		{Header: "VOLUMES", Cell: func(f formatter, q *pb.Quota) string {
+			return f.formatVolumeQuota(q.GetVolumeUsage().GetShares(), volumeLimits(q).Volumes, formatInt)
 		}},
-		{Header: "VOLUME-SIZE", Cell: func(f format, q *pb.Quota) string {
-			return f.ofVolumes(q.GetVolumeUsage().GetBytes(), volumeLimits(q).Bytes, f.size)
+		{Header: "VOLUME-SIZE", Cell: func(f formatter, q *pb.Quota) string {
+			return f.formatVolumeQuota(q.GetVolumeUsage().GetBytes(), volumeLimits(q).Bytes, f.formatSize)
 		}},
-		{Header: "VOLUME-SNAPSHOTS", Wide: true, Cell: func(f format, q *pb.Quota) string {
-			return f.ofVolumes(q.GetVolumeUsage().GetSnapshots(), volumeLimits(q).Snapshots, number)
+		{Header: "VOLUME-SNAPSHOTS", Wide: true, Cell: func(f formatter, q *pb.Quota) string {
+			return f.formatVolumeQuota(q.GetVolumeUsage().GetSnapshots(), volumeLimits(q).Snapshots, formatInt)
 		}},
-		{Header: "VOLUME-SNAPSHOT-SIZE", Wide: true, Cell: func(f format, q *pb.Quota) string {
-			return f.ofVolumes(q.GetVolumeUsage().GetSnapshotBytes(), volumeLimits(q).SnapshotBytes, f.size)
+		{Header: "VOLUME-SNAPSHOT-SIZE", Wide: true, Cell: func(f formatter, q *pb.Quota) string {
+			return f.formatVolumeQuota(q.GetVolumeUsage().GetSnapshotBytes(), volumeLimits(q).SnapshotBytes, f.formatSize)
 		}},
-		{Header: "RECORDS", Wide: true, Cell: func(f format, q *pb.Quota) string {
-			return f.ofFootprint(q, (*pb.Footprint).GetRecords, number)
+		{Header: "RECORDS", Wide: true, Cell: func(f formatter, q *pb.Quota) string {
+			return f.formatFootprintQuota(q, (*pb.Footprint).GetRecords, formatInt)
 		}},
-		{Header: "METADATA", Wide: true, Cell: func(f format, q *pb.Quota) string {
-			return f.ofFootprint(q, (*pb.Footprint).GetMetadataBytes, f.size)
+		{Header: "METADATA", Wide: true, Cell: func(f formatter, q *pb.Quota) string {
+			return f.formatFootprintQuota(q, (*pb.Footprint).GetMetadataBytes, f.formatSize)
 		}},
 	},
 }
 
 func quotaRef(q *pb.Quota) string { return string(cairn.KindQuota) + "/" + q.GetProject() }
 
-// of renders what is used of a limit: "3/10", "3/unlimited".
-func (f format) of(used, limit int64, render func(int64) string) string {
+// formatQuota formats usage against a limit, as in "3/10" or "3/unlimited".
+func (f formatter) formatQuota(used, limit int64, render func(int64) string) string {
 	switch {
 	case f.exact:
-		return number(used) + "/" + number(limit)
+		return formatInt(used) + "/" + formatInt(limit)
 	case limit == cairn.Unlimited:
 		return render(used) + "/unlimited"
 	}
 	return render(used) + "/" + render(limit)
 }
 
-// ofVolumes is of, for volumes; without a limit of their own they count among the shares.
-func (f format) ofVolumes(used int64, limit *int64, render func(int64) string) string {
+// formatVolumeQuota is like formatQuota for volumes. A nil limit means that volumes count against
+// the share limit.
+func (f formatter) formatVolumeQuota(used int64, limit *int64, render func(int64) string) string {
 	switch {
 	case limit != nil:
-		return f.of(used, *limit, render)
+		return f.formatQuota(used, *limit, render)
 	case f.exact:
-		return number(used) + "/" + withShares
+		return formatInt(used) + "/" + sharedLimit
 	}
-	return render(used) + "/" + withShares
+	return render(used) + "/" + sharedLimit
 }
 
-// ofFootprint is of, for one amount of a project's footprint. Older servers report none.
-func (f format) ofFootprint(q *pb.Quota, amount func(*pb.Footprint) int64, render func(int64) string) string {
+// formatFootprintQuota is like formatQuota for one field of a project's footprint. It returns ""
+// for older servers, which report no footprint.
+func (f formatter) formatFootprintQuota(q *pb.Quota, amount func(*pb.Footprint) int64, render func(int64) string) string {
 	if q.GetFootprintLimits() == nil {
 		return ""
 	}
-	return f.of(amount(q.GetFootprint()), amount(q.GetFootprintLimits()), render)
+	return f.formatQuota(amount(q.GetFootprint()), amount(q.GetFootprintLimits()), render)
 }
 
-// volumeLimits are none from a server of the first release.
+// volumeLimits returns the quota's volume limits. They are empty for servers of the first release.
 func volumeLimits(q *pb.Quota) *pb.VolumeLimits {
 	if limits := q.GetVolumeLimits(); limits != nil {
 		return limits
@@ -89,91 +91,92 @@ func volumeLimits(q *pb.Quota) *pb.VolumeLimits {
 	return &pb.VolumeLimits{}
 }
 
-// withShares is the limit of volumes that have none of their own.
-const withShares = "shared"
+// sharedLimit is the limit shown for volumes that count against the share limit.
+const sharedLimit = "shared"
 
-func (a *App) quota() *cobra.Command {
-	return a.group("quota", "Limits of projects", a.quotaShow(), a.quotaSet(), a.quotaList())
+func (a *App) newQuotaCmd() *cobra.Command {
+	return a.newParentCommand("quota", "Limits of projects", a.newQuotaShowCmd(), a.newQuotaSetCmd(), a.newQuotaListCmd())
 }
 
-func (a *App) quotaShow() *cobra.Command {
-	return a.command(spec{
-		use: "show", args: []arg{{"[PROJECT]", completeProjects}}, short: "Show usage and limits of a project", takes: prints | reads,
+func (a *App) newQuotaShowCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "show", args: []arg{{"[PROJECT]", completeProjects}}, short: "Show usage and limits of a project", features: withOutput | withStale,
 		long: "Show usage and limits of a project (default: your own).",
-		run: func(ctx context.Context, r *request, args []string) error {
-			in := &pb.GetQuotaRequest{Read: r.read()}
+		run: func(ctx context.Context, r *runner, args []string) error {
+			in := &pb.GetQuotaRequest{Read: r.readOptions()}
 			if len(args) > 0 {
-				in.Project = bare(cairn.KindQuota, args[0])
+				in.Project = trimKind(cairn.KindQuota, args[0])
 			}
-			answer, err := r.GetQuota(ctx, in)
+			resp, err := r.GetQuota(ctx, in)
 			if err != nil {
 				return err
 			}
-			return r.print(quotaView.detail(answer.GetQuota()))
+			return r.print(quotaView.detailResult(resp.GetQuota()))
 		},
 	})
 }
 
-func (a *App) quotaList() *cobra.Command {
-	return a.command(spec{
-		use: "list", short: "List the projects with their usage and limits", takes: prints | reads,
-		run: func(ctx context.Context, r *request, _ []string) error {
-			answer, err := r.ListQuotas(ctx, &pb.ListQuotasRequest{Read: r.read()})
+func (a *App) newQuotaListCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "list", short: "List the projects with their usage and limits", features: withOutput | withStale,
+		run: func(ctx context.Context, r *runner, _ []string) error {
+			resp, err := r.ListQuotas(ctx, &pb.ListQuotasRequest{Read: r.readOptions()})
 			if err != nil {
 				return err
 			}
-			return r.print(quotaView.list(answer.GetQuotas(), "no project has limits or shares"))
+			return r.print(quotaView.listResult(resp.GetQuotas(), "no project has limits or shares"))
 		},
 	})
 }
 
-func (a *App) quotaSet() *cobra.Command {
+func (a *App) newQuotaSetCmd() *cobra.Command {
 	in := &pb.SetQuotaRequest{}
-	cmd := a.command(spec{
+	cmd := a.newCommand(commandSpec{
 		use: "set", args: []arg{{"PROJECT", completeProjects}}, short: "Change limits of a project",
 		long: `Change limits of a project. Limits that you do not give stay as they are, and existing shares are not affected.
 
 Volumes count against the share limits until they have limits of their own: with --volumes 10 a project may have 10 volumes in
 addition to its shares. --volumes shared removes that limit again. The other volume limits work the same way.
 
---records and --metadata bound what the project's members add to the state that every node keeps in memory. They also apply
-to a project without a quota: 100000 records and 32MiB. Shares, volumes, snapshots, access rules, attachments, groups and group
-snapshots are records, also in the recycle bin.`,
+--records and --metadata bound what the project's members add to the state that every node keeps in memory. They also
+apply to a project without a quota: 100000 records and 32MiB. Shares, volumes, snapshots, access rules, attachments,
+groups and group snapshots count as records, even in the recycle bin.`,
 		example: `
 cairn quota set team-a --shares 20 --size 1TiB --snapshots unlimited
 cairn quota set team-a --volumes 10 --volume-size 500GiB`,
-		takes: prints | mutates,
-		run: func(ctx context.Context, r *request, args []string) error {
-			in.Mutation, in.Project = r.mutation(), bare(cairn.KindQuota, args[0])
-			given := func(limit *int64) bool { return limit != nil }
+		features: withOutput | withDryRun,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			in.Mutation, in.Project = r.newMutation(), trimKind(cairn.KindQuota, args[0])
+			isSet := func(limit *int64) bool { return limit != nil }
 			if !slices.ContainsFunc([]*int64{
 				in.Shares, in.Bytes, in.Snapshots, in.SnapshotBytes, in.Volumes, in.VolumeBytes, in.VolumeSnapshots, in.VolumeSnapshotBytes, in.Records, in.MetadataBytes,
-			}, given) {
+			}, isSet) {
 				return usagef("quota %s: nothing to set; give --shares, --size, --snapshots, --snapshot-size, --volumes, --volume-size, --records or --metadata", in.Project)
 			}
-			answer, err := r.SetQuota(ctx, in)
+			resp, err := r.SetQuota(ctx, in)
 			if err != nil {
 				return err
 			}
-			r.would("change %s", quotaRef(answer.GetQuota()))
-			return r.print(quotaView.row(answer.GetQuota()))
+			r.reportDryRun("change %s", quotaRef(resp.GetQuota()))
+			return r.print(quotaView.rowResult(resp.GetQuota()))
 		},
 	})
-	cmd.Flags().Var(&limit{&in.Shares, parseCount}, "shares", "number of shares, or unlimited")
-	cmd.Flags().Var(&limit{&in.Bytes, parseLimit}, "size", "sum of their sizes, or unlimited")
-	cmd.Flags().Var(&limit{&in.Snapshots, parseCount}, "snapshots", "number of snapshots, or unlimited")
-	cmd.Flags().Var(&limit{&in.SnapshotBytes, parseLimit}, "snapshot-size", "sum of their shares' sizes, or unlimited")
-	cmd.Flags().Var(&limit{&in.Volumes, orUnset(withShares, parseCount)}, "volumes", "number of volumes, unlimited, or shared")
-	cmd.Flags().Var(&limit{&in.VolumeBytes, orUnset(withShares, parseLimit)}, "volume-size", "sum of their sizes, unlimited, or shared")
-	cmd.Flags().Var(&limit{&in.VolumeSnapshots, orUnset(withShares, parseCount)}, "volume-snapshots", "number of snapshots of volumes, unlimited, or shared")
-	cmd.Flags().Var(&limit{&in.VolumeSnapshotBytes, orUnset(withShares, parseLimit)}, "volume-snapshot-size", "sum of their volumes' sizes, unlimited, or shared")
-	cmd.Flags().Var(&limit{&in.Records, orUnset("default", parseCount)}, "records", "number of records, unlimited, or default")
-	cmd.Flags().Var(&limit{&in.MetadataBytes, orUnset("default", parseLimit)}, "metadata", "size of their names, descriptions and metadata, unlimited, or default")
+	cmd.Flags().Var(&limitFlag{&in.Shares, parseCount}, "shares", "number of shares, or unlimited")
+	cmd.Flags().Var(&limitFlag{&in.Bytes, parseLimit}, "size", "total size of shares, or unlimited")
+	cmd.Flags().Var(&limitFlag{&in.Snapshots, parseCount}, "snapshots", "number of snapshots, or unlimited")
+	cmd.Flags().Var(&limitFlag{&in.SnapshotBytes, parseLimit}, "snapshot-size", "total size of snapshots, each counted at its share's size, or unlimited")
+	cmd.Flags().Var(&limitFlag{&in.Volumes, withUnsetKeyword(sharedLimit, parseCount)}, "volumes", "number of volumes, unlimited, or shared")
+	cmd.Flags().Var(&limitFlag{&in.VolumeBytes, withUnsetKeyword(sharedLimit, parseLimit)}, "volume-size", "total size of volumes, unlimited, or shared")
+	cmd.Flags().Var(&limitFlag{&in.VolumeSnapshots, withUnsetKeyword(sharedLimit, parseCount)}, "volume-snapshots", "number of snapshots of volumes, unlimited, or shared")
+	cmd.Flags().Var(&limitFlag{&in.VolumeSnapshotBytes, withUnsetKeyword(sharedLimit, parseLimit)}, "volume-snapshot-size", "total size of volume snapshots, each counted at its volume's size, unlimited, or shared")
+	cmd.Flags().Var(&limitFlag{&in.Records, withUnsetKeyword("default", parseCount)}, "records", "number of records, unlimited, or default")
+	cmd.Flags().Var(&limitFlag{&in.MetadataBytes, withUnsetKeyword("default", parseLimit)}, "metadata", "total size of the records' names, descriptions and metadata, unlimited, or default")
 	return cmd
 }
 
-// orUnset also reads the word that removes a limit, which requests call -2.
-func orUnset(word string, parse func(string) (int64, error)) func(string) (int64, error) {
+// withUnsetKeyword extends parse to accept a keyword that removes the limit. Requests encode the
+// removal as -2.
+func withUnsetKeyword(word string, parse func(string) (int64, error)) func(string) (int64, error) {
 	return func(text string) (int64, error) {
 		if text == word {
 			return -2, nil
@@ -182,30 +185,30 @@ func orUnset(word string, parse func(string) (int64, error)) func(string) (int64
 	}
 }
 
-// limit is a flag that leaves its field alone unless it is given.
-type limit struct {
+// limitFlag is a flag value for a quota limit. Its field stays nil unless the flag is set.
+type limitFlag struct {
 	field **int64
 	parse func(string) (int64, error)
 }
 
-func (l *limit) String() string {
+func (l *limitFlag) String() string {
 	if l.field == nil || *l.field == nil {
 		return ""
 	}
-	return number(**l.field)
+	return formatInt(**l.field)
 }
 
-func (l *limit) Type() string { return "LIMIT" }
+func (l *limitFlag) Type() string { return "LIMIT" }
 
-func (l *limit) Set(text string) error {
+func (l *limitFlag) Set(text string) error {
 	n := cairn.Unlimited
 	if text != "unlimited" && strings.Trim(text, "0") != "" {
 		var err error
 		if n, err = l.parse(text); err != nil {
-			return trimmed(err)
+			return trimInvalidSuffix(err)
 		}
 	} else if text != "unlimited" {
-		n = 0 // no share is of size 0, but a limit may be
+		n = 0 // Zero is an invalid size but a valid limit.
 	}
 	*l.field = &n
 	return nil

@@ -12,27 +12,27 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// TestReleasedCommands holds the command line against that of the first release, in testdata/released.txt: each command, and each flag with its
-// short form and default, is still there. Scripts rely on them. The file never changes.
+// TestReleasedCommands checks that every command and flag of the first release still exists, with
+// the same shorthand and default. Scripts rely on them, so testdata/released.txt must never change.
 func TestReleasedCommands(t *testing.T) {
 	released, err := os.ReadFile(filepath.Join("testdata", "released.txt"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	today := spoken((&App{}).root())
+	current := listCommandsAndFlags((&App{}).newRootCmd())
 	lines := strings.Split(strings.TrimSpace(string(released)), "\n")
 	if len(lines) < 600 {
 		t.Fatalf("released.txt has %d lines", len(lines))
 	}
 	for _, line := range lines {
-		if !slices.Contains(today, line) {
-			t.Errorf("the release had, and this version has not: %s", line)
+		if !slices.Contains(current, line) {
+			t.Errorf("released command or flag is missing: %s", line)
 		}
 	}
 }
 
-// spoken lists the command and its flags, and those below it.
-func spoken(cmd *cobra.Command) []string {
+// listCommandsAndFlags returns one line for cmd, each of its descendants, and each of their flags.
+func listCommandsAndFlags(cmd *cobra.Command) []string {
 	all := []string{cmd.CommandPath()}
 	cmd.InitDefaultHelpFlag()
 	flags := func(f *pflag.Flag) {
@@ -41,7 +41,7 @@ func spoken(cmd *cobra.Command) []string {
 	cmd.NonInheritedFlags().VisitAll(flags)
 	cmd.InheritedFlags().VisitAll(flags)
 	for _, sub := range cmd.Commands() {
-		all = append(all, spoken(sub)...)
+		all = append(all, listCommandsAndFlags(sub)...)
 	}
 	return all
 }

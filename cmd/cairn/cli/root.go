@@ -20,11 +20,12 @@ Results go to stdout, everything else to stderr. -o chooses the format: json is 
 lists), and name prints what other commands accept. Write sizes as 10GiB or 1.5TiB. 10G means 10GiB, 10GB means 10 times
 1000^3 bytes, and a plain number of at least 1MiB means bytes.
 
-Exit codes: 0 ok; 2 usage; 3 not found; 4 conflict (exists, busy, in use); 5 precondition (state, quota, capacity, data loss,
-not supported); 6 time-out or unknown outcome; 7 unavailable, nothing was changed; 130 interrupted; 1 anything else, such as
-permission denied. An error is one line on stderr that says what, why and what to do.`
+Exit codes: 0 ok; 2 usage; 3 not found; 4 conflict (exists, busy, in use); 5 precondition (state, quota, capacity, data
+loss, not supported); 6 time-out or unknown outcome; 7 unavailable, nothing was changed; 130 interrupted; 1 anything
+else, such as permission denied. An error is one line on stderr that says what failed, why, and what to do.`
 
-// usageTemplate is cobra's, without usage lines that only lead to an error.
+// usageTemplate is cobra's default template without the usage line for running a parent command on
+// its own, which is an error.
 const usageTemplate = `Usage:{{if .HasAvailableSubCommands}}
   {{.CommandPath}} COMMAND{{else}}
   {{.UseLine}}{{end}}{{if .HasExample}}
@@ -39,12 +40,12 @@ Flags:
 {{.LocalFlags.FlagUsages | trimTrailingWhitespaces}}{{end}}
 `
 
-// root is the whole tree of commands.
-func (a *App) root() *cobra.Command {
-	root := a.group("cairn", "A storage cluster in one binary",
-		a.server(), a.dev(), a.status(), a.cluster(), a.node(), a.pool(), a.shareType(), a.share(), a.volume(), a.replica(), a.drill(), a.snapshotCommands(), a.groupCommands(), a.schedule(), a.backup(), a.access(), a.quota(),
-		a.apply(), a.diff(), a.export(),
-		a.task(), a.user(), a.events(), a.history(), a.why(), a.placement(), a.rebalance(), a.chaos(), a.doctor(), a.supportBundle(), a.completion(), a.version())
+// newRootCmd builds the whole command tree.
+func (a *App) newRootCmd() *cobra.Command {
+	root := a.newParentCommand("cairn", "A storage cluster in one binary",
+		a.newServerCmd(), a.newDevCmd(), a.newStatusCmd(), a.newClusterCmd(), a.newNodeCmd(), a.newPoolCmd(), a.newTypeCmd(), a.newShareCmd(), a.newVolumeCmd(), a.newReplicaCmd(), a.newDrillCmd(), a.newSnapshotCmd(), a.newGroupCmd(), a.newScheduleCmd(), a.newBackupCmd(), a.newAccessCmd(), a.newQuotaCmd(),
+		a.newApplyCmd(), a.newDiffCmd(), a.newExportCmd(),
+		a.newTaskCmd(), a.newUserCmd(), a.newEventsCmd(), a.newHistoryCmd(), a.newWhyCmd(), a.newPlacementCmd(), a.newRebalanceCmd(), a.newChaosCmd(), a.newDoctorCmd(), a.newSupportBundleCmd(), a.newCompletionCmd(), a.newVersionCmd())
 	root.Long = rootLong
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.CompletionOptions.DisableDefaultCmd = true
@@ -52,7 +53,7 @@ func (a *App) root() *cobra.Command {
 	root.SetFlagErrorFunc(flagError)
 	root.Version = versionLine()
 	root.SetVersionTemplate("{{.Version}}\n")
-	root.SetHelpCommand(a.help())
+	root.SetHelpCommand(a.newHelpCmd())
 	unknown := root.RunE
 	root.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
@@ -63,8 +64,8 @@ func (a *App) root() *cobra.Command {
 	return root
 }
 
-// help is cobra's command, but an unknown topic is an error.
-func (a *App) help() *cobra.Command {
+// newHelpCmd replaces cobra's help command, so that an unknown topic is an error.
+func (a *App) newHelpCmd() *cobra.Command {
 	return &cobra.Command{
 		Use: "help [COMMAND...]", Short: "Show the help of a command", Long: "Show the help of a command.",
 		ValidArgsFunction: cobra.NoFileCompletions,
@@ -74,7 +75,7 @@ func (a *App) help() *cobra.Command {
 				return err
 			}
 			if len(rest) > 0 {
-				return unknownCommand(topic, rest[0])
+				return unknownCommandError(topic, rest[0])
 			}
 			topic.InitDefaultHelpFlag()
 			return topic.Help()
@@ -82,7 +83,7 @@ func (a *App) help() *cobra.Command {
 	}
 }
 
-func (a *App) completion() *cobra.Command {
+func (a *App) newCompletionCmd() *cobra.Command {
 	shells := []string{"bash", "zsh", "fish"}
 	return &cobra.Command{
 		Use: "completion SHELL", Short: "Print a completion script for bash, zsh or fish",
@@ -106,7 +107,7 @@ func (a *App) completion() *cobra.Command {
 	}
 }
 
-func (a *App) version() *cobra.Command {
+func (a *App) newVersionCmd() *cobra.Command {
 	return &cobra.Command{
 		Use: "version", Short: "Print the version of this program", Long: "Print the version of this program.",
 		Args: checkArgs(nil), ValidArgsFunction: cobra.NoFileCompletions,
@@ -117,7 +118,7 @@ func (a *App) version() *cobra.Command {
 	}
 }
 
-// versionLine is what the Go tool built in.
+// versionLine returns the version and build information that the Go toolchain embedded.
 func versionLine() string {
 	version, commit := program.Version()
 	if commit != "" {

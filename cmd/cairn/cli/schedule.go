@@ -15,19 +15,19 @@ import (
 var scheduleView = view[*pb.Schedule]{
 	ref: (*pb.Schedule).GetTarget,
 	columns: []Column[*pb.Schedule]{
-		{Header: "FOR", Cell: func(_ format, s *pb.Schedule) string { return s.GetTarget() }},
-		{Header: "WHEN", Cell: func(_ format, s *pb.Schedule) string { return s.GetWhen() }},
-		{Header: "KEEP", Cell: func(_ format, s *pb.Schedule) string { return s.GetKeep() }},
-		{Header: "LAST", Cell: func(f format, s *pb.Schedule) string { return f.age(s.GetLastAt()) }},
-		{Header: "NEXT", Cell: func(f format, s *pb.Schedule) string { return f.age(s.GetNextAt()) }},
-		{Header: "PROJECT", Wide: true, Cell: func(_ format, s *pb.Schedule) string { return s.GetProject() }},
-		{Header: "TYPE", Wide: true, Cell: func(_ format, s *pb.Schedule) string { return s.GetType() }},
+		{Header: "FOR", Cell: func(_ formatter, s *pb.Schedule) string { return s.GetTarget() }},
+		{Header: "WHEN", Cell: func(_ formatter, s *pb.Schedule) string { return s.GetWhen() }},
+		{Header: "KEEP", Cell: func(_ formatter, s *pb.Schedule) string { return s.GetKeep() }},
+		{Header: "LAST", Cell: func(f formatter, s *pb.Schedule) string { return f.formatAge(s.GetLastAt()) }},
+		{Header: "NEXT", Cell: func(f formatter, s *pb.Schedule) string { return f.formatAge(s.GetNextAt()) }},
+		{Header: "PROJECT", Wide: true, Cell: func(_ formatter, s *pb.Schedule) string { return s.GetProject() }},
+		{Header: "TYPE", Wide: true, Cell: func(_ formatter, s *pb.Schedule) string { return s.GetType() }},
 	},
 }
 
-var scheduledArg = arg{"SHARE|group/GROUP|type/TYPE", completeScheduled}
+var scheduleTargetArg = arg{"SHARE|group/GROUP|type/TYPE", completeScheduleTargets}
 
-func completeScheduled(ctx context.Context, r *request, args []string) ([]string, error) {
+func completeScheduleTargets(ctx context.Context, r *runner, args []string) ([]string, error) {
 	all, err := completeAnyShare(ctx, r, args)
 	if err != nil {
 		return nil, err
@@ -46,67 +46,68 @@ func completeScheduled(ctx context.Context, r *request, args []string) ([]string
 	return all, err
 }
 
-func (a *App) schedule() *cobra.Command {
-	return a.group("schedule", "Scheduled snapshots", a.scheduleSet(), a.scheduleList(), a.scheduleDelete())
+func (a *App) newScheduleCmd() *cobra.Command {
+	return a.newParentCommand("schedule", "Scheduled snapshots", a.newScheduleSetCmd(), a.newScheduleListCmd(), a.newScheduleDeleteCmd())
 }
 
-func (a *App) scheduleSet() *cobra.Command {
+func (a *App) newScheduleSetCmd() *cobra.Command {
 	in := &pb.SetScheduleRequest{}
-	cmd := a.command(spec{
-		use: "set", args: []arg{scheduledArg, {"WHEN", oneOf("15m", "1h", "1d", "1w", cairn.Never)}}, short: "Set when snapshots are taken and which ones are kept",
-		long: `Set when snapshots are taken and which ones are kept: for a share, for all shares of a type that have no schedule of their
-own, or for a group, with all members at one moment. Members of a group keep their own schedules and those of their types.
+	cmd := a.newCommand(commandSpec{
+		use: "set", args: []arg{scheduleTargetArg, {"WHEN", completeFixed("15m", "1h", "1d", "1w", cairn.Never)}}, short: "Set when snapshots are taken and which ones are kept",
+		long: `Set when snapshots are taken and which ones are kept: for a share, for all shares of a type that have no schedule of
+their own, or for a group, with all members at a single point in time. Members of a group keep their own schedules and
+those of their types.
 
-WHEN is an interval, such as 15m, 1h, 1d, 1w or 1mo, or a cron expression, in UTC unless it names a time zone. "never" stops
-the schedule of its type for a share.
+WHEN is an interval, such as 15m, 1h, 1d, 1w or 1mo, or a cron expression, in UTC unless it names a time zone. For a
+share, "never" disables the schedule of its type.
 
---keep 24x1h,14x1d,8x1w keeps the newest snapshot of each of the last 24 hours, 14 days and 8 weeks that have any. --keep 10
-keeps the newest ten. The unit m is minutes, and mo is calendar months. A rule cannot be shorter than the time between two
-snapshots. Snapshots that were taken by hand stay.`,
+--keep 24x1h,14x1d,8x1w keeps the newest snapshot of each of the last 24 hours, 14 days and 8 weeks that have any.
+--keep 10 keeps the newest ten. The unit m is minutes, and mo is calendar months. A rule cannot be shorter than the time
+between two snapshots. Snapshots that were taken manually are not affected.`,
 		example: `
 cairn schedule set docs 1h --keep 24x1h,14x1d,8x1w
 cairn schedule set volume/db "CRON_TZ=Europe/Berlin 30 2 * * *" --keep 14
 cairn schedule set group/shop 1h --keep 24x1h,14x1d
 cairn schedule set type/default 1d --keep 7`,
-		takes: prints | inProject | mutates,
-		run: func(ctx context.Context, r *request, args []string) error {
+		features: withOutput | withProject | withDryRun,
+		run: func(ctx context.Context, r *runner, args []string) error {
 			if in.Keep == "" && args[1] != cairn.Never {
 				return usagef("schedule set: --keep is missing, and snapshots would fill the pool; give a rule, such as --keep 24x1h,14x1d,8x1w")
 			}
-			in.Mutation, in.Target, in.When = r.mutation(), bare(cairn.KindShare, args[0]), args[1]
-			answer, err := r.SetSchedule(ctx, in)
+			in.Mutation, in.Target, in.When = r.newMutation(), trimKind(cairn.KindShare, args[0]), args[1]
+			resp, err := r.SetSchedule(ctx, in)
 			if err != nil {
 				return err
 			}
-			r.would("set the schedule of %s", answer.GetSchedule().GetTarget())
-			return r.print(scheduleView.row(answer.GetSchedule()))
+			r.reportDryRun("set the schedule of %s", resp.GetSchedule().GetTarget())
+			return r.print(scheduleView.rowResult(resp.GetSchedule()))
 		},
 	})
-	cmd.Flags().StringVar(&in.Keep, "keep", "", "which snapshots to keep, such as 24x1h,14x1d,8x1w, or how many")
+	cmd.Flags().StringVar(&in.Keep, "keep", "", "retention rule, such as 24x1h,14x1d,8x1w, or the number of snapshots to keep")
 	return cmd
 }
 
-func (a *App) scheduleList() *cobra.Command {
-	return a.command(spec{
-		use: "list", args: []arg{{"[SHARE|group/GROUP]", completeAnyShare}}, short: "List schedules, or the one of a share or group", takes: prints | inProject | reads,
+func (a *App) newScheduleListCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "list", args: []arg{{"[SHARE|group/GROUP]", completeAnyShare}}, short: "List schedules, or the one of a share or group", features: withOutput | withProject | withStale,
 		long: "List the schedules of types and of the project's shares and groups, or the one that applies to a share or group. Name a volume as volume/NAME.",
-		run: func(ctx context.Context, r *request, args []string) error {
-			in, none := &pb.ListSchedulesRequest{Read: r.read()}, r.ofProject("no schedules")
+		run: func(ctx context.Context, r *runner, args []string) error {
+			in, none := &pb.ListSchedulesRequest{Read: r.readOptions()}, r.withProjectSuffix("no schedules")
 			if len(args) > 0 {
-				in.Share = bare(cairn.KindShare, args[0])
+				in.Share = trimKind(cairn.KindShare, args[0])
 				none = "no schedule for " + args[0]
 			}
-			all, err := r.schedules(ctx, in)
+			all, err := r.listSchedules(ctx, in)
 			if err != nil {
 				return err
 			}
-			return r.print(scheduleView.list(all, none))
+			return r.print(scheduleView.listResult(all, none))
 		},
 	})
 }
 
-// schedules returns all pages of a list.
-func (r *request) schedules(ctx context.Context, in *pb.ListSchedulesRequest) ([]*pb.Schedule, error) {
+// listSchedules returns the schedules from all pages of the listing.
+func (r *runner) listSchedules(ctx context.Context, in *pb.ListSchedulesRequest) ([]*pb.Schedule, error) {
 	for all := []*pb.Schedule(nil); ; {
 		page, err := r.ListSchedules(ctx, in)
 		if err != nil {
@@ -119,32 +120,32 @@ func (r *request) schedules(ctx context.Context, in *pb.ListSchedulesRequest) ([
 	}
 }
 
-func (a *App) scheduleDelete() *cobra.Command {
-	return a.command(spec{
-		use: "delete", args: []arg{scheduledArg}, short: "Delete a schedule", takes: prints | inProject | mutates,
+func (a *App) newScheduleDeleteCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "delete", args: []arg{scheduleTargetArg}, short: "Delete a schedule", features: withOutput | withProject | withDryRun,
 		long: "Delete the schedule of a share, group or type. A share then follows the schedule of its type. Snapshots stay.",
-		run: func(ctx context.Context, r *request, args []string) error {
-			target := bare(cairn.KindShare, args[0])
-			answer, err := r.SetSchedule(ctx, &pb.SetScheduleRequest{Mutation: r.mutation(), Target: target})
+		run: func(ctx context.Context, r *runner, args []string) error {
+			target := trimKind(cairn.KindShare, args[0])
+			resp, err := r.SetSchedule(ctx, &pb.SetScheduleRequest{Mutation: r.newMutation(), Target: target})
 			if err != nil {
 				return err
 			}
-			r.would("delete the schedule of %s", target)
-			return r.print(sentence("schedule/"+target, "the schedule of "+target+" is "+r.decided("deleted"), answer))
+			r.reportDryRun("delete the schedule of %s", target)
+			return r.print(newMessageResult("schedule/"+target, "the schedule of "+target+" is "+r.outcomeText("deleted"), resp))
 		},
 	})
 }
 
-func (a *App) snapshotPrune() *cobra.Command {
+func (a *App) newSnapshotPruneCmd() *cobra.Command {
 	var keep string
-	cmd := a.command(spec{
+	cmd := a.newCommand(commandSpec{
 		use: "prune", args: []arg{anyShareArg}, short: "Delete snapshots that a rule does not keep",
 		long: `Delete snapshots of a share that a rule does not keep, including those taken by hand. The rules are those of --keep in cairn
 schedule set. --dry-run lists the snapshots. Group snapshots stay, and so do snapshots with data that no other replica has
 (cairn replica list --diverged).`,
-		example: "cairn snapshot prune docs --keep 14x1d,8x1w --dry-run",
-		takes:   prints | inProject | mutates | destroys,
-		run: func(ctx context.Context, r *request, args []string) error {
+		example:  "cairn snapshot prune docs --keep 14x1d,8x1w --dry-run",
+		features: withOutput | withProject | withDryRun | withConfirm,
+		run: func(ctx context.Context, r *runner, args []string) error {
 			if keep == "" {
 				return usagef("snapshot prune: --keep is missing; give a rule, such as --keep 14x1d,8x1w")
 			}
@@ -152,46 +153,47 @@ schedule set. --dry-run lists the snapshots. Group snapshots stay, and so do sna
 			if err != nil {
 				return err
 			}
-			share := bare(cairn.KindShare, args[0])
-			if err := r.checkPrune(ctx, share, rules); err != nil {
+			share := trimKind(cairn.KindShare, args[0])
+			if err := r.checkPruneRules(ctx, share, rules); err != nil {
 				return err
 			}
-			all, err := r.snapshots(ctx, &pb.ListSnapshotsRequest{Share: share})
+			all, err := r.listSnapshots(ctx, &pb.ListSnapshotsRequest{Share: share})
 			if err != nil {
 				return err
 			}
-			expired, err := expiredOf(rules, all)
+			expired, err := selectExpiredSnapshots(rules, all)
 			if err != nil {
 				return err
 			}
 			if len(expired) > 0 {
-				if err := r.confirm(ctx, true, "%d of %d snapshots of %s are deleted", len(expired), len(all), share); err != nil {
+				if err := r.confirm(ctx, true, "%d of %d snapshots of %s will be deleted", len(expired), len(all), share); err != nil {
 					return err
 				}
 			}
 			for _, snap := range expired {
-				if _, err := r.DeleteSnapshot(ctx, &pb.DeleteSnapshotRequest{Mutation: r.mutation(), Snapshot: snap.GetId()}); err != nil {
+				if _, err := r.DeleteSnapshot(ctx, &pb.DeleteSnapshotRequest{Mutation: r.newMutation(), Snapshot: snap.GetId()}); err != nil {
 					return err
 				}
-				r.would("delete %s", snapshotRef(snap))
+				r.reportDryRun("delete %s", snapshotRef(snap))
 			}
-			return r.print(snapshotView.list(expired, "every snapshot of "+share+" is kept"))
+			return r.print(snapshotView.listResult(expired, "every snapshot of "+share+" is kept"))
 		},
 	})
-	cmd.Flags().StringVar(&keep, "keep", "", "which snapshots to keep, such as 24x1h,14x1d,8x1w, or how many")
+	cmd.Flags().StringVar(&keep, "keep", "", "retention rule, such as 24x1h,14x1d,8x1w, or the number of snapshots to keep")
 	return cmd
 }
 
-// checkPrune rejects rules that would delete snapshots which the user means to keep.
-func (r *request) checkPrune(ctx context.Context, share string, keep schedule.Keep) error {
+// checkPruneRules rejects retention rules that would delete snapshots that the user probably means
+// to keep.
+func (r *runner) checkPruneRules(ctx context.Context, share string, keep schedule.Keep) error {
 	if err := keep.CheckUnits(); err != nil {
 		return err
 	}
-	answer, err := r.ListSchedules(ctx, &pb.ListSchedulesRequest{Share: share})
-	if err != nil && !errors.Is(err, cairn.ErrNotSupported) { // the first release has no schedules
+	resp, err := r.ListSchedules(ctx, &pb.ListSchedulesRequest{Share: share})
+	if err != nil && !errors.Is(err, cairn.ErrNotSupported) { // The first release has no schedules.
 		return err
 	}
-	for _, s := range answer.GetSchedules() {
+	for _, s := range resp.GetSchedules() {
 		if s.GetWhen() == cairn.Never {
 			continue
 		}
@@ -204,9 +206,11 @@ func (r *request) checkPrune(ctx context.Context, share string, keep schedule.Ke
 	return nil
 }
 
-// expiredOf are the snapshots that no rule keeps. What is still being cut is kept, and what no other replica has.
-func expiredOf(keep schedule.Keep, all []*pb.Snapshot) ([]*pb.Snapshot, error) {
-	cut := make(map[*pb.Snapshot]int64)
+// selectExpiredSnapshots returns the snapshots that no retention rule keeps. It never selects
+// snapshots that are not yet available, diverged snapshots, whose data no other replica has, or
+// group snapshots.
+func selectExpiredSnapshots(keep schedule.Keep, all []*pb.Snapshot) ([]*pb.Snapshot, error) {
+	createdAt := make(map[*pb.Snapshot]int64)
 	var rows []*pb.Snapshot
 	for _, s := range all {
 		if s.GetStatus() != string(cairn.StatusAvailable) || s.GetDiverged() || s.GetGroupSnapshot() != "" {
@@ -216,7 +220,7 @@ func expiredOf(keep schedule.Keep, all []*pb.Snapshot) ([]*pb.Snapshot, error) {
 		if err != nil {
 			return nil, err
 		}
-		cut[s], rows = at.UnixNano(), append(rows, s)
+		createdAt[s], rows = at.UnixNano(), append(rows, s)
 	}
-	return schedule.Expired(keep, rows, func(s *pb.Snapshot) int64 { return cut[s] }), nil
+	return schedule.Expired(keep, rows, func(s *pb.Snapshot) int64 { return createdAt[s] }), nil
 }

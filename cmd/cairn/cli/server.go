@@ -21,20 +21,21 @@ import (
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
 )
 
-// local makes a command that works on this machine with a server's configuration.
-func (a *App) local(cmd *cobra.Command, args []arg, run func(ctx context.Context, cfg node.Config, args []string) error) *cobra.Command {
-	return a.localFile(cmd, args, func(ctx context.Context, cfg node.Config, _ string, args []string) error { return run(ctx, cfg, args) })
+// newLocalCommand sets up cmd to run on this machine with the server configuration from --config.
+func (a *App) newLocalCommand(cmd *cobra.Command, args []arg, run func(ctx context.Context, cfg node.Config, args []string) error) *cobra.Command {
+	return a.newLocalCommandWithPath(cmd, args, func(ctx context.Context, cfg node.Config, _ string, args []string) error { return run(ctx, cfg, args) })
 }
 
-// localFile is local for what needs the file's path as well.
-func (a *App) localFile(cmd *cobra.Command, args []arg, run func(ctx context.Context, cfg node.Config, path string, args []string) error) *cobra.Command {
+// newLocalCommandWithPath is like newLocalCommand, but also passes the configuration file's path to
+// run.
+func (a *App) newLocalCommandWithPath(cmd *cobra.Command, args []arg, run func(ctx context.Context, cfg node.Config, path string, args []string) error) *cobra.Command {
 	var path string
-	cmd.Use = usage(cmd.Use, args)
+	cmd.Use = usageLine(cmd.Use, args)
 	cmd.Args = checkArgs(args)
 	cmd.ValidArgsFunction = cobra.NoFileCompletions
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if path == "" {
-			return usagef("%s: --config is missing; give the server's configuration file", where(cmd))
+			return usagef("%s: --config is missing; give the server's configuration file", commandName(cmd))
 		}
 		cfg, err := node.LoadConfig(path)
 		if errors.Is(err, fs.ErrNotExist) {
@@ -49,9 +50,9 @@ func (a *App) localFile(cmd *cobra.Command, args []arg, run func(ctx context.Con
 	return cmd
 }
 
-func (a *App) server() *cobra.Command {
+func (a *App) newServerCmd() *cobra.Command {
 	var check, loadModules bool
-	cmd := a.localFile(&cobra.Command{
+	cmd := a.newLocalCommandWithPath(&cobra.Command{
 		Use: "server", Short: "Run a node of the cluster", Example: "  cairn server --config /etc/cairn/cairn.toml\n  cairn server --check --config /etc/cairn/cairn.toml",
 		Long: `Run a node of the cluster until SIGTERM or SIGINT stops it. Before the first start, make the machine a member with cairn cluster
 init or cairn node join. The log goes to stderr. On SIGHUP the server reads its configuration and certificates again; the log
@@ -66,7 +67,7 @@ server itself lacks the capability to load modules.`,
 		if loadModules {
 			return node.LoadModules(ctx, cfg)
 		}
-		path, err := filepath.Abs(path) // the server leaves its working directory
+		path, err := filepath.Abs(path) // The server changes its working directory.
 		if err == nil && a.prepareServer != nil {
 			err = a.prepareServer()
 		}
@@ -93,8 +94,8 @@ server itself lacks the capability to load modules.`,
 	return cmd
 }
 
-func (a *App) nodeJoin() *cobra.Command {
-	return a.local(&cobra.Command{
+func (a *App) newNodeJoinCmd() *cobra.Command {
+	return a.newLocalCommand(&cobra.Command{
 		Use: "join", Short: "Join this machine to a cluster with a token", Example: "  cairn node join - --config /etc/cairn/cairn.toml < token",
 		Long: `Join this machine to a cluster, with a token from cairn node token create. You can repeat the command until it succeeds; then
 the token is used up. TOKEN is a secret: "-" reads it from stdin, which keeps it out of the process list. Then start the
@@ -118,11 +119,11 @@ node with cairn server.`,
 	})
 }
 
-func (a *App) clusterInit() *cobra.Command {
+func (a *App) newClusterInitCmd() *cobra.Command {
 	var name, out string
 	var force bool
-	var patience int
-	cmd := a.local(&cobra.Command{
+	var timeoutScale int
+	cmd := a.newLocalCommand(&cobra.Command{
 		Use: "init", Short: "Create a cluster with this machine as its first node",
 		Example: "  cairn cluster init --config /etc/cairn/cairn.toml --name berlin",
 		Long: `Create a cluster with this machine as its first node: its CA, its keys and the first administrator. The administrator's client
@@ -133,26 +134,26 @@ start the node with cairn server.`,
 			return err
 		}
 		if out == "" {
-			out = adminFile(cfg.DataDir)
+			out = defaultAdminConfigPath(cfg.DataDir)
 		}
-		done := func() {
+		reportSuccess := func() {
 			fmt.Fprintln(a.Stdout, out)
 			a.notef("start the node with: cairn server --config FILE; then use the cluster with: export CAIRN_CONFIG=%s", out)
 		}
-		file, err := openSecret(out, force)
+		file, err := openSecretFile(out, force)
 		if errors.Is(err, cairn.ErrExists) {
-			again, member := initialised(cfg, name, out, patience)
-			if again {
-				done()
+			isRetry, memberErr := checkAlreadyInitialized(cfg, name, out, timeoutScale)
+			if isRetry {
+				reportSuccess()
 				return nil
 			}
-			err = cmp.Or(member, err)
+			err = cmp.Or(memberErr, err)
 		}
 		if err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, file.close()) }()
-		bundle, err := node.InitCluster(cfg, name, patience)
+		bundle, err := node.InitCluster(cfg, name, timeoutScale)
 		if err != nil {
 			return err
 		}
@@ -161,31 +162,32 @@ start the node with cairn server.`,
 			return err
 		}
 		// failpoint: secret-committed
-		done()
+		reportSuccess()
 		return nil
 	})
 	cmd.Flags().StringVar(&name, "name", "cairn", "`NAME` of the cluster")
 	cmd.Flags().StringVar(&out, "out", "", "`FILE` for the administrator's configuration (default: cairn-admin.toml beside the data directory)")
 	cmd.Flags().BoolVar(&force, "force", false, "replace the file if it exists")
-	cmd.Flags().IntVar(&patience, "patience", 1, "wait `N` times as long for nodes before a failover, for slow machines and links; cannot be changed later")
+	cmd.Flags().IntVar(&timeoutScale, "patience", 1, "wait `N` times as long for nodes before a failover, for slow machines and links; cannot be changed later")
 	return cmd
 }
 
-// initialised reports whether the file is what an earlier run of the same init wrote, which was killed before it could say so. The
-// error says that this machine is a member already, and of what.
-func initialised(cfg node.Config, name, out string, patience int) (again bool, member error) {
+// checkAlreadyInitialized reports whether out was written by an identical cluster init that was
+// killed before it reported success. The error reports that this machine already belongs to a
+// cluster, and names it.
+func checkAlreadyInitialized(cfg node.Config, name, out string, timeoutScale int) (isRetry bool, memberErr error) {
 	if joined, err := node.Joined(cfg); err != nil || !joined {
 		return false, err
 	}
-	bundle, err := node.InitCluster(cfg, name, patience)
+	bundle, err := node.InitCluster(cfg, name, timeoutScale)
 	if err != nil {
 		return false, err
 	}
-	there, err := os.ReadFile(out)
-	return err == nil && bytes.Equal(there, bundle), nil
+	existing, err := os.ReadFile(out)
+	return err == nil && bytes.Equal(existing, bundle), nil
 }
 
-func (a *App) dev() *cobra.Command {
+func (a *App) newDevCmd() *cobra.Command {
 	var nodes int
 	var dataDir, poolSize string
 	cmd := &cobra.Command{
@@ -204,7 +206,7 @@ command. The next start uses the same data directory again.`,
 					return err
 				}
 			}
-			program, err := executable()
+			program, err := executablePath()
 			if err != nil {
 				return err
 			}
@@ -219,15 +221,16 @@ command. The next start uses the same data directory again.`,
 	return cmd
 }
 
-// adminFile is where cluster init writes the first administrator's configuration unless --out says otherwise.
-func adminFile(dataDir string) string {
+// defaultAdminConfigPath returns the path where cluster init writes the first administrator's
+// configuration if --out is not set.
+func defaultAdminConfigPath(dataDir string) string {
 	return filepath.Join(filepath.Dir(filepath.Clean(dataDir)), "cairn-admin.toml")
 }
 
-func executable() (string, error) {
+func executablePath() (string, error) {
 	path, err := os.Executable()
 	if err != nil {
-		return "", fmt.Errorf("this program: %w", err)
+		return "", fmt.Errorf("cannot locate the cairn executable: %w", err)
 	}
 	return path, nil
 }

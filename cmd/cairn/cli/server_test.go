@@ -10,8 +10,9 @@ import (
 	"github.com/cairn-storage/cairn/rpc/client"
 )
 
-// TestClusterInit: the first administrator's configuration is written beside the data directory, for its owner only, and its
-// path is all that stdout gets. A file that is in the way is found before anything is made.
+// TestClusterInit checks that the administrator's configuration is written beside the data
+// directory with mode 0600, and that stdout contains only its path. An existing file must be
+// detected before the cluster is created.
 func TestClusterInit(t *testing.T) {
 	dir := t.TempDir()
 	config := filepath.Join(dir, "cairn.toml")
@@ -24,28 +25,29 @@ func TestClusterInit(t *testing.T) {
 		t.Fatal(err)
 	}
 	args := []string{"cluster", "init", "--config", config, "--name", "berlin"}
-	if o := cairnCommand(t.Context(), run{args: args}); o.code != exitConflict || o.stdout != "" {
+	if o := runCLI(t.Context(), invocation{args: args}); o.code != exitConflict || o.stdout != "" {
 		t.Fatalf("exit code %d: %q %s", o.code, o.stdout, o.stderr)
 	}
 	if _, err := os.Stat(filepath.Join(dir, "data")); !os.IsNotExist(err) {
-		t.Errorf("a cluster was made whose administrator has no key: %v", err)
+		t.Errorf("a cluster was created whose administrator has no key: %v", err)
 	}
 	if err := os.Remove(admin); err != nil {
 		t.Fatal(err)
 	}
-	if o := cairnCommand(t.Context(), run{args: args}); o.code != exitOK || o.stdout != admin+"\n" {
+	if o := runCLI(t.Context(), invocation{args: args}); o.code != exitOK || o.stdout != admin+"\n" {
 		t.Fatalf("exit code %d: %q %s", o.code, o.stdout, o.stderr)
 	}
-	// A run that was killed is repeated: it may have left the key half written, or have done everything but to say so.
+	// Repeat a killed run. It may have left a partial key file, or finished without reporting
+	// success.
 	left := filepath.Join(dir, ".cairn-admin.toml.tmp")
 	if err := os.WriteFile(left, []byte("half a key"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if o := cairnCommand(t.Context(), run{args: args}); o.code != exitOK || o.stdout != admin+"\n" {
+	if o := runCLI(t.Context(), invocation{args: args}); o.code != exitOK || o.stdout != admin+"\n" {
 		t.Errorf("a second time: exit code %d: %q %s", o.code, o.stdout, o.stderr)
 	}
 	if _, err := os.Stat(left); !os.IsNotExist(err) {
-		t.Errorf("what a killed run left of the key is still there: %v", err)
+		t.Errorf("the partial key file of a killed run still exists: %v", err)
 	}
 	if info, err := os.Stat(admin); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("mode %v, %v", info, err)
@@ -55,25 +57,26 @@ func TestClusterInit(t *testing.T) {
 	}
 }
 
-// TestJoinReadsStdin: a token that is none is refused in one line, whether it comes as an argument or from stdin, and is
-// never shown.
-func TestJoinReadsStdin(t *testing.T) {
+// TestJoinRejectsInvalidToken checks that an invalid token, given as an argument or on stdin, is
+// rejected in one line that does not reveal it.
+func TestJoinRejectsInvalidToken(t *testing.T) {
 	config := filepath.Join(t.TempDir(), "cairn.toml")
 	if err := os.WriteFile(config, []byte("data_dir = \"/nonexistent/data\"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for _, r := range []run{
+	for _, r := range []invocation{
 		{args: []string{"node", "join", "c2VjcmV0", "--config", config}},
 		{args: []string{"node", "join", "-", "--config", config}, stdin: "c2VjcmV0\n"},
 	} {
-		o := cairnCommand(t.Context(), r)
+		o := runCLI(t.Context(), r)
 		if o.code != exitUsage || strings.Count(o.stderr, "\n") != 1 || strings.Contains(o.stderr, "c2VjcmV0") {
 			t.Errorf("exit code %d: %s", o.code, o.stderr)
 		}
 	}
 }
 
-// TestServerCheck: every mistake has a line, and the exit code is 1 whatever is wrong.
+// TestServerCheck checks that server --check prints one line per configuration error and exits with
+// code 1 for any error.
 func TestServerCheck(t *testing.T) {
 	dir := t.TempDir()
 	for config, want := range map[string]string{
@@ -89,7 +92,7 @@ func TestServerCheck(t *testing.T) {
 		if strings.HasSuffix(want, "good\n") {
 			code = exitOK
 		}
-		o := cairnCommand(t.Context(), run{args: []string{"server", "--check", "--config", file}})
+		o := runCLI(t.Context(), invocation{args: []string{"server", "--check", "--config", file}})
 		if got := strings.ReplaceAll(o.stderr, file, "FILE"); o.code != code || got != want || o.stdout != "" {
 			t.Errorf("exit code %d: %s\nwant %d: %s", o.code, got, code, want)
 		}

@@ -15,34 +15,34 @@ import (
 var shareView = view[*pb.Share]{
 	ref: shareRef,
 	columns: []Column[*pb.Share]{
-		{Header: "NAME", Cell: func(_ format, s *pb.Share) string { return s.GetName() }},
-		{Header: "SIZE", Cell: func(f format, s *pb.Share) string { return f.size(s.GetSize()) }},
-		{Header: "STATUS", Cell: func(_ format, s *pb.Share) string { return health(s.GetManilaStatus(), s.GetFault()) }},
-		{Header: "TYPE", Cell: func(_ format, s *pb.Share) string { return s.GetType() }},
-		{Header: "POOL", Cell: func(_ format, s *pb.Share) string { return poolsOf(s) }},
-		{Header: "AGE", Cell: func(f format, s *pb.Share) string { return f.age(s.GetCreatedAt()) }},
-		{Header: "PROTOCOL", Wide: true, Cell: func(_ format, s *pb.Share) string { return s.GetProtocol() }},
-		{Header: "PROJECT", Wide: true, Cell: func(_ format, s *pb.Share) string { return s.GetProject() }},
-		{Header: "ID", Wide: true, Cell: func(_ format, s *pb.Share) string { return s.GetId() }},
-		{Header: "ADDRESS", Wide: true, Cell: func(_ format, s *pb.Share) string { return s.GetServiceAddress() }},
-		{Header: "LOCATIONS", Wide: true, Cell: func(_ format, s *pb.Share) string { return locations(s.GetLocations()) }},
-		{Header: "TASK", Wide: true, Cell: func(_ format, s *pb.Share) string { return taskWords(s.GetTask()) }},
-		{Header: "FAULT", Wide: true, Cell: func(_ format, s *pb.Share) string { return fault(s.GetFault()) }},
-		{Header: "SOURCE", Wide: true, Cell: func(_ format, s *pb.Share) string { return cmp.Or(s.GetSourceSnapshot(), s.GetSourceShare()) }},
-		{Header: "METADATA", Wide: true, Cell: func(_ format, s *pb.Share) string { return pairs(s.GetMetadata()) }},
-		{Header: "DESCRIPTION", Wide: true, Cell: func(_ format, s *pb.Share) string { return oneLine(s.GetDescription()) }},
-		{Header: "BOOTABLE", Wide: true, Cell: func(_ format, s *pb.Share) string {
-			if nounOf(s) != volumes {
+		{Header: "NAME", Cell: func(_ formatter, s *pb.Share) string { return s.GetName() }},
+		{Header: "SIZE", Cell: func(f formatter, s *pb.Share) string { return f.formatSize(s.GetSize()) }},
+		{Header: "STATUS", Cell: func(_ formatter, s *pb.Share) string { return formatStatus(s.GetManilaStatus(), s.GetFault()) }},
+		{Header: "TYPE", Cell: func(_ formatter, s *pb.Share) string { return s.GetType() }},
+		{Header: "POOL", Cell: func(_ formatter, s *pb.Share) string { return formatReplicaPools(s) }},
+		{Header: "AGE", Cell: func(f formatter, s *pb.Share) string { return f.formatAge(s.GetCreatedAt()) }},
+		{Header: "PROTOCOL", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return s.GetProtocol() }},
+		{Header: "PROJECT", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return s.GetProject() }},
+		{Header: "ID", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return s.GetId() }},
+		{Header: "ADDRESS", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return s.GetServiceAddress() }},
+		{Header: "LOCATIONS", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return formatLocations(s.GetLocations()) }},
+		{Header: "TASK", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return formatTaskSummary(s.GetTask()) }},
+		{Header: "FAULT", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return formatFault(s.GetFault()) }},
+		{Header: "SOURCE", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return cmp.Or(s.GetSourceSnapshot(), s.GetSourceShare()) }},
+		{Header: "METADATA", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return formatPairs(s.GetMetadata()) }},
+		{Header: "DESCRIPTION", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return sanitizeLine(s.GetDescription()) }},
+		{Header: "BOOTABLE", Wide: true, Cell: func(_ formatter, s *pb.Share) string {
+			if kindOfShare(s) != volumes {
 				return ""
 			}
-			return yesNo(s.GetBootable())
+			return formatBool(s.GetBootable())
 		}},
-		{Header: "PROTECTED", Wide: true, Cell: func(_ format, s *pb.Share) string { return yesNo(s.GetProtected()) }},
-		{Header: "GROUP", Wide: true, Cell: func(_ format, s *pb.Share) string { return s.GetGroup() }},
-		{Header: "MOVE", Wide: true, Cell: func(_ format, s *pb.Share) string { return taskWords(s.GetMove()) }},
-		{Header: "USED", Wide: true, Cell: func(f format, s *pb.Share) string { return f.used(s.GetUsage()) }},
-		{Header: "FULL", Wide: true, Cell: fullness},
-		{Header: "LAG", Wide: true, Cell: lags},
+		{Header: "PROTECTED", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return formatBool(s.GetProtected()) }},
+		{Header: "GROUP", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return s.GetGroup() }},
+		{Header: "MOVE", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return formatTaskSummary(s.GetMove()) }},
+		{Header: "USED", Wide: true, Cell: func(f formatter, s *pb.Share) string { return f.formatUsage(s.GetUsage()) }},
+		{Header: "FULL", Wide: true, Cell: formatPercentFull},
+		{Header: "LAG", Wide: true, Cell: formatStandbyLags},
 		healthColumn[*pb.Share](),
 		conditionsColumn[*pb.Share](),
 	},
@@ -50,48 +50,49 @@ var shareView = view[*pb.Share]{
 
 var replicaView = view[*pb.Replica]{
 	columns: []Column[*pb.Replica]{
-		{Header: "REPLICA", Cell: func(_ format, r *pb.Replica) string { return r.GetNode() + "/" + r.GetPool() }},
-		{Header: "STATE", Cell: func(_ format, r *pb.Replica) string { return r.GetState() }},
-		{Header: "SETTLED", Cell: func(_ format, r *pb.Replica) string { return yesNo(r.GetSettled()) }},
-		{Header: "EPOCH", Cell: func(_ format, r *pb.Replica) string { return number(r.GetEpoch()) }},
-		{Header: "ID", Cell: func(_ format, r *pb.Replica) string { return r.GetId() }},
-		{Header: "READ-ONLY AT", Cell: func(_ format, r *pb.Replica) string { return locations(r.GetLocations()) }},
-		{Header: "LAG", Cell: replicaLag},
-		{Header: "FAULT", Cell: func(_ format, r *pb.Replica) string { return fault(r.GetFault()) }},
+		{Header: "REPLICA", Cell: func(_ formatter, r *pb.Replica) string { return r.GetNode() + "/" + r.GetPool() }},
+		{Header: "STATE", Cell: func(_ formatter, r *pb.Replica) string { return r.GetState() }},
+		{Header: "SETTLED", Cell: func(_ formatter, r *pb.Replica) string { return formatBool(r.GetSettled()) }},
+		{Header: "EPOCH", Cell: func(_ formatter, r *pb.Replica) string { return formatInt(r.GetEpoch()) }},
+		{Header: "ID", Cell: func(_ formatter, r *pb.Replica) string { return r.GetId() }},
+		{Header: "READ-ONLY AT", Cell: func(_ formatter, r *pb.Replica) string { return formatLocations(r.GetLocations()) }},
+		{Header: "LAG", Cell: formatReplicaLag},
+		{Header: "FAULT", Cell: func(_ formatter, r *pb.Replica) string { return formatFault(r.GetFault()) }},
 	},
 }
 
-// poolsOf are the places of a share's replicas, the active one first.
-func poolsOf(s *pb.Share) string {
-	return strings.Join(collect(s.GetReplicas(), func(r *pb.Replica) string { return r.GetNode() + "/" + r.GetPool() }), "\n")
+// formatReplicaPools returns the pools of a share's replicas, one per line, the active replica
+// first.
+func formatReplicaPools(s *pb.Share) string {
+	return strings.Join(mapToStrings(s.GetReplicas(), func(r *pb.Replica) string { return r.GetNode() + "/" + r.GetPool() }), "\n")
 }
 
-func (a *App) share() *cobra.Command {
+func (a *App) newShareCmd() *cobra.Command {
 	n := fileShares
-	return a.group("share", "File shares",
-		a.shareCreate(n), a.shareList(n), a.shareShow(n), a.shareDelete(n), a.shareRestore(n), a.shareExtend(n), a.shareShrink(), a.shareRevert(n),
-		a.shareRename(n), a.sharePromote(), a.shareMove(n), a.shareSet(n), a.shareSetAddress(), a.shareTransfer(n), a.shareAccept(n), a.shareManage(n), a.shareUnmanage(n))
+	return a.newParentCommand("share", "File shares",
+		a.newShareCreateCmd(n), a.newShareListCmd(n), a.newShareShowCmd(n), a.newShareDeleteCmd(n), a.newShareRestoreCmd(n), a.newShareExtendCmd(n), a.newShareShrinkCmd(), a.newShareRevertCmd(n),
+		a.newShareRenameCmd(n), a.newSharePromoteCmd(), a.newShareMoveCmd(n), a.newShareSetCmd(n), a.newShareSetAddressCmd(), a.newShareTransferCmd(n), a.newShareAcceptCmd(n), a.newShareManageCmd(n), a.newShareUnmanageCmd(n))
 }
 
 // shareArg is the argument that names an existing share.
 var shareArg = arg{"SHARE", completeShares}
 
-// anyShareArg is that of commands that take volume/NAME, too.
+// anyShareArg is the argument that names an existing share, or a volume as volume/NAME.
 var anyShareArg = arg{"SHARE", completeAnyShare}
 
-func (a *App) shareCreate(n noun) *cobra.Command {
+func (a *App) newShareCreateCmd(n shareKind) *cobra.Command {
 	in := &pb.CreateShareRequest{}
-	var bytes size
+	var bytes sizeFlag
 	var metadata keyValues
-	cmd := n.command(a, spec{
+	cmd := n.newCommand(a, commandSpec{
 		use: "create", args: []arg{{name: "NAME"}}, short: "Create a share",
 		long: `Create a share and wait until it can be used.
 
-You can repeat the command: the same name with the same specification is the same share. Another specification is a conflict.
-No client has access to a new share: see cairn access allow.
+You can repeat the command: the same name with the same specification is the same share. A different specification
+causes a conflict. No client has access to a new share: see cairn access allow.
 
-A share from a snapshot is a clone in the snapshot's pool, created at once. If that pool is full, or not in --zone, the data is
-copied to another pool of the same driver; the snapshot cannot be deleted until that is complete.
+A share from a snapshot is a clone in the snapshot's pool, created instantly. If that pool is full, or not in --zone,
+the data is copied to another pool of the same driver; the snapshot cannot be deleted until that is complete.
 
 With --from the share starts with the current data of another share, which may be in use and does not change.`,
 		example: `
@@ -99,32 +100,32 @@ cairn share create docs --size 10GiB
 cairn share create copy --from docs
 cairn share create copy --from-snapshot docs/before
 cairn share create docs --size 10GiB --dry-run`,
-		takes: prints | inProject | mutates | waits,
-		run: func(ctx context.Context, r *request, args []string) error {
-			in.Mutation, in.Name, in.Size, in.Metadata = r.mutation(), args[0], int64(bytes), metadata
+		features: withOutput | withProject | withDryRun | withWait,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			in.Mutation, in.Name, in.Size, in.Metadata = r.newMutation(), args[0], int64(bytes), metadata
 			return createShare(ctx, r, n, in)
 		},
 	})
 	cmd.Flags().Var(&bytes, "size", "size, such as 10GiB (default with --from or --from-snapshot: that of the source)")
-	cmd.Flags().StringVar(&in.Type, "type", "", n.text("share type")+" (default: "+n.defaultType+")")
+	cmd.Flags().StringVar(&in.Type, "type", "", n.adaptText("share type")+" (default: "+n.defaultType+")")
 	cmd.Flags().StringVar(&in.Zone, "zone", "", "only pools of nodes in this zone")
-	a.besideFlags(cmd, &in.Near, &in.ApartFrom)
+	a.addAffinityFlags(cmd, &in.Near, &in.ApartFrom)
 	cmd.Flags().Int32Var(&in.Replicas, "replicas", 1, "number of replicas, on different nodes; types created without replication_type allow only one")
-	cmd.Flags().StringVar(&in.SourceShare, "from", "", n.text("start with the current data of another share: its `NAME` or ID"))
-	cmd.Flags().StringVar(&in.SourceSnapshot, "from-snapshot", "", n.text("start with the data of a snapshot: `SHARE/SNAPSHOT` or its ID"))
-	cmd.Flags().StringVar(&in.Description, "description", "", "free text")
+	cmd.Flags().StringVar(&in.SourceShare, "from", "", n.adaptText("start with the current data of another share: its `NAME` or ID"))
+	cmd.Flags().StringVar(&in.SourceSnapshot, "from-snapshot", "", n.adaptText("start with the data of a snapshot: `SHARE/SNAPSHOT` or its ID"))
+	cmd.Flags().StringVar(&in.Description, "description", "", "free-form description")
 	cmd.Flags().Var(&metadata, "metadata", "set a metadata key; may be repeated")
-	mustComplete(cmd, "type", a.completeFlag(completeTypes))
-	mustComplete(cmd, "zone", a.completeFlag(completeZones))
-	mustComplete(cmd, "from", a.completeFlag(n.complete()))
-	mustComplete(cmd, "from-snapshot", a.completeFlag(completeSnapshotPaths))
-	n.protocolFlag(cmd, &in.Protocol)
-	cmd.Flags().StringVar(&in.ServiceAddress, "service-address", "", "address where clients of "+n.moving+" find it, whichever node serves it, such as 10.0.0.9/24; for types with failover=auto")
+	mustRegisterCompletion(cmd, "type", a.completeFlag(completeTypes))
+	mustRegisterCompletion(cmd, "zone", a.completeFlag(completeZones))
+	mustRegisterCompletion(cmd, "from", a.completeFlag(n.nameCompleter()))
+	mustRegisterCompletion(cmd, "from-snapshot", a.completeFlag(completeSnapshotPaths))
+	n.addProtocolFlag(cmd, &in.Protocol)
+	cmd.Flags().StringVar(&in.ServiceAddress, "service-address", "", "floating address for "+n.serviceAddressProtocols+" clients that follows the serving node, such as 10.0.0.9/24; for types with failover=auto")
 	return cmd
 }
 
-func createShare(ctx context.Context, r *request, n noun, in *pb.CreateShareRequest) error {
-	in.Format = string(n.asked)
+func createShare(ctx context.Context, r *runner, n shareKind, in *pb.CreateShareRequest) error {
+	in.Format = string(n.requestFormat)
 	if err := cairn.CheckName(string(n.kind), in.GetName()); err != nil {
 		return err
 	}
@@ -132,7 +133,7 @@ func createShare(ctx context.Context, r *request, n noun, in *pb.CreateShareRequ
 		return usagef("%s %s: give --from or --from-snapshot, not both", n.kind, in.GetName())
 	}
 	if in.GetSourceShare() != "" {
-		if in.SourceShare = bare(n.kind, in.GetSourceShare()); strings.Contains(in.GetSourceShare(), "/") {
+		if in.SourceShare = trimKind(n.kind, in.GetSourceShare()); strings.Contains(in.GetSourceShare(), "/") {
 			return usagef("--from %s: want the name of a %s; for a snapshot use --from-snapshot %[1]s", in.GetSourceShare(), n.kind)
 		}
 		in.SourceShare = n.ref(in.GetSourceShare())
@@ -141,66 +142,66 @@ func createShare(ctx context.Context, r *request, n noun, in *pb.CreateShareRequ
 		return usagef("%s %s: --size is missing; give one, such as --size 10GiB", n.kind, in.GetName())
 	}
 	if in.GetSourceSnapshot() != "" {
-		source, err := r.snapshot(ctx, n.snapshot(in.GetSourceSnapshot()))
+		source, err := r.fetchSnapshot(ctx, n.qualifySnapshot(in.GetSourceSnapshot()))
 		if err != nil {
 			return err
 		}
 		in.SourceSnapshot = source.GetId()
 	}
-	answer, err := r.CreateShare(ctx, in)
+	resp, err := r.CreateShare(ctx, in)
 	if err != nil {
 		return err
 	}
-	share := answer.GetShare()
-	for _, note := range answer.GetNotes() {
+	share := resp.GetShare()
+	for _, note := range resp.GetNotes() {
 		r.notef("%s: %s", shareRef(share), note)
 	}
 	switch {
-	case answer.GetExisted():
+	case resp.GetExisted():
 		r.notef("%s exists already, with this specification", shareRef(share))
-	case r.would("create %s (%s) on %s", shareRef(share), cairn.FormatSize(share.GetSize()), poolsOf(share)):
-		return r.print(shareView.row(share))
+	case r.reportDryRun("create %s (%s) on %s", shareRef(share), cairn.FormatSize(share.GetSize()), formatReplicaPools(share)):
+		return r.print(shareView.rowResult(share))
 	}
-	if share, err = r.waitForShare(ctx, in, answer); err != nil {
+	if share, err = r.waitForShare(ctx, in, resp); err != nil {
 		return err
 	}
 	if why := share.GetMove().GetReason(); why != "" {
 		r.notef("%s: created in another pool, because the first one failed: %s", shareRef(share), why)
 	}
-	return r.print(shareView.row(share))
+	return r.print(shareView.rowResult(share))
 }
 
-func (a *App) shareList(n noun) *cobra.Command {
+func (a *App) newShareListCmd(n shareKind) *cobra.Command {
 	deleted, usage := false, false
-	cmd := n.command(a, spec{
-		use: "list", short: "List shares", takes: prints | inProject | reads,
+	cmd := n.newCommand(a, commandSpec{
+		use: "list", short: "List shares", features: withOutput | withProject | withStale,
 		long: "List the shares of a project by name; --project '*' lists those of all projects.",
-		run: func(ctx context.Context, r *request, _ []string) error {
+		run: func(ctx context.Context, r *runner, _ []string) error {
 			switch {
 			case deleted:
-				return r.listDeleted(ctx, n)
+				return r.printDeletedShares(ctx, n)
 			case usage:
-				return r.listUsage(ctx, n)
+				return r.printShareUsage(ctx, n)
 			}
-			shares, err := r.shares(ctx, n.format)
+			shares, err := r.listShares(ctx, n.format)
 			if err != nil {
 				return err
 			}
-			return r.print(shareView.list(shares, r.ofProject(n.text("no shares"))))
+			return r.print(shareView.listResult(shares, r.withProjectSuffix(n.adaptText("no shares"))))
 		},
 	})
-	cmd.Flags().BoolVar(&deleted, "deleted", false, n.text("list deleted shares that cairn share restore can bring back"))
-	cmd.Flags().BoolVar(&usage, "usage", false, n.text("list how full shares are, fullest first"))
+	cmd.Flags().BoolVar(&deleted, "deleted", false, n.adaptText("list deleted shares that cairn share restore can bring back"))
+	cmd.Flags().BoolVar(&usage, "usage", false, n.adaptText("list how full shares are, fullest first"))
 	return cmd
 }
 
-// shares are all shares of the project with that format; "" is any.
-func (r *request) shares(ctx context.Context, format cairn.Format) ([]*pb.Share, error) {
-	return r.allShares(ctx, &pb.ListSharesRequest{Format: string(format)})
+// listShares returns the current project's shares of the given format. An empty format matches all.
+func (r *runner) listShares(ctx context.Context, format cairn.Format) ([]*pb.Share, error) {
+	return r.listAllSharePages(ctx, &pb.ListSharesRequest{Format: string(format)})
 }
 
-func (r *request) allShares(ctx context.Context, in *pb.ListSharesRequest) ([]*pb.Share, error) {
-	in.Read = cmp.Or(in.Read, r.read())
+func (r *runner) listAllSharePages(ctx context.Context, in *pb.ListSharesRequest) ([]*pb.Share, error) {
+	in.Read = cmp.Or(in.Read, r.readOptions())
 	for all := []*pb.Share(nil); ; {
 		page, err := r.ListShares(ctx, in)
 		if err != nil {
@@ -213,33 +214,34 @@ func (r *request) allShares(ctx context.Context, in *pb.ListSharesRequest) ([]*p
 	}
 }
 
-func (a *App) shareShow(n noun) *cobra.Command {
-	return n.command(a, spec{
-		use: "show", args: []arg{shareArg}, short: "Show a share with its locations, task and replicas", takes: prints | inProject | reads,
-		run: func(ctx context.Context, r *request, args []string) error {
-			answer, err := r.GetShare(ctx, &pb.GetShareRequest{Share: bare(cairn.KindShare, args[0]), Read: r.readAll()})
+func (a *App) newShareShowCmd(n shareKind) *cobra.Command {
+	return n.newCommand(a, commandSpec{
+		use: "show", args: []arg{shareArg}, short: "Show a share with its locations, task and replicas", features: withOutput | withProject | withStale,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			resp, err := r.GetShare(ctx, &pb.GetShareRequest{Share: trimKind(cairn.KindShare, args[0]), Read: r.readOptionsWithUsage()})
 			if err != nil {
 				return err
 			}
-			res := shareView.detail(answer.GetShare())
+			res := shareView.detailResult(resp.GetShare())
 			lines := res.text
 			res.text = func(out *bytes.Buffer, p printer) {
 				lines(out, p)
 				out.WriteByte('\n')
-				replicaView.table(out, p, answer.GetShare().GetReplicas())
+				replicaView.writeTable(out, p, resp.GetShare().GetReplicas())
 			}
 			return r.print(res)
 		},
 	})
 }
 
-// done is how a command that removes something reports: past tense only when it has been waited for.
-func (r *request) done(waited, decided string) string {
+// taskOutcomeText returns the wording for a change that starts a task: finished if the command
+// waited for the task, pending if not, or "unchanged (dry run)".
+func (r *runner) taskOutcomeText(finished, pending string) string {
 	switch {
 	case r.flags.change.dryRun:
 		return "unchanged (dry run)"
 	case r.flags.change.wait:
-		return waited
+		return finished
 	}
-	return decided
+	return pending
 }

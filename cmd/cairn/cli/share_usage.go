@@ -11,71 +11,72 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// What nodes measure, which a request has to ask for.
+// This file displays usage figures, which responses contain only on request.
 
-// usageView is for who looks for what fills up.
+// usageView displays how full shares are, for cairn share list --usage.
 var usageView = view[*pb.Share]{
 	ref: shareRef,
 	columns: []Column[*pb.Share]{
-		{Header: "NAME", Cell: func(_ format, s *pb.Share) string { return s.GetName() }},
-		{Header: "PROJECT", Cell: func(_ format, s *pb.Share) string { return s.GetProject() }},
-		{Header: "SIZE", Cell: func(f format, s *pb.Share) string { return f.size(s.GetSize()) }},
-		{Header: "USED", Cell: func(f format, s *pb.Share) string { return f.used(s.GetUsage()) }},
-		{Header: "FULL", Cell: fullness},
-		{Header: "LAG", Cell: lags},
-		{Header: "POOL", Cell: func(_ format, s *pb.Share) string { return poolsOf(s) }},
+		{Header: "NAME", Cell: func(_ formatter, s *pb.Share) string { return s.GetName() }},
+		{Header: "PROJECT", Cell: func(_ formatter, s *pb.Share) string { return s.GetProject() }},
+		{Header: "SIZE", Cell: func(f formatter, s *pb.Share) string { return f.formatSize(s.GetSize()) }},
+		{Header: "USED", Cell: func(f formatter, s *pb.Share) string { return f.formatUsage(s.GetUsage()) }},
+		{Header: "FULL", Cell: formatPercentFull},
+		{Header: "LAG", Cell: formatStandbyLags},
+		{Header: "POOL", Cell: func(_ formatter, s *pb.Share) string { return formatReplicaPools(s) }},
 	},
 }
 
-// listUsage lists shares, the fullest first and what is not known last.
-func (r *request) listUsage(ctx context.Context, n noun) error {
-	shares, err := r.allShares(ctx, &pb.ListSharesRequest{Format: string(n.format), Read: r.readAll()})
+// printShareUsage prints the shares, fullest first. Shares of unknown usage come last.
+func (r *runner) printShareUsage(ctx context.Context, n shareKind) error {
+	shares, err := r.listAllSharePages(ctx, &pb.ListSharesRequest{Format: string(n.format), Read: r.readOptionsWithUsage()})
 	if err != nil {
 		return err
 	}
-	part := func(s *pb.Share) float64 {
+	usedFraction := func(s *pb.Share) float64 {
 		if s.GetUsage() == nil {
 			return -1
 		}
 		return float64(s.GetUsage().GetBytes()) / float64(s.GetSize())
 	}
-	slices.SortStableFunc(shares, func(a, b *pb.Share) int { return cmp.Compare(part(b), part(a)) })
-	return r.print(usageView.list(shares, r.ofProject(n.text("no shares"))))
+	slices.SortStableFunc(shares, func(a, b *pb.Share) int { return cmp.Compare(usedFraction(b), usedFraction(a)) })
+	return r.print(usageView.listResult(shares, r.withProjectSuffix(n.adaptText("no shares"))))
 }
 
-func fullness(_ format, s *pb.Share) string {
+func formatPercentFull(_ formatter, s *pb.Share) string {
 	if s.GetUsage() == nil {
 		return ""
 	}
-	return percent(s.GetUsage().GetBytes(), s.GetSize())
+	return formatPercent(s.GetUsage().GetBytes(), s.GetSize())
 }
 
-// lags are those of the standbys, in the order of POOL.
-func lags(f format, s *pb.Share) string {
+// formatStandbyLags returns the lag of each standby, in the order of the POOL column.
+func formatStandbyLags(f formatter, s *pb.Share) string {
 	var all []string
 	for _, r := range s.GetReplicas() {
 		if r.GetState() != string(cairn.ReplicaActive) {
-			all = append(all, cmp.Or(replicaLag(f, r), "-"))
+			all = append(all, cmp.Or(formatReplicaLag(f, r), "-"))
 		}
 	}
 	return strings.Join(all, "\n")
 }
 
-func replicaLag(f format, r *pb.Replica) string {
+func formatReplicaLag(f formatter, r *pb.Replica) string {
 	if r.LagMs == nil {
 		return ""
 	}
-	return f.milliseconds(r.GetLagMs())
+	return f.formatMillis(r.GetLagMs())
 }
 
-// used is how much data something holds, with the age of a measurement that is not from just now.
-func (f format) used(u *pb.Usage) string {
+// formatUsage formats the used bytes. It appends the age of a measurement that is over a minute
+// old.
+func (f formatter) formatUsage(u *pb.Usage) string {
 	if u == nil {
-		return f.size(-1)
+		return f.formatSize(-1)
 	}
-	size := f.size(u.GetBytes())
+	size := f.formatSize(u.GetBytes())
 	if at, err := time.Parse(time.RFC3339, u.GetAt()); err == nil && !f.exact && f.now.Sub(at) > time.Minute {
-		size += " (" + humane(f.now.Sub(at)) + " ago)"
+		size += " (" + formatDuration(f.now.Sub(at)) + " ago)"
 	}
 	return size
 }

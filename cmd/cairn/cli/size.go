@@ -9,32 +9,33 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// size is a flag for bytes.
-type size int64
+// sizeFlag is a flag value for a size in bytes.
+type sizeFlag int64
 
-func (s *size) String() string {
+func (s *sizeFlag) String() string {
 	if *s == 0 {
 		return ""
 	}
 	return cairn.FormatSize(int64(*s))
 }
 
-func (s *size) Type() string { return "SIZE" }
+func (s *sizeFlag) Type() string { return "SIZE" }
 
-func (s *size) Set(text string) error {
+func (s *sizeFlag) Set(text string) error {
 	n, err := parseSize(text)
-	*s = size(n)
-	return trimmed(err)
+	*s = sizeFlag(n)
+	return trimInvalidSuffix(err)
 }
 
-// fewBytes is the least number of bytes that a size without a unit can mean. Below, the unit was forgotten.
-const fewBytes = 1 << 20
+// minUnitlessSize is the smallest size accepted without a unit. A smaller number suggests a
+// forgotten unit.
+const minUnitlessSize = 1 << 20
 
-// parseSize is cairn.ParseSize for what people type.
+// parseSize is like cairn.ParseSize, but rejects small numbers without a unit.
 func parseSize(text string) (int64, error) {
 	n, err := cairn.ParseSize(text)
 	number := strings.TrimSpace(text)
-	if err != nil || n >= fewBytes || !strings.ContainsAny(number[len(number)-1:], "0123456789.") {
+	if err != nil || n >= minUnitlessSize || !strings.ContainsAny(number[len(number)-1:], "0123456789.") {
 		return n, err
 	}
 	if n < 10_000 {
@@ -43,7 +44,8 @@ func parseSize(text string) (int64, error) {
 	return 0, usagef("size %q: has no unit; want one, such as 10GiB", text)
 }
 
-// parseLimit is parseSize for a limit, which replaces the old one and is never added to it.
+// parseLimit parses the size of a quota limit. It rejects a leading "+", because a new limit
+// replaces the old one.
 func parseLimit(text string) (int64, error) {
 	if strings.HasPrefix(text, "+") {
 		return 0, usagef("size %q: want the whole limit, such as 10GiB", text)
@@ -51,16 +53,18 @@ func parseLimit(text string) (int64, error) {
 	return parseSize(text)
 }
 
-// trimmed takes the sentinel's own word off an error that becomes part of a sentence.
-func trimmed(err error) error {
+// trimInvalidSuffix removes the text of cairn.ErrInvalid from an error that will be embedded in
+// another message.
+func trimInvalidSuffix(err error) error {
 	if err == nil {
 		return nil
 	}
 	return usagef("%s", strings.TrimSuffix(err.Error(), ": "+cairn.ErrInvalid.Error()))
 }
 
-// newSize is the size that a share is to get. To extend it, "+2GiB" is that much more than it has.
-func (r *request) newSize(ctx context.Context, share, text string, shrink bool) (int64, error) {
+// resolveSize parses the target size of a resize. When extending, "+2GiB" means the current size
+// plus 2GiB.
+func (r *runner) resolveSize(ctx context.Context, share, text string, shrink bool) (int64, error) {
 	more, relative := strings.CutPrefix(text, "+")
 	if !relative {
 		return parseSize(text)
@@ -72,13 +76,13 @@ func (r *request) newSize(ctx context.Context, share, text string, shrink bool) 
 	if err != nil {
 		return 0, err
 	}
-	answer, err := r.GetShare(ctx, &pb.GetShareRequest{Share: share})
+	resp, err := r.GetShare(ctx, &pb.GetShareRequest{Share: share})
 	if err != nil {
 		return 0, err
 	}
-	bytes := answer.GetShare().GetSize() + added
+	bytes := resp.GetShare().GetSize() + added
 	if err := cairn.CheckSize(bytes); err != nil {
-		return 0, fmt.Errorf("%s: %w", shareRef(answer.GetShare()), err)
+		return 0, fmt.Errorf("%s: %w", shareRef(resp.GetShare()), err)
 	}
 	return bytes, nil
 }

@@ -11,16 +11,16 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func (a *App) snapshotManage() *cobra.Command {
+func (a *App) newSnapshotManageCmd() *cobra.Command {
 	in := &pb.ManageSnapshotRequest{}
-	cmd := a.command(spec{
+	cmd := a.newCommand(commandSpec{
 		use: "manage", args: []arg{anyShareArg, {name: "OBJECT"}}, short: "Manage an existing snapshot on the pool",
 		long: `Import a snapshot of a share that was created outside Cairn, with the pool's own tools. OBJECT is its name there, without the
 name of the share's dataset. This works on ZFS pools, for shares with one replica.`,
-		example: "cairn snapshot manage docs autosnap_2026-01-01_00:00:01_daily --name new-year",
-		takes:   prints | inProject | mutates | waits,
-		run: func(ctx context.Context, r *request, args []string) error {
-			in.Mutation, in.Share, in.Object = r.mutation(), bare(cairn.KindShare, args[0]), args[1]
+		example:  "cairn snapshot manage docs autosnap_2026-01-01_00:00:01_daily --name new-year",
+		features: withOutput | withProject | withDryRun | withWait,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			in.Mutation, in.Share, in.Object = r.newMutation(), trimKind(cairn.KindShare, args[0]), args[1]
 			if err := cairn.CheckObjectName("object", in.GetObject()); err != nil {
 				return err
 			}
@@ -30,45 +30,45 @@ name of the share's dataset. This works on ZFS pools, for shares with one replic
 				}
 				return err
 			}
-			answer, err := r.ManageSnapshot(ctx, in)
+			resp, err := r.ManageSnapshot(ctx, in)
 			if err != nil {
 				return err
 			}
-			snap := answer.GetSnapshot()
-			if !r.would("manage %[2]s as %[1]s", snapshotRef(snap), in.GetObject()) {
-				if snap, err = r.waitForSnapshot(ctx, snap, in, answer); err != nil {
+			snap := resp.GetSnapshot()
+			if !r.reportDryRun("manage %[2]s as %[1]s", snapshotRef(snap), in.GetObject()) {
+				if snap, err = r.waitForSnapshot(ctx, snap, in, resp); err != nil {
 					return err
 				}
 			}
-			return r.print(snapshotView.row(snap))
+			return r.print(snapshotView.rowResult(snap))
 		},
 	})
 	cmd.Flags().StringVar(&in.Name, "name", "", "`NAME` of the snapshot (default: the object's name)")
-	cmd.Flags().StringVar(&in.Description, "description", "", "free text")
+	cmd.Flags().StringVar(&in.Description, "description", "", "free-form description")
 	return cmd
 }
 
-func (a *App) snapshotUnmanage() *cobra.Command {
-	return a.command(spec{
+func (a *App) newSnapshotUnmanageCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
 		use: "unmanage", args: snapshotArgs, short: "Stop managing a snapshot and keep its data on the pool",
-		long: "Stop managing a snapshot and keep its data on the pool, under the name that it had there, or else under its own.\n\n" +
+		long: "Stop managing a snapshot and keep its data on the pool, under its original name there, or else under its snapshot name.\n\n" +
 			snapshotArgsHelp,
-		takes: prints | inProject | mutates | waits,
-		run: func(ctx context.Context, r *request, args []string) error {
-			share, name := snapshotName(args...)
+		features: withOutput | withProject | withDryRun | withWait,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			share, name := parseSnapshotArgs(args...)
 			ref := string(cairn.KindSnapshot) + "/" + strings.TrimPrefix(share+"/"+name, "/")
-			in := &pb.UnmanageSnapshotRequest{Mutation: r.mutation(), Snapshot: name, Share: share}
-			answer, err := r.UnmanageSnapshot(ctx, in)
+			in := &pb.UnmanageSnapshotRequest{Mutation: r.newMutation(), Snapshot: name, Share: share}
+			resp, err := r.UnmanageSnapshot(ctx, in)
 			if err != nil {
 				return err
 			}
-			if !r.would("stop managing %s and keep it as %s", ref, answer.GetObject()) {
-				if err := r.waitFor(ctx, ref, in, answer); err != nil {
+			if !r.reportDryRun("stop managing %s and keep it as %s", ref, resp.GetObject()) {
+				if err := r.waitFor(ctx, ref, in, resp); err != nil {
 					return err
 				}
 			}
-			stays := "; its data stays as " + answer.GetObject()
-			return r.print(sentence(ref, ref+" "+r.done("is no longer managed"+stays, "is being released"+stays), answer))
+			stays := "; its data stays as " + resp.GetObject()
+			return r.print(newMessageResult(ref, ref+" "+r.taskOutcomeText("is no longer managed"+stays, "is being released"+stays), resp))
 		},
 	})
 }

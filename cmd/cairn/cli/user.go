@@ -14,31 +14,31 @@ import (
 var userView = view[*pb.User]{
 	ref: userRef,
 	columns: []Column[*pb.User]{
-		{Header: "NAME", Cell: func(_ format, u *pb.User) string { return u.GetName() }},
-		{Header: "ROLE", Cell: func(_ format, u *pb.User) string { return u.GetRole() }},
-		{Header: "PROJECT", Cell: func(_ format, u *pb.User) string { return u.GetProject() }},
-		{Header: "EXPIRES", Cell: func(f format, u *pb.User) string { return f.age(u.GetExpiresAt()) }},
+		{Header: "NAME", Cell: func(_ formatter, u *pb.User) string { return u.GetName() }},
+		{Header: "ROLE", Cell: func(_ formatter, u *pb.User) string { return u.GetRole() }},
+		{Header: "PROJECT", Cell: func(_ formatter, u *pb.User) string { return u.GetProject() }},
+		{Header: "EXPIRES", Cell: func(f formatter, u *pb.User) string { return f.formatAge(u.GetExpiresAt()) }},
 	},
 }
 
 func userRef(u *pb.User) string { return string(cairn.KindUser) + "/" + u.GetName() }
 
-func (a *App) user() *cobra.Command {
-	return a.group("user", "Users of the cluster", a.userCreate(), a.userLogin(), a.userRefresh(), a.userList(), a.userDelete(),
-		a.userGrant(), a.userRevoke(), a.userRoles(), a.userToken())
+func (a *App) newUserCmd() *cobra.Command {
+	return a.newParentCommand("user", "Users of the cluster", a.newUserCreateCmd(), a.newUserLoginCmd(), a.newUserRefreshCmd(), a.newUserListCmd(), a.newUserDeleteCmd(),
+		a.newUserGrantCmd(), a.newUserRevokeCmd(), a.newUserRolesCmd(), a.newUserTokenCmd())
 }
 
-// newUser is what user create is asked for.
-type newUser struct {
+// userOptions holds the argument and flags of cairn user create.
+type userOptions struct {
 	name, role, project string
 	days                int64
 	out                 string
 	force               bool
 }
 
-func (a *App) userCreate() *cobra.Command {
-	in := newUser{}
-	cmd := a.command(spec{
+func (a *App) newUserCreateCmd() *cobra.Command {
+	in := userOptions{}
+	cmd := a.newCommand(commandSpec{
 		use: "create", args: []arg{{name: "NAME"}}, short: "Create a user, or renew a user's certificate",
 		long: `Create a user and write a client configuration for it, readable only by its owner. The private key is created here and never
 leaves this machine. If the user exists, it gets a new certificate, and the old one stops working.
@@ -47,26 +47,26 @@ admin     everything, including nodes and users
 operator  everything with shares of all projects; drain nodes and freeze pools
 member    the shares of one project (--project)
 reader    read only, in one project with --project`,
-		example: "cairn user create ann --role member --project team-a --out ann.toml",
-		takes:   prints | mutates,
-		run: func(ctx context.Context, r *request, args []string) error {
+		example:  "cairn user create ann --role member --project team-a --out ann.toml",
+		features: withOutput | withDryRun,
+		run: func(ctx context.Context, r *runner, args []string) error {
 			in.name = args[0]
 			return createUser(ctx, r, in)
 		},
 	})
 	cmd.Flags().StringVar(&in.role, "role", "", "admin, operator, member or reader")
-	cmd.Flags().StringVar(&in.project, "project", "", "the user's project, of a member or reader")
+	cmd.Flags().StringVar(&in.project, "project", "", "project of a member or reader")
 	cmd.Flags().StringVar(&in.out, "out", "", "`FILE` for the user's client configuration")
 	cmd.Flags().Int64Var(&in.days, "days", 365, "how many days the certificate is valid, at most 3650")
 	cmd.Flags().BoolVar(&in.force, "force", false, "replace the file if it exists")
-	mustComplete(cmd, "role", cobra.FixedCompletions(roles, cobra.ShellCompDirectiveNoFileComp))
-	mustComplete(cmd, "project", a.completeFlag(completeProjects))
+	mustRegisterCompletion(cmd, "role", cobra.FixedCompletions(roles, cobra.ShellCompDirectiveNoFileComp))
+	mustRegisterCompletion(cmd, "project", a.completeFlag(completeProjects))
 	return cmd
 }
 
 var roles = []string{string(cairn.UserAdmin), string(cairn.UserOperator), string(cairn.UserMember), string(cairn.UserReader)}
 
-func (u newUser) check() error {
+func (u userOptions) validate() error {
 	if err := cairn.CheckName("user", u.name); err != nil {
 		return err
 	}
@@ -81,11 +81,11 @@ func (u newUser) check() error {
 	return nil
 }
 
-func createUser(ctx context.Context, r *request, u newUser) (err error) {
-	if err := u.check(); err != nil {
+func createUser(ctx context.Context, r *runner, u userOptions) (err error) {
+	if err := u.validate(); err != nil {
 		return err
 	}
-	file, err := openSecret(u.out, u.force)
+	file, err := openSecretFile(u.out, u.force)
 	if err != nil {
 		return err
 	}
@@ -94,50 +94,50 @@ func createUser(ctx context.Context, r *request, u newUser) (err error) {
 	if err != nil {
 		return err
 	}
-	answer, err := r.CreateUser(ctx, &pb.CreateUserRequest{
-		Mutation: r.mutation(), User: &pb.User{Name: u.name, Role: u.role, Project: u.project}, Csr: csr, TtlDays: u.days,
+	resp, err := r.CreateUser(ctx, &pb.CreateUserRequest{
+		Mutation: r.newMutation(), User: &pb.User{Name: u.name, Role: u.role, Project: u.project}, Csr: csr, TtlDays: u.days,
 	})
 	if err != nil {
 		return err
 	}
-	if !r.would("create %s with role %s and write %s", userRef(answer.GetUser()), u.role, u.out) {
+	if !r.reportDryRun("create %s with role %s and write %s", userRef(resp.GetUser()), u.role, u.out) {
 		cfg := client.Config{
 			Addresses: r.config.Addresses, Project: u.project,
-			CA: []byte(answer.GetCa()), Certificate: []byte(answer.GetCertificate()), Key: key,
+			CA: []byte(resp.GetCa()), Certificate: []byte(resp.GetCertificate()), Key: key,
 		}
 		if err := file.commit(cfg.TOML()); err != nil {
 			return err
 		}
-		r.notef("%s is for %s alone: whoever has the file, or sets CAIRN_CONFIG to it, acts as that user", u.out, u.name)
+		r.notef("give %s only to %s: anyone who has the file can set CAIRN_CONFIG to it and act as that user", u.out, u.name)
 	}
-	return r.print(userView.row(answer.GetUser()))
+	return r.print(userView.rowResult(resp.GetUser()))
 }
 
-func (a *App) userList() *cobra.Command {
-	return a.command(spec{
-		use: "list", short: "List the users", takes: prints | reads,
-		run: func(ctx context.Context, r *request, _ []string) error {
-			answer, err := r.ListUsers(ctx, &pb.ListUsersRequest{Read: r.read()})
+func (a *App) newUserListCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "list", short: "List the users", features: withOutput | withStale,
+		run: func(ctx context.Context, r *runner, _ []string) error {
+			resp, err := r.ListUsers(ctx, &pb.ListUsersRequest{Read: r.readOptions()})
 			if err != nil {
 				return err
 			}
-			return r.print(userView.list(answer.GetUsers(), "no users"))
+			return r.print(userView.listResult(resp.GetUsers(), "no users"))
 		},
 	})
 }
 
-func (a *App) userDelete() *cobra.Command {
-	return a.command(spec{
-		use: "delete", args: []arg{{"USER", completeUsers}}, short: "Delete a user; its certificate and API tokens stop working immediately", takes: prints | mutates,
-		run: func(ctx context.Context, r *request, args []string) error {
-			name := bare(cairn.KindUser, args[0])
-			answer, err := r.DeleteUser(ctx, &pb.DeleteUserRequest{Mutation: r.mutation(), Name: name})
+func (a *App) newUserDeleteCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "delete", args: []arg{{"USER", completeUsers}}, short: "Delete a user; its certificate and API tokens stop working immediately", features: withOutput | withDryRun,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			name := trimKind(cairn.KindUser, args[0])
+			resp, err := r.DeleteUser(ctx, &pb.DeleteUserRequest{Mutation: r.newMutation(), Name: name})
 			if err != nil {
 				return err
 			}
 			ref := string(cairn.KindUser) + "/" + name
-			r.would("delete %s", ref)
-			return r.print(sentence(ref, ref+" "+r.decided("deleted"), answer))
+			r.reportDryRun("delete %s", ref)
+			return r.print(newMessageResult(ref, ref+" "+r.outcomeText("deleted"), resp))
 		},
 	})
 }

@@ -16,56 +16,56 @@ func grantRef(g *pb.Grant) string { return string(cairn.KindUser) + "/" + g.GetU
 var grantView = view[*pb.Grant]{
 	ref: grantRef,
 	columns: []Column[*pb.Grant]{
-		{Header: "USER", Cell: func(_ format, g *pb.Grant) string { return g.GetUser() }},
-		{Header: "PROJECT", Cell: func(_ format, g *pb.Grant) string { return cmp.Or(g.GetProject(), "*") }},
-		{Header: "ROLE", Cell: func(_ format, g *pb.Grant) string { return g.GetRole() }},
+		{Header: "USER", Cell: func(_ formatter, g *pb.Grant) string { return g.GetUser() }},
+		{Header: "PROJECT", Cell: func(_ formatter, g *pb.Grant) string { return cmp.Or(g.GetProject(), "*") }},
+		{Header: "ROLE", Cell: func(_ formatter, g *pb.Grant) string { return g.GetRole() }},
 	},
 }
 
-func (a *App) userGrant() *cobra.Command {
-	return a.command(spec{
+func (a *App) newUserGrantCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
 		use: "grant", args: []arg{{"USER", completeUsers}, {"PROJECT", completeProjects}, {name: "ROLE"}}, short: "Give a user a role in a project",
 		long: `Give a user the role member or reader in a project, or change its role there. The user keeps its certificate, and selects
 the project with --project.`,
-		example: "cairn user grant ann team-b reader",
-		takes:   prints | mutates,
-		run: func(ctx context.Context, r *request, args []string) error {
-			grant := &pb.Grant{User: bare(cairn.KindUser, args[0]), Project: args[1], Role: args[2]}
-			answer, err := r.GrantRole(ctx, &pb.GrantRoleRequest{Mutation: r.mutation(), Grant: grant})
+		example:  "cairn user grant ann team-b reader",
+		features: withOutput | withDryRun,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			grant := &pb.Grant{User: trimKind(cairn.KindUser, args[0]), Project: args[1], Role: args[2]}
+			resp, err := r.GrantRole(ctx, &pb.GrantRoleRequest{Mutation: r.newMutation(), Grant: grant})
 			if err != nil {
 				return err
 			}
 			what := fmt.Sprintf("role %s of %s in project %s", grant.GetRole(), grantRef(grant), grant.GetProject())
-			r.would("grant %s", what)
-			return r.print(sentence(grantRef(grant), what+" "+r.decided("granted"), answer))
+			r.reportDryRun("grant %s", what)
+			return r.print(newMessageResult(grantRef(grant), what+" "+r.outcomeText("granted"), resp))
 		},
 	})
 }
 
-func (a *App) userRevoke() *cobra.Command {
-	return a.command(spec{
+func (a *App) newUserRevokeCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
 		use: "revoke", args: []arg{{"USER", completeUsers}, {"PROJECT", completeProjects}}, short: "Revoke the role that a user was granted in a project",
-		takes: prints | mutates,
-		run: func(ctx context.Context, r *request, args []string) error {
-			grant := &pb.Grant{User: bare(cairn.KindUser, args[0]), Project: args[1]}
-			answer, err := r.RevokeRole(ctx, &pb.RevokeRoleRequest{Mutation: r.mutation(), Grant: grant})
+		features: withOutput | withDryRun,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			grant := &pb.Grant{User: trimKind(cairn.KindUser, args[0]), Project: args[1]}
+			resp, err := r.RevokeRole(ctx, &pb.RevokeRoleRequest{Mutation: r.newMutation(), Grant: grant})
 			if err != nil {
 				return err
 			}
 			what := fmt.Sprintf("role of %s in project %s", grantRef(grant), grant.GetProject())
-			r.would("revoke the %s", what)
-			return r.print(sentence(grantRef(grant), what+" "+r.decided("revoked"), answer))
+			r.reportDryRun("revoke the %s", what)
+			return r.print(newMessageResult(grantRef(grant), what+" "+r.outcomeText("revoked"), resp))
 		},
 	})
 }
 
-func (a *App) userRoles() *cobra.Command {
-	return a.command(spec{
-		use: "roles", args: []arg{{"[USER]", completeUsers}}, short: "List your roles; administrators can name a user, or * for all", takes: prints | reads,
-		run: func(ctx context.Context, r *request, args []string) error {
-			in := &pb.ListRolesRequest{Read: r.read()}
+func (a *App) newUserRolesCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "roles", args: []arg{{"[USER]", completeUsers}}, short: "List your roles; administrators can name a user, or * for all", features: withOutput | withStale,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			in := &pb.ListRolesRequest{Read: r.readOptions()}
 			if len(args) > 0 {
-				in.User = bare(cairn.KindUser, args[0])
+				in.User = trimKind(cairn.KindUser, args[0])
 			}
 			for all := []*pb.Grant(nil); ; {
 				page, err := r.ListRoles(ctx, in)
@@ -74,7 +74,7 @@ func (a *App) userRoles() *cobra.Command {
 				}
 				all = append(all, page.GetGrants()...)
 				if in.PageToken = page.GetNextPageToken(); in.PageToken == "" {
-					return r.print(grantView.list(all, "no roles"))
+					return r.print(grantView.listResult(all, "no roles"))
 				}
 			}
 		},

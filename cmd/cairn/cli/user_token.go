@@ -20,55 +20,55 @@ func apiTokenRef(id string) string { return string(cairn.KindAPIToken) + "/" + i
 var apiTokenView = view[*pb.ApiToken]{
 	ref: func(t *pb.ApiToken) string { return apiTokenRef(t.GetId()) },
 	columns: []Column[*pb.ApiToken]{
-		{Header: "NAME", Cell: func(_ format, t *pb.ApiToken) string { return t.GetName() }},
-		{Header: "USER", Cell: func(_ format, t *pb.ApiToken) string { return t.GetUser() }},
-		{Header: "ROLE", Cell: func(_ format, t *pb.ApiToken) string { return t.GetRole() }},
-		{Header: "PROJECT", Cell: func(_ format, t *pb.ApiToken) string { return t.GetProject() }},
-		{Header: "EXPIRES", Cell: func(f format, t *pb.ApiToken) string {
+		{Header: "NAME", Cell: func(_ formatter, t *pb.ApiToken) string { return t.GetName() }},
+		{Header: "USER", Cell: func(_ formatter, t *pb.ApiToken) string { return t.GetUser() }},
+		{Header: "ROLE", Cell: func(_ formatter, t *pb.ApiToken) string { return t.GetRole() }},
+		{Header: "PROJECT", Cell: func(_ formatter, t *pb.ApiToken) string { return t.GetProject() }},
+		{Header: "EXPIRES", Cell: func(f formatter, t *pb.ApiToken) string {
 			if at, err := time.Parse(time.RFC3339, t.GetExpiresAt()); err == nil && !f.exact && !at.After(f.now) {
 				return "expired"
 			}
-			return f.age(t.GetExpiresAt())
+			return f.formatAge(t.GetExpiresAt())
 		}},
-		{Header: "ID", Cell: func(_ format, t *pb.ApiToken) string { return t.GetId() }},
+		{Header: "ID", Cell: func(_ formatter, t *pb.ApiToken) string { return t.GetId() }},
 	},
 }
 
-func (a *App) userToken() *cobra.Command {
-	return a.group("token", "API tokens, for JSON over HTTPS", a.userTokenCreate(), a.userTokenList(), a.userTokenDelete())
+func (a *App) newUserTokenCmd() *cobra.Command {
+	return a.newParentCommand("token", "API tokens, for JSON over HTTPS", a.newUserTokenCreateCmd(), a.newUserTokenListCmd(), a.newUserTokenDeleteCmd())
 }
 
-func (a *App) userTokenCreate() *cobra.Command {
+func (a *App) newUserTokenCreateCmd() *cobra.Command {
 	token, ttl := &pb.ApiToken{}, ""
-	cmd := a.command(spec{
+	cmd := a.newCommand(commandSpec{
 		use: "create", args: []arg{{name: "NAME"}}, short: "Create an API token",
 		long: `Create a bearer token for the JSON API at https://NODE:PORT/v1/. The token is a secret and is shown only once, as the only
 output on stdout.
 
 The token acts as its user, within --role and --project. It stops working when it expires, when it or its user is deleted,
 and while the user's certificate has expired.`,
-		example: "TOKEN=$(cairn user token create ci --role member --project team-a --ttl 30d)",
-		takes:   prints | mutates,
-		run: func(ctx context.Context, r *request, args []string) error {
+		example:  "TOKEN=$(cairn user token create ci --role member --project team-a --ttl 30d)",
+		features: withOutput | withDryRun,
+		run: func(ctx context.Context, r *runner, args []string) error {
 			seconds, err := parseTokenTTL(ttl)
 			if err != nil {
 				return err
 			}
 			token.Name = args[0]
-			answer, err := r.CreateToken(ctx, &pb.CreateTokenRequest{Mutation: r.mutation(), Token: token, TtlSeconds: seconds})
+			resp, err := r.CreateToken(ctx, &pb.CreateTokenRequest{Mutation: r.newMutation(), Token: token, TtlSeconds: seconds})
 			if err != nil {
 				return err
 			}
-			created := answer.GetToken()
-			about := fmt.Sprintf("token %s of user %s with role %s, valid until %s", created.GetName(), created.GetUser(), created.GetRole(), format{}.clock(created.GetExpiresAt()))
-			if !r.would("create %s", about) {
-				r.notef("%s; it is shown only once", about)
+			created := resp.GetToken()
+			summary := fmt.Sprintf("token %s of user %s with role %s, valid until %s", created.GetName(), created.GetUser(), created.GetRole(), formatter{}.formatTime(created.GetExpiresAt()))
+			if !r.reportDryRun("create %s", summary) {
+				r.notef("%s; it is shown only once", summary)
 			}
 			return r.print(result{
-				refs: []string{apiTokenRef(created.GetId())}, messages: []proto.Message{answer},
+				refs: []string{apiTokenRef(created.GetId())}, messages: []proto.Message{resp},
 				text: func(out *bytes.Buffer, _ printer) {
-					if answer.GetSecret() != "" {
-						out.WriteString(answer.GetSecret() + "\n")
+					if resp.GetSecret() != "" {
+						out.WriteString(resp.GetSecret() + "\n")
 					}
 				},
 			})
@@ -77,18 +77,18 @@ and while the user's certificate has expired.`,
 	cmd.Flags().StringVar(&token.Role, "role", "", "highest role of the token (default: the user's)")
 	cmd.Flags().StringVar(&token.Project, "project", "", "the only project in which the token is valid (default: all of the user's)")
 	cmd.Flags().StringVar(&ttl, "ttl", "90d", "how long the token is valid, such as 12h or 30d; at most 3650d")
-	a.userFlag(cmd, &token.User, "the user that the token acts as, for administrators (default: you)")
-	mustComplete(cmd, "role", cobra.FixedCompletions(roles, cobra.ShellCompDirectiveNoFileComp))
-	mustComplete(cmd, "project", a.completeFlag(completeProjects))
+	a.addUserFlag(cmd, &token.User, "the user that the token acts as, for administrators (default: you)")
+	mustRegisterCompletion(cmd, "role", cobra.FixedCompletions(roles, cobra.ShellCompDirectiveNoFileComp))
+	mustRegisterCompletion(cmd, "project", a.completeFlag(completeProjects))
 	return cmd
 }
 
-func (a *App) userFlag(cmd *cobra.Command, user *string, usage string) {
+func (a *App) addUserFlag(cmd *cobra.Command, user *string, usage string) {
 	cmd.Flags().StringVar(user, "user", "", usage)
-	mustComplete(cmd, "user", a.completeFlag(completeUsers))
+	mustRegisterCompletion(cmd, "user", a.completeFlag(completeUsers))
 }
 
-// parseTokenTTL returns the seconds of a duration, which may be a number of days.
+// parseTokenTTL parses a duration, which may be in days ("30d"), and returns it in seconds.
 func parseTokenTTL(text string) (int64, error) {
 	const day, maxDays = 24 * time.Hour, 3650
 	ttl, err := time.ParseDuration(text)
@@ -103,43 +103,43 @@ func parseTokenTTL(text string) (int64, error) {
 	return int64(ttl / time.Second), nil
 }
 
-func (a *App) userTokenList() *cobra.Command {
+func (a *App) newUserTokenListCmd() *cobra.Command {
 	in := &pb.ListTokensRequest{}
-	cmd := a.command(spec{
-		use: "list", short: "List API tokens", takes: prints | reads,
-		run: func(ctx context.Context, r *request, _ []string) error {
+	cmd := a.newCommand(commandSpec{
+		use: "list", short: "List API tokens", features: withOutput | withStale,
+		run: func(ctx context.Context, r *runner, _ []string) error {
 			var all []*pb.ApiToken
-			for in.Read = r.read(); ; {
+			for in.Read = r.readOptions(); ; {
 				page, err := r.ListTokens(ctx, in)
 				if err != nil {
 					return err
 				}
 				all = append(all, page.GetTokens()...)
 				if in.PageToken = page.GetNextPageToken(); in.PageToken == "" {
-					return r.print(apiTokenView.list(all, "no API tokens"))
+					return r.print(apiTokenView.listResult(all, "no API tokens"))
 				}
 			}
 		},
 	})
-	a.userFlag(cmd, &in.User, "another user, or * for all, for administrators (default: you)")
+	a.addUserFlag(cmd, &in.User, "another user, or * for all, for administrators (default: you)")
 	return cmd
 }
 
-func (a *App) userTokenDelete() *cobra.Command {
+func (a *App) newUserTokenDeleteCmd() *cobra.Command {
 	in := &pb.DeleteTokenRequest{}
-	cmd := a.command(spec{
-		use: "delete", args: []arg{{name: "NAME"}}, short: "Revoke an API token, by name or ID, and the tokens that were created with it", takes: prints | mutates,
-		run: func(ctx context.Context, r *request, args []string) error {
-			in.Mutation, in.Name = r.mutation(), bare(cairn.KindAPIToken, args[0])
-			answer, err := r.DeleteToken(ctx, in)
+	cmd := a.newCommand(commandSpec{
+		use: "delete", args: []arg{{name: "NAME"}}, short: "Revoke an API token, by name or ID, and the tokens that were created with it", features: withOutput | withDryRun,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			in.Mutation, in.Name = r.newMutation(), trimKind(cairn.KindAPIToken, args[0])
+			resp, err := r.DeleteToken(ctx, in)
 			if err != nil {
 				return err
 			}
-			ref := apiTokenRef(answer.GetId())
-			r.would("delete %s", ref)
-			return r.print(sentence(ref, ref+" "+r.decided("deleted"), answer))
+			ref := apiTokenRef(resp.GetId())
+			r.reportDryRun("delete %s", ref)
+			return r.print(newMessageResult(ref, ref+" "+r.outcomeText("deleted"), resp))
 		},
 	})
-	a.userFlag(cmd, &in.User, "the user of the token, for administrators (default: you)")
+	a.addUserFlag(cmd, &in.User, "the user of the token, for administrators (default: you)")
 	return cmd
 }

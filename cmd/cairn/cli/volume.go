@@ -19,17 +19,17 @@ import (
 var attachmentView = view[*pb.Attachment]{
 	ref: func(a *pb.Attachment) string { return a.GetHost() },
 	columns: []Column[*pb.Attachment]{
-		{Header: "HOST", Cell: func(_ format, a *pb.Attachment) string { return a.GetHost() }},
-		{Header: "LEVEL", Cell: func(_ format, a *pb.Attachment) string { return a.GetLevel() }},
-		{Header: "STATE", Cell: func(_ format, a *pb.Attachment) string { return a.GetState() }},
-		{Header: "AGE", Cell: func(f format, a *pb.Attachment) string { return f.age(a.GetCreatedAt()) }},
-		{Header: "INITIATOR", Wide: true, Cell: func(_ format, a *pb.Attachment) string { return a.GetInitiator() }},
-		{Header: "URL", Wide: true, Cell: func(_ format, a *pb.Attachment) string { return attachmentURL(a) }},
-		{Header: "ID", Wide: true, Cell: func(_ format, a *pb.Attachment) string { return a.GetId() }},
+		{Header: "HOST", Cell: func(_ formatter, a *pb.Attachment) string { return a.GetHost() }},
+		{Header: "LEVEL", Cell: func(_ formatter, a *pb.Attachment) string { return a.GetLevel() }},
+		{Header: "STATE", Cell: func(_ formatter, a *pb.Attachment) string { return a.GetState() }},
+		{Header: "AGE", Cell: func(f formatter, a *pb.Attachment) string { return f.formatAge(a.GetCreatedAt()) }},
+		{Header: "INITIATOR", Wide: true, Cell: func(_ formatter, a *pb.Attachment) string { return a.GetInitiator() }},
+		{Header: "URL", Wide: true, Cell: func(_ formatter, a *pb.Attachment) string { return attachmentURL(a) }},
+		{Header: "ID", Wide: true, Cell: func(_ formatter, a *pb.Attachment) string { return a.GetId() }},
 	},
 }
 
-// attachmentURL is where the host connects, "" while the volume is not served.
+// attachmentURL returns the URL that the host connects to, or "" if the volume is not exported yet.
 func attachmentURL(a *pb.Attachment) string {
 	if len(a.GetUrls()) == 0 {
 		return ""
@@ -40,46 +40,48 @@ func attachmentURL(a *pb.Attachment) string {
 // volumeArg is the argument that names an existing volume.
 var volumeArg = arg{"VOLUME", completeVolumes}
 
-// volume has the commands of a share, with what is different told here, and those that give a volume to a host.
-func (a *App) volume() *cobra.Command {
-	told := func(cmd *cobra.Command, long string) *cobra.Command {
+// newVolumeCmd returns cairn volume. It reuses the share commands, overriding help texts that
+// differ, and adds the commands that attach volumes to hosts.
+func (a *App) newVolumeCmd() *cobra.Command {
+	withHelp := func(cmd *cobra.Command, long string) *cobra.Command {
 		cmd.Long = long
 		return cmd
 	}
 	n := volumes
-	return a.group("volume", "Volumes: disks for hosts",
-		told(a.shareCreate(n), `Create a volume and wait until it can be attached. It is a disk without a file system: see cairn volume attach.
+	return a.newParentCommand("volume", "Volumes: disks for hosts",
+		withHelp(a.newShareCreateCmd(n), `Create a volume and wait until it can be attached. It is a disk without a file system: see cairn volume attach.
 
-You can repeat the command: the same name with the same specification is the same volume. Another specification is a conflict.
+You can repeat the command: the same name with the same specification is the same volume. A different specification
+causes a conflict.
 
 A volume from a snapshot is a clone in the snapshot's pool. If that pool is full, or not in --zone, the data is copied to another
 pool of the same driver; the snapshot cannot be deleted until that is complete.
 
 With --from the volume starts with the current data of another volume, which may be attached and does not change.`),
-		a.shareList(n), a.shareShow(n),
-		told(a.shareDelete(n), `Delete a volume. Its name is free again. The command refuses if the volume is attached, or if it has snapshots, unless --snapshots
+		a.newShareListCmd(n), a.newShareShowCmd(n),
+		withHelp(a.newShareDeleteCmd(n), `Delete a volume. Its name is free again. The command refuses if the volume is attached, or if it has snapshots, unless --snapshots
 deletes them, too. On a terminal it asks for confirmation.
 
-For 7 days, or as long as the type says, cairn volume restore brings the volume back with its data and snapshots. If a pool needs
-the space earlier, the volume that was deleted first goes first. --now deletes the data immediately, also that of a volume that
-is already deleted.`), a.shareRestore(n),
-		told(a.shareExtend(n), `Extend a volume to SIZE, or by SIZE if it begins with a plus sign. The volume may be attached; the host sees the new size when it
+For 7 days, or the period that its type specifies, cairn volume restore brings the volume back with its data and
+snapshots. If a pool needs the space earlier, deleted volumes are purged oldest first. --now deletes the data
+immediately, even for a volume that is already deleted.`), a.newShareRestoreCmd(n),
+		withHelp(a.newShareExtendCmd(n), `Extend a volume to SIZE, or by SIZE if it begins with a plus sign. The volume may be attached; the host sees the new size when it
 reconnects. A volume cannot shrink.`),
-		told(a.shareRevert(n), `Revert the data of a volume to its newest snapshot. Later changes are lost, so the command asks for confirmation; without a
+		withHelp(a.newShareRevertCmd(n), `Revert the data of a volume to its newest snapshot. Later changes are lost, so the command asks for confirmation; without a
 terminal, pass --yes. It refuses while the volume is attached.`),
-		told(a.shareRename(n), "Rename a volume. Its ID and the URLs of its attachments do not change."),
-		a.shareTransfer(n), a.shareAccept(n), a.shareMove(n), a.shareSet(n),
-		told(a.shareManage(n), `Manage a disk that exists on a pool as a volume, and keep its data. On an lvm pool the object is a logical volume, in the pool's
+		withHelp(a.newShareRenameCmd(n), "Rename a volume. Its ID and the URLs of its attachments do not change."),
+		a.newShareTransferCmd(n), a.newShareAcceptCmd(n), a.newShareMoveCmd(n), a.newShareSetCmd(n),
+		withHelp(a.newShareManageCmd(n), `Manage a disk that exists on a pool as a volume, and keep its data. On an lvm pool the object is a logical volume, in the pool's
 thin pool if it has one. Elsewhere it is a directory in the root of the pool with a single file named disk: a raw image.`),
-		told(a.shareUnmanage(n), `Stop managing a volume and keep its data on the pool. cairn volume manage takes it back. The command refuses if the volume is
-attached or has snapshots.`),
-		a.volumeAttach(), a.volumeDetach(), a.volumeAttachments(), a.volumeImport(), a.volumeExport(), a.volumeDisk())
+		withHelp(a.newShareUnmanageCmd(n), `Stop managing a volume and keep its data on the pool. cairn volume manage imports it again. The command refuses if the
+volume is attached or has snapshots.`),
+		a.newVolumeAttachCmd(), a.newVolumeDetachCmd(), a.newVolumeAttachmentsCmd(), a.newVolumeImportCmd(), a.newVolumeExportCmd(), a.newVolumeDiskCmd())
 }
 
-// attachingHost is the host that is meant: the one that was named, or this machine.
-func (a *App) attachingHost(named string) (string, error) {
-	if named != "" {
-		return named, cairn.CheckName("host", named)
+// resolveHost returns the given host name, or this machine's name if none is given.
+func (a *App) resolveHost(explicit string) (string, error) {
+	if explicit != "" {
+		return explicit, cairn.CheckName("host", explicit)
 	}
 	host, err := a.Hostname()
 	if err != nil || cairn.CheckName("host", host) != nil {
@@ -88,8 +90,8 @@ func (a *App) attachingHost(named string) (string, error) {
 	return host, nil
 }
 
-// machineInitiator reads the name that open-iscsi gives to this machine.
-func machineInitiator() (string, error) {
+// readInitiatorName reads this machine's initiator name from the open-iscsi configuration.
+func readInitiatorName() (string, error) {
 	const file = "/etc/iscsi/initiatorname.iscsi"
 	text, err := os.ReadFile(file)
 	if err != nil {
@@ -103,10 +105,11 @@ func machineInitiator() (string, error) {
 	return "", fmt.Errorf("%s: has no line that begins with InitiatorName=", file)
 }
 
-// initiator is the iSCSI name of the host, if the volume needs one: the one that was named, or that of this machine.
-func (a *App) initiator(volume *pb.Share, host, named string) (string, error) {
-	if named != "" || !cairn.Protocol(volume.GetProtocol()).Traits().Initiators {
-		return named, nil
+// resolveInitiator returns the given iSCSI initiator name. If none is given and the volume needs
+// one, it returns this machine's.
+func (a *App) resolveInitiator(volume *pb.Share, host, explicit string) (string, error) {
+	if explicit != "" || !cairn.Protocol(volume.GetProtocol()).Traits().Initiators {
+		return explicit, nil
 	}
 	if own, err := a.Hostname(); err != nil || own != host {
 		return "", usagef("%s: is served over %s; name the initiator of host %s with --initiator: it is in /etc/iscsi/initiatorname.iscsi there", shareRef(volume), volume.GetProtocol(), host)
@@ -118,21 +121,22 @@ func (a *App) initiator(volume *pb.Share, host, named string) (string, error) {
 	return name, nil
 }
 
-func (a *App) volumeAttach() *cobra.Command {
+func (a *App) newVolumeAttachCmd() *cobra.Command {
 	var host, initiator string
 	var readOnly, here bool
-	cmd := a.command(spec{
+	cmd := a.newCommand(commandSpec{
 		use: "attach", args: []arg{volumeArg}, short: "Attach a volume to a host and print its URL",
-		long: `Attach a volume to a host as a disk. When the volume is served, the command prints the URL that the host connects to. The URL
-contains the secret of the attachment: anyone who has it can read and write the volume. If you repeat the command for the same
-host, it is the same attachment with the same secret, and the access that you gave last.
+		long: `Attach a volume to a host as a disk. When the volume is served, the command prints the URL that the host connects to.
+The URL contains the secret of the attachment: anyone who has it can read and write the volume. If you repeat the
+command for the same host, the attachment keeps its secret and gets the new access level.
 
 A volume over iSCSI is attached to one initiator of the host. -o json prints everything that the initiator needs to log in, with
 the names that Cinder uses.
 
---here makes the volume a disk of this machine and prints the device. It needs root and the kernel module nbd. If the server
-restarts or the volume moves to another node, reads and writes wait and then continue. After a restart of this machine, attach
-the volume again. Volumes over iSCSI need open-iscsi, and wait as long as it is configured to.
+--here connects the volume as a block device on this machine and prints the device path. It needs root and the kernel
+module nbd. If the server restarts or the volume moves to another node, reads and writes wait and then continue. After a
+restart of this machine, attach the volume again. Volumes over iSCSI need open-iscsi, and wait as long as it is
+configured to.
 
 A volume has one host at a time, unless its type has the extra spec multiattach=true.`,
 		example: `
@@ -140,11 +144,11 @@ cairn volume attach db
 cairn volume attach db --here
 cairn volume attach db --host web1 --read-only
 cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
-		takes: prints | inProject | mutates | waits,
-		run: func(ctx context.Context, r *request, args []string) error {
-			name, err := a.attachingHost(host)
+		features: withOutput | withProject | withDryRun | withWait,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			name, err := a.resolveHost(host)
 			if err == nil && here {
-				err = diskHost(host)
+				err = checkLocalAttach(host)
 			}
 			if err != nil {
 				return err
@@ -157,66 +161,67 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 			if err != nil {
 				return err
 			}
-			as, err := a.initiator(found.GetShare(), name, initiator)
+			initiatorName, err := a.resolveInitiator(found.GetShare(), name, initiator)
 			if err != nil {
 				return err
 			}
-			return attachVolume(ctx, r, &pb.AttachVolumeRequest{Volume: bare(cairn.KindVolume, args[0]), Host: name, Level: string(level), Initiator: as}, here)
+			return attachVolume(ctx, r, &pb.AttachVolumeRequest{Volume: trimKind(cairn.KindVolume, args[0]), Host: name, Level: string(level), Initiator: initiatorName}, here)
 		},
 	})
 	cmd.Flags().StringVar(&host, "host", "", "`NAME` of the host (default: this machine's)")
-	cmd.Flags().BoolVar(&readOnly, "read-only", false, "the host can only read it")
+	cmd.Flags().BoolVar(&readOnly, "read-only", false, "attach the volume read-only")
 	cmd.Flags().StringVar(&initiator, "initiator", "", "iSCSI `NAME` of the host, for volumes over iSCSI (default: this machine's)")
-	cmd.Flags().BoolVar(&here, "here", false, "make it a disk of this machine and print the device")
+	cmd.Flags().BoolVar(&here, "here", false, "connect it as a block device on this machine and print the device path")
 	return cmd
 }
 
-func attachVolume(ctx context.Context, r *request, in *pb.AttachVolumeRequest, here bool) error {
-	attachment, err := r.attach(ctx, in)
+func attachVolume(ctx context.Context, r *runner, in *pb.AttachVolumeRequest, here bool) error {
+	attachment, err := r.attachAndWait(ctx, in)
 	ref := volumes.ref(in.GetVolume())
 	switch {
 	case err != nil:
 		return err
-	case r.would("attach %s to host %s (%s)", ref, in.GetHost(), in.GetLevel()):
-		return r.print(attachmentView.row(attachment))
+	case r.reportDryRun("attach %s to host %s (%s)", ref, in.GetHost(), in.GetLevel()):
+		return r.print(attachmentView.rowResult(attachment))
 	}
-	res, url := attachmentView.row(attachment), attachmentURL(attachment)
+	res, url := attachmentView.rowResult(attachment), attachmentURL(attachment)
 	if here {
-		if url, err = r.attachHere(ctx, attachment); err != nil {
+		if url, err = r.connectLocalDevice(ctx, attachment); err != nil {
 			return err
 		}
 	}
 	res.text = func(out *bytes.Buffer, _ printer) { fmt.Fprintln(out, url) }
-	if url == "" { // nobody has waited for it
-		r.notef("%s is not served yet; see: %s", ref, r.advise("cairn volume attachments %s -o wide", in.GetVolume()))
+	if url == "" { // The command did not wait for the export.
+		r.notef("%s is not served yet; see: %s", ref, r.suggestCommand("cairn volume attachments %s -o wide", in.GetVolume()))
 		res.text = func(*bytes.Buffer, printer) {}
 	}
 	return r.print(res)
 }
 
-// attach waits until the host can connect. With an error there may be an attachment all the same.
-func (r *request) attach(ctx context.Context, in *pb.AttachVolumeRequest) (*pb.Attachment, error) {
-	in.Mutation = r.mutation()
-	answer, err := r.AttachVolume(ctx, in)
+// attachAndWait attaches a volume and waits until the host can connect. The attachment may exist
+// even if an error is returned.
+func (r *runner) attachAndWait(ctx context.Context, in *pb.AttachVolumeRequest) (*pb.Attachment, error) {
+	in.Mutation = r.newMutation()
+	resp, err := r.AttachVolume(ctx, in)
 	if err != nil {
 		return nil, err
 	}
-	attachment, ref := answer.GetAttachment(), volumes.ref(in.GetVolume())
-	err = r.waitFor(ctx, ref, in, answer)
+	attachment, ref := resp.GetAttachment(), volumes.ref(in.GetVolume())
+	err = r.waitFor(ctx, ref, in, resp)
 	if failed := (*client.TaskError)(nil); errors.As(err, &failed) && failed.Task.GetFault().GetCode() == string(cairn.FaultExport) {
-		err = refusef("%s: cannot be attached to host %s; see: %s", ref, in.GetHost(), r.advise("cairn why %s", ref))
+		err = preconditionf("%s: cannot be attached to host %s; see: %s", ref, in.GetHost(), r.suggestCommand("cairn why %s", ref))
 	}
-	if err != nil || !r.waits() {
+	if err != nil || !r.shouldWait() {
 		return attachment, err
 	}
-	now, err := r.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: attachment.GetVolume()})
-	return updated(attachment, now.GetAttachments()), err
+	current, err := r.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: attachment.GetVolume()})
+	return findUpdated(attachment, current.GetAttachments()), err
 }
 
-func (a *App) volumeDetach() *cobra.Command {
+func (a *App) newVolumeDetachCmd() *cobra.Command {
 	var host string
 	var here bool
-	cmd := a.command(spec{
+	cmd := a.newCommand(commandSpec{
 		use: "detach", args: []arg{volumeArg}, short: "Detach a volume from a host",
 		long: `Detach a volume from a host. First unmount its file systems and disconnect the device there: data that the host has not written
 yet is lost. When the command returns, the host can no longer read or write the volume, and the URL no longer works.
@@ -225,16 +230,16 @@ yet is lost. When the command returns, the host can no longer read or write the 
 		example: `
 cairn volume detach db --here
 cairn volume detach db --host web1`,
-		takes: prints | inProject | mutates | waits,
-		run: func(ctx context.Context, r *request, args []string) error {
-			name, err := a.attachingHost(host)
+		features: withOutput | withProject | withDryRun | withWait,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			name, err := a.resolveHost(host)
 			if err == nil && here {
-				err = diskHost(host)
+				err = checkLocalAttach(host)
 			}
 			if err != nil {
 				return err
 			}
-			return detachVolume(ctx, r, bare(cairn.KindVolume, args[0]), name, here)
+			return detachVolume(ctx, r, trimKind(cairn.KindVolume, args[0]), name, here)
 		},
 	})
 	cmd.Flags().BoolVar(&here, "here", false, "disconnect its device on this machine first")
@@ -242,7 +247,7 @@ cairn volume detach db --host web1`,
 	return cmd
 }
 
-func detachVolume(ctx context.Context, r *request, volume, host string, here bool) error {
+func detachVolume(ctx context.Context, r *runner, volume, host string, here bool) error {
 	ref := volumes.ref(volume)
 	found, err := r.GetShare(ctx, &pb.GetShareRequest{Share: ref})
 	if err != nil {
@@ -253,35 +258,35 @@ func detachVolume(ctx context.Context, r *request, volume, host string, here boo
 			return err
 		}
 	}
-	answer, err := r.detach(ctx, found.GetShare(), host)
+	resp, err := r.detachAndWait(ctx, found.GetShare(), host)
 	if err != nil {
 		return err
 	}
-	r.would("detach %s from host %s", ref, host)
-	return r.print(sentence(ref, ref+" "+r.done("detached from host "+host, "is being detached from host "+host), answer))
+	r.reportDryRun("detach %s from host %s", ref, host)
+	return r.print(newMessageResult(ref, ref+" "+r.taskOutcomeText("detached from host "+host, "is being detached from host "+host), resp))
 }
 
-// detach waits until the host cannot reach the volume any more.
-func (r *request) detach(ctx context.Context, volume *pb.Share, host string) (*pb.DetachVolumeResponse, error) {
-	in := &pb.DetachVolumeRequest{Mutation: r.mutation(), Volume: volume.GetId(), Host: host}
-	answer, err := r.DetachVolume(ctx, in)
+// detachAndWait detaches a volume and waits until the host can no longer reach it.
+func (r *runner) detachAndWait(ctx context.Context, volume *pb.Share, host string) (*pb.DetachVolumeResponse, error) {
+	in := &pb.DetachVolumeRequest{Mutation: r.newMutation(), Volume: volume.GetId(), Host: host}
+	resp, err := r.DetachVolume(ctx, in)
 	if err != nil {
 		return nil, err
 	}
-	return answer, r.waitFor(ctx, shareRef(volume), in, answer)
+	return resp, r.waitFor(ctx, shareRef(volume), in, resp)
 }
 
-func (a *App) volumeAttachments() *cobra.Command {
-	return a.command(spec{
-		use: "attachments", args: []arg{volumeArg}, short: "List the hosts that a volume is attached to", takes: prints | inProject | reads,
+func (a *App) newVolumeAttachmentsCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "attachments", args: []arg{volumeArg}, short: "List the hosts that a volume is attached to", features: withOutput | withProject | withStale,
 		long: "List the hosts that a volume is attached to. -o wide shows the URLs with their secrets, if you may attach volumes.",
-		run: func(ctx context.Context, r *request, args []string) error {
-			name := bare(cairn.KindVolume, args[0])
-			answer, err := r.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: name, Read: r.read()})
+		run: func(ctx context.Context, r *runner, args []string) error {
+			name := trimKind(cairn.KindVolume, args[0])
+			resp, err := r.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: name, Read: r.readOptions()})
 			if err != nil {
 				return err
 			}
-			return r.print(attachmentView.list(answer.GetAttachments(), volumes.ref(name)+" is not attached to any host"))
+			return r.print(attachmentView.listResult(resp.GetAttachments(), volumes.ref(name)+" is not attached to any host"))
 		},
 	})
 }

@@ -18,26 +18,28 @@ import (
 // diskTimeout bounds a handshake with an NBD server, and tailTimeout the write of a partial sector.
 const (
 	diskTimeout = 10 * time.Second
-	tailTimeout = 30 * time.Minute // the server may first flush gigabytes
+	tailTimeout = 30 * time.Minute // The server may first flush gigabytes.
 )
 
-// attachedDisk is the attachment of an import or export.
+// attachedDisk is a volume that is attached temporarily for an import or export.
 type attachedDisk struct {
 	diskimage.Disk
 	url string // for NBD; empty for iSCSI
 	ca  *x509.CertPool
 }
 
-// transfer runs an import or export, and calls use to copy the data.
-func (r *request) transfer(ctx context.Context, ref string, task *pb.Task, use func(context.Context, attachedDisk) error) error {
+// runTransfer runs an import or export task, and calls use with the attached volume to copy the
+// data.
+func (r *runner) runTransfer(ctx context.Context, ref string, task *pb.Task, use func(context.Context, attachedDisk) error) error {
 	err := r.client.Transfer(ctx, task, func(ctx context.Context, attachment *pb.Attachment) error {
 		at := attachment.GetConnection().GetData()
 		if attachment.GetConnection().GetDriverVolumeType() == string(cairn.ProtocolISCSI) {
-			return use(ctx, attachedDisk{Disk: iscsiDisk(at, attachment.GetInitiator())})
+			return use(ctx, attachedDisk{Disk: newISCSIDisk(at, attachment.GetInitiator())})
 		}
 		disk := attachedDisk{url: attachmentURL(attachment), ca: x509.NewCertPool()}
 		disk.ca.AppendCertsFromPEM(r.config.CA)
-		// qemu-img reads a CA only from a directory, which a killed command would leave behind.
+		// Tunnel TLS for qemu-img. It reads a CA only from a directory, which a killed command
+		// would leave behind.
 		tunnel, err := client.OpenTunnel(ctx, at.GetTargetPortal(), disk.ca, diskTimeout)
 		if err != nil {
 			return err
@@ -45,7 +47,7 @@ func (r *request) transfer(ctx context.Context, ref string, task *pb.Task, use f
 		disk.Options, disk.Secret = fmt.Sprintf("driver=nbd,host=127.0.0.1,port=%d,export=%s", tunnel.Port(), at.GetExportName()), at.GetExportName()
 		err = use(ctx, disk)
 		if unreachable := tunnel.Close(); unreachable != nil {
-			return refusef("cannot reach the NBD port %s: %v; check the firewalls in between", at.GetTargetPortal(), unreachable)
+			return preconditionf("cannot reach the NBD port %s: %v; check the firewalls in between", at.GetTargetPortal(), unreachable)
 		}
 		return err
 	})
@@ -58,16 +60,17 @@ func (r *request) transfer(ctx context.Context, ref string, task *pb.Task, use f
 	return nil
 }
 
-// explainOldServer replaces gRPC's error for a method that the server does not have.
+// explainOldServer replaces gRPC's "unknown method" error with advice to finish the upgrade.
 func explainOldServer(err error) error {
 	if err != nil && strings.Contains(err.Error(), "unknown method") {
-		return &sentenceError{"import and export of volumes: need this version on every node; finish the upgrade, or use the previous client", cairn.ErrUpgrade}
+		return &messageError{"import and export of volumes: need this version on every node; finish the upgrade, or use the previous client", cairn.ErrUpgrade}
 	}
 	return err
 }
 
-// iscsiDisk is for a QEMU with its iSCSI driver, which Debian has in a package of its own.
-func iscsiDisk(at *pb.ConnectionData, initiator string) diskimage.Disk {
+// newISCSIDisk returns the qemu-img options for an iSCSI attachment. They need QEMU's iSCSI driver,
+// which Debian packages separately.
+func newISCSIDisk(at *pb.ConnectionData, initiator string) diskimage.Disk {
 	return diskimage.Disk{
 		Object: "secret,id=cairn,data=" + at.GetAuthPassword(),
 		Options: fmt.Sprintf("driver=iscsi,transport=tcp,portal=%s,target=%s,lun=%d,initiator-name=%s,user=%s,password-secret=cairn",
@@ -76,8 +79,8 @@ func iscsiDisk(at *pb.ConnectionData, initiator string) diskimage.Disk {
 	}
 }
 
-// fill copies an image to a new volume of the given size, which reads as zeros.
-func (d attachedDisk) fill(ctx context.Context, image *diskimage.Image, size int64) error {
+// writeImage copies an image to a new volume of the given size. The volume must read as zeros.
+func (d attachedDisk) writeImage(ctx context.Context, image *diskimage.Image, size int64) error {
 	const sector = diskimage.SectorSize
 	if d.url == "" {
 		padded := (image.Size + sector - 1) / sector * sector
@@ -98,11 +101,11 @@ func (d attachedDisk) fill(ctx context.Context, image *diskimage.Image, size int
 	if err != nil {
 		return err
 	}
-	defer func() { _ = server.Close() }() // the write is acknowledged by then
+	defer func() { _ = server.Close() }() // The write has been acknowledged by then.
 	defer context.AfterFunc(ctx, func() { _ = server.Conn().Close() })()
 	server.SetTimeout(tailTimeout)
 	if err := server.Write(tail, aligned); err != nil {
-		return cmp.Or(ctx.Err(), refusef("the server could not store the image: %v; check the pool and its free space with: cairn pool list", err))
+		return cmp.Or(ctx.Err(), preconditionf("the server could not store the image: %v; check the pool and its free space with: cairn pool list", err))
 	}
 	return nil
 }

@@ -15,13 +15,13 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func (a *App) volumeImport() *cobra.Command {
+func (a *App) newVolumeImportCmd() *cobra.Command {
 	in, options := &pb.ImportVolumeRequest{}, diskimage.Options{Unpack: diskimage.UnpackAuto}
-	var bytes size
-	cmd := a.command(spec{
+	var bytes sizeFlag
+	cmd := a.newCommand(commandSpec{
 		use: "import", args: []arg{{name: "NAME"}, {name: "FILE"}}, short: "Create a volume from a disk image",
-		long: `Create a volume from a disk image, with qemu-img on this machine. Holes stay holes. FILE can be a block device, or "-" for
-standard input. Supported formats are ` + strings.Join(diskimage.Formats(), ", ") + `. The command rejects an image that is incomplete or
+		long: `Create a volume from a disk image, with qemu-img on this machine. Holes are preserved. FILE can be a block device, or
+"-" for standard input. Supported formats are ` + strings.Join(diskimage.Formats(), ", ") + `. The command rejects an image that is incomplete or
 needs other files, and asks for --format if the format is ambiguous.
 
 Files packed with xz, gzip, zstd or bzip2, OVA and tar archives with one disk, and standard input are first unpacked to $TMPDIR,
@@ -31,30 +31,30 @@ A volume whose image begins with a boot sector is marked as bootable.
 
 Until the import is complete, the volume has the status importing and cannot be used. The cluster deletes it if the import fails,
 or 20 seconds after this command was killed.`,
-		example: "cairn volume import db disk.qcow2\ncairn volume import db appliance.ova\ncairn volume import db - --format raw < disk.img",
-		takes:   prints | inProject | endless,
-		run: func(ctx context.Context, r *request, args []string) error {
+		example:  "cairn volume import db disk.qcow2\ncairn volume import db appliance.ova\ncairn volume import db - --format raw < disk.img",
+		features: withOutput | withProject | noDeadline,
+		run: func(ctx context.Context, r *runner, args []string) error {
 			in.Name, in.Size = args[0], int64(bytes)
-			options.TempDir = cmp.Or(r.Getenv("TMPDIR"), "/var/tmp") // /tmp is often in memory
+			options.TempDir = cmp.Or(r.Getenv("TMPDIR"), "/var/tmp") // /tmp is often a tmpfs.
 			return importVolume(ctx, r, in, args[1], options)
 		},
 	})
 	cmd.Flags().Var(&bytes, "size", "size, such as 10GiB (default: the image's)")
 	cmd.Flags().StringVar(&in.Type, "type", "", "volume type (default: "+volumes.defaultType+")")
-	cmd.Flags().Var(&choice{&options.Format, diskimage.Formats()}, "format", "`FORMAT` of the unpacked image (default: detect it)")
-	cmd.Flags().Var(&choice{&options.Unpack, diskimage.UnpackModes()}, "unpack", "`WHEN` to unpack a file that looks packed: "+strings.Join(diskimage.UnpackModes(), ", "))
-	mustComplete(cmd, "type", a.completeFlag(completeTypes))
-	mustComplete(cmd, "format", cobra.FixedCompletions(diskimage.Formats(), cobra.ShellCompDirectiveNoFileComp))
-	mustComplete(cmd, "unpack", cobra.FixedCompletions(diskimage.UnpackModes(), cobra.ShellCompDirectiveNoFileComp))
-	cmd.ValidArgsFunction = nil // files
+	cmd.Flags().Var(&enumFlag{&options.Format, diskimage.Formats()}, "format", "`FORMAT` of the unpacked image (default: detect it)")
+	cmd.Flags().Var(&enumFlag{&options.Unpack, diskimage.UnpackModes()}, "unpack", "`WHEN` to unpack a file that looks packed: "+strings.Join(diskimage.UnpackModes(), ", "))
+	mustRegisterCompletion(cmd, "type", a.completeFlag(completeTypes))
+	mustRegisterCompletion(cmd, "format", cobra.FixedCompletions(diskimage.Formats(), cobra.ShellCompDirectiveNoFileComp))
+	mustRegisterCompletion(cmd, "unpack", cobra.FixedCompletions(diskimage.UnpackModes(), cobra.ShellCompDirectiveNoFileComp))
+	cmd.ValidArgsFunction = nil // Let the shell complete file names.
 	return cmd
 }
 
-func importVolume(ctx context.Context, r *request, in *pb.ImportVolumeRequest, file string, options diskimage.Options) error {
+func importVolume(ctx context.Context, r *runner, in *pb.ImportVolumeRequest, file string, options diskimage.Options) error {
 	if err := cairn.CheckName("volume", in.GetName()); err != nil {
 		return err
 	}
-	// Unpacking can take long, and consumes standard input. So first check what needs no image.
+	// Unpacking can be slow and consumes stdin, so first run the checks that need no image.
 	const anySize = 1 << 20
 	probe := &pb.ImportVolumeRequest{Mutation: &pb.Mutation{DryRun: true}, Name: in.GetName(), Type: in.GetType(), Size: cmp.Or(in.GetSize(), anySize)}
 	if _, err := r.ImportVolume(ctx, probe); err != nil && !errors.Is(err, cairn.ErrCapacity) && !errors.Is(err, cairn.ErrQuota) {
@@ -75,8 +75,8 @@ func importVolume(ctx context.Context, r *request, in *pb.ImportVolumeRequest, f
 	if err != nil {
 		return err
 	}
-	err = r.transfer(ctx, volumes.ref(in.GetName()), started.GetTask(), func(ctx context.Context, disk attachedDisk) error {
-		return disk.fill(ctx, image, in.GetSize())
+	err = r.runTransfer(ctx, volumes.ref(in.GetName()), started.GetTask(), func(ctx context.Context, disk attachedDisk) error {
+		return disk.writeImage(ctx, image, in.GetSize())
 	})
 	if err != nil {
 		return err
@@ -85,10 +85,10 @@ func importVolume(ctx context.Context, r *request, in *pb.ImportVolumeRequest, f
 	if err != nil {
 		return err
 	}
-	return r.print(shareView.row(found.GetShare()))
+	return r.print(shareView.rowResult(found.GetShare()))
 }
 
-func (r *request) openImage(ctx context.Context, file string, options diskimage.Options) (*diskimage.Image, error) {
+func (r *runner) openImage(ctx context.Context, file string, options diskimage.Options) (*diskimage.Image, error) {
 	switch {
 	case file != "-":
 		return diskimage.Open(ctx, file, options)
@@ -98,18 +98,19 @@ func (r *request) openImage(ctx context.Context, file string, options diskimage.
 	return diskimage.Read(ctx, r.Stdin, options)
 }
 
-func (a *App) volumeExport() *cobra.Command {
+func (a *App) newVolumeExportCmd() *cobra.Command {
 	format := diskimage.QCOW2
 	var cmd *cobra.Command
-	cmd = a.command(spec{
+	cmd = a.newCommand(commandSpec{
 		use: "export", args: []arg{volumeArg, {name: "FILE"}}, short: "Copy a volume to a disk image",
-		long: `Copy a volume to a disk image, with qemu-img on this machine. Holes stay holes. The volume must be detached. To export an attached
-one, export a copy: cairn volume create --from-snapshot. FILE must not exist; it appears when it is complete.
+		long: `Copy a volume to a disk image, with qemu-img on this machine. Holes are preserved. The volume must be detached. To
+export an attached one, export a copy: cairn volume create --from-snapshot. FILE must not exist; it appears when it is
+complete.
 
 Without --format, the extension of FILE selects the format: .raw, .img or .iso (all raw), .qcow2, .vdi, .vhd, .vhdx or .vmdk.`,
-		example: "cairn volume export db disk.qcow2",
-		takes:   inProject | endless,
-		run: func(ctx context.Context, r *request, args []string) error {
+		example:  "cairn volume export db disk.qcow2",
+		features: withProject | noDeadline,
+		run: func(ctx context.Context, r *runner, args []string) error {
 			declared := ""
 			if cmd.Flags().Changed("format") {
 				declared = format
@@ -117,12 +118,12 @@ Without --format, the extension of FILE selects the format: .raw, .img or .iso (
 			return exportVolume(ctx, r, volumes.ref(args[0]), args[1], declared)
 		},
 	})
-	cmd.Flags().Var(&choice{&format, diskimage.Formats()}, "format", "`FORMAT` of the image: "+strings.Join(diskimage.Formats(), ", "))
-	mustComplete(cmd, "format", cobra.FixedCompletions(diskimage.Formats(), cobra.ShellCompDirectiveNoFileComp))
+	cmd.Flags().Var(&enumFlag{&format, diskimage.Formats()}, "format", "`FORMAT` of the image: "+strings.Join(diskimage.Formats(), ", "))
+	mustRegisterCompletion(cmd, "format", cobra.FixedCompletions(diskimage.Formats(), cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }
 
-func exportVolume(ctx context.Context, r *request, ref, file, declared string) error {
+func exportVolume(ctx context.Context, r *runner, ref, file, declared string) error {
 	format, err := diskimage.FormatFor(filepath.Base(file), declared)
 	if err != nil {
 		return err
@@ -137,7 +138,7 @@ func exportVolume(ctx context.Context, r *request, ref, file, declared string) e
 		return explainOldServer(err)
 	}
 	size := started.GetTask().GetSize()
-	err = r.transfer(ctx, ref, started.GetTask(), func(ctx context.Context, disk attachedDisk) error { return image.CopyFrom(ctx, disk.Disk, size) })
+	err = r.runTransfer(ctx, ref, started.GetTask(), func(ctx context.Context, disk attachedDisk) error { return image.CopyFrom(ctx, disk.Disk, size) })
 	if err != nil {
 		return err
 	}

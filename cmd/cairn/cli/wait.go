@@ -13,27 +13,27 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// waits reports whether the command waits for its task.
-func (r *request) waits() bool { return r.flags.change.wait && !r.flags.change.dryRun }
+// shouldWait reports whether the command should wait for its task.
+func (r *runner) shouldWait() bool { return r.flags.change.wait && !r.flags.change.dryRun }
 
-// waitFor waits until the operation that a request started is done, unless --wait=false. what names
-// its resource in messages.
-func (r *request) waitFor(ctx context.Context, what string, request, response proto.Message) error {
-	if !r.waits() {
+// waitFor waits for the operation that a request started, unless --wait=false or --dry-run is set.
+// ref names the resource in messages.
+func (r *runner) waitFor(ctx context.Context, ref string, request, response proto.Message) error {
+	if !r.shouldWait() {
 		return nil
 	}
-	_, err := r.showTask(ctx, what, func(ctx context.Context, progress func(*pb.Task)) (*pb.Task, error) {
+	_, err := r.waitWithProgress(ctx, ref, func(ctx context.Context, progress func(*pb.Task)) (*pb.Task, error) {
 		return r.client.WaitFor(ctx, request, response, progress)
 	})
 	return err
 }
 
-// waitTask is waitFor for a task. It returns the task's last known state.
-func (r *request) waitTask(ctx context.Context, what string, task *pb.Task) (*pb.Task, error) {
-	if !r.waits() {
+// waitTask is like waitFor for an existing task. It returns the task's last known state.
+func (r *runner) waitTask(ctx context.Context, ref string, task *pb.Task) (*pb.Task, error) {
+	if !r.shouldWait() {
 		return task, nil
 	}
-	return r.showTask(ctx, what, func(ctx context.Context, progress func(*pb.Task)) (*pb.Task, error) {
+	return r.waitWithProgress(ctx, ref, func(ctx context.Context, progress func(*pb.Task)) (*pb.Task, error) {
 		return r.client.WaitTask(ctx, task, progress)
 	})
 }
@@ -44,51 +44,52 @@ type shareResponse interface {
 	GetShare() *pb.Share
 }
 
-// waitForShare is waitFor, and returns the share as it is afterwards.
-func (r *request) waitForShare(ctx context.Context, request proto.Message, response shareResponse) (*pb.Share, error) {
+// waitForShare waits like waitFor and returns the updated share.
+func (r *runner) waitForShare(ctx context.Context, request proto.Message, response shareResponse) (*pb.Share, error) {
 	share := response.GetShare()
-	if err := r.waitFor(ctx, shareRef(share), request, response); err != nil || !r.waits() {
+	if err := r.waitFor(ctx, shareRef(share), request, response); err != nil || !r.shouldWait() {
 		return share, err
 	}
-	now, err := r.GetShare(ctx, &pb.GetShareRequest{Share: share.GetId()})
+	current, err := r.GetShare(ctx, &pb.GetShareRequest{Share: share.GetId()})
 	if err != nil {
 		return share, err
 	}
-	return now.GetShare(), nil
+	return current.GetShare(), nil
 }
 
-// showTask runs wait under --timeout, shows its progress, and words its error for a terminal.
-func (r *request) showTask(ctx context.Context, what string, wait func(context.Context, func(*pb.Task)) (*pb.Task, error)) (*pb.Task, error) {
+// waitWithProgress calls wait under --timeout, displays its progress, and converts its error to a
+// message for the user.
+func (r *runner) waitWithProgress(ctx context.Context, ref string, wait func(context.Context, func(*pb.Task)) (*pb.Task, error)) (*pb.Task, error) {
 	if r.flags.timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, r.flags.timeout)
 		defer cancel()
 	}
-	show := newProgress(r.Stderr, what, r.Now, r.flags.change.progress, r.Terminal(r.Stderr))
-	defer show.end()
+	show := newProgress(r.Stderr, ref, r.Now, r.flags.change.progress, r.Terminal(r.Stderr))
+	defer show.close()
 	last := ""
 	task, err := wait(ctx, func(task *pb.Task) {
-		if state := taskState(task); state != "" {
+		if state := formatTaskState(task); state != "" {
 			last = state
-			show.state(state)
+			show.setState(state)
 		}
 	})
 	if failed := (*client.TaskError)(nil); errors.As(err, &failed) {
-		return task, &sentenceError{what + ": " + r.taskFailure(what, task), failed}
+		return task, &messageError{ref + ": " + r.describeTaskFailure(ref, task), failed}
 	}
-	next := "cairn why " + what
-	if strings.HasPrefix(what, string(cairn.KindTask)+"/") {
-		next = "cairn task show " + what
+	next := "cairn why " + ref
+	if strings.HasPrefix(ref, string(cairn.KindTask)+"/") {
+		next = "cairn task show " + ref
 	}
-	return task, waitError(what, last, r.advise("%s", next), err)
+	return task, waitError(ref, last, r.suggestCommand("%s", next), err)
 }
 
-// taskState is what progress shows of a task; "" if an error will describe it.
-func taskState(t *pb.Task) string {
+// formatTaskState returns the progress text for a task, or "" if an error will report its state.
+func formatTaskState(t *pb.Task) string {
 	kind := cairn.TaskKind(t.GetKind())
 	switch {
 	case t.GetState() == string(cairn.TaskSucceeded):
-		return succeededState(kind)
+		return stateAfterSuccess(kind)
 	case t.GetState() != string(cairn.TaskRunning), t.GetBlocked() && t.GetFault() != nil:
 		return ""
 	}
@@ -108,8 +109,8 @@ func taskState(t *pb.Task) string {
 	return state
 }
 
-// succeededState is the state of a resource after a task of that kind.
-func succeededState(kind cairn.TaskKind) string {
+// stateAfterSuccess returns the state of a resource after a task of the given kind succeeds.
+func stateAfterSuccess(kind cairn.TaskKind) string {
 	switch kind {
 	case cairn.TaskCreate, cairn.TaskClone, cairn.TaskManage, cairn.TaskUndelete, cairn.TaskExtend, cairn.TaskShrink, cairn.TaskRevert,
 		cairn.TaskPromote, cairn.TaskFailover, cairn.TaskSnapshot, cairn.TaskGroupSnapshot:
@@ -120,10 +121,10 @@ func succeededState(kind cairn.TaskKind) string {
 	return string(cairn.TaskSucceeded)
 }
 
-// taskFailure explains a task that failed, was cancelled, or is blocked by a fault.
-func (r *request) taskFailure(what string, t *pb.Task) string {
+// describeTaskFailure explains a task that failed, was cancelled, or is blocked by a fault.
+func (r *runner) describeTaskFailure(ref string, t *pb.Task) string {
 	kind, why := cairn.TaskKind(t.GetKind()), t.GetFault().GetMessage()
-	noun, name, _ := strings.Cut(what, "/")
+	noun, name, _ := strings.Cut(ref, "/")
 	if noun != string(cairn.KindShare) && noun != string(cairn.KindVolume) {
 		noun, name = string(cairn.KindShare), t.GetShare()
 	}
@@ -132,18 +133,18 @@ func (r *request) taskFailure(what string, t *pb.Task) string {
 		return fmt.Sprintf("%s was cancelled: %v", kind, cairn.ErrPrecondition)
 	case !t.GetBlocked():
 	case name == "":
-		return why + "; Cairn keeps trying, see: " + r.advise("cairn task list --running")
+		return why + "; Cairn keeps trying, see: " + r.suggestCommand("cairn task list --running")
 	case kind == cairn.TaskMove || kind == cairn.TaskRetype:
-		return "promote: " + why + "; the move tries again in a few minutes, to cancel it: " + r.advise("cairn task cancel %s", share)
+		return "promote: " + why + "; the move tries again in a few minutes, to cancel it: " + r.suggestCommand("cairn task cancel %s", share)
 	case kind == cairn.TaskManage:
-		return why + "; Cairn keeps trying until you cancel it with: " + r.advise("cairn task cancel %s", bare(cairn.KindShare, share))
+		return why + "; Cairn keeps trying until you cancel it with: " + r.suggestCommand("cairn task cancel %s", trimKind(cairn.KindShare, share))
 	default:
-		return why + "; Cairn keeps trying until you cancel it with: " + r.advise("cairn %s delete %s", noun, name)
+		return why + "; Cairn keeps trying until you cancel it with: " + r.suggestCommand("cairn %s delete %s", noun, name)
 	}
 	switch kind {
 	case cairn.TaskAllow, cairn.TaskSetAccess, cairn.TaskPassword:
 		if t.GetFault().GetCode() == string(cairn.FaultExport) {
-			return fmt.Sprintf("%s: %v; see: %s", why, cairn.ErrPrecondition, r.advise("cairn why %s", what))
+			return fmt.Sprintf("%s: %v; see: %s", why, cairn.ErrPrecondition, r.suggestCommand("cairn why %s", ref))
 		}
 		return why
 	case cairn.TaskGroupSnapshot:
@@ -154,23 +155,24 @@ func (r *request) taskFailure(what string, t *pb.Task) string {
 	return string(kind) + ": " + why
 }
 
-// waitError states how far the task was when the waiting ended, and which command shows more.
-func waitError(what, last, why string, err error) error {
+// waitError adds the task's last state and a follow-up command to a timeout or interruption. It
+// returns other errors unchanged.
+func waitError(ref, last, nextCommand string, err error) error {
 	switch {
 	case err == nil:
 		return nil
 	case last == "":
 		return err
 	case errors.Is(err, cairn.ErrTimeout), errors.Is(err, context.DeadlineExceeded):
-		return fmt.Errorf("%s: %s: %w; it continues, see: %s", what, last, cairn.ErrTimeout, why)
+		return fmt.Errorf("%s: %s: %w; it continues, see: %s", ref, last, cairn.ErrTimeout, nextCommand)
 	case errors.Is(err, context.Canceled):
-		return fmt.Errorf("%s: %s: %w; it continues, see: %s", what, last, context.Canceled, why)
+		return fmt.Errorf("%s: %s: %w; it continues, see: %s", ref, last, context.Canceled, nextCommand)
 	}
 	return err
 }
 
-// updated returns the item of all that has the ID of old, or else old.
-func updated[T interface{ GetId() string }](old T, all []T) T {
+// findUpdated returns the item in all that has the same ID as old, or old if there is none.
+func findUpdated[T interface{ GetId() string }](old T, all []T) T {
 	for _, item := range all {
 		if item.GetId() == old.GetId() {
 			return item

@@ -19,86 +19,90 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// screen is a writer that several goroutines may use; seen is called with everything so far.
-type screen struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-	seen func(all string)
+// syncBuffer is a buffer that is safe for concurrent use. After each write it calls onWrite with
+// its whole contents.
+type syncBuffer struct {
+	mu      sync.Mutex
+	text    bytes.Buffer
+	onWrite func(all string)
 }
 
-func (s *screen) Write(p []byte) (int, error) {
+func (s *syncBuffer) Write(p []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n, err := s.text.Write(p)
-	if s.seen != nil {
-		s.seen(s.text.String())
+	if s.onWrite != nil {
+		s.onWrite(s.text.String())
 	}
 	return n, err
 }
 
-func (s *screen) String() string {
+func (s *syncBuffer) String() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.text.String()
 }
 
-// app is a command line whose streams the test holds. Only stdin is a terminal.
-func (l *lab) app(stdin io.Reader, stdout, stderr io.Writer) *App {
+// newApp returns an App that uses the given streams. Only stdin counts as a terminal.
+func (srv *fakeServer) newApp(stdin io.Reader, stdout, stderr io.Writer) *App {
 	return &App{
-		Getenv: func(key string) string { return map[string]string{"CAIRN_CONFIG": l.config}[key] },
+		Getenv: func(key string) string { return map[string]string{"CAIRN_CONFIG": srv.config}[key] },
 		Stdin:  stdin, Stdout: stdout, Stderr: stderr,
 		Terminal: func(stream any) bool { return stream == stdin && stdin != nil },
 		Now:      func() time.Time { return now }, Dial: client.Dial,
 	}
 }
 
-// TestFollowResumes breaks the stream after each event, while more happen, and resumed streams repeat an event. Every event must
-// be printed once and in order.
+// TestFollowResumes checks that events --follow prints every event once and in order. The stream
+// breaks after each event while new events occur, and each resumed stream repeats an event.
 func TestFollowResumes(t *testing.T) {
-	l := newLab(t)
-	l.breaks, l.repeats = 4, true
+	srv := newFakeServer(t)
+	srv.streamFailures, srv.repeatsEvent = 4, true
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	lines := 0
-	stdout := &screen{seen: func(all string) {
+	stdout := &syncBuffer{onWrite: func(all string) {
 		for ; lines < strings.Count(all, "\n"); lines++ {
-			if lines >= 2 { // what there was has been listed; from now on each line makes something happen
-				go l.happen()
+			// The existing events have been listed. From here on, each printed line triggers a new
+			// event.
+			if lines >= 2 {
+				go srv.publishTestEvent()
 			}
 		}
 		if lines >= 8 {
 			cancel()
 		}
 	}}
-	stderr := &screen{}
-	if code := l.app(nil, stdout, stderr).Run(ctx, []string{"events", "--follow", "-o", "name"}); code != exitOK {
+	stderr := &syncBuffer{}
+	if code := srv.newApp(nil, stdout, stderr).Run(ctx, []string{"events", "--follow", "-o", "name"}); code != exitOK {
 		t.Fatalf("exit code %d: %s", code, stderr)
 	}
 	if want := "event/1\nevent/2\nevent/3\nevent/4\nevent/5\nevent/6\nevent/7\nevent/8\n"; !strings.HasPrefix(stdout.String(), want) {
 		t.Errorf("got\n%s", stdout)
 	}
-	if n := strings.Count(stderr.String(), "continuing when a node answers"); n != 4 {
-		t.Errorf("%d of 4 interruptions were told:\n%s", n, stderr)
+	if n := strings.Count(stderr.String(), "resuming when a node responds"); n != 4 {
+		t.Errorf("%d of 4 interruptions were reported:\n%s", n, stderr)
 	}
 }
 
-// happen makes something happen.
-func (l *lab) happen() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.tell(docsID, "news")
+// publishTestEvent publishes a new event for the share docs.
+func (srv *fakeServer) publishTestEvent() {
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	srv.publishEvent(docsID, "news")
 }
 
-// TestProgressCounts: on a terminal the line is drawn again every second, and cleared at the end.
-func TestProgressCounts(t *testing.T) {
+// TestProgressRedrawsEverySecond checks that a terminal's progress line is redrawn every second and
+// erased at the end.
+func TestProgressRedrawsEverySecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var out screen
+		var out syncBuffer
 		p := newProgress(&out, "share/docs", time.Now, false, true)
-		p.state("creating")
+		p.setState("creating")
 		<-time.After(2500 * time.Millisecond)
-		p.state("available")
-		p.end()
-		<-time.After(5 * time.Second) // nothing is drawn after the end
+		p.setState("available")
+		p.close()
+		<-time.After(5 * time.Second) // Nothing may be drawn after close.
 		want := strings.Join([]string{"", "share/docs: creating, 0s", "share/docs: creating, 1s", "share/docs: creating, 2s", "share/docs: available, 2s", ""}, clearLine)
 		if out.String() != want {
 			t.Errorf("got  %q\nwant %q", out.String(), want)
@@ -106,16 +110,17 @@ func TestProgressCounts(t *testing.T) {
 	})
 }
 
-// TestProgressLines: --progress writes a line for each change and no more.
-func TestProgressLines(t *testing.T) {
+// TestProgressPrintsOneLinePerState checks that --progress prints exactly one line for each state
+// change.
+func TestProgressPrintsOneLinePerState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var out screen
+		var out syncBuffer
 		p := newProgress(&out, "share/docs", time.Now, true, true)
 		for _, state := range []string{"creating", "creating", "creating: pool\nis slow", "available"} {
-			p.state(state)
+			p.setState(state)
 			<-time.After(time.Second)
 		}
-		p.end()
+		p.close()
 		want := "share/docs: creating, 0s\nshare/docs: creating: pool\\nis slow, 2s\nshare/docs: available, 3s\n"
 		if out.String() != want {
 			t.Errorf("got  %q\nwant %q", out.String(), want)
@@ -123,20 +128,21 @@ func TestProgressLines(t *testing.T) {
 	})
 }
 
-// TestProgressIsSilent: without a terminal and without --progress nothing is written.
+// TestProgressIsSilent checks that nothing is printed without a terminal or --progress.
 func TestProgressIsSilent(t *testing.T) {
-	var out screen
+	var out syncBuffer
 	p := newProgress(&out, "share/docs", time.Now, false, false)
-	p.state("creating")
-	p.end()
+	p.setState("creating")
+	p.close()
 	if out.String() != "" {
 		t.Errorf("got %q", out.String())
 	}
 }
 
-// TestProgressOnTerminal: a terminal on stderr is enough to see progress, and the line is gone in the end.
+// TestProgressOnTerminal checks that progress appears if stderr is a terminal, and is erased at the
+// end.
 func TestProgressOnTerminal(t *testing.T) {
-	o := newLab(t).cairn(t.Context(), run{args: []string{"share", "create", "new", "--size", "1GiB", "-o", "name"}, terminals: "stderr"})
+	o := newFakeServer(t).runCommand(t.Context(), invocation{args: []string{"share", "create", "new", "--size", "1GiB", "-o", "name"}, terminals: "stderr"})
 	if o.code != exitOK || o.stdout != "share/new\n" {
 		t.Fatalf("exit code %d: %q, %q", o.code, o.stdout, o.stderr)
 	}
@@ -145,20 +151,22 @@ func TestProgressOnTerminal(t *testing.T) {
 	}
 }
 
-// TestUnavailable: a cluster that cannot decide is tried for as long as --timeout says, always with the same request.
-func TestUnavailable(t *testing.T) {
-	l := newLab(t)
-	l.fail["CreateShare"] = fmt.Errorf("cluster: no leader: %w", cairn.ErrUnavailable)
-	o := l.cairn(t.Context(), run{args: []string{"share", "create", "new", "--size", "1GiB", "--timeout", "2s"}})
+// TestRetriesUnavailableCluster checks that the same request is retried until --timeout expires
+// when the cluster has no leader.
+func TestRetriesUnavailableCluster(t *testing.T) {
+	srv := newFakeServer(t)
+	srv.fail["CreateShare"] = fmt.Errorf("cluster: no leader: %w", cairn.ErrUnavailable)
+	o := srv.runCommand(t.Context(), invocation{args: []string{"share", "create", "new", "--size", "1GiB", "--timeout", "2s"}})
 	if want := "cairn: cluster: no leader: unavailable; nothing was changed; see: cairn cluster status\n"; o.code != exitUnavailable || o.stderr != want {
 		t.Errorf("exit code %d: %s", o.code, o.stderr)
 	}
-	if asked := l.asked(); len(asked) < 2 || len(slices.Compact(asked)) != 1 {
-		t.Errorf("sent: %s", asked)
+	if requests := srv.takeRequests(); len(requests) < 2 || len(slices.Compact(requests)) != 1 {
+		t.Errorf("sent: %s", requests)
 	}
 }
 
-// TestWaitError: an end before it was done says how far it was, and that it goes on.
+// TestWaitError checks that an interrupted wait reports the task's last state and says that the
+// task continues.
 func TestWaitError(t *testing.T) {
 	other := errors.New("share docs: gone")
 	for _, c := range []struct {
@@ -180,50 +188,53 @@ func TestWaitError(t *testing.T) {
 	}
 }
 
-// TestFailedTask: what ended badly is told at once, whatever kind of error it was.
-func TestFailedTask(t *testing.T) {
+// TestFailedTaskIsReportedImmediately checks that a failed task ends the wait, regardless of its
+// fault code.
+func TestFailedTaskIsReportedImmediately(t *testing.T) {
 	for _, test := range []struct {
 		code cairn.FaultCode
 		exit int
 	}{{cairn.FaultTimeout, exitTimeout}, {cairn.FaultNodeDown, exitUnavailable}, {cairn.FaultNoSpace, exitPrecondition}} {
-		l := newLab(t)
-		l.fault = &pb.Fault{Code: string(test.code), Message: "n2 is away"}
-		o := l.cairn(t.Context(), run{args: []string{"share", "extend", "docs", "100GiB", "--timeout", "20s"}})
+		srv := newFakeServer(t)
+		srv.fault = &pb.Fault{Code: string(test.code), Message: "n2 is away"}
+		o := srv.runCommand(t.Context(), invocation{args: []string{"share", "extend", "docs", "100GiB", "--timeout", "20s"}})
 		if o.code != test.exit || !strings.HasPrefix(o.stderr, "cairn: share/docs: extend: n2 is away") {
 			t.Errorf("%s: exit code %d: %s", test.code, o.code, o.stderr)
 		}
 	}
 }
 
-// TestInterruptedQuestion: a signal ends a command that waits for an answer, and nothing is sent.
-func TestInterruptedQuestion(t *testing.T) {
-	l := newLab(t)
+// TestInterruptedPromptSendsNothing checks that a signal stops a command at its confirmation prompt
+// before it sends a request.
+func TestInterruptedPromptSendsNothing(t *testing.T) {
+	srv := newFakeServer(t)
 	ctx, cancel := context.WithCancel(t.Context())
-	stdin, keyboard := io.Pipe() // nobody types
+	stdin, keyboard := io.Pipe() // Never written, so reads block.
 	defer keyboard.Close()
-	stderr := &screen{seen: func(all string) {
+	stderr := &syncBuffer{onWrite: func(all string) {
 		if strings.Contains(all, "[y/N]") {
 			cancel()
 		}
 	}}
-	if code := l.app(stdin, io.Discard, stderr).Run(ctx, []string{"share", "delete", "docs"}); code != exitInterrupted {
+	if code := srv.newApp(stdin, io.Discard, stderr).Run(ctx, []string{"share", "delete", "docs"}); code != exitInterrupted {
 		t.Errorf("exit code %d: %s", code, stderr)
 	}
-	if asked := l.asked(); len(asked) > 0 {
-		t.Errorf("sent: %s", asked)
+	if requests := srv.takeRequests(); len(requests) > 0 {
+		t.Errorf("sent: %s", requests)
 	}
 }
 
-// TestLeaveTakesDrainBack: a share that arrives between the look and the drain keeps the node, and the drain is undone.
-func TestLeaveTakesDrainBack(t *testing.T) {
-	l := newLab(t)
-	l.then(func() { l.held = []string{"default/late"} })
-	o := l.cairn(t.Context(), run{args: []string{"node", "leave", "n1"}})
+// TestLeaveUndoesDrain checks that the node stays and the drain is undone if a share arrives
+// between the dry run and the drain.
+func TestLeaveUndoesDrain(t *testing.T) {
+	srv := newFakeServer(t)
+	srv.queueSteps(func() { srv.sharesOnNode = []string{"default/late"} })
+	o := srv.runCommand(t.Context(), invocation{args: []string{"node", "leave", "n1"}})
 	if o.code != exitConflict || !strings.Contains(o.stderr, "default/late") {
 		t.Errorf("exit code %d: %s", o.code, o.stderr)
 	}
 	var last string
-	for _, request := range l.asked() {
+	for _, request := range srv.takeRequests() {
 		last = request
 	}
 	if last != `DrainNode {"node":"n1","undo":true}` {
@@ -233,18 +244,19 @@ func TestLeaveTakesDrainBack(t *testing.T) {
 
 func TestDrainFailsIfSharesStay(t *testing.T) {
 	for _, args := range [][]string{{"node", "drain", "n1"}, {"node", "drain", "n1", "--dry-run"}} {
-		l := newLab(t)
-		l.staying = []string{"share/huge: cannot move: no pool fits"}
-		if o := l.cairn(t.Context(), run{args: args}); o.code != exitPrecondition || !strings.Contains(o.stderr, l.staying[0]) {
+		srv := newFakeServer(t)
+		srv.drainBlockers = []string{"share/huge: cannot move: no pool fits"}
+		if o := srv.runCommand(t.Context(), invocation{args: args}); o.code != exitPrecondition || !strings.Contains(o.stderr, srv.drainBlockers[0]) {
 			t.Errorf("%s: exit code %d: %s", args, o.code, o.stderr)
 		}
 	}
 }
 
-// TestSecretFileIsNotReplaced: what appears while the key is made is not overwritten either.
+// TestSecretFileIsNotReplaced checks that commit does not overwrite a file that appeared after
+// openSecretFile.
 func TestSecretFileIsNotReplaced(t *testing.T) {
 	path := t.TempDir() + "/key"
-	file, err := openSecret(path, false)
+	file, err := openSecretFile(path, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -262,12 +274,13 @@ func TestSecretFileIsNotReplaced(t *testing.T) {
 	}
 }
 
-// TestCreateUserWritesConfig: the file is the owner's alone, can be used, and is never overwritten by mistake.
+// TestCreateUserWritesConfig checks that the written configuration is valid, has mode 0600, and is
+// overwritten only with --force.
 func TestCreateUserWritesConfig(t *testing.T) {
-	l := newLab(t)
+	srv := newFakeServer(t)
 	path := t.TempDir() + "/ann.toml"
 	args := []string{"user", "create", "ann", "--role", "member", "--project", "team-a", "--out", path}
-	if o := l.cairn(t.Context(), run{args: args}); o.code != exitOK {
+	if o := srv.runCommand(t.Context(), invocation{args: args}); o.code != exitOK {
 		t.Fatalf("exit code %d: %s", o.code, o.stderr)
 	}
 	info, err := os.Stat(path)
@@ -275,21 +288,21 @@ func TestCreateUserWritesConfig(t *testing.T) {
 		t.Fatalf("mode %v, %v", info, err)
 	}
 	cfg, err := client.LoadConfig(path)
-	if err != nil || cfg.Project != "team-a" || cfg.Addresses[0] != l.address || string(cfg.Certificate) != "the certificate\n" || !bytes.Contains(cfg.Key, []byte("PRIVATE KEY")) {
+	if err != nil || cfg.Project != "team-a" || cfg.Addresses[0] != srv.address || string(cfg.Certificate) != "the certificate\n" || !bytes.Contains(cfg.Key, []byte("PRIVATE KEY")) {
 		t.Errorf("configuration %v, %v", cfg, err)
 	}
 	before, _ := os.ReadFile(path)
-	l.asked()
-	if o := l.cairn(t.Context(), run{args: args}); o.code != exitConflict {
+	srv.takeRequests()
+	if o := srv.runCommand(t.Context(), invocation{args: args}); o.code != exitConflict {
 		t.Errorf("exit code %d: %s", o.code, o.stderr)
 	}
-	if asked := l.asked(); len(asked) > 0 {
-		t.Errorf("the certificate was renewed although the file could not be written: %s", asked)
+	if requests := srv.takeRequests(); len(requests) > 0 {
+		t.Errorf("the certificate was renewed although the file could not be written: %s", requests)
 	}
 	if after, _ := os.ReadFile(path); !bytes.Equal(before, after) {
 		t.Error("the file was changed")
 	}
-	if o := l.cairn(t.Context(), run{args: append(args, "--force")}); o.code != exitOK {
+	if o := srv.runCommand(t.Context(), invocation{args: append(args, "--force")}); o.code != exitOK {
 		t.Errorf("exit code %d: %s", o.code, o.stderr)
 	}
 	if after, _ := os.ReadFile(path); bytes.Equal(before, after) {

@@ -8,7 +8,8 @@ import (
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
 )
 
-// TestConfigurationFiles: the page and the example are what the code says today. -rewrite writes them anew.
+// TestConfigurationFiles checks that the generated configuration reference and example file are up
+// to date. -rewrite regenerates them.
 func TestConfigurationFiles(t *testing.T) {
 	for file, want := range map[string]string{
 		"../../../docs/configuration.md":      node.ConfigurationPage(),

@@ -6,8 +6,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// GetHealth has a different verdict for each project.
-func (l *lab) GetHealth(_ context.Context, in *pb.GetHealthRequest) (*pb.GetHealthResponse, error) {
+// GetHealth returns a different health status for each project.
+func (srv *fakeServer) GetHealth(_ context.Context, in *pb.GetHealthRequest) (*pb.GetHealthResponse, error) {
 	switch in.GetProject() {
 	case "web":
 		return &pb.GetHealthResponse{Scope: "project/web", Health: "at_risk", Omitted: 3, Conditions: []*pb.Condition{{

@@ -9,8 +9,8 @@ import (
 	"github.com/cairn-storage/cairn/rpc/client"
 )
 
-// TestConfigPrecedence: --config wins over CAIRN_CONFIG, which wins over the home directory. CAIRN_ADDR and --project
-// replace what the file says.
+// TestConfigPrecedence checks that --config overrides CAIRN_CONFIG, which overrides the home
+// directory. CAIRN_ADDR and --project override the file's values.
 func TestConfigPrecedence(t *testing.T) {
 	dir := t.TempDir()
 	file := func(path, project string) string {
@@ -37,7 +37,7 @@ func TestConfigPrecedence(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			app := &App{Getenv: func(key string) string { return c.env[key] }}
-			cfg, err := app.clientConfig(&c.flags)
+			cfg, err := app.loadClientConfig(&c.flags)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -48,8 +48,8 @@ func TestConfigPrecedence(t *testing.T) {
 	}
 }
 
-// TestConfigProblems: what is wrong with a configuration is one line, with exit code 2.
-func TestConfigProblems(t *testing.T) {
+// TestInvalidClientConfig checks that a configuration error prints one line and exits with code 2.
+func TestInvalidClientConfig(t *testing.T) {
 	dir := t.TempDir()
 	bad := filepath.Join(dir, "bad.toml")
 	if err := os.WriteFile(bad, []byte("addresses = [\"a:1\"]\nadresses = 3\n"), 0o600); err != nil {
@@ -70,7 +70,7 @@ func TestConfigProblems(t *testing.T) {
 		{"no key", map[string]string{"CAIRN_CONFIG": good}, "client certificate and key"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			o := cairnCommand(t.Context(), run{args: []string{"share", "list"}, env: c.env})
+			o := runCLI(t.Context(), invocation{args: []string{"share", "list"}, env: c.env})
 			if o.code != exitUsage || strings.Count(o.stderr, "\n") != 1 || !strings.Contains(o.stderr, c.want) || o.stdout != "" {
 				t.Errorf("exit code %d, stderr %q, want %q", o.code, o.stderr, c.want)
 			}

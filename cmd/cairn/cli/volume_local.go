@@ -21,19 +21,20 @@ import (
 // diskCommand is the hidden command that runs the relay of an NBD device.
 const diskCommand = "disk"
 
-// diskHost makes sure that this machine can have disks, before anything is asked of the cluster.
-func diskHost(named string) error {
+// checkLocalAttach verifies that --here can work on this machine, before any request is sent.
+func checkLocalAttach(hostFlag string) error {
 	switch {
-	case named != "":
+	case hostFlag != "":
 		return usagef("--here attaches to this machine, and --host to another one; use only one of them")
 	case os.Geteuid() != 0:
-		return refusef("--here: only root can connect disks of this machine; run the command with sudo")
+		return preconditionf("--here: only root can connect disks of this machine; run the command with sudo")
 	}
 	return nil
 }
 
-// attachHere returns the device of an attachment on this machine.
-func (r *request) attachHere(ctx context.Context, attachment *pb.Attachment) (device string, err error) {
+// connectLocalDevice connects an attachment as a block device on this machine and returns the
+// device's path.
+func (r *runner) connectLocalDevice(ctx context.Context, attachment *pb.Attachment) (device string, err error) {
 	if r.flags.timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, r.flags.timeout)
@@ -49,24 +50,25 @@ func (r *request) attachHere(ctx context.Context, attachment *pb.Attachment) (de
 	device, err = attach.Connect(ctx, attachment, []string{string(cairn.KindVolume), diskCommand, attachment.GetVolume(), attachment.GetId(), "--config", path})
 	switch {
 	case err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
-		return "", &sentenceError{fmt.Sprintf("volume is attached, but this machine cannot reach it at %s within %s; check the firewalls in between",
+		return "", &messageError{fmt.Sprintf("volume is attached, but this machine cannot reach it at %s within %s; check the firewalls in between",
 			attachment.GetConnection().GetData().GetTargetPortal(), r.flags.timeout), cairn.ErrTimeout}
 	case errors.Is(err, attach.ErrRelay):
 		cause := strings.TrimPrefix(err.Error(), attach.ErrRelay.Error()+": ")
-		return "", refusef("volume is attached, but not available as a disk of this machine: %s", strings.TrimPrefix(cause, "cairn: "))
+		return "", preconditionf("volume is attached, but not available as a disk of this machine: %s", strings.TrimPrefix(cause, "cairn: "))
 	}
 	return device, err
 }
 
-func (a *App) volumeDisk() *cobra.Command {
-	cmd := a.command(spec{
-		use: diskCommand, args: []arg{{name: "VOLUME"}, {name: "ATTACHMENT"}}, short: "Answer the kernel's requests for a volume", takes: endless,
-		run: func(ctx context.Context, r *request, args []string) error {
-			// At a shutdown, signals arrive before the file systems on the device are unmounted.
+func (a *App) newVolumeDiskCmd() *cobra.Command {
+	cmd := a.newCommand(commandSpec{
+		use: diskCommand, args: []arg{{name: "VOLUME"}, {name: "ATTACHMENT"}}, short: "Relay the kernel's NBD requests for a volume", features: noDeadline,
+		run: func(ctx context.Context, r *runner, args []string) error {
+			// Ignore signals: at shutdown they arrive before the file systems on the device are
+			// unmounted.
 			signal.Ignore(os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 			relay := &attach.Relay{
 				Volume: args[0], Attachment: args[1],
-				Config: func() (client.Config, error) { return r.clientConfig(r.flags) },
+				Config: func() (client.Config, error) { return r.loadClientConfig(r.flags) },
 				Ready: func(device string) error {
 					_, err := fmt.Fprintln(r.Stdout, device)
 					return errors.Join(err, os.Stdout.Close())

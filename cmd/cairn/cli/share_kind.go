@@ -1,0 +1,101 @@
+package cli
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cairn-storage/cairn"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// shareKind distinguishes file shares from volumes. Both have the same lifecycle and use the same
+// commands; for volumes, help texts and references say "volume".
+type shareKind struct {
+	kind   cairn.Kind
+	format cairn.Format
+	// requestFormat is the format to send in a create request. It is empty for file shares, whose
+	// format follows from their type, as in the first release.
+	requestFormat cairn.Format
+	defaultType   string
+	// serviceAddressProtocols names the protocols that support a service address, for help texts.
+	serviceAddressProtocols string
+}
+
+var (
+	fileShares = shareKind{cairn.KindShare, cairn.FormatFiles, "", cairn.DefaultType, "NFS and SMB"}
+	volumes    = shareKind{cairn.KindVolume, cairn.FormatBlock, cairn.FormatBlock, cairn.VolumeType, "iSCSI"}
+)
+
+// newCommand builds a command for this kind from a spec written for file shares.
+func (n shareKind) newCommand(a *App, s commandSpec) *cobra.Command {
+	if n == fileShares {
+		return a.newCommand(s)
+	}
+	run, hasShareArg := s.run, len(s.args) > 0 && s.args[0].name == shareArg.name
+	s.short, s.long, s.example = n.adaptText(s.short), n.adaptText(s.long), n.adaptText(s.example)
+	if hasShareArg {
+		s.args = slices.Clone(s.args)
+		s.args[0] = volumeArg
+		s.run = func(ctx context.Context, r *runner, args []string) error {
+			return run(ctx, r, append([]string{n.ref(args[0])}, args[1:]...))
+		}
+	}
+	return a.newCommand(s)
+}
+
+// adaptText rewrites a text about file shares so that it applies to this kind.
+func (n shareKind) adaptText(text string) string {
+	if n == fileShares {
+		return text
+	}
+	return strings.NewReplacer("share", "volume", "SHARE", "VOLUME", "docs", "db").Replace(text)
+}
+
+// addProtocolFlag adds --proto to a command that creates a share of this kind.
+func (n shareKind) addProtocolFlag(cmd *cobra.Command, protocol *string) {
+	all := mapToStrings(cairn.Protocols(n.format), func(p cairn.Protocol) string { return string(p) })
+	cmd.Flags().StringVar(protocol, "proto", "", "access protocol: "+strings.Join(all, " or ")+" (default: the first one that the cluster serves)")
+	mustRegisterCompletion(cmd, "proto", cobra.FixedCompletions(all, cobra.ShellCompDirectiveNoFileComp))
+}
+
+// nameCompleter returns the completer for names of this kind.
+func (n shareKind) nameCompleter() completer {
+	if n == volumes {
+		return completeVolumes
+	}
+	return completeShares
+}
+
+// ref returns "KIND/NAME" for a name given with or without the kind prefix.
+func (n shareKind) ref(typed string) string { return string(n.kind) + "/" + trimKind(n.kind, typed) }
+
+// qualifySnapshot turns "db/before" into "volume/db/before" for volumes. It returns other names
+// unchanged.
+func (n shareKind) qualifySnapshot(typed string) string {
+	if path := trimKind(cairn.KindSnapshot, typed); n == volumes && strings.Count(path, "/") == 1 {
+		return n.ref(path)
+	}
+	return typed
+}
+
+// kindOfShare reports the kind of an existing share: file share or volume.
+func kindOfShare(s *pb.Share) shareKind {
+	if cairn.Protocol(s.GetProtocol()).Traits().Format == cairn.FormatBlock {
+		return volumes
+	}
+	return fileShares
+}
+
+func shareRef(s *pb.Share) string { return kindOfShare(s).ref(s.GetName()) }
+
+// shareNameToRef converts a name as used in requests ("docs" or "volume/db") to a KIND/NAME
+// reference for messages.
+func shareNameToRef(name string) string {
+	if strings.HasPrefix(name, string(cairn.KindVolume)+"/") {
+		return name
+	}
+	return fileShares.ref(name)
+}
