@@ -9,12 +9,13 @@ import (
 	"github.com/cairn-storage/cairn/audit"
 )
 
-// TestAuditFiles: a client that is refused is told of, without its password and the name of its file; one that is asked for a password is not.
-func TestAuditFiles(t *testing.T) {
+// TestAuditWebDAV checks that a rejected request is audited without its password or file name, and
+// that a password challenge is not audited.
+func TestAuditWebDAV(t *testing.T) {
 	for _, test := range []struct {
 		name, password string
 		status         int
-		want           *audit.Entry // its user and outcome
+		want           *audit.Entry // only User and Outcome are set
 	}{
 		{"served", "s3cret", http.StatusOK, nil},
 		{"asked for a password", "", http.StatusUnauthorized, nil},
@@ -22,8 +23,8 @@ func TestAuditFiles(t *testing.T) {
 		{"no rule", "", http.StatusForbidden, &audit.Entry{Outcome: "PermissionDenied"}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			told := []audit.Entry{}
-			files := auditFiles(nil, func(e audit.Entry) { told = append(told, e) }, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(test.status) }))
+			entries := []audit.Entry{}
+			files := auditWebDAV(nil, func(e audit.Entry) { entries = append(entries, e) }, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(test.status) }))
 			r := httptest.NewRequest(http.MethodPut, "http://n1/shares/s1/salaries.txt", nil)
 			if test.password != "" {
 				r.SetBasicAuth("bob", test.password)
@@ -36,8 +37,8 @@ func TestAuditFiles(t *testing.T) {
 					Resource: map[string]string{"share": "s1"}, Outcome: test.want.Outcome, Refused: true,
 				})
 			}
-			if !reflect.DeepEqual(told, want) {
-				t.Errorf("got  %+v\nwant %+v", told, want)
+			if !reflect.DeepEqual(entries, want) {
+				t.Errorf("got  %+v\nwant %+v", entries, want)
 			}
 		})
 	}

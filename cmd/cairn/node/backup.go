@@ -15,7 +15,7 @@ import (
 	"github.com/cairn-storage/cairn/rpc/server"
 )
 
-// BackupConfig is a repository of restic.
+// BackupConfig configures a restic repository.
 type BackupConfig struct {
 	Repository   string `toml:"repository"`
 	PasswordFile string `toml:"password_file"`
@@ -24,8 +24,8 @@ type BackupConfig struct {
 func (c *BackupConfig) check(name string) error {
 	remote := strings.HasPrefix(c.Repository, "sftp:") || strings.HasPrefix(c.Repository, "s3:")
 	withPassword := regexp.MustCompile(`^(sftp|s3):(https?:)?(//)?[^/@:]*:[^/@][^@]*@`)
-	switch { // errors do not repeat what may be a password: they are logged
-	case withPassword.MatchString(c.Repository): // the arguments of restic would show it
+	switch { // Errors are logged, so they must not quote a value that may contain a password.
+	case withPassword.MatchString(c.Repository): // The password would be visible in restic's command line.
 		return fmt.Errorf("backup.%s: repository: has a password in it, which other users of this machine could see; give the server the SSH key or AWS_SECRET_ACCESS_KEY instead: %w", name, cairn.ErrInvalid)
 	case !remote && !filepath.IsAbs(c.Repository):
 		return fmt.Errorf("backup.%s: repository: want an absolute path, sftp:USER@HOST:/PATH or s3:https://HOST/BUCKET: %w", name, cairn.ErrInvalid)
@@ -35,9 +35,9 @@ func (c *BackupConfig) check(name string) error {
 	return cairn.CheckName("backup", name)
 }
 
-// newBackups connects the node's repositories to its share actor, and returns the service for the
-// API and for other nodes.
-func newBackups(n *Node, visitor *replica.Visitor, shares *share.Actor) *backup.Service {
+// newBackupService connects the node's repositories to its share actor, and returns the service for
+// the API and for other nodes.
+func newBackupService(n *Node, visitor *replica.Visitor, shares *share.Actor) *backup.Service {
 	id := n.member.Identity()
 	store := &backup.Store{
 		Node: id.Name, Repositories: make(map[string]backup.Repository), Replicas: visitor,

@@ -11,11 +11,11 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// visits is what barriers do with the replicas of this node.
-type visits struct{ *replica.Visitor }
+// barrierStorage gives snapshot barriers access to this node's replicas.
+type barrierStorage struct{ *replica.Visitor }
 
 // Enter implements barrier.Storage.
-func (v visits) Enter(ctx context.Context, cuts []drivers.Cut) (barrier.Place, error) {
+func (v barrierStorage) Enter(ctx context.Context, cuts []drivers.Cut) (barrier.Place, error) {
 	visit, err := v.Visitor.Enter(ctx, cuts)
 	if err != nil {
 		return nil, err
@@ -23,11 +23,12 @@ func (v visits) Enter(ctx context.Context, cuts []drivers.Cut) (barrier.Place, e
 	return visit, nil
 }
 
-// newBarrier makes what cuts snapshots of several replicas together: the coordinator, and this node's part where another one coordinates.
+// newBarrier creates both sides of the protocol that snapshots several replicas at one point in
+// time: the coordinator, and the server that takes part in barriers of other nodes.
 func newBarrier(member *cluster.Node, visitor *replica.Visitor) (*barrier.Coordinator, *barrier.Server) {
 	id := member.Identity()
-	coordinator := &barrier.Coordinator{Self: id.Node, Storage: visits{visitor}, Conn: member.Reach, Patience: id.Patience}
-	return coordinator, &barrier.Server{Storage: visits{visitor}, Patience: id.Patience, Admit: func(ctx context.Context) error {
+	coordinator := &barrier.Coordinator{Self: id.Node, Storage: barrierStorage{visitor}, Conn: member.Reach, Patience: id.Patience}
+	return coordinator, &barrier.Server{Storage: barrierStorage{visitor}, Patience: id.Patience, Admit: func(ctx context.Context) error {
 		caller, err := cluster.Caller(ctx)
 		if err == nil && member.View().Node(caller) == nil {
 			err = fmt.Errorf("node %s: is not a node of the cluster: %w", caller, cairn.ErrDenied)

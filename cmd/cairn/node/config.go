@@ -1,5 +1,6 @@
-// Package node puts one Cairn server together: configuration, pools, exporters, the member of the cluster, the actors and
-// the two listeners. It is the only place besides the command line that knows concrete drivers; it holds no logic of its own.
+// Package node assembles a Cairn server from its configuration, pools, exporters, cluster member,
+// actors and two listeners. Besides the command line, it is the only package that imports concrete
+// drivers. It contains wiring only.
 package node
 
 import (
@@ -20,7 +21,8 @@ import (
 	"github.com/cairn-storage/cairn/rpc/client"
 )
 
-// Config is the server's configuration file (TOML). Unknown keys are errors. What each key means is in keys.go, which documentation is made of.
+// Config is the server's configuration file (TOML). Unknown keys are errors. keys.go describes each
+// key and is the source of the generated documentation.
 type Config struct {
 	DataDir   string            `toml:"data_dir"`
 	Name      string            `toml:"name"`
@@ -38,13 +40,15 @@ type Config struct {
 	OutsideConfig
 }
 
-// OutsideConfig says where the node sends things outside the cluster, by names. Its sections are those of Config.
+// OutsideConfig lists the external destinations of backups and events by name. It is embedded in
+// Config, so its sections are at the top level of the file.
 type OutsideConfig struct {
 	Backups  map[string]BackupConfig  `toml:"backup"`
 	Webhooks map[string]WebhookConfig `toml:"webhook"`
 }
 
-// ClientsConfig says how the clients of shares and volumes are served. Its sections are those of Config.
+// ClientsConfig configures how clients access shares and volumes. It is embedded in Config, so its
+// sections are at the top level of the file.
 type ClientsConfig struct {
 	HTTPS   HTTPSConfig   `toml:"https"`
 	NFS     *NFSConfig    `toml:"nfs"`
@@ -55,7 +59,7 @@ type ClientsConfig struct {
 	Metrics MetricsConfig `toml:"metrics"`
 }
 
-// LogConfig says what is logged and how.
+// LogConfig configures the server log, the audit log and tracing.
 type LogConfig struct {
 	Level  string `toml:"level"`
 	Format string `toml:"format"`
@@ -75,7 +79,7 @@ type PoolConfig struct {
 	MaxSize                 string     `toml:"max_size"`
 }
 
-// ZFSConfig is what a pool on ZFS has besides.
+// ZFSConfig holds the settings specific to a ZFS pool.
 type ZFSConfig struct {
 	Dataset string            `toml:"dataset"`
 	Prefix  string            `toml:"prefix"`
@@ -83,7 +87,7 @@ type ZFSConfig struct {
 	Thick   bool              `toml:"thick"`
 }
 
-// LVMConfig is what a pool on LVM has besides.
+// LVMConfig holds the settings specific to an LVM pool.
 type LVMConfig struct {
 	VolumeGroup string   `toml:"volume_group"`
 	ThinPool    string   `toml:"thin_pool"`
@@ -91,48 +95,49 @@ type LVMConfig struct {
 	FileSystem  string   `toml:"filesystem"`
 }
 
-// Default ports: what a configuration that names no address listens on.
+// Default listen addresses, used if the configuration sets none.
 const (
 	DefaultListen = "127.0.0.1:7450"
 	DefaultGossip = "127.0.0.1:7451"
 	DefaultHTTP   = "127.0.0.1:7452"
 )
 
-// LoadConfig reads and checks a configuration file. Every error is one line that names the file, the line if there is one, and the key.
+// LoadConfig reads and checks a configuration file. Every error is one line that names the file,
+// the line if there is one, and the key.
 func LoadConfig(path string) (Config, error) {
-	config, mistakes := ReadConfig(path)
-	if len(mistakes) > 0 {
-		return Config{}, mistakes[0]
+	config, problems := ReadConfig(path)
+	if len(problems) > 0 {
+		return Config{}, problems[0]
 	}
 	return config, nil
 }
 
-// ReadConfig is LoadConfig for who wants to know everything that is wrong.
+// ReadConfig is like LoadConfig, but returns all errors instead of the first.
 func ReadConfig(path string) (Config, []error) {
 	data, err := os.ReadFile(path)
 	if err != nil {
 		return Config{}, []error{fmt.Errorf("configuration: %w", err)}
 	}
-	config, mistakes := parse(data)
-	for i, err := range mistakes {
-		mistakes[i] = fmt.Errorf("%s: %w", path, err)
-		if m, ok := errors.AsType[*mistake](err); ok && m.line > 0 {
-			mistakes[i] = fmt.Errorf("%s:%d: %w", path, m.line, m.err)
+	config, problems := parseAndValidate(data)
+	for i, err := range problems {
+		problems[i] = fmt.Errorf("%s: %w", path, err)
+		if m, ok := errors.AsType[*keyError](err); ok && m.line > 0 {
+			problems[i] = fmt.Errorf("%s:%d: %w", path, m.line, m.err)
 		}
 	}
-	return config, mistakes
+	return config, problems
 }
 
 // ParseConfig reads and checks a configuration.
 func ParseConfig(data []byte) (Config, error) {
-	config, mistakes := parse(data)
-	if len(mistakes) > 0 {
-		return config, mistakes[0]
+	config, problems := parseAndValidate(data)
+	if len(problems) > 0 {
+		return config, problems[0]
 	}
 	return config, nil
 }
 
-func parse(data []byte) (Config, []error) {
+func parseAndValidate(data []byte) (Config, []error) {
 	text, err := client.DecodeText(data)
 	if err != nil {
 		return Config{}, []error{err}
@@ -140,51 +145,52 @@ func parse(data []byte) (Config, []error) {
 	config := Config{Listen: DefaultListen, Gossip: DefaultGossip, HTTP: DefaultHTTP}
 	decoder := toml.NewDecoder(bytes.NewReader(text)).DisallowUnknownFields()
 	err = decoder.Decode(&config)
-	mistakes := tomlErrors(err)
+	problems := convertTOMLErrors(err)
 	if _, unknown := errors.AsType[*toml.StrictMissingError](err); err != nil && !unknown {
-		return Config{}, mistakes // what comes after it was not read
+		return Config{}, problems // The decoder stopped at the error, so the configuration is incomplete.
 	}
-	found := config.check()
-	if errors.Join(found...) == nil { // these checks combine sections, so each must be valid
-		found = config.checkStart()
+	results := config.check()
+	if errors.Join(results...) == nil { // checkStart combines sections, so each must be valid first.
+		results = config.checkStart()
 	}
-	for _, err := range found {
+	for _, err := range results {
 		if err != nil {
-			mistakes = append(mistakes, locate(text, err))
+			problems = append(problems, addLineNumber(text, err))
 		}
 	}
-	return config, mistakes
+	return config, problems
 }
 
-// check looks at every part, and returns nil for those that are good. Of one part it tells the first mistake.
+// check validates every section. The result has each section's first error, or nil for a valid
+// section.
 func (c *Config) check() []error {
-	found := []error{c.checkNode(), c.checkAddresses(), c.HTTPS.check()}
-	found = append(found, c.checkPools()...)
+	results := []error{c.checkNode(), c.checkAddresses(), c.HTTPS.check()}
+	results = append(results, c.checkPools()...)
 	if c.NFS != nil {
-		found = append(found, at("nfs", c.NFS.check()))
+		results = append(results, withKey("nfs", c.NFS.check()))
 	}
 	if c.SMB != nil {
-		found = append(found, at("smb", c.SMB.check()))
+		results = append(results, withKey("smb", c.SMB.check()))
 	}
 	if c.NBD != nil {
-		found = append(found, at("nbd", c.NBD.check()))
+		results = append(results, withKey("nbd", c.NBD.check()))
 	}
 	if c.ISCSI != nil {
-		found = append(found, at("iscsi", c.ISCSI.check()))
+		results = append(results, withKey("iscsi", c.ISCSI.check()))
 	}
-	_, err := c.Metrics.networks()
-	found = append(found, at("metrics.allow", err))
-	_, err = c.Gateway.wait()
-	found = append(found, at("gateway.wait", err), at("replication", c.Replication.check()))
+	_, err := c.Metrics.allowedNetworks()
+	results = append(results, withKey("metrics.allow", err))
+	_, err = c.Gateway.waitTimeout()
+	results = append(results, withKey("gateway.wait", err), withKey("replication", c.Replication.check()))
 	for _, name := range slices.Sorted(maps.Keys(c.Backups)) {
 		repository := c.Backups[name]
-		found = append(found, at("backup."+name, repository.check(name)))
+		results = append(results, withKey("backup."+name, repository.check(name)))
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.Webhooks)) {
 		hook := c.Webhooks[name]
-		found = append(found, at("webhook."+name, hook.check(name)))
+		results = append(results, withKey("webhook."+name, hook.check(name)))
 	}
-	return append(found, at("log", c.Log.check()))
+	return append(results, withKey("log", c.Log.check()))
 }
 
 func (c *Config) checkNode() error {
@@ -192,44 +198,44 @@ func (c *Config) checkNode() error {
 		return fmt.Errorf("data_dir: is missing; set it to a directory for this node alone: %w", cairn.ErrInvalid)
 	}
 	if !filepath.IsAbs(c.DataDir) {
-		return at("data_dir", fmt.Errorf("data_dir %q: must be an absolute path: %w", c.DataDir, cairn.ErrInvalid))
+		return withKey("data_dir", fmt.Errorf("data_dir %q: must be an absolute path: %w", c.DataDir, cairn.ErrInvalid))
 	}
 	if c.Name != "" {
-		return at("name", cairn.CheckName("node", c.Name))
+		return withKey("name", cairn.CheckName("node", c.Name))
 	}
 	return nil
 }
 
-func (c *Config) checkPools() (found []error) {
+func (c *Config) checkPools() (results []error) {
 	seen := map[string]bool{}
 	for i := range c.Pools {
 		section, name := fmt.Sprintf("pool[%d]", i), c.Pools[i].Name
 		err := c.Pools[i].check()
-		if m, ok := errors.AsType[*mistake](err); ok {
-			err = at(section+"."+m.key, m.err)
+		if m, ok := errors.AsType[*keyError](err); ok {
+			err = withKey(section+"."+m.key, m.err)
 		}
 		if err == nil && seen[name] {
 			err = fmt.Errorf("pool %q: is configured twice: %w", name, cairn.ErrInvalid)
 		}
-		found = append(found, at(section, err))
+		results = append(results, withKey(section, err))
 		seen[name] = true
 	}
-	return found
+	return results
 }
 
 func (c *Config) checkAddresses() error {
 	for _, one := range []struct{ key, address string }{{"listen", c.Listen}, {"gossip", c.Gossip}, {"http", c.HTTP}} {
 		if err := checkAddress(one.key, one.address); err != nil {
-			return at(one.key, err)
+			return withKey(one.key, err)
 		}
 	}
 	for _, seed := range c.Seeds {
 		if err := checkAddress("seeds", seed); err != nil {
-			return at("seeds", err)
+			return withKey("seeds", err)
 		}
 	}
 	if host, _, _ := net.SplitHostPort(c.Listen); c.Advertise == "" && isWildcard(host) {
-		return at("listen", fmt.Errorf("advertise: is missing, and listen %q has no host that other nodes can reach: %w", c.Listen, cairn.ErrInvalid))
+		return withKey("listen", fmt.Errorf("advertise: is missing, and listen %q has no host that other nodes can reach: %w", c.Listen, cairn.ErrInvalid))
 	}
 	return nil
 }
@@ -248,7 +254,7 @@ func isWildcard(host string) bool {
 
 func (p *PoolConfig) check() error {
 	if err := cairn.CheckName("pool", p.Name); err != nil {
-		return at("name", err)
+		return withKey("name", err)
 	}
 	if p.OverSubscriptionPercent == 0 {
 		p.OverSubscriptionPercent = 100
@@ -258,12 +264,12 @@ func (p *PoolConfig) check() error {
 	}
 	switch {
 	case p.ReservedPercent < 0 || p.ReservedPercent > 99:
-		return at("reserved_percent", fmt.Errorf("pool %q: reserved_percent %d: must be 0 to 99: %w", p.Name, p.ReservedPercent, cairn.ErrInvalid))
+		return withKey("reserved_percent", fmt.Errorf("pool %q: reserved_percent %d: must be 0 to 99: %w", p.Name, p.ReservedPercent, cairn.ErrInvalid))
 	case p.OverSubscriptionPercent < 100 || p.OverSubscriptionPercent > 10000:
-		return at("over_subscription_percent", fmt.Errorf("pool %q: over_subscription_percent %d: must be 100 to 10000: %w", p.Name, p.OverSubscriptionPercent, cairn.ErrInvalid))
+		return withKey("over_subscription_percent", fmt.Errorf("pool %q: over_subscription_percent %d: must be 100 to 10000: %w", p.Name, p.OverSubscriptionPercent, cairn.ErrInvalid))
 	}
 	if _, err := p.maxBytes(); err != nil {
-		return at("max_size", fmt.Errorf("pool %q: max_size: %w", p.Name, err))
+		return withKey("max_size", fmt.Errorf("pool %q: max_size: %w", p.Name, err))
 	}
 	return nil
 }
@@ -272,9 +278,9 @@ func (p *PoolConfig) checkDriver() error {
 	onPath := p.Driver == DriverDir || p.Driver == DriverBtrfs
 	switch known := slices.Sorted(maps.Keys(Drivers())); {
 	case !slices.Contains(known, p.Driver):
-		return at("driver", fmt.Errorf("pool %q: driver %q is not known; this version has: %s: %w", p.Name, p.Driver, strings.Join(known, ", "), cairn.ErrInvalid))
+		return withKey("driver", fmt.Errorf("pool %q: driver %q is not known; supported drivers: %s: %w", p.Name, p.Driver, strings.Join(known, ", "), cairn.ErrInvalid))
 	case onPath && !filepath.IsAbs(p.Path):
-		return at("path", fmt.Errorf("pool %q: path %q: must be an absolute path: %w", p.Name, p.Path, cairn.ErrInvalid))
+		return withKey("path", fmt.Errorf("pool %q: path %q: must be an absolute path: %w", p.Name, p.Path, cairn.ErrInvalid))
 	case p.Driver != DriverZFS && p.ZFS != nil:
 		return fmt.Errorf("pool %q: has a section pool.zfs, but driver %q: %w", p.Name, p.Driver, cairn.ErrInvalid)
 	case p.Driver != DriverLVM && p.LVM != nil:
@@ -312,7 +318,7 @@ func (p *PoolConfig) checkLVM() error {
 	return nil
 }
 
-// maxBytes is the cap in bytes, 0 if there is none.
+// maxBytes returns the pool's size limit in bytes, or 0 if it has none.
 func (p *PoolConfig) maxBytes() (int64, error) {
 	if p.MaxSize == "" {
 		return 0, nil
@@ -322,19 +328,20 @@ func (p *PoolConfig) maxBytes() (int64, error) {
 
 func (l LogConfig) check() error {
 	if _, err := l.level(); err != nil {
-		return at("log.level", err)
+		return withKey("log.level", err)
 	}
 	if l.Format != "" && l.Format != "text" && l.Format != "json" {
-		return at("log.format", fmt.Errorf("log.format %q: want text or json: %w", l.Format, cairn.ErrInvalid))
+		return withKey("log.format", fmt.Errorf("log.format %q: want text or json: %w", l.Format, cairn.ErrInvalid))
 	}
 	if l.Audit != "" && !filepath.IsAbs(l.Audit) {
-		return at("log.audit", fmt.Errorf("log.audit %q: must be an absolute path: %w", l.Audit, cairn.ErrInvalid))
+		return withKey("log.audit", fmt.Errorf("log.audit %q: must be an absolute path: %w", l.Audit, cairn.ErrInvalid))
 	}
-	return at("log.traces", checkTraces(l.Traces))
+	return withKey("log.traces", checkTracesURL(l.Traces))
 }
 
-// advertised is address with the host that other machines reach.
-func (c *Config) advertised(address string) string {
+// advertisedAddress replaces the host in address with the one that other machines use to reach this
+// node.
+func (c *Config) advertisedAddress(address string) string {
 	host, port, _ := net.SplitHostPort(address)
 	if c.Advertise != "" {
 		host = c.Advertise
@@ -344,15 +351,15 @@ func (c *Config) advertised(address string) string {
 	return net.JoinHostPort(host, port)
 }
 
-// httpURL is the URL of the HTTP port. Its host is the configured one, which the certificate
-// contains; only the port is taken from the bound address.
+// httpURL returns the URL of the HTTP port. It uses the configured host, which the certificate
+// contains, and takes only the port from the bound address.
 func (c *Config) httpURL(bound net.Addr) string {
-	host, _, _ := net.SplitHostPort(c.advertised(c.HTTP))
+	host, _, _ := net.SplitHostPort(c.advertisedAddress(c.HTTP))
 	_, port, _ := net.SplitHostPort(bound.String())
 	return "https://" + net.JoinHostPort(host, port)
 }
 
-// Hosts are the names and addresses that the node's certificate is made for.
+// Hosts returns the host names and IP addresses for the node's certificate.
 func (c *Config) Hosts() []string {
 	var hosts []string
 	seen := map[string]bool{}
@@ -361,7 +368,7 @@ func (c *Config) Hosts() []string {
 		addresses = append(addresses, c.NBD.Listen)
 	}
 	for _, address := range addresses {
-		host, _, _ := net.SplitHostPort(c.advertised(address))
+		host, _, _ := net.SplitHostPort(c.advertisedAddress(address))
 		if host != "" && !isWildcard(host) && !seen[host] {
 			seen[host] = true
 			hosts = append(hosts, host)

@@ -27,7 +27,7 @@ func TestParseConfig(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := cfg.advertised(cfg.Listen); got != "10.0.0.1:7450" {
+	if got := cfg.advertisedAddress(cfg.Listen); got != "10.0.0.1:7450" {
 		t.Errorf("advertised address = %q", got)
 	}
 	if cfg.Pools[0].OverSubscriptionPercent != 100 {
@@ -38,7 +38,7 @@ func TestParseConfig(t *testing.T) {
 	}
 }
 
-func TestParseConfigRefuses(t *testing.T) {
+func TestParseConfigRejectsInvalid(t *testing.T) {
 	cases := map[string]struct{ config, want string }{
 		"unknown key":              {"data_dir = \"/d\"\nlisen = \"x\"\n", `line 2: unknown key "lisen"`},
 		"unknown key in pool":      {goodConfig + "sise = 1\n", `line 7: unknown key "pool.sise"`},
@@ -50,7 +50,7 @@ func TestParseConfigRefuses(t *testing.T) {
 		"nowhere to be reached":    {"data_dir = \"/d\"\nlisten = \"0.0.0.0:7450\"\n", "advertise: is missing"},
 		"name with slash":          {"data_dir = \"/d\"\nname = \"a/b\"\n", "character '/' is not allowed"},
 		"two pools, one name":      {goodConfig + goodConfig[strings.Index(goodConfig, "[["):], "configured twice"},
-		"unknown driver":           {strings.Replace(goodConfig, `"dir"`, `"tape"`, 1), `driver "tape" is not known; this version has: btrfs, dir, lvm, zfs`},
+		"unknown driver":           {strings.Replace(goodConfig, `"dir"`, `"tape"`, 1), `driver "tape" is not known; supported drivers: btrfs, dir, lvm, zfs`},
 		"relative pool":            {strings.Replace(goodConfig, "/srv/", "srv/", 1), "must be an absolute path"},
 		"reserved too much":        {goodConfig + "reserved_percent = 100\n", "must be 0 to 99"},
 		"ratio below one":          {goodConfig + "over_subscription_percent = 50\n", "must be 100 to 10000"},
@@ -104,19 +104,20 @@ func TestReplicationConfig(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if rate, err := cfg.Replication.rate(); err != nil || rate != 3<<19 || cfg.Replication.Compression != "zstd" {
+	if rate, err := cfg.Replication.rateLimit(); err != nil || rate != 3<<19 || cfg.Replication.Compression != "zstd" {
 		t.Errorf("rate %d, %v, compression %q", rate, err, cfg.Replication.Compression)
 	}
 	for _, text := range []string{"", "[replication]\ncompression = \"none\"\n"} {
 		cfg, err := ParseConfig([]byte(goodConfig + text))
-		if rate, _ := cfg.Replication.rate(); err != nil || rate != 0 {
+		if rate, _ := cfg.Replication.rateLimit(); err != nil || rate != 0 {
 			t.Errorf("%q: rate %d, %v", text, rate, err)
 		}
 	}
 }
 
-// TestConfigMistakes: a mistake is named with its file, line, key and what is wanted there, in words of the configuration.
-func TestConfigMistakes(t *testing.T) {
+// TestConfigErrorMessages checks that an error names the file, the line, the key and the expected
+// value, in TOML terms rather than Go terms.
+func TestConfigErrorMessages(t *testing.T) {
 	for name, c := range map[string]struct{ config, want string }{
 		"number for a duration": {goodConfig + "[gateway]\nwait = 15\n", `:8: gateway.wait: want a duration in quotes, such as "15s"`},
 		"text for a number":     {goodConfig + "reserved_percent = \"10\"\n", `:7: pool.reserved_percent: want a whole number without quotes, such as 10`},
@@ -144,7 +145,7 @@ func TestConfigMistakes(t *testing.T) {
 	}
 }
 
-// TestConfigAsSavedOnWindows reads what Notepad saves.
+// TestConfigAsSavedOnWindows checks that the encodings and line endings of Notepad are accepted.
 func TestConfigAsSavedOnWindows(t *testing.T) {
 	text := strings.ReplaceAll(goodConfig, "\n", "\r\n") + "[labels]\r\nsite = \"Köln\"\r\n"
 	units := utf16.Encode([]rune("\ufeff" + text))
@@ -160,8 +161,8 @@ func TestConfigAsSavedOnWindows(t *testing.T) {
 	}
 }
 
-// TestHosts: the certificate is for every name and address by which the node is reached.
-func TestHosts(t *testing.T) {
+// TestCertificateHosts checks that the certificate covers every name and address of the node.
+func TestCertificateHosts(t *testing.T) {
 	cfg, err := ParseConfig([]byte(goodConfig[:strings.Index(goodConfig, "[[")] +
 		"http = \"10.0.0.2:7452\"\n[https]\nurl = \"https://files.example.com:8443\"\nnames = [\"10.0.0.100\", \"nas\"]\n"))
 	if err != nil {
@@ -173,7 +174,7 @@ func TestHosts(t *testing.T) {
 	}
 }
 
-// TestChangedKeys: what has changed is named by its key, whatever pool it is in.
+// TestChangedKeys checks that each change is reported by its key, without a pool index.
 func TestChangedKeys(t *testing.T) {
 	before, err := ParseConfig([]byte(goodConfig))
 	if err != nil {

@@ -19,17 +19,17 @@ import (
 	"github.com/cairn-storage/cairn/rpc/server"
 )
 
-// newConsole creates the page that the node serves.
+// newConsole creates the node's web console.
 func newConsole(n *Node, api *server.Server) (*console.Console, error) {
 	id := n.member.Identity()
 	return console.New(console.Config{
 		Self: id.Node, Key: id.Secret,
-		URL: cmp.Or(n.config.HTTPS.URL, "https://"+n.config.advertised(n.port.Addr().String())),
-		Connect: func(who console.Person, address string) grpc.ClientConnInterface {
-			return api.Conn(server.Principal{User: who.User, Serial: who.Serial, FrontEnd: cairn.ViaConsole, Address: address})
+		URL: cmp.Or(n.config.HTTPS.URL, "https://"+n.config.advertisedAddress(n.httpListener.Addr().String())),
+		Connect: func(person console.Person, address string) grpc.ClientConnInterface {
+			return api.Conn(server.Principal{User: person.User, Serial: person.Serial, FrontEnd: cairn.ViaConsole, Address: address})
 		},
 		Grants: func(user string) iter.Seq[*cairn.Grant] { return n.member.View().Grants(user) },
-		User:   n.userOf, Certificate: n.personOf, Redeem: n.redeemLogin, Audit: n.audit.Write, Logger: n.logger,
+		User:   n.consoleUser, Certificate: n.authenticateRequest, Redeem: n.redeemLogin, Audit: n.audit.Write, Logger: n.logger,
 	})
 }
 
@@ -38,30 +38,32 @@ func newJSONAPI(n *Node, api *server.Server, limits *admission.FrontEnds) (*json
 	return jsonapi.New(jsonapi.Config{
 		API: api, Reserve: limits.Reserve,
 		Certificate: func(r *http.Request) (user, serial string, ok bool) {
-			who, ok := n.personOf(r)
-			return who.User, who.Serial, ok
+			person, ok := n.authenticateRequest(r)
+			return person.User, person.Serial, ok
 		},
 	})
 }
 
-// userOf is the user whose newest certificate the person has. A server that has just started may not have read the whole log yet.
-func (n *Node) userOf(who console.Person) (*cairn.User, error) {
-	user := n.member.View().User(who.User)
+// consoleUser returns the user behind a console session, provided that the session's certificate is
+// the user's current one and has not expired. A server that has just started may not have applied
+// the whole log yet, so it returns a retryable error.
+func (n *Node) consoleUser(person console.Person) (*cairn.User, error) {
+	user := n.member.View().User(person.User)
 	switch {
-	case user != nil && user.Serial == who.Serial && user.ExpiresAt > time.Now().UnixNano():
+	case user != nil && user.Serial == person.Serial && user.ExpiresAt > time.Now().UnixNano():
 		return user, nil
 	case !n.member.Announced():
 		return nil, fmt.Errorf("login: node %s has just started and does not know the cluster's users yet; try again: %w", n.member.Identity().Name, cairn.ErrUnavailable)
 	}
-	return nil, fmt.Errorf("login: the certificate of user %s has ended; ask an administrator for a new one: %w", who.User, cairn.ErrUnauthenticated)
+	return nil, fmt.Errorf("login: the certificate of user %s has expired or was replaced; ask an administrator for a new one: %w", person.User, cairn.ErrUnauthenticated)
 }
 
-// personOf is whose certificate the client of the HTTP port has shown.
-func (n *Node) personOf(r *http.Request) (console.Person, bool) {
+// authenticateRequest identifies the user by the request's TLS client certificate.
+func (n *Node) authenticateRequest(r *http.Request) (console.Person, bool) {
 	if r.TLS == nil || len(r.TLS.PeerCertificates) == 0 {
 		return console.Person{}, false
 	}
-	user := userOf(n.member.View(), r.TLS)
+	user := userForCertificate(n.member.View(), r.TLS)
 	if user == nil {
 		return console.Person{}, false
 	}
@@ -71,7 +73,7 @@ func (n *Node) personOf(r *http.Request) (console.Person, bool) {
 // redeemTimeout limits the request to the node that created a login link.
 const redeemTimeout = 2 * time.Second
 
-// redeemLogin asks the node that has made the link.
+// redeemLogin redeems a login link's secret at the node that created the link.
 func (n *Node) redeemLogin(ctx context.Context, node cairn.NodeID, secret string) (console.Person, error) {
 	ctx, cancel := context.WithTimeout(ctx, redeemTimeout)
 	defer cancel()
@@ -79,6 +81,6 @@ func (n *Node) redeemLogin(ctx context.Context, node cairn.NodeID, secret string
 	if err != nil {
 		return console.Person{}, err
 	}
-	who, err := peerv1.NewConsoleServiceClient(conn).RedeemLogin(ctx, &peerv1.RedeemLoginRequest{Secret: secret})
-	return console.Person{User: who.GetUser(), Serial: who.GetSerial()}, errs.FromCall(err, false, false)
+	person, err := peerv1.NewConsoleServiceClient(conn).RedeemLogin(ctx, &peerv1.RedeemLoginRequest{Secret: secret})
+	return console.Person{User: person.GetUser(), Serial: person.GetSerial()}, errs.FromCall(err, false, false)
 }

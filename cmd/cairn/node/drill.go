@@ -21,10 +21,11 @@ import (
 // drillTimeout limits how long a drill's client takes to connect.
 const drillTimeout = 2 * time.Second
 
-// newDriller tries out standbys of this node. Its client comes over the network, as others do. Over WebDAV it is without a
-// certificate of its own: the password has to do, as over NBD. Over NFS and SMB it asks whether the server lets it as far as the directory, from
-// the addresses that the server is reached at.
-func newDriller(config Config, member *cluster.Node, actor *replica.Actor, copies *replicator, wake func(actors.Key)) *replica.Driller {
+// newDriller creates the runner of failover drills, which test this node's standbys through real
+// network clients. The WebDAV client has no certificate, so it must authenticate by password, as
+// the NBD client does. The NFS and SMB clients connect from the server's own service addresses and
+// check that they can reach the share's directory.
+func newDriller(config Config, member *cluster.Node, actor *replica.Actor, repl *replicator, wake func(actors.Key)) *replica.Driller {
 	id := member.Identity()
 	secure := id.ClientConfig("http/1.1", id.Node)
 	secure.Certificates, secure.GetClientCertificate = nil, nil
@@ -46,23 +47,24 @@ func newDriller(config Config, member *cluster.Node, actor *replica.Actor, copie
 		}}
 	}
 	if config.NFS != nil {
-		addresses, _ := serviceAddresses("nfs", config.NFS.Addresses, config.advertised(config.Listen)) // the exporter was made with them
-		clients[cairn.ProtocolNFS] = replica.DrillClient{From: texts(addresses), Reach: func(ctx context.Context, url, _, _ string) error {
+		// The exporter was created with the same addresses, so they are valid.
+		addresses, _ := serviceAddresses("nfs", config.NFS.Addresses, config.advertisedAddress(config.Listen))
+		clients[cairn.ProtocolNFS] = replica.DrillClient{From: addressStrings(addresses), Reach: func(ctx context.Context, url, _, _ string) error {
 			return compound.Reach(ctx, url)
 		}}
 	}
 	if config.SMB != nil {
 		addresses, _ := config.SMB.serviceAddresses(config)
-		clients[cairn.ProtocolSMB] = replica.DrillClient{From: texts(addresses), Reach: func(ctx context.Context, url, _, _ string) error {
+		clients[cairn.ProtocolSMB] = replica.DrillClient{From: addressStrings(addresses), Reach: func(ctx context.Context, url, _, _ string) error {
 			return samba.Reach(ctx, url)
 		}}
 	}
-	return &replica.Driller{Actor: actor, Source: copies.client.Content, Wake: wake, Clients: clients}
+	return &replica.Driller{Actor: actor, Source: repl.client.Content, Wake: wake, Clients: clients}
 }
 
-func texts(addresses []netip.Addr) (texts []string) {
+func addressStrings(addresses []netip.Addr) (out []string) {
 	for _, address := range addresses {
-		texts = append(texts, address.String())
+		out = append(out, address.String())
 	}
-	return texts
+	return out
 }

@@ -22,7 +22,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// NFSConfig says how the node serves file shares over NFS. Without it, it does not.
+// NFSConfig configures NFS exports of file shares. NFS is disabled if the section is absent.
 type NFSConfig struct {
 	Server      string   `toml:"server"`
 	Addresses   []string `toml:"addresses"`
@@ -36,7 +36,7 @@ type NFSConfig struct {
 	Subvolumes  bool     `toml:"subvolumes"`
 }
 
-// NFS servers.
+// Supported values of nfs.server.
 const (
 	NFSKernel  = "kernel"
 	NFSGanesha = "ganesha"
@@ -44,13 +44,13 @@ const (
 
 func (c *NFSConfig) check() error {
 	if c.Server != NFSKernel && c.Server != NFSGanesha {
-		return at("nfs.server", fmt.Errorf("nfs.server %q: want %s or %s: %w", c.Server, NFSKernel, NFSGanesha, cairn.ErrInvalid))
+		return withKey("nfs.server", fmt.Errorf("nfs.server %q: want %s or %s: %w", c.Server, NFSKernel, NFSGanesha, cairn.ErrInvalid))
 	}
 	if c.Server == NFSKernel && (c.Port != 0 || c.Grace != "" || c.IgnoreSize || c.Subvolumes) {
 		return fmt.Errorf("nfs: port, grace, ignore_size and subvolumes are for server = %q: %w", NFSGanesha, cairn.ErrInvalid)
 	}
-	if _, err := c.grace(); err != nil {
-		return at("nfs.grace", fmt.Errorf("nfs.grace %q: want a time such as 15s: %w", c.Grace, cairn.ErrInvalid))
+	if _, err := c.gracePeriod(); err != nil {
+		return withKey("nfs.grace", fmt.Errorf("nfs.grace %q: want a time such as 15s: %w", c.Grace, cairn.ErrInvalid))
 	}
 	return checkAddresses("nfs", c.Addresses)
 }
@@ -58,20 +58,21 @@ func (c *NFSConfig) check() error {
 func checkAddresses(section string, addresses []string) error {
 	for _, address := range addresses {
 		if _, err := netip.ParseAddr(address); err != nil {
-			return at(section+".addresses", fmt.Errorf("%s.addresses: %q: want an IP address: %w", section, address, cairn.ErrInvalid))
+			return withKey(section+".addresses", fmt.Errorf("%s.addresses: %q: want an IP address: %w", section, address, cairn.ErrInvalid))
 		}
 	}
 	return nil
 }
 
-func (c *NFSConfig) grace() (time.Duration, error) {
+func (c *NFSConfig) gracePeriod() (time.Duration, error) {
 	if c.Grace == "" {
 		return 0, nil
 	}
 	return time.ParseDuration(c.Grace)
 }
 
-// serviceAddresses are the configured ones, or the address that others reach the node by.
+// serviceAddresses parses the configured addresses. If there are none, it returns the node's
+// advertised address.
 func serviceAddresses(section string, texts []string, advertised string) ([]netip.Addr, error) {
 	if len(texts) == 0 {
 		host, _, _ := net.SplitHostPort(advertised)
@@ -88,91 +89,93 @@ func serviceAddresses(section string, texts []string, advertised string) ([]neti
 	return addresses, nil
 }
 
-// openNFS makes the exporter that the configuration names, nil if it names none.
+// openNFS creates the configured NFS exporter. It returns nil if NFS is disabled.
 func openNFS(config Config, guard drivers.Guard, logger *slog.Logger) (drivers.Exporter, error) {
 	c := config.NFS
 	if c == nil {
 		return nil, nil
 	}
 	if c.Server == NFSKernel {
-		own, err := c.kernelConfig(config)
+		settings, err := c.kernelConfig(config)
 		if err != nil {
 			return nil, err
 		}
-		own.Guard, own.Logger, own.Runner = guard, logger, tool.NewMachine()
-		exporter, err := nfs.New(own)
-		return exporter, errIn("nfs", err)
+		settings.Guard, settings.Logger, settings.Runner = guard, logger, tool.NewMachine()
+		exporter, err := nfs.New(settings)
+		return exporter, prefixError("nfs", err)
 	}
-	own, err := c.ganeshaConfig(config)
+	settings, err := c.ganeshaConfig(config)
 	if err != nil {
 		return nil, err
 	}
-	own.Guard, own.Logger = guard, logger
-	exporter, err := ganesha.New(own)
-	return exporter, errIn("nfs", err)
+	settings.Guard, settings.Logger = guard, logger
+	exporter, err := ganesha.New(settings)
+	return exporter, prefixError("nfs", err)
 }
 
 // kernelConfig returns the validated settings of the exporter for the kernel's server.
-func (c *NFSConfig) kernelConfig(config Config) (own nfs.Config, err error) {
-	own = nfs.DefaultConfig()
-	if own.ServiceAddresses, err = serviceAddresses("nfs", c.Addresses, config.advertised(config.Listen)); err != nil {
-		return own, err
+func (c *NFSConfig) kernelConfig(config Config) (settings nfs.Config, err error) {
+	settings = nfs.DefaultConfig()
+	if settings.ServiceAddresses, err = serviceAddresses("nfs", c.Addresses, config.advertisedAddress(config.Listen)); err != nil {
+		return settings, err
 	}
-	own.Root, own.ExportsFile, own.Squash = cmp.Or(c.Root, own.Root), cmp.Or(c.ExportsFile, own.ExportsFile), nfs.Squash(cmp.Or(c.Squash, string(own.Squash)))
-	return own, errIn("nfs", own.Validate())
+	settings.Root, settings.ExportsFile, settings.Squash = cmp.Or(c.Root, settings.Root), cmp.Or(c.ExportsFile, settings.ExportsFile), nfs.Squash(cmp.Or(c.Squash, string(settings.Squash)))
+	return settings, prefixError("nfs", settings.Validate())
 }
 
 // ganeshaConfig returns the validated settings of the exporter for Ganesha.
-func (c *NFSConfig) ganeshaConfig(config Config) (own ganesha.Config, err error) {
-	own = ganesha.DefaultConfig()
-	if own.ServiceAddresses, err = serviceAddresses("nfs", c.Addresses, config.advertised(config.Listen)); err != nil {
-		return own, err
+func (c *NFSConfig) ganeshaConfig(config Config) (settings ganesha.Config, err error) {
+	settings = ganesha.DefaultConfig()
+	if settings.ServiceAddresses, err = serviceAddresses("nfs", c.Addresses, config.advertisedAddress(config.Listen)); err != nil {
+		return settings, err
 	}
-	own.StateDir, own.IgnoreSize, own.Subvolumes = filepath.Join(config.DataDir, "ganesha"), c.IgnoreSize, c.Subvolumes
-	own.Root, own.Squash, own.Port = cmp.Or(c.Root, own.Root), ganesha.Squash(cmp.Or(c.Squash, string(own.Squash))), cmp.Or(c.Port, own.Port)
-	grace, err := c.grace()
+	settings.StateDir, settings.IgnoreSize, settings.Subvolumes = filepath.Join(config.DataDir, "ganesha"), c.IgnoreSize, c.Subvolumes
+	settings.Root, settings.Squash, settings.Port = cmp.Or(c.Root, settings.Root), ganesha.Squash(cmp.Or(c.Squash, string(settings.Squash))), cmp.Or(c.Port, settings.Port)
+	grace, err := c.gracePeriod()
 	if err != nil {
-		return own, err
+		return settings, err
 	}
-	own.Grace = cmp.Or(grace, own.Grace)
-	return own, errIn("nfs", own.Validate())
+	settings.Grace = cmp.Or(grace, settings.Grace)
+	return settings, prefixError("nfs", settings.Validate())
 }
 
-// gateTable is the table of the packet filter that is Cairn's, for the servers of a protocol.
-func gateTable(protocol cairn.Protocol) string { return "cairn_" + string(protocol) }
+// fenceTableName returns the name of Cairn's nftables table for a protocol.
+func fenceTableName(protocol cairn.Protocol) string { return "cairn_" + string(protocol) }
 
-// keepNFS puts the gate before an exporter whose server goes on when this process does not.
-func keepNFS(ctx context.Context, config Config, exporter drivers.Exporter, guard drivers.Guard, member *cluster.Node, logger *slog.Logger) (*fence.Keeper, error) {
+// newFencedNFSExporter puts a packet filter fence in front of an NFS exporter, because the NFS
+// server keeps running if this process stops.
+func newFencedNFSExporter(ctx context.Context, config Config, exporter drivers.Exporter, guard drivers.Guard, member *cluster.Node, logger *slog.Logger) (*fence.Keeper, error) {
 	tools := tool.NewMachine()
-	gate := &fence.Gate{Runner: tools, Table: gateTable(cairn.ProtocolNFS), Port: cmp.Or(config.NFS.Port, ganesha.DefaultConfig().Port)}
+	gate := &fence.Gate{Runner: tools, Table: fenceTableName(cairn.ProtocolNFS), Port: cmp.Or(config.NFS.Port, ganesha.DefaultConfig().Port)}
 	if config.NFS.Server == NFSKernel {
 		gate.Ports = fence.KernelPorts
 	}
-	var foreign func() error
+	var checkListener func() error
 	if own, ok := exporter.(*ganesha.Exporter); ok {
-		foreign = func() error { return fence.Foreign(gate.Port, own.PID) }
+		checkListener = func() error { return fence.Foreign(gate.Port, own.PID) }
 	}
-	keeper, err := keep(ctx, fence.Config{Protocol: cairn.ProtocolNFS, Exporter: exporter, Foreign: foreign, Guard: guard, Gate: gate, Logger: logger}, config.NFS.Interface, member)
-	return keeper, errIn("nfs", err)
+	keeper, err := newFencedExporter(ctx, fence.Config{Protocol: cairn.ProtocolNFS, Exporter: exporter, Foreign: checkListener, Guard: guard, Gate: gate, Logger: logger}, config.NFS.Interface, member)
+	return keeper, prefixError("nfs", err)
 }
 
-// keep fills in what every gate of the node has.
-func keep(ctx context.Context, c fence.Config, device string, member *cluster.Node) (*fence.Keeper, error) {
+// newFencedExporter completes c with the settings common to all protocols and creates the fenced
+// exporter.
+func newFencedExporter(ctx context.Context, c fence.Config, device string, member *cluster.Node) (*fence.Keeper, error) {
 	c.Addresses = &fence.Addresses{Runner: c.Gate.Runner, Interface: device, Announce: fence.Announce, Logger: c.Logger}
 	c.Lease = member.LeaseLeft
 	c.Settle = func(ctx context.Context) error { _, err := member.ReadView(ctx); return err }
 	return fence.NewKeeper(ctx, c)
 }
 
-func errIn(what string, err error) error {
+func prefixError(prefix string, err error) error {
 	if err != nil {
-		return fmt.Errorf("%s: %w", what, err)
+		return fmt.Errorf("%s: %w", prefix, err)
 	}
 	return nil
 }
 
-// closeExporters stops what exporters have started themselves. The kernel's server goes on: clients of a share with one
-// replica do not notice that Cairn is restarted.
+// closeExporters stops the servers that the exporters started. The kernel's server keeps running,
+// so clients of a share with one replica do not notice a restart of Cairn.
 func closeExporters(exporters map[cairn.Protocol]drivers.Exporter) error {
 	var failed []error
 	for _, exporter := range exporters {
@@ -183,14 +186,17 @@ func closeExporters(exporters map[cairn.Protocol]drivers.Exporter) error {
 	return errors.Join(failed...)
 }
 
-// judgeAfter is how long a node that has just started may take to learn what it may serve, times the cluster's patience.
-const judgeAfter = 10 * time.Second
+// fencerCatchUpTimeout limits how long a starting node waits for the current state before it starts
+// fencing. It is multiplied by the cluster's timeout scale.
+const fencerCatchUpTimeout = 10 * time.Second
 
-// fence takes away what may not be served here any more. A process that has just started knows none of its shares yet: it would take those that the kernel
-// goes on serving away from their clients. What needs a lease is behind a gate meanwhile, which only a lease opens.
-func (n *Node) fence(ctx context.Context) {
-	known, cancel := context.WithTimeout(ctx, judgeAfter*time.Duration(max(1, n.member.Identity().Patience)))
-	replica.CatchUp(known, n.member, announceInterval)
+// runFencer withdraws exports that this node may no longer serve. It first waits for the state to
+// catch up: a process that has just started knows none of its shares, and would withdraw exports
+// that the kernel is still serving to clients. Meanwhile the packet filter blocks exports that need
+// a lease until the node has one.
+func (n *Node) runFencer(ctx context.Context) {
+	catchUpCtx, cancel := context.WithTimeout(ctx, fencerCatchUpTimeout*time.Duration(max(1, n.member.Identity().Patience)))
+	replica.CatchUp(catchUpCtx, n.member, announceInterval)
 	cancel()
 	n.fencer.Run(ctx)
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// FuzzConfig: whatever an operator writes is taken or refused in one line as his mistake.
+// FuzzConfig checks that any input is either accepted or rejected with a one-line ErrInvalid.
 func FuzzConfig(f *testing.F) {
 	f.Add([]byte("name = \"n1\"\ndata_dir = \"/d\"\nzone = \"a\"\n[[pool]]\nname = \"p\"\ndriver = \"dir\"\npath = \"/p\"\nmax_size = \"1GiB\"\nreserved_percent = 10\n"))
 	f.Add([]byte("data_dir = \"/d\"\n[[pool]]\nname = \"t\"\ndriver = \"zfs\"\n[pool.zfs]\ndataset = \"tank/cairn\"\n[gateway]\nwait = \"15s\"\n[nfs]\nserver = \"ganesha\"\n"))

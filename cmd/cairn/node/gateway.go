@@ -18,15 +18,15 @@ import (
 	"github.com/cairn-storage/cairn/gateway"
 )
 
-// GatewayConfig says how shares of other nodes are reached through this one.
+// GatewayConfig configures the forwarding of requests for shares on other nodes.
 type GatewayConfig struct {
 	Wait string `toml:"wait"`
 }
 
-// maxGatewayWait is longer than any client waits for an answer.
+// maxGatewayWait is the upper limit of gateway.wait. Clients time out before that.
 const maxGatewayWait = 5 * time.Minute
 
-func (c *GatewayConfig) wait() (time.Duration, error) {
+func (c *GatewayConfig) waitTimeout() (time.Duration, error) {
 	if c.Wait == "" {
 		return gateway.DefaultWait, nil
 	}
@@ -38,20 +38,20 @@ func (c *GatewayConfig) wait() (time.Duration, error) {
 }
 
 func newGateway(config Config, member *cluster.Node, files http.Handler, logger *slog.Logger) *gateway.Gateway {
-	wait, _ := config.Gateway.wait() // was checked when the configuration was read
+	wait, _ := config.Gateway.waitTimeout() // Validated when the configuration was read.
 	id := member.Identity()
 	return gateway.New(gateway.Config{
-		Self: id.Node, State: member.Machine(), Local: knownCertificates(member, files), Unchanged: webdav.Unchanged,
-		Dial: dialHTTP(id), Node: nodeOf, Roots: id.Roots, Wait: wait, Logger: logger,
+		Self: id.Node, State: member.Machine(), Local: stripStaleCertificates(member, files), Unchanged: webdav.Unchanged,
+		Dial: newPeerHTTPDialer(id), Node: peerNodeID, Roots: id.Roots, Wait: wait, Logger: logger,
 	})
 }
 
-func newIndex(member *cluster.Node) http.Handler {
-	return knownCertificates(member, gateway.Index{State: member, Home: console.Path, MayRead: webdav.MayRead, CheckPropfind: webdav.CheckPropfind})
+func newShareIndexHandler(member *cluster.Node) http.Handler {
+	return stripStaleCertificates(member, gateway.Index{State: member, Home: console.Path, MayRead: webdav.MayRead, CheckPropfind: webdav.CheckPropfind})
 }
 
-// nodeOf is the node that a connection's peer has proven to be.
-func nodeOf(state tls.ConnectionState) (cairn.NodeID, error) {
+// peerNodeID returns the ID of the node that authenticated on a TLS connection.
+func peerNodeID(state tls.ConnectionState) (cairn.NodeID, error) {
 	subject, err := identity.PeerOf(state)
 	if err != nil {
 		return "", err
@@ -59,11 +59,12 @@ func nodeOf(state tls.ConnectionState) (cairn.NodeID, error) {
 	return subject.Node()
 }
 
-// keepAlive notices a node that was unplugged while it owes an answer.
+// keepAlive detects a peer that lost its network link while a response is outstanding.
 var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 2 * time.Second, Count: 3}
 
-// dialHTTP connects to the HTTP ports of other nodes. They are known by their certificates, and not by their addresses.
-func dialHTTP(id *cluster.Identity) func(context.Context, cairn.NodeID, string) (net.Conn, error) {
+// newPeerHTTPDialer returns a dialer for the HTTP ports of other nodes. It verifies a peer by the
+// node ID in its certificate, not by its address.
+func newPeerHTTPDialer(id *cluster.Identity) func(context.Context, cairn.NodeID, string) (net.Conn, error) {
 	dialer := &net.Dialer{Timeout: 2 * time.Second, KeepAliveConfig: keepAlive}
 	return func(ctx context.Context, node cairn.NodeID, address string) (net.Conn, error) {
 		conn, err := dialer.DialContext(ctx, "tcp", address)

@@ -9,31 +9,32 @@ import (
 	"github.com/cairn-storage/cairn/usage"
 )
 
-// remember records how full pools and replicas are, and how far standbys lag, until the context ends.
-func (n *Node) remember(ctx context.Context) {
+// recordHistory records the usage of pools and replicas and the lag of standbys until ctx is
+// cancelled.
+func (n *Node) recordHistory(ctx context.Context) {
 	path := filepath.Join(n.config.DataDir, "history")
-	if err := n.past.Load(path); err != nil {
-		n.logger.Warn("the use of the last day is not known", "error", err)
+	if err := n.history.Load(path); err != nil {
+		n.logger.Warn("cannot load the usage history", "error", err)
 	}
-	n.past.Run(ctx, path, n.noteUse, func(err error) {
-		n.observe(cairn.LoopHistory)(err)
+	n.history.Run(ctx, path, n.recordUsageSample, func(err error) {
+		n.loopRecorder(cairn.LoopHistory)(err)
 		if err != nil {
-			n.logger.Warn("the use of the last day is not kept", "error", err)
+			n.logger.Warn("cannot save the usage history", "error", err)
 		}
 	})
 }
 
-func (n *Node) noteUse(now time.Time) {
-	seen, view := n.watched(), n.member.View()
+func (n *Node) recordUsageSample(now time.Time) {
+	source, view := n.monitorSource(), n.member.View()
 	for pool, free := range n.free.Bytes() {
-		n.past.Last("free/"+string(pool), now, float64(free))
+		n.history.Last("free/"+string(pool), now, float64(free))
 	}
-	for replica := range view.ReplicasOn(seen.ID) {
+	for replica := range view.ReplicasOn(source.ID) {
 		if used, known := n.meter.Read(replica.Pool, usage.Place{Replica: replica.ID}); known {
-			n.past.Last("used/"+string(replica.ID), now, float64(used.Bytes))
+			n.history.Last("used/"+string(replica.ID), now, float64(used.Bytes))
 		}
 	}
-	for replica, lag := range seen.Lags() {
-		n.past.Peak("lag/"+string(replica), now, lag.Seconds())
+	for replica, lag := range source.Lags() {
+		n.history.Peak("lag/"+string(replica), now, lag.Seconds())
 	}
 }

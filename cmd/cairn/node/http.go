@@ -22,78 +22,83 @@ import (
 	"github.com/cairn-storage/cairn/rpc/jsonapi"
 )
 
-// headerTimeout bounds how long a client may take to send its request line and headers; bodies are the exporter's to bound.
+// headerTimeout limits how long a client may take to send its request line and headers. The
+// exporter sets the deadlines for bodies.
 const headerTimeout = 20 * time.Second
 
-// pages are what the HTTPS port serves, besides health.
-type pages struct {
-	shares  *gateway.Gateway // and mounted snapshots
-	folders http.Handler     // above them
+// httpHandlers holds the handlers of the HTTPS port, except for /healthz.
+type httpHandlers struct {
+	shares  *gateway.Gateway // serves shares and mounted snapshots
+	folders http.Handler     // serves the virtual folders that list the shares
 	metrics http.Handler
 	console *console.Console
 	api     http.Handler
 }
 
-// httpServer makes the server of the HTTPS port.
-func httpServer(member *cluster.Node, own *credentials, oldest uint16, pages pages, logger *slog.Logger) *http.Server {
+// newHTTPServer creates the server of the HTTPS port.
+func newHTTPServer(member *cluster.Node, certs *certSelector, minVersion uint16, handlers httpHandlers, logger *slog.Logger) *http.Server {
 	route := func(w http.ResponseWriter, r *http.Request) {
 		switch path := r.URL.Path; {
-		// Not by a ServeMux, which would answer paths with dots and double slashes itself: the exporter judges its paths.
+		// A ServeMux would redirect paths with dots or double slashes, but the exporter must
+		// validate those paths itself.
 		case gateway.IsFolder(path):
-			admission.WithWriteTimeout(pages.folders).ServeHTTP(w, r)
+			admission.WithWriteTimeout(handlers.folders).ServeHTTP(w, r)
 		case strings.HasPrefix(path, "/shares/"), strings.HasPrefix(path, gateway.FilesPath), strings.HasPrefix(path, "/snapshots/"), strings.HasPrefix(path, "/replicas/"):
-			pages.shares.ServeHTTP(w, r)
+			handlers.shares.ServeHTTP(w, r)
 		case path == "/metrics":
-			admission.WithWriteTimeout(pages.metrics).ServeHTTP(w, r)
+			admission.WithWriteTimeout(handlers.metrics).ServeHTTP(w, r)
 		case strings.HasPrefix(path+"/", console.Path):
-			admission.WithWriteTimeout(pages.console).ServeHTTP(w, r)
+			admission.WithWriteTimeout(handlers.console).ServeHTTP(w, r)
 		case strings.HasPrefix(path, jsonapi.Path):
-			pages.api.ServeHTTP(w, r)
+			handlers.api.ServeHTTP(w, r)
 		case path == "/healthz":
-			health(w, member)
+			serveHealth(w, member)
 		default:
 			http.NotFound(w, r)
 		}
 	}
-	// HTTP/1.1 alone, as WebDAV clients speak it: over HTTP/2 a refused upload loses its reason in some of them (curl 7.88), and
-	// large files gain nothing from it.
+	// Offer only HTTP/1.1, which WebDAV clients use. Over HTTP/2 some clients (curl 7.88) lose the
+	// error message of a rejected upload, and large files are no faster.
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	server := &http.Server{
 		Handler:           http.HandlerFunc(route),
 		Protocols:         protocols,
-		TLSConfig:         clientTLS(member.Identity(), own, oldest, "http/1.1"),
+		TLSConfig:         tlsConfigForClients(member.Identity(), certs, minVersion, "http/1.1"),
 		ReadHeaderTimeout: headerTimeout,
 		IdleTimeout:       2 * time.Minute,
-		ErrorLog:          slog.NewLogLogger(admission.Logger(logger, "http").Handler(), slog.LevelDebug), // handshakes that clients give up
+		// The error log mostly reports handshakes that clients abort, so it uses the debug level.
+		ErrorLog: slog.NewLogLogger(admission.Logger(logger, "http").Handler(), slog.LevelDebug),
 	}
 	admission.LimitHTTP(server, func(r *http.Request) string {
 		if r.URL.Path == "/healthz" {
 			return "" // a busy node is still healthy
 		}
-		return pages.shares.ClientAddress(r)
+		return handlers.shares.ClientAddress(r)
 	})
 	return server
 }
 
-// clientTLS takes certificates of the cluster's users where a client offers one, and asks none of those who do not.
-func clientTLS(id *cluster.Identity, own *credentials, oldest uint16, protocols ...string) *tls.Config {
+// tlsConfigForClients returns a server TLS configuration in which a client certificate is optional,
+// but is verified against the cluster's CA if present.
+func tlsConfigForClients(id *cluster.Identity, certs *certSelector, minVersion uint16, protocols ...string) *tls.Config {
 	return id.Trusting(&tls.Config{
-		MinVersion:     oldest,
+		MinVersion:     minVersion,
 		NextProtos:     protocols,
 		ClientAuth:     tls.VerifyClientCertIfGiven,
-		GetCertificate: own.get,
+		GetCertificate: certs.getCertificate,
 	})
 }
 
-// viewer reads the node's own copy of the state.
+// viewer reads the node's local copy of the replicated state.
 type viewer interface{ View() *fsm.View }
 
-// knownCertificates lets a request go on without its client certificate when that is not the newest one of a user of the
-// cluster: the authority's signature alone says nothing about a user who was deleted since.
-func knownCertificates(state viewer, next http.Handler) http.Handler {
+// stripStaleCertificates removes the client certificate from a request unless it is the current
+// certificate of a cluster user. The CA's signature is not enough, because the user may have been
+// deleted since.
+func stripStaleCertificates(state viewer, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 && userOf(state.View(), r.TLS) == nil {
+		if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 && userForCertificate(state.View(), r.TLS) == nil {
 			bare := *r.TLS
 			bare.PeerCertificates, bare.VerifiedChains = nil, nil
 			r = r.Clone(r.Context())
@@ -103,8 +108,8 @@ func knownCertificates(state viewer, next http.Handler) http.Handler {
 	})
 }
 
-// userOf is whose newest certificate the client has shown, or nil.
-func userOf(v *fsm.View, state *tls.ConnectionState) *cairn.User {
+// userForCertificate returns the user whose current certificate the client presented, or nil.
+func userForCertificate(v *fsm.View, state *tls.ConnectionState) *cairn.User {
 	subject, err := identity.PeerOf(*state)
 	if err != nil || subject.Kind != identity.SubjectUser {
 		return nil
@@ -116,8 +121,9 @@ func userOf(v *fsm.View, state *tls.ConnectionState) *cairn.User {
 	return user
 }
 
-// health answers load balancers and supervisors: 200 while this node can answer for the cluster.
-func health(w http.ResponseWriter, member *cluster.Node) {
+// serveHealth handles /healthz for load balancers and supervisors. It responds with 200 while this
+// node can serve cluster requests.
+func serveHealth(w http.ResponseWriter, member *cluster.Node) {
 	leader, _ := member.Leader()
 	index, diverged := member.Machine().Divergence()
 	switch {
@@ -134,11 +140,11 @@ func health(w http.ResponseWriter, member *cluster.Node) {
 	}
 }
 
-// serveHTTP serves until the context ends, then lets requests in progress finish for a while.
+// serveHTTP serves until ctx is cancelled, then gives requests in progress closeTimeout to finish.
 func serveHTTP(ctx context.Context, server *http.Server, listener net.Listener) error {
 	stopped := make(chan struct{})
 	defer func() { <-stopped }()
-	ended := context.AfterFunc(ctx, func() {
+	cancelShutdown := context.AfterFunc(ctx, func() {
 		defer close(stopped)
 		grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 		defer cancel()
@@ -147,7 +153,7 @@ func serveHTTP(ctx context.Context, server *http.Server, listener net.Listener) 
 		}
 	})
 	err := server.ServeTLS(listener, "", "")
-	if ended() {
+	if cancelShutdown() {
 		close(stopped)
 	}
 	if ctx.Err() != nil {
@@ -156,7 +162,7 @@ func serveHTTP(ctx context.Context, server *http.Server, listener net.Listener) 
 	return fmt.Errorf("http port: %w", err)
 }
 
-// listen binds a port. key is the line of the configuration that says which.
+// listen binds a TCP address. key is the configuration key to name in errors.
 func listen(key, address string) (net.Listener, error) {
 	listener, err := net.Listen("tcp", address)
 	switch {

@@ -12,7 +12,7 @@ import (
 	"github.com/cairn-storage/cairn/cluster"
 )
 
-// HTTPSConfig says how clients know the HTTP port.
+// HTTPSConfig configures the public URL, certificate and TLS version of the HTTP port.
 type HTTPSConfig struct {
 	URL         string   `toml:"url"`
 	Names       []string `toml:"names"`
@@ -21,8 +21,8 @@ type HTTPSConfig struct {
 	OldestTLS   string   `toml:"oldest_tls"`
 }
 
-// oldest is the oldest version of TLS that clients may use.
-func (c *HTTPSConfig) oldest() uint16 {
+// minTLSVersion returns the oldest TLS version that clients may use.
+func (c *HTTPSConfig) minTLSVersion() uint16 {
 	if c.OldestTLS == "1.2" {
 		return tls.VersionTLS12
 	}
@@ -33,28 +33,28 @@ func (c *HTTPSConfig) check() error {
 	if c.URL != "" {
 		u, err := url.Parse(c.URL)
 		if err != nil || u.Scheme != "https" || u.Hostname() == "" || u.Path != "" && u.Path != "/" || u.RawQuery != "" || u.User != nil {
-			return at("https.url", fmt.Errorf("https.url %q: want https:// and a host, such as https://files.example.com: %w", c.URL, cairn.ErrInvalid))
+			return withKey("https.url", fmt.Errorf("https.url %q: want https:// and a host, such as https://files.example.com: %w", c.URL, cairn.ErrInvalid))
 		}
 	}
 	for _, name := range c.Names {
 		if u, err := url.Parse("https://" + net.JoinHostPort(name, "1")); name == "" || err != nil || u.Hostname() != name {
-			return at("https.names", fmt.Errorf("https.names: %q: want a name or an IP address without a port: %w", name, cairn.ErrInvalid))
+			return withKey("https.names", fmt.Errorf("https.names: %q: want a name or an IP address without a port: %w", name, cairn.ErrInvalid))
 		}
 	}
 	switch {
 	case c.OldestTLS != "" && c.OldestTLS != "1.2" && c.OldestTLS != "1.3":
-		return at("https.oldest_tls", fmt.Errorf("https.oldest_tls %q: want 1.2 or 1.3: %w", c.OldestTLS, cairn.ErrInvalid))
+		return withKey("https.oldest_tls", fmt.Errorf("https.oldest_tls %q: want 1.2 or 1.3: %w", c.OldestTLS, cairn.ErrInvalid))
 	case (c.Certificate == "") != (c.Key == ""):
-		return at("https", fmt.Errorf("https: certificate and key belong together; one is missing: %w", cairn.ErrInvalid))
+		return withKey("https", fmt.Errorf("https: certificate and key belong together; one is missing: %w", cairn.ErrInvalid))
 	case c.Certificate != "" && !filepath.IsAbs(c.Certificate):
-		return at("https.certificate", fmt.Errorf("https.certificate %q: must be an absolute path: %w", c.Certificate, cairn.ErrInvalid))
+		return withKey("https.certificate", fmt.Errorf("https.certificate %q: must be an absolute path: %w", c.Certificate, cairn.ErrInvalid))
 	case c.Key != "" && !filepath.IsAbs(c.Key):
-		return at("https.key", fmt.Errorf("https.key: must be the absolute path of a file with the key: %w", cairn.ErrInvalid))
+		return withKey("https.key", fmt.Errorf("https.key: must be the absolute path of a file with the key: %w", cairn.ErrInvalid))
 	}
 	return nil
 }
 
-// hosts are what the node's certificate is for because of c.
+// hosts returns the host names that this section adds to the node's certificate.
 func (c *HTTPSConfig) hosts() []string {
 	if u, err := url.Parse(c.URL); err == nil && u.Hostname() != "" {
 		return append([]string{u.Hostname()}, c.Names...)
@@ -62,7 +62,7 @@ func (c *HTTPSConfig) hosts() []string {
 	return c.Names
 }
 
-// Load reads the operator's certificate; nil if there is none.
+// Load reads the operator's certificate. It returns nil if none is configured.
 func (c *HTTPSConfig) Load() (*tls.Certificate, error) {
 	if c.Certificate == "" {
 		return nil, nil
@@ -74,16 +74,17 @@ func (c *HTTPSConfig) Load() (*tls.Certificate, error) {
 	return &certificate, nil
 }
 
-// credentials chooses what the HTTP port shows to a client. Nodes reach each other there, too, and know each other by the cluster's
-// certificates alone: they name no host.
-type credentials struct {
+// certSelector chooses the server certificate of the HTTP port. Other nodes also connect to this
+// port and trust only the cluster's certificates. They send no server name, so they never get the
+// operator's certificate.
+type certSelector struct {
 	cluster *cluster.Identity
-	own     atomic.Pointer[tls.Certificate]
+	custom  atomic.Pointer[tls.Certificate]
 }
 
-func (c *credentials) get(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
-	if own := c.own.Load(); own != nil && hello.ServerName != "" && own.Leaf.VerifyHostname(hello.ServerName) == nil {
-		return own, nil
+func (c *certSelector) getCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+	if custom := c.custom.Load(); custom != nil && hello.ServerName != "" && custom.Leaf.VerifyHostname(hello.ServerName) == nil {
+		return custom, nil
 	}
 	return c.cluster.Credential(), nil
 }

@@ -17,31 +17,31 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// ISCSIConfig says how the node serves volumes over iSCSI. Without it, it does not.
+// ISCSIConfig configures iSCSI exports of volumes. iSCSI is disabled if the section is absent.
 type ISCSIConfig struct {
 	Server    string   `toml:"server"`
 	Listen    []string `toml:"listen"`
 	Interface string   `toml:"interface"`
 }
 
-// Servers for iSCSI.
+// Supported values of iscsi.server.
 const (
 	ISCSILIO = "lio"
 	ISCSITgt = "tgt"
 )
 
-// clearTimeout bounds how long it takes to withdraw what an earlier process has left with the kernel.
+// clearTimeout limits the removal of kernel targets that an earlier process left behind.
 const clearTimeout = 30 * time.Second
 
 func (c *ISCSIConfig) check() error {
 	if c.Server != ISCSILIO && c.Server != ISCSITgt {
-		return at("iscsi.server", fmt.Errorf("iscsi.server %q: want %s or %s: %w", c.Server, ISCSILIO, ISCSITgt, cairn.ErrInvalid))
+		return withKey("iscsi.server", fmt.Errorf("iscsi.server %q: want %s or %s: %w", c.Server, ISCSILIO, ISCSITgt, cairn.ErrInvalid))
 	}
-	_, err := c.listen()
-	return at("iscsi.listen", err)
+	_, err := c.listenAddresses()
+	return withKey("iscsi.listen", err)
 }
 
-func (c *ISCSIConfig) listen() ([]netip.AddrPort, error) {
+func (c *ISCSIConfig) listenAddresses() ([]netip.AddrPort, error) {
 	if len(c.Listen) == 0 {
 		return []netip.AddrPort{netip.AddrPortFrom(netip.IPv4Unspecified(), iscsi.Port)}, nil
 	}
@@ -59,9 +59,10 @@ func (c *ISCSIConfig) listen() ([]netip.AddrPort, error) {
 	return all, nil
 }
 
-// portals are where hosts are told to go: an address that stands for all is the one that others reach the node by.
+// portals returns the addresses to publish to initiators. It replaces a wildcard address with the
+// node's advertised address.
 func (c *ISCSIConfig) portals(config Config) ([]netip.AddrPort, error) {
-	listen, err := c.listen()
+	listen, err := c.listenAddresses()
 	if err != nil {
 		return nil, err
 	}
@@ -69,18 +70,19 @@ func (c *ISCSIConfig) portals(config Config) ([]netip.AddrPort, error) {
 		if !address.Addr().IsUnspecified() {
 			continue
 		}
-		advertised := config.advertised(config.Listen)
-		others, err := netip.ParseAddrPort(advertised)
+		advertised := config.advertisedAddress(config.Listen)
+		public, err := netip.ParseAddrPort(advertised)
 		if err != nil {
 			return nil, fmt.Errorf("listen: has no address that hosts can use, and neither has %q: %w", advertised, cairn.ErrInvalid)
 		}
-		listen[i] = netip.AddrPortFrom(others.Addr(), address.Port())
+		listen[i] = netip.AddrPortFrom(public.Addr(), address.Port())
 	}
 	return listen, nil
 }
 
-// server is what speaks iSCSI, with the check that nobody else does behind the gate.
-func (c *ISCSIConfig) server(ctx context.Context, listen []netip.AddrPort, dataDir string, logger *slog.Logger) (iscsi.Server, func() error, error) {
+// newTargetServer creates the configured iSCSI server. For tgt it also returns a function that
+// checks that no other process listens on the fenced port.
+func (c *ISCSIConfig) newTargetServer(ctx context.Context, listen []netip.AddrPort, dataDir string, logger *slog.Logger) (iscsi.Server, func() error, error) {
 	if c.Server == ISCSILIO {
 		ctx, cancel := context.WithTimeout(ctx, clearTimeout)
 		defer cancel()
@@ -104,10 +106,11 @@ func tgtConfig(dataDir string, listen []netip.AddrPort, logger *slog.Logger) tgt
 	return tgt.Config{StateDir: filepath.Join(dataDir, "tgt"), Listen: listen, Logger: logger}
 }
 
-// openISCSI makes the exporter, behind a gate: its server is a process of its own, or the kernel.
+// openISCSI creates the iSCSI exporter. It needs a packet filter fence, because its server is a
+// separate process or the kernel.
 func (n *Node) openISCSI(ctx context.Context, guard drivers.Guard) error {
 	c := n.config.ISCSI
-	listen, err := c.listen()
+	listen, err := c.listenAddresses()
 	if err != nil {
 		return err
 	}
@@ -115,7 +118,7 @@ func (n *Node) openISCSI(ctx context.Context, guard drivers.Guard) error {
 	if err != nil {
 		return err
 	}
-	server, foreign, err := c.server(ctx, listen, n.config.DataDir, n.logger)
+	server, checkListener, err := c.newTargetServer(ctx, listen, n.config.DataDir, n.logger)
 	if err != nil {
 		return err
 	}
@@ -124,15 +127,15 @@ func (n *Node) openISCSI(ctx context.Context, guard drivers.Guard) error {
 		Server: server, Portals: portals, Listen: listen, Guard: guard, Logger: n.logger,
 		Secrets: func(id cairn.RuleID) string { secret, _ := cairn.AttachmentSecret(key, id); return secret },
 	})
-	gate, err := keep(ctx, fence.Config{
+	gate, err := newFencedExporter(ctx, fence.Config{
 		Protocol: cairn.ProtocolISCSI, Exporter: exporter, Guard: guard, Logger: n.logger,
-		Foreign: foreign,
-		Gate:    &fence.Gate{Runner: tool.NewMachine(), Table: gateTable(cairn.ProtocolISCSI), Port: listen[0].Port()},
+		Foreign: checkListener,
+		Gate:    &fence.Gate{Runner: tool.NewMachine(), Table: fenceTableName(cairn.ProtocolISCSI), Port: listen[0].Port()},
 	}, c.Interface, n.member)
 	if err != nil {
 		return err
 	}
-	n.gates[cairn.ProtocolISCSI] = gate
+	n.fences[cairn.ProtocolISCSI] = gate
 	n.exporters[cairn.ProtocolISCSI] = struct {
 		*fence.Keeper
 		drivers.Quiescer

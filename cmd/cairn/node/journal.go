@@ -10,17 +10,17 @@ import (
 	"syscall"
 )
 
-// LinePrefix returns what tells the journal the level of a line (sd-daemon(3)). It is "" if out is
-// not connected to the journal.
+// LinePrefix returns the sd-daemon(3) prefix that gives a journal line its priority. It returns ""
+// if out is not connected to the journal.
 func (s Supervisor) LinePrefix(out io.Writer, level slog.Level) string {
 	if !s.isJournal(out) {
 		return ""
 	}
-	return priority(level)
+	return journalPriority(level)
 }
 
-// isJournal compares device and inode, because a parent may have redirected the output and left
-// the variable set.
+// isJournal reports whether out is connected to the systemd journal. It compares device and inode,
+// because a parent may have redirected the output and left JOURNAL_STREAM set.
 func (s Supervisor) isJournal(out io.Writer) bool {
 	file, ok := out.(*os.File)
 	if !ok {
@@ -34,7 +34,7 @@ func (s Supervisor) isJournal(out io.Writer) bool {
 	return s.journalStream == fmt.Sprintf("%d:%d", stat.Dev, stat.Ino)
 }
 
-func priority(level slog.Level) string {
+func journalPriority(level slog.Level) string {
 	switch {
 	case level >= slog.LevelError:
 		return "<3>"
@@ -64,7 +64,7 @@ type journalWriter struct {
 }
 
 func (w *journalWriter) Write(line []byte) (int, error) {
-	if _, err := w.out.Write(append([]byte(priority(w.level)), line...)); err != nil {
+	if _, err := w.out.Write(append([]byte(journalPriority(w.level)), line...)); err != nil {
 		return 0, err
 	}
 	return len(line), nil

@@ -9,17 +9,17 @@ import (
 	"testing"
 )
 
-// TestReference: the reference has every key of the configuration, and no other.
-func TestReference(t *testing.T) {
-	inCode := keysOf("", reflect.TypeFor[Config]())
-	for _, s := range reference() {
+// TestAllKeysDocumented checks that keys.go documents exactly the keys of Config.
+func TestAllKeysDocumented(t *testing.T) {
+	inCode := collectKeyPaths("", reflect.TypeFor[Config]())
+	for _, s := range documentedSections() {
 		for _, k := range s.keys {
 			path := s.path(k)
 			if !inCode[path] {
 				t.Errorf("%s: is described twice, or not in the configuration", path)
 			}
 			delete(inCode, path)
-			if k.meaning == "" || k.value() == "" {
+			if k.description == "" || k.exampleValue() == "" {
 				t.Errorf("%s: has no meaning or no example", path)
 			}
 		}
@@ -29,8 +29,8 @@ func TestReference(t *testing.T) {
 	}
 }
 
-// keysOf lists the paths of all keys that are not sections.
-func keysOf(prefix string, kind reflect.Type) map[string]bool {
+// collectKeyPaths returns the paths of all keys that are not sections.
+func collectKeyPaths(prefix string, kind reflect.Type) map[string]bool {
 	all := map[string]bool{}
 	for i := range kind.NumField() {
 		field := kind.Field(i)
@@ -45,7 +45,7 @@ func keysOf(prefix string, kind reflect.Type) map[string]bool {
 			inner = inner.Elem()
 		}
 		if inner.Kind() == reflect.Struct {
-			maps.Copy(all, keysOf(path, inner))
+			maps.Copy(all, collectKeyPaths(path, inner))
 		} else {
 			all[path] = true
 		}
@@ -53,17 +53,18 @@ func keysOf(prefix string, kind reflect.Type) map[string]bool {
 	return all
 }
 
-// TestExamples: what the reference shows of a key is accepted, as its example and as its default.
-func TestExamples(t *testing.T) {
-	for _, s := range reference() {
+// TestDocumentedValuesAreValid checks that the documented example and default of every key are
+// accepted.
+func TestDocumentedValuesAreValid(t *testing.T) {
+	for _, s := range documentedSections() {
 		needed := ""
 		for _, k := range s.keys {
-			if k.needed {
+			if k.required {
 				needed += fmt.Sprintf("%s = %s\n", k.name, k.example)
 			}
 		}
 		for _, k := range s.keys {
-			for _, value := range []string{k.example, k.initial} {
+			for _, value := range []string{k.example, k.defaultValue} {
 				lines := needed
 				switch {
 				case value == "":
@@ -72,11 +73,11 @@ func TestExamples(t *testing.T) {
 					lines += "certificate = \"/c\"\nkey = \"/k\"\n"
 				case k.name == "filesystem":
 					lines += fmt.Sprintf("thin_pool = \"cairn\"\n%s = %s\n", k.name, value)
-				case !k.needed:
+				case !k.required:
 					lines += fmt.Sprintf("%s = %s\n", k.name, value)
 				}
 				if s.header != "" {
-					lines = fmt.Sprintf("data_dir = \"/d\"\n%s\n%s\n%s", s.before, strings.Replace(s.header, "NAME", "offsite", 1), lines)
+					lines = fmt.Sprintf("data_dir = \"/d\"\n%s\n%s\n%s", s.preamble, strings.Replace(s.header, "NAME", "offsite", 1), lines)
 				}
 				if _, err := ParseConfig([]byte(lines)); err != nil {
 					t.Errorf("%s = %s: %v\n%s", s.path(k), value, err, lines)
@@ -86,7 +87,7 @@ func TestExamples(t *testing.T) {
 	}
 }
 
-// TestExampleConfiguration: it is good as it is installed.
+// TestExampleConfiguration checks that the example file is valid as installed.
 func TestExampleConfiguration(t *testing.T) {
 	config, err := ParseConfig([]byte(ExampleConfiguration()))
 	if err != nil || config.DataDir != "/var/lib/cairn" || config.Listen != DefaultListen || len(config.Pools) > 0 || config.NFS != nil {

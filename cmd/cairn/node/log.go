@@ -22,9 +22,9 @@ func (l LogConfig) level() (slog.Level, error) {
 // NewLogger returns the logger that the configuration describes, with a fixed level.
 func (l LogConfig) NewLogger(out io.Writer) *slog.Logger { return l.newLogger(out, new(slog.LevelVar)) }
 
-// newLogger makes the logger that the configuration describes. Its level can be changed.
+// newLogger creates the configured logger. The caller can change its level through level.
 func (l LogConfig) newLogger(out io.Writer, level *slog.LevelVar) *slog.Logger {
-	initial, _ := l.level() // checked when the configuration was read
+	initial, _ := l.level() // Validated when the configuration was read.
 	level.Set(initial)
 	options := &slog.HandlerOptions{Level: level}
 	if l.Format == "json" {

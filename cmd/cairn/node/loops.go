@@ -15,22 +15,22 @@ import (
 	"github.com/cairn-storage/cairn/schedule"
 )
 
-// After these times one run of a loop counts as stalled.
+// A run of a background loop counts as stalled after these durations.
 const (
 	decisionLimit = 10 * time.Minute // loops that only read the state and propose commands
 	sweepLimit    = time.Hour
 	copyLimit     = 25 * time.Hour // loops that copy a share; one copy may take a day
 )
 
-// checkInterval is how often the node polls the parts that keep their own last error.
+// checkInterval is how often the node polls the components that store their own last error.
 const checkInterval = 5 * time.Second
 
-// observe returns a function that records the results of a loop.
-func (n *Node) observe(loop cairn.Loop) func(error) {
+// loopRecorder returns a function that records the results of a background loop.
+func (n *Node) loopRecorder(loop cairn.Loop) func(error) {
 	return func(err error) { n.loops.Record(cairn.LoopID{Loop: loop}, err) }
 }
 
-// backupLimit is how long a scheduled backup of a share may take.
+// backupLimit returns how long a scheduled backup of a share may take.
 func (n *Node) backupLimit(id string) time.Duration {
 	share := n.member.View().Share(cairn.ShareID(id))
 	if share == nil {
@@ -39,11 +39,12 @@ func (n *Node) backupLimit(id string) time.Duration {
 	return scheduleLimit(share.Backups.When, time.Now())
 }
 
-// scheduleLimit returns the time between the next two runs of a schedule, within bounds: a run that
-// takes longer makes the schedule miss one.
+// scheduleLimit returns the time limit for a scheduled run. It is the interval between the
+// schedule's next two runs, clamped to a range, because a longer run would make the schedule miss
+// one.
 func scheduleLimit(text string, now time.Time) time.Duration {
 	when, err := schedule.ParseWhen(text)
-	if err != nil { // the actor reports that
+	if err != nil { // The share actor reports an invalid schedule.
 		return copyLimit
 	}
 	next := when.Next(now)
@@ -63,14 +64,15 @@ func (n *Node) watchLoops(ctx context.Context) {
 	}
 	poll(cairn.LoopState, "", n.checkState)
 	poll(cairn.LoopAudit, "", func(context.Context) error { return n.audit.Err() })
-	for protocol, gate := range n.gates {
+	for protocol, gate := range n.fences {
 		poll(cairn.LoopFence, string(protocol), func(context.Context) error { return gate.Err() })
 	}
 	reporter := &loops.Reporter{Node: id.Node, Tracker: &n.loops, Cluster: n.member, Logger: n.logger, TimeoutScale: id.Patience}
 	reporter.Run(ctx)
 }
 
-// checkState returns why the node's copy of the replicated state is wrong, outdated or in danger.
+// checkState returns an error if the node's copy of the replicated state has diverged, lags behind,
+// or cannot be stored safely.
 func (n *Node) checkState(ctx context.Context) error {
 	if _, diverged := n.member.Machine().Divergence(); diverged {
 		return errors.New("its state differs from the leader's")

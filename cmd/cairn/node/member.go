@@ -19,40 +19,42 @@ import (
 	"github.com/cairn-storage/cairn/rpc/server"
 )
 
-// maxPatience makes a failover take minutes.
-const maxPatience = 60
+// maxTimeoutScale is the largest allowed timeout scale. At this value a failover takes minutes.
+const maxTimeoutScale = 60
 
-// InitCluster makes a new cluster with this machine as its first node, and returns the administrator's client
-// configuration. It works on the data directory alone; the server is started afterwards. On a directory that belongs to a
-// node it is cairn.ErrExists, unless that is what an earlier, interrupted run of the same init left there.
-func InitCluster(config Config, clusterName string, patience int) ([]byte, error) {
-	if patience < 1 || patience > maxPatience {
-		return nil, fmt.Errorf("patience %d: want 1 to %d: %w", patience, maxPatience, cairn.ErrInvalid)
+// InitCluster creates a cluster with this machine as its first node, and returns the
+// administrator's client configuration. It only writes the data directory; the server is started
+// afterwards. It returns cairn.ErrExists if the directory already belongs to a node, unless an
+// interrupted run of the same init created it.
+func InitCluster(config Config, clusterName string, timeoutScale int) ([]byte, error) {
+	if timeoutScale < 1 || timeoutScale > maxTimeoutScale {
+		return nil, fmt.Errorf("patience %d: want 1 to %d: %w", timeoutScale, maxTimeoutScale, cairn.ErrInvalid)
 	}
 	if config.Name == "" {
 		return nil, fmt.Errorf("name: is missing in the configuration; the first node needs one: %w", cairn.ErrInvalid)
 	}
 	_, err := cluster.Init(cluster.InitConfig{
-		DataDir: config.DataDir, NodeName: config.Name, ClusterName: clusterName, Hosts: config.Hosts(), Patience: patience,
+		DataDir: config.DataDir, NodeName: config.Name, ClusterName: clusterName, Hosts: config.Hosts(), Patience: timeoutScale,
 	})
-	if err != nil && !foundedBefore(config, clusterName, patience) {
+	if err != nil && !isInterruptedInit(config, clusterName, timeoutScale) {
 		return nil, err
 	}
 	return AdminConfig(config)
 }
 
-// foundedBefore reports whether the directory is one that the same init has made and no server has used.
-func foundedBefore(config Config, clusterName string, patience int) bool {
+// isInterruptedInit reports whether an init with the same parameters created the data directory and
+// no server has used it yet.
+func isInterruptedInit(config Config, clusterName string, timeoutScale int) bool {
 	id, err := cluster.LoadIdentity(config.DataDir)
-	if err != nil || id.Founder == nil || id.Name != config.Name || id.Cluster.Name != clusterName || id.Patience != patience {
+	if err != nil || id.Founder == nil || id.Name != config.Name || id.Cluster.Name != clusterName || id.Patience != timeoutScale {
 		return false
 	}
 	_, err = os.Lstat(filepath.Join(config.DataDir, "raft"))
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// Join makes this machine a member with a token that the cluster has given out. A join that was interrupted is repeated with
-// the same token.
+// Join adds this machine to a cluster, using a join token that the cluster issued. An interrupted
+// join can be retried with the same token.
 func Join(ctx context.Context, config Config, text string) error {
 	token, err := cluster.ParseToken(text)
 	if err != nil {
@@ -70,31 +72,33 @@ func Join(ctx context.Context, config Config, text string) error {
 	case loadErr != nil || id.Node != token.Node || id.Cluster.ID != token.Cluster:
 		return err
 	case id.Incarnation() < token.Incarnation:
-		return fmt.Errorf("data directory %s: is what node %s had before it was declared lost, and of no use any more; move it away, and join again: %w",
+		return fmt.Errorf("data directory %s: holds the obsolete state of node %s from before it was declared lost; move it away, and join again: %w",
 			config.DataDir, id.Name, cairn.ErrExists)
 	}
-	return nil // an earlier run was killed before it could say so
+	return nil // An earlier run joined, but was killed before it reported success.
 }
 
-// OpenRecovery opens the data directory of a node whose server is stopped, to go on without others.
+// OpenRecovery opens the data directory of a stopped server in order to recover from the loss of
+// other nodes.
 func OpenRecovery(config Config) (*cluster.Recovery, error) {
 	return cluster.NewRecovery(config.DataDir, slog.New(slog.DiscardHandler))
 }
 
-// FetchBackup has the server that runs here write a backup of the cluster's state.
+// FetchBackup requests a backup of the cluster's state from the local server.
 func FetchBackup(ctx context.Context, config Config) ([]byte, error) {
-	return cluster.FetchBackup(ctx, config.DataDir, config.advertised(config.Listen))
+	return cluster.FetchBackup(ctx, config.DataDir, config.advertisedAddress(config.Listen))
 }
 
-// Restore is how this machine begins a cluster with a backup, as one of its nodes; "" is the one that the configuration names.
+// Restore prepares to restore a cluster from a backup, with this machine as the node called name.
+// If name is empty, it uses the name in the configuration.
 func Restore(config Config, backup *cluster.Backup, name string, now time.Time) *cluster.Restore {
 	return &cluster.Restore{
 		Backup: backup, Node: cmp.Or(name, config.Name), DataDir: config.DataDir,
-		Advertise: config.advertised(config.Listen), Hosts: config.Hosts(), Now: now, Logger: slog.New(slog.DiscardHandler),
+		Advertise: config.advertisedAddress(config.Listen), Hosts: config.Hosts(), Now: now, Logger: slog.New(slog.DiscardHandler),
 	}
 }
 
-// Joined reports whether the data directory has an identity.
+// Joined reports whether the data directory contains a node identity.
 func Joined(config Config) (bool, error) {
 	_, err := cluster.LoadIdentity(config.DataDir)
 	if errors.Is(err, cairn.ErrNotFound) {
@@ -103,19 +107,20 @@ func Joined(config Config) (bool, error) {
 	return err == nil, err
 }
 
-// AdminConfig is the client configuration of the first administrator. Only the node that made the cluster has it.
+// AdminConfig returns the client configuration of the first administrator. Only the node that
+// created the cluster has it.
 func AdminConfig(config Config) ([]byte, error) {
 	admin, err := identity.LoadAdmin(config.DataDir)
 	if err != nil {
 		return nil, err
 	}
 	return client.Config{
-		Addresses: []string{config.advertised(config.Listen)},
+		Addresses: []string{config.advertisedAddress(config.Listen)},
 		CA:        admin.AuthorityPEM, Certificate: admin.CertificatePEM, Key: admin.KeyPEM,
 	}.TOML(), nil
 }
 
-// membership is the member as the API server sees it.
+// membership adapts the cluster member to server.Membership.
 type membership struct{ *cluster.Node }
 
 // Status implements server.Membership.

@@ -15,14 +15,14 @@ import (
 	"github.com/cairn-storage/cairn/drivers/webdav"
 )
 
-// sample is one number that is read when it is asked for.
+// sample is a metric whose value is read at scrape time.
 type sample struct {
 	desc *prometheus.Desc
 	kind prometheus.ValueType
 	read func() float64
 }
 
-// samples is a prometheus.Collector of numbers that other parts count anyway.
+// samples is a prometheus.Collector for values that other components already count.
 type samples []sample
 
 // Describe implements prometheus.Collector.
@@ -43,61 +43,62 @@ func newSample(kind prometheus.ValueType, name, help string, read func() float64
 	return sample{prometheus.NewDesc("cairn_"+name, help, nil, nil), kind, read}
 }
 
-func truth(b bool) float64 {
+func boolToFloat(b bool) float64 {
 	if b {
 		return 1
 	}
 	return 0
 }
 
-// newRegistry registers what the node can be watched by. The API server adds its own.
+// newRegistry creates a registry with the node's metrics. The API server adds its own.
 func newRegistry(n *Node, files *webdav.Exporter) *prometheus.Registry {
-	member, runtime, actor, door := n.member, n.runtime, n.actor, n.gateway
+	member, runtime, actor, gw := n.member, n.runtime, n.actor, n.gateway
 	gauge, counter := prometheus.GaugeValue, prometheus.CounterValue
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(
 		collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		samples{
-			newSample(gauge, "raft_leader", "1 on the node that leads.", func() float64 { return truth(member.IsLeader()) }),
-			newSample(gauge, "lease_valid", "1 while this node holds a lease.", func() float64 { return truth(member.LeaseValid()) }),
+			newSample(gauge, "raft_leader", "1 on the Raft leader.", func() float64 { return boolToFloat(member.IsLeader()) }),
+			newSample(gauge, "lease_valid", "1 while this node holds a lease.", func() float64 { return boolToFloat(member.LeaseValid()) }),
 			newSample(gauge, "lease_margin_seconds", "Shortest time that was left of this node's lease at a renewal in the last half minute; 0 if it was lost.",
 				func() float64 { return max(0, member.LeaseMargin().Seconds()) }),
 			newSample(counter, "failovers_total", "Shares and volumes that this node, as the leader, has failed over.", func() float64 { return float64(n.failover.Failovers()) }),
 			newSample(gauge, "state_index", "Last log entry that is part of the state.", func() float64 { return float64(member.View().Index()) }),
 			newSample(gauge, "state_diverged", "1 if the state differs from the leader's.", func() float64 {
 				_, diverged := member.Machine().Divergence()
-				return truth(diverged)
+				return boolToFloat(diverged)
 			}),
 			newSample(gauge, "actors_queued", "Actors that wait to run.", func() float64 { return float64(runtime.Stats().Queued) }),
-			newSample(gauge, "actors_running", "Passes that are running now.", func() float64 { return float64(runtime.Stats().Running) }),
-			newSample(gauge, "actors_slow", "Passes that have been running for a long time.", func() float64 { return float64(runtime.Stats().Slow) }),
-			newSample(counter, "actors_passes_total", "Passes that have ended.", func() float64 { return float64(runtime.Stats().Passes) }),
-			newSample(counter, "actors_failures_total", "Passes that ended with an error.", func() float64 { return float64(runtime.Stats().Failures) }),
-			newSample(counter, "actors_panics_total", "Passes that panicked.", func() float64 { return float64(runtime.Stats().Panics) }),
+			newSample(gauge, "actors_running", "Reconcile runs in progress.", func() float64 { return float64(runtime.Stats().Running) }),
+			newSample(gauge, "actors_slow", "Reconcile runs that have been in progress for a long time.", func() float64 { return float64(runtime.Stats().Slow) }),
+			newSample(counter, "actors_passes_total", "Reconcile runs that have finished.", func() float64 { return float64(runtime.Stats().Passes) }),
+			newSample(counter, "actors_failures_total", "Reconcile runs that failed.", func() float64 { return float64(runtime.Stats().Failures) }),
+			newSample(counter, "actors_panics_total", "Reconcile runs that panicked.", func() float64 { return float64(runtime.Stats().Panics) }),
 			newSample(gauge, "orphans", "Complete objects on the pools that belong to no share.", func() float64 { return float64(len(actor.Orphans())) }),
 			newSample(counter, "webdav_requests_total", "Requests for shares and snapshots.", func() float64 { return float64(files.Counters().Requests) }),
 			newSample(counter, "webdav_refused_total", "Requests answered with a status of 400 or more.", func() float64 { return float64(files.Counters().Refused) }),
 			newSample(counter, "webdav_received_bytes_total", "Bytes of request bodies.", func() float64 { return float64(files.Counters().BytesIn) }),
 			newSample(counter, "webdav_sent_bytes_total", "Bytes of response bodies.", func() float64 { return float64(files.Counters().BytesOut) }),
-			newSample(counter, "gateway_forwarded_total", "Requests that other nodes have answered.", func() float64 { return float64(door.Counters().Forwarded) }),
-			newSample(counter, "gateway_waited_total", "Requests that had to wait because no node served the share.", func() float64 { return float64(door.Counters().Waited) }),
-			newSample(counter, "gateway_refused_total", "Requests that no node served in time.", func() float64 { return float64(door.Counters().Refused) }),
-			newSample(counter, "gateway_lost_total", "Requests whose connection to another node broke before the answer.", func() float64 { return float64(door.Counters().Lost) }),
+			newSample(counter, "gateway_forwarded_total", "Requests that were forwarded to another node and got a response.", func() float64 { return float64(gw.Counters().Forwarded) }),
+			newSample(counter, "gateway_waited_total", "Requests that had to wait because no node served the share.", func() float64 { return float64(gw.Counters().Waited) }),
+			newSample(counter, "gateway_refused_total", "Requests that no node served in time.", func() float64 { return float64(gw.Counters().Refused) }),
+			newSample(counter, "gateway_lost_total", "Requests whose connection to another node broke before the response.", func() float64 { return float64(gw.Counters().Lost) }),
 		},
-		monitor.NewPools(n.watched()),
+		monitor.NewPools(n.monitorSource()),
 		loops.NewCollector(&n.loops),
 	)
 	return registry
 }
 
-// watched is what the collectors of storage ask.
-func (n *Node) watched() monitor.Node {
+// monitorSource returns the data sources for the storage metrics collectors.
+func (n *Node) monitorSource() monitor.Node {
 	return monitor.Node{
 		ID: n.member.Identity().Node, State: n.member, Leads: n.member.IsLeader, Free: n.free.Bytes, Usage: n.meter.Read,
 		Lags: func() map[cairn.ReplicaID]time.Duration {
 			lags := make(map[cairn.ReplicaID]time.Duration)
-			for _, state := range n.actor.SyncStates(context.Background(), nil) { // those that it knows
+			// nil selects all replicas that the actor knows.
+			for _, state := range n.actor.SyncStates(context.Background(), nil) {
 				if !state.AsOf.IsZero() {
 					lags[state.Replica] = max(0, time.Since(state.AsOf))
 				}

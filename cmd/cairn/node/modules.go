@@ -13,15 +13,15 @@ const modprobeTimeout = time.Minute
 
 // Modules returns the kernel modules that the configuration needs, sorted.
 func Modules(config Config) (names []string) {
-	of := map[string][]string{DriverZFS: {"zfs"}, DriverBtrfs: {"btrfs"}, DriverLVM: {"dm_mod", "dm_snapshot", "dm_thin_pool"}}
+	byDriver := map[string][]string{DriverZFS: {"zfs"}, DriverBtrfs: {"btrfs"}, DriverLVM: {"dm_mod", "dm_snapshot", "dm_thin_pool"}}
 	for _, pool := range config.Pools {
-		names = append(names, of[pool.Driver]...)
+		names = append(names, byDriver[pool.Driver]...)
 		if pool.LVM != nil && pool.LVM.FileSystem != "" {
 			names = append(names, pool.LVM.FileSystem)
 		}
 	}
 	if config.NFS != nil || config.SMB != nil || config.ISCSI != nil {
-		names = append(names, "nf_tables") // the packet filter fence
+		names = append(names, "nf_tables") // These exporters need the packet filter fence.
 	}
 	if config.NFS != nil && config.NFS.Server == NFSKernel {
 		names = append(names, "nfsd")
@@ -33,7 +33,7 @@ func Modules(config Config) (names []string) {
 	return slices.Compact(names)
 }
 
-// LoadModules loads the kernel modules that the configuration needs. One that is missing does not
+// LoadModules loads the kernel modules that the configuration needs. A missing module does not
 // prevent the others from being loaded.
 func LoadModules(ctx context.Context, config Config) error {
 	names := Modules(config)

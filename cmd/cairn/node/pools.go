@@ -15,11 +15,12 @@ import (
 	"github.com/cairn-storage/cairn/drivers/zfs"
 )
 
-// OpenPool opens a pool with one driver. A pool that was used before must be there: without its mark it is a disk that is not
-// mounted, and not a new pool. What it returns may be an io.Closer, which is then closed at the end.
+// OpenPool opens a pool with one driver. If used is true, the pool must already exist: a missing
+// ownership tag then means an unmounted disk, not a new pool. If the result is an io.Closer, the
+// node closes it at shutdown.
 type OpenPool func(ctx context.Context, id cairn.PoolID, config PoolConfig, used bool, logger *slog.Logger) (drivers.Pool, error)
 
-// Drivers are the pool drivers of this version, by the name that configurations use.
+// Drivers returns the pool drivers by their names in the configuration.
 func Drivers() map[string]OpenPool {
 	return map[string]OpenPool{DriverDir: openDir, DriverBtrfs: openBtrfs, DriverLVM: openLVM, DriverZFS: openZFS}
 }
@@ -42,7 +43,7 @@ func openZFS(ctx context.Context, id cairn.PoolID, config PoolConfig, used bool,
 func openLVM(ctx context.Context, id cairn.PoolID, config PoolConfig, used bool, logger *slog.Logger) (drivers.Pool, error) {
 	c := lvm.Config{
 		Group: config.LVM.VolumeGroup, ThinPool: config.LVM.ThinPool, Disks: config.LVM.Disks, PoolID: id, MustExist: used, Logger: logger,
-		FileSystem: config.LVM.FileSystem, Mounts: filepath.Join(mountPoints, string(id)),
+		FileSystem: config.LVM.FileSystem, Mounts: filepath.Join(shareMountRoot, string(id)),
 	}
 	switch {
 	case c.ThinPool == "":
@@ -53,9 +54,9 @@ func openLVM(ctx context.Context, id cairn.PoolID, config PoolConfig, used bool,
 	return lvm.Open(ctx, c)
 }
 
-// mountPoints is where the file systems of shares are mounted. It is not in the data directory: whoever copies or removes that does not mean
-// the users' files.
-const mountPoints = "/run/cairn/shares"
+// shareMountRoot is the directory under which the file systems of shares are mounted. It is outside
+// the data directory, so that copying or removing that directory does not affect users' files.
+const shareMountRoot = "/run/cairn/shares"
 
 func openBtrfs(ctx context.Context, id cairn.PoolID, config PoolConfig, used bool, logger *slog.Logger) (drivers.Pool, error) {
 	limit, err := config.maxBytes()
@@ -91,5 +92,5 @@ func openPools(ctx context.Context, node cairn.NodeID, config Config, known map[
 	return pools.Open(ctx, node, config.DataDir, configs, logger)
 }
 
-// PoolUsed is pools.Used.
+// PoolUsed calls [pools.Used].
 func PoolUsed(dataDir, name string) (used, own bool, err error) { return pools.Used(dataDir, name) }

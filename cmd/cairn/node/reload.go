@@ -7,61 +7,61 @@ import (
 	"strings"
 )
 
-// reloadable are the keys that a running server takes over. All others need a restart.
+// reloadable lists the keys that a running server applies on reload. All others need a restart.
 var reloadable = []string{
 	"log.level", "https.names", "https.certificate", "https.key", "zone", "labels", "pool.reserved_percent", "pool.over_subscription_percent",
 }
 
-// Reload takes over what of a new configuration a running server can, and reads its certificate files again. What it cannot take over it
-// names, in one line.
+// Reload applies the reloadable keys of a new configuration and rereads the certificate files. It
+// logs the changed keys that need a restart in one line.
 func (n *Node) Reload(next Config) {
-	own, err := next.HTTPS.Load()
+	customCert, err := next.HTTPS.Load()
 	if err != nil {
 		n.logger.Error("configuration was not reloaded; the server continues with the old one", "error", err)
 		return
 	}
 	before := n.live.Load()
-	var taken, left []string
+	var applied, needRestart []string
 	for _, key := range changedKeys("", reflect.ValueOf(*before), reflect.ValueOf(next)) {
 		if slices.Contains(reloadable, key) {
-			taken = append(taken, key)
+			applied = append(applied, key)
 		} else {
-			left = append(left, key)
+			needRestart = append(needRestart, key)
 		}
 	}
-	now := *before
-	now.Log.Level, now.Zone, now.Labels = next.Log.Level, next.Zone, next.Labels
-	now.HTTPS.Names, now.HTTPS.Certificate, now.HTTPS.Key = next.HTTPS.Names, next.HTTPS.Certificate, next.HTTPS.Key
-	now.Pools = slices.Clone(before.Pools)
-	for i := range now.Pools {
-		if p := next.pool(now.Pools[i].Name); p != nil {
-			now.Pools[i].ReservedPercent, now.Pools[i].OverSubscriptionPercent = p.ReservedPercent, p.OverSubscriptionPercent
+	merged := *before
+	merged.Log.Level, merged.Zone, merged.Labels = next.Log.Level, next.Zone, next.Labels
+	merged.HTTPS.Names, merged.HTTPS.Certificate, merged.HTTPS.Key = next.HTTPS.Names, next.HTTPS.Certificate, next.HTTPS.Key
+	merged.Pools = slices.Clone(before.Pools)
+	for i := range merged.Pools {
+		if p := next.findPool(merged.Pools[i].Name); p != nil {
+			merged.Pools[i].ReservedPercent, merged.Pools[i].OverSubscriptionPercent = p.ReservedPercent, p.OverSubscriptionPercent
 		}
 	}
-	n.live.Store(&now)
-	n.credentials.own.Store(own)
-	n.member.SetHosts(now.Hosts())
-	if level, err := now.Log.level(); err == nil && n.level != nil {
+	n.live.Store(&merged)
+	n.credentials.custom.Store(customCert)
+	n.member.SetHosts(merged.Hosts())
+	if level, err := merged.Log.level(); err == nil && n.level != nil {
 		n.level.Set(level)
 	}
-	n.tellAgain()
-	if len(left) > 0 {
-		n.logger.Warn("configuration was reloaded; some changes need a restart", "changed", strings.Join(taken, ", "), "need_restart", strings.Join(left, ", "))
+	n.requestAnnouncement()
+	if len(needRestart) > 0 {
+		n.logger.Warn("configuration was reloaded; some changes need a restart", "changed", strings.Join(applied, ", "), "need_restart", strings.Join(needRestart, ", "))
 		return
 	}
-	n.logger.Info("configuration and certificates were reloaded", "changed", strings.Join(taken, ", "))
+	n.logger.Info("configuration and certificates were reloaded", "changed", strings.Join(applied, ", "))
 }
 
-// tellAgain makes the node announce itself once more.
-func (n *Node) tellAgain() {
+// requestAnnouncement makes the node announce itself again.
+func (n *Node) requestAnnouncement() {
 	select {
-	case n.again <- struct{}{}:
-	default: // the next announcement tells of this, too
+	case n.reannounce <- struct{}{}:
+	default: // An announcement is already pending and will include this change.
 	}
 }
 
-// pool finds a pool by its name; nil if there is none.
-func (c *Config) pool(name string) *PoolConfig {
+// findPool returns the pool with the given name, or nil.
+func (c *Config) findPool(name string) *PoolConfig {
 	i := slices.IndexFunc(c.Pools, func(p PoolConfig) bool { return p.Name == name })
 	if i < 0 {
 		return nil
@@ -69,7 +69,7 @@ func (c *Config) pool(name string) *PoolConfig {
 	return &c.Pools[i]
 }
 
-// changedKeys lists the keys whose values differ, each once. Pools are told apart by their names.
+// changedKeys lists the keys whose values differ, each once. Pools are matched by name.
 func changedKeys(prefix string, a, b reflect.Value) (keys []string) {
 	if a.Kind() != reflect.Struct {
 		if reflect.DeepEqual(a.Interface(), b.Interface()) {
@@ -85,7 +85,7 @@ func changedKeys(prefix string, a, b reflect.Value) (keys []string) {
 		key := strings.TrimPrefix(fmt.Sprintf("%s.%s", prefix, a.Type().Field(i).Tag.Get("toml")), ".")
 		x, y := a.Field(i), b.Field(i)
 		if pools, ok := x.Interface().([]PoolConfig); ok {
-			keys = append(keys, changedPools(key, pools, y.Interface().([]PoolConfig))...)
+			keys = append(keys, changedPoolKeys(key, pools, y.Interface().([]PoolConfig))...)
 			continue
 		}
 		keys = append(keys, changedKeys(key, x, y)...)
@@ -93,7 +93,7 @@ func changedKeys(prefix string, a, b reflect.Value) (keys []string) {
 	return keys
 }
 
-func changedPools(key string, a, b []PoolConfig) (keys []string) {
+func changedPoolKeys(key string, a, b []PoolConfig) (keys []string) {
 	same := func(x, y PoolConfig) bool { return x.Name == y.Name }
 	if !slices.EqualFunc(a, b, same) {
 		return []string{key}

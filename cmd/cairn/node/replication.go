@@ -10,26 +10,27 @@ import (
 	"github.com/cairn-storage/cairn/replication"
 )
 
-// ReplicationConfig says how what this node sends to standbys on other nodes is sent.
+// ReplicationConfig configures how this node sends data to standbys on other nodes.
 type ReplicationConfig struct {
 	Rate        string `toml:"rate"`
 	Compression string `toml:"compression"`
 }
 
-// minRate is less than any network has; below it a standby would take a stream for one that has stalled.
+// minRate is the lowest allowed rate limit, slower than any real network. Below it, a standby would
+// consider the stream stalled.
 const minRate = 64 << 10
 
 func (c *ReplicationConfig) check() error {
-	_, err := c.rate()
+	_, err := c.rateLimit()
 	switch replication.Compression(c.Compression) {
 	case "", replication.CompressNone, replication.CompressZstd:
-		return at("replication.rate", err)
+		return withKey("replication.rate", err)
 	}
-	return at("replication.compression", fmt.Errorf("replication.compression %q: want %s or %s: %w", c.Compression, replication.CompressNone, replication.CompressZstd, cairn.ErrInvalid))
+	return withKey("replication.compression", fmt.Errorf("replication.compression %q: want %s or %s: %w", c.Compression, replication.CompressNone, replication.CompressZstd, cairn.ErrInvalid))
 }
 
-// rate is in bytes per second, 0 if nothing bounds it.
-func (c *ReplicationConfig) rate() (int64, error) {
+// rateLimit returns the limit in bytes per second, or 0 if there is none.
+func (c *ReplicationConfig) rateLimit() (int64, error) {
 	if c.Rate == "" {
 		return 0, nil
 	}
@@ -43,8 +44,8 @@ func (c *ReplicationConfig) rate() (int64, error) {
 	return rate, nil
 }
 
-// replicator is this node's part in replication. Its client and hints are there before the actor that uses them, and what
-// uses the actor after it.
+// replicator holds this node's replication components. The client and hints are created before the
+// replica actor, which uses them. The server and watcher use the actor and are created after it.
 type replicator struct {
 	connections *replication.Connections
 	client      *replication.Client
@@ -60,10 +61,11 @@ func newReplicator(member *cluster.Node) *replicator {
 	}
 }
 
-// feed makes the parts that serve other nodes, and listen to them.
-func (r *replicator) feed(config Config, member *cluster.Node, actor *replica.Actor, wake func(actors.Key)) {
+// initServerAndWatcher creates the server that sends snapshots to other nodes and the watcher that
+// receives their hints.
+func (r *replicator) initServerAndWatcher(config Config, member *cluster.Node, actor *replica.Actor, wake func(actors.Key)) {
 	self := member.Identity().Node
-	rate, _ := config.Replication.rate() // was checked when the configuration was read
+	rate, _ := config.Replication.rateLimit() // Validated when the configuration was read.
 	r.server = replication.NewServer(replication.ServerConfig{
 		Self: self, Viewer: member, Source: actor, Hints: r.hints, Caller: cluster.Caller, Driller: newDriller(config, member, actor, r, wake),
 		Rate: rate, Compression: replication.Compression(config.Replication.Compression),

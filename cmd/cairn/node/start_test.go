@@ -25,7 +25,8 @@ import (
 
 const withDataDir = "data_dir = \"/d\"\n"
 
-// TestConfigThatCannotStart: what a driver or the cluster would reject is rejected with the file.
+// TestConfigThatCannotStart checks that values that a driver or the cluster would reject at startup
+// are already rejected when the file is parsed.
 func TestConfigThatCannotStart(t *testing.T) {
 	const named = withDataDir + "listen = \"nas1:7450\"\n"
 	for name, tt := range map[string]struct{ config, want string }{
@@ -48,7 +49,8 @@ func TestConfigThatCannotStart(t *testing.T) {
 	}
 }
 
-// TestURLsMatchCertificate: clients are given a host that they can reach and the certificate has.
+// TestURLsMatchCertificate checks that clients are given a reachable host that the certificate
+// covers.
 func TestURLsMatchCertificate(t *testing.T) {
 	bound := &net.TCPAddr{IP: net.IPv4(10, 0, 0, 9), Port: 7452}
 	for name, tt := range map[string]struct{ config, http, nbd string }{
@@ -60,7 +62,7 @@ func TestURLsMatchCertificate(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if url, nbd := config.httpURL(bound), config.advertised(config.NBD.Listen); url != "https://"+tt.http+":7452" || nbd != tt.nbd+":9" {
+		if url, nbd := config.httpURL(bound), config.advertisedAddress(config.NBD.Listen); url != "https://"+tt.http+":7452" || nbd != tt.nbd+":9" {
 			t.Errorf("%s: clients are sent to %s and %s", name, url, nbd)
 		}
 		if hosts := config.Hosts(); !slices.Contains(hosts, tt.http) || !slices.Contains(hosts, tt.nbd) {
@@ -69,9 +71,9 @@ func TestURLsMatchCertificate(t *testing.T) {
 	}
 }
 
-type announcement struct{ atomic.Bool }
+type fakeAnnouncer struct{ atomic.Bool }
 
-func (a *announcement) Announced() bool { return a.Load() }
+func (a *fakeAnnouncer) Announced() bool { return a.Load() }
 
 func TestRetryWhenAnnounced(t *testing.T) {
 	for name, tt := range map[string]struct {
@@ -84,7 +86,7 @@ func TestRetryWhenAnnounced(t *testing.T) {
 		"no announcement": {cairn.ErrNotSupported, cairn.ErrNotSupported, time.Hour, announceTimeout},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			member, start := new(announcement), time.Now()
+			member, start := new(fakeAnnouncer), time.Now()
 			defer time.AfterFunc(tt.announce-time.Millisecond, func() { member.Store(true) }).Stop()
 			info := &grpc.UnaryServerInfo{FullMethod: "/cairn.v1.ShareService/CreateShare"}
 			_, err := retryWhenAnnounced(member)(t.Context(), nil, info, func(context.Context, any) (any, error) {
@@ -100,7 +102,8 @@ func TestRetryWhenAnnounced(t *testing.T) {
 	}
 }
 
-// TestJournalPriorities: lines have a priority if, and only if, they go to the journal.
+// TestJournalPriorities checks that log lines have a priority prefix if and only if they go to the
+// journal.
 func TestJournalPriorities(t *testing.T) {
 	for name, tt := range map[string]struct {
 		format     string

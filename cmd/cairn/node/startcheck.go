@@ -12,31 +12,32 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// checkStart runs the validation of the drivers and of the cluster, which would otherwise stop the
-// server during its start or after a reload. It does not inspect the machine: package doctor does.
+// checkStart runs the drivers' and the cluster's own validation early. Their errors would otherwise
+// stop the server at startup or after a reload. It does not inspect the machine: package doctor
+// does.
 func (c *Config) checkStart() []error {
-	found := []error{at("zone", fsm.CheckZone(c.Zone)), at("labels", errIn("labels", fsm.CheckLabels(c.Labels)))}
+	results := []error{withKey("zone", fsm.CheckZone(c.Zone)), withKey("labels", prefixError("labels", fsm.CheckLabels(c.Labels)))}
 	_, port, _ := net.SplitHostPort(c.Gossip)
 	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
-		found = append(found, at("gossip", fmt.Errorf("gossip %q: want a port number up to 65535: %w", c.Gossip, cairn.ErrInvalid)))
+		results = append(results, withKey("gossip", fmt.Errorf("gossip %q: want a port number up to 65535: %w", c.Gossip, cairn.ErrInvalid)))
 	}
 	for i, p := range c.Pools {
 		if p.ZFS != nil {
 			err := zfs.Config{Dataset: p.ZFS.Dataset, Prefix: p.ZFS.Prefix, CreateOptions: p.ZFS.Create}.Validate()
-			found = append(found, at(fmt.Sprintf("pool[%d]", i), errIn(fmt.Sprintf("pool %q", p.Name), err)))
+			results = append(results, withKey(fmt.Sprintf("pool[%d]", i), prefixError(fmt.Sprintf("pool %q", p.Name), err)))
 		}
 	}
 	if c.NFS != nil {
-		found = append(found, at("nfs", c.NFS.checkStart(*c)))
+		results = append(results, withKey("nfs", c.NFS.checkStart(*c)))
 	}
 	if c.SMB != nil {
 		_, err := c.SMB.serviceAddresses(*c)
-		found = append(found, at("smb", err))
+		results = append(results, withKey("smb", err))
 	}
 	if c.ISCSI != nil {
-		found = append(found, at("iscsi", errIn("iscsi", c.ISCSI.checkStart(*c))))
+		results = append(results, withKey("iscsi", prefixError("iscsi", c.ISCSI.checkStart(*c))))
 	}
-	return found
+	return results
 }
 
 func (c *NFSConfig) checkStart(config Config) (err error) {
@@ -56,10 +57,11 @@ func (c *ISCSIConfig) checkStart(config Config) error {
 	return tgtConfig(config.DataDir, portals, nil).Validate()
 }
 
-// Port is a TCP address with the key of the configuration that sets it.
+// Port is a TCP address and the configuration key that sets it.
 type Port struct{ Key, Address string }
 
-// ProtocolPorts returns where the child processes of a server listen: Samba, Ganesha and tgtd.
+// ProtocolPorts returns the listen addresses of the server's child processes: Samba, Ganesha and
+// tgtd.
 func ProtocolPorts(config Config) (ports []Port) {
 	if config.SMB != nil {
 		ports = append(ports, Port{"smb.port", fmt.Sprintf(":%d", config.SMB.port())})
@@ -68,7 +70,7 @@ func ProtocolPorts(config Config) (ports []Port) {
 		ports = append(ports, Port{"nfs.port", fmt.Sprintf(":%d", cmp.Or(c.Port, ganesha.DefaultConfig().Port))})
 	}
 	if c := config.ISCSI; c != nil && c.Server == ISCSITgt {
-		listen, _ := c.listen() // checked when the configuration was read
+		listen, _ := c.listenAddresses() // Validated when the configuration was read.
 		for _, address := range listen {
 			ports = append(ports, Port{"iscsi.listen", address.String()})
 		}

@@ -13,8 +13,9 @@ import (
 	"time"
 )
 
-// Run runs a server until the context ends or it cannot go on. It logs to out, and reads its configuration anew, by read, whenever hangups
-// receives. The supervisor hears when it serves, that it lives, and that it ends.
+// Run runs a server until ctx is cancelled or a fatal error occurs. It logs to out. On each signal
+// from hangups it calls read and reloads the configuration. It sends readiness, watchdog and stop
+// notifications to the supervisor.
 func Run(ctx context.Context, config Config, drivers map[string]OpenPool, out io.Writer, hangups <-chan os.Signal, read func() (Config, error), supervisor Supervisor) error {
 	defer runtime.KeepAlive(make([]byte, ballast))
 	level := new(slog.LevelVar)
@@ -25,21 +26,21 @@ func Run(ctx context.Context, config Config, drivers map[string]OpenPool, out io
 	}
 	n.level = level
 	ctx, cancel := context.WithCancel(ctx)
-	var beside sync.WaitGroup
-	defer beside.Wait()
+	var background sync.WaitGroup
+	defer background.Wait()
 	defer cancel()
-	beside.Go(func() {
+	background.Go(func() {
 		awaitAnnounced(ctx, n.member)
 		if ctx.Err() != nil {
 			return
 		}
-		if err := supervisor.tell("READY=1"); err != nil {
-			n.logger.Warn("cannot tell the supervisor that the server is ready", "error", err)
+		if err := supervisor.notify("READY=1"); err != nil {
+			n.logger.Warn("cannot notify the supervisor that the server is ready", "error", err)
 		}
 	})
-	beside.Go(func() { supervisor.keep(ctx, func() { n.member.View() }) })
-	context.AfterFunc(ctx, func() { _ = supervisor.tell("STOPPING=1") })
-	beside.Go(func() {
+	background.Go(func() { supervisor.runWatchdog(ctx, func() { n.member.View() }) })
+	context.AfterFunc(ctx, func() { _ = supervisor.notify("STOPPING=1") })
+	background.Go(func() {
 		for {
 			select {
 			case <-hangups:
@@ -57,19 +58,22 @@ func Run(ctx context.Context, config Config, drivers map[string]OpenPool, out io
 	return n.Serve(ctx)
 }
 
-// ballast is memory that is never touched, but counts for the garbage collector. Without it a server with a small state collects many times
-// a second, which takes 14 % of a busy leader's time and 24 % of a follower's.
+// ballast is the size of an unused allocation that makes the garbage collector run less often.
+// Without it, a server with a small state collects many times a second, which takes 14% of a busy
+// leader's time and 24% of a follower's.
 const ballast = 32 << 20
 
-// Supervisor is who started the server and wants to know how it is, in the words of sd_notify(3). The zero value is nobody.
+// Supervisor is the service manager that started the server and receives sd_notify(3) messages. The
+// zero value means that there is none.
 type Supervisor struct {
-	Socket   string        // where it is told; "" is nowhere
-	Watchdog time.Duration // it kills a server that has said nothing for so long; 0 is never
+	Socket   string        // path of the notification socket; "" disables notifications
+	Watchdog time.Duration // the supervisor kills a server that is silent for this long; 0 disables it
 
 	journalStream string // device and inode of the connection to the journal, as "8:1234"
 }
 
-// SupervisorOf reads what systemd tells a service by its environment.
+// SupervisorFromEnv reads the supervisor's settings from the environment variables that systemd
+// sets.
 func SupervisorOf(getenv func(string) string) Supervisor {
 	s := Supervisor{Socket: getenv("NOTIFY_SOCKET"), journalStream: getenv("JOURNAL_STREAM")}
 	micros, err := strconv.ParseInt(getenv("WATCHDOG_USEC"), 10, 64)
@@ -79,7 +83,7 @@ func SupervisorOf(getenv func(string) string) Supervisor {
 	return s
 }
 
-func (s Supervisor) tell(state string) error {
+func (s Supervisor) notify(state string) error {
 	if s.Socket == "" {
 		return nil
 	}
@@ -97,17 +101,18 @@ func (s Supervisor) tell(state string) error {
 	return nil
 }
 
-// keep tells the supervisor that the server lives, until the context ends. alive returns if it does, and must wait for no disk and no other
-// node: a restart mends neither.
-func (s Supervisor) keep(ctx context.Context, alive func()) {
+// runWatchdog sends watchdog notifications until ctx is cancelled. Before each one it calls probe,
+// which blocks if the server hangs. probe must not wait for a disk or another node, because a
+// restart would fix neither.
+func (s Supervisor) runWatchdog(ctx context.Context, probe func()) {
 	if s.Watchdog <= 0 {
 		return
 	}
 	ticker := time.NewTicker(s.Watchdog / 3)
 	defer ticker.Stop()
 	for {
-		alive()
-		_ = s.tell("WATCHDOG=1") // the next one may get through
+		probe()
+		_ = s.notify("WATCHDOG=1") // On failure, the next notification may succeed.
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():

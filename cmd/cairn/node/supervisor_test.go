@@ -10,15 +10,16 @@ import (
 	"time"
 )
 
-// TestSupervisor: it hears of a server that lives, and nothing more of one that hangs.
-func TestSupervisor(t *testing.T) {
+// TestSupervisorWatchdog checks that watchdog notifications are sent while the server responds, and
+// stop when it hangs.
+func TestSupervisorWatchdog(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "notify")
 	listener, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer listener.Close()
-	heard := func() string {
+	receive := func() string {
 		if err := listener.SetReadDeadline(time.Now().Add(10 * time.Second)); err != nil {
 			t.Fatal(err)
 		}
@@ -32,38 +33,38 @@ func TestSupervisor(t *testing.T) {
 	env := map[string]string{"NOTIFY_SOCKET": socket, "WATCHDOG_USEC": "30000", "WATCHDOG_PID": strconv.Itoa(os.Getpid())}
 	s := SupervisorOf(func(name string) string { return env[name] })
 	ctx, cancel := context.WithCancel(t.Context())
-	ended, lives := make(chan struct{}), make(chan struct{}, 3)
+	ended, probes := make(chan struct{}), make(chan struct{}, 3)
 	for range 3 {
-		lives <- struct{}{}
+		probes <- struct{}{}
 	}
 	go func() {
 		defer close(ended)
-		s.keep(ctx, func() {
+		s.runWatchdog(ctx, func() {
 			select {
-			case <-lives:
-			case <-ctx.Done(): // it hangs until the test ends
+			case <-probes:
+			case <-ctx.Done(): // Simulate a hang until the test ends.
 			}
 		})
 	}()
 	for range 3 {
-		if text := heard(); text != "WATCHDOG=1" {
-			t.Errorf("heard %q", text)
+		if text := receive(); text != "WATCHDOG=1" {
+			t.Errorf("received %q", text)
 		}
 	}
-	if err := s.tell("READY=1"); err != nil {
+	if err := s.notify("READY=1"); err != nil {
 		t.Error(err)
 	}
-	if text := heard(); text != "READY=1" {
-		t.Errorf("heard %q of a server that hangs", text)
+	if text := receive(); text != "READY=1" {
+		t.Errorf("received %q from a hung server", text)
 	}
 	cancel()
 	<-ended
 
-	env["WATCHDOG_PID"] = "1" // that of a parent
+	env["WATCHDOG_PID"] = "1" // The watchdog belongs to a parent process.
 	if s := SupervisorOf(func(name string) string { return env[name] }); s.Watchdog != 0 {
 		t.Errorf("the watchdog of another process is taken for ours: %v", s.Watchdog)
 	}
-	if err := (Supervisor{}).tell("READY=1"); err != nil {
+	if err := (Supervisor{}).notify("READY=1"); err != nil {
 		t.Errorf("without a supervisor: %v", err)
 	}
 }

@@ -12,10 +12,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/version"
 )
 
-// versionTimeout is for one tool to tell its version.
+// versionTimeout limits the version query of one tool.
 const versionTimeout = 5 * time.Second
 
-// Tools are the storage tools that the configuration needs.
+// Tools returns the storage tools that the configuration needs.
 func Tools(config Config) []version.Tool {
 	var tools []version.Tool
 	uses := func(driver string) bool {
@@ -48,7 +48,8 @@ func Tools(config Config) []version.Tool {
 	return append(tools, version.NFTables())
 }
 
-// logVersions tells the operator which storage tools the node has. One that Cairn was not tested with is used all the same.
+// logVersions logs the version of each storage tool. An untested version causes a warning, but is
+// still used.
 func logVersions(ctx context.Context, tools []version.Tool, run tool.Runner, logger *slog.Logger) {
 	for _, one := range tools {
 		ctx, cancel := context.WithTimeout(ctx, versionTimeout)
@@ -56,7 +57,7 @@ func logVersions(ctx context.Context, tools []version.Tool, run tool.Runner, log
 		cancel()
 		switch note := one.Note(found); {
 		case err != nil:
-			logger.Warn("storage tool has no version", "tool", one.Name, "error", err)
+			logger.Warn("cannot determine the version of a storage tool", "tool", one.Name, "error", err)
 		case note != "":
 			logger.Warn("storage tool was not tested with Cairn", "tool", one.Name, "version", found, "tested", one.Tested, "note", note)
 		default:

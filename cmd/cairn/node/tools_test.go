@@ -12,11 +12,11 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// machine has tools of these versions, and lacks all others.
-type machine map[string]string
+// fakeRunner maps each installed tool to its version output.
+type fakeRunner map[string]string
 
 // Run implements tool.Runner.
-func (m machine) Run(_ context.Context, c tool.Cmd) (tool.Result, error) {
+func (m fakeRunner) Run(_ context.Context, c tool.Cmd) (tool.Result, error) {
 	if text, ok := m[c.Name]; ok {
 		return tool.Result{Stdout: []byte(text)}, nil
 	}
@@ -26,11 +26,11 @@ func (m machine) Run(_ context.Context, c tool.Cmd) (tool.Result, error) {
 func TestLogVersions(t *testing.T) {
 	config := Config{ClientsConfig: ClientsConfig{NFS: &NFSConfig{Server: NFSGanesha}}, Pools: []PoolConfig{{Driver: DriverZFS}, {Driver: DriverZFS}, {Driver: "dir"}}}
 	var out bytes.Buffer
-	has := machine{"ganesha.nfsd": "NFS-Ganesha Release = V9.16", "zfs": "zfs-2.1.11-1\nzfs-kmod-2.1.11-1\n"}
-	logVersions(t.Context(), Tools(config), has, slog.New(slog.NewTextHandler(&out, nil)))
+	runner := fakeRunner{"ganesha.nfsd": "NFS-Ganesha Release = V9.16", "zfs": "zfs-2.1.11-1\nzfs-kmod-2.1.11-1\n"}
+	logVersions(t.Context(), Tools(config), runner, slog.New(slog.NewTextHandler(&out, nil)))
 	lines := strings.Split(strings.TrimSpace(out.String()), "\n")
 	want := []string{"level=INFO OpenZFS version=2.1.11", "level=WARN NFS-Ganesha version=9.16 newer", "level=WARN nftables not installed"}
-	fits := func(line, words string) int {
+	compareLine := func(line, words string) int {
 		for _, word := range strings.Fields(words) {
 			if !strings.Contains(line, word) {
 				return 1
@@ -38,7 +38,7 @@ func TestLogVersions(t *testing.T) {
 		}
 		return 0
 	}
-	if slices.CompareFunc(lines, want, fits) != 0 {
+	if slices.CompareFunc(lines, want, compareLine) != 0 {
 		t.Errorf("log:\n%s\nwant lines with %q", out.String(), want)
 	}
 }

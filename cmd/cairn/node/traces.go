@@ -11,8 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/tracing"
 )
 
-// checkTraces does not repeat the URL, which may have a token in it: errors are logged.
-func checkTraces(text string) error {
+// checkTracesURL validates log.traces. Errors are logged, so they omit the URL, which may contain a
+// token.
+func checkTracesURL(text string) error {
 	u, err := url.Parse(text)
 	switch {
 	case text == "":
@@ -25,16 +26,16 @@ func checkTraces(text string) error {
 	return nil
 }
 
-// openTraces returns nil if nobody wants traces.
-func openTraces(ctx context.Context, n *Node) (*tracing.Tracer, error) {
+// openTracer creates the tracer. It returns nil if tracing is disabled.
+func openTracer(ctx context.Context, n *Node) (*tracing.Tracer, error) {
 	if n.config.Log.Traces == "" {
 		return nil, nil
 	}
 	version, commit := program.Version()
-	return tracing.NewObserved(ctx, tracing.Config{URL: n.config.Log.Traces, Node: n.member.Identity().Name, Version: cmp.Or(version, commit), Logger: n.logger}, n.observe(cairn.LoopTraces))
+	return tracing.NewObserved(ctx, tracing.Config{URL: n.config.Log.Traces, Node: n.member.Identity().Name, Version: cmp.Or(version, commit), Logger: n.logger}, n.loopRecorder(cairn.LoopTraces))
 }
 
-// shareOfReplica is "" for a replica that is gone.
+// shareOfReplica returns the ID of a replica's share, or "" if the replica no longer exists.
 func (n *Node) shareOfReplica(id string) cairn.ShareID {
 	if row := n.member.View().Replica(cairn.ReplicaID(id)); row != nil {
 		return row.Share

@@ -14,11 +14,11 @@ import (
 	"github.com/cairn-storage/cairn/usage"
 )
 
-// gauges measure the node's pools now and then.
+// gauges holds the components that periodically measure the node's pools.
 type gauges struct {
-	free  *pools.FreeSpace
-	meter *usage.Meter
-	past  history.Recorder
+	free    *pools.FreeSpace
+	meter   *usage.Meter
+	history history.Recorder
 }
 
 func (g *gauges) run(ctx context.Context) {
@@ -28,7 +28,7 @@ func (g *gauges) run(ctx context.Context) {
 	running.Wait()
 }
 
-// newMeter makes a meter that counts the snapshots of users, and not the sync points of replication.
+// newMeter creates a usage meter that counts user snapshots, but not replication sync points.
 func newMeter(local pools.Set, state interface{ View() *fsm.View }, tracker *loops.Tracker, logger *slog.Logger) *usage.Meter {
 	m := &usage.Meter{
 		Pools:  make(map[cairn.PoolID]func() drivers.Pool),

@@ -21,12 +21,12 @@ import (
 	"github.com/cairn-storage/cairn/webhook"
 )
 
-// minSecret is what https://www.standardwebhooks.com asks for, in bytes.
-const minSecret = 24
+// minSecretBytes is the minimum secret length that https://www.standardwebhooks.com requires.
+const minSecretBytes = 24
 
-const newSecret = "`echo whsec_$(head -c 32 /dev/urandom | base64)` prints one for a new file"
+const newSecretHint = "`echo whsec_$(head -c 32 /dev/urandom | base64)` prints one for a new file"
 
-// WebhookConfig is a URL that hears of events.
+// WebhookConfig configures a URL that receives events.
 type WebhookConfig struct {
 	URL        string   `toml:"url"`
 	SecretFile string   `toml:"secret_file"`
@@ -35,7 +35,7 @@ type WebhookConfig struct {
 
 func (c *WebhookConfig) check(name string) error {
 	u, err := url.Parse(c.URL)
-	switch { // errors do not repeat the URL, which may have a token in it: they are logged
+	switch { // Errors are logged, so they omit the URL, which may contain a token.
 	case err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Hostname() == "":
 		return fmt.Errorf("webhook.%s: url: want https:// and a host, such as https://hooks.example.com/cairn: %w", name, cairn.ErrInvalid)
 	case !filepath.IsAbs(c.SecretFile):
@@ -49,24 +49,24 @@ func (c *WebhookConfig) check(name string) error {
 	return cairn.CheckName("webhook", name)
 }
 
-// Secret reads the file.
+// Secret reads and validates the signing secret in SecretFile.
 func (c *WebhookConfig) Secret() (string, error) {
 	data, err := os.ReadFile(c.SecretFile)
 	if err == nil {
 		data, err = client.DecodeText(data)
 	}
 	if err != nil {
-		return "", fmt.Errorf("secret_file: %w; %s", err, newSecret)
+		return "", fmt.Errorf("secret_file: %w; %s", err, newSecretHint)
 	}
 	secret := strings.TrimSpace(string(data))
 	encoded, found := strings.CutPrefix(secret, "whsec_")
-	if key, err := base64.StdEncoding.DecodeString(encoded); !found || err != nil || len(key) < minSecret {
-		return "", fmt.Errorf("secret_file %s: want whsec_ and at least %d bytes in base64; %s: %w", c.SecretFile, minSecret, newSecret, cairn.ErrInvalid)
+	if key, err := base64.StdEncoding.DecodeString(encoded); !found || err != nil || len(key) < minSecretBytes {
+		return "", fmt.Errorf("secret_file %s: want whsec_ and at least %d bytes in base64; %s: %w", c.SecretFile, minSecretBytes, newSecretHint, cairn.ErrInvalid)
 	}
 	return secret, nil
 }
 
-// openWebhooks makes what posts events, without starting it.
+// openWebhooks creates a sender for each configured webhook, without starting it.
 func openWebhooks(n *Node) (all []*webhook.Sender, err error) {
 	for name, config := range n.config.Webhooks {
 		secret, err := config.Secret()
@@ -90,8 +90,9 @@ func openWebhooks(n *Node) (all []*webhook.Sender, err error) {
 	return all, nil
 }
 
-// post has a webhook send events from when the node knows what has happened while it was stopped.
-func (n *Node) post(ctx context.Context, hook *webhook.Sender) {
+// runWebhook starts a webhook's sender once the node has caught up with the events that happened
+// while it was stopped.
+func (n *Node) runWebhook(ctx context.Context, hook *webhook.Sender) {
 	replica.CatchUp(ctx, n.member, announceInterval)
 	defer n.member.Machine().Subscribe(func([]fsm.Change) { hook.Wake() })()
 	hook.Run(ctx)

@@ -17,17 +17,17 @@ import (
 // maxScrapes bounds concurrent requests for /metrics: each builds all series in memory.
 const maxScrapes = 16
 
-// MetricsConfig says who may read /metrics.
+// MetricsConfig restricts access to /metrics.
 type MetricsConfig struct {
 	Allow []string `toml:"allow"`
 }
 
-// networks are those of Allow; an address is a network of its own.
-func (c *MetricsConfig) networks() ([]netip.Prefix, error) {
+// allowedNetworks parses Allow. A single address becomes a network with only that address.
+func (c *MetricsConfig) allowedNetworks() ([]netip.Prefix, error) {
 	var all []netip.Prefix
 	for _, text := range c.Allow {
 		network, err := netip.ParsePrefix(text)
-		if address, notOne := netip.ParseAddr(text); notOne == nil {
+		if address, addrErr := netip.ParseAddr(text); addrErr == nil {
 			network, err = netip.PrefixFrom(address, address.BitLen()), nil
 		}
 		if err != nil {
@@ -38,17 +38,18 @@ func (c *MetricsConfig) networks() ([]netip.Prefix, error) {
 	return all, nil
 }
 
-// metrics answers Prometheus. The names of users' shares are for those who may know them: clients from an allowed network, and users of the
-// whole cluster. Others see the rest, as in the first release, unless networks are configured.
-func (n *Node) metrics(registry *prometheus.Registry) http.Handler {
-	networks, _ := n.config.Metrics.networks() // was checked when the configuration was read
+// metricsHandler serves /metrics. Only clients from an allowed network and cluster-wide users get
+// the series that name shares. Other clients get the remaining series, or are rejected if
+// metrics.allow is set.
+func (n *Node) metricsHandler(registry *prometheus.Registry) http.Handler {
+	networks, _ := n.config.Metrics.allowedNetworks() // Validated when the configuration was read.
 	shares := prometheus.NewRegistry()
-	shares.MustRegister(monitor.NewShares(n.watched()), monitor.NewConditions(n.watched()))
+	shares.MustRegister(monitor.NewShares(n.monitorSource()), monitor.NewConditions(n.monitorSource()))
 	everything := promhttp.HandlerFor(prometheus.Gatherers{registry, shares}, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError, MaxRequestsInFlight: maxScrapes})
 	common := promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
-		case comesFrom(networks, r.RemoteAddr) || n.seesAll(r.TLS):
+		case isInNetworks(networks, r.RemoteAddr) || n.isClusterWideUser(r.TLS):
 			everything.ServeHTTP(w, r)
 		case len(networks) > 0:
 			http.Error(w, "metrics.allow in this node's configuration does not include your address, and you sent no certificate of a user without a project", http.StatusForbidden)
@@ -58,16 +59,17 @@ func (n *Node) metrics(registry *prometheus.Registry) http.Handler {
 	})
 }
 
-func comesFrom(networks []netip.Prefix, remote string) bool {
+func isInNetworks(networks []netip.Prefix, remote string) bool {
 	client, err := netip.ParseAddrPort(remote)
 	return err == nil && slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Contains(client.Addr().Unmap()) })
 }
 
-// seesAll reports whether the client has the certificate of a user who is bound to no project.
-func (n *Node) seesAll(state *tls.ConnectionState) bool {
+// isClusterWideUser reports whether the client presented the certificate of a user who is not
+// restricted to a project.
+func (n *Node) isClusterWideUser(state *tls.ConnectionState) bool {
 	if state == nil || len(state.PeerCertificates) == 0 {
 		return false
 	}
-	user := userOf(n.member.View(), state)
+	user := userForCertificate(n.member.View(), state)
 	return user != nil && user.Project == ""
 }

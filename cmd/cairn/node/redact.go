@@ -8,9 +8,9 @@ import (
 	"strings"
 )
 
-// disclosed are the keys whose values helpers outside may see. Of others they only learn that they are set: those name files with secrets, or
-// are free text.
-var disclosed = []string{
+// publicKeys lists the configuration keys whose values may be shared with outside support staff.
+// The other keys name secret files or contain free text, so their values are redacted.
+var publicKeys = []string{
 	"data_dir", "name", "listen", "gossip", "http", "advertise", "seeds", "zone",
 	"pool.name", "pool.driver", "pool.path", "pool.max_size", "pool.reserved_percent", "pool.over_subscription_percent",
 	"pool.zfs.dataset", "pool.zfs.prefix", "pool.zfs.thick", "pool.lvm.volume_group", "pool.lvm.thin_pool", "pool.lvm.disks", "pool.lvm.filesystem",
@@ -19,15 +19,17 @@ var disclosed = []string{
 	"https.url", "https.names", "gateway.wait", "metrics.allow", "replication.rate", "replication.compression", "log.level", "log.format",
 }
 
-// Disclose lists what is set in a configuration that was checked, one key per line, without anything secret.
+// RedactedString lists the keys that are set in a validated configuration, one per line. It omits
+// values that may be secret.
 func (c Config) Disclose() string {
 	var out strings.Builder
-	disclose(&out, "", "", reflect.ValueOf(c))
+	writeRedacted(&out, "", "", reflect.ValueOf(c))
 	return out.String()
 }
 
-// disclose writes the keys below path. shown is the path with the numbers of pools.
-func disclose(out *strings.Builder, path, shown string, v reflect.Value) {
+// writeRedacted writes the keys below path. displayPath is the same path with pool indexes, such as
+// pool[0].name.
+func writeRedacted(out *strings.Builder, path, displayPath string, v reflect.Value) {
 	if v.IsZero() {
 		return
 	}
@@ -38,22 +40,22 @@ func disclose(out *strings.Builder, path, shown string, v reflect.Value) {
 	case v.Kind() == reflect.Struct:
 		for i := range v.NumField() {
 			if key := v.Type().Field(i).Tag.Get("toml"); key != "" {
-				disclose(out, strings.TrimPrefix(path+"."+key, "."), strings.TrimPrefix(shown+"."+key, "."), v.Field(i))
+				writeRedacted(out, strings.TrimPrefix(path+"."+key, "."), strings.TrimPrefix(displayPath+"."+key, "."), v.Field(i))
 			} else {
-				disclose(out, path, shown, v.Field(i)) // embedded
+				writeRedacted(out, path, displayPath, v.Field(i)) // An embedded struct adds nothing to the path.
 			}
 		}
 	case v.Kind() == reflect.Slice && v.Type().Elem().Kind() == reflect.Struct:
 		for i := range v.Len() {
-			disclose(out, path, fmt.Sprintf("%s[%d]", shown, i), v.Index(i))
+			writeRedacted(out, path, fmt.Sprintf("%s[%d]", displayPath, i), v.Index(i))
 		}
-	case !slices.Contains(disclosed, path):
-		fmt.Fprintf(out, "%s is set\n", shown)
+	case !slices.Contains(publicKeys, path):
+		fmt.Fprintf(out, "%s is set\n", displayPath)
 	default:
 		value, err := json.Marshal(v.Interface())
 		if err != nil {
-			value = []byte("?") // no type of Config
+			value = []byte("?") // Unreachable: every type in Config can be marshaled.
 		}
-		fmt.Fprintf(out, "%s = %s\n", shown, value)
+		fmt.Fprintf(out, "%s = %s\n", displayPath, value)
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/cairn-storage/cairn/gateway"
 )
 
-// NBDConfig says how the node serves volumes over NBD. Without it, it does not.
+// NBDConfig configures NBD exports of volumes. NBD is disabled if the section is absent.
 type NBDConfig struct {
 	Listen string `toml:"listen"`
 	Plain  bool   `toml:"plain"`
@@ -26,34 +26,35 @@ func (c *NBDConfig) check() error {
 	if c.Listen == "" {
 		return fmt.Errorf("nbd.listen: is missing; set it to an address such as 0.0.0.0:10809: %w", cairn.ErrInvalid)
 	}
-	return at("nbd.listen", checkAddress("nbd.listen", c.Listen))
+	return withKey("nbd.listen", checkAddress("nbd.listen", c.Listen))
 }
 
-// volumeServer is the exporter for volumes with its port.
+// volumeServer is the NBD exporter with its listener.
 type volumeServer struct {
 	*nbd.Exporter
-	port net.Listener
+	listener net.Listener
 }
 
-// Close gives back the port, also of a server that has not served.
+// Close closes the listener, even if the server was never started.
 func (s *volumeServer) Close() error {
-	if err := s.port.Close(); !errors.Is(err, net.ErrClosed) {
+	if err := s.listener.Close(); !errors.Is(err, net.ErrClosed) {
 		return err
 	}
 	return nil
 }
 
-// openNBD binds the port and makes the exporter. Hosts see the same certificate there as on the HTTP port.
-func openNBD(config Config, member *cluster.Node, own *credentials, guard drivers.Guard, logger *slog.Logger) (_ *volumeServer, err error) {
-	host, text, _ := net.SplitHostPort(config.advertised(config.NBD.Listen))
+// openNBD binds the NBD port and creates the exporter. It presents the same certificate as the HTTP
+// port.
+func openNBD(config Config, member *cluster.Node, certs *certSelector, guard drivers.Guard, logger *slog.Logger) (_ *volumeServer, err error) {
+	host, text, _ := net.SplitHostPort(config.advertisedAddress(config.NBD.Listen))
 	port, err := net.LookupPort("tcp", text)
 	if err != nil {
-		return nil, at("nbd.listen", fmt.Errorf("nbd.listen %q: %w", config.NBD.Listen, err))
+		return nil, withKey("nbd.listen", fmt.Errorf("nbd.listen %q: %w", config.NBD.Listen, err))
 	}
 	id := member.Identity()
-	// nbd-client, of Linux, knows no newer TLS than 1.2.
+	// Linux's nbd-client supports nothing newer than TLS 1.2.
 	exporter, err := nbd.New(nbd.Config{
-		Host: host, Port: port, TLS: clientTLS(id, own, tls.VersionTLS12), Plain: config.NBD.Plain, Guard: guard, Logger: logger,
+		Host: host, Port: port, TLS: tlsConfigForClients(id, certs, tls.VersionTLS12), Plain: config.NBD.Plain, Guard: guard, Logger: logger,
 		Forwarding: nbdForwarding(config, member),
 	})
 	if err != nil {
@@ -66,13 +67,13 @@ func openNBD(config Config, member *cluster.Node, own *credentials, guard driver
 	return &volumeServer{exporter, listener}, nil
 }
 
-// nbdForwarding lets hosts reach every volume through this node.
+// nbdForwarding returns the settings that let hosts reach every volume through this node.
 func nbdForwarding(config Config, member *cluster.Node) *nbd.Forwarding {
-	wait, _ := config.Gateway.wait() // was checked when the configuration was read
+	wait, _ := config.Gateway.waitTimeout() // Validated when the configuration was read.
 	id := member.Identity()
 	return &nbd.Forwarding{
 		Wait:  wait,
-		Route: func(volume cairn.ShareID) nbd.Route { return routeOf(member.View(), id.Node, volume) },
+		Route: func(volume cairn.ShareID) nbd.Route { return routeToVolume(member.View(), id.Node, volume) },
 		TLS: func(node cairn.NodeID) *tls.Config {
 			secure := id.ClientConfig("nbd", node)
 			secure.GetClientCertificate = nil // a forwarded client gets no rights from this node
@@ -81,8 +82,8 @@ func nbdForwarding(config Config, member *cluster.Node) *nbd.Forwarding {
 	}
 }
 
-// routeOf finds the node of a volume's active replica.
-func routeOf(v *fsm.View, self cairn.NodeID, volume cairn.ShareID) nbd.Route {
+// routeToVolume returns the route to the node of a volume's active replica.
+func routeToVolume(v *fsm.View, self cairn.NodeID, volume cairn.ShareID) nbd.Route {
 	share := v.Share(volume)
 	if share == nil || share.Deleted() || share.Protocol != cairn.ProtocolNBD {
 		return nbd.Route{}

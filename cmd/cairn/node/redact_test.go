@@ -6,8 +6,9 @@ import (
 	"testing"
 )
 
-// TestDisclose: of keys that may hold or name something secret only that they are set is told, and errors do not repeat them.
-func TestDisclose(t *testing.T) {
+// TestConfigRedactsSecrets checks that neither the redacted configuration nor errors contain values
+// that may be secret.
+func TestConfigRedactsSecrets(t *testing.T) {
 	text := `data_dir = "/d"
 labels = { token = "hunter2" }
 [https]
@@ -71,15 +72,15 @@ backup is set
 	}
 }
 
-// TestDisclosedKeysExist finds keys that were renamed.
-func TestDisclosedKeysExist(t *testing.T) {
+// TestPublicKeysExist checks that publicKeys lists only existing configuration keys.
+func TestPublicKeysExist(t *testing.T) {
 	var known []string
-	for _, s := range reference() {
+	for _, s := range documentedSections() {
 		for _, k := range s.keys {
 			known = append(known, s.path(k))
 		}
 	}
-	for _, key := range disclosed {
+	for _, key := range publicKeys {
 		if !slices.Contains(known, key) {
 			t.Errorf("the configuration has no key %s", key)
 		}

@@ -22,41 +22,41 @@ A running server reads the file again on SIGHUP (` + "`systemctl reload cairn`" 
 This page is generated from the code: ` + "`go test ./cmd/cairn/cli -run Configuration -rewrite`" + `.
 `
 
-// ConfigurationPage is docs/configuration.md.
+// ConfigurationPage generates docs/configuration.md.
 func ConfigurationPage() string {
 	var page strings.Builder
 	page.WriteString(pageIntro)
-	for _, s := range reference() {
-		title, meaning := "`"+s.header+"`", s.meaning
+	for _, s := range documentedSections() {
+		title, meaning := "`"+s.header+"`", s.description
 		if s.header == "" {
-			title, meaning = "The node", "These keys stand before all sections."
+			title, meaning = "The node", "These keys come before all sections."
 		}
 		fmt.Fprintf(&page, "\n## %s\n\n%s\n\n| key | value | default | meaning |\n|---|---|---|---|\n", title, meaning)
 		for _, k := range s.keys {
 			initial := ""
 			switch {
-			case k.initial != "":
-				initial = "`" + k.initial + "`"
-			case k.needed:
+			case k.defaultValue != "":
+				initial = "`" + k.defaultValue + "`"
+			case k.required:
 				initial = "required"
 			}
 			name := "`" + k.name + "`"
 			if slices.Contains(reloadable, s.path(k)) {
 				name += " ↻"
 			}
-			fmt.Fprintf(&page, "| %s | %s | %s | %s |\n", name, s.kind(k), initial, k.meaning)
+			fmt.Fprintf(&page, "| %s | %s | %s | %s |\n", name, s.describeType(k), initial, k.description)
 		}
 	}
 	return page.String()
 }
 
-// kind is the type of a key's value, with an example.
-func (s section) kind(k key) string {
-	kind := form(strings.Split(s.path(k), "."))
+// describeType returns the type of a key's value with an example, for the documentation table.
+func (s section) describeType(k key) string {
+	kind := expectedFormat(strings.Split(s.path(k), "."))
 	for _, quotes := range []string{" in quotes", ", without quotes", " without quotes"} {
 		kind = strings.TrimSuffix(kind, quotes)
 	}
-	if k.example != "" && !choice(kind) {
+	if k.example != "" && !isEnumFormat(kind) {
 		kind += ", such as `" + k.example + "`"
 	}
 	return kind
@@ -68,37 +68,38 @@ const exampleIntro = `# Configuration of a Cairn server. Every key is here; a li
 #   cairn server --check --config /etc/cairn/cairn.toml
 `
 
-// ExampleConfiguration is a configuration file that explains every key. Only what a server cannot do without is set.
+// ExampleConfiguration returns a configuration file that explains every key. Only the required keys
+// are set.
 func ExampleConfiguration() string {
 	var file strings.Builder
 	file.WriteString(exampleIntro)
-	for _, s := range reference() {
+	for _, s := range documentedSections() {
 		mark := "#"
 		if s.header == "" {
 			mark = ""
 		} else {
-			fmt.Fprintf(&file, "\n\n%s", comment(s.meaning))
-			for _, line := range strings.Split(strings.TrimPrefix(s.before+"\n"+s.header, "\n"), "\n") {
+			fmt.Fprintf(&file, "\n\n%s", formatTOMLComment(s.description))
+			for _, line := range strings.Split(strings.TrimPrefix(s.preamble+"\n"+s.header, "\n"), "\n") {
 				fmt.Fprintf(&file, "#%s\n", line)
 			}
 		}
 		for _, k := range s.keys {
-			meaning := k.meaning
-			if k.initial != "" && k.initial != k.value() {
-				meaning += " Default: " + k.initial + "."
+			meaning := k.description
+			if k.defaultValue != "" && k.defaultValue != k.exampleValue() {
+				meaning += " Default: " + k.defaultValue + "."
 			}
 			set := mark
-			if !k.needed {
+			if !k.required {
 				set = "#"
 			}
-			fmt.Fprintf(&file, "\n%s%s%s = %s\n", comment(meaning), set, k.name, k.value())
+			fmt.Fprintf(&file, "\n%s%s%s = %s\n", formatTOMLComment(meaning), set, k.name, k.exampleValue())
 		}
 	}
 	return file.String()
 }
 
-// comment wraps a text, without the marks of Markdown.
-func comment(text string) string {
+// formatTOMLComment removes Markdown backticks from text and wraps it as a TOML comment.
+func formatTOMLComment(text string) string {
 	const width = 100
 	var out strings.Builder
 	line := "#"

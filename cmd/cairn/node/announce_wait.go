@@ -12,14 +12,14 @@ import (
 	"github.com/cairn-storage/cairn/rpc/errs"
 )
 
-// announceTimeout bounds the wait for a server's first announcement. The first of several servers
-// that are started one after another has no majority yet.
+// announceTimeout limits the wait for a server's first announcement. When servers are started one
+// after another, the first has no quorum and cannot announce itself yet.
 const announceTimeout = 10 * time.Second
 
 type announcer interface{ Announced() bool }
 
-// awaitAnnounced waits until the cluster knows the pools and protocols of this server, and reports
-// whether it does.
+// awaitAnnounced waits up to announceTimeout for this server to announce its pools and protocols,
+// and reports whether it has.
 func awaitAnnounced(ctx context.Context, member announcer) bool {
 	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
 	defer cancel()
@@ -35,9 +35,10 @@ func awaitAnnounced(ctx context.Context, member announcer) bool {
 	return true
 }
 
-// retryWhenAnnounced repeats a user's request that placement rejected before this server's first
-// announcement, when the cluster still knew the pools of the previous configuration. A rejected
-// request has changed nothing.
+// retryWhenAnnounced returns an interceptor for requests that placement rejects before this
+// server's first announcement, while the cluster still has the pools of the previous configuration.
+// It retries such a request after the announcement, which is safe because a rejected request
+// changed nothing.
 func retryWhenAnnounced(member announcer) grpc.UnaryServerInterceptor {
 	return func(ctx context.Context, request any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		if member.Announced() || !strings.HasPrefix(info.FullMethod, "/cairn.v1.") {
