@@ -1,5 +1,5 @@
-// Package dev runs a real cluster on one machine: n server processes with their own directories and ports on loopback, made by
-// the same steps that an operator takes. It knows nothing that an operator could not do by hand.
+// Package dev runs a real cluster on one machine. Each server is a process with its own directory
+// and loopback ports. The package uses only steps that an operator could also perform by hand.
 package dev
 
 import (
@@ -19,24 +19,25 @@ import (
 	"github.com/cairn-storage/cairn/rpc/client"
 )
 
-// Config says what to run.
+// Config describes a development cluster.
 type Config struct {
-	Nodes      int       // 1 to MaxNodes
-	DataDir    string    // made if it is missing; a cluster that is there is started again
-	Executable string    // the cairn binary
-	Out        io.Writer // gets the two export lines, when the cluster is ready
-	Progress   io.Writer // gets a line for every step
-	PoolSize   string    // what each node's pool offers; empty means the whole file system
+	Nodes      int       // number of nodes, 1 to MaxNodes
+	DataDir    string    // created if missing; an existing cluster in it is restarted
+	Executable string    // path of the cairn binary
+	Out        io.Writer // receives two shell export lines when the cluster is ready
+	Progress   io.Writer // receives a line for every step
+	PoolSize   string    // capacity of each node's pool; empty means the whole file system
 }
 
-// MaxNodes is as many as make sense on one machine.
+// MaxNodes is the largest supported number of nodes on one machine.
 const MaxNodes = 9
 
-// startTimeout bounds each step of the start: a server that does not answer by then has a reason in its log.
+// startTimeout limits each startup step. If a server does not respond in time, its log has the
+// reason.
 const startTimeout = 60 * time.Second
 
-// Run starts the cluster and serves until the context ends or a server stops by itself. Everything is idempotent: what an
-// interrupted start left behind is used by the next one.
+// Run starts the cluster and serves until ctx is cancelled or all servers have exited. Every step
+// is idempotent, so the next run resumes an interrupted start.
 func Run(ctx context.Context, cfg Config) error {
 	if cfg.Nodes < 1 || cfg.Nodes > MaxNodes {
 		return fmt.Errorf("nodes %d: must be 1 to %d: %w", cfg.Nodes, MaxNodes, cairn.ErrInvalid)
@@ -55,29 +56,29 @@ func Run(ctx context.Context, cfg Config) error {
 	return cluster.wait(ctx)
 }
 
-// cluster is the members and their processes.
+// cluster holds the members and their processes.
 type cluster struct {
 	config    Config
-	admin     string // client configuration of the first user
+	admin     string // path of the administrator's client configuration
 	members   []member
-	processes []*tool.Process // of the member with the same index; nil while it does not run
+	processes []*tool.Process // indexed like members; nil if the member was not started
 }
 
-// start starts the members that belong to the cluster already, all of them before the first is waited for, because one alone
-// may have no quorum; then it adds the others.
+// start starts all existing members before it waits for any of them, because one alone may have no
+// quorum. It then joins the remaining members.
 func (c *cluster) start(ctx context.Context) error {
 	var err error
-	if c.members, err = layOut(c.config); err != nil {
+	if c.members, err = prepareMembers(c.config); err != nil {
 		return err
 	}
 	c.processes = make([]*tool.Process, len(c.members))
-	if err := c.found(c.members[0]); err != nil {
+	if err := c.bootstrap(c.members[0]); err != nil {
 		return fmt.Errorf("node %s: %w", c.members[0].name, err)
 	}
 	for i := range c.members {
 		joined, err := node.Joined(c.members[i].config)
 		if err == nil && joined {
-			err = c.serve(i)
+			err = c.startServer(i)
 		}
 		if err != nil {
 			return fmt.Errorf("node %s: %w", c.members[i].name, err)
@@ -88,29 +89,29 @@ func (c *cluster) start(ctx context.Context) error {
 			if err := c.join(ctx, m); err != nil {
 				return fmt.Errorf("node %s: %w", m.name, err)
 			}
-			if err := c.serve(i); err != nil {
+			if err := c.startServer(i); err != nil {
 				return fmt.Errorf("node %s: %w", m.name, err)
 			}
 		}
-		if err := c.await(ctx, m, c.processes[i], "is not up", nodeUp(m.name)); err != nil {
+		if err := c.waitUntil(ctx, m, c.processes[i], "is not up", nodeUpCondition(m.name)); err != nil {
 			return fmt.Errorf("node %s: %w", m.name, err)
 		}
-		if err := c.await(ctx, m, c.processes[i], "is not healthy", c.healthy(m)); err != nil {
+		if err := c.waitUntil(ctx, m, c.processes[i], "is not healthy", c.healthyCondition(m)); err != nil {
 			return fmt.Errorf("node %s: %w", m.name, err)
 		}
 	}
 	last := len(c.members) - 1
-	return c.await(ctx, c.members[last], c.processes[last], "cluster could not lose a node yet", voting(min(len(c.members), 3)))
+	return c.waitUntil(ctx, c.members[last], c.processes[last], "cluster has too few voters to survive the loss of a node", minVotersCondition(min(len(c.members), 3)))
 }
 
-// found makes the cluster, unless an earlier run did.
-func (c *cluster) found(first member) error {
+// bootstrap initializes the cluster, unless an earlier run did.
+func (c *cluster) bootstrap(first member) error {
 	joined, err := node.Joined(first.config)
 	if err != nil {
 		return err
 	}
 	if !joined {
-		c.progress("creating a new cluster in %s", c.config.DataDir)
+		c.printProgress("creating a new cluster in %s", c.config.DataDir)
 		if _, err := node.InitCluster(first.config, "dev", 1); err != nil {
 			return err
 		}
@@ -118,7 +119,7 @@ func (c *cluster) found(first member) error {
 	return c.writeClientFiles(first)
 }
 
-// join makes the member part of the cluster with a token of its own.
+// join creates a join token and adds the member to the cluster.
 func (c *cluster) join(ctx context.Context, m member) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -127,24 +128,24 @@ func (c *cluster) join(ctx context.Context, m member) error {
 		return err
 	}
 	defer api.Close()
-	c.progress("joining %s with a token", m.name)
-	token, err := newToken(ctx, api, m.name)
+	c.printProgress("joining %s with a token", m.name)
+	token, err := createJoinToken(ctx, api, m.name)
 	if err != nil {
 		return err
 	}
 	return node.Join(ctx, m.config, token)
 }
 
-func (c *cluster) serve(i int) error {
+func (c *cluster) startServer(i int) error {
 	m := c.members[i]
-	c.progress("starting %s on %s, log in %s", m.name, m.config.Listen, m.log)
-	process, err := m.serve(c.config.Executable)
+	c.printProgress("starting %s on %s, log in %s", m.name, m.config.Listen, m.log)
+	process, err := m.startProcess(c.config.Executable)
 	c.processes[i] = process
 	return err
 }
 
-// writeClientFiles writes the administrator's client configuration and, for tools like curl, the CA by itself. It does so at
-// every start: the first member keeps what they are made of.
+// writeClientFiles writes the administrator's client configuration and a separate CA file for tools
+// such as curl. It regenerates both from the first member's data directory at every start.
 func (c *cluster) writeClientFiles(first member) error {
 	bundle, err := node.AdminConfig(first.config)
 	if err != nil {
@@ -160,8 +161,9 @@ func (c *cluster) writeClientFiles(first member) error {
 	return replaceFile(filepath.Join(c.config.DataDir, "ca.pem"), cfg.CA, 0o644)
 }
 
-// await waits for something that the cluster says, or ends with what it said until then. A process that ends first is told with the end of its log.
-func (c *cluster) await(ctx context.Context, m member, process *tool.Process, otherwise string, holds func(context.Context, *client.Client) (bool, error)) error {
+// waitUntil polls condition until it is true. On a timeout, the error contains timeoutMessage and
+// the last error. If the process exits first, the error contains the last line of its log.
+func (c *cluster) waitUntil(ctx context.Context, m member, process *tool.Process, timeoutMessage string, condition func(context.Context, *client.Client) (bool, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	api, err := c.dial()
@@ -173,16 +175,16 @@ func (c *cluster) await(ctx context.Context, m member, process *tool.Process, ot
 	defer ticker.Stop()
 	for {
 		attempt, cancel := context.WithTimeout(ctx, 2*time.Second)
-		done, err := holds(attempt, api)
+		done, err := condition(attempt, api)
 		cancel()
 		if done {
 			return nil
 		}
 		select {
 		case <-process.Done():
-			return fmt.Errorf("the server ended: %s: %w", lastLine(m.log), cairn.ErrUnavailable)
+			return fmt.Errorf("the server exited: %s: %w", lastLogLine(m.log), cairn.ErrUnavailable)
 		case <-ctx.Done():
-			return fmt.Errorf("%s after %s: %w", otherwise, startTimeout, errors.Join(err, ctx.Err()))
+			return fmt.Errorf("%s after %s: %w", timeoutMessage, startTimeout, errors.Join(err, ctx.Err()))
 		case <-ticker.C:
 		}
 	}
@@ -197,7 +199,7 @@ func (c *cluster) dial() (*client.Client, error) {
 	return client.Dial(cfg)
 }
 
-// addresses are those of the members that have been started.
+// addresses returns the API addresses of the members that have been started.
 func (c *cluster) addresses() []string {
 	var all []string
 	for i, process := range c.processes {
@@ -208,7 +210,8 @@ func (c *cluster) addresses() []string {
 	return all
 }
 
-// wait returns when the context ends, which is how a person stops the cluster, or when a server ends by itself.
+// wait returns when ctx is cancelled, which is the normal way to stop the cluster, or when all
+// servers have exited.
 func (c *cluster) wait(ctx context.Context) error {
 	ended := make(chan int, len(c.processes))
 	for i, process := range c.processes {
@@ -222,13 +225,14 @@ func (c *cluster) wait(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case i := <-ended:
-			c.progress("%s ended: %s", c.members[i].name, lastLine(c.members[i].log))
+			c.printProgress("%s exited: %s", c.members[i].name, lastLogLine(c.members[i].log))
 		}
 	}
-	return fmt.Errorf("every server has ended: %w", cairn.ErrUnavailable)
+	return fmt.Errorf("every server has exited: %w", cairn.ErrUnavailable)
 }
 
-// stop ends the servers all at once: one after the other would lose the quorum half way and wait for it.
+// stop stops all servers concurrently. Stopping them in sequence would lose quorum halfway and then
+// wait for it.
 func (c *cluster) stop() {
 	var stopping sync.WaitGroup
 	for i, process := range c.processes {
@@ -237,23 +241,23 @@ func (c *cluster) stop() {
 		}
 		stopping.Go(func() {
 			if err := stopProcess(process); err != nil {
-				c.progress("%s: %v", c.members[i].name, err)
+				c.printProgress("%s: %v", c.members[i].name, err)
 			}
 		})
 	}
 	stopping.Wait()
 }
 
-func (c *cluster) progress(format string, args ...any) {
+func (c *cluster) printProgress(format string, args ...any) {
 	fmt.Fprintf(c.config.Progress, format+"\n", args...)
 }
 
-// shellQuote makes one word of a path for a POSIX shell.
+// shellQuote quotes a path as one word for a POSIX shell.
 func shellQuote(path string) string {
 	return "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
 }
 
-func lastLine(log string) string {
+func lastLogLine(log string) string {
 	data, err := os.ReadFile(log)
 	if err != nil {
 		return err.Error()

@@ -22,31 +22,32 @@ import (
 
 // member is one server with its files.
 type member struct {
-	name   string
-	file   string // its configuration
-	log    string
-	config node.Config
+	name       string
+	configFile string // path of the configuration file
+	log        string
+	config     node.Config
 }
 
-// layOut makes the directories and configurations that are missing, and reads those that are there.
-func layOut(cfg Config) ([]member, error) {
+// prepareMembers creates missing directories and configuration files, and loads each member's
+// configuration.
+func prepareMembers(cfg Config) ([]member, error) {
 	var members []member
 	for i := range cfg.Nodes {
 		name := fmt.Sprintf("n%d", i+1)
 		dir := filepath.Join(cfg.DataDir, name)
-		m := member{name: name, file: filepath.Join(dir, "cairn.toml"), log: filepath.Join(dir, "server.log")}
+		m := member{name: name, configFile: filepath.Join(dir, "cairn.toml"), log: filepath.Join(dir, "server.log")}
 		if err := os.MkdirAll(filepath.Join(dir, "pool"), 0o700); err != nil {
 			return nil, fmt.Errorf("data directory: %w", err)
 		}
-		if _, err := os.Stat(m.file); os.IsNotExist(err) {
-			if err := writeConfig(m.file, dir, name, cfg.PoolSize, i); err != nil {
+		if _, err := os.Stat(m.configFile); os.IsNotExist(err) {
+			if err := writeConfig(m.configFile, dir, name, cfg.PoolSize, i); err != nil {
 				return nil, err
 			}
 		} else if err != nil {
 			return nil, fmt.Errorf("data directory: %w", err)
 		}
 		var err error
-		if m.config, err = node.LoadConfig(m.file); err != nil {
+		if m.config, err = node.LoadConfig(m.configFile); err != nil {
 			return nil, err
 		}
 		members = append(members, m)
@@ -54,12 +55,13 @@ func layOut(cfg Config) ([]member, error) {
 	return members, nil
 }
 
-// Ports of servers are below those that Linux gives to outgoing connections unless it was told otherwise (ip_local_port_range), one of
-// which could else have a server's port while that is down.
+// Server ports are below Linux's default ephemeral range (ip_local_port_range). Otherwise an
+// outgoing connection could take the port of a stopped server.
 const firstPort, lastPort = 20000, 32767
 
-// freePorts finds ports of the loopback address that nobody listens on. Each member has a range of its own, because none listens yet.
-func freePorts(member int) (ports [4]int, err error) {
+// findFreePorts finds unused loopback ports. Each member has its own range, because no member is
+// listening yet.
+func findFreePorts(member int) (ports [4]int, err error) {
 	const each = (lastPort - firstPort + 1) / MaxNodes
 	for i := range ports {
 		var listener net.Listener
@@ -77,9 +79,9 @@ func freePorts(member int) (ports [4]int, err error) {
 	return ports, nil
 }
 
-// writeConfig writes a configuration with free ports. They stay the same afterwards.
+// writeConfig writes a configuration with free ports. Later runs reuse these ports.
 func writeConfig(file, dir, name, poolSize string, number int) error {
-	ports, err := freePorts(number)
+	ports, err := findFreePorts(number)
 	if err != nil {
 		return err
 	}
@@ -91,22 +93,22 @@ func writeConfig(file, dir, name, poolSize string, number int) error {
 	return replaceFile(file, []byte(text), 0o600)
 }
 
-func (m member) serve(executable string) (*tool.Process, error) {
+func (m member) startProcess(executable string) (*tool.Process, error) {
 	log, err := os.OpenFile(m.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("log: %w", err)
 	}
-	defer log.Close() // the child has its own descriptor
+	defer log.Close() // The child has its own descriptor.
 	return tool.Start(tool.Spec{
-		Name: executable, Args: []string{"server", "--config", m.file}, Stdout: log, Stderr: log,
-		OwnGroup: true, // Ctrl-C is for dev, which then stops its servers in order
+		Name: executable, Args: []string{"server", "--config", m.configFile}, Stdout: log, Stderr: log,
+		OwnGroup: true, // Ctrl-C must reach only this process, which stops the servers cleanly.
 	})
 }
 
-// stopTimeout is how long a server may take to hand over and end.
+// stopTimeout is how long a server may take to transfer leadership and exit.
 const stopTimeout = 10 * time.Second
 
-// stopProcess asks the server to end and, when it takes too long, ends it.
+// stopProcess sends SIGTERM, and kills the process if it has not exited after stopTimeout.
 func stopProcess(process *tool.Process) error {
 	if err := process.Signal(syscall.SIGTERM); err != nil {
 		return err
@@ -121,24 +123,25 @@ func stopProcess(process *tool.Process) error {
 	}
 }
 
-func newToken(ctx context.Context, api *client.Client, name string) (string, error) {
-	answer, err := api.Nodes().CreateNodeToken(ctx, &cairnv1.CreateNodeTokenRequest{Name: name})
+func createJoinToken(ctx context.Context, api *client.Client, name string) (string, error) {
+	response, err := api.Nodes().CreateNodeToken(ctx, &cairnv1.CreateNodeTokenRequest{Name: name})
 	if err != nil {
 		return "", err
 	}
-	return answer.GetToken(), nil
+	return response.GetToken(), nil
 }
 
-// nodeUp asks whether a node is up and has a part in the cluster.
-func nodeUp(name string) func(context.Context, *client.Client) (bool, error) {
+// nodeUpCondition returns a condition that is true once the node is up and has a Raft role.
+func nodeUpCondition(name string) func(context.Context, *client.Client) (bool, error) {
 	return func(ctx context.Context, api *client.Client) (bool, error) {
-		answer, err := api.Nodes().GetNode(ctx, &cairnv1.GetNodeRequest{Node: name})
-		return answer.GetNode().GetState() == "up" && answer.GetNode().GetRaftRole() != "", err
+		response, err := api.Nodes().GetNode(ctx, &cairnv1.GetNodeRequest{Node: name})
+		return response.GetNode().GetState() == "up" && response.GetNode().GetRaftRole() != "", err
 	}
 }
 
-// healthy asks a node itself. Its row may be from an earlier life, with pools and protocols that its configuration had then.
-func (c *cluster) healthy(m member) func(context.Context, *client.Client) (bool, error) {
+// healthyCondition returns a condition that queries the node's own /healthz. The node's row in the
+// cluster state is not enough: it may still list the pools and protocols of an earlier run.
+func (c *cluster) healthyCondition(m member) func(context.Context, *client.Client) (bool, error) {
 	return func(ctx context.Context, _ *client.Client) (bool, error) {
 		cfg, err := client.LoadConfig(c.admin)
 		if err != nil {
@@ -152,24 +155,25 @@ func (c *cluster) healthy(m member) func(context.Context, *client.Client) (bool,
 		if err != nil {
 			return false, err
 		}
-		answer, err := (&http.Client{Transport: transport}).Do(request)
+		response, err := (&http.Client{Transport: transport}).Do(request)
 		if err != nil {
 			return false, err
 		}
-		defer answer.Body.Close()
-		if answer.StatusCode != http.StatusOK {
-			return false, fmt.Errorf("healthz: %s: %w", answer.Status, cairn.ErrUnavailable)
+		defer response.Body.Close()
+		if response.StatusCode != http.StatusOK {
+			return false, fmt.Errorf("healthz: %s: %w", response.Status, cairn.ErrUnavailable)
 		}
 		return true, nil
 	}
 }
 
-// voting asks whether so many nodes vote. Who has just joined does not yet.
-func voting(voters int) func(context.Context, *client.Client) (bool, error) {
+// minVotersCondition returns a condition that is true once the cluster has that many voters. A node
+// that has just joined does not vote yet.
+func minVotersCondition(voters int) func(context.Context, *client.Client) (bool, error) {
 	return func(ctx context.Context, api *client.Client) (bool, error) {
-		answer, err := api.Nodes().ListNodes(ctx, &cairnv1.ListNodesRequest{})
+		response, err := api.Nodes().ListNodes(ctx, &cairnv1.ListNodesRequest{})
 		vote := 0
-		for _, n := range answer.GetNodes() {
+		for _, n := range response.GetNodes() {
 			if n.GetRaftRole() == "leader" || n.GetRaftRole() == "voter" {
 				vote++
 			}
@@ -178,7 +182,7 @@ func voting(voters int) func(context.Context, *client.Client) (bool, error) {
 	}
 }
 
-// replaceFile writes a file whole or not at all.
+// replaceFile writes a file atomically.
 func replaceFile(path string, data []byte, mode os.FileMode) error {
 	temporary := path + ".tmp"
 	if err := os.WriteFile(temporary, data, mode); err != nil {
