@@ -1,4 +1,5 @@
-// Package disk forwards to package drivers/disk, so that programs that import this path keep compiling.
+// Package disk forwards to package drivers/disk, so that programs that import this path keep
+// compiling.
 package disk
 
 import (

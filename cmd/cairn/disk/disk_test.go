@@ -10,8 +10,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
 )
 
-// These are the uses that commit 2a9d78e allowed. apidiff cannot follow the aliases, so the
-// compiler checks them.
+// These declarations use the API as released in commit 2a9d78e. apidiff cannot follow the aliases,
+// so the compiler checks compatibility.
 var (
 	open func(context.Context) (*client.Client, error)
 
