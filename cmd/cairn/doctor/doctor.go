@@ -1,5 +1,5 @@
-// Package doctor finds out what keeps a server from running well: on this machine, and between it and the other nodes. It changes
-// nothing, and every check has a deadline. It does not know how findings are shown.
+// Package doctor diagnoses problems of a server: on this machine, and on the network path to other
+// nodes. It changes nothing, and every check has a deadline. The caller formats the findings.
 package doctor
 
 import (
@@ -11,50 +11,52 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Level says how bad a finding is.
+// Level is the severity of a finding.
 type Level string
 
-// Levels.
+// Severity levels.
 const (
 	OK      Level = "ok"
-	Advice  Level = "advice"  // the server runs, and could run better
+	Advice  Level = "advice"  // the server works, but something should be improved
 	Problem Level = "problem" // something does not work
 )
 
-// Finding is what one check has found: one line that says what is there, or what is wrong, why, and what to do.
+// Finding is the result of one check. Its text is one line with the observed state, or with the
+// problem, its cause and its remedy.
 type Finding struct {
 	Check string
 	Level Level
 	Text  string
 }
 
-// Check is one thing to look at.
+// Check is one named diagnostic.
 type Check struct {
 	name string
-	look func(context.Context) Finding
+	run  func(context.Context) Finding
 }
 
-// deadline is for one check. All run at the same time.
-const deadline = 10 * time.Second
+// checkTimeout limits each check. All checks run concurrently.
+const checkTimeout = 10 * time.Second
 
-// Run makes all checks, and returns their findings in the same order. A check that hangs, for a disk does not answer, is left behind.
+// Run runs all checks and returns their findings in the same order. A check that hangs, for example
+// on an unresponsive disk, is abandoned and reported as a problem.
 func Run(ctx context.Context, checks []Check) []Finding {
-	ctx, cancel := context.WithTimeout(ctx, deadline)
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	answers := make([]chan Finding, len(checks))
+	results := make([]chan Finding, len(checks))
 	for i, check := range checks {
-		answers[i] = make(chan Finding, 1)
-		go func() { answers[i] <- check.look(ctx) }()
+		results[i] = make(chan Finding, 1)
+		go func() { results[i] <- check.run(ctx) }()
 	}
 	findings := make([]Finding, len(checks))
 	for i, check := range checks {
 		select {
-		case findings[i] = <-answers[i]:
+		case findings[i] = <-results[i]:
 		case <-ctx.Done():
 			select {
-			case findings[i] = <-answers[i]: // in the last moment
+			case findings[i] = <-results[i]: // The check finished just at the deadline.
 			default:
-				findings[i] = problem("no answer within %s; see what hangs: dmesg | tail", deadline)
+				findings[i] = problemFinding("no answer within %s; see what hangs: dmesg | tail", checkTimeout)
 			}
 		}
 		findings[i].Check = check.name
@@ -62,20 +64,21 @@ func Run(ctx context.Context, checks []Check) []Finding {
 	return findings
 }
 
-func ok(format string, args ...any) Finding {
+func okFinding(format string, args ...any) Finding {
 	return Finding{Level: OK, Text: fmt.Sprintf(format, args...)}
 }
 
-func advice(format string, args ...any) Finding {
+func adviceFinding(format string, args ...any) Finding {
 	return Finding{Level: Advice, Text: fmt.Sprintf(format, args...)}
 }
 
-func problem(format string, args ...any) Finding {
+func problemFinding(format string, args ...any) Finding {
 	return Finding{Level: Problem, Text: fmt.Sprintf(format, args...)}
 }
 
-// said is an error without the word of its kind, which says nothing that is not there already.
-func said(err error) string {
+// trimSentinel returns the text of err without a trailing sentinel error, which adds no
+// information.
+func trimSentinel(err error) string {
 	text := err.Error()
 	for _, kind := range cairn.Sentinels() {
 		text = strings.TrimSuffix(text, ": "+kind.Error())

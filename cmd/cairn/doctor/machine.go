@@ -16,56 +16,58 @@ import (
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
 )
 
-// Machine checks what a server can start without and will miss: modules of the kernel, limits, space for its state, and a clock that is set.
+// Machine returns checks for problems that do not prevent a start but cause failures later: kernel
+// modules, resource limits, space for the state, and clock synchronization.
 func Machine(config node.Config) []Check {
 	checks := []Check{
-		{"open files", func(context.Context) Finding { return openFiles(config.DataDir) }},
-		{"space for state", func(context.Context) Finding { return stateSpace(config.DataDir) }},
-		{"clock", func(context.Context) Finding { return clock() }},
+		{"open files", func(context.Context) Finding { return checkOpenFileLimit(config.DataDir) }},
+		{"space for state", func(context.Context) Finding { return checkStateSpace(config.DataDir) }},
+		{"clock", func(context.Context) Finding { return checkClockSync() }},
 	}
 	for _, name := range node.Modules(config) {
-		checks = append(checks, Check{"module " + name, func(context.Context) Finding { return module("/", name) }})
+		checks = append(checks, Check{"module " + name, func(context.Context) Finding { return checkModule("/", name) }})
 	}
 	return checks
 }
 
-// module looks for one that is loaded, built in, or there to be loaded, in this order. root is "/" but for tests.
-func module(root, name string) Finding {
+// checkModule checks that a kernel module is loaded, built in or loadable. root is "/" except in
+// tests.
+func checkModule(root, name string) Finding {
 	if _, err := os.Stat(filepath.Join(root, "sys", "module", name)); err == nil {
-		return ok("loaded")
+		return okFinding("loaded")
 	}
 	var kernel unix.Utsname
 	if err := unix.Uname(&kernel); err != nil {
-		return problem("%v", err)
+		return problemFinding("%v", err)
 	}
 	release := string(bytes.TrimRight(kernel.Release[:], "\x00"))
 	dir := filepath.Join(root, "lib", "modules", release)
-	for file, is := range map[string]string{"modules.builtin": "built in", "modules.dep": "loaded when it is needed"} {
+	for file, status := range map[string]string{"modules.builtin": "built in", "modules.dep": "loaded when it is needed"} {
 		text, err := os.ReadFile(filepath.Join(dir, file))
 		if errors.Is(err, fs.ErrNotExist) {
-			return advice("not loaded, and %s does not list the available modules; try: modprobe %s", dir, name)
+			return adviceFinding("not loaded, and %s does not list the available modules; try: modprobe %s", dir, name)
 		} else if err != nil {
-			return problem("%v", err)
+			return problemFinding("%v", err)
 		}
 		if strings.Contains(strings.ReplaceAll(string(text), "-", "_"), "/"+name+".ko") {
-			return ok("%s", is)
+			return okFinding("%s", status)
 		}
 	}
-	return problem("kernel %s has no module %s; install the package with it, or another kernel", release, name)
+	return problemFinding("kernel %s has no module %s; install the package with it, or another kernel", release, name)
 }
 
-// wantedFiles is enough for some thousand shares with their clients.
-const wantedFiles = 65536
+// recommendedOpenFiles is enough for several thousand shares and their clients.
+const recommendedOpenFiles = 65536
 
-// openFiles reads the limit of the server that runs, or else the one of this process.
-func openFiles(dataDir string) Finding {
-	who, process := "this shell", "self"
-	if pid := running(dataDir); pid != 0 {
-		who, process = "the server", strconv.Itoa(pid)
+// checkOpenFileLimit checks the limit of the running server, or of this process if no server runs.
+func checkOpenFileLimit(dataDir string) Finding {
+	subject, process := "this shell", "self"
+	if pid := findServerPID(dataDir); pid != 0 {
+		subject, process = "the server", strconv.Itoa(pid)
 	}
 	text, err := os.ReadFile(filepath.Join("/proc", process, "limits"))
 	if err != nil {
-		return problem("%v", err)
+		return problemFinding("%v", err)
 	}
 	for line := range strings.Lines(string(text)) {
 		rest, found := strings.CutPrefix(line, "Max open files")
@@ -73,38 +75,38 @@ func openFiles(dataDir string) Finding {
 			continue
 		}
 		hard := strings.Fields(rest)[1]
-		if limit, err := strconv.Atoi(hard); err == nil && limit < wantedFiles {
-			return advice("%s may open %d files, which limits the number of shares; raise it to %d with LimitNOFILE= in the unit, or ulimit -n", who, limit, wantedFiles)
+		if limit, err := strconv.Atoi(hard); err == nil && limit < recommendedOpenFiles {
+			return adviceFinding("%s may open %d files, which limits the number of shares; raise it to %d with LimitNOFILE= in the unit, or ulimit -n", subject, limit, recommendedOpenFiles)
 		}
-		return ok("%s may open %s", who, hard)
+		return okFinding("%s may open %s", subject, hard)
 	}
-	return problem("/proc/%s/limits does not show the limit of open files", process)
+	return problemFinding("/proc/%s/limits does not show the limit of open files", process)
 }
 
-// wantedSpace is what the log and two snapshots of a large state take.
-const wantedSpace = 2 << 30
+// minStateSpace is the space that the Raft log and two snapshots of a large state need.
+const minStateSpace = 2 << 30
 
-func stateSpace(dataDir string) Finding {
+func checkStateSpace(dataDir string) Finding {
 	var space unix.Statfs_t
 	dir := dataDir
-	for errors.Is(unix.Statfs(dir, &space), unix.ENOENT) && dir != "/" { // it is made later
+	for errors.Is(unix.Statfs(dir, &space), unix.ENOENT) && dir != "/" { // The data directory may not exist yet.
 		dir = filepath.Dir(dir)
 	}
 	free := int64(space.Bavail) * space.Bsize
-	if free < wantedSpace {
-		return problem("data_dir %s: has %s free; without space for its log, a node stops taking part in the cluster; free %s", dataDir, cairn.FormatSize(free), cairn.FormatSize(wantedSpace))
+	if free < minStateSpace {
+		return problemFinding("data_dir %s: has %s free; without space for its log, a node stops taking part in the cluster; free %s", dataDir, cairn.FormatSize(free), cairn.FormatSize(minStateSpace))
 	}
-	return ok("%s free", cairn.FormatSize(free))
+	return okFinding("%s free", cairn.FormatSize(free))
 }
 
-// clock asks the kernel whether somebody keeps its clock right. It sets nothing.
-func clock() Finding {
+// checkClockSync asks the kernel whether its clock is synchronized. It does not adjust the clock.
+func checkClockSync() Finding {
 	state, err := unix.Adjtimex(&unix.Timex{})
 	switch {
 	case err != nil:
-		return advice("the kernel does not say whether its clock is synchronised (%v)", err)
+		return adviceFinding("the kernel does not say whether its clock is synchronised (%v)", err)
 	case state == unix.TIME_ERROR:
-		return advice("is not synchronised: times of snapshots may be wrong, and certificates may not be valid yet; install chrony")
+		return adviceFinding("is not synchronised: times of snapshots may be wrong, and certificates may not be valid yet; install chrony")
 	}
-	return ok("synchronised")
+	return okFinding("synchronised")
 }

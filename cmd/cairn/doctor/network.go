@@ -16,51 +16,52 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Node is another member, as the cluster tells of it.
+// Node describes another cluster member.
 type Node struct {
 	Name    string
-	Address string        // of gRPC, Raft and data
-	HTTP    string        // of WebDAV
-	Ahead   time.Duration // its clock, before that of the leader
+	Address string        // address for gRPC, Raft and replication
+	HTTP    string        // address for WebDAV
+	Ahead   time.Duration // how far the node's clock is ahead of the leader's
 }
 
-// Network checks the way from this machine to other nodes. Roots are the cluster's.
+// Network returns checks of the network path from this machine to other nodes. roots holds the
+// cluster's CA certificates.
 func Network(nodes []Node, roots *x509.CertPool) (checks []Check) {
 	for _, one := range nodes {
 		checks = append(checks,
-			Check{"port of " + one.Name, func(ctx context.Context) Finding { return reach(ctx, one) }},
-			Check{"MTU to " + one.Name, func(ctx context.Context) Finding { return largePackets(ctx, one, roots) }},
-			Check{"clock of " + one.Name, func(context.Context) Finding { return skew(one) }},
+			Check{"port of " + one.Name, func(ctx context.Context) Finding { return checkReachable(ctx, one) }},
+			Check{"MTU to " + one.Name, func(ctx context.Context) Finding { return checkLargePackets(ctx, one, roots) }},
+			Check{"clock of " + one.Name, func(context.Context) Finding { return checkClockSkew(one) }},
 		)
 	}
 	return checks
 }
 
-// answerTimeout is for a node to answer one small question.
-const answerTimeout = 3 * time.Second
+// probeTimeout limits one network probe of a node.
+const probeTimeout = 3 * time.Second
 
-func reach(ctx context.Context, one Node) Finding {
-	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+func checkReachable(ctx context.Context, one Node) Finding {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", one.Address)
 	if err != nil {
-		return problem("%s at %s cannot be reached (%v); start its server, or allow TCP through the firewalls in between", one.Name, one.Address, err)
+		return problemFinding("%s at %s cannot be reached (%v); start its server, or allow TCP through the firewalls in between", one.Name, one.Address, err)
 	}
 	if err := conn.Close(); err != nil {
-		return problem("%s at %s: %v", one.Name, one.Address, err)
+		return problemFinding("%s at %s: %v", one.Name, one.Address, err)
 	}
-	return ok("%s", one.Address)
+	return okFinding("%s", one.Address)
 }
 
-// largePackets asks for the health of a node with a request that fills several packets. On a path with a smaller MTU than that of its ends
-// connections begin well, and hang with the first data.
-func largePackets(ctx context.Context, one Node, roots *x509.CertPool) Finding {
-	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+// checkLargePackets sends a health request that fills several packets. If the path has a smaller
+// MTU than its endpoints, connections open normally and then hang on the first large packet.
+func checkLargePackets(ctx context.Context, one Node, roots *x509.CertPool) Finding {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	host, _, _ := net.SplitHostPort(one.HTTP)
 	conn, err := (&tls.Dialer{Config: &tls.Config{RootCAs: roots, ServerName: host, MinVersion: tls.VersionTLS13}}).DialContext(ctx, "tcp", one.HTTP)
 	if err != nil {
-		return problem("%s at %s cannot be reached (%v)", one.Name, one.HTTP, err)
+		return problemFinding("%s at %s cannot be reached (%v)", one.Name, one.HTTP, err)
 	}
 	defer conn.Close()
 	if deadline, ok := ctx.Deadline(); ok {
@@ -77,38 +78,38 @@ func largePackets(ctx context.Context, one Node, roots *x509.CertPool) Finding {
 	}
 	var slow net.Error
 	if errors.As(err, &slow) && slow.Timeout() {
-		return problem("%s at %s: small packets arrive, but large ones do not; set the MTU of both interfaces to what the network supports, and test it with: ping -M do -s 1472 %s", one.Name, one.HTTP, host)
+		return problemFinding("%s at %s: small packets arrive, but large ones do not; set the MTU of both interfaces to what the network supports, and test it with: ping -M do -s 1472 %s", one.Name, one.HTTP, host)
 	} else if err != nil {
-		return problem("%s at %s: %v", one.Name, one.HTTP, err)
+		return problemFinding("%s at %s: %v", one.Name, one.HTTP, err)
 	}
 	return compareMTU(one, conn.(*tls.Conn).NetConn().(*net.TCPConn))
 }
 
-// compareMTU compares what the other end takes in one packet with what the interface here sends.
+// compareMTU compares the packet size that the peer accepts with the MTU of the local interface.
 func compareMTU(one Node, conn *net.TCPConn) Finding {
 	raw, err := conn.SyscallConn()
 	if err != nil {
-		return problem("%s: %v", one.Name, err)
+		return problemFinding("%s: %v", one.Name, err)
 	}
 	var info *unix.TCPInfo
 	failed := raw.Control(func(fd uintptr) { info, err = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO) })
 	if err := errors.Join(failed, err); err != nil {
-		return problem("%s: %v", one.Name, err)
+		return problemFinding("%s: %v", one.Name, err)
 	}
-	own := conn.LocalAddr().(*net.TCPAddr)
-	headers := 40 + 12 // of IPv4 and TCP with a time stamp
-	if own.IP.To4() == nil {
+	local := conn.LocalAddr().(*net.TCPAddr)
+	headers := 40 + 12 // IPv4 and TCP headers, plus the TCP timestamp option
+	if local.IP.To4() == nil {
 		headers += 20
 	}
-	here, there := mtuOf(own.IP), int(info.Snd_mss)+headers
-	if here > there+8 && here < 65536 { // the loopback interface has more than a packet can
-		return advice("%s accepts packets of %d bytes, but this machine has an MTU of %d; set the same MTU on both", one.Name, there, here)
+	localMTU, peerMTU := interfaceMTU(local.IP), int(info.Snd_mss)+headers
+	if localMTU > peerMTU+8 && localMTU < 65536 { // The loopback MTU exceeds the maximum size of an IP packet.
+		return adviceFinding("%s accepts packets of %d bytes, but this machine has an MTU of %d; set the same MTU on both", one.Name, peerMTU, localMTU)
 	}
-	return ok("%d bytes", here)
+	return okFinding("%d bytes", localMTU)
 }
 
-// mtuOf is that of the interface with an address; 0 if none has it.
-func mtuOf(ip net.IP) int {
+// interfaceMTU returns the MTU of the interface with the given address, or 0 if there is none.
+func interfaceMTU(ip net.IP) int {
 	interfaces, err := net.Interfaces()
 	if err != nil {
 		return 0
@@ -125,12 +126,12 @@ func mtuOf(ip net.IP) int {
 	return 0
 }
 
-// maxSkew is more than clocks differ by that are kept right.
+// maxSkew is larger than the offset between any two synchronized clocks.
 const maxSkew = time.Second
 
-func skew(one Node) Finding {
+func checkClockSkew(one Node) Finding {
 	if one.Ahead.Abs() > maxSkew {
-		return problem("the clock of %s differs from the leader's by %+.1f s; install chrony there, or check it with: chronyc tracking", one.Name, one.Ahead.Seconds())
+		return problemFinding("the clock of %s differs from the leader's by %+.1f s; install chrony there, or check it with: chronyc tracking", one.Name, one.Ahead.Seconds())
 	}
-	return ok("%+d ms", one.Ahead.Milliseconds())
+	return okFinding("%+d ms", one.Ahead.Milliseconds())
 }

@@ -15,86 +15,87 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// startChecks inspect what only some configurations need of the machine.
-func startChecks(config node.Config) (checks []Check) {
+// optionalChecks returns the checks that apply only to some configurations.
+func optionalChecks(config node.Config) (checks []Check) {
 	if config.Advertise != "" {
-		checks = append(checks, Check{"advertise", func(ctx context.Context) Finding { return advertise(ctx, config.Advertise) }})
+		checks = append(checks, Check{"advertise", func(ctx context.Context) Finding { return checkAdvertiseHost(ctx, config.Advertise) }})
 	}
 	if len(config.Pools) > 1 {
-		checks = append(checks, Check{"pool directories", func(context.Context) Finding { return distinctPools(config.Pools) }})
+		checks = append(checks, Check{"pool directories", func(context.Context) Finding { return checkDistinctPoolPaths(config.Pools) }})
 	}
 	if config.Log.Audit != "" {
-		checks = append(checks, Check{"audit log", func(context.Context) Finding { return auditLog(config.Log.Audit) }})
+		checks = append(checks, Check{"audit log", func(context.Context) Finding { return checkAuditLog(config.Log.Audit) }})
 	}
 	if config.SMB != nil {
-		checks = append(checks, Check{"SMB server", smbServer})
+		checks = append(checks, Check{"SMB server", checkSMBServer})
 	}
 	if config.ISCSI != nil && config.ISCSI.Server == node.ISCSILIO {
-		checks = append(checks, Check{"iSCSI target", func(context.Context) Finding { return kernelTarget() }})
+		checks = append(checks, Check{"iSCSI target", func(context.Context) Finding { return checkKernelTarget() }})
 	}
 	return checks
 }
 
-// advertise resolves the host, as gossip does when the server starts.
-func advertise(ctx context.Context, host string) Finding {
+// checkAdvertiseHost resolves the host, as gossip does when the server starts.
+func checkAdvertiseHost(ctx context.Context, host string) Finding {
 	addresses, err := net.DefaultResolver.LookupHost(ctx, host)
 	if err != nil {
-		return problem("advertise %q: %v; want an IP address or a name that resolves, without a port", host, err)
+		return problemFinding("advertise %q: %v; want an IP address or a name that resolves, without a port", host, err)
 	}
-	return ok("%s", addresses[0])
+	return okFinding("%s", addresses[0])
 }
 
-func distinctPools(pools []node.PoolConfig) Finding {
+func checkDistinctPoolPaths(pools []node.PoolConfig) Finding {
 	owners := map[string]string{}
 	for _, pool := range pools {
 		if pool.Driver != node.DriverDir && pool.Driver != node.DriverBtrfs {
 			continue
 		}
 		path, err := filepath.EvalSymlinks(pool.Path)
-		if err != nil { // the check of the pool reports it, unless the server will create the directory
+		if err != nil { // checkPool reports this error, unless the server will create the directory.
 			path = filepath.Clean(pool.Path)
 		}
 		if owner, taken := owners[path]; taken {
-			return problem("pool %q: path %s is also the directory of pool %q; give each pool its own", pool.Name, pool.Path, owner)
+			return problemFinding("pool %q: path %s is also the directory of pool %q; give each pool its own", pool.Name, pool.Path, owner)
 		}
 		owners[path] = pool.Name
 	}
-	return ok("each pool has its own")
+	return okFinding("each pool has its own")
 }
 
-func auditLog(path string) Finding {
+func checkAuditLog(path string) Finding {
 	err := unix.Access(path, unix.W_OK)
 	if errors.Is(err, fs.ErrNotExist) {
 		err = unix.Access(filepath.Dir(path), unix.W_OK)
 	}
 	if err != nil {
-		return problem("log.audit %s: cannot be written: %v; create its directory, or correct the path", path, err)
+		return problemFinding("log.audit %s: cannot be written: %v; create its directory, or correct the path", path, err)
 	}
-	return ok("%s", path)
+	return okFinding("%s", path)
 }
 
-func smbServer(ctx context.Context) Finding {
+func checkSMBServer(ctx context.Context) Finding {
 	if os.Geteuid() != 0 {
-		return problem("smb: needs root; run the server and this command as root")
+		return problemFinding("smb: needs root; run the server and this command as root")
 	}
 	config := samba.DefaultConfig()
-	if _, err := tool.Find(config.Binary); err != nil { // the check of its version reports the problem
-		return advice("not checked: %s", said(err))
+	if _, err := tool.Find(config.Binary); err != nil { // checkToolVersion reports the missing binary.
+		return adviceFinding("not checked: %s", trimSentinel(err))
 	}
 	if err := config.CheckInstalled(ctx); err != nil {
-		return problem("smb: %s", said(err))
+		return problemFinding("smb: %s", trimSentinel(err))
 	}
-	return ok("its modules are installed")
+	return okFinding("its modules are installed")
 }
 
-// kernelTarget accepts a module that is not loaded yet, because the packaged unit loads it.
-func kernelTarget() Finding {
+// checkKernelTarget checks that the kernel's iSCSI target is available. Its module need not be
+// loaded yet, because the packaged systemd unit loads it.
+func checkKernelTarget() Finding {
 	if _, err := os.Stat("/sys/kernel/config/target"); err == nil {
-		return ok("loaded")
+		return okFinding("loaded")
 	}
 	const name = "target_core_mod"
-	if module("/", name).Level != OK {
-		return problem("iscsi.server %q: this kernel has no module %s; install it, or use server = %q", node.ISCSILIO, name, node.ISCSITgt)
+	if checkModule("/", name).Level != OK {
+		return problemFinding("iscsi.server %q: this kernel has no module %s; install it, or use server = %q", node.ISCSILIO, name, node.ISCSITgt)
 	}
-	return advice("is not loaded; without the packaged unit, run this before the start: cairn server --load-modules --config FILE")
+	return adviceFinding("is not loaded; without the packaged unit, run this before the start: cairn server --load-modules --config FILE")
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/fence"
 )
 
-func bind(ctx context.Context, a address) (io.Closer, error) {
+func bindAddress(ctx context.Context, a address) (io.Closer, error) {
 	var l net.ListenConfig
 	if a.network == "udp" {
 		return l.ListenPacket(ctx, a.network, a.address)
@@ -24,28 +24,29 @@ func bind(ctx context.Context, a address) (io.Closer, error) {
 	return l.Listen(ctx, a.network, a.address)
 }
 
-// serving reports whether the server of this data directory has the port. What it has over UDP it has over TCP, too.
-func serving(a address, dataDir string) bool {
+// isBoundByServer reports whether the server of this data directory or one of its children listens
+// on the port. Checking TCP is enough, because the server binds each of its UDP ports over TCP too.
+func isBoundByServer(a address, dataDir string) bool {
 	_, text, _ := net.SplitHostPort(a.address)
 	number, err := net.LookupPort(a.network, text)
 	if err != nil {
 		return false
 	}
-	pid := running(dataDir)
+	pid := findServerPID(dataDir)
 	if pid == 0 {
 		return false
 	}
-	return slices.ContainsFunc(append(children(pid), pid), func(pid int) bool {
+	return slices.ContainsFunc(append(childPIDs(pid), pid), func(pid int) bool {
 		listens, err := fence.Listens(uint16(number), pid)
 		return err == nil && listens
 	})
 }
 
-// children returns the processes that a process has started, such as smbd.
-func children(parent int) (pids []int) {
-	paths, _ := filepath.Glob("/proc/[0-9]*/status") // the pattern is valid
+// childPIDs returns the IDs of a process's children, such as smbd.
+func childPIDs(parent int) (pids []int) {
+	paths, _ := filepath.Glob("/proc/[0-9]*/status") // The pattern is valid, so Glob cannot fail.
 	for _, path := range paths {
-		status, err := os.ReadFile(path) // fails if the process has exited
+		status, err := os.ReadFile(path) // Fails if the process has exited.
 		if err == nil && strings.Contains(string(status), fmt.Sprintf("\nPPid:\t%d\n", parent)) {
 			pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(path)))
 			pids = append(pids, pid)
@@ -54,8 +55,9 @@ func children(parent int) (pids []int) {
 	return pids
 }
 
-// running is the process that has a data directory open; 0 if there is none. The kernel knows: the server locks the file with its vote.
-func running(dataDir string) int {
+// findServerPID returns the ID of the server process that uses a data directory, or 0 if there is
+// none. It searches /proc/locks for the server's lock on the Raft vote file.
+func findServerPID(dataDir string) int {
 	var vote syscall.Stat_t
 	if syscall.Stat(filepath.Join(dataDir, "raft", "vote.db"), &vote) != nil {
 		return 0
@@ -64,7 +66,7 @@ func running(dataDir string) int {
 	if err != nil {
 		return 0
 	}
-	for line := range strings.Lines(string(locks)) { // 1: FLOCK  ADVISORY  WRITE 4711 fe:00:131 0 EOF
+	for line := range strings.Lines(string(locks)) { // Example: 1: FLOCK  ADVISORY  WRITE 4711 fe:00:131 0 EOF
 		fields := strings.Fields(line)
 		if len(fields) > 5 && fields[1] == "FLOCK" && strings.HasSuffix(fields[5], fmt.Sprintf(":%d", vote.Ino)) {
 			if pid, err := strconv.Atoi(fields[4]); err == nil && pid > 0 {
@@ -75,9 +77,10 @@ func running(dataDir string) int {
 	return 0
 }
 
-// LogFile is a path at which the log of the server of this data directory can be read, also if the file was renamed.
+// LogFile returns a path to the log of the server that uses dataDir. The path works even if the log
+// file was renamed.
 func LogFile(dataDir string) (string, error) {
-	pid := running(dataDir)
+	pid := findServerPID(dataDir)
 	if pid == 0 {
 		return "", errors.New("log: the server is not running here, or belongs to another user; give its file with --log")
 	}

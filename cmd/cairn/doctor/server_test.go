@@ -12,8 +12,9 @@ import (
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
 )
 
-// TestServer: each problem is found and told in one line, and nothing is changed by looking.
-func TestServer(t *testing.T) {
+// TestServerChecks checks that each problem is reported in one line, and that the checks change no
+// files.
+func TestServerChecks(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -45,7 +46,7 @@ func TestServer(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
-			t.Setenv("PATH", dir) // the tools of a machine are not those of the next one
+			t.Setenv("PATH", dir) // Do not depend on the tools installed on this machine.
 			if err := os.Mkdir(filepath.Join(dir, "pool"), 0o700); err != nil {
 				t.Fatal(err)
 			}
@@ -60,7 +61,7 @@ func TestServer(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			before := below(t, dir)
+			before := listFilesRecursively(t, dir)
 			var problems []string
 			for _, finding := range Run(t.Context(), Server(config)) {
 				if finding.Level != Problem {
@@ -76,14 +77,14 @@ func TestServer(t *testing.T) {
 			if c.want == "" && len(problems) > 0 || c.want != "" && (len(problems) == 0 || !strings.HasPrefix(problems[0], c.want)) {
 				t.Errorf("%q, want %q", problems, c.want)
 			}
-			if after := below(t, dir); !slices.Equal(before, after) {
-				t.Errorf("looking has changed %q to %q", before, after)
+			if after := listFilesRecursively(t, dir); !slices.Equal(before, after) {
+				t.Errorf("the checks changed the files from %q to %q", before, after)
 			}
 		})
 	}
 }
 
-// TestProtocolPorts: the ports of the servers that Cairn starts are checked like its own.
+// TestProtocolPorts checks that the ports of Samba, Ganesha and tgtd are checked like Cairn's own.
 func TestProtocolPorts(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -100,14 +101,14 @@ func TestProtocolPorts(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		findings := Run(t.Context(), ports(config))
+		findings := Run(t.Context(), portChecks(config))
 		if last := findings[len(findings)-1]; last.Level != Problem || !strings.HasPrefix(last.Text, key) || !strings.Contains(last.Text, "another program") {
 			t.Errorf("%s: %+v", key, last)
 		}
 	}
 }
 
-func below(t *testing.T, dir string) (all []string) {
+func listFilesRecursively(t *testing.T, dir string) (all []string) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, _ os.DirEntry, err error) error {
 		all = append(all, path)
