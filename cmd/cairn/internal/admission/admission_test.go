@@ -99,30 +99,33 @@ func TestBodyThatNeverArrivesIsDisconnected(t *testing.T) {
 	})
 }
 
-func certificateOf(subject string) tls.Certificate {
+func newTestCertificate(subject string) tls.Certificate {
 	public, private, _ := ed25519.GenerateKey(nil)
 	template := &x509.Certificate{URIs: []*url.URL{must(url.Parse("cairn://" + subject))}}
 	return tls.Certificate{Certificate: [][]byte{must(x509.CreateCertificate(rand.Reader, template, template, public, private))}, PrivateKey: private}
 }
 
-// bareTLS returns the *tls.Conn itself, as the cluster's credentials do.
+// bareTLS is a test credential whose handshake returns the *tls.Conn unwrapped, as the cluster's
+// credentials do.
 type bareTLS struct {
 	credentials.TransportCredentials
 }
 
 func (bareTLS) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	conn := tls.Server(raw, &tls.Config{
-		Certificates: []tls.Certificate{certificateOf("node/n1")}, ClientAuth: tls.RequireAnyClientCert, NextProtos: []string{"h2"},
+		Certificates: []tls.Certificate{newTestCertificate("node/n1")}, ClientAuth: tls.RequireAnyClientCert, NextProtos: []string{"h2"},
 	})
 	return conn, credentials.TLSInfo{}, conn.Handshake()
 }
 
-// serveAPI serves the health service, with two calls per user, and returns how to connect to it.
-func serveAPI(t *testing.T) func(subject string) *grpc.ClientConn {
+// startAPIServer serves the gRPC health service with a limit of two calls per user. It returns a
+// function that connects as the given subject.
+func startAPIServer(t *testing.T) func(subject string) *grpc.ClientConn {
 	port := bufconn.Listen(1 << 16)
 	server := grpc.NewServer(append(APIOptions(encoding.GetCodecV2("proto")), grpc.Creds(APICredentials(bareTLS{})))...)
 	service := health.NewServer()
-	service.SetServingStatus(strings.Repeat("x", 1<<20-1), healthpb.HealthCheckResponse_SERVING) // makes List large
+	// A long service name makes the List response large.
+	service.SetServingStatus(strings.Repeat("x", 1<<20-1), healthpb.HealthCheckResponse_SERVING)
 	healthpb.RegisterHealthServer(server, service)
 	go func() {
 		_ = server.Serve(drivers.LimitConnections(port, drivers.ConnLimits{Idle: 8, Active: 8, PerClient: 2}))
@@ -132,7 +135,7 @@ func serveAPI(t *testing.T) func(subject string) *grpc.ClientConn {
 		conn := must(grpc.NewClient("passthrough:///node",
 			grpc.WithStaticStreamWindowSize(1<<16),
 			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return port.DialContext(ctx) }),
-			grpc.WithTransportCredentials(credentials.NewTLS(&tls.Config{Certificates: []tls.Certificate{certificateOf(subject)}, InsecureSkipVerify: true}))))
+			grpc.WithTransportCredentials(credentials.NewTLS(&tls.Config{Certificates: []tls.Certificate{newTestCertificate(subject)}, InsecureSkipVerify: true}))))
 		t.Cleanup(func() { conn.Close() })
 		return conn
 	}
@@ -140,7 +143,7 @@ func serveAPI(t *testing.T) func(subject string) *grpc.ClientConn {
 
 func TestCallsAreLimitedPerUser(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		dial := serveAPI(t)
+		dial := startAPIServer(t)
 		ctx, cancel := context.WithCancel(t.Context())
 		watch := func(ctx context.Context, subject string) codes.Code {
 			_, err := must(healthpb.NewHealthClient(dial(subject)).Watch(ctx, &healthpb.HealthCheckRequest{})).Recv()
@@ -156,7 +159,7 @@ func TestCallsAreLimitedPerUser(t *testing.T) {
 			if got := watch(ctx, step.subject); got != step.want {
 				t.Errorf("step %d: %v, want %v", i, got, step.want)
 			}
-			time.Sleep(2 * receiveTimeout) // streams outlive it
+			time.Sleep(2 * receiveTimeout) // Streams must outlive the receive timeout.
 		}
 		cancel()
 		synctest.Wait()
@@ -168,7 +171,7 @@ func TestCallsAreLimitedPerUser(t *testing.T) {
 
 func TestRequestsAreBoundedInTimeAndRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		conn, start := serveAPI(t)("user/a"), time.Now()
+		conn, start := startAPIServer(t)("user/a"), time.Now()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		stream := must(conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, healthpb.Health_Check_FullMethodName))
@@ -194,7 +197,7 @@ func TestRequestsAreBoundedInTimeAndRate(t *testing.T) {
 
 func TestUnreadResponsesAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		dial, calls := serveAPI(t), maxUnsentBytes>>20+2
+		dial, calls := startAPIServer(t), maxUnsentBytes>>20+2
 		reader, idler := dial("user/a"), dial("user/a")
 		list := func(n int) {
 			for range n {
@@ -209,7 +212,7 @@ func TestUnreadResponsesAreBounded(t *testing.T) {
 		for range calls {
 			synctest.Wait()
 			stream := must(idler.NewStream(t.Context(), &grpc.StreamDesc{}, healthpb.Health_List_FullMethodName))
-			_ = stream.SendMsg(&healthpb.HealthListRequest{}) // a failure shows below
+			_ = stream.SendMsg(&healthpb.HealthListRequest{}) // RecvMsg below reports any failure.
 			streams = append(streams, stream)
 		}
 		synctest.Wait()

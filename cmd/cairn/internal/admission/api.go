@@ -29,10 +29,10 @@ const (
 
 	maxCalls        = 8192
 	maxCallsPerUser = 2048
-	maxRequestBytes = 4 << 20 // the default of gRPC
+	maxRequestBytes = 4 << 20 // gRPC's default limit for a message
 
 	maxMetadataBytes = 16 << 10
-	// maxStreams is per connection. Clients queue further calls.
+	// maxStreams limits the concurrent streams of one connection. Clients queue further calls.
 	maxStreams = 4096
 )
 
@@ -42,13 +42,14 @@ func APIPort(inner net.Listener) net.Listener {
 	return drivers.LimitConnections(inner, drivers.ConnLimits{Idle: 1024, Active: maxCalls, PerClient: maxCallsPerUser})
 }
 
-// APICredentials marks the connections of users, whose calls are limited. Those of nodes are not.
+// APICredentials wraps inner to mark user connections, whose calls are limited. Connections from
+// nodes are not limited.
 func APICredentials(inner credentials.TransportCredentials) credentials.TransportCredentials {
 	return &userCredentials{TransportCredentials: inner, users: make(map[string]*user)}
 }
 
-// APIOptions limits the calls on connections that APICredentials has marked. They must
-// precede other interceptors.
+// APIOptions returns server options that limit the calls on connections that APICredentials has
+// marked. The options must precede other interceptors.
 func APIOptions(inner encoding.CodecV2) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.ForceServerCodecV2(newCodec(inner)),
@@ -56,7 +57,7 @@ func APIOptions(inner encoding.CodecV2) []grpc.ServerOption {
 		grpc.MaxConcurrentStreams(maxStreams),
 		grpc.InTapHandle(admitCall),
 		grpc.ChainUnaryInterceptor(limitUnary),
-		grpc.ChainStreamInterceptor(timeStreamReceives),
+		grpc.ChainStreamInterceptor(limitStreamReceiveTime),
 	}
 }
 
@@ -66,7 +67,7 @@ type userCredentials struct {
 	users map[string]*user
 }
 
-// user is what all connections of a user share.
+// user holds the limits that all connections of one user share.
 type user struct {
 	name   string
 	rate   *rate.Limiter
@@ -82,7 +83,7 @@ func (c *userCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.A
 	}
 	// A certificate that names neither a user nor a node is limited too, and rejected later.
 	subject, err := identity.PeerOf(secure.ConnectionState())
-	limited := limitedConn(conn)
+	limited := unwrapLimitedConn(conn)
 	if limited == nil || err == nil && subject.Kind == identity.SubjectNode {
 		return conn, info, nil
 	}
@@ -92,14 +93,14 @@ func (c *userCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.A
 	if c.users[name] == nil {
 		c.users[name] = &user{name: name, rate: rate.NewLimiter(userBytesPerSecond, userBytesPerSecond)}
 	}
-	return &userConn{Conn: conn, limited: limited, user: c.users[name], unsent: unsent{ofUser: &c.users[name].unsent}}, info, nil
+	return &userConn{Conn: conn, limited: limited, user: c.users[name], unsent: unsentBudget{userTotal: &c.users[name].unsent}}, info, nil
 }
 
 type userConn struct {
 	net.Conn
 	limited *drivers.LimitedConn
 	user    *user
-	unsent  unsent
+	unsent  unsentBudget
 }
 
 // userAddress lets a call find its connection: gRPC exposes only the address.
@@ -131,7 +132,8 @@ type userCall struct {
 
 type userCallKey struct{}
 
-// admitCall runs when the headers of a call have arrived. It must not block.
+// admitCall applies the concurrency limit and starts the receive timer when a call's headers
+// arrive. It must not block.
 func admitCall(ctx context.Context, _ *tap.Info) (context.Context, error) {
 	from, ok := peer.FromContext(ctx)
 	if !ok {
@@ -164,7 +166,7 @@ func limitUnary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler g
 	return userResponse{response, call.conn}, nil
 }
 
-func timeStreamReceives(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+func limitStreamReceiveTime(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	if call, ok := stream.Context().Value(userCallKey{}).(userCall); ok {
 		stream = timedStream{stream, call.timer}
 	}

@@ -16,15 +16,15 @@ import (
 // the wire and hundreds once decoded, so the size limit alone does not bound memory.
 const maxFields = 16384
 
-// newCodec rejects requests of the public API that have too many values, before inner decodes them.
-// It also counts the responses that users have not read.
+// newCodec returns a codec that rejects public API requests with too many values before inner
+// decodes them. The codec also accounts for responses that users have not read.
 func newCodec(inner encoding.CodecV2) encoding.CodecV2 {
 	return codec{inner, make([]byte, 0, 2<<10)}
 }
 
 type codec struct {
 	encoding.CodecV2
-	empty []byte // with enough capacity that gRPC returns it to its pool
+	empty []byte // zero length, but with enough capacity that gRPC returns it to its pool
 }
 
 // Unmarshal implements encoding.CodecV2.
@@ -32,7 +32,7 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	// Every field takes at least two bytes.
 	if m, ok := v.(proto.Message); ok && data.Len() > 2*maxFields {
 		if message := m.ProtoReflect().Descriptor(); message.ParentFile().Package() == "cairn.v1" {
-			if err := checkFields(data.Materialize(), message); err != nil {
+			if err := checkFieldCount(data.Materialize(), message); err != nil {
 				return err
 			}
 		}
@@ -40,15 +40,15 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	return c.CodecV2.Unmarshal(data, v)
 }
 
-func checkFields(data []byte, message protoreflect.MessageDescriptor) error {
+func checkFieldCount(data []byte, message protoreflect.MessageDescriptor) error {
 	if countFields(data, message, maxFields) > maxFields {
 		return fmt.Errorf("request: has more than %d values; split it: %w", maxFields, cairn.ErrInvalid)
 	}
 	return nil
 }
 
-// countFields counts nested fields too. It stops above limit, and at an error in the encoding,
-// which the decoder then reports.
+// countFields counts the fields of an encoded message, including nested ones. It stops above limit,
+// and at an encoding error, which the decoder then reports.
 func countFields(data []byte, message protoreflect.MessageDescriptor, limit int) (count int) {
 	for len(data) > 0 && count <= limit {
 		number, kind, size := protowire.ConsumeField(data)

@@ -11,8 +11,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// FrontEnds applies the limits of the API port to calls that arrive through other front ends. It
-// counts them separately. Its methods take the names of authenticated users only.
+// FrontEnds applies the limits of the API port to calls from the console and the JSON API, which it
+// counts separately from gRPC calls. Pass only the names of authenticated users to its methods.
 type FrontEnds struct {
 	mu    sync.Mutex
 	calls int
@@ -25,8 +25,8 @@ type frontEndUser struct {
 	rate     *rate.Limiter
 }
 
-// user must be called with the mutex held.
-func (f *FrontEnds) user(name string) *frontEndUser {
+// userLocked returns a user's counters, creating them if needed. The caller must hold f.mu.
+func (f *FrontEnds) userLocked(name string) *frontEndUser {
 	if f.users == nil {
 		f.users = make(map[string]*frontEndUser)
 	}
@@ -36,11 +36,11 @@ func (f *FrontEnds) user(name string) *frontEndUser {
 	return f.users[name]
 }
 
-// Acquire admits a call until release is called, once.
+// Acquire reserves a slot for one call. The caller must call release exactly once.
 func (f *FrontEnds) Acquire(name string) (release func(), err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	user := f.user(name)
+	user := f.userLocked(name)
 	switch {
 	case user.calls >= maxCallsPerUser:
 		return nil, fmt.Errorf("user %s: has %d calls in progress, which is the limit; try again later: %w", name, user.calls, cairn.ErrUnavailable)
@@ -66,14 +66,14 @@ func (f *FrontEnds) AdmitRequest(ctx context.Context, name string, request proto
 		if err != nil {
 			return fmt.Errorf("request: %w: %w", err, cairn.ErrInvalid)
 		}
-		if err := checkFields(data, request.ProtoReflect().Descriptor()); err != nil {
+		if err := checkFieldCount(data, request.ProtoReflect().Descriptor()); err != nil {
 			return err
 		}
 	}
 	f.mu.Lock()
-	limiter := f.user(name).rate
+	limiter := f.userLocked(name).rate
 	f.mu.Unlock()
-	if err := ctx.Err(); err != nil { // the caller's deadline, not the rate
+	if err := ctx.Err(); err != nil { // Do not report the caller's expired deadline as a rate limit.
 		return fmt.Errorf("request: %w", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, receiveTimeout)
@@ -84,12 +84,12 @@ func (f *FrontEnds) AdmitRequest(ctx context.Context, name string, request proto
 	return nil
 }
 
-// Reserve counts a buffer for a request or a response against the user's budget, until release is
-// called, once.
+// Reserve counts a request or response buffer against the user's memory budget. The caller must
+// call release exactly once.
 func (f *FrontEnds) Reserve(name string, bytes int64) (release func(), err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	user := f.user(name)
+	user := f.userLocked(name)
 	if user.buffered+bytes > maxUnsentBytes {
 		return nil, fmt.Errorf("user %s: has %s of requests and responses in transit; try again later: %w", name, cairn.FormatSize(user.buffered), cairn.ErrUnavailable)
 	}

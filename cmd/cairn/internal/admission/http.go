@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// maxHeaderBytes has space for a long path, the same path as Destination, and a certificate.
+	// maxHeaderBytes leaves space for a long path, the same path in a Destination header, and a
+	// certificate.
 	maxHeaderBytes = 64 << 10
 	// stallTimeout applies to a request's body and response unless its handler sets deadlines.
 	stallTimeout = 2 * time.Minute
@@ -27,17 +28,17 @@ func HTTPPort(inner net.Listener) net.Listener {
 
 type connKey struct{}
 
-// LimitHTTP makes a TLS server count its requests against the limits of its port. clientOf names
-// whose limit applies to a request, or returns "" for a request that is always served.
+// LimitHTTP makes a TLS server count its requests against the limits of its port. clientOf returns
+// the client to charge for a request, or "" for a request that is always served.
 func LimitHTTP(server *http.Server, clientOf func(*http.Request) string) {
 	next := server.Handler
 	server.MaxHeaderBytes = maxHeaderBytes
 	server.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
-		return context.WithValue(ctx, connKey{}, limitedConn(conn))
+		return context.WithValue(ctx, connKey{}, unwrapLimitedConn(conn))
 	}
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// The server reads what the handler leaves of the body and flushes the response, both
-		// without a deadline of its own. Errors mean that the connection is gone already.
+		// The server drains the rest of the body and flushes the response, both without a deadline
+		// of its own. Setting a deadline fails only if the connection is already closed.
 		control := http.NewResponseController(w)
 		limitBody := func() {
 			if r.ContentLength != 0 {
@@ -67,13 +68,14 @@ func LimitHTTP(server *http.Server, clientOf func(*http.Request) string) {
 // WithWriteTimeout disconnects clients that do not read the response of next.
 func WithWriteTimeout(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(stallTimeout)) // see LimitHTTP
+		// Fails only if the connection is already closed.
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(stallTimeout))
 		next.ServeHTTP(w, r)
 	})
 }
 
-// limitedConn returns the connection below TLS, or nil if its listener has no limits.
-func limitedConn(conn net.Conn) *drivers.LimitedConn {
+// unwrapLimitedConn returns the connection below TLS, or nil if its listener has no limits.
+func unwrapLimitedConn(conn net.Conn) *drivers.LimitedConn {
 	if secure, ok := conn.(*tls.Conn); ok {
 		conn = secure.NetConn()
 	}

@@ -11,14 +11,15 @@ import (
 const (
 	linesPerWindow = 200
 	logWindow      = time.Minute
-	// maxValueBytes leaves space for a stack trace at the error level.
+	// Limits on the length of a logged value. The limit at the error level leaves space for a stack
+	// trace.
 	maxValueBytes      = 1 << 10
 	maxErrorValueBytes = 8 << 10
 )
 
-// Logger returns a logger for a component whose lines clients can cause. It bounds the length of
-// values and the lines per minute, separately for each level so that noise cannot hide errors, and
-// reports how many lines it dropped.
+// Logger returns a rate-limited logger for a component in which clients can trigger log lines. It
+// limits the length of values and the lines per minute, and reports how many lines it dropped. Each
+// level has its own limit, so that noise cannot hide errors.
 func Logger(inner *slog.Logger, component string) *slog.Logger {
 	budget := &logBudget{logger: inner, component: component, windows: make(map[slog.Level]int)}
 	return slog.New(limitedHandler{inner.Handler(), budget})
@@ -85,7 +86,8 @@ func (h limitedHandler) WithGroup(name string) slog.Handler {
 	return limitedHandler{h.Handler.WithGroup(name), h.budget}
 }
 
-// truncate keeps both ends, because an error's cause comes last.
+// truncate shortens text by removing its middle. It keeps the end, because an error's cause comes
+// last.
 func truncate(text string, limit int) string {
 	if len(text) <= limit {
 		return text

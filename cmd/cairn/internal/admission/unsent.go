@@ -10,35 +10,37 @@ import (
 // A call ends when its response is queued. If the client does not read, the responses stay in
 // memory although no call is in progress, so they have a budget of their own.
 const (
-	maxUnsentBytes = 128 << 20 // per user
-	memoryPerCall  = 4 << 10   // what gRPC retains besides the response
+	maxUnsentBytes = 128 << 20 // limit of unsent response bytes per user
+	memoryPerCall  = 4 << 10   // bytes that gRPC retains per call besides the response
 )
 
-// unsent is one connection's part of its user's budget.
-type unsent struct {
-	ofUser *atomic.Int64
+// unsentBudget tracks the unsent response bytes of one connection, which count against its user's
+// budget.
+type unsentBudget struct {
+	userTotal *atomic.Int64
 
 	mu       sync.Mutex
 	bytes    int64
 	isClosed bool
 }
 
-// add reports whether the user is still within the budget.
-func (u *unsent) add(bytes int64) bool {
+// add adjusts the count of unsent bytes and reports whether the user is still within the budget.
+func (u *unsentBudget) add(bytes int64) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.isClosed {
 		return true
 	}
 	u.bytes += bytes
-	return u.ofUser.Add(bytes) <= maxUnsentBytes
+	return u.userTotal.Add(bytes) <= maxUnsentBytes
 }
 
-// close returns everything: gRPC does not free the buffers of a connection that failed.
-func (u *unsent) close() {
+// close returns all of the connection's bytes to the budget, because gRPC does not free the buffers
+// of a failed connection.
+func (u *unsentBudget) close() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.ofUser.Add(-u.bytes)
+	u.userTotal.Add(-u.bytes)
 	u.bytes, u.isClosed = 0, true
 }
 
@@ -48,8 +50,8 @@ type userResponse struct {
 	conn    *userConn
 }
 
-// Marshal implements encoding.CodecV2. It disconnects a user who exceeds the budget: an error
-// instead of the response would claim that the call failed.
+// Marshal implements encoding.CodecV2. It disconnects a user who exceeds the budget, because
+// returning an error would wrongly report that the call failed.
 func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	response, ok := v.(userResponse)
 	if !ok {
@@ -66,8 +68,8 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	return append(data, mem.NewBuffer(&marker.empty, marker)), nil
 }
 
-// sentMarker is the pool of an empty buffer after a response. gRPC returns that buffer when it has
-// written or dropped the response.
+// sentMarker detects when a response has left memory. It acts as the pool of an empty buffer
+// appended to the response. gRPC returns that buffer once it has written or dropped the response.
 type sentMarker struct {
 	mem.NopBufferPool
 	conn  *userConn
