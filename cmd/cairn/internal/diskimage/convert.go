@@ -13,12 +13,12 @@ import (
 
 // Disk describes a volume to qemu-img.
 type Disk struct {
-	Options string // for --image-opts
-	Object  string // for --object; may be empty
-	Secret  string // is removed from errors
+	Options string // value for qemu-img's --image-opts
+	Object  string // value for qemu-img's --object; may be empty
+	Secret  string // text to redact from errors
 }
 
-func (d Disk) command(name string, args ...string) []string {
+func (d Disk) qemuImgArgs(name string, args ...string) []string {
 	if d.Object == "" {
 		return append([]string{name}, args...)
 	}
@@ -28,18 +28,19 @@ func (d Disk) command(name string, args ...string) []string {
 // Escape quotes a value in a list of QEMU options.
 func Escape(value string) string { return strings.ReplaceAll(value, ",", ",,") }
 
-// CopyTo writes the first size bytes of the image to a disk that reads as zeros. It skips zeros, so
-// a thin disk stays thin. size is a multiple of SectorSize, and less than the size of the image
-// only for raw images. The data is not durable: qemu-img ignores the result of its last flush.
+// CopyTo writes the first size bytes of the image to a disk that must read as zeros. It skips
+// zeros, so a thin disk stays thin. size must be a multiple of SectorSize, and may be less than the
+// size of the image only for raw images. The data is not durable on return, because qemu-img
+// ignores the result of its last flush.
 func (i *Image) CopyTo(ctx context.Context, disk Disk, size int64) error {
 	if size == 0 {
 		return nil
 	}
-	source := i.options()
+	source := i.qemuOptions()
 	if size < i.Size {
 		source += fmt.Sprintf(",size=%d", size)
 	}
-	_, err := i.run(ctx, disk.Secret, disk.command("convert", "-n", "--target-is-zero", "-t", "writeback",
+	_, err := i.runQemuImg(ctx, disk.Secret, disk.qemuImgArgs("convert", "-n", "--target-is-zero", "-t", "writeback",
 		"--image-opts", "--target-image-opts", source, disk.Options)...)
 	return err
 }
@@ -53,8 +54,8 @@ func (i *Image) Tail() ([]byte, error) {
 	return tail, nil
 }
 
-// qemuImg returns the program's output, also if it fails.
-func qemuImg(ctx context.Context, secret string, args ...string) ([]byte, error) {
+// runQemuImg runs qemu-img and returns its standard output, even if it fails.
+func runQemuImg(ctx context.Context, secret string, args ...string) ([]byte, error) {
 	result, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "qemu-img", Args: args, Redact: []string{secret}})
 	var exit *tool.ExitError
 	switch {
@@ -64,7 +65,7 @@ func qemuImg(ctx context.Context, secret string, args ...string) ([]byte, error)
 		return nil, errNotInstalled("qemu-img", "qemu-utils")
 	case errors.As(err, &exit) && exit.Code > 0:
 		text := string(bytes.TrimSpace(exit.Stderr))
-		if text == "" { // compare reports differences on stdout
+		if text == "" { // qemu-img compare reports differences on stdout.
 			text = "qemu-img: " + string(bytes.TrimSpace(exit.Stdout))
 		}
 		if secret != "" {

@@ -13,17 +13,18 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Export is an image that is being written. It gets its name when it is complete and durable.
+// Export is an image file that is being written. It appears at Path only when it is complete and
+// durable.
 type Export struct {
-	Path   string // absolute
+	Path   string // absolute path of the finished image
 	Format string
 	// Resembles is the format that a raw image could be mistaken for, or "". CopyFrom sets it.
 	Resembles string
 
-	partial *partial
+	partial *partialFile
 }
 
-// NewExport starts an image at a path that must not exist. The caller must call Close.
+// NewExport starts an export to a path that must not exist. The caller must call Close.
 func NewExport(path, format string) (*Export, error) {
 	path, err := filepath.Abs(path)
 	if err != nil {
@@ -32,7 +33,7 @@ func NewExport(path, format string) (*Export, error) {
 	if err := checkAbsent(path); err != nil {
 		return nil, err
 	}
-	part, err := newPartial(filepath.Dir(path), filepath.Base(path))
+	part, err := newPartialFile(filepath.Dir(path), filepath.Base(path))
 	if err != nil {
 		return nil, fmt.Errorf("image: %w", err)
 	}
@@ -46,62 +47,64 @@ func (e *Export) Close() { e.partial.remove() }
 func (e *Export) CopyFrom(ctx context.Context, disk Disk, size int64) error {
 	file := e.partial.file
 	args := []string{"-t", "writeback", "--image-opts", "-O", e.Format}
-	if e.Format == VPC { // by default QEMU rounds the size up to a CHS geometry
+	if e.Format == VPC { // By default QEMU rounds the size up to a CHS geometry.
 		args = append(args, "-o", "force_size=on")
 	}
 	image := &Image{Format: e.Format, label: e.Path, file: file, path: e.partial.path}
-	_, err := image.run(ctx, disk.Secret, disk.command("convert", append(args, disk.Options, image.path)...)...)
+	_, err := image.runQemuImg(ctx, disk.Secret, disk.qemuImgArgs("convert", append(args, disk.Options, image.path)...)...)
 	if err != nil {
 		return err
 	}
 	switch e.Format {
 	case Raw:
-		err = e.finishRaw(size)
+		err = e.finishRawImage(size)
 	case VMDK:
 		err = renameExtent(file, filepath.Base(e.partial.path), filepath.Base(e.Path))
 	}
 	if err != nil {
 		return fmt.Errorf("image %s: %w", e.Path, err)
 	}
-	// The descriptor is older than qemu-img's, so it also reports errors that qemu-img ignored.
+	// This descriptor was opened before qemu-img's, so Sync also reports write errors that qemu-img
+	// ignored.
 	if err := file.Sync(); err != nil {
 		return failf(cairn.ErrPrecondition, "image %s: cannot be stored: %v; check the disk and its free space", e.Path, errors.Unwrap(err))
 	}
 	if e.Format == Raw {
 		return nil
 	}
-	// qemu-img writes tables when it closes the image, and ignores errors then.
-	if _, err := image.run(ctx, disk.Secret, disk.command("compare", "--image-opts", disk.Options, image.options())...); err != nil {
+	// Verify the image: qemu-img writes its tables on close and ignores errors at that point.
+	if _, err := image.runQemuImg(ctx, disk.Secret, disk.qemuImgArgs("compare", "--image-opts", disk.Options, image.qemuOptions())...); err != nil {
 		return fmt.Errorf("image %s: verification failed: %w", e.Path, err)
 	}
 	return nil
 }
 
-func (e *Export) finishRaw(size int64) error {
+func (e *Export) finishRawImage(size int64) error {
 	file := e.partial.file
 	info, err := file.Stat()
 	if err != nil {
 		return err
 	}
-	if padding := info.Size() - size; padding > 0 && padding < SectorSize { // added by qemu-img
+	if padding := info.Size() - size; padding > 0 && padding < SectorSize { // Remove the padding that qemu-img added.
 		if err := file.Truncate(size); err != nil {
 			return err
 		}
 	}
-	if e.Resembles, err = detect(&layout{file: file, size: min(size, info.Size())}, Raw); e.Resembles != "" {
-		_ = unix.Fsetxattr(int(file.Fd()), rawTag, []byte("1"), 0) // not every file system has attributes
+	if e.Resembles, err = detectFormat(&layout{file: file, size: min(size, info.Size())}, Raw); e.Resembles != "" {
+		// Best effort: not every file system has extended attributes.
+		_ = unix.Fsetxattr(int(file.Fd()), rawTag, []byte("1"), 0)
 	}
 	return err
 }
 
-// Commit gives the image its name. It replaces no file.
+// Commit links the finished image to Path. It never replaces an existing file.
 func (e *Export) Commit() error {
 	if err := e.partial.link(e.Path); err != nil {
 		return err
 	}
 	dir, err := os.Open(filepath.Dir(e.Path))
 	if errors.Is(err, fs.ErrPermission) {
-		return nil // a directory that can be written but not read cannot be synced
+		return nil // A directory that is writable but not readable cannot be synced.
 	} else if err != nil {
 		return fmt.Errorf("image %s: %w", e.Path, err)
 	}

@@ -33,14 +33,14 @@ func newFixture(t *testing.T) *fixture {
 	}
 	f := &fixture{T: t, dir: t.TempDir(), disk: make([]byte, diskSize)}
 	random := rand.New(rand.NewPCG(1, 2))
-	for i := range 100 << 10 { // compressible, and never zero
+	for i := range 100 << 10 { // The data is compressible and contains no zeros.
 		f.disk[i], f.disk[diskSize-1-i] = byte(1+random.IntN(16)), byte(1+random.IntN(16))
 	}
-	f.write("source", f.disk)
+	f.writeFile("source", f.disk)
 	return f
 }
 
-func (f *fixture) in(t *testing.T) *fixture { return &fixture{t, f.dir, f.disk} }
+func (f *fixture) forSubtest(t *testing.T) *fixture { return &fixture{t, f.dir, f.disk} }
 
 func (f *fixture) must(err error) {
 	f.Helper()
@@ -51,21 +51,21 @@ func (f *fixture) must(err error) {
 
 func (f *fixture) path(name string) string { return filepath.Join(f.dir, name) }
 
-func (f *fixture) write(name string, content []byte) string {
+func (f *fixture) writeFile(name string, content []byte) string {
 	f.Helper()
 	f.must(os.WriteFile(f.path(name), content, 0o600))
 	return f.path(name)
 }
 
-func (f *fixture) read(name string) []byte {
+func (f *fixture) readFile(name string) []byte {
 	f.Helper()
 	content, err := os.ReadFile(f.path(name))
 	f.must(err)
 	return content
 }
 
-// run pipes input through a command line.
-func (f *fixture) run(line string, input []byte) []byte {
+// runCommand runs a command line with input on stdin and returns its stdout.
+func (f *fixture) runCommand(line string, input []byte) []byte {
 	f.Helper()
 	words := strings.Fields(line)
 	var stderr bytes.Buffer
@@ -78,19 +78,20 @@ func (f *fixture) run(line string, input []byte) []byte {
 	return out
 }
 
-// convert returns the disk as an image that qemu-img created with the given arguments.
-func (f *fixture) convert(args string) []byte {
+// convertDisk converts the fixture's disk with qemu-img and the given arguments, and returns the
+// image.
+func (f *fixture) convertDisk(args string) []byte {
 	f.Helper()
-	f.run("qemu-img convert -f raw -O "+args+" source converted", nil)
-	return f.read("converted")
+	f.runCommand("qemu-img convert -f raw -O "+args+" source converted", nil)
+	return f.readFile("converted")
 }
 
-type member struct {
+type tarMember struct {
 	name    string
 	content []byte
 }
 
-func (f *fixture) archive(members ...member) []byte {
+func (f *fixture) createTar(members ...tarMember) []byte {
 	f.Helper()
 	var out bytes.Buffer
 	w := tar.NewWriter(&out)
@@ -103,33 +104,33 @@ func (f *fixture) archive(members ...member) []byte {
 	return out.Bytes()
 }
 
-// open opens content under a file name, or as a stream if the name is "-".
-func (f *fixture) open(name string, content []byte, options Options) (*Image, error) {
+// openImage opens content under a file name, or as a stream if the name is "-".
+func (f *fixture) openImage(name string, content []byte, options Options) (*Image, error) {
 	options.TempDir = f.dir
 	if name == "-" {
 		return Read(f.Context(), bytes.NewReader(content), options)
 	}
-	return Open(f.Context(), f.write(name, content), options)
+	return Open(f.Context(), f.writeFile(name, content), options)
 }
 
 func (f *fixture) rawDisk(name string) Disk {
 	return Disk{Options: "driver=raw,file.filename=" + Escape(f.path(name))}
 }
 
-// wantDisk imports the image into a new disk and compares that with want.
-func (f *fixture) wantDisk(image *Image, want []byte) {
+// expectImportedDisk imports the image into a new disk and compares that disk with want.
+func (f *fixture) expectImportedDisk(image *Image, want []byte) {
 	f.Helper()
 	defer image.Close()
-	f.must(os.Truncate(f.write("target", nil), image.Size))
+	f.must(os.Truncate(f.writeFile("target", nil), image.Size))
 	f.must(image.CopyTo(f.Context(), f.rawDisk("target"), image.Size))
-	if got := f.read("target"); !bytes.Equal(got, want) {
+	if got := f.readFile("target"); !bytes.Equal(got, want) {
 		f.Errorf("imported another disk of %d bytes; want the one of %d bytes", len(got), len(want))
 	}
 }
 
-func (f *fixture) wantRejection(name string, content []byte, options Options, text string) {
+func (f *fixture) expectRejection(name string, content []byte, options Options, text string) {
 	f.Helper()
-	image, err := f.open(name, content, options)
+	image, err := f.openImage(name, content, options)
 	if err == nil {
 		image.Close()
 		f.Errorf("%s of %d bytes was accepted as %s", name, len(content), image.Format)

@@ -20,13 +20,13 @@ const (
 	VDI   = "vdi"
 	VHDX  = "vhdx"
 	VMDK  = "vmdk"
-	VPC   = "vpc" // VHD
+	VPC   = "vpc" // QEMU's name for VHD
 )
 
 // Formats lists the formats that can be imported and exported.
 func Formats() []string { return []string{Raw, QCOW2, VDI, VHDX, VMDK, VPC} }
 
-// Packings are the layers around an image.
+// A packing is a compression or archive layer around an image.
 const (
 	packGzip  = "gzip"
 	packXZ    = "xz"
@@ -40,15 +40,16 @@ func isPacking(kind string) bool {
 }
 
 const (
-	// headSize covers every signature.
+	// headSize is the number of leading bytes needed to recognize any signature.
 	headSize = 512
-	// maxPadding is how much may follow an image or archive that only its content identifies.
+	// maxPadding is the number of trailing bytes allowed after an image or archive whose format was
+	// guessed from its content alone.
 	maxPadding = 128 << 10
 )
 
-// signatureOf names the format or packing that head begins, or returns "". It also knows
-// unsupported formats, so that they are not mistaken for raw disks.
-func signatureOf(head []byte) string {
+// formatFromSignature identifies the format or packing from a file's first bytes, or returns "". It
+// also recognizes unsupported formats, so that they are not mistaken for raw disks.
+func formatFromSignature(head []byte) string {
 	for _, s := range []struct {
 		offset      int
 		magic, kind string
@@ -56,9 +57,10 @@ func signatureOf(head []byte) string {
 		{0, "QFI\xfb\x00\x00\x00\x01", "qcow (version 1)"}, {0, "QFI\xfb", QCOW2},
 		{0, "vhdxfile", VHDX}, {0, "conectix", VPC}, {0x40, "\x7f\x10\xda\xbe", VDI},
 		{0, "KDMV", VMDK}, {0, "COWD", VMDK}, {0, "# Disk DescriptorFile", VMDK},
-		{0, "\xbe\xba\xfe\xca\x00\x00\x00\x00", VMDK}, // seSparse
+		{0, "\xbe\xba\xfe\xca\x00\x00\x00\x00", VMDK}, // VMware's seSparse format
 		{0, "\x1f\x8b\x08", packGzip}, {0, "\xfd7zXZ\x00", packXZ}, {4, "1AY&SY", packBzip2},
-		{0, "\x28\xb5\x2f\xfd", packZstd}, {0, "\x50\x2a\x4d\x18", packZstd}, // pzstd: a skippable frame
+		// pzstd output starts with a skippable frame.
+		{0, "\x28\xb5\x2f\xfd", packZstd}, {0, "\x50\x2a\x4d\x18", packZstd},
 		{257, "ustar", packTar},
 		{0, "QED\x00", "qed"}, {0, "WithoutFreeSpace", "parallels"}, {0, "WithouFreSpacExt", "parallels"},
 		{0, "Bochs Virtual HD", "bochs"}, {0, "#!/bin/sh\n#V2.0 Format", "cloop"}, {0, "VMA\x00", "vma"},
@@ -74,7 +76,7 @@ func signatureOf(head []byte) string {
 		}
 	}
 	if bytes.Contains(head, []byte("\ncreateType=\"")) && head[0] != 0 {
-		return VMDK // a descriptor without the usual first line
+		return VMDK // a VMDK descriptor without the usual first line
 	}
 	return ""
 }
@@ -88,14 +90,14 @@ func readHead(file io.ReaderAt) ([]byte, error) {
 	return head[:n], err
 }
 
-// detect returns the signature at the start of a file, or else that in its last sector. Either
-// place may hold a guest's data, so the last sector comes first if a VHD is expected.
-func detect(file *layout, expected string) (string, error) {
+// detectFormat identifies a file by the signature at its start, or else in its last sector. Either
+// location may hold guest data, so the last sector takes precedence if a VHD is expected.
+func detectFormat(file *layout, expected string) (string, error) {
 	head, err := readHead(file.file)
 	if err != nil {
 		return "", err
 	}
-	if file.size >= 2*SectorSize && (expected == VPC || signatureOf(head) == "") {
+	if file.size >= 2*SectorSize && (expected == VPC || formatFromSignature(head) == "") {
 		tail := make([]byte, SectorSize)
 		if _, err := file.file.ReadAt(tail, file.size-SectorSize); err != nil {
 			return "", err
@@ -107,15 +109,15 @@ func detect(file *layout, expected string) (string, error) {
 			return "dmg", nil
 		}
 	}
-	return signatureOf(head), nil
+	return formatFromSignature(head), nil
 }
 
-func extension(name string) string { return strings.ToLower(filepath.Ext(name)) }
+func lowerExtension(name string) string { return strings.ToLower(filepath.Ext(name)) }
 
-// formatOfName returns the format or packing that a file name specifies, or "". ".img" specifies
-// none: distributions use it for both raw and qcow2 images.
-func formatOfName(name string) string {
-	switch ext := extension(name); ext {
+// formatFromName returns the format or packing that a file name's extension indicates, or "".
+// ".img" indicates none: distributions use it for both raw and qcow2 images.
+func formatFromName(name string) string {
+	switch ext := lowerExtension(name); ext {
 	case ".raw", ".qcow2", ".vdi", ".vhdx", ".vmdk", ".vpc":
 		return ext[1:]
 	case ".vhd":
@@ -131,39 +133,39 @@ func formatOfName(name string) string {
 	case ".ova", ".tar":
 		return packTar
 	case ".zip", ".7z", ".rar", ".lz4", ".lz", ".lzma", ".lzo", ".br", ".qed", ".dmg", ".ovf":
-		return ext[1:] // unsupported
+		return ext[1:] // recognized but unsupported
 	}
 	return ""
 }
 
 // chooseFormat reconciles the signature of a file with its name and the declared format.
-func chooseFormat(found, name, declared string) (string, error) {
-	named := formatOfName(name)
+func chooseFormat(detected, name, declared string) (string, error) {
+	named := formatFromName(name)
 	switch {
-	case declared == Raw || declared != "" && declared == found:
+	case declared == Raw || declared != "" && declared == detected:
 		return declared, nil
 	case declared != "":
-		return "", invalidf("is not a %s image, but looks like %s; check --format", declared, cmp.Or(found, "a raw disk"))
-	case found == "" && named != "" && named != Raw:
+		return "", invalidf("is not a %s image, but looks like %s; check --format", declared, cmp.Or(detected, "a raw disk"))
+	case detected == "" && named != "" && named != Raw:
 		return "", invalidf("is named like a %s file, but is not one that can be imported; if it is a raw disk, pass --format raw", named)
-	case found == "":
+	case detected == "":
 		return Raw, nil
-	case !slices.Contains(Formats(), found):
-		return "", invalidf("has format %s; want one of %s; if it is a raw disk, pass --format raw", found, strings.Join(Formats(), ", "))
+	case !slices.Contains(Formats(), detected):
+		return "", invalidf("has format %s; want one of %s; if it is a raw disk, pass --format raw", detected, strings.Join(Formats(), ", "))
 	case named == Raw:
-		return "", errAmbiguous(found)
+		return "", errAmbiguous(detected)
 	}
-	return found, nil
+	return detected, nil
 }
 
-// FormatFor returns the format of an export to the named file: the declared one, else that of the
-// file's extension, else qcow2.
+// FormatFor returns the format for an export to the named file: the declared format if set, else
+// that of the file's extension, else qcow2.
 func FormatFor(name, declared string) (string, error) {
-	named := formatOfName(name)
+	named := formatFromName(name)
 	if named != "" && !slices.Contains(Formats(), named) {
-		return "", invalidf("image %s: cannot export a %s file; use one of the extensions .raw, .img, .qcow2, .vdi, .vhd, .vhdx, .vmdk", name, extension(name))
+		return "", invalidf("image %s: cannot export a %s file; use one of the extensions .raw, .img, .qcow2, .vdi, .vhd, .vhdx, .vmdk", name, lowerExtension(name))
 	}
-	if ext := extension(name); ext == ".img" || ext == ".iso" {
+	if ext := lowerExtension(name); ext == ".img" || ext == ".iso" {
 		named = Raw
 	}
 	return cmp.Or(declared, named, QCOW2), nil

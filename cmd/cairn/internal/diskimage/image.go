@@ -24,21 +24,21 @@ import (
 // SectorSize is the unit in which qemu-img addresses disks.
 const SectorSize = 512
 
-// Options are the user's statements about an input.
+// Options controls how an input is unpacked and interpreted.
 type Options struct {
-	Format  string // of the image after unpacking; "" detects it
-	Unpack  string // one of UnpackModes; "" is UnpackAuto
-	TempDir string // for the unpacked copy
+	Format  string // format of the unpacked image; "" means auto-detect
+	Unpack  string // one of UnpackModes; "" means UnpackAuto
+	TempDir string // directory for the unpacked copy
 }
 
 // Image is a complete, self-contained disk image.
 type Image struct {
 	Format string
-	Size   int64 // of the disk, in bytes
+	Size   int64 // virtual size of the disk in bytes
 
-	label string // names the input in messages
+	label string // name of the input in messages
 	file  *os.File
-	path  string // by which qemu-img opens file
+	path  string // path at which qemu-img opens the file
 }
 
 // Open checks the image in a file, device or pipe, and unpacks it if necessary.
@@ -54,16 +54,16 @@ func Open(ctx context.Context, path string, options Options) (*Image, error) {
 		return nil, fmt.Errorf("image: %w", err)
 	}
 	image := &Image{label: abs, file: file, path: abs}
-	return image.checked(image.load(ctx, options))
+	return image.closeOnError(image.load(ctx, options))
 }
 
-// Read is Open for a stream. It copies the stream to a temporary file.
+// Read is like Open, but reads a stream, which it copies to a temporary file.
 func Read(ctx context.Context, in io.Reader, options Options) (*Image, error) {
 	image := &Image{label: "on standard input"}
-	return image.checked(image.spool(ctx, in, "", options))
+	return image.closeOnError(image.unpackToTempFile(ctx, in, "", options))
 }
 
-func (i *Image) checked(err error) (*Image, error) {
+func (i *Image) closeOnError(err error) (*Image, error) {
 	if err != nil {
 		i.Close()
 		return nil, fmt.Errorf("image %s: %w", i.label, err)
@@ -74,7 +74,7 @@ func (i *Image) checked(err error) (*Image, error) {
 // Close releases the image and its temporary copy.
 func (i *Image) Close() {
 	if i.file != nil {
-		_ = i.file.Close() // read-only, or temporary
+		_ = i.file.Close() // The file is read-only or temporary, so the error does not matter.
 	}
 }
 
@@ -96,7 +96,7 @@ func (i *Image) load(ctx context.Context, options Options) error {
 		if err != nil {
 			return err
 		}
-		if packing, err := packingOf(head, name, options); err != nil {
+		if packing, err := detectPacking(head, name, options); err != nil {
 			return err
 		} else if packing == "" {
 			return i.inspect(ctx, name, options.Format)
@@ -104,7 +104,7 @@ func (i *Image) load(ctx context.Context, options Options) error {
 	}
 	i.file = nil
 	defer source.Close()
-	return i.spool(ctx, source, name, options)
+	return i.unpackToTempFile(ctx, source, name, options)
 }
 
 // inspect determines the format and size of the unpacked image.
@@ -117,7 +117,7 @@ func (i *Image) inspect(ctx context.Context, name, declared string) error {
 		return invalidf("is empty; download or copy it again")
 	}
 	file := &layout{file: i.file, size: size}
-	found, err := detect(file, cmp.Or(declared, formatOfName(name)))
+	found, err := detectFormat(file, cmp.Or(declared, formatFromName(name)))
 	if err != nil {
 		return err
 	}
@@ -131,7 +131,7 @@ func (i *Image) inspect(ctx context.Context, name, declared string) error {
 		}
 		return checkPartitions(file)
 	}
-	isGuess := declared == "" && formatOfName(name) != i.Format
+	isGuess := declared == "" && formatFromName(name) != i.Format
 	if err := file.check(i.Format); err != nil {
 		if isGuess && errors.Is(err, cairn.ErrInvalid) {
 			return invalidf("%v; if the file is a raw disk, pass --format raw", err)
@@ -141,11 +141,11 @@ func (i *Image) inspect(ctx context.Context, name, declared string) error {
 	if err := i.querySize(ctx); err != nil || !isGuess {
 		return err
 	}
-	return i.checkGuess(ctx, file)
+	return i.checkGuessedFormat(ctx, file)
 }
 
 func (i *Image) querySize(ctx context.Context) error {
-	out, err := i.run(ctx, "", "info", "--output=json", "--image-opts", i.options())
+	out, err := i.runQemuImg(ctx, "", "info", "--output=json", "--image-opts", i.qemuOptions())
 	if err != nil {
 		return err
 	}
@@ -163,16 +163,17 @@ func (i *Image) querySize(ctx context.Context) error {
 	return nil
 }
 
-// checkGuess accepts a format that only the content indicates if the image fills the file. A raw
-// disk on which a guest stores an image continues after the end of that image.
-func (i *Image) checkGuess(ctx context.Context, file *layout) error {
+// checkGuessedFormat accepts a format that was guessed from the content only if the image fills the
+// file. If data follows the image, the file may be a raw disk on which a guest stored an image.
+func (i *Image) checkGuessedFormat(ctx context.Context, file *layout) error {
 	end := file.end
-	if i.Format == QCOW2 { // snapshots and bitmaps may follow the data
-		out, err := i.run(ctx, "", "check", "--output=json", "--image-opts", i.options())
+	if i.Format == QCOW2 { // Snapshots and bitmaps may follow the data.
+		out, err := i.runQemuImg(ctx, "", "check", "--output=json", "--image-opts", i.qemuOptions())
 		var report struct {
 			End int64 `json:"image-end-offset"`
 		}
-		if json.Unmarshal(out, &report) != nil && err != nil { // leaks are reported with an exit code
+		// qemu-img also exits with an error for harmless leaked clusters.
+		if json.Unmarshal(out, &report) != nil && err != nil {
 			return err
 		}
 		end = max(end, report.End)
@@ -183,40 +184,41 @@ func (i *Image) checkGuess(ctx context.Context, file *layout) error {
 	return nil
 }
 
-// options describes the image to qemu-img.
-func (i *Image) options() string {
+// qemuOptions returns the --image-opts value that describes the image to qemu-img.
+func (i *Image) qemuOptions() string {
 	protocol := "file"
 	if info, err := i.file.Stat(); err == nil && info.Mode()&fs.ModeDevice != 0 {
 		protocol = "host_device"
 	}
 	options := fmt.Sprintf("driver=%s,file.driver=%s,file.filename=%s", i.Format, protocol, Escape(i.path))
-	if i.Format == VPC { // by default QEMU cuts some disks to their CHS geometry
+	if i.Format == VPC { // By default QEMU truncates some disks to their CHS geometry.
 		options += ",force_size_calc=current_size"
 	}
 	return options
 }
 
-func (i *Image) run(ctx context.Context, secret string, args ...string) ([]byte, error) {
-	out, err := qemuImg(ctx, secret, args...)
-	var failed *failure
+func (i *Image) runQemuImg(ctx context.Context, secret string, args ...string) ([]byte, error) {
+	out, err := runQemuImg(ctx, secret, args...)
+	var failed *userError
 	if errors.As(err, &failed) {
 		failed.text = strings.ReplaceAll(failed.text, i.path, i.label)
 	}
 	return out, err
 }
 
-// failure is an error whose text is complete without that of its sentinel.
-type failure struct {
+// userError is an error with a complete message. It wraps a sentinel error without adding the
+// sentinel's text.
+type userError struct {
 	text string
 	kind error
 }
 
-func (f *failure) Error() string { return f.text }
+func (f *userError) Error() string { return f.text }
 
-func (f *failure) Unwrap() error { return f.kind }
+func (f *userError) Unwrap() error { return f.kind }
 
 func failf(kind error, format string, args ...any) error {
-	return &failure{fmt.Sprintf(format, args...), kind}
+	return &userError{fmt.Sprintf(format, args...), kind}
 }
 
 func invalidf(format string, args ...any) error { return failf(cairn.ErrInvalid, format, args...) }

@@ -7,8 +7,8 @@ import (
 	"math"
 )
 
-// maxTable bounds a table that is read into memory. QEMU's own limits for valid images of any
-// usual geometry are lower.
+// maxTable limits the size of an image table that is read into memory. QEMU's own limits for valid
+// images of any usual geometry are lower.
 const maxTable = 512 << 20
 
 // layout follows the tables of an image to verify that everything they reference is in the file.
@@ -17,8 +17,8 @@ type layout struct {
 	file io.ReaderAt
 	size int64
 
-	end        int64  // of the last part that the image references
-	tableBytes uint64 // read so far
+	end        int64  // end offset of the last range that the image references
+	tableBytes uint64 // total size of the tables read so far
 	isFixedVHD bool
 	err        error
 }
@@ -54,8 +54,9 @@ func (l *layout) failDamaged(part string) {
 	l.fail(invalidf("is damaged: its %s is invalid; download or copy it again", part))
 }
 
-// need records that the image references a range of the file.
-func (l *layout) need(offset, length uint64) {
+// requireRange records that the image references a range of the file, and fails if the range lies
+// beyond the end.
+func (l *layout) requireRange(offset, length uint64) {
 	if offset > uint64(l.size) || length > uint64(l.size)-offset {
 		l.failTruncated()
 		return
@@ -63,10 +64,10 @@ func (l *layout) need(offset, length uint64) {
 	l.end = max(l.end, int64(offset+length))
 }
 
-// read returns a structure of a fixed, small length.
+// read reads a small, fixed-length structure from the file.
 func (l *layout) read(offset, length uint64) []byte {
 	data := make([]byte, length)
-	if l.need(offset, length); l.err == nil && length > 0 {
+	if l.requireRange(offset, length); l.err == nil && length > 0 {
 		if _, err := l.file.ReadAt(data, int64(offset)); err != nil {
 			l.fail(err)
 		}
@@ -74,10 +75,11 @@ func (l *layout) read(offset, length uint64) []byte {
 	return data
 }
 
-// table returns a range whose length the image specifies, or nil after an error.
-func (l *layout) table(offset, length uint64) []byte {
-	l.need(offset, length)
-	// Tables do not overlap. Without this limit, a small image could reference one for hours.
+// readTable reads a range whose length comes from the image itself. It returns nil after an error.
+func (l *layout) readTable(offset, length uint64) []byte {
+	l.requireRange(offset, length)
+	// Valid tables do not overlap, so their total size is at most the file size. Without this
+	// limit, a small image could make the check reread one table for hours.
 	if l.tableBytes += length; length > maxTable || l.tableBytes > uint64(l.size) {
 		l.failDamaged("table size")
 	}
@@ -107,7 +109,7 @@ func checkPartitions(l *layout) error {
 	var end uint64
 	for entry := 446; entry < 510; entry += 16 {
 		if start[entry]&0x7f != 0 {
-			return nil // boot code, not a partition table
+			return nil // These bytes are boot code, not a partition table.
 		}
 		if kind := start[entry+4]; kind != 0 && kind != gptProtective {
 			end = max(end, (le32(start, entry+8)+le32(start, entry+12))*SectorSize)

@@ -13,20 +13,20 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// partial is an incomplete file. Where the file system supports O_TMPFILE it has no name, so a
-// killed process leaves nothing behind. Elsewhere it is in a temporary directory.
-type partial struct {
+// partialFile is a file that is still being written. If the file system supports O_TMPFILE, it has
+// no name, so a killed process leaves nothing behind. Otherwise it is in a temporary directory.
+type partialFile struct {
 	file *os.File
-	path string // by which other processes open it
+	path string // path at which other processes open the file
 	dir  string // the temporary directory, or ""
 }
 
-func newPartial(parent, name string) (*partial, error) {
+func newPartialFile(parent, name string) (*partialFile, error) {
 	if file, err := os.OpenFile(parent, os.O_RDWR|unix.O_TMPFILE, 0o600); err == nil {
 		if path, err := descriptorPath(file); err == nil {
-			return &partial{file: file, path: path}, nil
+			return &partialFile{file: file, path: path}, nil
 		}
-		_ = file.Close() // it is empty
+		_ = file.Close() // Nothing was written, so the error does not matter.
 	}
 	dir, err := os.MkdirTemp(parent, "cairn-part-")
 	if err != nil {
@@ -36,7 +36,7 @@ func newPartial(parent, name string) (*partial, error) {
 	if err != nil {
 		return nil, errors.Join(err, os.Remove(dir))
 	}
-	return &partial{file, file.Name(), dir}, nil
+	return &partialFile{file, file.Name(), dir}, nil
 }
 
 // descriptorPath returns a path by which a child process can open a file that has no name.
@@ -45,8 +45,8 @@ func descriptorPath(file *os.File) (string, error) {
 	return fmt.Sprintf("/proc/%s/fd/%d", process, file.Fd()), err
 }
 
-// link gives the file its name. It replaces no file.
-func (p *partial) link(to string) error {
+// link gives the file its final name. It never replaces an existing file.
+func (p *partialFile) link(to string) error {
 	if p.dir == "" {
 		if err := unix.Linkat(unix.AT_FDCWD, p.path, unix.AT_FDCWD, to, unix.AT_SYMLINK_FOLLOW); err != nil {
 			return cmp.Or(checkAbsent(to), fmt.Errorf("image %s: %w", to, err))
@@ -57,19 +57,20 @@ func (p *partial) link(to string) error {
 	if err := p.file.Close(); err != nil {
 		return fmt.Errorf("image %s: %w", to, err)
 	}
-	return renameNew(p.path, to)
+	return renameNoReplace(p.path, to)
 }
 
-func (p *partial) remove() {
-	_ = p.file.Close() // link may have closed it
+func (p *partialFile) remove() {
+	_ = p.file.Close() // link may already have closed the file.
 	if p.dir != "" {
 		_ = os.RemoveAll(p.dir)
 	}
 }
 
-// renameNew uses the safest method that the file system has: NFS lacks the first, and exFAT over
+// renameNoReplace renames a file without replacing an existing one. It tries RENAME_NOREPLACE, then
+// a hard link, then a check followed by a plain rename. NFS lacks the first method, and exFAT over
 // FUSE lacks the first two.
-func renameNew(from, to string) error {
+func renameNoReplace(from, to string) error {
 	if unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE) == nil || os.Link(from, to) == nil {
 		return nil
 	}

@@ -10,11 +10,11 @@ import (
 
 // Fields of qcow2, from docs/interop/qcow2.txt of QEMU.
 const (
-	qcowDataFile   = 1 << 2 // incompatible features
+	qcowDataFile   = 1 << 2 // bits of the header's incompatible features field
 	qcowZstd       = 1 << 3
 	qcowExtendedL2 = 1 << 4
 
-	qcowOffset     = 1<<56 - 1<<9 // table entries
+	qcowOffset     = 1<<56 - 1<<9 // masks for table entries
 	qcowCompressed = 1 << 62
 	qcowZero       = 1
 )
@@ -44,17 +44,17 @@ func (l *layout) checkQCOW2() {
 		return
 	}
 	q.cluster = 1 << q.clusterBits
-	refcounts := l.table(be64(header, 48), be32(header, 56)*q.cluster)
+	refcounts := l.readTable(be64(header, 48), be32(header, 56)*q.cluster)
 	for at := 0; at < len(refcounts); at += 8 {
 		if block := be64(refcounts, at) & qcowOffset; block != 0 {
-			l.need(block, q.cluster)
+			l.requireRange(block, q.cluster)
 		}
 	}
-	l1 := l.table(be64(header, 40), be32(header, 36)*8)
+	l1 := l.readTable(be64(header, 40), be32(header, 36)*8)
 	for i := 0; i < len(l1)/8 && l.err == nil; i++ {
 		// qemu-img rejects tables that are not aligned.
 		if l2 := be64(l1, 8*i) & qcowOffset; l2 != 0 && l2%q.cluster == 0 {
-			q.checkL2(uint64(i), l.table(l2, q.cluster))
+			q.checkL2(uint64(i), l.readTable(l2, q.cluster))
 		}
 	}
 }
@@ -71,26 +71,27 @@ func (q qcow2) checkL2(index uint64, table []byte) {
 			return
 		}
 		used := min(q.cluster, q.diskSize-guest)
-		if width == 16 { // up to the last allocated one of 32 subclusters
+		if width == 16 { // Count only up to the last allocated of the 32 subclusters.
 			used = min(used, uint64(bits.Len64(be32(table, i*width+12)))*q.cluster/32)
 		}
 		switch {
 		case entry&qcowCompressed != 0:
 			q.checkCompressed(entry)
 		case entry&qcowOffset != 0 && entry&qcowZero == 0 && used > 0:
-			q.need(entry&qcowOffset, used)
+			q.requireRange(entry&qcowOffset, used)
 		}
 	}
 }
 
-// checkCompressed checks a compressed cluster. Its length is rounded up to sectors, so a complete
-// file may end inside it: only decompression can tell.
+// checkCompressed checks that a compressed cluster is complete. Its length is rounded up to
+// sectors, so even a complete file may end inside it. In that case the cluster must be decompressed
+// to find out.
 func (q qcow2) checkCompressed(entry uint64) {
 	shift := 62 - (q.clusterBits - 8)
 	offset := entry & (1<<shift - 1)
 	length := (entry&(qcowCompressed-1)>>shift+1)*SectorSize - offset%SectorSize
-	if q.need(offset, 1); q.err != nil || offset+length <= uint64(q.size) {
-		q.need(offset, length)
+	if q.requireRange(offset, 1); q.err != nil || offset+length <= uint64(q.size) {
+		q.requireRange(offset, length)
 		return
 	}
 	rest := io.NewSectionReader(q.file, int64(offset), q.size-int64(offset))

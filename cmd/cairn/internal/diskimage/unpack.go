@@ -34,16 +34,17 @@ const (
 func UnpackModes() []string { return []string{UnpackAuto, UnpackAlways, UnpackNever} }
 
 const (
-	maxLayers     = 4 // a compressed archive with a compressed disk has three
+	maxLayers     = 4 // A compressed archive with a compressed disk has three layers.
 	maxMembers    = 10_000
-	maxDescriptor = 16 << 20 // bytes of an OVF file
-	maxZstdWindow = 2 << 30  // zstd --long=31
+	maxDescriptor = 16 << 20 // maximum size of an OVF file in bytes
+	maxZstdWindow = 2 << 30  // window size of zstd --long=31
 )
 
-// packingOf returns the packing to remove from an input, or "" if the input is the image.
-func packingOf(head []byte, name string, options Options) (string, error) {
-	found, named := signatureOf(head), formatOfName(name)
-	isRawName := named == Raw || extension(name) == ".img"
+// detectPacking returns the packing layer to remove from an input, or "" if the input is the image
+// itself.
+func detectPacking(head []byte, name string, options Options) (string, error) {
+	found, named := formatFromSignature(head), formatFromName(name)
+	isRawName := named == Raw || lowerExtension(name) == ".img"
 	switch {
 	case options.Unpack == UnpackNever || len(head) == 0:
 		return "", nil
@@ -65,23 +66,23 @@ func errAmbiguousPacking(packing string) error {
 	return invalidf("is either a %s file or a raw disk that contains one; pass --unpack always, or --format raw --unpack never", packing)
 }
 
-// spool unpacks a stream into a temporary file, and inspects that. The file has no name, so not
-// even a killed process leaves it behind.
-func (i *Image) spool(ctx context.Context, in io.Reader, name string, options Options) error {
-	spooled, err := newPartial(cmp.Or(options.TempDir, os.TempDir()), "image")
+// unpackToTempFile unpacks a stream into a temporary file and inspects the result. The file has no
+// name, so even a killed process does not leave it behind.
+func (i *Image) unpackToTempFile(ctx context.Context, in io.Reader, name string, options Options) error {
+	spooled, err := newPartialFile(cmp.Or(options.TempDir, os.TempDir()), "image")
 	if err != nil {
-		return errTemporary(err)
+		return errTempFile(err)
 	}
 	i.file = spooled.file
-	if err := os.RemoveAll(spooled.dir); err != nil { // does nothing if the file has no name
-		return errTemporary(err)
+	if err := os.RemoveAll(spooled.dir); err != nil { // This does nothing if the file has no name.
+		return errTempFile(err)
 	}
 	if i.path, err = descriptorPath(i.file); err != nil {
 		return fmt.Errorf("temporary copy: %w", err)
 	}
 	u := &unpacker{options: options, out: i.file}
 	done := make(chan error, 1)
-	go func() { done <- u.unpack(ctx, in, name, 0) }() // a read of standard input cannot be canceled
+	go func() { done <- u.unpack(ctx, in, name, 0) }() // A read from standard input cannot be cancelled.
 	select {
 	case err = <-done:
 	case <-ctx.Done():
@@ -95,18 +96,19 @@ func (i *Image) spool(ctx context.Context, in io.Reader, name string, options Op
 	return i.inspect(ctx, u.name, options.Format)
 }
 
-func errTemporary(err error) error {
+func errTempFile(err error) error {
 	return failf(cairn.ErrPrecondition, "cannot write a temporary copy: %v; set TMPDIR to a directory with enough free space", err)
 }
 
-// unpacker removes the layers around an image.
+// unpacker removes the compression and archive layers around an image.
 type unpacker struct {
 	options Options
 	out     *os.File
-	name    string // of the image inside the layers
+	name    string // file name of the image inside the layers
 }
 
-// unpack reads in to its end, so that the checksums of all layers are verified.
+// unpack removes the layers recursively and writes the image to u.out. It reads in to its end, so
+// that the checksums of all layers are verified.
 func (u *unpacker) unpack(ctx context.Context, in io.Reader, name string, depth int) error {
 	source := bufio.NewReaderSize(in, 1<<20)
 	head, err := source.Peek(headSize)
@@ -114,10 +116,10 @@ func (u *unpacker) unpack(ctx context.Context, in io.Reader, name string, depth 
 		return err
 	}
 	options := u.options
-	if depth > 0 { // --unpack is about the outermost layer
+	if depth > 0 { // --unpack applies only to the outermost layer.
 		options.Unpack = UnpackAuto
 	}
-	packing, err := packingOf(head, name, options)
+	packing, err := detectPacking(head, name, options)
 	switch {
 	case err != nil:
 		return err
@@ -127,15 +129,15 @@ func (u *unpacker) unpack(ctx context.Context, in io.Reader, name string, depth 
 	case depth == maxLayers:
 		return invalidf("is packed more than %d times; unpack it first", maxLayers)
 	}
-	isGuess := !isPacking(formatOfName(name)) && options.Unpack != UnpackAlways
+	isGuess := !isPacking(formatFromName(name)) && options.Unpack != UnpackAlways
 	if packing == packTar {
-		err = u.extract(ctx, source, isGuess, depth)
+		err = u.extractArchive(ctx, source, isGuess, depth)
 	} else {
 		err = decompress(ctx, packing, source, isGuess, func(content io.Reader) error {
-			return u.unpack(ctx, content, innerName(name), depth+1)
+			return u.unpack(ctx, content, decompressedName(name), depth+1)
 		})
 	}
-	var explained *failure
+	var explained *userError
 	if err == nil || errors.As(err, &explained) {
 		return err
 	}
@@ -146,9 +148,9 @@ func (u *unpacker) unpack(ctx context.Context, in io.Reader, name string, depth 
 	return invalidf("is an incomplete or damaged %s file (%v); %s", packing, err, advice)
 }
 
-// innerName is the name of a compressed file after decompression.
-func innerName(name string) string {
-	if format := formatOfName(name); !isPacking(format) || format == packTar {
+// decompressedName returns the name of a compressed file after decompression.
+func decompressedName(name string) string {
+	if format := formatFromName(name); !isPacking(format) || format == packTar {
 		return name
 	}
 	return strings.TrimSuffix(name, path.Ext(name))
@@ -176,7 +178,7 @@ func decompress(ctx context.Context, packing string, in io.Reader, isGuess bool,
 	if err := runXZ(ctx, io.TeeReader(in, last), use); err != nil {
 		return err
 	}
-	if isGuess && last.value == 0 { // xz accepts any number of zeros after its footer
+	if isGuess && last.value == 0 { // xz accepts any number of zeros after its footer, so this may be a raw disk.
 		return errAmbiguousPacking(packXZ)
 	}
 	return nil
@@ -193,7 +195,7 @@ func (l *lastByte) Write(p []byte) (int, error) {
 
 func runXZ(ctx context.Context, in io.Reader, use func(io.Reader) error) error {
 	content, out := io.Pipe()
-	defer content.Close() // stops xz if use fails
+	defer content.Close() // Closing the pipe stops xz if use fails.
 	go func() {
 		_, err := tool.NewMachine().Stream(ctx, tool.Cmd{Name: "xz", Args: []string{"--decompress", "--stdout"}}, in, out)
 		var exit *tool.ExitError
@@ -208,8 +210,8 @@ func runXZ(ctx context.Context, in io.Reader, use func(io.Reader) error) error {
 	return use(content)
 }
 
-// extract unpacks the only disk of an OVA or other tar archive.
-func (u *unpacker) extract(ctx context.Context, in io.Reader, isGuess bool, depth int) error {
+// extractArchive unpacks the only disk of an OVA or other tar archive.
+func (u *unpacker) extractArchive(ctx context.Context, in io.Reader, isGuess bool, depth int) error {
 	var disk string
 	var members, required []string
 	for archive := tar.NewReader(in); ; {
@@ -224,9 +226,9 @@ func (u *unpacker) extract(ctx context.Context, in io.Reader, isGuess bool, dept
 		case len(members) == maxMembers || len(name) > 255:
 			return invalidf("has more than %d files, or a name of more than 255 bytes; extract the disk first", maxMembers)
 		case member.Typeflag != tar.TypeReg && member.Typeflag != tar.TypeGNUSparse:
-		case strings.HasPrefix(name, "._"): // metadata that tar adds on macOS
-		case extension(name) == ".ovf":
-			required, err = referencesOf(archive)
+		case strings.HasPrefix(name, "._"): // Skip the metadata files that tar adds on macOS.
+		case lowerExtension(name) == ".ovf":
+			required, err = listOVFFiles(archive)
 		case !isDiskName(name):
 		case disk != "":
 			return invalidf("contains several disks (%s, %s); extract them with tar and import each one", disk, name)
@@ -256,12 +258,12 @@ func (u *unpacker) extract(ctx context.Context, in io.Reader, isGuess bool, dept
 }
 
 func isDiskName(name string) bool {
-	name = innerName(name)
-	return extension(name) == ".img" || slices.Contains(Formats(), formatOfName(name))
+	name = decompressedName(name)
+	return lowerExtension(name) == ".img" || slices.Contains(Formats(), formatFromName(name))
 }
 
-// referencesOf returns the files that an OVF descriptor lists.
-func referencesOf(descriptor io.Reader) (files []string, err error) {
+// listOVFFiles returns the files that an OVF descriptor lists.
+func listOVFFiles(descriptor io.Reader) (files []string, err error) {
 	var envelope struct {
 		Files []struct {
 			Name string `xml:"href,attr"`
@@ -290,7 +292,7 @@ func referencesOf(descriptor io.Reader) (files []string, err error) {
 func (u *unpacker) copySparse(in io.Reader) error {
 	block, zeros := make([]byte, 64<<10), make([]byte, 64<<10)
 	for size := int64(0); size <= cairn.MaxSize; {
-		// Not io.ReadFull: its error for a short last block is that of a truncated stream.
+		// io.ReadFull would return the same error for a short last block as for a truncated stream.
 		var n int
 		var err error
 		for n < len(block) && err == nil {
@@ -303,13 +305,13 @@ func (u *unpacker) copySparse(in io.Reader) error {
 		}
 		if !bytes.Equal(block[:n], zeros[:n]) {
 			if _, err := u.out.WriteAt(block[:n], size); err != nil {
-				return errTemporary(err)
+				return errTempFile(err)
 			}
 		}
 		if size += int64(n); err == io.EOF {
 			// Sync reports write errors that the file system deferred.
 			if err := errors.Join(u.out.Truncate(size), u.out.Sync()); err != nil {
-				return errTemporary(err)
+				return errTempFile(err)
 			}
 			return nil
 		}

@@ -9,6 +9,6 @@ func (l *layout) checkVDI() {
 	}
 	blockMap, data := le32(header, 0x154), le32(header, 0x158)
 	blockSize, blocks, allocated := le32(header, 0x178), le32(header, 0x180), le32(header, 0x184)
-	l.need(blockMap, 4*blocks)
-	l.need(data, allocated*blockSize)
+	l.requireRange(blockMap, 4*blocks)
+	l.requireRange(data, allocated*blockSize)
 }

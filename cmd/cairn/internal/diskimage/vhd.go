@@ -11,12 +11,12 @@ func (l *layout) checkVPC() {
 		return
 	}
 	switch be32(footer, 60) {
-	case differencing: // QEMU would read the parent's blocks as zeros
+	case differencing: // QEMU would read the parent's blocks as zeros.
 		l.fail(errNeedsParent())
 	case fixed:
 		l.isFixedVHD = true
-		l.need(SectorSize, be64(footer, 48))
-		if bytes.HasPrefix(l.read(0, SectorSize), []byte(magic)) { // QEMU would use that footer
+		l.requireRange(SectorSize, be64(footer, 48))
+		if bytes.HasPrefix(l.read(0, SectorSize), []byte(magic)) { // QEMU would use the inner VHD's footer.
 			l.fail(invalidf("is a fixed VHD that contains another VHD; remove its last 512 bytes and pass --format raw"))
 		}
 	default:
@@ -26,7 +26,7 @@ func (l *layout) checkVPC() {
 	}
 }
 
-// GUIDs of [MS-VHDX], as they are stored.
+// GUIDs from the [MS-VHDX] specification, in their on-disk byte order.
 const (
 	vhdxBAT        = "\x66\x77\xc2\x2d\x23\xf6\x00\x42\x9d\x64\x11\x5e\x9b\xfd\x4a\x08"
 	vhdxMetadata   = "\x06\xa2\x7c\x8b\x90\x47\x9a\x4b\xb8\xfe\x57\x5f\x05\x0f\x88\x6e"
@@ -36,7 +36,7 @@ const (
 // checkVHDX checks the regions of a VHDX. QEMU checks its blocks, if their table is complete.
 func (l *layout) checkVHDX() {
 	const tableSize, maxEntries, hasParent = 64 << 10, 2047, 2
-	if l.size%SectorSize != 0 { // QEMU rounds the length up
+	if l.size%SectorSize != 0 { // QEMU would round the length up to a sector.
 		l.failTruncated()
 	}
 	var bat []byte
@@ -45,10 +45,10 @@ func (l *layout) checkVHDX() {
 	for i := range int(min(le32(regions, 8), maxEntries)) {
 		region := regions[16+32*i:]
 		offset, length := le64(region, 16), le32(region, 24)
-		l.need(offset, length)
+		l.requireRange(offset, length)
 		switch string(region[:16]) {
 		case vhdxBAT:
-			bat = l.table(offset, length)
+			bat = l.readTable(offset, length)
 		case vhdxMetadata:
 			items := l.read(offset, tableSize)
 			for j := range int(min(le16(items, 10), maxEntries)) {

@@ -13,7 +13,7 @@ import (
 // Fields of a sparse extent, from VMware's Virtual Disk Format 5.0.
 const (
 	vmdkMagic     = "KDMV"
-	vmdkInFooter  = math.MaxUint64 // as the offset of the grain directory
+	vmdkInFooter  = math.MaxUint64 // grain directory offset that means "see the footer"
 	vmdkHasMarker = 1 << 17
 )
 
@@ -27,7 +27,7 @@ func (l *layout) checkVMDK() {
 	if le64(header, 12) == 0 {
 		l.fail(errSeveralFiles())
 	}
-	l.checkDescriptor(l.table(le64(header, 28)*SectorSize, min(le64(header, 36), 2048)*SectorSize))
+	l.checkDescriptor(l.readTable(le64(header, 28)*SectorSize, min(le64(header, 36), 2048)*SectorSize))
 	if l.err == nil && le64(header, 56) == vmdkInFooter {
 		header = l.read(uint64(l.size)-2*SectorSize, 2*SectorSize)
 		if !bytes.HasPrefix(header, []byte(vmdkMagic)) {
@@ -41,17 +41,18 @@ func (l *layout) checkVMDK() {
 	if l.err != nil {
 		return
 	}
-	l.need(0, le64(header, 64)*SectorSize)
-	var last, lastLength uint64 // the grain that is stored last
-	directory := l.table(le64(header, 56)*SectorSize, (capacity+grain*entries-1)/(grain*entries)*4)
+	l.requireRange(0, le64(header, 64)*SectorSize)
+	var last, lastLength uint64 // sector and length of the last grain in the file
+	directory := l.readTable(le64(header, 56)*SectorSize, (capacity+grain*entries-1)/(grain*entries)*4)
 	for i := 0; i < len(directory)/4 && l.err == nil; i++ {
 		if le32(directory, 4*i) == 0 {
 			continue
 		}
-		table := l.table(le32(directory, 4*i)*SectorSize, entries*4)
+		table := l.readTable(le32(directory, 4*i)*SectorSize, entries*4)
 		for j := range len(table) / 4 {
 			guest := (uint64(i)*entries + uint64(j)) * grain
-			if sector := le32(table, 4*j); sector > max(last, 1) && guest < capacity { // 1 is a grain of zeros
+			// The value 1 marks a grain of zeros.
+			if sector := le32(table, 4*j); sector > max(last, 1) && guest < capacity {
 				last, lastLength = sector, min(grain, capacity-guest)*SectorSize
 			}
 		}
@@ -59,7 +60,7 @@ func (l *layout) checkVMDK() {
 	if last != 0 && le32(header, 8)&vmdkHasMarker != 0 {
 		lastLength = 12 + le32(l.read(last*SectorSize, 12), 8)
 	}
-	l.need(last*SectorSize, lastLength)
+	l.requireRange(last*SectorSize, lastLength)
 }
 
 func (l *layout) checkDescriptor(descriptor []byte) {
@@ -88,7 +89,7 @@ func renameExtent(file *os.File, from, to string) error {
 	if _, err := file.ReadAt(old, offset); err != nil {
 		return err
 	}
-	descriptor := make([]byte, len(old)) // the text is followed by zeros
+	descriptor := make([]byte, len(old)) // The text is padded with zeros.
 	copy(descriptor, bytes.Replace(old, []byte(`SPARSE "`+from+`"`), []byte(`SPARSE "`+to+`"`), 1))
 	_, err = file.WriteAt(descriptor, offset)
 	return err
