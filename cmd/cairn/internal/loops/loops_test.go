@@ -39,7 +39,7 @@ func (f *fixture) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (fsm.Re
 	return f.Machine.Apply(f.index, fsm.Encode(meta, c)), nil
 }
 
-func (f *fixture) must(commands ...fsm.Command) {
+func (f *fixture) mustApply(commands ...fsm.Command) {
 	f.Helper()
 	for _, c := range commands {
 		if result, _ := f.Apply(f.Context(), fsm.Meta{At: time.Now().UnixNano(), Actor: "user/admin"}, c); result.Err != nil {
@@ -48,10 +48,10 @@ func (f *fixture) must(commands ...fsm.Command) {
 	}
 }
 
-// report answers the newest generation of the share's replica.
-func (f *fixture) report(fault cairn.Fault) {
+// reportReplica reports the current generation of the share's replica, with the given fault.
+func (f *fixture) reportReplica(fault cairn.Fault) {
 	r := f.View().Replica("r1")
-	f.must(&fsm.ReportReplica{Node: "n1", Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{
+	f.mustApply(&fsm.ReportReplica{Node: "n1", Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{
 		Presence: cairn.Present, Size: r.Want.Size, Fault: fault, Locations: []cairn.ExportLocation{{URL: "https://127.0.0.1/"}},
 	}})
 }
@@ -67,8 +67,9 @@ func (f *fixture) restart() {
 	f.stop = func() { cancel(); running.Wait() }
 }
 
-// expectAfter advances virtual time and compares the cluster's conditions.
-func (f *fixture) expectAfter(d time.Duration, want ...string) {
+// expectConditionsAfter advances virtual time and compares the cluster's health conditions with
+// want.
+func (f *fixture) expectConditionsAfter(d time.Duration, want ...string) {
 	f.Helper()
 	<-time.After(d)
 	synctest.Wait()
@@ -90,10 +91,10 @@ func (f *fixture) loopEvents() (kinds []string) {
 	return kinds
 }
 
-func run(t *testing.T, test func(*fixture)) {
+func runWithFixture(t *testing.T, test func(*fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{T: t, Machine: fsm.New(), stop: func() {}}
-		f.must(&fsm.InitCluster{
+		f.mustApply(&fsm.InitCluster{
 			Cluster: cairn.Cluster{ID: "c1", Name: "test", CAFingerprint: strings.Repeat("0", 64)},
 			Admin:   cairn.User{Name: "admin", Role: cairn.UserAdmin, Serial: "01"},
 		}, &fsm.RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "127.0.0.1:1", CommandVersion: fsm.CurrentVersion}},
@@ -105,8 +106,8 @@ func run(t *testing.T, test func(*fixture)) {
 			&fsm.CreateShare{Share: cairn.Share{
 				ID: "s1", Project: "web", Name: "docs", Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: cairn.DefaultType, Size: 1 << 20,
 			}, Replicas: []fsm.Placement{{ID: "r1", Pool: "n1/data"}}})
-		f.report(cairn.Fault{})
-		f.must(&fsm.PlanBackups{Share: "s1", Plan: cairn.BackupPlan{When: "1h", Keep: "3", Repository: "offsite"}})
+		f.reportReplica(cairn.Fault{})
+		f.mustApply(&fsm.PlanBackups{Share: "s1", Plan: cairn.BackupPlan{When: "1h", Keep: "3", Repository: "offsite"}})
 		f.restart()
 		defer func() { f.stop() }()
 		test(f)
@@ -128,15 +129,15 @@ func TestReporter(t *testing.T) {
 		"a lasting failure is a condition until the loop succeeds": func(f *fixture) {
 			f.tracker.Record(webhook, nil)
 			succeeded := time.Now()
-			f.expectAfter(time.Hour)
+			f.expectConditionsAfter(time.Hour)
 			f.tracker.Record(webhook, broken)
 			began := time.Now()
-			f.expectAfter(grace+reportInterval, webhookFails)
+			f.expectConditionsAfter(grace+reportInterval, webhookFails)
 			if row := f.View().LoopFailure("n1", webhook); row.Since != began.UnixNano() || row.LastSuccess != succeeded.UnixNano() {
 				f.Errorf("row %+v, want failure at %s and success at %s", row, began, succeeded)
 			}
 			f.tracker.Record(webhook, nil)
-			f.expectAfter(reportInterval)
+			f.expectConditionsAfter(reportInterval)
 			if got := f.loopEvents(); !slices.Equal(got, []string{"loop.failing", "loop.recovered"}) {
 				f.Errorf("events %q", got)
 			}
@@ -144,9 +145,9 @@ func TestReporter(t *testing.T) {
 		"an error that a retry fixes writes nothing": func(f *fixture) {
 			before := f.View().Index()
 			f.tracker.Record(webhook, broken)
-			f.expectAfter(grace - reportInterval)
+			f.expectConditionsAfter(grace - reportInterval)
 			f.tracker.Record(webhook, nil)
-			if f.expectAfter(time.Hour); f.View().Index() != before {
+			if f.expectConditionsAfter(time.Hour); f.View().Index() != before {
 				f.Errorf("%d log entries", f.View().Index()-before)
 			}
 		},
@@ -162,76 +163,76 @@ func TestReporter(t *testing.T) {
 		},
 		"a run that does not finish is a failure": func(f *fixture) {
 			done := f.tracker.Begin(cairn.LoopID{Loop: cairn.LoopCapacity, Instance: "n1/data"}, time.Minute)
-			f.expectAfter(time.Minute)
-			f.expectAfter(grace+reportInterval, "pool/n1/data degraded: capacity fails on node n1: a run has not finished within 1m0s")
+			f.expectConditionsAfter(time.Minute)
+			f.expectConditionsAfter(grace+reportInterval, "pool/n1/data degraded: capacity fails on node n1: a run has not finished within 1m0s")
 			done(nil)
-			f.expectAfter(reportInterval)
+			f.expectConditionsAfter(reportInterval)
 		},
 		"a restart does not hide a failure": func(f *fixture) {
 			f.tracker.Record(backup, broken)
-			f.expectAfter(time.Minute, backupFails)
+			f.expectConditionsAfter(time.Minute, backupFails)
 			since := f.View().LoopFailure("n1", backup).Since
 			f.restart()
 			done := f.tracker.Begin(backup, time.Hour)
-			f.expectAfter(10*time.Minute, backupFails)
+			f.expectConditionsAfter(10*time.Minute, backupFails)
 			done(errors.New("still broken"))
-			f.expectAfter(time.Minute, "share/docs at_risk: backup fails on node n1: still broken")
+			f.expectConditionsAfter(time.Minute, "share/docs at_risk: backup fails on node n1: still broken")
 			if row := f.View().LoopFailure("n1", backup); row.Since != since || len(f.loopEvents()) != 1 {
 				f.Errorf("row %+v, events %q", row, f.loopEvents())
 			}
 		},
 		"a loop that a restart removes stops failing": func(f *fixture) {
 			f.tracker.Record(webhook, broken)
-			f.expectAfter(time.Minute, webhookFails)
+			f.expectConditionsAfter(time.Minute, webhookFails)
 			f.restart()
-			f.expectAfter(startTimeout + 2*reportInterval)
+			f.expectConditionsAfter(startTimeout + 2*reportInterval)
 		},
 		"a deleted schedule stops failing": func(f *fixture) {
 			f.tracker.Record(backup, nil)
 			f.tracker.Record(backup, broken)
-			f.expectAfter(backupGrace+reportInterval, backupFails)
+			f.expectConditionsAfter(backupGrace+reportInterval, backupFails)
 			if row := f.View().LoopFailure("n1", backup); row.LastSuccess != 0 {
 				f.Errorf("row %+v claims a backup", row)
 			}
-			f.must(&fsm.PlanBackups{Share: "s1"})
-			f.expectAfter(reportInterval)
+			f.mustApply(&fsm.PlanBackups{Share: "s1"})
+			f.expectConditionsAfter(reportInterval)
 		},
 		"errors during a loss of the leader get time for a retry": func(f *fixture) {
 			f.offline.Store(true)
 			f.tracker.Record(webhook, broken)
-			f.expectAfter(time.Hour)
+			f.expectConditionsAfter(time.Hour)
 			f.offline.Store(false)
-			f.expectAfter(time.Minute)
-			f.expectAfter(time.Minute, webhookFails)
+			f.expectConditionsAfter(time.Minute)
+			f.expectConditionsAfter(time.Minute, webhookFails)
 		},
 		"a replica's fault is not reported twice": func(f *fixture) {
-			f.report(cairn.Fault{Code: cairn.FaultNoSpace, Message: "resize: no space"})
+			f.reportReplica(cairn.Fault{Code: cairn.FaultNoSpace, Message: "resize: no space"})
 			f.tracker.Record(cairn.LoopID{Loop: cairn.LoopReconcile, Instance: "r1"}, broken)
-			f.expectAfter(time.Minute, "share/docs degraded: resize: no space")
+			f.expectConditionsAfter(time.Minute, "share/docs degraded: resize: no space")
 		},
 		"an actor that is blocked fails": func(f *fixture) {
 			actor := f.tracker.Actor(cairn.LoopSchedule, Within(time.Minute), actorFunc(func() (actors.Outcome, error) { return actors.Outcome{Blocked: broken}, nil }))
 			if _, err := actor.Reconcile(f.Context(), "s1"); err != nil {
 				f.Fatal(err)
 			}
-			f.expectAfter(time.Minute, "share/docs degraded: schedule fails on node n1: broken")
+			f.expectConditionsAfter(time.Minute, "share/docs degraded: schedule fails on node n1: broken")
 		},
 		"an actor that panics fails": func(f *fixture) {
 			func() {
 				defer func() { _ = recover() }()
 				_, _ = f.tracker.Actor(cairn.LoopReconcile, Within(time.Minute), actorFunc(func() (actors.Outcome, error) { panic("bug") })).Reconcile(f.Context(), "r1")
 			}()
-			f.expectAfter(time.Minute, "share/docs degraded: reconcile fails on node n1: the actor panicked; the server's log has the stack")
+			f.expectConditionsAfter(time.Minute, "share/docs degraded: reconcile fails on node n1: the actor panicked; the server's log has the stack")
 		},
 		"loops of deleted replicas are forgotten": func(f *fixture) {
 			f.tracker.Record(cairn.LoopID{Loop: cairn.LoopReconcile, Instance: "gone"}, nil)
 			f.tracker.Record(backup, nil)
-			f.expectAfter(pruneInterval + reportInterval)
+			f.expectConditionsAfter(pruneInterval + reportInterval)
 			if all := f.tracker.Summaries(); len(all) != 1 || all[cairn.LoopBackup].LastSuccess.IsZero() {
 				f.Errorf("summaries %+v", all)
 			}
 		},
 	} {
-		t.Run(name, func(t *testing.T) { run(t, test) })
+		t.Run(name, func(t *testing.T) { runWithFixture(t, test) })
 	}
 }

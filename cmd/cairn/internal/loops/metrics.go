@@ -2,7 +2,8 @@ package loops
 
 import "github.com/prometheus/client_golang/prometheus"
 
-// Collector is a prometheus.Collector of a node's loops. Its labels name no user's resource.
+// Collector is a prometheus.Collector for a node's background loops. Its labels contain no names of
+// user resources.
 type Collector struct {
 	tracker              *Tracker
 	failing, lastSuccess *prometheus.Desc

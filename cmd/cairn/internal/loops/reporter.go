@@ -13,13 +13,15 @@ import (
 
 const (
 	reportInterval = time.Second
-	// grace is how long a loop may fail before that is reported. Most errors go away with a retry,
-	// and replication retries only once in its interval, 10 s by default.
+	// grace is how long a loop may fail before the failure is reported. Most errors disappear on a
+	// retry, and replication retries only once per interval, 10 s by default.
 	grace       = 15 * time.Second
 	backupGrace = 5 * time.Second
-	// resendInterval limits the log entries of one failure, whose message may differ each time.
+	// resendInterval limits how often one failure is written to the Raft log, because its message
+	// may differ each time.
 	resendInterval = time.Minute
-	// startTimeout is how long a failure from before a restart waits for its loop to run again.
+	// startTimeout is how long a failure recorded before a restart is retained if its loop has not
+	// run again.
 	startTimeout  = time.Minute
 	pruneInterval = 10 * time.Minute
 	callTimeout   = 10 * time.Second
@@ -35,7 +37,7 @@ type Cluster interface {
 	LeaseValid() bool
 }
 
-// Reporter keeps the node's rows of loop failures equal to what its Tracker has recorded. It
+// Reporter keeps the node's loop failures in the replicated state equal to those in its Tracker. It
 // compares both on every tick, so a lost command or a restart needs no other recovery.
 type Reporter struct {
 	Node    cairn.NodeID
@@ -50,7 +52,7 @@ type Reporter struct {
 	sent    map[cairn.LoopID]time.Time
 }
 
-// Run reports until the context is cancelled.
+// Run reports loop failures and recoveries to the cluster until ctx is cancelled.
 func (r *Reporter) Run(ctx context.Context) {
 	r.started, r.sent = time.Now(), make(map[cairn.LoopID]time.Time)
 	tick := time.NewTicker(reportInterval)
@@ -63,10 +65,10 @@ func (r *Reporter) Run(ctx context.Context) {
 		}
 		view, now := r.Cluster.View(), time.Now()
 		if now.Sub(pruned) >= pruneInterval {
-			r.Tracker.forget(func(id cairn.LoopID) bool { return r.owner(view, id) == "" })
+			r.Tracker.removeIf(func(id cairn.LoopID) bool { return r.loopOwner(view, id) == "" })
 			pruned = now
 		}
-		err := r.report(ctx, view, now)
+		err := r.reportChanges(ctx, view, now)
 		if err != nil && !warned && ctx.Err() == nil {
 			r.Logger.Warn("cannot report failing background loops; retrying", "error", err)
 		}
@@ -79,16 +81,16 @@ func (r *Reporter) Run(ctx context.Context) {
 	}
 }
 
-func (r *Reporter) report(ctx context.Context, view *fsm.View, now time.Time) error {
+func (r *Reporter) reportChanges(ctx context.Context, view *fsm.View, now time.Time) error {
 	if !r.Cluster.LeaseValid() {
 		r.offline = now
 		return nil
 	}
-	c := &fsm.ReportLoops{Node: r.Node, Recovered: r.recovered(view, now), Failing: r.failing(view, now)}
+	c := &fsm.ReportLoops{Node: r.Node, Recovered: r.recoveredLoops(view, now), Failing: r.unreportedFailures(view, now)}
 	if len(c.Failing)+len(c.Recovered) == 0 || view.CommandVersion() < fsm.Version(c) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, r.scaled(callTimeout))
+	ctx, cancel := context.WithTimeout(ctx, r.scaleTimeout(callTimeout))
 	defer cancel()
 	result, err := r.Cluster.Apply(ctx, fsm.Meta{At: now.UnixNano(), Actor: "node/" + string(r.Node)}, c)
 	if err := cmp.Or(err, result.Err); err != nil {
@@ -100,37 +102,40 @@ func (r *Reporter) report(ctx context.Context, view *fsm.View, now time.Time) er
 	return nil
 }
 
-func (r *Reporter) scaled(d time.Duration) time.Duration {
+func (r *Reporter) scaleTimeout(d time.Duration) time.Duration {
 	return d * time.Duration(max(1, r.TimeoutScale))
 }
 
-// failing returns the failures that the state lacks, or has with another message.
-func (r *Reporter) failing(view *fsm.View, now time.Time) (rows []cairn.LoopFailure) {
-	failing := r.Tracker.failing(now)
+// unreportedFailures returns the failures that are missing from the replicated state or have a
+// different message there.
+func (r *Reporter) unreportedFailures(view *fsm.View, now time.Time) (rows []cairn.LoopFailure) {
+	failing := r.Tracker.failingLoops(now)
 	for id := range r.sent {
 		if _, ok := failing[id]; !ok {
 			delete(r.sent, id)
 		}
 	}
 	for id, s := range failing {
-		since, message := s.failure(now)
-		if now.Sub(since) < r.grace(id.Loop) || now.Sub(r.sent[id]) < resendInterval || len(rows) == maxChanges {
+		since, message := s.currentFailure(now)
+		if now.Sub(since) < r.gracePeriod(id.Loop) || now.Sub(r.sent[id]) < resendInterval || len(rows) == maxChanges {
 			continue
 		}
-		// Without a leader nearly every loop fails. Actors retry within a minute after it is back.
-		if since.Before(r.offline.Add(r.scaled(callTimeout))) && now.Sub(r.offline) < time.Minute+r.scaled(grace) {
+		// Without a leader nearly every loop fails. Actors retry within a minute after a leader is
+		// elected, so wait for that.
+		if since.Before(r.offline.Add(r.scaleTimeout(callTimeout))) && now.Sub(r.offline) < time.Minute+r.scaleTimeout(grace) {
 			continue
 		}
-		owner := r.owner(view, id)
+		owner := r.loopOwner(view, id)
 		if owner == "" {
-			r.Tracker.drop(id)
+			r.Tracker.remove(id)
 			continue
 		}
-		if old := view.LoopFailure(r.Node, id); old != nil && old.Message == message || isExplained(view, id, owner, message) {
+		if old := view.LoopFailure(r.Node, id); old != nil && old.Message == message || isCoveredByFault(view, id, owner, message) {
 			continue
 		}
 		row := cairn.LoopFailure{Node: r.Node, ID: id, Owner: owner, Message: message, Since: since.UnixNano()}
-		// Most runs of the backup loop find nothing due, and their time would pass for that of a backup.
+		// Most runs of the backup loop find no backup due, so their time would be mistaken for that
+		// of the last backup.
 		if !s.lastSuccess.IsZero() && id.Loop != cairn.LoopBackup {
 			row.LastSuccess = s.lastSuccess.UnixNano()
 		}
@@ -139,21 +144,23 @@ func (r *Reporter) failing(view *fsm.View, now time.Time) (rows []cairn.LoopFail
 	return rows
 }
 
-func (r *Reporter) grace(loop cairn.Loop) time.Duration {
+func (r *Reporter) gracePeriod(loop cairn.Loop) time.Duration {
 	if loop == cairn.LoopBackup {
-		return r.scaled(backupGrace)
+		return r.scaleTimeout(backupGrace)
 	}
-	return r.scaled(grace)
+	return r.scaleTimeout(grace)
 }
 
-// recovered returns the failures in the state that are over.
-func (r *Reporter) recovered(view *fsm.View, now time.Time) (ids []cairn.LoopID) {
+// recoveredLoops returns the loops that the replicated state lists as failing, but that no longer
+// fail.
+func (r *Reporter) recoveredLoops(view *fsm.View, now time.Time) (ids []cairn.LoopID) {
 	for row := range view.LoopFailuresOn(r.Node) {
 		s, known := r.Tracker.get(row.ID)
-		_, message := s.failure(now)
+		_, message := s.currentFailure(now)
 		succeeded := message == "" && !s.lastSuccess.IsZero()
-		stopped := !known && now.Sub(r.started) > r.scaled(startTimeout) // such as a removed webhook
-		if succeeded || stopped || r.owner(view, row.ID) == "" {
+		// The loop no longer exists, such as a removed webhook.
+		stopped := !known && now.Sub(r.started) > r.scaleTimeout(startTimeout)
+		if succeeded || stopped || r.loopOwner(view, row.ID) == "" {
 			ids = append(ids, row.ID)
 		}
 		if len(ids) == maxChanges {
@@ -163,9 +170,9 @@ func (r *Reporter) recovered(view *fsm.View, now time.Time) (ids []cairn.LoopID)
 	return ids
 }
 
-// owner returns the ID of the resource that depends on a loop, or "" if the loop's work is no
-// longer wanted on this node.
-func (r *Reporter) owner(view *fsm.View, id cairn.LoopID) string {
+// loopOwner returns the ID of the resource that depends on a loop, or "" if this node no longer
+// needs to run the loop.
+func (r *Reporter) loopOwner(view *fsm.View, id cairn.LoopID) string {
 	switch id.Loop {
 	case cairn.LoopReconcile, cairn.LoopReplication:
 		if replica := view.Replica(cairn.ReplicaID(id.Instance)); replica != nil {
@@ -186,9 +193,9 @@ func (r *Reporter) owner(view *fsm.View, id cairn.LoopID) string {
 	return ""
 }
 
-// isExplained reports whether a fault in the state already gives the owner a condition for this
-// failure. One missing disk must not cause an event for each of its shares.
-func isExplained(view *fsm.View, id cairn.LoopID, owner, message string) bool {
+// isCoveredByFault reports whether a fault in the state already gives the owner a health condition
+// for this failure. One missing disk must not cause an event for each of its shares.
+func isCoveredByFault(view *fsm.View, id cairn.LoopID, owner, message string) bool {
 	if pool := view.Pool(cairn.PoolID(owner)); pool != nil {
 		return !pool.Fault.Healthy()
 	}
@@ -200,7 +207,8 @@ func isExplained(view *fsm.View, id cairn.LoopID, owner, message string) bool {
 		return false
 	}
 	if r := view.Replica(cairn.ReplicaID(id.Instance)); !r.Have.Fault.Healthy() {
-		return r.Role == cairn.RoleActive || r.Want.Presence == cairn.Present // a standby that is being removed has no condition
+		// A standby that is being removed has no health condition.
+		return r.Role == cairn.RoleActive || r.Want.Presence == cairn.Present
 	}
 	for _, c := range view.ShareConditions(share) {
 		if c.Health == cairn.HealthUnavailable {

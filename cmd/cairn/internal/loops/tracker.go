@@ -20,20 +20,21 @@ import (
 // methods are safe for concurrent use.
 type Tracker struct {
 	mu    sync.Mutex
-	loops map[cairn.LoopID]state
+	loops map[cairn.LoopID]loopState
 }
 
-// state is what a Tracker knows of one loop.
-type state struct {
-	started      time.Time     // of the run in progress; zero between runs
-	limit        time.Duration // after which that run counts as stalled
+// loopState is the recorded state of one loop.
+type loopState struct {
+	started      time.Time     // start of the run in progress; zero between runs
+	limit        time.Duration // duration after which the run in progress counts as stalled
 	lastSuccess  time.Time
-	failingSince time.Time // first error since lastSuccess; zero if the last run succeeded
+	failingSince time.Time // time of the first error since lastSuccess; zero if the last run succeeded
 	lastError    string
 }
 
-// failure returns since when and why the loop fails or stalls. The message is "" if it does neither.
-func (s state) failure(now time.Time) (since time.Time, message string) {
+// currentFailure returns when the loop started to fail or stall, and why. The message is "" if the
+// loop is healthy.
+func (s loopState) currentFailure(now time.Time) (since time.Time, message string) {
 	switch {
 	case s.lastError != "":
 		return s.failingSince, s.lastError
@@ -43,11 +44,11 @@ func (s state) failure(now time.Time) (since time.Time, message string) {
 	return time.Time{}, ""
 }
 
-func (t *Tracker) update(id cairn.LoopID, change func(*state)) {
+func (t *Tracker) update(id cairn.LoopID, change func(*loopState)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.loops == nil {
-		t.loops = make(map[cairn.LoopID]state)
+		t.loops = make(map[cairn.LoopID]loopState)
 	}
 	s := t.loops[id]
 	change(&s)
@@ -57,7 +58,7 @@ func (t *Tracker) update(id cairn.LoopID, change func(*state)) {
 // Record notes the result of one run of a loop.
 func (t *Tracker) Record(id cairn.LoopID, err error) {
 	now := time.Now()
-	t.update(id, func(s *state) {
+	t.update(id, func(s *loopState) {
 		s.started = time.Time{}
 		if err == nil {
 			s.lastSuccess, s.failingSince, s.lastError = now, time.Time{}, ""
@@ -66,14 +67,14 @@ func (t *Tracker) Record(id cairn.LoopID, err error) {
 		if s.lastError == "" {
 			s.failingSince = now
 		}
-		s.lastError = strings.ToValidUTF8(err.Error(), "?") // errors can quote file names
+		s.lastError = strings.ToValidUTF8(err.Error(), "?") // Errors may quote file names that are not valid UTF-8.
 	})
 }
 
 // Begin notes the start of a run, which counts as stalled after limit. Call done with its result.
 func (t *Tracker) Begin(id cairn.LoopID, limit time.Duration) (done func(error)) {
 	now := time.Now()
-	t.update(id, func(s *state) { s.started, s.limit = now, limit })
+	t.update(id, func(s *loopState) { s.started, s.limit = now, limit })
 	return func(err error) { t.Record(id, err) }
 }
 
@@ -94,13 +95,13 @@ func (t *Tracker) Poll(ctx context.Context, id cairn.LoopID, interval time.Durat
 	}
 }
 
-// Actor returns an actor that runs the given one and records each pass as a run of the loop.
-// limit returns how long a pass for the given ID may take.
+// Actor wraps an actor and records each reconcile run as a run of the loop. limit returns how long
+// a run for the given ID may take.
 func (t *Tracker) Actor(loop cairn.Loop, limit func(id string) time.Duration, actor actors.Actor) actors.Actor {
 	return &trackedActor{t, loop, limit, actor}
 }
 
-// Within returns the same limit for every pass of an actor.
+// FixedLimit returns a limit function for Tracker.Actor that gives every ID the same limit.
 func Within(limit time.Duration) func(id string) time.Duration {
 	return func(string) time.Duration { return limit }
 }
@@ -115,7 +116,8 @@ type trackedActor struct {
 // Reconcile implements actors.Actor.
 func (a *trackedActor) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
 	done := a.tracker.Begin(cairn.LoopID{Loop: a.loop, Instance: id}, a.limit(id))
-	result := errors.New("the actor panicked; the server's log has the stack") // if it does not return
+	// This result remains if Reconcile panics.
+	result := errors.New("the actor panicked; the server's log has the stack")
 	defer func() { done(result) }()
 	outcome, err := a.actor.Reconcile(ctx, id)
 	result = cmp.Or(err, outcome.Blocked)
@@ -124,8 +126,8 @@ func (a *trackedActor) Reconcile(ctx context.Context, id string) (actors.Outcome
 
 // Summary describes all instances of one kind of loop.
 type Summary struct {
-	Failing     int       // instances that fail or stall
-	LastSuccess time.Time // of any instance; zero if none has succeeded
+	Failing     int       // number of instances that are failing or stalled
+	LastSuccess time.Time // latest success of any instance; zero if none has succeeded
 }
 
 // Summaries returns a summary for each kind of loop that has run.
@@ -135,7 +137,7 @@ func (t *Tracker) Summaries() map[cairn.Loop]Summary {
 	all, now := make(map[cairn.Loop]Summary), time.Now()
 	for id, s := range t.loops {
 		sum := all[id.Loop]
-		if _, message := s.failure(now); message != "" {
+		if _, message := s.currentFailure(now); message != "" {
 			sum.Failing++
 		}
 		if s.lastSuccess.After(sum.LastSuccess) {
@@ -146,39 +148,40 @@ func (t *Tracker) Summaries() map[cairn.Loop]Summary {
 	return all
 }
 
-// failing returns the loops that fail or stall.
-func (t *Tracker) failing(now time.Time) map[cairn.LoopID]state {
+// failingLoops returns the loops that are failing or stalled.
+func (t *Tracker) failingLoops(now time.Time) map[cairn.LoopID]loopState {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	found := make(map[cairn.LoopID]state)
+	found := make(map[cairn.LoopID]loopState)
 	for id, s := range t.loops {
-		if _, message := s.failure(now); message != "" {
+		if _, message := s.currentFailure(now); message != "" {
 			found[id] = s
 		}
 	}
 	return found
 }
 
-func (t *Tracker) get(id cairn.LoopID) (state, bool) {
+func (t *Tracker) get(id cairn.LoopID) (loopState, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	s, ok := t.loops[id]
 	return s, ok
 }
 
-// forget drops the loops for which gone returns true. It calls gone without holding the lock.
-func (t *Tracker) forget(gone func(cairn.LoopID) bool) {
+// removeIf removes the loops for which isObsolete returns true. It calls isObsolete without holding
+// the lock.
+func (t *Tracker) removeIf(isObsolete func(cairn.LoopID) bool) {
 	t.mu.Lock()
 	all := maps.Clone(t.loops)
 	t.mu.Unlock()
 	for id := range all {
-		if gone(id) {
-			t.drop(id)
+		if isObsolete(id) {
+			t.remove(id)
 		}
 	}
 }
 
-func (t *Tracker) drop(id cairn.LoopID) {
+func (t *Tracker) remove(id cairn.LoopID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.loops, id)
