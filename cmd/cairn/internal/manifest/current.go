@@ -15,12 +15,12 @@ import (
 // failoverNewest is the API's name for the default failover of a group.
 const failoverNewest = "newest"
 
-// Listing is what the API returned for some projects.
+// Listing holds the API's list responses for one or more projects.
 type Listing struct {
 	Types     []*pb.ShareType
 	Quotas    []*pb.Quota
 	Shares    []*pb.Share
-	Rules     map[string][]*pb.AccessRule // by ID of the share
+	Rules     map[string][]*pb.AccessRule // access rules by share ID
 	Groups    []*pb.Group
 	Schedules []*pb.Schedule
 	Backups   []*pb.BackupPlan
@@ -28,32 +28,34 @@ type Listing struct {
 	HidesBackups bool
 }
 
-// Current returns what the cluster has. It omits what is being deleted.
+// FromListing converts a listing to a manifest of the cluster's current state. It omits objects
+// that are being deleted.
 func Current(l Listing) *Manifest {
 	m := &Manifest{}
-	snapshots, backups := map[[2]string]plan{}, map[[2]string]plan{}
+	snapshots, backups := map[[2]string]scheduleSpec{}, map[[2]string]scheduleSpec{}
 	for _, s := range l.Schedules {
-		snapshots[[2]string{s.GetProject(), s.GetTarget()}] = plan{when: s.GetWhen(), keep: s.GetKeep()}
+		snapshots[[2]string{s.GetProject(), s.GetTarget()}] = scheduleSpec{when: s.GetWhen(), keep: s.GetKeep()}
 	}
 	for _, b := range l.Backups {
-		backups[[2]string{b.GetProject(), qualify(b.GetShare())}] = plan{b.GetWhen(), b.GetKeep(), b.GetRepository()}
+		backups[[2]string{b.GetProject(), qualifyName(b.GetShare())}] = scheduleSpec{b.GetWhen(), b.GetKeep(), b.GetRepository()}
 	}
 	for _, t := range l.Types {
 		m.types = append(m.types, &shareType{
-			name: t.GetName(), format: t.GetFormat(), description: new(t.GetDescription()), specs: normalSpecs(t.GetSpecs()),
+			name: t.GetName(), format: t.GetFormat(), description: new(t.GetDescription()), specs: normalizeSpecs(t.GetSpecs()),
 			snapshots: snapshots[[2]string{"", "type/" + t.GetName()}],
 		})
 	}
 	for _, q := range l.Quotas {
-		m.project(q.GetProject()).quota.limits = currentLimits(q)
+		m.getOrAddProject(q.GetProject()).quota.limits = currentLimits(q)
 	}
 	for _, live := range l.Shares {
 		s := currentShare(live, l.Rules[live.GetId()])
-		// The first release stored shares of format block with a file protocol. No request creates those.
-		if live.GetStatus() == string(cairn.StatusDeleting) || live.GetFormat() != string(formatOf(s.kind)) {
+		// Skip shares of format block with a file protocol. Only the first release stored those,
+		// and no request creates them.
+		if live.GetStatus() == string(cairn.StatusDeleting) || live.GetFormat() != string(formatForKind(s.kind)) {
 			continue
 		}
-		p, key := m.project(live.GetProject()), [2]string{live.GetProject(), s.ref()}
+		p, key := m.getOrAddProject(live.GetProject()), [2]string{live.GetProject(), s.ref()}
 		s.snapshots, s.backups = snapshots[key], backups[key]
 		p.shares = append(p.shares, s)
 	}
@@ -63,7 +65,7 @@ func Current(l Listing) *Manifest {
 			g.members = append(g.members, member{ref: one.GetName()})
 		}
 		slices.SortFunc(g.members, func(a, b member) int { return cmp.Compare(a.ref, b.ref) })
-		p := m.project(live.GetProject())
+		p := m.getOrAddProject(live.GetProject())
 		g.snapshots, p.groups = snapshots[[2]string{p.name, g.ref()}], append(p.groups, g)
 	}
 	for _, p := range m.projects {
@@ -73,8 +75,8 @@ func Current(l Listing) *Manifest {
 	return m
 }
 
-// qualify adds the kind that the name of a file share may omit.
-func qualify(name string) string {
+// qualifyName prefixes "share/" to a name that has no kind.
+func qualifyName(name string) string {
 	if strings.Contains(name, "/") {
 		return name
 	}
@@ -90,7 +92,7 @@ func currentShare(live *pb.Share, rules []*pb.AccessRule) *share {
 	if cairn.Protocol(s.protocol).Traits().Format == cairn.FormatBlock {
 		s.kind = cairn.KindVolume
 	}
-	if isRunning(live.GetMove()) { // its source and its target are one replica
+	if isRunning(live.GetMove()) { // The source and target of a move count as one replica.
 		s.replicas = max(1, s.replicas-1)
 	}
 	for _, r := range rules {
@@ -114,16 +116,17 @@ func currentLimits(q *pb.Quota) map[string]int64 {
 		set.Records, set.MetadataBytes = new(f.GetRecords()), new(f.GetMetadataBytes())
 	}
 	found := map[string]int64{}
-	for _, l := range limits() {
-		if n := *l.field(set); n != nil && l.normalize(*n) != l.initial() {
+	for _, l := range quotaLimits() {
+		if n := *l.field(set); n != nil && l.normalize(*n) != l.initialValue() {
 			found[l.key] = *n
 		}
 	}
 	return found
 }
 
-// normalSpecs writes extra specs as the server does, without those that have their default.
-func normalSpecs(specs map[string]string) map[string]string {
+// normalizeSpecs converts extra specs to the server's canonical form, and removes those that have
+// their default value.
+func normalizeSpecs(specs map[string]string) map[string]string {
 	normal := maps.Clone(specs)
 	for key, value := range specs {
 		switch key {

@@ -21,9 +21,10 @@ import (
 const (
 	// MaxFileSize is the limit of one file, in bytes.
 	MaxFileSize = 16 << 20
-	// maxValues bounds the work for all files. A value counts each time that an alias repeats it.
+	// maxValues limits the number of YAML values in all files together. A value counts each time an
+	// alias repeats it.
 	maxValues = 2_000_000
-	// maxMergeDepth bounds merge keys within merge keys, and so ends a cycle.
+	// maxMergeDepth limits the nesting of merge keys, which also stops cycles.
 	maxMergeDepth = 8
 )
 
@@ -33,8 +34,8 @@ type File struct {
 	Data []byte
 }
 
-// documents returns the root of each document of a file that is not empty.
-func (f File) documents() ([]*yaml.Node, error) {
+// parseDocuments returns the root node of each non-empty YAML document in the file.
+func (f File) parseDocuments() ([]*yaml.Node, error) {
 	if len(f.Data) > MaxFileSize {
 		return nil, fmt.Errorf("%s: is larger than %s; split it into several files: %w", f.Name, cairn.FormatSize(MaxFileSize), cairn.ErrInvalid)
 	}
@@ -42,13 +43,13 @@ func (f File) documents() ([]*yaml.Node, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w: %w", f.Name, err, cairn.ErrInvalid)
 	}
-	if countLines(text, exportHeader) > countLines(text, exportFooter) {
+	if countLinesWithPrefix(text, exportHeader) > countLinesWithPrefix(text, exportFooter) {
 		return nil, Position{f.Name, bytes.Count(bytes.TrimSpace(text), []byte("\n")) + 1}.invalidf(
 			"the export is truncated: its last line, %q, is missing; export again, or remove its first line if the file is complete", exportFooter)
 	}
 	roots, err := parseYAML(text)
 	if err != nil {
-		return nil, syntaxError(f.Name, text, err)
+		return nil, locateSyntaxError(f.Name, text, err)
 	}
 	if len(roots) == 0 {
 		return nil, fmt.Errorf("%s: is empty; want a file as cairn export writes it: %w", f.Name, cairn.ErrInvalid)
@@ -56,7 +57,7 @@ func (f File) documents() ([]*yaml.Node, error) {
 	return roots, nil
 }
 
-func countLines(text []byte, prefix string) (n int) {
+func countLinesWithPrefix(text []byte, prefix string) (n int) {
 	for line := range bytes.Lines(text) {
 		if bytes.HasPrefix(line, []byte(prefix)) {
 			n++
@@ -65,7 +66,8 @@ func countLines(text []byte, prefix string) (n int) {
 	return n
 }
 
-// toUTF8 decodes UTF-16, unifies line ends, and removes byte order marks, also those of concatenated files.
+// toUTF8 decodes UTF-16, unifies line ends, and removes byte order marks, also those of
+// concatenated files.
 func toUTF8(data []byte) ([]byte, error) {
 	var fallback transform.Transformer = transform.Nop
 	switch {
@@ -96,9 +98,10 @@ func parseYAML(text []byte) ([]*yaml.Node, error) {
 
 var yamlPrefix = regexp.MustCompile(`^yaml: (line \d+: )?`)
 
-// syntaxError finds the first line at which the text has this error. The library reports no line
-// for some errors, and the start of the enclosing block for others.
-func syntaxError(name string, text []byte, err error) error {
+// locateSyntaxError adds a line number to err by searching for the shortest prefix of text that has
+// the same error. The YAML library reports no line for some errors, and the start of the enclosing
+// block for others.
+func locateSyntaxError(name string, text []byte, err error) error {
 	var ends []int
 	end := 0
 	for line := range bytes.Lines(text) {
@@ -116,18 +119,18 @@ func syntaxError(name string, text []byte, err error) error {
 	return Position{name, line + 1}.invalidf("is not valid YAML: %s; %s", problem, advice)
 }
 
-// decoder reads nodes by their text, so that no, 1e3 and 007 stay what the user wrote. It retains
-// the first error; after that, all methods do nothing.
+// decoder reads YAML values as literal text, so that no, 1e3 and 007 are not converted to other
+// types. It retains the first error; after that, all methods do nothing.
 type decoder struct {
 	file   string
 	values int
 	err    error
 }
 
-// field reads the value of a key.
+// field is a function that decodes the value of one key.
 type field func(*yaml.Node)
 
-func (d *decoder) at(n *yaml.Node) Position { return Position{d.file, n.Line} }
+func (d *decoder) positionOf(n *yaml.Node) Position { return Position{d.file, n.Line} }
 
 func (d *decoder) failf(at Position, format string, args ...any) {
 	if d.err == nil {
@@ -135,16 +138,17 @@ func (d *decoder) failf(at Position, format string, args ...any) {
 	}
 }
 
-// check records the error of a value's own parser.
-func (d *decoder) check(at Position, err error) {
+// recordError records err with its position, unless err is nil or an error is already recorded.
+func (d *decoder) recordError(at Position, err error) {
 	if d.err == nil && err != nil {
 		d.err = at.Wrap(err)
 	}
 }
 
-// resolve follows an alias, and returns nil unless the node is of the kind.
+// resolve follows an alias and returns the node. If the node is not of the given kind, it records
+// an error and returns nil.
 func (d *decoder) resolve(n *yaml.Node, kind yaml.Kind, want string) *yaml.Node {
-	at := d.at(n)
+	at := d.positionOf(n)
 	if n.Kind == yaml.AliasNode {
 		n = n.Alias
 	}
@@ -166,14 +170,14 @@ func (d *decoder) resolve(n *yaml.Node, kind yaml.Kind, want string) *yaml.Node 
 	return nil
 }
 
-func (d *decoder) text(n *yaml.Node) string {
+func (d *decoder) decodeText(n *yaml.Node) string {
 	if n = d.resolve(n, yaml.ScalarNode, "a single value"); n == nil {
 		return ""
 	}
 	return n.Value
 }
 
-func (d *decoder) list(n *yaml.Node, item field) {
+func (d *decoder) decodeList(n *yaml.Node, item field) {
 	if n = d.resolve(n, yaml.SequenceNode, `a list of lines that begin with "- ", or [] for none`); n == nil {
 		return
 	}
@@ -187,10 +191,10 @@ func (d *decoder) list(n *yaml.Node, item field) {
 // pair is a key with its value.
 type pair struct{ key, value *yaml.Node }
 
-// pairs returns the entries of a mapping, followed by those that a merge key adds.
-func (d *decoder) pairs(n *yaml.Node, depth int) []pair {
+// mappingEntries returns the entries of a mapping, followed by those that a merge key adds.
+func (d *decoder) mappingEntries(n *yaml.Node, depth int) []pair {
 	if depth > maxMergeDepth {
-		d.failf(d.at(n), "merge keys are nested more than %d deep, or refer to each other", maxMergeDepth)
+		d.failf(d.positionOf(n), "merge keys are nested more than %d deep, or refer to each other", maxMergeDepth)
 	}
 	if n = d.resolve(n, yaml.MappingNode, "lines of KEY: VALUE, or {} for none"); n == nil {
 		return nil
@@ -200,9 +204,9 @@ func (d *decoder) pairs(n *yaml.Node, depth int) []pair {
 	lines := map[string]int{}
 	for entry := range slices.Chunk(n.Content, 2) {
 		key, value := entry[0], entry[1]
-		name := d.text(key)
+		name := d.decodeText(key)
 		if first, ok := lines[name]; ok {
-			d.failf(d.at(key), "key %.60q: is already in line %d; remove one, or separate documents with ---", name, first)
+			d.failf(d.positionOf(key), "key %.60q: is already in line %d; remove one, or separate documents with ---", name, first)
 		}
 		switch lines[name] = key.Line; {
 		case key.Tag != "!!merge":
@@ -214,7 +218,7 @@ func (d *decoder) pairs(n *yaml.Node, depth int) []pair {
 		}
 	}
 	for _, base := range bases {
-		for _, p := range d.pairs(base, depth+1) {
+		for _, p := range d.mappingEntries(base, depth+1) {
 			if _, ok := lines[p.key.Value]; !ok {
 				lines[p.key.Value], all = p.key.Line, append(all, p)
 			}
@@ -223,16 +227,16 @@ func (d *decoder) pairs(n *yaml.Node, depth int) []pair {
 	return all
 }
 
-// object reads a mapping whose keys are known. what names it in errors.
-func (d *decoder) object(n *yaml.Node, what string, fields map[string]field, required ...string) source {
-	found := source{d.at(n), map[string]Position{}}
-	for _, p := range d.pairs(n, 0) {
+// decodeObject decodes a mapping with a fixed set of keys. what names the mapping in errors.
+func (d *decoder) decodeObject(n *yaml.Node, what string, fields map[string]field, required ...string) source {
+	found := source{d.positionOf(n), map[string]Position{}}
+	for _, p := range d.mappingEntries(n, 0) {
 		read, ok := fields[p.key.Value]
 		if !ok {
-			d.failf(d.at(p.key), "%s: unknown key %.60q; want one of %s", what, p.key.Value, strings.Join(slices.Sorted(maps.Keys(fields)), ", "))
+			d.failf(d.positionOf(p.key), "%s: unknown key %.60q; want one of %s", what, p.key.Value, strings.Join(slices.Sorted(maps.Keys(fields)), ", "))
 			break
 		}
-		found.keys[p.key.Value] = d.at(p.key)
+		found.keys[p.key.Value] = d.positionOf(p.key)
 		read(p.value)
 	}
 	for _, key := range required {
@@ -243,67 +247,68 @@ func (d *decoder) object(n *yaml.Node, what string, fields map[string]field, req
 	return found
 }
 
-// word reads text that must not be empty: that is usually a template's variable that was not set.
-func (d *decoder) word(into *string) field {
+// nonEmptyField decodes text that must not be empty. An empty value usually means that a template
+// variable was not set.
+func (d *decoder) nonEmptyField(into *string) field {
 	return func(n *yaml.Node) {
-		if *into = d.text(n); *into == "" {
-			d.failf(d.at(n), "the value is empty; write one, or remove the key")
+		if *into = d.decodeText(n); *into == "" {
+			d.failf(d.positionOf(n), "the value is empty; write one, or remove the key")
 		}
 	}
 }
 
-func (d *decoder) name(what string, into *string) field {
+func (d *decoder) nameField(what string, into *string) field {
 	return func(n *yaml.Node) {
-		*into = d.text(n)
-		d.check(d.at(n), cairn.CheckName(what, *into))
+		*into = d.decodeText(n)
+		d.recordError(d.positionOf(n), cairn.CheckName(what, *into))
 	}
 }
 
-func (d *decoder) choice(into *string, legal ...string) field {
+func (d *decoder) enumField(into *string, legal ...string) field {
 	return func(n *yaml.Node) {
-		if *into = strings.ToLower(d.text(n)); !slices.Contains(legal, *into) {
-			d.failf(d.at(n), "%.60q: want %s", *into, strings.Join(legal, " or "))
+		if *into = strings.ToLower(d.decodeText(n)); !slices.Contains(legal, *into) {
+			d.failf(d.positionOf(n), "%.60q: want %s", *into, strings.Join(legal, " or "))
 		}
 	}
 }
 
-func (d *decoder) optional(into **string) field {
-	return func(n *yaml.Node) { *into = new(d.text(n)) }
+func (d *decoder) optionalTextField(into **string) field {
+	return func(n *yaml.Node) { *into = new(d.decodeText(n)) }
 }
 
-func (d *decoder) boolean(into **bool) field {
+func (d *decoder) boolField(into **bool) field {
 	return func(n *yaml.Node) {
-		switch text := d.text(n); strings.ToLower(text) {
+		switch text := d.decodeText(n); strings.ToLower(text) {
 		case "true", "yes", "on":
 			*into = new(true)
 		case "false", "no", "off":
 			*into = new(false)
 		default:
-			d.failf(d.at(n), "%.60q: want true or false", text)
+			d.failf(d.positionOf(n), "%.60q: want true or false", text)
 		}
 	}
 }
 
-func (d *decoder) texts(into *map[string]string) field {
+func (d *decoder) stringMapField(into *map[string]string) field {
 	return func(n *yaml.Node) {
 		*into = map[string]string{}
-		for _, p := range d.pairs(n, 0) {
-			(*into)[p.key.Value] = d.text(p.value)
+		for _, p := range d.mappingEntries(n, 0) {
+			(*into)[p.key.Value] = d.decodeText(p.value)
 		}
 	}
 }
 
-// size rejects a small number without a unit, as the command line does.
-func (d *decoder) size(n *yaml.Node) int64 {
-	text := strings.TrimSpace(d.text(n))
+// decodeSize decodes a size. Like the command line, it rejects a small number without a unit.
+func (d *decoder) decodeSize(n *yaml.Node) int64 {
+	text := strings.TrimSpace(d.decodeText(n))
 	size, err := cairn.ParseSize(text)
-	d.check(d.at(n), err)
+	d.recordError(d.positionOf(n), err)
 	switch {
 	case err != nil:
 	case strings.HasPrefix(text, "+"):
-		d.failf(d.at(n), "size %q: want the complete size, such as 10GiB", text)
+		d.failf(d.positionOf(n), "size %q: want the complete size, such as 10GiB", text)
 	case size < 1<<20 && strings.TrimRight(text, "0123456789.") != text:
-		d.failf(d.at(n), "size %q: has no unit; want one, such as 10GiB", text)
+		d.failf(d.positionOf(n), "size %q: has no unit; want one, such as 10GiB", text)
 	}
 	return size
 }

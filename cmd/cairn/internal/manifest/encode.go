@@ -12,22 +12,23 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// An export has these lines. A file with the first but not the second is truncated.
+// These lines start and end an export. A file with the header but no footer is truncated.
 const (
 	exportHeader = "# Start of cairn export"
 	exportFooter = "# End of cairn export"
 )
 
-// Encode returns what Current found as YAML: a document of types, and one for each project.
+// Encode converts a manifest from FromListing to YAML: one document for the types, and one for each
+// project.
 func (m *Manifest) Encode() ([]byte, error) {
 	out := bytes.NewBufferString(exportHeader + "\n")
 	encoder := yaml.NewEncoder(out)
 	encoder.SetIndent(2)
 	types := newMapping()
-	types.add("types", sequence(m.types, (*shareType).node))
+	types.add("types", sequenceNode(m.types, (*shareType).toYAML))
 	documents := []mapping{types}
 	for _, p := range m.projects {
-		documents = append(documents, p.node())
+		documents = append(documents, p.toYAML())
 	}
 	for _, document := range documents {
 		if err := encoder.Encode(document.Node); err != nil {
@@ -41,23 +42,24 @@ func (m *Manifest) Encode() ([]byte, error) {
 	return out.Bytes(), nil
 }
 
-func (t *shareType) node() *yaml.Node {
+func (t *shareType) toYAML() *yaml.Node {
 	m := newMapping()
-	m.text("name", t.name)
-	m.text("format", t.format)
-	m.text("description", *t.description)
-	m.texts("specs", t.specs)
-	m.plan("snapshots", t.snapshots)
+	m.addString("name", t.name)
+	m.addString("format", t.format)
+	m.addString("description", *t.description)
+	m.addStringMap("specs", t.specs)
+	m.addSchedule("snapshots", t.snapshots)
 	return m.Node
 }
 
-// node writes empty lists, too, so that the document covers all kinds when it is pruned.
-func (p *project) node() mapping {
+// toYAML converts the project to a YAML mapping. It includes empty lists, so that applying the
+// document with pruning covers all kinds.
+func (p *project) toYAML() mapping {
 	m, quota := newMapping(), newMapping()
-	m.text("project", p.name)
-	for _, l := range limits() {
+	m.addString("project", p.name)
+	for _, l := range quotaLimits() {
 		if n, ok := p.quota.limits[l.key]; ok {
-			quota.plain(l.key, l.format(n))
+			quota.addUnquoted(l.key, l.format(n))
 		}
 	}
 	if len(quota.Content) > 0 {
@@ -65,55 +67,55 @@ func (p *project) node() mapping {
 	}
 	for _, kind := range []cairn.Kind{cairn.KindShare, cairn.KindVolume} {
 		shares := slices.DeleteFunc(slices.Clone(p.shares), func(s *share) bool { return s.kind != kind })
-		m.add(string(kind)+"s", sequence(shares, (*share).node))
+		m.add(string(kind)+"s", sequenceNode(shares, (*share).toYAML))
 	}
-	m.add("groups", sequence(p.groups, (*group).node))
+	m.add("groups", sequenceNode(p.groups, (*group).toYAML))
 	return m
 }
 
-func (s *share) node() *yaml.Node {
+func (s *share) toYAML() *yaml.Node {
 	m := newMapping()
-	m.text("name", s.name)
-	m.plain("size", exactSize(s.size))
-	m.text("type", s.typeName)
-	m.text("protocol", s.protocol)
+	m.addString("name", s.name)
+	m.addUnquoted("size", formatExactSize(s.size))
+	m.addString("type", s.typeName)
+	m.addString("protocol", s.protocol)
 	if s.replicas > 1 {
-		m.plain("replicas", fmt.Sprint(s.replicas))
+		m.addUnquoted("replicas", fmt.Sprint(s.replicas))
 	}
-	m.text("service_address", *s.address)
-	m.labels(s.labels)
+	m.addString("service_address", *s.address)
+	m.addLabels(s.labels)
 	if *s.protected {
-		m.plain("protected", "true")
+		m.addUnquoted("protected", "true")
 	}
 	if *s.bootable {
-		m.plain("bootable", "true")
+		m.addUnquoted("bootable", "true")
 	}
 	if len(s.rules) > 0 {
-		m.add("rules", sequence(s.rules, rule.node))
+		m.add("rules", sequenceNode(s.rules, rule.toYAML))
 	}
-	m.plan("snapshots", s.snapshots)
-	m.plan("backups", s.backups)
+	m.addSchedule("snapshots", s.snapshots)
+	m.addSchedule("backups", s.backups)
 	return m.Node
 }
 
-func (r rule) node() *yaml.Node {
+func (r rule) toYAML() *yaml.Node {
 	m := newMapping()
 	m.Style = yaml.FlowStyle
-	m.text("kind", r.kind)
-	m.text("who", r.who)
-	m.text("level", r.level)
+	m.addString("kind", r.kind)
+	m.addString("who", r.who)
+	m.addString("level", r.level)
 	return m.Node
 }
 
-func (g *group) node() *yaml.Node {
+func (g *group) toYAML() *yaml.Node {
 	m := newMapping()
-	m.text("name", g.name)
-	m.labels(g.labels)
+	m.addString("name", g.name)
+	m.addLabels(g.labels)
 	if g.failover != failoverNewest {
-		m.text("failover", g.failover)
+		m.addString("failover", g.failover)
 	}
-	m.add("members", sequence(g.members, func(one member) *yaml.Node { return scalar(one.ref) }))
-	m.plan("snapshots", g.snapshots)
+	m.add("members", sequenceNode(g.members, func(one member) *yaml.Node { return stringNode(one.ref) }))
+	m.addSchedule("snapshots", g.snapshots)
 	return m.Node
 }
 
@@ -122,46 +124,48 @@ type mapping struct{ *yaml.Node }
 
 func newMapping() mapping { return mapping{&yaml.Node{Kind: yaml.MappingNode}} }
 
-func (m mapping) add(key string, value *yaml.Node) { m.Content = append(m.Content, scalar(key), value) }
+func (m mapping) add(key string, value *yaml.Node) {
+	m.Content = append(m.Content, stringNode(key), value)
+}
 
-func (m mapping) plain(key, value string) {
+func (m mapping) addUnquoted(key, value string) {
 	m.add(key, &yaml.Node{Kind: yaml.ScalarNode, Value: value})
 }
 
-func (m mapping) text(key, value string) {
+func (m mapping) addString(key, value string) {
 	if value != "" {
-		m.add(key, scalar(value))
+		m.add(key, stringNode(value))
 	}
 }
 
-func (m mapping) texts(key string, values map[string]string) {
+func (m mapping) addStringMap(key string, values map[string]string) {
 	if len(values) == 0 {
 		return
 	}
 	inner := newMapping()
 	for _, name := range slices.Sorted(maps.Keys(values)) {
-		inner.add(name, scalar(values[name]))
+		inner.add(name, stringNode(values[name]))
 	}
 	m.add(key, inner.Node)
 }
 
-func (m mapping) labels(l labels) {
-	m.text("description", *l.description)
-	m.texts("metadata", l.metadata)
+func (m mapping) addLabels(l labels) {
+	m.addString("description", *l.description)
+	m.addStringMap("metadata", l.metadata)
 }
 
-func (m mapping) plan(key string, p plan) {
+func (m mapping) addSchedule(key string, p scheduleSpec) {
 	if p.when == "" {
 		return
 	}
 	inner := newMapping()
-	inner.text("when", p.when)
-	inner.text("keep", p.keep)
-	inner.text("to", p.repository)
+	inner.addString("when", p.when)
+	inner.addString("keep", p.keep)
+	inner.addString("to", p.repository)
 	m.add(key, inner.Node)
 }
 
-func sequence[T any](items []T, node func(T) *yaml.Node) *yaml.Node {
+func sequenceNode[T any](items []T, node func(T) *yaml.Node) *yaml.Node {
 	n := &yaml.Node{Kind: yaml.SequenceNode}
 	for _, item := range items {
 		n.Content = append(n.Content, node(item))
@@ -171,14 +175,16 @@ func sequence[T any](items []T, node func(T) *yaml.Node) *yaml.Node {
 
 var (
 	plainText = regexp.MustCompile(`^\w[\w./,-]*( [\w./,-]+)*$`)
-	// oldBoolean is what YAML 1.1, and so many other tools, read as true or false.
-	oldBoolean = regexp.MustCompile(`^(?i:y|n|yes|no|on|off)$`)
+	// yaml11Boolean matches the words that YAML 1.1, which many other tools use, reads as true or
+	// false.
+	yaml11Boolean = regexp.MustCompile(`^(?i:y|n|yes|no|on|off)$`)
 )
 
-// scalar quotes all but simple text. The encoder also quotes what it would read as another type.
-func scalar(text string) *yaml.Node {
+// stringNode returns a YAML string node, quoted unless the text is simple. The encoder also quotes
+// text that it would read as another type.
+func stringNode(text string) *yaml.Node {
 	n := &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: text}
-	if !plainText.MatchString(text) || oldBoolean.MatchString(text) {
+	if !plainText.MatchString(text) || yaml11Boolean.MatchString(text) {
 		n.Style = yaml.DoubleQuotedStyle
 	}
 	return n

@@ -16,10 +16,10 @@ func (p *projectPlanner) planGroups() {
 			destinations[m.ref] = g.name
 		}
 	}
-	declared, current := index(p.want.groups, (*group).ref), index(p.have.groups, (*group).ref)
+	declared, current := indexBy(p.want.groups, (*group).ref), indexBy(p.have.groups, (*group).ref)
 	staysIn := map[string]string{}
 	for _, g := range p.have.groups {
-		for _, ref := range p.releaseMembers(declared[g.ref()], g, destinations) {
+		for _, ref := range p.planMemberRemovals(declared[g.ref()], g, destinations) {
 			staysIn[ref] = g.name
 		}
 	}
@@ -28,13 +28,13 @@ func (p *projectPlanner) planGroups() {
 	}
 }
 
-// releaseMembers plans what leaves an existing group, and its deletion if it is pruned. want is nil
-// if the group is not declared. It returns the members that stay.
-func (p *projectPlanner) releaseMembers(want, have *group, destinations map[string]string) (stay []string) {
-	s, at := p.subject(have.ref(), "group/"+have.id), p.want.lists[cairn.KindGroup]
-	isPruned := want == nil && p.covers(cairn.KindGroup) && p.prunes()
+// planMemberRemovals plans the removal of members from an existing group, and the group's deletion
+// if it is pruned. want is nil if the group is not declared. It returns the members that stay.
+func (p *projectPlanner) planMemberRemovals(want, have *group, destinations map[string]string) (stay []string) {
+	s, at := p.newObjectPlanner(have.ref(), "group/"+have.id), p.want.lists[cairn.KindGroup]
+	isPruned := want == nil && p.listsKind(cairn.KindGroup) && p.shouldPrune()
 	if want != nil {
-		at = want.at("members")
+		at = want.keyPosition("members")
 	}
 	var moved, pruned []string
 	for _, m := range have.members {
@@ -43,7 +43,7 @@ func (p *projectPlanner) releaseMembers(want, have *group, destinations map[stri
 			stay = append(stay, m.ref)
 		case destination != "":
 			moved = append(moved, m.ref)
-		case isPruned || p.prunes():
+		case isPruned || p.shouldPrune():
 			pruned = append(pruned, m.ref)
 		default:
 			stay = append(stay, m.ref)
@@ -53,20 +53,21 @@ func (p *projectPlanner) releaseMembers(want, have *group, destinations map[stri
 		p.pending[ref] = true
 	}
 	if len(moved) > 0 {
-		s.add(at, stageCreate, Update, &pb.UpdateGroupRequest{Group: s.target, Project: s.project, Remove: moved}, "release %s to another group", strings.Join(moved, ", "))
+		s.addChange(at, stageCreate, Update, &pb.UpdateGroupRequest{Group: s.target, Project: s.project, Remove: moved}, "release %s to another group", strings.Join(moved, ", "))
 	}
 	if len(pruned) > 0 {
-		s.add(at, stagePrune, Delete, &pb.UpdateGroupRequest{Group: s.target, Project: s.project, Remove: pruned}, "membership of %s", strings.Join(pruned, ", "))
+		s.addChange(at, stagePrune, Delete, &pb.UpdateGroupRequest{Group: s.target, Project: s.project, Remove: pruned}, "membership of %s", strings.Join(pruned, ", "))
 	}
 	if s.isPending = len(have.members) > 0; isPruned {
-		s.add(at, stagePrune, Delete, &pb.DeleteGroupRequest{Group: s.target, Project: s.project, Snapshots: p.Snapshots}, "delete")
+		s.addChange(at, stagePrune, Delete, &pb.DeleteGroupRequest{Group: s.target, Project: s.project, Snapshots: p.Snapshots}, "delete")
 	}
 	return stay
 }
 
-// planGroup plans a declared group. staysIn has the group of each share that remains in one.
+// planGroup plans the changes to a declared group. staysIn maps each share that stays in its
+// current group to that group.
 func (p *projectPlanner) planGroup(want, have *group, staysIn map[string]string) {
-	s := p.subject(want.ref(), want.ref())
+	s := p.newObjectPlanner(want.ref(), want.ref())
 	var joining []string
 	for _, m := range want.members {
 		switch member := p.shares[m.ref]; {
@@ -76,13 +77,13 @@ func (p *projectPlanner) planGroup(want, have *group, staysIn map[string]string)
 		case staysIn[m.ref] != "":
 			p.fail(m.rejectf("%s: is in group %s, which is not declared; declare that group without it", m.ref, staysIn[m.ref]))
 		default:
-			p.subject(m.ref, "").requireSnapshots(m.Position, p.types[member.typeName])
+			p.newObjectPlanner(m.ref, "").requireSnapshots(m.Position, p.types[member.typeName])
 			joining, s.isPending = append(joining, m.ref), s.isPending || p.pending[m.ref]
 		}
 	}
 	if have == nil {
 		have = &group{failover: failoverNewest, labels: labels{cmp.Or(want.description, new("")), want.metadata}}
-		s.add(want.Position, stageSettings, Create, &pb.CreateGroupRequest{
+		s.addChange(want.Position, stageSettings, Create, &pb.CreateGroupRequest{
 			Project: s.project, Name: want.name, Members: joining, Description: *have.description, Metadata: have.metadata,
 		}, "create (%s)", cmp.Or(strings.Join(joining, ", "), "no members"))
 		s.isPending, joining = true, nil
@@ -98,11 +99,11 @@ func (p *projectPlanner) planGroup(want, have *group, staysIn map[string]string)
 		c.texts = append(c.texts, "add "+strings.Join(joining, ", "))
 	}
 	if len(c.texts) > 0 {
-		s.add(want.Position, stageSettings, Update, update, "%s", strings.Join(c.texts, ", "))
+		s.addChange(want.Position, stageSettings, Update, update, "%s", strings.Join(c.texts, ", "))
 	}
 	if len(c.remove) > 0 {
-		s.add(want.at("metadata"), stagePrune, Delete, &pb.UpdateGroupRequest{Group: s.target, Project: s.project, RemoveMetadata: c.remove},
+		s.addChange(want.keyPosition("metadata"), stagePrune, Delete, &pb.UpdateGroupRequest{Group: s.target, Project: s.project, RemoveMetadata: c.remove},
 			"metadata %s", strings.Join(c.remove, ", "))
 	}
-	s.planSnapshots(want.at("snapshots"), want.snapshots, have.snapshots)
+	s.planSnapshots(want.keyPosition("snapshots"), want.snapshots, have.snapshots)
 }

@@ -13,11 +13,11 @@ import (
 // AllProjects is the scope of a command that covers the cluster.
 const AllProjects = "*"
 
-// Manifest is what files declare, or what a cluster has. In a declaration, a zero or nil field
-// was omitted.
+// Manifest holds either the state that files declare or the cluster's current state. In a
+// declaration, a zero or nil field was omitted.
 type Manifest struct {
 	types    []*shareType
-	typesAt  Position // of the list; zero if it is omitted
+	typesAt  Position // position of the types list; zero if it is omitted
 	projects []*project
 }
 
@@ -30,24 +30,24 @@ type Position struct {
 // Wrap prefixes err with the position.
 func (p Position) Wrap(err error) error { return fmt.Errorf("%s:%d: %w", p.File, p.Line, err) }
 
-// invalidf reports a mistake in a file.
+// invalidf returns an ErrInvalid for a mistake at this position.
 func (p Position) invalidf(format string, args ...any) error {
 	return p.Wrap(fmt.Errorf("%s: %w", fmt.Sprintf(format, args...), cairn.ErrInvalid))
 }
 
-// rejectf reports a declaration that the cluster's state does not allow.
+// rejectf returns an ErrPrecondition for a declaration that the cluster's state does not allow.
 func (p Position) rejectf(format string, args ...any) error {
 	return p.Wrap(fmt.Errorf("%s: %w", fmt.Sprintf(format, args...), cairn.ErrPrecondition))
 }
 
-// source is where a mapping and its keys are written.
+// source records the file positions of a mapping and its keys.
 type source struct {
 	Position
 	keys map[string]Position
 }
 
-// at returns the position of a key, or of the mapping if the key is omitted.
-func (s source) at(key string) Position {
+// keyPosition returns the position of a key, or of the mapping if the key is omitted.
+func (s source) keyPosition(key string) Position {
 	if p, ok := s.keys[key]; ok {
 		return p
 	}
@@ -59,7 +59,7 @@ type shareType struct {
 	name, format string
 	description  *string
 	specs        map[string]string
-	snapshots    plan
+	snapshots    scheduleSpec
 }
 
 type project struct {
@@ -69,13 +69,13 @@ type project struct {
 	groups []*group
 	// lists has the position of each list that is present. Only these kinds are pruned.
 	lists map[cairn.Kind]Position
-	// hidesBackups: the caller may not read backup schedules.
+	// hidesBackups is set if the caller may not read backup schedules.
 	hidesBackups bool
 }
 
 type quota struct {
 	source
-	limits map[string]int64 // by key of limits()
+	limits map[string]int64 // values by limit key; see quotaLimits
 }
 
 type share struct {
@@ -88,8 +88,8 @@ type share struct {
 	address             *string
 	protected, bootable *bool
 	rules               []rule
-	snapshots, backups  plan
-	live                *pb.Share // nil in a declaration
+	snapshots, backups  scheduleSpec
+	live                *pb.Share // the share as the API returned it; nil in a declaration
 }
 
 func (s *share) ref() string { return string(s.kind) + "/" + s.name }
@@ -99,8 +99,8 @@ type group struct {
 	name, failover string
 	labels
 	members   []member
-	snapshots plan
-	id        string // empty in a declaration
+	snapshots scheduleSpec
+	id        string // ID of the existing group; empty in a declaration
 }
 
 func (g *group) ref() string { return string(cairn.KindGroup) + "/" + g.name }
@@ -120,28 +120,28 @@ type rule struct {
 	kind, who, level string
 }
 
-func (r rule) client() string { return r.kind + " " + r.who }
+func (r rule) clientKey() string { return r.kind + " " + r.who }
 
-// plan is a schedule of snapshots or backups.
-type plan struct{ when, keep, repository string }
+// scheduleSpec is a schedule of snapshots or backups.
+type scheduleSpec struct{ when, keep, repository string }
 
 // unsetLimit is the API's value for "shared" and "default".
 const unsetLimit = -2
 
-// limit is one key of a quota.
+// limit describes one key of a quota.
 type limit struct {
 	key    string
 	isSize bool
-	// unset is the word for unsetLimit, if the limit has that value.
+	// unset is the keyword for unsetLimit in files, or "" if the limit cannot be unset.
 	unset string
 	// shared is the key of the limit that applies while this one is unset.
 	shared string
-	// standard applies while this limit is unset and has no shared one.
-	standard int64
-	field    func(*pb.SetQuotaRequest) **int64
+	// defaultValue applies while this limit is unset and has no shared limit.
+	defaultValue int64
+	field        func(*pb.SetQuotaRequest) **int64
 }
 
-func limits() []limit {
+func quotaLimits() []limit {
 	type request = pb.SetQuotaRequest
 	return []limit{
 		{"shares", false, "", "", 0, func(r *request) **int64 { return &r.Shares }},
@@ -157,17 +157,18 @@ func limits() []limit {
 	}
 }
 
-// initial is the value of the limit in a project without a quota.
-func (l limit) initial() int64 {
+// initialValue returns the value of the limit in a project without a quota.
+func (l limit) initialValue() int64 {
 	if l.unset != "" {
 		return unsetLimit
 	}
 	return cairn.Unlimited
 }
 
-// normalize maps the default to unsetLimit, because the API does not tell the two apart.
+// normalize maps the limit's default value to unsetLimit, because the API does not distinguish the
+// two.
 func (l limit) normalize(n int64) int64 {
-	if l.standard != 0 && n == l.standard {
+	if l.defaultValue != 0 && n == l.defaultValue {
 		return unsetLimit
 	}
 	return n
@@ -180,13 +181,13 @@ func (l limit) format(n int64) string {
 	case n == unsetLimit:
 		return l.unset
 	case l.isSize && n > 0:
-		return exactSize(n)
+		return formatExactSize(n)
 	}
 	return fmt.Sprint(n)
 }
 
-// exactSize formats a size so that parsing it returns the same number.
-func exactSize(n int64) string {
+// formatExactSize formats a size so that parsing it returns the same number.
+func formatExactSize(n int64) string {
 	text := cairn.FormatSize(n)
 	if back, err := cairn.ParseSize(text); err == nil && back == n {
 		return text
@@ -194,8 +195,8 @@ func exactSize(n int64) string {
 	return fmt.Sprintf("%dB", n)
 }
 
-// project returns the project with this name, and adds it if it is missing.
-func (m *Manifest) project(name string) *project {
+// getOrAddProject returns the named project, adding it if it is missing.
+func (m *Manifest) getOrAddProject(name string) *project {
 	for _, p := range m.projects {
 		if p.name == name {
 			return p
@@ -215,7 +216,7 @@ func (m *Manifest) Projects() []string {
 	return names
 }
 
-func index[T any](items []T, key func(T) string) map[string]T {
+func indexBy[T any](items []T, key func(T) string) map[string]T {
 	found := make(map[string]T, len(items))
 	for _, item := range items {
 		found[key(item)] = item

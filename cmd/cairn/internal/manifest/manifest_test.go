@@ -15,19 +15,19 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func liveShare(name, protocol, typeName string, size int64) *pb.Share {
+func newLiveShare(name, protocol, typeName string, size int64) *pb.Share {
 	return &pb.Share{
 		Id: "id-" + name, Project: "web", Name: name, Format: string(cairn.Protocol(protocol).Traits().Format), Protocol: protocol, Type: typeName,
 		Size: size, Status: "available", Replicas: []*pb.Replica{{}},
 	}
 }
 
-// cluster is the state of all golden files.
-func cluster() Listing {
-	docs, no, db := liveShare("docs", "nfs", "mirror", 10<<30), liveShare("no", "webdav", "default", 1e9+1), liveShare("db", "nbd", "volume", 20<<30)
+// testListing returns the cluster state that all golden files use.
+func testListing() Listing {
+	docs, no, db := newLiveShare("docs", "nfs", "mirror", 10<<30), newLiveShare("no", "webdav", "default", 1e9+1), newLiveShare("db", "nbd", "volume", 20<<30)
 	docs.Replicas, docs.ServiceAddress, docs.Metadata = []*pb.Replica{{}, {}}, "10.0.0.9/24", map[string]string{"owner": "ann", "1e3": "007"}
 	no.Protected, no.Description, db.Bootable = true, "two\nlines", true
-	moving, creating, deleting := liveShare("moving", "smb", "default", 1<<30), liveShare("new", "webdav", "plain", 1<<30), liveShare("gone", "webdav", "default", 1<<30)
+	moving, creating, deleting := newLiveShare("moving", "smb", "default", 1<<30), newLiveShare("new", "webdav", "plain", 1<<30), newLiveShare("gone", "webdav", "default", 1<<30)
 	moving.Move, moving.Replicas, creating.Status, deleting.Status = &pb.Task{State: "running"}, []*pb.Replica{{}, {}}, "creating", "deleting"
 	return Listing{
 		Types: []*pb.ShareType{
@@ -55,7 +55,7 @@ func cluster() Listing {
 	}
 }
 
-func compare(text string, l Listing, o Options) (*Plan, error) {
+func parseAndCompare(text string, l Listing, o Options) (*Plan, error) {
 	want, err := Parse(Scope{Default: "web"}, File{"f.yaml", []byte(text)})
 	if err != nil {
 		return nil, err
@@ -63,19 +63,19 @@ func compare(text string, l Listing, o Options) (*Plan, error) {
 	return Compare(want, Current(l), o)
 }
 
-// TestGolden runs "export", and "plan [prune] [types] [member]" with a file. A change shows its
-// stage and line, and "?" if a dry run of it may fail.
+// TestGolden runs the data-driven commands "export" and "plan [prune] [types] [member]". The output
+// shows each change's stage and line, and "?" if its dry run may fail.
 func TestGolden(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
-			l := cluster()
+			l := testListing()
 			if d.Cmd == "export" {
-				return export(t, l)
+				return exportYAML(t, l)
 			}
 			if d.HasArg("member") {
 				l.Backups, l.HidesBackups = nil, true
 			}
-			plan, err := compare(d.Input, l, Options{Prune: d.HasArg("prune"), Types: d.HasArg("types")})
+			plan, err := parseAndCompare(d.Input, l, Options{Prune: d.HasArg("prune"), Types: d.HasArg("types")})
 			if err != nil {
 				return "error: " + err.Error()
 			}
@@ -95,7 +95,7 @@ func TestGolden(t *testing.T) {
 	})
 }
 
-func export(t rapid.TB, l Listing) string {
+func exportYAML(t rapid.TB, l Listing) string {
 	t.Helper()
 	data, err := Current(l).Encode()
 	if err != nil {
@@ -106,7 +106,7 @@ func export(t rapid.TB, l Listing) string {
 
 func wantNoChanges(t rapid.TB, text string, l Listing) {
 	t.Helper()
-	plan, err := compare(text, l, Options{Prune: true, Types: true})
+	plan, err := parseAndCompare(text, l, Options{Prune: true, Types: true})
 	if err != nil {
 		t.Fatalf("%v\n%s", err, text)
 	}
@@ -118,25 +118,25 @@ func wantNoChanges(t rapid.TB, text string, l Listing) {
 func TestExportThenApplyChangesNothing(t *testing.T) {
 	texts := rapid.OneOf(rapid.String(), rapid.SampledFrom([]string{"no", "1e3", "007", "null", "~", "<<", "0x1F", "2024-01-02", " a", "\n b", "a: b # c", exportHeader}))
 	rapid.Check(t, func(t *rapid.T) {
-		l, s := cluster(), liveShare(rapid.SampledFrom([]string{"1e3", "null", "007", "yes", "1.10"}).Draw(t, "name"), "webdav", "default", 0)
+		l, s := testListing(), newLiveShare(rapid.SampledFrom([]string{"1e3", "null", "007", "yes", "1.10"}).Draw(t, "name"), "webdav", "default", 0)
 		s.Size, s.Description = rapid.Int64Range(1, cairn.MaxSize).Draw(t, "size"), texts.Draw(t, "description")
 		s.Metadata, l.Shares = rapid.MapOfN(texts, texts, 0, 3).Draw(t, "metadata"), append(l.Shares, s)
-		text := export(t, l)
+		text := exportYAML(t, l)
 		wantNoChanges(t, text, l)
 		m, err := Parse(Scope{}, File{"f.yaml", []byte(text)})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := index(m.projects[0].shares, (*share).ref)["share/"+s.GetName()]; got.size != s.GetSize() || !maps.Equal(got.metadata, s.GetMetadata()) {
+		if got := indexBy(m.projects[0].shares, (*share).ref)["share/"+s.GetName()]; got.size != s.GetSize() || !maps.Equal(got.metadata, s.GetMetadata()) {
 			t.Fatalf("got %+v\n%s", got, text)
 		}
 	})
 }
 
-func TestFilesAsPeopleSaveThem(t *testing.T) {
-	l := cluster()
+func TestEncodingAndSpellingVariants(t *testing.T) {
+	l := testListing()
 	l.Shares[0].Description = "Größe 日本"
-	text := export(t, l)
+	text := exportYAML(t, l)
 	utf16 := func(order unicode.Endianness, bom unicode.BOMPolicy) string {
 		encoded, err := unicode.UTF16(order, bom).NewEncoder().String(strings.ReplaceAll(text, "\n", "\r\n"))
 		if err != nil {
@@ -161,7 +161,7 @@ func TestFilesAsPeopleSaveThem(t *testing.T) {
 }
 
 func TestTruncatedExportIsRejected(t *testing.T) {
-	text := export(t, cluster())
+	text := exportYAML(t, testListing())
 	for end := range len(text) - 1 {
 		if _, err := Parse(Scope{}, File{"f.yaml", []byte(text[:end])}); !errors.Is(err, cairn.ErrInvalid) {
 			t.Fatalf("%v for:\n%s", err, text[:end])
@@ -199,10 +199,10 @@ func TestRejectedInput(t *testing.T) {
 }
 
 func FuzzPlan(f *testing.F) {
-	f.Add(export(f, cluster()))
+	f.Add(exportYAML(f, testListing()))
 	f.Add("shares: [&a {name: a, size: 1G}, {<<: *a, name: b}]\ngroups: [{name: g, members: [a]}]")
 	f.Fuzz(func(t *testing.T, text string) {
-		if _, err := compare(text, cluster(), Options{Prune: true, Types: true}); err != nil && !strings.HasPrefix(err.Error(), "f.yaml:") {
+		if _, err := parseAndCompare(text, testListing(), Options{Prune: true, Types: true}); err != nil && !strings.HasPrefix(err.Error(), "f.yaml:") {
 			t.Errorf("the error names no file: %v", err)
 		}
 	})

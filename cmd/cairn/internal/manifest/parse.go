@@ -15,15 +15,16 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Scope says which projects the files may declare.
+// Scope restricts which projects the files may declare.
 type Scope struct {
-	// Default is the project of a document that names none, or AllProjects if each has to.
+	// Default is the project of a document that names none. AllProjects requires every document to
+	// name its project.
 	Default string
-	// IsExclusive rejects documents for another project than Default.
+	// IsExclusive rejects documents for any project other than Default.
 	IsExclusive bool
 }
 
-// parser reads the objects of documents.
+// parser builds a manifest from YAML documents.
 type parser struct {
 	decoder
 	manifest Manifest
@@ -35,13 +36,13 @@ type parser struct {
 func Parse(scope Scope, files ...File) (*Manifest, error) {
 	p := &parser{scope: scope, declared: map[string]Position{}}
 	for _, f := range files {
-		roots, err := f.documents()
+		roots, err := f.parseDocuments()
 		if err != nil {
 			return nil, err
 		}
 		p.file = f.Name
 		for _, root := range roots {
-			p.document(root)
+			p.parseDocument(root)
 		}
 		if p.err != nil {
 			return nil, p.err
@@ -50,7 +51,8 @@ func Parse(scope Scope, files ...File) (*Manifest, error) {
 	return &p.manifest, nil
 }
 
-// declare rejects the second declaration of an object. within is its project or owner.
+// declare records the declaration of an object and rejects a duplicate. within is the object's
+// project or owner.
 func (p *parser) declare(at Position, within, what string) {
 	key := within + "\x00" + what
 	if first, ok := p.declared[key]; ok {
@@ -59,48 +61,48 @@ func (p *parser) declare(at Position, within, what string) {
 	p.declared[key] = at
 }
 
-func (p *parser) document(root *yaml.Node) {
+func (p *parser) parseDocument(root *yaml.Node) {
 	var part project
 	shares := func(kind cairn.Kind) field {
 		return func(n *yaml.Node) {
-			p.list(n, func(n *yaml.Node) { part.shares = append(part.shares, p.share(n, kind)) })
+			p.decodeList(n, func(n *yaml.Node) { part.shares = append(part.shares, p.parseShare(n, kind)) })
 		}
 	}
-	doc := p.object(root, "document", map[string]field{
+	doc := p.decodeObject(root, "document", map[string]field{
 		"types": func(n *yaml.Node) {
-			p.manifest.typesAt = p.at(n)
-			p.list(n, p.shareType)
+			p.manifest.typesAt = p.positionOf(n)
+			p.decodeList(n, p.parseShareType)
 		},
-		"project": p.name("project", &part.name),
-		"quota":   func(n *yaml.Node) { part.quota = p.quota(n) },
+		"project": p.nameField("project", &part.name),
+		"quota":   func(n *yaml.Node) { part.quota = p.parseQuota(n) },
 		"shares":  shares(cairn.KindShare),
 		"volumes": shares(cairn.KindVolume),
 		"groups": func(n *yaml.Node) {
-			p.list(n, func(n *yaml.Node) { part.groups = append(part.groups, p.group(n)) })
+			p.decodeList(n, func(n *yaml.Node) { part.groups = append(part.groups, p.parseGroup(n)) })
 		},
 	})
 	if delete(doc.keys, "types"); len(doc.keys) > 0 {
-		p.merge(doc, &part)
+		p.mergeProject(doc, &part)
 	}
 }
 
-// merge adds a document's part to its project.
-func (p *parser) merge(doc source, part *project) {
+// mergeProject adds the declarations of one document to its project.
+func (p *parser) mergeProject(doc source, part *project) {
 	name := cmp.Or(part.name, p.scope.Default)
 	switch {
 	case name == AllProjects:
 		p.failf(doc.Position, "document: project is missing; with --project '*' each document has to name one")
 	case p.scope.IsExclusive && name != p.scope.Default:
-		p.failf(doc.at("project"), "project %s: differs from --project %s; change or remove one of them", name, p.scope.Default)
+		p.failf(doc.keyPosition("project"), "project %s: differs from --project %s; change or remove one of them", name, p.scope.Default)
 	}
-	into := p.manifest.project(name)
+	into := p.manifest.getOrAddProject(name)
 	for _, kind := range []cairn.Kind{cairn.KindShare, cairn.KindVolume, cairn.KindGroup} {
 		if at, ok := doc.keys[string(kind)+"s"]; ok {
 			into.lists[kind] = at
 		}
 	}
 	if part.quota.limits != nil {
-		p.declare(doc.at("quota"), name, "quota")
+		p.declare(doc.keyPosition("quota"), name, "quota")
 		into.quota = part.quota
 	}
 	for _, s := range part.shares {
@@ -115,16 +117,17 @@ func (p *parser) merge(doc source, part *project) {
 	into.shares, into.groups = append(into.shares, part.shares...), append(into.groups, part.groups...)
 }
 
-func (p *parser) shareType(n *yaml.Node) {
+func (p *parser) parseShareType(n *yaml.Node) {
 	t := &shareType{}
-	t.source = p.object(n, "type", map[string]field{
-		"name":        p.name("type", &t.name),
-		"format":      p.choice(&t.format, string(cairn.FormatFiles), string(cairn.FormatBlock)),
-		"description": p.optional(&t.description),
-		"specs":       p.texts(&t.specs),
-		"snapshots":   p.snapshots(&t.snapshots, false),
+	t.source = p.decodeObject(n, "type", map[string]field{
+		"name":        p.nameField("type", &t.name),
+		"format":      p.enumField(&t.format, string(cairn.FormatFiles), string(cairn.FormatBlock)),
+		"description": p.optionalTextField(&t.description),
+		"specs":       p.stringMapField(&t.specs),
+		"snapshots":   p.snapshotScheduleField(&t.snapshots, false),
 	}, "name")
-	if slices.ContainsFunc(p.manifest.types, t.equal) { // the export of each project has all types
+	// Each project's export repeats all types, so identical duplicates are allowed.
+	if slices.ContainsFunc(p.manifest.types, t.equal) {
 		return
 	}
 	p.declare(t.Position, "", "type/"+t.name)
@@ -141,144 +144,146 @@ func (t *shareType) equal(other *shareType) bool {
 	return reflect.DeepEqual(a, b) && maps.EqualFunc(t.keys, other.keys, func(Position, Position) bool { return true })
 }
 
-func (p *parser) quota(n *yaml.Node) quota {
+func (p *parser) parseQuota(n *yaml.Node) quota {
 	q, fields := quota{limits: map[string]int64{}}, map[string]field{}
-	for _, l := range limits() {
-		fields[l.key] = func(n *yaml.Node) { q.limits[l.key] = l.normalize(p.limit(n, l)) }
+	for _, l := range quotaLimits() {
+		fields[l.key] = func(n *yaml.Node) { q.limits[l.key] = l.normalize(p.parseLimit(n, l)) }
 	}
-	q.source = p.object(n, "quota", fields)
+	q.source = p.decodeObject(n, "quota", fields)
 	return q
 }
 
-func (p *parser) limit(n *yaml.Node, l limit) int64 {
-	switch text := strings.ToLower(p.text(n)); {
+func (p *parser) parseLimit(n *yaml.Node, l limit) int64 {
+	switch text := strings.ToLower(p.decodeText(n)); {
 	case text == "unlimited":
 		return cairn.Unlimited
 	case text == l.unset && text != "":
 		return unsetLimit
 	case l.isSize && text != "0":
-		return p.size(n)
+		return p.decodeSize(n)
 	default:
 		count, err := strconv.ParseInt(text, 10, 64)
 		if err != nil || count < 0 {
-			p.failf(p.at(n), "quota: %s %.60q: want a number, or unlimited", l.key, text)
+			p.failf(p.positionOf(n), "quota: %s %.60q: want a number, or unlimited", l.key, text)
 		}
 		return count
 	}
 }
 
-func formatOf(kind cairn.Kind) cairn.Format {
+func formatForKind(kind cairn.Kind) cairn.Format {
 	if kind == cairn.KindVolume {
 		return cairn.FormatBlock
 	}
 	return cairn.FormatFiles
 }
 
-func (p *parser) share(n *yaml.Node, kind cairn.Kind) *share {
+func (p *parser) parseShare(n *yaml.Node, kind cairn.Kind) *share {
 	s := &share{kind: kind}
 	var protocols []string
-	for _, protocol := range cairn.Protocols(formatOf(kind)) {
+	for _, protocol := range cairn.Protocols(formatForKind(kind)) {
 		protocols = append(protocols, string(protocol))
 	}
 	fields := map[string]field{
-		"name":            p.name(string(kind), &s.name),
-		"size":            func(n *yaml.Node) { s.size = p.size(n) },
-		"type":            p.name("type", &s.typeName),
-		"protocol":        p.choice(&s.protocol, protocols...),
-		"replicas":        func(n *yaml.Node) { s.replicas = p.replicas(n) },
-		"zone":            p.word(&s.zone),
-		"service_address": func(n *yaml.Node) { s.address = new(p.address(n)) },
-		"description":     p.optional(&s.description),
-		"metadata":        p.texts(&s.metadata),
-		"protected":       p.boolean(&s.protected),
-		"snapshots":       p.snapshots(&s.snapshots, true),
+		"name":            p.nameField(string(kind), &s.name),
+		"size":            func(n *yaml.Node) { s.size = p.decodeSize(n) },
+		"type":            p.nameField("type", &s.typeName),
+		"protocol":        p.enumField(&s.protocol, protocols...),
+		"replicas":        func(n *yaml.Node) { s.replicas = p.parseReplicaCount(n) },
+		"zone":            p.nonEmptyField(&s.zone),
+		"service_address": func(n *yaml.Node) { s.address = new(p.parseServiceAddress(n)) },
+		"description":     p.optionalTextField(&s.description),
+		"metadata":        p.stringMapField(&s.metadata),
+		"protected":       p.boolField(&s.protected),
+		"snapshots":       p.snapshotScheduleField(&s.snapshots, true),
 		"backups": func(n *yaml.Node) {
 			b := &s.backups
-			p.object(n, "backups", map[string]field{"when": p.word(&b.when), "keep": p.word(&b.keep), "to": p.name("repository", &b.repository)}, "when", "keep", "to")
+			p.decodeObject(n, "backups", map[string]field{"when": p.nonEmptyField(&b.when), "keep": p.nonEmptyField(&b.keep), "to": p.nameField("repository", &b.repository)}, "when", "keep", "to")
 		},
 	}
 	if kind == cairn.KindVolume {
-		fields["bootable"] = p.boolean(&s.bootable)
+		fields["bootable"] = p.boolField(&s.bootable)
 	} else {
-		fields["rules"] = func(n *yaml.Node) { s.rules = p.rules(n) }
+		fields["rules"] = func(n *yaml.Node) { s.rules = p.parseRules(n) }
 	}
-	s.source = p.object(n, string(kind), fields, "name")
+	s.source = p.decodeObject(n, string(kind), fields, "name")
 	return s
 }
 
-func (p *parser) replicas(n *yaml.Node) int {
-	text := p.text(n)
+func (p *parser) parseReplicaCount(n *yaml.Node) int {
+	text := p.decodeText(n)
 	count, err := strconv.Atoi(text)
 	if err != nil || count < 1 || count > fsm.MaxReplicas {
-		p.failf(p.at(n), "replicas %.60q: want 1 to %d", text, fsm.MaxReplicas)
+		p.failf(p.positionOf(n), "replicas %.60q: want 1 to %d", text, fsm.MaxReplicas)
 	}
 	return count
 }
 
-// address returns "" for none.
-func (p *parser) address(n *yaml.Node) string {
-	text := p.text(n)
+// parseServiceAddress parses an address with a prefix length. It returns "" for "none".
+func (p *parser) parseServiceAddress(n *yaml.Node) string {
+	text := p.decodeText(n)
 	if text == "none" {
 		return ""
 	}
 	prefix, err := netip.ParsePrefix(text)
 	if err != nil {
-		p.failf(p.at(n), "service_address %.60q: want an address with the length of its network, such as 10.0.0.9/24, or none", text)
+		p.failf(p.positionOf(n), "service_address %.60q: want an address with the length of its network, such as 10.0.0.9/24, or none", text)
 	}
 	return prefix.String()
 }
 
-func (p *parser) snapshots(into *plan, allowsNever bool) field {
+func (p *parser) snapshotScheduleField(into *scheduleSpec, allowsNever bool) field {
 	return func(n *yaml.Node) {
-		found := p.object(n, "snapshots", map[string]field{"when": p.word(&into.when), "keep": p.word(&into.keep)}, "when")
+		found := p.decodeObject(n, "snapshots", map[string]field{"when": p.nonEmptyField(&into.when), "keep": p.nonEmptyField(&into.keep)}, "when")
 		switch isNever := into.when == cairn.Never; {
 		case isNever && !allowsNever:
-			p.failf(found.at("when"), "snapshots: never only exempts a share or volume from its type's schedule; remove the key")
+			p.failf(found.keyPosition("when"), "snapshots: never only exempts a share or volume from its type's schedule; remove the key")
 		case isNever && into.keep != "":
-			p.failf(found.at("keep"), "snapshots: keep cannot be used with never")
+			p.failf(found.keyPosition("keep"), "snapshots: keep cannot be used with never")
 		case !isNever && into.keep == "":
 			p.failf(found.Position, "snapshots: keep is missing; for example keep: 24x1h,14x1d")
 		}
 	}
 }
 
-func (p *parser) rules(n *yaml.Node) (rules []rule) {
+func (p *parser) parseRules(n *yaml.Node) (rules []rule) {
 	lines := map[string]int{}
-	p.list(n, func(n *yaml.Node) {
+	p.decodeList(n, func(n *yaml.Node) {
 		var r rule
-		found := p.object(n, "rule", map[string]field{
-			"kind":  p.choice(&r.kind, string(cairn.AccessIP), string(cairn.AccessUser), string(cairn.AccessCert)),
-			"who":   p.word(&r.who),
-			"level": p.choice(&r.level, string(cairn.AccessRW), string(cairn.AccessRO)),
+		found := p.decodeObject(n, "rule", map[string]field{
+			"kind":  p.enumField(&r.kind, string(cairn.AccessIP), string(cairn.AccessUser), string(cairn.AccessCert)),
+			"who":   p.nonEmptyField(&r.who),
+			"level": p.enumField(&r.level, string(cairn.AccessRW), string(cairn.AccessRO)),
 		}, "kind", "who", "level")
 		switch r.Position = found.Position; cairn.AccessKind(r.kind) {
 		case cairn.AccessUser:
-			p.check(found.at("who"), cairn.CheckName("user", r.who))
-		case cairn.AccessIP: // in the form that the server stores
+			p.recordError(found.keyPosition("who"), cairn.CheckName("user", r.who))
+		case cairn.AccessIP: // Convert the address to the form that the server stores.
 			prefix, err := cairn.ParseClient(r.who)
-			p.check(found.at("who"), err)
+			p.recordError(found.keyPosition("who"), err)
 			if r.who = prefix.String(); prefix.IsSingleIP() {
 				r.who = prefix.Addr().String()
 			}
 		}
-		if first, ok := lines[r.client()]; ok {
-			p.failf(r.Position, "rule for %s: is already in line %d; remove one", r.client(), first)
+		if first, ok := lines[r.clientKey()]; ok {
+			p.failf(r.Position, "rule for %s: is already in line %d; remove one", r.clientKey(), first)
 		}
-		lines[r.client()], rules = r.Line, append(rules, r)
+		lines[r.clientKey()], rules = r.Line, append(rules, r)
 	})
 	return rules
 }
 
-func (p *parser) group(n *yaml.Node) *group {
+func (p *parser) parseGroup(n *yaml.Node) *group {
 	g := &group{}
-	g.source = p.object(n, "group", map[string]field{
-		"name":        p.name("group", &g.name),
-		"description": p.optional(&g.description),
-		"metadata":    p.texts(&g.metadata),
-		"failover":    p.choice(&g.failover, failoverNewest, string(cairn.GroupFailoverSnapshot)),
-		"snapshots":   p.snapshots(&g.snapshots, false),
+	g.source = p.decodeObject(n, "group", map[string]field{
+		"name":        p.nameField("group", &g.name),
+		"description": p.optionalTextField(&g.description),
+		"metadata":    p.stringMapField(&g.metadata),
+		"failover":    p.enumField(&g.failover, failoverNewest, string(cairn.GroupFailoverSnapshot)),
+		"snapshots":   p.snapshotScheduleField(&g.snapshots, false),
 		"members": func(n *yaml.Node) {
-			p.list(n, func(n *yaml.Node) { g.members = append(g.members, member{p.at(n), qualify(p.text(n))}) })
+			p.decodeList(n, func(n *yaml.Node) {
+				g.members = append(g.members, member{p.positionOf(n), qualifyName(p.decodeText(n))})
+			})
 		},
 	}, "name")
 	return g

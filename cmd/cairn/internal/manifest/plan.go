@@ -16,39 +16,40 @@ import (
 	"github.com/cairn-storage/cairn/schedule"
 )
 
-// Stage orders changes. The tasks of one stage have to end before the next stage starts.
+// Stage orders changes. The tasks of one stage must finish before the next stage starts.
 type Stage int
 
-// Deletions come late, so that a failure leaves too much rather than too little.
+// Deletions come late, so that a failed apply leaves extra objects rather than missing ones.
 const (
-	stagePrepare  Stage = iota // types, and limits that rise
-	stageCreate                // new shares, new types of shares, and members that leave a group
-	stageResize                // after a new type, because both lock the share
-	stageSettings              // everything that needs an available share
-	stagePrune                 // groups before their members
-	stageFinish                // unused types, and limits that fall
+	stagePrepare  Stage = iota // create types and raise limits
+	stageCreate                // create and retype shares, and remove members from groups
+	stageResize                // resize after a retype, because both lock the share
+	stageSettings              // changes that need an available share
+	stagePrune                 // delete undeclared objects, groups before their members
+	stageFinish                // delete unused types and lower limits
 )
 
 // Action is the sign of a change in a diff.
 type Action string
 
-// The actions.
+// Kinds of change in a diff.
 const (
 	Create Action = "+"
 	Update Action = "~"
 	Delete Action = "-"
 )
 
-// Change is one request. Each leaves a state from which a new plan continues.
+// Change is one API request of a plan. If an apply stops after any change, a new plan resumes from
+// there.
 type Change struct {
 	Position
 	Stage   Stage
 	Action  Action
-	Project string // empty for a type
+	Project string // project of the object; empty for a share type
 	Ref     string
 	What    string
 	Request proto.Message
-	// dependsOn are the errors of a dry run that earlier changes of the plan can remove.
+	// dependsOn lists the dry-run errors that earlier changes of the plan may resolve.
 	dependsOn []error
 }
 
@@ -57,7 +58,7 @@ func (c Change) String() string {
 	return fmt.Sprintf("%s %s: %s", c.Action, c.Object(), c.What)
 }
 
-// Object names what changes.
+// Object returns the name of the changed object, with its project if it has one.
 func (c Change) Object() string {
 	if c.Project == "" {
 		return c.Ref
@@ -65,14 +66,15 @@ func (c Change) Object() string {
 	return c.Project + " " + c.Ref
 }
 
-// Expects reports whether err, from a dry run before the first change, is no reason to stop.
+// IsExpectedError reports whether earlier changes of the plan may resolve err, an error from a dry
+// run of this change.
 func (c Change) Expects(err error) bool {
 	return slices.ContainsFunc(c.dependsOn, func(target error) bool { return errors.Is(err, target) })
 }
 
 // Options select what a plan deletes.
 type Options struct {
-	// Prune deletes what the manifest covers but does not declare.
+	// Prune deletes undeclared objects of the kinds that the manifest lists.
 	Prune bool
 	// Types extends Prune to share types, which belong to all projects.
 	Types bool
@@ -80,10 +82,10 @@ type Options struct {
 	Snapshots bool
 }
 
-// Plan is the way from the current state to a manifest.
+// Plan lists the changes that take the cluster from its current state to a manifest.
 type Plan struct {
 	Changes []Change
-	// Busy are declared shares with work in progress, such as that of an interrupted apply.
+	// Busy lists declared shares with a task in progress, such as one from an interrupted apply.
 	Busy []*pb.Share
 	// Retained counts the deletions that Options.Prune would add.
 	Retained int
@@ -92,19 +94,19 @@ type Plan struct {
 type planner struct {
 	Plan
 	Options
-	types map[string]*shareType // as they will be
-	// pendingTypes are created by this plan.
+	types map[string]*shareType // share types as they will be after the plan
+	// pendingTypes holds the names of the types that this plan creates.
 	pendingTypes map[string]bool
 	typesAt      Position
 	err          error
 }
 
-// Compare plans the changes that turn have into want. It returns the first declaration that is
-// impossible or would lose data as an error.
+// Compare plans the changes that turn have into want. It returns an error for the first declaration
+// that is impossible or would lose data.
 func Compare(want, have *Manifest, o Options) (*Plan, error) {
 	p := &planner{Options: o, pendingTypes: map[string]bool{}, typesAt: want.typesAt}
 	p.planTypes(want, have)
-	current := index(have.projects, func(one *project) string { return one.name })
+	current := indexBy(have.projects, func(one *project) string { return one.name })
 	for _, one := range want.projects {
 		p.planProject(one, cmp.Or(current[one.name], &project{}))
 	}
@@ -118,19 +120,21 @@ func (p *planner) fail(err error) {
 	}
 }
 
-// subject is the object that changes are planned for.
-type subject struct {
+// objectPlanner plans the changes to one object.
+type objectPlanner struct {
 	*planner
 	project, ref string
-	// target names it in requests: by ID if it exists, so that a new owner of the name is safe.
+	// target identifies the object in requests. It is the ID if the object exists, so that a
+	// request cannot affect another object that has taken the name.
 	target string
-	// isPending: earlier changes or running tasks create or change what it needs.
+	// isPending is set if earlier changes or running tasks create or modify the object's
+	// prerequisites.
 	isPending bool
-	// needsQuota: the plan raises a limit of the project first.
+	// needsQuota is set if the plan first raises a quota limit of the project.
 	needsQuota bool
 }
 
-func (s *subject) add(at Position, stage Stage, action Action, request proto.Message, format string, args ...any) {
+func (s *objectPlanner) addChange(at Position, stage Stage, action Action, request proto.Message, format string, args ...any) {
 	c := Change{Position: at, Stage: stage, Action: action, Project: s.project, Ref: s.ref, What: fmt.Sprintf(format, args...), Request: request}
 	if s.isPending {
 		c.dependsOn = []error{cairn.ErrNotFound, cairn.ErrExists, cairn.ErrBusy, cairn.ErrPrecondition, cairn.ErrInUse, cairn.ErrNotSupported}
@@ -141,8 +145,9 @@ func (s *subject) add(at Position, stage Stage, action Action, request proto.Mes
 	s.Changes = append(s.Changes, c)
 }
 
-// prunes reports whether something that is not declared is deleted.
-func (p *planner) prunes() bool {
+// shouldPrune reports whether to delete an undeclared object. If not, it counts the object as
+// retained.
+func (p *planner) shouldPrune() bool {
 	if !p.Prune {
 		p.Retained++
 	}
@@ -151,18 +156,18 @@ func (p *planner) prunes() bool {
 
 func (p *planner) planTypes(want, have *Manifest) {
 	name := func(t *shareType) string { return t.name }
-	p.types = index(have.types, name)
+	p.types = indexBy(have.types, name)
 	for _, t := range want.types {
 		p.planType(t, p.types[t.name])
 	}
 	if !p.Types || want.typesAt.Line == 0 {
 		return
 	}
-	declared, used := index(want.types, name), usedTypes(have)
+	declared, used := indexBy(want.types, name), usedTypes(have)
 	for _, t := range have.types {
-		if declared[t.name] == nil && t.name != cairn.DefaultType && t.name != cairn.VolumeType && p.prunes() {
-			s := &subject{planner: p, ref: "type/" + t.name, isPending: used[t.name]}
-			s.add(want.typesAt, stageFinish, Delete, &pb.DeleteTypeRequest{Name: t.name}, "delete")
+		if declared[t.name] == nil && t.name != cairn.DefaultType && t.name != cairn.VolumeType && p.shouldPrune() {
+			s := &objectPlanner{planner: p, ref: "type/" + t.name, isPending: used[t.name]}
+			s.addChange(want.typesAt, stageFinish, Delete, &pb.DeleteTypeRequest{Name: t.name}, "delete")
 			delete(p.types, t.name)
 		}
 	}
@@ -179,32 +184,32 @@ func usedTypes(m *Manifest) map[string]bool {
 }
 
 func (p *planner) planType(want, have *shareType) {
-	s := &subject{planner: p, ref: "type/" + want.name, target: "type/" + want.name}
+	s := &objectPlanner{planner: p, ref: "type/" + want.name, target: "type/" + want.name}
 	next := shareType{name: want.name, format: string(cairn.FormatFiles), description: new("")}
 	if have != nil {
 		next = *have
 	}
 	next.format, next.description = cmp.Or(want.format, next.format), cmp.Or(want.description, next.description)
 	if want.specs != nil {
-		next.specs = normalSpecs(want.specs)
+		next.specs = normalizeSpecs(want.specs)
 	}
 	if key := typeDifference(&next, have); key != "" {
 		if !p.Prune {
-			p.fail(want.at(key).rejectf("%s: exists with other %s, and a type cannot change; declare a type with a new name and give it to the shares, or replace an unused type with --prune", s.ref, key))
+			p.fail(want.keyPosition(key).rejectf("%s: exists with other %s, and a type cannot change; declare a type with a new name and give it to the shares, or replace an unused type with --prune", s.ref, key))
 		}
-		s.add(want.at(key), stagePrepare, Delete, &pb.DeleteTypeRequest{Name: want.name}, "delete, to replace it")
+		s.addChange(want.keyPosition(key), stagePrepare, Delete, &pb.DeleteTypeRequest{Name: want.name}, "delete, to replace it")
 		s.isPending, have = true, nil
 	}
 	if have == nil {
 		created := &pb.ShareType{Name: next.name, Format: next.format, Description: *next.description, Specs: next.specs}
-		s.add(want.Position, stagePrepare, Create, &pb.CreateTypeRequest{Type: created}, "create")
-		s.isPending, p.pendingTypes[want.name], next.snapshots = true, true, plan{}
+		s.addChange(want.Position, stagePrepare, Create, &pb.CreateTypeRequest{Type: created}, "create")
+		s.isPending, p.pendingTypes[want.name], next.snapshots = true, true, scheduleSpec{}
 	}
 	p.types[want.name] = &next
 	if want.snapshots.when != "" {
-		s.requireSnapshots(want.at("snapshots"), &next)
+		s.requireSnapshots(want.keyPosition("snapshots"), &next)
 	}
-	s.planSnapshots(want.at("snapshots"), want.snapshots, next.snapshots)
+	s.planSnapshots(want.keyPosition("snapshots"), want.snapshots, next.snapshots)
 }
 
 // typeDifference returns the key in which a type differs from the existing one, or "".
@@ -221,27 +226,27 @@ func typeDifference(want, have *shareType) string {
 	return ""
 }
 
-func (s *subject) requireSnapshots(at Position, t *shareType) {
+func (s *objectPlanner) requireSnapshots(at Position, t *shareType) {
 	if t != nil && t.specs["snapshot_support"] != "true" {
 		s.fail(at.rejectf("%s: needs snapshots, but type %s does not have snapshot_support; use a type that has it", s.ref, t.name))
 	}
 }
 
-func (s *subject) planSnapshots(at Position, want, have plan) {
+func (s *objectPlanner) planSnapshots(at Position, want, have scheduleSpec) {
 	s.planSchedule(at, "snapshots", want, have, &pb.SetScheduleRequest{Target: s.target, Project: s.project, When: want.when, Keep: want.keep})
 }
 
-func (s *subject) planSchedule(at Position, what string, want, have plan, request proto.Message) {
+func (s *objectPlanner) planSchedule(at Position, what string, want, have scheduleSpec, request proto.Message) {
 	switch {
 	case want == have:
 	case want.when == "":
-		if s.prunes() {
-			s.add(at, stagePrune, Delete, request, "schedule of %s (%s)", what, have)
+		if s.shouldPrune() {
+			s.addChange(at, stagePrune, Delete, request, "schedule of %s (%s)", what, have)
 		}
 	case have.when == "":
-		s.add(at, stageSettings, Create, request, "schedule of %s (%s)", what, want)
+		s.addChange(at, stageSettings, Create, request, "schedule of %s (%s)", what, want)
 	default:
-		s.add(at, stageSettings, Update, request, "schedule of %s (%s) -> (%s)", what, have, want)
+		s.addChange(at, stageSettings, Update, request, "schedule of %s (%s) -> (%s)", what, have, want)
 	}
 	// A schedule that an older version accepted stays valid as long as it is unchanged.
 	if want != have && want.keep != "" {
@@ -251,7 +256,7 @@ func (s *subject) planSchedule(at Position, what string, want, have plan, reques
 	}
 }
 
-func (p plan) String() string {
+func (p scheduleSpec) String() string {
 	text := p.when
 	if p.keep != "" {
 		text += ", keep " + p.keep
@@ -265,46 +270,48 @@ func (p plan) String() string {
 // planQuota raises limits first and lowers them last, so that the manifest's own shares fit
 // whenever they fit either quota. It reports whether a limit rises.
 func (p *planner) planQuota(name string, want, have quota) bool {
-	s := &subject{planner: p, project: name, ref: "quota"}
+	s := &objectPlanner{planner: p, project: name, ref: "quota"}
 	requests := map[Stage]*pb.SetQuotaRequest{stagePrepare: {Project: name}, stageFinish: {Project: name}}
 	texts := map[Stage][]string{}
 	next := map[string]int64{}
 	maps.Copy(next, have.limits)
 	maps.Copy(next, want.limits)
-	for _, l := range limits() {
-		from, to := l.value(have.limits), l.value(next)
+	for _, l := range quotaLimits() {
+		from, to := l.valueIn(have.limits), l.valueIn(next)
 		if from == to {
 			continue
 		}
 		stage := stagePrepare
-		if l.effective(next) < l.effective(have.limits) && (from != unsetLimit || l.shared == "" || l.effective(have.limits) == math.MaxInt64) {
-			stage = stageFinish // a first limit for volumes also frees a finite limit of shares, so it is not here
+		if l.effectiveValue(next) < l.effectiveValue(have.limits) && (from != unsetLimit || l.shared == "" || l.effectiveValue(have.limits) == math.MaxInt64) {
+			// Lowered limits come last. A first volume limit is the exception, because it frees up
+			// a finite share limit.
+			stage = stageFinish
 		}
 		*l.field(requests[stage]) = &to
 		texts[stage] = append(texts[stage], fmt.Sprintf("%s %s -> %s", l.key, l.format(from), l.format(to)))
 	}
 	for _, stage := range slices.Sorted(maps.Keys(texts)) {
-		s.add(want.Position, stage, Update, requests[stage], "%s", strings.Join(texts[stage], ", "))
+		s.addChange(want.Position, stage, Update, requests[stage], "%s", strings.Join(texts[stage], ", "))
 	}
 	return len(texts[stagePrepare]) > 0
 }
 
-func (l limit) value(quota map[string]int64) int64 {
+func (l limit) valueIn(quota map[string]int64) int64 {
 	if n, ok := quota[l.key]; ok {
 		return n
 	}
-	return l.initial()
+	return l.initialValue()
 }
 
-// effective returns the number that the limit admits.
-func (l limit) effective(quota map[string]int64) int64 {
-	switch n := l.value(quota); {
+// effectiveValue returns the limit's numeric value, resolving unlimited, shared and default.
+func (l limit) effectiveValue(quota map[string]int64) int64 {
+	switch n := l.valueIn(quota); {
 	case n == cairn.Unlimited:
 		return math.MaxInt64
 	case n != unsetLimit:
 		return n
 	case l.shared != "":
-		return limit{key: l.shared}.effective(quota)
+		return limit{key: l.shared}.effectiveValue(quota)
 	}
-	return l.standard
+	return l.defaultValue
 }

@@ -16,22 +16,23 @@ type projectPlanner struct {
 	*planner
 	want, have *project
 	needsQuota bool
-	// shares are those that exist after the plan, by reference.
+	// shares holds the shares that exist after the plan, by kind/name reference.
 	shares map[string]*share
-	// pending are the shares that are created, retyped or leave a group, by reference.
+	// pending holds the references of shares that the plan creates, retypes or removes from a
+	// group.
 	pending map[string]bool
 }
 
 func (p *planner) planProject(want, have *project) {
-	pp := &projectPlanner{planner: p, want: want, have: have, shares: index(have.shares, (*share).ref), pending: map[string]bool{}}
+	pp := &projectPlanner{planner: p, want: want, have: have, shares: indexBy(have.shares, (*share).ref), pending: map[string]bool{}}
 	pp.needsQuota = p.planQuota(want.name, want.quota, have.quota)
 	for _, s := range want.shares {
 		pp.planShare(s, pp.shares[s.ref()])
 	}
-	declared := index(want.shares, (*share).ref)
+	declared := indexBy(want.shares, (*share).ref)
 	var pruned []*share
 	for _, s := range have.shares {
-		if declared[s.ref()] == nil && pp.covers(s.kind) && p.prunes() {
+		if declared[s.ref()] == nil && pp.listsKind(s.kind) && p.shouldPrune() {
 			pruned = append(pruned, s)
 			delete(pp.shares, s.ref())
 		} else if t := pp.shares[s.ref()].typeName; p.types[t] == nil && p.Prune && p.Types {
@@ -44,25 +45,25 @@ func (p *planner) planProject(want, have *project) {
 	}
 }
 
-func (p *projectPlanner) covers(kind cairn.Kind) bool {
+func (p *projectPlanner) listsKind(kind cairn.Kind) bool {
 	_, ok := p.want.lists[kind]
 	return ok
 }
 
-func (p *projectPlanner) subject(ref, target string) *subject {
-	return &subject{planner: p.planner, project: p.want.name, ref: ref, target: target, isPending: p.pending[ref], needsQuota: p.needsQuota}
+func (p *projectPlanner) newObjectPlanner(ref, target string) *objectPlanner {
+	return &objectPlanner{planner: p.planner, project: p.want.name, ref: ref, target: target, isPending: p.pending[ref], needsQuota: p.needsQuota}
 }
 
 func (p *projectPlanner) pruneShare(have *share) {
-	s, at := p.subject(have.ref(), have.live.GetId()), p.want.lists[have.kind]
+	s, at := p.newObjectPlanner(have.ref(), have.live.GetId()), p.want.lists[have.kind]
 	if *have.protected {
 		p.fail(at.rejectf("%s: is not declared, but is protected from deletion; declare it, or first apply it with protected: false", s.ref))
 	}
-	s.add(at, stagePrune, Delete, &pb.DeleteShareRequest{Share: s.target, Project: s.project, Snapshots: p.Snapshots}, "delete (%s)", exactSize(have.size))
+	s.addChange(at, stagePrune, Delete, &pb.DeleteShareRequest{Share: s.target, Project: s.project, Snapshots: p.Snapshots}, "delete (%s)", formatExactSize(have.size))
 }
 
 func (p *projectPlanner) planShare(want, have *share) {
-	s, before := p.subject(want.ref(), want.ref()), len(p.Changes)
+	s, before := p.newObjectPlanner(want.ref(), want.ref()), len(p.Changes)
 	if have == nil {
 		have = p.createShare(s, want)
 	} else {
@@ -75,19 +76,19 @@ func (p *projectPlanner) planShare(want, have *share) {
 	p.checkShare(s, want, have, next.typeName)
 	if next.typeName != have.typeName {
 		s.isPending = s.isPending || p.pendingTypes[next.typeName]
-		s.add(want.at("type"), stageCreate, Update, &pb.RetypeShareRequest{Share: s.target, Project: s.project, Type: next.typeName},
+		s.addChange(want.keyPosition("type"), stageCreate, Update, &pb.RetypeShareRequest{Share: s.target, Project: s.project, Type: next.typeName},
 			"type %s -> %s", have.typeName, next.typeName)
 		s.isPending = true
 	}
 	p.shares[s.ref], p.pending[s.ref] = &next, s.isPending
 	if want.size != 0 && want.size != have.size {
-		s.add(want.at("size"), stageResize, Update, &pb.ResizeShareRequest{Share: s.target, Project: s.project, Size: want.size, Shrink: want.size < have.size},
-			"size %s -> %s", exactSize(have.size), exactSize(want.size))
+		s.addChange(want.keyPosition("size"), stageResize, Update, &pb.ResizeShareRequest{Share: s.target, Project: s.project, Size: want.size, Shrink: want.size < have.size},
+			"size %s -> %s", formatExactSize(have.size), formatExactSize(want.size))
 	}
 	s.planSettings(want, have)
 	s.planRules(want, have)
-	s.planSnapshots(want.at("snapshots"), want.snapshots, have.snapshots)
-	s.planSchedule(want.at("backups"), "backups", want.backups, have.backups, &pb.PlanBackupsRequest{
+	s.planSnapshots(want.keyPosition("snapshots"), want.snapshots, have.snapshots)
+	s.planSchedule(want.keyPosition("backups"), "backups", want.backups, have.backups, &pb.PlanBackupsRequest{
 		Share: s.target, Project: s.project, When: want.backups.when, Keep: want.backups.keep, Repository: want.backups.repository,
 	})
 	if wasBusy && (len(p.Changes) > before || have.live.GetStatus() == string(cairn.StatusCreating)) {
@@ -95,14 +96,15 @@ func (p *projectPlanner) planShare(want, have *share) {
 	}
 }
 
-// isBusy ignores a move unless it may be the one that gives the share its declared type.
+// isBusy reports whether a share is not available or has a running task. A move counts only if it
+// may be changing the share to its declared type.
 func isBusy(live *pb.Share, typeName string) bool {
 	isRetyped := isRunning(live.GetMove()) && typeName != "" && typeName != live.GetType()
 	return live.GetStatus() != string(cairn.StatusAvailable) || isRunning(live.GetTask()) || isRetyped
 }
 
-// createShare returns the share as the request creates it.
-func (p *projectPlanner) createShare(s *subject, want *share) *share {
+// createShare plans the creation of a share and returns the share as it will be created.
+func (p *projectPlanner) createShare(s *objectPlanner, want *share) *share {
 	have := &share{
 		kind: want.kind, name: want.name, typeName: cmp.Or(want.typeName, cairn.DefaultType), protocol: want.protocol, size: want.size,
 		replicas: max(1, want.replicas), labels: labels{cmp.Or(want.description, new("")), want.metadata},
@@ -115,56 +117,57 @@ func (p *projectPlanner) createShare(s *subject, want *share) *share {
 		p.fail(want.invalidf("%s: does not exist, and size is missing; add one, such as size: 10GiB", s.ref))
 	}
 	s.isPending = p.pendingTypes[have.typeName]
-	s.add(want.Position, stageCreate, Create, &pb.CreateShareRequest{
-		Project: s.project, Name: have.name, Format: string(formatOf(have.kind)), Size: have.size, Type: have.typeName, Protocol: have.protocol,
+	s.addChange(want.Position, stageCreate, Create, &pb.CreateShareRequest{
+		Project: s.project, Name: have.name, Format: string(formatForKind(have.kind)), Size: have.size, Type: have.typeName, Protocol: have.protocol,
 		Replicas: int32(have.replicas), Zone: want.zone, ServiceAddress: *have.address, Description: *have.description, Metadata: have.metadata,
-	}, "create (%s, type %s)", exactSize(have.size), have.typeName)
+	}, "create (%s, type %s)", formatExactSize(have.size), have.typeName)
 	s.isPending = true
 	return have
 }
 
-// checkShare rejects what no request can do, and what a dry run cannot find for a new share or type.
-func (p *projectPlanner) checkShare(s *subject, want, have *share, typeName string) {
+// checkShare rejects changes that no request can make, and errors that a dry run cannot detect
+// because the share or type does not exist yet.
+func (p *projectPlanner) checkShare(s *objectPlanner, want, have *share, typeName string) {
 	t := p.types[typeName]
 	switch {
 	case t == nil:
-		p.fail(want.at("type").rejectf("%s: type %s is not declared; declare it under types, or use another one", s.ref, typeName))
-	case t.format != string(formatOf(want.kind)):
-		p.fail(want.at("type").rejectf("%s: type %s is for format %s; use a type with format %s", s.ref, t.name, t.format, formatOf(want.kind)))
+		p.fail(want.keyPosition("type").rejectf("%s: type %s is not declared; declare it under types, or use another one", s.ref, typeName))
+	case t.format != string(formatForKind(want.kind)):
+		p.fail(want.keyPosition("type").rejectf("%s: type %s is for format %s; use a type with format %s", s.ref, t.name, t.format, formatForKind(want.kind)))
 	case want.protocol != "" && want.protocol != have.protocol:
-		p.fail(want.at("protocol").rejectf("%s: has protocol %s, which cannot change; declare a %s with another name, and copy the data", s.ref, have.protocol, want.kind))
+		p.fail(want.keyPosition("protocol").rejectf("%s: has protocol %s, which cannot change; declare a %s with another name, and copy the data", s.ref, have.protocol, want.kind))
 	case want.kind == cairn.KindVolume && want.size != 0 && want.size < have.size:
-		p.fail(want.at("size").Wrap(fmt.Errorf("%s: has %s, and shrinking a volume destroys its data; write size: %[2]s, or declare a new volume: %w",
-			s.ref, exactSize(have.size), cairn.ErrDataLoss)))
+		p.fail(want.keyPosition("size").Wrap(fmt.Errorf("%s: has %s, and shrinking a volume destroys its data; write size: %[2]s, or declare a new volume: %w",
+			s.ref, formatExactSize(have.size), cairn.ErrDataLoss)))
 	case want.replicas != 0 && want.replicas < have.replicas:
-		p.fail(want.at("replicas").rejectf("%s: has %d replicas, and apply does not choose which to remove; use cairn replica remove, or write replicas: %[2]d", s.ref, have.replicas))
+		p.fail(want.keyPosition("replicas").rejectf("%s: has %d replicas, and apply does not choose which to remove; use cairn replica remove, or write replicas: %[2]d", s.ref, have.replicas))
 	case want.replicas > 1 && t.specs["replication_type"] == "":
-		p.fail(want.at("replicas").rejectf("%s: type %s has no replication_type, so it allows one replica; use a type that has it", s.ref, t.name))
+		p.fail(want.keyPosition("replicas").rejectf("%s: type %s has no replication_type, so it allows one replica; use a type that has it", s.ref, t.name))
 	case want.backups.when != "" && p.have.hidesBackups:
-		p.fail(want.at("backups").Wrap(fmt.Errorf("%s: only an operator can read and set backup schedules; remove the key to leave the schedule as it is: %w", s.ref, cairn.ErrDenied)))
+		p.fail(want.keyPosition("backups").Wrap(fmt.Errorf("%s: only an operator can read and set backup schedules; remove the key to leave the schedule as it is: %w", s.ref, cairn.ErrDenied)))
 	case want.snapshots.when != "" && want.snapshots != have.snapshots:
-		s.requireSnapshots(want.at("snapshots"), t)
+		s.requireSnapshots(want.keyPosition("snapshots"), t)
 	}
 }
 
-// differs returns want if it is declared and not the current value, else nil.
-func differs[T comparable](want, have *T) *T {
+// valueIfChanged returns want if it is declared and differs from have, else nil.
+func valueIfChanged[T comparable](want, have *T) *T {
 	if want == nil || *want == *have {
 		return nil
 	}
 	return want
 }
 
-// labelChanges is the difference between two labels.
+// labelChanges is the difference between two sets of description and metadata.
 type labelChanges struct {
 	description *string
 	set         map[string]string
 	remove      []string
-	texts       []string // of description and set
+	texts       []string // diff text for the description and set changes
 }
 
-func (s *subject) compareLabels(want, have labels) labelChanges {
-	c := labelChanges{description: differs(want.description, have.description), set: map[string]string{}}
+func (s *objectPlanner) compareLabels(want, have labels) labelChanges {
+	c := labelChanges{description: valueIfChanged(want.description, have.description), set: map[string]string{}}
 	if c.description != nil {
 		c.texts = append(c.texts, fmt.Sprintf("description %q -> %q", *have.description, *want.description))
 	}
@@ -175,18 +178,18 @@ func (s *subject) compareLabels(want, have labels) labelChanges {
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(have.metadata)) {
-		if _, ok := want.metadata[key]; !ok && s.prunes() {
+		if _, ok := want.metadata[key]; !ok && s.shouldPrune() {
 			c.remove = append(c.remove, key)
 		}
 	}
 	return c
 }
 
-func (s *subject) planSettings(want, have *share) {
+func (s *objectPlanner) planSettings(want, have *share) {
 	c := s.compareLabels(want.labels, have.labels)
 	update := &pb.UpdateShareRequest{
 		Share: s.target, Project: s.project, Description: c.description, SetMetadata: c.set,
-		Protected: differs(want.protected, have.protected), Bootable: differs(want.bootable, have.bootable),
+		Protected: valueIfChanged(want.protected, have.protected), Bootable: valueIfChanged(want.bootable, have.bootable),
 	}
 	if update.Protected != nil {
 		c.texts = append(c.texts, fmt.Sprintf("protected %t", *want.protected))
@@ -195,38 +198,39 @@ func (s *subject) planSettings(want, have *share) {
 		c.texts = append(c.texts, fmt.Sprintf("bootable %t", *want.bootable))
 	}
 	if len(c.texts) > 0 {
-		s.add(want.Position, stageSettings, Update, update, "%s", strings.Join(c.texts, ", "))
+		s.addChange(want.Position, stageSettings, Update, update, "%s", strings.Join(c.texts, ", "))
 	}
 	if len(c.remove) > 0 {
-		s.add(want.at("metadata"), stagePrune, Delete, &pb.UpdateShareRequest{Share: s.target, Project: s.project, RemoveMetadata: c.remove},
+		s.addChange(want.keyPosition("metadata"), stagePrune, Delete, &pb.UpdateShareRequest{Share: s.target, Project: s.project, RemoveMetadata: c.remove},
 			"metadata %s", strings.Join(c.remove, ", "))
 	}
-	if differs(want.address, have.address) != nil {
-		s.add(want.at("service_address"), stageSettings, Update, &pb.SetServiceAddressRequest{Share: s.target, Project: s.project, ServiceAddress: *want.address},
+	if valueIfChanged(want.address, have.address) != nil {
+		s.addChange(want.keyPosition("service_address"), stageSettings, Update, &pb.SetServiceAddressRequest{Share: s.target, Project: s.project, ServiceAddress: *want.address},
 			"service_address %s -> %s", cmp.Or(*have.address, "none"), cmp.Or(*want.address, "none"))
 	}
 	for n := have.replicas; n < want.replicas; n++ {
-		s.add(want.at("replicas"), stageSettings, Create, &pb.AddReplicaRequest{Share: s.target, Project: s.project}, "replica %d", n+1)
+		s.addChange(want.keyPosition("replicas"), stageSettings, Create, &pb.AddReplicaRequest{Share: s.target, Project: s.project}, "replica %d", n+1)
 	}
 }
 
-// planRules changes rules one by one, so that it never replaces a rule that was added meanwhile.
-func (s *subject) planRules(want, have *share) {
+// planRules changes access rules one by one, so that it never overwrites a rule that was added
+// concurrently.
+func (s *objectPlanner) planRules(want, have *share) {
 	target := &pb.AccessTarget{Share: s.target, Project: s.project}
-	current := index(have.rules, rule.client)
+	current := indexBy(have.rules, rule.clientKey)
 	for _, r := range want.rules {
 		request := &pb.AllowAccessRequest{Target: target, Kind: r.kind, Who: r.who, Level: r.level}
-		switch old, exists := current[r.client()]; {
+		switch old, exists := current[r.clientKey()]; {
 		case !exists:
-			s.add(r.Position, stageSettings, Create, request, "rule %s %s", r.client(), r.level)
+			s.addChange(r.Position, stageSettings, Create, request, "rule %s %s", r.clientKey(), r.level)
 		case old.level != r.level:
-			s.add(r.Position, stageSettings, Update, request, "rule %s %s -> %s", r.client(), old.level, r.level)
+			s.addChange(r.Position, stageSettings, Update, request, "rule %s %s -> %s", r.clientKey(), old.level, r.level)
 		}
-		delete(current, r.client())
+		delete(current, r.clientKey())
 	}
 	for _, r := range have.rules {
-		if _, isExtra := current[r.client()]; isExtra && s.prunes() {
-			s.add(want.at("rules"), stagePrune, Delete, &pb.DenyAccessRequest{Target: target, Kind: r.kind, Who: r.who}, "rule %s %s", r.client(), r.level)
+		if _, isExtra := current[r.clientKey()]; isExtra && s.shouldPrune() {
+			s.addChange(want.keyPosition("rules"), stagePrune, Delete, &pb.DenyAccessRequest{Target: target, Kind: r.kind, Who: r.who}, "rule %s %s", r.clientKey(), r.level)
 		}
 	}
 }
