@@ -17,10 +17,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Normalize repairs the environment for any command. It keeps every setting that is usable.
+// Normalize fixes PATH, HOME, TMPDIR and the umask for any command. It keeps every setting that is
+// usable.
 func Normalize() {
 	// Setenv and Unsetenv fail only for NUL bytes and malformed names.
-	_ = os.Setenv("PATH", searchPath(os.Getenv("PATH")))
+	_ = os.Setenv("PATH", normalizeSearchPath(os.Getenv("PATH")))
 	if os.Getenv("HOME") == "" {
 		// A user without an account has no home directory; commands that need one report that.
 		if account, err := user.LookupId(strconv.Itoa(os.Geteuid())); err == nil {
@@ -32,13 +33,13 @@ func Normalize() {
 	} else if os.Getenv("TMPDIR") != "" {
 		_ = os.Setenv("TMPDIR", dir)
 	}
-	// The umask still decides what others may do with the files of a command.
+	// Clear only the owner's bits. The inherited umask still controls access by group and others.
 	syscall.Umask(syscall.Umask(0o077) &^ 0o700)
 }
 
-// searchPath drops relative entries, and appends the system's directories: the PATH of cron and of
-// su lacks those with the storage tools.
-func searchPath(inherited string) string {
+// normalizeSearchPath drops relative entries from a PATH and appends the system directories. Under
+// cron and su, PATH lacks the directories with the storage tools.
+func normalizeSearchPath(inherited string) string {
 	dirs := slices.DeleteFunc(filepath.SplitList(inherited), func(dir string) bool { return !filepath.IsAbs(dir) })
 	for _, dir := range []string{"/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"} {
 		if !slices.Contains(dirs, dir) {
@@ -48,18 +49,19 @@ func searchPath(inherited string) string {
 	return strings.Join(dirs, ":")
 }
 
-// PrepareServer gives every server the same settings, however it was started. Call it before
-// starting goroutines that use the time.
+// PrepareServer gives every server the same process settings, however it was started. It sets
+// time.Local, so call it before starting goroutines that use the time package.
 func PrepareServer() error {
-	syscall.Umask(0o022) // decides the modes of users' files, and whether Samba can read its own
+	syscall.Umask(0o022) // The umask sets the modes of users' files, and must let Samba read its own.
 	time.Local = time.UTC
-	// Go exits when the reader of stderr is gone, unless the signal is handled. Ignoring it instead
-	// would pass that on to children.
+	// A write to a closed stderr pipe kills a Go process unless it handles SIGPIPE. Ignoring the
+	// signal is not an option, because children would inherit that.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
-	if err := os.Chdir("/"); err != nil { // the old directory may be on a disk that is unmounted later
+	if err := os.Chdir("/"); err != nil { // The inherited directory may be on a disk that is unmounted later.
 		return fmt.Errorf("working directory: %w", err)
 	}
-	// Go raises the soft limit only for itself. After an explicit call, children inherit it, too.
+	// Go raises the soft open file limit only for its own process. After an explicit Setrlimit,
+	// children inherit it too.
 	var files syscall.Rlimit
 	err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files)
 	if err == nil {
