@@ -13,9 +13,9 @@ type Conditions struct {
 	condition *prometheus.Desc
 }
 
-// NewConditions returns the collector.
+// NewConditions returns a collector of health conditions.
 func NewConditions(node Node) *Conditions {
-	return &Conditions{node, gauge("health_condition", "1 for each reason why a resource is not healthy, on the leader.", "project", "resource", "reason", "health")}
+	return &Conditions{node, newDesc("health_condition", "1 for each reason why a resource is not healthy, on the leader.", "project", "resource", "reason", "health")}
 }
 
 // Describe implements prometheus.Collector.
@@ -26,7 +26,8 @@ func (c *Conditions) Collect(out chan<- prometheus.Metric) {
 	if !c.node.Leads() {
 		return
 	}
-	// Two standbys can have the same condition, and a deleted share the name of another one.
+	// Skip duplicate series: two standbys can have the same condition, and a deleted share can have
+	// the same name as another share.
 	type series struct {
 		project  cairn.ProjectID
 		resource string
@@ -37,7 +38,7 @@ func (c *Conditions) Collect(out chan<- prometheus.Metric) {
 	for condition := range c.node.State.View().Conditions() {
 		s := series{condition.Project, condition.Resource.String(), condition.Reason, condition.Health}
 		if !sent[s] {
-			set(out, c.condition, 1, string(s.project), s.resource, string(s.reason), string(s.health))
+			emitGauge(out, c.condition, 1, string(s.project), s.resource, string(s.reason), string(s.health))
 		}
 		if sent[s] = true; len(sent) == maxShares {
 			return

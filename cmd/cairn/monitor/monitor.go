@@ -1,5 +1,6 @@
-// Package monitor tells Prometheus what a node knows of storage. Each node speaks for its own pools and replicas, and the leader for what is
-// decided about shares. So every fact has one source, and a scrape asks no other node and no disk.
+// Package monitor exports storage metrics to Prometheus. Each node reports its own pools and
+// replicas, and only the leader reports the cluster-wide state of shares. Every series therefore
+// has one source, and a scrape contacts no other node and no disk.
 package monitor
 
 import (
@@ -14,25 +15,26 @@ import (
 	"github.com/cairn-storage/cairn/usage"
 )
 
-// Node is what a node can be asked without waiting. All fields are needed.
+// Node provides a node's data to the collectors. All fields are required, and none of the functions
+// may block.
 type Node struct {
 	ID    cairn.NodeID
 	State interface{ View() *fsm.View }
 	Leads func() bool
-	// Free has the pools that answer.
+	// Free returns the free bytes of each responsive pool.
 	Free  func() map[cairn.PoolID]int64
 	Usage func(cairn.PoolID, usage.Place) (usage.Reading, bool)
-	// Lags are those of the standbys here; what is not known is left out.
+	// Lags returns the lag of this node's standbys. It omits unknown values.
 	Lags func() map[cairn.ReplicaID]time.Duration
-	// Calls are what the driver of a pool has been asked so far.
+	// Calls returns the cumulative call statistics of a pool's driver.
 	Calls func(cairn.PoolID) iter.Seq2[calls.Kind, calls.Total]
 }
 
-// gauge describes a metric with these labels.
-func gauge(name, help string, labels ...string) *prometheus.Desc {
+// newDesc returns the descriptor of a metric, with the prefix cairn_.
+func newDesc(name, help string, labels ...string) *prometheus.Desc {
 	return prometheus.NewDesc("cairn_"+name, help, labels, nil)
 }
 
-func set(out chan<- prometheus.Metric, desc *prometheus.Desc, value float64, labels ...string) {
+func emitGauge(out chan<- prometheus.Metric, desc *prometheus.Desc, value float64, labels ...string) {
 	out <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value, labels...)
 }

@@ -17,16 +17,16 @@ import (
 	"github.com/cairn-storage/cairn/usage"
 )
 
-// state is a cluster of one node with a pool.
-type state struct {
+// testState is the state machine of a cluster with one node and one pool.
+type testState struct {
 	*fsm.Machine
 	t     *testing.T
 	index uint64
 }
 
-func newState(t *testing.T) *state {
-	s := &state{Machine: fsm.New(), t: t}
-	s.must(&fsm.InitCluster{
+func newTestState(t *testing.T) *testState {
+	s := &testState{Machine: fsm.New(), t: t}
+	s.mustApply(&fsm.InitCluster{
 		Cluster: cairn.Cluster{ID: "cluster-1", Name: "test", CAFingerprint: strings.Repeat("0", 64)},
 		Admin:   cairn.User{Name: "admin", Role: cairn.UserAdmin, Serial: "01"},
 	}, &fsm.RegisterNode{Node: cairn.Node{ID: "id-1", Name: "n1", Address: "127.0.0.1:1", CommandVersion: fsm.CurrentVersion}},
@@ -37,7 +37,7 @@ func newState(t *testing.T) *state {
 	return s
 }
 
-func (s *state) must(commands ...fsm.Command) {
+func (s *testState) mustApply(commands ...fsm.Command) {
 	s.t.Helper()
 	for _, c := range commands {
 		data := fsm.Encode(fsm.Meta{At: time.Now().UnixNano(), Actor: "user/admin"}, c)
@@ -48,22 +48,22 @@ func (s *state) must(commands ...fsm.Command) {
 	}
 }
 
-func (s *state) create(name string) {
+func (s *testState) createShare(name string) {
 	s.t.Helper()
-	s.must(&fsm.CreateShare{Share: cairn.Share{
+	s.mustApply(&fsm.CreateShare{Share: cairn.Share{
 		ID: cairn.ShareID("s-" + name), Project: cairn.DefaultProject, Name: name, Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: cairn.DefaultType, Size: 1 << 20,
 	}, Replicas: []fsm.Placement{{ID: cairn.ReplicaID("r-" + name), Pool: "id-1/data"}}})
 }
 
-func (s *state) ready(name string) {
+func (s *testState) reportReady(name string) {
 	s.t.Helper()
 	r := s.View().Replica(cairn.ReplicaID("r-" + name))
-	s.must(&fsm.ReportReplica{Node: "id-1", Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{
+	s.mustApply(&fsm.ReportReplica{Node: "id-1", Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{
 		Presence: cairn.Present, Size: r.Want.Size, InSync: true, Locations: []cairn.ExportLocation{{URL: "https://127.0.0.1/"}},
 	}})
 }
 
-func (s *state) node() Node {
+func (s *testState) monitorNode() Node {
 	return Node{
 		ID: "id-1", State: s, Leads: func() bool { return true }, Free: func() map[cairn.PoolID]int64 { return map[cairn.PoolID]int64{"id-1/data": 7} },
 		Usage: func(_ cairn.PoolID, at usage.Place) (usage.Reading, bool) {
@@ -84,8 +84,9 @@ func (s *state) node() Node {
 	}
 }
 
-// expect compares all metrics of a collector, which follow the conventions of Prometheus.
-func expect(t *testing.T, c prometheus.Collector, want string) {
+// expectMetrics compares all metrics of a collector with want, and lints them for Prometheus
+// conventions.
+func expectMetrics(t *testing.T, c prometheus.Collector, want string) {
 	t.Helper()
 	registry := prometheus.NewPedanticRegistry()
 	registry.MustRegister(c)
@@ -115,29 +116,29 @@ func expect(t *testing.T, c prometheus.Collector, want string) {
 	}
 }
 
-func TestConditions(t *testing.T) {
-	s := newState(t)
-	s.create("docs")
-	s.ready("docs")
-	expect(t, NewConditions(s.node()), "")
-	s.must(&fsm.ReportLoops{Node: "id-1", Failing: []cairn.LoopFailure{
+func TestConditionMetrics(t *testing.T) {
+	s := newTestState(t)
+	s.createShare("docs")
+	s.reportReady("docs")
+	expectMetrics(t, NewConditions(s.monitorNode()), "")
+	s.mustApply(&fsm.ReportLoops{Node: "id-1", Failing: []cairn.LoopFailure{
 		{Node: "id-1", ID: cairn.LoopID{Loop: cairn.LoopBackup, Instance: "s-docs"}, Owner: "s-docs", Message: "unplugged"},
 		{Node: "id-1", ID: cairn.LoopID{Loop: cairn.LoopWebhook, Instance: "one"}, Owner: "id-1", Message: "410"},
 		{Node: "id-1", ID: cairn.LoopID{Loop: cairn.LoopWebhook, Instance: "two"}, Owner: "id-1", Message: "500"},
 	}})
-	expect(t, NewConditions(s.node()), `
+	expectMetrics(t, NewConditions(s.monitorNode()), `
 health_condition at_risk default backup_failing share/docs: 1
 health_condition degraded  webhook_failing node/n1: 1
 `)
-	follower := s.node()
+	follower := s.monitorNode()
 	follower.Leads = func() bool { return false }
-	expect(t, NewConditions(follower), "")
+	expectMetrics(t, NewConditions(follower), "")
 }
 
-func TestPools(t *testing.T) {
-	s := newState(t)
-	s.create("docs")
-	expect(t, NewPools(s.node()), `
+func TestPoolMetrics(t *testing.T) {
+	s := newTestState(t)
+	s.createShare("docs")
+	expectMetrics(t, NewPools(s.monitorNode()), `
 driver_call_duration_seconds ok n1/data create: 3 in 1s
 pool_free_bytes n1/data: 7
 pool_healthy n1/data: 1
@@ -147,19 +148,20 @@ pool_size_bytes n1/data: 1.099511627776e+12
 `)
 }
 
-// TestShares: what is not known, or was measured long ago, is absent, and never 0. What changes its state says for how long.
-func TestShares(t *testing.T) {
+// TestShareMetrics checks that unknown or stale usage is omitted rather than reported as 0, and
+// that status transitions report their duration.
+func TestShareMetrics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newState(t)
-		c := NewShares(s.node())
+		s := newTestState(t)
+		c := NewShares(s.monitorNode())
 		for _, name := range []string{"docs", "new", "old"} {
-			s.create(name)
-			s.ready(name)
+			s.createShare(name)
+			s.reportReady(name)
 		}
-		s.create("slow")
+		s.createShare("slow")
 		time.Sleep(time.Minute)
-		s.must(&fsm.SetSize{ID: "s-docs", Kind: cairn.TaskExtend, Size: 2 << 20, Task: "t"}, &fsm.DeleteShare{ID: "s-old"})
-		expect(t, c, `
+		s.mustApply(&fsm.SetSize{ID: "s-docs", Kind: cairn.TaskExtend, Size: 2 << 20, Task: "t"}, &fsm.DeleteShare{ID: "s-old"})
+		expectMetrics(t, c, `
 share_size_bytes default share/docs: 1.048576e+06
 share_size_bytes default share/new: 1.048576e+06
 share_size_bytes default share/old: 1.048576e+06
@@ -170,8 +172,8 @@ share_transition_seconds default share/slow creating: 60
 share_used_bytes default share/docs: 1000
 `)
 		time.Sleep(time.Minute)
-		s.ready("slow")
-		expect(t, c, `
+		s.reportReady("slow")
+		expectMetrics(t, c, `
 share_size_bytes default share/docs: 1.048576e+06
 share_size_bytes default share/new: 1.048576e+06
 share_size_bytes default share/old: 1.048576e+06
@@ -183,13 +185,13 @@ share_used_bytes default share/docs: 1000
 	})
 }
 
-// TestSeriesAreBounded: of too many shares the fullest have series.
+// TestSeriesAreBounded checks that only the fullest shares get series when there are too many.
 func TestSeriesAreBounded(t *testing.T) {
 	all := make([]reading, maxShares+2)
 	for i := range all {
 		all[i].value = float64(i)
 	}
-	if kept := most(all, func(r reading) float64 { return r.value }); len(kept) != maxShares || kept[0].value != maxShares+1 || kept[maxShares-1].value != 2 {
+	if kept := topReadings(all, func(r reading) float64 { return r.value }); len(kept) != maxShares || kept[0].value != maxShares+1 || kept[maxShares-1].value != 2 {
 		t.Errorf("%d are kept, from %v to %v", len(kept), kept[0].value, kept[len(kept)-1].value)
 	}
 }

@@ -13,31 +13,33 @@ import (
 	"github.com/cairn-storage/cairn/usage"
 )
 
-// maxShares bounds how many shares and volumes of a node have series of their own: the fullest, and the standbys that are furthest behind.
+// maxShares limits how many of a node's shares and volumes get their own series. Beyond it, only
+// the fullest shares and the standbys with the largest lag are exported.
 const maxShares = 10_000
 
-// oldest is how old a reading may be that still counts.
-const oldest = time.Hour
+// maxReadingAge is the age at which a usage measurement is no longer exported.
+const maxReadingAge = time.Hour
 
-// Shares is a prometheus.Collector of shares and volumes. It names what users have, so not everybody may see it.
+// Shares is a prometheus.Collector for shares and volumes. Its labels name user resources, so
+// access to it must be restricted.
 type Shares struct {
 	node                                Node
 	size, used, lag, transition, faults *prometheus.Desc
 
 	mu       sync.Mutex
-	deleting map[cairn.ShareID]time.Time // first seen
+	deleting map[cairn.ShareID]time.Time // when each share was first seen in the deleting status
 }
 
-// NewShares makes the collector.
+// NewShares returns a collector of share and volume metrics.
 func NewShares(node Node) *Shares {
 	labels := []string{"project", "resource"}
 	return &Shares{
 		node:       node,
-		size:       gauge("share_size_bytes", "Size of a share or volume, on the node that serves it.", labels...),
-		used:       gauge("share_used_bytes", "Data in a share or volume, without its snapshots; absent if it is not known.", labels...),
-		lag:        gauge("replica_lag_seconds", "Time since a standby last had everything, on the node of the standby.", append(labels, "pool")...),
-		transition: gauge("share_transition_seconds", "How long a share or volume has been changing its state, on the leader.", append(labels, "status")...),
-		faults:     gauge("share_fault", "1 for a share or volume with a fault, on the leader.", append(labels, "code")...),
+		size:       newDesc("share_size_bytes", "Size of a share or volume, on the node that serves it.", labels...),
+		used:       newDesc("share_used_bytes", "Data in a share or volume, without its snapshots; absent if it is not known.", labels...),
+		lag:        newDesc("replica_lag_seconds", "Replication lag of a standby, on the node of the standby.", append(labels, "pool")...),
+		transition: newDesc("share_transition_seconds", "How long a share or volume has been changing its state, on the leader.", append(labels, "status")...),
+		faults:     newDesc("share_fault", "1 for a share or volume with a fault, on the leader.", append(labels, "code")...),
 	}
 }
 
@@ -48,15 +50,16 @@ func (s *Shares) Describe(out chan<- *prometheus.Desc) {
 	}
 }
 
-// reading is a number that a share has.
+// reading is one measured value of a share.
 type reading struct {
 	share *cairn.Share
 	pool  string
-	value float64 // negative is not known
+	value float64 // negative if unknown
 }
 
-// most keeps the readings that rank highest, if there are too many.
-func most(all []reading, rank func(reading) float64) []reading {
+// topReadings returns the maxShares readings with the highest rank, or all readings if there are
+// fewer.
+func topReadings(all []reading, rank func(reading) float64) []reading {
 	if len(all) > maxShares {
 		slices.SortFunc(all, func(a, b reading) int { return cmp.Compare(rank(b), rank(a)) })
 		all = all[:maxShares]
@@ -67,39 +70,41 @@ func most(all []reading, rank func(reading) float64) []reading {
 // Collect implements prometheus.Collector.
 func (s *Shares) Collect(out chan<- prometheus.Metric) {
 	v := s.node.State.View()
-	used, lags := s.here(v)
-	for _, r := range most(used, func(r reading) float64 { return r.value / float64(r.share.Size) }) {
-		set(out, s.size, float64(r.share.Size), labels(r.share)...)
+	used, lags := s.localReadings(v)
+	for _, r := range topReadings(used, func(r reading) float64 { return r.value / float64(r.share.Size) }) {
+		emitGauge(out, s.size, float64(r.share.Size), shareLabels(r.share)...)
 		if r.value >= 0 {
-			set(out, s.used, r.value, labels(r.share)...)
+			emitGauge(out, s.used, r.value, shareLabels(r.share)...)
 		}
 	}
-	for _, r := range most(lags, func(r reading) float64 { return r.value }) {
-		set(out, s.lag, r.value, append(labels(r.share), r.pool)...) // while a share moves it may have two on one node
+	for _, r := range topReadings(lags, func(r reading) float64 { return r.value }) {
+		// The pool label is needed because a moving share may have two replicas on one node.
+		emitGauge(out, s.lag, r.value, append(shareLabels(r.share), r.pool)...)
 	}
 	if s.node.Leads() {
-		s.decided(v, out)
+		s.collectLeaderMetrics(v, out)
 	}
 }
 
-// labels name a share as cairn why takes it.
-func labels(share *cairn.Share) []string {
+// shareLabels returns the project and resource labels of a share, in the form that cairn why
+// accepts.
+func shareLabels(share *cairn.Share) []string {
 	return []string{string(share.Project), share.Ref().String()}
 }
 
-// here is what the node's own replicas hold, and how far those are behind that are standbys.
-func (s *Shares) here(v *fsm.View) (used, lags []reading) {
-	behind := s.node.Lags()
+// localReadings returns the used bytes of this node's active replicas and the lag of its standbys.
+func (s *Shares) localReadings(v *fsm.View) (used, lags []reading) {
+	lagByReplica := s.node.Lags()
 	for r := range v.ReplicasOn(s.node.ID) {
 		share := v.Share(r.Share)
 		if share == nil || share.Bin.At != 0 {
 			continue
 		}
-		lag, known := behind[r.ID]
+		lag, known := lagByReplica[r.ID]
 		switch {
 		case r.ID == share.Active:
 			value := -1.0
-			if found, ok := s.node.Usage(r.Pool, usage.Place{Replica: r.ID}); ok && time.Since(found.At) < oldest {
+			if found, ok := s.node.Usage(r.Pool, usage.Place{Replica: r.ID}); ok && time.Since(found.At) < maxReadingAge {
 				value = float64(found.Bytes)
 			}
 			used = append(used, reading{share: share, value: value})
@@ -110,8 +115,9 @@ func (s *Shares) here(v *fsm.View) (used, lags []reading) {
 	return used, lags
 }
 
-// decided is what only the leader tells, or every share would have it from each node.
-func (s *Shares) decided(v *fsm.View, out chan<- prometheus.Metric) {
+// collectLeaderMetrics emits the faults and status transitions of shares. Only the leader calls it,
+// so that each share has one series instead of one per node.
+func (s *Shares) collectLeaderMetrics(v *fsm.View, out chan<- prometheus.Metric) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	deleting, sent, now := make(map[cairn.ShareID]time.Time), 0, time.Now()
@@ -119,17 +125,17 @@ func (s *Shares) decided(v *fsm.View, out chan<- prometheus.Metric) {
 		if sent >= maxShares {
 			break
 		}
-		if share.Bin.At != 0 { // another one may have its name
+		if share.Bin.At != 0 { // A share in the recycle bin may have the same name as another share.
 			continue
 		}
 		if !share.Fault.Healthy() {
-			set(out, s.faults, 1, append(labels(share), string(share.Fault.Code))...)
+			emitGauge(out, s.faults, 1, append(shareLabels(share), string(share.Fault.Code))...)
 			sent++
 		}
 		task := v.Task(share.ID)
 		var since time.Time
 		switch {
-		case share.Status == cairn.StatusDeleting: // nobody has written down since when
+		case share.Status == cairn.StatusDeleting: // The state does not record when a deletion started.
 			if since = s.deleting[share.ID]; since.IsZero() {
 				since = now
 			}
@@ -141,7 +147,7 @@ func (s *Shares) decided(v *fsm.View, out chan<- prometheus.Metric) {
 		default:
 			continue
 		}
-		set(out, s.transition, max(0, now.Sub(since).Seconds()), append(labels(share), cairn.ManilaStatus(share, task))...)
+		emitGauge(out, s.transition, max(0, now.Sub(since).Seconds()), append(shareLabels(share), cairn.ManilaStatus(share, task))...)
 		sent++
 	}
 	s.deleting = deleting
