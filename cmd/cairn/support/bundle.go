@@ -1,5 +1,6 @@
-// Package support puts into one archive what a helper needs to understand a problem. Nothing in it is secret, because it holds only what is
-// on a list: fields of messages, and attributes of log records. It does not know where the parts come from.
+// Package support builds an archive of diagnostic data for support staff. The archive contains no
+// secrets, because it includes only allowlisted message fields and log attributes. The caller
+// supplies the parts.
 package support
 
 import (
@@ -16,15 +17,15 @@ import (
 // Part is one file of a bundle.
 type Part struct {
 	Name  string
-	About string // in a few words
-	// Get may return both: what could be had, and what is wrong with it.
+	About string // short description for README.txt
+	// Get returns the part's content. It may return partial data together with an error.
 	Get func(context.Context) ([]byte, error)
 }
 
-// Problem is what is wrong with a part.
+// Problem describes a part that could not be collected completely.
 type Problem struct {
 	Part    string
-	Missing bool // there is nothing of it
+	Missing bool // no data was collected
 	Why     error
 }
 
@@ -42,8 +43,8 @@ Files that end in .json have one object per line.
 
 `
 
-// Bundle gets all parts at the same time, each within the timeout, and returns them as a compressed tar archive. A part that cannot be had is
-// named in its README.txt.
+// Bundle collects all parts concurrently, each within the timeout, and returns them as a compressed
+// tar archive. The archive's README.txt lists the parts that failed.
 func Bundle(ctx context.Context, now time.Time, timeout time.Duration, parts []Part) ([]byte, []Problem, error) {
 	var out bytes.Buffer
 	compressed := gzip.NewWriter(&out)
@@ -60,7 +61,7 @@ func Bundle(ctx context.Context, now time.Time, timeout time.Duration, parts []P
 	var readme strings.Builder
 	fmt.Fprintf(&readme, intro, now.UTC().Format(time.RFC3339))
 	var failed error
-	for i, got := range collect(ctx, timeout, parts) {
+	for i, got := range collectParts(ctx, timeout, parts) {
 		name := parts[i].Name
 		fmt.Fprintf(&readme, "%-18s %s\n", name, parts[i].About)
 		if got.err != nil {
@@ -83,34 +84,36 @@ func Bundle(ctx context.Context, now time.Time, timeout time.Duration, parts []P
 	return out.Bytes(), problems, ctx.Err()
 }
 
-type answer struct {
+type partResult struct {
 	data []byte
 	err  error
 }
 
-// collect leaves a part behind that hangs, for a disk does not answer.
-func collect(ctx context.Context, timeout time.Duration, parts []Part) []answer {
+// collectParts fetches all parts concurrently. It abandons a part that hangs, for example on an
+// unresponsive disk.
+func collectParts(ctx context.Context, timeout time.Duration, parts []Part) []partResult {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	coming := make([]chan answer, len(parts))
+	pending := make([]chan partResult, len(parts))
 	for i, part := range parts {
-		coming[i] = make(chan answer, 1)
+		pending[i] = make(chan partResult, 1)
 		go func() {
 			data, err := part.Get(ctx)
-			coming[i] <- answer{data, err}
+			pending[i] <- partResult{data, err}
 		}()
 	}
-	// What a part has when its time is over is better than nothing, so it gets a moment to hand that over.
+	// Partial data is better than none, so each part gets one more second after the timeout to
+	// return it.
 	late, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	context.AfterFunc(ctx, func() { time.AfterFunc(time.Second, stop) })
-	answers := make([]answer, len(parts))
+	results := make([]partResult, len(parts))
 	for i := range parts {
 		select {
-		case answers[i] = <-coming[i]:
+		case results[i] = <-pending[i]:
 		case <-late.Done():
-			answers[i].err = fmt.Errorf("no answer within %s", timeout)
+			results[i].err = fmt.Errorf("no answer within %s", timeout)
 		}
 	}
-	return answers
+	return results
 }

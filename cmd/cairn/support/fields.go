@@ -12,8 +12,9 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// fields are those of the API's messages that a bundle has. Free text of users, attachments and access rules are not among them.
-var fields = map[protoreflect.FullName]string{
+// allowedFields lists the fields of each API message that a bundle may contain. It excludes
+// user-entered text, attachments and access rules.
+var allowedFields = map[protoreflect.FullName]string{
 	"cairn.v1.GetClusterStatusResponse": "id name answered_by leader term applied_index digest diverged members",
 	"cairn.v1.Member":                   "node address role state clock_offset_ms last_index",
 	"cairn.v1.Node":                     "id name address http_address zone state draining raft_role replicas command_version joined_at lost",
@@ -28,15 +29,15 @@ var fields = map[protoreflect.FullName]string{
 	"cairn.v1.Event":   "seq index at kind project resource id message",
 }
 
-// Lines has one JSON object for each message, with the listed fields that are set.
+// Lines encodes messages as JSON lines, with only the allowed fields that are set.
 func Lines[M proto.Message](messages []M) ([]byte, error) {
 	var out bytes.Buffer
 	for _, message := range messages {
 		listed := proto.Clone(message)
-		keepListed(listed.ProtoReflect())
+		clearDisallowedFields(listed.ProtoReflect())
 		encoded, err := protojson.Marshal(listed)
 		if err == nil {
-			err = json.Compact(&out, encoded) // protojson puts spaces at random
+			err = json.Compact(&out, encoded) // protojson inserts random whitespace.
 		}
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", message.ProtoReflect().Descriptor().Name(), err)
@@ -46,20 +47,20 @@ func Lines[M proto.Message](messages []M) ([]byte, error) {
 	return out.Bytes(), nil
 }
 
-func keepListed(m protoreflect.Message) {
-	listed := strings.Fields(fields[m.Descriptor().FullName()])
+func clearDisallowedFields(m protoreflect.Message) {
+	listed := strings.Fields(allowedFields[m.Descriptor().FullName()])
 	m.SetUnknown(nil)
 	m.Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {
 		switch {
-		case field.IsMap() || !slices.Contains(listed, string(field.Name())): // users type what is in maps
+		case field.IsMap() || !slices.Contains(listed, string(field.Name())): // Maps contain user-entered text.
 			m.Clear(field)
 		case field.Message() == nil:
 		case field.IsList():
 			for i := range value.List().Len() {
-				keepListed(value.List().Get(i).Message())
+				clearDisallowedFields(value.List().Get(i).Message())
 			}
 		default:
-			keepListed(value.Message())
+			clearDisallowedFields(value.Message())
 		}
 		return true
 	})

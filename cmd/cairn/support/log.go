@@ -10,24 +10,27 @@ import (
 	"strings"
 )
 
-// logEnd is how much of the end of a log is looked at.
-const logEnd = 4 << 20
+// logTailBytes is how much of the end of a log is read.
+const logTailBytes = 4 << 20
 
-// attributes are those of log records that a bundle has: names, identifiers and numbers.
-var attributes = []string{
+// allowedAttributes lists the log attributes that a bundle may contain: names, identifiers and
+// numbers.
+var allowedAttributes = []string{
 	"method", "code", "caller", "took", "actor", "attempts", "failed_attempts", "in", "node", "pool", "pools", "replica", "share", "shares", "volume", "snapshot",
 	"protocol", "address", "interface", "exports", "peer", "term", "index", "log entry", "after", "silent", "silence", "commit", "for", "frozen",
 	"tool", "version", "tested", "changed", "need_restart", "until", "restart_in", "severity", "component", "stack",
 }
 
-// reasons begin the messages of records whose errors a bundle has, too: they are about storage and the cluster. Errors of requests and of
-// configurations can repeat what somebody has typed.
-var reasons = []string{
+// safeErrorPrefixes lists the message prefixes of log records whose error text a bundle may
+// contain, because it concerns storage or the cluster. Errors about requests and configurations may
+// quote user input.
+var safeErrorPrefixes = []string{
 	"actor failed", "actor panicked", "certificate: renew", "cluster does not answer", "failover: ", "fence: ", "ganesha: ", "lvm: ", "membership: ",
 	"pool is missing", "raft: ", "tgtd has ended",
 }
 
-// Log reads the end of a server's log and returns its records, as text. Lines that are not records of Cairn are left out.
+// Log reads the end of a server's log and returns its records as text, with only the allowed
+// attributes. It omits lines that are not Cairn log records.
 func Log(path string) ([]byte, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -38,61 +41,61 @@ func Log(path string) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("log: %w", err)
 	}
-	begin := max(0, info.Size()-logEnd)
-	text, err := io.ReadAll(io.NewSectionReader(file, begin, logEnd))
+	begin := max(0, info.Size()-logTailBytes)
+	text, err := io.ReadAll(io.NewSectionReader(file, begin, logTailBytes))
 	if err != nil {
 		return nil, fmt.Errorf("log: %w", err)
 	}
-	if begin > 0 { // in the middle of a line
+	if begin > 0 { // Skip the partial first line.
 		_, rest, _ := strings.Cut(string(text), "\n")
 		text = []byte(rest)
 	}
 	var out strings.Builder
-	left := 0
+	omitted := 0
 	for line := range strings.Lines(string(text)) {
-		if shown, ok := shownRecord(strings.TrimSuffix(line, "\n")); ok {
-			out.WriteString(shown + "\n")
+		if redacted, ok := redactRecord(strings.TrimSuffix(line, "\n")); ok {
+			out.WriteString(redacted + "\n")
 		} else {
-			left++
+			omitted++
 		}
 	}
-	if left > 0 {
-		fmt.Fprintf(&out, "lines left out, because they are not records of Cairn's log: %d\n", left)
+	if omitted > 0 {
+		fmt.Fprintf(&out, "lines left out, because they are not records of Cairn's log: %d\n", omitted)
 	}
 	return []byte(out.String()), nil
 }
 
-func shownRecord(line string) (string, bool) {
-	record := textRecord
+func redactRecord(line string) (string, bool) {
+	record := parseTextRecord
 	if strings.HasPrefix(line, "{") {
-		record = jsonRecord
+		record = parseJSONRecord
 	}
 	values, ok := record(line)
 	if !ok || values["time"] == "" || values["level"] == "" || values["msg"] == "" {
 		return "", false
 	}
-	listed := attributes
-	if slices.ContainsFunc(reasons, func(begin string) bool { return strings.HasPrefix(values["msg"], begin) }) {
+	listed := allowedAttributes
+	if slices.ContainsFunc(safeErrorPrefixes, func(begin string) bool { return strings.HasPrefix(values["msg"], begin) }) {
 		listed = append(slices.Clone(listed), "error", "why")
 	}
-	shown := fmt.Sprintf("%s %s %q", values["time"], values["level"], values["msg"])
+	redacted := fmt.Sprintf("%s %s %q", values["time"], values["level"], values["msg"])
 	for _, key := range listed {
 		if value, has := values[key]; has {
-			shown += fmt.Sprintf(" %s=%q", key, value)
+			redacted += fmt.Sprintf(" %s=%q", key, value)
 		}
 	}
-	return shown, true
+	return redacted, true
 }
 
-// textRecord reads key=value pairs as slog.TextHandler writes them.
-func textRecord(line string) (map[string]string, bool) {
+// parseTextRecord parses key=value pairs as slog.TextHandler writes them.
+func parseTextRecord(line string) (map[string]string, bool) {
 	values := map[string]string{}
 	for line != "" {
-		key, rest, ok := word(line, "=")
+		key, rest, ok := cutWord(line, "=")
 		if !ok || !strings.HasPrefix(rest, "=") {
 			return nil, false
 		}
-		value, rest, ok := word(rest[1:], " ")
+		value, rest, ok := cutWord(rest[1:], " ")
 		if !ok || rest != "" && rest[0] != ' ' {
 			return nil, false
 		}
@@ -101,8 +104,9 @@ func textRecord(line string) (map[string]string, bool) {
 	return values, true
 }
 
-// word takes a quoted word, or one that goes up to end.
-func word(text, end string) (first, rest string, ok bool) {
+// cutWord splits off the first word of text. The word is either quoted or ends before the separator
+// end.
+func cutWord(text, end string) (first, rest string, ok bool) {
 	if !strings.HasPrefix(text, `"`) {
 		at := strings.Index(text+end, end)
 		return text[:at], text[at:], true
@@ -115,7 +119,7 @@ func word(text, end string) (first, rest string, ok bool) {
 	return first, text[len(quoted):], err == nil
 }
 
-func jsonRecord(line string) (map[string]string, bool) {
+func parseJSONRecord(line string) (map[string]string, bool) {
 	var raw map[string]json.RawMessage
 	if json.Unmarshal([]byte(line), &raw) != nil {
 		return nil, false
@@ -124,7 +128,7 @@ func jsonRecord(line string) (map[string]string, bool) {
 	for key, value := range raw {
 		var text string
 		if json.Unmarshal(value, &text) != nil {
-			text = string(value) // a number
+			text = string(value) // not a JSON string, such as a number
 		}
 		values[key] = text
 	}

@@ -22,8 +22,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestBundle: parts that fail, hang or are cut short are named in the bundle, and hold up nobody for longer than the timeout.
-func TestBundle(t *testing.T) {
+// TestBundleReportsFailedParts checks that failed, hanging and partial parts are listed in the
+// bundle, and do not delay it beyond the timeout.
+func TestBundleReportsFailedParts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		hang := make(chan struct{})
 		defer close(hang)
@@ -37,7 +38,7 @@ func TestBundle(t *testing.T) {
 		if took := time.Since(began); err != nil || len(problems) != 3 || took > 31*time.Second {
 			t.Fatalf("%v, %v after %s", problems, err, took)
 		}
-		files := unpack(t, archive)
+		files := extractBundle(t, archive)
 		if len(files) != 3 || files["good"] != "content" || files["half"] != "half" {
 			t.Errorf("files: %q", files)
 		}
@@ -49,7 +50,7 @@ func TestBundle(t *testing.T) {
 	})
 }
 
-func unpack(t *testing.T, archive []byte) map[string]string {
+func extractBundle(t *testing.T, archive []byte) map[string]string {
 	t.Helper()
 	plain, err := gzip.NewReader(bytes.NewReader(archive))
 	if err != nil {
@@ -72,13 +73,14 @@ func unpack(t *testing.T, archive []byte) map[string]string {
 	}
 }
 
-// TestLines: what is not on the list is left out at every depth, also fields that this version does not know.
-func TestLines(t *testing.T) {
+// TestLinesOmitsDisallowedFields checks that disallowed and unknown fields are removed at every
+// depth.
+func TestLinesOmitsDisallowedFields(t *testing.T) {
 	share := &pb.Share{
 		Name: "docs", Description: "hunter2", Metadata: map[string]string{"hunter2": "hunter2"}, Fault: &pb.Fault{Code: "full"},
 		Replicas: []*pb.Replica{{Node: "n1", Locations: []*pb.ExportLocation{{Url: "hunter2"}}}},
 	}
-	share.ProtoReflect().SetUnknown(protoreflect.RawFields("\xfa\x3f\x07hunter2")) // field 1023
+	share.ProtoReflect().SetUnknown(protoreflect.RawFields("\xfa\x3f\x07hunter2")) // unknown field number 1023
 	got, err := Lines([]*pb.Share{share, {Name: "db"}})
 	if want := `{"name":"docs","fault":{"code":"full"},"replicas":[{"node":"n1"}]}` + "\n" + `{"name":"db"}` + "\n"; err != nil || string(got) != want {
 		t.Errorf("%v\ngot  %s\nwant %s", err, got, want)
@@ -86,7 +88,7 @@ func TestLines(t *testing.T) {
 	if share.GetDescription() == "" {
 		t.Error("the caller's message was changed")
 	}
-	for name, listed := range fields {
+	for name, listed := range allowedFields {
 		found, err := protoregistry.GlobalFiles.FindDescriptorByName(name)
 		if err != nil {
 			t.Fatal(err)
@@ -99,8 +101,9 @@ func TestLines(t *testing.T) {
 	}
 }
 
-// TestLog: records are shown with what is listed, in both formats that a server logs in. Nothing else in the file is.
-func TestLog(t *testing.T) {
+// TestLogRedaction checks that text and JSON logs yield only the allowed attributes, and that other
+// lines are omitted.
+func TestLogRedaction(t *testing.T) {
 	at := time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 	fixed := &slog.HandlerOptions{ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 		if a.Key == slog.TimeKey {
@@ -134,8 +137,9 @@ lines left out, because they are not records of Cairn's log: 3
 	}
 }
 
-// TestReasonsAreLogged finds messages that were reworded.
-func TestReasonsAreLogged(t *testing.T) {
+// TestSafeErrorPrefixesAreLogged checks that the code still logs a message for every prefix in
+// safeErrorPrefixes.
+func TestSafeErrorPrefixesAreLogged(t *testing.T) {
 	var code strings.Builder
 	err := filepath.WalkDir("../../..", func(path string, d fs.DirEntry, err error) error {
 		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") || strings.Contains(path, "cairn/support/") {
@@ -148,7 +152,7 @@ func TestReasonsAreLogged(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, begin := range reasons {
+	for _, begin := range safeErrorPrefixes {
 		if !strings.Contains(code.String(), `("`+begin) {
 			t.Errorf("nothing logs a message that begins with %q", begin)
 		}
