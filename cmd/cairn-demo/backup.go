@@ -9,56 +9,57 @@ import (
 	"github.com/cairn-storage/cairn/chaos/local"
 )
 
-// The share that is lost, and how many of the files it has.
+// Name and file count of the share in the backup step.
 const (
-	savedShare = "letters"
-	savedFiles = 1000
+	backupShare     = "letters"
+	backupFileCount = 1000
 )
 
-// backUp deletes a share with all that it has, and makes it anew from a backup outside the cluster.
-func (d *demo) backUp(ctx context.Context) (string, error) {
-	if !d.restic {
+// backUpAndRestore backs up a share to an external repository, deletes the share, restores it and
+// compares every byte.
+func (d *demo) backUpAndRestore(ctx context.Context) (string, error) {
+	if !d.hasRestic {
 		return "", fmt.Errorf("%w: restic is not installed (Debian: restic)", errSkipped)
 	}
-	if err := d.cairn(ctx, nil, "share", "create", savedShare, "--size", "1GiB"); err != nil {
+	if err := d.runCLI(ctx, nil, "share", "create", backupShare, "--size", "1GiB"); err != nil {
 		return "", err
 	}
-	files, err := d.open(ctx, savedShare)
+	files, err := d.grantAndDial(ctx, backupShare)
 	if err != nil {
 		return "", err
 	}
-	saved, _, err := upload(ctx, files, d.source.first(savedFiles), d.parallel)
+	saved, _, err := uploadTree(ctx, files, d.source.firstFiles(backupFileCount), d.parallel)
 	files.Close()
 	if err != nil {
 		return "", err
 	}
 	for _, command := range [][]string{
-		{"backup", "create", savedShare, "--to", local.Repository},
-		{"share", "delete", savedShare, "--yes"},
-		{"backup", "restore", local.Repository, savedShare},
+		{"backup", "create", backupShare, "--to", local.Repository},
+		{"share", "delete", backupShare, "--yes"},
+		{"backup", "restore", local.Repository, backupShare},
 	} {
-		if err := d.cairn(ctx, nil, command...); err != nil {
+		if err := d.runCLI(ctx, nil, command...); err != nil {
 			return "", err
 		}
 	}
-	if files, err = d.open(ctx, savedShare); err != nil {
+	if files, err = d.grantAndDial(ctx, backupShare); err != nil {
 		return "", err
 	}
 	defer files.Close()
-	got, _, bytes, err := download(ctx, files, d.parallel)
+	got, _, bytes, err := downloadTree(ctx, files, d.parallel)
 	if err != nil {
 		return "", err
 	}
 	if err := saved.compare(got).err(); err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("%d files, %s, all the same\nsha256 of all: %s", len(got), cairn.FormatSize(bytes), got.digest()), d.cairn(ctx, nil, "share", "delete", savedShare, "--yes")
+	return fmt.Sprintf("%d files, %s, all the same\nsha256 of all: %s", len(got), cairn.FormatSize(bytes), got.digest()), d.runCLI(ctx, nil, "share", "delete", backupShare, "--yes")
 }
 
-// addRepository gives the servers a place for backups, if this machine can.
+// addRepository configures a backup repository on the servers, if restic is installed.
 func (d *demo) addRepository(ctx context.Context) error {
 	err := d.cluster.AddRepository(ctx)
-	if d.restic = err == nil; errors.Is(err, cairn.ErrNotSupported) {
+	if d.hasRestic = err == nil; errors.Is(err, cairn.ErrNotSupported) {
 		return nil
 	}
 	return err

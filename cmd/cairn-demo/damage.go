@@ -11,7 +11,7 @@ import (
 	"sync"
 )
 
-// Every so many files one is damaged in this way.
+// How much damageFiles changes: it overwrites every 37th file, deletes every 41st, and so on.
 const (
 	overwriteEvery = 37
 	deleteEvery    = 41
@@ -19,8 +19,9 @@ const (
 	renamedDirs    = 3
 )
 
-// damage changes the share, and d.current with it.
-func (d *demo) damage(ctx context.Context) (string, error) {
+// damageFiles overwrites, deletes, adds and renames files in the share, and updates d.current to
+// match.
+func (d *demo) damageFiles(ctx context.Context) (string, error) {
 	var overwritten, deleted []string
 	for i, name := range d.source.files {
 		switch {
@@ -30,10 +31,10 @@ func (d *demo) damage(ctx context.Context) (string, error) {
 			deleted = append(deleted, name)
 		}
 	}
-	if err := d.overwrite(ctx, overwritten); err != nil {
+	if err := d.overwriteFiles(ctx, overwritten); err != nil {
 		return "", err
 	}
-	if err := each(ctx, deleted, d.parallel, d.files.Delete); err != nil {
+	if err := forEachParallel(ctx, deleted, d.parallel, d.files.Delete); err != nil {
 		return "", err
 	}
 	for _, name := range deleted {
@@ -46,10 +47,10 @@ func (d *demo) damage(ctx context.Context) (string, error) {
 	for i := range addedFiles {
 		added = append(added, fmt.Sprintf("added/%03d", i))
 	}
-	if err := d.overwrite(ctx, added); err != nil {
+	if err := d.overwriteFiles(ctx, added); err != nil {
 		return "", err
 	}
-	renamed := d.topDirs()
+	renamed := d.largestTopDirs()
 	for _, dir := range renamed {
 		if err := d.files.Move(ctx, dir, dir+".renamed"); err != nil {
 			return "", err
@@ -60,10 +61,10 @@ func (d *demo) damage(ctx context.Context) (string, error) {
 		len(overwritten), len(deleted), len(added), strings.Join(renamed, ", ")), nil
 }
 
-// overwrite puts other content into files.
-func (d *demo) overwrite(ctx context.Context, names []string) error {
+// overwriteFiles replaces the content of the named files and updates d.current.
+func (d *demo) overwriteFiles(ctx context.Context, names []string) error {
 	var mu sync.Mutex
-	return each(ctx, names, d.parallel, func(ctx context.Context, name string) error {
+	return forEachParallel(ctx, names, d.parallel, func(ctx context.Context, name string) error {
 		content := bytes.Repeat([]byte("damaged: "+name+"\n"), 100)
 		if err := d.files.Put(ctx, name, bytes.NewReader(content), int64(len(content))); err != nil {
 			return err
@@ -75,8 +76,8 @@ func (d *demo) overwrite(ctx context.Context, names []string) error {
 	})
 }
 
-// topDirs are a few directories at the top of the tree that hold most files.
-func (d *demo) topDirs() []string {
+// largestTopDirs returns the few top-level directories that contain the most files.
+func (d *demo) largestTopDirs() []string {
 	files := map[string]int{}
 	for _, name := range d.source.files {
 		if top, _, nested := strings.Cut(name, "/"); nested {

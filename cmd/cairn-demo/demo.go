@@ -16,35 +16,36 @@ import (
 	"github.com/cairn-storage/cairn/chaos/local"
 )
 
-// The one share of the demonstration, its snapshot and its user.
+// Names of the demonstration's main share, its snapshot and its user.
 const (
 	shareName    = "sources"
 	snapshotName = "before"
 	userName     = "alice"
 )
 
-// timeout bounds the whole demonstration. Even a heavily loaded machine reaches it only if something hangs.
+// timeout bounds the whole demonstration. Even a heavily loaded machine reaches it only if
+// something hangs.
 const timeout = 15 * time.Minute
 
-// demo is one run.
+// demo holds the state of one run of the demonstration.
 type demo struct {
 	options
 	stage
-	dir   string
-	began time.Time
+	dir       string
+	startedAt time.Time
 
-	source   tree
-	files    *dav.Client // the share, as alice
-	original manifest    // what was uploaded
-	current  manifest    // what the share must hold now
-	bytes    int64       // uploaded
-	failover local.Failover
-	beside   *takeover // goes on beside other steps
-	restic   bool      // there are backups
-	skipped  []int     // numbers of the steps that did not run
+	source    tree
+	files     *dav.Client // WebDAV client of the share, logged in as alice
+	original  manifest    // checksums of the uploaded files
+	current   manifest    // checksums that the share must have at this point
+	bytes     int64       // total bytes uploaded
+	failover  local.Failover
+	takeover  *takeover // failover scenario that runs concurrently with other steps
+	hasRestic bool      // restic is installed, so backups are possible
+	skipped   []int     // numbers of the steps that did not run
 }
 
-// step is one thing that is shown. done says in a line what was found.
+// step is one step of the demonstration. run returns a short summary of its result.
 type step struct {
 	title string
 	run   func(ctx context.Context) (done string, err error)
@@ -55,21 +56,21 @@ var errSkipped = errors.New("skipped")
 
 func (d *demo) steps() []step {
 	return []step{
-		{"three servers become a cluster: init, two join tokens, two joins", d.form},
-		{"a share, and a user who may write it", d.makeShare},
-		{"upload every file over WebDAV, TLS verified against the cluster's CA", d.upload},
-		{"cut a snapshot", d.snapshot},
-		{"damage the files: overwrite, delete, add, rename directories", d.damage},
+		{"form a cluster of three servers: init, two join tokens, two joins", d.formCluster},
+		{"create a share, and a user with write access", d.createShare},
+		{"upload every file over WebDAV, TLS verified against the cluster's CA", d.uploadSource},
+		{"take a snapshot", d.takeSnapshot},
+		{"damage the files: overwrite, delete, add, rename directories", d.damageFiles},
 		{"kill -9 the Raft leader while the share is read and written", d.killLeader},
-		{"start the killed server again, and read everything back meanwhile: every acknowledged write is there, nothing else", d.restart},
-		{"revert the share to the snapshot; a replicated share is made and written meanwhile, see step 11", d.revert},
-		{"download every file and compare every byte with what was uploaded", d.readReverted},
-		{"read the snapshot itself, mounted read-only", d.readSnapshot},
-		{"beside that: kill -9 the server of the replicated share; another one takes over, and what is missing is found again", d.tellTakeover},
-		{"two shares on two servers, and a program that writes to both: one snapshot of one point in time, and one share moves to another server", d.group},
-		{"a volume: written over NBD, snapshot, damage, revert, every byte compared", d.volume},
-		{"a share is backed up outside the cluster and deleted; a new one is made of the backup, and every byte compared", d.backUp},
-		{"delete everything: nothing is left in any pool", d.remove},
+		{"start the killed server again, and read everything back meanwhile: every acknowledged write is there, nothing else", d.restartAndVerify},
+		{"revert the share to the snapshot; meanwhile create and write a replicated share, see step 11", d.revertShare},
+		{"download every file and compare every byte with what was uploaded", d.verifyReverted},
+		{"read the snapshot itself, mounted read-only", d.verifySnapshot},
+		{"in parallel: kill -9 the server of the replicated share; a standby takes over, and the lost writes are recovered", d.reportTakeover},
+		{"two shares on two servers, and a program that writes to both: one snapshot of one point in time, and one share moves to another server", d.snapshotGroup},
+		{"a volume: written over NBD, snapshot, damage, revert, every byte compared", d.revertVolume},
+		{"back up a share outside the cluster, delete it, restore it, and compare every byte", d.backUpAndRestore},
+		{"delete everything: nothing is left in any pool", d.deleteEverything},
 	}
 }
 
@@ -77,7 +78,7 @@ func (d *demo) run(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var err error
-	if d.source, err = findTree(ctx, d.options.source); err != nil {
+	if d.source, err = scanTree(ctx, d.options.source); err != nil {
 		return err
 	}
 	if err := d.checkSpace(); err != nil {
@@ -86,8 +87,8 @@ func (d *demo) run(ctx context.Context) error {
 	d.printf("%d files, %s, from %s; working in %s", len(d.source.files), cairn.FormatSize(d.source.bytes), d.source.root, d.dir)
 	defer func() {
 		cancel()
-		if d.beside != nil {
-			<-d.beside.done
+		if d.takeover != nil {
+			<-d.takeover.done
 		}
 	}()
 	return d.runSteps(ctx, d.steps())
@@ -96,7 +97,7 @@ func (d *demo) run(ctx context.Context) error {
 func (d *demo) runSteps(ctx context.Context, steps []step) error {
 	for i, step := range steps {
 		d.printf("\n[%2d/%d] %s", i+1, len(steps), step.title)
-		began := time.Now()
+		start := time.Now()
 		done, err := step.run(ctx)
 		if errors.Is(err, errSkipped) {
 			d.printf("        %v", err)
@@ -109,17 +110,17 @@ func (d *demo) runSteps(ctx context.Context, steps []step) error {
 		for line := range strings.SplitSeq(done, "\n") {
 			d.printf("        %s", line)
 		}
-		d.printf("        ok, %s", round(time.Since(began)))
+		d.printf("        ok, %s", roundDuration(time.Since(start)))
 	}
 	if len(d.skipped) > 0 {
-		d.printf("\n%d of %d steps skipped; the others passed, in %s", len(d.skipped), len(steps), round(time.Since(d.began)))
+		d.printf("\n%d of %d steps skipped; the others passed, in %s", len(d.skipped), len(steps), roundDuration(time.Since(d.startedAt)))
 		return nil
 	}
-	d.printf("\neverything was as it should be, in %s", round(time.Since(d.began)))
+	d.printf("\neverything was as it should be, in %s", roundDuration(time.Since(d.startedAt)))
 	return nil
 }
 
-// result is the last line.
+// result returns the summary that is printed as the final JSON line.
 func (d *demo) result() any {
 	return struct {
 		Demo       string `json:"demo"`
@@ -132,27 +133,29 @@ func (d *demo) result() any {
 		Skipped    []int  `json:"skipped_steps,omitempty"`
 	}{
 		"ok", len(d.original), d.bytes, d.failover.Took.Milliseconds(),
-		d.beside.took.Milliseconds(), len(d.beside.lost.records), d.beside.window.Milliseconds(), d.skipped,
+		d.takeover.took.Milliseconds(), len(d.takeover.lost.records), d.takeover.window.Milliseconds(), d.skipped,
 	}
 }
 
-// copies is how often the data is on the disk at once, at most: the share, its snapshot, and a revert that is being prepared.
-const copies = 3
+// maxDataCopies is how many copies of the data can be on disk at the same time: the share, its
+// snapshot, and a revert in progress.
+const maxDataCopies = 3
 
-// checkSpace refuses to begin what a full disk would end.
+// checkSpace returns an error if the disk has too little free space for the demonstration.
 func (d *demo) checkSpace() error {
 	var stat unix.Statfs_t
 	if err := unix.Statfs(d.dir, &stat); err != nil {
 		return fmt.Errorf("working directory: %w", err)
 	}
-	free, wanted := int64(stat.Bavail)*stat.Bsize, copies*d.source.bytes+1<<30
+	free, wanted := int64(stat.Bavail)*stat.Bsize, maxDataCopies*d.source.bytes+1<<30
 	if free < wanted {
 		return fmt.Errorf("working directory %s: %s are free and %s are needed; choose another with --dir", d.dir, cairn.FormatSize(free), cairn.FormatSize(wanted))
 	}
 	return nil
 }
 
-// cleanUp ends the servers and removes everything. With --keep it waits for Ctrl-C first, and leaves the files.
+// cleanUp stops the servers and removes all files. With --keep it waits for Ctrl-C first, and
+// leaves the files.
 func (d *demo) cleanUp(ctx context.Context) error {
 	if d.files != nil {
 		d.files.Close()
@@ -175,15 +178,15 @@ func (d *demo) cleanUp(ctx context.Context) error {
 	return nil
 }
 
-func round(t time.Duration) time.Duration {
+func roundDuration(t time.Duration) time.Duration {
 	if t < time.Second {
 		return t.Round(time.Millisecond)
 	}
 	return t.Round(10 * time.Millisecond)
 }
 
-// relative shows a path in the working directory without that.
-func (d *demo) relative(path string) string {
+// relativePath returns a path relative to the working directory.
+func (d *demo) relativePath(path string) string {
 	if rest, err := filepath.Rel(d.dir, path); err == nil {
 		return rest
 	}

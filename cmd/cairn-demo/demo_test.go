@@ -7,12 +7,12 @@ import (
 	"testing"
 )
 
-// TestSkippedStep: a step that did not run is not reported as ok, and later steps still run.
+// TestSkippedStep checks that a skipped step is not reported as ok, and that later steps still run.
 func TestSkippedStep(t *testing.T) {
 	var out strings.Builder
 	d := &demo{stage: stage{out: &out}}
 	err := d.runSteps(t.Context(), []step{
-		{"without restic", d.backUp},
+		{"without restic", d.backUpAndRestore},
 		{"next", func(context.Context) (string, error) { return "done", nil }},
 	})
 	if err != nil || !slices.Equal(d.skipped, []int{1}) {

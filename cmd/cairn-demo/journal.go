@@ -12,29 +12,29 @@ import (
 	"github.com/cairn-storage/cairn/chaos/local"
 )
 
-// journal appends numbered records to a share, one after another and always by the same URL, and remembers when each was
-// acknowledged. A record that is not acknowledged is written again.
+// journal writes numbered records to a share in sequence, always through the same URL, and records
+// when each was acknowledged. It retries a record until it is acknowledged.
 type journal struct {
 	files *dav.Client
 
-	mu    sync.Mutex
-	acks  []time.Time   // of record 0, 1, …
-	moved chan struct{} // closed at the next acknowledgement
+	mu      sync.Mutex
+	acks    []time.Time   // acknowledgement times, indexed by record number
+	nextAck chan struct{} // closed at the next acknowledgement
 
 	stop context.CancelFunc
 	done chan struct{}
 }
 
-// startJournal writes until end.
+// startJournal starts a writer that runs until stopAndWait is called.
 func startJournal(ctx context.Context, files *dav.Client) *journal {
 	ctx, stop := context.WithCancel(ctx)
-	j := &journal{files: files, moved: make(chan struct{}), stop: stop, done: make(chan struct{})}
+	j := &journal{files: files, nextAck: make(chan struct{}), stop: stop, done: make(chan struct{})}
 	go j.run(ctx)
 	return j
 }
 
-// end stops the writer and returns what was acknowledged.
-func (j *journal) end() []time.Time {
+// stopAndWait stops the writer and returns the acknowledgement times.
+func (j *journal) stopAndWait() []time.Time {
 	j.stop()
 	<-j.done
 	return j.acks
@@ -52,25 +52,26 @@ func (j *journal) run(ctx context.Context) {
 			local.Pause(ctx, 10*time.Millisecond)
 			continue
 		}
-		j.acknowledged()
+		j.recordAck()
 		n++
 	}
 }
 
-func (j *journal) acknowledged() {
+func (j *journal) recordAck() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.acks = append(j.acks, time.Now())
-	close(j.moved)
-	j.moved = make(chan struct{})
+	close(j.nextAck)
+	j.nextAck = make(chan struct{})
 }
 
-// await waits until so many records were acknowledged after a moment, and returns when the first of them was.
-func (j *journal) await(ctx context.Context, count int, after time.Time) (first time.Time, err error) {
+// waitForAcks waits until count records have been acknowledged after the given time, and returns
+// the time of the first.
+func (j *journal) waitForAcks(ctx context.Context, count int, after time.Time) (first time.Time, err error) {
 	for {
 		j.mu.Lock()
 		began := sort.Search(len(j.acks), func(i int) bool { return j.acks[i].After(after) })
-		found, moved := j.acks[began:], j.moved
+		found, moved := j.acks[began:], j.nextAck
 		j.mu.Unlock()
 		if len(found) >= count {
 			return found[0], nil
@@ -83,15 +84,17 @@ func (j *journal) await(ctx context.Context, count int, after time.Time) (first 
 	}
 }
 
-// loss is what a failover has left behind.
+// loss describes the records that a failover lost.
 type loss struct {
-	records  []int     // that were acknowledged before it and are not there any more
-	earliest time.Time // when the first of them was acknowledged
+	records  []int     // numbers of the acknowledged records that are missing
+	earliest time.Time // acknowledgement time of the first missing record
 }
 
-// compareRecords says which records did not survive. What was acknowledged after fenced, before which nobody can have taken over,
-// must be there. What is missing must be the end of what was acknowledged before, and nothing of it from before oldest, until
-// when the new server is said to have had everything.
+// compareRecords returns the records that a failover lost, or an error if the loss violates the
+// guarantees. fenced is the earliest time at which a standby can have taken over; every record
+// acknowledged from then on must exist. The missing records must be a suffix of those acknowledged
+// before fenced. None may be older than oldest, up to which the failover reported the standby as
+// complete.
 func compareRecords(acks []time.Time, fenced, oldest time.Time, survived func(n int) bool) (loss, error) {
 	var l loss
 	for n, at := range acks {
@@ -102,7 +105,7 @@ func compareRecords(acks []time.Time, fenced, oldest time.Time, survived func(n 
 		case !at.Before(fenced):
 			return l, fmt.Errorf("mismatch: record %d is missing, and was acknowledged after the failover", n)
 		case at.Before(oldest):
-			return l, fmt.Errorf("mismatch: record %d is missing, and was acknowledged %s before the shown window", n, round(oldest.Sub(at)))
+			return l, fmt.Errorf("mismatch: record %d is missing, and was acknowledged %s before the shown window", n, roundDuration(oldest.Sub(at)))
 		default:
 			if len(l.records) == 0 {
 				l.earliest = at

@@ -7,10 +7,12 @@ import (
 	"time"
 )
 
-// TestCompareRecords: every loss that the failover did not announce must be seen.
+// TestCompareRecords checks that any loss outside the window that the failover reported is
+// detected.
 func TestCompareRecords(t *testing.T) {
 	second := func(n int) time.Time { return time.Unix(int64(n), 0) }
-	acks := []time.Time{second(0), second(1), second(2), second(5), second(6)} // the last two after the failover
+	// The last two records were acknowledged after the failover.
+	acks := []time.Time{second(0), second(1), second(2), second(5), second(6)}
 	cases := map[string]struct {
 		oldest time.Time
 		gone   []int

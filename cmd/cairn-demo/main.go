@@ -1,10 +1,13 @@
-// Command cairn-demo shows Cairn at work with real servers and real files, and checks every byte: three servers form a
-// cluster, a source tree goes into a share, a snapshot is cut, files are damaged, the Raft leader is killed with -9 while the
-// share is in use, and the share is reverted. Beside that a replicated share loses the server of its active replica, another
-// one takes over, and what was acknowledged is compared with what is there. It needs no root and no network beyond loopback.
+// Command cairn-demo demonstrates Cairn with real servers and real files, and verifies every byte.
+// It forms a cluster of three servers, uploads a source tree to a share, takes a snapshot, damages
+// files, kills the Raft leader with SIGKILL while the share is in use, and reverts the share. In
+// parallel, it kills the server of a replicated share's active replica, waits for the failover, and
+// compares the acknowledged writes with the surviving data. It needs no root and no network beyond
+// loopback.
 //
-// It does what an operator and a user would do: the cluster is made and ruled with the cairn command, files go over WebDAV.
-// It ends with one line of JSON, and with another exit code than 0 at the first thing that is not as it should be.
+// Like an operator and a user, it manages the cluster with the cairn command and transfers files
+// over WebDAV. On success it prints one final line of JSON. It exits with a nonzero code at the
+// first failed check.
 package main
 
 import (
@@ -44,7 +47,7 @@ func main() {
 }
 
 func run(ctx context.Context, args []string, out io.Writer) error {
-	opts, err := parse(args)
+	opts, err := parseFlags(args)
 	if err != nil {
 		return err
 	}
@@ -52,7 +55,7 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	if err != nil {
 		return fmt.Errorf("working directory: %w", err)
 	}
-	d := &demo{options: opts, stage: stage{out: out}, dir: dir, began: time.Now()}
+	d := &demo{options: opts, stage: stage{out: out}, dir: dir, startedAt: time.Now()}
 	if err := errors.Join(d.run(ctx), d.cleanUp(ctx)); err != nil {
 		return err
 	}
@@ -64,7 +67,7 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	return err
 }
 
-func parse(args []string) (options, error) {
+func parseFlags(args []string) (options, error) {
 	var opts options
 	self, err := os.Executable()
 	if err != nil {
@@ -73,7 +76,7 @@ func parse(args []string) (options, error) {
 	flags := flag.NewFlagSet("cairn-demo", flag.ContinueOnError)
 	flags.StringVar(&opts.binary, "cairn", filepath.Join(filepath.Dir(self), "cairn"), "the cairn binary")
 	flags.StringVar(&opts.source, "source", "", "tree of files to use (default: the source of the Go distribution)")
-	flags.StringVar(&opts.dir, "dir", os.TempDir(), "where to make the working directory")
+	flags.StringVar(&opts.dir, "dir", os.TempDir(), "parent of the working directory")
 	flags.IntVar(&opts.parallel, "parallel", 16, "connections to the share")
 	flags.BoolVar(&opts.keep, "keep", false, "keep servers and files at the end, until Ctrl-C")
 	if err := flags.Parse(args); err != nil {

@@ -13,7 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/chaos/local"
 )
 
-// stage is the cluster, and where is told what is done with it.
+// stage holds the demonstration's cluster and the writer for its output.
 type stage struct {
 	out     io.Writer
 	cluster *local.Cluster
@@ -21,20 +21,21 @@ type stage struct {
 
 func (s stage) printf(format string, args ...any) { fmt.Fprintf(s.out, format+"\n", args...) }
 
-// cairn runs the command line, shows what it runs, and reads its JSON into answer, if that is not nil.
-func (s stage) cairn(ctx context.Context, answer proto.Message, args ...string) error {
+// runCLI prints and runs a cairn command. If response is not nil, it decodes the JSON output into
+// response.
+func (s stage) runCLI(ctx context.Context, response proto.Message, args ...string) error {
 	s.printf("      $ cairn %s", strings.Join(args, " "))
 	out, err := s.cluster.Run(ctx, append(args, "-o", "json")...)
-	if err != nil || answer == nil {
+	if err != nil || response == nil {
 		return err
 	}
-	if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(out, answer); err != nil {
+	if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(out, response); err != nil {
 		return fmt.Errorf("cairn %s: answer: %w", strings.Join(args, " "), err)
 	}
 	return nil
 }
 
-// dial makes a client of a share or snapshot.
+// dial creates a WebDAV client for a share or snapshot.
 func (s stage) dial(url, password string, connections int) (*dav.Client, error) {
 	ca, err := s.cluster.CA()
 	if err != nil {

@@ -18,7 +18,7 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func (d *demo) form(ctx context.Context) (string, error) {
+func (d *demo) formCluster(ctx context.Context) (string, error) {
 	var err error
 	d.cluster, err = local.New(local.Config{Dir: d.dir, Executable: d.binary})
 	if err != nil {
@@ -41,18 +41,18 @@ func (d *demo) form(ctx context.Context) (string, error) {
 	return strings.Join(pids, ", ") + "\n" + leader.Name + " leads", nil
 }
 
-func (d *demo) makeShare(ctx context.Context) (string, error) {
+func (d *demo) createShare(ctx context.Context) (string, error) {
 	const gib = int64(1) << 30
-	size := (2*d.source.bytes/gib + 1) * gib // what the damage adds has to fit, too
+	size := (2*d.source.bytes/gib + 1) * gib // Leave space for the files that damageFiles adds.
 	var share cairnv1.Share
-	if err := d.cairn(ctx, &share, "share", "create", shareName, "--size", cairn.FormatSize(size)); err != nil {
+	if err := d.runCLI(ctx, &share, "share", "create", shareName, "--size", cairn.FormatSize(size)); err != nil {
 		return "", err
 	}
 	var access cairnv1.AllowAccessResponse
-	if err := d.cairn(ctx, &access, "access", "allow", shareName, "user", userName, "rw"); err != nil {
+	if err := d.runCLI(ctx, &access, "access", "allow", shareName, "user", userName, "rw"); err != nil {
 		return "", err
 	}
-	url, err := location(share.GetLocations())
+	url, err := preferredURL(share.GetLocations())
 	if err != nil {
 		return "", err
 	}
@@ -65,22 +65,22 @@ func (d *demo) makeShare(ctx context.Context) (string, error) {
 	}
 	defer stranger.Close()
 	if _, err := stranger.List(ctx); dav.StatusOf(err) != http.StatusUnauthorized {
-		return "", fmt.Errorf("a wrong password was not refused: %w", orNil(err))
+		return "", fmt.Errorf("a wrong password was not refused: %w", errOrSuccessNote(err))
 	}
 	return fmt.Sprintf("%s on %s; a password of %d characters was shown once, a wrong one is refused",
-		cairn.FormatSize(share.GetSize()), place(&share), len(access.GetPassword().GetPassword())), nil
+		cairn.FormatSize(share.GetSize()), firstReplicaPool(&share), len(access.GetPassword().GetPassword())), nil
 }
 
-// orNil makes something printable of an error that should have been there.
-func orNil(err error) error {
+// errOrSuccessNote returns err, or an error stating that the request succeeded if err is nil.
+func errOrSuccessNote(err error) error {
 	if err == nil {
 		return errors.New("the request succeeded")
 	}
 	return err
 }
 
-// location is where clients are to go first.
-func location(all []*cairnv1.ExportLocation) (string, error) {
+// preferredURL returns the URL of the preferred export location.
+func preferredURL(all []*cairnv1.ExportLocation) (string, error) {
 	for _, l := range all {
 		if l.GetPreferred() {
 			return l.GetUrl(), nil
@@ -89,7 +89,7 @@ func location(all []*cairnv1.ExportLocation) (string, error) {
 	return "", errors.New("it has no location where clients could reach it")
 }
 
-func place(share *cairnv1.Share) string {
+func firstReplicaPool(share *cairnv1.Share) string {
 	if len(share.GetReplicas()) == 0 {
 		return "no node"
 	}
@@ -97,10 +97,10 @@ func place(share *cairnv1.Share) string {
 	return replica.GetNode() + "/" + replica.GetPool()
 }
 
-// host is the server that serves the share.
-func (d *demo) host(ctx context.Context) (*local.Server, error) {
+// findShareServer returns the server that hosts the main share.
+func (d *demo) findShareServer(ctx context.Context) (*local.Server, error) {
 	var share cairnv1.Share
-	if err := d.cairn(ctx, &share, "share", "show", shareName); err != nil {
+	if err := d.runCLI(ctx, &share, "share", "show", shareName); err != nil {
 		return nil, err
 	}
 	if len(share.GetReplicas()) != 1 {
@@ -109,29 +109,30 @@ func (d *demo) host(ctx context.Context) (*local.Server, error) {
 	return d.cluster.Server(share.GetReplicas()[0].GetNode()), nil
 }
 
-func (d *demo) upload(ctx context.Context) (string, error) {
-	began := time.Now()
+func (d *demo) uploadSource(ctx context.Context) (string, error) {
+	start := time.Now()
 	var err error
-	if d.original, d.bytes, err = upload(ctx, d.files, d.source, d.parallel); err != nil {
+	if d.original, d.bytes, err = uploadTree(ctx, d.files, d.source, d.parallel); err != nil {
 		return "", err
 	}
-	took := time.Since(began)
+	took := time.Since(start)
 	d.current = manifest{}
 	for name, sum := range d.original {
 		d.current[name] = sum
 	}
 	return fmt.Sprintf("%d files, %s, in %s (%.0f files/s), each on disk before it was acknowledged\nsha256 of all: %s",
-		len(d.original), cairn.FormatSize(d.bytes), round(took), float64(len(d.original))/took.Seconds(), d.original.digest()), nil
+		len(d.original), cairn.FormatSize(d.bytes), roundDuration(took), float64(len(d.original))/took.Seconds(), d.original.digest()), nil
 }
 
-// held is what a server logs when it has held writers to cut a snapshot.
-var held = regexp.MustCompile(`writers were held.* frozen=(\S+)`)
+// quiescePattern matches the log line in which a server reports how long it quiesced writes for a
+// snapshot.
+var quiescePattern = regexp.MustCompile(`writers were held.* frozen=(\S+)`)
 
-func (d *demo) snapshot(ctx context.Context) (string, error) {
-	if err := d.cairn(ctx, nil, "snapshot", "create", shareName, snapshotName); err != nil {
+func (d *demo) takeSnapshot(ctx context.Context) (string, error) {
+	if err := d.runCLI(ctx, nil, "snapshot", "create", shareName, snapshotName); err != nil {
 		return "", err
 	}
-	host, err := d.host(ctx)
+	host, err := d.findShareServer(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -139,15 +140,15 @@ func (d *demo) snapshot(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("log of %s: %w", host.Name, err)
 	}
-	found := held.FindSubmatch(log)
+	found := quiescePattern.FindSubmatch(log)
 	if found == nil {
 		return "", fmt.Errorf("log of %s: does not say how long writers were held", host.Name)
 	}
-	return fmt.Sprintf("writers were held for %s, readers never (from %s)", found[1], d.relative(host.Log)), nil
+	return fmt.Sprintf("writers were held for %s, readers never (from %s)", found[1], d.relativePath(host.Log)), nil
 }
 
-func (d *demo) readDamaged(ctx context.Context) (string, error) {
-	got, _, bytes, err := download(ctx, d.files, d.parallel)
+func (d *demo) verifyDamaged(ctx context.Context) (string, error) {
+	got, _, bytes, err := downloadTree(ctx, d.files, d.parallel)
 	if err != nil {
 		return "", err
 	}
@@ -161,15 +162,16 @@ func (d *demo) readDamaged(ctx context.Context) (string, error) {
 		len(got), cairn.FormatSize(bytes), got.digest(), d.original.digest(), d.original.compare(got)), nil
 }
 
-// revert begins the story of the other share, which may kill its server when this one is served again.
-func (d *demo) revert(ctx context.Context) (string, error) {
-	host, err := d.host(ctx)
+// revertShare reverts the main share. It also starts the failover scenario, which may kill a server
+// only after the main share is served again.
+func (d *demo) revertShare(ctx context.Context) (string, error) {
+	host, err := d.findShareServer(ctx)
 	if err != nil {
 		return "", err
 	}
 	ready := make(chan struct{})
-	d.beside = startTakeover(ctx, d.cluster, host, ready)
-	if err := d.cairn(ctx, nil, "share", "revert", shareName, snapshotName, "--yes"); err != nil {
+	d.takeover = startTakeover(ctx, d.cluster, host, ready)
+	if err := d.runCLI(ctx, nil, "share", "revert", shareName, snapshotName, "--yes"); err != nil {
 		return "", err
 	}
 	if err := d.cluster.AwaitServed(ctx, shareName); err != nil {
@@ -179,11 +181,14 @@ func (d *demo) revert(ctx context.Context) (string, error) {
 	return "the share is served again", nil
 }
 
-func (d *demo) readReverted(ctx context.Context) (string, error) { return d.readOriginal(ctx, d.files) }
+func (d *demo) verifyReverted(ctx context.Context) (string, error) {
+	return d.verifyOriginal(ctx, d.files)
+}
 
-// readOriginal reads everything and demands what was uploaded: the same names, directories and bytes, no more and no less.
-func (d *demo) readOriginal(ctx context.Context, files *dav.Client) (string, error) {
-	got, dirs, bytes, err := download(ctx, files, d.parallel)
+// verifyOriginal downloads all files and checks that names, directories and contents match the
+// upload exactly.
+func (d *demo) verifyOriginal(ctx context.Context, files *dav.Client) (string, error) {
+	got, dirs, bytes, err := downloadTree(ctx, files, d.parallel)
 	if err != nil {
 		return "", err
 	}
@@ -202,16 +207,16 @@ func (d *demo) readOriginal(ctx context.Context, files *dav.Client) (string, err
 	return fmt.Sprintf("%d files, %d directories, %s, all the same\nsha256 of all: %s", len(got), len(dirs), cairn.FormatSize(bytes), got.digest()), nil
 }
 
-func (d *demo) readSnapshot(ctx context.Context) (string, error) {
+func (d *demo) verifySnapshot(ctx context.Context) (string, error) {
 	var access cairnv1.AllowAccessResponse
-	if err := d.cairn(ctx, &access, "snapshot", "allow", shareName, snapshotName, "user", userName); err != nil {
+	if err := d.runCLI(ctx, &access, "snapshot", "allow", shareName, snapshotName, "user", userName); err != nil {
 		return "", err
 	}
 	var snapshot cairnv1.Snapshot
-	if err := d.cairn(ctx, &snapshot, "snapshot", "show", shareName, snapshotName); err != nil {
+	if err := d.runCLI(ctx, &snapshot, "snapshot", "show", shareName, snapshotName); err != nil {
 		return "", err
 	}
-	url, err := location(snapshot.GetLocations())
+	url, err := preferredURL(snapshot.GetLocations())
 	if err != nil {
 		return "", err
 	}
@@ -221,14 +226,14 @@ func (d *demo) readSnapshot(ctx context.Context) (string, error) {
 	}
 	defer files.Close()
 	if err := files.Put(ctx, "new", strings.NewReader("x"), 1); dav.StatusOf(err) != http.StatusForbidden {
-		return "", fmt.Errorf("a write into a snapshot was not refused: %w", orNil(err))
+		return "", fmt.Errorf("a write into a snapshot was not refused: %w", errOrSuccessNote(err))
 	}
-	done, err := d.readOriginal(ctx, files)
+	done, err := d.verifyOriginal(ctx, files)
 	return done + "\na write is refused", err
 }
 
-// restart has the killed server catch up while everything is read.
-func (d *demo) restart(ctx context.Context) (string, error) {
+// restartAndVerify restarts the killed server, and verifies all files while that server catches up.
+func (d *demo) restartAndVerify(ctx context.Context) (string, error) {
 	if err := d.failover.Old.Start(); err != nil {
 		return "", err
 	}
@@ -242,7 +247,7 @@ func (d *demo) restart(ctx context.Context) (string, error) {
 		return err
 	})
 	group.Go(func() (err error) {
-		read, err = d.readDamaged(both)
+		read, err = d.verifyDamaged(both)
 		return err
 	})
 	if err := group.Wait(); err != nil {
@@ -251,25 +256,25 @@ func (d *demo) restart(ctx context.Context) (string, error) {
 	return fmt.Sprintf("%s\nall three have digest %s at entry %d", read, state.Digest, state.Index), nil
 }
 
-func (d *demo) tellTakeover(context.Context) (string, error) {
-	done, err := d.beside.join()
+func (d *demo) reportTakeover(context.Context) (string, error) {
+	done, err := d.takeover.wait()
 	if done != "" {
 		d.printf("%s", "      "+done)
 	}
-	return "the share is as its clients were told", err
+	return "the share's content matches what was acknowledged and reported", err
 }
 
-func (d *demo) remove(ctx context.Context) (string, error) {
+func (d *demo) deleteEverything(ctx context.Context) (string, error) {
 	for _, command := range [][]string{
 		{"snapshot", "delete", shareName, snapshotName},
 		{"share", "delete", shareName, "--yes"},
 	} {
-		if err := d.cairn(ctx, nil, command...); err != nil {
+		if err := d.runCLI(ctx, nil, command...); err != nil {
 			return "", err
 		}
 	}
-	d.beside.out = d.out // it is over, and speaks for itself from here on
-	if err := d.beside.remove(ctx); err != nil {
+	d.takeover.out = d.out // The scenario has finished, so it can print directly instead of buffering.
+	if err := d.takeover.deleteShare(ctx); err != nil {
 		return "", err
 	}
 	if err := d.cluster.AwaitEmptyPools(ctx); err != nil {

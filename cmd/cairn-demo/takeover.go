@@ -16,50 +16,54 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// The replicated share, and its type. Standbys follow every second, so that the demonstration does not take longer.
+// The replicated share and its type. Standbys sync every second to keep the demonstration short.
 const (
-	copiedShare = "journal"
-	copiedType  = "copied"
-	copiedSpecs = "replication_type=dr failover=auto snapshot_support=true mount_snapshot_support=true cairn:replication_interval=1s"
+	replicatedShare = "journal"
+	replicatedType  = "copied"
+	replicatedSpecs = "replication_type=dr failover=auto snapshot_support=true mount_snapshot_support=true cairn:replication_interval=1s"
 )
 
 const (
-	// recordsBefore and recordsAfter are how many records have to be acknowledged before the kill, and after it.
+	// recordsBefore and recordsAfter are how many records have to be acknowledged before the kill,
+	// and after it.
 	recordsBefore = 100
 	recordsAfter  = 50
-	// nobodyElse is for how long after a kill certainly nobody else can have taken over: the lease is longer.
-	nobodyElse = time.Second
-	// leastLag is how far the standby is behind at the kill: the demonstration chooses a bad moment.
-	leastLag = 300 * time.Millisecond
-	// takeoverTimeout is when a share that nobody takes over counts as broken.
+	// minTakeoverDelay is the time after a kill during which no standby can have taken over,
+	// because the lease lasts longer.
+	minTakeoverDelay = time.Second
+	// minLag is the standby's minimum lag at the kill. The demonstration deliberately picks a
+	// moment at which writes will be lost.
+	minLag = 300 * time.Millisecond
+	// takeoverTimeout is how long to wait for a failover before the scenario fails.
 	takeoverTimeout = 45 * time.Second
 )
 
-// takeover is a share with two replicas, from its creation until what its active one's server took with it is found again.
+// takeover is the failover scenario. It creates a share with two replicas, kills the server of the
+// active one, and later recovers the lost writes from that server.
 type takeover struct {
 	stage
-	told  bytes.Buffer    // what is shown when it is over
-	keep  *local.Server   // must stay: it serves the other share
-	ready <-chan struct{} // closed when a server may be killed
+	output   bytes.Buffer    // buffered output, printed when the scenario has finished
+	survivor *local.Server   // server of the main share, which must not be killed
+	ready    <-chan struct{} // closed when a server may be killed
 
 	password string
 	victim   *local.Server
 	killed   time.Time
 	acks     []time.Time
 
-	took     time.Duration // from the kill to the first record that was acknowledged elsewhere
-	window   time.Duration // of writes that stay behind, as the failover showed it
+	took     time.Duration // time from the kill to the first record that the new active replica acknowledged
+	window   time.Duration // window of possibly lost writes, as the failover event reported it
 	lost     loss
-	diverged string // snapshot
+	diverged string // name of the diverged snapshot
 
 	err  error
 	done chan struct{}
 }
 
-// startTakeover goes on beside other steps; what it shows comes with join.
-func startTakeover(ctx context.Context, cluster *local.Cluster, keep *local.Server, ready <-chan struct{}) *takeover {
-	t := &takeover{keep: keep, ready: ready, done: make(chan struct{})}
-	t.stage = stage{&t.told, cluster}
+// startTakeover runs the failover scenario in the background. wait returns its output.
+func startTakeover(ctx context.Context, cluster *local.Cluster, survivor *local.Server, ready <-chan struct{}) *takeover {
+	t := &takeover{survivor: survivor, ready: ready, done: make(chan struct{})}
+	t.stage = stage{&t.output, cluster}
 	go func() {
 		defer close(t.done)
 		t.err = t.run(ctx)
@@ -67,14 +71,14 @@ func startTakeover(ctx context.Context, cluster *local.Cluster, keep *local.Serv
 	return t
 }
 
-// join waits for the end and returns what there is to show.
-func (t *takeover) join() (string, error) {
+// wait waits for the scenario to finish and returns its output.
+func (t *takeover) wait() (string, error) {
 	<-t.done
-	return strings.TrimSpace(t.told.String()), t.err
+	return strings.TrimSpace(t.output.String()), t.err
 }
 
 func (t *takeover) run(ctx context.Context) error {
-	for _, part := range []func(context.Context) error{t.create, t.choose, t.kill, t.check, t.comeBack, t.readBack} {
+	for _, part := range []func(context.Context) error{t.createShare, t.chooseVictim, t.killActiveServer, t.checkLoss, t.restartVictim, t.verifyDivergedSnapshot} {
 		if err := part(ctx); err != nil {
 			return err
 		}
@@ -82,36 +86,37 @@ func (t *takeover) run(ctx context.Context) error {
 	return nil
 }
 
-func (t *takeover) create(ctx context.Context) error {
-	newType := []string{"type", "create", copiedType}
-	for spec := range strings.FieldsSeq(copiedSpecs) {
+func (t *takeover) createShare(ctx context.Context) error {
+	newType := []string{"type", "create", replicatedType}
+	for spec := range strings.FieldsSeq(replicatedSpecs) {
 		newType = append(newType, "--spec", spec)
 	}
-	if err := t.cairn(ctx, nil, newType...); err != nil {
+	if err := t.runCLI(ctx, nil, newType...); err != nil {
 		return err
 	}
-	if err := t.cairn(ctx, nil, "share", "create", copiedShare, "--size", "1GiB", "--type", copiedType, "--replicas", "2"); err != nil {
+	if err := t.runCLI(ctx, nil, "share", "create", replicatedShare, "--size", "1GiB", "--type", replicatedType, "--replicas", "2"); err != nil {
 		return err
 	}
 	var access cairnv1.AllowAccessResponse
-	if err := t.cairn(ctx, &access, "access", "allow", copiedShare, "user", userName, "rw"); err != nil {
+	if err := t.runCLI(ctx, &access, "access", "allow", replicatedShare, "user", userName, "rw"); err != nil {
 		return err
 	}
 	t.password = access.GetPassword().GetPassword()
 	return t.awaitSync(ctx)
 }
 
-// choose picks the server to kill: that of the active replica. It must neither serve the other share nor lead; that part was shown.
-func (t *takeover) choose(ctx context.Context) error {
-	share, err := t.show(ctx)
+// chooseVictim selects the server of the active replica to be killed. It first makes sure that this
+// server neither hosts the main share nor is the Raft leader, whose failure an earlier step covers.
+func (t *takeover) chooseVictim(ctx context.Context) error {
+	share, err := t.getShare(ctx)
 	if err != nil {
 		return err
 	}
-	if share.GetReplicas()[0].GetNode() == t.keep.Name {
-		if err := t.cairn(ctx, nil, "share", "promote", copiedShare); err != nil {
+	if share.GetReplicas()[0].GetNode() == t.survivor.Name {
+		if err := t.runCLI(ctx, nil, "share", "promote", replicatedShare); err != nil {
 			return err
 		}
-		if share, err = t.show(ctx); err != nil {
+		if share, err = t.getShare(ctx); err != nil {
 			return err
 		}
 	}
@@ -120,12 +125,13 @@ func (t *takeover) choose(ctx context.Context) error {
 	if err != nil || leader != t.victim {
 		return err
 	}
-	return t.cairn(ctx, nil, "cluster", "leader", "transfer", t.keep.Name)
+	return t.runCLI(ctx, nil, "cluster", "leader", "transfer", t.survivor.Name)
 }
 
-// kill has records written, kills the server that has the active replica, and waits until they are acknowledged again. The writer
-// knows the URL of another server, and notices nothing but one request that takes longer.
-func (t *takeover) kill(ctx context.Context) error {
+// killActiveServer starts a writer, kills the server of the active replica, and waits until writes
+// are acknowledged again. The writer uses another server's URL, so it notices only one slow
+// request.
+func (t *takeover) killActiveServer(ctx context.Context) error {
 	select {
 	case <-t.ready:
 	case <-ctx.Done():
@@ -133,14 +139,14 @@ func (t *takeover) kill(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, takeoverTimeout)
 	defer cancel()
-	files, err := t.door(ctx)
+	files, err := t.dialViaSurvivor(ctx)
 	if err != nil {
 		return err
 	}
 	defer files.Close()
 	journal := startJournal(ctx, files)
-	defer journal.end()
-	if _, err := journal.await(ctx, recordsBefore, time.Time{}); err != nil {
+	defer journal.stopAndWait()
+	if _, err := journal.waitForAcks(ctx, recordsBefore, time.Time{}); err != nil {
 		return err
 	}
 	if err := t.awaitLag(ctx); err != nil {
@@ -150,24 +156,25 @@ func (t *takeover) kill(ctx context.Context) error {
 	if err := t.victim.Kill(); err != nil {
 		return err
 	}
-	first, err := journal.await(ctx, recordsAfter, t.killed.Add(nobodyElse))
+	first, err := journal.waitForAcks(ctx, recordsAfter, t.killed.Add(minTakeoverDelay))
 	if err != nil {
-		return fmt.Errorf("nobody took over from %s: %w", t.victim.Name, err)
+		return fmt.Errorf("no standby took over from %s: %w", t.victim.Name, err)
 	}
 	t.took = first.Sub(t.killed)
-	t.acks = journal.end()
+	t.acks = journal.stopAndWait()
 	t.printf("        process of %s, which has the active replica, killed; the next record was acknowledged after %s, by the same URL, which is that of %s",
-		t.victim.Name, round(t.took), t.keep.Name)
+		t.victim.Name, roundDuration(t.took), t.survivor.Name)
 	return nil
 }
 
-// check reads what has survived, and demands that the failover has said how much may be missing.
-func (t *takeover) check(ctx context.Context) error {
-	down, err := t.announced(ctx)
+// checkLoss reads the surviving records and checks that the loss is within the window that the
+// failover reported.
+func (t *takeover) checkLoss(ctx context.Context) error {
+	down, err := t.readFailoverEvents(ctx)
 	if err != nil {
 		return err
 	}
-	files, err := t.door(ctx)
+	files, err := t.dialViaSurvivor(ctx)
 	if err != nil {
 		return err
 	}
@@ -176,7 +183,7 @@ func (t *takeover) check(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if t.lost, err = compareRecords(t.acks, t.killed.Add(nobodyElse), down.Add(-t.window), func(n int) bool { return survived[n] }); err != nil {
+	if t.lost, err = compareRecords(t.acks, t.killed.Add(minTakeoverDelay), down.Add(-t.window), func(n int) bool { return survived[n] }); err != nil {
 		return err
 	}
 	t.printf("        the failover says that up to %s of writes stay behind", t.window)
@@ -185,31 +192,32 @@ func (t *takeover) check(ctx context.Context) error {
 		return nil
 	}
 	t.printf("        %d records acknowledged; the %d last ones before the kill are missing, the first of them %s old at the kill: within that window",
-		len(t.acks), len(t.lost.records), round(t.killed.Sub(t.lost.earliest)))
+		len(t.acks), len(t.lost.records), roundDuration(t.killed.Sub(t.lost.earliest)))
 	return nil
 }
 
-// stayBehind is what the event of a failover says about the loss.
-var stayBehind = regexp.MustCompile(`up to (\S+) of writes stay behind`)
+// lossWindowPattern extracts the window of lost writes from the message of a failover event.
+var lossWindowPattern = regexp.MustCompile(`up to (\S+) of writes stay behind`)
 
-// announced finds the window that the failover has shown, and when the victim was declared down, where the window ends.
-func (t *takeover) announced(ctx context.Context) (down time.Time, err error) {
-	api, err := t.api()
+// readFailoverEvents sets t.window from the failover event. It returns the time at which the victim
+// was declared down, which is the end of that window.
+func (t *takeover) readFailoverEvents(ctx context.Context) (down time.Time, err error) {
+	api, err := t.apiClient()
 	if err != nil {
 		return down, err
 	}
-	answer, err := api.Events().ListEvents(ctx, &cairnv1.ListEventsRequest{Project: "*", Since: t.killed.Format(time.RFC3339)})
+	response, err := api.Events().ListEvents(ctx, &cairnv1.ListEventsRequest{Project: "*", Since: t.killed.Format(time.RFC3339)})
 	if err != nil {
 		return down, err
 	}
-	for _, event := range answer.GetEvents() {
+	for _, event := range response.GetEvents() {
 		switch {
 		case event.GetKind() == "node.down" && event.GetResource() == "node/"+t.victim.Name:
 			if down, err = time.Parse(time.RFC3339Nano, event.GetAt()); err != nil {
 				return down, fmt.Errorf("event %d: %w", event.GetSeq(), err)
 			}
 		case event.GetKind() == "share.failover":
-			found := stayBehind.FindStringSubmatch(event.GetMessage())
+			found := lossWindowPattern.FindStringSubmatch(event.GetMessage())
 			if found == nil || down.IsZero() {
 				return down, fmt.Errorf("event %d: does not say what stays behind, or comes before the node was down: %s", event.GetSeq(), event.GetMessage())
 			}
@@ -219,10 +227,10 @@ func (t *takeover) announced(ctx context.Context) (down time.Time, err error) {
 			return down, nil
 		}
 	}
-	return down, errors.New("there is no event that tells of the failover")
+	return down, errors.New("no failover event was found")
 }
 
-// readRecords reads everything in the share. A record that is there with another text is an error.
+// readRecords reads all records in the share. A record with unexpected content is an error.
 func readRecords(ctx context.Context, files *dav.Client) (map[int]bool, error) {
 	list, err := files.List(ctx)
 	if err != nil {
@@ -232,13 +240,13 @@ func readRecords(ctx context.Context, files *dav.Client) (map[int]bool, error) {
 	for name := range list.Files {
 		var n int
 		if _, err := fmt.Sscanf(name, "record-%06d", &n); err != nil || recordName(n) != name {
-			return nil, fmt.Errorf("mismatch: %q is no record", name)
+			return nil, fmt.Errorf("mismatch: %q is not a record", name)
 		}
 		got, _, err := downloadFile(ctx, files, name)
 		if err != nil {
 			return nil, err
 		}
-		if got != sumOf(recordText(n)) {
+		if got != checksumOf(recordText(n)) {
 			return nil, fmt.Errorf("mismatch: %q has another content", name)
 		}
 		records[n] = true
@@ -246,8 +254,9 @@ func readRecords(ctx context.Context, files *dav.Client) (map[int]bool, error) {
 	return records, nil
 }
 
-// comeBack starts the killed server. What only it has is kept before it follows.
-func (t *takeover) comeBack(ctx context.Context) error {
+// restartVictim restarts the killed server, which must preserve the unreplicated writes in a
+// diverged snapshot before it becomes a standby.
+func (t *takeover) restartVictim(ctx context.Context) error {
 	if err := t.victim.Start(); err != nil {
 		return err
 	}
@@ -257,38 +266,39 @@ func (t *takeover) comeBack(ctx context.Context) error {
 	if err := t.awaitSync(ctx); err != nil {
 		return err
 	}
-	t.printf("        %s is back and follows", t.victim.Name)
+	t.printf("        %s is back as a standby", t.victim.Name)
 	if len(t.lost.records) == 0 {
 		return nil
 	}
-	if err := t.cairn(ctx, nil, "replica", "list", copiedShare, "--diverged"); err != nil {
+	if err := t.runCLI(ctx, nil, "replica", "list", replicatedShare, "--diverged"); err != nil {
 		return err
 	}
-	answer, err := t.replicas(ctx)
+	response, err := t.listReplicas(ctx)
 	if err != nil {
 		return err
 	}
-	if len(answer.GetDiverged()) != 1 {
-		return fmt.Errorf("%d diverged snapshots are listed, want 1", len(answer.GetDiverged()))
+	if len(response.GetDiverged()) != 1 {
+		return fmt.Errorf("%d diverged snapshots are listed, want 1", len(response.GetDiverged()))
 	}
-	t.diverged = answer.GetDiverged()[0].GetName()
+	t.diverged = response.GetDiverged()[0].GetName()
 	return nil
 }
 
-// readBack reads every lost record from what the killed server has kept.
-func (t *takeover) readBack(ctx context.Context) error {
+// verifyDivergedSnapshot checks that the killed server's diverged snapshot contains every lost
+// record.
+func (t *takeover) verifyDivergedSnapshot(ctx context.Context) error {
 	if t.diverged == "" {
 		return nil
 	}
 	var access cairnv1.AllowAccessResponse
-	if err := t.cairn(ctx, &access, "snapshot", "allow", copiedShare, t.diverged, "user", userName); err != nil {
+	if err := t.runCLI(ctx, &access, "snapshot", "allow", replicatedShare, t.diverged, "user", userName); err != nil {
 		return err
 	}
 	var snapshot cairnv1.Snapshot
-	if err := t.cairn(ctx, &snapshot, "snapshot", "show", copiedShare, t.diverged); err != nil {
+	if err := t.runCLI(ctx, &snapshot, "snapshot", "show", replicatedShare, t.diverged); err != nil {
 		return err
 	}
-	url, err := location(snapshot.GetLocations())
+	url, err := preferredURL(snapshot.GetLocations())
 	if err != nil {
 		return err
 	}
@@ -310,81 +320,82 @@ func (t *takeover) readBack(ctx context.Context) error {
 	return nil
 }
 
-// remove deletes the share with everything that belongs to it.
-func (t *takeover) remove(ctx context.Context) error {
+// deleteShare deletes the replicated share and its diverged snapshot.
+func (t *takeover) deleteShare(ctx context.Context) error {
 	if t.diverged != "" {
-		if err := t.cairn(ctx, nil, "snapshot", "delete", copiedShare, t.diverged); err != nil {
+		if err := t.runCLI(ctx, nil, "snapshot", "delete", replicatedShare, t.diverged); err != nil {
 			return err
 		}
 	}
-	return t.cairn(ctx, nil, "share", "delete", copiedShare, "--yes")
+	return t.runCLI(ctx, nil, "share", "delete", replicatedShare, "--yes")
 }
 
-// api asks the server that stays.
-func (t *takeover) api() (*client.Client, error) { return t.cluster.API(t.keep) }
+// apiClient returns an API client for the surviving server.
+func (t *takeover) apiClient() (*client.Client, error) { return t.cluster.API(t.survivor) }
 
-func (t *takeover) show(ctx context.Context) (*cairnv1.Share, error) {
-	api, err := t.api()
+func (t *takeover) getShare(ctx context.Context) (*cairnv1.Share, error) {
+	api, err := t.apiClient()
 	if err != nil {
 		return nil, err
 	}
-	answer, err := api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: copiedShare})
-	if err == nil && len(answer.GetShare().GetReplicas()) == 0 {
-		err = fmt.Errorf("share %s: has no replica", copiedShare)
+	response, err := api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: replicatedShare})
+	if err == nil && len(response.GetShare().GetReplicas()) == 0 {
+		err = fmt.Errorf("share %s: has no replica", replicatedShare)
 	}
-	return answer.GetShare(), err
+	return response.GetShare(), err
 }
 
-func (t *takeover) replicas(ctx context.Context) (*cairnv1.ListReplicasResponse, error) {
-	api, err := t.api()
+func (t *takeover) listReplicas(ctx context.Context) (*cairnv1.ListReplicasResponse, error) {
+	api, err := t.apiClient()
 	if err != nil {
 		return nil, err
 	}
-	return api.Replicas().ListReplicas(ctx, &cairnv1.ListReplicasRequest{Share: copiedShare})
+	return api.Replicas().ListReplicas(ctx, &cairnv1.ListReplicasRequest{Share: replicatedShare})
 }
 
-// door is the share by the URL of a server that does not have its active replica.
-func (t *takeover) door(ctx context.Context) (*dav.Client, error) {
-	share, err := t.show(ctx)
+// dialViaSurvivor returns a WebDAV client that reaches the share through the surviving server,
+// which forwards its requests.
+func (t *takeover) dialViaSurvivor(ctx context.Context) (*dav.Client, error) {
+	share, err := t.getShare(ctx)
 	if err != nil {
 		return nil, err
 	}
 	for _, l := range share.GetLocations() {
-		if strings.Contains(l.GetUrl(), t.keep.HTTPAddress()) {
+		if strings.Contains(l.GetUrl(), t.survivor.HTTPAddress()) {
 			return t.dial(l.GetUrl(), t.password, 1)
 		}
 	}
-	return nil, fmt.Errorf("share %s: %s is not among its locations", copiedShare, t.keep.Name)
+	return nil, fmt.Errorf("share %s: %s is not among its locations", replicatedShare, t.survivor.Name)
 }
 
-// awaitSync waits until both replicas are good.
+// awaitSync waits until both replicas are in sync.
 func (t *takeover) awaitSync(ctx context.Context) error {
 	return local.Await(ctx, "both replicas in sync", func(ctx context.Context) (bool, error) {
-		answer, err := t.replicas(ctx)
+		response, err := t.listReplicas(ctx)
 		if err != nil {
 			return false, err
 		}
-		for _, r := range answer.GetReplicas() {
+		for _, r := range response.GetReplicas() {
 			if r.GetReplica().GetState() == string(cairn.ReplicaOutOfSync) {
 				return false, fmt.Errorf("the one on %s is out of sync (%s)", r.GetReplica().GetNode(), r.GetError())
 			}
 		}
-		return len(answer.GetReplicas()) == 2, nil
+		return len(response.GetReplicas()) == 2, nil
 	})
 }
 
-// awaitLag waits until the standby has followed, and is behind again.
+// awaitLag waits until the standby has synced once more and then lags by at least minLag.
 func (t *takeover) awaitLag(ctx context.Context) error {
 	began := time.Now()
 	return local.Await(ctx, "the standby to follow, and to be behind again", func(ctx context.Context) (bool, error) {
-		answer, err := t.replicas(ctx)
+		response, err := t.listReplicas(ctx)
 		if err != nil {
 			return false, err
 		}
-		for _, r := range answer.GetReplicas() {
+		for _, r := range response.GetReplicas() {
 			if r.GetReplica().GetNode() != t.victim.Name {
 				lag := time.Duration(r.GetLagMs()) * time.Millisecond
-				return lag >= leastLag && time.Now().Add(-lag).After(began), nil
+				return lag >= minLag && time.Now().Add(-lag).After(began), nil
 			}
 		}
 		return false, nil

@@ -16,19 +16,19 @@ import (
 	"github.com/cairn-storage/cairn/chaos/dav"
 )
 
-// traffic is clients that read and write the share all the time. Every read is checked; the first thing that goes wrong ends
-// it.
+// traffic is a set of clients that continuously read and write the share. Every read is verified,
+// and the first error stops all clients.
 type traffic struct {
-	files *dav.Client
-	group *errgroup.Group
-	stop  chan struct{}
-	over  <-chan struct{} // closed when a client has failed
-	moved chan struct{}   // gets a value after every operation that somebody waits for
+	files     *dav.Client
+	group     *errgroup.Group
+	stop      chan struct{}
+	failed    <-chan struct{} // closed when a client has failed
+	completed chan struct{}   // signals a completed operation to waitForOperations
 
 	mu      sync.Mutex
 	reads   int
 	writes  int
-	slowest time.Duration // operation
+	slowest time.Duration // duration of the slowest operation
 	written manifest
 }
 
@@ -37,31 +37,33 @@ const (
 	trafficWriters = 2
 )
 
-// startTraffic reads what is in content, which must not change meanwhile, and writes files of its own below dir.
+// startTraffic starts clients that read the files in content and write new files below dir. content
+// must not change meanwhile.
 func startTraffic(ctx context.Context, files *dav.Client, content manifest, dir string) (*traffic, error) {
 	if err := files.Mkdir(ctx, dir); err != nil {
 		return nil, err
 	}
 	group, ctx := errgroup.WithContext(ctx)
-	t := &traffic{files: files, group: group, stop: make(chan struct{}), over: ctx.Done(), moved: make(chan struct{}), written: manifest{}}
+	t := &traffic{files: files, group: group, stop: make(chan struct{}), failed: ctx.Done(), completed: make(chan struct{}), written: manifest{}}
 	names := slices.Sorted(maps.Keys(content))
 	for i := range trafficReaders {
 		group.Go(func() error {
-			return t.repeat(ctx, func(n int) error {
-				name := names[(n*trafficReaders+i)*7919%len(names)] // a prime: all over the tree
-				return t.read(ctx, name, content[name])
+			return t.repeatUntilStopped(ctx, func(n int) error {
+				// A prime stride spreads the reads over the whole tree.
+				name := names[(n*trafficReaders+i)*7919%len(names)]
+				return t.readAndVerify(ctx, name, content[name])
 			})
 		})
 	}
 	for i := range trafficWriters {
 		group.Go(func() error {
-			return t.repeat(ctx, func(n int) error { return t.write(ctx, fmt.Sprintf("%s/%d-%d", dir, i, n)) })
+			return t.repeatUntilStopped(ctx, func(n int) error { return t.writeAndVerify(ctx, fmt.Sprintf("%s/%d-%d", dir, i, n)) })
 		})
 	}
 	return t, nil
 }
 
-func (t *traffic) repeat(ctx context.Context, do func(n int) error) error {
+func (t *traffic) repeatUntilStopped(ctx context.Context, do func(n int) error) error {
 	for n := 0; ; n++ {
 		select {
 		case <-t.stop:
@@ -78,13 +80,13 @@ func (t *traffic) repeat(ctx context.Context, do func(n int) error) error {
 		t.slowest = max(t.slowest, time.Since(began))
 		t.mu.Unlock()
 		select {
-		case t.moved <- struct{}{}:
+		case t.completed <- struct{}{}:
 		default:
 		}
 	}
 }
 
-func (t *traffic) read(ctx context.Context, name string, want sum) error {
+func (t *traffic) readAndVerify(ctx context.Context, name string, want sum) error {
 	got, _, err := downloadFile(ctx, t.files, name)
 	if err != nil {
 		return err
@@ -98,8 +100,8 @@ func (t *traffic) read(ctx context.Context, name string, want sum) error {
 	return nil
 }
 
-// write writes a file and reads it back.
-func (t *traffic) write(ctx context.Context, name string) error {
+// writeAndVerify writes a file and reads it back.
+func (t *traffic) writeAndVerify(ctx context.Context, name string) error {
 	content := []byte("written under traffic: " + name + " " + strconv.FormatInt(time.Now().UnixNano(), 10))
 	if err := t.files.Put(ctx, name, bytes.NewReader(content), int64(len(content))); err != nil {
 		return err
@@ -109,22 +111,23 @@ func (t *traffic) write(ctx context.Context, name string) error {
 	t.written[name] = want
 	t.writes++
 	t.mu.Unlock()
-	return t.read(ctx, name, want)
+	return t.readAndVerify(ctx, name, want)
 }
 
-// flow waits for so many operations. If a client fails it returns early; end tells why.
-func (t *traffic) flow(operations int) {
+// waitForOperations waits until that many operations have completed. If a client fails, it returns
+// early and stopAndWait returns the error.
+func (t *traffic) waitForOperations(operations int) {
 	for range operations {
 		select {
-		case <-t.moved:
-		case <-t.over:
+		case <-t.completed:
+		case <-t.failed:
 			return
 		}
 	}
 }
 
-// end stops the clients and returns the first error that one of them had.
-func (t *traffic) end() error {
+// stopAndWait stops the clients and returns their first error.
+func (t *traffic) stopAndWait() error {
 	close(t.stop)
 	return t.group.Wait()
 }

@@ -18,16 +18,16 @@ import (
 	"github.com/cairn-storage/cairn/chaos/dav"
 )
 
-// upload writes the whole tree into the share and returns the sums of what it sent, computed while it was sent, and the
-// number of bytes.
-func upload(ctx context.Context, files *dav.Client, t tree, parallel int) (manifest, int64, error) {
-	if err := makeDirs(ctx, files, t.dirs, parallel); err != nil {
+// uploadTree writes the whole tree to the share. It returns the checksums of the data as it was
+// sent, and the number of bytes.
+func uploadTree(ctx context.Context, files *dav.Client, t tree, parallel int) (manifest, int64, error) {
+	if err := createDirs(ctx, files, t.dirs, parallel); err != nil {
 		return nil, 0, err
 	}
 	var mu sync.Mutex
 	var bytes atomic.Int64
 	sums := manifest{}
-	err := each(ctx, t.files, parallel, func(ctx context.Context, name string) error {
+	err := forEachParallel(ctx, t.files, parallel, func(ctx context.Context, name string) error {
 		sum, n, err := uploadFile(ctx, files, filepath.Join(t.root, filepath.FromSlash(name)), name)
 		if err != nil {
 			return err
@@ -58,24 +58,24 @@ func uploadFile(ctx context.Context, files *dav.Client, path, name string) (sum,
 	return sum(hash.Sum(nil)), info.Size(), nil
 }
 
-// makeDirs makes directories level by level, those of one level at the same time.
-func makeDirs(ctx context.Context, files *dav.Client, dirs []string, parallel int) error {
+// createDirs creates directories level by level, those of one level concurrently.
+func createDirs(ctx context.Context, files *dav.Client, dirs []string, parallel int) error {
 	levels := map[int][]string{}
 	for _, dir := range dirs {
 		depth := strings.Count(dir, "/")
 		levels[depth] = append(levels[depth], dir)
 	}
 	for _, depth := range slices.Sorted(maps.Keys(levels)) {
-		if err := each(ctx, levels[depth], parallel, files.Mkdir); err != nil {
+		if err := forEachParallel(ctx, levels[depth], parallel, files.Mkdir); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// download reads every file that the share lists, and returns the sums, the directories and the number of bytes. A file of
-// another length than the list says is an error.
-func download(ctx context.Context, files *dav.Client, parallel int) (manifest, map[string]bool, int64, error) {
+// downloadTree reads every file that the share lists, and returns the checksums, the directories
+// and the number of bytes. A file whose length differs from the listing is an error.
+func downloadTree(ctx context.Context, files *dav.Client, parallel int) (manifest, map[string]bool, int64, error) {
 	list, err := files.List(ctx)
 	if err != nil {
 		return nil, nil, 0, err
@@ -83,7 +83,7 @@ func download(ctx context.Context, files *dav.Client, parallel int) (manifest, m
 	var mu sync.Mutex
 	var bytes atomic.Int64
 	sums := manifest{}
-	err = each(ctx, slices.Sorted(maps.Keys(list.Files)), parallel, func(ctx context.Context, name string) error {
+	err = forEachParallel(ctx, slices.Sorted(maps.Keys(list.Files)), parallel, func(ctx context.Context, name string) error {
 		sum, n, err := downloadFile(ctx, files, name)
 		if err != nil {
 			return err
@@ -114,14 +114,15 @@ func downloadFile(ctx context.Context, files *dav.Client, name string) (sum, int
 	return sum(hash.Sum(nil)), n, nil
 }
 
-// each calls do for all names, some of them at the same time, and stops at the first error.
-func each(ctx context.Context, names []string, parallel int, do func(ctx context.Context, name string) error) error {
+// forEachParallel calls do for every name, with at most parallel concurrent calls, and stops at the
+// first error.
+func forEachParallel(ctx context.Context, names []string, parallel int, do func(ctx context.Context, name string) error) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(parallel)
 	for _, name := range names {
 		group.Go(func() error {
 			if err := ctx.Err(); err != nil {
-				return err // another one has failed, or somebody has pressed Ctrl-C
+				return err // Another call failed, or the user pressed Ctrl-C.
 			}
 			return do(ctx, name)
 		})

@@ -15,19 +15,19 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// leastFiles is how many files make a demonstration.
-const leastFiles = 10_000
+// minFiles is the smallest source tree that the demonstration accepts.
+const minFiles = 10_000
 
 // tree is a directory of real files on this machine. Only regular files and directories count.
 type tree struct {
 	root  string
-	files []string // slash-separated, sorted
-	dirs  []string // parents before children
+	files []string // file paths, slash-separated and sorted
+	dirs  []string // directory paths, parents before children
 	bytes int64
 }
 
-// findTree reads the tree at root; "" is the source of the Go distribution.
-func findTree(ctx context.Context, root string) (tree, error) {
+// scanTree lists the tree at root. If root is "", it uses the source of the Go distribution.
+func scanTree(ctx context.Context, root string) (tree, error) {
 	if root == "" {
 		out, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "go", Args: []string{"env", "GOROOT"}})
 		if err != nil {
@@ -35,21 +35,21 @@ func findTree(ctx context.Context, root string) (tree, error) {
 		}
 		root = filepath.Join(strings.TrimSpace(string(out.Stdout)), "src")
 	}
-	root, err := filepath.EvalSymlinks(root) // packaged distributions link to their source
+	root, err := filepath.EvalSymlinks(root) // In packaged Go distributions, src is a symbolic link.
 	if err != nil {
 		return tree{}, fmt.Errorf("source tree: %w", err)
 	}
 	t := tree{root: root}
-	if err := filepath.WalkDir(root, t.enter); err != nil {
+	if err := filepath.WalkDir(root, t.addEntry); err != nil {
 		return tree{}, fmt.Errorf("source tree: %w", err)
 	}
-	if len(t.files) < leastFiles {
-		return tree{}, fmt.Errorf("source tree %s: has %d files, and the demonstration wants %d; give a larger one with --source", root, len(t.files), leastFiles)
+	if len(t.files) < minFiles {
+		return tree{}, fmt.Errorf("source tree %s: has %d files, and the demonstration wants %d; give a larger one with --source", root, len(t.files), minFiles)
 	}
 	return t, nil
 }
 
-func (t *tree) enter(path string, entry fs.DirEntry, err error) error {
+func (t *tree) addEntry(path string, entry fs.DirEntry, err error) error {
 	if err != nil {
 		return err
 	}
@@ -72,8 +72,8 @@ func (t *tree) enter(path string, entry fs.DirEntry, err error) error {
 	return nil
 }
 
-// first returns a tree of the first files.
-func (t *tree) first(n int) tree {
+// firstFiles returns a tree with only the first n files.
+func (t *tree) firstFiles(n int) tree {
 	few, known := tree{root: t.root, files: t.files[:min(n, len(t.files))]}, map[string]bool{}
 	for _, name := range few.files {
 		for dir := path.Dir(name); dir != "."; dir = path.Dir(dir) {
@@ -87,12 +87,12 @@ func (t *tree) first(n int) tree {
 // sum is the SHA-256 of a file.
 type sum [sha256.Size]byte
 
-func sumOf(text string) sum { return sha256.Sum256([]byte(text)) }
+func checksumOf(text string) sum { return sha256.Sum256([]byte(text)) }
 
-// manifest is what a share holds: the sum of every file by its path.
+// manifest maps the path of every file in a share to its checksum.
 type manifest map[string]sum
 
-// digest is one checksum over all names and sums, in order of name: the same for the same content only.
+// digest returns one checksum over all paths and file checksums, in path order.
 func (m manifest) digest() string {
 	hash := sha256.New()
 	for _, name := range slices.Sorted(maps.Keys(m)) {
@@ -102,7 +102,7 @@ func (m manifest) digest() string {
 	return hex.EncodeToString(hash.Sum(nil))[:16]
 }
 
-// rename moves everything below a directory.
+// rename updates the paths of all files below a renamed directory.
 func (m manifest) rename(from, to string) {
 	for name, sum := range maps.Clone(m) {
 		if rest, ok := strings.CutPrefix(name, from+"/"); ok {
@@ -112,7 +112,7 @@ func (m manifest) rename(from, to string) {
 	}
 }
 
-// difference counts how two manifests differ.
+// difference lists the files in which two manifests differ.
 type difference struct{ missing, extra, changed []string }
 
 func (m manifest) compare(other manifest) difference {
@@ -133,7 +133,7 @@ func (m manifest) compare(other manifest) difference {
 	return d
 }
 
-// err names the first thing that is not the same, if there is one.
+// err returns an error that names the first differing file, or nil if there is none.
 func (d difference) err() error {
 	switch {
 	case len(d.changed) > 0:

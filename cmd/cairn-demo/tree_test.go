@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestCompare: every way in which a share can differ from what was written must be seen, in both directions.
-func TestCompare(t *testing.T) {
+// TestManifestCompare checks that changed, missing and extra files are all detected.
+func TestManifestCompare(t *testing.T) {
 	want := manifest{"a": {1}, "d/b": {2}, "d/c": {3}}
 	cases := map[string]struct {
 		got  manifest
@@ -34,7 +34,7 @@ func TestCompare(t *testing.T) {
 	}
 }
 
-func TestRename(t *testing.T) {
+func TestManifestRename(t *testing.T) {
 	m := manifest{"d/b": {1}, "d/e/f": {2}, "dx": {3}}
 	m.rename("d", "new")
 	want := manifest{"new/b": {1}, "new/e/f": {2}, "dx": {3}}
@@ -43,13 +43,14 @@ func TestRename(t *testing.T) {
 	}
 }
 
-// TestFindTreeRefusesSmallOnes: a demonstration with a handful of files would prove little.
-func TestFindTreeRefusesSmallOnes(t *testing.T) {
+// TestScanTreeRejectsSmallTree checks that a tree with too few files for a meaningful demonstration
+// is rejected.
+func TestScanTreeRejectsSmallTree(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "only"), []byte("x"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := findTree(t.Context(), dir); err == nil || !strings.Contains(err.Error(), "has 1 files") {
+	if _, err := scanTree(t.Context(), dir); err == nil || !strings.Contains(err.Error(), "has 1 files") {
 		t.Errorf("error = %v, want one that says how few files there are", err)
 	}
 }

@@ -21,14 +21,15 @@ import (
 const (
 	volumeName = "disk"
 	volumeSize = int64(64 << 20)
-	// copier copies between files and NBD servers. It is of libnbd.
+	// copier is the libnbd program that copies between files and NBD servers.
 	copier      = "nbdcopy"
 	copyTimeout = time.Minute
 	requestSize = 1 << 20
 )
 
-// volume has a disk written, damaged and taken back. A host attaches it anew after the revert, so it has another URL then.
-func (d *demo) volume(ctx context.Context) (string, error) {
+// revertVolume writes, snapshots, overwrites and reverts a volume, then compares every byte. The
+// volume is reattached after the revert and gets a new URL.
+func (d *demo) revertVolume(ctx context.Context) (string, error) {
 	copyDisk, client := d.copyWithLibnbd, copier
 	if _, err := tool.Find(copier); errors.Is(err, cairn.ErrNotSupported) {
 		copyDisk, client = d.copyWithOwnClient, "Cairn's own NBD client ("+copier+" is not installed)"
@@ -37,22 +38,22 @@ func (d *demo) volume(ctx context.Context) (string, error) {
 	}
 	files := filepath.Join(d.dir, "images")
 	original, other, back := filepath.Join(files, "original"), filepath.Join(files, "other"), filepath.Join(files, "back")
-	if err := d.images(files, original, other); err != nil {
+	if err := d.createImages(files, original, other); err != nil {
 		return "", err
 	}
-	if err := d.cairn(ctx, nil, "volume", "create", volumeName, "--size", cairn.FormatSize(volumeSize)); err != nil {
+	if err := d.runCLI(ctx, nil, "volume", "create", volumeName, "--size", cairn.FormatSize(volumeSize)); err != nil {
 		return "", err
 	}
-	url, err := d.attach(ctx, files)
+	url, err := d.attachVolume(ctx, files)
 	if err != nil {
 		return "", err
 	}
 	steps := []func() error{
 		func() error { return copyDisk(ctx, original, url) },
-		func() error { return d.cairn(ctx, nil, "snapshot", "create", "volume/"+volumeName, snapshotName) },
+		func() error { return d.runCLI(ctx, nil, "snapshot", "create", "volume/"+volumeName, snapshotName) },
 		func() error { return copyDisk(ctx, other, url) },
-		func() error { return d.cairn(ctx, nil, "volume", "detach", volumeName) },
-		func() error { return d.cairn(ctx, nil, "volume", "revert", volumeName, snapshotName, "--yes") },
+		func() error { return d.runCLI(ctx, nil, "volume", "detach", volumeName) },
+		func() error { return d.runCLI(ctx, nil, "volume", "revert", volumeName, snapshotName, "--yes") },
 	}
 	for _, step := range steps {
 		if err := step(); err != nil {
@@ -62,28 +63,29 @@ func (d *demo) volume(ctx context.Context) (string, error) {
 	if err := copyDisk(ctx, url, back); err == nil {
 		return "", errors.New("a host that was detached can still read the volume")
 	}
-	if url, err = d.attach(ctx, files); err != nil {
+	if url, err = d.attachVolume(ctx, files); err != nil {
 		return "", err
 	}
 	if err := copyDisk(ctx, url, back); err != nil {
 		return "", err
 	}
-	sum, err := same(original, back)
+	sum, err := compareFiles(original, back)
 	if err != nil {
 		return "", err
 	}
 	for _, command := range [][]string{
 		{"volume", "detach", volumeName}, {"snapshot", "delete", "volume/" + volumeName, snapshotName}, {"volume", "delete", volumeName, "--yes"},
 	} {
-		if err := d.cairn(ctx, nil, command...); err != nil {
+		if err := d.runCLI(ctx, nil, command...); err != nil {
 			return "", err
 		}
 	}
 	return fmt.Sprintf("%s with %s, all the same; the URL from before it was detached is refused\nsha256: %x", cairn.FormatSize(volumeSize), client, sum), nil
 }
 
-// images makes two disks of random bytes, and the directory in which the copier looks for the cluster's CA.
-func (d *demo) images(dir string, paths ...string) error {
+// createImages creates disk images with random content, and the directory in which nbdcopy looks
+// for the cluster's CA.
+func (d *demo) createImages(dir string, paths ...string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("images: %w", err)
 	}
@@ -96,7 +98,7 @@ func (d *demo) images(dir string, paths ...string) error {
 	}
 	data := make([]byte, volumeSize)
 	for _, path := range paths {
-		_, _ = rand.Read(data) // never fails
+		_, _ = rand.Read(data) // rand.Read never fails.
 		if err := os.WriteFile(path, data, 0o600); err != nil {
 			return fmt.Errorf("images: %w", err)
 		}
@@ -104,10 +106,10 @@ func (d *demo) images(dir string, paths ...string) error {
 	return nil
 }
 
-// attach returns where the copier finds the volume.
-func (d *demo) attach(ctx context.Context, certificates string) (string, error) {
+// attachVolume attaches the volume and returns its URL for nbdcopy.
+func (d *demo) attachVolume(ctx context.Context, certificates string) (string, error) {
 	var attachment cairnv1.Attachment
-	if err := d.cairn(ctx, &attachment, "volume", "attach", volumeName); err != nil {
+	if err := d.runCLI(ctx, &attachment, "volume", "attach", volumeName); err != nil {
 		return "", err
 	}
 	if len(attachment.GetUrls()) == 0 {
@@ -139,7 +141,7 @@ func (d *demo) copyWithOwnClient(ctx context.Context, from, to string) error {
 	if err != nil {
 		return err
 	}
-	defer volume.Close() // each write is durable when it returns
+	defer volume.Close() // Each write is already durable, so the error does not matter.
 	data, transfer := make([]byte, volume.Size), volume.Read
 	if isUpload {
 		if data, err = os.ReadFile(from); err != nil {
@@ -158,7 +160,7 @@ func (d *demo) copyWithOwnClient(ctx context.Context, from, to string) error {
 	return os.WriteFile(to, data, 0o600)
 }
 
-func same(a, b string) (sum [sha256.Size]byte, err error) {
+func compareFiles(a, b string) (sum [sha256.Size]byte, err error) {
 	x, err := os.ReadFile(a)
 	if err != nil {
 		return sum, err
