@@ -19,40 +19,42 @@ type accessService struct {
 	*Server
 }
 
-// target is what access rules open: a share, or one of its snapshots.
-type target struct {
+// accessTarget is the object that access rules apply to: a share or one of its snapshots.
+type accessTarget struct {
 	share    cairn.ShareID
-	snapshot cairn.SnapshotID // "" for the share itself
+	snapshot cairn.SnapshotID // empty if the target is the share itself
 }
 
-func (c *caller) target(v *fsm.View, t *pb.AccessTarget) (target, error) {
-	share, err := c.share(v, t.GetShare(), t.GetProject())
+func (c *caller) findAccessTarget(v *fsm.View, t *pb.AccessTarget) (accessTarget, error) {
+	share, err := c.findShare(v, t.GetShare(), t.GetProject())
 	if err != nil {
-		return target{}, err
+		return accessTarget{}, err
 	}
 	if t.GetSnapshot() == "" {
-		return target{share: share.ID}, nil
+		return accessTarget{share: share.ID}, nil
 	}
-	snap, err := c.snapshot(v, t.GetSnapshot(), string(share.ID), "")
+	snap, err := c.findSnapshot(v, t.GetSnapshot(), string(share.ID), "")
 	if err != nil {
-		return target{}, err
+		return accessTarget{}, err
 	}
-	return target{share.ID, snap.ID}, nil
+	return accessTarget{share.ID, snap.ID}, nil
 }
 
-// password derives the password of a user rule, 160 bits, and the secret that is kept of it. It depends on nothing but the
-// cluster's key and the request, so a retry gets the same on any node, though the password itself is stored nowhere.
-func (s *Server) password(token string, on target, who string) (string, cairn.Secret) {
+// derivePassword returns the 160-bit password of a user rule and the salted hash that is stored for
+// it. The result depends only on the cluster's key and the request. A retry therefore gets the same
+// password on any node, although the password is never stored.
+func (s *Server) derivePassword(token string, target accessTarget, who string) (string, cairn.Secret) {
 	derive := func(purpose string) []byte {
 		mac := hmac.New(sha256.New, s.cfg.PasswordKey())
-		mac.Write([]byte(strings.Join([]string{purpose, token, string(on.share), string(on.snapshot), who}, "\x00")))
+		mac.Write([]byte(strings.Join([]string{purpose, token, string(target.share), string(target.snapshot), who}, "\x00")))
 		return mac.Sum(nil)
 	}
 	password := base32.StdEncoding.EncodeToString(derive("access")[:20])
 	return password, cairn.HashSecret(derive("access-salt")[:16], password)
 }
 
-// mutationWithToken makes up a token for a caller who sent none: without one, two requests would derive the same password.
+// mutationWithToken generates an idempotency token if the caller sent none. Without a token, two
+// different requests would derive the same password.
 func mutationWithToken(m *pb.Mutation) *pb.Mutation {
 	if m.GetToken() != "" {
 		return m
@@ -60,56 +62,57 @@ func mutationWithToken(m *pb.Mutation) *pb.Mutation {
 	return &pb.Mutation{Token: newID(), DryRun: m.GetDryRun()}
 }
 
-// AllowAccess is described in the proto file.
+// AllowAccess adds an access rule, or changes the level of an existing one.
 func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequest) (*pb.AllowAccessResponse, error) {
 	rule, err := parseRule(req.GetKind(), req.GetWho(), req.GetLevel(), req.GetTarget().GetSnapshot() != "")
 	if err != nil {
 		return nil, err
 	}
 	caller, mutation := callerOf(ctx), mutationWithToken(req.GetMutation())
-	var on target
+	var target accessTarget
 	var password string
 	rule.ID = cairn.RuleID(newID())
 	out, err := s.commit(ctx, change{
 		mutation: mutation,
 		build: func(v *fsm.View) (fsm.Command, error) {
-			if on, err = caller.target(v, req.GetTarget()); err != nil {
+			if target, err = caller.findAccessTarget(v, req.GetTarget()); err != nil {
 				return nil, err
 			}
-			password = s.address(&rule, mutation, on, v.Share(on.share).Protocol)
+			password = s.bindRule(&rule, mutation, target, v.Share(target.share).Protocol)
 			return &fsm.AllowAccess{Rule: rule}, nil
 		},
-		again: func(string) fsm.Command { return &fsm.AllowAccess{Rule: rule} },
+		replay: func(string) fsm.Command { return &fsm.AllowAccess{Rule: rule} },
 	})
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.AllowAccessResponse{Event: out.view.LastEvent(), Task: out.taskPB()}
+	response := &pb.AllowAccessResponse{Event: out.view.LastEvent(), Task: out.taskPB()}
 	row := out.view.Rule(cairn.RuleID(out.id))
 	switch {
-	case row == nil && out.dry:
-		rule.CreatedAt = s.at()
+	case row == nil && out.isDryRun:
+		rule.CreatedAt = s.nowNanos()
 		row = &rule
 	case row == nil:
-		return nil, gone(cairn.KindRule, out.id)
-	case out.dry:
+		return nil, goneError(cairn.KindRule, out.id)
+	case out.isDryRun:
 		changed := *row
 		changed.Level = rule.Level
 		row = &changed
 	case row.Secret.Matches(password):
-		answer.Password = newPassword(row, password)
+		response.Password = newPasswordPB(row, password)
 	}
-	answer.Rule = rulePB(row)
-	return answer, nil
+	response.Rule = rulePB(row)
+	return response, nil
 }
 
-// address says what the rule is for, and gives a user rule its secret; it returns the password.
-func (s *Server) address(rule *cairn.AccessRule, m *pb.Mutation, on target, protocol cairn.Protocol) (password string) {
-	rule.Share, rule.Snapshot = on.share, on.snapshot
+// bindRule sets the rule's share and snapshot. For a user rule, it also sets the secret and returns
+// the password.
+func (s *Server) bindRule(rule *cairn.AccessRule, m *pb.Mutation, target accessTarget, protocol cairn.Protocol) (password string) {
+	rule.Share, rule.Snapshot = target.share, target.snapshot
 	if rule.Kind != cairn.AccessUser {
 		return ""
 	}
-	password, rule.Secret = s.password(m.GetToken(), on, rule.Who)
+	password, rule.Secret = s.derivePassword(m.GetToken(), target, rule.Who)
 	if salt := rule.Secret.Salt; protocol.Traits().Logins {
 		password = cairn.LoginPassword(s.cfg.AttachmentKey, salt)
 		rule.Secret = cairn.HashSecret(salt, password)
@@ -117,35 +120,35 @@ func (s *Server) address(rule *cairn.AccessRule, m *pb.Mutation, on target, prot
 	return password
 }
 
-// newPassword is what the user of a rule logs in with.
-func newPassword(rule *cairn.AccessRule, password string) *pb.NewPassword {
+// newPasswordPB returns the login name and password of a rule's user.
+func newPasswordPB(rule *cairn.AccessRule, password string) *pb.NewPassword {
 	return &pb.NewPassword{Who: cmp.Or(rule.Initiator, rule.Who), Password: password}
 }
 
-// DenyAccess is described in the proto file.
+// DenyAccess removes an access rule.
 func (s *accessService) DenyAccess(ctx context.Context, req *pb.DenyAccessRequest) (*pb.DenyAccessResponse, error) {
 	caller := callerOf(ctx)
 	who := req.GetWho()
 	if req.GetRule() == "" {
 		var err error
-		if who, err = parseWho(cairn.AccessKind(req.GetKind()), who); err != nil {
+		if who, err = parseRuleClient(cairn.AccessKind(req.GetKind()), who); err != nil {
 			return nil, err
 		}
 	}
 	out, err := s.commit(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
-			on, err := caller.target(v, req.GetTarget())
+			target, err := caller.findAccessTarget(v, req.GetTarget())
 			if err != nil {
 				return nil, err
 			}
-			rule := findRule(v, on, req.GetRule(), req.GetKind(), who)
+			rule := findRule(v, target, req.GetRule(), req.GetKind(), who)
 			if rule == nil {
-				return nil, fmt.Errorf("access rule %s: is not there: %w", shown(strings.TrimSpace(req.GetRule()+" "+req.GetKind()+" "+who)), cairn.ErrNotFound)
+				return nil, fmt.Errorf("access rule %s: does not exist: %w", quoted(strings.TrimSpace(req.GetRule()+" "+req.GetKind()+" "+who)), cairn.ErrNotFound)
 			}
 			return &fsm.DenyAccess{Rule: rule.ID}, nil
 		},
-		again: func(id string) fsm.Command { return &fsm.DenyAccess{Rule: cairn.RuleID(id)} },
+		replay: func(id string) fsm.Command { return &fsm.DenyAccess{Rule: cairn.RuleID(id)} },
 	})
 	if err != nil {
 		return nil, err
@@ -153,8 +156,8 @@ func (s *accessService) DenyAccess(ctx context.Context, req *pb.DenyAccessReques
 	return &pb.DenyAccessResponse{Id: out.id, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
-func findRule(v *fsm.View, on target, id, kind, who string) *cairn.AccessRule {
-	for rule := range v.RulesOf(on.share, on.snapshot) {
+func findRule(v *fsm.View, target accessTarget, id, kind, who string) *cairn.AccessRule {
+	for rule := range v.RulesOf(target.share, target.snapshot) {
 		if id != "" && string(rule.ID) == id || id == "" && string(rule.Kind) == kind && rule.Who == who {
 			return rule
 		}
@@ -162,45 +165,45 @@ func findRule(v *fsm.View, on target, id, kind, who string) *cairn.AccessRule {
 	return nil
 }
 
-// SetAccess is described in the proto file.
+// SetAccess replaces all access rules of a share or snapshot.
 func (s *accessService) SetAccess(ctx context.Context, req *pb.SetAccessRequest) (*pb.SetAccessResponse, error) {
 	rules, err := parseRules(req)
 	if err != nil {
 		return nil, err
 	}
 	caller, mutation := callerOf(ctx), mutationWithToken(req.GetMutation())
-	var on target
+	var target accessTarget
 	passwords := map[string]string{}
 	out, err := s.commit(ctx, change{
 		mutation: mutation,
 		build: func(v *fsm.View) (fsm.Command, error) {
-			if on, err = caller.target(v, req.GetTarget()); err != nil {
+			if target, err = caller.findAccessTarget(v, req.GetTarget()); err != nil {
 				return nil, err
 			}
 			for i := range rules {
-				if password := s.address(&rules[i], mutation, on, v.Share(on.share).Protocol); password != "" {
+				if password := s.bindRule(&rules[i], mutation, target, v.Share(target.share).Protocol); password != "" {
 					passwords[rules[i].Who] = password
 				}
 			}
-			return &fsm.SetAccess{Share: on.share, Snapshot: on.snapshot, Rules: rules}, nil
+			return &fsm.SetAccess{Share: target.share, Snapshot: target.snapshot, Rules: rules}, nil
 		},
-		again: func(string) fsm.Command { return &fsm.SetAccess{Share: on.share, Snapshot: on.snapshot} },
+		replay: func(string) fsm.Command { return &fsm.SetAccess{Share: target.share, Snapshot: target.snapshot} },
 	})
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.SetAccessResponse{Event: out.view.LastEvent(), Task: out.taskPB()}
-	if out.dry {
-		answer.Rules = wouldBe(out.view, on, rules)
-		return answer, nil
+	response := &pb.SetAccessResponse{Event: out.view.LastEvent(), Task: out.taskPB()}
+	if out.isDryRun {
+		response.Rules = previewRules(out.view, target, rules)
+		return response, nil
 	}
-	answer.Rules = rulesPB(out.view, on.share, on.snapshot)
-	for row := range out.view.RulesOf(on.share, on.snapshot) {
+	response.Rules = rulesPB(out.view, target.share, target.snapshot)
+	for row := range out.view.RulesOf(target.share, target.snapshot) {
 		if password := passwords[row.Who]; row.Kind == cairn.AccessUser && row.Secret.Matches(password) {
-			answer.Passwords = append(answer.Passwords, newPassword(row, password))
+			response.Passwords = append(response.Passwords, newPasswordPB(row, password))
 		}
 	}
-	return answer, nil
+	return response, nil
 }
 
 func parseRules(req *pb.SetAccessRequest) ([]cairn.AccessRule, error) {
@@ -219,28 +222,29 @@ func parseRules(req *pb.SetAccessRequest) ([]cairn.AccessRule, error) {
 	return rules, nil
 }
 
-// wouldBe is the set as a dry run of SetAccess leaves it: rules that stay keep their ID.
-func wouldBe(v *fsm.View, on target, rules []cairn.AccessRule) []*pb.AccessRule {
+// previewRules returns the rules that a dry run of SetAccess reports. Rules that already exist keep
+// their IDs.
+func previewRules(v *fsm.View, target accessTarget, rules []cairn.AccessRule) []*pb.AccessRule {
 	var out []*pb.AccessRule
 	for i := range rules {
-		answer := rulePB(&rules[i])
-		if old := findRule(v, on, "", string(rules[i].Kind), rules[i].Who); old != nil {
-			answer.Id, answer.State, answer.CreatedAt = string(old.ID), string(old.State), timestamp(old.CreatedAt)
+		response := rulePB(&rules[i])
+		if old := findRule(v, target, "", string(rules[i].Kind), rules[i].Who); old != nil {
+			response.Id, response.State, response.CreatedAt = string(old.ID), string(old.State), formatTimestamp(old.CreatedAt)
 		}
-		out = append(out, answer)
+		out = append(out, response)
 	}
 	return out
 }
 
-// ListAccess is described in the proto file.
+// ListAccess returns the access rules of a share or snapshot.
 func (s *accessService) ListAccess(ctx context.Context, req *pb.ListAccessRequest) (*pb.ListAccessResponse, error) {
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
-	on, err := callerOf(ctx).target(v, req.GetTarget())
+	target, err := callerOf(ctx).findAccessTarget(v, req.GetTarget())
 	if err != nil {
 		return nil, err
 	}
-	return &pb.ListAccessResponse{Rules: rulesPB(v, on.share, on.snapshot)}, nil
+	return &pb.ListAccessResponse{Rules: rulesPB(v, target.share, target.snapshot)}, nil
 }

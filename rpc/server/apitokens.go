@@ -20,40 +20,42 @@ type tokenService struct {
 
 const (
 	apiTokenTTL = 90 * day
-	// bearerPrefix starts every secret, so that scanners can recognise one: cairn_ID_PASSWORD.
+	// bearerPrefix starts every API token secret (cairn_ID_PASSWORD), so that secret scanners can
+	// recognise one.
 	bearerPrefix = "cairn_"
 )
 
-// Authenticate returns the principal of an API token, for a front end that is about to call method.
-// It audits a failure, without the secret.
+// Authenticate verifies an API token and returns its principal, for a front end that is about to
+// call method. It writes failures to the audit log, without the secret.
 func (s *Server) Authenticate(ctx context.Context, secret, frontEnd, address, method string) (Principal, error) {
 	token, err := s.verifyToken(ctx, secret)
 	if err == nil {
 		return Principal{User: token.User, Token: token.ID, FrontEnd: frontEnd, Address: address}, nil
 	}
-	if refused(err) {
-		e := audit.Entry{Address: address, Via: frontEnd, Call: callOf(method), Refused: true}
+	if isAuthError(err) {
+		e := audit.Entry{Address: address, Via: frontEnd, Call: shortMethodName(method), Refused: true}
 		if token != nil {
 			e.User, e.Token = token.User, string(token.ID)
 		}
-		s.tell(e, err)
+		s.writeAuditEntry(e, err)
 	}
 	return Principal{}, clientError(err)
 }
 
-// verifyToken returns the token that the secret names, if there is one, also with an error.
+// verifyToken checks a bearer secret. If the token's ID exists, verifyToken returns the token even
+// together with an error, for the audit log.
 func (s *Server) verifyToken(ctx context.Context, secret string) (*cairn.APIToken, error) {
-	if !isBearer(secret) {
+	if !isBearerSecret(secret) {
 		return nil, fmt.Errorf("API token: is missing or malformed; it begins with %s: %w", bearerPrefix, cairn.ErrUnauthenticated)
 	}
 	id, password, _ := strings.Cut(strings.TrimPrefix(secret, bearerPrefix), "_")
 	token := s.cfg.State.View().APIToken(cairn.TokenID(id))
-	if token == nil { // it may be newer than this node's state
-		ctx, cancel := context.WithTimeout(ctx, s.limits.check)
+	if token == nil { // The token may be newer than this node's state.
+		ctx, cancel := context.WithTimeout(ctx, s.timeouts.authCheck)
 		defer cancel()
 		v, err := s.cfg.State.ReadView(ctx)
 		if err != nil {
-			// The cause could describe the cluster to an unauthenticated caller.
+			// Omit the cause: it could reveal details of the cluster to an unauthenticated caller.
 			return nil, fmt.Errorf("API token: cannot be checked now: %w", cairn.ErrUnavailable)
 		}
 		token = v.APIToken(cairn.TokenID(id))
@@ -61,12 +63,12 @@ func (s *Server) verifyToken(ctx context.Context, secret string) (*cairn.APIToke
 	if token == nil || !token.Secret.Matches(password) {
 		return token, errUnknownToken
 	}
-	_, err := s.confirm(ctx, claim{user: token.User, token: token.ID})
+	_, err := s.verifyClaim(ctx, claim{user: token.User, token: token.ID})
 	return token, err
 }
 
-// isBearer reports whether a text has the form of a token's secret.
-func isBearer(text string) bool {
+// isBearerSecret reports whether text has the form of an API token secret.
+func isBearerSecret(text string) bool {
 	rest, hasPrefix := strings.CutPrefix(text, bearerPrefix)
 	id, _, hasPassword := strings.Cut(rest, "_")
 	return hasPrefix && hasPassword && isID(id)
@@ -79,40 +81,40 @@ func checkToken(token *cairn.APIToken, user string, at int64) error {
 	case token == nil || token.User != user:
 		return errUnknownToken
 	case token.ExpiresAt <= at:
-		return fmt.Errorf("API token %s: expired at %s; create a new one: %w", token.Name, timestamp(token.ExpiresAt), cairn.ErrUnauthenticated)
+		return fmt.Errorf("API token %s: expired at %s; create a new one: %w", token.Name, formatTimestamp(token.ExpiresAt), cairn.ErrUnauthenticated)
 	}
 	return nil
 }
 
-// CreateToken is described in the proto file.
+// CreateToken creates an API token and returns its secret.
 func (s *tokenService) CreateToken(ctx context.Context, req *pb.CreateTokenRequest) (*pb.CreateTokenResponse, error) {
 	who, mutation := callerOf(ctx), mutationWithToken(req.GetMutation())
-	asked, err := who.parseToken(req.GetToken())
+	requested, err := who.parseToken(req.GetToken())
 	if err != nil {
 		return nil, err
 	}
-	ttl, err := lifetime("seconds that the token is valid", req.GetTtlSeconds(), time.Second, apiTokenTTL, longestUserTTL)
+	ttl, err := parseTTL("token lifetime in seconds", req.GetTtlSeconds(), time.Second, apiTokenTTL, maxUserTTL)
 	if err != nil {
 		return nil, err
 	}
-	// The password depends on the caller's credential, so that a weaker one cannot obtain it by
+	// The password depends on the caller's credential, so a weaker credential cannot obtain it by
 	// repeating the idempotency key.
 	var password string
-	password, asked.Secret = s.password(mutation.GetToken(), target{}, fmt.Sprintf("apitoken %q", []string{
-		asked.User, asked.Name, who.claim.user, who.claim.serial, string(who.claim.token), string(who.claim.role), string(who.claim.project),
+	password, requested.Secret = s.derivePassword(mutation.GetToken(), accessTarget{}, fmt.Sprintf("apitoken %q", []string{
+		requested.User, requested.Name, who.claim.user, who.claim.serial, string(who.claim.token), string(who.claim.role), string(who.claim.project),
 	}))
-	row := asked
+	row := requested
 	out, err := s.commit(ctx, change{
 		mutation: mutation,
 		build: func(v *fsm.View) (fsm.Command, error) {
-			if err := who.check(v, s.at()); err != nil {
+			if err := who.revalidate(v, s.nowNanos()); err != nil {
 				return nil, err
 			}
-			user := v.User(asked.User)
+			user := v.User(requested.User)
 			if user == nil {
-				return nil, fmt.Errorf("user %s: %w", shown(asked.User), cairn.ErrNotFound)
+				return nil, fmt.Errorf("user %s: %w", quoted(requested.User), cairn.ErrNotFound)
 			}
-			role, err := tokenRole(&asked, who.claim.narrow(v, rightsOf(v, user)))
+			role, err := tokenRole(&requested, who.claim.narrow(v, rightsOf(v, user)))
 			if err != nil {
 				return nil, err
 			}
@@ -122,17 +124,17 @@ func (s *tokenService) CreateToken(ctx context.Context, req *pb.CreateTokenReque
 			}
 			return &fsm.CreateAPIToken{Token: row, UserCreatedAt: user.CreatedAt}, nil
 		},
-		again: func(string) fsm.Command { return &fsm.CreateAPIToken{Token: asked} },
+		replay: func(string) fsm.Command { return &fsm.CreateAPIToken{Token: requested} },
 	})
 	if err != nil {
 		return nil, err
 	}
-	if out.dry {
+	if out.isDryRun {
 		return &pb.CreateTokenResponse{Token: tokenPB(&row)}, nil
 	}
 	stored := out.view.APIToken(cairn.TokenID(out.id))
 	if stored == nil {
-		return nil, gone(cairn.KindAPIToken, out.id)
+		return nil, goneError(cairn.KindAPIToken, out.id)
 	}
 	if !stored.Secret.Matches(password) {
 		return nil, fmt.Errorf("token %s: was created with another credential, so its secret cannot be shown again: %w", stored.Name, cairn.ErrExists)
@@ -140,99 +142,101 @@ func (s *tokenService) CreateToken(ctx context.Context, req *pb.CreateTokenReque
 	return &pb.CreateTokenResponse{Token: tokenPB(stored), Secret: bearerPrefix + out.id + "_" + password}, nil
 }
 
-// parseToken reads the token of a request.
+// parseToken validates the API token in a request and converts it to a row.
 func (c *caller) parseToken(t *pb.ApiToken) (cairn.APIToken, error) {
 	row := cairn.APIToken{
 		ID: cairn.TokenID(newID()), Name: t.GetName(), Role: cairn.UserRole(t.GetRole()), Project: cairn.ProjectID(t.GetProject()), Parent: c.claim.token,
 	}
-	if row.Role != "" && rank[row.Role] == 0 {
-		return row, fmt.Errorf("role %s: want admin, operator, member or reader: %w", shown(t.GetRole()), cairn.ErrInvalid)
+	if row.Role != "" && roleRank[row.Role] == 0 {
+		return row, fmt.Errorf("role %s: want admin, operator, member or reader: %w", quoted(t.GetRole()), cairn.ErrInvalid)
 	}
 	if row.Project != "" {
 		if err := cairn.CheckName("project", t.GetProject()); err != nil {
 			return row, err
 		}
 	} else if c.isConfined {
-		row.Project = c.rights.home
+		row.Project = c.rights.defaultProject
 	}
 	var err error
-	row.User, err = c.userNamed(t.GetUser())
+	row.User, err = c.resolveUser(t.GetUser())
 	return row, cmp.Or(err, checkName("token", row.Name))
 }
 
-// tokenRole returns the role of a new token, which is within the rights that it derives from.
+// tokenRole returns the role of a new API token. It rejects a role that exceeds the rights from
+// which the token derives.
 func tokenRole(t *cairn.APIToken, from rights) (cairn.UserRole, error) {
 	within := from.narrow("", t.Project)
-	highest := within.highest()
+	highest := within.highestRole()
 	switch role := cmp.Or(t.Role, highest); {
 	case highest == "":
 		return "", fmt.Errorf("token %s: user %s, or the credential of this request, has no role in project %s: %w", t.Name, t.User, t.Project, cairn.ErrDenied)
-	case t.Project != "" && rank[role] > rank[cairn.UserMember]:
+	case t.Project != "" && roleRank[role] > roleRank[cairn.UserMember]:
 		return "", fmt.Errorf("token %s: role %s applies to all projects; omit the project: %w", t.Name, role, cairn.ErrInvalid)
-	case rank[role] > rank[highest]:
+	case roleRank[role] > roleRank[highest]:
 		return "", fmt.Errorf("token %s: role %s is higher than %s, the role that it would derive from: %w", t.Name, role, highest, cairn.ErrDenied)
-	case within.narrow(role, "").highest() == "":
+	case within.narrow(role, "").highestRole() == "":
 		return "", fmt.Errorf("token %s: a member needs a project: %w", t.Name, cairn.ErrInvalid)
 	default:
 		return role, nil
 	}
 }
 
-// userNamed returns the user that a request is about. Only administrators can name other users.
-func (c *caller) userNamed(name string) (string, error) {
+// resolveUser returns the user name in a request, or the caller's name by default. Only
+// administrators may name other users.
+func (c *caller) resolveUser(name string) (string, error) {
 	if name != "" && name != c.user.Name && c.rights.cluster != cairn.UserAdmin {
-		return "", fmt.Errorf("user %s: only an administrator can name another user: %w", shown(name), cairn.ErrDenied)
+		return "", fmt.Errorf("user %s: only an administrator can name another user: %w", quoted(name), cairn.ErrDenied)
 	}
 	return cmp.Or(name, c.user.Name), nil
 }
 
-// usersListed is userNamed for a list. It returns "" for all users.
-func (c *caller) usersListed(v *fsm.View, name string) (string, error) {
-	user, err := c.userNamed(name)
+// resolveListUser is like resolveUser for list requests. It returns "" to select all users.
+func (c *caller) resolveListUser(v *fsm.View, name string) (string, error) {
+	user, err := c.resolveUser(name)
 	switch {
 	case err != nil || user == "*":
 		return "", err
 	case v.User(user) == nil:
-		return "", fmt.Errorf("user %s: %w", shown(user), cairn.ErrNotFound)
+		return "", fmt.Errorf("user %s: %w", quoted(user), cairn.ErrNotFound)
 	}
 	return user, nil
 }
 
-// manages reports whether the caller may list and delete the token. A narrowed caller must not be
-// able to revoke a stronger one.
-func (c *caller) manages(t *cairn.APIToken) bool {
+// canManageToken reports whether the caller may list and delete the token. A caller with narrowed
+// rights must not be able to revoke a stronger token.
+func (c *caller) canManageToken(t *cairn.APIToken) bool {
 	if c.rights.cluster == cairn.UserAdmin {
 		return true
 	}
-	isWithin := (!c.isConfined || t.Project == c.rights.home) && rank[t.Role] <= rank[c.rights.narrow("", t.Project).highest()]
+	isWithin := (!c.isConfined || t.Project == c.rights.defaultProject) && roleRank[t.Role] <= roleRank[c.rights.narrow("", t.Project).highestRole()]
 	return t.User == c.user.Name && (c.claim.isCertificate() || t.ID == c.claim.token || isWithin)
 }
 
-// ListTokens is described in the proto file.
+// ListTokens returns the API tokens that the caller may manage.
 func (s *tokenService) ListTokens(ctx context.Context, req *pb.ListTokensRequest) (*pb.ListTokensResponse, error) {
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
-	user, err := callerOf(ctx).usersListed(v, req.GetUser())
+	user, err := callerOf(ctx).resolveListUser(v, req.GetUser())
 	if err != nil {
 		return nil, err
 	}
-	tokens, next, err := page(filter(v.APITokens(user), callerOf(ctx).manages), req.GetPageSize(), req.GetPageToken(),
+	tokens, next, err := paginate(filter(v.APITokens(user), callerOf(ctx).canManageToken), req.GetPageSize(), req.GetPageToken(),
 		func(t *cairn.APIToken) string { return t.User + "\x00" + t.Name }, tokenPB)
 	return &pb.ListTokensResponse{Tokens: tokens, NextPageToken: next}, err
 }
 
-// DeleteToken is described in the proto file.
+// DeleteToken revokes an API token.
 func (s *tokenService) DeleteToken(ctx context.Context, req *pb.DeleteTokenRequest) (*pb.DeleteTokenResponse, error) {
 	who, name := callerOf(ctx), req.GetName()
-	user, err := who.userNamed(req.GetUser())
+	user, err := who.resolveUser(req.GetUser())
 	switch {
 	case err != nil:
 		return nil, err
 	case name == "":
 		return nil, fmt.Errorf("token: name or ID is missing: %w", cairn.ErrInvalid)
-	case isBearer(name): // the error below would repeat it
+	case isBearerSecret(name): // The "not found" error below would echo the secret.
 		return nil, fmt.Errorf("token: want its name or ID, not its secret: %w", cairn.ErrInvalid)
 	}
 	out, err := s.commit(ctx, change{
@@ -244,12 +248,12 @@ func (s *tokenService) DeleteToken(ctx context.Context, req *pb.DeleteTokenReque
 					token = other
 				}
 			}
-			if token == nil || !who.manages(token) {
-				return nil, fmt.Errorf("token %s: %w", shown(name), cairn.ErrNotFound)
+			if token == nil || !who.canManageToken(token) {
+				return nil, fmt.Errorf("token %s: %w", quoted(name), cairn.ErrNotFound)
 			}
 			return &fsm.DeleteAPIToken{ID: token.ID}, nil
 		},
-		again: func(id string) fsm.Command { return &fsm.DeleteAPIToken{ID: cairn.TokenID(id)} },
+		replay: func(id string) fsm.Command { return &fsm.DeleteAPIToken{ID: cairn.TokenID(id)} },
 	})
 	return &pb.DeleteTokenResponse{Id: out.id}, err
 }
@@ -257,6 +261,6 @@ func (s *tokenService) DeleteToken(ctx context.Context, req *pb.DeleteTokenReque
 func tokenPB(t *cairn.APIToken) *pb.ApiToken {
 	return &pb.ApiToken{
 		Id: string(t.ID), Name: t.Name, User: t.User, Role: string(t.Role), Project: string(t.Project), Parent: string(t.Parent),
-		ExpiresAt: timestamp(t.ExpiresAt), CreatedAt: timestamp(t.CreatedAt),
+		ExpiresAt: formatTimestamp(t.ExpiresAt), CreatedAt: formatTimestamp(t.CreatedAt),
 	}
 }

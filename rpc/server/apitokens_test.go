@@ -14,7 +14,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func (c *testCluster) token(tokens pb.TokenServiceClient, token *pb.ApiToken, ttl time.Duration) string {
+func (c *testCluster) createAPIToken(tokens pb.TokenServiceClient, token *pb.ApiToken, ttl time.Duration) string {
 	c.t.Helper()
 	created, err := tokens.CreateToken(c.t.Context(), &pb.CreateTokenRequest{Token: token, TtlSeconds: int64(ttl / time.Second)})
 	if err != nil {
@@ -23,10 +23,10 @@ func (c *testCluster) token(tokens pb.TokenServiceClient, token *pb.ApiToken, tt
 	return created.GetSecret()
 }
 
-// bearer returns the API of the follower n2 for a token.
-func (c *testCluster) bearer(secret string) grpc.ClientConnInterface {
+// connWithToken returns an in-process connection to follower n2, authenticated with an API token.
+func (c *testCluster) connWithToken(secret string) grpc.ClientConnInterface {
 	c.t.Helper()
-	s := c.node("n2").server
+	s := c.nodeByName("n2").server
 	p, err := s.Authenticate(c.t.Context(), secret, cairn.ViaJSON, "10.0.0.5", "")
 	if err != nil {
 		c.t.Fatal(err)
@@ -34,43 +34,43 @@ func (c *testCluster) bearer(secret string) grpc.ClientConnInterface {
 	return s.Conn(p)
 }
 
-func (c *testCluster) grant(user string, project cairn.ProjectID, role cairn.UserRole) {
+func (c *testCluster) grantRole(user string, project cairn.ProjectID, role cairn.UserRole) {
 	c.t.Helper()
-	c.must(&fsm.GrantRole{Grant: cairn.Grant{User: user, Project: project, Role: role}})
+	c.mustApply(&fsm.GrantRole{Grant: cairn.Grant{User: user, Project: project, Role: role}})
 }
 
-func (c *testCluster) tryCreate(conn grpc.ClientConnInterface, project string) error {
+func (c *testCluster) dryRunCreateShare(conn grpc.ClientConnInterface, project string) error {
 	request := &pb.CreateShareRequest{Name: "new", Size: gib, Project: project, Mutation: &pb.Mutation{DryRun: true}}
 	_, err := pb.NewShareServiceClient(conn).CreateShare(c.t.Context(), request)
 	return err
 }
 
-func TestTokenFollowsItsUser(t *testing.T) {
-	c := newCluster(t, 2)
-	ann := c.user("ann", cairn.UserMember, "p").Tokens()
-	c.grant("ann", "q", cairn.UserMember)
-	secret := c.token(ann, &pb.ApiToken{Name: "all"}, 0)
-	all, onlyQ := c.bearer(secret), c.bearer(c.token(ann, &pb.ApiToken{Name: "q", Project: "q"}, 0))
-	reader := c.bearer(c.token(ann, &pb.ApiToken{Name: "reader", Role: "reader"}, time.Hour))
+func TestTokenIsLimitedByItsUsersCurrentRights(t *testing.T) {
+	c := newTestCluster(t, 2)
+	ann := c.newUserClient("ann", cairn.UserMember, "p").Tokens()
+	c.grantRole("ann", "q", cairn.UserMember)
+	secret := c.createAPIToken(ann, &pb.ApiToken{Name: "all"}, 0)
+	all, onlyQ := c.connWithToken(secret), c.connWithToken(c.createAPIToken(ann, &pb.ApiToken{Name: "q", Project: "q"}, 0))
+	reader := c.connWithToken(c.createAPIToken(ann, &pb.ApiToken{Name: "reader", Role: "reader"}, time.Hour))
 	expect := func(what string, got, want error) {
 		t.Helper()
 		if !errors.Is(got, want) {
 			t.Errorf("%s: got %v, want %v", what, got, want)
 		}
 	}
-	expect("in a granted project", c.tryCreate(all, "q"), nil)
-	expect("in its project", c.tryCreate(onlyQ, ""), nil)
-	expect("outside of its project", c.tryCreate(onlyQ, "p"), cairn.ErrDenied)
-	expect("a reader reads", get(t.Context(), reader), nil)
-	expect("a reader writes", c.tryCreate(reader, ""), cairn.ErrDenied)
-	c.grant("ann", "q", cairn.UserReader)
-	expect("after the user's role was lowered", c.tryCreate(onlyQ, ""), cairn.ErrDenied)
+	expect("in a granted project", c.dryRunCreateShare(all, "q"), nil)
+	expect("in its project", c.dryRunCreateShare(onlyQ, ""), nil)
+	expect("outside of its project", c.dryRunCreateShare(onlyQ, "p"), cairn.ErrDenied)
+	expect("a reader reads", callListTypes(t.Context(), reader), nil)
+	expect("a reader writes", c.dryRunCreateShare(reader, ""), cairn.ErrDenied)
+	c.grantRole("ann", "q", cairn.UserReader)
+	expect("after the user's role was lowered", c.dryRunCreateShare(onlyQ, ""), cairn.ErrDenied)
 
-	s := c.node("n2").server
+	s := c.nodeByName("n2").server
 	s.cfg.Now = func() time.Time { return time.Now().Add(2 * time.Hour) }
-	expect("after its expiry", get(t.Context(), reader), cairn.ErrUnauthenticated)
+	expect("after its expiry", callListTypes(t.Context(), reader), cairn.ErrUnauthenticated)
 	s.cfg.Now = func() time.Time { return time.Now().Add(2 * day) }
-	expect("after the expiry of the user's certificate", get(t.Context(), all), cairn.ErrUnauthenticated)
+	expect("after the expiry of the user's certificate", callListTypes(t.Context(), all), cairn.ErrUnauthenticated)
 	s.cfg.Now = time.Now
 
 	var state strings.Builder
@@ -78,11 +78,11 @@ func TestTokenFollowsItsUser(t *testing.T) {
 		t.Fatal(err)
 	}
 	password := secret[strings.LastIndex(secret, "_")+1:]
-	c.takeAudit()
+	c.takeAuditEntries()
 	for _, wrong := range []string{"", password, secret + "x", bearerPrefix + newID() + "_" + password} {
 		_, err := s.Authenticate(t.Context(), wrong, cairn.ViaJSON, "10.0.0.5", pb.TypeService_ListTypes_FullMethodName)
 		expect("a wrong secret", err, cairn.ErrUnauthenticated)
-		entries := c.takeAudit()
+		entries := c.takeAuditEntries()
 		if len(entries) != 1 || !entries[0].Refused || entries[0].Call != "ListTypes" {
 			t.Errorf("audit: %+v", entries)
 		}
@@ -90,17 +90,17 @@ func TestTokenFollowsItsUser(t *testing.T) {
 			t.Error("the audit log, the error or the state contains the secret")
 		}
 	}
-	c.must(&fsm.DeleteUser{Name: "ann"})
-	c.user("ann", cairn.UserMember, "p")
-	expect("with a new user of the same name", get(t.Context(), all), cairn.ErrUnauthenticated)
+	c.mustApply(&fsm.DeleteUser{Name: "ann"})
+	c.newUserClient("ann", cairn.UserMember, "p")
+	expect("with a new user of the same name", callListTypes(t.Context(), all), cairn.ErrUnauthenticated)
 }
 
-func TestTokenCreatesNothingStronger(t *testing.T) {
-	c := newCluster(t, 2)
-	ctx, admin := t.Context(), c.admin().Tokens()
-	c.user("ann", cairn.UserMember, "p")
-	full := c.bearer(c.token(admin, &pb.ApiToken{Name: "full"}, time.Hour))
-	reader := pb.NewTokenServiceClient(c.bearer(c.token(admin, &pb.ApiToken{Name: "reader", Role: "reader", Project: "p"}, time.Hour)))
+func TestTokenCannotCreateStrongerCredentials(t *testing.T) {
+	c := newTestCluster(t, 2)
+	ctx, admin := t.Context(), c.adminClient().Tokens()
+	c.newUserClient("ann", cairn.UserMember, "p")
+	full := c.connWithToken(c.createAPIToken(admin, &pb.ApiToken{Name: "full"}, time.Hour))
+	reader := pb.NewTokenServiceClient(c.connWithToken(c.createAPIToken(admin, &pb.ApiToken{Name: "reader", Role: "reader", Project: "p"}, time.Hour)))
 	for name, test := range map[string]struct {
 		by    pb.TokenServiceClient
 		token *pb.ApiToken
@@ -122,15 +122,15 @@ func TestTokenCreatesNothingStronger(t *testing.T) {
 			t.Errorf("%s: got %v, want %v", name, err, test.want)
 		}
 	}
-	for _, method := range served(t) {
-		if d := describe(t, method); needsCertificate(method) {
+	for _, method := range registeredMethods(t) {
+		if d := methodDescriptor(t, method); needsCertificate(method) {
 			if err := full.Invoke(ctx, method, newMessage(t, d.Input()), newMessage(t, d.Output())); !errors.Is(err, cairn.ErrDenied) {
 				t.Errorf("%s with a token: %v", method, err)
 			}
 		}
 	}
 
-	request := &pb.CreateTokenRequest{Mutation: with("key"), Token: &pb.ApiToken{Name: "strong"}}
+	request := &pb.CreateTokenRequest{Mutation: withToken("key"), Token: &pb.ApiToken{Name: "strong"}}
 	first, err := admin.CreateToken(ctx, request)
 	if again, errAgain := admin.CreateToken(ctx, request); err != nil || errAgain != nil || again.GetSecret() != first.GetSecret() {
 		t.Errorf("a retry got %v, %v; the first request %v, %v", again, errAgain, first, err)
@@ -139,7 +139,7 @@ func TestTokenCreatesNothingStronger(t *testing.T) {
 		t.Errorf("a weaker token repeated the key and got %v", other)
 	}
 
-	child := c.bearer(c.token(reader, &pb.ApiToken{Name: "child"}, 0))
+	child := c.connWithToken(c.createAPIToken(reader, &pb.ApiToken{Name: "child"}, 0))
 	list, err := reader.ListTokens(ctx, &pb.ListTokensRequest{})
 	if got := list.GetTokens(); err != nil || len(got) != 2 || got[0].GetProject() != "p" || got[0].GetRole() != "reader" || got[0].GetExpiresAt() != got[1].GetExpiresAt() {
 		t.Errorf("the reader lists %v, %v; want its child and itself, with the same limits", got, err)
@@ -150,7 +150,7 @@ func TestTokenCreatesNothingStronger(t *testing.T) {
 	if _, err := admin.DeleteToken(ctx, &pb.DeleteTokenRequest{Name: "reader"}); err != nil {
 		t.Fatal(err)
 	}
-	if err := get(ctx, child); !errors.Is(err, cairn.ErrUnauthenticated) {
+	if err := callListTypes(ctx, child); !errors.Is(err, cairn.ErrUnauthenticated) {
 		t.Errorf("the child of a deleted token: %v", err)
 	}
 }

@@ -15,32 +15,34 @@ import (
 	"github.com/cairn-storage/cairn/rpc/errs"
 )
 
-// admit is identify, and tells the audit log of those who are refused. What another node hands on was told there.
-func (s *Server) admit(ctx context.Context) (context.Context, error) {
-	known, err := s.identify(ctx)
-	if refused(err) {
-		who, _ := s.callerIn(ctx) // nobody if the certificate names nobody
+// authenticateAndAudit authenticates a call and writes rejections to the audit log. It skips
+// forwarded calls, because the forwarding node audits them.
+func (s *Server) authenticateAndAudit(ctx context.Context) (context.Context, error) {
+	authenticated, err := s.authenticateCall(ctx)
+	if isAuthError(err) {
+		who, _ := s.unverifiedCaller(ctx) // On error, the caller's name is empty.
 		if who.claim.node == "" || forwardedCaller(ctx) == nil {
 			method, _ := grpc.Method(ctx)
 			role := ""
 			if user := s.cfg.State.View().User(who.claim.user); user != nil {
 				role = string(user.Role)
 			}
-			s.tell(audit.Entry{User: who.claim.name(), Role: role, Token: string(who.claim.token), Address: who.address, Via: who.via, Call: callOf(method), Refused: true}, err)
+			s.writeAuditEntry(audit.Entry{User: who.claim.auditName(), Role: role, Token: string(who.claim.token), Address: who.address, Via: who.via, Call: shortMethodName(method), Refused: true}, err)
 		}
 	}
-	return known, err
+	return authenticated, err
 }
 
-// audited records changes with their outcome, and other calls if they are denied.
-func (s *Server) audited(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	answer, err := handler(ctx, req)
+// auditUnary is the interceptor that audits all changes with their outcome, and other calls if they
+// are denied.
+func (s *Server) auditUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	response, err := handler(ctx, req)
 	s.auditCall(callerOf(ctx), info.FullMethod, req, err)
-	return answer, err
+	return response, err
 }
 
-// auditedStream is audited for a stream, whose first message describes the call.
-func (s *Server) auditedStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+// auditStream is like auditUnary for streams. The audit entry describes the stream's first request.
+func (s *Server) auditStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	if isPeerMethod(info.FullMethod) {
 		return handler(service, stream)
 	}
@@ -65,28 +67,29 @@ func (r *recordingStream) RecvMsg(m any) error {
 	return err
 }
 
-// auditCall omits dry runs, which change nothing, and forwarded calls, which the first node records.
+// auditCall writes the audit entry for a change or a denied call. It omits dry runs, which change
+// nothing, and forwarded calls, which the forwarding node records.
 func (s *Server) auditCall(who *caller, method string, req any, err error) {
 	mutation := mutationOf(req)
-	if isChange := methods[method].changes() && !mutation.GetDryRun(); !isChange && !refused(err) || who.user == nil || who.forwarded {
+	if isChange := methods[method].isChange() && !mutation.GetDryRun(); !isChange && !isAuthError(err) || who.user == nil || who.forwarded {
 		return
 	}
 	e := audit.Entry{
-		User: who.user.Name, Role: string(who.rights.highest()), Token: string(who.claim.token), Address: who.address, Via: who.via, Call: callOf(method),
+		User: who.user.Name, Role: string(who.rights.highestRole()), Token: string(who.claim.token), Address: who.address, Via: who.via, Call: shortMethodName(method),
 		Request: mutation.GetToken(), Refused: err != nil && !mayHaveChanged(err),
 	}
 	if message, ok := req.(proto.Message); ok {
 		e.Resource = audit.ResourceOf(message.ProtoReflect())
 	}
 	for field, value := range e.Resource {
-		if isBearer(value) { // pasted in place of a name
+		if isBearerSecret(value) { // A user may have pasted a secret in place of a name.
 			e.Resource[field] = "(secret)"
 		}
 	}
-	s.tell(e, err)
+	s.writeAuditEntry(e, err)
 }
 
-func (s *Server) tell(e audit.Entry, err error) {
+func (s *Server) writeAuditEntry(e audit.Entry, err error) {
 	e.Outcome = audit.OK
 	if err != nil {
 		e.Outcome = status.Code(errs.ToStatus(err)).String()
@@ -94,7 +97,7 @@ func (s *Server) tell(e audit.Entry, err error) {
 	s.cfg.Audit(e)
 }
 
-func refused(err error) bool {
+func isAuthError(err error) bool {
 	return errors.Is(err, cairn.ErrUnauthenticated) || errors.Is(err, cairn.ErrDenied)
 }
 
@@ -102,12 +105,12 @@ func mayHaveChanged(err error) bool {
 	return errors.Is(err, cairn.ErrUnknownOutcome) || errors.Is(err, cairn.ErrTimeout) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
 }
 
-// name is that of a user as it is, and node/ID of a node.
-func (c claim) name() string {
+// auditName returns the caller's name for the audit log: the user name, or "node/ID" for a node.
+func (c claim) auditName() string {
 	if c.node != "" {
 		return c.String()
 	}
 	return c.user
 }
 
-func callOf(method string) string { return method[strings.LastIndex(method, "/")+1:] }
+func shortMethodName(method string) string { return method[strings.LastIndex(method, "/")+1:] }

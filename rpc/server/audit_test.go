@@ -11,11 +11,12 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestAudit: each change and each refusal is told once, by the node that was asked, and never with a secret.
-func TestAudit(t *testing.T) {
-	c := newCluster(t, 2)
-	admin, bob, ann := c.admin("n2"), c.user("bob", cairn.UserReader, "p"), c.user("ann", cairn.UserMember, "p")
-	c.must(&fsm.DeleteUser{Name: "ann"})
+// TestChangesAndDenialsAreAudited checks that the node which received a call audits each change and
+// each denial exactly once, without secrets.
+func TestChangesAndDenialsAreAudited(t *testing.T) {
+	c := newTestCluster(t, 2)
+	admin, bob, ann := c.adminClient("n2"), c.newUserClient("bob", cairn.UserReader, "p"), c.newUserClient("ann", cairn.UserMember, "p")
+	c.mustApply(&fsm.DeleteUser{Name: "ann"})
 	ctx := t.Context()
 	for _, test := range []struct {
 		name string
@@ -38,7 +39,7 @@ func TestAudit(t *testing.T) {
 			_, err := admin.Shares().AcceptShare(ctx, &pb.AcceptShareRequest{Key: "s3cret", Name: "mine", Mutation: &pb.Mutation{Token: "t2"}})
 			return err
 		}, "admin admin 127.0.0.1 grpc AcceptShare map[name:mine] InvalidArgument t2 true"},
-		{"a role that may not", func() error {
+		{"an insufficient role", func() error {
 			_, err := bob.Shares().DeleteShare(ctx, &pb.DeleteShareRequest{Share: "docs"})
 			return err
 		}, "bob reader 127.0.0.1 grpc DeleteShare map[] PermissionDenied  true"},

@@ -17,28 +17,30 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// What a node says about the user for whom it calls itself, since its console has checked who that is.
+// Metadata keys with which a node identifies the console user on whose behalf it calls itself. The
+// console has already authenticated that user.
 const (
-	behalfOf      = "cairn-on-behalf-of"
-	behalfSerial  = "cairn-on-behalf-serial"
-	behalfAddress = "cairn-on-behalf-address"
+	onBehalfUserKey    = "cairn-on-behalf-of"
+	onBehalfSerialKey  = "cairn-on-behalf-serial"
+	onBehalfAddressKey = "cairn-on-behalf-address"
 )
 
-// OnBehalf makes calls of a node to itself those of a user, by the certificate with this serial, whose browser is at the address. The server
-// treats them as if the user had called. A front end in the same process uses Server.Invoke instead.
+// OnBehalf returns a context in which a node's calls to itself count as calls by the given user.
+// serial identifies the user's certificate, and address is the IP address of the user's browser.
+// Front ends in the same process use Server.Invoke instead.
 func OnBehalf(ctx context.Context, user, serial, address string) context.Context {
-	return metadata.AppendToOutgoingContext(ctx, behalfOf, user, behalfSerial, serial, behalfAddress, address)
+	return metadata.AppendToOutgoingContext(ctx, onBehalfUserKey, user, onBehalfSerialKey, serial, onBehalfAddressKey, address)
 }
 
-// claim is who a verified credential or a front end reports the caller to be.
+// claim is the caller's identity according to a verified credential or a front end.
 type claim struct {
-	node cairn.NodeID // of a node's certificate
+	node cairn.NodeID // set if the caller presented a node certificate
 	user string
-	// A user has exactly one of these.
-	serial       string // of the certificate, lower-case hex
+	// A user's claim has exactly one of the following three fields.
+	serial       string // serial number of the certificate, in lower-case hex
 	token        cairn.TokenID
 	isVouchedFor bool
-	// The limits that a front end has set; see Principal.
+	// role and project are the limits that a front end has set; see Principal.
 	role    cairn.UserRole
 	project cairn.ProjectID
 }
@@ -46,7 +48,7 @@ type claim struct {
 // isCertificate reports whether the claim is a user's certificate without further limits.
 func (c claim) isCertificate() bool { return c.serial != "" && c.role == "" && c.project == "" }
 
-// String names the caller in log lines.
+// String returns the caller's name for log lines.
 func (c claim) String() string {
 	if c.node != "" {
 		return "node/" + string(c.node)
@@ -54,46 +56,49 @@ func (c claim) String() string {
 	return "user/" + c.user
 }
 
-// caller is an authenticated user, or a node in its own name (then user is nil).
+// caller is an authenticated user, or a node that calls in its own name. For a node, user is nil.
 type caller struct {
 	claim claim
-	// user is narrowed to this call. Unless its role applies to the cluster, Project is one of
-	// visible, and Role is the lowest among them.
+	// user is a copy of the user's row, narrowed to this call. Unless the user's role is
+	// cluster-wide, Project is one of the visible projects, and Role is the user's lowest role in
+	// them.
 	user       *cairn.User
-	visible    []cairn.ProjectID // where its role suffices for this call; nil if everywhere
+	visible    []cairn.ProjectID // projects in which the role suffices for this call; nil means all
 	rights     rights
-	isConfined bool // to rights.home, by a token or a front end
-	forwarded  bool // another node handed the request on
+	isConfined bool // whether a token or front end confines the caller to rights.defaultProject
+	forwarded  bool // whether another node forwarded the request
 	address    string
-	via        string // interface that the user asked by
+	via        string // front end that received the request, such as gRPC
 }
 
 type callerKey struct{}
 
-// callerOf returns who calls. Every handler of the API runs behind authenticate, which puts a user there.
+// callerOf returns the authenticated caller. In an API handler, the caller is always a user,
+// because authenticateAPICall runs first.
 func callerOf(ctx context.Context) *caller {
 	c, _ := ctx.Value(callerKey{}).(*caller)
 	return c
 }
 
-// identify is the auth function of every method: users have theirs, nodes the protocol between nodes.
-func (s *Server) identify(ctx context.Context) (context.Context, error) {
+// authenticateCall authenticates a call of any method. The API is for users, and the peer protocol
+// is for nodes.
+func (s *Server) authenticateCall(ctx context.Context) (context.Context, error) {
 	if method, _ := grpc.Method(ctx); isPeerMethod(method) {
 		return s.authenticateNode(ctx)
 	}
-	return s.authenticate(ctx)
+	return s.authenticateAPICall(ctx)
 }
 
-// authenticate finds out who calls and whether that role may call this method; whose things the caller sees is for the
-// handler.
-func (s *Server) authenticate(ctx context.Context) (context.Context, error) {
+// authenticateAPICall identifies the caller and checks that its role may call the method. The
+// handler checks which resources the caller may see.
+func (s *Server) authenticateAPICall(ctx context.Context) (context.Context, error) {
 	method, _ := grpc.Method(ctx)
-	c, err := s.callerIn(ctx)
+	c, err := s.unverifiedCaller(ctx)
 	if err != nil {
 		return nil, err
 	}
 	if who := c.claim; who.node != "" {
-		if _, err := s.confirm(ctx, who); err != nil {
+		if _, err := s.verifyClaim(ctx, who); err != nil {
 			return nil, err
 		}
 		if isHealthMethod(method) {
@@ -103,42 +108,44 @@ func (s *Server) authenticate(ctx context.Context) (context.Context, error) {
 			return nil, fmt.Errorf("%s: a node may not call %s in its own name: %w", who, method, cairn.ErrDenied)
 		}
 	}
-	v, err := s.confirm(ctx, c.claim)
+	v, err := s.verifyClaim(ctx, c.claim)
 	if err != nil {
 		return nil, err
 	}
-	known, err := c.authorised(v, method)
+	known, err := c.authoriseMethod(v, method)
 	if err != nil {
-		if known = s.reauthorise(ctx, c, c.claim.rights(v), method); known == nil {
+		if known = s.reauthorise(ctx, c, c.claim.effectiveRights(v), method); known == nil {
 			return nil, err
 		}
 	}
 	return context.WithValue(ctx, callerKey{}, known), nil
 }
 
-// callerIn returns the principal of an invoked call, or the subject of the connection's certificate,
-// or the user of OnBehalf. It checks nothing against the state.
-func (s *Server) callerIn(ctx context.Context) (*caller, error) {
+// unverifiedCaller returns the principal of an Invoke call, the subject of the connection's
+// certificate, or the user set by OnBehalf. It does not check the caller against the replicated
+// state.
+func (s *Server) unverifiedCaller(ctx context.Context) (*caller, error) {
 	if p, isInvoked := ctx.Value(principalKey{}).(Principal); isInvoked {
-		return p.caller(), nil
+		return p.toCaller(), nil
 	}
-	who, err := claimOf(ctx)
-	c := &caller{claim: who, address: addressOf(ctx), via: cairn.ViaGRPC}
+	who, err := claimFromPeer(ctx)
+	c := &caller{claim: who, address: peerAddress(ctx), via: cairn.ViaGRPC}
 	if err != nil || who.node == "" || who.node != s.cfg.Self {
 		return c, err
 	}
 	md, _ := metadata.FromIncomingContext(ctx)
-	users, serials, addresses := md.Get(behalfOf), md.Get(behalfSerial), md.Get(behalfAddress)
+	users, serials, addresses := md.Get(onBehalfUserKey), md.Get(onBehalfSerialKey), md.Get(onBehalfAddressKey)
 	if len(users) == 1 && len(serials) == 1 && len(addresses) == 1 {
 		c = &caller{claim: claim{user: users[0], serial: serials[0]}, address: addresses[0], via: cairn.ViaConsole}
 	}
 	return c, nil
 }
 
-// authenticateNode lets any node call the node-to-node protocol. Whether the node is a member is for each call to judge:
-// one that is about to become one may say who it is, and one that was removed must be told so.
+// authenticateNode lets any node certificate call the peer protocol. Each handler checks membership
+// itself: a joining node must be able to announce itself, and a removed node must learn of its
+// removal.
 func (s *Server) authenticateNode(ctx context.Context) (context.Context, error) {
-	who, err := claimOf(ctx)
+	who, err := claimFromPeer(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -148,43 +155,46 @@ func (s *Server) authenticateNode(ctx context.Context) (context.Context, error) 
 	return context.WithValue(ctx, callerKey{}, &caller{claim: who}), nil
 }
 
-// confirm checks the claim against the node's own copy of the state. That copy may not know the newest users and nodes, so
-// before it refuses anybody it asks for a state that does. It returns the state that knows the caller.
-func (s *Server) confirm(ctx context.Context, who claim) (*fsm.View, error) {
-	at := s.at()
-	if v := s.cfg.State.View(); who.check(v, at) == nil {
+// verifyClaim checks the claim against the node's local state and returns the view that it used.
+// The local state may lack the newest users and nodes, so verifyClaim does a linearizable read
+// before it rejects a claim.
+func (s *Server) verifyClaim(ctx context.Context, who claim) (*fsm.View, error) {
+	at := s.nowNanos()
+	if v := s.cfg.State.View(); who.verify(v, at) == nil {
 		return v, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.limits.check)
+	ctx, cancel := context.WithTimeout(ctx, s.timeouts.authCheck)
 	defer cancel()
 	v, err := s.cfg.State.ReadView(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("%s: cannot be checked now: %w", who, err)
 	}
-	return v, who.check(v, at)
+	return v, who.verify(v, at)
 }
 
-// check returns nil if the view knows the caller.
-func (c claim) check(v *fsm.View, at int64) error {
+// verify returns nil if the claim names a known node, or a user whose credential is valid at the
+// given time.
+func (c claim) verify(v *fsm.View, at int64) error {
 	if c.node != "" {
 		return checkNode(v, c.node)
 	}
 	user := v.User(c.user)
 	switch {
 	case user == nil:
-		return fmt.Errorf("user %s: is not a user of this cluster, or was deleted: %w", shown(c.user), cairn.ErrUnauthenticated)
+		return fmt.Errorf("user %s: is not a user of this cluster, or was deleted: %w", quoted(c.user), cairn.ErrUnauthenticated)
 	case c.token == "" && !c.isVouchedFor && user.Serial != c.serial:
-		return fmt.Errorf("user %s: the certificate was replaced by a newer one; use that: %w", shown(c.user), cairn.ErrUnauthenticated)
+		return fmt.Errorf("user %s: the certificate was replaced by a newer one; use that: %w", quoted(c.user), cairn.ErrUnauthenticated)
 	case user.ExpiresAt <= at:
 		return fmt.Errorf("user %s: the certificate expired at %s; ask an administrator for a new one: %w",
-			shown(c.user), timestamp(user.ExpiresAt), cairn.ErrUnauthenticated)
+			quoted(c.user), formatTimestamp(user.ExpiresAt), cairn.ErrUnauthenticated)
 	case c.token != "":
 		return checkToken(v.APIToken(c.token), c.user, at)
 	}
 	return nil
 }
 
-// checkNode accepts members, and a node that has joined and is about to announce itself: its token is consumed.
+// checkNode accepts cluster members. It also accepts a node that has consumed its join token but
+// has not yet registered.
 func checkNode(v *fsm.View, id cairn.NodeID) error {
 	if v.Node(id) != nil {
 		return nil
@@ -194,26 +204,26 @@ func checkNode(v *fsm.View, id cairn.NodeID) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("node %s: is not a node of this cluster, or was removed: %w", shown(string(id)), cairn.ErrUnauthenticated)
+	return fmt.Errorf("node %s: is not a node of this cluster, or was removed: %w", quoted(string(id)), cairn.ErrUnauthenticated)
 }
 
-// authorise holds the user against the table of methods.
+// authorise checks the user's role and project against the method's entry in the methods table.
 func authorise(user *cairn.User, method string) error {
 	rule, known := methods[method]
 	name := method[strings.LastIndex(method, "/")+1:]
 	switch {
 	case !known:
 		return fmt.Errorf("user %s: %s is not available to users: %w", user.Name, method, cairn.ErrDenied)
-	case rank[user.Role] < rank[rule.least]:
-		return fmt.Errorf("user %s: has role %s, but %s needs %s or higher: %w", user.Name, user.Role, name, rule.least, cairn.ErrDenied)
+	case roleRank[user.Role] < roleRank[rule.minRole]:
+		return fmt.Errorf("user %s: has role %s, but %s needs %s or higher: %w", user.Name, user.Role, name, rule.minRole, cairn.ErrDenied)
 	case rule.scope == scopeCluster && user.Project != "":
 		return fmt.Errorf("user %s: is bound to project %s, but %s is for the whole cluster: %w", user.Name, user.Project, name, cairn.ErrDenied)
 	}
 	return nil
 }
 
-// claimOf reads the identity in the certificate that the TLS handshake has verified.
-func claimOf(ctx context.Context) (claim, error) {
+// claimFromPeer returns the identity in the client certificate that the TLS handshake verified.
+func claimFromPeer(ctx context.Context) (claim, error) {
 	p, ok := peer.FromContext(ctx)
 	if !ok {
 		return claim{}, fmt.Errorf("connection: has no peer: %w", cairn.ErrUnauthenticated)
@@ -222,11 +232,11 @@ func claimOf(ctx context.Context) (claim, error) {
 	if !ok || len(info.State.VerifiedChains) == 0 || len(info.State.VerifiedChains[0]) == 0 {
 		return claim{}, fmt.Errorf("connection: has no verified client certificate: %w", cairn.ErrUnauthenticated)
 	}
-	return claimIn(info.State.VerifiedChains[0][0])
+	return claimFromCertificate(info.State.VerifiedChains[0][0])
 }
 
-// addressOf is the IP address at the other end of the connection.
-func addressOf(ctx context.Context) string {
+// peerAddress returns the IP address of the connection's remote end.
+func peerAddress(ctx context.Context) string {
 	p, ok := peer.FromContext(ctx)
 	if !ok || p.Addr == nil {
 		return ""
@@ -238,8 +248,9 @@ func addressOf(ctx context.Context) string {
 	return host
 }
 
-// claimIn reads cairn://user/<name> or cairn://node/<id>, of which a certificate has exactly one.
-func claimIn(cert *x509.Certificate) (claim, error) {
+// claimFromCertificate parses the URI cairn://user/<name> or cairn://node/<id>. A certificate must
+// have exactly one such URI.
+func claimFromCertificate(cert *x509.Certificate) (claim, error) {
 	var names []*url.URL
 	for _, uri := range cert.URIs {
 		if uri.Scheme == "cairn" {

@@ -28,8 +28,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// served returns every method that a server with the whole API serves.
-func served(t *testing.T) []string {
+// registeredMethods returns the sorted full names of all methods that a Server registers.
+func registeredMethods(t *testing.T) []string {
 	t.Helper()
 	g := grpc.NewServer()
 	New(Config{}).Register(g)
@@ -43,7 +43,7 @@ func served(t *testing.T) []string {
 	return all
 }
 
-func describe(t *testing.T, method string) protoreflect.MethodDescriptor {
+func methodDescriptor(t *testing.T, method string) protoreflect.MethodDescriptor {
 	t.Helper()
 	found, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(strings.ReplaceAll(method[1:], "/", ".")))
 	if err != nil {
@@ -61,21 +61,22 @@ func newMessage(t *testing.T, d protoreflect.MessageDescriptor) proto.Message {
 	return kind.New().Interface()
 }
 
-// TestMethodTableIsComplete compares the table with what is served.
+// TestMethodTableIsComplete checks that the methods table has a consistent entry for every
+// registered method, and no others.
 func TestMethodTableIsComplete(t *testing.T) {
-	all := served(t)
+	all := registeredMethods(t)
 	for _, method := range all {
 		rule, known := methods[method]
 		if !known {
 			t.Errorf("%s is not in the table", method)
 			continue
 		}
-		if hasKey := describe(t, method).Input().Fields().ByName("mutation") != nil; hasKey != rule.changes() {
-			t.Errorf("%s: has a Mutation: %v, but is a change in the table: %v", method, hasKey, rule.changes())
+		if hasKey := methodDescriptor(t, method).Input().Fields().ByName("mutation") != nil; hasKey != rule.isChange() {
+			t.Errorf("%s: has a Mutation: %v, but is a change in the table: %v", method, hasKey, rule.isChange())
 		}
-		// These change only the caller's own credentials.
+		// These methods change only the caller's own credentials.
 		own := method == pb.UserService_RefreshUser_FullMethodName || strings.Contains(method, "TokenService")
-		if rule.changes() && !own && rank[rule.least] <= rank[cairn.UserReader] {
+		if rule.isChange() && !own && roleRank[rule.minRole] <= roleRank[cairn.UserReader] {
 			t.Errorf("%s changes something and is open to readers", method)
 		}
 	}
@@ -86,32 +87,33 @@ func TestMethodTableIsComplete(t *testing.T) {
 	}
 }
 
-// probe calls a method with an empty request and returns what becomes of it.
-func probe(t *testing.T, conn *grpc.ClientConn, method string) codes.Code {
+// callWithEmptyRequest calls a method with an empty request and returns the status code.
+func callWithEmptyRequest(t *testing.T, conn *grpc.ClientConn, method string) codes.Code {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	d := describe(t, method)
-	req, answer := newMessage(t, d.Input()), newMessage(t, d.Output())
+	d := methodDescriptor(t, method)
+	req, response := newMessage(t, d.Input()), newMessage(t, d.Output())
 	if !d.IsStreamingServer() {
-		return status.Code(conn.Invoke(ctx, method, req, answer))
+		return status.Code(conn.Invoke(ctx, method, req, response))
 	}
 	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true, ClientStreams: d.IsStreamingClient()}, method)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := stream.SendMsg(req); err != nil && !errors.Is(err, io.EOF) { // io.EOF: RecvMsg has the status
+	if err := stream.SendMsg(req); err != nil && !errors.Is(err, io.EOF) { // After io.EOF, RecvMsg returns the status.
 		t.Fatal(err)
 	}
 	if err := stream.CloseSend(); err != nil {
 		t.Fatal(err)
 	}
-	return status.Code(stream.RecvMsg(answer))
+	return status.Code(stream.RecvMsg(response))
 }
 
-// TestAuthorisation calls every method in every role and compares who gets past authorisation with the golden table.
+// TestAuthorisation calls every method in every role and compares the authorised roles with the
+// golden table.
 func TestAuthorisation(t *testing.T) {
-	c := newCluster(t, 1)
+	c := newTestCluster(t, 1)
 	roles := []struct {
 		name string
 		user cairn.User
@@ -122,42 +124,43 @@ func TestAuthorisation(t *testing.T) {
 		{"member@p", cairn.User{Name: "ann", Role: cairn.UserMember, Project: "p"}},
 		{"reader@p", cairn.User{Name: "bob", Role: cairn.UserReader, Project: "p"}},
 	}
-	conns := map[string]*grpc.ClientConn{"node": c.raw(c.node("n1").cert, "n1")}
+	conns := map[string]*grpc.ClientConn{"node": c.dialRaw(c.nodeByName("n1").cert, "n1")}
 	order := []string{}
 	for _, role := range roles {
 		order = append(order, role.name)
 		if role.user.Name != "admin" {
 			row := role.user
 			row.Serial, row.ExpiresAt = serialOf(row.Name), time.Now().Add(day).UnixNano()
-			c.must(&fsm.CreateUser{User: row})
+			c.mustApply(&fsm.CreateUser{User: row})
 		}
-		conns[role.name] = c.raw(c.ca.issue(t, "user", role.user.Name, serialOf(role.user.Name)), "n1")
+		conns[role.name] = c.dialRaw(c.ca.issueCertificate(t, "user", role.user.Name, serialOf(role.user.Name)), "n1")
 	}
-	// An event that each of them may see, so that FollowEvents has something to say.
+	// Create an event that each role may see, so that FollowEvents does not block.
 	for _, project := range []cairn.ProjectID{cairn.DefaultProject, "p"} {
-		c.must(&fsm.SetQuota{Quota: cairn.Quota{Project: project}})
+		c.mustApply(&fsm.SetQuota{Quota: cairn.Quota{Project: project}})
 	}
 	datadriven.RunTest(t, "testdata/authorisation", func(t *testing.T, _ *datadriven.TestData) string {
 		var out strings.Builder
-		for _, method := range served(t) {
-			var may []string
+		for _, method := range registeredMethods(t) {
+			var allowed []string
 			for _, role := range append(order, "node") {
-				switch probe(t, conns[role], method) {
+				switch callWithEmptyRequest(t, conns[role], method) {
 				case codes.PermissionDenied, codes.Unauthenticated:
 				default:
-					may = append(may, role)
+					allowed = append(allowed, role)
 				}
 			}
-			fmt.Fprintf(&out, "%-55s %s\n", strings.TrimPrefix(method, "/"), strings.Join(may, " "))
+			fmt.Fprintf(&out, "%-55s %s\n", strings.TrimPrefix(method, "/"), strings.Join(allowed, " "))
 		}
 		return out.String()
 	})
 }
 
-// raw is a connection without Cairn's client, which sends exactly what it is told to.
-func (c *testCluster) raw(cert tls.Certificate, node string, opts ...grpc.DialOption) *grpc.ClientConn {
+// dialRaw returns a plain gRPC connection to a node, without the retries and idempotency tokens of
+// Cairn's client.
+func (c *testCluster) dialRaw(cert tls.Certificate, node string, opts ...grpc.DialOption) *grpc.ClientConn {
 	c.t.Helper()
-	conn, err := grpc.NewClient(c.node(node).address, append(opts, grpc.WithTransportCredentials(credentials.NewTLS(c.ca.clientTLS(cert))))...)
+	conn, err := grpc.NewClient(c.nodeByName(node).address, append(opts, grpc.WithTransportCredentials(credentials.NewTLS(c.ca.clientTLS(cert))))...)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -165,53 +168,54 @@ func (c *testCluster) raw(cert tls.Certificate, node string, opts ...grpc.DialOp
 	return conn
 }
 
-// get calls a harmless method and returns its error as a client sees it.
-func get(ctx context.Context, conn grpc.ClientConnInterface) error {
+// callListTypes makes a read-only call that every role may make, and returns its error as a client
+// sees it.
+func callListTypes(ctx context.Context, conn grpc.ClientConnInterface) error {
 	_, err := pb.NewTypeServiceClient(conn).ListTypes(ctx, &pb.ListTypesRequest{})
 	return errs.FromStatus(err)
 }
 
 func TestAuthentication(t *testing.T) {
-	c := newCluster(t, 1)
-	c.must(&fsm.CreateUser{User: cairn.User{Name: "old", Role: cairn.UserReader, Serial: serialOf("old"), ExpiresAt: time.Now().Add(-time.Second).UnixNano()}})
+	c := newTestCluster(t, 1)
+	c.mustApply(&fsm.CreateUser{User: cairn.User{Name: "old", Role: cairn.UserReader, Serial: serialOf("old"), ExpiresAt: time.Now().Add(-time.Second).UnixNano()}})
 	for name, test := range map[string]struct {
 		cert tls.Certificate
 		want error
 		text string
 	}{
-		"known":          {c.ca.issue(t, "user", "admin", serialOf("admin")), nil, ""},
-		"replaced":       {c.ca.issue(t, "user", "admin", "abc"), cairn.ErrUnauthenticated, "replaced by a newer one"},
-		"never a user":   {c.ca.issue(t, "user", "eve", serialOf("eve")), cairn.ErrUnauthenticated, "not a user of this cluster"},
-		"expired row":    {c.ca.issue(t, "user", "old", serialOf("old")), cairn.ErrUnauthenticated, "expired"},
-		"node":           {c.node("n1").cert, cairn.ErrDenied, "in its own name"},
-		"removed node":   {c.ca.issue(t, "node", newID7(999), "ff"), cairn.ErrUnauthenticated, "not a node of this cluster"},
-		"neither":        {c.ca.issue(t, "printer", "lp0", "ff"), cairn.ErrUnauthenticated, "neither a user nor a node"},
-		"name with path": {c.ca.issue(t, "user", "admin/x", serialOf("admin")), cairn.ErrUnauthenticated, "neither a user nor a node"},
+		"known":          {c.ca.issueCertificate(t, "user", "admin", serialOf("admin")), nil, ""},
+		"replaced":       {c.ca.issueCertificate(t, "user", "admin", "abc"), cairn.ErrUnauthenticated, "replaced by a newer one"},
+		"never a user":   {c.ca.issueCertificate(t, "user", "eve", serialOf("eve")), cairn.ErrUnauthenticated, "not a user of this cluster"},
+		"expired row":    {c.ca.issueCertificate(t, "user", "old", serialOf("old")), cairn.ErrUnauthenticated, "expired"},
+		"node":           {c.nodeByName("n1").cert, cairn.ErrDenied, "in its own name"},
+		"removed node":   {c.ca.issueCertificate(t, "node", testID(999), "ff"), cairn.ErrUnauthenticated, "not a node of this cluster"},
+		"neither":        {c.ca.issueCertificate(t, "printer", "lp0", "ff"), cairn.ErrUnauthenticated, "neither a user nor a node"},
+		"name with path": {c.ca.issueCertificate(t, "user", "admin/x", serialOf("admin")), cairn.ErrUnauthenticated, "neither a user nor a node"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			err := get(t.Context(), c.raw(test.cert, "n1"))
+			err := callListTypes(t.Context(), c.dialRaw(test.cert, "n1"))
 			if !errors.Is(err, test.want) || err != nil && !strings.Contains(err.Error(), test.text) {
 				t.Errorf("got %v, want %v with %q", err, test.want, test.text)
 			}
 		})
 	}
 	t.Run("no certificate", func(t *testing.T) {
-		if err := get(t.Context(), c.raw(tls.Certificate{}, "n1")); err == nil {
-			t.Error("was let in")
+		if err := callListTypes(t.Context(), c.dialRaw(tls.Certificate{}, "n1")); err == nil {
+			t.Error("the call was accepted")
 		}
 	})
 	t.Run("other CA", func(t *testing.T) {
-		if err := get(t.Context(), c.raw(newAuthority(t).issue(t, "user", "admin", serialOf("admin")), "n1")); err == nil {
-			t.Error("was let in")
+		if err := callListTypes(t.Context(), c.dialRaw(newTestCA(t).issueCertificate(t, "user", "admin", serialOf("admin")), "n1")); err == nil {
+			t.Error("the call was accepted")
 		}
 	})
 }
 
-// TestRevocation: a deleted user is refused on a connection that is open, in a stream that runs, and a user whom this node does not
-// know is never refused without asking the cluster.
+// TestRevocation checks that a deleted user is rejected on an open connection and in a running
+// stream. It also checks that a node never rejects an unknown user without a linearizable read.
 func TestRevocation(t *testing.T) {
-	c := newCluster(t, 1)
-	bob := c.user("bob", cairn.UserReader, "")
+	c := newTestCluster(t, 1)
+	bob := c.newUserClient("bob", cairn.UserReader, "")
 	if _, err := bob.Types().ListTypes(t.Context(), &pb.ListTypesRequest{}); err != nil {
 		t.Fatal(err)
 	}
@@ -219,7 +223,7 @@ func TestRevocation(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.admin().Users().DeleteUser(t.Context(), &pb.DeleteUserRequest{Name: "bob"}); err != nil {
+	if _, err := c.adminClient().Users().DeleteUser(t.Context(), &pb.DeleteUserRequest{Name: "bob"}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := bob.Types().ListTypes(t.Context(), &pb.ListTypesRequest{Read: &pb.Read{Stale: true}}); !errors.Is(err, cairn.ErrUnauthenticated) {
@@ -231,36 +235,36 @@ func TestRevocation(t *testing.T) {
 	if !errors.Is(err, cairn.ErrUnauthenticated) {
 		t.Errorf("the stream ended with %v", err)
 	}
-	c.fail(fmt.Errorf("no quorum: %w", cairn.ErrUnavailable))
-	eve := c.raw(c.ca.issue(t, "user", "eve", serialOf("eve")), "n1")
-	if err := get(t.Context(), eve); !errors.Is(err, cairn.ErrUnavailable) {
-		t.Errorf("a user whom an old copy does not know: %v, want that it cannot be checked", err)
+	c.injectErrors(fmt.Errorf("no quorum: %w", cairn.ErrUnavailable))
+	eve := c.dialRaw(c.ca.issueCertificate(t, "user", "eve", serialOf("eve")), "n1")
+	if err := callListTypes(t.Context(), eve); !errors.Is(err, cairn.ErrUnavailable) {
+		t.Errorf("a user missing from the local state: %v, want ErrUnavailable", err)
 	}
 }
 
-// TestForwardedForIsForNodes: only a node may speak for a user, only for one that exists with that certificate, and only where a
-// request belongs on the leader.
-func TestForwardedForIsForNodes(t *testing.T) {
-	c := newCluster(t, 1)
-	c.user("ann", cairn.UserMember, "p")
-	node, ann := c.raw(c.node("n1").cert, "n1"), c.raw(c.ca.issue(t, "user", "ann", serialOf("ann")), "n1")
+// TestOnlyNodesMayForwardCalls checks that only a node may call on behalf of a user, only with that
+// user's current certificate, and only for methods that run on the leader.
+func TestOnlyNodesMayForwardCalls(t *testing.T) {
+	c := newTestCluster(t, 1)
+	c.newUserClient("ann", cairn.UserMember, "p")
+	node, ann := c.dialRaw(c.nodeByName("n1").cert, "n1"), c.dialRaw(c.ca.issueCertificate(t, "user", "ann", serialOf("ann")), "n1")
 	as := func(name, serial string) context.Context {
 		return metadata.AppendToOutgoingContext(t.Context(), forwardedFor, name, forwardedSerial, serial)
 	}
-	drain := func(ctx context.Context, conn *grpc.ClientConn) error {
+	freeze := func(ctx context.Context, conn *grpc.ClientConn) error {
 		_, err := pb.NewPoolServiceClient(conn).FreezePool(ctx, &pb.FreezePoolRequest{Pool: "n1/data"})
 		return errs.FromStatus(err)
 	}
 	for name, test := range map[string]struct {
 		got, want error
 	}{
-		"node for the administrator": {drain(as("admin", serialOf("admin")), node), nil},
-		"node for a member":          {drain(as("ann", serialOf("ann")), node), cairn.ErrDenied},
-		"node with an old serial":    {drain(as("admin", "abc"), node), cairn.ErrUnauthenticated},
-		"node for nobody":            {drain(as("eve", serialOf("eve")), node), cairn.ErrUnauthenticated},
-		"node without a user":        {drain(t.Context(), node), cairn.ErrDenied},
-		"node where it may not":      {get(as("admin", serialOf("admin")), node), cairn.ErrDenied},
-		"user for the administrator": {drain(as("admin", serialOf("admin")), ann), cairn.ErrDenied},
+		"node for the administrator": {freeze(as("admin", serialOf("admin")), node), nil},
+		"node for a member":          {freeze(as("ann", serialOf("ann")), node), cairn.ErrDenied},
+		"node with an old serial":    {freeze(as("admin", "abc"), node), cairn.ErrUnauthenticated},
+		"node for an unknown user":   {freeze(as("eve", serialOf("eve")), node), cairn.ErrUnauthenticated},
+		"node without a user":        {freeze(t.Context(), node), cairn.ErrDenied},
+		"node for a local read":      {callListTypes(as("admin", serialOf("admin")), node), cairn.ErrDenied},
+		"user for the administrator": {freeze(as("admin", serialOf("admin")), ann), cairn.ErrDenied},
 	} {
 		if !errors.Is(test.got, test.want) {
 			t.Errorf("%s: %v, want %v", name, test.got, test.want)
@@ -268,13 +272,14 @@ func TestForwardedForIsForNodes(t *testing.T) {
 	}
 }
 
-// TestMembersSeeTheirProjectOnly: for somebody who is bound to a project, the things of others are not there.
+// TestMembersSeeTheirProjectOnly checks that a user who is bound to a project cannot find the
+// resources of other projects.
 func TestMembersSeeTheirProjectOnly(t *testing.T) {
-	c := newCluster(t, 1)
-	admin, ann := c.admin(), c.user("ann", cairn.UserMember, "p")
-	foreign := c.share(admin, "backups", gib)
-	snap := c.snapshot(admin, "backups", "s1")
-	own := c.share(ann, "mine", gib)
+	c := newTestCluster(t, 1)
+	admin, ann := c.adminClient(), c.newUserClient("ann", cairn.UserMember, "p")
+	foreign := c.createShare(admin, "backups", gib)
+	snap := c.createSnapshot(admin, "backups", "s1")
+	own := c.createShare(ann, "mine", gib)
 	if own.GetProject() != "p" {
 		t.Fatalf("a member's share is in project %s", own.GetProject())
 	}
@@ -344,20 +349,20 @@ func TestMembersSeeTheirProjectOnly(t *testing.T) {
 	}
 }
 
-func TestClaimIn(t *testing.T) {
-	ca := newAuthority(t)
+func TestClaimFromCertificate(t *testing.T) {
+	ca := newTestCA(t)
 	serial := "00ab"
-	cert := ca.issue(t, "user", "ann", serial)
+	cert := ca.issueCertificate(t, "user", "ann", serial)
 	leaf, err := parseLeaf(cert)
 	if err != nil {
 		t.Fatal(err)
 	}
-	who, err := claimIn(leaf)
+	who, err := claimFromCertificate(leaf)
 	if err != nil || who.user != "ann" || who.serial != "ab" {
 		t.Errorf("claim %+v, %v", who, err)
 	}
 	leaf.URIs = append(leaf.URIs, leaf.URIs[0])
-	if _, err := claimIn(leaf); !errors.Is(err, cairn.ErrUnauthenticated) {
+	if _, err := claimFromCertificate(leaf); !errors.Is(err, cairn.ErrUnauthenticated) {
 		t.Errorf("two identities: %v", err)
 	}
 }

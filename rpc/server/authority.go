@@ -14,7 +14,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// authorityPEM is what clients trust.
+// authorityPEM returns the CA certificates that clients should trust, PEM-encoded.
 func (s *Server) authorityPEM() string {
 	var text strings.Builder
 	for _, certificate := range s.cfg.Authority.Authorities() {
@@ -23,60 +23,60 @@ func (s *Server) authorityPEM() string {
 	return text.String()
 }
 
-// GetAuthority is described in the proto file.
+// GetAuthority returns the cluster's CA certificates.
 func (s *clusterService) GetAuthority(ctx context.Context, req *pb.GetAuthorityRequest) (*pb.GetAuthorityResponse, error) {
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.GetAuthorityResponse{}
+	response := &pb.GetAuthorityResponse{}
 	for _, certificate := range s.cfg.Authority.Authorities() {
 		sum := sha256.Sum256(certificate.Raw)
-		answer.Authorities = append(answer.Authorities, &pb.Authority{
+		response.Authorities = append(response.Authorities, &pb.Authority{
 			Certificate: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Raw})), Fingerprint: hex.EncodeToString(sum[:]),
-			CreatedAt: timestamp(certificate.NotBefore.UnixNano()), ExpiresAt: timestamp(certificate.NotAfter.UnixNano()),
+			CreatedAt: formatTimestamp(certificate.NotBefore.UnixNano()), ExpiresAt: formatTimestamp(certificate.NotAfter.UnixNano()),
 		})
 	}
 	if callerOf(ctx).user.Role == cairn.UserAdmin {
-		answer.UsersBehind = v.Behind(s.at())
+		response.UsersBehind = v.Behind(s.nowNanos())
 	}
-	return answer, nil
+	return response, nil
 }
 
-// ReplaceAuthority is described in the proto file.
+// ReplaceAuthority starts a CA rotation.
 func (s *clusterService) ReplaceAuthority(ctx context.Context, req *pb.ReplaceAuthorityRequest) (*pb.ReplaceAuthorityResponse, error) {
 	if req.GetMutation().GetDryRun() {
-		_, err := s.commit(ctx, plainly(req.GetMutation(), &fsm.ReplaceAuthority{Next: "new", Nodes: s.members()}))
+		_, err := s.commit(ctx, staticChange(req.GetMutation(), &fsm.ReplaceAuthority{Next: "new", Nodes: s.memberIDs()}))
 		return &pb.ReplaceAuthorityResponse{}, err
 	}
-	meta, err := s.meta(ctx, req.GetMutation())
+	meta, err := s.commandMeta(ctx, req.GetMutation())
 	if err == nil {
-		err = undecided(s.cfg.Authority.ReplaceAuthority(ctx, meta))
+		err = wrapTimeout(s.cfg.Authority.ReplaceAuthority(ctx, meta))
 	}
 	return &pb.ReplaceAuthorityResponse{}, err
 }
 
-// FinishAuthority is described in the proto file.
+// FinishAuthority finishes a CA rotation and stops trusting the old CA.
 func (s *clusterService) FinishAuthority(ctx context.Context, req *pb.FinishAuthorityRequest) (*pb.FinishAuthorityResponse, error) {
 	if req.GetMutation().GetDryRun() {
-		_, err := s.commit(ctx, plainly(req.GetMutation(), &fsm.FinishAuthority{Nodes: s.members(), Force: req.GetForce()}))
+		_, err := s.commit(ctx, staticChange(req.GetMutation(), &fsm.FinishAuthority{Nodes: s.memberIDs(), Force: req.GetForce()}))
 		return &pb.FinishAuthorityResponse{}, err
 	}
-	meta, err := s.meta(ctx, req.GetMutation())
+	meta, err := s.commandMeta(ctx, req.GetMutation())
 	if err == nil {
-		err = undecided(s.cfg.Authority.FinishAuthority(ctx, meta, req.GetForce()))
+		err = wrapTimeout(s.cfg.Authority.FinishAuthority(ctx, meta, req.GetForce()))
 	}
 	return &pb.FinishAuthorityResponse{}, err
 }
 
-func (s *Server) members() (ids []cairn.NodeID) {
+func (s *Server) memberIDs() (ids []cairn.NodeID) {
 	for node := range s.cfg.State.View().Nodes() {
 		ids = append(ids, node.ID)
 	}
 	return ids
 }
 
-// RefreshUser is described in the proto file.
+// RefreshUser re-signs the caller's certificate with the newest CA.
 func (s *userService) RefreshUser(ctx context.Context, req *pb.RefreshUserRequest) (*pb.RefreshUserResponse, error) {
 	block, _ := pem.Decode([]byte(req.GetCertificate()))
 	if block == nil {
@@ -89,13 +89,13 @@ func (s *userService) RefreshUser(ctx context.Context, req *pb.RefreshUserReques
 	if req.GetMutation().GetDryRun() {
 		return &pb.RefreshUserResponse{Certificate: req.GetCertificate(), Ca: s.authorityPEM()}, nil
 	}
-	meta, err := s.meta(ctx, req.GetMutation())
+	meta, err := s.commandMeta(ctx, req.GetMutation())
 	if err != nil {
 		return nil, err
 	}
 	signed, err := s.cfg.Authority.SignAgain(ctx, meta, callerOf(ctx).user.Name, certificate)
 	if err != nil {
-		return nil, undecided(err)
+		return nil, wrapTimeout(err)
 	}
 	return &pb.RefreshUserResponse{Certificate: string(signed), Ca: s.authorityPEM()}, nil
 }

@@ -10,22 +10,24 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Backups are copies of shares outside the cluster. The node that serves a share makes and restores them, with its own configuration.
+// Backups manages copies of shares in repositories outside the cluster. The node that serves a
+// share creates and restores its backups, using that node's configuration.
 type Backups interface {
-	// Save has a node back up a share that it serves.
+	// Save asks a node to back up a share that the node serves.
 	Save(ctx context.Context, node cairn.NodeID, share cairn.ShareID, repository string) (*pb.Backup, error)
-	// Load has a node fill a share that it serves, and that is empty.
+	// Load asks a node to restore a backup into an empty share that the node serves.
 	Load(ctx context.Context, node cairn.NodeID, share cairn.ShareID, repository, backup string) error
-	// List and Delete use this node's configuration.
+	// List and Delete use the repository configuration of the local node.
 	List(ctx context.Context, repository string) ([]*pb.Backup, error)
 	Delete(ctx context.Context, repository, backup string) error
 }
 
-// BackupChecker is an optional interface of Backups.
+// BackupChecker is an optional interface of Backups that validates repositories and reports
+// warnings.
 type BackupChecker interface {
 	// CheckRepository returns cairn.ErrPrecondition if a node's configuration lacks the repository.
 	CheckRepository(ctx context.Context, node cairn.NodeID, repository string) error
-	// ListChecked and LoadChecked are List and Load, and also return warnings for the user.
+	// ListChecked and LoadChecked are like List and Load, but also return warnings for the user.
 	ListChecked(ctx context.Context, repository string) ([]*pb.Backup, []string, error)
 	LoadChecked(ctx context.Context, node cairn.NodeID, share cairn.ShareID, repository, backup string) ([]string, error)
 }
@@ -36,10 +38,11 @@ type backupService struct {
 	*Server
 }
 
-func checkRepository(name string) error { return cairn.CheckName("repository", name) }
+func checkRepositoryName(name string) error { return cairn.CheckName("repository", name) }
 
-// homeOf is the node that serves a share which can be used.
-func homeOf(v *fsm.View, share *cairn.Share) (cairn.NodeID, error) {
+// servingNode returns the node of the share's active replica. It fails if the share is not
+// available or the node is down.
+func servingNode(v *fsm.View, share *cairn.Share) (cairn.NodeID, error) {
 	if share.Status != cairn.StatusAvailable {
 		return "", fmt.Errorf("%s: is %s: %w", share.Ref(), cairn.ShownStatus(share, v.Task(share.ID)), cairn.ErrPrecondition)
 	}
@@ -50,19 +53,19 @@ func homeOf(v *fsm.View, share *cairn.Share) (cairn.NodeID, error) {
 	return active.Node, nil
 }
 
-// ListBackups is described in the proto file.
+// ListBackups returns the backups in a repository.
 func (s *backupService) ListBackups(ctx context.Context, req *pb.ListBackupsRequest) (*pb.ListBackupsResponse, error) {
-	if err := checkRepository(req.GetRepository()); err != nil {
+	if err := checkRepositoryName(req.GetRepository()); err != nil {
 		return nil, err
 	}
-	project, err := callerOf(ctx).projects(req.GetProject())
+	project, err := callerOf(ctx).resolveListProject(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
 	var all []*pb.Backup
-	answer := &pb.ListBackupsResponse{}
+	response := &pb.ListBackupsResponse{}
 	if checker, ok := s.cfg.Backups.(BackupChecker); ok {
-		all, answer.Warnings, err = checker.ListChecked(ctx, req.GetRepository())
+		all, response.Warnings, err = checker.ListChecked(ctx, req.GetRepository())
 	} else {
 		all, err = s.cfg.Backups.List(ctx, req.GetRepository())
 	}
@@ -71,15 +74,15 @@ func (s *backupService) ListBackups(ctx context.Context, req *pb.ListBackupsRequ
 	}
 	for _, b := range all {
 		if project == "" || b.GetProject() == string(project) {
-			answer.Backups = append(answer.Backups, b)
+			response.Backups = append(response.Backups, b)
 		}
 	}
-	return answer, nil
+	return response, nil
 }
 
-// DeleteBackup is described in the proto file.
+// DeleteBackup deletes a backup from a repository.
 func (s *backupService) DeleteBackup(ctx context.Context, req *pb.DeleteBackupRequest) (*pb.DeleteBackupResponse, error) {
-	if err := checkRepository(req.GetRepository()); err != nil {
+	if err := checkRepositoryName(req.GetRepository()); err != nil {
 		return nil, err
 	}
 	if req.GetMutation().GetDryRun() {
@@ -92,69 +95,71 @@ func (s *backupService) DeleteBackup(ctx context.Context, req *pb.DeleteBackupRe
 	return &pb.DeleteBackupResponse{}, nil
 }
 
-// restoreInto serves clients of earlier releases, which create the share themselves. Its name keeps
-// the restore away from shares that are in use.
-func (s *backupService) restoreInto(ctx context.Context, req *pb.RestoreBackupRequest) (*pb.RestoreBackupResponse, error) {
-	v, err := s.view(ctx, nil)
+// restoreIntoShare restores into an existing share, for clients of earlier releases, which create
+// the share themselves. The share's name must end with cairn.Restoring, so that a restore never
+// overwrites a share that is in use.
+func (s *backupService) restoreIntoShare(ctx context.Context, req *pb.RestoreBackupRequest) (*pb.RestoreBackupResponse, error) {
+	v, err := s.viewForRead(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
-	share, err := callerOf(ctx).share(v, req.GetShare(), "")
+	share, err := callerOf(ctx).findShare(v, req.GetShare(), "")
 	if err != nil {
 		return nil, err
 	}
 	if !strings.HasSuffix(share.Name, cairn.Restoring) {
 		return nil, fmt.Errorf("%s: was not created by a restore, because its name does not end with %s: %w", share.Ref(), cairn.Restoring, cairn.ErrPrecondition)
 	}
-	node, err := homeOf(v, share)
+	node, err := servingNode(v, share)
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.RestoreBackupResponse{}
+	response := &pb.RestoreBackupResponse{}
 	if req.GetMutation().GetDryRun() {
-		return answer, nil
+		return response, nil
 	}
 	if checker, ok := s.cfg.Backups.(BackupChecker); ok {
-		answer.Warnings, err = checker.LoadChecked(ctx, node, share.ID, req.GetRepository(), req.GetId())
+		response.Warnings, err = checker.LoadChecked(ctx, node, share.ID, req.GetRepository(), req.GetId())
 	} else {
 		err = s.cfg.Backups.Load(ctx, node, share.ID, req.GetRepository(), req.GetId())
 	}
 	if err != nil {
 		return nil, err
 	}
-	return answer, nil
+	return response, nil
 }
 
-// PlanBackups is described in the proto file.
+// PlanBackups sets or removes a share's backup schedule.
 func (s *backupService) PlanBackups(ctx context.Context, req *pb.PlanBackupsRequest) (*pb.PlanBackupsResponse, error) {
 	times, err := s.parseSchedule(req.GetWhen(), req.GetKeep())
 	if err != nil {
 		return nil, err
 	}
 	if req.GetRepository() != "" {
-		if err := checkRepository(req.GetRepository()); err != nil {
+		if err := checkRepositoryName(req.GetRepository()); err != nil {
 			return nil, err
 		}
 	}
 	plan := cairn.BackupPlan{When: times.When, Keep: times.Keep, Repository: req.GetRepository()}
 	command := func(id cairn.ShareID) fsm.Command { return &fsm.PlanBackups{Share: id, Plan: plan} }
-	out, share, err := s.onShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
+	out, share, err := s.commitOnShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
-			return command(share.ID), s.checkConfigured(ctx, v, share, plan.Repository)
+			return command(share.ID), s.checkRepositoryConfigured(ctx, v, share, plan.Repository)
 		}, command)
 	if err != nil {
 		return nil, err
 	}
-	if !out.dry || share == nil {
+	if !out.isDryRun || share == nil {
 		if share = out.view.Share(cairn.ShareID(out.id)); share == nil {
-			return nil, gone(cairn.KindShare, out.id)
+			return nil, goneError(cairn.KindShare, out.id)
 		}
 	}
 	return &pb.PlanBackupsResponse{Plan: backupPlanPB(share, plan)}, nil
 }
 
-// checkConfigured rejects a repository that the node of the share's active replica does not have.
-func (s *backupService) checkConfigured(ctx context.Context, v *fsm.View, share *cairn.Share, repository string) error {
+// checkRepositoryConfigured rejects a repository that is not configured on the node of the share's
+// active replica.
+func (s *backupService) checkRepositoryConfigured(ctx context.Context, v *fsm.View, share *cairn.Share, repository string) error {
 	checker, ok := s.cfg.Backups.(BackupChecker)
 	active := v.Replica(share.Active)
 	if !ok || repository == "" || active == nil {
@@ -170,24 +175,24 @@ func backupPlanPB(share *cairn.Share, plan cairn.BackupPlan) *pb.BackupPlan {
 	if plan == (cairn.BackupPlan{}) {
 		return nil
 	}
-	return &pb.BackupPlan{Share: callName(share), Project: string(share.Project), When: plan.When, Keep: plan.Keep, Repository: plan.Repository}
+	return &pb.BackupPlan{Share: requestName(share), Project: string(share.Project), When: plan.When, Keep: plan.Keep, Repository: plan.Repository}
 }
 
-// ListBackupPlans is described in the proto file.
+// ListBackupPlans returns the backup schedules of shares.
 func (s *backupService) ListBackupPlans(ctx context.Context, req *pb.ListBackupPlansRequest) (*pb.ListBackupPlansResponse, error) {
-	project, err := callerOf(ctx).projects(req.GetProject())
+	project, err := callerOf(ctx).resolveListProject(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.ListBackupPlansResponse{}
+	response := &pb.ListBackupPlansResponse{}
 	for share := range v.Shares(project) {
 		if plan := backupPlanPB(share, share.Backups); plan != nil {
-			answer.Plans = append(answer.Plans, plan)
+			response.Plans = append(response.Plans, plan)
 		}
 	}
-	return answer, nil
+	return response, nil
 }

@@ -11,22 +11,22 @@ import (
 )
 
 func TestBackupPlans(t *testing.T) {
-	c := newCluster(t, 1)
-	api, ctx := c.admin("n1"), t.Context()
+	c := newTestCluster(t, 1)
+	api, ctx := c.adminClient("n1"), t.Context()
 	for _, name := range []string{"docs", "media"} {
-		c.share(api, name, gib)
+		c.createShare(api, name, gib)
 	}
 	plan := func(share, when, keep, to string) error {
 		_, err := api.Backups().PlanBackups(ctx, &pb.PlanBackupsRequest{Share: share, When: when, Keep: keep, Repository: to})
 		return err
 	}
 	list := func() string {
-		answer, err := api.Backups().ListBackupPlans(ctx, &pb.ListBackupPlansRequest{})
+		response, err := api.Backups().ListBackupPlans(ctx, &pb.ListBackupPlansRequest{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		var all []string
-		for _, p := range answer.GetPlans() {
+		for _, p := range response.GetPlans() {
 			all = append(all, strings.Join([]string{p.GetShare(), p.GetWhen(), p.GetKeep(), p.GetRepository()}, " "))
 		}
 		return strings.Join(all, ", ")
@@ -46,28 +46,30 @@ func TestBackupPlans(t *testing.T) {
 		t.Errorf("plans: %s, %v", list(), err)
 	}
 	if err := plan("docs", "", "", ""); err != nil || list() != "media 1w 4 usb" {
-		t.Errorf("when one has ended: %s, %v", list(), err)
+		t.Errorf("after removing a plan: %s, %v", list(), err)
 	}
 }
 
-// TestRestoreWantsANewShare: nobody's data can be written over, whatever is asked for.
-func TestRestoreWantsANewShare(t *testing.T) {
-	c := newCluster(t, 1)
-	api := c.admin("n1")
-	c.share(api, "docs", gib)
-	c.settle()
+// TestRestoreRejectsShareInUse checks that a restore cannot overwrite the data of an existing
+// share.
+func TestRestoreRejectsShareInUse(t *testing.T) {
+	c := newTestCluster(t, 1)
+	api := c.adminClient("n1")
+	c.createShare(api, "docs", gib)
+	c.reconcileReplicas()
 	_, err := api.Backups().RestoreBackup(t.Context(), &pb.RestoreBackupRequest{Share: "docs", Repository: "offsite", Id: "4bba301e"})
 	if !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(err.Error(), cairn.Restoring) {
 		t.Errorf("into a share that is in use: %v", err)
 	}
 }
 
-// The same token returns the same task, also through a node that does not lead.
-func TestBackupTasks(t *testing.T) {
-	c := newCluster(t, 2)
-	api, ctx := c.admin("n2"), t.Context()
-	c.share(api, "docs", gib)
-	c.settle()
+// TestBackupTaskIsIdempotent checks that a retry with the same token returns the same task, also
+// through a follower.
+func TestBackupTaskIsIdempotent(t *testing.T) {
+	c := newTestCluster(t, 2)
+	api, ctx := c.adminClient("n2"), t.Context()
+	c.createShare(api, "docs", gib)
+	c.reconcileReplicas()
 	var tasks []string
 	for _, token := range []string{"a", "a", "b"} {
 		response, err := api.Backups().CreateBackup(ctx, &pb.CreateBackupRequest{Mutation: &pb.Mutation{Token: token}, Share: "docs", Repository: "offsite", NoWait: true})
@@ -80,25 +82,26 @@ func TestBackupTasks(t *testing.T) {
 		t.Errorf("tasks of the tokens a, a and b: %q", tasks)
 	}
 	view := c.machine.View()
-	c.must(&fsm.EndAttempt{Node: view.Replica(view.Share(view.TaskByID(cairn.TaskID(tasks[0])).Share).Active).Node, Task: cairn.TaskID(tasks[0]), Saved: cairn.BackupResult{ID: "b1", Stored: 7}})
+	c.mustApply(&fsm.EndAttempt{Node: view.Replica(view.Share(view.TaskByID(cairn.TaskID(tasks[0])).Share).Active).Node, Task: cairn.TaskID(tasks[0]), Saved: cairn.BackupResult{ID: "b1", Stored: 7}})
 	response, err := api.Backups().CreateBackup(ctx, &pb.CreateBackupRequest{Mutation: &pb.Mutation{Token: "a"}, Share: "docs", Repository: "offsite"})
 	if b := response.GetBackup(); err != nil || b.GetId() != "b1" || b.GetStored() != 7 || b.GetShare() != "docs" {
 		t.Errorf("the blocking call: %v, %v", response, err)
 	}
 }
 
-// A full share is restored with extra space, unless the quota has none.
+// TestRestoreSizes checks that a full share is restored with extra space, unless the quota does not
+// allow that.
 func TestRestoreSizes(t *testing.T) {
-	c := newCluster(t, 1)
-	api := c.admin("n1")
+	c := newTestCluster(t, 1)
+	api := c.adminClient("n1")
 	restore := func(name, token string, dry bool) (*pb.RestoreBackupResponse, error) {
 		return api.Backups().RestoreBackup(t.Context(), &pb.RestoreBackupRequest{
 			Mutation: &pb.Mutation{Token: token, DryRun: dry}, Name: name, Repository: "offsite", Id: "b1", NoWait: true,
 			Backup: &pb.Backup{Id: "b1", Share: "docs", Size: gib, Bytes: gib},
 		})
 	}
-	if _, err := restore("docs", "dry", true); err != nil || len(c.shares()) > 0 {
-		t.Fatalf("dry run: %v, shares %q", err, c.shares())
+	if _, err := restore("docs", "dry", true); err != nil || len(c.shareNames()) > 0 {
+		t.Fatalf("dry run: %v, shares %q", err, c.shareNames())
 	}
 	first, err := restore("docs", "a", false)
 	if share := first.GetShare(); err != nil || share.GetStatus() != "restoring" || share.GetSize() <= gib || first.GetTask().GetSize() != gib {
@@ -118,7 +121,7 @@ func TestRestoreSizes(t *testing.T) {
 		t.Errorf("why: %v, %v", why, err)
 	}
 	limits := cairn.Limits{Shares: 9, Bytes: first.GetShare().GetSize() + gib}
-	c.must(&fsm.SetQuota{Quota: cairn.Quota{Project: cairn.DefaultProject, Limits: limits}})
+	c.mustApply(&fsm.SetQuota{Quota: cairn.Quota{Project: cairn.DefaultProject, Limits: limits}})
 	if tight, err := restore("tight", "c", false); err != nil || tight.GetShare().GetSize() != gib {
 		t.Errorf("with a tight quota: %v, %v", tight, err)
 	}

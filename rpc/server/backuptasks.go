@@ -14,18 +14,20 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// BackupProgress is an optional interface of Backups.
+// BackupProgress is an optional interface of Backups that reports the progress of backups and
+// restores.
 type BackupProgress interface {
-	// CopyProgress returns ID, Received and Total of the tasks that copy data on a node.
+	// CopyProgress returns the backup and restore tasks that run on a node. Only Id, Received and
+	// Total are set.
 	CopyProgress(ctx context.Context, node cairn.NodeID) ([]*pb.Task, error)
 }
 
-// errNoTask: a node does not know backup tasks yet.
-var errNoTask = errors.New("the cluster has no backup tasks")
+// errNoBackupTasks means that the cluster's command version is too old for backup tasks.
+var errNoBackupTasks = errors.New("the cluster does not support backup tasks yet")
 
-// CreateBackup is described in the proto file.
+// CreateBackup starts a backup of a share and, unless NoWait is set, waits for the result.
 func (s *backupService) CreateBackup(ctx context.Context, req *pb.CreateBackupRequest) (*pb.CreateBackupResponse, error) {
-	if err := checkRepository(req.GetRepository()); err != nil {
+	if err := checkRepositoryName(req.GetRepository()); err != nil {
 		return nil, err
 	}
 	start := &fsm.StartBackup{Task: cairn.TaskID(newID()), Repository: req.GetRepository()}
@@ -34,23 +36,23 @@ func (s *backupService) CreateBackup(ctx context.Context, req *pb.CreateBackupRe
 	out, err := s.commit(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (_ fsm.Command, err error) {
-			if share, err = callerOf(ctx).share(v, req.GetShare(), req.GetProject()); err != nil {
+			if share, err = callerOf(ctx).findShare(v, req.GetShare(), req.GetProject()); err != nil {
 				return nil, err
 			}
-			if node, err = homeOf(v, share); err != nil {
+			if node, err = servingNode(v, share); err != nil {
 				return nil, err
 			}
 			if start.Share = share.ID; v.CommandVersion() < fsm.Version(start) && !req.GetNoWait() {
-				return nil, errNoTask
+				return nil, errNoBackupTasks
 			}
-			return start, s.checkConfigured(ctx, v, share, start.Repository)
+			return start, s.checkRepositoryConfigured(ctx, v, share, start.Repository)
 		},
-		again: func(id string) fsm.Command { start.Share = cairn.ShareID(id); return start },
+		replay: func(id string) fsm.Command { start.Share = cairn.ShareID(id); return start },
 	})
 	switch {
-	case errors.Is(err, errNoTask) && req.GetMutation().GetDryRun(), err == nil && out.dry:
+	case errors.Is(err, errNoBackupTasks) && req.GetMutation().GetDryRun(), err == nil && out.isDryRun:
 		return &pb.CreateBackupResponse{}, nil
-	case errors.Is(err, errNoTask):
+	case errors.Is(err, errNoBackupTasks):
 		backup, err := s.cfg.Backups.Save(ctx, node, share.ID, start.Repository)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", share.Ref(), err)
@@ -60,31 +62,34 @@ func (s *backupService) CreateBackup(ctx context.Context, req *pb.CreateBackupRe
 		return nil, err
 	}
 	share = cmp.Or(out.view.Share(start.Share), share, &cairn.Share{ID: start.Share, Name: req.GetShare()})
-	_, task, err := s.awaitCopy(ctx, out, req.GetNoWait())
+	_, task, err := s.waitForCopyTask(ctx, out, req.GetNoWait())
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", share.Ref(), err)
 	}
 	response := &pb.CreateBackupResponse{Task: taskPB(task)}
 	if b := task.Saved; b.ID != "" {
 		response.Backup = &pb.Backup{
-			Id: b.ID, Repository: task.Repository, Share: callName(share), Project: string(task.Project), ShareId: string(share.ID), Protocol: string(share.Protocol),
+			Id: b.ID, Repository: task.Repository, Share: requestName(share), Project: string(task.Project), ShareId: string(share.ID), Protocol: string(share.Protocol),
 			Type: share.Type, Size: b.Size, CreatedAt: time.Unix(0, b.At).UTC().Format(time.RFC3339), Host: b.Host, Bytes: b.Bytes, Stored: b.Stored,
 		}
 	}
 	return response, nil
 }
 
-// maxNodeDown is how long a call waits for a failover or a restart of the node that runs its task.
+// maxNodeDown is how long a call waits for a failover or a restart when the node that runs its task
+// is down.
 const maxNodeDown = time.Minute
 
-// awaitCopy returns the task of a backup or restore when it has succeeded, or at once with noWait.
-func (s *Server) awaitCopy(ctx context.Context, out outcome, noWait bool) (*fsm.View, *cairn.Task, error) {
+// waitForCopyTask waits until a backup or restore task succeeds and returns the task. With noWait,
+// it returns the task immediately.
+func (s *Server) waitForCopyTask(ctx context.Context, out outcome, noWait bool) (*fsm.View, *cairn.Task, error) {
 	if task := out.view.TaskByID(out.task); noWait && task != nil {
 		return out.view, out.view.Describe(task), nil
 	}
 	for {
-		// Each round starts with a linearizable read: a partitioned node would never learn the result.
-		v, task, err := s.waitTask(ctx, string(out.task), s.limits.alive, func(*cairn.Task) bool { return false })
+		// Start each round with a linearizable read. Otherwise a partitioned node would wait
+		// forever.
+		v, task, err := s.waitTask(ctx, string(out.task), s.timeouts.keepalive, func(*cairn.Task) bool { return false })
 		switch {
 		case err != nil && ctx.Err() != nil:
 			return nil, nil, fmt.Errorf("task %s: %w", out.task, err)
@@ -98,44 +103,45 @@ func (s *Server) awaitCopy(ctx context.Context, out outcome, noWait bool) (*fsm.
 			return nil, nil, fmt.Errorf("task %s (%s) was cancelled: %w", task.ID, task.Kind, cairn.ErrPrecondition)
 		case !task.Running():
 			return nil, nil, task.Fault.Err()
-		case task.Fault.Code == cairn.FaultNodeDown && s.at()-task.Fault.At > int64(maxNodeDown):
+		case task.Fault.Code == cairn.FaultNodeDown && s.nowNanos()-task.Fault.At > int64(maxNodeDown):
 			return nil, nil, fmt.Errorf("%s; task %s (%s) continues when the node is back: %w", task.Fault.Message, task.ID, task.Kind, cairn.ErrTimeout)
 		}
 	}
 }
 
-// RestoreBackup is described in the proto file.
+// RestoreBackup restores a backup into a new share.
 func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackupRequest) (*pb.RestoreBackupResponse, error) {
-	switch err := checkRepository(req.GetRepository()); {
+	switch err := checkRepositoryName(req.GetRepository()); {
 	case err != nil:
 		return nil, err
 	case (req.GetName() == "") == (req.GetShare() == ""):
 		return nil, fmt.Errorf("restore: want either the name of a new share, or an existing share: %w", cairn.ErrInvalid)
 	case req.GetName() == "":
-		return s.restoreInto(ctx, req)
+		return s.restoreIntoShare(ctx, req)
 	}
 	out, err := s.startRestore(ctx, req)
 	if err != nil {
 		return nil, err
 	}
-	if out.dry {
+	if out.isDryRun {
 		out.cmd = &out.cmd.(*fsm.StartRestore).Create
-		share, err := s.created(out)
+		share, err := s.createdSharePB(out)
 		return &pb.RestoreBackupResponse{Share: share}, err
 	}
-	v, task, err := s.awaitCopy(ctx, out, req.GetNoWait())
+	v, task, err := s.waitForCopyTask(ctx, out, req.GetNoWait())
 	if err != nil {
 		return nil, err
 	}
 	response := &pb.RestoreBackupResponse{Task: taskPB(task)}
 	response.Warnings = response.GetTask().GetWarnings()
-	if v.Share(task.Share) != nil { // else the task has the reason
-		response.Share, err = storedShare(v, string(task.Share))
+	if v.Share(task.Share) != nil { // If the share is gone, the task records the reason.
+		response.Share, err = storedSharePB(v, string(task.Share))
 	}
 	return response, err
 }
 
-// startRestore creates the share with the first size that quota and capacity allow.
+// startRestore commits the restore task and its new share, with the first size that quota and
+// capacity allow.
 func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupRequest) (out outcome, err error) {
 	from := req.GetBackup()
 	if from == nil {
@@ -143,7 +149,7 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 			return out, err
 		}
 	} else if from.GetId() != req.GetId() {
-		return out, fmt.Errorf("backup %s: the request describes backup %s: %w", shown(req.GetId()), shown(from.GetId()), cairn.ErrInvalid)
+		return out, fmt.Errorf("backup %s: the request describes backup %s: %w", quoted(req.GetId()), quoted(from.GetId()), cairn.ErrInvalid)
 	}
 	size := cmp.Or(req.GetSize(), from.GetSize())
 	create := &pb.CreateShareRequest{Name: req.GetName(), Size: size, Type: cmp.Or(req.GetType(), from.GetType()), Protocol: cmp.Or(req.GetProtocol(), from.GetProtocol())}
@@ -155,7 +161,7 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 		create.Format = string(cairn.FormatBlock)
 	case req.GetSize() == 0:
 		sizes = restoreSizes(size, from.GetBytes())
-	case size < min(from.GetBytes(), from.GetSize()): // not every pool enforces the size
+	case size < min(from.GetBytes(), from.GetSize()): // Check here, because not every pool enforces a share's size.
 		return out, cairn.CauseRestoreTooSmall.Wrap(fmt.Errorf("backup %s: needs about %s, which does not fit into %s; choose a larger size: %w",
 			from.GetId(), cairn.FormatSize(from.GetBytes()), cairn.FormatSize(size), cairn.ErrNoSpace), from.GetId())
 	}
@@ -165,7 +171,7 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 	}
 	start := &fsm.StartRestore{Task: cairn.TaskID(newID()), Repository: req.GetRepository(), Backup: req.GetId(), Size: size}
 	wrap := func(cmd fsm.Command) fsm.Command {
-		inner, _ := creationOf(cmd)
+		inner, _ := unwrapCreateCommand(cmd)
 		start.Create.Create = *inner
 		return start
 	}
@@ -179,13 +185,13 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 				if old := v.Outdated(fsm.Version(start)); len(old) > 0 {
 					return nil, fmt.Errorf("restore: %s must be upgraded first; until then, restore with the client of the previous release: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
 				}
-				cmd, err := s.plan(v, c)
+				cmd, err := s.planCreation(v, c)
 				if err != nil {
 					return nil, err
 				}
 				return wrap(cmd), nil
 			},
-			again: func(string) fsm.Command { return wrap(c.Repeat()) },
+			replay: func(string) fsm.Command { return wrap(c.Repeat()) },
 		})
 		if start.Fallback > 0 || !errors.Is(err, cairn.ErrQuota) && !errors.Is(err, cairn.ErrCapacity) && !errors.Is(err, cairn.ErrNoSpace) {
 			break
@@ -194,9 +200,10 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 	return out, err
 }
 
-// restoreSizes returns the sizes to try for a file share, in order. Writing files takes more space
-// than storing them: file systems reserve space for writes in progress, and restic 0.14 fills
-// holes. The second size is the fallback if the first is too small, or exceeds quota or capacity.
+// restoreSizes returns the share sizes to try for a restore of files, in order. Writing files takes
+// more space than storing them: file systems reserve space for writes in progress, and restic 0.14
+// fills holes. The second size is the fallback if the first is too small, or exceeds quota or
+// capacity.
 func restoreSizes(size, needed int64) []int64 {
 	const mib = 1 << 20
 	data := min(max(size, needed), cairn.MaxSize)
@@ -207,7 +214,7 @@ func restoreSizes(size, needed int64) []int64 {
 	return []int64{size, larger}
 }
 
-// findBackup looks a backup up with this node's configuration.
+// findBackup looks up a backup, using the local node's repository configuration.
 func (s *backupService) findBackup(ctx context.Context, repository, id string) (*pb.Backup, error) {
 	all, err := s.cfg.Backups.List(ctx, repository)
 	if err != nil {
@@ -216,13 +223,13 @@ func (s *backupService) findBackup(ctx context.Context, repository, id string) (
 	if i := slices.IndexFunc(all, func(b *pb.Backup) bool { return b.GetId() == id }); i >= 0 {
 		return all[i], nil
 	}
-	return nil, fmt.Errorf("repository %s: backup %s: %w", repository, shown(id), cairn.ErrNotFound)
+	return nil, fmt.Errorf("repository %s: backup %s: %w", repository, quoted(id), cairn.ErrNotFound)
 }
 
-// copyProgressTimeout bounds the queries of addCopyProgress.
+// copyProgressTimeout limits the total time that addCopyProgress waits for nodes.
 const copyProgressTimeout = time.Second
 
-// addCopyProgress adds the copied bytes to the running backups and restores among the tasks.
+// addCopyProgress sets the copied and total bytes of running backup and restore tasks.
 func (s *Server) addCopyProgress(ctx context.Context, v *fsm.View, tasks []*pb.Task) {
 	source, ok := s.cfg.Backups.(BackupProgress)
 	if !ok {
@@ -237,7 +244,8 @@ func (s *Server) addCopyProgress(ctx context.Context, v *fsm.View, tasks []*pb.T
 			continue
 		}
 		if _, isKnown := byNode[row.Node]; !isKnown {
-			byNode[row.Node], _ = source.CopyProgress(ctx, row.Node) // telemetry: a node that does not respond shows none
+			// Progress is only telemetry, so ignore a node that does not respond.
+			byNode[row.Node], _ = source.CopyProgress(ctx, row.Node)
 		}
 		for _, found := range byNode[row.Node] {
 			if found.GetId() == task.GetId() {

@@ -12,10 +12,11 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// maxBatchBytes keeps the log entry of a batch near the size of the largest other ones.
+// maxBatchBytes limits a batch so that its Raft log entry is about as large as the largest other
+// entries.
 const maxBatchBytes = 64 << 10
 
-// CreateShares is described in the proto file.
+// CreateShares creates several shares atomically, in one command.
 func (s *shareService) CreateShares(ctx context.Context, req *pb.CreateSharesRequest) (*pb.CreateSharesResponse, error) {
 	batch, err := newBatch(callerOf(ctx), req)
 	if err != nil {
@@ -28,7 +29,7 @@ func (s *shareService) CreateShares(ctx context.Context, req *pb.CreateSharesReq
 			draft = s.cfg.State.Machine().Draft()
 			return s.planBatch(draft, batch)
 		},
-		again: func(string) fsm.Command {
+		replay: func(string) fsm.Command {
 			cmd := &fsm.CreateShares{Shares: make([]fsm.CreateFromSnapshot, len(batch))}
 			for i, c := range batch {
 				cmd.Shares[i].Create.Create.Share = c.Share
@@ -39,24 +40,25 @@ func (s *shareService) CreateShares(ctx context.Context, req *pb.CreateSharesReq
 	if err != nil {
 		return nil, err
 	}
-	v, answer := out.view, &pb.CreateSharesResponse{Task: out.taskPB()}
-	if out.dry && !out.replayed {
+	v, response := out.view, &pb.CreateSharesResponse{Task: out.taskPB()}
+	if out.isDryRun && !out.replayed {
 		v = draft.View
 	}
 	for _, c := range batch {
 		format := cmp.Or(c.Share.Format, cairn.FormatFiles)
-		if kind := v.Type(c.Share.Type); kind != nil { // a repeated request may not have been planned
-			format = kind.Format
+		// A replayed request may have skipped planning, which sets the format.
+		if shareType := v.Type(c.Share.Type); shareType != nil {
+			format = shareType.Format
 		}
 		row := v.ShareByName(c.Share.Project, format, c.Share.Name)
 		if row == nil {
-			return nil, gone(cairn.KindShare, c.Share.Name)
+			return nil, goneError(cairn.KindShare, c.Share.Name)
 		}
 		part := out
 		part.task = fsm.PartID(out.task, string(row.ID))
-		answer.Shares = append(answer.Shares, s.answerCreation(c, part, sharePB(v, row, v.Task(row.ID))))
+		response.Shares = append(response.Shares, s.newCreateResponse(c, part, sharePB(v, row, v.Task(row.ID))))
 	}
-	return answer, nil
+	return response, nil
 }
 
 func newBatch(who *caller, req *pb.CreateSharesRequest) (batch []*creation, err error) {
@@ -66,34 +68,35 @@ func newBatch(who *caller, req *pb.CreateSharesRequest) (batch []*creation, err 
 	if size := proto.Size(req); size > maxBatchBytes {
 		return nil, fmt.Errorf("batch: has %d bytes, at most %d are allowed; send fewer shares at a time: %w", size, maxBatchBytes, cairn.ErrInvalid)
 	}
-	for i, one := range req.GetShares() {
-		if one.GetMutation() != nil || one.GetProject() != "" {
-			return nil, inBatch(i, fmt.Errorf("has a mutation or project of its own; set them for the whole batch: %w", cairn.ErrInvalid))
+	for i, item := range req.GetShares() {
+		if item.GetMutation() != nil || item.GetProject() != "" {
+			return nil, batchItemError(i, fmt.Errorf("has a mutation or project of its own; set them for the whole batch: %w", cairn.ErrInvalid))
 		}
-		c, err := newCreation(who, req.GetProject(), one)
+		c, err := newCreation(who, req.GetProject(), item)
 		if err != nil {
-			return nil, inBatch(i, err)
+			return nil, batchItemError(i, err)
 		}
 		batch = append(batch, c)
 	}
 	return batch, nil
 }
 
-// planBatch places each share in a state that has those before it. Otherwise all of them would go to the one best pool.
+// planBatch places each share in a draft state that contains the preceding shares. Otherwise all
+// shares would go to the same best pool.
 func (s *Server) planBatch(draft *fsm.Draft, batch []*creation) (fsm.Command, error) {
 	all := &fsm.CreateShares{Shares: make([]fsm.CreateFromSnapshot, len(batch))}
 	for i, c := range batch {
-		cmd, err := s.plan(draft.View, c)
+		cmd, err := s.planCreation(draft.View, c)
 		if err == nil {
-			err = draft.Try(fsm.Meta{At: s.at()}, cmd).Err
+			err = draft.Try(fsm.Meta{At: s.nowNanos()}, cmd).Err
 		}
 		if err != nil {
-			return nil, inBatch(i, err)
+			return nil, batchItemError(i, err)
 		}
-		create, address := creationOf(cmd)
+		create, address := unwrapCreateCommand(cmd)
 		all.Shares[i] = fsm.CreateFromSnapshot{Create: fsm.CreateFencedShare{Create: *create, Address: address}, From: c.From}
 	}
 	return all, nil
 }
 
-func inBatch(i int, err error) error { return fmt.Errorf("shares[%d]: %w", i, err) }
+func batchItemError(i int, err error) error { return fmt.Errorf("shares[%d]: %w", i, err) }

@@ -12,7 +12,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func batchOf(n int, mutation *pb.Mutation) *pb.CreateSharesRequest {
+func newBatchRequest(n int, mutation *pb.Mutation) *pb.CreateSharesRequest {
 	req := &pb.CreateSharesRequest{Mutation: mutation}
 	for i := range n {
 		req.Shares = append(req.Shares, &pb.CreateShareRequest{Name: fmt.Sprint("home-", i), Size: gib})
@@ -20,19 +20,19 @@ func batchOf(n int, mutation *pb.Mutation) *pb.CreateSharesRequest {
 	return req
 }
 
-func TestBatch(t *testing.T) {
-	c := newCluster(t, 3)
-	api := c.admin("n2")
-	old := c.share(api, "home-4", gib)
+func TestBatchSpreadsSharesAndIsIdempotent(t *testing.T) {
+	c := newTestCluster(t, 3)
+	api := c.adminClient("n2")
+	old := c.createShare(api, "home-4", gib)
 	create := func(mutation *pb.Mutation, changes bool) (ids []string) {
 		t.Helper()
 		before := c.machine.View().Digest()
-		answer, err := api.Shares().CreateShares(t.Context(), batchOf(9, mutation))
+		response, err := api.Shares().CreateShares(t.Context(), newBatchRequest(9, mutation))
 		if err != nil || changes == (c.machine.View().Digest() == before) {
 			t.Fatalf("%v: %v; want a change: %v", mutation, err, changes)
 		}
 		nodes := map[string]int{}
-		for i, one := range answer.GetShares() {
+		for i, one := range response.GetShares() {
 			if one.GetShare().GetName() != fmt.Sprint("home-", i) || changes && one.GetExisted() != (i == 4) {
 				t.Errorf("share %d is %v", i, one)
 			}
@@ -45,22 +45,22 @@ func TestBatch(t *testing.T) {
 		return ids
 	}
 	create(&pb.Mutation{DryRun: true}, false)
-	first := create(with("t1"), true)
-	c.must(&fsm.UpdateShare{ID: cairn.ShareID(first[1]), SetMetadata: map[string]string{"differs": "now"}})
-	if again := create(with("t1"), false); !slices.Equal(again, first) {
-		t.Errorf("repeated, it answers %v, not %v", again, first)
+	first := create(withToken("t1"), true)
+	c.mustApply(&fsm.UpdateShare{ID: cairn.ShareID(first[1]), SetMetadata: map[string]string{"differs": "now"}})
+	if again := create(withToken("t1"), false); !slices.Equal(again, first) {
+		t.Errorf("the retry returned %v, want %v", again, first)
 	}
-	if _, err := api.Shares().CreateShares(t.Context(), batchOf(1, with("t1"))); !errors.Is(err, cairn.ErrInvalid) {
+	if _, err := api.Shares().CreateShares(t.Context(), newBatchRequest(1, withToken("t1"))); !errors.Is(err, cairn.ErrInvalid) {
 		t.Errorf("another batch with the same token: %v", err)
 	}
 }
 
-func TestBatchIsRefusedAsAWhole(t *testing.T) {
-	c := newCluster(t, 1)
-	api := c.user("ann", cairn.UserMember, "web")
+func TestBatchIsRejectedAtomically(t *testing.T) {
+	c := newTestCluster(t, 1)
+	api := c.newUserClient("ann", cairn.UserMember, "web")
 	quota := c.machine.View().Quota("web")
 	quota.Limits.Shares = 3
-	c.must(&fsm.SetQuota{Quota: quota})
+	c.mustApply(&fsm.SetQuota{Quota: quota})
 	type request = pb.CreateSharesRequest
 	for name, test := range map[string]struct {
 		shares int
@@ -79,7 +79,7 @@ func TestBatchIsRefusedAsAWhole(t *testing.T) {
 		"service address":     {2, func(r *request) { r.Shares[1].ServiceAddress = "10.0.0.9/24" }, cairn.ErrDenied, "shares[1]"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			req, before := batchOf(test.shares, nil), c.machine.View().Digest()
+			req, before := newBatchRequest(test.shares, nil), c.machine.View().Digest()
 			if test.edit != nil {
 				test.edit(req)
 			}

@@ -16,36 +16,36 @@ type clusterService struct {
 	*Server
 }
 
-// GetClusterStatus is described in the proto file.
+// GetClusterStatus returns this node's view of the Raft leader and members.
 func (s *clusterService) GetClusterStatus(context.Context, *pb.GetClusterStatusRequest) (*pb.GetClusterStatusResponse, error) {
 	v, raft := s.cfg.State.View(), s.cfg.Membership.Status()
 	_, diverged := s.cfg.State.Machine().Divergence()
-	answer := &pb.GetClusterStatusResponse{
+	response := &pb.GetClusterStatusResponse{
 		AnsweredBy: nodeName(v, s.cfg.Self), Term: raft.Term, AppliedIndex: v.Index(), Diverged: diverged,
 		Digest: fmt.Sprintf("%016x", v.Digest()),
 	}
 	if c := v.Cluster(); c != nil {
-		answer.Id, answer.Name = string(c.ID), c.Name
+		response.Id, response.Name = string(c.ID), c.Name
 	}
 	if raft.Leader != "" {
-		answer.Leader = nodeName(v, raft.Leader)
+		response.Leader = nodeName(v, raft.Leader)
 	}
 	for _, m := range raft.Members {
 		member := &pb.Member{
-			Node: nodeName(v, m.Node), Address: m.Address, Role: raft.role(m.Node), LastIndex: m.LastIndex, ClockOffsetMs: m.ClockOffset.Milliseconds(),
+			Node: nodeName(v, m.Node), Address: m.Address, Role: raft.raftRole(m.Node), LastIndex: m.LastIndex, ClockOffsetMs: m.ClockOffset.Milliseconds(),
 		}
 		if n := v.Node(m.Node); n != nil {
-			member.State = string(raft.state(n))
+			member.State = string(raft.nodeState(n))
 		}
-		answer.Members = append(answer.Members, member)
+		response.Members = append(response.Members, member)
 	}
-	slices.SortFunc(answer.Members, func(a, b *pb.Member) int { return cmp.Compare(a.Node, b.Node) })
-	return answer, nil
+	slices.SortFunc(response.Members, func(a, b *pb.Member) int { return cmp.Compare(a.Node, b.Node) })
+	return response, nil
 }
 
-// TransferLeadership is described in the proto file.
+// TransferLeadership transfers Raft leadership to the requested voter, or to any other voter.
 func (s *clusterService) TransferLeadership(ctx context.Context, req *pb.TransferLeadershipRequest) (*pb.TransferLeadershipResponse, error) {
-	v, err := s.view(ctx, nil)
+	v, err := s.viewForRead(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -59,7 +59,7 @@ func (s *clusterService) TransferLeadership(ctx context.Context, req *pb.Transfe
 		switch to = n.ID; {
 		case to == raft.Leader:
 			return &pb.TransferLeadershipResponse{Leader: n.Name}, nil
-		case raft.role(to) != "voter":
+		case raft.raftRole(to) != "voter":
 			return nil, fmt.Errorf("node %s: is not a voter, so it cannot lead: %w", n.Name, cairn.ErrPrecondition)
 		case n.State != cairn.NodeUp:
 			return nil, fmt.Errorf("node %s: is %s, so it cannot lead: %w", n.Name, n.State, cairn.ErrPrecondition)
@@ -72,17 +72,18 @@ func (s *clusterService) TransferLeadership(ctx context.Context, req *pb.Transfe
 		return &pb.TransferLeadershipResponse{Leader: req.GetNode()}, nil
 	}
 	if err := s.cfg.Leadership.TransferLeadership(ctx, to); err != nil {
-		return nil, undecided(err)
+		return nil, wrapTimeout(err)
 	}
-	leader, err := s.nextLeader(ctx)
+	leader, err := s.waitForNextLeader(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("leadership: was transferred, but the new leader is not known yet (%v): %w", err, cairn.ErrUnknownOutcome)
 	}
 	return &pb.TransferLeadershipResponse{Leader: nodeName(v, leader)}, nil
 }
 
-// nextLeader waits for the election that follows when this node has stopped leading. For a moment it may still take itself for the leader.
-func (s *Server) nextLeader(ctx context.Context) (cairn.NodeID, error) {
+// waitForNextLeader waits for the election that follows a leadership transfer. For a moment after
+// the transfer, AwaitLeader may still report this node as the leader.
+func (s *Server) waitForNextLeader(ctx context.Context) (cairn.NodeID, error) {
 	for {
 		leader, _, err := s.cfg.Leadership.AwaitLeader(ctx)
 		if err != nil || leader != s.cfg.Self || s.cfg.Leadership.IsLeader() {

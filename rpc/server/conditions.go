@@ -12,58 +12,60 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// maxConditions bounds a response: one failed node can give 25,000 shares a condition.
+// maxConditions limits the size of a health response: one failed node can cause a condition on each
+// of 25,000 shares.
 const maxConditions = 200
 
-// healthReadTimeout leaves time for an election, and is below the timeouts of monitoring systems.
+// healthReadTimeout is long enough for an election, but shorter than the timeouts of monitoring
+// systems.
 const healthReadTimeout = 5 * time.Second
 
-// GetHealth is described in the proto file.
+// GetHealth returns the health of the cluster or a project, with the conditions that cause it.
 func (s *clusterService) GetHealth(ctx context.Context, req *pb.GetHealthRequest) (*pb.GetHealthResponse, error) {
 	who := callerOf(ctx)
 	project := who.onlyProject()
-	if asked := req.GetProject(); asked != "" && asked != allProjects {
+	if requested := req.GetProject(); requested != "" && requested != allProjects {
 		var err error
-		if project, err = who.project(asked); err != nil {
+		if project, err = who.resolveProject(requested); err != nil {
 			return nil, err
 		}
 	}
 	read, cancel := context.WithTimeout(ctx, healthReadTimeout)
 	defer cancel()
-	v, err := s.view(read, nil)
-	if err != nil && !noQuorum(err) {
+	v, err := s.viewForRead(read, nil)
+	if err != nil && !isQuorumError(err) {
 		return nil, err
 	}
 	hasQuorum := err == nil
 	if !hasQuorum {
 		v = s.cfg.State.View()
 	}
-	all := clusterConditions(v, s.cfg.Membership.Status(), s.cfg.Self, hasQuorum, project == "" && who.bound() == "")
+	all := clusterConditions(v, s.cfg.Membership.Status(), s.cfg.Self, hasQuorum, project == "" && who.boundProject() == "")
 	for c := range v.Conditions() {
-		if (project == "" || c.Project == project) && who.sees(c.Project) {
+		if (project == "" || c.Project == project) && who.canSee(c.Project) {
 			all = append(all, c)
 		}
 	}
-	// Nodes and pools come first: they are the causes of what is wrong with shares.
+	// Sort nodes and pools first, because their conditions cause those of shares.
 	rank := func(c cairn.Condition) int { return min(len(c.Project), 1) }
 	slices.SortStableFunc(all, func(a, b cairn.Condition) int {
 		return cmp.Or(rank(a)-rank(b), b.Health.Severity()-a.Health.Severity(), cmp.Compare(a.Project, b.Project), cmp.Compare(a.Resource.Name, b.Resource.Name))
 	})
-	shown := min(len(all), maxConditions)
-	answer := &pb.GetHealthResponse{
-		Health: string(verdict(all)), Conditions: conditionsPB(all[:shown]), Omitted: int64(len(all) - shown), Scope: clusterRef(v).String(),
+	count := min(len(all), maxConditions)
+	response := &pb.GetHealthResponse{
+		Health: string(overallHealth(all)), Conditions: conditionsPB(all[:count]), Omitted: int64(len(all) - count), Scope: clusterRef(v).String(),
 	}
 	if project != "" {
-		answer.Scope = "project/" + string(project)
-	} else if who.bound() != "" {
-		answer.Scope = "project/" + allProjects
+		response.Scope = "project/" + string(project)
+	} else if who.boundProject() != "" {
+		response.Scope = "project/" + allProjects
 	}
-	return answer, nil
+	return response, nil
 }
 
-// verdict is the health of the cluster. The loss of a node or a pool only degrades it: the
-// conditions of the shares say whether clients are affected.
-func verdict(all []cairn.Condition) cairn.Health {
+// overallHealth derives the cluster's health from all conditions. A lost node or pool counts only
+// as degraded, because the conditions of the shares show whether clients are affected.
+func overallHealth(all []cairn.Condition) cairn.Health {
 	capped := slices.Clone(all)
 	for i, c := range capped {
 		if c.Health == cairn.HealthUnavailable && (c.Resource.Kind == cairn.KindNode || c.Resource.Kind == cairn.KindPool) {
@@ -81,30 +83,31 @@ func clusterRef(v *fsm.View) cairn.Ref {
 	return ref
 }
 
-// clusterConditions judges the quorum, which the replicated state cannot show. Every caller learns
-// that it is lost; the details are for callers who may see nodes.
+// clusterConditions returns the quorum condition, if any, which cannot be derived from the
+// replicated state. Every caller sees a lost quorum. Details are only for callers who may see
+// nodes.
 func clusterConditions(v *fsm.View, raft Status, self cairn.NodeID, hasQuorum, detailed bool) []cairn.Condition {
 	c := cairn.Condition{Resource: clusterRef(v)}
 	voters, up := 0, 0
-	var silent []string
+	var unresponsive []string
 	for _, m := range raft.Members {
 		n := v.Node(m.Node)
 		if !m.Voter || n == nil {
 			continue
 		}
-		if voters++; raft.state(n) == cairn.NodeUp {
+		if voters++; raft.nodeState(n) == cairn.NodeUp {
 			up++
 		} else {
-			silent, c.Since = append(silent, n.Name), max(c.Since, n.DownAt)
+			unresponsive, c.Since = append(unresponsive, n.Name), max(c.Since, n.DownAt)
 		}
 	}
 	switch {
 	case !hasQuorum:
 		c.Health, c.Reason, c.Since = cairn.HealthUnavailable, cairn.ReasonNoLeader, 0
-		c.Message = fmt.Sprintf("node %s cannot reach a leader, so nothing can change or fail over, and other conditions may be outdated", nodeName(v, self))
-		if detailed && len(silent) > 0 {
-			slices.Sort(silent)
-			c.Message += "; no response from " + some(silent)
+		c.Message = fmt.Sprintf("node %s cannot reach a leader, so changes and failovers are blocked, and other conditions may be outdated", nodeName(v, self))
+		if detailed && len(unresponsive) > 0 {
+			slices.Sort(unresponsive)
+			c.Message += "; no response from " + joinTruncated(unresponsive)
 		}
 	case detailed && up < voters && up <= voters/2+1:
 		c.Health, c.Reason = cairn.HealthAtRisk, cairn.ReasonQuorumAtRisk
@@ -115,7 +118,7 @@ func clusterConditions(v *fsm.View, raft Status, self cairn.NodeID, hasQuorum, d
 	return []cairn.Condition{c}
 }
 
-// healthPB renders the conditions of one resource with their verdict.
+// healthPB converts the conditions of one resource and returns them with the resulting health.
 func healthPB(conditions []cairn.Condition) (string, []*pb.Condition) {
 	return string(cairn.HealthOf(conditions)), conditionsPB(conditions)
 }
@@ -124,13 +127,14 @@ func conditionsPB(conditions []cairn.Condition) (out []*pb.Condition) {
 	for _, c := range conditions {
 		out = append(out, &pb.Condition{
 			Resource: c.Resource.String(), Id: c.Resource.ID, Project: string(c.Project), Health: string(c.Health), Reason: string(c.Reason),
-			Message: c.Message, Since: timestamp(c.Since), LastSuccess: timestamp(c.LastSuccess), NextStep: nextStep(c),
+			Message: c.Message, Since: formatTimestamp(c.Since), LastSuccess: formatTimestamp(c.LastSuccess), NextStep: nextStep(c),
 		})
 	}
 	return out
 }
 
-// nextStep returns what an operator should do about a condition. The commands in it only read.
+// nextStep returns advice for an operator about a condition. All commands in the advice are
+// read-only.
 func nextStep(c cairn.Condition) string {
 	target := c.Resource.String()
 	if c.Project != "" {
@@ -141,7 +145,7 @@ func nextStep(c cairn.Condition) string {
 		return "start the voters that are down, or repair their network: cairn cluster status"
 	case cairn.ReasonNodeDown:
 		if c.Project != "" {
-			return "start the node, or see whether a standby can take over: cairn why " + target
+			return "start the node, or check whether a standby can take over: cairn why " + target
 		}
 		return "start the node's server, or check its network and log; if the machine is lost: cairn node remove --help"
 	case cairn.ReasonPoolFault:
@@ -155,43 +159,44 @@ func nextStep(c cairn.Condition) string {
 	case cairn.ReasonStandbyFault:
 		return "repair the standby's pool, or replace the standby with cairn replica remove and add: cairn replica list " + target + " -o wide"
 	case cairn.LoopReplication.Reason():
-		return "an operator should check the space and disks of both pools, and the network between them: cairn replica list " + target + " -o wide"
+		return "check the free space and disks of both pools, and the network between them: cairn replica list " + target + " -o wide"
 	case cairn.LoopBackup.Reason():
-		return "repair the repository or the node's access to it; the node retries every minute; the backups so far: cairn backup list --help"
+		return "repair the repository or the node's access to it; the node retries every minute; to list existing backups: cairn backup list --help"
 	case cairn.LoopSchedule.Reason():
-		return "remove the cause, such as a full quota or pool; the node retries within five minutes"
+		return "fix the cause, such as an exhausted quota or a full pool; the node retries within five minutes"
 	case cairn.LoopSweep.Reason(), cairn.LoopCapacity.Reason(), cairn.LoopUsage.Reason():
 		return "check the pool's disks and the node's log"
 	case cairn.LoopPoolCheck.Reason():
-		return "do what the warning says; all notes of the pool: cairn pool show " + c.Resource.Name
+		return "follow the advice in the warning; to see all notes about the pool: cairn pool show " + c.Resource.Name
 	case cairn.LoopState.Reason():
-		return "check the disk of the node's data directory; if its state differs, remove the node and let it join again"
+		return "check the disk of the node's data directory; if the node's state has diverged, remove the node and join it again"
 	case cairn.LoopWebhook.Reason(), cairn.LoopTraces.Reason():
 		return "check the receiver and its URL in the node's configuration"
 	}
 	if c.Project == "" {
-		return "check the node's log, and run there: cairn doctor"
+		return "check the node's log, and run on the node: cairn doctor"
 	}
 	return "see the details: cairn why " + target
 }
 
-// explainConditions adds a resource's conditions to an explanation.
-func (q *question) explainConditions(f *facts, conditions []cairn.Condition) {
+// addConditions adds a resource's health conditions to an explanation.
+func (q *explainer) addConditions(f *facts, conditions []cairn.Condition) {
 	for _, c := range conditions {
 		text := string(c.Health)
 		if c.Since != 0 {
-			text += " for " + q.since(c.Since)
+			text += " for " + q.formatAge(c.Since)
 		}
 		text += " (" + string(c.Reason) + "): " + c.Message
 		if c.LastSuccess != 0 {
-			text += "; last run without an error " + q.since(c.LastSuccess) + " ago"
+			text += "; last successful run " + q.formatAge(c.LastSuccess) + " ago"
 		}
 		f.add("health", "%s", text)
 	}
 }
 
-// butUnhealthy continues a summary with the worst condition; it returns "" if there is none.
-func butUnhealthy(conditions []cairn.Condition) string {
+// unhealthySuffix returns a summary clause that describes the worst condition, or "" if there are
+// no conditions.
+func unhealthySuffix(conditions []cairn.Condition) string {
 	if len(conditions) == 0 {
 		return ""
 	}

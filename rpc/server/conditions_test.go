@@ -12,23 +12,25 @@ import (
 )
 
 func TestGetHealth(t *testing.T) {
-	backupFails := func(s *scene) {
-		node := s.node("n1").id
-		s.must(&fsm.ReportLoops{Node: node, Failing: []cairn.LoopFailure{{
-			Node: node, ID: cairn.LoopID{Loop: cairn.LoopBackup, Instance: string(sceneShare)}, Owner: string(sceneShare), Message: "unplugged", Since: 1,
+	backupFails := func(s *whyFixture) {
+		node := s.nodeByName("n1").id
+		s.mustApply(&fsm.ReportLoops{Node: node, Failing: []cairn.LoopFailure{{
+			Node: node, ID: cairn.LoopID{Loop: cairn.LoopBackup, Instance: string(fixtureShare)}, Owner: string(fixtureShare), Message: "unplugged", Since: 1,
 		}}})
 	}
-	down := func(name string) func(*scene) {
-		return func(s *scene) { s.must(&fsm.SetNodeState{Node: s.node(name).id, State: cairn.NodeDown}) }
+	down := func(name string) func(*whyFixture) {
+		return func(s *whyFixture) {
+			s.mustApply(&fsm.SetNodeState{Node: s.nodeByName(name).id, State: cairn.NodeDown})
+		}
 	}
 	for name, test := range map[string]struct {
-		arrange func(*scene)
-		bound   cairn.ProjectID // of the user
-		project string          // in the request
-		want    []string        // the verdict, then resource and reason of each condition
+		arrange func(*whyFixture)
+		bound   cairn.ProjectID // project that the user is bound to
+		project string          // project in the request
+		want    []string        // overall health, then the resource and reason of each condition
 		err     error
 	}{
-		"healthy":            {arrange: func(*scene) {}, want: []string{"healthy"}},
+		"healthy":            {arrange: func(*whyFixture) {}, want: []string{"healthy"}},
 		"failing backup":     {arrange: backupFails, want: []string{"at_risk", "share/backups backup_failing"}},
 		"of the own project": {arrange: backupFails, bound: "default", want: []string{"at_risk", "share/backups backup_failing"}},
 		"of another project": {arrange: backupFails, bound: "web", want: []string{"healthy"}},
@@ -42,26 +44,26 @@ func TestGetHealth(t *testing.T) {
 			arrange: down("n1"), want: []string{"unavailable", "node/n1 node_down", "cluster/test quorum_at_risk", "share/backups node_down"},
 		},
 		"a pool fills up": {
-			arrange: func(s *scene) { s.must(&fsm.ReportFill{Pool: s.pool("n2"), Percent: 80}) }, want: []string{"degraded", "pool/n2/data pool_full"},
+			arrange: func(s *whyFixture) { s.mustApply(&fsm.ReportFill{Pool: s.poolID("n2"), Percent: 80}) }, want: []string{"degraded", "pool/n2/data pool_full"},
 		},
 		"no quorum": {
-			arrange: func(s *scene) { s.fail(cairn.ErrUnavailable) }, bound: "web", want: []string{"unavailable", "cluster/test no_leader"},
+			arrange: func(s *whyFixture) { s.injectErrors(cairn.ErrUnavailable) }, bound: "web", want: []string{"unavailable", "cluster/test no_leader"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newScene(t)
-			s.report(cairn.Fault{})
-			api := s.user("ann", cairn.UserReader, test.bound)
+			s := newWhyFixture(t)
+			s.reportReplica(cairn.Fault{})
+			api := s.newUserClient("ann", cairn.UserReader, test.bound)
 			test.arrange(s)
-			answer, err := api.Cluster().GetHealth(t.Context(), &pb.GetHealthRequest{Project: test.project})
+			response, err := api.Cluster().GetHealth(t.Context(), &pb.GetHealthRequest{Project: test.project})
 			if !errors.Is(err, test.err) {
 				t.Fatalf("error %v, want %v", err, test.err)
 			}
 			if err != nil {
 				return
 			}
-			got := []string{answer.GetHealth()}
-			for _, c := range answer.GetConditions() {
+			got := []string{response.GetHealth()}
+			for _, c := range response.GetConditions() {
 				got = append(got, c.GetResource()+" "+c.GetReason())
 				if c.GetNextStep() == "" || c.GetSince() == "" && c.GetReason() != string(cairn.ReasonNoLeader) {
 					t.Errorf("condition lacks a next step or a start: %v", c)
@@ -74,20 +76,20 @@ func TestGetHealth(t *testing.T) {
 	}
 }
 
-func TestGetHealthIsBounded(t *testing.T) {
-	s := newScene(t)
+func TestGetHealthLimitsConditions(t *testing.T) {
+	s := newWhyFixture(t)
 	for i := range maxConditions {
-		s.must(&fsm.CreateShare{
-			Share:    cairn.Share{ID: cairn.ShareID(newID7(1000 + i)), Project: "web", Name: fmt.Sprint("s", i), Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: "default", Size: 1 << 20},
-			Replicas: []fsm.Placement{{ID: cairn.ReplicaID(newID7(2000 + i)), Pool: s.pool("n2")}},
+		s.mustApply(&fsm.CreateShare{
+			Share:    cairn.Share{ID: cairn.ShareID(testID(1000 + i)), Project: "web", Name: fmt.Sprint("s", i), Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: "default", Size: 1 << 20},
+			Replicas: []fsm.Placement{{ID: cairn.ReplicaID(testID(2000 + i)), Pool: s.poolID("n2")}},
 		})
 	}
-	s.must(&fsm.SetNodeState{Node: s.node("n2").id, State: cairn.NodeDown})
-	answer, err := s.admin().Cluster().GetHealth(t.Context(), &pb.GetHealthRequest{})
+	s.mustApply(&fsm.SetNodeState{Node: s.nodeByName("n2").id, State: cairn.NodeDown})
+	response, err := s.adminClient().Cluster().GetHealth(t.Context(), &pb.GetHealthRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if all := answer.GetConditions(); len(all) != maxConditions || answer.GetOmitted() != 2 || all[0].GetResource() != "node/n2" {
-		t.Errorf("%d conditions and %d omitted; the first is %v", len(all), answer.GetOmitted(), all[0])
+	if all := response.GetConditions(); len(all) != maxConditions || response.GetOmitted() != 2 || all[0].GetResource() != "node/n2" {
+		t.Errorf("%d conditions and %d omitted; the first is %v", len(all), response.GetOmitted(), all[0])
 	}
 }

@@ -12,36 +12,38 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// connection is how one host reaches a volume.
+// connection holds the endpoints and credentials with which one host connects to a volume.
 type connection struct {
-	rule   *cairn.AccessRule
-	secret string
-	at     []*url.URL // without the secret, the preferred one first
+	rule    *cairn.AccessRule
+	secret  string
+	targets []*url.URL // target URLs without the secret, the preferred one first
 }
 
-// connect finds where the host of an attachment connects; nil while the volume is not served. A server that keeps hosts from writing by
-// another door for them says which one that is.
-func connect(rule *cairn.AccessRule, secret string, active *cairn.Replica) *connection {
+// newConnection returns the connection details of an attachment, or nil while the volume is not
+// exported. A read-only attachment uses the exporter's separate read-only targets, if it reports
+// any.
+func newConnection(rule *cairn.AccessRule, secret string, active *cairn.Replica) *connection {
 	var locations []cairn.ExportLocation
 	if rule.Level == cairn.AccessRO {
 		locations = slices.DeleteFunc(slices.Clone(active.Have.Locations), func(l cairn.ExportLocation) bool { return !l.ReadOnly })
 	}
 	if len(locations) == 0 {
-		locations = writtenAt(active)
+		locations = activeLocations(active)
 	}
 	c := &connection{rule: rule, secret: secret}
 	for _, location := range locations {
 		if at, err := url.Parse(location.URL); err == nil {
-			c.at = append(c.at, at)
+			c.targets = append(c.targets, at)
 		}
 	}
-	if len(c.at) == 0 {
+	if len(c.targets) == 0 {
 		return nil
 	}
 	return c
 }
 
-// qosSpecs are the limits that hosts have to keep to by themselves, as Nova applies them: bytes without a unit.
+// qosSpecs returns the rate limits that hosts must enforce themselves, in the form that Nova
+// expects: byte values have no unit.
 func qosSpecs(t *cairn.ShareType) map[string]string {
 	specs, rate := make(map[string]string), cairn.RateOf(t.Specs, cairn.ConsumerFrontEnd)
 	for key, limit := range map[string]int64{cairn.SpecOperations: rate.Operations, cairn.SpecBytes: rate.Bytes} {
@@ -52,16 +54,17 @@ func qosSpecs(t *cairn.ShareType) map[string]string {
 	return specs
 }
 
-// iscsi reports whether the volume is served over iSCSI, and not over NBD.
-func (c *connection) iscsi() bool { return c.at[0].Scheme == string(cairn.ProtocolISCSI) }
+// isISCSI reports whether the volume is exported over iSCSI rather than NBD.
+func (c *connection) isISCSI() bool { return c.targets[0].Scheme == string(cairn.ProtocolISCSI) }
 
-func (c *connection) chap() cairn.CHAP { return cairn.AttachmentCHAP(c.rule.ID, c.secret) }
+func (c *connection) chapCredentials() cairn.CHAP { return cairn.AttachmentCHAP(c.rule.ID, c.secret) }
 
-// urls have the secret in them, in the form that programs with libnbd or libiscsi take.
-func (c *connection) urls() (urls []string) {
-	for _, at := range c.at {
-		if c.iscsi() {
-			chap := c.chap()
+// targetURLs returns the target URLs including the secret, in the form that libnbd or libiscsi
+// accepts.
+func (c *connection) targetURLs() (urls []string) {
+	for _, at := range c.targets {
+		if c.isISCSI() {
+			chap := c.chapCredentials()
 			urls = append(urls, at.Scheme+"://"+chap.User+"%"+chap.Password+"@"+at.Host+at.Path)
 		} else {
 			urls = append(urls, at.String()+"/"+c.secret)
@@ -70,22 +73,22 @@ func (c *connection) urls() (urls []string) {
 	return urls
 }
 
-func (c *connection) pb() *pb.Connection {
-	data := &pb.ConnectionData{VolumeId: string(c.rule.Share), AccessMode: string(c.rule.Level), Discard: true, TargetPortal: c.at[0].Host}
-	for _, at := range c.at {
+func (c *connection) toPB() *pb.Connection {
+	data := &pb.ConnectionData{VolumeId: string(c.rule.Share), AccessMode: string(c.rule.Level), Discard: true, TargetPortal: c.targets[0].Host}
+	for _, at := range c.targets {
 		data.TargetPortals = append(data.TargetPortals, at.Host)
 	}
-	if !c.iscsi() {
-		data.ExportName = proto.String(strings.TrimPrefix(c.at[0].Path, "/") + "/" + c.secret)
-		data.Tls = proto.Bool(c.at[0].Scheme == "nbds")
+	if !c.isISCSI() {
+		data.ExportName = proto.String(strings.TrimPrefix(c.targets[0].Path, "/") + "/" + c.secret)
+		data.Tls = proto.Bool(c.targets[0].Scheme == "nbds")
 		return &pb.Connection{DriverVolumeType: string(cairn.ProtocolNBD), Data: data}
 	}
-	for _, at := range c.at {
+	for _, at := range c.targets {
 		target, text, _ := strings.Cut(strings.TrimPrefix(at.Path, "/"), "/")
-		lun, _ := strconv.ParseInt(text, 10, 32) // as the exporter wrote it
+		lun, _ := strconv.ParseInt(text, 10, 32) // The exporter always writes a valid LUN.
 		data.TargetIqns, data.TargetLuns = append(data.TargetIqns, target), append(data.TargetLuns, int32(lun))
 	}
-	chap := c.chap()
+	chap := c.chapCredentials()
 	data.TargetDiscovered, data.TargetIqn, data.TargetLun = proto.Bool(false), &data.TargetIqns[0], &data.TargetLuns[0]
 	data.AuthMethod, data.AuthUsername, data.AuthPassword = proto.String("CHAP"), &chap.User, &chap.Password
 	data.TargetAuthUsername, data.TargetAuthPassword = &chap.TargetUser, &chap.TargetPassword

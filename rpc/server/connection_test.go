@@ -10,8 +10,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// TestConnections: what hosts are told has the names that Cinder uses, which os-brick looks for.
-func TestConnections(t *testing.T) {
+// TestConnectionInfoUsesCinderNames checks that connection details have the field names of Cinder,
+// which os-brick expects.
+func TestConnectionInfoUsesCinderNames(t *testing.T) {
 	const secret = "q2i22qsfjp2jthfmhuzyajxtbsvlitkn"
 	chap := cairn.AttachmentCHAP("a1", secret)
 	overISCSI := []cairn.ExportLocation{
@@ -43,11 +44,11 @@ func TestConnections(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			active := &cairn.Replica{Have: cairn.ReplicaHave{Locations: c.at}}
-			to := connect(&cairn.AccessRule{ID: "a1", Share: "v1", Level: c.level}, secret, active)
-			if urls := to.urls(); urls[0] != c.url {
+			to := newConnection(&cairn.AccessRule{ID: "a1", Share: "v1", Level: c.level}, secret, active)
+			if urls := to.targetURLs(); urls[0] != c.url {
 				t.Errorf("URL %s, want %s", urls[0], c.url)
 			}
-			text, err := protojson.Marshal(to.pb())
+			text, err := protojson.Marshal(to.toPB())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -63,7 +64,7 @@ func TestConnections(t *testing.T) {
 			}
 		})
 	}
-	if connect(&cairn.AccessRule{}, secret, &cairn.Replica{}) != nil {
-		t.Error("a volume that is not served is connected to")
+	if newConnection(&cairn.AccessRule{}, secret, &cairn.Replica{}) != nil {
+		t.Error("got a connection for a volume that is not exported")
 	}
 }

@@ -11,27 +11,28 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// creation is a request for a new share, with its caller. It resolves the names in the request.
+// creation is a request for a new share, together with its caller. It implements placement.Resolver
+// with the caller's rights.
 type creation struct {
 	placement.Creation
 	caller *caller
 }
 
-// CreateShare is described in the proto file.
+// CreateShare places and creates a share or volume.
 func (s *shareService) CreateShare(ctx context.Context, req *pb.CreateShareRequest) (*pb.CreateShareResponse, error) {
 	c, err := newCreation(callerOf(ctx), req.GetProject(), req)
 	if err != nil {
 		return nil, err
 	}
-	out, err := s.create(ctx, req.GetMutation(), c)
+	out, err := s.commitCreation(ctx, req.GetMutation(), c)
 	if err != nil {
 		return nil, err
 	}
-	share, err := s.created(out)
+	share, err := s.createdSharePB(out)
 	if err != nil {
 		return nil, err
 	}
-	return s.answerCreation(c, out, share), nil
+	return s.newCreateResponse(c, out, share), nil
 }
 
 func newCreation(who *caller, project string, req *pb.CreateShareRequest) (*creation, error) {
@@ -42,7 +43,8 @@ func newCreation(who *caller, project string, req *pb.CreateShareRequest) (*crea
 	if req.GetReplicas() < 0 || req.GetReplicas() > fsm.MaxReplicas {
 		return nil, fmt.Errorf("replicas %d: want 1 to %d: %w", req.GetReplicas(), fsm.MaxReplicas, cairn.ErrInvalid)
 	}
-	if c.Address = req.GetServiceAddress(); c.Address != "" { // it is of the network, and not of a project
+	// Service addresses are a cluster-wide resource and need a higher role.
+	if c.Address = req.GetServiceAddress(); c.Address != "" {
 		if err := authorise(c.caller.user, pb.ShareService_SetServiceAddress_FullMethodName); err != nil {
 			return nil, err
 		}
@@ -51,56 +53,56 @@ func newCreation(who *caller, project string, req *pb.CreateShareRequest) (*crea
 		Name: req.GetName(), Description: req.GetDescription(), Size: req.GetSize(), Type: req.GetType(), Metadata: req.GetMetadata(), Format: cairn.Format(req.GetFormat()),
 	}
 	c.Protocol = req.GetProtocol()
-	return c, c.check(project)
+	return c, c.validate(project)
 }
 
-func (s *Server) answerCreation(c *creation, out outcome, share *pb.Share) *pb.CreateShareResponse {
-	answer := &pb.CreateShareResponse{Share: share, Existed: !out.replayed && share.GetId() != string(c.Share.ID), Event: out.view.LastEvent(), Task: out.taskPB()}
-	if !answer.GetExisted() {
-		answer.Notes = s.notes(share, out.view)
+func (s *Server) newCreateResponse(c *creation, out outcome, share *pb.Share) *pb.CreateShareResponse {
+	response := &pb.CreateShareResponse{Share: share, Existed: !out.replayed && share.GetId() != string(c.Share.ID), Event: out.view.LastEvent(), Task: out.taskPB()}
+	if !response.GetExisted() {
+		response.Notes = s.overcommitNotes(share, out.view)
 	}
-	return answer
+	return response
 }
 
-// ManageShare is described in the proto file.
+// ManageShare adopts an existing object in a pool as a share.
 func (s *shareService) ManageShare(ctx context.Context, req *pb.ManageShareRequest) (*pb.ManageShareResponse, error) {
 	c := &creation{caller: callerOf(ctx), Creation: placement.Creation{
 		Replicas: 1, Adoption: placement.Adoption{Pool: req.GetNode() + "/" + req.GetPool(), Adopt: req.GetObject(), Task: cairn.TaskID(newID())},
 	}}
 	c.Share = cairn.Share{Name: req.GetName(), Size: req.GetSize(), Type: req.GetType(), Format: cairn.Format(req.GetFormat())}
 	c.Protocol = req.GetProtocol()
-	if err := checkObject(c.Adopt); err != nil {
+	if err := checkObjectName(c.Adopt); err != nil {
 		return nil, err
 	}
 	if isID(c.Adopt) {
-		if err := s.takeOver(ctx, c); err != nil {
+		if err := s.prepareOrphanAdoption(ctx, c); err != nil {
 			return nil, err
 		}
 	}
-	if err := c.check(req.GetProject()); err != nil {
+	if err := c.validate(req.GetProject()); err != nil {
 		return nil, err
 	}
-	out, err := s.create(ctx, req.GetMutation(), c)
+	out, err := s.commitCreation(ctx, req.GetMutation(), c)
 	if err != nil {
 		return nil, err
 	}
-	share, err := s.created(out)
+	share, err := s.createdSharePB(out)
 	if err != nil {
 		return nil, err
 	}
 	return &pb.ManageShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
-// check refuses what is wrong whatever the state is, and fills in what the caller left out.
-func (c *creation) check(project string) (err error) {
-	if c.Share.Project, err = c.caller.project(project); err != nil {
+// validate runs the checks that do not depend on the state, and sets the share's project and ID.
+func (c *creation) validate(project string) (err error) {
+	if c.Share.Project, err = c.caller.resolveProject(project); err != nil {
 		return err
 	}
 	if err := checkName(cairn.KindShare, c.Share.Name); err != nil {
 		return err
 	}
 	if c.Source != "" && !isID(c.Source) {
-		return fmt.Errorf("source snapshot %s: want the ID of a snapshot: %w", shown(c.Source), cairn.ErrInvalid)
+		return fmt.Errorf("source snapshot %s: want the ID of a snapshot: %w", quoted(c.Source), cairn.ErrInvalid)
 	}
 	if c.Source != "" && c.CopyOf != "" {
 		return fmt.Errorf("share %s: cannot be created from both a snapshot and a share: %w", c.Share.Name, cairn.ErrInvalid)
@@ -120,41 +122,41 @@ func (c *creation) check(project string) (err error) {
 	return checkMetadata(c.Share.Metadata)
 }
 
-func (s *Server) create(ctx context.Context, m *pb.Mutation, c *creation) (outcome, error) {
+func (s *Server) commitCreation(ctx context.Context, m *pb.Mutation, c *creation) (outcome, error) {
 	out, err := s.commit(ctx, change{
 		mutation: m,
-		own: func(v *fsm.View) (fsm.Command, error) {
-			cmd, err := s.plan(v, c)
-			if err == nil && c.Exists { // the share that is there may be gone
-				err = errOldCopy
+		buildLocal: func(v *fsm.View) (fsm.Command, error) {
+			cmd, err := s.planCreation(v, c)
+			if err == nil && c.Exists { // The existing share may have been deleted since.
+				err = errNeedsCurrentState
 			}
 			return cmd, err
 		},
-		build: func(v *fsm.View) (fsm.Command, error) { return s.plan(v, c) },
-		again: func(string) fsm.Command { return c.Repeat() },
+		build:  func(v *fsm.View) (fsm.Command, error) { return s.planCreation(v, c) },
+		replay: func(string) fsm.Command { return c.Repeat() },
 	})
 	if c.Exists && errors.Is(err, cairn.ErrNotFound) {
-		return out, fmt.Errorf("share %s: another one with that name was deleted at the same time; try again: %w", c.Share.Name, cairn.ErrBusy)
+		return out, fmt.Errorf("share %s: another share with that name was deleted concurrently; try again: %w", c.Share.Name, cairn.ErrBusy)
 	}
 	return out, err
 }
 
-// errOldCopy asks for a linearizable state.
-var errOldCopy = errors.New("the node's own copy may be old")
+// errNeedsCurrentState makes buildCommand retry with a linearizable read.
+var errNeedsCurrentState = errors.New("the node's local state may be stale")
 
-func (s *Server) plan(v *fsm.View, c *creation) (fsm.Command, error) {
+func (s *Server) planCreation(v *fsm.View, c *creation) (fsm.Command, error) {
 	planner := placement.Planner{Free: s.cfg.PoolFree}
 	return planner.Create(v, &c.Creation, c)
 }
 
 // FindShare implements placement.Resolver.
 func (c *creation) FindShare(v *fsm.View, text string) (*cairn.Share, error) {
-	return c.caller.share(v, text, string(c.Share.Project))
+	return c.caller.findShare(v, text, string(c.Share.Project))
 }
 
 // FindSnapshot implements placement.Resolver.
 func (c *creation) FindSnapshot(v *fsm.View, id string) (*cairn.Snapshot, error) {
-	return c.caller.snapshot(v, id, "", "")
+	return c.caller.findSnapshot(v, id, "", "")
 }
 
 // FindPool implements placement.Resolver.
@@ -165,30 +167,31 @@ func (c *creation) FindProtocol(v *fsm.View, text string, format cairn.Format) (
 	return parseProtocol(v, text, format)
 }
 
-// created renders the new share; of a dry run, as it would be.
-func (s *Server) created(out outcome) (*pb.Share, error) {
-	if !out.dry || out.view.Share(cairn.ShareID(out.id)) != nil {
-		return storedShare(out.view, out.id)
+// createdSharePB returns the newly created share or, for a dry run, the share that would be
+// created.
+func (s *Server) createdSharePB(out outcome) (*pb.Share, error) {
+	if !out.isDryRun || out.view.Share(cairn.ShareID(out.id)) != nil {
+		return storedSharePB(out.view, out.id)
 	}
-	cmd, address := creationOf(out.cmd)
+	cmd, address := unwrapCreateCommand(out.cmd)
 	share := cmd.Share
-	share.Status, share.CreatedAt = cairn.StatusCreating, s.at()
+	share.Status, share.CreatedAt = cairn.StatusCreating, s.nowNanos()
 	var task *cairn.Task
 	if cmd.Adopt != "" {
 		task = &cairn.Task{ID: cmd.Task, Share: share.ID, Kind: cairn.TaskManage, State: cairn.TaskRunning, StartedAt: share.CreatedAt}
 	}
-	answer := sharePB(out.view, &share, task)
-	answer.ServiceAddress = address
+	response := sharePB(out.view, &share, task)
+	response.ServiceAddress = address
 	state := cairn.ReplicaActive
 	for _, where := range cmd.Replicas {
 		node, pool := where.Pool.Split()
-		answer.Replicas = append(answer.Replicas, &pb.Replica{Id: string(where.ID), Node: nodeName(out.view, node), Pool: pool, State: string(state)})
+		response.Replicas = append(response.Replicas, &pb.Replica{Id: string(where.ID), Node: nodeName(out.view, node), Pool: pool, State: string(state)})
 		state = cairn.ReplicaOutOfSync
 	}
-	return answer, nil
+	return response, nil
 }
 
-func creationOf(c fsm.Command) (create *fsm.CreateShare, address string) {
+func unwrapCreateCommand(c fsm.Command) (create *fsm.CreateShare, address string) {
 	switch c := c.(type) {
 	case *fsm.CreateFromSnapshot:
 		return &c.Create.Create, c.Create.Address

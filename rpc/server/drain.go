@@ -10,27 +10,28 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// staying returns why shares that the node serves cannot leave it without an operator's help.
-func (s *Server) staying(ctx context.Context, v *fsm.View, node cairn.NodeID) (reasons []string) {
-	served := slices.DeleteFunc(sharesOn(v, node), func(share *cairn.Share) bool {
+// drainBlockers returns one reason for each share that the node serves and that cannot leave it
+// without an operator's help.
+func (s *Server) drainBlockers(ctx context.Context, v *fsm.View, node cairn.NodeID) (reasons []string) {
+	served := slices.DeleteFunc(sharesOnNode(v, node), func(share *cairn.Share) bool {
 		return share.Status != cairn.StatusAvailable || v.Replica(share.Active).Node != node
 	})
 	var rows []*cairn.Replica
 	for _, share := range served {
 		rows = slices.AppendSeq(rows, v.ReplicasOf(share.ID))
 	}
-	states := s.syncStates(ctx, v, rows)
+	states := s.fetchSyncStates(ctx, v, rows)
 	for _, share := range served {
-		if err := s.checkLeaves(v, share, states); err != nil {
+		if err := s.checkDrainable(v, share, states); err != nil {
 			reasons = append(reasons, err.Error())
 		}
 	}
 	return reasons
 }
 
-// checkLeaves returns an error if a drain can neither promote nor move the share. A standby that
-// is still catching up is no reason: the drain waits for it.
-func (s *Server) checkLeaves(v *fsm.View, share *cairn.Share, states map[cairn.ReplicaID]*SyncState) error {
+// checkDrainable returns an error if a drain can neither promote a standby of the share nor move
+// it. A standby that is still catching up is not an error, because the drain waits for it.
+func (s *Server) checkDrainable(v *fsm.View, share *cairn.Share, states map[cairn.ReplicaID]*SyncState) error {
 	active := v.Replica(share.Active)
 	if code := share.Fault.Code; code == cairn.FaultNodeDown || code == cairn.FaultPool || code == cairn.FaultMissing {
 		return fmt.Errorf("%s: cannot move: %s", share.Ref(), share.Fault.Message)
@@ -40,7 +41,7 @@ func (s *Server) checkLeaves(v *fsm.View, share *cairn.Share, states map[cairn.R
 		if r.ID == active.ID {
 			continue
 		}
-		node, why := v.Node(r.Node), obstacle(v, r, states[r.ID])
+		node, why := v.Node(r.Node), promotionBlocker(v, r, states[r.ID])
 		switch {
 		case node.State != cairn.NodeUp:
 			blocked = append(blocked, "node "+node.Name+" is down")

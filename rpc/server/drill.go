@@ -10,32 +10,34 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Drill is what trying out a standby has shown. Times count from its start.
+// Drill is the result of a failover drill, which clones, exports and verifies a standby's data.
+// Cloned, Exported and Answered are measured from the start of the drill.
 type Drill struct {
 	Snapshot                   cairn.SnapshotID
 	Cloned, Exported, Answered time.Duration
-	Lag                        time.Duration // negative: not known
-	Behind                     int64         // bytes, estimate
-	Content, Source            Content       // of the clone; of the snapshot at the active replica
+	Lag                        time.Duration // replication lag of the standby; negative if unknown
+	Behind                     int64         // estimated number of bytes not yet replicated
+	Content, Source            Content       // digests of the clone and of the active replica's snapshot
 }
 
-// Content is what a directory holds.
+// Content is the checksum and size of a directory tree.
 type Content struct {
 	SHA256       []byte
 	Files, Bytes int64
 }
 
-// DrillShare is described in the proto file. Any node can answer: the standby's does it all.
+// DrillShare runs a failover drill on a standby. Any node can handle the call, because the
+// standby's node does all the work.
 func (s *replicaService) DrillShare(ctx context.Context, req *pb.DrillShareRequest) (*pb.DrillShareResponse, error) {
-	v, err := s.view(ctx, nil)
+	v, err := s.viewForRead(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
-	share, err := callerOf(ctx).share(v, req.GetShare(), req.GetProject())
+	share, err := callerOf(ctx).findShare(v, req.GetShare(), req.GetProject())
 	if err != nil {
 		return nil, err
 	}
-	row, err := successor(v, share, req.GetReplica())
+	row, err := chooseStandby(v, share, req.GetReplica())
 	if err != nil {
 		return nil, err
 	}
@@ -50,15 +52,15 @@ func (s *replicaService) DrillShare(ctx context.Context, req *pb.DrillShareReque
 	if err != nil {
 		return nil, fmt.Errorf("share %s: drill on %s: %w", share.Name, node.Name, err)
 	}
-	answer := &pb.DrillShareResponse{
+	response := &pb.DrillShareResponse{
 		Replica: replicaPB(v, row), Snapshot: string(drill.Snapshot), CloneMs: drill.Cloned.Milliseconds(), ExportMs: drill.Exported.Milliseconds(),
 		RtoMs: drill.Answered.Milliseconds(), RpoMs: -1, RpoBytes: drill.Behind,
 		Sha256: hex.EncodeToString(drill.Content.SHA256), SourceSha256: hex.EncodeToString(drill.Source.SHA256),
 		Files: drill.Content.Files, Bytes: drill.Content.Bytes,
 	}
-	answer.Identical = answer.Sha256 == answer.SourceSha256
+	response.Identical = response.Sha256 == response.SourceSha256
 	if drill.Lag >= 0 {
-		answer.RpoMs = drill.Lag.Milliseconds()
+		response.RpoMs = drill.Lag.Milliseconds()
 	}
-	return answer, nil
+	return response, nil
 }

@@ -19,71 +19,75 @@ type eventService struct {
 	*Server
 }
 
-// selection is which events a caller wants.
-type selection struct {
-	project cairn.ProjectID // "" is every project, and the cluster
-	id      string          // "" is every resource
-	parts   bool            // with the snapshots and replicas of the share id
-	since   int64
-	// visible restricts project to the caller's projects; nil does not.
+// eventFilter selects the events that a caller requested.
+type eventFilter struct {
+	project         cairn.ProjectID // empty selects all projects and cluster events
+	id              string          // resource ID; empty selects all resources
+	includeChildren bool            // also select events of the share's snapshots and replicas
+	since           int64
+	// visible restricts events to these projects. If nil, there is no restriction.
 	visible []cairn.ProjectID
 }
 
-// selects is what a request asks for. An ID is enough to find its events, so it takes no project.
-func (c *caller) selects(project, id string) (selection, error) {
+// newEventFilter returns the filter for a request's project and resource ID. A request with an ID
+// needs no project.
+func (c *caller) newEventFilter(project, id string) (eventFilter, error) {
 	if id != "" && project == "" {
-		return selection{project: c.onlyProject(), visible: c.visible, id: id}, nil
+		return eventFilter{project: c.onlyProject(), visible: c.visible, id: id}, nil
 	}
-	in, err := c.projectsToFilter(project)
-	return selection{project: in, visible: c.visible, id: id}, err
+	in, err := c.resolveFilteredListProject(project)
+	return eventFilter{project: in, visible: c.visible, id: id}, err
 }
 
-func (s selection) has(e *cairn.Event) bool {
+func (s eventFilter) matches(e *cairn.Event) bool {
 	return (s.project == "" || e.Project == s.project) && (s.visible == nil || slices.Contains(s.visible, e.Project)) && e.At >= s.since &&
-		(s.id == "" || e.Ref.ID == s.id || s.parts && string(e.Share) == s.id)
+		(s.id == "" || e.Ref.ID == s.id || s.includeChildren && string(e.Share) == s.id)
 }
 
-// candidates yields the events after a Seq that may be selected, oldest first.
-func (s selection) candidates(v *fsm.View, after uint64) iter.Seq[*cairn.Event] {
+// candidateEvents yields the events with a sequence number above after that may match the filter,
+// oldest first.
+func (s eventFilter) candidateEvents(v *fsm.View, after uint64) iter.Seq[*cairn.Event] {
 	if s.project == "" {
 		return v.Events(after)
 	}
 	return v.EventsOf(s.project, after)
 }
 
-// historyOf selects the events of a resource, kind/name or kind/ID. Those of one that is deleted are found by its last name.
-func (c *caller) historyOf(v *fsm.View, resource, project string) (selection, error) {
+// newResourceFilter returns a filter for the events of one resource, given as kind/name or kind/ID.
+// It finds a deleted resource by its last name.
+func (c *caller) newResourceFilter(v *fsm.View, resource, project string) (eventFilter, error) {
 	kind, name, _ := strings.Cut(resource, "/")
 	if kind == "" || name == "" {
-		return selection{}, fmt.Errorf("resource %s: want kind/name, such as share/docs: %w", shown(resource), cairn.ErrInvalid)
+		return eventFilter{}, fmt.Errorf("resource %s: want kind/name, such as share/docs: %w", quoted(resource), cairn.ErrInvalid)
 	}
-	history := selection{project: c.onlyProject(), visible: c.visible, parts: true}
+	history := eventFilter{project: c.onlyProject(), visible: c.visible, includeChildren: true}
 	if isID(name) {
 		history.id = strings.ToLower(name)
 		return history, nil
 	}
-	if cairn.Kind(kind) != cairn.KindGroupSnapshot { // which stands for one of its members there
-		if about, err := c.subject(v, resource, project); err == nil {
+	// For a group snapshot, findSubject would return a member's snapshot.
+	if cairn.Kind(kind) != cairn.KindGroupSnapshot {
+		if about, err := c.findSubject(v, resource, project); err == nil {
 			history.id = about.id()
 			return history, nil
 		}
 	}
-	in, err := c.projectsToFilter(project)
+	in, err := c.resolveFilteredListProject(project)
 	if err != nil {
-		return selection{}, err
+		return eventFilter{}, err
 	}
-	for e := range history.candidates(v, 0) {
-		if e.Ref.Kind == cairn.Kind(kind) && e.Ref.Name == name && c.sees(e.Project) && (in == "" || e.Project == "" || e.Project == in) {
+	for e := range history.candidateEvents(v, 0) {
+		if e.Ref.Kind == cairn.Kind(kind) && e.Ref.Name == name && c.canSee(e.Project) && (in == "" || e.Project == "" || e.Project == in) {
 			history.id = e.Ref.ID
 		}
 	}
 	if history.id == "" {
-		return selection{}, fmt.Errorf("resource %s: does not exist, and has no events: %w", shown(resource), cairn.ErrNotFound)
+		return eventFilter{}, fmt.Errorf("resource %s: does not exist, and has no events: %w", quoted(resource), cairn.ErrNotFound)
 	}
 	return history, nil
 }
 
-// id is that of the field which is set.
+// id returns the ID of the subject's resource.
 func (s subject) id() string {
 	switch {
 	case s.share != nil:
@@ -98,9 +102,9 @@ func (s subject) id() string {
 	return string(s.pool.ID)
 }
 
-// ListEvents is described in the proto file.
+// ListEvents returns a page of events, oldest first.
 func (s *eventService) ListEvents(ctx context.Context, req *pb.ListEventsRequest) (*pb.ListEventsResponse, error) {
-	want, err := callerOf(ctx).selects(req.GetProject(), req.GetId())
+	want, err := callerOf(ctx).newEventFilter(req.GetProject(), req.GetId())
 	if err != nil {
 		return nil, err
 	}
@@ -108,82 +112,85 @@ func (s *eventService) ListEvents(ctx context.Context, req *pb.ListEventsRequest
 	if req.GetSince() != "" {
 		at, err := time.Parse(time.RFC3339, req.GetSince())
 		if err != nil {
-			return nil, fmt.Errorf("since %s: want RFC 3339, such as 2026-01-31T12:00:00Z: %w", shown(req.GetSince()), cairn.ErrInvalid)
+			return nil, fmt.Errorf("since %s: want RFC 3339, such as 2026-01-31T12:00:00Z: %w", quoted(req.GetSince()), cairn.ErrInvalid)
 		}
 		since = at.UnixNano()
 	}
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.ListEventsResponse{Newest: v.LastEvent()}
+	response := &pb.ListEventsResponse{Newest: v.LastEvent()}
 	if resource := req.GetResource(); resource != "" {
-		if want, err = callerOf(ctx).historyOf(v, resource, req.GetProject()); err != nil {
+		if want, err = callerOf(ctx).newResourceFilter(v, resource, req.GetProject()); err != nil {
 			return nil, err
 		}
 		kind, _, _ := strings.Cut(resource, "/")
-		answer.Resource = kind + "/" + want.id
+		response.Resource = kind + "/" + want.id
 	}
 	want.since = since
-	answer.CompleteAfter = v.EventHorizon(want.project)
-	// A list of all projects has gaps, so its next page may start before the horizon.
+	response.CompleteAfter = v.EventHorizon(want.project)
+	// A list of all projects has gaps, because events expire per project. Its next page may
+	// therefore start before the oldest complete position (the horizon).
 	if isNextPage := want.project == "" && v.HasEvent(req.GetAfter()); !isNextPage {
-		if err := want.kept(v, req.GetAfter()); err != nil {
+		if err := want.checkRetained(v, req.GetAfter()); err != nil {
 			return nil, err
 		}
 	}
 	rows := func(yield func(*cairn.Event) bool) {
-		for e := range want.candidates(v, req.GetAfter()) {
-			if want.has(e) && !yield(e) {
+		for e := range want.candidateEvents(v, req.GetAfter()) {
+			if want.matches(e) && !yield(e) {
 				return
 			}
 		}
 	}
 	key := func(e *cairn.Event) string { return fmt.Sprintf("%020d", e.Seq) }
-	answer.Events, _, err = page(rows, req.GetPageSize(), "", key, callerOf(ctx).eventPB)
-	return answer, err
+	response.Events, _, err = paginate(rows, req.GetPageSize(), "", key, callerOf(ctx).redactedEventPB)
+	return response, err
 }
 
-// kept refuses to go on from an event whose successor is forgotten: something would be missing. 0 is the beginning of what
-// there is.
-func (s selection) kept(v *fsm.View, after uint64) error {
+// checkRetained returns cairn.ErrStale if events after the given sequence number have been
+// discarded, because resuming there would skip them. Zero means the oldest retained event and is
+// always valid.
+func (s eventFilter) checkRetained(v *fsm.View, after uint64) error {
 	if first := v.EventHorizon(s.project) + 1; after != 0 && first > after+1 {
-		return fmt.Errorf("events: those after %d are no longer kept; the oldest is %d, so check the resources themselves and continue after %d: %w",
+		return fmt.Errorf("events: those after %d are no longer retained; the oldest is %d, so check the resources themselves and continue after %d: %w",
 			after, first, first-1, cairn.ErrStale)
 	}
 	return nil
 }
 
-// follower is one stream of events. Its pump sends; the handler watches over it, because only the end of the handler can
-// interrupt a message that the client does not take.
-type follower struct {
+// eventStream is the state of one FollowEvents call. A separate goroutine sends the events while
+// the handler watches for a timeout, because only returning from the handler can interrupt a Send
+// that is blocked by a slow client.
+type eventStream struct {
 	*eventService
-	caller *caller
-	want   selection
-	stream pb.EventService_FollowEventsServer
-	wake   chan struct{} // depth one: it says only "look again"
-	sent   atomic.Uint64 // the client resumes after this
-	sends  *time.Timer   // runs while a message is being sent
-	ended  atomic.Bool   // nothing more is sent, so that the client is told the right place to resume
+	caller    *caller
+	filter    eventFilter
+	stream    pb.EventService_FollowEventsServer
+	wake      chan struct{} // signals a state change; has a buffer of one
+	lastSent  atomic.Uint64 // sequence number after which the client can resume
+	sendTimer *time.Timer   // runs while a Send is in progress
+	isClosed  atomic.Bool   // stops further sends, so that the reported resume position stays correct
 }
 
-// FollowEvents is described in the proto file.
+// FollowEvents streams events to the client as they occur.
 func (s *eventService) FollowEvents(req *pb.FollowEventsRequest, stream pb.EventService_FollowEventsServer) error {
 	caller := callerOf(stream.Context())
-	want, err := caller.selects(req.GetProject(), req.GetId())
+	want, err := caller.newEventFilter(req.GetProject(), req.GetId())
 	if resource := req.GetResource(); err == nil && resource != "" {
-		want, err = caller.historyOf(s.cfg.State.View(), resource, req.GetProject())
+		want, err = caller.newResourceFilter(s.cfg.State.View(), resource, req.GetProject())
 	}
 	if err != nil {
 		return err
 	}
-	f := &follower{
-		eventService: s, caller: caller, want: want, stream: stream,
-		wake: make(chan struct{}, 1), sends: time.NewTimer(s.limits.slowReader),
+	f := &eventStream{
+		eventService: s, caller: caller, filter: want, stream: stream,
+		wake: make(chan struct{}, 1), sendTimer: time.NewTimer(s.timeouts.slowReader),
 	}
-	f.sends.Stop()
-	defer f.sends.Stop()
-	f.sent.Store(req.GetAfter())
+	f.sendTimer.Stop()
+	defer f.sendTimer.Stop()
+	f.lastSent.Store(req.GetAfter())
 	defer s.cfg.State.Machine().Subscribe(func([]fsm.Change) {
 		select {
 		case f.wake <- struct{}{}:
@@ -191,22 +198,23 @@ func (s *eventService) FollowEvents(req *pb.FollowEventsRequest, stream pb.Event
 		}
 	})()
 	done := make(chan error, 1)
-	go func() { done <- f.pump() }()
+	go func() { done <- f.sendLoop() }()
 	select {
 	case err := <-done:
 		return err
-	case <-f.sends.C:
-		f.ended.Store(true)
-		return fmt.Errorf("events: disconnected, because the client read nothing for %s; resume after %d: %w", s.limits.slowReader, f.sent.Load(), cairn.ErrUnavailable)
+	case <-f.sendTimer.C:
+		f.isClosed.Store(true)
+		return fmt.Errorf("events: disconnected, because the client read nothing for %s; resume after %d: %w", s.timeouts.slowReader, f.lastSent.Load(), cairn.ErrUnavailable)
 	}
 }
 
-// pump sends what is new whenever it is woken, and a sign of life in between. It ends with the stream.
-func (f *follower) pump() error {
-	alive := time.NewTicker(f.limits.alive)
+// sendLoop sends new events after each state change, and periodic keepalives. It returns when the
+// stream ends.
+func (f *eventStream) sendLoop() error {
+	alive := time.NewTicker(f.timeouts.keepalive)
 	defer alive.Stop()
 	for {
-		seq, err := f.catchUp()
+		seq, err := f.sendNewEvents()
 		if err != nil {
 			return err
 		}
@@ -222,38 +230,39 @@ func (f *follower) pump() error {
 	}
 }
 
-// catchUp sends the events that the node has beyond the last one, as far as the client wants them, and returns the last one
-// that was looked at.
-func (f *follower) catchUp() (uint64, error) {
-	if err := f.logError(); err != nil { // no new event would arrive here
+// sendNewEvents sends all matching events that the client has not yet received. It returns the
+// sequence number of the last event that it examined.
+func (f *eventStream) sendNewEvents() (uint64, error) {
+	if err := f.raftLogError(); err != nil { // A node that cannot write its Raft log receives no new events.
 		return 0, err
 	}
 	v := f.cfg.State.View()
-	if err := f.caller.check(v, f.at()); err != nil {
+	if err := f.caller.revalidate(v, f.nowNanos()); err != nil {
 		return 0, err
 	}
-	seq := f.sent.Load()
-	if err := f.want.kept(v, seq); err != nil {
+	seq := f.lastSent.Load()
+	if err := f.filter.checkRetained(v, seq); err != nil {
 		return 0, err
 	}
-	for e := range f.want.candidates(v, seq) {
-		if f.want.has(e) {
-			if err := f.send(&pb.FollowEventsResponse{Event: f.caller.eventPB(e), Seq: e.Seq}); err != nil {
+	for e := range f.filter.candidateEvents(v, seq) {
+		if f.filter.matches(e) {
+			if err := f.send(&pb.FollowEventsResponse{Event: f.caller.redactedEventPB(e), Seq: e.Seq}); err != nil {
 				return 0, err
 			}
 		}
-		f.sent.Store(e.Seq)
+		f.lastSent.Store(e.Seq)
 	}
-	f.sent.Store(max(seq, v.LastEvent()))
-	return f.sent.Load(), nil
+	f.lastSent.Store(max(seq, v.LastEvent()))
+	return f.lastSent.Load(), nil
 }
 
-// send sends one message. When the handler gives up, the message that is under way may still arrive, and no other.
-func (f *follower) send(m *pb.FollowEventsResponse) error {
-	if f.ended.Load() {
+// send sends one message under the slow-reader timeout. After the timeout, the message in flight
+// may still arrive, but no later one is sent.
+func (f *eventStream) send(m *pb.FollowEventsResponse) error {
+	if f.isClosed.Load() {
 		return context.Canceled
 	}
-	f.sends.Reset(f.limits.slowReader)
-	defer f.sends.Stop()
+	f.sendTimer.Reset(f.timeouts.slowReader)
+	defer f.sendTimer.Stop()
 	return f.stream.Send(m)
 }

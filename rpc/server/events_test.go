@@ -18,17 +18,17 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// stir makes n events about pool n1/data.
-func (c *testCluster) stir(n int) {
-	pool := cairn.MakePoolID(c.node("n1").id, "data")
+// generateEvents creates n events by freezing and thawing pool n1/data.
+func (c *testCluster) generateEvents(n int) {
+	pool := cairn.MakePoolID(c.nodeByName("n1").id, "data")
 	frozen := c.machine.View().Pool(pool).Frozen
 	for range n {
 		frozen = !frozen
-		c.must(&fsm.FreezePool{Pool: pool, Frozen: frozen})
+		c.mustApply(&fsm.FreezePool{Pool: pool, Frozen: frozen})
 	}
 }
 
-func follow(t *testing.T, api *client.Client, req *pb.FollowEventsRequest) pb.EventService_FollowEventsClient {
+func followEvents(t *testing.T, api *client.Client, req *pb.FollowEventsRequest) pb.EventService_FollowEventsClient {
 	t.Helper()
 	stream, err := api.Events().FollowEvents(t.Context(), req)
 	if err != nil {
@@ -37,17 +37,18 @@ func follow(t *testing.T, api *client.Client, req *pb.FollowEventsRequest) pb.Ev
 	return stream
 }
 
-// TestFollowersMissNothing: events that are made while followers read arrive complete and in order at each of them, also at one that
-// is interrupted again and again and resumes, and also if many are of one log entry.
-func TestFollowersMissNothing(t *testing.T) {
-	c := newCluster(t, 1)
-	api := c.admin()
+// TestFollowEventsMissesNoEvent checks that every stream receives concurrently created events
+// completely and in order. That includes streams that resume repeatedly, and log entries with
+// several events.
+func TestFollowEventsMissesNoEvent(t *testing.T) {
+	c := newTestCluster(t, 1)
+	api := c.adminClient()
 	const events, writers, followers = 300, 4, 3
 	last := c.machine.View().LastEvent() + events
 	var wg sync.WaitGroup
 	for n := range followers {
 		wg.Go(func() {
-			next, stream := uint64(1), follow(t, api, &pb.FollowEventsRequest{Project: allProjects})
+			next, stream := uint64(1), followEvents(t, api, &pb.FollowEventsRequest{Project: allProjects})
 			for got := 0; next <= last; got++ {
 				message, err := stream.Recv()
 				if err != nil {
@@ -63,33 +64,34 @@ func TestFollowersMissNothing(t *testing.T) {
 				}
 				next++
 				if n > 0 && got%(20*n) == 0 {
-					stream = follow(t, api, &pb.FollowEventsRequest{After: next - 1, Project: allProjects})
+					stream = followEvents(t, api, &pb.FollowEventsRequest{After: next - 1, Project: allProjects})
 				}
 			}
 		})
 	}
 	for n := range writers {
 		wg.Go(func() {
-			bundle := 1 + 4*(n%2) // every other writer puts five commands into an entry
+			bundle := 1 + 4*(n%2) // Every second writer bundles five commands per entry.
 			for i := range events / writers / bundle {
 				var commands []fsm.Command
 				for k := range bundle {
 					commands = append(commands, &fsm.SetQuota{Quota: cairn.Quota{Project: cairn.ProjectID(fmt.Sprintf("p%d-%d-%d", n, i, k))}})
 				}
-				c.must(commands...)
+				c.mustApply(commands...)
 			}
 		})
 	}
 	wg.Wait()
 }
 
-// TestFollowersSeeWhatTheyAskFor: filters leave events out, and the sign of life says how far everything was considered.
-func TestFollowersSeeWhatTheyAskFor(t *testing.T) {
-	c := newCluster(t, 1)
-	c.node("n1").server.limits.alive = 20 * time.Millisecond
-	api, ann := c.admin(), c.user("ann", cairn.UserMember, "p")
-	share := c.share(api, "a", gib)
-	mine := c.share(ann, "b", gib)
+// TestFollowEventsAppliesFilters checks that streams omit events that do not match, and that
+// keepalives report the last event examined.
+func TestFollowEventsAppliesFilters(t *testing.T) {
+	c := newTestCluster(t, 1)
+	c.nodeByName("n1").server.timeouts.keepalive = 20 * time.Millisecond
+	api, ann := c.adminClient(), c.newUserClient("ann", cairn.UserMember, "p")
+	share := c.createShare(api, "a", gib)
+	mine := c.createShare(ann, "b", gib)
 	for name, test := range map[string]struct {
 		api  *client.Client
 		req  *pb.FollowEventsRequest
@@ -103,14 +105,14 @@ func TestFollowersSeeWhatTheyAskFor(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var kinds []string
-			for stream := follow(t, test.api, test.req); ; {
+			for stream := followEvents(t, test.api, test.req); ; {
 				message, err := stream.Recv()
 				if err != nil {
 					t.Fatal(err)
 				}
 				if message.GetEvent() == nil {
 					if newest := c.machine.View().LastEvent(); message.GetSeq() != newest {
-						t.Errorf("sign of life at %d, want %d", message.GetSeq(), newest)
+						t.Errorf("keepalive at %d, want %d", message.GetSeq(), newest)
 					}
 					break
 				}
@@ -123,16 +125,17 @@ func TestFollowersSeeWhatTheyAskFor(t *testing.T) {
 	}
 }
 
-// TestForgottenEvents: who asks for what is not kept any more is told so, with the place to go on from.
-func TestForgottenEvents(t *testing.T) {
-	c := newCluster(t, 1)
-	api := c.admin()
-	c.stir(17_000)
+// TestResumeAfterDiscardedEventsFails checks that a request for discarded events fails with an
+// error that names the oldest retained event.
+func TestResumeAfterDiscardedEventsFails(t *testing.T) {
+	c := newTestCluster(t, 1)
+	api := c.adminClient()
+	c.generateEvents(17_000)
 	first := c.machine.View().FirstEvent()
 	if first < 2 {
-		t.Fatalf("the oldest event is %d: nothing was forgotten", first)
+		t.Fatalf("the oldest event is %d: none was discarded", first)
 	}
-	_, err := follow(t, api, &pb.FollowEventsRequest{After: 1, Project: allProjects}).Recv()
+	_, err := followEvents(t, api, &pb.FollowEventsRequest{After: 1, Project: allProjects}).Recv()
 	if !errors.Is(err, cairn.ErrStale) || !strings.Contains(err.Error(), fmt.Sprintf("the oldest is %d", first)) {
 		t.Errorf("follow: %v", err)
 	}
@@ -140,7 +143,7 @@ func TestForgottenEvents(t *testing.T) {
 		t.Errorf("list: %v", err)
 	}
 	for after, want := range map[uint64]uint64{0: first, first - 1: first, first + 9: first + 10} {
-		message, err := follow(t, api, &pb.FollowEventsRequest{After: after, Project: allProjects}).Recv()
+		message, err := followEvents(t, api, &pb.FollowEventsRequest{After: after, Project: allProjects}).Recv()
 		if err != nil || message.GetEvent().GetSeq() != want {
 			t.Errorf("after %d: %v, %v; want event %d", after, message, err, want)
 		}
@@ -162,28 +165,29 @@ func TestForgottenEvents(t *testing.T) {
 	}
 }
 
-// TestSlowReader: a follower that takes nothing is disconnected, and told where it can go on: after the last message that it
-// finds in its buffers, or the one before. It has missed nothing.
-func TestSlowReader(t *testing.T) {
-	c := newCluster(t, 2)
-	c.node("n1").server.limits.slowReader = 50 * time.Millisecond
-	// A fixed window of 64 KiB is full long before this many events are sent.
-	conn := c.raw(c.ca.issue(t, "user", "admin", serialOf("admin")), "n1", grpc.WithInitialWindowSize(64<<10))
+// TestSlowReaderIsDisconnected checks that a client which stops reading is disconnected and can
+// resume without missing an event. The reported resume position is the last message in the client's
+// buffers, or the one before.
+func TestSlowReaderIsDisconnected(t *testing.T) {
+	c := newTestCluster(t, 2)
+	c.nodeByName("n1").server.timeouts.slowReader = 50 * time.Millisecond
+	// A fixed 64 KiB flow control window fills up long before all events are sent.
+	conn := c.dialRaw(c.ca.issueCertificate(t, "user", "admin", serialOf("admin")), "n1", grpc.WithInitialWindowSize(64<<10))
 	stream, err := pb.NewEventServiceClient(conn).FollowEvents(t.Context(), &pb.FollowEventsRequest{Project: allProjects})
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.stir(2_000)
+	c.generateEvents(2_000)
 	c.awaitLog("disconnected, because the client")
 	var seq uint64
 	for {
 		message, err := stream.Recv()
 		if err != nil {
-			var told uint64
+			var resumeAfter uint64
 			if _, text, ok := strings.Cut(err.Error(), "resume after "); ok {
-				_, _ = fmt.Sscan(strings.TrimSuffix(strings.Fields(text)[0], ":"), &told)
+				_, _ = fmt.Sscan(strings.TrimSuffix(strings.Fields(text)[0], ":"), &resumeAfter)
 			}
-			if !errors.Is(errs.FromStatus(err), cairn.ErrUnavailable) || told != seq && told+1 != seq {
+			if !errors.Is(errs.FromStatus(err), cairn.ErrUnavailable) || resumeAfter != seq && resumeAfter+1 != seq {
 				t.Errorf("after event %d the stream ended with: %v", seq, err)
 			}
 			break
@@ -197,7 +201,7 @@ func TestSlowReader(t *testing.T) {
 	if seq >= newest {
 		t.Fatalf("the reader got all %d events: it was never slow", newest)
 	}
-	for resumed := follow(t, c.admin("n2"), &pb.FollowEventsRequest{After: seq, Project: allProjects}); seq < newest; seq++ {
+	for resumed := followEvents(t, c.adminClient("n2"), &pb.FollowEventsRequest{After: seq, Project: allProjects}); seq < newest; seq++ {
 		message, err := resumed.Recv()
 		if err != nil || message.GetSeq() != seq+1 {
 			t.Fatalf("after resuming: %v, %v; want event %d", message, err, seq+1)
@@ -205,23 +209,24 @@ func TestSlowReader(t *testing.T) {
 	}
 }
 
-// TestWaiting waits for what happens only after the waiting has begun, and through an election.
-func TestWaiting(t *testing.T) {
-	c := newCluster(t, 2)
-	c.node("n1").server.limits.alive = 50 * time.Millisecond
-	api, ctx := c.admin("n1", "n2"), t.Context()
-	made, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "a", Size: gib})
+// TestClientWait checks that Client.Wait sees changes made after it started, survives an election,
+// and times out.
+func TestClientWait(t *testing.T) {
+	c := newTestCluster(t, 2)
+	c.nodeByName("n1").server.timeouts.keepalive = 50 * time.Millisecond
+	api, ctx := c.adminClient("n1", "n2"), t.Context()
+	created, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "a", Size: gib})
 	if err != nil {
 		t.Fatal(err)
 	}
-	id := made.GetShare().GetId()
+	id := created.GetShare().GetId()
 	var working sync.WaitGroup
 	defer working.Wait()
 	var begin sync.Once
-	err = api.Wait(ctx, id, made.GetEvent(), func(ctx context.Context) (bool, error) {
-		begin.Do(func() { working.Go(c.settle) })
-		answer, err := api.Shares().GetShare(ctx, &pb.GetShareRequest{Share: id})
-		return answer.GetShare().GetStatus() == "available", err
+	err = api.Wait(ctx, id, created.GetEvent(), func(ctx context.Context) (bool, error) {
+		begin.Do(func() { working.Go(c.reconcileReplicas) })
+		response, err := api.Shares().GetShare(ctx, &pb.GetShareRequest{Share: id})
+		return response.GetShare().GetStatus() == "available", err
 	})
 	if err != nil {
 		t.Fatalf("create: %v", err)
@@ -230,8 +235,8 @@ func TestWaiting(t *testing.T) {
 		t.Fatal(err)
 	}
 	election := fmt.Errorf("election: %w", cairn.ErrUnavailable)
-	c.fail(election, election, nil)
-	working.Go(c.settle)
+	c.injectErrors(election, election, nil)
+	working.Go(c.reconcileReplicas)
 	err = api.Wait(ctx, id, 1, func(ctx context.Context) (bool, error) {
 		_, err := api.Shares().GetShare(ctx, &pb.GetShareRequest{Share: id})
 		if errors.Is(err, cairn.ErrNotFound) {
@@ -242,9 +247,9 @@ func TestWaiting(t *testing.T) {
 	if err != nil {
 		t.Fatalf("delete: %v", err)
 	}
-	unheard, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
+	shortCtx, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
 	defer cancel()
-	if err := api.Wait(unheard, id, 0, func(context.Context) (bool, error) { return false, nil }); !errors.Is(err, cairn.ErrTimeout) {
-		t.Errorf("what never happens: %v", err)
+	if err := api.Wait(shortCtx, id, 0, func(context.Context) (bool, error) { return false, nil }); !errors.Is(err, cairn.ErrTimeout) {
+		t.Errorf("a condition that never holds: %v", err)
 	}
 }

@@ -12,116 +12,118 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// question is everything that an explanation rests on: a state, the time, and what the nodes said. Explaining is a pure
-// function of it.
-type question struct {
-	view *fsm.View
-	now  time.Time
-	raft Status
-	live map[cairn.ReplicaID]live
-	// sync is how far standbys are; waits is what the leader says of a share that waits for a failover, "" on other nodes.
-	sync  map[cairn.ReplicaID]*SyncState
-	waits string
+// explainer builds the response of Why. Explanations are a pure function of its fields: a state,
+// the time, and the nodes' reports.
+type explainer struct {
+	view   *fsm.View
+	now    time.Time
+	raft   Status
+	actors map[cairn.ReplicaID]actorReport
+	// sync holds the replication progress of standbys. failoverWait is the leader's reason why a
+	// failover has not happened yet; it is empty on other nodes.
+	sync         map[cairn.ReplicaID]*SyncState
+	failoverWait string
 }
 
-func (q *question) explain(about subject) *pb.WhyResponse {
+func (q *explainer) explain(about subject) *pb.WhyResponse {
 	switch {
 	case about.share != nil:
-		return q.share(about.share)
+		return q.explainShare(about.share)
 	case about.snapshot != nil:
-		return q.snapshot(about.snapshot)
+		return q.explainSnapshot(about.snapshot)
 	case about.replica != nil:
-		return q.replica(about.replica)
+		return q.explainReplica(about.replica)
 	case about.node != nil:
-		return q.node(about.node)
+		return q.explainNode(about.node)
 	}
-	return q.pool(about.pool)
+	return q.explainPool(about.pool)
 }
 
-// facts collects the lines of an answer.
+// facts collects the detail lines of an explanation.
 type facts []*pb.WhyLine
 
 func (f *facts) add(topic, format string, args ...any) {
 	*f = append(*f, &pb.WhyLine{Topic: topic, Text: fmt.Sprintf(format, args...)})
 }
 
-func (f *facts) fault(topic string, q *question, fault cairn.Fault) {
+func (f *facts) addFault(topic string, q *explainer, fault cairn.Fault) {
 	if !fault.Healthy() {
-		f.add(topic, "%s for %s: %s", fault.Code, q.since(fault.At), fault.Message)
+		f.add(topic, "%s for %s: %s", fault.Code, q.formatAge(fault.At), fault.Message)
 	}
 }
 
-func (q *question) share(s *cairn.Share) *pb.WhyResponse {
+func (q *explainer) explainShare(s *cairn.Share) *pb.WhyResponse {
 	task, active := q.view.Task(s.ID), q.view.Replica(s.Active)
 	var f facts
 	f.add("status", "%s (Manila: %s)", cairn.ShownStatus(s, task), cairn.ManilaStatus(s, task))
-	q.explainConditions(&f, q.view.ShareConditions(s))
-	f.fault("fault", q, s.Fault)
+	q.addConditions(&f, q.view.ShareConditions(s))
+	f.addFault("fault", q, s.Fault)
 	if task != nil {
-		f.add("task", "%s", q.taskText(task))
+		f.add("task", "%s", q.describeTask(task))
 	}
-	move := q.move(&f, s)
-	q.holders(&f, s)
-	q.gates(&f, s)
-	q.attachments(&f, s)
-	waiting := q.waiting(s)
-	if reason := q.failover(&f, s); reason != "" {
+	move := q.addMove(&f, s)
+	q.addReplicas(&f, s)
+	q.addNetworkFence(&f, s)
+	q.addAttachments(&f, s)
+	pending := q.pendingChanges(s)
+	if reason := q.addFailover(&f, s); reason != "" {
 		return &pb.WhyResponse{Summary: fmt.Sprintf("%s %s waits for a failover: %s", s.Ref().Kind, s.Name, reason), Lines: f}
 	}
-	for _, w := range waiting {
+	for _, w := range pending {
 		f.add("waiting", "%s", w)
 	}
 	if s.Status == cairn.StatusAvailable && s.Format == cairn.FormatFiles && len(slices.Collect(q.view.RulesOf(s.ID, ""))) == 0 {
 		f.add("access", "no client has access, because there are no access rules; see: cairn access allow --help")
 	}
-	summary := q.shareSummary(s, task, active, waiting)
+	summary := q.shareSummary(s, task, active, pending)
 	if move != "" && !task.Running() && s.Fault.Healthy() {
 		summary = move
 	}
 	return &pb.WhyResponse{Summary: string(s.Ref().Kind) + " " + s.Name + summary, Lines: f}
 }
 
-// shareSummary goes on from the share's name.
-func (q *question) shareSummary(s *cairn.Share, task *cairn.Task, active *cairn.Replica, waiting []string) string {
-	holder := q.holder(active)
+// shareSummary returns the part of the summary that follows the share's name.
+func (q *explainer) shareSummary(s *cairn.Share, task *cairn.Task, active *cairn.Replica, pending []string) string {
+	progress := q.describeProgress(active)
 	switch {
 	case task.Running() && (task.Kind == cairn.TaskRestore || task.Kind == cairn.TaskImport):
-		return fmt.Sprintf(" has been %s for %s: step %s; %s", cairn.ShownStatus(s, task), q.since(task.StartedAt), task.Step, holder)
+		return fmt.Sprintf(" has been %s for %s: step %s; %s", cairn.ShownStatus(s, task), q.formatAge(task.StartedAt), task.Step, progress)
 	case task.Running():
-		return fmt.Sprintf(" has been %s for %s: %s", taskVerb[task.Kind], q.since(task.StartedAt), holder)
+		return fmt.Sprintf(" has been %s for %s: %s", taskVerb[task.Kind], q.formatAge(task.StartedAt), progress)
 	case s.Status == cairn.StatusCreating:
-		return fmt.Sprintf(" has been creating for %s: %s", q.since(s.CreatedAt), holder)
+		return fmt.Sprintf(" has been creating for %s: %s", q.formatAge(s.CreatedAt), progress)
 	case s.Status == cairn.StatusDeleting:
-		return " is being deleted: " + holder
+		return " is being deleted: " + progress
 	case !s.Fault.Healthy():
-		return fmt.Sprintf(" has had a fault for %s (%s): %s", q.since(s.Fault.At), s.Fault.Message, holder)
-	case len(waiting) > 0:
-		return fmt.Sprintf(" is available and waits for %s: %s", strings.Join(waiting, ", "), holder)
+		return fmt.Sprintf(" has had a fault for %s (%s): %s", q.formatAge(s.Fault.At), s.Fault.Message, progress)
+	case len(pending) > 0:
+		return fmt.Sprintf(" is available and waits for %s: %s", strings.Join(pending, ", "), progress)
 	case task != nil && task.State == cairn.TaskFailed:
-		return fmt.Sprintf(" is available; its last task (%s) failed %s ago: %s", task.Kind, q.since(task.EndedAt), task.Fault.Message)
+		return fmt.Sprintf(" is available; its last task (%s) failed %s ago: %s", task.Kind, q.formatAge(task.EndedAt), task.Fault.Message)
 	case active != nil && !active.Settled():
-		return " is available, with changes in progress: " + holder
-	case active != nil && q.busy(active) && q.live[active.ID].status.Step == "":
-		return " is available, but its pool does not answer, so clients may have to wait: " + holder
-	case active != nil && q.busy(active):
-		return " is available: " + holder
+		return " is available, with changes in progress: " + progress
+	case active != nil && q.isSlow(active) && q.actors[active.ID].status.Step == "":
+		return " is available, but its pool does not respond, so clients may have to wait: " + progress
+	case active != nil && q.isSlow(active):
+		return " is available: " + progress
 	}
 	for r := range q.view.ReplicasOf(s.ID) {
-		if r.Role == cairn.RoleStandby && q.live[r.ID].status.LastError != "" {
-			return " is available, but a standby has a problem: " + q.holder(r)
+		if r.Role == cairn.RoleStandby && q.actors[r.ID].status.LastError != "" {
+			return " is available, but a standby has a problem: " + q.describeProgress(r)
 		}
-		if behind := q.behind(r); behind != "" {
-			return " is available, and " + behind
+		if lag := q.describeLag(r); lag != "" {
+			return " is available, and " + lag
 		}
 	}
-	if unhealthy := butUnhealthy(q.view.ShareConditions(s)); unhealthy != "" {
+	if unhealthy := unhealthySuffix(q.view.ShareConditions(s)); unhealthy != "" {
 		return " is available" + unhealthy
 	}
-	return " is available" + q.attached(s) + "; nothing is pending"
+	return " is available" + q.attachmentSuffix(s) + "; nothing is pending"
 }
 
-// behind says what keeps a standby from having what the active replica has; "" if nothing is known to.
-func (q *question) behind(r *cairn.Replica) string {
+// describeLag describes why a standby lags behind the active replica, or returns "" if no lag is
+// known.
+func (q *explainer) describeLag(r *cairn.Replica) string {
 	state := q.sync[r.ID]
 	switch {
 	case r.Role != cairn.RoleStandby || r.Want.Presence != cairn.Present:
@@ -136,13 +138,15 @@ func (q *question) behind(r *cairn.Replica) string {
 	return fmt.Sprintf("the standby on node %s is %s", nodeName(q.view, r.Node), r.State)
 }
 
-// longPass is what no look at a pool takes that is well, and few steps. What hangs becomes a fault of the replica after a minute, or later.
-const longPass = 5 * time.Second
+// slowReconcile is the duration after which a reconcile run is reported as slow. Inspecting a
+// healthy pool never takes this long, and few steps do. A hung run becomes a replica fault only
+// after a minute or more.
+const slowReconcile = 5 * time.Second
 
-// busy reports whether the replica's node has been at it for so long.
-func (q *question) busy(r *cairn.Replica) bool {
-	since := q.live[r.ID].status.Since
-	return !since.IsZero() && q.now.Sub(since) > longPass
+// isSlow reports whether the replica's current reconcile run has lasted longer than slowReconcile.
+func (q *explainer) isSlow(r *cairn.Replica) bool {
+	since := q.actors[r.ID].status.Since
+	return !since.IsZero() && q.now.Sub(since) > slowReconcile
 }
 
 var taskVerb = map[cairn.TaskKind]string{
@@ -150,7 +154,7 @@ var taskVerb = map[cairn.TaskKind]string{
 	cairn.TaskUnmanage: "releasing", cairn.TaskPromote: "promoting",
 }
 
-func (q *question) taskText(t *cairn.Task) string {
+func (q *explainer) describeTask(t *cairn.Task) string {
 	text := string(t.Kind)
 	if t.Size != 0 {
 		text += " to " + cairn.FormatSize(t.Size)
@@ -159,9 +163,9 @@ func (q *question) taskText(t *cairn.Task) string {
 		text += " to snapshot " + snap.Name
 	}
 	if t.Running() {
-		text += fmt.Sprintf(", running for %s; it holds the share's lock", q.since(t.StartedAt))
+		text += fmt.Sprintf(", running for %s; it holds the share's lock", q.formatAge(t.StartedAt))
 	} else {
-		text += fmt.Sprintf(", %s %s ago", t.State, q.since(t.EndedAt))
+		text += fmt.Sprintf(", %s %s ago", t.State, q.formatAge(t.EndedAt))
 	}
 	if !t.Fault.Healthy() {
 		text += ": " + t.Fault.Message
@@ -169,8 +173,8 @@ func (q *question) taskText(t *cairn.Task) string {
 	return text
 }
 
-// waiting lists what the share's node still has to do besides the share itself.
-func (q *question) waiting(s *cairn.Share) (out []string) {
+// pendingChanges lists the share's snapshots and access rules that its node has yet to reconcile.
+func (q *explainer) pendingChanges(s *cairn.Share) (out []string) {
 	for snap := range q.view.SnapshotsOf(s.ID) {
 		if snap.Status != cairn.StatusAvailable {
 			out = append(out, fmt.Sprintf("snapshot %s (%s)", snap.Name, snap.Status))
@@ -188,68 +192,69 @@ func (q *question) waiting(s *cairn.Share) (out []string) {
 	return out
 }
 
-// holders adds what is known of each replica of the share and of its actor.
-func (q *question) holders(f *facts, s *cairn.Share) {
+// addReplicas adds the state of each of the share's replicas and of its actor.
+func (q *explainer) addReplicas(f *facts, s *cairn.Share) {
 	for r := range q.view.ReplicasOf(s.ID) {
-		q.replicaFacts(f, r)
+		q.addReplica(f, r)
 	}
 }
 
-func (q *question) replicaFacts(f *facts, r *cairn.Replica) {
-	f.add("replica", "%s in pool %s, wanted %s at generation %d, answered generation %d", r.State, poolName(q.view, r.Pool), r.Want.Presence, r.Generation, r.Have.Generation)
-	f.fault("replica fault", q, r.Have.Fault)
+func (q *explainer) addReplica(f *facts, r *cairn.Replica) {
+	f.add("replica", "%s in pool %s, desired state %s at generation %d, last reported generation %d", r.State, poolName(q.view, r.Pool), r.Want.Presence, r.Generation, r.Have.Generation)
+	f.addFault("replica fault", q, r.Have.Fault)
 	if s := q.view.Share(r.Share); s != nil && r.Role == cairn.RoleStandby && !r.Corrupt.Healthy() {
 		f.add("repair", "cairn replica resync %s %s --project %s", s.Ref(), nodeName(q.view, r.Node), s.Project)
 	}
 	if n := q.view.Node(r.Node); n == nil || n.State != cairn.NodeUp {
-		f.add("node", "%s", q.holder(r))
+		f.add("node", "%s", q.describeProgress(r))
 		return
 	}
-	if behind := q.behind(r); behind != "" {
-		f.add("replication", "%s", behind)
+	if lag := q.describeLag(r); lag != "" {
+		f.add("replication", "%s", lag)
 	}
 	if state := q.sync[r.ID]; state != nil && state.LeftOut != "" {
 		f.add("left out", "the standby on node %s lacks %s", nodeName(q.view, r.Node), state.LeftOut)
 	}
-	l := q.live[r.ID]
+	l := q.actors[r.ID]
 	switch a := l.status; {
 	case l.err != nil:
-		f.add("node", "%s does not answer: %v", nodeName(q.view, r.Node), l.err)
+		f.add("node", "%s does not respond: %v", nodeName(q.view, r.Node), l.err)
 	default:
 		if a.Step != "" && !a.Since.IsZero() {
-			f.add("step", "%s (for %s)", a.Step, q.elapsed(a.Since))
+			f.add("step", "%s (for %s)", a.Step, q.formatElapsed(a.Since))
 		}
 		if a.LastError != "" {
-			f.add("last error", "%s (%s in a row)", a.LastError, plural(a.Attempts, "failure"))
+			f.add("last error", "%s (%s in a row)", a.LastError, pluralize(a.Attempts, "failure"))
 		}
 		if !a.Next.IsZero() {
-			f.add("next attempt", "%s", q.in(a.Next))
+			f.add("next attempt", "%s", q.formatTimeUntil(a.Next))
 		}
 	}
 }
 
-// holder says in words where a replica stands: who has it, what that node does, what went wrong, when it tries again.
-func (q *question) holder(r *cairn.Replica) string {
+// describeProgress describes a replica's reconciliation: its node, the current step, the last error
+// and the next attempt.
+func (q *explainer) describeProgress(r *cairn.Replica) string {
 	if r == nil {
-		return "none of its replicas is known"
+		return "the share has no known replica"
 	}
 	n := q.view.Node(r.Node)
 	if n == nil {
-		return fmt.Sprintf("node %s, which had it, is no longer a member of the cluster", r.Node)
+		return fmt.Sprintf("its node %s is no longer a member of the cluster", r.Node)
 	}
 	if n.State != cairn.NodeUp {
-		return fmt.Sprintf("node %s is %s%s; this continues when the node is back", n.Name, n.State, q.downFor(n))
+		return fmt.Sprintf("node %s is %s%s; this continues when the node is back", n.Name, n.State, q.downtimeSuffix(n))
 	}
-	l := q.live[r.ID]
+	l := q.actors[r.ID]
 	switch a := l.status; {
 	case l.err != nil:
-		return fmt.Sprintf("node %s does not answer (%v)", n.Name, l.err)
+		return fmt.Sprintf("node %s does not respond (%v)", n.Name, l.err)
 	case !a.Since.IsZero():
-		return fmt.Sprintf("node %s has been working on it for %s (%s)", n.Name, q.elapsed(a.Since), cmp.Or(a.Step, "looking"))
+		return fmt.Sprintf("node %s has been working on it for %s (%s)", n.Name, q.formatElapsed(a.Since), cmp.Or(a.Step, "inspecting the pool"))
 	case a.LastError != "":
 		text := fmt.Sprintf("the last attempt on node %s failed: %s", n.Name, a.LastError)
 		if !a.Next.IsZero() {
-			text += "; next attempt " + q.in(a.Next)
+			text += "; next attempt " + q.formatTimeUntil(a.Next)
 		}
 		return text
 	case a.Queued:
@@ -262,23 +267,23 @@ func (q *question) holder(r *cairn.Replica) string {
 	return fmt.Sprintf("node %s has not reported on the latest change yet (generation %d, last report %d)", n.Name, r.Generation, r.Have.Generation)
 }
 
-func (q *question) replica(r *cairn.Replica) *pb.WhyResponse {
+func (q *explainer) explainReplica(r *cairn.Replica) *pb.WhyResponse {
 	var f facts
 	if s := q.view.Share(r.Share); s != nil {
 		f.add("share", "%s in project %s, %s", s.Name, s.Project, s.Status)
 	}
-	q.replicaFacts(&f, r)
-	return &pb.WhyResponse{Summary: "replica " + string(r.ID) + ": " + q.holder(r), Lines: f}
+	q.addReplica(&f, r)
+	return &pb.WhyResponse{Summary: "replica " + string(r.ID) + ": " + q.describeProgress(r), Lines: f}
 }
 
-func (q *question) snapshot(s *cairn.Snapshot) *pb.WhyResponse {
+func (q *explainer) explainSnapshot(s *cairn.Snapshot) *pb.WhyResponse {
 	var f facts
 	f.add("status", "%s", s.Status)
-	f.fault("fault", q, s.Fault)
+	f.addFault("fault", q, s.Fault)
 	for i := range q.view.InstancesOf(s.ID) {
 		if r := q.view.Replica(i.Replica); r != nil {
-			f.add("instance", "in pool %s: wanted %s, found %s", poolName(q.view, r.Pool), i.Want, i.Have)
-			f.fault("instance fault", q, i.Fault)
+			f.add("instance", "in pool %s: desired state %s, observed state %s", poolName(q.view, r.Pool), i.Want, i.Have)
+			f.addFault("instance fault", q, i.Fault)
 		}
 	}
 	summary := fmt.Sprintf("snapshot %s is %s", s.Name, s.Status)
@@ -288,105 +293,107 @@ func (q *question) snapshot(s *cairn.Snapshot) *pb.WhyResponse {
 	}
 	f.add("share", "%s, %s", share.Name, share.Status)
 	if task := q.view.Task(share.ID); task.Running() {
-		f.add("task", "%s", q.taskText(task))
+		f.add("task", "%s", q.describeTask(task))
 	}
-	q.holders(&f, share)
-	holder := q.holder(q.view.Replica(share.Active))
+	q.addReplicas(&f, share)
+	progress := q.describeProgress(q.view.Replica(share.Active))
 	switch {
 	case s.Status == cairn.StatusCreating:
-		summary = fmt.Sprintf("snapshot %s has been creating for %s: %s", s.Name, q.since(s.CreatedAt), holder)
+		summary = fmt.Sprintf("snapshot %s has been creating for %s: %s", s.Name, q.formatAge(s.CreatedAt), progress)
 	case !s.Fault.Healthy():
-		summary += fmt.Sprintf(" and has had a fault for %s (%s): %s", q.since(s.Fault.At), s.Fault.Message, holder)
+		summary += fmt.Sprintf(" and has had a fault for %s (%s): %s", q.formatAge(s.Fault.At), s.Fault.Message, progress)
 	case s.Status == cairn.StatusDeleting:
-		summary = fmt.Sprintf("snapshot %s is being deleted: %s", s.Name, holder)
+		summary = fmt.Sprintf("snapshot %s is being deleted: %s", s.Name, progress)
 	default:
 		summary += "; nothing is pending"
 	}
 	return &pb.WhyResponse{Summary: summary, Lines: f}
 }
 
-func (q *question) node(n *cairn.Node) *pb.WhyResponse {
+func (q *explainer) explainNode(n *cairn.Node) *pb.WhyResponse {
 	var f facts
-	state := q.raft.state(n)
+	state := q.raft.nodeState(n)
 	f.add("state", "%s", state)
-	conditions := q.view.NodeConditions(q.raft.current(n))
-	q.explainConditions(&f, conditions)
-	f.add("raft", "%s", cmp.Or(q.raft.role(n.ID), "not a member"))
+	conditions := q.view.NodeConditions(q.raft.withCurrentState(n))
+	q.addConditions(&f, conditions)
+	f.add("raft", "%s", cmp.Or(q.raft.raftRole(n.ID), "not a member"))
 	if n.Draining {
-		f.add("draining", "takes no new replicas; to allow them again: cairn node drain --undo %s", n.Name)
+		f.add("draining", "accepts no new replicas; to allow them again: cairn node drain --undo %s", n.Name)
 	}
 	for p := range q.view.PoolsOf(n.ID) {
-		f.fault("pool "+p.Name, q, p.Fault)
+		f.addFault("pool "+p.Name, q, p.Fault)
 	}
 	var served []string
-	for _, s := range sharesOn(q.view, n.ID) {
+	for _, s := range sharesOnNode(q.view, n.ID) {
 		if r := q.view.Replica(s.Active); r != nil && r.Node == n.ID {
 			served = append(served, string(s.Project)+"/"+s.Name)
 		}
 	}
 	if len(served) > 0 {
-		f.add("serves", "%s", some(served))
+		f.add("serves", "%s", joinTruncated(served))
 	}
-	summary := fmt.Sprintf("node %s is %s%s and serves %s", n.Name, state, q.downFor(n), plural(len(served), "share"))
+	summary := fmt.Sprintf("node %s is %s%s and serves %s", n.Name, state, q.downtimeSuffix(n), pluralize(len(served), "share"))
 	switch {
 	case n.Lost:
-		summary = fmt.Sprintf("node %s is lost: the cluster continued without it; promote the standbys of its %s, then run: cairn node remove %[1]s --force", n.Name, plural(len(served), "share"))
+		summary = fmt.Sprintf("node %s is lost: the cluster continued without it; promote the standbys of its %s, then run: cairn node remove %[1]s --force", n.Name, pluralize(len(served), "share"))
 	case state != cairn.NodeUp && len(served) > 0:
-		summary = fmt.Sprintf("node %s is %s%s: its %s cannot be reached until it is back", n.Name, state, q.downFor(n), plural(len(served), "share"))
+		summary = fmt.Sprintf("node %s is %s%s: its %s cannot be reached until it is back", n.Name, state, q.downtimeSuffix(n), pluralize(len(served), "share"))
 	case n.Draining:
 		summary += "; it is draining"
 	case state == cairn.NodeUp:
-		summary += butUnhealthy(conditions)
+		summary += unhealthySuffix(conditions)
 	}
 	return &pb.WhyResponse{Summary: summary, Lines: f}
 }
 
-func (q *question) pool(p *cairn.Pool) *pb.WhyResponse {
+func (q *explainer) explainPool(p *cairn.Pool) *pb.WhyResponse {
 	var f facts
-	left := max(0, p.Provisionable()-q.view.Provisioned(p.ID))
-	f.add("capacity", "%s of %s can still be promised", cairn.FormatSize(left), cairn.FormatSize(p.Provisionable()))
+	remaining := max(0, p.Provisionable()-q.view.Provisioned(p.ID))
+	f.add("capacity", "%s of %s can still be provisioned", cairn.FormatSize(remaining), cairn.FormatSize(p.Provisionable()))
 	conditions := q.view.PoolConditions(p)
-	q.explainConditions(&f, conditions)
-	f.fault("fault", q, p.Fault)
-	var against []string
+	q.addConditions(&f, conditions)
+	f.addFault("fault", q, p.Fault)
+	var blockers []string
 	n := q.view.Node(p.Node)
 	switch {
 	case n == nil:
-		against = append(against, "its node is no longer a member")
+		blockers = append(blockers, "its node is no longer a member")
 	case n.State != cairn.NodeUp:
-		against = append(against, fmt.Sprintf("its node is %s%s", n.State, q.downFor(n)))
+		blockers = append(blockers, fmt.Sprintf("its node is %s%s", n.State, q.downtimeSuffix(n)))
 	case n.Draining:
-		against = append(against, "its node is draining")
+		blockers = append(blockers, "its node is draining")
 	}
 	if p.Frozen {
-		against = append(against, "it is frozen")
+		blockers = append(blockers, "it is frozen")
 	}
 	if !p.Fault.Healthy() {
-		against = append(against, "it has a fault: "+p.Fault.Message)
+		blockers = append(blockers, "it has a fault: "+p.Fault.Message)
 	}
-	if left == 0 {
-		against = append(against, "all its capacity is promised")
+	if remaining == 0 {
+		blockers = append(blockers, "all its capacity is provisioned")
 	}
-	summary := fmt.Sprintf("pool %s takes new shares", poolName(q.view, p.ID)) + butUnhealthy(conditions)
-	if len(against) > 0 {
-		summary = fmt.Sprintf("pool %s takes no new shares: %s", poolName(q.view, p.ID), strings.Join(against, ", "))
+	summary := fmt.Sprintf("pool %s accepts new shares", poolName(q.view, p.ID)) + unhealthySuffix(conditions)
+	if len(blockers) > 0 {
+		summary = fmt.Sprintf("pool %s accepts no new shares: %s", poolName(q.view, p.ID), strings.Join(blockers, ", "))
 	}
 	return &pb.WhyResponse{Summary: summary, Lines: f}
 }
 
-// downFor is " (for 2m0s)" of a node whose going down is still in the journal.
-func (q *question) downFor(n *cairn.Node) string {
+// downtimeSuffix returns a text such as " (for 2m0s)" for a node that is down, or "" if the node is
+// up or the time is unknown.
+func (q *explainer) downtimeSuffix(n *cairn.Node) string {
 	if n.State == cairn.NodeUp {
 		return ""
 	}
-	if at := q.downAt(n.ID); at != 0 {
-		return " (for " + q.since(at) + ")"
+	if at := q.lastDownAt(n.ID); at != 0 {
+		return " (for " + q.formatAge(at) + ")"
 	}
 	return ""
 }
 
-// downAt is when a node went down last, 0 if no event tells.
-func (q *question) downAt(id cairn.NodeID) (at int64) {
+// lastDownAt returns when a node last went down, in Unix nanoseconds, or 0 if neither its row nor
+// an event records that.
+func (q *explainer) lastDownAt(id cairn.NodeID) (at int64) {
 	if n := q.view.Node(id); n != nil && n.DownAt != 0 {
 		return n.DownAt
 	}
@@ -398,24 +405,24 @@ func (q *question) downAt(id cairn.NodeID) (at int64) {
 	return at
 }
 
-// since is how long ago a time of a row was.
-func (q *question) since(at int64) string { return q.elapsed(time.Unix(0, at)) }
+// formatAge formats the time elapsed since at, which is in Unix nanoseconds.
+func (q *explainer) formatAge(at int64) string { return q.formatElapsed(time.Unix(0, at)) }
 
-func (q *question) elapsed(at time.Time) string {
+func (q *explainer) formatElapsed(at time.Time) string {
 	if d := q.now.Sub(at).Round(time.Second); d > 0 {
 		return d.String()
 	}
 	return "less than a second"
 }
 
-func (q *question) in(at time.Time) string {
+func (q *explainer) formatTimeUntil(at time.Time) string {
 	if d := at.Sub(q.now).Round(time.Second); d > 0 {
 		return "in " + d.String()
 	}
 	return "now"
 }
 
-func plural(n int, noun string) string {
+func pluralize(n int, noun string) string {
 	if n == 1 {
 		return "1 " + noun
 	}

@@ -14,15 +14,16 @@ import (
 
 type fingerprintKey struct{}
 
-// fingerprinted hashes a request that has an idempotency key, so that the state machine can reject
-// the same key with other values. gRPC clients are exempt: released ones get the first response.
-func fingerprinted(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+// addFingerprint is the interceptor that hashes a request with an idempotency key, so that the
+// state machine can reject reuse of the key with other values. gRPC clients are exempt, because
+// released clients expect the first response.
+func addFingerprint(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	message, ok := req.(proto.Message)
 	if !ok || mutationOf(req).GetToken() == "" || callerOf(ctx).via == cairn.ViaGRPC {
 		return handler(ctx, req)
 	}
 	values := proto.Clone(message).ProtoReflect()
-	for _, name := range []protoreflect.Name{"mutation", "no_wait"} { // these do not describe the change
+	for _, name := range []protoreflect.Name{"mutation", "no_wait"} { // These fields do not describe the change itself.
 		if field := values.Descriptor().Fields().ByName(name); field != nil {
 			values.Clear(field)
 		}
@@ -34,7 +35,7 @@ func fingerprinted(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle
 	return handler(context.WithValue(ctx, fingerprintKey{}, xxhash.Sum64(data)), req)
 }
 
-// fingerprintOf returns 0 if the request has none.
+// fingerprintOf returns the request hash that addFingerprint stored in ctx, or 0 if there is none.
 func fingerprintOf(ctx context.Context) uint64 {
 	sum, _ := ctx.Value(fingerprintKey{}).(uint64)
 	return sum

@@ -20,16 +20,17 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// forward hands a request that belongs on the leader to the leader, as it is and once: a leader that is none any more
-// refuses it, so requests cannot go round in circles.
-func (s *Server) forward(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	if !methods[info.FullMethod].runsOnLeader() || s.cfg.Leadership.IsLeader() || readsStale(req) {
-		return s.handleHere(ctx, req, info, handler)
+// forwardToLeader is the interceptor that forwards a leader-only request, unchanged, to the leader.
+// A request is forwarded at most once: a deposed leader rejects it, so requests cannot loop.
+func (s *Server) forwardToLeader(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	if !methods[info.FullMethod].runsOnLeader() || s.cfg.Leadership.IsLeader() || allowsStaleRead(req) {
+		return s.handleLocally(ctx, req, info, handler)
 	}
 	return s.sendToLeader(ctx, req, info)
 }
 
-// sendToLeader calls the leader in the caller's name, with additional metadata as keys and values.
+// sendToLeader calls the leader on the caller's behalf. extra holds additional metadata as
+// key-value pairs.
 func (s *Server) sendToLeader(ctx context.Context, req any, info *grpc.UnaryServerInfo, extra ...string) (any, error) {
 	caller := callerOf(ctx)
 	if caller.forwarded {
@@ -37,7 +38,7 @@ func (s *Server) sendToLeader(ctx context.Context, req any, info *grpc.UnaryServ
 	}
 	leader, address, err := s.cfg.Leadership.AwaitLeader(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("nothing can be changed now: %w", undecided(err))
+		return nil, fmt.Errorf("the cluster cannot accept changes now: %w", wrapTimeout(err))
 	}
 	if leader == s.cfg.Self {
 		return nil, fmt.Errorf("node %s: has just become the leader; try again: %w", s.cfg.Self, cairn.ErrUnavailable)
@@ -45,7 +46,7 @@ func (s *Server) sendToLeader(ctx context.Context, req any, info *grpc.UnaryServ
 	if node := s.cfg.State.View().Node(leader); node != nil && node.CommandVersion < fsm.PrincipalVersion && !caller.claim.isCertificate() {
 		return nil, fmt.Errorf("leader %s: is too old for calls through %s; upgrade it: %w", node.Name, caller.via, cairn.ErrUpgrade)
 	}
-	answer, err := answerOf(info.FullMethod)
+	response, err := newResponse(info.FullMethod)
 	if err != nil {
 		return nil, err
 	}
@@ -59,19 +60,20 @@ func (s *Server) sendToLeader(ctx context.Context, req any, info *grpc.UnaryServ
 	}
 	out := metadata.NewOutgoingContext(ctx, md)
 	reached := &peer.Peer{}
-	err = conn.Invoke(metadata.AppendToOutgoingContext(out, extra...), info.FullMethod, req, answer, grpc.Peer(reached))
+	err = conn.Invoke(metadata.AppendToOutgoingContext(out, extra...), info.FullMethod, req, response, grpc.Peer(reached))
 	if status.Code(err) == codes.Canceled && ctx.Err() == nil {
-		// Nobody has given up: this node has closed the connection, since the leader was removed, perhaps by this very request.
+		// The caller did not cancel. This node closed the connection because the leader was removed
+		// from the cluster, possibly by this very request.
 		err = status.Error(codes.Unavailable, status.Convert(err).Message())
 	}
-	if err := errs.FromCall(err, reached.Addr != nil, methods[info.FullMethod].changes()); err != nil {
+	if err := errs.FromCall(err, reached.Addr != nil, methods[info.FullMethod].isChange()); err != nil {
 		return nil, err
 	}
-	return answer, nil
+	return response, nil
 }
 
-// answerOf makes an empty response of the method.
-func answerOf(method string) (proto.Message, error) {
+// newResponse returns an empty response message for the method.
+func newResponse(method string) (proto.Message, error) {
 	name := protoreflect.FullName(strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", "."))
 	found, err := protoregistry.GlobalFiles.FindDescriptorByName(name)
 	if err != nil {
@@ -81,15 +83,15 @@ func answerOf(method string) (proto.Message, error) {
 	if !ok {
 		return nil, fmt.Errorf("method %s: is a %T", method, found)
 	}
-	kind, err := protoregistry.GlobalTypes.FindMessageByName(described.Output().FullName())
+	messageType, err := protoregistry.GlobalTypes.FindMessageByName(described.Output().FullName())
 	if err != nil {
 		return nil, fmt.Errorf("method %s: %w", method, err)
 	}
-	return kind.New().Interface(), nil
+	return messageType.New().Interface(), nil
 }
 
-// mutationOf returns what a request that changes something says about that; nil of any other. It is never nil for a request
-// that has the field.
+// mutationOf returns the Mutation of a request, or nil if the request type has no such field. If
+// the field exists but is unset, it returns an empty Mutation.
 func mutationOf(req any) *pb.Mutation {
 	m, ok := req.(interface{ GetMutation() *pb.Mutation })
 	if !ok {
@@ -101,8 +103,8 @@ func mutationOf(req any) *pb.Mutation {
 	return &pb.Mutation{}
 }
 
-// readsStale reports whether a request is content with this node's own copy.
-func readsStale(req any) bool {
+// allowsStaleRead reports whether a request accepts the node's local, possibly stale state.
+func allowsStaleRead(req any) bool {
 	r, ok := req.(interface{ GetRead() *pb.Read })
 	return ok && r.GetRead().GetStale()
 }

@@ -15,14 +15,15 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestForwarding: a change that reaches a follower is made by the leader, in the name of the user and with that user's rights.
-func TestForwarding(t *testing.T) {
-	c := newCluster(t, 2)
+// TestFollowerForwardsChanges checks that the leader executes a change sent to a follower, with the
+// user's identity and rights.
+func TestFollowerForwardsChanges(t *testing.T) {
+	c := newTestCluster(t, 2)
 	ctx := t.Context()
-	admin, ann := c.admin("n2"), c.user("ann", cairn.UserMember, "p", "n2")
-	answer, err := ann.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "a", Size: gib})
-	if err != nil || answer.GetShare().GetProject() != "p" {
-		t.Fatal(answer, err)
+	admin, ann := c.adminClient("n2"), c.newUserClient("ann", cairn.UserMember, "p", "n2")
+	response, err := ann.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "a", Size: gib})
+	if err != nil || response.GetShare().GetProject() != "p" {
+		t.Fatal(response, err)
 	}
 	if _, err := ann.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "b", Size: gib, Project: "default"}); !errors.Is(err, cairn.ErrDenied) {
 		t.Errorf("beyond her project: %v", err)
@@ -43,27 +44,29 @@ func TestForwarding(t *testing.T) {
 	}
 }
 
-// TestForwardingHappensOnce: two nodes that take each other for the leader do not send a request to and fro.
+// TestForwardingHappensOnce checks that a request does not loop between nodes that each consider
+// the other the leader.
 func TestForwardingHappensOnce(t *testing.T) {
-	c := newCluster(t, 2)
+	c := newTestCluster(t, 2)
 	no := func() bool { return false }
-	c.node("n1").leads, c.node("n2").leads = no, no
-	conn := c.raw(c.ca.issue(t, "user", "admin", serialOf("admin")), "n2")
+	c.nodeByName("n1").isLeaderOverride, c.nodeByName("n2").isLeaderOverride = no, no
+	conn := c.dialRaw(c.ca.issueCertificate(t, "user", "admin", serialOf("admin")), "n2")
 	_, err := pb.NewPoolServiceClient(conn).FreezePool(t.Context(), &pb.FreezePoolRequest{Pool: "n1/data"})
 	if err == nil || !strings.Contains(err.Error(), "no longer the leader") {
 		t.Errorf("got %v", err)
 	}
 }
 
-// TestNoQuorum: without one, writes fail at once and say so, reads say how to go on, and stale reads, status and why still answer.
-func TestNoQuorum(t *testing.T) {
-	c := newCluster(t, 2)
-	api := c.admin("n2")
-	c.share(api, "a", gib)
+// TestRequestsWithoutQuorum checks that writes and linearizable reads fail with helpful errors,
+// while stale reads, the cluster status and Why still work.
+func TestRequestsWithoutQuorum(t *testing.T) {
+	c := newTestCluster(t, 2)
+	api := c.adminClient("n2")
+	c.createShare(api, "a", gib)
 	c.mu.Lock()
-	c.leader, c.silent = "", []cairn.NodeID{c.node("n1").id}
+	c.leader, c.unresponsive = "", []cairn.NodeID{c.nodeByName("n1").id}
 	c.mu.Unlock()
-	c.fail(fmt.Errorf("no leader: %w", cairn.ErrUnavailable))
+	c.injectErrors(fmt.Errorf("no leader: %w", cairn.ErrUnavailable))
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()
 	_, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "b", Size: gib})
@@ -91,61 +94,65 @@ func TestNoQuorum(t *testing.T) {
 		t.Errorf("status: %v, %v", status, err)
 	}
 	why, err := api.Cluster().Why(ctx, &pb.WhyRequest{Resource: "share/a"})
-	if err != nil || !strings.Contains(why.GetLines()[len(why.GetLines())-1].GetText(), "may be old") {
+	if err != nil || !strings.Contains(why.GetLines()[len(why.GetLines())-1].GetText(), "may be outdated") {
 		t.Errorf("why: %v, %v", why, err)
 	}
-	health := healthpb.NewHealthClient(c.raw(c.node("n1").cert, "n1"))
+	health := healthpb.NewHealthClient(c.dialRaw(c.nodeByName("n1").cert, "n1"))
 	if got, err := health.Check(ctx, &healthpb.HealthCheckRequest{}); err != nil || got.GetStatus() != healthpb.HealthCheckResponse_NOT_SERVING {
 		t.Errorf("health: %v, %v", got, err)
 	}
 }
 
-// TestTransferLeadership: the answer names who leads, also if nobody was named and the election has just begun.
+// TestTransferLeadership checks that the response names the new leader, even if the request named
+// no node and the election is still running.
 func TestTransferLeadership(t *testing.T) {
-	c := newCluster(t, 2)
-	api := c.admin("n1")
+	c := newTestCluster(t, 2)
+	api := c.adminClient("n1")
 	for _, to := range []string{"", "n1"} {
 		want := cmp.Or(to, "n2")
-		answer, err := api.Cluster().TransferLeadership(t.Context(), &pb.TransferLeadershipRequest{Node: to})
-		if err != nil || answer.GetLeader() != want {
-			t.Errorf("to %q: %v, %v; want %s", to, answer, err, want)
+		response, err := api.Cluster().TransferLeadership(t.Context(), &pb.TransferLeadershipRequest{Node: to})
+		if err != nil || response.GetLeader() != want {
+			t.Errorf("to %q: %v, %v; want %s", to, response, err, want)
 		}
 	}
 }
 
-// TestClosedConnection: a node closes its connection to a leader that is removed. Who asked it to forward something has not given up.
-func TestClosedConnection(t *testing.T) {
-	c := newCluster(t, 2)
-	api := c.admin("n2")
+// TestForwardingSurvivesClosedConnection checks that a forwarded request is retried, not cancelled,
+// when the node closes its connection to a removed leader.
+func TestForwardingSurvivesClosedConnection(t *testing.T) {
+	c := newTestCluster(t, 2)
+	api := c.adminClient("n2")
 	c.mu.Lock()
-	c.hangUps = 1
+	c.connsToClose = 1
 	c.mu.Unlock()
-	if answer, err := api.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "a", Size: gib}); err != nil || answer.GetExisted() {
-		t.Errorf("got %v, %v", answer, err)
+	if response, err := api.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "a", Size: gib}); err != nil || response.GetExisted() {
+		t.Errorf("got %v, %v", response, err)
 	}
 }
 
-// TestUnknownOutcome: what may have been committed is never reported as unchanged, also if later attempts find no leader.
-func TestUnknownOutcome(t *testing.T) {
-	c := newCluster(t, 1)
-	api := c.admin()
-	c.fail(fmt.Errorf("leadership lost: %w", cairn.ErrUnknownOutcome), fmt.Errorf("no leader: %w", cairn.ErrUnavailable))
+// TestUnknownOutcomeIsPreserved checks that a request which may have been committed is never
+// reported as not applied, even if later attempts find no leader.
+func TestUnknownOutcomeIsPreserved(t *testing.T) {
+	c := newTestCluster(t, 1)
+	api := c.adminClient()
+	c.injectErrors(fmt.Errorf("leadership lost: %w", cairn.ErrUnknownOutcome), fmt.Errorf("no leader: %w", cairn.ErrUnavailable))
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()
 	_, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "a", Size: gib})
 	if !errors.Is(err, cairn.ErrUnknownOutcome) || errors.Is(err, cairn.ErrUnavailable) {
-		t.Errorf("got %v, want an open outcome", err)
+		t.Errorf("got %v, want an unknown outcome", err)
 	}
 }
 
-// TestLeaderComesBack: a client sits out a change of leader, with one token for all attempts.
-func TestLeaderComesBack(t *testing.T) {
-	c := newCluster(t, 2)
-	api := c.admin("n1", "n2")
+// TestClientRetriesThroughElection checks that a client retries during a leader change, with the
+// same token for all attempts.
+func TestClientRetriesThroughElection(t *testing.T) {
+	c := newTestCluster(t, 2)
+	api := c.adminClient("n1", "n2")
 	election := fmt.Errorf("election: %w", cairn.ErrUnavailable)
-	c.fail(election, election, election, nil)
-	answer, err := api.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "a", Size: gib})
-	if err != nil || answer.GetExisted() {
-		t.Errorf("got %v, %v", answer, err)
+	c.injectErrors(election, election, election, nil)
+	response, err := api.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "a", Size: gib})
+	if err != nil || response.GetExisted() {
+		t.Errorf("got %v, %v", response, err)
 	}
 }

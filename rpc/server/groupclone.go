@@ -11,52 +11,55 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// createGroupFrom makes a group of new shares from the snapshots of another one.
-func (s *groupService) createGroupFrom(ctx context.Context, req *pb.CreateGroupRequest, row cairn.Group) (*pb.CreateGroupResponse, error) {
+// createGroupFromSnapshot creates a group whose members are new shares cloned from a group
+// snapshot.
+func (s *groupService) createGroupFromSnapshot(ctx context.Context, req *pb.CreateGroupRequest, row cairn.Group) (*pb.CreateGroupResponse, error) {
 	if len(req.GetMembers()) > 0 {
 		return nil, fmt.Errorf("group %s: a group from a snapshot gets new members; add others afterwards: %w", row.Name, cairn.ErrInvalid)
 	}
-	var made []*cairn.Share
+	var created []*cairn.Share
 	out, err := s.commit(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
-			group, name, both := strings.Cut(strings.TrimPrefix(req.GetSourceSnapshot(), string(cairn.KindGroupSnapshot)+"/"), "/")
-			if !both {
+			group, name, hasGroup := strings.Cut(strings.TrimPrefix(req.GetSourceSnapshot(), string(cairn.KindGroupSnapshot)+"/"), "/")
+			if !hasGroup {
 				group, name = "", group
 			}
-			of, err := callerOf(ctx).groupSnapshot(v, name, group, string(row.Project))
+			groupSnap, err := callerOf(ctx).findGroupSnapshot(v, name, group, string(row.Project))
 			if err != nil {
 				return nil, err
 			}
-			c := &fsm.CreateGroupFrom{Group: row, Snapshot: of.ID}
-			if v.GroupByName(row.Project, row.Name) != nil { // whether it is the same one package fsm says
+			c := &fsm.CreateGroupFrom{Group: row, Snapshot: groupSnap.ID}
+			// The name is in use; the state machine decides whether this is a duplicate request.
+			if v.GroupByName(row.Project, row.Name) != nil {
 				return c, nil
 			}
-			made = nil
-			for _, id := range of.Snapshots {
+			created = nil
+			for _, id := range groupSnap.Snapshots {
 				member, err := s.cloneMember(ctx, v, id, row)
 				if err != nil {
 					return nil, err
 				}
 				c.Members = append(c.Members, *member)
-				made = append(made, &member.Create.Create.Share)
+				created = append(created, &member.Create.Create.Share)
 			}
 			return c, nil
 		},
-		again: func(string) fsm.Command { return &fsm.CreateGroupFrom{Group: row} },
+		replay: func(string) fsm.Command { return &fsm.CreateGroupFrom{Group: row} },
 	})
 	if err != nil {
 		return nil, err
 	}
-	if out.dry && out.view.Group(cairn.GroupID(out.id)) == nil {
-		row.CreatedAt = s.at()
-		return &pb.CreateGroupResponse{Group: groupPB(out.view, &row, made)}, nil
+	if out.isDryRun && out.view.Group(cairn.GroupID(out.id)) == nil {
+		row.CreatedAt = s.nowNanos()
+		return &pb.CreateGroupResponse{Group: groupPB(out.view, &row, created)}, nil
 	}
-	group, err := storedGroup(out.view, out.id)
+	group, err := storedGroupPB(out.view, out.id)
 	return &pb.CreateGroupResponse{Group: group, Event: out.view.LastEvent(), Task: out.taskPB()}, err
 }
 
-// cloneMember places a new share with the data of a snapshot. Its name is that of the old one behind that of the group.
+// cloneMember places a new share with the data of a member's snapshot. The share is named
+// GROUP-SOURCE, after the new group and the source share.
 func (s *groupService) cloneMember(ctx context.Context, v *fsm.View, id cairn.SnapshotID, group cairn.Group) (*fsm.CreateFromSnapshot, error) {
 	snap := v.Snapshot(id)
 	if snap == nil {
@@ -64,10 +67,10 @@ func (s *groupService) cloneMember(ctx context.Context, v *fsm.View, id cairn.Sn
 	}
 	c := &creation{caller: callerOf(ctx), Creation: placement.Creation{Source: string(id), Replicas: 1}}
 	c.Share.Name = group.Name + "-" + v.Share(snap.Share).Name
-	if err := c.check(string(group.Project)); err != nil {
+	if err := c.validate(string(group.Project)); err != nil {
 		return nil, err
 	}
-	command, err := s.plan(v, c)
+	command, err := s.planCreation(v, c)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", c.Share.Name, err)
 	}

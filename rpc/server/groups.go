@@ -12,7 +12,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// maxGroupMembers bounds the members that one request names.
+// maxGroupMembers limits the number of members in one request.
 const maxGroupMembers = 1024
 
 type groupService struct {
@@ -20,35 +20,36 @@ type groupService struct {
 	*Server
 }
 
-// group finds a group by ID, or by name in the project. What the caller may not see is not found.
-func (c *caller) group(v *fsm.View, text, project string) (*cairn.Group, error) {
+// findGroup finds a group by ID, or by name in the project. It reports groups that the caller may
+// not see as not found.
+func (c *caller) findGroup(v *fsm.View, text, project string) (*cairn.Group, error) {
 	text = strings.TrimPrefix(text, string(cairn.KindGroup)+"/")
 	if text == "" {
 		return nil, fmt.Errorf("group: name or ID is missing: %w", cairn.ErrInvalid)
 	}
 	if isID(text) {
-		if g := v.Group(cairn.GroupID(strings.ToLower(text))); g != nil && c.sees(g.Project) {
+		if g := v.Group(cairn.GroupID(strings.ToLower(text))); g != nil && c.canSee(g.Project) {
 			return g, nil
 		}
 		return nil, fmt.Errorf("group %s: %w", text, cairn.ErrNotFound)
 	}
-	in, err := c.project(project)
+	in, err := c.resolveProject(project)
 	if err != nil {
 		return nil, err
 	}
 	if g := v.GroupByName(in, text); g != nil {
 		return g, nil
 	}
-	return nil, fmt.Errorf("group %s: project %s has none with that name: %w", shown(text), in, cairn.ErrNotFound)
+	return nil, fmt.Errorf("group %s: project %s has none with that name: %w", quoted(text), in, cairn.ErrNotFound)
 }
 
-// members finds the shares that a request names.
-func (c *caller) members(v *fsm.View, names []string, project string) (rows []*cairn.Share, err error) {
+// findMembers finds the shares with the given names or IDs.
+func (c *caller) findMembers(v *fsm.View, names []string, project string) (rows []*cairn.Share, err error) {
 	if len(names) > maxGroupMembers {
 		return nil, fmt.Errorf("members: %d are named, at most %d are allowed: %w", len(names), maxGroupMembers, cairn.ErrInvalid)
 	}
 	for _, name := range names {
-		share, err := c.share(v, name, project)
+		share, err := c.findShare(v, name, project)
 		if err != nil {
 			return nil, err
 		}
@@ -64,13 +65,13 @@ func shareIDs(rows []*cairn.Share) (ids []cairn.ShareID) {
 	return ids
 }
 
-// newestData is what the API calls cairn.GroupFailoverNewest.
-const newestData = "newest"
+// failoverNewest is the API's name for cairn.GroupFailoverNewest.
+const failoverNewest = "newest"
 
 func groupPB(v *fsm.View, g *cairn.Group, members []*cairn.Share) *pb.Group {
 	out := &pb.Group{
-		Id: string(g.ID), Project: string(g.Project), Name: g.Name, Description: g.Description, Metadata: g.Metadata, CreatedAt: timestamp(g.CreatedAt),
-		Failover: cmp.Or(string(g.Failover), newestData),
+		Id: string(g.ID), Project: string(g.Project), Name: g.Name, Description: g.Description, Metadata: g.Metadata, CreatedAt: formatTimestamp(g.CreatedAt),
+		Failover: cmp.Or(string(g.Failover), failoverNewest),
 	}
 	slices.SortFunc(members, func(a, b *cairn.Share) int { return cmp.Compare(a.ID, b.ID) })
 	for _, s := range slices.CompactFunc(members, func(a, b *cairn.Share) bool { return a.ID == b.ID }) {
@@ -81,19 +82,19 @@ func groupPB(v *fsm.View, g *cairn.Group, members []*cairn.Share) *pb.Group {
 	return out
 }
 
-// storedGroup renders the group as the view has it, or says that it is gone.
-func storedGroup(v *fsm.View, id string) (*pb.Group, error) {
+// storedGroupPB returns the group as stored in the view, or an error if it no longer exists.
+func storedGroupPB(v *fsm.View, id string) (*pb.Group, error) {
 	g := v.Group(cairn.GroupID(id))
 	if g == nil {
-		return nil, gone(cairn.KindGroup, id)
+		return nil, goneError(cairn.KindGroup, id)
 	}
 	return groupPB(v, g, slices.Collect(v.Members(g.ID))), nil
 }
 
-// CreateGroup is described in the proto file.
+// CreateGroup creates a group from existing shares or from a group snapshot.
 func (s *groupService) CreateGroup(ctx context.Context, req *pb.CreateGroupRequest) (*pb.CreateGroupResponse, error) {
 	caller := callerOf(ctx)
-	project, err := caller.project(req.GetProject())
+	project, err := caller.resolveProject(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
@@ -108,72 +109,72 @@ func (s *groupService) CreateGroup(ctx context.Context, req *pb.CreateGroupReque
 	}
 	row := cairn.Group{ID: cairn.GroupID(newID()), Project: project, Name: req.GetName(), Description: req.GetDescription(), Metadata: req.GetMetadata()}
 	if req.GetSourceSnapshot() != "" {
-		return s.createGroupFrom(ctx, req, row)
+		return s.createGroupFromSnapshot(ctx, req, row)
 	}
 	var members []*cairn.Share
 	out, err := s.commit(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (cmd fsm.Command, err error) {
-			members, err = caller.members(v, req.GetMembers(), string(project))
+			members, err = caller.findMembers(v, req.GetMembers(), string(project))
 			return &fsm.CreateGroup{Group: row, Members: shareIDs(members)}, err
 		},
-		again: func(string) fsm.Command { return &fsm.CreateGroup{Group: row} },
+		replay: func(string) fsm.Command { return &fsm.CreateGroup{Group: row} },
 	})
 	if err != nil {
 		return nil, err
 	}
-	if out.dry && out.view.Group(cairn.GroupID(out.id)) == nil {
-		row.CreatedAt = s.at()
+	if out.isDryRun && out.view.Group(cairn.GroupID(out.id)) == nil {
+		row.CreatedAt = s.nowNanos()
 		return &pb.CreateGroupResponse{Group: groupPB(out.view, &row, members)}, nil
 	}
-	group, err := storedGroup(out.view, out.id)
+	group, err := storedGroupPB(out.view, out.id)
 	return &pb.CreateGroupResponse{Group: group, Event: out.view.LastEvent()}, err
 }
 
-// GetGroup is described in the proto file.
+// GetGroup returns a group and its members.
 func (s *groupService) GetGroup(ctx context.Context, req *pb.GetGroupRequest) (*pb.GetGroupResponse, error) {
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
-	g, err := callerOf(ctx).group(v, req.GetGroup(), req.GetProject())
+	g, err := callerOf(ctx).findGroup(v, req.GetGroup(), req.GetProject())
 	if err != nil {
 		return nil, err
 	}
-	group, err := storedGroup(v, string(g.ID))
+	group, err := storedGroupPB(v, string(g.ID))
 	return &pb.GetGroupResponse{Group: group}, err
 }
 
-// ListGroups is described in the proto file.
+// ListGroups returns a page of groups.
 func (s *groupService) ListGroups(ctx context.Context, req *pb.ListGroupsRequest) (*pb.ListGroupsResponse, error) {
-	project, err := callerOf(ctx).projectsToFilter(req.GetProject())
+	project, err := callerOf(ctx).resolveFilteredListProject(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
-	groups, next, err := page(filter(v.Groups(project), callerOf(ctx).seesGroup), req.GetPageSize(), req.GetPageToken(),
+	groups, next, err := paginate(filter(v.Groups(project), callerOf(ctx).canSeeGroup), req.GetPageSize(), req.GetPageToken(),
 		func(g *cairn.Group) string { return string(g.Project) + "\x00" + g.Name },
 		func(g *cairn.Group) *pb.Group { return groupPB(v, g, slices.Collect(v.Members(g.ID))) })
 	return &pb.ListGroupsResponse{Groups: groups, NextPageToken: next}, err
 }
 
-// UpdateGroup is described in the proto file.
+// UpdateGroup changes a group's attributes or members.
 func (s *groupService) UpdateGroup(ctx context.Context, req *pb.UpdateGroupRequest) (*pb.UpdateGroupResponse, error) {
-	if err := checkChanges(cairn.KindGroup, req); err != nil {
+	if err := checkUpdateRequest(cairn.KindGroup, req); err != nil {
 		return nil, err
 	}
 	var failover *cairn.GroupFailover
 	if req.Failover != nil {
-		asked := cairn.GroupFailover(req.GetFailover())
-		if asked == newestData {
-			asked = cairn.GroupFailoverNewest
-		} else if asked != cairn.GroupFailoverSnapshot {
-			return nil, fmt.Errorf("failover %s: want newest or snapshot: %w", shown(req.GetFailover()), cairn.ErrInvalid)
+		requested := cairn.GroupFailover(req.GetFailover())
+		if requested == failoverNewest {
+			requested = cairn.GroupFailoverNewest
+		} else if requested != cairn.GroupFailoverSnapshot {
+			return nil, fmt.Errorf("failover %s: want newest or snapshot: %w", quoted(req.GetFailover()), cairn.ErrInvalid)
 		}
-		failover = &asked
+		failover = &requested
 	}
 	caller := callerOf(ctx)
 	var found *cairn.Group
@@ -187,25 +188,25 @@ func (s *groupService) UpdateGroup(ctx context.Context, req *pb.UpdateGroupReque
 	out, err := s.commit(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (cmd fsm.Command, err error) {
-			if found, err = caller.group(v, req.GetGroup(), req.GetProject()); err != nil {
+			if found, err = caller.findGroup(v, req.GetGroup(), req.GetProject()); err != nil {
 				return nil, err
 			}
-			if joining, err = caller.members(v, req.GetAdd(), string(found.Project)); err != nil {
+			if joining, err = caller.findMembers(v, req.GetAdd(), string(found.Project)); err != nil {
 				return nil, err
 			}
-			if leaving, err = caller.members(v, req.GetRemove(), string(found.Project)); err != nil {
+			if leaving, err = caller.findMembers(v, req.GetRemove(), string(found.Project)); err != nil {
 				return nil, err
 			}
 			return command(found.ID), nil
 		},
-		again: func(id string) fsm.Command { return command(cairn.GroupID(id)) },
+		replay: func(id string) fsm.Command { return command(cairn.GroupID(id)) },
 	})
 	if err != nil {
 		return nil, err
 	}
-	if out.dry && found != nil {
+	if out.isDryRun && found != nil {
 		row := *found
-		row.Name, row.Metadata = cmp.Or(req.GetName(), row.Name), changedMetadata(found.Metadata, req)
+		row.Name, row.Metadata = cmp.Or(req.GetName(), row.Name), applyMetadataUpdate(found.Metadata, req)
 		if req.Description != nil {
 			row.Description = req.GetDescription()
 		}
@@ -217,35 +218,35 @@ func (s *groupService) UpdateGroup(ctx context.Context, req *pb.UpdateGroupReque
 		})
 		return &pb.UpdateGroupResponse{Group: groupPB(out.view, &row, append(members, joining...))}, nil
 	}
-	group, err := storedGroup(out.view, out.id)
+	group, err := storedGroupPB(out.view, out.id)
 	return &pb.UpdateGroupResponse{Group: group}, err
 }
 
-// DeleteGroup is described in the proto file.
+// DeleteGroup deletes a group and, on request, its members and snapshots.
 func (s *groupService) DeleteGroup(ctx context.Context, req *pb.DeleteGroupRequest) (*pb.DeleteGroupResponse, error) {
-	answer := &pb.DeleteGroupResponse{}
+	response := &pb.DeleteGroupResponse{}
 	command := func(id cairn.GroupID) *fsm.DeleteGroup {
 		return &fsm.DeleteGroup{ID: id, Members: req.GetMembers(), Snapshots: req.GetSnapshots()}
 	}
 	out, err := s.commit(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
-			g, err := callerOf(ctx).group(v, req.GetGroup(), req.GetProject())
+			g, err := callerOf(ctx).findGroup(v, req.GetGroup(), req.GetProject())
 			if err != nil {
 				return nil, err
 			}
 			for member := range v.Members(g.ID) {
-				answer.Members = append(answer.Members, string(member.ID))
+				response.Members = append(response.Members, string(member.ID))
 			}
 			c := command(g.ID)
-			c.Recycle = recycles(v, false)
+			c.Recycle = shouldRecycle(v, false)
 			return c, nil
 		},
-		again: func(id string) fsm.Command { return command(cairn.GroupID(id)) },
+		replay: func(id string) fsm.Command { return command(cairn.GroupID(id)) },
 	})
 	if err != nil {
 		return nil, err
 	}
-	answer.Id, answer.Event, answer.Task = out.id, out.view.LastEvent(), out.taskPB()
-	return answer, nil
+	response.Id, response.Event, response.Task = out.id, out.view.LastEvent(), out.taskPB()
+	return response, nil
 }

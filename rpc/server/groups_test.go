@@ -10,8 +10,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// groupText is a group on one line.
-func groupText(g *pb.Group) string {
+// formatGroup returns a group's name and members on one line.
+func formatGroup(g *pb.Group) string {
 	text := g.GetName() + ":"
 	for _, m := range g.GetMembers() {
 		text += " " + m.GetName()
@@ -19,15 +19,15 @@ func groupText(g *pb.Group) string {
 	return text
 }
 
-func TestGroups(t *testing.T) {
-	c := newCluster(t, 1)
-	admin, member, stranger := c.admin("n1"), c.user("ann", cairn.UserMember, "default", "n1"), c.user("bob", cairn.UserMember, "other", "n1")
+func TestGroupLifecycle(t *testing.T) {
+	c := newTestCluster(t, 1)
+	admin, member, stranger := c.adminClient("n1"), c.newUserClient("ann", cairn.UserMember, "default", "n1"), c.newUserClient("bob", cairn.UserMember, "other", "n1")
 	for _, name := range []string{"docs", "media"} {
 		if _, err := admin.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: name, Size: gib}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	c.settle()
+	c.reconcileReplicas()
 	groups := member.Groups()
 	for name, bad := range map[string]struct {
 		in   *pb.CreateGroupRequest
@@ -44,8 +44,8 @@ func TestGroups(t *testing.T) {
 		}
 	}
 	for _, dry := range []bool{true, false, false} {
-		answer, err := groups.CreateGroup(t.Context(), &pb.CreateGroupRequest{Mutation: &pb.Mutation{DryRun: dry}, Name: "shop", Members: []string{"share/docs"}})
-		if got := groupText(answer.GetGroup()); err != nil || got != "shop: share/docs" {
+		response, err := groups.CreateGroup(t.Context(), &pb.CreateGroupRequest{Mutation: &pb.Mutation{DryRun: dry}, Name: "shop", Members: []string{"share/docs"}})
+		if got := formatGroup(response.GetGroup()); err != nil || got != "shop: share/docs" {
 			t.Errorf("create, dry run %v: %s, %v", dry, got, err)
 		}
 	}
@@ -57,10 +57,10 @@ func TestGroups(t *testing.T) {
 	}
 	for _, dry := range []bool{true, false} {
 		name := "store"
-		answer, err := groups.UpdateGroup(t.Context(), &pb.UpdateGroupRequest{
+		response, err := groups.UpdateGroup(t.Context(), &pb.UpdateGroupRequest{
 			Mutation: &pb.Mutation{DryRun: dry}, Group: "shop", Name: &name, Add: []string{"media"}, Remove: []string{"docs"},
 		})
-		if got := groupText(answer.GetGroup()); err != nil || got != "store: share/media" {
+		if got := formatGroup(response.GetGroup()); err != nil || got != "store: share/media" {
 			t.Errorf("update, dry run %v: %s, %v", dry, got, err)
 		}
 	}
@@ -68,31 +68,32 @@ func TestGroups(t *testing.T) {
 		t.Errorf("the share says that it is in group %q, %v", share.GetShare().GetGroup(), err)
 	}
 	list, err := groups.ListGroups(t.Context(), &pb.ListGroupsRequest{})
-	if err != nil || len(list.GetGroups()) != 1 || groupText(list.GetGroups()[0]) != "store: share/media" {
+	if err != nil || len(list.GetGroups()) != 1 || formatGroup(list.GetGroups()[0]) != "store: share/media" {
 		t.Errorf("list: %v, %v", list, err)
 	}
 	if _, err := groups.DeleteGroup(t.Context(), &pb.DeleteGroupRequest{Group: "store"}); !errors.Is(err, cairn.ErrInUse) {
 		t.Errorf("delete with a member: %v", err)
 	}
 	token := &pb.Mutation{Token: "once"}
-	for range 2 { // the second time there is no such group, and the token knows why
-		if answer, err := groups.DeleteGroup(t.Context(), &pb.DeleteGroupRequest{Mutation: token, Group: "store", Members: true}); err != nil || answer.GetId() == "" {
-			t.Errorf("delete with its members: %v, %v", answer, err)
+	for range 2 { // The retry finds no group, and is replayed from the token.
+		if response, err := groups.DeleteGroup(t.Context(), &pb.DeleteGroupRequest{Mutation: token, Group: "store", Members: true}); err != nil || response.GetId() == "" {
+			t.Errorf("delete with its members: %v, %v", response, err)
 		}
 	}
 }
 
-// TestGroupSnapshots: nobody cuts them here, so what follows from that is said for the nodes.
+// TestGroupSnapshots checks the API for a group snapshot that is still being created, because no
+// actor takes the snapshots in this test.
 func TestGroupSnapshots(t *testing.T) {
-	c := newCluster(t, 1)
-	api := c.admin("n1")
+	c := newTestCluster(t, 1)
+	api := c.adminClient("n1")
 	groups := api.Groups()
 	for _, name := range []string{"docs", "media"} {
 		if _, err := api.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: name, Size: gib}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	c.settle()
+	c.reconcileReplicas()
 	if _, err := groups.CreateGroup(t.Context(), &pb.CreateGroupRequest{Name: "shop", Members: []string{"docs", "media"}}); err != nil {
 		t.Fatal(err)
 	}
@@ -109,9 +110,9 @@ func TestGroupSnapshots(t *testing.T) {
 		}
 	}
 	for _, m := range []*pb.Mutation{{DryRun: true}, {Token: "once"}, {Token: "once"}} {
-		answer, err := groups.CreateGroupSnapshot(t.Context(), &pb.CreateGroupSnapshotRequest{Mutation: m, Group: "shop", Name: "a"})
-		if s := answer.GetSnapshot(); err != nil || s.GetStatus() != "creating" || len(s.GetMembers()) != 2 || s.GetMembers()[0].GetName() != "share/docs" {
-			t.Errorf("create with %v: %v, %v", m, answer, err)
+		response, err := groups.CreateGroupSnapshot(t.Context(), &pb.CreateGroupSnapshotRequest{Mutation: m, Group: "shop", Name: "a"})
+		if s := response.GetSnapshot(); err != nil || s.GetStatus() != "creating" || len(s.GetMembers()) != 2 || s.GetMembers()[0].GetName() != "share/docs" {
+			t.Errorf("create with %v: %v, %v", m, response, err)
 		}
 	}
 	if list, err := api.Snapshots().ListSnapshots(t.Context(), &pb.ListSnapshotsRequest{Share: "docs"}); err != nil || len(list.GetSnapshots()) != 1 || list.GetSnapshots()[0].GetGroupSnapshot() != "shop/a" {
@@ -126,9 +127,9 @@ func TestGroupSnapshots(t *testing.T) {
 	if list, err := groups.ListGroupSnapshots(t.Context(), &pb.ListGroupSnapshotsRequest{}); err != nil || len(list.GetSnapshots()) != 1 {
 		t.Errorf("list: %v, %v", list, err)
 	}
-	answer, err := groups.DeleteGroupSnapshot(t.Context(), &pb.DeleteGroupSnapshotRequest{Group: "shop", Snapshot: "a"})
-	if err != nil || len(answer.GetSnapshots()) != 2 {
-		t.Errorf("delete: %v, %v", answer, err)
+	response, err := groups.DeleteGroupSnapshot(t.Context(), &pb.DeleteGroupSnapshotRequest{Group: "shop", Snapshot: "a"})
+	if err != nil || len(response.GetSnapshots()) != 2 {
+		t.Errorf("delete: %v, %v", response, err)
 	}
 	if _, err := groups.GetGroupSnapshot(t.Context(), &pb.GetGroupSnapshotRequest{Group: "shop", Snapshot: "a"}); !errors.Is(err, cairn.ErrNotFound) {
 		t.Errorf("after that: %v", err)
@@ -136,14 +137,14 @@ func TestGroupSnapshots(t *testing.T) {
 }
 
 func TestPromoteGroup(t *testing.T) {
-	c := newCluster(t, 2)
-	api, member := c.admin("n1"), c.user("ann", cairn.UserMember, "default", "n1")
+	c := newTestCluster(t, 2)
+	api, member := c.adminClient("n1"), c.newUserClient("ann", cairn.UserMember, "default", "n1")
 	for _, name := range []string{"docs", "media"} {
 		if _, err := api.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: name, Size: gib, Replicas: 2}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	c.settle()
+	c.reconcileReplicas()
 	if _, err := api.Groups().CreateGroup(t.Context(), &pb.CreateGroupRequest{Name: "shop", Members: []string{"docs", "media"}}); err != nil {
 		t.Fatal(err)
 	}
@@ -161,7 +162,7 @@ func TestPromoteGroup(t *testing.T) {
 		}
 		have := r.Have
 		have.InSync = true
-		c.must(&fsm.ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: have})
+		c.mustApply(&fsm.ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: have})
 	}
 	if _, err := promote("n3", nil); !errors.Is(err, cairn.ErrNotFound) {
 		t.Errorf("to a node without copies: %v", err)
@@ -169,19 +170,20 @@ func TestPromoteGroup(t *testing.T) {
 	if _, err := member.Groups().PromoteGroup(t.Context(), &pb.PromoteGroupRequest{Group: "shop"}); !errors.Is(err, cairn.ErrDenied) {
 		t.Errorf("by a member: %v", err)
 	}
-	if answer, err := promote("", &pb.Mutation{DryRun: true}); err != nil || answer.GetGroup().GetName() != "shop" || len(answer.GetMembers()) != 0 {
-		t.Errorf("a dry run: %v, %v", answer, err)
+	if response, err := promote("", &pb.Mutation{DryRun: true}); err != nil || response.GetGroup().GetName() != "shop" || len(response.GetMembers()) != 0 {
+		t.Errorf("a dry run: %v, %v", response, err)
 	}
-	for range 2 { // the second time the token knows what was done
-		answer, err := promote("", &pb.Mutation{Token: "once"})
-		if want := 2 - serves[c.servedBy(answer.GetMembers())]; err != nil || len(answer.GetMembers()) != want {
-			t.Errorf("promote: %v, %v; %d members change over", answer, err, want)
+	for range 2 { // The retry is replayed from the token.
+		response, err := promote("", &pb.Mutation{Token: "once"})
+		if want := 2 - serves[c.promotionTargetNode(response.GetMembers())]; err != nil || len(response.GetMembers()) != want {
+			t.Errorf("promote: %v, %v; %d members change over", response, err, want)
 		}
 	}
 }
 
-// servedBy returns the node to which the shares are being promoted.
-func (c *testCluster) servedBy(shares []string) cairn.NodeID {
+// promotionTargetNode returns the node to which the shares are being promoted, and fails the test
+// if they differ.
+func (c *testCluster) promotionTargetNode(shares []string) cairn.NodeID {
 	c.t.Helper()
 	var to cairn.NodeID
 	for _, id := range shares {

@@ -13,36 +13,37 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// groupSnapshot finds a snapshot of a group by ID, or by name together with the group.
-func (c *caller) groupSnapshot(v *fsm.View, text, group, project string) (*cairn.GroupSnapshot, error) {
+// findGroupSnapshot finds a group snapshot by ID, or by name within a group.
+func (c *caller) findGroupSnapshot(v *fsm.View, text, group, project string) (*cairn.GroupSnapshot, error) {
 	if text == "" {
-		return nil, fmt.Errorf("snapshot of a group: name or ID is missing: %w", cairn.ErrInvalid)
+		return nil, fmt.Errorf("group snapshot: name or ID is missing: %w", cairn.ErrInvalid)
 	}
 	if isID(text) {
-		if of := v.GroupSnapshot(cairn.GroupSnapshotID(strings.ToLower(text))); of != nil && c.sees(of.Project) {
-			return of, nil
+		if groupSnap := v.GroupSnapshot(cairn.GroupSnapshotID(strings.ToLower(text))); groupSnap != nil && c.canSee(groupSnap.Project) {
+			return groupSnap, nil
 		}
-		return nil, fmt.Errorf("snapshot %s of a group: %w", text, cairn.ErrNotFound)
+		return nil, fmt.Errorf("group snapshot %s: %w", text, cairn.ErrNotFound)
 	}
-	in, err := c.group(v, group, project)
+	in, err := c.findGroup(v, group, project)
 	if err != nil {
 		return nil, err
 	}
-	for of := range v.GroupSnapshots(in.ID) {
-		if of.Name == text {
-			return of, nil
+	for groupSnap := range v.GroupSnapshots(in.ID) {
+		if groupSnap.Name == text {
+			return groupSnap, nil
 		}
 	}
-	return nil, fmt.Errorf("snapshot %s: group %s has none with that name: %w", shown(text), in.Name, cairn.ErrNotFound)
+	return nil, fmt.Errorf("snapshot %s: group %s has none with that name: %w", quoted(text), in.Name, cairn.ErrNotFound)
 }
 
-// laggingMember is the snapshot that one of a group waits for, or the first one if that is not waiting.
-func (c *caller) laggingMember(v *fsm.View, text, group, project string) (first *cairn.Snapshot, err error) {
-	of, err := c.groupSnapshot(v, text, group, project)
+// findPendingMemberSnapshot returns the member snapshot that a group snapshot is waiting for. If
+// none is pending or faulted, it returns the first member snapshot.
+func (c *caller) findPendingMemberSnapshot(v *fsm.View, text, group, project string) (first *cairn.Snapshot, err error) {
+	groupSnap, err := c.findGroupSnapshot(v, text, group, project)
 	if err != nil {
 		return nil, err
 	}
-	for _, id := range of.Snapshots {
+	for _, id := range groupSnap.Snapshots {
 		snap := v.Snapshot(id)
 		if snap != nil && (snap.Status != cairn.StatusAvailable || !snap.Fault.Healthy()) {
 			return snap, nil
@@ -50,7 +51,7 @@ func (c *caller) laggingMember(v *fsm.View, text, group, project string) (first 
 		first = cmp.Or(first, snap)
 	}
 	if first == nil {
-		return nil, fmt.Errorf("%s: failed and was not kept: %s: %w", v.GroupSnapshotRef(of), of.Fault.Message, cairn.ErrPrecondition)
+		return nil, fmt.Errorf("%s: failed and was not kept: %s: %w", v.GroupSnapshotRef(groupSnap), groupSnap.Fault.Message, cairn.ErrPrecondition)
 	}
 	return first, nil
 }
@@ -58,7 +59,7 @@ func (c *caller) laggingMember(v *fsm.View, text, group, project string) (first 
 func groupSnapshotPB(v *fsm.View, s *cairn.GroupSnapshot) *pb.GroupSnapshot {
 	out := &pb.GroupSnapshot{
 		Id: string(s.ID), Group: string(s.Group), Project: string(s.Project), Name: s.Name, Description: s.Description, Status: string(s.State),
-		Fault: faultPB(s.Fault), Metadata: s.Metadata, CreatedAt: timestamp(s.CreatedAt), HeldUs: s.Held / 1000,
+		Fault: faultPB(s.Fault), Metadata: s.Metadata, CreatedAt: formatTimestamp(s.CreatedAt), HeldUs: s.Held / 1000,
 	}
 	if g := v.Group(s.Group); g != nil {
 		out.GroupName = g.Name
@@ -79,7 +80,7 @@ func groupSnapshotPB(v *fsm.View, s *cairn.GroupSnapshot) *pb.GroupSnapshot {
 	return out
 }
 
-// CreateGroupSnapshot is described in the proto file.
+// CreateGroupSnapshot takes a snapshot of all members of a group at one point in time.
 func (s *groupService) CreateGroupSnapshot(ctx context.Context, req *pb.CreateGroupSnapshotRequest) (*pb.CreateGroupSnapshotResponse, error) {
 	if err := checkName(cairn.KindSnapshot, req.GetName()); err != nil {
 		return nil, err
@@ -94,7 +95,7 @@ func (s *groupService) CreateGroupSnapshot(ctx context.Context, req *pb.CreateGr
 	out, err := s.commit(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
-			g, err := callerOf(ctx).group(v, req.GetGroup(), req.GetProject())
+			g, err := callerOf(ctx).findGroup(v, req.GetGroup(), req.GetProject())
 			if err != nil {
 				return nil, err
 			}
@@ -105,77 +106,77 @@ func (s *groupService) CreateGroupSnapshot(ctx context.Context, req *pb.CreateGr
 			}
 			return c, nil
 		},
-		again: func(id string) fsm.Command {
-			again := row
-			again.Group = cairn.GroupID(id)
-			return &fsm.CreateGroupSnapshot{Snapshot: again}
+		replay: func(id string) fsm.Command {
+			replayed := row
+			replayed.Group = cairn.GroupID(id)
+			return &fsm.CreateGroupSnapshot{Snapshot: replayed}
 		},
 	})
 	if err != nil {
 		return nil, err
 	}
-	of := out.view.GroupSnapshot(cairn.GroupSnapshotID(out.id))
-	if of == nil && !out.dry {
-		return nil, gone(cairn.KindGroupSnapshot, out.id)
+	groupSnap := out.view.GroupSnapshot(cairn.GroupSnapshotID(out.id))
+	if groupSnap == nil && !out.isDryRun {
+		return nil, goneError(cairn.KindGroupSnapshot, out.id)
 	}
-	answer := &pb.CreateGroupSnapshotResponse{Event: out.view.LastEvent(), Task: out.taskPB()}
-	if of != nil {
-		answer.Snapshot = groupSnapshotPB(out.view, of)
-		return answer, nil
+	response := &pb.CreateGroupSnapshotResponse{Event: out.view.LastEvent(), Task: out.taskPB()}
+	if groupSnap != nil {
+		response.Snapshot = groupSnapshotPB(out.view, groupSnap)
+		return response, nil
 	}
-	row.State, row.CreatedAt = cairn.GroupSnapshotCreating, s.at()
-	answer.Snapshot = groupSnapshotPB(out.view, &row)
+	row.State, row.CreatedAt = cairn.GroupSnapshotCreating, s.nowNanos()
+	response.Snapshot = groupSnapshotPB(out.view, &row)
 	for share := range out.view.Members(row.Group) {
-		answer.Snapshot.Members = append(answer.Snapshot.Members, &pb.GroupSnapshotMember{Name: share.Ref().String(), Status: string(cairn.StatusCreating), Size: share.Size})
+		response.Snapshot.Members = append(response.Snapshot.Members, &pb.GroupSnapshotMember{Name: share.Ref().String(), Status: string(cairn.StatusCreating), Size: share.Size})
 	}
-	return answer, nil
+	return response, nil
 }
 
-// GetGroupSnapshot is described in the proto file.
+// GetGroupSnapshot returns one group snapshot.
 func (s *groupService) GetGroupSnapshot(ctx context.Context, req *pb.GetGroupSnapshotRequest) (*pb.GetGroupSnapshotResponse, error) {
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
-	of, err := callerOf(ctx).groupSnapshot(v, req.GetSnapshot(), req.GetGroup(), req.GetProject())
+	groupSnap, err := callerOf(ctx).findGroupSnapshot(v, req.GetSnapshot(), req.GetGroup(), req.GetProject())
 	if err != nil {
 		return nil, err
 	}
-	return &pb.GetGroupSnapshotResponse{Snapshot: groupSnapshotPB(v, of)}, nil
+	return &pb.GetGroupSnapshotResponse{Snapshot: groupSnapshotPB(v, groupSnap)}, nil
 }
 
-// ListGroupSnapshots is described in the proto file.
+// ListGroupSnapshots returns a page of group snapshots.
 func (s *groupService) ListGroupSnapshots(ctx context.Context, req *pb.ListGroupSnapshotsRequest) (*pb.ListGroupSnapshotsResponse, error) {
 	caller := callerOf(ctx)
-	project, err := caller.projectsToFilter(req.GetProject())
+	project, err := caller.resolveFilteredListProject(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
-	groups := filter(v.Groups(project), caller.seesGroup)
+	groups := filter(v.Groups(project), caller.canSeeGroup)
 	if req.GetGroup() != "" {
-		g, err := caller.group(v, req.GetGroup(), string(project))
+		g, err := caller.findGroup(v, req.GetGroup(), string(project))
 		if err != nil {
 			return nil, err
 		}
 		groups = slices.Values([]*cairn.Group{g})
 	}
-	key := func(of *cairn.GroupSnapshot) string {
-		return string(of.Project) + "\x00" + v.Group(of.Group).Name + "\x00" + string(of.ID)
+	key := func(groupSnap *cairn.GroupSnapshot) string {
+		return string(groupSnap.Project) + "\x00" + v.Group(groupSnap.Group).Name + "\x00" + string(groupSnap.ID)
 	}
-	found, next, err := page(groupSnapshotsOf(v, groups), req.GetPageSize(), req.GetPageToken(), key,
-		func(of *cairn.GroupSnapshot) *pb.GroupSnapshot { return groupSnapshotPB(v, of) })
+	found, next, err := paginate(groupSnapshotsOf(v, groups), req.GetPageSize(), req.GetPageToken(), key,
+		func(groupSnap *cairn.GroupSnapshot) *pb.GroupSnapshot { return groupSnapshotPB(v, groupSnap) })
 	return &pb.ListGroupSnapshotsResponse{Snapshots: found, NextPageToken: next}, err
 }
 
 func groupSnapshotsOf(v *fsm.View, groups iter.Seq[*cairn.Group]) iter.Seq[*cairn.GroupSnapshot] {
 	return func(yield func(*cairn.GroupSnapshot) bool) {
 		for g := range groups {
-			for of := range v.GroupSnapshots(g.ID) {
-				if !yield(of) {
+			for groupSnap := range v.GroupSnapshots(g.ID) {
+				if !yield(groupSnap) {
 					return
 				}
 			}
@@ -183,50 +184,50 @@ func groupSnapshotsOf(v *fsm.View, groups iter.Seq[*cairn.Group]) iter.Seq[*cair
 	}
 }
 
-// DeleteGroupSnapshot is described in the proto file.
+// DeleteGroupSnapshot deletes a group snapshot and its member snapshots.
 func (s *groupService) DeleteGroupSnapshot(ctx context.Context, req *pb.DeleteGroupSnapshotRequest) (*pb.DeleteGroupSnapshotResponse, error) {
-	answer := &pb.DeleteGroupSnapshotResponse{}
+	response := &pb.DeleteGroupSnapshotResponse{}
 	out, err := s.commit(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
-			of, err := callerOf(ctx).groupSnapshot(v, req.GetSnapshot(), req.GetGroup(), req.GetProject())
+			groupSnap, err := callerOf(ctx).findGroupSnapshot(v, req.GetSnapshot(), req.GetGroup(), req.GetProject())
 			if err != nil {
 				return nil, err
 			}
-			for _, id := range of.Snapshots {
-				answer.Snapshots = append(answer.Snapshots, string(id))
+			for _, id := range groupSnap.Snapshots {
+				response.Snapshots = append(response.Snapshots, string(id))
 			}
-			return &fsm.DeleteGroupSnapshot{ID: of.ID}, nil
+			return &fsm.DeleteGroupSnapshot{ID: groupSnap.ID}, nil
 		},
-		again: func(id string) fsm.Command { return &fsm.DeleteGroupSnapshot{ID: cairn.GroupSnapshotID(id)} },
+		replay: func(id string) fsm.Command { return &fsm.DeleteGroupSnapshot{ID: cairn.GroupSnapshotID(id)} },
 	})
 	if err != nil {
 		return nil, err
 	}
-	answer.Id, answer.Event, answer.Task = out.id, out.view.LastEvent(), out.taskPB()
-	return answer, nil
+	response.Id, response.Event, response.Task = out.id, out.view.LastEvent(), out.taskPB()
+	return response, nil
 }
 
-// RevertGroup is described in the proto file.
+// RevertGroup reverts all members of a group to a group snapshot.
 func (s *groupService) RevertGroup(ctx context.Context, req *pb.RevertGroupRequest) (*pb.RevertGroupResponse, error) {
 	out, err := s.commit(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
-			of, err := callerOf(ctx).groupSnapshot(v, req.GetSnapshot(), req.GetGroup(), req.GetProject())
+			groupSnap, err := callerOf(ctx).findGroupSnapshot(v, req.GetSnapshot(), req.GetGroup(), req.GetProject())
 			if err != nil {
 				return nil, err
 			}
-			c := &fsm.RevertGroup{Snapshot: of.ID}
-			for range of.Snapshots {
+			c := &fsm.RevertGroup{Snapshot: groupSnap.ID}
+			for range groupSnap.Snapshots {
 				c.Tasks = append(c.Tasks, cairn.TaskID(newID()))
 			}
 			return c, nil
 		},
-		again: func(id string) fsm.Command { return &fsm.RevertGroup{Snapshot: cairn.GroupSnapshotID(id)} },
+		replay: func(id string) fsm.Command { return &fsm.RevertGroup{Snapshot: cairn.GroupSnapshotID(id)} },
 	})
 	if err != nil {
 		return nil, err
 	}
-	group, err := storedGroup(out.view, out.id)
+	group, err := storedGroupPB(out.view, out.id)
 	return &pb.RevertGroupResponse{Group: group, Event: out.view.LastEvent(), Task: out.taskPB()}, err
 }

@@ -12,10 +12,11 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// maxFailure is how many characters of a client's error are written to the log.
-const maxFailure = 500
+// maxFailureLength limits how many characters of a client's error message are stored in the Raft
+// log.
+const maxFailureLength = 500
 
-// newLease mints the task and the attachment of an import or export.
+// newLease generates the task ID, attachment ID and secret for a volume import or export.
 func (s *Server) newLease(initiator string) fsm.Lease {
 	lease := fsm.Lease{Task: cairn.TaskID(newID()), Rule: cairn.RuleID(newID()), Duration: int64(cairn.TransferLease)}
 	lease.Initiator = cmp.Or(initiator, "iqn.2026-12.io.github.cairn-storage:"+string(lease.Task))
@@ -23,14 +24,14 @@ func (s *Server) newLease(initiator string) fsm.Lease {
 	return lease
 }
 
-func checkLeases(v *fsm.View) error {
+func checkLeasesSupported(v *fsm.View) error {
 	if v.CommandVersion() < fsm.Version(&fsm.RenewLease{}) {
-		return fmt.Errorf("import and export of volumes: need this version on every node; finish the upgrade, or use the previous client: %w", cairn.ErrUpgrade)
+		return fmt.Errorf("import and export of volumes: every node must be upgraded first; finish the upgrade, or use the previous client: %w", cairn.ErrUpgrade)
 	}
 	return nil
 }
 
-// ImportVolume is described in the proto file.
+// ImportVolume creates a volume and a leased attachment through which the client writes an image.
 func (s *volumeService) ImportVolume(ctx context.Context, req *pb.ImportVolumeRequest) (*pb.ImportVolumeResponse, error) {
 	c, err := newCreation(callerOf(ctx), req.GetProject(), &pb.CreateShareRequest{
 		Name: req.GetName(), Size: req.GetSize(), Type: req.GetType(), Protocol: req.GetProtocol(), Zone: req.GetZone(),
@@ -41,47 +42,47 @@ func (s *volumeService) ImportVolume(ctx context.Context, req *pb.ImportVolumeRe
 	}
 	lease := s.newLease(req.GetInitiator())
 	command := func(creation fsm.Command) fsm.Command {
-		create, _ := creationOf(creation)
+		create, _ := unwrapCreateCommand(creation)
 		return &fsm.StartImport{Create: fsm.CreateFencedShare{Create: *create}, Lease: lease}
 	}
 	out, err := s.commit(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
-			if err := checkLeases(v); err != nil {
+			if err := checkLeasesSupported(v); err != nil {
 				return nil, err
 			}
-			creation, err := s.plan(v, c)
+			creation, err := s.planCreation(v, c)
 			if err != nil {
 				return nil, err
 			}
 			return command(creation), nil
 		},
-		again: func(string) fsm.Command { return command(c.Repeat()) },
+		replay: func(string) fsm.Command { return command(c.Repeat()) },
 	})
 	if err != nil {
 		return nil, err
 	}
 	out.cmd = &out.cmd.(*fsm.StartImport).Create
-	volume, err := s.created(out)
+	volume, err := s.createdSharePB(out)
 	if err != nil {
 		return nil, err
 	}
 	return &pb.ImportVolumeResponse{Volume: volume, Task: out.taskPB()}, nil
 }
 
-// ExportVolume is described in the proto file.
+// ExportVolume creates a leased attachment through which the client reads a volume.
 func (s *volumeService) ExportVolume(ctx context.Context, req *pb.ExportVolumeRequest) (*pb.ExportVolumeResponse, error) {
 	lease := s.newLease(req.GetInitiator())
 	out, err := s.commit(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
-			volume, err := callerOf(ctx).volume(v, req.GetVolume(), req.GetProject())
+			volume, err := callerOf(ctx).findVolume(v, req.GetVolume(), req.GetProject())
 			if err != nil {
 				return nil, err
 			}
-			return &fsm.StartExport{Share: volume.ID, Lease: lease}, checkLeases(v)
+			return &fsm.StartExport{Share: volume.ID, Lease: lease}, checkLeasesSupported(v)
 		},
-		again: func(id string) fsm.Command { return &fsm.StartExport{Share: cairn.ShareID(id), Lease: lease} },
+		replay: func(id string) fsm.Command { return &fsm.StartExport{Share: cairn.ShareID(id), Lease: lease} },
 	})
 	if err != nil {
 		return nil, err
@@ -89,27 +90,27 @@ func (s *volumeService) ExportVolume(ctx context.Context, req *pb.ExportVolumeRe
 	return &pb.ExportVolumeResponse{Task: out.taskPB()}, nil
 }
 
-// RenewLease is described in the proto file.
+// RenewLease extends the lease of an import or export, or ends its task.
 func (s *volumeService) RenewLease(ctx context.Context, req *pb.RenewLeaseRequest) (*pb.RenewLeaseResponse, error) {
-	failure := fmt.Sprintf("%.*s", maxFailure, strings.Join(strings.FieldsFunc(req.GetFailure(), unicode.IsControl), " "))
+	failure := fmt.Sprintf("%.*s", maxFailureLength, strings.Join(strings.FieldsFunc(req.GetFailure(), unicode.IsControl), " "))
 	command := func(id string) fsm.Command {
 		return &fsm.RenewLease{Task: cairn.TaskID(id), Duration: int64(cairn.TransferLease), Complete: req.GetComplete(), Failure: failure}
 	}
 	out, err := s.commit(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
-			task, err := callerOf(ctx).task(v, req.GetId())
+			task, err := callerOf(ctx).findTask(v, req.GetId())
 			if err != nil {
 				return nil, err
 			}
 			return command(string(task.ID)), nil
 		},
-		again: command,
+		replay: command,
 	})
 	if err != nil {
 		return nil, err
 	}
-	task, err := callerOf(ctx).task(out.view, out.id)
+	task, err := callerOf(ctx).findTask(out.view, out.id)
 	if err != nil {
 		return nil, err
 	}

@@ -22,11 +22,11 @@ import (
 	"github.com/cairn-storage/cairn/rpc/errs"
 )
 
-// Options returns the options of a gRPC server that this Server is registered with.
+// Options returns the options for the gRPC server that is passed to Register.
 func (s *Server) Options(creds credentials.TransportCredentials) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.Creds(creds),
-		grpc.StaticStreamWindowSize(window), grpc.StaticConnWindowSize(window),
+		grpc.StaticStreamWindowSize(flowControlWindow), grpc.StaticConnWindowSize(flowControlWindow),
 		grpc.NumStreamWorkers(streamWorkers),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 20 * time.Second, Timeout: 10 * time.Second}),
@@ -35,84 +35,88 @@ func (s *Server) Options(creds credentials.TransportCredentials) []grpc.ServerOp
 	}
 }
 
-// buildChains sets up the interceptors of the gRPC port and of Invoke, from the outside in. Errors
-// are mapped outside of authentication and forwarding, because those reject requests, too.
+// buildChains sets up the interceptors for the gRPC port and for Invoke, outermost first. Error
+// mapping wraps authentication and forwarding, because they also return errors.
 func (s *Server) buildChains() {
 	metrics := grpcprom.NewServerMetrics(grpcprom.WithServerHandlingTimeHistogram(
 		grpcprom.WithHistogramBuckets([]float64{0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30})))
 	s.cfg.Registry.MustRegister(metrics)
-	log := interceptors.CommonReportableFunc(s.report)
-	onPanic := recovery.WithRecoveryHandlerContext(s.recovered)
+	log := interceptors.CommonReportableFunc(s.newCallLog)
+	onPanic := recovery.WithRecoveryHandlerContext(s.handlePanic)
 	s.unaryChain = append(slices.Clone(s.cfg.Interceptors),
 		metrics.UnaryServerInterceptor(),
 		interceptors.UnaryServerInterceptor(log),
-		mapUnary,
-		auth.UnaryServerInterceptor(s.admit),
-		s.audited,
-		s.traced,
-		s.deadline,
-		s.forward,
-		fingerprinted,
-		s.withCurrentRoles,
+		mapUnaryError,
+		auth.UnaryServerInterceptor(s.authenticateAndAudit),
+		s.auditUnary,
+		s.traceChange,
+		s.addDefaultDeadline,
+		s.forwardToLeader,
+		addFingerprint,
+		s.retryWithCurrentRoles,
 		recovery.UnaryServerInterceptor(onPanic),
 	)
 	s.streamChain = []grpc.StreamServerInterceptor{
 		metrics.StreamServerInterceptor(),
 		interceptors.StreamServerInterceptor(log),
-		mapStream,
-		auth.StreamServerInterceptor(s.admit),
-		s.auditedStream,
+		mapStreamError,
+		auth.StreamServerInterceptor(s.authenticateAndAudit),
+		s.auditStream,
 		recovery.StreamServerInterceptor(onPanic),
 	}
 }
 
-// window is fixed, or gRPC would send a ping after each request to find the best size.
-const window = 1 << 20
+// flowControlWindow is the HTTP/2 window size. It is fixed, because otherwise gRPC sends a ping
+// after each request to estimate the best size.
+const flowControlWindow = 1 << 20
 
-// streamWorkers is how many calls at once run on goroutines that stay, whose stacks have grown to what a call needs; a new one
-// copies its own several times. Calls beyond that get a goroutine each.
+// streamWorkers is the number of long-lived goroutines that handle calls. Their stacks have already
+// grown, whereas a new goroutine copies its stack several times during a call. Further concurrent
+// calls each get a new goroutine.
 const streamWorkers = 128
 
-func mapUnary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	answer, err := handler(ctx, req)
-	return answer, errs.ToStatus(err)
+func mapUnaryError(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	response, err := handler(ctx, req)
+	return response, errs.ToStatus(err)
 }
 
-func mapStream(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+func mapStreamError(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	return errs.ToStatus(handler(srv, stream))
 }
 
-// traced follows calls that change something.
-func (s *Server) traced(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+// traceChange is the interceptor that traces changes with an idempotency token, except dry runs.
+func (s *Server) traceChange(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	mutation := mutationOf(req)
 	if s.cfg.Trace == nil || mutation.GetToken() == "" || mutation.GetDryRun() {
 		return handler(ctx, req)
 	}
 	ctx, end := s.cfg.Trace(ctx, mutation.GetToken(), strings.TrimPrefix(info.FullMethod, "/cairn.v1."), callerOf(ctx).forwarded)
-	answer, err := handler(ctx, req)
+	response, err := handler(ctx, req)
 	end(err)
-	return answer, err
+	return response, err
 }
 
-// deadline gives one to requests that come without: nothing here waits for ever.
-func (s *Server) deadline(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+// addDefaultDeadline is the interceptor that sets a deadline on requests without one, so that no
+// handler waits forever.
+func (s *Server) addDefaultDeadline(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	if _, ok := ctx.Deadline(); ok {
 		return handler(ctx, req)
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.limits.request)
+	ctx, cancel := context.WithTimeout(ctx, s.timeouts.request)
 	defer cancel()
 	return handler(ctx, req)
 }
 
-// recovered ends the one request that panicked. What it had committed by then stays.
-func (s *Server) recovered(ctx context.Context, p any) error {
+// handlePanic logs a handler's panic and fails only that request. Commands that the request has
+// already committed remain in effect.
+func (s *Server) handlePanic(ctx context.Context, p any) error {
 	method, _ := grpc.Method(ctx)
 	s.cfg.Logger.ErrorContext(ctx, "request panicked: please report this with the stack", "method", method, "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
 	return status.Errorf(codes.Internal, "%s: internal error; the log of node %s has the details", method, s.cfg.Self)
 }
 
-// report logs one line for each call that failed or was slow.
-func (s *Server) report(ctx context.Context, call interceptors.CallMeta) (interceptors.Reporter, context.Context) {
+// newCallLog returns a reporter that logs the call if it fails or is slow.
+func (s *Server) newCallLog(ctx context.Context, call interceptors.CallMeta) (interceptors.Reporter, context.Context) {
 	return &callLog{server: s, ctx: ctx, call: call}, ctx
 }
 
@@ -123,13 +127,13 @@ type callLog struct {
 	call   interceptors.CallMeta
 }
 
-// PostCall is called at the end of the call.
+// PostCall logs the finished call if it failed or was slow.
 func (l *callLog) PostCall(err error, took time.Duration) {
-	slow := l.call.Typ == interceptors.Unary && took >= l.server.limits.slowCall && l.call.Method != "WaitTask"
+	slow := l.call.Typ == interceptors.Unary && took >= l.server.timeouts.slowCall && l.call.Method != "WaitTask"
 	if err == nil && !slow {
 		return
 	}
-	who, _ := l.server.callerIn(l.ctx) // an error leaves the name empty
+	who, _ := l.server.unverifiedCaller(l.ctx) // On error, the caller's name is empty.
 	attrs := []slog.Attr{slog.String("method", l.call.FullMethod()), slog.String("caller", who.claim.String()), slog.Duration("took", took)}
 	level, text := slog.LevelWarn, "call was slow"
 	if err != nil {
@@ -140,7 +144,8 @@ func (l *callLog) PostCall(err error, took time.Duration) {
 	l.server.cfg.Logger.LogAttrs(l.ctx, level, text, attrs...)
 }
 
-// failureLevel tells apart what the caller did wrong, what the cluster cannot do now, and what must not happen.
+// failureLevel returns the log level for a failed call: info for client errors, warning for
+// temporary cluster failures, and error for internal failures.
 func failureLevel(code codes.Code) slog.Level {
 	switch code {
 	case codes.Canceled:

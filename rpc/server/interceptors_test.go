@@ -20,10 +20,10 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func TestPanicEndsOneCall(t *testing.T) {
-	c := newCluster(t, 1)
-	c.node("n1").server.cfg.PoolFree = func(cairn.PoolID) int64 { panic("a bug") }
-	api := c.admin()
+func TestPanicFailsOnlyOneCall(t *testing.T) {
+	c := newTestCluster(t, 1)
+	c.nodeByName("n1").server.cfg.PoolFree = func(cairn.PoolID) int64 { panic("a bug") }
+	api := c.adminClient()
 	_, err := api.Pools().ListPools(t.Context(), &pb.ListPoolsRequest{})
 	if status.Code(err) != codes.Internal || strings.Contains(err.Error(), "a bug") {
 		t.Errorf("got %v, want an internal error without details", err)
@@ -37,24 +37,25 @@ func TestPanicEndsOneCall(t *testing.T) {
 }
 
 func TestFailedAndSlowCallsAreLogged(t *testing.T) {
-	c := newCluster(t, 1)
-	api := c.admin()
+	c := newTestCluster(t, 1)
+	api := c.adminClient()
 	_, _ = api.Shares().GetShare(t.Context(), &pb.GetShareRequest{Share: "nothing"})
 	if line := c.awaitLog("nothing"); !strings.Contains(line, "level=INFO") || !strings.Contains(line, "user/admin") || !strings.Contains(line, "GetShare") {
 		t.Errorf("a failed call: %s", line)
 	}
-	c.node("n1").server.limits.slowCall = 0
+	c.nodeByName("n1").server.timeouts.slowCall = 0
 	_, _ = api.Types().ListTypes(t.Context(), &pb.ListTypesRequest{})
 	if line := c.awaitLog("slow"); !strings.Contains(line, "ListTypes") {
 		t.Errorf("a slow call: %s", line)
 	}
 }
 
-// TestEveryCallHasADeadline: a handler that waits for a cluster which does not answer ends, also if the caller would wait for ever.
+// TestEveryCallHasADeadline checks that a call without a deadline gets the default one, and that a
+// caller's own deadline is preserved.
 func TestEveryCallHasADeadline(t *testing.T) {
 	s := New(Config{})
-	s.limits.request = time.Millisecond
-	_, err := s.deadline(context.Background(), nil, nil, func(ctx context.Context, _ any) (any, error) {
+	s.timeouts.request = time.Millisecond
+	_, err := s.addDefaultDeadline(context.Background(), nil, nil, func(ctx context.Context, _ any) (any, error) {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	})
@@ -64,7 +65,7 @@ func TestEveryCallHasADeadline(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 	defer cancel()
 	want, _ := ctx.Deadline()
-	_, _ = s.deadline(ctx, nil, nil, func(ctx context.Context, _ any) (any, error) {
+	_, _ = s.addDefaultDeadline(ctx, nil, nil, func(ctx context.Context, _ any) (any, error) {
 		if got, _ := ctx.Deadline(); !got.Equal(want) {
 			t.Errorf("the caller's deadline %v became %v", want, got)
 		}
@@ -72,9 +73,9 @@ func TestEveryCallHasADeadline(t *testing.T) {
 	})
 }
 
-func TestHealth(t *testing.T) {
-	c := newCluster(t, 1)
-	health := healthpb.NewHealthClient(c.raw(c.node("n1").cert, "n1"))
+func TestGRPCHealthService(t *testing.T) {
+	c := newTestCluster(t, 1)
+	health := healthpb.NewHealthClient(c.dialRaw(c.nodeByName("n1").cert, "n1"))
 	stream, err := health.Watch(t.Context(), &healthpb.HealthCheckRequest{})
 	if err != nil {
 		t.Fatal(err)
@@ -98,16 +99,17 @@ func TestHealth(t *testing.T) {
 	}
 }
 
-// TestPages: every share is listed once and in order, also when others come and go in between.
-func TestPages(t *testing.T) {
-	c := newCluster(t, 1)
-	api := c.admin()
+// TestListSharesPagination checks that every share is listed once and in order, even if shares are
+// deleted between pages.
+func TestListSharesPagination(t *testing.T) {
+	c := newTestCluster(t, 1)
+	api := c.adminClient()
 	const shares = 25
 	for i := range shares {
-		c.must(&fsm.CreateShare{
-			Share: cairn.Share{ID: cairn.ShareID(newID7(500 + i)), Project: cairn.ProjectID(fmt.Sprintf("p%d", i%3)), Name: fmt.Sprintf("s%d", i),
+		c.mustApply(&fsm.CreateShare{
+			Share: cairn.Share{ID: cairn.ShareID(testID(500 + i)), Project: cairn.ProjectID(fmt.Sprintf("p%d", i%3)), Name: fmt.Sprintf("s%d", i),
 				Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: "default", Size: 1},
-			Replicas: []fsm.Placement{{ID: cairn.ReplicaID(newID7(600 + i)), Pool: cairn.MakePoolID(c.node("n1").id, "data")}},
+			Replicas: []fsm.Placement{{ID: cairn.ReplicaID(testID(600 + i)), Pool: cairn.MakePoolID(c.nodeByName("n1").id, "data")}},
 		})
 	}
 	seen := map[string]int{}
@@ -125,9 +127,9 @@ func TestPages(t *testing.T) {
 			}
 			seen[s.GetId()]++
 		}
-		if pages == 1 { // a share that goes between two pages moves no other across the border
-			c.must(&fsm.DeleteShare{ID: cairn.ShareID(list.GetShares()[6].GetId())})
-			c.settleDeleted()
+		if pages == 1 { // Deleting a share between pages must not skip or repeat another.
+			c.mustApply(&fsm.DeleteShare{ID: cairn.ShareID(list.GetShares()[6].GetId())})
+			c.reportDeletedReplicas()
 		}
 		if token = list.GetNextPageToken(); token == "" {
 			break
@@ -143,21 +145,22 @@ func TestPages(t *testing.T) {
 	}
 }
 
-// settleDeleted lets the nodes report what they have deleted.
-func (c *testCluster) settleDeleted() {
+// reportDeletedReplicas simulates the nodes reporting that they have deleted the replicas marked
+// for deletion.
+func (c *testCluster) reportDeletedReplicas() {
 	for r := range c.machine.View().Replicas() {
 		if r.Want.Presence == cairn.Absent {
-			c.must(&fsm.ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{Presence: cairn.Absent}})
+			c.mustApply(&fsm.ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{Presence: cairn.Absent}})
 		}
 	}
 }
 
-func TestSpecsGoThereAndBack(t *testing.T) {
-	asked := &pb.ShareType{Name: "t", Description: "d", Format: "files", Specs: map[string]string{
+func TestExtraSpecsRoundTrip(t *testing.T) {
+	requested := &pb.ShareType{Name: "t", Description: "d", Format: "files", Specs: map[string]string{
 		"driver": "zfs", "replication_type": "dr", "failover": "auto", "snapshot_support": "<is> True", "create_share_from_snapshot_support": "true",
 		"revert_to_snapshot_support": "1", "mount_snapshot_support": "false", "zfs:compression": "lz4",
 	}}
-	row, err := parseType(asked)
+	row, err := parseType(requested)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -171,7 +174,8 @@ func TestSpecsGoThereAndBack(t *testing.T) {
 	}
 }
 
-// TestEveryServiceIsRegistered catches a service that has a proto file and no code.
+// TestEveryServiceIsRegistered catches a service that is defined in a proto file but not
+// implemented.
 func TestEveryServiceIsRegistered(t *testing.T) {
 	g := grpc.NewServer()
 	New(Config{}).Register(g)

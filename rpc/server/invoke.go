@@ -12,12 +12,13 @@ import (
 	"github.com/cairn-storage/cairn/rpc/errs"
 )
 
-// Limiter bounds what one user can make the node spend through Invoke and InvokeStream. The gRPC
+// Limiter limits the resources that one user can consume through Invoke and InvokeStream. The gRPC
 // port applies the same limits to its connections.
 type Limiter interface {
-	// Acquire admits a call until release is called.
+	// Acquire reserves one of the user's concurrent calls until release is called.
 	Acquire(user string) (release func(), err error)
-	// AdmitRequest rejects a message that is too large, and waits while the user sends too fast.
+	// AdmitRequest rejects a message that is too large, and blocks while the user exceeds the rate
+	// limit.
 	AdmitRequest(ctx context.Context, user string, request proto.Message) error
 }
 
@@ -33,7 +34,7 @@ type endpoint struct {
 	stream  *grpc.StreamDesc
 }
 
-// endpoints are by full method name.
+// endpoints maps full gRPC method names to their handlers.
 type endpoints map[string]endpoint
 
 // RegisterService implements grpc.ServiceRegistrar.
@@ -46,23 +47,24 @@ func (e endpoints) RegisterService(desc *grpc.ServiceDesc, service any) {
 	}
 }
 
-// Invoke calls a method, such as pb.ShareService_CreateShare_FullMethodName, for a principal. The
-// call passes the same interceptors as one from the gRPC port. The request is not modified, and the
-// response belongs to the caller. Errors wrap a sentinel of package cairn and have a gRPC status.
+// Invoke calls a method, such as pb.ShareService_CreateShare_FullMethodName, on behalf of a
+// principal. The call passes through the same interceptors as a call on the gRPC port. The request
+// is not modified, and the caller owns the response. Errors wrap a sentinel of package cairn and
+// have a gRPC status.
 func (s *Server) Invoke(ctx context.Context, p Principal, method string, request proto.Message) (proto.Message, error) {
 	response, err := s.invoke(ctx, p, method, request)
 	if err != nil {
 		return nil, clientError(err)
 	}
-	return proto.Clone(response), nil // it may share maps with the state
+	return proto.Clone(response), nil // The response may share maps with the replicated state.
 }
 
 func (s *Server) invoke(ctx context.Context, p Principal, method string, request proto.Message) (proto.Message, error) {
 	e := s.endpoints[method]
 	if e.unary == nil {
-		return nil, fmt.Errorf("method %s: is not a unary method of the API: %w", shown(method), cairn.ErrNotSupported)
+		return nil, fmt.Errorf("method %s: is not a unary method of the API: %w", quoted(method), cairn.ErrNotSupported)
 	}
-	ctx, release, err := s.enter(ctx, p, method)
+	ctx, release, err := s.beginCall(ctx, p, method)
 	if err != nil {
 		return nil, err
 	}
@@ -77,9 +79,9 @@ func (s *Server) invoke(ctx context.Context, p Principal, method string, request
 	return response.(proto.Message), nil
 }
 
-// enter admits a call and returns its context. That has none of the caller's gRPC metadata: a front
-// end can be a gRPC server itself.
-func (s *Server) enter(ctx context.Context, p Principal, method string) (_ context.Context, release func(), err error) {
+// beginCall admits an in-process call and returns its context. It drops the caller's gRPC metadata,
+// because the front end may itself be a gRPC server.
+func (s *Server) beginCall(ctx context.Context, p Principal, method string) (_ context.Context, release func(), err error) {
 	if err := p.validate(); err != nil {
 		return nil, nil, err
 	}
@@ -91,7 +93,7 @@ func (s *Server) enter(ctx context.Context, p Principal, method string) (_ conte
 	return context.WithValue(ctx, principalKey{}, p), release, nil
 }
 
-// interceptUnary runs the chain, as a gRPC server with Options does.
+// interceptUnary runs the unary interceptor chain around handler, as the gRPC server would.
 func (s *Server) interceptUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	for i := len(s.unaryChain) - 1; i >= 0; i-- {
 		next := handler
@@ -100,7 +102,7 @@ func (s *Server) interceptUnary(ctx context.Context, req any, info *grpc.UnarySe
 	return handler(ctx, req)
 }
 
-// clientError returns the error as a client of the gRPC port gets it.
+// clientError converts err to the error that a client of the gRPC port would receive.
 func clientError(err error) error { return errs.FromStatus(errs.ToStatus(err)) }
 
 // copyMessage replaces the contents of a message with a deep copy of another one.
@@ -115,7 +117,8 @@ func copyMessage(into, from any) error {
 	return nil
 }
 
-// localTransport tells grpc.Method the name of an invoked method. The API sends no metadata.
+// localTransport provides the method name to grpc.Method for in-process calls. It discards headers
+// and trailers, which the API does not use.
 type localTransport string
 
 func (t localTransport) Method() string             { return string(t) }
@@ -123,8 +126,9 @@ func (localTransport) SetHeader(metadata.MD) error  { return nil }
 func (localTransport) SendHeader(metadata.MD) error { return nil }
 func (localTransport) SetTrailer(metadata.MD) error { return nil }
 
-// Conn returns Invoke and InvokeStream for a principal in the form that generated clients accept:
-// pb.NewShareServiceClient(s.Conn(p)). It ignores call options and needs no closing.
+// Conn returns an in-process connection for generated clients, as in
+// pb.NewShareServiceClient(s.Conn(p)). Its calls go through Invoke and InvokeStream on behalf of
+// the principal. It ignores call options and need not be closed.
 func (s *Server) Conn(p Principal) grpc.ClientConnInterface { return localConn{s, p} }
 
 type localConn struct {
@@ -134,7 +138,7 @@ type localConn struct {
 
 // Invoke implements grpc.ClientConnInterface.
 func (c localConn) Invoke(ctx context.Context, method string, request, reply any, _ ...grpc.CallOption) error {
-	message, _ := request.(proto.Message) // copyMessage rejects nil
+	message, _ := request.(proto.Message) // If the assertion fails, copyMessage rejects the nil message.
 	response, err := c.server.invoke(ctx, c.principal, method, message)
 	if err == nil {
 		err = copyMessage(reply, response)

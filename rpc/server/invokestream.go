@@ -13,20 +13,20 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// InvokeStream is Invoke for a streaming method. As with gRPC, the caller must cancel ctx or
-// receive until an error; io.EOF is the normal end.
+// InvokeStream is like Invoke for a streaming method. As with gRPC, the caller must cancel ctx or
+// receive until an error; io.EOF marks the normal end.
 func (s *Server) InvokeStream(ctx context.Context, p Principal, method string) (grpc.ClientStream, error) {
 	e := s.endpoints[method]
 	if e.stream == nil {
-		return nil, clientError(fmt.Errorf("method %s: is not a streaming method of the API: %w", shown(method), cairn.ErrNotSupported))
+		return nil, clientError(fmt.Errorf("method %s: is not a streaming method of the API: %w", quoted(method), cairn.ErrNotSupported))
 	}
-	within, release, err := s.enter(ctx, p, method)
+	callCtx, release, err := s.beginCall(ctx, p, method)
 	if err != nil {
 		return nil, clientError(err)
 	}
-	within, cancel := context.WithCancel(within)
+	callCtx, cancel := context.WithCancel(callCtx)
 	inner := &handlerStream{
-		ctx: within, requests: make(chan proto.Message), responses: make(chan proto.Message), sendClosed: make(chan struct{}),
+		ctx: callCtx, requests: make(chan proto.Message), responses: make(chan proto.Message), sendClosed: make(chan struct{}),
 	}
 	outer := &callerStream{ctx: ctx, inner: inner, desc: e.stream, limiter: s.cfg.Limiter, user: p.User, done: make(chan struct{})}
 	info := &grpc.StreamServerInfo{FullMethod: method, IsClientStream: e.stream.ClientStreams, IsServerStream: e.stream.ServerStreams}
@@ -46,10 +46,10 @@ func (s *Server) InvokeStream(ctx context.Context, p Principal, method string) (
 	return outer, nil
 }
 
-// handlerStream is the handler's end of an invoked stream. The channels have no buffer, so a
+// handlerStream is the server side of an in-process stream. Its channels are unbuffered, so the
 // handler notices a slow caller.
 type handlerStream struct {
-	ctx                 context.Context // ends when the handler returns
+	ctx                 context.Context // cancelled when the handler returns
 	requests, responses chan proto.Message
 	sendClosed          chan struct{}
 }
@@ -79,7 +79,7 @@ func (h *handlerStream) RecvMsg(m any) error {
 	}
 }
 
-// callerStream is the caller's end of an invoked stream.
+// callerStream is the client side of an in-process stream.
 type callerStream struct {
 	ctx       context.Context
 	inner     *handlerStream
@@ -87,7 +87,7 @@ type callerStream struct {
 	limiter   Limiter
 	user      string
 	closeOnce sync.Once
-	done      chan struct{} // the handler has returned err
+	done      chan struct{} // closed after the handler has returned and err is set
 	err       error
 }
 
@@ -100,9 +100,10 @@ func (c *callerStream) CloseSend() error {
 	return nil
 }
 
-// SendMsg leaves the error of a call that has ended to RecvMsg, as gRPC does.
+// SendMsg sends a request to the handler. If the call has ended, RecvMsg reports its error, as in
+// gRPC.
 func (c *callerStream) SendMsg(m any) error {
-	request, _ := m.(proto.Message) // the handler's end rejects nil
+	request, _ := m.(proto.Message) // If the assertion fails, the handler's RecvMsg rejects the nil message.
 	if err := c.limiter.AdmitRequest(c.ctx, c.user, request); err != nil {
 		return clientError(err)
 	}
@@ -122,7 +123,7 @@ func (c *callerStream) SendMsg(m any) error {
 func (c *callerStream) RecvMsg(m any) error {
 	select {
 	case response := <-c.inner.responses:
-		if !c.desc.ServerStreams { // the only response counts if the handler succeeds
+		if !c.desc.ServerStreams { // A single response is valid only if the handler succeeds.
 			if <-c.done; c.err != nil {
 				return c.err
 			}

@@ -15,12 +15,12 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// MoveShare is described in the proto file.
+// MoveShare starts moving one of a share's replicas to another pool.
 func (s *shareService) MoveShare(ctx context.Context, req *pb.MoveShareRequest) (*pb.MoveShareResponse, error) {
 	replica, task, why := cairn.ReplicaID(newID()), cairn.TaskID(newID()), ""
-	out, found, err := s.onShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
+	out, found, err := s.commitOnShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
-			from, err := movedFrom(v, share, req.GetReplica())
+			from, err := findMoveSource(v, share, req.GetReplica())
 			if err != nil {
 				return nil, err
 			}
@@ -33,42 +33,44 @@ func (s *shareService) MoveShare(ctx context.Context, req *pb.MoveShareRequest) 
 		return nil, err
 	}
 	c := out.cmd.(*fsm.MoveShare)
-	answer := &pb.MoveShareResponse{Pool: poolName(out.view, c.To.Pool), Why: why, Event: out.view.LastEvent(), Task: out.taskPB()}
-	if out.dry && found != nil {
-		answer.Share = sharePB(out.view, found, out.view.Task(found.ID))
-		return answer, nil
+	response := &pb.MoveShareResponse{Pool: poolName(out.view, c.To.Pool), Why: why, Event: out.view.LastEvent(), Task: out.taskPB()}
+	if out.isDryRun && found != nil {
+		response.Share = sharePB(out.view, found, out.view.Task(found.ID))
+		return response, nil
 	}
 	if move := out.view.Move(c.Share); move != nil {
-		answer.Pool = poolName(out.view, move.Target)
+		response.Pool = poolName(out.view, move.Target)
 	}
-	answer.Share, err = storedShare(out.view, string(c.Share))
-	return answer, err
+	response.Share, err = storedSharePB(out.view, string(c.Share))
+	return response, err
 }
 
-// movedFrom is the replica that the request names, or the active one.
-func movedFrom(v *fsm.View, share *cairn.Share, text string) (*cairn.Replica, error) {
+// findMoveSource returns the replica that the request names, or the active replica by default.
+func findMoveSource(v *fsm.View, share *cairn.Share, text string) (*cairn.Replica, error) {
 	if text == "" {
 		return v.Replica(share.Active), nil
 	}
-	return replicaOf(v, share, text)
+	return findShareReplica(v, share, text)
 }
 
-// placeMove finds the pool that the request names, or chooses one on another node and says why. Whether the driver can do it, and what to do if
-// not, the state machine says best.
+// placeMove returns the target pool of a move. Without a requested pool, it chooses one on another
+// node and explains the choice. It passes on a requested pool that is the source, or has an
+// incompatible driver, because the state machine rejects those with better advice.
 func (s *Server) placeMove(v *fsm.View, share *cairn.Share, from *cairn.Replica, text string) (pool cairn.PoolID, why string, err error) {
 	want := placement.MoveRequest(v, share, from)
-	candidates := s.candidates(v)
+	candidates := s.placementCandidates(v)
 	if text != "" {
 		named, err := findPool(v, text)
 		if err != nil {
 			return "", "", err
 		}
-		if home := v.Pool(from.Pool); named.ID == from.Pool || v.Move(share.ID).Running() || named.Driver != want.Driver && !fsm.Exchanges(home, named) {
+		if sourcePool := v.Pool(from.Pool); named.ID == from.Pool || v.Move(share.ID).Running() || named.Driver != want.Driver && !fsm.Exchanges(sourcePool, named) {
 			return named.ID, "", nil
 		}
 		want.Driver = named.Driver
 		candidates = slices.DeleteFunc(candidates, func(c placement.Candidate) bool { return c.Pool.ID != named.ID })
-		want.Apart = slices.DeleteFunc(want.Apart, func(id cairn.NodeID) bool { return id == from.Node }) // it does not stay there
+		// The replica leaves its current node, so another pool of that node is a valid target.
+		want.Apart = slices.DeleteFunc(want.Apart, func(id cairn.NodeID) bool { return id == from.Node })
 	}
 	chosen, err := placement.Place(want, candidates)
 	if err != nil {
@@ -78,11 +80,12 @@ func (s *Server) placeMove(v *fsm.View, share *cairn.Share, from *cairn.Replica,
 		return chosen.ID, "", nil
 	}
 	verdicts, err := placement.Explain(want, candidates)
-	return chosen.ID, whyChosen(chosen.ID, verdicts), err
+	return chosen.ID, describePoolChoice(chosen.ID, verdicts), err
 }
 
-// whyChosen is "the best of 3 pools: free capacity 93%, few leaders 50%".
-func whyChosen(chosen cairn.PoolID, verdicts []placement.Verdict) string {
+// describePoolChoice explains why placement chose a pool, as in "the best of 3 pools that fit: free
+// capacity 93%, few leaders 50%".
+func describePoolChoice(chosen cairn.PoolID, verdicts []placement.Verdict) string {
 	fit, terms := 0, []string(nil)
 	for _, v := range verdicts {
 		if v.Accepted {
@@ -101,11 +104,11 @@ func whyChosen(chosen cairn.PoolID, verdicts []placement.Verdict) string {
 	return fmt.Sprintf("the best of %d pools that fit: %s", fit, strings.Join(terms, ", "))
 }
 
-// CutOverShare is described in the proto file.
+// CutOverShare lets a move that is on hold switch clients to the new replica.
 func (s *shareService) CutOverShare(ctx context.Context, req *pb.CutOverShareRequest) (*pb.CutOverShareResponse, error) {
 	command := func(id cairn.ShareID) fsm.Command { return &fsm.CutOver{Share: id} }
 	var to *cairn.Replica
-	out, _, err := s.onShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
+	out, _, err := s.commitOnShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			c := &fsm.CutOver{Share: share.ID}
 			if move := v.Move(share.ID); move != nil {
@@ -116,20 +119,20 @@ func (s *shareService) CutOverShare(ctx context.Context, req *pb.CutOverShareReq
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.CutOverShareResponse{Event: out.view.LastEvent(), Task: out.taskPB(), LagMs: -1, LagBytes: -1}
+	response := &pb.CutOverShareResponse{Event: out.view.LastEvent(), Task: out.taskPB(), LagMs: -1, LagBytes: -1}
 	if to != nil {
-		state := s.syncStates(ctx, out.view, []*cairn.Replica{to})[to.ID]
-		copied := syncPB(out.view, to, state)
-		answer.LagMs, answer.LagBytes = copied.GetLagMs(), copied.GetLagBytes()
+		state := s.fetchSyncStates(ctx, out.view, []*cairn.Replica{to})[to.ID]
+		copied := replicaSyncPB(out.view, to, state)
+		response.LagMs, response.LagBytes = copied.GetLagMs(), copied.GetLagBytes()
 		if state != nil {
-			answer.PauseMs = state.Pause.Milliseconds()
+			response.PauseMs = state.Pause.Milliseconds()
 		}
 	}
-	answer.Share, err = storedShare(out.view, string(out.cmd.(*fsm.CutOver).Share))
-	return answer, err
+	response.Share, err = storedSharePB(out.view, string(out.cmd.(*fsm.CutOver).Share))
+	return response, err
 }
 
-// movePB renders the newest move of a share as a task, nil if there is none.
+// movePB converts a move to a task message. It returns nil if move is nil.
 func movePB(v *fsm.View, move *cairn.Move) *pb.Task {
 	out := taskPB(move.Task())
 	if move != nil {
@@ -141,27 +144,28 @@ func movePB(v *fsm.View, move *cairn.Move) *pb.Task {
 	return out
 }
 
-// move adds what a running move of the share does or waits for, and returns it for the summary; "" if there is none.
-func (q *question) move(f *facts, s *cairn.Share) string {
+// addMove adds the progress of the share's running move and returns a clause for the summary. It
+// returns "" if no move is running.
+func (q *explainer) addMove(f *facts, s *cairn.Share) string {
 	move := q.view.Move(s.ID)
 	if !move.Running() {
 		return ""
 	}
-	where, what := poolName(q.view, move.Target), string(q.view.StepOf(move))
+	targetPool, progress := poolName(q.view, move.Target), string(q.view.StepOf(move))
 	switch waits := q.view.MoveWaits(move); {
-	case what == string(fsm.MoveHeld):
-		what = "its new replica is in sync"
+	case progress == string(fsm.MoveHeld):
+		progress = "its new replica is in sync"
 		if state := q.sync[move.To]; state != nil && state.Pause > 0 {
-			what += fmt.Sprintf(", and clients will wait for about %s when it takes over", state.Pause.Round(time.Second))
+			progress += fmt.Sprintf(", and clients will wait for about %s when it takes over", state.Pause.Round(time.Second))
 		}
-		what += fmt.Sprintf("; to let it take over: cairn %s move %s --cut-over", s.Ref().Kind, s.Name)
-	case what == string(fsm.MoveCopies):
-		what = cmp.Or(q.behind(q.view.Replica(move.To)), what)
+		progress += fmt.Sprintf("; to let it take over: cairn %s move %s --cut-over", s.Ref().Kind, s.Name)
+	case progress == string(fsm.MoveCopies):
+		progress = cmp.Or(q.describeLag(q.view.Replica(move.To)), progress)
 	case q.view.MoveRests(move) > q.now.UnixNano():
-		what = "its promotion was called off; next attempt " + q.in(time.Unix(0, q.view.MoveRests(move)))
+		progress = "its promotion was cancelled; next attempt " + q.formatTimeUntil(time.Unix(0, q.view.MoveRests(move)))
 	case waits != nil && !errors.Is(waits, cairn.ErrStale):
-		what += " waits: " + waits.Error()
+		progress += " is blocked: " + waits.Error()
 	}
-	f.add("move", "to pool %s for %s: %s", where, q.since(move.StartedAt), what)
-	return fmt.Sprintf(" is available and moving to pool %s: %s", where, what)
+	f.add("move", "to pool %s for %s: %s", targetPool, q.formatAge(move.StartedAt), progress)
+	return fmt.Sprintf(" is available and moving to pool %s: %s", targetPool, progress)
 }

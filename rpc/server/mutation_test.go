@@ -17,23 +17,24 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func with(token string) *pb.Mutation { return &pb.Mutation{Token: token} }
+func withToken(token string) *pb.Mutation { return &pb.Mutation{Token: token} }
 
-// TestAllowChangesTheLevel: nobody else's access changes by it, and a user keeps the password.
-func TestAllowChangesTheLevel(t *testing.T) {
-	c := newCluster(t, 1)
-	api, target := c.admin(), &pb.AccessTarget{Share: "a"}
-	c.share(api, "a", gib)
+// TestAllowAccessChangesLevel checks that allowing an existing rule at another level changes only
+// that rule's level, and keeps the user's password.
+func TestAllowAccessChangesLevel(t *testing.T) {
+	c := newTestCluster(t, 1)
+	api, target := c.adminClient(), &pb.AccessTarget{Share: "a"}
+	c.createShare(api, "a", gib)
 	allow := func(kind, who, level string, dry bool) *pb.AllowAccessResponse {
 		t.Helper()
-		answer, err := api.Access().AllowAccess(t.Context(), &pb.AllowAccessRequest{Mutation: &pb.Mutation{DryRun: dry}, Target: target, Kind: kind, Who: who, Level: level})
-		if err != nil || answer.GetRule().GetLevel() != level {
-			t.Fatalf("%s %s %s: %v, %v", kind, who, level, answer, err)
+		response, err := api.Access().AllowAccess(t.Context(), &pb.AllowAccessRequest{Mutation: &pb.Mutation{DryRun: dry}, Target: target, Kind: kind, Who: who, Level: level})
+		if err != nil || response.GetRule().GetLevel() != level {
+			t.Fatalf("%s %s %s: %v, %v", kind, who, level, response, err)
 		}
-		return answer
+		return response
 	}
 	ann, host := allow("user", "ann", "rw", false), allow("ip", "10.0.0.7", "ro", false)
-	c.settle()
+	c.reconcileReplicas()
 	secret := c.machine.View().Rule(cairn.RuleID(ann.GetRule().GetId())).Secret
 	allow("user", "ann", "ro", true)
 	for range 2 {
@@ -44,7 +45,7 @@ func TestAllowChangesTheLevel(t *testing.T) {
 	if again := allow("ip", "10.0.0.7", "rw", false); again.GetRule().GetId() != host.GetRule().GetId() {
 		t.Errorf("a change of level is a new rule: %v", again)
 	}
-	c.settle()
+	c.reconcileReplicas()
 	rules, err := api.Access().ListAccess(t.Context(), &pb.ListAccessRequest{Target: target})
 	if err != nil || len(rules.GetRules()) != 2 {
 		t.Fatalf("%v, %v", rules, err)
@@ -59,19 +60,19 @@ func TestAllowChangesTheLevel(t *testing.T) {
 	}
 }
 
-// TestRepeatedRequestsGetTheFirstAnswer sends requests again after what they named is gone, renamed or used up, as a client does that
-// has lost the first answer.
-func TestRepeatedRequestsGetTheFirstAnswer(t *testing.T) {
-	c := newCluster(t, 1)
-	api, ctx := c.admin(), t.Context()
+// TestRetriesGetTheFirstResponse simulates a client that lost a response. It retries requests after
+// their object was deleted or renamed, or the free space was used up.
+func TestRetriesGetTheFirstResponse(t *testing.T) {
+	c := newTestCluster(t, 1)
+	api, ctx := c.adminClient(), t.Context()
 
-	req := &pb.CreateShareRequest{Mutation: with("create"), Name: "a", Size: 80 * gib}
+	req := &pb.CreateShareRequest{Mutation: withToken("create"), Name: "a", Size: 80 * gib}
 	first, err := api.Shares().CreateShare(ctx, req)
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.settle()
-	again, err := api.Shares().CreateShare(ctx, req) // by now no pool has room for it
+	c.reconcileReplicas()
+	again, err := api.Shares().CreateShare(ctx, req) // No pool has space for a second share of this size.
 	if err != nil || again.GetShare().GetId() != first.GetShare().GetId() || again.GetExisted() {
 		t.Fatalf("create again: %v, %v", again, err)
 	}
@@ -80,11 +81,11 @@ func TestRepeatedRequestsGetTheFirstAnswer(t *testing.T) {
 		t.Fatalf("another request for the same share: %v, %v", other, err)
 	}
 
-	grow := &pb.ResizeShareRequest{Mutation: with("grow"), Share: "a", Size: 90 * gib}
+	grow := &pb.ResizeShareRequest{Mutation: withToken("grow"), Share: "a", Size: 90 * gib}
 	if _, err := api.Shares().ResizeShare(ctx, grow); err != nil {
 		t.Fatal(err)
 	}
-	c.settle()
+	c.reconcileReplicas()
 	if done, err := api.Shares().ResizeShare(ctx, grow); err != nil || done.GetShare().GetSize() != 90*gib {
 		t.Fatalf("extend again: %v, %v", done, err)
 	}
@@ -94,55 +95,55 @@ func TestRepeatedRequestsGetTheFirstAnswer(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	deny := &pb.DenyAccessRequest{Mutation: with("deny"), Target: target, Kind: "ip", Who: "10.0.0.7"}
+	deny := &pb.DenyAccessRequest{Mutation: withToken("deny"), Target: target, Kind: "ip", Who: "10.0.0.7"}
 	for range 2 {
-		if answer, err := api.Access().DenyAccess(ctx, deny); err != nil || answer.GetId() != rule.GetRule().GetId() {
-			t.Fatalf("deny: %v, %v", answer, err)
+		if response, err := api.Access().DenyAccess(ctx, deny); err != nil || response.GetId() != rule.GetRule().GetId() {
+			t.Fatalf("deny: %v, %v", response, err)
 		}
-		c.settle()
+		c.reconcileReplicas()
 	}
 
 	name := "b"
-	rename := &pb.UpdateShareRequest{Mutation: with("rename"), Share: "a", Name: &name}
+	rename := &pb.UpdateShareRequest{Mutation: withToken("rename"), Share: "a", Name: &name}
 	for range 2 {
-		if answer, err := api.Shares().UpdateShare(ctx, rename); err != nil || answer.GetShare().GetName() != "b" {
-			t.Fatalf("rename: %v, %v", answer, err)
+		if response, err := api.Shares().UpdateShare(ctx, rename); err != nil || response.GetShare().GetName() != "b" {
+			t.Fatalf("rename: %v, %v", response, err)
 		}
 	}
 
-	drop := &pb.DeleteShareRequest{Mutation: with("delete"), Share: "b"}
+	drop := &pb.DeleteShareRequest{Mutation: withToken("delete"), Share: "b"}
 	for range 2 {
-		if answer, err := api.Shares().DeleteShare(ctx, drop); err != nil || answer.GetId() != first.GetShare().GetId() {
-			t.Fatalf("delete: %v, %v", answer, err)
+		if response, err := api.Shares().DeleteShare(ctx, drop); err != nil || response.GetId() != first.GetShare().GetId() {
+			t.Fatalf("delete: %v, %v", response, err)
 		}
-		c.settle()
+		c.reconcileReplicas()
 	}
 	if _, err := api.Shares().CreateShare(ctx, req); !errors.Is(err, cairn.ErrNotFound) {
 		t.Errorf("create again after the deletion: %v, want that it is gone", err)
 	}
-	if n := len(c.shares()); n != 0 {
+	if n := len(c.shareNames()); n != 0 {
 		t.Errorf("%d shares are left", n)
 	}
-	if _, err := api.Shares().DeleteShare(ctx, &pb.DeleteShareRequest{Mutation: with("create"), Share: "b"}); !errors.Is(err, cairn.ErrNotFound) {
+	if _, err := api.Shares().DeleteShare(ctx, &pb.DeleteShareRequest{Mutation: withToken("create"), Share: "b"}); !errors.Is(err, cairn.ErrNotFound) {
 		t.Errorf("another operation under a used token: %v", err)
 	}
 }
 
-// TestOldCopyDecidesNothing: the leader's own copy of the state is behind. What it shows to be there may be gone, and sizes
-// that it shows may be older than what was agreed on since.
-func TestOldCopyDecidesNothing(t *testing.T) {
-	c := newCluster(t, 1)
-	api, ctx := c.admin(), t.Context()
-	c.share(api, "a", gib)
-	c.settle()
-	node := c.node("n1")
+// TestStaleLocalStateIsNotTrusted runs requests on a leader whose local state is stale: it shows a
+// share's outdated size, and later a share that has been deleted.
+func TestStaleLocalStateIsNotTrusted(t *testing.T) {
+	c := newTestCluster(t, 1)
+	api, ctx := c.adminClient(), t.Context()
+	c.createShare(api, "a", gib)
+	c.reconcileReplicas()
+	node := c.nodeByName("n1")
 	c.mu.Lock()
-	node.old = c.machine.View()
+	node.staleView = c.machine.View()
 	c.mu.Unlock()
 	first := c.machine.View().ShareByName(cairn.DefaultProject, cairn.FormatFiles, "a")
 
-	c.must(&fsm.SetSize{ID: first.ID, Kind: cairn.TaskExtend, Size: 3 * gib, Task: "t-1"})
-	c.settle()
+	c.mustApply(&fsm.SetSize{ID: first.ID, Kind: cairn.TaskExtend, Size: 3 * gib, Task: "t-1"})
+	c.reconcileReplicas()
 	_, err := api.Shares().ResizeShare(ctx, &pb.ResizeShareRequest{Share: "a", Size: 2 * gib})
 	if !errors.Is(err, cairn.ErrInvalid) || !strings.Contains(err.Error(), "cannot be extended to 2GiB") {
 		t.Errorf("extend to less than the share has by now: %v", err)
@@ -151,48 +152,49 @@ func TestOldCopyDecidesNothing(t *testing.T) {
 		t.Errorf("an extend made the share want %s", cairn.FormatSize(size))
 	}
 
-	c.must(&fsm.DeleteShare{ID: first.ID})
-	c.settle()
-	made, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "a", Size: gib})
-	if err != nil || made.GetExisted() || made.GetShare().GetId() == string(first.ID) {
-		t.Errorf("create where a share of that name is gone: %v, %v", made, err)
+	c.mustApply(&fsm.DeleteShare{ID: first.ID})
+	c.reconcileReplicas()
+	created, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "a", Size: gib})
+	if err != nil || created.GetExisted() || created.GetShare().GetId() == string(first.ID) {
+		t.Errorf("create where a share of that name is gone: %v, %v", created, err)
 	}
 }
 
-func (c *testCluster) shares() (names []string) {
+func (c *testCluster) shareNames() (names []string) {
 	for s := range c.machine.View().Shares("") {
 		names = append(names, s.Name)
 	}
 	return names
 }
 
-// TestPasswords: a password is shown once, to the request that made it and to its retries, on every node the same; what is stored
-// matches it, and it is of no use for anything else.
-func TestPasswords(t *testing.T) {
-	c := newCluster(t, 2)
-	ctx, on := t.Context(), &pb.AccessTarget{Share: "a"}
-	n1, n2 := c.admin("n1"), c.admin("n2")
-	share := c.share(n1, "a", gib)
-	ask := func(api *client.Client, token, who string) *pb.AllowAccessResponse {
+// TestAccessRulePasswords checks that only the request which created a password, and its retries on
+// any node, receive it. The stored hash must match the password, and no other rule may get the same
+// one.
+func TestAccessRulePasswords(t *testing.T) {
+	c := newTestCluster(t, 2)
+	ctx, target := t.Context(), &pb.AccessTarget{Share: "a"}
+	n1, n2 := c.adminClient("n1"), c.adminClient("n2")
+	share := c.createShare(n1, "a", gib)
+	allowUser := func(api *client.Client, token, who string) *pb.AllowAccessResponse {
 		t.Helper()
-		answer, err := api.Access().AllowAccess(ctx, &pb.AllowAccessRequest{Mutation: with(token), Target: on, Kind: "user", Who: who, Level: "rw"})
+		response, err := api.Access().AllowAccess(ctx, &pb.AllowAccessRequest{Mutation: withToken(token), Target: target, Kind: "user", Who: who, Level: "rw"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		return answer
+		return response
 	}
-	first := ask(n1, "t1", "ann")
+	first := allowUser(n1, "t1", "ann")
 	password := first.GetPassword().GetPassword()
 	if len(password) != 32 || first.GetPassword().GetWho() != "ann" {
 		t.Fatalf("password %q", password)
 	}
-	if again := ask(n2, "t1", "ann"); again.GetPassword().GetPassword() != password || again.GetRule().GetId() != first.GetRule().GetId() {
+	if again := allowUser(n2, "t1", "ann"); again.GetPassword().GetPassword() != password || again.GetRule().GetId() != first.GetRule().GetId() {
 		t.Errorf("the retry got %v", again)
 	}
-	if later := ask(n1, "t2", "ann"); later.GetPassword() != nil || later.GetRule().GetId() != first.GetRule().GetId() {
+	if later := allowUser(n1, "t2", "ann"); later.GetPassword() != nil || later.GetRule().GetId() != first.GetRule().GetId() {
 		t.Errorf("another request saw %v", later)
 	}
-	if bob := ask(n1, "t3", "bob"); bob.GetPassword().GetPassword() == password {
+	if bob := allowUser(n1, "t3", "bob"); bob.GetPassword().GetPassword() == password {
 		t.Error("two users have one password")
 	}
 	row := c.machine.View().Rule(cairn.RuleID(first.GetRule().GetId()))
@@ -200,44 +202,45 @@ func TestPasswords(t *testing.T) {
 		t.Error("the stored secret is not that of the password")
 	}
 
-	set := &pb.SetAccessRequest{Mutation: with("t4"), Target: on, Rules: []*pb.AccessRule{
+	set := &pb.SetAccessRequest{Mutation: withToken("t4"), Target: target, Rules: []*pb.AccessRule{
 		{Kind: "user", Who: "ann", Level: "ro"}, {Kind: "user", Who: "eve", Level: "ro"}, {Kind: "ip", Who: "10.0.0.1/32", Level: "rw"},
 	}}
-	var shown []*pb.NewPassword
+	var passwords []*pb.NewPassword
 	for range 2 {
-		answer, err := n2.Access().SetAccess(ctx, set)
+		response, err := n2.Access().SetAccess(ctx, set)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(answer.GetPasswords()) != 1 || answer.GetPasswords()[0].GetWho() != "eve" || len(answer.GetRules()) != 4 {
-			t.Fatalf("set: %v", answer)
+		if len(response.GetPasswords()) != 1 || response.GetPasswords()[0].GetWho() != "eve" || len(response.GetRules()) != 4 {
+			t.Fatalf("set: %v", response)
 		}
-		shown = append(shown, answer.GetPasswords()...)
+		passwords = append(passwords, response.GetPasswords()...)
 	}
-	if shown[0].GetPassword() != shown[1].GetPassword() {
+	if passwords[0].GetPassword() != passwords[1].GetPassword() {
 		t.Error("the retry showed another password")
 	}
-	c.settle()
+	c.reconcileReplicas()
 	rules, err := n1.Access().ListAccess(ctx, &pb.ListAccessRequest{Target: &pb.AccessTarget{Share: share.GetId()}})
 	if err != nil || len(rules.GetRules()) != 3 || rules.GetRules()[0].GetWho() != "10.0.0.1" {
 		t.Errorf("rules: %v, %v", rules, err)
 	}
 	for _, token := range []string{"", ""} {
-		_, _ = n1.Access().DenyAccess(ctx, &pb.DenyAccessRequest{Target: on, Kind: "user", Who: "eve"})
-		c.settle()
-		shown = append(shown, ask(n1, token, "eve").GetPassword())
+		_, _ = n1.Access().DenyAccess(ctx, &pb.DenyAccessRequest{Target: target, Kind: "user", Who: "eve"})
+		c.reconcileReplicas()
+		passwords = append(passwords, allowUser(n1, token, "eve").GetPassword())
 	}
-	if shown[2].GetPassword() == shown[3].GetPassword() || shown[2] == nil {
+	if passwords[2].GetPassword() == passwords[3].GetPassword() || passwords[2] == nil {
 		t.Error("without a token of its own, a new grant got the old password")
 	}
 }
 
-// TestDryRun: what would be is shown, and nothing is.
-func TestDryRun(t *testing.T) {
-	c := newCluster(t, 2)
-	api, ctx, dry := c.admin(), t.Context(), &pb.Mutation{DryRun: true}
-	c.share(api, "a", gib)
-	c.snapshot(api, "a", "s")
+// TestDryRunChangesNothing checks that dry runs return the would-be result and leave the state
+// unchanged.
+func TestDryRunChangesNothing(t *testing.T) {
+	c := newTestCluster(t, 2)
+	api, ctx, dry := c.adminClient(), t.Context(), &pb.Mutation{DryRun: true}
+	c.createShare(api, "a", gib)
+	c.createSnapshot(api, "a", "s")
 	before := c.machine.View().Digest()
 	name := "b"
 	calls := map[string]func() (proto.Message, error){
@@ -293,16 +296,16 @@ func TestDryRun(t *testing.T) {
 		},
 	}
 	for want, call := range calls {
-		answer, err := call()
+		response, err := call()
 		if err != nil {
 			t.Errorf("%s: %v", want, err)
 			continue
 		}
-		// The text form puts one or two blanks between fields, at random, so that nobody depends on it.
-		if text := strings.ReplaceAll(answer.ProtoReflect().Interface().(interface{ String() string }).String(), "  ", " "); !strings.Contains(text, want) {
+		// The protobuf text format randomly puts one or two spaces between fields.
+		if text := strings.ReplaceAll(response.ProtoReflect().Interface().(interface{ String() string }).String(), "  ", " "); !strings.Contains(text, want) {
 			t.Errorf("want %s in %s", want, text)
 		}
-		if strings.Contains(answer.(interface{ String() string }).String(), "password") {
+		if strings.Contains(response.(interface{ String() string }).String(), "password") {
 			t.Errorf("%s: a dry run shows a password", want)
 		}
 	}
@@ -315,10 +318,10 @@ func TestDryRun(t *testing.T) {
 }
 
 func TestCreateFromSnapshot(t *testing.T) {
-	c := newCluster(t, 3)
-	api, ctx := c.admin(), t.Context()
-	origin := c.share(api, "a", 2*gib)
-	snap := c.snapshot(api, "a", "s")
+	c := newTestCluster(t, 3)
+	api, ctx := c.adminClient(), t.Context()
+	origin := c.createShare(api, "a", 2*gib)
+	snap := c.createSnapshot(api, "a", "s")
 	clone, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "clone", SourceSnapshot: snap.GetId()})
 	if err != nil {
 		t.Fatal(err)
@@ -333,14 +336,15 @@ func TestCreateFromSnapshot(t *testing.T) {
 	}
 }
 
-// TestCopyShare copies a share in one step. Nobody sees the snapshot that it takes, and a repeated request finds its share.
+// TestCopyShare checks copying a share in one request: the temporary snapshot is hidden from users,
+// and a retry returns the same share.
 func TestCopyShare(t *testing.T) {
-	c := newCluster(t, 3)
-	api, ctx := c.admin(), t.Context()
-	origin := c.share(api, "a", 2*gib)
+	c := newTestCluster(t, 3)
+	api, ctx := c.adminClient(), t.Context()
+	origin := c.createShare(api, "a", 2*gib)
 	create := func(name, token string, size int64) (*pb.Share, error) {
-		answer, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Mutation: &pb.Mutation{Token: token}, Name: name, SourceShare: "a", Size: size})
-		return answer.GetShare(), err
+		response, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Mutation: &pb.Mutation{Token: token}, Name: name, SourceShare: "a", Size: size})
+		return response.GetShare(), err
 	}
 	first, err := create("copy", "t1", 0)
 	if err != nil {
@@ -360,26 +364,26 @@ func TestCopyShare(t *testing.T) {
 	if _, err := api.Shares().DeleteShare(ctx, &pb.DeleteShareRequest{Share: "a"}); !errors.Is(err, cairn.ErrInUse) {
 		t.Errorf("the source goes before it is copied: %v", err)
 	}
-	cut := string(c.machine.View().Share(cairn.ShareID(first.GetId())).Source)
+	snapshotID := string(c.machine.View().Share(cairn.ShareID(first.GetId())).Source)
 	list, err := api.Snapshots().ListSnapshots(ctx, &pb.ListSnapshotsRequest{Project: "*"})
-	if _, found := api.Snapshots().GetSnapshot(ctx, &pb.GetSnapshotRequest{Snapshot: cut}); err != nil || len(list.GetSnapshots()) > 0 || !errors.Is(found, cairn.ErrNotFound) {
+	if _, found := api.Snapshots().GetSnapshot(ctx, &pb.GetSnapshotRequest{Snapshot: snapshotID}); err != nil || len(list.GetSnapshots()) > 0 || !errors.Is(found, cairn.ErrNotFound) {
 		t.Errorf("its snapshot is seen: %v, %v, %v", list, err, found)
 	}
-	c.settle() // cuts the snapshot,
-	c.settle() // makes the copy,
-	c.settle() // and deletes the snapshot
+	c.reconcileReplicas() // Take the temporary snapshot.
+	c.reconcileReplicas() // Create the copy.
+	c.reconcileReplicas() // Delete the temporary snapshot.
 	if _, err := api.Shares().DeleteShare(ctx, &pb.DeleteShareRequest{Share: "a"}); err != nil || c.machine.View().Share(cairn.ShareID(first.GetId())).Status != cairn.StatusAvailable {
 		t.Errorf("the copy keeps its source: %v", err)
 	}
 }
 
-// TestCopyFromSnapshot: what no pool with the snapshot takes is sent to another one, and a repeated request finds its share however
-// it would be placed by now.
-func TestCopyFromSnapshot(t *testing.T) {
-	c := newCluster(t, 3)
-	api, ctx := c.admin(), t.Context()
-	origin := c.share(api, "a", 2*gib).GetReplicas()[0]
-	snap := c.snapshot(api, "a", "s")
+// TestCopyFromSnapshotToAnotherPool checks that a share is copied to another pool if no pool with
+// the snapshot accepts it. A retry must return the same share even if placement would now differ.
+func TestCopyFromSnapshotToAnotherPool(t *testing.T) {
+	c := newTestCluster(t, 3)
+	api, ctx := c.adminClient(), t.Context()
+	origin := c.createShare(api, "a", 2*gib).GetReplicas()[0]
+	snap := c.createSnapshot(api, "a", "s")
 	home := origin.GetNode() + "/" + origin.GetPool()
 	create := func(name, token string) (*pb.CreateShareResponse, error) {
 		return api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Mutation: &pb.Mutation{Token: token}, Name: name, SourceSnapshot: snap.GetId()})
@@ -418,23 +422,23 @@ func TestCopyFromSnapshot(t *testing.T) {
 	}
 }
 
-func TestUsersAndTokens(t *testing.T) {
-	c := newCluster(t, 1)
-	api, ctx := c.admin(), t.Context()
+func TestCreateUserAndJoinToken(t *testing.T) {
+	c := newTestCluster(t, 1)
+	api, ctx := c.adminClient(), t.Context()
 	key, csr, err := client.NewKeyAndCSR("ann")
 	if err != nil {
 		t.Fatal(err)
 	}
-	answer, err := api.Users().CreateUser(ctx, &pb.CreateUserRequest{User: &pb.User{Name: "ann", Role: "member", Project: "p"}, Csr: csr})
+	response, err := api.Users().CreateUser(ctx, &pb.CreateUserRequest{User: &pb.User{Name: "ann", Role: "member", Project: "p"}, Csr: csr})
 	if err != nil {
 		t.Fatal(err)
 	}
-	block, _ := pem.Decode([]byte(answer.GetCertificate()))
+	block, _ := pem.Decode([]byte(response.GetCertificate()))
 	if cert, err := x509.ParseCertificate(block.Bytes); err != nil || cert.URIs[0].String() != "cairn://user/ann" {
 		t.Fatalf("certificate: %v, %v", cert, err)
 	}
 	ann, err := client.Dial(client.Config{
-		Addresses: []string{c.node("n1").address}, CA: []byte(answer.GetCa()), Certificate: []byte(answer.GetCertificate()), Key: key,
+		Addresses: []string{c.nodeByName("n1").address}, CA: []byte(response.GetCa()), Certificate: []byte(response.GetCertificate()), Key: key,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -443,11 +447,11 @@ func TestUsersAndTokens(t *testing.T) {
 	if list, err := ann.Shares().ListShares(ctx, &pb.ListSharesRequest{}); err != nil || len(list.GetShares()) != 0 {
 		t.Errorf("the new user: %v, %v", list, err)
 	}
-	first, err := api.Nodes().CreateNodeToken(ctx, &pb.CreateNodeTokenRequest{Mutation: with("t"), Name: "n2"})
+	first, err := api.Nodes().CreateNodeToken(ctx, &pb.CreateNodeTokenRequest{Mutation: withToken("t"), Name: "n2"})
 	if err != nil || first.GetToken() == "" {
 		t.Fatal(first, err)
 	}
-	again, err := api.Nodes().CreateNodeToken(ctx, &pb.CreateNodeTokenRequest{Mutation: with("t"), Name: "n2"})
+	again, err := api.Nodes().CreateNodeToken(ctx, &pb.CreateNodeTokenRequest{Mutation: withToken("t"), Name: "n2"})
 	if err != nil || again.GetId() != first.GetId() || again.GetExpiresAt() != first.GetExpiresAt() {
 		t.Errorf("again: %v, %v", again, err)
 	}
@@ -459,23 +463,23 @@ func TestUsersAndTokens(t *testing.T) {
 	}
 }
 
-func TestNodesLeave(t *testing.T) {
-	c := newCluster(t, 3)
-	api, ctx := c.admin(), t.Context()
-	c.must(&fsm.DrainNode{Node: c.node("n1").id, Draining: true})
-	c.must(&fsm.DrainNode{Node: c.node("n3").id, Draining: true})
-	c.share(api, "a", gib)
+func TestDrainStopAndRemoveNode(t *testing.T) {
+	c := newTestCluster(t, 3)
+	api, ctx := c.adminClient(), t.Context()
+	c.mustApply(&fsm.DrainNode{Node: c.nodeByName("n1").id, Draining: true})
+	c.mustApply(&fsm.DrainNode{Node: c.nodeByName("n3").id, Draining: true})
+	c.createShare(api, "a", gib)
 	drained, err := api.Nodes().DrainNode(ctx, &pb.DrainNodeRequest{Node: "n2"})
 	if err != nil || !drained.GetNode().GetDraining() || len(drained.GetShares()) != 1 || drained.GetShares()[0] != "default/a" {
 		t.Errorf("drain: %v, %v", drained, err)
 	}
 	stop := func(node string) *pb.CheckNodeStopResponse {
 		t.Helper()
-		answer, err := api.Nodes().CheckNodeStop(ctx, &pb.CheckNodeStopRequest{Node: node})
+		response, err := api.Nodes().CheckNodeStop(ctx, &pb.CheckNodeStopRequest{Node: node})
 		if err != nil {
 			t.Fatal(err)
 		}
-		return answer
+		return response
 	}
 	if v := stop("n2"); v.GetOk() || len(v.GetReasons()) != 1 || !strings.Contains(v.GetReasons()[0], "default/a") {
 		t.Errorf("stop n2: %v", v)
@@ -483,28 +487,29 @@ func TestNodesLeave(t *testing.T) {
 	if v := stop("n3"); !v.GetOk() {
 		t.Errorf("stop n3: %v", v)
 	}
-	c.must(&fsm.SetNodeState{Node: c.node("n2").id, State: cairn.NodeDown})
+	c.mustApply(&fsm.SetNodeState{Node: c.nodeByName("n2").id, State: cairn.NodeDown})
 	if v := stop("n3"); v.GetOk() || !strings.Contains(v.GetReasons()[0], "1 of 3 voters") {
 		t.Errorf("stop n3 while n2 is down: %v", v)
 	}
-	for range 2 { // the second is a retry
-		gone, err := api.Nodes().RemoveNode(ctx, &pb.RemoveNodeRequest{Mutation: with("rm"), Node: "n2", Force: true})
+	for range 2 { // The second call is a retry.
+		removed, err := api.Nodes().RemoveNode(ctx, &pb.RemoveNodeRequest{Mutation: withToken("rm"), Node: "n2", Force: true})
 		if err != nil {
 			t.Fatal(err)
 		}
 		if n := c.machine.View().NodeByName("n2"); n != nil || len(c.removed) == 0 {
-			t.Errorf("n2 is still there; the answer was %v", gone)
+			t.Errorf("n2 is still there; the answer was %v", removed)
 		}
 	}
-	if names := c.shares(); len(names) != 0 {
+	if names := c.shareNames(); len(names) != 0 {
 		t.Errorf("shares %v should be lost", names)
 	}
 }
 
-// TestLimitsAreIndependent: of two limits of a project that two clients change at the same time each is the last one that was set.
-func TestLimitsAreIndependent(t *testing.T) {
-	c := newCluster(t, 1)
-	api, ctx := c.admin(), t.Context()
+// TestConcurrentQuotaChangesAreIndependent checks that two clients which change different limits of
+// a project concurrently do not overwrite each other.
+func TestConcurrentQuotaChangesAreIndependent(t *testing.T) {
+	c := newTestCluster(t, 1)
+	api, ctx := c.adminClient(), t.Context()
 	const changes = 50
 	var group sync.WaitGroup
 	for _, set := range []func(n *int64) *pb.SetQuotaRequest{
@@ -513,12 +518,12 @@ func TestLimitsAreIndependent(t *testing.T) {
 	} {
 		group.Go(func() {
 			for n := int64(1); n <= changes; n++ {
-				answer, err := api.Quotas().SetQuota(ctx, set(&n))
+				response, err := api.Quotas().SetQuota(ctx, set(&n))
 				if err != nil {
 					t.Error(err)
 					return
 				}
-				if asked, limits := set(&n), answer.GetQuota().GetLimits(); asked.Shares != nil && limits.GetShares() != n || asked.Bytes != nil && limits.GetBytes() != n {
+				if requested, limits := set(&n), response.GetQuota().GetLimits(); requested.Shares != nil && limits.GetShares() != n || requested.Bytes != nil && limits.GetBytes() != n {
 					t.Errorf("after a limit was set to %d they are %v", n, limits)
 				}
 			}
@@ -527,15 +532,16 @@ func TestLimitsAreIndependent(t *testing.T) {
 	group.Wait()
 }
 
-// TestVolumeQuota: volumes count among the shares until they have a limit of their own, and again when that is taken away.
+// TestVolumeQuota checks that volumes count against the share quota unless they have limits of
+// their own.
 func TestVolumeQuota(t *testing.T) {
-	c := newCluster(t, 1)
-	api := c.admin()
+	c := newTestCluster(t, 1)
+	api := c.adminClient()
 	three, shared, wrong := int64(3), int64(-2), int64(-3)
 	set := func(req *pb.SetQuotaRequest) (*pb.Quota, error) {
 		req.Project = "p"
-		answer, err := api.Quotas().SetQuota(t.Context(), req)
-		return answer.GetQuota(), err
+		response, err := api.Quotas().SetQuota(t.Context(), req)
+		return response.GetQuota(), err
 	}
 	dry, err := set(&pb.SetQuotaRequest{Mutation: &pb.Mutation{DryRun: true}, Volumes: &three})
 	if err != nil || dry.GetVolumeLimits().GetVolumes() != 3 || dry.GetVolumeLimits().Bytes != nil || c.machine.View().Quota("p").Volumes.Volumes != 0 {

@@ -19,18 +19,18 @@ type nodeService struct {
 	*Server
 }
 
-// How long a join token is good for.
+// Default and maximum lifetime of a join token.
 const (
-	tokenTTL        = time.Hour
-	longestTokenTTL = day
+	defaultJoinTokenTTL = time.Hour
+	maxJoinTokenTTL     = day
 )
 
-// CreateNodeToken is described in the proto file.
+// CreateNodeToken creates a join token for a new or rejoining node.
 func (s *nodeService) CreateNodeToken(ctx context.Context, req *pb.CreateNodeTokenRequest) (*pb.CreateNodeTokenResponse, error) {
 	if err := checkName(cairn.KindNode, req.GetName()); err != nil {
 		return nil, err
 	}
-	ttl, err := lifetime("seconds that the token is valid", req.GetTtlSeconds(), time.Second, tokenTTL, longestTokenTTL)
+	ttl, err := parseTTL("token lifetime in seconds", req.GetTtlSeconds(), time.Second, defaultJoinTokenTTL, maxJoinTokenTTL)
 	if err != nil {
 		return nil, err
 	}
@@ -40,7 +40,7 @@ func (s *nodeService) CreateNodeToken(ctx context.Context, req *pb.CreateNodeTok
 			ExpiresAt: s.cfg.Now().Add(ttl).UnixNano(), Rejoin: req.GetRejoin(),
 		}
 		if row.Rejoin {
-			v, err := s.view(ctx, nil)
+			v, err := s.viewForRead(ctx, nil)
 			if err != nil {
 				return nil, err
 			}
@@ -50,10 +50,10 @@ func (s *nodeService) CreateNodeToken(ctx context.Context, req *pb.CreateNodeTok
 			}
 			row.Node = node.ID
 		}
-		_, err := s.commit(ctx, plainly(req.GetMutation(), &fsm.CreateJoinToken{Token: row}))
-		return &pb.CreateNodeTokenResponse{ExpiresAt: timestamp(row.ExpiresAt)}, err
+		_, err := s.commit(ctx, staticChange(req.GetMutation(), &fsm.CreateJoinToken{Token: row}))
+		return &pb.CreateNodeTokenResponse{ExpiresAt: formatTimestamp(row.ExpiresAt)}, err
 	}
-	meta, err := s.meta(ctx, req.GetMutation())
+	meta, err := s.commandMeta(ctx, req.GetMutation())
 	if err != nil {
 		return nil, err
 	}
@@ -63,62 +63,62 @@ func (s *nodeService) CreateNodeToken(ctx context.Context, req *pb.CreateNodeTok
 	}
 	token, node, err := create(ctx, meta, req.GetName(), ttl)
 	if err != nil {
-		return nil, undecided(err)
+		return nil, wrapTimeout(err)
 	}
-	v, err := s.readBack(ctx, newest)
+	v, err := s.viewAtIndex(ctx, latestIndex)
 	if err != nil {
 		return nil, err
 	}
 	for row := range v.Tokens() {
 		if row.Node == node {
-			return &pb.CreateNodeTokenResponse{Token: token, Id: string(row.ID), ExpiresAt: timestamp(row.ExpiresAt)}, nil
+			return &pb.CreateNodeTokenResponse{Token: token, Id: string(row.ID), ExpiresAt: formatTimestamp(row.ExpiresAt)}, nil
 		}
 	}
-	return nil, gone(cairn.KindToken, req.GetName())
+	return nil, goneError(cairn.KindToken, req.GetName())
 }
 
-// ListNodeTokens is described in the proto file.
+// ListNodeTokens returns the join tokens that are unused and have not expired.
 func (s *nodeService) ListNodeTokens(ctx context.Context, req *pb.ListNodeTokensRequest) (*pb.ListNodeTokensResponse, error) {
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.ListNodeTokensResponse{}
+	response := &pb.ListNodeTokensResponse{}
 	for token := range v.Tokens() {
-		if len(token.UsedBy) == 0 && token.ExpiresAt > s.at() {
-			answer.Tokens = append(answer.Tokens, &pb.NodeToken{Id: string(token.ID), Name: token.Name, ExpiresAt: timestamp(token.ExpiresAt)})
+		if len(token.UsedBy) == 0 && token.ExpiresAt > s.nowNanos() {
+			response.Tokens = append(response.Tokens, &pb.NodeToken{Id: string(token.ID), Name: token.Name, ExpiresAt: formatTimestamp(token.ExpiresAt)})
 		}
 	}
-	slices.SortFunc(answer.Tokens, func(a, b *pb.NodeToken) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Id, b.Id)) })
-	return answer, nil
+	slices.SortFunc(response.Tokens, func(a, b *pb.NodeToken) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Id, b.Id)) })
+	return response, nil
 }
 
-// DeleteNodeToken is described in the proto file.
+// DeleteNodeToken revokes a join token.
 func (s *nodeService) DeleteNodeToken(ctx context.Context, req *pb.DeleteNodeTokenRequest) (*pb.DeleteNodeTokenResponse, error) {
 	if req.GetId() == "" {
 		return nil, fmt.Errorf("token: ID is missing: %w", cairn.ErrInvalid)
 	}
-	_, err := s.commit(ctx, plainly(req.GetMutation(), &fsm.DeleteJoinToken{ID: cairn.TokenID(req.GetId())}))
+	_, err := s.commit(ctx, staticChange(req.GetMutation(), &fsm.DeleteJoinToken{ID: cairn.TokenID(req.GetId())}))
 	return &pb.DeleteNodeTokenResponse{}, err
 }
 
-// ListNodes is described in the proto file.
+// ListNodes returns all nodes, sorted by name.
 func (s *nodeService) ListNodes(ctx context.Context, req *pb.ListNodesRequest) (*pb.ListNodesResponse, error) {
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
-	raft, answer := s.cfg.Membership.Status(), &pb.ListNodesResponse{}
+	raft, response := s.cfg.Membership.Status(), &pb.ListNodesResponse{}
 	for n := range v.Nodes() {
-		answer.Nodes = append(answer.Nodes, nodePB(v, n, raft))
+		response.Nodes = append(response.Nodes, nodePB(v, n, raft))
 	}
-	slices.SortFunc(answer.Nodes, func(a, b *pb.Node) int { return cmp.Compare(a.Name, b.Name) })
-	return answer, nil
+	slices.SortFunc(response.Nodes, func(a, b *pb.Node) int { return cmp.Compare(a.Name, b.Name) })
+	return response, nil
 }
 
-// GetNode is described in the proto file.
+// GetNode returns a node and its pools.
 func (s *nodeService) GetNode(ctx context.Context, req *pb.GetNodeRequest) (*pb.GetNodeResponse, error) {
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
@@ -127,15 +127,15 @@ func (s *nodeService) GetNode(ctx context.Context, req *pb.GetNodeRequest) (*pb.
 		return nil, err
 	}
 	raft := s.cfg.Membership.Status()
-	answer := &pb.GetNodeResponse{Node: nodePB(v, n, raft)}
+	response := &pb.GetNodeResponse{Node: nodePB(v, n, raft)}
 	for p := range v.PoolsOf(n.ID) {
-		answer.Pools = append(answer.Pools, poolPB(v, p, s.cfg.PoolFree(p.ID), raft))
+		response.Pools = append(response.Pools, poolPB(v, p, s.cfg.PoolFree(p.ID), raft))
 	}
-	return answer, nil
+	return response, nil
 }
 
-// onNode commits a change of one node.
-func (s *Server) onNode(ctx context.Context, m *pb.Mutation, text string, command func(cairn.NodeID) fsm.Command) (outcome, *cairn.Node, error) {
+// commitOnNode finds a node by name or ID and commits the command for it.
+func (s *Server) commitOnNode(ctx context.Context, m *pb.Mutation, text string, command func(cairn.NodeID) fsm.Command) (outcome, *cairn.Node, error) {
 	var found *cairn.Node
 	out, err := s.commit(ctx, change{
 		mutation: m,
@@ -145,14 +145,14 @@ func (s *Server) onNode(ctx context.Context, m *pb.Mutation, text string, comman
 			}
 			return command(found.ID), nil
 		},
-		again: func(id string) fsm.Command { return command(cairn.NodeID(id)) },
+		replay: func(id string) fsm.Command { return command(cairn.NodeID(id)) },
 	})
 	return out, found, err
 }
 
-// DrainNode is described in the proto file.
+// DrainNode starts or stops draining a node.
 func (s *nodeService) DrainNode(ctx context.Context, req *pb.DrainNodeRequest) (*pb.DrainNodeResponse, error) {
-	out, found, err := s.onNode(ctx, req.GetMutation(), req.GetNode(),
+	out, found, err := s.commitOnNode(ctx, req.GetMutation(), req.GetNode(),
 		func(id cairn.NodeID) fsm.Command { return &fsm.DrainNode{Node: id, Draining: !req.GetUndo()} })
 	if err != nil {
 		return nil, err
@@ -160,25 +160,26 @@ func (s *nodeService) DrainNode(ctx context.Context, req *pb.DrainNodeRequest) (
 	n := out.view.Node(cairn.NodeID(out.id))
 	switch {
 	case n == nil:
-		return nil, gone(cairn.KindNode, out.id)
-	case out.dry && found != nil:
+		return nil, goneError(cairn.KindNode, out.id)
+	case out.isDryRun && found != nil:
 		row := *n
 		row.Draining = !req.GetUndo()
 		n = &row
 	}
-	answer := &pb.DrainNodeResponse{Node: nodePB(out.view, n, s.cfg.Membership.Status())}
-	for _, share := range sharesOn(out.view, n.ID) {
-		answer.Shares = append(answer.Shares, string(share.Project)+"/"+share.Name)
+	response := &pb.DrainNodeResponse{Node: nodePB(out.view, n, s.cfg.Membership.Status())}
+	for _, share := range sharesOnNode(out.view, n.ID) {
+		response.Shares = append(response.Shares, string(share.Project)+"/"+share.Name)
 	}
-	answer.Shares = fit(answer.Shares)
+	response.Shares = truncateToFit(response.Shares)
 	if n.Draining {
-		answer.Staying = fit(s.staying(ctx, out.view, n.ID))
+		response.Staying = truncateToFit(s.drainBlockers(ctx, out.view, n.ID))
 	}
-	return answer, nil
+	return response, nil
 }
 
-// sharesOn returns the shares that have a replica on the node, by project and name. Deleted ones go with the node.
-func sharesOn(v *fsm.View, node cairn.NodeID) []*cairn.Share {
+// sharesOnNode returns the shares that have a replica on the node, sorted by project and name. It
+// omits shares in the recycle bin, which are removed together with the node.
+func sharesOnNode(v *fsm.View, node cairn.NodeID) []*cairn.Share {
 	var shares []*cairn.Share
 	for r := range v.ReplicasOn(node) {
 		if s := v.Share(r.Share); s != nil && s.Bin.At == 0 {
@@ -191,10 +192,10 @@ func sharesOn(v *fsm.View, node cairn.NodeID) []*cairn.Share {
 	return slices.CompactFunc(shares, func(a, b *cairn.Share) bool { return a.ID == b.ID })
 }
 
-// onlyCopies returns those of them that have no replica elsewhere.
-func onlyCopies(v *fsm.View, node cairn.NodeID) []string {
+// sharesOnlyOnNode returns the names of the shares whose only replica is on the node.
+func sharesOnlyOnNode(v *fsm.View, node cairn.NodeID) []string {
 	var names []string
-	for _, s := range sharesOn(v, node) {
+	for _, s := range sharesOnNode(v, node) {
 		elsewhere := false
 		for r := range v.ReplicasOf(s.ID) {
 			elsewhere = elsewhere || r.Node != node
@@ -206,9 +207,10 @@ func onlyCopies(v *fsm.View, node cairn.NodeID) []string {
 	return names
 }
 
-// RemoveNode is described in the proto file.
+// RemoveNode removes a node from the cluster. Without Force, it fails if the node has the only
+// replica of a share.
 func (s *nodeService) RemoveNode(ctx context.Context, req *pb.RemoveNodeRequest) (*pb.RemoveNodeResponse, error) {
-	meta, err := s.meta(ctx, req.GetMutation())
+	meta, err := s.commandMeta(ctx, req.GetMutation())
 	if err != nil {
 		return nil, err
 	}
@@ -218,45 +220,46 @@ func (s *nodeService) RemoveNode(ctx context.Context, req *pb.RemoveNodeRequest)
 		if err != nil {
 			return nil, err
 		}
-		if lost = onlyCopies(v, n.ID); len(lost) > 0 && !req.GetForce() {
+		if lost = sharesOnlyOnNode(v, n.ID); len(lost) > 0 && !req.GetForce() {
 			return nil, cairn.CauseNodeNotEmpty.Wrap(fmt.Errorf("node %s: has the only replica of %s; move them to another node first: %w",
-				n.Name, some(lost), cairn.ErrInUse), n.Name)
+				n.Name, joinTruncated(lost), cairn.ErrInUse), n.Name)
 		}
 		return &fsm.RemoveNode{Node: n.ID, Force: req.GetForce()}, nil
 	}
 	c := change{
 		mutation: req.GetMutation(),
 		build:    build,
-		again:    func(id string) fsm.Command { return &fsm.RemoveNode{Node: cairn.NodeID(id), Force: req.GetForce()} },
+		replay:   func(id string) fsm.Command { return &fsm.RemoveNode{Node: cairn.NodeID(id), Force: req.GetForce()} },
 	}
 	if req.GetMutation().GetDryRun() {
 		_, err := s.commit(ctx, c)
-		return &pb.RemoveNodeResponse{LostShares: fit(lost)}, err
+		return &pb.RemoveNodeResponse{LostShares: truncateToFit(lost)}, err
 	}
-	v, cmd, err := s.build(ctx, c)
+	v, cmd, err := s.buildCommand(ctx, c)
 	if err != nil {
-		if cmd = s.repeated(v, meta, c); cmd == nil {
+		if cmd = s.replayCommand(v, meta, c); cmd == nil {
 			return nil, err
 		}
 	}
 	if err := s.cfg.Membership.RemoveMember(ctx, meta, cmd.(*fsm.RemoveNode).Node, req.GetForce()); err != nil {
-		return nil, undecided(err)
+		return nil, wrapTimeout(err)
 	}
-	return &pb.RemoveNodeResponse{LostShares: fit(lost)}, nil
+	return &pb.RemoveNodeResponse{LostShares: truncateToFit(lost)}, nil
 }
 
-// some lists names, but not more than fit into a line.
-func some(names []string) string {
-	const most = 5
-	if len(names) <= most {
+// joinTruncated joins the first five names with commas and reports how many more there are.
+func joinTruncated(names []string) string {
+	const limit = 5
+	if len(names) <= limit {
 		return strings.Join(names, ", ")
 	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
 }
 
-// CheckNodeStop is described in the proto file.
+// CheckNodeStop reports whether a node can be stopped without losing quorum or making shares
+// unavailable.
 func (s *nodeService) CheckNodeStop(ctx context.Context, req *pb.CheckNodeStopRequest) (*pb.CheckNodeStopResponse, error) {
-	v, err := s.view(ctx, nil)
+	v, err := s.viewForRead(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -264,12 +267,12 @@ func (s *nodeService) CheckNodeStop(ctx context.Context, req *pb.CheckNodeStopRe
 	if err != nil {
 		return nil, err
 	}
-	reasons := stopCosts(v, n, s.cfg.Membership.Status())
-	return &pb.CheckNodeStopResponse{Ok: len(reasons) == 0, Reasons: fit(reasons)}, nil
+	reasons := stopConsequences(v, n, s.cfg.Membership.Status())
+	return &pb.CheckNodeStopResponse{Ok: len(reasons) == 0, Reasons: truncateToFit(reasons)}, nil
 }
 
-// stopCosts says what stopping a node now would cost, one line for each thing.
-func stopCosts(v *fsm.View, n *cairn.Node, raft Status) (reasons []string) {
+// stopConsequences returns one line for each consequence of stopping the node now.
+func stopConsequences(v *fsm.View, n *cairn.Node, raft Status) (reasons []string) {
 	voters, left := 0, 0
 	for _, m := range raft.Members {
 		if !m.Voter {
@@ -280,10 +283,10 @@ func stopCosts(v *fsm.View, n *cairn.Node, raft Status) (reasons []string) {
 			left++
 		}
 	}
-	if need := voters/2 + 1; raft.role(n.ID) != "non-voter" && left < need {
+	if need := voters/2 + 1; raft.raftRole(n.ID) != "non-voter" && left < need {
 		reasons = append(reasons, fmt.Sprintf("quorum: %d of %d voters would be left, and %d are needed to change anything", left, voters, need))
 	}
-	for _, s := range sharesOn(v, n.ID) {
+	for _, s := range sharesOnNode(v, n.ID) {
 		if r := v.Replica(s.Active); r != nil && r.Node == n.ID {
 			reasons = append(reasons, fmt.Sprintf("share %s/%s: is served by this node and would become unavailable", s.Project, s.Name))
 		}

@@ -12,25 +12,27 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// orphan asks the node of a pool for the orphan of that identifier; nil if there is none. package fsm/orphans.go says what becomes of it.
-func (s *Server) orphan(ctx context.Context, v *fsm.View, pool, id string) (*cairn.Pool, *peerv1.ForeignObject, error) {
+// findOrphan queries a pool's node for the orphan with the given ID. The object is nil if there is
+// no such orphan. See fsm/orphans.go for how orphans are adopted and deleted.
+func (s *Server) findOrphan(ctx context.Context, v *fsm.View, pool, id string) (*cairn.Pool, *peerv1.ForeignObject, error) {
 	p, err := findReachablePool(v, pool)
 	if err != nil {
 		return nil, nil, err
 	}
-	answer, err := s.cfg.SurveyPool(ctx, &peerv1.SurveyStorageRequest{Pool: string(p.ID), Orphan: id})
+	response, err := s.cfg.SurveyPool(ctx, &peerv1.SurveyStorageRequest{Pool: string(p.ID), Orphan: id})
 	if err != nil && !errors.Is(err, cairn.ErrNotFound) {
 		return nil, nil, fmt.Errorf("pool %s: %w", poolName(v, p.ID), err)
 	}
-	for _, found := range answer.GetObjects() {
-		if found.GetName() == id && found.GetOrphan() != nil { // a node of an older version answers with something else
+	for _, found := range response.GetObjects() {
+		// An older node ignores the filter and returns other objects.
+		if found.GetName() == id && found.GetOrphan() != nil {
 			return p, found, nil
 		}
 	}
 	return p, nil, nil
 }
 
-// findReachablePool finds a pool whose node can be asked about it.
+// findReachablePool finds a pool and checks that its node is up.
 func findReachablePool(v *fsm.View, text string) (*cairn.Pool, error) {
 	p, err := findPool(v, text)
 	if err != nil {
@@ -42,22 +44,23 @@ func findReachablePool(v *fsm.View, text string) (*cairn.Pool, error) {
 	return p, nil
 }
 
-// takeOver fills in what an orphan has and the caller need not say. Any other object is left to be adopted.
-func (s *Server) takeOver(ctx context.Context, c *creation) error {
-	v, err := s.view(ctx, nil)
+// prepareOrphanAdoption copies an orphan's size, format, epoch and snapshots into the creation
+// request. If the object is not an orphan, the request remains an ordinary adoption.
+func (s *Server) prepareOrphanAdoption(ctx context.Context, c *creation) error {
+	v, err := s.viewForRead(ctx, nil)
 	if err != nil {
 		return err
 	}
-	_, found, err := s.orphan(ctx, v, c.Pool, c.Adopt)
+	_, found, err := s.findOrphan(ctx, v, c.Pool, c.Adopt)
 	if err != nil {
 		return err
 	}
 	size, format, row := found.GetSize(), cairn.Format(found.GetFormat()), v.Replica(cairn.ReplicaID(c.Adopt))
-	c.Found = foundOf(found.GetOrphan())
+	c.Found = orphanState(found.GetOrphan())
 	switch {
 	case row != nil && v.Share(row.Share).Name != c.Share.Name:
 		return fmt.Errorf("object %s: belongs to %s: %w", c.Adopt, v.Share(row.Share).Ref(), cairn.ErrExists)
-	case row != nil: // the request is repeated
+	case row != nil: // This is a retry: the orphan has already been adopted.
 		size, format, c.Found.Epoch = v.Share(row.Share).Size, v.Share(row.Share).Format, row.Epoch
 	case found == nil && c.Share.Size == 0:
 		return cairn.CauseNoOrphan.Wrap(fmt.Errorf("pool %s: has no orphan %s: %w", c.Pool, c.Adopt, cairn.ErrNotFound), c.Pool)
@@ -66,7 +69,7 @@ func (s *Server) takeOver(ctx context.Context, c *creation) error {
 	}
 	switch {
 	case c.Share.Size != 0 && c.Share.Size != size:
-		return fmt.Errorf("size %s: orphan %s has %s; leave the size out, and change that of the share later: %w",
+		return fmt.Errorf("size %s: orphan %s has size %s; omit the size, and resize the share later: %w",
 			cairn.FormatSize(c.Share.Size), c.Adopt, cairn.FormatSize(size), cairn.ErrInvalid)
 	case c.Share.Format != "" && c.Share.Format != format:
 		kind := cairn.KindShare
@@ -79,8 +82,9 @@ func (s *Server) takeOver(ctx context.Context, c *creation) error {
 	return nil
 }
 
-// foundOf lists the snapshots that become those of the share. Their names are lost; the time tells them apart.
-func foundOf(o *peerv1.Orphan) fsm.Found {
+// orphanState returns an orphan's epoch and the snapshots that the adopting share inherits. The
+// snapshots' names are lost, so they are named after their creation times.
+func orphanState(o *peerv1.Orphan) fsm.Found {
 	found := fsm.Found{Epoch: o.GetEpoch()}
 	names := make(map[string]int)
 	for _, snap := range o.GetSnapshots() {
@@ -100,7 +104,7 @@ func foundOf(o *peerv1.Orphan) fsm.Found {
 }
 
 func orphanPB(v *fsm.View, o *peerv1.Orphan) *pb.Orphan {
-	out := &pb.Orphan{CreatedAt: timestamp(o.GetCreatedAt()), FormerShare: o.GetLabel(), Standby: o.GetSealed()}
+	out := &pb.Orphan{CreatedAt: formatTimestamp(o.GetCreatedAt()), FormerShare: o.GetLabel(), Standby: o.GetSealed()}
 	newest := int64(0)
 	for _, snap := range o.GetSnapshots() {
 		out.SnapshotIds = append(out.SnapshotIds, snap.GetId())
@@ -112,21 +116,21 @@ func orphanPB(v *fsm.View, o *peerv1.Orphan) *pb.Orphan {
 			out.CopyOf = string(known.Project) + "/" + v.Share(known.Share).Name
 		}
 	}
-	out.NewestSnapshotAt = timestamp(newest)
+	out.NewestSnapshotAt = formatTimestamp(newest)
 	return out
 }
 
-// DeletePoolObject is described in the proto file.
+// DeletePoolObject deletes an orphan from a pool.
 func (s *poolService) DeletePoolObject(ctx context.Context, req *pb.DeletePoolObjectRequest) (*pb.DeletePoolObjectResponse, error) {
 	id := req.GetObject()
 	if !isID(id) {
-		return nil, fmt.Errorf("object %s: is not an orphan, and only those can be deleted: %w", shown(id), cairn.ErrInvalid)
+		return nil, fmt.Errorf("object %s: is not an orphan; only orphans can be deleted: %w", quoted(id), cairn.ErrInvalid)
 	}
-	v, err := s.view(ctx, nil)
+	v, err := s.viewForRead(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
-	p, found, err := s.orphan(ctx, v, req.GetPool(), id)
+	p, found, err := s.findOrphan(ctx, v, req.GetPool(), id)
 	if err != nil {
 		return nil, err
 	}
@@ -137,23 +141,24 @@ func (s *poolService) DeletePoolObject(ctx context.Context, req *pb.DeletePoolOb
 			if found == nil {
 				return nil, fmt.Errorf("pool %s: has no orphan %s: %w", req.GetPool(), id, cairn.ErrNotFound)
 			}
-			command.Share, err = doomedShare(v, found)
+			command.Share, err = newPlaceholderShare(v, found)
 			return command, err
 		},
-		again: func(string) fsm.Command { return command },
+		replay: func(string) fsm.Command { return command },
 	})
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.DeletePoolObjectResponse{Id: out.id, Event: out.view.LastEvent(), Task: out.taskPB()}
+	response := &pb.DeletePoolObjectResponse{Id: out.id, Event: out.view.LastEvent(), Task: out.taskPB()}
 	if found != nil {
-		answer.Object = objectPB(v, p, found)
+		response.Object = poolObjectPB(v, p, found)
 	}
-	return answer, nil
+	return response, nil
 }
 
-// doomedShare is the share that an orphan has while it is deleted.
-func doomedShare(v *fsm.View, found *peerv1.ForeignObject) (cairn.Share, error) {
+// newPlaceholderShare returns the temporary share that owns an orphan while the orphan is being
+// deleted.
+func newPlaceholderShare(v *fsm.View, found *peerv1.ForeignObject) (cairn.Share, error) {
 	share := cairn.Share{
 		ID: cairn.ShareID(newID()), Project: cairn.DefaultProject, Name: "orphan-" + found.GetName(), Format: cairn.Format(found.GetFormat()),
 		Protocol: cairn.ProtocolWebDAV, Size: found.GetSize(),

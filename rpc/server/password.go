@@ -9,9 +9,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// ResetPassword is described in the proto file.
+// ResetPassword replaces the password of a user rule and returns the new password.
 func (s *accessService) ResetPassword(ctx context.Context, req *pb.ResetPasswordRequest) (*pb.ResetPasswordResponse, error) {
-	user, err := parseWho(cairn.AccessUser, req.GetUser())
+	user, err := parseRuleClient(cairn.AccessUser, req.GetUser())
 	if err != nil {
 		return nil, err
 	}
@@ -19,40 +19,40 @@ func (s *accessService) ResetPassword(ctx context.Context, req *pb.ResetPassword
 	out, err := s.commit(ctx, change{
 		mutation: mutation,
 		build: func(v *fsm.View) (fsm.Command, error) {
-			on, err := callerOf(ctx).target(v, req.GetTarget())
+			target, err := callerOf(ctx).findAccessTarget(v, req.GetTarget())
 			if err != nil {
 				return nil, err
 			}
-			share, old := v.Share(on.share), findRule(v, on, "", string(cairn.AccessUser), user)
+			share, old := v.Share(target.share), findRule(v, target, "", string(cairn.AccessUser), user)
 			if old == nil || old.State.Denied() {
-				return nil, cairn.CauseNoRule.Wrap(fmt.Errorf("%s: user %s has no access rule; add one first: %w", share.Ref(), shown(user), cairn.ErrNotFound))
+				return nil, cairn.CauseNoRule.Wrap(fmt.Errorf("%s: user %s has no access rule; add one first: %w", share.Ref(), quoted(user), cairn.ErrNotFound))
 			}
 			rule := *old
-			password = s.address(&rule, mutation, on, share.Protocol)
+			password = s.bindRule(&rule, mutation, target, share.Protocol)
 			return &fsm.ResetPassword{Rule: rule.ID, Secret: rule.Secret}, nil
 		},
-		again: func(id string) fsm.Command { return &fsm.ResetPassword{Rule: cairn.RuleID(id)} },
+		replay: func(id string) fsm.Command { return &fsm.ResetPassword{Rule: cairn.RuleID(id)} },
 	})
 	if err != nil {
 		return nil, err
 	}
 	rule := out.view.Rule(cairn.RuleID(out.id))
 	if rule == nil {
-		return nil, gone(cairn.KindRule, out.id)
+		return nil, goneError(cairn.KindRule, out.id)
 	}
-	answer := &pb.ResetPasswordResponse{Targets: passwordTargets(out.view, rule), Event: out.view.LastEvent(), Task: out.taskPB()}
+	response := &pb.ResetPasswordResponse{Targets: passwordTargets(out.view, rule), Event: out.view.LastEvent(), Task: out.taskPB()}
 	switch {
-	case out.dry:
+	case out.isDryRun:
 	case rule.Secret.Matches(password):
-		answer.Password = newPassword(rule, password)
+		response.Password = newPasswordPB(rule, password)
 	default:
-		return nil, fmt.Errorf("user %s: another request has replaced the new password already: %w", shown(user), cairn.ErrStale)
+		return nil, fmt.Errorf("user %s: another request has replaced the new password already: %w", quoted(user), cairn.ErrStale)
 	}
-	return answer, nil
+	return response, nil
 }
 
-// passwordTargets lists the shares and snapshots that the password of a rule opens. Shares in the
-// recycle bin are left out, because no node serves them.
+// passwordTargets lists the shares and snapshots to which a rule's password gives access. It omits
+// shares in the recycle bin, because no node serves them.
 func passwordTargets(v *fsm.View, rule *cairn.AccessRule) []*pb.AccessTarget {
 	project := v.Share(rule.Share).Project
 	targetOf := func(r *cairn.AccessRule) *pb.AccessTarget {

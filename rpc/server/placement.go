@@ -13,16 +13,17 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func (s *Server) candidates(v *fsm.View) []placement.Candidate {
+func (s *Server) placementCandidates(v *fsm.View) []placement.Candidate {
 	return placement.Candidates(v, s.cfg.PoolFree)
 }
 
-// notes are what to know of the pools that a new share was placed in.
-func (s *Server) notes(share *pb.Share, v *fsm.View) (notes []string) {
+// overcommitNotes returns a warning for each pool of a new share that has less free space than the
+// share's size.
+func (s *Server) overcommitNotes(share *pb.Share, v *fsm.View) (notes []string) {
 	for _, r := range share.GetReplicas() {
 		pool, err := findPool(v, r.GetNode()+"/"+r.GetPool())
 		if err != nil {
-			continue // removed meanwhile
+			continue // The pool has been removed in the meantime.
 		}
 		if note := placement.Overcommitted(share.GetSize(), s.cfg.PoolFree(pool.ID)); note != "" {
 			notes = append(notes, fmt.Sprintf("pool %s %s", poolName(v, pool.ID), note))
@@ -31,36 +32,37 @@ func (s *Server) notes(share *pb.Share, v *fsm.View) (notes []string) {
 	return notes
 }
 
-// ExplainPlacement is described in the proto file.
+// ExplainPlacement reports how placement would rate each pool for a new share.
 func (s *clusterService) ExplainPlacement(ctx context.Context, req *pb.ExplainPlacementRequest) (*pb.ExplainPlacementResponse, error) {
 	if err := cairn.CheckSize(req.GetSize()); err != nil {
 		return nil, err
 	}
-	v, err := s.view(ctx, nil)
+	v, err := s.viewForRead(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
-	kind := v.OfferedType(cmp.Or(req.GetType(), cairn.DefaultType))
-	if kind == nil {
+	shareType := v.OfferedType(cmp.Or(req.GetType(), cairn.DefaultType))
+	if shareType == nil {
 		return nil, fmt.Errorf("type %s: %w", strconv.Quote(req.GetType()), cairn.ErrNotFound)
 	}
-	protocol, err := parseProtocol(v, req.GetProtocol(), kind.Format)
+	protocol, err := parseProtocol(v, req.GetProtocol(), shareType.Format)
 	if err != nil {
 		return nil, err
 	}
-	want := placement.Request{Fit: fsm.Fit{Protocol: protocol, Type: kind}, Size: req.GetSize(), Zone: req.GetZone()}
-	find := func(v *fsm.View, text string) (*cairn.Share, error) { return callerOf(ctx).share(v, text, "") }
+	want := placement.Request{Fit: fsm.Fit{Protocol: protocol, Type: shareType}, Size: req.GetSize(), Zone: req.GetZone()}
+	find := func(v *fsm.View, text string) (*cairn.Share, error) { return callerOf(ctx).findShare(v, text, "") }
 	if err := want.AddNeighbours(v, req.GetNear(), req.GetApartFrom(), find); err != nil {
 		return nil, err
 	}
-	candidates := s.candidates(v)
+	candidates := s.placementCandidates(v)
 	verdicts, err := placement.Explain(want, candidates)
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.ExplainPlacementResponse{}
-	if chosen, err := placement.Place(want, candidates); err == nil { // it says no more than the verdicts do
-		answer.Chosen = poolName(v, chosen.ID)
+	response := &pb.ExplainPlacementResponse{}
+	// Ignore the error: the verdicts contain the same information.
+	if chosen, err := placement.Place(want, candidates); err == nil {
+		response.Chosen = poolName(v, chosen.ID)
 	}
 	slices.SortStableFunc(verdicts, func(a, b placement.Verdict) int {
 		if a.Accepted != b.Accepted {
@@ -69,9 +71,9 @@ func (s *clusterService) ExplainPlacement(ctx context.Context, req *pb.ExplainPl
 		return cmp.Compare(b.Score, a.Score)
 	})
 	for i := range verdicts {
-		answer.Verdicts = append(answer.Verdicts, verdictPB(&verdicts[i]))
+		response.Verdicts = append(response.Verdicts, verdictPB(&verdicts[i]))
 	}
-	return answer, nil
+	return response, nil
 }
 
 func verdictPB(v *placement.Verdict) *pb.PlacementVerdict {
@@ -82,12 +84,12 @@ func verdictPB(v *placement.Verdict) *pb.PlacementVerdict {
 	return out
 }
 
-// SimulateLoss is described in the proto file.
+// SimulateLoss reports what would happen to each replica if the given nodes were lost.
 func (s *clusterService) SimulateLoss(ctx context.Context, req *pb.SimulateLossRequest) (*pb.SimulateLossResponse, error) {
 	if len(req.GetNodes()) == 0 {
 		return nil, fmt.Errorf("nodes: name at least one: %w", cairn.ErrInvalid)
 	}
-	v, err := s.view(ctx, nil)
+	v, err := s.viewForRead(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -99,8 +101,8 @@ func (s *clusterService) SimulateLoss(ctx context.Context, req *pb.SimulateLossR
 		}
 		nodes = append(nodes, node.ID)
 	}
-	answer := &pb.SimulateLossResponse{}
-	for _, loss := range placement.Lose(v, nodes, s.candidates(v)) {
+	response := &pb.SimulateLossResponse{}
+	for _, loss := range placement.Lose(v, nodes, s.placementCandidates(v)) {
 		row := &pb.LostReplica{
 			Project: string(loss.Share.Project), Share: loss.Share.Name, Format: string(loss.Share.Format), Pool: poolName(v, loss.Lost.Pool),
 			Automatic: loss.Automatic(v), Reason: loss.Reason,
@@ -111,7 +113,7 @@ func (s *clusterService) SimulateLoss(ctx context.Context, req *pb.SimulateLossR
 		if loss.Pool != "" {
 			row.NewPool = poolName(v, loss.Pool)
 		}
-		answer.Replicas = append(answer.Replicas, row)
+		response.Replicas = append(response.Replicas, row)
 	}
-	return answer, nil
+	return response, nil
 }

@@ -12,15 +12,15 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func TestSharesBesideOthers(t *testing.T) {
-	c := newCluster(t, 3)
-	api, ctx := c.admin(), t.Context()
-	docs := c.share(api, "docs", 60*gib)
+func TestPlacementAffinity(t *testing.T) {
+	c := newTestCluster(t, 3)
+	api, ctx := c.adminClient(), t.Context()
+	docs := c.createShare(api, "docs", 60*gib)
 	home := docs.GetReplicas()[0].GetNode()
 	create := func(in *pb.CreateShareRequest) (*pb.Share, error) {
 		in.Size = gib
-		answer, err := api.Shares().CreateShare(ctx, in)
-		return answer.GetShare(), err
+		response, err := api.Shares().CreateShare(ctx, in)
+		return response.GetShare(), err
 	}
 	near, err := create(&pb.CreateShareRequest{Name: "near", Near: []string{"docs"}, Replicas: 2})
 	if err != nil || near.GetReplicas()[0].GetNode() != home || near.GetReplicas()[1].GetNode() == home {
@@ -42,21 +42,22 @@ func TestSharesBesideOthers(t *testing.T) {
 	}
 }
 
-// TestPromisesBeyondTheDisk: 90 GiB are free of 100.
-func TestPromisesBeyondTheDisk(t *testing.T) {
-	c := newCluster(t, 1)
-	api, ctx := c.admin(), t.Context()
+// TestOvercommitNote checks that a share larger than the pool's free space (90 of 100 GiB) is
+// created with a warning.
+func TestOvercommitNote(t *testing.T) {
+	c := newTestCluster(t, 1)
+	api, ctx := c.adminClient(), t.Context()
 	for size, note := range map[int64]string{5 * gib: "", 95 * gib: "pool n1/data has 90GiB free on disk now, less than 95GiB: it promises more than it has"} {
-		answer, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: fmt.Sprint("s", size), Size: size})
-		if err != nil || strings.Join(answer.GetNotes(), "; ") != note {
-			t.Errorf("%d bytes: %q, %v, want %q", size, answer.GetNotes(), err, note)
+		response, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: fmt.Sprint("s", size), Size: size})
+		if err != nil || strings.Join(response.GetNotes(), "; ") != note {
+			t.Errorf("%d bytes: %q, %v, want %q", size, response.GetNotes(), err, note)
 		}
 	}
 }
 
 func TestSimulateLoss(t *testing.T) {
-	c := newCluster(t, 4)
-	api, ctx := c.admin(), t.Context()
+	c := newTestCluster(t, 4)
+	api, ctx := c.adminClient(), t.Context()
 	if _, err := api.Types().CreateType(ctx, &pb.CreateTypeRequest{Type: &pb.ShareType{Name: "auto", Specs: map[string]string{"replication_type": "dr", "failover": "auto"}}}); err != nil {
 		t.Fatal(err)
 	}
@@ -67,13 +68,13 @@ func TestSimulateLoss(t *testing.T) {
 		if _, err := api.Shares().CreateShare(ctx, in); err != nil {
 			t.Fatal(err)
 		}
-		c.settle()
+		c.reconcileReplicas()
 	}
 	for r := range c.machine.View().Replicas() {
 		if r.State != cairn.ReplicaActive {
 			have := r.Have
 			have.InSync = true
-			c.must(&fsm.ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: have})
+			c.mustApply(&fsm.ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: have})
 		}
 	}
 	before := c.machine.View().Digest()
@@ -81,9 +82,9 @@ func TestSimulateLoss(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	answer, err := api.Cluster().SimulateLoss(ctx, &pb.SimulateLossRequest{Nodes: []string{alone.GetShare().GetReplicas()[0].GetNode()}})
-	if err != nil || len(answer.GetReplicas()) != 3 {
-		t.Fatalf("%v, %v", answer, err)
+	response, err := api.Cluster().SimulateLoss(ctx, &pb.SimulateLossRequest{Nodes: []string{alone.GetShare().GetReplicas()[0].GetNode()}})
+	if err != nil || len(response.GetReplicas()) != 3 {
+		t.Fatalf("%v, %v", response, err)
 	}
 	for i, want := range []struct {
 		share             string
@@ -94,7 +95,7 @@ func TestSimulateLoss(t *testing.T) {
 		{"auto", true, true, "capacity"},
 		{"manual", true, false, ""},
 	} {
-		got := answer.GetReplicas()[i]
+		got := response.GetReplicas()[i]
 		if got.GetShare() != want.share || got.GetActive() != "" != want.served || got.GetAutomatic() != want.automatic ||
 			got.GetNewPool() != "" != (want.reason == "") || !strings.Contains(got.GetReason(), want.reason) {
 			t.Errorf("got %v, want %+v", got, want)

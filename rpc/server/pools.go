@@ -15,23 +15,23 @@ type poolService struct {
 	*Server
 }
 
-// ListPools is described in the proto file.
+// ListPools returns all pools, sorted by node and name.
 func (s *poolService) ListPools(ctx context.Context, req *pb.ListPoolsRequest) (*pb.ListPoolsResponse, error) {
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
-	raft, answer := s.cfg.Membership.Status(), &pb.ListPoolsResponse{}
+	raft, response := s.cfg.Membership.Status(), &pb.ListPoolsResponse{}
 	for p := range v.Pools() {
-		answer.Pools = append(answer.Pools, poolPB(v, p, s.cfg.PoolFree(p.ID), raft))
+		response.Pools = append(response.Pools, poolPB(v, p, s.cfg.PoolFree(p.ID), raft))
 	}
-	slices.SortFunc(answer.Pools, func(a, b *pb.Pool) int { return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.Name, b.Name)) })
-	return answer, nil
+	slices.SortFunc(response.Pools, func(a, b *pb.Pool) int { return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.Name, b.Name)) })
+	return response, nil
 }
 
-// GetPool is described in the proto file.
+// GetPool returns one pool.
 func (s *poolService) GetPool(ctx context.Context, req *pb.GetPoolRequest) (*pb.GetPoolResponse, error) {
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
@@ -42,7 +42,7 @@ func (s *poolService) GetPool(ctx context.Context, req *pb.GetPoolRequest) (*pb.
 	return &pb.GetPoolResponse{Pool: poolPB(v, p, s.cfg.PoolFree(p.ID), s.cfg.Membership.Status())}, nil
 }
 
-// FreezePool is described in the proto file.
+// FreezePool excludes a pool from placement, or includes it again.
 func (s *poolService) FreezePool(ctx context.Context, req *pb.FreezePoolRequest) (*pb.FreezePoolResponse, error) {
 	command := func(id cairn.PoolID) fsm.Command { return &fsm.FreezePool{Pool: id, Frozen: !req.GetThaw()} }
 	out, err := s.commit(ctx, change{
@@ -54,7 +54,7 @@ func (s *poolService) FreezePool(ctx context.Context, req *pb.FreezePoolRequest)
 			}
 			return command(p.ID), nil
 		},
-		again: func(id string) fsm.Command { return command(cairn.PoolID(id)) },
+		replay: func(id string) fsm.Command { return command(cairn.PoolID(id)) },
 	})
 	if err != nil {
 		return nil, err
@@ -62,8 +62,8 @@ func (s *poolService) FreezePool(ctx context.Context, req *pb.FreezePoolRequest)
 	p := out.view.Pool(cairn.PoolID(out.id))
 	switch {
 	case p == nil:
-		return nil, gone(cairn.KindPool, out.id)
-	case out.dry:
+		return nil, goneError(cairn.KindPool, out.id)
+	case out.isDryRun:
 		row := *p
 		row.Frozen = !req.GetThaw()
 		p = &row

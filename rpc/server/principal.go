@@ -11,19 +11,20 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Principal is the party that a front end calls the API for. It never has more rights than its user
-// has at the time of the call.
+// Principal is the identity on whose behalf a front end calls the API. A principal never has more
+// rights than its user has at the time of the call.
 type Principal struct {
 	User string `json:"user"`
-	// Project confines the call to one project, where the role is at most member. "" does not.
+	// Project, if set, confines the call to one project, with at most the member role.
 	Project cairn.ProjectID `json:"project,omitempty"`
-	// Role is the highest role of the call. "" leaves the user's roles as they are.
+	// Role, if set, caps the user's roles for this call.
 	Role cairn.UserRole `json:"role,omitempty"`
 	// FrontEnd and Address are recorded in events and in the audit log.
 	FrontEnd string `json:"frontEnd"`
 	Address  string `json:"address,omitempty"`
-	// Serial (of a certificate, in hex) or Token names the credential that the front end has
-	// verified. Calls fail once it is revoked. With neither, the front end vouches for the user.
+	// Serial (a certificate's serial number, in hex) or Token identifies the credential that the
+	// front end verified. Calls fail once that credential is revoked. If both are empty, the front
+	// end vouches for the user.
 	Serial string        `json:"serial,omitempty"`
 	Token  cairn.TokenID `json:"token,omitempty"`
 }
@@ -36,33 +37,35 @@ func (p Principal) validate() error {
 		return fmt.Errorf("principal: needs a user and a front end: %w", cairn.ErrUnauthenticated)
 	case p.Serial != "" && p.Token != "":
 		return fmt.Errorf("principal: has both a certificate and a token: %w", cairn.ErrUnauthenticated)
-	case p.Role != "" && rank[p.Role] == 0:
-		return fmt.Errorf("principal: role %s: want admin, operator, member or reader: %w", shown(string(p.Role)), cairn.ErrInvalid)
+	case p.Role != "" && roleRank[p.Role] == 0:
+		return fmt.Errorf("principal: role %s: want admin, operator, member or reader: %w", quoted(string(p.Role)), cairn.ErrInvalid)
 	case p.Project != "":
 		return cairn.CheckName("project", string(p.Project))
 	}
 	return nil
 }
 
-func (p Principal) caller() *caller {
+func (p Principal) toCaller() *caller {
 	return &caller{address: p.Address, via: p.FrontEnd, claim: claim{
 		user: p.User, serial: p.Serial, token: p.Token, isVouchedFor: p.Serial == "" && p.Token == "", role: p.Role, project: p.Project,
 	}}
 }
 
-// What a node reports about the user whose request it forwards. The leader accepts it from node
-// certificates only, and checks the credential again: the node may not know that it was revoked.
+// Metadata keys with which a node identifies the user whose request it forwards. The leader accepts
+// them only from node certificates. It checks the user's credential again, because the forwarding
+// node may not know of a revocation.
 const (
 	forwardedFor     = "cairn-forwarded-for"
 	forwardedSerial  = "cairn-forwarded-serial"
-	forwardedAddress = "cairn-forwarded-address" // not from the first release
-	forwardedVia     = "cairn-forwarded-via"     // likewise
-	// forwardedPrincipal replaces the other keys for every caller but a plain certificate. An older
-	// leader then finds no user and rejects the call, instead of ignoring the limits.
+	forwardedAddress = "cairn-forwarded-address" // not sent by the first release
+	forwardedVia     = "cairn-forwarded-via"     // not sent by the first release
+	// forwardedPrincipal replaces the other keys for every caller except a plain certificate. An
+	// older leader then finds no user and rejects the call, instead of ignoring the principal's
+	// limits.
 	forwardedPrincipal = "cairn-forwarded-principal-bin"
 )
 
-// forwardedMetadata describes the caller to the leader.
+// forwardedMetadata returns the gRPC metadata that identifies the caller to the leader.
 func (c *caller) forwardedMetadata() (metadata.MD, error) {
 	who := c.claim
 	if who.isCertificate() {
@@ -77,7 +80,8 @@ func (c *caller) forwardedMetadata() (metadata.MD, error) {
 	return metadata.Pairs(forwardedPrincipal, string(text)), nil
 }
 
-// forwardedCaller reverses forwardedMetadata. It returns nil if the metadata names no valid caller.
+// forwardedCaller parses the metadata from forwardedMetadata. It returns nil if the metadata names
+// no valid caller.
 func forwardedCaller(ctx context.Context) *caller {
 	value := func(key string) string {
 		if values := metadata.ValueFromIncomingContext(ctx, key); len(values) == 1 {
@@ -90,7 +94,7 @@ func forwardedCaller(ctx context.Context) *caller {
 		p.FrontEnd = cairn.ViaGRPC
 	}
 	if text := value(forwardedPrincipal); text != "" {
-		// A field of a later version could be a limit, so it must not be ignored.
+		// Reject unknown fields: a field from a later release could restrict the caller's rights.
 		decoder := json.NewDecoder(strings.NewReader(text))
 		decoder.DisallowUnknownFields()
 		if p = (Principal{}); decoder.Decode(&p) != nil {
@@ -102,7 +106,7 @@ func forwardedCaller(ctx context.Context) *caller {
 	if p.validate() != nil {
 		return nil
 	}
-	c := p.caller()
+	c := p.toCaller()
 	c.forwarded = true
 	return c
 }

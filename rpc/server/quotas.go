@@ -15,20 +15,20 @@ type quotaService struct {
 	*Server
 }
 
-// GetQuota is described in the proto file.
+// GetQuota returns a project's limits and usage.
 func (s *quotaService) GetQuota(ctx context.Context, req *pb.GetQuotaRequest) (*pb.GetQuotaResponse, error) {
-	project, err := callerOf(ctx).project(req.GetProject())
+	project, err := callerOf(ctx).resolveProject(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
 	return &pb.GetQuotaResponse{Quota: quotaPB(v, v.Quota(project))}, nil
 }
 
-// SetQuota is described in the proto file.
+// SetQuota changes the given limits of a project and leaves the others unchanged.
 func (s *quotaService) SetQuota(ctx context.Context, req *pb.SetQuotaRequest) (*pb.SetQuotaResponse, error) {
 	project := cairn.ProjectID(req.GetProject())
 	if err := cairn.CheckName("project", req.GetProject()); err != nil {
@@ -44,67 +44,68 @@ func (s *quotaService) SetQuota(ctx context.Context, req *pb.SetQuotaRequest) (*
 	command := &fsm.ChangeQuota{Project: project, Shares: req.Shares, Bytes: req.Bytes, Snapshots: req.Snapshots, SnapshotBytes: req.SnapshotBytes}
 	for _, own := range []struct {
 		name, unset string
-		asked       *int64
+		requested   *int64
 		limit       **cairn.OwnLimit
 	}{
-		{"volumes", withShares, req.Volumes, &command.Volumes},
-		{"volume bytes", withShares, req.VolumeBytes, &command.VolumeBytes},
-		{"volume snapshots", withShares, req.VolumeSnapshots, &command.VolumeSnapshots},
-		{"volume snapshot bytes", withShares, req.VolumeSnapshotBytes, &command.VolumeSnapshotBytes},
-		{"records", byDefault, req.Records, &command.Records},
-		{"metadata bytes", byDefault, req.MetadataBytes, &command.MetadataBytes},
+		{"volumes", hintWithShares, req.Volumes, &command.Volumes},
+		{"volume bytes", hintWithShares, req.VolumeBytes, &command.VolumeBytes},
+		{"volume snapshots", hintWithShares, req.VolumeSnapshots, &command.VolumeSnapshots},
+		{"volume snapshot bytes", hintWithShares, req.VolumeSnapshotBytes, &command.VolumeSnapshotBytes},
+		{"records", hintDefault, req.Records, &command.Records},
+		{"metadata bytes", hintDefault, req.MetadataBytes, &command.MetadataBytes},
 	} {
 		var err error
-		if *own.limit, err = ownLimit(own.name, own.unset, own.asked); err != nil {
+		if *own.limit, err = parseOwnLimit(own.name, own.unset, own.requested); err != nil {
 			return nil, err
 		}
 	}
 	change := change{
 		mutation: req.GetMutation(),
 		build:    func(*fsm.View) (fsm.Command, error) { return command, nil },
-		again:    func(string) fsm.Command { return &fsm.ChangeQuota{Project: project} },
+		replay:   func(string) fsm.Command { return &fsm.ChangeQuota{Project: project} },
 	}
 	out, err := s.commit(ctx, change)
 	if err != nil {
 		return nil, err
 	}
 	quota := out.view.Quota(project)
-	if out.dry {
+	if out.isDryRun {
 		quota = command.Change(quota)
 	}
 	return &pb.SetQuotaResponse{Quota: quotaPB(out.view, quota)}, nil
 }
 
-// sharedLimit in a request removes a limit. withShares and byDefault describe what applies then.
+// unsetLimit is the request value that removes a limit. The two hints describe its effect in error
+// messages.
 const (
-	sharedLimit = -2
-	withShares  = "to count them with shares"
-	byDefault   = "for the default"
+	unsetLimit     = -2
+	hintWithShares = "to count them with shares"
+	hintDefault    = "for the default"
 )
 
-func ownLimit(name, unset string, asked *int64) (*cairn.OwnLimit, error) {
-	if asked == nil {
+func parseOwnLimit(name, unset string, requested *int64) (*cairn.OwnLimit, error) {
+	if requested == nil {
 		return nil, nil
 	}
 	limit := cairn.OwnLimit(0)
 	switch {
-	case *asked < sharedLimit || *asked == math.MaxInt64:
-		return nil, fmt.Errorf("quota of %s: %d: want a number that is not negative, -1 for unlimited, or -2 %s: %w", name, *asked, unset, cairn.ErrInvalid)
-	case *asked != sharedLimit:
-		limit = cairn.MakeOwnLimit(*asked)
+	case *requested < unsetLimit || *requested == math.MaxInt64:
+		return nil, fmt.Errorf("quota of %s: %d: want a number that is not negative, -1 for unlimited, or -2 %s: %w", name, *requested, unset, cairn.ErrInvalid)
+	case *requested != unsetLimit:
+		limit = cairn.MakeOwnLimit(*requested)
 	}
 	return &limit, nil
 }
 
-// ListQuotas is described in the proto file.
+// ListQuotas returns the limits and usage of all projects.
 func (s *quotaService) ListQuotas(ctx context.Context, req *pb.ListQuotasRequest) (*pb.ListQuotasResponse, error) {
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.ListQuotasResponse{}
+	response := &pb.ListQuotasResponse{}
 	for project := range v.Projects() {
-		answer.Quotas = append(answer.Quotas, quotaPB(v, v.Quota(project)))
+		response.Quotas = append(response.Quotas, quotaPB(v, v.Quota(project)))
 	}
-	return answer, nil
+	return response, nil
 }

@@ -11,32 +11,32 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// PlanRebalance is described in the proto file.
+// PlanRebalance returns the moves or promotions that a rebalance would perform.
 func (s *clusterService) PlanRebalance(ctx context.Context, req *pb.PlanRebalanceRequest) (*pb.PlanRebalanceResponse, error) {
-	v, err := s.view(ctx, nil)
+	v, err := s.viewForRead(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
-	return &pb.PlanRebalanceResponse{Shifts: s.shifts(v, req.GetRoles())}, nil
+	return &pb.PlanRebalanceResponse{Shifts: s.planShifts(v, req.GetRoles())}, nil
 }
 
-// StartRebalance is described in the proto file.
+// StartRebalance starts a rebalance task, unless the cluster is already balanced.
 func (s *clusterService) StartRebalance(ctx context.Context, req *pb.StartRebalanceRequest) (*pb.StartRebalanceResponse, error) {
-	v, err := s.view(ctx, nil)
+	v, err := s.viewForRead(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
 	response := &pb.StartRebalanceResponse{}
 	if _, isRetry := v.Request(req.GetMutation().GetToken()); v.Rebalance() == nil {
-		if response.Shifts = s.shifts(v, req.GetRoles()); len(response.Shifts) == 0 && !isRetry {
+		if response.Shifts = s.planShifts(v, req.GetRoles()); len(response.Shifts) == 0 && !isRetry {
 			return response, nil
 		}
 	}
 	c := &fsm.StartRebalance{Task: cairn.TaskID(newID()), Roles: req.GetRoles(), Total: int64(len(response.Shifts))}
 	if old := v.Outdated(fsm.Version(c)); len(old) > 0 {
-		return nil, fmt.Errorf("rebalance: needs every node to run this version; upgrade %s first: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
+		return nil, fmt.Errorf("rebalance: is not supported by all nodes; upgrade %s first: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
 	}
-	out, err := s.commit(ctx, change{mutation: req.GetMutation(), build: func(*fsm.View) (fsm.Command, error) { return c, nil }, again: func(string) fsm.Command { return c }})
+	out, err := s.commit(ctx, change{mutation: req.GetMutation(), build: func(*fsm.View) (fsm.Command, error) { return c, nil }, replay: func(string) fsm.Command { return c }})
 	if err != nil {
 		return nil, err
 	}
@@ -44,7 +44,7 @@ func (s *clusterService) StartRebalance(ctx context.Context, req *pb.StartRebala
 	return response, nil
 }
 
-func (s *Server) shifts(v *fsm.View, roles bool) (shifts []*pb.Shift) {
+func (s *Server) planShifts(v *fsm.View, roles bool) (shifts []*pb.Shift) {
 	for _, c := range placement.Rebalance(v, s.cfg.PoolFree, roles) {
 		shifts = append(shifts, &pb.Shift{
 			Id: string(c.Share.ID), Project: string(c.Share.Project), Share: c.Share.Name, Format: string(c.Share.Format), Size: c.Share.Size,

@@ -21,8 +21,9 @@ type replicaService struct {
 	*Server
 }
 
-// replicaOf finds a replica of the share by its ID or by its node's name: a share has no two on one node.
-func replicaOf(v *fsm.View, share *cairn.Share, text string) (*cairn.Replica, error) {
+// findShareReplica finds a replica of the share by its ID or by its node's name. A share has at
+// most one replica per node.
+func findShareReplica(v *fsm.View, share *cairn.Share, text string) (*cairn.Replica, error) {
 	var nodes []string
 	for r := range v.ReplicasOf(share.ID) {
 		name := nodeName(v, r.Node)
@@ -34,15 +35,15 @@ func replicaOf(v *fsm.View, share *cairn.Share, text string) (*cairn.Replica, er
 	if text == "" {
 		return nil, fmt.Errorf("share %s: name the replica; there is one on %s: %w", share.Name, strings.Join(nodes, ", "), cairn.ErrInvalid)
 	}
-	return nil, fmt.Errorf("share %s: no replica %s; it has one on %s: %w", share.Name, shown(text), strings.Join(nodes, ", "), cairn.ErrNotFound)
+	return nil, fmt.Errorf("share %s: no replica %s; it has one on %s: %w", share.Name, quoted(text), strings.Join(nodes, ", "), cairn.ErrNotFound)
 }
 
-// AddReplica is described in the proto file.
+// AddReplica adds a standby replica to a share.
 func (s *replicaService) AddReplica(ctx context.Context, req *pb.AddReplicaRequest) (*pb.AddReplicaResponse, error) {
 	id := cairn.ReplicaID(newID())
-	out, _, err := s.onShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
+	out, _, err := s.commitOnShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
-			pool, err := s.placeAnother(v, share, req)
+			pool, err := s.placeReplica(v, share, req)
 			return &fsm.AddReplica{Share: share.ID, Replica: fsm.Placement{ID: id, Pool: pool}}, err
 		},
 		func(share cairn.ShareID) fsm.Command {
@@ -53,18 +54,18 @@ func (s *replicaService) AddReplica(ctx context.Context, req *pb.AddReplicaReque
 	}
 	row := out.view.Replica(cairn.ReplicaID(out.id))
 	switch {
-	case row == nil && out.dry:
+	case row == nil && out.isDryRun:
 		pool := out.cmd.(*fsm.AddReplica).Replica.Pool
 		node, _ := pool.Split()
 		row = &cairn.Replica{ID: id, Node: node, Pool: pool, State: cairn.ReplicaOutOfSync}
 	case row == nil:
-		return nil, gone(cairn.KindReplica, out.id)
+		return nil, goneError(cairn.KindReplica, out.id)
 	}
 	return &pb.AddReplicaResponse{Replica: replicaPB(out.view, row), Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
-// placeAnother chooses a pool for one more replica.
-func (s *Server) placeAnother(v *fsm.View, share *cairn.Share, req *pb.AddReplicaRequest) (cairn.PoolID, error) {
+// placeReplica chooses a pool for an additional replica.
+func (s *Server) placeReplica(v *fsm.View, share *cairn.Share, req *pb.AddReplicaRequest) (cairn.PoolID, error) {
 	want := placement.Request{
 		Fit:  fsm.Fit{Protocol: share.Protocol, Type: v.Type(share.Type), Replicated: true},
 		Size: share.Size, Zone: req.GetZone(),
@@ -85,35 +86,35 @@ func (s *Server) placeAnother(v *fsm.View, share *cairn.Share, req *pb.AddReplic
 		}
 		want.Pool = pool.ID
 	}
-	pool, err := placement.Place(want, s.candidates(v))
+	pool, err := placement.Place(want, s.placementCandidates(v))
 	if err != nil {
 		return "", err
 	}
 	return pool.ID, nil
 }
 
-// onReplica commits a change of one replica of a share.
-func (s *Server) onReplica(ctx context.Context, m *pb.Mutation, share, project, replica string, command func(cairn.ReplicaID) fsm.Command) (outcome, error) {
+// commitOnReplica finds a replica of a share and commits the command for it.
+func (s *Server) commitOnReplica(ctx context.Context, m *pb.Mutation, share, project, replica string, command func(cairn.ReplicaID) fsm.Command) (outcome, error) {
 	return s.commit(ctx, change{
 		mutation: m,
 		build: func(v *fsm.View) (fsm.Command, error) {
-			found, err := callerOf(ctx).share(v, share, project)
+			found, err := callerOf(ctx).findShare(v, share, project)
 			if err != nil {
 				return nil, err
 			}
-			row, err := replicaOf(v, found, replica)
+			row, err := findShareReplica(v, found, replica)
 			if err != nil {
 				return nil, err
 			}
 			return command(row.ID), nil
 		},
-		again: func(id string) fsm.Command { return command(cairn.ReplicaID(id)) },
+		replay: func(id string) fsm.Command { return command(cairn.ReplicaID(id)) },
 	})
 }
 
-// RemoveReplica is described in the proto file.
+// RemoveReplica removes a replica from a share.
 func (s *replicaService) RemoveReplica(ctx context.Context, req *pb.RemoveReplicaRequest) (*pb.RemoveReplicaResponse, error) {
-	out, err := s.onReplica(ctx, req.GetMutation(), req.GetShare(), req.GetProject(), req.GetReplica(),
+	out, err := s.commitOnReplica(ctx, req.GetMutation(), req.GetShare(), req.GetProject(), req.GetReplica(),
 		func(id cairn.ReplicaID) fsm.Command { return &fsm.RemoveReplica{Replica: id, Force: req.GetForce()} })
 	if err != nil {
 		return nil, err
@@ -121,9 +122,9 @@ func (s *replicaService) RemoveReplica(ctx context.Context, req *pb.RemoveReplic
 	return &pb.RemoveReplicaResponse{Id: out.id, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
-// ResyncReplica is described in the proto file.
+// ResyncReplica resynchronises a standby, and rebuilds it if it is corrupt.
 func (s *replicaService) ResyncReplica(ctx context.Context, req *pb.ResyncReplicaRequest) (*pb.ResyncReplicaResponse, error) {
-	out, err := s.onReplica(ctx, req.GetMutation(), req.GetShare(), req.GetProject(), req.GetReplica(),
+	out, err := s.commitOnReplica(ctx, req.GetMutation(), req.GetShare(), req.GetProject(), req.GetReplica(),
 		func(id cairn.ReplicaID) fsm.Command { return &fsm.ResyncReplica{Replica: id} })
 	if err != nil {
 		return nil, err
@@ -132,45 +133,46 @@ func (s *replicaService) ResyncReplica(ctx context.Context, req *pb.ResyncReplic
 	return &pb.ResyncReplicaResponse{Rebuilding: row != nil && !row.Corrupt.Healthy(), Task: out.taskPB()}, nil
 }
 
-// ListReplicas is described in the proto file.
+// ListReplicas returns a share's replicas with their replication lag, and its diverged snapshots.
 func (s *replicaService) ListReplicas(ctx context.Context, req *pb.ListReplicasRequest) (*pb.ListReplicasResponse, error) {
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
-	share, err := callerOf(ctx).share(v, req.GetShare(), req.GetProject())
+	share, err := callerOf(ctx).findShare(v, req.GetShare(), req.GetProject())
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.ListReplicasResponse{Waits: s.cfg.Replication.Waits(share.ID)}
+	response := &pb.ListReplicasResponse{Waits: s.cfg.Replication.Waits(share.ID)}
 	rows := slices.SortedStableFunc(v.ReplicasOf(share.ID), func(a, b *cairn.Replica) int { return cmp.Compare(a.Role, b.Role) })
-	states := s.syncStates(ctx, v, rows)
+	states := s.fetchSyncStates(ctx, v, rows)
 	for _, row := range rows {
-		answer.Replicas = append(answer.Replicas, syncPB(v, row, states[row.ID]))
+		response.Replicas = append(response.Replicas, replicaSyncPB(v, row, states[row.ID]))
 	}
 	for snap := range v.SnapshotsOf(share.ID) {
 		if snap.Diverged {
-			answer.Diverged = append(answer.Diverged, snapshotPB(v, snap))
+			response.Diverged = append(response.Diverged, snapshotPB(v, snap))
 		}
 	}
-	return answer, nil
+	return response, nil
 }
 
-// syncStates asks the nodes of the standbys, all at once. Who does not answer is left out.
-func (s *Server) syncStates(ctx context.Context, v *fsm.View, rows []*cairn.Replica) map[cairn.ReplicaID]*SyncState {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+// fetchSyncStates queries the nodes of the given standbys concurrently. It omits standbys on nodes
+// that are down. If a query fails, the standby's state contains the error.
+func (s *Server) fetchSyncStates(ctx context.Context, v *fsm.View, rows []*cairn.Replica) map[cairn.ReplicaID]*SyncState {
+	ctx, cancel := context.WithTimeout(ctx, nodeQueryTimeout)
 	defer cancel()
 	standbys := make(map[cairn.NodeID][]cairn.ReplicaID)
 	for _, row := range rows {
-		if row.Role == cairn.RoleStandby && up(v, row.Node) {
+		if row.Role == cairn.RoleStandby && isNodeUp(v, row.Node) {
 			standbys[row.Node] = append(standbys[row.Node], row.ID)
 		}
 	}
 	known := make(map[cairn.ReplicaID]*SyncState)
 	var mu sync.Mutex
-	var asking errgroup.Group
+	var queries errgroup.Group
 	for node, ids := range standbys {
-		asking.Go(func() error {
+		queries.Go(func() error {
 			states, err := s.cfg.Replication.SyncStates(ctx, node, ids)
 			if err != nil {
 				states = nil
@@ -186,16 +188,16 @@ func (s *Server) syncStates(ctx context.Context, v *fsm.View, rows []*cairn.Repl
 			return nil
 		})
 	}
-	_ = asking.Wait() // no function fails
+	_ = queries.Wait() // The goroutines never return an error.
 	return known
 }
 
-func up(v *fsm.View, id cairn.NodeID) bool {
+func isNodeUp(v *fsm.View, id cairn.NodeID) bool {
 	node := v.Node(id)
 	return node != nil && node.State == cairn.NodeUp
 }
 
-func syncPB(v *fsm.View, row *cairn.Replica, state *SyncState) *pb.ReplicaSync {
+func replicaSyncPB(v *fsm.View, row *cairn.Replica, state *SyncState) *pb.ReplicaSync {
 	out := &pb.ReplicaSync{Replica: replicaPB(v, row)}
 	switch {
 	case row.Role == cairn.RoleActive:
@@ -213,18 +215,18 @@ func syncPB(v *fsm.View, row *cairn.Replica, state *SyncState) *pb.ReplicaSync {
 	return out
 }
 
-// PromoteShare is described in the proto file.
+// PromoteShare makes a standby the share's active replica.
 func (s *replicaService) PromoteShare(ctx context.Context, req *pb.PromoteShareRequest) (*pb.PromoteShareResponse, error) {
 	if req.GetForce() {
-		return s.force(ctx, req)
+		return s.forcePromotion(ctx, req)
 	}
 	task := &cairn.Task{ID: cairn.TaskID(newID()), Kind: cairn.TaskPromote}
 	command := func(id cairn.ShareID) fsm.Command {
 		return &fsm.PromoteShare{Share: id, Replica: task.Replica, Task: task.ID}
 	}
-	out, found, err := s.onShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
+	out, found, err := s.commitOnShare(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
-			row, err := s.promotionTarget(ctx, v, share, req.GetReplica())
+			row, err := s.choosePromotionTarget(ctx, v, share, req.GetReplica())
 			if err != nil {
 				return nil, err
 			}
@@ -234,17 +236,18 @@ func (s *replicaService) PromoteShare(ctx context.Context, req *pb.PromoteShareR
 	if err != nil {
 		return nil, err
 	}
-	share, err := s.withTask(out, out.cmd.(*fsm.PromoteShare).Share, found, task)
+	share, err := s.shareWithTaskPB(out, out.cmd.(*fsm.PromoteShare).Share, found, task)
 	if err != nil {
 		return nil, err
 	}
 	return &pb.PromoteShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
 }
 
-// successor is the replica that the request names, or the first that is in sync.
-func successor(v *fsm.View, share *cairn.Share, text string) (*cairn.Replica, error) {
+// chooseStandby returns the replica that the request names, or by default the first in-sync standby
+// on a node that is up and not draining.
+func chooseStandby(v *fsm.View, share *cairn.Share, text string) (*cairn.Replica, error) {
 	if text != "" {
-		return replicaOf(v, share, text)
+		return findShareReplica(v, share, text)
 	}
 	var states []string
 	for r := range v.ReplicasOf(share.ID) {
@@ -257,10 +260,11 @@ func successor(v *fsm.View, share *cairn.Share, text string) (*cairn.Replica, er
 	return nil, fmt.Errorf("share %s: no replica is in sync (%s): %w", share.Name, strings.Join(states, ", "), cairn.ErrPrecondition)
 }
 
-// promotionTarget is successor for a planned promotion. It skips or rejects a standby whose node
-// reports that it could not take over, so clients are not stopped in vain.
-func (s *Server) promotionTarget(ctx context.Context, v *fsm.View, share *cairn.Share, text string) (*cairn.Replica, error) {
-	row, err := successor(v, share, text)
+// choosePromotionTarget is like chooseStandby for a planned promotion. It skips or rejects a
+// standby whose node reports that it could not take over, so that clients are not paused
+// needlessly.
+func (s *Server) choosePromotionTarget(ctx context.Context, v *fsm.View, share *cairn.Share, text string) (*cairn.Replica, error) {
+	row, err := chooseStandby(v, share, text)
 	if err != nil || row.State != cairn.ReplicaInSync {
 		return row, err
 	}
@@ -270,18 +274,19 @@ func (s *Server) promotionTarget(ctx context.Context, v *fsm.View, share *cairn.
 			return r.State != cairn.ReplicaInSync || v.Node(r.Node).Draining
 		})
 	}
-	states := s.syncStates(ctx, v, rows)
+	states := s.fetchSyncStates(ctx, v, rows)
 	for _, r := range rows {
-		if obstacle(v, r, states[r.ID]) == "" {
+		if promotionBlocker(v, r, states[r.ID]) == "" {
 			return r, nil
 		}
 	}
 	return nil, fmt.Errorf("%s: the replica on node %s %s; fix that, or promote another replica: %w",
-		share.Ref(), nodeName(v, row.Node), obstacle(v, row, states[row.ID]), cairn.ErrPrecondition)
+		share.Ref(), nodeName(v, row.Node), promotionBlocker(v, row, states[row.ID]), cairn.ErrPrecondition)
 }
 
-// obstacle returns why a standby could not take over even if it were in sync, or "".
-func obstacle(v *fsm.View, r *cairn.Replica, state *SyncState) string {
+// promotionBlocker returns why a standby could not take over even if it were in sync, or "" if it
+// could.
+func promotionBlocker(v *fsm.View, r *cairn.Replica, state *SyncState) string {
 	switch err := v.CheckServes(r); {
 	case !r.Corrupt.Healthy():
 		return "is corrupt"
@@ -293,24 +298,25 @@ func obstacle(v *fsm.View, r *cairn.Replica, state *SyncState) string {
 	return ""
 }
 
-// force takes over without the active replica. It is not repeated under a token: a second one finds the first one done.
-func (s *replicaService) force(ctx context.Context, req *pb.PromoteShareRequest) (*pb.PromoteShareResponse, error) {
+// forcePromotion fails a share over without the cooperation of its active replica. It does not
+// replay by idempotency token: a retry finds the failover already done.
+func (s *replicaService) forcePromotion(ctx context.Context, req *pb.PromoteShareRequest) (*pb.PromoteShareResponse, error) {
 	if req.GetMutation().GetDryRun() {
 		return nil, cairn.CauseForcedDryRun.Wrap(fmt.Errorf("promote: a forced promotion has no dry run, because the result depends on the replica's state at that moment: %w", cairn.ErrNotSupported))
 	}
-	meta, err := s.meta(ctx, req.GetMutation())
+	meta, err := s.commandMeta(ctx, req.GetMutation())
 	if err != nil {
 		return nil, err
 	}
-	v, err := s.view(ctx, nil)
+	v, err := s.viewForRead(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
-	share, err := callerOf(ctx).share(v, req.GetShare(), req.GetProject())
+	share, err := callerOf(ctx).findShare(v, req.GetShare(), req.GetProject())
 	if err != nil {
 		return nil, err
 	}
-	row, err := successor(v, share, req.GetReplica())
+	row, err := chooseStandby(v, share, req.GetReplica())
 	if err != nil {
 		return nil, err
 	}
@@ -319,16 +325,16 @@ func (s *replicaService) force(ctx context.Context, req *pb.PromoteShareRequest)
 	if err != nil {
 		return nil, err
 	}
-	after, err := s.view(ctx, nil)
+	after, err := s.viewForRead(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
-	answer, err := storedShare(after, string(share.ID))
+	response, err := storedSharePB(after, string(share.ID))
 	task := after.TaskByID(meta.Task)
 	for _, running := range after.RunningTasksOf(share.ID) {
-		if running.Kind == cairn.TaskFailover { // the request may have joined an earlier one
+		if running.Kind == cairn.TaskFailover { // The request may have joined an earlier failover task.
 			task = running
 		}
 	}
-	return &pb.PromoteShareResponse{Share: answer, Event: after.LastEvent(), Task: taskPB(after.Describe(task)), LeftBehindMs: window.Milliseconds()}, err
+	return &pb.PromoteShareResponse{Share: response, Event: after.LastEvent(), Task: taskPB(after.Describe(task)), LeftBehindMs: window.Milliseconds()}, err
 }

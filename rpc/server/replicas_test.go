@@ -8,22 +8,23 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestFirstTypeOffersReplicas: nobody has to make a type before a share can have a second copy.
-func TestFirstTypeOffersReplicas(t *testing.T) {
-	c := newCluster(t, 2)
-	api, ctx := c.admin(), t.Context()
-	c.share(api, "one", gib)
-	if answer, err := api.Replicas().AddReplica(ctx, &pb.AddReplicaRequest{Share: "one"}); err != nil || answer.GetReplica().GetNode() == "" {
-		t.Errorf("add a replica: %v, %v", answer, err)
+// TestDefaultTypeOffersReplicas checks that shares of the default type can have replicas, so that
+// users need not create a type first.
+func TestDefaultTypeOffersReplicas(t *testing.T) {
+	c := newTestCluster(t, 2)
+	api, ctx := c.adminClient(), t.Context()
+	c.createShare(api, "one", gib)
+	if response, err := api.Replicas().AddReplica(ctx, &pb.AddReplicaRequest{Share: "one"}); err != nil || response.GetReplica().GetNode() == "" {
+		t.Errorf("add a replica: %v, %v", response, err)
 	}
-	if answer, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "two", Size: gib, Replicas: 2}); err != nil || len(answer.GetShare().GetReplicas()) != 2 {
-		t.Errorf("create a share with two replicas: %v, %v", answer, err)
+	if response, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "two", Size: gib, Replicas: 2}); err != nil || len(response.GetShare().GetReplicas()) != 2 {
+		t.Errorf("create a share with two replicas: %v, %v", response, err)
 	}
 	kind, err := api.Types().GetType(ctx, &pb.GetTypeRequest{Name: cairn.DefaultType})
 	if err != nil || kind.GetType().GetSpecs()["replication_type"] != "dr" {
 		t.Errorf("the type says %v, %v; want that it offers replicas", kind, err)
 	}
-	// A type that was made without them still refuses them.
+	// A type created without replication still rejects replicas.
 	if _, err := api.Types().CreateType(ctx, &pb.CreateTypeRequest{Type: &pb.ShareType{Name: "single"}}); err != nil {
 		t.Fatal(err)
 	}

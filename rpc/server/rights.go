@@ -16,19 +16,19 @@ import (
 
 // rights are the roles of a user, possibly narrowed by a token or a front end.
 type rights struct {
-	cluster  cairn.UserRole // for the cluster and every project; "" if none
-	projects map[cairn.ProjectID]cairn.UserRole
-	home     cairn.ProjectID // of requests that name no project
+	cluster        cairn.UserRole // role in the cluster and in every project; empty if none
+	projects       map[cairn.ProjectID]cairn.UserRole
+	defaultProject cairn.ProjectID // default project for requests that name none
 }
 
 func rightsOf(v *fsm.View, user *cairn.User) rights {
-	r := rights{cluster: user.Role, home: cairn.DefaultProject}
-	if rank[user.Role] > rank[cairn.UserMember] {
+	r := rights{cluster: user.Role, defaultProject: cairn.DefaultProject}
+	if roleRank[user.Role] > roleRank[cairn.UserMember] {
 		return r
 	}
 	r.projects = make(map[cairn.ProjectID]cairn.UserRole)
 	if user.Project != "" {
-		r.cluster, r.home, r.projects[user.Project] = "", user.Project, user.Role
+		r.cluster, r.defaultProject, r.projects[user.Project] = "", user.Project, user.Role
 	}
 	for grant := range v.Grants(user.Name) {
 		r.projects[grant.Project] = grant.Role
@@ -37,26 +37,26 @@ func rightsOf(v *fsm.View, user *cairn.User) rights {
 }
 
 func lowerRole(a, b cairn.UserRole) cairn.UserRole {
-	if rank[b] < rank[a] {
+	if roleRank[b] < roleRank[a] {
 		return b
 	}
 	return a
 }
 
 func higherRole(a, b cairn.UserRole) cairn.UserRole {
-	if rank[b] > rank[a] {
+	if roleRank[b] > roleRank[a] {
 		return b
 	}
 	return a
 }
 
-// in returns the role in a project, or "".
-func (r rights) in(project cairn.ProjectID) cairn.UserRole {
+// roleIn returns the effective role in a project, or "" if there is none.
+func (r rights) roleIn(project cairn.ProjectID) cairn.UserRole {
 	return higherRole(r.cluster, r.projects[project])
 }
 
-// highest returns the highest role in any project, or "".
-func (r rights) highest() cairn.UserRole {
+// highestRole returns the highest role in any project, or "" if there is none.
+func (r rights) highestRole() cairn.UserRole {
 	highest := r.cluster
 	for _, role := range r.projects {
 		highest = higherRole(highest, role)
@@ -64,12 +64,13 @@ func (r rights) highest() cairn.UserRole {
 	return highest
 }
 
-// narrow returns the part of the rights that is within a role and a project. "" does not narrow.
-// In a single project, member is the highest role: the higher ones concern the cluster.
+// narrow returns the rights limited to a maximum role and to one project. An empty argument sets no
+// limit. Within a single project, the highest role is member, because higher roles are
+// cluster-wide.
 func (r rights) narrow(role cairn.UserRole, project cairn.ProjectID) rights {
 	if project != "" {
-		in := lowerRole(r.in(project), cairn.UserMember)
-		r = rights{home: project, projects: map[cairn.ProjectID]cairn.UserRole{}}
+		in := lowerRole(r.roleIn(project), cairn.UserMember)
+		r = rights{defaultProject: project, projects: map[cairn.ProjectID]cairn.UserRole{}}
 		if in != "" {
 			r.projects[project] = in
 		}
@@ -78,7 +79,7 @@ func (r rights) narrow(role cairn.UserRole, project cairn.ProjectID) rights {
 		return r
 	}
 	if r.cluster = lowerRole(r.cluster, role); r.cluster == cairn.UserMember {
-		r.cluster = "" // a member needs a project
+		r.cluster = "" // The member role exists only within a project.
 	}
 	r.projects = maps.Clone(r.projects)
 	for project, has := range r.projects {
@@ -91,8 +92,8 @@ func (r rights) equal(other rights) bool {
 	return r.cluster == other.cluster && maps.Equal(r.projects, other.projects)
 }
 
-// rights returns the rights of a claim that check has accepted in the same view.
-func (c claim) rights(v *fsm.View) rights { return c.narrow(v, rightsOf(v, v.User(c.user))) }
+// effectiveRights returns the claim's rights. The claim must have passed verify in the same view.
+func (c claim) effectiveRights(v *fsm.View) rights { return c.narrow(v, rightsOf(v, v.User(c.user))) }
 
 // narrow applies the limits of the claim's token and front end.
 func (c claim) narrow(v *fsm.View, r rights) rights {
@@ -103,25 +104,26 @@ func (c claim) narrow(v *fsm.View, r rights) rights {
 	return r.narrow(c.role, c.project)
 }
 
-// authorised returns the caller with the rights that it has for a method. Handlers see only the
-// projects in which its role suffices for that method, so they need not compare roles.
-func (c caller) authorised(v *fsm.View, method string) (*caller, error) {
-	user, least := *v.User(c.claim.user), methods[method].least
-	c.user, c.rights, c.visible = &user, c.claim.rights(v), nil
+// authoriseMethod checks that the caller may call the method, and returns a copy with the rights
+// for that call. The copy sees only the projects in which its role suffices, so handlers need not
+// compare roles.
+func (c caller) authoriseMethod(v *fsm.View, method string) (*caller, error) {
+	user, minRole := *v.User(c.claim.user), methods[method].minRole
+	c.user, c.rights, c.visible = &user, c.claim.effectiveRights(v), nil
 	c.isConfined = c.claim.project != "" || c.claim.token != "" && v.APIToken(c.claim.token).Project != ""
-	if user.Role, user.Project = c.rights.highest(), ""; user.Role == "" {
+	if user.Role, user.Project = c.rights.highestRole(), ""; user.Role == "" {
 		return nil, fmt.Errorf("user %s: has no role within the project and role that this call is limited to: %w", user.Name, cairn.ErrDenied)
 	}
-	if rank[c.rights.cluster] >= max(rank[least], 1) {
+	if roleRank[c.rights.cluster] >= max(roleRank[minRole], 1) {
 		user.Role = c.rights.cluster
 	} else {
 		for _, project := range slices.Sorted(maps.Keys(c.rights.projects)) {
 			role := c.rights.projects[project]
-			if rank[role] < rank[least] {
+			if roleRank[role] < roleRank[minRole] {
 				continue
 			}
 			c.visible, user.Role = append(c.visible, project), lowerRole(user.Role, role)
-			if user.Project == "" || project == c.rights.home {
+			if user.Project == "" || project == c.rights.defaultProject {
 				user.Project = project
 			}
 		}
@@ -130,47 +132,48 @@ func (c caller) authorised(v *fsm.View, method string) (*caller, error) {
 		return nil, err
 	}
 	if needsCertificate(method) && !c.claim.isCertificate() {
-		return nil, fmt.Errorf("user %s: %s issues a credential, so it needs the user's client certificate: %w", user.Name, callOf(method), cairn.ErrDenied)
+		return nil, fmt.Errorf("user %s: %s issues a credential, so it needs the user's client certificate: %w", user.Name, shortMethodName(method), cairn.ErrDenied)
 	}
 	return &c, nil
 }
 
-// errRolesChanged ends a call that was authorised with roles that are out of date.
+// errRolesChanged aborts a call that was authorised with outdated roles.
 var errRolesChanged = fmt.Errorf("the caller's roles have changed; try again: %w", cairn.ErrUnavailable)
 
-// check returns an error unless the view knows the caller with the rights that it was admitted with.
-func (c *caller) check(v *fsm.View, at int64) error {
-	if err := c.claim.check(v, at); err != nil {
+// revalidate returns an error if, in the given view, the caller's credential is no longer valid or
+// its rights have changed since authorisation.
+func (c *caller) revalidate(v *fsm.View, at int64) error {
+	if err := c.claim.verify(v, at); err != nil {
 		return err
 	}
-	if c.user != nil && !c.claim.rights(v).equal(c.rights) {
+	if c.user != nil && !c.claim.effectiveRights(v).equal(c.rights) {
 		return errRolesChanged
 	}
 	return nil
 }
 
-// reauthoriseTimeout is short, because the caller has been denied and is waiting for that response.
+// reauthoriseTimeout is short, because it delays the response to every denied call.
 const reauthoriseTimeout = time.Second
 
-// reauthorise authorises a caller by the current state, if that has other roles for it than old.
-// This node may not have applied a recent grant yet. It returns nil if the denial stands.
+// reauthorise authorises a denied caller again after a linearizable read, if its rights then differ
+// from old. This node may not have applied a recent grant yet. It returns nil if the denial stands.
 func (s *Server) reauthorise(ctx context.Context, c *caller, old rights, method string) *caller {
-	if rank[old.cluster] > rank[cairn.UserMember] {
-		return nil // such users have no grants
+	if roleRank[old.cluster] > roleRank[cairn.UserMember] {
+		return nil // Operators and administrators have no per-project grants.
 	}
 	ctx, cancel := context.WithTimeout(ctx, reauthoriseTimeout)
 	defer cancel()
 	v, err := s.cfg.State.ReadView(ctx)
-	if err != nil || c.claim.check(v, s.at()) != nil || c.claim.rights(v).equal(old) {
+	if err != nil || c.claim.verify(v, s.nowNanos()) != nil || c.claim.effectiveRights(v).equal(old) {
 		return nil
 	}
-	current, _ := c.authorised(v, method) // nil if it is denied
+	current, _ := c.authoriseMethod(v, method) // The result is nil if the call is still denied.
 	return current
 }
 
-// withCurrentRoles repeats a call that failed because this node had outdated roles of the caller.
-// Such a call has changed nothing.
-func (s *Server) withCurrentRoles(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+// retryWithCurrentRoles is the interceptor that retries a call which failed because this node had
+// outdated roles for the caller. The retry is safe, because the failed call changed nothing.
+func (s *Server) retryWithCurrentRoles(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	response, err := handler(ctx, req)
 	if c := callerOf(ctx); c.user != nil && (errors.Is(err, cairn.ErrDenied) || errors.Is(err, errRolesChanged)) {
 		if current := s.reauthorise(ctx, c, c.rights, info.FullMethod); current != nil {

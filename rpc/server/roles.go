@@ -16,11 +16,11 @@ type roleService struct {
 	*Server
 }
 
-// parseGrant checks the names of a request, so that no long text enters the log.
+// parseGrant validates the names in a grant, so that oversized values never reach the Raft log.
 func parseGrant(g *pb.Grant) (cairn.Grant, error) {
 	grant := cairn.Grant{User: g.GetUser(), Project: cairn.ProjectID(g.GetProject()), Role: cairn.UserRole(g.GetRole())}
-	if grant.Role != "" && rank[grant.Role] == 0 {
-		return grant, fmt.Errorf("role %s: want member or reader: %w", shown(g.GetRole()), cairn.ErrInvalid)
+	if grant.Role != "" && roleRank[grant.Role] == 0 {
+		return grant, fmt.Errorf("role %s: want member or reader: %w", quoted(g.GetRole()), cairn.ErrInvalid)
 	}
 	if err := cairn.CheckName("user", grant.User); err != nil {
 		return grant, err
@@ -28,32 +28,32 @@ func parseGrant(g *pb.Grant) (cairn.Grant, error) {
 	return grant, cairn.CheckName("project", g.GetProject())
 }
 
-// GrantRole is described in the proto file.
+// GrantRole gives a user a role in a project.
 func (s *roleService) GrantRole(ctx context.Context, req *pb.GrantRoleRequest) (*pb.GrantRoleResponse, error) {
 	grant, err := parseGrant(req.GetGrant())
 	if err == nil {
-		_, err = s.commit(ctx, plainly(req.GetMutation(), &fsm.GrantRole{Grant: grant}))
+		_, err = s.commit(ctx, staticChange(req.GetMutation(), &fsm.GrantRole{Grant: grant}))
 	}
 	return &pb.GrantRoleResponse{}, err
 }
 
-// RevokeRole is described in the proto file.
+// RevokeRole removes a user's role in a project.
 func (s *roleService) RevokeRole(ctx context.Context, req *pb.RevokeRoleRequest) (*pb.RevokeRoleResponse, error) {
 	grant, err := parseGrant(req.GetGrant())
 	if err == nil {
-		_, err = s.commit(ctx, plainly(req.GetMutation(), &fsm.RevokeRole{User: grant.User, Project: grant.Project}))
+		_, err = s.commit(ctx, staticChange(req.GetMutation(), &fsm.RevokeRole{User: grant.User, Project: grant.Project}))
 	}
 	return &pb.RevokeRoleResponse{}, err
 }
 
-// ListRoles is described in the proto file.
+// ListRoles returns a page of the roles of one user or of all users.
 func (s *roleService) ListRoles(ctx context.Context, req *pb.ListRolesRequest) (*pb.ListRolesResponse, error) {
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
 	who := callerOf(ctx)
-	name, err := who.usersListed(v, req.GetUser())
+	name, err := who.resolveListUser(v, req.GetUser())
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +67,7 @@ func (s *roleService) ListRoles(ctx context.Context, req *pb.ListRolesRequest) (
 			}
 		}
 	}
-	grants, next, err := page(slices.Values(all), req.GetPageSize(), req.GetPageToken(),
+	grants, next, err := paginate(slices.Values(all), req.GetPageSize(), req.GetPageToken(),
 		func(g *pb.Grant) string { return g.GetUser() + "\x00" + g.GetProject() }, func(g *pb.Grant) *pb.Grant { return g })
 	return &pb.ListRolesResponse{Grants: grants, NextPageToken: next}, err
 }

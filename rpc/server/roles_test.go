@@ -15,29 +15,30 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestRolesInSeveralProjects: ann is a member of own and a reader of read, and has no role in hidden.
+// TestRolesInSeveralProjects checks the rights of user ann, who is a member of project "own", a
+// reader of "read", and has no role in "hidden".
 func TestRolesInSeveralProjects(t *testing.T) {
-	c := newCluster(t, 1)
-	ctx, admin, ann := t.Context(), c.admin(), c.user("ann", cairn.UserMember, "own")
+	c := newTestCluster(t, 1)
+	ctx, admin, ann := t.Context(), c.adminClient(), c.newUserClient("ann", cairn.UserMember, "own")
 	ids := map[string]string{}
 	for _, project := range []string{"own", "read", "hidden"} {
-		member := c.user("of-"+project, cairn.UserMember, cairn.ProjectID(project))
-		ids[project] = c.share(member, "docs", gib).GetId()
-		c.snapshot(member, "docs", "s")
+		member := c.newUserClient("of-"+project, cairn.UserMember, cairn.ProjectID(project))
+		ids[project] = c.createShare(member, "docs", gib).GetId()
+		c.createSnapshot(member, "docs", "s")
 		if _, err := member.Groups().CreateGroup(ctx, &pb.CreateGroupRequest{Name: "g"}); err != nil {
 			t.Fatal(err)
 		}
-		c.must(&fsm.SetSchedule{Share: cairn.ShareID(ids[project]), Schedule: cairn.Schedule{When: "1h", Keep: "1"}})
+		c.mustApply(&fsm.SetSchedule{Share: cairn.ShareID(ids[project]), Schedule: cairn.Schedule{When: "1h", Keep: "1"}})
 	}
 	grant := &pb.Grant{User: "ann", Project: "read", Role: "reader"}
 	if _, err := admin.Roles().GrantRole(ctx, &pb.GrantRoleRequest{Grant: grant}); err != nil {
 		t.Fatal(err)
 	}
-	conn, listed := c.node("n1").server.Conn(principal("ann", "", "")), []string{}
+	conn, listed := c.nodeByName("n1").server.Conn(newTestPrincipal("ann", "", "")), []string{}
 	for _, method := range slices.Sorted(maps.Keys(methods)) {
-		d := describe(t, method)
+		d := methodDescriptor(t, method)
 		field := d.Input().Fields().ByName("project")
-		if field == nil || methods[method].changes() || d.IsStreamingServer() {
+		if field == nil || methods[method].isChange() || d.IsStreamingServer() {
 			continue
 		}
 		request, response := newMessage(t, d.Input()), newMessage(t, d.Output())
@@ -53,7 +54,7 @@ func TestRolesInSeveralProjects(t *testing.T) {
 		if shows("hidden") {
 			t.Errorf("%s shows another project: %s", method, text)
 		} else if err == nil && shows("own") && shows("read") {
-			listed = append(listed, callOf(method))
+			listed = append(listed, shortMethodName(method))
 		}
 	}
 	for _, want := range []string{"ListEvents", "ListGroups", "ListSchedules", "ListShares", "ListSnapshots", "ListTasks"} {
@@ -69,7 +70,7 @@ func TestRolesInSeveralProjects(t *testing.T) {
 			t.Errorf("%s by ID: read %v, write %v, %d events, %v", project, read, write, len(events.GetEvents()), err)
 		}
 	}
-	if err := c.tryCreate(conn, "read"); !errors.Is(err, cairn.ErrDenied) {
+	if err := c.dryRunCreateShare(conn, "read"); !errors.Is(err, cairn.ErrDenied) {
 		t.Errorf("a change as a reader: %v", err)
 	}
 	if roles, err := ann.Roles().ListRoles(ctx, &pb.ListRolesRequest{}); err != nil || len(roles.GetGrants()) != 2 {
@@ -90,31 +91,32 @@ func TestRolesInSeveralProjects(t *testing.T) {
 		t.Errorf("the stream of a revoked role ended with %v", err)
 	}
 
-	// A change that names no project is never moved to another one.
-	c.grant("ann", "own", cairn.UserReader)
-	c.grant("ann", "read", cairn.UserMember)
-	if home, other := c.tryCreate(conn, ""), c.tryCreate(conn, "read"); !errors.Is(home, cairn.ErrDenied) || other != nil {
+	// A change without a project must not fall back to another project in which the role suffices.
+	c.grantRole("ann", "own", cairn.UserReader)
+	c.grantRole("ann", "read", cairn.UserMember)
+	if home, other := c.dryRunCreateShare(conn, ""), c.dryRunCreateShare(conn, "read"); !errors.Is(home, cairn.ErrDenied) || other != nil {
 		t.Errorf("at home: %v; in the other project: %v", home, other)
 	}
 }
 
-// TestRolesOnANodeThatLags: a grant and its revocation take effect before the node has applied them.
-func TestRolesOnANodeThatLags(t *testing.T) {
-	c := newCluster(t, 1)
-	c.user("ann", cairn.UserReader, "p")
-	node := c.node("n1")
-	conn := node.server.Conn(principal("ann", "", ""))
+// TestRoleChangesApplyOnLaggingNode checks that a grant and its revocation take effect on a node
+// that has not applied them yet.
+func TestRoleChangesApplyOnLaggingNode(t *testing.T) {
+	c := newTestCluster(t, 1)
+	c.newUserClient("ann", cairn.UserReader, "p")
+	node := c.nodeByName("n1")
+	conn := node.server.Conn(newTestPrincipal("ann", "", ""))
 	list := func() error {
 		_, err := pb.NewShareServiceClient(conn).ListShares(t.Context(), &pb.ListSharesRequest{Project: "q"})
 		return err
 	}
-	node.old = c.machine.View()
-	c.grant("ann", "q", cairn.UserMember)
-	if err := errors.Join(list(), c.tryCreate(conn, "q")); err != nil {
+	node.staleView = c.machine.View()
+	c.grantRole("ann", "q", cairn.UserMember)
+	if err := errors.Join(list(), c.dryRunCreateShare(conn, "q")); err != nil {
 		t.Errorf("after the grant: %v", err)
 	}
-	node.old = c.machine.View()
-	c.must(&fsm.RevokeRole{User: "ann", Project: "q"})
+	node.staleView = c.machine.View()
+	c.mustApply(&fsm.RevokeRole{User: "ann", Project: "q"})
 	if err := list(); !errors.Is(err, cairn.ErrDenied) {
 		t.Errorf("after the revocation: %v", err)
 	}

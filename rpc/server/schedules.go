@@ -13,7 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/schedule"
 )
 
-// SetSchedule is described in the proto file.
+// SetSchedule sets or removes the snapshot schedule of a share, group or share type.
 func (s *snapshotService) SetSchedule(ctx context.Context, req *pb.SetScheduleRequest) (*pb.SetScheduleResponse, error) {
 	plan, err := s.parseSchedule(req.GetWhen(), req.GetKeep())
 	if err != nil {
@@ -22,62 +22,62 @@ func (s *snapshotService) SetSchedule(ctx context.Context, req *pb.SetScheduleRe
 	if name, isType := strings.CutPrefix(req.GetTarget(), string(cairn.KindType)+"/"); isType {
 		return s.setTypeSchedule(ctx, req.GetMutation(), name, plan)
 	}
-	if isGroup(req.GetTarget()) {
+	if isGroupRef(req.GetTarget()) {
 		return s.setGroupSchedule(ctx, req, plan)
 	}
 	command := func(id cairn.ShareID) fsm.Command { return &fsm.SetSchedule{Share: id, Schedule: plan} }
-	out, share, err := s.onShare(ctx, req.GetMutation(), req.GetTarget(), req.GetProject(),
+	out, share, err := s.commitOnShare(ctx, req.GetMutation(), req.GetTarget(), req.GetProject(),
 		func(_ *fsm.View, share *cairn.Share) (fsm.Command, error) { return command(share.ID), nil }, command)
 	if err != nil {
 		return nil, err
 	}
 	row := out.view.Share(cairn.ShareID(out.id))
 	switch {
-	case out.dry:
-		tried := *share
-		tried.Schedule = plan
-		row = &tried
+	case out.isDryRun:
+		preview := *share
+		preview.Schedule = plan
+		row = &preview
 	case row == nil:
-		return nil, gone(cairn.KindShare, out.id)
+		return nil, goneError(cairn.KindShare, out.id)
 	}
 	return &pb.SetScheduleResponse{Schedule: s.schedulePB(out.view, row)}, nil
 }
 
-// setTypeSchedule is for all shares of a type, whatever their project.
+// setTypeSchedule sets the default snapshot schedule for all shares of a type, in every project.
 func (s *snapshotService) setTypeSchedule(ctx context.Context, m *pb.Mutation, name string, plan cairn.Schedule) (*pb.SetScheduleResponse, error) {
 	caller := callerOf(ctx)
-	if caller.bound() != "" || rank[caller.user.Role] < rank[cairn.UserAdmin] {
-		return nil, fmt.Errorf("type %s: only an administrator can set its schedule, because it applies to all projects: %w", shown(name), cairn.ErrDenied)
+	if caller.boundProject() != "" || roleRank[caller.user.Role] < roleRank[cairn.UserAdmin] {
+		return nil, fmt.Errorf("type %s: only an administrator can set its schedule, because it applies to all projects: %w", quoted(name), cairn.ErrDenied)
 	}
-	_, err := s.commit(ctx, plainly(m, &fsm.SetSchedule{Type: name, Schedule: plan}))
+	_, err := s.commit(ctx, staticChange(m, &fsm.SetSchedule{Type: name, Schedule: plan}))
 	if err != nil {
 		return nil, err
 	}
 	return &pb.SetScheduleResponse{Schedule: typeSchedulePB(&cairn.ShareType{Name: name, Schedule: plan})}, nil
 }
 
-// isGroup reports whether a request that takes shares and groups names a group.
-func isGroup(target string) bool { return strings.HasPrefix(target, string(cairn.KindGroup)+"/") }
+// isGroupRef reports whether target has the form group/NAME.
+func isGroupRef(target string) bool { return strings.HasPrefix(target, string(cairn.KindGroup)+"/") }
 
 func (s *snapshotService) setGroupSchedule(ctx context.Context, req *pb.SetScheduleRequest, plan cairn.Schedule) (*pb.SetScheduleResponse, error) {
 	command := func(id cairn.GroupID) fsm.Command { return &fsm.SetSchedule{Group: id, Schedule: plan} }
 	out, err := s.commit(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
-			g, err := callerOf(ctx).group(v, req.GetTarget(), req.GetProject())
+			g, err := callerOf(ctx).findGroup(v, req.GetTarget(), req.GetProject())
 			if err != nil {
 				return nil, err
 			}
 			return command(g.ID), nil
 		},
-		again: func(id string) fsm.Command { return command(cairn.GroupID(id)) },
+		replay: func(id string) fsm.Command { return command(cairn.GroupID(id)) },
 	})
 	if err != nil {
 		return nil, err
 	}
 	group := out.view.Group(cairn.GroupID(out.id))
 	if group == nil {
-		return nil, gone(cairn.KindGroup, out.id)
+		return nil, goneError(cairn.KindGroup, out.id)
 	}
 	row := *group
 	row.Schedule = plan
@@ -91,19 +91,19 @@ func (s *Server) parseSchedule(when, keep string) (plan cairn.Schedule, err erro
 	case when == "" && keep == "", when == cairn.Never && keep == "":
 		return plan, nil
 	case when == "" || when == cairn.Never:
-		return plan, fmt.Errorf("keep %s: needs a schedule: %w", shown(keep), cairn.ErrInvalid)
+		return plan, fmt.Errorf("keep %s: needs a schedule: %w", quoted(keep), cairn.ErrInvalid)
 	}
 	if err := schedule.Check(plan); err != nil {
 		return plan, err
 	}
-	// An older node would skip the schedule.
+	// A node that does not know the month unit would silently skip the schedule.
 	if old := s.cfg.State.View().Outdated(fsm.MonthsVersion); len(old) > 0 && schedule.UsesMonths(plan) {
 		return plan, fmt.Errorf("schedule: the unit mo needs a newer version on %s; upgrade first, or use 30d: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
 	}
 	return plan, nil
 }
 
-// schedulePB renders the schedule that holds for a share; nil if none does.
+// schedulePB returns the share's effective snapshot schedule, or nil if it has none.
 func (s *snapshotService) schedulePB(v *fsm.View, share *cairn.Share) *pb.Schedule {
 	plan := v.ScheduleOf(share)
 	if share.Schedule.When == cairn.Never {
@@ -112,25 +112,26 @@ func (s *snapshotService) schedulePB(v *fsm.View, share *cairn.Share) *pb.Schedu
 	if plan == (cairn.Schedule{}) {
 		return nil
 	}
-	out := &pb.Schedule{Target: share.Ref().String(), Project: string(share.Project), When: plan.When, Keep: plan.Keep, LastAt: timestamp(share.Scheduled)}
+	out := &pb.Schedule{Target: share.Ref().String(), Project: string(share.Project), When: plan.When, Keep: plan.Keep, LastAt: formatTimestamp(share.Scheduled)}
 	if share.Schedule.When == "" {
 		out.Type = share.Type
 	}
-	out.NextAt = s.next(plan, share.Scheduled)
+	out.NextAt = s.nextDueAt(plan, share.Scheduled)
 	return out
 }
 
-// next returns when a snapshot is due after the last one; "" if never.
-func (s *snapshotService) next(plan cairn.Schedule, last int64) string {
+// nextDueAt returns the formatted time at which the next snapshot after last is due, or "" if none
+// is.
+func (s *snapshotService) nextDueAt(plan cairn.Schedule, last int64) string {
 	when, err := schedule.ParseWhen(plan.When)
 	if err != nil {
 		return ""
 	}
-	next := when.After(last, time.Unix(0, s.at()))
+	next := when.After(last, time.Unix(0, s.nowNanos()))
 	if next.IsZero() {
 		return ""
 	}
-	return timestamp(next.UnixNano())
+	return formatTimestamp(next.UnixNano())
 }
 
 func (s *snapshotService) groupSchedulePB(g *cairn.Group) *pb.Schedule {
@@ -139,7 +140,7 @@ func (s *snapshotService) groupSchedulePB(g *cairn.Group) *pb.Schedule {
 	}
 	return &pb.Schedule{
 		Target: g.Ref().String(), Project: string(g.Project), When: g.Schedule.When, Keep: g.Schedule.Keep,
-		LastAt: timestamp(g.Scheduled), NextAt: s.next(g.Schedule, g.Scheduled),
+		LastAt: formatTimestamp(g.Scheduled), NextAt: s.nextDueAt(g.Schedule, g.Scheduled),
 	}
 }
 
@@ -150,67 +151,69 @@ func typeSchedulePB(t *cairn.ShareType) *pb.Schedule {
 	return &pb.Schedule{Target: string(cairn.KindType) + "/" + t.Name, When: t.Schedule.When, Keep: t.Schedule.Keep}
 }
 
-// ListSchedules is described in the proto file.
+// ListSchedules returns a page of snapshot schedules, or the effective schedule of one share or
+// group.
 func (s *snapshotService) ListSchedules(ctx context.Context, req *pb.ListSchedulesRequest) (*pb.ListSchedulesResponse, error) {
 	caller := callerOf(ctx)
-	project, err := caller.projectsToFilter(req.GetProject())
+	project, err := caller.resolveFilteredListProject(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
 	if req.GetShare() != "" {
-		found, err := s.scheduleFor(v, caller, req.GetShare(), string(project))
+		found, err := s.findSchedule(v, caller, req.GetShare(), string(project))
 		if err != nil || found == nil {
 			return &pb.ListSchedulesResponse{}, err
 		}
 		return &pb.ListSchedulesResponse{Schedules: []*pb.Schedule{found}}, nil
 	}
-	found, next, err := page(s.schedules(v, caller, project), req.GetPageSize(), req.GetPageToken(),
-		func(one listed) string { return one.key }, func(one listed) *pb.Schedule { return one.schedule })
+	found, next, err := paginate(s.allSchedules(v, caller, project), req.GetPageSize(), req.GetPageToken(),
+		func(item keyedSchedule) string { return item.key }, func(item keyedSchedule) *pb.Schedule { return item.schedule })
 	return &pb.ListSchedulesResponse{Schedules: found, NextPageToken: next}, err
 }
 
-// scheduleFor returns the one schedule that holds for a share or group; nil if none does.
-func (s *snapshotService) scheduleFor(v *fsm.View, caller *caller, target, project string) (*pb.Schedule, error) {
-	if isGroup(target) {
-		group, err := caller.group(v, target, project)
+// findSchedule returns the effective schedule of a share or group, or nil if it has none.
+func (s *snapshotService) findSchedule(v *fsm.View, caller *caller, target, project string) (*pb.Schedule, error) {
+	if isGroupRef(target) {
+		group, err := caller.findGroup(v, target, project)
 		if err != nil {
 			return nil, err
 		}
 		return s.groupSchedulePB(group), nil
 	}
-	share, err := caller.share(v, target, project)
+	share, err := caller.findShare(v, target, project)
 	if err != nil {
 		return nil, err
 	}
 	return s.schedulePB(v, share), nil
 }
 
-// listed is a schedule with its place in the list.
-type listed struct {
+// keyedSchedule is a schedule with its pagination key.
+type keyedSchedule struct {
 	key      string
 	schedule *pb.Schedule
 }
 
-// schedules yields those of types, then those that shares have of their own, then those of groups.
-func (s *snapshotService) schedules(v *fsm.View, caller *caller, project cairn.ProjectID) iter.Seq[listed] {
-	return func(yield func(listed) bool) {
+// allSchedules yields the schedules of types, then those set directly on shares, then those of
+// groups.
+func (s *snapshotService) allSchedules(v *fsm.View, caller *caller, project cairn.ProjectID) iter.Seq[keyedSchedule] {
+	return func(yield func(keyedSchedule) bool) {
 		for t := range v.Types() {
-			if found := typeSchedulePB(t); found != nil && !yield(listed{"0" + t.Name, found}) {
+			if found := typeSchedulePB(t); found != nil && !yield(keyedSchedule{"0" + t.Name, found}) {
 				return
 			}
 		}
-		for share := range filter(v.Shares(project), caller.seesShare) {
+		for share := range filter(v.Shares(project), caller.canSeeShare) {
 			key := "1" + string(share.Project) + "\x00" + share.Name + "\x00" + string(share.Format)
-			if share.Schedule.When != "" && !yield(listed{key, s.schedulePB(v, share)}) {
+			if share.Schedule.When != "" && !yield(keyedSchedule{key, s.schedulePB(v, share)}) {
 				return
 			}
 		}
-		for group := range filter(v.Groups(project), caller.seesGroup) {
-			if found := s.groupSchedulePB(group); found != nil && !yield(listed{"2" + string(group.Project) + "\x00" + group.Name, found}) {
+		for group := range filter(v.Groups(project), caller.canSeeGroup) {
+			if found := s.groupSchedulePB(group); found != nil && !yield(keyedSchedule{"2" + string(group.Project) + "\x00" + group.Name, found}) {
 				return
 			}
 		}

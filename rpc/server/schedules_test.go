@@ -10,28 +10,28 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func TestSchedules(t *testing.T) {
-	c := newCluster(t, 1)
-	admin, member := c.admin("n1"), c.user("ann", cairn.UserMember, "default", "n1")
+func TestSetAndListSchedules(t *testing.T) {
+	c := newTestCluster(t, 1)
+	admin, member := c.adminClient("n1"), c.newUserClient("ann", cairn.UserMember, "default", "n1")
 	for _, name := range []string{"docs", "media"} {
 		if _, err := admin.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: name, Size: gib}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	c.settle()
+	c.reconcileReplicas()
 	set := func(api interface {
 		Snapshots() pb.SnapshotServiceClient
 	}, target, when, keep string) (*pb.Schedule, error) {
-		answer, err := api.Snapshots().SetSchedule(t.Context(), &pb.SetScheduleRequest{Target: target, When: when, Keep: keep})
-		return answer.GetSchedule(), err
+		response, err := api.Snapshots().SetSchedule(t.Context(), &pb.SetScheduleRequest{Target: target, When: when, Keep: keep})
+		return response.GetSchedule(), err
 	}
 	list := func(share string) string {
-		answer, err := member.Snapshots().ListSchedules(t.Context(), &pb.ListSchedulesRequest{Share: share})
+		response, err := member.Snapshots().ListSchedules(t.Context(), &pb.ListSchedulesRequest{Share: share})
 		if err != nil {
 			t.Fatal(err)
 		}
 		var all []string
-		for _, s := range answer.GetSchedules() {
+		for _, s := range response.GetSchedules() {
 			all = append(all, strings.TrimSpace(s.GetTarget()+" "+s.GetWhen()+" "+s.GetKeep()+" "+s.GetType()))
 		}
 		return strings.Join(all, ", ")
@@ -90,11 +90,12 @@ func TestSchedules(t *testing.T) {
 	}
 }
 
-// TestMonthsNeedUpgradedNodes: a node that cannot parse a schedule would silently skip it.
-func TestMonthsNeedUpgradedNodes(t *testing.T) {
-	c := newCluster(t, 1)
-	api := c.admin("n1")
-	c.share(api, "docs", gib)
+// TestMonthlySchedulesNeedUpgradedNodes checks that the month unit is rejected while an old node
+// exists, because that node would silently skip the schedule.
+func TestMonthlySchedulesNeedUpgradedNodes(t *testing.T) {
+	c := newTestCluster(t, 1)
+	api := c.adminClient("n1")
+	c.createShare(api, "docs", gib)
 	set := func(keep string) error {
 		_, err := api.Snapshots().SetSchedule(t.Context(), &pb.SetScheduleRequest{Target: "docs", When: "1d", Keep: keep})
 		return err
@@ -102,7 +103,7 @@ func TestMonthsNeedUpgradedNodes(t *testing.T) {
 	for node := range c.machine.View().Nodes() {
 		old := *node
 		old.CommandVersion = fsm.MonthsVersion - 1
-		c.must(&fsm.RegisterNode{Node: old})
+		c.mustApply(&fsm.RegisterNode{Node: old})
 	}
 	if err := set("12x1mo"); !errors.Is(err, cairn.ErrUpgrade) {
 		t.Errorf("months: %v", err)

@@ -10,7 +10,8 @@ import (
 	"testing"
 )
 
-// TestSecurityPage: the table at the end of docs/security.md is the table that the server goes by. -rewrite writes it anew.
+// TestSecurityPage checks that the table at the end of docs/security.md matches the methods table.
+// With -rewrite, it regenerates the table.
 func TestSecurityPage(t *testing.T) {
 	const file, begin = "../../docs/security.md", "| call | least role |"
 	page, err := os.ReadFile(file)
@@ -21,7 +22,7 @@ func TestSecurityPage(t *testing.T) {
 	if !found {
 		t.Fatalf("%s: has no table that begins with %q", file, begin)
 	}
-	want := prose + begin + " bound to a project |\n|---|---|---|\n" + callRows()
+	want := prose + begin + " bound to a project |\n|---|---|---|\n" + securityTableRows()
 	if flag.Lookup("rewrite").Value.String() == "true" {
 		err = os.WriteFile(file, []byte(want), 0o644)
 	} else if want != string(page) {
@@ -32,8 +33,8 @@ func TestSecurityPage(t *testing.T) {
 	}
 }
 
-// callRows has a line for each call, in order of service and name.
-func callRows() string {
+// securityTableRows returns one Markdown table row for each method, sorted by service and name.
+func securityTableRows() string {
 	var rows strings.Builder
 	for _, method := range slices.Sorted(maps.Keys(methods)) {
 		bound := "yes"
@@ -41,7 +42,7 @@ func callRows() string {
 			bound = "no"
 		}
 		name := strings.ReplaceAll(strings.TrimPrefix(method[1:], "cairn.v1."), "/", ".")
-		fmt.Fprintf(&rows, "| `%s` | %s | %s |\n", name, methods[method].least, bound)
+		fmt.Fprintf(&rows, "| `%s` | %s | %s |\n", name, methods[method].minRole, bound)
 	}
 	return rows.String()
 }

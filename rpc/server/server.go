@@ -1,9 +1,9 @@
-// Package server is the gRPC edge of a node: it answers every service of the API from the replicated state, and turns
-// requests that change something into commands. It decides everything that is not deterministic (identifiers, the time,
-// placement, passwords); whether a command is allowed is decided again, for good, by package fsm.
+// Package server implements a node's gRPC API. It serves reads from the replicated state and turns
+// changes into commands. It makes all nondeterministic decisions: IDs, the time, placement and
+// passwords. Package fsm then validates each command again, and that check is authoritative.
 //
-// It does not know Raft, gossip, drivers or actors: what it needs of them are the small interfaces of Config. Every request
-// is authenticated against the users of the cluster, and requests that change something are handed to the leader.
+// The package reaches Raft, gossip, drivers and actors only through the small interfaces in Config.
+// It authenticates every request against the cluster's users, and forwards changes to the leader.
 package server
 
 import (
@@ -24,61 +24,66 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// State is the replicated state as this node has it.
+// State gives access to the replicated state on this node.
 type State interface {
-	// Apply commits the command. The error says that this was not decided, or not known to be (cairn.ErrUnavailable,
-	// ErrUnknownOutcome, ErrTimeout, ErrUpgrade); a refusal is in the result.
+	// Apply commits the command. An error means that the command was not committed or that its
+	// outcome is unknown (cairn.ErrUnavailable, ErrUnknownOutcome, ErrTimeout, ErrUpgrade). A
+	// rejection by the state machine is in the result.
 	Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error)
-	// ReadView returns a state that includes everything that was committed before the call.
+	// ReadView does a linearizable read: the view includes everything committed before the call.
 	ReadView(ctx context.Context) (*fsm.View, error)
-	// View returns the node's own copy, however old.
+	// View returns the node's local state, which may be stale.
 	View() *fsm.View
-	// Machine is for dry runs, subscriptions and the divergence alarm.
+	// Machine returns the state machine, for dry runs, subscriptions and divergence checks.
 	Machine() *fsm.Machine
 }
 
-// Leadership is who leads, and the way there.
+// Leadership identifies the Raft leader and connects to it.
 type Leadership interface {
-	// Leader returns the leader's node and address, "" if none is known.
+	// Leader returns the leader's node ID and address, or empty strings if no leader is known.
 	Leader() (cairn.NodeID, string)
-	// AwaitLeader is Leader that waits out an election; cairn.ErrUnavailable says that it did not end.
+	// AwaitLeader is like Leader, but waits for an election to finish. It returns
+	// cairn.ErrUnavailable if no leader is elected in time.
 	AwaitLeader(ctx context.Context) (cairn.NodeID, string, error)
 	IsLeader() bool
-	// Conn returns the connection to a peer, which the callee keeps.
+	// Conn returns a shared connection to a peer. The caller must not close it.
 	Conn(ctx context.Context, node cairn.NodeID) (*grpc.ClientConn, error)
-	// TransferLeadership returns when the node leads, or some other one if node is "".
+	// TransferLeadership transfers leadership to node, or to any other node if node is "", and
+	// waits for the transfer.
 	TransferLeadership(ctx context.Context, node cairn.NodeID) error
 }
 
-// Membership is the cluster as Raft has it.
+// Membership reads and changes the Raft configuration.
 type Membership interface {
 	Status() Status
-	// RemoveMember takes the node out of Raft and commits fsm.RemoveNode. It may be repeated.
+	// RemoveMember removes the node from Raft and commits fsm.RemoveNode. It is idempotent.
 	RemoveMember(ctx context.Context, meta fsm.Meta, node cairn.NodeID, force bool) error
 }
 
-// Authority signs certificates. Its methods run on the leader only, and repeated with the same token they give the same
-// answer.
+// Authority is the cluster's certificate authority. Its methods run only on the leader. A retry
+// with the same idempotency token returns the same result.
 type Authority interface {
-	// IssueUser signs the request for the user and commits the user with the certificate's serial and end. PEM.
+	// IssueUser signs the CSR, commits the user with the certificate's serial number and expiry,
+	// and returns the certificate as PEM.
 	IssueUser(ctx context.Context, meta fsm.Meta, name string, role cairn.UserRole, project cairn.ProjectID,
 		csrDER []byte, ttl time.Duration) (certificate []byte, err error)
-	// CreateToken makes a join token for a node of that name and commits it.
+	// CreateToken creates and commits a join token for a new node with the given name.
 	CreateToken(ctx context.Context, meta fsm.Meta, name string, ttl time.Duration) (token string, node cairn.NodeID, err error)
-	// RejoinToken does so for a member that has lost its data directory.
+	// RejoinToken is like CreateToken for an existing member that has lost its data directory.
 	RejoinToken(ctx context.Context, meta fsm.Meta, name string, ttl time.Duration) (token string, node cairn.NodeID, err error)
-	// Authorities are the certificates by which clients know the nodes: the cluster's CA, and the one that is replacing it.
+	// Authorities returns the CA certificates with which clients verify nodes: the current CA and,
+	// during a rotation, its replacement.
 	Authorities() []*x509.Certificate
-	// ReplaceAuthority and FinishAuthority are the two steps of that.
+	// ReplaceAuthority starts a CA rotation, and FinishAuthority completes it.
 	ReplaceAuthority(ctx context.Context, meta fsm.Meta) error
 	FinishAuthority(ctx context.Context, meta fsm.Meta, force bool) error
-	// SignAgain has the newest of them sign a certificate of the user. PEM.
+	// SignAgain re-signs a user's certificate with the newest CA and returns it as PEM.
 	SignAgain(ctx context.Context, meta fsm.Meta, user string, certificate *x509.Certificate) ([]byte, error)
 }
 
-// Status is what one node knows of Raft.
+// Status is one node's view of the Raft cluster.
 type Status struct {
-	Leader  cairn.NodeID // "" if none is known
+	Leader  cairn.NodeID // empty if no leader is known
 	Term    uint64
 	Members []Member
 }
@@ -88,120 +93,132 @@ type Member struct {
 	Node    cairn.NodeID
 	Address string
 	Voter   bool
-	Answers bool // this node, as far as it knows
-	// ClockOffset is the node's clock minus the leader's, LastIndex the newest entry that the node is known to have, and Version that of its program;
-	// only the leader knows them.
+	Answers bool // whether the member responds to the local node, as far as is known
+	// ClockOffset is the member's clock minus the leader's. LastIndex is the newest log index that
+	// the member is known to have. Version is the member's program version. Only the leader knows
+	// these three.
 	ClockOffset time.Duration
 	LastIndex   uint64
 	Version     string
 }
 
-// ActorStatus is what the node that hosts a replica says about its actor. The zero value is an actor with nothing to do.
+// ActorStatus is the state of a replica's actor, as reported by the replica's node. The zero value
+// describes an idle actor.
 type ActorStatus struct {
 	Queued    bool
-	Since     time.Time // of the pass that runs now; zero if none does
-	Step      string    // of that pass, or of the last one that failed
-	Attempts  int       // passes that failed in a row
+	Since     time.Time // start of the current reconcile run; zero if none is running
+	Step      string    // step of the current run, or of the last failed run
+	Attempts  int       // number of consecutive failed runs
 	LastError string
-	Next      time.Time // when it looks again by itself; zero if it waits to be woken
+	Next      time.Time // time of the next scheduled run; zero if the actor waits to be woken
 }
 
-// Replication is the soft state of standbys, and failover on an operator's word.
+// Replication reports the progress of standbys, and runs failovers and drills that an operator
+// requests.
 type Replication interface {
-	// SyncStates asks a node how far its standbys are. What it knows nothing of is left out.
+	// SyncStates queries a node for the replication progress of its standbys. It omits replicas
+	// that the node does not know.
 	SyncStates(ctx context.Context, node cairn.NodeID, ids []cairn.ReplicaID) ([]SyncState, error)
-	// Waits says why a share whose active replica's node is down has not failed over, "" if there is nothing to say.
+	// Waits returns why a share whose active replica's node is down has not failed over yet, or ""
+	// if no reason is known.
 	Waits(share cairn.ShareID) string
-	// Force fails the share over to the replica and returns how much time of writes stays behind.
+	// Force fails the share over to the replica. It returns the time span of writes that the new
+	// active replica lacks.
 	Force(ctx context.Context, meta fsm.Meta, share cairn.ShareID, replica cairn.ReplicaID) (time.Duration, error)
-	// Drill has a node try out one of its standbys.
+	// Drill asks a node to run a failover drill on one of its standbys.
 	Drill(ctx context.Context, node cairn.NodeID, standby cairn.ReplicaID) (Drill, error)
 }
 
-// SyncState is how far a standby is.
+// SyncState is the replication progress of a standby.
 type SyncState struct {
 	Replica         cairn.ReplicaID
-	Lag             time.Duration // since it certainly was as the active one; negative: never
-	Behind          int64         // bytes, estimate
-	Received, Total int64         // of the transfer under way
-	Pause           time.Duration // estimate of how long clients would wait if it took over by plan; 0 if that is not known
-	Error           string
-	LeftOut         string // what the active replica has and the standby cannot have; "" if there is nothing
-	Obstacle        string // why the standby could not take over now; "" if no reason is known
+	Lag             time.Duration // time since the standby last matched the active replica; negative if never
+	Behind          int64         // estimated number of bytes not yet replicated
+	Received, Total int64         // bytes of the transfer in progress
+	// Pause estimates how long a planned promotion would block clients. It is 0 if unknown.
+	Pause    time.Duration
+	Error    string
+	LeftOut  string // describes files that cannot be replicated to the standby; empty if none
+	Obstacle string // why the standby could not take over now; empty if no reason is known
 }
 
-// Config is what a server is made of. All fields are needed except those that say otherwise.
+// Config holds the dependencies of a Server. All fields are required unless noted otherwise.
 type Config struct {
 	Self       cairn.NodeID
 	State      State
 	Leadership Leadership
 	Membership Membership
 	Authority  Authority
-	// Explain asks the hosting node for the actor of a replica; an error says that it did not answer.
+	// Explain queries a node for the status of a replica's actor. It returns an error if the node
+	// does not respond.
 	Explain func(ctx context.Context, node cairn.NodeID, replica cairn.ReplicaID) (ActorStatus, error)
-	// Replication is what the leader knows of standbys, and can do with them.
+	// Replication provides the leader's view of standbys, and forced failovers.
 	Replication Replication
 	Storage
 	Proof
-	// Limiter applies to Invoke and InvokeStream. May be nil.
+	// Limiter limits calls through Invoke and InvokeStream. May be nil.
 	Limiter Limiter
-	// Interceptors run around every unary call, outside of the server's own. May be nil.
+	// Interceptors wrap every unary call, outside the server's own interceptors. May be nil.
 	Interceptors []grpc.UnaryServerInterceptor
-	// Audit is told of changes and refusals; it must not block. May be nil.
+	// Audit receives an entry for every change and every denied call. It must not block. May be
+	// nil.
 	Audit func(audit.Entry)
-	// Trace begins to follow a change by its token, and end is called with what came of the call. May be nil.
+	// Trace starts tracing a change, identified by its idempotency token. The server calls end with
+	// the call's result. May be nil.
 	Trace    func(ctx context.Context, token, call string, forwarded bool) (within context.Context, end func(error))
-	Now      func() time.Time      // time.Now if nil
-	Logger   *slog.Logger          // discards if nil
-	Registry prometheus.Registerer // of its own if nil
+	Now      func() time.Time      // defaults to time.Now
+	Logger   *slog.Logger          // defaults to a logger that discards everything
+	Registry prometheus.Registerer // defaults to a private registry
 }
 
-// Proof is what people and clients show who they are with.
+// Proof holds the keys and functions that issue credentials to users and clients.
 type Proof struct {
-	// PasswordKey is the cluster's key for passwords of access rules, the same on all nodes. AttachmentKey is that for secrets of attachments, and
-	// never changes.
+	// PasswordKey returns the key from which the passwords of access rules are derived. It is the
+	// same on all nodes. AttachmentKey is the key for attachment secrets, and never changes.
 	PasswordKey   func() []byte
 	AttachmentKey []byte
-	// Login makes a link that logs the user in to the console, by the certificate with this serial.
+	// Login creates a console login link for the user, bound to the certificate with the given
+	// serial number.
 	Login func(user, serial string) (url string, ends time.Time, err error)
 }
 
-// Storage is what the nodes that have the disks know and can do.
+// Storage holds the functions that query and change the pools of any node.
 type Storage struct {
-	// PoolFree is the leader's telemetry: bytes free in a pool, -1 if not known.
+	// PoolFree returns a pool's free bytes from the leader's telemetry, or -1 if unknown.
 	PoolFree func(cairn.PoolID) int64
-	// ReplacePool has the node of a pool make an empty one of a new disk; dry only finds out whether it can.
+	// ReplacePool asks a pool's node to create an empty pool on a new disk. With dry, it only
+	// checks that the node can do so.
 	ReplacePool func(ctx context.Context, pool cairn.PoolID, dry bool) error
-	// SurveyPool has the node of a pool list what is there and not managed.
+	// SurveyPool asks a pool's node to list the pool's unmanaged objects.
 	SurveyPool func(context.Context, *peerv1.SurveyStorageRequest) (*peerv1.SurveyStorageResponse, error)
-	// ReadUsage asks a node how much data there is at places on its pools.
+	// ReadUsage queries a node for the bytes used by replicas and snapshots in its pools.
 	ReadUsage func(context.Context, cairn.NodeID, *peerv1.ReadUsageRequest) (*peerv1.ReadUsageResponse, error)
-	// ReadHistory asks a node what it has noted over the last day.
+	// ReadHistory queries a node for the time series that it recorded over the last day.
 	ReadHistory func(context.Context, cairn.NodeID, *peerv1.ReadHistoryRequest) (*peerv1.ReadHistoryResponse, error)
-	// Backups are kept outside the cluster.
+	// Backups manages the backups in repositories outside the cluster.
 	Backups Backups
 }
 
-// Server answers the API. Its zero value is of no use; call New.
+// Server implements the API. Create one with New; the zero value is not usable.
 type Server struct {
-	cfg    Config
-	limits limits
+	cfg      Config
+	timeouts timeouts
 
 	endpoints   endpoints
 	unaryChain  []grpc.UnaryServerInterceptor
 	streamChain []grpc.StreamServerInterceptor
 }
 
-// limits are the times that a server waits; tests make them shorter.
-type limits struct {
-	request    time.Duration // deadline of a request that comes without one
-	check      time.Duration // for a linearizable look at the users, when the node's own copy does not know the caller
-	slowCall   time.Duration // a call that takes longer is worth a log line
-	slowReader time.Duration // for a follower of events to take one message
-	alive      time.Duration // between two signs of life of a stream
+// timeouts holds the server's timeouts and intervals. Tests shorten them.
+type timeouts struct {
+	request    time.Duration // default deadline of a request
+	authCheck  time.Duration // limit of the linearizable read that verifies an unknown caller
+	slowCall   time.Duration // calls that take longer are logged
+	slowReader time.Duration // time that a client has to accept one message of an event stream
+	keepalive  time.Duration // interval between keepalives of a stream
 }
 
-// New returns a server that answers as soon as it is registered.
+// New returns a server that is ready to be registered with a gRPC server.
 func New(cfg Config) *Server {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
@@ -218,15 +235,16 @@ func New(cfg Config) *Server {
 	if cfg.Limiter == nil {
 		cfg.Limiter = unlimited{}
 	}
-	s := &Server{cfg: cfg, endpoints: endpoints{}, limits: limits{
-		request: 30 * time.Second, check: 5 * time.Second, slowCall: time.Second, slowReader: 10 * time.Second, alive: 5 * time.Second,
+	s := &Server{cfg: cfg, endpoints: endpoints{}, timeouts: timeouts{
+		request: 30 * time.Second, authCheck: 5 * time.Second, slowCall: time.Second, slowReader: 10 * time.Second, keepalive: 5 * time.Second,
 	}}
 	s.buildChains()
 	s.registerServices(s.endpoints)
 	return s
 }
 
-// Register adds every service of the API, health and reflection to g, which must have been made with Options.
+// Register adds all API services, the health service and reflection to g. The caller must have
+// created g with Options.
 func (s *Server) Register(g *grpc.Server) {
 	s.registerServices(g)
 	reflection.Register(g)
@@ -253,5 +271,5 @@ func (s *Server) registerServices(g grpc.ServiceRegistrar) {
 	healthpb.RegisterHealthServer(g, &healthService{Server: s})
 }
 
-// at is the time that a command carries.
-func (s *Server) at() int64 { return s.cfg.Now().UnixNano() }
+// nowNanos returns the current time in Unix nanoseconds, as commands store it.
+func (s *Server) nowNanos() int64 { return s.cfg.Now().UnixNano() }

@@ -15,13 +15,14 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestWaitFor runs the life of a share with task records, and while a node has an earlier version.
-// Each wait must see its operation running, and return only after the nodes have done it.
+// TestWaitFor runs a share's lifecycle, both with task records and during an upgrade that lacks
+// them. Each wait must see its operation running, and return only after the nodes have completed
+// it.
 func TestWaitFor(t *testing.T) {
 	for name, version := range map[string]uint32{"tasks": fsm.CurrentVersion, "during an upgrade": fsm.TasksVersion - 1} {
 		t.Run(name, func(t *testing.T) {
-			c := newClusterOf(t, 1, version)
-			api := c.admin()
+			c := newTestClusterAtVersion(t, 1, version)
+			api := c.adminClient()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			wait := func(request proto.Message) func(proto.Message, error) {
@@ -34,7 +35,7 @@ func TestWaitFor(t *testing.T) {
 					task, err := api.WaitFor(ctx, request, response, func(task *pb.Task) {
 						if task.GetState() == "running" {
 							ran = true
-							c.settle()
+							c.reconcileReplicas()
 						}
 					})
 					if err != nil || !ran || task.GetState() != "succeeded" || version == fsm.CurrentVersion && task.GetId() == "" {
@@ -77,9 +78,9 @@ func TestWaitFor(t *testing.T) {
 }
 
 func TestWaitTask(t *testing.T) {
-	c, ctx := newCluster(t, 2), t.Context()
-	mia, eve := c.user("mia", cairn.UserMember, "a", "n2"), c.user("eve", cairn.UserMember, "b")
-	create := &pb.CreateShareRequest{Mutation: with("create"), Name: "docs", Size: gib}
+	c, ctx := newTestCluster(t, 2), t.Context()
+	mia, eve := c.newUserClient("mia", cairn.UserMember, "a", "n2"), c.newUserClient("eve", cairn.UserMember, "b")
+	create := &pb.CreateShareRequest{Mutation: withToken("create"), Name: "docs", Size: gib}
 	created, err := mia.Shares().CreateShare(ctx, create)
 	if err != nil {
 		t.Fatal(err)
@@ -94,7 +95,7 @@ func TestWaitTask(t *testing.T) {
 		want error
 	}{
 		"another project": {eve, &pb.WaitTaskRequest{Id: task.GetId()}, cairn.ErrNotFound},
-		"unknown":         {mia, &pb.WaitTaskRequest{Id: newID7(9)}, cairn.ErrNotFound},
+		"unknown":         {mia, &pb.WaitTaskRequest{Id: testID(9)}, cairn.ErrNotFound},
 		"not an ID":       {mia, &pb.WaitTaskRequest{Id: "docs"}, cairn.ErrInvalid},
 		"too long":        {mia, &pb.WaitTaskRequest{Id: task.GetId(), TimeoutMs: 60001}, cairn.ErrInvalid},
 	} {
@@ -107,7 +108,7 @@ func TestWaitTask(t *testing.T) {
 	}
 
 	r := c.machine.View().Replica(cairn.ReplicaID(created.GetShare().GetReplicas()[0].GetId()))
-	c.must(&fsm.ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch,
+	c.mustApply(&fsm.ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch,
 		Have: cairn.ReplicaHave{Presence: cairn.Absent, Fault: cairn.Fault{Code: cairn.FaultForeign, Message: "in the way"}}})
 	var failed *client.TaskError
 	if got, err := mia.WaitTask(ctx, &pb.Task{Id: task.GetId()}, nil); !errors.As(err, &failed) || !errors.Is(err, cairn.ErrExists) || !got.GetBlocked() {
@@ -122,7 +123,7 @@ func TestWaitTask(t *testing.T) {
 		}
 		done <- got.GetTask().GetState()
 	}()
-	c.settle()
+	c.reconcileReplicas()
 	if state := <-done; state != "succeeded" {
 		t.Errorf("after the fault has cleared: %s", state)
 	}
@@ -132,18 +133,18 @@ func TestWaitTask(t *testing.T) {
 }
 
 func TestListAndCancelTasks(t *testing.T) {
-	c, ctx := newCluster(t, 1), t.Context()
-	mia, eve := c.user("mia", cairn.UserMember, "a"), c.user("eve", cairn.UserMember, "b")
-	c.share(mia, "docs", gib)
+	c, ctx := newTestCluster(t, 1), t.Context()
+	mia, eve := c.newUserClient("mia", cairn.UserMember, "a"), c.newUserClient("eve", cairn.UserMember, "b")
+	c.createShare(mia, "docs", gib)
 	extend, err := mia.Shares().ResizeShare(ctx, &pb.ResizeShareRequest{Share: "docs", Size: 2 * gib})
 	if err != nil {
 		t.Fatal(err)
 	}
-	cancel := &pb.CancelTaskRequest{Mutation: with("cancel"), Id: extend.GetTask().GetId()}
+	cancel := &pb.CancelTaskRequest{Mutation: withToken("cancel"), Id: extend.GetTask().GetId()}
 	if _, err := eve.Tasks().CancelTask(ctx, cancel); !errors.Is(err, cairn.ErrNotFound) {
 		t.Errorf("cancel in another project: %v", err)
 	}
-	for range 2 { // the second time is a retry
+	for range 2 { // The second call is a retry.
 		if got, err := mia.Tasks().CancelTask(ctx, cancel); err != nil || got.GetTask().GetState() != "cancelled" {
 			t.Errorf("cancel: %v, %v", got, err)
 		}
@@ -173,10 +174,11 @@ func TestListAndCancelTasks(t *testing.T) {
 	}
 }
 
-// A rebalance belongs to no project. Operators see it in every list, and members in none.
+// TestListRebalance checks that a rebalance task, which belongs to no project, is listed for
+// operators but not for members.
 func TestListRebalance(t *testing.T) {
-	c := newCluster(t, 1)
-	admin, mia, id := c.admin("n1"), c.user("mia", cairn.UserMember, "a"), cairn.TaskID(newID7(1))
+	c := newTestCluster(t, 1)
+	admin, mia, id := c.adminClient("n1"), c.newUserClient("mia", cairn.UserMember, "a"), cairn.TaskID(testID(1))
 	list := func(api *client.Client, all bool) []*pb.Task {
 		response, err := api.Tasks().ListTasks(t.Context(), &pb.ListTasksRequest{All: all})
 		if err != nil {
@@ -184,27 +186,28 @@ func TestListRebalance(t *testing.T) {
 		}
 		return response.GetTasks()
 	}
-	c.must(&fsm.StartRebalance{Task: id, Total: 3})
+	c.mustApply(&fsm.StartRebalance{Task: id, Total: 3})
 	if got, hidden := list(admin, false), list(mia, true); len(got) != 1 || len(hidden) != 0 {
 		t.Errorf("while it runs, the operator sees %v, and the member %v", got, hidden)
 	}
-	c.must(&fsm.FinishRebalance{Task: id})
+	c.mustApply(&fsm.FinishRebalance{Task: id})
 	if got := list(admin, true); len(got) != 1 || !strings.Contains(strings.Join(got[0].GetWarnings(), ""), "skipped 3 of 3") {
 		t.Errorf("after it has ended without its planned moves: %v", got)
 	}
 }
 
-// The task of a deleted share still has its name.
+// TestTaskOutlivesItsShare checks that a task still reports its share's name after the share is
+// deleted.
 func TestTaskOutlivesItsShare(t *testing.T) {
-	c := newCluster(t, 1)
-	api := c.admin("n1")
-	c.share(api, "docs", gib)
+	c := newTestCluster(t, 1)
+	api := c.adminClient("n1")
+	c.createShare(api, "docs", gib)
 	deleted, err := api.Shares().DeleteShare(t.Context(), &pb.DeleteShareRequest{Share: "docs", Now: true})
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.settle()
-	if task, err := api.WaitTask(t.Context(), &pb.Task{Id: deleted.GetTask().GetId()}, nil); err != nil || task.GetShareName() != "docs" || len(c.shares()) > 0 {
-		t.Errorf("%v, %v, shares %q", task, err, c.shares())
+	c.reconcileReplicas()
+	if task, err := api.WaitTask(t.Context(), &pb.Task{Id: deleted.GetTask().GetId()}, nil); err != nil || task.GetShareName() != "docs" || len(c.shareNames()) > 0 {
+		t.Errorf("%v, %v, shares %q", task, err, c.shareNames())
 	}
 }

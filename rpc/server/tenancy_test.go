@@ -14,50 +14,50 @@ import (
 )
 
 func TestResetPassword(t *testing.T) {
-	c, ctx := newCluster(t, 1), t.Context()
-	mia, on := c.user("mia", cairn.UserMember, "a"), &pb.AccessTarget{Share: "docs"}
-	share := c.share(mia, "docs", gib)
-	allowed, err := mia.Access().AllowAccess(ctx, &pb.AllowAccessRequest{Target: on, Kind: "user", Who: "ann", Level: "rw"})
+	c, ctx := newTestCluster(t, 1), t.Context()
+	mia, target := c.newUserClient("mia", cairn.UserMember, "a"), &pb.AccessTarget{Share: "docs"}
+	share := c.createShare(mia, "docs", gib)
+	allowed, err := mia.Access().AllowAccess(ctx, &pb.AllowAccessRequest{Target: target, Kind: "user", Who: "ann", Level: "rw"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	opens := func(password *pb.NewPassword) bool {
+	isValid := func(password *pb.NewPassword) bool {
 		return c.machine.View().Rule(cairn.RuleID(allowed.GetRule().GetId())).Secret.Matches(password.GetPassword())
 	}
 	reset := func(m *pb.Mutation, user string) (*pb.ResetPasswordResponse, error) {
-		return mia.Access().ResetPassword(ctx, &pb.ResetPasswordRequest{Mutation: m, Target: on, User: user})
+		return mia.Access().ResetPassword(ctx, &pb.ResetPasswordRequest{Mutation: m, Target: target, User: user})
 	}
-	if dry, err := reset(&pb.Mutation{DryRun: true}, "ann"); err != nil || dry.GetPassword() != nil || !opens(allowed.GetPassword()) {
+	if dry, err := reset(&pb.Mutation{DryRun: true}, "ann"); err != nil || dry.GetPassword() != nil || !isValid(allowed.GetPassword()) {
 		t.Errorf("dry run: %v, %v", dry, err)
 	}
-	for range 2 { // a retry shows the same password
-		if got, err := reset(with("t1"), "ann"); err != nil || !opens(got.GetPassword()) || opens(allowed.GetPassword()) || got.GetTargets()[0].GetShare() != share.GetId() {
+	for range 2 { // A retry must return the same password.
+		if got, err := reset(withToken("t1"), "ann"); err != nil || !isValid(got.GetPassword()) || isValid(allowed.GetPassword()) || got.GetTargets()[0].GetShare() != share.GetId() {
 			t.Errorf("reset: %v, %v", got, err)
 		}
 	}
 	if _, err := reset(nil, "ann"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := reset(with("t1"), "ann"); !errors.Is(err, cairn.ErrStale) {
+	if _, err := reset(withToken("t1"), "ann"); !errors.Is(err, cairn.ErrStale) {
 		t.Errorf("retry after another reset: %v", err)
 	}
 	if _, err := reset(nil, "bob"); !errors.Is(err, cairn.ErrNotFound) {
 		t.Errorf("user without a rule: %v", err)
 	}
 	foreign := &pb.ResetPasswordRequest{Target: &pb.AccessTarget{Share: share.GetId()}, User: "ann"}
-	if _, err := c.user("eve", cairn.UserMember, "b").Access().ResetPassword(ctx, foreign); !errors.Is(err, cairn.ErrNotFound) {
+	if _, err := c.newUserClient("eve", cairn.UserMember, "b").Access().ResetPassword(ctx, foreign); !errors.Is(err, cairn.ErrNotFound) {
 		t.Errorf("member of another project: %v", err)
 	}
 }
 
-func TestOldTokenDoesNotShowATransferredShare(t *testing.T) {
-	c, ctx := newCluster(t, 1), t.Context()
-	mia, eve := c.user("mia", cairn.UserMember, "a"), c.user("eve", cairn.UserMember, "b")
-	create := &pb.CreateShareRequest{Mutation: with("create"), Name: "docs", Size: gib}
+func TestReplayDoesNotRevealTransferredShare(t *testing.T) {
+	c, ctx := newTestCluster(t, 1), t.Context()
+	mia, eve := c.newUserClient("mia", cairn.UserMember, "a"), c.newUserClient("eve", cairn.UserMember, "b")
+	create := &pb.CreateShareRequest{Mutation: withToken("create"), Name: "docs", Size: gib}
 	if _, err := mia.Shares().CreateShare(ctx, create); err != nil {
 		t.Fatal(err)
 	}
-	c.settle()
+	c.reconcileReplicas()
 	offer, err := mia.Shares().OfferShare(ctx, &pb.OfferShareRequest{Share: "docs"})
 	if err != nil {
 		t.Fatal(err)
@@ -71,14 +71,14 @@ func TestOldTokenDoesNotShowATransferredShare(t *testing.T) {
 }
 
 func TestRecordLimitsInQuota(t *testing.T) {
-	c, ctx := newCluster(t, 1), t.Context()
-	mia := c.user("mia", cairn.UserMember, "a")
-	c.share(mia, "docs", gib)
+	c, ctx := newTestCluster(t, 1), t.Context()
+	mia := c.newUserClient("mia", cairn.UserMember, "a")
+	c.createShare(mia, "docs", gib)
 	for _, test := range []struct {
 		asked, limit int64
 		want         error
 	}{{1, 1, cairn.ErrQuota}, {-2, fsm.DefaultMaxRecords, nil}} {
-		got, err := c.admin().Quotas().SetQuota(ctx, &pb.SetQuotaRequest{Project: "a", Records: proto.Int64(test.asked)})
+		got, err := c.adminClient().Quotas().SetQuota(ctx, &pb.SetQuotaRequest{Project: "a", Records: proto.Int64(test.asked)})
 		if q := got.GetQuota(); err != nil || q.GetFootprint().GetRecords() != 1 || q.GetFootprintLimits().GetRecords() != test.limit {
 			t.Fatalf("records %d: %v, %v", test.asked, got, err)
 		}
@@ -88,25 +88,25 @@ func TestRecordLimitsInQuota(t *testing.T) {
 	}
 }
 
-func TestEventsOfANoisyProject(t *testing.T) {
-	c, ctx := newCluster(t, 1), t.Context()
-	mia, admin := c.user("mia", cairn.UserMember, "a"), c.admin()
-	c.share(mia, "docs", gib)
+func TestNoisyProjectDoesNotEvictOtherEvents(t *testing.T) {
+	c, ctx := newTestCluster(t, 1), t.Context()
+	mia, admin := c.newUserClient("mia", cairn.UserMember, "a"), c.adminClient()
+	c.createShare(mia, "docs", gib)
 	quiet := c.machine.View().LastEvent()
 	for range 16384 + 5 {
-		c.must(&fsm.ChangeQuota{Project: "noisy"})
+		c.mustApply(&fsm.ChangeQuota{Project: "noisy"})
 	}
-	c.share(mia, "more", gib)
+	c.createShare(mia, "more", gib)
 
 	own, err := mia.Events().ListEvents(ctx, &pb.ListEventsRequest{})
 	if err != nil || len(own.GetEvents()) != 5 || own.GetCompleteAfter() != 0 {
 		t.Errorf("the quiet project has %v, %v", own, err)
 	}
-	if next, err := follow(t, mia, &pb.FollowEventsRequest{After: quiet}).Recv(); err != nil || next.GetEvent().GetResource() != "share/more" {
+	if next, err := followEvents(t, mia, &pb.FollowEventsRequest{After: quiet}).Recv(); err != nil || next.GetEvent().GetResource() != "share/more" {
 		t.Errorf("its follower resumes with %v, %v", next, err)
 	}
 	for _, project := range []string{"noisy", allProjects} {
-		_, err := follow(t, admin, &pb.FollowEventsRequest{After: quiet, Project: project}).Recv()
+		_, err := followEvents(t, admin, &pb.FollowEventsRequest{After: quiet, Project: project}).Recv()
 		if want := fmt.Sprintf("continue after %d", quiet+5); !errors.Is(err, cairn.ErrStale) || !strings.Contains(err.Error(), want) {
 			t.Errorf("follower of %s: %v; want %q", project, err, want)
 		}

@@ -11,24 +11,25 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// How long the key of an offer is good for.
+// Default and maximum lifetime of a transfer offer's key.
 const (
-	offerTTL        = day
-	longestOfferTTL = 30 * day
+	defaultOfferTTL = day
+	maxOfferTTL     = 30 * day
 )
 
-// OfferShare is described in the proto file. The key is the ID of the share and a password, of which the cluster keeps a hash.
+// OfferShare offers a share to another project, or withdraws the offer. The returned key consists
+// of the share's ID and a password. The cluster stores only the password's hash.
 func (s *shareService) OfferShare(ctx context.Context, req *pb.OfferShareRequest) (*pb.OfferShareResponse, error) {
-	ttl, err := lifetime("seconds that the key is valid", req.GetTtlSeconds(), time.Second, offerTTL, longestOfferTTL)
+	ttl, err := parseTTL("key lifetime in seconds", req.GetTtlSeconds(), time.Second, defaultOfferTTL, maxOfferTTL)
 	if err != nil {
 		return nil, err
 	}
 	mutation, password, offer := mutationWithToken(req.GetMutation()), "", cairn.Offer{}
 	command := func(id cairn.ShareID) fsm.Command { return &fsm.OfferShare{ID: id, Offer: offer} }
-	out, _, err := s.onShare(ctx, mutation, req.GetShare(), req.GetProject(),
+	out, _, err := s.commitOnShare(ctx, mutation, req.GetShare(), req.GetProject(),
 		func(_ *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			if !req.GetWithdraw() {
-				password, offer.Secret = s.password(mutation.GetToken(), target{share: share.ID}, "offer")
+				password, offer.Secret = s.derivePassword(mutation.GetToken(), accessTarget{share: share.ID}, "offer")
 				offer.Until = s.cfg.Now().Add(ttl).UnixNano()
 			}
 			return command(share.ID), nil
@@ -36,23 +37,23 @@ func (s *shareService) OfferShare(ctx context.Context, req *pb.OfferShareRequest
 	if err != nil || req.GetWithdraw() {
 		return &pb.OfferShareResponse{}, err
 	}
-	if out.dry {
-		return &pb.OfferShareResponse{ExpiresAt: timestamp(offer.Until)}, nil
+	if out.isDryRun {
+		return &pb.OfferShareResponse{ExpiresAt: formatTimestamp(offer.Until)}, nil
 	}
 	share := out.view.Share(cairn.ShareID(out.id))
 	if share == nil || !share.Offer.Secret.Matches(password) {
-		return nil, gone(cairn.KindShare, out.id)
+		return nil, goneError(cairn.KindShare, out.id)
 	}
-	return &pb.OfferShareResponse{Key: string(share.ID) + "." + password, ExpiresAt: timestamp(share.Offer.Until)}, nil
+	return &pb.OfferShareResponse{Key: string(share.ID) + "." + password, ExpiresAt: formatTimestamp(share.Offer.Until)}, nil
 }
 
-// AcceptShare is described in the proto file.
+// AcceptShare transfers an offered share to the caller's project.
 func (s *shareService) AcceptShare(ctx context.Context, req *pb.AcceptShareRequest) (*pb.AcceptShareResponse, error) {
 	id, password, ok := strings.Cut(strings.TrimSpace(req.GetKey()), ".")
 	if !ok || !isID(id) {
 		return nil, cairn.CauseTransferKey.Wrap(fmt.Errorf("key: want the one that was returned when the transfer was offered: %w", cairn.ErrInvalid))
 	}
-	project, err := callerOf(ctx).project(req.GetProject())
+	project, err := callerOf(ctx).resolveProject(req.GetProject())
 	if err != nil {
 		return nil, err
 	}
@@ -67,31 +68,32 @@ func (s *shareService) AcceptShare(ctx context.Context, req *pb.AcceptShareReque
 		if share := v.Share(c.ID); share != nil && len(share.Offer.Secret.Salt) > 0 {
 			c.Hash = cairn.HashSecret(share.Offer.Secret.Salt, password).Hash
 		}
-		c.Secrets = s.transferSecrets(v, mutation, c.ID, passwords)
-		return c // of what is not offered the state machine says no more than of a wrong key
+		c.Secrets = s.deriveTransferSecrets(v, mutation, c.ID, passwords)
+		return c // The state machine rejects a share that is not offered just like a wrong key.
 	}
 	out, err := s.commit(ctx, change{
 		mutation: mutation,
 		build:    func(v *fsm.View) (fsm.Command, error) { return command(v), nil },
-		again:    func(string) fsm.Command { return command(s.cfg.State.View()) },
+		replay:   func(string) fsm.Command { return command(s.cfg.State.View()) },
 	})
 	if err != nil {
 		return nil, err
 	}
-	share, err := storedShare(out.view, out.id)
-	answer := &pb.AcceptShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB()}
+	share, err := storedSharePB(out.view, out.id)
+	response := &pb.AcceptShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB()}
 	for rule := range out.view.AllRulesOf(cairn.ShareID(out.id)) {
 		if password, ok := passwords[rule.Who]; ok && rule.Secret.Matches(password) {
-			answer.Passwords = append(answer.Passwords, newPassword(rule, password))
+			response.Passwords = append(response.Passwords, newPasswordPB(rule, password))
 			delete(passwords, rule.Who)
 		}
 	}
-	return answer, err
+	return response, err
 }
 
-// transferSecrets derives a password for each user who logs in to the share, stores it in passwords,
-// and returns the secrets. The state machine uses those of the users who are new to the project.
-func (s *Server) transferSecrets(v *fsm.View, m *pb.Mutation, id cairn.ShareID, passwords map[string]string) (secrets []fsm.UserSecret) {
+// deriveTransferSecrets derives a password for each user who logs in to the share, stores it in
+// passwords, and returns the secrets. The state machine uses only the secrets of users who are new
+// to the receiving project.
+func (s *Server) deriveTransferSecrets(v *fsm.View, m *pb.Mutation, id cairn.ShareID, passwords map[string]string) (secrets []fsm.UserSecret) {
 	clear(passwords)
 	share := v.Share(id)
 	if share == nil || !share.Protocol.Traits().Logins || v.CommandVersion() < fsm.TransferSecretsVersion {
@@ -99,7 +101,7 @@ func (s *Server) transferSecrets(v *fsm.View, m *pb.Mutation, id cairn.ShareID, 
 	}
 	for old := range v.AllRulesOf(id) {
 		if rule := *old; rule.Kind == cairn.AccessUser && passwords[rule.Who] == "" {
-			passwords[rule.Who] = s.address(&rule, m, target{share: id}, share.Protocol)
+			passwords[rule.Who] = s.bindRule(&rule, m, accessTarget{share: id}, share.Protocol)
 			secrets = append(secrets, fsm.UserSecret{User: rule.Who, Secret: rule.Secret})
 		}
 	}

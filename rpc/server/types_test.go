@@ -9,7 +9,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestVolumeSpecs: what types for volumes may say is checked when they are made.
+// TestVolumeSpecs checks that the extra specs of volume types are validated when the type is
+// created.
 func TestVolumeSpecs(t *testing.T) {
 	for _, c := range []struct {
 		format, key, value string

@@ -12,72 +12,74 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// What nodes measure changes all the time, so it is not in the replicated state. Requests that want it have the nodes asked, each once
-// for a whole page. A node of an earlier release does not know the question: its figures are absent, like those of one that is down.
+// Usage changes constantly, so it is not in the replicated state. A request for usage queries each
+// node once per page. Nodes of earlier releases do not support the query, so their figures are
+// absent, like those of a node that is down.
 
-// measureTimeout is short: nodes answer from memory, and one that hangs must not hold up a list for long.
-const measureTimeout = time.Second
+// usageTimeout is short: nodes respond from memory, and a hung node must not delay a list for long.
+const usageTimeout = time.Second
 
-// usages are the places of an answer that have yet to get their usage.
-type usages map[cairn.NodeID]*nodeUsages
+// usageQueries collects, per node, the replicas and snapshots whose usage a response needs.
+type usageQueries map[cairn.NodeID]*nodeUsageQuery
 
-type nodeUsages struct {
+type nodeUsageQuery struct {
 	places []*peerv1.StoragePlace
-	fields []**pb.Usage // one for each place
+	fields []**pb.Usage // response fields to set, one for each element of places
 }
 
-func (u usages) add(r *cairn.Replica, snap cairn.SnapshotID, field **pb.Usage) {
+func (u usageQueries) add(r *cairn.Replica, snap cairn.SnapshotID, field **pb.Usage) {
 	if u[r.Node] == nil {
-		u[r.Node] = &nodeUsages{}
+		u[r.Node] = &nodeUsageQuery{}
 	}
-	of := u[r.Node]
-	of.places = append(of.places, &peerv1.StoragePlace{Pool: string(r.Pool), Replica: string(r.ID), Snapshot: string(snap)})
-	of.fields = append(of.fields, field)
+	query := u[r.Node]
+	query.places = append(query.places, &peerv1.StoragePlace{Pool: string(r.Pool), Replica: string(r.ID), Snapshot: string(snap)})
+	query.fields = append(query.fields, field)
 }
 
-// fill asks all nodes at once. What is not known stays absent.
-func (s *Server) fill(ctx context.Context, v *fsm.View, wanted usages) {
-	ctx, cancel := context.WithTimeout(ctx, measureTimeout)
+// fetchUsage queries all nodes concurrently and sets the usage fields. Fields with unknown usage
+// stay nil.
+func (s *Server) fetchUsage(ctx context.Context, v *fsm.View, wanted usageQueries) {
+	ctx, cancel := context.WithTimeout(ctx, usageTimeout)
 	defer cancel()
-	var asking errgroup.Group
-	for node, of := range wanted {
-		if !up(v, node) {
+	var group errgroup.Group
+	for node, query := range wanted {
+		if !isNodeUp(v, node) {
 			continue
 		}
-		asking.Go(func() error {
-			answer, err := s.cfg.ReadUsage(ctx, node, &peerv1.ReadUsageRequest{Places: of.places})
-			if err != nil || len(answer.GetReadings()) != len(of.places) {
-				s.cfg.Logger.Debug("node does not report how much data it has", "node", node, "error", err)
+		group.Go(func() error {
+			response, err := s.cfg.ReadUsage(ctx, node, &peerv1.ReadUsageRequest{Places: query.places})
+			if err != nil || len(response.GetReadings()) != len(query.places) {
+				s.cfg.Logger.Debug("cannot read the usage of a node", "node", node, "error", err)
 				return nil
 			}
-			for i, reading := range answer.GetReadings() {
+			for i, reading := range response.GetReadings() {
 				if reading.GetKnown() {
-					*of.fields[i] = s.usagePB(reading)
+					*query.fields[i] = s.usagePB(reading)
 				}
 			}
 			return nil
 		})
 	}
-	_ = asking.Wait() // no function fails
+	_ = group.Wait() // The goroutines never return an error.
 }
 
 func (s *Server) usagePB(reading *peerv1.UsageReading) *pb.Usage {
 	at := s.cfg.Now().Add(-time.Duration(reading.GetAgeMs()) * time.Millisecond)
-	usage := &pb.Usage{Bytes: reading.GetBytes(), At: timestamp(at.UnixNano())}
+	usage := &pb.Usage{Bytes: reading.GetBytes(), At: formatTimestamp(at.UnixNano())}
 	if exclusive := reading.GetExclusive(); exclusive >= 0 {
 		usage.Exclusive = &exclusive
 	}
 	return usage
 }
 
-// measureShares adds how full shares are and how far their standbys are behind, if the request wants that.
-func (s *Server) measureShares(ctx context.Context, v *fsm.View, read *pb.Read, shares ...*pb.Share) {
+// addShareUsage adds the shares' used bytes and their standbys' lag, if the request asks for usage.
+func (s *Server) addShareUsage(ctx context.Context, v *fsm.View, read *pb.Read, shares ...*pb.Share) {
 	if !read.GetUsage() {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, measureTimeout)
+	ctx, cancel := context.WithTimeout(ctx, usageTimeout)
 	defer cancel()
-	wanted, lags, standbys := make(usages), make(map[cairn.ReplicaID]*pb.Replica), []*cairn.Replica(nil)
+	wanted, lags, standbys := make(usageQueries), make(map[cairn.ReplicaID]*pb.Replica), []*cairn.Replica(nil)
 	for _, share := range shares {
 		for _, replica := range share.GetReplicas() {
 			r := v.Replica(cairn.ReplicaID(replica.GetId()))
@@ -88,23 +90,24 @@ func (s *Server) measureShares(ctx context.Context, v *fsm.View, read *pb.Read, 
 			}
 		}
 	}
-	var asking errgroup.Group
-	asking.Go(func() error { s.fill(ctx, v, wanted); return nil })
-	for id, state := range s.syncStates(ctx, v, standbys) {
+	var group errgroup.Group
+	group.Go(func() error { s.fetchUsage(ctx, v, wanted); return nil })
+	for id, state := range s.fetchSyncStates(ctx, v, standbys) {
 		if replica := lags[id]; replica != nil && state.Lag >= 0 {
 			ms := state.Lag.Milliseconds()
 			replica.LagMs = &ms
 		}
 	}
-	_ = asking.Wait() // no function fails
+	_ = group.Wait() // The goroutine never returns an error.
 }
 
-// measureSnapshots adds how much data snapshots hold, if the request wants that: where the share is served, or where the only copy is.
-func (s *Server) measureSnapshots(ctx context.Context, v *fsm.View, read *pb.Read, snapshots ...*pb.Snapshot) {
+// addSnapshotUsage adds the snapshots' used bytes, if the request asks for usage. It measures on
+// the active replica or, for a diverged snapshot, on the only replica that has it.
+func (s *Server) addSnapshotUsage(ctx context.Context, v *fsm.View, read *pb.Read, snapshots ...*pb.Snapshot) {
 	if !read.GetUsage() {
 		return
 	}
-	wanted := make(usages)
+	wanted := make(usageQueries)
 	for _, snap := range snapshots {
 		share := v.Share(cairn.ShareID(snap.GetShare()))
 		for instance := range v.InstancesOf(cairn.SnapshotID(snap.GetId())) {
@@ -113,5 +116,5 @@ func (s *Server) measureSnapshots(ctx context.Context, v *fsm.View, read *pb.Rea
 			}
 		}
 	}
-	s.fill(ctx, v, wanted)
+	s.fetchUsage(ctx, v, wanted)
 }

@@ -18,18 +18,18 @@ type userService struct {
 
 const (
 	day            = 24 * time.Hour
-	userTTL        = 365 * day
-	longestUserTTL = 3650 * day
+	defaultUserTTL = 365 * day
+	maxUserTTL     = 3650 * day
 )
 
-// parseUser reads who the new user is to be.
+// parseUser validates the name, role and project of a new user.
 func parseUser(u *pb.User) (cairn.User, error) {
 	user := cairn.User{Name: u.GetName(), Role: cairn.UserRole(u.GetRole()), Project: cairn.ProjectID(u.GetProject())}
 	if err := cairn.CheckName("user", user.Name); err != nil {
 		return user, err
 	}
-	if rank[user.Role] == 0 {
-		return user, fmt.Errorf("role %s: want admin, operator, member or reader: %w", shown(u.GetRole()), cairn.ErrInvalid)
+	if roleRank[user.Role] == 0 {
+		return user, fmt.Errorf("role %s: want admin, operator, member or reader: %w", quoted(u.GetRole()), cairn.ErrInvalid)
 	}
 	switch {
 	case user.Project != "":
@@ -43,13 +43,13 @@ func parseUser(u *pb.User) (cairn.User, error) {
 	return user, nil
 }
 
-// CreateUser is described in the proto file.
+// CreateUser creates a user and issues a client certificate for the request's CSR.
 func (s *userService) CreateUser(ctx context.Context, req *pb.CreateUserRequest) (*pb.CreateUserResponse, error) {
 	user, err := parseUser(req.GetUser())
 	if err != nil {
 		return nil, err
 	}
-	ttl, err := lifetime("days that the certificate is valid", req.GetTtlDays(), day, userTTL, longestUserTTL)
+	ttl, err := parseTTL("certificate lifetime in days", req.GetTtlDays(), day, defaultUserTTL, maxUserTTL)
 	if err != nil {
 		return nil, err
 	}
@@ -58,30 +58,30 @@ func (s *userService) CreateUser(ctx context.Context, req *pb.CreateUserRequest)
 	}
 	if req.GetMutation().GetDryRun() {
 		user.Serial, user.ExpiresAt = "0", s.cfg.Now().Add(ttl).UnixNano()
-		_, err := s.commit(ctx, plainly(req.GetMutation(), &fsm.CreateUser{User: user}))
+		_, err := s.commit(ctx, staticChange(req.GetMutation(), &fsm.CreateUser{User: user}))
 		return &pb.CreateUserResponse{User: userPB(&user), Ca: s.authorityPEM()}, err
 	}
-	meta, err := s.meta(ctx, req.GetMutation())
+	meta, err := s.commandMeta(ctx, req.GetMutation())
 	if err != nil {
 		return nil, err
 	}
 	certificate, err := s.cfg.Authority.IssueUser(ctx, meta, user.Name, user.Role, user.Project, req.GetCsr(), ttl)
 	if err != nil {
-		return nil, undecided(err)
+		return nil, wrapTimeout(err)
 	}
-	v, err := s.readBack(ctx, newest)
+	v, err := s.viewAtIndex(ctx, latestIndex)
 	if err != nil {
 		return nil, err
 	}
 	row := v.User(user.Name)
 	if row == nil {
-		return nil, gone(cairn.KindUser, user.Name)
+		return nil, goneError(cairn.KindUser, user.Name)
 	}
 	return &pb.CreateUserResponse{User: userPB(row), Certificate: string(certificate), Ca: s.authorityPEM()}, nil
 }
 
-// checkCSR refuses requests that no authority could sign. Names in it do not count: the certificate says what the request of
-// the API says.
+// checkCSR rejects a certificate signing request that is malformed or has an invalid signature.
+// Names in the CSR are ignored: the certificate gets its identity from the API request.
 func checkCSR(der []byte) error {
 	csr, err := x509.ParseCertificateRequest(der)
 	if err == nil {
@@ -93,34 +93,34 @@ func checkCSR(der []byte) error {
 	return nil
 }
 
-// ListUsers is described in the proto file.
+// ListUsers returns all users.
 func (s *userService) ListUsers(ctx context.Context, req *pb.ListUsersRequest) (*pb.ListUsersResponse, error) {
-	v, err := s.view(ctx, req.GetRead())
+	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.ListUsersResponse{}
+	response := &pb.ListUsersResponse{}
 	for u := range v.Users() {
-		answer.Users = append(answer.Users, userPB(u))
+		response.Users = append(response.Users, userPB(u))
 	}
-	return answer, nil
+	return response, nil
 }
 
-// CreateLogin is described in the proto file.
+// CreateLogin returns a link that logs the caller in to the console.
 func (s *userService) CreateLogin(ctx context.Context, _ *pb.CreateLoginRequest) (*pb.CreateLoginResponse, error) {
 	who := callerOf(ctx).claim
-	url, ends, err := s.cfg.Login(who.user, who.serial)
+	url, expiresAt, err := s.cfg.Login(who.user, who.serial)
 	if err != nil {
 		return nil, err
 	}
-	return &pb.CreateLoginResponse{Url: url, ExpiresAt: timestamp(ends.UnixNano())}, nil
+	return &pb.CreateLoginResponse{Url: url, ExpiresAt: formatTimestamp(expiresAt.UnixNano())}, nil
 }
 
-// DeleteUser is described in the proto file.
+// DeleteUser deletes a user, which revokes the user's credentials.
 func (s *userService) DeleteUser(ctx context.Context, req *pb.DeleteUserRequest) (*pb.DeleteUserResponse, error) {
 	if req.GetName() == "" {
 		return nil, fmt.Errorf("user: name is missing: %w", cairn.ErrInvalid)
 	}
-	_, err := s.commit(ctx, plainly(req.GetMutation(), &fsm.DeleteUser{Name: req.GetName()}))
+	_, err := s.commit(ctx, staticChange(req.GetMutation(), &fsm.DeleteUser{Name: req.GetName()}))
 	return &pb.DeleteUserResponse{}, err
 }

@@ -11,7 +11,8 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// What users may write, so that no request fills the log with what package fsm would refuse anyway.
+// Size limits of user input. Checking them here keeps commands that package fsm would reject anyway
+// out of the Raft log.
 const (
 	maxDescription   = 1024
 	maxMetadata      = 128
@@ -20,7 +21,8 @@ const (
 	maxRules         = 1024
 )
 
-// checkName is cairn.CheckName, and keeps names apart from identifiers: both are accepted in the same places.
+// checkName is like cairn.CheckName, but also rejects names that look like IDs, because requests
+// accept both in the same fields.
 func checkName(kind cairn.Kind, name string) error {
 	if err := cairn.CheckName(string(kind), name); err != nil {
 		return err
@@ -47,37 +49,39 @@ func checkMetadata(metadata map[string]string) error {
 		case key == "":
 			return fmt.Errorf("metadata: a key is empty: %w", cairn.ErrInvalid)
 		case len(key) > maxMetadataKey:
-			return fmt.Errorf("metadata key %s: has %d bytes, at most %d are allowed: %w", shown(key), len(key), maxMetadataKey, cairn.ErrInvalid)
+			return fmt.Errorf("metadata key %s: has %d bytes, at most %d are allowed: %w", quoted(key), len(key), maxMetadataKey, cairn.ErrInvalid)
 		case len(value) > maxMetadataValue:
-			return fmt.Errorf("metadata value of %s: has %d bytes, at most %d are allowed: %w", shown(key), len(value), maxMetadataValue, cairn.ErrInvalid)
+			return fmt.Errorf("metadata value of %s: has %d bytes, at most %d are allowed: %w", quoted(key), len(value), maxMetadataValue, cairn.ErrInvalid)
 		}
 	}
 	return nil
 }
 
-// checkObject refuses names of objects in a pool that are not one plain name there.
-func checkObject(name string) error {
+// checkObjectName rejects a pool object's name unless it is a single path element that is not
+// hidden.
+func checkObjectName(name string) error {
 	switch {
 	case name == "":
 		return fmt.Errorf("object: name is missing: %w", cairn.ErrInvalid)
 	case len(name) > cairn.MaxNameLength:
-		return fmt.Errorf("object %s: has %d bytes, at most %d are allowed: %w", shown(name), len(name), cairn.MaxNameLength, cairn.ErrInvalid)
+		return fmt.Errorf("object %s: has %d bytes, at most %d are allowed: %w", quoted(name), len(name), cairn.MaxNameLength, cairn.ErrInvalid)
 	case strings.HasPrefix(name, "."), strings.ContainsRune(name, '/'), strings.ContainsFunc(name, unicode.IsControl):
-		return fmt.Errorf("object %s: want the plain name of an entry in the pool, without / and not beginning with a dot: %w", shown(name), cairn.ErrInvalid)
+		return fmt.Errorf("object %s: want the plain name of an entry in the pool, without / and not beginning with a dot: %w", quoted(name), cairn.ErrInvalid)
 	}
 	return nil
 }
 
-// parseFormat reads the format of a request; "" is any.
+// parseFormat validates a request's share format. The empty string means any format.
 func parseFormat(text string) (cairn.Format, error) {
 	switch f := cairn.Format(text); f {
 	case "", cairn.FormatFiles, cairn.FormatBlock:
 		return f, nil
 	}
-	return "", fmt.Errorf("format %s: want files or block: %w", shown(text), cairn.ErrInvalid)
+	return "", fmt.Errorf("format %s: want files or block: %w", quoted(text), cairn.ErrInvalid)
 }
 
-// parseProtocol reads the protocol of a request for a share of that format; "" is the first one that some pool serves.
+// parseProtocol validates a request's protocol for a share of the given format. If text is empty,
+// it returns the first suitable protocol that some pool serves.
 func parseProtocol(v *fsm.View, text string, format cairn.Format) (cairn.Protocol, error) {
 	all := cairn.Protocols(format)
 	if text == "" {
@@ -91,49 +95,51 @@ func parseProtocol(v *fsm.View, text string, format cairn.Format) (cairn.Protoco
 		return all[0], nil
 	}
 	if strings.Contains(text, ",") {
-		return "", fmt.Errorf("protocol %s: a share has one protocol, because the servers do not know each other's locks and permissions; want %s: %w", shown(text), strings.Join(texts(all), " or "), cairn.ErrInvalid)
+		return "", fmt.Errorf("protocol %s: a share has one protocol, because the servers do not know each other's locks and permissions; want %s: %w", quoted(text), strings.Join(toStrings(all), " or "), cairn.ErrInvalid)
 	}
 	if !slices.Contains(all, cairn.Protocol(text)) {
-		return "", fmt.Errorf("protocol %s: want %s: %w", shown(text), strings.Join(texts(all), " or "), cairn.ErrInvalid)
+		return "", fmt.Errorf("protocol %s: want %s: %w", quoted(text), strings.Join(toStrings(all), " or "), cairn.ErrInvalid)
 	}
 	return cairn.Protocol(text), nil
 }
 
-// lifetime turns a count of units in a request into a duration; 0 is the default.
-func lifetime(what string, count int64, unit, byDefault, longest time.Duration) (time.Duration, error) {
+// parseTTL converts a count of units to a duration of at most limit. A count of 0 selects the
+// default.
+func parseTTL(what string, count int64, unit, defaultTTL, limit time.Duration) (time.Duration, error) {
 	switch {
 	case count == 0:
-		return byDefault, nil
-	case count < 0 || count > int64(longest/unit):
-		return 0, fmt.Errorf("%s: must be at least 1 and at most %d: %w", what, longest/unit, cairn.ErrInvalid)
+		return defaultTTL, nil
+	case count < 0 || count > int64(limit/unit):
+		return 0, fmt.Errorf("%s: must be at least 1 and at most %d: %w", what, limit/unit, cairn.ErrInvalid)
 	}
 	return time.Duration(count) * unit, nil
 }
 
-// parseRule reads an access rule of a request.
-func parseRule(kind, who, level string, ofSnapshot bool) (cairn.AccessRule, error) {
+// parseRule validates an access rule from a request and normalises its client.
+func parseRule(kind, who, level string, isSnapshot bool) (cairn.AccessRule, error) {
 	rule := cairn.AccessRule{Kind: cairn.AccessKind(kind), Who: who, Level: cairn.AccessLevel(level)}
-	if level == "" && ofSnapshot {
+	if level == "" && isSnapshot {
 		rule.Level = cairn.AccessRO
 	}
 	switch {
 	case rule.Level != cairn.AccessRW && rule.Level != cairn.AccessRO:
-		return rule, fmt.Errorf("access level %s: want rw or ro: %w", shown(level), cairn.ErrInvalid)
-	case ofSnapshot && rule.Level == cairn.AccessRW:
+		return rule, fmt.Errorf("access level %s: want rw or ro: %w", quoted(level), cairn.ErrInvalid)
+	case isSnapshot && rule.Level == cairn.AccessRW:
 		return rule, fmt.Errorf("access level rw: a snapshot can only be read; use ro: %w", cairn.ErrInvalid)
 	}
 	var err error
-	rule.Who, err = parseWho(rule.Kind, who)
+	rule.Who, err = parseRuleClient(rule.Kind, who)
 	return rule, err
 }
 
-// parseWho checks whom a rule is for, and brings it into the form that rules are compared in.
-func parseWho(kind cairn.AccessKind, who string) (string, error) {
+// parseRuleClient validates the address, user or common name that a rule applies to, and returns it
+// in canonical form.
+func parseRuleClient(kind cairn.AccessKind, who string) (string, error) {
 	switch kind {
 	case cairn.AccessIP:
 		prefix, err := cairn.ParseClient(who)
 		if err != nil {
-			return "", oneLineClient(who, err)
+			return "", shortenClientError(who, err)
 		}
 		if prefix.IsSingleIP() {
 			return prefix.Addr().String(), nil
@@ -143,17 +149,18 @@ func parseWho(kind cairn.AccessKind, who string) (string, error) {
 		return who, cairn.CheckName("user", who)
 	case cairn.AccessCert:
 		if who == "" || len(who) > cairn.MaxNameLength || strings.ContainsFunc(who, unicode.IsControl) {
-			return "", fmt.Errorf("common name %s: want 1 to %d printable bytes: %w", shown(who), cairn.MaxNameLength, cairn.ErrInvalid)
+			return "", fmt.Errorf("common name %s: want 1 to %d printable bytes: %w", quoted(who), cairn.MaxNameLength, cairn.ErrInvalid)
 		}
 		return who, nil
 	}
-	return "", fmt.Errorf("access kind %s: want ip, user or cert: %w", shown(string(kind)), cairn.ErrInvalid)
+	return "", fmt.Errorf("access kind %s: want ip, user or cert: %w", quoted(string(kind)), cairn.ErrInvalid)
 }
 
-// oneLineClient keeps what the user wrote from filling the screen.
-func oneLineClient(who string, err error) error {
+// shortenClientError replaces a parse error that would quote an overly long client address with a
+// shorter error.
+func shortenClientError(who string, err error) error {
 	if len(who) <= 60 {
 		return err
 	}
-	return fmt.Errorf("client %s: is neither an address nor a CIDR: %w", shown(who), cairn.ErrInvalid)
+	return fmt.Errorf("client %s: is neither an address nor a CIDR: %w", quoted(who), cairn.ErrInvalid)
 }

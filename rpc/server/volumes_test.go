@@ -11,28 +11,29 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestAttachments: one host at a time, whose secret every node can tell again, but not to everybody.
-func TestAttachments(t *testing.T) {
-	c := newCluster(t, 2)
-	api := c.admin("n1")
+// TestAttachAndDetachVolume checks that only one host can attach a volume at a time, that every
+// node derives the same secret, and that readers do not receive it.
+func TestAttachAndDetachVolume(t *testing.T) {
+	c := newTestCluster(t, 2)
+	api := c.adminClient("n1")
 	_, err := api.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "db", Size: gib, Format: "block"})
 	if !errors.Is(err, cairn.ErrNotSupported) || !strings.Contains(err.Error(), "[nbd]") {
 		t.Errorf("a volume where no node serves any: %v", err)
 	}
-	pool := *c.machine.View().Pool(cairn.MakePoolID(c.node("n1").id, "data"))
+	pool := *c.machine.View().Pool(cairn.MakePoolID(c.nodeByName("n1").id, "data"))
 	pool.Protocols = []cairn.Protocol{cairn.ProtocolNBD, cairn.ProtocolWebDAV}
-	c.must(&fsm.RegisterPools{Node: pool.Node, Pools: []cairn.Pool{pool}})
-	for _, format := range []string{"files", "block"} { // a name for each
-		answer, err := api.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "db", Size: gib, Format: format})
-		if err != nil || answer.GetShare().GetFormat() != format {
-			t.Fatalf("share of format %s: %v, %v", format, answer, err)
+	c.mustApply(&fsm.RegisterPools{Node: pool.Node, Pools: []cairn.Pool{pool}})
+	for _, format := range []string{"files", "block"} { // A share and a volume may have the same name.
+		response, err := api.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "db", Size: gib, Format: format})
+		if err != nil || response.GetShare().GetFormat() != format {
+			t.Fatalf("share of format %s: %v, %v", format, response, err)
 		}
 	}
-	c.settle()
+	c.reconcileReplicas()
 	volumes := api.Volumes()
 	attach := func(volume, host string) (*pb.Attachment, error) {
-		answer, err := volumes.AttachVolume(t.Context(), &pb.AttachVolumeRequest{Volume: volume, Host: host})
-		return answer.GetAttachment(), err
+		response, err := volumes.AttachVolume(t.Context(), &pb.AttachVolumeRequest{Volume: volume, Host: host})
+		return response.GetAttachment(), err
 	}
 	first, err := attach("db", "web1")
 	if err != nil || first.GetLevel() != "rw" {
@@ -46,41 +47,42 @@ func TestAttachments(t *testing.T) {
 			t.Errorf("attach %s to %s: %v, want %v", what[0], what[1], err, want)
 		}
 	}
-	secret, kept := c.node("n2").server.attachmentSecret(cairn.RuleID(first.GetId()))
-	if row := c.machine.View().Rule(cairn.RuleID(first.GetId())); !row.Secret.Matches(secret) || !kept.Matches(secret) {
+	secret, stored := c.nodeByName("n2").server.attachmentSecret(cairn.RuleID(first.GetId()))
+	if row := c.machine.View().Rule(cairn.RuleID(first.GetId())); !row.Secret.Matches(secret) || !stored.Matches(secret) {
 		t.Error("another node knows another secret")
 	}
 	for _, role := range []cairn.UserRole{cairn.UserReader, cairn.UserMember} {
-		list, err := c.user(string(role), role, "default", "n2").Volumes().ListAttachments(t.Context(), &pb.ListAttachmentsRequest{Volume: "db"})
+		list, err := c.newUserClient(string(role), role, "default", "n2").Volumes().ListAttachments(t.Context(), &pb.ListAttachmentsRequest{Volume: "db"})
 		if err != nil || len(list.GetAttachments()) != 1 {
 			t.Fatalf("%s lists %v, %v", role, list, err)
 		}
-		told := strings.Contains(strings.Join(list.GetAttachments()[0].GetUrls(), " "), secret)
-		if told != (role == cairn.UserMember) {
-			t.Errorf("%s is told %q", role, list.GetAttachments()[0].GetUrls())
+		hasSecret := strings.Contains(strings.Join(list.GetAttachments()[0].GetUrls(), " "), secret)
+		if hasSecret != (role == cairn.UserMember) {
+			t.Errorf("%s receives %q", role, list.GetAttachments()[0].GetUrls())
 		}
 	}
 	if _, err := volumes.DetachVolume(t.Context(), &pb.DetachVolumeRequest{Volume: "db", Host: "web2"}); !errors.Is(err, cairn.ErrNotFound) {
-		t.Errorf("detached from a host that has it not: %v", err)
+		t.Errorf("detach from a host that is not attached: %v", err)
 	}
-	if gone, err := volumes.DetachVolume(t.Context(), &pb.DetachVolumeRequest{Volume: "db"}); err != nil || gone.GetHost() != "web1" {
-		t.Errorf("detached: %v, %v", gone, err)
+	if detached, err := volumes.DetachVolume(t.Context(), &pb.DetachVolumeRequest{Volume: "db"}); err != nil || detached.GetHost() != "web1" {
+		t.Errorf("detached: %v, %v", detached, err)
 	}
-	c.settle()
+	c.reconcileReplicas()
 	second, err := attach("db", "web1")
-	if other, _ := c.node("n1").server.attachmentSecret(cairn.RuleID(second.GetId())); err != nil || other == secret {
-		t.Errorf("attached anew with the old secret: %v", err)
+	if other, _ := c.nodeByName("n1").server.attachmentSecret(cairn.RuleID(second.GetId())); err != nil || other == secret {
+		t.Errorf("a new attachment has the old secret: %v", err)
 	}
 }
 
-// TestOverISCSI: volumes are served over what the cluster has, and hosts over iSCSI are told the limits that no server holds them to.
-func TestOverISCSI(t *testing.T) {
-	c := newCluster(t, 1)
-	api := c.admin()
-	pool := *c.machine.View().Pool(cairn.MakePoolID(c.node("n1").id, "data"))
+// TestVolumesOverISCSI checks that a volume defaults to a protocol that the cluster serves, and
+// that iSCSI hosts receive the rate limits which the target cannot enforce.
+func TestVolumesOverISCSI(t *testing.T) {
+	c := newTestCluster(t, 1)
+	api := c.adminClient()
+	pool := *c.machine.View().Pool(cairn.MakePoolID(c.nodeByName("n1").id, "data"))
 	serve := func(protocols ...cairn.Protocol) {
 		pool.Protocols = protocols
-		c.must(&fsm.RegisterPools{Node: pool.Node, Pools: []cairn.Pool{pool}})
+		c.mustApply(&fsm.RegisterPools{Node: pool.Node, Pools: []cairn.Pool{pool}})
 	}
 	create := func(name, kind string) (*pb.CreateShareResponse, error) {
 		return api.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: name, Size: gib, Format: "block", Type: kind})
@@ -106,17 +108,17 @@ func TestOverISCSI(t *testing.T) {
 		}
 	}
 	if _, err := create("held", "held"); !errors.Is(err, cairn.ErrNotSupported) || !strings.Contains(err.Error(), "consumer=front-end") {
-		t.Errorf("limits that the server cannot hold hosts to: %v", err)
+		t.Errorf("limits that the target cannot enforce: %v", err)
 	}
 	if _, err := create("told", "told"); err != nil {
 		t.Fatal(err)
 	}
-	c.settle()
+	c.reconcileReplicas()
 	if _, err := api.Volumes().AttachVolume(t.Context(), &pb.AttachVolumeRequest{Volume: "told", Host: "web1", Initiator: "iqn.2020-01.org.example:web1"}); err != nil {
 		t.Fatal(err)
 	}
 	list, err := api.Volumes().ListAttachments(t.Context(), &pb.ListAttachmentsRequest{Volume: "told"})
 	if want := map[string]string{"total_iops_sec": "500", "total_bytes_sec": "52428800"}; err != nil || !maps.Equal(list.GetAttachments()[0].GetConnection().GetData().GetQosSpecs(), want) {
-		t.Errorf("the host is told %v, %v; want %v", list, err, want)
+		t.Errorf("the host receives %v, %v; want %v", list, err, want)
 	}
 }

@@ -12,37 +12,38 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// askTimeout bounds how long Why waits for the node that hosts a replica.
-const askTimeout = 2 * time.Second
+// nodeQueryTimeout limits how long a request waits for the nodes that host its replicas.
+const nodeQueryTimeout = 2 * time.Second
 
-// Why is described in the proto file. It is for bad days, so it answers from the node's own copy when there is no quorum.
+// Why explains the state of a resource. Operators need it during outages, so it falls back to the
+// node's local state if there is no quorum.
 func (s *clusterService) Why(ctx context.Context, req *pb.WhyRequest) (*pb.WhyResponse, error) {
-	v, err := s.view(ctx, nil)
+	v, err := s.viewForRead(ctx, nil)
 	var outdated error
 	if err != nil {
-		if !noQuorum(err) {
+		if !isQuorumError(err) {
 			return nil, err
 		}
 		outdated, v = err, s.cfg.State.View()
 	}
-	about, err := callerOf(ctx).subject(v, req.GetResource(), req.GetProject())
+	about, err := callerOf(ctx).findSubject(v, req.GetResource(), req.GetProject())
 	if err != nil {
 		return nil, err
 	}
-	q := &question{view: v, now: s.cfg.Now(), raft: s.cfg.Membership.Status(), live: s.ask(ctx, v, about)}
-	q.sync = s.syncStates(ctx, v, about.replicas(v))
-	if about.share != nil && stranded(v, about.share) != nil {
-		q.waits = s.cfg.Replication.Waits(about.share.ID)
+	q := &explainer{view: v, now: s.cfg.Now(), raft: s.cfg.Membership.Status(), actors: s.fetchActorReports(ctx, v, about)}
+	q.sync = s.fetchSyncStates(ctx, v, about.relevantReplicas(v))
+	if about.share != nil && unreachableActiveReplica(v, about.share) != nil {
+		q.failoverWait = s.cfg.Replication.Waits(about.share.ID)
 	}
-	answer := q.explain(about)
+	response := q.explain(about)
 	if outdated != nil {
-		answer.Lines = append(answer.Lines, &pb.WhyLine{Topic: "note", Text: fmt.Sprintf(
-			"this is what node %s last knew, which may be old: %v", nodeName(v, s.cfg.Self), outdated)})
+		response.Lines = append(response.Lines, &pb.WhyLine{Topic: "note", Text: fmt.Sprintf(
+			"this is the last known state of node %s, which may be outdated: %v", nodeName(v, s.cfg.Self), outdated)})
 	}
-	return answer, nil
+	return response, nil
 }
 
-// subject is what a question is about; one field is set.
+// subject is the resource that a request is about. Exactly one field is set.
 type subject struct {
 	share    *cairn.Share
 	snapshot *cairn.Snapshot
@@ -51,25 +52,25 @@ type subject struct {
 	pool     *cairn.Pool
 }
 
-// subject reads kind/name or kind/ID.
-func (c *caller) subject(v *fsm.View, resource, project string) (about subject, err error) {
+// findSubject finds the resource given as kind/name or kind/ID.
+func (c *caller) findSubject(v *fsm.View, resource, project string) (about subject, err error) {
 	kind, name, _ := strings.Cut(resource, "/")
 	switch cairn.Kind(kind) {
 	case cairn.KindShare, cairn.KindVolume:
-		about.share, err = c.share(v, kind+"/"+name, project)
+		about.share, err = c.findShare(v, kind+"/"+name, project)
 	case cairn.KindSnapshot:
-		at := strings.LastIndex(name, "/") // the share may be volume/NAME
-		about.snapshot, err = c.snapshot(v, name[at+1:], name[:max(at, 0)], project)
+		at := strings.LastIndex(name, "/") // Split at the last slash, because the share may be volume/NAME.
+		about.snapshot, err = c.findSnapshot(v, name[at+1:], name[:max(at, 0)], project)
 	case cairn.KindGroupSnapshot:
-		group, of, _ := strings.Cut(name, "/")
-		about.snapshot, err = c.laggingMember(v, of, group, project)
+		group, snapshotName, _ := strings.Cut(name, "/")
+		about.snapshot, err = c.findPendingMemberSnapshot(v, snapshotName, group, project)
 	case cairn.KindReplica:
-		about.replica, err = c.replica(v, name)
+		about.replica, err = c.findReplica(v, name)
 	case cairn.KindTask:
-		about.share, err = c.taskShare(v, name, project)
+		about.share, err = c.findTaskShare(v, name, project)
 	case cairn.KindNode, cairn.KindPool:
-		if c.bound() != "" {
-			return about, fmt.Errorf("%s: user %s is bound to project %s: %w", shown(resource), c.user.Name, c.bound(), cairn.ErrDenied)
+		if c.boundProject() != "" {
+			return about, fmt.Errorf("%s: user %s is bound to project %s: %w", quoted(resource), c.user.Name, c.boundProject(), cairn.ErrDenied)
 		}
 		if cairn.Kind(kind) == cairn.KindNode {
 			about.node, err = findNode(v, name)
@@ -78,53 +79,54 @@ func (c *caller) subject(v *fsm.View, resource, project string) (about subject, 
 		}
 	default:
 		err = fmt.Errorf("resource %s: want share/NAME, volume/NAME, snapshot/SHARE/NAME, groupsnapshot/GROUP/NAME, replica/ID, task/SHARE, node/NAME or pool/NODE/NAME: %w",
-			shown(resource), cairn.ErrInvalid)
+			quoted(resource), cairn.ErrInvalid)
 	}
 	return about, err
 }
 
-func (c *caller) replica(v *fsm.View, id string) (*cairn.Replica, error) {
+func (c *caller) findReplica(v *fsm.View, id string) (*cairn.Replica, error) {
 	r := v.Replica(cairn.ReplicaID(strings.ToLower(id)))
 	if r != nil {
-		if share := v.Share(r.Share); share != nil && c.sees(share.Project) {
+		if share := v.Share(r.Share); share != nil && c.canSee(share.Project) {
 			return r, nil
 		}
 	}
-	return nil, fmt.Errorf("replica %s: %w", shown(id), cairn.ErrNotFound)
+	return nil, fmt.Errorf("replica %s: %w", quoted(id), cairn.ErrNotFound)
 }
 
-// taskShare finds the share of a task, by the task's ID or by the share.
-func (c *caller) taskShare(v *fsm.View, text, project string) (*cairn.Share, error) {
+// findTaskShare finds a task's share, given the task's ID or the share's name or ID.
+func (c *caller) findTaskShare(v *fsm.View, text, project string) (*cairn.Share, error) {
 	for task := range v.Tasks(c.onlyProject()) {
-		if string(task.ID) == text && c.sees(task.Project) {
+		if string(task.ID) == text && c.canSee(task.Project) {
 			return v.Share(task.Share), nil
 		}
 	}
-	return c.share(v, text, project)
+	return c.findShare(v, text, project)
 }
 
-// live is what the node of a replica said about the actor, or why it said nothing.
-type live struct {
+// actorReport is a node's response to a query for a replica's actor, or the error of that query.
+type actorReport struct {
 	status ActorStatus
 	err    error
 }
 
-// ask asks the nodes that host what the question is about. A node that is down is not asked.
-func (s *Server) ask(ctx context.Context, v *fsm.View, about subject) map[cairn.ReplicaID]live {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+// fetchActorReports queries the nodes that host the subject's replicas. It skips nodes that are
+// down.
+func (s *Server) fetchActorReports(ctx context.Context, v *fsm.View, about subject) map[cairn.ReplicaID]actorReport {
+	ctx, cancel := context.WithTimeout(ctx, nodeQueryTimeout)
 	defer cancel()
-	answers := map[cairn.ReplicaID]live{}
-	for _, r := range about.replicas(v) {
+	reports := map[cairn.ReplicaID]actorReport{}
+	for _, r := range about.relevantReplicas(v) {
 		if n := v.Node(r.Node); n != nil && n.State == cairn.NodeUp {
 			status, err := s.cfg.Explain(ctx, r.Node, r.ID)
-			answers[r.ID] = live{status, err}
+			reports[r.ID] = actorReport{status, err}
 		}
 	}
-	return answers
+	return reports
 }
 
-// replicas are those whose actors know more.
-func (about subject) replicas(v *fsm.View) (all []*cairn.Replica) {
+// relevantReplicas returns the replicas whose actors are relevant to the subject.
+func (about subject) relevantReplicas(v *fsm.View) (all []*cairn.Replica) {
 	share := cairn.ShareID("")
 	switch {
 	case about.replica != nil:
@@ -140,7 +142,8 @@ func (about subject) replicas(v *fsm.View) (all []*cairn.Replica) {
 	return all
 }
 
-// noQuorum reports whether the cluster cannot be asked now, which says nothing against the caller.
-func noQuorum(err error) bool {
+// isQuorumError reports whether err means that the cluster cannot respond now, rather than that the
+// request is at fault.
+func isQuorumError(err error) bool {
 	return errors.Is(err, cairn.ErrUnavailable) || errors.Is(err, cairn.ErrTimeout) || errors.Is(err, cairn.ErrUnknownOutcome)
 }

@@ -7,8 +7,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// A row keeps what was reported in its earlier role until its node reports anew, and a node that is down does not.
-func TestLocationsAreThoseOfTheRole(t *testing.T) {
+// TestLocationsMatchCurrentRole checks that locations from a replica's previous role are ignored.
+// The row keeps them until its node reports again, which a node that is down never does.
+func TestLocationsMatchCurrentRole(t *testing.T) {
 	shared, read := cairn.ExportLocation{URL: "https://n1/shares/s/", Preferred: true}, cairn.ExportLocation{URL: "https://n1/replicas/r/", ReadOnly: true}
 	for _, tc := range []struct {
 		name    string
@@ -23,11 +24,11 @@ func TestLocationsAreThoseOfTheRole(t *testing.T) {
 		{"standby, was active", cairn.RoleStandby, shared, false, false},
 	} {
 		row := &cairn.Replica{Role: tc.role, Have: cairn.ReplicaHave{Locations: []cairn.ExportLocation{tc.have}}}
-		if got := slices.Contains(readAt(row), tc.have); got != tc.reads {
-			t.Errorf("%s: to be read at %v", tc.name, readAt(row))
+		if got := slices.Contains(standbyLocations(row), tc.have); got != tc.reads {
+			t.Errorf("%s: to be read at %v", tc.name, standbyLocations(row))
 		}
-		if got := tc.role == cairn.RoleActive && slices.Contains(writtenAt(row), tc.have); got != tc.reaches {
-			t.Errorf("%s: to be reached at %v", tc.name, writtenAt(row))
+		if got := tc.role == cairn.RoleActive && slices.Contains(activeLocations(row), tc.have); got != tc.reaches {
+			t.Errorf("%s: to be reached at %v", tc.name, activeLocations(row))
 		}
 		if row.Have.Locations[0] != tc.have {
 			t.Errorf("%s: the row was changed", tc.name)

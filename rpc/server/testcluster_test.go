@@ -30,87 +30,88 @@ import (
 
 const gib = int64(1) << 30
 
-// testCluster is a cluster without Raft: one real state machine, to which commands are applied directly, and a real gRPC
-// server with real TLS for each node.
+// testCluster is a cluster without Raft. Commands are applied directly to one shared, real state
+// machine. Each node runs a real gRPC server with TLS.
 type testCluster struct {
-	version uint32 // of the nodes
+	version uint32 // command version that the nodes report
 	t       *testing.T
-	ca      *authority
+	ca      *testCA
 	machine *fsm.Machine
 
-	mu      sync.Mutex
-	index   uint64
-	leader  cairn.NodeID
-	broken  []error // what Apply and ReadView answer, one after the other; the last one stays
-	logged  chan string
-	at      time.Time // of commands; now if zero
-	nodes   map[cairn.NodeID]*testNode
-	removed []cairn.NodeID
-	silent  []cairn.NodeID // do not answer
-	heir    cairn.NodeID   // leads when somebody waits for a leader
-	audited []audit.Entry  // by all nodes
-	hangUps int            // so many connections to peers are closed before they are used
+	mu             sync.Mutex
+	index          uint64
+	leader         cairn.NodeID
+	injectedErrors []error // errors that Apply and ReadView return in turn; the last one repeats
+	logged         chan string
+	at             time.Time // timestamp of commands; the current time if zero
+	nodes          map[cairn.NodeID]*testNode
+	removed        []cairn.NodeID
+	unresponsive   []cairn.NodeID // nodes that Status reports as unresponsive
+	nextLeader     cairn.NodeID   // becomes the leader at the next AwaitLeader if there is none
+	audited        []audit.Entry  // audit entries of all nodes
+	connsToClose   int            // number of upcoming peer connections to close before use
 }
 
-// testNode is one node: what the server needs of a cluster.
+// testNode is one node of a testCluster. It implements the interfaces that Config requires.
 type testNode struct {
 	*testCluster
-	id      cairn.NodeID
-	leads   func() bool // overrides who leads, in the eyes of this node
-	server  *Server
-	address string
-	cert    tls.Certificate
-	actors  map[cairn.ReplicaID]live
-	old     *fsm.View // the node's own copy, if it is behind
-	orphans []*peerv1.ForeignObject
+	id               cairn.NodeID
+	isLeaderOverride func() bool // if set, overrides the result of IsLeader
+	server           *Server
+	address          string
+	cert             tls.Certificate
+	actors           map[cairn.ReplicaID]actorReport
+	staleView        *fsm.View // if set, the stale local state that View returns
+	orphans          []*peerv1.ForeignObject
 }
 
-func newID7(n int) string { return fmt.Sprintf("01990000-0000-7000-8000-%012d", n) }
+func testID(n int) string { return fmt.Sprintf("01990000-0000-7000-8000-%012d", n) }
 
-// newCluster starts a cluster with an administrator, and that many nodes n1, n2, … of which n1 leads; each has a pool "data".
-func newCluster(t *testing.T, nodes int) *testCluster {
+// newTestCluster starts a cluster with an administrator and the given number of nodes, named n1, n2
+// and so on. Node n1 is the leader, and each node has a pool "data".
+func newTestCluster(t *testing.T, nodes int) *testCluster {
 	t.Helper()
-	return newClusterOf(t, nodes, fsm.CurrentVersion)
+	return newTestClusterAtVersion(t, nodes, fsm.CurrentVersion)
 }
 
-// newClusterOf is newCluster with nodes that report that command version.
-func newClusterOf(t *testing.T, nodes int, version uint32) *testCluster {
+// newTestClusterAtVersion is like newTestCluster, with nodes that report the given command version.
+func newTestClusterAtVersion(t *testing.T, nodes int, version uint32) *testCluster {
 	t.Helper()
-	c := &testCluster{t: t, version: version, ca: newAuthority(t), machine: fsm.New(), nodes: map[cairn.NodeID]*testNode{}, broken: []error{nil}, logged: make(chan string, 1024)}
-	c.must(&fsm.InitCluster{
-		Cluster: cairn.Cluster{ID: cairn.ClusterID(newID7(1)), Name: "test", CAFingerprint: "00"},
+	c := &testCluster{t: t, version: version, ca: newTestCA(t), machine: fsm.New(), nodes: map[cairn.NodeID]*testNode{}, injectedErrors: []error{nil}, logged: make(chan string, 1024)}
+	c.mustApply(&fsm.InitCluster{
+		Cluster: cairn.Cluster{ID: cairn.ClusterID(testID(1)), Name: "test", CAFingerprint: "00"},
 		Admin:   cairn.User{Name: "admin", Role: cairn.UserAdmin, Serial: serialOf("admin"), ExpiresAt: time.Now().Add(day).UnixNano()},
 	})
 	for i := 1; i <= nodes; i++ {
 		c.addNode(i)
 	}
-	c.leader = cairn.NodeID(newID7(101))
+	c.leader = cairn.NodeID(testID(101))
 	return c
 }
 
 func (c *testCluster) addNode(i int) {
 	c.t.Helper()
-	id, name := cairn.NodeID(newID7(100+i)), fmt.Sprintf("n%d", i)
+	id, name := cairn.NodeID(testID(100+i)), fmt.Sprintf("n%d", i)
 	if i > 1 {
 		hash := make([]byte, sha256.Size)
-		token := cairn.JoinToken{ID: cairn.TokenID(newID7(200 + i)), Node: id, Name: name, SecretHash: hash, ExpiresAt: time.Now().Add(day).UnixNano()}
-		c.must(&fsm.CreateJoinToken{Token: token})
-		c.must(&fsm.ConsumeJoinToken{ID: token.ID, SecretHash: hash, KeyHash: hash})
+		token := cairn.JoinToken{ID: cairn.TokenID(testID(200 + i)), Node: id, Name: name, SecretHash: hash, ExpiresAt: time.Now().Add(day).UnixNano()}
+		c.mustApply(&fsm.CreateJoinToken{Token: token})
+		c.mustApply(&fsm.ConsumeJoinToken{ID: token.ID, SecretHash: hash, KeyHash: hash})
 	}
-	n := &testNode{testCluster: c, id: id, actors: map[cairn.ReplicaID]live{}}
-	n.cert = c.ca.issue(c.t, "node", string(id), "ff")
+	n := &testNode{testCluster: c, id: id, actors: map[cairn.ReplicaID]actorReport{}}
+	n.cert = c.ca.issueCertificate(c.t, "node", string(id), "ff")
 	c.nodes[id] = n
-	n.start()
-	c.must(&fsm.RegisterNode{Node: cairn.Node{ID: id, Name: name, Address: n.address, Zone: "z" + name[1:], CommandVersion: c.version}})
-	c.must(&fsm.RegisterPools{Node: id, Pools: []cairn.Pool{{
+	n.startServer()
+	c.mustApply(&fsm.RegisterNode{Node: cairn.Node{ID: id, Name: name, Address: n.address, Zone: "z" + name[1:], CommandVersion: c.version}})
+	c.mustApply(&fsm.RegisterPools{Node: id, Pools: []cairn.Pool{{
 		ID: cairn.MakePoolID(id, "data"), Node: id, Name: "data", Driver: "dir", Total: 100 * gib, OverSubscriptionPercent: 100,
 		Capabilities: []cairn.Capability{cairn.CapAdopt, cairn.CapClone, cairn.CapReplicate, cairn.CapResize, cairn.CapRevert, cairn.CapSnapshot, cairn.CapUsage},
 		Protocols:    []cairn.Protocol{cairn.ProtocolWebDAV},
 	}}})
 }
 
-// start serves the node's API on loopback.
-func (n *testNode) start() {
+// startServer serves the node's API on a loopback port.
+func (n *testNode) startServer() {
 	n.t.Helper()
 	n.server = New(Config{
 		Self: n.id, State: n, Leadership: n, Membership: n, Authority: n,
@@ -125,8 +126,8 @@ func (n *testNode) start() {
 			defer n.mu.Unlock()
 			return n.actors[r].status, n.actors[r].err
 		},
-		Replication: silentStandbys{},
-		Storage:     Storage{PoolFree: func(cairn.PoolID) int64 { return 90 * gib }, SurveyPool: n.survey},
+		Replication: noSyncStates{},
+		Storage:     Storage{PoolFree: func(cairn.PoolID) int64 { return 90 * gib }, SurveyPool: n.surveyPool},
 		Audit: func(e audit.Entry) {
 			n.mu.Lock()
 			defer n.mu.Unlock()
@@ -149,13 +150,13 @@ func (n *testNode) start() {
 	n.t.Cleanup(g.Stop)
 }
 
-func (c *testCluster) node(name string) *testNode {
+func (c *testCluster) nodeByName(name string) *testNode {
 	return c.nodes[c.machine.View().NodeByName(name).ID]
 }
 
-// apply is the log: one entry after the other. It returns what the last command of the entry came to, or the first that was
-// refused.
-func (c *testCluster) apply(meta fsm.Meta, commands ...fsm.Command) fsm.Result {
+// applyEntry applies the commands as the next log entry. It returns the result of the first
+// rejected command, or else of the last command.
+func (c *testCluster) applyEntry(meta fsm.Meta, commands ...fsm.Command) fsm.Result {
 	var encoded [][]byte
 	for _, cmd := range commands {
 		data := fsm.Encode(meta, cmd)
@@ -176,38 +177,38 @@ func (c *testCluster) apply(meta fsm.Meta, commands ...fsm.Command) fsm.Result {
 	return result
 }
 
-// must applies commands, as one entry, of which none may be refused.
-func (c *testCluster) must(commands ...fsm.Command) fsm.Result {
+// mustApply applies the commands as one log entry, and fails the test if any is rejected.
+func (c *testCluster) mustApply(commands ...fsm.Command) fsm.Result {
 	c.t.Helper()
 	at := c.at
 	if at.IsZero() {
 		at = time.Now()
 	}
-	result := c.apply(fsm.Meta{At: at.UnixNano(), Actor: "cluster"}, commands...)
+	result := c.applyEntry(fsm.Meta{At: at.UnixNano(), Actor: "cluster"}, commands...)
 	if result.Err != nil {
 		c.t.Fatalf("%T: %v", commands[0], result.Err)
 	}
 	return result
 }
 
-// fail lets Apply and ReadView fail with these errors, one after the other; the last one stays.
-func (c *testCluster) fail(errs ...error) {
+// injectErrors makes Apply and ReadView return these errors in turn. The last one repeats.
+func (c *testCluster) injectErrors(errs ...error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.broken = errs
+	c.injectedErrors = errs
 }
 
-func (c *testCluster) failure() error {
+func (c *testCluster) nextInjectedError() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	err := c.broken[0]
-	if len(c.broken) > 1 {
-		c.broken = c.broken[1:]
+	err := c.injectedErrors[0]
+	if len(c.injectedErrors) > 1 {
+		c.injectedErrors = c.injectedErrors[1:]
 	}
 	return err
 }
 
-// Write is the log of all nodes; what nobody reads is lost.
+// Write receives the log output of all nodes. It drops lines when the buffer is full.
 func (c *testCluster) Write(line []byte) (int, error) {
 	select {
 	case c.logged <- string(line):
@@ -216,7 +217,7 @@ func (c *testCluster) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// awaitLog waits for a log line with the text.
+// awaitLog waits for a log line that contains text, and returns it.
 func (c *testCluster) awaitLog(text string) string {
 	c.t.Helper()
 	for {
@@ -231,31 +232,33 @@ func (c *testCluster) awaitLog(text string) string {
 	}
 }
 
-// Apply is of State.
+// Apply implements State.
 func (n *testNode) Apply(_ context.Context, meta fsm.Meta, cmd fsm.Command) (fsm.Result, error) {
-	if err := n.failure(); err != nil {
+	if err := n.nextInjectedError(); err != nil {
 		return fsm.Result{}, err
 	}
-	return n.apply(meta, cmd), nil
+	return n.applyEntry(meta, cmd), nil
 }
 
-// ReadView is of State.
-func (n *testNode) ReadView(context.Context) (*fsm.View, error) { return n.machine.View(), n.failure() }
+// ReadView implements State.
+func (n *testNode) ReadView(context.Context) (*fsm.View, error) {
+	return n.machine.View(), n.nextInjectedError()
+}
 
-// View is of State.
+// View implements State.
 func (n *testNode) View() *fsm.View {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.old != nil {
-		return n.old
+	if n.staleView != nil {
+		return n.staleView
 	}
 	return n.machine.View()
 }
 
-// Machine is of State.
+// Machine implements State.
 func (n *testNode) Machine() *fsm.Machine { return n.machine }
 
-// Leader is of Leadership.
+// Leader implements Leadership.
 func (n *testNode) Leader() (cairn.NodeID, string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -265,10 +268,10 @@ func (n *testNode) Leader() (cairn.NodeID, string) {
 	return "", ""
 }
 
-// AwaitLeader is of Leadership.
+// AwaitLeader implements Leadership.
 func (n *testNode) AwaitLeader(context.Context) (cairn.NodeID, string, error) {
 	n.mu.Lock()
-	n.leader, n.heir = cmp.Or(n.leader, n.heir), ""
+	n.leader, n.nextLeader = cmp.Or(n.leader, n.nextLeader), ""
 	n.mu.Unlock()
 	leader, address := n.Leader()
 	if leader == "" {
@@ -277,17 +280,17 @@ func (n *testNode) AwaitLeader(context.Context) (cairn.NodeID, string, error) {
 	return leader, address, nil
 }
 
-// IsLeader is of Leadership.
+// IsLeader implements Leadership.
 func (n *testNode) IsLeader() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.leads != nil {
-		return n.leads()
+	if n.isLeaderOverride != nil {
+		return n.isLeaderOverride()
 	}
 	return n.leader == n.id
 }
 
-// Conn is of Leadership.
+// Conn implements Leadership.
 func (n *testNode) Conn(_ context.Context, id cairn.NodeID) (*grpc.ClientConn, error) {
 	n.mu.Lock()
 	address := n.nodes[id].address
@@ -297,28 +300,28 @@ func (n *testNode) Conn(_ context.Context, id cairn.NodeID) (*grpc.ClientConn, e
 		n.t.Cleanup(func() { conn.Close() })
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		if n.hangUps > 0 {
-			n.hangUps--
+		if n.connsToClose > 0 {
+			n.connsToClose--
 			conn.Close()
 		}
 	}
 	return conn, err
 }
 
-// TransferLeadership is of Leadership.
+// TransferLeadership implements Leadership.
 func (n *testNode) TransferLeadership(_ context.Context, to cairn.NodeID) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.leader = to
 	for id := range n.nodes {
 		if to == "" && id != n.id {
-			n.heir = id
+			n.nextLeader = id
 		}
 	}
 	return nil
 }
 
-// Status is of Membership.
+// Status implements Membership.
 func (n *testNode) Status() Status {
 	leader, _ := n.Leader()
 	n.mu.Lock()
@@ -326,13 +329,13 @@ func (n *testNode) Status() Status {
 	status := Status{Leader: leader, Term: 7}
 	for id, other := range n.nodes {
 		if !slices.Contains(n.removed, id) {
-			status.Members = append(status.Members, Member{Node: id, Address: other.address, Voter: true, Answers: !slices.Contains(n.silent, id), LastIndex: n.index})
+			status.Members = append(status.Members, Member{Node: id, Address: other.address, Voter: true, Answers: !slices.Contains(n.unresponsive, id), LastIndex: n.index})
 		}
 	}
 	return status
 }
 
-// RemoveMember is of Membership.
+// RemoveMember implements Membership.
 func (n *testNode) RemoveMember(ctx context.Context, meta fsm.Meta, id cairn.NodeID, force bool) error {
 	result, err := n.Apply(ctx, meta, &fsm.RemoveNode{Node: id, Force: force})
 	if err != nil {
@@ -344,7 +347,7 @@ func (n *testNode) RemoveMember(ctx context.Context, meta fsm.Meta, id cairn.Nod
 	return result.Err
 }
 
-// IssueUser is of Authority.
+// IssueUser implements Authority.
 func (n *testNode) IssueUser(ctx context.Context, meta fsm.Meta, name string, role cairn.UserRole, project cairn.ProjectID, csrDER []byte, ttl time.Duration) ([]byte, error) {
 	user := cairn.User{Name: name, Role: role, Project: project, Serial: serialOf(name + meta.Token), ExpiresAt: time.Now().Add(ttl).UnixNano()}
 	result, err := n.Apply(ctx, meta, &fsm.CreateUser{User: user})
@@ -355,10 +358,10 @@ func (n *testNode) IssueUser(ctx context.Context, meta fsm.Meta, name string, ro
 	if err != nil {
 		return nil, err
 	}
-	return n.ca.sign(n.t, csr.PublicKey, "user", name, user.Serial), result.Err
+	return n.ca.signCertificate(n.t, csr.PublicKey, "user", name, user.Serial), result.Err
 }
 
-// CreateToken is of Authority.
+// CreateToken implements Authority.
 func (n *testNode) CreateToken(ctx context.Context, meta fsm.Meta, name string, ttl time.Duration) (string, cairn.NodeID, error) {
 	secret := hmac.New(sha256.New, []byte(meta.Token)).Sum(nil)
 	token := cairn.JoinToken{ID: cairn.TokenID(newID()), Node: cairn.NodeID(newID()), Name: name, SecretHash: secret, ExpiresAt: time.Now().Add(ttl).UnixNano()}
@@ -373,29 +376,30 @@ func (n *testNode) CreateToken(ctx context.Context, meta fsm.Meta, name string, 
 	return "token of " + name, row.Node, nil
 }
 
-// RejoinToken is of Authority. What it does with nodes is tested in package cluster.
+// RejoinToken implements Authority as a stub. Package cluster tests rejoining.
 func (n *testNode) RejoinToken(context.Context, fsm.Meta, string, time.Duration) (string, cairn.NodeID, error) {
 	return "", "", cairn.ErrNotSupported
 }
 
-// Authorities is of Authority.
+// Authorities implements Authority.
 func (n *testNode) Authorities() []*x509.Certificate { return []*x509.Certificate{n.ca.cert} }
 
-// ReplaceAuthority is of Authority. What it and its neighbours do with nodes is tested in package cluster, too.
+// ReplaceAuthority implements Authority as a stub. Package cluster tests CA rotation.
 func (n *testNode) ReplaceAuthority(context.Context, fsm.Meta) error { return cairn.ErrNotSupported }
 
-// FinishAuthority is of Authority.
+// FinishAuthority implements Authority as a stub.
 func (n *testNode) FinishAuthority(context.Context, fsm.Meta, bool) error {
 	return cairn.ErrNotSupported
 }
 
-// SignAgain is of Authority.
+// SignAgain implements Authority as a stub.
 func (n *testNode) SignAgain(context.Context, fsm.Meta, string, *x509.Certificate) ([]byte, error) {
 	return nil, cairn.ErrNotSupported
 }
 
-// settle lets every node do what is wanted of its replicas, and report it.
-func (c *testCluster) settle() {
+// reconcileReplicas simulates the nodes' actors: it reports every replica as being in its desired
+// state.
+func (c *testCluster) reconcileReplicas() {
 	c.t.Helper()
 	for range 8 {
 		v, idle := c.machine.View(), true
@@ -409,27 +413,28 @@ func (c *testCluster) settle() {
 			for i := range v.InstancesOn(r.ID) {
 				report.Snapshots = append(report.Snapshots, fsm.SnapshotHave{Snapshot: i.Snapshot, Have: i.Want})
 			}
-			c.must(report)
+			c.mustApply(report)
 		}
 		if idle {
 			return
 		}
 	}
-	c.t.Fatal("the replicas do not settle")
+	c.t.Fatal("the replicas do not converge")
 }
 
-// user makes a user and returns a client for it over the nodes, n1 if none is named.
-func (c *testCluster) user(name string, role cairn.UserRole, project cairn.ProjectID, nodes ...string) *client.Client {
+// newUserClient creates a user and returns its client, connected to the given nodes or by default
+// to n1.
+func (c *testCluster) newUserClient(name string, role cairn.UserRole, project cairn.ProjectID, nodes ...string) *client.Client {
 	c.t.Helper()
 	if name != "admin" {
-		c.must(&fsm.CreateUser{User: cairn.User{Name: name, Role: role, Project: project, Serial: serialOf(name), ExpiresAt: time.Now().Add(day).UnixNano()}})
+		c.mustApply(&fsm.CreateUser{User: cairn.User{Name: name, Role: role, Project: project, Serial: serialOf(name), ExpiresAt: time.Now().Add(day).UnixNano()}})
 	}
-	return c.dial(c.ca.issue(c.t, "user", name, serialOf(name)), nodes...)
+	return c.dial(c.ca.issueCertificate(c.t, "user", name, serialOf(name)), nodes...)
 }
 
-// admin returns a client for the administrator.
-func (c *testCluster) admin(nodes ...string) *client.Client {
-	return c.user("admin", cairn.UserAdmin, "", nodes...)
+// adminClient returns a client for the administrator.
+func (c *testCluster) adminClient(nodes ...string) *client.Client {
+	return c.newUserClient("admin", cairn.UserAdmin, "", nodes...)
 }
 
 func (c *testCluster) dial(cert tls.Certificate, nodes ...string) *client.Client {
@@ -439,7 +444,7 @@ func (c *testCluster) dial(cert tls.Certificate, nodes ...string) *client.Client
 	}
 	cfg := client.Config{CA: c.ca.pem, Certificate: certPEM(cert), Key: keyPEM(c.t, cert)}
 	for _, name := range nodes {
-		cfg.Addresses = append(cfg.Addresses, c.node(name).address)
+		cfg.Addresses = append(cfg.Addresses, c.nodeByName(name).address)
 	}
 	api, err := client.Dial(cfg)
 	if err != nil {
@@ -449,30 +454,30 @@ func (c *testCluster) dial(cert tls.Certificate, nodes ...string) *client.Client
 	return api
 }
 
-// share makes a share that is available.
-func (c *testCluster) share(api *client.Client, name string, size int64) *pb.Share {
+// createShare creates a share and makes it available.
+func (c *testCluster) createShare(api *client.Client, name string, size int64) *pb.Share {
 	c.t.Helper()
-	answer, err := api.Shares().CreateShare(c.t.Context(), &pb.CreateShareRequest{Name: name, Size: size})
+	response, err := api.Shares().CreateShare(c.t.Context(), &pb.CreateShareRequest{Name: name, Size: size})
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	c.settle()
-	return answer.GetShare()
+	c.reconcileReplicas()
+	return response.GetShare()
 }
 
-func (c *testCluster) snapshot(api *client.Client, share, name string) *pb.Snapshot {
+func (c *testCluster) createSnapshot(api *client.Client, share, name string) *pb.Snapshot {
 	c.t.Helper()
-	answer, err := api.Snapshots().CreateSnapshot(c.t.Context(), &pb.CreateSnapshotRequest{Share: share, Name: name})
+	response, err := api.Snapshots().CreateSnapshot(c.t.Context(), &pb.CreateSnapshotRequest{Share: share, Name: name})
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	c.settle()
-	return answer.GetSnapshot()
+	c.reconcileReplicas()
+	return response.GetSnapshot()
 }
 
-// silentStandbys are nodes that know nothing of their standbys yet.
-type silentStandbys struct{ Replication }
+// noSyncStates is a Replication stub whose nodes report no standby progress.
+type noSyncStates struct{ Replication }
 
-func (silentStandbys) SyncStates(context.Context, cairn.NodeID, []cairn.ReplicaID) ([]SyncState, error) {
+func (noSyncStates) SyncStates(context.Context, cairn.NodeID, []cairn.ReplicaID) ([]SyncState, error) {
 	return nil, nil
 }

@@ -11,8 +11,8 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// timestamp renders a time of a row; "" for none.
-func timestamp(at int64) string {
+// formatTimestamp formats Unix nanoseconds as RFC 3339. It returns "" for 0.
+func formatTimestamp(at int64) string {
 	if at == 0 {
 		return ""
 	}
@@ -23,7 +23,7 @@ func faultPB(f cairn.Fault) *pb.Fault {
 	if f.Healthy() {
 		return nil
 	}
-	return &pb.Fault{Code: string(f.Code), Message: f.Message, At: timestamp(f.At)}
+	return &pb.Fault{Code: string(f.Code), Message: f.Message, At: formatTimestamp(f.At)}
 }
 
 func locationsPB(locations []cairn.ExportLocation) []*pb.ExportLocation {
@@ -34,25 +34,25 @@ func locationsPB(locations []cairn.ExportLocation) []*pb.ExportLocation {
 	return out
 }
 
-// sharePB renders a share with its newest task, which may be nil.
+// sharePB converts a share and its newest task, which may be nil.
 func sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.Share {
-	return doorsOf(v).sharePB(v, s, task)
+	return findRelayNodes(v).sharePB(v, s, task)
 }
 
-func (d doors) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.Share {
+func (d relayNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.Share {
 	out := &pb.Share{
 		Id: string(s.ID), Project: string(s.Project), Name: s.Name, Description: s.Description, Format: string(s.Format),
 		Protocol: string(s.Protocol), Type: s.Type, Size: s.Size, Status: string(cairn.ShownStatus(s, task)), ManilaStatus: cairn.ManilaStatus(s, task),
-		Fault: faultPB(s.Fault), Task: taskPB(task), Move: movePB(v, v.Move(s.ID)), Metadata: s.Metadata, SourceSnapshot: string(s.Source), SourceShare: string(s.CopyOf), Bootable: s.Bootable, Protected: s.Protected, CreatedAt: timestamp(s.CreatedAt),
+		Fault: faultPB(s.Fault), Task: taskPB(task), Move: movePB(v, v.Move(s.ID)), Metadata: s.Metadata, SourceSnapshot: string(s.Source), SourceShare: string(s.CopyOf), Bootable: s.Bootable, Protected: s.Protected, CreatedAt: formatTimestamp(s.CreatedAt),
 	}
 	if s.CopyOf != "" {
-		out.SourceSnapshot = "" // one that nobody sees
+		out.SourceSnapshot = "" // The temporary snapshot of a copy is hidden from users.
 	}
 	out.Health, out.Conditions = healthPB(v.ShareConditions(s))
-	out.OfferedUntil = timestamp(s.Offer.Until)
+	out.OfferedUntil = formatTimestamp(s.Offer.Until)
 	if s.Bin.At != 0 {
 		out.Status = map[bool]string{false: string(cairn.StatusDeleting), true: "deleted"}[s.Bin.Closed]
-		out.ManilaStatus, out.DeletedAt, out.RestorableUntil = out.Status, timestamp(s.Bin.At), timestamp(s.Bin.Until)
+		out.ManilaStatus, out.DeletedAt, out.RestorableUntil = out.Status, formatTimestamp(s.Bin.At), formatTimestamp(s.Bin.Until)
 	}
 	if address := v.ServiceAddress(s.ID); address.IsValid() {
 		out.ServiceAddress = address.String()
@@ -64,57 +64,60 @@ func (d doors) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.Share 
 	for _, r := range replicas {
 		out.Replicas = append(out.Replicas, replicaPB(v, r))
 		if r.ID == s.Active {
-			at := writtenAt(r)
-			out.Locations = append(locationsPB(at), d.to(r.Node, s.Protocol, at)...)
+			at := activeLocations(r)
+			out.Locations = append(locationsPB(at), d.relayedLocations(r.Node, s.Protocol, at)...)
 		}
 	}
 	return out
 }
 
-// maxDoors is how many nodes besides the active replica's are listed: enough to survive the loss of some.
-const maxDoors = 7
+// maxRelayNodes limits how many nodes a share's locations list besides the active replica's node.
+// It is enough to survive the loss of several.
+const maxRelayNodes = 7
 
-// doors are the nodes that answers name as leading to shares on other nodes. A list looks for them once.
-type doors []*cairn.Node
+// relayNodes are the nodes that responses advertise as alternative endpoints, because they proxy
+// requests to a share's node. A list request computes them only once.
+type relayNodes []*cairn.Node
 
-func doorsOf(v *fsm.View) (d doors) {
+func findRelayNodes(v *fsm.View) (d relayNodes) {
 	for node := range v.NodesByName() {
 		if node.State == cairn.NodeUp && node.HTTPAddress != "" {
 			d = append(d, node)
 		}
-		if len(d) > maxDoors { // one may be the share's own
+		if len(d) > maxRelayNodes { // Collect one extra node, because one may be the share's own.
 			break
 		}
 	}
 	return d
 }
 
-// to returns the other locations of what is served at node, for protocols that every node passes on. They stay as they
-// are when the share moves; the node itself is the shortest way.
-func (d doors) to(node cairn.NodeID, protocol cairn.Protocol, served []cairn.ExportLocation) (out []*pb.ExportLocation) {
+// relayedLocations returns the URLs on the relay nodes for an export of the given node, if the
+// protocol can be relayed. These URLs stay valid when the share moves, but the direct URL saves a
+// hop.
+func (d relayNodes) relayedLocations(node cairn.NodeID, protocol cairn.Protocol, served []cairn.ExportLocation) (out []*pb.ExportLocation) {
 	if !protocol.Traits().Relayed || len(served) == 0 {
 		return nil
 	}
 	scheme, rest, _ := strings.Cut(served[0].URL, "://")
 	_, path, ok := strings.Cut(rest, "/")
 	if !ok {
-		return nil // it is shown as it is, and nothing can be made of it
+		return nil // The URL has no path from which to derive relayed URLs.
 	}
 	for _, other := range d {
-		if other.ID == node || len(out) == maxDoors {
+		if other.ID == node || len(out) == maxRelayNodes {
 			continue
 		}
-		host := strings.ReplaceAll(other.HTTPAddress, "%", "%25") // the zone of an IPv6 address
+		host := strings.ReplaceAll(other.HTTPAddress, "%", "%25") // Escape the zone of an IPv6 address.
 		out = append(out, &pb.ExportLocation{Url: scheme + "://" + host + "/" + path, ReadOnly: served[0].ReadOnly})
 	}
 	return out
 }
 
-// storedShare renders the share as the view has it, or says that it is gone.
-func storedShare(v *fsm.View, id string) (*pb.Share, error) {
+// storedSharePB returns the share as stored in the view, or an error if it no longer exists.
+func storedSharePB(v *fsm.View, id string) (*pb.Share, error) {
 	s := v.Share(cairn.ShareID(id))
 	if s == nil || s.Bin.Closed {
-		return nil, gone(cairn.KindShare, id)
+		return nil, goneError(cairn.KindShare, id)
 	}
 	return sharePB(v, s, v.Task(s.ID)), nil
 }
@@ -123,12 +126,13 @@ func replicaPB(v *fsm.View, r *cairn.Replica) *pb.Replica {
 	_, pool := r.Pool.Split()
 	return &pb.Replica{
 		Id: string(r.ID), Node: nodeName(v, r.Node), Pool: pool, State: string(r.State), Epoch: r.Epoch, Settled: r.Settled(), Fault: faultPB(r.Have.Fault),
-		Locations: locationsPB(readAt(r)),
+		Locations: locationsPB(standbyLocations(r)),
 	}
 }
 
-// readAt is where a replica that is not active is read. What its node reported while it was active is not that.
-func readAt(r *cairn.Replica) (locations []cairn.ExportLocation) {
+// standbyLocations returns the read-only export locations of a standby. It ignores locations that
+// the node reported while the replica was active.
+func standbyLocations(r *cairn.Replica) (locations []cairn.ExportLocation) {
 	for _, l := range r.Have.Locations {
 		if r.Role == cairn.RoleStandby && l.ReadOnly {
 			locations = append(locations, l)
@@ -137,28 +141,29 @@ func readAt(r *cairn.Replica) (locations []cairn.ExportLocation) {
 	return locations
 }
 
-// writtenAt is where the active replica is reached. What its node reported while it was not active is not that.
-func writtenAt(r *cairn.Replica) []cairn.ExportLocation {
+// activeLocations returns the writable export locations of an active replica. It ignores locations
+// that the node reported while the replica was a standby.
+func activeLocations(r *cairn.Replica) []cairn.ExportLocation {
 	return slices.DeleteFunc(slices.Clone(r.Have.Locations), func(l cairn.ExportLocation) bool { return l.ReadOnly })
 }
 
-// snapshotPB renders a snapshot of the share, which is nil only if both are gone.
+// snapshotPB converts a snapshot and adds its share's name and its export locations.
 func snapshotPB(v *fsm.View, s *cairn.Snapshot) *pb.Snapshot {
 	out := &pb.Snapshot{
 		Id: string(s.ID), Share: string(s.Share), Project: string(s.Project), Name: s.Name, Description: s.Description, Size: s.Size,
-		Status: string(s.Status), Fault: faultPB(s.Fault), Metadata: s.Metadata, CreatedAt: timestamp(s.CreatedAt), Diverged: s.Diverged,
+		Status: string(s.Status), Fault: faultPB(s.Fault), Metadata: s.Metadata, CreatedAt: formatTimestamp(s.CreatedAt), Diverged: s.Diverged,
 	}
-	if of := v.GroupSnapshot(s.GroupSnapshot); of != nil {
-		out.GroupSnapshot = v.GroupSnapshotRef(of).Name
+	if groupSnap := v.GroupSnapshot(s.GroupSnapshot); groupSnap != nil {
+		out.GroupSnapshot = v.GroupSnapshotRef(groupSnap).Name
 	}
 	if share := v.Share(s.Share); share != nil {
-		out.ShareName = callName(share)
+		out.ShareName = requestName(share)
 		for instance := range v.InstancesOf(s.ID) {
 			if instance.Replica == share.Active || s.Diverged {
 				out.Locations = locationsPB(instance.Locations)
 				if holder := v.Replica(instance.Replica); holder != nil && len(out.Locations) > 0 {
-					out.Locations[0].Preferred = true // read-only ones are not by themselves
-					out.Locations = append(out.Locations, doorsOf(v).to(holder.Node, share.Protocol, instance.Locations)...)
+					out.Locations[0].Preferred = true // Exporters do not mark read-only locations as preferred.
+					out.Locations = append(out.Locations, findRelayNodes(v).relayedLocations(holder.Node, share.Protocol, instance.Locations)...)
 				}
 			}
 		}
@@ -168,7 +173,7 @@ func snapshotPB(v *fsm.View, s *cairn.Snapshot) *pb.Snapshot {
 
 func rulePB(r *cairn.AccessRule) *pb.AccessRule {
 	rule := &pb.AccessRule{
-		Id: string(r.ID), Kind: string(r.Kind), Who: r.Who, Level: string(r.Level), State: string(r.State), CreatedAt: timestamp(r.CreatedAt),
+		Id: string(r.ID), Kind: string(r.Kind), Who: r.Who, Level: string(r.Level), State: string(r.State), CreatedAt: formatTimestamp(r.CreatedAt),
 	}
 	if r.Kind == cairn.AccessUser {
 		rule.Login = r.Initiator
@@ -186,13 +191,13 @@ func rulesPB(v *fsm.View, share cairn.ShareID, snapshot cairn.SnapshotID) []*pb.
 
 func poolPB(v *fsm.View, p *cairn.Pool, free int64, raft Status) *pb.Pool {
 	fault := p.Fault
-	if n := v.Node(p.Node); n != nil && raft.state(n) == cairn.NodeDown {
+	if n := v.Node(p.Node); n != nil && raft.nodeState(n) == cairn.NodeDown {
 		fault = cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + n.Name + " is down"}
 	}
 	out := &pb.Pool{
 		Name: poolName(v, p.ID), Node: nodeName(v, p.Node), Driver: p.Driver, Total: p.Total, Free: free, Provisioned: v.Provisioned(p.ID),
 		Provisionable: p.Provisionable(), ReservedPercent: p.ReservedPercent, OverSubscriptionPercent: p.OverSubscriptionPercent,
-		Frozen: p.Frozen, Fault: faultPB(fault), Capabilities: texts(p.Capabilities), Protocols: texts(p.Protocols),
+		Frozen: p.Frozen, Fault: faultPB(fault), Capabilities: toStrings(p.Capabilities), Protocols: toStrings(p.Protocols),
 		Notes: p.Notes,
 	}
 	out.Health, out.Conditions = healthPB(v.PoolConditions(p))
@@ -202,10 +207,10 @@ func poolPB(v *fsm.View, p *cairn.Pool, free int64, raft Status) *pb.Pool {
 
 func nodePB(v *fsm.View, n *cairn.Node, raft Status) *pb.Node {
 	out := &pb.Node{
-		Id: string(n.ID), Name: n.Name, Address: n.Address, HttpAddress: n.HTTPAddress, Zone: n.Zone, Labels: n.Labels, State: string(raft.state(n)),
-		Draining: n.Draining, RaftRole: raft.role(n.ID), CommandVersion: n.CommandVersion, JoinedAt: timestamp(n.JoinedAt), Lost: n.Lost,
+		Id: string(n.ID), Name: n.Name, Address: n.Address, HttpAddress: n.HTTPAddress, Zone: n.Zone, Labels: n.Labels, State: string(raft.nodeState(n)),
+		Draining: n.Draining, RaftRole: raft.raftRole(n.ID), CommandVersion: n.CommandVersion, JoinedAt: formatTimestamp(n.JoinedAt), Lost: n.Lost,
 	}
-	out.Health, out.Conditions = healthPB(v.NodeConditions(raft.current(n)))
+	out.Health, out.Conditions = healthPB(v.NodeConditions(raft.withCurrentState(n)))
 	out.Replicas = int64(v.CountOn(n.ID, cairn.RoleActive) + v.CountOn(n.ID, cairn.RoleStandby))
 	for _, m := range raft.Members {
 		if m.Node == n.ID {
@@ -215,25 +220,25 @@ func nodePB(v *fsm.View, n *cairn.Node, raft Status) *pb.Node {
 	return out
 }
 
-// state says whether a node is up. The leader decides that; without one its last decision may be old, and a node that does not answer
-// counts as down.
-func (s Status) state(n *cairn.Node) cairn.NodeState {
-	silent := func(m Member) bool { return m.Node == n.ID && !m.Answers }
-	if s.Leader == "" && slices.ContainsFunc(s.Members, silent) {
+// nodeState returns whether a node is up or down. Normally the leader decides that. Without a
+// leader, the stored state may be stale, so an unresponsive node counts as down.
+func (s Status) nodeState(n *cairn.Node) cairn.NodeState {
+	isUnresponsive := func(m Member) bool { return m.Node == n.ID && !m.Answers }
+	if s.Leader == "" && slices.ContainsFunc(s.Members, isUnresponsive) {
 		return cairn.NodeDown
 	}
 	return n.State
 }
 
-// current returns the node's row with the state that state returns.
-func (s Status) current(n *cairn.Node) *cairn.Node {
+// withCurrentState returns a copy of the node's row with State set by nodeState.
+func (s Status) withCurrentState(n *cairn.Node) *cairn.Node {
 	row := *n
-	row.State = s.state(n)
+	row.State = s.nodeState(n)
 	return &row
 }
 
-// role is the node's part in Raft, "" if it has none.
-func (s Status) role(id cairn.NodeID) string {
+// raftRole returns "leader", "voter" or "non-voter", or "" if the node is not a Raft member.
+func (s Status) raftRole(id cairn.NodeID) string {
 	for _, m := range s.Members {
 		switch {
 		case m.Node != id:
@@ -257,7 +262,7 @@ func quotaPB(v *fsm.View, q cairn.Quota) *pb.Quota {
 	return &pb.Quota{
 		Project: string(q.Project), Limits: amountsPB(q.Limits), Usage: amountsPB(fsm.Counted(usage, q)), VolumeUsage: amountsPB(usage.Volumes),
 		VolumeLimits: &pb.VolumeLimits{
-			Volumes: ownPB(own.Volumes), Bytes: ownPB(own.Bytes), Snapshots: ownPB(own.Snapshots), SnapshotBytes: ownPB(own.SnapshotBytes),
+			Volumes: ownLimitPB(own.Volumes), Bytes: ownLimitPB(own.Bytes), Snapshots: ownLimitPB(own.Snapshots), SnapshotBytes: ownLimitPB(own.SnapshotBytes),
 		},
 		FootprintLimits: footprintPB(fsm.MaxFootprint(q)), Footprint: footprintPB(v.Footprint(q.Project)),
 	}
@@ -267,7 +272,7 @@ func footprintPB(f fsm.Footprint) *pb.Footprint {
 	return &pb.Footprint{Records: f.Records, MetadataBytes: f.MetadataBytes}
 }
 
-func ownPB(l cairn.OwnLimit) *int64 {
+func ownLimitPB(l cairn.OwnLimit) *int64 {
 	if n, own := l.Get(); own {
 		return &n
 	}
@@ -275,27 +280,28 @@ func ownPB(l cairn.OwnLimit) *int64 {
 }
 
 func userPB(u *cairn.User) *pb.User {
-	return &pb.User{Name: u.Name, Role: string(u.Role), Project: string(u.Project), ExpiresAt: timestamp(u.ExpiresAt)}
+	return &pb.User{Name: u.Name, Role: string(u.Role), Project: string(u.Project), ExpiresAt: formatTimestamp(u.ExpiresAt)}
 }
 
-// EventPB is an event for who may know everything.
+// EventPB converts an event without redacting it.
 func EventPB(e *cairn.Event) *pb.Event {
 	return &pb.Event{
-		Seq: e.Seq, Index: e.Index, At: timestamp(e.At), Kind: e.Kind, Project: string(e.Project), Resource: e.Ref.String(), Id: e.Ref.ID, Message: e.Message(),
+		Seq: e.Seq, Index: e.Index, At: formatTimestamp(e.At), Kind: e.Kind, Project: string(e.Project), Resource: e.Ref.String(), Id: e.Ref.ID, Message: e.Message(),
 		User: e.User, Address: e.Address, Via: e.Via,
 	}
 }
 
-// eventPB leaves out the addresses of others if the caller knows one project only: they may be those of administrators.
-func (c *caller) eventPB(e *cairn.Event) *pb.Event {
+// redactedEventPB converts an event. For callers who are bound to projects, it omits the IP
+// addresses of other users, who may be administrators.
+func (c *caller) redactedEventPB(e *cairn.Event) *pb.Event {
 	out := EventPB(e)
-	if c.bound() != "" && c.user.Name != e.User {
+	if c.boundProject() != "" && c.user.Name != e.User {
 		out.Address = ""
 	}
 	return out
 }
 
-// nodeName is the node's name, or its ID once it is removed.
+// nodeName returns the node's name, or its ID if the node has been removed.
 func nodeName(v *fsm.View, id cairn.NodeID) string {
 	if n := v.Node(id); n != nil {
 		return n.Name
@@ -303,13 +309,13 @@ func nodeName(v *fsm.View, id cairn.NodeID) string {
 	return string(id)
 }
 
-// poolName is "node/pool" with names.
+// poolName returns a pool's display name, "node/pool".
 func poolName(v *fsm.View, id cairn.PoolID) string {
 	node, pool := id.Split()
 	return nodeName(v, node) + "/" + pool
 }
 
-func texts[T ~string](values []T) []string {
+func toStrings[T ~string](values []T) []string {
 	out := make([]string, len(values))
 	for i, v := range values {
 		out[i] = string(v)

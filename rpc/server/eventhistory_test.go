@@ -13,31 +13,32 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestHistoryOfAShare: it has the share's snapshots and replicas, says who asked from where, also through another node, and outlives the share.
-func TestHistoryOfAShare(t *testing.T) {
-	c := newCluster(t, 2)
-	api, ann := c.admin(), c.user("ann", cairn.UserMember, "p")
-	c.share(api, "other", gib)
-	c.share(api, "docs", gib)
-	c.snapshot(api, "docs", "monday")
+// TestShareEventHistory checks that a share's events include its snapshots and replicas, record the
+// user and address even for forwarded calls, and outlive the share.
+func TestShareEventHistory(t *testing.T) {
+	c := newTestCluster(t, 2)
+	api, ann := c.adminClient(), c.newUserClient("ann", cairn.UserMember, "p")
+	c.createShare(api, "other", gib)
+	c.createShare(api, "docs", gib)
+	c.createSnapshot(api, "docs", "monday")
 	from := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 7)}}
-	elsewhere := c.raw(c.ca.issue(t, "user", "admin", serialOf("admin")), "n2", grpc.WithContextDialer(func(ctx context.Context, to string) (net.Conn, error) {
+	elsewhere := c.dialRaw(c.ca.issueCertificate(t, "user", "admin", serialOf("admin")), "n2", grpc.WithContextDialer(func(ctx context.Context, to string) (net.Conn, error) {
 		return from.DialContext(ctx, "tcp", to)
 	}))
 	if _, err := pb.NewSnapshotServiceClient(elsewhere).DeleteSnapshot(t.Context(), &pb.DeleteSnapshotRequest{Snapshot: "monday", Share: "docs"}); err != nil {
 		t.Fatal(err)
 	}
-	c.settle()
+	c.reconcileReplicas()
 	history := func() (seen []string, resource string) {
 		t.Helper()
-		answer, err := api.Events().ListEvents(t.Context(), &pb.ListEventsRequest{Resource: "share/docs"})
+		response, err := api.Events().ListEvents(t.Context(), &pb.ListEventsRequest{Resource: "share/docs"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, e := range answer.GetEvents() {
+		for _, e := range response.GetEvents() {
 			seen = append(seen, e.GetKind()+" "+e.GetUser()+" "+e.GetAddress()+" "+e.GetVia())
 		}
-		return seen, answer.GetResource()
+		return seen, response.GetResource()
 	}
 	want := []string{
 		"share.creating admin 127.0.0.1 grpc", "share.created   ", "snapshot.creating admin 127.0.0.1 grpc", "snapshot.created   ",
@@ -47,19 +48,19 @@ func TestHistoryOfAShare(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("got  %q\nwant %q", got, want)
 	}
-	bob := c.user("bob", cairn.UserMember, "default")
-	answer, err := bob.Events().ListEvents(t.Context(), &pb.ListEventsRequest{Resource: resource})
-	if err != nil || answer.GetEvents()[0].GetUser() != "admin" || answer.GetEvents()[0].GetAddress() != "" {
-		t.Errorf("a member of the project sees %v, %v; want who it was, without the address", answer, err)
+	bob := c.newUserClient("bob", cairn.UserMember, "default")
+	response, err := bob.Events().ListEvents(t.Context(), &pb.ListEventsRequest{Resource: resource})
+	if err != nil || response.GetEvents()[0].GetUser() != "admin" || response.GetEvents()[0].GetAddress() != "" {
+		t.Errorf("a member of the project sees %v, %v; want who it was, without the address", response, err)
 	}
-	first, err := follow(t, api, &pb.FollowEventsRequest{Resource: resource, After: 5}).Recv()
+	first, err := followEvents(t, api, &pb.FollowEventsRequest{Resource: resource, After: 5}).Recv()
 	if err != nil || first.GetEvent().GetResource() != "share/docs" {
 		t.Errorf("followed: %v, %v", first, err)
 	}
 	if _, err := api.Shares().DeleteShare(t.Context(), &pb.DeleteShareRequest{Share: "docs", Now: true}); err != nil {
 		t.Fatal(err)
 	}
-	c.settle()
+	c.reconcileReplicas()
 	if c.machine.View().ShareByName("default", cairn.FormatFiles, "docs") != nil {
 		t.Fatal("the share is still there")
 	}
@@ -70,7 +71,7 @@ func TestHistoryOfAShare(t *testing.T) {
 	if _, err := ann.Events().ListEvents(t.Context(), &pb.ListEventsRequest{Resource: "share/docs"}); !errors.Is(err, cairn.ErrNotFound) {
 		t.Errorf("of another project: %v", err)
 	}
-	if answer, err := ann.Events().ListEvents(t.Context(), &pb.ListEventsRequest{Resource: resource}); err != nil || len(answer.GetEvents()) > 0 {
-		t.Errorf("of another project, by ID: %v, %v", answer, err)
+	if response, err := ann.Events().ListEvents(t.Context(), &pb.ListEventsRequest{Resource: resource}); err != nil || len(response.GetEvents()) > 0 {
+		t.Errorf("of another project, by ID: %v, %v", response, err)
 	}
 }

@@ -16,15 +16,15 @@ import (
 	"time"
 )
 
-// authority is the cluster's CA.
-type authority struct {
+// testCA is the certificate authority of a test cluster.
+type testCA struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 	pem  []byte
 	pool *x509.CertPool
 }
 
-func newAuthority(t *testing.T) *authority {
+func newTestCA(t *testing.T) *testCA {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -42,23 +42,23 @@ func newAuthority(t *testing.T) *authority {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := &authority{cert: cert, key: key, pem: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), pool: x509.NewCertPool()}
+	a := &testCA{cert: cert, key: key, pem: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), pool: x509.NewCertPool()}
 	a.pool.AddCert(cert)
 	return a
 }
 
-// issue makes a key and a certificate for cairn://kind/name.
-func (a *authority) issue(t *testing.T, kind, name, serial string) tls.Certificate {
+// issueCertificate creates a key and a certificate for the identity cairn://kind/name.
+func (a *testCA) issueCertificate(t *testing.T, kind, name, serial string) tls.Certificate {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
-	block, _ := pem.Decode(a.sign(t, key.Public(), kind, name, serial))
+	block, _ := pem.Decode(a.signCertificate(t, key.Public(), kind, name, serial))
 	return tls.Certificate{Certificate: [][]byte{block.Bytes}, PrivateKey: key}
 }
 
-func (a *authority) sign(t *testing.T, public any, kind, name, serial string) []byte {
+func (a *testCA) signCertificate(t *testing.T, public any, kind, name, serial string) []byte {
 	number, ok := new(big.Int).SetString(serial, 16)
 	if !ok {
 		t.Fatalf("serial %q", serial)
@@ -75,18 +75,18 @@ func (a *authority) sign(t *testing.T, public any, kind, name, serial string) []
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 }
 
-// serialOf is the serial of the certificate that a user has in these tests.
+// serialOf returns the deterministic certificate serial number of a test user.
 func serialOf(name string) string {
 	sum := sha256.Sum256([]byte(name))
-	sum[0] = 0x5a // a serial has no leading zero
+	sum[0] = 0x5a // Avoid a leading zero, which a parsed serial number would lose.
 	return fmt.Sprintf("%x", sum[:8])
 }
 
-func (a *authority) serverTLS(cert tls.Certificate) *tls.Config {
+func (a *testCA) serverTLS(cert tls.Certificate) *tls.Config {
 	return &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{cert}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: a.pool}
 }
 
-func (a *authority) clientTLS(cert tls.Certificate) *tls.Config {
+func (a *testCA) clientTLS(cert tls.Certificate) *tls.Config {
 	return &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{cert}, InsecureSkipVerify: true}
 }
 

@@ -10,16 +10,17 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// returnTimeout is how long an answer waits for the cluster to hear that a pool is there.
-const returnTimeout = 10 * time.Second
+// poolRecoveryTimeout is how long ReplacePool waits for the new pool to be reported healthy.
+const poolRecoveryTimeout = 10 * time.Second
 
-// ReplacePool is described in the proto file. Shares go on from other copies first: if that fails, the old disk may still be needed.
+// ReplacePool replaces a pool whose disk is lost with an empty pool. It first fails over the pool's
+// active replicas, because the old disk may still be needed if a failover fails.
 func (s *poolService) ReplacePool(ctx context.Context, req *pb.ReplacePoolRequest) (*pb.ReplacePoolResponse, error) {
-	meta, err := s.meta(ctx, req.GetMutation())
+	meta, err := s.commandMeta(ctx, req.GetMutation())
 	if err != nil {
 		return nil, err
 	}
-	v, err := s.view(ctx, nil)
+	v, err := s.viewForRead(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -37,26 +38,27 @@ func (s *poolService) ReplacePool(ctx context.Context, req *pb.ReplacePoolReques
 	if err := s.cfg.ReplacePool(ctx, p.ID, true); err != nil {
 		return nil, fmt.Errorf("pool %s: %w", name, err)
 	}
-	answer, takeovers := replaceCosts(v, p)
+	response, takeovers := planPoolReplacement(v, p)
 	if req.GetMutation().GetDryRun() {
-		answer.Pool = poolPB(v, p, -1, s.cfg.Membership.Status())
-		return answer, nil
+		response.Pool = poolPB(v, p, -1, s.cfg.Membership.Status())
+		return response, nil
 	}
-	meta.Token = "" // these are many commands; what is done already is not found again
+	meta.Token = "" // One token cannot cover several commands. A retry skips the shares that have already failed over.
 	for _, share := range takeovers {
 		if _, err := s.cfg.Replication.Force(ctx, meta, share.ID, ""); err != nil {
-			return nil, fmt.Errorf("pool %s: is not replaced yet, because share %s has not continued from another replica; try again: %w", name, share.Name, err)
+			return nil, fmt.Errorf("pool %s: was not replaced, because share %s could not fail over to another replica; try again: %w", name, share.Name, err)
 		}
 	}
 	if err := s.cfg.ReplacePool(ctx, p.ID, false); err != nil {
 		return nil, fmt.Errorf("pool %s: %w", name, err)
 	}
-	answer.Pool, err = s.returned(ctx, p.ID)
-	return answer, err
+	response.Pool, err = s.waitForHealthyPool(ctx, p.ID)
+	return response, err
 }
 
-// replaceCosts says what becomes of the replicas in a pool whose disk is lost, and which shares have to go on from another copy.
-func replaceCosts(v *fsm.View, p *cairn.Pool) (costs *pb.ReplacePoolResponse, takeovers []*cairn.Share) {
+// planPoolReplacement reports what happens to the replicas in a pool whose disk is lost, and
+// returns the shares that must fail over.
+func planPoolReplacement(v *fsm.View, p *cairn.Pool) (costs *pb.ReplacePoolResponse, takeovers []*cairn.Share) {
 	costs = &pb.ReplacePoolResponse{}
 	for r := range v.ReplicasIn(p.ID) {
 		share := v.Share(r.Share)
@@ -67,7 +69,7 @@ func replaceCosts(v *fsm.View, p *cairn.Pool) (costs *pb.ReplacePoolResponse, ta
 		switch {
 		case share.Active != r.ID:
 			costs.Refetched++
-		case share.Status == cairn.StatusAvailable && successorOf(v, share) != nil:
+		case share.Status == cairn.StatusAvailable && findSurvivingStandby(v, share) != nil:
 			costs.TakenOver, takeovers = append(costs.TakenOver, name), append(takeovers, share)
 		default:
 			costs.LostShares = append(costs.LostShares, name)
@@ -76,8 +78,9 @@ func replaceCosts(v *fsm.View, p *cairn.Pool) (costs *pb.ReplacePoolResponse, ta
 	return costs, takeovers
 }
 
-// successorOf is a replica that can go on without the active one; nil if there is none.
-func successorOf(v *fsm.View, share *cairn.Share) *cairn.Replica {
+// findSurvivingStandby returns a standby that can take over from the share's lost active replica,
+// or nil if there is none.
+func findSurvivingStandby(v *fsm.View, share *cairn.Share) *cairn.Replica {
 	for r := range v.ReplicasOf(share.ID) {
 		node, pool := v.Node(r.Node), v.Pool(r.Pool)
 		if r.ID != share.Active && r.Want.Presence == cairn.Present && r.Have.Presence == cairn.Present && r.Have.Fault.Code != cairn.FaultMissing &&
@@ -88,18 +91,19 @@ func successorOf(v *fsm.View, share *cairn.Share) *cairn.Replica {
 	return nil
 }
 
-// returned waits until the cluster knows that the pool is there.
-func (s *Server) returned(ctx context.Context, id cairn.PoolID) (*pb.Pool, error) {
-	ticker, end := time.NewTicker(200*time.Millisecond), time.After(returnTimeout)
+// waitForHealthyPool waits until the pool's fault clears or poolRecoveryTimeout passes, and returns
+// the pool.
+func (s *Server) waitForHealthyPool(ctx context.Context, id cairn.PoolID) (*pb.Pool, error) {
+	ticker, end := time.NewTicker(200*time.Millisecond), time.After(poolRecoveryTimeout)
 	defer ticker.Stop()
 	for {
-		v, err := s.view(ctx, nil)
+		v, err := s.viewForRead(ctx, nil)
 		if err != nil {
 			return nil, err
 		}
 		p := v.Pool(id)
 		if p == nil {
-			return nil, gone(cairn.KindPool, string(id))
+			return nil, goneError(cairn.KindPool, string(id))
 		}
 		if p.Fault.Healthy() {
 			return poolPB(v, p, s.cfg.PoolFree(id), s.cfg.Membership.Status()), nil
@@ -107,9 +111,9 @@ func (s *Server) returned(ctx context.Context, id cairn.PoolID) (*pb.Pool, error
 		select {
 		case <-ticker.C:
 		case <-end:
-			return poolPB(v, p, -1, s.cfg.Membership.Status()), nil // it says itself what is wrong
+			return poolPB(v, p, -1, s.cfg.Membership.Status()), nil // The pool's fault explains the problem.
 		case <-ctx.Done():
-			return nil, undecided(ctx.Err())
+			return nil, wrapTimeout(ctx.Err())
 		}
 	}
 }

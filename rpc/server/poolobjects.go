@@ -11,23 +11,24 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// surveyRows is how many objects a page has that names no size: the node may have to count what each of them holds.
-const surveyRows = 100
+// defaultPoolObjectsPageSize is small, because the node may have to measure the size of each
+// object.
+const defaultPoolObjectsPageSize = 100
 
-// ListPoolObjects is described in the proto file.
+// ListPoolObjects returns a page of the unmanaged objects and orphans in a pool.
 func (s *poolService) ListPoolObjects(ctx context.Context, req *pb.ListPoolObjectsRequest) (*pb.ListPoolObjectsResponse, error) {
 	after, err := base64.RawURLEncoding.DecodeString(req.GetPageToken())
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("page token: was not made by this API: %w", cairn.ErrInvalid)
+		return nil, fmt.Errorf("page token: was not issued by this API: %w", cairn.ErrInvalid)
 	case req.GetPageSize() < 0:
 		return nil, fmt.Errorf("page size %d: must not be negative: %w", req.GetPageSize(), cairn.ErrInvalid)
 	}
-	size := min(req.GetPageSize(), pageRows)
+	size := min(req.GetPageSize(), maxPageRows)
 	if size == 0 {
-		size = surveyRows
+		size = defaultPoolObjectsPageSize
 	}
-	v, err := s.view(ctx, nil)
+	v, err := s.viewForRead(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -39,23 +40,23 @@ func (s *poolService) ListPoolObjects(ctx context.Context, req *pb.ListPoolObjec
 	if err != nil {
 		return nil, fmt.Errorf("pool %s: %w", poolName(v, p.ID), err)
 	}
-	answer := &pb.ListPoolObjectsResponse{OrphansFault: found.GetOrphansFault()}
+	response := &pb.ListPoolObjectsResponse{OrphansFault: found.GetOrphansFault()}
 	for _, f := range found.GetObjects() {
-		answer.Objects = append(answer.Objects, objectPB(v, p, f))
+		response.Objects = append(response.Objects, poolObjectPB(v, p, f))
 		if found.GetMore() {
-			answer.NextPageToken = base64.RawURLEncoding.EncodeToString([]byte(f.GetKey()))
+			response.NextPageToken = base64.RawURLEncoding.EncodeToString([]byte(f.GetKey()))
 		}
 	}
-	return answer, nil
+	return response, nil
 }
 
-func objectPB(v *fsm.View, p *cairn.Pool, f *peerv1.ForeignObject) *pb.PoolObject {
+func poolObjectPB(v *fsm.View, p *cairn.Pool, f *peerv1.ForeignObject) *pb.PoolObject {
 	out := &pb.PoolObject{Name: f.GetName(), Format: f.GetFormat(), Size: f.GetSize(), Unfit: f.GetUnfit(), Pool: poolName(v, p.ID)}
 	if f.GetOrphan() != nil {
 		out.Orphan = orphanPB(v, f.GetOrphan())
 		return out
 	}
-	if err := checkObject(f.GetName()); err != nil && out.GetUnfit() == "" {
+	if err := checkObjectName(f.GetName()); err != nil && out.GetUnfit() == "" {
 		out.Unfit = "its name cannot be used in requests; rename it first"
 	}
 	if f.GetReplica() == "" {
@@ -70,6 +71,6 @@ func objectPB(v *fsm.View, p *cairn.Pool, f *peerv1.ForeignObject) *pb.PoolObjec
 		out.Unfit = "its name cannot be used in requests; rename it first"
 	}
 	share := v.Share(row.Share)
-	out.Share, out.Project, out.Format = callName(share), string(share.Project), string(share.Format)
+	out.Share, out.Project, out.Format = requestName(share), string(share.Project), string(share.Format)
 	return out
 }

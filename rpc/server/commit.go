@@ -1,0 +1,206 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+
+	"github.com/google/uuid"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// maxTokenLength limits idempotency tokens, because the state machine stores them.
+const maxTokenLength = 128
+
+// viewForRead returns the state from which to serve a read. Unless the request allows a stale read,
+// the view is linearizable, and viewForRead checks that the caller has not been revoked in the
+// meantime.
+func (s *Server) viewForRead(ctx context.Context, read *pb.Read) (*fsm.View, error) {
+	if read.GetStale() {
+		return s.cfg.State.View(), nil
+	}
+	v, err := s.cfg.State.ReadView(ctx)
+	if err != nil {
+		return nil, cairn.CauseNoCurrentState.Wrap(fmt.Errorf("this node cannot read the current state; a stale read returns its last known state: %w", wrapTimeout(err)))
+	}
+	return v, callerOf(ctx).revalidate(v, s.nowNanos())
+}
+
+// wrapTimeout adds cairn.ErrTimeout to a context deadline error that wraps no sentinel yet. It
+// returns other errors unchanged.
+func wrapTimeout(err error) error {
+	for _, sentinel := range cairn.Sentinels() {
+		if errors.Is(err, sentinel) {
+			return err
+		}
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		return fmt.Errorf("%w: %w", err, cairn.ErrTimeout)
+	}
+	return err
+}
+
+// change describes how to turn a mutating request into a command.
+type change struct {
+	mutation *pb.Mutation
+	// build creates the command from a linearizable view. It resolves the names in the request and
+	// places new replicas.
+	build func(v *fsm.View) (fsm.Command, error)
+	// replay creates the same request's command for the object with the given ID. It is used when
+	// build fails for a retry, possibly only because the first attempt succeeded: the share is
+	// already deleted, has its new name, or took the last free space.
+	replay func(id string) fsm.Command
+	// buildLocal, if set, is tried before build, on the node's possibly stale local state. It must
+	// decide only what package fsm checks again, and fail otherwise.
+	buildLocal func(v *fsm.View) (fsm.Command, error)
+}
+
+// outcome is the result of a committed change or a dry run.
+type outcome struct {
+	id       string      // ID of the object that the command returned
+	cmd      fsm.Command // command that was applied or dry-run
+	view     *fsm.View   // state that includes the change, unless it was a dry run
+	isDryRun bool
+	// replayed is true if the idempotency token was already known, so that this is the first
+	// attempt's result.
+	replayed bool
+	task     cairn.TaskID // task that the command started or joined; empty if none
+}
+
+// commit builds a change's command and applies it through Raft, or dry-runs it. This node must be
+// the leader.
+func (s *Server) commit(ctx context.Context, c change) (outcome, error) {
+	meta, err := s.commandMeta(ctx, c.mutation)
+	if err != nil {
+		return outcome{}, err
+	}
+	v, cmd, err := s.buildCommand(ctx, c)
+	if err != nil {
+		if cmd = s.replayCommand(v, meta, c); cmd == nil {
+			return outcome{}, err
+		}
+	}
+	if fsm.IsTask(cmd) {
+		meta.Task = cairn.TaskID(newID())
+	}
+	if c.mutation.GetDryRun() {
+		result := s.cfg.State.Machine().DryRun(meta, cmd)
+		return outcome{result.ID, cmd, v, true, result.Replayed, result.Task}, cmp.Or(result.Err, callerOf(ctx).checkReplay(v, result))
+	}
+	result, err := s.cfg.State.Apply(ctx, meta, cmd)
+	if err == nil {
+		err = result.Err
+	}
+	if err != nil {
+		return outcome{}, wrapTimeout(err)
+	}
+	if v, err = s.viewAtIndex(ctx, result.Index); err == nil {
+		err = callerOf(ctx).checkReplay(v, result)
+	}
+	return outcome{result.ID, cmd, v, false, result.Replayed, result.Task}, err
+}
+
+// checkReplay rejects a replayed request whose object is in a project that the caller cannot see.
+// That happens if the share was transferred, or the first request had other rights. The response
+// would otherwise reveal the current row.
+func (c *caller) checkReplay(v *fsm.View, result fsm.Result) error {
+	if !result.Replayed {
+		return nil
+	}
+	if g := v.Group(cairn.GroupID(result.ID)); g != nil && !c.canSee(g.Project) {
+		return goneError(cairn.KindGroup, result.ID)
+	}
+	if groupSnap := v.GroupSnapshot(cairn.GroupSnapshotID(result.ID)); groupSnap != nil && !c.canSee(groupSnap.Project) {
+		return goneError(cairn.KindGroupSnapshot, result.ID)
+	}
+	kind, share := cairn.KindShare, cairn.ShareID(result.ID)
+	if snap := v.Snapshot(cairn.SnapshotID(result.ID)); snap != nil {
+		kind, share = cairn.KindSnapshot, snap.Share
+	} else if rule := v.Rule(cairn.RuleID(result.ID)); rule != nil {
+		kind, share = cairn.KindRule, rule.Share
+	} else if replica := v.Replica(cairn.ReplicaID(result.ID)); replica != nil {
+		kind, share = cairn.KindReplica, replica.Share
+	}
+	if row := v.Share(share); row != nil && !c.canSee(row.Project) {
+		return goneError(kind, result.ID)
+	}
+	return nil
+}
+
+// replayCommand returns the command for a request that was already applied under the same
+// idempotency token, or nil for any other request. The object may have been deleted or renamed
+// since, so its ID comes from the token's record.
+func (s *Server) replayCommand(v *fsm.View, meta fsm.Meta, c change) fsm.Command {
+	id, known := v.Request(meta.Token)
+	if !known {
+		return nil
+	}
+	cmd := c.replay(id)
+	if result := s.cfg.State.Machine().DryRun(meta, cmd); result.Err != nil || !result.Replayed {
+		return nil
+	}
+	return cmd
+}
+
+// buildCommand creates a change's command. If that fails on the local state, it retries with a
+// linearizable read, because stale state proves neither that an object exists nor that it does not.
+func (s *Server) buildCommand(ctx context.Context, c change) (*fsm.View, fsm.Command, error) {
+	if c.buildLocal != nil {
+		v := s.cfg.State.View()
+		if cmd, err := c.buildLocal(v); err == nil {
+			return v, cmd, nil
+		}
+	}
+	v, err := s.cfg.State.ReadView(ctx)
+	if err != nil {
+		return s.cfg.State.View(), nil, wrapTimeout(err)
+	}
+	cmd, err := c.build(v)
+	return v, cmd, err
+}
+
+// commandMeta returns a command's metadata: the idempotency token, the time, and the caller's
+// identity and address.
+func (s *Server) commandMeta(ctx context.Context, m *pb.Mutation) (fsm.Meta, error) {
+	token := m.GetToken()
+	if len(token) > maxTokenLength {
+		return fsm.Meta{}, fmt.Errorf("idempotency token: has %d characters, at most %d are allowed: %w", len(token), maxTokenLength, cairn.ErrInvalid)
+	}
+	who := callerOf(ctx)
+	meta := fsm.Meta{Token: token, At: s.nowNanos(), Actor: who.claim.String(), Address: who.address, Via: who.via, Fingerprint: fingerprintOf(ctx)}
+	if who.isConfined {
+		meta.Project = who.rights.defaultProject
+	}
+	return meta, nil
+}
+
+// viewAtIndex returns a state that includes the log entry with the given index. Pass latestIndex to
+// force a linearizable read.
+func (s *Server) viewAtIndex(ctx context.Context, index uint64) (*fsm.View, error) {
+	if v := s.cfg.State.View(); v.Index() >= index {
+		return v, nil
+	}
+	v, err := s.cfg.State.ReadView(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("the change is committed, but cannot be read back (%v): %w", err, cairn.ErrUnknownOutcome)
+	}
+	return v, nil
+}
+
+const latestIndex uint64 = math.MaxUint64
+
+// newID returns a new UUIDv7, so that IDs sort by creation time.
+func newID() string { return uuid.Must(uuid.NewV7()).String() }
+
+// isID reports whether text has the form of an ID. Names may not have that form.
+func isID(text string) bool { return len(text) == 36 && uuid.Validate(text) == nil }
+
+// goneError reports that a change succeeded, but that its object no longer exists.
+func goneError(kind cairn.Kind, id string) error {
+	return fmt.Errorf("%s %s: the request was carried out, but the object no longer exists: %w", kind, id, cairn.ErrNotFound)
+}

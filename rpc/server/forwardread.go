@@ -1,0 +1,59 @@
+package server
+
+import (
+	"context"
+	"errors"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/cairn-storage/cairn"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// forwardedRead is the metadata key of a read that a node forwards because it cannot write its Raft
+// log. A leader of an earlier release rejects such a read.
+const forwardedRead = "cairn-forwarded-read"
+
+func isForwardedRead(ctx context.Context) bool {
+	return len(metadata.ValueFromIncomingContext(ctx, forwardedRead)) > 0
+}
+
+// raftLogError returns the error that prevents this node from writing its Raft log, or nil. The
+// error wraps cairn.ErrUnavailable.
+func (s *Server) raftLogError() error {
+	if state, ok := s.cfg.State.(interface{ LogError() error }); ok {
+		return state.LogError()
+	}
+	return nil
+}
+
+// handleLocally runs a request on this node. While the node cannot write its Raft log, it forwards
+// linearizable reads to the leader, because the client may know no other node.
+func (s *Server) handleLocally(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	if !needsCurrentState(req) {
+		return handler(ctx, req)
+	}
+	if s.raftLogError() == nil {
+		response, err := handler(ctx, req)
+		if !errors.Is(err, cairn.ErrUnavailable) || s.raftLogError() == nil {
+			return response, err
+		}
+	}
+	response, err := s.sendToLeader(ctx, req, info, forwardedRead, "true")
+	if errors.Is(err, cairn.ErrUnavailable) || errors.Is(err, cairn.ErrDenied) {
+		return handler(ctx, req) // The handler reports the full disk, so the client tries another node.
+	}
+	return response, err
+}
+
+// needsCurrentState reports whether a request is a linearizable read.
+func needsCurrentState(req any) bool {
+	switch req.(type) {
+	case *pb.GetHealthRequest, *pb.WaitTaskRequest:
+		return true
+	case interface{ GetRead() *pb.Read }:
+		return mutationOf(req) == nil && !allowsStaleRead(req)
+	}
+	return false
+}
