@@ -1,4 +1,5 @@
-// Package testseed gives random tests their seed, so that one commit always runs the same cases.
+// Package testseed provides the seed for randomized tests, so that a given commit always runs the
+// same cases.
 package testseed
 
 import (
@@ -15,7 +16,7 @@ func Get(t testing.TB) uint64 {
 	if text := os.Getenv("CAIRN_SEED"); text != "" {
 		var err error
 		if seed, err = strconv.ParseUint(text, 10, 64); err != nil {
-			t.Fatalf("CAIRN_SEED=%q: want a number that a test has printed", text)
+			t.Fatalf("CAIRN_SEED=%q: want an unsigned integer, as logged by a test", text)
 		}
 	}
 	t.Logf("CAIRN_SEED=%d", seed)
