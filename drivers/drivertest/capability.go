@@ -8,27 +8,27 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-func (c *poolCase) resizes() {
+func (c *poolCase) testResize() {
 	resizer := c.p.(drivers.Resizer)
-	c.is("Resize of what is absent", resizer.Resize(c.ctx, "r1", 1, gib), cairn.ErrNotFound)
-	c.create("r1", 1, gib)
-	c.act(fill("r1", "one"))
+	c.expectErrorIs("Resize of an absent object", resizer.Resize(c.ctx, "r1", 1, gib), cairn.ErrNotFound)
+	c.mustCreate("r1", 1, gib)
+	c.runActions(fillAction("r1", "one"))
 	info, err := c.p.Info(c.ctx)
 	c.must(err)
 	sizes := []int64{2 * gib, 2 * gib, gib / 2}
 	if info.GrowsOnly {
 		sizes = sizes[:2]
-		c.is("Resize to less than it has", resizer.Resize(c.ctx, "r1", 1, gib/2), cairn.ErrDataLoss)
+		c.expectErrorIs("Resize to less than it has", resizer.Resize(c.ctx, "r1", 1, gib/2), cairn.ErrDataLoss)
 	}
 	for _, size := range sizes {
 		c.must(resizer.Resize(c.ctx, "r1", 1, size))
-		if got := c.stat("r1").Size; got != size {
+		if got := c.mustStat("r1").Size; got != size {
 			c.Errorf("size after Resize to %d: %d", size, got)
 		}
 	}
-	before := c.observe()
+	before := c.observePool()
 	err = resizer.Resize(c.ctx, "r1", 1, 16)
-	c.is("Resize below what is used", err, cairn.ErrDataLoss)
+	c.expectErrorIs("Resize below what is used", err, cairn.ErrDataLoss)
 	if reporter, ok := c.p.(drivers.UsageReporter); ok && err != nil && !info.GrowsOnly {
 		used, usageErr := reporter.Usage(c.ctx, "r1")
 		c.must(usageErr)
@@ -36,85 +36,86 @@ func (c *poolCase) resizes() {
 			c.Errorf("Resize below what is used: %v; want the used size, %s, in it", err, cairn.FormatSize(used))
 		}
 	}
-	c.is("Resize to 0", resizer.Resize(c.ctx, "r1", 1, 0), cairn.ErrInvalid)
-	c.unchanged(before)
+	c.expectErrorIs("Resize to 0", resizer.Resize(c.ctx, "r1", 1, 0), cairn.ErrInvalid)
+	c.expectUnchanged(before)
 }
 
-func (c *poolCase) snapshotIsPointInTime() {
-	c.create("r1", 1, gib)
-	c.act(fill("r1", "one"))
-	print := c.observe().Prints["r1"]
-	c.act(snapshot("r1", 1, "s1"))
+func (c *poolCase) testSnapshotIsPointInTime() {
+	c.mustCreate("r1", 1, gib)
+	c.runActions(fillAction("r1", "one"))
+	sum := c.observePool().Prints["r1"]
+	c.runActions(snapshotAction("r1", 1, "s1"))
 	for _, seed := range []string{"two", "three"} {
-		c.act(fill("r1", seed), snapshot("r1", 1, cairn.SnapshotID("s-"+seed)))
-		if got := c.observe().Prints["r1@s1"]; got != print {
-			c.Errorf("the snapshot changed with its replica:\n%s\nwant\n%s", got, print)
+		c.runActions(fillAction("r1", seed), snapshotAction("r1", 1, cairn.SnapshotID("s-"+seed)))
+		if got := c.observePool().Prints["r1@s1"]; got != sum {
+			c.Errorf("the snapshot changed with its replica:\n%s\nwant\n%s", got, sum)
 		}
 	}
-	c.act(removeSnapshot("r1", 1, "s-two"))
-	object := c.stat("r1")
+	c.runActions(deleteSnapshotAction("r1", 1, "s-two"))
+	object := c.mustStat("r1")
 	if len(object.Snapshots) != 2 || object.Snapshots[0].ID != "s-three" || object.Snapshots[1].ID != "s1" {
 		c.Errorf("snapshots: %+v; want s-three and s1 in order", object.Snapshots)
 	}
 }
 
-func (c *poolCase) snapshotIsIdempotent() {
+func (c *poolCase) testSnapshotIsIdempotent() {
 	s := c.p.(drivers.Snapshotter)
 	_, err := s.CreateSnapshot(c.ctx, "r1", 1, "s1")
-	c.is("CreateSnapshot of what is absent", err, cairn.ErrNotFound)
+	c.expectErrorIs("CreateSnapshot of an absent object", err, cairn.ErrNotFound)
 	c.must(s.DeleteSnapshot(c.ctx, "r1", 1, "s1"))
-	c.create("r1", 1, gib)
+	c.mustCreate("r1", 1, gib)
 	c.must(s.DeleteSnapshot(c.ctx, "r1", 1, "s1"))
-	c.act(fill("r1", "one"))
+	c.runActions(fillAction("r1", "one"))
 	first, err := s.CreateSnapshot(c.ctx, "r1", 1, "s1")
 	c.must(err)
-	c.act(fill("r1", "two"))
-	before := c.observe()
+	c.runActions(fillAction("r1", "two"))
+	before := c.observePool()
 	again, err := s.CreateSnapshot(c.ctx, "r1", 1, "s1")
 	c.must(err)
 	if again != first || !first.Ready || first.Root == "" {
 		c.Errorf("CreateSnapshot returned %+v, then %+v", first, again)
 	}
-	c.unchanged(before)
+	c.expectUnchanged(before)
 	for _, bad := range []cairn.SnapshotID{"", "..", "a/b", "../../escape"} {
 		_, err := s.CreateSnapshot(c.ctx, "r1", 1, bad)
-		c.is("CreateSnapshot of "+string(bad), err, cairn.ErrInvalid)
-		c.is("DeleteSnapshot of "+string(bad), s.DeleteSnapshot(c.ctx, "r1", 1, bad), cairn.ErrInvalid)
+		c.expectErrorIs("CreateSnapshot of "+string(bad), err, cairn.ErrInvalid)
+		c.expectErrorIs("DeleteSnapshot of "+string(bad), s.DeleteSnapshot(c.ctx, "r1", 1, bad), cairn.ErrInvalid)
 	}
 	c.must(s.DeleteSnapshot(c.ctx, "r1", 1, "s1"))
 	c.must(s.DeleteSnapshot(c.ctx, "r1", 1, "s1"))
-	if left := c.stat("r1").Snapshots; len(left) != 0 {
+	if left := c.mustStat("r1").Snapshots; len(left) != 0 {
 		c.Errorf("snapshots after DeleteSnapshot: %+v", left)
 	}
 }
 
-func (c *poolCase) reverts() {
+func (c *poolCase) testRevert() {
 	reverter := c.p.(drivers.Reverter)
-	c.is("Revert of what is absent", reverter.Revert(c.ctx, "r1", 1, "s1"), cairn.ErrNotFound)
-	c.create("r1", 1, gib)
-	c.is("Revert to what is absent", reverter.Revert(c.ctx, "r1", 1, "s1"), cairn.ErrNotFound)
-	c.act(fill("r1", "one"), snapshot("r1", 1, "s1"))
-	want := c.observe().Prints["r1@s1"]
-	for _, seed := range []string{"two", "three"} { // the second time to the same snapshot counts as well
-		c.act(fill("r1", seed), revert("r1", 1, "s1"))
-		seen := c.observe()
+	c.expectErrorIs("Revert of an absent object", reverter.Revert(c.ctx, "r1", 1, "s1"), cairn.ErrNotFound)
+	c.mustCreate("r1", 1, gib)
+	c.expectErrorIs("Revert to an absent snapshot", reverter.Revert(c.ctx, "r1", 1, "s1"), cairn.ErrNotFound)
+	c.runActions(fillAction("r1", "one"), snapshotAction("r1", 1, "s1"))
+	want := c.observePool().Prints["r1@s1"]
+	for _, seed := range []string{"two", "three"} { // Reverting to the same snapshot a second time must also work.
+		c.runActions(fillAction("r1", seed), revertAction("r1", 1, "s1"))
+		seen := c.observePool()
 		if seen.Prints["r1"] != want || seen.Prints["r1@s1"] != want || len(seen.Debris) > 0 {
-			c.Errorf("after a revert from %s:\n%s\nwant %s in both", seed, seen, short(want))
+			c.Errorf("after a revert from %s:\n%s\nwant %s in both", seed, seen, shortHash(want))
 		}
-		if got := c.stat("r1").Reverted; got != "s1" {
+		if got := c.mustStat("r1").Reverted; got != "s1" {
 			c.Errorf("Reverted is %q; want s1", got)
 		}
 	}
 }
 
-// revertKeepsNewer goes back, forth, and back again: every snapshot stays what it is, and can be deleted in any order.
-func (c *poolCase) revertKeepsNewer() {
-	c.act(create("r1", 1, gib), fill("r1", "one"), snapshot("r1", 1, "s1"), fill("r1", "two"), snapshot("r1", 1, "s2"))
-	c.act(fill("r1", "three"), snapshot("r1", 1, "s3"), fill("r1", "four"))
-	before := c.observe()
+// testRevertKeepsNewerSnapshots reverts to older and newer snapshots in turn. All snapshots must
+// stay unchanged and be deletable in any order.
+func (c *poolCase) testRevertKeepsNewerSnapshots() {
+	c.runActions(createAction("r1", 1, gib), fillAction("r1", "one"), snapshotAction("r1", 1, "s1"), fillAction("r1", "two"), snapshotAction("r1", 1, "s2"))
+	c.runActions(fillAction("r1", "three"), snapshotAction("r1", 1, "s3"), fillAction("r1", "four"))
+	before := c.observePool()
 	check := func(at cairn.SnapshotID) {
 		c.Helper()
-		seen := c.observe()
+		seen := c.observePool()
 		for _, snap := range []string{"r1@s1", "r1@s2", "r1@s3"} {
 			if seen.Prints[snap] != before.Prints[snap] {
 				c.Errorf("after a revert to %s, %s has changed or is gone:\n%s", at, snap, seen)
@@ -125,163 +126,164 @@ func (c *poolCase) revertKeepsNewer() {
 		}
 	}
 	for _, at := range []cairn.SnapshotID{"s1", "s3", "s2", "s1", "s1"} {
-		c.act(revert("r1", 1, at))
+		c.runActions(revertAction("r1", 1, at))
 		check(at)
 	}
-	c.restart(through)
+	c.restartPool(passThrough)
 	check("s1")
-	c.act(fill("r1", "five"), snapshot("r1", 1, "s4"))
-	five := c.observe().Prints["r1@s4"]
+	c.runActions(fillAction("r1", "five"), snapshotAction("r1", 1, "s4"))
+	five := c.observePool().Prints["r1@s4"]
 	for _, snap := range []cairn.SnapshotID{"s1", "s4", "s2", "s3"} {
-		c.is("Delete with snapshots that a revert has left behind", c.p.Delete(c.ctx, "r1", 1), cairn.ErrInUse)
-		c.act(removeSnapshot("r1", 1, snap))
-		if seen := c.observe(); seen.Prints["r1"] != five || seen.Prints["r1@"+string(snap)] != "" || len(seen.Debris) > 0 {
+		c.expectErrorIs("Delete with snapshots that a revert has left behind", c.p.Delete(c.ctx, "r1", 1), cairn.ErrInUse)
+		c.runActions(deleteSnapshotAction("r1", 1, snap))
+		if seen := c.observePool(); seen.Prints["r1"] != five || seen.Prints["r1@"+string(snap)] != "" || len(seen.Debris) > 0 {
 			c.Errorf("after a deletion of %s:\n%s", snap, seen)
 		}
 	}
-	c.act(remove("r1", 1))
-	if seen := c.observe(); len(seen.Objects) != 0 || len(seen.Debris) > 0 {
+	c.runActions(deleteAction("r1", 1))
+	if seen := c.observePool(); len(seen.Objects) != 0 || len(seen.Debris) > 0 {
 		c.Errorf("after all:\n%s", seen)
 	}
 }
 
-func (c *poolCase) clones() {
+func (c *poolCase) testClone() {
 	cloner := c.p.(drivers.Cloner)
-	_, err := cloner.Clone(c.ctx, c.spec("r2", 1, gib), "r1", "s1")
-	c.is("Clone of what is absent", err, cairn.ErrNotFound)
-	c.create("r1", 1, gib)
-	_, err = cloner.Clone(c.ctx, c.spec("r2", 1, gib), "r1", "s1")
-	c.is("Clone of a snapshot that is absent", err, cairn.ErrNotFound)
-	c.absent("r2")
-	c.act(fill("r1", "one"), snapshot("r1", 1, "s1"), fill("r1", "two"))
-	want := c.observe().Prints["r1@s1"]
-	c.act(clone("r2", 1, "r1", "s1"))
-	before := c.observe()
-	if before.Prints["r2"] != want || c.stat("r2").Source != "s1" {
-		c.Errorf("the clone:\n%s\nwant %s in it", before, short(want))
+	_, err := cloner.Clone(c.ctx, c.createSpec("r2", 1, gib), "r1", "s1")
+	c.expectErrorIs("Clone of an absent object", err, cairn.ErrNotFound)
+	c.mustCreate("r1", 1, gib)
+	_, err = cloner.Clone(c.ctx, c.createSpec("r2", 1, gib), "r1", "s1")
+	c.expectErrorIs("Clone of a snapshot that is absent", err, cairn.ErrNotFound)
+	c.expectAbsent("r2")
+	c.runActions(fillAction("r1", "one"), snapshotAction("r1", 1, "s1"), fillAction("r1", "two"))
+	want := c.observePool().Prints["r1@s1"]
+	c.runActions(cloneAction("r2", 1, "r1", "s1"))
+	before := c.observePool()
+	if before.Prints["r2"] != want || c.mustStat("r2").Source != "s1" {
+		c.Errorf("the clone:\n%s\nwant %s in it", before, shortHash(want))
 	}
-	_, err = cloner.Clone(c.ctx, c.spec("r2", 1, gib), "r1", "s1")
+	_, err = cloner.Clone(c.ctx, c.createSpec("r2", 1, gib), "r1", "s1")
 	c.must(err)
-	_, err = cloner.Clone(c.ctx, c.spec("r2", 1, 2*gib), "r1", "s1")
-	c.is("Clone with another size", err, cairn.ErrExists)
-	_, err = c.p.Create(c.ctx, c.spec("r2", 1, gib))
-	c.is("Create of a clone's ID", err, cairn.ErrExists)
-	c.unchanged(before)
-	c.act(fill("r2", "three"))
-	if got := c.observe(); got.Prints["r1@s1"] != want || got.Prints["r1"] != before.Prints["r1"] {
+	_, err = cloner.Clone(c.ctx, c.createSpec("r2", 1, 2*gib), "r1", "s1")
+	c.expectErrorIs("Clone with another size", err, cairn.ErrExists)
+	_, err = c.p.Create(c.ctx, c.createSpec("r2", 1, gib))
+	c.expectErrorIs("Create of a clone's ID", err, cairn.ErrExists)
+	c.expectUnchanged(before)
+	c.runActions(fillAction("r2", "three"))
+	if got := c.observePool(); got.Prints["r1@s1"] != want || got.Prints["r1"] != before.Prints["r1"] {
 		c.Errorf("writing to the clone changed its source:\n%s", got)
 	}
 }
 
-func (c *poolCase) adopts() {
+func (c *poolCase) testAdoptKeepsData() {
 	adopter := c.p.(drivers.Adopter)
-	c.act(plant("theirs", "one"))
-	want := c.observe().Prints["foreign/theirs"]
-	object, err := adopter.Adopt(c.ctx, c.spec("r1", 3, gib), "theirs")
+	c.runActions(createUnmanagedAction("theirs", "one"))
+	want := c.observePool().Prints["foreign/theirs"]
+	object, err := adopter.Adopt(c.ctx, c.createSpec("r1", 3, gib), "theirs")
 	c.must(err)
 	if !object.Ready || object.Epoch != 3 || object.Size != gib {
 		c.Errorf("Adopt returned %+v", object)
 	}
-	before := c.observe()
+	before := c.observePool()
 	if before.Prints["r1"] != want || len(before.Prints) != 1 {
-		c.Errorf("after Adopt:\n%s\nwant only r1, with %s", before, short(want))
+		c.Errorf("after Adopt:\n%s\nwant only r1, with %s", before, shortHash(want))
 	}
 	for range 2 {
-		_, err := adopter.Adopt(c.ctx, c.spec("r1", 3, gib), "theirs")
+		_, err := adopter.Adopt(c.ctx, c.createSpec("r1", 3, gib), "theirs")
 		c.must(err)
-		c.unchanged(before)
-		c.restart(through)
+		c.expectUnchanged(before)
+		c.restartPool(passThrough)
 		adopter = c.p.(drivers.Adopter)
 	}
 }
 
-func (c *poolCase) adoptRefuses() {
+func (c *poolCase) testAdoptRejectsInvalidObjects() {
 	adopter := c.p.(drivers.Adopter)
-	c.act(plant("theirs", "one"), create("r1", 1, gib), fill("r1", "two"))
-	before := c.observe()
-	_, err := adopter.Adopt(c.ctx, c.spec("r2", 1, gib), "nothing")
-	c.is("Adopt of what is absent", err, cairn.ErrNotFound)
-	_, err = adopter.Adopt(c.ctx, c.spec("r2", 1, gib), "r1")
-	c.is("Adopt of another replica", err, cairn.ErrExists)
-	_, err = adopter.Adopt(c.ctx, c.spec("r2", 1, 16), "theirs")
-	c.is("Adopt of what is too large", err, cairn.ErrDataLoss)
-	_, err = adopter.Adopt(c.ctx, c.spec("r1", 1, gib), "theirs")
-	c.is("Adopt as a replica that is there", err, cairn.ErrExists)
+	c.runActions(createUnmanagedAction("theirs", "one"), createAction("r1", 1, gib), fillAction("r1", "two"))
+	before := c.observePool()
+	_, err := adopter.Adopt(c.ctx, c.createSpec("r2", 1, gib), "nothing")
+	c.expectErrorIs("Adopt of an absent object", err, cairn.ErrNotFound)
+	_, err = adopter.Adopt(c.ctx, c.createSpec("r2", 1, gib), "r1")
+	c.expectErrorIs("Adopt of another replica", err, cairn.ErrExists)
+	_, err = adopter.Adopt(c.ctx, c.createSpec("r2", 1, 16), "theirs")
+	c.expectErrorIs("Adopt of an object that is too large", err, cairn.ErrDataLoss)
+	_, err = adopter.Adopt(c.ctx, c.createSpec("r1", 1, gib), "theirs")
+	c.expectErrorIs("Adopt as a replica that is there", err, cairn.ErrExists)
 	for _, bad := range []string{"", ".", "..", "theirs/sub", "../escape", "/etc"} {
-		_, err = adopter.Adopt(c.ctx, c.spec("r2", 1, gib), bad)
-		c.is("Adopt of "+bad, err, cairn.ErrInvalid)
+		_, err = adopter.Adopt(c.ctx, c.createSpec("r2", 1, gib), bad)
+		c.expectErrorIs("Adopt of "+bad, err, cairn.ErrInvalid)
 	}
-	c.unchanged(before)
+	c.expectUnchanged(before)
 }
 
-func (c *poolCase) releases() {
+func (c *poolCase) testReleaseKeepsData() {
 	adopter := c.p.(drivers.Adopter)
-	c.is("Release of what was never there", adopter.Release(c.ctx, "r1", 1, "nothing"), cairn.ErrNotFound)
-	c.create("r1", 1, gib)
-	c.act(fill("r1", "one"), plant("taken", "theirs"))
-	want := c.observe().Prints["r1"]
-	before := c.observe()
-	c.is("Release under a name that is taken", adopter.Release(c.ctx, "r1", 1, "taken"), cairn.ErrExists)
-	c.is("Release with a lower epoch", adopter.Release(c.ctx, "r1", 0, "ours"), cairn.ErrStale)
+	c.expectErrorIs("Release of a replica that never existed", adopter.Release(c.ctx, "r1", 1, "nothing"), cairn.ErrNotFound)
+	c.mustCreate("r1", 1, gib)
+	c.runActions(fillAction("r1", "one"), createUnmanagedAction("taken", "theirs"))
+	want := c.observePool().Prints["r1"]
+	before := c.observePool()
+	c.expectErrorIs("Release under a name that is taken", adopter.Release(c.ctx, "r1", 1, "taken"), cairn.ErrExists)
+	c.expectErrorIs("Release with a lower epoch", adopter.Release(c.ctx, "r1", 0, "ours"), cairn.ErrStale)
 	for _, bad := range []string{"", "..", "a/b"} {
-		c.is("Release as "+bad, adopter.Release(c.ctx, "r1", 1, bad), cairn.ErrInvalid)
+		c.expectErrorIs("Release as "+bad, adopter.Release(c.ctx, "r1", 1, bad), cairn.ErrInvalid)
 	}
 	if s, ok := c.p.(drivers.Snapshotter); ok {
-		c.act(snapshot("r1", 1, "s1"))
-		c.is("Release with a snapshot", adopter.Release(c.ctx, "r1", 1, "ours"), cairn.ErrInUse)
+		c.runActions(snapshotAction("r1", 1, "s1"))
+		c.expectErrorIs("Release with a snapshot", adopter.Release(c.ctx, "r1", 1, "ours"), cairn.ErrInUse)
 		c.must(s.DeleteSnapshot(c.ctx, "r1", 1, "s1"))
 	}
-	c.unchanged(before)
+	c.expectUnchanged(before)
 	for range 2 {
 		c.must(adopter.Release(c.ctx, "r1", 1, "ours"))
-		c.absent("r1")
-		if seen := c.observe(); seen.Prints["foreign/ours"] != want || len(seen.Objects) != 0 || len(seen.Debris) > 0 {
-			c.Errorf("after Release:\n%s\nwant %s under ours", seen, short(want))
+		c.expectAbsent("r1")
+		if seen := c.observePool(); seen.Prints["foreign/ours"] != want || len(seen.Objects) != 0 || len(seen.Debris) > 0 {
+			c.Errorf("after Release:\n%s\nwant %s under ours", seen, shortHash(want))
 		}
 	}
-	c.act(adopt("r2", 1, "ours"))
-	if seen := c.observe(); seen.Prints["r2"] != want {
-		c.Errorf("managed again:\n%s\nwant %s in r2", seen, short(want))
+	c.runActions(adoptAction("r2", 1, "ours"))
+	if seen := c.observePool(); seen.Prints["r2"] != want {
+		c.Errorf("managed again:\n%s\nwant %s in r2", seen, shortHash(want))
 	}
 }
 
-// surveys: what is listed can be adopted, a volume with the size that is told, and is not listed any more then.
-func (c *poolCase) surveys() {
-	c.act(create("r1", 1, gib), fill("r1", "one"), plant("a", "one"), plant("b", "two"))
+// testSurvey checks that each listed unmanaged object can be adopted, a volume with the reported
+// size, and that it is no longer listed afterwards.
+func (c *poolCase) testSurvey() {
+	c.runActions(createAction("r1", 1, gib), fillAction("r1", "one"), createUnmanagedAction("a", "one"), createUnmanagedAction("b", "two"))
 	if s, ok := c.p.(drivers.Snapshotter); ok {
 		_, err := s.CreateSnapshot(c.ctx, "r1", 1, "s1")
 		c.must(err)
 	}
-	before := c.observe()
+	before := c.observePool()
 	for _, want := range []string{"a", "b"} {
 		found, more, err := c.p.(drivers.Surveyor).Survey(c.ctx, "", 1)
 		c.must(err)
-		if len(found) != 1 || found[0].Name != want || found[0].Format != formatOf(c.h.Data) || found[0].Size <= 0 || found[0].Unfit != "" || want == "a" && !more {
+		if len(found) != 1 || found[0].Name != want || found[0].Format != replicaFormat(c.h.Data) || found[0].Size <= 0 || found[0].Unfit != "" || want == "a" && !more {
 			c.Fatalf("the first one is %+v, more: %t; want %s", found, more, want)
 		}
 		next, more, err := c.p.(drivers.Surveyor).Survey(c.ctx, found[0].Key(), 10)
 		if c.must(err); len(next) != map[string]int{"a": 1, "b": 0}[want] || more {
-			c.Errorf("behind %s: %+v, more: %t", want, next, more)
+			c.Errorf("page after %s: %+v, more: %t", want, next, more)
 		}
-		c.unchanged(before)
-		spec := c.spec(cairn.ReplicaID("r-"+want), 1, gib)
+		c.expectUnchanged(before)
+		spec := c.createSpec(cairn.ReplicaID("r-"+want), 1, gib)
 		if spec.Format == cairn.FormatBlock {
 			spec.Size = found[0].Size
 		}
 		_, err = c.p.(drivers.Adopter).Adopt(c.ctx, spec, found[0].Name)
 		c.must(err)
-		before = c.observe()
+		before = c.observePool()
 	}
 }
 
-func (c *poolCase) usageCounts() {
+func (c *poolCase) testUsageExcludesSnapshots() {
 	reporter := c.p.(drivers.UsageReporter)
 	_, err := reporter.Usage(c.ctx, "r1")
-	c.is("Usage of what is absent", err, cairn.ErrNotFound)
-	c.create("r1", 1, gib)
+	c.expectErrorIs("Usage of an absent object", err, cairn.ErrNotFound)
+	c.mustCreate("r1", 1, gib)
 	empty, err := reporter.Usage(c.ctx, "r1")
 	c.must(err)
-	c.act(fill("r1", "one"))
+	c.runActions(fillAction("r1", "one"))
 	used, err := reporter.Usage(c.ctx, "r1")
 	c.must(err)
 	info, err := c.p.Info(c.ctx)
@@ -298,21 +300,21 @@ func (c *poolCase) usageCounts() {
 	}
 }
 
-func (c *poolCase) create(id cairn.ReplicaID, epoch uint64, size int64) drivers.Object {
+func (c *poolCase) mustCreate(id cairn.ReplicaID, epoch uint64, size int64) drivers.Object {
 	c.Helper()
-	object, err := c.p.Create(c.ctx, c.spec(id, epoch, size))
+	object, err := c.p.Create(c.ctx, c.createSpec(id, epoch, size))
 	c.must(err)
 	return object
 }
 
-func (c *poolCase) stat(id cairn.ReplicaID) drivers.Object {
+func (c *poolCase) mustStat(id cairn.ReplicaID) drivers.Object {
 	c.Helper()
 	object, err := c.p.Stat(c.ctx, id)
 	c.must(err)
 	return object
 }
 
-func (c *poolCase) absent(id cairn.ReplicaID) {
+func (c *poolCase) expectAbsent(id cairn.ReplicaID) {
 	c.Helper()
 	object, err := c.p.Stat(c.ctx, id)
 	if !errors.Is(err, cairn.ErrNotFound) {
@@ -320,7 +322,7 @@ func (c *poolCase) absent(id cairn.ReplicaID) {
 	}
 }
 
-func (c *poolCase) act(actions ...Action) {
+func (c *poolCase) runActions(actions ...Action) {
 	c.Helper()
 	for _, action := range actions {
 		if err := action.Do(c.ctx, c.p, c.s, c.h.Data); err != nil {
@@ -329,21 +331,21 @@ func (c *poolCase) act(actions ...Action) {
 	}
 }
 
-func (c *poolCase) observe() Observation {
+func (c *poolCase) observePool() Observation {
 	c.Helper()
 	seen, err := Observe(c.ctx, c.p, c.s, c.h.Data)
 	c.must(err)
 	return seen
 }
 
-func (c *poolCase) unchanged(before Observation) {
+func (c *poolCase) expectUnchanged(before Observation) {
 	c.Helper()
-	if err := sameOutcome(c.observe(), before); err != nil {
+	if err := compareObservations(c.observePool(), before); err != nil {
 		c.Errorf("something changed: %v", err)
 	}
 }
 
-func (c *poolCase) is(what string, err, want error) {
+func (c *poolCase) expectErrorIs(what string, err, want error) {
 	c.Helper()
 	if !errors.Is(err, want) {
 		c.Errorf("%s: %v; want %q", what, err, want)

@@ -21,19 +21,20 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// Disk is the Data of volumes: raw files, and block devices.
+// Disk implements Data for volumes, which are raw files or block devices.
 type Disk struct {
-	// Written visits the parts of a device that may be something else than zeros, in order. nil: devices are read as a whole.
+	// Written calls visit, in order, for each range of a device that may hold nonzero data. If it
+	// is nil, the whole device is read.
 	Written func(root string, visit func(start, end int64) error) error
 }
 
 var _ Volumes = Disk{}
 
-// sector is what a fingerprint calls zero or not.
+// sector is the unit in which Fingerprint skips zeros.
 const sector = 512
 
-// Fill implements Data: something at the beginning, in the middle, somewhere, and in the last byte. Everything else is zero, and a hole where
-// there can be one.
+// Fill implements Data. It writes at the start, in the middle, at an offset derived from seed, and
+// at the very end. The rest is zeroed, with holes where possible.
 func (Disk) Fill(root, seed string) (err error) {
 	f, err := os.OpenFile(root, os.O_RDWR, 0)
 	if err != nil {
@@ -44,7 +45,7 @@ func (Disk) Fill(root, seed string) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := zero(f, size); err != nil {
+	if err := zeroVolume(f, size); err != nil {
 		return err
 	}
 	h := fnv.New32a()
@@ -59,8 +60,8 @@ func (Disk) Fill(root, seed string) (err error) {
 	return f.Sync()
 }
 
-// zero makes everything zero.
-func zero(f *os.File, size int64) error {
+// zeroVolume zeroes the whole file or device.
+func zeroVolume(f *os.File, size int64) error {
 	info, err := f.Stat()
 	if err != nil {
 		return err
@@ -72,20 +73,22 @@ func zero(f *os.File, size int64) error {
 	if !errors.Is(err, unix.EOPNOTSUPP) {
 		return err
 	}
-	const blkDiscard = 0x1277 // BLKDISCARD of linux/fs.h: a thin volume has nothing else that is quick, and what it discards is zero
+	// blkDiscard is BLKDISCARD from linux/fs.h. Discarding is the only fast way to zero a thin
+	// volume.
+	const blkDiscard = 0x1277
 	area := [2]uint64{0, uint64(size)}
 	switch _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), blkDiscard, uintptr(unsafe.Pointer(&area))); errno {
 	case 0:
 		return nil
-	case unix.EOPNOTSUPP: // a thick volume with snapshots
-		return zeroData(f, size)
+	case unix.EOPNOTSUPP: // A thick volume with snapshots does not support discard.
+		return overwriteWithZeros(f, size)
 	default:
 		return fmt.Errorf("%s: discard: %w", f.Name(), errno)
 	}
 }
 
-// zeroData writes zeros where there is something else.
-func zeroData(f *os.File, size int64) error {
+// overwriteWithZeros writes zeros over every chunk that contains nonzero data.
+func overwriteWithZeros(f *os.File, size int64) error {
 	part, zeros := make([]byte, 1<<20), make([]byte, 1<<20)
 	for at := int64(0); at < size; at += int64(len(part)) {
 		n, err := f.ReadAt(part, at)
@@ -101,8 +104,8 @@ func zeroData(f *os.File, size int64) error {
 	return nil
 }
 
-// Fingerprint implements Data. It reads what is no hole.
-func (d Disk) Fingerprint(root string) (print string, err error) {
+// Fingerprint implements Data. It hashes the nonzero sectors and skips holes.
+func (d Disk) Fingerprint(root string) (fingerprint string, err error) {
 	f, err := os.Open(root)
 	if err != nil {
 		return "", err
@@ -113,7 +116,7 @@ func (d Disk) Fingerprint(root string) (print string, err error) {
 		return "", err
 	}
 	sum, used := sha256.New(), 0
-	buffer, nothing := make([]byte, 64<<10), make([]byte, sector)
+	buffer, zeros := make([]byte, 64<<10), make([]byte, sector)
 	read := func(start, end int64) error {
 		for at := start &^ (sector - 1); at < end; at += int64(len(buffer)) {
 			n, err := f.ReadAt(buffer[:min(int64(len(buffer)), end-at)], at)
@@ -121,7 +124,7 @@ func (d Disk) Fingerprint(root string) (print string, err error) {
 				return err
 			}
 			for i := 0; i < n; i += sector {
-				if part := buffer[i:min(i+sector, n)]; !bytes.Equal(part, nothing[:len(part)]) {
+				if part := buffer[i:min(i+sector, n)]; !bytes.Equal(part, zeros[:len(part)]) {
 					used++
 					sum.Write(binary.LittleEndian.AppendUint64(nil, uint64(at)+uint64(i)))
 					sum.Write(part)
@@ -130,7 +133,7 @@ func (d Disk) Fingerprint(root string) (print string, err error) {
 		}
 		return nil
 	}
-	switch info, statErr := f.Stat(); { // a device does not tell its holes
+	switch info, statErr := f.Stat(); { // Block devices do not report their holes.
 	case statErr != nil:
 		err = statErr
 	case info.Mode().IsRegular():
@@ -144,7 +147,7 @@ func (d Disk) Fingerprint(root string) (print string, err error) {
 }
 
 // Size implements Volumes.
-func (Disk) Size(root string) (size, kept int64, err error) {
+func (Disk) Size(root string) (size, allocated int64, err error) {
 	f, err := os.Open(root)
 	if err != nil {
 		return 0, 0, err
@@ -158,20 +161,21 @@ func (Disk) Size(root string) (size, kept int64, err error) {
 	return size, st.Blocks * 512, err
 }
 
-// OfVolumes is the harness for volumes in the same storage, each a file in a directory of its own.
+// OfVolumes returns a harness that tests volumes on the same storage. Each volume is an image file
+// in its own directory.
 func (h Harness) OfVolumes() Harness {
 	storages := h.New
 	h.Data, h.New = Disk{}, func(t *testing.T) (Storage, func()) {
 		s, remove := storages(t)
-		return images{s}, remove
+		return imageStorage{s}, remove
 	}
 	return h
 }
 
-// images is storage in which others keep volumes, too.
-type images struct{ Storage }
+// imageStorage wraps a Storage so that its unmanaged objects are volume images.
+type imageStorage struct{ Storage }
 
-func (s images) Plant(name string) (string, error) {
+func (s imageStorage) Plant(name string) (string, error) {
 	root, err := s.Storage.Plant(name)
 	if err != nil {
 		return "", err
@@ -179,11 +183,11 @@ func (s images) Plant(name string) (string, error) {
 	return image.In(root), image.Make(root, gib)
 }
 
-func (s images) PlantSnapshot(id cairn.ReplicaID, name string) error {
+func (s imageStorage) PlantSnapshot(id cairn.ReplicaID, name string) error {
 	return s.Storage.(SnapshotPlanter).PlantSnapshot(id, name)
 }
 
-func (s images) Survey(objects []drivers.Object) (map[string]string, []string, error) {
+func (s imageStorage) Survey(objects []drivers.Object) (map[string]string, []string, error) {
 	foreign, debris, err := s.Storage.Survey(objects)
 	for name, root := range foreign {
 		foreign[name] = image.In(root)

@@ -10,8 +10,9 @@ import (
 
 const diskSize = 64 << 20
 
-// TestDisk has the same contents on a file and on a block device, which takes root and a loop device.
-func TestDisk(t *testing.T) {
+// TestDiskFingerprintOfFileAndDevice checks that Disk treats a file and a block device alike. The
+// device case needs root and a loop device.
+func TestDiskFingerprintOfFileAndDevice(t *testing.T) {
 	file := func(t *testing.T) string {
 		path := filepath.Join(t.TempDir(), "disk")
 		must(t, os.WriteFile(path, nil, 0o600))
@@ -33,24 +34,24 @@ func TestDisk(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			root := prepare(t)
-			empty := printOf(t, root)
+			empty := mustFingerprint(t, root)
 			must(t, Disk{}.Fill(root, "two"))
 			must(t, Disk{}.Fill(root, "one"))
-			print := printOf(t, root)
-			prints = append(prints, print)
+			fingerprint := mustFingerprint(t, root)
+			prints = append(prints, fingerprint)
 			if size, kept, err := (Disk{}).Size(root); err != nil || size != diskSize || kept > diskSize/8 {
 				t.Errorf("Size: %d, %d, %v; want %d, of which little is kept", size, kept, err, diskSize)
 			}
 			for _, at := range []int64{0, diskSize / 3, diskSize - 1} {
-				write(t, root, "X", at)
-				if changed := printOf(t, root); changed == print || changed == empty {
+				writeAtOffset(t, root, "X", at)
+				if changed := mustFingerprint(t, root); changed == fingerprint || changed == empty {
 					t.Errorf("a byte at %d makes no difference", at)
 				}
 				must(t, Disk{}.Fill(root, "one"))
 			}
-			write(t, root, string(make([]byte, 1<<20)), diskSize/8)
-			if zeros := printOf(t, root); zeros != print {
-				t.Errorf("zeros in the place of a hole make a difference: %s, not %s", zeros, print)
+			writeAtOffset(t, root, string(make([]byte, 1<<20)), diskSize/8)
+			if zeros := mustFingerprint(t, root); zeros != fingerprint {
+				t.Errorf("zeros in the place of a hole make a difference: %s, not %s", zeros, fingerprint)
 			}
 		})
 	}
@@ -59,14 +60,14 @@ func TestDisk(t *testing.T) {
 	}
 }
 
-func printOf(t *testing.T, root string) string {
+func mustFingerprint(t *testing.T, root string) string {
 	t.Helper()
-	print, err := Disk{}.Fingerprint(root)
+	fingerprint, err := Disk{}.Fingerprint(root)
 	must(t, err)
-	return print
+	return fingerprint
 }
 
-func write(t *testing.T, root, text string, at int64) {
+func writeAtOffset(t *testing.T, root, text string, at int64) {
 	t.Helper()
 	f, err := os.OpenFile(root, os.O_WRONLY, 0)
 	must(t, err)

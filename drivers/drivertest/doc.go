@@ -1,7 +1,10 @@
-// Package drivertest holds every driver to the contract of package drivers: one conformance suite for pools, one crash
-// sweep for pools, one conformance suite for exporters.
+// Package drivertest tests drivers against the contract of package drivers. It provides conformance
+// suites for pools and exporters, and a crash sweep that interrupts pool operations at each step.
 //
-// It knows the contract and no driver: each driver's own tests bring a harness. It is itself tested with a pool that
-// makes the mistakes of the trade, one at a time, each of which the suite or the sweep has to find. What a test finds out in a process of
-// its own, because it mounts file systems, is shown and counted as if it had run here (Replay).
+// The package depends on no driver; each driver's tests supply a harness. Its own tests inject
+// typical driver defects into a fake pool, one at a time, and check that the suite or the sweep
+// detects each.
+//
+// A test that mounts file systems runs in a subprocess. Replay reports its results as if it had run
+// in the parent.
 package drivertest

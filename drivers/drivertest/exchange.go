@@ -10,7 +10,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// Exchanger is a pool that has what a move to or from another driver asks of it.
+// Exchanger is a pool with all the capabilities needed to migrate a replica to or from another
+// driver.
 type Exchanger interface {
 	drivers.Pool
 	drivers.Exchanger
@@ -18,8 +19,9 @@ type Exchanger interface {
 	drivers.Reverter
 }
 
-// Exchange has a replica go from one pool to one of another driver, snapshot by snapshot, and back when the other one has taken over. It must be the
-// same on both sides each time, but for sockets, which do not travel.
+// Exchange sends a replica, snapshot by snapshot, to a pool of another driver. It then makes the
+// destination active and sends further snapshots back. After each transfer both snapshots must be
+// equal, except for sockets, which are not transferred.
 func Exchange(t *testing.T, data Data, from, to Exchanger, id cairn.ReplicaID) {
 	ctx := t.Context()
 	must := func(err error) {
@@ -28,7 +30,7 @@ func Exchange(t *testing.T, data Data, from, to Exchanger, id cairn.ReplicaID) {
 			t.Fatal(err)
 		}
 	}
-	spec := drivers.CreateSpec{ID: id, Epoch: 1, Size: gib / 2, Format: formatOf(data)}
+	spec := drivers.CreateSpec{ID: id, Epoch: 1, Size: gib / 2, Format: replicaFormat(data)}
 	_, err := from.Create(ctx, spec)
 	must(err)
 	var base cairn.SnapshotID
@@ -48,35 +50,35 @@ func Exchange(t *testing.T, data Data, from, to Exchanger, id cairn.ReplicaID) {
 		if resizer, ok := from.(drivers.Resizer); ok && i == 4 && spec.Format == cairn.FormatBlock {
 			must(resizer.Resize(ctx, id, 1, gib))
 		}
-		if stranger, ok := data.(Stranger); ok && content == "strange" {
-			must(stranger.FillStrange(object.Root))
+		if filler, ok := data.(Stranger); ok && content == "strange" {
+			must(filler.FillStrange(object.Root))
 		} else {
 			must(data.Fill(object.Root, content))
 		}
 		next := cairn.SnapshotID(fmt.Sprint("s", i))
-		cut, err := from.CreateSnapshot(ctx, id, 1, next)
+		source, err := from.CreateSnapshot(ctx, id, 1, next)
 		must(err)
-		must(pass(t, from, to, spec, next, base))
+		must(sendBetweenPools(t, from, to, spec, next, base))
 		got, err := to.Stat(ctx, id)
 		must(err)
-		arrived := got.Snapshots[len(got.Snapshots)-1]
-		want, err := data.Fingerprint(cut.Root)
+		received := got.Snapshots[len(got.Snapshots)-1]
+		want, err := data.Fingerprint(source.Root)
 		must(err)
 		want = socketLine.ReplaceAllString(want, "")
-		if print, err := data.Fingerprint(arrived.Root); err != nil || print != want || arrived.ID != next {
-			t.Errorf("%s, %s: the other side has %+v, %v:\n%s", next, content, got, err, difference(print, want))
+		if sum, err := data.Fingerprint(received.Root); err != nil || sum != want || received.ID != next {
+			t.Errorf("%s, %s: the receiver has %+v, %v:\n%s", next, content, got, err, diffFingerprints(sum, want))
 		}
 		base = next
 	}
 }
 
-// pass sends a snapshot from one pool to the other.
-func pass(t *testing.T, from, to Exchanger, spec drivers.CreateSpec, snap, base cairn.SnapshotID) error {
+// sendBetweenPools streams a snapshot from one pool to the other in the archive format.
+func sendBetweenPools(t *testing.T, from, to Exchanger, spec drivers.CreateSpec, snap, base cairn.SnapshotID) error {
 	r, w := io.Pipe()
 	id, sent := spec.ID, make(chan error, 1)
 	go func() {
-		asked := drivers.SendSpec{Snapshot: snap, Base: base, Version: to.ExchangeVersion(), Exchange: true}
-		err := from.Send(t.Context(), id, asked, w)
+		sendSpec := drivers.SendSpec{Snapshot: snap, Base: base, Version: to.ExchangeVersion(), Exchange: true}
+		err := from.Send(t.Context(), id, sendSpec, w)
 		sent <- errors.Join(err, w.CloseWithError(err))
 	}()
 	err := to.Receive(t.Context(), drivers.ReceiveSpec{CreateSpec: spec, Snapshot: snap, Base: base, Exchange: true}, r)

@@ -17,11 +17,12 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// exporterCase is one exporter with one directory to serve, and two clients.
+// exporterCase is the fixture of one clause: an exporter, a directory to serve, and two client
+// addresses.
 type exporterCase struct {
 	*testing.T
 	h               ExporterHarness
-	guard           *switchGuard
+	guard           *fakeGuard
 	e               drivers.Exporter
 	ctx             context.Context
 	spec            drivers.ExportSpec
@@ -29,10 +30,10 @@ type exporterCase struct {
 }
 
 func newExporterCase(t *testing.T, h ExporterHarness) *exporterCase {
-	ctx, cancel := context.WithTimeout(t.Context(), cmp.Or(h.Patience, patience))
+	ctx, cancel := context.WithTimeout(t.Context(), cmp.Or(h.Patience, clauseTimeout))
 	t.Cleanup(cancel)
-	c := &exporterCase{T: t, h: h, guard: &switchGuard{}, ctx: ctx, inside: h.Inside, outside: h.Outside}
-	if !c.inside.IsValid() { // Linux answers on all of 127.0.0.0/8
+	c := &exporterCase{T: t, h: h, guard: &fakeGuard{}, ctx: ctx, inside: h.Inside, outside: h.Outside}
+	if !c.inside.IsValid() { // On Linux, all of 127.0.0.0/8 is local.
 		c.inside, c.outside = netip.AddrFrom4([4]byte{127, 0, 0, 2}), netip.AddrFrom4([4]byte{127, 0, 0, 3})
 	}
 	c.spec = drivers.ExportSpec{
@@ -43,7 +44,7 @@ func newExporterCase(t *testing.T, h ExporterHarness) *exporterCase {
 		Rules: []cairn.AccessRule{ipRule("r1", c.inside, cairn.AccessRW)},
 	}
 	c.spec.Root, c.spec.Staging = c.newRoot()
-	c.put("hello", "world")
+	c.writeToDisk("hello", "world")
 	c.e = h.New(t, c.guard)
 	return c
 }
@@ -66,46 +67,48 @@ func ipRule(id cairn.RuleID, from netip.Addr, level cairn.AccessLevel) cairn.Acc
 	}
 }
 
-// writeInBackground writes name with its own name as content.
+// writeInBackground starts writing a file whose content is its name, and returns a channel for the
+// result.
 func (c *exporterCase) writeInBackground(at cairn.ExportLocation, name string) <-chan error {
-	client, written := c.client(c.inside), make(chan error, 1)
+	client, written := c.dialFrom(c.inside), make(chan error, 1)
 	go func() { written <- client.Write(c.ctx, at, name, []byte(name)) }()
 	return written
 }
 
-// staysHeld gives a write that should be held every chance to go through: many round trips of reads, which are not held, and
-// some time for exporters that have no round trips.
-func (c *exporterCase) staysHeld(at cairn.ExportLocation, written <-chan error, name string) {
+// expectWriteBlocked fails the test if a quiesced write completes. It waits for 50 reads, which are
+// not blocked, and at least 200 ms for exporters that have no network round trips.
+func (c *exporterCase) expectWriteBlocked(at cairn.ExportLocation, written <-chan error, name string) {
 	c.Helper()
-	began := time.Now()
-	for rounds := 0; rounds < 50 || time.Since(began) < 200*time.Millisecond; rounds++ {
-		c.reads(c.client(c.inside), at, "hello", "world")
+	started := time.Now()
+	for rounds := 0; rounds < 50 || time.Since(started) < 200*time.Millisecond; rounds++ {
+		c.expectRead(c.dialFrom(c.inside), at, "hello", "world")
 		select {
 		case err := <-written:
-			c.Fatalf("a write ended while writes were held: %v", err)
+			c.Fatalf("a write completed while the export was quiesced: %v", err)
 		default:
 		}
-		c.notOnDisk(name)
+		c.expectNotOnDisk(name)
 	}
 }
 
-// begin opens a write that is in progress until it is closed.
-func (c *exporterCase) begin(at cairn.ExportLocation, name string) io.WriteCloser {
+// startWrite starts a write that stays in progress until it is closed.
+func (c *exporterCase) startWrite(at cairn.ExportLocation, name string) io.WriteCloser {
 	c.Helper()
-	upload, err := c.client(c.inside).Begin(c.ctx, at, name, []byte("first part, "))
+	upload, err := c.dialFrom(c.inside).Begin(c.ctx, at, name, []byte("first part, "))
 	c.must(err)
 	return upload
 }
 
-// lateWriteIsRefused completes a write whose permission ended while it was in progress.
-func (c *exporterCase) lateWriteIsRefused(upload io.WriteCloser, name string) {
+// expectLateWriteRejected finishes a write whose access was revoked while it was in progress, and
+// checks that it fails and leaves no file.
+func (c *exporterCase) expectLateWriteRejected(upload io.WriteCloser, name string) {
 	c.Helper()
-	c.notOnDisk(name)
-	_, _ = upload.Write([]byte("second part")) // the verdict is Close's
+	c.expectNotOnDisk(name)
+	_, _ = upload.Write([]byte("second part")) // Close reports the result.
 	if err := upload.Close(); err == nil {
-		c.Errorf("a write that ended after its permission was acknowledged")
+		c.Errorf("a write was acknowledged after its access had been revoked")
 	}
-	c.notOnDisk(name)
+	c.expectNotOnDisk(name)
 }
 
 func (c *exporterCase) snapshotSpec(id cairn.SnapshotID, hello string) drivers.ExportSpec {
@@ -116,7 +119,7 @@ func (c *exporterCase) snapshotSpec(id cairn.SnapshotID, hello string) drivers.E
 	return spec
 }
 
-func (c *exporterCase) export(spec drivers.ExportSpec) []cairn.ExportLocation {
+func (c *exporterCase) mustExport(spec drivers.ExportSpec) []cairn.ExportLocation {
 	c.Helper()
 	spec.Rules = slices.Clone(spec.Rules)
 	locations, err := c.e.Export(c.ctx, spec)
@@ -127,16 +130,16 @@ func (c *exporterCase) export(spec drivers.ExportSpec) []cairn.ExportLocation {
 	return locations
 }
 
-func (c *exporterCase) client(from netip.Addr) Client {
+func (c *exporterCase) dialFrom(from netip.Addr) Client {
 	return c.h.Dial(c.T, c.e, Identity{From: from})
 }
 
-func (c *exporterCase) read(from netip.Addr, at cairn.ExportLocation) error {
-	_, err := c.client(from).Read(c.ctx, at, "hello")
+func (c *exporterCase) readTestFile(from netip.Addr, at cairn.ExportLocation) error {
+	_, err := c.dialFrom(from).Read(c.ctx, at, "hello")
 	return err
 }
 
-func (c *exporterCase) reads(client Client, at cairn.ExportLocation, name, want string) {
+func (c *exporterCase) expectRead(client Client, at cairn.ExportLocation, name, want string) {
 	c.Helper()
 	got, err := client.Read(c.ctx, at, name)
 	if err != nil || string(got) != want {
@@ -144,38 +147,39 @@ func (c *exporterCase) reads(client Client, at cairn.ExportLocation, name, want 
 	}
 }
 
-func (c *exporterCase) writes(client Client, at cairn.ExportLocation, name, data string) {
+func (c *exporterCase) expectWrite(client Client, at cairn.ExportLocation, name, data string) {
 	c.Helper()
 	if err := client.Write(c.ctx, at, name, []byte(data)); err != nil {
 		c.Fatalf("write %s: %v", name, err)
 	}
-	c.onDisk(name, data)
+	c.expectOnDisk(name, data)
 }
 
-// refused demands that the exporter answered, and said no: a time-out is not a refusal.
-func (c *exporterCase) refused(what string, err error) {
+// expectRejected fails the test unless the exporter explicitly rejected the request. A timeout does
+// not count as a rejection.
+func (c *exporterCase) expectRejected(what string, err error) {
 	c.Helper()
-	for _, refusal := range []error{cairn.ErrDenied, cairn.ErrUnauthenticated, cairn.ErrNotFound, cairn.ErrUnavailable, cairn.ErrStale} {
-		if errors.Is(err, refusal) {
+	for _, rejection := range []error{cairn.ErrDenied, cairn.ErrUnauthenticated, cairn.ErrNotFound, cairn.ErrUnavailable, cairn.ErrStale} {
+		if errors.Is(err, rejection) {
 			return
 		}
 	}
 	c.Errorf("%s: %v; want a refusal", what, err)
 }
 
-func (c *exporterCase) put(name, data string) {
+func (c *exporterCase) writeToDisk(name, data string) {
 	c.Helper()
 	c.must(os.WriteFile(filepath.Join(c.spec.Root, name), []byte(data), 0o644))
 }
 
-func (c *exporterCase) onDisk(name, want string) {
+func (c *exporterCase) expectOnDisk(name, want string) {
 	c.Helper()
 	if got, err := os.ReadFile(filepath.Join(c.spec.Root, name)); err != nil || string(got) != want {
 		c.Errorf("%s on disk: %q, %v; want %q", name, got, err, want)
 	}
 }
 
-func (c *exporterCase) notOnDisk(name string) {
+func (c *exporterCase) expectNotOnDisk(name string) {
 	c.Helper()
 	if _, err := os.Lstat(filepath.Join(c.spec.Root, name)); !errors.Is(err, os.ErrNotExist) {
 		c.Errorf("%s is on disk (%v); want it absent", name, err)
@@ -189,13 +193,14 @@ func (c *exporterCase) must(err error) {
 	}
 }
 
-// switchGuard lets everything pass until it is told to refuse.
-type switchGuard struct{ cause atomic.Pointer[error] }
+// fakeGuard is a drivers.Guard that allows every request until setError gives it an error to
+// return.
+type fakeGuard struct{ cause atomic.Pointer[error] }
 
-func (g *switchGuard) refuse(cause error) { g.cause.Store(&cause) }
+func (g *fakeGuard) setError(cause error) { g.cause.Store(&cause) }
 
 // Check implements drivers.Guard.
-func (g *switchGuard) Check(cairn.ReplicaID, uint64) error {
+func (g *fakeGuard) Check(cairn.ReplicaID, uint64) error {
 	if cause := g.cause.Load(); cause != nil {
 		return *cause
 	}

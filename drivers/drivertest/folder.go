@@ -10,7 +10,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// Folder is a pool directory: what the Storage of every pool in one has in common.
+// Folder implements the parts of Storage that are common to all directory-based pools.
 type Folder struct{ Path string }
 
 // Plant implements Storage.
@@ -19,21 +19,23 @@ func (f Folder) Plant(name string) (string, error) {
 	return root, os.Mkdir(root, 0o755)
 }
 
-// Break implements Storage: the pool directory becomes what it is when its disk is not mounted, there and empty.
+// Break implements Storage. It replaces the pool directory with an empty one, as if its disk were
+// unmounted.
 func (f Folder) Break() (func() error, error) {
 	away := f.Path + ".unmounted"
 	repair := func() error { return errors.Join(os.Remove(f.Path), os.Rename(away, f.Path)) }
 	return repair, errors.Join(os.Rename(f.Path, away), os.Mkdir(f.Path, 0o755))
 }
 
-// Account is Survey, given what the directory of a replica may hold: the paths that are known there, and the directories in which every other
-// one is debris.
+// Account is a helper for implementing Storage.Survey. For each replica, layout returns the
+// expected paths and the directories to scan, relative to the replica's directory. Any unexpected
+// entry in those directories is debris.
 func (f Folder) Account(objects []drivers.Object, layout func(drivers.Object) (known, dirs []string)) (foreign map[string]string, debris []string, err error) {
 	known, dirs := map[string]bool{".cairn-pool": true, ".cairn-work": true}, []string{".", ".cairn-work"}
 	for _, object := range objects {
 		id := string(object.ID)
 		if _, err := os.Lstat(filepath.Join(f.Path, id)); err != nil {
-			known[".cairn-work/"+id] = true // half made or half removed: all of it is one object
+			known[".cairn-work/"+id] = true // An incomplete or partly deleted replica counts as one object.
 			continue
 		}
 		known[id] = true

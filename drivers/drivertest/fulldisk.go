@@ -18,8 +18,8 @@ import (
 // needsNoSpace matches the names of steps that work on a full disk.
 var needsNoSpace = regexp.MustCompile(`^(remove|delete|drop|sync|make removable|COMMIT take \w+ away)`)
 
-// FullDisk is a disk that fills up at a chosen step. That step fails with ENOSPC, and so does every
-// later one that needs space. The zero value has space.
+// FullDisk simulates a disk that fills up at a chosen step. That step fails with ENOSPC, as does
+// every later step that needs space. The zero value never fills up.
 type FullDisk struct {
 	mu    sync.Mutex
 	steps int
@@ -27,7 +27,8 @@ type FullDisk struct {
 	first string
 }
 
-// FillAt restarts the count of steps and makes the disk full from that step on; 0 frees it.
+// FillAt resets the step counter and makes the disk full from the given step on. With 0, the disk
+// never fills up.
 func (d *FullDisk) FillAt(step int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -41,15 +42,15 @@ func (d *FullDisk) Steps() (count int, failed string) {
 	return d.steps, d.first
 }
 
-// Step is a Step.
+// Step runs do, or returns ENOSPC if the disk is full. It has the signature of type Step.
 func (d *FullDisk) Step(name string, do func() error) error {
-	if d.fails(name) {
+	if d.shouldFail(name) {
 		return fmt.Errorf("%s: %w", name, syscall.ENOSPC)
 	}
 	return do()
 }
 
-func (d *FullDisk) fails(name string) bool {
+func (d *FullDisk) shouldFail(name string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.steps++; d.steps == d.at {
@@ -59,14 +60,14 @@ func (d *FullDisk) fails(name string) bool {
 	return d.first != "" && !needsNoSpace.MatchString(name)
 }
 
-// FullDiskSweep runs every scenario of CrashSweep with a disk that fills up at each step. The action
-// must fail with cairn.ErrNoSpace, damage nothing and leave no partial copy. Once there is space, it
-// must succeed in the same process. CAIRN_SWEEP_EVERY and CAIRN_SEED choose the sample.
+// FullDiskSweep runs every scenario of CrashSweep with a disk that fills up at each step. The
+// action must fail with cairn.ErrNoSpace, damage nothing and leave no partial copy. Once there is
+// space, it must succeed in the same process. CAIRN_SWEEP_EVERY and CAIRN_SEED choose the sample.
 func FullDiskSweep(t *testing.T, h Harness) {
 	seed := testseed.Get(t)
-	h.Every = Every(t, cmp.Or(h.Every, usualEvery))
+	h.Every = Every(t, cmp.Or(h.Every, defaultEvery))
 	t.Logf("full-disk sweep CAIRN_SEED=%d, one step in %d", seed, h.Every)
-	report := sweepScenarios(t, h, seed, (*sweeper).fillAtEachStep)
+	report := sweepScenarios(t, h, seed, (*sweeper).fillDiskAtEachStep)
 	t.Logf("steps covered: %d of %d in %d scenarios", report.Covered, report.Points, report.Scenarios)
 	if report.Covered != report.Points || report.Points == 0 {
 		t.Errorf("steps covered: %d of %d", report.Covered, report.Points)
@@ -76,13 +77,14 @@ func FullDiskSweep(t *testing.T, h Harness) {
 	}
 }
 
-// fillAtEachStep counts the steps again, without those of opening the pool.
-func (s *sweeper) fillAtEachStep(_ int, want Observation) {
+// fillDiskAtEachStep reruns the scenario with the disk filling up at each sampled step. It first
+// recounts the steps, to exclude those of opening the pool.
+func (s *sweeper) fillDiskAtEachStep(_ int, want Observation) {
 	disk := &FullDisk{}
-	err := s.try(func(tr *trial) error {
-		return tr.open(disk.Step, func(p drivers.Pool) error {
+	err := s.withTrial(func(tr *trial) error {
+		return tr.withPool(disk.Step, func(p drivers.Pool) error {
 			disk.FillAt(0)
-			return tr.do(p, tr.sc.action)
+			return tr.runAction(p, tr.sc.action)
 		})
 	})
 	if err != nil {
@@ -90,11 +92,11 @@ func (s *sweeper) fillAtEachStep(_ int, want Observation) {
 		return
 	}
 	steps, _ := disk.Steps()
-	for _, step := range s.sample(steps) {
+	for _, step := range s.samplePoints(steps) {
 		s.report.Points++
 		disk.FillAt(0)
-		err := s.try(func(tr *trial) error {
-			return tr.open(disk.Step, func(p drivers.Pool) error { return s.fillAt(tr, p, disk, step+1, want) })
+		err := s.withTrial(func(tr *trial) error {
+			return tr.withPool(disk.Step, func(p drivers.Pool) error { return s.checkDiskFullAt(tr, p, disk, step+1, want) })
 		})
 		if err != nil {
 			s.failf("disk full from step %d of %d: %v", step+1, steps, err)
@@ -102,9 +104,9 @@ func (s *sweeper) fillAtEachStep(_ int, want Observation) {
 	}
 }
 
-func (s *sweeper) fillAt(tr *trial, p drivers.Pool, disk *FullDisk, step int, want Observation) error {
+func (s *sweeper) checkDiskFullAt(tr *trial, p drivers.Pool, disk *FullDisk, step int, want Observation) error {
 	disk.FillAt(step)
-	err := tr.do(p, tr.sc.action)
+	err := tr.runAction(p, tr.sc.action)
 	count, failed := disk.Steps()
 	if failed == "" {
 		return fmt.Errorf("the run took only %d steps this time", count)
@@ -117,18 +119,18 @@ func (s *sweeper) fillAt(tr *trial, p drivers.Pool, disk *FullDisk, step int, wa
 	if err == nil {
 		err = tr.checkIntact(got, want)
 	}
-	if err == nil && !needsNoSpace.MatchString(failed) { // else the cleanup itself has failed
+	if err == nil && !needsNoSpace.MatchString(failed) { // If a cleanup step itself failed, leftovers are expected.
 		err = tr.checkNoPartialCopy(got, want)
 	}
 	if err != nil {
 		return fmt.Errorf("%s: while the disk is full: %w", failed, err)
 	}
 	disk.FillAt(0)
-	if err = tr.do(p, tr.sc.action); err == nil {
+	if err = tr.runAction(p, tr.sc.action); err == nil {
 		got, err = Observe(tr.ctx, p, tr.storage, tr.h.Data)
 	}
 	if err == nil {
-		err = tr.sameOutcome(got, want)
+		err = tr.checkSameOutcome(got, want)
 	}
 	if err != nil {
 		return fmt.Errorf("%s: with space again: %w", failed, err)
@@ -136,14 +138,14 @@ func (s *sweeper) fillAt(tr *trial, p drivers.Pool, disk *FullDisk, step int, wa
 	return nil
 }
 
-// checkNoPartialCopy rejects anything incomplete that the action was creating. An adoption copies
-// nothing, and may have to keep its mark.
+// checkNoPartialCopy returns an error if the failed action left an incomplete replica or snapshot,
+// or new debris. Adoption is exempt: it copies nothing and may have to keep its ownership mark.
 func (tr *trial) checkNoPartialCopy(got, want Observation) error {
 	if len(got.Debris) > 0 && !slices.Equal(got.Debris, tr.before.Debris) {
 		return fmt.Errorf("leaves %v", got.Debris)
 	}
 	for _, object := range got.Objects {
-		if !object.Ready && want.object(object.ID).Ready && tr.before.object(object.ID).ID == "" && tr.sc.name != "adopt" {
+		if !object.Ready && want.findObject(object.ID).Ready && tr.before.findObject(object.ID).ID == "" && tr.sc.name != "adopt" {
 			return fmt.Errorf("leaves an incomplete replica %s", object.ID)
 		}
 		for _, snap := range object.Snapshots {

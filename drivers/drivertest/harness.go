@@ -15,79 +15,95 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// Harness brings a pool driver to Conformance and Sweep.
+// Harness adapts a pool driver to Conformance and Sweep.
 type Harness struct {
-	// New makes storage that no pool has used yet; remove lets go of it. Called concurrently.
+	// New creates fresh storage, and returns a function that removes it. New is called
+	// concurrently.
 	New func(t *testing.T) (s Storage, remove func())
-	// Data fills roots and tells contents apart. Tree is that of directories, Disk that of volumes: what it is decides which replicas are made.
+	// Data writes and fingerprints the contents of replicas. Its type selects the replica format:
+	// Tree for file shares, Disk for volumes.
 	Data Data
-	// Pretends: nothing on this storage really refuses a write, as on a simulator. Then whether a seal holds is not tried.
+	// Pretends is set for simulated storage, which cannot really reject writes. The suite then does
+	// not check that a sealed replica is read-only.
 	Pretends bool
-	// Patience bounds each clause and each crash point; 0 is a time that a machine of its own never takes.
+	// Patience is the timeout of each clause and each crash point. The default is ample for a
+	// dedicated machine.
 	Patience time.Duration
-	// Every has a sweep try one in so many crash points, chosen by its seed; 0 leaves it to CrashSweep, and is all to Sweep.
+	// Every makes a sweep test one in Every crash points, chosen by its seed. With 0, CrashSweep
+	// uses its default and Sweep tests all points.
 	Every int
-	// Clauses are the beginnings of the names of those that Conformance runs, where it has no time for all; none: all.
+	// Clauses restricts Conformance to the clauses whose names start with one of these prefixes. If
+	// it is empty, all clauses run.
 	Clauses []string
 }
 
-// Storage is what a pool keeps its replicas on. It outlives the pool, as a disk outlives a process.
+// Storage is the backing store of a pool under test. It outlives the pool, as a disk outlives a
+// process.
 type Storage interface {
-	// Open opens a pool over the storage. Everything by which the pool changes the storage goes through step.
+	// Open opens a pool on the storage. The pool must make every change to the storage through
+	// step.
 	Open(ctx context.Context, step Step) (drivers.Pool, error)
-	// Close drops a pool as the end of its process would: it tidies up nothing.
+	// Close closes a pool without any cleanup, as if its process had exited.
 	Close(p drivers.Pool) error
-	// Plant makes an object of that name without Cairn's mark, and returns its root.
+	// Plant creates an unmanaged object, one without Cairn's ownership mark, and returns its root.
 	Plant(name string) (root string, err error)
-	// Survey looks behind the pool's back. foreign are the roots of unmarked objects by name; debris is everything that
-	// neither they nor the given objects account for.
+	// Survey inspects the storage directly, bypassing the pool. foreign maps the names of unmanaged
+	// objects to their roots. debris lists leftovers that belong neither to those nor to the given
+	// objects.
 	Survey(objects []drivers.Object) (foreign map[string]string, debris []string, err error)
-	// Break makes the storage stop answering for its pool, as an unmounted disk or a suspended pool does, until repair.
+	// Break makes the storage unavailable, like an unmounted disk or a suspended pool, until repair
+	// is called.
 	Break() (repair func() error, err error)
 }
 
-// SnapshotPlanter is the Storage of a pool that adopts snapshots.
+// SnapshotPlanter must be implemented by the Storage of a pool that can adopt snapshots.
 type SnapshotPlanter interface {
-	// PlantSnapshot cuts a snapshot without Cairn's mark. Survey lists it as foreign, named "replica@name".
+	// PlantSnapshot takes a snapshot without Cairn's ownership mark. Survey lists it as foreign
+	// under the name "replica@name".
 	PlantSnapshot(id cairn.ReplicaID, name string) error
 }
 
-// Step runs do, which changes the storage, or refuses to. It may be called concurrently.
+// Step is a fault injection hook around each change to the storage. It calls do, or returns an
+// error instead. It may be called concurrently.
 type Step func(name string, do func() error) error
 
-// Data is what the suite knows of the contents of a replica.
+// Data writes and fingerprints the contents of a replica.
 type Data interface {
-	// Fill replaces the contents of root by ones that are a function of seed.
+	// Fill replaces the contents of root with data derived deterministically from seed.
 	Fill(root, seed string) error
-	// Fingerprint tells contents apart: equal for equal contents, different in every detail that a copy must keep.
+	// Fingerprint returns a string that is equal for equal contents, and differs if any detail that
+	// a copy must preserve differs.
 	Fingerprint(root string) (string, error)
 }
 
-// Volumes is the Data of replicas of cairn.FormatBlock. Its fingerprints do not depend on sizes.
+// Volumes is the Data of block volumes (cairn.FormatBlock). Its fingerprints do not depend on the
+// volume's size.
 type Volumes interface {
 	Data
-	// Size returns how many bytes a root has, and how many of them the pool keeps: holes cost nothing. Of a device that is 0.
-	Size(root string) (size, kept int64, err error)
+	// Size returns the volume's logical size and its allocated bytes, which exclude holes. For a
+	// block device, allocated is 0.
+	Size(root string) (size, allocated int64, err error)
 }
 
-// formatOf is the format of the replicas that hold such data.
-func formatOf(d Data) cairn.Format {
+// replicaFormat returns the format of the replicas that hold d.
+func replicaFormat(d Data) cairn.Format {
 	if _, ok := d.(Volumes); ok {
 		return cairn.FormatBlock
 	}
 	return cairn.FormatFiles
 }
 
-// Observation is what a pool and its storage look like from outside.
+// Observation is the externally visible state of a pool and its storage.
 type Observation struct {
 	Objects []drivers.Object
-	// Prints are the fingerprints of everything that can be served: "replica", "replica@snapshot", "foreign/name". Those of volumes begin with
-	// their size.
+	// Prints holds the fingerprint of every readable object, keyed by "replica", "replica@snapshot"
+	// or "foreign/name". A volume's fingerprint starts with its size.
 	Prints map[string]string
 	Debris []string
 }
 
-// Observe lists, surveys and reads everything. A volume that is not exactly as large as its replica is an error.
+// Observe lists and fingerprints everything on the pool, including unmanaged objects. It returns an
+// error if a volume's actual size differs from the size that its replica reports.
 func Observe(ctx context.Context, p drivers.Pool, s Storage, d Data) (Observation, error) {
 	o := Observation{Prints: make(map[string]string)}
 	var err error
@@ -114,32 +130,33 @@ func Observe(ctx context.Context, p drivers.Pool, s Storage, d Data) (Observatio
 		roots["foreign/"+name] = root
 	}
 	for name, root := range roots {
-		if o.Prints[name], err = fingerprint(d, root); err != nil {
-			return o, fmt.Errorf("%s is there and cannot be read: %w", name, err)
+		if o.Prints[name], err = fingerprintWithSize(d, root); err != nil {
+			return o, fmt.Errorf("%s exists but cannot be read: %w", name, err)
 		}
 	}
 	for _, object := range o.Objects {
-		if print := o.Prints[string(object.ID)]; object.Ready && formatOf(d) == cairn.FormatBlock && !strings.HasPrefix(print, sized(object.Size)) {
-			return o, fmt.Errorf("%s has size %d, and its volume is another one: %s", object.ID, object.Size, print)
+		if sum := o.Prints[string(object.ID)]; object.Ready && replicaFormat(d) == cairn.FormatBlock && !strings.HasPrefix(sum, sizePrefix(object.Size)) {
+			return o, fmt.Errorf("%s reports size %d, but its volume has a different size: %s", object.ID, object.Size, sum)
 		}
 	}
 	return o, nil
 }
 
-func fingerprint(d Data, root string) (string, error) {
-	print, err := d.Fingerprint(root)
+func fingerprintWithSize(d Data, root string) (string, error) {
+	sum, err := d.Fingerprint(root)
 	volumes, ok := d.(Volumes)
 	if err != nil || !ok {
-		return print, err
+		return sum, err
 	}
 	size, _, err := volumes.Size(root)
-	return sized(size) + print, err
+	return sizePrefix(size) + sum, err
 }
 
-// sized is how fingerprints of volumes begin.
-func sized(size int64) string { return fmt.Sprintf("%d bytes: ", size) }
+// sizePrefix returns the prefix of the fingerprint of a volume with the given size.
+func sizePrefix(size int64) string { return fmt.Sprintf("%d bytes: ", size) }
 
-// String renders everything but paths, one line for each object, snapshot, foreign object and piece of debris.
+// String formats the observation without root paths, with one line per object, fingerprint and
+// piece of debris.
 func (o Observation) String() string {
 	var b strings.Builder
 	for _, object := range o.Objects {
@@ -150,7 +167,7 @@ func (o Observation) String() string {
 		b.WriteByte('\n')
 	}
 	for _, name := range slices.Sorted(maps.Keys(o.Prints)) {
-		fmt.Fprintf(&b, "%s holds %s\n", name, short(o.Prints[name]))
+		fmt.Fprintf(&b, "%s holds %s\n", name, shortHash(o.Prints[name]))
 	}
 	for _, piece := range o.Debris {
 		fmt.Fprintf(&b, "debris: %s\n", piece)
@@ -158,7 +175,7 @@ func (o Observation) String() string {
 	return b.String()
 }
 
-// withoutReverted is the same without what objects say of reverts.
+// withoutReverted returns a copy of the observation with every Object.Reverted cleared.
 func (o Observation) withoutReverted() Observation {
 	o.Objects = slices.Clone(o.Objects)
 	for i := range o.Objects {
@@ -167,8 +184,8 @@ func (o Observation) withoutReverted() Observation {
 	return o
 }
 
-// object returns what was observed of a replica, or the zero Object.
-func (o Observation) object(id cairn.ReplicaID) drivers.Object {
+// findObject returns the observed replica with the given ID, or the zero Object.
+func (o Observation) findObject(id cairn.ReplicaID) drivers.Object {
 	for _, object := range o.Objects {
 		if object.ID == id {
 			return object
@@ -177,22 +194,22 @@ func (o Observation) object(id cairn.ReplicaID) drivers.Object {
 	return drivers.Object{}
 }
 
-// errCrashed is what every step says from the crash on.
+// errCrashed is the error of every step after the simulated crash.
 var errCrashed = errors.New("the process is dead")
 
-// crasher is a Step that ends the process, so to speak, before or after one of the steps: from then on nothing changes the
-// storage any more, clean-up code included.
+// crasher simulates a process crash before or after a chosen step. After the crash all steps fail,
+// so not even cleanup code can change the storage.
 type crasher struct {
-	at    int  // the step that is the last; 0: none
-	after bool // whether that step still happens
+	at    int  // 1-based number of the step to crash at; 0 for no crash
+	after bool // crash after that step instead of before it
 
-	mu    sync.Mutex
-	names []string
-	dead  bool
+	mu      sync.Mutex
+	names   []string
+	crashed bool
 }
 
-func (c *crasher) step(name string, do func() error) error {
-	last, err := c.enter(name)
+func (c *crasher) runStep(name string, do func() error) error {
+	last, err := c.recordStep(name)
 	if err != nil {
 		return err
 	}
@@ -200,26 +217,26 @@ func (c *crasher) step(name string, do func() error) error {
 	if last {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.dead = true
+		c.crashed = true
 		return errCrashed
 	}
 	return err
 }
 
-func (c *crasher) enter(name string) (last bool, err error) {
+func (c *crasher) recordStep(name string) (last bool, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.dead {
+	if c.crashed {
 		return false, errCrashed
 	}
 	c.names = append(c.names, name)
 	last = len(c.names) == c.at
 	if last && !c.after {
-		c.dead = true
+		c.crashed = true
 		return false, errCrashed
 	}
 	return last, nil
 }
 
-// through is the Step that lets everything pass.
-func through(_ string, do func() error) error { return do() }
+// passThrough is a Step that injects no faults.
+func passThrough(_ string, do func() error) error { return do() }

@@ -8,51 +8,52 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-func measurer(p drivers.Pool) bool { _, ok := p.(drivers.Measurer); return ok }
+func isMeasurer(p drivers.Pool) bool { _, ok := p.(drivers.Measurer); return ok }
 
-func (c *poolCase) measures() {
-	if all := c.measure(); len(all) != 0 {
+func (c *poolCase) testMeasure() {
+	if all := c.mustMeasure(); len(all) != 0 {
 		c.Errorf("an empty pool holds %+v", all)
 	}
-	c.create("r1", 1, gib)
-	c.create("r2", 1, gib)
-	c.act(fill("r1", "one"))
+	c.mustCreate("r1", 1, gib)
+	c.mustCreate("r2", 1, gib)
+	c.runActions(fillAction("r1", "one"))
 	if s, ok := c.p.(drivers.Snapshotter); ok {
 		_, err := s.CreateSnapshot(c.ctx, "r1", 1, "s1")
 		c.must(err)
 	}
 	for _, id := range []cairn.ReplicaID{"r1", "r2"} {
-		want, err := c.p.(drivers.UsageReporter).Usage(c.ctx, id) // waits until everything counts
+		want, err := c.p.(drivers.UsageReporter).Usage(c.ctx, id) // Usage waits until all writes are accounted for.
 		c.must(err)
 		info, err := c.p.Info(c.ctx)
 		c.must(err)
 		slack := int64(0)
-		if info.Layout == drivers.LayoutFileSystem { // which may be tidying up meanwhile
+		if info.Layout == drivers.LayoutFileSystem { // The file system may be freeing blocks in the background.
 			slack = 1 << 20
 		}
-		all := c.measure()
-		if got := c.count(all[id].Amount); got < max(0, want-slack) || got > want+slack || got == 0 && want > 0 || len(all) != 2 {
+		all := c.mustMeasure()
+		if got := c.resolveBytes(all[id].Amount); got < max(0, want-slack) || got > want+slack || got == 0 && want > 0 || len(all) != 2 {
 			c.Errorf("Measure: %s holds %d bytes, Usage says %d; of %d replicas", id, got, want, len(all))
 		}
 	}
 	if _, ok := c.p.(drivers.Snapshotter); !ok {
 		return
 	}
-	snapshots := c.measure()["r1"].Snapshots
-	if got := c.count(snapshots["s1"]); len(snapshots) != 1 || got == 0 || got < drivers.Unknown {
+	snapshots := c.mustMeasure()["r1"].Snapshots
+	if got := c.resolveBytes(snapshots["s1"]); len(snapshots) != 1 || got == 0 || got < drivers.Unknown {
 		c.Errorf("snapshot s1 holds %d bytes: %+v", got, snapshots)
 	}
 }
 
-func (c *poolCase) measure() map[cairn.ReplicaID]drivers.Holding {
+func (c *poolCase) mustMeasure() map[cairn.ReplicaID]drivers.Holding {
 	c.Helper()
 	all, err := c.p.(drivers.Measurer).Measure(c.ctx)
 	c.must(err)
 	return all
 }
 
-// count is what an amount comes to once its files have been counted.
-func (c *poolCase) count(amount drivers.Amount) int64 {
+// resolveBytes returns the bytes of an Amount, and walks Amount.Files if the pool did not count
+// them.
+func (c *poolCase) resolveBytes(amount drivers.Amount) int64 {
 	c.Helper()
 	if amount.Files == "" {
 		return amount.Bytes

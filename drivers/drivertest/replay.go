@@ -7,89 +7,92 @@ import (
 	"testing"
 )
 
-// Verbose makes a test binary say what Replay understands.
+// Verbose is the flag that makes a test binary print the output format that Replay parses.
 const Verbose = "-test.v=test2json"
 
-// Replay makes what another process said of this test the test's own: each subtest with its verdict and its words, so that a clause that
-// was skipped there is seen here, and counted, with its reason. The process ran this test alone, with Verbose, and ended as err says.
+// Replay reports the results of a subprocess as those of t. It recreates each subtest with its
+// status and log, so that skipped clauses are visible and counted. The subprocess must have run
+// only this test, with Verbose; out is its output and err its exit error.
 func Replay(t *testing.T, out []byte, err error) {
 	t.Helper()
-	all := heard(string(out))
-	own := all[t.Name()]
+	all := parseTestOutput(string(out))
+	result := all[t.Name()]
 	switch {
-	case own != nil && own.verdict == skipped:
-		t.Skip(own.words())
-	case err != nil || own == nil || own.verdict != passed:
-		t.Fatalf("in a process of its own: %v\n%s", err, strings.ReplaceAll(string(out), mark, ""))
+	case result != nil && result.status == skipped:
+		t.Skip(result.trimmedOutput())
+	case err != nil || result == nil || result.status != passed:
+		t.Fatalf("subprocess failed: %v\n%s", err, strings.ReplaceAll(string(out), framingByte, ""))
 	}
-	if words := own.words(); words != "" {
-		t.Log(words)
+	if output := result.trimmedOutput(); output != "" {
+		t.Log(output)
 	}
-	all.replay(t)
+	all.replaySubtests(t)
 }
 
-// account is what a process said of one test.
-type account struct {
+// testResult is the status and output of one test in the subprocess.
+type testResult struct {
 	name, parent string
-	verdict      string
-	said         strings.Builder
+	status       string
+	output       strings.Builder
 }
 
-func (a *account) words() string { return strings.TrimSpace(a.said.String()) }
+func (a *testResult) trimmedOutput() string { return strings.TrimSpace(a.output.String()) }
 
-type accounts map[string]*account
+type testResults map[string]*testResult
 
 const (
-	mark    = "\x16" // comes before every line of the testing package
-	passed  = "PASS"
-	skipped = "SKIP"
+	framingByte = "\x16" // precedes each status line of package testing
+	passed      = "PASS"
+	skipped     = "SKIP"
 )
 
-// heard reads the output of a test binary. What a test prints may lack its newline.
-func heard(out string) accounts {
-	all, current := make(accounts), &account{}
-	for _, row := range strings.Split(strings.ReplaceAll(out, mark, "\n"+mark), "\n") {
-		line, framed := strings.CutPrefix(row, mark)
+// parseTestOutput parses the output of a test binary. It tolerates test output that lacks a final
+// newline.
+func parseTestOutput(out string) testResults {
+	all, current := make(testResults), &testResult{}
+	for _, row := range strings.Split(strings.ReplaceAll(out, framingByte, "\n"+framingByte), "\n") {
+		line, framed := strings.CutPrefix(row, framingByte)
 		if !framed {
-			current.said.WriteString(row + "\n")
+			current.output.WriteString(row + "\n")
 			continue
 		}
 		what, rest, _ := strings.Cut(strings.TrimLeft(line, " "), " ")
 		verb, name, _ := strings.Cut(rest, " ")
-		name, _, _ = strings.Cut(strings.TrimLeft(name, " "), " ") // a verdict is followed by a time
+		name, _, _ = strings.Cut(strings.TrimLeft(name, " "), " ") // Drop the duration that follows a status.
 		switch {
 		case what == "===" && name == "":
-			current = &account{}
+			current = &testResult{}
 		case what == "===":
-			current = all.of(name)
+			current = all.getOrCreate(name)
 		case what == "---":
-			all.of(name).verdict = strings.TrimSuffix(verb, ":")
+			all.getOrCreate(name).status = strings.TrimSuffix(verb, ":")
 		}
 	}
 	return all
 }
 
-// of finds the account of a test, which is a child of the nearest test above it: a name may have slashes of its own.
-func (all accounts) of(name string) *account {
+// getOrCreate returns the result of the named test, and adds it if necessary. The parent is the
+// nearest known ancestor, because a subtest's name may itself contain slashes.
+func (all testResults) getOrCreate(name string) *testResult {
 	if a := all[name]; a != nil {
 		return a
 	}
-	a := &account{name: name}
-	for above := name; a.parent == ""; {
-		i := strings.LastIndexByte(above, '/')
+	a := &testResult{name: name}
+	for ancestor := name; a.parent == ""; {
+		i := strings.LastIndexByte(ancestor, '/')
 		if i < 0 {
 			break
 		}
-		if above = above[:i]; all[above] != nil {
-			a.parent = above
+		if ancestor = ancestor[:i]; all[ancestor] != nil {
+			a.parent = ancestor
 		}
 	}
 	all[name] = a
 	return a
 }
 
-// below lists the subtests of a test, in order of name.
-func (all accounts) below(parent string) (names []string) {
+// subtestNames returns the sorted names of the direct subtests of parent.
+func (all testResults) subtestNames(parent string) (names []string) {
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		if all[name].parent == parent {
 			names = append(names, name)
@@ -98,19 +101,19 @@ func (all accounts) below(parent string) (names []string) {
 	return names
 }
 
-// replay runs the subtests of t.
-func (all accounts) replay(t *testing.T) {
-	for _, name := range all.below(t.Name()) {
+// replaySubtests recursively reports the results of t's subtests.
+func (all testResults) replaySubtests(t *testing.T) {
+	for _, name := range all.subtestNames(t.Name()) {
 		t.Run(strings.TrimPrefix(name, t.Name()+"/"), func(t *testing.T) {
 			a := all[name]
-			all.replay(t)
-			switch words := a.words(); {
-			case a.verdict == skipped:
-				t.Skip(words)
-			case a.verdict != passed:
-				t.Errorf("%s\n%s", a.verdict, words)
-			case words != "":
-				t.Log(words)
+			all.replaySubtests(t)
+			switch output := a.trimmedOutput(); {
+			case a.status == skipped:
+				t.Skip(output)
+			case a.status != passed:
+				t.Errorf("%s\n%s", a.status, output)
+			case output != "":
+				t.Log(output)
 			}
 		})
 	}

@@ -7,10 +7,11 @@ import (
 	"testing"
 )
 
-// TestReplay starts itself, and that process once more, whose subtests the one between has to make its own.
+// TestReplay runs itself in two nested subprocesses. The middle process must report the subtests of
+// the innermost one as its own.
 func TestReplay(t *testing.T) {
 	const stage = "CAIRN_TEST_REPLAY"
-	again := func(next, verbose string) ([]byte, error) {
+	runSubprocess := func(next, verbose string) ([]byte, error) {
 		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestReplay$", verbose)
 		cmd.Env = append(os.Environ(), stage+"="+next)
 		return cmd.CombinedOutput()
@@ -18,11 +19,11 @@ func TestReplay(t *testing.T) {
 	inner, between := strings.CutPrefix(os.Getenv(stage), "between ")
 	switch {
 	case between:
-		out, err := again(inner, Verbose)
+		out, err := runSubprocess(inner, Verbose)
 		Replay(t, out, err)
 		return
 	case inner != "":
-		replayed(t, inner)
+		runInnermostTest(t, inner)
 		return
 	}
 	for _, tc := range []struct {
@@ -39,7 +40,7 @@ func TestReplay(t *testing.T) {
 		{"dies", []string{"--- FAIL: TestReplay (", "exit status 7"}, true},
 	} {
 		t.Run(tc.inner, func(t *testing.T) {
-			out, err := again("between "+tc.inner, "-test.v")
+			out, err := runSubprocess("between "+tc.inner, "-test.v")
 			for _, text := range tc.want {
 				if !strings.Contains(string(out), text) {
 					t.Errorf("%q is missing", text)
@@ -52,14 +53,15 @@ func TestReplay(t *testing.T) {
 	}
 }
 
-// replayed is the innermost test.
-func replayed(t *testing.T, as string) {
+// runInnermostTest runs the subtests to be replayed, and then passes, skips, fails or exits,
+// depending on mode.
+func runInnermostTest(t *testing.T, mode string) {
 	t.Log("begins")
 	t.Run("a b", func(t *testing.T) {
 		t.Run("c/d", func(*testing.T) { _, _ = os.Stdout.WriteString("prints no newline") })
 		t.Run("skipped", func(t *testing.T) { t.Skip("skipped clause: the pool cannot") })
 		t.Run("broken", func(t *testing.T) {
-			if as == "fails" {
+			if mode == "fails" {
 				t.Error("it is broken")
 			}
 		})
@@ -72,7 +74,7 @@ func replayed(t *testing.T, as string) {
 			})
 		}
 	})
-	switch as {
+	switch mode {
 	case "skips":
 		t.Skip("not on this machine")
 	case "dies":

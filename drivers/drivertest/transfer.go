@@ -12,60 +12,61 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-func surveyor(p drivers.Pool) bool { _, ok := p.(drivers.Surveyor); return ok }
-func grouper(p drivers.Pool) bool  { _, ok := p.(drivers.GroupSnapshotter); return ok }
-func sealer(p drivers.Pool) bool   { _, ok := p.(drivers.Sealer); return ok }
-func sender(p drivers.Pool) bool   { _, ok := p.(drivers.Sender); return ok && receiver(p) }
-func receiver(p drivers.Pool) bool { _, ok := p.(drivers.Receiver); return ok }
+func isSurveyor(p drivers.Pool) bool         { _, ok := p.(drivers.Surveyor); return ok }
+func isGroupSnapshotter(p drivers.Pool) bool { _, ok := p.(drivers.GroupSnapshotter); return ok }
+func isSealer(p drivers.Pool) bool           { _, ok := p.(drivers.Sealer); return ok }
+func canSendAndReceive(p drivers.Pool) bool  { _, ok := p.(drivers.Sender); return ok && isReceiver(p) }
+func isReceiver(p drivers.Pool) bool         { _, ok := p.(drivers.Receiver); return ok }
 
-func exchanger(p drivers.Pool) bool { _, ok := p.(drivers.Exchanger); return ok }
+func isExchanger(p drivers.Pool) bool { _, ok := p.(drivers.Exchanger); return ok }
 
-func seal(id cairn.ReplicaID, epoch uint64) Action {
-	return Action{Name: "seal " + string(id), Offered: sealer, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
+func sealAction(id cairn.ReplicaID, epoch uint64) Action {
+	return Action{Name: "seal " + string(id), Offered: isSealer, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
 		return p.(drivers.Sealer).Seal(ctx, id, epoch)
 	}}
 }
 
-func unseal(id cairn.ReplicaID, epoch uint64) Action {
-	return Action{Name: "unseal " + string(id), Offered: sealer, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
+func unsealAction(id cairn.ReplicaID, epoch uint64) Action {
+	return Action{Name: "unseal " + string(id), Offered: isSealer, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
 		return p.(drivers.Sealer).Unseal(ctx, id, epoch)
 	}}
 }
 
-func groupSnapshot(cuts ...drivers.Cut) Action {
-	return Action{Name: fmt.Sprint("group snapshot ", cuts), Offered: grouper, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
-		return p.(drivers.GroupSnapshotter).CreateGroupSnapshot(ctx, cuts)
+func groupSnapshotAction(members ...drivers.Cut) Action {
+	return Action{Name: fmt.Sprint("group snapshot ", members), Offered: isGroupSnapshotter, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
+		return p.(drivers.GroupSnapshotter).CreateGroupSnapshot(ctx, members)
 	}}
 }
 
-// transfer makes to have a snapshot of from, and its data equal to it: it goes on where an earlier attempt broke off.
-func transfer(from, to cairn.ReplicaID, epoch uint64, snap, base cairn.SnapshotID) Action {
-	return carry(from, to, epoch, drivers.SendSpec{Snapshot: snap, Base: base}, sender)
+// transferAction returns an action that replicates a snapshot and makes the destination's live data
+// equal to it. The action resumes an interrupted transfer.
+func transferAction(from, to cairn.ReplicaID, epoch uint64, snap, base cairn.SnapshotID) Action {
+	return sendAndReceiveAction(from, to, epoch, drivers.SendSpec{Snapshot: snap, Base: base}, canSendAndReceive)
 }
 
-// transferFiles is transfer by the stream for other drivers.
-func transferFiles(from, to cairn.ReplicaID, epoch uint64, snap, base cairn.SnapshotID) Action {
-	return carry(from, to, epoch, drivers.SendSpec{Snapshot: snap, Base: base, Exchange: true}, exchanger)
+// archiveTransferAction is like transferAction, but uses the driver-independent archive format.
+func archiveTransferAction(from, to cairn.ReplicaID, epoch uint64, snap, base cairn.SnapshotID) Action {
+	return sendAndReceiveAction(from, to, epoch, drivers.SendSpec{Snapshot: snap, Base: base, Exchange: true}, isExchanger)
 }
 
-func carry(from, to cairn.ReplicaID, epoch uint64, what drivers.SendSpec, offered func(drivers.Pool) bool) Action {
-	snap, name := what.Snapshot, fmt.Sprintf("send %s@%s to %s", from, what.Snapshot, to)
+func sendAndReceiveAction(from, to cairn.ReplicaID, epoch uint64, sendSpec drivers.SendSpec, offered func(drivers.Pool) bool) Action {
+	snap, name := sendSpec.Snapshot, fmt.Sprintf("send %s@%s to %s", from, sendSpec.Snapshot, to)
 	return Action{Name: name, Offered: offered, RevertsIfNeeded: true, Do: func(ctx context.Context, p drivers.Pool, _ Storage, d Data) error {
 		token, partial, err := p.(drivers.Receiver).Partial(ctx, to)
 		if err != nil {
 			return err
 		}
 		if token != "" && partial != snap {
-			return fmt.Errorf("what broke off is %s, not %s", partial, snap)
+			return fmt.Errorf("the interrupted receive is for snapshot %s, not %s", partial, snap)
 		}
-		asked := what // an action is done by many at once
-		asked.Resume = token
-		stream, err := sent(ctx, p, from, asked)
+		request := sendSpec // Copy the spec, because the action may run in several goroutines.
+		request.Resume = token
+		stream, err := sendToBuffer(ctx, p, from, request)
 		if err != nil {
 			return err
 		}
-		into := receiveSpec(d, to, epoch, snap, what.Base)
-		into.Exchange = what.Exchange
+		into := newReceiveSpec(d, to, epoch, snap, sendSpec.Base)
+		into.Exchange = sendSpec.Exchange
 		if err := p.(drivers.Receiver).Receive(ctx, into, bytes.NewReader(stream)); err != nil {
 			return err
 		}
@@ -76,29 +77,29 @@ func carry(from, to cairn.ReplicaID, epoch uint64, what drivers.SendSpec, offere
 	}}
 }
 
-// breakOff receives half of a stream.
-func breakOff(from, to cairn.ReplicaID, epoch uint64, snap, base cairn.SnapshotID) Action {
+// interruptedTransferAction returns an action that receives only the first half of a stream.
+func interruptedTransferAction(from, to cairn.ReplicaID, epoch uint64, snap, base cairn.SnapshotID) Action {
 	name := fmt.Sprintf("begin to send %s@%s to %s", from, snap, to)
-	return Action{Name: name, Offered: sender, Do: func(ctx context.Context, p drivers.Pool, _ Storage, d Data) error {
-		stream, err := sent(ctx, p, from, drivers.SendSpec{Snapshot: snap, Base: base})
+	return Action{Name: name, Offered: canSendAndReceive, Do: func(ctx context.Context, p drivers.Pool, _ Storage, d Data) error {
+		stream, err := sendToBuffer(ctx, p, from, drivers.SendSpec{Snapshot: snap, Base: base})
 		if err != nil {
 			return err
 		}
 		half := io.MultiReader(bytes.NewReader(stream[:len(stream)/2]), failingReader{})
-		if err := p.(drivers.Receiver).Receive(ctx, receiveSpec(d, to, epoch, snap, base), half); err == nil {
+		if err := p.(drivers.Receiver).Receive(ctx, newReceiveSpec(d, to, epoch, snap, base), half); err == nil {
 			return errors.New("receive of half a stream succeeded")
 		}
 		return nil
 	}}
 }
 
-func abandon(id cairn.ReplicaID, epoch uint64) Action {
-	return Action{Name: "abandon " + string(id), Offered: receiver, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
+func abandonAction(id cairn.ReplicaID, epoch uint64) Action {
+	return Action{Name: "abandon " + string(id), Offered: isReceiver, Do: func(ctx context.Context, p drivers.Pool, _ Storage, _ Data) error {
 		return p.(drivers.Receiver).Abandon(ctx, id, epoch)
 	}}
 }
 
-func sent(ctx context.Context, p drivers.Pool, id cairn.ReplicaID, spec drivers.SendSpec) ([]byte, error) {
+func sendToBuffer(ctx context.Context, p drivers.Pool, id cairn.ReplicaID, spec drivers.SendSpec) ([]byte, error) {
 	var stream bytes.Buffer
 	spec.Version = drivers.StreamVersion(p)
 	if other, ok := p.(drivers.Exchanger); ok && spec.Exchange {
@@ -108,57 +109,57 @@ func sent(ctx context.Context, p drivers.Pool, id cairn.ReplicaID, spec drivers.
 	return stream.Bytes(), err
 }
 
-func receiveSpec(d Data, id cairn.ReplicaID, epoch uint64, snap, base cairn.SnapshotID) drivers.ReceiveSpec {
-	return drivers.ReceiveSpec{CreateSpec: spec(d, id, epoch, gib), Snapshot: snap, Base: base}
+func newReceiveSpec(d Data, id cairn.ReplicaID, epoch uint64, snap, base cairn.SnapshotID) drivers.ReceiveSpec {
+	return drivers.ReceiveSpec{CreateSpec: newCreateSpec(d, id, epoch, gib), Snapshot: snap, Base: base}
 }
 
-var errLine = errors.New("the line is cut")
+var errConnectionLost = errors.New("connection lost")
 
 type failingReader struct{}
 
-func (failingReader) Read([]byte) (int, error) { return 0, errLine }
+func (failingReader) Read([]byte) (int, error) { return 0, errConnectionLost }
 
-func (c *poolCase) groupSnapshots() {
+func (c *poolCase) testGroupSnapshotIsAtomic() {
 	grouper := c.p.(drivers.GroupSnapshotter)
-	cuts := []drivers.Cut{{Replica: "r2", Epoch: 1, Snapshot: "g2"}, {Replica: "r1", Epoch: 1, Snapshot: "g1"}}
-	c.act(create("r1", 1, gib), fill("r1", "one"))
-	before := c.observe()
-	c.is("CreateGroupSnapshot with a replica that is absent", grouper.CreateGroupSnapshot(c.ctx, cuts), cairn.ErrNotFound)
-	c.unchanged(before)
-	c.act(create("r2", 3, gib), fill("r2", "two"))
-	before = c.observe()
-	c.is("CreateGroupSnapshot with a lower epoch", grouper.CreateGroupSnapshot(c.ctx, cuts), cairn.ErrStale)
-	c.unchanged(before)
-	cuts[0].Epoch = 4
-	c.must(grouper.CreateGroupSnapshot(c.ctx, cuts))
-	after := c.observe()
-	if after.Prints["r1@g1"] != before.Prints["r1"] || after.Prints["r2@g2"] != before.Prints["r2"] || c.stat("r2").Epoch != 4 {
+	members := []drivers.Cut{{Replica: "r2", Epoch: 1, Snapshot: "g2"}, {Replica: "r1", Epoch: 1, Snapshot: "g1"}}
+	c.runActions(createAction("r1", 1, gib), fillAction("r1", "one"))
+	before := c.observePool()
+	c.expectErrorIs("CreateGroupSnapshot with a replica that is absent", grouper.CreateGroupSnapshot(c.ctx, members), cairn.ErrNotFound)
+	c.expectUnchanged(before)
+	c.runActions(createAction("r2", 3, gib), fillAction("r2", "two"))
+	before = c.observePool()
+	c.expectErrorIs("CreateGroupSnapshot with a lower epoch", grouper.CreateGroupSnapshot(c.ctx, members), cairn.ErrStale)
+	c.expectUnchanged(before)
+	members[0].Epoch = 4
+	c.must(grouper.CreateGroupSnapshot(c.ctx, members))
+	after := c.observePool()
+	if after.Prints["r1@g1"] != before.Prints["r1"] || after.Prints["r2@g2"] != before.Prints["r2"] || c.mustStat("r2").Epoch != 4 {
 		c.Errorf("after CreateGroupSnapshot:\n%s", after)
 	}
-	c.act(fill("r1", "three"))
-	before = c.observe()
-	c.must(grouper.CreateGroupSnapshot(c.ctx, cuts))
-	c.unchanged(before)
-	c.act(snapshot("r1", 1, "h1"))
-	before = c.observe()
-	cuts[0].Snapshot, cuts[1].Snapshot = "h2", "h1"
-	c.is("CreateGroupSnapshot of which one is there", grouper.CreateGroupSnapshot(c.ctx, cuts), cairn.ErrExists)
-	c.unchanged(before)
+	c.runActions(fillAction("r1", "three"))
+	before = c.observePool()
+	c.must(grouper.CreateGroupSnapshot(c.ctx, members))
+	c.expectUnchanged(before)
+	c.runActions(snapshotAction("r1", 1, "h1"))
+	before = c.observePool()
+	members[0].Snapshot, members[1].Snapshot = "h2", "h1"
+	c.expectErrorIs("CreateGroupSnapshot of which one is there", grouper.CreateGroupSnapshot(c.ctx, members), cairn.ErrExists)
+	c.expectUnchanged(before)
 }
 
-func (c *poolCase) seals() {
-	c.must(c.p.(drivers.Sealer).Seal(c.ctx, "r1", 1)) // of what is absent
-	c.absent("r1")
-	c.create("r1", 1, gib)
-	c.act(fill("r1", "one"))
-	if c.stat("r1").Sealed {
+func (c *poolCase) testSealAndUnseal() {
+	c.must(c.p.(drivers.Sealer).Seal(c.ctx, "r1", 1)) // Sealing an absent replica succeeds.
+	c.expectAbsent("r1")
+	c.mustCreate("r1", 1, gib)
+	c.runActions(fillAction("r1", "one"))
+	if c.mustStat("r1").Sealed {
 		c.Error("a new replica is sealed")
 	}
-	print := c.observe().Prints["r1"]
+	sum := c.observePool().Prints["r1"]
 	for range 2 {
-		c.act(seal("r1", 2))
-		c.restart(through)
-		object := c.stat("r1")
+		c.runActions(sealAction("r1", 2))
+		c.restartPool(passThrough)
+		object := c.mustStat("r1")
 		if !object.Sealed || !object.Ready || object.Epoch != 2 {
 			c.Errorf("after Seal: %+v", object)
 		}
@@ -166,115 +167,116 @@ func (c *poolCase) seals() {
 			c.Error("a sealed replica was written to")
 		}
 		if c.h.Pretends {
-			c.act(fill("r1", "one"))
+			c.runActions(fillAction("r1", "one"))
 		}
-		if got := c.observe().Prints["r1"]; got != print {
+		if got := c.observePool().Prints["r1"]; got != sum {
 			c.Errorf("the sealed data has changed:\n%s", got)
 		}
 	}
-	c.act(unseal("r1", 3), fill("r1", "three"))
-	if object := c.stat("r1"); object.Sealed || object.Epoch != 3 {
+	c.runActions(unsealAction("r1", 3), fillAction("r1", "three"))
+	if object := c.mustStat("r1"); object.Sealed || object.Epoch != 3 {
 		c.Errorf("after Unseal: %+v", object)
 	}
 }
 
-// pair makes r1 with snapshots s1 and s2 and different data, and r2 with s1 if copied.
-func (c *poolCase) pair(copied bool) {
+// setUpTransfer creates r1 with snapshots s1 and s2 of different contents. If copied is set, it
+// also replicates s1 to r2.
+func (c *poolCase) setUpTransfer(copied bool) {
 	c.Helper()
-	c.act(create("r1", 1, gib), fill("r1", "one"), snapshot("r1", 1, "s1"), fill("r1", "two"), snapshot("r1", 1, "s2"), fill("r1", "three"))
+	c.runActions(createAction("r1", 1, gib), fillAction("r1", "one"), snapshotAction("r1", 1, "s1"), fillAction("r1", "two"), snapshotAction("r1", 1, "s2"), fillAction("r1", "three"))
 	if copied {
-		c.act(transfer("r1", "r2", 1, "s1", ""))
+		c.runActions(transferAction("r1", "r2", 1, "s1", ""))
 	}
 }
 
-func (c *poolCase) sends() {
-	c.pair(false)
-	before := c.observe()
+func (c *poolCase) testSendAndReceive() {
+	c.setUpTransfer(false)
+	before := c.observePool()
 	for i, snap := range []cairn.SnapshotID{"s1", "s2"} {
 		base := []cairn.SnapshotID{"", "s1"}[i]
 		size, err := c.p.(drivers.Sender).SendSize(c.ctx, "r1", drivers.SendSpec{Snapshot: snap, Base: base})
 		if err != nil || size <= 0 {
 			c.Errorf("SendSize of %s from %q: %d, %v", snap, base, size, err)
 		}
-		c.act(transfer("r1", "r2", uint64(i+2), snap, base))
-		after, object := c.observe(), c.stat("r2")
+		c.runActions(transferAction("r1", "r2", uint64(i+2), snap, base))
+		after, object := c.observePool(), c.mustStat("r2")
 		want := before.Prints["r1@"+string(snap)]
 		if after.Prints["r2@"+string(snap)] != want || after.Prints["r2"] != want {
-			c.Errorf("after a transfer of %s:\n%s\nwant %s in r2 and its snapshot", snap, after, short(want))
+			c.Errorf("after a transfer of %s:\n%s\nwant %s in r2 and its snapshot", snap, after, shortHash(want))
 		}
-		if !object.Ready || object.Size != gib || object.Epoch != uint64(i+2) || sealer(c.p) && !object.Sealed {
+		if !object.Ready || object.Size != gib || object.Epoch != uint64(i+2) || isSealer(c.p) && !object.Sealed {
 			c.Errorf("what is received: %+v; want it ready, sealed, with epoch %d", object, i+2)
 		}
-		for name, print := range before.Prints {
-			if after.Prints[name] != print {
+		for name, sum := range before.Prints {
+			if after.Prints[name] != sum {
 				c.Errorf("sending has changed %s", name)
 			}
 		}
 	}
-	if list := c.stat("r2").Snapshots; len(list) != 2 || list[0].Order >= list[1].Order {
+	if list := c.mustStat("r2").Snapshots; len(list) != 2 || list[0].Order >= list[1].Order {
 		c.Errorf("received snapshots: %+v; want s1 before s2", list)
 	}
-	c.restart(through)
-	if got := c.observe(); len(got.Debris) > 0 {
+	c.restartPool(passThrough)
+	if got := c.observePool(); len(got.Debris) > 0 {
 		c.Errorf("transfers left %v", got.Debris)
 	}
 }
 
-func (c *poolCase) sendsFromBase() {
-	c.pair(true)
-	_, err := sent(c.ctx, c.p, "r1", drivers.SendSpec{Snapshot: "nothing"})
-	c.is("Send of what is absent", err, cairn.ErrNotFound)
-	_, err = sent(c.ctx, c.p, "r9", drivers.SendSpec{Snapshot: "s1"})
-	c.is("Send of a replica that is absent", err, cairn.ErrNotFound)
-	stream, err := sent(c.ctx, c.p, "r1", drivers.SendSpec{Snapshot: "s2", Base: "nothing"})
-	c.is("Send from a base that never was", err, cairn.ErrNotFound)
+func (c *poolCase) testSendFromMissingBase() {
+	c.setUpTransfer(true)
+	_, err := sendToBuffer(c.ctx, c.p, "r1", drivers.SendSpec{Snapshot: "nothing"})
+	c.expectErrorIs("Send of an absent object", err, cairn.ErrNotFound)
+	_, err = sendToBuffer(c.ctx, c.p, "r9", drivers.SendSpec{Snapshot: "s1"})
+	c.expectErrorIs("Send of a replica that is absent", err, cairn.ErrNotFound)
+	stream, err := sendToBuffer(c.ctx, c.p, "r1", drivers.SendSpec{Snapshot: "s2", Base: "nothing"})
+	c.expectErrorIs("Send from a base that never existed", err, cairn.ErrNotFound)
 	if len(stream) > 0 {
 		c.Errorf("%d bytes were sent before the base was missed", len(stream))
 	}
-	c.act(removeSnapshot("r1", 1, "s1"))
-	stream, err = sent(c.ctx, c.p, "r1", drivers.SendSpec{Snapshot: "s2", Base: "s1"})
+	c.runActions(deleteSnapshotAction("r1", 1, "s1"))
+	stream, err = sendToBuffer(c.ctx, c.p, "r1", drivers.SendSpec{Snapshot: "s2", Base: "s1"})
 	if errors.Is(err, cairn.ErrNotFound) && len(stream) == 0 {
-		return // the sender has kept nothing of what it sent
+		return // The sender did not retain enough of the deleted base, which is allowed.
 	}
 	c.must(err)
-	c.must(c.p.(drivers.Receiver).Receive(c.ctx, receiveSpec(c.h.Data, "r2", 1, "s2", "s1"), bytes.NewReader(stream)))
-	if seen := c.observe(); seen.Prints["r2@s2"] != seen.Prints["r1@s2"] {
-		c.Errorf("after a transfer from what is left of a base:\n%s", seen)
+	c.must(c.p.(drivers.Receiver).Receive(c.ctx, newReceiveSpec(c.h.Data, "r2", 1, "s2", "s1"), bytes.NewReader(stream)))
+	if seen := c.observePool(); seen.Prints["r2@s2"] != seen.Prints["r1@s2"] {
+		c.Errorf("after a transfer from a deleted base:\n%s", seen)
 	}
 }
 
-// blockingWriter tells when the first byte has come, and takes no more until it is let go.
-type blockingWriter struct{ begun, resume chan struct{} }
+// blockingWriter closes started on the first write and blocks that write until resume is closed.
+type blockingWriter struct{ started, resume chan struct{} }
 
 func (w blockingWriter) Write(data []byte) (int, error) {
 	select {
-	case <-w.begun:
+	case <-w.started:
 	default:
-		close(w.begun)
+		close(w.started)
 		<-w.resume
 	}
 	return len(data), nil
 }
 
-func (c *poolCase) sendHolds() {
-	c.pair(false)
+func (c *poolCase) testSendPinsSnapshot() {
+	c.setUpTransfer(false)
 	w := blockingWriter{make(chan struct{}), make(chan struct{})}
 	done := make(chan error, 1)
 	go func() { done <- c.p.(drivers.Sender).Send(c.ctx, "r1", drivers.SendSpec{Snapshot: "s1"}, w) }()
 	select {
-	case <-w.begun:
+	case <-w.started:
 	case err := <-done:
 		c.Fatalf("Send ended before it began: %v", err)
 	}
-	c.is("DeleteSnapshot while it is sent", c.p.(drivers.Snapshotter).DeleteSnapshot(c.ctx, "r1", 1, "s1"), cairn.ErrInUse)
-	c.act(snapshot("r1", 1, "s3")) // others go on meanwhile
+	c.expectErrorIs("DeleteSnapshot while it is sent", c.p.(drivers.Snapshotter).DeleteSnapshot(c.ctx, "r1", 1, "s1"), cairn.ErrInUse)
+	c.runActions(snapshotAction("r1", 1, "s3")) // Other calls must work during a send.
 	close(w.resume)
 	c.must(<-done)
-	c.act(removeSnapshot("r1", 1, "s1"))
+	c.runActions(deleteSnapshotAction("r1", 1, "s1"))
 }
 
-func (c *poolCase) changed() {
-	c.pair(true)
+func (c *poolCase) testChangedDetectsWrites() {
+	c.setUpTransfer(true)
 	changed := func(id cairn.ReplicaID, since cairn.SnapshotID) int64 {
 		c.Helper()
 		n, err := c.p.(drivers.Sender).Changed(c.ctx, id, since)
@@ -284,7 +286,7 @@ func (c *poolCase) changed() {
 	if n := changed("r1", "s2"); n == 0 {
 		c.Error("Changed is 0 after a write")
 	}
-	c.act(snapshot("r1", 1, "s3"))
+	c.runActions(snapshotAction("r1", 1, "s3"))
 	if n := changed("r1", "s3"); n != 0 {
 		c.Errorf("Changed is %d right after a snapshot", n)
 	}
@@ -292,126 +294,127 @@ func (c *poolCase) changed() {
 		c.Error("Changed is 0 since an older snapshot")
 	}
 	_, err := c.p.(drivers.Sender).Changed(c.ctx, "r1", "nothing")
-	c.is("Changed since what is absent", err, cairn.ErrNotFound)
+	c.expectErrorIs("Changed since an absent snapshot", err, cairn.ErrNotFound)
 }
 
-// unread fails the test when it is read.
-type unread struct{ *poolCase }
+// forbiddenReader is an io.Reader that fails the test if it is read.
+type forbiddenReader struct{ *poolCase }
 
-func (u unread) Read([]byte) (int, error) {
-	u.Error("a stream of what is there already was read")
+func (u forbiddenReader) Read([]byte) (int, error) {
+	u.Error("the stream was read although it was not needed")
 	return 0, io.EOF
 }
 
-func (c *poolCase) receivesOnce() {
-	c.pair(true)
-	before := c.observe()
-	c.must(c.p.(drivers.Receiver).Receive(c.ctx, receiveSpec(c.h.Data, "r2", 1, "s1", ""), unread{c}))
-	c.unchanged(before)
-	c.is("Receive with a lower epoch", c.p.(drivers.Receiver).Receive(c.ctx, receiveSpec(c.h.Data, "r2", 0, "s2", "s1"), unread{c}), cairn.ErrStale)
-	c.unchanged(before)
+func (c *poolCase) testReceiveSkipsExistingSnapshot() {
+	c.setUpTransfer(true)
+	before := c.observePool()
+	c.must(c.p.(drivers.Receiver).Receive(c.ctx, newReceiveSpec(c.h.Data, "r2", 1, "s1", ""), forbiddenReader{c}))
+	c.expectUnchanged(before)
+	c.expectErrorIs("Receive with a lower epoch", c.p.(drivers.Receiver).Receive(c.ctx, newReceiveSpec(c.h.Data, "r2", 0, "s2", "s1"), forbiddenReader{c}), cairn.ErrStale)
+	c.expectUnchanged(before)
 }
 
-func (c *poolCase) receiveRefuses() {
-	c.pair(true)
-	if !sender(c.p) {
+func (c *poolCase) testReceiveRejectsWrongBase() {
+	c.setUpTransfer(true)
+	if !canSendAndReceive(c.p) {
 		return
 	}
-	stream, err := sent(c.ctx, c.p, "r1", drivers.SendSpec{Snapshot: "s2", Base: "s1"})
+	stream, err := sendToBuffer(c.ctx, c.p, "r1", drivers.SendSpec{Snapshot: "s2", Base: "s1"})
 	c.must(err)
-	before := c.observe()
+	before := c.observePool()
 	receive := func(id cairn.ReplicaID, snap, base cairn.SnapshotID, stream []byte) error {
-		return c.p.(drivers.Receiver).Receive(c.ctx, receiveSpec(c.h.Data, id, 1, snap, base), bytes.NewReader(stream))
+		return c.p.(drivers.Receiver).Receive(c.ctx, newReceiveSpec(c.h.Data, id, 1, snap, base), bytes.NewReader(stream))
 	}
-	c.is("Receive from a base that is not there", receive("r2", "s2", "nothing", stream), cairn.ErrPrecondition)
-	c.is("Receive on a replica that is absent", receive("r3", "s2", "s1", stream), cairn.ErrPrecondition)
-	full, err := sent(c.ctx, c.p, "r1", drivers.SendSpec{Snapshot: "s2"})
+	c.expectErrorIs("Receive from a base that is not there", receive("r2", "s2", "nothing", stream), cairn.ErrPrecondition)
+	c.expectErrorIs("Receive on a replica that is absent", receive("r3", "s2", "s1", stream), cairn.ErrPrecondition)
+	full, err := sendToBuffer(c.ctx, c.p, "r1", drivers.SendSpec{Snapshot: "s2"})
 	c.must(err)
-	c.is("Receive of everything into what is there", receive("r2", "s2", "", full), cairn.ErrExists)
-	c.unchanged(before)
+	c.expectErrorIs("Receive of a full stream into an existing replica", receive("r2", "s2", "", full), cairn.ErrExists)
+	c.expectUnchanged(before)
 	for name, bad := range map[string][]byte{"nothing": nil, "noise": bytes.Repeat([]byte("noise "), 10_000)} {
 		if err := receive("r3", "s2", "", bad); err == nil {
 			c.Errorf("Receive of %s succeeded", name)
 		}
-		c.act(abandon("r3", 1))
-		c.unchanged(before)
+		c.runActions(abandonAction("r3", 1))
+		c.expectUnchanged(before)
 	}
 }
 
-func (c *poolCase) receiveKeepsDiverged() {
-	c.pair(true)
-	if sealer(c.p) {
-		c.act(unseal("r2", 1))
+func (c *poolCase) testReceiveKeepsDivergedData() {
+	c.setUpTransfer(true)
+	if isSealer(c.p) {
+		c.runActions(unsealAction("r2", 1))
 	}
-	c.act(fill("r2", "diverged"))
-	if sealer(c.p) {
-		c.act(seal("r2", 1))
+	c.runActions(fillAction("r2", "diverged"))
+	if isSealer(c.p) {
+		c.runActions(sealAction("r2", 1))
 	}
-	print := c.observe().Prints["r2"]
-	stream, err := sent(c.ctx, c.p, "r1", drivers.SendSpec{Snapshot: "s2", Base: "s1"})
+	sum := c.observePool().Prints["r2"]
+	stream, err := sendToBuffer(c.ctx, c.p, "r1", drivers.SendSpec{Snapshot: "s2", Base: "s1"})
 	c.must(err)
-	err = c.p.(drivers.Receiver).Receive(c.ctx, receiveSpec(c.h.Data, "r2", 1, "s2", "s1"), bytes.NewReader(stream))
-	seen := c.observe()
-	if seen.Prints["r2"] != print {
-		c.Errorf("a receive has overwritten what diverged: %v\n%s", err, seen)
+	err = c.p.(drivers.Receiver).Receive(c.ctx, newReceiveSpec(c.h.Data, "r2", 1, "s2", "s1"), bytes.NewReader(stream))
+	seen := c.observePool()
+	if seen.Prints["r2"] != sum {
+		c.Errorf("a receive has overwritten diverged data: %v\n%s", err, seen)
 	}
 	if err != nil {
-		c.is("Receive on what has diverged", err, cairn.ErrPrecondition)
-		c.act(abandon("r2", 1), revert("r2", 1, "s1"), transfer("r1", "r2", 1, "s2", "s1"))
+		c.expectErrorIs("Receive on a diverged replica", err, cairn.ErrPrecondition)
+		c.runActions(abandonAction("r2", 1), revertAction("r2", 1, "s1"), transferAction("r1", "r2", 1, "s2", "s1"))
 	}
-	if seen := c.observe(); seen.Prints["r2@s2"] != seen.Prints["r1@s2"] {
+	if seen := c.observePool(); seen.Prints["r2@s2"] != seen.Prints["r1@s2"] {
 		c.Errorf("a receive after a revert:\n%s", seen)
 	}
 }
 
-// receivesBesideDiverged is what happens to an active replica that was replaced while it could not be reached: what only it
-// has is kept, and it follows the new one from the newest snapshot that both have.
-func (c *poolCase) receivesBesideDiverged() {
-	c.pair(true)
-	if sealer(c.p) {
-		c.act(unseal("r2", 1))
+// testReceivePreservesDivergedSnapshot simulates an active replica that was replaced while it was
+// unreachable. Its diverged data must survive in a snapshot, while the replica follows the new
+// active replica from their newest common snapshot.
+func (c *poolCase) testReceivePreservesDivergedSnapshot() {
+	c.setUpTransfer(true)
+	if isSealer(c.p) {
+		c.runActions(unsealAction("r2", 1))
 	}
-	c.act(fill("r2", "diverged"))
-	if sealer(c.p) {
-		c.act(seal("r2", 2))
+	c.runActions(fillAction("r2", "diverged"))
+	if isSealer(c.p) {
+		c.runActions(sealAction("r2", 2))
 	}
-	c.act(snapshot("r2", 2, "diverged"))
-	diverged := c.observe().Prints["r2@diverged"]
-	c.act(revert("r2", 2, "s1"), transfer("r1", "r2", 2, "s2", "s1"))
+	c.runActions(snapshotAction("r2", 2, "diverged"))
+	diverged := c.observePool().Prints["r2@diverged"]
+	c.runActions(revertAction("r2", 2, "s1"), transferAction("r1", "r2", 2, "s2", "s1"))
 	check := func() {
 		c.Helper()
-		seen, object := c.observe(), c.stat("r2")
+		seen, object := c.observePool(), c.mustStat("r2")
 		if seen.Prints["r2"] != seen.Prints["r1@s2"] || seen.Prints["r2@diverged"] != diverged || len(seen.Debris) > 0 {
-			c.Errorf("what has followed beside what has diverged:\n%s", seen)
+			c.Errorf("after a receive on a replica with a diverged snapshot:\n%s", seen)
 		}
-		if sealer(c.p) && !object.Sealed {
+		if isSealer(c.p) && !object.Sealed {
 			c.Error("a revert has broken the seal")
 		}
 	}
 	check()
-	c.restart(through)
+	c.restartPool(passThrough)
 	check()
 	if _, ok := c.p.(drivers.Cloner); ok {
-		c.act(clone("r3", 1, "r2", "diverged"))
-		if seen := c.observe(); seen.Prints["r3"] != diverged {
-			c.Errorf("a clone of what has diverged:\n%s", seen)
+		c.runActions(cloneAction("r3", 1, "r2", "diverged"))
+		if seen := c.observePool(); seen.Prints["r3"] != diverged {
+			c.Errorf("clone of the diverged snapshot:\n%s", seen)
 		}
-		c.act(remove("r3", 1))
+		c.runActions(deleteAction("r3", 1))
 	}
-	c.act(snapshot("r1", 2, "s5"), transfer("r1", "r2", 2, "s5", "s2"), removeSnapshot("r2", 2, "diverged"))
-	if seen := c.observe(); seen.Prints["r2"] != seen.Prints["r1@s5"] || len(seen.Debris) > 0 {
-		c.Errorf("after what has diverged is deleted:\n%s", seen)
+	c.runActions(snapshotAction("r1", 2, "s5"), transferAction("r1", "r2", 2, "s5", "s2"), deleteSnapshotAction("r2", 2, "diverged"))
+	if seen := c.observePool(); seen.Prints["r2"] != seen.Prints["r1@s5"] || len(seen.Debris) > 0 {
+		c.Errorf("after deleting the diverged snapshot:\n%s", seen)
 	}
 }
 
-func (c *poolCase) receiveResumes() {
-	c.pair(false)
+func (c *poolCase) testReceiveResumes() {
+	c.setUpTransfer(false)
 	for i, snap := range []cairn.SnapshotID{"s1", "s2"} {
 		base := []cairn.SnapshotID{"", "s1"}[i]
-		before := c.observe()
-		c.act(breakOff("r1", "r2", 1, snap, base))
-		c.restart(through)
-		seen := c.observe()
+		before := c.observePool()
+		c.runActions(interruptedTransferAction("r1", "r2", 1, snap, base))
+		c.restartPool(passThrough)
+		seen := c.observePool()
 		for _, name := range []string{"r2", "r2@s1", "r2@s2"} {
 			if seen.Prints[name] != before.Prints[name] {
 				c.Errorf("half a receive of %s shows in %s:\n%s", snap, name, seen)
@@ -421,10 +424,10 @@ func (c *poolCase) receiveResumes() {
 		if err != nil || partial != "" && partial != snap {
 			c.Errorf("Partial: %s, %v; want %s or nothing", partial, err, snap)
 		}
-		c.act(transfer("r1", "r2", 1, snap, base))
-		after := c.observe()
+		c.runActions(transferAction("r1", "r2", 1, snap, base))
+		after := c.observePool()
 		if want := before.Prints["r1@"+string(snap)]; after.Prints["r2@"+string(snap)] != want || after.Prints["r2"] != want {
-			c.Errorf("after a transfer of %s that broke off:\n%s", snap, after)
+			c.Errorf("after resuming the transfer of %s:\n%s", snap, after)
 		}
 		if token, partial, err := c.p.(drivers.Receiver).Partial(c.ctx, "r2"); token != "" || partial != "" || err != nil {
 			c.Errorf("Partial when all has arrived: %q, %s, %v", token, partial, err)
@@ -432,23 +435,23 @@ func (c *poolCase) receiveResumes() {
 	}
 }
 
-func (c *poolCase) receiveAbandons() {
+func (c *poolCase) testAbandonDiscardsPartialReceive() {
 	r := c.p.(drivers.Receiver)
-	c.must(r.Abandon(c.ctx, "r2", 1)) // of nothing
-	c.pair(false)
+	c.must(r.Abandon(c.ctx, "r2", 1)) // Abandon succeeds if there is nothing to discard.
+	c.setUpTransfer(false)
 	for i, snap := range []cairn.SnapshotID{"s1", "s2"} {
 		base := []cairn.SnapshotID{"", "s1"}[i]
-		before := c.observe()
+		before := c.observePool()
 		for range 2 {
-			c.act(breakOff("r1", "r2", 1, snap, base), abandon("r2", 1), abandon("r2", 1))
+			c.runActions(interruptedTransferAction("r1", "r2", 1, snap, base), abandonAction("r2", 1), abandonAction("r2", 1))
 			if token, partial, err := r.Partial(c.ctx, "r2"); token != "" || partial != "" || err != nil {
 				c.Errorf("Partial after Abandon: %q, %s, %v", token, partial, err)
 			}
-			c.unchanged(before)
+			c.expectUnchanged(before)
 		}
-		c.act(transfer("r1", "r2", 1, snap, base))
+		c.runActions(transferAction("r1", "r2", 1, snap, base))
 	}
-	if list := c.stat("r2").Snapshots; !slices.ContainsFunc(list, func(s drivers.SnapshotObject) bool { return s.ID == "s2" }) {
+	if list := c.mustStat("r2").Snapshots; !slices.ContainsFunc(list, func(s drivers.SnapshotObject) bool { return s.ID == "s2" }) {
 		c.Errorf("snapshots after all: %+v", list)
 	}
 }

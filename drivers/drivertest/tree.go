@@ -18,17 +18,19 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// Tree is the Data of directories: every kind of entry that a copy must keep, and nothing that needs privilege.
+// Tree implements Data for directories. It creates every kind of entry that a copy must preserve
+// and that needs no privileges.
 type Tree struct {
-	// Except is an entry of every root that is the file system's own and no content, such as .zfs; "" for none.
+	// Except names an entry in each root that belongs to the file system and is ignored, such as
+	// .zfs. It may be empty.
 	Except string
-	// Deep, if it is set, is the seed whose contents also have a path that is longer than the kernel takes.
+	// Deep, if set, is the seed for which Fill also creates a path longer than PATH_MAX.
 	Deep string
 }
 
 // Fill implements Data.
 func (t Tree) Fill(root, seed string) error {
-	if err := t.empty(root); err != nil {
+	if err := t.removeContents(root); err != nil {
 		return err
 	}
 	for _, dir := range []string{"sub", "sub/empty", "closed"} {
@@ -44,7 +46,7 @@ func (t Tree) Fill(root, seed string) error {
 			return err
 		}
 	}
-	if err := fillSpecial(root, seed); err != nil {
+	if err := createSpecialEntries(root, seed); err != nil {
 		return err
 	}
 	for name, mode := range map[string]fs.FileMode{"sub/script": 0o755, "plain": 0o640, "closed/kept": 0o400, "closed": 0o500} {
@@ -58,15 +60,15 @@ func (t Tree) Fill(root, seed string) error {
 			return err
 		}
 		defer top.Release()
-		if err := fillDeep(top, 17, 250); err != nil {
+		if err := createDeepPath(top, 17, 250); err != nil {
 			return err
 		}
 	}
-	return t.date(root)
+	return t.setFixedTimes(root)
 }
 
-// date gives everything the same time.
-func (t Tree) date(root string) error {
+// setFixedTimes sets the timestamps of all entries except symbolic links to one fixed time.
+func (t Tree) setFixedTimes(root string) error {
 	then := []unix.Timespec{{Sec: 1_700_000_000, Nsec: 123_456_789}, {Sec: 1_700_000_000, Nsec: 123_456_789}}
 	return t.walk(root, func(n *tree.Node) error {
 		if n.Stat.Mode&unix.S_IFMT == unix.S_IFLNK {
@@ -76,8 +78,9 @@ func (t Tree) date(root string) error {
 	})
 }
 
-// fillSpecial makes links, a file that is mostly a hole, a pipe, and a user attribute where the file system has them.
-func fillSpecial(root, seed string) error {
+// createSpecialEntries creates a hard link, a symbolic link, a sparse file, a FIFO and, if
+// supported, a user xattr.
+func createSpecialEntries(root, seed string) error {
 	at := func(name string) string { return filepath.Join(root, name) }
 	if err := os.Link(at("two names"), at("sub/second name")); err != nil {
 		return err
@@ -102,7 +105,7 @@ func fillSpecial(root, seed string) error {
 	return nil
 }
 
-// walk visits the root, and everything in it that is content.
+// walk calls visit for the root and for every entry below it except t.Except.
 func (t Tree) walk(root string, visit func(n *tree.Node) error) error {
 	top, err := tree.Open(unix.AT_FDCWD, root)
 	if err != nil {
@@ -116,28 +119,28 @@ func (t Tree) walk(root string, visit func(n *tree.Node) error) error {
 	if err := visit(self); err != nil {
 		return err
 	}
-	return tree.Walk(context.Background(), top, content{t.Except, visit})
+	return tree.Walk(context.Background(), top, filteringVisitor{t.Except, visit})
 }
 
-// content is a tree.Visitor of everything but what is the file system's own.
-type content struct {
+// filteringVisitor is a tree.Visitor that skips the entry named except.
+type filteringVisitor struct {
 	except string
 	visit  func(n *tree.Node) error
 }
 
-func (c content) Visit(n *tree.Node) (into bool, err error) {
+func (c filteringVisitor) Visit(n *tree.Node) (into bool, err error) {
 	if n.Path() == c.except {
 		return false, nil
 	}
 	return tree.IsDir(&n.Stat), c.visit(n)
 }
 
-func (content) Enter(string, *tree.Dir, []string) error { return nil }
+func (filteringVisitor) Enter(string, *tree.Dir, []string) error { return nil }
 
-func (content) Leave(*tree.Node) error { return nil }
+func (filteringVisitor) Leave(*tree.Node) error { return nil }
 
-// empty removes the contents of a directory, also those that Fill has closed.
-func (t Tree) empty(root string) error {
+// removeContents empties a directory, including the read-only subdirectories that Fill creates.
+func (t Tree) removeContents(root string) error {
 	top, err := tree.Open(unix.AT_FDCWD, root)
 	if err != nil {
 		return err
@@ -158,8 +161,9 @@ func (t Tree) empty(root string) error {
 	return nil
 }
 
-// Fingerprint implements Data: names, kinds, modes, sizes, contents, link targets, hard links, user attributes, and the
-// times of all but links, nanoseconds included. An empty root has no time: Create makes it at any.
+// Fingerprint implements Data. It covers names, types, modes, sizes, contents, link targets, hard
+// links, user xattrs, and nanosecond modification times except those of symbolic links. The time of
+// an empty root is ignored, because it depends on when Create ran.
 func (t Tree) Fingerprint(root string) (string, error) {
 	var b strings.Builder
 	names := make(map[uint64]string)
@@ -174,7 +178,7 @@ func (t Tree) Fingerprint(root string) (string, error) {
 			return nil
 		}
 		names[n.Stat.Ino] = name
-		line, err := describe(n)
+		line, err := fingerprintEntry(n)
 		fmt.Fprintln(&b, line)
 		return err
 	})
@@ -184,7 +188,7 @@ func (t Tree) Fingerprint(root string) (string, error) {
 	return b.String(), err
 }
 
-func describe(n *tree.Node) (string, error) {
+func fingerprintEntry(n *tree.Node) (string, error) {
 	mtime := fmt.Sprintf(" %d.%09d", n.Stat.Mtim.Sec, n.Stat.Mtim.Nsec)
 	switch n.Stat.Mode & unix.S_IFMT {
 	case unix.S_IFLNK:
@@ -213,7 +217,7 @@ func describe(n *tree.Node) (string, error) {
 	return mtime, nil
 }
 
-// short is a fingerprint for people.
-func short(print string) string {
-	return fmt.Sprintf("%.8x", sha256.Sum256([]byte(print)))
+// shortHash abbreviates a fingerprint for failure messages.
+func shortHash(fingerprint string) string {
+	return fmt.Sprintf("%.8x", sha256.Sum256([]byte(fingerprint)))
 }

@@ -16,91 +16,97 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// VolumeBlock is what hosts of the suite write and read at once.
+// VolumeBlock is the size in bytes of each read and write in the volume suite.
 const VolumeBlock = 4096
 
-// volumeBlocks is the size of the suite's volumes.
+// volumeBlocks is the size of the suite's volumes, in blocks.
 const volumeBlocks = 1024
 
-// VolumeHarness brings an exporter that hosts log in to, and such hosts, to VolumeExporterConformance.
+// VolumeHarness adapts a session-based volume exporter, such as an iSCSI target, and its hosts to
+// VolumeExporterConformance.
 type VolumeHarness struct {
-	// New starts an exporter that serves nothing, asks guard when something is exported, and knows the secrets of VolumeSecret. It ends with the test.
+	// New starts an exporter without exports. The exporter must consult guard in Export, accept the
+	// secrets from VolumeSecret, and stop when the test ends.
 	New func(t *testing.T, guard drivers.Guard) drivers.Exporter
-	// Login connects a host, with the access rule that says who it is and the secret that it has. Refusals are errors at once.
+	// Login connects the host that the access rule identifies, using the given secret. A rejected
+	// login returns an error immediately.
 	Login func(t *testing.T, at cairn.ExportLocation, as cairn.AccessRule, secret string) (Host, error)
-	// Patience bounds each clause. Zero is a minute; an emulated machine takes more.
+	// Patience is the timeout of each clause. The default is one minute; emulated machines need
+	// more.
 	Patience time.Duration
 }
 
-// Host has a volume as its disk. It logs in again by itself when its session has ended, and waits if it cannot.
+// Host is a client that uses a volume as a disk. If its session ends, it logs in again
+// automatically, and its I/O blocks until that succeeds.
 type Host interface {
-	// Write fills a block with a byte, and flushes it.
+	// Write fills a block with the given byte and flushes it.
 	Write(ctx context.Context, block int, with byte) error
-	// Read reports whether the block is full of that byte.
+	// Read reports whether every byte of the block equals want.
 	Read(ctx context.Context, block int, want byte) (bool, error)
-	// Size is what the disk has now, in bytes.
+	// Size returns the current size of the disk in bytes.
 	Size(ctx context.Context) (int64, error)
 }
 
-// VolumeSecret is the secret of an attachment in the suite.
+// VolumeSecret returns the login secret that the suite uses for an attachment.
 func VolumeSecret(id cairn.RuleID) string {
 	secret, _ := cairn.AttachmentSecret([]byte("drivertest"), id)
 	return secret
 }
 
-// VolumeRule attaches a host with that name.
+// VolumeRule returns an access rule that attaches the named host.
 func VolumeRule(host string, level cairn.AccessLevel) cairn.AccessRule {
 	id := cairn.RuleID("attachment-of-" + host)
-	_, kept := cairn.AttachmentSecret([]byte("drivertest"), id)
-	return cairn.AccessRule{ID: id, Kind: cairn.AccessHost, Who: host, Initiator: "iqn.2020-01.org.example:" + host, Level: level, Secret: kept}
+	_, stored := cairn.AttachmentSecret([]byte("drivertest"), id)
+	return cairn.AccessRule{ID: id, Kind: cairn.AccessHost, Who: host, Initiator: "iqn.2020-01.org.example:" + host, Level: level, Secret: stored}
 }
 
-// VolumeExporterConformance runs every clause that an exporter has to keep whose hosts log in, as over iSCSI.
+// VolumeExporterConformance tests the contract of volume exporters whose hosts log in, as with
+// iSCSI.
 func VolumeExporterConformance(t *testing.T, h VolumeHarness) {
 	for _, clause := range []struct {
 		name string
 		run  func(*volumeCase)
 	}{
-		{"an attached host reads and writes", (*volumeCase).attachedHost},
-		{"nobody else logs in", (*volumeCase).strangers},
-		{"rules are replaced as a whole", (*volumeCase).rulesAreReplaced},
-		{"a host that may only read", (*volumeCase).readers},
-		{"a volume grows under its host", (*volumeCase).grows},
-		{"a snapshot beside its volume", (*volumeCase).snapshotBeside},
-		{"Exports lists what is served", (*volumeCase).exportsLists},
-		{"Unexport", (*volumeCase).unexport},
-		{"the guard is asked", (*volumeCase).guardIsAsked},
-		{"a fence stops lower epochs", (*volumeCase).fence},
-		{"writes are held", (*volumeCase).quiesce},
+		{"an attached host reads and writes", (*volumeCase).testAttachedHostReadsAndWrites},
+		{"unauthorized logins are rejected", (*volumeCase).testUnauthorizedLoginsAreRejected},
+		{"rules are replaced as a whole", (*volumeCase).testExportReplacesRules},
+		{"a host that may only read", (*volumeCase).testReadOnlyHostCannotWrite},
+		{"a volume grows while it is attached", (*volumeCase).testVolumeGrowsWhileAttached},
+		{"a snapshot beside its volume", (*volumeCase).testSnapshotAndVolumeExportsCoexist},
+		{"Exports lists what is served", (*volumeCase).testExportsAreListedInOrder},
+		{"Unexport", (*volumeCase).testUnexportDisconnectsHosts},
+		{"the guard is checked", (*volumeCase).testGuardIsCheckedOnExport},
+		{"a fence stops lower epochs", (*volumeCase).testFenceRejectsLowerEpochs},
+		{"writes are held", (*volumeCase).testQuiesceBlocksWrites},
 	} {
 		t.Run(clause.name, func(t *testing.T) { clause.run(newVolumeCase(t, h)) })
 	}
 }
 
-// volumeCase is an exporter with one volume and its writer.
+// volumeCase is the fixture of one clause: an exporter and one volume with a read-write host.
 type volumeCase struct {
 	*testing.T
 	h     VolumeHarness
 	ctx   context.Context
-	guard *switchGuard
+	guard *fakeGuard
 	e     drivers.Exporter
 	spec  drivers.ExportSpec
 }
 
 func newVolumeCase(t *testing.T, h VolumeHarness) *volumeCase {
-	ctx, cancel := context.WithTimeout(t.Context(), cmp.Or(h.Patience, patience))
+	ctx, cancel := context.WithTimeout(t.Context(), cmp.Or(h.Patience, clauseTimeout))
 	t.Cleanup(cancel)
-	c := &volumeCase{T: t, h: h, ctx: ctx, guard: &switchGuard{}}
+	c := &volumeCase{T: t, h: h, ctx: ctx, guard: &fakeGuard{}}
 	c.spec = drivers.ExportSpec{
 		ID: drivers.ExportID{Replica: "0198c000-0000-7000-8000-0000000000a1"}, Share: "0198c000-0000-7000-8000-0000000000b1", Epoch: 4,
 		Size: volumeBlocks * VolumeBlock, Rules: []cairn.AccessRule{VolumeRule("web1", cairn.AccessRW)},
 	}
-	c.spec.Root = c.disk("disk", volumeBlocks)
+	c.spec.Root = c.createDiskFile("disk", volumeBlocks)
 	c.e = h.New(t, c.guard)
 	return c
 }
 
-func (c *volumeCase) disk(name string, blocks int64) string {
+func (c *volumeCase) createDiskFile(name string, blocks int64) string {
 	path := filepath.Join(c.TempDir(), name)
 	c.must(os.WriteFile(path, nil, 0o600))
 	c.must(os.Truncate(path, blocks*VolumeBlock))
@@ -114,50 +120,50 @@ func (c *volumeCase) must(err error) {
 	}
 }
 
-func (c *volumeCase) export(spec drivers.ExportSpec) []cairn.ExportLocation {
+func (c *volumeCase) mustExport(spec drivers.ExportSpec) []cairn.ExportLocation {
 	c.Helper()
 	locations, err := c.e.Export(c.ctx, spec)
 	c.must(err)
 	return locations
 }
 
-// door is where the level connects.
-func door(locations []cairn.ExportLocation, level cairn.AccessLevel) cairn.ExportLocation {
+// locationForLevel returns the export location for hosts with the given access level.
+func locationForLevel(locations []cairn.ExportLocation, level cairn.AccessLevel) cairn.ExportLocation {
 	return locations[slices.IndexFunc(locations, func(l cairn.ExportLocation) bool { return l.ReadOnly == (level == cairn.AccessRO) })]
 }
 
-func (c *volumeCase) login(at []cairn.ExportLocation, rule cairn.AccessRule) Host {
+func (c *volumeCase) mustLogin(at []cairn.ExportLocation, rule cairn.AccessRule) Host {
 	c.Helper()
-	host, err := c.h.Login(c.T, door(at, rule.Level), rule, VolumeSecret(rule.ID))
+	host, err := c.h.Login(c.T, locationForLevel(at, rule.Level), rule, VolumeSecret(rule.ID))
 	if err != nil {
 		c.Fatalf("host %s logs in: %v", rule.Who, err)
 	}
 	return host
 }
 
-func (c *volumeCase) refused(what string, at []cairn.ExportLocation, rule cairn.AccessRule, secret string) {
+func (c *volumeCase) expectLoginRejected(what string, at []cairn.ExportLocation, rule cairn.AccessRule, secret string) {
 	c.Helper()
-	if _, err := c.h.Login(c.T, door(at, rule.Level), rule, secret); err == nil {
+	if _, err := c.h.Login(c.T, locationForLevel(at, rule.Level), rule, secret); err == nil {
 		c.Errorf("%s logs in", what)
 	}
 }
 
-func (c *volumeCase) writes(host Host, block int, with byte) {
+func (c *volumeCase) expectWrite(host Host, block int, with byte) {
 	c.Helper()
 	if err := host.Write(c.ctx, block, with); err != nil {
 		c.Fatalf("write to block %d: %v", block, err)
 	}
-	c.onDisk(block, with)
+	c.expectOnDisk(block, with)
 }
 
-func (c *volumeCase) reads(host Host, block int, want byte) {
+func (c *volumeCase) expectRead(host Host, block int, want byte) {
 	c.Helper()
 	if ok, err := host.Read(c.ctx, block, want); err != nil || !ok {
 		c.Fatalf("read of block %d: %v, %v; want it full of %q", block, ok, err, want)
 	}
 }
 
-func (c *volumeCase) onDisk(block int, want byte) {
+func (c *volumeCase) expectOnDisk(block int, want byte) {
 	c.Helper()
 	file, err := os.Open(c.spec.Root)
 	c.must(err)
@@ -168,8 +174,9 @@ func (c *volumeCase) onDisk(block int, want byte) {
 	}
 }
 
-// late lets a host whose session has ended write: it waits, for good.
-func (c *volumeCase) late(host Host, block int) (check func()) {
+// startRevokedWrite starts a write from a host whose access was revoked, which must block
+// indefinitely. The returned function cancels the write and checks that it had no effect.
+func (c *volumeCase) startRevokedWrite(host Host, block int) (check func()) {
 	ctx, cancel := context.WithCancel(c.ctx)
 	written := make(chan error, 1)
 	go func() { written <- host.Write(ctx, block, 'x') }()
@@ -179,113 +186,113 @@ func (c *volumeCase) late(host Host, block int) (check func()) {
 		if err := <-written; err == nil {
 			c.Errorf("a write was acknowledged after the host had lost the volume")
 		}
-		c.onDisk(block, 0)
+		c.expectOnDisk(block, 0)
 	}
 }
 
-func (c *volumeCase) attachedHost() {
-	at := c.export(c.spec)
-	host := c.login(at, c.spec.Rules[0])
-	c.writes(host, 1, 'a')
-	c.reads(host, 1, 'a')
+func (c *volumeCase) testAttachedHostReadsAndWrites() {
+	at := c.mustExport(c.spec)
+	host := c.mustLogin(at, c.spec.Rules[0])
+	c.expectWrite(host, 1, 'a')
+	c.expectRead(host, 1, 'a')
 	if size, err := host.Size(c.ctx); size != c.spec.Size || err != nil {
 		c.Errorf("the host sees %d bytes, %v; want %d", size, err, c.spec.Size)
 	}
-	if again := c.export(c.spec); !reflect.DeepEqual(again, at) { // changes nothing
+	if again := c.mustExport(c.spec); !reflect.DeepEqual(again, at) { // Repeating an export changes nothing.
 		c.Errorf("exported again it is at %v, first at %v", again, at)
 	}
-	c.writes(host, 2, 'b')
+	c.expectWrite(host, 2, 'b')
 }
 
-func (c *volumeCase) strangers() {
+func (c *volumeCase) testUnauthorizedLoginsAreRejected() {
 	mine, other := c.spec.Rules[0], VolumeRule("web2", cairn.AccessRW)
-	at := c.export(c.spec)
+	at := c.mustExport(c.spec)
 	secret := VolumeSecret(mine.ID)
 	foreign := mine
 	foreign.Initiator = other.Initiator
-	c.refused("a host with a wrong secret", at, mine, secret+"x")
-	c.refused("a host without a secret", at, mine, "")
-	c.refused("a host that is not attached", at, other, VolumeSecret(other.ID))
-	c.refused("another initiator with the secret", at, foreign, secret)
-	c.login(at, mine)
+	c.expectLoginRejected("a host with a wrong secret", at, mine, secret+"x")
+	c.expectLoginRejected("a host without a secret", at, mine, "")
+	c.expectLoginRejected("a host that is not attached", at, other, VolumeSecret(other.ID))
+	c.expectLoginRejected("another initiator with the secret", at, foreign, secret)
+	c.mustLogin(at, mine)
 	c.spec.Rules = nil
-	c.refused("a host of a volume that is not attached", c.export(c.spec), mine, secret)
+	c.expectLoginRejected("a host of a volume that is not attached", c.mustExport(c.spec), mine, secret)
 }
 
-func (c *volumeCase) rulesAreReplaced() {
+func (c *volumeCase) testExportReplacesRules() {
 	one, two := c.spec.Rules[0], VolumeRule("web2", cairn.AccessRW)
-	host := c.login(c.export(c.spec), one)
+	host := c.mustLogin(c.mustExport(c.spec), one)
 	c.spec.Rules = append(c.spec.Rules, two)
-	second := c.login(c.export(c.spec), two)
-	c.writes(host, 1, 'a')
-	c.reads(second, 1, 'a')
+	second := c.mustLogin(c.mustExport(c.spec), two)
+	c.expectWrite(host, 1, 'a')
+	c.expectRead(second, 1, 'a')
 	c.spec.Rules = []cairn.AccessRule{two}
-	at := c.export(c.spec)
-	check := c.late(host, 2)
-	c.refused("a host whose rule is gone", at, one, VolumeSecret(one.ID))
-	c.writes(second, 3, 'b')
+	at := c.mustExport(c.spec)
+	check := c.startRevokedWrite(host, 2)
+	c.expectLoginRejected("a host whose rule is gone", at, one, VolumeSecret(one.ID))
+	c.expectWrite(second, 3, 'b')
 	check()
 }
 
-func (c *volumeCase) readers() {
+func (c *volumeCase) testReadOnlyHostCannotWrite() {
 	reader := VolumeRule("web2", cairn.AccessRO)
 	c.spec.Rules = append(c.spec.Rules, reader)
-	at := c.export(c.spec)
-	c.writes(c.login(at, c.spec.Rules[0]), 1, 'a')
-	host := c.login(at, reader)
-	c.reads(host, 1, 'a')
+	at := c.mustExport(c.spec)
+	c.expectWrite(c.mustLogin(at, c.spec.Rules[0]), 1, 'a')
+	host := c.mustLogin(at, reader)
+	c.expectRead(host, 1, 'a')
 	if err := host.Write(c.ctx, 2, 'x'); err == nil {
 		c.Error("a host that may only read has written")
 	}
-	c.onDisk(2, 0)
+	c.expectOnDisk(2, 0)
 	writer := reader
 	writer.Level = cairn.AccessRW
-	c.refused("a host that may only read, where others write,", at, writer, VolumeSecret(reader.ID))
+	c.expectLoginRejected("a host that may only read, where others write,", at, writer, VolumeSecret(reader.ID))
 	c.spec.ReadOnly = true
-	if at := c.export(c.spec); slices.ContainsFunc(at, func(l cairn.ExportLocation) bool { return !l.ReadOnly }) {
-		c.Errorf("a volume that nobody may write to is at %v", at)
+	if at := c.mustExport(c.spec); slices.ContainsFunc(at, func(l cairn.ExportLocation) bool { return !l.ReadOnly }) {
+		c.Errorf("a read-only volume has a writable location: %v", at)
 	}
 }
 
-func (c *volumeCase) grows() {
-	host := c.login(c.export(c.spec), c.spec.Rules[0])
-	c.writes(host, 1, 'a')
+func (c *volumeCase) testVolumeGrowsWhileAttached() {
+	host := c.mustLogin(c.mustExport(c.spec), c.spec.Rules[0])
+	c.expectWrite(host, 1, 'a')
 	c.spec.Size *= 2
 	if _, err := c.e.Export(c.ctx, c.spec); !errors.Is(err, cairn.ErrPrecondition) {
-		c.Errorf("Export of more than there is: %v; want cairn.ErrPrecondition", err)
+		c.Errorf("Export of more than the volume's size: %v; want cairn.ErrPrecondition", err)
 	}
 	c.must(os.Truncate(c.spec.Root, c.spec.Size))
-	c.export(c.spec)
-	c.reads(host, 1, 'a')
-	again := c.login(c.export(c.spec), c.spec.Rules[0])
-	c.writes(again, 2*volumeBlocks-1, 'b')
+	c.mustExport(c.spec)
+	c.expectRead(host, 1, 'a')
+	again := c.mustLogin(c.mustExport(c.spec), c.spec.Rules[0])
+	c.expectWrite(again, 2*volumeBlocks-1, 'b')
 	if size, err := again.Size(c.ctx); size != c.spec.Size || err != nil {
 		c.Errorf("the host sees %d bytes, %v; want %d", size, err, c.spec.Size)
 	}
 }
 
-func (c *volumeCase) snapshotBeside() {
+func (c *volumeCase) testSnapshotAndVolumeExportsCoexist() {
 	snap := c.spec
 	snap.ID.Snapshot, snap.ReadOnly, snap.Size = "0198c000-0000-7000-8000-0000000000c1", true, 0
 	snap.Rules = []cairn.AccessRule{VolumeRule("web2", cairn.AccessRO)}
-	snap.Root = c.disk("snapshot", volumeBlocks/2)
-	live, frozen := c.export(c.spec), c.export(snap)
-	c.writes(c.login(live, c.spec.Rules[0]), 1, 'a')
-	host := c.login(frozen, snap.Rules[0])
-	c.reads(host, 1, 0)
+	snap.Root = c.createDiskFile("snapshot", volumeBlocks/2)
+	live, frozen := c.mustExport(c.spec), c.mustExport(snap)
+	c.expectWrite(c.mustLogin(live, c.spec.Rules[0]), 1, 'a')
+	host := c.mustLogin(frozen, snap.Rules[0])
+	c.expectRead(host, 1, 0)
 	if size, err := host.Size(c.ctx); size != volumeBlocks/2*VolumeBlock || err != nil {
 		c.Errorf("a snapshot has %d bytes, %v", size, err)
 	}
 	c.must(c.e.Unexport(c.ctx, snap.ID))
-	c.refused("a host of a snapshot that is not exported", frozen, snap.Rules[0], VolumeSecret(snap.Rules[0].ID))
+	c.expectLoginRejected("a host of a snapshot that is not exported", frozen, snap.Rules[0], VolumeSecret(snap.Rules[0].ID))
 }
 
-func (c *volumeCase) exportsLists() {
+func (c *volumeCase) testExportsAreListedInOrder() {
 	other := c.spec
-	other.ID.Replica, other.Share, other.Root = "0198c000-0000-7000-8000-0000000000a0", "0198c000-0000-7000-8000-0000000000b0", c.disk("other", volumeBlocks)
+	other.ID.Replica, other.Share, other.Root = "0198c000-0000-7000-8000-0000000000a0", "0198c000-0000-7000-8000-0000000000b0", c.createDiskFile("other", volumeBlocks)
 	other.Rules = []cairn.AccessRule{VolumeRule("web2", cairn.AccessRW)}
-	c.export(c.spec)
-	c.export(other)
+	c.mustExport(c.spec)
+	c.mustExport(other)
 	if list, err := c.e.Exports(c.ctx); err != nil || !reflect.DeepEqual(list, []drivers.ExportSpec{other, c.spec}) {
 		c.Errorf("Exports: %+v, %v", list, err)
 	}
@@ -298,14 +305,14 @@ func (c *volumeCase) exportsLists() {
 	}
 }
 
-func (c *volumeCase) unexport() {
+func (c *volumeCase) testUnexportDisconnectsHosts() {
 	c.must(c.e.Unexport(c.ctx, c.spec.ID))
-	at := c.export(c.spec)
-	host := c.login(at, c.spec.Rules[0])
-	c.writes(host, 1, 'a')
+	at := c.mustExport(c.spec)
+	host := c.mustLogin(at, c.spec.Rules[0])
+	c.expectWrite(host, 1, 'a')
 	c.must(c.e.Unexport(c.ctx, c.spec.ID))
-	check := c.late(host, 2)
-	c.refused("a host of what is not exported", at, c.spec.Rules[0], VolumeSecret(c.spec.Rules[0].ID))
+	check := c.startRevokedWrite(host, 2)
+	c.expectLoginRejected("a host of an unexported volume", at, c.spec.Rules[0], VolumeSecret(c.spec.Rules[0].ID))
 	c.must(c.e.Unexport(c.ctx, c.spec.ID))
 	if list, err := c.e.Exports(c.ctx); err != nil || len(list) != 0 {
 		c.Errorf("Exports after Unexport: %v, %v; want none", list, err)
@@ -313,56 +320,56 @@ func (c *volumeCase) unexport() {
 	check()
 }
 
-func (c *volumeCase) guardIsAsked() {
-	at := c.export(c.spec)
+func (c *volumeCase) testGuardIsCheckedOnExport() {
+	at := c.mustExport(c.spec)
 	more := c.spec
 	more.Rules = append(slices.Clone(c.spec.Rules), VolumeRule("web2", cairn.AccessRW))
 	for _, cause := range []error{cairn.ErrStale, cairn.ErrUnavailable} {
-		c.guard.refuse(cause)
+		c.guard.setError(cause)
 		if _, err := c.e.Export(c.ctx, more); !errors.Is(err, cause) {
 			c.Errorf("Export that the guard refuses: %v; want %v", err, cause)
 		}
-		c.refused("a host that was not exported to", at, more.Rules[1], VolumeSecret(more.Rules[1].ID))
+		c.expectLoginRejected("a host that was not exported to", at, more.Rules[1], VolumeSecret(more.Rules[1].ID))
 	}
-	c.guard.refuse(nil)
-	c.login(c.export(more), more.Rules[1])
+	c.guard.setError(nil)
+	c.mustLogin(c.mustExport(more), more.Rules[1])
 }
 
-func (c *volumeCase) fence() {
-	at := c.export(c.spec)
-	host := c.login(at, c.spec.Rules[0])
+func (c *volumeCase) testFenceRejectsLowerEpochs() {
+	at := c.mustExport(c.spec)
+	host := c.mustLogin(at, c.spec.Rules[0])
 	c.must(c.e.Fence(c.ctx, c.spec.ID.Replica, c.spec.Epoch))
-	c.writes(host, 1, 'a')
+	c.expectWrite(host, 1, 'a')
 	c.must(c.e.Fence(c.ctx, c.spec.ID.Replica, c.spec.Epoch+1))
-	check := c.late(host, 2)
-	c.refused("a host below the fence", at, c.spec.Rules[0], VolumeSecret(c.spec.Rules[0].ID))
+	check := c.startRevokedWrite(host, 2)
+	c.expectLoginRejected("a host below the fence", at, c.spec.Rules[0], VolumeSecret(c.spec.Rules[0].ID))
 	if _, err := c.e.Export(c.ctx, c.spec); !errors.Is(err, cairn.ErrStale) {
 		c.Errorf("Export below the fence: %v; want cairn.ErrStale", err)
 	}
 	check()
 	c.spec.Epoch++
-	c.writes(c.login(c.export(c.spec), c.spec.Rules[0]), 3, 'b')
+	c.expectWrite(c.mustLogin(c.mustExport(c.spec), c.spec.Rules[0]), 3, 'b')
 }
 
-func (c *volumeCase) quiesce() {
+func (c *volumeCase) testQuiesceBlocksWrites() {
 	quiescer, ok := c.e.(drivers.Quiescer)
 	if !ok {
-		c.Skip("skipped clause: the exporter is no Quiescer")
+		c.Skip("skipped clause: the exporter is not a Quiescer")
 	}
-	host := c.login(c.export(c.spec), c.spec.Rules[0])
-	c.writes(host, 1, 'a')
+	host := c.mustLogin(c.mustExport(c.spec), c.spec.Rules[0])
+	c.expectWrite(host, 1, 'a')
 	resume, err := quiescer.Quiesce(c.ctx, c.spec.ID)
 	c.must(err)
 	written := make(chan error, 1)
 	go func() { written <- host.Write(c.ctx, 2, 'b') }()
 	select {
 	case err := <-written:
-		c.Errorf("a write ended while writes were held: %v", err)
+		c.Errorf("a write completed while the export was quiesced: %v", err)
 	case <-time.After(300 * time.Millisecond):
 	}
-	c.onDisk(2, 0)
+	c.expectOnDisk(2, 0)
 	resume()
 	resume()
 	c.must(<-written)
-	c.onDisk(2, 'b')
+	c.expectOnDisk(2, 'b')
 }

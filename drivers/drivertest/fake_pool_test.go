@@ -14,7 +14,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// defect is one mistake of the trade.
+// defect is a typical driver bug that can be injected into fakePool.
 type defect string
 
 const (
@@ -37,20 +37,20 @@ const (
 	failsOnSecondTime defect = "delete is not idempotent"
 )
 
-// disk is storage in memory: paths and contents. It outlives the pool. Roots carry its name, so that they can be told from
-// those of other disks.
-type disk struct {
-	name   string
-	mu     sync.Mutex
-	files  map[string]string
-	born   map[string]uint64 // the order of snapshots by path
-	broken bool
-	defect defect
+// memDisk is in-memory storage that maps paths to contents and outlives the pool. Root paths start
+// with its name, which distinguishes them from those of other disks.
+type memDisk struct {
+	name           string
+	mu             sync.Mutex
+	files          map[string]string
+	snapshotOrders map[string]uint64 // creation order of snapshots, by path
+	broken         bool
+	defect         defect
 }
 
 var errDisk = errors.New("input/output error")
 
-func (d *disk) read(path string) (string, bool, error) {
+func (d *memDisk) readPath(path string) (string, bool, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	text, ok := d.files[path]
@@ -60,7 +60,7 @@ func (d *disk) read(path string) (string, bool, error) {
 	return text, ok, nil
 }
 
-func (d *disk) under(prefix string) []string {
+func (d *memDisk) pathsWithPrefix(prefix string) []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var paths []string
@@ -72,13 +72,13 @@ func (d *disk) under(prefix string) []string {
 	return slices.Sorted(slices.Values(paths))
 }
 
-func (d *disk) order(path string) uint64 {
+func (d *memDisk) snapshotOrder(path string) uint64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.born[path]
+	return d.snapshotOrders[path]
 }
 
-func (d *disk) change(f func(map[string]string)) error {
+func (d *memDisk) updateFiles(f func(map[string]string)) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.broken {
@@ -86,28 +86,28 @@ func (d *disk) change(f func(map[string]string)) error {
 	}
 	f(d.files)
 	for path := range d.files {
-		if strings.Contains(path, "/snapshots/") && d.born[path] == 0 {
-			d.born[path] = uint64(len(d.born) + 1)
+		if strings.Contains(path, "/snapshots/") && d.snapshotOrders[path] == 0 {
+			d.snapshotOrders[path] = uint64(len(d.snapshotOrders) + 1)
 		}
 	}
 	return nil
 }
 
 // Open implements Storage.
-func (d *disk) Open(_ context.Context, step Step) (drivers.Pool, error) {
-	return &smallPool{disk: d, step: step, memory: make(map[cairn.ReplicaID]int64), epochs: make(map[cairn.ReplicaID]uint64), sending: make(map[string]int)}, nil
+func (d *memDisk) Open(_ context.Context, step Step) (drivers.Pool, error) {
+	return &fakePool{memDisk: d, step: step, memory: make(map[cairn.ReplicaID]int64), epochs: make(map[cairn.ReplicaID]uint64), sending: make(map[string]int)}, nil
 }
 
 // Close implements Storage.
-func (d *disk) Close(drivers.Pool) error { return nil }
+func (d *memDisk) Close(drivers.Pool) error { return nil }
 
 // Plant implements Storage.
-func (d *disk) Plant(name string) (string, error) {
-	return d.name + name + "/data", d.change(func(files map[string]string) { files[name+"/data"] = "" })
+func (d *memDisk) Plant(name string) (string, error) {
+	return d.name + name + "/data", d.updateFiles(func(files map[string]string) { files[name+"/data"] = "" })
 }
 
 // Break implements Storage.
-func (d *disk) Break() (func() error, error) {
+func (d *memDisk) Break() (func() error, error) {
 	set := func(broken bool) error {
 		d.mu.Lock()
 		defer d.mu.Unlock()
@@ -117,24 +117,25 @@ func (d *disk) Break() (func() error, error) {
 	return func() error { return set(false) }, set(true)
 }
 
-// Survey implements Storage: a name is foreign if nothing under it is a mark, and debris if no object explains it.
-func (d *disk) Survey(objects []drivers.Object) (map[string]string, []string, error) {
+// Survey implements Storage. An object with data and no ownership mark is foreign. Any other path
+// that no object accounts for is debris.
+func (d *memDisk) Survey(objects []drivers.Object) (map[string]string, []string, error) {
 	known, foreign, debris := make(map[string]bool), make(map[string]string), []string(nil)
 	for _, object := range objects {
 		id := string(object.ID)
 		known[id+"/mark"], known[id+"/data"] = true, true
-		for _, path := range d.under(id + "/incoming/") {
+		for _, path := range d.pathsWithPrefix(id + "/incoming/") {
 			known[path] = true
 		}
 		for _, snap := range object.Snapshots {
 			known[id+"/snapshots/"+string(snap.ID)], known[id+"/half/"+string(snap.ID)] = true, true
 		}
 	}
-	for _, path := range d.under("") {
+	for _, path := range d.pathsWithPrefix("") {
 		name, rest, _ := strings.Cut(path, "/")
 		switch {
 		case known[path]:
-		case rest == "data" && len(d.under(name+"/")) == 1:
+		case rest == "data" && len(d.pathsWithPrefix(name+"/")) == 1:
 			foreign[name] = d.name + path
 		default:
 			debris = append(debris, path)
@@ -143,21 +144,23 @@ func (d *disk) Survey(objects []drivers.Object) (map[string]string, []string, er
 	return foreign, debris, nil
 }
 
-// smallPool is the smallest pool that keeps the contract, with one defect planted if its disk says so. A mark is written
-// in one step; a replica is ready when its mark says so, and a snapshot when it stands under snapshots/.
-type smallPool struct {
-	*disk
+// fakePool is a minimal pool that satisfies the contract, unless its disk specifies a defect. It
+// writes an ownership mark in one step. A replica is ready when its mark says so, and a snapshot
+// when it is under snapshots/.
+type fakePool struct {
+	*memDisk
 	step   Step
 	mu     sync.Mutex
 	memory map[cairn.ReplicaID]int64
 	epochs map[cairn.ReplicaID]uint64
-	// sending counts the streams of "replica/snapshot".
+	// sending counts the sends in progress, by "replica/snapshot".
 	sending map[string]int
-	// steps has what a call still does that was given up come before what the next one does.
+	// steps serializes steps, so that a step of a cancelled call finishes before the next call's
+	// steps.
 	steps sync.Mutex
 }
 
-type smallMark struct {
+type fakeMark struct {
 	Epoch    uint64
 	Size     int64
 	Ready    bool
@@ -167,10 +170,11 @@ type smallMark struct {
 	Source   cairn.SnapshotID
 }
 
-// do performs a step, off the caller's goroutine, so that the caller gets away from one that hangs.
-func (p *smallPool) do(ctx context.Context, name string, f func(map[string]string)) error {
+// runStep runs a step in its own goroutine, so that a cancelled caller can return even if the step
+// hangs.
+func (p *fakePool) runStep(ctx context.Context, name string, f func(map[string]string)) error {
 	if p.defect == ignoresContext {
-		return p.step(name, func() error { return p.change(f) })
+		return p.step(name, func() error { return p.updateFiles(f) })
 	}
 	if err := ctx.Err(); err != nil {
 		return err
@@ -179,7 +183,7 @@ func (p *smallPool) do(ctx context.Context, name string, f func(map[string]strin
 	go func() {
 		p.steps.Lock()
 		defer p.steps.Unlock()
-		done <- p.step(name, func() error { return p.change(f) })
+		done <- p.step(name, func() error { return p.updateFiles(f) })
 	}()
 	select {
 	case err := <-done:
@@ -189,20 +193,20 @@ func (p *smallPool) do(ctx context.Context, name string, f func(map[string]strin
 	}
 }
 
-func (p *smallPool) write(ctx context.Context, id cairn.ReplicaID, m smallMark) error {
+func (p *fakePool) writeMark(ctx context.Context, id cairn.ReplicaID, m fakeMark) error {
 	text, err := json.Marshal(m)
 	if err != nil {
 		return err
 	}
-	return p.do(ctx, "write mark", func(files map[string]string) { files[string(id)+"/mark"] = string(text) })
+	return p.runStep(ctx, "write mark", func(files map[string]string) { files[string(id)+"/mark"] = string(text) })
 }
 
-func (p *smallPool) mark(id cairn.ReplicaID) (smallMark, error) {
+func (p *fakePool) readMark(id cairn.ReplicaID) (fakeMark, error) {
 	if err := cairn.CheckName("replica", string(id)); err != nil {
-		return smallMark{}, err
+		return fakeMark{}, err
 	}
-	var m smallMark
-	text, ok, err := p.read(string(id) + "/mark")
+	var m fakeMark
+	text, ok, err := p.readPath(string(id) + "/mark")
 	switch {
 	case err != nil && p.defect == errorMeansAbsent:
 		return m, cairn.ErrNotFound
@@ -210,14 +214,14 @@ func (p *smallPool) mark(id cairn.ReplicaID) (smallMark, error) {
 		return m, err
 	case ok:
 		return m, json.Unmarshal([]byte(text), &m)
-	case len(p.under(string(id)+"/")) > 0 && p.defect != takesForeign && p.defect != deletesHalf:
+	case len(p.pathsWithPrefix(string(id)+"/")) > 0 && p.defect != takesForeign && p.defect != deletesHalf:
 		return m, fmt.Errorf("foreign object: %w", cairn.ErrExists)
 	}
 	return m, cairn.ErrNotFound
 }
 
-// admit refuses a lower epoch and keeps a higher one.
-func (p *smallPool) admit(ctx context.Context, id cairn.ReplicaID, m *smallMark, epoch uint64) error {
+// checkAndRaiseEpoch rejects a lower epoch and stores a higher one.
+func (p *fakePool) checkAndRaiseEpoch(ctx context.Context, id cairn.ReplicaID, m *fakeMark, epoch uint64) error {
 	p.mu.Lock()
 	known := max(m.Epoch, p.epochs[id])
 	p.mu.Unlock()
@@ -234,15 +238,15 @@ func (p *smallPool) admit(ctx context.Context, id cairn.ReplicaID, m *smallMark,
 		return nil
 	}
 	m.Epoch = epoch
-	return p.write(ctx, id, *m)
+	return p.writeMark(ctx, id, *m)
 }
 
-func (p *smallPool) Info(context.Context) (drivers.Info, error) {
+func (p *fakePool) Info(context.Context) (drivers.Info, error) {
 	return drivers.Info{Total: 1 << 40, Free: 1 << 39, Enforcement: drivers.EnforcedByExporter, Volumes: true}, nil
 }
 
-func (p *smallPool) Stat(_ context.Context, id cairn.ReplicaID) (drivers.Object, error) {
-	m, err := p.mark(id)
+func (p *fakePool) Stat(_ context.Context, id cairn.ReplicaID) (drivers.Object, error) {
+	m, err := p.readMark(id)
 	if err != nil {
 		return drivers.Object{}, err
 	}
@@ -256,10 +260,10 @@ func (p *smallPool) Stat(_ context.Context, id cairn.ReplicaID) (drivers.Object,
 		object.Root = p.name + string(id) + "/data"
 	}
 	for _, sub := range []string{"/half/", "/snapshots/"} {
-		for _, path := range p.under(string(id) + sub) {
+		for _, path := range p.pathsWithPrefix(string(id) + sub) {
 			snap := drivers.SnapshotObject{ID: cairn.SnapshotID(path[strings.LastIndex(path, "/")+1:])}
 			if sub == "/snapshots/" {
-				snap.Ready, snap.Root, snap.Order = true, p.name+path, p.order(path)
+				snap.Ready, snap.Root, snap.Order = true, p.name+path, p.snapshotOrder(path)
 				if p.defect == liveSnapshot {
 					snap.Root = object.Root
 				}
@@ -271,12 +275,12 @@ func (p *smallPool) Stat(_ context.Context, id cairn.ReplicaID) (drivers.Object,
 	return object, nil
 }
 
-func (p *smallPool) List(ctx context.Context) ([]drivers.Object, error) {
-	if _, _, err := p.read(""); err != nil && p.defect != errorMeansAbsent {
+func (p *fakePool) List(ctx context.Context) ([]drivers.Object, error) {
+	if _, _, err := p.readPath(""); err != nil && p.defect != errorMeansAbsent {
 		return nil, err
 	}
 	ids := make(map[string]bool)
-	for _, path := range p.under("") {
+	for _, path := range p.pathsWithPrefix("") {
 		if id, ok := strings.CutSuffix(path, "/mark"); ok {
 			ids[id] = true
 		}
@@ -285,7 +289,7 @@ func (p *smallPool) List(ctx context.Context) ([]drivers.Object, error) {
 	for _, id := range slices.Sorted(maps.Keys(ids)) {
 		object, err := p.Stat(ctx, cairn.ReplicaID(id))
 		if errors.Is(err, cairn.ErrNotFound) {
-			continue // deleted meanwhile
+			continue // The replica was deleted concurrently.
 		}
 		if err != nil {
 			return nil, err
@@ -295,22 +299,22 @@ func (p *smallPool) List(ctx context.Context) ([]drivers.Object, error) {
 	return list, nil
 }
 
-func (p *smallPool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	return p.make(ctx, spec, "", emptyOf(spec))
+func (p *fakePool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
+	return p.createReplica(ctx, spec, "", initialContents(spec))
 }
 
-// make makes a replica that holds text.
-func (p *smallPool) make(ctx context.Context, spec drivers.CreateSpec, source cairn.SnapshotID, text string) (drivers.Object, error) {
-	want := smallMark{Epoch: spec.Epoch, Size: spec.Size, Volume: spec.Format == cairn.FormatBlock, Source: source}
+// createReplica creates a replica whose data is text.
+func (p *fakePool) createReplica(ctx context.Context, spec drivers.CreateSpec, source cairn.SnapshotID, text string) (drivers.Object, error) {
+	want := fakeMark{Epoch: spec.Epoch, Size: spec.Size, Volume: spec.Format == cairn.FormatBlock, Source: source}
 	if err := cairn.CheckSize(spec.Size); err != nil {
 		return drivers.Object{}, err
 	}
-	m, err := p.mark(spec.ID)
+	m, err := p.readMark(spec.ID)
 	if err != nil && !errors.Is(err, cairn.ErrNotFound) {
 		return drivers.Object{}, err
 	}
 	if err == nil {
-		if err := p.admit(ctx, spec.ID, &m, spec.Epoch); err != nil {
+		if err := p.checkAndRaiseEpoch(ctx, spec.ID, &m, spec.Epoch); err != nil {
 			return drivers.Object{}, err
 		}
 		if m.Ready && p.defect != adoptsAnySpec && (m.Size != want.Size || m.Source != source || m.Volume != want.Volume && p.defect != mixesFormats) {
@@ -318,88 +322,88 @@ func (p *smallPool) make(ctx context.Context, spec drivers.CreateSpec, source ca
 		}
 	}
 	if !m.Ready {
-		if err := p.build(ctx, spec.ID, want, text); err != nil {
+		if err := p.writeMarkAndData(ctx, spec.ID, want, text); err != nil {
 			return drivers.Object{}, err
 		}
 	}
 	return p.Stat(ctx, spec.ID)
 }
 
-func (p *smallPool) build(ctx context.Context, id cairn.ReplicaID, m smallMark, text string) error {
+func (p *fakePool) writeMarkAndData(ctx context.Context, id cairn.ReplicaID, m fakeMark, text string) error {
 	m.Ready = p.defect == readyBeforeData
-	if err := p.write(ctx, id, m); err != nil {
+	if err := p.writeMark(ctx, id, m); err != nil {
 		return err
 	}
 	if p.defect == leaksOnRetry {
-		scratch := fmt.Sprintf("%s/scratch%d", id, len(p.under(string(id)+"/scratch")))
-		if err := p.do(ctx, "make scratch", func(files map[string]string) { files[scratch] = "" }); err != nil {
+		scratch := fmt.Sprintf("%s/scratch%d", id, len(p.pathsWithPrefix(string(id)+"/scratch")))
+		if err := p.runStep(ctx, "make scratch", func(files map[string]string) { files[scratch] = "" }); err != nil {
 			return err
 		}
-		defer func() { _ = p.do(ctx, "remove scratch", func(files map[string]string) { delete(files, scratch) }) }()
+		defer func() { _ = p.runStep(ctx, "remove scratch", func(files map[string]string) { delete(files, scratch) }) }()
 	}
-	if err := p.do(ctx, "make data", func(files map[string]string) { files[string(id)+"/data"] = text }); err != nil {
+	if err := p.runStep(ctx, "make data", func(files map[string]string) { files[string(id)+"/data"] = text }); err != nil {
 		return err
 	}
 	m.Ready = true
-	return p.write(ctx, id, m)
+	return p.writeMark(ctx, id, m)
 }
 
-func (p *smallPool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	m, err := p.mark(id)
+func (p *fakePool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
+	m, err := p.readMark(id)
 	if errors.Is(err, cairn.ErrNotFound) && p.defect != failsOnSecondTime {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	if err := p.admit(ctx, id, &m, epoch); err != nil {
+	if err := p.checkAndRaiseEpoch(ctx, id, &m, epoch); err != nil {
 		return err
 	}
-	if len(p.under(string(id)+"/snapshots/")) > 0 && p.defect != forcesDelete {
+	if len(p.pathsWithPrefix(string(id)+"/snapshots/")) > 0 && p.defect != forcesDelete {
 		return cairn.ErrInUse
 	}
 	if m.Ready && p.defect != deletesHalf {
 		m.Ready = false
-		if err := p.write(ctx, id, m); err != nil {
+		if err := p.writeMark(ctx, id, m); err != nil {
 			return err
 		}
 	}
-	paths := p.under(string(id) + "/")
+	paths := p.pathsWithPrefix(string(id) + "/")
 	if p.defect == deletesNeighbours {
-		paths = p.under(string(id))
+		paths = p.pathsWithPrefix(string(id))
 	}
-	// The mark goes last, unless half a deletion is the defect.
-	slices.SortStableFunc(paths, func(a, b string) int { return rank(a, p.defect) - rank(b, p.defect) })
+	// Remove the ownership mark last, unless the defect is deletesHalf.
+	slices.SortStableFunc(paths, func(a, b string) int { return deletionOrder(a, p.defect) - deletionOrder(b, p.defect) })
 	for _, path := range paths {
-		if err := p.do(ctx, "remove "+path, func(files map[string]string) { delete(files, path) }); err != nil {
+		if err := p.runStep(ctx, "remove "+path, func(files map[string]string) { delete(files, path) }); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func rank(path string, d defect) int {
+func deletionOrder(path string, d defect) int {
 	if strings.HasSuffix(path, "/mark") != (d == deletesHalf) {
 		return 1
 	}
 	return 0
 }
 
-func (p *smallPool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, size int64) error {
+func (p *fakePool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, size int64) error {
 	if err := cairn.CheckSize(size); err != nil {
 		return err
 	}
-	m, err := p.mark(id)
+	m, err := p.readMark(id)
 	if err != nil {
 		return err
 	}
-	if err := p.admit(ctx, id, &m, epoch); err != nil {
+	if err := p.checkAndRaiseEpoch(ctx, id, &m, epoch); err != nil {
 		return err
 	}
 	if m.Volume {
 		return p.resizeVolume(ctx, id, m, size)
 	}
-	data, _, err := p.read(string(id) + "/data")
+	data, _, err := p.readPath(string(id) + "/data")
 	if err != nil {
 		return err
 	}
@@ -413,26 +417,26 @@ func (p *smallPool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64
 		return nil
 	}
 	m.Size = size
-	return p.write(ctx, id, m)
+	return p.writeMark(ctx, id, m)
 }
 
-func (p *smallPool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
+func (p *fakePool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
 	path := string(id) + "/snapshots/" + string(snap)
 	object := drivers.SnapshotObject{ID: snap, Ready: true, Root: p.name + path}
 	if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 		return object, err
 	}
-	m, err := p.mark(id)
+	m, err := p.readMark(id)
 	if err != nil {
 		return object, err
 	}
-	if err := p.admit(ctx, id, &m, epoch); err != nil {
+	if err := p.checkAndRaiseEpoch(ctx, id, &m, epoch); err != nil {
 		return object, err
 	}
-	if _, ok, err := p.read(path); err != nil || ok && p.defect != recreatesOnCrash {
+	if _, ok, err := p.readPath(path); err != nil || ok && p.defect != recreatesOnCrash {
 		return object, err
 	}
-	data, _, err := p.read(string(id) + "/data")
+	data, _, err := p.readPath(string(id) + "/data")
 	if err != nil {
 		return object, err
 	}
@@ -440,30 +444,30 @@ func (p *smallPool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoc
 	if p.defect == readyBeforeData {
 		half = path
 	}
-	// A copy takes time: it is there by halves before it is there.
+	// Copy in two steps, so that a crash can leave a partial snapshot.
 	for _, part := range []string{data[:len(data)/2], data} {
-		if err := p.do(ctx, "copy", func(files map[string]string) { files[half] = part }); err != nil {
+		if err := p.runStep(ctx, "copy", func(files map[string]string) { files[half] = part }); err != nil {
 			return object, err
 		}
 	}
-	return object, p.do(ctx, "COMMIT", func(files map[string]string) {
-		files[path] = p.copied(m, files[half])
+	return object, p.runStep(ctx, "COMMIT", func(files map[string]string) {
+		files[path] = p.copyContents(m, files[half])
 		delete(files, half)
 	})
 }
 
-func (p *smallPool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
+func (p *fakePool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
 	if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 		return err
 	}
-	m, err := p.mark(id)
+	m, err := p.readMark(id)
 	if errors.Is(err, cairn.ErrNotFound) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	if err := p.admit(ctx, id, &m, epoch); err != nil {
+	if err := p.checkAndRaiseEpoch(ctx, id, &m, epoch); err != nil {
 		return err
 	}
 	p.mu.Lock()
@@ -474,7 +478,7 @@ func (p *smallPool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoc
 	}
 	for _, sub := range []string{"/snapshots/", "/half/"} {
 		path := string(id) + sub + string(snap)
-		if err := p.do(ctx, "remove "+path, func(files map[string]string) { delete(files, path) }); err != nil {
+		if err := p.runStep(ctx, "remove "+path, func(files map[string]string) { delete(files, path) }); err != nil {
 			return err
 		}
 	}

@@ -12,28 +12,28 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
-// small is the harness of the small pool with one defect. It is the Data of its disks too, and finds them by the names that
-// roots carry.
-type small struct {
+// fakeBackend creates the in-memory disks of fake pools with a given defect. It also implements
+// Data for them, and finds a disk by the name at the start of a root path.
+type fakeBackend struct {
 	defect defect
 	mu     sync.Mutex
-	disks  map[string]*disk
+	disks  map[string]*memDisk
 }
 
-func smallHarness(d defect) Harness {
-	s := &small{defect: d, disks: make(map[string]*disk)}
+func newFakeHarness(d defect) Harness {
+	s := &fakeBackend{defect: d, disks: make(map[string]*memDisk)}
 	return Harness{New: s.newDisk, Data: s}
 }
 
-func (s *small) newDisk(*testing.T) (Storage, func()) {
+func (s *fakeBackend) newDisk(*testing.T) (Storage, func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	d := &disk{name: fmt.Sprintf("disk%d:", len(s.disks)), files: make(map[string]string), born: make(map[string]uint64), defect: s.defect}
+	d := &memDisk{name: fmt.Sprintf("disk%d:", len(s.disks)), files: make(map[string]string), snapshotOrders: make(map[string]uint64), defect: s.defect}
 	s.disks[d.name] = d
 	return d, func() {}
 }
 
-func (s *small) find(root string) (*disk, string) {
+func (s *fakeBackend) resolveRoot(root string) (*memDisk, string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	at := strings.Index(root, ":") + 1
@@ -41,13 +41,13 @@ func (s *small) find(root string) (*disk, string) {
 }
 
 // Fill implements Data.
-func (s *small) Fill(root, seed string) error {
-	d, path := s.find(root)
-	mark, _, err := d.read(strings.TrimSuffix(path, "/data") + "/mark")
+func (s *fakeBackend) Fill(root, seed string) error {
+	d, path := s.resolveRoot(root)
+	mark, _, err := d.readPath(strings.TrimSuffix(path, "/data") + "/mark")
 	if err == nil && strings.Contains(mark, `"Sealed":true`) {
 		err = errors.New("sealed")
 	}
-	return errors.Join(err, d.change(func(files map[string]string) {
+	return errors.Join(err, d.updateFiles(func(files map[string]string) {
 		if err == nil {
 			files[path] = strings.Repeat(seed, 100)
 		}
@@ -55,76 +55,76 @@ func (s *small) Fill(root, seed string) error {
 }
 
 // Fingerprint implements Data.
-func (s *small) Fingerprint(root string) (string, error) {
-	d, path := s.find(root)
-	text, ok, err := d.read(path)
+func (s *fakeBackend) Fingerprint(root string) (string, error) {
+	d, path := s.resolveRoot(root)
+	text, ok, err := d.readPath(path)
 	if err == nil && !ok {
 		err = fmt.Errorf("%s: no such root", root)
 	}
 	return text, err
 }
 
-// TestSmallConformance is the control without a defect; with one in the environment it is the child of
-// TestConformanceFindsDefects and must fail.
-func TestSmallConformance(t *testing.T) {
-	Conformance(t, smallHarness(defect(os.Getenv("CAIRN_TEST_DEFECT"))))
+// TestFakePoolConformance runs the suite on a correct fake pool. With CAIRN_TEST_DEFECT set, it is
+// the subprocess of TestConformanceFindsDefects and must fail.
+func TestFakePoolConformance(t *testing.T) {
+	Conformance(t, newFakeHarness(defect(os.Getenv("CAIRN_TEST_DEFECT"))))
 }
 
-func TestSmallSweep(t *testing.T) { CrashSweep(t, smallHarness(none)) }
+func TestFakePoolPassesSweep(t *testing.T) { CrashSweep(t, newFakeHarness(none)) }
 
-// Each defect must fail the clause that forbids it. A failing test cannot be caught within its process, so each runs in a
-// child.
+// TestConformanceFindsDefects checks that each injected defect fails the clause that forbids it. A
+// test failure cannot be intercepted in its own process, so each defect runs in a subprocess.
 func TestConformanceFindsDefects(t *testing.T) {
 	tests := []struct {
 		defect defect
 		clause string
 	}{
-		{errorMeansAbsent, "4_absence_is_a_diagnosis"},
+		{errorMeansAbsent, "4_absence_must_be_proven"},
 		{forgetsEpoch, "8_epochs:_a_lower_one_is_ErrStale"},
 		{forgetsEpoch, "8_epochs:_every_call_raises_the_epoch"},
 		{neverChecksEpoch, "8_epochs:_a_lower_one_is_ErrStale"},
 		{remembersSize, "6_no_hidden_state"},
 		{takesForeign, "1_identity:_what_has_no_mark_is_foreign"},
 		{adoptsAnySpec, "2_create:_another_specification_is_ErrExists"},
-		{forcesDelete, "3_delete:_of_what_is_in_use_is_ErrInUse"},
+		{forcesDelete, "3_delete:_a_replica_in_use_is_ErrInUse"},
 		{failsOnSecondTime, "3_delete:_of_what_is_absent_succeeds"},
 		{deletesNeighbours, "3_delete:_of_what_is_absent_succeeds"},
 		{readyBeforeData, "5_the_commit_point_comes_last"},
-		{ignoresContext, "7_cancellation:_an_ended_context_changes_nothing"},
+		{ignoresContext, "7_cancellation:_a_cancelled_call_changes_nothing"},
 		{ignoresContext, "7_cancellation:_a_call_that_hangs_returns"},
 		{resizesOverData, "resize:_sets_the_size_and_refuses_to_lose_data"},
 		{liveSnapshot, "snapshot:_is_a_point_in_time"},
 		{recreatesOnCrash, "snapshot:_create_and_delete_are_idempotent"},
-		{cutsSome, "group_snapshot:_all_or_none"},
-		{sealsNothing, "seal:_holds_until_it_is_broken"},
-		{staysSealed, "seal:_holds_until_it_is_broken"},
+		{snapshotsPartOfGroup, "group_snapshot:_all_or_none"},
+		{sealsNothing, "seal:_rejects_writes_until_unsealed"},
+		{staysSealed, "seal:_rejects_writes_until_unsealed"},
 		{sendsLive, "send:_what_is_sent_is_what_is_received"},
 		{receivesUnsealed, "send:_what_is_sent_is_what_is_received"},
-		{ignoresBase, "send:_a_base_that_is_gone_is_said_before_the_first_byte"},
-		{deletesSent, "send:_the_snapshot_stays_while_it_is_sent"},
+		{ignoresBase, "send:_a_missing_base_fails_before_the_first_byte"},
+		{deletesSent, "send:_the_snapshot_is_pinned_during_a_send"},
 		{neverChanged, "send:_changed_is_0_only_if_nothing_has_changed"},
-		{revertsForGood, "revert:_keeps_what_is_newer"},
-		{receivesTwice, "receive:_what_is_there_is_not_read_again"},
-		{receivesAnything, "receive:_another_base,_or_none,_is_refused"},
-		{rollsBack, "receive:_what_has_diverged_is_not_rolled_back"},
-		{showsHalf, "receive:_goes_on_where_it_broke_off"},
+		{revertDeletesNewer, "revert:_keeps_newer_snapshots"},
+		{receivesTwice, "receive:_an_existing_snapshot_is_not_read_again"},
+		{receivesAnything, "receive:_a_wrong_or_missing_base_is_rejected"},
+		{rollsBack, "receive:_diverged_data_is_not_rolled_back"},
+		{exposesPartialReceive, "receive:_goes_on_where_it_broke_off"},
 		{restartsStream, "receive:_goes_on_where_it_broke_off"},
-		{forgetsToAbandon, "receive:_what_broke_off_can_be_abandoned"},
+		{forgetsToAbandon, "receive:_an_interrupted_receive_can_be_abandoned"},
 	}
 	outputs := make(map[defect]string)
 	for _, tt := range tests {
 		t.Run(string(tt.defect)+" breaks "+tt.clause, func(t *testing.T) {
 			if outputs[tt.defect] == "" {
-				outputs[tt.defect] = failingChild(t, "TestSmallConformance", tt.defect)
+				outputs[tt.defect] = runFailingSubprocess(t, "TestFakePoolConformance", tt.defect)
 			}
-			if !strings.Contains(outputs[tt.defect], "--- FAIL: TestSmallConformance/"+tt.clause) {
+			if !strings.Contains(outputs[tt.defect], "--- FAIL: TestFakePoolConformance/"+tt.clause) {
 				t.Errorf("the clause did not fail:\n%s", outputs[tt.defect])
 			}
 		})
 	}
 }
 
-func failingChild(t *testing.T, test string, d defect) string {
+func runFailingSubprocess(t *testing.T, test string, d defect) string {
 	t.Helper()
 	child := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+test+"$", "-test.v")
 	child.Env = append(os.Environ(), "CAIRN_TEST_DEFECT="+string(d))
@@ -135,7 +135,8 @@ func failingChild(t *testing.T, test string, d defect) string {
 	return string(out)
 }
 
-// Each defect that only a crash brings to light must be found by the sweep, for the right reason.
+// TestSweepFindsDefects checks that the crash sweep detects each defect that only a crash exposes,
+// and reports the right cause.
 func TestSweepFindsDefects(t *testing.T) {
 	tests := []struct {
 		defect defect
@@ -152,7 +153,7 @@ func TestSweepFindsDefects(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(string(tt.defect), func(t *testing.T) {
 			seed := testseed.Get(t)
-			report := Sweep(t, smallHarness(tt.defect), seed)
+			report := Sweep(t, newFakeHarness(tt.defect), seed)
 			if !strings.Contains(strings.Join(report.Failures, "\n"), tt.want) {
 				t.Errorf("no failure says %q: %d failures\n%s", tt.want, len(report.Failures), strings.Join(report.Failures, "\n"))
 			}

@@ -21,8 +21,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// Each flaw of an exporter must fail the clause that forbids it. A failing test cannot be caught within its process, so each
-// runs in a child.
+// TestExporterConformanceFindsFlaws checks that each injected flaw fails the clause that forbids
+// it. A test failure cannot be intercepted in its own process, so each case runs in a subprocess.
 func TestExporterConformanceFindsFlaws(t *testing.T) {
 	tests := []struct {
 		flaw   flaw
@@ -30,48 +30,49 @@ func TestExporterConformanceFindsFlaws(t *testing.T) {
 	}{
 		{movesOnRepeat, "export_serves_the_data_and_is_idempotent"},
 		{keepsOldRules, "rules_are_replaced_as_a_whole_set"},
-		{letsAnybodyIn, "no_rules_means_nobody"},
+		{ignoresRules, "empty_rules_deny_all_clients"},
 		{letsReadersWrite, "a_rule_grants_its_level_and_no_more"},
-		{trustsNames, "users_are_known_by_their_password"},
+		{ignoresPasswords, "users_are_authenticated_by_password"},
 		{writesReadOnly, "a_read-only_export_refuses_writes_that_a_rule_allows"},
 		{oneExportPerReplica, "a_snapshot_is_exported_beside_its_replica"},
-		{goesBack, "a_standby_shows_its_latest_point_and_nobody_writes_it"},
-		{writesReadOnly, "a_standby_shows_its_latest_point_and_nobody_writes_it"},
+		{servesOldestSyncPoint, "a_standby_serves_its_newest_sync_point_read-only"},
+		{writesReadOnly, "a_standby_serves_its_newest_sync_point_read-only"},
 		{listsInAnyOrder, "exports_lists_what_is_served,_in_order"},
-		{failsOnAbsent, "unexport_of_what_is_not_exported_succeeds"},
-		{finishesUploads, "unexport_ends_what_is_in_progress"},
+		{failsOnAbsent, "unexport_of_an_absent_export_succeeds"},
+		{finishesUploads, "unexport_aborts_requests_in_progress"},
 		{finishesUploads, "fence_ends_a_write_in_progress"},
-		{asksNoGuard, "the_guard_is_asked"},
+		{ignoresGuard, "the_guard_is_checked"},
 		{forgetsFence, "fence_stops_lower_epochs_and_no_higher_ones"},
 		{fencesEverything, "fence_stops_lower_epochs_and_no_higher_ones"},
 		{overfills, "the_size_is_enforced_and_a_refused_write_leaves_nothing"},
 		{leavesStaging, "the_size_is_enforced_and_a_refused_write_leaves_nothing"},
 		{followsLinks, "a_symbolic_link_does_not_lead_out_of_the_export"},
-		{holdsNothing, "quiesce_holds_writes_until_resume"},
-		{holdsForever, "quiesce_ends_with_its_context"},
+		{ignoresQuiesce, "quiesce_blocks_writes_until_resume"},
+		{quiescesForever, "quiesce_ends_with_its_context"},
 	}
 	for _, tt := range tests {
 		t.Run(string(tt.flaw)+" breaks "+tt.clause, func(t *testing.T) {
 			t.Parallel()
-			child := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestPlainExporter$/^"+tt.clause+"$", "-test.v")
+			child := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestFakeExporterConformance$/^"+tt.clause+"$", "-test.v")
 			child.Env = append(os.Environ(), "CAIRN_TEST_FLAW="+string(tt.flaw))
 			out, err := child.CombinedOutput()
-			if !strings.Contains(string(out), "--- FAIL: TestPlainExporter/"+tt.clause) {
+			if !strings.Contains(string(out), "--- FAIL: TestFakeExporterConformance/"+tt.clause) {
 				t.Errorf("the clause did not fail: %v\n%s", err, out)
 			}
 		})
 	}
 }
 
-// TestPlainExporter is the control without a flaw; with one in the environment it is a child that must fail.
-func TestPlainExporter(t *testing.T) {
+// TestFakeExporterConformance runs the suite on a correct fake exporter. With CAIRN_TEST_FLAW set,
+// it is the subprocess of TestExporterConformanceFindsFlaws and must fail.
+func TestFakeExporterConformance(t *testing.T) {
 	f := flaw(os.Getenv("CAIRN_TEST_FLAW"))
 	ExporterConformance(t, ExporterHarness{
 		Patience: 5 * time.Second,
 		New: func(_ *testing.T, guard drivers.Guard) drivers.Exporter {
-			return &plain{flaw: f, guard: guard, served: make(map[drivers.ExportID]drivers.ExportSpec), fences: make(map[cairn.ReplicaID]uint64)}
+			return &fakeExporter{flaw: f, guard: guard, served: make(map[drivers.ExportID]drivers.ExportSpec), fences: make(map[cairn.ReplicaID]uint64)}
 		},
-		Dial: func(_ *testing.T, e drivers.Exporter, as Identity) Client { return plainClient{e.(*plain), as} },
+		Dial: func(_ *testing.T, e drivers.Exporter, as Identity) Client { return fakeClient{e.(*fakeExporter), as} },
 		UserRule: func(_ *testing.T, user string, level cairn.AccessLevel) (cairn.AccessRule, string) {
 			const password = "correct horse"
 			return cairn.AccessRule{
@@ -82,33 +83,34 @@ func TestPlainExporter(t *testing.T) {
 	})
 }
 
-// flaw is what a careless exporter does.
+// flaw is a bug that can be injected into fakeExporter.
 type flaw string
 
 const (
-	movesOnRepeat       flaw = "moves on repeat"
-	keepsOldRules       flaw = "keeps old rules"
-	letsAnybodyIn       flaw = "lets anybody in"
-	letsReadersWrite    flaw = "lets readers write"
-	trustsNames         flaw = "trusts names"
-	writesReadOnly      flaw = "writes read-only"
-	oneExportPerReplica flaw = "one export per replica"
-	goesBack            flaw = "goes back"
-	listsInAnyOrder     flaw = "lists in any order"
-	failsOnAbsent       flaw = "fails on absent"
-	finishesUploads     flaw = "finishes uploads"
-	asksNoGuard         flaw = "asks no guard"
-	forgetsFence        flaw = "forgets fence"
-	fencesEverything    flaw = "fences everything"
-	overfills           flaw = "overfills"
-	leavesStaging       flaw = "leaves staging"
-	followsLinks        flaw = "follows links"
-	holdsNothing        flaw = "holds nothing"
-	holdsForever        flaw = "holds forever"
+	movesOnRepeat         flaw = "moves on repeat"
+	keepsOldRules         flaw = "keeps old rules"
+	ignoresRules          flaw = "lets anybody in"
+	letsReadersWrite      flaw = "lets readers write"
+	ignoresPasswords      flaw = "trusts names"
+	writesReadOnly        flaw = "writes read-only"
+	oneExportPerReplica   flaw = "one export per replica"
+	servesOldestSyncPoint flaw = "goes back"
+	listsInAnyOrder       flaw = "lists in any order"
+	failsOnAbsent         flaw = "fails on absent"
+	finishesUploads       flaw = "finishes uploads"
+	ignoresGuard          flaw = "asks no guard"
+	forgetsFence          flaw = "forgets fence"
+	fencesEverything      flaw = "fences everything"
+	overfills             flaw = "overfills"
+	leavesStaging         flaw = "leaves staging"
+	followsLinks          flaw = "follows links"
+	ignoresQuiesce        flaw = "holds nothing"
+	quiescesForever       flaw = "holds forever"
 )
 
-// plain is an exporter within this process, with at most one flaw. A location is the ID of its export.
-type plain struct {
+// fakeExporter is an in-process exporter with at most one flaw. The URL of a location is the ID of
+// its export.
+type fakeExporter struct {
 	flaw  flaw
 	guard drivers.Guard
 
@@ -116,10 +118,10 @@ type plain struct {
 	served  map[drivers.ExportID]drivers.ExportSpec
 	fences  map[cairn.ReplicaID]uint64
 	exports int
-	writes  sync.RWMutex // held by a quiesce
+	writes  sync.RWMutex // write-locked while the exporter is quiesced
 }
 
-func (p *plain) id(id drivers.ExportID) drivers.ExportID {
+func (p *fakeExporter) exportKey(id drivers.ExportID) drivers.ExportID {
 	if p.flaw == oneExportPerReplica {
 		id.Snapshot = ""
 	}
@@ -127,10 +129,10 @@ func (p *plain) id(id drivers.ExportID) drivers.ExportID {
 }
 
 // Export implements drivers.Exporter.
-func (p *plain) Export(_ context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
+func (p *fakeExporter) Export(_ context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	id := p.id(spec.ID)
+	id := p.exportKey(spec.ID)
 	if spec.Epoch < p.fences[id.Replica] && p.flaw != forgetsFence {
 		return nil, cairn.ErrStale
 	}
@@ -149,16 +151,16 @@ func (p *plain) Export(_ context.Context, spec drivers.ExportSpec) ([]cairn.Expo
 	return []cairn.ExportLocation{{URL: url, ReadOnly: spec.ReadOnly}}, nil
 }
 
-// standby is where the points of a replica that is not active are read.
+// standby is the path element under which a standby's sync points are served.
 const standby = "standby"
 
 // InUse implements drivers.StandbyServer.
-func (p *plain) InUse(context.Context, drivers.ExportID) (bool, error) { return false, nil }
+func (p *fakeExporter) InUse(context.Context, drivers.ExportID) (bool, error) { return false, nil }
 
-// point is the one of a replica that is not active that answers.
-func (p *plain) point(replica cairn.ReplicaID) (latest cairn.SnapshotID) {
+// servedSyncPoint returns the sync point that serves reads of a standby replica.
+func (p *fakeExporter) servedSyncPoint(replica cairn.ReplicaID) (latest cairn.SnapshotID) {
 	for id, spec := range p.served {
-		if id.Replica == replica && spec.Standby && (latest == "" || id.Snapshot > latest != (p.flaw == goesBack)) {
+		if id.Replica == replica && spec.Standby && (latest == "" || id.Snapshot > latest != (p.flaw == servesOldestSyncPoint)) {
 			latest = id.Snapshot
 		}
 	}
@@ -166,18 +168,18 @@ func (p *plain) point(replica cairn.ReplicaID) (latest cairn.SnapshotID) {
 }
 
 // Unexport implements drivers.Exporter.
-func (p *plain) Unexport(_ context.Context, id drivers.ExportID) error {
+func (p *fakeExporter) Unexport(_ context.Context, id drivers.ExportID) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if _, ok := p.served[p.id(id)]; !ok && p.flaw == failsOnAbsent {
+	if _, ok := p.served[p.exportKey(id)]; !ok && p.flaw == failsOnAbsent {
 		return cairn.ErrNotFound
 	}
-	delete(p.served, p.id(id))
+	delete(p.served, p.exportKey(id))
 	return nil
 }
 
 // Exports implements drivers.Exporter.
-func (p *plain) Exports(context.Context) ([]drivers.ExportSpec, error) {
+func (p *fakeExporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var list []drivers.ExportSpec
@@ -194,7 +196,7 @@ func (p *plain) Exports(context.Context) ([]drivers.ExportSpec, error) {
 }
 
 // Fence implements drivers.Exporter.
-func (p *plain) Fence(_ context.Context, id cairn.ReplicaID, below uint64) error {
+func (p *fakeExporter) Fence(_ context.Context, id cairn.ReplicaID, below uint64) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.flaw == fencesEverything {
@@ -205,25 +207,25 @@ func (p *plain) Fence(_ context.Context, id cairn.ReplicaID, below uint64) error
 }
 
 // Quiesce implements drivers.Quiescer.
-func (p *plain) Quiesce(ctx context.Context, id drivers.ExportID) (func(), error) {
-	if _, err := p.spec(cairn.ExportLocation{URL: string(id.Replica) + "/"}); err != nil || p.flaw == holdsNothing {
+func (p *fakeExporter) Quiesce(ctx context.Context, id drivers.ExportID) (func(), error) {
+	if _, err := p.lookUpExport(cairn.ExportLocation{URL: string(id.Replica) + "/"}); err != nil || p.flaw == ignoresQuiesce {
 		return func() {}, nil
 	}
 	p.writes.Lock()
 	resume := sync.OnceFunc(p.writes.Unlock)
-	if p.flaw != holdsForever {
+	if p.flaw != quiescesForever {
 		context.AfterFunc(ctx, resume)
 	}
 	return resume, nil
 }
 
-func (p *plain) spec(at cairn.ExportLocation) (drivers.ExportSpec, error) {
+func (p *fakeExporter) lookUpExport(at cairn.ExportLocation) (drivers.ExportSpec, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	path, _, _ := strings.Cut(at.URL, "?")
 	replica, snapshot, _ := strings.Cut(path, "/")
 	if snapshot == standby {
-		if snapshot = string(p.point(cairn.ReplicaID(replica))); snapshot == "" {
+		if snapshot = string(p.servedSyncPoint(cairn.ReplicaID(replica))); snapshot == "" {
 			return drivers.ExportSpec{}, cairn.ErrNotFound
 		}
 	}
@@ -234,13 +236,13 @@ func (p *plain) spec(at cairn.ExportLocation) (drivers.ExportSpec, error) {
 	return spec, nil
 }
 
-// admit is what an exporter does before every request.
-func (p *plain) admit(at cairn.ExportLocation, as Identity, write bool) (drivers.ExportSpec, error) {
-	spec, err := p.spec(at)
+// authorize checks a request against the guard, the fence and the access rules.
+func (p *fakeExporter) authorize(at cairn.ExportLocation, as Identity, write bool) (drivers.ExportSpec, error) {
+	spec, err := p.lookUpExport(at)
 	if err != nil {
 		return spec, err
 	}
-	if err := p.guard.Check(spec.ID.Replica, spec.Epoch); err != nil && p.flaw != asksNoGuard {
+	if err := p.guard.Check(spec.ID.Replica, spec.Epoch); err != nil && p.flaw != ignoresGuard {
 		return spec, err
 	}
 	p.mu.Lock()
@@ -251,25 +253,25 @@ func (p *plain) admit(at cairn.ExportLocation, as Identity, write bool) (drivers
 		return spec, cairn.ErrStale
 	case write && (spec.ReadOnly || spec.ID.Snapshot != "") && p.flaw != writesReadOnly:
 		return spec, cairn.ErrDenied
-	case p.flaw == letsAnybodyIn || slices.ContainsFunc(spec.Rules, func(r cairn.AccessRule) bool { return p.allows(r, as, write) }):
+	case p.flaw == ignoresRules || slices.ContainsFunc(spec.Rules, func(r cairn.AccessRule) bool { return p.ruleAllows(r, as, write) }):
 		return spec, nil
 	}
 	return spec, cairn.ErrDenied
 }
 
-func (p *plain) allows(rule cairn.AccessRule, as Identity, write bool) bool {
+func (p *fakeExporter) ruleAllows(rule cairn.AccessRule, as Identity, write bool) bool {
 	if write && rule.Level != cairn.AccessRW && p.flaw != letsReadersWrite {
 		return false
 	}
 	if rule.Kind == cairn.AccessUser {
-		return rule.Who == as.User && (p.flaw == trustsNames || rule.Secret.Matches(as.Password))
+		return rule.Who == as.User && (p.flaw == ignoresPasswords || rule.Secret.Matches(as.Password))
 	}
 	network, err := netip.ParsePrefix(rule.Who)
 	return err == nil && network.Contains(as.From)
 }
 
-// publish writes a file by way of the staging directory.
-func (p *plain) publish(spec drivers.ExportSpec, name string, data []byte) error {
+// writeViaStaging writes a file in the staging directory and renames it into place.
+func (p *fakeExporter) writeViaStaging(spec drivers.ExportSpec, name string, data []byte) error {
 	p.writes.RLock()
 	defer p.writes.RUnlock()
 	staged, path := filepath.Join(spec.Staging, name), filepath.Join(spec.Root, name)
@@ -279,7 +281,7 @@ func (p *plain) publish(spec drivers.ExportSpec, name string, data []byte) error
 	if err := os.WriteFile(staged, data, 0o644); err != nil {
 		return err
 	}
-	if used, err := usedBut(spec.Root, name); err != nil {
+	if used, err := usedBytesExcept(spec.Root, name); err != nil {
 		return err
 	} else if spec.EnforceSize && used+int64(len(data)) > spec.Size && p.flaw != overfills {
 		if p.flaw != leavesStaging {
@@ -290,7 +292,7 @@ func (p *plain) publish(spec drivers.ExportSpec, name string, data []byte) error
 	return os.Rename(staged, path)
 }
 
-func usedBut(root, name string) (used int64, err error) {
+func usedBytesExcept(root, name string) (used int64, err error) {
 	entries, err := os.ReadDir(root)
 	for _, entry := range entries {
 		if info, infoErr := entry.Info(); infoErr == nil && entry.Name() != name && info.Mode().IsRegular() {
@@ -300,15 +302,15 @@ func usedBut(root, name string) (used int64, err error) {
 	return used, err
 }
 
-// plainClient is a client of plain.
-type plainClient struct {
-	p  *plain
+// fakeClient is a Client of fakeExporter.
+type fakeClient struct {
+	p  *fakeExporter
 	as Identity
 }
 
 // Read implements Client.
-func (c plainClient) Read(_ context.Context, at cairn.ExportLocation, name string) ([]byte, error) {
-	spec, err := c.p.admit(at, c.as, false)
+func (c fakeClient) Read(_ context.Context, at cairn.ExportLocation, name string) ([]byte, error) {
+	spec, err := c.p.authorize(at, c.as, false)
 	if err != nil {
 		return nil, err
 	}
@@ -320,7 +322,7 @@ func (c plainClient) Read(_ context.Context, at cairn.ExportLocation, name strin
 }
 
 // Write implements Client.
-func (c plainClient) Write(ctx context.Context, at cairn.ExportLocation, name string, data []byte) error {
+func (c fakeClient) Write(ctx context.Context, at cairn.ExportLocation, name string, data []byte) error {
 	w, err := c.Begin(ctx, at, name, data)
 	if err != nil {
 		return err
@@ -329,26 +331,26 @@ func (c plainClient) Write(ctx context.Context, at cairn.ExportLocation, name st
 }
 
 // Begin implements Client.
-func (c plainClient) Begin(_ context.Context, at cairn.ExportLocation, name string, first []byte) (io.WriteCloser, error) {
-	spec, err := c.p.admit(at, c.as, true)
+func (c fakeClient) Begin(_ context.Context, at cairn.ExportLocation, name string, first []byte) (io.WriteCloser, error) {
+	spec, err := c.p.authorize(at, c.as, true)
 	if err != nil {
 		return nil, err
 	}
-	return &plainUpload{c: c, at: at, spec: spec, name: name, Buffer: *bytes.NewBuffer(slices.Clone(first))}, nil
+	return &fakeUpload{c: c, at: at, spec: spec, name: name, Buffer: *bytes.NewBuffer(slices.Clone(first))}, nil
 }
 
-type plainUpload struct {
+type fakeUpload struct {
 	bytes.Buffer
-	c    plainClient
+	c    fakeClient
 	at   cairn.ExportLocation
 	spec drivers.ExportSpec
 	name string
 }
 
-// Close asks once more whether the write is allowed.
-func (u *plainUpload) Close() error {
-	if _, err := u.c.p.admit(u.at, u.c.as, true); err != nil && u.c.p.flaw != finishesUploads {
+// Close authorizes the write again and then commits it.
+func (u *fakeUpload) Close() error {
+	if _, err := u.c.p.authorize(u.at, u.c.as, true); err != nil && u.c.p.flaw != finishesUploads {
 		return err
 	}
-	return u.c.p.publish(u.spec, u.name, u.Bytes())
+	return u.c.p.writeViaStaging(u.spec, u.name, u.Bytes())
 }
