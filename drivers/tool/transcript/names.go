@@ -9,31 +9,32 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Names keeps out of a transcript what differs from run to run. A Recorder, a Player and Verify each need their own. It is
-// not safe for concurrent use.
+// Names replaces values that differ between runs with stable placeholders. Each Recorder, Player
+// and call of Verify needs its own. It is not safe for concurrent use.
 type Names struct {
-	// Fixed maps what stands in the transcript, such as /dir, to what stands for it in this run, such as a temporary
-	// directory. It is replaced wherever it occurs.
+	// Fixed maps placeholders, such as /dir, to their values in this run, such as a temporary
+	// directory. Every occurrence is replaced.
 	Fixed map[string]string
-	// Cells finds in the stdout or stderr of a command what else differs. nil: nothing.
+	// Cells finds other run-specific values in a command's stdout or stderr. It may be nil.
 	Cells func(argv []string, output string) []Cell
-	// Order puts the lines of an output in the order in which they are to stand, where the tool leaves it open. It comes before
-	// all else. nil: as they are.
+	// Order sorts the lines of an output whose order the tool does not guarantee. It runs before
+	// all replacements and may be nil.
 	Order func(argv []string, output string) string
 
-	learned map[string]map[string]string // by form: value of this run to what stands in the transcript
+	learned map[string]map[string]string // maps a Cell.Form and a value in this run to its placeholder
 }
 
-// Cell is a piece of an output that differs from run to run, in output[Start:End].
+// Cell marks output[Start:End] as a value that differs between runs.
 type Cell struct {
 	Start, End int
-	// Form is what stands in the transcript. A %d in it becomes the number of the value among the different values of that
-	// form, in order of their first appearance: so what is equal stays equal, and what is different stays different.
+	// Form is the placeholder for the value. A %d in it is replaced by a number, assigned to
+	// distinct values in order of first appearance. Equal values thus stay equal, and different
+	// values stay different.
 	Form string
 }
 
-// output is what stands in the transcript for the output of a command.
-func (n *Names) output(argv []string, s string) string {
+// normalizeOutput replaces the run-specific parts of a command's output with placeholders.
+func (n *Names) normalizeOutput(argv []string, s string) string {
 	if n.Order != nil {
 		s = n.Order(argv, s)
 	}
@@ -41,15 +42,15 @@ func (n *Names) output(argv []string, s string) string {
 		var b strings.Builder
 		at := 0
 		for _, cell := range n.Cells(argv, s) {
-			b.WriteString(s[at:cell.Start] + n.name(cell.Form, s[cell.Start:cell.End]))
+			b.WriteString(s[at:cell.Start] + n.placeholderFor(cell.Form, s[cell.Start:cell.End]))
 			at = cell.End
 		}
 		s = b.String() + s[at:]
 	}
-	return n.fixed(s)
+	return n.normalizeFixed(s)
 }
 
-func (n *Names) name(form, value string) string {
+func (n *Names) placeholderFor(form, value string) string {
 	if !strings.Contains(form, "%d") {
 		return form
 	}
@@ -66,18 +67,18 @@ func (n *Names) name(form, value string) string {
 	return known[value]
 }
 
-// recorded is what stands in the transcript for an argument of this run.
-func (n *Names) recorded(arg string) string {
+// normalizeArg replaces the run-specific parts of an argument with placeholders.
+func (n *Names) normalizeArg(arg string) string {
 	for _, values := range n.learned {
 		if name := values[arg]; name != "" {
 			return name
 		}
 	}
-	return n.fixed(arg)
+	return n.normalizeFixed(arg)
 }
 
-// actual is the inverse of recorded.
-func (n *Names) actual(arg string) string {
+// expandArg is the inverse of normalizeArg.
+func (n *Names) expandArg(arg string) string {
 	for _, values := range n.learned {
 		for value, name := range values {
 			if name == arg {
@@ -85,20 +86,21 @@ func (n *Names) actual(arg string) string {
 			}
 		}
 	}
-	return n.placed(arg)
+	return n.expandFixed(arg)
 }
 
-// placed puts what is fixed in this run in the place of its name.
-func (n *Names) placed(s string) string {
-	return n.replace(s, func(placeholder, value string) (string, string) { return placeholder, value })
+// expandFixed replaces the placeholders in Fixed with their values in this run.
+func (n *Names) expandFixed(s string) string {
+	return n.replaceFixed(s, func(placeholder, value string) (string, string) { return placeholder, value })
 }
 
-func (n *Names) fixed(s string) string {
-	return n.replace(s, func(placeholder, value string) (string, string) { return value, placeholder })
+func (n *Names) normalizeFixed(s string) string {
+	return n.replaceFixed(s, func(placeholder, value string) (string, string) { return value, placeholder })
 }
 
-// replace replaces pairs, the longest first: one may be part of another.
-func (n *Names) replace(s string, pair func(placeholder, value string) (old, new string)) string {
+// replaceFixed applies the replacements in Fixed, in the direction that pair selects. Longer
+// strings go first, because one may contain another.
+func (n *Names) replaceFixed(s string, pair func(placeholder, value string) (old, new string)) string {
 	var pairs [][2]string
 	for placeholder, value := range n.Fixed {
 		old, new := pair(placeholder, value)
@@ -113,17 +115,18 @@ func (n *Names) replace(s string, pair func(placeholder, value string) (old, new
 	return s
 }
 
-// question is what stands in the transcript for a command, without secrets.
-func (n *Names) question(c tool.Cmd) Exchange {
-	x := Exchange{Argv: []string{c.Name}, Stdin: hide(c, n.fixed(string(c.Stdin)))}
+// normalizeCommand returns the transcript entry for a command, with placeholders and without
+// secrets.
+func (n *Names) normalizeCommand(c tool.Cmd) Exchange {
+	x := Exchange{Argv: []string{c.Name}, Stdin: redactSecrets(c, n.normalizeFixed(string(c.Stdin)))}
 	for _, arg := range c.Args {
-		x.Argv = append(x.Argv, hide(c, n.recorded(arg)))
+		x.Argv = append(x.Argv, redactSecrets(c, n.normalizeArg(arg)))
 	}
 	return x
 }
 
-// hide takes a command's secrets out of a text, the longest first.
-func hide(c tool.Cmd, s string) string {
+// redactSecrets replaces a command's secrets in s with ***, longest first.
+func redactSecrets(c tool.Cmd, s string) string {
 	for _, secret := range slices.SortedFunc(slices.Values(c.Redact), func(a, b string) int { return cmp.Compare(len(b), len(a)) }) {
 		if secret != "" {
 			s = strings.ReplaceAll(s, secret, "***")
@@ -132,11 +135,11 @@ func hide(c tool.Cmd, s string) string {
 	return s
 }
 
-// command is the inverse of question for this run.
-func (n *Names) command(x Exchange) tool.Cmd {
-	c := tool.Cmd{Name: x.Argv[0], Stdin: []byte(n.placed(x.Stdin))}
+// expandCommand is the inverse of normalizeCommand for this run.
+func (n *Names) expandCommand(x Exchange) tool.Cmd {
+	c := tool.Cmd{Name: x.Argv[0], Stdin: []byte(n.expandFixed(x.Stdin))}
 	for _, arg := range x.Argv[1:] {
-		c.Args = append(c.Args, n.actual(arg))
+		c.Args = append(c.Args, n.expandArg(arg))
 	}
 	return c
 }

@@ -7,40 +7,40 @@ import (
 	"strings"
 )
 
-// Parse reads a transcript. An error names the line.
+// Parse parses a transcript. Errors include the line number.
 func Parse(s string) (*Transcript, error) {
 	p := parser{t: &Transcript{}}
 	for line := range strings.Lines(s) {
 		p.line++
-		line, whole := strings.CutSuffix(line, "\n")
+		line, hasNewline := strings.CutSuffix(line, "\n")
 		err := errors.New("does not end with a newline")
-		if whole {
-			err = p.read(line)
+		if hasNewline {
+			err = p.parseLine(line)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("line %d: %w", p.line, err)
 		}
 	}
 	if len(p.comments) > 0 {
-		return nil, fmt.Errorf("line %d: a comment and no command after it", p.line)
+		return nil, fmt.Errorf("line %d: comment is not followed by a command", p.line)
 	}
 	return p.t, nil
 }
 
-// parser reads line by line.
+// parser holds the state of parsing a transcript line by line.
 type parser struct {
 	t        *Transcript
 	line     int
-	comments []string // not yet given to a command
-	stage    int      // of the last line: a command's lines come in the order of marks
-	text     *string  // where the last line of text went; nil if it cannot be continued by a backslash
+	comments []string // comments waiting for the next command
+	stage    int      // index in marks of the previous line's mark
+	text     *string  // field that the previous line was added to; nil if no backslash line may follow
 	streams  int
 }
 
-// marks are the lines of an exchange in the order in which they stand.
+// marks lists the line prefixes of an exchange in their required order.
 const marks = "$<|!?"
 
-func (p *parser) read(line string) error {
+func (p *parser) parseLine(line string) error {
 	if line == "" {
 		if len(p.t.Exchanges) == 0 && len(p.t.Header) == 0 {
 			p.t.Header, p.comments = p.comments, nil
@@ -50,7 +50,7 @@ func (p *parser) read(line string) error {
 	}
 	mark, rest := line[0], line[1:]
 	if mark == '\\' && rest == "" {
-		return p.unended()
+		return p.trimFinalNewline()
 	}
 	p.text = nil
 	if mark == '#' {
@@ -60,21 +60,21 @@ func (p *parser) read(line string) error {
 	}
 	stage := strings.IndexByte(marks, mark)
 	if stage < 0 {
-		return fmt.Errorf("%q is no mark", mark)
+		return fmt.Errorf("%q is not a valid line prefix", mark)
 	}
 	if mark == '$' {
 		p.stage = 0
-		return p.command(rest)
+		return p.parseCommand(rest)
 	}
 	if len(p.t.Exchanges) == 0 || len(p.comments) > 0 || stage < p.stage {
 		return fmt.Errorf("%q does not belong to a command", mark)
 	}
 	p.stage = stage
-	return p.answer(mark, rest, &p.t.Exchanges[len(p.t.Exchanges)-1])
+	return p.parseIOLine(mark, rest, &p.t.Exchanges[len(p.t.Exchanges)-1])
 }
 
-func (p *parser) command(rest string) error {
-	argv, err := split(rest)
+func (p *parser) parseCommand(rest string) error {
+	argv, err := splitArgs(rest)
 	if err == nil && len(argv) == 0 {
 		err = errors.New("no command")
 	}
@@ -83,9 +83,9 @@ func (p *parser) command(rest string) error {
 	return err
 }
 
-func (p *parser) answer(mark byte, rest string, x *Exchange) error {
+func (p *parser) parseIOLine(mark byte, rest string, x *Exchange) error {
 	if stream, ok := strings.CutPrefix(rest, "= "); ok && (mark == '<' || mark == '|') {
-		return p.stream(mark, stream, x)
+		return p.parseStreamRef(mark, stream, x)
 	}
 	body, ok := strings.CutPrefix(rest, " ")
 	if !ok && rest != "" {
@@ -95,7 +95,7 @@ func (p *parser) answer(mark byte, rest string, x *Exchange) error {
 	case '?':
 		code, err := strconv.Atoi(body)
 		if err != nil || code < 1 || code > 255 || x.Code != 0 {
-			return fmt.Errorf("%q is no exit code", body)
+			return fmt.Errorf("%q is not a valid exit code", body)
 		}
 		x.Code = code
 		return nil
@@ -107,16 +107,16 @@ func (p *parser) answer(mark byte, rest string, x *Exchange) error {
 		p.text = &x.Stderr
 	}
 	if *p.text != "" && !strings.HasSuffix(*p.text, "\n") {
-		return errors.New("text after a line that does not end")
+		return errors.New("text follows a line without a final newline")
 	}
 	if x.Input.Stream != 0 && mark == '<' || x.Output != 0 && mark == '|' {
-		return errors.New("text beside a stream")
+		return errors.New("cannot have both text and a stream")
 	}
 	*p.text += body + "\n"
 	return nil
 }
 
-func (p *parser) unended() error {
+func (p *parser) trimFinalNewline() error {
 	if p.text == nil || strings.TrimSuffix(*p.text, "\n") == *p.text {
 		return errors.New("no line of text to continue")
 	}
@@ -128,43 +128,44 @@ func (p *parser) unended() error {
 	return nil
 }
 
-func (p *parser) stream(mark byte, s string, x *Exchange) error {
+func (p *parser) parseStreamRef(mark byte, s string, x *Exchange) error {
 	var number int
 	percent, damaged := 100, false
 	words := strings.Fields(s)
-	bad := fmt.Errorf("%q is no stream", s)
-	read := func(s, suffix string, into *int) bool {
+	bad := fmt.Errorf("%q is not a valid stream reference", s)
+	parseNumber := func(s, suffix string, into *int) bool {
 		s, ok := strings.CutSuffix(s, suffix)
 		n, err := strconv.Atoi(s)
 		*into = n
 		return ok && err == nil && n > 0
 	}
-	if len(words) < 2 || words[0] != "stream" || !read(words[1], "", &number) {
+	if len(words) < 2 || words[0] != "stream" || !parseNumber(words[1], "", &number) {
 		return bad
 	}
 	switch how := strings.Join(words[2:max(2, len(words)-1)], " "); {
 	case len(words) == 2:
-	case mark == '<' && (how == "to" || how == "damaged at") && read(words[len(words)-1], "%", &percent) && percent < 100:
+	case mark == '<' && (how == "to" || how == "damaged at") && parseNumber(words[len(words)-1], "%", &percent) && percent < 100:
 		damaged = how != "to"
 	default:
 		return bad
 	}
 	if mark == '|' {
 		if p.streams++; number != p.streams || x.Stdout != "" {
-			return fmt.Errorf("stream %d is written where stream %d is due", number, p.streams)
+			return fmt.Errorf("stream %d is out of order; expected stream %d", number, p.streams)
 		}
 		x.Output = number
 		return nil
 	}
 	if number > p.streams || x.Stdin != "" || x.Input.Stream != 0 {
-		return fmt.Errorf("stream %d is read where it is not there", number)
+		return fmt.Errorf("stream %d is not available as input here", number)
 	}
 	x.Input = Input{Stream: number, Percent: percent, Damaged: damaged}
 	return nil
 }
 
-// split is the inverse of join. Of a shell's language it knows words, '…', \c and $'…'.
-func split(s string) ([]string, error) {
+// splitArgs is the inverse of joinArgs. It supports this subset of shell syntax: words, '…', \c and
+// $'…'.
+func splitArgs(s string) ([]string, error) {
 	var argv []string
 	for s = strings.TrimLeft(s, " "); s != ""; s = strings.TrimLeft(s, " ") {
 		word, rest, err := cutWord(s)
@@ -182,7 +183,7 @@ func cutWord(s string) (word, rest string, err error) {
 		case s[0] == '\'':
 			body, after, ok := strings.Cut(s[1:], "'")
 			if !ok {
-				return "", "", errors.New("a quote without an end")
+				return "", "", errors.New("unterminated quote")
 			}
 			word, s = word+body, after
 		case strings.HasPrefix(s, "$'"):
@@ -202,7 +203,7 @@ func cutWord(s string) (word, rest string, err error) {
 	return word, s, nil
 }
 
-// unescape reads to the end of $'…'.
+// unescape decodes the body of a $'…' string and returns the text after the closing quote.
 func unescape(s string) (word, rest string, err error) {
 	var b strings.Builder
 	for i := 0; i < len(s); i++ {
@@ -217,7 +218,7 @@ func unescape(s string) (word, rest string, err error) {
 		case i+3 < len(s) && s[i+1] == 'x':
 			c, err := strconv.ParseUint(s[i+2:i+4], 16, 8)
 			if err != nil {
-				return "", "", fmt.Errorf(`\%s is no byte`, s[i+1:i+4])
+				return "", "", fmt.Errorf(`\%s is not a valid byte`, s[i+1:i+4])
 			}
 			b.WriteByte(byte(c))
 			i += 3
@@ -225,5 +226,5 @@ func unescape(s string) (word, rest string, err error) {
 			return "", "", errors.New("an escape that is neither \\', \\\\ nor \\xhh")
 		}
 	}
-	return "", "", errors.New("a quote without an end")
+	return "", "", errors.New("unterminated quote")
 }

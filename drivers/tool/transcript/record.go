@@ -11,27 +11,28 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Tools runs commands and streams.
+// Tools combines tool.Runner and tool.Streamer.
 type Tools interface {
 	tool.Runner
 	tool.Streamer
 }
 
-// Recorder is a Tools that writes down what passes through it, in the order in which commands end. Streams are held in
-// memory, so they ought to be small. What Transcript returns may be replayed one command at a time only.
+// Recorder implements Tools by forwarding commands and recording them in order of completion. It
+// buffers streams in memory, so they should be small. The resulting transcript can only be replayed
+// one command at a time.
 type Recorder struct {
 	Tools  Tools
 	Names  *Names
 	Header []string
 
-	mu        sync.Mutex // not held while a command runs: one may feed another
+	mu        sync.Mutex // not held while a command runs, because one command may pipe into another
 	exchanges []Exchange
 	comments  []string
 	streams   [][]byte
 	errs      []error
 }
 
-// Comment puts a line before the next command.
+// Comment adds a comment line before the next command.
 func (r *Recorder) Comment(line string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -40,24 +41,24 @@ func (r *Recorder) Comment(line string) {
 
 // Run implements tool.Runner.
 func (r *Recorder) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
-	x := r.ask(c)
+	x := r.newExchange(c)
 	result, err := r.Tools.Run(ctx, c)
-	r.note(c, x, nil, result, err)
+	r.appendExchange(c, x, nil, result, err)
 	return result, err
 }
 
 // Stream implements tool.Streamer.
 func (r *Recorder) Stream(ctx context.Context, c tool.Cmd, stdin io.Reader, stdout io.Writer) (tool.Result, error) {
-	x := r.ask(c)
+	x := r.newExchange(c)
 	if stdin != nil {
-		fed, err := io.ReadAll(stdin) // whole, also if the tool reads only the beginning: that is what it was offered
+		input, err := io.ReadAll(stdin) // Record the whole input, even if the tool reads only a part of it.
 		if err == nil {
-			x.Input, err = r.identify(fed)
+			x.Input, err = r.identifyInput(input)
 		}
 		if err != nil {
 			return tool.Result{}, fmt.Errorf("record %s: %w", c, err)
 		}
-		stdin = bytes.NewReader(fed)
+		stdin = bytes.NewReader(input)
 	}
 	var written bytes.Buffer
 	out := stdout
@@ -65,39 +66,40 @@ func (r *Recorder) Stream(ctx context.Context, c tool.Cmd, stdin io.Reader, stdo
 		out = io.MultiWriter(&written, stdout)
 	}
 	result, err := r.Tools.Stream(ctx, c, stdin, out)
-	r.note(c, x, written.Bytes(), result, err)
+	r.appendExchange(c, x, written.Bytes(), result, err)
 	return result, err
 }
 
-func (r *Recorder) ask(c tool.Cmd) Exchange {
+func (r *Recorder) newExchange(c tool.Cmd) Exchange {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.Names.question(c)
+	return r.Names.normalizeCommand(c)
 }
 
-// identify says which of the streams fed is, whole, cut off, or with one byte changed.
-func (r *Recorder) identify(fed []byte) (Input, error) {
+// identifyInput finds the recorded stream that input is a copy of: complete, truncated, or with one
+// byte changed.
+func (r *Recorder) identifyInput(input []byte) (Input, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i, s := range r.streams {
 		n := 0
-		for n < min(len(s), len(fed)) && s[n] == fed[n] {
+		for n < min(len(s), len(input)) && s[n] == input[n] {
 			n++
 		}
 		switch percent := min(99, max(1, (n*100+len(s)/2)/len(s))); {
-		case n == len(s) && n == len(fed):
+		case n == len(s) && n == len(input):
 			return Input{Stream: i + 1, Percent: 100}, nil
-		case n == len(fed) && n > 0:
+		case n == len(input) && n > 0:
 			return Input{Stream: i + 1, Percent: percent}, nil
-		case len(s) == len(fed) && bytes.Equal(s[n+1:], fed[n+1:]):
+		case len(s) == len(input) && bytes.Equal(s[n+1:], input[n+1:]):
 			return Input{Stream: i + 1, Percent: percent, Damaged: true}, nil
 		}
 	}
-	return Input{}, fmt.Errorf("stdin of %d bytes is no stream of this transcript", len(fed))
+	return Input{}, fmt.Errorf("stdin of %d bytes matches no stream in this transcript", len(input))
 }
 
-// of is what a stream is as this input: the inverse of identify.
-func (in Input) of(s []byte) []byte {
+// applyTo truncates or corrupts a stream as in specifies. It is the inverse of identifyInput.
+func (in Input) applyTo(s []byte) []byte {
 	at := len(s) * in.Percent / 100
 	if !in.Damaged {
 		return s[:at]
@@ -107,7 +109,7 @@ func (in Input) of(s []byte) []byte {
 	return s
 }
 
-func (r *Recorder) note(c tool.Cmd, x Exchange, stream []byte, result tool.Result, err error) {
+func (r *Recorder) appendExchange(c tool.Cmd, x Exchange, stream []byte, result tool.Result, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	x.Comments, r.comments = r.comments, nil
@@ -115,15 +117,16 @@ func (r *Recorder) note(c tool.Cmd, x Exchange, stream []byte, result tool.Resul
 		r.streams = append(r.streams, stream)
 		x.Output = len(r.streams)
 	}
-	if err := x.answer(r.Names, c, result, err); err != nil {
-		r.errs = append(r.errs, fmt.Errorf("%s: %w", join(x.Argv), err))
+	if err := x.setResult(r.Names, c, result, err); err != nil {
+		r.errs = append(r.errs, fmt.Errorf("%s: %w", joinArgs(x.Argv), err))
 		return
 	}
 	r.exchanges = append(r.exchanges, x)
 }
 
-// answer fills in what a tool said. An error is one of running it, which is no answer.
-func (x *Exchange) answer(names *Names, c tool.Cmd, result tool.Result, err error) error {
+// setResult stores a tool's output and exit code in x. It returns an error if the tool did not exit
+// normally or its input or output is not text.
+func (x *Exchange) setResult(names *Names, c tool.Cmd, result tool.Result, err error) error {
 	var exit *tool.ExitError
 	if errors.As(err, &exit) && exit.Code > 0 {
 		result, err, x.Code = tool.Result{Stdout: exit.Stdout, Stderr: exit.Stderr}, nil, exit.Code
@@ -132,16 +135,16 @@ func (x *Exchange) answer(names *Names, c tool.Cmd, result tool.Result, err erro
 		return err
 	}
 	argv := append([]string{c.Name}, c.Args...)
-	x.Stdout = hide(c, names.output(argv, string(result.Stdout)))
-	x.Stderr = hide(c, names.output(argv, string(result.Stderr)))
+	x.Stdout = redactSecrets(c, names.normalizeOutput(argv, string(result.Stdout)))
+	x.Stderr = redactSecrets(c, names.normalizeOutput(argv, string(result.Stderr)))
 	if !isText(x.Stdout) || !isText(x.Stderr) || !isText(x.Stdin) {
 		return errors.New("its input or output is not text and was not streamed")
 	}
 	return nil
 }
 
-// Transcript returns what was recorded so far. The error names commands that did not end by themselves or whose answer is
-// not text: such a transcript has gaps.
+// Transcript returns the recording so far. The error lists commands that are missing from it,
+// because they did not exit normally or their output is not text.
 func (r *Recorder) Transcript() (*Transcript, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -13,8 +13,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Shape is what a command asks of a tool without what it asks it about: the words, with NAME for one or several paths, datasets,
-// snapshots and the like, and with every setting apart, since settings come in many combinations. So
+// Shape returns the patterns of a command, without its specific operands. Runs of paths, datasets,
+// snapshots and similar names become NAME. Each setting yields a separate pattern, because settings
+// occur in many combinations. For example,
 //
 //	zfs create -o refquota=1G -o cairn:id=r1 tank/r1
 //
@@ -25,15 +26,15 @@ func Shape(argv []string) []string {
 		word := argv[i]
 		if word == "-o" && i+1 < len(argv) && strings.Contains(argv[i+1], "=") {
 			i++
-			settings = append(settings, "-o "+valueless(argv[i]))
+			settings = append(settings, "-o "+stripValues(argv[i]))
 			continue
 		}
-		if isName(word) {
+		if isOperand(word) {
 			word = "NAME"
 		}
 		switch {
 		case !strings.HasPrefix(word, "-") && strings.Contains(word, "="):
-			settings = append(settings, valueless(word))
+			settings = append(settings, stripValues(word))
 		case word != "NAME" || base[len(base)-1] != "NAME":
 			base = append(base, word)
 		}
@@ -45,14 +46,15 @@ func Shape(argv []string) []string {
 	return shapes
 }
 
-// isName reports whether a word names something that may be another thing in another command. A program that is started by its
-// path is none, nor is a word of letters only: that may be a zpool, and may be part of the command.
-func isName(word string) bool {
+// isOperand reports whether a word names an object, and so varies between commands of the same
+// shape. The path of the program itself is not an operand. Neither is a word of only letters, which
+// could be either a zpool or a subcommand.
+func isOperand(word string) bool {
 	return !strings.HasPrefix(word, "-") && !strings.Contains(word, "=") && strings.ContainsAny(word, "/@#") || strings.HasPrefix(word, "1-")
 }
 
-// valueless keeps the names of a list of settings.
-func valueless(settings string) string {
+// stripValues removes the values from a comma-separated list of name=value settings.
+func stripValues(settings string) string {
 	list := strings.Split(settings, ",")
 	for i, setting := range list {
 		if name, _, ok := strings.Cut(setting, "="); ok {
@@ -62,10 +64,10 @@ func valueless(settings string) string {
 	return strings.Join(list, ",")
 }
 
-// Shapes are those of all commands of some transcripts.
+// Shapes is the set of command shapes that occur in some transcripts.
 type Shapes map[string]bool
 
-// ReadShapes reads the shapes of the transcripts that match a pattern of package filepath.
+// ReadShapes returns the shapes in all transcript files that match a glob pattern.
 func ReadShapes(t testing.TB, pattern string) Shapes {
 	t.Helper()
 	files, err := filepath.Glob(pattern)
@@ -91,35 +93,35 @@ func ReadShapes(t testing.TB, pattern string) Shapes {
 	return s
 }
 
-// Recorded is a Tools that passes every command on, and fails the test for each shape that stands in no transcript: nobody has
-// seen what the real tool says to it.
+// Recorded implements Tools by forwarding commands. It fails the test for each command shape that
+// occurs in no transcript, because the real tool's response to such a command was never observed.
 type Recorded struct {
 	Tools
 	Shapes Shapes
 	T      testing.TB
 
-	mu   sync.Mutex
-	said []string
+	mu       sync.Mutex
+	reported []string
 }
 
 // Run implements tool.Runner.
 func (r *Recorded) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
-	r.check(c)
+	r.reportUnknownShapes(c)
 	return r.Tools.Run(ctx, c)
 }
 
 // Stream implements tool.Streamer.
 func (r *Recorded) Stream(ctx context.Context, c tool.Cmd, stdin io.Reader, stdout io.Writer) (tool.Result, error) {
-	r.check(c)
+	r.reportUnknownShapes(c)
 	return r.Tools.Stream(ctx, c, stdin, stdout)
 }
 
-func (r *Recorded) check(c tool.Cmd) {
+func (r *Recorded) reportUnknownShapes(c tool.Cmd) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, shape := range Shape(append([]string{c.Name}, c.Args...)) {
-		if !r.Shapes[shape] && !slices.Contains(r.said, shape) {
-			r.said = append(r.said, shape)
+		if !r.Shapes[shape] && !slices.Contains(r.reported, shape) {
+			r.reported = append(r.reported, shape)
 			r.T.Errorf("no transcript has %q, of %s; record it: make record", shape, c)
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-func TestShape(t *testing.T) {
+func TestShapeStripsOperandsAndValues(t *testing.T) {
 	tests := []struct {
 		command string
 		want    []string
@@ -31,8 +31,8 @@ func TestShape(t *testing.T) {
 	}
 }
 
-func TestRecorded(t *testing.T) {
-	j := &judge{TB: t}
+func TestRecordedReportsUnknownShapes(t *testing.T) {
+	j := &fakeTB{TB: t}
 	known := transcript.Shapes{"true": true, "true -o a=": true, "true NAME": true}
 	r := &transcript.Recorded{Tools: tool.NewMachine(), Shapes: known, T: j}
 	for _, args := range [][]string{{}, {"-o", "a=1"}, {"/x", "/y"}, {"-o", "b=1"}, {"-o", "b=2"}, {"-f"}} {

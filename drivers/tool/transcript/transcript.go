@@ -1,24 +1,26 @@
-// Package transcript keeps what storage tools were asked and what they answered, as text that people read and git compares.
+// Package transcript records the commands sent to storage tools and their results, in a text format
+// that is easy to read and diff.
 //
-// A Recorder writes a transcript while real tools run, a Player answers from one, Verify holds another Runner such as a
-// simulator to one, and Diff shows what a new version of a tool says differently. The package knows the form of commands and
-// nothing of what any tool does.
+// A Recorder writes a transcript while real tools run, and a Player replays one. Verify checks
+// another Runner, such as a simulator, against a transcript. Diff shows how the output of a new
+// tool version differs. The package knows nothing about specific tools.
 //
-// A transcript is lines, each with a mark:
+// Each line of a transcript starts with a prefix:
 //
-//	# zfs 2.1.11-1              a comment; those before the first blank line are the header
-//	$ zfs list -Hp 'tank/a b'   a command, quoted as for a shell where needed; secrets are ***
+//	# zfs 2.1.11-1              a comment; comments before the first blank line are the header
+//	$ zfs list -Hp 'tank/a b'   a command, with shell quoting where needed; secrets are ***
 //	< text                      a line of its stdin
 //	| text                      a line of its stdout
 //	! text                      a line of its stderr
-//	? 1                         its exit code, left out when 0
-//	\                           the line of text before this one does not end with a newline
+//	? 1                         its exit code, omitted if 0
+//	\                           the previous line of text has no final newline
 //
-// Streams, such as that of zfs send, are binary and differ in every run, so they are named and not kept:
+// Streams, such as the output of zfs send, are binary and differ in every run, so a transcript
+// numbers them instead of storing them:
 //
-//	|= stream 1                 stdout was a stream, the first of the transcript
+//	|= stream 1                 stdout was the first stream of the transcript
 //	<= stream 1                 stdin was that stream
-//	<= stream 1 to 50%          … and ended halfway
+//	<= stream 1 to 50%          … truncated halfway
 //	<= stream 1 damaged at 50%  … with one byte changed
 package transcript
 
@@ -30,29 +32,30 @@ import (
 	"unicode/utf8"
 )
 
-// Transcript is a conversation with tools, in order.
+// Transcript is a sequence of commands and their results.
 type Transcript struct {
-	Header    []string // comment lines without their mark: which tool, which version
+	Header    []string // comment lines, without "#", that name the tool and its version
 	Exchanges []Exchange
 }
 
-// Exchange is one command and its answer.
+// Exchange is one command and its result.
 type Exchange struct {
-	Comments []string // lines before it, without their mark
+	Comments []string // preceding comment lines, without "#"
 	Argv     []string
 	Stdin    string
-	Input    Input // instead of Stdin
+	Input    Input // stream read by the command, instead of Stdin
 	Stdout   string
-	Output   int // instead of Stdout: the number of the stream that was written; 0: none
+	Output   int // number of the stream written instead of Stdout; 0 for none
 	Stderr   string
 	Code     int
-	Line     int // where it stands in the text that was parsed
+	Line     int // line number in the parsed text
 }
 
-// Input is the stream that a command was fed.
+// Input identifies the stream that a command read from stdin.
 type Input struct {
-	Stream int // the Output of an earlier exchange; 0: none
-	// Percent says where it was cut off or, if Damaged, where one byte was changed. It is 100 for the whole stream.
+	Stream int // Output number of an earlier exchange; 0 for none
+	// Percent is the position at which the stream was truncated or, if Damaged, at which one byte
+	// was changed. It is 100 for the complete stream.
 	Percent int
 	Damaged bool
 }
@@ -60,12 +63,12 @@ type Input struct {
 // String renders the transcript. Parse is its inverse for everything but Line.
 func (t *Transcript) String() string {
 	var b strings.Builder
-	comments(&b, t.Header)
+	writeComments(&b, t.Header)
 	for i, x := range t.Exchanges {
 		if b.Len() > 0 && (len(x.Comments) > 0 || i == 0) {
 			b.WriteByte('\n')
 		}
-		comments(&b, x.Comments)
+		writeComments(&b, x.Comments)
 		b.WriteString(x.String())
 	}
 	return b.String()
@@ -74,8 +77,8 @@ func (t *Transcript) String() string {
 // String renders the exchange as in a transcript, without comments.
 func (x Exchange) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "$ %s\n", join(x.Argv))
-	text(&b, '<', x.Stdin)
+	fmt.Fprintf(&b, "$ %s\n", joinArgs(x.Argv))
+	writeTextLines(&b, '<', x.Stdin)
 	switch in := x.Input; {
 	case in.Stream == 0:
 	case in.Damaged:
@@ -85,44 +88,45 @@ func (x Exchange) String() string {
 	default:
 		fmt.Fprintf(&b, "<= stream %d\n", in.Stream)
 	}
-	text(&b, '|', x.Stdout)
+	writeTextLines(&b, '|', x.Stdout)
 	if x.Output != 0 {
 		fmt.Fprintf(&b, "|= stream %d\n", x.Output)
 	}
-	text(&b, '!', x.Stderr)
+	writeTextLines(&b, '!', x.Stderr)
 	if x.Code != 0 {
 		fmt.Fprintf(&b, "? %d\n", x.Code)
 	}
 	return b.String()
 }
 
-func comments(b *strings.Builder, lines []string) {
+func writeComments(b *strings.Builder, lines []string) {
 	for _, line := range lines {
 		b.WriteString(strings.TrimRight("# "+line, " ") + "\n")
 	}
 }
 
-func text(b *strings.Builder, mark byte, s string) {
+func writeTextLines(b *strings.Builder, mark byte, s string) {
 	for line := range strings.Lines(s) {
-		body, whole := strings.CutSuffix(line, "\n")
+		body, hasNewline := strings.CutSuffix(line, "\n")
 		b.WriteByte(mark)
 		if body != "" {
 			b.WriteString(" " + body)
 		}
 		b.WriteByte('\n')
-		if !whole {
+		if !hasNewline {
 			b.WriteString("\\\n")
 		}
 	}
 }
 
-// isText reports whether a transcript can hold s line by line.
+// isText reports whether s is valid UTF-8 without control characters other than newline and tab.
 func isText(s string) bool {
 	return utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool { return unicode.IsControl(r) && r != '\n' && r != '\t' })
 }
 
-// join quotes words as a POSIX shell does, and with $'…' what would not stay on the line.
-func join(argv []string) string {
+// joinArgs joins arguments with POSIX shell quoting. It uses $'…' for arguments that contain
+// newlines, tabs or binary data.
+func joinArgs(argv []string) string {
 	words := make([]string, len(argv))
 	for i, word := range argv {
 		switch {
@@ -137,7 +141,7 @@ func join(argv []string) string {
 	return strings.Join(words, " ")
 }
 
-// escape writes the bytes of a word between the quotes of $'…'.
+// escape returns word in single quotes, with the escapes of the shell's $'…' syntax.
 func escape(word string) string {
 	var b strings.Builder
 	b.WriteByte('\'')
@@ -155,35 +159,35 @@ func escape(word string) string {
 	return b.String()
 }
 
-// Diff says what new answers differently from old, command by command, or "" if nothing. Commands are compared in order; one
-// that only one of them has is shown with its mark, - or +.
+// Diff returns the differences between two transcripts, command by command, or "" if there are
+// none. A command that occurs only in old or only in new is prefixed with - or +.
 func Diff(old, new *Transcript) string {
 	var b strings.Builder
 	if !slices.Equal(old.Header, new.Header) {
-		marked(&b, '-', header(old))
-		marked(&b, '+', header(new))
+		writePrefixedLines(&b, '-', formatHeader(old))
+		writePrefixedLines(&b, '+', formatHeader(new))
 	}
-	merge(asked(old), asked(new), func(i, j int) {
+	alignByLCS(formatCommands(old), formatCommands(new), func(i, j int) {
 		switch {
 		case j < 0:
-			marked(&b, '-', old.Exchanges[i].String())
+			writePrefixedLines(&b, '-', old.Exchanges[i].String())
 		case i < 0:
-			marked(&b, '+', new.Exchanges[j].String())
+			writePrefixedLines(&b, '+', new.Exchanges[j].String())
 		default:
-			compare(&b, old.Exchanges[i], new.Exchanges[j])
+			writeResultDiff(&b, old.Exchanges[i], new.Exchanges[j])
 		}
 	})
 	return b.String()
 }
 
-func header(t *Transcript) string {
+func formatHeader(t *Transcript) string {
 	var b strings.Builder
-	comments(&b, t.Header)
+	writeComments(&b, t.Header)
 	return b.String()
 }
 
-// asked is what was asked of the tools, without the answers.
-func asked(t *Transcript) []string {
+// formatCommands returns the text of each command in t, without its result.
+func formatCommands(t *Transcript) []string {
 	var all []string
 	for _, x := range t.Exchanges {
 		all = append(all, Exchange{Argv: x.Argv, Stdin: x.Stdin, Input: x.Input}.String())
@@ -191,9 +195,10 @@ func asked(t *Transcript) []string {
 	return all
 }
 
-// merge walks both along their longest common sequence. An index is -1 where only the other one has something.
-func merge(old, new []string, show func(i, j int)) {
-	common := make([][]int, len(old)+1) // [i][j]: how long it is for old[i:] and new[j:]
+// alignByLCS aligns old and new along their longest common subsequence, and calls show for each
+// pair of indexes. An index is -1 if only the other slice has the element.
+func alignByLCS(old, new []string, show func(i, j int)) {
+	common := make([][]int, len(old)+1) // common[i][j] is the LCS length of old[i:] and new[j:].
 	for i := range common {
 		common[i] = make([]int, len(new)+1)
 	}
@@ -220,28 +225,29 @@ func merge(old, new []string, show func(i, j int)) {
 	}
 }
 
-// compare shows two exchanges with the same question if their answers differ.
-func compare(b *strings.Builder, old, new Exchange) {
-	question := Exchange{Argv: old.Argv, Stdin: old.Stdin, Input: old.Input}.String()
-	before, after := strings.TrimPrefix(old.String(), question), strings.TrimPrefix(new.String(), question)
+// writeResultDiff writes a line diff of two results of the same command. It writes nothing if they
+// are equal.
+func writeResultDiff(b *strings.Builder, old, new Exchange) {
+	command := Exchange{Argv: old.Argv, Stdin: old.Stdin, Input: old.Input}.String()
+	before, after := strings.TrimPrefix(old.String(), command), strings.TrimPrefix(new.String(), command)
 	if before == after {
 		return
 	}
-	marked(b, ' ', question)
+	writePrefixedLines(b, ' ', command)
 	oldLines, newLines := slices.Collect(strings.Lines(before)), slices.Collect(strings.Lines(after))
-	merge(oldLines, newLines, func(i, j int) {
+	alignByLCS(oldLines, newLines, func(i, j int) {
 		switch {
 		case j < 0:
-			marked(b, '-', oldLines[i])
+			writePrefixedLines(b, '-', oldLines[i])
 		case i < 0:
-			marked(b, '+', newLines[j])
+			writePrefixedLines(b, '+', newLines[j])
 		default:
-			marked(b, ' ', oldLines[i])
+			writePrefixedLines(b, ' ', oldLines[i])
 		}
 	})
 }
 
-func marked(b *strings.Builder, mark byte, s string) {
+func writePrefixedLines(b *strings.Builder, mark byte, s string) {
 	for line := range strings.Lines(s) {
 		b.WriteByte(mark)
 		b.WriteString(line)

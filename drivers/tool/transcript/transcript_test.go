@@ -19,7 +19,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-func TestFormat(t *testing.T) {
+func TestParseAndDiffTextFormat(t *testing.T) {
 	datadriven.RunTest(t, "testdata/format", func(t *testing.T, d *datadriven.TestData) string {
 		switch d.Cmd {
 		case "parse":
@@ -33,14 +33,14 @@ func TestFormat(t *testing.T) {
 			if !ok {
 				d.Fatalf(t, "no === between two transcripts")
 			}
-			return transcript.Diff(parse(t, old), parse(t, new))
+			return transcript.Diff(mustParse(t, old), mustParse(t, new))
 		}
 		d.Fatalf(t, "unknown command %s", d.Cmd)
 		return ""
 	})
 }
 
-func parse(t testing.TB, s string) *transcript.Transcript {
+func mustParse(t testing.TB, s string) *transcript.Transcript {
 	t.Helper()
 	tr, err := transcript.Parse(s)
 	if err != nil {
@@ -49,8 +49,8 @@ func parse(t testing.TB, s string) *transcript.Transcript {
 	return tr
 }
 
-// Whatever a transcript can hold comes back from its text.
-func TestRoundTrip(t *testing.T) {
+// TestStringParseRoundTrip checks that Parse restores any transcript from its String.
+func TestStringParseRoundTrip(t *testing.T) {
 	line := rapid.StringMatching("[ -~\té]{0,8}")
 	text := rapid.Custom(func(t *rapid.T) string {
 		return strings.Join(rapid.SliceOfN(line, 0, 3).Draw(t, "lines"), "\n")
@@ -83,13 +83,13 @@ func TestRoundTrip(t *testing.T) {
 	})
 }
 
-// sh is a real tool that writes text, fails, and streams bytes that no transcript could hold.
-func sh(script string, args ...string) tool.Cmd {
+// shellCmd returns a command that runs a shell script.
+func shellCmd(script string, args ...string) tool.Cmd {
 	return tool.Cmd{Name: "sh", Args: append([]string{"-c", script, "sh"}, args...)}
 }
 
-// numbers finds what differs in every run of these tests: words such as id=8127.
-func numbers(_ []string, output string) (cells []transcript.Cell) {
+// findVariableCells finds the values that differ between runs of these tests, such as id=8127.
+func findVariableCells(_ []string, output string) (cells []transcript.Cell) {
 	for _, at := range regexp.MustCompile(`id=\d+`).FindAllStringIndex(output, -1) {
 		cells = append(cells, transcript.Cell{Start: at[0] + 3, End: at[1], Form: "%d"})
 	}
@@ -99,20 +99,21 @@ func numbers(_ []string, output string) (cells []transcript.Cell) {
 	return cells
 }
 
-// place is a directory with a file that holds two numbers of this run.
-func place(t *testing.T, first, second string) (names *transcript.Names) {
+// setUpIDFile creates a directory with a file that contains two run-specific numbers, and returns
+// Names for it.
+func setUpIDFile(t *testing.T, first, second string) (names *transcript.Names) {
 	t.Helper()
 	dir := t.TempDir()
 	line := fmt.Sprintf("id=%s id=%s id=%[1]s at %[1]s:00\n", first, second)
 	if err := os.WriteFile(filepath.Join(dir, "ids"), []byte(line), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	return &transcript.Names{Fixed: map[string]string{"/dir": dir}, Cells: numbers}
+	return &transcript.Names{Fixed: map[string]string{"/dir": dir}, Cells: findVariableCells}
 }
 
-func record(t *testing.T, first, second string) *transcript.Transcript {
+func recordSampleTranscript(t *testing.T, first, second string) *transcript.Transcript {
 	t.Helper()
-	names := place(t, first, second)
+	names := setUpIDFile(t, first, second)
 	r := &transcript.Recorder{Tools: tool.NewMachine(), Names: names, Header: []string{"sh"}}
 	run := func(c tool.Cmd) {
 		if _, err := r.Run(t.Context(), c); err != nil && !errors.As(err, new(*tool.ExitError)) {
@@ -121,11 +122,11 @@ func record(t *testing.T, first, second string) *transcript.Transcript {
 	}
 	run(tool.Cmd{Name: "cat", Args: []string{names.Fixed["/dir"] + "/ids"}})
 	r.Comment("a number that was seen before has its name, as an argument, too")
-	run(sh(`echo "id=$1"`, second))
-	run(sh(`cd "$1" && pwd >&2; exit 3`, names.Fixed["/dir"]))
+	run(shellCmd(`echo "id=$1"`, second))
+	run(shellCmd(`cd "$1" && pwd >&2; exit 3`, names.Fixed["/dir"]))
 	run(tool.Cmd{Name: "cat", Stdin: []byte("in\n")})
 	var stream bytes.Buffer
-	if _, err := r.Stream(t.Context(), sh(`printf '\000\001\002\003\004\005\006\007\010\011'; echo sent >&2`), nil, &stream); err != nil {
+	if _, err := r.Stream(t.Context(), shellCmd(`printf '\000\001\002\003\004\005\006\007\010\011'; echo sent >&2`), nil, &stream); err != nil {
 		t.Error(err)
 	}
 	damaged := bytes.Clone(stream.Bytes())
@@ -142,8 +143,8 @@ func record(t *testing.T, first, second string) *transcript.Transcript {
 	return tr
 }
 
-func TestRecord(t *testing.T) {
-	first, second := record(t, "8127", "9000"), record(t, "17", "4")
+func TestRecordingIsStableAcrossRuns(t *testing.T) {
+	first, second := recordSampleTranscript(t, "8127", "9000"), recordSampleTranscript(t, "17", "4")
 	if diff := transcript.Diff(first, second); diff != "" {
 		t.Errorf("two recordings differ:\n%s", diff)
 	}
@@ -152,7 +153,7 @@ func TestRecord(t *testing.T) {
 
 func TestRecordHidesSecrets(t *testing.T) {
 	r := &transcript.Recorder{Tools: tool.NewMachine(), Names: &transcript.Names{}}
-	c := sh(`read -r key; echo "$key"; echo "wrong key: $1" >&2`, "hunter2")
+	c := shellCmd(`read -r key; echo "$key"; echo "wrong key: $1" >&2`, "hunter2")
 	c.Stdin, c.Redact = []byte("hunter2\n"), []string{"hunter2"}
 	if got, err := r.Run(t.Context(), c); err != nil || string(got.Stdout) != "hunter2\n" {
 		t.Errorf("Run: %q, %v", got.Stdout, err)
@@ -163,27 +164,28 @@ func TestRecordHidesSecrets(t *testing.T) {
 	}
 }
 
-// What is no answer of a tool must not look like one.
-func TestRecordHasNoGaps(t *testing.T) {
-	for _, c := range []tool.Cmd{sh("kill $$"), sh(`printf '\377'`), {Name: "cairn-no-such-tool"}} {
+// TestRecorderRejectsAbnormalResults checks that a killed tool, binary output and a missing tool
+// are reported as errors and not recorded.
+func TestRecorderRejectsAbnormalResults(t *testing.T) {
+	for _, c := range []tool.Cmd{shellCmd("kill $$"), shellCmd(`printf '\377'`), {Name: "cairn-no-such-tool"}} {
 		r := &transcript.Recorder{Tools: tool.NewMachine(), Names: &transcript.Names{}}
-		_, _ = r.Run(t.Context(), c) // the recorder's judgement is what is tested
+		_, _ = r.Run(t.Context(), c) // The test checks the error of Transcript instead.
 		if tr, err := r.Transcript(); err == nil || len(tr.Exchanges) > 0 {
 			t.Errorf("%s was recorded: %v\n%s", c, err, tr)
 		}
 	}
 }
 
-// One command may feed another while both are recorded.
-func TestRecordPipe(t *testing.T) {
+// TestRecordPipedCommands records one command that pipes into another.
+func TestRecordPipedCommands(t *testing.T) {
 	r := &transcript.Recorder{Tools: tool.NewMachine(), Names: &transcript.Names{}}
 	in, out := io.Pipe()
 	sent := make(chan error)
 	go func() {
-		_, err := r.Stream(t.Context(), sh("printf abc"), nil, out)
+		_, err := r.Stream(t.Context(), shellCmd("printf abc"), nil, out)
 		sent <- errors.Join(err, out.Close())
 	}()
-	_, err := r.Stream(t.Context(), sh("cat"), in, nil)
+	_, err := r.Stream(t.Context(), shellCmd("cat"), in, nil)
 	if err := errors.Join(err, <-sent); err != nil {
 		t.Error(err)
 	}
@@ -193,28 +195,28 @@ func TestRecordPipe(t *testing.T) {
 	}
 }
 
-// judge is a testing.TB that keeps what a test would have failed with.
-type judge struct {
+// fakeTB is a testing.TB that collects failures instead of failing the test.
+type fakeTB struct {
 	testing.TB
 	failures []string
 	cleanups []func()
 }
 
-func (j *judge) Errorf(format string, args ...any) {
+func (j *fakeTB) Errorf(format string, args ...any) {
 	j.failures = append(j.failures, fmt.Sprintf(format, args...))
 }
-func (j *judge) Failed() bool      { return len(j.failures) > 0 }
-func (j *judge) Helper()           {}
-func (j *judge) Cleanup(fn func()) { j.cleanups = append(j.cleanups, fn) }
+func (j *fakeTB) Failed() bool      { return len(j.failures) > 0 }
+func (j *fakeTB) Helper()           {}
+func (j *fakeTB) Cleanup(fn func()) { j.cleanups = append(j.cleanups, fn) }
 
-func (j *judge) end() string {
+func (j *fakeTB) cleanUpAndReport() string {
 	for _, fn := range j.cleanups {
 		fn()
 	}
 	return strings.Join(j.failures, "\n")
 }
 
-const listed = `$ zfs list /dir/a
+const zfsTranscript = `$ zfs list /dir/a
 | /dir/a
 $ zfs destroy a
 ! cannot destroy 'a': busy
@@ -225,31 +227,31 @@ $ zfs receive b
 <= stream 1
 `
 
-func zfs(args ...string) tool.Cmd { return tool.Cmd{Name: "zfs", Args: args} }
+func zfsCmd(args ...string) tool.Cmd { return tool.Cmd{Name: "zfs", Args: args} }
 
-func TestPlay(t *testing.T) {
+func TestPlayerReplaysResults(t *testing.T) {
 	names := &transcript.Names{Fixed: map[string]string{"/dir": "/here"}}
-	p := transcript.NewPlayer(t, parse(t, listed), names)
-	got, err := p.Run(t.Context(), zfs("list", "/here/a"))
+	p := transcript.NewPlayer(t, mustParse(t, zfsTranscript), names)
+	got, err := p.Run(t.Context(), zfsCmd("list", "/here/a"))
 	if err != nil || !strings.Contains(string(got.Stdout), "/here/a") {
 		t.Errorf("list: %q, %v", got.Stdout, err)
 	}
 	var exit *tool.ExitError
-	if _, err := p.Run(t.Context(), zfs("destroy", "a")); !errors.As(err, &exit) || exit.Code != 1 || string(exit.Stderr) != "cannot destroy 'a': busy\n" {
+	if _, err := p.Run(t.Context(), zfsCmd("destroy", "a")); !errors.As(err, &exit) || exit.Code != 1 || string(exit.Stderr) != "cannot destroy 'a': busy\n" {
 		t.Errorf("destroy: %v", err)
 	} else if text := "zfs destroy a: exit 1: cannot destroy 'a': busy"; err.Error() != text {
 		t.Errorf("destroy: %v; want %s", err, text)
 	}
 	var stream bytes.Buffer
-	if _, err := p.Stream(t.Context(), zfs("send", "a"), nil, &stream); err != nil || stream.Len() == 0 {
+	if _, err := p.Stream(t.Context(), zfsCmd("send", "a"), nil, &stream); err != nil || stream.Len() == 0 {
 		t.Errorf("send: %q, %v", &stream, err)
 	}
-	if _, err := p.Stream(t.Context(), zfs("receive", "b"), &stream, nil); err != nil || stream.Len() > 0 {
+	if _, err := p.Stream(t.Context(), zfsCmd("receive", "b"), &stream, nil); err != nil || stream.Len() > 0 {
 		t.Errorf("receive: %v with %d bytes left", err, stream.Len())
 	}
 }
 
-func TestPlayRefuses(t *testing.T) {
+func TestPlayerRejectsUnexpectedCommands(t *testing.T) {
 	text := "$ a\n| 1\n$ b\n$ b\n| again\n"
 	tests := []struct {
 		name     string
@@ -265,8 +267,8 @@ func TestPlayRefuses(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			j := &judge{TB: t}
-			p := transcript.NewPlayer(j, parse(t, text), nil)
+			j := &fakeTB{TB: t}
+			p := transcript.NewPlayer(j, mustParse(t, text), nil)
 			p.AnyOrder = tt.anyOrder
 			failed := false
 			for _, name := range tt.run {
@@ -276,16 +278,16 @@ func TestPlayRefuses(t *testing.T) {
 					t.Errorf("%s: %v looks like an answer", name, err)
 				}
 			}
-			if got := j.end(); got != tt.want || strings.HasPrefix(tt.want, "the ") != failed {
+			if got := j.cleanUpAndReport(); got != tt.want || strings.HasPrefix(tt.want, "the ") != failed {
 				t.Errorf("failures: %q, error %t; want %q", got, failed, tt.want)
 			}
 		})
 	}
 }
 
-func TestVerify(t *testing.T) {
-	tr := parse(t, record(t, "8127", "9000").String())
-	transcript.Verify(t, tr, tool.NewMachine(), place(t, "33", "2222"))
+func TestVerifyDetectsChangedResults(t *testing.T) {
+	tr := mustParse(t, recordSampleTranscript(t, "8127", "9000").String())
+	transcript.Verify(t, tr, tool.NewMachine(), setUpIDFile(t, "33", "2222"))
 
 	for i, change := range []func(x *transcript.Exchange){
 		func(x *transcript.Exchange) { x.Stdout = "other\n" },
@@ -293,10 +295,10 @@ func TestVerify(t *testing.T) {
 		func(x *transcript.Exchange) { x.Code = 9 },
 		func(x *transcript.Exchange) { x.Argv = []string{"cairn-no-such-tool"} },
 	} {
-		wrong := parse(t, tr.String())
+		wrong := mustParse(t, tr.String())
 		change(&wrong.Exchanges[2])
-		j := &judge{TB: t}
-		transcript.Verify(j, wrong, tool.NewMachine(), place(t, "33", "2222"))
+		j := &fakeTB{TB: t}
+		transcript.Verify(j, wrong, tool.NewMachine(), setUpIDFile(t, "33", "2222"))
 		if len(j.failures) != 1 {
 			t.Errorf("change %d was found %d times: %s", i, len(j.failures), j.failures)
 		}
