@@ -11,20 +11,21 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/version"
 )
 
-// says is a tool that prints one thing, whatever it is asked.
-type says string
+// fixedOutputRunner is a tool.Runner that returns the same output for every command.
+type fixedOutputRunner string
 
 // Run implements tool.Runner.
-func (s says) Run(context.Context, tool.Cmd) (tool.Result, error) {
+func (s fixedOutputRunner) Run(context.Context, tool.Cmd) (tool.Result, error) {
 	return tool.Result{Stdout: []byte(s)}, nil
 }
 
-// What the tools of Debian 12 and 13 print, and one of a later version.
-func TestRead(t *testing.T) {
+// TestReadParsesVersionOutput uses the output of the tools in Debian 12 and 13, and of some older
+// and newer versions.
+func TestReadParsesVersionOutput(t *testing.T) {
 	tests := []struct {
 		tool         version.Tool
 		prints, want string
-		note         string // what it says besides both versions
+		note         string // expected substring of Note; "" for no note
 	}{
 		{version.Ganesha("ganesha.nfsd"), "NFS-Ganesha Release = V4.3\n", "4.3", ""},
 		{version.Ganesha("ganesha.nfsd"), "NFS-Ganesha Release = V6.5\n", "6.5", ""},
@@ -47,7 +48,7 @@ func TestRead(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.prints, func(t *testing.T) {
-			got, err := tt.tool.Read(t.Context(), says(tt.prints))
+			got, err := tt.tool.Read(t.Context(), fixedOutputRunner(tt.prints))
 			if got != tt.want || (err != nil) != (tt.want == "") || err != nil && !errors.Is(err, cairn.ErrNotSupported) {
 				t.Fatalf("Read: %q, %v; want %q", got, err, tt.want)
 			}
@@ -61,8 +62,9 @@ func TestRead(t *testing.T) {
 	}
 }
 
-// The tools that this machine has answer as the others do.
-func TestReadReal(t *testing.T) {
+// TestReadInstalledTools checks that Read can parse the versions of the tools installed on this
+// machine.
+func TestReadInstalledTools(t *testing.T) {
 	for _, one := range []version.Tool{version.Ganesha("ganesha.nfsd"), version.NFSUtils(), version.NFTables(), version.Btrfs()} {
 		if _, err := tool.Find(one.Ask.Name); err != nil {
 			t.Logf("%s: %v", one.Name, err)
