@@ -6,29 +6,29 @@ import (
 	"strings"
 )
 
-// inherited is the environment of every child: that of this process, with the C locale and UTC,
-// and without variables that were not meant for the child.
-func inherited() []string {
-	return append(without(os.Environ(), isWithheld), "LC_ALL=C", "TZ=UTC")
+// childEnv returns the environment for every child process. It is this process's environment with
+// the C locale and UTC, minus the variables that are not meant for children.
+func childEnv() []string {
+	return append(filterEnv(os.Environ(), isExcludedVar), "LC_ALL=C", "TZ=UTC")
 }
 
-// environment is that of a tool. It names no cluster, because callers that run cairn as a tool
-// have a cluster of their own.
-func environment() []string {
-	return without(inherited(), func(name string) bool { return name == "CAIRN_ADDR" || name == "CAIRN_CONFIG" })
+// toolEnv returns childEnv without the variables that select a cluster, because callers that run
+// cairn as a tool use their own cluster.
+func toolEnv() []string {
+	return filterEnv(childEnv(), func(name string) bool { return name == "CAIRN_ADDR" || name == "CAIRN_CONFIG" })
 }
 
-func without(env []string, drop func(name string) bool) []string {
+func filterEnv(env []string, drop func(name string) bool) []string {
 	return slices.DeleteFunc(env, func(entry string) bool {
 		name, _, _ := strings.Cut(entry, "=")
 		return drop(name)
 	})
 }
 
-// isWithheld reports whether children must not inherit a variable.
-func isWithheld(name string) bool {
+// isExcludedVar reports whether child processes must not inherit a variable.
+func isExcludedVar(name string) bool {
 	switch name {
-	case "RESTIC_CACERT", "RESTIC_TLS_CLIENT_CERT": // the configuration has no keys for these
+	case "RESTIC_CACERT", "RESTIC_TLS_CLIENT_CERT": // Cairn's configuration has no equivalent keys, so pass these on.
 		return false
 	case "TZ", "POSIXLY_CORRECT", "GOTRACEBACK":
 		return true
@@ -38,7 +38,7 @@ func isWithheld(name string) bool {
 	}
 	return slices.ContainsFunc([]string{
 		"LC_", "LANG",
-		"WATCHDOG_", "LISTEN_", "SYSTEMD_EXEC_", "MEMORY_PRESSURE_", // systemd's, too
+		"WATCHDOG_", "LISTEN_", "SYSTEMD_EXEC_", "MEMORY_PRESSURE_", // also set by systemd
 		"RESTIC_", "LVM_", "ZFS_", "ZPOOL_", // an operator's settings for interactive use
 	}, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
 }

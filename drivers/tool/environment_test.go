@@ -9,9 +9,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// TestEnvironment: no way of starting a child passes on the variables of systemd or an operator's
-// settings for the tools. Credentials do reach the child.
-func TestEnvironment(t *testing.T) {
+// TestChildEnvironmentIsFiltered checks that no way of starting a child passes on systemd's
+// variables or an operator's tool settings. Credentials must still reach the child.
+func TestChildEnvironmentIsFiltered(t *testing.T) {
 	const script = `echo $(env | grep -e =withheld -e =inherited -e ^LC_ALL= | sort)`
 	const want = "AWS_ACCESS_KEY_ID=inherited LC_ALL=C RESTIC_CACERT=inherited"
 	for _, name := range []string{
@@ -23,7 +23,7 @@ func TestEnvironment(t *testing.T) {
 	t.Setenv("AWS_ACCESS_KEY_ID", "inherited")
 	t.Setenv("RESTIC_CACERT", "inherited")
 	run := func(steady bool) (string, error) {
-		cmd := sh(script)
+		cmd := shellCmd(script)
 		cmd.Steady = steady
 		result, err := tool.NewMachine().Run(t.Context(), cmd)
 		return string(result.Stdout), err

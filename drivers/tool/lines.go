@@ -2,7 +2,7 @@ package tool
 
 import "bytes"
 
-// Lines is an io.Writer that hands on whole lines, such as those of a child's log.
+// Lines is an io.Writer that calls Each for every complete line, for example of a child's log.
 type Lines struct {
 	Each func(string)
 	rest []byte
@@ -21,7 +21,7 @@ func (l *Lines) Write(data []byte) (int, error) {
 		l.Each(string(l.rest[:end]))
 		l.rest = l.rest[end+1:]
 	}
-	if len(l.rest) > maxLine { // no line of ours is as long
+	if len(l.rest) > maxLine { // Discard the partial line: no expected line is this long.
 		l.rest = nil
 	}
 	return len(data), nil

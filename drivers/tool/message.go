@@ -6,14 +6,15 @@ import (
 	"regexp"
 )
 
-// Messages are the texts on stderr that a driver knows of its tools, the more telling first, and what they mean.
+// Messages maps patterns in a tool's stderr to sentinel errors. The first match wins, so more
+// specific patterns must come first.
 type Messages []struct {
 	Text *regexp.Regexp
 	Is   error
 }
 
-// Diagnose gives the failure of a tool the meaning that its message has. A message that is not known, or of a tool that was killed,
-// means nothing but itself.
+// Diagnose wraps a tool's ExitError with the sentinel error that matches its stderr. It returns err
+// unchanged if no pattern matches or a signal killed the tool.
 func (m Messages) Diagnose(err error) error {
 	var exit *ExitError
 	if !errors.As(err, &exit) || exit.Code < 0 {

@@ -10,7 +10,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-func TestDiagnose(t *testing.T) {
+func TestDiagnoseMapsStderrToSentinel(t *testing.T) {
 	messages := tool.Messages{
 		{regexp.MustCompile(`^the moon is full`), cairn.ErrNoSpace},
 		{regexp.MustCompile(`is full`), cairn.ErrInUse},
@@ -22,11 +22,11 @@ func TestDiagnose(t *testing.T) {
 		{"the first that matches", "echo the moon is full >&2; exit 1", cairn.ErrNoSpace, cairn.ErrInUse},
 		{"another one", "echo the cup is full >&2; exit 1", cairn.ErrInUse, cairn.ErrNoSpace},
 		{"not on stderr", "echo the moon is full; exit 1", nil, cairn.ErrNoSpace},
-		{"killed, so it has said nothing", "echo the moon is full >&2; kill -KILL $$", nil, cairn.ErrNoSpace},
+		{"killed by a signal", "echo the moon is full >&2; kill -KILL $$", nil, cairn.ErrNoSpace},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			_, err := tool.NewMachine().Run(t.Context(), sh(tt.script))
+			_, err := tool.NewMachine().Run(t.Context(), shellCmd(tt.script))
 			err = messages.Diagnose(err)
 			var exit *tool.ExitError
 			if !errors.As(err, &exit) || tt.want != nil && !errors.Is(err, tt.want) || errors.Is(err, tt.not) {
@@ -35,6 +35,6 @@ func TestDiagnose(t *testing.T) {
 		})
 	}
 	if err := messages.Diagnose(context.Canceled); !errors.Is(err, context.Canceled) {
-		t.Errorf("Diagnose of what no tool said: %v", err)
+		t.Errorf("Diagnose of an error that is not an ExitError: %v", err)
 	}
 }

@@ -12,41 +12,42 @@ import (
 	"time"
 )
 
-// Spec is a long-running child process.
+// Spec describes a long-running child process.
 type Spec struct {
 	Name string // looked up in PATH unless it has a slash
 	Args []string
-	Dir  string   // "" is the directory of this process
-	Env  []string // added to what every child inherits
-	// Stdin is what the child reads; nil is nothing.
+	Dir  string   // working directory; empty for that of this process
+	Env  []string // additional environment variables
+	// Stdin is the child's standard input; nil means empty input.
 	Stdin io.Reader
-	// Stdout and Stderr are where output goes, as it comes; nil discards it.
+	// Stdout and Stderr receive the child's output as it is written; nil discards it.
 	Stdout, Stderr io.Writer
-	// OwnGroup gives the child a process group of its own: a Ctrl-C in the terminal does not reach it, and Kill takes
-	// everything that it started.
+	// OwnGroup puts the child in its own process group. Ctrl-C in the terminal then does not reach
+	// it, and Kill also kills its descendants.
 	OwnGroup bool
 }
 
-// outputDelay is how long the output of a child that has ended is waited for, if something that it started holds it open.
+// outputDelay is how long to wait for output after a child has exited, if a descendant keeps the
+// pipes open.
 const outputDelay = 2 * time.Second
 
-// Process is a child that Start has started. It dies with this process, however that ends. Its goroutine waits for the
-// end of the child, and ends with it.
+// Process is a child process created by Start. The kernel kills the child when this process exits
+// for any reason. A goroutine waits for the child and exits with it.
 type Process struct {
 	cmd      *exec.Cmd
 	ownGroup bool
 	done     chan struct{}
-	err      error // valid when done is closed
+	err      error // result of Wait; valid once done is closed
 }
 
-// Start starts a child process and supervises it.
+// Start starts a child process and waits for it in the background.
 //
-// The kernel kills the child when the thread that made it ends, so that thread is kept: it belongs to the child until the
-// child has ended.
+// The kernel kills the child when the thread that forked it exits. That thread therefore stays
+// locked until the child has exited.
 func Start(s Spec) (*Process, error) {
 	cmd := exec.Command(s.Name, s.Args...)
 	cmd.Dir, cmd.Stdin, cmd.Stdout, cmd.Stderr = s.Dir, s.Stdin, s.Stdout, s.Stderr
-	cmd.Env = slices.Concat(inherited(), s.Env)
+	cmd.Env = slices.Concat(childEnv(), s.Env)
 	cmd.WaitDelay = outputDelay
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: s.OwnGroup, Pdeathsig: syscall.SIGKILL}
 	p := &Process{cmd: cmd, ownGroup: s.OwnGroup, done: make(chan struct{})}
@@ -68,10 +69,11 @@ func Start(s Spec) (*Process, error) {
 	return p, nil
 }
 
-// Pid is the process ID of the child.
+// Pid returns the child's process ID.
 func (p *Process) Pid() int { return p.cmd.Process.Pid }
 
-// Signal sends a signal to the child alone. Of a child that has ended it succeeds.
+// Signal sends a signal to the child, not to its process group. It succeeds if the child has
+// already exited.
 func (p *Process) Signal(sig syscall.Signal) error {
 	if err := p.cmd.Process.Signal(sig); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("process %d: signal %v: %w", p.Pid(), sig, err)
@@ -79,14 +81,14 @@ func (p *Process) Signal(sig syscall.Signal) error {
 	return nil
 }
 
-// Kill ends the child at once, with its group if it has one of its own, and waits until it has ended.
+// Kill kills the child, and its process group if it has its own, and waits for the child to exit.
 func (p *Process) Kill() error {
 	kill := p.cmd.Process.Kill
 	if p.ownGroup {
 		kill = func() error { return killGroup(p.Pid()) }
 	}
 	select {
-	case <-p.done: // its number may belong to somebody else by now
+	case <-p.done: // The child has exited, and its PID may have been reused.
 		return nil
 	default:
 	}
@@ -97,11 +99,11 @@ func (p *Process) Kill() error {
 	return nil
 }
 
-// Done is closed when the child has ended.
+// Done returns a channel that is closed when the child has exited.
 func (p *Process) Done() <-chan struct{} { return p.done }
 
-// Wait waits for the end of the child. It returns nil after exit 0, an error that says how it ended otherwise, and the same
-// every time.
+// Wait waits for the child to exit. It returns nil for exit status 0, and otherwise an error that
+// describes the exit. Repeated calls return the same result.
 func (p *Process) Wait() error {
 	<-p.done
 	if p.err == nil {

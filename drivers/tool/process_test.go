@@ -15,7 +15,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-func TestStart(t *testing.T) {
+func TestStartReportsOutputAndExitStatus(t *testing.T) {
 	var out, errs bytes.Buffer
 	dir := t.TempDir()
 	p, err := tool.Start(tool.Spec{
@@ -41,13 +41,13 @@ func TestStart(t *testing.T) {
 	}
 }
 
-func TestStartOfNothing(t *testing.T) {
+func TestStartFailsForMissingProgram(t *testing.T) {
 	if _, err := tool.Start(tool.Spec{Name: "/no/such/program"}); err == nil {
-		t.Error("Start of what is not there succeeded")
+		t.Error("Start of a missing program succeeded")
 	}
 }
 
-func TestSignal(t *testing.T) {
+func TestSignalReachesChild(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "pid")
 	p, err := tool.Start(tool.Spec{Name: "sh", Args: []string{"-c", `trap 'exit 0' TERM; echo $$ > "$0"; while :; do sleep 0.01; done`, file}})
 	if err != nil {
@@ -84,11 +84,11 @@ func TestKillWithOwnGroup(t *testing.T) {
 	if err := p.Wait(); err == nil || !strings.Contains(err.Error(), "killed") {
 		t.Errorf("Wait: %v; want killed", err)
 	}
-	awaitEnd(t, grandchild)
+	waitForExit(t, grandchild)
 }
 
-// Children must not outlive a parent that had no chance to end them. Their threads come and go meanwhile: many goroutines
-// start children, and each child still lives when the goroutine that asked for it is gone.
+// TestChildrenDieWithTheirParent checks that children do not outlive a parent that is killed. It
+// also checks that each child survives the exit of the goroutine that started it.
 func TestChildrenDieWithTheirParent(t *testing.T) {
 	if os.Getenv("CAIRN_TOOL_PARENT") != "" {
 		startChildren()
@@ -116,7 +116,7 @@ func TestChildrenDieWithTheirParent(t *testing.T) {
 	if err := parent.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	_ = parent.Wait() // says that it was killed
+	_ = parent.Wait() // Wait only reports that the parent was killed.
 	if len(children) != 8 {
 		t.Fatalf("children: %q", line)
 	}
@@ -125,11 +125,12 @@ func TestChildrenDieWithTheirParent(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		awaitEnd(t, pid)
+		waitForExit(t, pid)
 	}
 }
 
-// startChildren is the parent of the test above: it prints the children's numbers and waits to be killed.
+// startChildren runs in the parent process of TestChildrenDieWithTheirParent. It prints the
+// children's PIDs and waits to be killed.
 func startChildren() {
 	pids := make(chan int)
 	for range 8 {

@@ -15,11 +15,13 @@ import (
 
 // Streamer runs tools that read or write more than fits in memory, such as zfs send.
 type Streamer interface {
-	// Stream is Run with stdin in the place of Cmd.Stdin, unless it is nil, and with stdout in the place of Result.Stdout,
-	// unless that is nil. A Read or Write that fails ends the tool and is the error, joined with what the tool then said.
+	// Stream is like Run, but reads from stdin instead of Cmd.Stdin and writes to stdout instead of
+	// Result.Stdout, unless they are nil. A failed Read or Write terminates the tool. Stream
+	// returns that error, joined with the tool's own.
 	//
-	// A tool may end before it has read everything. Then Stream returns without waiting for a Read that is in progress: the
-	// caller closes what stdin reads from, and reads nothing of it until then.
+	// A tool may exit before it has read all of its input. Stream then returns without waiting for
+	// a Read in progress. The caller must close the source of stdin, and must not read from it
+	// before that.
 	Stream(ctx context.Context, c Cmd, stdin io.Reader, stdout io.Writer) (Result, error)
 }
 
@@ -31,57 +33,58 @@ var (
 // Stream implements Streamer.
 func (m *Machine) Stream(ctx context.Context, c Cmd, stdin io.Reader, stdout io.Writer) (Result, error) {
 	if err := ctx.Err(); err != nil {
-		return Result{}, notStarted(c, err)
+		return Result{}, notStartedError(c, err)
 	}
-	runtime.LockOSThread() // as in Run
+	runtime.LockOSThread() // The kernel kills the tool when its parent thread exits.
 	defer runtime.UnlockOSThread()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	kept, stderr := &bounded{max: m.MaxOutput, end: cancel}, &bounded{max: m.MaxOutput, end: cancel}
-	cmd := m.command(ctx, c)
-	cmd.Stderr = c.heard(stderr)
+	captured, stderr := &limitedBuffer{max: m.MaxOutput, kill: cancel}, &limitedBuffer{max: m.MaxOutput, kill: cancel}
+	cmd := m.newExecCmd(ctx, c)
+	cmd.Stderr = c.stderrWriter(stderr)
 	if stdout == nil {
-		cmd.Stdout = kept
+		cmd.Stdout = captured
 	}
-	p, err := connect(cmd, stdin, stdout)
+	p, err := newStreamPipes(cmd, stdin, stdout)
 	if err != nil {
-		return Result{}, notStarted(c, err)
+		return Result{}, notStartedError(c, err)
 	}
 	if err := cmd.Start(); err != nil {
 		p.close()
-		return Result{}, notStarted(c, err)
+		return Result{}, notStartedError(c, err)
 	}
-	p.start(stdin, stdout)
+	p.startCopying(stdin, stdout)
 	err = cmd.Wait()
-	broken := p.finish(ctx, m.Grace)
-	result, err := m.result(ctx, c, cmd.ProcessState, kept, stderr, err)
+	streamErr := p.waitForOutput(ctx, m.Grace)
+	result, err := m.classifyExit(ctx, c, cmd.ProcessState, captured, stderr, err)
 	switch {
-	case broken == nil:
+	case streamErr == nil:
 		return result, err
 	case err == nil:
-		return Result{}, fmt.Errorf("%s: %w", c, broken)
+		return Result{}, fmt.Errorf("%s: %w", c, streamErr)
 	}
-	return Result{}, fmt.Errorf("%w: %w", broken, err)
+	return Result{}, fmt.Errorf("%w: %w", streamErr, err)
 }
 
-// plumbing carries a tool's stdin and stdout. The pipes are ours and not package exec's, which gives up on a slow reader of
-// the last bytes soon after the tool has ended.
-type plumbing struct {
-	in, out          *os.File // our ends; nil where there is no stream
-	theirs           []*os.File
-	fed, drained     chan struct{}
-	reading, writing error // valid when fed and drained are closed
+// streamPipes connects a tool's stdin and stdout to the caller's streams. It does not use the pipes
+// of os/exec, which stops waiting for a slow reader shortly after the tool exits and would lose the
+// last bytes.
+type streamPipes struct {
+	in, out               *os.File // this process's pipe ends; nil if the direction is not streamed
+	childEnds             []*os.File
+	inputDone, outputDone chan struct{}
+	readErr, writeErr     error // valid once inputDone and outputDone, respectively, are closed
 }
 
-func connect(cmd *exec.Cmd, stdin io.Reader, stdout io.Writer) (*plumbing, error) {
-	p := &plumbing{fed: make(chan struct{}), drained: make(chan struct{})}
+func newStreamPipes(cmd *exec.Cmd, stdin io.Reader, stdout io.Writer) (*streamPipes, error) {
+	p := &streamPipes{inputDone: make(chan struct{}), outputDone: make(chan struct{})}
 	if stdin != nil {
 		r, w, err := os.Pipe()
 		if err != nil {
 			return nil, err
 		}
-		widen(w)
-		cmd.Stdin, p.in, p.theirs = r, w, append(p.theirs, r)
+		enlargePipe(w)
+		cmd.Stdin, p.in, p.childEnds = r, w, append(p.childEnds, r)
 	}
 	if stdout != nil {
 		r, w, err := os.Pipe()
@@ -89,95 +92,102 @@ func connect(cmd *exec.Cmd, stdin io.Reader, stdout io.Writer) (*plumbing, error
 			p.close()
 			return nil, err
 		}
-		widen(r)
-		cmd.Stdout, p.out, p.theirs = w, r, append(p.theirs, w)
+		enlargePipe(r)
+		cmd.Stdout, p.out, p.childEnds = w, r, append(p.childEnds, w)
 	}
 	return p, nil
 }
 
-// pipeBytes is what fits in a pipe to or from a tool, and copyBytes what is moved at once. With what the kernel and package io
-// take by themselves, 64 and 32 KiB, tool and stream spend much of their time on waking each other.
+// pipeBytes is the capacity of a pipe to or from a tool, and copyBytes is the size of the copy
+// buffer. With the defaults of 64 and 32 KiB, the tool and the copying goroutine spend much of
+// their time waking each other.
 const (
 	pipeBytes = 1 << 20
 	copyBytes = 128 << 10
 )
 
-// widen is a courtesy: a user may not have many of them.
-func widen(pipe *os.File) {
+// enlargePipe raises a pipe's capacity to pipeBytes. It ignores errors, because the kernel limits
+// each user's total pipe memory.
+func enlargePipe(pipe *os.File) {
 	if raw, err := pipe.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) { _, _ = unix.FcntlInt(fd, unix.F_SETPIPE_SZ, pipeBytes) })
 	}
 }
 
-// move copies with a buffer of that size: files would bring their own.
-func move(to io.Writer, from io.Reader) error {
+// copyBuffered copies with a buffer of copyBytes. It hides ReadFrom and WriteTo, with which files
+// would use their own buffer.
+func copyBuffered(to io.Writer, from io.Reader) error {
 	_, err := io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, copyBytes))
 	return err
 }
 
-// start begins to copy. Both goroutines end with their stream, and after the tool has ended with their next step.
-func (p *plumbing) start(stdin io.Reader, stdout io.Writer) {
-	closeAll(p.theirs...) // the tool has them now
+// startCopying starts the goroutines that copy stdin and stdout. Each exits at the end of its
+// stream, or at its next read or write after the tool has exited.
+func (p *streamPipes) startCopying(stdin io.Reader, stdout io.Writer) {
+	closeAll(p.childEnds...) // The tool has inherited these pipe ends.
 	if p.in == nil {
-		close(p.fed)
+		close(p.inputDone)
 	} else {
-		go p.feed(stdin)
+		go p.copyInput(stdin)
 	}
 	if p.out == nil {
-		close(p.drained)
+		close(p.outputDone)
 	} else {
-		go p.drain(stdout)
+		go p.copyOutput(stdout)
 	}
 }
 
-func (p *plumbing) feed(stdin io.Reader) {
+func (p *streamPipes) copyInput(stdin io.Reader) {
 	defer closeAll(p.in)
-	defer close(p.fed) // first: the tool may end because of the close, and then p.reading has to be valid
-	source := &failing{Reader: stdin}
-	// A tool that does not read to the end has its reasons. Only what the source says is an error.
-	if err := move(p.in, source); err != nil && source.err != nil {
-		p.reading = fmt.Errorf("read its input: %w", source.err)
+	// Close inputDone before the pipe: closing the pipe may make the tool exit, and p.readErr must
+	// be valid by then.
+	defer close(p.inputDone)
+	source := &errorTrackingReader{Reader: stdin}
+	// A tool may stop reading early, so only an error from the source counts.
+	if err := copyBuffered(p.in, source); err != nil && source.err != nil {
+		p.readErr = fmt.Errorf("read its input: %w", source.err)
 	}
 }
 
-func (p *plumbing) drain(stdout io.Writer) {
-	defer close(p.drained)
-	defer closeAll(p.out) // so that the tool does not wait for us
-	if err := move(stdout, p.out); err != nil && !errors.Is(err, os.ErrClosed) {
-		p.writing = fmt.Errorf("write its output: %w", err)
+func (p *streamPipes) copyOutput(stdout io.Writer) {
+	defer close(p.outputDone)
+	defer closeAll(p.out) // Close the pipe, so that the tool does not block on writing to it.
+	if err := copyBuffered(stdout, p.out); err != nil && !errors.Is(err, os.ErrClosed) {
+		p.writeErr = fmt.Errorf("write its output: %w", err)
 	}
 }
 
-// finish is called when the tool has ended. It waits until all that the tool wrote has been passed on, or ctx has ended.
-func (p *plumbing) finish(ctx context.Context, grace time.Duration) error {
+// waitForOutput waits until all of the tool's output has been copied or ctx is done. It is called
+// after the tool has exited.
+func (p *streamPipes) waitForOutput(ctx context.Context, grace time.Duration) error {
 	defer p.close()
 	select {
-	case <-p.drained:
+	case <-p.outputDone:
 	case <-ctx.Done():
 		closeAll(p.out)
 		select {
-		case <-p.drained:
-		case <-time.After(grace): // hangs in a Write of the caller's
+		case <-p.outputDone:
+		case <-time.After(grace): // The caller's Write is hanging.
 		}
-		return fmt.Errorf("its output was not read to the end: %w", ended(ctx.Err()))
+		return fmt.Errorf("its output was not read to the end: %w", wrapContextError(ctx.Err()))
 	}
-	if p.writing != nil {
-		return p.writing
+	if p.writeErr != nil {
+		return p.writeErr
 	}
 	select {
-	case <-p.fed:
-		return p.reading
+	case <-p.inputDone:
+		return p.readErr
 	default:
 		return nil
 	}
 }
 
-func (p *plumbing) close() {
-	closeAll(p.theirs...)
+func (p *streamPipes) close() {
+	closeAll(p.childEnds...)
 	closeAll(p.in, p.out)
 }
 
-// closeAll closes ends of pipes, which cannot fail but for having been closed.
+// closeAll closes pipe ends. It ignores errors, which can only mean that an end is already closed.
 func closeAll(files ...*os.File) {
 	for _, f := range files {
 		if f != nil {
@@ -186,14 +196,15 @@ func closeAll(files ...*os.File) {
 	}
 }
 
-// failing remembers the error of a Reader, so that it can be told from that of a Writer.
-type failing struct {
+// errorTrackingReader records a Reader's error, to distinguish it from the Writer's error in a
+// copy.
+type errorTrackingReader struct {
 	io.Reader
 	err error
 }
 
 // Read implements io.Reader.
-func (f *failing) Read(data []byte) (int, error) {
+func (f *errorTrackingReader) Read(data []byte) (int, error) {
 	n, err := f.Reader.Read(data)
 	if err != nil && err != io.EOF {
 		f.err = err

@@ -1,11 +1,11 @@
-// Package tool runs the storage tools of the machine, such as zfs or lvcreate, and supervises long-running child processes.
-// It is the only importer of os/exec.
+// Package tool runs the machine's storage tools, such as zfs or lvcreate, and supervises
+// long-running child processes. No other package may import os/exec.
 //
-// A command is data: a name and arguments, never a string for a shell, so nothing in an argument has a meaning. Tools speak
-// the C locale. The package does not know what any tool does or what its messages mean: reading those is the drivers' part,
-// and a message that they do not recognise is an error of its own. Nothing is ever tried twice here.
+// A command is a name and a list of arguments. No shell is involved, so arguments are never
+// interpreted. Tools run in the C locale. This package never retries a command and does not
+// interpret output. Drivers do that, and must treat an unrecognized message as a generic error.
 //
-// Linux only.
+// The package supports only Linux.
 package tool
 
 import (
@@ -26,32 +26,33 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Cmd is one run of a tool.
+// Cmd describes one invocation of a tool.
 type Cmd struct {
 	Name  string // looked up in PATH unless it has a slash
 	Args  []string
-	Dir   string // that it runs in; "" is that of this process
+	Dir   string // working directory; empty for that of this process
 	Stdin []byte
-	// Stderr also gets what the tool writes there, as it comes; nil is nobody. Steady tools do without.
+	// Stderr, if not nil, receives a copy of the tool's stderr as it is written. It is ignored if
+	// Steady is set.
 	Stderr io.Writer
-	// Redact holds secrets that Args contain; String and every error show *** in their place.
+	// Redact lists secrets that occur in Args. String and all errors replace them with ***.
 	Redact []string
-	// Steady tools are never killed, since they would leave storage behind that hangs. When ctx ends, Run returns and the tool goes on, also
-	// beyond the end of this process.
+	// Steady marks a tool that must never be killed, because that would leave the storage hanging.
+	// When ctx is done, Run returns and the tool keeps running, even after this process exits.
 	Steady bool
 }
 
-// String renders the command for a log line, quoted where a reader would otherwise be misled, without secrets. It is not
-// meant to be run.
+// String formats the command for logs, with ambiguous arguments quoted and secrets redacted. The
+// result is not meant to be executed.
 func (c Cmd) String() string {
-	words := []string{quote(c.Name)}
+	words := []string{quoteIfNeeded(c.Name)}
 	for _, arg := range c.Args {
-		words = append(words, quote(arg))
+		words = append(words, quoteIfNeeded(arg))
 	}
 	return c.redact(strings.Join(words, " "))
 }
 
-func quote(word string) string {
+func quoteIfNeeded(word string) string {
 	if word == "" || strings.ContainsAny(word, " \t\n\"'\\|&;<>()$`*?#~") || strings.ContainsFunc(word, func(r rune) bool { return !strconv.IsPrint(r) }) {
 		return strconv.Quote(word)
 	}
@@ -60,7 +61,8 @@ func quote(word string) string {
 
 func (c Cmd) redact(text string) string {
 	secrets := slices.Clone(c.Redact)
-	slices.SortFunc(secrets, func(a, b string) int { return len(b) - len(a) }) // a secret may be part of another
+	// Longest first, because one secret may contain another.
+	slices.SortFunc(secrets, func(a, b string) int { return len(b) - len(a) })
 	for _, secret := range secrets {
 		if secret != "" {
 			text = strings.ReplaceAll(text, secret, "***")
@@ -70,91 +72,100 @@ func (c Cmd) redact(text string) string {
 	return text
 }
 
-// Result is what a tool that exited with 0 has said.
+// Result is the output of a tool that exited with status 0.
 type Result struct {
 	Stdout []byte
 	Stderr []byte
 }
 
-// Runner runs tools. Drivers are given one, so that a simulator or a transcript can stand where the machine is.
+// Runner runs tools. Drivers take a Runner so that tests can substitute a simulator or a recorded
+// transcript.
 type Runner interface {
-	// Run runs the command to its end. A tool that exits with another code than 0, or by a signal, is an *ExitError. When
-	// ctx ends, the tool is killed with everything that it started: cairn.ErrTimeout after a deadline and
-	// cairn.ErrUnknownOutcome after a cancellation. Its outcome is unknown: check before trying again.
+	// Run runs the command to completion. It returns an *ExitError if the tool exits with a nonzero
+	// status or is killed by a signal.
+	//
+	// When ctx is done, the tool's process group is killed. Run then returns cairn.ErrTimeout after
+	// a deadline, or cairn.ErrUnknownOutcome after a cancellation. In both cases the caller must
+	// check the outcome before it retries.
 	Run(ctx context.Context, c Cmd) (Result, error)
 }
 
-// ExitError is a tool that ran and did not succeed.
+// ExitError reports that a tool ran and failed.
 type ExitError struct {
-	Cmd    string // without secrets
-	Code   int    // -1 if a signal ended it
-	Signal syscall.Signal
-	Stdout []byte
-	Stderr []byte // as the tool wrote it
-	shown  string // the same for people: one line, without secrets
+	Cmd     string // command line, with secrets redacted
+	Code    int    // exit status, or -1 if a signal killed the tool
+	Signal  syscall.Signal
+	Stdout  []byte
+	Stderr  []byte // unmodified standard error
+	summary string // stderr on one line, with secrets redacted
 }
 
-// Error says how the tool ended and what it wrote on stderr, in one line.
+// Error returns the command, its exit status and its stderr on one line.
 func (e *ExitError) Error() string {
 	how := fmt.Sprintf("exit %d", e.Code)
 	if e.Code < 0 {
 		how = fmt.Sprintf("killed by %v", e.Signal)
 	}
-	if e.shown == "" {
+	if e.summary == "" {
 		return fmt.Sprintf("%s: %s", e.Cmd, how)
 	}
-	return fmt.Sprintf("%s: %s: %s", e.Cmd, how, e.shown)
+	return fmt.Sprintf("%s: %s: %s", e.Cmd, how, e.summary)
 }
 
-// ErrOutput: a tool wrote more than MaxOutput. What it said is not used, since nobody knows what was cut off.
+// ErrOutput reports that a tool wrote more than MaxOutput bytes. The truncated output is discarded,
+// because the missing part could matter.
 var ErrOutput = errors.New("too much output")
 
 // Machine is the Runner that runs real tools.
 type Machine struct {
-	// MaxOutput bounds stdout and stderr, each, in bytes. A tool that writes more is killed.
+	// MaxOutput limits stdout and stderr to this many bytes each. A tool that writes more is
+	// killed.
 	MaxOutput int
-	// Grace is how long a killed tool's pipes are waited for: a process that left the group may hold them open.
+	// Grace is how long to wait for a killed tool's pipes to close. A process that left the process
+	// group may keep them open.
 	Grace time.Duration
 }
 
-// NewMachine returns a Machine with bounds that no tool of ours reaches.
+// NewMachine returns a Machine with limits that are ample for all tools that Cairn runs.
 func NewMachine() *Machine { return &Machine{MaxOutput: 64 << 20, Grace: 2 * time.Second} }
 
 // Run implements Runner.
 func (m *Machine) Run(ctx context.Context, c Cmd) (Result, error) {
 	if err := ctx.Err(); err != nil {
-		return Result{}, notStarted(c, err)
+		return Result{}, notStartedError(c, err)
 	}
 	if c.Steady {
-		return m.steady(ctx, c)
+		return m.runUninterruptible(ctx, c)
 	}
-	// The kernel kills a tool whose parent thread is gone: what the next process finds does not change under its hands.
+	// The kernel kills the tool when its parent thread exits, so that an orphaned tool cannot
+	// change the storage under a restarted server. Lock the thread to keep it alive until the tool
+	// is done.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	cmd := m.command(ctx, c)
-	stdout, stderr := &bounded{max: m.MaxOutput, end: cancel}, &bounded{max: m.MaxOutput, end: cancel}
-	cmd.Stdout, cmd.Stderr = stdout, c.heard(stderr)
+	cmd := m.newExecCmd(ctx, c)
+	stdout, stderr := &limitedBuffer{max: m.MaxOutput, kill: cancel}, &limitedBuffer{max: m.MaxOutput, kill: cancel}
+	cmd.Stdout, cmd.Stderr = stdout, c.stderrWriter(stderr)
 	if err := cmd.Start(); err != nil {
-		return Result{}, notStarted(c, err)
+		return Result{}, notStartedError(c, err)
 	}
 	err := cmd.Wait()
-	return m.result(ctx, c, cmd.ProcessState, stdout, stderr, err)
+	return m.classifyExit(ctx, c, cmd.ProcessState, stdout, stderr, err)
 }
 
-// heard is where a tool's stderr goes.
-func (c Cmd) heard(kept *bounded) io.Writer {
+// stderrWriter returns a writer that writes to captured and, if set, to c.Stderr.
+func (c Cmd) stderrWriter(captured *limitedBuffer) io.Writer {
 	if c.Stderr == nil {
-		return kept
+		return captured
 	}
-	return io.MultiWriter(kept, c.Stderr)
+	return io.MultiWriter(captured, c.Stderr)
 }
 
-// command is how every tool is run: by itself in a group that is killed when ctx ends.
-func (m *Machine) command(ctx context.Context, c Cmd) *exec.Cmd {
+// newExecCmd prepares a tool to run in its own process group, which is killed when ctx is done.
+func (m *Machine) newExecCmd(ctx context.Context, c Cmd) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, c.Name, c.Args...)
-	cmd.Env, cmd.Dir = environment(), c.Dir
+	cmd.Env, cmd.Dir = toolEnv(), c.Dir
 	cmd.Stdin = bytes.NewReader(c.Stdin)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	cmd.Cancel = func() error { return killGroup(cmd.Process.Pid) }
@@ -162,17 +173,17 @@ func (m *Machine) command(ctx context.Context, c Cmd) *exec.Cmd {
 	return cmd
 }
 
-// result tells the ways apart in which a tool ends.
-func (m *Machine) result(ctx context.Context, c Cmd, state *os.ProcessState, stdout, stderr *bounded, err error) (Result, error) {
+// classifyExit converts the way a tool ended into a Result or an error.
+func (m *Machine) classifyExit(ctx context.Context, c Cmd, state *os.ProcessState, stdout, stderr *limitedBuffer, err error) (Result, error) {
 	switch {
-	case err == nil && !stdout.over && !stderr.over:
+	case err == nil && !stdout.exceeded && !stderr.exceeded:
 		return Result{Stdout: stdout.text, Stderr: stderr.text}, nil
-	case stdout.over || stderr.over:
+	case stdout.exceeded || stderr.exceeded:
 		return Result{}, fmt.Errorf("%s: killed after %d bytes; outcome unknown: %w: %w", c, m.MaxOutput, ErrOutput, cairn.ErrUnknownOutcome)
 	case ctx.Err() != nil:
-		return Result{}, fmt.Errorf("%s: killed; outcome unknown, check before trying again: %w", c, ended(ctx.Err()))
+		return Result{}, fmt.Errorf("%s: killed; outcome unknown, check before trying again: %w", c, wrapContextError(ctx.Err()))
 	case errors.Is(err, exec.ErrWaitDelay):
-		return Result{}, fmt.Errorf("%s: ended, and left a process behind that holds its output: %w: %w", c, err, cairn.ErrUnknownOutcome)
+		return Result{}, fmt.Errorf("%s: exited, but a child process keeps its output open: %w: %w", c, err, cairn.ErrUnknownOutcome)
 	}
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) {
@@ -183,11 +194,12 @@ func (m *Machine) result(ctx context.Context, c Cmd, state *os.ProcessState, std
 	if status.Signaled() {
 		failure.Signal = status.Signal()
 	}
-	failure.shown = c.redact(oneLine(failure.Stderr))
+	failure.summary = c.redact(summarizeOutput(failure.Stderr))
 	return Result{}, failure
 }
 
-// Find returns where the program is that Run would run. cairn.ErrNotSupported if it is not installed.
+// Find returns the path of the program that Run would execute, or cairn.ErrNotSupported if it is
+// not installed.
 func Find(name string) (string, error) {
 	path, err := exec.LookPath(name)
 	if errors.Is(err, exec.ErrNotFound) {
@@ -196,8 +208,9 @@ func Find(name string) (string, error) {
 	return path, err
 }
 
-// notStarted is the one failure after which nothing has changed.
-func notStarted(c Cmd, err error) error {
+// notStartedError returns the error for a tool that was never started. This is the only failure
+// after which certainly nothing has changed.
+func notStartedError(c Cmd, err error) error {
 	switch {
 	case errors.Is(err, exec.ErrNotFound):
 		err = fmt.Errorf("is not installed: %w", cairn.ErrNotSupported)
@@ -209,26 +222,26 @@ func notStarted(c Cmd, err error) error {
 	return fmt.Errorf("%s: not started: %w", c, err)
 }
 
-// ended gives the end of a context the sentinel that callers look for.
-func ended(err error) error {
+// wrapContextError wraps a context's error with cairn.ErrTimeout or cairn.ErrUnknownOutcome.
+func wrapContextError(err error) error {
 	if errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("%w: %w", cairn.ErrTimeout, err)
 	}
 	return fmt.Errorf("%w: %w", cairn.ErrUnknownOutcome, err)
 }
 
-// oneLine is the beginning of what a tool wrote, for an error message.
-func oneLine(text []byte) string {
-	const most = 500
-	line := strings.Join(strings.Fields(string(text[:min(len(text), most)])), " ")
+// summarizeOutput returns the start of a tool's output on one line, for an error message.
+func summarizeOutput(text []byte) string {
+	const maxLength = 500
+	line := strings.Join(strings.Fields(string(text[:min(len(text), maxLength)])), " ")
 	line = strings.ToValidUTF8(line, "?")
-	if len(text) > most {
+	if len(text) > maxLength {
 		line += " …"
 	}
 	return line
 }
 
-// killGroup kills a process and everything that it started and did not move to another group.
+// killGroup sends SIGKILL to the process group that pid leads.
 func killGroup(pid int) error {
 	err := syscall.Kill(-pid, syscall.SIGKILL)
 	if errors.Is(err, syscall.ESRCH) {
@@ -237,19 +250,19 @@ func killGroup(pid int) error {
 	return err
 }
 
-// bounded keeps what a tool writes, up to a limit, and ends the tool beyond it.
-type bounded struct {
-	text []byte
-	max  int
-	over bool
-	end  func()
+// limitedBuffer collects a tool's output up to a limit, and kills the tool if it writes more.
+type limitedBuffer struct {
+	text     []byte
+	max      int
+	exceeded bool
+	kill     func()
 }
 
 // Write implements io.Writer.
-func (b *bounded) Write(data []byte) (int, error) {
+func (b *limitedBuffer) Write(data []byte) (int, error) {
 	if len(b.text)+len(data) > b.max {
-		b.over = true
-		b.end()
+		b.exceeded = true
+		b.kill()
 		return 0, ErrOutput
 	}
 	b.text = append(b.text, data...)

@@ -16,12 +16,12 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// sh is a tool that does what its script says.
-func sh(script string, args ...string) tool.Cmd {
+// shellCmd returns a command that runs a shell script.
+func shellCmd(script string, args ...string) tool.Cmd {
 	return tool.Cmd{Name: "sh", Args: append([]string{"-c", script, "sh"}, args...)}
 }
 
-func TestRun(t *testing.T) {
+func TestRunPassesArgumentsStdinAndEnvironment(t *testing.T) {
 	t.Setenv("LC_MESSAGES", "de_DE.UTF-8")
 	t.Setenv("LANG", "de_DE.UTF-8")
 	t.Setenv("CAIRN_ADDR", "10.0.0.1:7450")
@@ -31,12 +31,12 @@ func TestRun(t *testing.T) {
 		cmd  tool.Cmd
 		want string
 	}{
-		{"stdout", sh("echo out; echo err >&2"), "out\n"},
+		{"stdout", shellCmd("echo out; echo err >&2"), "out\n"},
 		{"stdin", tool.Cmd{Name: "cat", Stdin: []byte("in")}, "in"},
 		{"no stdin", tool.Cmd{Name: "cat"}, ""},
-		{"arguments are data", sh(`printf '%s|' "$@"`, "a b", "$(id)", "`id`", "; id", "*", ""), "a b|$(id)|`id`|; id|*||"},
-		{"no cluster", sh("echo $CAIRN_ADDR,$CAIRN_CONFIG"), ",\n"},
-		{"C locale", sh("echo $LC_ALL,$LANG,$LC_MESSAGES,$TZ"), "C,,,UTC\n"},
+		{"arguments are data", shellCmd(`printf '%s|' "$@"`, "a b", "$(id)", "`id`", "; id", "*", ""), "a b|$(id)|`id`|; id|*||"},
+		{"no cluster", shellCmd("echo $CAIRN_ADDR,$CAIRN_CONFIG"), ",\n"},
+		{"C locale", shellCmd("echo $LC_ALL,$LANG,$LC_MESSAGES,$TZ"), "C,,,UTC\n"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -48,8 +48,8 @@ func TestRun(t *testing.T) {
 	}
 }
 
-func TestExitError(t *testing.T) {
-	cmd := sh(`echo partial; printf 'cannot open\n  %s\n' "$1" >&2; exit 3`, "hunter2")
+func TestExitErrorHasOutputAndRedactsSecrets(t *testing.T) {
+	cmd := shellCmd(`echo partial; printf 'cannot open\n  %s\n' "$1" >&2; exit 3`, "hunter2")
 	cmd.Redact = []string{"hunter2"}
 	_, err := tool.NewMachine().Run(t.Context(), cmd)
 	var exit *tool.ExitError
@@ -69,15 +69,15 @@ func TestExitError(t *testing.T) {
 	}
 }
 
-func TestExitErrorOfSignal(t *testing.T) {
-	_, err := tool.NewMachine().Run(t.Context(), sh("kill -TERM $$"))
+func TestExitErrorReportsSignal(t *testing.T) {
+	_, err := tool.NewMachine().Run(t.Context(), shellCmd("kill -TERM $$"))
 	var exit *tool.ExitError
 	if !errors.As(err, &exit) || exit.Code != -1 || exit.Signal != syscall.SIGTERM {
 		t.Errorf("Run: %v; want an ExitError of SIGTERM", err)
 	}
 }
 
-func TestString(t *testing.T) {
+func TestCmdStringQuotesAndRedacts(t *testing.T) {
 	tests := []struct {
 		name string
 		cmd  tool.Cmd
@@ -98,7 +98,7 @@ func TestString(t *testing.T) {
 	}
 }
 
-func TestNotStarted(t *testing.T) {
+func TestRunReportsStartFailures(t *testing.T) {
 	deadline, cancel := context.WithDeadline(t.Context(), time.Unix(0, 0))
 	defer cancel()
 	canceled, cancel := context.WithCancel(t.Context())
@@ -128,8 +128,9 @@ func TestNotStarted(t *testing.T) {
 	}
 }
 
-// The tool starts a process of its own, which holds the output open: both have to go, and promptly.
-func TestKillsTheGroup(t *testing.T) {
+// TestRunKillsProcessGroup checks that the end of the context promptly kills both the tool and its
+// child, which keeps the output open.
+func TestRunKillsProcessGroup(t *testing.T) {
 	tests := []struct {
 		name string
 		end  func(context.Context) (context.Context, context.CancelFunc)
@@ -148,11 +149,11 @@ func TestKillsTheGroup(t *testing.T) {
 			if !errors.Is(tt.want, cairn.ErrTimeout) {
 				go func() { readPid(t, file); cancel() }()
 			}
-			_, err := tool.NewMachine().Run(ctx, sh(`sleep 1000 & echo $! > "$1.tmp"; mv "$1.tmp" "$1"; wait`, file))
+			_, err := tool.NewMachine().Run(ctx, shellCmd(`sleep 1000 & echo $! > "$1.tmp"; mv "$1.tmp" "$1"; wait`, file))
 			if !errors.Is(err, tt.want) || !strings.Contains(err.Error(), "outcome unknown") {
 				t.Errorf("Run: %v; want %v", err, tt.want)
 			}
-			awaitEnd(t, readPid(t, file))
+			waitForExit(t, readPid(t, file))
 		})
 	}
 }
@@ -161,22 +162,23 @@ func TestOutputIsBounded(t *testing.T) {
 	m := tool.NewMachine()
 	m.MaxOutput = 1 << 20
 	for _, script := range []string{"yes", "yes >&2", "head -c 2000000 /dev/zero"} {
-		if _, err := m.Run(t.Context(), sh(script)); !errors.Is(err, tool.ErrOutput) || !errors.Is(err, cairn.ErrUnknownOutcome) {
+		if _, err := m.Run(t.Context(), shellCmd(script)); !errors.Is(err, tool.ErrOutput) || !errors.Is(err, cairn.ErrUnknownOutcome) {
 			t.Errorf("Run of %q: %v; want ErrOutput", script, err)
 		}
 	}
-	got, err := m.Run(t.Context(), sh("head -c 1048576 /dev/zero"))
+	got, err := m.Run(t.Context(), shellCmd("head -c 1048576 /dev/zero"))
 	if err != nil || !bytes.Equal(got.Stdout, make([]byte, 1<<20)) {
 		t.Errorf("Run of what just fits: %d bytes, %v", len(got.Stdout), err)
 	}
 }
 
-// A daemon that a tool leaves behind must not hang the caller, nor pass for success.
-func TestDaemonLeftBehind(t *testing.T) {
+// TestRunFailsIfToolLeavesDaemon checks that a daemon which keeps the tool's output open neither
+// blocks the caller nor counts as success.
+func TestRunFailsIfToolLeavesDaemon(t *testing.T) {
 	m := tool.NewMachine()
 	m.Grace = 50 * time.Millisecond
 	file := filepath.Join(t.TempDir(), "pid")
-	_, err := m.Run(t.Context(), sh(`setsid sleep 1000 & echo $! > "$1"`, file))
+	_, err := m.Run(t.Context(), shellCmd(`setsid sleep 1000 & echo $! > "$1"`, file))
 	if !errors.Is(err, cairn.ErrUnknownOutcome) {
 		t.Errorf("Run: %v; want cairn.ErrUnknownOutcome", err)
 	}
@@ -185,7 +187,7 @@ func TestDaemonLeftBehind(t *testing.T) {
 	}
 }
 
-// eventually waits for a condition; it fails the test when the condition takes longer than anything sane.
+// eventually polls condition and fails the test if it is not true within 10 seconds.
 func eventually(t *testing.T, what string, condition func() bool) {
 	t.Helper()
 	tick := time.NewTicker(time.Millisecond)
@@ -195,7 +197,7 @@ func eventually(t *testing.T, what string, condition func() bool) {
 		select {
 		case <-tick.C:
 		case <-timeout:
-			t.Errorf("still not: %s", what)
+			t.Errorf("timed out waiting for %s", what)
 			return
 		}
 	}
@@ -214,8 +216,8 @@ func readPid(t *testing.T, file string) (pid int) {
 	return pid
 }
 
-// awaitEnd waits until a process that is not our child is gone, or a zombie that nobody has collected.
-func awaitEnd(t *testing.T, pid int) {
+// waitForExit waits until a process that is not our child has exited or is a zombie.
+func waitForExit(t *testing.T, pid int) {
 	t.Helper()
 	eventually(t, "the end of process "+strconv.Itoa(pid), func() bool {
 		stat, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
@@ -223,9 +225,10 @@ func awaitEnd(t *testing.T, pid int) {
 	})
 }
 
-// TestSteady: the end of the context ends the wait, and not the tool.
-func TestSteady(t *testing.T) {
-	m, speaks, fails := tool.NewMachine(), sh("echo said; echo complained >&2"), sh("echo no such disk >&2; exit 5")
+// TestUninterruptibleToolSurvivesTimeout checks that with Cmd.Steady, a timeout makes Run return
+// but does not kill the tool.
+func TestUninterruptibleToolSurvivesTimeout(t *testing.T) {
+	m, speaks, fails := tool.NewMachine(), shellCmd("echo said; echo complained >&2"), shellCmd("echo no such disk >&2; exit 5")
 	speaks.Steady, fails.Steady = true, true
 	result, err := m.Run(t.Context(), speaks)
 	if err != nil || string(result.Stdout) != "said\n" || string(result.Stderr) != "complained\n" {
@@ -235,7 +238,7 @@ func TestSteady(t *testing.T) {
 	if _, err := m.Run(t.Context(), fails); !errors.As(err, &exit) || exit.Code != 5 || string(exit.Stderr) != "no such disk\n" {
 		t.Errorf("a tool that fails: %v", err)
 	}
-	// What it waits for comes only after its caller has left, and it answers.
+	// The tool gets its input only after Run has returned, and must still reply.
 	ask, answer := filepath.Join(t.TempDir(), "ask"), filepath.Join(t.TempDir(), "answer")
 	for _, fifo := range []string{ask, answer} {
 		if err := syscall.Mkfifo(fifo, 0o600); err != nil {
@@ -244,7 +247,7 @@ func TestSteady(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	waits := sh(`read -r word <"$1"; echo to nobody; echo "$word" >"$2"`, ask, answer)
+	waits := shellCmd(`read -r word <"$1"; echo to nobody; echo "$word" >"$2"`, ask, answer)
 	waits.Steady = true
 	if _, err := m.Run(ctx, waits); !errors.Is(err, cairn.ErrTimeout) {
 		t.Errorf("a tool whose caller has left: %v", err)

@@ -12,8 +12,10 @@ import (
 	"syscall"
 )
 
-// Leave starts a process that outlives this one, in a session of its own, and returns the first line that it writes on stdout, by which it says
-// that it is ready. What it writes on stderr goes to log, and is the error if the process ends before that. If ctx ends first it is killed.
+// StartDetached starts a process in its own session, so that it outlives this one. The process
+// signals readiness by writing a line to stdout, which StartDetached returns. Its stderr goes to
+// log, and becomes the error if the process exits before it is ready. If ctx is done first, the
+// process is killed.
 func Leave(ctx context.Context, name string, args []string, log *os.File) (string, error) {
 	stdout, in, err := os.Pipe()
 	if err != nil {
@@ -21,7 +23,7 @@ func Leave(ctx context.Context, name string, args []string, log *os.File) (strin
 	}
 	defer stdout.Close()
 	cmd := exec.Command(name, args...)
-	cmd.Env, cmd.Stdout, cmd.Stderr = inherited(), in, log
+	cmd.Env, cmd.Stdout, cmd.Stderr = childEnv(), in, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	err = cmd.Start()
 	in.Close()
@@ -35,11 +37,11 @@ func Leave(ctx context.Context, name string, args []string, log *os.File) (strin
 	}
 	err = cmd.Wait()
 	if ctx.Err() != nil {
-		return "", fmt.Errorf("%s: killed: %w", name, ended(ctx.Err()))
+		return "", fmt.Errorf("%s: killed: %w", name, wrapContextError(ctx.Err()))
 	}
-	said, failed := io.ReadAll(io.NewSectionReader(log, 0, 4096))
-	if failed == nil && len(said) > 0 {
-		return "", errors.New(oneLine(said))
+	output, readErr := io.ReadAll(io.NewSectionReader(log, 0, 4096))
+	if readErr == nil && len(output) > 0 {
+		return "", errors.New(summarizeOutput(output))
 	}
-	return "", fmt.Errorf("%s: ended without a message: %w", name, errors.Join(err, failed))
+	return "", fmt.Errorf("%s: exited without a message: %w", name, errors.Join(err, readErr))
 }
