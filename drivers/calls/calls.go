@@ -1,8 +1,12 @@
-// Package calls is the frame of what a pool driver is asked to do. A call works under the lock of its replica. Its context ends the wait
-// and not the work, so that callers get away from storage that hangs. Its error says which replica and which operation, and has the
-// sentinel of what the operating system said.
+// Package calls provides the locking, cancellation, error wrapping and metrics that all pool
+// drivers share.
 //
-// It does not know what a replica is, nor what a tool says: drivers give the messages of tools their meaning.
+// A call runs under its replica's lock. A cancelled context makes the caller stop waiting but does
+// not stop the work, so hung storage cannot block callers. Errors name the replica and the
+// operation, and wrap the cairn sentinel that matches the operating system's error.
+//
+// The package does not know how replicas are stored, and leaves the interpretation of tool messages
+// to the drivers.
 package calls
 
 import (
@@ -13,28 +17,29 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Calls are those that are at work on one pool. The zero value is ready. Each works in a goroutine of its own; Wait waits
-// for them.
+// Calls tracks the calls in progress on one pool, each of which runs in its own goroutine. The zero
+// value is ready to use.
 type Calls struct {
-	Pool cairn.PoolID // named in errors
+	Pool cairn.PoolID // pool ID for error messages
 
 	mu      sync.Mutex
-	held    map[string]*lock
+	locks   map[string]*lock
 	working sync.WaitGroup
-	counts  counts
+	counts  callMetrics
 }
 
-// lock is a mutex that can be given up on.
+// lock is a mutex whose acquisition can be cancelled.
 type lock struct {
-	taken chan struct{} // one element while it is held
-	users int           // holders and waiters; at 0 it is forgotten
+	taken chan struct{} // contains one element while the lock is held
+	users int           // number of holders and waiters; the lock is deleted at 0
 }
 
-// Do runs f while it holds the lock named key; "" is no lock. When ctx ends, Do returns its error at once. f is left to find
-// out by itself, and holds the lock until it has: whoever calls for the same key next waits until the outcome is known.
+// Do runs f while holding the lock named key; an empty key takes no lock. If ctx is done first, Do
+// returns ctx.Err() immediately. f keeps running and holds the lock until it returns, so the next
+// call with the same key waits until the outcome is known.
 func Do[T any](ctx context.Context, c *Calls, key string, f func() (T, error)) (T, error) {
 	var none T
-	release, err := c.acquire(ctx, key)
+	release, err := c.acquireLock(ctx, key)
 	if err != nil {
 		return none, fmt.Errorf("wait for an earlier call: %w", err)
 	}
@@ -48,7 +53,8 @@ func Do[T any](ctx context.Context, c *Calls, key string, f func() (T, error)) (
 		defer release()
 		var r result
 		defer func() {
-			// A panic belongs to the caller, who fails one pass; here it would end the process.
+			// Pass a panic to the caller, where it fails one reconcile run. In this goroutine it
+			// would crash the process.
 			r.panicked = recover()
 			done <- r
 		}()
@@ -65,45 +71,45 @@ func Do[T any](ctx context.Context, c *Calls, key string, f func() (T, error)) (
 	}
 }
 
-// Wait returns when no call is at work any more, those that their callers have left included.
+// Wait blocks until all calls have finished, including those whose callers have stopped waiting.
 func (c *Calls) Wait() { c.working.Wait() }
 
-func (c *Calls) acquire(ctx context.Context, key string) (release func(), err error) {
+func (c *Calls) acquireLock(ctx context.Context, key string) (release func(), err error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
 	if key == "" {
 		return func() {}, nil
 	}
-	k := c.enter(key)
+	k := c.refLock(key)
 	select {
 	case k.taken <- struct{}{}:
-		return func() { <-k.taken; c.leave(key, k) }, nil
+		return func() { <-k.taken; c.unrefLock(key, k) }, nil
 	case <-ctx.Done():
-		c.leave(key, k)
+		c.unrefLock(key, k)
 		return nil, ctx.Err()
 	}
 }
 
-func (c *Calls) enter(key string) *lock {
+func (c *Calls) refLock(key string) *lock {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.held == nil {
-		c.held = make(map[string]*lock)
+	if c.locks == nil {
+		c.locks = make(map[string]*lock)
 	}
-	k := c.held[key]
+	k := c.locks[key]
 	if k == nil {
 		k = &lock{taken: make(chan struct{}, 1)}
-		c.held[key] = k
+		c.locks[key] = k
 	}
 	k.users++
 	return k
 }
 
-func (c *Calls) leave(key string, k *lock) {
+func (c *Calls) unrefLock(key string, k *lock) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if k.users--; k.users == 0 {
-		delete(c.held, key)
+		delete(c.locks, key)
 	}
 }

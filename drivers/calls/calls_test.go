@@ -8,8 +8,9 @@ import (
 	"time"
 )
 
-// A call that hangs is left by its caller, keeps its lock, and gives it up in the end.
-func TestDoIsLeft(t *testing.T) {
+// TestDoKeepsLockAfterTimeout checks that a hung call lets its caller return, but keeps its lock
+// until it finishes.
+func TestDoKeepsLockAfterTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var c Calls
 		resume := make(chan struct{})
@@ -17,7 +18,7 @@ func TestDoIsLeft(t *testing.T) {
 		defer cancel()
 		_, err := Do(ctx, &c, "r1", func() (int, error) { <-resume; return 1, nil })
 		if !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("Do of what hangs: %v", err)
+			t.Errorf("Do of a hanging function: %v", err)
 		}
 		if got, err := Do(t.Context(), &c, "r2", func() (int, error) { return 2, nil }); got != 2 || err != nil {
 			t.Errorf("Do of another key meanwhile: %d, %v", got, err)
@@ -36,13 +37,13 @@ func TestDoIsLeft(t *testing.T) {
 			t.Errorf("Do of the same key afterwards: %d, %v", got, err)
 		}
 		c.Wait()
-		if len(c.held) != 0 {
-			t.Errorf("locks that nobody holds are remembered: %d", len(c.held))
+		if len(c.locks) != 0 {
+			t.Errorf("unused locks were not deleted: %d", len(c.locks))
 		}
 	})
 }
 
-func TestDoAfterTheEnd(t *testing.T) {
+func TestDoSkipsWorkIfCancelled(t *testing.T) {
 	var c Calls
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -53,7 +54,7 @@ func TestDoAfterTheEnd(t *testing.T) {
 	}
 }
 
-func TestDoPassesPanicsOn(t *testing.T) {
+func TestDoPropagatesPanic(t *testing.T) {
 	var c Calls
 	defer func() {
 		if recover() != "oops" {

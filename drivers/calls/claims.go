@@ -7,52 +7,55 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Claims keep snapshots from being removed while they are read without the lock of their replica, by a stream or to make a
-// clone. The zero value is ready.
+// Claims prevents the removal of snapshots that a send or clone reads without holding the replica's
+// lock. The zero value is ready to use.
 type Claims struct {
-	mu   sync.Mutex
-	held map[string]int // number of readers, or -1 while it is removed
+	mu     sync.Mutex
+	counts map[string]int // number of readers by snapshot, or -1 during removal
 }
 
-// Read claims snapshots until release is called: all of them, or cairn.ErrInUse if one is being removed.
+// Read takes a shared claim on all of the snapshots until release is called. If one is being
+// removed, it claims none and returns cairn.ErrInUse.
 func (c *Claims) Read(names ...string) (release func(), err error) { return c.claim(1, names...) }
 
-// Remove claims a snapshot that nobody reads, until release is called; cairn.ErrInUse if somebody does.
+// Remove takes an exclusive claim on a snapshot until release is called, so that the caller can
+// remove it. It returns cairn.ErrInUse if the snapshot is already claimed.
 func (c *Claims) Remove(name string) (release func(), err error) { return c.claim(-1, name) }
 
-// Check is cairn.ErrInUse while somebody has claimed the snapshot.
+// Check returns cairn.ErrInUse if the snapshot is claimed.
 func (c *Claims) Check(name string) error {
 	_, err := c.claim(0, name)
 	return err
 }
 
-// claim counts n readers more.
+// claim adds n to the count of each snapshot: 1 to read, -1 to remove, or 0 to only check for
+// conflicts.
 func (c *Claims) claim(n int, names ...string) (release func(), err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, name := range names {
-		switch held := c.held[name]; {
-		case held < 0:
+		switch count := c.counts[name]; {
+		case count < 0:
 			return nil, fmt.Errorf("snapshot %s: is being removed: %w", name, cairn.ErrInUse)
-		case held > 0 && n <= 0:
-			return nil, fmt.Errorf("snapshot %s: is being sent, is the base of what is sent, or is being cloned: %w", name, cairn.ErrInUse)
+		case count > 0 && n <= 0:
+			return nil, fmt.Errorf("snapshot %s: is being sent, is the base of a send, or is being cloned: %w", name, cairn.ErrInUse)
 		}
 	}
-	c.add(n, names)
+	c.addToCounts(n, names)
 	return func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.add(-n, names)
+		c.addToCounts(-n, names)
 	}, nil
 }
 
-func (c *Claims) add(n int, names []string) {
-	if c.held == nil {
-		c.held = make(map[string]int)
+func (c *Claims) addToCounts(n int, names []string) {
+	if c.counts == nil {
+		c.counts = make(map[string]int)
 	}
 	for _, name := range names {
-		if c.held[name] += n; c.held[name] == 0 {
-			delete(c.held, name)
+		if c.counts[name] += n; c.counts[name] == 0 {
+			delete(c.counts, name)
 		}
 	}
 }

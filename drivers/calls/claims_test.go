@@ -7,7 +7,7 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-func TestClaims(t *testing.T) {
+func TestClaimsDetectConflicts(t *testing.T) {
 	var c Claims
 	read := func(names ...string) func() (func(), error) {
 		return func() (func(), error) { return c.Read(names...) }
@@ -37,16 +37,16 @@ func TestClaims(t *testing.T) {
 			if err != nil {
 				t.Fatalf("the first: %v", err)
 			}
-			again, err := tt.second()
+			releaseSecond, err := tt.second()
 			if errors.Is(err, cairn.ErrInUse) != tt.collide {
 				t.Errorf("the second: %v; in use: want %t", err, tt.collide)
 			}
 			if err == nil {
-				again()
+				releaseSecond()
 			}
 			release()
-			if len(c.held) > 0 {
-				t.Errorf("claims that nobody has: %v", c.held)
+			if len(c.counts) > 0 {
+				t.Errorf("claims remain after release: %v", c.counts)
 			}
 		})
 	}

@@ -9,27 +9,28 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Kind tells counted calls apart.
+// Kind is the key by which calls are counted: operation and outcome.
 type Kind struct {
-	Verb string // such as "create_snapshot"
-	// Outcome is "ok", the sentinel of package cairn that the error has, such as "not_found", or "error".
+	Verb string // operation name, such as "create_snapshot"
+	// Outcome is "ok", the name of the cairn sentinel that the error wraps, such as "not_found", or
+	// "error".
 	Outcome string
 }
 
-// Total is what the calls of a kind come to.
+// Total is the number and the cumulative duration of the calls of one Kind.
 type Total struct {
 	Calls uint64
-	Took  time.Duration // together, waiting for an earlier call included
+	Took  time.Duration // total duration, including time spent waiting for the lock
 }
 
-// counts is what has been called.
-type counts struct {
+// callMetrics accumulates the totals of finished calls.
+type callMetrics struct {
 	mu     sync.Mutex
 	totals map[Kind]Total
 }
 
-func (c *counts) add(what string, took time.Duration, err error) {
-	kind := Kind{strings.ReplaceAll(what, " ", "_"), outcome(err)}
+func (c *callMetrics) recordCall(op string, took time.Duration, err error) {
+	kind := Kind{strings.ReplaceAll(op, " ", "_"), outcomeLabel(err)}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.totals == nil {
@@ -39,7 +40,7 @@ func (c *counts) add(what string, took time.Duration, err error) {
 	c.totals[kind] = Total{total.Calls + 1, total.Took + took}
 }
 
-func outcome(err error) string {
+func outcomeLabel(err error) string {
 	if err == nil {
 		return "ok"
 	}
@@ -51,7 +52,7 @@ func outcome(err error) string {
 	return "error"
 }
 
-// Totals calls yield for every kind of call since the pool was opened.
+// Totals calls yield with the total of each Kind of call since the pool was opened.
 func (c *Calls) Totals(yield func(Kind, Total) bool) {
 	c.counts.mu.Lock()
 	defer c.counts.mu.Unlock()

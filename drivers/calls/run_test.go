@@ -14,8 +14,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Every error says what was called on what, and has the sentinel of its cause.
-func TestErrors(t *testing.T) {
+// TestErrorsNameOperationAndWrapSentinel checks that each error names the replica or pool and the
+// operation, and wraps the sentinel for its cause.
+func TestErrorsNameOperationAndWrapSentinel(t *testing.T) {
 	c := Calls{Pool: "p1"}
 	unavailable := errors.Join(cairn.ErrUnavailable, syscall.EBUSY)
 	tests := []struct {
@@ -48,8 +49,9 @@ func TestErrors(t *testing.T) {
 	}
 }
 
-// A replica that is changed can be looked at, once at a time, and its streams wait for nobody.
-func TestLocks(t *testing.T) {
+// TestOnlyChangeWaitsForChange checks that a Change in progress blocks another Change, but not
+// Inspect or RunUnlocked.
+func TestOnlyChangeWaitsForChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := Calls{Pool: "p1"}
 		resume := make(chan struct{})
@@ -77,8 +79,9 @@ func TestLocks(t *testing.T) {
 	})
 }
 
-// What goes on after its caller has left writes to nobody's stream.
-func TestSendIsLeft(t *testing.T) {
+// TestSendStopsWritingAfterTimeout checks that a send which outlives its caller cannot write to the
+// caller's stream.
+func TestSendStopsWritingAfterTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := Calls{Pool: "p1"}
 		resume := make(chan struct{})
@@ -106,7 +109,7 @@ func TestSendIsLeft(t *testing.T) {
 	})
 }
 
-func TestUndo(t *testing.T) {
+func TestUndoKeepsOriginalError(t *testing.T) {
 	cause, failure := errors.New("cause"), errors.New("failure")
 	if err := Undo(t.Context(), cause, func() error { return failure }); !errors.Is(err, cause) || !strings.Contains(err.Error(), "failure") {
 		t.Errorf("Undo that fails: %v", err)

@@ -9,7 +9,7 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-func TestTotals(t *testing.T) {
+func TestTotalsCountByOperationAndOutcome(t *testing.T) {
 	c := &Calls{Pool: "n1/data"}
 	for _, fails := range []error{nil, nil, fmt.Errorf("snapshot s: %w", cairn.ErrNotFound), fmt.Errorf("what is this")} {
 		_, err := Change(t.Context(), c, "r1", "delete snapshot", func() (int, error) { return 0, fails })
@@ -19,7 +19,7 @@ func TestTotals(t *testing.T) {
 	}
 	late, cancel := context.WithTimeout(t.Context(), 0)
 	defer cancel()
-	_, _ = Look(late, c, "", "info", func() (int, error) { return 0, nil }) // whose error counts
+	_, _ = Look(late, c, "", "info", func() (int, error) { return 0, nil }) // The timeout must be counted too.
 	got := make(map[Kind]uint64)
 	for kind, total := range c.Totals {
 		got[kind] = total.Calls

@@ -7,7 +7,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Within does what may hang with a disk or in the kernel, in a goroutine that ends when it does. The caller gets away when ctx ends.
+// RunWithContext runs do, which may hang on a disk or in the kernel, in its own goroutine. If ctx
+// is done first, it returns cairn.ErrTimeout and do keeps running.
 func Within(ctx context.Context, do func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- do() }()

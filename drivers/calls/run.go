@@ -1,0 +1,128 @@
+package calls
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+	"syscall"
+	"time"
+
+	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/codes"
+	"go.opentelemetry.io/otel/trace"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// Change runs f, which may modify the replica, under the replica's lock.
+func Change[T any](ctx context.Context, c *Calls, id cairn.ReplicaID, op string, f func() (T, error)) (T, error) {
+	if id == "" { // Unlike in Inspect, the empty ID does not stand for the pool.
+		var none T
+		return none, cairn.CheckName("replica", "")
+	}
+	return runInstrumented(ctx, c, string(id), id, op, f)
+}
+
+// Inspect runs the read-only function f. Only one Inspect runs at a time per ID, so that hung calls
+// do not pile up. The empty ID stands for the pool itself.
+func Look[T any](ctx context.Context, c *Calls, id cairn.ReplicaID, op string, f func() (T, error)) (T, error) {
+	return runInstrumented(ctx, c, "look "+string(id), id, op, f)
+}
+
+// RunUnlocked runs the read-only function f without a lock, concurrently with any other call. The
+// empty ID stands for the pool itself.
+func Beside[T any](ctx context.Context, c *Calls, id cairn.ReplicaID, op string, f func() (T, error)) (T, error) {
+	return runInstrumented(ctx, c, "", id, op, f)
+}
+
+// Measure runs f, which reads the whole pool and may be slow. Only one Measure runs at a time.
+func Measure[T any](ctx context.Context, c *Calls, f func() (T, error)) (T, error) {
+	return runInstrumented(ctx, c, "measure", "", "measure", f)
+}
+
+// Send runs f, which writes a stream to w. It takes no lock, because a send can take hours. Nothing
+// is written to w after Send returns, even by a tool that could not be killed.
+func Send(ctx context.Context, c *Calls, id cairn.ReplicaID, op string, w io.Writer, f func(w io.Writer) error) error {
+	guarded := &closableWriter{w: w}
+	defer guarded.close()
+	_, err := Beside(ctx, c, id, op, func() (struct{}, error) { return struct{}{}, f(guarded) })
+	return err
+}
+
+func runInstrumented[T any](ctx context.Context, c *Calls, key string, id cairn.ReplicaID, op string, f func() (T, error)) (T, error) {
+	var none T
+	subject := "pool " + string(c.Pool)
+	if id != "" {
+		if err := cairn.CheckName("replica", string(id)); err != nil {
+			return none, err
+		}
+		subject = "replica " + string(id)
+	}
+	started := time.Now()
+	_, span := trace.SpanFromContext(ctx).TracerProvider().Tracer("github.com/cairn-storage/cairn").Start(ctx, "driver "+op, trace.WithAttributes(attribute.String("pool", string(c.Pool))))
+	defer span.End()
+	value, err := Do(ctx, c, key, f)
+	err = Classify(err)
+	c.counts.recordCall(op, time.Since(started), err)
+	if err != nil {
+		span.SetStatus(codes.Error, err.Error())
+		return none, fmt.Errorf("%s: %s: %w", subject, op, err)
+	}
+	return value, nil
+}
+
+// Classify wraps operating system and context errors with the matching cairn sentinel. It returns
+// other errors unchanged.
+func Classify(err error) error {
+	switch {
+	case errors.Is(err, cairn.ErrTimeout), errors.Is(err, cairn.ErrUnknownOutcome), errors.Is(err, cairn.ErrUnavailable):
+		return err
+	case errors.Is(err, context.DeadlineExceeded):
+		return fmt.Errorf("outcome unknown, check before trying again: %w: %w", cairn.ErrTimeout, err)
+	case errors.Is(err, context.Canceled):
+		return fmt.Errorf("%w: %w", cairn.ErrUnknownOutcome, err)
+	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
+		return fmt.Errorf("%w: %w", cairn.ErrNoSpace, err)
+	case errors.Is(err, syscall.EBUSY):
+		return fmt.Errorf("%w: %w", cairn.ErrInUse, err)
+	}
+	return err
+}
+
+// Undo calls remove to clean up after a call that failed with err, so that a full disk does not
+// stay full. The cleanup is best effort: it does not run after a crash, and the next call for the
+// same ID removes any leftovers.
+func Undo(ctx context.Context, err error, remove func() error) error {
+	if ctx.Err() != nil {
+		return err // The caller has stopped waiting.
+	}
+	if removeErr := remove(); removeErr != nil {
+		return fmt.Errorf("%w (and the cleanup failed: %v)", err, removeErr)
+	}
+	return err
+}
+
+// closableWriter is a Writer that stops forwarding writes once it is closed.
+type closableWriter struct {
+	mu     sync.Mutex
+	w      io.Writer
+	closed bool
+}
+
+// Write implements io.Writer.
+func (g *closableWriter) Write(data []byte) (int, error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.closed {
+		return 0, io.ErrClosedPipe
+	}
+	return g.w.Write(data)
+}
+
+func (g *closableWriter) close() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.closed = true
+}
