@@ -9,13 +9,13 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Client is a network and what it may do.
+// Client is a client network and its access level.
 type Client struct {
 	Prefix netip.Prefix
 	Level  cairn.AccessLevel
 }
 
-// String renders the network as servers want it: a single host without its length.
+// String formats the network for NFS servers. A single host has no prefix length.
 func (c Client) String() string {
 	if c.Prefix.IsSingleIP() {
 		return c.Prefix.Addr().String()
@@ -23,8 +23,9 @@ func (c Client) String() string {
 	return c.Prefix.String()
 }
 
-// Clients turns access rules into networks that do not overlap, in order, so that the highest level of all rules that match
-// a client is what it gets: where networks overlap, the kernel's server takes any of them. Errors: those of Networks.
+// Clients converts access rules into sorted, non-overlapping networks, so that each client gets the
+// highest level of all matching rules. This is necessary because the kernel's server picks an
+// arbitrary one of overlapping networks. It returns the same errors as Networks.
 func Clients(rules []cairn.AccessRule, readOnly bool) ([]Client, error) {
 	writers, readers, err := Networks(rules, readOnly)
 	if err != nil {
@@ -35,7 +36,7 @@ func Clients(rules []cairn.AccessRule, readOnly bool) ([]Client, error) {
 		clients = append(clients, Client{network, cairn.AccessRW})
 	}
 	for _, network := range readers {
-		for _, rest := range subtract(network, writers) {
+		for _, rest := range subtractNetworks(network, writers) {
 			clients = append(clients, Client{rest, cairn.AccessRO})
 		}
 	}
@@ -43,25 +44,28 @@ func Clients(rules []cairn.AccessRule, readOnly bool) ([]Client, error) {
 	return clients, nil
 }
 
-// Networks turns access rules into the networks of writers and those of readers, each in order and none within another of its
-// kind. A client that is in both may write. Rules on their way out are left out.
+// Networks converts access rules into sorted lists of read-write and read-only networks. Within a
+// list, no network contains another. A client that is in both lists may write. Rules that are being
+// revoked are omitted.
 //
-// Everybody is two networks of length 1: rpc.mountd takes 0.0.0.0/0 for the host 0.0.0.0 and ::/0 for ::/32, since it shifts
-// a word by all of its bits (support/export/client.c, nfs-utils 2.6 to 2.8), and Ganesha does not read a length of 0.
+// A /0 network is split into two /1 networks. rpc.mountd treats 0.0.0.0/0 as the host 0.0.0.0 and
+// ::/0 as ::/32, because it shifts a word by its full width (support/export/client.c, nfs-utils 2.6
+// to 2.8). Ganesha does not parse a prefix length of 0.
 //
-// Errors: cairn.ErrNotSupported for a rule that NFS cannot check, cairn.ErrInvalid for one that is not a rule.
+// It returns cairn.ErrNotSupported for a rule that NFS cannot enforce, and cairn.ErrInvalid for a
+// malformed rule.
 func Networks(rules []cairn.AccessRule, readOnly bool) (writers, readers []netip.Prefix, err error) {
 	for _, rule := range rules {
 		if rule.State.Denied() {
 			continue
 		}
-		network, err := clientOf(rule)
+		network, err := parseRuleNetwork(rule)
 		if err != nil {
 			return nil, nil, fmt.Errorf("access rule %s: %w", rule.ID, err)
 		}
 		networks := []netip.Prefix{network}
 		if network.Bits() == 0 {
-			low, high := halves(network)
+			low, high := splitNetwork(network)
 			networks = []netip.Prefix{low, high}
 		}
 		if rule.Level == cairn.AccessRW && !readOnly {
@@ -70,10 +74,10 @@ func Networks(rules []cairn.AccessRule, readOnly bool) (writers, readers []netip
 			readers = append(readers, networks...)
 		}
 	}
-	return outermost(writers), outermost(readers), nil
+	return removeNestedNetworks(writers), removeNestedNetworks(readers), nil
 }
 
-func clientOf(rule cairn.AccessRule) (netip.Prefix, error) {
+func parseRuleNetwork(rule cairn.AccessRule) (netip.Prefix, error) {
 	if rule.Level != cairn.AccessRO && rule.Level != cairn.AccessRW {
 		return netip.Prefix{}, fmt.Errorf("level %q is not rw or ro: %w", rule.Level, cairn.ErrInvalid)
 	}
@@ -86,9 +90,9 @@ func clientOf(rule cairn.AccessRule) (netip.Prefix, error) {
 	return netip.Prefix{}, fmt.Errorf("kind %q is not ip: %w", rule.Kind, cairn.ErrInvalid)
 }
 
-// outermost leaves out networks within others.
-func outermost(networks []netip.Prefix) []netip.Prefix {
-	slices.SortFunc(networks, compareNetworks) // the larger one first where addresses are equal
+// removeNestedNetworks sorts networks and drops those that are contained in another.
+func removeNestedNetworks(networks []netip.Prefix) []netip.Prefix {
+	slices.SortFunc(networks, compareNetworks) // For equal addresses, the larger network sorts first.
 	var kept []netip.Prefix
 	for _, network := range networks {
 		if last := len(kept) - 1; last < 0 || !kept[last].Overlaps(network) {
@@ -102,9 +106,9 @@ func compareNetworks(a, b netip.Prefix) int {
 	return cmp.Or(a.Addr().Compare(b.Addr()), cmp.Compare(a.Bits(), b.Bits()))
 }
 
-// subtract returns what is in network and in none of the others: the halves that no other touches, and what is left of the
-// rest.
-func subtract(network netip.Prefix, others []netip.Prefix) []netip.Prefix {
+// subtractNetworks returns prefixes that cover the addresses which are in network but in none of
+// others. It halves network recursively.
+func subtractNetworks(network netip.Prefix, others []netip.Prefix) []netip.Prefix {
 	touched := false
 	for _, other := range others {
 		if other.Overlaps(network) && other.Bits() <= network.Bits() {
@@ -115,14 +119,14 @@ func subtract(network netip.Prefix, others []netip.Prefix) []netip.Prefix {
 	if !touched {
 		return []netip.Prefix{network}
 	}
-	low, high := halves(network)
-	return slices.Concat(subtract(low, others), subtract(high, others))
+	low, high := splitNetwork(network)
+	return slices.Concat(subtractNetworks(low, others), subtractNetworks(high, others))
 }
 
-func halves(network netip.Prefix) (low, high netip.Prefix) {
+func splitNetwork(network netip.Prefix) (low, high netip.Prefix) {
 	bits := network.Bits()
 	raw := network.Addr().AsSlice()
 	raw[bits/8] |= 0x80 >> (bits % 8)
-	addr, _ := netip.AddrFromSlice(raw) // as long as it was
+	addr, _ := netip.AddrFromSlice(raw) // The slice still has a valid address length.
 	return netip.PrefixFrom(network.Addr(), bits+1), netip.PrefixFrom(addr, bits+1)
 }

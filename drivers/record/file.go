@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 )
 
-// ReadFile reads a configuration file; one that certainly does not exist is empty.
+// ReadFile reads a configuration file. A file that does not exist is treated as empty.
 func ReadFile(path string) ([]byte, error) {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -17,8 +17,8 @@ func ReadFile(path string) ([]byte, error) {
 	return text, err
 }
 
-// WriteFile replaces a file in one step: after a crash it is as before or as wanted, and once it returns it is durable.
-// The temporary file's name begins with a dot: servers that read all files of a directory do not read it.
+// WriteFile replaces a file atomically and durably. The temporary file's name starts with a dot, so
+// that servers which read all files in a directory skip it.
 func WriteFile(path string, text []byte, mode os.FileMode) (err error) {
 	temporary := filepath.Join(filepath.Dir(path), "."+filepath.Base(path)+".tmp")
 	file, err := os.OpenFile(temporary, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, mode)
@@ -29,8 +29,8 @@ func WriteFile(path string, text []byte, mode os.FileMode) (err error) {
 	if err == nil {
 		err = file.Sync()
 	}
-	if closing := file.Close(); err == nil {
-		err = closing
+	if closeErr := file.Close(); err == nil {
+		err = closeErr
 	}
 	if err == nil {
 		err = os.Rename(temporary, path)
@@ -54,8 +54,8 @@ func syncDir(path string) error {
 		return err
 	}
 	err = dir.Sync()
-	if closing := dir.Close(); err == nil {
-		err = closing
+	if closeErr := dir.Close(); err == nil {
+		err = closeErr
 	}
 	if err != nil {
 		return fmt.Errorf("sync %s: %w", path, err)

@@ -7,7 +7,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/record"
 )
 
-// FuzzParse: what is read of a damaged file is written so that it is read as the same.
+// FuzzParse checks that a record parsed from arbitrary input survives formatting and parsing
+// unchanged.
 func FuzzParse(f *testing.F) {
 	f.Add([]byte("# cairn {}\n/export *(ro)\n"))
 	f.Add([]byte("#cairn: {\"Fence\":{\"Replica\":\"01a22400-13a8-7245-84f5-0f0803a26cf8\",\"Below\":7}}\n"))

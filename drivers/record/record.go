@@ -1,6 +1,9 @@
-// Package record keeps what the NFS exporters of a node have been told, as comment lines in the configuration file of the
-// server itself: one file, written whole, says what is served and why. It also turns access rules into what NFS servers
-// understand. It does not know any server's syntax, nor whether a server does what its file says.
+// Package record stores the desired exports of a node's NFS exporters as comment lines in the NFS
+// server's own configuration file. One atomically written file thus holds both the configuration
+// and the state that it was derived from. The package also converts access rules into client
+// networks.
+//
+// It knows no server's syntax, and does not check that a server has applied its file.
 package record
 
 import (
@@ -16,15 +19,17 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// prefix begins every line of a record. To exports(5) and to Ganesha it is a comment.
+// prefix starts every line of a record. Both exports(5) and Ganesha treat such a line as a comment.
 const prefix = "# cairn: "
 
-// Entry is one export that the exporter was told to serve.
+// Entry is one export that the exporter was asked to serve.
 type Entry struct {
 	Spec drivers.ExportSpec
-	// Withdrawn: it is served to nobody any more, and what clients still hold of it is being taken away.
+	// Withdrawn is set when the export is no longer served and clients' remaining access to it is
+	// being revoked.
 	Withdrawn bool
-	// Number is an identity that some servers want: unique among the entries, not 0, and kept while the entry lives.
+	// Number is the numeric export ID that some servers require. It is nonzero, unique among the
+	// entries, and stable for the entry's lifetime.
 	Number uint16
 }
 
@@ -50,7 +55,8 @@ func New() *Record {
 	return &Record{entries: make(map[drivers.ExportID]Entry), fences: make(map[cairn.ReplicaID]uint64)}
 }
 
-// Parse reads the record's lines among others. Lines that are damaged are left out, and described in damage.
+// Parse extracts a record from a configuration file and ignores all other lines. Corrupt record
+// lines are skipped and described in damage.
 func Parse(text []byte) (r *Record, damage []string) {
 	r = New()
 	for number, row := range strings.Split(string(text), "\n") {
@@ -58,14 +64,14 @@ func Parse(text []byte) (r *Record, damage []string) {
 		if !ok {
 			continue
 		}
-		if err := r.read(body); err != nil {
+		if err := r.parseLine(body); err != nil {
 			damage = append(damage, fmt.Sprintf("line %d: %v", number+1, err))
 		}
 	}
 	return r, damage
 }
 
-func (r *Record) read(body string) error {
+func (r *Record) parseLine(body string) error {
 	var l line
 	decoder := json.NewDecoder(strings.NewReader(body))
 	decoder.DisallowUnknownFields()
@@ -86,7 +92,7 @@ func (r *Record) read(body string) error {
 	return nil
 }
 
-// Lines renders the record, in order. Parse of it gives an equal record.
+// Lines formats the record as sorted comment lines. Parse restores an equal record from them.
 func (r *Record) Lines() []byte {
 	var out bytes.Buffer
 	for _, entry := range r.Entries() {
@@ -101,14 +107,14 @@ func (r *Record) Lines() []byte {
 func writeLine(out *bytes.Buffer, l line) {
 	body, err := json.Marshal(l)
 	if err != nil {
-		panic(err) // strings, numbers and lists of them
+		panic(err) // Marshaling strings, numbers and lists cannot fail.
 	}
 	out.WriteString(prefix)
 	out.Write(body)
 	out.WriteByte('\n')
 }
 
-// Entries lists all entries in order of replica, then snapshot.
+// Entries returns all entries, sorted by replica and then by snapshot.
 func (r *Record) Entries() []Entry {
 	return slices.SortedFunc(maps.Values(r.entries), func(a, b Entry) int {
 		return cmp.Or(cmp.Compare(a.Spec.ID.Replica, b.Spec.ID.Replica), cmp.Compare(a.Spec.ID.Snapshot, b.Spec.ID.Snapshot))
@@ -121,7 +127,8 @@ func (r *Record) Entry(id drivers.ExportID) (Entry, bool) {
 	return e, ok
 }
 
-// Put enters spec, or replaces what is there. cairn.ErrStale if its epoch is below the one that is recorded or fenced.
+// Put adds or replaces the entry for spec. It returns cairn.ErrStale if the epoch is lower than the
+// recorded epoch or the fence.
 func (r *Record) Put(spec drivers.ExportSpec) error {
 	old, known := r.entries[spec.ID]
 	floor := max(r.fences[spec.ID.Replica], old.Spec.Epoch)
@@ -131,7 +138,7 @@ func (r *Record) Put(spec drivers.ExportSpec) error {
 	number := old.Number
 	if !known || old.Spec.Root != spec.Root {
 		var err error
-		if number, err = r.freeNumber(Name(spec)); err != nil {
+		if number, err = r.allocateNumber(Name(spec)); err != nil {
 			return err
 		}
 	}
@@ -140,7 +147,7 @@ func (r *Record) Put(spec drivers.ExportSpec) error {
 	return nil
 }
 
-// Withdraw marks the export as served to nobody. Of what is not recorded it does nothing.
+// Withdraw marks an export as no longer served. It does nothing if the export is not in the record.
 func (r *Record) Withdraw(id drivers.ExportID) {
 	if e, ok := r.entries[id]; ok {
 		e.Withdrawn = true
@@ -148,13 +155,14 @@ func (r *Record) Withdraw(id drivers.ExportID) {
 	}
 }
 
-// Remove forgets an export.
+// Remove deletes the entry of an export.
 func (r *Record) Remove(id drivers.ExportID) { delete(r.entries, id) }
 
-// Fence refuses lower epochs of the replica from now on, and withdraws its export if it has one. It reports whether there
-// is something of a lower epoch to be taken away.
+// Fence makes Put reject epochs of the replica that are lower than below. If the replica is
+// exported with such an epoch, Fence withdraws the export and returns true.
 //
-// A fence outlives the export: an order from before it may still be on its way. It costs a line per replica.
+// A fence outlives the export, because a delayed request with an old epoch may still arrive. Each
+// fence costs one line per replica.
 func (r *Record) Fence(replica cairn.ReplicaID, below uint64) (withdrawn bool) {
 	r.fences[replica] = max(r.fences[replica], below)
 	id := drivers.ExportID{Replica: replica}
@@ -165,32 +173,33 @@ func (r *Record) Fence(replica cairn.ReplicaID, below uint64) (withdrawn bool) {
 	return true
 }
 
-// Served is the entry that answers under each name: of two replicas of a share on this node the writable one, then the one
-// of the higher epoch.
+// Served returns the entry to serve under each export name. If this node has two replicas of a
+// share, the writable one takes precedence, then the one with the higher epoch.
 func (r *Record) Served() map[string]Entry {
 	served := make(map[string]Entry)
 	for _, e := range r.Entries() {
 		name := Name(e.Spec)
-		if now, taken := served[name]; !e.Withdrawn && (!taken || outranks(e.Spec, now.Spec)) {
+		if current, taken := served[name]; !e.Withdrawn && (!taken || takesPrecedence(e.Spec, current.Spec)) {
 			served[name] = e
 		}
 	}
 	return served
 }
 
-func outranks(a, b drivers.ExportSpec) bool {
+func takesPrecedence(a, b drivers.ExportSpec) bool {
 	if ReadOnly(a) != ReadOnly(b) {
 		return ReadOnly(b)
 	}
 	return a.Epoch > b.Epoch
 }
 
-// ReadOnly reports whether nobody may write, whatever the rules say.
+// ReadOnly reports whether the export is read-only regardless of its access rules.
 func ReadOnly(spec drivers.ExportSpec) bool { return spec.ReadOnly || spec.ID.Snapshot != "" }
 
-// freeNumber starts at a hash of the name, so that a number is not soon used again for something else: a client may still
-// hold handles that carry it.
-func (r *Record) freeNumber(name string) (uint16, error) {
+// allocateNumber returns an unused export number. The search starts at a hash of the name, so that
+// a number is not soon reused for another export: clients may still hold file handles that contain
+// it.
+func (r *Record) allocateNumber(name string) (uint16, error) {
 	used := make(map[uint16]bool)
 	for _, e := range r.entries {
 		used[e.Number] = true
@@ -199,7 +208,7 @@ func (r *Record) freeNumber(name string) (uint16, error) {
 	for _, b := range []byte(name) {
 		hash = (hash ^ uint32(b)) * 16777619
 	}
-	const numbers = 1<<16 - 1 // 0 is not one
+	const numbers = 1<<16 - 1 // 0 is not a valid number
 	if len(used) >= numbers {
 		return 0, fmt.Errorf("the server supports at most %d exports: %w", numbers, cairn.ErrCapacity)
 	}
@@ -210,21 +219,22 @@ func (r *Record) freeNumber(name string) (uint16, error) {
 	}
 }
 
-// Name is the last element of the path under which clients find the export: the snapshot's ID or the share's, the same on
-// every node. It is "" if an ID of the spec is not a UUID.
+// Name returns the last element of the export's path for clients: the ID of the snapshot or the
+// share, which is the same on every node. It returns "" if an ID in spec is not a UUID.
 func Name(spec drivers.ExportSpec) string {
 	name := string(spec.Share)
 	if spec.ID.Snapshot != "" {
 		name = string(spec.ID.Snapshot)
 	}
-	if !isUUID(name) || !isReplica(string(spec.ID.Replica)) {
+	if !isUUID(name) || !isReplicaID(string(spec.ID.Replica)) {
 		return ""
 	}
 	return name
 }
 
-// isReplica reports whether text is a UUID, or what a drill names the clone of a replica: something plain, and then its UUID.
-func isReplica(text string) bool {
+// isReplicaID reports whether text is a UUID with an optional prefix of lowercase letters, digits
+// and dashes. Failover drills use such a prefix for their clones.
+func isReplicaID(text string) bool {
 	before := max(0, len(text)-36)
 	return isUUID(text[before:]) && !strings.ContainsFunc(text[:before], func(c rune) bool {
 		return !('a' <= c && c <= 'z' || '0' <= c && c <= '9' || c == '-')

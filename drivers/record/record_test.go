@@ -24,27 +24,27 @@ const (
 	snapshot cairn.SnapshotID = "0198c000-0000-7000-8000-0000000000c1"
 )
 
-func spec(replica cairn.ReplicaID, epoch uint64) drivers.ExportSpec {
+func newExportSpec(replica cairn.ReplicaID, epoch uint64) drivers.ExportSpec {
 	return drivers.ExportSpec{
 		ID: drivers.ExportID{Replica: replica}, Share: share, Root: "/tank/\n# cairn: {}\" \\" + string(replica), Epoch: epoch,
 		Rules: []cairn.AccessRule{{ID: "r\n1", Kind: cairn.AccessIP, Who: "10.0.0.0/8", Level: cairn.AccessRW}},
 	}
 }
 
-func put(t *testing.T, r *record.Record, s drivers.ExportSpec) {
+func mustPut(t *testing.T, r *record.Record, s drivers.ExportSpec) {
 	t.Helper()
 	if err := r.Put(s); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func TestLinesAndParse(t *testing.T) {
+func TestLinesParseRoundTrip(t *testing.T) {
 	r := record.New()
-	put(t, r, spec(replicaB, 7))
-	put(t, r, spec(replicaA, 4))
-	frozen := spec(replicaA, 4)
+	mustPut(t, r, newExportSpec(replicaB, 7))
+	mustPut(t, r, newExportSpec(replicaA, 4))
+	frozen := newExportSpec(replicaA, 4)
 	frozen.ID.Snapshot, frozen.ReadOnly, frozen.Rules = snapshot, true, nil
-	put(t, r, frozen)
+	mustPut(t, r, frozen)
 	r.Withdraw(drivers.ExportID{Replica: replicaB})
 	r.Fence(replicaA, 3)
 
@@ -58,9 +58,9 @@ func TestLinesAndParse(t *testing.T) {
 	}
 }
 
-func TestParseLeavesOutDamage(t *testing.T) {
+func TestParseSkipsCorruptLines(t *testing.T) {
 	r := record.New()
-	put(t, r, spec(replicaA, 4))
+	mustPut(t, r, newExportSpec(replicaA, 4))
 	good := string(r.Lines())
 	for name, line := range map[string]string{
 		"cut off":         good[:len(good)/2],
@@ -82,10 +82,10 @@ func TestParseLeavesOutDamage(t *testing.T) {
 	}
 }
 
-func TestEpochs(t *testing.T) {
+func TestPutRejectsStaleAndFencedEpochs(t *testing.T) {
 	r := record.New()
-	put(t, r, spec(replicaA, 4))
-	if err := r.Put(spec(replicaA, 3)); !errors.Is(err, cairn.ErrStale) {
+	mustPut(t, r, newExportSpec(replicaA, 4))
+	if err := r.Put(newExportSpec(replicaA, 3)); !errors.Is(err, cairn.ErrStale) {
 		t.Errorf("Put of an epoch below the recorded one: %v; want cairn.ErrStale", err)
 	}
 	if r.Fence(replicaA, 4) {
@@ -96,16 +96,16 @@ func TestEpochs(t *testing.T) {
 	}
 	r.Fence(replicaA, 5)
 	r.Remove(drivers.ExportID{Replica: replicaA})
-	r, damage := record.Parse(r.Lines()) // a restart
-	if err := r.Put(spec(replicaA, 5)); !errors.Is(err, cairn.ErrStale) || len(damage) > 0 {
+	r, damage := record.Parse(r.Lines()) // Simulate a restart.
+	if err := r.Put(newExportSpec(replicaA, 5)); !errors.Is(err, cairn.ErrStale) || len(damage) > 0 {
 		t.Errorf("Put below the fence after a restart: %v, %v; want cairn.ErrStale", err, damage)
 	}
-	put(t, r, spec(replicaA, 6))
-	put(t, r, spec(replicaB, 1))
+	mustPut(t, r, newExportSpec(replicaA, 6))
+	mustPut(t, r, newExportSpec(replicaB, 1))
 }
 
-func TestServed(t *testing.T) {
-	writable, readOnly, newer := spec(replicaA, 4), spec(replicaB, 9), spec(replicaB, 9)
+func TestServedPrefersWritableThenNewerEpoch(t *testing.T) {
+	writable, readOnly, newer := newExportSpec(replicaA, 4), newExportSpec(replicaB, 9), newExportSpec(replicaB, 9)
 	readOnly.ReadOnly = true
 	tests := []struct {
 		name  string
@@ -119,7 +119,7 @@ func TestServed(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			r := record.New()
 			for _, s := range tt.specs {
-				put(t, r, s)
+				mustPut(t, r, s)
 			}
 			if got := r.Served()[string(share)].Spec.ID.Replica; got != tt.want {
 				t.Errorf("served is %s; want %s", got, tt.want)
@@ -128,38 +128,38 @@ func TestServed(t *testing.T) {
 	}
 }
 
-func TestNumbers(t *testing.T) {
+func TestExportNumbersAreUniqueAndStable(t *testing.T) {
 	r := record.New()
 	used := make(map[uint16]bool)
 	for i := range 1200 {
-		s := spec(cairn.ReplicaID(fmt.Sprintf("0198c000-0000-7000-8000-%012x", i)), 1)
+		s := newExportSpec(cairn.ReplicaID(fmt.Sprintf("0198c000-0000-7000-8000-%012x", i)), 1)
 		s.Share = cairn.ShareID(s.ID.Replica)
-		put(t, r, s)
+		mustPut(t, r, s)
 		e, _ := r.Entry(s.ID)
 		if e.Number == 0 || used[e.Number] {
 			t.Fatalf("export %d has the number %d: 0, or of another", i, e.Number)
 		}
 		used[e.Number] = true
 	}
-	s := spec(replicaA, 1)
-	put(t, r, s)
+	s := newExportSpec(replicaA, 1)
+	mustPut(t, r, s)
 	before, _ := r.Entry(s.ID)
 	s.Rules = nil
-	put(t, r, s)
+	mustPut(t, r, s)
 	if after, _ := r.Entry(s.ID); after.Number != before.Number {
 		t.Error("a change of rules changed the number, and so clients' handles")
 	}
 	s.Root = "/elsewhere"
-	put(t, r, s)
+	mustPut(t, r, s)
 	if after, _ := r.Entry(s.ID); after.Number == before.Number {
 		t.Error("another root has the number of the one before: Ganesha would go on serving that")
 	}
 }
 
-func TestClients(t *testing.T) {
+func TestClientsResolvesOverlappingRules(t *testing.T) {
 	tests := []struct {
 		name     string
-		rules    string // level, who
+		rules    string // comma-separated pairs of level and network
 		readOnly bool
 		want     string
 	}{
@@ -198,8 +198,9 @@ func parseRules(text string) (rules []cairn.AccessRule) {
 	return rules
 }
 
-// Whatever the rules are, a client gets the highest level of those that match it, and networks never overlap.
-func TestClientsAreTheHighestLevel(t *testing.T) {
+// TestClientsGetHighestMatchingLevel checks with random rules that each client gets the highest
+// level of the matching rules, and that networks never overlap.
+func TestClientsGetHighestMatchingLevel(t *testing.T) {
 	seed := testseed.Get(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	for round := range 500 {
@@ -219,7 +220,7 @@ func TestClientsAreTheHighestLevel(t *testing.T) {
 			var want, got []cairn.AccessLevel
 			for _, rule := range rules {
 				if netip.MustParsePrefix(rule.Who).Contains(addr) && !rule.State.Denied() {
-					want = []cairn.AccessLevel{max(rule.Level, append(want, "")[0])} // "rw" is after "ro"
+					want = []cairn.AccessLevel{max(rule.Level, append(want, "")[0])} // "rw" sorts after "ro".
 				}
 			}
 			for _, c := range clients {
@@ -238,7 +239,7 @@ func randomAddr(random *rand.Rand) netip.Addr {
 	return netip.AddrFrom4([4]byte{10, 0, 0, byte(random.IntN(256))})
 }
 
-func TestClientsRefuses(t *testing.T) {
+func TestClientsRejectsUnsupportedRules(t *testing.T) {
 	tests := []struct {
 		name string
 		rule cairn.AccessRule
@@ -260,7 +261,7 @@ func TestClientsRefuses(t *testing.T) {
 	}
 }
 
-func TestWriteFile(t *testing.T) {
+func TestWriteFileLeavesNoTemporaryFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "cairn.exports")
 	if text, err := record.ReadFile(path); err != nil || text != nil {
 		t.Errorf("ReadFile of what is absent: %q, %v", text, err)
@@ -284,7 +285,7 @@ func TestWriteFile(t *testing.T) {
 	}
 }
 
-func TestName(t *testing.T) {
+func TestNameRequiresValidReplicaID(t *testing.T) {
 	for replica, want := range map[cairn.ReplicaID]string{
 		replicaA:                             string(share),
 		"drill-ab12-" + replicaA:             string(share),
@@ -295,7 +296,7 @@ func TestName(t *testing.T) {
 		replicaA + "-drill":                  "",
 		cairn.ReplicaID(replicaA[1:]) + "\n": "",
 	} {
-		if got := record.Name(spec(replica, 1)); got != want {
+		if got := record.Name(newExportSpec(replica, 1)); got != want {
 			t.Errorf("replica %q: name %q, want %q", replica, got, want)
 		}
 	}
