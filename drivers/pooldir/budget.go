@@ -19,11 +19,11 @@ import (
 // watchInterval is how often free space is checked during a copy.
 const watchInterval = 100 * time.Millisecond
 
-// Cost is what a copy takes from the file system.
+// Cost is the space and the number of inodes that a copy needs.
 type Cost struct{ Bytes, Inodes int64 }
 
-// CostOf walks a tree and returns the cost of a full copy. Holes are free, and a file with several
-// names counts once.
+// CostOf walks a tree and returns the cost of a full copy. Holes cost nothing, and a file with
+// several hard links counts once.
 func CostOf(ctx context.Context, path string) (Cost, error) {
 	var cost Cost
 	linked := make(map[tree.ID]bool)
@@ -42,28 +42,28 @@ func CostOf(ctx context.Context, path string) (Cost, error) {
 	return cost, err
 }
 
-// Budget admits the pool's own copies, so that they leave drivers.Headroom free for clients.
-// Its errors do not quote the free space: a retry must report the same fault.
+// Budget limits the pool's own copies, so that they leave drivers.Headroom free for clients. Its
+// errors omit the current free space, because a retry must report the same fault.
 type Budget struct {
 	dir *os.File
 
 	mu      sync.Mutex
-	running Cost // of the copies in progress, in full
+	running Cost // total cost of the copies in progress
 }
 
 // NewBudget returns the budget of the file system that contains dir.
 func NewBudget(dir *os.File) *Budget { return &Budget{dir: dir} }
 
-// Check returns cairn.ErrNoSpace unless a copy fits beside those in progress.
+// Check returns cairn.ErrNoSpace unless a copy fits in addition to the copies in progress.
 func (b *Budget) Check(cost Cost) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.check(cost)
+	return b.checkLocked(cost)
 }
 
-func (b *Budget) check(cost Cost) error {
+func (b *Budget) checkLocked(cost Cost) error {
 	st, err := statfs(b.dir)
-	if err != nil || st.Blocks == 0 { // the file system has no size
+	if err != nil || st.Blocks == 0 { // Some file systems report no size.
 		return err
 	}
 	headroom := drivers.Headroom(int64(st.Blocks) * st.Frsize)
@@ -78,19 +78,19 @@ func (b *Budget) check(cost Cost) error {
 	return nil
 }
 
-// Run runs a copy if it fits. If half of the headroom is used up meanwhile, because clients write or
-// the cost was too low, the copy's context is cancelled and the error is cairn.ErrNoSpace. The caller
-// removes what the copy has left.
+// Run runs a copy if it fits. If half of the headroom is used up during the copy, because clients
+// write or the cost was underestimated, Run cancels the copy's context and returns
+// cairn.ErrNoSpace. The caller must remove the partial copy.
 func (b *Budget) Run(ctx context.Context, cost Cost, run func(context.Context) error) error {
-	if err := b.acquire(cost); err != nil {
+	if err := b.reserveCost(cost); err != nil {
 		return err
 	}
-	defer b.release(cost)
+	defer b.releaseCost(cost)
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer cancel(nil)
-	watching.Go(func() { cancel(b.watch(ctx)) })
+	watching.Go(func() { cancel(b.watchFreeSpace(ctx)) })
 	err := run(ctx)
 	if err != nil && errors.Is(context.Cause(ctx), errExhausted) {
 		return errExhausted
@@ -98,17 +98,17 @@ func (b *Budget) Run(ctx context.Context, cost Cost, run func(context.Context) e
 	return err
 }
 
-func (b *Budget) acquire(cost Cost) error {
+func (b *Budget) reserveCost(cost Cost) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if err := b.check(cost); err != nil {
+	if err := b.checkLocked(cost); err != nil {
 		return err
 	}
 	b.running = Cost{b.running.Bytes + cost.Bytes, b.running.Inodes + cost.Inodes}
 	return nil
 }
 
-func (b *Budget) release(cost Cost) {
+func (b *Budget) releaseCost(cost Cost) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.running = Cost{b.running.Bytes - cost.Bytes, b.running.Inodes - cost.Inodes}
@@ -116,7 +116,7 @@ func (b *Budget) release(cost Cost) {
 
 var errExhausted = fmt.Errorf("the copy was cancelled to keep the pool's last free space for clients' writes; delete snapshots or enlarge the pool: %w", drivers.ErrOverBudget)
 
-func (b *Budget) watch(ctx context.Context) error {
+func (b *Budget) watchFreeSpace(ctx context.Context) error {
 	tick := time.NewTicker(watchInterval)
 	defer tick.Stop()
 	for {
@@ -131,7 +131,8 @@ func (b *Budget) watch(ctx context.Context) error {
 	}
 }
 
-// isExhausted ignores an error of statfs: on a failing disk the copy reports its own.
+// isExhausted reports whether less than half of the headroom is free. It ignores statfs errors,
+// because on a failing disk the copy reports its own.
 func (b *Budget) isExhausted() bool {
 	st, err := statfs(b.dir)
 	return err == nil && int64(st.Bavail)*st.Frsize < drivers.Headroom(int64(st.Blocks)*st.Frsize)/2
@@ -139,15 +140,15 @@ func (b *Budget) isExhausted() bool {
 
 // Limit returns a reader that fails with cairn.ErrNoSpace when half of the headroom is used up. It
 // stops a stream of unknown size sooner than Run does.
-func (b *Budget) Limit(r io.Reader) io.Reader { return limited{r, b} }
+func (b *Budget) Limit(r io.Reader) io.Reader { return budgetReader{r, b} }
 
-type limited struct {
+type budgetReader struct {
 	io.Reader
 	budget *Budget
 }
 
 // Read implements io.Reader.
-func (l limited) Read(data []byte) (int, error) {
+func (l budgetReader) Read(data []byte) (int, error) {
 	if l.budget.isExhausted() {
 		return 0, errExhausted
 	}

@@ -12,8 +12,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// Write writes a mark that is to replace the one in a file. Its name is fixed, so that what a crash leaves is overwritten and
-// not collected.
+// Write writes and syncs a new ownership mark in a temporary file, which Replace then renames to
+// file. The temporary name is fixed, so leftovers from a crash are overwritten instead of
+// accumulating.
 func Write[M any](file string, m M) error {
 	data, err := json.Marshal(m)
 	if err != nil {
@@ -27,7 +28,7 @@ func Write[M any](file string, m M) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// Replace puts what Write has written in the place of the file, in one step that is durable when it returns.
+// Replace atomically and durably replaces file with the temporary file that Write created.
 func Replace(file string) error {
 	if err := os.Rename(file+".tmp", file); err != nil {
 		return err
@@ -35,14 +36,15 @@ func Replace(file string) error {
 	return Sync(filepath.Dir(file))
 }
 
-// Rename moves a directory to a name that is free, durably: drivers.ErrForeign if the name is taken. With it in one step, no
-// call of this process can build on a rename that is not durable; whoever opens a pool sees to those of an earlier process.
-func Rename(from, to string) error { return renameat(from, to, unix.RENAME_NOREPLACE) }
+// Rename durably renames a directory, or returns drivers.ErrForeign if the new name is taken. The
+// rename and the sync are one step, so no later call in this process can depend on a rename that is
+// not durable. The driver must sync the renames of an earlier process when it opens the pool.
+func Rename(from, to string) error { return renameAndSync(from, to, unix.RENAME_NOREPLACE) }
 
-// Exchange swaps two directories, durably.
-func Exchange(a, b string) error { return renameat(a, b, unix.RENAME_EXCHANGE) }
+// Exchange atomically and durably swaps two directories.
+func Exchange(a, b string) error { return renameAndSync(a, b, unix.RENAME_EXCHANGE) }
 
-func renameat(from, to string, flags uint) error {
+func renameAndSync(from, to string, flags uint) error {
 	err := unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, flags)
 	switch {
 	case errors.Is(err, unix.EEXIST):

@@ -1,7 +1,8 @@
-// Package pooldir is what pools have in common that keep replicas in a directory: a lock against other processes, marks that say what
-// is ours, and names that change durably or not at all. Every replica has a directory of its ID, with its mark.
+// Package pooldir provides helpers for pools that store replicas in a directory: a lock against
+// other processes, ownership marks, and atomic, durable renames. Each replica is a directory that
+// is named after its ID and contains its ownership mark, a small JSON file.
 //
-// It does not know what else a replica consists of, nor the steps in which a driver makes one.
+// The remaining layout of a replica, and the steps that create one, are up to the driver.
 package pooldir
 
 import (
@@ -18,26 +19,29 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// Names in a pool that nobody else has reason to choose.
+// Reserved names in a pool directory.
 const (
-	PoolFile    = ".cairn-pool"    // the mark of the pool
-	ReplicaFile = ".cairn-replica" // the mark of a replica, in its directory
-	Work        = ".cairn-work"    // the directory of what is half made or half removed
+	PoolFile    = ".cairn-pool"    // ownership mark of the pool
+	ReplicaFile = ".cairn-replica" // ownership mark of a replica, in the replica's directory
+	Work        = ".cairn-work"    // directory for replicas that are being created or deleted
 )
 
-// Format is that of marks. It is raised when an older binary could misread one.
+// Format is the format version of ownership marks. Increase it when an older binary could misread a
+// mark.
 const Format = 1
 
-// ErrNoMark: there is certainly no mark. Every other error says nothing about whether there is one.
+// ErrNoMark reports that an ownership mark certainly does not exist. After any other error, it is
+// unknown whether one exists.
 var ErrNoMark = errors.New("carries no mark")
 
-// PoolMark says which pool a directory is.
+// PoolMark is the content of PoolFile. It identifies the pool that a directory belongs to.
 type PoolMark struct {
 	Format int          `json:"format"`
 	Pool   cairn.PoolID `json:"pool"`
 }
 
-// Lock opens the directory of a pool. cairn.ErrInUse if another process has it open.
+// Lock opens and exclusively locks a pool's directory. It returns cairn.ErrInUse if another process
+// holds the lock.
 func Lock(path string) (*os.File, error) {
 	dir, err := os.OpenFile(path, os.O_RDONLY|unix.O_DIRECTORY, 0)
 	if err != nil {
@@ -54,16 +58,16 @@ func Lock(path string) (*os.File, error) {
 	return nil, errors.Join(err, dir.Close())
 }
 
-// Unlock closes the directory and lets others open the pool. It does not leave that to the end of the file descriptor: a tool that is just being started
-// has it, too.
+// Unlock releases the lock and closes the directory. It unlocks explicitly, because a child process
+// that has forked but not yet called exec also holds the descriptor.
 func Unlock(dir *os.File) error {
 	return errors.Join(unix.Flock(int(dir.Fd()), unix.LOCK_UN), dir.Close())
 }
 
-// Check makes sure that the directory is this pool. Whoever wants to say that something is absent has to ask: under an
-// unmounted pool everything is.
+// Check verifies that the directory is the given pool. Call it before reporting an object as
+// absent: if the pool's disk is not mounted, every object appears to be absent.
 func Check(path string, pool cairn.PoolID) error {
-	switch m, err := read[PoolMark](path, PoolFile); {
+	switch m, err := readMarkFile[PoolMark](path, PoolFile); {
 	case errors.Is(err, ErrNoMark):
 		return fmt.Errorf("%w of a pool; is its disk mounted?: %w", ErrNoMark, cairn.ErrUnavailable)
 	case err != nil:
@@ -74,10 +78,10 @@ func Check(path string, pool cairn.PoolID) error {
 	return nil
 }
 
-// ReadMark reads the mark of the replica in a directory, whoever's it is.
-func ReadMark[M any](dir string) (M, error) { return read[M](dir, ReplicaFile) }
+// ReadMark reads the replica ownership mark in dir. It does not check which replica the mark names.
+func ReadMark[M any](dir string) (M, error) { return readMarkFile[M](dir, ReplicaFile) }
 
-func read[M any](dir, name string) (m M, err error) {
+func readMarkFile[M any](dir, name string) (m M, err error) {
 	data, err := os.ReadFile(filepath.Join(dir, name))
 	if errors.Is(err, os.ErrNotExist) {
 		return m, ErrNoMark
@@ -99,18 +103,19 @@ func read[M any](dir, name string) (m M, err error) {
 	return m, nil
 }
 
-// List looks at every replica. One that cannot be read is an error, for nobody can say what it would have told.
-func List(path string, pool cairn.PoolID, look func(cairn.ReplicaID) (drivers.Object, error)) ([]drivers.Object, error) {
+// List returns the result of stat for every replica in the pool. It fails if any replica cannot be
+// read, because the list would be incomplete.
+func List(path string, pool cairn.PoolID, stat func(cairn.ReplicaID) (drivers.Object, error)) ([]drivers.Object, error) {
 	ids, err := Candidates(path, pool)
 	if err != nil {
 		return nil, err
 	}
 	var list []drivers.Object
 	for _, id := range ids {
-		object, err := look(id)
+		object, err := stat(id)
 		switch {
 		case errors.Is(err, cairn.ErrNotFound), errors.Is(err, drivers.ErrForeign):
-			continue // gone since, or never ours
+			continue // The entry was deleted concurrently or is unmanaged.
 		case err != nil:
 			return nil, fmt.Errorf("replica %s: %w", id, err)
 		}
@@ -119,14 +124,16 @@ func List(path string, pool cairn.PoolID, look func(cairn.ReplicaID) (drivers.Ob
 	return list, nil
 }
 
-// Candidates are the names that could be replicas, half-made ones included, sorted, once each. A directory that carries another
-// replica's mark is a copy that somebody made by hand: it is not where the identity says, so it is not ours.
+// Candidates returns the sorted, unique names that could be replicas, including incomplete ones. It
+// omits a directory whose mark names a different replica: that is a manual copy, which Cairn does
+// not own.
 func Candidates(path string, pool cairn.PoolID) ([]cairn.ReplicaID, error) {
 	if err := Check(path, pool); err != nil {
 		return nil, err
 	}
 	var ids []cairn.ReplicaID
-	for _, dir := range []string{filepath.Join(path, Work), path} { // in this order, one that is placed meanwhile is found
+	// Read Work first, so that a replica that is concurrently renamed out of it is still found.
+	for _, dir := range []string{filepath.Join(path, Work), path} {
 		entries, err := os.ReadDir(dir)
 		if err != nil {
 			return nil, err

@@ -19,7 +19,7 @@ type mark struct {
 	ID     cairn.ReplicaID `json:"id"`
 }
 
-func TestReadMark(t *testing.T) {
+func TestReadMarkRejectsCorruptAndUnknownFormats(t *testing.T) {
 	tests := []struct {
 		name, text string
 		want       error
@@ -45,15 +45,15 @@ func TestReadMark(t *testing.T) {
 	}
 }
 
-func TestCandidates(t *testing.T) {
+func TestCandidatesListsOnlyOwnReplicas(t *testing.T) {
 	pool := t.TempDir()
 	if _, err := pooldir.Candidates(pool, "p1"); !errors.Is(err, cairn.ErrUnavailable) {
 		t.Errorf("Candidates of no pool: %v", err)
 	}
-	put(t, filepath.Join(pool, pooldir.PoolFile), pooldir.PoolMark{Format: pooldir.Format, Pool: "p1"})
+	writeMark(t, filepath.Join(pool, pooldir.PoolFile), pooldir.PoolMark{Format: pooldir.Format, Pool: "p1"})
 	for dir, id := range map[string]cairn.ReplicaID{"placed": "placed", "copy": "placed", "both": "both", pooldir.Work + "/both": "both", pooldir.Work + "/half": "half"} {
 		must(t, os.MkdirAll(filepath.Join(pool, dir), 0o700))
-		put(t, filepath.Join(pool, dir, pooldir.ReplicaFile), mark{pooldir.Format, id})
+		writeMark(t, filepath.Join(pool, dir, pooldir.ReplicaFile), mark{pooldir.Format, id})
 	}
 	must(t, os.Mkdir(filepath.Join(pool, "somebody's"), 0o700))
 	got, err := pooldir.Candidates(pool, "p1")
@@ -65,7 +65,7 @@ func TestCandidates(t *testing.T) {
 	}
 }
 
-func TestRename(t *testing.T) {
+func TestRenameRejectsExistingName(t *testing.T) {
 	pool := t.TempDir()
 	a, b := filepath.Join(pool, "a"), filepath.Join(pool, "b")
 	must(t, errors.Join(os.Mkdir(a, 0o700), os.Mkdir(b, 0o700)))
@@ -76,7 +76,7 @@ func TestRename(t *testing.T) {
 	must(t, pooldir.Rename(a, b))
 }
 
-func put[M any](t *testing.T, file string, m M) {
+func writeMark[M any](t *testing.T, file string, m M) {
 	t.Helper()
 	must(t, pooldir.Write(file, m))
 	must(t, pooldir.Replace(file))
@@ -89,8 +89,9 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// TestUnlock: a pool can be opened again at once, although a child that has not begun its program yet has the descriptor, too.
-func TestUnlock(t *testing.T) {
+// TestUnlockWithDuplicatedDescriptor checks that a pool can be locked again immediately, even if a
+// forked child still holds the descriptor.
+func TestUnlockWithDuplicatedDescriptor(t *testing.T) {
 	path := t.TempDir()
 	dir, err := pooldir.Lock(path)
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 func CheckWritable(pool string, info *drivers.Info) {
 	file, err := os.OpenFile(filepath.Join(pool, PoolFile), os.O_WRONLY, 0)
 	if err == nil {
-		_ = file.Close() // nothing was written
+		_ = file.Close() // Nothing was written, so a close error does not matter.
 	}
 	if errors.Is(err, syscall.EROFS) {
 		info.ReadOnly = true

@@ -16,16 +16,16 @@ import (
 )
 
 const (
-	// A count is repeated after countInterval at the earliest, and takes at most 1/countShare of the time.
+	// Counts are at least countInterval apart, and take at most 1/countShare of the elapsed time.
 	countInterval = time.Second
 	countShare    = 100
 	// countWait is how long Read waits for a count before it returns the previous one.
 	countWait = 100 * time.Millisecond
 )
 
-// Size reports the size and the free space of a pool. Without a cap they are the file system's. With
-// a cap, the replicas' blocks are counted in the background: other data on the file system is not
-// the pool's.
+// Size reports a pool's capacity and free space. Without a cap, these are the file system's. With a
+// cap, Size counts the replicas' blocks in the background, so that other data on the file system
+// does not count against the pool.
 type Size struct {
 	dir  *os.File
 	pool cairn.PoolID
@@ -40,7 +40,8 @@ type Size struct {
 	counting chan struct{} // closed when the count in progress ends; nil if there is none
 }
 
-// NewSize returns the Size of the pool in dir, capped at maxBytes unless that is 0. Close it.
+// NewSize returns a Size for the pool in dir, capped at maxBytes unless that is 0. The caller must
+// close it.
 func NewSize(dir *os.File, pool cairn.PoolID, maxBytes int64) *Size {
 	s := &Size{dir: dir, pool: pool, max: maxBytes}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
@@ -77,7 +78,8 @@ func (s *Size) Read(sharesBlocks bool) (total, free int64, err error) {
 	return s.max, max(0, min(free, s.max-used)), nil
 }
 
-// startCount starts a count if one is due, and returns the one in progress, or nil.
+// startCount starts counting the used space if a count is due. It returns a channel that is closed
+// when the count in progress ends, or nil if there is none.
 func (s *Size) startCount(sharesBlocks bool) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -89,7 +91,7 @@ func (s *Size) startCount(sharesBlocks bool) <-chan struct{} {
 	go func() {
 		defer close(done)
 		started := time.Now()
-		used := s.count(previous, sharesBlocks)
+		used := s.countUsedBytes(previous, sharesBlocks)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.used, s.counting, s.due = used, nil, time.Now().Add(max(countInterval, countShare*time.Since(started)))
@@ -97,9 +99,10 @@ func (s *Size) startCount(sharesBlocks bool) <-chan struct{} {
 	return done
 }
 
-// count keeps the previous figure of what it cannot read, such as a tree that is being renamed.
-// The calls that use a replica report its errors.
-func (s *Size) count(previous map[cairn.ReplicaID]int64, sharesBlocks bool) map[cairn.ReplicaID]int64 {
+// countUsedBytes returns the bytes that each replica uses. If it cannot read a replica, for example
+// during a rename, it keeps the previous value. It ignores such errors, which other calls on the
+// replica report.
+func (s *Size) countUsedBytes(previous map[cairn.ReplicaID]int64, sharesBlocks bool) map[cairn.ReplicaID]int64 {
 	ids, err := Candidates(s.dir.Name(), s.pool)
 	if err != nil {
 		return previous
@@ -115,7 +118,7 @@ func (s *Size) count(previous map[cairn.ReplicaID]int64, sharesBlocks bool) map[
 		}
 		err := tree.Visit(s.ctx, unix.AT_FDCWD, path, func(n *tree.Node) error {
 			bytes := n.Stat.Blocks * 512
-			if !tree.IsDir(&n.Stat) { // each name counts its part
+			if !tree.IsDir(&n.Stat) { // Divide a file's size evenly among its hard links.
 				bytes /= max(1, int64(n.Stat.Nlink))
 			}
 			used[id] += bytes

@@ -14,10 +14,12 @@ import (
 	"github.com/cairn-storage/cairn/drivers/image"
 )
 
-// surveyTime is how long a survey counts what directories hold before it answers with what it has. One that takes longer by itself has no size.
-const surveyTime = 5 * time.Second
+// surveyTimeout limits how long Survey measures directories before it returns a partial page. A
+// single directory that takes longer is reported without a size.
+const surveyTimeout = 5 * time.Second
 
-// CheckForeign refuses names that are not those of a directory directly in the pool, or that are the pool's own.
+// CheckForeign validates the name of an unmanaged directory. It must be a direct child of the pool
+// and not a reserved name.
 func CheckForeign(name string) error {
 	switch {
 	case name == "", name == ".", name == "..", len(name) > cairn.MaxNameLength:
@@ -28,7 +30,8 @@ func CheckForeign(name string) error {
 	return fmt.Errorf("name %q: want the name of a directory directly in the pool: %w", name[:min(len(name), 40)], cairn.ErrInvalid)
 }
 
-// Survey lists the directories of a pool that carry no mark. used counts what one holds.
+// Survey implements drivers.Surveyor by listing the pool's directories that have no ownership mark.
+// used returns the bytes that one directory uses.
 func Survey(ctx context.Context, path string, pool cairn.PoolID, after string, limit int, used func(ctx context.Context, dir string) (int64, error)) (found []drivers.Foreign, more bool, err error) {
 	if err := Check(path, pool); err != nil {
 		return nil, false, err
@@ -37,9 +40,9 @@ func Survey(ctx context.Context, path string, pool cairn.PoolID, after string, l
 	if err != nil {
 		return nil, false, err
 	}
-	counting, cancel := context.WithTimeout(ctx, surveyTime)
+	counting, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
-	for _, entry := range entries { // in order of name
+	for _, entry := range entries { // ReadDir sorts the entries by name.
 		name := entry.Name()
 		if name <= after || !entry.IsDir() || name == "lost+found" || strings.HasPrefix(name, ".cairn-") {
 			continue
@@ -47,41 +50,42 @@ func Survey(ctx context.Context, path string, pool cairn.PoolID, after string, l
 		if len(found) == limit || len(found) > 0 && counting.Err() != nil {
 			return found, true, nil
 		}
-		one, err := inspect(counting, filepath.Join(path, name), used)
+		object, err := inspectUnmanagedDir(counting, filepath.Join(path, name), used)
 		switch {
-		case errors.Is(err, errManaged), errors.Is(err, os.ErrNotExist): // ours, or gone since
+		case errors.Is(err, errManaged), errors.Is(err, os.ErrNotExist):
+			// The directory is managed or was deleted concurrently.
 			continue
 		case ctx.Err() != nil:
 			return nil, false, ctx.Err()
 		case counting.Err() != nil && len(found) > 0:
-			return found, true, nil // the next survey has time for it
+			return found, true, nil // Leave this directory to the next page, which gets a new timeout.
 		case counting.Err() != nil:
-			one.Size = -1
+			object.Size = -1
 		case err != nil:
-			one.Unfit = err.Error()
+			object.Unfit = err.Error()
 		}
-		one.Name = name
-		found = append(found, one)
+		object.Name = name
+		found = append(found, object)
 	}
 	return found, false, nil
 }
 
 var errManaged = errors.New("carries a mark")
 
-func inspect(ctx context.Context, dir string, used func(context.Context, string) (int64, error)) (one drivers.Foreign, err error) {
+func inspectUnmanagedDir(ctx context.Context, dir string, used func(context.Context, string) (int64, error)) (object drivers.Foreign, err error) {
 	switch _, err := ReadMark[struct{}](dir); {
 	case err == nil:
-		return one, errManaged
+		return object, errManaged
 	case !errors.Is(err, ErrNoMark):
-		return one, err
+		return object, err
 	case len(filepath.Base(dir)) == 36 && strings.Count(filepath.Base(dir), "-") == 4:
-		return one, fmt.Errorf("has the name of a replica, whose mark may have been lost")
+		return object, fmt.Errorf("is named like a replica, whose ownership mark may have been lost")
 	}
 	size, ok, err := image.Found(dir)
 	if err != nil || ok {
 		return drivers.Foreign{Format: cairn.FormatBlock, Size: size}, err
 	}
-	one.Format = cairn.FormatFiles
-	one.Size, err = used(ctx, dir)
-	return one, err
+	object.Format = cairn.FormatFiles
+	object.Size, err = used(ctx, dir)
+	return object, err
 }
