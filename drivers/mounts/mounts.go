@@ -1,4 +1,5 @@
-// Package mounts reads what the kernel says is mounted. It asks no file system, so one that hangs or is broken holds up nobody.
+// Package mounts parses the kernel's mount table. It never accesses the mounted file systems, so a
+// hung or broken one cannot block it.
 package mounts
 
 import (
@@ -10,23 +11,25 @@ import (
 	"strings"
 )
 
-// Own is where the kernel lists the mounts that this process sees.
+// Own is the path of this process's mount table.
 const Own = "/proc/self/mountinfo"
 
-// Device tells file systems apart.
+// Device is the device number that identifies a file system.
 type Device struct{ Major, Minor uint32 }
 
-// Mount is a line of mountinfo.
+// Mount is one line of a mountinfo file.
 type Mount struct {
 	ID     uint64
 	Device Device
-	Root   string // the directory of the file system that is mounted; "/" is all of it
+	Root   string // directory within the file system that is mounted; "/" for all of it
 	Point  string
-	// ReadOnly: the file system takes no writes, through whatever mount. It says nothing of what only this mount refuses.
+	// ReadOnly is set if the file system itself is read-only, through all of its mounts. It ignores
+	// this mount's own read-only flag.
 	ReadOnly bool
 }
 
-// Read reads the mounts of a process by mount point; where several are stacked, the one on top.
+// Read reads a mountinfo file and returns the mounts by mount point. Of stacked mounts it returns
+// the topmost.
 func Read(mountinfo string) (map[string]Mount, error) {
 	text, err := os.ReadFile(mountinfo)
 	if err != nil {
@@ -35,11 +38,11 @@ func Read(mountinfo string) (map[string]Mount, error) {
 	return Parse(string(text))
 }
 
-// Parse reads the text of a mountinfo, as proc(5) has it.
+// Parse parses text in the mountinfo format of proc(5).
 func Parse(text string) (map[string]Mount, error) {
 	mounts := make(map[string]Mount)
 	for _, row := range strings.Split(strings.TrimSpace(text), "\n") {
-		m, err := parse(row)
+		m, err := parseLine(row)
 		if err != nil {
 			return nil, fmt.Errorf("mountinfo: %q: %w", row, err)
 		}
@@ -48,9 +51,9 @@ func Parse(text string) (map[string]Mount, error) {
 	return mounts, nil
 }
 
-func parse(row string) (m Mount, err error) {
+func parseLine(row string) (m Mount, err error) {
 	fields := strings.Fields(row)
-	dash := slices.Index(fields, "-") // after it: type, source, and options of the file system
+	dash := slices.Index(fields, "-") // The dash is followed by the file system's type, source and options.
 	if dash < 5 || len(fields) < dash+4 {
 		return Mount{}, errors.New("want five fields or more, a dash, and three fields")
 	}
@@ -65,7 +68,8 @@ func parse(row string) (m Mount, err error) {
 	return m, nil
 }
 
-// unescape undoes how mountinfo writes blanks and backslashes: three octal digits.
+// unescape decodes the three-digit octal escapes that mountinfo uses for whitespace and
+// backslashes.
 func unescape(text string) string {
 	var out strings.Builder
 	for i := 0; i < len(text); i++ {

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestParse(t *testing.T) {
+func TestParseMountinfo(t *testing.T) {
 	text := `21 1 8:1 / / rw,relatime shared:1 - ext4 /dev/vda rw
 30 21 0:30 / /tank/a\040b rw shared:3 - zfs tank/a rw,xattr,noacl
 37 21 0:30 / /srv/share rw shared:3 - zfs tank/a rw,xattr,noacl
@@ -36,7 +36,7 @@ func TestParse(t *testing.T) {
 	}
 }
 
-// FuzzParse: every mount point is read, or nothing.
+// FuzzParse checks that Parse either fails or returns at least one mount and at most one per line.
 func FuzzParse(f *testing.F) {
 	f.Add("29 1 253:0 / / rw,relatime shared:1 - ext4 /dev/root rw\n36 29 0:31 / /tank/a\\040b rw - zfs tank/a rw\n")
 	f.Add("1 2 3:4 \\04 \\400 x - y z ro")
