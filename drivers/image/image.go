@@ -1,5 +1,6 @@
-// Package image keeps a volume as one sparse file in a directory, for pools whose replicas are directories. So everything that they do with
-// trees of files (snapshots, copies, streams) they do with volumes, too. It does not know what a pool is, nor who writes to the file.
+// Package image stores a volume as a single sparse file in a directory. Pools whose replicas are
+// directories can thus snapshot, copy and send volumes in the same way as file trees. The package
+// does not know about pools or about the clients that write to the file.
 package image
 
 import (
@@ -15,23 +16,25 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// name of the file in its directory.
-const name = "disk"
+// fileName is the name of the image file in its directory.
+const fileName = "disk"
 
-// In returns where the volume of a directory is.
-func In(dir string) string { return filepath.Join(dir, name) }
+// Path returns the path of the image file in dir.
+func In(dir string) string { return filepath.Join(dir, fileName) }
 
-// Make makes an empty volume in a directory that has none, durably but for the entry in the directory.
+// Make creates an empty image in dir, which must not have one. It syncs the file but not the
+// directory.
 func Make(dir string, size int64) error {
-	return resize(dir, size, os.O_CREATE|os.O_EXCL)
+	return openAndGrow(dir, size, os.O_CREATE|os.O_EXCL)
 }
 
-// Grow makes the volume at least that large, in one step. cairn.ErrCorrupt if there is none.
+// Grow atomically extends the image to at least size bytes. It returns cairn.ErrCorrupt if the
+// image is missing.
 func Grow(dir string, size int64) error {
-	return resize(dir, size, 0)
+	return openAndGrow(dir, size, 0)
 }
 
-func resize(dir string, size int64, flags int) (err error) {
+func openAndGrow(dir string, size int64, flags int) (err error) {
 	f, err := os.OpenFile(In(dir), os.O_WRONLY|unix.O_NOFOLLOW|flags, 0o600)
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%s is missing: %w", In(dir), cairn.ErrCorrupt)
@@ -53,7 +56,8 @@ func resize(dir string, size int64, flags int) (err error) {
 	return f.Sync()
 }
 
-// Size returns how large the volume is, and how much of it has been written to, as the file system counts it. fs.ErrNotExist if there is none.
+// Size returns the image's logical size and its allocated bytes. It returns fs.ErrNotExist if the
+// image is missing.
 func Size(dir string) (size, used int64, err error) {
 	var st unix.Stat_t
 	if err := unix.Lstat(In(dir), &st); err != nil {
@@ -65,32 +69,32 @@ func Size(dir string) (size, used int64, err error) {
 	return st.Size, st.Blocks * 512, nil
 }
 
-// Found returns the size of the volume that a directory holds; ok is false if it holds anything else. Entries that the file system shows by itself do
-// not count.
-func Found(dir string, shown ...string) (size int64, ok bool, err error) {
+// Detect reports whether dir contains an image and nothing else, and returns the image's size.
+// ignored lists entries that the file system adds by itself.
+func Found(dir string, ignored ...string) (size int64, ok bool, err error) {
 	entries, err := os.ReadDir(dir)
-	entries = slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return slices.Contains(shown, e.Name()) })
-	if err != nil || len(entries) != 1 || entries[0].Name() != name || !entries[0].Type().IsRegular() {
+	entries = slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return slices.Contains(ignored, e.Name()) })
+	if err != nil || len(entries) != 1 || entries[0].Name() != fileName || !entries[0].Type().IsRegular() {
 		return 0, false, err
 	}
 	size, _, err = Size(dir)
 	return size, err == nil, err
 }
 
-// Check makes sure that a directory of somebody else is a volume of that size, and nothing besides.
-func Check(dir string, size int64, shown ...string) error {
-	now, ok, err := Found(dir, shown...)
+// Check verifies that an unmanaged directory contains only an image, of exactly the given size.
+func Check(dir string, size int64, ignored ...string) error {
+	actual, ok, err := Found(dir, ignored...)
 	if err != nil {
 		return err
 	}
 	if !ok {
-		return fmt.Errorf("%s: want a directory with the volume as a file named %q, and nothing else: %w", dir, name, cairn.ErrPrecondition)
+		return fmt.Errorf("%s: want a directory with the volume as a file named %q, and nothing else: %w", dir, fileName, cairn.ErrPrecondition)
 	}
 	switch {
-	case now > size:
-		return fmt.Errorf("%s has %d bytes, more than %d: %w", In(dir), now, size, cairn.ErrDataLoss)
-	case now < size:
-		return fmt.Errorf("%s has %d bytes, not %d; manage it with its own size and extend it afterwards: %w", In(dir), now, size, cairn.ErrPrecondition)
+	case actual > size:
+		return fmt.Errorf("%s has %d bytes, more than %d: %w", In(dir), actual, size, cairn.ErrDataLoss)
+	case actual < size:
+		return fmt.Errorf("%s has %d bytes, not %d; manage it with its own size and extend it afterwards: %w", In(dir), actual, size, cairn.ErrPrecondition)
 	}
 	return nil
 }
