@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// SetAttributes gives what is open as fd the owner, attributes, mode and times of st, in an order in which none undoes another: chown clears
-// set-uid, and everything changes times.
+// SetAttributes applies the owner, mode and times in st and the extended attributes to the open
+// file fd. The order matters: chown clears the set-uid bit, and the other changes update the times.
 func SetAttributes(fd int, st *unix.Stat_t, attributes map[string][]byte) error {
 	if os.Geteuid() == 0 {
 		if err := unix.Fchown(fd, int(st.Uid), int(st.Gid)); err != nil {
@@ -20,7 +20,7 @@ func SetAttributes(fd int, st *unix.Stat_t, attributes map[string][]byte) error 
 	for name, value := range attributes {
 		err := unix.Fsetxattr(fd, name, value, 0)
 		if errors.Is(err, unix.EPERM) && os.Geteuid() != 0 && !strings.HasPrefix(name, "user.") {
-			continue // as with owners
+			continue // Without root, skip privileged attributes, as with the owner.
 		}
 		if err != nil {
 			return fmt.Errorf("extended attribute %s: %w", name, err)
@@ -35,8 +35,9 @@ func SetAttributes(fd int, st *unix.Stat_t, attributes map[string][]byte) error 
 	return nil
 }
 
-// Travels reports whether an extended attribute is part of the data: those of users and of privileged programs, access control lists, those that
-// Samba keeps for Windows included, and capabilities. Others are the kernel's own.
+// IsPreservedXattr reports whether an extended attribute is part of the data and must be copied.
+// That applies to the user and trusted namespaces, POSIX ACLs, Samba's Windows ACLs, and
+// capabilities. All other attributes belong to the kernel.
 func Travels(name string) bool {
 	switch name {
 	case "system.posix_acl_access", "system.posix_acl_default", "security.capability", "security.NTACL":
@@ -45,10 +46,11 @@ func Travels(name string) bool {
 	return strings.HasPrefix(name, "user.") || strings.HasPrefix(name, "trusted.")
 }
 
-// Attributes reads the extended attributes that travel, of a file or directory that is open as fd.
+// Attributes returns the extended attributes of the open file or directory fd for which
+// IsPreservedXattr is true.
 func Attributes(fd int) (map[string][]byte, error) { return SomeAttributes(fd, Travels) }
 
-// SomeAttributes reads those whose names are wanted.
+// SomeAttributes returns the extended attributes of fd whose names satisfy wanted.
 func SomeAttributes(fd int, wanted func(name string) bool) (map[string][]byte, error) {
 	size, err := unix.Flistxattr(fd, nil)
 	if errors.Is(err, unix.ENOTSUP) || err == nil && size == 0 {
@@ -79,32 +81,34 @@ func SomeAttributes(fd int, wanted func(name string) bool) (map[string][]byte, e
 	return attributes, nil
 }
 
-// MakeSpecial makes a pipe, a socket or a device like st, in a directory that nobody else writes to.
+// MakeSpecial creates a FIFO, socket or device with the metadata in st. No other process may write
+// to the directory.
 func (d *Dir) MakeSpecial(name string, st *unix.Stat_t) error {
 	if err := unix.Mknodat(d.fd, name, st.Mode, int(st.Rdev)); err != nil {
 		return fmt.Errorf("make special file %s: %w", name, err)
 	}
-	if err := d.own(name, st); err != nil {
+	if err := d.chownIfRoot(name, st); err != nil {
 		return err
 	}
-	if err := unix.Fchmodat(d.fd, name, st.Mode&0o7777, 0); err != nil { // after mknod, for the umask, and chown
+	// Set the mode last, because mknod applies the umask and chown clears set-uid.
+	if err := unix.Fchmodat(d.fd, name, st.Mode&0o7777, 0); err != nil {
 		return fmt.Errorf("chmod %s: %w", name, err)
 	}
 	return d.setTimes(name, st)
 }
 
-// MakeLink makes a symbolic link with the owner and times of st.
+// MakeLink creates a symbolic link with the owner and times in st.
 func (d *Dir) MakeLink(name, target string, st *unix.Stat_t) error {
 	if err := unix.Symlinkat(target, d.fd, name); err != nil {
 		return fmt.Errorf("make symbolic link %s: %w", name, err)
 	}
-	if err := d.own(name, st); err != nil {
+	if err := d.chownIfRoot(name, st); err != nil {
 		return err
 	}
 	return d.setTimes(name, st)
 }
 
-func (d *Dir) own(name string, st *unix.Stat_t) error {
+func (d *Dir) chownIfRoot(name string, st *unix.Stat_t) error {
 	if os.Geteuid() != 0 {
 		return nil
 	}

@@ -11,33 +11,33 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// copyWorkers copy files at the same time. A small file costs a dozen system calls and no bandwidth, so a few more than
-// there are disks or cores keep both busy.
+// copyWorkers is the number of files copied concurrently. A small file costs a dozen system calls
+// and little bandwidth, so slightly more workers than disks or cores keep both busy.
 const copyWorkers = 8
 
-// Copier copies trees: contents, modes, owners (if privileged), times, symbolic links, hard links within the tree, extended attributes and
-// holes.
+// Copier copies directory trees. It preserves contents, modes, owners (if privileged), times,
+// symbolic links, hard links within the tree, extended attributes and holes.
 type Copier struct {
-	// Do is called concurrently.
+	// Do wraps each change to the file system. It is called concurrently.
 	Do Do
-	// Made, if it is set, is told of each directory before anything is in it.
+	// Made, if set, is called for each new directory while it is still empty.
 	Made func(*Dir) error
-	// Reflink: the file system can share blocks between files.
+	// Reflink is set if the file system can share blocks between files.
 	Reflink bool
 }
 
-// Copy makes the directory to, which is empty, equal to from. Nothing of it is durable yet. Another file system that is mounted within is
-// cairn.ErrInUse.
+// Copy copies the contents and attributes of from into the empty directory to. It does not sync. It
+// returns cairn.ErrInUse if another file system is mounted inside the tree.
 func (c Copier) Copy(ctx context.Context, from, to *Dir) error {
 	group, ctx := errgroup.WithContext(ctx)
-	run := &copying{Copier: c, ctx: ctx, from: from, to: to, at: NewCursor(to), files: make(chan fileCopy, 4*copyWorkers), firsts: make(map[ID]*Path)}
+	run := &copyOp{Copier: c, ctx: ctx, from: from, to: to, at: NewCursor(to), files: make(chan fileCopy, 4*copyWorkers), firstLinks: make(map[ID]*Path)}
 	defer run.at.Close()
 	for range copyWorkers {
-		group.Go(run.work)
+		group.Go(run.runWorker)
 	}
 	group.Go(func() error {
 		defer close(run.files)
-		return run.walk()
+		return run.walkSource()
 	})
 	err := group.Wait()
 	for left := range run.files {
@@ -46,33 +46,35 @@ func (c Copier) Copy(ctx context.Context, from, to *Dir) error {
 	return err
 }
 
-// copying is one copy under way.
-type copying struct {
+// copyOp is the state of one Copy call.
+type copyOp struct {
 	Copier
-	ctx      context.Context
-	from, to *Dir
-	at       *Cursor    // where the walk is in the copy
-	here     *directory // that the walk is in
-	next     unix.Stat_t
-	files    chan fileCopy
-	firsts   map[ID]*Path // in the copy, of what has several names
+	ctx        context.Context
+	from, to   *Dir
+	at         *Cursor     // current position in the destination tree
+	current    *pendingDir // directory that the walk is currently in
+	next       unix.Stat_t
+	files      chan fileCopy
+	firstLinks map[ID]*Path // first destination path of each file with several hard links
 }
 
-// directory is one that is being copied. What is created in it changes its times, so it gets its attributes when all of that is there.
-type directory struct {
-	above      *directory
+// pendingDir is a directory that is being copied. Creating entries changes its times, so its
+// attributes are set only after all entries exist.
+type pendingDir struct {
+	parent     *pendingDir
 	path       *Path
 	stat       unix.Stat_t
 	attributes map[string][]byte
-	busy       atomic.Int64 // files that are being copied into it, and the walk
+	refs       atomic.Int64 // number of files still being copied into the directory, plus one for the walk
 }
 
-// fileCopy is a regular file that is to be copied. made: it is there, and empty.
+// fileCopy is a job to copy one regular file. If created is set, the destination already exists and
+// is empty.
 type fileCopy struct {
 	name     string
-	in       *directory
+	in       *pendingDir
 	from, to *Dir
-	made     bool
+	created  bool
 }
 
 func (f fileCopy) release() {
@@ -80,41 +82,42 @@ func (f fileCopy) release() {
 	f.to.Release()
 }
 
-func (c *copying) walk() error {
+func (c *copyOp) walkSource() error {
 	if err := unix.Fstat(c.from.fd, &c.next); err != nil {
 		return fmt.Errorf("stat: %w", err)
 	}
 	if err := Walk(c.ctx, c.from, c); err != nil {
 		return err
 	}
-	return c.finish(c.here, c.to)
+	return c.finishDir(c.current, c.to)
 }
 
-// Visit copies what is no regular file, and hands out what is.
-func (c *copying) Visit(n *Node) (into bool, err error) {
+// Visit implements Visitor. It queues regular files for the workers and copies all other entries
+// itself.
+func (c *copyOp) Visit(n *Node) (into bool, err error) {
 	if IsDir(&n.Stat) {
 		if n.Stat.Dev != c.from.id.Device {
-			return false, mounted(n)
+			return false, mountPointError(n)
 		}
 		c.next = n.Stat
 		return true, nil
 	}
 	if n.Stat.Nlink > 1 {
-		if first, seen := c.firsts[IDOf(&n.Stat)]; seen {
-			return false, c.Do("copy link", func() error { return c.link(first, n.Name) })
+		if first, seen := c.firstLinks[IDOf(&n.Stat)]; seen {
+			return false, c.Do("copy link", func() error { return c.createHardLink(first, n.Name) })
 		}
-		c.firsts[IDOf(&n.Stat)] = c.here.path.Below(n.Name)
+		c.firstLinks[IDOf(&n.Stat)] = c.current.path.Below(n.Name)
 	}
 	if !IsFile(&n.Stat) {
 		return false, c.Do("copy special file", func() error { return copySpecial(n, c.at.Dir()) })
 	}
-	job := fileCopy{name: n.Name, in: c.here, made: n.Stat.Nlink > 1}
-	if job.made { // so that it can get its other names at once
-		if err := c.Do("copy file", func() error { return makeFile(c.at.Dir(), n.Name) }); err != nil {
+	job := fileCopy{name: n.Name, in: c.current, created: n.Stat.Nlink > 1}
+	if job.created { // Create the file now, so that later hard links can refer to it.
+		if err := c.Do("copy file", func() error { return createEmptyFile(c.at.Dir(), n.Name) }); err != nil {
 			return false, err
 		}
 	}
-	c.here.busy.Add(1)
+	c.current.refs.Add(1)
 	job.from, job.to = n.Dir.Hold(), c.at.Dir().Hold()
 	select {
 	case c.files <- job:
@@ -125,7 +128,7 @@ func (c *copying) Visit(n *Node) (into bool, err error) {
 	}
 }
 
-func (c *copying) makeDir(name string) error {
+func (c *copyOp) createAndEnterDir(name string) error {
 	if err := unix.Mkdirat(c.at.Dir().fd, name, 0o700); err != nil {
 		return fmt.Errorf("make directory %s: %w", name, err)
 	}
@@ -136,11 +139,11 @@ func (c *copying) makeDir(name string) error {
 }
 
 // Enter implements Visitor.
-func (c *copying) Enter(name string, dir *Dir, _ []string) error {
+func (c *copyOp) Enter(name string, dir *Dir, _ []string) error {
 	path := &Path{}
-	if c.here != nil { // the top is there
-		path = c.here.path.Below(name)
-		if err := c.Do("copy directory", func() error { return c.makeDir(name) }); err != nil {
+	if c.current != nil { // The top directory already exists.
+		path = c.current.path.Below(name)
+		if err := c.Do("copy directory", func() error { return c.createAndEnterDir(name) }); err != nil {
 			return err
 		}
 	}
@@ -148,23 +151,23 @@ func (c *copying) Enter(name string, dir *Dir, _ []string) error {
 	if err != nil {
 		return fmt.Errorf("extended attributes of %s: %w", name, err)
 	}
-	c.here = &directory{above: c.here, path: path, stat: c.next, attributes: attributes}
-	c.here.busy.Store(1)
+	c.current = &pendingDir{parent: c.current, path: path, stat: c.next, attributes: attributes}
+	c.current.refs.Store(1)
 	return nil
 }
 
 // Leave implements Visitor.
-func (c *copying) Leave(*Node) error {
-	if err := c.finish(c.here, c.at.Dir()); err != nil {
+func (c *copyOp) Leave(*Node) error {
+	if err := c.finishDir(c.current, c.at.Dir()); err != nil {
 		return err
 	}
-	c.here = c.here.above
+	c.current = c.current.parent
 	return c.at.Up()
 }
 
-// finish gives a directory its attributes, if whoever calls is the last that was busy in it.
-func (c *copying) finish(d *directory, to *Dir) error {
-	if d.busy.Add(-1) > 0 {
+// finishDir drops one reference to a directory, and sets its attributes if that was the last.
+func (c *copyOp) finishDir(d *pendingDir, to *Dir) error {
+	if d.refs.Add(-1) > 0 {
 		return nil
 	}
 	return c.Do("finish directory", func() error {
@@ -175,8 +178,8 @@ func (c *copying) finish(d *directory, to *Dir) error {
 	})
 }
 
-// link gives a file of the copy another name.
-func (c *copying) link(first *Path, name string) error {
+// createHardLink creates name as a hard link to a file that was already copied.
+func (c *copyOp) createHardLink(first *Path, name string) error {
 	dir, err := c.to.Reach(first.Above.Names())
 	if err != nil {
 		return err
@@ -188,7 +191,7 @@ func (c *copying) link(first *Path, name string) error {
 	return nil
 }
 
-func makeFile(in *Dir, name string) error {
+func createEmptyFile(in *Dir, name string) error {
 	file, err := OpenFile(in.fd, name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
@@ -196,13 +199,13 @@ func makeFile(in *Dir, name string) error {
 	return file.Close()
 }
 
-func (c *copying) work() error {
+func (c *copyOp) runWorker() error {
 	for f := range c.files {
 		err := c.Do("copy file", func() error { return c.copyFile(f) })
 		if err != nil {
 			err = fmt.Errorf("%s: %w", Short(f.in.path.Below(f.name).String()), err)
 		} else {
-			err = c.finish(f.in, f.to)
+			err = c.finishDir(f.in, f.to)
 		}
 		f.release()
 		if err != nil {
@@ -212,7 +215,7 @@ func (c *copying) work() error {
 	return nil
 }
 
-func (c *copying) copyFile(f fileCopy) (err error) {
+func (c *copyOp) copyFile(f fileCopy) (err error) {
 	in, err := OpenFile(f.from.fd, f.name, os.O_RDONLY, 0)
 	if err != nil {
 		return err
@@ -226,7 +229,7 @@ func (c *copying) copyFile(f fileCopy) (err error) {
 		return errors.New("is no longer a regular file")
 	}
 	flags := os.O_WRONLY
-	if !f.made {
+	if !f.created {
 		flags |= os.O_CREATE | os.O_EXCL
 	}
 	out, err := OpenFile(f.to.fd, f.name, flags, 0o600)
@@ -244,8 +247,8 @@ func (c *copying) copyFile(f fileCopy) (err error) {
 	return SetAttributes(int(out.Fd()), &st, attributes)
 }
 
-// copySpecial copies a symbolic link, a pipe, a socket or a device. What may not be made (a device, without privilege) is
-// an error: a copy that silently lacks something is none.
+// copySpecial copies a symbolic link, FIFO, socket or device. It fails if the entry cannot be
+// created, such as a device without privileges, because a copy must not silently omit anything.
 func copySpecial(n *Node, to *Dir) error {
 	if n.Stat.Mode&unix.S_IFMT != unix.S_IFLNK {
 		return to.MakeSpecial(n.Name, &n.Stat)

@@ -7,42 +7,44 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// window is how many directories a cursor keeps open besides the top.
-const window = 16
+// maxOpenDirs is how many directories a Cursor keeps open in addition to the top.
+const maxOpenDirs = 16
 
-// Cursor is a place in a tree: a directory below the top, and the way back. Of the directories on that way only the nearest are open.
-// The others are found through "..", and must be the same ones that the cursor came through.
+// Cursor is a position in a directory tree, with the path back to the top. It keeps only the
+// nearest ancestors open. It reopens the others through "..", and verifies that they are the
+// directories that it descended through.
 type Cursor struct{ levels []level }
 
 type level struct {
 	id  ID
-	dir *Dir // nil if it is not open
+	dir *Dir // nil if the directory is not open
 }
 
-// NewCursor begins at the top, which the caller still has to release.
+// NewCursor returns a cursor at top. The caller must still release its own reference to top.
 func NewCursor(top *Dir) *Cursor { return &Cursor{levels: []level{{top.id, top.Hold()}}} }
 
-// Dir is where the cursor is, until it moves.
+// Dir returns the current directory, which is valid until the cursor moves.
 func (c *Cursor) Dir() *Dir { return c.levels[len(c.levels)-1].dir }
 
-// Depth is 0 at the top.
+// Depth returns how many levels the cursor is below the top.
 func (c *Cursor) Depth() int { return len(c.levels) - 1 }
 
-// Down goes into the directory of that name.
+// Down moves the cursor into the named subdirectory.
 func (c *Cursor) Down(name string) error {
 	next, err := Open(c.Dir().fd, name)
 	if err != nil {
 		return err
 	}
 	c.levels = append(c.levels, level{next.id, next})
-	if far := len(c.levels) - 1 - window; far > 0 && c.levels[far].dir != nil {
+	if far := len(c.levels) - 1 - maxOpenDirs; far > 0 && c.levels[far].dir != nil {
 		c.levels[far].dir.Release()
 		c.levels[far].dir = nil
 	}
 	return nil
 }
 
-// Up goes back. A directory that was moved away meanwhile is fs.ErrNotExist.
+// Up moves the cursor to the parent directory. It returns fs.ErrNotExist if a directory was moved
+// concurrently.
 func (c *Cursor) Up() error {
 	here := c.Dir()
 	above := &c.levels[len(c.levels)-2]
@@ -53,7 +55,7 @@ func (c *Cursor) Up() error {
 		}
 		if parent.id != above.id {
 			parent.Release()
-			return fmt.Errorf("a directory was moved away meanwhile: %w", fs.ErrNotExist)
+			return fmt.Errorf("a directory was moved during the walk: %w", fs.ErrNotExist)
 		}
 		above.dir = parent
 	}
@@ -62,7 +64,7 @@ func (c *Cursor) Up() error {
 	return nil
 }
 
-// Close releases what the cursor holds.
+// Close releases the cursor's open directories.
 func (c *Cursor) Close() {
 	for _, l := range c.levels {
 		if l.dir != nil {
@@ -72,8 +74,8 @@ func (c *Cursor) Close() {
 	c.levels = nil
 }
 
-// IsDir reports whether it was a directory that was looked at.
+// IsDir reports whether st describes a directory.
 func IsDir(st *unix.Stat_t) bool { return st.Mode&unix.S_IFMT == unix.S_IFDIR }
 
-// IsFile reports whether it was a regular file.
+// IsFile reports whether st describes a regular file.
 func IsFile(st *unix.Stat_t) bool { return st.Mode&unix.S_IFMT == unix.S_IFREG }

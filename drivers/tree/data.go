@@ -10,11 +10,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// chunk is how much is copied between two looks at the context.
+// chunk is how many bytes are copied between checks for cancellation.
 const chunk = 16 << 20
 
-// CopyData makes out, which is empty, hold the first size bytes of in. It shares the blocks where that is possible, and elsewhere copies
-// what is no hole.
+// CopyData copies the first size bytes of in to the empty file out. It uses a reflink if requested
+// and possible, and otherwise copies the data and preserves holes.
 func CopyData(ctx context.Context, out, in *os.File, size int64, reflink bool) error {
 	if reflink && unix.IoctlFileClone(int(out.Fd()), int(in.Fd())) == nil {
 		return nil
@@ -29,7 +29,8 @@ func CopyData(ctx context.Context, out, in *os.File, size int64, reflink bool) e
 	}, func() error { return out.Truncate(size) })
 }
 
-// Extents calls data for each part of a file that is no hole, in order, and before the first of them sparse, if there are holes.
+// Extents calls data for each data range of a file, in order, and skips holes. If the file has
+// holes, it calls sparse first.
 func Extents(file *os.File, size int64, data func(start, end int64) error, sparse func() error) error {
 	fd := int(file.Fd())
 	var st unix.Stat_t
@@ -45,7 +46,7 @@ func Extents(file *os.File, size int64, data func(start, end int64) error, spars
 	for end := int64(0); end < size; {
 		start, err := unix.Seek(fd, end, unix.SEEK_DATA)
 		if errors.Is(err, unix.ENXIO) {
-			return nil // only a hole is left
+			return nil // The rest of the file is a hole.
 		}
 		if err != nil {
 			return fmt.Errorf("seek data: %w", err)
@@ -64,7 +65,8 @@ func Extents(file *os.File, size int64, data func(start, end int64) error, spars
 	return nil
 }
 
-// copyRange copies n bytes from where both files stand, or up to the end of in. The kernel does it without a buffer of ours.
+// copyRange copies up to n bytes between the files' current offsets, and stops at the end of in.
+// The kernel copies without a user-space buffer.
 func copyRange(ctx context.Context, in, out *os.File, n int64) error {
 	for n > 0 {
 		if err := ctx.Err(); err != nil {

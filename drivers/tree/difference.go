@@ -13,39 +13,42 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// block is the unit in which differences are found: what file systems write at once, and databases and guests, too.
+// block is the granularity of comparisons. It matches the usual write size of file systems,
+// databases and virtual machines.
 const block = 4 << 10
 
-// Difference is a part of a file that is not as in another one.
+// Difference is a byte range in which a file differs from another.
 type Difference struct {
 	Start, End int64
-	Zero       bool // there is nothing but zeros
+	Zero       bool // the range contains only zeros
 }
 
-// large is how large a file has to be that it costs less to ask for what it shares than to read it.
-const large = 1 << 20
+// minExtentQuerySize is the file size from which querying shared extents is cheaper than reading
+// the file.
+const minExtentQuerySize = 1 << 20
 
-// SameData reports whether two files of the same size hold the same.
+// SameData reports whether two files of the same size have equal contents.
 func SameData(ctx context.Context, now, before *os.File, size int64) (bool, error) {
 	different := errors.New("different")
 	err := Differences(ctx, now, before, size, func(Difference) error { return different })
-	if errors.Is(err, different) || errors.Is(err, io.EOF) { // somebody has cut it off meanwhile
+	if errors.Is(err, different) || errors.Is(err, io.EOF) { // EOF means that the file was truncated concurrently.
 		return false, nil
 	}
 	return err == nil, err
 }
 
-// Differences calls found for each part of now that is not as in before, in order, in whole blocks but for the end of the file. What is behind the end
-// of before is compared with zeros. Parts that both large files share on disk, and those that are holes in both, are not read.
+// Differences calls found, in order, for each range in which now differs from before. Ranges
+// consist of whole blocks, except at the end of the file. Data beyond the end of before is compared
+// with zeros. For large files, ranges that share extents or are holes in both files are not read.
 func Differences(ctx context.Context, now, before *os.File, size int64, found func(Difference) error) error {
 	var shared []Difference
-	if size >= large {
+	if size >= minExtentQuerySize {
 		var err error
-		if shared, err = unread(now, before, size); err != nil {
+		if shared, err = knownEqualRanges(now, before, size); err != nil {
 			return err
 		}
 	}
-	d := differing{found: found, left: make([]byte, 128<<10), right: make([]byte, 128<<10)}
+	d := rangeMerger{found: found, left: make([]byte, 128<<10), right: make([]byte, 128<<10)}
 	for at := int64(0); at < size; {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -62,34 +65,36 @@ func Differences(ctx context.Context, now, before *os.File, size int64, found fu
 			}
 			end = min(end, shared[0].Start)
 		}
-		if err := d.read(now, before, at, end); err != nil {
+		if err := d.compareRange(now, before, at, end); err != nil {
 			return err
 		}
 		at = end
 	}
-	return d.end()
+	return d.flushPending()
 }
 
-// unread are the parts that are the same without a look, in order.
-func unread(a, b *os.File, size int64) ([]Difference, error) {
+// knownEqualRanges returns the sorted ranges that are equal without reading them: shared extents
+// and common holes.
+func knownEqualRanges(a, b *os.File, size int64) ([]Difference, error) {
 	shared, err := sharedExtents(a, b, size)
 	if err != nil {
 		return nil, err
 	}
-	empty, err := emptyInBoth(a, b, size)
+	empty, err := commonHoles(a, b, size)
 	shared = append(shared, empty...)
-	slices.SortFunc(shared, func(a, b Difference) int { return cmp.Compare(a.Start, b.Start) }) // they do not overlap
+	// The ranges do not overlap.
+	slices.SortFunc(shared, func(a, b Difference) int { return cmp.Compare(a.Start, b.Start) })
 	return shared, err
 }
 
-// differing joins blocks to parts.
-type differing struct {
+// rangeMerger merges adjacent differing blocks into ranges.
+type rangeMerger struct {
 	found       func(Difference) error
 	left, right []byte
-	open        Difference // the part that may go on; none if it is empty
+	pending     Difference // range that may still be extended; empty if there is none
 }
 
-func (d *differing) read(now, before *os.File, start, end int64) error {
+func (d *rangeMerger) compareRange(now, before *os.File, start, end int64) error {
 	left, right := d.left[:end-start], d.right[:end-start]
 	if _, err := now.ReadAt(left, start); err != nil {
 		return fmt.Errorf("read: %w", err)
@@ -108,39 +113,39 @@ func (d *differing) read(now, before *os.File, start, end int64) error {
 			continue
 		}
 		from := start + int64(at)
-		if err := d.add(Difference{from, from + int64(len(one)), zero(one)}); err != nil {
+		if err := d.addBlock(Difference{from, from + int64(len(one)), isAllZero(one)}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func zero(data []byte) bool { return data[0] == 0 && bytes.Equal(data[1:], data[:len(data)-1]) }
+func isAllZero(data []byte) bool { return data[0] == 0 && bytes.Equal(data[1:], data[:len(data)-1]) }
 
-func (d *differing) add(next Difference) error {
-	if d.open.End == next.Start && d.open.Zero == next.Zero && next.Start > d.open.Start {
-		d.open.End = next.End
+func (d *rangeMerger) addBlock(next Difference) error {
+	if d.pending.End == next.Start && d.pending.Zero == next.Zero && next.Start > d.pending.Start {
+		d.pending.End = next.End
 		return nil
 	}
-	err := d.end()
-	d.open = next
+	err := d.flushPending()
+	d.pending = next
 	return err
 }
 
-func (d *differing) end() error {
-	if d.open.End == d.open.Start {
+func (d *rangeMerger) flushPending() error {
+	if d.pending.End == d.pending.Start {
 		return nil
 	}
-	return d.found(d.open)
+	return d.found(d.pending)
 }
 
-// emptyInBoth are the parts that are holes in both files, in order.
-func emptyInBoth(a, b *os.File, size int64) ([]Difference, error) {
-	x, err := holes(a, size)
+// commonHoles returns the sorted ranges that are holes in both files.
+func commonHoles(a, b *os.File, size int64) ([]Difference, error) {
+	x, err := findHoles(a, size)
 	if err != nil || len(x) == 0 {
 		return nil, err
 	}
-	y, err := holes(b, size)
+	y, err := findHoles(b, size)
 	if err != nil {
 		return nil, err
 	}
@@ -159,8 +164,9 @@ func emptyInBoth(a, b *os.File, size int64) ([]Difference, error) {
 	return both, nil
 }
 
-// holes of the first size bytes of a file, what is behind its end included.
-func holes(file *os.File, size int64) ([]Difference, error) {
+// findHoles returns the holes in the first size bytes of a file. The range beyond the end of the
+// file counts as a hole.
+func findHoles(file *os.File, size int64) ([]Difference, error) {
 	var all []Difference
 	end := int64(0)
 	hole := func(start, next int64) {

@@ -8,7 +8,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-func TestSameData(t *testing.T) {
+func TestSameDataComparesSparseFiles(t *testing.T) {
 	const size = 64 << 20
 	write := func(name string, size int64, at map[int64]string) *os.File {
 		f, err := os.Create(filepath.Join(t.TempDir(), name))

@@ -1,11 +1,12 @@
-// Package tree reads, copies and removes directory trees that others have made, however deep they are and whatever happens to them
-// meanwhile.
+// Package tree reads, copies and removes untrusted directory trees, regardless of their depth and
+// of concurrent changes.
 //
-// Nothing here follows a path into a tree. The kernel takes none of more than 4,096 bytes, but directories can be nested deeper than
-// that; and a name on a path can become a symbolic link between two uses of it. Everything is reached from an open directory, no link is
-// followed, few directories are open at a time, and nothing is recursive.
+// It never resolves a multi-component path inside a tree. The kernel rejects paths longer than
+// 4,096 bytes, but directories can be nested more deeply, and a path component can be replaced by a
+// symbolic link between two uses. Every entry is accessed relative to an open directory, symbolic
+// links are never followed, few directories are open at a time, and no function is recursive.
 //
-// It knows no pool, replica or client.
+// The package does not know about pools, replicas or clients.
 package tree
 
 import (
@@ -20,23 +21,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ClockTick is more than two writes may lie apart and have the same time of change.
+// ClockTick is an upper bound on the granularity of file timestamps. Two writes that are further
+// apart have different change times.
 const ClockTick = 50 * time.Millisecond
 
-// ID tells a file or directory from every other one of the machine.
+// ID uniquely identifies a file or directory on this machine.
 type ID struct{ Device, Inode uint64 }
 
-// IDOf returns the identity of what was looked at.
+// IDOf returns the ID of the file that st describes.
 func IDOf(st *unix.Stat_t) ID { return ID{st.Dev, st.Ino} }
 
-// Dir is an open directory. It is closed when whoever opened it and all who hold it have released it.
+// Dir is a reference-counted open directory. It is closed once Release has been called for Open and
+// for each Hold.
 type Dir struct {
 	fd      int
 	id      ID
 	holders atomic.Int32
 }
 
-// Open opens the directory of that name in the directory at, which may be unix.AT_FDCWD. A symbolic link is an error.
+// Open opens the named directory relative to the descriptor at, which may be unix.AT_FDCWD. It
+// fails on a symbolic link.
 func Open(at int, name string) (*Dir, error) {
 	fd, err := openat(at, name, unix.O_RDONLY|unix.O_DIRECTORY, 0)
 	if err != nil {
@@ -63,26 +67,27 @@ func openat(at int, name string, flags int, mode uint32) (int, error) {
 	}
 }
 
-// FD is the descriptor, for the *at system calls.
+// FD returns the file descriptor, for the *at system calls.
 func (d *Dir) FD() int { return d.fd }
 
-// ID is the identity of the directory.
+// ID returns the directory's device and inode number.
 func (d *Dir) ID() ID { return d.id }
 
-// Hold keeps the directory open until one more Release.
+// Hold adds a reference, which the caller must drop with Release.
 func (d *Dir) Hold() *Dir {
 	d.holders.Add(1)
 	return d
 }
 
-// Release lets go of the directory. That it was opened for reading means that closing it loses nothing.
+// Release drops a reference and closes the directory if it was the last. A close error is ignored,
+// because the directory is open only for reading.
 func (d *Dir) Release() {
 	if d.holders.Add(-1) == 0 {
 		_ = unix.Close(d.fd)
 	}
 }
 
-// Names lists the directory in order.
+// Names returns the sorted names of the directory's entries.
 func (d *Dir) Names() ([]string, error) {
 	if _, err := unix.Seek(d.fd, 0, unix.SEEK_SET); err != nil {
 		return nil, &fs.PathError{Op: "rewind", Path: ".", Err: err}
@@ -103,7 +108,7 @@ func (d *Dir) Names() ([]string, error) {
 	}
 }
 
-// Lstat looks at what has that name.
+// Lstat returns the status of the named entry without following a symbolic link.
 func (d *Dir) Lstat(name string) (unix.Stat_t, error) { return lstatat(d.fd, name) }
 
 func lstatat(at int, name string) (st unix.Stat_t, err error) {
@@ -113,7 +118,7 @@ func lstatat(at int, name string) (st unix.Stat_t, err error) {
 	return st, nil
 }
 
-// Mkdir makes a directory that only its owner may enter.
+// Mkdir creates a subdirectory with mode 0700.
 func (d *Dir) Mkdir(name string) error {
 	if err := unix.Mkdirat(d.fd, name, 0o700); err != nil {
 		return &fs.PathError{Op: "mkdir", Path: name, Err: err}
@@ -121,7 +126,7 @@ func (d *Dir) Mkdir(name string) error {
 	return nil
 }
 
-// Readlink returns where a symbolic link of the directory at leads.
+// Readlink returns the target of the named symbolic link in the directory at.
 func Readlink(at int, name string) (string, error) {
 	for size := 256; ; size *= 2 {
 		target := make([]byte, size)
@@ -135,7 +140,8 @@ func Readlink(at int, name string) (string, error) {
 	}
 }
 
-// OpenFile opens a file of the directory at, and no link. O_NONBLOCK: a pipe that has taken the file's name must not block.
+// OpenFile opens a file in the directory at without following a symbolic link. It uses O_NONBLOCK,
+// so that it does not block if a FIFO has replaced the file.
 func OpenFile(at int, name string, flags int, mode uint32) (*os.File, error) {
 	fd, err := openat(at, name, flags|unix.O_NONBLOCK, mode)
 	if err != nil {
@@ -144,7 +150,7 @@ func OpenFile(at int, name string, flags int, mode uint32) (*os.File, error) {
 	return os.NewFile(uintptr(fd), name), nil
 }
 
-// Reach opens the directory below d that the names lead to.
+// Reach opens the descendant of d whose path components are names.
 func (d *Dir) Reach(names []string) (*Dir, error) {
 	at := d.Hold()
 	for _, name := range names {
@@ -158,7 +164,8 @@ func (d *Dir) Reach(names []string) (*Dir, error) {
 	return at, nil
 }
 
-// SetTimes sets the times of what is open as fd: unix.UtimesNanoAt cannot, without a name.
+// SetTimes sets the access and modification times of the open file fd. unix.UtimesNanoAt cannot do
+// that, because it requires a name.
 func SetTimes(fd int, accessed, modified unix.Timespec) error {
 	times := [2]unix.Timespec{accessed, modified}
 	if _, _, errno := unix.Syscall6(unix.SYS_UTIMENSAT, uintptr(fd), 0, uintptr(unsafe.Pointer(&times)), 0, 0, 0); errno != 0 {

@@ -6,18 +6,18 @@ import (
 	"strings"
 )
 
-// Path is a name in a tree. It shares those above it with all its neighbours, so that paths take no more memory than names do. The top has
-// no name, and nothing above it.
+// Path is a path in a tree, stored as a name and a pointer to its parent, so that each name is in
+// memory only once. The top has no name and no parent.
 type Path struct {
 	Above *Path
 	Name  string
-	Level int // how far below the top
+	Level int // depth below the top
 }
 
-// Below returns the path of a name in the directory.
+// Below returns the path of the named child of p.
 func (p *Path) Below(name string) *Path { return &Path{p, name, p.Level + 1} }
 
-// Names lead from the top to the path.
+// Names returns the path's components, starting below the top.
 func (p *Path) Names() []string {
 	var names []string
 	for ; p.Above != nil; p = p.Above {
@@ -27,7 +27,7 @@ func (p *Path) Names() []string {
 	return names
 }
 
-// String is the path with slashes; "." is the top.
+// String returns the slash-separated path, or "." for the top.
 func (p *Path) String() string {
 	if p.Above == nil {
 		return "."
@@ -35,11 +35,12 @@ func (p *Path) String() string {
 	return strings.Join(p.Names(), "/")
 }
 
-// Short is a path for people: of a long one the end, and quoted if it has what cannot be shown.
+// Short formats a path for messages. It keeps the end of a long path and quotes unprintable
+// characters.
 func Short(path string) string {
-	const most = 200
-	if len(path) > most {
-		end := path[len(path)-most:]
+	const maxLength = 200
+	if len(path) > maxLength {
+		end := path[len(path)-maxLength:]
 		path = "…" + end[strings.IndexByte(end, '/')+1:]
 	}
 	if quoted := strconv.Quote(path); quoted != `"`+path+`"` {

@@ -12,10 +12,11 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Do has a change of the file system made, and names it.
+// Do is a hook that wraps each change to the file system. step names the change, and calling change
+// performs it.
 type Do func(step string, change func() error) error
 
-// While is the Do that makes changes until the context ends.
+// DoUntilCancelled returns a Do that performs changes until ctx is done.
 func While(ctx context.Context) Do {
 	return func(_ string, change func() error) error {
 		if err := ctx.Err(); err != nil {
@@ -25,11 +26,12 @@ func While(ctx context.Context) Do {
 	}
 }
 
-// Freely is the Do that makes every change.
+// DoAlways is a Do that performs every change.
 func Freely(_ string, change func() error) error { return change() }
 
-// Remove removes what has that name in the directory at, which may be unix.AT_FDCWD, or nothing. It gives directories back the permission
-// to be emptied. Another file system that is mounted within is cairn.ErrInUse.
+// Remove recursively removes the named entry in the directory at, which may be unix.AT_FDCWD. It
+// succeeds if the entry does not exist, and adds the permissions needed to empty directories. It
+// returns cairn.ErrInUse if another file system is mounted inside the tree.
 func Remove(ctx context.Context, at int, name string, do Do) error {
 	st, err := lstatat(at, name)
 	switch {
@@ -41,7 +43,7 @@ func Remove(ctx context.Context, at int, name string, do Do) error {
 		return do("remove file", func() error { return unlink(at, name, 0) })
 	}
 	r := &removal{do: do, device: st.Dev}
-	if err := r.open(at, name, &st); err != nil {
+	if err := r.ensureOwnerAccess(at, name, &st); err != nil {
 		return err
 	}
 	top, err := Open(at, name)
@@ -55,12 +57,12 @@ func Remove(ctx context.Context, at int, name string, do Do) error {
 	return do("remove directory", func() error { return unlink(at, name, unix.AT_REMOVEDIR) })
 }
 
-// Empty removes everything that is in a directory.
+// Empty removes all entries of a directory.
 func Empty(ctx context.Context, top *Dir, do Do) error {
 	return Walk(ctx, top, &removal{do: do, device: top.id.Device})
 }
 
-// removal is a Visitor that leaves nothing.
+// removal is a Visitor that removes every entry.
 type removal struct {
 	do     Do
 	device uint64
@@ -71,13 +73,13 @@ func (r *removal) Visit(n *Node) (into bool, err error) {
 		return false, r.do("remove file", func() error { return unlink(n.Dir.fd, n.Name, 0) })
 	}
 	if n.Stat.Dev != r.device {
-		return false, mounted(n)
+		return false, mountPointError(n)
 	}
-	return true, r.open(n.Dir.fd, n.Name, &n.Stat)
+	return true, r.ensureOwnerAccess(n.Dir.fd, n.Name, &n.Stat)
 }
 
-// open lets the owner list and change a directory that may be closed to all.
-func (r *removal) open(at int, name string, st *unix.Stat_t) error {
+// ensureOwnerAccess gives the owner permission to list and modify a directory.
+func (r *removal) ensureOwnerAccess(at int, name string, st *unix.Stat_t) error {
 	if st.Mode&0o700 == 0o700 {
 		return nil
 	}
@@ -87,7 +89,8 @@ func (r *removal) open(at int, name string, st *unix.Stat_t) error {
 			return err
 		}
 		defer unix.Close(fd)
-		return os.Chmod(fmt.Sprintf("/proc/self/fd/%d", fd), 0o700) // which no link can stand in for
+		// Unlike the name, the /proc path cannot be replaced by a symbolic link.
+		return os.Chmod(fmt.Sprintf("/proc/self/fd/%d", fd), 0o700)
 	})
 }
 
@@ -104,6 +107,6 @@ func unlink(at int, name string, flags int) error {
 	return nil
 }
 
-func mounted(n *Node) error {
+func mountPointError(n *Node) error {
 	return fmt.Errorf("%s: another file system is mounted there: %w", Short(n.Path()), cairn.ErrInUse)
 }

@@ -2,15 +2,16 @@ package tree
 
 import "context"
 
-// Size adds up what the regular files of a tree hold, in bytes as they appear to have: holes count. The zero value is ready.
+// Size sums the apparent sizes of a tree's regular files, including holes. The zero value is ready
+// to use.
 type Size struct {
-	Used int64 // each file once, however many names it has
-	Own  int64 // of those that have no name elsewhere: what is free when the tree is removed
-	// links counts the names that were seen of files that have several.
+	Used int64 // total bytes, counting a file with several hard links once
+	Own  int64 // bytes of files without links outside the tree, which removing the tree frees
+	// links counts the links seen so far of each file with several hard links.
 	links map[ID]uint64
 }
 
-// Add adds one name.
+// Add accounts for one directory entry.
 func (s *Size) Add(n *Node) error {
 	if !IsFile(&n.Stat) {
 		return nil
@@ -32,21 +33,23 @@ func (s *Size) Add(n *Node) error {
 	return nil
 }
 
-// SizeOf adds up what has that name in the directory at, which may be unix.AT_FDCWD: a file, or a directory with all that is in it.
+// SizeOf returns the Size of the named file or directory tree in the directory at, which may be
+// unix.AT_FDCWD.
 func SizeOf(ctx context.Context, at int, name string) (Size, error) {
 	var s Size
 	err := Visit(ctx, at, name, s.Add)
 	return s, err
 }
 
-// Visit is told of what has that name in the directory at, which may be unix.AT_FDCWD: of a file, or of all that is in a directory.
+// Visit calls visit for the named file, or for every entry below the named directory. The name is
+// relative to at, which may be unix.AT_FDCWD.
 func Visit(ctx context.Context, at int, name string, visit func(*Node) error) error {
 	st, err := lstatat(at, name)
 	if err != nil {
 		return err
 	}
 	if !IsDir(&st) {
-		return visit(&Node{Name: name, Stat: st, walk: &walk{frames: make([]frame, 1)}})
+		return visit(&Node{Name: name, Stat: st, walk: &walker{frames: make([]frame, 1)}})
 	}
 	top, err := Open(at, name)
 	if err != nil {

@@ -21,7 +21,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func open(t *testing.T, path string) *tree.Dir {
+func mustOpenDir(t *testing.T, path string) *tree.Dir {
 	t.Helper()
 	dir, err := tree.Open(unix.AT_FDCWD, path)
 	must(t, err)
@@ -29,8 +29,8 @@ func open(t *testing.T, path string) *tree.Dir {
 	return dir
 }
 
-// dig makes directories in each other, with a file in the last one.
-func dig(t *testing.T, top *tree.Dir, name string, levels int) {
+// createNestedDirs creates a chain of nested directories with a file in the innermost one.
+func createNestedDirs(t *testing.T, top *tree.Dir, name string, levels int) {
 	t.Helper()
 	at := tree.NewCursor(top)
 	defer at.Close()
@@ -44,23 +44,24 @@ func dig(t *testing.T, top *tree.Dir, name string, levels int) {
 	must(t, errors.Join(err, file.Close()))
 }
 
-// TestDepth: what a hostile user can nest takes neither stack nor descriptors.
-func TestDepth(t *testing.T) {
+// TestDeepTreeUsesFewDescriptors checks that the depth of a tree does not exhaust the stack or the
+// file descriptors.
+func TestDeepTreeUsesFewDescriptors(t *testing.T) {
 	const levels = 2_000
 	root := t.TempDir()
 	must(t, os.Mkdir(filepath.Join(root, "from"), 0o700))
 	must(t, os.Mkdir(filepath.Join(root, "to"), 0o700))
-	dig(t, open(t, filepath.Join(root, "from")), "d", levels)
-	most := 0
+	createNestedDirs(t, mustOpenDir(t, filepath.Join(root, "from")), "d", levels)
+	maxOpen := 0
 	do := func(step string, change func() error) error {
 		if step == "copy file" || step == "remove file" {
 			open, err := os.ReadDir("/proc/self/fd")
 			must(t, err)
-			most = max(most, len(open))
+			maxOpen = max(maxOpen, len(open))
 		}
 		return change()
 	}
-	must(t, tree.Copier{Do: do}.Copy(t.Context(), open(t, filepath.Join(root, "from")), open(t, filepath.Join(root, "to"))))
+	must(t, tree.Copier{Do: do}.Copy(t.Context(), mustOpenDir(t, filepath.Join(root, "from")), mustOpenDir(t, filepath.Join(root, "to"))))
 	for _, name := range []string{"from", "to"} {
 		path := filepath.Join(root, name)
 		if size, err := tree.SizeOf(t.Context(), unix.AT_FDCWD, path); err != nil || size.Used != 4 || size.Own != 4 {
@@ -71,13 +72,14 @@ func TestDepth(t *testing.T) {
 			t.Errorf("%s after its removal: %v", name, err)
 		}
 	}
-	if most == 0 || most > 100 {
-		t.Errorf("%d descriptors were open", most)
+	if maxOpen == 0 || maxOpen > 100 {
+		t.Errorf("%d descriptors were open", maxOpen)
 	}
 }
 
-// TestSwappedForLink: a directory that becomes a link between the look and the step into it leads nowhere.
-func TestSwappedForLink(t *testing.T) {
+// TestWalkDoesNotFollowSwappedSymlink replaces a directory with a symbolic link between the stat
+// and the open.
+func TestWalkDoesNotFollowSwappedSymlink(t *testing.T) {
 	root, outside := t.TempDir(), t.TempDir()
 	must(t, os.WriteFile(filepath.Join(outside, "kept"), nil, 0o600))
 	victim := filepath.Join(root, "tree", "dir")
@@ -97,13 +99,14 @@ func TestSwappedForLink(t *testing.T) {
 	}
 }
 
-// TestMovedAway: a walk whose way back leads elsewhere ends.
-func TestMovedAway(t *testing.T) {
+// TestWalkFailsIfAncestorIsMoved checks that a walk stops if ".." no longer leads to the directory
+// that it came from.
+func TestWalkFailsIfAncestorIsMoved(t *testing.T) {
 	root := t.TempDir()
 	for _, name := range []string{"tree", "elsewhere"} {
 		must(t, os.Mkdir(filepath.Join(root, name), 0o700))
 	}
-	dig(t, open(t, filepath.Join(root, "tree")), "d", 40)
+	createNestedDirs(t, mustOpenDir(t, filepath.Join(root, "tree")), "d", 40)
 	below := strings.Repeat("d/", 10)
 	err := tree.Visit(t.Context(), unix.AT_FDCWD, filepath.Join(root, "tree"), func(n *tree.Node) error {
 		if n.Name == "file" {
@@ -116,8 +119,9 @@ func TestMovedAway(t *testing.T) {
 	}
 }
 
-// TestLinksAreCounted: a file with several names counts once, and is free when the last of them goes.
-func TestLinksAreCounted(t *testing.T) {
+// TestSizeCountsHardLinksOnce checks that a hard-linked file counts once, and counts as Own only if
+// all of its links are in the tree.
+func TestSizeCountsHardLinksOnce(t *testing.T) {
 	root := t.TempDir()
 	for _, dir := range []string{"a", "b"} {
 		must(t, os.Mkdir(filepath.Join(root, dir), 0o700))
@@ -134,8 +138,9 @@ func TestLinksAreCounted(t *testing.T) {
 	}
 }
 
-// TestTravels: who may open a file travels with it, whichever server keeps that.
-func TestTravels(t *testing.T) {
+// TestACLXattrsArePreserved checks that the attributes which control access to a file are copied,
+// whichever server stores them.
+func TestACLXattrsArePreserved(t *testing.T) {
 	for name, want := range map[string]bool{
 		"user.cairn.properties": true, "trusted.x": true, "system.posix_acl_access": true, "system.posix_acl_default": true, "security.capability": true,
 		"security.NTACL": true, "security.selinux": false, "security.ima": false, "system.nfs4_acl": false,

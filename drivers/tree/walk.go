@@ -10,17 +10,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Node is a name that a walk has come to.
+// Node is a directory entry that a walk has reached.
 type Node struct {
-	// Dir is the directory that it is in, open until the call that gets the Node returns.
+	// Dir is the parent directory. It stays open until the callback that received the Node returns.
 	Dir  *Dir
 	Name string
-	// Stat is set for Visit only.
+	// Stat is the entry's status. It is set only in calls of Visit.
 	Stat unix.Stat_t
-	walk *walk
+	walk *walker
 }
 
-// Path is where the node is below the top of the tree. It can be very long; see PathLength.
+// Path returns the node's path relative to the top of the tree. It can be very long; see
+// PathLength.
 func (n *Node) Path() string {
 	var b strings.Builder
 	b.Grow(n.PathLength())
@@ -32,37 +33,42 @@ func (n *Node) Path() string {
 	return b.String()
 }
 
-// PathLength is the length of Path, which this does not make.
+// PathLength returns the length of Path without building the string.
 func (n *Node) PathLength() int { return n.walk.length + len(n.Name) }
 
-// Visitor is told what a walk comes to.
+// Visitor receives the callbacks of Walk.
 type Visitor interface {
-	// Visit is told of each name below the top, in order, and says whether the walk shall go into it: into a directory only.
+	// Visit is called for each entry below the top, in name order. It returns whether to descend
+	// into the entry, which must then be a directory.
 	Visit(n *Node) (into bool, err error)
-	// Enter is told of each directory that the walk has gone into, the top first, and what is in it. It is open as dir until Leave.
+	// Enter is called for each directory that the walk descends into, starting with the top. names
+	// lists its entries, and dir is open until Leave.
 	Enter(name string, dir *Dir, names []string) error
-	// Leave is told when all in a directory below the top has been visited. The walk is back in the directory that it is in.
+	// Leave is called after all entries of a directory below the top have been visited. The walk is
+	// then back in the parent directory.
 	Leave(n *Node) error
 }
 
-// walk is one walk under way. frames has the names from the top to where it is.
-type walk struct {
+// walker is the state of one Walk call. frames has one element per directory from the top to the
+// current one.
+type walker struct {
 	at      *Cursor
 	visitor Visitor
 	frames  []frame
-	length  int // of the path to where it is, with its last slash
+	length  int // length of the current directory's path, including the final slash
 }
 
 type frame struct {
 	name  string
-	names []string // that are still to be visited
+	names []string // entries that remain to be visited
 }
 
-// Walk visits everything below the top, what is in a directory right after it. What is removed before the walk gets to it is left out.
+// Walk visits all entries below top, depth first. It skips entries that are removed before it
+// reaches them.
 func Walk(ctx context.Context, top *Dir, v Visitor) error {
-	w := &walk{at: NewCursor(top), visitor: v}
+	w := &walker{at: NewCursor(top), visitor: v}
 	defer w.at.Close()
-	if err := w.enter(""); err != nil {
+	if err := w.enterDir(""); err != nil {
 		return err
 	}
 	for {
@@ -75,11 +81,11 @@ func Walk(ctx context.Context, top *Dir, v Visitor) error {
 		case len(here.names) > 0:
 			name := here.names[0]
 			here.names = here.names[1:]
-			err = w.visit(name)
+			err = w.visitEntry(name)
 		case len(w.frames) == 1:
 			return nil
 		default:
-			err = w.leave(here.name)
+			err = w.leaveDir(here.name)
 		}
 		if err != nil {
 			return err
@@ -87,7 +93,7 @@ func Walk(ctx context.Context, top *Dir, v Visitor) error {
 	}
 }
 
-func (w *walk) visit(name string) (err error) {
+func (w *walker) visitEntry(name string) (err error) {
 	n := &Node{Dir: w.at.Dir(), Name: name, walk: w}
 	if n.Stat, err = n.Dir.Lstat(name); errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -104,10 +110,10 @@ func (w *walk) visit(name string) (err error) {
 		return fmt.Errorf("%s: %w", Short(n.Path()), err)
 	}
 	w.length += len(name) + 1
-	return w.enter(name)
+	return w.enterDir(name)
 }
 
-func (w *walk) enter(name string) error {
+func (w *walker) enterDir(name string) error {
 	names, err := w.at.Dir().Names()
 	if err != nil {
 		return err
@@ -116,7 +122,7 @@ func (w *walk) enter(name string) error {
 	return w.visitor.Enter(name, w.at.Dir(), names)
 }
 
-func (w *walk) leave(name string) error {
+func (w *walker) leaveDir(name string) error {
 	if err := w.at.Up(); err != nil {
 		return err
 	}
@@ -125,7 +131,7 @@ func (w *walk) leave(name string) error {
 	return w.visitor.Leave(&Node{Dir: w.at.Dir(), Name: name, walk: w})
 }
 
-// Each is a Visitor that has only a Visit, and goes into every directory.
+// Each adapts a function to a Visitor that descends into every directory.
 type Each func(n *Node) error
 
 // Visit implements Visitor.

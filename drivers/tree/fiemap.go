@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What linux/fiemap.h says of FS_IOC_FIEMAP.
+// Constants for FS_IOC_FIEMAP, from linux/fiemap.h.
 const (
 	fiemapRequest = 0xc020660b
 	fiemapSync    = 1
@@ -19,10 +19,10 @@ const (
 )
 
 type fiemap struct {
-	start, length       uint64
-	flags, mapped, room uint32
-	_                   uint32
-	extents             [128]fiemapExtent
+	start, length           uint64
+	flags, mapped, capacity uint32
+	_                       uint32
+	extents                 [128]fiemapExtent
 }
 
 type fiemapExtent struct {
@@ -32,19 +32,20 @@ type fiemapExtent struct {
 	_                         [3]uint32
 }
 
-// placed is a part of a file whose data lies at one place of the disk.
-type placed struct {
+// physicalExtent is a range of a file that is stored contiguously on disk.
+type physicalExtent struct {
 	start, end int64
-	at         uint64
+	diskOffset uint64
 }
 
-// extentsOn returns the parts of a file that lie on disk as they are read, in order: nothing encoded, inlined, or not yet written. What clients have
-// written so far is written first. A file system that does not tell has none.
-func extentsOn(file *os.File, size int64) ([]placed, error) {
-	var all []placed
+// physicalExtents returns, in order, the extents of a file that are stored verbatim: not encoded,
+// inline or unwritten. It flushes pending writes first. It returns none if the file system does not
+// support FIEMAP.
+func physicalExtents(file *os.File, size int64) ([]physicalExtent, error) {
+	var all []physicalExtent
 	for next := uint64(0); next < uint64(size); {
 		m := &fiemap{start: next, length: uint64(size) - next, flags: fiemapSync}
-		m.room = uint32(len(m.extents))
+		m.capacity = uint32(len(m.extents))
 		_, _, errno := unix.Syscall(unix.SYS_IOCTL, file.Fd(), fiemapRequest, uintptr(unsafe.Pointer(m)))
 		switch {
 		case errno == unix.EOPNOTSUPP, errno == unix.ENOTTY, errno == unix.EINVAL, errno == unix.EBADR:
@@ -53,12 +54,12 @@ func extentsOn(file *os.File, size int64) ([]placed, error) {
 			return nil, fmt.Errorf("extents: %w", errno)
 		case m.mapped == 0:
 			return all, nil
-		case m.mapped > m.room:
-			return nil, errors.New("extents: more than there is room for")
+		case m.mapped > m.capacity:
+			return nil, errors.New("extents: the kernel returned more than were requested")
 		}
 		for _, e := range m.extents[:m.mapped] {
 			if e.flags&^(extentLast|extentMerged|extentShared) == 0 {
-				all = append(all, placed{int64(e.logical), int64(e.logical + e.length), e.physical})
+				all = append(all, physicalExtent{int64(e.logical), int64(e.logical + e.length), e.physical})
 			}
 			if next = e.logical + e.length; e.flags&extentLast != 0 {
 				return all, nil
@@ -68,23 +69,24 @@ func extentsOn(file *os.File, size int64) ([]placed, error) {
 	return all, nil
 }
 
-// sharedExtents are the parts of two files of one file system that are the same on disk, in order.
+// sharedExtents returns the sorted ranges in which two files on one file system use the same disk
+// blocks.
 func sharedExtents(a, b *os.File, size int64) ([]Difference, error) {
-	if same, err := sameDisk(a, b); err != nil || !same {
+	if same, err := isSameFileSystem(a, b); err != nil || !same {
 		return nil, err
 	}
-	p, err := extentsOn(a, size)
+	p, err := physicalExtents(a, size)
 	if err != nil || len(p) == 0 {
 		return nil, err
 	}
-	q, err := extentsOn(b, size)
+	q, err := physicalExtents(b, size)
 	if err != nil {
 		return nil, err
 	}
 	var both []Difference
 	for len(p) > 0 && len(q) > 0 {
 		start, end := max(p[0].start, q[0].start), min(p[0].end, q[0].end)
-		if start < end && p[0].at+uint64(start-p[0].start) == q[0].at+uint64(start-q[0].start) {
+		if start < end && p[0].diskOffset+uint64(start-p[0].start) == q[0].diskOffset+uint64(start-q[0].start) {
 			both = append(both, Difference{Start: start, End: end})
 		}
 		if p[0].end < q[0].end {
@@ -96,8 +98,9 @@ func sharedExtents(a, b *os.File, size int64) ([]Difference, error) {
 	return both, nil
 }
 
-// sameDisk reports whether two files are certainly in one file system. Those in two subvolumes of btrfs have different devices, and one mount.
-func sameDisk(a, b *os.File) (bool, error) {
+// isSameFileSystem reports whether two files are certainly on the same file system. It also
+// compares mount IDs, because btrfs subvolumes have different device numbers.
+func isSameFileSystem(a, b *os.File) (bool, error) {
 	var x, y unix.Statx_t
 	for file, st := range map[*os.File]*unix.Statx_t{a: &x, b: &y} {
 		if err := unix.Statx(int(file.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_BASIC_STATS|unix.STATX_MNT_ID, st); err != nil {
