@@ -1,7 +1,8 @@
-// Package archive carries trees of files between file systems: a whole tree, or what differs between a tree and a base that both sides
-// have.
+// Package archive transfers directory trees between file systems as streams. A stream contains
+// either a whole tree, or the difference between a tree and a base that both sides have.
 //
-// It does not know pools, replicas or snapshots. The labels of trees only keep a stream from being applied to the wrong base.
+// The package does not know about pools, replicas or snapshots. Labels only prevent a stream from
+// being applied to the wrong base.
 package archive
 
 import (
@@ -11,9 +12,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// A stream is a tar archive in PAX format: an entry that says what it is, the names that are gone, every directory, whatever
-// else is not the same as in the base, and an entry that says that this was all. Names of the tree stand below treePrefix, so
-// that none of them can be taken for the others.
+// A stream is a tar archive in PAX format. It contains a header entry, the removed names, every
+// directory, every other entry that differs from the base, and a trailer entry. Names in the tree
+// start with treePrefix, so they cannot be confused with the header or trailer.
 const (
 	streamEnd    = "cairn-dir-end"
 	treePrefix   = "tree/"
@@ -22,61 +23,64 @@ const (
 	recordGone   = "CAIRN.gone"
 	recordCount  = "CAIRN.entries"
 	recordXattrs = "SCHILY.xattr."
-	// recordLeft is what is not in the stream, for people. Older nodes overlook it.
+	// recordLeft describes the omitted entries for operators. Older nodes ignore it.
 	recordLeft = "CAIRN.left"
-	// Since version 2: how many directories to leave before the entry, the size of a file with holes, and where its data is.
+	// These records exist since version 2: how many directories to ascend before the entry, the
+	// size of a sparse file, and its data ranges.
 	recordUp   = "CAIRN.up"
 	recordSize = "CAIRN.size"
 	recordData = "CAIRN.data"
-	// In Exact only: the pipe is a socket.
+	// recordSocket marks a FIFO entry that stands for a socket. Only version Exact uses it.
 	recordSocket = "CAIRN.socket"
-	// Since version 4: the file begins as that of the base, and gets new data and these holes.
+	// recordHoles, since version 4, marks a file that is patched from the base's file. It lists the
+	// holes to punch.
 	recordHoles = "CAIRN.holes"
 )
 
 const (
-	// Version is the newest format for trees of files. The first one has whole paths, and no holes. Version 4 brings of a large file that the
-	// base has, too, what has changed.
+	// Version is the newest stream format. Version 1 uses full paths and does not preserve holes.
+	// Version 4 sends only the changed ranges of a large file that also exists in the base.
 	Version = 4
-	// Exact also carries sockets and all attributes, for a receiver whose next stream is of another kind and needs the same tree to start from. What
-	// cannot travel is an error.
+	// Exact is the format that also transfers sockets and all extended attributes, and fails on
+	// anything that it cannot transfer. It is for a receiver that needs an identical tree as the
+	// base for a stream of another kind.
 	Exact = 3
 )
 
-// streamHead is the name of the first entry.
-func streamHead(version int) string { return fmt.Sprintf("cairn-dir-stream-%d", version) }
+// headerEntryName returns the name of a stream's first entry, which contains the version.
+func headerEntryName(version int) string { return fmt.Sprintf("cairn-dir-stream-%d", version) }
 
-// Label says what a stream is of.
+// Label names the tree that a stream contains and the base that it applies to.
 type Label struct {
 	Tree string
-	Base string // "" if the stream has the whole tree
+	Base string // empty for a full stream
 }
 
-// PAX ends the name of a record at its first equals sign.
+// Attribute names are escaped, because the key of a PAX record ends at the first equals sign.
 var (
 	escapeXattr   = strings.NewReplacer("%", "%25", "=", "%3D")
 	unescapeXattr = strings.NewReplacer("%25", "%", "%3D", "=")
 )
 
-// leftOut is what cannot travel.
-type leftOut struct {
-	names int
+// omissions collects the entries that cannot be transferred.
+type omissions struct {
+	count int
 	first []string
 }
 
-// leftNamed is how many of them are named.
-const leftNamed = 3
+// maxListedOmissions is how many omitted entries are listed by name.
+const maxListedOmissions = 3
 
-func (l *leftOut) add(at *tree.Path, what string) {
-	if l.names++; l.names <= leftNamed {
+func (l *omissions) add(at *tree.Path, what string) {
+	if l.count++; l.count <= maxListedOmissions {
 		l.first = append(l.first, fmt.Sprintf("%s (%s)", tree.Short(at.String()), what))
 	}
 }
 
-// String is "" if nothing was left out.
-func (l *leftOut) String() string {
+// String describes the omitted entries, or returns "" if there are none.
+func (l *omissions) String() string {
 	text := strings.Join(l.first, ", ")
-	if more := l.names - len(l.first); more > 0 {
+	if more := l.count - len(l.first); more > 0 {
 		text += fmt.Sprintf(" and %d more", more)
 	}
 	return text

@@ -27,7 +27,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func open(t *testing.T, path string) *tree.Dir {
+func mustOpenDir(t *testing.T, path string) *tree.Dir {
 	t.Helper()
 	dir, err := tree.Open(unix.AT_FDCWD, path)
 	must(t, err)
@@ -35,7 +35,7 @@ func open(t *testing.T, path string) *tree.Dir {
 	return dir
 }
 
-// newTree makes a directory whose deep contents are removed with the test.
+// newTree creates a directory that is removed when the test ends, however deep its contents are.
 func newTree(t *testing.T) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "tree")
@@ -44,16 +44,17 @@ func newTree(t *testing.T) string {
 	return path
 }
 
-// TestReplay makes one tree of another one and of streams: first of everything, then of what has changed.
-func TestReplay(t *testing.T) {
+// TestFullAndIncrementalStreams reproduces a tree from a full and then an incremental stream, in
+// every version.
+func TestFullAndIncrementalStreams(t *testing.T) {
 	for version := 1; version <= archive.Version; version++ {
 		from, to := newTree(t), newTree(t)
 		must(t, drivertest.Tree{}.Fill(from, "one"))
-		replay(t, archive.Diff{Tree: open(t, from)}, to, archive.Label{Tree: "one"}, version)
+		sendAndApply(t, archive.Diff{Tree: mustOpenDir(t, from)}, to, archive.Label{Tree: "one"}, version)
 		before := newTree(t)
 		must(t, drivertest.Tree{}.Fill(before, "one"))
 		must(t, drivertest.Tree{}.Fill(from, "two"))
-		replay(t, archive.Diff{Tree: open(t, from), Base: open(t, before)}, to, archive.Label{Tree: "two", Base: "one"}, version)
+		sendAndApply(t, archive.Diff{Tree: mustOpenDir(t, from), Base: mustOpenDir(t, before)}, to, archive.Label{Tree: "two", Base: "one"}, version)
 		want, err := drivertest.Tree{}.Fingerprint(from)
 		must(t, err)
 		if got, err := (drivertest.Tree{}).Fingerprint(to); err != nil || got != want {
@@ -62,23 +63,23 @@ func TestReplay(t *testing.T) {
 	}
 }
 
-func replay(t *testing.T, d archive.Diff, to string, label archive.Label, version int) {
+func sendAndApply(t *testing.T, d archive.Diff, to string, label archive.Label, version int) {
 	t.Helper()
 	var stream bytes.Buffer
 	must(t, d.Write(t.Context(), &stream, label, version))
 	r, err := archive.Open(&stream, label)
 	must(t, err)
-	missing, err := r.Apply(t.Context(), open(t, to), tree.Freely)
+	missing, err := r.Apply(t.Context(), mustOpenDir(t, to), tree.Freely)
 	if err != nil || missing != (archive.Missing{}) {
 		t.Fatalf("Apply: %+v, %v", missing, err)
 	}
 }
 
-// TestLabel: a stream is never applied to another base than its own.
-func TestLabel(t *testing.T) {
+// TestLabelMismatchIsRejected checks that a stream is never applied to a different base.
+func TestLabelMismatchIsRejected(t *testing.T) {
 	var stream bytes.Buffer
 	label := archive.Label{Tree: "two", Base: "one"}
-	must(t, archive.Diff{Tree: open(t, newTree(t))}.Write(t.Context(), &stream, label, archive.Version))
+	must(t, archive.Diff{Tree: mustOpenDir(t, newTree(t))}.Write(t.Context(), &stream, label, archive.Version))
 	for _, other := range []archive.Label{{Tree: "two"}, {Tree: "two", Base: "zero"}, {Tree: "one", Base: "one"}} {
 		if _, err := archive.Open(bytes.NewReader(stream.Bytes()), other); !errors.Is(err, cairn.ErrCorrupt) || !strings.Contains(err.Error(), `"two"`) {
 			t.Errorf("Open as %+v: %v", other, err)
@@ -86,8 +87,9 @@ func TestLabel(t *testing.T) {
 	}
 }
 
-// TestChangesOfLargeFiles changes a file at random, and sends no more than the changes.
-func TestChangesOfLargeFiles(t *testing.T) {
+// TestLargeFileSendsOnlyChanges modifies a file randomly and checks that each stream is little
+// larger than the changes.
+func TestLargeFileSendsOnlyChanges(t *testing.T) {
 	const size = 8 << 20
 	seed := testseed.Get(t)
 	random := rand.New(rand.NewPCG(seed, 0))
@@ -96,20 +98,20 @@ func TestChangesOfLargeFiles(t *testing.T) {
 	must(t, os.WriteFile(file, nil, 0o600))
 	must(t, os.Truncate(file, size))
 	label := archive.Label{Tree: "s0"}
-	replay(t, archive.Diff{Tree: open(t, from)}, to, label, archive.Version)
+	sendAndApply(t, archive.Diff{Tree: mustOpenDir(t, from)}, to, label, archive.Version)
 	for round := range 30 {
 		before := newTree(t)
 		must(t, os.Link(file, filepath.Join(before, "disk")))
-		changed := change(t, random, file)
+		changed := modifyRandomly(t, random, file)
 		var stream bytes.Buffer
 		label = archive.Label{Tree: fmt.Sprint("s", round+1), Base: label.Tree}
-		must(t, archive.Diff{Tree: open(t, from), Base: open(t, before)}.Write(t.Context(), &stream, label, archive.Version))
-		if most := changed + 32<<10; int64(stream.Len()) > most {
+		must(t, archive.Diff{Tree: mustOpenDir(t, from), Base: mustOpenDir(t, before)}.Write(t.Context(), &stream, label, archive.Version))
+		if limit := changed + 32<<10; int64(stream.Len()) > limit {
 			t.Errorf("round %d: a stream of %d bytes for %d that were written", round, stream.Len(), changed)
 		}
 		r, err := archive.Open(&stream, label)
 		must(t, err)
-		_, err = r.Apply(t.Context(), open(t, to), tree.Freely)
+		_, err = r.Apply(t.Context(), mustOpenDir(t, to), tree.Freely)
 		must(t, err)
 		want, err := os.ReadFile(file)
 		must(t, err)
@@ -117,15 +119,16 @@ func TestChangesOfLargeFiles(t *testing.T) {
 			t.Fatalf("round %d: the file differs (%v)", round, err)
 		}
 	}
-	var sent, made unix.Stat_t
-	must(t, errors.Join(unix.Stat(file, &sent), unix.Stat(filepath.Join(to, "disk"), &made)))
-	if made.Blocks > 2*sent.Blocks+2048 {
-		t.Errorf("%d blocks on disk, and %d at the sender: holes are lost", made.Blocks, sent.Blocks)
+	var sent, received unix.Stat_t
+	must(t, errors.Join(unix.Stat(file, &sent), unix.Stat(filepath.Join(to, "disk"), &received)))
+	if received.Blocks > 2*sent.Blocks+2048 {
+		t.Errorf("%d blocks on disk, and %d at the sender: holes are lost", received.Blocks, sent.Blocks)
 	}
 }
 
-// change replaces the file by one with other contents, and returns how many bytes that takes at most.
-func change(t *testing.T, random *rand.Rand, file string) (bytes int64) {
+// modifyRandomly replaces the file with a modified copy, and returns an upper bound on the changed
+// bytes.
+func modifyRandomly(t *testing.T, random *rand.Rand, file string) (bytes int64) {
 	t.Helper()
 	data, err := os.ReadFile(file)
 	must(t, err)
@@ -137,9 +140,9 @@ func change(t *testing.T, random *rand.Rand, file string) (bytes int64) {
 		length := 1 + random.Int64N(200<<10)
 		at := random.Int64N(int64(len(data)))
 		switch random.IntN(4) {
-		case 0: // zeros
+		case 0: // Zero a range.
 			clear(data[at:min(at+length, int64(len(data)))])
-		case 1: // larger, or smaller
+		case 1: // Grow or shrink the file.
 			grown := make([]byte, int64(len(data))+length-100<<10)
 			copy(grown, data)
 			data = grown
@@ -152,7 +155,7 @@ func change(t *testing.T, random *rand.Rand, file string) (bytes int64) {
 	}
 	for at := 0; at < len(data); at += 4096 {
 		block := data[at:min(at+4096, len(data))]
-		if !allZero(block) {
+		if !isAllZero(block) {
 			_, err := f.WriteAt(block, int64(at))
 			must(t, err)
 		}
@@ -161,4 +164,4 @@ func change(t *testing.T, random *rand.Rand, file string) (bytes int64) {
 	return bytes
 }
 
-func allZero(data []byte) bool { return len(bytes.Trim(data, "\x00")) == 0 }
+func isAllZero(data []byte) bool { return len(bytes.Trim(data, "\x00")) == 0 }

@@ -14,63 +14,67 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// differences is told what a comparison finds, parents before children, in order.
-type differences interface {
-	// directory is told of each one, open as dir, the top included.
-	directory(at *tree.Path, dir *tree.Dir, st *unix.Stat_t, same bool) error
-	// gone is told of what the base has in the directory and the tree has not.
-	gone(at *tree.Path) error
-	// file is told of everything else that is not the same. first is the first name of the file in the order of the walk. before is the
-	// directory of the base that has a file of that name, too; nil if there is none.
-	file(n *tree.Node, at, first *tree.Path, before *tree.Dir) error
-	// socket is told of each one, the same or not: its program is elsewhere.
-	socket(n *tree.Node, at, first *tree.Path, same bool) error
+// diffHandler receives the results of a comparison in walk order, parents before children.
+type diffHandler interface {
+	// onDirectory is called for every directory, including the top. dir is the open directory.
+	onDirectory(at *tree.Path, dir *tree.Dir, st *unix.Stat_t, same bool) error
+	// onRemoved is called for an entry that exists in the base but not in the tree.
+	onRemoved(at *tree.Path) error
+	// onFile is called for every other entry that differs. first is the file's first hard link in
+	// walk order. before is the base's directory if it has a regular file of the same name, and
+	// otherwise nil.
+	onFile(n *tree.Node, at, first *tree.Path, before *tree.Dir) error
+	// onSocket is called for every socket, changed or not. A socket is useless without the program
+	// that listens on it.
+	onSocket(n *tree.Node, at, first *tree.Path, same bool) error
 }
 
 // Diff is a tree and the base that it is compared with.
 type Diff struct {
 	Tree *tree.Dir
-	Base *tree.Dir // nil if all of the tree is wanted
-	// Unchanged reports whether a file certainly has the contents and attributes of the one that has its name in the base. If it does
-	// not know, both are read. nil never knows.
+	Base *tree.Dir // nil for a full stream
+	// Unchanged reports whether a file certainly has the same contents and attributes as the base's
+	// file of the same name. If it is nil or returns false, both files are read and compared.
 	Unchanged func(n *tree.Node, before *unix.Stat_t) bool
 }
 
-// UnchangedSince is Diff.Unchanged for a snapshot and one of before, of the same file system, which was cut at that time: by what the file system notes
-// of each change. What was written just before the cut is not certain, since more may have followed at the same time.
-func UnchangedSince(cut time.Time) func(n *tree.Node, before *unix.Stat_t) bool {
-	cut = cut.Add(-tree.ClockTick)
+// UnchangedSince returns a Diff.Unchanged function for two snapshots of one file system, where the
+// base was taken at baseTime. It compares inode numbers, change times and sizes. A file written
+// just before baseTime is not trusted, because a later write could have the same timestamp.
+func UnchangedSince(baseTime time.Time) func(n *tree.Node, before *unix.Stat_t) bool {
+	baseTime = baseTime.Add(-tree.ClockTick)
 	return func(n *tree.Node, before *unix.Stat_t) bool {
 		now := &n.Stat
-		return now.Ino == before.Ino && now.Ctim == before.Ctim && now.Size == before.Size && time.Unix(now.Ctim.Unix()).Before(cut)
+		return now.Ino == before.Ino && now.Ctim == before.Ctim && now.Size == before.Size && time.Unix(now.Ctim.Unix()).Before(baseTime)
 	}
 }
 
-// comparison goes through a tree and its base at the same time.
+// comparison walks a tree and its base in parallel.
 type comparison struct {
 	ctx       context.Context
-	to        differences
+	handler   diffHandler
 	unchanged func(n *tree.Node, before *unix.Stat_t) bool
 	version   int
-	device    uint64 // what is mounted within the tree, or another subvolume, is no part of it
+	device    uint64 // device of the tree; other mounts and subvolumes inside it are skipped
 
-	old  *tree.Cursor // in the base; nil if there is none
-	lost int          // how many directories the walk is below what the base still has
-	here *tree.Path
-	next unix.Stat_t
-	// The first names of files that have several. They are the same ones if the same names are one file on both sides.
+	base         *tree.Cursor // position in the base; nil if there is no base
+	missingDepth int          // number of levels that the walk is below the last directory that the base has
+	current      *tree.Path
+	next         unix.Stat_t
+	// firsts and oldFirsts hold the first path of each hard-linked file in the tree and in the
+	// base. The paths are identical if the same names are linked on both sides.
 	firsts, oldFirsts map[tree.ID]*tree.Path
 }
 
-// compare tells to what it finds that counts in the given version.
-func (d Diff) compare(ctx context.Context, version int, to differences) error {
+// compare reports to handler the differences that the given stream version can represent.
+func (d Diff) compare(ctx context.Context, version int, handler diffHandler) error {
 	c := &comparison{
-		ctx: ctx, to: to, version: version, device: d.Tree.ID().Device, unchanged: d.Unchanged,
+		ctx: ctx, handler: handler, version: version, device: d.Tree.ID().Device, unchanged: d.Unchanged,
 		firsts: make(map[tree.ID]*tree.Path), oldFirsts: make(map[tree.ID]*tree.Path),
 	}
 	if d.Base != nil {
-		c.old = tree.NewCursor(d.Base)
-		defer c.old.Close()
+		c.base = tree.NewCursor(d.Base)
+		defer c.base.Close()
 	}
 	if err := unix.Fstat(d.Tree.FD(), &c.next); err != nil {
 		return &fs.PathError{Op: "stat", Path: ".", Err: err}
@@ -84,37 +88,38 @@ func (c *comparison) Visit(n *tree.Node) (into bool, err error) {
 		c.next = n.Stat
 		return n.Stat.Dev == c.device, nil
 	}
-	at := c.here.Below(n.Name)
-	first := firstOf(c.firsts, &n.Stat, at)
-	same, err := c.same(n, at, first)
+	at := c.current.Below(n.Name)
+	first := firstHardLink(c.firsts, &n.Stat, at)
+	same, err := c.isUnchanged(n, at, first)
 	switch {
 	case err != nil:
 		return false, err
 	case n.Stat.Mode&unix.S_IFMT == unix.S_IFSOCK:
-		return false, c.to.socket(n, at, first, same)
+		return false, c.handler.onSocket(n, at, first, same)
 	case same:
 		return false, nil
 	}
-	before, err := c.before(n)
+	before, err := c.findBaseDir(n)
 	if err != nil {
 		return false, err
 	}
-	return false, c.to.file(n, at, first, before)
+	return false, c.handler.onFile(n, at, first, before)
 }
 
-// before returns the directory of the base with the earlier contents of a file, nil if it has none.
-func (c *comparison) before(n *tree.Node) (*tree.Dir, error) {
-	if c.old == nil || c.lost > 0 || !tree.IsFile(&n.Stat) {
+// findBaseDir returns the base's current directory if it has a regular file with n's name, and
+// otherwise nil.
+func (c *comparison) findBaseDir(n *tree.Node) (*tree.Dir, error) {
+	if c.base == nil || c.missingDepth > 0 || !tree.IsFile(&n.Stat) {
 		return nil, nil
 	}
-	st, err := c.old.Dir().Lstat(n.Name)
+	st, err := c.base.Dir().Lstat(n.Name)
 	if errors.Is(err, fs.ErrNotExist) || err == nil && !tree.IsFile(&st) {
 		return nil, nil
 	}
-	return c.old.Dir(), err
+	return c.base.Dir(), err
 }
 
-func firstOf(firsts map[tree.ID]*tree.Path, st *unix.Stat_t, at *tree.Path) *tree.Path {
+func firstHardLink(firsts map[tree.ID]*tree.Path, st *unix.Stat_t, at *tree.Path) *tree.Path {
 	if st.Nlink < 2 {
 		return at
 	}
@@ -125,38 +130,42 @@ func firstOf(firsts map[tree.ID]*tree.Path, st *unix.Stat_t, at *tree.Path) *tre
 	return at
 }
 
-// same reports whether what is no directory is certainly in the base, too: name, attributes and contents.
-func (c *comparison) same(n *tree.Node, at, first *tree.Path) (bool, error) {
-	if c.old == nil || c.lost > 0 {
+// isUnchanged reports whether the base certainly has a non-directory entry with the same name,
+// attributes and contents.
+func (c *comparison) isUnchanged(n *tree.Node, at, first *tree.Path) (bool, error) {
+	if c.base == nil || c.missingDepth > 0 {
 		return false, nil
 	}
-	before, err := c.old.Dir().Lstat(n.Name)
+	before, err := c.base.Dir().Lstat(n.Name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	} else if err != nil {
 		return false, err
 	}
-	if !sameStat(&n.Stat, &before) || n.Stat.Mtim != before.Mtim || firstOf(c.oldFirsts, &before, at) != first {
+	if !hasSameModeAndOwner(&n.Stat, &before) || n.Stat.Mtim != before.Mtim || firstHardLink(c.oldFirsts, &before, at) != first {
 		return false, nil
 	}
 	switch n.Stat.Mode & unix.S_IFMT {
 	case unix.S_IFREG:
-		return c.sameFile(n, &before)
+		return c.isFileUnchanged(n, &before)
 	case unix.S_IFLNK:
 		now, err := tree.Readlink(n.Dir.FD(), n.Name)
 		if err != nil {
 			return false, err
 		}
-		then, err := tree.Readlink(c.old.Dir().FD(), n.Name)
+		then, err := tree.Readlink(c.base.Dir().FD(), n.Name)
 		return now == then, err
 	}
 	return n.Stat.Rdev == before.Rdev, nil
 }
 
-func sameStat(a, b *unix.Stat_t) bool { return a.Mode == b.Mode && a.Uid == b.Uid && a.Gid == b.Gid }
+func hasSameModeAndOwner(a, b *unix.Stat_t) bool {
+	return a.Mode == b.Mode && a.Uid == b.Uid && a.Gid == b.Gid
+}
 
-// sameFile compares attributes and contents of a file that has the same name on both sides.
-func (c *comparison) sameFile(n *tree.Node, before *unix.Stat_t) (bool, error) {
+// isFileUnchanged compares the attributes and contents of a regular file with those of the base's
+// file.
+func (c *comparison) isFileUnchanged(n *tree.Node, before *unix.Stat_t) (bool, error) {
 	if n.Stat.Size != before.Size {
 		return false, nil
 	}
@@ -168,83 +177,84 @@ func (c *comparison) sameFile(n *tree.Node, before *unix.Stat_t) (bool, error) {
 		return false, err
 	}
 	defer x.Close()
-	y, err := tree.OpenFile(c.old.Dir().FD(), n.Name, os.O_RDONLY, 0)
+	y, err := tree.OpenFile(c.base.Dir().FD(), n.Name, os.O_RDONLY, 0)
 	if err != nil {
 		return false, err
 	}
 	defer y.Close()
-	if same, err := c.sameXattrs(int(x.Fd()), int(y.Fd())); err != nil || !same {
+	if same, err := c.hasSameXattrs(int(x.Fd()), int(y.Fd())); err != nil || !same {
 		return false, err
 	}
 	return tree.SameData(c.ctx, x, y, n.Stat.Size)
 }
 
-func (c *comparison) sameXattrs(a, b int) (bool, error) {
-	x, err := attributes(a, c.version)
+func (c *comparison) hasSameXattrs(a, b int) (bool, error) {
+	x, err := readXattrs(a, c.version)
 	if err != nil {
 		return false, err
 	}
-	y, err := attributes(b, c.version)
+	y, err := readXattrs(b, c.version)
 	return maps.EqualFunc(x, y, bytes.Equal), err
 }
 
-// attributes are those that travel in the given version.
-func attributes(fd, version int) (map[string][]byte, error) {
-	return tree.SomeAttributes(fd, func(name string) bool { return travels(name, version) })
+// readXattrs returns the extended attributes that the given stream version transfers.
+func readXattrs(fd, version int) (map[string][]byte, error) {
+	return tree.SomeAttributes(fd, func(name string) bool { return isTransferredXattr(name, version) })
 }
 
-func travels(name string, version int) bool { return version == Exact || tree.Travels(name) }
+func isTransferredXattr(name string, version int) bool { return version == Exact || tree.Travels(name) }
 
 // Enter implements tree.Visitor.
 func (c *comparison) Enter(name string, dir *tree.Dir, names []string) error {
-	if c.here == nil {
-		c.here = &tree.Path{}
+	if c.current == nil {
+		c.current = &tree.Path{}
 	} else {
-		c.here = c.here.Below(name)
-		if err := c.follow(name); err != nil {
+		c.current = c.current.Below(name)
+		if err := c.descendInBase(name); err != nil {
 			return err
 		}
 	}
-	if c.old == nil || c.lost > 0 {
-		return c.to.directory(c.here, dir, &c.next, false)
+	if c.base == nil || c.missingDepth > 0 {
+		return c.handler.onDirectory(c.current, dir, &c.next, false)
 	}
 	var before unix.Stat_t
-	if err := unix.Fstat(c.old.Dir().FD(), &before); err != nil {
+	if err := unix.Fstat(c.base.Dir().FD(), &before); err != nil {
 		return err
 	}
-	same, err := c.sameXattrs(dir.FD(), c.old.Dir().FD())
+	same, err := c.hasSameXattrs(dir.FD(), c.base.Dir().FD())
 	if err != nil {
 		return err
 	}
-	same = same && sameStat(&c.next, &before) && c.next.Mtim == before.Mtim
-	if err := c.to.directory(c.here, dir, &c.next, same); err != nil {
+	same = same && hasSameModeAndOwner(&c.next, &before) && c.next.Mtim == before.Mtim
+	if err := c.handler.onDirectory(c.current, dir, &c.next, same); err != nil {
 		return err
 	}
-	return c.missed(names)
+	return c.reportRemoved(names)
 }
 
-// follow goes into the directory of that name in the base, too, if there is one.
-func (c *comparison) follow(name string) error {
+// descendInBase moves the base's cursor into the named directory, if the base has it.
+func (c *comparison) descendInBase(name string) error {
 	switch {
-	case c.old == nil:
+	case c.base == nil:
 		return nil
-	case c.lost > 0:
-		c.lost++
+	case c.missingDepth > 0:
+		c.missingDepth++
 		return nil
 	}
-	before, err := c.old.Dir().Lstat(name)
+	before, err := c.base.Dir().Lstat(name)
 	if errors.Is(err, fs.ErrNotExist) || err == nil && !tree.IsDir(&before) {
-		c.lost = 1
+		c.missingDepth = 1
 		return nil
 	} else if err != nil {
 		return err
 	}
-	return c.old.Down(name)
+	return c.base.Down(name)
 }
 
-// missed tells what the base has here, and the tree, which has the given names, has not. Both are in order.
-func (c *comparison) missed(names []string) error {
-	before, err := c.old.Dir().Names()
+// reportRemoved reports the entries of the base's current directory that are not in names, which
+// must be sorted.
+func (c *comparison) reportRemoved(names []string) error {
+	before, err := c.base.Dir().Names()
 	if err != nil {
 		return err
 	}
@@ -255,7 +265,7 @@ func (c *comparison) missed(names []string) error {
 		if len(names) > 0 && names[0] == name {
 			continue
 		}
-		if err := c.to.gone(c.here.Below(name)); err != nil {
+		if err := c.handler.onRemoved(c.current.Below(name)); err != nil {
 			return err
 		}
 	}
@@ -264,13 +274,13 @@ func (c *comparison) missed(names []string) error {
 
 // Leave implements tree.Visitor.
 func (c *comparison) Leave(*tree.Node) error {
-	c.here = c.here.Above
+	c.current = c.current.Above
 	switch {
-	case c.old == nil:
+	case c.base == nil:
 		return nil
-	case c.lost > 0:
-		c.lost--
+	case c.missingDepth > 0:
+		c.missingDepth--
 		return nil
 	}
-	return c.old.Up()
+	return c.base.Up()
 }

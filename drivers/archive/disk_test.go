@@ -12,9 +12,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// TestNoDisk: what is a tree of files, or breaks off, never ends as a volume.
-func TestNoDisk(t *testing.T) {
-	make := func(names ...string) string {
+// TestDiskReaderRejectsInvalidStreams checks that a truncated stream or an ordinary file tree is
+// never accepted as a volume.
+func TestDiskReaderRejectsInvalidStreams(t *testing.T) {
+	createTree := func(names ...string) string {
 		dir := newTree(t)
 		for _, name := range names {
 			must(t, os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o755))
@@ -24,7 +25,7 @@ func TestNoDisk(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		files []string
-		cut   int // bytes that are missing at the end
+		cut   int // bytes to truncate from the end of the stream
 		want  error
 	}{
 		"a volume":               {files: []string{"disk"}},
@@ -38,7 +39,7 @@ func TestNoDisk(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			var stream bytes.Buffer
 			label := archive.Label{Tree: "one"}
-			must(t, archive.Diff{Tree: open(t, make(c.files...))}.Write(t.Context(), &stream, label, archive.Version))
+			must(t, archive.Diff{Tree: mustOpenDir(t, createTree(c.files...))}.Write(t.Context(), &stream, label, archive.Version))
 			stream.Truncate(stream.Len() - c.cut)
 			got := int64(0)
 			err := func() error {
@@ -59,8 +60,8 @@ func TestNoDisk(t *testing.T) {
 	}
 }
 
-// TestDiskAsFile: the stream of a volume makes a file, and then changes it.
-func TestDiskAsFile(t *testing.T) {
+// TestDiskStreamAppliesToFile checks that volume streams create an image file and then update it.
+func TestDiskStreamAppliesToFile(t *testing.T) {
 	to, data := newTree(t), bytes.Repeat([]byte("cairn"), 1<<19)
 	send := func(label archive.Label, before int64, changes ...tree.Difference) {
 		t.Helper()
@@ -69,7 +70,7 @@ func TestDiskAsFile(t *testing.T) {
 		must(t, d.Write(t.Context(), &stream, label))
 		r, err := archive.Open(&stream, label)
 		must(t, err)
-		_, err = r.Apply(t.Context(), open(t, to), tree.Freely)
+		_, err = r.Apply(t.Context(), mustOpenDir(t, to), tree.Freely)
 		must(t, err)
 		if got, err := os.ReadFile(filepath.Join(to, "disk")); err != nil || !bytes.Equal(got, data) {
 			t.Errorf("%v: the file has %d bytes, and differs from the volume with %d (%v)", label, len(got), len(data), err)
@@ -77,7 +78,8 @@ func TestDiskAsFile(t *testing.T) {
 	}
 	size := int64(len(data))
 	clear(data[:1<<20])
-	send(archive.Label{Tree: "one"}, 0, tree.Difference{Start: 1 << 20, End: 4 << 20}) // a thin pool knows whole blocks, behind the end of the volume too
+	// A thin pool reports whole blocks, which may extend beyond the end of the volume.
+	send(archive.Label{Tree: "one"}, 0, tree.Difference{Start: 1 << 20, End: 4 << 20})
 	copy(data, "changed")
 	clear(data[2<<20:])
 	send(archive.Label{Tree: "two", Base: "one"}, size, tree.Difference{End: 1 << 16}, tree.Difference{Start: 2 << 20, End: size, Zero: true})

@@ -17,87 +17,90 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// longestLink is how long the path of a file may be that an entry is another name of. archive/tar reads no entry with more than a MiB.
-const longestLink = 256 << 10
+// maxLinkTarget is the longest path that a hard link entry may refer to. archive/tar cannot read a
+// header larger than 1 MiB.
+const maxLinkTarget = 256 << 10
 
-// sending is one stream. It gets every directory, and whatever else is not as in the base.
-type sending struct {
+// streamWriter is a diffHandler that writes a stream with every directory and every other entry
+// that differs from the base.
+type streamWriter struct {
 	ctx     context.Context
 	w       *tar.Writer
 	version int
 	entries int
-	level   int // of the directory that the stream is in
-	left    leftOut
+	level   int // depth of the stream's current directory
+	omitted omissions
 }
 
-// Write writes the stream that makes the base the tree, in the given version.
+// Write writes a stream, in the given version, that turns the base into the tree.
 func (d Diff) Write(ctx context.Context, w io.Writer, label Label, version int) error {
-	return write(ctx, w, label, version, func(s *sending) error { return d.compare(ctx, version, s) })
+	return writeStream(ctx, w, label, version, func(s *streamWriter) error { return d.compare(ctx, version, s) })
 }
 
-// write writes a stream whose entries are those that put has written.
-func write(ctx context.Context, w io.Writer, label Label, version int, put func(*sending) error) error {
-	s := &sending{ctx: ctx, w: tar.NewWriter(w), version: version}
-	head := &tar.Header{Name: streamHead(version), PAXRecords: map[string]string{recordTo: label.Tree}}
+// writeStream writes the header entry, calls writeEntries, and writes the trailer.
+func writeStream(ctx context.Context, w io.Writer, label Label, version int, writeEntries func(*streamWriter) error) error {
+	s := &streamWriter{ctx: ctx, w: tar.NewWriter(w), version: version}
+	head := &tar.Header{Name: headerEntryName(version), PAXRecords: map[string]string{recordTo: label.Tree}}
 	if label.Base != "" {
 		head.PAXRecords[recordFrom] = label.Base
 	}
-	if err := s.put(head); err != nil {
+	if err := s.writeHeader(head); err != nil {
 		return err
 	}
-	if err := put(s); err != nil {
+	if err := writeEntries(s); err != nil {
 		return err
 	}
 	end := &tar.Header{Name: streamEnd, PAXRecords: map[string]string{recordCount: strconv.Itoa(s.entries + 1)}}
-	if left := s.left.String(); left != "" {
+	if left := s.omitted.String(); left != "" {
 		end.PAXRecords[recordLeft] = left
 	}
-	if err := s.put(end); err != nil {
+	if err := s.writeHeader(end); err != nil {
 		return err
 	}
 	return s.w.Close()
 }
 
-// gone names what is in the base and not in the tree any more; of a directory that is gone, only itself.
-func (s *sending) gone(at *tree.Path) error {
-	return s.entry(at, &tar.Header{}, map[string]string{recordGone: "1"})
+// onRemoved writes an entry for a removed name. For a removed directory, it does not list the
+// contents.
+func (s *streamWriter) onRemoved(at *tree.Path) error {
+	return s.writeEntry(at, &tar.Header{}, map[string]string{recordGone: "1"})
 }
 
-// socket leaves it out, and removes what had its name before.
-func (s *sending) socket(n *tree.Node, at, first *tree.Path, same bool) error {
+// onSocket omits a socket, except in version Exact, and removes any base entry with its name.
+func (s *streamWriter) onSocket(n *tree.Node, at, first *tree.Path, same bool) error {
 	if s.version != Exact {
-		s.left.add(at, "a socket")
+		s.omitted.add(at, "a socket")
 	}
 	switch {
 	case same:
 		return nil
 	case s.version == Exact:
-		return s.file(n, at, first, nil)
+		return s.onFile(n, at, first, nil)
 	}
-	return s.gone(at)
+	return s.onRemoved(at)
 }
 
-func (s *sending) directory(at *tree.Path, dir *tree.Dir, st *unix.Stat_t, _ bool) error {
-	h := header(st)
+func (s *streamWriter) onDirectory(at *tree.Path, dir *tree.Dir, st *unix.Stat_t, _ bool) error {
+	h := statToHeader(st)
 	h.Typeflag = tar.TypeDir
-	records, err := s.xattrs(at, dir.FD())
+	records, err := s.xattrRecords(at, dir.FD())
 	if err != nil {
 		return fmt.Errorf("%s: %w", tree.Short(at.String()), err)
 	}
-	return s.entry(at, h, records)
+	return s.writeEntry(at, h, records)
 }
 
-func (s *sending) file(n *tree.Node, at, first *tree.Path, before *tree.Dir) (err error) {
-	h := header(&n.Stat)
+func (s *streamWriter) onFile(n *tree.Node, at, first *tree.Path, before *tree.Dir) (err error) {
+	h := statToHeader(&n.Stat)
 	if first != at {
 		name := first.String()
 		switch {
-		case len(name) <= longestLink:
+		case len(name) <= maxLinkTarget:
 			h.Typeflag, h.Linkname = tar.TypeLink, treePrefix+name
-			return s.entry(at, h, nil)
+			return s.writeEntry(at, h, nil)
 		case s.version == Exact:
 			return fmt.Errorf("%s: a hard link whose first path has %d bytes: %w", tree.Short(at.String()), len(name), cairn.ErrNotSupported)
-		} // else it becomes a file of its own
+		} // Otherwise the link is sent as a separate file.
 	}
 	var records map[string]string
 	switch n.Stat.Mode & unix.S_IFMT {
@@ -123,36 +126,36 @@ func (s *sending) file(n *tree.Node, at, first *tree.Path, before *tree.Dir) (er
 		return fmt.Errorf("%s: file type %o is unknown: %w", tree.Short(at.String()), n.Stat.Mode&unix.S_IFMT, cairn.ErrNotSupported)
 	}
 	h.Devmajor, h.Devminor = int64(unix.Major(n.Stat.Rdev)), int64(unix.Minor(n.Stat.Rdev))
-	return s.entry(at, h, records)
+	return s.writeEntry(at, h, records)
 }
 
-func header(st *unix.Stat_t) *tar.Header {
+func statToHeader(st *unix.Stat_t) *tar.Header {
 	return &tar.Header{Mode: int64(st.Mode & 0o7777), Uid: int(st.Uid), Gid: int(st.Gid), ModTime: time.Unix(st.Mtim.Unix())}
 }
 
-func (s *sending) sendFile(n *tree.Node, at *tree.Path, h *tar.Header, before *tree.Dir) error {
+func (s *streamWriter) sendFile(n *tree.Node, at *tree.Path, h *tar.Header, before *tree.Dir) error {
 	f, err := tree.OpenFile(n.Dir.FD(), n.Name, os.O_RDONLY, 0)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	records, err := s.xattrs(at, int(f.Fd()))
+	records, err := s.xattrRecords(at, int(f.Fd()))
 	if err != nil {
 		return err
 	}
-	parts, err := s.parts(f, n, before, records)
+	parts, err := s.selectExtents(f, n, before, records)
 	if err != nil {
 		return err
 	}
-	h.Typeflag, h.Size = tar.TypeReg, parts.size()
-	if err := s.entry(at, h, records); err != nil {
+	h.Typeflag, h.Size = tar.TypeReg, parts.totalSize()
+	if err := s.writeEntry(at, h, records); err != nil {
 		return err
 	}
-	return s.data(parts, f)
+	return s.writeData(parts, f)
 }
 
-// data writes what an entry has said of a file.
-func (s *sending) data(parts extents, file io.ReaderAt) error {
+// writeData writes the given ranges of a file as the body of the current entry.
+func (s *streamWriter) writeData(parts extents, file io.ReaderAt) error {
 	for _, part := range parts {
 		if _, err := io.CopyN(s.w, io.NewSectionReader(file, part.start, part.size), part.size); err != nil {
 			return err
@@ -164,25 +167,26 @@ func (s *sending) data(parts extents, file io.ReaderAt) error {
 	return nil
 }
 
-// parts are what has to be sent of a file. records get what the receiver has to know of the rest.
-func (s *sending) parts(f *os.File, n *tree.Node, before *tree.Dir, records map[string]string) (parts extents, err error) {
+// selectExtents returns the ranges of a file to send. It adds the PAX records that describe the
+// rest of the file.
+func (s *streamWriter) selectExtents(f *os.File, n *tree.Node, before *tree.Dir, records map[string]string) (parts extents, err error) {
 	size := n.Stat.Size
 	switch {
 	case s.version == 1:
 		return extents{{0, size}}, nil
-	case s.version >= Version && before != nil && size >= large:
+	case s.version >= Version && before != nil && size >= minDeltaSize:
 		old, err := tree.OpenFile(before.FD(), n.Name, os.O_RDONLY, 0)
 		if err != nil {
 			return nil, err
 		}
 		defer old.Close()
-		found, err := changesOf(s.ctx, f, old, size)
+		found, err := computeDelta(s.ctx, f, old, size)
 		if err != nil {
 			return nil, err
 		}
-		parts = found.note(records)
+		parts = found.recordHolesAndGetData(records)
 	default:
-		if parts, err = extentsOf(f, size); err != nil || parts.size() == size {
+		if parts, err = findDataExtents(f, size); err != nil || parts.totalSize() == size {
 			return parts, err
 		}
 	}
@@ -190,9 +194,9 @@ func (s *sending) parts(f *os.File, n *tree.Node, before *tree.Dir, records map[
 	return parts, nil
 }
 
-// entry writes what is told of a name. In version 1 that has its whole path; since then the stream is in a directory, and says how many to
-// leave before it.
-func (s *sending) entry(at *tree.Path, h *tar.Header, records map[string]string) error {
+// writeEntry writes the header for a path. Version 1 uses the full path. Later versions use a name
+// relative to the stream's current directory, and the number of directories to ascend first.
+func (s *streamWriter) writeEntry(at *tree.Path, h *tar.Header, records map[string]string) error {
 	if s.version == 1 {
 		h.Name = treePrefix + at.String()
 	} else {
@@ -209,11 +213,11 @@ func (s *sending) entry(at *tree.Path, h *tar.Header, records map[string]string)
 		}
 	}
 	h.PAXRecords = records
-	return s.put(h)
+	return s.writeHeader(h)
 }
 
-// put writes an entry in the one format that keeps everything.
-func (s *sending) put(h *tar.Header) error {
+// writeHeader writes a tar header in PAX format, the only format that preserves all metadata.
+func (s *streamWriter) writeHeader(h *tar.Header) error {
 	h.Format = tar.FormatPAX
 	if h.Typeflag == 0 {
 		h.Typeflag = tar.TypeReg
@@ -222,17 +226,17 @@ func (s *sending) put(h *tar.Header) error {
 	return s.w.WriteHeader(h)
 }
 
-// xattrs are extended attributes as tar writes them. Their names can hold what separates a name from its value there, which version 1 has no
-// way to write.
-func (s *sending) xattrs(at *tree.Path, fd int) (map[string]string, error) {
-	found, err := attributes(fd, s.version)
+// xattrRecords returns a file's extended attributes as PAX records. It escapes equals signs in
+// names; version 1 cannot, and omits such attributes.
+func (s *streamWriter) xattrRecords(at *tree.Path, fd int) (map[string]string, error) {
+	found, err := readXattrs(fd, s.version)
 	if err != nil {
 		return nil, err
 	}
 	records := make(map[string]string, len(found))
 	for name, value := range found {
 		if s.version == 1 && strings.Contains(name, "=") {
-			s.left.add(at, fmt.Sprintf("its attribute %q, until its standby is upgraded", name))
+			s.omitted.add(at, fmt.Sprintf("its attribute %q, until its standby is upgraded", name))
 			continue
 		}
 		if s.version > 1 {
