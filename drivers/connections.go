@@ -6,7 +6,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/internal/connlimit"
 )
 
-// The connection limiter of exporters, for the node's other ports.
+// These aliases make the exporters' connection limiter available to the node's other ports.
 type (
 	// ConnLimits are the limits of one port.
 	ConnLimits = connlimit.Limits

@@ -1,26 +1,35 @@
-// Package drivers is the contract between Cairn and the storage of one machine: what a pool and an exporter must do, and
-// what they may do. It knows the nouns of package cairn and nothing of Raft, actors or gRPC.
+// Package drivers defines the contract between Cairn and the storage of one machine. A Pool stores
+// replicas, and an Exporter serves them to clients. The package uses the types of package cairn and
+// does not depend on Raft, actors or gRPC.
 //
-// A capability is an interface that a value implements, so the claim cannot lie. Each clause below is a test of package
-// drivertest that every driver passes.
+// Each optional capability is a separate interface, so a driver cannot advertise a capability that
+// it does not implement. Package drivertest tests every pool driver against the following clauses.
 //
-//  1. Identity. The name on disk is a function of the ID, and the object carries its ID and epoch (a property, a tag, an
-//     xattr, a side file). What has no mark is not ours and is never touched: every call that meets it, Stat and Delete
-//     included, is cairn.ErrExists with "foreign" in its text. It is not "absent", for the mark may have been lost.
-//  2. Create of an ID that exists with the same specification adopts it and succeeds; with another it is cairn.ErrExists.
-//  3. Delete of what is absent succeeds. What is in use is cairn.ErrInUse, never forced.
-//  4. Absence is a diagnosis. cairn.ErrNotFound is returned only when the object is certainly not there. A pool that does
-//     not answer, a permission that is missing, a message that nobody has seen before stay errors of their own.
-//  5. The commit point comes last. An object is "ready" in one atomic step, or it is marked creating first and ready last.
-//     What a crash left half made is finished or removed by the next call with the same ID.
-//  6. No hidden state. Nothing that List could not rebuild after a restart.
-//  7. Cancellation. When the context ends the call returns promptly; its outcome is unknown, so the caller stats before it
-//     tries again.
-//  8. Epochs. Every call that changes an object carries an epoch. The object keeps the highest it has seen, durably; a call
-//     with a lower one is cairn.ErrStale and changes nothing, also after a restart.
+//  1. Identity. An object's name on disk is derived from its ID. The object stores its ID and epoch
+//     in an ownership mark (a property, a tag, an xattr or a side file). An object without the mark
+//     is foreign and is never modified: every call that encounters it, including Stat and Delete,
+//     returns cairn.ErrExists with "foreign" in the message. A foreign object is not reported as
+//     absent, because it may be a replica whose mark was lost.
+//  2. Idempotent creation. Create succeeds if the ID already exists with the same specification. It
+//     returns cairn.ErrExists if the specification differs.
+//  3. Idempotent deletion. Delete succeeds if the object does not exist. It returns cairn.ErrInUse
+//     for an object in use and never forces the deletion.
+//  4. Absence must be proven. A call returns cairn.ErrNotFound only if the object certainly does
+//     not exist. An unresponsive pool, a missing permission or an unrecognized tool message is a
+//     different error.
+//  5. The commit point comes last. An object either becomes ready in one atomic step, or is marked
+//     "creating" first and "ready" last. The next call with the same ID completes or removes an
+//     object that a crash left incomplete.
+//  6. No hidden state. A driver keeps no state that List could not rebuild after a restart.
+//  7. Cancellation. A call returns promptly when its context is done. Its outcome is then unknown,
+//     so the caller must call Stat before it retries.
+//  8. Epochs. Every call that changes an object carries an epoch, which is a fencing token. The
+//     object durably stores the highest epoch that it has seen. A call with a lower epoch returns
+//     cairn.ErrStale and changes nothing, even after a restart.
 //
-// All methods are safe for concurrent use on different IDs. The caller serialises calls on one ID: that is the actor's lock.
-// Only Stat, List, Send, SendSize and Changed may also run beside another call on the same ID.
+// All methods are safe for concurrent use on different IDs. The caller must serialize calls on one
+// ID, which the replica's actor does. Only Stat, List, Send, SendSize and Changed may run
+// concurrently with another call on the same ID.
 package drivers
 
 import (
@@ -34,58 +43,68 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// ErrForeign: something that is not ours has the name.
+// ErrForeign reports that the name is taken by an object without Cairn's ownership mark.
 var ErrForeign = fmt.Errorf("foreign object: %w", cairn.ErrExists)
 
-// Pool is where replicas live: a directory, a zpool, a volume group.
+// Pool stores replicas, for example in a directory, a zpool or an LVM volume group.
 type Pool interface {
-	// Info reports the size of the pool and how it enforces limits.
+	// Info returns the pool's size, free space and properties.
 	Info(ctx context.Context) (Info, error)
-	// Stat looks at one replica; cairn.ErrNotFound if it is certainly absent. A half-made object is reported with
-	// Ready == false.
+	// Stat returns the state of one replica, or cairn.ErrNotFound if the replica certainly does not
+	// exist. An incomplete replica is returned with Ready set to false.
 	Stat(ctx context.Context, id cairn.ReplicaID) (Object, error)
-	// List returns every object that carries Cairn's mark, half-made ones included, in order of ID.
+	// List returns all replicas that have Cairn's ownership mark, including incomplete ones, sorted
+	// by ID.
 	List(ctx context.Context) ([]Object, error)
-	// Create makes an empty replica, or adopts the one that is there with the same size.
+	// Create creates an empty replica. If the replica already exists with the same size, Create
+	// returns it.
 	Create(ctx context.Context, spec CreateSpec) (Object, error)
-	// Delete removes the replica with its snapshots' metadata. cairn.ErrInUse while it has snapshots.
+	// Delete removes the replica and its snapshot metadata. It returns cairn.ErrInUse while the
+	// replica has snapshots.
 	Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) error
 }
 
-// Info is what a pool says of itself. Free is telemetry; the rest is configuration.
+// Info describes a pool. Free is a measurement; the other fields describe the pool's configuration.
 type Info struct {
-	Total int64 // bytes
-	Free  int64 // bytes, now
-	// Enforcement says who holds a replica to its size.
+	Total int64 // capacity in bytes
+	Free  int64 // bytes currently available
+	// Enforcement specifies which layer enforces a replica's size limit.
 	Enforcement Enforcement
-	// Layout says what a replica is on disk, which not every exporter can serve.
+	// Layout specifies how replicas are stored. Some exporters support only some layouts.
 	Layout Layout
-	// Volumes: the pool takes replicas of cairn.FormatBlock, too.
+	// Volumes is set if the pool can store block volumes (cairn.FormatBlock).
 	Volumes bool
-	// AtomicSnapshots: a snapshot is one point in time even while clients write. If false, the caller stops writers first.
+	// AtomicSnapshots is set if a snapshot captures one point in time even while clients write.
+	// Otherwise the caller must quiesce writes first.
 	AtomicSnapshots bool
-	// Thick: a volume takes all of its size from the pool at once. Create writes it from one end to the other, which takes as long as a copy.
+	// Thick is set if volumes are thickly provisioned: they allocate their full size on creation.
+	// Create then writes the whole volume, which takes as long as a copy.
 	Thick bool
-	// GrowsOnly: no replica can shrink. Resize to less is cairn.ErrDataLoss.
+	// GrowsOnly is set if replicas cannot shrink. Resize to a smaller size then returns
+	// cairn.ErrDataLoss.
 	GrowsOnly bool
-	// SameUUID: snapshots and clones are file systems with the UUID of their origin, and not every exporter can tell such apart.
+	// SameUUID is set if snapshots and clones have the same file system UUID as their origin. Some
+	// exporters cannot distinguish such file systems.
 	SameUUID bool
-	// LinkedClones: a clone needs its snapshot for as long as it exists.
+	// LinkedClones is set if a clone depends on its source snapshot for as long as the clone
+	// exists.
 	LinkedClones bool
-	// ReadOnly is set while the pool's storage rejects all writes. The pool then gets no new shares.
+	// ReadOnly is set while the pool's storage rejects all writes. The pool then gets no new
+	// shares.
 	ReadOnly bool
-	// Lacks lists capabilities that the driver has but this machine cannot provide now. A note gives the reason.
+	// Lacks lists capabilities that the driver implements but this machine currently cannot
+	// provide. An entry in Notes gives the reason.
 	Lacks []cairn.Capability
-	// Notes are plain sentences for the operator, such as "no reflink: clones and snapshots are full copies".
-	// Those that need an action start with cairn.WarningPrefix.
+	// Notes are messages for the operator, such as "no reflink: clones and snapshots are full
+	// copies". Notes that require action start with cairn.WarningPrefix.
 	Notes []string
 }
 
-// Layout is what a replica is on disk.
+// Layout specifies how a pool stores each replica on disk.
 type Layout string
 
-// A directory or a subvolume has a place beside it, Object.Staging; a file system has not. Where a replica is a block device there are no
-// file shares.
+// Replica layouts. A directory or subvolume has a staging directory next to it (Object.Staging); a
+// file system does not. A pool with LayoutDevice cannot store file shares.
 const (
 	LayoutDirectory  Layout = "directory"
 	LayoutSubvolume  Layout = "subvolume"
@@ -93,44 +112,52 @@ const (
 	LayoutDevice     Layout = "device"
 )
 
-// Enforcement says who refuses a write that would make a replica larger than its size.
+// Enforcement specifies which layer rejects writes that would exceed a replica's size.
 type Enforcement string
 
-// Enforced by the file system (quota), or only by the exporter on its own writes.
+// The size is enforced either by a file system quota, or only by the exporter on the writes that it
+// serves.
 const (
 	EnforcedByFileSystem Enforcement = "filesystem"
 	EnforcedByExporter   Enforcement = "exporter"
 )
 
-// Object is a replica as found on the pool.
+// Object is the observed state of a replica on a pool.
 type Object struct {
 	ID    cairn.ReplicaID
 	Epoch uint64
 	Size  int64
 	Ready bool
-	// Format is that of the data.
+	// Format specifies whether the replica contains files or a block volume.
 	Format cairn.Format
-	// Label is that of the spec which the object was made with. "": it had none, or the pool does not keep it.
+	// Label is the CreateSpec.Label that the replica was created with. It is empty if there was
+	// none or the pool does not store labels.
 	Label string
-	// Sealed: the pool itself refuses writes to it. Always false of a pool that is no Sealer.
+	// Sealed is set if the pool rejects writes to the replica. It is always false if the pool does
+	// not implement Sealer.
 	Sealed bool
-	// Root is the directory (files) or device (block) that an exporter serves. Empty while not Ready.
+	// Root is the directory or block device that an exporter serves. It is empty until the replica
+	// is ready.
 	Root string
-	// Staging is a directory on the same file system as Root, for exporters to prepare files in; never visible to clients.
+	// Staging is a directory in which exporters prepare files. It is on the same file system as
+	// Root and is never visible to clients.
 	Staging string
-	// Reverted is the snapshot of the last revert that completed, or "". It is for people and tests: it cannot tell whether
-	// clients have written since, so nobody may conclude from it that a wanted revert is done.
+	// Reverted is the target snapshot of the last completed revert, or "". It is for operators and
+	// tests only. Clients may have written since that revert, so callers must not use it to decide
+	// that a requested revert is done.
 	Reverted cairn.SnapshotID
-	// Source is the snapshot it was cloned from, or "".
+	// Source is the snapshot that the replica was cloned from, or "".
 	Source cairn.SnapshotID
-	// Tuning is what Tuner.Tuning said of the specs that it was given last; "" if that was nothing.
+	// Tuning is the result of Tuner.Tuning for the extra specs last applied to the replica, or ""
+	// if they set no properties.
 	Tuning    string
-	Snapshots []SnapshotObject // in order of ID
-	// LeftOut names, for people, what the sender has and the newest stream could not bring, such as a socket; "" if it brought all.
+	Snapshots []SnapshotObject // sorted by ID
+	// LeftOut describes, for operators, the entries that the last received stream could not
+	// transfer, such as sockets. It is empty if nothing was omitted.
 	LeftOut string
 }
 
-// FormatOf is the format of a volume, or of a file share.
+// FormatOf returns cairn.FormatBlock for a volume and cairn.FormatFiles for a file share.
 func FormatOf(volume bool) cairn.Format {
 	if volume {
 		return cairn.FormatBlock
@@ -138,65 +165,81 @@ func FormatOf(volume bool) cairn.Format {
 	return cairn.FormatFiles
 }
 
-// SnapshotObject is a snapshot as found on the pool.
+// SnapshotObject is the observed state of a snapshot on a pool.
 type SnapshotObject struct {
 	ID    cairn.SnapshotID
 	Ready bool
-	Root  string // read-only view; empty while not Ready
-	// Order rises with every snapshot that is cut or received on this replica, in the order of their contents. It says
-	// nothing about snapshots of other replicas.
+	Root  string // path of the read-only data; empty until Ready
+	// Order increases with each snapshot taken or received on this replica, so newer contents have
+	// a higher Order. It is not comparable between replicas.
 	Order uint64
 }
 
-// CreateSpec is what a replica is created with.
+// CreateSpec holds the parameters for creating a replica.
 type CreateSpec struct {
 	ID    cairn.ReplicaID
 	Epoch uint64
 	Size  int64
-	// Format "" is cairn.FormatFiles. Of cairn.FormatBlock a replica is a file or a device that has exactly its size, and a snapshot one that has
-	// the size of then; cairn.ErrNotSupported of a pool without Info.Volumes.
+	// Format defaults to cairn.FormatFiles. A cairn.FormatBlock replica is a file or device of
+	// exactly Size bytes, and each snapshot keeps the size that the replica had when it was taken.
+	// A pool without Info.Volumes rejects cairn.FormatBlock with cairn.ErrNotSupported.
 	Format cairn.Format
-	// Label says whose data it is to somebody who has only the pool. It decides nothing.
+	// Label identifies the data for an operator who has only the pool and not the cluster's
+	// metadata. It does not affect behavior.
 	Label string
-	Specs map[string]string // driver-qualified extra specs of the share type; unknown ones of this driver are ErrInvalid
+	// Specs holds the share type's driver-qualified extra specs. A driver rejects unknown specs
+	// that are addressed to it with cairn.ErrInvalid.
+	Specs map[string]string
 }
 
-// Resizer changes the size of a replica. Shrinking below what is used is cairn.ErrDataLoss with the used size in its text,
-// and changes nothing; so is any shrinking in a pool with Info.GrowsOnly. Setting the size that it has succeeds. A volume never shrinks, which is cairn.ErrNotSupported.
+// Resizer is implemented by pools that can resize replicas. Resizing to the current size succeeds.
+//
+// Shrinking below the used size changes nothing and returns cairn.ErrDataLoss with the used size in
+// the message. In a pool with Info.GrowsOnly, any shrinking returns cairn.ErrDataLoss. Shrinking a
+// volume always returns cairn.ErrNotSupported.
 type Resizer interface {
 	Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, size int64) error
 }
 
-// Tuner is implemented by pools whose replicas have properties that share types can ask for. Whatever makes a replica gives it
-// these; Tune gives them to one that was made without.
+// Tuner is implemented by pools whose replicas have properties that a share type can set through
+// extra specs. Every call that creates a replica applies the properties. Tune applies them to a
+// replica that was created without them.
 type Tuner interface {
-	// Tuning is what Object.Tuning is to say of a replica with those specs; "" if they ask for nothing.
+	// Tuning returns the Object.Tuning of a replica with the given specs, or "" if the specs set no
+	// properties.
 	Tuning(specs map[string]string) string
-	// Tune moves no data and disturbs nobody who uses the replica.
+	// Tune applies the properties in spec to an existing replica. It moves no data and does not
+	// interrupt clients.
 	Tune(ctx context.Context, spec CreateSpec) error
 }
 
-// Snapshotter cuts and removes snapshots. Both are idempotent by ID.
+// Snapshotter is implemented by pools that can create and delete snapshots. Both methods are
+// idempotent for a given snapshot ID.
 type Snapshotter interface {
 	CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (SnapshotObject, error)
-	// DeleteSnapshot of what is absent succeeds; cairn.ErrInUse while a clone depends on it.
+	// DeleteSnapshot deletes a snapshot. It succeeds if the snapshot does not exist, and returns
+	// cairn.ErrInUse while a clone depends on it.
 	DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error
 }
 
-// SnapshotOpener is implemented by pools whose snapshots can be read at SnapshotObject.Root only between these calls. Both are idempotent.
+// SnapshotOpener is implemented by pools on which SnapshotObject.Root is readable only between
+// OpenSnapshot and CloseSnapshot. Both methods are idempotent.
 type SnapshotOpener interface {
 	OpenSnapshot(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) error
-	// CloseSnapshot of what is absent, or still read by somebody, succeeds.
+	// CloseSnapshot undoes OpenSnapshot. It also succeeds if the snapshot does not exist or is
+	// still being read.
 	CloseSnapshot(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) error
 }
 
-// Reverter takes the replica's data back to a snapshot, atomically: after a crash it is either as before or as the
-// snapshot. The exporter must not serve the replica meanwhile. Snapshots are kept. A volume is then as large as it was, or as the
-// snapshot, whichever is more.
+// Reverter is implemented by pools that can roll a replica back to a snapshot. A revert is atomic:
+// after a crash the replica has either its old data or the snapshot's. The replica must not be
+// exported during the revert. All snapshots are retained. A volume ends up with the larger of its
+// current size and the snapshot's size.
 //
-// Every call that succeeds has reverted anew, whatever Object.Reverted says, and also finishes or removes what an
-// interrupted one left. So the caller repeats it until it succeeds, with the replica withdrawn from the first call until it
-// has recorded that the wish is fulfilled: then a repetition destroys no acknowledged write.
+// Every successful call performs the revert, regardless of Object.Reverted, and also completes or
+// cleans up an interrupted revert. The caller retries until a call succeeds. It must keep the
+// replica unexported from the first call until it has recorded the revert as complete. Otherwise a
+// client could write between two attempts, and the retry would destroy acknowledged writes.
 type Reverter interface {
 	Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error
 }
@@ -209,54 +252,68 @@ type RevertSizer interface {
 	CheckCopy(ctx context.Context, bytes int64) error
 }
 
-// Cloner creates a replica from a snapshot of another replica on the same pool. Idempotent like Create. It may be larger than the snapshot;
-// less than what that holds is cairn.ErrDataLoss.
+// Cloner is implemented by pools that can create a replica from a snapshot of another replica on
+// the same pool. Clone is idempotent, like Create. The clone may be larger than the snapshot. If it
+// is too small for the snapshot's data, Clone returns cairn.ErrDataLoss.
 type Cloner interface {
 	Clone(ctx context.Context, spec CreateSpec, source cairn.ReplicaID, snap cairn.SnapshotID) (Object, error)
 }
 
-// Adopter brings an existing object under management, and lets go of one.
+// Adopter is implemented by pools that can import an unmanaged object as a replica, and release a
+// replica from management without deleting its data.
 type Adopter interface {
-	// Adopt makes the unmarked object with the given name the replica of spec, keeping its data. cairn.ErrNotFound if it is
-	// certainly absent, cairn.ErrExists if it carries a mark of another replica, cairn.ErrDataLoss if it holds more than
-	// spec.Size, and cairn.ErrPrecondition if it is a smaller volume. Repeating a completed Adopt succeeds.
+	// Adopt turns the unmanaged object with the given name into the replica that spec describes,
+	// and keeps its data. Repeating a completed Adopt succeeds.
+	//
+	// It returns cairn.ErrNotFound if the object certainly does not exist, cairn.ErrExists if it is
+	// marked as another replica, cairn.ErrDataLoss if it holds more than spec.Size bytes, and
+	// cairn.ErrPrecondition if it is a volume smaller than spec.Size.
 	Adopt(ctx context.Context, spec CreateSpec, name string) (Object, error)
-	// Release removes the mark and leaves the data under name. cairn.ErrInUse while it has snapshots, cairn.ErrExists if
-	// the name is taken by something else. Repeating a completed Release succeeds.
+	// Release removes the replica's ownership mark and leaves its data under name. It returns
+	// cairn.ErrInUse while the replica has snapshots, and cairn.ErrExists if another object has the
+	// name. Repeating a completed Release succeeds.
 	Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, name string) error
 }
 
-// SnapshotAdopter brings a snapshot of a replica that somebody else has cut under management, and lets go of one. What is
-// neither the one nor the other yet is listed as not ready; DeleteSnapshot gives it back.
+// SnapshotAdopter is implemented by pools that can import a snapshot that was taken outside of
+// Cairn, and release a snapshot from management. A snapshot whose adoption or release is incomplete
+// is listed as not ready. DeleteSnapshot releases such a snapshot instead of deleting it.
 type SnapshotAdopter interface {
-	// AdoptSnapshot makes the unmarked snapshot with the given name of the replica its snapshot snap. cairn.ErrNotFound if it
-	// is certainly absent, cairn.ErrExists if it carries a mark. Repeating a completed one succeeds.
+	// AdoptSnapshot turns the replica's unmanaged snapshot with the given name into the managed
+	// snapshot snap. It returns cairn.ErrNotFound if the snapshot certainly does not exist, and
+	// cairn.ErrExists if it already has an ownership mark. Repeating a completed call succeeds.
 	AdoptSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID, name string) error
-	// ReleaseSnapshot takes the mark away and leaves the snapshot under the name that it was adopted from, or else under
-	// name. cairn.ErrExists if that is taken. Of what is absent it succeeds.
+	// ReleaseSnapshot removes the snapshot's ownership mark. An adopted snapshot gets its original
+	// name back; any other snapshot gets the given name. It returns cairn.ErrExists if that name is
+	// taken, and succeeds if the snapshot does not exist.
 	ReleaseSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID, name string) error
 }
 
-// Surveyor lists what is on the pool and could come under management. It changes nothing.
+// Surveyor is implemented by pools that can list unmanaged objects, which are candidates for
+// adoption. Listing changes nothing.
 type Surveyor interface {
-	// Survey returns at most limit objects in order of Key, from the first one behind after. more: there may be others, for which the next
-	// call begins behind the last Key. It does not take long, whatever there is.
+	// Survey returns up to limit unmanaged objects whose Key is greater than after, sorted by Key.
+	// If more is true, there may be further objects, and the caller passes the last Key as after.
+	// Survey returns quickly, however much data the pool holds.
 	Survey(ctx context.Context, after string, limit int) (found []Foreign, more bool, err error)
 }
 
-// Foreign is an object without Cairn's mark, which Adopter takes, or a snapshot of a replica, which SnapshotAdopter takes.
+// Foreign describes an unmanaged object or snapshot, that is, one without Cairn's ownership mark.
+// Adopter imports objects, and SnapshotAdopter imports snapshots.
 type Foreign struct {
-	Name string // as Adopt and AdoptSnapshot want it
-	// Replica is whose snapshot it is; "" for an object by itself.
+	Name string // name to pass to Adopt or AdoptSnapshot
+	// Replica is the replica that an unmanaged snapshot belongs to. It is empty if the object is
+	// not a snapshot.
 	Replica cairn.ReplicaID
 	Format  cairn.Format
-	// Size is that of a volume, or what other data takes; -1 if it takes too long to count that.
+	// Size is the size of a volume, or the bytes that other data uses. It is -1 if counting would
+	// take too long.
 	Size int64
-	// Unfit is why it cannot come under management as it is; "" if it can.
+	// Unfit is the reason why the object cannot be adopted in its current state, or "" if it can.
 	Unfit string
 }
 
-// Key orders what a survey finds.
+// Key returns the sort and pagination key for Survey results.
 func (f Foreign) Key() string {
 	if f.Replica == "" {
 		return f.Name
@@ -264,70 +321,83 @@ func (f Foreign) Key() string {
 	return string(f.Replica) + "@" + f.Name
 }
 
-// PageOf cuts what a survey returns out of all that there is.
+// PageOf sorts all by Key and returns one page of it, as Surveyor.Survey specifies.
 func PageOf(all []Foreign, after string, limit int) (found []Foreign, more bool) {
 	slices.SortFunc(all, func(a, b Foreign) int { return strings.Compare(a.Key(), b.Key()) })
 	all = slices.DeleteFunc(all, func(f Foreign) bool { return f.Key() <= after })
 	return all[:min(limit, len(all))], len(all) > limit
 }
 
-// UsageReporter says how many bytes a replica uses, without its snapshots.
+// UsageReporter is implemented by pools that can report how many bytes a replica uses, excluding
+// its snapshots.
 type UsageReporter interface {
 	Usage(ctx context.Context, id cairn.ReplicaID) (int64, error)
 }
 
 // Exporter serves replicas and mounted snapshots to clients. Safe for concurrent use.
 type Exporter interface {
-	// Export serves spec with exactly the given rules, replacing what was served under the same ID; requests that begin
-	// after it returns see the new rules. Idempotent.
+	// Export serves spec with exactly the given access rules, and replaces any export with the same
+	// ID. Requests that start after Export returns are subject to the new rules. Export is
+	// idempotent.
 	Export(ctx context.Context, spec ExportSpec) ([]cairn.ExportLocation, error)
-	// Unexport stops serving; when it returns no request is in progress. Of what is not exported it succeeds.
+	// Unexport stops serving an export and returns when none of its requests is in progress. It
+	// succeeds if the export does not exist.
 	Unexport(ctx context.Context, id ExportID) error
-	// Exports lists what is served now, in order of ID.
+	// Exports returns the current exports, sorted by ID.
 	Exports(ctx context.Context) ([]ExportSpec, error)
-	// Fence stops writes to the replica for every epoch below the given one, at once, and returns when none is in progress.
+	// Fence immediately rejects writes to the replica for all epochs lower than below. It returns
+	// when no such write is in progress.
 	Fence(ctx context.Context, id cairn.ReplicaID, below uint64) error
 }
 
-// PoolChecker is implemented by exporters that do not serve every pool.
+// PoolChecker is implemented by exporters that support only some kinds of pool.
 type PoolChecker interface {
-	// CheckPool returns nil if the exporter serves replicas of such a pool, else the reason for the operator.
+	// CheckPool returns nil if the exporter can serve replicas on a pool with the given properties.
+	// Otherwise the error explains the reason to the operator.
 	CheckPool(info Info) error
 }
 
-// Quiescer is implemented by exporters that can hold writers while a snapshot is cut on a pool without AtomicSnapshots.
+// Quiescer is implemented by exporters that can pause writes, so that a pool without
+// Info.AtomicSnapshots can take a consistent snapshot.
 type Quiescer interface {
-	// Quiesce returns when no write is in progress on the export, and holds new ones until resume is called or the context
-	// ends. resume may be called more than once. Of what is not exported it succeeds.
+	// Quiesce waits for the export's writes in progress, and blocks new writes until resume is
+	// called or ctx is done. resume may be called more than once. Quiesce succeeds if the export
+	// does not exist.
 	Quiesce(ctx context.Context, id ExportID) (resume func(), err error)
 }
 
-// Withholder is implemented by exporters whose servers answer clients by themselves, while the node can keep the answers back.
+// Withholder is implemented by exporters whose server responds to clients without involving Cairn,
+// but whose responses the node can block.
 type Withholder interface {
-	// Withhold returns when no client of the exporter gets an answer any more, of whatever it serves. That lasts until release is called or the
-	// time is over, also if this process dies; clients repeat what they have sent. An error of release says that it may have ended before.
-	Withhold(ctx context.Context, most time.Duration) (release func(ctx context.Context) error, err error)
+	// Withhold blocks responses to all clients of all of the exporter's exports, and returns once
+	// the block is in effect. The block lasts until release is called or timeout elapses, even if
+	// this process dies. Clients retransmit their requests. An error from release means that the
+	// block may have ended early.
+	Withhold(ctx context.Context, timeout time.Duration) (release func(ctx context.Context) error, err error)
 }
 
-// StandbyServer is implemented by exporters that take specs with Standby set.
+// StandbyServer is implemented by exporters that can serve standby replicas read-only
+// (ExportSpec.Standby).
 type StandbyServer interface {
-	// InUse reports whether a request is in progress on the export. What is not exported is not in use.
+	// InUse reports whether a request is in progress on the export. It returns false if the export
+	// does not exist.
 	InUse(ctx context.Context, id ExportID) (bool, error)
 }
 
-// LockKeeper is implemented by exporters that keep the locks of clients with the data, so that they move with it.
+// LockKeeper is implemented by exporters that store client locks with the replica's data, so that
+// the locks move with the data.
 type LockKeeper interface {
-	// EndLocks removes them from the root of a replica that is not exported.
+	// EndLocks removes all client locks stored under root. The replica must not be exported.
 	EndLocks(ctx context.Context, root string) error
 }
 
-// ExportID names one export: a replica, or one of its snapshots.
+// ExportID identifies an export of a replica or of one of its snapshots.
 type ExportID struct {
 	Replica  cairn.ReplicaID
-	Snapshot cairn.SnapshotID // "" for the replica itself
+	Snapshot cairn.SnapshotID // empty if the replica itself is exported
 }
 
-// String names what is exported in errors.
+// String formats the ID for error messages.
 func (id ExportID) String() string {
 	if id.Snapshot != "" {
 		return fmt.Sprintf("replica %s snapshot %s", id.Replica, id.Snapshot)
@@ -338,39 +408,45 @@ func (id ExportID) String() string {
 // ExportSpec is everything an exporter needs to serve one replica or snapshot.
 type ExportSpec struct {
 	ID ExportID
-	// Share names the export for clients: its path does not change with the share's name.
+	// Share determines the export's path for clients, so renaming the share does not change the
+	// path.
 	Share    cairn.ShareID
 	Root     string
-	Staging  string // where uploads are prepared; on the file system of Root. Empty for snapshots
+	Staging  string // directory for uploads in progress, on Root's file system; empty for snapshots
 	Epoch    uint64
-	ReadOnly bool // a snapshot, or a replica that is not active
-	// Standby: the snapshot is what a replica that is not active shows of itself, under a path of the replica. Of several that
-	// are exported the one whose identifier sorts last answers what begins; what has begun goes on with the one that it began with.
+	ReadOnly bool // set for snapshots and for replicas that are not active
+	// Standby is set if the snapshot is a standby replica's sync point, which is served under that
+	// replica's path. If several are exported, new requests use the one with the greatest snapshot
+	// ID. A request in progress keeps the snapshot that it started with.
 	Standby bool `json:",omitempty"`
-	// Version, if it is not 0, is when a snapshot was cut, in nanoseconds since 1970: clients of the share see it as an earlier version of its files. Without
-	// rules it is served to nobody else.
+	// Version, if nonzero, is the snapshot's creation time in Unix nanoseconds. The share's clients
+	// then see the snapshot as a previous version of their files. Other clients have access only if
+	// Rules grants it.
 	Version int64 `json:",omitempty"`
-	Size    int64 // bytes; the exporter refuses writes beyond it if EnforceSize
-	// SectorSize is the logical sector size of a volume in bytes; 0 leaves it to the exporter.
+	Size    int64 // size in bytes; the exporter rejects writes beyond it if EnforceSize is set
+	// SectorSize is a volume's logical sector size in bytes, or 0 for the exporter's default.
 	SectorSize int64 `json:",omitempty"`
-	// EnforceSize is set where the pool says EnforcedByExporter.
+	// EnforceSize is set if the pool's Info.Enforcement is EnforcedByExporter.
 	EnforceSize bool
-	Rules       []cairn.AccessRule // the whole set; empty means nobody
-	// Fenced: the cluster may make another node the writer without asking this one. What serves it must be out of clients'
-	// reach as soon as this node's lease is over, whatever has become of this process.
+	Rules       []cairn.AccessRule // complete set of access rules; empty denies all clients
+	// Fenced is set if the cluster may fail over to another node without contacting this one. The
+	// export must then become unreachable as soon as this node's lease expires, even if this
+	// process hangs or has died.
 	Fenced bool `json:",omitempty"`
-	// Address, if it is valid, is where clients reach the export instead of the node's own addresses; it moves with the
-	// active replica.
+	// Address, if valid, is the service address that clients use instead of the node's own
+	// addresses. It moves with the active replica.
 	Address netip.Prefix `json:",omitzero"`
-	// Squash is for NFS.
+	// Squash specifies which users an NFS server maps to the anonymous user.
 	Squash cairn.Squash `json:",omitzero"`
-	// Rate is what clients may do per second, for protocols whose Traits are Paced.
+	// Rate limits the clients' I/O per second. It applies to protocols with Traits.Paced.
 	Rate cairn.Rate `json:",omitzero"`
-	// MultiAttach is set for volumes that several hosts may attach at once, unless the protocol is Gated.
+	// MultiAttach is set for volumes that several hosts may attach concurrently. It is not set for
+	// protocols with Traits.Gated.
 	MultiAttach bool `json:",omitempty"`
 }
 
-// ServedAt are the addresses for clients: the export's own, or those of the node.
+// ServedAt returns the addresses that clients connect to: the service address if there is one,
+// otherwise the node's addresses.
 func (s ExportSpec) ServedAt(node []netip.Addr) []netip.Addr {
 	if s.Address.IsValid() {
 		return []netip.Addr{s.Address.Addr()}
@@ -378,13 +454,15 @@ func (s ExportSpec) ServedAt(node []netip.Addr) []netip.Addr {
 	return node
 }
 
-// Guard is asked by exporters on every request whether the replica may still be served here.
+// Guard decides whether this node may still serve a replica. Exporters consult it on every request.
 type Guard interface {
-	// Check returns nil, or an error that wraps cairn.ErrStale (another epoch rules) or cairn.ErrUnavailable (no lease).
+	// Check returns nil if the replica may be served. Otherwise the error wraps cairn.ErrStale (the
+	// epoch is not current) or cairn.ErrUnavailable (the node has no lease).
 	Check(replica cairn.ReplicaID, epoch uint64) error
 }
 
-// CapabilitiesOf derives what a pool can do from the interfaces that it implements, sorted.
+// CapabilitiesOf returns the sorted capabilities of a pool, derived from the interfaces that it
+// implements.
 func CapabilitiesOf(p Pool) []cairn.Capability {
 	var caps []cairn.Capability
 	add := func(ok bool, c cairn.Capability) {

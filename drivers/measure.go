@@ -6,29 +6,34 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Measurer tells people how much data is on a pool. UsageReporter is for decisions: it waits until all that was written counts. Measure
-// does not, so it may miss the last seconds.
+// Measurer is implemented by pools that can report space usage for display. Decisions must use
+// UsageReporter, which waits until all writes are accounted for. Measure does not wait, so it may
+// miss the last few seconds of writes.
 type Measurer interface {
-	// Measure returns everything on the pool that is ready. It does not read data, directories of users included, and runs no tool for
-	// each replica. It may run beside any other call.
+	// Measure returns the usage of all ready replicas and snapshots. It reads neither users' files
+	// nor their directories, and does not run a tool per replica. It may run concurrently with any
+	// other call.
 	Measure(ctx context.Context) (map[cairn.ReplicaID]Holding, error)
 }
 
-// Holding is how much data a replica and its snapshots hold.
+// ReplicaUsage is the space that a replica and each of its snapshots use.
 type Holding struct {
 	Amount
 	Snapshots map[cairn.SnapshotID]Amount
 }
 
-// Unknown is a number of bytes that the pool cannot tell.
+// Unknown stands for a byte count that the pool cannot determine.
 const Unknown = -1
 
-// Amount is how much data a replica or a snapshot holds.
+// Amount is the space that one replica or snapshot uses.
 type Amount struct {
-	// Bytes counts what it shares with others, too. Of a replica it is what UsageReporter says.
+	// Bytes is the used space, including blocks shared with other objects. For a replica it equals
+	// the result of UsageReporter.Usage.
 	Bytes int64
-	// Exclusive is what only this snapshot holds, so that deleting it frees as much. Unknown of a replica.
+	// Exclusive is the space that only this snapshot references, which deleting it would free. It
+	// is Unknown for a replica.
 	Exclusive int64
-	// Files is the file or directory that has to be counted to know Bytes; "" if that is known, or cannot be.
+	// Files is the path of a file or directory that the caller must walk to determine Bytes. It is
+	// empty if Bytes is known or cannot be determined.
 	Files string
 }

@@ -6,10 +6,10 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// ErrOverBudget is a cairn.ErrNoSpace: a copy was rejected or cancelled before its commit point,
-// because it would use the pool's Headroom.
+// ErrOverBudget reports that a copy was rejected, or cancelled before its commit point, because it
+// would use the pool's Headroom. It wraps cairn.ErrNoSpace.
 var ErrOverBudget = fmt.Errorf("%w", cairn.ErrNoSpace)
 
-// Headroom is the free space that Cairn's own copies leave for clients' writes on a file system of
-// that size: a tenth of it up to 1 GiB, and at least a hundredth.
+// Headroom returns how much free space Cairn's own copies must leave for clients' writes on a file
+// system of total bytes: 10% up to 1 GiB, but at least 1%.
 func Headroom(total int64) int64 { return max(min(total/10, 1<<30), total/100) }

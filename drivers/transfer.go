@@ -7,64 +7,78 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// GroupSnapshotter cuts snapshots of several replicas of one pool at one point in time: all of them or none.
+// GroupSnapshotter is implemented by pools that can atomically snapshot several of their replicas
+// at one point in time.
 type GroupSnapshotter interface {
-	// CreateGroupSnapshot is idempotent by the IDs: those that are all there are left as they are. If only some are there
-	// it is cairn.ErrExists, because the missing ones could only be cut at another point in time.
+	// CreateGroupSnapshot creates all of the snapshots or none. If all of them exist, it succeeds
+	// and leaves them unchanged. If only some exist, it returns cairn.ErrExists, because the
+	// missing ones would capture a different point in time.
 	CreateGroupSnapshot(ctx context.Context, cuts []Cut) error
 }
 
-// Cut names one snapshot of a group snapshot.
+// SnapshotRequest specifies one member of a group snapshot.
 type Cut struct {
 	Replica  cairn.ReplicaID
 	Epoch    uint64
 	Snapshot cairn.SnapshotID
 }
 
-// Sealer makes a replica read-only below every exporter: the last line of a fence.
+// Sealer is implemented by pools that can make a replica read-only at the storage level, below all
+// exporters. Sealing is the last line of defense in fencing.
 type Sealer interface {
-	// Seal refuses writes to the replica from when it returns, to clients that have files open, too. It keeps the epoch as
-	// every change does. Of what is sealed, and of what is absent, it succeeds.
+	// Seal makes the replica read-only. Once it returns, writes fail even through files that are
+	// already open. Like every change, it records the epoch. It succeeds if the replica is already
+	// sealed or does not exist.
 	Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error
-	// Unseal lets it be written to again. A replica is created unsealed; one that is received is sealed.
+	// Unseal makes the replica writable again. Created replicas start unsealed; received replicas
+	// start sealed.
 	Unseal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error
 }
 
-// Sender writes a replica's data as a stream for a Receiver of the same driver or, with SendSpec.Exchange, of another one.
+// Sender is implemented by pools that can write a snapshot as a replication stream. The stream is
+// for a Receiver of the same driver or, with SendSpec.Exchange, of another driver.
 type Sender interface {
-	// Send writes spec to w. The snapshot stays while it is sent: deleting it is cairn.ErrInUse. A base that the sender can
-	// certainly not start from any more is cairn.ErrNotFound, said before the first byte: the receiver needs a full stream
-	// or another base. Send changes nothing that Stat shows.
+	// Send writes the stream that spec describes to w. While Send runs, deleting the snapshot fails
+	// with cairn.ErrInUse. If spec.Base is certainly no longer usable, Send returns
+	// cairn.ErrNotFound before it writes anything; the receiver then needs a full stream or another
+	// base. Send changes nothing that Stat reports.
 	Send(ctx context.Context, id cairn.ReplicaID, spec SendSpec, w io.Writer) error
 	// SendSize estimates the bytes that Send would write.
 	SendSize(ctx context.Context, id cairn.ReplicaID, spec SendSpec) (int64, error)
-	// Changed estimates the bytes written to the replica since a ready snapshot of it. 0 means that certainly nothing
-	// has changed; any doubt is more than 0. It is cheap: it is asked every few seconds.
+	// Changed estimates the bytes written to the replica since the ready snapshot since. It returns
+	// 0 only if certainly nothing has changed, and a positive number if in doubt. It must be cheap,
+	// because it is called every few seconds.
 	Changed(ctx context.Context, id cairn.ReplicaID, since cairn.SnapshotID) (int64, error)
 }
 
-// SendSpec says which stream is wanted.
+// SendSpec describes a replication stream to send.
 type SendSpec struct {
-	// Snapshot is what the receiver will have afterwards.
+	// Snapshot is the snapshot to send.
 	Snapshot cairn.SnapshotID
-	// Base is a snapshot that the receiver has; "" asks for everything. The sender need not have it any more if it kept
-	// enough of it, such as a ZFS bookmark.
+	// Base is the base snapshot of an incremental stream, which the receiver must have. Empty
+	// requests a full stream. The sender may have deleted the base if it retained enough of it,
+	// such as a ZFS bookmark.
 	Base cairn.SnapshotID
-	// Resume is what Partial said at the receiver, or "". With it the stream goes on where the last one broke off.
+	// Resume is the resume token from Receiver.Partial, or "". With a token, the stream continues
+	// where the previous one was interrupted.
 	Resume string
-	// Version is the newest that the receiver reads, as StreamVersion says of its pool; 0 is as 1. Nothing newer is sent.
+	// Version is the newest stream format that the receiver can read (see StreamVersion); 0 means 1.
+	// The sender never uses a newer format.
 	Version int
-	// Exchange: the receiver is a pool of another driver. Both have to be an Exchanger.
+	// Exchange is set if the receiver uses a different driver. Both pools must then implement
+	// Exchanger.
 	Exchange bool
 }
 
-// Versioner is implemented by receivers whose streams have had more than one format.
+// Versioner is implemented by receivers whose stream format has more than one version.
 type Versioner interface {
-	// StreamVersion is the newest that the pool reads. It reads all before, too.
+	// StreamVersion returns the newest stream format that the pool can read. The pool also reads
+	// all older formats.
 	StreamVersion() int
 }
 
-// StreamVersion is the newest stream that a pool reads.
+// StreamVersion returns the newest stream format that pool p can read, which is 1 unless p
+// implements Versioner.
 func StreamVersion(p any) int {
 	if v, ok := p.(Versioner); ok {
 		return v.StreamVersion()
@@ -72,38 +86,43 @@ func StreamVersion(p any) int {
 	return 1
 }
 
-// Exchanger is implemented by senders and receivers that also have a stream which pools of other drivers read and write: that of package archive.
+// Exchanger is implemented by pools that can also send and receive the driver-independent stream
+// format of package archive.
 type Exchanger interface {
 	Sender
 	Receiver
-	// ExchangeVersion is the newest such stream that the pool reads, as StreamVersion is of its own.
+	// ExchangeVersion returns the newest version of the archive format that the pool can read.
 	ExchangeVersion() int
 }
 
-// Receiver makes a replica from streams of a Sender.
+// Receiver is implemented by pools that can create and update replicas from a Sender's streams.
 type Receiver interface {
-	// Receive reads one stream to its end. When it returns nil the snapshot is ready, durable and equal to the sender's, but for what
-	// Object.LeftOut names.
-	// The replica's own data is equal to it, or is made so by Revert, as cheaply as the driver can: Sender.Changed tells.
-	// Until then the replica and its snapshots are as before, but for what Partial says.
+	// Receive reads one stream to its end. On success, the snapshot is ready, durable and equal to
+	// the sender's, except for the entries in Object.LeftOut. The replica's live data either equals
+	// the snapshot already or needs a Revert, whichever is cheaper for the driver; Sender.Changed
+	// reports which. Until Receive succeeds, the replica and its snapshots are unchanged, apart
+	// from the state that Partial reports.
 	//
-	// With Base == "" the replica comes into being: it must be absent, not ready, or a receive that broke off. With a Base,
-	// which is ready here, nothing is rolled back: where the stream would have to overwrite data that has changed since, it
-	// is cairn.ErrPrecondition. A snapshot that is ready already makes it succeed without reading. A stream that breaks off
-	// or is damaged is an error; what arrived is kept where the driver can resume.
+	// A full stream (empty Base) creates the replica, which must be absent, not ready, or left by
+	// an interrupted Receive. An incremental stream requires Base to be ready on this pool. Receive
+	// never rolls data back: it returns cairn.ErrPrecondition if the stream would overwrite data
+	// that has changed since Base.
+	//
+	// If the snapshot is already ready, Receive succeeds without reading. A truncated or corrupt
+	// stream is an error; a driver that can resume keeps the data received so far.
 	Receive(ctx context.Context, spec ReceiveSpec, r io.Reader) error
-	// Partial returns the token with which a sender goes on after a Receive that broke off, and the snapshot that it was to
-	// become; both are empty if there is nothing to resume.
+	// Partial returns the resume token of an interrupted Receive and the snapshot that was being
+	// received. Both are empty if there is nothing to resume.
 	Partial(ctx context.Context, id cairn.ReplicaID) (token string, snap cairn.SnapshotID, err error)
-	// Abandon throws away what a Receive that broke off has left. Without such it succeeds.
+	// Abandon discards the partial data of an interrupted Receive. It succeeds if there is none.
 	Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) error
 }
 
-// ReceiveSpec says what a stream becomes.
+// ReceiveSpec describes the replica and the snapshot that a stream is received into.
 type ReceiveSpec struct {
-	CreateSpec // of the replica
+	CreateSpec // parameters of the destination replica
 	Snapshot   cairn.SnapshotID
-	Base       cairn.SnapshotID // as in SendSpec
-	Exchange   bool             // as in SendSpec
-	Estimate   int64            // the sender's SendSize; 0 if unknown
+	Base       cairn.SnapshotID // base of an incremental stream; empty for a full stream
+	Exchange   bool             // the sender uses a different driver
+	Estimate   int64            // stream size from Sender.SendSize; 0 if unknown
 }
