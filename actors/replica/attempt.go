@@ -9,45 +9,47 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 )
 
-// attempt takes one replica towards what one view wants. It runs the loop and passes each step to
-// the part that owns it.
+// attempt reconciles one replica with the desired state in one view. It runs the
+// observe-plan-perform loop and dispatches each step to the responsible component.
 type attempt struct {
 	*subject
-	confirmed   bool // the view is linearizable
-	results     *results
-	publisher   *publisher
-	mutator     mutator
-	replication strategy
+	isLinearizable bool // The view is linearizable.
+	results        *stepResults
+	publisher      *publisher
+	mutator        mutator
+	replication    strategy
 }
 
 func (a *attempt) run(ctx context.Context) (actors.Outcome, error) {
-	if err := a.work(ctx); err != nil {
+	if err := a.converge(ctx); err != nil {
 		return actors.Outcome{}, err
 	}
-	a.replication.monitor(ctx)
+	a.replication.reportHealth(ctx)
 	r := reporter{a.subject, a.results, a.publisher, a.replication}
 	if err := r.report(ctx); err != nil {
 		return actors.Outcome{}, err
 	}
-	if err := r.trouble(); err != nil {
+	if err := r.firstError(); err != nil {
 		return actors.Outcome{}, err
 	}
 	again, err := a.replication.finish(ctx)
-	if err != nil || a.want.Replica.Want.Presence != cairn.Present { // a removed row needs no recheck
+	// A replica that is being removed needs no periodic recheck.
+	if err != nil || a.want.Replica.Want.Presence != cairn.Present {
 		return actors.Outcome{}, err
 	}
 	return actors.Outcome{Again: min(a.cfg.Recheck, again)}, nil
 }
 
-// work looks, plans and takes the first step that it has not taken yet, until there is none. A step that failed does not
-// keep the others from being taken. The error ends the pass without a report.
-func (a *attempt) work(ctx context.Context) error {
+// converge repeatedly observes the replica, plans, and performs the first step that has not run
+// yet, until none is left. A failed step does not block the other steps. If converge returns an
+// error, the attempt ends without a report.
+func (a *attempt) converge(ctx context.Context) error {
 	for range maxSteps {
-		if a.have, a.looked = a.observe(ctx); a.looked != nil {
-			return cancelled(ctx)
+		if a.have, a.observeErr = a.observe(ctx); a.observeErr != nil {
+			return shutdownError(ctx)
 		}
-		if a.compared() {
-			a.results.blocked = a.have.missed(a.want)
+		if a.isReportOnly() {
+			a.results.blocked = a.have.checkNotLost(a.want)
 			return nil
 		}
 		next, err := a.replication.decide(ctx)
@@ -55,13 +57,13 @@ func (a *attempt) work(ctx context.Context) error {
 			return err
 		}
 		a.results.blocked = next.blocked
-		step, ok := a.results.next(next.steps)
+		step, ok := a.results.nextStep(next.steps)
 		if !ok {
-			a.results.doubt(next.steps)
+			a.results.failIneffectiveSteps(next.steps)
 			return nil
 		}
-		if step.Op.changesData() && !a.confirmed {
-			return errUnconfirmed
+		if step.Op.changesData() && !a.isLinearizable {
+			return errNeedsLinearizableView
 		}
 		actors.Doing(ctx, step.String())
 		// failpoint: before(step.Op) create clone adopt resize revert snapshot delete_snapshot export unexport delete release create_a_sync_point pull prune_sync_points check_snapshot prepare_to_take_over_from
@@ -70,8 +72,8 @@ func (a *attempt) work(ctx context.Context) error {
 		switch {
 		case errors.Is(err, cairn.ErrStale):
 			return fmt.Errorf("%s: %w", step, err)
-		case err != nil && cancelled(ctx) != nil:
-			return cancelled(ctx)
+		case err != nil && shutdownError(ctx) != nil:
+			return shutdownError(ctx)
 		case err != nil:
 			a.results.failed[step.key()] = fmt.Errorf("%s: %w", step, err)
 		}
@@ -80,10 +82,10 @@ func (a *attempt) work(ctx context.Context) error {
 	return fmt.Errorf("not done after %d steps", maxSteps)
 }
 
-func (a *attempt) observe(ctx context.Context) (*Have, error) {
+func (a *attempt) observe(ctx context.Context) (*observation, error) {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.StepTimeout)
 	defer cancel()
-	have, err := a.look(ctx)
+	have, err := a.observeStorage(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -93,11 +95,11 @@ func (a *attempt) observe(ctx context.Context) (*Have, error) {
 	return have, nil
 }
 
-// perform takes one step. A transfer has no deadline: its stream fails when it makes no progress.
+// perform executes one step. Transfers get no deadline, because their stream fails when it stalls.
 func (a *attempt) perform(ctx context.Context, s Step) error {
 	if s.Op != OpPull && s.Op != OpCopy {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, a.deadline(s.Op))
+		ctx, cancel = context.WithTimeout(ctx, a.stepTimeout(s.Op))
 		defer cancel()
 	}
 	if handled, err := a.replication.perform(ctx, s); handled || err != nil {
@@ -105,21 +107,22 @@ func (a *attempt) perform(ctx context.Context, s Step) error {
 	}
 	switch s.Op {
 	case OpExport, OpUnexport:
-		return a.publisher.serve(ctx, s)
+		return a.publisher.applyExportStep(ctx, s)
 	case OpCopy:
 		return copier{a.subject}.copySnapshot(ctx)
 	case OpPart:
-		return copier{a.subject}.part(ctx, a.pool())
+		return copier{a.subject}.detachFromSource(ctx, a.pool())
 	case OpSnapshot, OpResize:
-		return a.mutator.quiesced(ctx, s)
+		return a.mutator.applyStepQuiesced(ctx, s)
 	}
-	return a.mutator.change(ctx, s)
+	return a.mutator.applyStep(ctx, s)
 }
 
-// cancelled is the error of a pass whose runtime ends: not a fault of the replica.
-func cancelled(ctx context.Context) error {
+// shutdownError returns an error if the runtime has cancelled the pass. That error is not a fault
+// of the replica.
+func shutdownError(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
-		return fmt.Errorf("pass ended: %w", err)
+		return fmt.Errorf("reconcile cancelled: %w", err)
 	}
 	return nil
 }

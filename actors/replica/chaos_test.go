@@ -15,34 +15,39 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestReplicasThroughEverything plays random histories of writes, snapshots, promotions, failovers, kills in the middle of a step, standbys
-// that lose a snapshot, nodes that come and go, pools that go back in time, and processes that begin with an old state. Whatever happens: at most one node lets clients write; an acknowledged write is the data of the active
-// replica, or was overwritten, or is kept in a diverged snapshot; an acknowledged snapshot is the same on every replica in sync;
-// and once everything is up again, everything is in sync and no sync point is left over.
-func TestReplicasThroughEverything(t *testing.T) {
+// TestReplicasSurviveRandomFaults runs random histories of writes, snapshots, promotions,
+// failovers, crashes in mid-step, lost snapshots, node outages, disk restores, and restarts with a
+// stale view. It checks these invariants:
+//   - At most one node accepts writes.
+//   - An acknowledged write is on the active replica, was overwritten, or is in a diverged
+//     snapshot.
+//   - An acknowledged snapshot is identical on all replicas that are in sync.
+//   - Once all nodes are up, all replicas get in sync and obsolete sync points are pruned.
+func TestReplicasSurviveRandomFaults(t *testing.T) {
 	if *simSeed != 0 {
-		t.Logf("history:\n%s", playHavoc(t, *simSeed, 40))
+		t.Logf("history:\n%s", runChaos(t, *simSeed, 40))
 		return
 	}
 	const runs = 60
 	first := testseed.Get(t)
 	t.Logf("seeds %d and the %d after it", first, runs-1)
 	for i := range uint64(runs) {
-		playHavoc(t, first+i, 40)
+		runChaos(t, first+i, 40)
 	}
 }
 
-// TestSameSeedSameHistory: three nodes, their actors, pools and the state machine do the same again, with the same state after each step.
+// TestSameSeedSameHistory checks that a seed determines the whole history of three nodes, including
+// the state after each step.
 func TestSameSeedSameHistory(t *testing.T) {
 	seed := testseed.Get(t)
 	const actions = 8
-	want, others := playHavoc(t, seed, actions), make(map[string]bool)
+	want, others := runChaos(t, seed, actions), make(map[string]bool)
 	for i := range uint64(100) {
-		if got := playHavoc(t, seed, actions); got != want {
+		if got := runChaos(t, seed, actions); got != want {
 			t.Fatalf("run %d:\n%s\nwant\n%s", i+1, got, want)
 		}
 		if i%5 == 0 {
-			_, history, _ := strings.Cut(playHavoc(t, seed+1+i, actions), "\n") // its first line is the seed
+			_, history, _ := strings.Cut(runChaos(t, seed+1+i, actions), "\n") // The first line only names the seed.
 			others[history] = true
 		}
 	}
@@ -51,29 +56,30 @@ func TestSameSeedSameHistory(t *testing.T) {
 	}
 }
 
-// playHavoc returns the history of a seed. edits come before it begins.
-func playHavoc(t testing.TB, seed uint64, actions int, edits ...func(*havoc)) string {
+// runChaos runs the history of a seed and returns its trace. The edits are applied before it
+// starts.
+func runChaos(t testing.TB, seed uint64, actions int, edits ...func(*chaosRun)) string {
 	t.Helper()
-	h := &havoc{random: rand.New(rand.NewPCG(seed, 0)), points: make(map[cairn.SnapshotID]string)}
+	h := &chaosRun{random: rand.New(rand.NewPCG(seed, 0)), syncPointData: make(map[cairn.SnapshotID]string)}
 	h.trace = append(h.trace, fmt.Sprintf("seed %d", seed))
-	like := h.random.IntN(3) // 0: ZFS, 1: btrfs, 2: directories
-	loose := like == 2
-	h.fleet = newFleetOn(t, 3, cairn.FailoverAuto, drivers.CapabilitiesOf(&memoryPool{}), func(m *member) drivers.Pool {
-		m.disk.aside = like > 0
-		pool := &memoryPool{memory: m.disk, loose: loose, do: m.step}
-		if loose {
-			return memoryDir{pool}
+	driverKind := h.random.IntN(3) // 0: ZFS, 1: btrfs, 2: directories
+	cannotSeal := driverKind == 2
+	h.fleet = newFleetWithPools(t, 3, cairn.FailoverAuto, drivers.CapabilitiesOf(&memoryPool{}), func(m *fleetNode) drivers.Pool {
+		m.disk.keepsLiveData = driverKind > 0
+		pool := &memoryPool{memoryDisk: m.disk, cannotSeal: cannotSeal, do: m.step}
+		if cannotSeal {
+			return unsealablePool{pool}
 		}
 		return pool
-	}, h.kind)
-	h.asked = func(*member) { h.checkShown() }
+	}, h.randomizeShareType)
+	h.onPull = func(*fleetNode) { h.checkStandbyExports() }
 	for _, m := range h.nodes {
-		m.between = h.meanwhile
+		m.beforeStep = h.maybeWrite
 	}
 	for _, edit := range edits {
 		edit(h)
 	}
-	h.play(actions)
+	h.runActions(actions)
 	history := strings.Join(h.trace, "\n")
 	if t.Failed() {
 		t.Fatalf("history:\n%s", history)
@@ -81,80 +87,85 @@ func playHavoc(t testing.TB, seed uint64, actions int, edits ...func(*havoc)) st
 	return history
 }
 
-type havoc struct {
+type chaosRun struct {
 	*fleet
-	random   *rand.Rand
-	trace    []string
-	count    int
-	written  int                         // by clients
-	last     string                      // the newest acknowledged write
-	least    int                         // the age of what is served at least, if a restored disk has lost that one
-	cuts     map[string]string           // data of acknowledged snapshots
-	owed     []string                    // acknowledged writes that a failover left behind
-	gone     map[cairn.SnapshotID]bool   // what a user has deleted
-	seen     map[string]bool             // what an operator saw in a diverged snapshot and did not want
-	points   map[cairn.SnapshotID]string // of the active replicas, when they were cut
-	past     *fsm.View                   // what processes begin with
-	images   map[cairn.NodeID]map[cairn.ReplicaID]memoryObject
-	back     map[cairn.SnapshotID]bool // what a restored disk holds: if a user has deleted it since, nobody knows it, and it stays
-	events   uint64                    // the last one that was looked at
-	missed   map[string]bool           // what a restored active replica has lost, a standby has, and nobody has seen again yet
-	moves    bool                      // copies move from node to node, too
-	reverted bool                      // a failover went back to a snapshot
-	finish   func()                    // looks at the end of the history, if set
+	random     *rand.Rand
+	trace      []string
+	count      int
+	writeCount int    // Number of client writes.
+	lastWrite  string // Newest acknowledged write.
+	// minServedSeq is the oldest write that may be served after a disk restore has lost lastWrite.
+	minServedSeq     int
+	snapshotData     map[string]string           // Data of each acknowledged snapshot.
+	divergedWrites   []string                    // Acknowledged writes that must be in a diverged snapshot.
+	deletedSnapshots map[cairn.SnapshotID]bool   // Snapshots that a user has deleted.
+	discardedWrites  map[string]bool             // Diverged data that an operator has reviewed and deleted.
+	syncPointData    map[cairn.SnapshotID]string // Data of each sync point when the active replica created it.
+	staleView        *fsm.View                   // Stale view with which restarted processes begin.
+	images           map[cairn.NodeID]map[cairn.ReplicaID]memoryObject
+	// restoredSnapshots are the snapshots on restored disks. One that a user had deleted has no
+	// row, and so stays on the disk.
+	restoredSnapshots map[cairn.SnapshotID]bool
+	lastEvent         uint64 // Sequence number of the last event examined.
+	// awaitedWrites are writes that a restored active replica lost but a standby has. Each must
+	// reappear.
+	awaitedWrites map[string]bool
+	hasMoves      bool   // The history includes moves of replicas between nodes.
+	hasReverted   bool   // A failover has reverted to a user snapshot.
+	finalCheck    func() // Optional extra check at the end of the history.
 }
 
-// kind makes standbys readable in half of the histories.
-func (h *havoc) kind(t *cairn.ShareType) {
+// randomizeShareType makes standbys readable in half of the histories.
+func (h *chaosRun) randomizeShareType(t *cairn.ShareType) {
 	if h.random.IntN(2) == 0 {
 		t.Replication = cairn.ReplicationReadable
 	}
 }
 
-func (h *havoc) play(actions int) {
-	h.cuts, h.seen, h.gone = make(map[string]string), make(map[string]bool), make(map[cairn.SnapshotID]bool)
-	h.images, h.back, h.missed = make(map[cairn.NodeID]map[cairn.ReplicaID]memoryObject), make(map[cairn.SnapshotID]bool), make(map[string]bool)
-	h.wait()
-	h.past = h.View()
+func (h *chaosRun) runActions(actions int) {
+	h.snapshotData, h.discardedWrites, h.deletedSnapshots = make(map[string]string), make(map[string]bool), make(map[cairn.SnapshotID]bool)
+	h.images, h.restoredSnapshots, h.awaitedWrites = make(map[cairn.NodeID]map[cairn.ReplicaID]memoryObject), make(map[cairn.SnapshotID]bool), make(map[string]bool)
+	h.advanceInterval()
+	h.staleView = h.View()
 	for range actions {
 		h.count++
 		if h.random.IntN(4) == 0 {
-			h.past = h.View()
+			h.staleView = h.View()
 		}
-		h.act()
-		h.check()
+		h.doRandomAction()
+		h.checkInvariants()
 		if h.Failed() {
 			return
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(h.nodes)) {
-		h.nodes[id].between = nil
-		h.bring(id)
+		h.nodes[id].beforeStep = nil
+		h.bringNodeUp(id)
 		clear(h.nodes[id].exporter.reading)
 		h.nodes[id].viewer.old = nil
 	}
 	for range 4 {
-		h.takeOver()
-		h.wait()
+		h.failOverIfNeeded()
+		h.advanceInterval()
 	}
 	for range 3 {
-		h.operate()
+		h.resolveFaultsAsOperator()
 	}
-	if h.finish != nil {
-		h.finish()
+	if h.finalCheck != nil {
+		h.finalCheck()
 	}
-	h.checkHealed()
+	h.checkConverged()
 }
 
-func (h *havoc) note(format string, args ...any) {
+func (h *chaosRun) tracef(format string, args ...any) {
 	h.trace = append(h.trace, fmt.Sprintf("%3d %x ", h.count, h.View().Digest())+fmt.Sprintf(format, args...))
 	if *simSeed != 0 {
-		h.trace = append(h.trace, h.disks()...)
+		h.trace = append(h.trace, h.describeDisks()...)
 	}
 }
 
-// disks are what the replicas hold: their data, and their snapshots in order.
-func (h *havoc) disks() (lines []string) {
+// describeDisks returns one line per replica, with its data and its snapshots in order.
+func (h *chaosRun) describeDisks() (lines []string) {
 	v := h.View()
 	for r := range v.ReplicasOf(fleetShare) {
 		object := h.nodes[r.Node].disk.objects[r.ID]
@@ -167,169 +178,175 @@ func (h *havoc) disks() (lines []string) {
 	return lines
 }
 
-func (h *havoc) act() {
-	if h.moves && h.random.IntN(3) == 0 {
-		h.move()
-		h.takeOver()
+func (h *chaosRun) doRandomAction() {
+	if h.hasMoves && h.random.IntN(3) == 0 {
+		h.doRandomMoveAction()
+		h.failOverIfNeeded()
 		return
 	}
 	id := cairn.NodeID(fmt.Sprint("node-", 1+h.random.IntN(len(h.nodes))))
 	switch h.random.IntN(12) {
 	case 0, 1, 2:
-		h.client()
+		h.writeAsClient()
 	case 3:
-		h.note("time passes")
-		h.readers()
+		h.tracef("time passes")
+		h.randomizeReaders()
 		h.elapsed.Add(int64(defaultInterval))
-		h.rounds()
+		h.runSomePasses()
 	case 4:
 		to := cairn.ReplicaID(fmt.Sprint("r", 1+h.random.IntN(3)))
-		err := h.try(&fsm.PromoteShare{Share: fleetShare, Replica: to, Task: cairn.TaskID(fmt.Sprint("t", h.count))})
-		h.note("promote %s: %v", to, err)
-		h.rounds()
+		err := h.tryApply(&fsm.PromoteShare{Share: fleetShare, Replica: to, Task: cairn.TaskID(fmt.Sprint("t", h.count))})
+		h.tracef("promote %s: %v", to, err)
+		h.runSomePasses()
 	case 5:
-		h.note("%s will die in the middle", id)
-		h.nodes[id].steps = 1 + h.random.IntN(4)
-		h.rounds()
-		h.lose(id)
+		h.tracef("%s will die in the middle", id)
+		h.nodes[id].stepsUntilCrash = 1 + h.random.IntN(4)
+		h.runSomePasses()
+		h.takeNodeDown(id)
 	case 6:
-		h.note("%s goes down", id)
-		h.lose(id)
+		h.tracef("%s goes down", id)
+		h.takeNodeDown(id)
 	case 7:
-		h.bring(id)
+		h.bringNodeUp(id)
 	case 8:
 		if h.random.IntN(3) == 0 {
-			h.forget()
+			h.deleteOldestSnapshot()
 			return
 		}
 		snap := cairn.SnapshotID(fmt.Sprint("p", h.count))
-		err := h.try(&fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: snap, Share: fleetShare, Name: string(snap)}})
-		h.note("snapshot %s: %v", snap, err)
-		h.rounds()
+		err := h.tryApply(&fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: snap, Share: fleetShare, Name: string(snap)}})
+		h.tracef("snapshot %s: %v", snap, err)
+		h.runSomePasses()
 	case 9:
-		h.rob(h.nodes[id])
+		h.loseStandbySnapshot(h.nodes[id])
 	case 10:
-		h.lag(h.nodes[id])
+		h.toggleViewLag(h.nodes[id])
 	case 11:
-		if !h.moves && !h.reverted { // the image may be from before the only copy was there, or have sync points that are newer than what is served
-			h.backup(h.nodes[id])
+		// Skip disk restores after moves and reverts: the image might predate the only replica, or
+		// have sync points newer than the served data.
+		if !h.hasMoves && !h.hasReverted {
+			h.backUpOrRestoreDisk(h.nodes[id])
 		}
 	}
-	h.takeOver()
+	h.failOverIfNeeded()
 }
 
-// rounds lets the actors run, but not until everything is done. Now and then a process is started again, and nobody notices.
-func (h *havoc) rounds() {
+// runSomePasses runs a few passes on each node without waiting for convergence. It occasionally
+// restarts a process without the cluster noticing.
+func (h *chaosRun) runSomePasses() {
 	for range 1 + h.random.IntN(4) {
 		for _, id := range slices.Sorted(maps.Keys(h.nodes)) {
-			if m := h.nodes[id]; !m.cut && !m.dead {
-				h.pass(m)
-				if h.random.IntN(16) == 0 && !m.dead {
-					h.note("%s is started again", id)
-					h.start(m)
+			if m := h.nodes[id]; !m.isPartitioned && !m.hasCrashed {
+				h.reconcileNode(m)
+				if h.random.IntN(16) == 0 && !m.hasCrashed {
+					h.tracef("%s is started again", id)
+					h.restartWithStaleView(m)
 				}
 			}
-			h.check()
+			h.checkInvariants()
 		}
 	}
 }
 
-// forget deletes the oldest snapshot of the user.
-func (h *havoc) forget() {
+// deleteOldestSnapshot deletes the oldest user snapshot.
+func (h *chaosRun) deleteOldestSnapshot() {
 	for snap := range h.View().SnapshotsOf(fleetShare) {
 		if !snap.Diverged {
-			err := h.try(&fsm.DeleteSnapshot{ID: snap.ID})
-			h.note("delete snapshot %s: %v", snap.ID, err)
-			h.gone[snap.ID] = err == nil
-			h.rounds()
+			err := h.tryApply(&fsm.DeleteSnapshot{ID: snap.ID})
+			h.tracef("delete snapshot %s: %v", snap.ID, err)
+			h.deletedSnapshots[snap.ID] = err == nil
+			h.runSomePasses()
 			return
 		}
 	}
 }
 
-// lag has a node apply nothing more for a while, or catch up.
-func (h *havoc) lag(m *member) {
+// toggleViewLag stops a node from applying the log, or lets it catch up.
+func (h *chaosRun) toggleViewLag(m *fleetNode) {
 	if m.viewer.old != nil {
-		h.note("%s catches up", m.id)
+		h.tracef("%s catches up", m.id)
 		m.viewer.old = nil
 		return
 	}
-	h.note("%s applies nothing more", m.id)
+	h.tracef("%s applies nothing more", m.id)
 	m.viewer.old = h.View()
 }
 
-// start is a new process of a node. Its actors begin when it has the state of its last snapshot of the log, and nothing that came later.
-func (h *havoc) start(m *member) {
-	h.restart(m)
-	m.viewer.old, m.starting = h.past, true
-	h.pass(m)
-	m.viewer.old, m.starting = nil, false
+// restartWithStaleView restarts a node's process and runs its first pass with an old view, as after
+// loading a Raft snapshot.
+func (h *chaosRun) restartWithStaleView(m *fleetNode) {
+	h.restartNode(m)
+	m.viewer.old, m.isStarting = h.staleView, true
+	h.reconcileNode(m)
+	m.viewer.old, m.isStarting = nil, false
 }
 
-// meanwhile is what clients do while actors are busy.
-func (h *havoc) meanwhile() {
+// maybeWrite sometimes writes as a client. It is called between the steps of actors.
+func (h *chaosRun) maybeWrite() {
 	if h.random.IntN(8) == 0 {
-		h.client()
+		h.writeAsClient()
 	}
 }
 
-// rob takes a snapshot from a standby behind its back; its actor looks at once, unless it lags. One that holds diverged data is left alone:
-// if it loses what it has in common with the others, an operator has to look at that data first.
-func (h *havoc) rob(m *member) {
+// loseStandbySnapshot deletes a snapshot from a standby's disk without Cairn's knowledge, and runs
+// the standby's actor. It skips lagging nodes. It also skips standbys with diverged data, which
+// would need an operator if they lost their common base.
+func (h *chaosRun) loseStandbySnapshot(m *fleetNode) {
 	v := h.View()
 	for r := range v.ReplicasOn(m.id) {
 		holds := func(i *cairn.SnapshotInstance) bool { return v.Snapshot(i.Snapshot).Diverged }
 		instances := slices.Collect(v.InstancesOn(r.ID))
-		if r.Role != cairn.RoleStandby || r.Want.Keep != (cairn.Keep{}) || slices.ContainsFunc(instances, holds) || m.cut || m.dead || m.steps > 0 || m.viewer.old != nil {
+		if r.Role != cairn.RoleStandby || r.Want.Keep != (cairn.Keep{}) || slices.ContainsFunc(instances, holds) || m.isPartitioned || m.hasCrashed || m.stepsUntilCrash > 0 || m.viewer.old != nil {
 			continue
 		}
 		for _, i := range instances {
-			h.note("%s loses snapshot %s", r.ID, i.Snapshot)
-			m.disk.lose(r.ID, one(i.Snapshot))
-			h.pass(m)
+			h.tracef("%s loses snapshot %s", r.ID, i.Snapshot)
+			m.disk.loseSnapshots(r.ID, matchSnapshot(i.Snapshot))
+			h.reconcileNode(m)
 			return
 		}
 	}
 }
 
-// client writes if somebody serves the share.
-func (h *havoc) client() {
-	if m := h.served(); m != nil {
-		h.seeAgain()
-		h.written++
-		h.last, h.least = fmt.Sprintf("text %d", h.written), 0
-		h.note("write %q at %s", h.last, m.id)
-		m.store(h.View().Share(fleetShare).Active, h.last)
+// writeAsClient writes a new value if a node serves the share.
+func (h *chaosRun) writeAsClient() {
+	if m := h.writableNode(); m != nil {
+		h.updateAwaitedWrites()
+		h.writeCount++
+		h.lastWrite, h.minServedSeq = fmt.Sprintf("text %d", h.writeCount), 0
+		h.tracef("write %q at %s", h.lastWrite, m.id)
+		m.setReplicaData(h.View().Share(fleetShare).Active, h.lastWrite)
 	}
 }
 
-func (h *havoc) lose(id cairn.NodeID) {
+func (h *chaosRun) takeNodeDown(id cairn.NodeID) {
 	up := 0
 	for _, m := range h.nodes {
-		if !m.cut && m.id != id {
+		if !m.isPartitioned && m.id != id {
 			up++
 		}
 	}
-	if up == 0 || h.nodes[id].cut {
+	if up == 0 || h.nodes[id].isPartitioned {
 		return
 	}
-	h.note("%s is down", id)
-	h.nodes[id].cut = true
-	h.must(h, &fsm.SetNodeState{Node: id, State: cairn.NodeDown})
+	h.tracef("%s is down", id)
+	h.nodes[id].isPartitioned = true
+	h.mustApply(h, &fsm.SetNodeState{Node: id, State: cairn.NodeDown})
 }
 
-func (h *havoc) bring(id cairn.NodeID) {
+func (h *chaosRun) bringNodeUp(id cairn.NodeID) {
 	m := h.nodes[id]
-	h.note("%s starts", id)
-	m.cut = false
-	h.start(m)
-	h.must(h, &fsm.SetNodeState{Node: id, State: cairn.NodeUp})
-	h.rounds()
+	h.tracef("%s starts", id)
+	m.isPartitioned = false
+	h.restartWithStaleView(m)
+	h.mustApply(h, &fsm.SetNodeState{Node: id, State: cairn.NodeUp})
+	h.runSomePasses()
 }
 
-// takeOver is the leader's part: the freshest standby in sync takes over from a node that is down. Sometimes it is an operator's
-// instead, who takes the freshest of a share that nobody serves whether it is in sync or not.
-func (h *havoc) takeOver() {
+// failOverIfNeeded acts as the leader: if the active node is down, it promotes the newest in-sync
+// standby. Sometimes it acts as an operator instead, and forces a failover to the newest standby
+// even if that is out of sync.
+func (h *chaosRun) failOverIfNeeded() {
 	v := h.View()
 	active := v.Replica(v.Share(fleetShare).Active)
 	if v.Node(active.Node).State == cairn.NodeUp {
@@ -339,7 +356,7 @@ func (h *havoc) takeOver() {
 	var best SyncState
 	for r := range v.ReplicasOf(fleetShare) {
 		m := h.nodes[r.Node]
-		if r.ID == active.ID || r.State != cairn.ReplicaInSync && !forced || m.cut || m.dead {
+		if r.ID == active.ID || r.State != cairn.ReplicaInSync && !forced || m.isPartitioned || m.hasCrashed {
 			continue
 		}
 		for _, state := range m.actor.SyncStates(h.Context(), []cairn.ReplicaID{r.ID}) {
@@ -352,7 +369,7 @@ func (h *havoc) takeOver() {
 		return
 	}
 	object, back := h.nodes[v.Replica(best.Replica).Node].disk.objects[best.Replica], cairn.Keep{}
-	if h.random.IntN(3) == 0 && len(h.images) == 0 { // as a group may ask for
+	if h.random.IntN(3) == 0 && len(h.images) == 0 { // Revert to a snapshot, as a group failover may.
 		for i := range v.InstancesOn(best.Replica) {
 			if snap := v.Snapshot(i.Snapshot); i.Have == cairn.Present && snap.Status == cairn.StatusAvailable && !snap.Diverged {
 				back = cairn.Keep{Snapshot: cairn.SnapshotID(fmt.Sprint("newer-", h.count)), Base: snap.ID}
@@ -362,30 +379,31 @@ func (h *havoc) takeOver() {
 	result, err := h.Apply(h.Context(), fsm.Meta{At: 1}, &fsm.FailoverShares{Failovers: []fsm.Failover{{
 		Share: fleetShare, Replica: best.Replica, Epoch: active.Epoch, Snapshot: best.Newest, Keep: cairn.SnapshotID(fmt.Sprint("kept-", h.count)), Forced: forced, Back: back,
 	}}})
-	h.note("%s takes over from %s at %s, and goes back to %q, forced %v: %v %v", best.Replica, active.ID, best.Newest, back.Base, forced, err, result.Each)
+	h.tracef("%s takes over from %s at %s, and goes back to %q, forced %v: %v %v", best.Replica, active.ID, best.Newest, back.Base, forced, err, result.Each)
 	if result.Each[0] == nil {
 		newest := object.snapshots[best.Newest]
-		if h.last != "" && h.last != newest {
-			h.owed = append(h.owed, h.last)
+		if h.lastWrite != "" && h.lastWrite != newest {
+			h.divergedWrites = append(h.divergedWrites, h.lastWrite)
 		}
-		h.reverted = h.reverted || back.Base != ""
+		h.hasReverted = h.hasReverted || back.Base != ""
 		if back.Base != "" && newest != "" && newest != object.snapshots[back.Base] {
-			h.owed = append(h.owed, newest)
+			h.divergedWrites = append(h.divergedWrites, newest)
 		}
-		h.last, h.least = "", 0
+		h.lastWrite, h.minServedSeq = "", 0
 	}
-	h.rounds()
+	h.runSomePasses()
 }
 
-// operate does what only an operator may: a replica that has nothing in common with the active one any more, since that one
-// was itself fetched anew meanwhile, keeps its diverged snapshot and waits until somebody has looked at it.
-func (h *havoc) operate() {
+// resolveFaultsAsOperator deletes the snapshots that need an operator's decision: lost ones, and
+// diverged ones that block the reseed of a standby. A standby can lose its common base because the
+// active replica was itself reseeded.
+func (h *chaosRun) resolveFaultsAsOperator() {
 	v := h.View()
 	for snap := range v.SnapshotsOf(fleetShare) {
 		if snap.Fault.Code == cairn.FaultMissing {
-			h.note("%s is lost, and deleted by an operator: %v", snap.ID, h.try(&fsm.DeleteSnapshot{ID: snap.ID}))
-			h.wait()
-			h.wait()
+			h.tracef("%s is lost, and deleted by an operator: %v", snap.ID, h.tryApply(&fsm.DeleteSnapshot{ID: snap.ID}))
+			h.advanceInterval()
+			h.advanceInterval()
 		}
 	}
 	for r := range v.ReplicasOf(fleetShare) {
@@ -396,25 +414,26 @@ func (h *havoc) operate() {
 			if !v.Snapshot(i.Snapshot).Diverged {
 				continue
 			}
-			h.seen[h.nodes[r.Node].disk.objects[r.ID].snapshots[i.Snapshot]] = true
-			h.note("%s is deleted by an operator: %v", i.Snapshot, h.try(&fsm.DeleteSnapshot{ID: i.Snapshot})) // two replicas may hold it
+			h.discardedWrites[h.nodes[r.Node].disk.objects[r.ID].snapshots[i.Snapshot]] = true
+			// The deletion may fail, because two replicas can have the same snapshot.
+			h.tracef("%s is deleted by an operator: %v", i.Snapshot, h.tryApply(&fsm.DeleteSnapshot{ID: i.Snapshot}))
 		}
-		h.wait()
-		h.wait()
+		h.advanceInterval()
+		h.advanceInterval()
 	}
 }
 
-func (h *havoc) check() {
-	h.served() // fails if there are two
-	h.checkShown()
-	h.seeAgain()
+func (h *chaosRun) checkInvariants() {
+	h.writableNode() // Fails the test if two nodes accept writes.
+	h.checkStandbyExports()
+	h.updateAwaitedWrites()
 	v := h.View()
-	if m := h.served(); m != nil {
-		switch data := h.data(v.Share(fleetShare).Active); {
-		case h.last != "" && data != h.last:
-			h.Errorf("%s serves %q; the last acknowledged write is %q", m.id, data, h.last)
-		case age(data) < h.least:
-			h.Errorf("%s serves %q; when its disk was restored, it had a sync point of write %d", m.id, data, h.least)
+	if m := h.writableNode(); m != nil {
+		switch data := h.replicaData(v.Share(fleetShare).Active); {
+		case h.lastWrite != "" && data != h.lastWrite:
+			h.Errorf("%s serves %q; the last acknowledged write is %q", m.id, data, h.lastWrite)
+		case writeSeq(data) < h.minServedSeq:
+			h.Errorf("%s serves %q; when its disk was restored, it had a sync point of write %d", m.id, data, h.minServedSeq)
 		}
 	}
 	for snap := range v.SnapshotsOf(fleetShare) {
@@ -424,23 +443,24 @@ func (h *havoc) check() {
 		for i := range v.InstancesOf(snap.ID) {
 			r := v.Replica(i.Replica)
 			data, there := h.nodes[r.Node].disk.objects[r.ID].snapshots[snap.ID]
-			// What a restored disk has lost is told when it is known who goes on, and by a node that is up and knows of it.
-			untold := r.Role == cairn.RoleActive && h.served() == nil || h.nodes[r.Node].viewer.old != nil || v.Node(r.Node).State != cairn.NodeUp
-			if r.State == cairn.ReplicaOutOfSync || i.Fault.Code == cairn.FaultMissing || !there && untold {
+			// A restored disk's loss is reported only once the active replica is decided, and only
+			// by a node that is up and has a current view.
+			mayBeUnreported := r.Role == cairn.RoleActive && h.writableNode() == nil || h.nodes[r.Node].viewer.old != nil || v.Node(r.Node).State != cairn.NodeUp
+			if r.State == cairn.ReplicaOutOfSync || i.Fault.Code == cairn.FaultMissing || !there && mayBeUnreported {
 				continue
 			}
 			if !there {
 				h.Errorf("%s is %s and lacks the available snapshot %s", r.ID, r.State, snap.ID)
-			} else if known, ok := h.cuts[string(snap.ID)]; ok && known != data {
+			} else if known, ok := h.snapshotData[string(snap.ID)]; ok && known != data {
 				h.Errorf("snapshot %s is %q on %s and was %q", snap.ID, data, r.ID, known)
 			} else {
-				h.cuts[string(snap.ID)] = data
+				h.snapshotData[string(snap.ID)] = data
 			}
 		}
 	}
 }
 
-func (h *havoc) checkHealed() {
+func (h *chaosRun) checkConverged() {
 	v := h.View()
 	h.Helper()
 	active, copies := v.Share(fleetShare).Active, len(slices.Collect(v.ReplicasOf(fleetShare)))
@@ -449,13 +469,13 @@ func (h *havoc) checkHealed() {
 			h.Errorf("healed, but %s is %s: wants %+v, has %+v, sync %+v", r.ID, r.State, r.Want, r.Have, h.nodes[r.Node].actor.SyncStates(h.Context(), []cairn.ReplicaID{r.ID}))
 		}
 		object := h.nodes[r.Node].disk.objects[r.ID]
-		points := syncPoints(slices.Collect(maps.Keys(object.snapshots)))
+		points := filterSyncPoints(slices.Collect(maps.Keys(object.snapshots)))
 		newest := newestSyncPoint(points)
-		if object.snapshots[newest] != h.data(active) && copies > 1 { // nobody else needs sync points
-			h.Errorf("healed, but %s has %q at %s and the active one %q", r.ID, object.snapshots[newest], newest, h.data(active))
+		if object.snapshots[newest] != h.replicaData(active) && copies > 1 { // A single replica needs no sync points.
+			h.Errorf("healed, but %s has %q at %s and the active one %q", r.ID, object.snapshots[newest], newest, h.replicaData(active))
 		}
 		for id := range object.snapshots {
-			if h.gone[id] && !h.back[id] {
+			if h.deletedSnapshots[id] && !h.restoredSnapshots[id] {
 				h.Errorf("healed, but %s has snapshot %s, which was deleted", r.ID, id)
 			}
 		}
@@ -463,8 +483,8 @@ func (h *havoc) checkHealed() {
 			h.Errorf("healed, but %s keeps %d sync points", r.ID, len(points))
 		}
 	}
-	h.checkAllShown()
-	kept := maps.Clone(h.seen)
+	h.checkStandbysServeLatest()
+	kept := maps.Clone(h.discardedWrites)
 	for snap := range v.SnapshotsOf(fleetShare) {
 		for i := range v.InstancesOf(snap.ID) {
 			if snap.Diverged {
@@ -472,15 +492,15 @@ func (h *havoc) checkHealed() {
 			}
 		}
 	}
-	for text := range h.missed {
+	for text := range h.awaitedWrites {
 		h.Errorf("%q was acknowledged and on a standby, and is gone", text)
 	}
-	for _, text := range h.owed {
+	for _, text := range h.divergedWrites {
 		if !kept[text] {
 			h.Errorf("%q was acknowledged, and is in no diverged snapshot: %v", text, kept)
 		}
 	}
-	if h.served() == nil {
+	if h.writableNode() == nil {
 		h.Error("healed, but nobody serves the share")
 	}
 	if task := v.Task(fleetShare); task.Running() {

@@ -13,11 +13,13 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// A replica that is made from a snapshot of another pool is received with that snapshot, as a standby would be, and then parts
-// from it: its data goes to the snapshot, which is deleted here. So all that a crash leaves is on the pool: while the replica
-// has the snapshot of its source it is half made, and what is not ready or half made is only ever gone on with.
+// A replica that is created from a snapshot in another pool first receives that snapshot, as a
+// standby would. It then detaches from its source: it reverts to the snapshot and deletes its local
+// copy of it. The pool therefore records all progress across a crash. A replica that is not ready,
+// or still has the source's snapshot, is incomplete, and the actor always resumes its creation.
 
-// Copied reports whether the replica is still to be made by receiving a snapshot that another pool has.
+// NeedsCopy reports whether the replica has yet to be created by receiving a snapshot, rather than
+// by cloning one in its own pool.
 func Copied(v *fsm.View, row *cairn.Replica) bool {
 	if row == nil || row.Role != cairn.RoleActive || row.Want.Source == "" || row.Have.Presence == cairn.Present {
 		return false
@@ -26,16 +28,19 @@ func Copied(v *fsm.View, row *cairn.Replica) bool {
 	if source == nil || source.Pool != row.Pool {
 		return true
 	}
-	// The snapshot that a share is copied from goes when the copy is there.
+	// A share copy deletes its source snapshot when it finishes, so it cannot use a clone that
+	// depends on that snapshot.
 	share, pool := v.Share(row.Share), v.Pool(row.Pool)
 	return share != nil && share.CopyOf != "" && pool != nil && slices.Contains(pool.Capabilities, cairn.CapLinkedClone)
 }
 
-// errUncut: the node that has the source has not cut the snapshot yet that the replica is to be made from.
-var errUncut = errors.New("is not created yet")
+// errSourcePending means that the source's node has not yet created the snapshot that the replica
+// is copied from.
+var errSourcePending = errors.New("is not created yet")
 
-// uncut returns errUncut while a share that is copied from another one has to wait for the snapshot, or the reason why there is none.
-func uncut(v *fsm.View, share *cairn.Share, row *cairn.Replica) error {
+// checkCopySource returns errSourcePending while a share copy must wait for its source snapshot. It
+// returns another error if the snapshot cannot be created, and nil if there is nothing to wait for.
+func checkCopySource(v *fsm.View, share *cairn.Share, row *cairn.Replica) error {
 	instance, origin := v.Instance(row.Want.Source, row.Want.SourceReplica), v.Share(share.CopyOf)
 	switch {
 	case share.CopyOf == "" || row.Role != cairn.RoleActive || row.Have.Presence == cairn.Present:
@@ -49,11 +54,12 @@ func uncut(v *fsm.View, share *cairn.Share, row *cairn.Replica) error {
 	case !origin.Fault.Healthy():
 		return fmt.Errorf("%s cannot be copied: %w", origin.Ref(), faultError{origin.Fault})
 	}
-	return errUncut
+	return errSourcePending
 }
 
-// Origin returns the replica that sends a copied one its snapshot: the one that was chosen, as long as it can be asked, else any
-// other that has it; nil if there is none. Only those on the given node count, unless that is "".
+// FindCopySource returns the replica that sends row its source snapshot, or nil if no replica has
+// the snapshot. It prefers the replica chosen at creation while that replica's node is up. If on is
+// not empty, only replicas on that node qualify.
 func Origin(v *fsm.View, row *cairn.Replica, on cairn.NodeID) (origin *cairn.Replica) {
 	for i := range v.InstancesOf(row.Want.Source) {
 		r := v.Replica(i.Replica)
@@ -75,7 +81,7 @@ func Origin(v *fsm.View, row *cairn.Replica, on cairn.NodeID) (origin *cairn.Rep
 // copier creates a replica from a snapshot of another pool.
 type copier struct{ *subject }
 
-// copySnapshot receives the snapshot that the replica is made from.
+// copySnapshot receives the snapshot from which the replica is created.
 func (c copier) copySnapshot(ctx context.Context) error {
 	row := c.want.Replica
 	pool := c.pool()
@@ -92,25 +98,26 @@ func (c copier) copySnapshot(ctx context.Context) error {
 	request := PullRequest{Share: row.Share, Standby: c.id, Epoch: row.Epoch, Version: drivers.StreamVersion(receiver)}
 	var err error
 	if request.Resume, request.Resuming, err = receiver.Partial(ctx, c.id); err != nil && !errors.Is(err, cairn.ErrNotFound) {
-		return fmt.Errorf("look for a partial copy: %w", err)
+		return fmt.Errorf("check for a partial copy: %w", err)
 	}
-	_, own, err := fetch(ctx, c.cfg.Puller, origin.Node, request, func(offer Offer, r io.Reader) error {
+	_, localErr, err := fetchSnapshot(ctx, c.cfg.Puller, origin.Node, request, func(offer Offer, r io.Reader) error {
 		actors.Doing(ctx, fmt.Sprintf("receive snapshot %s, about %s, from node %s", offer.Snapshot, cairn.FormatSize(offer.Size), c.nodeName(origin.Node)))
 		return c.receiveCopy(ctx, receiver, offer, r)
 	})
 	switch {
-	case errors.Is(context.Cause(ctx), errChanged):
-		return fmt.Errorf("%w: %w", errChanged, cairn.ErrStale)
-	case own != nil:
-		return own
+	case errors.Is(context.Cause(ctx), errReplicaChanged):
+		return fmt.Errorf("%w: %w", errReplicaChanged, cairn.ErrStale)
+	case localErr != nil:
+		return localErr
 	case err == nil:
 		return nil
-	case errors.Is(err, cairn.ErrNotFound) && request.Resume != "": // what is here does not fit what is there
+	case errors.Is(err, cairn.ErrNotFound) && request.Resume != "": // The partial copy does not match the source.
 		if err := receiver.Abandon(ctx, c.id, row.Epoch); err != nil {
 			return fmt.Errorf("delete the partial copy: %w", err)
 		}
 	}
-	// Whatever it is, it is not this replica that it says something about: no sentinel of the other side is one of ours.
+	// The error concerns the source, not this replica. Do not wrap it, or its sentinel would be
+	// reported as this replica's fault.
 	return fmt.Errorf("node %s: %v: %w", c.nodeName(origin.Node), err, cairn.ErrUnavailable)
 }
 
@@ -119,25 +126,27 @@ func (c copier) receiveCopy(ctx context.Context, receiver drivers.Receiver, offe
 		return fmt.Errorf("was offered snapshot %q based on %q: %w", offer.Snapshot, offer.Base, cairn.ErrCorrupt)
 	}
 	if offer.Resume == "" {
-		if err := c.abandon(ctx, receiver); err != nil {
+		if err := c.discardPartialStream(ctx, receiver); err != nil {
 			return err
 		}
 	}
 	return receiver.Receive(ctx, drivers.ReceiveSpec{CreateSpec: c.createSpec(), Snapshot: offer.Snapshot, Estimate: offer.Size}, r)
 }
 
-// part makes a received replica one of its own. Nobody has ever been served it, so going to the snapshot again takes nothing
-// from anybody.
-func (c copier) part(ctx context.Context, pool drivers.Pool) error {
+// detachFromSource reverts a received replica to the source snapshot and deletes that snapshot. The
+// replica has never been exported, so repeating the revert after a crash cannot lose client data.
+func (c copier) detachFromSource(ctx context.Context, pool drivers.Pool) error {
 	row := c.want.Replica
 	source := row.Want.Source
-	snapshotter, cuts := pool.(drivers.Snapshotter)
-	reverter, reverts := pool.(drivers.Reverter)
-	sender, tells := pool.(drivers.Sender)
-	if !cuts || !reverts || !tells {
+	snapshotter, canSnapshot := pool.(drivers.Snapshotter)
+	reverter, canRevert := pool.(drivers.Reverter)
+	sender, canSend := pool.(drivers.Sender)
+	if !canSnapshot || !canRevert || !canSend {
 		return fmt.Errorf("pool %s: cannot delete a snapshot: %w", row.Pool, cairn.ErrNotSupported)
 	}
-	if snap := c.have.snapshot(source); snap.Ready { // else its deletion has begun, and the data was there before
+	// A snapshot that is not ready is partly deleted, which means that the revert has already
+	// completed.
+	if snap := c.have.findSnapshot(source); snap.Ready {
 		changed, err := sender.Changed(ctx, c.id, source)
 		if err != nil {
 			return err
@@ -151,7 +160,7 @@ func (c copier) part(ctx context.Context, pool drivers.Pool) error {
 	return snapshotter.DeleteSnapshot(ctx, c.id, row.Epoch, source)
 }
 
-// nodeName is what people call a node.
+// nodeName returns the node's name for messages, or its ID if the node is unknown.
 func (c copier) nodeName(id cairn.NodeID) string {
 	if node := c.view.Node(id); node != nil {
 		return node.Name
@@ -159,10 +168,11 @@ func (c copier) nodeName(id cairn.NodeID) string {
 	return string(id)
 }
 
-// offerCopy answers a replica that is to be made from a snapshot here.
+// offerCopy answers the pull request of a replica that is being created from a snapshot on this
+// node.
 func (a *Actor) offerCopy(ctx context.Context, view *fsm.View, row *cairn.Replica, request PullRequest) (Offer, SendFunc, error) {
 	if row.Share != request.Share || row.Epoch != request.Epoch {
-		return Offer{}, nil, fmt.Errorf("replica %s: is of share %s in epoch %d here: %w", row.ID, row.Share, row.Epoch, cairn.ErrStale)
+		return Offer{}, nil, fmt.Errorf("replica %s: belongs to share %s in epoch %d on this node: %w", row.ID, row.Share, row.Epoch, cairn.ErrStale)
 	}
 	origin := Origin(view, row, a.cfg.Node)
 	if origin == nil {

@@ -18,13 +18,14 @@ import (
 	"github.com/cairn-storage/cairn/drivers/zfs"
 )
 
-// TestLabCopyCrashSweep is TestCrashCopy between two real zpools, with a few of its crash points.
-func TestLabCopyCrashSweep(t *testing.T) { sweepCopies(t, realDisks(t), 96) }
+// TestLabCopyCrashSweep runs a sample of TestCrashCopy's crash points between two real zpools.
+func TestLabCopyCrashSweep(t *testing.T) { sweepCopyCrashPoints(t, realZFSDisks(t), 96) }
 
-// TestLabCopyOfShare is TestCrashCopyOfShare within a real zpool, where a clone would keep the snapshot, with a few of its crash points.
+// TestLabCopyOfShare runs a sample of TestCrashCopyOfShare's crash points within a real zpool,
+// where a clone would pin the snapshot.
 func TestLabCopyOfShare(t *testing.T) {
-	open := realDisks(t)
-	sweepCopiesOfShare(t, func(t *testing.T) *disks {
+	open := realZFSDisks(t)
+	sweepShareCopyCrashPoints(t, func(t *testing.T) *testDisks {
 		d := open(t)
 		d.caps = append(slices.Clone(d.caps), cairn.CapLinkedClone)
 		slices.Sort(d.caps)
@@ -32,13 +33,15 @@ func TestLabCopyOfShare(t *testing.T) {
 	}, "node-1/data", 400)
 }
 
-// realDisks are datasets of two zpools, others for every fleet.
-func realDisks(t *testing.T) func(*testing.T) *disks {
+// realZFSDisks creates two zpools and returns a function that provides new datasets on them for
+// each fleet.
+func realZFSDisks(t *testing.T) func(*testing.T) *testDisks {
 	tools := tool.NewMachine()
 	run := func(t testing.TB, name string, args ...string) string {
 		t.Helper()
-		result, err := tools.Run(context.WithoutCancel(t.Context()), tool.Cmd{Name: name, Args: args}) // also in cleanups
-		ok(t, err)
+		// Cleanup functions call run after the test's context is cancelled.
+		result, err := tools.Run(context.WithoutCancel(t.Context()), tool.Cmd{Name: name, Args: args})
+		mustSucceed(t, err)
 		return string(result.Stdout)
 	}
 	base := t.TempDir()
@@ -48,20 +51,20 @@ func realDisks(t *testing.T) func(*testing.T) *disks {
 		t.Cleanup(func() { run(t, "zpool", "destroy", zpool) })
 	}
 	serial := 0
-	return func(*testing.T) *disks {
+	return func(*testing.T) *testDisks {
 		serial++
 		serial := serial
 		dataset := func(id cairn.NodeID) string { return fmt.Sprintf("%s/t%d", zpools[id], serial) }
-		return &disks{
+		return &testDisks{
 			caps: drivers.CapabilitiesOf(&zfs.Pool{}),
-			open: func(m *member) drivers.Pool {
+			open: func(m *fleetNode) drivers.Pool {
 				pool, err := zfs.Open(t.Context(), zfs.Config{
-					Dataset: dataset(m.id), PoolID: cairn.MakePoolID(m.id, "data"), Logger: slog.New(slog.DiscardHandler), Runner: mortal{tools, m},
+					Dataset: dataset(m.id), PoolID: cairn.MakePoolID(m.id, "data"), Logger: slog.New(slog.DiscardHandler), Runner: crashingRunner{tools, m},
 				})
-				ok(t, err)
+				mustSucceed(t, err)
 				return pool
 			},
-			left: func(t testing.TB, id cairn.NodeID) string {
+			listContents: func(t testing.TB, id cairn.NodeID) string {
 				out := run(t, "zfs", "list", "-Hp", "-r", "-t", "filesystem,snapshot", "-o", "name,userrefs", dataset(id))
 				return strings.ReplaceAll(out, dataset(id), "")
 			},

@@ -13,18 +13,18 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// newCorruptFleet has a standby whose snapshots are damaged, and a drill that found it.
+// newCorruptFleet returns a fleet whose standby has damaged snapshots, which a drill has detected.
 func newCorruptFleet(t *testing.T) *drillFleet {
 	f := newDrillFleet(t)
-	f.must(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
-	f.wait()
+	f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
+	f.advanceInterval()
 	object, err := f.standby.pool.Stat(t.Context(), "r2")
-	ok(t, err)
+	mustSucceed(t, err)
 	for _, snap := range object.Snapshots {
-		ok(t, os.WriteFile(filepath.Join(snap.Root, "file"), []byte("rot"), 0o600))
+		mustSucceed(t, os.WriteFile(filepath.Join(snap.Root, "file"), []byte("rot"), 0o600))
 	}
-	_, err = f.driller().Drill(t.Context(), "r2")
-	ok(t, err)
+	_, err = f.newDriller().Drill(t.Context(), "r2")
+	mustSucceed(t, err)
 	return f
 }
 
@@ -37,12 +37,12 @@ func (f *drillFleet) expectCorrupt() {
 
 func TestCorruptStandbyIsNotPromoted(t *testing.T) {
 	f := newCorruptFleet(t)
-	f.put("later", "three")
-	f.restart(f.standby)
-	f.wait()
+	f.writeFile("later", "three")
+	f.restartNode(f.standby)
+	f.advanceInterval()
 	f.expectCorrupt()
 	index := f.View().Index()
-	f.wait()
+	f.advanceInterval()
 	if f.View().Index() != index {
 		t.Error("the standby keeps reporting")
 	}
@@ -50,8 +50,8 @@ func TestCorruptStandbyIsNotPromoted(t *testing.T) {
 	if err != nil || !errors.Is(result.Err, cairn.ErrPrecondition) {
 		t.Errorf("promotion: %v, %v", err, result.Err)
 	}
-	f.must(t, &fsm.RemoveReplica{Replica: "r2"})
-	f.settle()
+	f.mustApply(t, &fsm.RemoveReplica{Replica: "r2"})
+	f.settleAll()
 	if row := f.View().Replica("r2"); row != nil {
 		t.Errorf("the standby cannot be removed: %+v", row)
 	}
@@ -62,15 +62,15 @@ func TestCorruptStandbyIsCopiedAgain(t *testing.T) {
 	for _, steps := range []int{0, 1, 3, 8, 21} {
 		t.Run(fmt.Sprint("dies at step ", steps), func(t *testing.T) {
 			f := newCorruptFleet(t)
-			f.must(t, &fsm.ResyncReplica{Replica: "r2"})
-			f.standby.steps = steps
-			f.settle()
-			f.restart(f.standby)
-			f.wait()
-			f.promote("r2")
+			f.mustApply(t, &fsm.ResyncReplica{Replica: "r2"})
+			f.standby.stepsUntilCrash = steps
+			f.settleAll()
+			f.restartNode(f.standby)
+			f.advanceInterval()
+			f.promoteReplica("r2")
 			object, err := f.standby.pool.Stat(t.Context(), "r2")
-			ok(t, err)
-			for _, root := range []string{object.Root, (&Have{Object: &object}).snapshot("p1").Root} {
+			mustSucceed(t, err)
+			for _, root := range []string{object.Root, (&observation{Object: &object}).findSnapshot("p1").Root} {
 				if text, err := os.ReadFile(filepath.Join(root, "file")); string(text) != "one" {
 					t.Errorf("%s holds %q, %v", root, text, err)
 				}
@@ -81,31 +81,31 @@ func TestCorruptStandbyIsCopiedAgain(t *testing.T) {
 
 func TestCorruptStandbyKeepsItsDataWithoutASource(t *testing.T) {
 	f := newCorruptFleet(t)
-	f.must(t, &fsm.ResyncReplica{Replica: "r2"})
-	f.nodes["node-1"].cut = true
-	f.wait()
+	f.mustApply(t, &fsm.ResyncReplica{Replica: "r2"})
+	f.nodes["node-1"].isPartitioned = true
+	f.advanceInterval()
 	f.expectCorrupt()
-	if object, err := f.standby.pool.Stat(t.Context(), "r2"); err != nil || orderOf(object, "p1") == 0 {
+	if object, err := f.standby.pool.Stat(t.Context(), "r2"); err != nil || snapshotOrder(object, "p1") == 0 {
 		t.Errorf("%+v, %v", object, err)
 	}
 }
 
-func TestDrillFinding(t *testing.T) {
+func TestDescribeCorruption(t *testing.T) {
 	differs := Drill{Content: Content{SHA256: [32]byte{1}}}
 	for name, c := range map[string]struct {
-		drill   drill
+		drill   drillRun
 		result  Drill
 		err     error
 		corrupt bool
 	}{
 		"equal":                     {},
 		"differs":                   {result: differs, corrupt: true},
-		"lacks a socket":            {drill: drill{object: drivers.Object{LeftOut: "a socket"}}, result: differs},
-		"checksum error":            {drill: drill{readErr: syscall.EIO}, err: syscall.EIO, corrupt: true},
-		"no space for the clone":    {drill: drill{readErr: syscall.ENOSPC}, result: differs, err: syscall.ENOSPC},
+		"lacks a socket":            {drill: drillRun{object: drivers.Object{LeftOut: "a socket"}}, result: differs},
+		"checksum error":            {drill: drillRun{readErr: syscall.EIO}, err: syscall.EIO, corrupt: true},
+		"no space for the clone":    {drill: drillRun{readErr: syscall.ENOSPC}, result: differs, err: syscall.ENOSPC},
 		"active replica unreadable": {result: differs, err: syscall.EIO},
 	} {
-		if got := c.drill.finding(c.result, c.err); (got != "") != c.corrupt {
+		if got := c.drill.describeCorruption(c.result, c.err); (got != "") != c.corrupt {
 			t.Errorf("%s: finding %q", name, got)
 		}
 	}

@@ -20,40 +20,41 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// crashScenarios are what a user may ask for. Shares a and b exist and are settled before, a with a snapshot and data.
+// crashScenarios lists the user requests that the crash sweeps run. Each starts with the converged
+// shares a and b, where a has data and a snapshot.
 var crashScenarios = []struct {
 	name     string
 	commands []fsm.Command
 }{
-	{"create", []fsm.Command{createShare("new")}},
-	{"create from a snapshot", []fsm.Command{createShare("new", func(c *fsm.CreateShare) { c.Share.Source = "snap1" })}},
-	{"manage", []fsm.Command{createShare("new", func(c *fsm.CreateShare) { c.Adopt, c.Task = "theirs", "task-1" })}},
+	{"create", []fsm.Command{newCreateShareCommand("new")}},
+	{"create from a snapshot", []fsm.Command{newCreateShareCommand("new", func(c *fsm.CreateShare) { c.Share.Source = "snap1" })}},
+	{"manage", []fsm.Command{newCreateShareCommand("new", func(c *fsm.CreateShare) { c.Adopt, c.Task = "theirs", "task-1" })}},
 	{"unmanage", []fsm.Command{&fsm.UnmanageShare{ID: "s-b", Task: "task-1", Release: "released"}}},
 	{"delete", []fsm.Command{&fsm.DeleteShare{ID: "s-b"}}},
-	{"delete while it is made", []fsm.Command{createShare("new"), &fsm.DeleteShare{ID: "s-new"}}},
+	{"delete while it is made", []fsm.Command{newCreateShareCommand("new"), &fsm.DeleteShare{ID: "s-new"}}},
 	{"extend", []fsm.Command{&fsm.ResizeShare{ID: "s-a", Size: 128 * mib, Task: "task-1"}}},
 	{"shrink", []fsm.Command{&fsm.ResizeShare{ID: "s-a", Size: 8 * mib, Task: "task-1"}}},
 	{"shrink refused", []fsm.Command{&fsm.ResizeShare{ID: "s-a", Size: 1, Task: "task-1"}}},
-	{"snapshot and access", []fsm.Command{snapshotOf("a", "snap2"), allow("a", "", cairn.AccessRW)}},
-	{"mount a snapshot", []fsm.Command{allow("a", "snap1", cairn.AccessRO)}},
+	{"snapshot and access", []fsm.Command{newSnapshotCommand("a", "snap2"), newAllowCommand("a", "", cairn.AccessRW)}},
+	{"mount a snapshot", []fsm.Command{newAllowCommand("a", "snap1", cairn.AccessRO)}},
 	{"delete a snapshot", []fsm.Command{&fsm.DeleteSnapshot{ID: "snap1"}}},
 	{"revert", []fsm.Command{&fsm.RevertShare{ID: "s-a", Snapshot: "snap1", Task: "task-1"}}},
-	{"manage an orphan", []fsm.Command{manageOrphan("lost")}},
-	{"manage an orphan, and cancel", []fsm.Command{manageOrphan("lost"), &fsm.StopTask{Share: "s-lost", Task: "task-1"}}},
-	{"manage an orphan that may have been a standby", []fsm.Command{manageOrphan("standby")}},
-	{"delete an orphan", []fsm.Command{&fsm.DeleteOrphan{Share: createShare("lost").Share, Replica: createShare("lost").Replicas[0], Epoch: orphanEpoch}}},
+	{"manage an orphan", []fsm.Command{newManageOrphanCommand("lost")}},
+	{"manage an orphan, and cancel", []fsm.Command{newManageOrphanCommand("lost"), &fsm.StopTask{Share: "s-lost", Task: "task-1"}}},
+	{"manage an orphan that may have been a standby", []fsm.Command{newManageOrphanCommand("standby")}},
+	{"delete an orphan", []fsm.Command{&fsm.DeleteOrphan{Share: newCreateShareCommand("lost").Share, Replica: newCreateShareCommand("lost").Replicas[0], Epoch: orphanEpoch}}},
 }
 
 const orphanEpoch = 7
 
-func manageOrphan(name string) *fsm.CreateShare {
-	return createShare(name, func(c *fsm.CreateShare) {
+func newManageOrphanCommand(name string) *fsm.CreateShare {
+	return newCreateShareCommand(name, func(c *fsm.CreateShare) {
 		c.Adopt, c.Task = "r-"+name, "task-1"
 		c.Found = fsm.Found{Epoch: orphanEpoch, Snapshots: []fsm.FoundSnapshot{{ID: cairn.SnapshotID("old-" + name), Name: "monday"}}}
 	})
 }
 
-// addOrphans puts two on the pool. One has a sync point that its data is not equal to.
+// addOrphans creates two orphans on the pool. One has a sync point that differs from its live data.
 func (f *fixture) addOrphans() {
 	f.Helper()
 	point := SyncPoint{Epoch: orphanEpoch, Seq: 1, At: time.UnixMilli(1)}.ID()
@@ -63,19 +64,20 @@ func (f *fixture) addOrphans() {
 			f.Fatal(err)
 		}
 		for _, snap := range snapshots {
-			f.write(string(id)+"/data/x", "as of "+string(snap))
+			f.writePoolFile(string(id)+"/data/x", "as of "+string(snap))
 			if _, err := f.pool.CreateSnapshot(f.Context(), id, orphanEpoch, snap); err != nil {
 				f.Fatal(err)
 			}
 		}
-		f.write(string(id)+"/data/x", "other data")
+		f.writePoolFile(string(id)+"/data/x", "other data")
 	}
-	f.rig.points = 0
+	f.faults.points = 0
 }
 
-// TestCrashSweep ends the process at points of every scenario, at all of them if it is asked to: before and after each call of the actor and each change
-// that the pool makes to its disk. A new process over the same disk and the same state machine must come to where
-// the undisturbed one came, byte for byte, with nothing left over.
+// TestCrashSweep crashes the process at a sample of the crash points of every scenario, or at all
+// of them on request. There is a point before and after each call by the actor and each disk change
+// by the pool. After a restart, the result must equal that of an undisturbed run byte for byte,
+// with nothing left over.
 func TestCrashSweep(t *testing.T) {
 	for _, sc := range crashScenarios {
 		t.Run(sc.name, func(t *testing.T) {
@@ -88,25 +90,25 @@ func TestCrashSweep(t *testing.T) {
 				return f
 			}
 			clean := begin()
-			clean.do(sc.commands)
+			clean.applyAll(sc.commands)
 			if err := clean.settleAll(); err != nil {
 				t.Fatal(err)
 			}
-			points, want := clean.rig.points, clean.observe()
-			sweep(t, points, 3, func(at int) error {
+			points, want := clean.faults.points, clean.dumpState()
+			sweepCrashPoints(t, points, 3, func(at int) error {
 				f := begin()
 				defer func() { _ = f.pool.Close() }()
-				f.rig.crashAt = at
-				f.do(sc.commands)
+				f.faults.crashAt = at
+				f.applyAll(sc.commands)
 				_ = f.settleAll()
-				if !f.rig.dead {
+				if !f.faults.dead {
 					return errNotReached
 				}
-				f.restart()
+				f.restartProcess()
 				if err := f.settleAll(); err != nil {
 					return err
 				}
-				if got := f.observe(); got != want {
+				if got := f.dumpState(); got != want {
 					return fmt.Errorf("got\n%s\nwant\n%s", got, want)
 				}
 				return nil
@@ -117,11 +119,11 @@ func TestCrashSweep(t *testing.T) {
 
 var errNotReached = errors.New("was not reached")
 
-// sweep plays a history again and again, each time with the end of the process at another one of its points: at one in so many of them, or at all if it is
-// asked to.
-func sweep(t *testing.T, points, usual int, play func(at int) error) {
+// sweepCrashPoints calls play once for each sampled crash point. It samples one point in
+// sampleEvery, unless a full sweep is requested.
+func sweepCrashPoints(t *testing.T, points, sampleEvery int, play func(at int) error) {
 	t.Helper()
-	seed, every, covered := testseed.Get(t), drivertest.Every(t, usual), 0
+	seed, every, covered := testseed.Get(t), drivertest.Every(t, sampleEvery), 0
 	t.Logf("seed %d, one crash point in %d", seed, every)
 	r := rand.New(rand.NewPCG(seed, 0))
 	for at := 1; at <= points; at++ {
@@ -138,38 +140,39 @@ func sweep(t *testing.T, points, usual int, play func(at int) error) {
 
 func newCrashFixture(t *testing.T) *fixture {
 	t.Helper()
-	f := newQuietFixture(t)
+	f := newOfflineFixture(t)
 	if err := os.Mkdir(filepath.Join(f.path, "theirs"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	f.write("theirs/x", "theirs")
-	f.create("a")
-	f.create("b")
-	f.settle("a")
-	f.settle("b")
-	f.write("r-a/data/x", "one")
-	f.must(t, snapshotOf("a", "snap1"))
-	f.settle("a")
-	f.write("r-a/data/x", "two")
-	f.rig.points = 0
+	f.writePoolFile("theirs/x", "theirs")
+	f.requestShare("a")
+	f.requestShare("b")
+	f.settleShare("a")
+	f.settleShare("b")
+	f.writePoolFile("r-a/data/x", "one")
+	f.mustApply(t, newSnapshotCommand("a", "snap1"))
+	f.settleShare("a")
+	f.writePoolFile("r-a/data/x", "two")
+	f.faults.points = 0
 	return f
 }
 
-func (f *fixture) write(name, text string) {
+func (f *fixture) writePoolFile(name, text string) {
 	f.Helper()
 	if err := os.WriteFile(filepath.Join(f.path, name), []byte(text), 0o644); err != nil {
 		f.Fatal(err)
 	}
 }
 
-func (f *fixture) do(commands []fsm.Command) {
+func (f *fixture) applyAll(commands []fsm.Command) {
 	f.Helper()
 	for _, c := range commands {
-		f.must(f.T, c)
+		f.mustApply(f.T, c)
 	}
 }
 
-// settleAll does what a node does when it starts: it sweeps the pool, and runs every actor until nothing is left to do.
+// settleAll does what a starting node does: it sweeps the pool and runs every actor until it
+// converges.
 func (f *fixture) settleAll() error {
 	objects, err := f.pool.List(context.Background())
 	if err != nil {
@@ -181,15 +184,16 @@ func (f *fixture) settleAll() error {
 	}
 	slices.Sort(ids)
 	for _, id := range ids {
-		if err := settle(context.Background(), f.actor, f.state, id); err != nil {
+		if err := reconcileUntilStable(context.Background(), f.actor, f.testState, id); err != nil {
 			return fmt.Errorf("%s: %w", id, err)
 		}
 	}
 	return nil
 }
 
-// observe renders the rows that matter, what is served, and every file of the pool but for the marks that count attempts.
-func (f *fixture) observe() string {
+// dumpState renders the relevant rows, the exports, and the pool's files. It omits the content of
+// Cairn's tag files, which count attempts.
+func (f *fixture) dumpState() string {
 	f.Helper()
 	var b strings.Builder
 	v := f.View()
@@ -212,7 +216,7 @@ func (f *fixture) observe() string {
 	for _, spec := range list {
 		fmt.Fprintf(&b, "served %s %s size=%d rules=%d\n", spec.ID.Replica, spec.ID.Snapshot, spec.Size, len(spec.Rules))
 	}
-	fmt.Fprintf(&b, "objects %s\n", objects(f.T, f.pool))
+	fmt.Fprintf(&b, "objects %s\n", describeObjects(f.T, f.pool))
 	err = filepath.WalkDir(f.path, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -226,7 +230,8 @@ func (f *fixture) observe() string {
 			}
 			text = string(data)
 		}
-		if d.Name() != ".cairn-replica.tmp" { // there is one at most, and the next mark replaces it
+		// At most one such file exists, and the next tag update replaces it.
+		if d.Name() != ".cairn-replica.tmp" {
 			fmt.Fprintf(&b, "%s %s %q\n", d.Type(), name, text)
 		}
 		return nil

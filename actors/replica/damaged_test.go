@@ -11,31 +11,31 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestDamagedReplicaCanBeDeleted: a replica that has lost its data is unavailable and is left
-// alone, until its share is deleted.
+// TestDamagedReplicaCanBeDeleted checks that a replica that has lost its data is unavailable and
+// stays untouched until its share is deleted.
 func TestDamagedReplicaCanBeDeleted(t *testing.T) {
-	f := newQuietFixture(t)
-	f.create("a")
-	f.settle("a")
-	f.must(t, snapshotOf("a", "snap1"))
-	f.settle("a")
+	f := newOfflineFixture(t)
+	f.requestShare("a")
+	f.settleShare("a")
+	f.mustApply(t, newSnapshotCommand("a", "snap1"))
+	f.settleShare("a")
 	home := filepath.Join(f.path, "r-a")
 	if err := os.RemoveAll(filepath.Join(home, "data")); err != nil {
 		t.Fatal(err)
 	}
-	if err := f.pass("a"); !errors.Is(err, cairn.ErrCorrupt) {
+	if err := f.reconcileOnce("a"); !errors.Is(err, cairn.ErrCorrupt) {
 		t.Fatalf("pass: %v, want cairn.ErrCorrupt", err)
 	}
-	if got := cairn.HealthOf(f.View().ShareConditions(f.share("a"))); got != cairn.HealthUnavailable {
+	if got := cairn.HealthOf(f.View().ShareConditions(f.shareRow("a"))); got != cairn.HealthUnavailable {
 		t.Errorf("health %s, want unavailable", got)
 	}
 	if _, err := os.Stat(filepath.Join(home, "snapshots", "snap1")); err != nil {
 		t.Errorf("the snapshot of a share that is still wanted: %v", err)
 	}
 
-	f.must(t, &fsm.DeleteShare{ID: "s-a", Snapshots: true})
-	f.settle("a")
-	if _, err := os.Stat(home); !errors.Is(err, fs.ErrNotExist) || f.share("a") != nil {
-		t.Errorf("after the deletion: %v, row %+v", err, f.share("a"))
+	f.mustApply(t, &fsm.DeleteShare{ID: "s-a", Snapshots: true})
+	f.settleShare("a")
+	if _, err := os.Stat(home); !errors.Is(err, fs.ErrNotExist) || f.shareRow("a") != nil {
+		t.Errorf("after the deletion: %v, row %+v", err, f.shareRow("a"))
 	}
 }

@@ -17,31 +17,34 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// Driller tries out on this node what a failover to one of its standbys would give, with a clone and without any effect on
-// the data of the standby or the active replica.
+// Driller runs failover drills for the standbys on this node. A drill tests a clone of the standby,
+// so it affects neither the standby's data nor the active replica's.
 //
-// The process that runs a drill owns its clone, and nobody else has to know of it: the clone's identifier says what it is and
-// of which standby. What such an object is found after a restart, or after a drill that could not remove it, no drill runs
-// for, and the actor removes it like everything half made.
+// The clone has no row. It belongs to the process that runs the drill, and its ID marks it as the
+// clone of a particular standby. If a restart or a failed cleanup leaves a clone behind, no drill
+// owns it, and the actor deletes it like any incomplete object.
 type Driller struct {
 	Actor *Actor
-	// Clients ask this node's exporters. Over a protocol that is missing a clone is only compared.
+	// Clients holds a test client for each protocol. If the share's protocol has none, the drill
+	// compares the clone's content but does not export it.
 	Clients map[cairn.Protocol]DrillClient
-	// Source is what a snapshot of an active replica holds, as the node reads it that has it.
+	// Source returns the digest of a snapshot of an active replica, as computed by the node that
+	// hosts it.
 	Source func(ctx context.Context, node cairn.NodeID, id cairn.ReplicaID, snap cairn.SnapshotID) (Content, error)
 	Wake   func(actors.Key)
 }
 
-// DrillClient is the client of a drill.
+// DrillClient accesses the exported clone during a drill, as a real client would.
 type DrillClient struct {
-	// From are the addresses that it comes from, where clients are known by theirs; without any, it has a user's password.
+	// From lists the client's IP addresses, for protocols that authorize by address. If it is
+	// empty, the client authenticates with a user name and password.
 	From []string
-	// Reach asks for the directory or the disk that is served at url.
+	// Reach accesses the directory or volume that is exported at url.
 	Reach func(ctx context.Context, url, user, password string) error
 }
 
-// rules let the client in, to read.
-func (c DrillClient) rules(password string) []cairn.AccessRule {
+// accessRules returns rules that grant the client read-only access.
+func (c DrillClient) accessRules(password string) []cairn.AccessRule {
 	if len(c.From) == 0 {
 		return []cairn.AccessRule{{
 			ID: drillUser, Kind: cairn.AccessUser, Who: drillUser, Level: cairn.AccessRO, State: cairn.RuleActive, Secret: cairn.HashSecret([]byte(rand.Text()), password),
@@ -54,134 +57,142 @@ func (c DrillClient) rules(password string) []cairn.AccessRule {
 	return rules
 }
 
-// Drill is what one has shown.
+// Drill is the result of a failover drill.
 type Drill struct {
 	Standby  cairn.ReplicaID
-	Snapshot cairn.SnapshotID // what was cloned
-	// Cloned, Exported and Answered are how long after the beginning the clone was there, was exported, and had answered a
-	// client; the last two are negative where no client could ask.
+	Snapshot cairn.SnapshotID // Sync point that was cloned.
+	// Cloned, Exported and Answered are the times from the start of the drill until the clone was
+	// created, was exported, and answered a client. The last two are negative if the protocol has
+	// no drill client.
 	Cloned, Exported, Answered time.Duration
-	// Lag is how long before that answer the standby certainly was as the active replica, negative if that is not known;
-	// Behind estimates what it lacked, bytes.
+	// Lag is the time since the standby was last known to match the active replica, or negative if
+	// unknown. Behind estimates the bytes that the standby lacked.
 	Lag    time.Duration
 	Behind int64
-	// Content is what the clone holds, Source what the snapshot holds at the active replica.
+	// Content is the digest of the clone. Source is the digest of the same sync point on the active
+	// replica.
 	Content, Source Content
 }
 
 const (
 	drillPrefix = "drill-"
 	drillUser   = "drill"
-	// drillCleanup is how long the end of a drill may take before it is left to the actor.
-	drillCleanup = 30 * time.Second
+	// drillCleanupTimeout bounds the removal of a drill's clone. After that, the actor finishes the
+	// removal.
+	drillCleanupTimeout = 30 * time.Second
 )
 
-// newDrill makes the identifier of a clone.
-func newDrill(standby cairn.ReplicaID) cairn.ReplicaID {
+// newDrillCloneID returns a unique ID for a drill's clone of the standby.
+func newDrillCloneID(standby cairn.ReplicaID) cairn.ReplicaID {
 	return cairn.ReplicaID(drillPrefix + strings.ToLower(rand.Text()[:10]) + "-" + string(standby))
 }
 
-// drilled returns the standby that a clone is of; ok is false for every other object.
-func drilled(id cairn.ReplicaID) (standby cairn.ReplicaID, ok bool) {
+// parseDrillCloneID returns the standby from which a drill's clone was created. ok is false if id
+// is not the ID of such a clone.
+func parseDrillCloneID(id cairn.ReplicaID) (standby cairn.ReplicaID, ok bool) {
 	rest, ok := strings.CutPrefix(string(id), drillPrefix)
 	if !ok {
 		return "", false
 	}
-	_, of, ok := strings.Cut(rest, "-")
-	return cairn.ReplicaID(of), ok
+	_, standbyID, ok := strings.Cut(rest, "-")
+	return cairn.ReplicaID(standbyID), ok
 }
 
-// held names a snapshot that a drill reads, so that it is not pruned meanwhile.
-type held struct {
+// pinKey identifies a snapshot that is being read and therefore must not be deleted.
+type pinKey struct {
 	replica  cairn.ReplicaID
 	snapshot cairn.SnapshotID
 }
 
-// hold keeps a sync point from being pruned until release is called.
-func (a *Actor) hold(id cairn.ReplicaID, snap cairn.SnapshotID) (release func()) {
-	key := held{id, snap}
+// pinSnapshot protects a snapshot from pruning until release is called.
+func (a *Actor) pinSnapshot(id cairn.ReplicaID, snap cairn.SnapshotID) (release func()) {
+	key := pinKey{id, snap}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.holds[key]++
+	a.pins[key]++
 	return func() {
 		a.mu.Lock()
 		defer a.mu.Unlock()
-		if a.holds[key]--; a.holds[key] == 0 {
-			delete(a.holds, key)
+		if a.pins[key]--; a.pins[key] == 0 {
+			delete(a.pins, key)
 		}
 	}
 }
 
-func (a *Actor) isHeld(id cairn.ReplicaID, snap cairn.SnapshotID) bool {
+func (a *Actor) isPinned(id cairn.ReplicaID, snap cairn.SnapshotID) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.holds[held{id, snap}] > 0
+	return a.pins[pinKey{id, snap}] > 0
 }
 
-// drilling reports whether a drill of this process owns the object.
-func (a *Actor) drilling(id cairn.ReplicaID) bool {
+// isRunningDrill reports whether id is the clone of a drill that this process is running.
+func (a *Actor) isRunningDrill(id cairn.ReplicaID) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.drill == id && id != ""
+	return a.drillClone == id && id != ""
 }
 
-// beginDrill takes the node's place for a drill: each reads the whole replica.
+// beginDrill claims the node's only drill slot. Drills run one at a time, because each reads a
+// whole replica.
 func (a *Actor) beginDrill(id cairn.ReplicaID) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.drill != "" {
+	if a.drillClone != "" {
 		return fmt.Errorf("node %s: is already running a drill; wait until it ends: %w", a.cfg.Node, cairn.ErrBusy)
 	}
-	a.drill = id
+	a.drillClone = id
 	return nil
 }
 
 func (a *Actor) endDrill() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.drill = ""
+	a.drillClone = ""
 }
 
-// drill is a drill under way.
-type drill struct {
+// drillRun is the state of a running drill.
+type drillRun struct {
 	*Driller
-	id       cairn.ReplicaID // of the clone
+	id       cairn.ReplicaID // ID of the clone.
 	standby  *cairn.Replica
 	active   *cairn.Replica
 	protocol cairn.Protocol
 	pool     drivers.Cloner
-	object   drivers.Object // of the standby
+	object   drivers.Object // The standby's object on the pool.
 	specs    map[string]string
-	readErr  error // from cloning or reading the standby's data
+	readErr  error // Error from cloning or reading the standby's data.
 }
 
-// Drill clones the newest sync point of a standby of this node, serves the clone read-only, asks it as a client, compares what
-// it holds with the snapshot at the active replica, and removes it. It marks a standby that fails the comparison as corrupt.
-// Errors: cairn.ErrPrecondition if the standby is not in sync, ErrBusy while another drill runs here, ErrNoSpace if the pool has no room for a clone that is a copy.
+// Drill clones the newest sync point of a local standby, exports the clone read-only, and accesses
+// it as a client. It compares the clone with the same sync point on the active replica, and then
+// deletes the clone. A standby that fails the comparison is marked as corrupt.
+//
+// Drill returns cairn.ErrPrecondition if the standby is not in sync, ErrBusy while another drill
+// runs on this node, and ErrNoSpace if the clone is a full copy that does not fit.
 func (d *Driller) Drill(ctx context.Context, id cairn.ReplicaID) (Drill, error) {
-	began := time.Now()
-	run, err := d.prepare(ctx, id)
+	startedAt := time.Now()
+	run, err := d.prepareRun(ctx, id)
 	if err != nil {
 		return Drill{}, err
 	}
-	size := time.Duration(run.object.Size/slowestCopy) * time.Second
-	ctx, cancel := context.WithTimeout(ctx, min(d.Actor.cfg.StepTimeout+3*size, longestCopy))
+	size := time.Duration(run.object.Size/minCopyRate) * time.Second
+	ctx, cancel := context.WithTimeout(ctx, min(d.Actor.cfg.StepTimeout+3*size, maxCopyDuration))
 	defer cancel()
 	if err := d.Actor.beginDrill(run.id); err != nil {
 		return Drill{}, err
 	}
-	result, err := run.try(ctx, began)
-	if finding := run.finding(result, err); finding != "" {
+	result, err := run.execute(ctx, startedAt)
+	if finding := run.describeCorruption(result, err); finding != "" {
 		err = cmp.Or(run.markCorrupt(ctx, finding), err)
 	}
-	if left := run.clear(ctx); err == nil {
-		err = left
+	if cleanupErr := run.deleteClone(ctx); err == nil {
+		err = cleanupErr
 	}
 	return result, err
 }
 
-// prepare finds what a drill needs, or says why there can be none.
-func (d *Driller) prepare(ctx context.Context, id cairn.ReplicaID) (*drill, error) {
+// prepareRun checks the preconditions of a drill and collects its inputs.
+func (d *Driller) prepareRun(ctx context.Context, id cairn.ReplicaID) (*drillRun, error) {
 	a := d.Actor
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.StepTimeout)
 	defer cancel()
@@ -193,8 +204,8 @@ func (d *Driller) prepare(ctx context.Context, id cairn.ReplicaID) (*drill, erro
 	if row == nil || row.Node != a.cfg.Node {
 		return nil, fmt.Errorf("replica %s: is not on node %s: %w", id, a.cfg.Node, cairn.ErrStale)
 	}
-	want := gather(view, row)
-	run := &drill{Driller: d, id: newDrill(id), standby: row, active: view.Replica(want.Share.Active), protocol: want.Share.Protocol, specs: want.Specs}
+	want := buildWant(view, row)
+	run := &drillRun{Driller: d, id: newDrillCloneID(id), standby: row, active: view.Replica(want.Share.Active), protocol: want.Share.Protocol, specs: want.Specs}
 	pool := a.pools()[row.Pool]
 	cloner, clones := pool.(drivers.Cloner)
 	run.pool = cloner
@@ -205,19 +216,20 @@ func (d *Driller) prepare(ctx context.Context, id cairn.ReplicaID) (*drill, erro
 		return nil, fmt.Errorf("replica %s: the node of the active replica is down, so there is nothing to compare it with: %w", id, cairn.ErrPrecondition)
 	case !clones:
 		return nil, fmt.Errorf("pool %s: cannot clone: %w", row.Pool, cairn.ErrNotSupported)
-	case a.served[run.protocol] == nil:
+	case a.exportTables[run.protocol] == nil:
 		return nil, fmt.Errorf("node %s: does not serve %s: %w", a.cfg.Node, run.protocol, cairn.ErrNotSupported)
 	}
 	if run.object, err = pool.Stat(ctx, id); err != nil {
 		return nil, poolError("stat", err)
 	}
-	return run, d.room(ctx, pool, run.object)
+	return run, d.checkFreeSpace(ctx, pool, run.object)
 }
 
-// room refuses a clone that is a full copy and would leave the pool less than a tenth of its size.
-func (d *Driller) room(ctx context.Context, pool drivers.Pool, object drivers.Object) error {
+// checkFreeSpace rejects a clone that is a full copy and would leave less than a tenth of the pool
+// free.
+func (d *Driller) checkFreeSpace(ctx context.Context, pool drivers.Pool, object drivers.Object) error {
 	info, err := pool.Info(ctx)
-	if err != nil || info.AtomicSnapshots { // which share their blocks
+	if err != nil || info.AtomicSnapshots { // Atomic snapshots share their blocks with clones.
 		return err
 	}
 	needs := object.Size
@@ -232,51 +244,55 @@ func (d *Driller) room(ctx context.Context, pool drivers.Pool, object drivers.Ob
 	return nil
 }
 
-func (d *drill) try(ctx context.Context, began time.Time) (result Drill, err error) {
-	result = Drill{Standby: d.standby.ID, Snapshot: newestSyncPoint(inOrder(d.object.Snapshots))}
+func (d *drillRun) execute(ctx context.Context, startedAt time.Time) (result Drill, err error) {
+	result = Drill{Standby: d.standby.ID, Snapshot: newestSyncPoint(readySnapshotIDs(d.object.Snapshots))}
 	if result.Snapshot == "" {
 		return result, fmt.Errorf("replica %s: has no sync point: %w", d.standby.ID, cairn.ErrPrecondition)
 	}
-	defer d.Actor.hold(d.standby.ID, result.Snapshot)()
+	defer d.Actor.pinSnapshot(d.standby.ID, result.Snapshot)()
 	reading, ctx := errgroup.WithContext(ctx)
-	reading.Go(func() (err error) { // first: what the standby has got past, the active one prunes
+	// Start this first: the active replica may prune the sync point as soon as the standby has a
+	// newer one.
+	reading.Go(func() (err error) {
 		result.Source, err = d.Source(ctx, d.active.Node, d.active.ID, result.Snapshot)
-		return errIn("what the active replica holds", err)
+		return wrapError("read the active replica", err)
 	})
 	reading.Go(func() error {
-		root, err := d.serve(ctx, began, &result)
+		root, err := d.cloneAndProbe(ctx, startedAt, &result)
 		if err == nil {
-			result.Content, err = readContent(ctx, root)
+			result.Content, err = digestContent(ctx, root)
 			d.readErr = err
 		}
-		return errIn("clone", err)
+		return wrapError("clone", err)
 	})
 	err = reading.Wait()
 	return result, err
 }
 
-func errIn(what string, err error) error {
+func wrapError(prefix string, err error) error {
 	if err != nil {
-		return fmt.Errorf("%s: %w", what, err)
+		return fmt.Errorf("%s: %w", prefix, err)
 	}
 	return nil
 }
 
-// notAsked is when a clone that no client can ask was exported, and answered.
-const notAsked = -time.Millisecond
+// notMeasured is the value of Drill.Exported and Drill.Answered if the protocol has no drill
+// client.
+const notMeasured = -time.Millisecond
 
-// serve makes the clone, exports it and asks it, and returns where it lies.
-func (d *drill) serve(ctx context.Context, began time.Time, result *Drill) (root string, err error) {
+// cloneAndProbe creates the clone, exports and accesses it if the protocol has a drill client, and
+// returns its root path.
+func (d *drillRun) cloneAndProbe(ctx context.Context, startedAt time.Time, result *Drill) (root string, err error) {
 	spec := drivers.CreateSpec{ID: d.id, Epoch: d.standby.Epoch, Size: d.object.Size, Format: d.protocol.Traits().Format, Specs: d.specs}
 	clone, err := d.pool.Clone(ctx, spec, d.standby.ID, result.Snapshot)
 	if err != nil {
 		d.readErr = err
 		return "", err
 	}
-	result.Cloned = time.Since(began)
-	result.Exported, result.Answered = notAsked, notAsked
+	result.Cloned = time.Since(startedAt)
+	result.Exported, result.Answered = notMeasured, notMeasured
 	if client := d.Clients[d.protocol]; client.Reach != nil {
-		if err := d.ask(ctx, clone, client, began, result); err != nil {
+		if err := d.probeExport(ctx, clone, client, startedAt, result); err != nil {
 			return "", err
 		}
 	}
@@ -290,46 +306,48 @@ func (d *drill) serve(ctx context.Context, began time.Time, result *Drill) (root
 	return clone.Root, nil
 }
 
-// ask exports the clone, and asks for it as a client.
-func (d *drill) ask(ctx context.Context, clone drivers.Object, client DrillClient, began time.Time, result *Drill) error {
+// probeExport exports the clone and accesses it as a client.
+func (d *drillRun) probeExport(ctx context.Context, clone drivers.Object, client DrillClient, startedAt time.Time, result *Drill) error {
 	password := rand.Text()
-	locations, err := d.Actor.served[d.protocol].export(ctx, drivers.ExportSpec{
+	locations, err := d.Actor.exportTables[d.protocol].export(ctx, drivers.ExportSpec{
 		ID: drivers.ExportID{Replica: d.id}, Share: cairn.ShareID(uuid.NewString()), Root: clone.Root, Epoch: d.standby.Epoch, ReadOnly: true, Size: clone.Size,
-		Rules: client.rules(password),
+		Rules: client.accessRules(password),
 	})
 	if err != nil {
 		return fmt.Errorf("%w: %w", errExport, err)
 	}
-	result.Exported = time.Since(began)
+	result.Exported = time.Since(startedAt)
 	if len(locations) == 0 {
-		return fmt.Errorf("%w: is not served anywhere", errExport)
+		return fmt.Errorf("%w: the exporter returned no location", errExport)
 	}
 	if err := client.Reach(ctx, locations[0].URL, drillUser, password); err != nil {
 		return fmt.Errorf("read it as a client: %w", err)
 	}
-	result.Answered = time.Since(began)
+	result.Answered = time.Since(startedAt)
 	return nil
 }
 
-// clear removes the clone, also when the call has been given up. What cannot be removed now the actor goes on with.
-func (d *drill) clear(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), drillCleanup)
+// deleteClone unexports and deletes the clone, even if ctx is cancelled. If that fails, the actor
+// finishes the removal.
+func (d *drillRun) deleteClone(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), drillCleanupTimeout)
 	defer cancel()
 	defer d.Wake(actors.Key{Kind: cairn.KindReplica, ID: string(d.id)})
 	defer d.Actor.endDrill()
-	err := d.Actor.served[d.protocol].unexport(ctx, drivers.ExportID{Replica: d.id})
+	err := d.Actor.exportTables[d.protocol].unexport(ctx, drivers.ExportID{Replica: d.id})
 	if err == nil {
 		err = d.Actor.pools()[d.standby.Pool].Delete(ctx, d.id, d.standby.Epoch)
 	}
 	if err != nil {
-		d.Actor.cfg.Logger.Warn("clone of a drill is not removed yet", "replica", d.standby.ID, "clone", d.id, "error", err)
+		d.Actor.cfg.Logger.Warn("cannot delete the clone of a drill yet", "replica", d.standby.ID, "clone", d.id, "error", err)
 	}
-	return errIn("clone is not removed yet, and will be", err)
+	return wrapError("delete the clone (will be retried)", err)
 }
 
-// Content reads a snapshot of an active replica of this node, for the node of a standby.
+// Content returns the digest of a snapshot of a local active replica. A standby's node requests it
+// during a drill.
 func (a *Actor) Content(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) (Content, error) {
-	defer a.hold(id, snap)()
+	defer a.pinSnapshot(id, snap)()
 	row := a.cfg.Viewer.View().Replica(id)
 	if row == nil || row.Node != a.cfg.Node {
 		return Content{}, fmt.Errorf("replica %s: is not on node %s: %w", id, a.cfg.Node, cairn.ErrStale)
@@ -344,23 +362,24 @@ func (a *Actor) Content(ctx context.Context, id cairn.ReplicaID, snap cairn.Snap
 	}
 	for _, s := range object.Snapshots {
 		if s.ID == snap && s.Ready {
-			return readSnapshot(ctx, pool, id, s)
+			return digestSnapshot(ctx, pool, id, s)
 		}
 	}
 	return Content{}, fmt.Errorf("snapshot %s: was replaced by a newer one meanwhile; try again: %w", snap, cairn.ErrUnavailable)
 }
 
-// readSnapshot says what a snapshot holds.
-func readSnapshot(ctx context.Context, pool drivers.Pool, id cairn.ReplicaID, s drivers.SnapshotObject) (c Content, err error) {
-	err = opened(ctx, pool, id, s, func() error {
-		c, err = readContent(ctx, s.Root)
+// digestSnapshot returns the digest of a snapshot's content.
+func digestSnapshot(ctx context.Context, pool drivers.Pool, id cairn.ReplicaID, s drivers.SnapshotObject) (c Content, err error) {
+	err = withOpenSnapshot(ctx, pool, id, s, func() error {
+		c, err = digestContent(ctx, s.Root)
 		return err
 	})
 	return c, err
 }
 
-// opened has a snapshot read, which some pools have to open for that.
-func opened(ctx context.Context, pool drivers.Pool, id cairn.ReplicaID, s drivers.SnapshotObject, read func() error) (err error) {
+// withOpenSnapshot calls read while the snapshot is open. Some pools must open a snapshot before it
+// can be read.
+func withOpenSnapshot(ctx context.Context, pool drivers.Pool, id cairn.ReplicaID, s drivers.SnapshotObject, read func() error) (err error) {
 	if opener, opens := pool.(drivers.SnapshotOpener); opens {
 		if err := opener.OpenSnapshot(ctx, id, s.ID); err != nil {
 			return poolError("open snapshot", err)

@@ -20,68 +20,69 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// drillFleet is a fleet of two nodes on directories; r1 is active, r2 follows it.
+// drillFleet is a fleet of two nodes with dir pools. r1 is active and r2 is its standby.
 type drillFleet struct {
 	*fleet
-	standby *member
-	woken   []string
-	asked   int // how often a client has asked
+	standby        *fleetNode
+	woken          []string
+	clientRequests int // Number of requests by the drill client.
 }
 
 func newDrillFleet(t *testing.T) *drillFleet {
 	t.Helper()
-	base := scratch(t)
+	base := scratchDir(t)
 	var mu sync.Mutex
 	f := &drillFleet{}
-	f.fleet = newFleetOn(t, 2, cairn.FailoverManual, drivers.CapabilitiesOf(&dir.Pool{}), func(m *member) drivers.Pool {
+	f.fleet = newFleetWithPools(t, 2, cairn.FailoverManual, drivers.CapabilitiesOf(&dir.Pool{}), func(m *fleetNode) drivers.Pool {
 		path := filepath.Join(base, string(m.id))
-		ok(t, os.MkdirAll(path, 0o700))
+		mustSucceed(t, os.MkdirAll(path, 0o700))
 		step := func(name string, do func() error) error {
 			mu.Lock()
 			defer mu.Unlock()
 			return m.step(t.Context(), name, do)
 		}
-		if m.pool != nil { // of the process before
+		if m.pool != nil { // Close the pool of the previous process.
 			_ = m.pool.(*dir.Pool).Close()
 		}
 		pool, err := dir.Open(t.Context(), dir.Config{Path: path, PoolID: cairn.MakePoolID(m.id, "data"), Logger: slog.New(slog.DiscardHandler), Step: step})
-		ok(t, err)
+		mustSucceed(t, err)
 		t.Cleanup(func() { _ = pool.Close() })
 		return pool
 	})
 	f.standby = f.nodes["node-2"]
-	f.put("file", "one")
-	f.put("sub/other", "two")
-	f.wait()
+	f.writeFile("file", "one")
+	f.writeFile("sub/other", "two")
+	f.advanceInterval()
 	return f
 }
 
-// put writes a file where the share is active.
-func (f *drillFleet) put(name, text string) {
+// writeFile writes a file to the active replica.
+func (f *drillFleet) writeFile(name, text string) {
 	f.Helper()
 	object, err := f.nodes["node-1"].pool.Stat(f.Context(), "r1")
-	ok(f, err)
+	mustSucceed(f, err)
 	path := filepath.Join(object.Root, name)
-	ok(f, os.MkdirAll(filepath.Dir(path), 0o755))
-	ok(f, os.WriteFile(path, []byte(text), 0o600))
+	mustSucceed(f, os.MkdirAll(filepath.Dir(path), 0o755))
+	mustSucceed(f, os.WriteFile(path, []byte(text), 0o600))
 }
 
-// driller drills on the standby's node. The client finds what the exporter serves, by the rules that it was given.
-func (f *drillFleet) driller() *Driller {
+// newDriller returns a Driller for the standby's node. Its client checks the clone's export and
+// access rules.
+func (f *drillFleet) newDriller() *Driller {
 	return &Driller{
 		Actor: f.standby.actor,
 		Wake:  func(key actors.Key) { f.woken = append(f.woken, key.ID) },
 		Source: func(ctx context.Context, node cairn.NodeID, id cairn.ReplicaID, snap cairn.SnapshotID) (Content, error) {
 			return f.nodes[node].actor.Content(ctx, id, snap)
 		},
-		Clients: map[cairn.Protocol]DrillClient{cairn.ProtocolWebDAV: {Reach: f.reach}},
+		Clients: map[cairn.Protocol]DrillClient{cairn.ProtocolWebDAV: {Reach: f.accessClone}},
 	}
 }
 
-func (f *drillFleet) reach(_ context.Context, url, user, password string) error {
-	f.asked++
+func (f *drillFleet) accessClone(_ context.Context, url, user, password string) error {
+	f.clientRequests++
 	for id, spec := range f.standby.exporter.specs {
-		guard := &Guard{Node: f.standby.id, Viewer: f.state, LeaseValid: func() bool { return true }}
+		guard := &Guard{Node: f.standby.id, Viewer: f.testState, LeaseValid: func() bool { return true }}
 		if !strings.HasPrefix(url, "memory://"+string(spec.Share)) {
 			continue
 		}
@@ -94,48 +95,50 @@ func (f *drillFleet) reach(_ context.Context, url, user, password string) error 
 	return fmt.Errorf("nothing is served at %s", url)
 }
 
-// clean fails the test if anything but r2 is on the standby's node.
-func (f *drillFleet) clean() {
+// expectNoLeftovers fails the test if the standby's node has any object other than r2, or any
+// export or pin.
+func (f *drillFleet) expectNoLeftovers() {
 	f.Helper()
 	objects, err := f.standby.pool.List(f.Context())
-	ok(f, err)
-	if len(objects) != 1 || objects[0].ID != "r2" || len(f.standby.exporter.specs) != 0 || f.standby.actor.drill != "" || len(f.standby.actor.holds) != 0 {
+	mustSucceed(f, err)
+	if len(objects) != 1 || objects[0].ID != "r2" || len(f.standby.exporter.specs) != 0 || f.standby.actor.drillClone != "" || len(f.standby.actor.pins) != 0 {
 		f.Errorf("left behind: %+v, exports %v", objects, slices.Collect(maps.Keys(f.standby.exporter.specs)))
 	}
 }
 
-func TestDrill(t *testing.T) {
+func TestDrillLeavesStandbyUnchanged(t *testing.T) {
 	f := newDrillFleet(t)
 	before, err := f.standby.pool.Stat(t.Context(), "r2")
-	ok(t, err)
+	mustSucceed(t, err)
 	digest := f.View().Digest()
-	got, err := f.driller().Drill(t.Context(), "r2")
-	ok(t, err)
-	if got.Content != got.Source || got.Content.Files != 2 || got.Content.Bytes != 6 || f.asked != 1 || got.Snapshot == "" {
-		t.Errorf("%+v, asked %d times", got, f.asked)
+	got, err := f.newDriller().Drill(t.Context(), "r2")
+	mustSucceed(t, err)
+	if got.Content != got.Source || got.Content.Files != 2 || got.Content.Bytes != 6 || f.clientRequests != 1 || got.Snapshot == "" {
+		t.Errorf("%+v, asked %d times", got, f.clientRequests)
 	}
 	if got.Cloned <= 0 || got.Exported < got.Cloned || got.Answered < got.Exported || got.Lag < 0 || got.Behind != 0 {
 		t.Errorf("cloned after %s, exported after %s, answered after %s, lag %s, behind %d", got.Cloned, got.Exported, got.Answered, got.Lag, got.Behind)
 	}
-	f.clean()
+	f.expectNoLeftovers()
 	after, err := f.standby.pool.Stat(t.Context(), "r2")
-	ok(t, err)
+	mustSucceed(t, err)
 	if fmt.Sprint(before) != fmt.Sprint(after) || f.View().Digest() != digest {
 		t.Errorf("the standby was changed: %+v, then %+v", before, after)
 	}
 }
 
-// A client that is known by its address is let in by it, and there is no password.
-func TestDrillByAddress(t *testing.T) {
+// If the drill client has addresses, the clone's rules grant access by address and have no
+// password.
+func TestDrillGrantsAccessByAddress(t *testing.T) {
 	f := newDrillFleet(t)
-	d := f.driller()
+	d := f.newDriller()
 	var seen []drivers.ExportSpec
 	d.Clients[cairn.ProtocolWebDAV] = DrillClient{From: []string{"10.0.0.2", "fd00::2"}, Reach: func(context.Context, string, string, string) error {
 		seen = slices.Collect(maps.Values(f.standby.exporter.specs))
 		return nil
 	}}
 	_, err := d.Drill(t.Context(), "r2")
-	ok(t, err)
+	mustSucceed(t, err)
 	var who []string
 	for _, spec := range seen {
 		for _, rule := range spec.Rules {
@@ -146,12 +149,12 @@ func TestDrillByAddress(t *testing.T) {
 		}
 	}
 	if want := []string{"ip 10.0.0.2 ro active true", "ip fd00::2 ro active true"}; !slices.Equal(who, want) {
-		t.Errorf("let in were %q, want %q", who, want)
+		t.Errorf("rules are %q, want %q", who, want)
 	}
-	f.clean()
+	f.expectNoLeftovers()
 }
 
-// A standby that does not hold what its active replica holds is found out.
+// A drill detects a standby whose data differs from the active replica's.
 func TestDrillFindsADifference(t *testing.T) {
 	for name, damage := range map[string]func(root string) error{
 		"content":    func(root string) error { return os.WriteFile(filepath.Join(root, "file"), []byte("0ne"), 0o600) },
@@ -163,18 +166,18 @@ func TestDrillFindsADifference(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := newDrillFleet(t)
 			object, err := f.standby.pool.Stat(t.Context(), "r2")
-			ok(t, err)
+			mustSucceed(t, err)
 			for _, snap := range object.Snapshots {
-				ok(t, damage(snap.Root))
+				mustSucceed(t, damage(snap.Root))
 			}
-			d := f.driller()
+			d := f.newDriller()
 			d.Clients[cairn.ProtocolWebDAV] = DrillClient{Reach: func(context.Context, string, string, string) error { return nil }}
 			got, err := d.Drill(t.Context(), "r2")
-			ok(t, err)
+			mustSucceed(t, err)
 			if got.Content == got.Source {
 				t.Error("not noticed")
 			}
-			f.clean()
+			f.expectNoLeftovers()
 			if row := f.View().Replica("r2"); row.State != cairn.ReplicaOutOfSync || row.Have.Fault.Code != cairn.FaultCorrupt {
 				t.Errorf("the standby is %s with fault %+v", row.State, row.Have.Fault)
 			}
@@ -182,89 +185,90 @@ func TestDrillFindsADifference(t *testing.T) {
 	}
 }
 
-func TestDrillRefuses(t *testing.T) {
+func TestDrillErrors(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		arrange func(f *drillFleet, d *Driller)
 		want    error
 		words   string
 	}{
-		{"out of sync", func(f *drillFleet, _ *Driller) { f.unsync() }, cairn.ErrPrecondition, "is out_of_sync"},
+		{"out of sync", func(f *drillFleet, _ *Driller) { f.markOutOfSync() }, cairn.ErrPrecondition, "is out_of_sync"},
 		{"active down", func(f *drillFleet, _ *Driller) {
-			f.must(f, &fsm.SetNodeState{Node: "node-1", State: cairn.NodeDown})
+			f.mustApply(f, &fsm.SetNodeState{Node: "node-1", State: cairn.NodeDown})
 		}, cairn.ErrPrecondition, "is down"},
-		{"busy", func(f *drillFleet, d *Driller) { f.standby.actor.drill = newDrill("r9") }, cairn.ErrBusy, "already running a drill"},
-		{"protocol", func(f *drillFleet, _ *Driller) { delete(f.standby.actor.served, cairn.ProtocolWebDAV) }, cairn.ErrNotSupported, "webdav"},
+		{"busy", func(f *drillFleet, d *Driller) { f.standby.actor.drillClone = newDrillCloneID("r9") }, cairn.ErrBusy, "already running a drill"},
+		{"protocol", func(f *drillFleet, _ *Driller) { delete(f.standby.actor.exportTables, cairn.ProtocolWebDAV) }, cairn.ErrNotSupported, "webdav"},
 		{"source", func(_ *drillFleet, d *Driller) {
 			d.Source = func(context.Context, cairn.NodeID, cairn.ReplicaID, cairn.SnapshotID) (Content, error) {
 				return Content{}, cairn.ErrUnavailable
 			}
-		}, cairn.ErrUnavailable, "what the active replica holds"},
+		}, cairn.ErrUnavailable, "read the active replica"},
 		{"client", func(_ *drillFleet, d *Driller) {
 			d.Clients[cairn.ProtocolWebDAV] = DrillClient{Reach: func(context.Context, string, string, string) error { return cairn.ErrTimeout }}
 		}, cairn.ErrTimeout, "as a client"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := newDrillFleet(t)
-			d := f.driller()
+			d := f.newDriller()
 			c.arrange(f, d)
 			_, err := d.Drill(t.Context(), "r2")
 			if !errors.Is(err, c.want) || !strings.Contains(err.Error(), c.words) || strings.Contains(err.Error(), "\n") {
 				t.Errorf("%v", err)
 			}
-			f.standby.actor.drill = ""
-			f.clean()
+			f.standby.actor.drillClone = ""
+			f.expectNoLeftovers()
 		})
 	}
 }
 
-// TestDrillWithoutClient is one over a protocol that no client of ours speaks: the contents are compared.
+// TestDrillWithoutClient checks that a drill still compares the contents if the protocol has no
+// drill client.
 func TestDrillWithoutClient(t *testing.T) {
 	f := newDrillFleet(t)
-	d := f.driller()
+	d := f.newDriller()
 	clear(d.Clients)
 	got, err := d.Drill(t.Context(), "r2")
 	if err != nil || got.Answered >= 0 || got.Content != got.Source || got.Content.Files == 0 {
 		t.Errorf("%+v, %v", got, err)
 	}
-	f.clean()
+	f.expectNoLeftovers()
 }
 
-// unsync makes the cluster count the standby as out of sync.
-func (f *drillFleet) unsync() {
+// markOutOfSync reports the standby as out of sync.
+func (f *drillFleet) markOutOfSync() {
 	row := f.View().Replica("r2")
 	have := row.Have
 	have.InSync = false
-	f.must(f, &fsm.ReportReplica{Node: "node-2", Replica: "r2", Generation: row.Generation, Epoch: row.Epoch, Have: have})
+	f.mustApply(f, &fsm.ReportReplica{Node: "node-2", Replica: "r2", Generation: row.Generation, Epoch: row.Epoch, Have: have})
 }
 
-// While a drill reads, the standby goes on following, and neither side prunes what is read.
-func TestDrillWhileReplicationGoesOn(t *testing.T) {
+// Replication continues during a drill, and neither node prunes the sync point that is being read.
+func TestReplicationContinuesDuringDrill(t *testing.T) {
 	f := newDrillFleet(t)
-	d := f.driller()
+	d := f.newDriller()
 	read := d.Source
 	d.Source = func(ctx context.Context, node cairn.NodeID, id cairn.ReplicaID, snap cairn.SnapshotID) (Content, error) {
-		release := f.nodes[node].actor.hold(id, snap) // as Content does while it reads
+		release := f.nodes[node].actor.pinSnapshot(id, snap) // Content pins the snapshot in the same way.
 		defer release()
 		for i := range 3 {
-			f.put("file", fmt.Sprint("later ", i))
-			f.wait()
+			f.writeFile("file", fmt.Sprint("later ", i))
+			f.advanceInterval()
 		}
 		return read(ctx, node, id, snap)
 	}
 	got, err := d.Drill(t.Context(), "r2")
-	ok(t, err)
+	mustSucceed(t, err)
 	if got.Content != got.Source {
 		t.Errorf("%+v", got)
 	}
-	f.put("file", "last")
-	f.wait()
-	f.wait()
-	f.clean()
+	f.writeFile("file", "last")
+	f.advanceInterval()
+	f.advanceInterval()
+	f.expectNoLeftovers()
 	for _, m := range f.nodes {
 		for r := range f.View().ReplicasOn(m.id) {
 			object, err := m.pool.Stat(t.Context(), r.ID)
-			ok(t, err)
+			mustSucceed(t, err)
 			if slices.ContainsFunc(object.Snapshots, func(s drivers.SnapshotObject) bool { return s.ID == got.Snapshot }) {
 				t.Errorf("%s still has %s", r.ID, got.Snapshot)
 			}
@@ -272,26 +276,27 @@ func TestDrillWhileReplicationGoesOn(t *testing.T) {
 	}
 }
 
-// TestDrillCrash ends the standby's process at every step of a drill. What starts again removes what was left, and nothing else.
+// TestDrillCrash crashes the standby's process at every step of a drill. After a restart, the node
+// must delete the clone and nothing else.
 func TestDrillCrash(t *testing.T) {
 	f := newDrillFleet(t)
 	left := 0
 	for at := 1; ; at++ {
-		f.standby.steps = at
-		_, err := f.driller().Drill(t.Context(), "r2")
-		if !f.standby.dead {
-			ok(t, err)
+		f.standby.stepsUntilCrash = at
+		_, err := f.newDriller().Drill(t.Context(), "r2")
+		if !f.standby.hasCrashed {
+			mustSucceed(t, err)
 			break
 		}
 		if err == nil {
 			t.Fatalf("step %d: a dead process has answered", at)
 		}
-		f.restart(f.standby)
+		f.restartNode(f.standby)
 		if objects, err := f.standby.pool.List(t.Context()); err == nil && len(objects) > 1 {
 			left++
 		}
-		f.sweep()
-		f.clean()
+		f.runSweeper()
+		f.expectNoLeftovers()
 		if t.Failed() {
 			t.Fatalf("step %d", at)
 		}
@@ -299,42 +304,43 @@ func TestDrillCrash(t *testing.T) {
 	if left == 0 {
 		t.Error("no crash has left a clone: the steps are not where they should be")
 	}
-	f.standby.steps = 0
-	got, err := f.driller().Drill(t.Context(), "r2")
-	if ok(t, err); got.Content != got.Source {
+	f.standby.stepsUntilCrash = 0
+	got, err := f.newDriller().Drill(t.Context(), "r2")
+	if mustSucceed(t, err); got.Content != got.Source {
 		t.Errorf("%+v", got)
 	}
-	f.settle()
-	f.expectSync()
+	f.settleAll()
+	f.expectStandbyInSync()
 }
 
-func (f *drillFleet) expectSync() {
+func (f *drillFleet) expectStandbyInSync() {
 	f.Helper()
 	if row := f.View().Replica("r2"); row.State != cairn.ReplicaInSync || !row.Have.Fault.Healthy() {
 		f.Errorf("r2 is %s, %q", row.State, row.Have.Fault.Message)
 	}
 }
 
-// sweep runs the sweeper of the standby's pool and the actors that it wakes.
-func (f *drillFleet) sweep() {
+// runSweeper runs the sweeper of the standby's pool and the actors that it wakes.
+func (f *drillFleet) runSweeper() {
 	f.Helper()
 	var woken []string
 	sweeper := &Sweeper{Actor: f.standby.actor, Wake: func(key actors.Key) { woken = append(woken, key.ID) }}
 	_, err := sweeper.Reconcile(f.Context(), string(cairn.MakePoolID(f.standby.id, "data")))
-	ok(f, err)
+	mustSucceed(f, err)
 	for _, id := range woken {
 		_, err := f.standby.actor.Reconcile(f.Context(), id)
-		ok(f, err)
+		mustSucceed(f, err)
 	}
 }
 
-// A sweep leaves the clone of a drill that runs alone, and a clone that could not be removed is removed by its actor.
-func TestDrillAndSweep(t *testing.T) {
+// A sweep leaves a running drill's clone alone. If the drill cannot delete its clone, the actor
+// does.
+func TestDrillCloneIsDeletedOnlyAfterDrill(t *testing.T) {
 	f := newDrillFleet(t)
-	d := f.driller()
+	d := f.newDriller()
 	reach := d.Clients[cairn.ProtocolWebDAV].Reach
 	d.Clients[cairn.ProtocolWebDAV] = DrillClient{Reach: func(ctx context.Context, url, user, password string) error {
-		f.sweep()
+		f.runSweeper()
 		f.standby.exporter.do = func(_ context.Context, name string, change func() error) error {
 			if name == "unexport" {
 				return errMemory
@@ -351,6 +357,6 @@ func TestDrillAndSweep(t *testing.T) {
 		t.Fatalf("woken %v, served %v", f.woken, f.standby.exporter.specs)
 	}
 	_, err := f.standby.actor.Reconcile(t.Context(), f.woken[0])
-	ok(t, err)
-	f.clean()
+	mustSucceed(t, err)
+	f.expectNoLeftovers()
 }

@@ -8,15 +8,15 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// wantedExport is an export as it should be.
+// wantedExport is the desired state of one export.
 type wantedExport struct {
-	spec    drivers.ExportSpec
-	located bool // clients have been told where it is
+	spec        drivers.ExportSpec
+	isPublished bool // The export's locations are already in the cluster state.
 }
 
 type wantedExportList []wantedExport
 
-func (l wantedExportList) find(snapshot cairn.SnapshotID) (drivers.ExportSpec, bool) {
+func (l wantedExportList) findBySnapshot(snapshot cairn.SnapshotID) (drivers.ExportSpec, bool) {
 	for _, e := range l {
 		if e.spec.ID.Snapshot == snapshot {
 			return e.spec, true
@@ -25,24 +25,26 @@ func (l wantedExportList) find(snapshot cairn.SnapshotID) (drivers.ExportSpec, b
 	return drivers.ExportSpec{}, false
 }
 
-// wantedExports is the replica itself, or what a standby shows of itself, and every mounted snapshot that is there. A share in the recycle bin is
-// reached by nobody.
-func wantedExports(w *Want, h *Have) wantedExportList {
+// wantedExports returns the exports that the replica should have: the replica itself or a standby's
+// sync points, plus each existing snapshot that clients may access. A share in the recycle bin has
+// no exports.
+func wantedExports(w *Want, h *observation) wantedExportList {
 	if w.Share.Deleted() {
 		return nil
 	}
-	list := shown(w, h)
+	list := wantedStandbyExports(w, h)
 	row, object := w.Replica, h.Object
-	if w.serves() {
+	if w.shouldExport() {
 		list = append(list, wantedExport{
-			located: w.told(),
+			isPublished: w.hasPublishedLocations(),
 			spec: drivers.ExportSpec{
-				ID:          drivers.ExportID{Replica: row.ID},
-				Share:       w.Share.ID,
-				Root:        object.Root,
-				Staging:     object.Staging,
-				Epoch:       row.Epoch,
-				Size:        min(row.Want.Size, object.Size), // the smaller one while it grows or shrinks
+				ID:      drivers.ExportID{Replica: row.ID},
+				Share:   w.Share.ID,
+				Root:    object.Root,
+				Staging: object.Staging,
+				Epoch:   row.Epoch,
+				// During a resize, enforce the smaller of the old and the new size.
+				Size:        min(row.Want.Size, object.Size),
 				SectorSize:  w.Share.SectorSize,
 				EnforceSize: h.Info.Enforcement == drivers.EnforcedByExporter,
 				Rules:       w.Rules,
@@ -55,16 +57,16 @@ func wantedExports(w *Want, h *Have) wantedExportList {
 		})
 	}
 	for _, s := range w.Snapshots {
-		snap := h.snapshot(s.Snapshot)
+		snap := h.findSnapshot(s.Snapshot)
 		version := s.Version
-		if s.Want != cairn.Present || !w.serves() {
+		if s.Want != cairn.Present || !w.shouldExport() {
 			version = 0
 		}
-		if !s.mounted() && version == 0 || snap == nil || !snap.Ready || w.Share.Protocol == "" {
+		if !s.isMounted() && version == 0 || snap == nil || !snap.Ready || w.Share.Protocol == "" {
 			continue
 		}
 		list = append(list, wantedExport{
-			located: len(s.Locations) > 0 || !s.mounted(),
+			isPublished: len(s.Locations) > 0 || !s.isMounted(),
 			spec: drivers.ExportSpec{
 				ID:       drivers.ExportID{Replica: row.ID, Snapshot: s.Snapshot},
 				Share:    w.Share.ID,
@@ -80,15 +82,15 @@ func wantedExports(w *Want, h *Have) wantedExportList {
 	return list
 }
 
-// sameExport reports whether clients would see no difference.
-func sameExport(a, b drivers.ExportSpec) bool {
+// isSameExport reports whether two exports are indistinguishable to clients.
+func isSameExport(a, b drivers.ExportSpec) bool {
 	return a.ID == b.ID && a.Share == b.Share && a.Root == b.Root && a.Staging == b.Staging && a.Epoch == b.Epoch &&
 		a.ReadOnly == b.ReadOnly && a.Standby == b.Standby && a.Version == b.Version && a.Size == b.Size && a.EnforceSize == b.EnforceSize && a.Fenced == b.Fenced && a.Address == b.Address && a.Squash == b.Squash && a.Rate == b.Rate &&
 		a.MultiAttach == b.MultiAttach && a.SectorSize == b.SectorSize &&
-		slices.EqualFunc(a.Rules, b.Rules, sameRule)
+		slices.EqualFunc(a.Rules, b.Rules, isSameRule)
 }
 
-func sameRule(a, b cairn.AccessRule) bool {
+func isSameRule(a, b cairn.AccessRule) bool {
 	return a.ID == b.ID && a.Kind == b.Kind && a.Who == b.Who && a.Initiator == b.Initiator && a.UID == b.UID && a.Level == b.Level &&
 		bytes.Equal(a.Secret.Salt, b.Secret.Salt) && bytes.Equal(a.Secret.Hash, b.Secret.Hash)
 }

@@ -9,13 +9,14 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// What failed, where that says more than how it failed.
+// These errors identify the component that failed, for cases in which that matters more than the
+// cause.
 var (
 	errPool   = errors.New("pool does not answer")
 	errExport = errors.New("cannot be served")
 )
 
-// faultCodes turns the error of a driver into the code of a fault; the first match counts.
+// faultCodes maps driver errors to fault codes. The first match wins.
 var faultCodes = []struct {
 	err  error
 	code cairn.FaultCode
@@ -30,30 +31,34 @@ var faultCodes = []struct {
 	{cairn.ErrExists, cairn.FaultForeign},
 	{cairn.ErrNotSupported, cairn.FaultUnsupport},
 	{cairn.ErrNotFound, cairn.FaultMissing},
-	{cairn.ErrCorrupt, cairn.FaultUnknown}, // before errPool: the pool answers, and that well
+	// ErrCorrupt precedes errPool: a pool that reports corruption is responding correctly.
+	{cairn.ErrCorrupt, cairn.FaultUnknown},
 	{errPool, cairn.FaultPool},
 }
 
-// poolError marks the error of a look. Only what the pool says of itself is its fault: cairn.ErrNotFound from a call that is
-// not Stat says nothing about the replica.
+// poolError wraps the error of a pool query in errPool. It does not wrap cairn.ErrNotFound, because
+// only that error from Stat proves that the replica is absent.
 func poolError(what string, err error) error {
 	if errors.Is(err, cairn.ErrNotFound) {
-		return fmt.Errorf("%s: %w: %s", what, errPool, err.Error()) // not wrapped: this is no "not found"
+		// Include only the text, so that errors.Is does not match ErrNotFound.
+		return fmt.Errorf("%s: %w: %s", what, errPool, err.Error())
 	}
 	return fmt.Errorf("%s: %w: %w", what, errPool, err)
 }
 
-// faultError is a fault of something else, which keeps its code.
+// faultError is an error that carries the fault of another resource, including its code.
 type faultError struct{ cairn.Fault }
 
 func (e faultError) Error() string { return e.Message }
 
-// fault describes the error. A fault that says what old says is old, with the time since when.
-func (a *Actor) fault(old cairn.Fault, err error) cairn.Fault {
+// faultFromError converts err to a fault. If the code and message equal those of old, it returns
+// old, which preserves the time when the fault began.
+func (a *Actor) faultFromError(old cairn.Fault, err error) cairn.Fault {
 	if err == nil {
 		return cairn.Fault{}
 	}
-	next := cairn.Fault{Code: cairn.FaultUnknown, Message: strings.ToValidUTF8(err.Error(), "?")} // files may be called anything
+	// The message may contain file names that are not valid UTF-8.
+	next := cairn.Fault{Code: cairn.FaultUnknown, Message: strings.ToValidUTF8(err.Error(), "?")}
 	for _, row := range faultCodes {
 		if errors.Is(err, row.err) {
 			next.Code = row.code

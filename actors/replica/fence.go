@@ -11,23 +11,27 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// Fencer takes away what may not be served any more from exporters that ask the guard only when something is exported, such
-// as the NFS server of the kernel: another node may be made the writer as soon as this one's lease has run out. The pool
-// refuses writes first, if it can; that holds for clients with open files, too. What may be served again later is for the
-// actor to serve: it is woken then.
+// Fencer removes exports that this node may no longer serve. It watches exporters that consult the
+// guard only when an export is created, such as the kernel's NFS server. Another node may become
+// the writer as soon as this node's lease expires, so these exports must not outlive the lease.
+//
+// The Fencer first seals the replica if the pool supports that, which also stops clients with open
+// files. When the guard accepts the replica again, the Fencer wakes its actor to restore the
+// export.
 type Fencer struct {
 	Actor *Actor
 	Guard drivers.Guard
-	// Protocols are those whose exporters have to be watched.
+	// Protocols lists the protocols whose exporters the Fencer watches.
 	Protocols []cairn.Protocol
 	Wake      func(actors.Key)
-	// Every is how often the guard is asked: 100 ms unless set. The lease's margin must be longer than this and a fence.
+	// Every is the interval between checks of the guard. The default is 100 ms. The lease's safety
+	// margin must exceed this interval plus the time to fence an export.
 	Every time.Duration
 
-	fenced map[cairn.ReplicaID]uint64 // with the epoch
+	fenced map[cairn.ReplicaID]uint64 // Epoch of each fenced replica.
 }
 
-// Run watches until the context ends.
+// Run checks the exports periodically until ctx is cancelled.
 func (f *Fencer) Run(ctx context.Context) {
 	if len(f.Protocols) == 0 {
 		return
@@ -39,7 +43,7 @@ func (f *Fencer) Run(ctx context.Context) {
 	ticker := time.NewTicker(every)
 	defer ticker.Stop()
 	for {
-		f.look(ctx)
+		f.checkExports(ctx)
 		select {
 		case <-ctx.Done():
 			return
@@ -48,16 +52,17 @@ func (f *Fencer) Run(ctx context.Context) {
 	}
 }
 
-// look asks the guard about everything that is served, and about what was taken away.
-func (f *Fencer) look(ctx context.Context) {
+// checkExports fences each writable export that the guard rejects, and wakes the actors of fenced
+// replicas that the guard accepts again.
+func (f *Fencer) checkExports(ctx context.Context) {
 	if f.fenced == nil {
 		f.fenced = make(map[cairn.ReplicaID]uint64)
 	}
 	for _, protocol := range f.Protocols {
-		table := f.Actor.served[protocol]
-		for _, spec := range table.writable(ctx) {
+		table := f.Actor.exportTables[protocol]
+		for _, spec := range table.writableExports(ctx) {
 			if err := f.Guard.Check(spec.ID.Replica, spec.Epoch); err != nil {
-				f.fence(ctx, table, spec, err)
+				f.fenceExport(ctx, table, spec, err)
 			}
 		}
 	}
@@ -69,23 +74,23 @@ func (f *Fencer) look(ctx context.Context) {
 	}
 }
 
-// fence takes one export away. What fails is tried again at the next look.
-func (f *Fencer) fence(ctx context.Context, table *served, spec drivers.ExportSpec, why error) {
+// fenceExport seals and unexports one replica. If the unexport fails, the next check retries.
+func (f *Fencer) fenceExport(ctx context.Context, table *exportTable, spec drivers.ExportSpec, reason error) {
 	ctx, cancel := context.WithTimeout(ctx, f.Actor.cfg.StepTimeout)
 	defer cancel()
 	id := spec.ID.Replica
-	log := f.Actor.cfg.Logger.With("replica", id, "share", spec.Share, "reason", why)
+	log := f.Actor.cfg.Logger.With("replica", id, "share", spec.Share, "reason", reason)
 	if row := f.Actor.cfg.Viewer.View().Replica(id); row != nil {
 		if sealer, ok := f.Actor.pools()[row.Pool].(drivers.Sealer); ok {
 			if err := sealer.Seal(ctx, id, spec.Epoch); err != nil {
-				log.Error("fence: the pool still takes writes", "error", err)
+				log.Error("fence: cannot seal the replica; the pool still accepts writes", "error", err)
 			}
 		}
 	}
 	if err := table.unexport(ctx, spec.ID); err != nil {
-		log.Error("fence: the share is still served", "error", err)
+		log.Error("fence: cannot unexport the share; it is still served", "error", err)
 		return
 	}
 	f.fenced[id] = spec.Epoch
-	log.Warn("share is not served until this node may serve it again")
+	log.Warn("share is fenced and stays unexported until this node may serve it again")
 }

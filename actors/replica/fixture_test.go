@@ -29,8 +29,8 @@ const (
 	mib                  = int64(1) << 20
 )
 
-// state is a real state machine without a log: an Applier and a Viewer.
-type state struct {
+// testState is a real state machine without a Raft log. It implements Applier and Viewer.
+type testState struct {
 	mu      sync.Mutex
 	machine *fsm.Machine
 	index   uint64
@@ -38,24 +38,24 @@ type state struct {
 	reports int
 }
 
-func newState(t testing.TB, caps []cairn.Capability) *state {
-	s := &state{machine: fsm.New()}
-	s.must(t, &fsm.InitCluster{
+func newTestState(t testing.TB, caps []cairn.Capability) *testState {
+	s := &testState{machine: fsm.New()}
+	s.mustApply(t, &fsm.InitCluster{
 		Cluster: cairn.Cluster{ID: "cluster-1", Name: "test", CAFingerprint: strings.Repeat("0", 64)},
 		Admin:   cairn.User{Name: "admin", Role: cairn.UserAdmin, Serial: "01"},
 	})
-	s.must(t, &fsm.RegisterNode{Node: cairn.Node{ID: node1, Name: "n1", Address: "127.0.0.1:1", HTTPAddress: "127.0.0.1:2", CommandVersion: fsm.CurrentVersion}})
-	s.must(t, &fsm.RegisterPools{Node: node1, Pools: []cairn.Pool{{
+	s.mustApply(t, &fsm.RegisterNode{Node: cairn.Node{ID: node1, Name: "n1", Address: "127.0.0.1:1", HTTPAddress: "127.0.0.1:2", CommandVersion: fsm.CurrentVersion}})
+	s.mustApply(t, &fsm.RegisterPools{Node: node1, Pools: []cairn.Pool{{
 		ID: poolOne, Node: node1, Name: "data", Driver: "dir", Total: 1 << 40, OverSubscriptionPercent: 100,
 		Capabilities: caps, Protocols: []cairn.Protocol{cairn.ProtocolWebDAV},
 	}}})
 	return s
 }
 
-func (s *state) View() *fsm.View                             { return s.machine.View() }
-func (s *state) ReadView(context.Context) (*fsm.View, error) { return s.machine.View(), nil }
+func (s *testState) View() *fsm.View                             { return s.machine.View() }
+func (s *testState) ReadView(context.Context) (*fsm.View, error) { return s.machine.View(), nil }
 
-func (s *state) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
+func (s *testState) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
 	data := fsm.Encode(meta, c)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -66,27 +66,27 @@ func (s *state) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (fsm.Resu
 	return s.machine.Apply(s.index, data), nil
 }
 
-// try applies a command as a user would.
-func (s *state) try(c fsm.Command) error {
+// tryApply applies a command on behalf of a user and returns its error.
+func (s *testState) tryApply(c fsm.Command) error {
 	s.tokens++
 	result, err := s.Apply(context.Background(), fsm.Meta{Token: fmt.Sprint("token-", s.tokens), At: int64(s.tokens), Actor: "user/admin"}, c)
 	return errors.Join(err, result.Err)
 }
 
-func (s *state) must(t testing.TB, c fsm.Command) {
+func (s *testState) mustApply(t testing.TB, c fsm.Command) {
 	t.Helper()
-	if err := s.try(c); err != nil {
+	if err := s.tryApply(c); err != nil {
 		t.Fatalf("%T: %v", c, err)
 	}
 }
 
-// fixture is one node: a real pool directory, a real exporter, a real state machine, and the actor. What the actor calls
-// goes through rig, where a test can fail, hang or crash it.
+// fixture is one node with a real dir pool, exporter, state machine and actor. The actor's calls
+// pass through a faultInjector, with which a test can fail, block or crash them.
 type fixture struct {
 	*testing.T
-	*state
+	*testState
 	path     string
-	rig      *rig
+	faults   *faultInjector
 	pool     *dir.Pool
 	exporter *webdav.Exporter
 	client   *http.Client
@@ -94,9 +94,9 @@ type fixture struct {
 	cfg      Config
 }
 
-// newFixture makes a node that serves over HTTPS.
+// newFixture returns a node that serves WebDAV over HTTPS.
 func newFixture(t *testing.T, edits ...func(*Config)) *fixture {
-	f := newQuietFixture(t, edits...)
+	f := newOfflineFixture(t, edits...)
 	server := httptest.NewUnstartedServer(nil)
 	f.exporter = f.newExporter("https://" + server.Listener.Addr().String())
 	server.Config.Handler = f.exporter
@@ -105,30 +105,31 @@ func newFixture(t *testing.T, edits ...func(*Config)) *fixture {
 	server.StartTLS()
 	t.Cleanup(server.Close)
 	f.client = server.Client()
-	f.start()
+	f.startActor()
 	return f
 }
 
-// newQuietFixture makes a node whose exporter nobody can reach.
-func newQuietFixture(t *testing.T, edits ...func(*Config)) *fixture {
-	f := &fixture{T: t, rig: &rig{}, path: filepath.Join(scratch(t), "pool")}
+// newOfflineFixture returns a node whose exporter does not listen on the network.
+func newOfflineFixture(t *testing.T, edits ...func(*Config)) *fixture {
+	f := &fixture{T: t, faults: &faultInjector{}, path: filepath.Join(scratchDir(t), "pool")}
 	if err := os.Mkdir(f.path, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	f.open()
+	f.openPool()
 	t.Cleanup(func() { _ = f.pool.Close() })
-	f.state = newState(t, drivers.CapabilitiesOf(f.pool))
-	f.cfg = Config{Node: node1, Viewer: f.state, Applier: riggedApplier{f.state, f.rig}}
+	f.testState = newTestState(t, drivers.CapabilitiesOf(f.pool))
+	f.cfg = Config{Node: node1, Viewer: f.testState, Applier: faultyApplier{f.testState, f.faults}}
 	for _, edit := range edits {
 		edit(&f.cfg)
 	}
 	f.exporter = f.newExporter("https://127.0.0.1:7452")
-	f.start()
+	f.startActor()
 	return f
 }
 
-// scratch is a directory in memory if the machine has one that we may write: what is durable is not what these tests are about.
-func scratch(t *testing.T) string {
+// scratchDir returns a temporary directory, in memory if possible. These tests do not depend on
+// durability.
+func scratchDir(t *testing.T) string {
 	parent, err := os.MkdirTemp("/dev/shm", "cairn-replica-")
 	if err != nil {
 		return t.TempDir()
@@ -137,9 +138,9 @@ func scratch(t *testing.T) string {
 	return parent
 }
 
-func (f *fixture) open() {
+func (f *fixture) openPool() {
 	f.Helper()
-	pool, err := dir.Open(context.Background(), dir.Config{Path: f.path, PoolID: poolOne, Logger: slog.New(slog.DiscardHandler), Step: f.rig.step})
+	pool, err := dir.Open(context.Background(), dir.Config{Path: f.path, PoolID: poolOne, Logger: slog.New(slog.DiscardHandler), Step: f.faults.runDiskStep})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -149,34 +150,34 @@ func (f *fixture) open() {
 func (f *fixture) newExporter(url string) *webdav.Exporter {
 	return webdav.New(webdav.Config{
 		BaseURL: url, Logger: slog.New(slog.DiscardHandler),
-		Guard: &Guard{Node: node1, Viewer: f.state, LeaseValid: func() bool { return true }},
+		Guard: &Guard{Node: node1, Viewer: f.testState, LeaseValid: func() bool { return true }},
 	})
 }
 
-// start makes the actor over what the fixture has.
-func (f *fixture) start() {
-	f.cfg.Pools = map[cairn.PoolID]drivers.Pool{poolOne: riggedPool{f.pool, f.rig}}
-	f.cfg.Exporters = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: riggedExporter{f.exporter, f.rig}}
+// startActor creates a new actor for the fixture's pool and exporter.
+func (f *fixture) startActor() {
+	f.cfg.Pools = map[cairn.PoolID]drivers.Pool{poolOne: faultyPool{f.pool, f.faults}}
+	f.cfg.Exporters = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: faultyExporter{f.exporter, f.faults}}
 	f.actor = New(f.cfg)
 }
 
-// restart is a new process on the same disk: nothing is remembered, nothing is exported.
-func (f *fixture) restart() {
+// restartProcess simulates a restart on the same disk, which loses all memory and exports.
+func (f *fixture) restartProcess() {
 	f.Helper()
 	_ = f.pool.Close()
-	*f.rig = rig{}
-	f.open()
+	*f.faults = faultInjector{}
+	f.openPool()
 	f.exporter = f.newExporter("https://127.0.0.1:7453")
-	f.start()
+	f.startActor()
 }
 
-// create asks for a share of 64 MiB with one replica "r-<name>".
-func (f *fixture) create(name string, edits ...func(*fsm.CreateShare)) {
+// requestShare applies the command that creates a 64 MiB share with the single replica "r-<name>".
+func (f *fixture) requestShare(name string, edits ...func(*fsm.CreateShare)) {
 	f.Helper()
-	f.must(f.T, createShare(name, edits...))
+	f.mustApply(f.T, newCreateShareCommand(name, edits...))
 }
 
-func createShare(name string, edits ...func(*fsm.CreateShare)) *fsm.CreateShare {
+func newCreateShareCommand(name string, edits ...func(*fsm.CreateShare)) *fsm.CreateShare {
 	c := &fsm.CreateShare{
 		Share: cairn.Share{
 			ID: cairn.ShareID("s-" + name), Project: cairn.DefaultProject, Name: name, Format: cairn.FormatFiles,
@@ -190,33 +191,34 @@ func createShare(name string, edits ...func(*fsm.CreateShare)) *fsm.CreateShare 
 	return c
 }
 
-// allow gives the loopback address access to the share, or to its snapshot.
-func allow(share, snapshot string, level cairn.AccessLevel) *fsm.AllowAccess {
+// newAllowCommand returns a command that grants the loopback address access to a share or its
+// snapshot.
+func newAllowCommand(share, snapshot string, level cairn.AccessLevel) *fsm.AllowAccess {
 	return &fsm.AllowAccess{Rule: cairn.AccessRule{
 		ID: cairn.RuleID("rule-" + share + snapshot), Share: cairn.ShareID("s-" + share), Snapshot: cairn.SnapshotID(snapshot),
 		Kind: cairn.AccessIP, Who: "127.0.0.1", Level: level,
 	}}
 }
 
-func snapshotOf(share, snapshot string) *fsm.CreateSnapshot {
+func newSnapshotCommand(share, snapshot string) *fsm.CreateSnapshot {
 	return &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: cairn.SnapshotID(snapshot), Share: cairn.ShareID("s-" + share), Name: snapshot}}
 }
 
-// pass runs the actor once.
-func (f *fixture) pass(name string) error {
+// reconcileOnce runs one pass for the share's replica.
+func (f *fixture) reconcileOnce(name string) error {
 	_, err := f.actor.Reconcile(f.Context(), "r-"+name)
 	return err
 }
 
-// settle runs the actor until it neither fails nor has anything to report.
-func (f *fixture) settle(name string) {
+// settleShare runs the share's actor until a pass succeeds and reports nothing.
+func (f *fixture) settleShare(name string) {
 	f.Helper()
-	if err := settle(f.Context(), f.actor, f.state, cairn.ReplicaID("r-"+name)); err != nil {
+	if err := reconcileUntilStable(f.Context(), f.actor, f.testState, cairn.ReplicaID("r-"+name)); err != nil {
 		f.Fatalf("share %s: %v", name, err)
 	}
 }
 
-func settle(ctx context.Context, a *Actor, s *state, id cairn.ReplicaID) error {
+func reconcileUntilStable(ctx context.Context, a *Actor, s *testState, id cairn.ReplicaID) error {
 	var err error
 	for range 30 {
 		before := s.View().Index()
@@ -227,25 +229,25 @@ func settle(ctx context.Context, a *Actor, s *state, id cairn.ReplicaID) error {
 	return fmt.Errorf("does not settle: %w", err)
 }
 
-func (f *fixture) share(name string) *cairn.Share {
+func (f *fixture) shareRow(name string) *cairn.Share {
 	return f.View().Share(cairn.ShareID("s-" + name))
 }
-func (f *fixture) row(name string) *cairn.Replica {
+func (f *fixture) replicaRow(name string) *cairn.Replica {
 	return f.View().Replica(cairn.ReplicaID("r-" + name))
 }
 
-// url is where the share's file is; it ends the test if the share has no location.
-func (f *fixture) url(name, file string) string {
+// fileURL returns the URL of a file in the share. It fails the test if the share has no location.
+func (f *fixture) fileURL(name, file string) string {
 	f.Helper()
-	row := f.row(name)
+	row := f.replicaRow(name)
 	if row == nil || len(row.Have.Locations) == 0 {
 		f.Fatalf("share %s has no location: %+v", name, row)
 	}
 	return row.Have.Locations[0].URL + file
 }
 
-// http sends a request and returns the status and the body.
-func (f *fixture) http(method, url, body string) (int, string) {
+// doHTTP sends a request and returns the response's status and body.
+func (f *fixture) doHTTP(method, url, body string) (int, string) {
 	f.Helper()
 	ctx, cancel := context.WithTimeout(f.Context(), 20*time.Second)
 	defer cancel()
@@ -265,22 +267,23 @@ func (f *fixture) http(method, url, body string) (int, string) {
 	return response.StatusCode, string(data)
 }
 
-func (f *fixture) put(name, file, body string) {
+func (f *fixture) putFile(name, file, body string) {
 	f.Helper()
-	if status, text := f.http(http.MethodPut, f.url(name, file), body); status/100 != 2 {
+	if status, text := f.doHTTP(http.MethodPut, f.fileURL(name, file), body); status/100 != 2 {
 		f.Fatalf("PUT %s: %d %s", file, status, text)
 	}
 }
 
-func (f *fixture) wantFile(url, want string) {
+func (f *fixture) expectFile(url, want string) {
 	f.Helper()
-	if status, text := f.http(http.MethodGet, url, ""); status != http.StatusOK || text != want {
+	if status, text := f.doHTTP(http.MethodGet, url, ""); status != http.StatusOK || text != want {
 		f.Fatalf("GET %s: %d %q, want %q", url, status, text, want)
 	}
 }
 
-// objects lists what is on the pool as "r-a[s1 s2]", with a star where it is not ready.
-func objects(t testing.TB, p drivers.Pool) string {
+// describeObjects lists the pool's objects and snapshots as "r-a @s1 @s2, r-b". A star marks those
+// that are not ready.
+func describeObjects(t testing.TB, p drivers.Pool) string {
 	t.Helper()
 	list, err := p.List(context.Background())
 	if err != nil {
@@ -303,7 +306,7 @@ func objects(t testing.TB, p drivers.Pool) string {
 	return strings.Join(names, ", ")
 }
 
-func wantFault(t testing.TB, what string, got cairn.Fault, code cairn.FaultCode, text string) {
+func expectFault(t testing.TB, what string, got cairn.Fault, code cairn.FaultCode, text string) {
 	t.Helper()
 	if got.Code != code || !strings.Contains(got.Message, text) {
 		t.Fatalf("%s: fault %q %q, want %q with %q", what, got.Code, got.Message, code, text)

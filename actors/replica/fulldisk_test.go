@@ -18,8 +18,8 @@ import (
 )
 
 // TestFullDiskSweep fills the pool's disk at each step of every scenario. Shares that the scenario
-// does not withdraw stay served, and unfinished work shows a fault with the reason. With space again,
-// the same process reaches the result of the undisturbed run.
+// does not unexport must stay exported, and unfinished work must report a fault. Once space is
+// free, the same process must reach the result of an undisturbed run.
 func TestFullDiskSweep(t *testing.T) {
 	for _, sc := range crashScenarios {
 		t.Run(sc.name, func(t *testing.T) {
@@ -29,33 +29,33 @@ func TestFullDiskSweep(t *testing.T) {
 				if strings.Contains(sc.name, "orphan") {
 					f.addOrphans()
 				}
-				f.rig.disk.FillAt(fullAt)
-				f.do(sc.commands)
+				f.faults.disk.FillAt(fullAt)
+				f.applyAll(sc.commands)
 				return f
 			}
 			clean := start(0)
-			ok(t, clean.settleAll())
-			steps, _ := clean.rig.disk.Steps()
-			want := clean.observe()
-			sweep(t, steps, 3, func(at int) error {
+			mustSucceed(t, clean.settleAll())
+			steps, _ := clean.faults.disk.Steps()
+			want := clean.dumpState()
+			sweepCrashPoints(t, steps, 3, func(at int) error {
 				f := start(at)
 				defer func() { _ = f.pool.Close() }()
 				stuck := f.settleAll()
-				_, step := f.rig.disk.Steps()
+				_, step := f.faults.disk.Steps()
 				if step == "" {
 					return errNotReached
 				}
 				if stuck != nil && !f.reportsNoSpace() {
 					return fmt.Errorf("%s: no fault reports the full disk: %w", step, stuck)
 				}
-				if err := f.checkServed(); err != nil {
+				if err := f.checkExported(); err != nil {
 					return fmt.Errorf("%s: %w", step, err)
 				}
-				f.rig.disk.FillAt(0)
+				f.faults.disk.FillAt(0)
 				if err := f.settleAll(); err != nil {
 					return fmt.Errorf("%s: %w", step, err)
 				}
-				if got := f.observe(); got != want {
+				if got := f.dumpState(); got != want {
 					return fmt.Errorf("%s: got\n%s\nwant\n%s", step, got, want)
 				}
 				return nil
@@ -78,8 +78,9 @@ func (f *fixture) reportsNoSpace() bool {
 	return false
 }
 
-// checkServed requires an export of every available share that is not being reverted.
-func (f *fixture) checkServed() error {
+// checkExported returns an error unless every available share that is not being reverted is
+// exported.
+func (f *fixture) checkExported() error {
 	exports, err := f.exporter.Exports(context.Background())
 	served := make(map[drivers.ExportID]bool)
 	for _, spec := range exports {
@@ -102,43 +103,43 @@ type dirFleet struct {
 }
 
 func newDirFleet(t *testing.T) *dirFleet {
-	f := &dirFleet{base: scratch(t), disks: map[cairn.NodeID]*drivertest.FullDisk{"node-1": {}, "node-2": {}}}
-	f.fleet = newFleetOn(t, 2, cairn.FailoverAuto, drivers.CapabilitiesOf(&dir.Pool{}), func(m *member) drivers.Pool {
+	f := &dirFleet{base: scratchDir(t), disks: map[cairn.NodeID]*drivertest.FullDisk{"node-1": {}, "node-2": {}}}
+	f.fleet = newFleetWithPools(t, 2, cairn.FailoverAuto, drivers.CapabilitiesOf(&dir.Pool{}), func(m *fleetNode) drivers.Pool {
 		pool, err := dir.Open(t.Context(), dir.Config{
 			Path: filepath.Join(f.base, string(m.id)), PoolID: cairn.MakePoolID(m.id, "data"), Logger: slog.New(slog.DiscardHandler), Step: f.disks[m.id].Step,
 		})
-		ok(t, err)
+		mustSucceed(t, err)
 		t.Cleanup(func() { _ = pool.Close() })
 		return pool
 	})
 	return f
 }
 
-// TestFullDiskSweepOfReplication fills either node's disk at each step of a write's way to the standby.
+// TestFullDiskSweepOfReplication fills either node's disk at each step of replicating a write.
 func TestFullDiskSweepOfReplication(t *testing.T) {
 	for _, node := range []cairn.NodeID{"node-1", "node-2"} {
 		t.Run(string(node), func(t *testing.T) {
 			t.Parallel()
 			start := func(fullAt int) *dirFleet {
 				f := newDirFleet(t)
-				ok(t, os.WriteFile(filepath.Join(f.base, "node-1/r1/data/x"), []byte("new"), 0o644))
+				mustSucceed(t, os.WriteFile(filepath.Join(f.base, "node-1/r1/data/x"), []byte("new"), 0o644))
 				f.disks[node].FillAt(fullAt)
-				f.wait()
+				f.advanceInterval()
 				return f
 			}
 			steps, _ := start(0).disks[node].Steps()
-			sweep(t, steps, 3, func(at int) error {
+			sweepCrashPoints(t, steps, 3, func(at int) error {
 				f := start(at)
 				_, step := f.disks[node].Steps()
 				if _, served := f.nodes["node-1"].exporter.specs[drivers.ExportID{Replica: "r1"}]; !served {
 					return fmt.Errorf("%s: the share is not served", step)
 				}
-				if row := f.View().Replica("r2"); node == "node-2" && !f.standbyHas("new") && row.Have.Fault.Code != cairn.FaultNoSpace {
+				if row := f.View().Replica("r2"); node == "node-2" && !f.standbyHasData("new") && row.Have.Fault.Code != cairn.FaultNoSpace {
 					return fmt.Errorf("%s: the standby is behind, with fault %+v", step, row.Have.Fault)
 				}
 				f.disks[node].FillAt(0)
-				f.wait()
-				if row := f.View().Replica("r2"); !f.standbyHas("new") || row.State != cairn.ReplicaInSync || !row.Have.Fault.Healthy() {
+				f.advanceInterval()
+				if row := f.View().Replica("r2"); !f.standbyHasData("new") || row.State != cairn.ReplicaInSync || !row.Have.Fault.Healthy() {
 					return fmt.Errorf("%s: the standby does not catch up: %+v", step, row)
 				}
 				return nil
@@ -147,32 +148,33 @@ func TestFullDiskSweepOfReplication(t *testing.T) {
 	}
 }
 
-func (f *dirFleet) standbyHas(text string) bool {
+func (f *dirFleet) standbyHasData(text string) bool {
 	object, err := f.nodes["node-2"].pool.Stat(f.Context(), "r2")
-	ok(f, err)
-	data, _ := os.ReadFile(filepath.Join(f.base, "node-2/r2/snapshots", string(newestSyncPoint(inOrder(object.Snapshots))), "x"))
+	mustSucceed(f, err)
+	data, _ := os.ReadFile(filepath.Join(f.base, "node-2/r2/snapshots", string(newestSyncPoint(readySnapshotIDs(object.Snapshots))), "x"))
 	return string(data) == text
 }
 
-// An obsolete sync point is deleted although the next one does not fit: it may be what takes the space.
+// An obsolete sync point is deleted even if the next one does not fit, because it may be occupying
+// the space.
 func TestFullPoolPrunesSyncPoints(t *testing.T) {
 	f := newDirFleet(t)
 	write := func(text string) {
-		ok(t, os.WriteFile(filepath.Join(f.base, "node-1/r1/data/x"), []byte(text), 0o644))
+		mustSucceed(t, os.WriteFile(filepath.Join(f.base, "node-1/r1/data/x"), []byte(text), 0o644))
 	}
 	points := func() int {
 		object, err := f.nodes["node-1"].pool.Stat(t.Context(), "r1")
-		ok(t, err)
+		mustSucceed(t, err)
 		return len(object.Snapshots)
 	}
 	write("one")
-	f.wait()
+	f.advanceInterval()
 	if points() != 2 {
 		t.Fatalf("%d sync points, want the newest and an obsolete one", points())
 	}
 	write("two")
 	f.disks["node-1"].FillAt(1)
-	f.wait()
+	f.advanceInterval()
 	if points() != 1 {
 		t.Errorf("%d sync points on a full pool, want 1", points())
 	}
@@ -182,38 +184,38 @@ func TestRevertThatDoesNotFit(t *testing.T) {
 	revert := &fsm.RevertShare{ID: "s-a", Snapshot: "snap1", Task: "task-1"}
 	t.Run("fails, and the share is served again", func(t *testing.T) {
 		f := newCrashFixture(t)
-		f.rig.before = failing("revert", drivers.ErrOverBudget)
-		f.must(t, revert)
-		f.settle("a")
+		f.faults.before = failCall("revert", drivers.ErrOverBudget)
+		f.mustApply(t, revert)
+		f.settleShare("a")
 		task := f.View().Task("s-a")
-		wantFault(t, "task", task.Fault, cairn.FaultNoSpace, "the data is unchanged")
+		expectFault(t, "task", task.Fault, cairn.FaultNoSpace, "the data is unchanged")
 		data, err := os.ReadFile(filepath.Join(f.path, "r-a/data/x"))
-		if task.State != cairn.TaskFailed || string(data) != "two" || !f.share("a").Fault.Healthy() {
-			t.Errorf("task %s, data %q (%v), fault %+v", task.State, data, err, f.share("a").Fault)
+		if task.State != cairn.TaskFailed || string(data) != "two" || !f.shareRow("a").Fault.Healthy() {
+			t.Errorf("task %s, data %q (%v), fault %+v", task.State, data, err, f.shareRow("a").Fault)
 		}
-		ok(t, f.checkServed())
+		mustSucceed(t, f.checkExported())
 	})
 	t.Run("succeeds if an earlier attempt has reverted the data", func(t *testing.T) {
 		f := newCrashFixture(t)
-		f.rig.after = failing("revert", drivers.ErrOverBudget)
-		f.must(t, revert)
-		f.settle("a")
+		f.faults.after = failCall("revert", drivers.ErrOverBudget)
+		f.mustApply(t, revert)
+		f.settleShare("a")
 		if task := f.View().Task("s-a"); task.State != cairn.TaskSucceeded {
 			t.Errorf("task: %+v", task)
 		}
 	})
 	t.Run("waits if the replica is taking over", func(t *testing.T) {
 		f := newDirFleet(t)
-		ok(t, os.WriteFile(filepath.Join(f.base, "node-1/r1/data/x"), []byte("new"), 0o644))
-		f.must(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "snap1", Share: fleetShare, Name: "snap1"}})
-		f.wait()
-		f.must(t, &fsm.RevertShare{ID: fleetShare, Snapshot: "snap1", Task: "task-1"})
-		f.pass(f.nodes["node-1"]) // the check phase
-		f.nodes["node-1"].cut = true
+		mustSucceed(t, os.WriteFile(filepath.Join(f.base, "node-1/r1/data/x"), []byte("new"), 0o644))
+		f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "snap1", Share: fleetShare, Name: "snap1"}})
+		f.advanceInterval()
+		f.mustApply(t, &fsm.RevertShare{ID: fleetShare, Snapshot: "snap1", Task: "task-1"})
+		f.reconcileNode(f.nodes["node-1"]) // Run the revert's check phase.
+		f.nodes["node-1"].isPartitioned = true
 		standby := f.nodes["node-2"]
-		standby.actor.SetPool("node-2/data", riggedPool{standby.pool.(*dir.Pool), &rig{before: failing("revert", drivers.ErrOverBudget)}})
-		f.down("node-1")
-		f.failover("r2", "kept")
+		standby.actor.SetPool("node-2/data", faultyPool{standby.pool.(*dir.Pool), &faultInjector{before: failCall("revert", drivers.ErrOverBudget)}})
+		f.takeDown("node-1")
+		f.failOver("r2", "kept")
 		if task := f.View().Task(fleetShare); !task.Running() || len(standby.exporter.specs) > 0 {
 			t.Errorf("the standby's old data may be served: task %+v, exports %v", task, standby.exporter.specs)
 		}

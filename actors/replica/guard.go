@@ -7,7 +7,8 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Guard answers for exporters, on every request, whether a replica may be served here. It implements drivers.Guard.
+// Guard decides whether this node may serve a replica. Exporters consult it on every request. It
+// implements drivers.Guard.
 type Guard struct {
 	Node   cairn.NodeID
 	Viewer interface{ View() *fsm.View }
@@ -15,13 +16,20 @@ type Guard struct {
 	LeaseValid func() bool
 }
 
-// Check refuses a replica that has no row, another home or another epoch: cairn.ErrStale. One in a pool that the cluster counts as missing may
-// be given to another node at any moment: cairn.ErrUnavailable. Where another node could be made
-// the writer without this one knowing it, a lease is needed too: cairn.ErrUnavailable. A share with one replica, or
-// with manual failover, is served on without one: nobody else can write it, so stopping would cost and protect nothing.
+// Check returns nil if this node may serve the replica in the given epoch.
+//
+// It returns cairn.ErrStale if the replica has no row, is on another node, or has another epoch. It
+// returns cairn.ErrUnavailable if the cluster considers the replica's pool missing, because the
+// share may then fail over at any moment.
+//
+// If the cluster could promote another replica without this node's knowledge, Check also requires a
+// lease, and returns cairn.ErrUnavailable without one. A share with one replica or with manual
+// failover needs no lease: there can be no second writer, so stopping would cost availability and
+// protect nothing.
 func (g *Guard) Check(id cairn.ReplicaID, epoch uint64) error {
 	v := g.Viewer.View()
-	if standby, ok := drilled(id); ok { // served as long as its standby is here, in that epoch
+	// A drill's clone may be served while its standby is on this node in that epoch.
+	if standby, ok := parseDrillCloneID(id); ok {
 		id = standby
 	}
 	row := v.Replica(id)
@@ -31,9 +39,10 @@ func (g *Guard) Check(id cairn.ReplicaID, epoch uint64) error {
 	case row.Node != g.Node:
 		return fmt.Errorf("replica %s: belongs to another node: %w", id, cairn.ErrStale)
 	case row.Epoch != epoch:
-		return fmt.Errorf("replica %s: epoch %d rules, not %d: %w", id, row.Epoch, epoch, cairn.ErrStale)
+		return fmt.Errorf("replica %s: the current epoch is %d, not %d: %w", id, row.Epoch, epoch, cairn.ErrStale)
 	}
-	if pool := v.Pool(row.Pool); pool != nil && pool.Fault.Code == cairn.FaultPool { // the cluster does not know that it is back
+	// The cluster has not yet learned that the pool is back.
+	if pool := v.Pool(row.Pool); pool != nil && pool.Fault.Code == cairn.FaultPool {
 		return fmt.Errorf("replica %s: its pool counts as missing: %w", id, cairn.ErrUnavailable)
 	}
 	replicas := 0
@@ -44,14 +53,14 @@ func (g *Guard) Check(id cairn.ReplicaID, epoch uint64) error {
 	if share := v.Share(row.Share); share != nil {
 		policy = v.Type(share.Type)
 	}
-	if secondWriter(replicas, policy) && !g.LeaseValid() {
+	if canFailOverAutomatically(replicas, policy) && !g.LeaseValid() {
 		return fmt.Errorf("replica %s: this node holds no lease: %w", id, cairn.ErrUnavailable)
 	}
 	return nil
 }
 
-// secondWriter reports whether the cluster may promote another replica by itself. Of a type that is not known the
-// careful answer is yes.
-func secondWriter(replicas int, t *cairn.ShareType) bool {
+// canFailOverAutomatically reports whether the cluster may promote another replica without an
+// operator. To be safe, it assumes so for an unknown share type.
+func canFailOverAutomatically(replicas int, t *cairn.ShareType) bool {
 	return replicas > 1 && (t == nil || t.Failover == cairn.FailoverAuto)
 }

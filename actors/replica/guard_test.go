@@ -7,9 +7,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-func TestGuard(t *testing.T) {
-	s := newState(t, []cairn.Capability{cairn.CapClone, cairn.CapResize, cairn.CapRevert, cairn.CapSnapshot})
-	s.must(t, createShare("a"))
+func TestGuardChecksNodeAndEpoch(t *testing.T) {
+	s := newTestState(t, []cairn.Capability{cairn.CapClone, cairn.CapResize, cairn.CapRevert, cairn.CapSnapshot})
+	s.mustApply(t, newCreateShareCommand("a"))
 	lease := false
 	guard := &Guard{Node: node1, Viewer: s, LeaseValid: func() bool { return lease }}
 	other := &Guard{Node: "node-2", Viewer: s, LeaseValid: func() bool { return true }}
@@ -35,7 +35,7 @@ func TestGuard(t *testing.T) {
 	}
 }
 
-func TestSecondWriter(t *testing.T) {
+func TestCanFailOverAutomatically(t *testing.T) {
 	for _, tc := range []struct {
 		name     string
 		replicas int
@@ -48,12 +48,12 @@ func TestSecondWriter(t *testing.T) {
 		{"two, no policy", 2, "", false},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			if got := secondWriter(tc.replicas, &cairn.ShareType{Failover: tc.policy}); got != tc.want {
+			if got := canFailOverAutomatically(tc.replicas, &cairn.ShareType{Failover: tc.policy}); got != tc.want {
 				t.Errorf("%v, want %v", got, tc.want)
 			}
 		})
 	}
-	if !secondWriter(2, nil) {
+	if !canFailOverAutomatically(2, nil) {
 		t.Error("two replicas and an unknown type: want the careful answer")
 	}
 }

@@ -16,10 +16,10 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Orphan is a complete object with Cairn's mark that belongs to no replica. A row goes only after its node has reported
-// that the object is absent or released, so an orphan with data comes from a node that was removed by force, or from a
-// cluster whose state was restored from a backup. Both may hold the only copy of somebody's files: it is kept and shown,
-// and an operator decides.
+// Orphan is a complete object with Cairn's ownership tag that belongs to no replica. A row is
+// deleted only after its node has reported the object absent or released. An orphan therefore comes
+// from a forcibly removed node or from a restore of the cluster state. In both cases it may be the
+// only copy of a user's files, so Cairn retains and lists it, and an operator decides what to do.
 type Orphan struct {
 	Replica   cairn.ReplicaID
 	Pool      cairn.PoolID
@@ -27,8 +27,9 @@ type Orphan struct {
 	Snapshots int
 }
 
-// Orphans returns the objects that belong to no replica of the view. The view must be linearizable and read after the
-// objects were listed: a row is there before its object, so an object that was listed and has no row later has lost it.
+// Orphans returns the IDs of the objects that have no replica row in the view. The view must be
+// linearizable and read after the objects were listed. A row is created before its object, so a
+// listed object without a row in a later view has lost its row.
 func Orphans(v *fsm.View, objects []drivers.Object) []cairn.ReplicaID {
 	var ids []cairn.ReplicaID
 	for _, object := range objects {
@@ -39,7 +40,7 @@ func Orphans(v *fsm.View, objects []drivers.Object) []cairn.ReplicaID {
 	return ids
 }
 
-// FindOrphans looks for the orphans in a pool as they are now, in order of ID.
+// FindOrphans returns the current orphans of a pool, sorted by ID.
 func FindOrphans(ctx context.Context, pool drivers.Pool, viewer Viewer) ([]drivers.Object, error) {
 	objects, err := pool.List(ctx)
 	if err != nil {
@@ -51,7 +52,7 @@ func FindOrphans(ctx context.Context, pool drivers.Pool, viewer Viewer) ([]drive
 	}
 	var found []drivers.Object
 	for _, id := range Orphans(view, objects) {
-		object, err := kept(ctx, pool, id)
+		object, err := statOrphan(ctx, pool, id)
 		switch {
 		case errors.Is(err, cairn.ErrNotFound):
 		case err != nil:
@@ -63,9 +64,10 @@ func FindOrphans(ctx context.Context, pool drivers.Pool, viewer Viewer) ([]drive
 	return found, nil
 }
 
-// FindOrphan looks at one orphan. cairn.ErrNotFound if the pool has no complete object of that identifier, or if that is a replica's.
+// FindOrphan returns the orphan with the given ID. It returns cairn.ErrNotFound if the pool has no
+// such complete object, or if the object belongs to a replica.
 func FindOrphan(ctx context.Context, pool drivers.Pool, viewer Viewer, id cairn.ReplicaID) (drivers.Object, error) {
-	object, err := kept(ctx, pool, id)
+	object, err := statOrphan(ctx, pool, id)
 	if err != nil {
 		return object, err
 	}
@@ -76,16 +78,18 @@ func FindOrphan(ctx context.Context, pool drivers.Pool, viewer Viewer, id cairn.
 	return object, err
 }
 
-// kept looks at an object without a row. cairn.ErrNotFound also of one that its actor removes.
-func kept(ctx context.Context, pool drivers.Pool, id cairn.ReplicaID) (drivers.Object, error) {
+// statOrphan returns an object that has no row. It returns cairn.ErrNotFound for objects that the
+// actor deletes anyway: incomplete ones and drill clones.
+func statOrphan(ctx context.Context, pool drivers.Pool, id cairn.ReplicaID) (drivers.Object, error) {
 	object, err := pool.Stat(ctx, id)
-	if _, left := drilled(id); err == nil && (left || !object.Ready) {
+	if _, isDrillClone := parseDrillCloneID(id); err == nil && (isDrillClone || !object.Ready) {
 		err = cairn.ErrNotFound
 	}
 	return object, err
 }
 
-// MadeAt is when a replica was made or a snapshot was cut, in Unix nanoseconds, as far as its identifier tells; else it is 0.
+// CreationTime returns the creation time encoded in a replica or snapshot ID, in Unix nanoseconds,
+// or 0 if the ID contains none.
 func MadeAt(id string) int64 {
 	if point, ok := ParseSyncPoint(cairn.SnapshotID(id)); ok {
 		return point.At.UnixNano()
@@ -97,13 +101,14 @@ func MadeAt(id string) int64 {
 	return time.Unix(parsed.Time().UnixTime()).UnixNano()
 }
 
-// Internal reports whether Cairn has cut the snapshot for itself.
+// IsInternalSnapshot reports whether id names a sync point or a temporary snapshot, rather than a
+// user's snapshot.
 func Internal(id cairn.SnapshotID) bool {
 	_, point := ParseSyncPoint(id)
-	return point || isFrozen(id)
+	return point || isTempSnapshot(id)
 }
 
-// Orphans lists the orphans that were found and kept, in order of ID.
+// Orphans returns the orphans that the actor has found and retained, sorted by ID.
 func (a *Actor) Orphans() []Orphan {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -115,47 +120,48 @@ func (a *Actor) Orphans() []Orphan {
 	return list
 }
 
-// leftover is what remains on this node of a replica that has no row, or whose row names another node.
+// leftover handles the local remains of a replica that has no row, or whose row names another node.
 type leftover struct {
 	*Actor
 	id cairn.ReplicaID
 }
 
-// clean deals with a replica that has no row: nothing of it is served, a half-made object is removed, and so is the clone of a
-// drill that does not run any more; every other complete one is kept as an orphan. It runs under the actor's lock like everything else that touches the replica.
-func (l leftover) clean(ctx context.Context, confirmed bool) error {
-	if l.drilling(l.id) {
+// cleanUp unexports a replica that has no row. It deletes the object if it is incomplete or the
+// clone of a finished drill, and retains any other object as an orphan. Like all access to the
+// replica, it runs under the actor's lock.
+func (l leftover) cleanUp(ctx context.Context, isLinearizable bool) error {
+	if l.isRunningDrill(l.id) {
 		return nil
 	}
-	if err := l.withdraw(ctx); err != nil {
+	if err := l.unexportEverywhere(ctx); err != nil {
 		return err
 	}
-	if !confirmed {
-		return errUnconfirmed
+	if !isLinearizable {
+		return errNeedsLinearizableView
 	}
 	var problems []error
 	for _, id := range slices.Sorted(maps.Keys(l.pools())) {
-		if err := l.cleanPool(ctx, id); err != nil {
+		if err := l.cleanUpPool(ctx, id); err != nil {
 			problems = append(problems, err)
 		}
 	}
 	return errors.Join(problems...)
 }
 
-func (l leftover) cleanPool(ctx context.Context, id cairn.PoolID) error {
+func (l leftover) cleanUpPool(ctx context.Context, id cairn.PoolID) error {
 	ctx, cancel := context.WithTimeout(ctx, l.cfg.StepTimeout)
 	defer cancel()
 	pool := l.pools()[id]
 	object, err := pool.Stat(ctx, l.id)
-	_, left := drilled(l.id)
+	_, isDrillClone := parseDrillCloneID(l.id)
 	switch {
 	case errors.Is(err, cairn.ErrNotFound):
 		l.forgetOrphan(id)
 		return nil
 	case err != nil:
 		return poolError("stat", err)
-	case object.Ready && !left:
-		l.keepOrphan(Orphan{Replica: l.id, Pool: id, Size: object.Size, Snapshots: len(object.Snapshots)})
+	case object.Ready && !isDrillClone:
+		l.recordOrphan(Orphan{Replica: l.id, Pool: id, Size: object.Size, Snapshots: len(object.Snapshots)})
 		return nil
 	}
 	actors.Doing(ctx, "delete an incomplete object")
@@ -166,13 +172,13 @@ func (l leftover) cleanPool(ctx context.Context, id cairn.PoolID) error {
 	return nil
 }
 
-func (a *Actor) keepOrphan(o Orphan) {
+func (a *Actor) recordOrphan(o Orphan) {
 	a.mu.Lock()
 	known := a.orphans[o.Replica] == o
 	a.orphans[o.Replica] = o
 	a.mu.Unlock()
 	if !known {
-		a.cfg.Logger.Warn("object belongs to no replica; it is kept; cairn pool objects shows how to make a share of it again, or how to delete it",
+		a.cfg.Logger.Warn("object belongs to no replica and is retained; cairn pool objects shows how to turn it into a share or delete it",
 			"replica", o.Replica, "pool", o.Pool, "size", cairn.FormatSize(o.Size), "snapshots", o.Snapshots)
 	}
 }
@@ -185,13 +191,13 @@ func (l leftover) forgetOrphan(pool cairn.PoolID) {
 	}
 }
 
-// withdraw stops serving the replica and its snapshots through every exporter.
-func (l leftover) withdraw(ctx context.Context) error {
+// unexportEverywhere removes the exports of the replica and its snapshots from every exporter.
+func (l leftover) unexportEverywhere(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, l.cfg.StepTimeout)
 	defer cancel()
-	for _, protocol := range slices.Sorted(maps.Keys(l.served)) {
-		table := l.served[protocol]
-		list, err := table.of(ctx, l.id)
+	for _, protocol := range slices.Sorted(maps.Keys(l.exportTables)) {
+		table := l.exportTables[protocol]
+		list, err := table.replicaExports(ctx, l.id)
 		if err != nil {
 			return fmt.Errorf("exports: %w", err)
 		}

@@ -14,8 +14,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// sweep lists the pool and runs the actors that it wakes; it returns them.
-func (f *fixture) sweep() string {
+// runSweeper sweeps the pool, runs the actors that the sweep wakes, and returns their IDs.
+func (f *fixture) runSweeper() string {
 	f.Helper()
 	var woken []string
 	sweeper := &Sweeper{Actor: f.actor, Wake: func(key actors.Key) {
@@ -35,29 +35,29 @@ func (f *fixture) sweep() string {
 	return strings.Join(woken, " ")
 }
 
-func TestOrphans(t *testing.T) {
+func TestSweepRetainsOnlyCompleteOrphans(t *testing.T) {
 	var log bytes.Buffer
-	f := newQuietFixture(t, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
-	f.create("a")
-	f.settle("a")
+	f := newOfflineFixture(t, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+	f.requestShare("a")
+	f.settleShare("a")
 	if _, err := f.pool.Create(t.Context(), drivers.CreateSpec{ID: "r-restored", Epoch: 7, Size: mib}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := f.pool.CreateSnapshot(t.Context(), "r-restored", 7, "snap9"); err != nil {
 		t.Fatal(err)
 	}
-	f.rig.crashAt = f.rig.points + 4
+	f.faults.crashAt = f.faults.points + 4
 	if _, err := f.pool.Create(t.Context(), drivers.CreateSpec{ID: "r-half", Epoch: 7, Size: mib}); err == nil {
 		t.Fatal("create did not crash")
 	}
-	f.rig.crashAt, f.rig.dead = 0, false
-	if got := objects(t, f.pool); got != "r-a, r-half*, r-restored @snap9" {
+	f.faults.crashAt, f.faults.dead = 0, false
+	if got := describeObjects(t, f.pool); got != "r-a, r-half*, r-restored @snap9" {
 		t.Fatalf("objects %q", got)
 	}
-	if got := f.sweep(); got != "r-half r-restored" {
+	if got := f.runSweeper(); got != "r-half r-restored" {
 		t.Errorf("woken: %s", got)
 	}
-	if got := objects(t, f.pool); got != "r-a, r-restored @snap9" {
+	if got := describeObjects(t, f.pool); got != "r-a, r-restored @snap9" {
 		t.Errorf("objects %q: want the half-made one gone and the complete one kept", got)
 	}
 	if list := f.actor.Orphans(); len(list) != 1 || list[0] != (Orphan{"r-restored", poolOne, mib, 1}) {
@@ -66,7 +66,7 @@ func TestOrphans(t *testing.T) {
 	if n := strings.Count(log.String(), "belongs to no replica"); n != 1 {
 		t.Errorf("%d log lines about the orphan", n)
 	}
-	f.sweep()
+	f.runSweeper()
 	if n := strings.Count(log.String(), "belongs to no replica"); n != 1 {
 		t.Errorf("%d log lines about the orphan after two sweeps, want one", n)
 	}
@@ -81,29 +81,30 @@ func TestOrphans(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	f.sweep()
+	f.runSweeper()
 	if list := f.actor.Orphans(); len(list) != 0 {
 		t.Errorf("orphans %+v after an operator removed it", list)
 	}
 }
 
-// TestOrphanBecomesAShare: with its data, its snapshots and a client, and whichever of its snapshots is newer than its data.
+// TestOrphanBecomesAShare manages orphans as shares and reads them as a client. An orphan with a
+// sync point continues from it, and its live data is preserved.
 func TestOrphanBecomesAShare(t *testing.T) {
 	f := newFixture(t)
 	f.addOrphans()
-	f.sweep()
+	f.runSweeper()
 	for _, test := range []struct{ name, data, objects string }{
 		{"lost", "other data", "r-lost @old-lost"},
 		{"standby", "as of sync-00000007-00000001-000000000001", "r-standby @"},
 	} {
-		f.must(t, manageOrphan(test.name))
-		f.must(t, allow(test.name, "", cairn.AccessRW))
-		f.settle(test.name)
-		f.wantFile(f.url(test.name, "x"), test.data)
-		if s := f.share(test.name); s.Status != cairn.StatusAvailable || !s.Fault.Healthy() {
+		f.mustApply(t, newManageOrphanCommand(test.name))
+		f.mustApply(t, newAllowCommand(test.name, "", cairn.AccessRW))
+		f.settleShare(test.name)
+		f.expectFile(f.fileURL(test.name, "x"), test.data)
+		if s := f.shareRow(test.name); s.Status != cairn.StatusAvailable || !s.Fault.Healthy() {
 			t.Errorf("share %+v", s)
 		}
-		if got := objects(t, f.pool); !strings.Contains(got, test.objects) {
+		if got := describeObjects(t, f.pool); !strings.Contains(got, test.objects) {
 			t.Errorf("objects %s, want %s", got, test.objects)
 		}
 	}
@@ -120,31 +121,31 @@ func TestOrphanBecomesAShare(t *testing.T) {
 }
 
 func TestOrphanIsNotServed(t *testing.T) {
-	f := newQuietFixture(t)
-	f.create("a")
-	f.settle("a")
-	f.cfg.Viewer = newState(t, nil) // the cluster was restored from a state without the share
-	f.start()
-	f.sweep()
+	f := newOfflineFixture(t)
+	f.requestShare("a")
+	f.settleShare("a")
+	f.cfg.Viewer = newTestState(t, nil) // Simulate a restore of a cluster state that lacks the share.
+	f.startActor()
+	f.runSweeper()
 	if list, _ := f.exporter.Exports(t.Context()); len(list) != 0 {
 		t.Errorf("exports %+v", list)
 	}
-	if got := objects(t, f.pool); got != "r-a" {
+	if got := describeObjects(t, f.pool); got != "r-a" {
 		t.Errorf("objects %q, want the data kept", got)
 	}
 }
 
 func TestReplicaOfAnotherNodeIsLeftAlone(t *testing.T) {
-	f := newQuietFixture(t)
-	f.create("a")
-	f.settle("a")
+	f := newOfflineFixture(t)
+	f.requestShare("a")
+	f.settleShare("a")
 	f.cfg.Node = "node-2"
-	f.start()
+	f.startActor()
 	reports := f.reports
-	if err := f.pass("a"); err != nil {
+	if err := f.reconcileOnce("a"); err != nil {
 		t.Fatal(err)
 	}
-	if list, _ := f.exporter.Exports(t.Context()); len(list) != 0 || objects(t, f.pool) != "r-a" || f.reports != reports {
-		t.Errorf("exports %+v, objects %s, %d reports", list, objects(t, f.pool), f.reports-reports)
+	if list, _ := f.exporter.Exports(t.Context()); len(list) != 0 || describeObjects(t, f.pool) != "r-a" || f.reports != reports {
+		t.Errorf("exports %+v, objects %s, %d reports", list, describeObjects(t, f.pool), f.reports-reports)
 	}
 }

@@ -9,10 +9,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// Op is one verb of the driver contract.
+// Op is the kind of operation that a Step performs.
 type Op string
 
-// The steps that a replica's actor takes.
+// The operations that a replica's actor performs.
 const (
 	OpCreate         Op = "create"
 	OpClone          Op = "clone"
@@ -25,7 +25,8 @@ const (
 	OpPrepare        Op = "prepare to take over from"
 	OpSnapshot       Op = "snapshot"
 	OpDeleteSnapshot Op = "delete snapshot"
-	// Of snapshots that somebody else has cut.
+	// OpAdoptSnapshot and OpReleaseSnapshot start and stop managing a snapshot created outside of
+	// Cairn.
 	OpAdoptSnapshot   Op = "adopt snapshot"
 	OpReleaseSnapshot Op = "release snapshot"
 	OpExport          Op = "export"
@@ -40,26 +41,29 @@ const (
 	OpTune            Op = "tune"
 )
 
-// changesData: the step is taken only on the word of a linearizable view. Exports are not: a share goes on being served,
-// and a client goes on being locked out, while the cluster cannot decide anything.
+// changesData reports whether the operation modifies the pool and so requires a linearizable view.
+// Export changes do not, so that shares stay available and revocations take effect while the
+// cluster has no quorum.
 func (op Op) changesData() bool { return op != OpExport && op != OpUnexport }
 
-// leavesNothing: that the step is planned again does not mean that it had no effect. After a revert there is nothing to look
-// at; an export may be repeated only for its locations; clients go on writing behind a sync point; one that is being sent
-// cannot be pruned.
-func (op Op) leavesNothing() bool {
+// mayRecurAfterSuccess reports whether the operation can be planned again even though it succeeded.
+// A revert leaves no observable trace. An export may be repeated only to obtain its locations.
+// Clients keep writing after a sync point, and a sync point that is being sent cannot be pruned.
+func (op Op) mayRecurAfterSuccess() bool {
 	return op == OpRevert || op == OpCheckRevert || op == OpPrepare || op == OpExport || op == OpSync || op == OpPull || op == OpPrune
 }
 
 // Step is one idempotent driver call.
 type Step struct {
-	Op       Op
-	Snapshot cairn.SnapshotID   // of copy, part from, snapshot, delete, adopt and release snapshot, revert, and of the export of a snapshot
-	Object   string             // of adopt and release snapshot: the name that is not ours
-	Export   drivers.ExportSpec // of export
+	Op Op
+	// Snapshot is the snapshot that the operation acts on or copies, or "" if it acts on the
+	// replica itself.
+	Snapshot cairn.SnapshotID
+	Object   string             // External snapshot name, for OpAdoptSnapshot and OpReleaseSnapshot.
+	Export   drivers.ExportSpec // Desired export, for OpExport.
 }
 
-// String renders "export", "revert to snapshot 0190…".
+// String describes the step, for example "export" or "revert to snapshot 0190…".
 func (s Step) String() string {
 	switch {
 	case s.Snapshot == "":
@@ -83,109 +87,128 @@ type stepKey struct {
 
 func (s Step) key() stepKey { return stepKey{s.Op, s.Snapshot} }
 
-// Plan returns the steps that can be taken now to get from what is there to what is wanted. None of them needs another one
-// of the same plan to succeed; what must come later is in the plan that follows the next look. The error says why the
-// replica cannot become what is wanted by any step. Pure.
+// planSteps returns the steps that can run now to move the observed state h towards the desired
+// state w. The steps are independent of each other; a step that depends on another appears in the
+// plan after the next observation. The error explains why no step can reach the desired state.
+// planSteps has no side effects.
 //
-// A revert is planned whenever one is wanted, whether or not it has been done already, because a crash between the revert
-// and the report leaves no way to tell that is not as good as doing it again. That is safe because the share is unexported
-// first and stays so until the state machine has taken the wish away in answer to the report: between the first revert
-// and the last repetition nobody could write, so the repetition destroys nothing that anybody was told is stored.
-func Plan(w *Want, h *Have) ([]Step, error) {
+// A requested revert is always planned, even if it may already have run. After a crash between the
+// revert and its report we cannot tell whether it ran, and repeating it is safe. A repetition would
+// lose data only if a client had written since the first revert. That cannot happen: the share is
+// unexported before the first revert, and stays unexported until the state machine has processed
+// the report and cleared Want.Revert.
+func planSteps(w *Want, h *observation) ([]Step, error) {
 	switch w.Replica.Want.Presence {
 	case cairn.Absent:
 		return planRemoval(h, OpDelete), nil
 	case cairn.Released:
 		return planRemoval(h, OpRelease), nil
 	}
-	was := w.Replica.Have.Presence == cairn.Present
+	wasPresent := w.Replica.Have.Presence == cairn.Present
 	switch {
 	case h.Object == nil && w.Replica.Role == cairn.RoleStandby && w.Replica.Want.Keep != (cairn.Keep{}):
-		return unexportAll(h), nil // its disk was lost: that nothing is left to keep is told first
-	case !h.ready() && w.Replica.Role == cairn.RoleStandby:
-		// Also if it was complete before: the active one has everything, and feeds it anew.
-		return append(unexportAll(h), Step{Op: OpPull}), nil
-	case h.Object == nil && was:
-		return unexportAll(h), fmt.Errorf("dataset is gone from the pool; it is not created again, because that would hide the loss: %w", cairn.ErrNotFound)
+		// The standby's disk was lost. Before pulling, report that there is no data left to
+		// preserve.
+		return planUnexportAll(h), nil
+	case !h.isReady() && w.Replica.Role == cairn.RoleStandby:
+		// Pull even if the standby was complete before: the active replica has all data and sends
+		// it again.
+		return append(planUnexportAll(h), Step{Op: OpPull}), nil
+	// Never recreate a lost dataset: clients would see an empty share that looks healthy. The fault
+	// clears if the dataset comes back.
+	case h.Object == nil && wasPresent:
+		return planUnexportAll(h), fmt.Errorf("dataset is gone from the pool; it is not created again, because that would hide the loss: %w", cairn.ErrNotFound)
 	case h.Object != nil && h.Object.Epoch > w.Replica.Epoch:
 		return nil, fmt.Errorf("object has epoch %d, this node knows %d: %w", h.Object.Epoch, w.Replica.Epoch, cairn.ErrStale)
-	case !h.ready() && was:
-		return unexportAll(h), fmt.Errorf("dataset was complete, but no longer is: %w", cairn.ErrCorrupt)
-	case !h.ready() && !h.Unparted && errors.Is(w.Uncut, errUncut):
+	case !h.isReady() && wasPresent:
+		return planUnexportAll(h), fmt.Errorf("dataset was complete, but no longer is: %w", cairn.ErrCorrupt)
+	case !h.isReady() && !h.HasSourceSnapshot && errors.Is(w.Uncut, errSourcePending):
 		return nil, nil
-	case !h.ready() && !h.Unparted && w.Uncut != nil:
+	case !h.isReady() && !h.HasSourceSnapshot && w.Uncut != nil:
 		return nil, w.Uncut
-	case !h.ready():
+	case !h.isReady():
 		return []Step{planCreation(w, h)}, nil
 	}
 	steps := planExports(w, h)
 	steps = append(steps, planSeal(w, h)...)
 	if w.Replica.Want.Keep != (cairn.Keep{}) {
-		return append(steps, planKeep(w, h)...), nil
+		return append(steps, planDivergedSnapshot(w, h)...), nil
 	}
-	if h.Untuned {
+	if h.NeedsTuning {
 		steps = append(steps, Step{Op: OpTune})
 	}
-	steps = append(steps, planChange(w, h)...)
+	steps = append(steps, planRevertOrResize(w, h)...)
 	steps = append(steps, planSnapshots(w, h)...)
 	return append(steps, planSync(w, h)...), nil
 }
 
-// planSeal makes the pool itself refuse writes to what nobody may write to, and take them again before it is served.
-func planSeal(w *Want, h *Have) []Step {
-	_, isServed := h.export("")
+// planSeal seals an object that must not be written, so that the pool itself rejects writes. It
+// unseals the object before it is exported.
+func planSeal(w *Want, h *observation) []Step {
+	_, isServed := h.findExport("")
 	switch {
-	case w.serves() && h.Object.Sealed:
+	case w.shouldExport() && h.Object.Sealed:
 		return []Step{{Op: OpUnseal}}
-	case !w.writable() && h.Seals && !h.Object.Sealed && !isServed:
+	case !w.isWritable() && h.CanSeal && !h.Object.Sealed && !isServed:
 		return []Step{{Op: OpSeal}}
 	}
 	return nil
 }
 
-// planKeep puts aside what no other replica may have. Until the state machine has answered the report of that, nothing else is
-// done to the replica, whatever its role is by now.
-func planKeep(w *Want, h *Have) []Step {
-	_, isServed := h.export("")
+// planDivergedSnapshot plans the snapshot that preserves data which may exist on no other replica.
+// For example, an active replica acknowledges writes after its last sync point and is then replaced
+// in a failover. It must roll back to follow the new active replica, which would destroy those
+// writes.
+//
+// The snapshot is created only after the replica is unexported and sealed, so that no write can
+// follow it. Until the state machine has processed the report and cleared Want.Keep, nothing else
+// modifies the data, whatever the replica's role is by then.
+func planDivergedSnapshot(w *Want, h *observation) []Step {
+	_, isServed := h.findExport("")
 	keep := w.Replica.Want.Keep
-	if snap := h.snapshot(keep.Snapshot); isServed || h.Seals && !h.Object.Sealed || !h.Ahead || snap != nil && snap.Ready {
+	if snap := h.findSnapshot(keep.Snapshot); isServed || h.CanSeal && !h.Object.Sealed || !h.HasWritesAfterBase || snap != nil && snap.Ready {
 		return nil
 	}
 	return []Step{{Op: OpSnapshot, Snapshot: keep.Snapshot}}
 }
 
-// planSync lets an active replica cut what its standbys follow, and a standby follow.
-func planSync(w *Want, h *Have) []Step {
-	_, isServed := h.export("")
+// planSync plans replication: an active replica creates or prunes sync points, and a standby pulls
+// them.
+func planSync(w *Want, h *observation) []Step {
+	_, isServed := h.findExport("")
 	row := w.Replica
 	if row.Role == cairn.RoleActive {
-		still := !row.Want.Sealed || !isServed && (h.Object.Sealed || !h.Seals) // the last one is cut when nobody writes
-		// The first one of an epoch is cut in any case: then no sync point of an older line is newer than it.
+		// Create the final sync point of a promotion only after writes have stopped. A later write
+		// would be missing from the new active replica.
+		canSnapshot := !row.Want.Sealed || !isServed && (h.Object.Sealed || !h.CanSeal)
+		// Always create the first sync point of an epoch, even without writes. Otherwise a sync
+		// point from an abandoned history could be newer than all of this replica's.
 		point, _ := ParseSyncPoint(h.SyncPoint)
-		if len(w.Standbys) > 0 && row.Want.Revert == "" && still && h.Due && (point.Epoch != row.Epoch || h.Behind > 0 || h.Barred) {
+		if len(w.Standbys) > 0 && row.Want.Revert == "" && canSnapshot && h.SyncDue && (point.Epoch != row.Epoch || h.UnsyncedBytes > 0 || h.StandbyBlocked) {
 			return []Step{{Op: OpSync}}
 		}
-		if h.Surplus && h.Due && row.Want.Revert == "" { // nothing goes that the data may have to go back to
+		// Do not prune during a revert, which may need one of these sync points as its target.
+		if h.HasUnusedSyncPoints && h.SyncDue && row.Want.Revert == "" {
 			return []Step{{Op: OpPrune}}
 		}
 		return nil
 	}
-	if isServed || h.Seals && !h.Object.Sealed {
+	if isServed || h.CanSeal && !h.Object.Sealed {
 		return nil
 	}
-	// The target of a promotion brings its own data to the last sync point before the roles change:
-	// that may be a full copy, which can fail.
-	if last := row.Want.SyncTo; last != "" && last == h.newestPoint() {
+	// The target of a promotion reverts its live data to the final sync point before the roles
+	// change. That may be a full copy, which can fail.
+	if last := row.Want.SyncTo; last != "" && last == h.newestSyncPoint() {
 		return []Step{{Op: OpPull}, {Op: OpPrepare, Snapshot: last}}
 	}
 	return []Step{{Op: OpPull}}
 }
 
-func planCreation(w *Want, h *Have) Step {
+func planCreation(w *Want, h *observation) Step {
 	switch want := w.Replica.Want; {
 	case want.Adopt != "":
 		return Step{Op: OpAdopt}
-	case h.Unparted:
+	case h.HasSourceSnapshot:
 		return Step{Op: OpPart, Snapshot: want.Source}
 	case w.Copied:
 		return Step{Op: OpCopy, Snapshot: want.Source}
@@ -195,10 +218,11 @@ func planCreation(w *Want, h *Have) Step {
 	return Step{Op: OpCreate}
 }
 
-// planRemoval: nobody is served, then no snapshots, then nothing. A released object that is absent has been released, or
-// was missing before; either way Cairn has let go of it.
-func planRemoval(h *Have, last Op) []Step {
-	if steps := unexportAll(h); len(steps) > 0 {
+// planRemoval plans the next stage of a removal: first the exports, then the snapshots, then the
+// object itself with the operation last. An absent object needs no release: it was either released
+// already or missing before.
+func planRemoval(h *observation, last Op) []Step {
+	if steps := planUnexportAll(h); len(steps) > 0 {
 		return steps
 	}
 	if h.Object == nil {
@@ -206,9 +230,12 @@ func planRemoval(h *Have, last Op) []Step {
 	}
 	var steps []Step
 	for _, s := range h.Object.Snapshots {
-		_, own := ParseSyncPoint(s.ID) // cut for standbys, which are gone: nobody else lets go of it
-		own = own || isFrozen(s.ID)
-		if h.Object.Ready && (last == OpDelete || own) { // of what is half made or half removed, delete takes the rest with it
+		// A release keeps user snapshots but must delete Cairn's own, which nothing else would
+		// clean up.
+		_, isInternal := ParseSyncPoint(s.ID)
+		isInternal = isInternal || isTempSnapshot(s.ID)
+		// Deleting an incomplete or partly deleted object also deletes its snapshots.
+		if h.Object.Ready && (last == OpDelete || isInternal) {
 			steps = append(steps, Step{Op: OpDeleteSnapshot, Snapshot: s.ID})
 		}
 	}
@@ -218,45 +245,46 @@ func planRemoval(h *Have, last Op) []Step {
 	return []Step{{Op: last}}
 }
 
-func unexportAll(h *Have) []Step {
+func planUnexportAll(h *observation) []Step {
 	var steps []Step
-	for _, spec := range h.Served {
+	for _, spec := range h.Exports {
 		steps = append(steps, Step{Op: OpUnexport, Snapshot: spec.ID.Snapshot})
 	}
 	return steps
 }
 
-// planExports withdraws what nobody may reach any more, then serves what is not served as it should be. It comes first
-// in a plan: access is changed before anything that may take long. What a standby has shown until now goes last: somebody may be
-// reading it, and in another role or epoch the guard refuses it in any case.
-func planExports(w *Want, h *Have) []Step {
+// planExports removes unwanted exports, and then creates or updates the wanted ones. These steps
+// come first in a plan, so that slow steps cannot delay a change of access. A standby's old exports
+// are removed last, because clients may still be reading them, and the guard already rejects them
+// after a change of role or epoch.
+func planExports(w *Want, h *observation) []Step {
 	wanted := wantedExports(w, h)
 	if h.Object.Sealed {
 		wanted = slices.DeleteFunc(wanted, func(e wantedExport) bool { return e.spec.ID.Snapshot == "" })
 	}
 	var steps, last []Step
-	for _, spec := range h.Served {
-		withdraw := Step{Op: OpUnexport, Snapshot: spec.ID.Snapshot}
-		switch _, ok := wanted.find(spec.ID.Snapshot); {
+	for _, spec := range h.Exports {
+		unexport := Step{Op: OpUnexport, Snapshot: spec.ID.Snapshot}
+		switch _, ok := wanted.findBySnapshot(spec.ID.Snapshot); {
 		case ok:
 		case spec.Standby:
-			last = append(last, withdraw)
+			last = append(last, unexport)
 		default:
-			steps = append(steps, withdraw)
+			steps = append(steps, unexport)
 		}
 	}
 	for _, e := range wanted {
-		if spec, ok := h.export(e.spec.ID.Snapshot); !ok || !sameExport(spec, e.spec) || !e.located {
+		if spec, ok := h.findExport(e.spec.ID.Snapshot); !ok || !isSameExport(spec, e.spec) || !e.isPublished {
 			steps = append(steps, Step{Op: OpExport, Snapshot: e.spec.ID.Snapshot, Export: e.spec})
 		}
 	}
 	return append(steps, last...)
 }
 
-// planChange takes back the data, or changes the size.
-func planChange(w *Want, h *Have) []Step {
+// planRevertOrResize plans a requested revert, once the replica is unexported, or else a resize.
+func planRevertOrResize(w *Want, h *observation) []Step {
 	want := w.Replica.Want
-	served, isServed := h.export("")
+	served, isServed := h.findExport("")
 	if want.Revert != "" {
 		if isServed {
 			return nil
@@ -269,29 +297,35 @@ func planChange(w *Want, h *Have) []Step {
 	if h.Object.Size == want.Size {
 		return nil
 	}
-	// An exporter that enforces the size must know the smaller one first, else a write could pass the old limit after the
-	// pool has checked that everything fits.
+	// An exporter that enforces the size must learn the smaller size first. Otherwise a write could
+	// exceed the new size after the pool has checked that the data fits.
 	if want.Size < h.Object.Size && isServed && served.EnforceSize && served.Size > want.Size {
 		return nil
 	}
 	return []Step{{Op: OpResize}}
 }
 
-// planSnapshots cuts what is missing for the first time and removes what is not wanted. A snapshot that was there and is
-// gone is a fault, never cut again: it would be another point in time. A complete snapshot that nobody knows is kept; a
-// half-made one is what a crash left, and so is one that was cut to be read and that nobody reads.
-func planSnapshots(w *Want, h *Have) []Step {
+// planSnapshots creates new snapshots and removes unwanted ones.
+//
+// A snapshot that once existed and is missing is a fault. It is never recreated, because it would
+// capture a different point in time, and a user who reverted to it would get the wrong data. A
+// complete snapshot without a row is retained, because it may be the only copy of its data, for
+// example after a restore of the cluster state. Incomplete snapshots and unused temporary snapshots
+// without a row are leftovers and are deleted.
+func planSnapshots(w *Want, h *observation) []Step {
 	var steps []Step
 	known := make(map[cairn.SnapshotID]bool)
 	for _, s := range w.Snapshots {
 		known[s.Snapshot] = true
-		_, isServed := h.export(s.Snapshot)
-		switch object := h.snapshot(s.Snapshot); {
+		_, isServed := h.findExport(s.Snapshot)
+		switch object := h.findSnapshot(s.Snapshot); {
 		case s.Want == cairn.Absent && object != nil && !isServed:
 			steps = append(steps, Step{Op: OpDeleteSnapshot, Snapshot: s.Snapshot})
 		case s.Want == cairn.Released && object != nil && !isServed:
 			steps = append(steps, Step{Op: OpReleaseSnapshot, Snapshot: s.Snapshot, Object: s.Object})
-		case w.Replica.Role == cairn.RoleStandby || s.Together: // they arrive from the active one, or are cut with others
+		case w.Replica.Role == cairn.RoleStandby || s.Together:
+			// A standby receives its snapshots from the active replica, and the barrier creates the
+			// members of a group snapshot.
 		case s.Want == cairn.Present && s.Have != cairn.Present && (object == nil || !object.Ready):
 			op := OpSnapshot
 			if s.Object != "" {
@@ -301,8 +335,8 @@ func planSnapshots(w *Want, h *Have) []Step {
 		}
 	}
 	for _, object := range h.Object.Snapshots {
-		left := !object.Ready || isFrozen(object.ID)
-		if !known[object.ID] && left && !h.Reading[object.ID] && object.ID != w.Replica.Want.Keep.Snapshot {
+		isLeftover := !object.Ready || isTempSnapshot(object.ID)
+		if !known[object.ID] && isLeftover && !h.SnapshotsInUse[object.ID] && object.ID != w.Replica.Want.Keep.Snapshot {
 			steps = append(steps, Step{Op: OpDeleteSnapshot, Snapshot: object.ID})
 		}
 	}

@@ -11,44 +11,45 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// scene is a replica that is as it should be: present, reported and exported. Each test case spoils something.
-type scene struct {
+// planInput is the input of planSteps. It starts as a converged replica that is present, reported
+// and exported, and each test case changes one aspect.
+type planInput struct {
 	*Want
-	*Have
+	*observation
 }
 
-func newScene() scene {
+func newPlanInput() planInput {
 	row := &cairn.Replica{
 		ID: "r", Share: "s", Node: node1, Pool: poolOne, Role: cairn.RoleActive, Epoch: 2, Generation: 5,
 		Want: cairn.ReplicaWant{Presence: cairn.Present, Size: 100},
 		Have: cairn.ReplicaHave{Generation: 5, Presence: cairn.Present, Size: 100, Locations: []cairn.ExportLocation{{URL: "https://n1/shares/s/"}}},
 	}
 	rules := []cairn.AccessRule{{ID: "a1", Kind: cairn.AccessIP, Who: "10.0.0.0/8", Level: cairn.AccessRW}}
-	s := scene{
+	s := planInput{
 		&Want{Replica: row, Share: &cairn.Share{ID: "s", Protocol: cairn.ProtocolWebDAV}, Rules: rules},
-		&Have{
+		&observation{
 			Object: &drivers.Object{ID: "r", Epoch: 2, Size: 100, Ready: true, Root: "/pool/r/data", Staging: "/pool/r/staging"},
 			Info:   drivers.Info{Enforcement: drivers.EnforcedByExporter},
 		},
 	}
-	s.serveAsWanted()
+	s.setWantedExports()
 	return s
 }
 
-func (s *scene) serveAsWanted() {
-	s.Served = nil
-	for _, e := range wantedExports(s.Want, s.Have) {
-		s.Served = append(s.Served, e.spec)
+func (s *planInput) setWantedExports() {
+	s.Exports = nil
+	for _, e := range wantedExports(s.Want, s.observation) {
+		s.Exports = append(s.Exports, e.spec)
 	}
 }
 
-// isNew: the replica has never been reported, and nothing of it is there.
-func (s *scene) isNew() {
-	s.Replica.Have, s.Object, s.Served = cairn.ReplicaHave{}, nil, nil
+// resetToNew makes the replica one that was never reported and has no object.
+func (s *planInput) resetToNew() {
+	s.Replica.Have, s.Object, s.Exports = cairn.ReplicaHave{}, nil, nil
 }
 
-// snapshot adds a snapshot with the given row and, if found is not nil, the given object.
-func (s *scene) snapshot(want, have cairn.Presence, found *drivers.SnapshotObject, rules ...cairn.AccessRule) {
+// addSnapshot adds a snapshot row and, if found is not nil, its object on the pool.
+func (s *planInput) addSnapshot(want, have cairn.Presence, found *drivers.SnapshotObject, rules ...cairn.AccessRule) {
 	s.Snapshots = append(s.Snapshots, WantSnapshot{
 		SnapshotInstance: &cairn.SnapshotInstance{Snapshot: "snap", Replica: "r", Want: want, Have: have, Locations: s.Replica.Have.Locations}, Rules: rules,
 	})
@@ -58,170 +59,173 @@ func (s *scene) snapshot(want, have cairn.Presence, found *drivers.SnapshotObjec
 	}
 }
 
-// foster is snapshot, of one that somebody else has named.
-func (s *scene) foster(want, have cairn.Presence, found *drivers.SnapshotObject) {
-	s.snapshot(want, have, found)
+// addAdoptedSnapshot is addSnapshot for a snapshot that was created outside of Cairn.
+func (s *planInput) addAdoptedSnapshot(want, have cairn.Presence, found *drivers.SnapshotObject) {
+	s.addSnapshot(want, have, found)
 	s.Snapshots[len(s.Snapshots)-1].Object = "theirs"
 }
 
-func ready() *drivers.SnapshotObject {
+func completeSnapshot() *drivers.SnapshotObject {
 	return &drivers.SnapshotObject{Ready: true, Root: "/pool/r/snap"}
 }
 
-func half() *drivers.SnapshotObject { return &drivers.SnapshotObject{} }
+func incompleteSnapshot() *drivers.SnapshotObject { return &drivers.SnapshotObject{} }
 
-var reader = cairn.AccessRule{ID: "a2", Kind: cairn.AccessIP, Who: "10.0.0.7/32", Level: cairn.AccessRO}
+var readOnlyRule = cairn.AccessRule{ID: "a2", Kind: cairn.AccessIP, Who: "10.0.0.7/32", Level: cairn.AccessRO}
 
-func TestPlan(t *testing.T) {
+func TestPlanSteps(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
-		spoil func(*scene)
-		want  string // steps, then the error's sentinel
+		spoil func(*planInput)
+		want  string // Expected steps, then "!" and the error's sentinel.
 	}{
-		{"nothing to do", func(*scene) {}, ""},
+		{"nothing to do", func(*planInput) {}, ""},
 
-		{"new", func(s *scene) { s.isNew() }, "create"},
-		{"new from a snapshot", func(s *scene) { s.isNew(); s.Replica.Want.Source, s.Replica.Want.SourceReplica = "snap", "other" }, "clone"},
-		{"new from an existing object", func(s *scene) { s.isNew(); s.Replica.Want.Adopt = "theirs" }, "adopt"},
-		{"half made by a crash", func(s *scene) { s.isNew(); s.Object = &drivers.Object{ID: "r", Epoch: 2} }, "create"},
-		{"half cloned by a crash", func(s *scene) {
-			s.isNew()
+		{"new", func(s *planInput) { s.resetToNew() }, "create"},
+		{"new from a snapshot", func(s *planInput) {
+			s.resetToNew()
+			s.Replica.Want.Source, s.Replica.Want.SourceReplica = "snap", "other"
+		}, "clone"},
+		{"new from an existing object", func(s *planInput) { s.resetToNew(); s.Replica.Want.Adopt = "theirs" }, "adopt"},
+		{"half made by a crash", func(s *planInput) { s.resetToNew(); s.Object = &drivers.Object{ID: "r", Epoch: 2} }, "create"},
+		{"half cloned by a crash", func(s *planInput) {
+			s.resetToNew()
 			s.Object, s.Replica.Want.Source = &drivers.Object{ID: "r", Epoch: 2}, "snap"
 		}, "clone"},
-		{"made, not yet exported", func(s *scene) { s.Replica.Have, s.Served = cairn.ReplicaHave{}, nil }, "export"},
-		{"made and exported, not yet reported", func(s *scene) { s.Replica.Have = cairn.ReplicaHave{} }, "export"},
-		{"reported absent before", func(s *scene) { s.isNew(); s.Replica.Have.Presence = cairn.Absent }, "create"},
+		{"made, not yet exported", func(s *planInput) { s.Replica.Have, s.Exports = cairn.ReplicaHave{}, nil }, "export"},
+		{"made and exported, not yet reported", func(s *planInput) { s.Replica.Have = cairn.ReplicaHave{} }, "export"},
+		{"reported absent before", func(s *planInput) { s.resetToNew(); s.Replica.Have.Presence = cairn.Absent }, "create"},
 
-		{"missing", func(s *scene) { s.Object, s.Served = nil, nil }, "! not found"},
-		{"missing and still exported", func(s *scene) { s.Object = nil }, "unexport ! not found"},
-		{"missing clone", func(s *scene) { s.Object, s.Served, s.Replica.Want.Source = nil, nil, "snap" }, "! not found"},
-		{"damaged", func(s *scene) { s.Object.Ready = false }, "unexport ! corrupt"},
-		{"object with a newer epoch", func(s *scene) { s.Object.Epoch = 3 }, "! stale"},
-		{"object with an older epoch", func(s *scene) { s.Object.Epoch = 1 }, ""},
+		{"missing", func(s *planInput) { s.Object, s.Exports = nil, nil }, "! not found"},
+		{"missing and still exported", func(s *planInput) { s.Object = nil }, "unexport ! not found"},
+		{"missing clone", func(s *planInput) { s.Object, s.Exports, s.Replica.Want.Source = nil, nil, "snap" }, "! not found"},
+		{"damaged", func(s *planInput) { s.Object.Ready = false }, "unexport ! corrupt"},
+		{"object with a newer epoch", func(s *planInput) { s.Object.Epoch = 3 }, "! stale"},
+		{"object with an older epoch", func(s *planInput) { s.Object.Epoch = 1 }, ""},
 
-		{"lost export", func(s *scene) { s.Served = nil }, "export"},
-		{"rule added", func(s *scene) { s.Rules = append(s.Rules, reader) }, "export"},
-		{"rule removed", func(s *scene) { s.Rules = nil }, "export"},
-		{"other secret", func(s *scene) {
+		{"lost export", func(s *planInput) { s.Exports = nil }, "export"},
+		{"rule added", func(s *planInput) { s.Rules = append(s.Rules, readOnlyRule) }, "export"},
+		{"rule removed", func(s *planInput) { s.Rules = nil }, "export"},
+		{"other secret", func(s *planInput) {
 			changed := s.Rules[0]
 			changed.Secret.Hash = []byte{1}
 			s.Rules = []cairn.AccessRule{changed}
 		}, "export"},
-		{"a rule that became active changes nothing", func(s *scene) { s.Served[0].Rules = append([]cairn.AccessRule{}, s.Rules...) }, ""},
-		{"exported under an old epoch", func(s *scene) { s.Served[0].Epoch = 1 }, "export"},
-		{"a snapshot that is cut together with others", func(s *scene) {
-			s.snapshot(cairn.Present, cairn.Absent, nil)
+		{"a rule that became active changes nothing", func(s *planInput) { s.Exports[0].Rules = append([]cairn.AccessRule{}, s.Rules...) }, ""},
+		{"exported under an old epoch", func(s *planInput) { s.Exports[0].Epoch = 1 }, "export"},
+		{"member of a group snapshot", func(s *planInput) {
+			s.addSnapshot(cairn.Present, cairn.Absent, nil)
 			s.Snapshots[0].Together = true
 		}, ""},
-		{"the same, which has failed", func(s *scene) {
-			s.snapshot(cairn.Absent, cairn.Absent, half())
+		{"member of a failed group snapshot", func(s *planInput) {
+			s.addSnapshot(cairn.Absent, cairn.Absent, incompleteSnapshot())
 			s.Snapshots[0].Together = true
 		}, "delete snapshot snap"},
-		{"standby is not served", func(s *scene) { s.Replica.Role = cairn.RoleStandby }, "unexport"},
-		{"more sync points than anybody needs", func(s *scene) { s.Surplus, s.Due = true, true }, "prune sync points"},
-		{"more sync points, one of them is gone back to", func(s *scene) {
-			s.Surplus, s.Due, s.Served, s.Replica.Want.Revert = true, true, nil, "sync"
+		{"standby is not served", func(s *planInput) { s.Replica.Role = cairn.RoleStandby }, "unexport"},
+		{"unused sync points", func(s *planInput) { s.HasUnusedSyncPoints, s.SyncDue = true, true }, "prune sync points"},
+		{"unused sync points during a revert", func(s *planInput) {
+			s.HasUnusedSyncPoints, s.SyncDue, s.Exports, s.Replica.Want.Revert = true, true, nil, "sync"
 		}, "revert to snapshot sync"},
-		{"no protocol", func(s *scene) { s.Share.Protocol, s.Served = "", nil }, ""},
+		{"no protocol", func(s *planInput) { s.Share.Protocol, s.Exports = "", nil }, ""},
 
-		{"made without what its type asks for", func(s *scene) { s.Untuned = true }, "tune"},
-		{"the same, of a standby", func(s *scene) {
-			s.Untuned, s.Replica.Role, s.Served = true, cairn.RoleStandby, nil
+		{"needs tuning", func(s *planInput) { s.NeedsTuning = true }, "tune"},
+		{"standby needs tuning", func(s *planInput) {
+			s.NeedsTuning, s.Replica.Role, s.Exports = true, cairn.RoleStandby, nil
 		}, "tune, pull"},
 
-		{"grow", func(s *scene) { s.Replica.Want.Size = 200 }, "resize"},
-		{"grown, exporter has the old limit", func(s *scene) { s.Replica.Want.Size, s.Object.Size = 200, 200 }, "export"},
-		{"shrink lowers the exporter's limit first", func(s *scene) { s.Replica.Want.Size = 50 }, "export"},
-		{"shrink with the limit lowered", func(s *scene) { s.Replica.Want.Size, s.Served[0].Size = 50, 50 }, "resize"},
-		{"shrink where the file system enforces", func(s *scene) {
+		{"grow", func(s *planInput) { s.Replica.Want.Size = 200 }, "resize"},
+		{"grown, exporter has the old limit", func(s *planInput) { s.Replica.Want.Size, s.Object.Size = 200, 200 }, "export"},
+		{"shrink lowers the exporter's limit first", func(s *planInput) { s.Replica.Want.Size = 50 }, "export"},
+		{"shrink with the limit lowered", func(s *planInput) { s.Replica.Want.Size, s.Exports[0].Size = 50, 50 }, "resize"},
+		{"shrink where the file system enforces", func(s *planInput) {
 			s.Info.Enforcement = drivers.EnforcedByFileSystem
-			s.serveAsWanted()
+			s.setWantedExports()
 			s.Replica.Want.Size = 50
 		}, "export, resize"},
-		{"shrink refused, wanted size back", func(s *scene) { s.Served[0].Size = 50 }, "export"},
+		{"shrink refused, wanted size back", func(s *planInput) { s.Exports[0].Size = 50 }, "export"},
 
-		{"revert: unexported first", func(s *scene) { s.Replica.Want.Revert = "snap" }, "unexport"},
-		{"revert: then reverted, not exported", func(s *scene) { s.Replica.Want.Revert, s.Served = "snap", nil }, "revert to snapshot snap"},
-		{"revert: repeated until the wish is gone", func(s *scene) {
-			s.Replica.Want.Revert, s.Object.Reverted, s.Served = "snap", "snap", nil
+		{"revert: unexported first", func(s *planInput) { s.Replica.Want.Revert = "snap" }, "unexport"},
+		{"revert: then reverted, not exported", func(s *planInput) { s.Replica.Want.Revert, s.Exports = "snap", nil }, "revert to snapshot snap"},
+		{"revert: repeated until Want.Revert is cleared", func(s *planInput) {
+			s.Replica.Want.Revert, s.Object.Reverted, s.Exports = "snap", "snap", nil
 		}, "revert to snapshot snap"},
-		{"revert: a mounted snapshot stays served", func(s *scene) {
-			s.snapshot(cairn.Present, cairn.Present, ready(), reader)
+		{"revert: a mounted snapshot stays served", func(s *planInput) {
+			s.addSnapshot(cairn.Present, cairn.Present, completeSnapshot(), readOnlyRule)
 			s.Replica.Want.Revert = "snap"
-			s.serveAsWanted()
+			s.setWantedExports()
 		}, "revert to snapshot snap"},
 
-		{"snapshot", func(s *scene) { s.snapshot(cairn.Present, "", nil) }, "snapshot snap"},
-		{"snapshot half made", func(s *scene) { s.snapshot(cairn.Present, cairn.Absent, half()) }, "snapshot snap"},
-		{"snapshot cut, not yet reported", func(s *scene) { s.snapshot(cairn.Present, "", ready()) }, ""},
-		{"snapshot missing is never cut again", func(s *scene) { s.snapshot(cairn.Present, cairn.Present, nil) }, ""},
-		{"snapshot with rules is exported", func(s *scene) { s.snapshot(cairn.Present, cairn.Present, ready(), reader) }, "export snapshot snap"},
-		{"snapshot half made is not exported", func(s *scene) { s.snapshot(cairn.Present, cairn.Absent, half(), reader) }, "snapshot snap"},
-		{"snapshot without its last rule", func(s *scene) {
-			s.snapshot(cairn.Present, cairn.Present, ready(), reader)
-			s.serveAsWanted()
+		{"snapshot", func(s *planInput) { s.addSnapshot(cairn.Present, "", nil) }, "snapshot snap"},
+		{"snapshot half made", func(s *planInput) { s.addSnapshot(cairn.Present, cairn.Absent, incompleteSnapshot()) }, "snapshot snap"},
+		{"snapshot cut, not yet reported", func(s *planInput) { s.addSnapshot(cairn.Present, "", completeSnapshot()) }, ""},
+		{"snapshot missing is never cut again", func(s *planInput) { s.addSnapshot(cairn.Present, cairn.Present, nil) }, ""},
+		{"snapshot with rules is exported", func(s *planInput) { s.addSnapshot(cairn.Present, cairn.Present, completeSnapshot(), readOnlyRule) }, "export snapshot snap"},
+		{"snapshot half made is not exported", func(s *planInput) { s.addSnapshot(cairn.Present, cairn.Absent, incompleteSnapshot(), readOnlyRule) }, "snapshot snap"},
+		{"snapshot without its last rule", func(s *planInput) {
+			s.addSnapshot(cairn.Present, cairn.Present, completeSnapshot(), readOnlyRule)
+			s.setWantedExports()
 			s.Snapshots[0].Rules = nil
 		}, "unexport snapshot snap"},
-		{"snapshot deleted", func(s *scene) { s.snapshot(cairn.Absent, cairn.Present, ready()) }, "delete snapshot snap"},
-		{"snapshot deleted, half removed", func(s *scene) { s.snapshot(cairn.Absent, cairn.Present, half()) }, "delete snapshot snap"},
-		{"snapshot of others", func(s *scene) { s.foster(cairn.Present, "", nil) }, "adopt snapshot snap"},
-		{"snapshot of others, half adopted", func(s *scene) { s.foster(cairn.Present, "", half()) }, "adopt snapshot snap"},
-		{"snapshot of others, adopted", func(s *scene) { s.foster(cairn.Present, cairn.Present, ready()) }, ""},
-		{"snapshot of others, let go of", func(s *scene) { s.foster(cairn.Released, cairn.Present, ready()) }, "release snapshot snap"},
-		{"snapshot of others, half let go of", func(s *scene) { s.foster(cairn.Released, cairn.Present, half()) }, "release snapshot snap"},
-		{"snapshot of others, gone", func(s *scene) { s.foster(cairn.Released, cairn.Present, nil) }, ""},
-		{"snapshot of others, given up", func(s *scene) { s.foster(cairn.Absent, "", half()) }, "delete snapshot snap"},
-		{"snapshot deleted, gone", func(s *scene) { s.snapshot(cairn.Absent, cairn.Present, nil) }, ""},
-		{"snapshot deleted while exported", func(s *scene) {
-			s.snapshot(cairn.Present, cairn.Present, ready(), reader)
-			s.serveAsWanted()
+		{"snapshot deleted", func(s *planInput) { s.addSnapshot(cairn.Absent, cairn.Present, completeSnapshot()) }, "delete snapshot snap"},
+		{"snapshot deleted, half removed", func(s *planInput) { s.addSnapshot(cairn.Absent, cairn.Present, incompleteSnapshot()) }, "delete snapshot snap"},
+		{"external snapshot", func(s *planInput) { s.addAdoptedSnapshot(cairn.Present, "", nil) }, "adopt snapshot snap"},
+		{"external snapshot, partly adopted", func(s *planInput) { s.addAdoptedSnapshot(cairn.Present, "", incompleteSnapshot()) }, "adopt snapshot snap"},
+		{"external snapshot, adopted", func(s *planInput) { s.addAdoptedSnapshot(cairn.Present, cairn.Present, completeSnapshot()) }, ""},
+		{"external snapshot, being released", func(s *planInput) { s.addAdoptedSnapshot(cairn.Released, cairn.Present, completeSnapshot()) }, "release snapshot snap"},
+		{"external snapshot, partly released", func(s *planInput) { s.addAdoptedSnapshot(cairn.Released, cairn.Present, incompleteSnapshot()) }, "release snapshot snap"},
+		{"external snapshot, released", func(s *planInput) { s.addAdoptedSnapshot(cairn.Released, cairn.Present, nil) }, ""},
+		{"external snapshot, adoption cancelled", func(s *planInput) { s.addAdoptedSnapshot(cairn.Absent, "", incompleteSnapshot()) }, "delete snapshot snap"},
+		{"snapshot deleted, gone", func(s *planInput) { s.addSnapshot(cairn.Absent, cairn.Present, nil) }, ""},
+		{"snapshot deleted while exported", func(s *planInput) {
+			s.addSnapshot(cairn.Present, cairn.Present, completeSnapshot(), readOnlyRule)
+			s.setWantedExports()
 			s.Snapshots[0].Want = cairn.Absent
 		}, "unexport snapshot snap"},
-		{"unknown snapshot is kept", func(s *scene) { s.Object.Snapshots = []drivers.SnapshotObject{{ID: "x", Ready: true}} }, ""},
-		{"unknown half-made snapshot is removed", func(s *scene) { s.Object.Snapshots = []drivers.SnapshotObject{{ID: "x"}} }, "delete snapshot x"},
-		{"access comes before slow work", func(s *scene) { s.snapshot(cairn.Present, "", nil); s.Rules = nil }, "export, snapshot snap"},
+		{"unknown snapshot is kept", func(s *planInput) { s.Object.Snapshots = []drivers.SnapshotObject{{ID: "x", Ready: true}} }, ""},
+		{"unknown half-made snapshot is removed", func(s *planInput) { s.Object.Snapshots = []drivers.SnapshotObject{{ID: "x"}} }, "delete snapshot x"},
+		{"access comes before slow work", func(s *planInput) { s.addSnapshot(cairn.Present, "", nil); s.Rules = nil }, "export, snapshot snap"},
 
-		{"delete: unexported first", func(s *scene) { s.Replica.Want.Presence = cairn.Absent }, "unexport"},
-		{"delete: then its snapshots", func(s *scene) {
-			s.snapshot(cairn.Absent, cairn.Present, ready())
-			s.Replica.Want.Presence, s.Served = cairn.Absent, nil
+		{"delete: unexported first", func(s *planInput) { s.Replica.Want.Presence = cairn.Absent }, "unexport"},
+		{"delete: then its snapshots", func(s *planInput) {
+			s.addSnapshot(cairn.Absent, cairn.Present, completeSnapshot())
+			s.Replica.Want.Presence, s.Exports = cairn.Absent, nil
 		}, "delete snapshot snap"},
-		{"delete: also snapshots that nobody knows", func(s *scene) {
+		{"delete: also unknown snapshots", func(s *planInput) {
 			s.Object.Snapshots = []drivers.SnapshotObject{{ID: "x", Ready: true}}
-			s.Replica.Want.Presence, s.Served = cairn.Absent, nil
+			s.Replica.Want.Presence, s.Exports = cairn.Absent, nil
 		}, "delete snapshot x"},
-		{"delete: then itself", func(s *scene) { s.Replica.Want.Presence, s.Served = cairn.Absent, nil }, "delete"},
-		{"delete: half removed", func(s *scene) {
+		{"delete: then itself", func(s *planInput) { s.Replica.Want.Presence, s.Exports = cairn.Absent, nil }, "delete"},
+		{"delete: half removed", func(s *planInput) {
 			s.Object = &drivers.Object{ID: "r", Snapshots: []drivers.SnapshotObject{{ID: "x"}}}
-			s.Replica.Want.Presence, s.Served = cairn.Absent, nil
+			s.Replica.Want.Presence, s.Exports = cairn.Absent, nil
 		}, "delete"},
-		{"delete: gone", func(s *scene) { s.Replica.Want.Presence, s.Object, s.Served = cairn.Absent, nil, nil }, ""},
-		{"delete: was missing", func(s *scene) { s.Replica.Want.Presence, s.Object = cairn.Absent, nil }, "unexport"},
+		{"delete: gone", func(s *planInput) { s.Replica.Want.Presence, s.Object, s.Exports = cairn.Absent, nil, nil }, ""},
+		{"delete: was missing", func(s *planInput) { s.Replica.Want.Presence, s.Object = cairn.Absent, nil }, "unexport"},
 
-		{"release: unexported first", func(s *scene) { s.Replica.Want.Presence = cairn.Released }, "unexport"},
-		{"release: then let go", func(s *scene) { s.Replica.Want.Presence, s.Served = cairn.Released, nil }, "release"},
-		{"release: never removes snapshots", func(s *scene) {
+		{"release: unexported first", func(s *planInput) { s.Replica.Want.Presence = cairn.Released }, "unexport"},
+		{"release: then the object", func(s *planInput) { s.Replica.Want.Presence, s.Exports = cairn.Released, nil }, "release"},
+		{"release: never removes snapshots", func(s *planInput) {
 			s.Object.Snapshots = []drivers.SnapshotObject{{ID: "x", Ready: true}}
-			s.Replica.Want.Presence, s.Served = cairn.Released, nil
+			s.Replica.Want.Presence, s.Exports = cairn.Released, nil
 		}, "release"},
-		{"release: takes its own snapshots away", func(s *scene) {
+		{"release: takes its own snapshots away", func(s *planInput) {
 			s.Object.Snapshots = []drivers.SnapshotObject{{ID: SyncPoint{Epoch: 1, Seq: 1, At: time.UnixMilli(1)}.ID(), Ready: true}}
-			s.Replica.Want.Presence, s.Served = cairn.Released, nil
+			s.Replica.Want.Presence, s.Exports = cairn.Released, nil
 		}, "delete snapshot sync-00000001-00000001-000000000001"},
-		{"release: done", func(s *scene) { s.Replica.Want.Presence, s.Object, s.Served = cairn.Released, nil, nil }, ""},
+		{"release: done", func(s *planInput) { s.Replica.Want.Presence, s.Object, s.Exports = cairn.Released, nil, nil }, ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			s := newScene()
+			s := newPlanInput()
 			tc.spoil(&s)
-			steps, err := Plan(s.Want, s.Have)
-			if got := render(steps, err); got != tc.want {
+			steps, err := planSteps(s.Want, s.observation)
+			if got := formatPlan(steps, err); got != tc.want {
 				t.Errorf("plan: %q, want %q", got, tc.want)
 			}
 		})
 	}
 }
 
-func render(steps []Step, err error) string {
+func formatPlan(steps []Step, err error) string {
 	names := make([]string, len(steps))
 	for i, s := range steps {
 		names[i] = s.String()
@@ -235,12 +239,12 @@ func render(steps []Step, err error) string {
 	return text
 }
 
-// TestPlanServesWithTheWholeSet pins what an export is told.
-func TestPlanServesWithTheWholeSet(t *testing.T) {
-	s := newScene()
+// TestPlanExportSpecs checks the full export specifications of a replica and of a mounted snapshot.
+func TestPlanExportSpecs(t *testing.T) {
+	s := newPlanInput()
 	s.Replica.Want.Size = 40
-	s.Served = nil
-	steps, err := Plan(s.Want, s.Have)
+	s.Exports = nil
+	steps, err := planSteps(s.Want, s.observation)
 	if err != nil || len(steps) == 0 || steps[0].Op != OpExport {
 		t.Fatalf("plan %v, %v", steps, err)
 	}
@@ -249,11 +253,11 @@ func TestPlanServesWithTheWholeSet(t *testing.T) {
 		ID: drivers.ExportID{Replica: "r"}, Share: "s", Root: "/pool/r/data", Staging: "/pool/r/staging",
 		Epoch: 2, Size: 40, EnforceSize: true, Rules: s.Rules,
 	}
-	if !sameExport(got, want) {
+	if !isSameExport(got, want) {
 		t.Errorf("export %+v\nwant   %+v", got, want)
 	}
-	s.snapshot(cairn.Present, cairn.Present, ready(), reader)
-	steps, _ = Plan(s.Want, s.Have)
+	s.addSnapshot(cairn.Present, cairn.Present, completeSnapshot(), readOnlyRule)
+	steps, _ = planSteps(s.Want, s.observation)
 	mounted := steps[1].Export
 	if !mounted.ReadOnly || mounted.Staging != "" || mounted.Root != "/pool/r/snap" || len(mounted.Rules) != 1 {
 		t.Errorf("export of the snapshot %+v: want it read-only, without staging, with its own rules", mounted)

@@ -11,19 +11,20 @@ import (
 // publisher exports the replica and its snapshots, and remembers the outcome for the report.
 type publisher struct {
 	*subject
-	locations map[cairn.SnapshotID][]cairn.ExportLocation // of the exports of this attempt
-	refused   error                                       // why the exporter rejected the newest rules
-	// without lists the rejected rules. If it is empty, all unproven rules count as rejected.
-	without []cairn.RuleID
+	locations map[cairn.SnapshotID][]cairn.ExportLocation // Locations of the exports created in this attempt.
+	ruleErr   error                                       // Why the exporter rejected the newest rules.
+	// rejectedRules lists the rules that the exporter rejected. If it is empty although ruleErr is
+	// set, all unproven rules count as rejected.
+	rejectedRules []cairn.RuleID
 }
 
 func newPublisher(s *subject) *publisher {
 	return &publisher{subject: s, locations: make(map[cairn.SnapshotID][]cairn.ExportLocation)}
 }
 
-// serve calls the exporter.
-func (p *publisher) serve(ctx context.Context, s Step) error {
-	table := p.served[p.want.Share.Protocol]
+// applyExportStep performs an OpExport or OpUnexport step.
+func (p *publisher) applyExportStep(ctx context.Context, s Step) error {
+	table := p.exportTables[p.want.Share.Protocol]
 	if table == nil {
 		return fmt.Errorf("this node has no exporter for %s: %w", p.want.Share.Protocol, cairn.ErrNotSupported)
 	}
@@ -40,7 +41,7 @@ func (p *publisher) serve(ctx context.Context, s Step) error {
 			return err
 		}
 	}
-	locations, err := p.grant(ctx, table, s)
+	locations, err := p.exportWithRules(ctx, table, s)
 	if err == nil {
 		p.locations[s.Snapshot] = locations
 	} else if s.Export.Standby {
@@ -49,21 +50,24 @@ func (p *publisher) serve(ctx context.Context, s Step) error {
 	return err
 }
 
-func (p *publisher) serveInTime(ctx context.Context, s Step) error {
-	ctx, cancel := context.WithTimeout(ctx, p.deadline(s.Op))
+func (p *publisher) applyExportStepWithTimeout(ctx context.Context, s Step) error {
+	ctx, cancel := context.WithTimeout(ctx, p.stepTimeout(s.Op))
 	defer cancel()
-	return p.serve(ctx, s)
+	return p.applyExportStep(ctx, s)
 }
 
-// untold reports whether this pass has made an export that clients do not know of yet. Telling them comes before a sync point,
-// which takes a while and holds writers: of many shares that fail over together, the last would wait for all the others' cuts.
-func (p *publisher) untold() bool {
-	return len(p.locations[""]) > 0 && !p.want.told()
+// hasUnpublishedExport reports whether this attempt created an export whose locations are not yet
+// reported. That report precedes the next sync point, which is slow and pauses writes. Otherwise,
+// when many shares fail over together, the last share would wait for the sync points of all the
+// others.
+func (p *publisher) hasUnpublishedExport() bool {
+	return len(p.locations[""]) > 0 && !p.want.hasPublishedLocations()
 }
 
-// locationsOf is where the export made in this pass is, or the one of before if it is served still.
-func (p *publisher) locationsOf(snapshot cairn.SnapshotID, before []cairn.ExportLocation) []cairn.ExportLocation {
-	if _, ok := p.have.export(snapshot); !ok {
+// exportLocations returns the locations of an export: the new ones if this attempt created it,
+// before if it already existed, and nil if it does not exist.
+func (p *publisher) exportLocations(snapshot cairn.SnapshotID, before []cairn.ExportLocation) []cairn.ExportLocation {
+	if _, ok := p.have.findExport(snapshot); !ok {
 		return nil
 	}
 	if locations, ok := p.locations[snapshot]; ok {
@@ -72,31 +76,34 @@ func (p *publisher) locationsOf(snapshot cairn.SnapshotID, before []cairn.Export
 	return before
 }
 
-// shownAt is where the replica is served in its role: a standby by its sync points, which are all at one place.
-func (p *publisher) shownAt(before []cairn.ExportLocation) (at []cairn.ExportLocation) {
+// replicaLocations returns the locations at which clients reach the replica in its current role. A
+// standby is reached through its sync points, which all share the same locations.
+func (p *publisher) replicaLocations(before []cairn.ExportLocation) (at []cairn.ExportLocation) {
 	if p.want.Replica.Role == cairn.RoleActive {
-		return p.locationsOf("", before)
+		return p.exportLocations("", before)
 	}
-	if !p.want.told() {
+	if !p.want.hasPublishedLocations() {
 		before = nil
 	}
-	for _, spec := range p.have.Served {
+	for _, spec := range p.have.Exports {
 		if spec.Standby && len(at) == 0 {
-			at = p.locationsOf(spec.ID.Snapshot, before)
+			at = p.exportLocations(spec.ID.Snapshot, before)
 		}
 	}
 	return at
 }
 
-// rulesAnswered reports whether the state machine learns something about access rules from this pass.
-func (p *publisher) rulesAnswered(failure error) bool {
+// hasRuleUpdates reports whether the attempt has a result for access rules that the state machine
+// does not know yet.
+func (p *publisher) hasRuleUpdates(failure error) bool {
 	switch w := p.want; {
-	case failure != nil: // what is not served enforces nothing
+	case failure != nil: // A replica with a fault cannot confirm that rules are enforced.
 		return false
-	case p.refused != nil && len(p.without) == 0:
+	case p.ruleErr != nil && len(p.rejectedRules) == 0:
 		return w.InFlight
-	case p.refused != nil:
-		return w.InFlight || w.Denying || len(w.Unproven) > len(p.without) // some that were refused are not any more
+	case p.ruleErr != nil:
+		// The last condition means that some previously rejected rules have been accepted.
+		return w.InFlight || w.Denying || len(w.Unproven) > len(p.rejectedRules)
 	default:
 		return w.InFlight || w.Refused || w.Denying
 	}

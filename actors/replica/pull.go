@@ -16,58 +16,62 @@ import (
 // follower updates a standby from the active replica.
 type follower struct {
 	*subject
-	points points
-	inSync bool  // the standby had everything when it last asked
-	source error // why the active replica's node sent nothing
+	syncPoints syncPointManager
+	inSync     bool  // The standby had all sync points as of its last request.
+	sourceErr  error // Why the active replica's node sent nothing.
 }
 
-// pull brings a standby up to date. By what the pass knows of access rules nothing may be exported after a transfer that they were
-// changed during.
+// pull brings a standby up to date. If the row of a readable standby changed during the transfer,
+// pull returns cairn.ErrStale, so that the pass does not export with outdated access rules.
 func (f *follower) pull(ctx context.Context) error {
 	err := f.pullAll(ctx)
-	if row := f.cfg.Viewer.View().Replica(f.id); f.want.shows() && (row == nil || row.Generation != f.want.Replica.Generation) {
-		return errors.Join(errChanged, cairn.ErrStale)
+	if row := f.cfg.Viewer.View().Replica(f.id); f.want.isReadableStandby() && (row == nil || row.Generation != f.want.Replica.Generation) {
+		return errors.Join(errReplicaChanged, cairn.ErrStale)
 	}
 	if errors.Is(err, errSource) {
-		f.source = err
+		f.sourceErr = err
 		return nil
 	}
 	return err
 }
 
-// pullAll fetches one snapshot after another, and shows each, until the standby has what was there when it asked last: to go on until
-// there is nothing new would never end while clients write faster than snapshots travel. What it fetched stays, whatever ends
-// it. That the active replica's node cannot be asked is no fault of this replica.
+// pullAll fetches and exports snapshots one at a time, until the standby has everything that
+// existed at its last request. Waiting until nothing is new would never end while clients write
+// faster than snapshots transfer. Completed snapshots survive any failure. An unreachable active
+// replica is not a fault of the standby.
 func (f *follower) pullAll(ctx context.Context) error {
 	ctx, t, end := startTransfer(ctx, f.subject)
 	defer end()
-	var last *rolledBack
+	var last *rolledBackError
 	for {
-		again, err := f.pullOne(ctx, rewinder{t, f.points})
-		back, _ := errors.AsType[*rolledBack](err)
+		again, err := f.pullOne(ctx, rewinder{t, f.syncPoints})
+		rollback, _ := errors.AsType[*rolledBackError](err)
 		switch {
-		case errors.Is(context.Cause(ctx), errChanged):
-			return fmt.Errorf("%w: %w", errChanged, cairn.ErrStale)
-		case back != nil && (last == nil || last.base != back.base):
-			last = back
+		case errors.Is(context.Cause(ctx), errReplicaChanged):
+			return fmt.Errorf("%w: %w", errReplicaChanged, cairn.ErrStale)
+		case rollback != nil && (last == nil || last.base != rollback.base):
+			last = rollback
 		case err != nil:
-			f.noteSync(f.id, func(s *SyncState) { s.Received, s.Total, s.Error = 0, 0, err.Error() })
+			f.updateSyncState(f.id, func(s *SyncState) { s.Received, s.Total, s.Error = 0, 0, err.Error() })
 			return err
 		case !again:
 			return nil
 		default:
 			last = nil
-			t.show(ctx)
+			t.refreshExports(ctx)
 		}
 	}
 }
 
-// pullOne asks once and receives what is offered; again is true if there was more.
-func (f *follower) pullOne(ctx context.Context, back rewinder) (again bool, err error) {
+// pullOne sends one pull request and receives the offered snapshot. again is true if another
+// request is needed.
+func (f *follower) pullOne(ctx context.Context, rewind rewinder) (again bool, err error) {
 	row := f.want.Replica
 	pool := f.pool()
 	receiver, ok := pool.(drivers.Receiver)
-	if f.want.ActiveDown { // the leader may have asked how far this standby is: it must get no further now
+	// The leader may have queried this standby's progress for a failover, so the standby must not
+	// advance.
+	if f.want.ActiveDown {
 		return false, fmt.Errorf("%w: node %s is down", errSource, f.want.ActiveNode)
 	}
 	if !ok || f.cfg.Puller == nil {
@@ -80,139 +84,143 @@ func (f *follower) pullOne(ctx context.Context, back rewinder) (again bool, err 
 	object, err := pool.Stat(ctx, f.id)
 	switch {
 	case err == nil && object.Ready:
-		request.Have = inOrder(object.Snapshots)
+		request.Have = readySnapshotIDs(object.Snapshots)
 	case err != nil && !errors.Is(err, cairn.ErrNotFound):
 		return false, poolError("stat", err)
 	}
 	if row.Want.Discard {
-		return false, back.discard(ctx, receiver, object)
+		return false, rewind.discardCorruptData(ctx, receiver, object)
 	}
 	if request.Resume, request.Resuming, err = receiver.Partial(ctx, f.id); err != nil && !errors.Is(err, cairn.ErrNotFound) {
-		return false, fmt.Errorf("receive: look for a partial stream: %w", err)
+		return false, fmt.Errorf("receive: check for a partial stream: %w", err)
 	}
-	asked := f.cfg.Now()
-	offer, own, err := fetch(ctx, f.cfg.Puller, f.want.ActiveNode, request, func(offer Offer, r io.Reader) error {
-		return f.receive(ctx, receiver, back, lineage{f.want, object, offer}, r)
+	requestedAt := f.cfg.Now()
+	offer, localErr, err := fetchSnapshot(ctx, f.cfg.Puller, f.want.ActiveNode, request, func(offer Offer, r io.Reader) error {
+		return f.receiveSnapshot(ctx, receiver, rewind, lineage{f.want, object, offer}, r)
 	})
 	switch l := (lineage{f.want, object, offer}); {
-	case errors.Is(own, errNewer), err == nil && l.mustKeep():
-		return true, back.putAside(ctx, l)
-	case errors.Is(own, errRewind), err == nil && l.overshoots():
-		return true, back.goBack(ctx, l)
-	case own != nil:
-		return false, own
+	case errors.Is(localErr, errStandbyDiverged), err == nil && l.mustPreserveData():
+		return true, rewind.preserveDivergedData(ctx, l)
+	case errors.Is(localErr, errNeedsRollback), err == nil && l.isAheadOfActive():
+		return true, rewind.returnToBase(ctx, l)
+	case localErr != nil:
+		return false, localErr
 	case err != nil:
 		return false, fmt.Errorf("%w from node %s: %w", errSource, f.want.ActiveNode, err)
 	case offer.Snapshot != "" && !offer.Last:
 		return true, nil
 	}
-	f.follow(offer, newestSyncPoint(append(request.Have, offer.Snapshot)), asked)
-	return false, f.points.prune(ctx, object, append(slices.Clone(offer.Keep), newestSyncPoint(inOrder(object.Snapshots))))
+	f.recordCaughtUp(offer, newestSyncPoint(append(request.Have, offer.Snapshot)), requestedAt)
+	return false, f.syncPoints.prune(ctx, object, append(slices.Clone(offer.Keep), newestSyncPoint(readySnapshotIDs(object.Snapshots))))
 }
 
-// errSource: the active replica's side could not be asked, or did not send all of it. Nothing is wrong with the standby: it
-// stays as far behind as it was, and no further.
+// errSource means that the active replica's node was unreachable or sent an incomplete stream. The
+// standby is healthy and keeps the data that it had.
 var errSource = errors.New("nothing received")
 
-// receive makes the replica what the offer says.
-func (f *follower) receive(ctx context.Context, receiver drivers.Receiver, back rewinder, l lineage, r io.Reader) error {
+// receiveSnapshot writes the offered stream to the replica, unless the standby must first preserve
+// its data or roll back.
+func (f *follower) receiveSnapshot(ctx context.Context, receiver drivers.Receiver, rewind rewinder, l lineage, r io.Reader) error {
 	object, offer := l.object, l.offer
 	actors.Doing(ctx, fmt.Sprintf("receive %s", offer.Snapshot))
 	switch {
-	case l.mustKeep():
-		return errNewer
-	case object.Ready && l.rewinds(), l.overshoots(), l.precedes():
-		return errRewind
+	case l.mustPreserveData():
+		return errStandbyDiverged
+	case object.Ready && l.needsRewind(), l.isAheadOfActive(), l.isOfferOutOfOrder():
+		return errNeedsRollback
 	}
 	if offer.Resume == "" {
-		if err := f.abandon(ctx, receiver); err != nil {
+		if err := f.discardPartialStream(ctx, receiver); err != nil {
 			return err
 		}
 	}
-	f.noteSync(f.id, func(s *SyncState) { s.Received, s.Total, s.Error = 0, offer.Size, "" })
+	f.updateSyncState(f.id, func(s *SyncState) { s.Received, s.Total, s.Error = 0, offer.Size, "" })
 	spec := drivers.ReceiveSpec{CreateSpec: f.createSpec(), Snapshot: offer.Snapshot, Base: offer.Base, Exchange: f.want.Exchange, Estimate: offer.Size}
 	// failpoint: receiving
-	err := receiver.Receive(ctx, spec, io.TeeReader(r, progress{f.subject}))
+	err := receiver.Receive(ctx, spec, io.TeeReader(r, progressWriter{f.subject}))
 	// failpoint: received
 	if errors.Is(err, cairn.ErrPrecondition) && offer.Base != "" {
-		return back.rollBack(ctx, object, offer.Base, err)
+		return rewind.rollBackTo(ctx, object, offer.Base, err)
 	}
-	return f.points.pruneIfFull(ctx, err, object, append(slices.Clone(offer.Keep), offer.Base))
+	return f.syncPoints.pruneIfFull(ctx, err, object, append(slices.Clone(offer.Keep), offer.Base))
 }
 
-// rolledBack ends a stream that could not be used, because the standby was not at its base. It is there now, so the next stream
-// fits; one that does not either is a fault.
-type rolledBack struct {
-	base cairn.SnapshotID
-	why  error
+// rolledBackError aborts a stream because the standby was not at the stream's base and has been
+// rolled back to it. The next stream should apply. A second rollback to the same base is a fault.
+type rolledBackError struct {
+	base  cairn.SnapshotID
+	cause error
 }
 
-func (r *rolledBack) Error() string {
-	return fmt.Sprintf("was rolled back to %s, and the next snapshot does not fit: %v", r.base, r.why)
+func (r *rolledBackError) Error() string {
+	return fmt.Sprintf("was rolled back to %s, and the next snapshot does not fit: %v", r.base, r.cause)
 }
 
-func (r *rolledBack) Unwrap() error { return r.why }
+func (r *rolledBackError) Unwrap() error { return r.cause }
 
-// handover is about how long a change of roles takes beside its sync point: the commands, and the exports that end and begin.
-const handover = time.Second
+// promotionOverhead estimates the duration of a promotion apart from its sync point: committing the
+// commands and switching the exports.
+const promotionOverhead = time.Second
 
-// pause estimates how long a planned change of roles would take now: another exchange like this one, and cutting a sync point twice, because a pool that
-// copies everything for that does so to take over, too. The first transfer says nothing, for it brought everything.
-func (f *follower) pause(offer Offer, asked time.Time) time.Duration {
+// estimatePromotionPause estimates how long a planned promotion would pause clients. It counts one
+// transfer like the last and twice the time to create a sync point, because a pool that copies all
+// data for a snapshot does so again to take over. It returns 0 after a full transfer, which is not
+// representative.
+func (f *follower) estimatePromotionPause(offer Offer, requestedAt time.Time) time.Duration {
 	if offer.Snapshot != "" && offer.Base == "" {
 		return 0
 	}
-	return handover + 2*offer.Cut + f.cfg.Now().Sub(asked)
+	return promotionOverhead + 2*offer.Cut + f.cfg.Now().Sub(requestedAt)
 }
 
-// follow notes that the standby has all that there was when it asked at that time.
-func (f *follower) follow(offer Offer, newest cairn.SnapshotID, asked time.Time) {
+// recordCaughtUp records that the standby has everything that existed at requestedAt.
+func (f *follower) recordCaughtUp(offer Offer, newest cairn.SnapshotID, requestedAt time.Time) {
 	f.inSync = newest != "" && newest == offer.Newest
-	asOf := asked.Add(-offer.Age)
+	asOf := requestedAt.Add(-offer.Age)
 	if offer.Behind == 0 {
-		asOf = asked
+		asOf = requestedAt
 	}
-	f.noteSync(f.id, func(s *SyncState) {
-		s.Newest, s.Behind, s.Received, s.Total, s.Error, s.Pause = newest, offer.Behind, 0, 0, "", f.pause(offer, asked)
+	f.updateSyncState(f.id, func(s *SyncState) {
+		s.Newest, s.Behind, s.Received, s.Total, s.Error, s.Pause = newest, offer.Behind, 0, 0, "", f.estimatePromotionPause(offer, requestedAt)
 		if f.inSync {
 			s.AsOf = asOf
 		}
 	})
 }
 
-// observe keeps the published progress true to the pool. A standby that has not pulled yet, because
-// it was active until now, its process is new, or it was rolled back, is as far as its newest sync
-// point. It may have to take over before it can pull.
-func (f *follower) observe(have *Have) {
+// observe updates the standby's published progress from the pool. A standby may not have pulled
+// yet, because it was just demoted, restarted or rolled back. Its progress is then its newest sync
+// point, which must be published because the standby may have to take over before it can pull.
+func (f *follower) observe(have *observation) {
 	if have.Object == nil {
 		return
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if state, known := f.syncs[f.id]; known || have.Object.LeftOut != "" {
+	if state, known := f.syncStates[f.id]; known || have.Object.LeftOut != "" {
 		state.Replica, state.LeftOut = f.id, have.Object.LeftOut
-		f.syncs[f.id] = state
+		f.syncStates[f.id] = state
 	}
-	if state := f.syncs[f.id]; state.Newest == "" && have.Object.Ready {
-		state.Replica, state.Newest = f.id, have.newestPoint()
-		f.syncs[f.id] = state
+	if state := f.syncStates[f.id]; state.Newest == "" && have.Object.Ready {
+		state.Replica, state.Newest = f.id, have.newestSyncPoint()
+		f.syncStates[f.id] = state
 	}
 }
 
-// noteSync changes what is told of a standby's progress.
-func (a *Actor) noteSync(id cairn.ReplicaID, change func(*SyncState)) {
+// updateSyncState applies change to the published progress of a standby.
+func (a *Actor) updateSyncState(id cairn.ReplicaID, change func(*SyncState)) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	state := a.syncs[id]
+	state := a.syncStates[id]
 	state.Replica = id
 	change(&state)
-	a.syncs[id] = state
+	a.syncStates[id] = state
 }
 
-// progress counts what was received.
-type progress struct{ *subject }
+// progressWriter adds the bytes written to it to the standby's SyncState.Received.
+type progressWriter struct{ *subject }
 
-func (w progress) Write(b []byte) (int, error) {
-	w.noteSync(w.id, func(s *SyncState) { s.Received += int64(len(b)) })
+func (w progressWriter) Write(b []byte) (int, error) {
+	w.updateSyncState(w.id, func(s *SyncState) { s.Received += int64(len(b)) })
 	return len(b), nil
 }

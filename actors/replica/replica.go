@@ -1,9 +1,11 @@
-// Package replica is the actor of a replica, on the node that hosts it: the only code that touches the replica's object
-// on a pool and its exports. Every pass reads what the state machine wants, looks at what the pool and the exporters
-// have, takes one idempotent step at a time towards the first, and reports what it found.
+// Package replica implements the actor that manages a replica on the node that hosts it. No other
+// code modifies the replica's object on a pool or its exports.
 //
-// It knows views and one command of package fsm, the driver contract and package actors. It knows no Raft, no gRPC and no
-// particular driver.
+// A pass is one call of Reconcile. It reads the desired state from the state machine, observes the
+// pool and the exporters, performs one idempotent step at a time, and reports the resulting state.
+//
+// The package depends on the views and commands of package fsm, on the driver interfaces and on
+// package actors. It does not depend on Raft, gRPC or any particular driver.
 package replica
 
 import (
@@ -24,84 +26,96 @@ import (
 
 // Viewer reads the replicated state.
 type Viewer interface {
-	// View is the newest state that this node has. It may be older than the cluster's.
+	// View returns this node's newest state, which may lag behind the cluster's.
 	View() *fsm.View
-	// ReadView is linearizable: it holds everything that was committed before the call. It does not take longer than a call to another node may.
+	// ReadView returns a linearizable view, which includes everything committed before the call. It
+	// blocks no longer than the timeout of a call to another node.
 	ReadView(ctx context.Context) (*fsm.View, error)
 }
 
-// Missing is a pool whose disk is not there yet: all that it does is say why.
+// Missing is a placeholder for a pool whose disk is not available. Its Missing method returns the
+// reason.
 type Missing interface {
 	drivers.Pool
 	Missing() error
 }
 
-// Applier proposes commands. An error says that nothing is known to be decided; a refusal is in the result.
+// Applier proposes commands. An error from Apply means that the command is not known to be
+// committed. A rejection by the state machine is returned in the result.
 type Applier interface {
 	Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error)
 }
 
-// Config is what the actor works with. Pools and Exporters are those of this node; they must not change but by SetPool.
+// Config configures an Actor. Pools and Exporters are those of the local node. The caller must not
+// modify them, except through SetPool.
 type Config struct {
 	Node      cairn.NodeID
 	Viewer    Viewer
 	Applier   Applier
 	Pools     map[cairn.PoolID]drivers.Pool
 	Exporters map[cairn.Protocol]drivers.Exporter
-	// Puller reaches the nodes of active replicas; nil on a node that can have no standbys.
+	// Puller fetches snapshots from the nodes of active replicas. It is nil on a node that cannot
+	// host standbys.
 	Puller Puller
-	// Asker reaches the nodes of standbys; nil where nobody can have newer data than an active replica here.
+	// Asker queries the nodes of standbys. It may be nil if no standby can have newer data than a
+	// local active replica.
 	Asker Asker
-	// Patience is how many times as long as usual the nodes of the cluster wait for each other: 1 unless set.
+	// Patience multiplies the timeouts for responses from other nodes. The default is 1.
 	Patience int
-	// Hint tells a node that one of its standbys may lack something. It must not block; nil tells nobody.
+	// Hint notifies a node that one of its standbys may have a snapshot to pull. It must not block.
+	// May be nil.
 	Hint func(node cairn.NodeID, standby cairn.ReplicaID)
 	// ObserveReplication receives the result of each attempt to create a sync point or to update
 	// a standby. It must not block. May be nil.
 	ObserveReplication func(cairn.ReplicaID, error)
 	Logger             *slog.Logger
-	// Now is time.Now unless set.
+	// Now returns the current time. The default is time.Now.
 	Now func() time.Time
-	// StepTimeout bounds a driver call that moves no data, a look, and a report: 1 minute unless set. A call that may walk
-	// or copy the replica gets the time that its size takes at 8 MiB/s on top.
+	// StepTimeout bounds an observation, a report, or a driver call that moves no data. The default
+	// is 1 minute. A call that may walk or copy the replica gets additional time for the replica's
+	// size at 8 MiB/s.
 	StepTimeout time.Duration
-	// Recheck is how often a healthy replica is looked at without being woken, so that what was lost behind our back is
-	// noticed: 1 minute unless set.
+	// Recheck is the interval at which a healthy replica is observed without a wake, to detect
+	// losses caused outside of Cairn. The default is 1 minute.
 	Recheck time.Duration
 }
 
-// slowestCopy is the rate, in bytes per second, below which a copy counts as hung; longestCopy is what no copy may exceed.
+// minCopyRate is the rate, in bytes per second, below which a copy counts as hung. maxCopyDuration
+// bounds any copy.
 const (
-	slowestCopy = 8 << 20
-	longestCopy = 24 * time.Hour
+	minCopyRate     = 8 << 20
+	maxCopyDuration = 24 * time.Hour
 )
 
-// Actor reconciles replicas. It is safe for concurrent use on different replicas, as package actors uses it.
+// Actor reconciles replicas. It is safe for concurrent use on different replicas, which is how
+// package actors calls it.
 type Actor struct {
-	cfg     Config
-	storage atomic.Pointer[map[cairn.PoolID]drivers.Pool]
-	started time.Time
-	served  map[cairn.Protocol]*served
-	// caughtUp: this process has seen a linearizable view, so that every local one since holds what was committed before it began.
-	caughtUp atomic.Bool
-	writers  sync.Map // *writer by cairn.ReplicaID
+	cfg          Config
+	storage      atomic.Pointer[map[cairn.PoolID]drivers.Pool]
+	startedAt    time.Time
+	exportTables map[cairn.Protocol]*exportTable
+	// hasCaughtUp is set once this process has read a linearizable view. Every later local view
+	// includes all that was committed before the process started.
+	hasCaughtUp atomic.Bool
+	restores    sync.Map // Maps cairn.ReplicaID to *activeRestore.
 
 	mu      sync.Mutex
 	infos   map[cairn.PoolID]drivers.Info
 	orphans map[cairn.ReplicaID]Orphan
-	// Soft state of replication: what standbys here are doing, and what standbys elsewhere have of the active ones here.
-	pulls   map[cairn.ReplicaID]*transfer
-	syncs   map[cairn.ReplicaID]SyncState
-	glances map[cairn.ReplicaID]glance // of standbys that are not in syncs yet
-	feeds   map[cairn.ReplicaID]*feed
-	cuts    map[cairn.ReplicaID]time.Time // when an active replica was last looked at for a sync point
-	taken   map[cairn.SnapshotID]int64    // when users' snapshots were cut, until that is on record
-	holds   map[held]int                  // snapshots that drills read
-	drill   cairn.ReplicaID               // the clone of the drill that runs here; "" if none does
-	guests  map[cairn.ReplicaID]*guest    // who waits for the place of an actor
+	// In-memory replication state: the progress of local standbys, and what remote standbys have
+	// received from local active replicas.
+	transfers      map[cairn.ReplicaID]*transfer
+	syncStates     map[cairn.ReplicaID]SyncState
+	syncStateCache map[cairn.ReplicaID]cachedSyncState // For standbys not yet in syncStates.
+	sources        map[cairn.ReplicaID]*sourceState
+	intervalStarts map[cairn.ReplicaID]time.Time    // Start of each active replica's current sync interval.
+	snapshotTimes  map[cairn.SnapshotID]int64       // Creation times of user snapshots, until they are reported.
+	pins           map[pinKey]int                   // Number of readers of each pinned snapshot.
+	drillClone     cairn.ReplicaID                  // Clone of the running drill, or "".
+	lockRequests   map[cairn.ReplicaID]*lockRequest // Pending requests to lock a replica.
 }
 
-// New makes the actor.
+// New returns an Actor with the given configuration.
 func New(cfg Config) *Actor {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
@@ -120,59 +134,60 @@ func New(cfg Config) *Actor {
 		cfg.Recheck = time.Minute
 	}
 	a := &Actor{
-		cfg:     cfg,
-		started: cfg.Now(),
-		served:  make(map[cairn.Protocol]*served),
-		infos:   make(map[cairn.PoolID]drivers.Info),
-		orphans: make(map[cairn.ReplicaID]Orphan),
-		pulls:   make(map[cairn.ReplicaID]*transfer),
-		syncs:   make(map[cairn.ReplicaID]SyncState),
-		glances: make(map[cairn.ReplicaID]glance),
-		feeds:   make(map[cairn.ReplicaID]*feed),
-		cuts:    make(map[cairn.ReplicaID]time.Time),
-		taken:   make(map[cairn.SnapshotID]int64),
-		holds:   make(map[held]int),
-		guests:  make(map[cairn.ReplicaID]*guest),
+		cfg:            cfg,
+		startedAt:      cfg.Now(),
+		exportTables:   make(map[cairn.Protocol]*exportTable),
+		infos:          make(map[cairn.PoolID]drivers.Info),
+		orphans:        make(map[cairn.ReplicaID]Orphan),
+		transfers:      make(map[cairn.ReplicaID]*transfer),
+		syncStates:     make(map[cairn.ReplicaID]SyncState),
+		syncStateCache: make(map[cairn.ReplicaID]cachedSyncState),
+		sources:        make(map[cairn.ReplicaID]*sourceState),
+		intervalStarts: make(map[cairn.ReplicaID]time.Time),
+		snapshotTimes:  make(map[cairn.SnapshotID]int64),
+		pins:           make(map[pinKey]int),
+		lockRequests:   make(map[cairn.ReplicaID]*lockRequest),
 	}
 	a.storage.Store(&cfg.Pools)
 	for protocol, exporter := range cfg.Exporters {
-		a.served[protocol] = &served{exporter: exporter, now: cfg.Now, every: cfg.Recheck}
+		a.exportTables[protocol] = &exportTable{exporter: exporter, now: cfg.Now, maxAge: cfg.Recheck}
 	}
 	return a
 }
 
-// SetPool replaces a pool of this node, such as one whose disk was missing. Who calls it wakes the replicas there. One call at a time.
+// SetPool replaces a local pool, such as one whose disk was missing. The caller must then wake the
+// pool's replicas. SetPool must not be called concurrently.
 func (a *Actor) SetPool(id cairn.PoolID, pool drivers.Pool) {
 	pools := maps.Clone(a.pools())
 	pools[id] = pool
 	a.storage.Store(&pools)
 }
 
-// pools are those of this node, as they are now.
+// pools returns the current pools of this node.
 func (a *Actor) pools() map[cairn.PoolID]drivers.Pool { return *a.storage.Load() }
 
-// maxSteps bounds a pass. Each step is taken once in it, so only a replica with hundreds of snapshots to cut or remove gets
-// near; what is left is done by the next pass.
+// maxSteps bounds the steps of one attempt. Each step runs once, so only a replica with hundreds of
+// snapshots to create or delete approaches the limit. The next pass does the rest.
 const maxSteps = 1000
 
-// maxRereads bounds how often one pass starts again because what is wanted has changed under it.
-const maxRereads = 4
+// maxAttempts bounds how often one pass restarts because the desired state changed.
+const maxAttempts = 4
 
-// Reconcile takes the replica towards what is wanted and reports. The error is the fault that it reported, or why it could
-// not report.
+// Reconcile moves the replica towards its desired state and reports the result. It returns the
+// fault that it reported, or the error that prevented the report.
 func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
-	a.makeRoom(ctx, cairn.ReplicaID(id))
+	a.yieldToLockRequest(ctx, cairn.ReplicaID(id))
 	p := &pass{Actor: a, id: cairn.ReplicaID(id)}
-	if err := p.begin(ctx); err != nil {
+	if err := p.loadInitialView(ctx); err != nil {
 		return actors.Outcome{}, err
 	}
 	var outcome actors.Outcome
 	var err error
-	for range maxRereads {
-		outcome, err = p.run(ctx)
+	for range maxAttempts {
+		outcome, err = p.runAttempt(ctx)
 		switch {
-		case errors.Is(err, errUnconfirmed), errors.Is(err, cairn.ErrStale):
-			if err := p.confirm(ctx); err != nil {
+		case errors.Is(err, errNeedsLinearizableView), errors.Is(err, cairn.ErrStale):
+			if err := p.loadLinearizableView(ctx); err != nil {
 				return actors.Outcome{}, err
 			}
 		case err != nil:
@@ -184,69 +199,74 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	return actors.Outcome{}, fmt.Errorf("replica: its wanted state keeps changing: %w", err)
 }
 
-// errUnconfirmed: the next step changes data, and this node's own view may be too old to decide that.
-var errUnconfirmed = errors.New("decision not confirmed")
+// errNeedsLinearizableView means that the next step modifies data, and the local view may be too
+// stale to decide that.
+var errNeedsLinearizableView = errors.New("decision not confirmed")
 
 // pass is one call of Reconcile. It chooses the view that each attempt acts on.
 type pass struct {
 	*Actor
-	id        cairn.ReplicaID
-	view      *fsm.View
-	confirmed bool // view is linearizable
-	async     asyncMemory
+	id             cairn.ReplicaID
+	view           *fsm.View
+	isLinearizable bool // The view is linearizable.
+	async          asyncPassState
 }
 
-// begin takes the local view, but the first one of a process is linearizable. A process starts with the state of its last snapshot of the
-// log. By that a share may be its to serve which the process before it has sealed, and told so, for another node to take over: what
-// clients then wrote here would be in no sync point. Later views are never older than the first one.
-func (p *pass) begin(ctx context.Context) error {
-	if p.caughtUp.Load() {
+// loadInitialView selects the local view, except that the first view of a process is linearizable.
+// A process starts from its last Raft snapshot. In that state it may still be the active node of a
+// share that the previous process sealed and handed over to another node. If it exported the share,
+// clients' writes would reach no sync point and be lost. Later views are never older than the
+// first.
+func (p *pass) loadInitialView(ctx context.Context) error {
+	if p.hasCaughtUp.Load() {
 		p.view = p.cfg.Viewer.View()
 		return nil
 	}
-	if err := p.confirm(ctx); err != nil {
+	if err := p.loadLinearizableView(ctx); err != nil {
 		return err
 	}
-	p.caughtUp.Store(true)
+	p.hasCaughtUp.Store(true)
 	return nil
 }
 
-// confirm replaces the view with a linearizable one. A node that has just started, or was cut off, has an old view: by it
-// a revert that was done long ago looks wanted, and would destroy what was written since. So no step that touches data is
-// taken on the word of the local view alone.
-func (p *pass) confirm(ctx context.Context) error {
+// loadLinearizableView replaces the pass's view with a linearizable one. A node that has just
+// started or was partitioned has a stale view. In that view, a revert that completed long ago may
+// still appear requested, and repeating it would destroy all later writes. No step that modifies
+// data therefore relies on the local view alone.
+func (p *pass) loadLinearizableView(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.StepTimeout)
 	defer cancel()
 	view, err := p.cfg.Viewer.ReadView(ctx)
 	if err != nil {
 		return fmt.Errorf("replica: confirm its wanted state: %w", err)
 	}
-	p.view, p.confirmed = view, true
+	p.view, p.isLinearizable = view, true
 	return nil
 }
 
-func (p *pass) run(ctx context.Context) (actors.Outcome, error) {
+func (p *pass) runAttempt(ctx context.Context) (actors.Outcome, error) {
 	row := p.view.Replica(p.id)
 	rest := leftover{p.Actor, p.id}
 	if row == nil {
-		return actors.Outcome{}, rest.clean(ctx, p.confirmed)
+		return actors.Outcome{}, rest.cleanUp(ctx, p.isLinearizable)
 	}
 	rest.forgetOrphan(row.Pool)
 	if row.Node != p.cfg.Node {
-		return actors.Outcome{}, rest.withdraw(ctx)
+		return actors.Outcome{}, rest.unexportEverywhere(ctx)
 	}
-	if p.awaited(row.Pool) {
+	if p.isPoolAwaitingRejoin(row.Pool) {
 		return actors.Outcome{Again: time.Second}, nil
 	}
 	s := p.newSubject(p.view, row)
-	a := &attempt{subject: s, confirmed: p.confirmed, results: newResults(), publisher: newPublisher(s), mutator: mutator{s}}
-	a.replication = newAsync(s, a.results, a.publisher, &p.async)
+	a := &attempt{subject: s, isLinearizable: p.isLinearizable, results: newStepResults(), publisher: newPublisher(s), mutator: mutator{s}}
+	a.replication = newAsyncStrategy(s, a.results, a.publisher, &p.async)
 	return a.run(ctx)
 }
 
-// awaited reports whether a pool is there that the cluster counts as missing. Until the cluster knows better it may give the shares there to
-// other replicas, without asking this node.
-func (p *pass) awaited(id cairn.PoolID) bool {
+// isPoolAwaitingRejoin reports whether a pool is available locally while the cluster still
+// considers it missing. Until the cluster learns otherwise, it may fail over the pool's shares
+// without consulting this node.
+func (p *pass) isPoolAwaitingRejoin(id cairn.PoolID) bool {
 	row, pool := p.view.Pool(id), p.pools()[id]
 	if _, missing := pool.(Missing); row == nil || pool == nil || missing {
 		return false

@@ -13,27 +13,27 @@ import (
 // reporter turns the outcome of an attempt into a report to the state machine.
 type reporter struct {
 	*subject
-	results     *results
+	results     *stepResults
 	publisher   *publisher
 	replication strategy
 }
 
-// report tells the state machine what was found, unless its rows say so already. A fault is thus reported once, however
-// often it is met again.
+// report proposes the observed state to the state machine, unless the rows already match it. A
+// persistent fault is therefore reported only once.
 func (r reporter) report(ctx context.Context) error {
 	row := r.want.Replica
-	failure := cmp.Or(r.looked, r.results.failure(r.want))
+	failure := cmp.Or(r.observeErr, r.results.replicaFailure(r.want))
 	c := &fsm.ReportReplica{
 		Node: r.cfg.Node, Replica: r.id, Generation: row.Generation, Epoch: row.Epoch,
-		Have:      r.replicaHave(failure),
-		RuleFault: r.fault(cairn.Fault{}, r.publisher.refused), Refused: r.publisher.without,
+		Have:      r.buildReplicaState(failure),
+		RuleFault: r.faultFromError(cairn.Fault{}, r.publisher.ruleErr), Refused: r.publisher.rejectedRules,
 	}
-	if r.looked == nil && (r.have.ready() || row.Want.Presence != cairn.Present) {
-		c.Snapshots = r.snapshotHaves()
+	if r.observeErr == nil && (r.have.isReady() || row.Want.Presence != cairn.Present) {
+		c.Snapshots = r.changedSnapshots()
 	}
 	r.replication.report(&c.Have, failure)
 	inSync := row.Role != cairn.RoleStandby || c.Have.InSync == (row.State == cairn.ReplicaInSync)
-	if row.Have.Generation == row.Generation && sameHave(row.Have, c.Have) && inSync && len(c.Snapshots) == 0 && !r.publisher.rulesAnswered(failure) {
+	if row.Have.Generation == row.Generation && isSameReplicaState(row.Have, c.Have) && inSync && len(c.Snapshots) == 0 && !r.publisher.hasRuleUpdates(failure) {
 		return nil
 	}
 	// failpoint: reporting
@@ -45,20 +45,21 @@ func (r reporter) report(ctx context.Context) error {
 	return nil
 }
 
-// trouble is the error of the pass: any failure at all, so that it is tried again.
-func (r reporter) trouble() error {
-	if err := cmp.Or(r.looked, r.results.failure(r.want)); err != nil {
+// firstError returns any failure of the attempt, including those that are not faults of the
+// replica, so that the runtime retries the pass.
+func (r reporter) firstError() error {
+	if err := cmp.Or(r.observeErr, r.results.replicaFailure(r.want)); err != nil {
 		return err
 	}
-	if r.publisher.refused != nil {
-		return r.publisher.refused
+	if r.publisher.ruleErr != nil {
+		return r.publisher.ruleErr
 	}
-	for _, key := range r.results.failures() {
+	for _, key := range r.results.failedSteps() {
 		return r.results.failed[key]
 	}
-	if r.looked == nil && r.have.ready() {
+	if r.observeErr == nil && r.have.isReady() {
 		for _, s := range r.want.Snapshots {
-			if err := r.lost(s); err != nil {
+			if err := r.checkSnapshotNotLost(s); err != nil {
 				return err
 			}
 		}
@@ -66,78 +67,84 @@ func (r reporter) trouble() error {
 	return nil
 }
 
-// replicaHave is what was found of the replica. What could not be looked at is as it was last reported.
-func (r reporter) replicaHave(failure error) cairn.ReplicaHave {
+// buildReplicaState returns the replica's state for the report. If the observation failed, the
+// previously reported values remain.
+func (r reporter) buildReplicaState(failure error) cairn.ReplicaHave {
 	row := r.want.Replica
 	have := row.Have
-	have.Generation, have.Led = 0, false // the first is the state machine's to set
-	have.Fault = cmp.Or(r.fault(row.Have.Fault, failure), r.standingFault())
-	if r.looked != nil {
+	have.Generation, have.Led = 0, false // The state machine sets Generation.
+	have.Fault = cmp.Or(r.faultFromError(row.Have.Fault, failure), r.corruptionFault())
+	if r.observeErr != nil {
 		return have
 	}
 	switch object := r.have.Object; {
-	case object != nil && r.have.ready():
+	case object != nil && r.have.isReady():
 		have.Presence, have.Size = cairn.Present, object.Size
 	case row.Want.Presence == cairn.Released && object == nil:
 		have.Presence, have.Size = cairn.Released, 0
 	case (row.Want.Presence == cairn.Absent || row.Want.Discard) && object == nil:
 		have.Presence, have.Size = cairn.Absent, 0
 	case row.Have.Presence == cairn.Present:
-		// Missing or damaged. It stays on record as one that was there, or the next pass would make it again, empty.
+		// The object is missing or damaged. Keep it recorded as present, or the next pass would
+		// recreate it empty.
 	default:
 		have.Presence, have.Size = cairn.Absent, 0
 	}
-	have.Locations = r.publisher.shownAt(row.Have.Locations)
-	if r.leads() && row.Epoch > 1 && r.view.CommandVersion() >= fsm.LeadVersion {
+	have.Locations = r.publisher.replicaLocations(row.Have.Locations)
+	if r.hasActiveEpoch() && row.Epoch > 1 && r.view.CommandVersion() >= fsm.LeadVersion {
 		have.Epoch = row.Epoch
 	}
 	return have
 }
 
-// standingFault is the fault of a replica whose own steps all succeeded. After a restore of the
-// cluster the mark may be outdated, so it does not decide which replica has the newest data.
-func (r reporter) standingFault() cairn.Fault {
-	if row := r.want.Replica; row.Want.Presence == cairn.Present && !r.compared() {
+// corruptionFault returns the corruption recorded on the row, which is the replica's fault if all
+// its steps succeeded. After a restore of the cluster state the record may be outdated, so it must
+// not influence which replica counts as newest.
+func (r reporter) corruptionFault() cairn.Fault {
+	if row := r.want.Replica; row.Want.Presence == cairn.Present && !r.isReportOnly() {
 		return row.Corrupt
 	}
 	return cairn.Fault{}
 }
 
-// noteCut remembers that a user's snapshot was cut now, or tried to be.
-func (a *Actor) noteCut(snapshot cairn.SnapshotID) {
-	if _, point := ParseSyncPoint(snapshot); point { // it says itself when it was cut, and nobody would forget it here
+// recordSnapshotTime records the current time as the creation time of a user snapshot.
+func (a *Actor) recordSnapshotTime(snapshot cairn.SnapshotID) {
+	// A sync point's ID contains its time, and nothing would remove its entry from the map.
+	if _, point := ParseSyncPoint(snapshot); point {
 		return
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.taken[snapshot] = a.cfg.Now().UnixNano()
+	a.snapshotTimes[snapshot] = a.cfg.Now().UnixNano()
 }
 
-// cutAt is when the snapshot was cut, for the report that it is there; 0 if that is not known, or not every node understands it.
-func (r reporter) cutAt(s WantSnapshot) int64 {
+// snapshotTime returns a snapshot's creation time for the report. It returns 0 if the time is
+// unknown, or if the cluster's command version cannot carry it.
+func (r reporter) snapshotTime(s WantSnapshot) int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if s.Want != cairn.Present || s.Have == cairn.Present {
-		delete(r.taken, s.Snapshot)
+		delete(r.snapshotTimes, s.Snapshot)
 	}
 	if r.view.CommandVersion() < fsm.CutVersion {
 		return 0
 	}
-	return r.taken[s.Snapshot]
+	return r.snapshotTimes[s.Snapshot]
 }
 
-// snapshotHaves lists the snapshots that are not as their rows say.
-func (r reporter) snapshotHaves() []fsm.SnapshotHave {
+// changedSnapshots returns the state of each snapshot that differs from its row.
+func (r reporter) changedSnapshots() []fsm.SnapshotHave {
 	var list []fsm.SnapshotHave
 	for _, s := range r.want.Snapshots {
-		next := fsm.SnapshotHave{Snapshot: s.Snapshot, Have: cairn.Absent, Locations: r.publisher.locationsOf(s.Snapshot, s.Locations)}
-		if object := r.have.snapshot(s.Snapshot); object != nil && (object.Ready || s.Want != cairn.Present) {
-			next.Have, next.Cut = cairn.Present, r.cutAt(s)
+		next := fsm.SnapshotHave{Snapshot: s.Snapshot, Have: cairn.Absent, Locations: r.publisher.exportLocations(s.Snapshot, s.Locations)}
+		if object := r.have.findSnapshot(s.Snapshot); object != nil && (object.Ready || s.Want != cairn.Present) {
+			next.Have, next.Cut = cairn.Present, r.snapshotTime(s)
 		}
-		if r.lost(s) != nil {
-			next.Have = cairn.Present // on record as one that was there: it is never cut again
+		if r.checkSnapshotNotLost(s) != nil {
+			// Keep the lost snapshot recorded as present, so that it is never recreated.
+			next.Have = cairn.Present
 		}
-		next.Fault = r.fault(s.Fault, r.snapshotFailure(s))
+		next.Fault = r.faultFromError(s.Fault, r.snapshotFailure(s))
 		before := cmp.Or(s.Have, cairn.Absent)
 		if next.Have != before || next.Fault != s.Fault || !slices.Equal(next.Locations, s.Locations) ||
 			next.Have == cairn.Absent && s.Want != cairn.Present {
@@ -148,7 +155,7 @@ func (r reporter) snapshotHaves() []fsm.SnapshotHave {
 }
 
 func (r reporter) snapshotFailure(s WantSnapshot) error {
-	if err := r.lost(s); err != nil {
+	if err := r.checkSnapshotNotLost(s); err != nil {
 		return err
 	}
 	for _, op := range []Op{OpSnapshot, OpAdoptSnapshot, OpUnexport, OpDeleteSnapshot, OpReleaseSnapshot} {
@@ -162,17 +169,18 @@ func (r reporter) snapshotFailure(s WantSnapshot) error {
 	return nil
 }
 
-// lost says that a snapshot which was there and is wanted is not there any more. What the active replica feeds a standby
-// with is not lost: it is fetched again, and until then it is missing.
-func (r reporter) lost(s WantSnapshot) error {
-	object := r.have.snapshot(s.Snapshot)
+// checkSnapshotNotLost returns an error if a wanted snapshot that was reported present has
+// disappeared. A standby's replicated snapshot does not count as lost: it is reported absent until
+// the standby has fetched it again.
+func (r reporter) checkSnapshotNotLost(s WantSnapshot) error {
+	object := r.have.findSnapshot(s.Snapshot)
 	if s.Want != cairn.Present || s.Have != cairn.Present || object != nil && object.Ready || r.want.Replica.Role == cairn.RoleStandby && !s.Diverged {
 		return nil
 	}
 	return fmt.Errorf("snapshot is gone from the pool: %w", cairn.ErrNotFound)
 }
 
-func sameHave(a, b cairn.ReplicaHave) bool {
+func isSameReplicaState(a, b cairn.ReplicaHave) bool {
 	return a.Presence == b.Presence && a.Size == b.Size && a.Fault == b.Fault && slices.Equal(a.Locations, b.Locations) &&
 		a.Sealed == b.Sealed && a.Synced == b.Synced && a.Kept == b.Kept && a.Epoch == b.Epoch && a.Led == b.Led
 }

@@ -6,30 +6,30 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// A replica that is fetched anew gets the sync point that the one which is away has, so that whoever takes over has a base in common
-// with it.
-func TestReseedKeepsTheBaseOfOthers(t *testing.T) {
+// A reseeded replica also receives the sync point of a replica that is down, so that the two have a
+// common base after a failover.
+func TestReseedKeepsCommonBaseWithOfflineReplica(t *testing.T) {
 	f := newFleet(t, 3, cairn.FailoverAuto)
-	f.write("one")
-	f.wait()
-	f.wait()
-	f.down("node-3")
+	f.writeData("one")
+	f.advanceInterval()
+	f.advanceInterval()
+	f.takeDown("node-3")
 	for _, text := range []string{"two", "three", "four"} {
-		f.write(text)
-		f.wait()
+		f.writeData(text)
+		f.advanceInterval()
 	}
 	delete(f.nodes["node-2"].disk.objects, "r2")
-	f.wait()
-	f.wait()
-	f.expect("r2", cairn.ReplicaInSync, "four")
-	full := f.full
-	f.down("node-1")
-	f.failover("r2", "kept")
-	f.up("node-3")
-	f.wait()
-	f.wait()
-	f.expect("r3", cairn.ReplicaInSync, "four")
-	if f.full != full {
-		t.Errorf("%d full streams to a replica that had a base in common with the one before", f.full-full)
+	f.advanceInterval()
+	f.advanceInterval()
+	f.expectReplica("r2", cairn.ReplicaInSync, "four")
+	full := f.fullStreams
+	f.takeDown("node-1")
+	f.failOver("r2", "kept")
+	f.bringUp("node-3")
+	f.advanceInterval()
+	f.advanceInterval()
+	f.expectReplica("r3", cairn.ReplicaInSync, "four")
+	if f.fullStreams != full {
+		t.Errorf("%d full streams to a replica that had a base in common with the one before", f.fullStreams-full)
 	}
 }

@@ -8,45 +8,48 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// results records the steps of one attempt, so that each is taken once.
-type results struct {
+// stepResults records the steps of one attempt, so that each runs only once.
+type stepResults struct {
 	done    map[stepKey]Step
 	failed  map[stepKey]error
-	blocked error // of the last decision
+	blocked error // Why the last plan could not reach the desired state.
 }
 
-func newResults() *results {
-	return &results{done: make(map[stepKey]Step), failed: make(map[stepKey]error)}
+func newStepResults() *stepResults {
+	return &stepResults{done: make(map[stepKey]Step), failed: make(map[stepKey]error)}
 }
 
-// next is the first step that this pass has not taken. An export is another step if it serves something else.
-func (r *results) next(steps []Step) (Step, bool) {
+// nextStep returns the first step that has not run in this attempt. An export with a different
+// specification counts as a new step.
+func (r *stepResults) nextStep(steps []Step) (Step, bool) {
 	for _, s := range steps {
-		taken, ok := r.done[s.key()]
-		if !ok || s.Op == OpExport && !sameExport(taken.Export, s.Export) {
+		previous, ok := r.done[s.key()]
+		if !ok || s.Op == OpExport && !isSameExport(previous.Export, s.Export) {
 			return s, true
 		}
 	}
 	return Step{}, false
 }
 
-// doubt makes failures of the steps that were taken, reported success, and are still to be done: to report the replica as
-// settled would be believing the call more than the look.
-func (r *results) doubt(steps []Step) {
+// failIneffectiveSteps marks as failed the steps that reported success but are still planned. The
+// observation is more trustworthy than the driver's result, so the replica must not be reported as
+// converged.
+func (r *stepResults) failIneffectiveSteps(steps []Step) {
 	for _, s := range steps {
-		if r.failed[s.key()] == nil && !s.Op.leavesNothing() {
+		if r.failed[s.key()] == nil && !s.Op.mayRecurAfterSuccess() {
 			r.failed[s.key()] = fmt.Errorf("%s: reported success but had no effect", s)
 		}
 	}
 }
 
-// failure is what keeps the replica itself from being what is wanted: the first in the order of work.
-func (r *results) failure(w *Want) error {
-	switch keys := r.failures(); {
+// replicaFailure returns the first failure, in the order of execution, that keeps the replica
+// itself from its desired state.
+func (r *stepResults) replicaFailure(w *Want) error {
+	switch keys := r.failedSteps(); {
 	case r.blocked != nil:
 		return r.blocked
 	case len(keys) > 0 && w.Replica.Want.Presence != cairn.Present:
-		return r.failed[keys[0]] // whatever it is, it keeps the replica from going
+		return r.failed[keys[0]] // Any failure blocks the removal of the replica.
 	}
 	for _, op := range []Op{OpCreate, OpClone, OpAdopt, OpUnexport, OpSeal, OpUnseal, OpResize, OpPull} {
 		if err := r.failed[stepKey{op, ""}]; err != nil {
@@ -62,7 +65,7 @@ func (r *results) failure(w *Want) error {
 			return err
 		}
 	}
-	if err := r.failed[stepKey{OpSync, ""}]; err != nil && want.Sealed { // a promotion waits for it
+	if err := r.failed[stepKey{OpSync, ""}]; err != nil && want.Sealed { // A promotion waits for this sync point.
 		return err
 	}
 	if err := r.failed[stepKey{OpExport, ""}]; err != nil {
@@ -71,8 +74,8 @@ func (r *results) failure(w *Want) error {
 	return nil
 }
 
-// failures lists the steps that failed, in a fixed order.
-func (r *results) failures() []stepKey {
+// failedSteps returns the keys of the failed steps in a deterministic order.
+func (r *stepResults) failedSteps() []stepKey {
 	keys := make([]stepKey, 0, len(r.failed))
 	for key := range r.failed {
 		keys = append(keys, key)

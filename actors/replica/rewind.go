@@ -14,95 +14,103 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// What a standby has may be the only good copy by now, whatever the active replica looks like. So nothing that a user was
-// told of is deleted here to be fetched anew before three things are certain: the cluster does not count this replica as in
-// sync, the active replica has all of it, and it can be read there to the last byte.
+// A standby may hold the only good copy of the data, however healthy the active replica appears. A
+// user snapshot is therefore deleted for a refetch only when three conditions hold: the cluster
+// does not count the standby as in sync, the active replica has every affected snapshot, and the
+// active replica can read them completely.
 
-// errRewind ends a stream that starts before something that is there.
-var errRewind = errors.New("has to be rolled back first")
+// errNeedsRollback aborts a stream whose base is older than snapshots that the standby has.
+var errNeedsRollback = errors.New("has to be rolled back first")
 
-// rewinder takes a standby back to what it has in common with the active replica, during a transfer.
+// rewinder rolls a standby back to its common base with the active replica during a transfer.
 type rewinder struct {
 	*transfer
-	points points
+	syncPoints syncPointManager
 }
 
-// goBack takes the standby to the base of an offer.
-func (r rewinder) goBack(ctx context.Context, l lineage) error {
-	if l.rewinds() {
-		return r.rewind(ctx, l)
+// returnToBase takes the standby back to the base of the offer, by a rewind if user snapshots are
+// affected and by a rollback otherwise.
+func (r rewinder) returnToBase(ctx context.Context, l lineage) error {
+	if l.needsRewind() {
+		return r.rewindForRefetch(ctx, l)
 	}
-	return r.rollBack(ctx, l.object, l.offer.Base, errRewind)
+	return r.rollBackTo(ctx, l.object, l.offer.Base, errNeedsRollback)
 }
 
-// putAside asks the state machine to have the standby's data kept. The next plan does it. Where nothing was written since the base, the sync points
-// that the active replica lacks say nothing new.
-func (r rewinder) putAside(ctx context.Context, l lineage) error {
-	newest := l.ahead()
-	if err := r.points.catchUp(ctx, newest); err != nil {
-		return fmt.Errorf("keep what the active replica lacks: %w", err)
+// preserveDivergedData asks the state machine to have the standby's data preserved, which the next
+// plan does. If the data equals the offer's base, the extra sync points contain nothing new, and
+// the standby simply rolls back.
+func (r rewinder) preserveDivergedData(ctx context.Context, l lineage) error {
+	newest := l.divergentSyncPoint()
+	if err := r.syncPoints.revertToReceived(ctx, newest); err != nil {
+		return fmt.Errorf("preserve data that the active replica lacks: %w", err)
 	}
-	if differs, err := r.points.differs(ctx, l.offer.Base); err != nil || !differs {
-		return cmp.Or(err, r.goBack(ctx, l))
+	if differs, err := r.syncPoints.mayDifferFrom(ctx, l.offer.Base); err != nil || !differs {
+		return cmp.Or(err, r.returnToBase(ctx, l))
 	}
-	r.cfg.Logger.Warn("standby has data that the active replica lacks, and keeps it before it follows",
+	r.cfg.Logger.Warn("standby has data that the active replica lacks; preserving it before resuming replication",
 		"replica", r.id, "share", r.want.Share.ID, "node", r.want.ActiveNode, "sync_point", newest)
-	return r.points.keep(ctx, cairn.Keep{Snapshot: keepID(r.id, newest), Base: l.offer.Base})
+	return r.syncPoints.requestPreservation(ctx, cairn.Keep{Snapshot: divergedSnapshotID(r.id, newest), Base: l.offer.Base})
 }
 
-// discard deletes the data of a corrupt standby, after the active replica has proved that it can
-// send a full copy. The copy starts when the state machine has cleared Want.Discard.
-func (r rewinder) discard(ctx context.Context, receiver drivers.Receiver, object drivers.Object) error {
-	if err := r.abandon(ctx, receiver); err != nil {
+// discardCorruptData deletes the data of a corrupt standby, after the active replica has proved
+// that it can send a full copy. The copy starts when the state machine has cleared Want.Discard.
+func (r rewinder) discardCorruptData(ctx context.Context, receiver drivers.Receiver, object drivers.Object) error {
+	if err := r.discardPartialStream(ctx, receiver); err != nil {
 		return err
 	}
 	if object.ID == "" {
 		return nil
 	}
-	return r.rewind(ctx, lineage{want: r.want, object: object})
+	return r.rewindForRefetch(ctx, lineage{want: r.want, object: object})
 }
 
-// rewind takes the replica back to the base of an offer, or away if there is none, so that what follows can be fetched.
-func (r rewinder) rewind(ctx context.Context, l lineage) error {
+// rewindForRefetch rolls the standby back to the base of the offer, or deletes it if there is no
+// base. It first verifies that the active replica can send every user snapshot that this deletes.
+func (r rewinder) rewindForRefetch(ctx context.Context, l lineage) error {
 	object, offer := l.object, l.offer
-	if err := r.uncounted(); err != nil {
+	if err := r.checkNotInSync(); err != nil {
 		return err
 	}
-	later := laterThan(object, offer.Base)
-	kept := inOrder(object.Snapshots)
-	sendable, err := r.rehearse(ctx, kept[:len(kept)-len(later)])
+	later := snapshotsAfter(object, offer.Base)
+	kept := readySnapshotIDs(object.Snapshots)
+	sendable, err := r.verifyRefetch(ctx, kept[:len(kept)-len(later)])
 	if err != nil {
 		return err
 	}
 	for _, id := range later {
-		if r.want.fed(id) != nil && !slices.Contains(sendable, id) {
-			if l.ahead() != "" {
-				return r.points.keep(ctx, cairn.Keep{})
+		if r.want.replicatedSnapshot(id) != nil && !slices.Contains(sendable, id) {
+			if l.divergentSyncPoint() != "" {
+				return r.syncPoints.requestPreservation(ctx, cairn.Keep{})
 			}
 			return fmt.Errorf("must be fetched again from %q on, but has snapshot %s, which the active replica does not have: %w", offer.Base, id, cairn.ErrInUse)
 		}
 	}
 	if offer.Base == "" {
-		return r.clear(ctx, object)
+		return r.deleteForReseed(ctx, object)
 	}
-	return r.rollBack(ctx, object, offer.Base, errRewind)
+	return r.rollBackTo(ctx, object, offer.Base, errNeedsRollback)
 }
 
-// uncounted refuses to touch what the cluster counts on: who is in sync may be made active at any moment. That it is not is
-// reported at the end of this pass, and the next one goes on.
-func (r rewinder) uncounted() error {
+// checkNotInSync returns an error while the cluster counts the standby as in sync, because it may
+// then be promoted at any moment. The error makes this pass report the standby as out of sync, so
+// that the next pass can proceed.
+func (r rewinder) checkNotInSync() error {
 	if r.want.Replica.State != cairn.ReplicaInSync {
 		return nil
 	}
 	return fmt.Errorf("must be fetched again in part, but still counts as in sync: %w", cairn.ErrBusy)
 }
 
-// rehearse has the active replica send everything after what is had, and throws it away. It returns what was sent.
-func (r rewinder) rehearse(ctx context.Context, have []cairn.SnapshotID) (sent []cairn.SnapshotID, err error) {
+// verifyRefetch pulls and discards every snapshot after those in have, to prove that the active
+// replica can send them. It returns the snapshots that were sent.
+func (r rewinder) verifyRefetch(ctx context.Context, have []cairn.SnapshotID) (sent []cairn.SnapshotID, err error) {
 	row := r.want.Replica
-	actors.Doing(ctx, "read what the active replica has, before deleting anything here")
+	actors.Doing(ctx, "verify the active replica's data before deleting local snapshots")
 	request := PullRequest{Share: row.Share, Standby: r.id, Epoch: row.Epoch, Have: slices.Clone(have)}
-	var newest cairn.SnapshotID // when this began: what is cut while it goes on has no end
+	// newest is the newest sync point at the start. Stop after it, because new sync points may keep
+	// appearing.
+	var newest cairn.SnapshotID
 	for {
 		offer, err := r.cfg.Puller.Pull(ctx, r.want.ActiveNode, request, func(_ Offer, stream io.Reader) error {
 			_, err := io.Copy(io.Discard, stream)
@@ -126,63 +134,66 @@ func (r rewinder) rehearse(ctx context.Context, have []cairn.SnapshotID) (sent [
 	}
 }
 
-// rollBack takes a standby's own data back to the base. Nothing is lost by that: what it wrote as an active replica has
-// been put aside before (Want.Keep), and everything else came from an active one. Sync points behind the base are of a line
-// that nobody follows any more; snapshots of users there were rehearsed.
-func (r rewinder) rollBack(ctx context.Context, object drivers.Object, base cairn.SnapshotID, why error) error {
+// rollBackTo deletes the standby's snapshots after base and reverts its live data to base. This
+// loses no data. Writes from the replica's time as active replica were preserved before
+// (Want.Keep), and all other data came from an active replica. Sync points after base belong to an
+// abandoned history, and verifyRefetch has proved that the user snapshots can be fetched again.
+func (r rewinder) rollBackTo(ctx context.Context, object drivers.Object, base cairn.SnapshotID, cause error) error {
 	epoch := r.want.Replica.Epoch
 	pool := r.pool()
-	snapshotter, cuts := pool.(drivers.Snapshotter)
-	reverter, reverts := pool.(drivers.Reverter)
-	if !cuts || !reverts {
-		return errors.Join(why, cairn.ErrNotSupported)
+	snapshotter, canSnapshot := pool.(drivers.Snapshotter)
+	reverter, canRevert := pool.(drivers.Reverter)
+	if !canSnapshot || !canRevert {
+		return errors.Join(cause, cairn.ErrNotSupported)
 	}
-	for _, id := range doomed(laterThan(object, base)) {
-		if _, ok := ParseSyncPoint(id); !ok && r.want.fed(id) == nil {
+	for _, id := range sortForDeletion(snapshotsAfter(object, base)) {
+		if _, ok := ParseSyncPoint(id); !ok && r.want.replicatedSnapshot(id) == nil {
 			continue
 		}
-		if err := r.uncounted(); err != nil {
+		if err := r.checkNotInSync(); err != nil {
 			return err
 		}
-		r.forgetAfter(base) // a concurrent query must not return snapshots that are being removed
-		if err := r.remove(ctx, snapshotter, id); err != nil {
+		r.resetProgress(base) // A concurrent query must not return snapshots that are being deleted.
+		if err := r.unexportAndDeleteSnapshot(ctx, snapshotter, id); err != nil {
 			return fmt.Errorf("delete snapshot %s: %w", id, err)
 		}
 	}
 	if err := reverter.Revert(ctx, r.id, epoch, base); err != nil {
 		return fmt.Errorf("roll back to %s: %w", base, err)
 	}
-	r.forgetAfter(base)
+	r.resetProgress(base)
 	r.cfg.Logger.Info("standby rolled back to the newest snapshot that it has in common with the active replica",
 		"replica", r.id, "share", r.want.Share.ID, "snapshot", base)
-	return &rolledBack{base, why}
+	return &rolledBackError{base, cause}
 }
 
-// doomed lists snapshots in the order in which they are removed: if that is cut off, no snapshot of a user is missing that is older than what is
-// left, and no sync point is left that is older than the newest one was. The active replica may have pruned such a one, and seem to have
-// lost it.
-func doomed(ids []cairn.SnapshotID) []cairn.SnapshotID {
+// sortForDeletion orders snapshots so that an interrupted deletion leaves a safe state. User
+// snapshots go newest first, so that none is missing before one that remains. The newest sync point
+// goes after the other sync points. Otherwise an older one would become the standby's newest, and
+// an active replica that has pruned it would appear to have lost data.
+func sortForDeletion(ids []cairn.SnapshotID) []cairn.SnapshotID {
 	newest := newestSyncPoint(ids)
 	last := slices.DeleteFunc(slices.Clone(ids), func(id cairn.SnapshotID) bool {
 		_, point := ParseSyncPoint(id)
 		return point && id != newest
 	})
 	slices.Reverse(last)
-	return append(slices.DeleteFunc(syncPoints(ids), func(id cairn.SnapshotID) bool { return id == newest }), last...)
+	return append(slices.DeleteFunc(filterSyncPoints(ids), func(id cairn.SnapshotID) bool { return id == newest }), last...)
 }
 
-// forgetAfter: what is told of the standby's progress is not there any more.
-func (r rewinder) forgetAfter(base cairn.SnapshotID) {
-	r.noteSync(r.id, func(s *SyncState) {
+// resetProgress clears the standby's published progress, unless its newest sync point is base.
+func (r rewinder) resetProgress(base cairn.SnapshotID) {
+	r.updateSyncState(r.id, func(s *SyncState) {
 		if s.Newest != base {
 			s.Newest, s.AsOf = "", time.Time{}
 		}
 	})
 }
 
-// clear removes a standby that has nothing in common with the active replica, so that it can be fetched anew. What only it
-// has is a snapshot of a user's share by now, and keeps it from being removed.
-func (r rewinder) clear(ctx context.Context, object drivers.Object) error {
+// deleteForReseed deletes a standby that is corrupt or has nothing in common with the active
+// replica, so that it can be copied again. Data that only the standby has is in a diverged snapshot
+// by then, and such a snapshot blocks the deletion.
+func (r rewinder) deleteForReseed(ctx context.Context, object drivers.Object) error {
 	for _, s := range r.want.Snapshots {
 		if s.Diverged {
 			return fmt.Errorf("has no snapshot in common with the active replica, but has diverged snapshot %s; delete that one, and Cairn copies the replica again: %w",
@@ -194,15 +205,15 @@ func (r rewinder) clear(ctx context.Context, object drivers.Object) error {
 	if !ok {
 		return fmt.Errorf("pool %s: cannot delete snapshots: %w", r.want.Replica.Pool, cairn.ErrNotSupported)
 	}
-	r.forgetAfter("")
-	all := inOrder(object.Snapshots)
+	r.resetProgress("")
+	all := readySnapshotIDs(object.Snapshots)
 	for _, snap := range object.Snapshots {
 		if !snap.Ready {
 			all = append(all, snap.ID)
 		}
 	}
-	for _, id := range doomed(all) {
-		if err := r.remove(ctx, snapshotter, id); err != nil {
+	for _, id := range sortForDeletion(all) {
+		if err := r.unexportAndDeleteSnapshot(ctx, snapshotter, id); err != nil {
 			return fmt.Errorf("delete snapshot %s: %w", id, err)
 		}
 	}

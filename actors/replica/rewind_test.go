@@ -14,22 +14,22 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// snapshots cuts p1 to p<n>, each of another text, and lets the standbys follow.
-func (f *fleet) snapshots(n int) {
+// createSnapshots creates the snapshots p1 to p<n>, each with different data, and replicates them.
+func (f *fleet) createSnapshots(n int) {
 	f.Helper()
 	for i := range n {
 		id := cairn.SnapshotID(fmt.Sprint("p", i+1))
-		f.write("text of " + string(id))
-		f.must(f, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: id, Share: fleetShare, Name: string(id)}})
-		f.wait()
+		f.writeData("text of " + string(id))
+		f.mustApply(f, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: id, Share: fleetShare, Name: string(id)}})
+		f.advanceInterval()
 	}
-	f.write("newest")
-	f.wait()
-	f.expect("r2", cairn.ReplicaInSync, "newest")
+	f.writeData("newest")
+	f.advanceInterval()
+	f.expectReplica("r2", cairn.ReplicaInSync, "newest")
 }
 
-// lose takes snapshots from a disk behind everybody's back.
-func (m *memory) lose(id cairn.ReplicaID, gone func(cairn.SnapshotID) bool) {
+// loseSnapshots deletes the matching snapshots from the disk without Cairn's knowledge.
+func (m *memoryDisk) loseSnapshots(id cairn.ReplicaID, gone func(cairn.SnapshotID) bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	object := m.objects[id]
@@ -41,45 +41,46 @@ func (m *memory) lose(id cairn.ReplicaID, gone func(cairn.SnapshotID) bool) {
 	}
 }
 
-func one(id cairn.SnapshotID) func(cairn.SnapshotID) bool {
+func matchSnapshot(id cairn.SnapshotID) func(cairn.SnapshotID) bool {
 	return func(other cairn.SnapshotID) bool { return other == id }
 }
 
-func all(cairn.SnapshotID) bool { return true }
+func matchAllSnapshots(cairn.SnapshotID) bool { return true }
 
-// TestActiveReplicaThatHasYetToHear: a snapshot is deleted, the standby has heard of it and the active replica's node has not. What is missing on the
-// standby is not lost: nothing is fetched anew, and the snapshot does not come back.
-func TestActiveReplicaThatHasYetToHear(t *testing.T) {
+// TestStaleSourceDoesNotResurrectSnapshot deletes a snapshot while the active replica's node has a
+// stale view. That node must not treat the snapshot as lost on the standby and send it again.
+func TestStaleSourceDoesNotResurrectSnapshot(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
-	f.snapshots(2)
+	f.createSnapshots(2)
 	active, standby := f.nodes["node-1"], f.nodes["node-2"]
 	active.viewer.old = f.View()
-	f.must(f, &fsm.DeleteSnapshot{ID: "p1"})
-	f.full = 0
+	f.mustApply(f, &fsm.DeleteSnapshot{ID: "p1"})
+	f.fullStreams = 0
 	for range 5 {
 		f.elapsed.Add(int64(defaultInterval))
-		f.pass(standby)
+		f.reconcileNode(standby)
 	}
 	if _, there := standby.disk.objects["r2"].snapshots["p1"]; there {
 		t.Error("the deleted snapshot is there")
 	}
-	if f.full > 0 {
-		t.Errorf("%d streams of everything", f.full)
+	if f.fullStreams > 0 {
+		t.Errorf("%d full streams", f.fullStreams)
 	}
-	f.expect("r2", cairn.ReplicaInSync, "newest")
+	f.expectReplica("r2", cairn.ReplicaInSync, "newest")
 	active.viewer.old = nil
-	f.write("heard")
-	f.wait()
-	f.expect("r2", cairn.ReplicaInSync, "heard")
+	f.writeData("heard")
+	f.advanceInterval()
+	f.expectReplica("r2", cairn.ReplicaInSync, "heard")
 }
 
-// TestLostSnapshotIsFetchedAgain: a standby that has lost a snapshot is not in sync from when it looks, and gets it again,
-// together with what is newer, starting from what is older.
+// TestLostSnapshotIsFetchedAgain checks that a standby that has lost a snapshot leaves the in-sync
+// state as soon as it notices. It must roll back to the preceding snapshot and fetch all later ones
+// again.
 func TestLostSnapshotIsFetchedAgain(t *testing.T) {
 	for _, test := range []struct {
 		lost              cairn.SnapshotID
-		aside             bool // as in memory
-		full, incremental int  // offers that were not taken and the rehearsal included
+		aside             bool // Sets memoryDisk.keepsLiveData.
+		full, incremental int  // Expected streams, including aborted ones and those of verifyRefetch.
 	}{
 		{"p1", false, 4, 6},
 		{"p2", false, 0, 8},
@@ -89,22 +90,22 @@ func TestLostSnapshotIsFetchedAgain(t *testing.T) {
 	} {
 		t.Run(fmt.Sprintf("%s aside=%t", test.lost, test.aside), func(t *testing.T) {
 			f := newFleet(t, 2, cairn.FailoverAuto)
-			f.snapshots(3)
+			f.createSnapshots(3)
 			m := f.nodes["node-2"]
-			m.disk.aside = test.aside
-			m.disk.lose("r2", one(test.lost))
-			f.full, f.incremental = 0, 0
+			m.disk.keepsLiveData = test.aside
+			m.disk.loseSnapshots("r2", matchSnapshot(test.lost))
+			f.fullStreams, f.incrementalStreams = 0, 0
 			for range 20 {
-				f.pass(m)
+				f.reconcileNode(m)
 				_, there := m.disk.objects["r2"].snapshots[test.lost]
 				if row := f.View().Replica("r2"); row.State == cairn.ReplicaInSync && !there {
 					t.Fatal("in sync without an acknowledged snapshot")
 				}
 			}
-			f.wait()
+			f.advanceInterval()
 			object, err := m.pool.Stat(t.Context(), "r2")
-			ok(t, err)
-			order := inOrder(object.Snapshots)
+			mustSucceed(t, err)
+			order := readySnapshotIDs(object.Snapshots)
 			last := order[len(order)-1]
 			if row := f.View().Replica("r2"); row.State != cairn.ReplicaInSync || last != newestSyncPoint(order) || m.disk.objects["r2"].snapshots[last] != "newest" {
 				t.Errorf("r2 is %s, and has %v", row.State, order)
@@ -117,49 +118,50 @@ func TestLostSnapshotIsFetchedAgain(t *testing.T) {
 					t.Errorf("%s is %s, fault %q", id, snap.Status, snap.Fault.Message)
 				}
 			}
-			if f.full != test.full || f.incremental != test.incremental {
-				t.Errorf("%d full and %d incremental streams, want %d and %d", f.full, f.incremental, test.full, test.incremental)
+			if f.fullStreams != test.full || f.incrementalStreams != test.incremental {
+				t.Errorf("%d full and %d incremental streams, want %d and %d", f.fullStreams, f.incrementalStreams, test.full, test.incremental)
 			}
 		})
 	}
 }
 
-// TestResyncKeepsTheOnlyGoodCopy: a standby that would have to be fetched anew keeps what it has as long as the active
-// replica cannot give all of it.
+// TestResyncKeepsTheOnlyGoodCopy checks that a standby does not delete data for a refetch unless
+// the active replica can send all of it.
 func TestResyncKeepsTheOnlyGoodCopy(t *testing.T) {
 	for _, test := range []struct {
 		name   string
-		damage func(f *fleet, active, standby *memory)
-		repair func(active *memory) // nil: what is here stays for good
-		want   cairn.FaultCode      // of the standby meanwhile
+		damage func(f *fleet, active, standby *memoryDisk)
+		repair func(active *memoryDisk) // nil if the damage is permanent.
+		want   cairn.FaultCode          // Fault of the standby until the repair.
 	}{
-		{"the active one cannot be read", func(f *fleet, active, standby *memory) {
-			standby.lose("r2", func(id cairn.SnapshotID) bool { return id != "p2" && id != "p3" }) // and p1 is lost
-			active.worn = "p1"
-		}, func(active *memory) { active.worn = "" }, ""},
-		{"a later snapshot of the active one cannot be read", func(f *fleet, active, standby *memory) {
-			standby.lose("r2", one("p1"))
-			active.worn = "p3"
-		}, func(active *memory) { active.worn = "" }, ""},
-		{"the active one has lost everything in common", func(f *fleet, active, standby *memory) {
-			active.lose("r1", all)
+		{"the active one cannot be read", func(f *fleet, active, standby *memoryDisk) {
+			// This also loses p1.
+			standby.loseSnapshots("r2", func(id cairn.SnapshotID) bool { return id != "p2" && id != "p3" })
+			active.unreadable = "p1"
+		}, func(active *memoryDisk) { active.unreadable = "" }, ""},
+		{"a later snapshot of the active one cannot be read", func(f *fleet, active, standby *memoryDisk) {
+			standby.loseSnapshots("r2", matchSnapshot("p1"))
+			active.unreadable = "p3"
+		}, func(active *memoryDisk) { active.unreadable = "" }, ""},
+		{"the active one has lost everything in common", func(f *fleet, active, standby *memoryDisk) {
+			active.loseSnapshots("r1", matchAllSnapshots)
 		}, nil, cairn.FaultInUse},
-		{"the active one has lost what would have to go", func(f *fleet, active, standby *memory) {
-			standby.lose("r2", one("p1"))
-			active.lose("r1", one("p2"))
+		{"the active one has lost what would have to go", func(f *fleet, active, standby *memoryDisk) {
+			standby.loseSnapshots("r2", matchSnapshot("p1"))
+			active.loseSnapshots("r1", matchSnapshot("p2"))
 		}, nil, cairn.FaultInUse},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			f := newFleet(t, 2, cairn.FailoverAuto)
-			f.snapshots(3)
+			f.createSnapshots(3)
 			active, standby := f.nodes["node-1"].disk, f.nodes["node-2"].disk
 			test.damage(f, active, standby)
 			before := maps.Clone(standby.objects["r2"].snapshots)
 			for range 3 {
-				f.wait()
-				f.must(t, &fsm.ResyncReplica{Replica: "r2"})
+				f.advanceInterval()
+				f.mustApply(t, &fsm.ResyncReplica{Replica: "r2"})
 			}
-			f.wait()
+			f.advanceInterval()
 			row := f.View().Replica("r2")
 			if row.State == cairn.ReplicaInSync || row.Have.Fault.Code != test.want {
 				t.Errorf("the standby is %s, fault %q %q, want %q", row.State, row.Have.Fault.Code, row.Have.Fault.Message, test.want)
@@ -176,8 +178,8 @@ func TestResyncKeepsTheOnlyGoodCopy(t *testing.T) {
 				return
 			}
 			test.repair(active)
-			f.wait()
-			f.expect("r2", cairn.ReplicaInSync, "newest")
+			f.advanceInterval()
+			f.expectReplica("r2", cairn.ReplicaInSync, "newest")
 			if got := standby.objects["r2"].snapshots["p1"]; got != "text of p1" {
 				t.Errorf("p1 holds %q", got)
 			}
@@ -185,18 +187,18 @@ func TestResyncKeepsTheOnlyGoodCopy(t *testing.T) {
 	}
 }
 
-// TestNothingIsDeletedThatCounts: what a failover may start from is there until the cluster knows that it is not, and a
-// standby never says that it could be made active from what it has deleted.
-func TestNothingIsDeletedThatCounts(t *testing.T) {
+// TestInSyncStandbyKeepsFailoverSyncPoint checks that a standby retains its sync point while the
+// cluster counts it as in sync, and never reports a sync point that it has deleted.
+func TestInSyncStandbyKeepsFailoverSyncPoint(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
-	f.snapshots(3)
+	f.createSnapshots(3)
 	m := f.nodes["node-2"]
-	m.disk.lose("r2", one("p1"))
+	m.disk.loseSnapshots("r2", matchSnapshot("p1"))
 	point := newestSyncPoint(slices.Collect(maps.Keys(m.disk.objects["r2"].snapshots)))
-	f.asked = func(m *member) {
+	f.onPull = func(m *fleetNode) {
 		has := m.disk.objects["r2"].snapshots
 		if _, there := has[point]; !there && f.View().Replica("r2").State == cairn.ReplicaInSync {
-			t.Error("deleted what an in_sync replica counts with")
+			t.Error("an in-sync standby deleted its sync point")
 		}
 		if newest := m.actor.SyncStates(t.Context(), []cairn.ReplicaID{"r2"})[0].Newest; newest != "" {
 			if _, there := has[newest]; !there {
@@ -204,58 +206,59 @@ func TestNothingIsDeletedThatCounts(t *testing.T) {
 			}
 		}
 	}
-	f.wait()
-	f.wait()
-	f.expect("r2", cairn.ReplicaInSync, "newest")
+	f.advanceInterval()
+	f.advanceInterval()
+	f.expectReplica("r2", cairn.ReplicaInSync, "newest")
 }
 
-// stubborn is a pool that finds every stream unfit, whatever the standby was rolled back to.
-type stubborn struct {
+// streamRejectingPool rejects every stream, whichever snapshot the standby was rolled back to.
+type streamRejectingPool struct {
 	*memoryPool
 	streams int
 }
 
-func (s *stubborn) Receive(context.Context, drivers.ReceiveSpec, io.Reader) error {
+func (s *streamRejectingPool) Receive(context.Context, drivers.ReceiveSpec, io.Reader) error {
 	s.streams++
 	return fmt.Errorf("changed since: %w", cairn.ErrPrecondition)
 }
 
-// TestRollBackThatDoesNotHelp: a standby that was rolled back, and whose next stream does not fit either, has a fault. It does not go on
-// asking for streams in the same pass.
-func TestRollBackThatDoesNotHelp(t *testing.T) {
+// TestRepeatedRollbackIsAFault checks that a standby reports a fault if the stream after a rollback
+// does not apply either. It must not keep requesting streams in that pass.
+func TestRepeatedRollbackIsAFault(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
-	f.snapshots(1)
+	f.createSnapshots(1)
 	m := f.nodes["node-2"]
-	pool := &stubborn{memoryPool: m.pool.(*memoryPool)}
+	pool := &streamRejectingPool{memoryPool: m.pool.(*memoryPool)}
 	m.actor.cfg.Pools[cairn.MakePoolID(m.id, "data")] = pool
-	f.write("later")
+	f.writeData("later")
 	f.elapsed.Add(int64(defaultInterval))
-	f.pass(f.nodes["node-1"])
-	f.pass(m)
+	f.reconcileNode(f.nodes["node-1"])
+	f.reconcileNode(m)
 	if fault := f.View().Replica("r2").Have.Fault; pool.streams != 2 || !strings.Contains(fault.Message, "was rolled back to sync-") {
 		t.Errorf("%d streams in one pass, fault %q; want 2, and what went wrong", pool.streams, fault.Message)
 	}
 	m.actor.cfg.Pools[cairn.MakePoolID(m.id, "data")] = m.pool
-	f.wait()
-	f.expect("r2", cairn.ReplicaInSync, "later")
+	f.advanceInterval()
+	f.expectReplica("r2", cairn.ReplicaInSync, "later")
 }
 
-// TestRollBackThatIsCutOff: sync points that a roll-back has removed are not told any more, whatever becomes of the rest of it: an operator
-// could force the share over to one. What is there is told.
-func TestRollBackThatIsCutOff(t *testing.T) {
+// TestFailedRollbackReportsOnlyExistingSyncPoints checks that a standby stops reporting the sync
+// points that a rollback has deleted, even if the rollback then fails. An operator could otherwise
+// force a failover to one of them.
+func TestFailedRollbackReportsOnlyExistingSyncPoints(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
-	f.write("common")
-	f.wait()
-	f.nodes["node-2"].cut = true
-	f.write("alone")
-	f.wait()
-	f.nodes["node-2"].cut = false
-	f.down("node-1")
-	f.failover("r2", "kept-1")
+	f.writeData("common")
+	f.advanceInterval()
+	f.nodes["node-2"].isPartitioned = true
+	f.writeData("alone")
+	f.advanceInterval()
+	f.nodes["node-2"].isPartitioned = false
+	f.takeDown("node-1")
+	f.failOver("r2", "kept-1")
 	m := f.nodes["node-1"]
-	f.write("new")
-	m.cut = false
-	f.restart(m)
+	f.writeData("new")
+	m.isPartitioned = false
+	f.restartNode(m)
 	reverts := 0
 	m.pool.(*memoryPool).do = func(ctx context.Context, name string, change func() error) error {
 		if name == "revert" {
@@ -264,11 +267,11 @@ func TestRollBackThatIsCutOff(t *testing.T) {
 		}
 		return m.step(ctx, name, change)
 	}
-	f.must(t, &fsm.SetNodeState{Node: "node-1", State: cairn.NodeUp})
+	f.mustApply(t, &fsm.SetNodeState{Node: "node-1", State: cairn.NodeUp})
 	for range 10 {
-		f.pass(m)
-		if told := f.ask("r1"); m.disk.objects["r1"].snapshots[told.Newest] == "" {
-			t.Fatalf("%s is told and is not there", told.Newest)
+		f.reconcileNode(m)
+		if told := f.querySyncState("r1"); m.disk.objects["r1"].snapshots[told.Newest] == "" {
+			t.Fatalf("the reported sync point %s does not exist", told.Newest)
 		}
 	}
 	if reverts == 0 {
@@ -276,28 +279,30 @@ func TestRollBackThatIsCutOff(t *testing.T) {
 	}
 }
 
-// TestRewindThatIsCutOff: a standby that has lost a snapshot goes back, and dies after each number of steps; then the snapshot is deleted, and
-// there is no reason to go back any more. What it has by then it can be brought up to date from.
-func TestRewindThatIsCutOff(t *testing.T) {
-	for _, lost := range []cairn.SnapshotID{"p1", "p2", "p3"} { // with the oldest nothing is in common, and the replica is removed
+// TestStandbyRecoversFromInterruptedRewind crashes a standby at each step of the rewind for a lost
+// snapshot. The snapshot is then deleted, so the rewind is no longer needed. The standby must still
+// be able to catch up.
+func TestStandbyRecoversFromInterruptedRewind(t *testing.T) {
+	// Losing the oldest snapshot leaves no common base, so the replica is deleted.
+	for _, lost := range []cairn.SnapshotID{"p1", "p2", "p3"} {
 		for steps := 1; steps <= 12; steps++ {
 			t.Run(fmt.Sprintf("%s, step %d", lost, steps), func(t *testing.T) {
 				f := newFleet(t, 2, cairn.FailoverAuto)
-				f.snapshots(3)
-				f.must(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p4", Share: fleetShare, Name: "p4"}})
-				f.wait() // nothing is written after it, so that it is newer than the newest sync point
+				f.createSnapshots(3)
+				f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p4", Share: fleetShare, Name: "p4"}})
+				f.advanceInterval() // No write follows, so p4 is newer than the newest sync point.
 				m := f.nodes["node-2"]
-				m.disk.lose("r2", one(lost))
-				m.steps = steps
+				m.disk.loseSnapshots("r2", matchSnapshot(lost))
+				m.stepsUntilCrash = steps
 				for range 10 {
-					f.pass(m)
+					f.reconcileNode(m)
 				}
-				f.must(t, &fsm.DeleteSnapshot{ID: lost})
-				f.restart(m)
+				f.mustApply(t, &fsm.DeleteSnapshot{ID: lost})
+				f.restartNode(m)
 				for range 4 {
-					f.wait()
+					f.advanceInterval()
 				}
-				f.expect("r2", cairn.ReplicaInSync, "newest")
+				f.expectReplica("r2", cairn.ReplicaInSync, "newest")
 			})
 		}
 	}

@@ -22,69 +22,72 @@ import (
 	"github.com/cairn-storage/cairn/schedule"
 )
 
-// hourly is a node that does something by schedule at every full hour. Shares a and b are a group, and each has a snapshot "manual" that a user asked for.
-type hourly struct {
+// scheduleFixture is a node with hourly schedules and a fake clock. Shares a and b form a group,
+// and each has a user snapshot named "manual".
+type scheduleFixture struct {
 	*fixture
 	clock      time.Time
-	changed    []time.Time // when a client wrote
+	changed    []time.Time // Times of the client writes.
 	minted     int
-	repository *backup.Repository // nil if nothing is backed up
+	repository *backup.Repository // nil if the test makes no backups.
 }
 
 const clockLayout = "15:04:05"
 
-func newHourly(t *testing.T, plans ...fsm.Command) *hourly {
-	h := &hourly{clock: time.Date(2026, 12, 22, 0, 20, 0, 0, time.UTC)}
-	h.fixture = newQuietFixture(t, func(c *Config) { c.Now = func() time.Time { return h.clock } })
+func newScheduleFixture(t *testing.T, plans ...fsm.Command) *scheduleFixture {
+	h := &scheduleFixture{clock: time.Date(2026, 12, 22, 0, 20, 0, 0, time.UTC)}
+	h.fixture = newOfflineFixture(t, func(c *Config) { c.Now = func() time.Time { return h.clock } })
 	for _, name := range []string{"a", "b"} {
-		h.create(name)
-		h.settle(name)
-		h.write("r-"+name+"/data/x", "manual")
-		manual := snapshotOf(name, "manual-"+name)
+		h.requestShare(name)
+		h.settleShare(name)
+		h.writePoolFile("r-"+name+"/data/x", "manual")
+		manual := newSnapshotCommand(name, "manual-"+name)
 		manual.Snapshot.Name = "manual"
-		h.must(t, manual)
-		h.settle(name)
+		h.mustApply(t, manual)
+		h.settleShare(name)
 	}
-	h.must(t, &fsm.CreateGroup{Group: cairn.Group{ID: "g", Project: cairn.DefaultProject, Name: "g"}, Members: []cairn.ShareID{"s-a", "s-b"}})
-	h.do(plans)
+	h.mustApply(t, &fsm.CreateGroup{Group: cairn.Group{ID: "g", Project: cairn.DefaultProject, Name: "g"}, Members: []cairn.ShareID{"s-a", "s-b"}})
+	h.applyAll(plans)
 	return h
 }
 
-// hour lets the next one begin, with new data, and the node do what is due. The process dies at a point of that, is started again a minute later, and has time
-// to try again what has failed. Without a crash it returns how many points there were.
-func (h *hourly) hour(crashAt int) (points int, err error) {
+// runNextHour advances to the next hour, writes new data, and runs the work that is due. If crashAt
+// is positive, the process crashes at that point, restarts a minute later, and gets time to retry.
+// Without a crash, it returns the number of crash points.
+func (h *scheduleFixture) runNextHour(crashAt int) (points int, err error) {
 	h.clock = h.clock.Truncate(time.Hour).Add(time.Hour)
-	h.change()
-	h.rig.points, h.rig.crashAt = 0, crashAt
-	err = h.work()
-	if points = h.rig.points; crashAt > 0 {
-		if !h.rig.dead {
+	h.writeCurrentTime()
+	h.faults.points, h.faults.crashAt = 0, crashAt
+	err = h.runActors()
+	if points = h.faults.points; crashAt > 0 {
+		if !h.faults.dead {
 			return 0, errNotReached
 		}
-		h.restart()
+		h.restartProcess()
 		h.clock = h.clock.Add(time.Minute)
-		err = h.work()
+		err = h.runActors()
 	}
 	h.clock = h.clock.Add(schedule.Retry)
-	return points, errors.Join(err, h.work())
+	return points, errors.Join(err, h.runActors())
 }
 
-// change is a client that writes the time into both shares.
-func (h *hourly) change() {
+// writeCurrentTime writes the current time into both shares, as a client.
+func (h *scheduleFixture) writeCurrentTime() {
 	h.Helper()
 	for _, name := range []string{"a", "b"} {
-		h.write("r-"+name+"/data/x", h.clock.Format(clockLayout))
+		h.writePoolFile("r-"+name+"/data/x", h.clock.Format(clockLayout))
 	}
 	h.changed = append(h.changed, h.clock)
 }
 
-// work runs all actors of the node until none changes anything.
-func (h *hourly) work() error {
-	applier := riggedApplier{h.state, h.rig}
+// runActors runs all actors of the node until the state stops changing.
+func (h *scheduleFixture) runActors() error {
+	applier := faultyApplier{h.testState, h.faults}
 	mint := func() string { h.minted++; return fmt.Sprint("id-", h.minted) }
-	shares := &share.Actor{Node: node1, Viewer: h.state, Applier: applier, Now: h.cfg.Now, NewID: mint}
-	groups := &group.Actor{Node: node1, Viewer: h.state, Applier: applier, Now: h.cfg.Now, NewID: mint, Barrier: &barrier.Coordinator{
-		Self: node1, Storage: visits{h.visitor()}, Patience: 60, // so that a slow machine does not look like a failure
+	shares := &share.Actor{Node: node1, Viewer: h.testState, Applier: applier, Now: h.cfg.Now, NewID: mint}
+	groups := &group.Actor{Node: node1, Viewer: h.testState, Applier: applier, Now: h.cfg.Now, NewID: mint, Barrier: &barrier.Coordinator{
+		// Use long timeouts, so that a slow machine does not cause failures.
+		Self: node1, Storage: barrierStorage{h.newLocker()}, Patience: 60,
 	}}
 	for range 20 {
 		before := h.View().Digest()
@@ -100,22 +103,23 @@ func (h *hourly) work() error {
 			return err
 		}
 		if h.View().Digest() == before {
-			return h.save()
+			return h.runBackupSteps()
 		}
 	}
 	return errors.New("there is always something to do")
 }
 
-// visitor finds room at once. What is left of the pass whose place it takes is done by the next one, so that a point is the same one each time.
-func (f *fixture) visitor() *Visitor {
+// newLocker returns a Locker whose requests are granted immediately. It runs no pass afterwards, so
+// that crash points keep the same numbers in every run.
+func (f *fixture) newLocker() *Visitor {
 	actor := f.actor
-	return &Visitor{Actor: actor, Wake: func(key actors.Key) { go actor.makeRoom(context.Background(), cairn.ReplicaID(key.ID)) }}
+	return &Visitor{Actor: actor, Wake: func(key actors.Key) { go actor.yieldToLockRequest(context.Background(), cairn.ReplicaID(key.ID)) }}
 }
 
-// visits is a barrier's Storage.
-type visits struct{ *Visitor }
+// barrierStorage adapts a Locker to barrier.Storage.
+type barrierStorage struct{ *Visitor }
 
-func (v visits) Enter(ctx context.Context, cuts []drivers.Cut) (barrier.Place, error) {
+func (v barrierStorage) Enter(ctx context.Context, cuts []drivers.Cut) (barrier.Place, error) {
 	visit, err := v.Visitor.Enter(ctx, cuts)
 	if err != nil {
 		return nil, err
@@ -123,9 +127,10 @@ func (v visits) Enter(ctx context.Context, cuts []drivers.Cut) (barrier.Place, e
 	return visit, nil
 }
 
-// has returns an error unless each of these shares has just the manual snapshot and one for each of these hours, with the data of that hour, and other shares
-// have only the manual one. That goes for what the cluster lists and for what is on the pool.
-func (h *hourly) has(shares string, hours []int) error {
+// checkSnapshots returns an error unless each of the given shares has exactly the manual snapshot
+// and one snapshot per given hour, with that hour's data. Other shares must have only the manual
+// one. It checks both the cluster state and the pool.
+func (h *scheduleFixture) checkSnapshots(shares string, hours []int) error {
 	want, got := []string{"a manual: available, manual", "b manual: available, manual"}, []string{}
 	for _, hour := range hours {
 		for _, name := range strings.Fields(shares) {
@@ -169,8 +174,9 @@ func (h *hourly) has(shares string, hours []int) error {
 	return nil
 }
 
-// TestCrashSchedule ends the process at points of an hour in which a scheduled snapshot is cut and another one expires. In the end there is one snapshot for
-// each hour that is to be kept, with the data of that hour, and what a user asked for is still there. So it is an hour later.
+// TestCrashSchedule crashes the process during an hour in which one scheduled snapshot is created
+// and another expires. Each retained hour must end up with one snapshot with that hour's data, and
+// the user's snapshot must remain. The same must hold an hour later.
 func TestCrashSchedule(t *testing.T) {
 	plan := cairn.Schedule{When: "1h", Keep: "2"}
 	for name, c := range map[string]struct {
@@ -183,7 +189,7 @@ func TestCrashSchedule(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			play := func(at int) (points int, err error) {
-				h := newHourly(t, c.set)
+				h := newScheduleFixture(t, c.set)
 				defer func() { _ = h.pool.Close() }()
 				for hour := 1; hour <= 4 && err == nil; hour++ {
 					crashAt, kept := 0, []int{hour - 1, hour}
@@ -193,8 +199,8 @@ func TestCrashSchedule(t *testing.T) {
 					case 3:
 						crashAt = at
 					}
-					points, err = h.hour(crashAt)
-					if err = errors.Join(err, h.has(c.shares, kept)); err != nil {
+					points, err = h.runNextHour(crashAt)
+					if err = errors.Join(err, h.checkSnapshots(c.shares, kept)); err != nil {
 						err = fmt.Errorf("hour %d: %w", hour, err)
 					}
 				}
@@ -204,7 +210,7 @@ func TestCrashSchedule(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			sweep(t, points, 6, func(at int) error { _, err := play(at); return err })
+			sweepCrashPoints(t, points, 6, func(at int) error { _, err := play(at); return err })
 		})
 	}
 }

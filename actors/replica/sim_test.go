@@ -23,33 +23,35 @@ import (
 
 var simSeed = flag.Uint64("sim.seed", 0, "run only the simulation with this seed, and print its trace")
 
-// simulation is users, a state machine, the runtime, the actor, a pool and an exporter in one thread.
+// simulation runs users, a state machine, the runtime, the actor, a pool and an exporter on one
+// thread.
 type simulation struct {
 	*sim.World
-	*state
-	disk      *memory
+	*testState
+	disk      *memoryDisk
 	exporter  *memoryExporter
 	runtime   *actors.Runtime
 	faults    bool
 	usersDone bool
-	actions   int // of the users
+	actions   int // Number of user actions to perform.
 	count     int
 	refusals  int
-	// content is what the last acknowledged write left in a replica, or the revert after it.
+	// content is each replica's expected data: its last acknowledged write, or the target of a
+	// later revert.
 	content map[cairn.ReplicaID]string
 }
 
 func newSimulation(t testing.TB, seed uint64, actions int) *simulation {
-	s := &simulation{actions: actions, disk: newMemory("memory"), faults: true, content: make(map[cairn.ReplicaID]string)}
+	s := &simulation{actions: actions, disk: newMemoryDisk("memory"), faults: true, content: make(map[cairn.ReplicaID]string)}
 	s.World = sim.New(seed, nil)
 	if *simSeed != 0 {
 		s.World = sim.New(seed, os.Stderr)
 	}
-	pool := &memoryPool{memory: s.disk, do: s.storage}
-	s.exporter = &memoryExporter{do: s.storage, specs: make(map[drivers.ExportID]drivers.ExportSpec)}
-	s.state = newState(t, drivers.CapabilitiesOf(pool))
+	pool := &memoryPool{memoryDisk: s.disk, do: s.runStorageStep}
+	s.exporter = &memoryExporter{do: s.runStorageStep, specs: make(map[drivers.ExportID]drivers.ExportSpec)}
+	s.testState = newTestState(t, drivers.CapabilitiesOf(pool))
 	actor := New(Config{
-		Node: node1, Viewer: s.state, Applier: s, Now: s.Now,
+		Node: node1, Viewer: s.testState, Applier: s, Now: s.Now,
 		Pools:     map[cairn.PoolID]drivers.Pool{poolOne: pool},
 		Exporters: map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: s.exporter},
 	})
@@ -57,58 +59,59 @@ func newSimulation(t testing.TB, seed uint64, actions int) *simulation {
 	s.runtime.Handle(cairn.KindReplica, actor)
 	s.runtime.Handle(cairn.KindPool, &Sweeper{Actor: actor, Wake: s.runtime.Wake})
 	dispatcher := &wake.Dispatcher{Node: node1, Machine: s.machine, Sources: []wake.Source{Woken}, Wake: s.runtime.Wake}
-	s.machine.Subscribe(dispatcher.Dispatch) // Run would need a goroutine that the seed does not control
+	s.machine.Subscribe(dispatcher.Dispatch) // Dispatcher.Run would start a goroutine that the seed does not control.
 	dispatcher.Dispatch(nil)
-	s.Go(s.users)
+	s.Go(s.runUsers)
 	return s
 }
 
-// storage takes a while, and sometimes times out before or after it did its work.
-func (s *simulation) storage(_ context.Context, name string, change func() error) error {
+// runStorageStep performs a storage change after a random delay. It sometimes times out before or
+// after the change.
+func (s *simulation) runStorageStep(_ context.Context, name string, change func() error) error {
 	s.Tracef("%s", name)
 	s.Sleep(time.Duration(s.Random.IntN(20)) * time.Millisecond)
-	if s.unlucky() {
+	if s.shouldInjectFault() {
 		return fmt.Errorf("%s: did nothing: %w", name, cairn.ErrTimeout)
 	}
 	if err := change(); err != nil {
 		return err
 	}
-	if s.unlucky() {
+	if s.shouldInjectFault() {
 		return fmt.Errorf("%s: did it and did not say so: %w", name, cairn.ErrTimeout)
 	}
 	return nil
 }
 
-func (s *simulation) unlucky() bool { return s.faults && s.Random.IntN(20) == 0 }
+func (s *simulation) shouldInjectFault() bool { return s.faults && s.Random.IntN(20) == 0 }
 
-// Apply takes a while, and sometimes loses the request or the answer.
+// Apply applies a command after a random delay. It sometimes loses the request or the response.
 func (s *simulation) Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
 	s.Sleep(time.Duration(s.Random.IntN(5)) * time.Millisecond)
-	if s.unlucky() {
+	if s.shouldInjectFault() {
 		return fsm.Result{}, cairn.ErrUnknownOutcome
 	}
-	result, err := s.state.Apply(ctx, meta, c)
-	for row := range s.View().Replicas() { // a report commits a revert
+	result, err := s.testState.Apply(ctx, meta, c)
+	for row := range s.View().Replicas() { // A report may have committed a revert.
 		if row.Want.Revert != "" && !row.Want.CheckOnly {
 			s.content[row.ID] = s.disk.objects[row.ID].snapshots[row.Want.Revert]
 		}
 	}
 	s.Tracef("report %d %v %x", result.Index, result.Err, s.View().Digest())
-	if s.unlucky() {
+	if s.shouldInjectFault() {
 		return fsm.Result{}, cairn.ErrUnknownOutcome
 	}
 	return result, err
 }
 
-func (s *simulation) users() {
+func (s *simulation) runUsers() {
 	for range s.actions {
 		s.Sleep(time.Duration(s.Random.IntN(300)) * time.Millisecond)
 		if s.Random.IntN(3) == 0 {
-			s.write()
+			s.writeAsClient()
 			continue
 		}
-		c := s.command()
-		err := s.try(c)
+		c := s.randomCommand()
+		err := s.tryApply(c)
 		s.Tracef("user %T %v", c, err)
 		if err != nil {
 			s.refusals++
@@ -117,9 +120,10 @@ func (s *simulation) users() {
 	s.usersDone, s.faults = true, false
 }
 
-// write is a client's. It is acknowledged if the replica is served; once a revert is committed it may be lost all the same.
-func (s *simulation) write() {
-	share := s.pick()
+// writeAsClient writes to a random share if it is exported. A revert that is already committed may
+// discard the write.
+func (s *simulation) writeAsClient() {
+	share := s.pickShare()
 	if share == nil {
 		return
 	}
@@ -135,7 +139,7 @@ func (s *simulation) write() {
 	}
 }
 
-func (s *simulation) pick() *cairn.Share {
+func (s *simulation) pickShare() *cairn.Share {
 	shares := slices.Collect(s.View().Shares(""))
 	if len(shares) == 0 {
 		return nil
@@ -143,17 +147,17 @@ func (s *simulation) pick() *cairn.Share {
 	return shares[s.Random.IntN(len(shares))]
 }
 
-// command is any wish, many of which the state machine refuses.
-func (s *simulation) command() fsm.Command {
+// randomCommand returns a random user command, which the state machine may reject.
+func (s *simulation) randomCommand() fsm.Command {
 	s.count++
 	id := fmt.Sprint(s.count)
-	share := s.pick()
+	share := s.pickShare()
 	if share == nil || s.Random.IntN(6) == 0 {
-		return createShare(id)
+		return newCreateShareCommand(id)
 	}
 	var snapshot cairn.SnapshotID
 	for snap := range s.View().SnapshotsOf(share.ID) {
-		snapshot = snap.ID // the newest
+		snapshot = snap.ID // The last one is the newest.
 	}
 	task := cairn.TaskID("task-" + id)
 	switch s.Random.IntN(9) {
@@ -168,7 +172,7 @@ func (s *simulation) command() fsm.Command {
 	case 5, 6:
 		return &fsm.RevertShare{ID: share.ID, Snapshot: snapshot, Task: task}
 	case 7:
-		return createShare(id, func(c *fsm.CreateShare) { c.Share.Source = snapshot })
+		return newCreateShareCommand(id, func(c *fsm.CreateShare) { c.Share.Source = snapshot })
 	}
 	target := []cairn.SnapshotID{"", snapshot}[s.Random.IntN(2)]
 	rule := cairn.AccessRule{ID: cairn.RuleID("rule-" + id), Share: share.ID, Snapshot: target, Kind: cairn.AccessIP, Who: "10.0.0." + id[len(id)-1:], Level: cairn.AccessRO}
@@ -178,8 +182,8 @@ func (s *simulation) command() fsm.Command {
 	return &fsm.AllowAccess{Rule: rule}
 }
 
-// settled: the users are gone, and everything that they asked for is done.
-func (s *simulation) settled() bool {
+// isSettled reports whether the users have finished and all their requests are complete.
+func (s *simulation) isSettled() bool {
 	if !s.usersDone || s.runtime.Stats().Running > 0 || s.runtime.Stats().Queued > 0 {
 		return false
 	}
@@ -196,8 +200,8 @@ func (s *simulation) settled() bool {
 	return true
 }
 
-// check compares the rows with the disk and the exports.
-func (s *simulation) check() error {
+// checkConsistency compares the rows with the disk and the exports.
+func (s *simulation) checkConsistency() error {
 	var problems []error
 	report := func(format string, args ...any) { problems = append(problems, fmt.Errorf(format, args...)) }
 	v := s.View()
@@ -244,45 +248,46 @@ func (s *simulation) check() error {
 	return errors.Join(problems...)
 }
 
-func simulate(t testing.TB, seed uint64, actions int) uint64 {
+func runSimulation(t testing.TB, seed uint64, actions int) uint64 {
 	t.Helper()
 	s := newSimulation(t, seed, actions)
-	if !s.RunUntil(s.settled, 200_000) {
+	if !s.RunUntil(s.isSettled, 200_000) {
 		var waiting []string
 		for row := range s.View().Replicas() {
 			waiting = append(waiting, fmt.Sprintf("%+v", *row))
 		}
 		t.Fatalf("seed %d: does not settle: %s", seed, strings.Join(waiting, "\n"))
 	}
-	if err := s.check(); err != nil {
+	if err := s.checkConsistency(); err != nil {
 		t.Fatalf("seed %d (run again with -sim.seed=%d): %v", seed, seed, err)
 	}
 	return s.Hash()
 }
 
-// TestSimulation runs users against the real runtime, actor and state machine, with storage and a log that fail at random.
-// Everything must converge, no object may be left over, and no acknowledged write may be lost.
+// TestSimulation runs users against the real runtime, actor and state machine, while storage and
+// log fail at random. The system must converge, leave no object behind, and lose no acknowledged
+// write.
 func TestSimulation(t *testing.T) {
 	if *simSeed != 0 {
-		t.Logf("trace %x", simulate(t, *simSeed, 100))
+		t.Logf("trace %x", runSimulation(t, *simSeed, 100))
 		return
 	}
 	first := testseed.Get(t)
 	t.Logf("seeds %d and the 49 after it", first)
 	for i := range uint64(50) {
-		simulate(t, first+i, 100)
+		runSimulation(t, first+i, 100)
 	}
 }
 
 func TestSameSeedSameTrace(t *testing.T) {
 	seed := testseed.Get(t)
-	want, others := simulate(t, seed, 25), make(map[uint64]bool)
+	want, others := runSimulation(t, seed, 25), make(map[uint64]bool)
 	for i := range uint64(100) {
-		if got := simulate(t, seed, 25); got != want {
+		if got := runSimulation(t, seed, 25); got != want {
 			t.Fatalf("run %d: trace %x, want %x", i+1, got, want)
 		}
 		if i%5 == 0 {
-			others[simulate(t, seed+1+i, 25)] = true
+			others[runSimulation(t, seed+1+i, 25)] = true
 		}
 	}
 	if len(others) != 20 || others[want] {

@@ -11,25 +11,26 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// subject is the replica that an attempt works on: its wanted state and its last observed state.
-// The parts of an attempt share it. Only the attempt's loop replaces have.
+// subject is the replica that an attempt works on, with its desired and last observed state. All
+// components of the attempt share it. Only the attempt's loop replaces have.
 type subject struct {
 	*Actor
-	id     cairn.ReplicaID
-	view   *fsm.View
-	want   *Want
-	have   *Have // nil if the last observation failed
-	looked error // why it failed
+	id         cairn.ReplicaID
+	view       *fsm.View
+	want       *Want
+	have       *observation // Last observation, or nil if it failed.
+	observeErr error        // Error of the last observation.
 }
 
 func (a *Actor) newSubject(view *fsm.View, row *cairn.Replica) *subject {
-	return &subject{Actor: a, id: row.ID, view: view, want: gather(view, row)}
+	return &subject{Actor: a, id: row.ID, view: view, want: buildWant(view, row)}
 }
 
 func (s *subject) pool() drivers.Pool { return s.pools()[s.want.Replica.Pool] }
 
-// deadline is how long the step may take. Of a call that is cut off the outcome is unknown; the next look tells.
-func (s *subject) deadline(op Op) time.Duration {
+// stepTimeout returns how long the operation may take. The outcome of a call that times out is
+// unknown until the next observation.
+func (s *subject) stepTimeout(op Op) time.Duration {
 	switch op {
 	case OpCreate:
 		if !s.have.Info.Thick {
@@ -42,19 +43,19 @@ func (s *subject) deadline(op Op) time.Duration {
 	if s.have.Object != nil {
 		size = max(size, s.have.Object.Size)
 	}
-	seconds := min(size/slowestCopy, int64(longestCopy/time.Second))
+	seconds := min(size/minCopyRate, int64(maxCopyDuration/time.Second))
 	return s.cfg.StepTimeout + time.Duration(seconds)*time.Second
 }
 
 func (s *subject) createSpec() drivers.CreateSpec {
 	row, share := s.want.Replica, s.want.Share
 	return drivers.CreateSpec{
-		ID: row.ID, Epoch: s.epoch(), Size: row.Want.Size, Format: share.Format, Specs: s.want.Specs, Label: string(share.Project) + "/" + share.Name,
+		ID: row.ID, Epoch: s.driverEpoch(), Size: row.Want.Size, Format: share.Format, Specs: s.want.Specs, Label: string(share.Project) + "/" + share.Name,
 	}
 }
 
-// abandon discards a partly received stream, if there is one.
-func (s *subject) abandon(ctx context.Context, receiver drivers.Receiver) error {
+// discardPartialStream discards a partly received stream, if there is one.
+func (s *subject) discardPartialStream(ctx context.Context, receiver drivers.Receiver) error {
 	if err := receiver.Abandon(ctx, s.id, s.want.Replica.Epoch); !errors.Is(err, cairn.ErrNotFound) {
 		return err
 	}

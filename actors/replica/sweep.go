@@ -10,13 +10,13 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 )
 
-// Sweeper is the actor of a pool. It lists the pool and wakes the actor of every object that has no row; that actor
-// decides, under its own lock, what becomes of it. It also wakes those of orphans that were there before, so that one
-// that an operator has removed is forgotten.
+// Sweeper is the actor of a pool. It lists the pool and wakes the replica actor of every object
+// without a row, which then handles the object under its own lock. It also wakes the actors of
+// known orphans, so that they forget orphans that an operator has removed.
 type Sweeper struct {
 	Actor *Actor
 	Wake  func(actors.Key)
-	// Every is how often the pool is listed. 0 is once an hour.
+	// Every is the interval between sweeps. The default is one hour.
 	Every time.Duration
 }
 

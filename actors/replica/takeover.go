@@ -9,34 +9,37 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// On some pools a standby's own data lags behind its sync points, and a revert to one of them is a
-// full copy. The code here finds out in advance whether such a copy fits.
+// On some pools a standby's live data lags behind its sync points, and reverting to one is a full
+// copy. This file determines in advance whether such a copy fits.
 
 // takeoverCost is the free space that a standby needs to take over from a sync point.
 type takeoverCost struct {
-	pool     cairn.PoolID
-	point    cairn.SnapshotID
-	bytes    int64
-	compared bool // with the standby's data; bytes is 0 if they are equal
+	pool  cairn.PoolID
+	point cairn.SnapshotID
+	bytes int64
+	// isCompared is true once the sync point was compared with the live data. If they are equal,
+	// bytes is 0.
+	isCompared bool
 }
 
-// measureTakeover updates the takeover cost of a standby, once for each sync point. The comparison
-// may read all data, so it runs only when the copy does not fit.
-func (a *async) measureTakeover(ctx context.Context) error {
+// updateTakeoverCost measures the space that a standby needs to take over, once for each sync
+// point. Comparing the sync point with the live data may read everything, so it does that only if a
+// full copy would not fit.
+func (a *asyncStrategy) updateTakeoverCost(ctx context.Context) error {
 	row := a.want.Replica
 	pool := a.pool()
 	sizer, copies := pool.(drivers.RevertSizer)
-	if !copies || row.Role != cairn.RoleStandby || a.looked != nil || !a.have.ready() {
+	if !copies || row.Role != cairn.RoleStandby || a.observeErr != nil || !a.have.isReady() {
 		return nil
 	}
-	newest := a.have.newestPoint()
+	newest := a.have.newestSyncPoint()
 	if newest == "" {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, a.deadline(OpRevert))
+	ctx, cancel := context.WithTimeout(ctx, a.stepTimeout(OpRevert))
 	defer cancel()
 	a.mu.Lock()
-	cost := a.syncs[a.id].cost
+	cost := a.syncStates[a.id].cost
 	a.mu.Unlock()
 	if _, prepared := a.results.done[stepKey{OpPrepare, newest}]; cost.point != newest || prepared {
 		bytes, err := sizer.RevertSize(ctx, a.id, newest)
@@ -45,31 +48,31 @@ func (a *async) measureTakeover(ctx context.Context) error {
 		}
 		cost = takeoverCost{pool: row.Pool, point: newest, bytes: bytes}
 	}
-	if !cost.compared && obstacle(ctx, sizer, cost.bytes) != "" {
-		differs, err := a.points.differs(ctx, newest)
+	if !cost.isCompared && describeSpaceShortage(ctx, sizer, cost.bytes) != "" {
+		differs, err := a.syncPoints.mayDifferFrom(ctx, newest)
 		if err != nil {
 			return err
 		}
-		if cost.compared = true; !differs {
+		if cost.isCompared = true; !differs {
 			cost.bytes = 0
 		}
 	}
-	a.noteSync(a.id, func(s *SyncState) { s.cost = cost })
+	a.updateSyncState(a.id, func(s *SyncState) { s.cost = cost })
 	return nil
 }
 
-// addObstacles compares the takeover costs with the space that is free now.
+// addObstacles sets Obstacle in each state whose takeover needs more space than is free.
 func (a *Actor) addObstacles(ctx context.Context, states []SyncState) {
 	for i, state := range states {
 		if sizer, ok := a.pools()[state.cost.pool].(drivers.RevertSizer); ok && state.cost.point == state.Newest {
-			states[i].Obstacle = obstacle(ctx, sizer, state.cost.bytes)
+			states[i].Obstacle = describeSpaceShortage(ctx, sizer, state.cost.bytes)
 		}
 	}
 }
 
-// obstacle describes a copy that is known not to fit, or returns "". A pool that does not respond
-// is no obstacle here: the actor reports that as a fault.
-func obstacle(ctx context.Context, pool drivers.RevertSizer, bytes int64) string {
+// describeSpaceShortage returns a message if a copy of the given size is known not to fit, and
+// otherwise "". It ignores a pool that does not respond, which the actor reports as a fault.
+func describeSpaceShortage(ctx context.Context, pool drivers.RevertSizer, bytes int64) string {
 	if bytes == 0 || !errors.Is(pool.CheckCopy(ctx, bytes), cairn.ErrNoSpace) {
 		return ""
 	}

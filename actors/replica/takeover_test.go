@@ -19,7 +19,7 @@ import (
 
 // copyingPool is a pool whose reverts are full copies of 1 MiB.
 type copyingPool struct {
-	memoryDir
+	unsealablePool
 	free *int64
 }
 
@@ -34,16 +34,17 @@ func (p copyingPool) RevertSize(context.Context, cairn.ReplicaID, cairn.Snapshot
 	return mib, nil
 }
 
-// tightFleet has two nodes with copying pools. A test can fill a pool, or fail a step on node-2.
-type tightFleet struct {
+// lowSpaceFleet has two nodes whose pools revert by copying. A test can fill a pool, or fail a step
+// on node-2.
+type lowSpaceFleet struct {
 	*fleet
 	free   map[cairn.NodeID]*int64
-	broken map[string]error // by step
+	broken map[string]error // Error to inject, by step name.
 }
 
-func newTightFleet(t *testing.T) *tightFleet {
-	f := &tightFleet{free: map[cairn.NodeID]*int64{"node-1": new(int64(mib)), "node-2": new(int64(mib))}, broken: map[string]error{}}
-	step := func(m *member) func(context.Context, string, func() error) error {
+func newLowSpaceFleet(t *testing.T) *lowSpaceFleet {
+	f := &lowSpaceFleet{free: map[cairn.NodeID]*int64{"node-1": new(int64(mib)), "node-2": new(int64(mib))}, broken: map[string]error{}}
+	step := func(m *fleetNode) func(context.Context, string, func() error) error {
 		return func(ctx context.Context, name string, change func() error) error {
 			switch {
 			case name == "revert" && *f.free[m.id] < mib:
@@ -54,127 +55,128 @@ func newTightFleet(t *testing.T) *tightFleet {
 			return m.step(ctx, name, change)
 		}
 	}
-	f.fleet = newFleetOn(t, 2, cairn.FailoverManual, drivers.CapabilitiesOf(&memoryPool{}), func(m *member) drivers.Pool {
-		m.disk.aside, m.exporter.do = true, step(m)
-		return copyingPool{memoryDir{&memoryPool{memory: m.disk, loose: true, do: step(m)}}, f.free[m.id]}
+	f.fleet = newFleetWithPools(t, 2, cairn.FailoverManual, drivers.CapabilitiesOf(&memoryPool{}), func(m *fleetNode) drivers.Pool {
+		m.disk.keepsLiveData, m.exporter.do = true, step(m)
+		return copyingPool{unsealablePool{&memoryPool{memoryDisk: m.disk, cannotSeal: true, do: step(m)}}, f.free[m.id]}
 	})
 	return f
 }
 
-// expectFailed checks that the task has failed, and that node-1 serves the data.
-func (f *tightFleet) expectFailed(words, data string) {
+// expectTaskFailed checks that the task has failed with the given text, and that node-1 serves the
+// data.
+func (f *lowSpaceFleet) expectTaskFailed(words, data string) {
 	f.Helper()
 	if task := f.View().Task(fleetShare); task.State != cairn.TaskFailed || !strings.Contains(task.Fault.Message, words) {
 		f.Errorf("task %+v; want it failed with %q", task, words)
 	}
-	if f.served() != f.nodes["node-1"] || f.data("r1") != data || len(f.kept()) > 0 {
-		f.Errorf("served: %t, with %q; diverged: %v", f.served() != nil, f.data("r1"), f.kept())
+	if f.writableNode() != f.nodes["node-1"] || f.replicaData("r1") != data || len(f.divergedData()) > 0 {
+		f.Errorf("served: %t, with %q; diverged: %v", f.writableNode() != nil, f.replicaData("r1"), f.divergedData())
 	}
 }
 
-func TestPromotionWithoutSpaceIsCalledOff(t *testing.T) {
-	f := newTightFleet(t)
+func TestPromotionWithoutSpaceIsCancelled(t *testing.T) {
+	f := newLowSpaceFleet(t)
 	*f.free["node-2"] = 0
-	f.wait()
-	if obstacle := f.ask("r2").Obstacle; obstacle != "" {
+	f.advanceInterval()
+	if obstacle := f.querySyncState("r2").Obstacle; obstacle != "" {
 		t.Errorf("a standby that needs no copy reports %q", obstacle)
 	}
-	f.write("data")
-	f.wait()
-	if obstacle := f.ask("r2").Obstacle; !strings.Contains(obstacle, "needs 1MiB of free space") {
+	f.writeData("data")
+	f.advanceInterval()
+	if obstacle := f.querySyncState("r2").Obstacle; !strings.Contains(obstacle, "needs 1MiB of free space") {
 		t.Errorf("obstacle %q", obstacle)
 	}
-	f.must(t, &fsm.PromoteShare{Share: fleetShare, Replica: "r2", Task: "t"})
-	f.settle()
-	f.expectFailed("no space left; nothing was changed", "data")
+	f.mustApply(t, &fsm.PromoteShare{Share: fleetShare, Replica: "r2", Task: "t"})
+	f.settleAll()
+	f.expectTaskFailed("no space left; nothing was changed", "data")
 	if epoch := f.View().Replica("r1").Epoch; epoch != 1 {
 		t.Errorf("the roles have changed: epoch %d", epoch)
 	}
 	*f.free["node-2"] = mib
-	if obstacle := f.ask("r2").Obstacle; obstacle != "" {
+	if obstacle := f.querySyncState("r2").Obstacle; obstacle != "" {
 		t.Errorf("with enough space the standby reports %q", obstacle)
 	}
-	f.promote("r2")
-	f.expect("r2", cairn.ReplicaActive, "data")
+	f.promoteReplica("r2")
+	f.expectReplica("r2", cairn.ReplicaActive, "data")
 }
 
 func TestPromotionIsRolledBack(t *testing.T) {
-	stop := func(f *tightFleet) { f.must(f, &fsm.StopTask{Share: fleetShare, Task: "t", Overdue: 1}) }
+	stop := func(f *lowSpaceFleet) { f.mustApply(f, &fsm.StopTask{Share: fleetShare, Task: "t", Overdue: 1}) }
 	for name, c := range map[string]struct {
-		step string // fails on the target after the roles have changed
-		then func(*tightFleet)
+		step string // Step that fails on the target after the roles have changed.
+		then func(*lowSpaceFleet)
 		data string
 	}{
 		"the target cannot record its epoch": {"abandon", stop, "data"},
-		"the target dies":                    {"abandon", func(f *tightFleet) { f.down("node-2") }, "data"},
+		"the target dies":                    {"abandon", func(f *lowSpaceFleet) { f.takeDown("node-2") }, "data"},
 		"the target cannot export":           {"export", stop, "data"},
-		"the target had writes before its export failed": {"export", func(f *tightFleet) {
-			f.nodes["node-2"].store("r2", "newer")
+		"the target had writes before its export failed": {"export", func(f *lowSpaceFleet) {
+			f.nodes["node-2"].setReplicaData("r2", "newer")
 			stop(f)
 		}, "newer"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newTightFleet(t)
-			f.write("data")
-			f.must(t, &fsm.PromoteShare{Share: fleetShare, Replica: "r2", Task: "t"})
+			f := newLowSpaceFleet(t)
+			f.writeData("data")
+			f.mustApply(t, &fsm.PromoteShare{Share: fleetShare, Replica: "r2", Task: "t"})
 			for range 10 {
-				if f.pass(f.nodes["node-1"]); f.View().Share(fleetShare).Active == "r1" {
-					f.pass(f.nodes["node-2"])
+				if f.reconcileNode(f.nodes["node-1"]); f.View().Share(fleetShare).Active == "r1" {
+					f.reconcileNode(f.nodes["node-2"])
 				}
 			}
 			f.broken[c.step] = errMemory
-			f.settle()
-			if f.served() != nil || f.View().Share(fleetShare).Active != "r2" {
+			f.settleAll()
+			if f.writableNode() != nil || f.View().Share(fleetShare).Active != "r2" {
 				t.Fatal("the promotion is not stuck after the change of roles")
 			}
 			c.then(f)
-			f.settle()
-			f.expectFailed("node n1 serves it again", c.data)
+			f.settleAll()
+			f.expectTaskFailed("node n1 serves it again", c.data)
 			clear(f.broken)
-			f.up("node-2")
-			f.wait()
-			f.promote("r2")
-			f.expect("r2", cairn.ReplicaActive, c.data)
+			f.bringUp("node-2")
+			f.advanceInterval()
+			f.promoteReplica("r2")
+			f.expectReplica("r2", cairn.ReplicaActive, c.data)
 		})
 	}
 }
 
-// A real dir pool on a file system that holds the data once, but not twice.
+// This test uses a real dir pool on a file system that has room for the data once, but not twice.
 func TestStandbyOnASmallDiskReportsAnObstacle(t *testing.T) {
-	inMounts(t, func(t *testing.T) {
-		base := scratch(t)
+	runInMountNamespace(t, func(t *testing.T) {
+		base := scratchDir(t)
 		small := filepath.Join(base, "node-2")
-		ok(t, os.Mkdir(small, 0o700))
-		ok(t, syscall.Mount("tmpfs", small, "tmpfs", 0, "size=32m"))
-		t.Cleanup(func() { ok(t, syscall.Unmount(small, syscall.MNT_DETACH)) })
-		f := newFleetOn(t, 2, cairn.FailoverManual, drivers.CapabilitiesOf(&dir.Pool{}), func(m *member) drivers.Pool {
+		mustSucceed(t, os.Mkdir(small, 0o700))
+		mustSucceed(t, syscall.Mount("tmpfs", small, "tmpfs", 0, "size=32m"))
+		t.Cleanup(func() { mustSucceed(t, syscall.Unmount(small, syscall.MNT_DETACH)) })
+		f := newFleetWithPools(t, 2, cairn.FailoverManual, drivers.CapabilitiesOf(&dir.Pool{}), func(m *fleetNode) drivers.Pool {
 			pool, err := dir.Open(t.Context(), dir.Config{
 				Path: filepath.Join(base, string(m.id)), PoolID: cairn.MakePoolID(m.id, "data"), Logger: slog.New(slog.DiscardHandler),
 			})
-			ok(t, err)
+			mustSucceed(t, err)
 			t.Cleanup(func() { _ = pool.Close() })
 			return pool
 		})
-		ok(t, os.WriteFile(filepath.Join(base, "node-1/r1/data/x"), bytes.Repeat([]byte{1}, 20<<20), 0o644))
-		f.wait()
-		if obstacle := f.ask("r2").Obstacle; !strings.Contains(obstacle, "of free space") {
+		mustSucceed(t, os.WriteFile(filepath.Join(base, "node-1/r1/data/x"), bytes.Repeat([]byte{1}, 20<<20), 0o644))
+		f.advanceInterval()
+		if obstacle := f.querySyncState("r2").Obstacle; !strings.Contains(obstacle, "of free space") {
 			t.Errorf("obstacle %q", obstacle)
 		}
-		f.must(t, &fsm.PromoteShare{Share: fleetShare, Replica: "r2", Task: "t"})
-		f.settle()
-		if task := f.View().Task(fleetShare); task.Fault.Code != cairn.FaultNoSpace || task.Running() || f.served() != f.nodes["node-1"] {
-			t.Errorf("task %+v; served: %t", task, f.served() != nil)
+		f.mustApply(t, &fsm.PromoteShare{Share: fleetShare, Replica: "r2", Task: "t"})
+		f.settleAll()
+		if task := f.View().Task(fleetShare); task.Fault.Code != cairn.FaultNoSpace || task.Running() || f.writableNode() != f.nodes["node-1"] {
+			t.Errorf("task %+v; served: %t", task, f.writableNode() != nil)
 		}
 	})
 }
 
 func TestRevertWithoutSpaceIsAborted(t *testing.T) {
-	f := newTightFleet(t)
-	f.must(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
-	f.settle()
-	f.write("newer")
+	f := newLowSpaceFleet(t)
+	f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
+	f.settleAll()
+	f.writeData("newer")
 	*f.free["node-1"] = 0
-	f.must(t, &fsm.RevertShare{ID: fleetShare, Snapshot: "p1", Task: "t"})
-	f.settle()
-	f.expectFailed("needs 1MiB of free space", "newer")
+	f.mustApply(t, &fsm.RevertShare{ID: fleetShare, Snapshot: "p1", Task: "t"})
+	f.settleAll()
+	f.expectTaskFailed("needs 1MiB of free space", "newer")
 }

@@ -10,8 +10,9 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// CatchUp waits until the node has all that was committed before, and asks at most so often. Actors are to be woken when it returns: before that
-// none could decide anything, and the longer it lasts, the longer they would wait for their next attempt.
+// CatchUp blocks until the node has applied everything committed before the call, retrying at the
+// given interval. The caller should then wake all actors: they could not act before, and their
+// backoff has grown in the meantime.
 func CatchUp(ctx context.Context, viewer Viewer, every time.Duration) {
 	pause := time.NewTicker(every)
 	defer pause.Stop()
@@ -27,7 +28,7 @@ func CatchUp(ctx context.Context, viewer Viewer, every time.Duration) {
 	}
 }
 
-// Keys yields the actors that a node must wake when it starts: every replica that it hosts and every pool that it has.
+// Keys yields the actors that a node must wake at startup: one for each of its replicas and pools.
 func Keys(v *fsm.View, node cairn.NodeID) iter.Seq[actors.Key] {
 	return func(yield func(actors.Key) bool) {
 		for r := range v.ReplicasOn(node) {
@@ -43,11 +44,16 @@ func Keys(v *fsm.View, node cairn.NodeID) iter.Seq[actors.Key] {
 	}
 }
 
-// Woken yields the actors of the node that the changes concern; of nil, which is "everything may have changed", all of
-// them. The row of a replica changes with everything that is wanted of it, so no other table is needed; only that a first standby
-// wants sync points its active replica cannot see in its own row. A row that is
-// gone wakes nobody: its actor has removed the object and reported so before, and what was removed by force the next
-// sweep finds, while the exporters' guard refuses to serve it from the moment the row is gone.
+// Woken yields the node's actors that the changes affect. If changes is nil, anything may have
+// changed, and it yields all of them.
+//
+// Only the replica table matters, because a replica's row changes with every part of its desired
+// state. The exception is a first standby: its need for sync points does not show in the active
+// replica's row, so its own row wakes the active replica too.
+//
+// A deleted row wakes no actor. Normally the actor removed the object before the row was deleted.
+// After a forced removal the next sweep finds the object, and the guard rejects its exports as soon
+// as the row is gone.
 func Woken(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key] {
 	if changes == nil {
 		return Keys(v, node)
@@ -64,15 +70,16 @@ func Woken(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors
 			if row.Node == node && !yield(actors.Key{Kind: cairn.KindReplica, ID: change.Key}) {
 				return
 			}
-			if source := sourceOf(v, row); source != nil && source.Node == node && !yield(actors.Key{Kind: cairn.KindReplica, ID: string(source.ID)}) {
+			if source := seedingSource(v, row); source != nil && source.Node == node && !yield(actors.Key{Kind: cairn.KindReplica, ID: string(source.ID)}) {
 				return
 			}
 		}
 	}
 }
 
-// sourceOf is the active replica that a standby which has nothing yet waits for; nil for every other row.
-func sourceOf(v *fsm.View, row *cairn.Replica) *cairn.Replica {
+// seedingSource returns the active replica from which an empty standby awaits its first copy. It
+// returns nil for any other row.
+func seedingSource(v *fsm.View, row *cairn.Replica) *cairn.Replica {
 	if row.Role != cairn.RoleStandby || row.Have.Presence == cairn.Present {
 		return nil
 	}

@@ -9,56 +9,62 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Want is everything that the state machine wants of one replica, taken from one view.
+// Want is the desired state of one replica, read from a single view.
 type Want struct {
-	Replica   *cairn.Replica
-	Share     *cairn.Share
-	Specs     map[string]string  // extra specs of the share type
-	Rate      cairn.Rate         // that clients keep to, as the type says
-	Readable  bool               // clients may read it while it is a standby
-	Fenced    bool               // another node may be made the writer without this one: as the type says, however many replicas there are
-	Address   netip.Prefix       // the service address; not valid: none
-	Squash    cairn.Squash       // of a share over NFS
-	Rules     []cairn.AccessRule // granted to the share, in order of ID
-	Snapshots []WantSnapshot     // in order of ID
-	// Unproven are the rules among all of these that no exporter has taken yet: handed to the node, or refused before.
+	Replica  *cairn.Replica
+	Share    *cairn.Share
+	Specs    map[string]string // Extra specs of the share type.
+	Rate     cairn.Rate        // I/O rate limit that the share type sets.
+	Readable bool              // Clients may read the replica while it is a standby.
+	// Fenced is true if the share type has automatic failover, whatever the number of replicas.
+	// Another node may then become the writer without this node's knowledge.
+	Fenced    bool
+	Address   netip.Prefix       // Service address; invalid if the share has none.
+	Squash    cairn.Squash       // User ID mapping of an NFS share.
+	Rules     []cairn.AccessRule // Access rules of the share, sorted by ID.
+	Snapshots []WantSnapshot     // Snapshots of the replica, sorted by ID.
+	// Unproven is the set of rules, of the share or its snapshots, that no exporter has accepted
+	// yet. They are either being applied or were rejected before.
 	Unproven map[cairn.RuleID]bool
-	Copied   bool  // it is still to be made from a snapshot that another pool has
-	Uncut    error // why it cannot be made yet from the share that it is copied from
+	Copied   bool  // The replica has yet to be copied from a snapshot; see NeedsCopy.
+	Uncut    error // Why the source snapshot of a share copy is not available yet.
 	WantOthers
-	// InFlight: some rules wait to hear whether they are enforced. Refused: some were not, when they were last tried.
+	// InFlight is true if some rules await confirmation that they are enforced. Refused is true if
+	// some were rejected on the last try. Denying is true if some are being revoked.
 	InFlight, Refused, Denying bool
 
-	isIncomplete bool // a restore has yet to finish its data
+	isIncomplete bool // A restore has not finished writing the data.
 }
 
-// WantOthers is what a replica has to know of the others of its share.
+// WantOthers describes the other replicas of the same share.
 type WantOthers struct {
-	Standbys   []*cairn.Replica // of an active one
-	ActiveNode cairn.NodeID     // of a standby: where the active one is
-	ActiveDown bool             // that node is committed as down
-	Exchange   bool             // of a standby: the active one is in a pool of another driver
-	Interval   time.Duration    // between sync points
+	Standbys   []*cairn.Replica // The share's standbys, if this replica is active.
+	ActiveNode cairn.NodeID     // Node of the active replica, if this replica is a standby.
+	ActiveDown bool             // The cluster has declared ActiveNode down.
+	Exchange   bool             // This standby's pool has another driver than the active replica's.
+	Interval   time.Duration    // Time between sync points.
 }
 
-// WantSnapshot is a snapshot that is wanted on the replica, or on its way out.
+// WantSnapshot is the desired state of a snapshot that the replica should have or remove.
 type WantSnapshot struct {
 	*cairn.SnapshotInstance
-	Rules    []cairn.AccessRule // granted to the mounted snapshot
+	Rules    []cairn.AccessRule // Access rules of the mounted snapshot.
 	Diverged bool
-	// Object is the name that somebody else has given to the snapshot, or, of one that is to be released, that it gets; ""
-	// if there is none.
+	// Object is the snapshot's name outside of Cairn: its original name if it is adopted, or its
+	// future name if it is being released. Otherwise it is "".
 	Object string
-	// Version is when it was cut, if clients of the share see it as an earlier version of its files.
+	// Version is the snapshot's creation time if clients see the snapshot as a previous version of
+	// the share's files, and otherwise 0.
 	Version int64
-	// Together: a barrier cuts it, at one moment with those of other shares.
+	// Together is true if the snapshot belongs to a group snapshot, which the barrier creates at
+	// one point in time for all members.
 	Together bool
 }
 
-// gather reads what is wanted of the row's replica. Pure.
-func gather(v *fsm.View, row *cairn.Replica) *Want {
+// buildWant reads the desired state of the replica from the view. It has no side effects.
+func buildWant(v *fsm.View, row *cairn.Replica) *Want {
 	w := &Want{Replica: row, Share: v.Share(row.Share), Unproven: make(map[cairn.RuleID]bool)}
-	if w.Share == nil { // a replica's share outlives it
+	if w.Share == nil { // Defensive: a share normally outlives its replicas.
 		w.Share = &cairn.Share{ID: row.Share}
 	}
 	w.isIncomplete = v.IsIncomplete(row.Share)
@@ -71,15 +77,15 @@ func gather(v *fsm.View, row *cairn.Replica) *Want {
 		w.Rate = cairn.RateOf(w.Specs, cairn.ConsumerBackEnd)
 	}
 	w.Address, w.Copied = v.ServiceAddress(row.Share), Copied(v, row)
-	w.Uncut = uncut(v, w.Share, row)
+	w.Uncut = checkCopySource(v, w.Share, row)
 	if w.Share.Protocol.Traits().Squashes {
-		w.Squash = squashOf(w.Share.Protocol, w.Share.Metadata)
+		w.Squash = squashFromMetadata(w.Share.Protocol, w.Share.Metadata)
 	}
-	w.Rules = w.granted(v, "")
+	w.Rules = w.collectRules(v, "")
 	for instance := range v.InstancesOn(row.ID) {
 		snap := v.Snapshot(instance.Snapshot)
 		s := WantSnapshot{
-			SnapshotInstance: instance, Rules: w.granted(v, instance.Snapshot), Diverged: snap != nil && snap.Diverged,
+			SnapshotInstance: instance, Rules: w.collectRules(v, instance.Snapshot), Diverged: snap != nil && snap.Diverged,
 			Object: v.SnapshotOrigin(instance.Snapshot), Together: v.CutTogether(instance.Snapshot),
 		}
 		if versions && snap != nil && !snap.Diverged && snap.Status == cairn.StatusAvailable {
@@ -90,7 +96,7 @@ func gather(v *fsm.View, row *cairn.Replica) *Want {
 		}
 		w.Snapshots = append(w.Snapshots, s)
 	}
-	w.Interval = interval(w.Specs)
+	w.Interval = syncInterval(w.Specs)
 	for other := range v.ReplicasOf(row.Share) {
 		switch {
 		case other.ID == row.ID:
@@ -105,8 +111,9 @@ func gather(v *fsm.View, row *cairn.Replica) *Want {
 	return w
 }
 
-// squashOf reads metadata that was checked when it was set. What got past that makes nobody root.
-func squashOf(protocol cairn.Protocol, metadata map[string]string) cairn.Squash {
+// squashFromMetadata parses the squash settings, which were validated when they were set. If they
+// are invalid anyway, it squashes all users, so that no client gains root access.
+func squashFromMetadata(protocol cairn.Protocol, metadata map[string]string) cairn.Squash {
 	s, err := cairn.ParseSquash(protocol, metadata)
 	if err != nil {
 		return cairn.Squash{Mode: cairn.SquashAll, UID: cairn.Nobody, GID: cairn.Nobody}
@@ -114,9 +121,10 @@ func squashOf(protocol cairn.Protocol, metadata map[string]string) cairn.Squash 
 	return s
 }
 
-// granted returns the rules that the exporter has to know, without what is not its business: a rule that becomes active
-// is not a change of the export. A rule that was refused is tried again with every pass.
-func (w *Want) granted(v *fsm.View, snapshot cairn.SnapshotID) []cairn.AccessRule {
+// collectRules returns the access rules to pass to the exporter, and records their states in w. It
+// clears the fields that do not concern the exporter, so that a rule becoming active does not
+// change the export. Rejected rules are included, so every pass retries them.
+func (w *Want) collectRules(v *fsm.View, snapshot cairn.SnapshotID) []cairn.AccessRule {
 	var rules []cairn.AccessRule
 	for rule := range v.RulesOf(w.Share.ID, snapshot) {
 		switch rule.State {
@@ -128,7 +136,7 @@ func (w *Want) granted(v *fsm.View, snapshot cairn.SnapshotID) []cairn.AccessRul
 		case cairn.RuleDenying:
 			w.Denying = true
 			continue
-		default: // queued: not yet, or no more
+		default: // Queued rules are not passed to the exporter.
 			continue
 		}
 		r := *rule
@@ -138,21 +146,22 @@ func (w *Want) granted(v *fsm.View, snapshot cairn.SnapshotID) []cairn.AccessRul
 	return rules
 }
 
-// proven leaves out the rules that no exporter has taken yet.
-func (w *Want) proven(rules []cairn.AccessRule) []cairn.AccessRule {
+// acceptedRules returns the rules that an exporter has accepted before.
+func (w *Want) acceptedRules(rules []cairn.AccessRule) []cairn.AccessRule {
 	return slices.DeleteFunc(slices.Clone(rules), func(r cairn.AccessRule) bool { return w.Unproven[r.ID] })
 }
 
-// mounted reports whether clients may reach the snapshot.
-func (s WantSnapshot) mounted() bool { return s.Want == cairn.Present && len(s.Rules) > 0 }
+// isMounted reports whether clients may access the snapshot.
+func (s WantSnapshot) isMounted() bool { return s.Want == cairn.Present && len(s.Rules) > 0 }
 
-// serves reports whether the replica itself is to be exported. While a revert is wanted it is not: see Plan.
-func (w *Want) serves() bool {
-	return w.Share.Protocol != "" && !w.Share.Deleted() && !w.isIncomplete && w.writable() && w.Replica.Want.Revert == ""
+// shouldExport reports whether the replica itself should be exported. It is false while a revert is
+// requested; planSteps explains why.
+func (w *Want) shouldExport() bool {
+	return w.Share.Protocol != "" && !w.Share.Deleted() && !w.isIncomplete && w.isWritable() && w.Replica.Want.Revert == ""
 }
 
-// writable reports whether anybody may write to the replica.
-func (w *Want) writable() bool {
+// isWritable reports whether clients may write to the replica.
+func (w *Want) isWritable() bool {
 	r := w.Replica
 	return r.Role == cairn.RoleActive && r.Want.Presence == cairn.Present && !r.Want.Sealed && r.Want.Keep == (cairn.Keep{})
 }

@@ -15,20 +15,20 @@ import (
 	"github.com/cairn-storage/cairn/drivers/zfs"
 )
 
-// TestZFSPools replicates between pools whose datasets are encrypted and one whose is not. Wherever the share is active, it has the
-// properties that its type asks for, and each replica has the key of its own pool.
-func TestZFSPools(t *testing.T) {
+// TestZFSReplicationKeepsPropertiesAndKeys replicates between encrypted and unencrypted pools.
+// Every replica must have the properties of the share type and the encryption key of its own pool.
+func TestZFSReplicationKeepsPropertiesAndKeys(t *testing.T) {
 	machines := map[cairn.NodeID]*sim.ZFS{}
 	run := func(node cairn.NodeID, key string, args ...string) string {
 		t.Helper()
 		out, err := machines[node].Run(context.Background(), tool.Cmd{Name: "zfs", Args: args, Stdin: []byte(key)})
-		ok(t, err)
+		mustSucceed(t, err)
 		return strings.TrimSpace(string(out.Stdout))
 	}
-	f := newFleetOn(t, 3, cairn.FailoverManual, drivers.CapabilitiesOf(&zfs.Pool{}), func(m *member) drivers.Pool {
+	f := newFleetWithPools(t, 3, cairn.FailoverManual, drivers.CapabilitiesOf(&zfs.Pool{}), func(m *fleetNode) drivers.Pool {
 		if machines[m.id] == nil {
 			machine, err := sim.NewZFS(t.TempDir(), sim.Pool{Name: "tank", Size: 64 << 30})
-			ok(t, err)
+			mustSucceed(t, err)
 			machines[m.id] = machine
 			if m.id != "node-2" {
 				run(m.id, strings.Repeat(string(m.id[len(m.id)-1]), 32), "create", "-o", "encryption=on", "-o", "keyformat=raw", "tank/cairn")
@@ -37,15 +37,15 @@ func TestZFSPools(t *testing.T) {
 		pool, err := zfs.Open(t.Context(), zfs.Config{
 			Dataset: "tank/cairn", PoolID: cairn.MakePoolID(m.id, "data"), Runner: machines[m.id], Logger: slog.New(slog.DiscardHandler),
 		})
-		ok(t, err)
-		t.Cleanup(func() { ok(t, pool.Close()) })
+		mustSucceed(t, err)
+		t.Cleanup(func() { mustSucceed(t, pool.Close()) })
 		return pool
 	}, func(kind *cairn.ShareType) {
 		kind.Specs = map[string]string{"zfs:compression": "lz4", "zfs:recordsize": "16K", "zfs:acltype": "posix"}
 	})
 	file := func(id cairn.ReplicaID) string {
 		object, err := f.nodes[f.View().Replica(id).Node].pool.Stat(t.Context(), id)
-		ok(t, err)
+		mustSucceed(t, err)
 		return filepath.Join(object.Root, "file")
 	}
 	check := func(text string) {
@@ -67,19 +67,20 @@ func TestZFSPools(t *testing.T) {
 	}
 	write := func(text string) {
 		t.Helper()
-		ok(t, os.WriteFile(file(f.View().Share(fleetShare).Active), []byte(text), 0o600))
-		f.wait()
+		mustSucceed(t, os.WriteFile(file(f.View().Share(fleetShare).Active), []byte(text), 0o600))
+		f.advanceInterval()
 		check(text)
 	}
 	write("one")
-	// What an older version has received has none of it, and gets it when its node looks.
+	// A replica received by an older release lacks the properties. Its actor must set them on the
+	// next pass.
 	for _, property := range []string{"compression", "recordsize", "acltype", "cairn:tuning"} {
 		run("node-2", "", "inherit", property, "tank/cairn/r2")
 	}
-	f.settle()
+	f.settleAll()
 	check("one")
 	for _, next := range []cairn.ReplicaID{"r2", "r3", "r1"} {
-		f.promote(next)
+		f.promoteReplica(next)
 		write("written to " + string(next))
 	}
 }

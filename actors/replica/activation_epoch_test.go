@@ -1,0 +1,193 @@
+package replica
+
+import (
+	"context"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/dir"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// newLaggingDataFleet returns two nodes whose pools leave the live data unchanged when they receive
+// a snapshot. They act like btrfs if seals is true, and like dir pools otherwise. Reverts fail
+// while *stuck is true.
+func newLaggingDataFleet(t *testing.T, seals bool, stuck *bool) *fleet {
+	return newFleetWithPools(t, 2, cairn.FailoverAuto, drivers.CapabilitiesOf(&memoryPool{}), func(m *fleetNode) drivers.Pool {
+		m.disk.keepsLiveData = true
+		pool := &memoryPool{memoryDisk: m.disk, cannotSeal: !seals, do: func(ctx context.Context, name string, change func() error) error {
+			if *stuck && name == "revert" {
+				return errMemory
+			}
+			return m.step(ctx, name, change)
+		}}
+		if seals {
+			return pool
+		}
+		return unsealablePool{pool}
+	})
+}
+
+// TestDiskRestoredFromStandbyImage restores the active replica's disk from an image taken before it
+// became active, while no other replica is reachable. The replica must serve the newest data in the
+// image and preserve the rest.
+func TestDiskRestoredFromStandbyImage(t *testing.T) {
+	var stuck bool
+	standby := func(f *fleet) map[cairn.ReplicaID]memoryObject { return f.nodes["node-2"].disk.takeImage() }
+	for _, test := range []struct {
+		name  string
+		image func(f *fleet) map[cairn.ReplicaID]memoryObject // Takes the image before r2's final promotion.
+		alone bool                                            // The other replica is removed, rather than just down.
+		// served is the expected data and kept the expected diverged data. If keptSealed is not
+		// nil, the Sealed variants apply to pools that can seal.
+		served, servedSealed string
+		kept, keptSealed     []string
+	}{
+		{"a standby", standby, false, "second", "", []string{"first"}, nil},
+		{"a standby, and there is no other replica", standby, true, "second", "", []string{"first"}, nil},
+		{"it was made active, and could not take over yet", func(f *fleet) map[cairn.ReplicaID]memoryObject {
+			stuck = true
+			f.takeDown("node-1")
+			f.failOver("r2", "kept-1")
+			f.mustApply(f, &fsm.DeleteSnapshot{ID: "p1"}) // The deletion modifies the object.
+			f.settleAll()
+			image := standby(f)
+			stuck = false
+			f.bringUp("node-1")
+			f.advanceInterval()
+			return image
+		}, false, "second", "", []string{"first"}, nil},
+		{"it was active before, with data that was in no sync point yet", func(f *fleet) map[cairn.ReplicaID]memoryObject {
+			f.promoteReplica("r2")
+			f.writeData("third")
+			image := standby(f)
+			f.advanceInterval()
+			f.promoteReplica("r1")
+			return image
+		}, false, "second", "third", []string{"third"}, []string{}},
+	} {
+		for _, seals := range []bool{true, false} {
+			name, served, kept := test.name+"; directories", test.served, test.kept
+			if seals {
+				name = test.name + "; btrfs"
+			}
+			if seals && test.keptSealed != nil {
+				served, kept = test.servedSealed, test.keptSealed
+			}
+			t.Run(name, func(t *testing.T) {
+				f := newLaggingDataFleet(t, seals, &stuck)
+				f.writeData("first")
+				f.advanceInterval()
+				f.promoteReplica("r2")
+				f.promoteReplica("r1")
+				f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
+				f.writeData("second")
+				f.advanceInterval()
+				image := test.image(f)
+				if f.View().Share(fleetShare).Active != "r2" {
+					f.promoteReplica("r2")
+				}
+				f.writeData("newest")
+				f.advanceInterval()
+				if test.alone {
+					f.mustApply(t, &fsm.RemoveReplica{Replica: "r1"})
+					f.advanceInterval()
+				}
+				f.takeDown("node-1")
+				f.nodes["node-2"].disk.restoreImage(image)
+				f.restartNode(f.nodes["node-2"])
+				f.advanceInterval()
+				if f.writableNode() != f.nodes["node-2"] || f.replicaData("r2") != served {
+					t.Errorf("the share holds %q, and is served: %t; want %q", f.replicaData("r2"), f.writableNode() != nil, served)
+				}
+				if all := slices.Sorted(maps.Keys(f.divergedData())); !slices.Equal(all, kept) {
+					t.Errorf("diverged snapshots hold %q, want %q", all, kept)
+				}
+			})
+		}
+	}
+}
+
+// TestFailoverDropsPartialUploads checks that no diverged snapshot is created when a new active
+// replica differs from its sync point only by a dropped partial upload.
+func TestFailoverDropsPartialUploads(t *testing.T) {
+	for _, seals := range []bool{true, false} {
+		f := newLaggingDataFleet(t, seals, new(bool))
+		f.writeData("first" + partialUpload)
+		f.advanceInterval()
+		f.takeDown("node-1")
+		f.failOver("r2", "kept-1")
+		f.advanceInterval()
+		if f.writableNode() != f.nodes["node-2"] || f.replicaData("r2") != "first" || len(f.divergedData()) > 0 {
+			t.Errorf("seals %t: the share holds %q, and is served: %t; diverged snapshots hold %v", seals, f.replicaData("r2"), f.writableNode() != nil, f.divergedData())
+		}
+	}
+}
+
+// TestDirRestoredFromStandbyImage repeats TestDiskRestoredFromStandbyImage with real dir pools,
+// whose live data always lags after a receive.
+func TestDirRestoredFromStandbyImage(t *testing.T) {
+	f := &fileFleet{newFleetWithPools(t, 2, cairn.FailoverManual, drivers.CapabilitiesOf(&dir.Pool{}), dirPoolOpener(t)), rand.New(rand.NewPCG(1, 1))}
+	f.advanceInterval()
+	f.writeRandomFile("file", 1000)
+	f.advanceInterval()
+	synced := f.hashTree(f.statReplica("r1").Root)
+	r2 := f.nodes["node-2"]
+	disk := strings.TrimSuffix(f.statReplica("r2").Root, "/r2/data")
+	copyDisk := func(from, to string) {
+		if out, err := exec.CommandContext(t.Context(), "cp", "-a", from, to).CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+	}
+	copyDisk(disk, disk+".image")
+	f.promoteReplica("r2")
+	f.writeRandomFile("file", 1000)
+	f.advanceInterval()
+	f.takeDown("node-1")
+	closePool(r2)
+	mustSucceed(t, os.RemoveAll(disk))
+	copyDisk(disk+".image", disk)
+	f.restartNode(r2)
+	f.advanceInterval()
+	if f.writableNode() != r2 || f.hashTree(f.statReplica("r2").Root) != synced {
+		t.Errorf("served: %t, and not the newest sync point of the image", f.writableNode() != nil)
+	}
+	if f.View().Replica("r2").Have.Epoch != f.statReplica("r2").Epoch {
+		t.Errorf("the object has epoch %d: %+v", f.statReplica("r2").Epoch, f.View().Replica("r2"))
+	}
+}
+
+// TestPromotionByFirstReleaseKeepsWrites covers a replica promoted by the first release, which left
+// the old epoch on the object until the first sync point. Writes in that period must not be
+// mistaken for a standby's outdated data.
+func TestPromotionByFirstReleaseKeepsWrites(t *testing.T) {
+	f := newLaggingDataFleet(t, false, new(bool))
+	for i, id := range []cairn.NodeID{"node-1", "node-2"} {
+		f.mustApply(t, &fsm.RegisterNode{Node: cairn.Node{ID: id, Name: []string{"n1", "n2"}[i], Address: "a", CommandVersion: 2}})
+	}
+	f.writeData("synced")
+	f.advanceInterval()
+	f.promoteReplica("r2")
+	disk := f.nodes["node-2"].disk
+	object := disk.objects["r2"]
+	for _, point := range filterSyncPoints(slices.Collect(maps.Keys(object.snapshots))) {
+		if parsed, _ := ParseSyncPoint(point); parsed.Epoch == object.Epoch {
+			delete(object.snapshots, point)
+		}
+	}
+	object.Epoch--
+	disk.objects["r2"] = object
+	f.writeData("written")
+	f.restartNode(f.nodes["node-2"])
+	f.advanceInterval()
+	if f.writableNode() == nil || f.replicaData("r2") != "written" || len(f.divergedData()) > 0 {
+		t.Errorf("the share holds %q, and is served: %t; diverged snapshots hold %v", f.replicaData("r2"), f.writableNode() != nil, f.divergedData())
+	}
+}

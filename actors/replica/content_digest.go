@@ -1,0 +1,162 @@
+package replica
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash"
+	"io"
+	"io/fs"
+	"os"
+
+	"golang.org/x/sys/unix"
+)
+
+// Content is a digest of a directory tree or a volume. Two nodes exchange digests to compare their
+// data.
+type Content struct {
+	// SHA256 covers the names, types, permissions, sizes and contents of files, and the targets of
+	// links. For a volume it covers the non-zero blocks and their offsets.
+	SHA256 [sha256.Size]byte
+	Files  int64 // Number of regular files; 1 for a volume.
+	Bytes  int64 // Total size of those files.
+}
+
+// zfsControlDir is the directory that ZFS adds to the root of each file system. It is not user
+// data.
+const zfsControlDir = ".zfs"
+
+// digestContent reads a whole volume or directory tree and returns its digest.
+func digestContent(ctx context.Context, path string) (Content, error) {
+	read := digestTree
+	info, err := os.Stat(path)
+	if err == nil && !info.IsDir() {
+		read = digestVolume
+	}
+	if err != nil {
+		return Content{}, fmt.Errorf("content: %w", err)
+	}
+	return read(ctx, path)
+}
+
+func digestTree(ctx context.Context, path string) (c Content, err error) {
+	root, err := os.OpenRoot(path)
+	if err != nil {
+		return Content{}, fmt.Errorf("content: %w", err)
+	}
+	defer root.Close()
+	sum := sha256.New()
+	err = fs.WalkDir(root.FS(), ".", func(name string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case ctx.Err() != nil:
+			return context.Cause(ctx)
+		case name == ".":
+			return nil
+		case name == zfsControlDir && entry.IsDir():
+			return fs.SkipDir
+		}
+		info, err := root.Lstat(name)
+		if err != nil {
+			return err
+		}
+		hashString(sum, name)
+		hashInt(sum, int64(info.Mode()))
+		switch {
+		case info.Mode().IsRegular():
+			n, err := hashFile(ctx, root, name, sum)
+			c.Files, c.Bytes = c.Files+1, c.Bytes+n
+			return err
+		case info.Mode().Type() == fs.ModeSymlink:
+			target, err := root.Readlink(name)
+			hashString(sum, target)
+			return err
+		}
+		return nil
+	})
+	if err != nil {
+		return Content{}, fmt.Errorf("content: %w", err)
+	}
+	c.SHA256 = [sha256.Size]byte(sum.Sum(nil))
+	return c, nil
+}
+
+// hashFile adds a file's content to sum, followed by its length, so that different trees cannot
+// produce the same hash input.
+func hashFile(ctx context.Context, root *os.Root, name string, sum hash.Hash) (int64, error) {
+	file, err := root.Open(name)
+	if err != nil {
+		return 0, err
+	}
+	defer file.Close()
+	stop := context.AfterFunc(ctx, func() { _ = file.Close() })
+	defer stop()
+	n, err := io.Copy(sum, file)
+	if ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
+	hashInt(sum, n)
+	return n, err
+}
+
+func hashString(sum hash.Hash, text string) {
+	hashInt(sum, int64(len(text)))
+	_, _ = io.WriteString(sum, text) // Writing to a hash never fails.
+}
+
+func hashInt(sum hash.Hash, n int64) {
+	_, _ = sum.Write(binary.BigEndian.AppendUint64(nil, uint64(n)))
+}
+
+// digestVolume returns the digest of a volume. It skips zero blocks, because two copies may differ
+// in size and in where they have holes.
+func digestVolume(ctx context.Context, path string) (Content, error) {
+	disk, err := os.Open(path)
+	if err != nil {
+		return Content{}, fmt.Errorf("content: %w", err)
+	}
+	defer disk.Close()
+	size, err := disk.Seek(0, io.SeekEnd)
+	if err != nil {
+		return Content{}, fmt.Errorf("content: %w", err)
+	}
+	sum, buffer, zeros := sha256.New(), make([]byte, volumeReadSize), make([]byte, hashBlockSize)
+	for at := nextDataOffset(disk, 0, size); at < size; at = nextDataOffset(disk, at+volumeReadSize, size) {
+		if ctx.Err() != nil {
+			return Content{}, fmt.Errorf("content: %w", context.Cause(ctx))
+		}
+		n, err := disk.ReadAt(buffer[:min(volumeReadSize, size-at)], at)
+		if err != nil {
+			return Content{}, fmt.Errorf("content: %w", err)
+		}
+		clear(buffer[n:])
+		for i := int64(0); i < volumeReadSize; i += hashBlockSize {
+			if block := buffer[i : i+hashBlockSize]; !bytes.Equal(block, zeros) {
+				hashInt(sum, at+i)
+				_, _ = sum.Write(block)
+			}
+		}
+	}
+	return Content{SHA256: [sha256.Size]byte(sum.Sum(nil)), Files: 1, Bytes: size}, nil
+}
+
+// volumeReadSize is the size of each read from a volume. hashBlockSize is the unit in which zeros
+// are skipped.
+const volumeReadSize, hashBlockSize int64 = 128 << 10, 4 << 10
+
+// nextDataOffset returns the offset of the next chunk that is not a hole in a sparse file. Block
+// devices do not report holes, so for them it returns at.
+func nextDataOffset(disk *os.File, at, size int64) int64 {
+	next, err := unix.Seek(int(disk.Fd()), at, unix.SEEK_DATA)
+	switch {
+	case errors.Is(err, unix.ENXIO):
+		return size
+	case err != nil:
+		return at
+	}
+	return next / volumeReadSize * volumeReadSize
+}

@@ -1,0 +1,56 @@
+package replica
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+// TestVolumeDigestIgnoresZeros checks that a volume's digest depends only on its non-zero blocks,
+// not on its holes or size.
+func TestVolumeDigestIgnoresZeros(t *testing.T) {
+	data := bytes.Repeat([]byte("data"), 50<<10)
+	read := func(size int64, parts map[int64][]byte) Content {
+		t.Helper()
+		path := filepath.Join(t.TempDir(), "disk")
+		f, err := os.Create(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		for at, part := range parts {
+			if _, err := f.WriteAt(part, at); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := f.Truncate(size); err != nil {
+			t.Fatal(err)
+		}
+		c, err := digestContent(t.Context(), path)
+		if err != nil || c.Bytes != size || c.Files != 1 {
+			t.Fatalf("%+v, %v", c, err)
+		}
+		return c
+	}
+	const last = 3<<20 + 512
+	want := read(4<<20, map[int64][]byte{1 << 20: data, last: data[:700]})
+	for name, same := range map[string]Content{
+		"with zeros in the place of holes": read(4<<20, map[int64][]byte{0: make([]byte, 1<<20), 1 << 20: data, 2 << 20: make([]byte, 1<<20), last: data[:700]}),
+		"that has grown":                   read(5<<20+512, map[int64][]byte{1 << 20: data, last: data[:700]}),
+		"that ends with its data":          read(last+700, map[int64][]byte{1 << 20: data, last: data[:700]}),
+	} {
+		if same.SHA256 != want.SHA256 {
+			t.Errorf("a disk %s has a different digest", name)
+		}
+	}
+	for name, other := range map[string]Content{
+		"with the data elsewhere":   read(4<<20, map[int64][]byte{1<<20 + 4096: data, last: data[:700]}),
+		"that lacks its last bytes": read(4<<20, map[int64][]byte{1 << 20: data, last: data[:699]}),
+		"without data":              read(4<<20, nil),
+	} {
+		if other.SHA256 == want.SHA256 {
+			t.Errorf("a disk %s has the same digest", name)
+		}
+	}
+}

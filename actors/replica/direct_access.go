@@ -1,0 +1,181 @@
+package replica
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// tempSnapshotPrefix starts the ID of a temporary snapshot, which exists only while it is being
+// read. Like a drill's clone, it has no row. The reading process pins it in memory, and the
+// replica's actor deletes it once it is unpinned. Neither a crash nor a failed deletion therefore
+// needs special handling.
+const tempSnapshotPrefix = "frozen-"
+
+func isTempSnapshot(id cairn.SnapshotID) bool {
+	return strings.HasPrefix(string(id), tempSnapshotPrefix)
+}
+
+// TempSnapshot is a temporary point-in-time snapshot of a replica.
+type Frozen struct {
+	At   time.Time
+	Root string // Path of the snapshot's data, as in drivers.SnapshotObject.
+	Size int64
+}
+
+// Read calls read with a temporary snapshot of a local active replica. Clients keep writing, except
+// that pools without atomic snapshots pause them while the snapshot is created. A deletion or
+// revert of the replica takes precedence over the read.
+func (v *Visitor) Read(ctx context.Context, id cairn.ReplicaID, read func(Frozen) error) error {
+	a := v.Actor
+	view, err := a.cfg.Viewer.ReadView(ctx)
+	if err != nil {
+		return fmt.Errorf("replica %s: %w", id, err)
+	}
+	pool, request, err := a.resolveActiveReplica(view, id)
+	if err != nil {
+		return err
+	}
+	request.Snapshot = cairn.SnapshotID(tempSnapshotPrefix + strings.ToLower(rand.Text()))
+	defer v.Wake(actors.Key{Kind: cairn.KindReplica, ID: string(id)}) // The actor deletes the snapshot.
+	defer a.pinSnapshot(id, request.Snapshot)()
+	at := a.cfg.Now()
+	if err := v.createTempSnapshot(ctx, pool, request); err != nil {
+		return fmt.Errorf("create a temporary snapshot: %w", err)
+	}
+	object, err := pool.Stat(ctx, id)
+	if err != nil {
+		return poolError("stat", err)
+	}
+	for _, s := range object.Snapshots {
+		if s.ID == request.Snapshot && s.Ready {
+			return withOpenSnapshot(ctx, pool, id, s, func() error { return read(Frozen{at, s.Root, object.Size}) })
+		}
+	}
+	return fmt.Errorf("replica %s: was reverted meanwhile; try again: %w", id, cairn.ErrStale)
+}
+
+// ReadSnapshot is Read for callers that do not import this package.
+func (v *Visitor) ReadSnapshot(ctx context.Context, id cairn.ReplicaID, read func(at time.Time, root string, size int64) error) error {
+	return v.Read(ctx, id, func(f Frozen) error { return read(f.At, f.Root, f.Size) })
+}
+
+// createTempSnapshot locks the replica and creates the snapshot, quiescing clients if the pool
+// requires it.
+func (v *Visitor) createTempSnapshot(ctx context.Context, pool drivers.Pool, request drivers.Cut) error {
+	object, err := pool.Stat(ctx, request.Replica)
+	if err != nil {
+		return poolError("stat", err)
+	}
+	timeout := min(v.Actor.cfg.StepTimeout+time.Duration(object.Size/minCopyRate)*time.Second, maxCopyDuration)
+	ctx, unlock := context.WithTimeout(ctx, timeout)
+	defer unlock()
+	session, err := v.Enter(ctx, []drivers.Cut{request})
+	if err != nil {
+		return err
+	}
+	if !session.replicas[0].info.AtomicSnapshots {
+		if err := session.Hold(ctx, true); err != nil {
+			return err
+		}
+	}
+	return errors.Join(session.Cut(ctx), session.Release(ctx))
+}
+
+// WriteDirectly calls write to modify a local active replica that has no clients yet, bypassing its
+// exporter. It then has the replica exported again, because exporters count only the bytes written
+// through them. It fails if the replica did not stay active on this node throughout.
+func (v *Visitor) Fill(ctx context.Context, id cairn.ReplicaID, write func(drivers.Object) error) error {
+	a := v.Actor
+	view, err := a.cfg.Viewer.ReadView(ctx)
+	if err != nil {
+		return fmt.Errorf("replica %s: %w", id, err)
+	}
+	pool, initial, err := a.resolveActiveReplica(view, id)
+	if err != nil {
+		return err
+	}
+	object, err := pool.Stat(ctx, id)
+	switch {
+	case err != nil:
+		return poolError("stat", err)
+	case view.Replica(id).Want.Presence != cairn.Present:
+		return fmt.Errorf("replica %s: is being deleted: %w", id, cairn.ErrStale)
+	case !object.Ready || object.Sealed:
+		return fmt.Errorf("replica %s: cannot be written to now: %w", id, cairn.ErrPrecondition)
+	}
+	if err := write(object); err != nil {
+		return err
+	}
+	defer v.Wake(actors.Key{Kind: cairn.KindReplica, ID: string(id)})
+	if table := a.exportTables[view.Share(view.Replica(id).Share).Protocol]; table != nil {
+		if err := table.unexport(ctx, drivers.ExportID{Replica: id}); err != nil {
+			return fmt.Errorf("replica %s: unexport after writing: %w", id, err)
+		}
+	}
+	if view, err = a.cfg.Viewer.ReadView(ctx); err != nil {
+		return fmt.Errorf("replica %s: %w", id, err)
+	}
+	return a.checkActive(view, initial)
+}
+
+// activeRestore is a RestoreInto call in progress.
+type activeRestore struct {
+	cancel context.CancelFunc
+	done   chan struct{}
+}
+
+// RestoreInto is WriteDirectly for a replica that may be deleted concurrently. Before the deletion,
+// the actor cancels the context of write and waits for write to return, so that no file is created
+// afterwards.
+func (v *Visitor) RestoreInto(ctx context.Context, id cairn.ReplicaID, write func(context.Context, drivers.Object) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	w := &activeRestore{cancel, make(chan struct{})}
+	if _, busy := v.Actor.restores.LoadOrStore(id, w); busy {
+		return fmt.Errorf("replica %s: another restore is writing to it: %w", id, cairn.ErrBusy)
+	}
+	defer close(w.done)
+	defer v.Actor.restores.Delete(id)
+	return v.Fill(ctx, id, func(object drivers.Object) error { return write(ctx, object) })
+}
+
+// cancelRestore cancels a running RestoreInto call and waits for it to return. A call that starts
+// later fails, because the replica is being deleted.
+func (a *Actor) cancelRestore(ctx context.Context, id cairn.ReplicaID) error {
+	found, ok := a.restores.Load(id)
+	if !ok {
+		return nil
+	}
+	w := found.(*activeRestore)
+	w.cancel()
+	select {
+	case <-w.done:
+		return nil
+	case <-ctx.Done():
+		return fmt.Errorf("stop the restore that writes to it: %w", ctx.Err())
+	}
+}
+
+// resolveActiveReplica returns the pool of a local active replica, and a snapshot request with the
+// replica's ID and epoch.
+func (a *Actor) resolveActiveReplica(view *fsm.View, id cairn.ReplicaID) (drivers.Pool, drivers.Cut, error) {
+	row := view.Replica(id)
+	if row == nil || row.Node != a.cfg.Node {
+		return nil, drivers.Cut{}, fmt.Errorf("replica %s: is not on node %s: %w", id, a.cfg.Node, cairn.ErrStale)
+	}
+	request := drivers.Cut{Replica: id, Epoch: row.Epoch}
+	pool := a.pools()[row.Pool]
+	if pool == nil {
+		return nil, request, fmt.Errorf("replica %s: %w", id, errPool)
+	}
+	return pool, request, a.checkActive(view, request)
+}

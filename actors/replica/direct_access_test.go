@@ -1,0 +1,113 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// TestReadUsesTemporarySnapshot reads a share at one point in time while a client writes. The
+// snapshot must exist only during the read, and one left by a crash must be deleted.
+func TestReadUsesTemporarySnapshot(t *testing.T) {
+	f := newFixture(t)
+	f.requestShare("a")
+	f.mustApply(t, newAllowCommand("a", "", cairn.AccessRW))
+	f.settleShare("a")
+	f.putFile("a", "file", "before")
+	var one sync.Mutex // Serializes passes, as the runtime does.
+	var passes sync.WaitGroup
+	pass := func() {
+		one.Lock()
+		defer one.Unlock()
+		if err := f.reconcileOnce("a"); err != nil {
+			t.Error(err)
+		}
+	}
+	locker := &Visitor{Actor: f.actor, Wake: func(actors.Key) { passes.Go(pass) }}
+	err := locker.Read(t.Context(), "r-a", func(frozen Frozen) error {
+		f.putFile("a", "file", "after")
+		pass()
+		text, err := os.ReadFile(filepath.Join(frozen.Root, "file"))
+		if string(text) != "before" || frozen.Size != 64*mib {
+			t.Errorf("read %q of %d bytes, %v", text, frozen.Size, err)
+		}
+		if there := describeObjects(t, f.pool); strings.Count(there, tempSnapshotPrefix) != 1 {
+			t.Errorf("meanwhile the pool has %s", there)
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	passes.Wait()
+	f.expectFile(f.fileURL("a", "file"), "after")
+	if there := describeObjects(t, f.pool); strings.Contains(there, tempSnapshotPrefix) || len(f.actor.snapshotTimes) > 0 || len(f.actor.pins) > 0 {
+		t.Errorf("left on the pool: %s; in memory: %v, %v", there, f.actor.snapshotTimes, f.actor.pins)
+	}
+	if _, err := f.pool.CreateSnapshot(t.Context(), "r-a", f.replicaRow("a").Epoch, tempSnapshotPrefix+"left"); err != nil {
+		t.Fatal(err)
+	}
+	f.restartProcess()
+	f.settleShare("a")
+	if there := describeObjects(t, f.pool); strings.Contains(there, tempSnapshotPrefix) {
+		t.Errorf("after a crash: %s", there)
+	}
+	if err := locker.Read(t.Context(), "r-b", nil); !errors.Is(err, cairn.ErrStale) {
+		t.Errorf("of a replica that is not here: %v", err)
+	}
+}
+
+// TestWriteDirectlyUpdatesExporterUsage checks that the exporter counts data that was written
+// without going through it.
+func TestWriteDirectlyUpdatesExporterUsage(t *testing.T) {
+	f := newFixture(t)
+	f.requestShare("a")
+	f.mustApply(t, newAllowCommand("a", "", cairn.AccessRW))
+	f.settleShare("a")
+	locker := &Visitor{Actor: f.actor, Wake: func(actors.Key) { f.settleShare("a") }}
+	err := locker.Fill(t.Context(), "r-a", func(object drivers.Object) error {
+		file := filepath.Join(object.Root, "large")
+		return errors.Join(os.WriteFile(file, nil, 0o600), os.Truncate(file, object.Size-1))
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if status, text := f.doHTTP(http.MethodPut, f.fileURL("a", "more"), "two"); status != http.StatusInsufficientStorage {
+		t.Errorf("beyond the size of the share: %d %s", status, text)
+	}
+	if err := locker.Fill(t.Context(), "r-a", func(drivers.Object) error { return cairn.ErrNoSpace }); !errors.Is(err, cairn.ErrNoSpace) {
+		t.Errorf("what does not fit: %v", err)
+	}
+}
+
+// TestDeleteStopsRestore checks that an object is deleted only after the restore that writes to it
+// has stopped.
+func TestDeleteStopsRestore(t *testing.T) {
+	f := newFixture(t)
+	f.requestShare("a")
+	f.settleShare("a")
+	locker, passed := &Visitor{Actor: f.actor, Wake: func(actors.Key) {}}, make(chan error)
+	err := locker.RestoreInto(t.Context(), "r-a", func(ctx context.Context, object drivers.Object) error {
+		f.mustApply(t, &fsm.DeleteShare{ID: "s-a"})
+		go func() { passed <- f.reconcileOnce("a") }()
+		<-ctx.Done()
+		return errors.Join(ctx.Err(), os.MkdirAll(filepath.Join(object.Root, "late"), 0o700))
+	})
+	if !errors.Is(err, context.Canceled) {
+		t.Errorf("the restore returned %v", err)
+	}
+	mustSucceed(t, <-passed)
+	if _, err := os.Stat(filepath.Join(f.path, "r-a")); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("the object is still there: %v", err)
+	}
+}

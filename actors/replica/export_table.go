@@ -1,0 +1,157 @@
+package replica
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+// exportTable caches the exports of one exporter by replica. It reads the exporter's list on first
+// use and whenever the copy is older than maxAge. In between, it tracks the actor's own calls.
+// Reading the whole list for each replica would take quadratic time.
+type exportTable struct {
+	exporter drivers.Exporter
+	now      func() time.Time
+	maxAge   time.Duration
+
+	mu          sync.Mutex
+	loadedAt    time.Time // When the list was last read.
+	isLoaded    bool      // The list has been read at least once.
+	isStale     bool      // The table may be wrong, for example after a failed call.
+	isReloading bool
+	changed     map[cairn.ReplicaID]bool // Replicas updated during a reload, whose entries are newer than the list.
+	table       map[cairn.ReplicaID][]drivers.ExportSpec
+}
+
+// replicaExports returns the exports of the replica. The caller must not modify the result.
+func (s *exportTable) replicaExports(ctx context.Context, id cairn.ReplicaID) ([]drivers.ExportSpec, error) {
+	s.mu.Lock()
+	list, loaded := s.table[id], s.isLoaded
+	due := !s.isReloading && (!loaded || s.isStale || s.now().Sub(s.loadedAt) >= s.maxAge)
+	if due {
+		s.isReloading, s.isStale, s.changed = true, false, make(map[cairn.ReplicaID]bool)
+	}
+	s.mu.Unlock()
+	switch {
+	case due:
+		return s.reload(ctx, id)
+	case !loaded: // Another goroutine is loading the table for the first time.
+		return s.listUncached(ctx, id)
+	}
+	return list, nil
+}
+
+// listUncached queries the exporter for one replica's exports and bypasses the cache.
+func (s *exportTable) listUncached(ctx context.Context, id cairn.ReplicaID) ([]drivers.ExportSpec, error) {
+	all, err := s.exporter.Exports(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(slices.Clone(all), func(spec drivers.ExportSpec) bool { return spec.ID.Replica != id }), nil
+}
+
+func (s *exportTable) reload(ctx context.Context, id cairn.ReplicaID) ([]drivers.ExportSpec, error) {
+	read := false
+	defer func() { // Deferred, so that it also runs if the exporter panics.
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.isReloading = false
+		s.isStale = s.isStale || !read
+	}()
+	all, err := s.exporter.Exports(ctx)
+	if err != nil {
+		return nil, err
+	}
+	read = true
+	return s.replaceAll(all, id), nil
+}
+
+// replaceAll replaces the table with all and returns the exports of id. Replicas that changed
+// during the reload keep their entries.
+func (s *exportTable) replaceAll(all []drivers.ExportSpec, id cairn.ReplicaID) []drivers.ExportSpec {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	table := make(map[cairn.ReplicaID][]drivers.ExportSpec)
+	for _, spec := range all {
+		if !s.changed[spec.ID.Replica] {
+			table[spec.ID.Replica] = append(table[spec.ID.Replica], spec)
+		}
+	}
+	for changed := range s.changed {
+		if list := s.table[changed]; len(list) > 0 {
+			table[changed] = list
+		}
+	}
+	s.table, s.isLoaded, s.loadedAt = table, true, s.now()
+	return table[id]
+}
+
+// writableExports returns the exports that accept writes. It loads the table if necessary, so it
+// includes exports that predate the first pass.
+func (s *exportTable) writableExports(ctx context.Context) []drivers.ExportSpec {
+	if _, err := s.replicaExports(ctx, ""); err != nil {
+		return nil // The next check retries.
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var all []drivers.ExportSpec
+	for _, list := range s.table {
+		for _, spec := range list {
+			if spec.ID.Snapshot == "" && !spec.ReadOnly {
+				all = append(all, spec)
+			}
+		}
+	}
+	return all
+}
+
+// export creates or updates an export and records it in the table.
+func (s *exportTable) export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
+	locations, err := s.exporter.Export(ctx, spec)
+	if err != nil {
+		s.invalidate()
+		return nil, err
+	}
+	s.setEntry(spec.ID, &spec)
+	return locations, nil
+}
+
+// unexport removes an export from the exporter and from the table.
+func (s *exportTable) unexport(ctx context.Context, id drivers.ExportID) error {
+	if err := s.exporter.Unexport(ctx, id); err != nil {
+		s.invalidate()
+		return err
+	}
+	s.setEntry(id, nil)
+	return nil
+}
+
+func (s *exportTable) invalidate() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.isStale = true
+}
+
+func (s *exportTable) setEntry(id drivers.ExportID, spec *drivers.ExportSpec) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.isReloading {
+		s.changed[id.Replica] = true
+	}
+	if s.table == nil {
+		s.table = make(map[cairn.ReplicaID][]drivers.ExportSpec)
+	}
+	list := slices.DeleteFunc(slices.Clone(s.table[id.Replica]), func(old drivers.ExportSpec) bool { return old.ID == id })
+	if spec != nil {
+		list = append(list, *spec)
+	}
+	if len(list) == 0 {
+		delete(s.table, id.Replica)
+		return
+	}
+	s.table[id.Replica] = list
+}

@@ -1,0 +1,314 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// Locker gives a caller exclusive access to local replicas, for example to snapshot several of them
+// at one point in time. A replica's only lock is its actor's pass, so the Locker blocks one pass of
+// each replica for the duration of the session.
+type Visitor struct {
+	Actor *Actor
+	Wake  func(actors.Key)
+}
+
+// lockRequest asks a replica's next pass to wait until the requesting session ends.
+type lockRequest struct {
+	granted chan struct{}   // Closed once the pass is blocked for this request.
+	session context.Context // The lock is released when this context ends.
+	// driverCall is a semaphore of size one. It is held during a driver call, which may outlast the
+	// session.
+	driverCall chan struct{}
+}
+
+// ExclusiveSession holds the locks of a set of replicas. No actor touches them until the session's
+// context ends.
+type Visit struct {
+	*Actor
+	replicas []lockedReplica
+	release  []func(context.Context) error
+}
+
+// lockedReplica is one replica of a session, with the state observed when the session started.
+type lockedReplica struct {
+	drivers.Cut
+	*lockRequest
+	pool     drivers.Pool
+	info     drivers.Info
+	protocol cairn.Protocol
+	device   string // Path of the block device, or "" if the replica is not one.
+}
+
+// yieldToLockRequest grants a pending lock request for the replica, and blocks the pass until that
+// session has ended.
+func (a *Actor) yieldToLockRequest(ctx context.Context, id cairn.ReplicaID) {
+	a.mu.Lock()
+	g := a.lockRequests[id]
+	delete(a.lockRequests, id)
+	a.mu.Unlock()
+	if g == nil {
+		return
+	}
+	actors.Doing(ctx, "wait for a snapshot of several replicas")
+	close(g.granted)
+	select {
+	case <-g.session.Done():
+	case <-ctx.Done():
+	}
+	select {
+	case g.driverCall <- struct{}{}:
+		// The semaphore is never released, so that an expired session cannot create a snapshot
+		// later.
+	case <-ctx.Done():
+	}
+}
+
+// Lock acquires exclusive access to the replicas and holds it until ctx ends.
+//
+// It returns cairn.ErrStale if a replica is not active on this node in the given epoch, or if its
+// snapshot is not wanted. It returns ErrExists if a snapshot already exists, and ErrBusy if an
+// actor is occupied with a long operation.
+func (v *Visitor) Enter(ctx context.Context, cuts []drivers.Cut) (*Visit, error) {
+	session := &Visit{Actor: v.Actor}
+	for _, cut := range cuts {
+		c := lockedReplica{Cut: cut, lockRequest: &lockRequest{granted: make(chan struct{}), session: ctx, driverCall: make(chan struct{}, 1)}}
+		if !v.Actor.registerLockRequest(cut.Replica, c.lockRequest) {
+			return nil, fmt.Errorf("replica %s: another snapshot of several replicas is being created: %w", cut.Replica, cairn.ErrBusy)
+		}
+		session.replicas = append(session.replicas, c)
+		v.Wake(actors.Key{Kind: cairn.KindReplica, ID: string(cut.Replica)})
+	}
+	for _, c := range session.replicas {
+		select {
+		case <-c.granted:
+		case <-ctx.Done():
+			return nil, fmt.Errorf("replica %s: its node is busy with it: %w: %w", c.Replica, cairn.ErrBusy, context.Cause(ctx))
+		}
+	}
+	// Read the view only now, because the passes that just finished may have changed the desired
+	// state.
+	view, err := session.readActiveView(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return session, session.forEachReplica(func(c *lockedReplica) error { return session.inspectReplica(ctx, view, c) })
+}
+
+// registerLockRequest queues a request for the replica's next pass. It returns false if another
+// live request is already queued.
+func (a *Actor) registerLockRequest(id cairn.ReplicaID, g *lockRequest) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if other := a.lockRequests[id]; other != nil && other.session.Err() == nil {
+		return false
+	}
+	a.lockRequests[id] = g
+	return true
+}
+
+// forEachReplica calls do concurrently for all replicas of the session.
+func (v *Visit) forEachReplica(do func(*lockedReplica) error) error {
+	var group errgroup.Group
+	for i := range v.replicas {
+		group.Go(func() error { return wrapError(fmt.Sprintf("replica %s", v.replicas[i].Replica), do(&v.replicas[i])) })
+	}
+	return group.Wait()
+}
+
+// inspectReplica checks that the snapshot can be created and records the replica's pool, protocol
+// and device in c. An existing snapshot is an error: it captures another point in time, and the
+// driver would leave it unchanged.
+func (v *Visit) inspectReplica(ctx context.Context, view *fsm.View, c *lockedReplica) (err error) {
+	if wanted := view.Instance(c.Snapshot, c.Replica); !isTempSnapshot(c.Snapshot) && (wanted == nil || wanted.Want != cairn.Present) {
+		return fmt.Errorf("snapshot %s: is no longer wanted: %w", c.Snapshot, cairn.ErrStale)
+	}
+	row := view.Replica(c.Replica)
+	c.protocol, c.pool = view.Share(row.Share).Protocol, v.pools()[row.Pool]
+	if c.pool == nil {
+		return errPool
+	}
+	if _, ok := c.pool.(drivers.Snapshotter); !ok {
+		return fmt.Errorf("its pool does not support snapshots: %w", cairn.ErrNotSupported)
+	}
+	if c.info, err = v.poolInfo(ctx, row.Pool, c.pool); err != nil {
+		return poolError("info", err)
+	}
+	object, err := c.pool.Stat(ctx, c.Replica)
+	if err != nil {
+		return poolError("stat", err)
+	}
+	have := observation{Object: &object}
+	if !object.Ready || have.findSnapshot(c.Snapshot) != nil {
+		return fmt.Errorf("snapshot %s: exists already, from another moment: %w", c.Snapshot, cairn.ErrExists)
+	}
+	if root, err := os.Stat(object.Root); err != nil {
+		return err
+	} else if root.Mode()&os.ModeDevice != 0 {
+		c.device = object.Root
+	}
+	return c.flush() // Flush now, to shorten the time for which clients are paused.
+}
+
+// flush writes a block device's dirty pages, which its snapshot would otherwise lack.
+func (c *lockedReplica) flush() error {
+	if c.device == "" {
+		return nil
+	}
+	device, err := os.Open(c.device)
+	if err != nil {
+		return err
+	}
+	return errors.Join(device.Sync(), device.Close())
+}
+
+// atomicGroupPool returns the pool if it can create all snapshots of the session atomically, and
+// otherwise nil. Block devices do not qualify, because an atomic snapshot misses their dirty pages.
+func (v *Visit) atomicGroupPool() drivers.GroupSnapshotter {
+	for _, c := range v.replicas {
+		if c.pool != v.replicas[0].pool || c.device != "" {
+			return nil
+		}
+	}
+	pool, _ := v.replicas[0].pool.(drivers.GroupSnapshotter)
+	return pool
+}
+
+// Hold quiesces the replicas. After it returns, this node acknowledges no write to them until
+// Release is called or ctx ends.
+//
+// For an external server, Hold may only withhold the responses. The server keeps writing, so that
+// method is used only with pools that have atomic snapshots. alone means that no other node takes
+// part in the snapshot. If it is true and the pool snapshots all replicas atomically, no client is
+// paused.
+func (v *Visit) Hold(ctx context.Context, alone bool) error {
+	if alone && v.atomicGroupPool() != nil {
+		return nil
+	}
+	withheld := make(map[cairn.Protocol]bool)
+	var holds []func() (func(context.Context) error, error)
+	for _, c := range v.replicas {
+		exporter := v.cfg.Exporters[c.protocol]
+		withholder, withholds := exporter.(drivers.Withholder)
+		quiescer, quiesces := exporter.(drivers.Quiescer)
+		switch {
+		case exporter == nil || withheld[c.protocol] && c.info.AtomicSnapshots:
+			// The replica has no exporter, or the exporter's responses are already withheld.
+		case withholds && c.info.AtomicSnapshots:
+			withheld[c.protocol] = true
+			holds = append(holds, func() (func(context.Context) error, error) {
+				until, _ := ctx.Deadline()
+				return withholder.Withhold(ctx, time.Until(until))
+			})
+		case quiesces:
+			holds = append(holds, func() (func(context.Context) error, error) {
+				resume, err := quiescer.Quiesce(ctx, drivers.ExportID{Replica: c.Replica})
+				return func(context.Context) error { resume(); return nil }, err
+			})
+		default:
+			return fmt.Errorf("replica %s: clients of %s cannot be made to wait, and this pool needs time to create a snapshot: %w", c.Replica, c.protocol, cairn.ErrNotSupported)
+		}
+	}
+	v.release = make([]func(context.Context) error, len(holds))
+	var group errgroup.Group
+	for i, hold := range holds {
+		group.Go(func() (err error) {
+			v.release[i], err = hold()
+			return err
+		})
+	}
+	return group.Wait()
+}
+
+// Cut creates the snapshots of all replicas in the session.
+func (v *Visit) Cut(ctx context.Context) error {
+	if pool := v.atomicGroupPool(); pool != nil {
+		var cuts []drivers.Cut
+		for _, c := range v.replicas {
+			cuts = append(cuts, c.Cut)
+		}
+		return v.callDriver(v.replicas, func() error { return pool.CreateGroupSnapshot(ctx, cuts) })
+	}
+	return v.forEachReplica(func(c *lockedReplica) error {
+		if err := c.flush(); err != nil {
+			return err
+		}
+		return v.callDriver([]lockedReplica{*c}, func() error {
+			_, err := c.pool.(drivers.Snapshotter).CreateSnapshot(ctx, c.Replica, c.Epoch, c.Snapshot)
+			return err
+		})
+	})
+}
+
+// callDriver calls create unless the session has ended. The replicas' actors wait for the call to
+// return.
+func (v *Visit) callDriver(cuts []lockedReplica, create func() error) error {
+	for _, c := range cuts {
+		select {
+		case c.driverCall <- struct{}{}:
+			defer func() { <-c.driverCall }()
+		default:
+			return context.Cause(c.session)
+		}
+	}
+	err := create()
+	for _, c := range cuts {
+		if !isTempSnapshot(c.Snapshot) {
+			// Record the time even after an error, because the call may have created the snapshot.
+			v.recordSnapshotTime(c.Snapshot)
+		}
+	}
+	return err
+}
+
+// Release lets clients continue after Hold. An error means that some may have continued earlier.
+func (v *Visit) Release(ctx context.Context) error {
+	var group errgroup.Group
+	for _, release := range v.release {
+		group.Go(func() error { return release(ctx) })
+	}
+	return group.Wait()
+}
+
+// Confirm returns nil if the replicas are still active on this node in their epochs. That proves
+// that no other replica can have accepted writes in the meantime.
+func (v *Visit) Confirm(ctx context.Context) error {
+	_, err := v.readActiveView(ctx)
+	return err
+}
+
+// readActiveView returns a linearizable view, or an error unless all replicas are active on this
+// node in it.
+func (v *Visit) readActiveView(ctx context.Context) (*fsm.View, error) {
+	view, err := v.cfg.Viewer.ReadView(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("confirm that the replicas are active: %w", err)
+	}
+	for _, c := range v.replicas {
+		if err := v.checkActive(view, c.Cut); err != nil {
+			return nil, err
+		}
+	}
+	return view, nil
+}
+
+func (a *Actor) checkActive(view *fsm.View, cut drivers.Cut) error {
+	row := view.Replica(cut.Replica)
+	switch {
+	case row == nil || row.Node != a.cfg.Node:
+		return fmt.Errorf("replica %s: is not on node %s: %w", cut.Replica, a.cfg.Node, cairn.ErrStale)
+	case row.Epoch != cut.Epoch || row.Role != cairn.RoleActive:
+		return fmt.Errorf("replica %s: is %s of epoch %d, and not active of epoch %d: %w", cut.Replica, row.Role, row.Epoch, cut.Epoch, cairn.ErrStale)
+	}
+	return nil
+}

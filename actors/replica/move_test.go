@@ -1,0 +1,153 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/share"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// newShareActor returns the share actor of a node, which advances moves.
+func (f *fleet) newShareActor(m *fleetNode) *share.Actor {
+	return &share.Actor{Node: m.id, Viewer: m.viewer, Applier: moveCheckingApplier{f}, Now: f.now, NewID: func() string { return fmt.Sprint("minted-", f.index) }}
+}
+
+// moveCheckingApplier checks the disks when a move starts to delete its source. The target must
+// exist and have every acknowledged snapshot.
+type moveCheckingApplier struct{ *fleet }
+
+func (w moveCheckingApplier) Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
+	result, err := w.testState.Apply(ctx, meta, c)
+	v := w.View()
+	move := v.Move(fleetShare)
+	if _, ok := c.(*fsm.AdvanceMove); !ok || result.Err != nil || err != nil || v.Replica(move.From).Want.Presence == cairn.Present {
+		return result, err
+	}
+	to := v.Replica(move.To)
+	object, statErr := w.nodes[to.Node].pool.Stat(context.WithoutCancel(ctx), to.ID)
+	if w.nodes[to.Node].hasCrashed {
+		return result, err // A crashed node cannot be inspected.
+	}
+	if statErr != nil || to.State == cairn.ReplicaOutOfSync {
+		w.Errorf("%s may go, but %s is %s: %v", move.From, move.To, to.State, statErr)
+	}
+	for snap := range v.SnapshotsOf(fleetShare) {
+		has := slices.ContainsFunc(object.Snapshots, func(s drivers.SnapshotObject) bool { return s.ID == snap.ID && s.Ready })
+		if !has && snap.Status == cairn.StatusAvailable && !snap.Diverged {
+			w.Errorf("%s may go, but %s lacks snapshot %s", move.From, move.To, snap.ID)
+		}
+	}
+	return result, err
+}
+
+// TestMovesSurviveRandomFaults extends TestReplicasSurviveRandomFaults with moves between nodes,
+// for shares with one and with three replicas. The same invariants must hold, and the number of
+// complete replicas must not change.
+func TestMovesSurviveRandomFaults(t *testing.T) {
+	if *simSeed != 0 {
+		t.Logf("history:\n%s", runChaosWithMoves(t, *simSeed, 50))
+		return
+	}
+	const runs = 60
+	first := testseed.Get(t)
+	t.Logf("seeds %d and the %d after it", first, runs-1)
+	for i := range uint64(runs) {
+		runChaosWithMoves(t, first+i, 50)
+	}
+}
+
+func runChaosWithMoves(t testing.TB, seed uint64, actions int) string {
+	t.Helper()
+	copies, ended := 3, 0
+	history := runChaos(t, seed, actions, func(h *chaosRun) {
+		h.hasMoves = true
+		h.addNode("node-4", drivers.CapabilitiesOf(&memoryPool{}))
+		h.nodes["node-4"].disk.keepsLiveData = h.nodes["node-1"].disk.keepsLiveData
+		if h.random.IntN(2) == 0 {
+			copies = 1
+			h.mustApply(h, &fsm.RemoveReplica{Replica: "r2"})
+			h.mustApply(h, &fsm.RemoveReplica{Replica: "r3"})
+			h.settleAll()
+		}
+		h.finalCheck = func() {
+			h.awaitCooldown()
+			h.deleteDivergedOfMoveSource()
+			if move := h.View().Move(fleetShare); move.Running() {
+				if !move.Held {
+					h.Errorf("healed, but the move is %s: %v; task %+v", h.View().StepOf(move), h.View().MoveWaits(move), h.View().Task(fleetShare))
+				}
+				ended++ // A held move has one extra replica.
+			}
+			if n := len(slices.Collect(h.View().ReplicasOf(fleetShare))); n != copies+ended {
+				h.Errorf("healed, but there are %d copies, want %d", n, copies+ended)
+			}
+		}
+	})
+	return history
+}
+
+// awaitCooldown advances the clock past the cooldown of a move whose promotion was rolled back.
+func (h *chaosRun) awaitCooldown() {
+	if move := h.View().Move(fleetShare); move.Running() && h.View().MoveRests(move) > h.now().UnixNano() {
+		h.elapsed.Add(h.View().MoveRests(move) - h.now().UnixNano())
+		for range 4 {
+			h.advanceInterval()
+		}
+	}
+}
+
+// deleteDivergedOfMoveSource acts as an operator who reviews and deletes the diverged snapshots of
+// a move's source, which block the move.
+func (h *chaosRun) deleteDivergedOfMoveSource() {
+	v := h.View()
+	move := v.Move(fleetShare)
+	if !move.Running() || !errors.Is(v.MoveWaits(move), cairn.ErrInUse) {
+		return
+	}
+	for i := range v.InstancesOn(move.From) {
+		if v.Snapshot(i.Snapshot).Diverged {
+			h.discardedWrites[h.nodes[v.Replica(move.From).Node].disk.objects[move.From].snapshots[i.Snapshot]] = true
+			h.tracef("%s is seen, and deleted: %v", i.Snapshot, h.tryApply(&fsm.DeleteSnapshot{ID: i.Snapshot}))
+		}
+	}
+	h.advanceInterval()
+	h.advanceInterval()
+}
+
+// doRandomMoveAction starts a move to a node without a replica. If a move is running, it may cancel
+// it or cut it over instead.
+func (h *chaosRun) doRandomMoveAction() {
+	v := h.View()
+	if move := v.Move(fleetShare); move.Running() {
+		switch h.random.IntN(5) {
+		case 0:
+			h.tracef("cancel move %s: %v", move.ID, h.tryApply(&fsm.StopTask{Share: fleetShare, Task: move.ID}))
+		case 1:
+			h.tracef("cut over %s: %v", move.ID, h.tryApply(&fsm.CutOver{Share: fleetShare, Move: move.ID}))
+		}
+		h.runSomePasses()
+		return
+	}
+	var rows []*cairn.Replica
+	free := slices.Sorted(maps.Keys(h.nodes))
+	for r := range v.ReplicasOf(fleetShare) {
+		rows = append(rows, r)
+		free = slices.DeleteFunc(free, func(id cairn.NodeID) bool { return id == r.Node })
+	}
+	if len(free) == 0 {
+		return
+	}
+	from := rows[h.random.IntN(len(rows))]
+	to := fsm.Placement{ID: cairn.ReplicaID(fmt.Sprint("r", 10+h.count)), Pool: cairn.MakePoolID(free[h.random.IntN(len(free))], "data")}
+	err := h.tryApply(&fsm.MoveShare{Share: fleetShare, Task: cairn.TaskID(fmt.Sprint("m", h.count)), From: from.ID, To: to, Held: h.random.IntN(4) == 0})
+	h.tracef("move %s to %s as %s: %v", from.ID, to.Pool, to.ID, err)
+	h.runSomePasses()
+}

@@ -1,0 +1,199 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// mutator performs the steps that modify the replica's object on its pool.
+type mutator struct{ *subject }
+
+// applyStep makes the pool driver call for the step.
+func (m mutator) applyStep(ctx context.Context, s Step) error {
+	row, epoch := m.want.Replica, m.driverEpoch()
+	pool := m.pool()
+	switch s.Op {
+	case OpCreate:
+		_, err := pool.Create(ctx, m.createSpec())
+		return err
+	case OpDelete:
+		if err := m.cancelRestore(ctx, row.ID); err != nil {
+			return err
+		}
+		return pool.Delete(ctx, row.ID, epoch)
+	case OpClone:
+		if d, ok := pool.(drivers.Cloner); ok {
+			_, err := d.Clone(ctx, m.createSpec(), row.Want.SourceReplica, row.Want.Source)
+			return err
+		}
+	case OpAdopt:
+		if d, ok := pool.(drivers.Adopter); ok {
+			_, err := d.Adopt(ctx, m.createSpec(), row.Want.Adopt)
+			return err
+		}
+	case OpRelease:
+		if d, ok := pool.(drivers.Adopter); ok {
+			if err := m.releaseClientLocks(ctx, pool); err != nil {
+				return err
+			}
+			return d.Release(ctx, row.ID, epoch, row.Want.Release)
+		}
+	case OpResize:
+		if d, ok := pool.(drivers.Resizer); ok {
+			return d.Resize(ctx, row.ID, epoch, row.Want.Size)
+		}
+	case OpTune:
+		if d, ok := pool.(drivers.Tuner); ok {
+			return d.Tune(ctx, m.createSpec())
+		}
+	case OpSeal:
+		if d, ok := pool.(drivers.Sealer); ok {
+			return d.Seal(ctx, row.ID, epoch)
+		}
+	case OpUnseal:
+		if d, ok := pool.(drivers.Sealer); ok {
+			return d.Unseal(ctx, row.ID, epoch)
+		}
+	case OpCheckRevert:
+		return m.checkRevert(ctx, pool, s.Snapshot)
+	case OpRevert:
+		if d, ok := pool.(drivers.Reverter); ok {
+			return m.revertData(ctx, pool, d, s.Snapshot)
+		}
+	case OpSnapshot:
+		if d, ok := pool.(drivers.Snapshotter); ok {
+			_, err := d.CreateSnapshot(ctx, row.ID, epoch, s.Snapshot)
+			// Record the time even after an error, because the call may have created the snapshot.
+			m.recordSnapshotTime(s.Snapshot)
+			return err
+		}
+	case OpAdoptSnapshot:
+		if d, ok := pool.(drivers.SnapshotAdopter); ok {
+			return d.AdoptSnapshot(ctx, row.ID, epoch, s.Snapshot, s.Object)
+		}
+	case OpReleaseSnapshot:
+		if d, ok := pool.(drivers.SnapshotAdopter); ok {
+			return d.ReleaseSnapshot(ctx, row.ID, epoch, s.Snapshot, s.Object)
+		}
+	case OpDeleteSnapshot:
+		if d, ok := pool.(drivers.Snapshotter); ok {
+			return d.DeleteSnapshot(ctx, row.ID, epoch, s.Snapshot)
+		}
+	}
+	return fmt.Errorf("the pool does not support this operation: %w", cairn.ErrNotSupported)
+}
+
+// revertData reverts the data, either for a takeover or at a user's request. After a takeover,
+// clients keep their locks. After a user's revert the locks are released: the documents that
+// clients have open no longer match the share, and saving them must not undo the revert.
+func (m mutator) revertData(ctx context.Context, pool drivers.Pool, reverter drivers.Reverter, to cairn.SnapshotID) error {
+	if !m.have.MatchesRevertTarget { // Skip the revert only if the data is certainly equal.
+		if err := reverter.Revert(ctx, m.id, m.driverEpoch(), m.have.revertTarget(to)); err != nil {
+			return m.classifyRevertError(ctx, pool, to, err)
+		}
+	}
+	if err := m.stampEpoch(ctx); err != nil {
+		return err
+	}
+	if task := m.view.Task(m.want.Share.ID); !task.Running() || task.Kind != cairn.TaskRevert {
+		return nil
+	}
+	return m.releaseClientLocks(ctx, pool)
+}
+
+// releaseClientLocks removes the client locks that are stored with the data.
+func (m mutator) releaseClientLocks(ctx context.Context, pool drivers.Pool) error {
+	keeper, ok := m.cfg.Exporters[m.want.Share.Protocol].(drivers.LockKeeper)
+	object := m.have.Object
+	if !ok || object == nil || object.Root == "" {
+		return nil
+	}
+	if sealer, ok := pool.(drivers.Sealer); ok && object.Sealed {
+		if err := sealer.Unseal(ctx, m.id, m.want.Replica.Epoch); err != nil {
+			return err
+		}
+	}
+	return keeper.EndLocks(ctx, object.Root)
+}
+
+// applyStepQuiesced is applyStep with client writes paused where necessary: while a pool without
+// atomic snapshots creates one, and while a size that the exporter enforces shrinks. A concurrent
+// write could otherwise be torn in the snapshot or exceed the new size. A replica without an
+// exporter has no writers to pause.
+func (m mutator) applyStepQuiesced(ctx context.Context, s Step) error {
+	exporter, ok := m.cfg.Exporters[m.want.Share.Protocol].(drivers.Quiescer)
+	shrinks := s.Op == OpResize && m.have.Object.Size > m.want.Replica.Want.Size && m.have.Info.Enforcement == drivers.EnforcedByExporter
+	mayTear := s.Op == OpSnapshot && !m.have.Info.AtomicSnapshots
+	if !ok && mayTear && m.exportTables[m.want.Share.Protocol] != nil {
+		return fmt.Errorf("clients of %s cannot be made to wait, and this pool needs time to create a snapshot: %w", m.want.Share.Protocol, cairn.ErrNotSupported)
+	}
+	if !ok || !shrinks && !mayTear {
+		return m.applyStep(ctx, s)
+	}
+	startedAt := time.Now()
+	// This protocol disconnects clients instead of pausing them, and may fail to restore the export
+	// afterwards.
+	if !m.want.Share.Protocol.Traits().Holds {
+		defer m.exportTables[m.want.Share.Protocol].invalidate()
+	}
+	resume, err := exporter.Quiesce(ctx, drivers.ExportID{Replica: m.id})
+	if err != nil {
+		return fmt.Errorf("pause writes: %w", err)
+	}
+	defer resume()
+	if err := m.applyStep(ctx, s); err != nil {
+		return err
+	}
+	resume()
+	m.cfg.Logger.Info("writers were held", "replica", m.id, "share", m.want.Share.ID, "for", s.String(), "frozen", time.Since(startedAt))
+	return nil
+}
+
+// checkRevert returns an error if a revert to the snapshot is certain to fail. It modifies nothing.
+func (m mutator) checkRevert(ctx context.Context, pool drivers.Pool, to cairn.SnapshotID) error {
+	if snap := m.have.findSnapshot(to); snap == nil || !snap.Ready {
+		return fmt.Errorf("snapshot is gone from the pool: %w", cairn.ErrNotFound)
+	}
+	sizer, copies := pool.(drivers.RevertSizer)
+	if !copies || m.have.MatchesRevertTarget {
+		return nil
+	}
+	needed, err := sizer.RevertSize(ctx, m.id, to)
+	if err != nil {
+		return err
+	}
+	if why := describeSpaceShortage(ctx, sizer, needed); why != "" {
+		return fmt.Errorf("%s: %w", why, cairn.ErrNoSpace)
+	}
+	return nil
+}
+
+// errNotReverted tells the state machine to abort a user's revert, so that the share is exported
+// again.
+var errNotReverted = errors.New("the data is unchanged")
+
+// classifyRevertError wraps failure in errNotReverted if the revert can safely be aborted: the pool
+// rejected the copy, and the data is still what clients last used. Two kinds of revert must wait
+// for free space instead. A replica that is taking over has outdated data, and the other members of
+// a group may already have reverted.
+func (m mutator) classifyRevertError(ctx context.Context, pool drivers.Pool, to cairn.SnapshotID, failure error) error {
+	want, task, snap := m.want.Replica.Want, m.view.Task(m.want.Share.ID), m.view.Snapshot(to)
+	sender, canCompare := pool.(drivers.Sender)
+	switch {
+	case !errors.Is(failure, drivers.ErrOverBudget), !canCompare, m.view.CommandVersion() < fsm.RejectRevertVersion,
+		!task.Running(), task.Kind != cairn.TaskRevert, task.Snapshot != to, snap == nil, snap.GroupSnapshot != "",
+		!m.hasActiveEpoch(), want.Keep != (cairn.Keep{}), want.Back != (cairn.Keep{}):
+		return failure
+	}
+	// An attempt before a crash may already have reverted the data. The next pass detects that.
+	if changed, err := sender.Changed(ctx, m.id, to); err != nil || changed == 0 {
+		return errors.Join(failure, err)
+	}
+	return fmt.Errorf("%w: %w", errNotReverted, failure)
+}

@@ -1,0 +1,205 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+// observation is the state of a replica as its pool and exporter reported it at one moment.
+type observation struct {
+	// Object is the replica's dataset on the pool. It is nil only if the pool confirmed its
+	// absence.
+	Object *drivers.Object
+	// Exports lists the current exports of the replica and of its snapshots.
+	Exports []drivers.ExportSpec
+	// Info describes the capabilities of the pool.
+	Info drivers.Info
+	// CanSeal is true if the pool can make an object read-only (drivers.Sealer).
+	CanSeal bool
+	// SyncDue is true if an active replica may create or prune sync points in this pass, for
+	// example because its sync interval has elapsed.
+	SyncDue bool
+	// SyncPoint is the newest sync point of an active replica, or "" if there is none.
+	SyncPoint cairn.SnapshotID
+	// UnsyncedBytes estimates how much clients have written to an active replica since SyncPoint.
+	// It is measured only if SyncDue is true.
+	UnsyncedBytes int64
+	// StandbyBlocked is true if a snapshot is newer than SyncPoint while a standby is out of sync.
+	// The standby may already have that snapshot and can then only receive newer ones. It therefore
+	// needs a new sync point to get back in sync, even if no client has written.
+	StandbyBlocked bool
+	// HasUnusedSyncPoints is true if an active replica has sync points that no standby needs.
+	HasUnusedSyncPoints bool
+	// HasSourceSnapshot is true if the replica was copied from another pool and still has the
+	// source's snapshot. The replica is not ready until it has reverted to that snapshot and
+	// deleted it.
+	HasSourceSnapshot bool
+	// NeedsTuning is true if the object lacks the pool properties that its share type specifies.
+	NeedsTuning bool
+	// MatchesRevertTarget is true only if the data certainly equals the target of the requested
+	// revert (see revertTarget), so that the revert can be skipped.
+	MatchesRevertTarget bool
+	// HasWritesAfterBase is true if the data may have changed since the snapshot Want.Keep.Base.
+	// Such writes may exist on no other replica. They must be preserved in a diverged snapshot
+	// before the replica is rolled back.
+	HasWritesAfterBase bool
+	// CanExportStandby is true if the share's exporter can serve standbys read-only.
+	CanExportStandby bool
+	// SnapshotsInUse is true for each sync point or temporary snapshot that is being read.
+	SnapshotsInUse map[cairn.SnapshotID]bool
+}
+
+// observeStorage queries the pool and the exporter for the replica's current state. Only two things
+// are cached across passes, because no other process can change them: the pool's configuration and
+// the exports that this process has created.
+func (s *subject) observeStorage(ctx context.Context) (*observation, error) {
+	id := s.want.Replica.Pool
+	pool := s.pools()[id]
+	if pool == nil {
+		_, name := id.Split()
+		return nil, fmt.Errorf("pool %s: not configured on this node: %w", name, errPool)
+	}
+	have := &observation{}
+	var err error
+	if have.Info, err = s.poolInfo(ctx, id, pool); err != nil {
+		return nil, poolError("info", err)
+	}
+	switch object, err := pool.Stat(ctx, s.id); {
+	case err == nil:
+		have.Object = &object
+		have.HasSourceSnapshot = s.want.Copied && object.Ready && have.findSnapshot(s.want.Replica.Want.Source) != nil
+	case errors.Is(err, cairn.ErrCorrupt) && s.want.Replica.Want.Presence == cairn.Absent:
+		// An empty object is not ready, so the planner unexports the replica and deletes whatever
+		// remains of it.
+		have.Object = &drivers.Object{}
+	case errors.Is(err, cairn.ErrCorrupt):
+		return nil, fmt.Errorf("stat: %w", err)
+	case !errors.Is(err, cairn.ErrNotFound):
+		return nil, poolError("stat", err)
+	}
+	if have.Exports, err = s.listExports(ctx); err != nil {
+		return nil, err
+	}
+	if err := s.observeReaders(ctx, have); err != nil {
+		return nil, err
+	}
+	_, have.CanSeal = pool.(drivers.Sealer)
+	if tuner, ok := pool.(drivers.Tuner); ok && have.isReady() {
+		wanted := tuner.Tuning(s.want.Specs)
+		have.NeedsTuning = wanted != "" && have.Object.Tuning != wanted
+	}
+	if sender, ok := pool.(drivers.Sender); ok && have.isReady() {
+		want := s.want.Replica.Want
+		var n int64
+		if want.Revert != "" {
+			n, err = have.bytesChangedSince(ctx, sender, s.id, have.revertTarget(want.Revert))
+			have.MatchesRevertTarget = n == 0
+		}
+		if want.Keep != (cairn.Keep{}) && err == nil {
+			n, err = have.bytesChangedSince(ctx, sender, s.id, want.Keep.Base)
+			have.HasWritesAfterBase = n > 0
+		}
+		if err != nil {
+			return nil, poolError("changes", err)
+		}
+	}
+	return have, nil
+}
+
+// bytesChangedSince estimates the bytes written since a snapshot. If the snapshot is missing or
+// incomplete, it returns 1, so that callers never mistake the data for unchanged.
+func (h *observation) bytesChangedSince(ctx context.Context, sender drivers.Sender, id cairn.ReplicaID, since cairn.SnapshotID) (int64, error) {
+	if snap := h.findSnapshot(since); snap == nil || !snap.Ready {
+		return 1, nil
+	}
+	return sender.Changed(ctx, id, since)
+}
+
+// revertTarget returns the snapshot to revert to when the state machine requests a revert to
+// wanted. A user snapshot is returned unchanged. A sync point is replaced by the replica's newest
+// sync point, of any epoch, if that is newer.
+//
+// This prevents data loss in a failover. The leader asks a standby for its newest sync point, say
+// P1, and commits a failover that names P1. Until the standby's node applies that command, the
+// standby may keep pulling: it can receive P2 and even prune P1. Reverting to P1 would then discard
+// the writes in P2, or fail because P1 is gone.
+//
+// Using P2 is safe. P1 was the standby's newest sync point when it answered, so any newer one came
+// from the same active replica that the leader asked about. A standby is never rolled back while it
+// counts as in sync, so P2 descends from P1.
+func (h *observation) revertTarget(wanted cairn.SnapshotID) cairn.SnapshotID {
+	if _, isSyncPoint := ParseSyncPoint(wanted); !isSyncPoint {
+		return wanted
+	}
+	return max(wanted, h.newestSyncPoint())
+}
+
+// poolInfo returns the pool's Info, which it reads once and caches. All of Info is static
+// configuration except the free space, which callers must not use.
+func (a *Actor) poolInfo(ctx context.Context, id cairn.PoolID, pool drivers.Pool) (drivers.Info, error) {
+	a.mu.Lock()
+	info, ok := a.infos[id]
+	a.mu.Unlock()
+	if ok {
+		return info, nil
+	}
+	info, err := pool.Info(ctx)
+	if err != nil {
+		return info, err
+	}
+	a.mu.Lock()
+	a.infos[id] = info
+	a.mu.Unlock()
+	return info, nil
+}
+
+// listExports returns the current exports of the replica and its snapshots.
+func (s *subject) listExports(ctx context.Context) ([]drivers.ExportSpec, error) {
+	table := s.exportTables[s.want.Share.Protocol]
+	if table == nil {
+		return nil, nil
+	}
+	list, err := table.replicaExports(ctx, s.id)
+	if err != nil {
+		return nil, fmt.Errorf("exports: %w: %w", errExport, err)
+	}
+	return list, nil
+}
+
+// findExport returns the export of the snapshot, or of the replica itself if snapshot is "".
+func (h *observation) findExport(snapshot cairn.SnapshotID) (drivers.ExportSpec, bool) {
+	for _, spec := range h.Exports {
+		if spec.ID.Snapshot == snapshot {
+			return spec, true
+		}
+	}
+	return drivers.ExportSpec{}, false
+}
+
+// findSnapshot returns the snapshot with the given ID, or nil if the pool does not have it.
+func (h *observation) findSnapshot(id cairn.SnapshotID) *drivers.SnapshotObject {
+	if h.Object == nil {
+		return nil
+	}
+	i := slices.IndexFunc(h.Object.Snapshots, func(s drivers.SnapshotObject) bool { return s.ID == id })
+	if i < 0 {
+		return nil
+	}
+	return &h.Object.Snapshots[i]
+}
+
+// newestSyncPoint returns the object's newest sync point, or "" if it has none. The object must
+// exist.
+func (h *observation) newestSyncPoint() cairn.SnapshotID {
+	return newestSyncPoint(readySnapshotIDs(h.Object.Snapshots))
+}
+
+// isReady reports whether the object exists and is complete.
+func (h *observation) isReady() bool {
+	return h.Object != nil && h.Object.Ready && !h.HasSourceSnapshot
+}

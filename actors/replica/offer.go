@@ -1,0 +1,363 @@
+package replica
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// unknownStandbyRetention is the number of oldest and of newest sync points to retain for a standby
+// that has not pulled yet. The standby's base is expected to be among the oldest.
+const unknownStandbyRetention = 8
+
+// SendFunc writes the offered stream.
+type SendFunc func(ctx context.Context, w io.Writer) error
+
+// Offer answers a standby's pull request with the next snapshot that the standby lacks and a
+// function that sends it. The SendFunc is nil if there is nothing to send. A replica that is being
+// copied from a local snapshot is offered that snapshot. Offer runs concurrently with the actor and
+// does not modify the pool.
+func (a *Actor) Offer(ctx context.Context, request PullRequest) (Offer, SendFunc, error) {
+	ctx, cancel := context.WithTimeout(ctx, a.cfg.StepTimeout)
+	defer cancel()
+	view := a.cfg.Viewer.View()
+	if row := view.Replica(request.Standby); Copied(view, row) {
+		return a.offerCopy(ctx, view, row, request)
+	}
+	row, err := a.findActiveReplica(view, request)
+	if err != nil {
+		return Offer{}, nil, err
+	}
+	pool := a.pools()[row.Pool]
+	sender, ok := pool.(drivers.Sender)
+	if !ok {
+		return Offer{}, nil, fmt.Errorf("pool %s: cannot send: %w", row.Pool, cairn.ErrNotSupported)
+	}
+	object, err := pool.Stat(ctx, row.ID)
+	if err != nil {
+		return Offer{}, nil, fmt.Errorf("active replica %s: %w", row.ID, err)
+	}
+	source := readySnapshotIDs(object.Snapshots)
+	offer, found, err := a.chooseConfirmedOffer(ctx, view, source, request)
+	if err != nil {
+		return Offer{}, nil, err
+	}
+	newest := newestSyncPoint(request.Have)
+	a.recordStandbyBase(row, request.Standby, standbyBase{newestCommonSyncPoint(source, request.Have, offer.Base), offer.Snapshot, newest})
+	offer.Keep, offer.Cut = a.syncPointsToRetain(view, row, source), a.lastSyncPointDuration(row)
+	if point, ok := ParseSyncPoint(offer.Newest); ok && (!found || offer.Last) {
+		offer.Age = max(0, a.cfg.Now().Sub(point.At))
+		if offer.Behind, err = sender.Changed(ctx, row.ID, offer.Newest); err != nil {
+			return Offer{}, nil, fmt.Errorf("active replica %s: %w", row.ID, err)
+		}
+	}
+	if !found {
+		offer.Snapshot, offer.Base = "", ""
+		return offer, nil, nil
+	}
+	spec := drivers.SendSpec{Snapshot: offer.Snapshot, Base: offer.Base, Resume: offer.Resume, Version: request.Version, Exchange: view.Exchange(row, view.Replica(request.Standby))}
+	if offer.Size, err = sender.SendSize(ctx, row.ID, spec); err != nil {
+		return Offer{}, nil, fmt.Errorf("active replica %s: %w", row.ID, err)
+	}
+	return offer, func(ctx context.Context, w io.Writer) error { return sender.Send(ctx, row.ID, spec, w) }, nil
+}
+
+// findActiveReplica returns the share's active replica. It fails unless that replica is on this
+// node and has the epoch of the request.
+func (a *Actor) findActiveReplica(v *fsm.View, request PullRequest) (*cairn.Replica, error) {
+	share, standby := v.Share(request.Share), v.Replica(request.Standby)
+	switch {
+	case share == nil || standby == nil || standby.Share != request.Share: // This node's view may be stale.
+		return nil, fmt.Errorf("share %s: has no standby %s: %w", request.Share, request.Standby, cairn.ErrStale)
+	case standby.Role != cairn.RoleStandby || standby.Epoch != request.Epoch:
+		return nil, fmt.Errorf("replica %s: is %s in epoch %d on this node, but the request has epoch %d: %w",
+			standby.ID, standby.Role, standby.Epoch, request.Epoch, cairn.ErrStale)
+	}
+	row := v.Replica(share.Active)
+	if row == nil || row.Node != a.cfg.Node || row.Epoch != request.Epoch {
+		return nil, fmt.Errorf("share %s: its active replica is not here in epoch %d: %w", request.Share, request.Epoch, cairn.ErrStale)
+	}
+	return row, nil
+}
+
+// chooseConfirmedOffer calls chooseOffer, and repeats the choice with a linearizable view if the
+// result is a user snapshot. The standby may lack that snapshot because it has already applied a
+// deletion that this node has not seen. A stale view would treat the snapshot as lost, roll the
+// standby back to before it, and resurrect it.
+func (a *Actor) chooseConfirmedOffer(ctx context.Context, view *fsm.View, source []cairn.SnapshotID, request PullRequest) (Offer, bool, error) {
+	offer, found := chooseOffer(source, request, wantedSnapshots(view, request.Standby))
+	if _, point := ParseSyncPoint(offer.Snapshot); !found || point {
+		return offer, found, nil
+	}
+	view, err := a.cfg.Viewer.ReadView(ctx)
+	if err != nil {
+		return Offer{}, false, fmt.Errorf("snapshot %s: confirm that it is still wanted: %w", offer.Snapshot, err)
+	}
+	offer, found = chooseOffer(source, request, wantedSnapshots(view, request.Standby))
+	return offer, found, nil
+}
+
+// wantedSnapshots returns the set of user snapshots that the replica should have.
+func wantedSnapshots(v *fsm.View, id cairn.ReplicaID) map[cairn.SnapshotID]bool {
+	wanted := make(map[cairn.SnapshotID]bool)
+	for i := range v.InstancesOn(id) {
+		if i.Want == cairn.Present {
+			wanted[i.Snapshot] = true
+		}
+	}
+	return wanted
+}
+
+// readySnapshotIDs returns the IDs of the complete snapshots, oldest first.
+func readySnapshotIDs(snapshots []drivers.SnapshotObject) []cairn.SnapshotID {
+	ready := slices.DeleteFunc(slices.Clone(snapshots), func(s drivers.SnapshotObject) bool { return !s.Ready })
+	slices.SortFunc(ready, func(a, b drivers.SnapshotObject) int {
+		if a.Order != b.Order {
+			return int(min(max(int64(a.Order)-int64(b.Order), -1), 1))
+		}
+		return compareSnapshotIDs(a.ID, b.ID)
+	})
+	ids := make([]cairn.SnapshotID, len(ready))
+	for i, s := range ready {
+		ids[i] = s.ID
+	}
+	return ids
+}
+
+func compareSnapshotIDs(a, b cairn.SnapshotID) int {
+	switch {
+	case a < b:
+		return -1
+	case a > b:
+		return 1
+	}
+	return 0
+}
+
+// newestSyncPoint returns the newest sync point among the snapshots, or "".
+func newestSyncPoint(ids []cairn.SnapshotID) (newest cairn.SnapshotID) {
+	if points := filterSyncPoints(ids); len(points) > 0 {
+		newest = points[len(points)-1]
+	}
+	return newest
+}
+
+// filterSyncPoints returns the sync points among ids, oldest first.
+func filterSyncPoints(ids []cairn.SnapshotID) []cairn.SnapshotID {
+	points := slices.DeleteFunc(slices.Clone(ids), func(id cairn.SnapshotID) bool {
+		_, ok := ParseSyncPoint(id)
+		return !ok
+	})
+	slices.Sort(points) // Sync point IDs sort by age.
+	return points
+}
+
+// chooseOffer selects the next snapshot to send: the first wanted user snapshot after the newest
+// common snapshot, or else the newest sync point. offer.Base is the newest common snapshot, even if
+// there is nothing to send. chooseOffer has no side effects.
+//
+// A standby with nothing in common starts at the oldest sync point. A lagging replica may have no
+// newer one, and can then still find a common base with this standby.
+//
+// If the standby lacks a wanted snapshot that is older than a common one, it has lost that
+// snapshot. It must roll back to before it and receive all later snapshots again.
+func chooseOffer(source []cairn.SnapshotID, request PullRequest, wanted map[cairn.SnapshotID]bool) (offer Offer, found bool) {
+	offer.Newest = newestSyncPoint(source)
+	base, lost := -1, -1
+	for i, id := range source {
+		switch {
+		case lost < 0 && !wanted[id] && isOutOfOrder(request.Have, id, offer.Base):
+		case slices.Contains(request.Have, id) && lost < 0:
+			base, offer.Base = i, id
+		case slices.Contains(request.Have, id):
+			offer.Snapshot = source[lost]
+			return offer, true
+		case wanted[id] && lost < 0:
+			lost = i
+		}
+	}
+	for _, id := range source[base+1:] {
+		if _, old := ParseSyncPoint(id); id != offer.Newest && !wanted[id] && !(base < 0 && old) {
+			continue
+		}
+		if found {
+			offer.Last = false
+			break
+		}
+		offer.Snapshot, offer.Last, found = id, true, true
+		if id == request.Resuming {
+			offer.Resume = request.Resume
+		}
+	}
+	return offer, found
+}
+
+// isOutOfOrder reports whether the standby received base after id, although id is newer. This
+// happens to a snapshot that has no row after a restore of the cluster state, because the standby
+// never deletes it. Using id as the next base would make the standby delete and fetch the older
+// snapshot forever.
+func isOutOfOrder(have []cairn.SnapshotID, id, base cairn.SnapshotID) bool {
+	_, point := ParseSyncPoint(id)
+	at := slices.Index(have, id)
+	return !point && at >= 0 && at < slices.Index(have, base)
+}
+
+// sourceState records what an active replica knows about its standbys. It is valid for one epoch,
+// because a standby's state from an earlier epoch proves nothing.
+type sourceState struct {
+	epoch          uint64
+	bases          map[cairn.ReplicaID]standbyBase
+	createDuration time.Duration // Time taken to create the newest sync point; 0 if unknown.
+}
+
+// sourceStateLocked returns the sourceState of an active replica for its current epoch. The caller
+// must hold a.mu.
+func (a *Actor) sourceStateLocked(active *cairn.Replica) *sourceState {
+	if f := a.sources[active.ID]; f == nil || f.epoch != active.Epoch {
+		a.sources[active.ID] = &sourceState{epoch: active.Epoch, bases: make(map[cairn.ReplicaID]standbyBase)}
+	}
+	return a.sources[active.ID]
+}
+
+func (a *Actor) lastSyncPointDuration(active *cairn.Replica) time.Duration {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.sourceStateLocked(active).createDuration
+}
+
+// standbyBase lists the snapshots from which a standby may continue. A standby acknowledges an
+// offer only with its next request, and may be idle until then.
+type standbyBase struct {
+	common  cairn.SnapshotID // Newest common sync point at the standby's last request.
+	offered cairn.SnapshotID // Snapshot offered in response to that request.
+	// newest is the standby's newest sync point at that request. While the active replica retains
+	// it, the standby can tell that the active replica has lost none of the standby's data.
+	newest cairn.SnapshotID
+}
+
+// newestCommonSyncPoint returns the newest sync point, up to base, that both replicas have. The
+// base of the next stream may be a user snapshot, which can be deleted before the stream arrives.
+// The standby then continues from this sync point.
+func newestCommonSyncPoint(source, have []cairn.SnapshotID, base cairn.SnapshotID) cairn.SnapshotID {
+	common := slices.DeleteFunc(slices.Clone(source[:slices.Index(source, base)+1]), func(id cairn.SnapshotID) bool { return !slices.Contains(have, id) })
+	return newestSyncPoint(common)
+}
+
+// recordStandbyBase stores the snapshots from which a standby may continue.
+func (a *Actor) recordStandbyBase(active *cairn.Replica, standby cairn.ReplicaID, from standbyBase) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.sourceStateLocked(active).bases[standby] = from
+}
+
+// syncPointsToRetain returns the sync points of an active replica that must not be pruned: the
+// newest one, pinned ones, and each standby's base. The base is unknown for a standby that has not
+// pulled from this process in this epoch; see unknownStandbyRetention.
+func (a *Actor) syncPointsToRetain(v *fsm.View, row *cairn.Replica, source []cairn.SnapshotID) []cairn.SnapshotID {
+	points := filterSyncPoints(source)
+	needed := map[cairn.SnapshotID]bool{newestSyncPoint(points): true}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, id := range points {
+		needed[id] = needed[id] || a.pins[pinKey{row.ID, id}] > 0
+	}
+	known := a.sourceStateLocked(row)
+	for standby := range v.ReplicasOf(row.Share) {
+		if standby.ID == row.ID {
+			continue
+		}
+		from, hasPulled := known.bases[standby.ID]
+		for _, id := range []cairn.SnapshotID{from.common, from.offered, from.newest} {
+			needed[id] = needed[id] || hasPulled
+		}
+		for i, id := range points {
+			if !hasPulled && (i < unknownStandbyRetention || i >= len(points)-unknownStandbyRetention) {
+				needed[id] = true
+			}
+		}
+	}
+	return slices.DeleteFunc(points, func(id cairn.SnapshotID) bool { return !needed[id] })
+}
+
+// SyncStates returns the replication progress of the given local standbys. If ids is nil, it
+// returns that of all standbys that this process has observed.
+func (a *Actor) SyncStates(ctx context.Context, ids []cairn.ReplicaID) []SyncState {
+	a.mu.Lock()
+	known := maps.Clone(a.syncStates)
+	a.mu.Unlock()
+	if ids == nil {
+		ids = slices.Collect(maps.Keys(known))
+	}
+	var states []SyncState
+	for _, id := range ids {
+		state, ok := known[id]
+		if !ok {
+			state, ok = a.loadSyncState(ctx, id)
+		}
+		if ok {
+			states = append(states, state)
+		}
+	}
+	a.addObstacles(ctx, states)
+	slices.SortFunc(states, func(x, y SyncState) int {
+		return compareSnapshotIDs(cairn.SnapshotID(x.Replica), cairn.SnapshotID(y.Replica))
+	})
+	return states
+}
+
+// cachedSyncState is the result of querying the pool about a standby that no pass has observed yet.
+type cachedSyncState struct {
+	at    time.Time
+	state SyncState
+	ready bool
+}
+
+// syncStateCacheTTL is how long a cachedSyncState is valid. Users and other nodes poll often, and
+// each query of the pool may start a process.
+const syncStateCacheTTL = 10 * time.Second
+
+func (a *Actor) loadSyncState(ctx context.Context, id cairn.ReplicaID) (SyncState, bool) {
+	a.mu.Lock()
+	last, isCached := a.syncStateCache[id]
+	a.mu.Unlock()
+	if isCached && a.cfg.Now().Sub(last.at) < syncStateCacheTTL {
+		return last.state, last.ready
+	}
+	row := a.cfg.Viewer.View().Replica(id)
+	if row == nil || row.Node != a.cfg.Node || row.Role != cairn.RoleStandby || a.pools()[row.Pool] == nil {
+		return SyncState{}, false
+	}
+	object, err := a.pools()[row.Pool].Stat(ctx, id)
+	if err != nil {
+		return SyncState{}, false
+	}
+	now := cachedSyncState{a.cfg.Now(), SyncState{Replica: id, Newest: newestSyncPoint(readySnapshotIDs(object.Snapshots))}, object.Ready}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.syncStateCache[id] = now
+	return now.state, now.ready
+}
+
+// syncInterval returns how often an active replica with these extra specs creates a sync point
+// while clients write.
+func syncInterval(specs map[string]string) time.Duration {
+	if d, err := time.ParseDuration(specs[IntervalSpec]); err == nil && d >= minInterval {
+		return d
+	}
+	return defaultInterval
+}
+
+// IntervalSpec is the extra spec that sets the sync interval, such as "10s".
+const IntervalSpec = "cairn:replication_interval"
+
+const (
+	defaultInterval = 10 * time.Second
+	minInterval     = 100 * time.Millisecond
+)

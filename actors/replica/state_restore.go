@@ -1,0 +1,44 @@
+package replica
+
+import (
+	"fmt"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// After the cluster state is restored from a backup, the cluster knows neither which replica of a
+// share has the newest data nor the share's current size. No replica is modified or exported until
+// all of them have reported their state.
+
+// isReportOnly reports whether the replica may only be observed and reported, because its share is
+// recovering from a restore of the cluster state.
+func (s *subject) isReportOnly() bool {
+	return s.want.Share.Restored != 0 && s.want.Replica.Want.Presence == cairn.Present
+}
+
+// checkNotLost returns an error if the replica was reported present and is missing or incomplete.
+// planSteps makes the same check.
+func (h *observation) checkNotLost(w *Want) error {
+	if h.isReady() || w.Replica.Have.Presence != cairn.Present {
+		return nil
+	}
+	return fmt.Errorf("dataset is gone from the pool: %w", cairn.ErrNotFound)
+}
+
+// reportRecoveryState fills have with the facts by which the state machine picks the newest replica
+// after a restore: the object's epoch, its newest sync point, whether clients may have written
+// since, and whether the replica appears to have become active in that epoch.
+func (a *asyncStrategy) reportRecoveryState(have *cairn.ReplicaHave) {
+	have.Epoch, have.Synced, have.Sealed, have.InSync = 0, "", "", false
+	if a.observeErr != nil || !a.have.isReady() {
+		return
+	}
+	object := a.have.Object
+	have.Epoch, have.Synced = object.Epoch, newestSyncPoint(readySnapshotIDs(object.Snapshots))
+	point, isSyncPoint := ParseSyncPoint(object.Reverted)
+	// Also true of a standby that was rolled back to that sync point.
+	have.Led = isSyncPoint && point.Epoch+1 == object.Epoch
+	if object.Sealed {
+		have.Sealed = have.Synced
+	}
+}

@@ -1,0 +1,125 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/google/uuid"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// errStandbyDiverged aborts a stream that would overwrite data that the active replica lacks.
+var errStandbyDiverged = errors.New("has data that the active replica lacks")
+
+// syncPointManager maintains a replica's sync points and preserves data that none of them contains.
+type syncPointManager struct{ *subject }
+
+// prune deletes the sync points that are not in keep, not exported and not pinned.
+func (p syncPointManager) prune(ctx context.Context, object drivers.Object, keep []cairn.SnapshotID) error {
+	snapshotter, ok := p.pool().(drivers.Snapshotter)
+	if !ok {
+		return nil
+	}
+	served, err := p.listExports(ctx)
+	if err != nil {
+		return err
+	}
+	for _, s := range object.Snapshots {
+		isExported := slices.ContainsFunc(served, func(spec drivers.ExportSpec) bool { return spec.ID.Snapshot == s.ID })
+		if _, ok := ParseSyncPoint(s.ID); !ok || isExported || slices.Contains(keep, s.ID) || p.isPinned(p.id, s.ID) {
+			continue
+		}
+		if err := snapshotter.DeleteSnapshot(ctx, p.id, p.want.Replica.Epoch, s.ID); err != nil && !errors.Is(err, cairn.ErrInUse) {
+			return fmt.Errorf("delete sync point %s: %w", s.ID, err)
+		}
+	}
+	return nil
+}
+
+// pruneIfFull deletes obsolete sync points if failure is a lack of space, and returns failure.
+// Pruning normally follows a successful copy, but the obsolete sync points may be the reason why no
+// copy fits.
+func (p syncPointManager) pruneIfFull(ctx context.Context, failure error, object drivers.Object, keep []cairn.SnapshotID) error {
+	if !errors.Is(failure, cairn.ErrNoSpace) || !object.Ready {
+		return failure
+	}
+	keep = append(slices.Clone(keep), newestSyncPoint(readySnapshotIDs(object.Snapshots)))
+	if err := p.prune(ctx, object, keep); err != nil {
+		return fmt.Errorf("%w; %v", failure, err)
+	}
+	return failure
+}
+
+// mayDifferFrom reports whether the replica's live data may differ from the snapshot. It returns
+// true if snap is "".
+func (p syncPointManager) mayDifferFrom(ctx context.Context, snap cairn.SnapshotID) (bool, error) {
+	sender, canSend := p.pool().(drivers.Sender)
+	if !canSend || snap == "" {
+		return true, nil
+	}
+	changed, err := sender.Changed(ctx, p.id, snap)
+	return changed > 0, err
+}
+
+// revertToReceived reverts the standby's live data to newest, the last snapshot that it received.
+func (p syncPointManager) revertToReceived(ctx context.Context, newest cairn.SnapshotID) error {
+	row := p.want.Replica
+	pool := p.pool()
+	receiver, receives := pool.(drivers.Receiver)
+	reverter, reverts := pool.(drivers.Reverter)
+	if !receives || !reverts {
+		return fmt.Errorf("pool %s: cannot revert: %w", row.Pool, cairn.ErrNotSupported)
+	}
+	if err := p.discardPartialStream(ctx, receiver); err != nil {
+		return err
+	}
+	if differs, err := p.mayDifferFrom(ctx, newest); err != nil || !differs {
+		return err
+	}
+	return reverter.Revert(ctx, p.id, row.Epoch, newest)
+}
+
+// requestPreservation asks the state machine to set Want.Keep, so that the next plan preserves the
+// data. On success it returns cairn.ErrStale, which restarts the attempt with a new view.
+func (p syncPointManager) requestPreservation(ctx context.Context, divergence cairn.Keep) error {
+	err := p.propose(ctx, &fsm.PutAside{Node: p.cfg.Node, Replica: p.id, Epoch: p.want.Replica.Epoch, Keep: divergence})
+	if err != nil {
+		return fmt.Errorf("preserve data that the active replica lacks: %w", err)
+	}
+	return fmt.Errorf("%w: %w", errStandbyDiverged, cairn.ErrStale)
+}
+
+// preserveUnsyncedWrites requests a diverged snapshot if an unsealed standby has data that is in
+// none of its sync points. An unsealed standby's disk dates from when the replica was active,
+// before it was sealed or its writes were preserved. If the disk was restored from an image, the
+// disk that it replaced may have had the only sync point with those writes.
+func (p syncPointManager) preserveUnsyncedWrites(ctx context.Context) error {
+	row := p.want.Replica
+	if row.Role != cairn.RoleStandby || row.Want.Keep != (cairn.Keep{}) {
+		return nil
+	}
+	newest := p.have.newestSyncPoint()
+	if differs, err := p.mayDifferFrom(ctx, newest); err != nil || !differs {
+		return err
+	}
+	return p.requestPreservation(ctx, cairn.Keep{Snapshot: p.unsyncedSnapshotID(newest)})
+}
+
+// unsyncedSnapshotID returns the ID of the diverged snapshot for writes after the sync point
+// newest. Another disk image may have different data after the same sync point, so the ID includes
+// the row's generation, which rises with each request.
+func (p syncPointManager) unsyncedSnapshotID(newest cairn.SnapshotID) cairn.SnapshotID {
+	return divergedSnapshotID(p.id, cairn.SnapshotID(fmt.Sprintf("%s+%d", newest, p.want.Replica.Generation)))
+}
+
+// divergedSnapshotID returns the ID of the diverged snapshot that preserves a replica's data as of
+// a sync point. The ID is deterministic, so the replica's row shows whether the data was preserved,
+// even after a user has deleted the snapshot.
+func divergedSnapshotID(id cairn.ReplicaID, point cairn.SnapshotID) cairn.SnapshotID {
+	return cairn.SnapshotID(uuid.NewSHA1(uuid.NameSpaceOID, []byte(string(id)+"@"+string(point))).String())
+}

@@ -1,0 +1,100 @@
+package replica
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+// syncScheduler creates the sync points of an active replica, one in each interval with writes.
+type syncScheduler struct {
+	*subject
+	mutator    mutator
+	syncPoints syncPointManager
+	isDue      bool // The sync interval has elapsed.
+}
+
+// observe records in have whether a sync point is due and whether any are obsolete. While deferred
+// is true, no sync point is due.
+func (c *syncScheduler) observe(ctx context.Context, sender drivers.Sender, have *observation, deferred bool) (err error) {
+	row := c.want.Replica
+	// Without standbys, the remaining sync points would only pin the space of deleted data.
+	if len(c.want.Standbys) == 0 {
+		have.HasUnusedSyncPoints = have.newestSyncPoint() != ""
+		have.SyncDue = have.HasUnusedSyncPoints
+		return nil
+	}
+	source := readySnapshotIDs(have.Object.Snapshots)
+	have.SyncPoint = newestSyncPoint(source)
+	have.HasUnusedSyncPoints = len(filterSyncPoints(source)) > len(c.syncPointsToRetain(c.view, row, source))
+	point, _ := ParseSyncPoint(have.SyncPoint)
+	// A failover reverts to a sync point and drops newer snapshots. A sync point directly after a
+	// user's snapshot protects that snapshot.
+	hasNewerSnapshot := len(source) > 0 && source[len(source)-1] != have.SyncPoint
+	if have.SyncDue = !deferred && (c.isDue || hasNewerSnapshot || row.Want.Sealed || point.Epoch != row.Epoch); have.SyncDue {
+		have.UnsyncedBytes, err = have.bytesChangedSince(ctx, sender, c.id, have.SyncPoint)
+		have.StandbyBlocked = hasNewerSnapshot && slices.ContainsFunc(c.want.Standbys, func(r *cairn.Replica) bool { return r.State == cairn.ReplicaOutOfSync })
+	}
+	return err
+}
+
+// createSyncPoint creates the next sync point of the current epoch and notifies the standbys'
+// nodes.
+func (c *syncScheduler) createSyncPoint(ctx context.Context) error {
+	row := c.want.Replica
+	next := SyncPoint{Epoch: row.Epoch, Seq: 1, At: c.cfg.Now()}
+	if newest, ok := ParseSyncPoint(c.have.SyncPoint); ok && newest.Epoch == row.Epoch {
+		next.Seq = newest.Seq + 1
+	}
+	if err := c.mutator.applyStepQuiesced(ctx, Step{Op: OpSnapshot, Snapshot: next.ID()}); err != nil {
+		return c.syncPoints.pruneIfFull(ctx, err, *c.have.Object, c.syncPointsToRetain(c.view, row, readySnapshotIDs(c.have.Object.Snapshots)))
+	}
+	c.mu.Lock()
+	c.sourceStateLocked(row).createDuration = c.cfg.Now().Sub(next.At)
+	c.mu.Unlock()
+	for _, standby := range c.want.Standbys {
+		c.cfg.Hint(standby.Node, standby.ID)
+	}
+	return nil
+}
+
+// prune deletes the sync points that no standby needs.
+func (c *syncScheduler) prune(ctx context.Context) error {
+	var keep []cairn.SnapshotID
+	if len(c.want.Standbys) > 0 {
+		keep = c.syncPointsToRetain(c.view, c.want.Replica, readySnapshotIDs(c.have.Object.Snapshots))
+	}
+	return c.syncPoints.prune(ctx, *c.have.Object, keep)
+}
+
+// startIntervalIfDue reports whether the sync interval of an active replica has elapsed, and if so
+// starts a new one. Nine tenths of an interval count as elapsed, because the runtime may run the
+// pass that early (see actors.Outcome). Otherwise the sync point would be delayed by a whole
+// interval.
+func (c *syncScheduler) startIntervalIfDue() bool {
+	if len(c.want.Standbys) == 0 {
+		return false
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := c.cfg.Now()
+	if last, ok := c.intervalStarts[c.id]; ok && now.Sub(last) < c.want.Interval-c.want.Interval/10 {
+		return false
+	}
+	c.intervalStarts[c.id] = now
+	return true
+}
+
+// timeUntilNextSync returns the remainder of the sync interval. If the pass overran the interval,
+// it returns a full one, so that clients whose writes pause for each sync point can make progress.
+func (c *syncScheduler) timeUntilNextSync() time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if left := c.want.Interval - c.cfg.Now().Sub(c.intervalStarts[c.id]); left > 0 {
+		return left
+	}
+	return c.want.Interval
+}
