@@ -1,4 +1,6 @@
-// Package group is the actor of a group, on the node that has the active replica of its first member.
+// Package group implements the actor of a consistency group. The actor takes group snapshots, runs
+// the group's snapshot schedule, and cancels overdue group promotions and reverts. It runs on the
+// node that has the active replica of the group's first member.
 package group
 
 import (
@@ -8,7 +10,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Member is a replica of which a snapshot is cut. Nodes refuse another epoch than their own.
+// Member identifies a replica to snapshot and the ID of the new snapshot. The replica's node
+// rejects the request if Epoch is not the replica's current epoch.
 type Member struct {
 	Node     cairn.NodeID
 	Replica  cairn.ReplicaID
@@ -16,8 +19,10 @@ type Member struct {
 	Snapshot cairn.SnapshotID
 }
 
-// Barrier cuts snapshots of several replicas, also on several nodes, as of one point in time.
+// Barrier snapshots several replicas at a single point in time, even if they are on different
+// nodes.
 type Barrier interface {
-	// Cut returns how long clients were held at most. After an error any of the snapshots may exist: none is to be kept.
+	// Cut takes the snapshots and returns the longest time for which client writes were quiesced.
+	// After an error, some snapshots may exist, and all of them must be discarded.
 	Cut(ctx context.Context, members []Member) (held time.Duration, err error)
 }

@@ -16,54 +16,58 @@ import (
 
 // Viewer reads the replicated state.
 type Viewer interface {
-	// View is the newest state that this node has.
+	// View returns this node's latest state, which may be stale.
 	View() *fsm.View
-	// ReadView is linearizable.
+	// ReadView returns a linearizable view of the state.
 	ReadView(ctx context.Context) (*fsm.View, error)
 }
 
-// Applier proposes commands. An error says that nothing is known to be decided; a refusal is in the result.
+// Applier proposes commands to the state machine. An error means that the command is not known to
+// be committed. A rejection is reported in the result.
 type Applier interface {
 	Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error)
 }
 
-// Actor has the snapshots of groups cut, and begins and deletes those of schedules. fsm/groupsnapshots.go has the steps.
+// Actor takes group snapshots, and creates and expires scheduled ones. fsm/groupsnapshots.go
+// defines the steps of a group snapshot.
 type Actor struct {
 	Node    cairn.NodeID
 	Viewer  Viewer
 	Applier Applier
 	Barrier Barrier
 	Now     func() time.Time
-	NewID   func() string // mints an identifier
-	// Patience is how many times as long as usual the nodes of the cluster wait for each other: 1 unless set.
+	NewID   func() string // Generates a unique ID.
+	// Patience is the cluster's timeout scale factor. The default is 1.
 	Patience int
 
-	ages sync.Map // cairn.GroupID to *share.Stopwatch
+	taskAges sync.Map // Maps cairn.GroupID to the *share.Stopwatch of the group's tasks.
 }
 
-func (a *Actor) within(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
+func (a *Actor) withScaledTimeout(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, limit*time.Duration(max(1, a.Patience)))
 }
 
 const (
-	// callTimeout bounds a read and a proposal.
+	// callTimeout is the timeout of one linearizable read or proposal.
 	callTimeout = 10 * time.Second
-	// cutTimeout bounds the barrier, which has limits of its own.
-	cutTimeout = time.Minute
+	// barrierTimeout is the overall timeout of a Barrier.Cut call. The barrier also has shorter
+	// timeouts of its own.
+	barrierTimeout = time.Minute
 )
 
-// Reconcile cancels an overdue promotion or revert of the group. It then takes the next step of each group snapshot that is being cut from here, and what the group's schedule asks for.
+// Reconcile cancels the group's promotion or revert if it is overdue. It then advances the pending
+// group snapshots that this node coordinates, and runs the group's snapshot schedule.
 func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
 	deadline, err := a.expireTasks(ctx, cairn.GroupID(id))
 	if err != nil {
 		return actors.Outcome{}, fmt.Errorf("group: %w", err)
 	}
-	for _, of := range pending(a.Viewer.View(), a.Node, cairn.GroupID(id)) {
-		if err := a.advance(ctx, of); err != nil {
+	for _, gs := range pendingSnapshots(a.Viewer.View(), a.Node, cairn.GroupID(id)) {
+		if err := a.advanceSnapshot(ctx, gs); err != nil {
 			return actors.Outcome{}, fmt.Errorf("group: %w", err)
 		}
 	}
-	outcome, err := a.followSchedule(ctx, cairn.GroupID(id))
+	outcome, err := a.runSchedule(ctx, cairn.GroupID(id))
 	if err != nil {
 		return actors.Outcome{}, fmt.Errorf("group: %w", err)
 	}
@@ -71,45 +75,50 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	return outcome, nil
 }
 
-// advance begins to cut, or gives up what an earlier process of this node, or an earlier home, has begun: which snapshots it has cut, and when, nobody
-// knows. Passes of one actor do not overlap, so nobody is cutting now. An old view does no harm, for the steps are refused that are not the next ones.
-func (a *Actor) advance(ctx context.Context, of *cairn.GroupSnapshot) error {
-	if of.State == cairn.GroupSnapshotCutting {
-		return a.fail(ctx, of, fmt.Errorf("interrupted, for example because a server restarted: %w", cairn.ErrUnavailable))
+// advanceSnapshot takes the member snapshots of a pending group snapshot and commits the result.
+//
+// If the group snapshot is already in the cutting state, advanceSnapshot fails it. Passes of an
+// actor never overlap, so that attempt belongs to an earlier process or another node, and there is
+// no record of which snapshots it took or when. A stale view is harmless, because the state machine
+// rejects out-of-order steps.
+func (a *Actor) advanceSnapshot(ctx context.Context, gs *cairn.GroupSnapshot) error {
+	if gs.State == cairn.GroupSnapshotCutting {
+		return a.failSnapshot(ctx, gs, fmt.Errorf("interrupted, for example because a server restarted: %w", cairn.ErrUnavailable))
 	}
-	refused, err := a.propose(ctx, &fsm.CutGroupSnapshot{Node: a.Node, ID: of.ID})
-	if err != nil || refused != nil {
+	rejected, err := a.propose(ctx, &fsm.CutGroupSnapshot{Node: a.Node, ID: gs.ID})
+	if err != nil || rejected != nil {
 		return err
 	}
-	cuts, members, err := a.members(ctx, of.ID)
+	cuts, members, err := a.activeMembers(ctx, gs.ID)
 	if err != nil {
-		return a.fail(ctx, of, err)
+		return a.failSnapshot(ctx, gs, err)
 	}
 	at := a.Now().UnixNano()
-	held, err := a.cut(ctx, members)
+	held, err := a.runBarrier(ctx, members)
 	if err != nil {
-		return a.fail(ctx, of, err)
+		return a.failSnapshot(ctx, gs, err)
 	}
-	refused, err = a.propose(ctx, &fsm.CommitGroupSnapshot{Node: a.Node, ID: of.ID, At: at, Held: int64(held), Cuts: cuts})
-	if err != nil || refused == nil {
+	rejected, err = a.propose(ctx, &fsm.CommitGroupSnapshot{Node: a.Node, ID: gs.ID, At: at, Held: int64(held), Cuts: cuts})
+	if err != nil || rejected == nil {
 		return err
 	}
-	return a.fail(ctx, of, refused)
+	return a.failSnapshot(ctx, gs, rejected)
 }
 
-// members are the active replicas of all members, as they are now. If one changes after that, the group snapshot has failed.
-func (a *Actor) members(ctx context.Context, id cairn.GroupSnapshotID) (cuts []fsm.Cut, members []Member, err error) {
-	ctx, cancel := a.within(ctx, callTimeout)
+// activeMembers returns the current active replica of each member, from a linearizable view. If an
+// active replica changes afterwards, the group snapshot fails.
+func (a *Actor) activeMembers(ctx context.Context, id cairn.GroupSnapshotID) (cuts []fsm.Cut, members []Member, err error) {
+	ctx, cancel := a.withScaledTimeout(ctx, callTimeout)
 	defer cancel()
 	view, err := a.Viewer.ReadView(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	of := view.GroupSnapshot(id)
-	if of == nil || of.State != cairn.GroupSnapshotCutting {
-		return nil, nil, fmt.Errorf("is no longer wanted: %w", cairn.ErrStale)
+	gs := view.GroupSnapshot(id)
+	if gs == nil || gs.State != cairn.GroupSnapshotCutting {
+		return nil, nil, fmt.Errorf("group snapshot was deleted or has already failed: %w", cairn.ErrStale)
 	}
-	for _, snapshot := range of.Snapshots {
+	for _, snapshot := range gs.Snapshots {
 		active := view.Replica(view.Share(view.Snapshot(snapshot).Share).Active)
 		cuts = append(cuts, fsm.Cut{Snapshot: snapshot, Replica: active.ID, Epoch: active.Epoch})
 		members = append(members, Member{Node: active.Node, Replica: active.ID, Epoch: active.Epoch, Snapshot: snapshot})
@@ -117,21 +126,21 @@ func (a *Actor) members(ctx context.Context, id cairn.GroupSnapshotID) (cuts []f
 	return cuts, members, nil
 }
 
-func (a *Actor) cut(ctx context.Context, members []Member) (time.Duration, error) {
-	ctx, cancel := a.within(ctx, cutTimeout)
+func (a *Actor) runBarrier(ctx context.Context, members []Member) (time.Duration, error) {
+	ctx, cancel := a.withScaledTimeout(ctx, barrierTimeout)
 	defer cancel()
-	actors.Doing(ctx, "snapshot all members at one moment")
+	actors.Doing(ctx, "snapshot all members at a single point in time")
 	return a.Barrier.Cut(ctx, members)
 }
 
-// fail gives up a group snapshot; all that was cut is deleted.
-func (a *Actor) fail(ctx context.Context, of *cairn.GroupSnapshot, why error) error {
-	_, err := a.propose(ctx, &fsm.FailGroupSnapshot{Node: a.Node, ID: of.ID, Fault: faultOf(why)})
+// failSnapshot marks a group snapshot as failed, which deletes any member snapshots already taken.
+func (a *Actor) failSnapshot(ctx context.Context, gs *cairn.GroupSnapshot, cause error) error {
+	_, err := a.propose(ctx, &fsm.FailGroupSnapshot{Node: a.Node, ID: gs.ID, Fault: errorToFault(cause)})
 	return err
 }
 
-// faultOf says for users why it failed.
-func faultOf(why error) cairn.Fault {
+// errorToFault converts the error that failed a group snapshot to the Fault that users see.
+func errorToFault(cause error) cairn.Fault {
 	code := cairn.FaultUnknown
 	for _, known := range []struct {
 		err  error
@@ -144,25 +153,26 @@ func faultOf(why error) cairn.Fault {
 		{cairn.ErrBusy, cairn.FaultInUse},
 		{cairn.ErrUnavailable, cairn.FaultNodeDown},
 	} {
-		if errors.Is(why, known.err) {
+		if errors.Is(cause, known.err) {
 			code = known.code
 			break
 		}
 	}
-	return cairn.Fault{Code: code, Message: why.Error()}
+	return cairn.Fault{Code: code, Message: cause.Error()}
 }
 
-// propose returns why a command was refused: another step has been taken meanwhile, or the group snapshot is gone.
-func (a *Actor) propose(ctx context.Context, c fsm.Command) (refused, err error) {
-	ctx, cancel := a.within(ctx, callTimeout)
+// propose proposes a command. rejected is set if the state machine rejects it, because the group
+// snapshot has already advanced or no longer exists.
+func (a *Actor) propose(ctx context.Context, c fsm.Command) (rejected, err error) {
+	ctx, cancel := a.withScaledTimeout(ctx, callTimeout)
 	defer cancel()
 	result, err := a.Applier.Apply(ctx, fsm.Meta{At: a.Now().UnixNano(), Actor: "node/" + string(a.Node)}, c)
 	return result.Err, err
 }
 
-// pending are the group snapshots that are being cut from the node.
-func pending(v *fsm.View, node cairn.NodeID, id cairn.GroupID) []*cairn.GroupSnapshot {
-	return slices.DeleteFunc(slices.Collect(v.GroupSnapshots(id)), func(of *cairn.GroupSnapshot) bool {
-		return !of.State.Pending() || v.HomeOf(of) != node
+// pendingSnapshots returns the group's pending snapshots that node coordinates.
+func pendingSnapshots(v *fsm.View, node cairn.NodeID, id cairn.GroupID) []*cairn.GroupSnapshot {
+	return slices.DeleteFunc(slices.Collect(v.GroupSnapshots(id)), func(gs *cairn.GroupSnapshot) bool {
+		return !gs.State.Pending() || v.HomeOf(gs) != node
 	})
 }

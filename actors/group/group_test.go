@@ -13,37 +13,40 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// fixture is a real state machine without a log, and a group of two shares: docs is active on n1 with a standby on n2, and media is on n2.
+// fixture is a real state machine without Raft, with a group of two shares. Share docs is active on
+// n1 and has a standby on n2. Share media is on n2.
 type fixture struct {
 	*testing.T
-	machine *fsm.Machine
-	index   uint64
-	cuts    [][]Member // that came back without an error
-	late    error      // what the barrier says
-	during  func()     // happens while it cuts
-	now     time.Time
+	machine    *fsm.Machine
+	index      uint64
+	cuts       [][]Member // Members of each successful Cut call.
+	barrierErr error      // Error that Cut returns.
+	duringCut  func()     // Hook that runs during Cut.
+	now        time.Time
 
-	// calls are those that the process made to the cluster and the barrier. It dies at one of them: before it is carried out, or before the answer
-	// comes.
-	calls, dies int
-	carriedOut  bool
-	minted      int
-	dead        bool
+	// calls counts the actor's calls to the cluster and the barrier. The simulated process crashes
+	// at call number crashAt: after the call takes effect if crashAfterEffect is set, and before it
+	// otherwise.
+	calls, crashAt   int
+	crashAfterEffect bool
+	lastID           int
+	crashed          bool
 }
 
-var errDead = errors.New("the process is dead")
+var errCrashed = errors.New("the process is dead")
 
-func (f *fixture) call(do func()) error {
+// callOrCrash counts one call and runs do, unless the simulated process crashes first.
+func (f *fixture) callOrCrash(do func()) error {
 	f.calls++
-	last := f.calls == f.dies
-	if f.dead || last && !f.carriedOut {
-		f.dead = true
-		return errDead
+	last := f.calls == f.crashAt
+	if f.crashed || last && !f.crashAfterEffect {
+		f.crashed = true
+		return errCrashed
 	}
 	do()
 	if last {
-		f.dead = true
-		return errDead
+		f.crashed = true
+		return errCrashed
 	}
 	return nil
 }
@@ -51,12 +54,12 @@ func (f *fixture) call(do func()) error {
 func (f *fixture) View() *fsm.View { return f.machine.View() }
 
 func (f *fixture) ReadView(context.Context) (view *fsm.View, err error) {
-	err = f.call(func() { view = f.machine.View() })
+	err = f.callOrCrash(func() { view = f.machine.View() })
 	return view, err
 }
 
 func (f *fixture) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (result fsm.Result, err error) {
-	err = f.call(func() { result = f.apply(meta, c) })
+	err = f.callOrCrash(func() { result = f.apply(meta, c) })
 	return result, err
 }
 
@@ -67,18 +70,18 @@ func (f *fixture) apply(meta fsm.Meta, c fsm.Command) fsm.Result {
 }
 
 func (f *fixture) Cut(_ context.Context, members []Member) (held time.Duration, err error) {
-	dead := f.call(func() {
-		if f.during != nil {
-			f.during()
+	dead := f.callOrCrash(func() {
+		if f.duringCut != nil {
+			f.duringCut()
 		}
-		if err = f.late; err == nil {
+		if err = f.barrierErr; err == nil {
 			f.cuts = append(f.cuts, members)
 		}
 	})
 	return 3 * time.Millisecond, errors.Join(err, dead)
 }
 
-func (f *fixture) must(commands ...fsm.Command) {
+func (f *fixture) mustApply(commands ...fsm.Command) {
 	f.Helper()
 	for _, c := range commands {
 		if result := f.apply(fsm.Meta{At: 1, Actor: "user/admin"}, c); result.Err != nil {
@@ -89,13 +92,13 @@ func (f *fixture) must(commands ...fsm.Command) {
 
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{T: t, machine: fsm.New(), now: time.Unix(1000, 0)}
-	f.must(&fsm.InitCluster{
+	f.mustApply(&fsm.InitCluster{
 		Cluster: cairn.Cluster{ID: "cluster-1", Name: "test", CAFingerprint: strings.Repeat("0", 64)},
 		Admin:   cairn.User{Name: "admin", Role: cairn.UserAdmin, Serial: "01"},
 	})
 	for _, id := range []cairn.NodeID{"n1", "n2"} {
 		hash := make([]byte, 32)
-		f.must(&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: cairn.TokenID(id), Node: id, Name: string(id), SecretHash: hash, ExpiresAt: 1 << 60}},
+		f.mustApply(&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: cairn.TokenID(id), Node: id, Name: string(id), SecretHash: hash, ExpiresAt: 1 << 60}},
 			&fsm.ConsumeJoinToken{ID: cairn.TokenID(id), SecretHash: hash, KeyHash: hash},
 			&fsm.RegisterNode{Node: cairn.Node{ID: id, Name: string(id), Address: "127.0.0.1:1", CommandVersion: fsm.CurrentVersion}},
 			&fsm.RegisterPools{Node: id, Pools: []cairn.Pool{{
@@ -106,17 +109,18 @@ func newFixture(t *testing.T) *fixture {
 	for name, where := range map[string][]fsm.Placement{
 		"docs": {{ID: "r-docs", Pool: "n1/data"}, {ID: "r-docs-2", Pool: "n2/data"}}, "media": {{ID: "r-media", Pool: "n2/data"}},
 	} {
-		f.must(&fsm.CreateShare{Replicas: where, Share: cairn.Share{
+		f.mustApply(&fsm.CreateShare{Replicas: where, Share: cairn.Share{
 			ID: cairn.ShareID(name), Project: cairn.DefaultProject, Name: name, Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: cairn.DefaultType, Size: 1 << 20,
 		}})
 	}
-	f.report()
-	f.must(&fsm.CreateGroup{Group: cairn.Group{ID: "g", Project: cairn.DefaultProject, Name: "shop"}, Members: []cairn.ShareID{"docs", "media"}})
+	f.reportReplicas()
+	f.mustApply(&fsm.CreateGroup{Group: cairn.Group{ID: "g", Project: cairn.DefaultProject, Name: "shop"}, Members: []cairn.ShareID{"docs", "media"}})
 	return f
 }
 
-// report says for the replicas' nodes that everything is as it is wanted, but for what only a barrier cuts.
-func (f *fixture) report() {
+// reportReplicas reports that every replica has reached its desired state, except for the snapshots
+// that only the barrier can take.
+func (f *fixture) reportReplicas() {
 	f.Helper()
 	for _, id := range []cairn.ReplicaID{"r-docs", "r-docs-2", "r-media"} {
 		view := f.machine.View()
@@ -125,102 +129,103 @@ func (f *fixture) report() {
 			Presence: cairn.Present, Size: r.Want.Size, InSync: true, Kept: r.Want.Keep.Snapshot, Locations: []cairn.ExportLocation{{URL: "https://127.0.0.1/"}},
 		}}
 		for i := range view.InstancesOn(id) {
-			if of := view.Snapshot(i.Snapshot).GroupSnapshot; of == "" || !view.GroupSnapshot(of).State.Pending() {
+			if gs := view.Snapshot(i.Snapshot).GroupSnapshot; gs == "" || !view.GroupSnapshot(gs).State.Pending() {
 				c.Snapshots = append(c.Snapshots, fsm.SnapshotHave{Snapshot: i.Snapshot, Have: i.Want})
 			}
 		}
-		f.must(c)
+		f.mustApply(c)
 	}
 }
 
-// snapshot asks for one of the group, always under the same name.
-func (f *fixture) snapshot(id cairn.GroupSnapshotID) cairn.GroupSnapshotID {
+// requestSnapshot requests a group snapshot with the given ID. The name is always "a".
+func (f *fixture) requestSnapshot(id cairn.GroupSnapshotID) cairn.GroupSnapshotID {
 	f.Helper()
-	f.must(&fsm.CreateGroupSnapshot{
+	f.mustApply(&fsm.CreateGroupSnapshot{
 		Snapshot: cairn.GroupSnapshot{ID: id, Group: "g", Name: "a"}, Members: []fsm.MemberSnapshot{{Share: "docs", Snapshot: "a-docs"}, {Share: "media", Snapshot: "a-media"}},
 	})
 	return id
 }
 
-func (f *fixture) actor(node cairn.NodeID) *Actor {
+func (f *fixture) newActor(node cairn.NodeID) *Actor {
 	return &Actor{
-		Node: node, Viewer: f, Applier: f, Barrier: f, Now: func() time.Time { return f.now }, NewID: func() string { f.minted++; return fmt.Sprint("id-", f.minted) },
+		Node: node, Viewer: f, Applier: f, Barrier: f, Now: func() time.Time { return f.now }, NewID: func() string { f.lastID++; return fmt.Sprint("id-", f.lastID) },
 	}
 }
 
-// settle lets both nodes work until neither has anything to do.
-func (f *fixture) settle() {
+// reconcileUntilIdle runs the actors of both nodes until neither has work left.
+func (f *fixture) reconcileUntilIdle() {
 	f.Helper()
 	for range 10 {
 		quiet := true
 		for _, node := range []cairn.NodeID{"n1", "n2"} {
-			actor := f.actor(node)
+			actor := f.newActor(node)
 			for key := range Woken(f.View(), node, nil) {
 				quiet = false
-				if _, err := actor.Reconcile(f.Context(), key.ID); err != nil && !errors.Is(err, errDead) {
+				if _, err := actor.Reconcile(f.Context(), key.ID); err != nil && !errors.Is(err, errCrashed) {
 					f.Fatal(err)
 				}
-				f.dead = false // it is started again
+				f.crashed = false // Restart the crashed process.
 			}
 		}
-		f.report()
+		f.reportReplicas()
 		if quiet {
 			return
 		}
 	}
-	f.Fatal("there is always something to do")
+	f.Fatal("the actors never became idle")
 }
 
-// outcome is what became of a group snapshot, and which snapshots there are.
-func (f *fixture) outcome(id cairn.GroupSnapshotID) string {
-	of := f.View().GroupSnapshot(id)
-	text := string(of.State)
+// describeSnapshot returns the state of a group snapshot, followed by the status of every snapshot.
+func (f *fixture) describeSnapshot(id cairn.GroupSnapshotID) string {
+	gs := f.View().GroupSnapshot(id)
+	text := string(gs.State)
 	for s := range f.View().Snapshots("") {
 		text += fmt.Sprintf(" %s=%s", s.ID, s.Status)
 	}
-	if text != string(of.State) && of.State == cairn.GroupSnapshotError {
-		f.Errorf("something is left of a failed group snapshot: %s", text)
+	if text != string(gs.State) && gs.State == cairn.GroupSnapshotError {
+		f.Errorf("a failed group snapshot left member snapshots: %s", text)
 	}
 	return text
 }
 
-func TestCut(t *testing.T) {
+func TestGroupSnapshotBecomesAvailable(t *testing.T) {
 	f := newFixture(t)
-	id := f.snapshot("c-a")
-	f.settle()
-	if got := f.outcome(id); got != "available a-docs=available a-media=available" {
+	id := f.requestSnapshot("c-a")
+	f.reconcileUntilIdle()
+	if got := f.describeSnapshot(id); got != "available a-docs=available a-media=available" {
 		t.Error(got)
 	}
 	want := []Member{{"n1", "r-docs", 1, "a-docs"}, {"n2", "r-media", 1, "a-media"}}
 	if len(f.cuts) != 1 || !slices.Equal(f.cuts[0], want) {
 		t.Errorf("the barrier cut %v, want %v", f.cuts, want)
 	}
-	if of := f.View().GroupSnapshot(id); of.Held != int64(3*time.Millisecond) || of.CreatedAt != 1000e9 {
-		t.Errorf("%+v", of)
+	if gs := f.View().GroupSnapshot(id); gs.Held != int64(3*time.Millisecond) || gs.CreatedAt != 1000e9 {
+		t.Errorf("%+v", gs)
 	}
 }
 
-func TestBarrierFails(t *testing.T) {
+func TestBarrierErrorFailsSnapshot(t *testing.T) {
 	f := newFixture(t)
-	f.late = fmt.Errorf("node n2: is not done within 500ms: %w", cairn.ErrTimeout)
-	id := f.snapshot("c-a")
-	f.settle()
-	if got := f.outcome(id); got != "error" {
+	f.barrierErr = fmt.Errorf("node n2: did not finish within 500ms: %w", cairn.ErrTimeout)
+	id := f.requestSnapshot("c-a")
+	f.reconcileUntilIdle()
+	if got := f.describeSnapshot(id); got != "error" {
 		t.Error(got)
 	}
 	if fault := f.View().GroupSnapshot(id).Fault; fault.Code != cairn.FaultTimeout || !strings.Contains(fault.Message, "500ms") {
 		t.Errorf("%+v", fault)
 	}
-	f.late = nil
-	id = f.snapshot("c-b") // in place of the one that has failed
-	f.settle()
-	if got := f.outcome(id); got != "available a-docs=available a-media=available" {
+	f.barrierErr = nil
+	id = f.requestSnapshot("c-b") // Replaces the failed group snapshot.
+	f.reconcileUntilIdle()
+	if got := f.describeSnapshot(id); got != "available a-docs=available a-media=available" {
 		t.Error(got)
 	}
 }
 
-// TestMemberTakenOver: what the barrier says of a replica that is not the active one any more counts for nothing.
-func TestMemberTakenOver(t *testing.T) {
+// TestChangeDuringBarrierFailsSnapshot checks that the barrier's result is discarded if a member
+// fails over, a node goes down or the group snapshot is deleted during the barrier.
+func TestChangeDuringBarrierFailsSnapshot(t *testing.T) {
 	for name, during := range map[string][]fsm.Command{
 		"failover": {
 			&fsm.SetNodeState{Node: "n1", State: cairn.NodeDown},
@@ -232,14 +237,14 @@ func TestMemberTakenOver(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
-			id := f.snapshot("c-a")
-			f.during = func() { f.must(during...) }
-			f.settle()
+			id := f.requestSnapshot("c-a")
+			f.duringCut = func() { f.mustApply(during...) }
+			f.reconcileUntilIdle()
 			if f.View().GroupSnapshot(id) == nil {
 				if n := len(slices.Collect(f.View().Snapshots(""))); n > 0 {
 					t.Errorf("%d snapshots are left", n)
 				}
-			} else if got := f.outcome(id); got != "error" {
+			} else if got := f.describeSnapshot(id); got != "error" {
 				t.Error(got)
 			}
 			if len(f.cuts) != 1 {
@@ -249,32 +254,33 @@ func TestMemberTakenOver(t *testing.T) {
 	}
 }
 
-// TestCrash kills the process at each of its calls, and starts it again. What is available was cut at one point in time, by a barrier that said so
-// to who then committed it; otherwise nothing is left.
-func TestCrash(t *testing.T) {
+// TestCrashAtEachCall crashes and restarts the process at each of its calls. The group snapshot
+// must either become available after exactly one successful barrier, or fail without leaving member
+// snapshots.
+func TestCrashAtEachCall(t *testing.T) {
 	outcomes := make(map[string]int)
-	for _, carriedOut := range []bool{false, true} {
-		for dies := 1; ; dies++ {
+	for _, afterEffect := range []bool{false, true} {
+		for crashAt := 1; ; crashAt++ {
 			f := newFixture(t)
-			id := f.snapshot("c-a")
-			f.dies, f.carriedOut = dies, carriedOut
-			f.settle()
-			got := f.outcome(id)
+			id := f.requestSnapshot("c-a")
+			f.crashAt, f.crashAfterEffect = crashAt, afterEffect
+			f.reconcileUntilIdle()
+			got := f.describeSnapshot(id)
 			if got != "error" && (got != "available a-docs=available a-media=available" || len(f.cuts) != 1) {
-				t.Errorf("died at call %d, carried out %v: %s after %d cuts", dies, carriedOut, got, len(f.cuts))
+				t.Errorf("crashed at call %d, after its effect %v: %s after %d barriers", crashAt, afterEffect, got, len(f.cuts))
 			}
 			outcomes[strings.Fields(got)[0]]++
-			if f.calls < dies {
+			if f.calls < crashAt {
 				break
 			}
 		}
 	}
 	if outcomes["error"] < 4 || outcomes["available"] < 4 {
-		t.Errorf("the sweep came to %v", outcomes)
+		t.Errorf("outcomes %v, want at least 4 of each", outcomes)
 	}
 }
 
-func TestWoken(t *testing.T) {
+func TestOnlyCoordinatorIsWoken(t *testing.T) {
 	f := newFixture(t)
 	change := []fsm.Change{{Table: fsm.TableGroupSnapshots, Key: "c-a"}, {Table: fsm.TableShares, Key: "docs"}}
 	woken := func() string {
@@ -283,11 +289,11 @@ func TestWoken(t *testing.T) {
 	if got := woken(); got != "[] [] []" {
 		t.Errorf("without a snapshot: %s", got)
 	}
-	f.snapshot("c-a")
+	f.requestSnapshot("c-a")
 	if got := woken(); got != "[group/g group/g] [group/g] []" {
-		t.Errorf("the home of the first member is n1: %s", got)
+		t.Errorf("with the first member active on n1: %s", got)
 	}
-	f.settle()
+	f.reconcileUntilIdle()
 	if got := woken(); got != "[] [] []" {
 		t.Errorf("when it is done: %s", got)
 	}

@@ -14,42 +14,44 @@ import (
 	"github.com/cairn-storage/cairn/schedule"
 )
 
-// scheduled reports whether the node has snapshots of the group to cut or to delete by a schedule, now or later.
-func scheduled(v *fsm.View, g *cairn.Group, node cairn.NodeID) bool {
+// hasSchedule reports whether the group has a snapshot schedule that node is responsible for.
+func hasSchedule(v *fsm.View, g *cairn.Group, node cairn.NodeID) bool {
 	return g != nil && g.Schedule != (cairn.Schedule{}) && v.HomeOfGroup(g.ID) == node
 }
 
-// plan is what a schedule asks for. The zero value asks for nothing.
-type plan struct {
+// schedulePlan is the work that a group's schedule requires. The zero value means no work.
+type schedulePlan struct {
 	group   *cairn.Group
-	due     time.Time // when the next snapshot is; zero if never
+	due     time.Time // Time of the next snapshot, or zero if there is none.
 	expired []*cairn.GroupSnapshot
-	blocked error // why the last snapshot that was due does not exist
+	blocked error // Reason why the last due snapshot was not created.
 }
 
-func (a *Actor) plan(view *fsm.View, id cairn.GroupID) plan {
+func (a *Actor) planSchedule(view *fsm.View, id cairn.GroupID) schedulePlan {
 	g := view.Group(id)
-	if !scheduled(view, g, a.Node) {
-		return plan{}
+	if !hasSchedule(view, g, a.Node) {
+		return schedulePlan{}
 	}
 	when, keep, err := schedule.Parse(g.Schedule)
-	if err != nil { // of a newer version, or a time zone that this machine does not know
-		return plan{blocked: err}
+	// The schedule has syntax from a newer version, or a time zone that this host lacks.
+	if err != nil {
+		return schedulePlan{blocked: err}
 	}
-	p := plan{group: g, due: when.After(g.Scheduled, a.Now())}
-	var cut, failed []*cairn.GroupSnapshot
-	for of := range view.GroupSnapshots(id) {
+	p := schedulePlan{group: g, due: when.After(g.Scheduled, a.Now())}
+	var taken, failed []*cairn.GroupSnapshot
+	for gs := range view.GroupSnapshots(id) {
 		switch {
-		case !of.Scheduled:
-		case of.State == cairn.GroupSnapshotError:
-			failed = append(failed, of)
-		case complete(view, of):
-			cut = append(cut, of)
+		case !gs.Scheduled:
+		case gs.State == cairn.GroupSnapshotError:
+			failed = append(failed, gs)
+		case isComplete(view, gs):
+			taken = append(taken, gs)
 		}
 	}
-	p.expired = schedule.Expired(keep, cut, func(of *cairn.GroupSnapshot) int64 { return of.CreatedAt })
+	p.expired = schedule.Expired(keep, taken, func(gs *cairn.GroupSnapshot) int64 { return gs.CreatedAt })
 	slices.SortStableFunc(failed, func(a, b *cairn.GroupSnapshot) int { return cmp.Compare(a.CreatedAt, b.CreatedAt) })
-	if n := len(failed); n > 0 && failed[n-1].CreatedAt >= g.Scheduled { // the one that was due: it says why, and is made up for
+	// If the most recent scheduled snapshot failed, retain it to show the fault, and retry early.
+	if n := len(failed); n > 0 && failed[n-1].CreatedAt >= g.Scheduled {
 		if retry := time.Unix(0, failed[n-1].Fault.At).Add(schedule.Retry); retry.Before(p.due) {
 			p.due = retry
 		}
@@ -60,51 +62,55 @@ func (a *Actor) plan(view *fsm.View, id cairn.GroupID) plan {
 	return p
 }
 
-// complete reports whether members can go back to a snapshot of the group together.
-func complete(v *fsm.View, of *cairn.GroupSnapshot) bool {
-	return of.State == cairn.GroupSnapshotAvailable && !slices.ContainsFunc(of.Snapshots, func(id cairn.SnapshotID) bool {
+// isComplete reports whether all member snapshots are available and healthy, so that the members
+// can revert to the group snapshot together.
+func isComplete(v *fsm.View, gs *cairn.GroupSnapshot) bool {
+	return gs.State == cairn.GroupSnapshotAvailable && !slices.ContainsFunc(gs.Snapshots, func(id cairn.SnapshotID) bool {
 		s := v.Snapshot(id)
-		return s == nil || s.GroupSnapshot != of.ID || !s.Fault.Healthy() || s.Diverged
+		return s == nil || s.GroupSnapshot != gs.ID || !s.Fault.Healthy() || s.Diverged
 	})
 }
 
-func (a *Actor) cutDue(p plan) bool { return !p.due.IsZero() && !p.due.After(a.Now()) }
+func (a *Actor) isSnapshotDue(p schedulePlan) bool { return !p.due.IsZero() && !p.due.After(a.Now()) }
 
-// followSchedule has a snapshot begun if it is due, and the expired ones deleted.
-func (a *Actor) followSchedule(ctx context.Context, id cairn.GroupID) (actors.Outcome, error) {
-	if p := a.plan(a.Viewer.View(), id); !a.cutDue(p) && len(p.expired) == 0 {
-		return a.later(p), nil
+// runSchedule requests a group snapshot if one is due, and deletes expired group snapshots.
+func (a *Actor) runSchedule(ctx context.Context, id cairn.GroupID) (actors.Outcome, error) {
+	if p := a.planSchedule(a.Viewer.View(), id); !a.isSnapshotDue(p) && len(p.expired) == 0 {
+		return a.scheduleOutcome(p), nil
 	}
-	read, cancel := a.within(ctx, callTimeout)
+	read, cancel := a.withScaledTimeout(ctx, callTimeout)
 	defer cancel()
-	view, err := a.Viewer.ReadView(read) // by an old schedule it would delete what is to be kept by today's
+	// Plan again from a linearizable view. A stale schedule could delete snapshots that the current
+	// schedule retains.
+	view, err := a.Viewer.ReadView(read)
 	if err != nil {
 		return actors.Outcome{}, err
 	}
-	p := a.plan(view, id)
+	p := a.planSchedule(view, id)
 	var commands []fsm.Command
-	if a.cutDue(p) {
-		commands = append(commands, a.next(view, p.group))
+	if a.isSnapshotDue(p) {
+		commands = append(commands, a.newSnapshotCommand(view, p.group))
 	}
-	for _, of := range p.expired {
-		commands = append(commands, &fsm.ExpireGroupSnapshot{Node: a.Node, ID: of.ID})
+	for _, gs := range p.expired {
+		commands = append(commands, &fsm.ExpireGroupSnapshot{Node: a.Node, ID: gs.ID})
 	}
 	for _, c := range commands {
-		refused, err := a.propose(ctx, c)
+		rejected, err := a.propose(ctx, c)
 		if err != nil {
 			return actors.Outcome{}, err
 		}
-		if _, due := c.(*fsm.CutScheduledGroup); due && refused != nil && !errors.Is(refused, cairn.ErrStale) {
-			p.blocked = fmt.Errorf("scheduled snapshot: %w", refused)
+		if _, due := c.(*fsm.CutScheduledGroup); due && rejected != nil && !errors.Is(rejected, cairn.ErrStale) {
+			p.blocked = fmt.Errorf("scheduled snapshot: %w", rejected)
 		}
-		if refused != nil {
+		if rejected != nil {
 			return actors.Outcome{Again: schedule.Retry, Blocked: p.blocked}, nil
 		}
 	}
-	return a.later(a.plan(a.Viewer.View(), id)), nil
+	return a.scheduleOutcome(a.planSchedule(a.Viewer.View(), id)), nil
 }
 
-func (a *Actor) later(p plan) actors.Outcome {
+// scheduleOutcome returns the Outcome that schedules the next pass for p.
+func (a *Actor) scheduleOutcome(p schedulePlan) actors.Outcome {
 	outcome := actors.Outcome{Blocked: p.blocked}
 	switch {
 	case !p.due.IsZero():
@@ -115,8 +121,9 @@ func (a *Actor) later(p plan) actors.Outcome {
 	return outcome
 }
 
-// next begins the snapshot that is due. Its name is none that a schedule of a member takes.
-func (a *Actor) next(view *fsm.View, g *cairn.Group) fsm.Command {
+// newSnapshotCommand returns the command that requests the due group snapshot. The name's prefix
+// keeps it distinct from the members' own scheduled snapshots.
+func (a *Actor) newSnapshotCommand(view *fsm.View, g *cairn.Group) fsm.Command {
 	c := &fsm.CutScheduledGroup{Node: a.Node, After: g.Scheduled, Snapshot: cairn.GroupSnapshot{
 		ID: cairn.GroupSnapshotID(a.NewID()), Group: g.ID, Name: "group-" + a.Now().UTC().Format("20060102-1504"),
 	}}

@@ -9,8 +9,8 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// hasTasks reports whether the node supervises a running promotion or revert of the group.
-func hasTasks(v *fsm.View, node cairn.NodeID, id cairn.GroupID) bool {
+// supervisesTasks reports whether the node supervises a running promotion or revert of the group.
+func supervisesTasks(v *fsm.View, node cairn.NodeID, id cairn.GroupID) bool {
 	for member := range v.Members(id) {
 		if task := v.Task(member.ID); share.HasDeadline(task) && task.Group == id {
 			return v.HomeOfGroup(id) == node
@@ -19,15 +19,16 @@ func hasTasks(v *fsm.View, node cairn.NodeID, id cairn.GroupID) bool {
 	return false
 }
 
-// expireTasks cancels the group's promotion or revert if a member is overdue, and returns when to
-// check again. The state machine cancels all members together, and rejects what an old view proposes.
+// expireTasks cancels the group's promotion or revert if a member is overdue, and returns the delay
+// until the next check. The state machine cancels all members together, and rejects proposals that
+// are based on a stale view.
 func (a *Actor) expireTasks(ctx context.Context, id cairn.GroupID) (again time.Duration, err error) {
 	view := a.Viewer.View()
-	if !hasTasks(view, a.Node, id) {
-		a.ages.Delete(id)
+	if !supervisesTasks(view, a.Node, id) {
+		a.taskAges.Delete(id)
 		return 0, nil
 	}
-	ages, _ := a.ages.LoadOrStore(id, new(share.Stopwatch))
+	ages, _ := a.taskAges.LoadOrStore(id, new(share.Stopwatch))
 	for member := range view.Members(id) {
 		plan := share.Plan(view, member, share.Input{
 			Runner: share.ByGroup, Node: a.Node, Now: a.Now(), Timeout: share.PromotionTimeout * time.Duration(max(1, a.Patience)),
@@ -35,7 +36,7 @@ func (a *Actor) expireTasks(ctx context.Context, id cairn.GroupID) (again time.D
 		})
 		for _, step := range plan.Steps {
 			if rejected, err := a.propose(ctx, step.Command); err != nil || rejected == nil {
-				return time.Second, err // the view is outdated for the other members
+				return time.Second, err // The view is now stale for the other members.
 			}
 		}
 		again = share.Sooner(again, plan.Again)

@@ -8,19 +8,20 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Woken yields the actors of the node that the changes concern; of nil, which is "everything may have changed", all of them. When a group
-// snapshot gets another home, it has failed.
+// KeysToWake yields the keys of the node's group actors that the changes affect. nil changes mean
+// that anything may have changed. A new coordinator needs no wake for a pending group snapshot,
+// because a change of coordinator fails the snapshot.
 func Woken(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key] {
 	return func(yield func(actors.Key) bool) {
-		for _, id := range concerned(v, changes) {
-			if (len(pending(v, node, id)) > 0 || scheduled(v, v.Group(id), node) || hasTasks(v, node, id)) && !yield(actors.Key{Kind: cairn.KindGroup, ID: string(id)}) {
+		for _, id := range affectedGroups(v, changes) {
+			if (len(pendingSnapshots(v, node, id)) > 0 || hasSchedule(v, v.Group(id), node) || supervisesTasks(v, node, id)) && !yield(actors.Key{Kind: cairn.KindGroup, ID: string(id)}) {
 				return
 			}
 		}
 	}
 }
 
-func concerned(v *fsm.View, changes []fsm.Change) (groups []cairn.GroupID) {
+func affectedGroups(v *fsm.View, changes []fsm.Change) (groups []cairn.GroupID) {
 	if changes == nil {
 		for g := range v.Groups("") {
 			groups = append(groups, g.ID)
@@ -31,14 +32,14 @@ func concerned(v *fsm.View, changes []fsm.Change) (groups []cairn.GroupID) {
 		case fsm.TableGroups:
 			groups = append(groups, cairn.GroupID(change.Key))
 		case fsm.TableGroupSnapshots:
-			if of := v.GroupSnapshot(cairn.GroupSnapshotID(change.Key)); of != nil {
-				groups = append(groups, of.Group)
+			if gs := v.GroupSnapshot(cairn.GroupSnapshotID(change.Key)); gs != nil {
+				groups = append(groups, gs.Group)
 			}
 		case fsm.TableTasks:
 			if task := v.Task(cairn.ShareID(change.Key)); task.Running() && task.Group != "" {
 				groups = append(groups, task.Group)
 			}
-		case fsm.TableShares: // the first member may have become active on another node
+		case fsm.TableShares: // The first member may have become active on another node.
 			if s := v.Share(cairn.ShareID(change.Key)); s != nil && s.Group != "" {
 				groups = append(groups, s.Group)
 			}
