@@ -10,20 +10,22 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Reason is why a share waits. The zero value means that it does not.
+// Reason explains why a share's failover, promotion or move is delayed. The zero value means that
+// the share is not waiting.
 type Reason struct {
-	Cause string // the same for all shares that wait for the same thing; "" is not logged
-	Text  string // about this share
-	// Rejected is what the state machine rejected. It is not proposed again until one of its rows changes.
+	Cause string // Generic cause that groups shares in the log. Empty causes are not logged.
+	Text  string // Detailed explanation for this share.
+	// Rejected is the attempt that the state machine rejected, if any. The attempt is not proposed
+	// again until one of its rows changes.
 	Rejected Attempt
 }
 
-// Undecided is the reason after a proposal whose outcome is unknown.
+// UnknownOutcomeReason returns the Reason for a proposal whose outcome is unknown.
 func Undecided(err error) Reason {
-	return Reason{Cause: "the cluster did not decide", Text: "the cluster did not decide: " + err.Error()}
+	return Reason{Cause: "the proposal was not confirmed", Text: "the proposal was not confirmed: " + err.Error()}
 }
 
-// Attempt is a decision, identified by the rows that it depends on.
+// Attempt identifies a proposed failover, promotion or move by the rows that it depends on.
 type Attempt struct {
 	Share            *cairn.Share
 	Task             *cairn.Task
@@ -36,47 +38,49 @@ type Attempt struct {
 // Equal reports whether two attempts depend on equal rows.
 func (a Attempt) Equal(other Attempt) bool { return reflect.DeepEqual(a, other) }
 
-// Reject returns the reason after the state machine rejected the attempt.
+// RejectionReason returns the Reason for an attempt that the state machine rejected with err.
 func (a Attempt) Reject(err error) Reason {
-	return Reason{Cause: "refused", Text: "refused: " + err.Error(), Rejected: a}
+	return Reason{Cause: "rejected", Text: "rejected: " + err.Error(), Rejected: a}
 }
 
-// Reasons holds what shares wait for, as the last round of a job found it.
+// Reasons holds the reason why each share is waiting, as of a job's last round.
 type Reasons struct {
 	mu      sync.Mutex
 	byShare map[cairn.ShareID]Reason
 }
 
-// Of returns why a share waits.
+// Get returns the reason why the share is waiting.
 func (r *Reasons) Of(share cairn.ShareID) Reason {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.byShare[share]
 }
 
-// Replace stores the result of a round. It logs one line for each new cause, however many shares have it.
-func (r *Reasons) Replace(logger *slog.Logger, job string, found map[cairn.ShareID]Reason) {
+// Replace stores the reasons from a new round. It logs one line per new cause, regardless of how
+// many shares have that cause.
+func (r *Reasons) Replace(logger *slog.Logger, job string, reasons map[cairn.ShareID]Reason) {
 	r.mu.Lock()
 	before := r.byShare
-	r.byShare = found
+	r.byShare = reasons
 	r.mu.Unlock()
-	news := make(map[string][]cairn.ShareID)
-	for share, why := range found {
+	byNewCause := make(map[string][]cairn.ShareID)
+	for share, why := range reasons {
 		if why.Cause != "" && before[share].Cause != why.Cause {
-			news[why.Cause] = append(news[why.Cause], share)
+			byNewCause[why.Cause] = append(byNewCause[why.Cause], share)
 		}
 	}
-	for _, cause := range slices.Sorted(maps.Keys(news)) {
-		example := slices.Min(news[cause])
-		logger.Warn(job+": shares wait: "+cause, "shares", len(news[cause]), "for_example", example, "why", found[example].Text)
+	for _, cause := range slices.Sorted(maps.Keys(byNewCause)) {
+		example := slices.Min(byNewCause[cause])
+		logger.Warn(job+": shares wait: "+cause, "shares", len(byNewCause[cause]), "for_example", example, "why", reasons[example].Text)
 	}
 }
 
-// Waiting returns the reason of a replica that must leave its node, for example because "its node
-// is draining". cause is "" if the wait is normal.
-func Waiting(because, cause, text string) Reason {
+// NewWaitReason returns the Reason for a replica that must leave its node but cannot yet. trigger
+// explains why it must leave, such as "its node is draining". An empty cause marks a normal wait,
+// which is not logged.
+func Waiting(trigger, cause, text string) Reason {
 	if cause != "" {
-		cause = because + ": " + cause
+		cause = trigger + ": " + cause
 	}
-	return Reason{Cause: cause, Text: because + ", and " + text}
+	return Reason{Cause: cause, Text: trigger + ", and " + text}
 }

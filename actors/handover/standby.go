@@ -1,5 +1,5 @@
-// Package handover is what failovers and drains have in common: which standbys can become active,
-// and why a share waits. It decides nothing.
+// Package handover holds the logic that failovers and drains share: which standbys can become
+// active, and why a share is waiting. It makes no decisions itself.
 package handover
 
 import (
@@ -10,12 +10,12 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Standby is a candidate for the active role.
+// Standby is a standby replica that is a candidate for promotion.
 type Standby struct {
 	Row      *cairn.Replica
 	Node     *cairn.Node
-	Silent   error  // why its node did not respond to a query
-	Obstacle string // why it could not serve the share now; "" if no reason is known
+	Silent   error  // Error from querying the standby's node, if the query failed.
+	Obstacle string // Reason why the standby cannot serve the share now, or "" if none is known.
 }
 
 // Standbys returns the replicas of a share that are not active.
@@ -32,7 +32,7 @@ func Standbys(view *fsm.View, share *cairn.Share) (out []Standby) {
 	return out
 }
 
-// IsComplete reports whether the replica exists and is on a node that is up.
+// IsComplete reports whether the replica's data exists in a working pool on a node that is up.
 func (s Standby) IsComplete() bool {
 	have := s.Row.Have
 	return s.Node.State == cairn.NodeUp && s.Row.Want.Presence == cairn.Present && have.Presence == cairn.Present &&
@@ -44,8 +44,9 @@ func (s Standby) IsReady() bool {
 	return s.IsComplete() && s.Row.State == cairn.ReplicaInSync && s.Obstacle == ""
 }
 
-// Condition describes why the replica cannot become active. otherwise describes the node of one that is ready.
-func (s Standby) Condition(otherwise string) string {
+// DescribeState explains why the standby cannot become active. If the standby is ready, it returns
+// "node <name> " followed by fallback.
+func (s Standby) Condition(fallback string) string {
 	switch {
 	case s.Node.State != cairn.NodeUp:
 		return fmt.Sprintf("node %s is %s", s.Node.Name, s.Node.State)
@@ -64,16 +65,16 @@ func (s Standby) Condition(otherwise string) string {
 	case s.Row.State != cairn.ReplicaInSync:
 		return fmt.Sprintf("the replica on node %s is %s", s.Node.Name, s.Row.State)
 	case s.Silent != nil:
-		return fmt.Sprintf("node %s does not answer: %v", s.Node.Name, s.Silent)
+		return fmt.Sprintf("node %s does not respond: %v", s.Node.Name, s.Silent)
 	}
-	return "node " + s.Node.Name + " " + otherwise
+	return "node " + s.Node.Name + " " + fallback
 }
 
-// Conditions joins the conditions of all standbys.
-func Conditions[S interface{ Condition(string) string }](standbys []S, otherwise string) string {
+// DescribeStandbys joins the DescribeState texts of all standbys.
+func Conditions[S interface{ Condition(string) string }](standbys []S, fallback string) string {
 	var texts []string
 	for _, s := range standbys {
-		texts = append(texts, s.Condition(otherwise))
+		texts = append(texts, s.Condition(fallback))
 	}
 	return strings.Join(texts, "; ")
 }
