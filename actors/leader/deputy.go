@@ -10,20 +10,21 @@ import (
 	"github.com/cairn-storage/cairn/actors/share"
 )
 
-// deputy runs the steps of a share's actor when its node is down or hangs, and while a node of an
-// older version keeps actors from sending them.
+// deputy runs a share's steps in place of the share's actor if the actor's node is down or hangs.
+// It also runs them while an older node in the cluster prevents actors from sending the required
+// commands.
 type deputy struct {
 	job
-	bin []cairn.ShareID // expired shares that the last scan found and no round has handled
+	toPurge []cairn.ShareID // Expired shares from the last recycle bin scan that are not purged yet.
 }
 
-// round cancels overdue tasks and then purges the recycle bin, but for one interval at most: a full
-// bin must not delay the next cancellation. An old view is harmless, because both commands name what
-// they are about.
-func (d *deputy) round(ctx context.Context) {
+// runRound cancels overdue tasks and then purges expired shares from the recycle bin. It purges for
+// at most one interval, so that a full recycle bin cannot delay the next cancellation. A stale view
+// is harmless, because each command identifies the exact task or deletion that it applies to.
+func (d *deputy) runRound(ctx context.Context) {
 	running := d.watch.tasks.Running()
 	for _, id := range slices.Sorted(maps.Keys(running)) {
-		view, seen, in := d.Viewer.View(), running[id], d.input(share.ByDeputy)
+		view, seen, in := d.Viewer.View(), running[id], d.planInput(share.ByDeputy)
 		if task := view.Task(id); task == nil || task.ID != seen.Task.ID || task.Replica != seen.Task.Replica {
 			continue
 		}
@@ -32,16 +33,16 @@ func (d *deputy) round(ctx context.Context) {
 			return
 		}
 	}
-	if len(d.bin) == 0 && d.isScanDue() {
+	if len(d.toPurge) == 0 && d.isScanDue() {
 		now := time.Now().UnixNano()
 		for s := range d.Viewer.View().InBin("") {
 			if s.Bin.Until <= now {
-				d.bin = append(d.bin, s.ID)
+				d.toPurge = append(d.toPurge, s.ID)
 			}
 		}
 	}
-	for start := time.Now(); len(d.bin) > 0 && time.Since(start) < d.Timing.Interval; d.bin = d.bin[1:] {
-		if err := d.runPlan(ctx, d.Viewer.View(), d.bin[0], d.input(share.ByDeputy)); err != nil {
+	for start := time.Now(); len(d.toPurge) > 0 && time.Since(start) < d.Timing.Interval; d.toPurge = d.toPurge[1:] {
+		if err := d.runPlan(ctx, d.Viewer.View(), d.toPurge[0], d.planInput(share.ByDeputy)); err != nil {
 			return
 		}
 	}

@@ -20,70 +20,72 @@ import (
 )
 
 const (
-	interval         = time.Second
-	promotionTimeout = share.PromotionTimeout
-	promotionRest    = 5 * time.Minute
-	grace            = promotionTimeout / 12 // that the deputy leaves to an actor
+	interval          = time.Second
+	promotionTimeout  = share.PromotionTimeout
+	promotionCooldown = 5 * time.Minute
+	deputyGrace       = promotionTimeout / 12 // Time that the deputy leaves to the share's actor.
 )
 
-// fixture is a real state machine behind a log that a test can delay or fail. Its nodes n1, n2, ...
-// have command version 1 and run no actors. The replica of share x on node n2 is x-2.
+// fixture is a real state machine behind a fake log whose proposals a test can delay or fail. Its
+// nodes n1, n2, ... have command version 1 and run no actors. The replica of share x on node n2 has
+// the ID x-2.
 type fixture struct {
 	*testing.T
-	machine  *fsm.Machine
-	patience int
-	free     func(cairn.PoolID) int64
+	machine      *fsm.Machine
+	timeoutScale int
+	free         func(cairn.PoolID) int64
 
-	mu        sync.Mutex
-	commands  []string
-	before    func(fsm.Command) (apply bool, err error) // sees each proposal first
-	obstacles map[cairn.ReplicaID]string
+	mu       sync.Mutex
+	commands []string
+	// beforeApply is a hook that can delay, drop or fail each proposal.
+	beforeApply func(fsm.Command) (apply bool, err error)
+	obstacles   map[cairn.ReplicaID]string
 }
 
 func newFixture(t *testing.T, nodes int) *fixture {
 	f := &fixture{T: t, machine: fsm.New(), obstacles: make(map[cairn.ReplicaID]string)}
-	f.must(&fsm.InitCluster{
+	f.mustApply(&fsm.InitCluster{
 		Cluster: cairn.Cluster{ID: "c", Name: "test", CAFingerprint: strings.Repeat("0", 64)},
 		Admin:   cairn.User{Name: "admin", Role: cairn.UserAdmin, Serial: "01"},
 	})
 	for i := 1; i <= nodes; i++ {
 		id, hash := nodeID(i), make([]byte, 32)
 		if i > 1 {
-			f.must(&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: cairn.TokenID(id), Node: id, Name: string(id), SecretHash: hash, ExpiresAt: 1 << 62}},
+			f.mustApply(&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: cairn.TokenID(id), Node: id, Name: string(id), SecretHash: hash, ExpiresAt: 1 << 62}},
 				&fsm.ConsumeJoinToken{ID: cairn.TokenID(id), SecretHash: hash, KeyHash: hash})
 		}
-		f.must(&fsm.RegisterNode{Node: cairn.Node{ID: id, Name: string(id), Address: "a", CommandVersion: 1}},
+		f.mustApply(&fsm.RegisterNode{Node: cairn.Node{ID: id, Name: string(id), Address: "a", CommandVersion: 1}},
 			&fsm.RegisterPools{Node: id, Pools: []cairn.Pool{{
 				ID: cairn.MakePoolID(id, "p"), Node: id, Name: "p", Driver: "dir", Total: 1 << 50, OverSubscriptionPercent: 100,
 				Capabilities: []cairn.Capability{cairn.CapReplicate, cairn.CapSnapshot}, Protocols: []cairn.Protocol{cairn.ProtocolWebDAV},
 			}}})
 	}
 	for name, mode := range map[string]cairn.FailoverPolicy{"auto": cairn.FailoverAuto, "manual": cairn.FailoverManual} {
-		f.must(&fsm.CreateType{Type: cairn.ShareType{Name: name, Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, Failover: mode, Snapshots: true}})
+		f.mustApply(&fsm.CreateType{Type: cairn.ShareType{Name: name, Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, Failover: mode, Snapshots: true}})
 	}
 	return f
 }
 
 func nodeID(i int) cairn.NodeID { return cairn.NodeID(fmt.Sprint("n", i)) }
 
-func copyOf(name string, node int) cairn.ReplicaID {
+func replicaID(name string, node int) cairn.ReplicaID {
 	return cairn.ReplicaID(fmt.Sprint(name, "-", node))
 }
 
-// set changes the fixture while the leader runs.
-func (f *fixture) set(change func()) {
+// withLock runs change under the fixture's lock, so that it is safe while the leader runs.
+func (f *fixture) withLock(change func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	change()
 }
 
 func (f *fixture) commit(meta fsm.Meta, c fsm.Command) (result fsm.Result) {
-	f.set(func() { result = f.machine.Apply(f.View().Index()+1, fsm.Encode(meta, c)) })
+	f.withLock(func() { result = f.machine.Apply(f.View().Index()+1, fsm.Encode(meta, c)) })
 	return result
 }
 
-// must applies commands that are not the leader's.
-func (f *fixture) must(commands ...fsm.Command) {
+// mustApply applies commands as an admin user, without recording them as proposals.
+func (f *fixture) mustApply(commands ...fsm.Command) {
 	f.Helper()
 	for _, c := range commands {
 		result := f.commit(fsm.Meta{At: time.Now().UnixNano(), Actor: "user/admin"}, c)
@@ -93,49 +95,51 @@ func (f *fixture) must(commands ...fsm.Command) {
 	}
 }
 
-func createShare(name, kind string, nodes ...int) *fsm.CreateShare {
+func createShareCommand(name, kind string, nodes ...int) *fsm.CreateShare {
 	row := cairn.Share{ID: cairn.ShareID(name), Project: cairn.DefaultProject, Name: name, Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: kind, Size: 1 << 20}
 	var replicas []fsm.Placement
 	for _, n := range nodes {
-		replicas = append(replicas, fsm.Placement{ID: copyOf(name, n), Pool: cairn.MakePoolID(nodeID(n), "p")})
+		replicas = append(replicas, fsm.Placement{ID: replicaID(name, n), Pool: cairn.MakePoolID(nodeID(n), "p")})
 	}
 	return &fsm.CreateShare{Share: row, Replicas: replicas}
 }
 
-// share creates an available share that is active on the first node and in sync on the others.
-func (f *fixture) share(name, kind string, nodes ...int) {
+// addShare creates an available share that is active on the first node and has in-sync standbys on
+// the other nodes.
+func (f *fixture) addShare(name, kind string, nodes ...int) {
 	f.Helper()
-	f.must(createShare(name, kind, nodes...))
+	f.mustApply(createShareCommand(name, kind, nodes...))
 	for i, node := range nodes {
-		f.report(name, node, func(h *cairn.ReplicaHave) { h.InSync = i > 0 })
+		f.reportReplica(name, node, func(h *cairn.ReplicaHave) { h.InSync = i > 0 })
 	}
 }
 
-// report sends the report of a replica's node for its newest generation.
-func (f *fixture) report(name string, node int, edit func(*cairn.ReplicaHave)) {
+// reportReplica reports the current generation of a share's replica on a node. edit adjusts the
+// report.
+func (f *fixture) reportReplica(name string, node int, edit func(*cairn.ReplicaHave)) {
 	f.Helper()
-	f.reportRow(f.View().Replica(copyOf(name, node)), edit)
+	f.reportReplicaRow(f.View().Replica(replicaID(name, node)), edit)
 }
 
-func (f *fixture) reportRow(row *cairn.Replica, edit func(*cairn.ReplicaHave)) {
+func (f *fixture) reportReplicaRow(row *cairn.Replica, edit func(*cairn.ReplicaHave)) {
 	f.Helper()
 	c := &fsm.ReportReplica{Node: row.Node, Replica: row.ID, Generation: row.Generation, Epoch: row.Epoch}
 	c.Have.Presence, c.Have.Size = cairn.Present, row.Want.Size
 	edit(&c.Have)
-	f.must(c)
+	f.mustApply(c)
 }
 
-func (f *fixture) down(node int) {
-	f.must(&fsm.SetNodeState{Node: nodeID(node), State: cairn.NodeDown})
+func (f *fixture) markNodeDown(node int) {
+	f.mustApply(&fsm.SetNodeState{Node: nodeID(node), State: cairn.NodeDown})
 }
 
 func (f *fixture) View() *fsm.View                             { return f.machine.View() }
 func (f *fixture) ReadView(context.Context) (*fsm.View, error) { return f.View(), nil }
 
-// Apply receives the proposals of the leader and of actors.
+// Apply records and applies a proposal from the leader or an actor.
 func (f *fixture) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
 	var before func(fsm.Command) (bool, error)
-	f.set(func() { f.commands, before = append(f.commands, describe(c)), f.before })
+	f.withLock(func() { f.commands, before = append(f.commands, describeCommand(c)), f.beforeApply })
 	if before != nil {
 		if apply, err := before(c); !apply {
 			return fsm.Result{}, err
@@ -144,7 +148,7 @@ func (f *fixture) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (fsm.Re
 	return f.commit(meta, c), nil
 }
 
-func describe(c fsm.Command) string {
+func describeCommand(c fsm.Command) string {
 	switch c := c.(type) {
 	case *fsm.FailoverShares:
 		return fmt.Sprintf("failover %s -%s", c.Failovers[0].Replica, time.Duration(c.Failovers[0].Window).Round(time.Second))
@@ -184,7 +188,7 @@ func (f *fixture) SyncStates(_ context.Context, _ cairn.NodeID, ids []cairn.Repl
 	return states, nil
 }
 
-// PlaceMove takes the last node that has no copy, unless that one is draining.
+// PlaceMove chooses the last node that has no replica of the share and is not draining.
 func (f *fixture) PlaceMove(view *fsm.View, share *cairn.Share, _ *cairn.Replica) (cairn.PoolID, error) {
 	for _, node := range slices.Backward(slices.Collect(view.Nodes())) {
 		copied := slices.ContainsFunc(slices.Collect(view.ReplicasOf(share.ID)), func(r *cairn.Replica) bool { return r.Node == node.ID })
@@ -195,7 +199,7 @@ func (f *fixture) PlaceMove(view *fsm.View, share *cairn.Share, _ *cairn.Replica
 	return "", fmt.Errorf("no pool can take it: %w", cairn.ErrCapacity)
 }
 
-// PlaceNew takes the last node that has not been tried.
+// PlaceNew chooses the last node that has not been tried.
 func (f *fixture) PlaceNew(view *fsm.View, share *cairn.Share) (cairn.PoolID, error) {
 	last := view.Move(share.ID)
 	for _, node := range slices.Backward(slices.Collect(view.Nodes())) {
@@ -206,14 +210,14 @@ func (f *fixture) PlaceNew(view *fsm.View, share *cairn.Share) (cairn.PoolID, er
 	return "", cairn.ErrCapacity
 }
 
-func (f *fixture) controller() *Leader {
+func (f *fixture) newLeader() *Leader {
 	return New(failover.Config{
-		Viewer: f, Applier: f, Asker: f, Placer: f, Changes: f.machine, Free: f.free, Patience: f.patience, Logger: slog.New(slog.DiscardHandler),
+		Viewer: f, Applier: f, Asker: f, Placer: f, Changes: f.machine, Free: f.free, Patience: f.timeoutScale, Logger: slog.New(slog.DiscardHandler),
 	}, nil)
 }
 
-// lead starts a term and returns a function that ends it.
-func (f *fixture) lead(l *Leader) (stop func()) {
+// startTerm runs the leader's jobs, and returns a function that stops them.
+func (f *fixture) startTerm(l *Leader) (stop func()) {
 	ctx, cancel := context.WithCancel(f.Context())
 	var term sync.WaitGroup
 	term.Go(func() { l.Run(ctx) })
@@ -221,25 +225,25 @@ func (f *fixture) lead(l *Leader) (stop func()) {
 	return func() { cancel(); term.Wait() }
 }
 
-// after lets virtual time pass.
-func after(d time.Duration) {
+// advanceTime advances virtual time by d and waits until all goroutines are blocked.
+func advanceTime(d time.Duration) {
 	<-time.After(d)
 	synctest.Wait()
 }
 
-// wantCommands compares the proposals since the last call.
+// wantCommands checks the commands that were proposed since the last call.
 func (f *fixture) wantCommands(want ...string) {
 	f.Helper()
 	synctest.Wait()
 	var got []string
-	if f.set(func() { got, f.commands = f.commands, nil }); !slices.Equal(got, want) {
+	if f.withLock(func() { got, f.commands = f.commands, nil }); !slices.Equal(got, want) {
 		f.Errorf("proposed %q, want %q", got, want)
 	}
 }
 
 func (f *fixture) wantActive(name string, node int) {
 	f.Helper()
-	if got := f.View().Share(cairn.ShareID(name)).Active; got != copyOf(name, node) {
+	if got := f.View().Share(cairn.ShareID(name)).Active; got != replicaID(name, node) {
 		f.Errorf("share %s: %s is active, want node %d", name, got, node)
 	}
 }

@@ -1,11 +1,11 @@
-// Package leader runs the three jobs of the Raft leader, each in its own goroutine, so that none can
-// delay another:
+// Package leader runs the three jobs of the Raft leader. Each has its own goroutine, so that no job
+// can delay another:
 //
-//   - failover (package failover);
-//   - the limiter, which admits the steps that need a cluster-wide slot or the leader's telemetry;
-//   - the deputy, which runs the steps of shares whose node is down or does not act.
+//   - the failover controller (package failover);
+//   - the limiter, which admits steps that need a cluster-wide slot or the leader's telemetry;
+//   - the deputy, which runs the steps of shares whose node is down or unresponsive.
 //
-// The limiter and the deputy decide nothing about a share: they run share.Plan.
+// The limiter and the deputy make no decisions about shares themselves: they run share.Plan.
 package leader
 
 import (
@@ -26,16 +26,17 @@ import (
 // scanInterval is how often the recycle bin and the free space of pools are checked.
 const scanInterval = 10 * time.Second
 
-// Leader holds the jobs of one node. They run only while the node leads.
+// Leader holds the leader jobs of one node. The jobs run only while the node is the Raft leader.
 type Leader struct {
 	*failover.Controller
 	config  failover.Config
 	observe func(job string) (done func(error))
-	limiter atomic.Pointer[limiter] // while Run runs
+	limiter atomic.Pointer[limiter] // Set only while Run is running.
 }
 
-// New returns the jobs of a node. observe, which may be nil, is called before each round of a job:
-// "" (failover), "limiter" or "deputy". done receives the round's last error.
+// New returns the leader jobs for a node. observe, which may be nil, is called before each round
+// with the job's name: "" (failover), "limiter" or "deputy". The function that it returns receives
+// the round's last error.
 func New(config failover.Config, observe func(job string) (done func(error))) *Leader {
 	if observe == nil {
 		observe = func(string) func(error) { return func(error) {} }
@@ -46,14 +47,14 @@ func New(config failover.Config, observe func(job string) (done func(error))) *L
 	return l
 }
 
-// Run runs the jobs until the context is cancelled at the end of the leader's term. Nothing
-// survives it: the next leader finds everything in the replicated state.
+// Run runs the jobs until ctx is cancelled at the end of the leader's term. No state outlives the
+// term: the next leader resumes from the replicated state.
 func (l *Leader) Run(ctx context.Context) {
-	w := &watch{viewer: l.config.Viewer, cancelled: make(map[cairn.ShareID]share.Sighting)}
+	w := &taskWatcher{viewer: l.config.Viewer, cancelled: make(map[cairn.ShareID]share.Sighting)}
 	limiter := &limiter{job: l.newJob("limiter", w), failover: l.Controller}
 	deputy := &deputy{job: l.newJob("deputy", w)}
 	observe := func(changes []fsm.Change) {
-		if w.changed(changes) {
+		if w.handleChanges(changes) {
 			limiter.wake()
 		}
 	}
@@ -63,13 +64,13 @@ func (l *Leader) Run(ctx context.Context) {
 	defer l.limiter.Store(nil)
 	var jobs sync.WaitGroup
 	jobs.Go(func() { l.Controller.Run(ctx) })
-	jobs.Go(func() { limiter.run(ctx, limiter.round) })
-	jobs.Go(func() { deputy.run(ctx, deputy.round) })
+	jobs.Go(func() { limiter.runLoop(ctx, limiter.runRound) })
+	jobs.Go(func() { deputy.runLoop(ctx, deputy.runRound) })
 	jobs.Wait()
 }
 
-// Reason returns why a share does not fail over, or why a replica of it does not leave its node. It
-// is "" if there is no reason, and on a follower.
+// Reason returns why a share is not failing over, or why one of its replicas is not leaving its
+// node. It returns "" if the share is not waiting or this node is a follower.
 func (l *Leader) Reason(id cairn.ShareID) string {
 	reason := l.Controller.Reason(id)
 	if limiter := l.limiter.Load(); limiter != nil {
@@ -78,17 +79,17 @@ func (l *Leader) Reason(id cairn.ShareID) string {
 	return reason
 }
 
-// job is what the limiter and the deputy have in common.
+// job is the periodic loop that the limiter and the deputy both embed.
 type job struct {
 	failover.Config
-	name    string
-	watch   *watch
-	signal  chan struct{}
-	scanned time.Time
-	failed  error // the last read or proposal of this round whose outcome is unknown
+	name     string
+	watch    *taskWatcher
+	signal   chan struct{}
+	lastScan time.Time
+	lastErr  error // Error of this round's last read or proposal that had an unknown outcome.
 }
 
-func (l *Leader) newJob(name string, w *watch) job {
+func (l *Leader) newJob(name string, w *taskWatcher) job {
 	j := job{Config: l.config, name: name, watch: w, signal: make(chan struct{}, 1)}
 	j.Observe = func() func(error) { return l.observe(name) }
 	return j
@@ -102,8 +103,8 @@ func (j *job) wake() {
 	}
 }
 
-func (j *job) run(ctx context.Context, round func(context.Context)) {
-	defer func() { j.Observe()(nil) }() // a follower has no failing round
+func (j *job) runLoop(ctx context.Context, round func(context.Context)) {
+	defer func() { j.Observe()(nil) }() // Clear any reported failure when leadership ends.
 	tick := time.NewTicker(j.Timing.Interval)
 	defer tick.Stop()
 	for {
@@ -114,53 +115,55 @@ func (j *job) run(ctx context.Context, round func(context.Context)) {
 			return
 		}
 		done := j.Observe()
-		j.failed = nil
+		j.lastErr = nil
 		round(ctx)
-		if j.failed != nil && ctx.Err() == nil {
-			j.Logger.Warn(j.name+": the cluster did not decide; retrying", "error", j.failed)
+		if j.lastErr != nil && ctx.Err() == nil {
+			j.Logger.Warn(j.name+": read or proposal has an unknown outcome; retrying", "error", j.lastErr)
 		}
-		done(j.failed)
+		done(j.lastErr)
 	}
 }
 
-// isScanDue reports true once in each scanInterval.
+// isScanDue reports whether scanInterval has passed since the last scan, and if so restarts the
+// interval.
 func (j *job) isScanDue() bool {
-	if time.Since(j.scanned) < scanInterval {
+	if time.Since(j.lastScan) < scanInterval {
 		return false
 	}
-	j.scanned = time.Now()
+	j.lastScan = time.Now()
 	return true
 }
 
-// readView returns a view with every earlier decision, also one whose outcome was lost, or nil.
+// readView returns a linearizable view, which includes earlier proposals whose responses were lost.
+// It returns nil if the read fails.
 func (j *job) readView(ctx context.Context) *fsm.View {
 	ctx, cancel := context.WithTimeout(ctx, j.Timing.Call)
 	defer cancel()
 	view, err := j.Viewer.ReadView(ctx)
 	if err != nil {
-		j.failed = err
+		j.lastErr = err
 		return nil
 	}
 	return view
 }
 
-// propose returns why the state machine rejected the command, or an error if its outcome is unknown.
-// Commands carry no token: the state machine rejects what has already happened.
+// propose proposes a command. It returns the state machine's rejection, or err if the outcome is
+// unknown. The commands need no idempotency token, because the state machine rejects duplicates.
 func (j *job) propose(ctx context.Context, c fsm.Command) (rejected, err error) {
 	ctx, cancel := context.WithTimeout(ctx, j.Timing.Call)
 	defer cancel()
 	result, err := j.Applier.Apply(ctx, fsm.Meta{At: time.Now().UnixNano(), Actor: "cluster"}, c)
 	if err != nil {
-		j.failed = err
+		j.lastErr = err
 	}
 	return result.Err, err
 }
 
-func (j *job) input(runner share.Runner) share.Input {
+func (j *job) planInput(runner share.Runner) share.Input {
 	return share.Input{Runner: runner, Now: time.Now(), NewID: newID, Timeout: j.Timing.Promotion}
 }
 
-// runPlan proposes the steps of a plan that needs no slot.
+// runPlan plans a share and proposes the steps. It is only for steps that need no slot.
 func (j *job) runPlan(ctx context.Context, view *fsm.View, id cairn.ShareID, in share.Input) error {
 	for _, step := range share.Plan(view, view.Share(id), in).Steps {
 		rejected, err := j.propose(ctx, step.Command)

@@ -15,12 +15,13 @@ import (
 )
 
 const (
-	// maxMoves is how many shares are copied concurrently: each takes what a disk and the network
-	// can give. maxPromotions is how many reject writes concurrently. Operators' tasks count too.
+	// maxMoves limits concurrent moves, because each move can saturate a disk and the network.
+	// maxPromotions limits concurrent promotions, because each one blocks writes to its share.
+	// Tasks that operators start count against both limits.
 	maxMoves      = 2
 	maxPromotions = 8
-	// maxQueried bounds the standbys that a round queries. A promotion that meets an obstacle
-	// anyway is cancelled immediately.
+	// maxQueried limits how many standbys one round queries for obstacles. If a standby that was
+	// not queried has an obstacle, its promotion is cancelled immediately.
 	maxQueried = 512
 )
 
@@ -30,21 +31,21 @@ type limiter struct {
 	failover *failover.Controller
 	reasons  handover.Reasons
 	plan     rebalancePlan
-	// The slots in use and the shares that each node serves, counted again in each round.
+	// The slots in use and the number of shares that each node serves. Each round recounts them.
 	moves, promotions int
 	load              map[cairn.NodeID]int
 }
 
-func (l *limiter) round(ctx context.Context) {
-	if view := l.Viewer.View(); len(l.candidates(view)) == 0 && view.Rebalance() == nil {
+func (l *limiter) runRound(ctx context.Context) {
+	if view := l.Viewer.View(); len(l.candidateShares(view)) == 0 && view.Rebalance() == nil {
 		l.reasons.Replace(l.Logger, l.name, nil)
 	} else if view = l.readView(ctx); view != nil {
 		l.countSlots(view)
-		found := l.admitAll(ctx, view)
+		reasons := l.admitAll(ctx, view)
 		if ctx.Err() == nil {
-			l.reasons.Replace(l.Logger, l.name, found)
+			l.reasons.Replace(l.Logger, l.name, reasons)
 		}
-		l.rebalance(ctx, view) // last, so that drains and rebuilds get free slots first
+		l.advanceRebalance(ctx, view) // Run last, so that drains and rebuilds get free slots first.
 	}
 	if l.isScanDue() {
 		l.reclaimSpace(ctx, l.Viewer.View())
@@ -52,8 +53,9 @@ func (l *limiter) round(ctx context.Context) {
 	}
 }
 
-// candidates returns the shares whose plans can have a step for the limiter, each of them once.
-func (l *limiter) candidates(view *fsm.View) (shares []*cairn.Share) {
+// candidateShares returns, without duplicates, the shares whose plans may contain a step for the
+// limiter.
+func (l *limiter) candidateShares(view *fsm.View) (shares []*cairn.Share) {
 	seen := make(map[cairn.ShareID]bool)
 	add := func(s *cairn.Share, isCandidate bool) {
 		if isCandidate && !seen[s.ID] {
@@ -89,11 +91,12 @@ func (l *limiter) countSlots(view *fsm.View) {
 	}
 }
 
-// admitAll runs the plans of all candidates, and returns why shares wait.
+// admitAll plans all candidate shares and admits their steps. It returns the reason for each share
+// that has to wait.
 func (l *limiter) admitAll(ctx context.Context, view *fsm.View) map[cairn.ShareID]handover.Reason {
-	shares, found := l.candidates(view), make(map[cairn.ShareID]handover.Reason)
+	shares, reasons := l.candidateShares(view), make(map[cairn.ShareID]handover.Reason)
 	standbys := l.queryStandbys(ctx, view, shares)
-	in := l.input(share.ByLimiter)
+	in := l.planInput(share.ByLimiter)
 	in.Telemetry.Load, in.Telemetry.DownFor = l.load, make(map[cairn.NodeID]time.Duration)
 	for node := range view.Nodes() {
 		if node.State == cairn.NodeDown {
@@ -102,25 +105,26 @@ func (l *limiter) admitAll(ctx context.Context, view *fsm.View) map[cairn.ShareI
 	}
 	for _, s := range shares {
 		in.Telemetry.Standbys = standbys[s.ID]
-		in.Telemetry.Tried, in.Telemetry.Cooldown = l.watch.cooldown(s.ID, l.Timing.Rest)
+		in.Telemetry.Tried, in.Telemetry.Cooldown = l.watch.promotionCooldown(s.ID, l.Timing.Rest)
 		plan := share.Plan(view, s, in)
 		for _, step := range plan.Steps {
-			why, err := l.admit(ctx, view, s, step)
+			why, err := l.admitStep(ctx, view, s, step)
 			if err != nil {
-				found[s.ID] = handover.Undecided(err)
-				return found // the next round reads the outcome
+				reasons[s.ID] = handover.Undecided(err)
+				return reasons // The next round's linearizable read reveals the outcome.
 			}
 			plan.Waits = cmp.Or(why, plan.Waits)
 		}
 		if plan.Waits != (handover.Reason{}) {
-			found[s.ID] = plan.Waits
+			reasons[s.ID] = plan.Waits
 		}
 	}
-	return found
+	return reasons
 }
 
-// queryStandbys returns the standbys of the shares that leave a draining node, and counts the load of
-// their nodes. Only pools without live snapshots copy data to take over, so only those are queried.
+// queryStandbys returns the standbys of the shares that are leaving a draining node, and records
+// the load of the standbys' nodes. It queries only standbys in pools without live snapshots,
+// because only those copy data during a promotion.
 func (l *limiter) queryStandbys(ctx context.Context, view *fsm.View, shares []*cairn.Share) map[cairn.ShareID][]handover.Standby {
 	all := make(map[cairn.ShareID][]handover.Standby)
 	var queried []*handover.Standby
@@ -131,7 +135,7 @@ func (l *limiter) queryStandbys(ctx context.Context, view *fsm.View, shares []*c
 		all[s.ID] = handover.Standbys(view, s)
 		for i, standby := range all[s.ID] {
 			if _, counted := l.load[standby.Node.ID]; !counted {
-				l.load[standby.Node.ID] = countServed(view, standby.Node.ID)
+				l.load[standby.Node.ID] = countServedShares(view, standby.Node.ID)
 			}
 			if len(queried) < maxQueried && standby.IsReady() && !slices.Contains(view.Pool(standby.Row.Pool).Capabilities, cairn.CapLiveSnapshot) {
 				queried = append(queried, &all[s.ID][i])
@@ -142,8 +146,9 @@ func (l *limiter) queryStandbys(ctx context.Context, view *fsm.View, shares []*c
 	return all
 }
 
-// countServed returns how many shares a node serves, or will serve after the running promotions.
-func countServed(view *fsm.View, node cairn.NodeID) (n int) {
+// countServedShares returns how many shares a node serves, or will serve after the running
+// promotions.
+func countServedShares(view *fsm.View, node cairn.NodeID) (n int) {
 	for row := range view.ReplicasOn(node) {
 		task := view.Task(row.Share)
 		if row.Role == cairn.RoleActive || task.Running() && task.Kind == cairn.TaskPromote && task.Replica == row.ID {
@@ -153,20 +158,21 @@ func countServed(view *fsm.View, node cairn.NodeID) (n int) {
 	return n
 }
 
-// admit proposes a step if a slot is free and a pool fits, or returns why the share waits.
-func (l *limiter) admit(ctx context.Context, view *fsm.View, s *cairn.Share, step share.Step) (why handover.Reason, err error) {
+// admitStep proposes a step if a slot is free and a pool fits. Otherwise it returns why the share
+// has to wait.
+func (l *limiter) admitStep(ctx context.Context, view *fsm.View, s *cairn.Share, step share.Step) (why handover.Reason, err error) {
 	attempt := handover.Attempt{Share: s, Task: view.Task(s.ID), Type: view.Type(s.Type), From: view.Replica(s.Active)}
 	var slots *int
 	switch c := step.Command.(type) {
 	case *fsm.PromoteShare:
 		if l.promotions >= maxPromotions {
-			return handover.Waiting(step.Because, "", fmt.Sprintf("it waits for its turn: %d shares move at a time", maxPromotions)), nil
+			return handover.Waiting(step.Because, "", fmt.Sprintf("it is waiting for a free slot: at most %d promotions run at a time", maxPromotions)), nil
 		}
 		slots, attempt.To = &l.promotions, view.Replica(c.Replica)
 		attempt.ToNode = view.Node(attempt.To.Node)
 	case *fsm.MoveShare:
 		if l.moves >= maxMoves {
-			return handover.Waiting(step.Because, "", fmt.Sprintf("it waits for its turn: %d shares are copied at a time", maxMoves)), nil
+			return handover.Waiting(step.Because, "", fmt.Sprintf("it is waiting for a free slot: at most %d shares are copied at a time", maxMoves)), nil
 		}
 		slots, attempt.From = &l.moves, view.Replica(c.From)
 		if c.To.Pool, err = l.Placer.PlaceMove(view, s, attempt.From); err != nil {
@@ -174,7 +180,7 @@ func (l *limiter) admit(ctx context.Context, view *fsm.View, s *cairn.Share, ste
 		}
 	case *fsm.PlaceElsewhere:
 		if c.To.Pool, err = l.Placer.PlaceNew(view, s); err != nil {
-			return why, nil // the share's fault explains why it waits
+			return why, nil // The share's fault already explains the wait.
 		}
 		_, err = l.propose(ctx, c)
 		return why, err

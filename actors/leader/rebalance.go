@@ -11,17 +11,19 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// rebalancePlan is the plan of the running rebalance, as this leader computed it.
+// rebalancePlan is this leader's plan for the running rebalance. Each shift in it is one move or
+// promotion.
 type rebalancePlan struct {
 	task   cairn.TaskID
-	first  int64 // how many shifts the task had handled by then
+	first  int64 // Number of shifts that the task had handled when the plan was computed.
 	shifts []placement.Change
 }
 
-// rebalance starts the next shifts of the running rebalance while slots are free, or ends it.
-func (l *limiter) rebalance(ctx context.Context, view *fsm.View) {
+// advanceRebalance starts the next moves or promotions of the running rebalance while slots are
+// free, and finishes the rebalance when none remain.
+func (l *limiter) advanceRebalance(ctx context.Context, view *fsm.View) {
 	for r := view.Rebalance(); r != nil; r = view.Rebalance() {
-		command := l.nextShift(view, r)
+		command := l.nextRebalanceCommand(view, r)
 		if command == nil {
 			return
 		}
@@ -31,24 +33,25 @@ func (l *limiter) rebalance(ctx context.Context, view *fsm.View) {
 			rejected, err = l.propose(ctx, c)
 		}
 		if err != nil || rejected != nil {
-			return // the next round reads the outcome
+			return // The next round's linearizable read reveals the outcome.
 		}
 		view = l.Viewer.View()
 		l.countSlots(view)
 	}
 }
 
-// nextShift returns the command that advances a rebalance, or nil if it has to wait.
-func (l *limiter) nextShift(view *fsm.View, r *fsm.Rebalance) fsm.Command {
+// nextRebalanceCommand returns the command that advances or finishes a rebalance, or nil if the
+// rebalance has to wait.
+func (l *limiter) nextRebalanceCommand(view *fsm.View, r *fsm.Rebalance) fsm.Command {
 	finish, isIdle := &fsm.FinishRebalance{Task: r.Task.ID}, len(r.Parts) == 0
 	if r.Failed != nil {
 		return finish
 	}
 	if l.plan.task != r.Task.ID {
 		if !isIdle {
-			return nil // a share that is moving would count in two pools
+			return nil // Planning now would count a moving share in two pools.
 		}
-		l.plan = rebalancePlan{r.Task.ID, r.Handled, placement.Rebalance(view, l.free, r.Roles)}
+		l.plan = rebalancePlan{r.Task.ID, r.Handled, placement.Rebalance(view, l.freeBytes, r.Roles)}
 	}
 	next := r.Handled - l.plan.first
 	switch isLast := r.Handled >= r.Total || next >= int64(len(l.plan.shifts)); {
@@ -63,8 +66,9 @@ func (l *limiter) nextShift(view *fsm.View, r *fsm.Rebalance) fsm.Command {
 		return c
 	}
 	c.To = fsm.Placement{ID: cairn.ReplicaID(newID()), Pool: shift.To}
-	if s, from := view.Share(c.Share), view.Replica(c.Replica); from != nil { // the plan may be hours old
-		target := slices.DeleteFunc(placement.Candidates(view, l.free), func(c placement.Candidate) bool { return c.Pool.ID != shift.To })
+	// The plan may be hours old, so check that the target pool still fits.
+	if s, from := view.Share(c.Share), view.Replica(c.Replica); from != nil {
+		target := slices.DeleteFunc(placement.Candidates(view, l.freeBytes), func(c placement.Candidate) bool { return c.Pool.ID != shift.To })
 		if _, err := placement.Place(placement.MoveRequest(view, s, from), target); err != nil {
 			c.Skip = fmt.Sprintf("%s: %v", s.Ref(), err)
 		}

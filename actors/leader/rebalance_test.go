@@ -18,28 +18,29 @@ func (f *fixture) wantRebalance(state cairn.TaskState, text string) {
 	}
 }
 
-// Eight shares change roles at a time, and the next leader continues.
+// TestRebalanceRoles checks that a role rebalance runs eight promotions at a time, and that the
+// next leader resumes it.
 func TestRebalanceRoles(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newCurrentFixture(t, 2)
+		f := newUpgradedFixture(t, 2)
 		var first []string
 		for i := range 20 {
-			f.share(fmt.Sprintf("s%02d", i), "manual", 1, 2)
+			f.addShare(fmt.Sprintf("s%02d", i), "manual", 1, 2)
 			first = append(first, fmt.Sprintf("shift s%02d-2", i))
 		}
-		f.must(&fsm.StartRebalance{Task: "rebalance", Roles: true, Total: 10})
-		stop := f.lead(f.controller())
+		f.mustApply(&fsm.StartRebalance{Task: "rebalance", Roles: true, Total: 10})
+		stop := f.startTerm(f.newLeader())
 		f.wantCommands(first[:8]...)
-		f.promoted("s00", 1, 2)
+		f.completePromotion("s00", 1, 2)
 		f.wantCommands("shift s08-2")
 		f.wantRebalance(cairn.TaskRunning, "1 of 10 done")
 		stop()
-		defer f.lead(f.controller())()
+		defer f.startTerm(f.newLeader())()
 		for i := 1; i <= 8; i++ {
-			f.promoted(fmt.Sprintf("s%02d", i), 1, 2)
+			f.completePromotion(fmt.Sprintf("s%02d", i), 1, 2)
 		}
 		f.wantCommands("shift s09-2")
-		f.promoted("s09", 1, 2)
+		f.completePromotion("s09", 1, 2)
 		f.wantCommands("finish")
 		f.wantRebalance(cairn.TaskSucceeded, "10 of 10 done")
 	})
@@ -51,7 +52,7 @@ func TestRebalancePools(t *testing.T) {
 		const last = "sync-00000001-00000009-000000000001"
 		for f.View().Move("a").Running() {
 			for row := range f.View().ReplicasOf("a") {
-				f.reportRow(f.View().Replica(row.ID), func(h *cairn.ReplicaHave) {
+				f.reportReplicaRow(f.View().Replica(row.ID), func(h *cairn.ReplicaHave) {
 					if h.Presence, h.InSync, h.Synced = row.Want.Presence, true, row.Want.SyncTo; row.Want.Sealed {
 						h.Sealed = last
 					}
@@ -69,31 +70,31 @@ func TestRebalancePools(t *testing.T) {
 	}{
 		"one move after the other": {finishMove, []string{"shift b-1 n2/p"}, cairn.TaskRunning, "1 of 2 done, share/b: copying"},
 		"a share was deleted": {
-			func(f *fixture) { f.must(&fsm.DeleteShare{ID: "b", Recycle: true}); finishMove(f) },
+			func(f *fixture) { f.mustApply(&fsm.DeleteShare{ID: "b", Recycle: true}); finishMove(f) },
 			[]string{"shift b-1 n2/p", "skip b-1", "finish"}, cairn.TaskSucceeded, "1 of 2 done; skipped share/b: is deleted",
 		},
 		"the target is frozen": {
-			func(f *fixture) { f.must(&fsm.FreezePool{Pool: "n2/p", Frozen: true}); finishMove(f) },
+			func(f *fixture) { f.mustApply(&fsm.FreezePool{Pool: "n2/p", Frozen: true}); finishMove(f) },
 			[]string{"skip b-1", "finish"}, cairn.TaskSucceeded, "frozen",
 		},
 		"its move is cancelled": {
-			func(f *fixture) { f.must(&fsm.StopTask{Share: "a", Task: f.View().Move("a").ID}) },
+			func(f *fixture) { f.mustApply(&fsm.StopTask{Share: "a", Task: f.View().Move("a").ID}) },
 			[]string{"finish"}, cairn.TaskFailed, "(move) was cancelled",
 		},
-		"it is cancelled": {func(f *fixture) { f.must(&fsm.StopTask{Task: "rebalance"}); finishMove(f) }, nil, cairn.TaskCancelled, ""},
+		"it is cancelled": {func(f *fixture) { f.mustApply(&fsm.StopTask{Task: "rebalance"}); finishMove(f) }, nil, cairn.TaskCancelled, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				f := newCurrentFixture(t, 2)
+				f := newUpgradedFixture(t, 2)
 				for _, name := range []string{"a", "b", "c", "d", "e"} {
-					create := createShare(name, "manual", 1)
-					create.Share.Size = 1 << 47 // an eighth of the pool
-					f.must(create)
-					f.report(name, 1, func(*cairn.ReplicaHave) {})
+					create := createShareCommand(name, "manual", 1)
+					create.Share.Size = 1 << 47 // One eighth of the pool.
+					f.mustApply(create)
+					f.reportReplica(name, 1, func(*cairn.ReplicaHave) {})
 				}
-				f.must(&fsm.StartRebalance{Task: "rebalance", Total: 2})
-				defer f.lead(f.controller())()
-				after(interval)
+				f.mustApply(&fsm.StartRebalance{Task: "rebalance", Total: 2})
+				defer f.startTerm(f.newLeader())()
+				advanceTime(interval)
 				f.wantCommands("shift a-1 n2/p")
 				c.meanwhile(f)
 				f.wantCommands(c.commands...)

@@ -9,39 +9,41 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-func newCurrentFixture(t *testing.T, nodes int) *fixture {
+// newUpgradedFixture is like newFixture, but all nodes have the current command version.
+func newUpgradedFixture(t *testing.T, nodes int) *fixture {
 	f := newFixture(t, nodes)
 	for i := range nodes {
-		f.must(&fsm.RegisterNode{Node: cairn.Node{ID: nodeID(i + 1), Name: string(nodeID(i + 1)), Address: "a", CommandVersion: fsm.CurrentVersion}})
+		f.mustApply(&fsm.RegisterNode{Node: cairn.Node{ID: nodeID(i + 1), Name: string(nodeID(i + 1)), Address: "a", CommandVersion: fsm.CurrentVersion}})
 	}
 	return f
 }
 
-func (f *fixture) obstruct(share string, node int, obstacle string) {
-	f.set(func() { f.obstacles[copyOf(share, node)] = obstacle })
+func (f *fixture) setObstacle(share string, node int, obstacle string) {
+	f.withLock(func() { f.obstacles[replicaID(share, node)] = obstacle })
 }
 
-// A drain whose target cannot export rolls back, and does not try again at once.
+// TestFailingTargetIsRolledBack checks that a drain's promotion rolls back if the target cannot
+// export the share, and is not retried immediately.
 func TestFailingTargetIsRolledBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newCurrentFixture(t, 2)
-		f.share("a", "manual", 1, 2)
-		c := f.controller()
-		defer f.lead(c)()
-		f.must(&fsm.DrainNode{Node: "n1", Draining: true})
+		f := newUpgradedFixture(t, 2)
+		f.addShare("a", "manual", 1, 2)
+		c := f.newLeader()
+		defer f.startTerm(c)()
+		f.mustApply(&fsm.DrainNode{Node: "n1", Draining: true})
 		f.wantCommands("promote a-2")
-		f.changeRoles("a", 1, 2)
-		f.report("a", 2, func(*cairn.ReplicaHave) {})
-		f.report("a", 2, func(h *cairn.ReplicaHave) { h.Fault = cairn.Fault{Code: cairn.FaultExport, Message: "broken"} })
-		after(promotionTimeout/4 + grace - time.Second)
+		f.swapRoles("a", 1, 2)
+		f.reportReplica("a", 2, func(*cairn.ReplicaHave) {})
+		f.reportReplica("a", 2, func(h *cairn.ReplicaHave) { h.Fault = cairn.Fault{Code: cairn.FaultExport, Message: "broken"} })
+		advanceTime(promotionTimeout/4 + deputyGrace - time.Second)
 		f.wantCommands()
-		after(time.Second)
+		advanceTime(time.Second)
 		f.wantCommands("cancel a")
-		after(promotionTimeout - time.Second) // the rollback has its own time
-		f.promoted("a", 2, 1)
-		after(interval)
+		advanceTime(promotionTimeout - time.Second) // The rollback gets a new timeout.
+		f.completePromotion("a", 2, 1)
+		advanceTime(interval)
 		f.wantCommands()
-		f.wantReason(c, "a", "its last promotion was called off")
+		f.wantReason(c, "a", "its last promotion was cancelled")
 	})
 }
 
@@ -50,22 +52,22 @@ func TestStandbyThatCannotTakeOverIsSkipped(t *testing.T) {
 		leave func(*fixture)
 		want  string
 	}{
-		"failover": {func(f *fixture) { f.down(1) }, "failover a-3 -0s"},
-		"drain":    {func(f *fixture) { f.must(&fsm.DrainNode{Node: "n1", Draining: true}) }, "promote a-3"},
+		"failover": {func(f *fixture) { f.markNodeDown(1) }, "failover a-3 -0s"},
+		"drain":    {func(f *fixture) { f.mustApply(&fsm.DrainNode{Node: "n1", Draining: true}) }, "promote a-3"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				f := newCurrentFixture(t, 3)
-				f.share("a", "auto", 1, 2, 3)
-				f.must(&fsm.MarkCorrupt{Node: "n2", Replica: "a-2", Epoch: 1, Finding: "it differs"})
-				f.obstruct("a", 3, "needs space")
-				controller := f.controller()
-				defer f.lead(controller)()
+				f := newUpgradedFixture(t, 3)
+				f.addShare("a", "auto", 1, 2, 3)
+				f.mustApply(&fsm.MarkCorrupt{Node: "n2", Replica: "a-2", Epoch: 1, Finding: "it differs"})
+				f.setObstacle("a", 3, "needs space")
+				controller := f.newLeader()
+				defer f.startTerm(controller)()
 				c.leave(f)
 				f.wantCommands()
 				f.wantReason(controller, "a", "the replica on node n2 is corrupt; the replica on node n3 needs space")
-				f.obstruct("a", 3, "")
-				after(interval)
+				f.setObstacle("a", 3, "")
+				advanceTime(interval)
 				f.wantCommands(c.want)
 			})
 		})

@@ -10,9 +10,9 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// watch records which tasks with a deadline run, and which promotions were cancelled, in this term.
-// It runs on the goroutine of the log, so it misses no task.
-type watch struct {
+// taskWatcher tracks the running tasks that have a deadline, and the promotions that were cancelled
+// during this term. It runs on the goroutine that applies the Raft log, so it sees every task.
+type taskWatcher struct {
 	viewer failover.Viewer
 	tasks  share.Stopwatch
 
@@ -20,20 +20,20 @@ type watch struct {
 	cancelled map[cairn.ShareID]share.Sighting
 }
 
-// changed observes the changes of one log entry, and reports whether they concern the limiter. nil
-// means that everything may have changed.
-func (w *watch) changed(changes []fsm.Change) (concerns bool) {
+// handleChanges processes the changes of one log entry, and reports whether the limiter should run.
+// nil changes mean that anything may have changed.
+func (w *taskWatcher) handleChanges(changes []fsm.Change) (wakeLimiter bool) {
 	var shares []cairn.ShareID
 	for _, change := range changes {
 		switch change.Table {
 		case fsm.TableTasks:
-			shares, concerns = append(shares, cairn.ShareID(change.Key)), true
+			shares, wakeLimiter = append(shares, cairn.ShareID(change.Key)), true
 		case fsm.TableNodes, fsm.TablePools, fsm.TableMoves:
-			concerns = true
+			wakeLimiter = true
 		}
 	}
 	if changes != nil && len(shares) == 0 {
-		return concerns
+		return wakeLimiter
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -62,8 +62,9 @@ func isCancelledPromotion(task *cairn.Task) bool {
 	return task.Kind == cairn.TaskPromote && !task.Running() && task.State != cairn.TaskSucceeded && task.Fault.Code != cairn.FaultNodeDown
 }
 
-// cooldown returns the target of the share's last cancelled promotion, and what is left of the wait after it.
-func (w *watch) cooldown(id cairn.ShareID, wait time.Duration) (cairn.ReplicaID, time.Duration) {
+// promotionCooldown returns the target of the share's last cancelled promotion, and the time that
+// remains of the cooldown after it.
+func (w *taskWatcher) promotionCooldown(id cairn.ShareID, wait time.Duration) (cairn.ReplicaID, time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if last, ok := w.cancelled[id]; ok {

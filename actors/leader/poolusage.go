@@ -11,39 +11,42 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// fillSlack keeps a pool that hovers around a level from causing events all the time.
-const fillSlack = 5
+// usageHysteresis is how many percentage points a pool's usage must fall below a level to leave it.
+// It prevents repeated events when usage hovers around a level.
+const usageHysteresis = 5
 
-// reportPoolUsage has the state machine write an event when the disk of a pool fills up. The levels are those of the alert rules in deploy/monitoring.
+// reportPoolUsage proposes an event for each pool whose usage level has changed. The levels match
+// the alert rules in deploy/monitoring.
 func (l *limiter) reportPoolUsage(ctx context.Context, view *fsm.View) {
 	for pool := range view.Pools() {
-		free := l.free(pool.ID)
+		free := l.freeBytes(pool.ID)
 		if free < 0 || pool.Total <= 0 || !pool.Fault.Healthy() {
 			continue
 		}
 		percent := int64(100 * (1 - float64(free)/float64(pool.Total)))
-		command := &fsm.ReportFill{Pool: pool.ID, Percent: fillLevel(percent, pool.Filled)}
+		command := &fsm.ReportFill{Pool: pool.ID, Percent: usageLevel(percent, pool.Filled)}
 		if command.Percent == pool.Filled || len(view.Outdated(fsm.Version(command))) > 0 {
 			continue
 		}
 		if err := cmp.Or(l.propose(ctx, command)); err != nil && ctx.Err() == nil {
-			l.Logger.Warn("pool: an event about its free space could not be written", "pool", pool.ID, "percent", percent, "error", err)
+			l.Logger.Warn("pool: cannot record the usage event", "pool", pool.ID, "percent", percent, "error", err)
 		}
 	}
 }
 
-// fillLevel is the highest level that a pool has reached, or has told of and not left by far.
-func fillLevel(percent, told int64) (level int64) {
+// usageLevel returns the highest level (80 or 95) that percent has reached, or 0. A level that was
+// already reported still applies until usage falls usageHysteresis points below it.
+func usageLevel(percent, reported int64) (level int64) {
 	for _, at := range []int64{80, 95} {
-		if percent >= at || told >= at && percent > at-fillSlack {
+		if percent >= at || reported >= at && percent > at-usageHysteresis {
 			level = at
 		}
 	}
 	return level
 }
 
-// reclaimSpace purges the share that was deleted first from each pool that is nearly full. The state
-// machine itself frees what a new share needs.
+// reclaimSpace purges the oldest share in the recycle bin from each pool that is nearly full. The
+// state machine separately purges shares to make space for a new share.
 func (l *limiter) reclaimSpace(ctx context.Context, view *fsm.View) {
 	oldest := make(map[cairn.PoolID]*cairn.Share)
 	for s := range view.InBin("") {
@@ -60,7 +63,7 @@ func (l *limiter) reclaimSpace(ctx context.Context, view *fsm.View) {
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(chosen)) {
-		in := l.input(share.ByLimiter)
+		in := l.planInput(share.ByLimiter)
 		in.Telemetry.NeedsSpace = true
 		if err := l.runPlan(ctx, view, id, in); err != nil {
 			return
@@ -68,21 +71,22 @@ func (l *limiter) reclaimSpace(ctx context.Context, view *fsm.View) {
 	}
 }
 
-// isNearlyFull reports whether a pool has less than a tenth free, or reports that it is out of space.
+// isNearlyFull reports whether the pool is less than 10% free or has a no-space fault.
 func (l *limiter) isNearlyFull(pool *cairn.Pool) bool {
-	free := l.free(pool.ID)
+	free := l.freeBytes(pool.ID)
 	return pool.Fault.Code == cairn.FaultNoSpace || free >= 0 && free < pool.Total/10
 }
 
-func (l *limiter) free(pool cairn.PoolID) int64 {
+// freeBytes returns the pool's free space, or -1 if it is unknown.
+func (l *limiter) freeBytes(pool cairn.PoolID) int64 {
 	if l.Free == nil {
 		return -1
 	}
 	return l.Free(pool)
 }
 
-// isFreeingSpace reports whether a share is being deleted from the pool. How much that frees is
-// unknown until it is gone.
+// isFreeingSpace reports whether a share is being deleted from the pool. The amount of space that
+// this frees is unknown until the deletion completes.
 func isFreeingSpace(view *fsm.View, id cairn.PoolID) bool {
 	for r := range view.ReplicasIn(id) {
 		if view.Share(r.Share).Status == cairn.StatusDeleting && view.Node(r.Node).State == cairn.NodeUp {

@@ -11,19 +11,20 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestTellFill: operators hear of a pool that fills up once for each level, also when another node leads, and not of one that hovers around a level.
-func TestTellFill(t *testing.T) {
+// TestPoolUsageEvents checks that a filling pool causes one event per usage level, even across
+// leader changes, and no further events while usage hovers around a level.
+func TestPoolUsageEvents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, 1)
-		var used atomic.Int64 // percent; negative: not known
+		var used atomic.Int64 // Usage in percent. Negative means unknown.
 		f.free = func(cairn.PoolID) int64 {
 			if percent := used.Load(); percent >= 0 {
 				return (1 << 50) / 100 * (100 - percent)
 			}
 			return -1
 		}
-		c := f.controller()
-		told := func() (all []string) {
+		c := f.newLeader()
+		usageEvents := func() (all []string) {
 			for e := range f.machine.View().Events(0) {
 				if e.Kind == "pool.full" {
 					all = append(all, e.Message())
@@ -31,13 +32,13 @@ func TestTellFill(t *testing.T) {
 			}
 			return all
 		}
-		stop := f.lead(c)
+		stop := f.startTerm(c)
 		used.Store(90)
-		after(time.Minute)
-		if got := told(); len(got) > 0 {
-			t.Errorf("nodes of the first release are told %q", got)
+		advanceTime(time.Minute)
+		if got := usageEvents(); len(got) > 0 {
+			t.Errorf("events %q were written while a node runs the first release", got)
 		}
-		f.must(&fsm.RegisterNode{Node: cairn.Node{ID: nodeID(1), Name: string(nodeID(1)), Address: "a", CommandVersion: fsm.CurrentVersion}})
+		f.mustApply(&fsm.RegisterNode{Node: cairn.Node{ID: nodeID(1), Name: string(nodeID(1)), Address: "a", CommandVersion: fsm.CurrentVersion}})
 		var want []string
 		for _, step := range []struct {
 			used int64
@@ -47,15 +48,15 @@ func TestTellFill(t *testing.T) {
 			{97, "pool n1/p is 95% full"}, {70, "pool n1/p has room again"}, {0, ""},
 		} {
 			used.Store(step.used)
-			after(time.Minute)
+			advanceTime(time.Minute)
 			if step.text != "" {
 				want = append(want, step.text)
 			}
-			if got := told(); !slices.Equal(got, want) {
+			if got := usageEvents(); !slices.Equal(got, want) {
 				t.Fatalf("at %d%%: %q, want %q", step.used, got, want)
 			}
 			stop()
-			stop = f.lead(c)
+			stop = f.startTerm(c)
 		}
 		stop()
 	})

@@ -1,0 +1,46 @@
+package leader
+
+import (
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// TestRecycleBinPurge checks that deleted shares are purged when their retention expires, and one
+// at a time, oldest first, while their pool is nearly full.
+func TestRecycleBinPurge(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, 1)
+		var free atomic.Int64
+		free.Store(1 << 49)
+		f.free = func(cairn.PoolID) int64 { return free.Load() }
+		defer f.startTerm(f.newLeader())()
+		f.mustApply(&fsm.CreateType{Type: cairn.ShareType{Name: "brief", Format: cairn.FormatFiles, Specs: map[string]string{cairn.SpecBin: "1h"}}})
+		absent := func(h *cairn.ReplicaHave) { h.Presence, h.Size = cairn.Absent, 0 }
+		for _, name := range []string{"c", "b", "a"} { // The deletion order differs from the name order.
+			f.addShare(name, "brief", 1)
+			f.mustApply(&fsm.DeleteShare{ID: cairn.ShareID(name), Recycle: true})
+			advanceTime(10 * time.Minute)
+		}
+		f.wantCommands()
+		free.Store(1 << 40)
+		advanceTime(time.Minute)
+		f.wantCommands("purge c")
+		f.reportReplica("c", 1, absent)
+		advanceTime(time.Minute)
+		f.wantCommands("purge b")
+		free.Store(1 << 49)
+		f.reportReplica("b", 1, absent)
+		advanceTime(47 * time.Minute)
+		f.wantCommands()
+		advanceTime(2 * time.Minute)
+		f.wantCommands("purge a")
+		f.reportReplica("a", 1, absent)
+		advanceTime(time.Hour)
+		f.wantCommands()
+	})
+}
