@@ -1,7 +1,9 @@
-// Package saver runs the backups and restores of shares, as long steps of the share actor on the node of the active replica.
+// Package saver is the backup scheduler. It runs backups and restores as long steps of the share
+// actor, on the node of the active replica.
 //
-// The repository records when the last scheduled backup was created, so any node can create the next one, and one backup makes up for all that were
-// missed. The package knows views and commands of package fsm, and neither restic nor storage.
+// The repository records when the last scheduled backup was created. Any node can therefore create
+// the next one, and a single backup catches up on all missed runs. The package uses the views and
+// commands of package fsm, and does not depend on restic or the storage drivers.
 package saver
 
 import (
@@ -19,41 +21,45 @@ import (
 
 // Viewer reads the replicated state.
 type Viewer interface {
-	// ReadView is linearizable.
+	// ReadView returns a linearizable view of the state.
 	ReadView(ctx context.Context) (*fsm.View, error)
 }
 
-// Backup is one that was made by a plan.
+// Backup identifies a scheduled backup in a repository.
 type Backup struct {
 	ID string
-	At int64 // Unix nanoseconds
+	At int64 // Time of the backup, in Unix nanoseconds.
 }
 
-// Store keeps the backups that plans ask for, and leaves others alone.
+// Store manages scheduled backups and ignores all other backups. Made lists a share's scheduled
+// backups, Make creates one, and Remove deletes the given backups.
 type Store interface {
 	Made(ctx context.Context, repository string, share cairn.ShareID) ([]Backup, error)
 	Make(ctx context.Context, repository string, share cairn.ShareID) error
-	Remove(ctx context.Context, repository string, made []Backup) error
+	Remove(ctx context.Context, repository string, backups []Backup) error
 }
 
-// Actor follows the backup plans of shares. A server runs it through Workers.
+// Actor runs the backup plans of shares. A server runs it through Workers.
 type Actor struct {
 	Node   cairn.NodeID
 	Viewer Viewer
 	Store  Store
 	Now    func() time.Time
-	// Turns bounds how many backups the node makes at a time: each holds a place in it.
+	// Turns is a semaphore that limits the node's concurrent backups. Each pass holds one slot.
 	Turns chan struct{}
-	// Patience is how many times as long as usual the nodes of the cluster wait for each other: 1 unless set.
+	// Patience is the cluster's timeout scale factor. The default is 1.
 	Patience int
 
-	skipped int64 // when a cancelled backup started, which counts as done until the next one is due
+	// cancelledAt is the start time of a cancelled backup. That backup counts as done until the
+	// next one is due.
+	cancelledAt int64
 }
 
-// lookTimeout bounds a read of the state and a proposal.
-const lookTimeout = 10 * time.Second
+// callTimeout is the timeout of one linearizable read or proposal.
+const callTimeout = 10 * time.Second
 
-// Planned reports whether the node has backups of the share to make, now or later.
+// HasBackupPlan reports whether the share is available and has a backup plan that node is
+// responsible for.
 func Planned(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 	if s == nil || s.Deleted() || s.Status != cairn.StatusAvailable || s.Backups == (cairn.BackupPlan{}) {
 		return false
@@ -62,7 +68,8 @@ func Planned(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 	return active != nil && active.Node == node
 }
 
-// Woken yields the actors of the node that the changes concern; of nil, which is "everything may have changed", all of them.
+// KeysToWake yields the keys of the node's backup actors that the changes affect. nil changes mean
+// that anything may have changed.
 func Woken(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key] {
 	return func(yield func(actors.Key) bool) {
 		wake := func(id cairn.ShareID) bool {
@@ -84,16 +91,18 @@ func Woken(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors
 	}
 }
 
-// Reconcile makes a backup if one is due, and deletes those that the plan does not keep.
+// Reconcile creates a backup if one is due, and otherwise deletes the backups that the plan no
+// longer retains.
 func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
-	share, err := a.look(ctx, cairn.ShareID(id))
+	share, err := a.readShare(ctx, cairn.ShareID(id))
 	if share == nil || err != nil {
 		return actors.Outcome{}, err
 	}
 	plan := share.Backups
 	when, whenErr := schedule.ParseWhen(plan.When)
 	keep, keepErr := schedule.ParseKeep(plan.Keep)
-	if err := cmp.Or(whenErr, keepErr); err != nil { // of a newer version, or a time zone that this machine does not know
+	// The plan has syntax from a newer version, or a time zone that this host lacks.
+	if err := cmp.Or(whenErr, keepErr); err != nil {
 		return actors.Outcome{Again: schedule.Retry, Blocked: err}, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, MaxDuration)
@@ -104,11 +113,11 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	case <-ctx.Done():
 		return actors.Outcome{}, fmt.Errorf("backup: %w", ctx.Err())
 	}
-	made, err := a.Store.Made(ctx, plan.Repository, share.ID)
+	backups, err := a.Store.Made(ctx, plan.Repository, share.ID)
 	if err != nil {
 		return actors.Outcome{}, err
 	}
-	due := when.After(max(newest(made), a.skipped), a.Now())
+	due := when.After(max(newestBackupTime(backups), a.cancelledAt), a.Now())
 	if !due.IsZero() && !due.After(a.Now()) {
 		actors.Doing(ctx, "back up to "+plan.Repository)
 		if err := a.Store.Make(ctx, plan.Repository, share.ID); err != nil {
@@ -116,7 +125,7 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 		}
 		return actors.Outcome{Again: time.Second}, nil
 	}
-	if expired := schedule.Expired(keep, made, func(b Backup) int64 { return b.At }); len(expired) > 0 {
+	if expired := schedule.Expired(keep, backups, func(b Backup) int64 { return b.At }); len(expired) > 0 {
 		if err := a.Store.Remove(ctx, plan.Repository, expired); err != nil {
 			return actors.Outcome{}, err
 		}
@@ -124,12 +133,14 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	if due.IsZero() {
 		return actors.Outcome{}, nil
 	}
-	return actors.Outcome{Again: max(due.Sub(a.Now())*9/10, time.Second)}, nil // the runtime may be late by a tenth
+	// Wait for only 90% of the time, because the runtime adds up to 10% of jitter.
+	return actors.Outcome{Again: max(due.Sub(a.Now())*9/10, time.Second)}, nil
 }
 
-// look returns the share if it is to be backed up here. By an old plan too much would be deleted.
-func (a *Actor) look(ctx context.Context, id cairn.ShareID) (*cairn.Share, error) {
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout*time.Duration(max(1, a.Patience)))
+// readShare returns the share if this node runs its backup plan, and nil otherwise. The read is
+// linearizable, because a stale plan could delete backups that the current plan retains.
+func (a *Actor) readShare(ctx context.Context, id cairn.ShareID) (*cairn.Share, error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout*time.Duration(max(1, a.Patience)))
 	defer cancel()
 	view, err := a.Viewer.ReadView(ctx)
 	if err != nil {
@@ -141,9 +152,9 @@ func (a *Actor) look(ctx context.Context, id cairn.ShareID) (*cairn.Share, error
 	return nil, nil
 }
 
-func newest(made []Backup) (at int64) {
-	for _, one := range made {
-		at = max(at, one.At)
+func newestBackupTime(backups []Backup) (at int64) {
+	for _, b := range backups {
+		at = max(at, b.At)
 	}
 	return at
 }

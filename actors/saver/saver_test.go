@@ -13,31 +13,31 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// store is a repository in memory.
-type store struct {
-	now  time.Time
-	made []Backup
-	fail error
+// fakeStore is an in-memory Store.
+type fakeStore struct {
+	now     time.Time
+	backups []Backup
+	fail    error
 }
 
-func (s *store) Made(_ context.Context, repository string, share cairn.ShareID) ([]Backup, error) {
+func (s *fakeStore) Made(_ context.Context, repository string, share cairn.ShareID) ([]Backup, error) {
 	if repository != "offsite" || share != "s" {
 		return nil, fmt.Errorf("%s of %s", share, repository)
 	}
-	return slices.Clone(s.made), s.fail
+	return slices.Clone(s.backups), s.fail
 }
 
-func (s *store) Make(context.Context, string, cairn.ShareID) error {
-	s.made = append(s.made, Backup{s.now.Format("02 15:04"), s.now.UnixNano()})
+func (s *fakeStore) Make(context.Context, string, cairn.ShareID) error {
+	s.backups = append(s.backups, Backup{s.now.Format("02 15:04"), s.now.UnixNano()})
 	return nil
 }
 
-func (s *store) Remove(_ context.Context, _ string, gone []Backup) error {
-	s.made = slices.DeleteFunc(s.made, func(one Backup) bool { return slices.Contains(gone, one) })
+func (s *fakeStore) Remove(_ context.Context, _ string, expired []Backup) error {
+	s.backups = slices.DeleteFunc(s.backups, func(one Backup) bool { return slices.Contains(expired, one) })
 	return nil
 }
 
-// machine is a real state machine without a log.
+// machine is a real state machine without Raft.
 type machine struct {
 	*fsm.Machine
 	t     *testing.T
@@ -46,7 +46,7 @@ type machine struct {
 
 func (m *machine) ReadView(context.Context) (*fsm.View, error) { return m.View(), nil }
 
-func (m *machine) must(commands ...fsm.Command) {
+func (m *machine) mustApply(commands ...fsm.Command) {
 	m.t.Helper()
 	for _, c := range commands {
 		data := fsm.Encode(fsm.Meta{At: 1, Actor: "user/admin"}, c)
@@ -57,10 +57,10 @@ func (m *machine) must(commands ...fsm.Command) {
 	}
 }
 
-// newMachine has a share that n1 serves.
+// newMachine returns a state machine with one share, whose active replica is on n1.
 func newMachine(t *testing.T) *machine {
 	m := &machine{Machine: fsm.New(), t: t}
-	m.must(&fsm.InitCluster{
+	m.mustApply(&fsm.InitCluster{
 		Cluster: cairn.Cluster{ID: "cluster-1", Name: "test", CAFingerprint: strings.Repeat("0", 64)},
 		Admin:   cairn.User{Name: "admin", Role: cairn.UserAdmin, Serial: "01"},
 	}, &fsm.RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "127.0.0.1:1", CommandVersion: fsm.CurrentVersion}},
@@ -71,16 +71,16 @@ func newMachine(t *testing.T) *machine {
 			ID: "s", Project: cairn.DefaultProject, Name: "docs", Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: cairn.DefaultType, Size: 1 << 20,
 		}, Replicas: []fsm.Placement{{ID: "r", Pool: "n1/data"}}})
 	r := m.View().Replica("r")
-	m.must(&fsm.ReportReplica{Node: "n1", Replica: "r", Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{
+	m.mustApply(&fsm.ReportReplica{Node: "n1", Replica: "r", Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{
 		Presence: cairn.Present, Size: r.Want.Size, InSync: true, Locations: []cairn.ExportLocation{{URL: "https://127.0.0.1/"}},
 	}})
 	return m
 }
 
-func TestPlan(t *testing.T) {
-	m, s := newMachine(t), &store{now: time.Date(2026, 12, 22, 1, 20, 0, 0, time.UTC)}
+func TestBackupPlanCreatesAndExpiresBackups(t *testing.T) {
+	m, s := newMachine(t), &fakeStore{now: time.Date(2026, 12, 22, 1, 20, 0, 0, time.UTC)}
 	a := &Actor{Node: "n1", Viewer: m, Store: s, Now: func() time.Time { return s.now }, Turns: make(chan struct{}, 1)}
-	pass := func() time.Duration {
+	reconcile := func() time.Duration {
 		t.Helper()
 		outcome, err := a.Reconcile(t.Context(), "s")
 		if err != nil || len(a.Turns) > 0 {
@@ -88,46 +88,47 @@ func TestPlan(t *testing.T) {
 		}
 		return outcome.Again
 	}
-	wants := func(what, want string) {
+	wantBackups := func(what, want string) {
 		t.Helper()
 		var have []string
-		for _, one := range s.made {
+		for _, one := range s.backups {
 			have = append(have, one.ID)
 		}
 		if got := strings.Join(have, ", "); got != want {
 			t.Errorf("%s: %s, want %s", what, got, want)
 		}
 	}
-	if again := pass(); again != 0 || len(slices.Collect(Woken(m.View(), "n1", nil))) > 0 {
-		t.Errorf("without a plan it looks again after %s", again)
+	if again := reconcile(); again != 0 || len(slices.Collect(Woken(m.View(), "n1", nil))) > 0 {
+		t.Errorf("without a plan the actor is requeued after %s", again)
 	}
-	m.must(&fsm.PlanBackups{Share: "s", Plan: cairn.BackupPlan{When: "1d", Keep: "2", Repository: "offsite"}})
+	m.mustApply(&fsm.PlanBackups{Share: "s", Plan: cairn.BackupPlan{When: "1d", Keep: "2", Repository: "offsite"}})
 	for range 3 {
-		pass()
+		reconcile()
 	}
-	wants("the first one at once, and once", "22 01:20")
-	if again := pass(); again < 20*time.Hour || again > 20*time.Hour+24*time.Minute { // of 22 hours and 40 minutes
-		t.Errorf("looks again after %s", again)
+	wantBackups("the first backup is created immediately, and only once", "22 01:20")
+	// The next backup is due in 22 hours and 40 minutes, and the actor waits for 90% of that.
+	if again := reconcile(); again < 20*time.Hour || again > 20*time.Hour+24*time.Minute {
+		t.Errorf("requeued after %s", again)
 	}
-	for range 3 { // days in which the node was off count once
+	for range 3 { // Several missed runs cause only one backup.
 		s.now = s.now.Add(50 * time.Hour)
-		pass()
-		pass()
+		reconcile()
+		reconcile()
 	}
-	wants("after days", "26 05:20, 28 07:20")
+	wantBackups("after days", "26 05:20, 28 07:20")
 	s.now, s.fail = s.now.Add(24*time.Hour), cairn.ErrUnavailable
 	if _, err := a.Reconcile(t.Context(), "s"); !errors.Is(err, cairn.ErrUnavailable) {
-		t.Errorf("a repository that does not answer: %v", err)
+		t.Errorf("unavailable repository: %v", err)
 	}
-	wants("without an answer", "26 05:20, 28 07:20")
+	wantBackups("while the repository is unavailable", "26 05:20, 28 07:20")
 	woken := func(node cairn.NodeID, changes []fsm.Change) int {
 		return len(slices.Collect(Woken(m.View(), node, changes)))
 	}
 	if share := []fsm.Change{{Table: fsm.TableShares, Key: "s"}}; woken("n1", share) != 1 || woken("n1", nil) != 1 || woken("n2", share) != 0 || woken("n1", []fsm.Change{}) != 0 {
 		t.Error("woken where the share is not served, or not woken where it is")
 	}
-	m.must(&fsm.PlanBackups{Share: "s"})
+	m.mustApply(&fsm.PlanBackups{Share: "s"})
 	s.fail = nil
-	pass()
-	wants("when the plan has ended", "26 05:20, 28 07:20")
+	reconcile()
+	wantBackups("after the plan was removed", "26 05:20, 28 07:20")
 }

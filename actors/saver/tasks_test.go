@@ -15,16 +15,16 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// node runs the share actor of n1 with the real runtime, and a repository in memory.
+// node runs the share actor of n1 on the real runtime, with an in-memory repository.
 type node struct {
 	*machine
-	Copier // only Restore is missing
+	Copier // Nil. Supplies the methods that the tests do not call.
 
 	mu     sync.Mutex
 	saved  []Backup
 	saves  int
-	fail   error // of Save
-	health error // the last result of a scheduled run
+	fail   error // Error that Save returns.
+	health error // Result of the last scheduled run.
 }
 
 // saveTime is how long a backup takes.
@@ -38,7 +38,7 @@ func (n *node) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (fsm.Resul
 }
 
 func (n *node) Save(ctx context.Context, _ Job) (cairn.BackupResult, error) {
-	n.with(func() { n.saves++ })
+	n.withLock(func() { n.saves++ })
 	select {
 	case <-ctx.Done():
 		return cairn.BackupResult{}, ctx.Err()
@@ -59,11 +59,11 @@ func (n *node) Recover(context.Context, Job) (cairn.BackupResult, error) {
 }
 
 func (n *node) Made(context.Context, string, cairn.ShareID) (made []Backup, _ error) {
-	n.with(func() { made = append(made, n.saved...) })
+	n.withLock(func() { made = append(made, n.saved...) })
 	return made, nil
 }
 
-func (n *node) with(do func()) {
+func (n *node) withLock(do func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	do()
@@ -71,10 +71,10 @@ func (n *node) with(do func()) {
 
 func startNode(t *testing.T, fail error, commands ...fsm.Command) *node {
 	n := &node{machine: newMachine(t), fail: fail}
-	n.must(commands...)
+	n.mustApply(commands...)
 	shares := &share.Actor{Node: "n1", Viewer: n, Applier: n, Now: time.Now, NewID: func() string { return fmt.Sprint("t", n.View().Index()) }}
 	Register(shares, n, func(cairn.ShareID) func(error) {
-		return func(err error) { n.with(func() { n.health = err }) }
+		return func(err error) { n.withLock(func() { n.health = err }) }
 	})
 	runtime := actors.New(actors.Config{})
 	runtime.Handle(share.KindWork, shares.Work())
@@ -89,23 +89,24 @@ func startNode(t *testing.T, fail error, commands ...fsm.Command) *node {
 	return n
 }
 
-// after lets virtual time pass, and checks how many backups were started and completed until then.
-func (n *node) after(d time.Duration, saves, saved int, isHealthy bool) {
+// wantBackupsAfter advances virtual time by d. It then checks how many backups have started and
+// completed, and whether the last scheduled run succeeded.
+func (n *node) wantBackupsAfter(d time.Duration, saves, saved int, isHealthy bool) {
 	n.t.Helper()
 	<-time.After(d)
 	synctest.Wait()
-	n.with(func() {
+	n.withLock(func() {
 		if n.saves != saves || len(n.saved) != saved || (n.health == nil) != isHealthy {
 			n.t.Errorf("%d backups started and %d completed, health %v; want %d, %d, healthy %t", n.saves, len(n.saved), n.health, saves, saved, isHealthy)
 		}
 	})
 }
 
-func daily() fsm.Command {
+func dailyPlanCommand() fsm.Command {
 	return &fsm.PlanBackups{Share: "s", Plan: cairn.BackupPlan{When: "1d", Keep: "9", Repository: "offsite"}}
 }
 
-func TestBackupTask(t *testing.T) {
+func TestBackupTaskRetriesOnlyTransientErrors(t *testing.T) {
 	for name, c := range map[string]struct {
 		fail         error
 		saves, saved int
@@ -118,7 +119,7 @@ func TestBackupTask(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n := startNode(t, c.fail, &fsm.StartBackup{Share: "s", Task: "t", Repository: "offsite"})
-				n.after(time.Hour, c.saves, c.saved, true)
+				n.wantBackupsAfter(time.Hour, c.saves, c.saved, true)
 				if task := n.View().TaskByID("t"); task.State != c.state || task.Fault.Code != cairn.FaultOf(c.fail).Code {
 					t.Errorf("task %+v", task)
 				}
@@ -127,43 +128,46 @@ func TestBackupTask(t *testing.T) {
 	}
 }
 
-// A failing plan pauses for up to a minute between its tasks, and is unhealthy until a backup is complete.
-func TestFailingPlan(t *testing.T) {
+// TestFailingScheduledBackupBacksOff checks that failing scheduled backups are retried after delays
+// of up to a minute, and that the loop stays unhealthy until a backup completes.
+func TestFailingScheduledBackupBacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := startNode(t, cairn.ErrNoSpace, daily())
-		n.after(19*time.Second, 1, 0, false)
-		n.after(6*time.Second, 2, 0, false)
-		n.after(30*time.Second, 2, 0, false)
-		n.with(func() { n.fail = nil })
-		n.after(13*time.Second, 3, 0, false)
-		n.after(time.Hour, 3, 1, true)
+		n := startNode(t, cairn.ErrNoSpace, dailyPlanCommand())
+		n.wantBackupsAfter(19*time.Second, 1, 0, false)
+		n.wantBackupsAfter(6*time.Second, 2, 0, false)
+		n.wantBackupsAfter(30*time.Second, 2, 0, false)
+		n.withLock(func() { n.fail = nil })
+		n.wantBackupsAfter(13*time.Second, 3, 0, false)
+		n.wantBackupsAfter(time.Hour, 3, 1, true)
 	})
 }
 
-// A scheduled backup that is cancelled stops, and is not repeated before the next one is due.
-func TestCancelPlanned(t *testing.T) {
+// TestCancelledScheduledBackupIsNotRetried checks that a cancelled scheduled backup stops, and that
+// no backup starts until the next one is due.
+func TestCancelledScheduledBackupIsNotRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := startNode(t, nil, daily())
-		n.after(time.Second, 1, 0, true)
+		n := startNode(t, nil, dailyPlanCommand())
+		n.wantBackupsAfter(time.Second, 1, 0, true)
 		result, _ := n.Apply(t.Context(), fsm.Meta{At: time.Now().UnixNano()}, &fsm.StopTask{Share: "s", Task: n.View().BackupsOf("s")[0].ID})
 		if result.Err != nil {
 			t.Fatal(result.Err)
 		}
-		n.after(23*time.Hour, 1, 0, true)
-		n.after(2*time.Hour, 2, 1, true)
+		n.wantBackupsAfter(23*time.Hour, 1, 0, true)
+		n.wantBackupsAfter(2*time.Hour, 2, 1, true)
 	})
 }
 
-// During a rolling upgrade, plans create their backups without a task.
-func TestPlanBeforeTasks(t *testing.T) {
+// TestScheduledBackupDuringRollingUpgrade checks that scheduled backups run without a task while a
+// node is too old for backup tasks.
+func TestScheduledBackupDuringRollingUpgrade(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		hash := make([]byte, 32)
-		n := startNode(t, nil, daily(),
+		n := startNode(t, nil, dailyPlanCommand(),
 			&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: "k", Node: "n2", Name: "n2", SecretHash: hash, ExpiresAt: 1 << 40}},
 			&fsm.ConsumeJoinToken{ID: "k", SecretHash: hash, KeyHash: hash},
 			&fsm.RegisterNode{Node: cairn.Node{ID: "n2", Name: "n2", Address: "127.0.0.1:2", CommandVersion: 7}})
 		before := n.View().Index()
-		n.after(time.Hour, 1, 1, true)
+		n.wantBackupsAfter(time.Hour, 1, 1, true)
 		if n.View().Index() != before {
 			t.Error("a command was proposed")
 		}

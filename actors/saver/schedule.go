@@ -1,0 +1,91 @@
+package saver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/actors/share"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// The bounds of the retry delay after a failed scheduled backup. The delay grows with the time
+// since the first failure.
+const (
+	minRetry = 2 * time.Second
+	maxRetry = time.Minute
+)
+
+// scheduledRun is a share's most recent scheduled backup that is not known to have succeeded.
+type scheduledRun struct {
+	task  cairn.TaskID
+	since time.Time // Start of the first attempt in the current run of unsuccessful backups.
+}
+
+func (w *Workers) recordScheduledRun(share cairn.ShareID, task cairn.TaskID) {
+	run := scheduledRun{task, w.shares.Now()}
+	if old, ok := w.scheduledRuns.Load(share); ok {
+		run.since = old.(scheduledRun).since
+	}
+	w.scheduledRuns.Store(share, run)
+}
+
+// runBackupSchedule starts a backup task if the share's backup plan has one due, and deletes
+// expired backups.
+func (w *Workers) runBackupSchedule(ctx context.Context, view *fsm.View, s *cairn.Share, _ share.Step) (actors.Outcome, error) {
+	if len(view.BackupsOf(s.ID)) > 0 || view.CheckLocks(s.ID, cairn.TaskBackup) != nil {
+		return actors.Outcome{Again: maxRetry}, nil
+	}
+	store := &taskStore{Workers: w, Copier: w.copier, view: view}
+	actor := &Actor{Node: w.shares.Node, Viewer: w.shares.Viewer, Store: store, Now: w.shares.Now, Turns: w.listings, Patience: w.shares.Patience}
+	done := w.observe(s.ID)
+	found, _ := w.scheduledRuns.Load(s.ID)
+	run, _ := found.(scheduledRun)
+	switch last := view.TaskByID(run.task); {
+	case last == nil || last.State == cairn.TaskSucceeded || last.Repository != s.Backups.Repository:
+		w.scheduledRuns.Delete(s.ID)
+	case last.State == cairn.TaskCancelled:
+		actor.cancelledAt = last.StartedAt
+	default:
+		failed := time.Unix(0, last.EndedAt)
+		if wait := failed.Add(min(max(failed.Sub(run.since), minRetry), maxRetry)).Sub(w.shares.Now()); wait > 0 {
+			failure := last.Fault.Err()
+			done(failure)
+			return actors.Outcome{Again: wait, Blocked: failure}, nil
+		}
+	}
+	outcome, err := actor.Reconcile(ctx, string(s.ID))
+	if !store.hasStarted { // If a task was started, that task reports the result instead.
+		done(cmp.Or(err, outcome.Blocked))
+	}
+	return outcome, err
+}
+
+// taskStore is the Store for one call of runBackupSchedule. It creates backups by starting backup
+// tasks.
+type taskStore struct {
+	*Workers
+	Copier
+	view       *fsm.View
+	hasStarted bool
+}
+
+// Make implements Store by starting a backup task. If any node is too old to support backup tasks,
+// Make creates the backup directly.
+func (p *taskStore) Make(ctx context.Context, repository string, id cairn.ShareID) error {
+	start := &fsm.StartBackup{Node: p.shares.Node, Share: id, Task: cairn.TaskID(p.shares.NewID()), Repository: repository}
+	if p.view.CommandVersion() < fsm.Version(start) {
+		_, err := p.Save(ctx, Job{Share: p.view.Share(id), Repository: repository, Planned: true})
+		return err
+	}
+	p.recordScheduledRun(id, start.Task)
+	err := p.proposeWithRetry(ctx, start)
+	if errors.Is(err, cairn.ErrBusy) { // The next pass retries.
+		return nil
+	}
+	p.hasStarted = err == nil
+	return err
+}
