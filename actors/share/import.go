@@ -12,27 +12,28 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// The actions of imports and exports.
+// The actions for volume imports and exports.
 const (
 	ExpireLease Action = "expire lease"
-	Import      Action = "import" // a long step
+	Import      Action = "import" // A long step.
 )
 
-// importPoll is how often a running import checks this node's view for the client's progress.
-const importPoll = 50 * time.Millisecond
+// importPollInterval is how often a running import polls the local view for the client's progress.
+const importPollInterval = 50 * time.Millisecond
 
-// planLeases fails the imports and exports whose clients have disappeared.
-func (p *planner) planLeases() {
+// planLeaseExpiry plans to fail the imports and exports whose clients have stopped renewing their
+// leases.
+func (p *planner) planLeaseExpiry() {
 	for _, task := range p.view.LeasesOf(p.share) {
 		if due := time.Unix(0, task.Deadline); due.After(p.Now) {
-			p.planAgainAt(due)
+			p.replanAt(due)
 		} else {
-			p.propose(ExpireLease, &fsm.ExpireLease{Node: p.Node, Task: task.ID})
+			p.addStep(ExpireLease, &fsm.ExpireLease{Node: p.Node, Task: task.ID})
 		}
 	}
 }
 
-// importSteps returns the long step of an import whose empty volume exists.
+// importSteps returns the long step of the share's import, once the empty volume has been created.
 func importSteps(view *fsm.View, share *cairn.Share) []Step {
 	if task := view.Importing(share.ID); task != nil && task.Step != cairn.StepCreating {
 		return []Step{{Action: Import, Task: task.ID}}
@@ -40,12 +41,14 @@ func importSteps(view *fsm.View, share *cairn.Share) []Step {
 	return nil
 }
 
-// ReceiveFunc opens a local volume, calls wait while clients write to it, and flushes it. It
-// returns the first sector, or an error if any write since the opening may be lost.
+// ReceiveFunc opens a local volume, calls wait while clients write to the volume, and then flushes
+// it. It returns the volume's first sector, or an error if any write since the open may have been
+// lost.
 type ReceiveFunc func(ctx context.Context, id cairn.ReplicaID, wait func(context.Context) error) (sector []byte, err error)
 
-// Importer returns the Worker for Import. One call spans the client's writes from the first to the
-// last. A call that finds them started cannot know whether they survived, and fails the import.
+// Importer returns the Worker for the Import action. A single call of the Worker must span all of
+// the client's writes. If the Worker finds that the writes have already started, it cannot know
+// whether they survived, so it fails the import.
 func (a *Actor) Importer(receive ReceiveFunc) Worker {
 	return func(ctx context.Context, view *fsm.View, share *cairn.Share, step Step) (actors.Outcome, error) {
 		report := fsm.AdvanceImport{Node: a.Node, Task: step.Task, Replica: share.Active, Step: cairn.StepOpening}
@@ -60,7 +63,7 @@ func (a *Actor) Importer(receive ReceiveFunc) Worker {
 				return err
 			}
 			// failpoint: import-opened
-			return a.awaitData(ctx, share.ID)
+			return a.waitForImportData(ctx, share.ID)
 		})
 		switch {
 		case err != nil && (!isOpen || ctx.Err() != nil):
@@ -76,33 +79,36 @@ func (a *Actor) Importer(receive ReceiveFunc) Worker {
 	}
 }
 
-// awaitData returns when the client has reported that the data is complete, and can no longer write.
-func (a *Actor) awaitData(ctx context.Context, id cairn.ShareID) error {
+// waitForImportData blocks until the client has reported that the data is complete and its
+// attachment has been removed.
+func (a *Actor) waitForImportData(ctx context.Context, id cairn.ShareID) error {
 	for {
 		view := a.Viewer.View()
 		if task := view.Importing(id); task != nil && task.Step == cairn.StepFinishing && view.Rule(cairn.RuleID(task.Subject)) == nil {
 			return nil
 		}
-		if err := a.pause(ctx, importPoll); err != nil {
+		if err := a.sleepScaled(ctx, importPollInterval); err != nil {
 			return err
 		}
 	}
 }
 
-// reportImport repeats a proposal until it is decided, so that a change of leader does not fail the
-// import. A rejection means that an earlier attempt was committed, or that the task has ended.
+// reportImport retries the proposal until it is applied or rejected, so that a leader change does
+// not fail the import. A rejection means that an earlier attempt was committed or that the task has
+// finished.
 func (a *Actor) reportImport(ctx context.Context, report fsm.AdvanceImport) error {
 	for {
 		if rejected, err := a.propose(ctx, &report); err == nil && !errors.Is(rejected, cairn.ErrUnavailable) {
 			return nil
 		}
-		if err := a.pause(ctx, time.Second); err != nil {
+		if err := a.sleepScaled(ctx, time.Second); err != nil {
 			return err
 		}
 	}
 }
 
-func (a *Actor) pause(ctx context.Context, d time.Duration) error {
+// sleepScaled sleeps for d times the timeout scale, or until ctx is cancelled.
+func (a *Actor) sleepScaled(ctx context.Context, d time.Duration) error {
 	select {
 	case <-time.After(d * time.Duration(max(1, a.Patience))):
 		return nil
@@ -111,8 +117,8 @@ func (a *Actor) pause(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// isBootSector looks for the signature and for code before it. A disk with only a partition table
-// has the signature, too.
+// isBootSector reports whether the sector has the MBR signature and boot code. The signature alone
+// is not enough, because every disk with a partition table has it.
 func isBootSector(sector []byte) bool {
 	const code, signature = 440, 510
 	return len(sector) >= 512 && sector[signature] == 0x55 && sector[signature+1] == 0xaa && len(bytes.Trim(sector[:code], "\x00")) > 0

@@ -13,8 +13,9 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestBootSector: the signature alone is on every disk with a partition table.
-func TestBootSector(t *testing.T) {
+// TestIsBootSector checks that the MBR signature alone, which every partitioned disk has, does not
+// make a disk bootable.
+func TestIsBootSector(t *testing.T) {
 	sector := func(code, signature byte) []byte {
 		s := make([]byte, 512)
 		s[0], s[510], s[511] = code, signature, 0xaa
@@ -36,11 +37,11 @@ func TestBootSector(t *testing.T) {
 	}
 }
 
-// startImport creates the volume "v" on n1, with the import "i".
+// startImport creates volume "v" on n1 and starts the import task "i" for it.
 func (f *fixture) startImport() {
-	disks := spare(f, "n1")
+	disks := newSparePool(f, "n1")
 	disks.Protocols = []cairn.Protocol{cairn.ProtocolNBD}
-	f.must(&fsm.RegisterPools{Node: "n1", Pools: []cairn.Pool{*f.View().Pool("n1/data"), disks}}, &fsm.StartImport{
+	f.mustApply(&fsm.RegisterPools{Node: "n1", Pools: []cairn.Pool{*f.View().Pool("n1/data"), disks}}, &fsm.StartImport{
 		Create: fsm.CreateFencedShare{Create: fsm.CreateShare{
 			Share:    cairn.Share{ID: "v", Project: "web", Name: "v", Format: cairn.FormatBlock, Protocol: cairn.ProtocolNBD, Type: cairn.VolumeType, Size: 1 << 20},
 			Replicas: []fsm.Placement{{ID: "rv", Pool: disks.ID}},
@@ -51,7 +52,7 @@ func (f *fixture) startImport() {
 
 func (f *fixture) reportVolume() {
 	r := f.View().Replica("rv")
-	f.must(&fsm.ReportReplica{Node: "n1", Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{Presence: r.Want.Presence, Size: r.Want.Size}})
+	f.mustApply(&fsm.ReportReplica{Node: "n1", Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{Presence: r.Want.Presence, Size: r.Want.Size}})
 }
 
 func TestPlanImport(t *testing.T) {
@@ -64,10 +65,10 @@ func TestPlanImport(t *testing.T) {
 		"created":         {(*fixture).reportVolume, "n1", []Action{Import}},
 		"another node":    {func(f *fixture) { f.reportVolume(); f.now = f.now.Add(time.Hour) }, "n2", nil},
 		"abandoned":       {func(f *fixture) { f.now = f.now.Add(cairn.TransferLease) }, "n1", []Action{ExpireLease}},
-		"cancelled":       {func(f *fixture) { f.reportVolume(); f.must(&fsm.StopTask{Share: "v", Task: "i"}) }, "n1", nil},
+		"cancelled":       {func(f *fixture) { f.reportVolume(); f.mustApply(&fsm.StopTask{Share: "v", Task: "i"}) }, "n1", nil},
 		"renewed": {func(f *fixture) {
 			f.now = f.now.Add(cairn.TransferLease)
-			f.must(&fsm.RenewLease{Task: "i", Duration: int64(cairn.TransferLease)})
+			f.mustApply(&fsm.RenewLease{Task: "i", Duration: int64(cairn.TransferLease)})
 		}, "n1", nil},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -89,9 +90,9 @@ func TestPlanImport(t *testing.T) {
 	}
 }
 
-func TestImporter(t *testing.T) {
+func TestImporterCompletesOrFailsImport(t *testing.T) {
 	for name, c := range map[string]struct {
-		isRestarted bool // the node's previous process has opened the volume
+		isRestarted bool // True if a previous process of the node opened the volume.
 		flush       error
 		fault       cairn.FaultCode
 	}{
@@ -108,17 +109,17 @@ func TestImporter(t *testing.T) {
 				f.startImport()
 				f.reportVolume()
 				if c.isRestarted {
-					f.must(&fsm.AdvanceImport{Node: "n1", Task: "i", Replica: "rv", Step: cairn.StepOpening})
+					f.mustApply(&fsm.AdvanceImport{Node: "n1", Task: "i", Replica: "rv", Step: cairn.StepOpening})
 				}
-				f.run(f.first)
-				if after(time.Second); !c.isRestarted {
+				f.startActor(f.first)
+				if advanceTime(time.Second); !c.isRestarted {
 					f.reportVolume()
-					f.must(&fsm.RenewLease{Task: "i", Complete: true})
-					if after(time.Second); f.View().Importing("v") == nil {
+					f.mustApply(&fsm.RenewLease{Task: "i", Complete: true})
+					if advanceTime(time.Second); f.View().Importing("v") == nil {
 						t.Fatal("the import ended while its client could still write")
 					}
 					f.reportVolume()
-					after(time.Second)
+					advanceTime(time.Second)
 				}
 				task, volume := f.View().TaskByID("i"), f.View().Share("v")
 				if isGood := c.fault == ""; task.Running() || task.Fault.Code != c.fault || volume.Deleted() == isGood || volume.Bootable != isGood {

@@ -7,15 +7,17 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// moveRecheck is for what a move waits for and no change of the share tells of, such as another share that is being made from its snapshot.
-const moveRecheck = time.Minute
+// movePollInterval is how often a waiting move is rechecked. Some waits end without a change to the
+// share's rows, such as the wait for another share that is being created from its snapshot.
+const movePollInterval = time.Minute
 
-// Moves reports whether the node takes the steps of a move of the share.
+// HasRunningMove reports whether the share has a running move that node is responsible for
+// advancing.
 func Moves(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
-	return isHome(v, s, node) && isLive(s) && v.Move(s.ID).Running()
+	return isActiveOn(v, s, node) && isLive(s) && v.Move(s.ID).Running()
 }
 
-// planMove advances a running move when the rows allow its next step.
+// planMove plans the next step of a running move once the replicated state allows it.
 func (p *planner) planMove() {
 	if !Moves(p.view, p.share, p.Node) {
 		return
@@ -24,10 +26,10 @@ func (p *planner) planMove() {
 	cooldown := time.Unix(0, p.view.MoveRests(move)).Sub(p.Now)
 	switch {
 	case p.view.MoveWaits(move) != nil:
-		p.planAgain(moveRecheck)
+		p.replanAfter(movePollInterval)
 	case cooldown > 0 && p.view.StepOf(move) == fsm.MovePromotes:
-		p.planAgain(cooldown)
+		p.replanAfter(cooldown)
 	default:
-		p.propose(AdvanceMove, &fsm.AdvanceMove{Node: p.Node, Share: move.Share, Move: move.ID, Promotion: cairn.TaskID(p.NewID())})
+		p.addStep(AdvanceMove, &fsm.AdvanceMove{Node: p.Node, Share: move.Share, Move: move.ID, Promotion: cairn.TaskID(p.NewID())})
 	}
 }

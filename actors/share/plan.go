@@ -11,7 +11,8 @@ import (
 	"github.com/cairn-storage/cairn/schedule"
 )
 
-// Action is what a step does. Its text appears in errors and in the actor's status.
+// Action names the operation that a Step performs. The text appears in errors and in the actor's
+// status.
 type Action string
 
 // The actions of short steps.
@@ -21,54 +22,55 @@ const (
 	AdvanceMove    Action = "advance move"
 	Purge          Action = "purge"
 	ExpireTask     Action = "cancel overdue task"
-	Drain          Action = "drain"    // a promotion, which needs a slot
-	Evacuate       Action = "evacuate" // a move, which needs a slot and a pool
-	Rebuild        Action = "rebuild"  // likewise
-	Relocate       Action = "relocate" // creation in another pool, which needs a pool
+	Drain          Action = "drain"    // Promotes a standby. Needs a slot.
+	Evacuate       Action = "evacuate" // Moves the active replica. Needs a slot and a pool.
+	Rebuild        Action = "rebuild"  // Replaces a lost standby. Needs a slot and a pool.
+	Relocate       Action = "relocate" // Retries the share's creation in another pool. Needs a pool.
 )
 
-// Step is one thing to do for a share. A short step is a command to propose. A long step has no
-// command: the Worker of its action runs it.
+// Step is one unit of work for a share. A short step is a command to propose. A long step has no
+// command; the Worker for its action runs it.
 type Step struct {
 	Action  Action
 	Command fsm.Command
 	// Task is the task that a long step works on, or "" if it has none.
 	Task cairn.TaskID
-	// Because is why a step that needs a slot is due, such as "its node is draining".
+	// Trigger is the reason for a step that needs a slot, such as "its node is draining".
 	Because string
 }
 
-// Runner is who runs a plan. Each gets the steps that it is responsible for.
+// Runner identifies the component that runs a plan. Plan returns only the steps that the runner is
+// responsible for.
 type Runner int
 
 // The runners. DESIGN.md lists their steps.
 const (
-	ByShare   Runner = iota // the share's actor
-	ByGroup                 // the actor of the share's group
-	ByDeputy                // the leader, in place of an actor that is down or does not act
-	ByLimiter               // the leader, for steps that need a slot or its telemetry
+	ByShare   Runner = iota // The share's actor.
+	ByGroup                 // The actor of the share's group.
+	ByDeputy                // The leader, in place of an actor that is down or unresponsive.
+	ByLimiter               // The leader, for steps that need a slot or the leader's telemetry.
 )
 
-// Input is everything that Plan reads besides the replicated state.
+// Input holds all inputs of Plan other than the replicated state.
 type Input struct {
 	Runner Runner
-	Node   cairn.NodeID // the node of the actor; "" for the leader's jobs
+	Node   cairn.NodeID // Node that runs the actor. Empty for the leader's jobs.
 	Now    time.Time
-	NewID  func() string // identifiers for the rows that steps create
-	// TaskAge is how long the runner has seen the share's task running, by its monotonic clock.
+	NewID  func() string // Generates IDs for the rows that steps create.
+	// TaskAge is how long the runner has observed the share's task running, by its monotonic clock.
 	TaskAge time.Duration
-	// Timeout bounds a planned promotion. The default is PromotionTimeout.
+	// Timeout is the timeout of a planned promotion. The default is PromotionTimeout.
 	Timeout   time.Duration
-	Telemetry Telemetry // for ByLimiter
+	Telemetry Telemetry // Used only with ByLimiter.
 }
 
 // Decision is the result of Plan.
 type Decision struct {
-	Steps []Step // short steps, in the order in which they are proposed
-	Long  []Step // long steps, which run beside the short ones
-	// Waits is why a replica that must leave its node does not.
+	Steps []Step // Short steps, in the order in which to propose them.
+	Long  []Step // Long steps, which run concurrently with the short steps.
+	// WaitReason explains why a replica that must leave its node cannot leave yet.
 	Waits handover.Reason
-	// Outcome is when to plan again without a wake, and why due work cannot be done.
+	// Outcome holds the delay until the next plan, and the reason if due work is blocked.
 	actors.Outcome
 }
 
@@ -85,12 +87,12 @@ func Plan(view *fsm.View, share *cairn.Share, in Input) Decision {
 		p.planPurge()
 	case in.Runner == ByGroup:
 		p.planDeadline()
-	case isHome(view, share, in.Node):
+	case isActiveOn(view, share, in.Node):
 		p.planDeadline()
 		p.planPurge()
 		p.planSnapshots()
-		p.planLeases()
-		p.planMove() // last, because a change of roles locks the share
+		p.planLeaseExpiry()
+		p.planMove() // Plan the move last, because its promotion locks the share.
 		p.Long = longSteps(view, share)
 	}
 	return p.Decision
@@ -104,17 +106,17 @@ type planner struct {
 	share *cairn.Share
 }
 
-func (p *planner) propose(action Action, c fsm.Command) {
+func (p *planner) addStep(action Action, c fsm.Command) {
 	p.Steps = append(p.Steps, Step{Action: action, Command: c})
 }
 
-// planAgain requests another plan after d at the latest.
-func (p *planner) planAgain(d time.Duration) { p.Again = Sooner(p.Again, d) }
+// replanAfter requests another plan within d.
+func (p *planner) replanAfter(d time.Duration) { p.Again = Sooner(p.Again, d) }
 
-// planAgainAt requests another plan at a wall clock time.
-func (p *planner) planAgainAt(due time.Time) { p.planAgain(actors.Until(due, p.Now).Again) }
+// replanAt requests another plan by the given wall clock time.
+func (p *planner) replanAt(due time.Time) { p.replanAfter(actors.Until(due, p.Now).Again) }
 
-// Sooner returns the shorter of two waits, of which 0 means forever.
+// MinDelay returns the shorter of two delays, treating 0 as infinite.
 func Sooner(a, b time.Duration) time.Duration {
 	if a == 0 || b == 0 {
 		return max(a, b)
@@ -122,15 +124,16 @@ func Sooner(a, b time.Duration) time.Duration {
 	return min(a, b)
 }
 
-// planSnapshots takes the scheduled snapshot that is due, and deletes the expired ones.
+// planSnapshots plans the scheduled snapshot if one is due, and the deletion of expired snapshots.
 func (p *planner) planSnapshots() {
 	if !Scheduled(p.view, p.share, p.Node) {
 		return
 	}
 	when, keep, err := schedule.Parse(p.view.ScheduleOf(p.share))
-	if err != nil { // of a newer version, or a time zone that this machine does not know
+	// The schedule has syntax from a newer version, or a time zone that this host lacks.
+	if err != nil {
 		p.Blocked = err
-		p.planAgain(schedule.Retry)
+		p.replanAfter(schedule.Retry)
 		return
 	}
 	var taken []*cairn.Snapshot
@@ -140,14 +143,14 @@ func (p *planner) planSnapshots() {
 		}
 	}
 	if due := when.After(p.share.Scheduled, p.Now); !due.IsZero() {
-		p.planAgainAt(due)
+		p.replanAt(due)
 		if !due.After(p.Now) {
-			p.propose(TakeSnapshot, &fsm.CutScheduled{Node: p.Node, After: p.share.Scheduled, Snapshot: cairn.Snapshot{
+			p.addStep(TakeSnapshot, &fsm.CutScheduled{Node: p.Node, After: p.share.Scheduled, Snapshot: cairn.Snapshot{
 				ID: cairn.SnapshotID(p.NewID()), Share: p.share.ID, Name: "auto-" + p.Now.UTC().Format("20060102-1504"),
 			}})
 		}
 	}
 	for _, s := range schedule.Expired(keep, taken, func(s *cairn.Snapshot) int64 { return s.CreatedAt }) {
-		p.propose(ExpireSnapshot, &fsm.ExpireSnapshot{Node: p.Node, ID: s.ID})
+		p.addStep(ExpireSnapshot, &fsm.ExpireSnapshot{Node: p.Node, ID: s.ID})
 	}
 }

@@ -11,15 +11,16 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// planCase is a state, who plans for share "s" in it, and the expected decision.
+// planCase is a test case for Plan on share "s": the initial state, the input and the expected
+// decision.
 type planCase struct {
 	prepare func(*fixture)
-	in      Input // Node defaults to n1, the node of the active replica
+	in      Input // Node defaults to n1, which has the active replica.
 	steps   string
 	again   time.Duration
 }
 
-func (c planCase) check(t *testing.T) Decision {
+func (c planCase) checkDecision(t *testing.T) Decision {
 	f := newFixture(t)
 	c.prepare(f)
 	if c.in.Node == "" {
@@ -36,94 +37,98 @@ func (c planCase) check(t *testing.T) Decision {
 	}
 	for _, step := range plan.Steps {
 		if step.Command != nil {
-			f.must(step.Command)
+			f.mustApply(step.Command)
 		}
 	}
 	return plan
 }
 
 func (f *fixture) scheduleSnapshots() {
-	f.must(&fsm.SetSchedule{Share: "s", Schedule: cairn.Schedule{When: "1h", Keep: "1"}})
+	f.mustApply(&fsm.SetSchedule{Share: "s", Schedule: cairn.Schedule{When: "1h", Keep: "1"}})
 }
 
 func (f *fixture) scheduleBackups() {
-	f.must(&fsm.PlanBackups{Share: "s", Plan: cairn.BackupPlan{Repository: "vault", When: "1d", Keep: "3"}})
+	f.mustApply(&fsm.PlanBackups{Share: "s", Plan: cairn.BackupPlan{Repository: "vault", When: "1d", Keep: "3"}})
 }
 
 func (f *fixture) startMove() {
-	f.must(&fsm.RegisterPools{Node: "n1", Pools: []cairn.Pool{*f.View().Pool("n1/data"), spare(f, "n1")}},
+	f.mustApply(&fsm.RegisterPools{Node: "n1", Pools: []cairn.Pool{*f.View().Pool("n1/data"), newSparePool(f, "n1")}},
 		&fsm.MoveShare{Share: "s", Task: "m", From: "r1", To: fsm.Placement{ID: "r3", Pool: "n1/spare"}})
 }
 
 func TestPlanBackupsAndRestores(t *testing.T) {
-	backUp := func(f *fixture) { f.must(&fsm.StartBackup{Share: "s", Task: "b", Repository: "vault"}) }
+	backUp := func(f *fixture) { f.mustApply(&fsm.StartBackup{Share: "s", Task: "b", Repository: "vault"}) }
 	create := func(f *fixture) {
 		start := &fsm.StartRestore{Task: "t", Repository: "vault", Backup: "b", Size: f.View().Share("s").Size}
 		start.Create.Create = fsm.CreateShare{Share: *f.View().Share("s"), Replicas: []fsm.Placement{{ID: "r9", Pool: "n1/data"}}}
-		f.must(&fsm.DeleteShare{ID: "s"})
-		f.report()
-		f.must(start)
+		f.mustApply(&fsm.DeleteShare{ID: "s"})
+		f.reportReplicas()
+		f.mustApply(start)
 	}
-	copying := func(f *fixture) { create(f); f.report(); f.must(&fsm.StartAttempt{Node: "n1", Task: "t", Attempt: 1}) }
+	copying := func(f *fixture) {
+		create(f)
+		f.reportReplicas()
+		f.mustApply(&fsm.StartAttempt{Node: "n1", Task: "t", Attempt: 1})
+	}
 	for name, c := range map[string]planCase{
 		"backup":                 {prepare: backUp, steps: "backup"},
 		"backup before the plan": {prepare: func(f *fixture) { f.scheduleBackups(); backUp(f) }, steps: "backup, scheduled backup"},
 		"backup on the standby":  {prepare: backUp, in: Input{Node: "n2"}},
-		"backup is cancelled":    {prepare: func(f *fixture) { backUp(f); f.must(&fsm.StopTask{Share: "s", Task: "b"}) }},
+		"backup is cancelled":    {prepare: func(f *fixture) { backUp(f); f.mustApply(&fsm.StopTask{Share: "s", Task: "b"}) }},
 		"restore has no object":  {prepare: create},
-		"restore has its object": {prepare: func(f *fixture) { create(f); f.report() }, steps: "restore"},
+		"restore has its object": {prepare: func(f *fixture) { create(f); f.reportReplicas() }, steps: "restore"},
 		"restore has started":    {prepare: copying, steps: "restore"},
-		"restore has copied":     {prepare: func(f *fixture) { copying(f); f.must(&fsm.EndAttempt{Node: "n1", Task: "t", Attempt: 1}) }},
-		"restore is cancelled":   {prepare: func(f *fixture) { copying(f); f.must(&fsm.StopTask{Share: "s", Task: "t"}) }},
+		"restore has copied":     {prepare: func(f *fixture) { copying(f); f.mustApply(&fsm.EndAttempt{Node: "n1", Task: "t", Attempt: 1}) }},
+		"restore is cancelled":   {prepare: func(f *fixture) { copying(f); f.mustApply(&fsm.StopTask{Share: "s", Task: "t"}) }},
 	} {
-		t.Run(name, func(t *testing.T) { c.check(t) })
+		t.Run(name, func(t *testing.T) { c.checkDecision(t) })
 	}
 }
 
-func TestPlan(t *testing.T) {
-	everything := func(f *fixture) { f.scheduleSnapshots(); f.scheduleBackups(); f.startMove(); f.report() }
+func TestPlanSnapshotsMovesAndBackups(t *testing.T) {
+	everything := func(f *fixture) { f.scheduleSnapshots(); f.scheduleBackups(); f.startMove(); f.reportReplicas() }
 	for name, c := range map[string]planCase{
 		"idle":            {prepare: func(*fixture) {}},
-		"gone":            {prepare: func(f *fixture) { f.must(&fsm.DeleteShare{ID: "s"}); f.report() }},
+		"gone":            {prepare: func(f *fixture) { f.mustApply(&fsm.DeleteShare{ID: "s"}); f.reportReplicas() }},
 		"snapshot is due": {prepare: (*fixture).scheduleSnapshots, steps: "scheduled snapshot", again: time.Second},
 		"snapshot is not due": {
-			prepare: func(f *fixture) { f.scheduleSnapshots(); f.pass(f.first) },
+			prepare: func(f *fixture) { f.scheduleSnapshots(); f.reconcile(f.first) },
 			again:   36 * time.Minute,
 		},
 		"snapshot has expired": {
 			prepare: func(f *fixture) {
 				f.scheduleSnapshots()
-				f.pass(f.first)
+				f.reconcile(f.first)
 				f.now = f.now.Add(time.Hour)
-				f.pass(f.first)
+				f.reconcile(f.first)
 			},
 			steps: "expire snapshot", again: 36 * time.Minute,
 		},
-		"move copies":     {prepare: (*fixture).startMove, again: moveRecheck},
-		"move is in sync": {prepare: func(f *fixture) { f.startMove(); f.report() }, steps: "advance move"},
+		"move copies":     {prepare: (*fixture).startMove, again: movePollInterval},
+		"move is in sync": {prepare: func(f *fixture) { f.startMove(); f.reportReplicas() }, steps: "advance move"},
 		"backup plan":     {prepare: (*fixture).scheduleBackups, steps: "scheduled backup"},
 		"everything":      {prepare: everything, steps: "scheduled snapshot, advance move, scheduled backup", again: time.Second},
 		"on the standby":  {prepare: everything, in: Input{Node: "n2"}},
 	} {
-		t.Run(name, func(t *testing.T) { c.check(t) })
+		t.Run(name, func(t *testing.T) { c.checkDecision(t) })
 	}
 }
 
-func TestPlanExpiry(t *testing.T) {
+func TestPlanPurgesAndTaskDeadlines(t *testing.T) {
 	recycle := func(after time.Duration) func(*fixture) {
 		return func(f *fixture) {
-			f.must(&fsm.DeleteShare{ID: "s", Recycle: true})
+			f.mustApply(&fsm.DeleteShare{ID: "s", Recycle: true})
 			f.now = time.Unix(0, f.View().Share("s").Bin.Until).Add(after)
 		}
 	}
-	promote := func(f *fixture) { f.must(&fsm.PromoteShare{Share: "s", Replica: "r2", Task: "t"}) }
+	promote := func(f *fixture) { f.mustApply(&fsm.PromoteShare{Share: "s", Replica: "r2", Task: "t"}) }
 	revertGroup := func(f *fixture) {
-		f.must(&fsm.CreateGroup{Group: cairn.Group{ID: "g", Project: cairn.DefaultProject, Name: "g"}, Members: []cairn.ShareID{"s"}},
+		f.mustApply(&fsm.CreateGroup{Group: cairn.Group{ID: "g", Project: cairn.DefaultProject, Name: "g"}, Members: []cairn.ShareID{"s"}},
 			&fsm.CreateGroupSnapshot{Snapshot: cairn.GroupSnapshot{ID: "c", Group: "g", Name: "c"}, Members: []fsm.MemberSnapshot{{Share: "s", Snapshot: "p"}}},
 			&fsm.CutGroupSnapshot{Node: "n1", ID: "c"},
 			&fsm.CommitGroupSnapshot{Node: "n1", ID: "c", At: f.now.UnixNano(), Cuts: []fsm.Cut{{Snapshot: "p", Replica: "r1", Epoch: 1}}})
-		f.report()
-		f.must(&fsm.RevertGroup{Snapshot: "c", Tasks: []cairn.TaskID{"t"}})
+		f.reportReplicas()
+		f.mustApply(&fsm.RevertGroup{Snapshot: "c", Tasks: []cairn.TaskID{"t"}})
 	}
 	const poll, cancel = PromotionTimeout / 4, string(ExpireTask)
 	for name, c := range map[string]planCase{
@@ -137,35 +142,35 @@ func TestPlanExpiry(t *testing.T) {
 		"group revert in time":          {prepare: revertGroup, in: Input{Runner: ByGroup, TaskAge: 9 * time.Minute}, again: poll},
 		"group revert overdue":          {prepare: revertGroup, in: Input{Runner: ByGroup, TaskAge: 10 * time.Minute}, steps: cancel, again: poll},
 		"group revert, member's actor":  {prepare: revertGroup, in: Input{TaskAge: time.Hour}, again: poll},
-		"group revert, past its checks": {prepare: func(f *fixture) { revertGroup(f); f.report() }, in: Input{Runner: ByGroup, TaskAge: time.Hour}, again: poll},
+		"group revert, past its checks": {prepare: func(f *fixture) { revertGroup(f); f.reportReplicas() }, in: Input{Runner: ByGroup, TaskAge: time.Hour}, again: poll},
 	} {
-		t.Run(name, func(t *testing.T) { c.check(t) })
+		t.Run(name, func(t *testing.T) { c.checkDecision(t) })
 	}
 }
 
 func TestPlanPlacement(t *testing.T) {
 	drain := &fsm.DrainNode{Node: "n1", Draining: true}
 	down := func(node cairn.NodeID) fsm.Command { return &fsm.SetNodeState{Node: node, State: cairn.NodeDown} }
-	gone := func(node cairn.NodeID, d time.Duration) Telemetry {
+	downFor := func(node cairn.NodeID, d time.Duration) Telemetry {
 		return Telemetry{DownFor: map[cairn.NodeID]time.Duration{node: d}}
 	}
 	for name, c := range map[string]struct {
 		share     cairn.ShareID
 		commands  []fsm.Command
 		telemetry Telemetry
-		want      string // the action, or why the share waits
+		want      string // Expected action, or the reason why the share waits.
 	}{
 		"nothing to do":   {share: "s"},
 		"drain":           {share: "s", commands: []fsm.Command{drain}, want: "drain"},
-		"drain, cooldown": {share: "s", commands: []fsm.Command{drain}, telemetry: Telemetry{Cooldown: time.Minute}, want: "left alone for another 1m0s"},
+		"drain, cooldown": {share: "s", commands: []fsm.Command{drain}, telemetry: Telemetry{Cooldown: time.Minute}, want: "the next attempt is in 1m0s"},
 		"drain, standby is down": {
 			share: "s", commands: []fsm.Command{drain, down("n2")}, want: "its node is draining, and no replica can take over: node n2 is down",
 		},
 		"drain, no standby":          {share: "single", commands: []fsm.Command{drain}, want: "evacuate"},
-		"standby is briefly down":    {share: "healing", commands: []fsm.Command{down("n2")}, telemetry: gone("n2", time.Minute)},
-		"standby is lost":            {share: "healing", commands: []fsm.Command{down("n2")}, telemetry: gone("n2", time.Hour), want: "rebuild"},
-		"drain, standby is lost":     {share: "healing", commands: []fsm.Command{drain, down("n2")}, telemetry: gone("n2", time.Hour), want: "rebuild"},
-		"the active replica is lost": {share: "healing", commands: []fsm.Command{down("n1")}, telemetry: gone("n1", time.Hour)},
+		"standby is briefly down":    {share: "healing", commands: []fsm.Command{down("n2")}, telemetry: downFor("n2", time.Minute)},
+		"standby is lost":            {share: "healing", commands: []fsm.Command{down("n2")}, telemetry: downFor("n2", time.Hour), want: "rebuild"},
+		"drain, standby is lost":     {share: "healing", commands: []fsm.Command{drain, down("n2")}, telemetry: downFor("n2", time.Hour), want: "rebuild"},
+		"the active replica is lost": {share: "healing", commands: []fsm.Command{down("n1")}, telemetry: downFor("n1", time.Hour)},
 		"creation fails":             {share: "new", want: "relocate"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -177,17 +182,17 @@ func TestPlanPlacement(t *testing.T) {
 				for i, pool := range pools {
 					c.Replicas = append(c.Replicas, fsm.Placement{ID: cairn.ReplicaID(fmt.Sprint(id, i)), Pool: pool})
 				}
-				f.must(c)
+				f.mustApply(c)
 			}
-			f.must(&fsm.CreateType{Type: cairn.ShareType{Name: "healing", Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, RebuildAfter: int64(time.Hour)}})
+			f.mustApply(&fsm.CreateType{Type: cairn.ShareType{Name: "healing", Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, RebuildAfter: int64(time.Hour)}})
 			create("single", "n1/data")
 			create("healing", "n1/data", "n2/data")
-			f.report()
+			f.reportReplicas()
 			create("new", "n1/data")
-			f.must(&fsm.ReportReplica{Node: "n1", Replica: "new0", Generation: 1, Epoch: 1, Have: cairn.ReplicaHave{
+			f.mustApply(&fsm.ReportReplica{Node: "n1", Replica: "new0", Generation: 1, Epoch: 1, Have: cairn.ReplicaHave{
 				Presence: cairn.Absent, Fault: cairn.Fault{Code: cairn.FaultNoSpace, Message: "full"},
 			}})
-			f.must(c.commands...)
+			f.mustApply(c.commands...)
 			share := f.View().Share(c.share)
 			c.telemetry.Standbys = handover.Standbys(f.View(), share)
 			plan := Plan(f.View(), share, Input{Runner: ByLimiter, Now: f.now.Add(time.Minute), NewID: f.first.NewID, Telemetry: c.telemetry})

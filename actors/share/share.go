@@ -1,7 +1,9 @@
-// Package share is the actor of a share. It runs on the node of the active replica, and does what
-// belongs to no single replica. Plan decides; DESIGN.md says who runs which step.
+// Package share implements the actor of a share. The actor runs on the node of the active replica,
+// and handles work that does not belong to a single replica, such as scheduled snapshots, moves and
+// task deadlines. Plan makes the decisions, and DESIGN.md lists which component runs each step.
 //
-// It touches no storage. It knows views and commands of package fsm, and package actors.
+// The package never accesses storage. It uses the views and commands of package fsm, and the
+// runtime in package actors.
 package share
 
 import (
@@ -19,13 +21,14 @@ import (
 
 // Viewer reads the replicated state.
 type Viewer interface {
-	// View is the newest state that this node has.
+	// View returns this node's latest state, which may be stale.
 	View() *fsm.View
-	// ReadView is linearizable.
+	// ReadView returns a linearizable view of the state.
 	ReadView(ctx context.Context) (*fsm.View, error)
 }
 
-// Applier proposes commands. An error says that nothing is known to be decided; a refusal is in the result.
+// Applier proposes commands to the state machine. An error means that the command is not known to
+// be committed. A rejection is reported in the result.
 type Applier interface {
 	Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error)
 }
@@ -36,29 +39,31 @@ type Actor struct {
 	Viewer  Viewer
 	Applier Applier
 	Now     func() time.Time
-	NewID   func() string // mints an identifier
-	// Patience is how many times as long as usual the nodes of the cluster wait for each other: 1 unless set.
+	NewID   func() string // Generates a unique ID.
+	// Patience is the cluster's timeout scale factor. The default is 1.
 	Patience int
-	// Workers run the long steps, by action.
+	// Workers maps the action of each long step to the Worker that runs it.
 	Workers map[Action]Worker
 
-	ages    Stopwatch
-	running sync.Map // cairn.ShareID to *work
+	taskAges Stopwatch
+	running  sync.Map // Maps cairn.ShareID to *runningStep.
 }
 
-// callTimeout bounds a read and a proposal.
+// callTimeout is the timeout of one linearizable read or proposal.
 const callTimeout = 10 * time.Second
 
 // Reconcile runs the short steps of the share's plan.
 func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
-	if plan := a.plan(a.Viewer.View(), id); len(plan.Steps) == 0 {
+	if plan := a.planShare(a.Viewer.View(), id); len(plan.Steps) == 0 {
 		return plan.Outcome, nil
 	}
-	view, err := a.readView(ctx) // an old schedule would delete what today's schedule retains
+	// Plan again from a linearizable view. A stale schedule could delete snapshots that the current
+	// schedule retains.
+	view, err := a.readView(ctx)
 	if err != nil {
 		return actors.Outcome{}, fmt.Errorf("share: %w", err)
 	}
-	plan, retry := a.plan(view, id), false
+	plan, retry := a.planShare(view, id), false
 	for _, step := range plan.Steps {
 		actors.Doing(ctx, string(step.Action))
 		rejected, err := a.propose(ctx, step.Command)
@@ -73,16 +78,16 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	if retry {
 		return actors.Outcome{Again: schedule.Retry, Blocked: plan.Blocked}, nil
 	}
-	return a.plan(a.Viewer.View(), id).Outcome, nil
+	return a.planShare(a.Viewer.View(), id).Outcome, nil
 }
 
-func (a *Actor) plan(view *fsm.View, id string) Decision {
+func (a *Actor) planShare(view *fsm.View, id string) Decision {
 	share, in := view.Share(cairn.ShareID(id)), Input{Node: a.Node, Now: a.Now(), NewID: a.NewID}
 	var task *cairn.Task
-	if isHome(view, share, a.Node) {
+	if isActiveOn(view, share, a.Node) {
 		task = view.Task(share.ID)
 	}
-	in.TaskAge, in.Timeout = a.ages.Observe(cairn.ShareID(id), task), PromotionTimeout*time.Duration(max(1, a.Patience))
+	in.TaskAge, in.Timeout = a.taskAges.Observe(cairn.ShareID(id), task), PromotionTimeout*time.Duration(max(1, a.Patience))
 	return Plan(view, share, in)
 }
 
@@ -92,7 +97,8 @@ func (a *Actor) readView(ctx context.Context) (*fsm.View, error) {
 	return a.Viewer.ReadView(ctx)
 }
 
-// propose returns why the state machine rejected the command, or an error if its outcome is unknown.
+// propose proposes a command. It returns the state machine's rejection, or err if the outcome is
+// unknown.
 func (a *Actor) propose(ctx context.Context, c fsm.Command) (rejected, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout*time.Duration(max(1, a.Patience)))
 	defer cancel()

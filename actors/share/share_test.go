@@ -16,21 +16,21 @@ import (
 	"github.com/cairn-storage/cairn/schedule"
 )
 
-// fixture is a real state machine without a log, a clock, and the actors of two nodes.
+// fixture is a real state machine without Raft, a fake clock, and the share actors of two nodes.
 type fixture struct {
 	*testing.T
-	machine *fsm.Machine
-	mu      sync.Mutex // orders commands
-	index   uint64
-	now     time.Time
-	old     *fsm.View // what View returns, if it is set
-	first   *Actor
-	second  *Actor
+	machine   *fsm.Machine
+	mu        sync.Mutex // Serializes commands.
+	index     uint64
+	now       time.Time
+	staleView *fsm.View // If set, View returns this stale view.
+	first     *Actor
+	second    *Actor
 }
 
 func (f *fixture) View() *fsm.View {
-	if f.old != nil {
-		return f.old
+	if f.staleView != nil {
+		return f.staleView
 	}
 	return f.machine.View()
 }
@@ -45,7 +45,7 @@ func (f *fixture) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (fsm.Re
 	return f.machine.Apply(f.index, data), nil
 }
 
-func (f *fixture) must(commands ...fsm.Command) {
+func (f *fixture) mustApply(commands ...fsm.Command) {
 	f.Helper()
 	for _, c := range commands {
 		result, err := f.Apply(f.Context(), fsm.Meta{At: f.now.UnixNano(), Actor: "user/admin"}, c)
@@ -55,41 +55,41 @@ func (f *fixture) must(commands ...fsm.Command) {
 	}
 }
 
-// newFixture has a share of which n1 has the active replica and n2 a standby.
+// newFixture returns a fixture with one share, which is active on n1 and has a standby on n2.
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{T: t, machine: fsm.New(), now: time.Date(2026, 12, 22, 1, 20, 0, 0, time.UTC)}
 	clock := func() time.Time { return f.now }
-	mint := func() string { return fmt.Sprint("id-", f.machine.View().Index()) }
-	f.first = &Actor{Node: "n1", Viewer: f, Applier: f, Now: clock, NewID: mint}
-	f.second = &Actor{Node: "n2", Viewer: f, Applier: f, Now: clock, NewID: mint}
-	f.must(&fsm.InitCluster{
+	newID := func() string { return fmt.Sprint("id-", f.machine.View().Index()) }
+	f.first = &Actor{Node: "n1", Viewer: f, Applier: f, Now: clock, NewID: newID}
+	f.second = &Actor{Node: "n2", Viewer: f, Applier: f, Now: clock, NewID: newID}
+	f.mustApply(&fsm.InitCluster{
 		Cluster: cairn.Cluster{ID: "cluster-1", Name: "test", CAFingerprint: strings.Repeat("0", 64)},
 		Admin:   cairn.User{Name: "admin", Role: cairn.UserAdmin, Serial: "01"},
 	})
 	for i, id := range []cairn.NodeID{"n1", "n2"} {
 		if i > 0 {
 			hash := make([]byte, 32)
-			f.must(&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: "k", Node: id, Name: string(id), SecretHash: hash, ExpiresAt: f.now.Add(time.Hour).UnixNano()}},
+			f.mustApply(&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: "k", Node: id, Name: string(id), SecretHash: hash, ExpiresAt: f.now.Add(time.Hour).UnixNano()}},
 				&fsm.ConsumeJoinToken{ID: "k", SecretHash: hash, KeyHash: hash})
 		}
-		f.must(&fsm.RegisterNode{Node: cairn.Node{ID: id, Name: string(id), Address: "127.0.0.1:1", CommandVersion: fsm.CurrentVersion}},
+		f.mustApply(&fsm.RegisterNode{Node: cairn.Node{ID: id, Name: string(id), Address: "127.0.0.1:1", CommandVersion: fsm.CurrentVersion}},
 			&fsm.RegisterPools{Node: id, Pools: []cairn.Pool{{
 				ID: cairn.MakePoolID(id, "data"), Node: id, Name: "data", Driver: "dir", Total: 1 << 40, OverSubscriptionPercent: 100,
 				Capabilities: []cairn.Capability{cairn.CapClone, cairn.CapReplicate, cairn.CapRevert, cairn.CapSnapshot}, Protocols: []cairn.Protocol{cairn.ProtocolWebDAV},
 			}}})
 	}
-	f.must(&fsm.CreateShare{
+	f.mustApply(&fsm.CreateShare{
 		Share: cairn.Share{
 			ID: "s", Project: cairn.DefaultProject, Name: "docs", Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: cairn.DefaultType, Size: 1 << 20,
 		},
 		Replicas: []fsm.Placement{{ID: "r1", Pool: "n1/data"}, {ID: "r2", Pool: "n2/data"}},
 	})
-	f.report()
+	f.reportReplicas()
 	return f
 }
 
-// report says for the replicas' nodes that everything is as it is wanted.
-func (f *fixture) report() {
+// reportReplicas reports that every replica has reached its desired state.
+func (f *fixture) reportReplicas() {
 	f.Helper()
 	for r := range f.machine.View().Replicas() {
 		id, view := r.ID, f.machine.View()
@@ -105,22 +105,23 @@ func (f *fixture) report() {
 		for i := range view.InstancesOn(id) {
 			c.Snapshots = append(c.Snapshots, fsm.SnapshotHave{Snapshot: i.Snapshot, Have: i.Want})
 		}
-		f.must(c)
+		f.mustApply(c)
 	}
 }
 
-// pass runs an actor, has the replicas do what is wanted of them, and returns when it wants to look again.
-func (f *fixture) pass(a *Actor) time.Duration {
+// reconcile runs one pass of the actor and then reports all replicas as converged. It returns the
+// delay that the actor requested.
+func (f *fixture) reconcile(a *Actor) time.Duration {
 	f.Helper()
 	outcome, err := a.Reconcile(f.Context(), "s")
 	if err != nil {
 		f.Fatal(err)
 	}
-	f.report()
+	f.reportReplicas()
 	return outcome.Again
 }
 
-func (f *fixture) snapshots() string {
+func (f *fixture) snapshotNames() string {
 	var names []string
 	for s := range f.machine.View().SnapshotsOf("s") {
 		names = append(names, s.Name)
@@ -128,70 +129,73 @@ func (f *fixture) snapshots() string {
 	return strings.Join(names, " ")
 }
 
-func (f *fixture) wants(what, want string) {
+func (f *fixture) wantSnapshots(what, want string) {
 	f.Helper()
-	if got := f.snapshots(); got != want {
+	if got := f.snapshotNames(); got != want {
 		f.Errorf("%s: snapshots %q, want %q", what, got, want)
 	}
 }
 
-func TestSchedule(t *testing.T) {
+func TestScheduleCreatesAndExpiresSnapshots(t *testing.T) {
 	f := newFixture(t)
-	if again := f.pass(f.first); again != 0 {
-		t.Errorf("a share without a schedule is looked at again after %s", again)
+	if again := f.reconcile(f.first); again != 0 {
+		t.Errorf("a share without a schedule is requeued after %s", again)
 	}
-	f.must(&fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p", Share: "s", Name: "manual"}},
+	f.mustApply(&fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p", Share: "s", Name: "manual"}},
 		&fsm.SetSchedule{Type: cairn.DefaultType, Schedule: cairn.Schedule{When: "1h", Keep: "2"}})
-	f.report()
-	f.pass(f.second)
-	f.wants("at the standby", "manual")
+	f.reportReplicas()
+	f.reconcile(f.second)
+	f.wantSnapshots("at the standby", "manual")
 	for range 3 {
-		f.pass(f.first)
-		f.wants("the first one at once, and once", "manual auto-20261222-0120")
+		f.reconcile(f.first)
+		f.wantSnapshots("the first snapshot is taken immediately, and only once", "manual auto-20261222-0120")
 	}
-	if again := f.pass(f.first); again <= 30*time.Minute || again > 36*time.Minute { // a tenth more would still be in time
-		t.Errorf("40 minutes before the next one the actor looks again after %s", again)
+	// The actor waits for 90% of the remaining 40 minutes, to allow for jitter.
+	if again := f.reconcile(f.first); again <= 30*time.Minute || again > 36*time.Minute {
+		t.Errorf("40 minutes before the next snapshot, the actor is requeued after %s", again)
 	}
-	for range 30 { // hours in which the node was off count once
+	for range 30 { // Several missed runs cause only one snapshot.
 		f.now = f.now.Add(5 * time.Hour)
-		f.pass(f.first)
-		f.pass(f.first)
+		f.reconcile(f.first)
+		f.reconcile(f.first)
 	}
-	f.pass(f.first)
-	f.wants("after days", "manual auto-20261228-0220 auto-20261228-0720")
+	f.reconcile(f.first)
+	f.wantSnapshots("after days", "manual auto-20261228-0220 auto-20261228-0720")
 }
 
-// TestOldView is a node that comes back with a state in which less was to be kept.
-func TestOldView(t *testing.T) {
+// TestStaleViewDeletesNoSnapshots checks that a node does not expire snapshots by a stale schedule
+// that retains fewer snapshots than the current one.
+func TestStaleViewDeletesNoSnapshots(t *testing.T) {
 	f := newFixture(t)
-	f.must(&fsm.SetSchedule{Share: "s", Schedule: cairn.Schedule{When: "1h", Keep: "3"}})
+	f.mustApply(&fsm.SetSchedule{Share: "s", Schedule: cairn.Schedule{When: "1h", Keep: "3"}})
 	for range 3 {
-		f.pass(f.first)
+		f.reconcile(f.first)
 		f.now = f.now.Add(time.Hour)
 	}
-	before := f.snapshots()
-	f.must(&fsm.SetSchedule{Share: "s", Schedule: cairn.Schedule{When: "1d", Keep: "1"}})
-	f.old = f.machine.View()
-	f.must(&fsm.SetSchedule{Share: "s", Schedule: cairn.Schedule{When: "1d", Keep: "3"}})
-	f.pass(f.first)
-	f.wants("by an old view", before)
-	f.old = nil
-	f.must(&fsm.SetSchedule{Share: "s", Schedule: cairn.Schedule{When: "1d", Keep: "1"}})
-	f.pass(f.first)
-	f.wants("when that is so", "auto-20261222-0320")
+	before := f.snapshotNames()
+	f.mustApply(&fsm.SetSchedule{Share: "s", Schedule: cairn.Schedule{When: "1d", Keep: "1"}})
+	f.staleView = f.machine.View()
+	f.mustApply(&fsm.SetSchedule{Share: "s", Schedule: cairn.Schedule{When: "1d", Keep: "3"}})
+	f.reconcile(f.first)
+	f.wantSnapshots("with a stale view", before)
+	f.staleView = nil
+	f.mustApply(&fsm.SetSchedule{Share: "s", Schedule: cairn.Schedule{When: "1d", Keep: "1"}})
+	f.reconcile(f.first)
+	f.wantSnapshots("after the retention was really reduced", "auto-20261222-0320")
 }
 
-// TestRefused is a snapshot that the cluster refuses: the actor neither fails nor asks every second.
-func TestRefused(t *testing.T) {
+// TestRejectedSnapshotIsRetriedLater checks that the actor neither fails nor retries every second
+// when the quota rejects a scheduled snapshot.
+func TestRejectedSnapshotIsRetriedLater(t *testing.T) {
 	f, none := newFixture(t), int64(0)
-	f.must(&fsm.ChangeQuota{Project: cairn.DefaultProject, Snapshots: &none}, &fsm.SetSchedule{Share: "s", Schedule: cairn.Schedule{When: "1h", Keep: "3"}})
-	if again := f.pass(f.first); again != schedule.Retry {
-		t.Errorf("after a refusal the actor looks again after %s", again)
+	f.mustApply(&fsm.ChangeQuota{Project: cairn.DefaultProject, Snapshots: &none}, &fsm.SetSchedule{Share: "s", Schedule: cairn.Schedule{When: "1h", Keep: "3"}})
+	if again := f.reconcile(f.first); again != schedule.Retry {
+		t.Errorf("after a rejection the actor is requeued after %s", again)
 	}
-	f.wants("beyond the quota", "")
+	f.wantSnapshots("beyond the quota", "")
 }
 
-func TestWoken(t *testing.T) {
+func TestOnlyActiveNodeIsWoken(t *testing.T) {
 	f := newFixture(t)
 	woken := func(node cairn.NodeID, changes ...fsm.Change) string {
 		return fmt.Sprint(slices.Collect(Woken(f.machine.View(), node, changes)))
@@ -200,14 +204,14 @@ func TestWoken(t *testing.T) {
 	if got := woken("n1", share, kind) + woken("n1"); got != "[][]" {
 		t.Errorf("without a schedule: %s", got)
 	}
-	f.must(&fsm.SetSchedule{Type: cairn.DefaultType, Schedule: cairn.Schedule{When: "1h", Keep: "2"}})
-	f.pass(f.first)
-	var cut fsm.Change
+	f.mustApply(&fsm.SetSchedule{Type: cairn.DefaultType, Schedule: cairn.Schedule{When: "1h", Keep: "2"}})
+	f.reconcile(f.first)
+	var snapshot fsm.Change
 	for s := range f.machine.View().SnapshotsOf("s") {
-		cut = fsm.Change{Table: fsm.TableSnapshots, Key: string(s.ID)}
+		snapshot = fsm.Change{Table: fsm.TableSnapshots, Key: string(s.ID)}
 	}
 	one := fmt.Sprint([]actors.Key{{Kind: cairn.KindShare, ID: "s"}})
-	for name, changes := range map[string][]fsm.Change{"share": {share}, "type": {kind}, "snapshot": {cut}, "everything": nil} {
+	for name, changes := range map[string][]fsm.Change{"share": {share}, "type": {kind}, "snapshot": {snapshot}, "everything": nil} {
 		if got := woken("n1", changes...); got != one {
 			t.Errorf("%s, active here: %s", name, got)
 		}

@@ -8,13 +8,14 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Scheduled reports whether the node has snapshots of the share to cut or to delete, now or later.
+// HasSnapshotSchedule reports whether the share is available and has a snapshot schedule that node
+// is responsible for.
 func Scheduled(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
-	return isHome(v, s, node) && isLive(s) && v.ScheduleOf(s) != (cairn.Schedule{})
+	return isActiveOn(v, s, node) && isLive(s) && v.ScheduleOf(s) != (cairn.Schedule{})
 }
 
-// isHome reports whether the node has the active replica of the share, which may be nil.
-func isHome(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
+// isActiveOn reports whether the share's active replica is on node. The share may be nil.
+func isActiveOn(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 	if s == nil {
 		return false
 	}
@@ -25,7 +26,8 @@ func isHome(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 // isLive reports whether the share is available and not in the recycle bin.
 func isLive(s *cairn.Share) bool { return s.Status == cairn.StatusAvailable && !s.Deleted() }
 
-// hasShortSteps reports whether Plan can return a short step for the node, now or as time passes.
+// hasShortSteps reports whether Plan may return a short step for the node, either now or later
+// without any change to the state.
 func hasShortSteps(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 	return Scheduled(v, s, node) ||
 		isRecycled(s) ||
@@ -34,12 +36,13 @@ func hasShortSteps(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 		Moves(v, s, node)
 }
 
-// Woken yields the actors of the node that the changes concern; of nil, which is "everything may have changed", all of them.
+// KeysToWake yields the keys of the node's share actors that the changes affect. nil changes mean
+// that anything may have changed.
 func Woken(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key] {
 	return func(yield func(actors.Key) bool) {
-		for _, id := range concerned(v, node, changes) {
+		for _, id := range affectedShares(v, node, changes) {
 			s := v.Share(id)
-			if !isHome(v, s, node) {
+			if !isActiveOn(v, s, node) {
 				continue
 			}
 			if hasShortSteps(v, s, node) && !yield(actors.Key{Kind: cairn.KindShare, ID: string(id)}) {
@@ -52,13 +55,13 @@ func Woken(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors
 	}
 }
 
-func concerned(v *fsm.View, node cairn.NodeID, changes []fsm.Change) (shares []cairn.ShareID) {
+func affectedShares(v *fsm.View, node cairn.NodeID, changes []fsm.Change) (shares []cairn.ShareID) {
 	all := changes == nil
 	for _, change := range changes {
 		switch change.Table {
 		case fsm.TableTypes:
 			all = true
-		case fsm.TableShares: // also when another replica becomes active
+		case fsm.TableShares: // The share row also changes when another replica becomes active.
 			shares = append(shares, cairn.ShareID(change.Key))
 		case fsm.TableSnapshots:
 			if s := v.Snapshot(cairn.SnapshotID(change.Key)); s != nil && s.Scheduled {
@@ -70,7 +73,7 @@ func concerned(v *fsm.View, node cairn.NodeID, changes []fsm.Change) (shares []c
 			if task := v.TaskByID(cairn.TaskID(change.Key)); task != nil && (task.Kind == cairn.TaskBackup || task.Kind == cairn.TaskExport) {
 				shares = append(shares, task.Share)
 			}
-		case fsm.TableReplicas: // the steps of a move or backup follow from them
+		case fsm.TableReplicas: // The next step of a move or backup depends on the replicas.
 			if r := v.Replica(cairn.ReplicaID(change.Key)); r != nil && (v.Move(r.Share).Running() || len(v.BackupsOf(r.Share)) > 0) {
 				shares = append(shares, r.Share)
 			}

@@ -18,18 +18,20 @@ const KindWork cairn.Kind = "work"
 
 // The actions of long steps.
 const (
-	// ScheduledBackup follows the share's backup plan. Only the repository knows when the last
-	// backup was created, so the worker decides whether one is due.
+	// ScheduledBackup runs the share's backup plan. Only the repository records when the last
+	// backup was created, so the worker decides whether a backup is due.
 	ScheduledBackup Action = "scheduled backup"
 	Backup          Action = "backup"
 	Restore         Action = "restore"
 )
 
-// ErrInterrupted is the cause of a Worker's context when its step is no longer in the plan.
+// ErrInterrupted is the cancellation cause of a Worker's context when the step is no longer in the
+// plan.
 var ErrInterrupted = errors.New("its task has ended, or the share has left this node")
 
-// Worker runs a long step and reports the result to the state machine. It must be idempotent: after
-// an error or a crash, it runs again for as long as the step is in the plan. view is linearizable.
+// Worker runs a long step and reports the result to the state machine. It must be idempotent,
+// because it is rerun after an error or a crash for as long as the step is in the plan. view is
+// linearizable.
 type Worker func(ctx context.Context, view *fsm.View, share *cairn.Share, step Step) (actors.Outcome, error)
 
 // RunActor returns a Worker that runs one pass of an actor for the share.
@@ -39,14 +41,15 @@ func RunActor(actor actors.Actor) Worker {
 	}
 }
 
-// longSteps returns the long steps for the node of the active replica. They depend on rows only,
-// so that a change of rows is enough to start or interrupt them.
+// longSteps returns the long steps that the active replica's node must run. The steps depend only
+// on the replicated state, so a state change is enough to start or interrupt them.
 func longSteps(view *fsm.View, share *cairn.Share) (steps []Step) {
 	steps = importSteps(view, share)
 	if task := view.Task(share.ID); task.Running() && task.Kind == cairn.TaskRestore && (task.Step == fsm.RestoreReady || task.Step == fsm.RestoreCopying) {
 		steps = append(steps, Step{Action: Restore, Task: task.ID})
 	}
-	// Until a revert or a takeover is complete, the replica does not have the share's data.
+	// Delay backups during a revert or failover, because the replica does not yet hold the share's
+	// data.
 	if view.Replica(share.Active).Want.Revert == "" {
 		for _, task := range view.BackupsOf(share.ID) {
 			steps = append(steps, Step{Action: Backup, Task: task.ID})
@@ -58,39 +61,40 @@ func longSteps(view *fsm.View, share *cairn.Share) (steps []Step) {
 	return steps
 }
 
-// work is a long step that is running.
-type work struct {
+// runningStep is a long step in progress.
+type runningStep struct {
 	step   Step
 	cancel context.CancelCauseFunc
 }
 
-// Work returns the actor for KindWork.
-func (a *Actor) Work() actors.Actor { return workActor{a} }
+// LongStepActor returns the actor for KindWork.
+func (a *Actor) Work() actors.Actor { return longStepActor{a} }
 
-type workActor struct{ *Actor }
+type longStepActor struct{ *Actor }
 
-// Reconcile runs the long steps of the share's plan, one after the other.
-func (a workActor) Reconcile(ctx context.Context, id string) (outcome actors.Outcome, err error) {
-	for _, step := range a.plan(a.Viewer.View(), id).Long {
-		next, failed := a.runLong(ctx, cairn.ShareID(id), step)
+// Reconcile runs the long steps of the share's plan sequentially.
+func (a longStepActor) Reconcile(ctx context.Context, id string) (outcome actors.Outcome, err error) {
+	for _, step := range a.planShare(a.Viewer.View(), id).Long {
+		next, failed := a.runLongStep(ctx, cairn.ShareID(id), step)
 		outcome = actors.Outcome{Again: Sooner(outcome.Again, next.Again), Blocked: cmp.Or(outcome.Blocked, next.Blocked)}
 		err = errors.Join(err, failed)
 	}
 	return outcome, err
 }
 
-func (a *Actor) runLong(ctx context.Context, id cairn.ShareID, step Step) (actors.Outcome, error) {
+func (a *Actor) runLongStep(ctx context.Context, id cairn.ShareID, step Step) (actors.Outcome, error) {
 	worker := a.Workers[step.Action]
 	if worker == nil {
 		return actors.Outcome{}, fmt.Errorf("%s: this node has no worker for it: %w", step.Action, cairn.ErrNotSupported)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	a.running.Store(id, &work{step, cancel}) // before the read, so that Interrupt misses no later change
+	// Register the step before the read, so that Interrupt sees every change after the read.
+	a.running.Store(id, &runningStep{step, cancel})
 	defer a.running.Delete(id)
 	var outcome actors.Outcome
 	view, err := a.readView(ctx)
-	if err == nil && a.isPlanned(view, id, step) {
+	if err == nil && a.isStepPlanned(view, id, step) {
 		actors.Doing(ctx, string(step.Action))
 		outcome, err = worker(ctx, view, view.Share(id), step)
 	}
@@ -100,16 +104,16 @@ func (a *Actor) runLong(ctx context.Context, id cairn.ShareID, step Step) (actor
 	return outcome, err
 }
 
-func (a *Actor) isPlanned(view *fsm.View, id cairn.ShareID, step Step) bool {
+func (a *Actor) isStepPlanned(view *fsm.View, id cairn.ShareID, step Step) bool {
 	share := view.Share(id)
-	return isHome(view, share, a.Node) && slices.Contains(longSteps(view, share), step)
+	return isActiveOn(view, share, a.Node) && slices.Contains(longSteps(view, share), step)
 }
 
-// Interrupt cancels the running long steps that the changes have removed from their plans. It is an
-// observer of the wake dispatcher.
+// Interrupt cancels each running long step that the changes have removed from its share's plan.
+// Register it as an observer of the wake dispatcher.
 func (a *Actor) Interrupt(view *fsm.View, changes []fsm.Change) {
 	check := func(id, running any) bool {
-		if w := running.(*work); !a.isPlanned(view, id.(cairn.ShareID), w.step) {
+		if w := running.(*runningStep); !a.isStepPlanned(view, id.(cairn.ShareID), w.step) {
 			w.cancel(ErrInterrupted)
 		}
 		return true

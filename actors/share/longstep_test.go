@@ -13,8 +13,8 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// run runs an actor as a node does, until the test ends.
-func (f *fixture) run(a *Actor) {
+// startActor runs an actor on the real runtime and dispatcher until the test ends.
+func (f *fixture) startActor(a *Actor) {
 	runtime := actors.New(actors.Config{})
 	runtime.Handle(cairn.KindShare, a)
 	runtime.Handle(KindWork, a.Work())
@@ -29,21 +29,22 @@ func (f *fixture) run(a *Actor) {
 	})
 }
 
-// after lets virtual time pass.
-func after(d time.Duration) {
+// advanceTime advances virtual time by d and waits until all goroutines are blocked.
+func advanceTime(d time.Duration) {
 	<-time.After(d)
 	synctest.Wait()
 }
 
-// A long step delays no short step, and is cancelled when it leaves the plan.
-func TestLongStep(t *testing.T) {
+// TestLongStepRunsConcurrentlyAndIsInterrupted checks that a long step does not delay short steps,
+// and is cancelled when it is no longer in the plan.
+func TestLongStepRunsConcurrentlyAndIsInterrupted(t *testing.T) {
 	for name, end := range map[string]func(*fixture){
-		"the plan is removed":  func(f *fixture) { f.must(&fsm.PlanBackups{Share: "s"}) },
-		"the share is deleted": func(f *fixture) { f.must(&fsm.DeleteShare{ID: "s", Snapshots: true}) },
+		"the plan is removed":  func(f *fixture) { f.mustApply(&fsm.PlanBackups{Share: "s"}) },
+		"the share is deleted": func(f *fixture) { f.mustApply(&fsm.DeleteShare{ID: "s", Snapshots: true}) },
 		"the share leaves the node": func(f *fixture) {
-			f.must(&fsm.PromoteShare{Share: "s", Replica: "r2", Task: "t"})
-			f.report()
-			f.report()
+			f.mustApply(&fsm.PromoteShare{Share: "s", Replica: "r2", Task: "t"})
+			f.reportReplicas()
+			f.reportReplicas()
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -56,18 +57,18 @@ func TestLongStep(t *testing.T) {
 						return actors.Outcome{}, ctx.Err()
 					},
 				}
-				f.run(f.first)
+				f.startActor(f.first)
 				f.scheduleBackups()
-				after(time.Hour)
+				advanceTime(time.Hour)
 				f.scheduleSnapshots()
-				after(time.Second)
-				f.report()
-				f.wants("during the backup", "auto-20261222-0120")
+				advanceTime(time.Second)
+				f.reportReplicas()
+				f.wantSnapshots("during the backup", "auto-20261222-0120")
 				if len(causes) > 0 {
 					t.Fatalf("the step ended early: %v", <-causes)
 				}
 				end(f)
-				after(time.Second)
+				advanceTime(time.Second)
 				if len(causes) != 1 || !errors.Is(<-causes, ErrInterrupted) {
 					t.Error("the step was not interrupted")
 				}
