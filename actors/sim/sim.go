@@ -1,8 +1,10 @@
-// Package sim is a clock and an executor for package actors that run everything on one thread, in an order that a seed
-// decides. The same seed gives the same trace, bit for bit, so a failure that a random run finds can be run again.
+// Package sim provides a deterministic clock and executor for package actors. Everything runs on
+// one thread, in an order that a seed determines. The same seed produces an identical trace, so a
+// failure that a random run finds can be reproduced.
 //
-// Every function that Go is given is a coroutine. One runs at any time; where it calls Yield or Sleep, the seed decides
-// which one goes on. Time stands still while anything can run, then jumps to the next timer.
+// Each function passed to World.Go runs as a coroutine, and only one coroutine runs at a time. When
+// it calls Yield or Sleep, the seed selects the next one. Simulated time advances to the next timer
+// only when no coroutine is runnable.
 package sim
 
 import (
@@ -18,18 +20,18 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 )
 
-// World is a clock, an executor and a source of randomness. It must be used from one goroutine and from the functions
-// that it runs.
+// World is a simulated clock, executor and random source. It must be used only from one goroutine
+// and from the coroutines that it runs.
 type World struct {
-	Random *rand.Rand
-	now    time.Time
-	ready  []*task
-	timers timerHeap
-	timed  uint64 // timers ever made: equal times keep the order in which they were asked for
-	tasks  uint64
-	active *task
-	trace  hash.Hash64
-	log    io.Writer
+	Random     *rand.Rand
+	now        time.Time
+	ready      []*task
+	timers     timerHeap
+	timerCount uint64 // Number of timers created. Orders timers that have the same deadline.
+	taskCount  uint64
+	active     *task
+	trace      hash.Hash64
+	log        io.Writer
 }
 
 type task struct {
@@ -38,7 +40,7 @@ type task struct {
 	yield func(struct{}) bool
 }
 
-// New makes a world from a seed. log, if not nil, gets every line of the trace.
+// New returns a World with the given seed. If log is not nil, it receives every line of the trace.
 func New(seed uint64, log io.Writer) *World {
 	return &World{
 		Random: rand.New(rand.NewPCG(seed, 0)),
@@ -48,25 +50,25 @@ func New(seed uint64, log io.Writer) *World {
 	}
 }
 
-// Now is the world's time.
+// Now returns the simulated time.
 func (w *World) Now() time.Time { return w.now }
 
 // AfterFunc runs f as a coroutine after d.
 func (w *World) AfterFunc(d time.Duration, f func()) actors.Timer {
-	return w.after(d, func() { w.Go(f) })
+	return w.addTimer(d, func() { w.Go(f) })
 }
 
-func (w *World) after(d time.Duration, fire func()) *timer {
-	w.timed++
-	t := &timer{at: w.now.Add(max(0, d)), order: w.timed, fire: fire}
+func (w *World) addTimer(d time.Duration, fire func()) *timer {
+	w.timerCount++
+	t := &timer{at: w.now.Add(max(0, d)), order: w.timerCount, fire: fire}
 	heap.Push(&w.timers, t)
 	return t
 }
 
-// Go makes f runnable.
+// Go adds f as a runnable coroutine.
 func (w *World) Go(f func()) {
-	w.tasks++
-	t := &task{id: w.tasks}
+	w.taskCount++
+	t := &task{id: w.taskCount}
 	t.next, _ = iter.Pull(func(yield func(struct{}) bool) {
 		t.yield = yield
 		f()
@@ -74,7 +76,8 @@ func (w *World) Go(f func()) {
 	w.ready = append(w.ready, t)
 }
 
-// Yield lets another coroutine go on, or the same one. Outside a coroutine it does nothing.
+// Yield suspends the current coroutine so that the scheduler picks the next one, which may be the
+// same. Outside of a coroutine it does nothing.
 func (w *World) Yield() {
 	if t := w.active; t != nil {
 		w.ready = append(w.ready, t)
@@ -82,16 +85,18 @@ func (w *World) Yield() {
 	}
 }
 
-// Sleep parks the coroutine for d. Outside a coroutine it does nothing.
+// Sleep suspends the current coroutine for d of simulated time. Outside of a coroutine it does
+// nothing.
 func (w *World) Sleep(d time.Duration) {
 	if t := w.active; t != nil {
-		w.after(d, func() { w.ready = append(w.ready, t) })
+		w.addTimer(d, func() { w.ready = append(w.ready, t) })
 		t.yield(struct{}{})
 	}
 }
 
-// Step runs one coroutine up to its next Yield, Sleep or end, or else lets time pass up to the next timer. False: nothing
-// is left to run or to wait for.
+// Step runs one coroutine until it yields, sleeps or returns. If no coroutine is runnable, Step
+// advances time and fires the next timer. It returns false if there are no runnable coroutines and
+// no timers.
 func (w *World) Step() bool {
 	if len(w.ready) > 0 {
 		i := w.Random.IntN(len(w.ready))
@@ -118,7 +123,8 @@ func (w *World) Step() bool {
 	return false
 }
 
-// RunUntil steps until done reports true; false if that did not happen within limit steps or nothing was left to run.
+// RunUntil calls Step until done returns true. It returns false if done is still false after limit
+// steps, or when nothing is left to run.
 func (w *World) RunUntil(done func() bool, limit int) bool {
 	for range limit {
 		if done() {
@@ -140,16 +146,16 @@ func (w *World) Tracef(format string, args ...any) {
 	}
 }
 
-// Hash is the hash of the trace so far.
+// Hash returns the hash of the trace so far.
 func (w *World) Hash() uint64 { return w.trace.Sum64() }
 
 type timer struct {
 	at    time.Time
 	order uint64
-	fire  func() // nil: fired or stopped
+	fire  func() // Nil once the timer has fired or was stopped.
 }
 
-// Stop reports whether it kept the timer from firing.
+// Stop cancels the timer and reports whether it was still pending.
 func (t *timer) Stop() bool {
 	pending := t.fire != nil
 	t.fire = nil

@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// race lets three coroutines take turns and returns the order in which they did.
-func race(seed uint64) (order []int, hash uint64) {
+// interleaveCoroutines runs three coroutines that yield repeatedly. It returns the order in which
+// they ran, and the trace hash.
+func interleaveCoroutines(seed uint64) (order []int, hash uint64) {
 	w := New(seed, nil)
 	for i := range 3 {
 		w.Go(func() {
@@ -24,8 +25,8 @@ func race(seed uint64) (order []int, hash uint64) {
 func TestSeedDecidesTheOrder(t *testing.T) {
 	distinct := make(map[uint64]bool)
 	for seed := range uint64(50) {
-		order, hash := race(seed)
-		again, hashAgain := race(seed)
+		order, hash := interleaveCoroutines(seed)
+		again, hashAgain := interleaveCoroutines(seed)
 		if !slices.Equal(order, again) || hash != hashAgain {
 			t.Fatalf("seed %d: %v and %v", seed, order, again)
 		}
@@ -63,7 +64,7 @@ func TestTimePassesOnlyWhenNothingCanRun(t *testing.T) {
 	}
 }
 
-func TestRunUntil(t *testing.T) {
+func TestRunUntilStopsAtConditionOrLimit(t *testing.T) {
 	w := New(1, nil)
 	n := 0
 	var tick func()
