@@ -1,6 +1,6 @@
-// Package wake turns changes of the replicated state into wakes of the actors on one node.
+// Package wake wakes the actors on a node when the replicated state changes.
 //
-// It knows no kind of actor: each kind provides a Source.
+// The package does not depend on any kind of actor. Each kind provides a Source.
 package wake
 
 import (
@@ -14,11 +14,11 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// gatherDelay is how long changes are gathered before actors are woken. Reports of actors are log
-// entries too: with the delay they share one disk write with the requests that arrive meanwhile.
-const gatherDelay = 2 * time.Millisecond
+// batchDelay is how long changes are batched before actors are woken. The actors' reports are log
+// entries too, and the delay lets them share one disk write with requests that arrive meanwhile.
+const batchDelay = 2 * time.Millisecond
 
-// Source yields the actors of a node that the changes concern. nil changes concern all of them.
+// Source yields the keys of a node's actors that the changes affect. nil changes affect all actors.
 type Source func(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key]
 
 // Dispatcher wakes the actors of one node. Set its fields before Run.
@@ -32,18 +32,19 @@ type Dispatcher struct {
 
 	mu      sync.Mutex
 	pending []fsm.Change
-	all     bool // everything may have changed
+	all     bool // True if anything may have changed.
 }
 
-// Run wakes every actor of the node once, and then those that changes concern, until the context is
-// cancelled. Changes arrive on the goroutine of the log, which must not wait, so Run batches them.
+// Run wakes every actor of the node once, and then wakes the actors that each change affects, until
+// ctx is cancelled. Changes arrive on the goroutine that applies the Raft log, which must not
+// block, so Run batches them.
 func (d *Dispatcher) Run(ctx context.Context) {
 	signal := make(chan struct{}, 1)
 	defer d.Machine.Subscribe(func(changes []fsm.Change) {
-		d.gather(changes)
+		d.queueChanges(changes)
 		select {
 		case signal <- struct{}{}:
-		default: // the pending signal covers this change too
+		default: // A signal is already pending and covers this change.
 		}
 	})()
 	d.Dispatch(nil)
@@ -56,9 +57,9 @@ func (d *Dispatcher) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(gatherDelay):
+		case <-time.After(batchDelay):
 		}
-		if changes, all := d.take(); all {
+		if changes, all := d.takePending(); all {
 			d.Dispatch(nil)
 		} else if len(changes) > 0 {
 			d.Dispatch(changes)
@@ -66,7 +67,7 @@ func (d *Dispatcher) Run(ctx context.Context) {
 	}
 }
 
-// Dispatch wakes the actors that one batch of changes concerns, on the caller's goroutine.
+// Dispatch synchronously wakes the actors that one batch of changes affects.
 func (d *Dispatcher) Dispatch(changes []fsm.Change) {
 	view := d.Machine.View()
 	for _, observe := range d.Observers {
@@ -79,8 +80,8 @@ func (d *Dispatcher) Dispatch(changes []fsm.Change) {
 	}
 }
 
-// gather retains the changes of the tables that some Source reads.
-func (d *Dispatcher) gather(changes []fsm.Change) {
+// queueChanges adds changes to the pending batch. It skips tables that no Source reads.
+func (d *Dispatcher) queueChanges(changes []fsm.Change) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.all = d.all || changes == nil
@@ -93,7 +94,7 @@ func (d *Dispatcher) gather(changes []fsm.Change) {
 	}
 }
 
-func (d *Dispatcher) take() (changes []fsm.Change, all bool) {
+func (d *Dispatcher) takePending() (changes []fsm.Change, all bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	changes, all = d.pending, d.all
