@@ -11,13 +11,13 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// reason is why a share does not fail over.
+// reason explains why a share is not failing over.
 type reason = handover.Reason
 
-// standby is a candidate, with what its node reported.
+// standby is a failover candidate with the sync state that its node reported.
 type standby struct {
 	handover.Standby
-	newest cairn.SnapshotID // "" if the node does not answer or has no sync point
+	newest cairn.SnapshotID // Newest sync point, or "" if there is none or the node did not respond.
 	point  replica.SyncPoint
 	asOf   time.Time
 }
@@ -29,9 +29,10 @@ func standbysOf(view *fsm.View, share *cairn.Share) (out []standby) {
 	return out
 }
 
-// freshest returns the candidate with the newest sync point, nil if none has one. Of equal ones the data are the same, so
-// until when one node knows that nothing had changed since holds for all of them.
-func freshest(candidates []standby) *standby {
+// freshestStandby returns the candidate with the newest sync point, or nil if no candidate has a
+// sync point. Candidates with the same sync point have the same data, so the result gets the latest
+// asOf among them.
+func freshestStandby(candidates []standby) *standby {
 	var best *standby
 	for i := range candidates {
 		s := &candidates[i]
@@ -53,32 +54,33 @@ func freshest(candidates []standby) *standby {
 	return best
 }
 
-// choose decides who takes over, or why nobody does. lastWrite is the latest moment at which the active one can have
-// written.
-func choose(kind *cairn.ShareType, standbys []standby, lastWrite time.Time) (best *standby, window time.Duration, why reason) {
-	if kind.Failover != cairn.FailoverAuto {
-		return nil, 0, reason{Cause: "the type leaves failover to an operator", Text: fmt.Sprintf("type %s leaves failover to an operator", kind.Name)}
+// chooseStandby returns the standby to promote and its data loss window, or the reason why no
+// standby can be promoted. lastWrite is the latest time at which the active replica may have
+// accepted a write.
+func chooseStandby(shareType *cairn.ShareType, standbys []standby, lastWrite time.Time) (best *standby, window time.Duration, why reason) {
+	if shareType.Failover != cairn.FailoverAuto {
+		return nil, 0, reason{Cause: "the type leaves failover to an operator", Text: fmt.Sprintf("type %s leaves failover to an operator", shareType.Name)}
 	}
 	candidates := slices.DeleteFunc(slices.Clone(standbys), func(s standby) bool { return !s.IsReady() })
 	if len(candidates) == 0 {
-		return nil, 0, reason{Cause: "no replica is in sync on a node that is up", Text: "no replica can take over: " + handover.Conditions(standbys, "has no sync point of it")}
+		return nil, 0, reason{Cause: "no replica is in sync on a node that is up", Text: "no replica can take over: " + handover.Conditions(standbys, "has no sync point of the share")}
 	}
-	if best = freshest(candidates); best == nil {
-		return nil, 0, reason{Cause: "no candidate says how far it is", Text: "no replica can take over: " + handover.Conditions(standbys, "has no sync point of it")}
+	if best = freshestStandby(candidates); best == nil {
+		return nil, 0, reason{Cause: "no candidate reported a sync point", Text: "no replica can take over: " + handover.Conditions(standbys, "has no sync point of the share")}
 	}
-	window = best.window(lastWrite)
-	if limit := time.Duration(kind.MaxRPO); limit > 0 && window > limit {
+	window = best.lossWindow(lastWrite)
+	if limit := time.Duration(shareType.MaxRPO); limit > 0 && window > limit {
 		return nil, window, reason{Cause: "more would be lost than the type allows", Text: fmt.Sprintf(
-			"node %s would take over without the last %s of writes, but type %s allows %s", best.Node.Name, rounded(window), kind.Name, limit)}
+			"node %s would take over without the last %s of writes, but type %s allows %s", best.Node.Name, roundDuration(window), shareType.Name, limit)}
 	}
 	return best, window, reason{}
 }
 
-// window is for how long the active one can have written what is not here.
-func (s *standby) window(lastWrite time.Time) time.Duration { return max(0, lastWrite.Sub(s.asOf)) }
+// lossWindow returns the time span of writes to the active replica that this standby may lack.
+func (s *standby) lossWindow(lastWrite time.Time) time.Duration { return max(0, lastWrite.Sub(s.asOf)) }
 
-// rounded is for people.
-func rounded(d time.Duration) time.Duration {
+// roundDuration rounds d for display.
+func roundDuration(d time.Duration) time.Duration {
 	if d > 10*time.Second {
 		return d.Round(time.Second)
 	}

@@ -19,12 +19,12 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestLeaderAndActivesDie: over real Raft, the node that leads the cluster and serves a thousand shares is killed. The next
-// leader fails all of them over.
-func TestLeaderAndActivesDie(t *testing.T) {
+// TestNewLeaderFailsOverDeadLeadersShares runs real Raft and kills a node that is the leader and
+// has 1,000 active replicas. The next leader must fail over all of those shares.
+func TestNewLeaderFailsOverDeadLeadersShares(t *testing.T) {
 	const shares = 1000
 	c := clustertest.New(t)
-	// A thousand shares keep a busy machine from answering for a while.
+	// Use long timeouts, because 1,000 shares can stall a busy test machine.
 	c.Timing.Raft.Heartbeat, c.Timing.Lease.TTL = 500*time.Millisecond, 3*time.Second
 	ready := make(chan struct{})
 	c.Configure = func(index int, config *cluster.Config) {
@@ -36,18 +36,19 @@ func TestLeaderAndActivesDie(t *testing.T) {
 			}
 			node := c.Nodes[index].Node
 			failover.New(failover.Config{
-				Viewer: node, Applier: node, Changes: node.Machine(), Asker: answers{}, Leases: node, Placer: &placement.Mover{Free: func(cairn.PoolID) int64 { return -1 }}, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
+				Viewer: node, Applier: node, Changes: node.Machine(), Asker: fakeSyncStates{}, Leases: node, Placer: &placement.Mover{Free: func(cairn.PoolID) int64 { return -1 }}, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
 			}).Run(ctx)
 		}}
 	}
 	c.Grow(3)
 	victim, survivor := c.Nodes[0], c.Nodes[1]
 	id := victim.Identity().Node
-	makeShares(t, c, id, shares)
+	createShares(t, c, id, shares)
 	close(ready)
 	c.WaitFor("the node with the active replicas leads", func() bool {
 		if leader := c.FindLeader(); leader != nil && leader != victim {
-			_ = leader.TransferLeadership(t.Context(), id) // under load, another election may come between
+			// Ignore errors: under load, another election may interfere with the transfer.
+			_ = leader.TransferLeadership(t.Context(), id)
 		}
 		return victim.IsLeader()
 	})
@@ -85,10 +86,10 @@ func TestLeaderAndActivesDie(t *testing.T) {
 	}
 }
 
-// answers says of every standby that it has the first sync point.
-type answers struct{}
+// fakeSyncStates reports that every standby has the first sync point.
+type fakeSyncStates struct{}
 
-func (answers) SyncStates(_ context.Context, _ cairn.NodeID, ids []cairn.ReplicaID) (states []replica.SyncState, _ error) {
+func (fakeSyncStates) SyncStates(_ context.Context, _ cairn.NodeID, ids []cairn.ReplicaID) (states []replica.SyncState, _ error) {
 	now := time.Now()
 	for _, id := range ids {
 		states = append(states, replica.SyncState{Replica: id, Newest: replica.SyncPoint{Epoch: 1, Seq: 1, At: now}.ID(), AsOf: now})
@@ -96,22 +97,23 @@ func (answers) SyncStates(_ context.Context, _ cairn.NodeID, ids []cairn.Replica
 	return states, nil
 }
 
-// makeShares makes shares whose active replica is on a node, with a standby in sync on one of the others.
-func makeShares(t *testing.T, c *clustertest.Cluster, active cairn.NodeID, n int) {
+// createShares creates n shares, each with its active replica on the given node and an in-sync
+// standby on another node.
+func createShares(t *testing.T, c *clustertest.Cluster, active cairn.NodeID, n int) {
 	t.Helper()
-	var home cairn.PoolID
+	var activePool cairn.PoolID
 	var others []cairn.PoolID
 	for pool := range c.Leader().View().Pools() {
 		row := *pool
 		row.Capabilities = []cairn.Capability{cairn.CapReplicate}
-		propose(c, &fsm.RegisterPools{Node: row.Node, Pools: []cairn.Pool{row}})
+		proposeUntilApplied(c, &fsm.RegisterPools{Node: row.Node, Pools: []cairn.Pool{row}})
 		if row.Node == active {
-			home = row.ID
+			activePool = row.ID
 		} else {
 			others = append(others, row.ID)
 		}
 	}
-	propose(c, &fsm.CreateType{Type: cairn.ShareType{Name: "ha", Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, Failover: cairn.FailoverAuto}})
+	proposeUntilApplied(c, &fsm.CreateType{Type: cairn.ShareType{Name: "ha", Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, Failover: cairn.FailoverAuto}})
 	var commands []fsm.Command
 	for i := range n {
 		name := fmt.Sprintf("s%04d", i)
@@ -121,40 +123,41 @@ func makeShares(t *testing.T, c *clustertest.Cluster, active cairn.NodeID, n int
 				Protocol: cairn.ProtocolWebDAV, Type: "ha", Size: 1 << 20,
 			},
 			Replicas: []fsm.Placement{
-				{ID: cairn.ReplicaID(name + "-1"), Pool: home}, {ID: cairn.ReplicaID(name + "-2"), Pool: others[i%len(others)]},
+				{ID: cairn.ReplicaID(name + "-1"), Pool: activePool}, {ID: cairn.ReplicaID(name + "-2"), Pool: others[i%len(others)]},
 			},
 		})
 	}
-	var makers sync.WaitGroup
+	var creators sync.WaitGroup
 	leader := c.Leader()
 	for some := range slices.Chunk(commands, n/50) {
-		makers.Go(func() {
+		creators.Go(func() {
 			for _, command := range some {
-				_, _ = leader.Apply(t.Context(), clustertest.Meta(), command) // most of them, soon
+				// Ignore errors. The loop below retries the commands that failed.
+				_, _ = leader.Apply(t.Context(), clustertest.Meta(), command)
 			}
 		})
 	}
-	makers.Wait()
+	creators.Wait()
 	for _, command := range commands {
 		if leader.View().Share(command.(*fsm.CreateShare).Share.ID) == nil {
-			propose(c, command)
+			proposeUntilApplied(c, command)
 		}
 	}
-	for _, pool := range append([]cairn.PoolID{home}, others...) {
+	for _, pool := range append([]cairn.PoolID{activePool}, others...) {
 		node, _ := pool.Split()
 		reports := &fsm.ReportReplicas{Node: node}
 		for row := range c.Leader().View().ReplicasIn(pool) {
 			reports.Reports = append(reports.Reports, fsm.ReportReplica{
 				Node: row.Node, Replica: row.ID, Generation: row.Generation, Epoch: row.Epoch,
-				Have: cairn.ReplicaHave{Presence: cairn.Present, Size: row.Want.Size, InSync: pool != home},
+				Have: cairn.ReplicaHave{Presence: cairn.Present, Size: row.Want.Size, InSync: pool != activePool},
 			})
 		}
-		propose(c, reports)
+		proposeUntilApplied(c, reports)
 	}
 }
 
-// propose applies a command that may be applied twice, whoever leads.
-func propose(c *clustertest.Cluster, command fsm.Command) {
+// proposeUntilApplied retries an idempotent command on the current leader until it succeeds.
+func proposeUntilApplied(c *clustertest.Cluster, command fsm.Command) {
 	c.WaitFor(fmt.Sprintf("%T", command), func() bool {
 		leader := c.FindLeader()
 		if leader == nil {

@@ -14,48 +14,54 @@ import (
 )
 
 const (
-	interval       = time.Second
-	askTimeout     = 500 * time.Millisecond
-	callTimeout    = 5 * time.Second
-	promotionRest  = 5 * time.Minute
-	missingTimeout = 10 * time.Second
-	// batch is how many shares one command fails over: an entry of some 50 KiB.
-	batch = 256
+	roundInterval      = time.Second
+	queryTimeout       = 500 * time.Millisecond
+	callTimeout        = 5 * time.Second
+	promotionCooldown  = 5 * time.Minute
+	missingPoolTimeout = 10 * time.Second
+	// maxFailoversPerCommand limits the shares in one command, which keeps the log entry at about
+	// 50 KiB.
+	maxFailoversPerCommand = 256
 )
 
 // Viewer reads the replicated state.
 type Viewer interface {
-	// View is the state as this node knows it.
+	// View returns this node's latest state, which may be stale.
 	View() *fsm.View
-	// ReadView is a state that contains everything that was decided before the call.
+	// ReadView returns a linearizable view, which includes every command committed before the call.
 	ReadView(ctx context.Context) (*fsm.View, error)
 }
 
-// Applier proposes commands. An error means that nothing is known to have been decided.
+// Applier proposes commands to the state machine. An error means that the command is not known to
+// be committed.
 type Applier interface {
 	Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error)
 }
 
-// Asker asks a node how far standbys on it are.
+// SyncStateClient queries a node for the sync state of its standbys.
 type Asker interface {
-	// SyncStates returns no later than its context ends. Nodes tell ages, because their clocks differ: AsOf is by the clock
-	// of this node, the age counted back from the moment before the question was sent.
+	// SyncStates returns the sync state of the given standbys, and must return when ctx is
+	// cancelled. Node clocks differ, so nodes report ages instead of times. AsOf is in this node's
+	// clock: the time just before the request was sent, minus the age.
 	SyncStates(ctx context.Context, node cairn.NodeID, standbys []cairn.ReplicaID) ([]replica.SyncState, error)
 }
 
-// Leases keeps a node that is up from writing.
+// Leases fences a node that is up by withholding its lease, which stops its writes.
 type Leases interface {
-	// Withhold returns when the node certainly holds no lease. It gets none before release, and then only when its state contains
-	// the log entry of index; or when holds says no more, for the next leader grants leases.
+	// Withhold stops renewing the node's lease, and returns once the lease has definitely expired.
+	// The node gets no new lease until release is called and the node has applied the log entry at
+	// index. holds reports whether the lease is still withheld. It returns false after a leader
+	// change, because the next leader grants leases again.
 	Withhold(ctx context.Context, node cairn.NodeID) (holds func() bool, release func(index uint64), err error)
 }
 
-// Changes tells of every log entry that changed rows, in order and before the next one is applied; nil is a restore.
+// Changes notifies subscribers of the rows that each log entry changed, in log order and before the
+// next entry is applied. nil changes mean that the state was restored from a snapshot.
 type Changes interface {
 	Subscribe(notify func(changes []fsm.Change)) (cancel func())
 }
 
-// Placer chooses pools.
+// Placer chooses pools for replicas.
 type Placer interface {
 	// PlaceMove chooses a pool on another node for a replica, or returns why there is none.
 	PlaceMove(view *fsm.View, share *cairn.Share, from *cairn.Replica) (cairn.PoolID, error)
@@ -63,8 +69,9 @@ type Placer interface {
 	PlaceNew(view *fsm.View, share *cairn.Share) (cairn.PoolID, error)
 }
 
-// Config is what the leader's jobs work with. Fields without a default are required. A Controller
-// does not use Placer, Free, Timing.Promotion and Timing.Rest: the jobs of package actors/leader do.
+// Config holds the dependencies of the leader's jobs. Fields without a default are required. A
+// Controller does not use Placer, Free, Timing.Promotion or Timing.Rest; the jobs in package
+// actors/leader do.
 type Config struct {
 	Viewer  Viewer
 	Applier Applier
@@ -73,49 +80,55 @@ type Config struct {
 	Placer  Placer
 	Changes Changes
 	Logger  *slog.Logger
-	// Patience is how many times as long as usual the nodes of the cluster wait for each other: 1 unless set.
+	// Patience is the cluster's timeout scale factor. The default is 1.
 	Patience int
-	// Free reports the free bytes of a pool, -1 if they are not known. nil: no pool ever runs full.
+	// Free returns a pool's free bytes, or -1 if unknown. If Free is nil, no pool is considered
+	// full.
 	Free func(cairn.PoolID) int64
-	// Observe is called before each round of decisions; done receives the round's last error. May be nil.
+	// Observe is called before each round of decisions; done receives the round's last error. May
+	// be nil.
 	Observe func() (done func(error))
-	Timing  Timing // DefaultTiming with that patience if it is the zero value
+	Timing  Timing // The default is DefaultTiming, scaled by Patience.
 }
 
-// Timing is every duration of a controller.
+// Timing holds the intervals and timeouts of the leader's jobs.
 type Timing struct {
-	Interval  time.Duration // after which it looks again at what could not be done when it changed
-	Ask       time.Duration // that standbys' nodes may take to say how far they are; shares are unserved meanwhile
-	Call      time.Duration // bounds a read and a proposal
-	Promotion time.Duration // that a planned one may keep its share from being written to before it is called off
-	Rest      time.Duration // that a drain leaves a share alone after a promotion of it was called off
-	Missing   time.Duration // that a pool may be missing on a node that is up before other replicas take over
+	Interval time.Duration // Interval between rounds, which retry pending decisions.
+	// Ask is the timeout for querying the standbys' sync state. Shares that need a failover stay
+	// unavailable during the query.
+	Ask       time.Duration
+	Call      time.Duration // Timeout of one linearizable read or proposal.
+	Promotion time.Duration // Time that a planned promotion may block writes before it is cancelled.
+	Rest      time.Duration // Cooldown before a drain retries a cancelled promotion.
+	// Missing is how long a pool may be missing on a node that is up before its shares fail over.
+	Missing time.Duration
 }
 
-// DefaultTiming is for machines in one network.
+// DefaultTiming returns timing values for nodes on a single local network.
 func DefaultTiming() Timing {
-	return Timing{Interval: interval, Ask: askTimeout, Call: callTimeout, Promotion: share.PromotionTimeout, Rest: promotionRest, Missing: missingTimeout}
+	return Timing{Interval: roundInterval, Ask: queryTimeout, Call: callTimeout, Promotion: share.PromotionTimeout, Rest: promotionCooldown, Missing: missingPoolTimeout}
 }
 
-// times is t with more patience: whatever waits for nodes does that n times as long.
-func (t Timing) times(n int) Timing {
+// scaledBy returns t with every duration that waits for other nodes multiplied by n.
+func (t Timing) scaledBy(n int) Timing {
 	for _, wait := range []*time.Duration{&t.Ask, &t.Promotion, &t.Rest, &t.Missing} {
 		*wait *= time.Duration(max(1, n))
 	}
 	return t
 }
 
-// Controller is one node's. It works only while the node leads.
+// Controller performs automatic and forced failovers. Each node has a Controller, which is active
+// only while the node is the Raft leader.
 type Controller struct {
-	config Config
-	term   atomic.Pointer[term] // while Run runs
-	done   atomic.Uint64
+	config        Config
+	term          atomic.Pointer[term] // Set only while Run is running.
+	failoverCount atomic.Uint64
 }
 
-// New returns a controller that waits for its node to lead.
+// New returns a Controller. Call Run when the node becomes the leader.
 func New(config Config) *Controller {
 	if config.Timing == (Timing{}) {
-		config.Timing = DefaultTiming().times(config.Patience)
+		config.Timing = DefaultTiming().scaledBy(config.Patience)
 	}
 	if config.Observe == nil {
 		config.Observe = func() func(error) { return func(error) {} }
@@ -123,37 +136,37 @@ func New(config Config) *Controller {
 	return &Controller{config: config}
 }
 
-// Timing returns the configured durations, with their defaults.
+// Timing returns the configured timing, with defaults applied.
 func (c *Controller) Timing() Timing { return c.config.Timing }
 
-// Run fails shares over until the context ends, which is when the leader's term does. One Run at a time. Nothing of it
-// survives: the next leader finds everything in the state.
+// Run performs automatic failovers until ctx is cancelled at the end of the leader's term. Calls
+// must not overlap. No state outlives the term: the next leader resumes from the replicated state.
 func (c *Controller) Run(ctx context.Context) {
-	t := &term{Config: c.config, watch: newWatch(c.config.Viewer, c.config.Timing), failedOver: &c.done}
-	cancel := c.config.Changes.Subscribe(t.watch.changed)
+	t := &term{Config: c.config, outages: newOutageTracker(c.config.Viewer, c.config.Timing), failedOver: &c.failoverCount}
+	cancel := c.config.Changes.Subscribe(t.outages.handleChanges)
 	defer cancel()
-	t.watch.changed(nil)
+	t.outages.handleChanges(nil)
 	c.term.Store(t)
 	defer c.term.Store(nil)
-	defer func() { c.config.Observe()(nil) }() // a follower has no failing round
+	defer func() { c.config.Observe()(nil) }() // Clear any reported failure when leadership ends.
 	tick := time.NewTicker(c.config.Timing.Interval)
 	defer tick.Stop()
 	for {
 		select {
-		case <-t.watch.wake: // the first time at once
+		case <-t.outages.wake: // Already signalled at the start, so the first round runs immediately.
 		case <-tick.C:
 		case <-ctx.Done():
 			return
 		}
 		done := c.config.Observe()
-		t.failed = nil
-		t.pass(ctx)
-		done(t.failed)
+		t.lastErr = nil
+		t.runRound(ctx)
+		done(t.lastErr)
 	}
 }
 
-// Reason says why a share that should fail over does not; "" if there is no reason, and on
-// a node that does not lead.
+// Reason returns why a share that needs a failover is not failing over. It returns "" if the share
+// is not waiting or this node is a follower.
 func (c *Controller) Reason(share cairn.ShareID) string {
 	if t := c.term.Load(); t != nil {
 		return t.reasons.Of(share).Text
@@ -161,22 +174,22 @@ func (c *Controller) Reason(share cairn.ShareID) string {
 	return ""
 }
 
-// Failovers is how many shares this node has failed over, in all terms.
-func (c *Controller) Failovers() uint64 { return c.done.Load() }
+// Failovers returns how many shares this node has failed over, across all terms.
+func (c *Controller) Failovers() uint64 { return c.failoverCount.Load() }
 
-// term is one term of a leader: what it has seen since it began, and for how long.
+// term holds the controller's state for one leader term.
 type term struct {
 	Config
-	watch      *watch
+	outages    *outageTracker
 	reasons    handover.Reasons
-	failedOver *atomic.Uint64 // counts shares
-	failed     error          // the last read or proposal of this round that was not decided
+	failedOver *atomic.Uint64 // Counts the shares that were failed over.
+	lastErr    error          // Error of this round's last read or proposal that had an unknown outcome.
 }
 
-// pass looks at everything that waits for a decision. What it decides rests on a state that contains every earlier
-// decision, also one whose outcome this leader never learned.
-func (t *term) pass(ctx context.Context) {
-	if !t.watch.busy() {
+// runRound decides all pending failovers. It uses a linearizable view, which includes every earlier
+// failover, even one whose outcome this leader never learned.
+func (t *term) runRound(ctx context.Context) {
+	if !t.outages.hasOutages() {
 		t.reasons.Replace(t.Logger, "failover", nil)
 		return
 	}
@@ -184,27 +197,28 @@ func (t *term) pass(ctx context.Context) {
 	defer cancel()
 	view, err := t.Viewer.ReadView(read)
 	if err != nil {
-		t.failed = err
+		t.lastErr = err
 		if ctx.Err() == nil {
-			t.Logger.Warn("failover: cannot read the state, and looks again in "+t.Timing.Interval.String(), "error", err)
+			t.Logger.Warn("failover: cannot read the cluster state; retrying in "+t.Timing.Interval.String(), "error", err)
 		}
 		return
 	}
-	found := make(map[cairn.ShareID]reason)
-	t.failOver(ctx, view, found)
+	reasons := make(map[cairn.ShareID]reason)
+	t.failOverShares(ctx, view, reasons)
 	if ctx.Err() == nil {
-		t.reasons.Replace(t.Logger, "failover", found)
+		t.reasons.Replace(t.Logger, "failover", reasons)
 	}
 }
 
-// propose stamps a command of the leader's own and returns what became of it. Commands carry no token: what is not known to
-// have happened is looked up in the next pass, and the state machine refuses what has happened already.
+// propose proposes a failover command on behalf of the cluster. The command needs no idempotency
+// token: the next round reads the outcome if it is unknown, and the state machine rejects
+// duplicates.
 func (t *term) propose(ctx context.Context, c *fsm.FailoverShares) (fsm.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, t.Timing.Call)
 	defer cancel()
 	result, err := t.Applier.Apply(ctx, fsm.Meta{At: time.Now().UnixNano(), Actor: "cluster"}, c)
 	if err != nil {
-		t.failed = err
+		t.lastErr = err
 	}
 	return result, err
 }

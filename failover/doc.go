@@ -1,7 +1,8 @@
-// Package failover decides which standby takes over when the node of a share's active replica is
-// down. It proposes only failovers; package actors/leader has the leader's other jobs.
+// Package failover chooses the standby to promote when the node of a share's active replica is
+// down. It proposes only failovers; package actors/leader runs the leader's other jobs.
 //
-// It knows the replicated state and asks nodes how far their standbys are. It knows nothing of leases, of transport and of
-// disks: a node is down if the state says so, and everything that it decides is a command, which the state machine checks
-// again. DESIGN.md says why it is not a saga.
+// The package reads the replicated state and queries nodes for the sync state of their standbys. It
+// does not implement leases, transport or storage. A node is down only if the replicated state
+// records it as down, and every decision is a command that the state machine validates again.
+// DESIGN.md explains why a failover is a single command and not a saga.
 package failover

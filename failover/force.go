@@ -11,10 +11,11 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// prepare asks how far a replica is, and returns what forcing the share over to it would mean: Window is what would be left
-// behind at the active one, up to now if that one can still write. Without a replica it is the freshest one, of all that are
-// on nodes that are up. Nothing is decided.
-func (c *Controller) prepare(ctx context.Context, id cairn.ShareID, to cairn.ReplicaID) (fsm.Failover, error) {
+// planForcedFailover queries the target standby and returns the forced failover to it, without
+// proposing anything. If to is empty, it chooses the freshest standby on a node that is up. The
+// result's Window is the time span of writes that would stay behind on the active replica. It
+// extends to the present if that replica can still accept writes.
+func (c *Controller) planForcedFailover(ctx context.Context, id cairn.ShareID, to cairn.ReplicaID) (fsm.Failover, error) {
 	view, err := c.config.Viewer.ReadView(ctx)
 	if err != nil {
 		return fsm.Failover{}, err
@@ -23,48 +24,51 @@ func (c *Controller) prepare(ctx context.Context, id cairn.ShareID, to cairn.Rep
 	if share == nil {
 		return fsm.Failover{}, fmt.Errorf("share %q: %w", id, cairn.ErrNotFound)
 	}
-	chosen, err := eligible(view, share, to)
+	chosen, err := eligibleStandbys(view, share, to)
 	if err != nil {
 		return fsm.Failover{}, err
 	}
-	asked := make([]*standby, len(chosen))
+	queried := make([]*standby, len(chosen))
 	for i := range chosen {
-		asked[i] = &chosen[i]
+		queried[i] = &chosen[i]
 	}
-	ask(ctx, c.config, asked)
+	querySyncStates(ctx, c.config, queried)
 	for _, s := range chosen {
 		if s.Silent != nil {
 			return fsm.Failover{}, fmt.Errorf("%s: node %s does not report the lag of its replica (%v)%s: %w",
-				share.Ref(), s.Node.Name, s.Silent, advice(to), cairn.ErrUnavailable)
+				share.Ref(), s.Node.Name, s.Silent, namedReplicaHint(to), cairn.ErrUnavailable)
 		}
 	}
-	best := freshest(chosen)
+	best := freshestStandby(chosen)
 	if best == nil {
 		return fsm.Failover{}, fmt.Errorf("%s: no replica has a sync point to start from: %w", share.Ref(), cairn.ErrPrecondition)
 	}
 	from := view.Replica(share.Active)
-	gone := view.Pool(from.Pool).Fault.Code == cairn.FaultPool && view.CommandVersion() >= fsm.MissingPoolVersion
+	poolMissing := view.Pool(from.Pool).Fault.Code == cairn.FaultPool && view.CommandVersion() >= fsm.MissingPoolVersion
 	return fsm.Failover{
-		Share: id, Replica: best.Row.ID, Epoch: from.Epoch, Snapshot: best.newest, Window: int64(best.window(c.DownSince(from.Node))),
-		Keep: cairn.SnapshotID(newID()), Forced: true, Missing: gone,
+		Share: id, Replica: best.Row.ID, Epoch: from.Epoch, Snapshot: best.newest, Window: int64(best.lossWindow(c.DownSince(from.Node))),
+		Keep: cairn.SnapshotID(newID()), Forced: true, Missing: poolMissing,
 	}, nil
 }
 
-// advice is for an operator who has not named a replica.
-func advice(to cairn.ReplicaID) string {
+// namedReplicaHint returns a hint for the error message if the operator did not name a replica.
+func namedReplicaHint(to cairn.ReplicaID) string {
 	if to != "" {
 		return ""
 	}
 	return "; name a replica to continue without that one"
 }
 
-// Force makes a standby active on an operator's word, whatever the policy, its state, and whether the active one is up. It
-// returns what is left behind. What the operator's request was goes into meta, as for every command.
+// Force promotes a standby at an operator's request. It ignores the failover policy, the standby's
+// sync state, and whether the active replica's node is up. It returns the time span of writes that
+// stay behind on the old active replica. meta describes the operator's request, as for any command.
 //
-// The active one's node may be up, and not know for a while what was decided. So it is withheld its lease before, and gets one again when it
-// knows: meanwhile nothing on that node is written to that could have a second writer.
+// The active replica's node may be up and learn of the failover late, so the share could have two
+// writers. Force therefore withholds that node's lease first, and the node gets a new lease only
+// after it has applied the failover. Until then, the node accepts no writes to any share that could
+// have a second writer.
 func (c *Controller) Force(ctx context.Context, meta fsm.Meta, share cairn.ShareID, to cairn.ReplicaID) (window time.Duration, err error) {
-	first, err := c.prepare(ctx, share, to)
+	first, err := c.planForcedFailover(ctx, share, to)
 	if err != nil {
 		return 0, err
 	}
@@ -73,13 +77,16 @@ func (c *Controller) Force(ctx context.Context, meta fsm.Meta, share cairn.Share
 		return 0, err
 	}
 	holds, release := func() bool { return true }, func(uint64) {}
-	if !first.Missing { // else the node does not write there, and the state machine makes sure of it
+	// If the pool is missing, the node cannot write to it, and the state machine verifies that the
+	// pool is still missing.
+	if !first.Missing {
 		if holds, release, err = c.config.Leases.Withhold(ctx, node); err != nil {
 			return 0, err
 		}
 	}
-	part, err := c.prepare(ctx, share, first.Replica) // what was written until now is left behind, too
-	if err == nil && (part.Epoch != first.Epoch || part.Missing != first.Missing) {
+	// Plan again, so that the window includes the writes until the lease expired.
+	final, err := c.planForcedFailover(ctx, share, first.Replica)
+	if err == nil && (final.Epoch != first.Epoch || final.Missing != first.Missing) {
 		err = fmt.Errorf("share %s: its active replica has changed in the meantime; check again: %w", share, cairn.ErrBusy)
 	}
 	if err == nil && !holds() {
@@ -89,16 +96,17 @@ func (c *Controller) Force(ctx context.Context, meta fsm.Meta, share cairn.Share
 		release(0)
 		return 0, err
 	}
-	// Who asked may go; what was proposed must be known, or the node is withheld its lease for the rest of the term: the decision
-	// may come yet.
+	// Do not abandon the proposal if the caller cancels. With an unknown outcome, the command may
+	// still commit, so the node's lease would stay withheld for the rest of the term.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.config.Timing.Call)
 	defer cancel()
-	result, err := c.config.Applier.Apply(ctx, meta, &fsm.FailoverShares{Failovers: []fsm.Failover{part}})
-	certain := errors.Is(err, cairn.ErrUnavailable) || errors.Is(err, cairn.ErrUpgrade) // that nothing was done
+	result, err := c.config.Applier.Apply(ctx, meta, &fsm.FailoverShares{Failovers: []fsm.Failover{final}})
+	// These errors mean that the command was definitely not committed.
+	notCommitted := errors.Is(err, cairn.ErrUnavailable) || errors.Is(err, cairn.ErrUpgrade)
 	switch {
 	case err == nil:
 		release(result.Index)
-	case certain && !errors.Is(err, cairn.ErrUnknownOutcome):
+	case notCommitted && !errors.Is(err, cairn.ErrUnknownOutcome):
 		release(0)
 	}
 	if err != nil {
@@ -110,11 +118,11 @@ func (c *Controller) Force(ctx context.Context, meta fsm.Meta, share cairn.Share
 	case len(result.Each) > 0 && result.Each[0] != nil:
 		return 0, result.Each[0]
 	}
-	c.done.Add(1)
-	return time.Duration(part.Window), nil
+	c.failoverCount.Add(1)
+	return time.Duration(final.Window), nil
 }
 
-// activeNode is the node of a share's active replica.
+// activeNode returns the node of a share's active replica.
 func activeNode(v *fsm.View, id cairn.ShareID) (cairn.NodeID, error) {
 	if share := v.Share(id); share != nil {
 		if row := v.Replica(share.Active); row != nil {
@@ -124,8 +132,9 @@ func activeNode(v *fsm.View, id cairn.ShareID) (cairn.NodeID, error) {
 	return "", fmt.Errorf("share %q: %w", id, cairn.ErrNotFound)
 }
 
-// eligible returns the standbys that a share may be forced over to: the named one, or all.
-func eligible(view *fsm.View, share *cairn.Share, to cairn.ReplicaID) (out []standby, err error) {
+// eligibleStandbys returns the candidates for a forced failover: the named standby, or all usable
+// standbys if to is empty.
+func eligibleStandbys(view *fsm.View, share *cairn.Share, to cairn.ReplicaID) (out []standby, err error) {
 	all := standbysOf(view, share)
 	for _, s := range all {
 		if s.IsComplete() && (to == "" && s.Row.Corrupt.Healthy() || s.Row.ID == to) {
@@ -139,7 +148,7 @@ func eligible(view *fsm.View, share *cairn.Share, to cairn.ReplicaID) (out []sta
 	case to == "" && len(all) == 0:
 		return nil, fmt.Errorf("%s: has no other replica: %w", share.Ref(), cairn.ErrPrecondition)
 	case to == "":
-		return nil, fmt.Errorf("%s: no replica can take over: %s: %w", share.Ref(), handover.Conditions(all, "has no sync point of it"), cairn.ErrPrecondition)
+		return nil, fmt.Errorf("%s: no replica can take over: %s: %w", share.Ref(), handover.Conditions(all, "has no sync point of the share"), cairn.ErrPrecondition)
 	case row == nil || row.Share != share.ID:
 		return nil, fmt.Errorf("%s: has no replica %q: %w", share.Ref(), to, cairn.ErrNotFound)
 	case to == share.Active:
@@ -149,11 +158,12 @@ func eligible(view *fsm.View, share *cairn.Share, to cairn.ReplicaID) (out []sta
 	return nil, fmt.Errorf("%s: cannot take over: %s: %w", row.Ref(), s.Condition("is ready"), cairn.ErrPrecondition)
 }
 
-// DownSince returns when this leader first saw the node as down, which is the latest moment at which
-// it can have written. For a node that is up, and on a follower, that is now.
+// DownSince returns when this leader first saw the node as down, which is the latest time at which
+// the node may have accepted a write. It returns the current time if the node is up or this node is
+// a follower.
 func (c *Controller) DownSince(node cairn.NodeID) time.Time {
 	if t := c.term.Load(); t != nil {
-		return t.watch.lastWrite(node)
+		return t.outages.lastPossibleWrite(node)
 	}
 	return time.Now()
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-func TestForce(t *testing.T) {
+func TestForceChoosesAndValidatesTarget(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		to      cairn.ReplicaID
@@ -23,13 +23,13 @@ func TestForce(t *testing.T) {
 		active  int
 		window  time.Duration
 	}{
-		{"the freshest", "", func(f *fixture) { f.synced("a", 3, 1, 5, 40*time.Second) }, nil, "", 3, 40 * time.Second},
-		{"the named one", "a-2", func(f *fixture) { f.synced("a", 3, 1, 5, 2*time.Second) }, nil, "", 2, time.Second},
+		{"the freshest", "", func(f *fixture) { f.setSyncPoint("a", 3, 1, 5, 40*time.Second) }, nil, "", 3, 40 * time.Second},
+		{"the named one", "a-2", func(f *fixture) { f.setSyncPoint("a", 3, 1, 5, 2*time.Second) }, nil, "", 2, time.Second},
 		{"one that is out of sync", "a-2", func(f *fixture) {
-			f.report("a", 2, func(*cairn.ReplicaHave) {})
-			f.synced("a", 2, 1, 1, time.Hour)
+			f.reportReplica("a", 2, func(*cairn.ReplicaHave) {})
+			f.setSyncPoint("a", 2, 1, 1, time.Hour)
 		}, nil, "", 2, time.Hour},
-		{"a node that is down", "a-2", func(f *fixture) { f.down(2) }, cairn.ErrPrecondition, "node n2 is down", 1, 0},
+		{"a node that is down", "a-2", func(f *fixture) { f.markNodeDown(2) }, cairn.ErrPrecondition, "node n2 is down", 1, 0},
 		{"silent", "a-2", func(f *fixture) { f.slow["n2"] = time.Hour }, cairn.ErrUnavailable, "node n2 does not report the lag", 1, 0},
 		{"one of two is silent", "", func(f *fixture) { f.slow["n2"] = time.Hour }, cairn.ErrUnavailable, "name a replica to continue without", 1, 0},
 		{"the other one of two", "a-3", func(f *fixture) { f.slow["n2"] = time.Hour }, nil, "", 3, time.Second},
@@ -40,10 +40,10 @@ func TestForce(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				f := newFixture(t, 3)
-				f.share("a", "manual", 1, 2, 3)
-				f.share("b", "manual", 1, 2, 3)
+				f.addShare("a", "manual", 1, 2, 3)
+				f.addShare("b", "manual", 1, 2, 3)
 				test.prepare(f)
-				window, err := f.controller().Force(t.Context(), fsm.Meta{Actor: "user/admin"}, "a", test.to)
+				window, err := f.newController().Force(t.Context(), fsm.Meta{Actor: "user/admin"}, "a", test.to)
 				if !errors.Is(err, test.want) || err != nil && !strings.Contains(err.Error(), test.text) {
 					t.Errorf("error %v, want %v with %q", err, test.want, test.text)
 				}
@@ -52,45 +52,47 @@ func TestForce(t *testing.T) {
 				}
 				f.wantActive("a", test.active)
 				want := []string{"n1 withheld, commands 0", "n1 released at true, commands 1"}
-				if test.want == nil && !slices.Equal(f.withheld, want) || test.want != nil && len(f.withheld) > 0 {
-					t.Errorf("leases: %q; want %q around the command, and nothing without one", f.withheld, want)
+				if test.want == nil && !slices.Equal(f.leaseEvents, want) || test.want != nil && len(f.leaseEvents) > 0 {
+					t.Errorf("leases: %q; want %q around the command, and nothing without one", f.leaseEvents, want)
 				}
 			})
 		})
 	}
 }
 
-// TestForceChangesItsMind: what became impossible while the lease ran out is refused, and the node gets its lease back.
-func TestForceChangesItsMind(t *testing.T) {
+// TestForceAbortsAndReleasesLease checks that Force fails and releases the lease if the failover
+// becomes impossible while Force waits for the lease to expire.
+func TestForceAbortsAndReleasesLease(t *testing.T) {
 	for name, meanwhile := range map[string]func(f *fixture){
-		"the node is down": func(f *fixture) { f.down(2) },
+		"the node is down": func(f *fixture) { f.markNodeDown(2) },
 		"another leader":   func(f *fixture) { f.deposed = true },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				f := newFixture(t, 3)
-				f.share("a", "manual", 1, 2, 3)
-				asked := 0
-				f.between = func() {
-					if asked++; asked == 2 {
+				f.addShare("a", "manual", 1, 2, 3)
+				queries := 0
+				f.duringQuery = func() {
+					if queries++; queries == 2 {
 						meanwhile(f)
 					}
 				}
 				before := len(f.commands)
-				_, err := f.controller().Force(t.Context(), fsm.Meta{Actor: "user/admin"}, "a", "a-2")
-				if err == nil || len(f.withheld) != 2 {
-					t.Errorf("error %v after %q, leases %q; want a refusal and the lease given back", err, f.commands[before:], f.withheld)
+				_, err := f.newController().Force(t.Context(), fsm.Meta{Actor: "user/admin"}, "a", "a-2")
+				if err == nil || len(f.leaseEvents) != 2 {
+					t.Errorf("error %v after %q, leases %q; want a refusal and the lease given back", err, f.commands[before:], f.leaseEvents)
 				}
 			})
 		})
 	}
 }
 
-// TestForceWithoutAnAnswer: the node gets its lease back when certainly nothing was decided, and not when something may have been.
-func TestForceWithoutAnAnswer(t *testing.T) {
+// TestForceKeepsLeaseWithheldOnUnknownOutcome checks that a failed proposal releases the lease only
+// if the command was definitely not committed.
+func TestForceKeepsLeaseWithheldOnUnknownOutcome(t *testing.T) {
 	for _, test := range []struct {
 		err  error
-		want int // entries of whose lease was withheld and given back
+		want int // Expected lease events: 1 if still withheld, 2 if released.
 	}{
 		{cairn.ErrUnavailable, 2},
 		{cairn.ErrUpgrade, 2},
@@ -101,11 +103,11 @@ func TestForceWithoutAnAnswer(t *testing.T) {
 		t.Run(test.err.Error(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				f := newFixture(t, 3)
-				f.share("a", "manual", 1, 2, 3)
-				f.before = func(fsm.Command) (bool, error) { return false, test.err }
-				_, err := f.controller().Force(t.Context(), fsm.Meta{Actor: "user/admin"}, "a", "a-2")
-				if !errors.Is(err, test.err) || len(f.withheld) != test.want {
-					t.Errorf("error %v, leases %q; want %v and %d entries", err, f.withheld, test.err, test.want)
+				f.addShare("a", "manual", 1, 2, 3)
+				f.beforeApply = func(fsm.Command) (bool, error) { return false, test.err }
+				_, err := f.newController().Force(t.Context(), fsm.Meta{Actor: "user/admin"}, "a", "a-2")
+				if !errors.Is(err, test.err) || len(f.leaseEvents) != test.want {
+					t.Errorf("error %v, leases %q; want %v and %d entries", err, f.leaseEvents, test.err, test.want)
 				}
 			})
 		})

@@ -18,10 +18,10 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// unfetched is a node whose standbys could not be fetched lately.
-type unfetched struct{ replication.Source }
+// failingSyncSource is a replication source that reports a sync error for every standby.
+type failingSyncSource struct{ replication.Source }
 
-func (unfetched) SyncStates(_ context.Context, ids []cairn.ReplicaID) (states []replica.SyncState) {
+func (failingSyncSource) SyncStates(_ context.Context, ids []cairn.ReplicaID) (states []replica.SyncState) {
 	for _, id := range ids {
 		states = append(states, replica.SyncState{
 			Replica: id, Newest: replica.SyncPoint{Epoch: 1, Seq: 1, At: time.Now()}.ID(), AsOf: time.Now(),
@@ -31,16 +31,17 @@ func (unfetched) SyncStates(_ context.Context, ids []cairn.ReplicaID) (states []
 	return states
 }
 
-// TestMoreStandbysThanAMessageHolds asks a node about 28,000 standbys, over the real service: what it says of them is more than gRPC takes.
-func TestMoreStandbysThanAMessageHolds(t *testing.T) {
+// TestQueryIsSplitBelowGRPCMessageLimit queries 28,000 standbys through the real gRPC service. A
+// single response for all of them would exceed gRPC's message size limit.
+func TestQueryIsSplitBelowGRPCMessageLimit(t *testing.T) {
 	f := newFixture(t, 2)
 	listener := bufconn.Listen(1 << 20)
 	server := grpc.NewServer(replication.ServerOption())
 	peerv1.RegisterReplicationServiceServer(server, replication.NewServer(replication.ServerConfig{
-		Self: "n2", Viewer: f, Source: unfetched{}, Hints: new(replication.Hints),
+		Self: "n2", Viewer: f, Source: failingSyncSource{}, Hints: new(replication.Hints),
 		Caller: func(context.Context) (cairn.NodeID, error) { return "n1", nil },
 	}))
-	go func() { _ = server.Serve(listener) }() // ends with Stop
+	go func() { _ = server.Serve(listener) }() // Serve returns when the server is stopped.
 	defer server.Stop()
 	conn, err := grpc.NewClient("passthrough:n2", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return listener.DialContext(ctx) }))
@@ -48,13 +49,13 @@ func TestMoreStandbysThanAMessageHolds(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	asker := replication.NewClient(func(context.Context, cairn.NodeID) (*grpc.ClientConn, error) { return conn, nil }, time.Minute)
+	client := replication.NewClient(func(context.Context, cairn.NodeID) (*grpc.ClientConn, error) { return conn, nil }, time.Minute)
 
 	candidates := make([]*standby, 28_000)
 	for i := range candidates {
 		candidates[i] = &standby{Standby: handover.Standby{Node: f.View().Node("n2"), Row: &cairn.Replica{ID: cairn.ReplicaID(fmt.Sprintf("01900000-0000-7000-8000-%012x", i))}}}
 	}
-	ask(t.Context(), Config{Asker: asker, Timing: Timing{Ask: time.Minute}}, candidates)
+	querySyncStates(t.Context(), Config{Asker: client, Timing: Timing{Ask: time.Minute}}, candidates)
 	for _, s := range candidates {
 		if s.Silent != nil || s.newest == "" {
 			t.Fatalf("%s: newest %q, %v", s.Row.ID, s.newest, s.Silent)

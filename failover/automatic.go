@@ -1,0 +1,194 @@
+package failover
+
+import (
+	"context"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/handover"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// strandedShare is a share that needs a failover. Its active replica is on a node that is down, or
+// in a missing pool on a node that is up.
+type strandedShare struct {
+	share       *cairn.Share
+	from        *cairn.Replica
+	node        *cairn.Node
+	shareType   *cairn.ShareType
+	standbys    []standby
+	poolMissing bool
+}
+
+// strandedShares returns the shares that need a failover. It considers only the committed state of
+// nodes and pools.
+func strandedShares(view *fsm.View) (out []strandedShare) {
+	add := func(node *cairn.Node, from *cairn.Replica, missing bool) {
+		share := view.Share(from.Share)
+		if share.Active != from.ID || share.Status != cairn.StatusAvailable {
+			return
+		}
+		if standbys := standbysOf(view, share); len(standbys) > 0 {
+			out = append(out, strandedShare{share, from, node, view.Type(share.Type), standbys, missing})
+		}
+	}
+	for node := range view.Nodes() {
+		if node.State == cairn.NodeDown {
+			for from := range view.ReplicasOn(node.ID) {
+				add(node, from, false)
+			}
+		}
+	}
+	for pool := range view.Pools() {
+		if node := view.Node(pool.Node); pool.Fault.Code == cairn.FaultPool && node.State != cairn.NodeDown {
+			for from := range view.ReplicasIn(pool.ID) {
+				add(node, from, true)
+			}
+		}
+	}
+	return out
+}
+
+// lastPossibleWrite returns the latest time at which the active replica may have accepted a write.
+// It also returns a reason if the failover must wait.
+func (t *term) lastPossibleWrite(view *fsm.View, s *strandedShare) (time.Time, reason) {
+	if !s.poolMissing {
+		return t.outages.lastPossibleWrite(s.node.ID), reason{}
+	}
+	since, lost := t.outages.missingSince(s.from.Pool)
+	switch {
+	case view.CommandVersion() < fsm.MissingPoolVersion:
+		return since, reason{Cause: "some nodes have to be upgraded first", Text: "its pool is missing, and other replicas take over when all nodes are upgraded"}
+	case !lost:
+		return since, reason{Text: "its pool is missing, and may still reappear"}
+	}
+	return since, reason{}
+}
+
+// decision is a failover that is ready to be proposed.
+type decision struct {
+	failover fsm.Failover
+	attempt  handover.Attempt
+}
+
+// failOverShares decides and proposes the failover of each stranded share. It adds an entry to
+// reasons for each share that cannot fail over.
+func (t *term) failOverShares(ctx context.Context, view *fsm.View, reasons map[cairn.ShareID]reason) {
+	shares := strandedShares(view)
+	querySyncStates(ctx, t.Config, standbysToQuery(shares))
+	var decided []decision
+	for i := range shares {
+		s := &shares[i]
+		last, why := t.lastPossibleWrite(view, s)
+		if why != (reason{}) {
+			reasons[s.share.ID] = why
+			continue
+		}
+		best, window, why := chooseStandby(s.shareType, s.standbys, last)
+		if best == nil {
+			reasons[s.share.ID] = why
+			continue
+		}
+		next := decision{
+			fsm.Failover{
+				Share: s.share.ID, Replica: best.Row.ID, Epoch: s.from.Epoch, Snapshot: best.newest, Window: int64(window), Missing: s.poolMissing,
+				Back: cairn.Keep{Base: groupRevertTarget(view, s.share)},
+			},
+			handover.Attempt{
+				Share: s.share, Task: view.Task(s.share.ID), Type: s.shareType, From: s.from, To: best.Row, FromNode: s.node, ToNode: best.Node, SyncPoint: best.newest,
+			},
+		}
+		if old := t.reasons.Of(s.share.ID); old.Rejected.Equal(next.attempt) {
+			reasons[s.share.ID] = old
+			continue
+		}
+		decided = append(decided, next)
+	}
+	t.proposeFailovers(ctx, decided, reasons)
+}
+
+// groupRevertTarget returns the share's snapshot in the newest group snapshot if the group has the
+// policy GroupFailoverSnapshot, and "" otherwise. No newer group snapshot can be taken while a
+// member is unavailable, so members that fail together resume from the same group snapshot.
+func groupRevertTarget(view *fsm.View, share *cairn.Share) (target cairn.SnapshotID) {
+	if g := view.Group(share.Group); g == nil || g.Failover != cairn.GroupFailoverSnapshot {
+		return ""
+	}
+	newest := int64(0)
+	for gs := range view.GroupSnapshots(share.Group) {
+		if gs.State != cairn.GroupSnapshotAvailable || gs.CreatedAt <= newest {
+			continue
+		}
+		newest, target = gs.CreatedAt, ""
+		for _, id := range gs.Snapshots {
+			if snap := view.Snapshot(id); snap != nil && snap.Share == share.ID && snap.GroupSnapshot == gs.ID && !snap.Diverged {
+				target = id
+			}
+		}
+	}
+	return target
+}
+
+// standbysToQuery returns the ready standbys of the shares that allow automatic failover.
+func standbysToQuery(shares []strandedShare) (out []*standby) {
+	for _, s := range shares {
+		if s.shareType.Failover != cairn.FailoverAuto {
+			continue
+		}
+		for i := range s.standbys {
+			if s.standbys[i].IsReady() {
+				out = append(out, &s.standbys[i])
+			}
+		}
+	}
+	return out
+}
+
+// proposeFailovers proposes the decisions in batches. It stops after a batch whose outcome is
+// unknown, and the next round reads that outcome.
+func (t *term) proposeFailovers(ctx context.Context, decided []decision, reasons map[cairn.ShareID]reason) {
+	start, done := time.Now(), 0
+	for len(decided) > 0 {
+		batch := decided[:min(maxFailoversPerCommand, len(decided))]
+		// failpoint: taking-over
+		result, err := t.propose(ctx, newFailoverCommand(batch))
+		// failpoint: taken-over
+		if err == nil {
+			err = result.Err
+		}
+		if err != nil {
+			for _, d := range decided {
+				reasons[d.failover.Share] = handover.Undecided(err)
+			}
+			break
+		}
+		decided = decided[len(batch):]
+		for i, rejection := range result.Each {
+			if rejection != nil {
+				reasons[batch[i].failover.Share] = batch[i].attempt.Reject(rejection)
+			} else {
+				done++
+			}
+		}
+	}
+	t.failedOver.Add(uint64(done))
+	if done > 0 {
+		t.Logger.Warn("failover: standbys took over", "shares", done, "commit", time.Since(start).Round(time.Millisecond))
+	}
+}
+
+func newFailoverCommand(batch []decision) *fsm.FailoverShares {
+	c := &fsm.FailoverShares{Failovers: make([]fsm.Failover, len(batch))}
+	for i := range batch {
+		c.Failovers[i] = batch[i].failover
+		c.Failovers[i].Keep = cairn.SnapshotID(newID())
+		if c.Failovers[i].Back.Base != "" {
+			c.Failovers[i].Back.Snapshot = cairn.SnapshotID(newID())
+		}
+	}
+	return c
+}
+
+func newID() string { return uuid.Must(uuid.NewV7()).String() }

@@ -1,0 +1,32 @@
+package failover
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// TestSnapshotRestoreResetsDownTime checks that restoring a state snapshot restarts the
+// measurement, because a node that is down may have been up in the skipped entries.
+func TestSnapshotRestoreResetsDownTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, 2)
+		w := newOutageTracker(f, DefaultTiming())
+		w.handleChanges(nil)
+		f.markNodeDown(1)
+		w.handleChanges([]fsm.Change{{Table: fsm.TableNodes, Key: "n1"}})
+		advanceTime(time.Minute)
+		if since := time.Since(w.lastPossibleWrite("n1")); since != time.Minute {
+			t.Errorf("n1 has not written for %s, want %s", since, time.Minute)
+		}
+		w.handleChanges(nil)
+		if since := time.Since(w.lastPossibleWrite("n1")); since != 0 {
+			t.Errorf("n1 is assumed not to have written for %s, want 0s", since)
+		}
+		if !w.hasOutages() {
+			t.Error("no outage is tracked")
+		}
+	})
+}
