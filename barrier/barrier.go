@@ -1,9 +1,11 @@
-// Package barrier cuts snapshots of several replicas, on any nodes, as of one point in time: none has a write B without a write A, if B
-// was sent because A had been answered.
+// Package barrier snapshots several replicas, on any nodes, at a single point in time. If a client
+// sent write B after write A was acknowledged, the snapshots never contain B without A.
 //
-// A Coordinator takes the nodes through four steps together: enter, hold, cut, release. What that means for storage and clients the
-// Storage of each node knows. The package knows neither pools nor protocols, nor who is the writer, nor what becomes of the snapshots.
-// DESIGN.md says why the result is one point in time.
+// A Coordinator leads all nodes through four steps in lockstep: enter (lock the replicas), hold
+// (quiesce writes), cut (take the snapshots) and release (resume writes). Each node's Storage
+// implements the steps. The package does not depend on pools or protocols, does not track which
+// replica is active, and does not manage the resulting snapshots. DESIGN.md proves that the
+// snapshots are consistent.
 package barrier
 
 import (
@@ -20,57 +22,65 @@ import (
 )
 
 const (
-	// mostHeld is how long clients are held at most.
-	mostHeld = 500 * time.Millisecond
-	// patience bounds the steps during which clients go on: a replica's actor may be in the middle of something.
-	patience = 10 * time.Second
+	// maxQuiesce is the longest time for which client writes are quiesced.
+	maxQuiesce = 500 * time.Millisecond
+	// stepTimeout is the timeout of the enter and release steps, which do not block clients. It is
+	// long because a replica's actor may have to finish its pass first.
+	stepTimeout = 10 * time.Second
 )
 
 // Coordinator implements group.Barrier. It is safe for concurrent use.
 type Coordinator struct {
 	Self cairn.NodeID
-	// Storage is that of this node.
+	// Storage is the local node's storage.
 	Storage Storage
-	// Conn returns a connection to another node that stands.
+	// Conn returns an established connection to another node.
 	Conn func(ctx context.Context, node cairn.NodeID) (*grpc.ClientConn, error)
-	// Patience is how many times as long as usual the nodes of the cluster, and their clients, wait for each other: 1 unless set.
+	// Patience is the cluster's timeout scale factor, which also applies to how long clients wait.
+	// The default is 1.
 	Patience int
 }
 
-// party is a node that takes part. It lets go of everything when the context ends that it was made with.
-type party interface {
-	enter(cuts []drivers.Cut) error
-	hold(most time.Duration, alone bool) error
-	cut() error
-	// release returns how long clients were held.
-	release() (time.Duration, error)
+// participant is a local or remote node in a barrier. It releases its locks and resumes writes when
+// the context that it was created with is cancelled.
+type participant interface {
+	lockReplicas(cuts []drivers.Cut) error
+	quiesceWrites(quiesceLimit time.Duration, alone bool) error
+	takeSnapshots() error
+	// resumeWrites resumes client writes and returns how long they were quiesced.
+	resumeWrites() (time.Duration, error)
 }
 
-// Cut cuts all snapshots as of one point in time, and returns how long clients were held at most. After an error any of them may exist: none
-// is to be kept. A snapshot that exists already is cairn.ErrExists, for it is of another moment. cairn.ErrTimeout if not everything could be
-// cut in the time for which clients may be held, cairn.ErrBusy if something else is being done to a replica.
+// Cut takes all snapshots at a single point in time, and returns the longest time for which client
+// writes were quiesced. After an error, some snapshots may exist, and all of them must be
+// discarded.
+//
+// Cut returns cairn.ErrExists if a snapshot already exists, because that snapshot is from a
+// different time. It returns cairn.ErrTimeout if the snapshots could not be taken within the
+// quiesce limit, and cairn.ErrBusy if another operation is using a replica.
 func (c *Coordinator) Cut(ctx context.Context, members []group.Member) (held time.Duration, err error) {
 	cuts := make(map[cairn.NodeID][]drivers.Cut)
 	for _, m := range members {
 		cuts[m.Node] = append(cuts[m.Node], drivers.Cut{Replica: m.Replica, Epoch: m.Epoch, Snapshot: m.Snapshot})
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil) // whatever has come of it, nobody is held any more
-	parties := make(map[cairn.NodeID]party)
+	defer cancel(nil) // Resume writes on all nodes, whatever the outcome.
+	participants := make(map[cairn.NodeID]participant)
 	for node := range cuts {
 		if node == c.Self {
-			parties[node] = newPart(ctx, c.Storage, c.Patience)
+			participants[node] = newLocalParticipant(ctx, c.Storage, c.Patience)
 		} else {
-			parties[node] = &remote{ctx: ctx, node: node, conn: c.Conn}
+			participants[node] = &remoteParticipant{ctx: ctx, node: node, conn: c.Conn}
 		}
 	}
-	// together has all nodes take a step, and returns when all have. The first that fails ends it for all.
-	together := func(limit time.Duration, step func(cairn.NodeID, party) error) error {
+	// runStep runs a step on all nodes concurrently and waits for them. The first failure cancels
+	// the barrier on all nodes.
+	runStep := func(limit time.Duration, step func(cairn.NodeID, participant) error) error {
 		var steps errgroup.Group
-		for node, p := range parties {
+		for node, p := range participants {
 			steps.Go(func() error {
-				late := time.AfterFunc(limit, func() { cancel(fmt.Errorf("node %s: is not done within %s: %w", node, limit, cairn.ErrTimeout)) })
-				defer late.Stop()
+				timeout := time.AfterFunc(limit, func() { cancel(fmt.Errorf("node %s: did not finish within %s: %w", node, limit, cairn.ErrTimeout)) })
+				defer timeout.Stop()
 				err := step(node, p)
 				if err != nil {
 					err = fmt.Errorf("node %s: %w", node, err)
@@ -84,26 +94,28 @@ func (c *Coordinator) Cut(ctx context.Context, members []group.Member) (held tim
 		}
 		return nil
 	}
-	most, patience := mostHeld*time.Duration(max(1, c.Patience)), patience*time.Duration(max(1, c.Patience))
-	if err := together(patience, func(node cairn.NodeID, p party) error { return p.enter(cuts[node]) }); err != nil {
-		return 0, fmt.Errorf("barrier: enter: %w", err)
+	quiesceLimit, stepLimit := maxQuiesce*time.Duration(max(1, c.Patience)), stepTimeout*time.Duration(max(1, c.Patience))
+	if err := runStep(stepLimit, func(node cairn.NodeID, p participant) error { return p.lockReplicas(cuts[node]) }); err != nil {
+		return 0, fmt.Errorf("barrier: lock replicas: %w", err)
 	}
-	if err := together(most, func(_ cairn.NodeID, p party) error { return p.hold(most, len(parties) == 1) }); err != nil {
-		return 0, fmt.Errorf("barrier: hold clients: %w", err)
+	if err := runStep(quiesceLimit, func(_ cairn.NodeID, p participant) error {
+		return p.quiesceWrites(quiesceLimit, len(participants) == 1)
+	}); err != nil {
+		return 0, fmt.Errorf("barrier: quiesce writes: %w", err)
 	}
-	if err := together(most, func(_ cairn.NodeID, p party) error { return p.cut() }); err != nil {
-		return 0, fmt.Errorf("barrier: cut: %w", err)
+	if err := runStep(quiesceLimit, func(_ cairn.NodeID, p participant) error { return p.takeSnapshots() }); err != nil {
+		return 0, fmt.Errorf("barrier: take snapshots: %w", err)
 	}
-	times := make(chan time.Duration, len(parties))
-	err = together(patience, func(_ cairn.NodeID, p party) error {
-		held, err := p.release()
+	times := make(chan time.Duration, len(participants))
+	err = runStep(stepLimit, func(_ cairn.NodeID, p participant) error {
+		held, err := p.resumeWrites()
 		times <- held
 		return err
 	})
 	if err != nil {
-		return 0, fmt.Errorf("barrier: release: %w", err)
+		return 0, fmt.Errorf("barrier: resume writes: %w", err)
 	}
-	for range parties {
+	for range participants {
 		held = max(held, <-times)
 	}
 	return held, nil

@@ -13,8 +13,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-// TestOneMomentBtrfs runs as root in a process with a mount namespace of its own, with a file system for each node.
-func TestOneMomentBtrfs(t *testing.T) {
+// TestGroupSnapshotPreservesWriteOrderOnBtrfs needs root. It runs in a child process with its own
+// mount namespace, and mounts one btrfs file system per node.
+func TestGroupSnapshotPreservesWriteOrderOnBtrfs(t *testing.T) {
 	const inside = "CAIRN_TEST_MOUNT"
 	if os.Geteuid() != 0 {
 		t.Skip("mounts file systems: run as root")
@@ -27,29 +28,29 @@ func TestOneMomentBtrfs(t *testing.T) {
 		drivertest.Replay(t, out, err)
 		return
 	}
-	ok(t, syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""))
-	for name, nodes := range map[string][]cairn.NodeID{"both on one node": one, "both on three nodes": three} {
-		t.Run(name, func(t *testing.T) { oneMoment(t, nodes, both, onBtrfs(t)) })
+	mustSucceed(t, syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""))
+	for name, nodes := range map[string][]cairn.NodeID{"both on one node": oneNode, "both on three nodes": threeNodes} {
+		t.Run(name, func(t *testing.T) { testWriteOrder(t, nodes, bothProtocols, btrfsPoolOpener(t)) })
 	}
 }
 
-func onBtrfs(t *testing.T) func(string, cairn.PoolID) drivers.Pool {
+func btrfsPoolOpener(t *testing.T) func(string, cairn.PoolID) drivers.Pool {
 	mounted := make(map[string]bool)
 	return func(path string, id cairn.PoolID) drivers.Pool {
 		if !mounted[path] {
 			mounted[path] = true
 			image := path + ".image"
-			ok(t, os.WriteFile(image, nil, 0o600))
-			ok(t, os.Truncate(image, 512<<20))
+			mustSucceed(t, os.WriteFile(image, nil, 0o600))
+			mustSucceed(t, os.Truncate(image, 512<<20))
 			for _, command := range [][]string{{"mkfs.btrfs", "-q", image}, {"mount", "-o", "loop", image, path}} {
 				if out, err := exec.Command(command[0], command[1:]...).CombinedOutput(); err != nil {
 					t.Skipf("%s: %v: %s", command[0], err, out)
 				}
 			}
-			t.Cleanup(func() { ok(t, syscall.Unmount(path, syscall.MNT_DETACH)) })
+			t.Cleanup(func() { mustSucceed(t, syscall.Unmount(path, syscall.MNT_DETACH)) })
 		}
 		pool, err := btrfs.Open(t.Context(), btrfs.Config{Path: path, PoolID: id, Logger: slog.New(slog.DiscardHandler)})
-		ok(t, err)
+		mustSucceed(t, err)
 		return pool
 	}
 }

@@ -33,49 +33,50 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// patience is how long anything may take on a machine that does much else.
-const patience = 60 * time.Second
+// testTimeout is the timeout of every wait. It is long enough for a heavily loaded machine.
+const testTimeout = 60 * time.Second
 
-// cluster is some nodes with a state machine in common. Everything else is as in a server: pools on disk, actors of replicas and groups, exporters, and
-// the service between nodes over mutual TLS.
+// cluster is a set of test nodes that share one state machine. Everything else is real: pools on
+// disk, replica and group actors, exporters, and the peer service over mutual TLS.
 type cluster struct {
 	*testing.T
 	nodes map[cairn.NodeID]*node
-	// cut is a barrier that stands in for the real one.
-	cut planted
+	// fakeBarrier, if set, replaces the real barrier.
+	fakeBarrier barrierFunc
 
 	mu      sync.Mutex
 	machine *fsm.Machine
 	index   uint64
 }
 
-// node is a server, which can be killed and started again.
+// node is a test server that can be killed and restarted.
 type node struct {
 	*cluster
 	id       cairn.NodeID
 	identity *identity.Identity
-	peers    string // its addresses stay the same
+	peers    string // Peer address. All three addresses survive a restart.
 	files    string
 	volumes  string
 	open     func() drivers.Pool
 	process  atomic.Pointer[process]
 }
 
-// process is what does not outlive a kill.
+// process is the part of a node's state that is lost when the node is killed.
 type process struct {
 	pool    drivers.Pool
 	visitor *replica.Visitor
 	wake    func()
-	end     func()
+	stop    func()
 }
 
-func poolOf(id cairn.NodeID) cairn.PoolID { return cairn.MakePoolID(id, "data") }
+func poolID(id cairn.NodeID) cairn.PoolID { return cairn.MakePoolID(id, "data") }
 
-// newCluster starts nodes, each on the pool that open returns for a directory of its own.
-func newCluster(t *testing.T, nodes []cairn.NodeID, open func(path string, id cairn.PoolID) drivers.Pool, cut planted) *cluster {
-	c := &cluster{T: t, machine: fsm.New(), nodes: make(map[cairn.NodeID]*node), cut: cut}
+// newCluster starts the nodes. Each node gets its own directory, in which open creates the node's
+// pool.
+func newCluster(t *testing.T, nodes []cairn.NodeID, open func(path string, id cairn.PoolID) drivers.Pool, cut barrierFunc) *cluster {
+	c := &cluster{T: t, machine: fsm.New(), nodes: make(map[cairn.NodeID]*node), fakeBarrier: cut}
 	founder := identitytest.Found(t)
-	c.must(&fsm.InitCluster{Cluster: founder.Cluster, Admin: cairn.User{Name: "admin", Role: cairn.UserAdmin, Serial: "01"}})
+	c.mustApply(&fsm.InitCluster{Cluster: founder.Cluster, Admin: cairn.User{Name: "admin", Role: cairn.UserAdmin, Serial: "01"}})
 	scratch, err := os.MkdirTemp("/dev/shm", "cairn-barrier-")
 	if err != nil {
 		scratch = t.TempDir()
@@ -83,28 +84,29 @@ func newCluster(t *testing.T, nodes []cairn.NodeID, open func(path string, id ca
 	t.Cleanup(func() { _ = os.RemoveAll(scratch) })
 	for _, id := range nodes {
 		path := filepath.Join(scratch, string(id))
-		ok(t, os.Mkdir(path, 0o755))
-		n := &node{cluster: c, id: id, identity: identitytest.Member(t, founder, id), open: func() drivers.Pool { return open(path, poolOf(id)) }}
+		mustSucceed(t, os.Mkdir(path, 0o755))
+		n := &node{cluster: c, id: id, identity: identitytest.Member(t, founder, id), open: func() drivers.Pool { return open(path, poolID(id)) }}
 		c.nodes[id] = n
-		n.peers, n.files, n.volumes = freePort(t), freePort(t), freePort(t)
+		n.peers, n.files, n.volumes = freeAddress(t), freeAddress(t), freeAddress(t)
 	}
 	for _, id := range nodes {
 		n := c.nodes[id]
 		n.start()
 		t.Cleanup(n.kill)
-		c.must(&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: cairn.TokenID(id), Node: id, Name: string(id), SecretHash: make([]byte, 32), ExpiresAt: 1 << 60}})
-		c.must(&fsm.ConsumeJoinToken{ID: cairn.TokenID(id), SecretHash: make([]byte, 32), KeyHash: make([]byte, 32)})
-		c.must(&fsm.RegisterNode{Node: cairn.Node{ID: id, Name: string(id), Address: n.peers, HTTPAddress: n.files, CommandVersion: fsm.CurrentVersion}})
-		c.must(&fsm.RegisterPools{Node: id, Pools: []cairn.Pool{{
-			ID: poolOf(id), Node: id, Name: "data", Driver: "dir", Total: 1 << 40, OverSubscriptionPercent: 100,
+		c.mustApply(&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: cairn.TokenID(id), Node: id, Name: string(id), SecretHash: make([]byte, 32), ExpiresAt: 1 << 60}})
+		c.mustApply(&fsm.ConsumeJoinToken{ID: cairn.TokenID(id), SecretHash: make([]byte, 32), KeyHash: make([]byte, 32)})
+		c.mustApply(&fsm.RegisterNode{Node: cairn.Node{ID: id, Name: string(id), Address: n.peers, HTTPAddress: n.files, CommandVersion: fsm.CurrentVersion}})
+		c.mustApply(&fsm.RegisterPools{Node: id, Pools: []cairn.Pool{{
+			ID: poolID(id), Node: id, Name: "data", Driver: "dir", Total: 1 << 40, OverSubscriptionPercent: 100,
 			Capabilities: drivers.CapabilitiesOf(n.process.Load().pool), Protocols: []cairn.Protocol{cairn.ProtocolNBD, cairn.ProtocolWebDAV},
 		}}})
 	}
 	return c
 }
 
-// freePort is none of those that the kernel gives to clients: one of them could have it when a node comes back.
-func freePort(t *testing.T) string {
+// freeAddress returns an unused loopback address. Its port is below the ephemeral range, so that no
+// client socket takes the port while a node restarts.
+func freeAddress(t *testing.T) string {
 	for range 100 {
 		if listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", 20_000+rand.IntN(12_000))); err == nil {
 			defer listener.Close()
@@ -115,7 +117,7 @@ func freePort(t *testing.T) string {
 	return ""
 }
 
-// start begins a process on what the one before has left.
+// start starts the node's process on the data that the previous process left.
 func (n *node) start() {
 	p := &process{pool: n.open()}
 	log := slog.New(slog.DiscardHandler)
@@ -123,21 +125,21 @@ func (n *node) start() {
 	files := webdav.New(webdav.Config{BaseURL: "https://" + n.files, Guard: guard, Logger: log})
 	host, port, _ := net.SplitHostPort(n.volumes)
 	number, err := net.LookupPort("tcp", port)
-	ok(n, err)
+	mustSucceed(n, err)
 	secure := n.identity.ServerConfig(tls.NoClientCert)
 	volumes, err := nbd.New(nbd.Config{Host: host, Port: number, TLS: secure.Clone(), Guard: guard, Logger: log})
-	ok(n, err)
+	mustSucceed(n, err)
 	actor := replica.New(replica.Config{
-		Node: n.id, Viewer: n.cluster, Applier: n.cluster, Logger: log, Pools: map[cairn.PoolID]drivers.Pool{poolOf(n.id): p.pool},
+		Node: n.id, Viewer: n.cluster, Applier: n.cluster, Logger: log, Pools: map[cairn.PoolID]drivers.Pool{poolID(n.id): p.pool},
 		Exporters: map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: files, cairn.ProtocolNBD: volumes},
 	})
 	runtime := actors.New(actors.Config{Logger: log, Backoff: actors.Backoff{Min: 10 * time.Millisecond, Max: 100 * time.Millisecond}})
 	runtime.Handle(cairn.KindReplica, actor)
 	p.visitor = &replica.Visitor{Actor: actor, Wake: runtime.Wake}
-	runtime.Handle(cairn.KindGroup, &group.Actor{Node: n.id, Viewer: n.cluster, Applier: n.cluster, Barrier: n.barrier(p.visitor), Now: time.Now})
+	runtime.Handle(cairn.KindGroup, &group.Actor{Node: n.id, Viewer: n.cluster, Applier: n.cluster, Barrier: n.newBarrier(p.visitor), Now: time.Now})
 
 	peers := grpc.NewServer(grpc.Creds(credentials.NewTLS(n.identity.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolGRPC))))
-	peerv1.RegisterBarrierServiceServer(peers, &barrier.Server{Storage: visits{p.visitor}, Admit: func(context.Context) error { return nil }})
+	peerv1.RegisterBarrierServiceServer(peers, &barrier.Server{Storage: replicaStorage{p.visitor}, Admit: func(context.Context) error { return nil }})
 	web := &http.Server{Handler: files, TLSConfig: secure, ErrorLog: slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug)}
 	serving, stop := context.WithCancel(context.Background())
 	var servers sync.WaitGroup
@@ -147,7 +149,7 @@ func (n *node) start() {
 		n.volumes: func(l net.Listener) { _ = volumes.Serve(serving, l) },
 	} {
 		listener, err := net.Listen("tcp", address)
-		ok(n, err)
+		mustSucceed(n, err)
 		servers.Go(func() { serve(listener) })
 	}
 	p.wake = func() {
@@ -155,13 +157,13 @@ func (n *node) start() {
 		runtime.WakeAll(group.Woken(n.View(), n.id, nil))
 	}
 	p.wake()
-	p.end = sync.OnceFunc(func() {
+	p.stop = sync.OnceFunc(func() {
 		_ = web.Close()
 		peers.Stop()
 		stop()
-		grace, cancel := context.WithTimeout(context.Background(), patience)
+		grace, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
-		ok(n, runtime.Close(grace))
+		mustSucceed(n, runtime.Close(grace))
 		servers.Wait()
 		if closer, ok := p.pool.(interface{ Close() error }); ok {
 			_ = closer.Close()
@@ -170,14 +172,15 @@ func (n *node) start() {
 	n.process.Store(p)
 }
 
-// kill ends the process with everything that it does for others: connections break, and no answer comes.
+// kill stops the node's process. Its connections break, and pending requests get no response.
 func (n *node) kill() {
-	n.process.Load().end()
+	n.process.Load().stop()
 }
 
-type visits struct{ *replica.Visitor }
+// replicaStorage adapts the replica actor's locking to barrier.Storage.
+type replicaStorage struct{ *replica.Visitor }
 
-func (v visits) Enter(ctx context.Context, cuts []drivers.Cut) (barrier.Place, error) {
+func (v replicaStorage) Enter(ctx context.Context, cuts []drivers.Cut) (barrier.Place, error) {
 	visit, err := v.Visitor.Enter(ctx, cuts)
 	if err != nil {
 		return nil, err
@@ -185,33 +188,35 @@ func (v visits) Enter(ctx context.Context, cuts []drivers.Cut) (barrier.Place, e
 	return visit, nil
 }
 
-// barrier is what the node's groups have.
-func (n *node) barrier(visitor *replica.Visitor) group.Barrier {
-	if n.cut != nil {
-		return n.cut
+// newBarrier returns the barrier for the node's group actor.
+func (n *node) newBarrier(visitor *replica.Visitor) group.Barrier {
+	if n.fakeBarrier != nil {
+		return n.fakeBarrier
 	}
-	return &barrier.Coordinator{Self: n.id, Storage: visits{visitor}, Conn: func(_ context.Context, id cairn.NodeID) (*grpc.ClientConn, error) {
+	return &barrier.Coordinator{Self: n.id, Storage: replicaStorage{visitor}, Conn: func(_ context.Context, id cairn.NodeID) (*grpc.ClientConn, error) {
 		return n.dial(id), nil
 	}}
 }
 
-type planted func(ctx context.Context, members []group.Member) (time.Duration, error)
+// barrierFunc adapts a function to group.Barrier.
+type barrierFunc func(ctx context.Context, members []group.Member) (time.Duration, error)
 
-func (p planted) Cut(ctx context.Context, members []group.Member) (time.Duration, error) {
+func (p barrierFunc) Cut(ctx context.Context, members []group.Member) (time.Duration, error) {
 	return p(ctx, members)
 }
 
-// dial connects to another node anew.
+// dial opens a new connection to another node.
 func (n *node) dial(id cairn.NodeID) *grpc.ClientConn {
 	secure := credentials.NewTLS(n.identity.ClientConfig(identity.ProtocolGRPC, id))
 	conn, err := grpc.NewClient("passthrough:///"+n.nodes[id].peers, grpc.WithTransportCredentials(secure))
-	ok(n, err)
+	mustSucceed(n, err)
 	n.Cleanup(func() { _ = conn.Close() })
 	return conn
 }
 
-// share makes one on a node, which everybody may write to, and returns where it is.
-func (c *cluster) share(on cairn.NodeID, name string, protocol cairn.Protocol) string {
+// createShare creates a share on a node, grants the test client write access, and returns the
+// share's URL.
+func (c *cluster) createShare(on cairn.NodeID, name string, protocol cairn.Protocol) string {
 	c.Helper()
 	format, kind, id := protocol.Traits().Format, cairn.DefaultType, cairn.ShareID("s-"+name)
 	rule := cairn.AccessRule{ID: cairn.RuleID("rule-" + name), Share: id, Kind: cairn.AccessIP, Who: "127.0.0.1", Level: cairn.AccessRW}
@@ -221,14 +226,14 @@ func (c *cluster) share(on cairn.NodeID, name string, protocol cairn.Protocol) s
 		secret, rule.Secret = cairn.AttachmentSecret([]byte("key"), rule.ID)
 		rule.Kind, rule.Who = cairn.AccessHost, "host"
 	}
-	c.must(&fsm.CreateShare{
+	c.mustApply(&fsm.CreateShare{
 		Share:    cairn.Share{ID: id, Project: cairn.DefaultProject, Name: name, Format: format, Protocol: protocol, Type: kind, Size: 16 << 20},
-		Replicas: []fsm.Placement{{ID: cairn.ReplicaID("r-" + name), Pool: poolOf(on)}},
+		Replicas: []fsm.Placement{{ID: cairn.ReplicaID("r-" + name), Pool: poolID(on)}},
 	})
-	c.await("share "+name, func() bool { return c.View().Replica(cairn.ReplicaID("r-"+name)).Have.Presence == cairn.Present })
-	c.must(&fsm.AllowAccess{Rule: rule})
+	c.waitFor("share "+name, func() bool { return c.View().Replica(cairn.ReplicaID("r-"+name)).Have.Presence == cairn.Present })
+	c.mustApply(&fsm.AllowAccess{Rule: rule})
 	var url string
-	c.await("location of "+name, func() bool {
+	c.waitFor("location of "+name, func() bool {
 		if at := c.View().Replica(cairn.ReplicaID("r-" + name)).Have.Locations; len(at) > 0 {
 			url = at[0].URL
 		}
@@ -240,15 +245,15 @@ func (c *cluster) share(on cairn.NodeID, name string, protocol cairn.Protocol) s
 	return url
 }
 
-func (c *cluster) await(what string, is func() bool) {
+func (c *cluster) waitFor(what string, cond func() bool) {
 	c.Helper()
 	ticker := time.NewTicker(5 * time.Millisecond)
 	defer ticker.Stop()
-	for late := time.After(patience); !is(); {
+	for timeout := time.After(testTimeout); !cond(); {
 		select {
 		case <-ticker.C:
-		case <-late:
-			c.Fatalf("%s: not within %s", what, patience)
+		case <-timeout:
+			c.Fatalf("%s: not within %s", what, testTimeout)
 		}
 	}
 }
@@ -274,8 +279,8 @@ func (c *cluster) Apply(_ context.Context, meta fsm.Meta, command fsm.Command) (
 	return result, nil
 }
 
-// must applies a command as a user would.
-func (c *cluster) must(command fsm.Command) {
+// mustApply applies a command as an admin user.
+func (c *cluster) mustApply(command fsm.Command) {
 	c.Helper()
 	result, err := c.Apply(context.Background(), fsm.Meta{At: 1, Actor: "user/admin"}, command)
 	if err := errors.Join(err, result.Err); err != nil {
@@ -283,7 +288,7 @@ func (c *cluster) must(command fsm.Command) {
 	}
 }
 
-func ok(t testing.TB, err error) {
+func mustSucceed(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)

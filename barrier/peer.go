@@ -14,22 +14,24 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// Server lets this node take part in barriers of other nodes. It implements peerv1.BarrierServiceServer.
+// Server lets this node participate in barriers that other nodes coordinate. It implements
+// peerv1.BarrierServiceServer.
 type Server struct {
 	peerv1.UnimplementedBarrierServiceServer
 	Storage Storage
-	// Admit refuses callers that are no nodes of the cluster.
+	// Admit rejects callers that are not nodes of the cluster.
 	Admit func(ctx context.Context) error
-	// Patience is as of Coordinator.
+	// Patience is the timeout scale factor, as in Coordinator.
 	Patience int
 }
 
-// TakePart implements peerv1.BarrierServiceServer. A coordinator that dies ends the call, and that everything.
+// TakePart implements peerv1.BarrierServiceServer. It runs the steps that the coordinator sends. If
+// the coordinator dies, the stream closes, which resumes writes and releases the locks.
 func (s *Server) TakePart(stream grpc.BidiStreamingServer[peerv1.TakePartRequest, peerv1.TakePartResponse]) error {
 	if err := s.Admit(stream.Context()); err != nil {
 		return errs.ToStatus(err)
 	}
-	p := newPart(stream.Context(), s.Storage, s.Patience)
+	p := newLocalParticipant(stream.Context(), s.Storage, s.Patience)
 	for {
 		request, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
@@ -37,7 +39,7 @@ func (s *Server) TakePart(stream grpc.BidiStreamingServer[peerv1.TakePartRequest
 		} else if err != nil {
 			return err
 		}
-		held, err := p.take(request)
+		held, err := p.handleStep(request)
 		if err != nil {
 			return errs.ToStatus(err)
 		}
@@ -47,33 +49,33 @@ func (s *Server) TakePart(stream grpc.BidiStreamingServer[peerv1.TakePartRequest
 	}
 }
 
-func (p *part) take(request *peerv1.TakePartRequest) (held time.Duration, err error) {
+func (p *localParticipant) handleStep(request *peerv1.TakePartRequest) (held time.Duration, err error) {
 	switch request.GetStep() {
 	case peerv1.BarrierStep_BARRIER_STEP_ENTER:
 		var cuts []drivers.Cut
 		for _, c := range request.GetCuts() {
 			cuts = append(cuts, drivers.Cut{Replica: cairn.ReplicaID(c.GetReplica()), Epoch: c.GetEpoch(), Snapshot: cairn.SnapshotID(c.GetSnapshot())})
 		}
-		return 0, p.enter(cuts)
+		return 0, p.lockReplicas(cuts)
 	case peerv1.BarrierStep_BARRIER_STEP_HOLD:
-		return 0, p.hold(time.Duration(request.GetMostNanos()), request.GetAlone())
+		return 0, p.quiesceWrites(time.Duration(request.GetMostNanos()), request.GetAlone())
 	case peerv1.BarrierStep_BARRIER_STEP_CUT:
-		return 0, p.cut()
+		return 0, p.takeSnapshots()
 	case peerv1.BarrierStep_BARRIER_STEP_RELEASE:
-		return p.release()
+		return p.resumeWrites()
 	}
-	return 0, errOrder
+	return 0, errStepOrder
 }
 
-// remote is the part of another node.
-type remote struct {
-	ctx    context.Context // of the whole
+// remoteParticipant runs the steps of a barrier on another node, over a gRPC stream.
+type remoteParticipant struct {
+	ctx    context.Context // Context of the entire barrier.
 	node   cairn.NodeID
 	conn   func(context.Context, cairn.NodeID) (*grpc.ClientConn, error)
 	stream grpc.BidiStreamingClient[peerv1.TakePartRequest, peerv1.TakePartResponse]
 }
 
-func (r *remote) enter(cuts []drivers.Cut) error {
+func (r *remoteParticipant) lockReplicas(cuts []drivers.Cut) error {
 	conn, err := r.conn(r.ctx, r.node)
 	if err != nil {
 		return err
@@ -85,34 +87,35 @@ func (r *remote) enter(cuts []drivers.Cut) error {
 	for _, c := range cuts {
 		request.Cuts = append(request.Cuts, &peerv1.BarrierCut{Replica: string(c.Replica), Epoch: c.Epoch, Snapshot: string(c.Snapshot)})
 	}
-	_, err = r.ask(request)
+	_, err = r.sendStep(request)
 	return err
 }
 
-func (r *remote) hold(most time.Duration, alone bool) error {
-	_, err := r.ask(&peerv1.TakePartRequest{Step: peerv1.BarrierStep_BARRIER_STEP_HOLD, MostNanos: int64(most), Alone: alone})
+func (r *remoteParticipant) quiesceWrites(limit time.Duration, alone bool) error {
+	_, err := r.sendStep(&peerv1.TakePartRequest{Step: peerv1.BarrierStep_BARRIER_STEP_HOLD, MostNanos: int64(limit), Alone: alone})
 	return err
 }
 
-func (r *remote) cut() error {
-	_, err := r.ask(&peerv1.TakePartRequest{Step: peerv1.BarrierStep_BARRIER_STEP_CUT})
+func (r *remoteParticipant) takeSnapshots() error {
+	_, err := r.sendStep(&peerv1.TakePartRequest{Step: peerv1.BarrierStep_BARRIER_STEP_CUT})
 	return err
 }
 
-func (r *remote) release() (time.Duration, error) {
-	return r.ask(&peerv1.TakePartRequest{Step: peerv1.BarrierStep_BARRIER_STEP_RELEASE})
+func (r *remoteParticipant) resumeWrites() (time.Duration, error) {
+	return r.sendStep(&peerv1.TakePartRequest{Step: peerv1.BarrierStep_BARRIER_STEP_RELEASE})
 }
 
-func (r *remote) ask(request *peerv1.TakePartRequest) (time.Duration, error) {
-	if err := r.stream.Send(request); err != nil && !errors.Is(err, io.EOF) { // at io.EOF the answer says why
+func (r *remoteParticipant) sendStep(request *peerv1.TakePartRequest) (time.Duration, error) {
+	// If Send returns io.EOF, Recv returns the actual error.
+	if err := r.stream.Send(request); err != nil && !errors.Is(err, io.EOF) {
 		return 0, errs.FromStatus(err)
 	}
-	answer, err := r.stream.Recv()
+	response, err := r.stream.Recv()
 	switch {
 	case errors.Is(err, io.EOF):
-		return 0, errOrder
+		return 0, errStepOrder
 	case err != nil:
 		return 0, errs.FromStatus(err)
 	}
-	return time.Duration(answer.GetHeldNanos()), nil
+	return time.Duration(response.GetHeldNanos()), nil
 }
