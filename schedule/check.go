@@ -11,8 +11,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Check validates a new schedule. It is stricter than Parse, which must accept what earlier
-// versions have stored.
+// Check validates a new schedule. It is stricter than Parse, which must accept every schedule that
+// is already stored.
 func Check(s cairn.Schedule) error {
 	when, keep, err := Parse(s)
 	if err != nil {
@@ -24,41 +24,44 @@ func Check(s cairn.Schedule) error {
 	return keep.CheckPeriod(when)
 }
 
-// UsesMonths reports whether a valid schedule has the unit mo, which earlier versions cannot parse.
+// UsesMonths reports whether a valid schedule uses the unit "mo", which nodes of older releases
+// cannot parse.
 func UsesMonths(s cairn.Schedule) bool {
-	when, keep, _ := Parse(s) // an invalid one has no units
+	when, keep, _ := Parse(s) // An invalid schedule has no units, so the result is false.
 	return when.every.unit == month || slices.ContainsFunc(keep, func(r rule) bool { return r.period.unit == month })
 }
 
-// CheckPeriod rejects a rule whose period is shorter than the time between two runs of the
-// schedule. Such a rule keeps only the newest snapshots, not the span of time that it names.
+// CheckPeriod rejects a retention rule whose period is shorter than the time between two runs of
+// the schedule. Such a rule would retain only the newest snapshots, instead of covering the time
+// span that it specifies.
 func (k Keep) CheckPeriod(w When) error {
 	gap := w.shortestGap()
 	for _, r := range k {
-		if r.period.count == 0 || r.period.longest() >= gap {
+		if r.period.count == 0 || r.period.maxLength() >= gap {
 			continue
 		}
 		advice := fmt.Sprintf("use a longer period, or %d to keep the newest %[1]d", r.count)
 		if r.period.unit == minute {
-			advice = "m is minutes; for months write " + r.inMonths()
+			advice = "m is minutes; for months write " + r.formatAsMonths()
 		}
 		return fmt.Errorf("keep %dx%s: its period is shorter than the time between two runs of the schedule; %s: %w", r.count, r.period, advice, cairn.ErrInvalid)
 	}
 	return nil
 }
 
-// CheckUnits rejects minutes that follow days or longer, as in "7x1d,4x1w,12x1m", where the user
-// means months. It is for rules that delete immediately, perhaps without a schedule to compare to.
+// CheckUnits rejects a rule in minutes that follows a rule in days or longer, as in
+// "7x1d,4x1w,12x1m", where the user most likely means months. Use it for rules that delete
+// snapshots immediately, where there may be no schedule to compare with.
 func (k Keep) CheckUnits() error {
 	for i, r := range k {
-		if i > 0 && r.period.unit == minute && k[i-1].period.longest() >= day {
-			return fmt.Errorf("keep %dx%s: m is minutes; for months write %s, or put the rule first if you mean minutes: %w", r.count, r.period, r.inMonths(), cairn.ErrInvalid)
+		if i > 0 && r.period.unit == minute && k[i-1].period.maxLength() >= day {
+			return fmt.Errorf("keep %dx%s: m is minutes; for months write %s, or put the rule first if you mean minutes: %w", r.count, r.period, r.formatAsMonths(), cairn.ErrInvalid)
 		}
 	}
 	return nil
 }
 
-func (r rule) inMonths() string {
+func (r rule) formatAsMonths() string {
 	return fmt.Sprintf("%dx%s", r.count, interval{r.period.count, month})
 }
 
@@ -69,11 +72,11 @@ func (w When) shortestGap() time.Duration {
 		inUTC.Location = time.UTC
 		w.at = &inUTC
 	}
-	// A sparse schedule shows every gap within 28 years, when the calendar repeats; a dense one
-	// shows its shortest gap within the first runs.
+	// The calendar repeats after 28 years, so that range contains every gap of a sparse schedule. A
+	// dense schedule shows its shortest gap within maxRuns runs.
 	const maxRuns = 1500
-	end := monday.AddDate(28, 0, 0)
-	gap, last := end.Sub(monday), w.Next(monday)
+	end := epochMonday.AddDate(28, 0, 0)
+	gap, last := end.Sub(epochMonday), w.Next(epochMonday)
 	for range maxRuns {
 		next := w.Next(last)
 		if next.IsZero() || last.After(end) {

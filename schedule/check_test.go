@@ -10,7 +10,7 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-func TestCheck(t *testing.T) {
+func TestCheckRejectsMisleadingSchedules(t *testing.T) {
 	for _, c := range []struct{ when, keep, want string }{
 		{"1d", "7x1d,4x1w,12x1mo", ""},
 		{"1d", "7x1d,4x1w,12x1m", "for months write 12x1mo"},
@@ -48,9 +48,10 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-// TestTimeZoneOfServer: the zone that a time carries, which is the server's, changes nothing.
-func TestTimeZoneOfServer(t *testing.T) {
-	last := at(t, "2026-12-31 20:00").In(time.FixedZone("Tokyo", 9*60*60))
+// TestNextIgnoresServerTimeZone checks that the location of the time passed to Next, which is the
+// server's zone, does not affect the result.
+func TestNextIgnoresServerTimeZone(t *testing.T) {
+	last := mustParseTime(t, "2026-12-31 20:00").In(time.FixedZone("Tokyo", 9*60*60))
 	for text, want := range map[string]string{
 		"30 2 * * *": "2027-01-01 02:30", "0 0 * * fri": "2027-01-01 00:00", "CRON_TZ=Local 30 2 * * *": "2027-01-01 02:30",
 		"CRON_TZ=Europe/Berlin 30 2 * * *": "2027-01-01 01:30", "1d": "2027-01-01 00:00", "1mo": "2027-01-01 00:00", "3mo": "2027-01-01 00:00",
@@ -62,9 +63,9 @@ func TestTimeZoneOfServer(t *testing.T) {
 	}
 }
 
-func TestKeepMonths(t *testing.T) {
+func TestRetentionByCalendarMonth(t *testing.T) {
 	var days []time.Time
-	for d := at(t, "2026-11-01 00:00"); d.Before(at(t, "2028-03-11 00:00")); d = d.Add(day) {
+	for d := mustParseTime(t, "2026-11-01 00:00"); d.Before(mustParseTime(t, "2028-03-11 00:00")); d = d.Add(day) {
 		days = append(days, d)
 	}
 	for rules, want := range map[string]string{

@@ -13,11 +13,11 @@ const (
 	month  = "mo"
 )
 
-// units maps each unit to its length; for months, to the longest one.
+// units maps each unit to its length. A month counts as 31 days.
 var units = map[string]time.Duration{minute: time.Minute, "h": time.Hour, "d": day, "w": 7 * day, month: 31 * day}
 
-// monday is where intervals are counted from, so that weeks begin on one.
-var monday = time.Date(1970, 1, 5, 0, 0, 0, 0, time.UTC)
+// epochMonday is the origin from which intervals are counted, so that weeks start on Mondays.
+var epochMonday = time.Date(1970, 1, 5, 0, 0, 0, 0, time.UTC)
 
 // interval divides time into numbered periods, in UTC. Months are calendar months, counted from
 // January. The zero value is no interval.
@@ -26,8 +26,8 @@ type interval struct {
 	unit  string
 }
 
-// parseInterval reads a number above 0 with a unit. ok is false for anything else, and for more
-// than about ten years.
+// parseInterval parses a positive number with a unit, such as "15m". ok is false for any other
+// text, and for intervals longer than about ten years.
 func parseInterval(text string) (i interval, ok bool) {
 	unit := strings.TrimLeft(text, "0123456789")
 	n, err := strconv.ParseUint(strings.TrimSuffix(text, unit), 10, 32)
@@ -39,22 +39,22 @@ func parseInterval(text string) (i interval, ok bool) {
 
 func (i interval) String() string { return strconv.FormatInt(i.count, 10) + i.unit }
 
-// longest is the length of the longest period.
-func (i interval) longest() time.Duration { return time.Duration(i.count) * units[i.unit] }
+// maxLength returns the maximum length of a period. Only periods in months vary in length.
+func (i interval) maxLength() time.Duration { return time.Duration(i.count) * units[i.unit] }
 
-// index returns the number of the period that contains t.
-func (i interval) index(t time.Time) int64 {
+// periodIndex returns the number of the period that contains t.
+func (i interval) periodIndex(t time.Time) int64 {
 	if i.unit != month {
-		return int64(t.Sub(monday) / i.longest())
+		return int64(t.Sub(epochMonday) / i.maxLength())
 	}
 	y, m, _ := t.UTC().Date()
 	return (int64(y)*12 + int64(m-time.January)) / i.count
 }
 
-// start returns when a period starts.
-func (i interval) start(index int64) time.Time {
+// periodStart returns the start time of the period with the given number.
+func (i interval) periodStart(index int64) time.Time {
 	if i.unit != month {
-		return monday.Add(time.Duration(index) * i.longest())
+		return epochMonday.Add(time.Duration(index) * i.maxLength())
 	}
 	return time.Date(0, time.January+time.Month(index*i.count), 1, 0, 0, 0, 0, time.UTC)
 }

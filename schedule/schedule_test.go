@@ -11,7 +11,7 @@ import (
 
 const layout = "2006-01-02 15:04"
 
-func at(t *testing.T, text string) time.Time {
+func mustParseTime(t *testing.T, text string) time.Time {
 	t.Helper()
 	when, err := time.Parse(layout, text)
 	if err != nil {
@@ -20,16 +20,16 @@ func at(t *testing.T, text string) time.Time {
 	return when
 }
 
-func TestNext(t *testing.T) {
+func TestNextScheduledTime(t *testing.T) {
 	for _, c := range []struct{ when, after, want string }{
 		{"15m", "2026-12-22 01:20", "2026-12-22 01:30"},
 		{"15m", "2026-12-22 01:30", "2026-12-22 01:45"},
 		{"1h", "2026-12-22 23:59", "2026-12-23 00:00"},
 		{"1d", "2026-12-22 00:00", "2026-12-23 00:00"},
-		{"1w", "2026-12-22 01:20", "2026-12-28 00:00"}, // a Monday
+		{"1w", "2026-12-22 01:20", "2026-12-28 00:00"}, // Weeks start on Monday.
 		{"30 2 * * *", "2026-12-22 02:30", "2026-12-23 02:30"},
 		{"0 3 * * sun", "2026-12-22 01:20", "2026-12-27 03:00"},
-		{"0 0 13 * 5", "2026-12-22 01:20", "2026-12-25 00:00"}, // the 13th, and Fridays
+		{"0 0 13 * 5", "2026-12-22 01:20", "2026-12-25 00:00"}, // Matches the 13th and every Friday.
 		{"CRON_TZ=Europe/Berlin 30 2 * * *", "2026-07-01 12:00", "2026-07-02 00:30"},
 		{"CRON_TZ=Europe/Berlin 30 2 * * *", "2026-12-22 12:00", "2026-12-23 01:30"},
 	} {
@@ -38,39 +38,41 @@ func TestNext(t *testing.T) {
 			t.Errorf("%s: %v", c.when, err)
 			continue
 		}
-		if got := when.Next(at(t, c.after)).UTC().Format(layout); got != c.want {
+		if got := when.Next(mustParseTime(t, c.after)).UTC().Format(layout); got != c.want {
 			t.Errorf("%s after %s: %s, want %s", c.when, c.after, got, c.want)
 		}
 	}
 }
 
-// TestNextWithoutAnHour is a time that summer time skips: there is a snapshot on that day, too.
-func TestNextWithoutAnHour(t *testing.T) {
+// TestNextAcrossDaylightSavingGap checks that a snapshot is still due on the day when daylight
+// saving time skips the scheduled time.
+func TestNextAcrossDaylightSavingGap(t *testing.T) {
 	when, err := ParseWhen("CRON_TZ=Europe/Berlin 30 2 * * *")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := when.Next(at(t, "2026-03-28 12:00")); got.Sub(at(t, "2026-03-28 12:00")) > 24*time.Hour {
+	if got := when.Next(mustParseTime(t, "2026-03-28 12:00")); got.Sub(mustParseTime(t, "2026-03-28 12:00")) > 24*time.Hour {
 		t.Errorf("the next one is at %s", got)
 	}
 }
 
-func TestAfter(t *testing.T) {
+func TestNextDueAfterLastSnapshot(t *testing.T) {
 	when, err := ParseWhen("1h")
 	if err != nil {
 		t.Fatal(err)
 	}
-	now := at(t, "2026-12-22 01:20")
+	now := mustParseTime(t, "2026-12-22 01:20")
 	for name, c := range map[string]struct {
 		last int64
 		want string
 	}{
-		"never yet":                   {0, "2026-12-22 01:20"},
-		"on time":                     {at(t, "2026-12-22 01:00").UnixNano(), "2026-12-22 02:00"},
-		"missed for days":             {at(t, "2026-12-01 01:00").UnixNano(), "2026-12-01 02:00"}, // so it is due, once
-		"by a clock that is ahead":    {at(t, "2026-12-22 01:21").UnixNano(), "2026-12-22 02:00"},
-		"by a clock that was wrong":   {at(t, "2036-12-22 01:00").UnixNano(), "2026-12-22 01:20"},
-		"a moment before a full hour": {at(t, "2026-12-22 01:00").UnixNano() - 1, "2026-12-22 01:00"},
+		"never yet": {0, "2026-12-22 01:20"},
+		"on time":   {mustParseTime(t, "2026-12-22 01:00").UnixNano(), "2026-12-22 02:00"},
+		// The due time is in the past, so one snapshot is taken immediately.
+		"missed for days":             {mustParseTime(t, "2026-12-01 01:00").UnixNano(), "2026-12-01 02:00"},
+		"by a clock that is ahead":    {mustParseTime(t, "2026-12-22 01:21").UnixNano(), "2026-12-22 02:00"},
+		"by a clock that was wrong":   {mustParseTime(t, "2036-12-22 01:00").UnixNano(), "2026-12-22 01:20"},
+		"a moment before a full hour": {mustParseTime(t, "2026-12-22 01:00").UnixNano() - 1, "2026-12-22 01:00"},
 	} {
 		if got := when.After(c.last, now).UTC().Format(layout); got != c.want {
 			t.Errorf("%s: %s, want %s", name, got, c.want)
@@ -78,7 +80,7 @@ func TestAfter(t *testing.T) {
 	}
 }
 
-func TestParseRefuses(t *testing.T) {
+func TestParseRejectsInvalidText(t *testing.T) {
 	for _, text := range []string{"", "h", "0h", "1s", "30s", "-1h", "1.5h", "1y", "99999w", "@daily", "@every 1h", "* * * *", "0 0 30 2 *", "61 * * * *", "CRON_TZ=Nowhere/City 0 0 * * *", "täglich"} {
 		if _, err := ParseWhen(text); !errors.Is(err, cairn.ErrInvalid) || strings.Contains(err.Error(), "\n") {
 			t.Errorf("times %q: %v", text, err)
@@ -91,45 +93,47 @@ func TestParseRefuses(t *testing.T) {
 	}
 }
 
-// TestKeep cuts a snapshot every six hours for a hundred days, and deletes what has expired each time, as the cluster does.
-func TestKeep(t *testing.T) {
+// TestRetentionOverHundredDays takes a snapshot every six hours for 100 days, and deletes the
+// expired snapshots after each one, as the cluster does.
+func TestRetentionOverHundredDays(t *testing.T) {
 	for rules, want := range map[string][]string{
-		"3":          {"04-10 06:00", "04-10 12:00", "04-10 18:00"},
-		"2x1d":       {"04-09 18:00", "04-10 18:00"},
-		"2x6h,3x1d":  {"04-08 18:00", "04-09 18:00", "04-10 12:00", "04-10 18:00"},
-		"1, 3x1w":    {"03-29 18:00", "04-05 18:00", "04-10 18:00"}, // Sundays, and the week that has begun
+		"3":         {"04-10 06:00", "04-10 12:00", "04-10 18:00"},
+		"2x1d":      {"04-09 18:00", "04-10 18:00"},
+		"2x6h,3x1d": {"04-08 18:00", "04-09 18:00", "04-10 12:00", "04-10 18:00"},
+		// Retains the snapshots of two Sundays and of the current week.
+		"1, 3x1w":    {"03-29 18:00", "04-05 18:00", "04-10 18:00"},
 		"2x1d,2x30d": {"03-11 18:00", "04-09 18:00", "04-10 18:00"},
 	} {
 		keep, err := ParseKeep(rules)
 		if err != nil {
 			t.Fatal(err)
 		}
-		var there []*cairn.Snapshot
+		var existing []*cairn.Snapshot
 		for n := range 400 {
-			cut := at(t, "2026-01-01 00:00").Add(time.Duration(n) * 6 * time.Hour)
-			there = append(there, &cairn.Snapshot{ID: cairn.SnapshotID(cut.Format("01-02 15:04")), CreatedAt: cut.UnixNano(), Order: uint64(n)})
-			for _, gone := range Expired(keep, there, cutAt) {
-				there = without(there, gone)
+			takenAt := mustParseTime(t, "2026-01-01 00:00").Add(time.Duration(n) * 6 * time.Hour)
+			existing = append(existing, &cairn.Snapshot{ID: cairn.SnapshotID(takenAt.Format("01-02 15:04")), CreatedAt: takenAt.UnixNano(), Order: uint64(n)})
+			for _, expired := range Expired(keep, existing, snapshotTime) {
+				existing = removeSnapshot(existing, expired)
 			}
 		}
 		var got []string
-		for _, s := range there {
+		for _, s := range existing {
 			got = append(got, string(s.ID))
 		}
 		if strings.Join(got, ", ") != strings.Join(want, ", ") {
 			t.Errorf("%s: %v, want %v", rules, got, want)
 		}
-		if more := Expired(keep, there[:len(there)-1], cutAt); len(more) > 0 {
+		if more := Expired(keep, existing[:len(existing)-1], snapshotTime); len(more) > 0 {
 			t.Errorf("%s: without a new snapshot %d old ones expire", rules, len(more))
 		}
 	}
 }
 
-func cutAt(s *cairn.Snapshot) int64 { return s.CreatedAt }
+func snapshotTime(s *cairn.Snapshot) int64 { return s.CreatedAt }
 
-func without(all []*cairn.Snapshot, gone *cairn.Snapshot) (rest []*cairn.Snapshot) {
+func removeSnapshot(all []*cairn.Snapshot, expired *cairn.Snapshot) (rest []*cairn.Snapshot) {
 	for _, s := range all {
-		if s.CreatedAt != gone.CreatedAt {
+		if s.CreatedAt != expired.CreatedAt {
 			rest = append(rest, s)
 		}
 	}

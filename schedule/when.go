@@ -1,6 +1,8 @@
-// Package schedule says when the next snapshot of a share is due, and which of those that are there are kept.
+// Package schedule computes when the next scheduled snapshot or backup is due, and which existing
+// ones have expired.
 //
-// It is pure: it knows neither the clock nor the cluster's state. Times are text, as users write it and as the state keeps it.
+// The package is pure: it reads neither the clock nor the cluster state. It parses schedules from
+// the text that users write and the state machine stores.
 package schedule
 
 import (
@@ -13,14 +15,15 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// When is a series of times.
+// When is a parsed schedule: a fixed interval or a cron expression.
 type When struct {
 	every interval
 	at    cron.Schedule
 }
 
-// ParseWhen reads an interval, such as 15m, 1h, 1d, 1w or 1mo, or a line as of crontab(5), such as "30 2 * * *", which may begin with a time zone:
-// "CRON_TZ=Europe/Berlin 30 2 * * *". Without one the line is in UTC.
+// ParseWhen parses an interval, such as 15m, 1h, 1d, 1w or 1mo, or a crontab(5) expression, such as
+// "30 2 * * *". An expression is in UTC unless it starts with a time zone, as in
+// "CRON_TZ=Europe/Berlin 30 2 * * *".
 func ParseWhen(text string) (When, error) {
 	if every, ok := parseInterval(text); ok {
 		return When{every: every}, nil
@@ -38,16 +41,16 @@ func ParseWhen(text string) (When, error) {
 	return When{at: at}, nil
 }
 
-// Next returns the first time after t. Intervals begin at full hours and midnight, UTC: their times do not depend on when somebody has
-// asked for them.
+// Next returns the first scheduled time after t. Intervals are aligned to full hours and midnight
+// in UTC, so the times do not depend on when the schedule was set.
 func (w When) Next(t time.Time) time.Time {
 	if w.at != nil {
-		return w.at.Next(t.UTC()) // a line without a time zone uses that of the argument
+		return w.at.Next(t.UTC()) // An expression without a time zone uses the argument's zone.
 	}
-	return w.every.start(w.every.index(t) + 1)
+	return w.every.periodStart(w.every.periodIndex(t) + 1)
 }
 
-// Parse reads both texts of a schedule.
+// Parse parses the When and Keep fields of a schedule.
 func Parse(s cairn.Schedule) (When, Keep, error) {
 	when, err := ParseWhen(s.When)
 	if err != nil {
@@ -57,18 +60,20 @@ func Parse(s cairn.Schedule) (When, Keep, error) {
 	return when, keep, err
 }
 
-// Retry is how long to wait after the cluster has refused a snapshot, such as one beyond the quota: the reason seldom goes away within a minute.
+// Retry is the delay before retrying a scheduled snapshot that the cluster rejected, for example
+// because of a quota. Such causes rarely clear within a minute.
 const Retry = 5 * time.Minute
 
-// clockError is how far in the future the last snapshot may be. One from a later time is from a clock that was wrong, and would put off the
-// next one until then.
-const clockError = time.Hour
+// maxClockSkew is how far in the future the last snapshot's time may be. A later time must come
+// from a wrong clock, and is ignored so that it does not postpone the next snapshot.
+const maxClockSkew = time.Hour
 
-// After returns when the next snapshot is due, if the last one was cut at last, in Unix nanoseconds, or never. One that was missed is made up for
-// once, and the first one is due at once. The zero time is never.
+// NextDue returns when the next snapshot is due. last is the time of the previous snapshot in Unix
+// nanoseconds, or 0 if there was none. The first snapshot is due immediately, and any number of
+// missed runs causes a single snapshot. A zero result means that no snapshot is ever due.
 func (w When) After(last int64, now time.Time) time.Time {
 	at := time.Unix(0, last)
-	if last == 0 || at.After(now.Add(clockError)) {
+	if last == 0 || at.After(now.Add(maxClockSkew)) {
 		return now
 	}
 	return w.Next(at)

@@ -11,20 +11,22 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Keep says which snapshots stay.
+// Keep is a retention policy. A snapshot is retained if any of the rules retains it.
 type Keep []rule
 
-// rule keeps the newest snapshot of each of the last periods that have one. Without a period it keeps the newest ones.
+// rule retains the newest snapshot of each of the last count periods that contain a snapshot.
+// Without a period, it retains the newest count snapshots.
 type rule struct {
 	count  int
 	period interval
 }
 
-// most is how many snapshots a rule may keep.
-const most = 10_000
+// maxKeepCount is the maximum number of snapshots that one rule may retain.
+const maxKeepCount = 10_000
 
-// ParseKeep reads rules such as "24x1h,14x1d,8x1w": one snapshot for each of the last 24 hours, 14 days and 8 weeks. "12x1mo" keeps one for each of 12 calendar
-// months, and "10" keeps the newest ten.
+// ParseKeep parses retention rules. For example, "24x1h,14x1d,8x1w" retains one snapshot for each
+// of the last 24 hours, 14 days and 8 weeks. "12x1mo" retains one for each of 12 calendar months,
+// and "10" retains the newest ten.
 func ParseKeep(text string) (Keep, error) {
 	var keep Keep
 	for part := range strings.SplitSeq(text, ",") {
@@ -34,16 +36,17 @@ func ParseKeep(text string) (Keep, error) {
 		switch {
 		case err != nil, periodic && !ok:
 			return nil, fmt.Errorf("keep %q: want numbers of intervals such as 24x1h,14x1d,8x1w,12x1mo, or just a number: %w", text, cairn.ErrInvalid)
-		case count < 1 || count > most:
-			return nil, fmt.Errorf("keep %q: want 1 to %d snapshots: %w", text, most, cairn.ErrInvalid)
+		case count < 1 || count > maxKeepCount:
+			return nil, fmt.Errorf("keep %q: want 1 to %d snapshots: %w", text, maxKeepCount, cairn.ErrInvalid)
 		}
 		keep = append(keep, rule{int(count), period})
 	}
 	return keep, nil
 }
 
-// Expired returns the snapshots that no rule keeps, the oldest first. They are given in the order in which they were asked for; at returns when one
-// was cut, in Unix nanoseconds. Time alone takes nothing away: where nothing new was cut, the old ones stay.
+// Expired returns the snapshots that no rule retains, oldest first. snapshots must be in request
+// order, and at must return a snapshot's time in Unix nanoseconds. Snapshots never expire by age
+// alone: if no new snapshots are taken, the old ones are retained.
 func Expired[S comparable](k Keep, snapshots []S, at func(S) int64) []S {
 	newestFirst := slices.Clone(snapshots)
 	slices.Reverse(newestFirst)
@@ -54,7 +57,7 @@ func Expired[S comparable](k Keep, snapshots []S, at func(S) int64) []S {
 		for i, s := range newestFirst {
 			period := int64(i)
 			if r.period.count > 0 {
-				period = r.period.index(time.Unix(0, at(s)))
+				period = r.period.periodIndex(time.Unix(0, at(s)))
 			}
 			if period == last && i > 0 {
 				continue
