@@ -1,11 +1,14 @@
-// Package actors runs one actor for every resource: keyed, lazy, coalescing.
+// Package actors is a runtime that runs one reconciler, called an actor, per resource. Actors are
+// created on demand, and repeated wakes are coalesced.
 //
-// An actor is a function from a resource's identifier to "make it so": Reconcile reads what is wanted, looks at what is
-// there, and moves one towards the other. A wake says only "look again"; it carries no data, so a lost, doubled or merged
-// wake is harmless. At most one pass of an actor runs at any time: that is the lock of its resource on this node.
+// A pass is one call of Actor.Reconcile. It reads the resource's desired state, observes its actual
+// state, and moves the actual state toward the desired state. A wake requests another pass. It
+// carries no data, so a lost, duplicated or coalesced wake is harmless. At most one pass runs for a
+// resource at any time, so the pass acts as the resource's lock on this node.
 //
-// The package knows no Raft, no state machine and no driver. Clock, randomness and executor are values, so the same
-// code runs on goroutines and real time, and single-threaded from a seed (package actors/sim).
+// The package does not depend on Raft, the state machine or the drivers. The clock, the random
+// source and the executor are injected. The same code therefore runs on goroutines in real time, or
+// deterministically on one thread (package actors/sim).
 package actors
 
 import (
@@ -17,65 +20,69 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Key names an actor: the kind of its resource and the resource's identifier.
+// Key identifies an actor by the kind and ID of its resource.
 type Key struct {
 	Kind cairn.Kind
 	ID   string
 }
 
-// String renders "replica/0190…".
+// String formats the key as "kind/ID", such as "replica/0190…".
 func (k Key) String() string { return string(k.Kind) + "/" + k.ID }
 
-// Actor reconciles the resources of one kind. Reconcile must be idempotent, must keep no state that it could not find out
-// again, and must return promptly when the context ends. It is called for different identifiers at the same time, never
-// for the same one.
+// Actor reconciles the resources of one kind. Reconcile must be idempotent, must keep no state that
+// it cannot rebuild, and must return promptly when the context is cancelled. The runtime calls it
+// concurrently for different IDs, but never for the same ID.
 type Actor interface {
 	Reconcile(ctx context.Context, id string) (Outcome, error)
 }
 
-// Outcome is what a pass without an error asks for.
+// Outcome is the result of a successful pass.
 type Outcome struct {
-	// Again is when to look again without being woken, give or take a tenth so that resources that started together do
-	// not stay together. 0: not before the next wake.
+	// Again is the delay until the next pass if no wake arrives first. The runtime adds up to 10%
+	// of jitter in either direction, so that resources do not reconcile in lockstep. 0 means to
+	// wait for the next wake.
 	Again time.Duration
-	// Blocked is why work that is due could not be done, such as a scheduled snapshot that exceeds
-	// a quota. Unlike an error it causes no early retry.
+	// Blocked is the reason why due work could not be done, such as a scheduled snapshot that would
+	// exceed a quota. Unlike an error, it does not cause an early retry.
 	Blocked error
 }
 
-// Until returns the outcome of a pass that waits for a time. The runtime may be late by a tenth, so a long time is waited for in steps.
+// RequeueAt returns an Outcome that schedules the next pass shortly before due. Jitter can lengthen
+// a delay by 10%, so the Outcome covers only 90% of the remaining time, and at least a second.
 func Until(due, now time.Time) Outcome { return Outcome{Again: max(due.Sub(now)*9/10, time.Second)} }
 
-// Clock tells the time and calls back. The default is the monotonic clock of the process.
+// Clock provides the current time and timers. The default uses the process's monotonic clock.
 type Clock interface {
 	Now() time.Time
-	// AfterFunc calls f once after d, in a goroutine of its own, unless the timer was stopped before.
+	// AfterFunc calls f in its own goroutine after d, unless the timer is stopped first.
 	AfterFunc(d time.Duration, f func()) Timer
 }
 
-// Timer is a call that has not happened yet. Stop is as of time.Timer.
+// Timer is a pending call from Clock.AfterFunc. Stop behaves like time.Timer.Stop.
 type Timer interface{ Stop() bool }
 
-// Executor starts f and returns without waiting for it. The default starts a goroutine.
+// Executor runs functions asynchronously. The default starts a goroutine for each function.
 type Executor interface{ Go(f func()) }
 
-// Backoff bounds the wait after a failed pass: Min after the first, twice as long after each further one, at most Max,
-// and between half and all of that at random.
+// Backoff configures the retry delay after a failed pass. The delay starts at Min and doubles with
+// each further failure, up to Max. Jitter then reduces it by up to half.
 type Backoff struct{ Min, Max time.Duration }
 
-// Config is what a runtime is made of. Every zero value has a default.
+// Config configures a Runtime. Every zero field has a default.
 type Config struct {
 	Clock    Clock
-	Random   rand.Source // used under the runtime's lock only
+	Random   rand.Source // Used only under the runtime's lock, so it need not be thread-safe.
 	Executor Executor
 	Logger   *slog.Logger
-	// PassTimeout is the outer deadline of a pass, 48 hours unless set; actors put tighter ones on every call they make.
+	// PassTimeout is the overall timeout of a pass. The default is 48 hours. Actors set shorter
+	// timeouts on each call that they make.
 	PassTimeout time.Duration
-	// Parallel is how many passes may run at once, 32 unless set. A pass that has run for SlotTimeout, 10 seconds unless
-	// set, gives up its place but not its actor's lock: a long copy or a pool that hangs does not starve the others.
+	// Parallel is the number of slots for concurrent passes (default 32). A pass that runs longer
+	// than SlotTimeout (default 10 seconds) releases its slot but keeps its resource's lock, so a
+	// long copy or a hung pool does not starve other actors.
 	Parallel    int
 	SlotTimeout time.Duration
-	Backoff     Backoff // 200 ms to 1 minute unless set
+	Backoff     Backoff // The default is 200 ms to 1 minute.
 }
 
 func (c Config) withDefaults() Config {
@@ -86,7 +93,7 @@ func (c Config) withDefaults() Config {
 		c.Random = rand.NewPCG(rand.Uint64(), rand.Uint64())
 	}
 	if c.Executor == nil {
-		c.Executor = goroutines{}
+		c.Executor = goroutineExecutor{}
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
@@ -114,41 +121,43 @@ type systemClock struct{}
 func (systemClock) Now() time.Time                            { return time.Now() }
 func (systemClock) AfterFunc(d time.Duration, f func()) Timer { return time.AfterFunc(d, f) }
 
-type goroutines struct{}
+type goroutineExecutor struct{}
 
-func (goroutines) Go(f func()) { go f() }
+func (goroutineExecutor) Go(f func()) { go f() }
 
-// ActorStatus is what an operator may know of one actor that is not idle.
+// ActorStatus describes an actor that is not idle, for display to operators.
 type ActorStatus struct {
-	Queued bool // waits for a place to run
-	// Since is when the running pass began; zero if none runs. Step is what it does, or what the last failed pass did.
+	Queued bool // True if the actor is waiting for a free slot.
+	// Since is when the running pass started, or zero if no pass is running. Step is the current
+	// step of that pass, or the step at which the last pass failed.
 	Since time.Time
 	Step  string
-	// Attempts counts the passes that failed in a row, the last one with LastError.
+	// Attempts counts consecutive failed passes. LastError is the error of the most recent failure.
 	Attempts  int
 	LastError string
-	// Next is when the actor will look again by itself; zero if it waits for a wake.
+	// Next is when the next pass is scheduled. It is zero if the actor waits for a wake.
 	Next time.Time
 }
 
-// Stats counts what the runtime holds and has done.
+// Stats holds the runtime's gauges and counters.
 type Stats struct {
-	Actors  int // that are queued, running, or have a time to look again; an actor with nothing ahead of it costs nothing
+	Actors  int // Actors that are queued, running or delayed. Other actors use no memory.
 	Queued  int
-	Running int // passes, those beyond SlotTimeout included
-	Slow    int // passes beyond SlotTimeout
-	Delayed int // actors with a time to look again
+	Running int // Running passes, including slow ones.
+	Slow    int // Passes that have run longer than SlotTimeout.
+	Delayed int // Actors that are waiting for a scheduled pass.
 
 	Wakes     uint64
-	Coalesced uint64 // wakes that found one already waiting
+	Coalesced uint64 // Wakes that were merged with a pending wake.
 	Passes    uint64
-	Failures  uint64 // passes that returned an error, panics included
+	Failures  uint64 // Passes that returned an error or panicked.
 	Panics    uint64
 }
 
 type passKey struct{}
 
-// Doing notes what the running pass does now, in a few words, for ActorStatus. Outside a pass it does nothing.
+// SetStep records a short description of the running pass's current step, which ActorStatus
+// reports. Outside of a pass it does nothing.
 func Doing(ctx context.Context, step string) {
 	if p, ok := ctx.Value(passKey{}).(*pass); ok {
 		p.step.Store(&step)

@@ -14,9 +14,10 @@ import (
 
 const idleActors = 100_000
 
-// idleRuntime makes a runtime with idleActors actors that have all run once and wait for their next look in an hour. It
-// returns the bytes and the goroutines that one actor holds, the 36 bytes of its own identifier included.
-func idleRuntime(tb testing.TB) (r *Runtime, bytes, goroutines float64) {
+// newIdleRuntime returns a runtime with idleActors actors that have each run once and are scheduled
+// to run again in an hour. It also returns the bytes and goroutines per actor. The bytes include
+// the actor's 36-byte ID.
+func newIdleRuntime(tb testing.TB) (r *Runtime, bytes, goroutines float64) {
 	tb.Helper()
 	var passes atomic.Int64
 	done := make(chan struct{})
@@ -27,17 +28,17 @@ func idleRuntime(tb testing.TB) (r *Runtime, bytes, goroutines float64) {
 		}
 		return Outcome{Again: time.Hour}, nil
 	}))
-	heap, running := memory()
-	r.WakeAll(identifiers())
+	heap, running := measureHeapAndGoroutines()
+	r.WakeAll(idleActorKeys())
 	<-done
 	for r.Stats().Running > 0 {
-		runtime.Gosched() // the last passes are on their way out
+		runtime.Gosched() // Wait for the last passes to finish.
 	}
-	heapAfter, runningAfter := memory()
+	heapAfter, runningAfter := measureHeapAndGoroutines()
 	return r, (heapAfter - heap) / idleActors, (runningAfter - running) / idleActors
 }
 
-func identifiers() iter.Seq[Key] {
+func idleActorKeys() iter.Seq[Key] {
 	return func(yield func(Key) bool) {
 		for i := range idleActors {
 			if !yield(Key{cairn.KindReplica, fmt.Sprintf("01900000-0000-7000-8000-%012x", i)}) {
@@ -47,7 +48,7 @@ func identifiers() iter.Seq[Key] {
 	}
 }
 
-func memory() (heap, goroutines float64) {
+func measureHeapAndGoroutines() (heap, goroutines float64) {
 	runtime.GC()
 	runtime.GC()
 	var m runtime.MemStats
@@ -56,7 +57,7 @@ func memory() (heap, goroutines float64) {
 }
 
 func TestIdleActorIsSmallAndHasNoGoroutine(t *testing.T) {
-	r, bytes, goroutines := idleRuntime(t)
+	r, bytes, goroutines := newIdleRuntime(t)
 	t.Logf("%.0f bytes and %.5f goroutines per idle actor", bytes, goroutines)
 	if s := r.Stats(); s.Delayed != idleActors {
 		t.Fatalf("%d actors wait, want %d", s.Delayed, idleActors)
@@ -74,7 +75,7 @@ func TestIdleActorIsSmallAndHasNoGoroutine(t *testing.T) {
 
 func BenchmarkIdleActor(b *testing.B) {
 	for b.Loop() {
-		r, bytes, goroutines := idleRuntime(b)
+		r, bytes, goroutines := newIdleRuntime(b)
 		b.ReportMetric(bytes, "bytes/actor")
 		b.ReportMetric(goroutines, "goroutines/actor")
 		if err := r.Close(b.Context()); err != nil {
@@ -83,12 +84,13 @@ func BenchmarkIdleActor(b *testing.B) {
 	}
 }
 
-// BenchmarkWake wakes actors of 100,000 from every CPU at once, pass included: what the one lock costs.
+// BenchmarkWake measures contention on the runtime's lock. It wakes 100,000 actors from all CPUs
+// concurrently, and includes the cost of their passes.
 func BenchmarkWake(b *testing.B) {
-	r, _, _ := idleRuntime(b)
+	r, _, _ := newIdleRuntime(b)
 	r.Handle(cairn.KindShare, actorFunc(func(context.Context, string) (Outcome, error) { return Outcome{}, nil }))
 	var keys []Key
-	for key := range identifiers() {
+	for key := range idleActorKeys() {
 		keys = append(keys, Key{cairn.KindShare, key.ID})
 	}
 	b.ResetTimer()

@@ -15,7 +15,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Runtime runs the actors of one node. It owns the goroutines of the passes and one timer; an idle actor has neither.
+// Runtime runs the actors of one node. It uses one goroutine per running pass and a single timer.
+// An idle actor has neither a goroutine nor a timer.
 type Runtime struct {
 	cfg   Config
 	start time.Time
@@ -27,29 +28,30 @@ type Runtime struct {
 	kinds  map[cairn.Kind]*kind
 	queue  []*mailbox
 	timers timers
-	slots  int // places taken, at most cfg.Parallel
-	slow   int // passes that run without a place
+	slots  int // Number of slots in use, at most cfg.Parallel.
+	slow   int // Number of running passes that have released their slot.
 	stats  Stats
 	closed bool
-	ended  chan struct{} // closed when the runtime is closed and no pass runs
+	done   chan struct{} // Closed once the runtime is closed and all passes have returned.
 }
 
 type kind struct {
-	name  cairn.Kind
-	actor Actor
-	boxes map[string]*mailbox
+	name      cairn.Kind
+	actor     Actor
+	mailboxes map[string]*mailbox
 }
 
-// mailbox is an actor that has something ahead of it. There may be one for every resource of the node, so it fits into
-// 48 bytes; what only a running or failing actor needs hangs off it.
+// mailbox is the state of an actor that is queued, running or delayed. Every resource on the node
+// may have a mailbox, so the struct is limited to 48 bytes. Data that only a running or failing
+// actor needs is in pass.
 type mailbox struct {
-	kind     *kind
-	id       string
-	pass     *pass         // the one that runs, or the last one if it failed
-	due      time.Duration // since Runtime.start; meaningful while it has a place among the timers
-	place    int32         // index among the timers, or noPlace
-	attempts uint16        // failed passes in a row; saturates
-	state    state
+	kind      *kind
+	id        string
+	pass      *pass         // The running pass, or the last pass if that failed.
+	due       time.Duration // Deadline relative to Runtime.start. Valid only while in the timer heap.
+	heapIndex int32         // Index in the timer heap, or notInHeap.
+	attempts  uint16        // Number of consecutive failed passes. Saturates instead of overflowing.
+	state     state
 }
 
 type pass struct {
@@ -62,13 +64,13 @@ type pass struct {
 type state uint8
 
 const (
-	idle    state = iota
-	queued        // in Runtime.queue
-	running       // a pass runs
-	again         // a pass runs and a wake has come meanwhile: exactly one more pass follows
+	idle         state = iota
+	queued             // The actor is waiting in Runtime.queue.
+	running            // A pass is running.
+	runningWoken       // A wake arrived during the running pass, so exactly one more pass follows.
 )
 
-// New makes a runtime. Handle every kind before the first wake.
+// New returns a Runtime. Register every kind with Handle before the first wake.
 func New(cfg Config) *Runtime {
 	cfg = cfg.withDefaults()
 	base, stop := context.WithCancel(context.Background())
@@ -79,19 +81,20 @@ func New(cfg Config) *Runtime {
 		stop:   stop,
 		random: rand.New(cfg.Random),
 		kinds:  make(map[cairn.Kind]*kind),
-		ended:  make(chan struct{}),
+		done:   make(chan struct{}),
 	}
 }
 
-// Handle names the actor of a kind.
+// Handle registers the actor for a resource kind.
 func (r *Runtime) Handle(name cairn.Kind, actor Actor) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.kinds[name] = &kind{name: name, actor: actor, boxes: make(map[string]*mailbox)}
+	r.kinds[name] = &kind{name: name, actor: actor, mailboxes: make(map[string]*mailbox)}
 }
 
-// Wake makes the actor look again: now if it is idle or waits for a later time, once more after the pass that runs. It
-// never blocks. Keys of a kind that nobody handles are ignored.
+// Wake requests a pass of the actor. An idle or delayed actor is queued immediately. A running
+// actor runs once more after its current pass. Wake never blocks, and ignores keys of unregistered
+// kinds.
 func (r *Runtime) Wake(key Key) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -100,10 +103,10 @@ func (r *Runtime) Wake(key Key) {
 		return
 	}
 	r.stats.Wakes++
-	m := k.boxes[key.ID]
+	m := k.mailboxes[key.ID]
 	if m == nil {
-		m = &mailbox{kind: k, id: key.ID, place: noPlace}
-		k.boxes[key.ID] = m
+		m = &mailbox{kind: k, id: key.ID, heapIndex: notInHeap}
+		k.mailboxes[key.ID] = m
 	}
 	switch m.state {
 	case idle:
@@ -111,36 +114,37 @@ func (r *Runtime) Wake(key Key) {
 		r.enqueue(m)
 		r.dispatch()
 	case running:
-		m.state = again
-	case queued, again:
+		m.state = runningWoken
+	case queued, runningWoken:
 		r.stats.Coalesced++
 	}
 }
 
-// WakeAll wakes every key.
+// WakeAll calls Wake for every key.
 func (r *Runtime) WakeAll(keys iter.Seq[Key]) {
 	for key := range keys {
 		r.Wake(key)
 	}
 }
 
-// Status describes the actor; false means that it is idle and waits for a wake.
+// Status returns the actor's status. It returns false if the actor is idle and has no pass
+// scheduled.
 func (r *Runtime) Status(key Key) (ActorStatus, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	k := r.kinds[key.Kind]
-	if k == nil || k.boxes[key.ID] == nil {
+	if k == nil || k.mailboxes[key.ID] == nil {
 		return ActorStatus{}, false
 	}
-	m := k.boxes[key.ID]
+	m := k.mailboxes[key.ID]
 	status := ActorStatus{Queued: m.state == queued, Attempts: int(m.attempts)}
-	if m.state == idle && m.place != noPlace {
+	if m.state == idle && m.heapIndex != notInHeap {
 		status.Next = r.start.Add(m.due)
 	}
 	if m.pass == nil {
 		return status, true
 	}
-	if m.state == running || m.state == again {
+	if m.state == running || m.state == runningWoken {
 		status.Since = r.start.Add(m.pass.since)
 	}
 	if step := m.pass.step.Load(); step != nil {
@@ -150,23 +154,24 @@ func (r *Runtime) Status(key Key) (ActorStatus, bool) {
 	return status, true
 }
 
-// Stats counts.
+// Stats returns the runtime's current gauges and counters.
 func (r *Runtime) Stats() Stats {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := r.stats
 	for _, k := range r.kinds {
-		s.Actors += len(k.boxes)
+		s.Actors += len(k.mailboxes)
 	}
 	s.Queued = len(r.queue)
 	s.Running = r.slots + r.slow
 	s.Slow = r.slow
-	s.Delayed = max(0, len(r.timers.heap)-r.slots) // a pass with a place waits for SlotTimeout among the timers
+	s.Delayed = max(0, len(r.timers.heap)-r.slots) // The heap also holds a SlotTimeout entry per occupied slot.
 	return s
 }
 
-// Close starts no more passes, ends the contexts of those that run, and waits for them. The error names how many did not
-// end before the context did; of their driver calls the outcome is unknown, and the next start looks.
+// Close stops starting passes, cancels the running passes and waits for them to return. If ctx
+// expires first, the error reports how many passes are still running. The outcome of their driver
+// calls is then unknown, and the actors observe it after the next start.
 func (r *Runtime) Close(ctx context.Context) error {
 	r.mu.Lock()
 	if !r.closed {
@@ -174,64 +179,65 @@ func (r *Runtime) Close(ctx context.Context) error {
 		r.queue = nil
 		r.timers.clear()
 		r.stop()
-		r.endIfDone()
+		r.signalIfDone()
 	}
 	r.mu.Unlock()
 	select {
-	case <-r.ended:
+	case <-r.done:
 		return nil
 	case <-ctx.Done():
 		return fmt.Errorf("actors: %d passes are still running: %w", r.Stats().Running, context.Cause(ctx))
 	}
 }
 
-func (r *Runtime) endIfDone() {
+func (r *Runtime) signalIfDone() {
 	if r.closed && r.slots+r.slow == 0 {
-		close(r.ended)
+		close(r.done)
 	}
 }
 
-func (r *Runtime) now() time.Duration { return r.cfg.Clock.Now().Sub(r.start) }
+func (r *Runtime) sinceStart() time.Duration { return r.cfg.Clock.Now().Sub(r.start) }
 
 func (r *Runtime) enqueue(m *mailbox) {
 	m.state = queued
 	r.queue = append(r.queue, m)
 }
 
-// dispatch starts passes while there are places, oldest wake first.
+// dispatch starts queued passes in FIFO order while slots are free.
 func (r *Runtime) dispatch() {
 	for len(r.queue) > 0 && r.slots < r.cfg.Parallel {
 		m := r.queue[0]
 		r.queue[0] = nil
 		if r.queue = r.queue[1:]; len(r.queue) == 0 {
-			r.queue = nil // a burst's array is not kept
+			r.queue = nil // Release the backing array, which a burst may have grown.
 		}
 		r.slots++
 		r.stats.Passes++
 		m.state = running
-		m.pass = &pass{since: r.now()}
-		r.delay(m, r.cfg.SlotTimeout)
-		r.cfg.Executor.Go(func() { r.run(m) })
+		m.pass = &pass{since: r.sinceStart()}
+		r.addTimer(m, r.cfg.SlotTimeout)
+		r.cfg.Executor.Go(func() { r.runPass(m) })
 	}
 }
 
-// delay puts m among the timers and sees to it that the alarm rings in time.
-func (r *Runtime) delay(m *mailbox, after time.Duration) {
-	now := r.now()
+// addTimer adds m to the timer heap and arms the shared timer for the earliest deadline.
+func (r *Runtime) addTimer(m *mailbox, after time.Duration) {
+	now := r.sinceStart()
 	m.due = now + after
 	r.timers.add(m)
-	r.timers.arm(now, r.cfg.Clock, r.ring)
+	r.timers.arm(now, r.cfg.Clock, r.fireTimers)
 }
 
-// ring is the one alarm: it wakes what is due, takes the place of passes that are slow, and arms itself again.
-func (r *Runtime) ring() {
+// fireTimers is the callback of the shared timer. It queues the actors that are due, reclaims the
+// slots of slow passes, and rearms the timer.
+func (r *Runtime) fireTimers() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.closed {
 		return
 	}
-	now := r.now()
-	for m := r.timers.due(now); m != nil; m = r.timers.due(now) {
+	now := r.sinceStart()
+	for m := r.timers.popDue(now); m != nil; m = r.timers.popDue(now) {
 		if m.state == idle {
 			r.enqueue(m)
 			continue
@@ -242,35 +248,36 @@ func (r *Runtime) ring() {
 	}
 	r.dispatch()
 	r.timers.disarm()
-	r.timers.arm(now, r.cfg.Clock, r.ring)
+	r.timers.arm(now, r.cfg.Clock, r.fireTimers)
 }
 
-func (r *Runtime) run(m *mailbox) {
+func (r *Runtime) runPass(m *mailbox) {
 	ctx, cancel := context.WithTimeout(context.WithValue(r.base, passKey{}, m.pass), r.cfg.PassTimeout)
 	defer cancel()
-	outcome, err := r.attempt(ctx, m)
-	r.finish(m, outcome, err)
+	outcome, err := r.reconcileWithRecover(ctx, m)
+	r.finishPass(m, outcome, err)
 }
 
-// panicked is the error of a pass that panicked.
-type panicked struct {
+// panicError is the error of a pass that panicked.
+type panicError struct {
 	cause any
 	stack string
 }
 
-func (p *panicked) Error() string { return fmt.Sprintf("panic: %v", p.cause) }
+func (p *panicError) Error() string { return fmt.Sprintf("panic: %v", p.cause) }
 
-// attempt turns a panic into the failure of this one pass.
-func (r *Runtime) attempt(ctx context.Context, m *mailbox) (outcome Outcome, err error) {
+// reconcileWithRecover calls Reconcile and converts a panic to an error, so that only this pass
+// fails.
+func (r *Runtime) reconcileWithRecover(ctx context.Context, m *mailbox) (outcome Outcome, err error) {
 	defer func() {
 		if cause := recover(); cause != nil {
-			err = &panicked{cause, string(debug.Stack())}
+			err = &panicError{cause, string(debug.Stack())}
 		}
 	}()
 	return m.kind.actor.Reconcile(ctx, m.id)
 }
 
-func (r *Runtime) finish(m *mailbox, outcome Outcome, err error) {
+func (r *Runtime) finishPass(m *mailbox, outcome Outcome, err error) {
 	r.mu.Lock()
 	r.timers.remove(m)
 	if m.pass.slow {
@@ -279,44 +286,46 @@ func (r *Runtime) finish(m *mailbox, outcome Outcome, err error) {
 		r.slots--
 	}
 	if r.closed {
-		r.endIfDone()
+		r.signalIfDone()
 		r.mu.Unlock()
 		return
 	}
 	failedBefore := m.attempts
-	wait := r.settle(m, outcome, err)
+	wait := r.recordResult(m, outcome, err)
 	switch {
-	case m.state == again:
+	case m.state == runningWoken:
 		r.enqueue(m)
 	case wait > 0:
 		m.state = idle
-		r.delay(m, wait)
+		r.addTimer(m, wait)
 	default:
-		delete(m.kind.boxes, m.id)
+		delete(m.kind.mailboxes, m.id)
 	}
 	r.dispatch()
 	r.mu.Unlock()
-	r.log(m.kind.name, m.id, failedBefore, wait, err)
+	r.logResult(m.kind.name, m.id, failedBefore, wait, err)
 }
 
-// noSpaceRetry bounds the backoff after a short pass that failed on a full disk.
+// noSpaceRetry caps the backoff after a short pass that failed because the disk was full.
 const noSpaceRetry = 10 * time.Second
 
-// settle counts the result of a pass and returns how long the actor waits if nobody wakes it; 0 is for ever.
-func (r *Runtime) settle(m *mailbox, outcome Outcome, err error) time.Duration {
+// recordResult updates the statistics and the failure count after a pass. It returns the delay
+// until the next pass, or 0 if the actor should wait for a wake.
+func (r *Runtime) recordResult(m *mailbox, outcome Outcome, err error) time.Duration {
 	if err != nil {
 		r.stats.Failures++
-		if _, ok := errors.AsType[*panicked](err); ok {
+		if _, ok := errors.AsType[*panicError](err); ok {
 			r.stats.Panics++
 		}
 		m.pass.err = err.Error()
 		if m.attempts < math.MaxUint16 {
 			m.attempts++
 		}
-		wait := r.backoff(m.attempts)
+		wait := r.backoffDelay(m.attempts)
 		if errors.Is(err, cairn.ErrNoSpace) {
-			// Nothing wakes the actor when space is freed. A long attempt may hold clients' writes.
-			wait = min(wait, max(noSpaceRetry, 20*(r.now()-m.pass.since)))
+			// Freeing space does not wake the actor, so retry soon. Slow passes are retried less
+			// often, because they may block client writes.
+			wait = min(wait, max(noSpaceRetry, 20*(r.sinceStart()-m.pass.since)))
 		}
 		return wait
 	}
@@ -329,7 +338,7 @@ func (r *Runtime) settle(m *mailbox, outcome Outcome, err error) time.Duration {
 	return max(1, outcome.Again-tenth+time.Duration(r.random.Int64N(int64(2*tenth)+1)))
 }
 
-func (r *Runtime) backoff(attempts uint16) time.Duration {
+func (r *Runtime) backoffDelay(attempts uint16) time.Duration {
 	wait := r.cfg.Backoff.Max
 	if doublings := attempts - 1; doublings < 32 && r.cfg.Backoff.Min<<doublings>>doublings == r.cfg.Backoff.Min {
 		wait = min(wait, r.cfg.Backoff.Min<<doublings)
@@ -338,16 +347,17 @@ func (r *Runtime) backoff(attempts uint16) time.Duration {
 	return wait - time.Duration(r.random.Int64N(int64(half)+1))
 }
 
-// log says that an actor began to fail and that it recovered; the attempts in between are for those who look closely.
-func (r *Runtime) log(kind cairn.Kind, id string, failedBefore uint16, wait time.Duration, err error) {
+// logResult logs an actor's first failure and its recovery. Repeated failures are logged only at
+// debug level.
+func (r *Runtime) logResult(kind cairn.Kind, id string, failedBefore uint16, wait time.Duration, err error) {
 	actor := Key{kind, id}.String()
-	if p, ok := errors.AsType[*panicked](err); ok {
-		r.cfg.Logger.Error("actor panicked; it tries again", "actor", actor, "error", err, "in", wait.Round(time.Millisecond), "stack", p.stack)
+	if p, ok := errors.AsType[*panicError](err); ok {
+		r.cfg.Logger.Error("actor panicked; retrying", "actor", actor, "error", err, "in", wait.Round(time.Millisecond), "stack", p.stack)
 		return
 	}
 	switch {
 	case err != nil && failedBefore == 0:
-		r.cfg.Logger.Warn("actor failed; it tries again", "actor", actor, "error", err, "in", wait.Round(time.Millisecond))
+		r.cfg.Logger.Warn("actor failed; retrying", "actor", actor, "error", err, "in", wait.Round(time.Millisecond))
 	case err != nil:
 		r.cfg.Logger.Debug("actor failed again", "actor", actor, "error", err, "attempts", failedBefore+1, "in", wait.Round(time.Millisecond))
 	case failedBefore > 0:

@@ -17,12 +17,12 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// actorFunc is an actor made of one function.
+// actorFunc adapts a function to the Actor interface.
 type actorFunc func(ctx context.Context, id string) (Outcome, error)
 
 func (f actorFunc) Reconcile(ctx context.Context, id string) (Outcome, error) { return f(ctx, id) }
 
-func start(t *testing.T, cfg Config, f actorFunc) *Runtime {
+func startRuntime(t *testing.T, cfg Config, f actorFunc) *Runtime {
 	t.Helper()
 	r := New(cfg)
 	r.Handle(cairn.KindReplica, f)
@@ -34,13 +34,13 @@ func start(t *testing.T, cfg Config, f actorFunc) *Runtime {
 	return r
 }
 
-func key(id string) Key { return Key{cairn.KindReplica, id} }
+func replicaKey(id string) Key { return Key{cairn.KindReplica, id} }
 
 func TestWakesDuringAPassCauseExactlyOneMore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var passes, parallel atomic.Int32
 		gate := make(chan struct{})
-		r := start(t, Config{}, func(context.Context, string) (Outcome, error) {
+		r := startRuntime(t, Config{}, func(context.Context, string) (Outcome, error) {
 			if parallel.Add(1) > 1 {
 				t.Error("two passes of one actor at once")
 			}
@@ -49,10 +49,10 @@ func TestWakesDuringAPassCauseExactlyOneMore(t *testing.T) {
 			parallel.Add(-1)
 			return Outcome{}, nil
 		})
-		r.Wake(key("a"))
+		r.Wake(replicaKey("a"))
 		synctest.Wait()
 		for range 10 {
-			r.Wake(key("a"))
+			r.Wake(replicaKey("a"))
 		}
 		gate <- struct{}{}
 		synctest.Wait()
@@ -61,7 +61,7 @@ func TestWakesDuringAPassCauseExactlyOneMore(t *testing.T) {
 		}
 		gate <- struct{}{}
 		synctest.Wait()
-		advance(time.Hour)
+		advanceTime(time.Hour)
 		if got := passes.Load(); got != 2 {
 			t.Errorf("%d passes after ten wakes during the first, want 2", got)
 		}
@@ -71,20 +71,20 @@ func TestWakesDuringAPassCauseExactlyOneMore(t *testing.T) {
 	})
 }
 
-func TestWakeThatQueuesIsMerged(t *testing.T) {
+func TestWakesOfQueuedActorAreCoalesced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		gate := make(chan struct{})
 		var order []string
-		r := start(t, Config{Parallel: 1}, func(_ context.Context, id string) (Outcome, error) {
+		r := startRuntime(t, Config{Parallel: 1}, func(_ context.Context, id string) (Outcome, error) {
 			order = append(order, id)
 			<-gate
 			return Outcome{}, nil
 		})
 		for _, id := range []string{"a", "b", "c", "b", "c", "b"} {
-			r.Wake(key(id))
+			r.Wake(replicaKey(id))
 		}
 		synctest.Wait()
-		if status, ok := r.Status(key("c")); !ok || !status.Queued {
+		if status, ok := r.Status(replicaKey("c")); !ok || !status.Queued {
 			t.Errorf("status of c: %+v %v, want queued", status, ok)
 		}
 		close(gate)
@@ -95,39 +95,39 @@ func TestWakeThatQueuesIsMerged(t *testing.T) {
 	})
 }
 
-func TestBackoffDoublesUpToMaxAndStartsAgainAfterSuccess(t *testing.T) {
+func TestBackoffDoublesUpToMaxAndResetsAfterSuccess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var at []time.Time
 		fail := true
-		r := start(t, Config{Backoff: Backoff{Min: time.Second, Max: 8 * time.Second}}, func(context.Context, string) (Outcome, error) {
+		r := startRuntime(t, Config{Backoff: Backoff{Min: time.Second, Max: 8 * time.Second}}, func(context.Context, string) (Outcome, error) {
 			at = append(at, time.Now())
 			if fail {
 				return Outcome{}, errors.New("disk on fire")
 			}
 			return Outcome{}, nil
 		})
-		r.Wake(key("a"))
-		advance(60 * time.Second)
+		r.Wake(replicaKey("a"))
+		advanceTime(60 * time.Second)
 		synctest.Wait()
-		for i, most := range []time.Duration{1, 2, 4, 8, 8, 8} {
-			most *= time.Second
-			if wait := at[i+1].Sub(at[i]); wait < most/2 || wait > most {
-				t.Errorf("wait %d is %v, want %v to %v", i, wait, most/2, most)
+		for i, limit := range []time.Duration{1, 2, 4, 8, 8, 8} {
+			limit *= time.Second
+			if wait := at[i+1].Sub(at[i]); wait < limit/2 || wait > limit {
+				t.Errorf("wait %d is %v, want %v to %v", i, wait, limit/2, limit)
 			}
 		}
-		status, ok := r.Status(key("a"))
+		status, ok := r.Status(replicaKey("a"))
 		if !ok || status.LastError != "disk on fire" || status.Attempts != len(at) || status.Next.IsZero() {
 			t.Errorf("status %+v %v, want the error, %d attempts and the next time", status, ok, len(at))
 		}
 		fail = false
-		r.Wake(key("a")) // a wake does not wait for the backoff
+		r.Wake(replicaKey("a")) // A wake bypasses the backoff.
 		synctest.Wait()
-		if _, ok := r.Status(key("a")); ok {
+		if _, ok := r.Status(replicaKey("a")); ok {
 			t.Error("actor did not become idle")
 		}
 		fail, at = true, nil
-		r.Wake(key("a"))
-		advance(1100 * time.Millisecond)
+		r.Wake(replicaKey("a"))
+		advanceTime(1100 * time.Millisecond)
 		synctest.Wait()
 		if len(at) < 2 {
 			t.Error("backoff did not start again from Min after a success")
@@ -137,11 +137,11 @@ func TestBackoffDoublesUpToMaxAndStartsAgainAfterSuccess(t *testing.T) {
 
 func TestFullDiskIsRetriedSoon(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := start(t, Config{}, func(context.Context, string) (Outcome, error) { return Outcome{}, cairn.ErrNoSpace })
-		r.Wake(key("a"))
-		advance(10 * time.Minute)
+		r := startRuntime(t, Config{}, func(context.Context, string) (Outcome, error) { return Outcome{}, cairn.ErrNoSpace })
+		r.Wake(replicaKey("a"))
+		advanceTime(10 * time.Minute)
 		synctest.Wait()
-		if status, _ := r.Status(key("a")); status.Attempts < int(10*time.Minute/noSpaceRetry) {
+		if status, _ := r.Status(replicaKey("a")); status.Attempts < int(10*time.Minute/noSpaceRetry) {
 			t.Errorf("%d attempts in 10 minutes, want one every %s", status.Attempts, noSpaceRetry)
 		}
 	})
@@ -150,7 +150,7 @@ func TestFullDiskIsRetriedSoon(t *testing.T) {
 func TestBackoffNeverOverflows(t *testing.T) {
 	r := New(Config{Backoff: Backoff{Min: time.Hour, Max: 1000 * time.Hour}})
 	for attempts := uint16(1); attempts < 5000; attempts++ {
-		if wait := r.backoff(attempts); wait < 30*time.Minute || wait > 1000*time.Hour {
+		if wait := r.backoffDelay(attempts); wait < 30*time.Minute || wait > 1000*time.Hour {
 			t.Fatalf("attempt %d waits %v", attempts, wait)
 		}
 	}
@@ -161,7 +161,7 @@ func TestPanicFailsOnlyItsPass(t *testing.T) {
 		var log bytes.Buffer
 		var mu sync.Mutex
 		passes := map[string]int{}
-		r := start(t, Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}, func(_ context.Context, id string) (Outcome, error) {
+		r := startRuntime(t, Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}, func(_ context.Context, id string) (Outcome, error) {
 			mu.Lock()
 			passes[id]++
 			first := passes[id] == 1
@@ -172,9 +172,9 @@ func TestPanicFailsOnlyItsPass(t *testing.T) {
 			}
 			return Outcome{}, nil
 		})
-		r.Wake(key("bad"))
-		r.Wake(key("good"))
-		advance(time.Second)
+		r.Wake(replicaKey("bad"))
+		r.Wake(replicaKey("good"))
+		advanceTime(time.Second)
 		synctest.Wait()
 		if passes["bad"] != 2 || passes["good"] != 1 {
 			t.Errorf("passes %v, want the panicked one twice", passes)
@@ -188,36 +188,36 @@ func TestPanicFailsOnlyItsPass(t *testing.T) {
 	})
 }
 
-func TestAgainIsOneTimerWithJitterAndAWakeSupersedesIt(t *testing.T) {
+func TestDelayedPassesShareOneTimerAndHaveJitter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		clock := &countingClock{}
 		seen := map[string][]time.Time{}
 		var mu sync.Mutex
-		r := start(t, Config{Clock: clock}, func(_ context.Context, id string) (Outcome, error) {
+		r := startRuntime(t, Config{Clock: clock}, func(_ context.Context, id string) (Outcome, error) {
 			mu.Lock()
 			defer mu.Unlock()
 			seen[id] = append(seen[id], time.Now())
 			return Outcome{Again: time.Minute}, nil
 		})
 		for i := range 1000 {
-			r.Wake(key(fmt.Sprint(i)))
+			r.Wake(replicaKey(fmt.Sprint(i)))
 		}
 		synctest.Wait()
 		if live := clock.live.Load(); live > 1 {
 			t.Errorf("%d timers for 1000 waiting actors, want one", live)
 		}
-		advance(30 * time.Second)
-		r.Wake(key("7"))
-		advance(37 * time.Second)
+		advanceTime(30 * time.Second)
+		r.Wake(replicaKey("7"))
+		advanceTime(37 * time.Second)
 		synctest.Wait()
 		distinct := map[time.Duration]bool{}
 		for id, at := range seen {
 			want := 2
 			if len(at) != want {
-				t.Fatalf("actor %s looked %d times in 67 s, want %d: %v", id, len(at), want, at)
+				t.Fatalf("actor %s ran %d times in 67 s, want %d: %v", id, len(at), want, at)
 			}
 			if wait := at[1].Sub(at[0]); id != "7" && (wait < 54*time.Second || wait > 66*time.Second) {
-				t.Errorf("actor %s looked again after %v, want a minute give or take a tenth", id, wait)
+				t.Errorf("actor %s ran again after %v, want 1 minute with at most a tenth of jitter", id, wait)
 			} else {
 				distinct[wait] = true
 			}
@@ -228,7 +228,7 @@ func TestAgainIsOneTimerWithJitterAndAWakeSupersedesIt(t *testing.T) {
 	})
 }
 
-// countingClock is the real clock; it counts the timers that are pending.
+// countingClock wraps the real clock and counts pending timers.
 type countingClock struct{ live atomic.Int32 }
 
 func (*countingClock) Now() time.Time { return time.Now() }
@@ -251,42 +251,42 @@ func (t countedTimer) Stop() bool {
 	return stopped
 }
 
-func TestParallelPassesAreBoundedAndSlowOnesGiveUpTheirPlace(t *testing.T) {
+func TestParallelPassesAreBoundedAndSlowPassesReleaseSlots(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var now, most, fast atomic.Int32
+		var now, limit, fast atomic.Int32
 		hang := make(chan struct{})
-		r := start(t, Config{Parallel: 4, SlotTimeout: 10 * time.Second}, func(_ context.Context, id string) (Outcome, error) {
+		r := startRuntime(t, Config{Parallel: 4, SlotTimeout: 10 * time.Second}, func(_ context.Context, id string) (Outcome, error) {
 			if strings.HasPrefix(id, "hangs") {
 				<-hang
 				return Outcome{}, nil
 			}
-			if n := now.Add(1); n > most.Load() {
-				most.Store(n)
+			if n := now.Add(1); n > limit.Load() {
+				limit.Store(n)
 			}
-			advance(time.Second)
+			advanceTime(time.Second)
 			now.Add(-1)
 			fast.Add(1)
 			return Outcome{}, nil
 		})
 		for i := range 4 {
-			r.Wake(key(fmt.Sprint("hangs", i)))
+			r.Wake(replicaKey(fmt.Sprint("hangs", i)))
 		}
 		for i := range 20 {
-			r.Wake(key(fmt.Sprint("fast", i)))
+			r.Wake(replicaKey(fmt.Sprint("fast", i)))
 		}
-		advance(9 * time.Second)
+		advanceTime(9 * time.Second)
 		if got := fast.Load(); got != 0 {
 			t.Fatalf("%d passes ran beyond the bound", got)
 		}
-		advance(7 * time.Second)
+		advanceTime(7 * time.Second)
 		synctest.Wait()
-		if fast.Load() != 20 || most.Load() != 4 {
-			t.Errorf("%d passes ended, at most %d at once; want 20, 4", fast.Load(), most.Load())
+		if fast.Load() != 20 || limit.Load() != 4 {
+			t.Errorf("%d passes ended, at most %d at once; want 20, 4", fast.Load(), limit.Load())
 		}
 		if s := r.Stats(); s.Slow != 4 || s.Running != 4 || s.Delayed != 0 {
 			t.Errorf("stats %+v, want 4 slow passes", s)
 		}
-		r.Wake(key("hangs0")) // a slow pass keeps its actor's lock
+		r.Wake(replicaKey("hangs0")) // A slow pass keeps its resource's lock, so this wake must wait.
 		close(hang)
 		synctest.Wait()
 		if s := r.Stats(); s.Slow != 0 || s.Running != 0 || s.Passes != 25 {
@@ -295,21 +295,21 @@ func TestParallelPassesAreBoundedAndSlowOnesGiveUpTheirPlace(t *testing.T) {
 	})
 }
 
-func TestPassDeadline(t *testing.T) {
+func TestPassTimeoutCancelsContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var err error
-		r := start(t, Config{PassTimeout: 5 * time.Second}, func(ctx context.Context, id string) (Outcome, error) {
+		r := startRuntime(t, Config{PassTimeout: 5 * time.Second}, func(ctx context.Context, id string) (Outcome, error) {
 			Doing(ctx, "clone x")
 			<-ctx.Done()
 			err = ctx.Err()
 			return Outcome{}, nil
 		})
-		r.Wake(key("a"))
+		r.Wake(replicaKey("a"))
 		synctest.Wait()
-		if status, _ := r.Status(key("a")); status.Step != "clone x" || status.Since.IsZero() {
+		if status, _ := r.Status(replicaKey("a")); status.Step != "clone x" || status.Since.IsZero() {
 			t.Errorf("status %+v, want the step and since when it runs", status)
 		}
-		advance(6 * time.Second)
+		advanceTime(6 * time.Second)
 		synctest.Wait()
 		if !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("the pass saw %v, want its deadline", err)
@@ -317,7 +317,7 @@ func TestPassDeadline(t *testing.T) {
 	})
 }
 
-func TestCloseEndsContextsAndWaits(t *testing.T) {
+func TestCloseCancelsPassesAndWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var ended atomic.Bool
 		stubborn := make(chan struct{})
@@ -328,12 +328,12 @@ func TestCloseEndsContextsAndWaits(t *testing.T) {
 				return Outcome{}, nil
 			}
 			<-ctx.Done()
-			advance(time.Second)
+			advanceTime(time.Second)
 			ended.Store(true)
 			return Outcome{}, ctx.Err()
 		}))
 		for _, id := range []string{"polite", "stubborn", "queued"} {
-			r.Wake(key(id))
+			r.Wake(replicaKey(id))
 		}
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
@@ -349,12 +349,12 @@ func TestCloseEndsContextsAndWaits(t *testing.T) {
 		if err := r.Close(t.Context()); err != nil {
 			t.Errorf("second Close: %v", err)
 		}
-		r.Wake(key("late"))
+		r.Wake(replicaKey("late"))
 		if s := r.Stats(); s.Passes != 2 || s.Running != 0 {
 			t.Errorf("stats %+v, want no pass after Close", s)
 		}
 	})
 }
 
-// advance lets the virtual time of the synctest bubble go on.
-func advance(d time.Duration) { <-time.After(d) }
+// advanceTime advances the virtual time of the synctest bubble by d.
+func advanceTime(d time.Duration) { <-time.After(d) }

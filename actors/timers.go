@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// noPlace is the place of a mailbox that is not among the timers.
-const noPlace int32 = -1
+// notInHeap is the heapIndex of a mailbox that is not in the timer heap.
+const notInHeap int32 = -1
 
-// timers holds every mailbox that waits for a time, in a heap, and the one alarm that rings for the earliest.
-// The runtime's lock guards it.
+// timers holds a min-heap of the mailboxes that have a deadline, and one shared timer for the
+// earliest deadline. Runtime.mu guards it.
 type timers struct {
 	heap    timerHeap
 	alarm   Timer
@@ -18,29 +18,31 @@ type timers struct {
 
 func (t *timers) add(m *mailbox) { heap.Push(&t.heap, m) }
 
-// remove takes m off, if it is on. The alarm stays: when it rings for nothing it arms itself for the next one.
+// remove removes m from the heap, if present. It does not stop the shared timer: if that fires with
+// nothing due, it rearms itself for the next deadline.
 func (t *timers) remove(m *mailbox) {
-	if m.place != noPlace {
-		heap.Remove(&t.heap, int(m.place))
+	if m.heapIndex != notInHeap {
+		heap.Remove(&t.heap, int(m.heapIndex))
 	}
 }
 
-// due takes the earliest mailbox off if its time has come, else returns nil.
-func (t *timers) due(now time.Duration) *mailbox {
+// popDue removes and returns the earliest mailbox if its deadline has passed. Otherwise it returns
+// nil.
+func (t *timers) popDue(now time.Duration) *mailbox {
 	if len(t.heap) == 0 || t.heap[0].due > now {
 		return nil
 	}
 	return heap.Pop(&t.heap).(*mailbox)
 }
 
-// arm makes the alarm ring for the earliest mailbox, unless it already rings by then.
-func (t *timers) arm(now time.Duration, clock Clock, ring func()) {
+// arm sets the shared timer to the earliest deadline, unless it is already set to fire by then.
+func (t *timers) arm(now time.Duration, clock Clock, fire func()) {
 	if len(t.heap) == 0 || t.alarm != nil && t.alarmAt <= t.heap[0].due {
 		return
 	}
 	t.disarm()
 	t.alarmAt = t.heap[0].due
-	t.alarm = clock.AfterFunc(max(0, t.alarmAt-now), ring)
+	t.alarm = clock.AfterFunc(max(0, t.alarmAt-now), fire)
 }
 
 func (t *timers) disarm() {
@@ -53,12 +55,13 @@ func (t *timers) disarm() {
 func (t *timers) clear() {
 	t.disarm()
 	for _, m := range t.heap {
-		m.place = noPlace
+		m.heapIndex = notInHeap
 	}
 	t.heap = nil
 }
 
-// timerHeap orders by time; ties fall as they fall, which is the same for the same history.
+// timerHeap orders mailboxes by deadline. The order of ties is unspecified, but deterministic for
+// the same sequence of operations.
 type timerHeap []*mailbox
 
 func (h timerHeap) Len() int           { return len(h) }
@@ -66,12 +69,12 @@ func (h timerHeap) Less(i, j int) bool { return h[i].due < h[j].due }
 
 func (h timerHeap) Swap(i, j int) {
 	h[i], h[j] = h[j], h[i]
-	h[i].place, h[j].place = int32(i), int32(j)
+	h[i].heapIndex, h[j].heapIndex = int32(i), int32(j)
 }
 
 func (h *timerHeap) Push(x any) {
 	m := x.(*mailbox)
-	m.place = int32(len(*h))
+	m.heapIndex = int32(len(*h))
 	*h = append(*h, m)
 }
 
@@ -80,7 +83,7 @@ func (h *timerHeap) Pop() any {
 	last := len(old) - 1
 	m := old[last]
 	old[last] = nil
-	m.place = noPlace
+	m.heapIndex = notInHeap
 	*h = old[:last]
 	return m
 }
