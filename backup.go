@@ -1,12 +1,23 @@
 package cairn
 
-// BackupResult describes the backup that a task has created.
+// BackupPlan specifies when a share is backed up, which backups are retained, and the repository
+// that stores them. When and Keep have the same syntax as in Schedule.
+type BackupPlan struct {
+	When       string
+	Keep       string
+	Repository string
+}
+
+// BackupResult describes the backup that a task created.
 type BackupResult struct {
-	ID   string // in its repository
-	At   int64  // when its snapshot was taken, in Unix nanoseconds
+	ID   string // ID of the backup in its repository.
+	At   int64  // Time of the backup's snapshot, in Unix nanoseconds.
 	Host string
-	Size int64 // of the share
-	// Bytes were read, and Stored of them were new to the repository. Stored is 0 if the node
-	// failed between the backup and its report.
+	Size int64 // Size of the share in bytes.
+	// Bytes is the number of bytes read, and Stored the number that were new to the repository.
+	// Stored is 0 if the node failed after creating the backup but before reporting it.
 	Bytes, Stored int64
 }
+
+// RestoreSuffix is appended to the name of a share while a backup is being restored into it.
+const Restoring = ".restore"

@@ -6,12 +6,13 @@ import (
 	"strings"
 )
 
-// Cause is a stable code that says more precisely than a sentinel why a request failed. Clients
-// select their own advice by it, so messages name no command of any client. docs/errors.md
-// describes each cause.
+// Cause is a stable code that identifies why a request failed, more precisely than a sentinel
+// error. Each client chooses its own advice by the cause, so server messages never name a client's
+// commands. docs/errors.md describes each cause.
 type Cause string
 
-// The causes. Programs select by them and by the names of their arguments, so neither changes.
+// The cause codes. Programs match on the codes and on the names of their arguments, so neither may
+// change.
 const (
 	CauseNoSuchObject      Cause = "NO_SUCH_OBJECT"
 	CauseDeleted           Cause = "DELETED"
@@ -50,7 +51,7 @@ const (
 	CauseNodeAbsent        Cause = "NODE_ABSENT"
 )
 
-// Causes lists every cause with the names of its arguments.
+// Causes returns every cause with the names of its arguments.
 func Causes() map[Cause][]string {
 	return map[Cause][]string{
 		CauseNoSuchObject:      {"kind", "name"},
@@ -91,17 +92,17 @@ func Causes() map[Cause][]string {
 	}
 }
 
-// Wrap adds the cause to err, whose text and sentinel stay the same. The values are the cause's
-// arguments, in the order of Causes.
+// Wrap attaches the cause to err without changing the error's text or sentinel. The values are the
+// cause's arguments, in the order that Causes lists them.
 func (c Cause) Wrap(err error, values ...any) error {
 	names, args := Causes()[c], map[string]string{}
 	for i := range min(len(names), len(values)) {
-		args[names[i]] = strings.ToValidUTF8(fmt.Sprint(values[i]), "?") // protobuf rejects other strings
+		args[names[i]] = strings.ToValidUTF8(fmt.Sprint(values[i]), "?") // Protobuf rejects invalid UTF-8.
 	}
 	return &CauseError{Cause: c, Args: args, Err: err}
 }
 
-// CauseError is an error with a cause.
+// CauseError wraps an error with a Cause and the cause's arguments.
 type CauseError struct {
 	Cause Cause
 	Args  map[string]string

@@ -31,8 +31,9 @@ func TestCausesAreDocumented(t *testing.T) {
 	}
 }
 
-// inspectServer calls visit for the syntax of the code whose messages reach API and file clients.
-func inspectServer(t *testing.T, visit func(at token.Position, n ast.Node) bool) {
+// inspectServerCode calls visit for each AST node of the packages whose messages reach API and file
+// clients.
+func inspectServerCode(t *testing.T, visit func(at token.Position, n ast.Node) bool) {
 	t.Helper()
 	files := token.NewFileSet()
 	for _, dir := range []string{"actors", "backup", "barrier", "cluster", "drivers/webdav", "failover", "fsm", "gateway", "replication", "rpc/server", "schedule"} {
@@ -63,20 +64,20 @@ func calledMethod(n ast.Node) *ast.SelectorExpr {
 	return method
 }
 
-func TestServerMessagesNameNoCommand(t *testing.T) {
+func TestServerMessagesDoNotNameCLICommands(t *testing.T) {
 	exempt := []string{
-		// These run inside the command that an operator has started on the machine.
+		// These files run inside a CLI command that an operator starts on the machine.
 		"cluster/disk.go", "cluster/identity/store.go", "cluster/identity/token.go", "cluster/recovery.go", "cluster/restore.go",
-		"backup/explain.go",        // names a command of restic
-		"cluster/pools/row.go",     // next step for operators, in the fault of a missing pool
-		"rpc/server/conditions.go", // next steps for operators
-		"rpc/server/explain.go",    // cairn why
-		"rpc/server/moves.go",      // cairn why
+		"backup/explain.go",        // Names a restic command.
+		"cluster/pools/row.go",     // The fault of a missing pool gives operators the next step.
+		"rpc/server/conditions.go", // Gives operators the next steps.
+		"rpc/server/explain.go",    // Implements "cairn why".
+		"rpc/server/moves.go",      // Implements "cairn why".
 	}
 	command := regexp.MustCompile("\\bcairn [a-z%]|[ (`]--[a-z%]")
-	inspectServer(t, func(at token.Position, n ast.Node) bool {
+	inspectServerCode(t, func(at token.Position, n ast.Node) bool {
 		if method := calledMethod(n); method != nil && slices.Contains([]string{"add", "Info", "Warn"}, method.Sel.Name) {
-			return false // a line of cairn why, or of the log
+			return false // Skip log lines and the output of "cairn why".
 		}
 		if text, ok := n.(*ast.BasicLit); ok && command.MatchString(text.Value) {
 			t.Errorf("%s: %s names a command or flag; give the error a cause, and put the advice into cmd/cairn/cli/advice.go", at, text.Value)
@@ -85,8 +86,9 @@ func TestServerMessagesNameNoCommand(t *testing.T) {
 	})
 }
 
-// TestCausesGetTheirArguments: the compiler does not count the values of Cause.Wrap.
-func TestCausesGetTheirArguments(t *testing.T) {
+// TestCauseWrapArgumentCount checks that each call of Cause.Wrap passes the right number of values,
+// which the compiler cannot check.
+func TestCauseWrapArgumentCount(t *testing.T) {
 	source, err := os.ReadFile("cause.go")
 	if err != nil {
 		t.Fatal(err)
@@ -98,7 +100,7 @@ func TestCausesGetTheirArguments(t *testing.T) {
 	if len(causes) != len(cairn.Causes()) {
 		t.Errorf("%d causes are declared, and Causes lists %d", len(causes), len(cairn.Causes()))
 	}
-	inspectServer(t, func(at token.Position, n ast.Node) bool {
+	inspectServerCode(t, func(at token.Position, n ast.Node) bool {
 		method := calledMethod(n)
 		if method == nil || method.Sel.Name != "Wrap" {
 			return true

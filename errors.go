@@ -2,50 +2,58 @@ package cairn
 
 import "errors"
 
-// Sentinel errors. Every error that reaches a user wraps exactly one of them; rpc has the one table that turns each
-// into a gRPC code and back.
+// Sentinel errors. Every error that reaches a user wraps exactly one sentinel. Package rpc/errs
+// converts sentinels to and from gRPC codes.
 var (
-	// ErrInvalid: the request can never succeed as it is written.
+	// ErrInvalid means that the request is malformed and can never succeed.
 	ErrInvalid = errors.New("invalid")
-	// ErrNotFound: the named object certainly does not exist. Never used for "could not find out".
+	// ErrNotFound means that the named object definitely does not exist. It is never used for a
+	// lookup that failed.
 	ErrNotFound = errors.New("not found")
-	// ErrExists: an object of that name or identity exists with another specification.
+	// ErrExists means that an object with the same name or ID exists with a different
+	// specification.
 	ErrExists = errors.New("already exists")
-	// ErrBusy: another task holds the share's lock; the message names it.
+	// ErrBusy means that another task holds the share's lock. The error message names that task.
 	ErrBusy = errors.New("busy")
-	// ErrPrecondition: the object is in a state that forbids the operation.
+	// ErrPrecondition means that the object's current state does not allow the operation.
 	ErrPrecondition = errors.New("precondition not met")
-	// ErrInUse: something still depends on the object (snapshots, clones, open files, replicas).
+	// ErrInUse means that snapshots, clones, open files or replicas still depend on the object.
 	ErrInUse = errors.New("in use")
-	// ErrQuota: the project's quota would be exceeded.
+	// ErrQuota means that the operation would exceed the project's quota.
 	ErrQuota = errors.New("quota exceeded")
-	// ErrCapacity: no pool has the capacity or the capability that was asked for.
+	// ErrCapacity means that no pool has the requested capacity or capability.
 	ErrCapacity = errors.New("no capacity")
-	// ErrNoSpace: the storage itself is full (ENOSPC, EDQUOT, size limit of the share).
+	// ErrNoSpace means that the storage is full (ENOSPC, EDQUOT, or the share's size limit).
 	ErrNoSpace = errors.New("no space left")
-	// ErrDataLoss: the operation would destroy data that is in use.
+	// ErrDataLoss means that the operation would destroy data that is in use.
 	ErrDataLoss = errors.New("would lose data")
-	// ErrStale: an older epoch or generation than the object's; whoever sent it has been replaced.
+	// ErrStale means that the request carries an older epoch or generation than the object, so the
+	// sender has been superseded.
 	ErrStale = errors.New("stale")
-	// ErrNotSupported: the driver, the pool or the share type does not have the capability.
+	// ErrNotSupported means that the driver, pool or share type lacks the required capability.
 	ErrNotSupported = errors.New("not supported")
-	// ErrDenied: the caller is known and may not do this.
+	// ErrDenied means that the caller is authenticated but not authorized for the operation.
 	ErrDenied = errors.New("permission denied")
-	// ErrUnauthenticated: the caller is not known.
+	// ErrUnauthenticated means that the caller could not be authenticated.
 	ErrUnauthenticated = errors.New("unauthenticated")
-	// ErrUnavailable: the cluster cannot decide now (no leader, no quorum, node away). Nothing was changed.
+	// ErrUnavailable means that the cluster cannot process the request now: there is no leader or
+	// no quorum, or a node is unreachable. Nothing was changed.
 	ErrUnavailable = errors.New("unavailable")
-	// ErrUnknownOutcome: the request may or may not have been committed; retry with the same token.
+	// ErrUnknownOutcome means that the request may or may not have been committed. Retry with the
+	// same idempotency token.
 	ErrUnknownOutcome = errors.New("outcome unknown")
-	// ErrTimeout: a deadline passed. Of a driver call the outcome is unknown: look before trying again.
+	// ErrTimeout means that a deadline expired. A driver call that timed out may still have taken
+	// effect, so inspect the storage before retrying.
 	ErrTimeout = errors.New("timed out")
-	// ErrUpgrade: some node is too old to understand the command.
+	// ErrUpgrade means that at least one node runs a version that does not support the command.
 	ErrUpgrade = errors.New("upgrade pending")
-	// ErrCorrupt: stored bytes fail their check. Never repaired silently.
+	// ErrCorrupt means that stored data failed its integrity check. Cairn never repairs corruption
+	// silently.
 	ErrCorrupt = errors.New("corrupt")
 )
 
-// Sentinels lists every sentinel once, for tables that must be complete.
+// Sentinels returns all sentinel errors, so that tables which map them can be checked for
+// completeness.
 func Sentinels() []error {
 	return []error{
 		ErrInvalid, ErrNotFound, ErrExists, ErrBusy, ErrPrecondition, ErrInUse, ErrQuota, ErrCapacity, ErrNoSpace,

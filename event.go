@@ -9,25 +9,32 @@ import (
 	"time"
 )
 
-// Event is something that happened. Seq counts without gaps from 1, so a reader can tell that it missed nothing.
+// Event is an entry in the cluster's event log. Seq starts at 1 and has no gaps, so a reader can
+// detect missed events.
 type Event struct {
 	Seq     uint64
-	Index   uint64 // of the log entry that caused it
+	Index   uint64 // Index of the Raft log entry that caused the event.
 	At      int64
-	Kind    string // such as "share.created"; clients select events by kind, so kinds never change
+	Kind    string // For example "share.created". Clients filter by kind, so kinds never change.
 	Project ProjectID
 	Ref     Ref
-	Text    string   // the message, if the event is from before command version 3; newer ones have arguments
-	Args    []string `since:"3"` // for eventTexts; sizes in bytes, durations in nanoseconds
-	Variant string   `since:"3"` // which text, if the kind has several
+	Text    string // Rendered message, stored only before command version 3. Later events store Args.
+	// Args are the arguments of the template in eventTexts. Sizes are in bytes, and durations in
+	// nanoseconds.
+	Args []string `since:"3"`
+	// Variant selects the template if the kind has several.
+	Variant string `since:"3"`
 
-	Share   ShareID `since:"3"` // that Ref belongs to, if it is a snapshot or a replica
-	User    string  `since:"3"` // who asked for the change; "" if the cluster made it by itself. Address and Via say from where
-	Address string  `since:"3"`
-	Via     string  `since:"3"`
+	// Share is the ID of the owning share if Ref is a snapshot or a replica.
+	Share ShareID `since:"3"`
+	// User is the user who requested the change, or "" if the cluster initiated it. Address is the
+	// client's network address, and Via is the front end that received the request.
+	User    string `since:"3"`
+	Address string `since:"3"`
+	Via     string `since:"3"`
 }
 
-// ViaGRPC and its neighbours are the interfaces by which requests reach a cluster.
+// Values of Event.Via: the front ends through which a request can reach the cluster.
 const (
 	ViaGRPC    = "grpc"
 	ViaWebDAV  = "webdav"
@@ -35,11 +42,12 @@ const (
 	ViaJSON    = "json"
 )
 
-// eventTexts has the text of each kind of event, or of each kind/variant. %s shows an argument as it is, %q in quotes, %d as a limit, %b as a
-// size and %t as a duration.
+// eventTexts maps each event kind, or "kind/variant", to its message template. %s prints an
+// argument verbatim, %q quoted, %d as a quota limit, %b as a size and %t as a duration.
 //
-// To reword a text, see "Events are data" in fsm/DESIGN.md: old logs need the wording of the first release. Other arguments need a new variant,
-// since stored events keep theirs.
+// Before rewording a template, read "Events are data" in fsm/DESIGN.md: command versions before 3
+// store the rendered text, so replaying an old log needs the original wording. Changing the
+// arguments requires a new variant, because stored events keep their arguments.
 var eventTexts = map[string]string{
 	"access.allowed": "%s %s gets %s on %s",
 	"access.applied": "%s %s has %s on %s",
@@ -200,7 +208,7 @@ var eventTexts = map[string]string{
 	"apitoken.deleted": "API token %s of user %s deleted",
 }
 
-// EventKinds lists the kinds that events can have, such as share.created.
+// EventKinds returns the sorted list of all event kinds, such as "share.created".
 func EventKinds() []string {
 	var kinds []string
 	for name := range eventTexts {
@@ -211,7 +219,7 @@ func EventKinds() []string {
 	return slices.Compact(kinds)
 }
 
-// Message says in one line for people what happened.
+// Message returns a one-line, human-readable description of the event.
 func (e *Event) Message() string {
 	if len(e.Args) == 0 {
 		return e.Text
@@ -236,9 +244,9 @@ type eventArg string
 // Format implements fmt.Formatter with the verbs of eventTexts.
 func (a eventArg) Format(out fmt.State, verb rune) {
 	text := string(a)
-	n, _ := strconv.ParseInt(text, 10, 64) // only for the verbs whose arguments are numbers
+	n, _ := strconv.ParseInt(text, 10, 64) // Only the numeric verbs use n.
 	switch {
-	case text == "" && (verb == 'd' || verb == 'b'): // a limit that is not set
+	case text == "" && (verb == 'd' || verb == 'b'): // The limit is not set.
 		text = "-"
 	case verb == 'q':
 		text = strconv.Quote(text)

@@ -5,7 +5,48 @@ import (
 	"strings"
 )
 
-// faultSentinels pairs the codes of failed tasks with errors. The first match counts.
+// Fault describes why a resource is unhealthy. The zero value means healthy. A fault needs no
+// manual reset: the next observation of the resource replaces it.
+type Fault struct {
+	Code    FaultCode
+	Message string
+	At      int64 // Time of the fault, in Unix nanoseconds.
+}
+
+// Healthy reports whether there is no fault.
+func (f Fault) Healthy() bool { return f.Code == "" }
+
+// FaultCode is the machine-readable part of a fault.
+type FaultCode string
+
+// The fault codes.
+const (
+	FaultNone      FaultCode = ""
+	FaultMissing   FaultCode = "missing"     // The object is definitely absent from the pool.
+	FaultNoSpace   FaultCode = "no_space"    // The pool is full.
+	FaultNoRevert  FaultCode = "no_revert"   // The pool lacks space for a revert. The data is unchanged.
+	FaultInUse     FaultCode = "in_use"      // The object is still in use.
+	FaultExport    FaultCode = "export"      // The data exists but cannot be exported.
+	FaultDataLoss  FaultCode = "data_loss"   // The operation was rejected because it would lose data.
+	FaultCorrupt   FaultCode = "corrupt"     // A failover drill could not verify a standby's data.
+	FaultForeign   FaultCode = "foreign"     // An object that Cairn does not manage is in the way.
+	FaultTimeout   FaultCode = "timeout"     // A storage call timed out, and its outcome is unknown.
+	FaultPool      FaultCode = "pool"        // The pool is unavailable.
+	FaultNodeDown  FaultCode = "node_down"   // The resource's node has no valid lease.
+	FaultUnknown   FaultCode = "unknown"     // The storage returned an unrecognized error.
+	FaultUnsupport FaultCode = "unsupported" // The pool does not support the operation.
+
+	// FaultPrecondition means that an operator must repair something outside the cluster, such as a
+	// backup repository.
+	FaultPrecondition FaultCode = "precondition"
+)
+
+// IsPermanent reports whether the fault needs user action because retries cannot clear it.
+func (c FaultCode) IsPermanent() bool {
+	return c == FaultMissing || c == FaultDataLoss || c == FaultForeign || c == FaultUnsupport
+}
+
+// faultSentinels returns the mapping between fault codes and sentinel errors. The first match wins.
 func faultSentinels() []faultError {
 	return []faultError{
 		{Fault{Code: FaultNoSpace}, ErrNoSpace},
@@ -19,12 +60,13 @@ func faultSentinels() []faultError {
 	}
 }
 
-// FaultOf describes the error that fails a task. It returns the zero Fault for nil.
+// FaultOf converts the error that failed a task to a Fault. It returns the zero Fault for nil.
 func FaultOf(err error) Fault {
 	if err == nil {
 		return Fault{}
 	}
-	fault := Fault{Code: FaultUnknown, Message: strings.ToValidUTF8(err.Error(), "?")} // it may quote file names
+	// The error may contain file names that are not valid UTF-8.
+	fault := Fault{Code: FaultUnknown, Message: strings.ToValidUTF8(err.Error(), "?")}
 	for _, row := range faultSentinels() {
 		if errors.Is(err, row.sentinel) {
 			fault.Code, fault.Message = row.Code, strings.TrimSuffix(fault.Message, ": "+row.sentinel.Error())
@@ -34,7 +76,8 @@ func FaultOf(err error) Fault {
 	return fault
 }
 
-// Err is the reverse of FaultOf. A code without a sentinel of its own wraps ErrPrecondition.
+// Err converts the fault back to an error; it is the inverse of FaultOf. If the code has no
+// matching sentinel, the error wraps ErrPrecondition.
 func (f Fault) Err() error {
 	if f.Healthy() {
 		return nil

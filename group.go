@@ -1,6 +1,7 @@
 package cairn
 
-// Group is a set of shares and volumes of one project, whose snapshots can be cut at one point in time. Its members name it in Share.Group.
+// Group is a consistency group: a set of shares and volumes in one project that can be snapshotted
+// at a single point in time. Members refer to their group through Share.Group.
 type Group struct {
 	ID          GroupID
 	Project     ProjectID
@@ -8,26 +9,32 @@ type Group struct {
 	Description string
 	Metadata    map[string]string
 	CreatedAt   int64
-	// Schedule is for snapshots of the group. Scheduled is when the last one by it was asked for.
+	// Schedule is the schedule for group snapshots. Scheduled is when the last scheduled group
+	// snapshot was requested.
 	Schedule  Schedule `since:"3"`
 	Scheduled int64    `since:"3"`
-	// Failover is where a member goes on from when its active replica is lost.
+	// Failover selects the data from which a member resumes after losing its active replica.
 	Failover GroupFailover `since:"3"`
 }
 
-// GroupFailover is where a member of a group goes on from when its active replica is lost.
+// GroupFailover selects the data from which a group member resumes after losing its active replica.
 type GroupFailover string
 
-// Both lose nothing that anybody has: what is newer than the snapshot is kept as a diverged one.
+// Group failover policies. Neither discards data that any replica has: data newer than the group
+// snapshot is preserved as a diverged snapshot.
 const (
-	GroupFailoverNewest   GroupFailover = ""         // the newest sync point that there is, which may be another moment for each member
-	GroupFailoverSnapshot GroupFailover = "snapshot" // the newest snapshot of the group
+	// GroupFailoverNewest resumes from the member's newest sync point, so members may resume from
+	// different points in time.
+	GroupFailoverNewest GroupFailover = ""
+	// GroupFailoverSnapshot resumes from the newest group snapshot.
+	GroupFailoverSnapshot GroupFailover = "snapshot"
 )
 
-// Ref points to the group.
+// Ref returns a reference to the group.
 func (g *Group) Ref() Ref { return Ref{Kind: KindGroup, ID: string(g.ID), Name: g.Name} }
 
-// GroupSnapshot is a snapshot of each member that a group had, all cut at one point in time, or why there is none.
+// GroupSnapshot is a set of snapshots, one for each member of a group, all taken at a single point
+// in time. If the attempt failed, the row records only the fault.
 type GroupSnapshot struct {
 	ID          GroupSnapshotID
 	Group       GroupID
@@ -36,33 +43,42 @@ type GroupSnapshot struct {
 	Description string
 	Metadata    map[string]string
 	State       GroupSnapshotState
-	// Snapshots are those of the members; none if it has failed.
+	// Snapshots lists the members' snapshots. It is empty if the group snapshot failed.
 	Snapshots []SnapshotID
-	// Fault is why it has failed.
+	// Fault is the reason why the group snapshot failed.
 	Fault Fault
-	// Cutter is the node that has the snapshots cut, or had.
+	// Cutter is the node that coordinates, or coordinated, taking the snapshots.
 	Cutter NodeID
-	// CreatedAt is when they were cut; until they are, when that was asked for.
+	// CreatedAt is when the snapshots were taken. Until they are taken, it is the time of the
+	// request.
 	CreatedAt int64
-	// Held is how long clients had to wait for it at most, in nanoseconds.
+	// Held is the longest time for which client writes were quiesced, in nanoseconds.
 	Held int64
-	// Scheduled: a schedule has asked for it, and may delete it.
+	// Scheduled is true if the group's schedule created the group snapshot, and may therefore
+	// delete it.
 	Scheduled bool `since:"3"`
 }
 
-// GroupSnapshotState is how far a group snapshot is.
+// GroupSnapshotState is the progress of a group snapshot.
 type GroupSnapshotState string
 
-// The states of a group snapshot. One that has failed never becomes anything else.
+// The states of a group snapshot. GroupSnapshotError is terminal.
 const (
-	GroupSnapshotCreating  GroupSnapshotState = "creating"  // nothing has been cut
-	GroupSnapshotCutting   GroupSnapshotState = "cutting"   // any of the snapshots may have been cut, and no one is good yet
-	GroupSnapshotCut       GroupSnapshotState = "cut"       // all are cut, at one point in time, and standbys are receiving them
-	GroupSnapshotAvailable GroupSnapshotState = "available" // like its snapshots
-	GroupSnapshotError     GroupSnapshotState = "error"     // nothing is left of it
+	// GroupSnapshotCreating means that no member snapshot has been taken yet.
+	GroupSnapshotCreating GroupSnapshotState = "creating"
+	// GroupSnapshotCutting means that some member snapshots may exist, but none is valid yet.
+	GroupSnapshotCutting GroupSnapshotState = "cutting"
+	// GroupSnapshotCut means that all member snapshots were taken at a single point in time, and
+	// standbys are receiving them.
+	GroupSnapshotCut GroupSnapshotState = "cut"
+	// GroupSnapshotAvailable means that the member snapshots are available.
+	GroupSnapshotAvailable GroupSnapshotState = "available"
+	// GroupSnapshotError means that the attempt failed and no member snapshot remains.
+	GroupSnapshotError GroupSnapshotState = "error"
 )
 
-// Pending reports whether it can still fail because of how it is cut. So long its members are locked.
+// Pending reports whether the member snapshots have yet to be taken and committed, so that the
+// group snapshot can still fail. The members are locked during that time.
 func (s GroupSnapshotState) Pending() bool {
 	return s == GroupSnapshotCreating || s == GroupSnapshotCutting
 }

@@ -2,18 +2,19 @@ package cairn
 
 import "slices"
 
-// Health is the verdict on a resource or on the cluster.
+// Health is the health level of a resource or of the cluster.
 type Health string
 
-// The verdicts, from best to worst.
+// The health levels, from best to worst.
 const (
 	HealthHealthy     Health = "healthy"
-	HealthDegraded    Health = "degraded"    // serves clients and is protected, but needs attention
-	HealthAtRisk      Health = "at_risk"     // serves clients; one more failure loses data or service
-	HealthUnavailable Health = "unavailable" // does not serve clients
+	HealthDegraded    Health = "degraded"    // Serves clients and is protected, but needs attention.
+	HealthAtRisk      Health = "at_risk"     // Serves clients, but one more failure loses data or service.
+	HealthUnavailable Health = "unavailable" // Does not serve clients.
 )
 
-// Severity orders verdicts from 0 (healthy) to 3 (unavailable). An unknown verdict is -1.
+// Severity ranks health levels from 0 (healthy) to 3 (unavailable). It returns -1 for an unknown
+// level.
 func (h Health) Severity() int {
 	return slices.Index([]Health{HealthHealthy, HealthDegraded, HealthAtRisk, HealthUnavailable}, h)
 }
@@ -22,16 +23,16 @@ func (h Health) Severity() int {
 // replicated state and are never stored.
 type Condition struct {
 	Resource Ref
-	Project  ProjectID // "" for pools, nodes and the cluster
+	Project  ProjectID // Empty for pools, nodes and the cluster.
 	Health   Health
 	Reason   Reason
 	Message  string
-	Since    int64 // Unix nanoseconds; 0 if the start is unknown
-	// LastSuccess is when a failing loop last ran without an error; 0 if that is unknown.
+	Since    int64 // Start of the condition in Unix nanoseconds, or 0 if unknown.
+	// LastSuccess is when the failing background loop last ran without an error, or 0 if unknown.
 	LastSuccess int64
 }
 
-// HealthOf returns the worst verdict of the conditions.
+// HealthOf returns the worst health level among the conditions.
 func HealthOf(conditions []Condition) Health {
 	worst := HealthHealthy
 	for _, c := range conditions {
@@ -42,11 +43,11 @@ func HealthOf(conditions []Condition) Health {
 	return worst
 }
 
-// Reason is the machine-readable cause of a condition. A failing loop has the reason that
-// Loop.Reason returns.
+// Reason is the machine-readable cause of a condition. Loop.Reason returns the reason for a failing
+// background loop.
 type Reason string
 
-// The reasons of conditions. Alert rules and scripts select by them, so they never change.
+// The reasons of conditions. Alert rules and scripts match on these values, so they never change.
 const (
 	ReasonNoLeader         Reason = "no_leader"
 	ReasonQuorumAtRisk     Reason = "quorum_at_risk"
@@ -63,30 +64,30 @@ const (
 // Loop names a kind of work that a node does in the background.
 type Loop string
 
-// The background loops. Their names are stored in the log, so they never change.
+// The background loops. Their names are stored in the Raft log, so they never change.
 const (
-	LoopReconcile   Loop = "reconcile"   // a replica's actor
-	LoopReplication Loop = "replication" // sync points and their transfer to standbys
-	LoopSchedule    Loop = "schedule"    // scheduled snapshots and moves of a share or group
-	LoopBackup      Loop = "backup"      // scheduled backups
-	LoopSweep       Loop = "sweep"       // the search of a pool for orphans
-	LoopCapacity    Loop = "capacity"    // the measurement of a pool's free space
-	LoopPoolCheck   Loop = "check"       // the warnings of a pool's driver
-	LoopUsage       Loop = "usage"       // the measurement of the data in shares
-	LoopFailover    Loop = "failover"    // the leader's decisions about shares
-	LoopFence       Loop = "fence"       // the packet filter fence of a protocol
-	LoopCertificate Loop = "certificate" // the renewal of the node's certificate
-	LoopState       Loop = "state"       // the check of the data directory and the state digest
-	LoopAudit       Loop = "audit"       // the audit log
-	LoopWebhook     Loop = "webhook"     // the delivery of events
-	LoopHistory     Loop = "history"     // the figures of the last day
-	LoopTraces      Loop = "traces"      // the export of traces
+	LoopReconcile   Loop = "reconcile"   // Reconciles a replica.
+	LoopReplication Loop = "replication" // Takes sync points and sends them to standbys.
+	LoopSchedule    Loop = "schedule"    // Runs scheduled snapshots and moves of a share or group.
+	LoopBackup      Loop = "backup"      // Runs scheduled backups.
+	LoopSweep       Loop = "sweep"       // Scans a pool for orphaned objects.
+	LoopCapacity    Loop = "capacity"    // Measures a pool's free space.
+	LoopPoolCheck   Loop = "check"       // Collects warnings from a pool's driver.
+	LoopUsage       Loop = "usage"       // Measures the space that shares use.
+	LoopFailover    Loop = "failover"    // Runs the leader's decisions about shares.
+	LoopFence       Loop = "fence"       // Maintains a protocol's packet filter fence.
+	LoopCertificate Loop = "certificate" // Renews the node's certificate.
+	LoopState       Loop = "state"       // Checks the data directory and the state digest.
+	LoopAudit       Loop = "audit"       // Writes the audit log.
+	LoopWebhook     Loop = "webhook"     // Delivers events to a webhook.
+	LoopHistory     Loop = "history"     // Records the last day's metrics for graphs.
+	LoopTraces      Loop = "traces"      // Exports traces.
 )
 
-// Reason returns the reason of the condition that a failure of the loop causes.
+// Reason returns the condition reason to report when the loop fails.
 func (l Loop) Reason() Reason { return Reason(l + "_failing") }
 
-// Health returns the verdict that a failure of the loop causes.
+// Health returns the health level to report when the loop fails.
 func (l Loop) Health() Health {
 	switch l {
 	case LoopReplication, LoopBackup, LoopFailover, LoopFence, LoopCertificate, LoopState:
@@ -98,8 +99,8 @@ func (l Loop) Health() Health {
 // LoopID identifies one running loop on a node.
 type LoopID struct {
 	Loop Loop
-	// Instance is what the loop runs for, such as a replica's ID or a webhook's name. It is ""
-	// for a loop that a node has only once.
+	// Instance identifies the loop's subject, such as a replica ID or a webhook name. It is empty
+	// for loops that run once per node.
 	Instance string
 }
 
@@ -110,7 +111,7 @@ type LoopFailure struct {
 	ID   LoopID
 	// Owner is the ID of the share, group, pool or node whose health the failure affects.
 	Owner       string
-	Message     string // the last error
-	Since       int64  // first failure, Unix nanoseconds
-	LastSuccess int64  // 0 if the loop has not succeeded since its server started
+	Message     string // Text of the last error.
+	Since       int64  // Time of the first failure, in Unix nanoseconds.
+	LastSuccess int64  // Time of the last success, or 0 if there was none since the server started.
 }

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Identifiers are UUIDv7 strings minted by the API server, never by the state machine.
+// Resource IDs are UUIDv7 strings. The API server generates them; the state machine never does.
 type (
 	ClusterID  string
 	NodeID     string
@@ -16,36 +16,37 @@ type (
 	TaskID     string
 	TokenID    string
 	GroupID    string
-	// GroupSnapshotID is that of a snapshot of a whole group.
+	// GroupSnapshotID identifies a snapshot of an entire group.
 	GroupSnapshotID string
-	// ProjectID is chosen by the operator: a name, not a UUID.
+	// ProjectID is a name that the operator chooses, not a UUID.
 	ProjectID string
-	// PoolID is "<node id>/<pool name>"; see MakePoolID.
+	// PoolID has the form "<node ID>/<pool name>". See MakePoolID.
 	PoolID string
 )
 
-// DefaultProject is the project of a request that names none.
+// DefaultProject is used for requests that do not specify a project.
 const DefaultProject ProjectID = "default"
 
-// DefaultType is the share type that every cluster starts with, and VolumeType the one that it gets with its first pool for volumes.
+// The built-in share types. Every cluster starts with DefaultType. VolumeType is created when the
+// first pool that supports volumes is registered.
 const (
 	DefaultType = "default"
 	VolumeType  = "volume"
 )
 
-// MakePoolID names the pool of a node.
+// MakePoolID returns the ID of the named pool on a node.
 func MakePoolID(node NodeID, pool string) PoolID { return PoolID(string(node) + "/" + pool) }
 
-// Split returns the node and the pool's own name.
+// Split returns the node ID and the pool name.
 func (p PoolID) Split() (NodeID, string) {
 	node, name, _ := strings.Cut(string(p), "/")
 	return NodeID(node), name
 }
 
-// Kind names a table of resources, as in "share/backups".
+// Kind is a resource type, such as "share" in "share/backups".
 type Kind string
 
-// The kinds of resource that events, errors and commands of the CLI name.
+// The resource kinds that appear in events, errors and CLI commands.
 const (
 	KindCluster       Kind = "cluster"
 	KindNode          Kind = "node"
@@ -66,14 +67,15 @@ const (
 	KindAPIToken      Kind = "apitoken"
 )
 
-// Ref points to a resource for people: its kind, identifier and, where it has one, its name.
+// Ref identifies a resource in messages and events by its kind, its ID and, if it has one, its
+// name.
 type Ref struct {
 	Kind Kind
 	ID   string
 	Name string
 }
 
-// String renders "share/backups", with the identifier where there is no name.
+// String formats the reference as "kind/name", or as "kind/ID" if the resource has no name.
 func (r Ref) String() string {
 	if r.Name != "" {
 		return fmt.Sprintf("%s/%s", r.Kind, r.Name)

@@ -13,8 +13,9 @@ import (
 
 const module = "github.com/cairn-storage/cairn"
 
-// layers says what the packages below a folder may import of this module, besides packages of the same folder. The longest
-// matching folder rules. Test files may import more: they wire things together as cmd does.
+// layers maps a directory to the packages of this module that its packages may import, in addition
+// to packages in the same layer. The longest matching directory applies. Test files are exempt,
+// because they wire packages together as cmd does.
 var layers = map[string][]string{
 	"":                        {},
 	"fsm":                     {""},
@@ -99,33 +100,35 @@ var layers = map[string][]string{
 	"systemtest":              {"", "fsm", "cluster", "actors", "drivers", "replication", "failover", "rpc", "chaos", "cmd"},
 }
 
-// TestLayering holds the table against the imports. The absences carry the design: drivers does not know fsm, fsm does not
-// know drivers, actors knows neither cluster nor rpc.
-func TestLayering(t *testing.T) {
-	for file, imports := range projectImports(t) {
+// TestImportsFollowLayers checks all imports against the layers table. The forbidden imports are
+// the important part: drivers and fsm do not import each other, and actors imports neither cluster
+// nor rpc.
+func TestImportsFollowLayers(t *testing.T) {
+	for file, imports := range importsByFile(t) {
 		from := layerOf(filepath.ToSlash(filepath.Dir(file)))
 		for _, path := range imports {
 			if path == "os/exec" && from != "drivers/tool" {
 				t.Errorf("%s imports os/exec: only drivers/tool runs programs", file)
 			}
-			inner, ok := insideModule(path)
+			inner, ok := trimModulePath(path)
 			if !ok {
 				if from == "" && strings.Contains(strings.Split(path, "/")[0], ".") {
 					t.Errorf("%s imports %s: the root package has the standard library only", file, path)
 				}
 				continue
 			}
-			if to := layerOf(inner); to != from && !allowed(layers[from], inner) {
-				t.Errorf("%s imports %q: the layer %q may not know it", file, inner, from)
+			if to := layerOf(inner); to != from && !isImportAllowed(layers[from], inner) {
+				t.Errorf("%s imports %q: layer %q may not import that package", file, inner, from)
 			}
 		}
 	}
 }
 
-// TestLayersExist fails when a folder of Go code is missing in the table or the table names one that is gone.
-func TestLayersExist(t *testing.T) {
+// TestLayerTableMatchesTree fails if a Go directory is missing from the layers table, or if the
+// table lists a directory that does not exist.
+func TestLayerTableMatchesTree(t *testing.T) {
 	used := map[string]bool{}
-	for file := range projectImports(t) {
+	for file := range importsByFile(t) {
 		dir := filepath.ToSlash(filepath.Dir(file))
 		if dir != "." && layerOf(dir) == "" {
 			t.Errorf("%s: its folder is in no layer; add it to the table", file)
@@ -139,7 +142,7 @@ func TestLayersExist(t *testing.T) {
 	}
 }
 
-func projectImports(t *testing.T) map[string][]string {
+func importsByFile(t *testing.T) map[string][]string {
 	t.Helper()
 	found := map[string][]string{}
 	err := filepath.WalkDir(".", func(path string, entry fs.DirEntry, err error) error {
@@ -175,15 +178,16 @@ func projectImports(t *testing.T) map[string][]string {
 	return found
 }
 
-// insideModule returns the folder of an import of this module; "" is the root package.
-func insideModule(path string) (string, bool) {
+// trimModulePath returns the directory of an import path, and reports whether the path is in this
+// module. The root package is "".
+func trimModulePath(path string) (string, bool) {
 	if path == module {
 		return "", true
 	}
 	return strings.CutPrefix(path, module+"/")
 }
 
-// layerOf is the longest folder of the table that holds dir.
+// layerOf returns the longest directory in the layers table that contains dir.
 func layerOf(dir string) string {
 	best := ""
 	for layer := range layers {
@@ -194,7 +198,7 @@ func layerOf(dir string) string {
 	return best
 }
 
-func allowed(layers []string, dir string) bool {
+func isImportAllowed(layers []string, dir string) bool {
 	for _, layer := range layers {
 		if dir == layer || layer != "" && strings.HasPrefix(dir, layer+"/") {
 			return true
@@ -203,8 +207,9 @@ func allowed(layers []string, dir string) bool {
 	return false
 }
 
-// TestInstallable: `go install github.com/cairn-storage/cairn/cmd/cairn@latest` refuses a module whose go.mod has these.
-func TestInstallable(t *testing.T) {
+// TestModuleSupportsGoInstall checks that go.mod has no replace or exclude directive, which `go
+// install github.com/cairn-storage/cairn/cmd/cairn@latest` would reject.
+func TestModuleSupportsGoInstall(t *testing.T) {
 	text, err := os.ReadFile("go.mod")
 	if err != nil {
 		t.Fatal(err)

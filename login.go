@@ -9,9 +9,9 @@ import (
 	"strings"
 )
 
-// Login is the name by which a server that has logins knows a user of a project. Names contain no plus
-// sign, so no two logins are equal. If two differ only in case, one gets a number after a second plus
-// sign: AccessRule.Initiator has the name to use.
+// Login returns the account name of a project's user on servers with server-wide accounts, such as
+// Samba. Project and user names cannot contain "+", so logins are unique. If two logins differ only
+// in case, one gets a second "+" and a number; AccessRule.Initiator holds the login to use.
 func Login(project ProjectID, user string) string {
 	if project == DefaultProject {
 		return user
@@ -19,11 +19,13 @@ func Login(project ProjectID, user string) string {
 	return string(project) + "+" + user
 }
 
-// LoginGID is the group ID of all logins. Their user IDs lie above it, where no machine has users.
+// LoginGID is the Unix group ID of all logins. Their user IDs are higher, in a range that hosts do
+// not assign to local users.
 const LoginGID = 1 << 29
 
-// LoginUID derives a user ID from a login, so that files have the same owner on every node. Samba
-// computes 2n+1000 from it in 32 bits (algorithmic rid base in smb.conf), which leaves 29 bits.
+// LoginUID derives a Unix user ID from a login, so that files have the same owner on every node.
+// Samba computes 2*uid+1000 in 32 bits ("algorithmic rid base" in smb.conf), which leaves 29 bits
+// for the hash.
 func LoginUID(login string) uint32 {
 	const ids = 1 << 29
 	sum := sha256.Sum256([]byte(login))
@@ -38,10 +40,10 @@ func (r *AccessRule) LoginUID() uint32 {
 	return LoginUID(r.Initiator)
 }
 
-// CheckLogin refuses names that such a server takes for another one.
+// CheckLogin rejects user names that an SMB server could confuse with another account.
 func CheckLogin(user string) error {
 	if user != strings.ToLower(user) {
-		return fmt.Errorf("user name %q: SMB does not tell capital letters from small ones; use small ones: %w", user, ErrInvalid)
+		return fmt.Errorf("user name %q: SMB user names are case-insensitive; use lowercase letters: %w", user, ErrInvalid)
 	}
 	if slices.Contains([]string{"root", "nobody", "guest"}, user) {
 		return fmt.Errorf("user name %q: has a special meaning for SMB servers; use another one: %w", user, ErrInvalid)
@@ -49,8 +51,9 @@ func CheckLogin(user string) error {
 	return nil
 }
 
-// LoginPassword derives the password of a login, 160 bits, from the cluster's key and the salt of its secret. So every node can tell it to its server,
-// though it is stored nowhere.
+// LoginPassword derives the 160-bit password of a login from the cluster key and the salt of the
+// login's secret. Every node can therefore configure its server with the password, although the
+// password is never stored.
 func LoginPassword(key, salt []byte) string {
-	return base32.StdEncoding.EncodeToString(derive(key, "login", string(salt))[:20])
+	return base32.StdEncoding.EncodeToString(deriveKey(key, "login", string(salt))[:20])
 }

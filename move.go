@@ -1,33 +1,38 @@
 package cairn
 
-// Move is how one copy of a share gets to another pool: To is added and follows like any standby, becomes active if From is active, and then
-// From is removed. A share has at most one row. Most other tasks may run meanwhile.
+// Move tracks the migration of one replica to another pool. The replica To is added and syncs like
+// any standby. If From is active, To is then promoted. Finally From is removed. A share has at most
+// one Move row, and most other tasks may run during the move.
 type Move struct {
 	ID       TaskID
 	Share    ShareID
 	Project  ProjectID
 	From, To ReplicaID
-	// Source and Target are the pools of From and To, which tell more than identifiers when the replicas are gone.
+	// Source and Target are the pools of From and To. Unlike the replica IDs, they stay meaningful
+	// after the replicas are deleted.
 	Source, Target PoolID
 	State          TaskState
-	// Held: To is kept in sync, and neither becomes active nor replaces From until an operator says so.
+	// Held pauses the move before the cutover: To stays in sync, but is not promoted and does not
+	// replace From until an operator requests the cutover.
 	Held bool
-	// Lost: From was on a node that was down when To was made in the place of it.
+	// Lost is true if From's node was down when To was created to replace From.
 	Lost  bool
-	Fault Fault // why it failed
-	// StartedAt and EndedAt are Unix nanoseconds; EndedAt is 0 while it runs.
+	Fault Fault // Reason why the move failed.
+	// StartedAt and EndedAt are Unix nanoseconds. EndedAt is 0 while the move is running.
 	StartedAt int64
 	EndedAt   int64
-	// Type is the one that the share gets by the move; "": it keeps its own.
+	// Type is the share type that the share has after the move. Empty means that the type is
+	// unchanged.
 	Type string `since:"3"`
-	// Why the share could not be made in Source, if that is what it was moved for.
+	// Why is the error that prevented creating the share in Source, if that error caused the move.
 	Why string `since:"3"`
 }
 
-// Running reports whether the move goes on. A nil move does not.
+// Running reports whether the move is in progress. It returns false for a nil move.
 func (m *Move) Running() bool { return m != nil && m.State == TaskRunning }
 
-// Task is the move as users see it among the other operations on shares; nil if there is none.
+// Task converts the move to a Task, so that it can be listed with the share's other operations. It
+// returns nil for a nil move.
 func (m *Move) Task() *Task {
 	if m == nil {
 		return nil

@@ -8,42 +8,46 @@ import (
 	"unicode/utf8"
 )
 
-// MaxNameLength is the longest name of a resource, in bytes: what a directory entry can hold.
+// MaxNameLength is the maximum length of a resource name in bytes. It equals the limit for a file
+// name.
 const MaxNameLength = 255
 
-// CheckName refuses names that would be ambiguous in a path, a table or a log line. what says whose name it is.
-func CheckName(what, name string) error {
-	shown := name
-	if len(shown) > 40 {
-		shown = shown[:40] + "…"
+// CheckName rejects names that would be ambiguous in a path, a table or a log line. kind, such as
+// "share", is the resource kind for the error message.
+func CheckName(kind, name string) error {
+	truncated := name
+	if len(truncated) > 40 {
+		truncated = truncated[:40] + "…"
 	}
 	switch {
 	case name == "":
-		return fmt.Errorf("%s name: must not be empty: %w", what, ErrInvalid)
+		return fmt.Errorf("%s name: must not be empty: %w", kind, ErrInvalid)
 	case len(name) > MaxNameLength:
-		return fmt.Errorf("%s name %s: has %d bytes, at most %d are allowed: %w", what, strconv.Quote(shown), len(name), MaxNameLength, ErrInvalid)
+		return fmt.Errorf("%s name %s: has %d bytes, at most %d are allowed: %w", kind, strconv.Quote(truncated), len(name), MaxNameLength, ErrInvalid)
 	case name == "." || name == "..":
-		return fmt.Errorf("%s name %q: has a special meaning in paths: %w", what, name, ErrInvalid)
+		return fmt.Errorf("%s name %q: has a special meaning in paths: %w", kind, name, ErrInvalid)
 	case !utf8.ValidString(name):
-		return fmt.Errorf("%s name %s: is not valid UTF-8: %w", what, strconv.Quote(shown), ErrInvalid)
+		return fmt.Errorf("%s name %s: is not valid UTF-8: %w", kind, strconv.Quote(truncated), ErrInvalid)
 	}
 	for i, r := range name {
-		letter := r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9'
-		if letter || i > 0 && (r == '-' || r == '_' || r == '.') {
+		isAlphanumeric := r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9'
+		if isAlphanumeric || i > 0 && (r == '-' || r == '_' || r == '.') {
 			continue
 		}
 		return fmt.Errorf("%s name %s: character %s is not allowed; use letters, digits, and after the first also - _ . : %w",
-			what, strconv.Quote(shown), strconv.QuoteRune(r), ErrInvalid)
+			kind, strconv.Quote(truncated), strconv.QuoteRune(r), ErrInvalid)
 	}
 	return nil
 }
 
-// CheckObjectName is CheckName for what somebody else has named: it may hold colons, as the names that tools give to snapshots do.
-func CheckObjectName(what, name string) error {
-	return CheckName(what, strings.ReplaceAll(name, ":", "-"))
+// CheckObjectName is like CheckName, but for objects that were named outside of Cairn. It also
+// allows colons, which other tools use in snapshot names.
+func CheckObjectName(kind, name string) error {
+	return CheckName(kind, strings.ReplaceAll(name, ":", "-"))
 }
 
-// ParseClient reads the Who of an ip rule and returns it in canonical form: an address or a CIDR with its host bits clear.
+// ParseClient parses the Who field of an IP access rule, which is an address or a CIDR without host
+// bits, and returns the canonical prefix.
 func ParseClient(who string) (netip.Prefix, error) {
 	if addr, err := netip.ParseAddr(who); err == nil && addr.Zone() == "" {
 		addr = addr.Unmap()

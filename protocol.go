@@ -1,18 +1,18 @@
 package cairn
 
-// Format tells the two kinds of share apart.
+// Format distinguishes file shares from block volumes.
 type Format string
 
-// A block share is called a volume by the CLI, the API and Cinder.
+// The share formats. The CLI, the API and Cinder call a block share a volume.
 const (
 	FormatFiles Format = "files"
 	FormatBlock Format = "block"
 )
 
-// Protocol is how clients reach a share.
+// Protocol is the network protocol through which clients access a share.
 type Protocol string
 
-// Protocols that exporters serve.
+// The protocols that exporters serve.
 const (
 	ProtocolWebDAV Protocol = "webdav"
 	ProtocolNFS    Protocol = "nfs"
@@ -21,31 +21,36 @@ const (
 	ProtocolISCSI  Protocol = "iscsi"
 )
 
-// Traits are how protocols differ, for everybody who has to know: only who wires an exporter or a client to a protocol asks for its name.
+// Traits describes how a protocol behaves. Test a trait instead of comparing protocol names. Only
+// code that selects the exporter or client for a protocol should use the name.
 type Traits struct {
-	Format Format // of the shares that it serves
-	// Gated: its server goes on when Cairn's process does not. So the gate of the node keeps clients away who may write elsewhere, and a
-	// share can have a service address, which moves with the gate.
+	Format Format // Format of the shares that the protocol serves.
+	// Gated is true if the protocol's server keeps running when the Cairn process stops. The node's
+	// packet filter fence must then block clients once another node may accept writes. Such a share
+	// can also have a service address, which moves together with the fence.
 	Gated bool
-	// Holds: the exporter can hold writers while a snapshot is cut.
+	// Holds is true if the exporter can quiesce writes while a snapshot is taken.
 	Holds bool
-	// Disconnects: the exporter cannot hold writers, but it can disconnect them during a snapshot.
+	// Disconnects is true if the exporter cannot quiesce writes, but can disconnect writers during
+	// a snapshot.
 	Disconnects bool
-	// Relayed: every node passes requests on to the node that serves the share.
+	// Relayed is true if every node forwards requests to the node that serves the share.
 	Relayed bool
-	// Squashes: the server maps users of its clients, as metadata of the share says.
+	// Squashes is true if the server maps client user IDs as the share's metadata specifies. See
+	// Squash.
 	Squashes bool
-	// Paced: the server holds its clients to the limits of the share type, per second.
+	// Paced is true if the server enforces the IOPS and bandwidth limits of the share type.
 	Paced bool
-	// Logins: users log in to the server and not to a share, so all shares of a project know them by one name and password.
+	// Logins is true if users log in to the server instead of to a share. A user then has one name
+	// and password for all shares of a project.
 	Logins bool
-	// Versions: clients see the snapshots of a share as earlier versions of its files.
+	// Versions is true if clients see the share's snapshots as previous versions of its files.
 	Versions bool
-	// Initiators: hosts are known by the name of their iSCSI initiator, too.
+	// Initiators is true if hosts are also identified by their iSCSI initiator name.
 	Initiators bool
 }
 
-// Traits are zero for a protocol that is not known.
+// Traits returns the protocol's traits, or the zero value for an unknown protocol.
 func (p Protocol) Traits() Traits {
 	switch p {
 	case ProtocolWebDAV:
@@ -62,16 +67,11 @@ func (p Protocol) Traits() Traits {
 	return Traits{}
 }
 
-// Protocols are all that a share of the format can have, the default one first.
+// Protocols returns the protocols that can serve a share of the given format. The first is the
+// default.
 func Protocols(format Format) []Protocol {
 	if format == FormatBlock {
 		return []Protocol{ProtocolNBD, ProtocolISCSI}
 	}
 	return []Protocol{ProtocolWebDAV, ProtocolNFS, ProtocolSMB}
 }
-
-// NeedsGate reports whether a share of that type may get another writer without the server that its clients talk to being asked.
-func (t *ShareType) NeedsGate(p Protocol) bool { return p.Traits().Gated && t.Failover == FailoverAuto }
-
-// MultiAttach reports whether volumes of that type may be attached to several hosts at once.
-func (t *ShareType) MultiAttach() bool { return t.Specs["multiattach"] == "true" }

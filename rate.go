@@ -6,32 +6,27 @@ import (
 	"strconv"
 )
 
-// Rate is what clients of a volume may do per second, all together; 0 is no limit.
+// Rate is the per-second I/O limit of a volume, shared by all of its clients. 0 means no limit.
 type Rate struct {
 	Operations int64
 	Bytes      int64
 }
 
-// Extra specs of types for volumes, with the names that Cinder has for them.
+// The extra specs that set a volume type's rate limits. The names match Cinder's.
 const (
 	SpecOperations = "total_iops_sec"
 	SpecBytes      = "total_bytes_sec"
 )
 
-// SpecConsumer says who holds hosts to the limits, as in QoS specs of Cinder.
+// SpecConsumer is the extra spec that selects where rate limits are enforced, as in Cinder's QoS
+// specs.
 const (
 	SpecConsumer     = "consumer"
-	ConsumerBackEnd  = "back-end"  // the server; the default
-	ConsumerFrontEnd = "front-end" // each host, which is told
+	ConsumerBackEnd  = "back-end"  // The server enforces the limits. This is the default.
+	ConsumerFrontEnd = "front-end" // Each host receives the limits and enforces them.
 )
 
-// SpecClear says what becomes of a deleted volume's place on the disks: ClearZero overwrites it before it is free, "none" leaves it as it is.
-const (
-	SpecClear = "lvm:clear"
-	ClearZero = "zero"
-)
-
-// ParseRate reads the limits from the extra specs of a type.
+// ParseRate parses the rate limits in a type's extra specs.
 func ParseRate(specs map[string]string) (r Rate, err error) {
 	if text, ok := specs[SpecOperations]; ok {
 		if r.Operations, err = strconv.ParseInt(text, 10, 64); err != nil || r.Operations <= 0 {
@@ -46,7 +41,8 @@ func ParseRate(specs map[string]string) (r Rate, err error) {
 	return r, nil
 }
 
-// RateOf is what the consumer has to hold hosts to by the extra specs of a type, which are checked already.
+// RateOf returns the limits that consumer must enforce, or the zero Rate if the extra specs select
+// the other consumer. The specs must already be validated.
 func RateOf(specs map[string]string, consumer string) Rate {
 	if cmp.Or(specs[SpecConsumer], ConsumerBackEnd) != consumer {
 		return Rate{}

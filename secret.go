@@ -5,18 +5,25 @@ import (
 	"crypto/subtle"
 )
 
-// HashSecret makes the secret that is stored for a password: SHA-256(salt || password).
+// Secret is the salted SHA-256 hash of a password that Cairn generated. The password has 160 random
+// bits, so dictionary attacks are impossible and a slow hash would only add load.
+type Secret struct {
+	Salt []byte
+	Hash []byte
+}
+
+// HashSecret returns the Secret to store for a password: SHA-256(salt || password).
 func HashSecret(salt []byte, password string) Secret {
-	return Secret{Salt: salt, Hash: secretHash(salt, password)}
+	return Secret{Salt: salt, Hash: hashPassword(salt, password)}
 }
 
-// Matches reports whether the password is the one that the secret was made from, in a time that does not tell how much of
-// it is right. The zero Secret matches nothing.
+// Matches reports whether password hashes to the secret. The comparison runs in constant time. The
+// zero Secret matches no password.
 func (s Secret) Matches(password string) bool {
-	return len(s.Salt) > 0 && subtle.ConstantTimeCompare(s.Hash, secretHash(s.Salt, password)) == 1
+	return len(s.Salt) > 0 && subtle.ConstantTimeCompare(s.Hash, hashPassword(s.Salt, password)) == 1
 }
 
-func secretHash(salt []byte, password string) []byte {
+func hashPassword(salt []byte, password string) []byte {
 	h := sha256.New()
 	h.Write(salt)
 	h.Write([]byte(password))

@@ -7,10 +7,12 @@ import (
 	"strings"
 )
 
-// MaxSize is the largest share that can be asked for: 1 EiB. Sums of sizes are checked against overflow beyond it.
+// MaxSize is the maximum size of a share: 1 EiB. Sums of sizes can exceed it, and are checked for
+// overflow.
 const MaxSize int64 = 1 << 60
 
-// sizeUnits are the powers of 1024 and, with a B alone, of 1000.
+// sizeUnits lists the unit prefixes, largest first, with their binary (GiB) and decimal (GB)
+// factors.
 var sizeUnits = []struct {
 	letter  string
 	binary  float64
@@ -19,8 +21,8 @@ var sizeUnits = []struct {
 	{"E", 1 << 60, 1e18}, {"P", 1 << 50, 1e15}, {"T", 1 << 40, 1e12}, {"G", 1 << 30, 1e9}, {"M", 1 << 20, 1e6}, {"K", 1 << 10, 1e3},
 }
 
-// ParseSize reads "10GiB", "1.5TiB" or plain bytes, in upper or lower case. 10G and 10Gi are 10GiB, which is what FormatSize prints; 10GB is
-// 10 times 1000^3.
+// ParseSize parses a size such as "10GiB", "1.5TiB" or a plain number of bytes, ignoring case.
+// "10G" and "10Gi" mean 10GiB, the form that FormatSize prints. "10GB" means 10 * 1000^3 bytes.
 func ParseSize(text string) (int64, error) {
 	end := strings.LastIndexAny(text, "0123456789.") + 1
 	number := strings.TrimSpace(text[:end])
@@ -39,7 +41,7 @@ func ParseSize(text string) (int64, error) {
 	return n, CheckSize(n)
 }
 
-// unitFactor is how many bytes a unit stands for.
+// unitFactor returns the number of bytes in a unit, and reports whether the unit is known.
 func unitFactor(unit string) (factor float64, known bool) {
 	unit = strings.ToUpper(unit)
 	if unit == "" || unit == "B" {
@@ -56,7 +58,7 @@ func unitFactor(unit string) (factor float64, known bool) {
 	return 0, false
 }
 
-// CheckSize refuses sizes that no share can have.
+// CheckSize returns ErrInvalid unless n is between 1 and MaxSize.
 func CheckSize(n int64) error {
 	if n <= 0 {
 		return fmt.Errorf("size %d: must be more than 0 bytes: %w", n, ErrInvalid)
@@ -67,7 +69,8 @@ func CheckSize(n int64) error {
 	return nil
 }
 
-// FormatSize prints bytes with an IEC unit: exactly where that takes no fraction, else with two digits.
+// FormatSize formats a byte count with an IEC unit. It prints an integer if the count is a multiple
+// of the unit, and two decimal places otherwise.
 func FormatSize(n int64) string {
 	magnitude := math.Abs(float64(n))
 	for _, unit := range sizeUnits {

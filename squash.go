@@ -8,27 +8,29 @@ import (
 	"strings"
 )
 
-// Squash is whom an NFS server takes clients' users for. The zero value is what the node's configuration says.
+// Squash specifies how an NFS server maps client user IDs to an anonymous user. The zero value
+// selects the default from the node's configuration.
 type Squash struct {
 	Mode SquashMode
-	// UID and GID are who they become, of a mode that makes anybody somebody else.
+	// UID and GID identify the anonymous user. They apply to SquashRoot and SquashAll.
 	UID, GID uint32
 }
 
-// SquashMode says which users of clients become somebody else.
+// SquashMode selects which client users are mapped to the anonymous user.
 type SquashMode string
 
-// Modes of squashing.
+// The squash modes.
 const (
-	SquashNone SquashMode = "none" // root of a client is root of the share
+	SquashNone SquashMode = "none" // No mapping: root on a client is root on the share.
 	SquashRoot SquashMode = "root"
 	SquashAll  SquashMode = "all"
 )
 
-// Nobody is who users become unless metadata says otherwise.
+// Nobody is the default UID and GID of the anonymous user. Share metadata can override it.
 const Nobody uint32 = 65534
 
-// Keys of metadata that change how a share is exported. All others with NFSPrefix are refused: a typing error would leave root be root.
+// The metadata keys that configure a share's NFS export. Any other key with NFSPrefix is rejected,
+// because a typo would silently leave root unsquashed.
 const (
 	NFSPrefix  = "nfs:"
 	KeySquash  = NFSPrefix + "squash"
@@ -36,8 +38,8 @@ const (
 	KeyAnonGID = NFSPrefix + "anongid"
 )
 
-// ParseSquash reads what metadata of a share says. Errors: ErrInvalid for values, ErrNotSupported for such keys on a share that is
-// not served over NFS.
+// ParseSquash parses the squash settings in a share's metadata. It returns ErrInvalid for invalid
+// keys or values, and ErrNotSupported if the keys are set on a share that is not served over NFS.
 func ParseSquash(protocol Protocol, metadata map[string]string) (Squash, error) {
 	s := Squash{Mode: SquashMode(metadata[KeySquash])}
 	for _, key := range slices.Sorted(maps.Keys(metadata)) {
@@ -57,18 +59,19 @@ func ParseSquash(protocol Protocol, metadata map[string]string) (Squash, error) 
 		case s.Mode == SquashNone:
 			return Squash{}, fmt.Errorf("metadata %s: has no effect with %s=%s; want %s or %s: %w", key, KeySquash, SquashNone, SquashRoot, SquashAll, ErrInvalid)
 		}
-		// -1 is "no change" to chown(2), and nobody's.
+		// 4294967295 is (uid_t)-1, which means "no change" to chown(2) and is not a valid ID.
 		if id, err := strconv.ParseUint(value, 10, 32); err != nil || id == 1<<32-1 || strconv.FormatUint(id, 10) != value {
 			return Squash{}, fmt.Errorf("metadata %s: is %.60q, want a number from 0 to 4294967294: %w", key, value, ErrInvalid)
 		}
 	}
 	if s.Mode == SquashRoot || s.Mode == SquashAll {
-		s.UID, s.GID = anonymous(metadata[KeyAnonUID]), anonymous(metadata[KeyAnonGID])
+		s.UID, s.GID = parseAnonymousID(metadata[KeyAnonUID]), parseAnonymousID(metadata[KeyAnonGID])
 	}
 	return s, nil
 }
 
-func anonymous(text string) uint32 {
+// parseAnonymousID parses a UID or GID. It returns Nobody if text is not a number.
+func parseAnonymousID(text string) uint32 {
 	if id, err := strconv.ParseUint(text, 10, 32); err == nil {
 		return uint32(id)
 	}

@@ -9,7 +9,7 @@ import (
 func TestParseSquash(t *testing.T) {
 	for _, tt := range []struct {
 		name     string
-		metadata string // pairs
+		metadata string // Space-separated key=value pairs.
 		want     Squash
 		err      error
 		text     string
@@ -21,10 +21,10 @@ func TestParseSquash(t *testing.T) {
 		{"the highest", "nfs:squash=all nfs:anonuid=4294967294", Squash{SquashAll, 4294967294, Nobody}, nil, ""},
 		{"no user", "nfs:squash=all nfs:anonuid=4294967295", Squash{}, ErrInvalid, "nfs:anonuid"},
 		{"negative", "nfs:squash=all nfs:anongid=-2", Squash{}, ErrInvalid, "nfs:anongid"},
-		{"not as it is written", "nfs:squash=all nfs:anongid=007", Squash{}, ErrInvalid, "nfs:anongid"},
+		{"leading zeros", "nfs:squash=all nfs:anongid=007", Squash{}, ErrInvalid, "nfs:anongid"},
 		{"empty", "nfs:squash=", Squash{}, ErrInvalid, "want none, root or all"},
-		{"as in exports", "nfs:squash=all_squash", Squash{}, ErrInvalid, "want none, root or all"},
-		{"nobody becomes it", "nfs:squash=none nfs:anonuid=1", Squash{}, ErrInvalid, "has no effect"},
+		{"exports(5) spelling", "nfs:squash=all_squash", Squash{}, ErrInvalid, "want none, root or all"},
+		{"anonymous ID without squashing", "nfs:squash=none nfs:anonuid=1", Squash{}, ErrInvalid, "has no effect"},
 		{"without a mode", "nfs:anonuid=1", Squash{}, ErrInvalid, "nfs:squash"},
 		{"unknown key", "nfs:squahs=all", Squash{}, ErrInvalid, "nfs:squahs"},
 	} {

@@ -1,32 +1,36 @@
 package cairn
 
-// Status is the life cycle of a share or snapshot. Health (Fault) and work in progress (Task) are told apart from it.
+// Status is the lifecycle state of a share or snapshot. Health (Fault) and operations in progress
+// (Task) are tracked separately.
 type Status string
 
-// The three states of life. A resource that is gone has no row.
+// The stored statuses. A resource has no row once its deletion is complete.
 const (
 	StatusCreating  Status = "creating"
 	StatusAvailable Status = "available"
 	StatusDeleting  Status = "deleting"
 )
 
-// Statuses that the API derives from a share's task (see ShownStatus). They are never stored.
+// Statuses that the API derives from a share's running task (see DisplayStatus). They are never
+// stored.
 const (
 	StatusRestoring Status = "restoring"
 	StatusImporting Status = "importing"
 )
 
-// legalStatus is the whole life cycle: from -> to. Removal of the row is legal from "deleting" only.
-var legalStatus = map[Status][]Status{
+// statusTransitions maps each status to the statuses that may follow it. A row may be removed only
+// in StatusDeleting.
+var statusTransitions = map[Status][]Status{
 	"":              {StatusCreating},
 	StatusCreating:  {StatusAvailable, StatusDeleting},
 	StatusAvailable: {StatusDeleting},
 	StatusDeleting:  {},
 }
 
-// CanBecome reports whether a resource may go from s to next. The zero Status stands for "no row yet".
+// CanBecome reports whether the transition from s to next is legal. The zero Status means that the
+// row does not exist yet.
 func (s Status) CanBecome(next Status) bool {
-	for _, legal := range legalStatus[s] {
+	for _, legal := range statusTransitions[s] {
 		if legal == next {
 			return true
 		}
@@ -34,99 +38,96 @@ func (s Status) CanBecome(next Status) bool {
 	return false
 }
 
-// Fault says why a resource is not healthy. The zero Fault is health. A fault clears itself: it is replaced by what the
-// next look at the resource finds.
-type Fault struct {
-	Code    FaultCode
-	Message string
-	At      int64 // Unix nanoseconds
+// DisplayStatus returns the status that the API reports for the share. task may be nil.
+func ShownStatus(s *Share, task *Task) Status {
+	switch {
+	case !task.Running() || s.Deleted():
+	case task.Kind == TaskRestore:
+		return StatusRestoring
+	case task.Kind == TaskImport:
+		return StatusImporting
+	}
+	return s.Status
 }
 
-// Healthy reports whether there is no fault.
-func (f Fault) Healthy() bool { return f.Code == "" }
-
-// FaultCode is the machine-readable part of a fault.
-type FaultCode string
-
-// The faults that Cairn itself raises.
-const (
-	FaultNone      FaultCode = ""
-	FaultMissing   FaultCode = "missing"     // the object is certainly gone from the pool
-	FaultNoSpace   FaultCode = "no_space"    // the pool is full
-	FaultNoRevert  FaultCode = "no_revert"   // a revert does not fit into the pool, and has not changed the data
-	FaultInUse     FaultCode = "in_use"      // something still holds the object
-	FaultExport    FaultCode = "export"      // data is there, but cannot be served
-	FaultDataLoss  FaultCode = "data_loss"   // refused because data would be lost
-	FaultCorrupt   FaultCode = "corrupt"     // a drill could not confirm the data of a standby
-	FaultForeign   FaultCode = "foreign"     // an object that Cairn does not own stands in the way
-	FaultTimeout   FaultCode = "timeout"     // a storage call did not return in time; outcome unknown
-	FaultPool      FaultCode = "pool"        // the pool itself does not answer
-	FaultNodeDown  FaultCode = "node_down"   // the node that holds the resource holds no lease
-	FaultUnknown   FaultCode = "unknown"     // the storage said something that Cairn does not recognise
-	FaultUnsupport FaultCode = "unsupported" // the pool cannot do what is wanted
-
-	FaultPrecondition FaultCode = "precondition" // an operator has to repair something outside the cluster, such as a repository
-)
-
-// IsPermanent reports whether retrying cannot clear the fault, so that a user has to act.
-func (c FaultCode) IsPermanent() bool {
-	return c == FaultMissing || c == FaultDataLoss || c == FaultForeign || c == FaultUnsupport
+// ManilaStatus returns the status that Manila would report for the share
+// (manila/common/constants.py). task may be nil.
+func ManilaStatus(s *Share, task *Task) string {
+	broken := !s.Fault.Healthy()
+	if display := ShownStatus(s, task); display != s.Status && !broken {
+		return string(display)
+	}
+	switch s.Status {
+	case StatusCreating:
+		switch {
+		case task.Running() && task.Kind == TaskManage && broken:
+			return "manage_error"
+		case task.Running() && task.Kind == TaskManage:
+			return "manage_starting"
+		case broken:
+			return "error"
+		case s.Source != "":
+			return "creating_from_snapshot"
+		}
+		return "creating"
+	case StatusDeleting:
+		switch {
+		case task.Running() && task.Kind == TaskUnmanage && broken:
+			return "unmanage_error"
+		case task.Running() && task.Kind == TaskUnmanage:
+			return "unmanage_starting"
+		case broken:
+			return "error_deleting"
+		}
+		return "deleting"
+	}
+	if task.Running() {
+		if names, ok := manilaTaskStatuses[task.Kind]; ok {
+			if broken {
+				return names.broken
+			}
+			return names.busy
+		}
+	}
+	if broken {
+		return "error"
+	}
+	return "available"
 }
 
-// Role is what a replica is wanted to be.
-type Role string
+// manilaTaskStatuses maps a task on an available share to Manila's in-progress and error statuses.
+var manilaTaskStatuses = map[TaskKind]struct{ busy, broken string }{
+	TaskExtend: {"extending", "extending_error"},
+	TaskShrink: {"shrinking", "shrinking_error"},
+	TaskRevert: {"reverting", "reverting_error"},
+	// Manila reports this status on the replica.
+	TaskPromote: {"replication_change", "error"},
+}
 
-// A share has at most one active replica; it alone is writable.
-const (
-	RoleActive  Role = "active"
-	RoleStandby Role = "standby"
-)
-
-// ReplicaState is Manila's replica_state.
-type ReplicaState string
-
-// States of a replica; only a standby can be in_sync or out_of_sync.
-const (
-	ReplicaActive    ReplicaState = "active"
-	ReplicaInSync    ReplicaState = "in_sync"
-	ReplicaOutOfSync ReplicaState = "out_of_sync"
-)
-
-// Presence is whether an object is wanted, or found, on the pool.
-type Presence string
-
-// Released means: leave the data where it is, but without Cairn's mark (unmanage).
-const (
-	Present  Presence = "present"
-	Absent   Presence = "absent"
-	Released Presence = "released"
-)
-
-// NodeState is decided by the leader and committed, never guessed from gossip.
-type NodeState string
-
-// A node is up while it renews its lease.
-const (
-	NodeUp   NodeState = "up"
-	NodeDown NodeState = "down"
-)
-
-// RuleState is Manila's state of an access rule. queued_*: accepted, but the share is not ready to take it (it is being
-// created, or a task holds it). applying, denying, updating: handed to the node that serves the share. A denied rule's row
-// goes away when the node has reported that it is enforced.
-type RuleState string
-
-// The states of an access rule.
-const (
-	RuleQueuedToApply  RuleState = "queued_to_apply"
-	RuleApplying       RuleState = "applying"
-	RuleActive         RuleState = "active"
-	RuleQueuedToDeny   RuleState = "queued_to_deny"
-	RuleDenying        RuleState = "denying"
-	RuleQueuedToUpdate RuleState = "queued_to_update"
-	RuleUpdating       RuleState = "updating"
-	RuleError          RuleState = "error"
-)
-
-// Denied reports whether the rule is on its way out and must not be granted any more.
-func (s RuleState) Denied() bool { return s == RuleQueuedToDeny || s == RuleDenying }
+// CinderStatus returns the status that Cinder would report for a volume (cinder/objects/fields.py).
+func CinderStatus(s *Share, task *Task) string {
+	switch status := ManilaStatus(s, task); status {
+	case "creating_from_snapshot":
+		return "creating"
+	case string(StatusRestoring):
+		return "restoring-backup"
+	case string(StatusImporting):
+		return "downloading"
+	case "extending_error":
+		return "error_extending"
+	case "manage_starting":
+		return "managing"
+	case "manage_error":
+		return "error_managing"
+	case "unmanage_starting":
+		return "unmanaging"
+	case "unmanage_error":
+		return "error_unmanaging"
+	case "shrinking", "shrinking_error", "reverting_error":
+		return "error"
+	case "replication_change": // Cinder reports a promotion only in replication_status.
+		return "available"
+	default:
+		return status
+	}
+}

@@ -2,8 +2,9 @@ package cairn
 
 import "testing"
 
-// TestLegalStatus spells out the whole table: a transition that is not here is illegal.
-func TestLegalStatus(t *testing.T) {
+// TestStatusTransitions lists every legal status transition and checks that all others are
+// rejected.
+func TestStatusTransitions(t *testing.T) {
 	legal := map[[2]Status]bool{
 		{"", StatusCreating}:              true,
 		{StatusCreating, StatusAvailable}: true,
@@ -20,8 +21,9 @@ func TestLegalStatus(t *testing.T) {
 	}
 }
 
-// TestRenderedStatus goes through every status, task and health, and names what Manila and Cinder would say.
-func TestRenderedStatus(t *testing.T) {
+// TestManilaAndCinderStatus checks the Manila and Cinder status for combinations of share status,
+// task and health.
+func TestManilaAndCinderStatus(t *testing.T) {
 	const none TaskKind = ""
 	for _, c := range []struct {
 		status         Status
@@ -51,17 +53,18 @@ func TestRenderedStatus(t *testing.T) {
 				task = &Task{Kind: c.task, State: TaskRunning}
 			}
 			if got := ManilaStatus(share, task); got != manila {
-				t.Errorf("%s, task %q, healthy %v: Manila says %q, want %q", c.status, c.task, healthy, got, manila)
+				t.Errorf("%s, task %q, healthy %v: Manila status %q, want %q", c.status, c.task, healthy, got, manila)
 			}
 			if got := CinderStatus(share, task); got != cinder {
-				t.Errorf("%s, task %q, healthy %v: Cinder says %q, want %q", c.status, c.task, healthy, got, cinder)
+				t.Errorf("%s, task %q, healthy %v: Cinder status %q, want %q", c.status, c.task, healthy, got, cinder)
 			}
 		}
 	}
 }
 
-// TestEndedTasksDoNotShow: only a running task is a transitional status.
-func TestEndedTasksDoNotShow(t *testing.T) {
+// TestFinishedTasksDoNotAffectStatus checks that only a running task produces a transitional
+// status.
+func TestFinishedTasksDoNotAffectStatus(t *testing.T) {
 	for _, kind := range []TaskKind{TaskExtend, TaskShrink, TaskRevert, TaskManage, TaskUnmanage} {
 		for _, state := range []TaskState{TaskSucceeded, TaskFailed, TaskCancelled} {
 			task := &Task{Kind: kind, State: state}
@@ -76,11 +79,11 @@ func TestEndedTasksDoNotShow(t *testing.T) {
 		}
 	}
 	if (*Task)(nil).Running() {
-		t.Error("no task is running")
+		t.Error("a nil task is running")
 	}
 }
 
-func TestDeniedRules(t *testing.T) {
+func TestRuleStateDenied(t *testing.T) {
 	for state, want := range map[RuleState]bool{
 		RuleQueuedToApply: false, RuleApplying: false, RuleActive: false, RuleQueuedToUpdate: false, RuleUpdating: false, RuleError: false,
 		RuleQueuedToDeny: true, RuleDenying: true,
@@ -91,15 +94,15 @@ func TestDeniedRules(t *testing.T) {
 	}
 }
 
-func TestSettled(t *testing.T) {
+func TestReplicaSettledNeedsCurrentHealthyReport(t *testing.T) {
 	for _, c := range []struct {
-		wanted, answered uint64
+		wanted, reported uint64
 		fault            FaultCode
 		want             bool
 	}{
 		{1, 0, "", false}, {2, 1, "", false}, {2, 2, "", true}, {2, 2, FaultExport, false},
 	} {
-		r := &Replica{Generation: c.wanted, Have: ReplicaHave{Generation: c.answered, Fault: Fault{Code: c.fault}}}
+		r := &Replica{Generation: c.wanted, Have: ReplicaHave{Generation: c.reported, Fault: Fault{Code: c.fault}}}
 		if r.Settled() != c.want {
 			t.Errorf("%+v: settled is %v", c, !c.want)
 		}

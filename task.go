@@ -1,26 +1,30 @@
 package cairn
 
-// TaskKind is an operation that continues after its request is committed.
+import "time"
+
+// TaskKind is the type of an asynchronous operation, which continues after its request is
+// committed.
 type TaskKind string
 
-// Kinds of task. docs/tasks.md states when each one ends, and which may run together.
+// The task kinds. docs/tasks.md describes when each kind completes and which kinds may run
+// concurrently.
 const (
 	TaskCreate   TaskKind = "create"
 	TaskClone    TaskKind = "clone"
 	TaskManage   TaskKind = "manage"
 	TaskUnmanage TaskKind = "unmanage"
 	TaskDelete   TaskKind = "delete"
-	TaskUndelete TaskKind = "undelete" // out of the recycle bin
+	TaskUndelete TaskKind = "undelete" // Restores a share from the recycle bin.
 	TaskExtend   TaskKind = "extend"
 	TaskShrink   TaskKind = "shrink"
 	TaskRevert   TaskKind = "revert"
 	TaskPromote  TaskKind = "promote"
-	TaskFailover TaskKind = "failover" // a forced promotion
+	TaskFailover TaskKind = "failover" // Promotes a standby by force.
 	TaskMove     TaskKind = "move"
 	TaskRetype   TaskKind = "retype"
-	TaskTransfer TaskKind = "transfer" // to another project
+	TaskTransfer TaskKind = "transfer" // Transfers a share to another project.
 
-	TaskRestore   TaskKind = "restore" // from a backup
+	TaskRestore   TaskKind = "restore" // Restores a share from a backup.
 	TaskImport    TaskKind = "import"
 	TaskExport    TaskKind = "export"
 	TaskBackup    TaskKind = "backup"
@@ -30,7 +34,7 @@ const (
 	TaskDeleteSnapshot TaskKind = "delete-snapshot"
 	TaskGroupSnapshot  TaskKind = "group-snapshot"
 
-	TaskAllow     TaskKind = "allow" // an access rule or attachment
+	TaskAllow     TaskKind = "allow" // Adds an access rule or an attachment.
 	TaskDeny      TaskKind = "deny"
 	TaskSetAccess TaskKind = "set-access"
 	TaskPassword  TaskKind = "password"
@@ -40,10 +44,10 @@ const (
 	TaskResync        TaskKind = "resync"
 )
 
-// TaskState is whether a task has ended, and how.
+// TaskState records whether a task is running, or how it finished.
 type TaskState string
 
-// States of a task.
+// The task states. All except TaskRunning are final.
 const (
 	TaskRunning   TaskState = "running"
 	TaskSucceeded TaskState = "succeeded"
@@ -51,55 +55,61 @@ const (
 	TaskCancelled TaskState = "cancelled"
 )
 
-// Task is the durable record of an operation. Progress in bytes is telemetry, and not part of it.
+// Task is the durable record of an asynchronous operation. Byte progress is telemetry and is not
+// stored here.
 type Task struct {
 	ID       TaskID
-	Share    ShareID // empty if the task spans several shares
+	Share    ShareID // Empty if the task spans several shares.
 	Project  ProjectID
 	Kind     TaskKind
 	State    TaskState
-	Size     int64      // wanted size of extend and shrink; final size of restore and import
-	Snapshot SnapshotID // of revert
-	Replica  ReplicaID  // of promote: the one that becomes active
-	Fault    Fault      // why it failed, or why it does not get on
-	// StartedAt and EndedAt are Unix nanoseconds; EndedAt is 0 while it runs.
+	Size     int64      // Target size of an extend or shrink; final size of a restore or import.
+	Snapshot SnapshotID // Target snapshot of a revert.
+	Replica  ReplicaID  // Replica that a promotion makes active.
+	Fault    Fault      // Reason why the task failed or is stalled.
+	// StartedAt and EndedAt are Unix nanoseconds. EndedAt is 0 while the task is running.
 	StartedAt int64
 	EndedAt   int64
-	// Group, of promote and revert: all of its members change roles or start to revert in one step, or none does.
+	// Group is set if the task is part of a group promotion or group revert. All members then
+	// change roles, or start to revert, atomically.
 	Group GroupID `since:"3"`
-	// Previous and Base, of promote once the roles have changed: the replica that was active, and
-	// the sync point at which it was sealed.
+	// Previous and Base are set once a promotion has swapped the roles. Previous is the former
+	// active replica, and Base is the sync point at which it was sealed.
 	Previous ReplicaID  `since:"8"`
 	Base     SnapshotID `since:"8"`
-	// Rollback, of promote: why the active role is returning to the original replica. Replica and
-	// Previous are swapped then.
+	// Rollback is set if a promotion is being rolled back, and holds the reason. Replica and
+	// Previous are then swapped.
 	Rollback Fault `since:"8"`
 	// Subject is the ID of the snapshot, rule, replica or group snapshot that the task changes.
 	Subject string `since:"8"`
-	// Parent is the task that this one is a part of.
+	// Parent is the ID of the parent task if this task is a subtask.
 	Parent TaskID `since:"8"`
-	// Step is what a running task does now.
+	// Step is the current step of a running task.
 	Step string `since:"8"`
-	// Blocked: the running task makes no progress until a user acts. It is derived, never stored.
+	// Blocked is true if the task cannot progress until a user acts. It is derived and never
+	// stored.
 	Blocked bool `since:"8"`
-	// Result is what the task produced, such as the ID of a backup.
+	// Result is the output of the task, such as the ID of a backup.
 	Result string `since:"8"`
 	// Warnings has one line for each problem that did not fail the task.
 	Warnings string `since:"8"`
-	// Repository and Backup, of backup and restore. Planned: a schedule requested the backup.
+	// Repository and Backup identify the backup of a backup or restore task. Planned is true if a
+	// schedule requested the backup.
 	Repository string `since:"8"`
 	Backup     string `since:"8"`
 	Planned    bool   `since:"8"`
-	// Node and Epoch identify the active replica that a task which copies data is bound to.
+	// Node and Epoch bind a task that copies data to one active replica.
 	Node  NodeID `since:"8"`
 	Epoch uint64 `since:"8"`
-	// Deadline is when a task that depends on a client expires, in Unix nanoseconds; 0 is never.
+	// Deadline is when a task that depends on a client expires, in Unix nanoseconds. 0 means no
+	// deadline.
 	Deadline int64 `since:"8"`
-	// Params holds further arguments, in a format that the kind defines.
+	// Params holds additional arguments, in a format that depends on Kind.
 	Params string `since:"8"`
-	// Attempts counts how often a backup or restore has started to copy.
+	// Attempts counts how many times a backup or restore has started copying.
 	Attempts int64 `since:"8"`
-	// Fallback is the size with which a restore starts again if the data does not fit; 0 for none.
+	// Fallback is the larger size with which a restore is retried if the data does not fit. 0 means
+	// no retry.
 	Fallback int64 `since:"8"`
 	// Saved describes the backup that Result names.
 	Saved BackupResult `since:"8"`
@@ -107,7 +117,8 @@ type Task struct {
 	ShareName string `since:"8"`
 }
 
-// Target returns the replica that a promotion was requested for, also after a rollback.
+// Target returns the replica that the promotion was originally requested for, even during or after
+// a rollback.
 func (t *Task) Target() ReplicaID {
 	if t.Rollback.Healthy() {
 		return t.Replica
@@ -115,99 +126,17 @@ func (t *Task) Target() ReplicaID {
 	return t.Previous
 }
 
-// Running reports whether the task has not ended. A nil task is not running.
+// Running reports whether the task is in progress. It returns false for a nil task.
 func (t *Task) Running() bool { return t != nil && t.State == TaskRunning }
 
-// ShownStatus returns the status that the API shows for the share. task may be nil.
-func ShownStatus(s *Share, task *Task) Status {
-	switch {
-	case !task.Running() || s.Deleted():
-	case task.Kind == TaskRestore:
-		return StatusRestoring
-	case task.Kind == TaskImport:
-		return StatusImporting
-	}
-	return s.Status
-}
+// TransferLease is how long an import or export continues after its client last renewed the lease.
+const TransferLease = 20 * time.Second
 
-// ManilaStatus renders the status string that Manila would show for the share (manila/common/constants.py). task may be
-// nil.
-func ManilaStatus(s *Share, task *Task) string {
-	broken := !s.Fault.Healthy()
-	if shown := ShownStatus(s, task); shown != s.Status && !broken {
-		return string(shown)
-	}
-	switch s.Status {
-	case StatusCreating:
-		switch {
-		case task.Running() && task.Kind == TaskManage && broken:
-			return "manage_error"
-		case task.Running() && task.Kind == TaskManage:
-			return "manage_starting"
-		case broken:
-			return "error"
-		case s.Source != "":
-			return "creating_from_snapshot"
-		}
-		return "creating"
-	case StatusDeleting:
-		switch {
-		case task.Running() && task.Kind == TaskUnmanage && broken:
-			return "unmanage_error"
-		case task.Running() && task.Kind == TaskUnmanage:
-			return "unmanage_starting"
-		case broken:
-			return "error_deleting"
-		}
-		return "deleting"
-	}
-	if task.Running() {
-		if names, ok := manilaTask[task.Kind]; ok {
-			if broken {
-				return names.broken
-			}
-			return names.busy
-		}
-	}
-	if broken {
-		return "error"
-	}
-	return "available"
-}
-
-// manilaTask names the transitional and the failed status of a task on an available share.
-var manilaTask = map[TaskKind]struct{ busy, broken string }{
-	TaskExtend: {"extending", "extending_error"},
-	TaskShrink: {"shrinking", "shrinking_error"},
-	TaskRevert: {"reverting", "reverting_error"},
-	// Manila shows it on the replica.
-	TaskPromote: {"replication_change", "error"},
-}
-
-// CinderStatus renders the status string that Cinder would show for a block share (cinder/objects/fields.py).
-func CinderStatus(s *Share, task *Task) string {
-	switch status := ManilaStatus(s, task); status {
-	case "creating_from_snapshot":
-		return "creating"
-	case string(StatusRestoring):
-		return "restoring-backup"
-	case string(StatusImporting):
-		return "downloading"
-	case "extending_error":
-		return "error_extending"
-	case "manage_starting":
-		return "managing"
-	case "manage_error":
-		return "error_managing"
-	case "unmanage_starting":
-		return "unmanaging"
-	case "unmanage_error":
-		return "error_unmanaging"
-	case "shrinking", "shrinking_error", "reverting_error":
-		return "error"
-	case "replication_change": // Cinder says so in replication_status only
-		return "available"
-	default:
-		return status
-	}
-}
+// The steps of a volume import, in order. An export has only the last three steps.
+const (
+	StepCreating     = "creating"     // The pool creates the empty volume.
+	StepOpening      = "opening"      // The node opens the volume so that it sees every write error.
+	StepAttaching    = "attaching"    // The exporter applies the task's attachment.
+	StepTransferring = "transferring" // The client copies the data.
+	StepFinishing    = "finishing"    // The node removes the attachment and flushes imported data.
+)

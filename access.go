@@ -1,0 +1,66 @@
+package cairn
+
+// AccessRule grants a client access to a share, or to a mounted snapshot if Snapshot is set.
+type AccessRule struct {
+	ID        RuleID
+	Share     ShareID
+	Snapshot  SnapshotID
+	Kind      AccessKind
+	Who       string
+	Level     AccessLevel
+	State     RuleState
+	Secret    Secret
+	CreatedAt int64
+	// Initiator is the name that the client presents to the server: a host's iSCSI initiator name,
+	// or a user's login for protocols with Traits.Logins.
+	Initiator string `json:",omitempty" since:"3"`
+	// UID overrides the Unix user ID of the login. If it is 0, the ID is derived from Initiator.
+	UID uint32 `json:",omitempty" since:"8"`
+	// Project is the share's project, whose quota the rule counts against. It is empty for rules
+	// created before command version 8.
+	Project ProjectID `json:",omitempty" since:"8"`
+}
+
+// AccessKind specifies how an access rule identifies a client.
+type AccessKind string
+
+// The kinds of access rule. The kind determines the meaning of AccessRule.Who.
+const (
+	AccessIP   AccessKind = "ip"   // Who is an IPv4 or IPv6 address or CIDR in canonical form.
+	AccessUser AccessKind = "user" // Who is a user name. Cairn generates the password and shows it once.
+	AccessCert AccessKind = "cert" // Who is the common name of a client certificate from the cluster's CA.
+	AccessHost AccessKind = "host" // Who is a host with a volume attached. The secret derives from the rule ID.
+)
+
+// HasSecret reports whether clients authenticate with a secret that Cairn generates.
+func (k AccessKind) HasSecret() bool { return k == AccessUser || k == AccessHost }
+
+// AccessLevel is the permission that an access rule grants.
+type AccessLevel string
+
+// The access levels: read-write and read-only.
+const (
+	AccessRW AccessLevel = "rw"
+	AccessRO AccessLevel = "ro"
+)
+
+// RuleState is the state of an access rule, as in Manila. A queued rule was accepted, but the share
+// cannot apply it yet because the share is being created or is locked by a task. An applying,
+// denying or updating rule has been passed to the node that serves the share. The row of a denied
+// rule is deleted when that node reports that access is revoked.
+type RuleState string
+
+// The states of an access rule.
+const (
+	RuleQueuedToApply  RuleState = "queued_to_apply"
+	RuleApplying       RuleState = "applying"
+	RuleActive         RuleState = "active"
+	RuleQueuedToDeny   RuleState = "queued_to_deny"
+	RuleDenying        RuleState = "denying"
+	RuleQueuedToUpdate RuleState = "queued_to_update"
+	RuleUpdating       RuleState = "updating"
+	RuleError          RuleState = "error"
+)
+
+// Denied reports whether the rule is being revoked and must no longer grant access.
+func (s RuleState) Denied() bool { return s == RuleQueuedToDeny || s == RuleDenying }

@@ -1,0 +1,88 @@
+package cairn
+
+import (
+	"math"
+	"math/bits"
+)
+
+// Pool is storage on one node that holds replicas. The node reports Total, Capabilities and the
+// ratios at startup and whenever they change. Free and used bytes are telemetry and are not
+// replicated.
+type Pool struct {
+	ID              PoolID
+	Node            NodeID
+	Name            string
+	Driver          string
+	Capabilities    []Capability // Sorted list of the driver's capabilities.
+	Protocols       []Protocol   // Sorted list of the protocols that can export the pool.
+	Total           int64
+	ReservedPercent int64 // Percentage of Total that is never provisioned, 0 to 99.
+	// OverSubscriptionPercent is the percentage of the unreserved space that may be provisioned.
+	// The minimum, 100, means no oversubscription.
+	OverSubscriptionPercent int64
+	Frozen                  bool // If true, the pool accepts no new replicas.
+	Fault                   Fault
+	// Notes are messages from the driver for the operator, such as how size limits are enforced.
+	Notes []string
+	// Filled is the usage level, in percent, of the last pool.full event. It is 0 if usage is below
+	// the lowest level that causes an event.
+	Filled int64 `since:"4"`
+	// FilledAt is when Filled last changed to a level above 0.
+	FilledAt int64 `since:"8"`
+}
+
+// Ref returns a reference to the pool.
+func (p *Pool) Ref() Ref { return Ref{Kind: KindPool, ID: string(p.ID), Name: p.Name} }
+
+// Provisionable returns how many bytes may be provisioned in the pool. It follows Manila's rule for
+// thin pools: (total - reserved) * oversubscription ratio, rounded down. The result saturates
+// instead of overflowing.
+func (p *Pool) Provisionable() int64 {
+	ratio := max(p.OverSubscriptionPercent, 100)
+	high, low := bits.Mul64(uint64(max(p.Total, 0)), uint64(100-p.ReservedPercent)*uint64(ratio))
+	if high >= 100*100 {
+		return math.MaxInt64
+	}
+	bytes, _ := bits.Div64(high, low, 100*100)
+	return int64(min(bytes, math.MaxInt64))
+}
+
+// Available returns how many more bytes may be provisioned in the pool, given the bytes already
+// provisioned.
+func (p *Pool) Room(provisioned int64) int64 { return max(0, p.Provisionable()-provisioned) }
+
+// WarningPrefix marks an entry of Pool.Notes that requires operator action. Other notes are
+// informational.
+const WarningPrefix = "warning: "
+
+// Capability is an optional feature that a pool driver implements.
+type Capability string
+
+// The capabilities. Each optional driver interface has a corresponding capability.
+const (
+	CapSnapshot Capability = "snapshot"
+	CapRevert   Capability = "revert"
+	CapClone    Capability = "clone"
+	CapResize   Capability = "resize"
+	CapAdopt    Capability = "adopt"
+	CapUsage    Capability = "usage"
+	// CapAdoptSnapshot means that the pool can adopt a snapshot that was taken outside of Cairn.
+	CapAdoptSnapshot Capability = "adopt_snapshot"
+	// CapReplicate means that the pool can replicate to and from other pools of the same driver.
+	CapReplicate Capability = "replicate"
+	// CapExchange means that the pool can replicate to and from pools of other drivers that also
+	// have this capability.
+	CapExchange Capability = "exchange"
+	// CapGroupSnapshot means that several replicas can be snapshotted at a single point in time.
+	CapGroupSnapshot Capability = "group_snapshot"
+	// CapFence means that the node blocks clients from its NFS server when its lease expires, even
+	// if the Cairn process has crashed or hangs.
+	CapFence Capability = "fence"
+	// CapLiveSnapshot means that snapshots are atomic even during writes that cannot be quiesced,
+	// such as writes over NFS.
+	CapLiveSnapshot Capability = "live_snapshot"
+	// CapLinkedClone means that a clone depends on its source snapshot for its entire lifetime.
+	CapLinkedClone Capability = "linked_clone"
+	// CapThick means that volumes are thick-provisioned: their full size is allocated at creation.
+	CapThick Capability = "thick"
+)

@@ -1,0 +1,132 @@
+package cairn
+
+// Replica is one copy of a share in one pool.
+//
+// Each field has a single writer. Commands from the API and the leader write Want, Role, Epoch and
+// Generation. Reports from the replica's node write Have. A report carries the generation and epoch
+// that the node acted on, and the state machine rejects stale reports.
+type Replica struct {
+	ID         ReplicaID
+	Share      ShareID
+	Node       NodeID
+	Pool       PoolID
+	Role       Role
+	State      ReplicaState
+	Epoch      uint64 // Fencing token, increased on every role change.
+	Generation uint64 // Increased on every change to Want, the access rules or the snapshots.
+	Want       ReplicaWant
+	Have       ReplicaHave
+	CreatedAt  int64
+	// OutOfSyncAt is when the replica last fell out of sync. It is 0 if the replica has been out of
+	// sync since its creation.
+	OutOfSyncAt int64 `since:"8"`
+	// Corrupt is the corruption that a failover drill found on this standby. It stays set until the
+	// data is discarded or the replica is promoted by force.
+	Corrupt Fault `since:"8"`
+}
+
+// Settled reports whether the replica's node has reported the current generation without a fault.
+func (r *Replica) Settled() bool { return r.Have.Generation == r.Generation && r.Have.Fault.Healthy() }
+
+// Ref returns a reference to the replica.
+func (r *Replica) Ref() Ref { return Ref{Kind: KindReplica, ID: string(r.ID)} }
+
+// Role is the desired role of a replica: active or standby.
+type Role string
+
+// The replica roles. A share has at most one active replica, and only that replica is writable.
+const (
+	RoleActive  Role = "active"
+	RoleStandby Role = "standby"
+)
+
+// ReplicaState is the replication state of a replica, like Manila's replica_state.
+type ReplicaState string
+
+// The replica states. Only a standby can be in_sync or out_of_sync.
+const (
+	ReplicaActive    ReplicaState = "active"
+	ReplicaInSync    ReplicaState = "in_sync"
+	ReplicaOutOfSync ReplicaState = "out_of_sync"
+)
+
+// Presence states whether an object should exist (desired state) or does exist (observed state) in
+// its pool.
+type Presence string
+
+// The presence values. Released means that the data stays in the pool but loses Cairn's ownership
+// tag, as the unmanage operation requests.
+const (
+	Present  Presence = "present"
+	Absent   Presence = "absent"
+	Released Presence = "released"
+)
+
+// ReplicaWant is the desired state of a replica.
+type ReplicaWant struct {
+	Presence Presence
+	Size     int64
+	// Source is the snapshot from which the replica is created. The snapshot is cloned if
+	// SourceReplica is in the same pool, and received from SourceReplica otherwise.
+	Source        SnapshotID
+	SourceReplica ReplicaID
+	// Adopt is the name of an existing object in the pool that the manage operation adopts as the
+	// replica.
+	Adopt string
+	// Revert is the snapshot to revert to. The share is not exported while Revert is set, so
+	// repeating the revert after a crash cannot destroy an acknowledged write.
+	Revert SnapshotID
+	// Release is the name that the unmanage operation gives the object when Presence is Released.
+	Release string
+	// Sealed tells the node to stop all writes and take a final sync point. Sealing is the first
+	// step of a planned promotion.
+	Sealed bool
+	// SyncTo is the sync point that a standby must have before it can be promoted.
+	SyncTo SnapshotID
+	// Keep specifies the diverged data that the node must preserve in a snapshot before it rolls
+	// the replica back.
+	Keep Keep
+	// Back requests a rollback after a failover to this replica. Before exporting the share, the
+	// node preserves data newer than Back.Base as Back.Snapshot, and then reverts to Back.Base.
+	Back Keep `since:"3"`
+	// CheckOnly turns Revert into a dry run: the node unexports the share and checks that the
+	// revert can succeed, but changes no data.
+	CheckOnly bool `since:"8"`
+	// Discard makes a corrupt standby delete its data, so that it receives a full copy.
+	Discard bool `since:"8"`
+}
+
+// Divergence describes writes that may exist on only one replica. That replica was active when
+// another replica was promoted from the sync point Base. The writes after Base must be preserved as
+// the diverged snapshot Snapshot. The zero value means that there is nothing to preserve.
+type Keep struct {
+	Snapshot SnapshotID
+	Base     SnapshotID
+}
+
+// ReplicaHave is the observed state of a replica, as its node last reported it.
+type ReplicaHave struct {
+	Generation uint64 // Generation that the node acted on, or 0 before the first report.
+	Presence   Presence
+	Size       int64
+	Locations  []ExportLocation
+	Fault      Fault
+	// Sealed is the final sync point, taken after all writes stopped. It is empty while clients can
+	// write.
+	Sealed SnapshotID
+	// Synced is the standby's newest sync point at the time of the report. The node does not send a
+	// report for every sync.
+	Synced SnapshotID
+	// InSync is true if the standby lags the active replica by at most a few sync intervals.
+	InSync bool
+	// Kept equals Want.Keep.Snapshot once the node has handled that request. Diverged is true if
+	// the replica had diverged data to preserve.
+	Kept     SnapshotID
+	Diverged bool
+	// Epoch is the newest epoch in which the replica was active and its storage object carried that
+	// epoch. If the object later has a lower epoch, the disk was restored from an older image.
+	Epoch uint64 `since:"3"`
+	// Led is true if the replica appears to have become active in Epoch. Nodes report it only while
+	// replicas are compared after a cluster restore, and not every pool can determine it.
+	Led bool `since:"3"`
+}

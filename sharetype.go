@@ -1,0 +1,85 @@
+package cairn
+
+import "strconv"
+
+// ShareType is a named class of shares, defined by a set of extra specs. A support flag that is
+// false means that the feature is not offered.
+type ShareType struct {
+	Name        string
+	Description string
+	Format      Format
+	Driver      string // Required pool driver, or "" for any driver.
+	Replication ReplicationType
+	Failover    FailoverPolicy
+	// MaxRPO is the maximum time span of writes that an automatic failover may lose, in
+	// nanoseconds. 0 means no limit.
+	MaxRPO         int64
+	Snapshots      bool              // Extra spec snapshot_support.
+	Clone          bool              // Extra spec create_share_from_snapshot_support.
+	Revert         bool              // Extra spec revert_to_snapshot_support.
+	MountSnapshots bool              // Extra spec mount_snapshot_support.
+	Specs          map[string]string // Driver-specific extra specs, such as zfs:compression.
+	CreatedAt      int64
+	// Schedule is the default snapshot schedule for shares that do not set their own.
+	Schedule Schedule `since:"3"`
+	// RebuildAfter is how long, in nanoseconds, a standby's node may be down before the standby is
+	// rebuilt on another node. 0 disables rebuilding.
+	RebuildAfter int64 `since:"3"`
+	// Retired is true if the type was deleted and only shares in the recycle bin still use it.
+	Retired bool `since:"3"`
+}
+
+// NeedsNetworkFence reports whether shares of this type need the packet filter fence when served
+// over p. They do if an automatic failover can activate another replica while the old node's
+// protocol server still accepts writes.
+func (t *ShareType) NeedsGate(p Protocol) bool { return p.Traits().Gated && t.Failover == FailoverAuto }
+
+// MultiAttach reports whether volumes of this type may be attached to several hosts simultaneously.
+func (t *ShareType) MultiAttach() bool { return t.Specs["multiattach"] == "true" }
+
+// ReplicationType is the replication mode of a share type, like Manila's replication_type.
+type ReplicationType string
+
+// The replication types. The zero value means that a share has a single replica.
+const (
+	ReplicationNone     ReplicationType = ""
+	ReplicationReadable ReplicationType = "readable"
+	ReplicationDR       ReplicationType = "dr"
+)
+
+// FailoverPolicy specifies whether an operator or the cluster promotes a standby when the active
+// replica's node is down.
+type FailoverPolicy string
+
+// The failover policies: an operator promotes a standby, or the leader does.
+const (
+	FailoverManual FailoverPolicy = "manual"
+	FailoverAuto   FailoverPolicy = "auto"
+)
+
+// SpecClear is the extra spec that controls whether a deleted volume is wiped. ClearZero overwrites
+// the volume's extents before freeing them, and "none" leaves them unchanged.
+const (
+	SpecClear = "lvm:clear"
+	ClearZero = "zero"
+)
+
+// SpecSectorSize is the extra spec that chooses the sector size of a type's new volumes.
+const SpecSectorSize = "sector_size"
+
+// The logical sector sizes that a volume can have, in bytes.
+const (
+	DefaultSectorSize = 512
+	LargeSectorSize   = 4096
+)
+
+// SectorSize returns the sector size that the type specifies for its volumes, or 0 if it specifies
+// none.
+func (t *ShareType) SectorSize() int64 {
+	for _, size := range []int64{DefaultSectorSize, LargeSectorSize} {
+		if t.Specs[SpecSectorSize] == strconv.FormatInt(size, 10) {
+			return size
+		}
+	}
+	return 0
+}

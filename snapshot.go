@@ -1,0 +1,49 @@
+package cairn
+
+// Snapshot is a point-in-time image of a share.
+type Snapshot struct {
+	ID          SnapshotID
+	Share       ShareID
+	Project     ProjectID
+	Name        string
+	Description string
+	Size        int64 // Size of the share when the snapshot was taken.
+	Status      Status
+	Fault       Fault
+	Metadata    map[string]string
+	// CreatedAt is when the snapshot was taken. Until it is taken, CreatedAt is the time of the
+	// request.
+	CreatedAt int64
+	// Order numbers a share's snapshots in request order. The newest snapshot has the highest
+	// number.
+	Order uint64
+	// Diverged is true if the snapshot preserves writes of a former active replica that no other
+	// replica received. The snapshot exists only on that replica.
+	Diverged bool
+	// Scheduled is true if a schedule created the snapshot. The schedule deletes the snapshot when
+	// it expires.
+	Scheduled bool `since:"3"`
+	// GroupSnapshot is the ID of the group snapshot that this snapshot belongs to, or "".
+	GroupSnapshot GroupSnapshotID `since:"3"`
+}
+
+// Ref returns a reference to the snapshot.
+func (s *Snapshot) Ref() Ref { return Ref{Kind: KindSnapshot, ID: string(s.ID), Name: s.Name} }
+
+// SnapshotOrigin records the name that an adopted snapshot had in its pool before Cairn managed it.
+type SnapshotOrigin struct {
+	Snapshot SnapshotID
+	Object   string
+}
+
+// SnapshotInstance is the copy of a snapshot on one replica. The hidden snapshot that is taken to
+// copy a share has only an instance, and no Snapshot row.
+type SnapshotInstance struct {
+	Snapshot SnapshotID
+	Replica  ReplicaID
+	Want     Presence
+	Have     Presence // Absent until the node reports the snapshot.
+	Fault    Fault
+	// Locations lists the export locations of a mountable snapshot while it has access rules.
+	Locations []ExportLocation
+}
