@@ -1,7 +1,8 @@
-// Package clustertest runs real nodes in one process, over real TLS on loopback and real stores in a temporary directory,
-// for the tests of package cluster and of what stands on it.
+// Package clustertest runs real nodes in one process, with TLS on loopback and stores in a
+// temporary directory. It serves the tests of package cluster and of packages built on it.
 //
-// It waits for conditions and never for time. A node that is killed is cut from the network first, so it cannot say farewell.
+// It waits for conditions, never for fixed durations. Kill disconnects a node before stopping it,
+// to simulate a crash.
 package clustertest
 
 import (
@@ -22,13 +23,14 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// patience is how long a condition may take on a machine that does much else.
-const patience = time.Minute
+// waitTimeout is how long WaitFor waits. It allows for a heavily loaded machine.
+const waitTimeout = time.Minute
 
 // Cluster is a set of nodes, some of which may be down.
 type Cluster struct {
 	Nodes []*Server
-	// Timing is what nodes are started with; Configure, if set, may change more.
+	// Timing is used for every node that starts. Configure, if set, may adjust each node's
+	// configuration.
 	Timing    cluster.Timing
 	Configure func(index int, config *cluster.Config)
 
@@ -47,13 +49,14 @@ type Server struct {
 	served chan struct{}
 }
 
-// Patience is what clusters are made with. It changes nothing, since they have a Timing.
+// Patience is the timeout scale that test clusters are created with. It has no effect, because they
+// set Timing explicitly.
 const Patience = 7
 
-// Timing is short, and long enough for a busy machine with the race detector.
+// Timing returns short timeouts that still suffice on a busy machine with the race detector.
 func Timing() cluster.Timing {
 	timing := cluster.DefaultTiming()
-	timing.Raft.Heartbeat = 500 * time.Millisecond // also how long a leader survives without its followers
+	timing.Raft.Heartbeat = 500 * time.Millisecond // This is also how long a leader survives without its followers.
 	timing.Raft.Commit = 10 * time.Millisecond
 	timing.Lease = lease.Terms{TTL: 2 * time.Second, Margin: 250 * time.Millisecond}
 	timing.Heartbeat = 50 * time.Millisecond
@@ -72,16 +75,18 @@ func Start(t *testing.T, n int) *Cluster {
 	return c
 }
 
-// Grow founds the cluster if it is empty, lets nodes join until it has n, and waits until the voters are chosen.
+// Grow creates the cluster if it is empty, joins nodes until there are n, and waits until the
+// voters are chosen.
 func (c *Cluster) Grow(n int) {
 	c.t.Helper()
 	for len(c.Nodes) < n {
-		c.add()
+		c.addNode()
 	}
 	c.Settle()
 }
 
-// Settle waits until every node is a member, as many vote as should, and every node that is up knows it.
+// Settle waits until every running node sees all nodes as members and the expected number of
+// voters.
 func (c *Cluster) Settle() {
 	c.t.Helper()
 	want := len(c.Nodes)
@@ -90,7 +95,7 @@ func (c *Cluster) Settle() {
 			return false
 		}
 		for _, s := range c.Nodes {
-			if s.Node != nil && !s.settled(want) {
+			if s.Node != nil && !s.seesFullMembership(want) {
 				return false
 			}
 		}
@@ -98,9 +103,9 @@ func (c *Cluster) Settle() {
 	})
 }
 
-// settled reports whether the node knows of so many members and their voters. What only the leader has in its log does not
-// count: it may not be committed.
-func (s *Server) settled(want int) bool {
+// seesFullMembership reports whether this node sees want members and the matching number of voters.
+// Every node is checked, because a configuration that only the leader has may be uncommitted.
+func (s *Server) seesFullMembership(want int) bool {
 	members, voters := 0, 0
 	status := s.Status()
 	for _, m := range status.Members {
@@ -114,7 +119,7 @@ func (s *Server) settled(want int) bool {
 	return members == want && voters == Voters(want)
 }
 
-// Voters is how many of n healthy nodes vote.
+// Voters returns the number of voters in a cluster of n healthy nodes.
 func Voters(n int) int {
 	switch {
 	case n >= 5:
@@ -125,7 +130,7 @@ func Voters(n int) int {
 	return n
 }
 
-func (c *Cluster) add() {
+func (c *Cluster) addNode() {
 	c.t.Helper()
 	index := len(c.Nodes)
 	s := &Server{Name: fmt.Sprintf("n%d", index+1), DataDir: filepath.Join(c.dir, fmt.Sprintf("n%d", index+1))}
@@ -146,7 +151,7 @@ func (c *Cluster) add() {
 	c.Announce(index)
 }
 
-// Token makes a join token at the leader.
+// Token creates a join token on the leader.
 func (c *Cluster) Token(name string) string {
 	c.t.Helper()
 	var token string
@@ -161,7 +166,7 @@ func (c *Cluster) Token(name string) string {
 	return token
 }
 
-// Open starts a node that is down, at the address that it had, and does not announce it.
+// Open starts a stopped node at its previous address, without announcing it.
 func (c *Cluster) Open(index int) {
 	c.t.Helper()
 	s := c.Nodes[index]
@@ -175,7 +180,7 @@ func (c *Cluster) Open(index int) {
 	}
 	s.Address = listener.Addr().String()
 	config := cluster.Config{
-		DataDir: s.DataDir, Listener: listener, Advertise: s.Address, Timing: c.Timing, Logger: c.logger(s.Name),
+		DataDir: s.DataDir, Listener: listener, Advertise: s.Address, Timing: c.Timing, Logger: c.newLogger(s.Name),
 	}
 	if c.Configure != nil {
 		c.Configure(index, &config)
@@ -187,12 +192,13 @@ func (c *Cluster) Open(index int) {
 	s.RegisterPeer(s.grpc)
 	go func() {
 		defer close(s.served)
-		_ = s.grpc.Serve(s.APIListener()) // until it is stopped
+		_ = s.grpc.Serve(s.APIListener()) // Serve returns when Kill stops the server.
 	}()
 }
 
-// logger writes to the test's log what an operator would see.
-func (c *Cluster) logger(name string) *slog.Logger {
+// newLogger returns a logger that writes a node's messages of level Info and above to the test
+// output.
+func (c *Cluster) newLogger(name string) *slog.Logger {
 	handler := slog.NewTextHandler(c.t.Output(), &slog.HandlerOptions{Level: slog.LevelInfo})
 	return slog.New(handler).With("on", name)
 }
@@ -200,7 +206,7 @@ func (c *Cluster) logger(name string) *slog.Logger {
 // Announce registers a node with one pool.
 func (c *Cluster) Announce(index int) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)
 	defer cancel()
 	s := c.Nodes[index]
 	pool := cairn.Pool{
@@ -212,7 +218,8 @@ func (c *Cluster) Announce(index int) {
 	}
 }
 
-// Kill takes a node away as a crash would: its connections break first, and it tells nobody. Killing a dead node does nothing.
+// Kill stops a node as if it had crashed, closing its gRPC connections first. It does nothing if
+// the node is already down.
 func (c *Cluster) Kill(index int) {
 	c.t.Helper()
 	s := c.Nodes[index]
@@ -227,7 +234,7 @@ func (c *Cluster) Kill(index int) {
 	s.Node = nil
 }
 
-// Restart starts a dead node again and lets it announce itself.
+// Restart kills a node if it is running, then starts and announces it.
 func (c *Cluster) Restart(index int) {
 	c.t.Helper()
 	c.Kill(index)
@@ -235,7 +242,7 @@ func (c *Cluster) Restart(index int) {
 	c.Announce(index)
 }
 
-// FindLeader returns the node that is the leader of a begun term now, or nil.
+// FindLeader returns the leader that is currently ready to serve, or nil.
 func (c *Cluster) FindLeader() *Server {
 	for _, s := range c.Nodes {
 		if s.Node != nil && s.IsLeader() {
@@ -253,7 +260,7 @@ func (c *Cluster) Leader() *Server {
 	return leader
 }
 
-// Index of a node.
+// Index returns the position of s in c.Nodes, or -1.
 func (c *Cluster) Index(s *Server) int {
 	for i := range c.Nodes {
 		if c.Nodes[i] == s {
@@ -264,18 +271,18 @@ func (c *Cluster) Index(s *Server) int {
 }
 
 // WaitFor waits until the condition holds, and fails the test if that takes too long.
-func (c *Cluster) WaitFor(what string, holds func() bool) {
+func (c *Cluster) WaitFor(what string, condition func() bool) {
 	c.t.Helper()
 	ticker := time.NewTicker(5 * time.Millisecond)
 	defer ticker.Stop()
-	for deadline := time.Now().Add(patience); !holds(); <-ticker.C {
+	for deadline := time.Now().Add(waitTimeout); !condition(); <-ticker.C {
 		if time.Now().After(deadline) {
-			c.t.Fatalf("not within %s: %s\n%s", patience, what, c.describe())
+			c.t.Fatalf("not within %s: %s\n%s", waitTimeout, what, c.describeNodes())
 		}
 	}
 }
 
-func (c *Cluster) describe() string {
+func (c *Cluster) describeNodes() string {
 	text := ""
 	for _, s := range c.Nodes {
 		if s.Node == nil {
@@ -291,10 +298,11 @@ func (c *Cluster) describe() string {
 	return text
 }
 
-// Meta stamps a command of a test.
+// Meta returns command metadata for a test user.
 func Meta() fsm.Meta { return fsm.Meta{At: time.Now().UnixNano(), Actor: "user/test"} }
 
-// Write commits a share type of that name through a node: the smallest command that leaves a row behind.
+// Write creates a share type with the given name through s. It is the smallest command that leaves
+// a row in the state.
 func Write(ctx context.Context, s *Server, name string) error {
 	result, err := s.Apply(ctx, Meta(), &fsm.CreateType{Type: cairn.ShareType{Name: name, Format: cairn.FormatFiles}})
 	if err == nil {
