@@ -14,26 +14,29 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// ErrNotLeader is an error of Apply and Read at a node that does not lead. Nothing was done.
+// ErrNotLeader is returned by Apply and ReadIndex on a node that is not the leader. The call had no
+// effect.
 var ErrNotLeader = errors.New("not the leader")
 
-// defaultTimeout bounds calls whose context has no deadline.
+// defaultTimeout is the timeout for calls whose context has no deadline.
 const defaultTimeout = 10 * time.Second
 
-// Apply proposes a command and waits for its result. Concurrent calls share log entries and disk writes. Errors mean that
-// nothing was decided: ErrNotLeader, cairn.ErrUnavailable (certainly not done) or cairn.ErrUnknownOutcome.
+// Apply proposes a command and waits for its result. Concurrent calls share log entries and disk
+// writes. ErrNotLeader and cairn.ErrUnavailable guarantee that the command had no effect; after
+// cairn.ErrUnknownOutcome it may still be committed.
 func (e *Engine) Apply(ctx context.Context, data []byte) (fsm.Result, error) {
-	ctx, cancel := bounded(ctx)
+	ctx, cancel := withDefaultTimeout(ctx)
 	defer cancel()
-	if _, err := e.writable(ctx); err != nil {
+	if _, err := e.writableInstance(ctx); err != nil {
 		return fsm.Result{}, err
 	}
-	return e.queue.do(ctx, data)
+	return e.queue.submit(ctx, data)
 }
 
-// proposeEntry makes one log entry of the commands and returns their results, in order. An error is about all of them.
+// proposeEntry proposes the commands as one log entry and returns their results in order. An error
+// applies to all of them.
 func (e *Engine) proposeEntry(commands [][]byte, deadline time.Time) ([]fsm.Result, error) {
-	i, err := e.writable(e.ctx)
+	i, err := e.writableInstance(e.ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -42,16 +45,17 @@ func (e *Engine) proposeEntry(commands [][]byte, deadline time.Time) ([]fsm.Resu
 		entry = fsm.Bundle(commands)
 	}
 	// failpoint: proposing
-	future := i.Apply(entry, patience(deadline))
-	answered := make(chan error, 1)
-	go func() { answered <- e.answered(future) }()
+	future := i.Apply(entry, enqueueTimeout(deadline))
+	resolved := make(chan error, 1)
+	go func() { resolved <- e.awaitProposal(future) }()
 	select {
-	case err := <-answered:
+	case err := <-resolved:
 		if err != nil {
 			return nil, err
 		}
 	case <-i.done:
-		// Raft forgets what was committed and not yet applied when it was stopped, and a disk that hangs never answers.
+		// On shutdown Raft never resolves the futures of committed but unapplied entries, and a
+		// hung disk never completes a write.
 		return nil, fmt.Errorf("raft: was stopped: %w", cairn.ErrUnknownOutcome)
 	}
 	// failpoint: committed
@@ -65,48 +69,49 @@ func (e *Engine) proposeEntry(commands [][]byte, deadline time.Time) ([]fsm.Resu
 	return []fsm.Result{result}, nil
 }
 
-// room is how many entries may be on their way at the same time, and of how many commands each. A node that does not
-// understand bundles must not get any.
-func (e *Engine) room() (entries, commands int) {
+// batchLimits returns the maximum number of entries in flight and of commands per entry. Bundling
+// is off while any node is too old to decode bundles.
+func (e *Engine) batchLimits() (entries, commands int) {
 	if e.machine.View().CommandVersion() < fsm.BundleVersion {
 		return math.MaxInt, 1
 	}
-	return maxEntries, maxBundled
+	return maxInFlight, maxBundled
 }
 
-// Begin makes a new leader ready: it commits an entry of its term and waits until everything before it has been applied.
-// Before that a leader does not know what is committed, and must not serve reads.
+// BeginTerm makes a new leader ready to serve. It commits an entry in the leader's term and waits
+// until all earlier entries are applied. Until then the leader does not know the commit index and
+// must not serve reads.
 func (e *Engine) Begin(ctx context.Context) error {
 	i := e.instance.Load()
 	term := i.CurrentTerm()
-	if err := e.barrier(ctx); err != nil {
+	if err := e.commitBarrier(ctx); err != nil {
 		return err
 	}
-	if i != e.instance.Load() || !i.leads(term) {
+	if i != e.instance.Load() || !i.isLeaderIn(term) {
 		return ErrNotLeader
 	}
 	e.ready.Store(term)
-	e.spread()
+	e.broadcastCommit()
 	return nil
 }
 
-// barrier commits an entry that holds nothing, and returns when everything before it has been applied.
-func (e *Engine) barrier(ctx context.Context) error {
-	ctx, cancel := bounded(ctx)
+// commitBarrier commits an empty entry and returns when all earlier entries have been applied.
+func (e *Engine) commitBarrier(ctx context.Context) error {
+	ctx, cancel := withDefaultTimeout(ctx)
 	defer cancel()
-	i, err := e.writable(ctx)
+	i, err := e.writableInstance(ctx)
 	if err != nil {
 		return err
 	}
 	deadline, _ := ctx.Deadline()
 	done := make(chan error, 1)
 	go func() {
-		future := i.Barrier(patience(deadline))
-		err := e.answered(future)
+		future := i.Barrier(enqueueTimeout(deadline))
+		err := e.awaitProposal(future)
 		if entry, ok := future.(raft.IndexFuture); ok && err == nil {
-			// The machine never sees a barrier. Without this, also for one that nobody waits for any more, a reader would
-			// wait for its index until the next command.
-			e.machine.advance(entry.Index(), 0)
+			// The state machine never sees a barrier, so advance its index here, even if the caller
+			// has given up. Otherwise a reader would wait for this index until the next command.
+			e.machine.advanceApplied(entry.Index(), 0)
 		}
 		done <- err
 	}()
@@ -118,24 +123,28 @@ func (e *Engine) barrier(ctx context.Context) error {
 	}
 }
 
-// bounded gives the context a deadline, if it has none.
-func bounded(ctx context.Context) (context.Context, context.CancelFunc) {
+// withDefaultTimeout applies defaultTimeout to ctx unless ctx already has a deadline.
+func withDefaultTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
 	}
 	return context.WithTimeout(ctx, defaultTimeout)
 }
 
-// patience is how long Raft may take to accept an entry; for Raft, 0 and less would be for ever.
-func patience(deadline time.Time) time.Duration { return max(time.Until(deadline), time.Millisecond) }
+// enqueueTimeout returns how long Raft may take to accept an entry. The result is always positive,
+// because Raft treats zero or less as no timeout.
+func enqueueTimeout(deadline time.Time) time.Duration {
+	return max(time.Until(deadline), time.Millisecond)
+}
 
-// writable returns the instance that takes proposals now. Its errors mean that nothing was done.
-func (e *Engine) writable(ctx context.Context) (*instance, error) {
+// writableInstance returns the Raft instance if it can accept proposals. An error guarantees that
+// nothing was proposed.
+func (e *Engine) writableInstance(ctx context.Context) (*instance, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, fmt.Errorf("raft: %w: %w", err, cairn.ErrUnavailable)
 	}
 	i := e.instance.Load()
-	if !i.leads(i.CurrentTerm()) {
+	if !i.isLeaderIn(i.CurrentTerm()) {
 		return nil, ErrNotLeader
 	}
 	if waiting := e.DiskWaiting(); waiting > e.config.Timing.DiskLimit {
@@ -144,17 +153,18 @@ func (e *Engine) writable(ctx context.Context) (*instance, error) {
 	return i, nil
 }
 
-// answered waits until Raft has decided about a proposal, or cannot any more.
-func (e *Engine) answered(future raft.Future) error {
+// awaitProposal waits until Raft commits or abandons a proposal, and translates the error.
+func (e *Engine) awaitProposal(future raft.Future) error {
 	err := future.Error()
 	if errors.Is(err, raft.ErrLeadershipTransferInProgress) {
 		e.watchTransfer()
 	}
-	return translate(err)
+	return translateRaftError(err)
 }
 
-// translate maps what Raft says to what is known of the entry.
-func translate(err error) error {
+// translateRaftError maps a Raft error to an error that tells whether the entry may still be
+// committed.
+func translateRaftError(err error) error {
 	switch {
 	case err == nil:
 		return nil
@@ -162,33 +172,33 @@ func translate(err error) error {
 		return ErrNotLeader
 	case errors.Is(err, raft.ErrEnqueueTimeout), errors.Is(err, raft.ErrLeadershipTransferInProgress):
 		return fmt.Errorf("raft: %w: %w", err, cairn.ErrUnavailable)
-	default: // leadership lost, shut down, or the local log refused it after it was on its way
+	default: // Leadership was lost, Raft shut down, or the local write failed after replication started.
 		return fmt.Errorf("raft: %w: %w", err, cairn.ErrUnknownOutcome)
 	}
 }
 
-// watchTransfer lets the guard look at a transfer that refuses writes, and restarts Raft if it has stuck. It ends with
-// the engine's context.
+// watchTransfer monitors a leadership transfer that blocks writes, and restarts Raft if the
+// transfer is stuck. Its goroutine exits with the engine's context.
 func (e *Engine) watchTransfer() {
 	go func() {
 		if e.transfer.Refused(e.ctx) {
 			select {
-			case e.restarts <- "a leadership transfer did not end, and every write was refused":
-			default: // it is on its way
+			case e.restarts <- "a leadership transfer never finished, and every write was rejected":
+			default: // A restart is already pending.
 			}
 		}
 	}()
 }
 
-// probe is a write that changes nothing.
-func (e *Engine) probe(ctx context.Context) error {
+// probeWrite commits a barrier to test whether Raft accepts writes.
+func (e *Engine) probeWrite(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, e.config.Timing.Heartbeat)
 	defer cancel()
-	return e.barrier(ctx)
+	return e.commitBarrier(ctx)
 }
 
-func lastLog(r *raft.Raft) (index, term uint64) {
+func lastLogPosition(r *raft.Raft) (index, term uint64) {
 	stats := r.Stats()
-	term, _ = strconv.ParseUint(stats["last_log_term"], 10, 64) // Raft formats it itself
+	term, _ = strconv.ParseUint(stats["last_log_term"], 10, 64) // Raft formatted the number, so parsing cannot fail.
 	return r.LastIndex(), term
 }

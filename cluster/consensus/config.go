@@ -9,44 +9,51 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Config is what an engine needs. Timing may be zero, which means DefaultTiming.
+// Config configures an Engine. A zero Timing means DefaultTiming.
 type Config struct {
-	Dir string // of the engine alone
+	Dir string // directory for the engine's exclusive use
 	ID  raft.ServerID
-	// Streams makes the stream layer of one Raft instance; its address is the node's. Closing it must not close the port.
+	// Streams creates the stream layer for each Raft instance. The layer's address is the node's
+	// address. Closing the layer must not close the shared port.
 	Streams func() raft.StreamLayer
 	Machine *fsm.Machine
 	Timing  Timing
-	// Clock counts while the machine sleeps; it dates the proof of leadership.
+	// Clock is a monotonic clock that includes suspend time. It timestamps the proof of leadership.
 	Clock func() time.Duration
-	// Middleware, if set, wraps the log store, below the guards: for fault injection and measurement.
+	// Middleware, if set, wraps the log store, below the guards: for fault injection and
+	// measurement.
 	Middleware func(raft.LogStore) raft.LogStore
 	Logger     *slog.Logger
 }
 
-// Timing is every duration and threshold of Raft, so that tests can shorten them. It must be the same on all nodes.
+// Timing holds all Raft durations and thresholds, so that tests can shorten them. It must be the
+// same on all nodes.
 type Timing struct {
-	// Heartbeat is how long a follower waits for the leader before it stands, and a candidate for votes.
+	// Heartbeat is how long a follower waits for the leader before it starts an election, and how
+	// long a candidate waits for votes.
 	Heartbeat time.Duration
-	// Commit is how soon a follower learns of a commit if the message that says so (see spread) has not reached it. An idle leader
-	// sends each node a message that often.
+	// Commit is how soon a follower learns of a commit if it missed the message from
+	// broadcastCommit. An idle leader sends each node a message at this interval.
 	Commit time.Duration
-	// DiskLimit is how long a local write may take before a leader falls silent.
+	// DiskLimit is how long a local write may take before the leader stops sending heartbeats.
 	DiskLimit time.Duration
-	// RPC bounds one exchange with a peer; a snapshot gets as much for every 256 KiB.
+	// RPC is the timeout for one call to a peer. A snapshot transfer gets this much per 256 KiB.
 	RPC time.Duration
-	// Read bounds one round of proof that this node leads; callers' own deadlines may be shorter.
+	// Read is the timeout for one round of leadership confirmation. Callers' deadlines may be
+	// shorter.
 	Read time.Duration
-	// Stop is how long an instance may take to stop. One whose disk hangs never does.
+	// Stop is the timeout for stopping a Raft instance. An instance with a hung disk never stops.
 	Stop time.Duration
-	// SnapshotEvery is how many commands are applied before the next snapshot; SnapshotCheck how often that is looked at.
+	// SnapshotEvery is the number of commands between snapshots. SnapshotCheck is the interval at
+	// which that number is checked.
 	SnapshotEvery uint64
 	SnapshotCheck time.Duration
-	// TrailingLogs stay in the log after a snapshot, so that a follower that was away briefly needs no snapshot.
+	// TrailingLogs is the number of entries retained after a snapshot, so that a briefly absent
+	// follower needs no snapshot.
 	TrailingLogs uint64
 }
 
-// DefaultTiming is for machines in one network.
+// DefaultTiming returns the timing for nodes on one local network.
 func DefaultTiming() Timing {
 	return Timing{
 		Heartbeat:     300 * time.Millisecond,
@@ -61,21 +68,23 @@ func DefaultTiming() Timing {
 	}
 }
 
-// maxAppendEntries bounds a message to a follower that is behind: with full bundles it has 8 MiB, which even a slow network
-// carries within Timing.RPC. It is also the size of the groups in which entries are written, of which few are away at a time.
+// maxAppendEntries limits a message to a lagging follower. With full bundles the message has 8 MiB,
+// which even a slow network carries within Timing.RPC. It also limits the batches in which Raft
+// writes entries, although only a few entries are in flight at a time.
 //
-// BatchApplyCh stays off: at 128 callers it gains a few percent, and it would leave callers without an answer when the
-// engine stops.
+// BatchApplyCh stays off. It gains a few percent with 128 callers, but it would leave callers
+// waiting when the engine stops.
 const maxAppendEntries = 64
 
-func (c *Config) raft(notify chan<- bool) *raft.Config {
+func (c *Config) raftConfig(notify chan<- bool) *raft.Config {
 	config := raft.DefaultConfig()
 	config.LocalID = c.ID
 	config.Logger = Logger(c.Logger)
 	config.HeartbeatTimeout = c.Timing.Heartbeat
 	config.ElectionTimeout = c.Timing.Heartbeat
-	// A leader gives up when followers might, and not before: with half of it, a starved machine changed its leader every half minute though
-	// no follower missed it. Nothing is granted or read on the strength of this time-out: see proveLeader.
+	// The leader steps down no sooner than followers would start an election. With half this
+	// timeout, a CPU-starved machine changes leader every half minute although no follower misses
+	// it. Neither leases nor reads rely on this timeout; see confirmLeadership.
 	config.LeaderLeaseTimeout = c.Timing.Heartbeat
 	config.CommitTimeout = c.Timing.Commit
 	config.MaxAppendEntries = maxAppendEntries
@@ -83,7 +92,7 @@ func (c *Config) raft(notify chan<- bool) *raft.Config {
 	config.SnapshotInterval = c.Timing.SnapshotCheck
 	config.TrailingLogs = c.Timing.TrailingLogs
 	config.NoLegacyTelemetry = true
-	config.ShutdownOnRemove = false // the node decides what removal means, once it knows of it
+	config.ShutdownOnRemove = false // The node handles its own removal once it learns of it.
 	config.NotifyCh = notify
 	return config
 }

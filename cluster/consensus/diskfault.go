@@ -8,15 +8,15 @@ import (
 )
 
 const (
-	// faultLifetime is how long a failed write counts if no other follows. A leader repeats what a
-	// follower has rejected at least every 11 s.
+	// faultLifetime is how long a failed write is reported if no other write follows. A leader
+	// resends rejected entries at least every 11 s.
 	faultLifetime = 30 * time.Second
-	// abstainFor is for how many heartbeat timeouts after a failed write a node does not stand for
-	// election, so that a node with a working disk wins.
+	// abstainFor is the number of heartbeat timeouts after a failed write during which a node does
+	// not stand for election, so that a node with a working disk wins.
 	abstainFor = 5
 )
 
-// diskFault is the outcome of the latest write of entries, or of a snapshot from the leader.
+// diskFault holds the outcome of the latest write of log entries or of a snapshot from the leader.
 type diskFault struct {
 	changed func() // called when a write has failed
 
@@ -25,8 +25,8 @@ type diskFault struct {
 	at  time.Time
 }
 
-// note records the outcome of a write, and returns it.
-func (f *diskFault) note(err error) error {
+// recordWrite stores the outcome of a write and returns err unchanged.
+func (f *diskFault) recordWrite(err error) error {
 	f.mu.Lock()
 	f.err, f.at = err, time.Now()
 	f.mu.Unlock()
@@ -36,8 +36,8 @@ func (f *diskFault) note(err error) error {
 	return err
 }
 
-// within returns the error of the latest write if that failed no longer ago than age.
-func (f *diskFault) within(age time.Duration) error {
+// recentError returns the error of the latest write if that write failed within the given age.
+func (f *diskFault) recentError(age time.Duration) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.err == nil || time.Since(f.at) > age {
@@ -46,39 +46,40 @@ func (f *diskFault) within(age time.Duration) error {
 	return f.err
 }
 
-// LogError returns why this node cannot write its log, or nil. Its state stands still meanwhile.
-func (e *Engine) LogError() error { return e.stores.fault.within(faultLifetime) }
+// LogError returns the error that prevents this node from writing its log, or nil. The node's state
+// does not advance while the error lasts.
+func (e *Engine) LogError() error { return e.stores.fault.recentError(faultLifetime) }
 
-// notedLog records the outcome of each append. On a full disk it uses the reserve.
-type notedLog struct {
+// faultRecordingLog records the outcome of each append. On a full disk it releases reserved space.
+type faultRecordingLog struct {
 	raft.LogStore
 	fault   *diskFault
-	reserve *reserve
+	reserve *spaceReserve
 }
 
 // StoreLog implements raft.LogStore.
-func (l notedLog) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.Log{entry}) }
+func (l faultRecordingLog) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.Log{entry}) }
 
 // StoreLogs implements raft.LogStore.
-func (l notedLog) StoreLogs(entries []*raft.Log) error {
-	return l.fault.note(l.reserve.use(func() error { return l.LogStore.StoreLogs(entries) }))
+func (l faultRecordingLog) StoreLogs(entries []*raft.Log) error {
+	return l.fault.recordWrite(l.reserve.retryOnFullDisk(func() error { return l.LogStore.StoreLogs(entries) }))
 }
 
 // DeleteRange implements raft.LogStore. bbolt needs new pages to delete old ones.
-func (l notedLog) DeleteRange(from, to uint64) error {
-	return l.reserve.use(func() error { return l.LogStore.DeleteRange(from, to) })
+func (l faultRecordingLog) DeleteRange(from, to uint64) error {
+	return l.reserve.retryOnFullDisk(func() error { return l.LogStore.DeleteRange(from, to) })
 }
 
-// notedSnapshots records the outcome of storing a snapshot that is ahead of the log. The failure of the
-// node's own snapshot does not keep it from following the leader.
-type notedSnapshots struct {
+// faultRecordingSnapshots records the outcome of storing a snapshot that is ahead of the log. It
+// ignores the node's own snapshots, whose failure does not prevent it from following the leader.
+type faultRecordingSnapshots struct {
 	raft.SnapshotStore
 	log   raft.LogStore
 	fault *diskFault
 }
 
 // Create implements raft.SnapshotStore.
-func (s notedSnapshots) Create(version raft.SnapshotVersion, index, term uint64, servers raft.Configuration, serversIndex uint64, transport raft.Transport) (raft.SnapshotSink, error) {
+func (s faultRecordingSnapshots) Create(version raft.SnapshotVersion, index, term uint64, servers raft.Configuration, serversIndex uint64, transport raft.Transport) (raft.SnapshotSink, error) {
 	last, err := s.log.LastIndex()
 	if err != nil {
 		return nil, err
@@ -88,24 +89,24 @@ func (s notedSnapshots) Create(version raft.SnapshotVersion, index, term uint64,
 	case index <= last:
 		return sink, err
 	case err != nil:
-		return nil, s.fault.note(err)
+		return nil, s.fault.recordWrite(err)
 	}
-	return notedSink{sink, s.fault}, nil
+	return faultRecordingSink{sink, s.fault}, nil
 }
 
-type notedSink struct {
+type faultRecordingSink struct {
 	raft.SnapshotSink
 	fault *diskFault
 }
 
 // Write implements io.Writer.
-func (s notedSink) Write(data []byte) (int, error) {
+func (s faultRecordingSink) Write(data []byte) (int, error) {
 	n, err := s.SnapshotSink.Write(data)
 	if err != nil {
-		return n, s.fault.note(err)
+		return n, s.fault.recordWrite(err)
 	}
 	return n, nil
 }
 
 // Close implements io.Closer.
-func (s notedSink) Close() error { return s.fault.note(s.SnapshotSink.Close()) }
+func (s faultRecordingSink) Close() error { return s.fault.recordWrite(s.SnapshotSink.Close()) }

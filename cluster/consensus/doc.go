@@ -1,6 +1,7 @@
-// Package consensus runs one Raft instance over one state machine: durable stores, guarded transport, proposals, reads
-// that are certainly not stale, and the in-place restart that heals what the guards detect.
+// Package consensus runs one Raft instance over one state machine. It provides durable stores, a
+// guarded transport, proposals, linearizable reads, and an in-place restart that repairs the faults
+// that package guard detects.
 //
-// It knows bytes in and results out. What a command means, who is a member and how peers are reached are its caller's;
-// it is given a stream layer and never sees a certificate.
+// It treats commands as opaque bytes. The caller defines their meaning, manages membership and
+// supplies the stream layer, so this package never sees a certificate.
 package consensus

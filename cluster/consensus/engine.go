@@ -14,36 +14,36 @@ import (
 	"github.com/cairn-storage/cairn/cluster/guard"
 )
 
-// Engine owns the stores, the state machine and the Raft instance of a node. Its goroutines are one supervisor, one
-// forwarder of leadership changes per instance, and one per entry and barrier that Raft has not answered yet; Close awaits
-// all but those that wait for a disk that hangs.
+// Engine owns a node's stores, state machine and Raft instance. It runs one supervisor goroutine,
+// one goroutine per instance that forwards leadership changes, and one per pending entry or
+// barrier. Close waits for all of them, except those blocked on a hung disk.
 type Engine struct {
-	config   Config
-	stores   *stores
-	machine  *machine
-	instance atomic.Pointer[instance]
-	changed  signal // another leader, or none
-	terms    chan bool
-	ready    atomic.Uint64 // the term in which this node has committed an entry as leader; 0 = none
-	reads    *Rounds
-	queue    *queue      // of commands that become entries
-	news     *time.Timer // runs while other nodes have not been told of a commit
-	transfer *guard.Transfer
-	rewind   *guard.Rewind
-	failed   chan error
-	restarts chan string
+	config      Config
+	stores      *stores
+	machine     *raftFSM
+	instance    atomic.Pointer[instance]
+	changed     signal // fires when the known leader changes
+	terms       chan bool
+	ready       atomic.Uint64 // term in which this node has committed an entry as leader, or 0
+	reads       *Rounds
+	queue       *proposalQueue // batches commands into log entries
+	commitTimer *time.Timer    // runs while a commit has not been broadcast to the other nodes
+	transfer    *guard.Transfer
+	rewind      *guard.Rewind
+	failed      chan error
+	restarts    chan string
 	lifetime
 }
 
-// lifetime ends with cancel, and is over when the rest of it has ended.
+// lifetime holds the state needed to cancel the engine's goroutines and wait for them.
 type lifetime struct {
-	ctx     context.Context
-	cancel  context.CancelFunc
-	watched chan struct{}  // closed when the supervisor has ended
-	running sync.WaitGroup // the forwarders of all instances
+	ctx            context.Context
+	cancel         context.CancelFunc
+	supervisorDone chan struct{}  // closed when the supervisor has exited
+	running        sync.WaitGroup // tracks the engine's other background goroutines
 }
 
-// instance is one life of the Raft library.
+// instance is one run of the Raft library, from start to shutdown.
 type instance struct {
 	*raft.Raft
 	transport *guard.Transport
@@ -51,69 +51,71 @@ type instance struct {
 	ledger    *guard.Ledger
 	notify    chan bool
 	leader    chan raft.Observation
-	transfer  atomic.Pointer[chan struct{}] // closed when Raft has answered the newest transfer of leadership, and all before it
-	done      chan struct{}                 // closed when it has stopped, or should have
-	once      sync.Once
-	err       error // of stopping
+	// transfer holds a channel that is closed once Raft has resolved the latest leadership transfer
+	// and all earlier ones.
+	transfer atomic.Pointer[chan struct{}]
+	done     chan struct{} // closed when the instance has stopped or stopping has timed out
+	once     sync.Once
+	err      error // result of stop
 }
 
-// Open opens or creates the stores and starts Raft. found, if set, is the configuration of a new cluster, used if the
-// stores are empty.
-func Open(config Config, found *raft.Configuration) (*Engine, error) {
+// Open opens or creates the stores and starts Raft. If bootstrap is set and the stores are empty,
+// it becomes the initial configuration of a new cluster.
+func Open(config Config, bootstrap *raft.Configuration) (*Engine, error) {
 	if config.Timing == (Timing{}) {
 		config.Timing = DefaultTiming()
 	}
 	// failpoint: set config.Timing.SnapshotEvery, config.Timing.SnapshotCheck, config.Timing.TrailingLogs = 64, time.Second, 32
 	ctx, cancel := context.WithCancel(context.Background())
 	e := &Engine{
-		config: config, machine: &machine{Machine: config.Machine},
+		config: config, machine: &raftFSM{Machine: config.Machine},
 		terms: make(chan bool), failed: make(chan error, 1), restarts: make(chan string, 1),
-		lifetime: lifetime{ctx: ctx, cancel: cancel, watched: make(chan struct{})},
+		lifetime: lifetime{ctx: ctx, cancel: cancel, supervisorDone: make(chan struct{})},
 	}
-	e.reads = NewRounds(ctx, e.readRound)
-	e.queue = newQueue(e.proposeEntry, e.room, e.spreadSoon)
-	e.news = time.AfterFunc(spreadDelay, e.spread)
-	e.transfer = &guard.Transfer{Probe: e.probe, Limit: 2 * config.Timing.Heartbeat, Interval: config.Timing.Heartbeat / 4}
+	e.reads = NewRounds(ctx, e.runReadRound)
+	e.queue = newProposalQueue(e.proposeEntry, e.batchLimits, e.scheduleCommitBroadcast)
+	e.commitTimer = time.AfterFunc(commitBroadcastDelay, e.broadcastCommit)
+	e.transfer = &guard.Transfer{Probe: e.probeWrite, Limit: 2 * config.Timing.Heartbeat, Interval: config.Timing.Heartbeat / 4}
 	var err error
 	if e.stores, err = openStores(&config, ctx.Done()); err != nil {
 		cancel()
 		return nil, err
 	}
-	e.stores.fault.changed, e.machine.stalled = e.machine.moved.fire, e.LogError
+	e.stores.fault.changed, e.machine.stalled = e.machine.advanced.fire, e.LogError
 	e.rewind = guard.NewRewind(config.ID, e, e.stores.stable, guard.RewindTiming{
 		Answer: config.Timing.Heartbeat, Patience: 2000 * config.Timing.Heartbeat,
 	}, config.Logger)
-	if err := e.start(found); err != nil {
+	if err := e.startInstance(bootstrap); err != nil {
 		cancel()
 		return nil, errors.Join(err, e.stores.close())
 	}
-	e.running.Go(e.remember)
+	e.running.Go(e.runPositionExchange)
 	go e.supervise()
 	return e, nil
 }
 
-// start runs a new instance. One that is restarted in place finds the machine further than the newest snapshot, unless it was
-// stopped while it installed that.
-func (e *Engine) start(found *raft.Configuration) error {
+// startInstance starts a new Raft instance. After an in-place restart the state machine is already
+// past the newest snapshot, unless Raft was stopped while installing that snapshot.
+func (e *Engine) startInstance(bootstrap *raft.Configuration) error {
 	i := &instance{ledger: guard.NewLedger(e.config.Clock), notify: make(chan bool, 8), leader: make(chan raft.Observation, 8), done: make(chan struct{})}
-	config := e.config.raft(i.notify)
+	config := e.config.raftConfig(i.notify)
 	config.NoSnapshotRestoreOnStart = e.stores.snapshots.Newest().Index <= e.Applied()
 	wire := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: e.config.Streams(), Logger: config.Logger, MaxPool: 4, MaxRPCsInFlight: 1, Timeout: e.config.Timing.RPC,
 		MsgpackUseNewTimeFormat: true,
 	})
 	i.transport = guard.NewTransport(wire, e.stores.disk, e.config.Timing.DiskLimit, i.ledger, e.rewind)
-	i.transport.Unfit = func() error { return e.stores.fault.within(abstainFor * e.config.Timing.Heartbeat) }
-	cached, err := raft.NewLogCache(logCache, e.stores.logs)
+	i.transport.Unfit = func() error { return e.stores.fault.recentError(abstainFor * e.config.Timing.Heartbeat) }
+	cached, err := raft.NewLogCache(logCacheSize, e.stores.logs)
 	if err != nil {
 		return fmt.Errorf("raft: %w", err)
 	}
 	logs := &guard.Contiguous{LogStore: cached, Snapshots: e.stores.snapshots}
 	i.logs = logs
-	if found != nil {
-		empty, err := e.stores.empty()
+	if bootstrap != nil {
+		empty, err := e.stores.canBootstrap()
 		if err == nil && empty {
-			err = raft.BootstrapCluster(config, logs, e.stores.vote, e.stores.snapshots, i.transport, *found)
+			err = raft.BootstrapCluster(config, logs, e.stores.vote, e.stores.snapshots, i.transport, *bootstrap)
 		}
 		if err != nil {
 			return errors.Join(fmt.Errorf("raft: %w", err), i.transport.Close())
@@ -129,16 +131,18 @@ func (e *Engine) start(found *raft.Configuration) error {
 	}))
 	e.instance.Store(i)
 	e.changed.fire()
-	e.running.Go(func() { e.forward(i) })
+	e.running.Go(func() { e.forwardLeadership(i) })
 	return nil
 }
 
-// stop ends an instance. After an error it may still be running, and needs its stores.
+// stop shuts the instance down. After an error the instance may still be running, so its stores
+// must stay open.
 func (i *instance) stop(limit time.Duration) error {
 	i.once.Do(func() {
 		stopped := make(chan error, 1)
 		go func() {
-			i.settle(limit / 10) // no longer: it may be stopped because a transfer has stuck
+			// Wait only briefly, because a stuck transfer may be the reason for stopping.
+			i.waitForTransfers(limit / 10)
 			stopped <- i.Shutdown().Error()
 		}()
 		select {
@@ -151,8 +155,9 @@ func (i *instance) stop(limit time.Duration) error {
 	return i.err
 }
 
-// forward passes on changes of leadership. An instance that ends has lost it.
-func (e *Engine) forward(i *instance) {
+// forwardLeadership publishes the instance's leadership changes. When the instance stops, it
+// reports leadership as lost.
+func (e *Engine) forwardLeadership(i *instance) {
 	leads := false
 	emit := func(now bool) {
 		leads = now
@@ -181,24 +186,25 @@ func (e *Engine) forward(i *instance) {
 	}
 }
 
-// supervise restarts the instance when a guard has found a fault that does not heal otherwise, and has snapshots taken: Raft
-// counts entries, and a restart replays commands, of which an entry can hold many.
+// supervise restarts the instance when a guard detects a fault that needs a restart. It also
+// triggers snapshots by command count, because Raft counts only entries and one entry can hold many
+// commands to replay.
 func (e *Engine) supervise() {
-	defer close(e.watched)
+	defer close(e.supervisorDone)
 	check := time.NewTicker(e.config.Timing.SnapshotCheck)
 	defer check.Stop()
 	for {
 		var err error
 		select {
 		case <-check.C:
-			if e.machine.sinceSnapshot() >= e.config.Timing.SnapshotEvery {
-				go e.snapshot(e.Raft())
+			if e.machine.commandsSinceSnapshot() >= e.config.Timing.SnapshotEvery {
+				go e.takeSnapshot(e.Raft())
 			}
 		case loop := <-e.stores.snapshots.Loops():
-			err = e.healLog(loop)
+			err = e.repairConflictingLog(loop)
 		case why := <-e.restarts:
 			e.config.Logger.Error("raft: restarted in place", "why", why)
-			err = e.restart(func() error { return nil })
+			err = e.restartInstance(func() error { return nil })
 		case <-e.ctx.Done():
 			return
 		}
@@ -209,35 +215,37 @@ func (e *Engine) supervise() {
 	}
 }
 
-// snapshot ends when the instance does, or before.
-func (e *Engine) snapshot(r *raft.Raft) {
+// takeSnapshot asks Raft for a snapshot and logs a failure. It returns at the latest when the
+// instance stops.
+func (e *Engine) takeSnapshot(r *raft.Raft) {
 	if err := r.Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) && !errors.Is(err, raft.ErrRaftShutdown) {
 		e.config.Logger.Warn("raft: a snapshot could not be taken; the log grows until one can", "error", err)
 	}
 }
 
-func (e *Engine) restart(between func() error) error {
+// restartInstance stops Raft, calls whileStopped, and starts a new instance on the same stores.
+func (e *Engine) restartInstance(whileStopped func() error) error {
 	if err := e.instance.Load().stop(e.config.Timing.Stop); err != nil {
 		return err
 	}
-	if err := between(); err != nil {
+	if err := whileStopped(); err != nil {
 		return err
 	}
-	return e.start(nil)
+	return e.startInstance(nil)
 }
 
-// healLog drops a log that contradicts a snapshot which the leader sends again and again. What it looks at may change until Raft has
-// stopped, so it looks again then.
-func (e *Engine) healLog(loop guard.Point) error {
+// repairConflictingLog deletes the log if it conflicts with a snapshot that the leader keeps
+// resending. The log can change until Raft has stopped, so the conflict is checked again then.
+func (e *Engine) repairConflictingLog(loop guard.Point) error {
 	conflict, err := e.stores.snapshots.Contradicts(loop, e.stores.logs)
 	if err != nil {
 		return fmt.Errorf("raft log: %w", err)
 	}
 	if !conflict {
-		e.config.Logger.Error("raft: the leader sends the same snapshot again and again, and the log does not say why; see the leader's log", "index", loop.Index)
+		e.config.Logger.Error("raft: the leader keeps resending the same snapshot, although the local log does not conflict with it; see the leader's log", "index", loop.Index)
 		return nil
 	}
-	return e.restart(func() error {
+	return e.restartInstance(func() error {
 		if conflict, err := e.stores.snapshots.Contradicts(loop, e.stores.logs); err != nil || !conflict {
 			return err
 		}
@@ -246,27 +254,30 @@ func (e *Engine) healLog(loop guard.Point) error {
 	})
 }
 
-// Terms receives true when this node becomes leader and false when it no longer is. Two true in a row cannot happen.
-// The receiver must go on receiving until Close.
+// Terms returns a channel that receives true when this node becomes leader and false when it loses
+// leadership. It never receives true twice in a row. The caller must keep receiving until Close.
 func (e *Engine) Terms() <-chan bool { return e.terms }
 
-// Failed receives why the engine cannot go on by itself. The node must stop.
+// Failed returns a channel that receives an unrecoverable error. The node must then stop.
 func (e *Engine) Failed() <-chan error { return e.failed }
 
-// Raft returns the present instance. It is for membership changes of one term; a restart in place replaces it.
+// Raft returns the current Raft instance, for membership changes within one term. An in-place
+// restart replaces the instance.
 func (e *Engine) Raft() *raft.Raft { return e.instance.Load().Raft }
 
-// Leading reports whether this node is the leader and its state is complete, as far as it knows. Only Read proves it.
+// Leading reports whether this node believes that it is the leader and has applied all earlier
+// terms. Only ReadIndex confirms leadership.
 func (e *Engine) Leading() bool {
 	ready := e.ready.Load()
 	i := e.instance.Load()
-	return ready != 0 && i.leads(ready)
+	return ready != 0 && i.isLeaderIn(ready)
 }
 
-// leads reports whether this instance leads in the term. One whose disk hangs may not have heard that it no longer does.
-func (i *instance) leads(term uint64) bool {
-	_, _, succeeded := i.transport.Successor()
-	return !succeeded && i.State() == raft.Leader && i.CurrentTerm() == term
+// isLeaderIn reports whether this instance is the leader in term. It also consults the transport,
+// because Raft does not notice a new leader while its disk hangs.
+func (i *instance) isLeaderIn(term uint64) bool {
+	_, _, hasSuccessor := i.transport.Successor()
+	return !hasSuccessor && i.State() == raft.Leader && i.CurrentTerm() == term
 }
 
 // Leader returns the leader that this node knows of, or "".
@@ -279,12 +290,12 @@ func (e *Engine) Leader() (raft.ServerID, raft.ServerAddress) {
 	return id, address
 }
 
-// LeaderChanged returns a channel that is closed when another leader is known, or none any more.
+// LeaderChanged returns a channel that is closed when the known leader changes or is lost.
 func (e *Engine) LeaderChanged() <-chan struct{} { return e.changed.wait() }
 
 // Servers returns the newest configuration in the log, committed or not.
 func (e *Engine) Servers() []raft.Server {
-	future := e.Raft().GetConfiguration() // from memory, never fails
+	future := e.Raft().GetConfiguration() // This call reads from memory and never fails.
 	return future.Configuration().Servers
 }
 
@@ -299,27 +310,27 @@ func (e *Engine) Voters() []raft.ServerID {
 	return voters
 }
 
-// Applied is the newest log entry that this node's state contains.
+// Applied returns the index of the newest log entry in this node's state.
 func (e *Engine) Applied() uint64 {
-	applied, _ := e.machine.position()
+	applied, _ := e.machine.appliedIndexes()
 	return applied
 }
 
 // LastLog returns index and term of the newest entry in the log.
-func (e *Engine) LastLog() (index, term uint64) { return lastLog(e.Raft()) }
+func (e *Engine) LastLog() (index, term uint64) { return lastLogPosition(e.Raft()) }
 
-// DiskWaiting is for how long the local log has not answered a write.
+// DiskWaiting returns how long the current write to the local log has been pending.
 func (e *Engine) DiskWaiting() time.Duration { return e.stores.disk.Waiting() }
 
 // Close stops Raft and closes the stores.
 func (e *Engine) Close() error {
 	e.cancel()
 	e.queue.close()
-	<-e.watched // no restart is under way
+	<-e.supervisorDone // Wait for a restart in progress to finish.
 	stopped := e.instance.Load().stop(e.config.Timing.Stop)
 	e.running.Wait()
 	if stopped != nil {
-		return stopped // an instance that may still be running keeps its stores
+		return stopped // The instance may still be running, so leave its stores open.
 	}
 	return e.stores.close()
 }

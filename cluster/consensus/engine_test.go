@@ -22,14 +22,14 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// tcp is a stream layer without TLS, on a port that stays the same over restarts.
-type tcp struct {
+// tcpStreamLayer is a Raft stream layer without TLS, on a port that stays the same across restarts.
+type tcpStreamLayer struct {
 	net.Listener
 	mu    sync.Mutex
 	conns []net.Conn
 }
 
-func (l *tcp) Accept() (net.Conn, error) {
+func (l *tcpStreamLayer) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
 	if err == nil {
 		l.mu.Lock()
@@ -39,7 +39,7 @@ func (l *tcp) Accept() (net.Conn, error) {
 	return conn, err
 }
 
-func (l *tcp) Close() error {
+func (l *tcpStreamLayer) Close() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, conn := range l.conns {
@@ -48,11 +48,11 @@ func (l *tcp) Close() error {
 	return l.Listener.Close()
 }
 
-func (l *tcp) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+func (l *tcpStreamLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	return net.DialTimeout("tcp", string(address), timeout)
 }
 
-func address(t *testing.T) string {
+func freeAddress(t *testing.T) string {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -62,15 +62,15 @@ func address(t *testing.T) string {
 	return listener.Addr().String()
 }
 
-// open starts an engine whose terms begin by themselves.
-func open(t *testing.T, id, dir, at string, found *raft.Configuration) *Engine {
+// openEngine starts an engine with short timeouts, and calls BeginTerm whenever it becomes leader.
+func openEngine(t *testing.T, id, dir, at string, bootstrap *raft.Configuration) *Engine {
 	t.Helper()
 	timing := DefaultTiming()
 	timing.Heartbeat, timing.Commit = 100*time.Millisecond, 10*time.Millisecond
-	return openTimed(t, id, dir, at, found, timing)
+	return openEngineWithTiming(t, id, dir, at, bootstrap, timing)
 }
 
-func openTimed(t *testing.T, id, dir, at string, found *raft.Configuration, timing Timing) *Engine {
+func openEngineWithTiming(t *testing.T, id, dir, at string, bootstrap *raft.Configuration, timing Timing) *Engine {
 	t.Helper()
 	e, err := Open(Config{
 		Dir: dir, ID: raft.ServerID(id), Machine: fsm.New(), Timing: timing,
@@ -80,9 +80,9 @@ func openTimed(t *testing.T, id, dir, at string, found *raft.Configuration, timi
 			if err != nil {
 				t.Error(err)
 			}
-			return &tcp{Listener: listener}
+			return &tcpStreamLayer{Listener: listener}
 		},
-	}, found)
+	}, bootstrap)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -108,41 +108,42 @@ func openTimed(t *testing.T, id, dir, at string, found *raft.Configuration, timi
 	return e
 }
 
-func waitFor(t *testing.T, what string, holds func() bool) {
+func waitFor(t *testing.T, what string, condition func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); !holds(); <-time.After(5 * time.Millisecond) {
+	for deadline := time.Now().Add(20 * time.Second); !condition(); <-time.After(5 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("not in time: %s", what)
 		}
 	}
 }
 
-func command(t *testing.T, name string) []byte {
+func encodeCreateType(t *testing.T, name string) []byte {
 	t.Helper()
 	data := fsm.Encode(fsm.Meta{At: 1, Actor: "user/test"}, &fsm.CreateType{Type: cairn.ShareType{Name: name, Format: cairn.FormatFiles}})
 	return data
 }
 
-func apply(t *testing.T, e *Engine, name string) {
+func mustCreateType(t *testing.T, e *Engine, name string) {
 	t.Helper()
 	waitFor(t, "apply "+name, func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
-		result, err := e.Apply(ctx, command(t, name))
+		result, err := e.Apply(ctx, encodeCreateType(t, name))
 		return err == nil && (result.Err == nil || errors.Is(result.Err, cairn.ErrExists))
 	})
 }
 
-func alone(id, at string) *raft.Configuration {
+func singleVoterConfig(id, at string) *raft.Configuration {
 	return &raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(id), Address: raft.ServerAddress(at)}}}
 }
 
-// TestRestartInPlace is how a stuck transfer heals. Nobody may see the state go back while Raft replays its log.
+// TestRestartInPlace tests the restart that repairs a stuck transfer. The state must never go
+// backwards while Raft replays its log.
 func TestRestartInPlace(t *testing.T) {
-	at := address(t)
-	e := open(t, "n1", t.TempDir(), at, alone("n1", at))
+	at := freeAddress(t)
+	e := openEngine(t, "n1", t.TempDir(), at, singleVoterConfig("n1", at))
 	for i := range 50 {
-		apply(t, e, fmt.Sprintf("t%d", i))
+		mustCreateType(t, e, fmt.Sprintf("t%d", i))
 	}
 	newest, stop := e.machine.View().Index(), make(chan struct{})
 	watched := make(chan bool, 1)
@@ -161,7 +162,7 @@ func TestRestartInPlace(t *testing.T) {
 	before := e.instance.Load()
 	e.restarts <- "test"
 	waitFor(t, "a new instance leads", func() bool { return e.instance.Load() != before && e.Leading() })
-	apply(t, e, "after")
+	mustCreateType(t, e, "after")
 	close(stop)
 	if <-watched {
 		t.Error("the state went back")
@@ -176,17 +177,17 @@ func TestRestartInPlace(t *testing.T) {
 	}
 }
 
-// TestStoppedWhileItInstalls restarts a node in place that had stored the leader's snapshot and not yet taken it into its state. What the snapshot
-// covers is not in its log.
-func TestStoppedWhileItInstalls(t *testing.T) {
-	at := address(t)
-	e := open(t, "n1", t.TempDir(), at, alone("n1", at))
-	apply(t, e, "before")
+// TestRestartDuringSnapshotInstall restarts Raft in place after the leader's snapshot was stored
+// but before it was restored. The entries that the snapshot covers are not in the log.
+func TestRestartDuringSnapshotInstall(t *testing.T) {
+	at := freeAddress(t)
+	e := openEngine(t, "n1", t.TempDir(), at, singleVoterConfig("n1", at))
+	mustCreateType(t, e, "before")
 	_, term := e.LastLog()
 	index := e.Applied() + 10
 	leaders := fsm.New()
-	leaders.Apply(index, command(t, "installed"))
-	sink, err := e.stores.snapshots.Create(raft.SnapshotVersionMax, index, term, *alone("n1", at), 1, e.instance.Load().transport)
+	leaders.Apply(index, encodeCreateType(t, "installed"))
+	sink, err := e.stores.snapshots.Create(raft.SnapshotVersionMax, index, term, *singleVoterConfig("n1", at), 1, e.instance.Load().transport)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -199,7 +200,7 @@ func TestStoppedWhileItInstalls(t *testing.T) {
 	before := e.instance.Load()
 	e.restarts <- "test"
 	waitFor(t, "a new instance", func() bool { return e.instance.Load() != before })
-	apply(t, e, "after")
+	mustCreateType(t, e, "after")
 	for _, name := range []string{"installed", "after"} {
 		if e.machine.View().Type(name) == nil {
 			t.Errorf("%s is not in the state", name)
@@ -207,15 +208,16 @@ func TestStoppedWhileItInstalls(t *testing.T) {
 	}
 }
 
-// TestSnapshotsCountCommands: one entry with many commands makes a snapshot due, since a restart would replay all of them.
+// TestSnapshotsCountCommands checks that one entry with many commands triggers a snapshot, because
+// a restart would replay all of them.
 func TestSnapshotsCountCommands(t *testing.T) {
-	at, timing := address(t), DefaultTiming()
+	at, timing := freeAddress(t), DefaultTiming()
 	timing.SnapshotCheck, timing.SnapshotEvery = 10*time.Millisecond, maxBundled
-	e := openTimed(t, "n1", t.TempDir(), at, alone("n1", at), timing)
+	e := openEngineWithTiming(t, "n1", t.TempDir(), at, singleVoterConfig("n1", at), timing)
 	waitFor(t, "it leads", e.Leading)
 	var commands [][]byte
 	for i := range maxBundled {
-		commands = append(commands, command(t, fmt.Sprintf("t%d", i)))
+		commands = append(commands, encodeCreateType(t, fmt.Sprintf("t%d", i)))
 	}
 	if _, err := e.proposeEntry(commands, time.Now().Add(time.Minute)); err != nil {
 		t.Fatal(err)
@@ -224,20 +226,20 @@ func TestSnapshotsCountCommands(t *testing.T) {
 		snapshots, err := e.stores.snapshots.List()
 		return err == nil && len(snapshots) > 0
 	})
-	if n := e.machine.sinceSnapshot(); n != 0 {
+	if n := e.machine.commandsSinceSnapshot(); n != 0 {
 		t.Errorf("%d commands since", n)
 	}
 }
 
-// TestConflictingLogHeals gives a node a log that contradicts the leader's snapshot, as raft #697 describes, and expects the
-// engine to notice and to catch up by itself.
-func TestConflictingLogHeals(t *testing.T) {
-	firstAt, secondAt := address(t), address(t)
-	first := open(t, "n1", t.TempDir(), firstAt, alone("n1", firstAt))
+// TestConflictingLogIsRepaired gives a node a log that conflicts with the leader's snapshot
+// (hashicorp/raft issue 697). The engine must detect this and catch up by itself.
+func TestConflictingLogIsRepaired(t *testing.T) {
+	firstAt, secondAt := freeAddress(t), freeAddress(t)
+	first := openEngine(t, "n1", t.TempDir(), firstAt, singleVoterConfig("n1", firstAt))
 	for i := range 20 {
-		apply(t, first, fmt.Sprintf("t%d", i))
+		mustCreateType(t, first, fmt.Sprintf("t%d", i))
 	}
-	// The leader keeps nothing of its log before the snapshot.
+	// Make the leader discard all entries before its snapshot.
 	settings := first.Raft().ReloadableConfig()
 	settings.TrailingLogs = 0
 	if err := first.Raft().ReloadConfig(settings); err != nil {
@@ -251,13 +253,13 @@ func TestConflictingLogHeals(t *testing.T) {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	contradict(t, filepath.Join(dir, "log.db"), snapshots[0].Index, snapshots[0].Term+7)
-	second := open(t, "n2", dir, secondAt, nil)
+	writeConflictingLog(t, filepath.Join(dir, "log.db"), snapshots[0].Index, snapshots[0].Term+7)
+	second := openEngine(t, "n2", dir, secondAt, nil)
 	before := second.instance.Load()
 	if err := first.Raft().AddNonvoter("n2", raft.ServerAddress(secondAt), 0, 0).Error(); err != nil {
 		t.Fatal(err)
 	}
-	apply(t, first, "after")
+	mustCreateType(t, first, "after")
 	waitFor(t, "the second node has caught up", func() bool { return second.machine.View().Type("after") != nil })
 	if second.instance.Load() == before {
 		t.Error("it caught up without a restart: the test no longer shows the fault")
@@ -267,8 +269,8 @@ func TestConflictingLogHeals(t *testing.T) {
 	}
 }
 
-// contradict writes a log of entries whose last one is of the wrong term.
-func contradict(t *testing.T, path string, last, term uint64) {
+// writeConflictingLog writes entries 1 to last, and gives the last entry the conflicting term.
+func writeConflictingLog(t *testing.T, path string, last, term uint64) {
 	t.Helper()
 	store, err := raftboltdb.NewBoltStore(path)
 	if err != nil {
@@ -287,15 +289,16 @@ func contradict(t *testing.T, path string, last, term uint64) {
 	}
 }
 
-// TestAbandonedBarrier: a barrier that nobody waits for any more must not hold up readers until the next command.
+// TestAbandonedBarrier checks that a barrier whose caller gave up does not block readers until the
+// next command.
 func TestAbandonedBarrier(t *testing.T) {
-	at := address(t)
-	e := open(t, "n1", t.TempDir(), at, alone("n1", at))
-	apply(t, e, "x")
+	at := freeAddress(t)
+	e := openEngine(t, "n1", t.TempDir(), at, singleVoterConfig("n1", at))
+	mustCreateType(t, e, "x")
 	waitFor(t, "the term has begun", e.Leading)
 	ctx, cancel := context.WithCancel(t.Context())
 	go cancel()
-	_ = e.barrier(ctx)
+	_ = e.commitBarrier(ctx)
 	read, done := context.WithTimeout(t.Context(), 5*time.Second)
 	defer done()
 	if _, err := e.ReadIndex(read); err != nil {
@@ -303,8 +306,9 @@ func TestAbandonedBarrier(t *testing.T) {
 	}
 }
 
-// TestApplyOfTheDead: every way to fail says whether anything was done.
-func TestApplyOfTheDead(t *testing.T) {
+// TestTranslateRaftError checks that each Raft error maps to an error that tells whether the
+// command may have taken effect.
+func TestTranslateRaftError(t *testing.T) {
 	for _, test := range []struct {
 		from error
 		want error
@@ -316,23 +320,24 @@ func TestApplyOfTheDead(t *testing.T) {
 		{raft.ErrRaftShutdown, cairn.ErrUnknownOutcome},
 		{errors.New("disk"), cairn.ErrUnknownOutcome},
 	} {
-		if got := translate(test.from); !errors.Is(got, test.want) {
+		if got := translateRaftError(test.from); !errors.Is(got, test.want) {
 			t.Errorf("%v: got %v, want %v", test.from, got, test.want)
 		}
 	}
 }
 
-func TestTwoProcessesOneDirectory(t *testing.T) {
-	at, dir := address(t), t.TempDir()
-	open(t, "n1", dir, at, alone("n1", at))
+func TestDirectoryIsLocked(t *testing.T) {
+	at, dir := freeAddress(t), t.TempDir()
+	openEngine(t, "n1", dir, at, singleVoterConfig("n1", at))
 	_, err := openStores(&Config{Dir: dir, Logger: slog.New(slog.DiscardHandler)}, t.Context().Done())
 	if !errors.Is(err, cairn.ErrInUse) {
 		t.Errorf("got %v, want %v", err, cairn.ErrInUse)
 	}
 }
 
-// TestStoresOnAFullDisk: a disk that the log has filled must not keep a term or a vote from being written, because Raft
-// would panic. What a crash left of a snapshot gives its space back.
+// TestStoresOnAFullDisk checks that writing terms and votes allocates no space, because Raft panics
+// if such a write fails on a full disk. It also checks that a partial snapshot left by a crash is
+// deleted.
 func TestStoresOnAFullDisk(t *testing.T) {
 	dir := t.TempDir()
 	half := filepath.Join(dir, "snapshots", "1-2-3.tmp")

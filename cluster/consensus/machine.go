@@ -12,29 +12,30 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// machine is Raft's view of the state machine. It outlives a Raft instance: one that starts anew replays entries that the
-// machine has, and those are skipped. It refuses a snapshot of an earlier state. So nobody sees the state go back in time.
-type machine struct {
+// raftFSM adapts the state machine to Raft. It outlives Raft instances: it skips already applied
+// entries that a new instance replays, and rejects snapshots of an older state. Readers therefore
+// never see the state go backwards.
+type raftFSM struct {
 	*fsm.Machine
 
-	moved   signal
-	stalled func() error // why no entry will arrive; may be nil
+	advanced signal
+	stalled  func() error // returns the error that prevents new entries from arriving; may be nil
 
-	mu      sync.Mutex
-	applied uint64 // newest entry that the machine has seen or that certainly holds nothing for it
-	command uint64 // newest entry that was a command, or several
-	grown   uint64 // commands since the last snapshot was begun
+	mu            sync.Mutex
+	applied       uint64 // newest entry that was applied or is known to contain no command
+	command       uint64 // newest applied entry that contained commands
+	unsnapshotted uint64 // number of commands since the last snapshot started
 }
 
 // Apply implements raft.FSM.
-func (m *machine) Apply(log *raft.Log) any { return m.ApplyBatch([]*raft.Log{log})[0] }
+func (m *raftFSM) Apply(log *raft.Log) any { return m.ApplyBatch([]*raft.Log{log})[0] }
 
-// ApplyBatch implements raft.BatchingFSM: waiting readers are woken once per batch. Raft's own applied index is no use to
-// them: it rises when entries are handed over, not when they have been applied.
-func (m *machine) ApplyBatch(logs []*raft.Log) []any {
+// ApplyBatch implements raft.BatchingFSM. It wakes waiting readers once per batch. Readers cannot
+// use Raft's own applied index, which advances when entries are dispatched rather than applied.
+func (m *raftFSM) ApplyBatch(logs []*raft.Log) []any {
 	results := make([]any, len(logs))
-	applied, command := m.position()
-	grown := uint64(0)
+	applied, command := m.appliedIndexes()
+	commands := uint64(0)
 	for i, log := range logs {
 		if log.Index <= applied {
 			continue
@@ -42,64 +43,65 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 		if log.Type == raft.LogCommand {
 			result := m.Machine.Apply(log.Index, log.Data)
 			results[i], command = result, log.Index
-			grown += max(1, uint64(len(result.Bundle)))
+			commands += max(1, uint64(len(result.Bundle)))
 		}
 		applied = log.Index
 	}
 	m.mu.Lock()
-	m.grown += grown
+	m.unsnapshotted += commands
 	m.mu.Unlock()
-	m.advance(applied, command)
+	m.advanceApplied(applied, command)
 	return results
 }
 
 // Snapshot implements raft.FSM.
-func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
+func (m *raftFSM) Snapshot() (raft.FSMSnapshot, error) {
 	m.mu.Lock()
-	m.grown = 0
+	m.unsnapshotted = 0
 	m.mu.Unlock()
-	return snapshot{m.Machine.Snapshot()}, nil
+	return fsmSnapshot{m.Machine.Snapshot()}, nil
 }
 
 // Restore implements raft.FSM.
-func (m *machine) Restore(source io.ReadCloser) error {
+func (m *raftFSM) Restore(source io.ReadCloser) error {
 	defer source.Close()
 	// failpoint: restoring
 	if err := m.Machine.Restore(bufio.NewReaderSize(source, 1<<20)); err != nil {
 		return fmt.Errorf("snapshot: %w", err)
 	}
 	index := m.View().Index()
-	m.advance(index, index)
+	m.advanceApplied(index, index)
 	// failpoint: restored
 	return nil
 }
 
-func (m *machine) position() (applied, command uint64) {
+func (m *raftFSM) appliedIndexes() (applied, command uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.applied, m.command
 }
 
-// sinceSnapshot is how many commands a restart would replay.
-func (m *machine) sinceSnapshot() uint64 {
+// commandsSinceSnapshot returns the number of commands that a restart would replay.
+func (m *raftFSM) commandsSinceSnapshot() uint64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.grown
+	return m.unsnapshotted
 }
 
-// advance notes that everything up to applied has been applied; command is the newest command among it, or 0.
-func (m *machine) advance(applied, command uint64) {
+// advanceApplied records that all entries up to applied have been applied. command is the index of
+// the newest command among them, or 0.
+func (m *raftFSM) advanceApplied(applied, command uint64) {
 	m.mu.Lock()
 	m.applied, m.command = max(m.applied, applied), max(m.command, command)
 	m.mu.Unlock()
-	m.moved.fire()
+	m.advanced.fire()
 }
 
-// wait blocks until the entry of index has been applied.
-func (m *machine) wait(ctx context.Context, index uint64) error {
+// waitApplied blocks until the entry at index has been applied.
+func (m *raftFSM) waitApplied(ctx context.Context, index uint64) error {
 	for {
-		moved := m.moved.wait()
-		if applied, _ := m.position(); applied >= index {
+		moved := m.advanced.wait()
+		if applied, _ := m.appliedIndexes(); applied >= index {
 			return nil
 		}
 		if m.stalled != nil {
@@ -115,10 +117,10 @@ func (m *machine) wait(ctx context.Context, index uint64) error {
 	}
 }
 
-type snapshot struct{ frozen *fsm.Snapshot }
+type fsmSnapshot struct{ frozen *fsm.Snapshot }
 
 // Persist implements raft.FSMSnapshot.
-func (s snapshot) Persist(sink raft.SnapshotSink) error {
+func (s fsmSnapshot) Persist(sink raft.SnapshotSink) error {
 	// failpoint: snapshot-begun
 	if _, err := s.frozen.WriteTo(sink); err != nil {
 		return fmt.Errorf("snapshot: %w", err)
@@ -128,4 +130,4 @@ func (s snapshot) Persist(sink raft.SnapshotSink) error {
 }
 
 // Release implements raft.FSMSnapshot.
-func (snapshot) Release() {}
+func (fsmSnapshot) Release() {}

@@ -14,13 +14,14 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestOlderSnapshot: Raft's library installs whatever it is sent. Had a state gone back, and Raft then started in place at a newer snapshot, what
-// comes between the two would be left out, and the state differ from everybody's.
-func TestOlderSnapshot(t *testing.T) {
-	m := &machine{Machine: fsm.New()}
+// TestOlderSnapshotIsRejected checks that Restore rejects an older state, which the Raft library
+// would install. If the state went back and Raft then restarted in place at a newer snapshot, the
+// entries in between would be skipped and the state would diverge.
+func TestOlderSnapshotIsRejected(t *testing.T) {
+	m := &raftFSM{Machine: fsm.New()}
 	types := func(from, to uint64) {
 		for index := from; index <= to; index++ {
-			m.ApplyBatch([]*raft.Log{{Index: index, Type: raft.LogCommand, Data: command(t, string(rune('a'+index)))}})
+			m.ApplyBatch([]*raft.Log{{Index: index, Type: raft.LogCommand, Data: encodeCreateType(t, string(rune('a'+index)))}})
 		}
 	}
 	types(1, 2)
@@ -33,28 +34,29 @@ func TestOlderSnapshot(t *testing.T) {
 	if err := m.Restore(io.NopCloser(&older)); !errors.Is(err, cairn.ErrPrecondition) {
 		t.Errorf("an older snapshot: %v", err)
 	}
-	if applied, command := m.position(); m.View() != before || applied != 4 || command != 4 {
+	if applied, command := m.appliedIndexes(); m.View() != before || applied != 4 || command != 4 {
 		t.Errorf("the position is %d, of commands %d; it is another state: %v", applied, command, m.View() != before)
 	}
 }
 
-// replay is a machine, and what Raft knows of it.
-type replay struct {
-	*machine
-	applied   uint64 // by the instance of Raft
-	handed    uint64 // the index that Raft would give a snapshot; 0 if it would take none yet
-	snapshots []kept
-	late      []uint64 // barriers that were proposed here and have not been heard of
+// simulatedNode is a state machine together with a model of its Raft instance.
+type simulatedNode struct {
+	*raftFSM
+	applied         uint64 // index that the simulated Raft instance has applied
+	snapshotIndex   uint64 // index that Raft would give a new snapshot; 0 if it would take none yet
+	snapshots       []storedSnapshot
+	pendingBarriers []uint64 // indexes of local barriers whose futures have not been processed yet
 }
 
-// kept is a snapshot under the index that Raft gives it, which may be before that of the state in it.
-type kept struct {
-	index, of uint64
-	state     []byte
+// storedSnapshot is a snapshot with the index that Raft gave it, which may be lower than the index
+// of the state inside.
+type storedSnapshot struct {
+	index, stateIndex uint64
+	state             []byte
 }
 
-// newest is what Raft begins with: the list of snapshots is in the order of their index.
-func (r *replay) newest() (newest kept) {
+// newestSnapshot returns the snapshot with the highest index, from which Raft would start.
+func (r *simulatedNode) newestSnapshot() (newest storedSnapshot) {
 	for _, s := range r.snapshots {
 		if s.index >= newest.index {
 			newest = s
@@ -63,11 +65,11 @@ func (r *replay) newest() (newest kept) {
 	return newest
 }
 
-// TestAnyReplay plays what Raft may do to state machines: it applies in batches, starts in place and begins again at its last
-// snapshot, takes snapshots then, starts anew from disk, gets what others have, which may be older, installs it or is stopped before that, and
-// hears of barriers late.
-// Whatever comes of it, a state is that of its index, and in the end all are that of the log.
-func TestAnyReplay(t *testing.T) {
+// TestRandomReplayKeepsStateConsistent drives two state machines with random Raft behavior:
+// batches, in-place restarts, restarts from disk, snapshots, installs of possibly older snapshots,
+// interrupted installs and late barriers. Each state must always match its index, and all must
+// finally match the log.
+func TestRandomReplayKeepsStateConsistent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const entries = 60
 		kinds := []raft.LogType{raft.LogCommand, raft.LogCommand, raft.LogCommand, raft.LogNoop, raft.LogBarrier, raft.LogConfiguration}
@@ -76,80 +78,80 @@ func TestAnyReplay(t *testing.T) {
 		for index := uint64(1); index <= entries; index++ {
 			entry := &raft.Log{Index: index, Type: rapid.SampledFrom(kinds).Draw(t, "type")}
 			if entry.Type == raft.LogCommand {
-				if entry.Data = encoded(t, fmt.Sprint("t", index)); rapid.Bool().Draw(t, "bundle") {
-					entry.Data = fsm.Bundle([][]byte{entry.Data, encoded(t, fmt.Sprint("u", index))})
+				if entry.Data = encodeRapidCreateType(t, fmt.Sprint("t", index)); rapid.Bool().Draw(t, "bundle") {
+					entry.Data = fsm.Bundle([][]byte{entry.Data, encodeRapidCreateType(t, fmt.Sprint("u", index))})
 				}
 				reference.Apply(index, entry.Data)
 				digests[index] = reference.View().Digest()
 			}
 			log = append(log, entry)
 		}
-		nodes := []*replay{{machine: &machine{Machine: fsm.New()}}, {machine: &machine{Machine: fsm.New()}}}
-		check := func(n *replay) {
+		nodes := []*simulatedNode{{raftFSM: &raftFSM{Machine: fsm.New()}}, {raftFSM: &raftFSM{Machine: fsm.New()}}}
+		check := func(n *simulatedNode) {
 			v := n.View()
 			if want, ok := digests[v.Index()]; !ok || v.Digest() != want {
 				t.Fatalf("after entry %d the state is %016x, want %016x", v.Index(), v.Digest(), want)
 			}
-			if applied, command := n.position(); command != v.Index() || applied < command {
+			if applied, command := n.appliedIndexes(); command != v.Index() || applied < command {
 				t.Fatalf("the position is %d, of commands %d, and the state is that of entry %d", applied, command, v.Index())
 			}
 		}
-		forward := func(n *replay, to uint64) {
+		applyUpTo := func(n *simulatedNode, to uint64) {
 			var batch []*raft.Log
 			for ; n.applied < to; n.applied++ {
 				if entry := log[n.applied]; entry.Type == raft.LogCommand || entry.Type == raft.LogConfiguration {
 					batch = append(batch, entry)
 				}
 				if log[n.applied].Type != raft.LogNoop {
-					n.handed = n.applied + 1
+					n.snapshotIndex = n.applied + 1
 				}
 			}
 			if len(batch) > 0 {
 				n.ApplyBatch(batch)
 			}
 			if to > 0 && log[to-1].Type == raft.LogBarrier {
-				n.late = append(n.late, to)
+				n.pendingBarriers = append(n.pendingBarriers, to)
 			}
 		}
-		restore := func(n *replay, s kept) {
+		restore := func(n *simulatedNode, s storedSnapshot) {
 			err := n.Restore(io.NopCloser(bytes.NewReader(s.state)))
-			if older := s.of < n.View().Index(); older != errors.Is(err, cairn.ErrPrecondition) || !older && err != nil {
-				t.Fatalf("a snapshot of entry %d, after entry %d: %v", s.of, n.View().Index(), err)
+			if older := s.stateIndex < n.View().Index(); older != errors.Is(err, cairn.ErrPrecondition) || !older && err != nil {
+				t.Fatalf("a snapshot of entry %d, after entry %d: %v", s.stateIndex, n.View().Index(), err)
 			}
 			if err == nil {
-				n.applied, n.handed = s.index, s.index
+				n.applied, n.snapshotIndex = s.index, s.index
 			}
 		}
-		start := func(n *replay) {
-			n.applied, n.handed = 0, 0
+		start := func(n *simulatedNode) {
+			n.applied, n.snapshotIndex = 0, 0
 			if len(n.snapshots) == 0 {
 				return
 			}
-			newest := n.newest()
-			if applied, _ := n.position(); newest.index > applied { // as Engine.start does
+			newest := n.newestSnapshot()
+			if applied, _ := n.appliedIndexes(); newest.index > applied { // This mirrors Engine.startInstance.
 				restore(n, newest)
 			}
-			n.applied, n.handed = newest.index, 0
+			n.applied, n.snapshotIndex = newest.index, 0
 		}
 		for range rapid.IntRange(1, 80).Draw(t, "steps") {
 			n := nodes[rapid.IntRange(0, 1).Draw(t, "node")]
 			switch rapid.IntRange(0, 7).Draw(t, "step") {
 			case 0, 1, 2:
-				forward(n, min(entries, n.applied+uint64(rapid.IntRange(1, 12).Draw(t, "batch"))))
-			case 3: // a snapshot
-				if n.handed > 0 {
+				applyUpTo(n, min(entries, n.applied+uint64(rapid.IntRange(1, 12).Draw(t, "batch"))))
+			case 3: // Take a snapshot.
+				if n.snapshotIndex > 0 {
 					var state bytes.Buffer
 					if _, err := n.Machine.Snapshot().WriteTo(&state); err != nil {
 						t.Fatal(err)
 					}
-					n.snapshots = append(n.snapshots, kept{n.handed, n.View().Index(), state.Bytes()})
+					n.snapshots = append(n.snapshots, storedSnapshot{n.snapshotIndex, n.View().Index(), state.Bytes()})
 				}
-			case 4: // a start in place
+			case 4: // Restart in place.
 				start(n)
-			case 5: // a start from disk
-				n.machine, n.late = &machine{Machine: fsm.New()}, nil
+			case 5: // Restart from disk.
+				n.raftFSM, n.pendingBarriers = &raftFSM{Machine: fsm.New()}, nil
 				start(n)
-			case 6: // another one's snapshot
+			case 6: // Receive the other node's snapshot.
 				if other := nodes[rapid.IntRange(0, 1).Draw(t, "from")]; other != n && len(other.snapshots) > 0 {
 					s := rapid.SampledFrom(other.snapshots).Draw(t, "snapshot")
 					n.snapshots = append(n.snapshots, s)
@@ -159,16 +161,16 @@ func TestAnyReplay(t *testing.T) {
 						start(n)
 					}
 				}
-			case 7: // what was waiting for barriers gets to run
-				for _, barrier := range n.late {
-					n.advance(barrier, 0)
+			case 7: // Process the pending barrier futures.
+				for _, barrier := range n.pendingBarriers {
+					n.advanceApplied(barrier, 0)
 				}
-				n.late = nil
+				n.pendingBarriers = nil
 			}
 			check(n)
 		}
 		for _, n := range nodes {
-			forward(n, entries)
+			applyUpTo(n, entries)
 			if check(n); n.View().Digest() != reference.View().Digest() {
 				t.Fatalf("at the end the state is %016x, want %016x", n.View().Digest(), reference.View().Digest())
 			}
@@ -176,7 +178,7 @@ func TestAnyReplay(t *testing.T) {
 	})
 }
 
-func encoded(t *rapid.T, name string) []byte {
+func encodeRapidCreateType(t *rapid.T, name string) []byte {
 	data := fsm.Encode(fsm.Meta{At: 1, Actor: "user/test"}, &fsm.CreateType{Type: cairn.ShareType{Name: name, Format: cairn.FormatFiles}})
 	return data
 }

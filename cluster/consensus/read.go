@@ -11,14 +11,16 @@ import (
 	"github.com/cairn-storage/cairn/cluster/guard"
 )
 
-var errUnproven = fmt.Errorf("leader: could not prove in time that it still leads: %w", cairn.ErrUnavailable)
+var errLeadershipUnconfirmed = fmt.Errorf("leader: could not confirm its leadership in time: %w", cairn.ErrUnavailable)
 
-// ReadIndex returns a log index that contains everything that was acknowledged anywhere before the call, and that this
-// node's state has reached. Concurrent callers share a round of proof, but only one that began after they asked.
+// ReadIndex returns a log index that covers every write acknowledged before the call, once the
+// local state has reached it. Concurrent callers share a confirmation round, but only one that
+// started after their call.
 func (e *Engine) ReadIndex(ctx context.Context) (uint64, error) { return e.reads.Do(ctx) }
 
-// readRound is thesis 6.4 with the proof from the ledger.
-func (e *Engine) readRound(ctx context.Context) (uint64, error) {
+// runReadRound runs the ReadIndex protocol (section 6.4 of the Raft thesis), confirming leadership
+// with the acknowledgement ledger.
+func (e *Engine) runReadRound(ctx context.Context) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, e.config.Timing.Read)
 	defer cancel()
 	if !e.Leading() {
@@ -26,62 +28,64 @@ func (e *Engine) readRound(ctx context.Context) (uint64, error) {
 	}
 	i, term := e.instance.Load(), e.ready.Load()
 	commit := i.CommitIndex()
-	if err := e.proveLeader(ctx, i, term); err != nil {
+	if err := e.confirmLeadership(ctx, i, term); err != nil {
 		return 0, err
 	}
 	if err := e.WaitApplied(ctx, commit); err != nil {
 		return 0, err
 	}
-	// A command's index: entries that are none never reach the machines of other nodes.
-	_, command := e.machine.position()
+	// Return the index of a command, because other entry types never reach the state machines of
+	// other nodes.
+	_, command := e.machine.appliedIndexes()
 	return command, nil
 }
 
-// proveLeader returns once a majority has acknowledged, in this term, what was sent after the call began. Raft's own VerifyLeader goes by
-// its main loop, which may hang on a disk, and counts answers to what was sent before.
-func (e *Engine) proveLeader(ctx context.Context, i *instance, term uint64) error {
-	asked := i.ledger.Mark()
+// confirmLeadership returns once a majority has acknowledged, in this term, a message sent after
+// the call started. Raft's VerifyLeader is unsuitable: it runs in the main loop, which may hang on
+// the disk, and it counts responses to earlier messages.
+func (e *Engine) confirmLeadership(ctx context.Context, i *instance, term uint64) error {
+	start := i.ledger.Mark()
 	for _, server := range e.Servers() {
 		if server.Suffrage == raft.Voter && server.ID != e.config.ID {
 			i.transport.Heartbeat(server, e.config.ID, term)
 		}
 	}
 	for {
-		heard, changed := i.ledger.Heard(), e.LeaderChanged()
-		if !i.leads(term) {
+		acked, changed := i.ledger.Heard(), e.LeaderChanged()
+		if !i.isLeaderIn(term) {
 			return ErrNotLeader
 		}
-		if proof, ok := e.proof(i, term); ok && proof.Since(asked) {
+		if proof, ok := e.leadershipProof(i, term); ok && proof.Since(start) {
 			return nil
 		}
 		select {
-		case <-heard:
+		case <-acked:
 		case <-changed:
 		case <-ctx.Done():
-			return errUnproven
+			return errLeadershipUnconfirmed
 		}
 	}
 }
 
-func (e *Engine) proof(i *instance, term uint64) (guard.Mark, bool) {
+func (e *Engine) leadershipProof(i *instance, term uint64) (guard.Mark, bool) {
 	return i.ledger.Proof(term, e.Voters(), e.config.ID)
 }
 
-// ProofAge is how long ago this node was certainly the only leader; ok is false if it does not lead. What it grants is
-// good from that moment and not from now.
+// ProofAge returns the time since this node was last provably the only leader. ok is false if it is
+// not the leader. Leases count from that moment, not from now.
 func (e *Engine) ProofAge() (age time.Duration, ok bool) {
 	if !e.Leading() {
 		return 0, false
 	}
 	now := e.config.Clock()
-	proof, ok := e.proof(e.instance.Load(), e.ready.Load())
+	proof, ok := e.leadershipProof(e.instance.Load(), e.ready.Load())
 	return max(0, now-proof.At), ok
 }
 
-// WaitApplied waits until this node's state contains the log entry of index.
+// WaitApplied waits until this node's state contains the log entry at index.
 func (e *Engine) WaitApplied(ctx context.Context, index uint64) error {
-	if err := e.machine.wait(ctx, index); err != nil {
-		applied, _ := e.machine.position()
+	if err := e.machine.waitApplied(ctx, index); err != nil {
+		applied, _ := e.machine.appliedIndexes()
 		return fmt.Errorf("state: is at log entry %d, and entry %d did not arrive in time: %w: %w", applied, index, err, cairn.ErrUnavailable)
 	}
 	return nil

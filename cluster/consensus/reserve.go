@@ -12,43 +12,44 @@ import (
 
 const (
 	reserveFile = "reserve"
-	// reserveBytes lets the journal grow to its full size and move to the database.
+	// reserveBytes is enough space for the journal to fill up and be copied to the database.
 	reserveBytes = 4 << 20
-	// reserveStep is released at a time, because whatever has filled the disk may take it first.
+	// reserveStep is the amount released at a time. It is small because the process that filled the
+	// disk may consume the space first.
 	reserveStep = 128 << 10
 )
 
-// reserve is a file whose space the log uses when the disk is full. A node then still starts, and
-// accepts the commands that delete data from a pool on the same disk.
-type reserve struct {
+// spaceReserve is a preallocated file whose space is released to the log when the disk is full. The
+// node can then still start, and accept commands that delete data from a pool on the same disk.
+type spaceReserve struct {
 	dir    string
 	logger *slog.Logger
 
 	mu      sync.Mutex
-	isShort bool // it must be refilled
+	isShort bool // the reserve needs to be refilled
 	warned  bool
 }
 
-func newReserve(dir string, logger *slog.Logger) *reserve {
-	return &reserve{dir: dir, logger: logger, isShort: true}
+func newSpaceReserve(dir string, logger *slog.Logger) *spaceReserve {
+	return &spaceReserve{dir: dir, logger: logger, isShort: true}
 }
 
-// use runs a write, and repeats it with more of the reserve released while the disk is full.
-func (r *reserve) use(write func() error) error {
+// retryOnFullDisk calls write. While the disk is full, it releases more of the reserve and retries.
+func (r *spaceReserve) retryOnFullDisk(write func() error) error {
 	for {
 		err := write()
 		if err == nil {
 			r.refill()
 			return nil
 		}
-		if !errors.Is(err, syscall.ENOSPC) || !r.release(err) {
+		if !errors.Is(err, syscall.ENOSPC) || !r.releaseStep(err) {
 			return err
 		}
 	}
 }
 
-// release reports whether it has freed any space.
-func (r *reserve) release(cause error) bool {
+// releaseStep shrinks the reserve file by reserveStep and reports whether it freed any space.
+func (r *spaceReserve) releaseStep(cause error) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	path := filepath.Join(r.dir, reserveFile)
@@ -63,8 +64,8 @@ func (r *reserve) release(cause error) bool {
 	return os.Truncate(path, max(0, info.Size()-reserveStep)) == nil
 }
 
-// refill allocates the reserve if that leaves as much again free.
-func (r *reserve) refill() {
+// refill restores the reserve to its full size, provided that at least the same amount stays free.
+func (r *spaceReserve) refill() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var st syscall.Statfs_t

@@ -5,10 +5,11 @@ import (
 	"sync"
 )
 
-// Rounds lets concurrent callers share the result of one costly round. A caller only ever gets the result of a round that
-// began after it asked: what a round under way has found may already be old.
+// Rounds lets concurrent callers share the result of one expensive call, a round. A caller only
+// gets the result of a round that started after its own call, because a round in progress may have
+// read stale data.
 //
-// A round runs in a goroutine of its own, one at a time, for as long as somebody waits for the next.
+// Rounds run one at a time in a separate goroutine, for as long as callers are waiting.
 type Rounds struct {
 	ctx   context.Context
 	round func(context.Context) (uint64, error)
@@ -24,7 +25,8 @@ type round struct {
 	err   error
 }
 
-// NewRounds runs rounds until ctx ends. The function must end soon after its context does.
+// NewRounds returns a Rounds that calls function with ctx for each round. function must return
+// promptly once ctx is done.
 func NewRounds(ctx context.Context, function func(context.Context) (uint64, error)) *Rounds {
 	return &Rounds{ctx: ctx, round: function}
 }
@@ -38,7 +40,7 @@ func (r *Rounds) Do(ctx context.Context) (uint64, error) {
 	mine := r.waiting
 	if !r.busy {
 		r.busy = true
-		go r.run()
+		go r.runRounds()
 	}
 	r.mu.Unlock()
 	select {
@@ -49,7 +51,7 @@ func (r *Rounds) Do(ctx context.Context) (uint64, error) {
 	}
 }
 
-func (r *Rounds) run() {
+func (r *Rounds) runRounds() {
 	for {
 		r.mu.Lock()
 		current := r.waiting

@@ -11,7 +11,8 @@ import (
 	"github.com/cairn-storage/cairn/cluster/consensus"
 )
 
-// TestRoundsNeverServeALateCaller is the rule of ReadIndex: whoever asks while a round is under way needs another one.
+// TestRoundsNeverServeALateCaller checks the ReadIndex rule that a caller who arrives during a
+// round must wait for the next round.
 func TestRoundsNeverServeALateCaller(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var state, ran atomic.Uint64
@@ -26,7 +27,7 @@ func TestRoundsNeverServeALateCaller(t *testing.T) {
 			got, _ := rounds.Do(t.Context())
 			first <- got
 		}()
-		synctest.Wait() // the first round has read the state
+		synctest.Wait() // Wait until the first round has read the state.
 		state.Store(7)
 		var late [10]chan uint64
 		for i := range late {

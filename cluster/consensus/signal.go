@@ -2,13 +2,14 @@ package consensus
 
 import "sync"
 
-// signal wakes everybody who waits, and nobody who comes later.
+// signal is a broadcast notification. Firing it wakes all current waiters but no later ones.
 type signal struct {
 	mu      sync.Mutex
 	channel chan struct{}
 }
 
-// wait returns a channel that is closed at the next fire. Look at what you wait for after this, and then receive.
+// wait returns a channel that is closed by the next fire. To avoid a lost wakeup, call wait, then
+// check the condition, then receive.
 func (s *signal) wait() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()

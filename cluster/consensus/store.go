@@ -13,37 +13,40 @@ import (
 	"github.com/cairn-storage/cairn/cluster/raftlog"
 )
 
-// voteFile is opened first, and its lock stands for the whole directory.
+// voteFile stores the term and vote. It is opened first, and its file lock protects the whole
+// directory.
 const voteFile = "vote.db"
 
-// snapshotsKept is how many snapshots stay on disk: one that is good while the next is written.
+// snapshotsKept is the number of snapshots on disk, so that a valid one remains while the next is
+// written.
 const snapshotsKept = 2
 
-// logCache is how many entries are kept decoded for followers that are close behind.
-const logCache = 2 * maxAppendEntries
+// logCacheSize is the number of decoded entries cached for followers that lag slightly.
+const logCacheSize = 2 * maxAppendEntries
 
-// stores is everything durable of the engine. It outlives a Raft instance that is restarted in place.
+// stores holds the engine's durable state. It outlives a Raft instance that is restarted in place.
 type stores struct {
 	log       *raftlog.Log
 	stable    *raftboltdb.BoltStore
-	logs      raft.LogStore // the log, watched
+	logs      raft.LogStore // log wrapped in its guards
 	vote      *guard.VoteStore
 	snapshots *guard.Installs
 	disk      *guard.Disk
 	fault     *diskFault
 }
 
-// openStores opens or creates them. Writes that Raft cannot do without are repeated until stopped is closed.
+// openStores opens or creates the stores. Writes whose failure Raft cannot handle are retried until
+// stopped is closed.
 func openStores(c *Config, stopped <-chan struct{}) (s *stores, err error) {
-	spare := newReserve(c.Dir, c.Logger)
-	err = spare.use(func() error {
-		s, err = openFiles(c, spare, stopped)
+	spare := newSpaceReserve(c.Dir, c.Logger)
+	err = spare.retryOnFullDisk(func() error {
+		s, err = openStoreFiles(c, spare, stopped)
 		return err
 	})
 	return s, err
 }
 
-func openFiles(c *Config, spare *reserve, stopped <-chan struct{}) (_ *stores, err error) {
+func openStoreFiles(c *Config, spare *spaceReserve, stopped <-chan struct{}) (_ *stores, err error) {
 	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("raft: %w", err)
 	}
@@ -53,8 +56,9 @@ func openFiles(c *Config, spare *reserve, stopped <-chan struct{}) (_ *stores, e
 			err = errors.Join(err, s.close())
 		}
 	}()
-	// Term and vote live in a file of their own. Raft has no answer to a term that cannot be written but to panic, and a
-	// disk that the log has filled must not bring that about: this file reuses its few pages and does not grow.
+	// The term and vote have their own file, because Raft panics if it cannot write a term. This
+	// file reuses its few pages and does not grow, so it stays writable when the log has filled the
+	// disk.
 	if s.stable, err = raftlog.OpenDatabase(filepath.Join(c.Dir, voteFile)); err != nil {
 		return nil, err
 	}
@@ -62,32 +66,33 @@ func openFiles(c *Config, spare *reserve, stopped <-chan struct{}) (_ *stores, e
 		return nil, err
 	}
 	// failpoint: opening
-	if err = removeUnfinished(c.Dir); err != nil {
+	if err = removeIncompleteSnapshots(c.Dir); err != nil {
 		return nil, err
 	}
 	files, err := raft.NewFileSnapshotStoreWithLogger(c.Dir, snapshotsKept, Logger(c.Logger))
 	if err != nil {
 		return nil, fmt.Errorf("raft snapshots: %w", err)
 	}
-	if err := s.verify(c.Dir, files, c.Logger); err != nil {
+	if err := s.verifyConsistency(c.Dir, files, c.Logger); err != nil {
 		return nil, err
 	}
-	if s.snapshots, err = guard.NewInstalls(notedSnapshots{pacedSnapshots{files, c.Dir}, s.log, s.fault}); err != nil {
+	if s.snapshots, err = guard.NewInstalls(faultRecordingSnapshots{pacedSnapshots{files, c.Dir}, s.log, s.fault}); err != nil {
 		return nil, fmt.Errorf("raft: %w", err)
 	}
-	insisting := guard.Persistence{Stopped: stopped, Logger: c.Logger}
-	s.vote = &guard.VoteStore{StableStore: s.stable, Persistence: insisting}
+	retrying := guard.Persistence{Stopped: stopped, Logger: c.Logger}
+	s.vote = &guard.VoteStore{StableStore: s.stable, Persistence: retrying}
 	var logs raft.LogStore = s.log
 	if c.Middleware != nil {
 		logs = c.Middleware(logs)
 	}
-	logs = notedLog{logs, s.fault, spare}
-	s.logs = s.snapshots.Watch(s.disk.Watch(&guard.Suffix{LogStore: logs, Persistence: insisting}))
+	logs = faultRecordingLog{logs, s.fault, spare}
+	s.logs = s.snapshots.Watch(s.disk.Watch(&guard.Suffix{LogStore: logs, Persistence: retrying}))
 	return s, nil
 }
 
-// removeUnfinished deletes snapshots that a crash has left half written. Raft ignores them, and never removes them.
-func removeUnfinished(dir string) error {
+// removeIncompleteSnapshots deletes partial snapshots left by a crash. Raft ignores them but never
+// deletes them.
+func removeIncompleteSnapshots(dir string) error {
 	unfinished, err := filepath.Glob(filepath.Join(dir, "snapshots", "*.tmp"))
 	if err != nil {
 		return fmt.Errorf("raft snapshots: %w", err)
@@ -110,19 +115,19 @@ func (s *stores) close() (err error) {
 	return err
 }
 
-// Keys of Raft in the stable store.
+// Keys under which Raft stores its term and vote.
 var (
 	keyTerm     = []byte("CurrentTerm")
 	keyVoteTerm = []byte("LastVoteTerm")
 )
 
-// foundingTerm is the term of the entry with which a cluster begins.
-const foundingTerm = 1
+// bootstrapTerm is the term of a cluster's first log entry.
+const bootstrapTerm = 1
 
-// empty reports whether the node has never been part of a Raft cluster. Raft founds one in two writes, the term and then the
-// entry. A node that was killed between them holds the first and takes itself for a member, of nothing: it is put back to what
-// it was, so that it can be founded.
-func (s *stores) empty() (bool, error) {
+// canBootstrap reports whether the node has never been part of a Raft cluster. Raft bootstraps with
+// two writes: the term, then the first entry. After a crash between them, Raft would treat the node
+// as a member of an empty configuration, so canBootstrap resets the term.
+func (s *stores) canBootstrap() (bool, error) {
 	exists, err := raft.HasExistingState(s.logs, s.vote, s.snapshots)
 	if err != nil {
 		return false, fmt.Errorf("raft: %w", err)
@@ -130,7 +135,7 @@ func (s *stores) empty() (bool, error) {
 	if !exists {
 		return true, nil
 	}
-	if begun, err := s.onlyBegun(); err != nil || !begun {
+	if interrupted, err := s.hasOnlyBootstrapTerm(); err != nil || !interrupted {
 		return false, err
 	}
 	if err := s.vote.SetUint64(keyTerm, 0); err != nil {
@@ -139,8 +144,9 @@ func (s *stores) empty() (bool, error) {
 	return true, nil
 }
 
-// onlyBegun: the founding term is all that there is. Whoever has lost his log has a later term, or has voted.
-func (s *stores) onlyBegun() (bool, error) {
+// hasOnlyBootstrapTerm reports whether the stores contain nothing but the bootstrap term. A node
+// that has lost its log differs: it has a later term or a vote.
+func (s *stores) hasOnlyBootstrapTerm() (bool, error) {
 	last, err := s.logs.LastIndex()
 	if err != nil {
 		return false, fmt.Errorf("raft log: %w", err)
@@ -154,7 +160,7 @@ func (s *stores) onlyBegun() (bool, error) {
 		return false, fmt.Errorf("raft vote: %w", err)
 	}
 	voted := err == nil
-	return last == 0 && s.snapshots.Newest() == guard.Point{} && term == foundingTerm && !voted, nil
+	return last == 0 && s.snapshots.Newest() == guard.Point{} && term == bootstrapTerm && !voted, nil
 }
 
 // wipeLog deletes every log entry. Snapshot, term and vote stay.

@@ -7,10 +7,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TransferLeadership hands leadership to a server, or to whichever Raft finds best if it is nil. Two at a time can make the first stick.
+// TransferLeadership transfers leadership to the given server, or to Raft's choice if to is nil.
+// Concurrent transfers can leave the first one stuck.
 func (e *Engine) TransferLeadership(ctx context.Context, to *raft.Server) error {
 	i := e.instance.Load()
-	answer, done := make(chan error, 1), make(chan struct{})
+	result, done := make(chan error, 1), make(chan struct{})
 	earlier := i.transfer.Swap(&done)
 	future := i.LeadershipTransfer
 	if to != nil {
@@ -18,22 +19,22 @@ func (e *Engine) TransferLeadership(ctx context.Context, to *raft.Server) error 
 	}
 	go func() {
 		defer close(done)
-		answer <- future().Error()
+		result <- future().Error()
 		if earlier != nil {
 			<-*earlier
 		}
 	}()
 	select {
-	case err := <-answer:
+	case err := <-result:
 		return err
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-// settle waits until Raft has answered all transfers, or the limit is over: those that it has not looked at when it is shut down are never
-// answered.
-func (i *instance) settle(limit time.Duration) {
+// waitForTransfers waits up to limit for Raft to resolve all leadership transfers. Raft never
+// resolves a transfer that is still queued at shutdown.
+func (i *instance) waitForTransfers(limit time.Duration) {
 	transfer := i.transfer.Load()
 	if transfer == nil {
 		return

@@ -15,24 +15,24 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// hanging is a log whose writes hang while there is a channel, until it is closed.
-type hanging struct {
+// hangingLog is a log store whose writes block on the channel in hung, if one is set.
+type hangingLog struct {
 	raft.LogStore
 	hung atomic.Pointer[chan struct{}]
 }
 
-func (h *hanging) StoreLogs(logs []*raft.Log) error {
+func (h *hangingLog) StoreLogs(logs []*raft.Log) error {
 	if hung := h.hung.Load(); hung != nil {
 		<-*hung
 	}
 	return h.LogStore.StoreLogs(logs)
 }
 
-// TestStoppedRaftAnswersTransfers: one that waits behind a write, whose disk hangs until Raft is told to stop, is answered. Raft as it comes
-// forgets it, more often than not.
-func TestStoppedRaftAnswersTransfers(t *testing.T) {
+// TestShutdownResolvesPendingTransfer queues a leadership transfer behind a write that hangs until
+// shutdown starts. The transfer must return, although unguarded Raft usually drops it.
+func TestShutdownResolvesPendingTransfer(t *testing.T) {
 	for range 5 {
-		at, log := address(t), &hanging{}
+		at, log := freeAddress(t), &hangingLog{}
 		timing := DefaultTiming()
 		timing.Heartbeat = 100 * time.Millisecond
 		e, err := Open(Config{
@@ -46,9 +46,9 @@ func TestStoppedRaftAnswersTransfers(t *testing.T) {
 				if err != nil {
 					t.Error(err)
 				}
-				return &tcp{Listener: listener}
+				return &tcpStreamLayer{Listener: listener}
 			},
-		}, alone("n1", at))
+		}, singleVoterConfig("n1", at))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -63,13 +63,13 @@ func TestStoppedRaftAnswersTransfers(t *testing.T) {
 		waitFor(t, "Raft is asked for a transfer", func() bool { return e.instance.Load().transfer.Load() != nil })
 		closed := make(chan error, 1)
 		go func() { closed <- e.Close() }()
-		<-e.watched
+		<-e.supervisorDone
 		close(hung)
 		if err := <-closed; err != nil {
 			t.Fatal(err)
 		}
 		if err := <-answered; err == nil || errors.Is(err, context.DeadlineExceeded) {
-			t.Fatalf("got %v, want what Raft says", err)
+			t.Fatalf("got %v, want an error from Raft", err)
 		}
 		cancel()
 	}

@@ -13,33 +13,35 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// verify checks that the stores fit together, because Raft panics on an entry that it cannot read and
-// silently starts without a term or a snapshot that is lost. It returns cairn.ErrCorrupt.
+// verifyConsistency returns cairn.ErrCorrupt if the log, snapshots and term do not fit together.
+// Raft would panic on an unreadable entry, and would silently start without a lost term or
+// snapshot.
 //
-// A damaged snapshot is moved aside if an older one and the log contain the same state.
-func (s *stores) verify(dir string, snapshots *raft.FileSnapshotStore, logger *slog.Logger) error {
+// A damaged snapshot is moved aside if an older snapshot and the log contain the same state.
+func (s *stores) verifyConsistency(dir string, snapshots *raft.FileSnapshotStore, logger *slog.Logger) error {
 	last, err := s.log.LastIndex()
 	if err != nil {
 		return fmt.Errorf("raft log: %w", err)
 	}
-	from, damaged, err := newestIntact(snapshots)
+	from, damaged, err := findIntactSnapshot(snapshots)
 	if err != nil {
 		return err
 	}
 	if err := s.verifyEntries(from+1, last); err != nil {
 		if len(damaged) > 0 {
-			return damagedSnapshot(dir, damaged[0].ID)
+			return damagedSnapshotError(dir, damaged[0].ID)
 		}
 		return fmt.Errorf("%s: the log or the newest snapshot is damaged: %v: %w", dir, err, cairn.ErrCorrupt)
 	}
 	if len(damaged) > 0 && damaged[0].Index > max(last, from) {
-		return damagedSnapshot(dir, damaged[0].ID)
+		return damagedSnapshotError(dir, damaged[0].ID)
 	}
 	if err := s.verifyTerm(dir, max(last, from)); err != nil {
 		return err
 	}
 	if unread, _ := filepath.Glob(filepath.Join(dir, "snapshots", "*", "state.bin")); last == 0 && from == 0 && len(unread) > 0 {
-		return damagedSnapshot(dir, filepath.Base(filepath.Dir(unread[0]))) // Raft skips one whose metadata it cannot read
+		// Raft's List omits a snapshot whose metadata is unreadable.
+		return damagedSnapshotError(dir, filepath.Base(filepath.Dir(unread[0])))
 	}
 	for _, snapshot := range damaged {
 		aside := filepath.Join(dir, "damaged-"+snapshot.ID)
@@ -51,12 +53,13 @@ func (s *stores) verify(dir string, snapshots *raft.FileSnapshotStore, logger *s
 	return nil
 }
 
-func damagedSnapshot(dir, id string) error {
+func damagedSnapshotError(dir, id string) error {
 	return fmt.Errorf("%s: is damaged, and the log cannot replace it: %w", filepath.Join(dir, "snapshots", id), cairn.ErrCorrupt)
 }
 
-// newestIntact returns the index of the newest snapshot whose checksum is right, or 0, and the newer ones.
-func newestIntact(snapshots *raft.FileSnapshotStore) (index uint64, damaged []*raft.SnapshotMeta, err error) {
+// findIntactSnapshot returns the index of the newest snapshot with a valid checksum, or 0, and the
+// damaged snapshots that are newer.
+func findIntactSnapshot(snapshots *raft.FileSnapshotStore) (index uint64, damaged []*raft.SnapshotMeta, err error) {
 	list, err := snapshots.List()
 	if err != nil {
 		return 0, nil, fmt.Errorf("raft snapshots: %w", err)
@@ -74,10 +77,10 @@ func newestIntact(snapshots *raft.FileSnapshotStore) (index uint64, damaged []*r
 	return 0, damaged, nil
 }
 
-// verifyEntries reads the entries that a start replays.
+// verifyEntries checks that the entries from index to last, which a start replays, are readable.
 func (s *stores) verifyEntries(index, last uint64) (err error) {
 	defer func() {
-		if p := recover(); p != nil { // of DecodeConfiguration
+		if p := recover(); p != nil { // DecodeConfiguration panics on invalid data.
 			err = fmt.Errorf("entry %d: %v", index, p)
 		}
 	}()
@@ -95,8 +98,8 @@ func (s *stores) verifyEntries(index, last uint64) (err error) {
 	return nil
 }
 
-// verifyTerm rejects a node that has entries but no term: it could vote twice in one term. A log of
-// format 1 is accepted without one, as the first release did.
+// verifyTerm rejects a node that has entries but no term, because it could vote twice in one term.
+// A log of format 1 is accepted without a term, as in the first release.
 func (s *stores) verifyTerm(dir string, last uint64) error {
 	term, err := s.stable.Get(keyTerm)
 	if err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {

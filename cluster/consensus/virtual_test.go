@@ -17,46 +17,47 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// world is a cluster of engines in virtual time: real stores on disk, and a network in memory that takes no time.
-type world struct {
-	t      *testing.T
-	dir    string
-	timing Timing
-	began  time.Time
-	found  raft.Configuration
+// virtualCluster runs engines in virtual time, with real stores on disk and an in-memory network
+// without latency.
+type virtualCluster struct {
+	t         *testing.T
+	dir       string
+	timing    Timing
+	began     time.Time
+	bootstrap raft.Configuration
 
-	mu    sync.Mutex
-	ports map[string]*port
-	cut   map[string]bool // who reaches nobody, and nobody reaches
+	mu          sync.Mutex
+	ports       map[string]*virtualPort
+	partitioned map[string]bool // nodes that are partitioned from all others
 }
 
-// port is the stream layer of one Raft instance.
-type port struct {
-	world   *world
+// virtualPort is the in-memory stream layer of one Raft instance.
+type virtualPort struct {
+	cluster *virtualCluster
 	address string
 	accept  chan net.Conn
 	closed  chan struct{}
 	once    sync.Once
-	conns   []net.Conn // under the world's lock
+	conns   []net.Conn // guarded by the virtualCluster's mutex
 }
 
-func newWorld(t *testing.T, voters int, timing Timing) *world {
-	w := &world{t: t, dir: t.TempDir(), timing: timing, began: time.Now(), ports: make(map[string]*port), cut: make(map[string]bool)}
+func newVirtualCluster(t *testing.T, voters int, timing Timing) *virtualCluster {
+	w := &virtualCluster{t: t, dir: t.TempDir(), timing: timing, began: time.Now(), ports: make(map[string]*virtualPort), partitioned: make(map[string]bool)}
 	for i := range voters {
 		id := fmt.Sprintf("n%d", i+1)
-		w.found.Servers = append(w.found.Servers, raft.Server{ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
+		w.bootstrap.Servers = append(w.bootstrap.Servers, raft.Server{ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
 	}
 	return w
 }
 
-// start runs a node, or runs it again, on what is in its directory.
-func (w *world) start(id string) *Engine {
+// startNode starts or restarts a node from its directory.
+func (w *virtualCluster) startNode(id string) *Engine {
 	w.t.Helper()
 	e, err := Open(Config{
 		Dir: filepath.Join(w.dir, id), ID: raft.ServerID(id), Machine: fsm.New(), Timing: w.timing,
 		Clock: func() time.Duration { return time.Since(w.began) }, Logger: slog.New(slog.DiscardHandler),
 		Streams: func() raft.StreamLayer { return w.listen(id) },
-	}, &w.found)
+	}, &w.bootstrap)
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -74,15 +75,15 @@ func (w *world) start(id string) *Engine {
 	return e
 }
 
-// startAll runs all nodes, which are stopped when the test ends.
-func (w *world) startAll() (engines []*Engine) {
-	for _, server := range w.found.Servers {
-		engines = append(engines, w.start(string(server.ID)))
+// startAll starts all nodes. The caller must stop them.
+func (w *virtualCluster) startAll() (engines []*Engine) {
+	for _, server := range w.bootstrap.Servers {
+		engines = append(engines, w.startNode(string(server.ID)))
 	}
 	return engines
 }
 
-func (w *world) stop(engines ...*Engine) {
+func (w *virtualCluster) stopEngines(engines ...*Engine) {
 	w.t.Helper()
 	for _, e := range engines {
 		if err := e.Close(); err != nil {
@@ -91,8 +92,8 @@ func (w *world) stop(engines ...*Engine) {
 	}
 }
 
-// leader waits for one of the engines to lead.
-func (w *world) leader(within time.Duration, engines ...*Engine) *Engine {
+// waitForLeader returns the engine that becomes leader within the given time, or nil.
+func (w *virtualCluster) waitForLeader(within time.Duration, engines ...*Engine) *Engine {
 	for deadline := time.Now().Add(within); time.Now().Before(deadline); <-time.After(time.Millisecond) {
 		for _, e := range engines {
 			if e.Leading() {
@@ -103,38 +104,38 @@ func (w *world) leader(within time.Duration, engines ...*Engine) *Engine {
 	return nil
 }
 
-func (w *world) listen(address string) *port {
-	p := &port{world: w, address: address, accept: make(chan net.Conn), closed: make(chan struct{})}
+func (w *virtualCluster) listen(address string) *virtualPort {
+	p := &virtualPort{cluster: w, address: address, accept: make(chan net.Conn), closed: make(chan struct{})}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.ports[address] = p
 	return p
 }
 
-// isolate cuts a node off, or lets it back.
-func (w *world) isolate(id string, cut bool) {
+// setPartitioned disconnects a node from all others, or reconnects it.
+func (w *virtualCluster) setPartitioned(id string, partitioned bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.cut[id] = cut
-	if cut {
+	w.partitioned[id] = partitioned
+	if partitioned {
 		for _, p := range w.ports {
 			for _, c := range p.conns {
-				if p.address == id || c.(*link).peer == id {
-					_ = c.Close() // a pipe's never fails
+				if p.address == id || c.(*peerConn).peer == id {
+					_ = c.Close() // Closing a pipe never fails.
 				}
 			}
 		}
 	}
 }
 
-// link is one end of a connection.
-type link struct {
+// peerConn is one end of a connection, labeled with the address of the other end.
+type peerConn struct {
 	net.Conn
 	peer string
 }
 
 // Accept implements net.Listener.
-func (p *port) Accept() (net.Conn, error) {
+func (p *virtualPort) Accept() (net.Conn, error) {
 	select {
 	case c := <-p.accept:
 		return c, nil
@@ -144,36 +145,36 @@ func (p *port) Accept() (net.Conn, error) {
 }
 
 // Close implements net.Listener.
-func (p *port) Close() error {
+func (p *virtualPort) Close() error {
 	p.once.Do(func() { close(p.closed) })
-	p.world.mu.Lock()
-	defer p.world.mu.Unlock()
+	p.cluster.mu.Lock()
+	defer p.cluster.mu.Unlock()
 	for _, c := range p.conns {
-		_ = c.Close() // a pipe's never fails
+		_ = c.Close() // Closing a pipe never fails.
 	}
 	return nil
 }
 
 // Addr implements net.Listener.
-func (p *port) Addr() net.Addr { return p }
+func (p *virtualPort) Addr() net.Addr { return p }
 
 // Network implements net.Addr.
-func (p *port) Network() string { return "virtual" }
+func (p *virtualPort) Network() string { return "virtual" }
 
 // String implements net.Addr.
-func (p *port) String() string { return p.address }
+func (p *virtualPort) String() string { return p.address }
 
 // Dial implements raft.StreamLayer.
-func (p *port) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	p.world.mu.Lock()
-	to, cut := p.world.ports[string(address)], p.world.cut[p.address] || p.world.cut[string(address)]
-	if to == nil || cut {
-		p.world.mu.Unlock()
+func (p *virtualPort) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+	p.cluster.mu.Lock()
+	to, partitioned := p.cluster.ports[string(address)], p.cluster.partitioned[p.address] || p.cluster.partitioned[string(address)]
+	if to == nil || partitioned {
+		p.cluster.mu.Unlock()
 		return nil, syscall.ECONNREFUSED
 	}
 	near, far := net.Pipe()
-	p.conns, to.conns = append(p.conns, &link{near, to.address}), append(to.conns, &link{far, p.address})
-	p.world.mu.Unlock()
+	p.conns, to.conns = append(p.conns, &peerConn{near, to.address}), append(to.conns, &peerConn{far, p.address})
+	p.cluster.mu.Unlock()
 	select {
 	case to.accept <- far:
 		return near, nil
@@ -184,10 +185,10 @@ func (p *port) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn
 	}
 }
 
-func (w *world) apply(e *Engine, name string) error {
+func (w *virtualCluster) createType(e *Engine, name string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	result, err := e.Apply(ctx, command(w.t, name))
+	result, err := e.Apply(ctx, encodeCreateType(w.t, name))
 	if err != nil {
 		return err
 	}

@@ -8,11 +8,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// flushEvery bounds the part of a snapshot that the log may have to wait behind. Raft's store flushes only at the end, and a leader whose log
-// waits for a second steps down.
+// flushEvery limits the unsynced snapshot data that a log write may have to wait behind. Raft's
+// snapshot store syncs only at the end, and a leader steps down if its log stalls for a second.
 const flushEvery = 2 << 20
 
-// pacedSnapshots writes snapshots to the disk bit by bit.
+// pacedSnapshots syncs a snapshot to disk incrementally while it is written.
 type pacedSnapshots struct {
 	*raft.FileSnapshotStore
 	dir string
@@ -29,7 +29,7 @@ func (p pacedSnapshots) Create(version raft.SnapshotVersion, index, term uint64,
 
 type pacedSink struct {
 	raft.SnapshotSink
-	path      string // the store does not hand out its file
+	path      string // path of the snapshot's file, which the store does not expose
 	unflushed int
 }
 

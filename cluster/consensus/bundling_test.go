@@ -15,25 +15,25 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// engines is members of one cluster.
+// engines holds the members of one test cluster.
 type engines []*Engine
 
-// openAll starts n voters.
-func openAll(t *testing.T, n int) engines {
+// startVoters starts a cluster of n voters.
+func startVoters(t *testing.T, n int) engines {
 	t.Helper()
-	found := &raft.Configuration{}
+	bootstrap := &raft.Configuration{}
 	for i := range n {
-		found.Servers = append(found.Servers, raft.Server{ID: raft.ServerID(fmt.Sprintf("n%d", i+1)), Address: raft.ServerAddress(address(t))})
+		bootstrap.Servers = append(bootstrap.Servers, raft.Server{ID: raft.ServerID(fmt.Sprintf("n%d", i+1)), Address: raft.ServerAddress(freeAddress(t))})
 	}
 	var all engines
-	for _, s := range found.Servers {
-		all = append(all, open(t, string(s.ID), t.TempDir(), string(s.Address), found))
+	for _, s := range bootstrap.Servers {
+		all = append(all, openEngine(t, string(s.ID), t.TempDir(), string(s.Address), bootstrap))
 	}
 	return all
 }
 
-// leader waits for one.
-func (all engines) leader(t *testing.T) (leader *Engine) {
+// waitForLeader returns the leader once one is ready.
+func (all engines) waitForLeader(t *testing.T) (leader *Engine) {
 	t.Helper()
 	waitFor(t, "a leader", func() bool {
 		for _, e := range all {
@@ -46,8 +46,9 @@ func (all engines) leader(t *testing.T) (leader *Engine) {
 	return leader
 }
 
-// apply asks until a leader has decided. The command has a token, so it is done once.
-func (all engines) apply(ctx context.Context, token string, c fsm.Command) (fsm.Result, error) {
+// applyWithRetry retries a command until a leader decides it. The idempotency token ensures that it
+// is applied once.
+func (all engines) applyWithRetry(ctx context.Context, token string, c fsm.Command) (fsm.Result, error) {
 	data := fsm.Encode(fsm.Meta{At: 1, Actor: "user/test", Token: token}, c)
 	for {
 		for _, e := range all {
@@ -63,54 +64,54 @@ func (all engines) apply(ctx context.Context, token string, c fsm.Command) (fsm.
 	}
 }
 
-// errants has many clients send commands of all kinds at the same time, and returns how many got an answer that was not to
-// their own.
-func (all engines) errants(t *testing.T) int64 {
+// countMismatchedResults sends mixed commands from many concurrent clients and returns how many
+// commands got a result that was not their own.
+func (all engines) countMismatchedResults(t *testing.T) int64 {
 	t.Helper()
 	const clients, each = 64, 12
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	if _, err := all.apply(ctx, "first", typed("taken")); err != nil {
+	if _, err := all.applyWithRetry(ctx, "first", newCreateType("taken")); err != nil {
 		t.Fatal(err)
 	}
-	var errants atomic.Int64
+	var mismatches atomic.Int64
 	var group sync.WaitGroup
 	for client := range clients {
 		group.Go(func() {
 			for n := range each {
 				name := fmt.Sprintf("t-%d-%d", client, n)
-				var c fsm.Command = typed(name)
+				var c fsm.Command = newCreateType(name)
 				var want error
 				switch (client + n) % 3 {
 				case 1:
-					other := typed("taken")
+					other := newCreateType("taken")
 					other.Type.Format = cairn.FormatBlock
 					c, want = other, cairn.ErrExists
 				case 2:
 					c, want = &fsm.DeleteType{Name: name}, cairn.ErrNotFound
 				}
-				result, err := all.apply(ctx, name, c)
+				result, err := all.applyWithRetry(ctx, name, c)
 				switch {
 				case err != nil:
 					t.Errorf("%s: %v", name, err)
 				case want == nil && (result.Err != nil || result.ID != name), want != nil && !errors.Is(result.Err, want):
-					errants.Add(1)
+					mismatches.Add(1)
 				}
 			}
 		})
 	}
 	group.Wait()
-	return errants.Load()
+	return mismatches.Load()
 }
 
-func typed(name string) *fsm.CreateType {
+func newCreateType(name string) *fsm.CreateType {
 	return &fsm.CreateType{Type: cairn.ShareType{Name: name, Format: cairn.FormatFiles}}
 }
 
-// TestBundledCommandsAnswerTheirCallers: of commands that share entries, each caller gets the answer to its own, and all
-// members have the same state, also one that gets the entries later.
-func TestBundledCommandsAnswerTheirCallers(t *testing.T) {
-	all := openAll(t, 3)
+// TestBundledCommandsReturnOwnResults checks that each caller gets its own result when commands
+// share an entry. All members must reach the same state, including one that joins later.
+func TestBundledCommandsReturnOwnResults(t *testing.T) {
+	all := startVoters(t, 3)
 	var entries, commands atomic.Int64
 	for _, e := range all {
 		propose := e.queue.propose
@@ -120,19 +121,19 @@ func TestBundledCommandsAnswerTheirCallers(t *testing.T) {
 			return propose(batch, deadline)
 		}
 	}
-	all.leader(t)
-	if n := all.errants(t); n != 0 {
+	all.waitForLeader(t)
+	if n := all.countMismatchedResults(t); n != 0 {
 		t.Errorf("%d callers got another's answer", n)
 	}
 	if entries.Load() == commands.Load() {
 		t.Errorf("%d entries for %d commands: nothing was bundled", entries.Load(), commands.Load())
 	}
-	at := address(t)
-	late := open(t, "late", t.TempDir(), at, nil)
+	at := freeAddress(t)
+	late := openEngine(t, "late", t.TempDir(), at, nil)
 	waitFor(t, "the late member is one", func() bool {
-		return all.leader(t).Raft().AddNonvoter("late", raft.ServerAddress(at), 0, 5*time.Second).Error() == nil
+		return all.waitForLeader(t).Raft().AddNonvoter("late", raft.ServerAddress(at), 0, 5*time.Second).Error() == nil
 	})
-	if result, err := all.apply(t.Context(), "last", typed("last")); err != nil || result.Err != nil {
+	if result, err := all.applyWithRetry(t.Context(), "last", newCreateType("last")); err != nil || result.Err != nil {
 		t.Fatal(result.Err, err)
 	}
 	members := append(engines{late}, all...)
@@ -147,9 +148,10 @@ func TestBundledCommandsAnswerTheirCallers(t *testing.T) {
 	})
 }
 
-// TestSwappedAnswersAreNoticed is the control of the test above.
-func TestSwappedAnswersAreNoticed(t *testing.T) {
-	all := openAll(t, 1)
+// TestSwappedResultsAreDetected is the control for TestBundledCommandsReturnOwnResults. It swaps
+// results on purpose and expects countMismatchedResults to notice.
+func TestSwappedResultsAreDetected(t *testing.T) {
+	all := startVoters(t, 1)
 	propose := all[0].queue.propose
 	all[0].queue.propose = func(batch [][]byte, deadline time.Time) ([]fsm.Result, error) {
 		results, err := propose(batch, deadline)
@@ -158,16 +160,17 @@ func TestSwappedAnswersAreNoticed(t *testing.T) {
 		}
 		return results, err
 	}
-	all.leader(t)
-	if all.errants(t) == 0 {
-		t.Error("the answers of bundled commands have traded places, and nobody noticed")
+	all.waitForLeader(t)
+	if all.countMismatchedResults(t) == 0 {
+		t.Error("swapped results of bundled commands were not detected")
 	}
 }
 
-// TestStoppedRaftLeavesNobodyWaiting: Raft forgets entries that were committed and not yet applied when it is stopped. Their
-// callers are answered all the same, and nothing keeps the place of such an entry.
-func TestStoppedRaftLeavesNobodyWaiting(t *testing.T) {
-	e := openAll(t, 1)[0]
+// TestRaftShutdownUnblocksCallers stops Raft while entries are committed but not yet applied, whose
+// futures Raft never resolves. Their callers must still return, and the entries must free their
+// queue slots.
+func TestRaftShutdownUnblocksCallers(t *testing.T) {
+	e := startVoters(t, 1)[0]
 	applying, release := make(chan struct{}), make(chan struct{})
 	var armed atomic.Bool
 	e.machine.Subscribe(func([]fsm.Change) {
@@ -178,13 +181,13 @@ func TestStoppedRaftLeavesNobodyWaiting(t *testing.T) {
 	})
 	for round := range 6 {
 		waitFor(t, "it leads", e.Leading)
-		apply(t, e, fmt.Sprintf("before-%d", round))
+		mustCreateType(t, e, fmt.Sprintf("before-%d", round))
 		old := e.instance.Load()
-		answers := make(chan error, maxEntries)
-		ask := func(name string) {
+		answers := make(chan error, maxInFlight)
+		propose := func(name string) {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 			defer cancel()
-			_, err := e.Apply(ctx, command(t, name))
+			_, err := e.Apply(ctx, encodeCreateType(t, name))
 			if ctx.Err() != nil {
 				err = ctx.Err()
 			}
@@ -192,15 +195,15 @@ func TestStoppedRaftLeavesNobodyWaiting(t *testing.T) {
 		}
 		applying, release = make(chan struct{}), make(chan struct{})
 		armed.Store(true)
-		go ask(fmt.Sprintf("first-%d", round))
+		go propose(fmt.Sprintf("first-%d", round))
 		<-applying
 		committed := old.CommitIndex()
-		go ask(fmt.Sprintf("second-%d", round))
+		go propose(fmt.Sprintf("second-%d", round))
 		waitFor(t, "the second is committed, and waits behind the first", func() bool { return old.CommitIndex() > committed })
 		e.restarts <- "test"
 		waitFor(t, "Raft is being stopped", func() bool { return old.State() == raft.Shutdown })
 		close(release)
-		for range maxEntries {
+		for range maxInFlight {
 			if err := <-answers; errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("round %d: a caller waited until its deadline", round)
 			}
@@ -209,10 +212,11 @@ func TestStoppedRaftLeavesNobodyWaiting(t *testing.T) {
 	}
 }
 
-// TestRestartUnderLoad restarts Raft in place while commands are in the queue and on their way. Every caller is answered, and
-// what it is told is true: what was done is there, and what was certainly not done is not.
+// TestRestartUnderLoad restarts Raft in place while commands are queued and in flight. Every caller
+// must get a truthful result: acknowledged commands are in the state, and commands reported as not
+// done are absent.
 func TestRestartUnderLoad(t *testing.T) {
-	e := openAll(t, 1)[0]
+	e := startVoters(t, 1)[0]
 	waitFor(t, "it leads", e.Leading)
 	const clients = 32
 	ctx, stop := context.WithCancel(t.Context())
@@ -225,7 +229,7 @@ func TestRestartUnderLoad(t *testing.T) {
 			for n := 0; ctx.Err() == nil; n++ {
 				name := fmt.Sprintf("t-%d-%d", client, n)
 				call, cancel := context.WithTimeout(context.Background(), time.Minute)
-				result, err := e.Apply(call, command(t, name))
+				result, err := e.Apply(call, encodeCreateType(t, name))
 				cancel()
 				mu.Lock()
 				switch {

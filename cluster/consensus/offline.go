@@ -12,33 +12,34 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Stopped is the log of a node whose server does not run.
+// OfflineLog gives access to the Raft log of a node whose server is not running.
 type Stopped struct {
-	Last guard.Point // the newest entry
+	Last guard.Point // index and term of the newest entry
 
 	stores  *stores
 	machine *fsm.Machine
 	servers raft.Configuration
 }
 
-// OpenStopped reads everything that the node has, committed or not. While its server runs it is cairn.ErrInUse.
+// OpenOffline opens a node's stores and replays all entries, committed or not. It returns
+// cairn.ErrInUse while the node's server runs.
 func OpenStopped(dir string, logger *slog.Logger) (_ *Stopped, err error) {
 	s := &Stopped{machine: fsm.New()}
 	if s.stores, err = openStores(&Config{Dir: dir, Machine: s.machine, Logger: logger}, make(chan struct{})); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(s.restore(), s.replay()); err != nil {
+	if err := errors.Join(s.restoreSnapshot(), s.replayLog()); err != nil {
 		return nil, errors.Join(fmt.Errorf("raft: %w", err), s.Close())
 	}
 	return s, nil
 }
 
-func (s *Stopped) restore() error {
-	kept, err := s.stores.snapshots.List()
-	if err != nil || len(kept) == 0 {
+func (s *Stopped) restoreSnapshot() error {
+	snapshots, err := s.stores.snapshots.List()
+	if err != nil || len(snapshots) == 0 {
 		return err
 	}
-	newest, source, err := s.stores.snapshots.Open(kept[0].ID)
+	newest, source, err := s.stores.snapshots.Open(snapshots[0].ID)
 	if err != nil {
 		return err
 	}
@@ -46,7 +47,7 @@ func (s *Stopped) restore() error {
 	return errors.Join(s.machine.Restore(source), source.Close())
 }
 
-func (s *Stopped) replay() error {
+func (s *Stopped) replayLog() error {
 	last, err := s.stores.logs.LastIndex()
 	if err != nil {
 		return err
@@ -67,23 +68,25 @@ func (s *Stopped) replay() error {
 	return nil
 }
 
-// View is the state with everything that the log has.
+// View returns the state after all entries in the log.
 func (s *Stopped) View() *fsm.View { return s.machine.View() }
 
-// Servers is the newest configuration in the log.
+// Servers returns the newest configuration in the log.
 func (s *Stopped) Servers() []raft.Server { return s.servers.Servers }
 
-// unheard is more terms than there can have been among others since this node heard of them last. No two leaders may have one term.
-const unheard = 1000
+// termGap exceeds the number of terms that other nodes can have started since this node last heard
+// from them. Skipping that many terms prevents two leaders in one term.
+const termGap = 1000
 
-// GoOn appends what a leader of a later term would write: another configuration, and commands. A node that is its only voter leads when it is started,
-// and commits them with all that is before. The entries are written in one step.
+// ForceConfiguration atomically appends a new configuration and commands, as a leader of a later
+// term would. If this node is the only voter, it becomes leader on startup and commits them along
+// with all earlier entries.
 func (s *Stopped) GoOn(servers []raft.Server, commands ...[]byte) error {
 	term, err := s.stores.vote.GetUint64(keyTerm)
-	if err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) { // a new log has none
+	if err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) { // A new log has no term yet.
 		return fmt.Errorf("raft term: %w", err)
 	}
-	term = max(term, s.Last.Term) + unheard
+	term = max(term, s.Last.Term) + termGap
 	if err := s.stores.vote.SetUint64(keyTerm, term); err != nil {
 		return fmt.Errorf("raft term: %w", err)
 	}
@@ -101,5 +104,5 @@ func (s *Stopped) GoOn(servers []raft.Server, commands ...[]byte) error {
 	return nil
 }
 
-// Close closes the files.
+// Close closes the stores.
 func (s *Stopped) Close() error { return s.stores.close() }

@@ -8,8 +8,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TestLargeSnapshot fails if the library keeps an unfinished snapshot elsewhere than pacedSink expects.
-func TestLargeSnapshot(t *testing.T) {
+// TestPacedSnapshotFindsItsFile fails if the Raft library stores an unfinished snapshot at another
+// path than pacedSink expects.
+func TestPacedSnapshotFindsItsFile(t *testing.T) {
 	dir := t.TempDir()
 	files, err := raft.NewFileSnapshotStore(dir, 1, io.Discard)
 	if err != nil {

@@ -10,15 +10,16 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Begin makes the log of a node that begins with a state, as the only voter. The commands are the first ones after that state. The directory must not exist
-// yet; after an error it may be there in part, and is good for nothing.
+// BootstrapFromSnapshot creates the Raft stores of a single-voter cluster that starts from state,
+// followed by commands. dir must not exist yet. After an error it may be incomplete and must be
+// discarded.
 func Begin(dir string, state *fsm.Snapshot, term uint64, self raft.Server, logger *slog.Logger, commands ...[]byte) error {
 	snapshots, err := raft.NewFileSnapshotStoreWithLogger(dir, snapshotsKept, Logger(logger))
 	if err != nil {
 		return fmt.Errorf("raft snapshots: %w", err)
 	}
 	servers := raft.Configuration{Servers: []raft.Server{self}}
-	_, addresses := raft.NewInmemTransport("") // only to write them as old versions of Raft did
+	_, addresses := raft.NewInmemTransport("") // The transport only encodes peers in Raft's legacy snapshot format.
 	sink, err := snapshots.Create(raft.SnapshotVersionMax, state.Index(), term, servers, state.Index(), addresses)
 	if err != nil {
 		return fmt.Errorf("raft snapshot: %w", err)

@@ -8,13 +8,15 @@ import (
 	"github.com/cairn-storage/cairn/cluster/guard"
 )
 
-// remindEvery is after how many heartbeat time-outs, some 5 s in all, voters that have moved tell each other how far they are.
-const remindEvery = 16
+// positionExchangeEvery is the number of heartbeat timeouts, about 5 s in total, after which a
+// voter reports a changed log position to the other voters.
+const positionExchangeEvery = 16
 
-// remember keeps the voters' memory of each other, by which one notices that its disk went back in time.
-func (e *Engine) remember() {
+// runPositionExchange periodically exchanges log positions with the other voters, so that a voter
+// can detect that its disk was rolled back.
+func (e *Engine) runPositionExchange() {
 	for i := 0; ; i++ {
-		if i%remindEvery == 0 || e.rewind.Behind() {
+		if i%positionExchangeEvery == 0 || e.rewind.Behind() {
 			e.rewind.Tell(e.instance.Load().transport)
 		}
 		select {
@@ -25,8 +27,8 @@ func (e *Engine) remember() {
 	}
 }
 
-// Forgot is how many log entries this node had lost when it started, because its disk went back in time. It waits until the other voters have
-// been asked.
+// LostEntries returns the number of log entries that this node had lost to a disk rollback when it
+// started. It waits until the other voters have been queried.
 func (e *Engine) Forgot(ctx context.Context) uint64 { return e.rewind.Forgot(ctx) }
 
 // Position implements guard.Member.
@@ -37,7 +39,7 @@ func (e *Engine) Position() (own guard.Position, ok bool) {
 	}
 	stats := i.Stats()
 	number := func(key string) uint64 {
-		n, _ := strconv.ParseUint(stats[key], 10, 64) // Raft formats it itself
+		n, _ := strconv.ParseUint(stats[key], 10, 64) // Raft formatted the number, so parsing cannot fail.
 		return n
 	}
 	log := guard.Point{Index: number("last_log_index"), Term: number("last_log_term")}

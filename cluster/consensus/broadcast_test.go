@@ -7,29 +7,29 @@ import (
 	"time"
 )
 
-// TestReadAfterWriteAtAFollower reads at followers what has just been written. Raft would tell them of the commit after its commit timeout, here
-// 10 s or more; nothing in this network takes time.
+// TestReadAfterWriteAtAFollower checks that followers see a write without waiting for Raft's commit
+// timeout, here at least 10 s. The virtual network has no latency.
 func TestReadAfterWriteAtAFollower(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		timing := DefaultTiming()
 		timing.Commit = 10 * time.Second
-		w := newWorld(t, 3, timing)
+		w := newVirtualCluster(t, 3, timing)
 		engines := w.startAll()
-		defer w.stop(engines...)
-		leader := w.leader(10*time.Second, engines...)
+		defer w.stopEngines(engines...)
+		leader := w.waitForLeader(10*time.Second, engines...)
 		if leader == nil {
 			t.Fatal("no leader")
 		}
 		for i := range 5 {
 			name := fmt.Sprintf("t%d", i)
-			if err := w.apply(leader, name); err != nil {
+			if err := w.createType(leader, name); err != nil {
 				t.Fatal(err)
 			}
-			began, most := time.Now(), spreadDelay
-			if i%2 == 1 { // as when a follower asks for the index
+			began, maxWait := time.Now(), commitBroadcastDelay
+			if i%2 == 1 { // Simulate a follower's ReadIndex request.
 				synctest.Wait()
 				leader.SpreadNow()
-				most = 0
+				maxWait = 0
 			}
 			index, err := leader.ReadIndex(t.Context())
 			if err != nil {
@@ -40,10 +40,10 @@ func TestReadAfterWriteAtAFollower(t *testing.T) {
 					t.Fatal(err)
 				}
 				if e.machine.View().Type(name) == nil {
-					t.Errorf("%s has not %s", e.config.ID, name)
+					t.Errorf("%s lacks %s", e.config.ID, name)
 				}
 			}
-			if waited := time.Since(began); waited > most {
+			if waited := time.Since(began); waited > maxWait {
 				t.Errorf("write %d: read at all nodes after %v", i, waited)
 			}
 		}

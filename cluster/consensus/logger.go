@@ -8,18 +8,19 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Logger renders Raft's log as slog, one level quieter: what Raft calls an error (a peer that does not answer, once per
-// attempt) is at most a warning to an operator. What he can act on is logged by this repository's own code.
+// Logger adapts logger for Raft and lowers each message by one level. What Raft logs as an error,
+// such as each failed attempt to reach a peer, is at most a warning to an operator. Cairn itself
+// logs the problems that need action.
 func Logger(logger *slog.Logger) hclog.Logger {
 	intercept := hclog.NewInterceptLogger(&hclog.LoggerOptions{Level: hclog.Off, Output: io.Discard})
-	intercept.RegisterSink(sink{logger})
+	intercept.RegisterSink(slogSink{logger})
 	return intercept
 }
 
-type sink struct{ logger *slog.Logger }
+type slogSink struct{ logger *slog.Logger }
 
 // Accept implements hclog.SinkAdapter.
-func (s sink) Accept(_ string, level hclog.Level, message string, args ...any) {
+func (s slogSink) Accept(_ string, level hclog.Level, message string, args ...any) {
 	quieter := slog.LevelDebug
 	switch level {
 	case hclog.Error:
