@@ -1,7 +1,9 @@
-// Package gossip tells nodes of each other's addresses and of who seems to answer, over encrypted memberlist.
+// Package gossip uses encrypted memberlist gossip to share the addresses and apparent reachability
+// of nodes.
 //
-// All of it is a hint. Whoever holds the gossip key can say anything here, so nothing is promoted, removed or trusted
-// because of it: an address is tried and then proven by certificate, and who is down is decided by leases.
+// All of this information is only a hint. Any holder of the gossip key can forge it, so it never
+// causes a node to be promoted, removed or trusted. Certificates verify addresses, and leases
+// decide which nodes are down.
 package gossip
 
 import (
@@ -23,37 +25,38 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// leaveTimeout is how long a node that stops waits until its farewell is under way.
+// leaveTimeout is how long a stopping node waits for its leave message to be sent.
 const leaveTimeout = time.Second
 
-// Config is what a node needs to gossip.
+// Config configures a gossip member.
 type Config struct {
 	Bind      string // host:port; port 0 picks one
-	Advertise string // host:port others use; "" is what was bound
-	Key       []byte // 32 bytes, the cluster's
-	Label     string // the cluster's identifier: other clusters on the network are not listened to
+	Advertise string // host:port that other nodes use; "" means the bound address
+	Key       []byte // the cluster's 32-byte gossip key
+	Label     string // cluster ID; packets with another label are ignored
 	Self      Member
-	// Transport carries the packets instead of Bind; nil is UDP and TCP.
+	// Transport, if set, replaces the UDP and TCP listeners on Bind.
 	Transport memberlist.Transport
-	// Probe is how often a member is asked whether it is there: 200 ms unless set. The rest goes in proportion.
+	// Probe is the interval between liveness probes, 200 ms by default. The other gossip timings
+	// scale with it.
 	Probe  time.Duration
 	Logger *slog.Logger
 }
 
-// Member is what a node says of itself.
+// Member is the metadata that a node publishes about itself.
 type Member struct {
 	ID      cairn.NodeID `json:"id"`
-	Address string       `json:"address"` // of the cluster port
+	Address string       `json:"address"` // address of the node's cluster port
 }
 
-// Gossip is a running member. Its goroutines are memberlist's; Close ends them.
+// Gossip is a running gossip member. Close stops memberlist's goroutines.
 type Gossip struct {
 	list    *memberlist.Memberlist
 	address string
-	known   *known
+	known   *memberCache
 }
 
-// Open starts to listen. It knows nobody until Join.
+// Open starts listening. The member knows no peers until Join is called.
 func Open(c Config) (*Gossip, error) {
 	meta, err := json.Marshal(c.Self)
 	if err != nil {
@@ -71,11 +74,12 @@ func Open(c Config) (*Gossip, error) {
 	config.ProbeInterval, config.ProbeTimeout, config.GossipInterval = probe, probe/2, probe/4
 	config.PushPullInterval = 150 * probe
 	config.SuspicionMult, config.Transport = 3, c.Transport
-	config.EnableCompression = false // a packet of names and addresses gets hardly smaller, and it was half of what gossip costs
-	members := &known{members: make(map[string]Member)}
+	// Packets of names and addresses barely compress, and compression doubles the cost of gossip.
+	config.EnableCompression = false
+	members := &memberCache{members: make(map[string]Member)}
 	config.Delegate, config.Events = delegate{meta}, members
-	config.Logger = log.New(lines{c.Logger}, "", 0)
-	if config.BindAddr, config.BindPort, err = hostPort(c.Bind); err != nil {
+	config.Logger = log.New(debugLogWriter{c.Logger}, "", 0)
+	if config.BindAddr, config.BindPort, err = parseHostPort(c.Bind); err != nil {
 		return nil, err
 	}
 	config.AdvertisePort = config.BindPort
@@ -87,7 +91,7 @@ func Open(c Config) (*Gossip, error) {
 		config.AdvertiseAddr, config.AdvertisePort = address.IP.String(), address.Port
 	}
 	if config.Transport == nil {
-		transport, err := listen(config.BindAddr, config.BindPort, config.Logger)
+		transport, err := newBoundedTransport(config.BindAddr, config.BindPort, config.Logger)
 		if err != nil {
 			return nil, err
 		}
@@ -103,7 +107,7 @@ func Open(c Config) (*Gossip, error) {
 	return &Gossip{list: list, address: list.LocalNode().Address(), known: members}, nil
 }
 
-func hostPort(address string) (string, int, error) {
+func parseHostPort(address string) (string, int, error) {
 	host, text, err := net.SplitHostPort(address)
 	if err != nil {
 		return "", 0, fmt.Errorf("gossip address: %w: %w", err, cairn.ErrInvalid)
@@ -115,10 +119,10 @@ func hostPort(address string) (string, int, error) {
 	return host, int(port), nil
 }
 
-// Address is where this member's gossip is reached.
+// Address returns this member's advertised gossip address.
 func (g *Gossip) Address() string { return g.address }
 
-// Join introduces this member to whoever listens at the addresses. It takes as long as connecting takes.
+// Join contacts the members at the given addresses. It blocks while connecting.
 func (g *Gossip) Join(addresses ...string) error {
 	if _, err := g.list.Join(addresses); err != nil {
 		return fmt.Errorf("gossip: %w", err)
@@ -126,14 +130,14 @@ func (g *Gossip) Join(addresses ...string) error {
 	return nil
 }
 
-// Members returns who seems to answer, this member included, in no order.
+// Members returns the members that seem reachable, including this one, in no particular order.
 func (g *Gossip) Members() []Member {
 	g.known.mu.Lock()
 	defer g.known.mu.Unlock()
 	return slices.Collect(maps.Values(g.known.members))
 }
 
-// Find returns what a node says of itself, if it seems to answer.
+// Find returns a node's metadata if the node seems reachable.
 func (g *Gossip) Find(id cairn.NodeID) (Member, bool) {
 	g.known.mu.Lock()
 	defer g.known.mu.Unlock()
@@ -141,28 +145,31 @@ func (g *Gossip) Find(id cairn.NodeID) (Member, bool) {
 	return m, ok
 }
 
-// Close says farewell, so that the others need not find out, and stops.
+// Close broadcasts a leave message, so that other members need not detect a failure, and stops
+// gossip.
 func (g *Gossip) Close() error {
-	left := g.list.Leave(leaveTimeout)
+	leaveErr := g.list.Leave(leaveTimeout)
 	if err := g.list.Shutdown(); err != nil {
 		return fmt.Errorf("gossip: %w", err)
 	}
-	if left != nil && g.list.NumMembers() > 1 {
-		return fmt.Errorf("gossip: leave: %w", left)
+	if leaveErr != nil && g.list.NumMembers() > 1 {
+		return fmt.Errorf("gossip: leave: %w", leaveErr)
 	}
 	return nil
 }
 
-// known keeps a copy of who is there. What memberlist itself returns are pointers to what it goes on to change.
-type known struct {
+// memberCache holds a copy of the live members. memberlist itself returns pointers to data that it
+// keeps modifying.
+type memberCache struct {
 	mu      sync.Mutex
 	members map[string]Member
 }
 
-// NotifyJoin implements memberlist.EventDelegate. It must not wait, and only takes a lock that nobody holds for long.
-func (k *known) NotifyJoin(node *memberlist.Node) {
+// NotifyJoin implements memberlist.EventDelegate. It must not block, so it takes only a briefly
+// held lock.
+func (k *memberCache) NotifyJoin(node *memberlist.Node) {
 	var m Member
-	// What cannot be read says nothing of anyone; a member speaks under its own name only.
+	// Ignore metadata that is unreadable or that names another node.
 	if json.Unmarshal(node.Meta, &m) != nil || string(m.ID) != node.Name {
 		return
 	}
@@ -172,22 +179,23 @@ func (k *known) NotifyJoin(node *memberlist.Node) {
 }
 
 // NotifyUpdate implements memberlist.EventDelegate.
-func (k *known) NotifyUpdate(node *memberlist.Node) { k.NotifyJoin(node) }
+func (k *memberCache) NotifyUpdate(node *memberlist.Node) { k.NotifyJoin(node) }
 
 // NotifyLeave implements memberlist.EventDelegate.
-func (k *known) NotifyLeave(node *memberlist.Node) {
+func (k *memberCache) NotifyLeave(node *memberlist.Node) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	delete(k.members, node.Name)
 }
 
-// delegate answers memberlist from memory: its callbacks run where packets are received, and must not wait.
+// delegate serves this node's metadata from memory. Its callbacks run on memberlist's receive path
+// and must not block.
 type delegate struct{ meta []byte }
 
 // NodeMeta implements memberlist.Delegate.
 func (d delegate) NodeMeta(int) []byte { return d.meta }
 
-// NotifyMsg implements memberlist.Delegate. No messages are sent this way.
+// NotifyMsg implements memberlist.Delegate. Cairn sends no user messages over gossip.
 func (delegate) NotifyMsg([]byte) {}
 
 // GetBroadcasts implements memberlist.Delegate.
@@ -199,13 +207,13 @@ func (delegate) LocalState(bool) []byte { return nil }
 // MergeRemoteState implements memberlist.Delegate.
 func (delegate) MergeRemoteState([]byte, bool) {}
 
-// lines passes memberlist's log on, for those who debug.
-type lines struct{ logger *slog.Logger }
+// debugLogWriter forwards memberlist's log output at debug level.
+type debugLogWriter struct{ logger *slog.Logger }
 
-var _ io.Writer = lines{}
+var _ io.Writer = debugLogWriter{}
 
 // Write implements io.Writer; the log package calls it once per line.
-func (l lines) Write(line []byte) (int, error) {
+func (l debugLogWriter) Write(line []byte) (int, error) {
 	l.logger.Debug("gossip", "line", string(line))
 	return len(line), nil
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/cairn-storage/cairn/cluster/gossip"
 )
 
-func open(t *testing.T, id cairn.NodeID, key byte, label string) *gossip.Gossip {
+func openMember(t *testing.T, id cairn.NodeID, key byte, label string) *gossip.Gossip {
 	t.Helper()
 	g, err := gossip.Open(gossip.Config{
 		Bind: "127.0.0.1:0", Key: bytes.Repeat([]byte{key}, 32), Label: label,
@@ -22,10 +22,10 @@ func open(t *testing.T, id cairn.NodeID, key byte, label string) *gossip.Gossip 
 	return g
 }
 
-// within waits until the condition holds.
-func within(t *testing.T, limit time.Duration, what string, holds func() bool) {
+// waitFor polls condition and fails the test if it is not true within limit.
+func waitFor(t *testing.T, limit time.Duration, what string, condition func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(limit); !holds(); <-time.After(10 * time.Millisecond) {
+	for deadline := time.Now().Add(limit); !condition(); <-time.After(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("not within %s: %s", limit, what)
 		}
@@ -33,20 +33,20 @@ func within(t *testing.T, limit time.Duration, what string, holds func() bool) {
 }
 
 func TestMembersLearnOfEachOther(t *testing.T) {
-	first, second, third := open(t, "n1", 1, "c"), open(t, "n2", 1, "c"), open(t, "n3", 1, "c")
+	first, second, third := openMember(t, "n1", 1, "c"), openMember(t, "n2", 1, "c"), openMember(t, "n3", 1, "c")
 	for _, g := range []*gossip.Gossip{second, third} {
 		if err := g.Join(first.Address()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	within(t, 10*time.Second, "the second knows the third", func() bool { _, ok := second.Find("n3"); return ok })
+	waitFor(t, 10*time.Second, "the second knows the third", func() bool { _, ok := second.Find("n3"); return ok })
 	if m, _ := second.Find("n3"); m.Address != "n3:7400" {
 		t.Errorf("address %q", m.Address)
 	}
 	if err := third.Close(); err != nil {
 		t.Error(err)
 	}
-	within(t, 10*time.Second, "the second knows that the third left", func() bool { _, ok := second.Find("n3"); return !ok })
+	waitFor(t, 10*time.Second, "the second knows that the third left", func() bool { _, ok := second.Find("n3"); return !ok })
 	for _, g := range []*gossip.Gossip{first, second} {
 		if err := g.Close(); err != nil {
 			t.Error(err)
@@ -54,11 +54,11 @@ func TestMembersLearnOfEachOther(t *testing.T) {
 	}
 }
 
-func TestStrangersAreNotListenedTo(t *testing.T) {
-	member := open(t, "n1", 1, "c")
+func TestWrongKeyOrLabelCannotJoin(t *testing.T) {
+	member := openMember(t, "n1", 1, "c")
 	for name, stranger := range map[string]*gossip.Gossip{
-		"another key":     open(t, "n2", 2, "c"),
-		"another cluster": open(t, "n3", 1, "other"),
+		"another key":     openMember(t, "n2", 2, "c"),
+		"another cluster": openMember(t, "n3", 1, "other"),
 	} {
 		if err := stranger.Join(member.Address()); err == nil {
 			t.Errorf("%s: joined", name)

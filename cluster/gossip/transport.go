@@ -9,12 +9,14 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// memberlist serves any number of TCP streams, and buffers up to 20 MiB of each before it can
-// authenticate it. A stream carries one short exchange: about 250 bytes per node.
+// Limits for incoming streams. memberlist accepts any number of TCP streams and buffers up to 20
+// MiB of each before authenticating it. A legitimate stream carries one short exchange of about 250
+// bytes per node.
 const (
 	maxStreams     = 128
 	maxStreamBytes = 512 << 10
-	// bindAttempts is for port 0: the UDP port of the same number as the TCP port may be in use.
+	// bindAttempts applies to port 0, where the UDP port that matches the chosen TCP port may be in
+	// use.
 	bindAttempts = 10
 )
 
@@ -25,7 +27,7 @@ type boundedTransport struct {
 	closed  chan struct{}
 }
 
-func listen(host string, port int, logger *log.Logger) (*boundedTransport, error) {
+func newBoundedTransport(host string, port int, logger *log.Logger) (*boundedTransport, error) {
 	config := &memberlist.NetTransportConfig{BindAddrs: []string{host}, BindPort: port, Logger: logger}
 	inner, err := memberlist.NewNetTransport(config)
 	for attempt := 1; err != nil && port == 0 && attempt < bindAttempts; attempt++ {
@@ -35,12 +37,13 @@ func listen(host string, port int, logger *log.Logger) (*boundedTransport, error
 		return nil, fmt.Errorf("gossip: could not set up network transport: %w", err)
 	}
 	t := &boundedTransport{NetTransport: inner, streams: make(chan net.Conn), closed: make(chan struct{})}
-	go t.forward()
+	go t.forwardStreams()
 	return t, nil
 }
 
-// forward closes a stream when maxStreams newer ones have arrived, so idle ones keep no node out.
-func (t *boundedTransport) forward() {
+// forwardStreams passes incoming streams to memberlist. It closes a stream once maxStreams newer
+// ones have arrived, so that idle streams cannot lock nodes out.
+func (t *boundedTransport) forwardStreams() {
 	var recent [maxStreams]net.Conn
 	for next := 0; ; next = (next + 1) % maxStreams {
 		var conn net.Conn
@@ -50,13 +53,13 @@ func (t *boundedTransport) forward() {
 			return
 		}
 		if recent[next] != nil {
-			_ = recent[next].Close() // usually closed already
+			_ = recent[next].Close() // The stream is usually closed already.
 		}
 		recent[next] = conn
 		select {
 		case t.streams <- boundedStream{conn, io.LimitReader(conn, maxStreamBytes)}:
 		case <-t.closed:
-			_ = conn.Close() // nothing was read
+			_ = conn.Close() // The stream was never read.
 			return
 		}
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 func TestStreamsAreBounded(t *testing.T) {
-	transport, err := listen("127.0.0.1", 0, log.New(io.Discard, "", 0))
+	transport, err := newBoundedTransport("127.0.0.1", 0, log.New(io.Discard, "", 0))
 	if err != nil {
 		t.Fatal(err)
 	}
