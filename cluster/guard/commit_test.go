@@ -21,16 +21,16 @@ func TestCommitBeyondTheRequest(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				leader, follower := newMember("n1"), newMember("n2")
-				connect([]*member{leader, follower})
+				connectMembers([]*member{leader, follower})
 				servers := raft.Configuration{Servers: []raft.Server{
 					{Suffrage: raft.Voter, ID: "n1", Address: "n1"}, {Suffrage: raft.Nonvoter, ID: "n2", Address: "n2"},
 				}}
-				check(t, follower.disk.StoreLog(&raft.Log{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(servers)}))
+				mustSucceed(t, follower.disk.StoreLog(&raft.Log{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(servers)}))
 				for index := uint64(2); index <= 4; index++ {
-					check(t, follower.disk.StoreLog(&raft.Log{Index: index, Term: 1, Type: raft.LogNoop}))
+					mustSucceed(t, follower.disk.StoreLog(&raft.Log{Index: index, Term: 1, Type: raft.LogNoop}))
 				}
 				follower.start(t, false, heartbeat)
-				defer stop(t, []*member{follower})
+				defer stopMembers(t, []*member{follower})
 
 				var transport raft.Transport = leader.wire
 				if test.guarded {
@@ -38,7 +38,7 @@ func TestCommitBeyondTheRequest(t *testing.T) {
 					defer guarded.Close()
 					transport = guarded
 				}
-				check(t, transport.AppendEntries("n2", "n2", &raft.AppendEntriesRequest{
+				mustSucceed(t, transport.AppendEntries("n2", "n2", &raft.AppendEntriesRequest{
 					RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("n1"), Addr: []byte("n1")},
 					Term:      2, PrevLogEntry: 3, PrevLogTerm: 1, LeaderCommitIndex: 4,
 				}, &raft.AppendEntriesResponse{}))

@@ -6,17 +6,21 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Contiguous is a log that goes on from a snapshot. Raft does not see to that when it has installed one:
+// Contiguous keeps the log contiguous with the newest snapshot. Raft leaves two problems after it
+// installs a snapshot:
 //
-//   - It keeps the newest entries of a log that ended before the snapshot, and stores what follows behind a gap. A later leader finds one of
-//     those to be its own and sends what comes next, which is missing in the gap, and Raft refuses it for ever. So before something is stored
-//     that does not follow the end of the log, everything there is deleted.
-//   - It has no entry at the snapshot's index, and does not look at the snapshot when a leader sends what follows once more, whose answer
-//     was lost, or what another leader has there. It refuses, and is sent the snapshot again and again (raft #697). So the log knows the term of
-//     the entry before its first.
+//   - Raft retains the tail of a log that ended before the snapshot, and appends new entries after
+//     a gap. A later leader may match one of the old entries and send its successor, which falls
+//     into the gap and is rejected forever. Contiguous therefore deletes the whole log before it
+//     stores an entry beyond a gap.
+//   - The log has no entry at the snapshot's index. Raft ignores the snapshot when a leader resends
+//     the following entries after a lost response, or when another leader sends its own. It rejects
+//     them and receives the snapshot again and again (raft #697). Contiguous therefore reports the
+//     snapshot's term for the entry before its first one.
 //
-// No more than the term is known of that entry, and no leader sends it: it looks for the one before it first, and there is none. It has to be
-// around a cache, which would else have what is deleted here.
+// Only the term of that synthetic entry is known. A leader never sends it, because it first looks
+// up the preceding entry, which does not exist. Contiguous must wrap the log cache, which would
+// otherwise still hold the deleted entries.
 type Contiguous struct {
 	raft.LogStore
 	Snapshots *Installs
@@ -25,14 +29,14 @@ type Contiguous struct {
 // GetLog implements raft.LogStore.
 func (c *Contiguous) GetLog(index uint64, log *raft.Log) error {
 	err := c.LogStore.GetLog(index, log)
-	if err != raft.ErrLogNotFound { // as Raft compares it
+	if err != raft.ErrLogNotFound { // Raft also compares this error by identity.
 		return err
 	}
 	first, failed := c.FirstIndex()
 	if failed != nil {
-		return fmt.Errorf("begin of the log: %w", failed)
+		return fmt.Errorf("first index of the log: %w", failed)
 	}
-	// Nothing comes before the first entry of all, so that one would be sent.
+	// Exclude index 1: it needs no predecessor, so a leader would send the synthetic entry.
 	if newest := c.Snapshots.Newest(); index > 1 && index == newest.Index && index+1 == first {
 		*log, err = raft.Log{Index: newest.Index, Term: newest.Term, Type: raft.LogNoop}, nil
 	}
@@ -42,14 +46,14 @@ func (c *Contiguous) GetLog(index uint64, log *raft.Log) error {
 // StoreLog implements raft.LogStore.
 func (c *Contiguous) StoreLog(log *raft.Log) error { return c.StoreLogs([]*raft.Log{log}) }
 
-// StoreLogs implements raft.LogStore. A gap that no snapshot covers is refused.
+// StoreLogs implements raft.LogStore. It rejects a gap that no snapshot covers.
 func (c *Contiguous) StoreLogs(logs []*raft.Log) error {
 	last, err := c.LastIndex()
 	if err == nil && last > 0 && logs[0].Index > last+1 {
 		if covered := c.Snapshots.Newest().Index; logs[0].Index > covered+1 {
 			return fmt.Errorf("log: entry %d after entry %d, and the newest snapshot is of entry %d", logs[0].Index, last, covered)
 		}
-		err = c.clear(last)
+		err = c.deleteAll(last)
 	}
 	if err != nil {
 		return fmt.Errorf("log before a snapshot: %w", err)
@@ -57,7 +61,7 @@ func (c *Contiguous) StoreLogs(logs []*raft.Log) error {
 	return c.LogStore.StoreLogs(logs)
 }
 
-func (c *Contiguous) clear(last uint64) error {
+func (c *Contiguous) deleteAll(last uint64) error {
 	first, err := c.FirstIndex()
 	if err != nil {
 		return err

@@ -7,16 +7,16 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Disk knows whether a write to the local log is in flight, and since when.
+// Disk tracks whether a write to the local log is in flight, and when it started.
 type Disk struct {
 	epoch   time.Time
-	started atomic.Int64 // since epoch; 0 = no write in flight
+	started atomic.Int64 // start of the write in flight, relative to epoch; 0 if there is none
 }
 
 // NewDisk returns a Disk for one log store.
 func NewDisk() *Disk { return &Disk{epoch: time.Now()} }
 
-// Waiting is for how long the write in flight has not come back; 0 if there is none.
+// Waiting returns how long the write in flight has been pending, or 0 if there is none.
 func (d *Disk) Waiting() time.Duration {
 	started := d.started.Load()
 	if started == 0 {
@@ -25,7 +25,8 @@ func (d *Disk) Waiting() time.Duration {
 	return time.Since(d.epoch) - time.Duration(started)
 }
 
-// Watch returns the store with its writes watched. Raft writes its log from one goroutine, one write at a time.
+// Watch wraps store so that d tracks its writes. Raft writes its log from one goroutine, one write
+// at a time.
 func (d *Disk) Watch(store raft.LogStore) raft.LogStore { return &watchedLog{store, d} }
 
 type watchedLog struct {

@@ -13,9 +13,10 @@ import (
 	"github.com/cairn-storage/cairn/cluster/guard"
 )
 
-// TestHungDisk hangs the leader's disk. As the library comes, no other leader is elected for ten minutes: the hung one still
-// sends heartbeats. With the guard there is one within five seconds, and the old leader follows it once its disk is back.
-func TestHungDisk(t *testing.T) {
+// TestHungLeaderDiskTriggersElection hangs the leader's disk. Without the guard the leader keeps
+// sending heartbeats, and no election happens for ten minutes. With the guard there is a new leader
+// within five seconds, and the old one follows it once its disk recovers.
+func TestHungLeaderDiskTriggersElection(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		guarded bool
@@ -23,16 +24,16 @@ func TestHungDisk(t *testing.T) {
 	}{{"control: without the guard", false, 10 * time.Minute}, {"with the guard", true, 5 * time.Second}} {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				members := cluster(t, 3, test.guarded, heartbeat)
-				old := leader(t, members, 10*time.Second)
+				members := startCluster(t, 3, test.guarded, heartbeat)
+				old := waitForLeader(t, members, 10*time.Second)
 				if err := old.Barrier(time.Second).Error(); err != nil {
 					t.Fatal(err)
 				}
-				<-time.After(time.Second) // replication settles, and pipelines where it may
+				<-time.After(time.Second) // Let replication stabilize and switch to pipelining where allowed.
 				release := old.disk.hang()
 				write := old.Apply([]byte("x"), time.Second)
 				began := time.Now()
-				next := leader(t, members, test.wait, old)
+				next := waitForLeader(t, members, test.wait, old)
 				t.Logf("after %s: new leader: %v", time.Since(began), next != nil)
 				if elected := next != nil; elected != test.guarded {
 					t.Errorf("a new leader within %s: %v, want %v", test.wait, elected, test.guarded)
@@ -50,70 +51,74 @@ func TestHungDisk(t *testing.T) {
 						t.Errorf("the old leader is a %s at %d, want a follower at %d", old.State(), old.LastIndex(), next.LastIndex())
 					}
 				}
-				stop(t, members)
+				stopMembers(t, members)
 			})
 		})
 	}
 }
 
-// TestStaleVerify delays the answer to a heartbeat while the cluster elects another leader and commits a write. The old
-// leader, asked only then, takes the late answer for a proof that it still leads. The ledger knows when it was sent.
-func TestStaleVerify(t *testing.T) {
+// TestLedgerIgnoresLateResponses delays heartbeat responses while the cluster elects a new leader
+// and commits a write. VerifyLeader on the old leader then wrongly accepts the late responses. The
+// ledger must not, because it knows when the requests were sent.
+func TestLedgerIgnoresLateResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		members := cluster(t, 3, true, heartbeat)
-		old := leader(t, members, 10*time.Second)
+		members := startCluster(t, 3, true, heartbeat)
+		old := waitForLeader(t, members, 10*time.Second)
 		if err := old.Barrier(time.Second).Error(); err != nil {
 			t.Fatal(err)
 		}
 		<-time.After(time.Second)
 		var voters []raft.ServerID
-		var heir *member
+		var successor *member
 		for _, m := range members {
 			voters = append(voters, m.id)
 			if m != old {
-				heir = m
-				m.wire.cutOff(raft.ServerAddress(old.id), true) // what they say does not reach the old leader
+				successor = m
+				// The old leader must not receive the peers' requests.
+				m.wire.setPartitioned(raft.ServerAddress(old.id), true)
 			}
 		}
 		term := old.CurrentTerm()
-		release := old.wire.hold(func(raft.ServerID, *raft.AppendEntriesRequest) bool { return true })
-		// What is free to leave later would tell the old leader of the new term: both of Raft's messages to either peer must be held.
-		for seen := map[held]bool{}; len(seen) < 4; {
+		release := old.wire.holdResponses(func(raft.ServerID, *raft.AppendEntriesRequest) bool { return true })
+		// Any later message would reveal the new term to the old leader, so wait until both of
+		// Raft's messages to each peer are held.
+		for seen := map[heldResponse]bool{}; len(seen) < 4; {
 			seen[<-old.wire.late] = true
 		}
 		request := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
-		if err := old.wire.TimeoutNow(heir.id, raft.ServerAddress(heir.id), request, &raft.TimeoutNowResponse{}); err != nil {
+		if err := old.wire.TimeoutNow(successor.id, raft.ServerAddress(successor.id), request, &raft.TimeoutNowResponse{}); err != nil {
 			t.Fatal(err)
 		}
-		if next := leader(t, members, heartbeat, old); next == nil {
+		if next := waitForLeader(t, members, heartbeat, old); next == nil {
 			t.Fatal("no successor")
 		} else if err := next.Apply([]byte("newer"), time.Second).Error(); err != nil {
 			t.Fatal(err)
 		}
 
-		asked := old.ledger.Mark()
+		start := old.ledger.Mark()
 		verify := old.VerifyLeader()
-		<-time.After(time.Microsecond) // it is registered
+		<-time.After(time.Microsecond) // Let Raft register the verification.
 		release()
 		if err := verify.Error(); err != nil {
 			t.Fatalf("the library has noticed by itself (%v): the test no longer shows the fault", err)
 		}
-		if proof, ok := old.ledger.Proof(term, voters, old.id); ok && proof.Since(asked) {
+		if proof, ok := old.ledger.Proof(term, voters, old.id); ok && proof.Since(start) {
 			t.Error("the ledger took a late answer for a proof")
 		}
-		stop(t, members)
+		stopMembers(t, members)
 	})
 }
 
-// TestHeartbeat asks for proof while answers to everybody are held back, Raft's and one of a request before: those prove nothing. However often
-// it is asked meanwhile, one message waits for each peer, and leaves by itself, long before Raft's next heartbeat is due.
-func TestHeartbeat(t *testing.T) {
+// TestExtraHeartbeatsAreCoalesced requests heartbeats while responses to earlier ones are held;
+// those responses prove nothing. However many are requested, only one is queued per peer, and it is
+// sent well before Raft's next heartbeat.
+func TestExtraHeartbeatsAreCoalesced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		members := cluster(t, 3, true, heartbeat)
-		first := leader(t, members, 10*time.Second)
+		members := startCluster(t, 3, true, heartbeat)
+		first := waitForLeader(t, members, 10*time.Second)
 		<-time.After(time.Second)
 		term := first.CurrentTerm()
-		ask := func() {
+		sendHeartbeats := func() {
 			for _, m := range members {
 				if m != first {
 					first.transport.Heartbeat(raft.Server{ID: m.id, Address: raft.ServerAddress(m.id)}, first.id, term)
@@ -121,18 +126,18 @@ func TestHeartbeat(t *testing.T) {
 			}
 		}
 		var sent atomic.Int32
-		release := first.wire.hold(func(_ raft.ServerID, r *raft.AppendEntriesRequest) bool {
+		release := first.wire.holdResponses(func(_ raft.ServerID, r *raft.AppendEntriesRequest) bool {
 			if r.LeaderCommitIndex > 0 {
-				return false // not a heartbeat
+				return false // Delay only heartbeats.
 			}
 			sent.Add(1)
 			return true
 		})
-		ask()
-		<-time.After(2 * heartbeat) // Raft's own are under way, too
-		asked := first.ledger.Mark()
+		sendHeartbeats()
+		<-time.After(2 * heartbeat) // Wait until Raft's own heartbeats are in flight too.
+		start := first.ledger.Mark()
 		for range 100 {
-			ask()
+			sendHeartbeats()
 		}
 		<-time.After(time.Microsecond)
 		if sent := sent.Load(); sent != 4 {
@@ -143,30 +148,30 @@ func TestHeartbeat(t *testing.T) {
 		for proven := false; !proven; {
 			heard := first.ledger.Heard()
 			proof, ok := first.ledger.Proof(term, []raft.ServerID{"n1", "n2", "n3"}, first.id)
-			if proven = ok && proof.Since(asked); !proven {
+			if proven = ok && proof.Since(start); !proven {
 				<-heard
 			}
 		}
 		if waited := time.Since(began); waited >= heartbeat/10 {
 			t.Errorf("the proof came after %v, with the heartbeat that was due", waited)
 		}
-		stop(t, members)
-		<-time.After(2 * time.Second) // the last message to who has stopped is given up
+		stopMembers(t, members)
+		<-time.After(2 * time.Second) // Let the last message to a stopped peer time out.
 	})
 }
 
-func TestLedger(t *testing.T) {
+func TestLedgerProofNeedsMajorityInTerm(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		members := cluster(t, 3, true, heartbeat)
-		first := leader(t, members, 10*time.Second)
-		asked := first.ledger.Mark()
+		members := startCluster(t, 3, true, heartbeat)
+		first := waitForLeader(t, members, 10*time.Second)
+		start := first.ledger.Mark()
 		if err := first.VerifyLeader().Error(); err != nil {
 			t.Fatal(err)
 		}
 		<-time.After(heartbeat)
 		voters := []raft.ServerID{"n1", "n2", "n3"}
-		if proof, ok := first.ledger.Proof(first.CurrentTerm(), voters, first.id); !ok || !proof.Since(asked) {
-			t.Error("no proof of a leader that everybody answers")
+		if proof, ok := first.ledger.Proof(first.CurrentTerm(), voters, first.id); !ok || !proof.Since(start) {
+			t.Error("no proof for a leader that all peers acknowledge")
 		}
 		if _, ok := first.ledger.Proof(first.CurrentTerm()+1, voters, first.id); ok {
 			t.Error("answers of one term prove another")
@@ -175,46 +180,47 @@ func TestLedger(t *testing.T) {
 			t.Error("three of six are no majority")
 		}
 		if _, ok := first.ledger.Proof(1, []raft.ServerID{first.id}, first.id); !ok {
-			t.Error("a single voter needs nobody")
+			t.Error("a single voter needs no acknowledgement")
 		}
-		stop(t, members)
+		stopMembers(t, members)
 	})
 }
 
-// TestHalfWrittenVote crashes a voter between the two writes of a vote, and lets the candidate that it had voted for in an
-// earlier term ask again. That candidate's log is behind: it must not get the vote.
+// TestHalfWrittenVote crashes a voter between the two writes of a vote. The candidate that it voted
+// for in an earlier term then requests a vote again, and must be denied because its log is behind.
 func TestHalfWrittenVote(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		guarded bool
 	}{{"control: without the guard", false}, {"with the guard", true}} {
 		t.Run(test.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { halfWrittenVote(t, test.guarded) })
+			synctest.Test(t, func(t *testing.T) { runHalfWrittenVote(t, test.guarded) })
 		})
 	}
 }
 
-// powerCut is a stable store that can lose its power before it writes the candidate of a vote.
-type powerCut struct {
+// crashingStore is a stable store that, once armed, fails to write a vote's candidate as if power
+// were lost.
+type crashingStore struct {
 	raft.StableStore
 	armed bool
 }
 
-func (s *powerCut) Set(key, value []byte) error {
+func (s *crashingStore) Set(key, value []byte) error {
 	if s.armed {
 		return errors.New("power cut")
 	}
 	return s.StableStore.Set(key, value)
 }
 
-func halfWrittenVote(t *testing.T, guarded bool) {
-	disk := &powerCut{StableStore: raft.NewInmemStore()}
-	voter, asker := newMember("voter"), newMember("asker")
+func runHalfWrittenVote(t *testing.T, guarded bool) {
+	disk := &crashingStore{StableStore: raft.NewInmemStore()}
+	voter, requester := newMember("voter"), newMember("asker")
 	voter.stable = disk
 	if guarded {
 		voter.stable = &guard.VoteStore{StableStore: disk}
 	}
-	connect([]*member{voter, asker})
+	connectMembers([]*member{voter, requester})
 	var servers []raft.Server
 	for _, id := range []string{"voter", "stale", "fresh"} {
 		servers = append(servers, raft.Server{ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
@@ -223,17 +229,17 @@ func halfWrittenVote(t *testing.T, guarded bool) {
 	if err := voter.disk.StoreLogs([]*raft.Log{{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: configuration}}); err != nil {
 		t.Fatal(err)
 	}
-	ask := func(candidate string, term, index, logTerm uint64) bool {
+	requestVote := func(candidate string, term, index, logTerm uint64) bool {
 		t.Helper()
 		request := &raft.RequestVoteRequest{
 			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(candidate), Addr: []byte(candidate)},
 			Term:      term, LastLogIndex: index, LastLogTerm: logTerm,
 		}
-		var answer raft.RequestVoteResponse
-		if err := asker.wire.RequestVote("voter", "voter", request, &answer); err != nil {
+		var response raft.RequestVoteResponse
+		if err := requester.wire.RequestVote("voter", "voter", request, &response); err != nil {
 			t.Fatal(err)
 		}
-		return answer.Granted
+		return response.Granted
 	}
 	restart := func() {
 		if voter.Raft != nil {
@@ -243,14 +249,14 @@ func halfWrittenVote(t *testing.T, guarded bool) {
 			<-time.After(time.Second)
 		}
 		if s, ok := voter.stable.(*guard.VoteStore); ok {
-			voter.stable = &guard.VoteStore{StableStore: s.StableStore} // what was only in memory is gone
+			voter.stable = &guard.VoteStore{StableStore: s.StableStore} // A crash discards the buffered term.
 		}
 		_, voter.wire.InmemTransport = raft.NewInmemTransport("voter")
-		connect([]*member{voter, asker})
-		voter.start(t, false, time.Hour) // it never stands itself
+		connectMembers([]*member{voter, requester})
+		voter.start(t, false, time.Hour) // The long timeout keeps the voter from starting an election.
 	}
 	restart()
-	if !ask("stale", 2, 1, 1) {
+	if !requestVote("stale", 2, 1, 1) {
 		t.Fatal("a candidate with an equal log was refused")
 	}
 	if err := voter.Shutdown().Error(); err != nil {
@@ -261,15 +267,15 @@ func halfWrittenVote(t *testing.T, guarded bool) {
 	}
 	restart()
 	disk.armed = true
-	if ask("fresh", 5, 2, 4) {
+	if requestVote("fresh", 5, 2, 4) {
 		t.Fatal("a vote was granted that could not be written")
 	}
 	disk.armed = false
 	restart()
-	if granted := ask("stale", 5, 1, 1); granted == guarded {
+	if granted := requestVote("stale", 5, 1, 1); granted == guarded {
 		t.Errorf("the stale candidate was granted the vote: %v", granted)
 	}
-	if guarded && !ask("fresh", 5, 2, 4) {
+	if guarded && !requestVote("fresh", 5, 2, 4) {
 		t.Error("the candidate whose vote was lost in the crash is refused for ever")
 	}
 	if err := voter.Shutdown().Error(); err != nil {
@@ -277,16 +283,17 @@ func halfWrittenVote(t *testing.T, guarded bool) {
 	}
 }
 
-// TestSnapshotLoop gives a follower a log whose entries are of another term than the leader's snapshot. As the library comes,
-// the leader sends the same snapshot without end. The guard notices, and with the log gone the follower catches up.
-func TestSnapshotLoop(t *testing.T) { synctest.Test(t, snapshotLoop) }
+// TestSnapshotInstallLoopIsDetected gives a follower a log whose terms conflict with the leader's
+// snapshot. Unguarded, the leader resends the snapshot forever. The guard detects this, and the
+// follower catches up once its log is deleted.
+func TestSnapshotInstallLoopIsDetected(t *testing.T) { synctest.Test(t, runSnapshotInstallLoop) }
 
-func snapshotLoop(t *testing.T) {
-	const at = 5 // the last entry of the follower's log, too
+func runSnapshotInstallLoop(t *testing.T) {
+	const at = 5 // index of the snapshot and of the follower's last entry
 	first, second := newMember("n1"), newMember("n2")
-	connect([]*member{first, second})
+	connectMembers([]*member{first, second})
 	installs, err := guard.NewInstalls(second.snaps)
-	check(t, err)
+	mustSucceed(t, err)
 	second.snaps = installs
 	servers := raft.Configuration{Servers: []raft.Server{
 		{Suffrage: raft.Voter, ID: "n1", Address: "n1"}, {Suffrage: raft.Nonvoter, ID: "n2", Address: "n2"},
@@ -317,7 +324,7 @@ func snapshotLoop(t *testing.T) {
 		t.Errorf("noticed %+v", loop)
 	}
 	for range 10 {
-		<-installs.Loops() // it goes on, three installs each: this is the fault
+		<-installs.Loops() // The fault persists: each report stands for three more installs.
 	}
 	if second.AppliedIndex() > at {
 		t.Fatal("the follower has caught up by itself: the test no longer shows the fault")
@@ -334,7 +341,7 @@ func snapshotLoop(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, second.wire.InmemTransport = raft.NewInmemTransport("n2")
-	connect([]*member{first, second})
+	connectMembers([]*member{first, second})
 	second.start(t, false, heartbeat)
 	if err := first.Apply([]byte("x"), time.Second).Error(); err != nil {
 		t.Fatal(err)
@@ -343,19 +350,19 @@ func snapshotLoop(t *testing.T) {
 	if second.AppliedIndex() != first.AppliedIndex() {
 		t.Errorf("healed follower is at %d, leader at %d", second.AppliedIndex(), first.AppliedIndex())
 	}
-	stop(t, []*member{first, second})
+	stopMembers(t, []*member{first, second})
 }
 
-// TestStuckTransfer cuts a leadership transfer short so that Raft's flag "transfer in progress" is never cleared. It runs
-// in real time: the fault is a goroutine that never ends, which synctest would not accept. Which of two ready channels Go
-// picks decides whether one attempt sticks, so it tries until one does.
+// TestStuckTransfer interrupts a leadership transfer so that Raft never clears its
+// transfer-in-progress flag. It runs in real time, because the fault leaks a goroutine, which
+// synctest forbids. The fault depends on a random select, so the test retries until it occurs.
 func TestStuckTransfer(t *testing.T) {
 	const timeout = 50 * time.Millisecond
 	for range 40 {
-		members := cluster(t, 3, true, timeout) // without pipelining, as Cairn runs it
-		stuck := cutTransferShort(t, members)
+		members := startCluster(t, 3, true, timeout) // The guard disables pipelining, as in production.
+		stuck := interruptTransfer(t, members)
 		if stuck == nil {
-			stop(t, members)
+			stopMembers(t, members)
 			continue
 		}
 		transfer := &guard.Transfer{
@@ -368,17 +375,18 @@ func TestStuckTransfer(t *testing.T) {
 		if !transfer.Refused(ctx) {
 			t.Error("a leader that refuses every write was not noticed")
 		}
-		heal(t, members, stuck, timeout)
-		stop(t, members)
+		restartStuckMember(t, members, stuck, timeout)
+		stopMembers(t, members)
 		return
 	}
 	t.Fatal("no transfer stuck: the test no longer shows the fault")
 }
 
-// cutTransferShort returns a leader that refuses writes for good, or nil if this attempt did not stick.
-func cutTransferShort(t *testing.T, members []*member) *member {
+// interruptTransfer returns a leader that permanently rejects writes, or nil if this attempt did
+// not trigger the fault.
+func interruptTransfer(t *testing.T, members []*member) *member {
 	t.Helper()
-	old := leader(t, members, 10*time.Second)
+	old := waitForLeader(t, members, 10*time.Second)
 	if old == nil {
 		t.Fatal("no leader")
 	}
@@ -389,9 +397,9 @@ func cutTransferShort(t *testing.T, members []*member) *member {
 	if target == old {
 		target = members[1]
 	}
-	// The replication to the target hangs in a call and does not take what the transfer puts into its queue of one. The
-	// second transfer waits for a place in that queue, and for nothing else.
-	release := old.wire.hold(func(id raft.ServerID, request *raft.AppendEntriesRequest) bool {
+	// Replication to the target blocks in a call and does not drain its one-slot queue, which the
+	// first transfer fills. The second transfer then blocks on that queue forever.
+	release := old.wire.holdResponses(func(id raft.ServerID, request *raft.AppendEntriesRequest) bool {
 		return id == target.id && len(request.Entries) > 0
 	})
 	write := old.Apply([]byte("x"), time.Second)
@@ -404,18 +412,18 @@ func cutTransferShort(t *testing.T, members []*member) *member {
 	}
 	_ = old.LeadershipTransferToServer(target.id, raft.ServerAddress(target.id))
 	for _, m := range members {
-		old.wire.cutOff(raft.ServerAddress(m.id), true)
+		old.wire.setPartitioned(raft.ServerAddress(m.id), true)
 	}
-	for old.State() == raft.Leader { // until its lease runs out
+	for old.State() == raft.Leader { // Wait until Raft's leader lease expires.
 		<-time.After(time.Millisecond)
 	}
 	release()
 	_ = write.Error()
 	for _, m := range members {
-		old.wire.cutOff(raft.ServerAddress(m.id), false)
+		old.wire.setPartitioned(raft.ServerAddress(m.id), false)
 	}
 	for began := time.Now(); time.Since(began) < 5*time.Second; <-time.After(time.Millisecond) {
-		current := leader(t, members, 5*time.Second)
+		current := waitForLeader(t, members, 5*time.Second)
 		if current == nil {
 			t.Fatal("no leader after the transfer")
 		}
@@ -434,17 +442,18 @@ func cutTransferShort(t *testing.T, members []*member) *member {
 	return nil
 }
 
-// heal starts the stuck member anew on its stores, which is what the engine does, and expects it to lead and write again.
-func heal(t *testing.T, members []*member, stuck *member, timeout time.Duration) {
+// restartStuckMember restarts the stuck member on its stores, as the engine does, and expects it to
+// lead and accept writes again.
+func restartStuckMember(t *testing.T, members []*member, stuck *member, timeout time.Duration) {
 	t.Helper()
 	if err := stuck.Shutdown().Error(); err != nil {
 		t.Fatal(err)
 	}
 	_, stuck.wire.InmemTransport = raft.NewInmemTransportWithTimeout(raft.ServerAddress(stuck.id), time.Second)
-	connect(members)
+	connectMembers(members)
 	stuck.start(t, true, timeout)
 	for began := time.Now(); time.Since(began) < 10*time.Second; <-time.After(time.Millisecond) {
-		current := leader(t, members, 5*time.Second)
+		current := waitForLeader(t, members, 5*time.Second)
 		if current == nil {
 			continue
 		}

@@ -8,44 +8,51 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// inbox hands Raft what peers send to it, one after the other, heartbeats too. One that comes while Raft's main loop is busy, with a disk for
-// one, is answered here, from what Raft knows, and changes nothing.
+// inbox delivers all incoming RPCs, including heartbeats, through Raft's main loop. If the main
+// loop is busy, for example with a disk write, inbox responds to a heartbeat itself without
+// changing Raft's state.
 //
-// As the library comes, the goroutine of the connection takes a heartbeat, beside the main loop. One of a later term makes a follower of a
-// leader and changes its term while the main loop still does a leader's or a candidate's work: it writes what it was asked for under a term
-// in which another leads, or takes the votes of the last election for those of this one. Two different entries then have the same index and
-// term, and no node ever notices.
+// Unguarded, the library handles a heartbeat on the connection's goroutine, concurrently with the
+// main loop. A heartbeat from a later term then changes Raft's term while the main loop still acts
+// as leader or candidate. The loop writes entries in another leader's term, or counts the previous
+// election's votes for the new one. Two different entries then have the same index and term, and no
+// node ever notices.
 type inbox struct {
-	inner    raft.Transport
-	patience time.Duration
-	judge    func(raft.RPC) bool // takes what Raft is not to see, or not yet
-	consumer chan raft.RPC
-	closed   chan struct{}
-	once     sync.Once
+	inner           raft.Transport
+	deliveryTimeout time.Duration
+	intercept       func(raft.RPC) bool // reports whether it consumed an RPC that Raft must not see, or not yet
+	consumer        chan raft.RPC
+	closed          chan struct{}
+	once            sync.Once
 
-	raft      atomic.Pointer[raft.Raft]
-	successor atomic.Pointer[raft.AppendEntriesRequest] // the heartbeat with the latest term that came while Raft was busy and had an earlier one
-	succeeded chan struct{}                             // has one if there is a new successor
+	raft atomic.Pointer[raft.Raft]
+	// successor is the heartbeat with the highest term that arrived while Raft was busy in an
+	// earlier term.
+	successor        atomic.Pointer[raft.AppendEntriesRequest]
+	successorChanged chan struct{} // signaled when successor changes
 }
 
-func newInbox(inner raft.Transport, patience time.Duration, judge func(raft.RPC) bool) *inbox {
-	i := &inbox{inner: inner, patience: patience, judge: judge, consumer: make(chan raft.RPC), closed: make(chan struct{}), succeeded: make(chan struct{}, 1)}
-	go i.forward()
+func newInbox(inner raft.Transport, deliveryTimeout time.Duration, intercept func(raft.RPC) bool) *inbox {
+	i := &inbox{inner: inner, deliveryTimeout: deliveryTimeout, intercept: intercept, consumer: make(chan raft.RPC), closed: make(chan struct{}), successorChanged: make(chan struct{}, 1)}
+	go i.forwardRPCs()
 	return i
 }
 
 // Consumer implements raft.Transport.
 func (t *Transport) Consumer() <-chan raft.RPC { return t.inbox.consumer }
 
-// SetHeartbeatHandler implements raft.Transport. The function is what Raft's main loop calls, too, for a heartbeat that it is handed.
+// SetHeartbeatHandler implements raft.Transport. It ignores Raft's handler, because the main loop
+// runs the same code for the heartbeats that it receives.
 func (t *Transport) SetHeartbeatHandler(func(raft.RPC)) {
-	t.Inner.SetHeartbeatHandler(t.inbox.heartbeat)
+	t.Inner.SetHeartbeatHandler(t.inbox.handleHeartbeat)
 }
 
-// Serve tells the transport whose it is. Before, whatever comes waits for the main loop.
+// Serve attaches the transport to its Raft instance. Until then, every incoming RPC waits for the
+// main loop.
 func (t *Transport) Serve(r *raft.Raft) { t.inbox.raft.Store(r) }
 
-// Successor is the leader of a later term than Raft's, of which Raft is too busy to hear. The term in which it leads itself is over.
+// Successor returns the leader of a later term whose heartbeat Raft has been too busy to process.
+// If ok is true, this node's own leadership has ended.
 func (t *Transport) Successor() (id raft.ServerID, address raft.ServerAddress, ok bool) {
 	request, r := t.inbox.successor.Load(), t.inbox.raft.Load()
 	if request == nil || r.CurrentTerm() >= request.Term {
@@ -54,17 +61,17 @@ func (t *Transport) Successor() (id raft.ServerID, address raft.ServerAddress, o
 	return raft.ServerID(request.ID), t.DecodePeer(request.Addr), true
 }
 
-// Succeeded receives when there is a new successor.
-func (t *Transport) Succeeded() <-chan struct{} { return t.inbox.succeeded }
+// SuccessorChanged returns a channel that receives a value when Successor has a new result.
+func (t *Transport) Succeeded() <-chan struct{} { return t.inbox.successorChanged }
 
 func (i *inbox) close() { i.once.Do(func() { close(i.closed) }) }
 
-// forward passes on everything but heartbeats.
-func (i *inbox) forward() {
+// forwardRPCs passes all RPCs other than heartbeats to Raft, unless they are intercepted.
+func (i *inbox) forwardRPCs() {
 	for {
 		select {
 		case rpc := <-i.inner.Consumer():
-			if !i.judge(rpc) {
+			if !i.intercept(rpc) {
 				i.deliver(rpc, nil)
 			}
 		case <-i.closed:
@@ -73,51 +80,54 @@ func (i *inbox) forward() {
 	}
 }
 
-// deliver waits until the main loop takes the request; false if tired received before.
-func (i *inbox) deliver(rpc raft.RPC, tired <-chan time.Time) bool {
+// deliver blocks until Raft's main loop accepts rpc. It reports false if timeout fires first.
+func (i *inbox) deliver(rpc raft.RPC, timeout <-chan time.Time) bool {
 	select {
 	case i.consumer <- rpc:
 	case <-i.closed:
 		rpc.Respond(nil, raft.ErrTransportShutdown)
-	case <-tired:
+	case <-timeout:
 		return false
 	}
 	return true
 }
 
-// heartbeat is called by the goroutine of a connection.
-func (i *inbox) heartbeat(rpc raft.RPC) {
+// handleHeartbeat delivers or responds to an incoming heartbeat. It runs on the connection's
+// goroutine.
+func (i *inbox) handleHeartbeat(rpc raft.RPC) {
 	select {
 	case i.consumer <- rpc:
 		return
-	default: // the main loop is busy
+	default: // The main loop is busy.
 	}
 	request, ok := rpc.Command.(*raft.AppendEntriesRequest)
 	r := i.raft.Load()
 	switch {
 	case !ok || r == nil:
 		i.deliver(rpc, nil)
-	case known(r, request):
-		i.answer(rpc, r, request)
+	case isKnownLeader(r, request):
+		i.respondToHeartbeat(rpc, r, request)
 	default:
-		i.succeed(r, request)
-		// Raft has to hear of it. Its disk may hang, though, and the leader has to know who is there.
-		tired := time.NewTimer(i.patience)
-		defer tired.Stop()
-		if !i.deliver(rpc, tired.C) {
-			i.answer(rpc, r, request)
+		i.recordSuccessor(r, request)
+		// Raft must learn of the new leader. Its disk may hang, though, and the leader needs a
+		// response, so wait only for a limited time.
+		timeout := time.NewTimer(i.deliveryTimeout)
+		defer timeout.Stop()
+		if !i.deliver(rpc, timeout.C) {
+			i.respondToHeartbeat(rpc, r, request)
 		}
 	}
 }
 
-// known reports whether the heartbeat tells Raft nothing new: it is its leader's, or one's before him.
-func known(r *raft.Raft, request *raft.AppendEntriesRequest) bool {
+// isKnownLeader reports whether a heartbeat comes from Raft's current leader or from an earlier
+// term, and so tells Raft nothing new.
+func isKnownLeader(r *raft.Raft, request *raft.AppendEntriesRequest) bool {
 	term := r.CurrentTerm()
 	_, leader := r.LeaderWithID()
 	return request.Term < term || request.Term == term && r.State() == raft.Follower && leader == raft.ServerID(request.ID)
 }
 
-func (i *inbox) succeed(r *raft.Raft, request *raft.AppendEntriesRequest) {
+func (i *inbox) recordSuccessor(r *raft.Raft, request *raft.AppendEntriesRequest) {
 	for {
 		last := i.successor.Load()
 		if request.Term <= r.CurrentTerm() || last != nil && request.Term <= last.Term {
@@ -128,17 +138,18 @@ func (i *inbox) succeed(r *raft.Raft, request *raft.AppendEntriesRequest) {
 		}
 	}
 	select {
-	case i.succeeded <- struct{}{}:
-	default: // there is one already
+	case i.successorChanged <- struct{}{}:
+	default: // A notification is already pending.
 	}
 }
 
-// answer says what Raft would say if it heard of the heartbeat now: that this node has voted in no later term than that of the answer, which is
-// true whether or not it hears of it.
-func (i *inbox) answer(rpc raft.RPC, r *raft.Raft, request *raft.AppendEntriesRequest) {
+// respondToHeartbeat responds as Raft would if it processed the heartbeat now. The response asserts
+// only that this node has not voted in a later term, which is true whether or not Raft sees the
+// heartbeat.
+func (i *inbox) respondToHeartbeat(rpc raft.RPC, r *raft.Raft, request *raft.AppendEntriesRequest) {
 	term := r.CurrentTerm()
 	select {
-	case <-i.closed: // the next instance of Raft may have voted since
+	case <-i.closed: // The next Raft instance may have voted since.
 		rpc.Respond(nil, raft.ErrTransportShutdown)
 	default:
 		rpc.Respond(&raft.AppendEntriesResponse{

@@ -13,80 +13,82 @@ import (
 	"github.com/cairn-storage/cairn/cluster/guard"
 )
 
-// company is the transport of one Raft node among peers that the test plays: b, who votes for it when the test lets him, and c.
-type company struct {
-	consumer  chan raft.RPC
-	heartbeat func(raft.RPC)
-	asked     chan uint64   // the term in which b was asked for his vote
-	vote      chan struct{} // closed when he gives it
+// fakePeers is the transport of Raft node a, with simulated peers: b grants its vote when the test
+// allows, and c sends heartbeats.
+type fakePeers struct {
+	consumer      chan raft.RPC
+	heartbeat     func(raft.RPC)
+	voteRequested chan uint64   // receives the term in which b's vote was requested
+	vote          chan struct{} // closed to let b grant its vote
 }
 
-func (c *company) Consumer() <-chan raft.RPC                  { return c.consumer }
-func (c *company) SetHeartbeatHandler(handler func(raft.RPC)) { c.heartbeat = handler }
-func (*company) LocalAddr() raft.ServerAddress                { return "a" }
-func (*company) DecodePeer(address []byte) raft.ServerAddress { return raft.ServerAddress(address) }
-func (*company) EncodePeer(_ raft.ServerID, address raft.ServerAddress) []byte {
+func (c *fakePeers) Consumer() <-chan raft.RPC                  { return c.consumer }
+func (c *fakePeers) SetHeartbeatHandler(handler func(raft.RPC)) { c.heartbeat = handler }
+func (*fakePeers) LocalAddr() raft.ServerAddress                { return "a" }
+func (*fakePeers) DecodePeer(address []byte) raft.ServerAddress { return raft.ServerAddress(address) }
+func (*fakePeers) EncodePeer(_ raft.ServerID, address raft.ServerAddress) []byte {
 	return []byte(address)
 }
 
-func (*company) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
+func (*fakePeers) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-func (*company) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, request *raft.AppendEntriesRequest, answer *raft.AppendEntriesResponse) error {
-	*answer = raft.AppendEntriesResponse{Term: request.Term, Success: true}
+func (*fakePeers) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, request *raft.AppendEntriesRequest, response *raft.AppendEntriesResponse) error {
+	*response = raft.AppendEntriesResponse{Term: request.Term, Success: true}
 	return nil
 }
 
-func (*company) RequestPreVote(_ raft.ServerID, _ raft.ServerAddress, request *raft.RequestPreVoteRequest, answer *raft.RequestPreVoteResponse) error {
-	*answer = raft.RequestPreVoteResponse{Term: request.Term, Granted: true}
+func (*fakePeers) RequestPreVote(_ raft.ServerID, _ raft.ServerAddress, request *raft.RequestPreVoteRequest, response *raft.RequestPreVoteResponse) error {
+	*response = raft.RequestPreVoteResponse{Term: request.Term, Granted: true}
 	return nil
 }
 
-func (c *company) RequestVote(id raft.ServerID, _ raft.ServerAddress, request *raft.RequestVoteRequest, answer *raft.RequestVoteResponse) error {
+func (c *fakePeers) RequestVote(id raft.ServerID, _ raft.ServerAddress, request *raft.RequestVoteRequest, response *raft.RequestVoteResponse) error {
 	if id != "b" {
 		return errors.New("does not answer")
 	}
-	c.asked <- request.Term
+	c.voteRequested <- request.Term
 	<-c.vote
-	*answer = raft.RequestVoteResponse{Term: request.Term, Granted: true}
+	*response = raft.RequestVoteResponse{Term: request.Term, Granted: true}
 	return nil
 }
 
-func (*company) InstallSnapshot(raft.ServerID, raft.ServerAddress, *raft.InstallSnapshotRequest, *raft.InstallSnapshotResponse, io.Reader) error {
-	return errors.New("is not played")
+func (*fakePeers) InstallSnapshot(raft.ServerID, raft.ServerAddress, *raft.InstallSnapshotRequest, *raft.InstallSnapshotResponse, io.Reader) error {
+	return errors.New("not simulated")
 }
 
-func (*company) TimeoutNow(raft.ServerID, raft.ServerAddress, *raft.TimeoutNowRequest, *raft.TimeoutNowResponse) error {
-	return errors.New("is not played")
+func (*fakePeers) TimeoutNow(raft.ServerID, raft.ServerAddress, *raft.TimeoutNowRequest, *raft.TimeoutNowResponse) error {
+	return errors.New("not simulated")
 }
 
-// says has c send a heartbeat as the leader of a term. It comes as it does from the network: on a goroutine of its own.
-func (c *company) says(term uint64) (answer <-chan raft.RPCResponse) {
-	rpc, answered := raft.RPC{Command: &raft.AppendEntriesRequest{
+// sendHeartbeat delivers a heartbeat from c as the leader of term. Like the network transport, it
+// uses a separate goroutine.
+func (c *fakePeers) sendHeartbeat(term uint64) (response <-chan raft.RPCResponse) {
+	rpc, responded := raft.RPC{Command: &raft.AppendEntriesRequest{
 		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("c"), Addr: []byte("c")}, Term: term,
 	}}, make(chan raft.RPCResponse, 1)
-	rpc.RespChan = answered
+	rpc.RespChan = responded
 	go c.heartbeat(rpc)
-	return answered
+	return responded
 }
 
-// lone is a node among them.
-type lone struct {
+// testNode is a real Raft node connected to fakePeers.
+type testNode struct {
 	*raft.Raft
-	*company
-	logs     *disk
+	*fakePeers
+	logs     *hangingLog
 	guarding *guard.Transport
-	term     uint64 // in which it has asked b for his vote
+	term     uint64 // term in which the node requested b's vote
 }
 
-func candidate(t *testing.T, guarded bool) *lone {
+func startCandidate(t *testing.T, guarded bool) *testNode {
 	t.Helper()
-	peers := &company{consumer: make(chan raft.RPC), asked: make(chan uint64, 1), vote: make(chan struct{})}
+	peers := &fakePeers{consumer: make(chan raft.RPC), voteRequested: make(chan uint64, 1), vote: make(chan struct{})}
 	config := raft.DefaultConfig()
 	config.LocalID, config.Logger = "a", hclog.NewNullLogger()
 	config.HeartbeatTimeout, config.ElectionTimeout, config.LeaderLeaseTimeout = heartbeat, heartbeat, heartbeat
-	logs := &disk{InmemStore: raft.NewInmemStore()}
+	logs := &hangingLog{InmemStore: raft.NewInmemStore()}
 	var transport raft.Transport = peers
 	var guarding *guard.Transport
 	if guarded {
@@ -102,33 +104,34 @@ func candidate(t *testing.T, guarded bool) *lone {
 	if err := raft.BootstrapCluster(config, logs, stable, snapshots, transport, raft.Configuration{Servers: servers}); err != nil {
 		t.Fatal(err)
 	}
-	r, err := raft.NewRaft(config, state{}, logs, stable, snapshots, transport)
+	r, err := raft.NewRaft(config, noopFSM{}, logs, stable, snapshots, transport)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if guarded {
 		guarding.Serve(r)
 	}
-	term := <-peers.asked
-	synctest.Wait() // until the candidate waits for votes
-	return &lone{r, peers, logs, guarding, term}
+	term := <-peers.voteRequested
+	synctest.Wait() // Wait until the candidate is waiting for votes.
+	return &testNode{r, peers, logs, guarding, term}
 }
 
-func (l *lone) stop(t *testing.T) {
+func (l *testNode) stop(t *testing.T) {
 	if err := l.Shutdown().Error(); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestVoteOfAnEarlierTerm lets the vote that a candidate needs arrive when another leads a later term and has said so. As the library
-// comes, that term then has two leaders: heartbeats change the term beside the loop that counts votes, and do not wake it.
+// TestVoteOfAnEarlierTerm delivers a candidate's deciding vote after a heartbeat from a later
+// term's leader. Without the guard that term gets two leaders, because the heartbeat changes the
+// term without waking the loop that counts votes.
 func TestVoteOfAnEarlierTerm(t *testing.T) {
 	for name, guarded := range map[string]bool{"control: without the guard": false, "with the guard": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				n := candidate(t, guarded)
+				n := startCandidate(t, guarded)
 				defer n.stop(t)
-				n.says(n.term + 1)
+				n.sendHeartbeat(n.term + 1)
 				synctest.Wait()
 				close(n.vote)
 				synctest.Wait()
@@ -140,17 +143,18 @@ func TestVoteOfAnEarlierTerm(t *testing.T) {
 	}
 }
 
-// TestEntryOfALaterTerm asks a leader for a write when another leads a later term and has said so. As the library comes, it writes the entry
-// under that term, in which c may write another one at the same index. Nodes that compare the terms of entries then take them for the same.
+// TestEntryOfALaterTerm submits a write to a leader after a heartbeat from a later term's leader,
+// c. Without the guard the entry is written in c's term, where c may write another entry at the
+// same index. Nodes would then treat both entries as identical.
 func TestEntryOfALaterTerm(t *testing.T) {
 	for name, guarded := range map[string]bool{"control: without the guard": false, "with the guard": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				n := candidate(t, guarded)
+				n := startCandidate(t, guarded)
 				defer n.stop(t)
 				close(n.vote)
 				synctest.Wait()
-				n.says(n.term + 1)
+				n.sendHeartbeat(n.term + 1)
 				synctest.Wait()
 				write := n.Apply([]byte("x"), time.Second)
 				synctest.Wait()
@@ -169,18 +173,19 @@ func TestEntryOfALaterTerm(t *testing.T) {
 	}
 }
 
-// TestHeartbeatsWhileTheDiskHangs: a node whose main loop hangs in a write answers its leader at once, and says of a later one who he is.
+// TestHeartbeatsWhileTheDiskHangs checks that a node whose main loop hangs in a write still
+// responds to heartbeats, and reports a later term's leader as its successor.
 func TestHeartbeatsWhileTheDiskHangs(t *testing.T) {
-	answered := func(answer <-chan raft.RPCResponse) *raft.AppendEntriesResponse {
+	responded := func(response <-chan raft.RPCResponse) *raft.AppendEntriesResponse {
 		select {
-		case response := <-answer:
+		case response := <-response:
 			return response.Response.(*raft.AppendEntriesResponse)
 		default:
 			return nil
 		}
 	}
 	synctest.Test(t, func(t *testing.T) {
-		n := candidate(t, true)
+		n := startCandidate(t, true)
 		defer n.stop(t)
 		close(n.vote)
 		synctest.Wait()
@@ -192,7 +197,7 @@ func TestHeartbeatsWhileTheDiskHangs(t *testing.T) {
 		if _, _, ok := n.guarding.Successor(); ok {
 			t.Error("there is a successor before there is one")
 		}
-		late := n.says(term + 1)
+		late := n.sendHeartbeat(term + 1)
 		synctest.Wait()
 		if id, address, ok := n.guarding.Successor(); !ok || id != "c" || address != "c" {
 			t.Errorf("the successor is %q at %q: %v, want c", id, address, ok)
@@ -200,9 +205,9 @@ func TestHeartbeatsWhileTheDiskHangs(t *testing.T) {
 		select {
 		case <-n.guarding.Succeeded():
 		default:
-			t.Error("nobody was told of the successor")
+			t.Error("the new successor was not signaled")
 		}
-		if got := answered(late); got != nil {
+		if got := responded(late); got != nil {
 			t.Errorf("answered %+v, and Raft had not heard of it", got)
 		}
 		if n.State() != raft.Leader || n.CurrentTerm() != term {
@@ -210,19 +215,19 @@ func TestHeartbeatsWhileTheDiskHangs(t *testing.T) {
 		}
 		<-time.After(diskLimit)
 		synctest.Wait()
-		if got := answered(late); got == nil || !got.Success || got.Term != term+1 {
+		if got := responded(late); got == nil || !got.Success || got.Term != term+1 {
 			t.Errorf("after %s answered %+v, want success in term %d", diskLimit, got, term+1)
 		}
-		old := n.says(term - 1)
+		old := n.sendHeartbeat(term - 1)
 		synctest.Wait()
-		if got := answered(old); got == nil || got.Success || got.Term != term {
+		if got := responded(old); got == nil || got.Success || got.Term != term {
 			t.Errorf("answered %+v to the leader of an earlier term", got)
 		}
 
-		again := n.says(term + 1)
+		again := n.sendHeartbeat(term + 1)
 		release()
 		synctest.Wait()
-		if got := answered(again); got == nil || !got.Success || got.Term != term+1 {
+		if got := responded(again); got == nil || !got.Success || got.Term != term+1 {
 			t.Errorf("answered %+v, want success in term %d", got, term+1)
 		}
 		if _, _, ok := n.guarding.Successor(); ok || n.State() != raft.Follower || n.CurrentTerm() != term+1 {

@@ -7,15 +7,16 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// installLimit is how often a leader may send the same snapshot before a fault is suspected. Twice can happen when an
-// answer is lost.
+// installLimit is the number of consecutive installs of one snapshot that indicates a fault. Two
+// can result from a lost response.
 const installLimit = 3
 
-// Point is the entry that a snapshot goes to.
+// Point identifies a log entry, such as the last one that a snapshot covers.
 type Point struct{ Index, Term uint64 }
 
-// Installs counts how often a snapshot of the same index is stored in a row, with no entry stored in between. A node never takes its own
-// snapshot twice at one index, so repetitions come from a leader, and whoever stores entries is not in a loop.
+// Installs detects snapshot install loops. It counts how often the same snapshot is stored with no
+// log append in between. A node never takes two snapshots at one index, so repeats come from a
+// leader.
 type Installs struct {
 	raft.SnapshotStore
 	loops chan Point
@@ -26,10 +27,10 @@ type Installs struct {
 	newest Point
 }
 
-// NewInstalls watches a snapshot store.
+// NewInstalls wraps a snapshot store to detect install loops.
 func NewInstalls(store raft.SnapshotStore) (*Installs, error) {
 	s := &Installs{SnapshotStore: store, loops: make(chan Point, 1)}
-	snapshots, err := store.List() // the newest comes first
+	snapshots, err := store.List() // List returns the newest snapshot first.
 	if err != nil {
 		return nil, fmt.Errorf("snapshots: %w", err)
 	}
@@ -39,29 +40,29 @@ func NewInstalls(store raft.SnapshotStore) (*Installs, error) {
 	return s, nil
 }
 
-// Newest is the newest snapshot that is whole; zero if there is none.
+// Newest returns the position of the newest complete snapshot, or the zero Point if there is none.
 func (s *Installs) Newest() Point {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.newest
 }
 
-// Loops receives a snapshot that has been installed for the third time, and at every third time after that.
+// Loops returns a channel that receives a snapshot's position on every third consecutive install.
 func (s *Installs) Loops() <-chan Point { return s.loops }
 
-// Watch returns the log with its writes watched.
-func (s *Installs) Watch(log raft.LogStore) raft.LogStore { return &progress{log, s} }
+// Watch wraps log so that each append resets the install counter.
+func (s *Installs) Watch(log raft.LogStore) raft.LogStore { return &appendWatcher{log, s} }
 
-type progress struct {
+type appendWatcher struct {
 	raft.LogStore
 	installs *Installs
 }
 
 // StoreLog implements raft.LogStore.
-func (p *progress) StoreLog(log *raft.Log) error { return p.StoreLogs([]*raft.Log{log}) }
+func (p *appendWatcher) StoreLog(log *raft.Log) error { return p.StoreLogs([]*raft.Log{log}) }
 
 // StoreLogs implements raft.LogStore.
-func (p *progress) StoreLogs(logs []*raft.Log) error {
+func (p *appendWatcher) StoreLogs(logs []*raft.Log) error {
 	p.installs.mu.Lock()
 	p.installs.last, p.installs.count = Point{}, 0
 	p.installs.mu.Unlock()
@@ -75,26 +76,26 @@ func (s *Installs) Create(version raft.SnapshotVersion, index, term uint64, conf
 	if err != nil {
 		return nil, err
 	}
-	return &install{sink, s, Point{index, term}}, nil
+	return &countingSink{sink, s, Point{index, term}}, nil
 }
 
-// install counts when it is whole.
-type install struct {
+// countingSink counts a snapshot install when it completes.
+type countingSink struct {
 	raft.SnapshotSink
 	installs *Installs
 	snapshot Point
 }
 
 // Close implements raft.SnapshotSink.
-func (i *install) Close() error {
+func (i *countingSink) Close() error {
 	if err := i.SnapshotSink.Close(); err != nil {
 		return err
 	}
-	i.installs.note(i.snapshot)
+	i.installs.recordInstall(i.snapshot)
 	return nil
 }
 
-func (s *Installs) note(snapshot Point) {
+func (s *Installs) recordInstall(snapshot Point) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if snapshot.Index > s.newest.Index {
@@ -108,13 +109,13 @@ func (s *Installs) note(snapshot Point) {
 	}
 	select {
 	case s.loops <- snapshot:
-	default: // one report is enough
+	default: // One pending report is enough.
 	}
 }
 
-// Contradicts reports whether the log contradicts a snapshot that came again and again: it holds an entry of the snapshot's index and of
-// another term. So every entry of the log is either covered by the snapshot or was never committed, and the whole log can and must go; Raft's
-// InstallSnapshot should have done it.
+// Contradicts reports whether the log has an entry at the snapshot's index with a different term.
+// In that case every entry is either covered by the snapshot or was never committed, so the whole
+// log must be deleted. Raft's InstallSnapshot should have done that.
 func (s *Installs) Contradicts(snapshot Point, log raft.LogStore) (bool, error) {
 	var entry raft.Log
 	switch err := log.GetLog(snapshot.Index, &entry); err {

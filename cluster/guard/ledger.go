@@ -8,25 +8,26 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Ledger is a leader's proof that it leads: for each peer, when the newest request was sent that the peer has acknowledged
-// in the leader's term. A majority that acknowledged what was sent after some moment had elected nobody else at that
-// moment, however long the answers were under way.
+// Ledger lets a leader prove its leadership. For each peer, it records the send time of the newest
+// request that the peer acknowledged in the leader's term. If a majority acknowledged requests sent
+// after some moment, no other leader existed at that moment, however late the responses arrived.
 type Ledger struct {
 	clock func() time.Duration
 
-	mu    sync.Mutex
-	sends uint64
-	peers map[raft.ServerID]acknowledgement
-	heard chan struct{} // closed by the next acknowledgement
+	mu      sync.Mutex
+	sends   uint64
+	peers   map[raft.ServerID]acknowledgement
+	nextAck chan struct{} // closed by the next acknowledgement
 }
 
-// Mark is a moment: by order, which is exact, and by clock, which counts sleep.
+// Mark is a point in time. It has a sequence number for exact ordering, and a clock reading that
+// includes suspend time.
 type Mark struct {
 	order uint64
 	At    time.Duration
 }
 
-// Since reports whether m is not before other.
+// Since reports whether m is at or after other.
 func (m Mark) Since(other Mark) bool { return m.order >= other.order }
 
 type acknowledgement struct {
@@ -36,10 +37,10 @@ type acknowledgement struct {
 
 // NewLedger returns an empty ledger.
 func NewLedger(clock func() time.Duration) *Ledger {
-	return &Ledger{clock: clock, peers: make(map[raft.ServerID]acknowledgement), heard: make(chan struct{})}
+	return &Ledger{clock: clock, peers: make(map[raft.ServerID]acknowledgement), nextAck: make(chan struct{})}
 }
 
-// Mark returns the present moment; every call is after all calls before it.
+// Mark returns the current point in time. Each result is ordered after all earlier ones.
 func (l *Ledger) Mark() Mark {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -47,25 +48,27 @@ func (l *Ledger) Mark() Mark {
 	return Mark{order: l.sends, At: l.clock()}
 }
 
-func (l *Ledger) acknowledge(id raft.ServerID, term uint64, mark Mark) {
+func (l *Ledger) recordAck(id raft.ServerID, term uint64, mark Mark) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if old := l.peers[id]; term > old.term || term == old.term && mark.order > old.mark.order {
 		l.peers[id] = acknowledgement{term, mark}
-		close(l.heard)
-		l.heard = make(chan struct{})
+		close(l.nextAck)
+		l.nextAck = make(chan struct{})
 	}
 }
 
-// Heard returns a channel that is closed at the next acknowledgement. Look at Proof after this, and then receive.
+// NextAck returns a channel that is closed by the next acknowledgement. To avoid a lost wakeup,
+// call NextAck, then check Proof, then receive.
 func (l *Ledger) Heard() <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.heard
+	return l.nextAck
 }
 
-// Proof returns the newest moment at which a majority of the voters certainly had no leader later than term, the local
-// node counting as one of them if it votes. There may be none yet.
+// Proof returns the latest moment at which a majority of voters certainly knew no leader with a
+// term above term. The local node counts if it is a voter. Proof reports false if there is no such
+// moment yet.
 func (l *Ledger) Proof(term uint64, voters []raft.ServerID, self raft.ServerID) (Mark, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

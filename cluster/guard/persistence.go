@@ -6,19 +6,20 @@ import (
 	"time"
 )
 
-// Persistence repeats writes whose failure Raft cannot cope with, until the disk takes them or Stopped is closed. Without a Logger their
-// errors go to Raft.
+// Persistence retries writes whose failure Raft cannot handle, until they succeed or Stopped is
+// closed. If Logger is nil, it returns the error to Raft instead.
 type Persistence struct {
 	Stopped <-chan struct{}
 	Logger  *slog.Logger
 }
 
-// writeRetry is how soon a write that failed is repeated.
+// writeRetry is the interval between retries of a failed write.
 const writeRetry = time.Second
 
-// insist repeats a write until it has succeeded: Raft stands still meanwhile, as it has to. The write is the same every time, and nobody
-// was told of it. When the engine stops, Raft's goroutine ends here: there is nothing that it could be answered.
-func (p Persistence) insist(what string, write func() error) error {
+// retryWrite repeats write until it succeeds, blocking Raft meanwhile. Retrying is safe, because
+// the write is the same each time and has not been acknowledged. If the engine stops, retryWrite
+// terminates Raft's goroutine, because Raft could handle neither result.
+func (p Persistence) retryWrite(what string, write func() error) error {
 	err := write()
 	if err == nil || p.Logger == nil {
 		return err

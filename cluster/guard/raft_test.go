@@ -20,30 +20,30 @@ const (
 	diskLimit = time.Second
 )
 
-// member is one Raft node on stores in memory.
+// member is one Raft node with in-memory stores.
 type member struct {
 	*raft.Raft
 	id     raft.ServerID
-	disk   *disk
-	logs   raft.LogStore // in the place of disk, if not nil
+	disk   *hangingLog
+	logs   raft.LogStore // replaces disk as the log store if not nil
 	stable raft.StableStore
 	snaps  raft.SnapshotStore
-	wire   *wire
+	wire   *faultyTransport
 
 	ledger    *guard.Ledger
 	transport *guard.Transport
 
-	trailing uint64 // Raft's default if 0
+	trailing uint64 // Raft's TrailingLogs; 0 means the default
 }
 
-// disk is a log store whose writes can hang.
-type disk struct {
+// hangingLog is a log store whose writes can be made to hang.
+type hangingLog struct {
 	*raft.InmemStore
 	mu   sync.Mutex
 	hung chan struct{}
 }
 
-func (d *disk) hang() (release func()) {
+func (d *hangingLog) hang() (release func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	hung := make(chan struct{})
@@ -51,7 +51,7 @@ func (d *disk) hang() (release func()) {
 	return func() { close(hung) }
 }
 
-func (d *disk) StoreLogs(logs []*raft.Log) error {
+func (d *hangingLog) StoreLogs(logs []*raft.Log) error {
 	d.mu.Lock()
 	hung := d.hung
 	d.mu.Unlock()
@@ -61,33 +61,34 @@ func (d *disk) StoreLogs(logs []*raft.Log) error {
 	return d.InmemStore.StoreLogs(logs)
 }
 
-// wire is a transport on which answers to AppendEntries can be held back and peers cut off.
-type wire struct {
+// faultyTransport is a transport that can delay AppendEntries responses and partition peers.
+type faultyTransport struct {
 	*raft.InmemTransport
 	mu   sync.Mutex
-	held chan struct{}                                        // answers wait until it is closed
-	only func(raft.ServerID, *raft.AppendEntriesRequest) bool // which answers
+	held chan struct{}                                        // delayed responses wait until this channel is closed
+	only func(raft.ServerID, *raft.AppendEntriesRequest) bool // selects the responses to delay
 	cut  map[raft.ServerAddress]bool
-	late chan held // what is held back
+	late chan heldResponse // receives each response that is being delayed
 }
 
-// held is an answer that is held back. Raft has one of each kind under way to a peer.
-type held struct {
+// heldResponse identifies a delayed response. Raft has at most one heartbeat and one other append
+// in flight per peer.
+type heldResponse struct {
 	peer      raft.ServerID
 	heartbeat bool
 }
 
-func (w *wire) AppendEntries(id raft.ServerID, to raft.ServerAddress, request *raft.AppendEntriesRequest, answer *raft.AppendEntriesResponse) error {
-	if err := w.reach(to); err != nil {
+func (w *faultyTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, request *raft.AppendEntriesRequest, response *raft.AppendEntriesResponse) error {
+	if err := w.checkReachable(to); err != nil {
 		return err
 	}
-	err := w.InmemTransport.AppendEntries(id, to, request, answer)
+	err := w.InmemTransport.AppendEntries(id, to, request, response)
 	w.mu.Lock()
 	until, only := w.held, w.only
 	w.mu.Unlock()
 	if until != nil && only(id, request) {
 		select {
-		case w.late <- held{id, request.LeaderCommitIndex == 0}:
+		case w.late <- heldResponse{id, request.LeaderCommitIndex == 0}:
 		default:
 		}
 		<-until
@@ -95,14 +96,14 @@ func (w *wire) AppendEntries(id raft.ServerID, to raft.ServerAddress, request *r
 	return err
 }
 
-func (w *wire) RequestVote(id raft.ServerID, to raft.ServerAddress, request *raft.RequestVoteRequest, answer *raft.RequestVoteResponse) error {
-	if err := w.reach(to); err != nil {
+func (w *faultyTransport) RequestVote(id raft.ServerID, to raft.ServerAddress, request *raft.RequestVoteRequest, response *raft.RequestVoteResponse) error {
+	if err := w.checkReachable(to); err != nil {
 		return err
 	}
-	return w.InmemTransport.RequestVote(id, to, request, answer)
+	return w.InmemTransport.RequestVote(id, to, request, response)
 }
 
-func (w *wire) reach(to raft.ServerAddress) error {
+func (w *faultyTransport) checkReachable(to raft.ServerAddress) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.cut[to] {
@@ -111,7 +112,7 @@ func (w *wire) reach(to raft.ServerAddress) error {
 	return nil
 }
 
-func (w *wire) hold(only func(raft.ServerID, *raft.AppendEntriesRequest) bool) (release func()) {
+func (w *faultyTransport) holdResponses(only func(raft.ServerID, *raft.AppendEntriesRequest) bool) (release func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	until := make(chan struct{})
@@ -124,13 +125,13 @@ func (w *wire) hold(only func(raft.ServerID, *raft.AppendEntriesRequest) bool) (
 	}
 }
 
-func (w *wire) cutOff(to raft.ServerAddress, cut bool) {
+func (w *faultyTransport) setPartitioned(to raft.ServerAddress, cut bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.cut[to] = cut
 }
 
-func check(t *testing.T, err error) {
+func mustSucceed(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -140,12 +141,12 @@ func check(t *testing.T, err error) {
 func newMember(id string) *member {
 	_, transport := raft.NewInmemTransportWithTimeout(raft.ServerAddress(id), time.Second)
 	return &member{
-		id: raft.ServerID(id), disk: &disk{InmemStore: raft.NewInmemStore()}, stable: raft.NewInmemStore(), snaps: raft.NewInmemSnapshotStore(),
-		wire: &wire{InmemTransport: transport, cut: make(map[raft.ServerAddress]bool), late: make(chan held, 16)},
+		id: raft.ServerID(id), disk: &hangingLog{InmemStore: raft.NewInmemStore()}, stable: raft.NewInmemStore(), snaps: raft.NewInmemSnapshotStore(),
+		wire: &faultyTransport{InmemTransport: transport, cut: make(map[raft.ServerAddress]bool), late: make(chan heldResponse, 16)},
 	}
 }
 
-// start runs the member, guarded or as the library comes.
+// start starts the member's Raft instance, with or without the guards.
 func (m *member) start(t *testing.T, guarded bool, timeout time.Duration) {
 	t.Helper()
 	config := raft.DefaultConfig()
@@ -164,14 +165,14 @@ func (m *member) start(t *testing.T, guarded bool, timeout time.Duration) {
 		m.transport = guard.NewTransport(m.wire, d, diskLimit, m.ledger, nil)
 		transport, logs = m.transport, d.Watch(m.disk)
 	}
-	r, err := raft.NewRaft(config, state{}, logs, m.stable, m.snaps, transport)
+	r, err := raft.NewRaft(config, noopFSM{}, logs, m.stable, m.snaps, transport)
 	if err != nil {
 		t.Fatal(err)
 	}
 	m.Raft = r
 }
 
-func connect(members []*member) {
+func connectMembers(members []*member) {
 	for _, a := range members {
 		for _, b := range members {
 			if a != b {
@@ -181,8 +182,8 @@ func connect(members []*member) {
 	}
 }
 
-// cluster starts n members that know each other as voters.
-func cluster(t *testing.T, n int, guarded bool, timeout time.Duration) []*member {
+// startCluster starts n members that are all voters.
+func startCluster(t *testing.T, n int, guarded bool, timeout time.Duration) []*member {
 	t.Helper()
 	var members []*member
 	var servers []raft.Server
@@ -191,7 +192,7 @@ func cluster(t *testing.T, n int, guarded bool, timeout time.Duration) []*member
 		members = append(members, m)
 		servers = append(servers, raft.Server{Suffrage: raft.Voter, ID: m.id, Address: raft.ServerAddress(m.id)})
 	}
-	connect(members)
+	connectMembers(members)
 	for _, m := range members {
 		m.start(t, guarded, timeout)
 		if err := m.BootstrapCluster(raft.Configuration{Servers: servers}).Error(); err != nil {
@@ -201,7 +202,7 @@ func cluster(t *testing.T, n int, guarded bool, timeout time.Duration) []*member
 	return members
 }
 
-func stop(t *testing.T, members []*member) {
+func stopMembers(t *testing.T, members []*member) {
 	t.Helper()
 	for _, m := range members {
 		if err := m.Shutdown().Error(); err != nil {
@@ -210,15 +211,15 @@ func stop(t *testing.T, members []*member) {
 	}
 }
 
-// leader waits for a member that leads and is none of those.
-func leader(t *testing.T, members []*member, within time.Duration, but ...*member) *member {
+// waitForLeader returns a leader that is not listed in except, or nil if none appears in time.
+func waitForLeader(t *testing.T, members []*member, within time.Duration, except ...*member) *member {
 	t.Helper()
 	deadline := time.Now().Add(within)
-	look := max(time.Millisecond, within/1000)
+	pollInterval := max(time.Millisecond, within/1000)
 	for time.Now().Before(deadline) {
 	next:
 		for _, m := range members {
-			for _, other := range but {
+			for _, other := range except {
 				if m == other {
 					continue next
 				}
@@ -227,18 +228,18 @@ func leader(t *testing.T, members []*member, within time.Duration, but ...*membe
 				return m
 			}
 		}
-		<-time.After(look)
+		<-time.After(pollInterval)
 	}
 	return nil
 }
 
-// state is a state machine without state.
-type state struct{}
+// noopFSM is a state machine that stores nothing.
+type noopFSM struct{}
 
-func (state) Apply(*raft.Log) any                 { return nil }
-func (state) Snapshot() (raft.FSMSnapshot, error) { return state{}, nil }
-func (state) Restore(r io.ReadCloser) error       { return r.Close() }
-func (state) Persist(sink raft.SnapshotSink) error {
+func (noopFSM) Apply(*raft.Log) any                 { return nil }
+func (noopFSM) Snapshot() (raft.FSMSnapshot, error) { return noopFSM{}, nil }
+func (noopFSM) Restore(r io.ReadCloser) error       { return r.Close() }
+func (noopFSM) Persist(sink raft.SnapshotSink) error {
 	return sink.Close()
 }
-func (state) Release() {}
+func (noopFSM) Release() {}

@@ -10,84 +10,89 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Rewind guards elections against a voter whose disk went back in time, because its machine was rolled back to an older image. Such a voter has forgotten votes
-// and entries that it acknowledged. With its vote a node could be elected that lacks these entries.
+// Rewind protects elections from a voter whose disk was rolled back to an older image. Such a voter
+// has forgotten its votes and the entries that it acknowledged, so its vote could elect a node that
+// lacks committed entries.
 //
-// The others remember for it. Voters tell each other how far they are, and write down what they are told. No vote passes between two nodes before
-// the one has heard what the other remembers of it. A voter that was further than it is now votes only for a candidate, itself included, whose log is as
-// new as those of enough others: one of them has each committed entry that it may have acknowledged. It is a voter like any other once it has caught
-// up with a leader.
+// Voters therefore report their positions to each other and persist the reports. A node exchanges
+// no vote with a peer until it has learned the position that the peer recorded for it. If that
+// position is ahead of its own, the node votes only for a candidate (itself included) whose log is
+// as new as the logs of enough other voters. One of those voters has every committed entry that the
+// node may have acknowledged. The restriction ends once the node has caught up with a leader.
 type Rewind struct {
-	self   raft.ServerID
-	member Member
-	memory *memory
-	timing RewindTiming
-	logger *slog.Logger
-	opened chan struct{} // closed when all voters were asked once, and have answered or had time to
-	once   sync.Once
+	self              raft.ServerID
+	member            Member
+	positions         *positionStore
+	timing            RewindTiming
+	logger            *slog.Logger
+	firstExchangeDone chan struct{} // closed once the first query to every voter has completed or timed out
+	once              sync.Once
 
-	mu     sync.Mutex
-	heard  map[raft.ServerID]answer   // the newest of each node in this life
-	told   map[raft.ServerID]Position // what each was told last
-	asking map[raft.ServerID]bool
-	lost   loss
-	leader raft.ServerID
-	goal   Point // where the log of that leader ended
+	mu       sync.Mutex
+	reports  map[raft.ServerID]positionReport // latest report from each peer since this process started
+	sent     map[raft.ServerID]Position       // own position last sent to each peer
+	querying map[raft.ServerID]bool
+	lost     rollback
+	leader   raft.ServerID
+	goal     Point // end of that leader's log, which this node must reach to catch up
 }
 
-// loss is what a node has forgotten that went back.
-type loss struct {
-	noticed time.Time // zero if it did not go back, or has caught up
-	entries uint64    // of its log
-	term    uint64    // it may have voted up to this one
+// rollback describes the state that this node lost when its disk was rolled back.
+type rollback struct {
+	detectedAt time.Time // time of detection; zero if there was no rollback or the node has caught up
+	entries    uint64    // number of log entries lost
+	term       uint64    // highest term in which the node may have voted
 }
 
-// Member is the node whose votes are guarded.
+// Member gives a Rewind access to the local node's Raft state.
 type Member interface {
-	// Position is how far this node is; ok is false before Raft runs.
+	// Position returns this node's position. ok is false until Raft is running.
 	Position() (own Position, ok bool)
 	Servers() []raft.Server
 	Leader() (raft.ServerID, raft.ServerAddress)
 }
 
-// RewindTiming are the times of a Rewind.
+// RewindTiming holds the timeouts of a Rewind.
 type RewindTiming struct {
-	// Answer is how long a vote waits for those who do not answer, after a start.
+	// Answer is how long voting waits for unresponsive peers after startup.
 	Answer time.Duration
-	// Patience is how long a voter that went back waits for enough others. They may be lost, and with them what only they had.
+	// Patience is how long a rolled-back voter waits for reports from enough other voters. It gives
+	// up because they may be permanently lost, along with entries that only they had.
 	Patience time.Duration
 }
 
-// answer is what a node says about another one, and about itself.
-type answer struct {
+// positionReport holds the position that a peer recorded for this node (seen) and the peer's own
+// position.
+type positionReport struct {
 	seen, own Position
-	knows     bool // releases without this guard remember nothing
+	supported bool // false if the peer runs a release without this guard
 }
 
 var (
-	errRewound = errors.New("this node's log went back in time: others have to lead before it has caught up")
-	errUnheard = errors.New("the node has not said yet what it remembers of this one")
+	errRolledBack       = errors.New("this node's log was rolled back: it cannot lead until it has caught up")
+	errNoPositionReport = errors.New("the peer has not yet reported this node's log position")
 )
 
-// NewRewind returns a guard that remembers others in the store.
+// NewRewind returns a guard that persists the positions of other voters in store.
 func NewRewind(self raft.ServerID, member Member, store raft.StableStore, timing RewindTiming, logger *slog.Logger) *Rewind {
 	return &Rewind{
-		self: self, member: member, memory: &memory{store: store, seen: make(map[raft.ServerID]Position)}, timing: timing, logger: logger,
-		opened: make(chan struct{}), heard: make(map[raft.ServerID]answer), told: make(map[raft.ServerID]Position), asking: make(map[raft.ServerID]bool),
+		self: self, member: member, positions: &positionStore{store: store, seen: make(map[raft.ServerID]Position)}, timing: timing, logger: logger,
+		firstExchangeDone: make(chan struct{}), reports: make(map[raft.ServerID]positionReport), sent: make(map[raft.ServerID]Position), querying: make(map[raft.ServerID]bool),
 	}
 }
 
-// Behind reports whether this node went back in time and has not caught up yet.
+// Behind reports whether this node was rolled back and has not caught up yet.
 func (r *Rewind) Behind() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return !r.lost.noticed.IsZero()
+	return !r.lost.detectedAt.IsZero()
 }
 
-// Forgot is how many log entries this node lacked at its start that others had seen there. It waits until they have been asked.
+// LostEntries returns the number of log entries that peers had recorded for this node but that it
+// lacked at startup. It waits until the peers have been queried.
 func (r *Rewind) Forgot(ctx context.Context) uint64 {
 	select {
-	case <-r.opened:
+	case <-r.firstExchangeDone:
 	case <-ctx.Done():
 	}
 	r.mu.Lock()
@@ -95,26 +100,27 @@ func (r *Rewind) Forgot(ctx context.Context) uint64 {
 	return r.lost.entries
 }
 
-// Tell lets the other voters know how far this one is, if they do not, and hears what they remember. It is to be called at the start and from time to
-// time, more often while the node is behind. It waits for answers, but not long.
+// ExchangePositions sends this node's position to the voters that do not have it yet, and processes
+// their reports. Call it at startup and periodically, more often while Behind is true. It waits for
+// responses for at most RewindTiming.Answer.
 func (r *Rewind) Tell(t *Transport) {
-	defer r.once.Do(func() { close(r.opened) })
+	defer r.once.Do(func() { close(r.firstExchangeDone) })
 	own, ok := r.member.Position()
 	servers := r.member.Servers()
-	if !ok || !votes(servers, r.self) {
+	if !ok || !isVoter(servers, r.self) {
 		return
 	}
-	behind := r.Behind() && !r.caughtUp(own)
+	behind := r.Behind() && !r.checkCaughtUp(own)
 	var calls sync.WaitGroup
 	for _, server := range servers {
 		if server.ID == r.self || server.Suffrage != raft.Voter {
 			continue
 		}
 		r.mu.Lock()
-		told, known := r.told[server.ID]
+		lastSent, known := r.sent[server.ID]
 		r.mu.Unlock()
-		if behind || !known || told != own {
-			calls.Go(func() { r.ask(t, server) })
+		if behind || !known || lastSent != own {
+			calls.Go(func() { r.exchangeWithPeer(t, server) })
 		}
 	}
 	done := make(chan struct{})
@@ -127,97 +133,104 @@ func (r *Rewind) Tell(t *Transport) {
 	case <-time.After(r.timing.Answer):
 	}
 	if behind {
-		r.follow()
+		r.recordCatchUpGoal()
 	}
 }
 
-// ask tells a node how far this one is, and takes its answer. A node is asked once at a time.
-func (r *Rewind) ask(t *Transport, server raft.Server) {
+// exchangeWithPeer sends this node's position to a peer and processes the peer's report. At most
+// one exchange per peer runs at a time.
+func (r *Rewind) exchangeWithPeer(t *Transport, server raft.Server) {
 	own, ok := r.member.Position()
 	r.mu.Lock()
-	if !ok || r.asking[server.ID] {
+	if !ok || r.querying[server.ID] {
 		r.mu.Unlock()
 		return
 	}
-	r.asking[server.ID] = true
+	r.querying[server.ID] = true
 	r.mu.Unlock()
-	said, err := t.exchange(server, r.self, own)
+	report, err := t.queryPosition(server, r.self, own)
 	r.mu.Lock()
-	delete(r.asking, server.ID)
+	delete(r.querying, server.ID)
 	if err == nil {
-		r.told[server.ID] = own
+		r.sent[server.ID] = own
 	}
 	r.mu.Unlock()
-	if err == nil { // else it is asked again
-		r.take(t, server.ID, said, own)
+	if err == nil { // After an error, a later call retries the exchange.
+		r.processReport(t, server.ID, report, own)
 	}
 }
 
-// take looks at what a node says, by itself or when it is asked.
-func (r *Rewind) take(t *Transport, from raft.ServerID, said answer, own Position) {
+// processReport stores a peer's report, from a query or a response, and checks it for evidence that
+// this node was rolled back.
+func (r *Rewind) processReport(t *Transport, from raft.ServerID, report positionReport, own Position) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	_, again := r.heard[from]
-	r.heard[from] = said
-	// Later in a life the end of a log may be replaced by a shorter one. That is Raft's way, and nothing that counts is forgotten.
-	if again || r.lost.noticed.IsZero() && own.Term >= said.seen.Term && !said.seen.Last.after(own.Last) {
+	_, reportedBefore := r.reports[from]
+	r.reports[from] = report
+	// Only a peer's first report counts. Later, Raft may legitimately truncate uncommitted entries
+	// and shorten the log.
+	if reportedBefore || r.lost.detectedAt.IsZero() && own.Term >= report.seen.Term && !report.seen.Last.isNewerThan(own.Last) {
 		return
 	}
-	if r.lost.noticed.IsZero() {
-		r.lost.noticed, r.lost.entries = time.Now(), max(1, said.seen.Last.Index-min(said.seen.Last.Index, own.Last.Index))
-		r.logger.Error("raft: this node's data directory is older than before: another node has seen a newer log of it. Until it has caught up, it votes only for candidates that have everything",
-			"entry", own.Last.Index, "seen", said.seen.Last.Index, "by", from)
+	if r.lost.detectedAt.IsZero() {
+		r.lost.detectedAt, r.lost.entries = time.Now(), max(1, report.seen.Last.Index-min(report.seen.Last.Index, own.Last.Index))
+		r.logger.Error("raft: this node's data directory was rolled back: another node has seen a newer log on it; until it has caught up, it votes only for candidates that have all committed entries",
+			"entry", own.Last.Index, "seen", report.seen.Last.Index, "by", from)
 	}
-	// Whom it voted for had that term, too.
-	if r.lost.term = max(r.lost.term, said.seen.Term, said.own.Term); r.lost.term > own.Term {
-		go t.inbox.raise(r.lost.term)
+	// Any candidate that this node voted for has also reached the term of that vote.
+	if r.lost.term = max(r.lost.term, report.seen.Term, report.own.Term); r.lost.term > own.Term {
+		go t.inbox.raiseTerm(r.lost.term)
 	}
 }
 
-// caughtUp ends the state of being behind when the log has reached where the leader's ended a while ago. Who leads has everything.
-func (r *Rewind) caughtUp(own Position) bool {
+// checkCaughtUp clears the rollback state and reports true if this node is the leader, or if its
+// log has reached the recorded end of the leader's log.
+func (r *Rewind) checkCaughtUp(own Position) bool {
 	leader, _ := r.member.Leader()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if leader == "" || leader != r.self && (leader != r.leader || r.goal.after(own.Last)) {
+	if leader == "" || leader != r.self && (leader != r.leader || r.goal.isNewerThan(own.Last)) {
 		return false
 	}
-	r.logger.Info("raft: this node has caught up, and votes again", "log entry", own.Last.Index, "after", time.Since(r.lost.noticed).Round(time.Millisecond))
-	r.lost.noticed, r.leader, r.goal = time.Time{}, "", Point{}
+	r.logger.Info("raft: this node has caught up, and votes again", "log entry", own.Last.Index, "after", time.Since(r.lost.detectedAt).Round(time.Millisecond))
+	r.lost.detectedAt, r.leader, r.goal = time.Time{}, "", Point{}
 	return true
 }
 
-// follow notes where the leader's log ends.
-func (r *Rewind) follow() {
+// recordCatchUpGoal records the end of a new leader's log as the position that this node must
+// reach.
+func (r *Rewind) recordCatchUpGoal() {
 	leader, _ := r.member.Leader()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if said := r.heard[leader]; said.knows && leader != r.leader {
-		r.leader, r.goal = leader, said.own.Last
+	if report := r.reports[leader]; report.supported && leader != r.leader {
+		r.leader, r.goal = leader, report.own.Last
 	}
 }
 
-// hear makes sure that the node has said what it remembers.
-func (r *Rewind) hear(t *Transport, peer raft.Server) bool {
-	<-r.opened
+// ensureReport queries peer unless it has already sent a position report, and reports whether one
+// is available.
+func (r *Rewind) ensureReport(t *Transport, peer raft.Server) bool {
+	<-r.firstExchangeDone
 	known := func() bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		_, ok := r.heard[peer.ID]
+		_, ok := r.reports[peer.ID]
 		return ok
 	}
 	if !known() {
-		r.ask(t, peer)
+		r.exchangeWithPeer(t, peer)
 	}
 	return known()
 }
 
-// elects reports whether this node may vote for a candidate with such a log, which may be itself.
-func (r *Rewind) elects(term uint64, last Point) bool {
+// canVoteFor reports whether this node may vote in term for a candidate, possibly itself, whose log
+// ends at last.
+func (r *Rewind) canVoteFor(term uint64, last Point) bool {
 	servers := r.member.Servers()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.lost.noticed.IsZero() {
+	if r.lost.detectedAt.IsZero() {
 		return true
 	}
 	if term <= r.lost.term {
@@ -229,18 +242,19 @@ func (r *Rewind) elects(term uint64, last Point) bool {
 			continue
 		}
 		voters++
-		if said := r.heard[server.ID]; server.ID != r.self && said.knows {
+		if report := r.reports[server.ID]; server.ID != r.self && report.supported {
 			known++
-			if said.own.Last.after(last) {
+			if report.own.Last.isNewerThan(last) {
 				return false
 			}
 		}
 	}
-	// A committed entry is on a majority. So many others have been heard that one of them has it, whatever this node had.
-	return known >= voters-voters/2 || time.Since(r.lost.noticed) > r.timing.Patience
+	// A committed entry is on a majority. With reports from this many other voters, at least one of
+	// them has it, regardless of what this node lost.
+	return known >= voters-voters/2 || time.Since(r.lost.detectedAt) > r.timing.Patience
 }
 
-func votes(servers []raft.Server, id raft.ServerID) bool {
+func isVoter(servers []raft.Server, id raft.ServerID) bool {
 	for _, server := range servers {
 		if server.ID == id {
 			return server.Suffrage == raft.Voter

@@ -6,22 +6,25 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Suffix is a log whose end is replaced as a whole. A follower first takes back entries of which the leader has others, and then writes
-// those. If that fails, Raft still believes in the entries that it took back, and refuses what the leader sends from then on.
+// Suffix ensures that a truncated log suffix is replaced. A follower first deletes the entries that
+// conflict with the leader's, then writes the leader's. If that write fails, Raft still assumes
+// that the deleted entries exist and rejects everything that the leader sends. Suffix therefore
+// retries the write until it succeeds.
 type Suffix struct {
 	raft.LogStore
 	Persistence
-	gone atomic.Bool // the end was taken back, and nothing has come in its place
+	truncated atomic.Bool // the suffix was deleted and has not been replaced yet
 }
 
-// DeleteRange implements raft.LogStore. What a snapshot has made needless is deleted from the other end, by another goroutine.
+// DeleteRange implements raft.LogStore. It records only deletions at the end of the log. Compaction
+// deletes from the start, in another goroutine.
 func (s *Suffix) DeleteRange(from, to uint64) error {
 	last, err := s.LastIndex()
 	if err == nil {
 		err = s.LogStore.DeleteRange(from, to)
 	}
 	if err == nil && to >= last {
-		s.gone.Store(true)
+		s.truncated.Store(true)
 	}
 	return err
 }
@@ -32,12 +35,12 @@ func (s *Suffix) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{
 // StoreLogs implements raft.LogStore.
 func (s *Suffix) StoreLogs(logs []*raft.Log) error {
 	write := func() error { return s.LogStore.StoreLogs(logs) }
-	if !s.gone.Load() {
+	if !s.truncated.Load() {
 		return write()
 	}
-	err := s.insist("what replaces the end of its log", write)
+	err := s.retryWrite("the replacement for the end of its log", write)
 	if err == nil {
-		s.gone.Store(false)
+		s.truncated.Store(false)
 	}
 	return err
 }

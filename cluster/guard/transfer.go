@@ -9,20 +9,22 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Transfer notices a leadership transfer that never ends: a leader that goes on to refuse every write. Raft gives a
-// transfer one election timeout, so one that is refused for twice as long has stuck.
+// Transfer detects a stuck leadership transfer, during which the leader rejects every write. Raft
+// allows a transfer one election timeout, so a transfer that blocks writes for twice as long is
+// stuck.
 type Transfer struct {
 	// Probe attempts a write that changes nothing and returns Raft's error.
 	Probe func(context.Context) error
-	// Limit is how long refusals are normal; Interval is how often to look.
+	// Limit is how long writes may be rejected before the transfer counts as stuck. Interval is the
+	// time between probes.
 	Limit, Interval time.Duration
 
 	watching atomic.Bool
 }
 
-// Refused tells the guard that a write was refused because of a transfer. The first one makes it watch, in the calling
-// goroutine, until a write is taken or answered otherwise (false), or the transfer has stuck (true). Later calls return
-// false at once while it watches.
+// DetectStuck must be called when a transfer caused a write to be rejected. It probes until the
+// rejections stop (false) or outlast Limit (true). While one call is probing, other calls return
+// false immediately.
 func (t *Transfer) Refused(ctx context.Context) (stuck bool) {
 	if !t.watching.CompareAndSwap(false, true) {
 		return false

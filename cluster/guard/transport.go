@@ -10,27 +10,30 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// ErrDiskHung is why a leader sends no heartbeats: it could not write what it would be asked to commit.
+// ErrDiskHung is returned instead of sending a leader's heartbeats or entries while its disk hangs,
+// because it could not commit anything.
 var ErrDiskHung = errors.New("local disk does not answer")
 
-// ErrLogRefuses is what is wrong with a follower that knows its leader, has found nothing amiss with what came before, and has not taken the
-// entries: it could not read or write its log. Raft as it comes takes that for "I lack what comes before", and goes back by an entry each time,
-// in the end to a snapshot that is older than what the follower has applied.
+// ErrLogRefuses reports that a follower accepted the leader's term and previous entry, but could
+// not read or write its log. Unguarded Raft treats this as a log mismatch and backs up one entry
+// per attempt, until it sends a snapshot older than the follower's state.
 var ErrLogRefuses = errors.New("its log cannot be written")
 
-// Inner is what the guarded transport needs of the real one.
+// Inner is the underlying transport that Transport wraps.
 type Inner interface {
 	raft.Transport
 	raft.WithPreVote
 }
 
-// Transport is silent while the local disk hangs, so that the followers elect another leader, and enters into the ledger
-// who has answered. What peers send goes through its inbox.
+// Transport wraps a Raft transport. It stops replicating while the local disk hangs, so that the
+// followers elect another leader. It records acknowledgements in the ledger and routes incoming
+// RPCs through its inbox.
 //
-// Replication is not pipelined: a pipeline sends without asking the guard, and measured with group commit it is slower.
+// Replication is not pipelined, because a pipeline bypasses the guard and measures slower with
+// group commit.
 type Transport struct {
 	Inner
-	// Unfit, if it is set before Serve, returns why this node should not stand for election now.
+	// Unfit, if set before Serve, returns an error while this node should not stand for election.
 	Unfit func() error
 
 	disk   *Disk
@@ -40,21 +43,23 @@ type Transport struct {
 	rewind *Rewind
 
 	mu   sync.Mutex
-	next map[lane]*raft.AppendEntriesRequest // of each lane with a message under way: the one to follow, or nil
+	next map[lane]*raft.AppendEntriesRequest // for each lane with a message in flight, the next message or nil
 }
 
-// lane is one kind of message to a peer. News of a commit waits for the peer's disk, and must not hold up heartbeats.
+// lane identifies one kind of message to one peer. Commit notifications have their own lane,
+// because they wait for the peer's disk and must not delay heartbeats.
 type lane struct {
 	peer   raft.ServerID
 	commit bool
 }
 
-// NewTransport guards a transport, which has to be closed. limit is how long a local write may take before the node falls silent; rewind may be nil.
+// NewTransport wraps inner. The caller must close the result. limit is how long a local write may
+// take before the node stops replicating. rewind may be nil.
 func NewTransport(inner Inner, disk *Disk, limit time.Duration, ledger *Ledger, rewind *Rewind) *Transport {
 	t := &Transport{
 		Inner: inner, disk: disk, limit: limit, ledger: ledger, rewind: rewind, next: make(map[lane]*raft.AppendEntriesRequest),
 	}
-	t.inbox = newInbox(inner, limit, t.judge)
+	t.inbox = newInbox(inner, limit, t.interceptRPC)
 	return t
 }
 
@@ -64,72 +69,76 @@ func (t *Transport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (ra
 }
 
 // AppendEntries implements raft.Transport; heartbeats are AppendEntries too.
-func (t *Transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, request *raft.AppendEntriesRequest, answer *raft.AppendEntriesResponse) error {
+func (t *Transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, request *raft.AppendEntriesRequest, response *raft.AppendEntriesResponse) error {
 	if waiting := t.disk.Waiting(); waiting > t.limit {
 		return fmt.Errorf("%w for %s", ErrDiskHung, waiting.Round(time.Millisecond))
 	}
-	// The follower commits up to its own last entry, but the request only verifies its log this far.
+	// The follower commits up to its own last entry, but the request only verifies its log this
+	// far.
 	request.LeaderCommitIndex = min(request.LeaderCommitIndex, request.PrevLogEntry+uint64(len(request.Entries)))
 	mark := t.ledger.Mark()
-	if err := t.Inner.AppendEntries(id, to, request, answer); err != nil {
+	if err := t.Inner.AppendEntries(id, to, request, response); err != nil {
 		return err
 	}
-	if answer.Term == request.Term {
-		t.ledger.acknowledge(id, request.Term, mark)
-		if !answer.Success && !answer.NoRetryBackoff {
+	if response.Term == request.Term {
+		t.ledger.recordAck(id, request.Term, mark)
+		if !response.Success && !response.NoRetryBackoff {
 			return fmt.Errorf("follower %s: %w", id, ErrLogRefuses)
 		}
 	}
 	return nil
 }
 
-// Heartbeat sends a heartbeat of this node as the leader of term, besides those of Raft. It does not wait for the answer, which goes into
-// the ledger. One that is asked for while another is under way to the same peer leaves after that; a peer that does not answer holds up one
-// goroutine, for as long as the real transport lets a request take.
+// Heartbeat sends an extra heartbeat to peer as the leader of term. It does not wait for the
+// response, which is recorded in the ledger. If a heartbeat to the peer is in flight, the new one
+// is sent after it. An unresponsive peer blocks one goroutine until the underlying transport times
+// out.
 func (t *Transport) Heartbeat(peer raft.Server, self raft.ServerID, term uint64) {
-	t.send(peer, lane{peer: peer.ID}, t.message(self, term))
+	t.enqueueOnLane(peer, lane{peer: peer.ID}, t.newEmptyAppend(self, term))
 }
 
-// Commit tells a peer that the entry, which is in this leader's log, is committed, and with it everything before. Raft itself says so only with the
-// next entry or after its commit timeout. The entry stands as the previous one, so a peer that lacks it, or has another in its place, takes
-// nothing from the message. Messages are sent as those of Heartbeat are.
+// Commit notifies peer that the leader's log is committed up to entry. Raft itself does so only
+// with the next entry or after its commit timeout. The message uses entry as its previous entry, so
+// a peer that lacks it or has a conflicting one ignores the message. Messages are queued as in
+// Heartbeat.
 func (t *Transport) Commit(peer raft.Server, self raft.ServerID, term uint64, entry Point) {
-	request := t.message(self, term)
+	request := t.newEmptyAppend(self, term)
 	request.PrevLogEntry, request.PrevLogTerm, request.LeaderCommitIndex = entry.Index, entry.Term, entry.Index
-	t.send(peer, lane{peer: peer.ID, commit: true}, request)
+	t.enqueueOnLane(peer, lane{peer: peer.ID, commit: true}, request)
 }
 
-func (t *Transport) message(self raft.ServerID, term uint64) *raft.AppendEntriesRequest {
+func (t *Transport) newEmptyAppend(self raft.ServerID, term uint64) *raft.AppendEntriesRequest {
 	return &raft.AppendEntriesRequest{
 		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(self), Addr: t.EncodePeer(self, t.LocalAddr())}, Term: term,
 	}
 }
 
-func (t *Transport) send(peer raft.Server, to lane, request *raft.AppendEntriesRequest) {
+func (t *Transport) enqueueOnLane(peer raft.Server, to lane, request *raft.AppendEntriesRequest) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	_, underWay := t.next[to]
-	if underWay {
+	_, inFlight := t.next[to]
+	if inFlight {
 		t.next[to] = request
 		return
 	}
 	t.next[to] = nil
-	go t.sendAll(peer, to, request)
+	go t.drainLane(peer, to, request)
 }
 
-func (t *Transport) sendAll(peer raft.Server, to lane, request *raft.AppendEntriesRequest) {
+func (t *Transport) drainLane(peer raft.Server, to lane, request *raft.AppendEntriesRequest) {
 	for pause := firstPause; request != nil; {
-		answer := &raft.AppendEntriesResponse{}
-		err := t.AppendEntries(peer.ID, peer.Address, request, answer) // no answer is no proof, and Raft says why
-		again := err == nil && to.commit && isEarly(request, answer) && pause <= lastPause
-		if again {
+		response := &raft.AppendEntriesResponse{}
+		// A failure records no acknowledgement, and Raft logs its own errors.
+		err := t.AppendEntries(peer.ID, peer.Address, request, response)
+		retry := err == nil && to.commit && arrivedBeforeEntry(request, response) && pause <= lastPause
+		if retry {
 			time.Sleep(pause)
 			pause *= 4
 		}
 		t.mu.Lock()
 		if next := t.next[to]; next != nil {
 			request, pause, t.next[to] = next, firstPause, nil
-		} else if !again {
+		} else if !retry {
 			request = nil
 			delete(t.next, to)
 		}
@@ -137,15 +146,16 @@ func (t *Transport) sendAll(peer raft.Server, to lane, request *raft.AppendEntri
 	}
 }
 
-// News of a commit can come before the entry itself, to a peer that was not needed for the majority. It is told again after these pauses.
+// A commit notification can overtake its entry at a peer that was not needed for the majority. It
+// is then resent, with backoff between these bounds.
 const (
-	firstPause = time.Millisecond
-	lastPause  = 16 * time.Millisecond
-	closeBy    = 64 // entries; a peer that lacks more is catching up, and hears of the commit with what it lacks
+	firstPause  = time.Millisecond
+	lastPause   = 16 * time.Millisecond
+	maxRetryLag = 64 // in entries; a peer that lags more learns of the commit while it catches up
 )
 
-func isEarly(request *raft.AppendEntriesRequest, answer *raft.AppendEntriesResponse) bool {
-	return !answer.Success && answer.Term == request.Term && answer.LastLog < request.PrevLogEntry && request.PrevLogEntry-answer.LastLog <= closeBy
+func arrivedBeforeEntry(request *raft.AppendEntriesRequest, response *raft.AppendEntriesResponse) bool {
+	return !response.Success && response.Term == request.Term && response.LastLog < request.PrevLogEntry && request.PrevLogEntry-response.LastLog <= maxRetryLag
 }
 
 // Close implements raft.WithClose.

@@ -8,29 +8,31 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// VoteStore writes the term and the candidate of a vote as one record. Raft writes the term first; if it crashes before it
-// has written the candidate, it finds the new term with the candidate of an earlier vote, and grants that candidate its
-// vote again without looking at its log. If a term or a vote cannot be written at all, Raft has no answer but to panic.
+// VoteStore writes the term and the candidate of a vote as one record. Raft writes the term first.
+// After a crash between the two writes, it would pair the new term with an earlier vote's
+// candidate, and vote for that candidate without checking its log. VoteStore also retries failed
+// writes, on which Raft would panic.
 //
 // Raft uses a stable store from one goroutine at a time.
 type VoteStore struct {
 	raft.StableStore
 	Persistence
-	term uint64 // that a candidate is awaited for; 0 = none
+	term uint64 // term of a vote whose candidate has not been set yet, or 0
 }
 
-// Keys of Raft, and the key of the one record.
+// Raft's two keys for a vote, and the key of the combined record.
 const (
 	keyVoteTerm      = "LastVoteTerm"
 	keyVoteCandidate = "LastVoteCand"
 	keyVote          = "Vote"
 )
 
-// SetUint64 implements raft.StableStore. The term of a vote is only remembered: it is written with the candidate.
+// SetUint64 implements raft.StableStore. It buffers the term of a vote until Set writes it with the
+// candidate.
 func (s *VoteStore) SetUint64(key []byte, value uint64) error {
 	if string(key) != keyVoteTerm {
 		// failpoint: term-writing
-		err := s.insist("its term or vote", func() error { return s.StableStore.SetUint64(key, value) })
+		err := s.retryWrite("its term or vote", func() error { return s.StableStore.SetUint64(key, value) })
 		// failpoint: term-written
 		return err
 	}
@@ -41,7 +43,7 @@ func (s *VoteStore) SetUint64(key []byte, value uint64) error {
 // Set implements raft.StableStore.
 func (s *VoteStore) Set(key, value []byte) error {
 	if string(key) != keyVoteCandidate {
-		return s.insist("its term or vote", func() error { return s.StableStore.Set(key, value) })
+		return s.retryWrite("its term or vote", func() error { return s.StableStore.Set(key, value) })
 	}
 	if s.term == 0 {
 		return fmt.Errorf("vote: candidate without a term")
@@ -49,7 +51,7 @@ func (s *VoteStore) Set(key, value []byte) error {
 	record := append(binary.BigEndian.AppendUint64(nil, s.term), value...)
 	s.term = 0
 	// failpoint: vote-writing
-	err := s.insist("its term or vote", func() error { return s.StableStore.Set([]byte(keyVote), record) })
+	err := s.retryWrite("its term or vote", func() error { return s.StableStore.Set([]byte(keyVote), record) })
 	// failpoint: vote-written
 	return err
 }
@@ -59,7 +61,7 @@ func (s *VoteStore) GetUint64(key []byte) (uint64, error) {
 	if string(key) != keyVoteTerm {
 		return s.StableStore.GetUint64(key)
 	}
-	term, _, err := s.vote()
+	term, _, err := s.readVote()
 	return term, err
 }
 
@@ -68,12 +70,13 @@ func (s *VoteStore) Get(key []byte) ([]byte, error) {
 	if string(key) != keyVoteCandidate {
 		return s.StableStore.Get(key)
 	}
-	_, candidate, err := s.vote()
+	_, candidate, err := s.readVote()
 	return candidate, err
 }
 
-// vote reads the record. The error for "there is none" is the inner store's, because Raft compares its text.
-func (s *VoteStore) vote() (term uint64, candidate []byte, err error) {
+// readVote reads the combined record. It returns the inner store's not-found error unwrapped,
+// because Raft compares the error's text.
+func (s *VoteStore) readVote() (term uint64, candidate []byte, err error) {
 	record, err := s.StableStore.Get([]byte(keyVote))
 	if err != nil {
 		return 0, nil, err

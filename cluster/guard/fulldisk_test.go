@@ -9,39 +9,40 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TestFollowerWithAFullDisk has the disk of a follower full for as long as a leader as the library comes needs to go back, an entry per attempt,
-// to the beginning of its log. It then sends its snapshot, and the follower installs that, though it has applied more. With the guard
-// the follower stays where it is, and goes on from there.
+// TestFollowerWithAFullDisk keeps a follower's disk full until an unguarded leader has backed up,
+// one entry per attempt, to the start of its log. The leader then sends a snapshot older than the
+// follower's state, which the follower installs. With the guard, the follower keeps its state and
+// resumes from there.
 func TestFollowerWithAFullDisk(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		guarded bool
 	}{{"control: without the guard", false}, {"with the guard", true}} {
-		t.Run(test.name, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { followerWithAFullDisk(t, test.guarded) }) })
+		t.Run(test.name, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { runFollowerWithAFullDisk(t, test.guarded) }) })
 	}
 }
 
-func followerWithAFullDisk(t *testing.T, guarded bool) {
+func runFollowerWithAFullDisk(t *testing.T, guarded bool) {
 	first, second := newMember("n1"), newMember("n2")
-	connect([]*member{first, second})
-	full := &refusing{InmemStore: second.disk.InmemStore}
+	connectMembers([]*member{first, second})
+	full := &fullDiskLog{InmemStore: second.disk.InmemStore}
 	second.logs, first.trailing = full, 1
 	first.start(t, guarded, heartbeat)
 	second.start(t, false, heartbeat)
-	defer stop(t, []*member{first, second})
-	check(t, first.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}}}).Error())
-	if leader(t, []*member{first}, 10*time.Second) == nil {
-		t.Fatal("nobody leads")
+	defer stopMembers(t, []*member{first, second})
+	mustSucceed(t, first.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{ID: "n1", Address: "n1"}}}).Error())
+	if waitForLeader(t, []*member{first}, 10*time.Second) == nil {
+		t.Fatal("no leader")
 	}
-	check(t, first.AddNonvoter("n2", "n2", 0, 0).Error())
+	mustSucceed(t, first.AddNonvoter("n2", "n2", 0, 0).Error())
 	write := func(n int) {
 		for range n {
-			check(t, first.Apply([]byte("x"), time.Second).Error())
+			mustSucceed(t, first.Apply([]byte("x"), time.Second).Error())
 		}
 	}
 	write(5)
-	<-time.After(time.Second) // the follower has it, and needs no snapshot
-	check(t, first.Snapshot().Error())
+	<-time.After(time.Second) // Let the follower catch up, so that it needs no snapshot.
+	mustSucceed(t, first.Snapshot().Error())
 	write(5)
 	<-time.After(time.Second)
 	before := second.AppliedIndex()

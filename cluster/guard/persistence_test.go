@@ -14,13 +14,13 @@ import (
 	"github.com/cairn-storage/cairn/cluster/guard"
 )
 
-// failing is a stable store whose next writes fail.
-type failing struct {
+// failingStore is a stable store whose next writes fail.
+type failingStore struct {
 	raft.StableStore
 	writes int
 }
 
-func (f *failing) SetUint64(key []byte, value uint64) error {
+func (f *failingStore) SetUint64(key []byte, value uint64) error {
 	if f.writes > 0 {
 		f.writes--
 		return syscall.EIO
@@ -28,13 +28,14 @@ func (f *failing) SetUint64(key []byte, value uint64) error {
 	return f.StableStore.SetUint64(key, value)
 }
 
-// TestTermOnAFailingDisk: Raft panics if it is told that a term cannot be written. It stands still instead, says why in one line,
-// and goes on when the disk is good again, or ends when the engine does.
+// TestTermOnAFailingDisk checks that a failed term write, on which Raft would panic, is logged once
+// and retried. The write completes when the disk recovers, and its goroutine exits if the engine
+// stops.
 func TestTermOnAFailingDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		stopped := make(chan struct{})
-		disk := &failing{StableStore: raft.NewInmemStore(), writes: 5}
+		disk := &failingStore{StableStore: raft.NewInmemStore(), writes: 5}
 		vote := &guard.VoteStore{StableStore: disk, Persistence: guard.Persistence{Stopped: stopped, Logger: slog.New(slog.NewTextHandler(&log, nil))}}
 		if err := vote.SetUint64([]byte("CurrentTerm"), 7); err != nil {
 			t.Error(err)
