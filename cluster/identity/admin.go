@@ -11,9 +11,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// LoadAdmin reads the certificate of the first administrator, which stays in the data directory of the node that made the
-// cluster: cairn.ErrNotFound on every other one. It is committed together with the identity, so no crash can leave a
-// cluster that nobody may administer.
+// LoadAdmin reads the first administrator's certificate, which is stored only on the node that
+// created the cluster. Other nodes return cairn.ErrNotFound. The certificate is committed together
+// with the identity, so a crash cannot leave a cluster without an administrator.
 func LoadAdmin(dataDir string) (Bundle, error) {
 	path := filepath.Join(identityDir(dataDir), fileAdmin)
 	data, err := os.ReadFile(path)
@@ -23,7 +23,7 @@ func LoadAdmin(dataDir string) (Bundle, error) {
 	if err != nil {
 		return Bundle{}, fmt.Errorf("identity: %w", err)
 	}
-	var blocks [3][]byte // certificate, key, authority: the order of Bundle.PEM
+	var blocks [3][]byte // certificate, key and CA, in the order of Bundle.PEM
 	for i := range blocks {
 		block, rest := pem.Decode(data)
 		if block == nil {
@@ -34,8 +34,9 @@ func LoadAdmin(dataDir string) (Bundle, error) {
 	return Bundle{User: adminName, CertificatePEM: blocks[0], KeyPEM: blocks[1], AuthorityPEM: blocks[2]}, nil
 }
 
-// refreshAdmin has the authority sign the certificate of the first administrator again, if this node has it.
-func (i *Identity) refreshAdmin(authority *Authority) error {
+// resignAdmin re-signs the first administrator's certificate with the given CA, if this node stores
+// it.
+func (i *Identity) resignAdmin(authority *Authority) error {
 	admin, err := LoadAdmin(i.dataDir)
 	if errors.Is(err, cairn.ErrNotFound) {
 		return nil
@@ -43,7 +44,7 @@ func (i *Identity) refreshAdmin(authority *Authority) error {
 	if err != nil {
 		return err
 	}
-	old, _, err := nextCertificate(admin.CertificatePEM)
+	old, _, err := parseNextCertificate(admin.CertificatePEM)
 	if err != nil {
 		return fmt.Errorf("certificate of the administrator: %w", err)
 	}

@@ -21,9 +21,9 @@ import (
 
 const (
 	authorityTTL = 20 * 365 * 24 * time.Hour
-	// NodeTTL is how long a node's certificate is valid; it is renewed when a third of that is used.
+	// NodeTTL is the lifetime of a node certificate. The node renews it after a third of that time.
 	NodeTTL = 365 * 24 * time.Hour
-	// backdate allows for clocks that differ by what joining tolerates, and some more.
+	// backdate is subtracted from NotBefore. It exceeds the clock skew that joining tolerates.
 	backdate = 5 * time.Minute
 
 	pemCertificate = "CERTIFICATE"
@@ -31,14 +31,14 @@ const (
 	pemSecret      = "CAIRN SECRET"
 )
 
-// Authority signs the certificates of one cluster.
+// Authority is the certificate authority (CA) of one cluster.
 type Authority struct {
 	Certificate *x509.Certificate
 	key         *ecdsa.PrivateKey
-	secret      []byte // see Identity.Secret; the first authority of a cluster has none
+	secret      []byte // see Identity.Secret; empty for a cluster's first CA
 }
 
-// NewAuthority makes the authority of a new cluster.
+// NewAuthority creates the CA of a new cluster.
 func NewAuthority(cluster string, now time.Time) (*Authority, error) {
 	key, err := newKey()
 	if err != nil {
@@ -69,7 +69,7 @@ func NewAuthority(cluster string, now time.Time) (*Authority, error) {
 	return &Authority{Certificate: certificate, key: key}, nil
 }
 
-// NewSuccessor makes an authority that is to replace the cluster's.
+// NewSuccessor creates a CA to replace the cluster's current one.
 func NewSuccessor(cluster string, now time.Time) (*Authority, error) {
 	a, err := NewAuthority(cluster, now)
 	if err != nil {
@@ -79,7 +79,7 @@ func NewSuccessor(cluster string, now time.Time) (*Authority, error) {
 	return a, err
 }
 
-// ParseAuthority reads what EncodePEM wrote.
+// ParseAuthority parses the output of EncodePEM.
 func ParseAuthority(certPEM, keyPEM []byte) (*Authority, error) {
 	all, err := parseAuthorities(certPEM, keyPEM)
 	if err != nil {
@@ -88,14 +88,14 @@ func ParseAuthority(certPEM, keyPEM []byte) (*Authority, error) {
 	return all[0], nil
 }
 
-// parseAuthorities reads what EncodeAuthorities wrote, at least one.
+// parseAuthorities parses the output of EncodeAuthorities. On success it returns at least one CA.
 func parseAuthorities(certPEM, keyPEM []byte) (all []*Authority, err error) {
 	for first := true; first || len(certPEM) > 0; first = false {
 		a := &Authority{}
-		if a.Certificate, certPEM, err = nextCertificate(certPEM); err != nil {
+		if a.Certificate, certPEM, err = parseNextCertificate(certPEM); err != nil {
 			return nil, fmt.Errorf("certificate authority: %w", err)
 		}
-		if a.key, keyPEM, err = nextKey(keyPEM); err != nil {
+		if a.key, keyPEM, err = parseNextKey(keyPEM); err != nil {
 			return nil, fmt.Errorf("certificate authority: %w", err)
 		}
 		if !a.key.PublicKey.Equal(a.Certificate.PublicKey) {
@@ -109,7 +109,8 @@ func parseAuthorities(certPEM, keyPEM []byte) (all []*Authority, err error) {
 	return all, nil
 }
 
-// EncodePEM returns the certificate, and the private key with the secret.
+// EncodePEM returns the CA's certificate and its private key as PEM. The key is followed by the
+// CA's secret, if it has one.
 func (a *Authority) EncodePEM() (certPEM, keyPEM []byte, err error) {
 	keyPEM, err = encodeKey(a.key)
 	if err != nil {
@@ -121,46 +122,48 @@ func (a *Authority) EncodePEM() (certPEM, keyPEM []byte, err error) {
 	return EncodeCertificate(a.Certificate.Raw), keyPEM, nil
 }
 
-// Fingerprint is the lower-case hex SHA-256 of a certificate's DER; a join token pins that of the authority.
+// Fingerprint returns the lower-case hex SHA-256 of a DER certificate. A join token pins the CA's
+// fingerprint.
 func Fingerprint(der []byte) string {
 	sum := sha256.Sum256(der)
 	return hex.EncodeToString(sum[:])
 }
 
-// Fingerprint of the authority's own certificate.
+// Fingerprint returns the fingerprint of the CA's certificate.
 func (a *Authority) Fingerprint() string { return Fingerprint(a.Certificate.Raw) }
 
-// SignNode signs the public key of a certificate request for a node. The hosts are the request's; the name is not: it is
-// the one that the token was made for.
+// SignNode issues a node certificate for the public key in a certificate request. It copies the
+// hosts from the request, but takes the subject only from its arguments.
 func (a *Authority) SignNode(csrDER []byte, node cairn.NodeID, incarnation int64, now time.Time) ([]byte, error) {
 	request, err := parseRequest(csrDER)
 	if err != nil {
 		return nil, err
 	}
-	template := leaf(Subject{Kind: SubjectNode, Name: string(node), Incarnation: incarnation}, now, NodeTTL)
+	template := newLeafTemplate(Subject{Kind: SubjectNode, Name: string(node), Incarnation: incarnation}, now, NodeTTL)
 	template.DNSNames, template.IPAddresses = request.DNSNames, request.IPAddresses
 	template.ExtKeyUsage = append(template.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 	if template.SerialNumber, err = newSerial(); err != nil {
 		return nil, err
 	}
-	return a.sign(template, request)
+	return a.signRequest(template, request)
 }
 
-// SignUser signs the public key of a certificate request for a user, who can only be a client. Of serial the first 16 bytes
-// become the certificate's serial number, so that a repeated request gets the same one.
+// SignUser issues a client certificate for the public key in a user's certificate request. The
+// first 16 bytes of serial determine the serial number, so that a retried request gets the same
+// one.
 func (a *Authority) SignUser(csrDER []byte, user string, serial []byte, ttl time.Duration, now time.Time) ([]byte, error) {
 	request, err := parseRequest(csrDER)
 	if err != nil {
 		return nil, err
 	}
-	template := leaf(Subject{Kind: SubjectUser, Name: user}, now, ttl)
+	template := newLeafTemplate(Subject{Kind: SubjectUser, Name: user}, now, ttl)
 	template.SerialNumber = new(big.Int).SetBytes(serial[:16])
-	template.SerialNumber.SetBit(template.SerialNumber, 127, 0) // positive in DER, and never 0
+	template.SerialNumber.SetBit(template.SerialNumber, 127, 0) // Keep the serial number positive in DER and nonzero.
 	template.SerialNumber.SetBit(template.SerialNumber, 126, 1)
-	return a.sign(template, request)
+	return a.signRequest(template, request)
 }
 
-func (a *Authority) sign(template *x509.Certificate, request *x509.CertificateRequest) ([]byte, error) {
+func (a *Authority) signRequest(template *x509.Certificate, request *x509.CertificateRequest) ([]byte, error) {
 	der, err := x509.CreateCertificate(rand.Reader, template, a.Certificate, request.PublicKey, a.key)
 	if err != nil {
 		return nil, fmt.Errorf("certificate of %s: %w", template.Subject.CommonName, err)
@@ -168,8 +171,8 @@ func (a *Authority) sign(template *x509.Certificate, request *x509.CertificateRe
 	return der, nil
 }
 
-// SignAgain signs a user's certificate that another authority of the cluster has signed. Key, serial and dates stay, so whoever has the old one
-// gets no more than he had.
+// SignAgain re-signs a user certificate issued by another CA of the cluster. The key, serial number
+// and validity period are unchanged, so the holder of the old certificate gains nothing new.
 func (a *Authority) SignAgain(old *x509.Certificate) ([]byte, error) {
 	template := &x509.Certificate{
 		SerialNumber: old.SerialNumber, Subject: old.Subject, URIs: old.URIs, NotBefore: old.NotBefore, NotAfter: old.NotAfter,
@@ -182,7 +185,7 @@ func (a *Authority) SignAgain(old *x509.Certificate) ([]byte, error) {
 	return der, nil
 }
 
-func leaf(subject Subject, now time.Time, ttl time.Duration) *x509.Certificate {
+func newLeafTemplate(subject Subject, now time.Time, ttl time.Duration) *x509.Certificate {
 	return &x509.Certificate{
 		Subject:     pkix.Name{CommonName: subject.String()},
 		URIs:        []*url.URL{subject.url()},
@@ -193,8 +196,8 @@ func leaf(subject Subject, now time.Time, ttl time.Duration) *x509.Certificate {
 	}
 }
 
-// NewRequest makes a private key and a certificate request for it that asks for the hosts: names and addresses at which
-// the machine can be reached, without ports.
+// NewRequest creates a private key and a certificate request for it. hosts lists the machine's DNS
+// names and IP addresses, without ports.
 func NewRequest(hosts []string) (csrDER, keyPEM []byte, err error) {
 	key, err := newKey()
 	if err != nil {
@@ -207,7 +210,7 @@ func NewRequest(hosts []string) (csrDER, keyPEM []byte, err error) {
 	return csrDER, keyPEM, err
 }
 
-// Hosts are the names and addresses that a certificate is for, as they are written in a request.
+// Hosts returns a certificate's DNS names and IP addresses in the form that NewRequest takes.
 func Hosts(certificate *x509.Certificate) []string {
 	hosts := slices.Clone(certificate.DNSNames)
 	for _, ip := range certificate.IPAddresses {
@@ -216,7 +219,7 @@ func Hosts(certificate *x509.Certificate) []string {
 	return hosts
 }
 
-// RequestFor makes a certificate request for a key that exists, as a second attempt to join needs it.
+// RequestFor creates a certificate request for an existing key, as a retried join requires.
 func RequestFor(keyPEM []byte, hosts []string) ([]byte, error) {
 	key, err := parseKey(keyPEM)
 	if err != nil {
@@ -237,7 +240,8 @@ func RequestFor(keyPEM []byte, hosts []string) ([]byte, error) {
 	return der, nil
 }
 
-// KeyHash is the SHA-256 of the public key in a certificate request: who consumed a token.
+// KeyHash returns the SHA-256 of the public key in a certificate request. It identifies the machine
+// that consumed a join token.
 func KeyHash(csrDER []byte) ([]byte, error) {
 	request, err := parseRequest(csrDER)
 	if err != nil {
@@ -290,7 +294,7 @@ func encodeKey(key *ecdsa.PrivateKey) ([]byte, error) {
 	return pem.EncodeToMemory(&pem.Block{Type: pemKey, Bytes: der}), nil
 }
 
-func nextCertificate(data []byte) (_ *x509.Certificate, rest []byte, _ error) {
+func parseNextCertificate(data []byte) (_ *x509.Certificate, rest []byte, _ error) {
 	block, rest := pem.Decode(data)
 	if block == nil || block.Type != pemCertificate {
 		return nil, nil, fmt.Errorf("no PEM certificate: %w", cairn.ErrCorrupt)
@@ -303,11 +307,11 @@ func nextCertificate(data []byte) (_ *x509.Certificate, rest []byte, _ error) {
 }
 
 func parseKey(data []byte) (*ecdsa.PrivateKey, error) {
-	key, _, err := nextKey(data)
+	key, _, err := parseNextKey(data)
 	return key, err
 }
 
-func nextKey(data []byte) (_ *ecdsa.PrivateKey, rest []byte, _ error) {
+func parseNextKey(data []byte) (_ *ecdsa.PrivateKey, rest []byte, _ error) {
 	block, rest := pem.Decode(data)
 	if block == nil || block.Type != pemKey {
 		return nil, nil, fmt.Errorf("no PEM private key: %w", cairn.ErrCorrupt)

@@ -12,30 +12,31 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Candidate is a machine that is about to join. Its key is on disk before the token's secret leaves the machine, so that
-// after a crash the next attempt asks with the same key, and the cluster gives it the same answer.
+// Candidate is a machine that is about to join. It stores its key before it sends the token's
+// secret, so that a retry after a crash uses the same key and gets the same response.
 type Candidate struct {
 	Token   Token
-	Request []byte // DER
+	Request []byte // certificate request in DER form
 
 	keyPEM  []byte
-	staging *staging
+	staging *stagingDir
 }
 
-// joining is join.json.
-type joining struct {
+// joinRecord is the content of join.json.
+type joinRecord struct {
 	Token  cairn.TokenID
 	KeyPEM []byte
 }
 
-// NewCandidate prepares a data directory that belongs to nobody, or goes on with an earlier attempt of the same token.
+// NewCandidate prepares an unused data directory for joining, or resumes an earlier attempt with
+// the same token.
 func NewCandidate(dataDir string, token Token, hosts []string) (*Candidate, error) {
-	staging, err := stage(dataDir)
+	staging, err := openStagingDir(dataDir)
 	if err != nil {
 		return nil, err
 	}
 	c := &Candidate{Token: token, staging: staging}
-	if c.keyPEM, err = staging.key(token.ID); err != nil {
+	if c.keyPEM, err = staging.loadOrCreateKey(token.ID); err != nil {
 		return nil, err
 	}
 	// failpoint: key-kept
@@ -45,14 +46,15 @@ func NewCandidate(dataDir string, token Token, hosts []string) (*Candidate, erro
 	return c, nil
 }
 
-// key returns the key of an earlier attempt with the token, or a new one that is on disk by then.
-func (s *staging) key(token cairn.TokenID) ([]byte, error) {
+// loadOrCreateKey returns the key of an earlier attempt with this token, or creates and stores a
+// new key.
+func (s *stagingDir) loadOrCreateKey(token cairn.TokenID) ([]byte, error) {
 	data, err := os.ReadFile(filepath.Join(s.dir, fileJoin))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("identity: %w", err)
 	}
 	if err == nil {
-		var earlier joining
+		var earlier joinRecord
 		if err := json.Unmarshal(data, &earlier); err != nil {
 			return nil, fmt.Errorf("%s: %w: %w", filepath.Join(s.dir, fileJoin), err, cairn.ErrCorrupt)
 		}
@@ -64,53 +66,54 @@ func (s *staging) key(token cairn.TokenID) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if data, err = json.Marshal(joining{Token: token, KeyPEM: keyPEM}); err != nil {
+	if data, err = json.Marshal(joinRecord{Token: token, KeyPEM: keyPEM}); err != nil {
 		return nil, fmt.Errorf("identity: %w", err)
 	}
-	return keyPEM, s.write(fileJoin, data)
+	return keyPEM, s.writeFile(fileJoin, data)
 }
 
-// Grant is what the cluster hands to a candidate over the verified connection.
+// Grant holds the certificate, keys and settings that the cluster sends to a joining node over the
+// verified connection.
 type Grant struct {
 	Cluster       cairn.Cluster
-	Certificate   []byte // DER
-	AuthorityPEM  []byte // as EncodeAuthorities has it
+	Certificate   []byte // the node's certificate in DER form
+	AuthorityPEM  []byte // CA certificates as returned by EncodeAuthorities
 	SignerPEM     []byte
 	GossipKey     []byte
 	ClusterKey    []byte
 	Patience      int
 	PeerAddresses []string
-	Pools         []cairn.Pool // that the node had before
+	Pools         []cairn.Pool // pools that a rejoining node had before
 }
 
-// authorities are those that the grant has.
-func (g *Grant) authorities() (*authorities, error) {
+// parseCAs parses the trusted CAs in the grant.
+func (g *Grant) parseCAs() (*trustedCAs, error) {
 	known, err := parseAuthorities(g.AuthorityPEM, g.SignerPEM)
 	if err != nil {
 		return nil, err
 	}
-	return chooseAuthorities(known, g.Cluster.CAFingerprint)
+	return selectTrustedCAs(known, g.Cluster.CAFingerprint)
 }
 
 // Accept checks the grant against the token and commits the identity to the data directory.
 func (c *Candidate) Accept(g Grant) (*Identity, error) {
-	trusted, err := g.authorities()
+	trusted, err := g.parseCAs()
 	if err != nil {
 		return nil, err
 	}
 	pinned := func(a *Authority) bool { return a.Fingerprint() == c.Token.Fingerprint }
 	if !slices.ContainsFunc(trusted.all(), pinned) || g.Cluster.ID != c.Token.Cluster {
-		return nil, fmt.Errorf("join: the answer is from another cluster than the token: %w", cairn.ErrUnauthenticated)
+		return nil, fmt.Errorf("join: the response is from a different cluster than the token: %w", cairn.ErrUnauthenticated)
 	}
 	if len(g.GossipKey) != KeyBytes || len(g.ClusterKey) != KeyBytes {
-		return nil, fmt.Errorf("join: the keys in the answer have the wrong length: %w", cairn.ErrCorrupt)
+		return nil, fmt.Errorf("join: the keys in the response have the wrong length: %w", cairn.ErrCorrupt)
 	}
 	i := &Identity{
 		Cluster: g.Cluster, Node: c.Token.Node, Name: c.Token.Name,
 		GossipKey: g.GossipKey, ClusterKey: g.ClusterKey, Patience: g.Patience, Peers: g.PeerAddresses, Pools: g.Pools,
 	}
 	i.authorities.Store(trusted)
-	credential, err := i.certify(g.Certificate, c.keyPEM)
+	credential, err := i.verifyCredential(g.Certificate, c.keyPEM)
 	if err != nil {
 		return nil, err
 	}

@@ -1,9 +1,11 @@
-// Package identity is who a machine is in a cluster, and how it proves it: the certificate authority, the certificates of
-// nodes and users, join tokens, and the directory in which a node keeps them.
+// Package identity manages a cluster's certificate authority (CA), the certificates of nodes and
+// users, join tokens, and the directory in which a node stores them.
 //
-// A certificate speaks for one subject, named by its only URI: cairn://node/<node id> or cairn://user/<name>. Both are
-// signed by the cluster's own authority, whose key every node holds, so that any leader can sign.
+// A certificate identifies one subject by its only URI: cairn://node/<node id> or
+// cairn://user/<name>. The cluster's own CA signs both kinds. Every node holds the CA's key, so
+// that any leader can sign.
 //
-// The package knows no Raft and opens no connection. It does not decide who is a member: a valid certificate proves a
-// name, and the replicated state says whether that name still belongs to the cluster.
+// The package does not use Raft or open connections, and it does not decide membership. A valid
+// certificate proves a name; the replicated state determines whether that name still belongs to the
+// cluster.
 package identity

@@ -12,7 +12,8 @@ import (
 	"github.com/cairn-storage/cairn/cluster/identity"
 )
 
-// FuzzToken: what is pasted as a token is one that can be written again, or is refused without a word of it, which is secret.
+// FuzzToken checks that any text either parses to a token that survives a round trip, or is
+// rejected without appearing in the error.
 func FuzzToken(f *testing.F) {
 	good, err := identity.Token{
 		Cluster: "c", ID: "t", Node: "n", Name: "n2", Secret: []byte("sssssssssssssssssssss"), Fingerprint: strings.Repeat("ab", 32), Addresses: []string{"n1:7450"},
@@ -41,7 +42,8 @@ func FuzzToken(f *testing.F) {
 	})
 }
 
-// FuzzRequest: the certificate that a stranger's request gets is for the node that its token names, whatever the request says.
+// FuzzRequest checks that a certificate is always issued for the node named by the caller, whatever
+// an untrusted request contains.
 func FuzzRequest(f *testing.F) {
 	for _, hosts := range [][]string{nil, {"n2.example.org", "10.0.0.2"}, {"node/other"}} {
 		csr, _, err := identity.NewRequest(hosts)

@@ -19,47 +19,50 @@ import (
 // KeyBytes is the length of the gossip key and of the cluster key.
 const KeyBytes = 32
 
-// Identity is what a node is and has: its name, its certificate, the authority and the cluster's keys. The certificate and the authority are
-// replaced while the node runs; everything else never changes.
+// Identity holds a node's name and certificate, the CA and the cluster's keys. The certificate and
+// the CA can be replaced while the node runs; all other fields are immutable.
 type Identity struct {
-	Cluster cairn.Cluster // as it was when the node was started
+	Cluster cairn.Cluster // cluster row as of node startup
 	Node    cairn.NodeID
 	Name    string
-	// GossipKey encrypts gossip. ClusterKey is for what every node must be able to derive, such as access passwords.
+	// GossipKey encrypts gossip. ClusterKey derives secrets that every node must be able to
+	// compute, such as access passwords.
 	GossipKey  []byte
 	ClusterKey []byte
-	// Patience is how many times as long as usual the nodes wait for each other; 0 is 1. It was decided when the cluster was
-	// made: a lease must be over for all nodes at the same time.
+	// Patience multiplies the timeouts with which nodes detect failures; 0 means 1. It is fixed
+	// when the cluster is created, because all nodes must agree on when a lease expires.
 	Patience int
-	// Founder is the first administrator; set on the node that made the cluster and nowhere else.
+	// Founder is the first administrator. It is set only on the node that created the cluster.
 	Founder *cairn.User
-	// Peers are addresses of members when the node joined: where it asks for the leader until it has state of its own.
+	// Peers lists the members' addresses at the time of joining. The node looks for the leader
+	// there until it has its own state.
 	Peers []string
-	// Pools are what the node had when it joined again: its own memory of them was lost.
+	// Pools lists the pools that the node had before it lost its data directory and rejoined.
 	Pools []cairn.Pool
 
 	credential  atomic.Pointer[tls.Certificate]
-	authorities atomic.Pointer[authorities]
-	changing    sync.Mutex // the files of the authorities
+	authorities atomic.Pointer[trustedCAs]
+	caFilesMu   sync.Mutex // guards the CA files
 	dataDir     string
 }
 
-// Credential returns the node's certificate as it is now.
+// Credential returns the node's current certificate and key.
 func (i *Identity) Credential() *tls.Certificate { return i.credential.Load() }
 
-// Incarnation tells this data directory from those that the node had before it joined again.
+// Incarnation returns the number that distinguishes this data directory from those that the node
+// had before it rejoined.
 func (i *Identity) Incarnation() int64 {
-	subject, _ := SubjectOf(i.Credential().Leaf) // certify has read it
+	subject, _ := SubjectOf(i.Credential().Leaf) // verifyCredential has already validated the subject.
 	return subject.Incarnation
 }
 
-// RenewAt is when a third of the certificate's time is used.
+// RenewAt returns the time at which a third of the certificate's lifetime has elapsed.
 func (i *Identity) RenewAt() time.Time {
 	certificate := i.credential.Load().Leaf
 	return certificate.NotBefore.Add(certificate.NotAfter.Sub(certificate.NotBefore) / 3)
 }
 
-// Bundle is a user's certificate with its key and the authority's certificate, each as PEM.
+// Bundle holds a user's certificate, its key and the CA certificate, each as PEM.
 type Bundle struct {
 	User           string
 	CertificatePEM []byte
@@ -67,35 +70,36 @@ type Bundle struct {
 	AuthorityPEM   []byte
 }
 
-// PEM is the bundle as one file.
+// PEM returns the bundle as the content of one PEM file.
 func (b Bundle) PEM() []byte {
 	return append(append(append([]byte{}, b.CertificatePEM...), b.KeyPEM...), b.AuthorityPEM...)
 }
 
-// adminName is the first administrator.
+// adminName is the user name of the first administrator.
 const adminName = "admin"
 
-// adminTTL is long, because the first administrator is who renews everybody else.
+// adminTTL is long because the first administrator renews the certificates of all other users.
 const adminTTL = 5 * 365 * 24 * time.Hour
 
-// Found makes a cluster of one node: authority, keys, the node's certificate and that of the first administrator, and
-// commits them to the data directory, where LoadAdmin finds the latter.
-func Found(dataDir, nodeName, clusterName string, hosts []string, patience int, now time.Time) (*Identity, error) {
+// Bootstrap creates the identity of a new cluster's first node: the CA, the cluster's keys, and
+// certificates for the node and the first administrator. It commits them to the data directory,
+// from which LoadAdmin reads the administrator's certificate.
+func Found(dataDir, nodeName, clusterName string, hosts []string, timeoutScale int, now time.Time) (*Identity, error) {
 	if err := cairn.CheckName("node", nodeName); err != nil {
 		return nil, err
 	}
 	if err := cairn.CheckName("cluster", clusterName); err != nil {
 		return nil, err
 	}
-	staging, err := stage(dataDir)
+	staging, err := openStagingDir(dataDir)
 	if err != nil {
 		return nil, err
 	}
-	i, err := found(nodeName, clusterName, now)
+	i, err := newClusterIdentity(nodeName, clusterName, now)
 	if err != nil {
 		return nil, err
 	}
-	i.Patience = patience
+	i.Patience = timeoutScale
 	csr, key, err := NewRequest(hosts)
 	if err != nil {
 		return nil, err
@@ -104,23 +108,23 @@ func Found(dataDir, nodeName, clusterName string, hosts []string, patience int, 
 	if err != nil {
 		return nil, err
 	}
-	admin, err := i.foundAdmin(adminName, now)
+	admin, err := i.issueAdmin(adminName, now)
 	if err != nil {
 		return nil, err
 	}
-	credential, err := i.certify(der, key)
+	credential, err := i.verifyCredential(der, key)
 	if err != nil {
 		return nil, err
 	}
 	i.credential.Store(credential)
-	if err := staging.write(fileAdmin, admin.PEM()); err != nil {
+	if err := staging.writeFile(fileAdmin, admin.PEM()); err != nil {
 		return nil, err
 	}
 	return i, i.commit(staging)
 }
 
-// found makes the parts that do not depend on hosts.
-func found(nodeName, clusterName string, now time.Time) (*Identity, error) {
+// newClusterIdentity generates the CA, keys and IDs of a new cluster, without a node certificate.
+func newClusterIdentity(nodeName, clusterName string, now time.Time) (*Identity, error) {
 	authority, err := NewAuthority(clusterName, now)
 	if err != nil {
 		return nil, err
@@ -145,11 +149,12 @@ func found(nodeName, clusterName string, now time.Time) (*Identity, error) {
 		Node: cairn.NodeID(node.String()), Name: nodeName,
 		GossipKey: keys[:KeyBytes:KeyBytes], ClusterKey: keys[KeyBytes:],
 	}
-	i.authorities.Store(&authorities{current: authority})
+	i.authorities.Store(&trustedCAs{current: authority})
 	return i, nil
 }
 
-func (i *Identity) foundAdmin(name string, now time.Time) (Bundle, error) {
+// issueAdmin issues an administrator's certificate and records the user in i.Founder.
+func (i *Identity) issueAdmin(name string, now time.Time) (Bundle, error) {
 	csr, key, err := NewRequest(nil)
 	if err != nil {
 		return Bundle{}, err
@@ -176,16 +181,17 @@ func (i *Identity) foundAdmin(name string, now time.Time) (Bundle, error) {
 	}, nil
 }
 
-// Serial renders a certificate's serial as the user's row keeps it.
+// Serial formats a certificate's serial number as it is stored in the user's row.
 func Serial(certificate *x509.Certificate) string { return certificate.SerialNumber.Text(16) }
 
-// certify checks that a certificate is this node's and fits its key.
-func (i *Identity) certify(der, keyPEM []byte) (*tls.Certificate, error) {
+// verifyCredential checks that a certificate was issued to this node by a trusted CA and matches
+// the key, and returns the pair.
+func (i *Identity) verifyCredential(der, keyPEM []byte) (*tls.Certificate, error) {
 	certificate, err := x509.ParseCertificate(der)
 	if err != nil {
 		return nil, fmt.Errorf("node certificate: %w: %w", err, cairn.ErrCorrupt)
 	}
-	issuer := i.signerOf(certificate)
+	issuer := i.findIssuer(certificate)
 	if issuer == nil {
 		return nil, fmt.Errorf("node certificate: is not signed by the cluster's authority: %w", cairn.ErrCorrupt)
 	}
@@ -204,15 +210,15 @@ func (i *Identity) certify(der, keyPEM []byte) (*tls.Certificate, error) {
 		return nil, fmt.Errorf("node certificate: does not match its key: %w", cairn.ErrCorrupt)
 	}
 	return &tls.Certificate{
-		// The authority goes along, for the joiner that knows only its fingerprint.
+		// Include the CA certificate for joining nodes, which know only its fingerprint.
 		Certificate: [][]byte{der, issuer.Certificate.Raw},
 		PrivateKey:  key,
 		Leaf:        certificate,
 	}, nil
 }
 
-// signerOf is the authority of the cluster that has signed the certificate; nil if none has.
-func (i *Identity) signerOf(certificate *x509.Certificate) *Authority {
+// findIssuer returns the trusted CA that signed the certificate, or nil.
+func (i *Identity) findIssuer(certificate *x509.Certificate) *Authority {
 	for _, a := range i.authorities.Load().all() {
 		if certificate.CheckSignatureFrom(a.Certificate) == nil {
 			return a
@@ -221,14 +227,16 @@ func (i *Identity) signerOf(certificate *x509.Certificate) *Authority {
 	return nil
 }
 
-// Renew replaces the node's certificate and key, on disk and then in memory. Connections that exist go on.
+// Renew replaces the node's certificate and key, first on disk and then in memory. Existing
+// connections are unaffected.
 func (i *Identity) Renew(der, keyPEM []byte) error {
-	credential, err := i.certify(der, keyPEM)
+	credential, err := i.verifyCredential(der, keyPEM)
 	if err != nil {
 		return err
 	}
 	if next := i.Successor(); next != nil && i.Issuer() == next && !bytes.Equal(credential.Certificate[1], next.Certificate.Raw) {
-		return fmt.Errorf("node certificate: is of the authority that is being replaced: %w", cairn.ErrUnavailable) // the leader is about to change over, too
+		// The leader is about to switch to the new CA too, so a retry will succeed.
+		return fmt.Errorf("node certificate: is signed by the CA that is being replaced: %w", cairn.ErrUnavailable)
 	}
 	if err := replaceFile(identityDir(i.dataDir), fileNode, credentialPEM(der, keyPEM)); err != nil {
 		return err
@@ -237,7 +245,7 @@ func (i *Identity) Renew(der, keyPEM []byte) error {
 	return nil
 }
 
-// credentialPEM is one file, because a certificate without its key is worth nothing: they change in one rename.
+// credentialPEM encodes a certificate and its key as one file, so that one rename replaces both.
 func credentialPEM(der, keyPEM []byte) []byte {
 	return append(pem.EncodeToMemory(&pem.Block{Type: pemCertificate, Bytes: der}), keyPEM...)
 }

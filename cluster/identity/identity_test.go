@@ -22,7 +22,7 @@ import (
 	"github.com/cairn-storage/cairn/cluster/identity"
 )
 
-func found(t *testing.T, dir string) (*identity.Identity, identity.Bundle) {
+func bootstrapIdentity(t *testing.T, dir string) (*identity.Identity, identity.Bundle) {
 	t.Helper()
 	id, err := identity.Found(dir, "n1", "demo", []string{"127.0.0.1", "n1.example"}, 3, time.Now())
 	if err != nil {
@@ -35,9 +35,9 @@ func found(t *testing.T, dir string) (*identity.Identity, identity.Bundle) {
 	return id, admin
 }
 
-func TestFoundAndLoad(t *testing.T) {
+func TestBootstrapAndLoad(t *testing.T) {
 	dir := t.TempDir()
-	id, admin := found(t, dir)
+	id, admin := bootstrapIdentity(t, dir)
 	loaded, err := identity.Load(dir)
 	if err != nil {
 		t.Fatal(err)
@@ -75,12 +75,12 @@ func TestFoundAndLoad(t *testing.T) {
 	}
 }
 
-// TestCrashWhileFounding: whatever a crash leaves in the staging directory, the node has no identity, and the next attempt
-// succeeds.
-func TestCrashWhileFounding(t *testing.T) {
-	whole := t.TempDir()
-	found(t, whole)
-	files, err := os.ReadDir(filepath.Join(whole, "identity"))
+// TestCrashDuringBootstrap checks that a partial staging directory is never loaded as an identity,
+// and that the next attempt succeeds.
+func TestCrashDuringBootstrap(t *testing.T) {
+	complete := t.TempDir()
+	bootstrapIdentity(t, complete)
+	files, err := os.ReadDir(filepath.Join(complete, "identity"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -91,12 +91,12 @@ func TestCrashWhileFounding(t *testing.T) {
 			t.Fatal(err)
 		}
 		for i, file := range files[:n] {
-			data, err := os.ReadFile(filepath.Join(whole, "identity", file.Name()))
+			data, err := os.ReadFile(filepath.Join(complete, "identity", file.Name()))
 			if err != nil {
 				t.Fatal(err)
 			}
 			if i == n-1 {
-				data = data[:len(data)/2] // the crash came while this one was written
+				data = data[:len(data)/2] // The crash interrupted the write of this file.
 			}
 			if err := os.WriteFile(filepath.Join(staging, file.Name()), data, 0o600); err != nil {
 				t.Fatal(err)
@@ -105,18 +105,18 @@ func TestCrashWhileFounding(t *testing.T) {
 		if _, err := identity.Load(dir); !errors.Is(err, cairn.ErrNotFound) {
 			t.Errorf("after %d files: %v", n, err)
 		}
-		id, _ := found(t, dir)
+		id, _ := bootstrapIdentity(t, dir)
 		if loaded, err := identity.Load(dir); err != nil || loaded.Node != id.Node {
 			t.Errorf("after %d files: %v", n, err)
 		}
 	}
 }
 
-func TestDirectoriesOfOthers(t *testing.T) {
+func TestBootstrapRejectsUsedDirectory(t *testing.T) {
 	dir := t.TempDir()
-	id, _ := found(t, dir)
+	id, _ := bootstrapIdentity(t, dir)
 	other := t.TempDir()
-	found(t, other)
+	bootstrapIdentity(t, other)
 	for _, test := range []struct {
 		name    string
 		prepare func(dir string) error
@@ -134,11 +134,11 @@ func TestDirectoriesOfOthers(t *testing.T) {
 		{"unreadable", func(dir string) error {
 			return os.WriteFile(filepath.Join(dir, "identity", "identity.json"), []byte("{"), 0o600)
 		}, cairn.ErrCorrupt, "identity.json"},
-		{"certificate of another node", func(dir string) error { return copyFile(dir, other, "node.pem") }, cairn.ErrCorrupt, "node certificate"},
+		{"certificate of another node", func(dir string) error { return copyIdentityFile(dir, other, "node.pem") }, cairn.ErrCorrupt, "node certificate"},
 		{"authority of another cluster", func(dir string) error {
-			return errors.Join(copyFile(dir, other, "ca.crt"), copyFile(dir, other, "ca.key"))
+			return errors.Join(copyIdentityFile(dir, other, "ca.crt"), copyIdentityFile(dir, other, "ca.key"))
 		}, cairn.ErrCorrupt, "another cluster"},
-		{"key of another authority", func(dir string) error { return copyFile(dir, other, "ca.key") }, cairn.ErrCorrupt, "does not match"},
+		{"key of another authority", func(dir string) error { return copyIdentityFile(dir, other, "ca.key") }, cairn.ErrCorrupt, "does not match"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			broken := filepath.Join(t.TempDir(), "data")
@@ -159,7 +159,7 @@ func TestDirectoriesOfOthers(t *testing.T) {
 	}
 }
 
-func copyFile(to, from, name string) error {
+func copyIdentityFile(to, from, name string) error {
 	data, err := os.ReadFile(filepath.Join(from, "identity", name))
 	if err != nil {
 		return err
@@ -167,9 +167,9 @@ func copyFile(to, from, name string) error {
 	return os.WriteFile(filepath.Join(to, "identity", name), data, 0o600)
 }
 
-// TestRequestsDoNotChooseTheirName: what a machine asks to be called is not what it is called.
+// TestRequestsDoNotChooseTheirName checks that the subject in a certificate request is ignored.
 func TestRequestsDoNotChooseTheirName(t *testing.T) {
-	id, _ := found(t, t.TempDir())
+	id, _ := bootstrapIdentity(t, t.TempDir())
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
@@ -204,32 +204,33 @@ func TestRequestsDoNotChooseTheirName(t *testing.T) {
 	}
 }
 
-// TestUsersAreNotNodes lets a user's certificate answer as a node, and connect as one.
+// TestUsersAreNotNodes checks that a user's certificate is rejected both as a node's server
+// certificate and as a Raft client certificate.
 func TestUsersAreNotNodes(t *testing.T) {
-	id, admin := found(t, t.TempDir())
+	id, admin := bootstrapIdentity(t, t.TempDir())
 	user, err := tls.X509KeyPair(admin.CertificatePEM, admin.KeyPEM)
 	if err != nil {
 		t.Fatal(err)
 	}
 	posing := id.ServerConfig(tls.NoClientCert, identity.ProtocolRaft)
-	posing.GetConfigForClient = nil // which has the node's certificate
+	posing.GetConfigForClient = nil // The callback would return the node's certificate.
 	posing.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &user, nil }
-	if err := shake(t, posing, id.ClientConfig(identity.ProtocolRaft, "")); err == nil {
+	if err := runHandshake(t, posing, id.ClientConfig(identity.ProtocolRaft, "")); err == nil {
 		t.Error("a user's certificate was taken for a node's")
 	}
 	client := id.ClientConfig(identity.ProtocolRaft, id.Node)
 	client.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &user, nil }
-	if err := shake(t, id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolRaft), client); err == nil {
+	if err := runHandshake(t, id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolRaft), client); err == nil {
 		t.Error("a user was let in to Raft")
 	}
 	client.NextProtos = []string{identity.ProtocolGRPC}
-	if err := shake(t, id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolGRPC), client); err != nil {
+	if err := runHandshake(t, id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolGRPC), client); err != nil {
 		t.Errorf("a user was not let in to gRPC: %v", err)
 	}
 }
 
-// shake returns the error of either side.
-func shake(t *testing.T, server, client *tls.Config) error {
+// runHandshake performs a TLS handshake over loopback and returns the errors of both sides.
+func runHandshake(t *testing.T, server, client *tls.Config) error {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -260,14 +261,15 @@ func shake(t *testing.T, server, client *tls.Config) error {
 	conn := tls.Client(b, client)
 	err = conn.Handshake()
 	if err == nil {
-		_, err = conn.Read(make([]byte, 1)) // TLS 1.3 tells a client only then that it was refused
+		_, err = conn.Read(make([]byte, 1)) // In TLS 1.3 a client learns of a rejection only on its first read.
 	}
 	return errors.Join(err, b.Close(), <-served)
 }
 
-// TestCandidateKeepsItsKey: the next attempt with the same token asks with the same key, one with another token does not.
+// TestCandidateKeepsItsKey checks that a retry with the same token reuses the key, and that another
+// token gets a new key.
 func TestCandidateKeepsItsKey(t *testing.T) {
-	id, _ := found(t, t.TempDir())
+	id, _ := bootstrapIdentity(t, t.TempDir())
 	dir := t.TempDir()
 	token := identity.Token{ID: "t1", Cluster: id.Cluster.ID, Fingerprint: id.Cluster.CAFingerprint, Node: "x", Name: "n2"}
 	hash := func(token identity.Token) string {
@@ -291,14 +293,14 @@ func TestCandidateKeepsItsKey(t *testing.T) {
 	}
 }
 
-// TestJoinCutOffAtItsCommit: the cluster has given its answer, and the token is used up by the key that asked. If the directory
-// does not get its name then, the next attempt has to have that key.
-func TestJoinCutOffAtItsCommit(t *testing.T) {
-	id, _ := found(t, t.TempDir())
+// TestJoinInterruptedAtCommit fails the final rename after the cluster has consumed the token for
+// the candidate's key. The next attempt must use the same key.
+func TestJoinInterruptedAtCommit(t *testing.T) {
+	id, _ := bootstrapIdentity(t, t.TempDir())
 	dir := t.TempDir()
 	token := identity.Token{ID: "t1", Cluster: id.Cluster.ID, Fingerprint: id.Cluster.CAFingerprint, Node: "x", Name: "n2"}
 	var keys [][]byte
-	for _, cutOff := range []bool{true, false} {
+	for _, interrupted := range []bool{true, false} {
 		candidate, err := identity.NewCandidate(dir, token, []string{"h"})
 		if err != nil {
 			t.Fatal(err)
@@ -317,7 +319,7 @@ func TestJoinCutOffAtItsCommit(t *testing.T) {
 			t.Fatal(err)
 		}
 		inTheWay := filepath.Join(dir, "identity")
-		if cutOff { // the rename finds a directory that is not empty
+		if interrupted { // Make the rename fail on a non-empty directory.
 			if err := os.MkdirAll(filepath.Join(inTheWay, "x"), 0o700); err != nil {
 				t.Fatal(err)
 			}
@@ -325,10 +327,10 @@ func TestJoinCutOffAtItsCommit(t *testing.T) {
 		_, err = candidate.Accept(identity.Grant{
 			Cluster: id.Cluster, Certificate: der, AuthorityPEM: certPEM, SignerPEM: keyPEM, GossipKey: id.GossipKey, ClusterKey: id.ClusterKey,
 		})
-		if (err != nil) != cutOff {
-			t.Fatalf("cut off: %t, and %v", cutOff, err)
+		if (err != nil) != interrupted {
+			t.Fatalf("interrupted: %t, error: %v", interrupted, err)
 		}
-		if cutOff {
+		if interrupted {
 			if err := os.RemoveAll(inTheWay); err != nil {
 				t.Fatal(err)
 			}
@@ -342,9 +344,9 @@ func TestJoinCutOffAtItsCommit(t *testing.T) {
 	}
 }
 
-func TestRenew(t *testing.T) {
+func TestRenewReplacesCertificate(t *testing.T) {
 	dir := t.TempDir()
-	id, _ := found(t, dir)
+	id, _ := bootstrapIdentity(t, dir)
 	old := id.Credential().Leaf.SerialNumber
 	csr, key, err := identity.NewRequest([]string{"127.0.0.1"})
 	if err != nil {
@@ -373,7 +375,7 @@ func TestRenew(t *testing.T) {
 	}
 }
 
-func TestTokenText(t *testing.T) {
+func TestTokenRoundTrip(t *testing.T) {
 	secret, err := identity.NewSecret()
 	if err != nil {
 		t.Fatal(err)

@@ -13,22 +13,23 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Files of the identity directory, <data>/identity. It comes into being in one rename of <data>/identity.tmp.
+// Files in the identity directory, <data>/identity. The directory is created atomically by renaming
+// <data>/identity.tmp.
 const (
-	fileIdentity  = "identity.json" // names and keys
-	fileAuthority = "ca.crt"
-	fileSigner    = "ca.key"
-	fileSuccessor = "ca.next"   // certificate and key of an authority that replaces it
-	fileNode      = "node.pem"  // certificate and key
-	fileAdmin     = "admin.pem" // of the first administrator, where the cluster was made
-	fileJoin      = "join.json" // while joining: the token's ID and the key, kept for the next attempt
-	fileRestore   = "restoring" // while a cluster is restored: Raft's log is half made
+	fileIdentity  = "identity.json" // node and cluster names, and the cluster's keys
+	fileCACert    = "ca.crt"
+	fileCAKey     = "ca.key"
+	fileSuccessor = "ca.next"   // certificate and key of the successor CA during a rotation
+	fileNode      = "node.pem"  // the node's certificate and key
+	fileAdmin     = "admin.pem" // first administrator's bundle, on the node that created the cluster
+	fileJoin      = "join.json" // token ID and key of a join in progress, retained for a retry
+	fileRestore   = "restoring" // marks a restore in progress, whose Raft log is incomplete
 )
 
 func identityDir(dataDir string) string { return filepath.Join(dataDir, "identity") }
 
-// record is identity.json.
-type record struct {
+// identityRecord is the content of identity.json.
+type identityRecord struct {
 	Cluster    cairn.Cluster
 	Node       cairn.NodeID
 	Name       string
@@ -40,8 +41,8 @@ type record struct {
 	Pools      []cairn.Pool `json:",omitempty"`
 }
 
-// Load reads the identity of a data directory. cairn.ErrNotFound means that the directory has none: it has neither
-// founded nor joined a cluster.
+// Load reads the identity in a data directory. It returns cairn.ErrNotFound if the node has neither
+// created nor joined a cluster.
 func Load(dataDir string) (*Identity, error) {
 	dir := identityDir(dataDir)
 	data, err := os.ReadFile(filepath.Join(dir, fileIdentity))
@@ -51,7 +52,7 @@ func Load(dataDir string) (*Identity, error) {
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", dataDir, err)
 	}
-	var r record
+	var r identityRecord
 	if err := json.Unmarshal(data, &r); err != nil {
 		return nil, fmt.Errorf("%s: %w: %w", filepath.Join(dir, fileIdentity), err, cairn.ErrCorrupt)
 	}
@@ -83,7 +84,7 @@ func (i *Identity) loadCertificates(dir string) error {
 	if block == nil {
 		return fmt.Errorf("%s: no PEM certificate: %w", filepath.Join(dir, fileNode), cairn.ErrCorrupt)
 	}
-	credential, err := i.certify(block.Bytes, rest)
+	credential, err := i.verifyCredential(block.Bytes, rest)
 	if err != nil {
 		return err
 	}
@@ -91,19 +92,20 @@ func (i *Identity) loadCertificates(dir string) error {
 	return nil
 }
 
-func loadAuthorities(dir, fingerprint string) (*authorities, error) {
+func loadAuthorities(dir, fingerprint string) (*trustedCAs, error) {
 	successor, err := loadSuccessor(dir)
 	if err != nil {
 		return nil, err
 	}
-	if successor != nil && successor.Fingerprint() == fingerprint { // a crash came before it was moved; the other files may be half of each
-		return &authorities{current: successor}, nil
+	// A crash interrupted promoteSuccessorFiles, so ca.crt and ca.key may belong to different CAs.
+	if successor != nil && successor.Fingerprint() == fingerprint {
+		return &trustedCAs{current: successor}, nil
 	}
-	certPEM, err := os.ReadFile(filepath.Join(dir, fileAuthority))
+	certPEM, err := os.ReadFile(filepath.Join(dir, fileCACert))
 	if err != nil {
 		return nil, fmt.Errorf("identity: %w", err)
 	}
-	keyPEM, err := os.ReadFile(filepath.Join(dir, fileSigner))
+	keyPEM, err := os.ReadFile(filepath.Join(dir, fileCAKey))
 	if err != nil {
 		return nil, fmt.Errorf("identity: %w", err)
 	}
@@ -112,20 +114,20 @@ func loadAuthorities(dir, fingerprint string) (*authorities, error) {
 		return nil, err
 	}
 	if current.Fingerprint() != fingerprint {
-		return nil, fmt.Errorf("%s: is the certificate authority of another cluster: %w", filepath.Join(dir, fileAuthority), cairn.ErrCorrupt)
+		return nil, fmt.Errorf("%s: is the certificate authority of another cluster: %w", filepath.Join(dir, fileCACert), cairn.ErrCorrupt)
 	}
-	return &authorities{current: current, next: successor}, nil
+	return &trustedCAs{current: current, next: successor}, nil
 }
 
-// staging is a directory that becomes the identity in its last step.
-type staging struct {
+// stagingDir is a temporary directory that becomes the identity directory on commit.
+type stagingDir struct {
 	dataDir string
 	dir     string
 }
 
-// stage opens the staging directory of a data directory that belongs to nobody. What an earlier attempt left there is
-// kept: the key of an attempt to join must survive it.
-func stage(dataDir string) (*staging, error) {
+// openStagingDir opens the staging directory inside an unused data directory. It retains files from
+// an earlier attempt, because a retried join needs the same key.
+func openStagingDir(dataDir string) (*stagingDir, error) {
 	switch i, err := Load(dataDir); {
 	case err == nil:
 		return nil, fmt.Errorf("data directory %s: already belongs to node %s of cluster %s; start it with `cairn server`: %w", dataDir, i.Name, i.Cluster.Name, cairn.ErrExists)
@@ -139,7 +141,7 @@ func stage(dataDir string) (*staging, error) {
 			return nil, fmt.Errorf("data directory %s: %w", dataDir, err)
 		}
 	}
-	s := &staging{dataDir: dataDir, dir: identityDir(dataDir) + ".tmp"}
+	s := &stagingDir{dataDir: dataDir, dir: identityDir(dataDir) + ".tmp"}
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
@@ -147,11 +149,11 @@ func stage(dataDir string) (*staging, error) {
 	return s, nil
 }
 
-func (s *staging) write(name string, data []byte) error { return replaceFile(s.dir, name, data) }
+func (s *stagingDir) writeFile(name string, data []byte) error { return replaceFile(s.dir, name, data) }
 
-// commit writes what is missing and renames the staging directory. After that the node has an identity; before, it has
-// none.
-func (i *Identity) commit(s *staging) error {
+// commit writes the remaining files and renames the staging directory. The node has an identity
+// only after the rename.
+func (i *Identity) commit(s *stagingDir) error {
 	known := i.authorities.Load()
 	certPEM, keyPEM, err := known.current.EncodePEM()
 	if err != nil {
@@ -166,8 +168,8 @@ func (i *Identity) commit(s *staging) error {
 	for _, file := range []struct {
 		name string
 		data []byte
-	}{{fileAuthority, certPEM}, {fileSigner, keyPEM}, {fileNode, nodePEM}} {
-		if err := s.write(file.name, file.data); err != nil {
+	}{{fileCACert, certPEM}, {fileCAKey, keyPEM}, {fileNode, nodePEM}} {
+		if err := s.writeFile(file.name, file.data); err != nil {
 			return err
 		}
 	}
@@ -176,7 +178,7 @@ func (i *Identity) commit(s *staging) error {
 		if err != nil {
 			return err
 		}
-		if err := s.write(fileSuccessor, append(certPEM, keyPEM...)); err != nil {
+		if err := s.writeFile(fileSuccessor, append(certPEM, keyPEM...)); err != nil {
 			return err
 		}
 	}
@@ -192,8 +194,9 @@ func (i *Identity) commit(s *staging) error {
 	if err := syncDir(s.dataDir); err != nil {
 		return err
 	}
-	// Not before: without its key a join that is cut off here could not be repeated, for its token is used up. What a crash leaves
-	// of it says nothing that is not in the node's own file.
+	// Delete these files only after the rename. An interrupted join has consumed its token and can
+	// be retried only with the stored key. If a crash leaves the key file behind, it reveals
+	// nothing that node.pem does not.
 	for _, name := range []string{fileJoin, fileRestore} {
 		if err := os.Remove(filepath.Join(identityDir(s.dataDir), name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("identity: %w", err)
@@ -202,11 +205,11 @@ func (i *Identity) commit(s *staging) error {
 	return nil
 }
 
-// writeRecord writes identity.json. It says which authority is the cluster's.
+// writeRecord writes identity.json, which names the current CA by its fingerprint.
 func (i *Identity) writeRecord(dir, fingerprint string) error {
 	cluster := i.Cluster
 	cluster.CAFingerprint = fingerprint
-	data, err := json.MarshalIndent(record{
+	data, err := json.MarshalIndent(identityRecord{
 		Cluster: cluster, Node: i.Node, Name: i.Name,
 		GossipKey: i.GossipKey, ClusterKey: i.ClusterKey, Patience: i.Patience, Founder: i.Founder, Peers: i.Peers, Pools: i.Pools,
 	}, "", "\t")
@@ -216,7 +219,7 @@ func (i *Identity) writeRecord(dir, fingerprint string) error {
 	return replaceFile(dir, fileIdentity, data)
 }
 
-// replaceFile writes a file so that a crash leaves the old one or the new one.
+// replaceFile atomically and durably replaces a file.
 func replaceFile(dir, name string, data []byte) (err error) {
 	path := filepath.Join(dir, name)
 	temporary := path + ".tmp"

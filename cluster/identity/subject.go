@@ -11,17 +11,18 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// The two kinds of subject that a certificate can speak for.
+// The two kinds of certificate subject.
 const (
 	SubjectNode = "node"
 	SubjectUser = "user"
 )
 
-// Subject is whom a certificate speaks for.
+// Subject is the node or user that a certificate identifies.
 type Subject struct {
 	Kind string // SubjectNode or SubjectUser
 	Name string // node ID or user name
-	// Incarnation tells a node from what it was before it lost its data directory and joined again.
+	// Incarnation increases each time a node is declared lost, so that its older certificates can
+	// be rejected.
 	Incarnation int64
 }
 
@@ -36,7 +37,7 @@ func (s Subject) url() *url.URL {
 	return uri
 }
 
-// Node returns the node that the subject is, or cairn.ErrDenied.
+// Node returns the subject's node ID, or cairn.ErrDenied if the subject is not a node.
 func (s Subject) Node() (cairn.NodeID, error) {
 	if s.Kind != SubjectNode {
 		return "", fmt.Errorf("certificate of %s: only a node may do this: %w", s, cairn.ErrDenied)
@@ -44,8 +45,8 @@ func (s Subject) Node() (cairn.NodeID, error) {
 	return cairn.NodeID(s.Name), nil
 }
 
-// SubjectOf reads the subject of a certificate whose chain has been verified. A certificate without exactly one Cairn URI
-// speaks for nobody.
+// SubjectOf returns the subject of a certificate whose chain has been verified. The certificate
+// must have exactly one URI, with the scheme cairn.
 func SubjectOf(certificate *x509.Certificate) (Subject, error) {
 	if len(certificate.URIs) != 1 {
 		return Subject{}, fmt.Errorf("certificate %q: has %d names, want one: %w", certificate.Subject.CommonName, len(certificate.URIs), cairn.ErrUnauthenticated)
@@ -66,7 +67,7 @@ func SubjectOf(certificate *x509.Certificate) (Subject, error) {
 	return subject, nil
 }
 
-// PeerOf reads the subject of a connection's peer. The chain has been verified by the handshake.
+// PeerOf returns the subject of a connection's peer. The handshake must have verified the chain.
 func PeerOf(state tls.ConnectionState) (Subject, error) {
 	if len(state.PeerCertificates) == 0 {
 		return Subject{}, fmt.Errorf("connection: has no certificate: %w", cairn.ErrUnauthenticated)

@@ -9,14 +9,15 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Protocols that the one TCP port tells apart by ALPN.
+// ALPN names of the protocols that share the cluster port.
 const (
 	ProtocolGRPC = "h2"         // clients and peers; client certificate required
 	ProtocolRaft = "cairn-raft" // Raft streams; node certificates only
 	ProtocolJoin = "cairn-join" // JoinService; no client certificate
 )
 
-// ServerConfig answers for this node. auth says what is asked of the client.
+// ServerConfig returns the TLS configuration for serving as this node. auth sets the client
+// certificate policy.
 func (i *Identity) ServerConfig(auth tls.ClientAuthType, protocols ...string) *tls.Config {
 	return i.Trusting(&tls.Config{
 		MinVersion: tls.VersionTLS13,
@@ -27,7 +28,7 @@ func (i *Identity) ServerConfig(auth tls.ClientAuthType, protocols ...string) *t
 		},
 		VerifyConnection: func(state tls.ConnectionState) error {
 			if len(state.PeerCertificates) == 0 {
-				return nil // auth has already refused this where a certificate is required
+				return nil // Where a certificate is required, auth has already rejected the client.
 			}
 			subject, err := PeerOf(state)
 			if err == nil && state.NegotiatedProtocol == ProtocolRaft {
@@ -35,13 +36,13 @@ func (i *Identity) ServerConfig(auth tls.ClientAuthType, protocols ...string) *t
 			}
 			return err
 		},
-		// A resumed session would carry the verdict on a certificate past its expiry.
+		// Session resumption would let a certificate be used after it expires.
 		SessionTicketsDisabled: true,
 	})
 }
 
-// Trusting has a server take the certificates of those that the cluster's authorities have signed when the client connects. What is changed in the
-// configuration afterwards has no effect.
+// WithClientCAs makes config verify clients against the CAs that are trusted at the time of each
+// handshake, and returns config. Later changes to config have no effect.
 func (i *Identity) Trusting(config *tls.Config) *tls.Config {
 	base := config.Clone()
 	config.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
@@ -52,8 +53,9 @@ func (i *Identity) Trusting(config *tls.Config) *tls.Config {
 	return config
 }
 
-// ClientConfig speaks for this node to the node want; "" means any node of the cluster. The peer is known by the name in
-// its certificate and not by its address, so an address that moved to another machine is noticed.
+// ClientConfig returns the TLS configuration for connecting to the node want, or to any node of the
+// cluster if want is "". It verifies the node ID in the certificate instead of the address, so it
+// detects an address that moved to another machine.
 func (i *Identity) ClientConfig(protocol string, want cairn.NodeID) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
@@ -61,7 +63,7 @@ func (i *Identity) ClientConfig(protocol string, want cairn.NodeID) *tls.Config 
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 			return i.credential.Load(), nil
 		},
-		// The chain and the name are verified below: names are node IDs, not hosts.
+		// VerifyConnection checks the chain and the node ID, which is not a host name.
 		InsecureSkipVerify: true,
 		VerifyConnection: func(state tls.ConnectionState) error {
 			return verifyNode(state, i.Roots(), want, time.Now())
@@ -69,7 +71,7 @@ func (i *Identity) ClientConfig(protocol string, want cairn.NodeID) *tls.Config 
 	}
 }
 
-// verifyNode checks that the peer is the wanted node, by its chain and its URI.
+// verifyNode checks the peer's certificate chain, and that its URI names the wanted node.
 func verifyNode(state tls.ConnectionState, roots *x509.CertPool, want cairn.NodeID, now time.Time) error {
 	if len(state.PeerCertificates) == 0 {
 		return fmt.Errorf("peer: sent no certificate: %w", cairn.ErrUnauthenticated)
@@ -93,14 +95,15 @@ func verifyNode(state tls.ConnectionState, roots *x509.CertPool, want cairn.Node
 	return nil
 }
 
-// PinnedConfig is for a machine that has a token and nothing else. The server must show an authority with the pinned
-// fingerprint and a node's certificate signed by it, before a single byte of the token is sent. Dates are not checked:
-// the joiner's clock may be wrong, which joining itself finds out and says.
+// PinnedConfig returns the TLS configuration for a machine that has only a join token. The server
+// must present a node certificate signed by the CA with the pinned fingerprint before any part of
+// the token is sent. Validity dates are not checked, because the machine's clock may be wrong; the
+// join protocol reports that itself.
 func PinnedConfig(fingerprint string) *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,
 		NextProtos:         []string{ProtocolJoin},
-		InsecureSkipVerify: true, // verified below, against the pin
+		InsecureSkipVerify: true, // VerifyConnection checks the chain against the pinned fingerprint.
 		VerifyConnection: func(state tls.ConnectionState) error {
 			for _, certificate := range state.PeerCertificates {
 				if Fingerprint(certificate.Raw) != fingerprint {

@@ -20,19 +20,20 @@ const (
 
 const secretBytes = 32
 
-// Token lets one machine join as one named node, once. It carries a secret: it is shown to the operator and kept nowhere.
+// Token lets one machine join once, as one named node. It contains a secret, so it is shown to the
+// operator but never stored.
 type Token struct {
 	ID          cairn.TokenID   `json:"id"`
 	Cluster     cairn.ClusterID `json:"cluster"`
 	ClusterName string          `json:"cluster_name"`
-	// Fingerprint is the authority's; the joiner compares it before it sends the secret.
+	// Fingerprint identifies the CA. The joining machine verifies it before it sends the secret.
 	Fingerprint string       `json:"fingerprint"`
 	Node        cairn.NodeID `json:"node"`
 	Name        string       `json:"name"`
 	Secret      []byte       `json:"secret"`
 	Addresses   []string     `json:"addresses"`
 	ExpiresAt   int64        `json:"expires"` // Unix ns
-	// Incarnation is that of the node which joins again; 0 for a new one.
+	// Incarnation is the incarnation of a rejoining node, or 0 for a new node.
 	Incarnation int64 `json:"incarnation,omitempty"`
 }
 
@@ -45,13 +46,13 @@ func NewSecret() ([]byte, error) {
 	return secret, nil
 }
 
-// SecretHash is what the cluster keeps of a token's secret.
+// SecretHash returns the hash of a token's secret, which the cluster stores instead of the secret.
 func SecretHash(secret []byte) []byte {
 	sum := sha256.Sum256(secret)
 	return sum[:]
 }
 
-// TokenTTL applies the default and the limit.
+// TokenTTL returns the default lifetime if ttl is 0, and an error if ttl is out of range.
 func TokenTTL(ttl time.Duration) (time.Duration, error) {
 	switch {
 	case ttl == 0:
@@ -62,7 +63,7 @@ func TokenTTL(ttl time.Duration) (time.Duration, error) {
 	return ttl, nil
 }
 
-// Encode renders the token as one word.
+// Encode returns the token as a single base64 string.
 func (t Token) Encode() (string, error) {
 	data, err := json.Marshal(t)
 	if err != nil {
@@ -71,7 +72,8 @@ func (t Token) Encode() (string, error) {
 	return base64.RawURLEncoding.EncodeToString(data), nil
 }
 
-// ParseToken reads a token that an operator pasted. It never repeats the text, which holds a secret.
+// ParseToken decodes a token that an operator pasted. Its errors never include the text, which
+// contains a secret.
 func ParseToken(text string) (Token, error) {
 	data, err := base64.RawURLEncoding.DecodeString(strings.TrimSpace(text))
 	if err != nil {

@@ -1,4 +1,4 @@
-// Package identitytest makes the identities of nodes and users without a cluster, for tests of what is done with them.
+// Package identitytest creates node identities and user certificates for tests that run no cluster.
 package identitytest
 
 import (
@@ -11,7 +11,7 @@ import (
 	"github.com/cairn-storage/cairn/cluster/identity"
 )
 
-// Found makes the identity of the first node, and with it the authority that signs for the others.
+// Bootstrap creates the identity of a first node, including the CA that signs for other nodes.
 func Found(t testing.TB) *identity.Identity {
 	t.Helper()
 	founder, err := identity.Found(t.TempDir(), "founder", "lab", nil, 0, time.Now())
@@ -19,7 +19,7 @@ func Found(t testing.TB) *identity.Identity {
 	return founder
 }
 
-// Member makes a node's identity as joining does.
+// Member creates the identity of another node in founder's cluster, as a join would.
 func Member(t testing.TB, founder *identity.Identity, node cairn.NodeID) *identity.Identity {
 	t.Helper()
 	candidate, err := identity.NewCandidate(t.TempDir(), identity.Token{
@@ -38,7 +38,7 @@ func Member(t testing.TB, founder *identity.Identity, node cairn.NodeID) *identi
 	return id
 }
 
-// User makes a user's certificate.
+// User issues a user certificate from founder's CA.
 func User(t testing.TB, founder *identity.Identity, name string) tls.Certificate {
 	t.Helper()
 	request, key, err := identity.NewRequest(nil)

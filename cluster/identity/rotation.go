@@ -14,41 +14,42 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// authorities are those whose certificates count.
-type authorities struct {
-	current *Authority // the cluster's
-	next    *Authority // that is replacing it; nil if none is
+// trustedCAs holds the certificate authorities that a node trusts.
+type trustedCAs struct {
+	current *Authority // the cluster's CA
+	next    *Authority // the CA that is replacing current; nil outside a rotation
 }
 
-// chooseAuthorities picks the cluster's of those that there are, the oldest first. Those before it count no more.
-func chooseAuthorities(known []*Authority, fingerprint string) (*authorities, error) {
+// selectTrustedCAs returns the CA with the given fingerprint and its successor, if any. known is
+// ordered oldest first, and older CAs are dropped.
+func selectTrustedCAs(known []*Authority, fingerprint string) (*trustedCAs, error) {
 	for i, a := range known {
 		if a.Fingerprint() != fingerprint {
 			continue
 		}
-		chosen := &authorities{current: a}
+		chosen := &trustedCAs{current: a}
 		if i+1 < len(known) {
 			chosen.next = known[i+1]
 		}
 		return chosen, nil
 	}
-	return nil, fmt.Errorf("certificate authority: is that of another cluster: %w", cairn.ErrCorrupt)
+	return nil, fmt.Errorf("certificate authority: belongs to another cluster: %w", cairn.ErrCorrupt)
 }
 
-func (a *authorities) all() []*Authority {
+func (a *trustedCAs) all() []*Authority {
 	if a.next == nil {
 		return []*Authority{a.current}
 	}
 	return []*Authority{a.current, a.next}
 }
 
-// Authority is the cluster's.
+// Authority returns the cluster's current CA.
 func (i *Identity) Authority() *Authority { return i.authorities.Load().current }
 
-// Successor is the authority that is replacing the cluster's; nil if none is.
+// Successor returns the CA that is replacing the current one, or nil outside a rotation.
 func (i *Identity) Successor() *Authority { return i.authorities.Load().next }
 
-// Roots holds the authorities that sign for the cluster. They change.
+// Roots returns a pool of the currently trusted CA certificates. The set changes during a rotation.
 func (i *Identity) Roots() *x509.CertPool {
 	pool := x509.NewCertPool()
 	for _, a := range i.authorities.Load().all() {
@@ -69,7 +70,8 @@ func (i *Identity) EncodeAuthorities() (certificates, keys []byte, err error) {
 	return certificates, keys, nil
 }
 
-// Issuer is the authority that has signed this node's certificate. It signs those of other nodes, too.
+// Issuer returns the CA that signed this node's certificate. This node uses the same CA to sign
+// other nodes' certificates.
 func (i *Identity) Issuer() *Authority {
 	own := i.credential.Load().Certificate[1]
 	for _, a := range i.authorities.Load().all() {
@@ -80,8 +82,9 @@ func (i *Identity) Issuer() *Authority {
 	return i.Authority()
 }
 
-// Secret is what console sessions and passwords are derived from. It changes with the authority, so a copy of the old one is worth
-// nothing. ClusterKey stays, for the secrets of volumes that are attached.
+// Secret returns the key from which console sessions and passwords are derived. It changes with
+// each CA rotation, which makes a leaked copy useless. ClusterKey never changes, because attached
+// volumes depend on secrets derived from it.
 func (i *Identity) Secret() []byte {
 	if secret := i.Authority().secret; len(secret) > 0 {
 		return secret
@@ -89,12 +92,12 @@ func (i *Identity) Secret() []byte {
 	return i.ClusterKey
 }
 
-// Prepare keeps an authority that is to replace the cluster's, and trusts it from then on. Another one that was kept and has not become the cluster's is
-// forgotten.
+// Prepare stores next as the successor of the cluster's CA and starts trusting it. It discards an
+// earlier successor that never became the cluster's CA.
 func (i *Identity) Prepare(next *Authority) error {
-	i.changing.Lock()
-	defer i.changing.Unlock()
-	if err := i.tidy(); err != nil {
+	i.caFilesMu.Lock()
+	defer i.caFilesMu.Unlock()
+	if err := i.promoteSuccessorFiles(); err != nil {
 		return err
 	}
 	certPEM, keyPEM, err := next.EncodePEM()
@@ -104,15 +107,15 @@ func (i *Identity) Prepare(next *Authority) error {
 	if err := replaceFile(identityDir(i.dataDir), fileSuccessor, append(certPEM, keyPEM...)); err != nil {
 		return err
 	}
-	i.authorities.Store(&authorities{current: i.Authority(), next: next})
+	i.authorities.Store(&trustedCAs{current: i.Authority(), next: next})
 	return nil
 }
 
-// Adopt gives the node a new key and a certificate of the authority that is replacing the cluster's.
+// Adopt gives the node a new key and a certificate signed by the successor CA.
 func (i *Identity) Adopt(hosts []string, now time.Time) error {
 	next := i.Successor()
 	if next == nil {
-		return fmt.Errorf("certificate authority: this node has no other one: %w", cairn.ErrPrecondition)
+		return fmt.Errorf("certificate authority: this node has no successor CA: %w", cairn.ErrPrecondition)
 	}
 	if i.Issuer() == next {
 		return nil
@@ -128,38 +131,39 @@ func (i *Identity) Adopt(hosts []string, now time.Time) error {
 	return i.Renew(der, key)
 }
 
-// Settle follows what the cluster has decided: the authority with this fingerprint is its own. A state that is older than what the node knows changes nothing.
+// CommitAuthority makes the successor the current CA if it has the given fingerprint, which comes
+// from the replicated state. A stale fingerprint changes nothing.
 func (i *Identity) Settle(fingerprint string) error {
-	i.changing.Lock()
-	defer i.changing.Unlock()
+	i.caFilesMu.Lock()
+	defer i.caFilesMu.Unlock()
 	if next := i.Successor(); next != nil && next.Fingerprint() == fingerprint {
-		// From here on the old one counts no more, also after a crash.
+		// This write is the commit point. Afterwards the old CA is untrusted, even after a crash.
 		if err := i.writeRecord(identityDir(i.dataDir), fingerprint); err != nil {
 			return err
 		}
-		i.authorities.Store(&authorities{current: next})
+		i.authorities.Store(&trustedCAs{current: next})
 	}
-	return i.tidy()
+	return i.promoteSuccessorFiles()
 }
 
-// tidy moves the authority that has become the cluster's to where the first one was.
-func (i *Identity) tidy() error {
+// promoteSuccessorFiles moves a successor that has become the current CA into ca.crt and ca.key.
+func (i *Identity) promoteSuccessorFiles() error {
 	dir, current := identityDir(i.dataDir), i.Authority()
 	successor, err := loadSuccessor(dir)
 	if err != nil || successor == nil || successor.Fingerprint() != current.Fingerprint() {
 		return err
 	}
-	if err := i.refreshAdmin(current); err != nil {
+	if err := i.resignAdmin(current); err != nil {
 		return err
 	}
 	certPEM, keyPEM, err := current.EncodePEM()
 	if err != nil {
 		return err
 	}
-	if err := replaceFile(dir, fileSigner, keyPEM); err != nil {
+	if err := replaceFile(dir, fileCAKey, keyPEM); err != nil {
 		return err
 	}
-	if err := replaceFile(dir, fileAuthority, certPEM); err != nil {
+	if err := replaceFile(dir, fileCACert, certPEM); err != nil {
 		return err
 	}
 	if err := os.Remove(filepath.Join(dir, fileSuccessor)); err != nil {
@@ -168,7 +172,7 @@ func (i *Identity) tidy() error {
 	return syncDir(dir)
 }
 
-// loadSuccessor reads the authority that Prepare kept; nil if there is none.
+// loadSuccessor reads the CA that Prepare stored. It returns nil if there is none.
 func loadSuccessor(dir string) (*Authority, error) {
 	data, err := os.ReadFile(filepath.Join(dir, fileSuccessor))
 	if errors.Is(err, fs.ErrNotExist) {

@@ -15,10 +15,10 @@ import (
 	"github.com/cairn-storage/cairn/cluster/identity"
 )
 
-// TestReplaceAuthority goes through the steps of it on one node.
+// TestReplaceAuthority runs all steps of a CA rotation on one node.
 func TestReplaceAuthority(t *testing.T) {
 	dir := t.TempDir()
-	id, _ := found(t, dir)
+	id, _ := bootstrapIdentity(t, dir)
 	first, secret := id.Authority(), id.Secret()
 	next, err := identity.NewSuccessor("demo", time.Now())
 	if err != nil {
@@ -30,13 +30,13 @@ func TestReplaceAuthority(t *testing.T) {
 	if err := id.Prepare(next); err != nil {
 		t.Fatal(err)
 	}
-	if id.Authority() != first || id.Issuer() != first || !bytes.Equal(id.Secret(), secret) || !trusts(id, first) || !trusts(id, next) {
+	if id.Authority() != first || id.Issuer() != first || !bytes.Equal(id.Secret(), secret) || !trustsCA(id, first) || !trustsCA(id, next) {
 		t.Error("another authority is the cluster's before it was decided, or one of them is not trusted")
 	}
 	if err := id.Settle(first.Fingerprint()); err != nil || id.Successor() == nil {
 		t.Errorf("a state from before the decision: %v, successor %v", err, id.Successor())
 	}
-	before := certificateOf(t, first, id)
+	before := issueNodeCert(t, first, id)
 	if err := id.Adopt([]string{"127.0.0.1"}, time.Now()); err != nil || id.Issuer() != next {
 		t.Fatalf("%v, issuer %v", err, id.Issuer())
 	}
@@ -54,7 +54,7 @@ func TestReplaceAuthority(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, id := range map[string]*identity.Identity{"running": id, "started again": loaded} {
-		if id.Authority().Fingerprint() != next.Fingerprint() || id.Successor() != nil || trusts(id, first) || bytes.Equal(id.Secret(), secret) {
+		if id.Authority().Fingerprint() != next.Fingerprint() || id.Successor() != nil || trustsCA(id, first) || bytes.Equal(id.Secret(), secret) {
 			t.Errorf("%s: the first authority still counts", name)
 		}
 	}
@@ -72,11 +72,11 @@ func TestReplaceAuthority(t *testing.T) {
 	}
 }
 
-// TestCrashWhileReplacing: whatever has been written when the power fails, the node starts with one of the two authorities, and the next attempt
-// completes the change.
-func TestCrashWhileReplacing(t *testing.T) {
+// TestCrashDuringCARotation simulates a power failure after each file write. The node must start
+// with one of the two CAs, and a retry must complete the rotation.
+func TestCrashDuringCARotation(t *testing.T) {
 	dir := t.TempDir()
-	id, _ := found(t, dir)
+	id, _ := bootstrapIdentity(t, dir)
 	next, err := identity.NewSuccessor("demo", time.Now())
 	if err == nil {
 		err = id.Prepare(next)
@@ -87,11 +87,11 @@ func TestCrashWhileReplacing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	before := files(t, dir)
+	before := readIdentityFiles(t, dir)
 	if err := id.Settle(next.Fingerprint()); err != nil {
 		t.Fatal(err)
 	}
-	after := files(t, dir)
+	after := readIdentityFiles(t, dir)
 	written := []string{"identity.json", "admin.pem", "ca.key", "ca.crt", "ca.next"}
 	for n := range len(written) + 1 {
 		crashed := t.TempDir()
@@ -117,14 +117,15 @@ func TestCrashWhileReplacing(t *testing.T) {
 		if err != nil {
 			t.Fatalf("after %d files: %v", n, err)
 		}
-		if done := n > 0; trusts(id, next) != true || (id.Authority().Fingerprint() == next.Fingerprint()) != done {
+		if done := n > 0; trustsCA(id, next) != true || (id.Authority().Fingerprint() == next.Fingerprint()) != done {
 			t.Errorf("after %d files: the authority is %s", n, id.Authority().Fingerprint())
 		}
 		if err := id.Settle(next.Fingerprint()); err != nil {
 			t.Errorf("after %d files: %v", n, err)
 		}
-		for name, data := range files(t, crashed) {
-			if name != "admin.pem" && !bytes.Equal(data, after[name]) { // which was signed twice
+		for name, data := range readIdentityFiles(t, crashed) {
+			// admin.pem differs because each run re-signs it.
+			if name != "admin.pem" && !bytes.Equal(data, after[name]) {
 				t.Errorf("after %d files: %s differs", n, name)
 			}
 		}
@@ -134,7 +135,7 @@ func TestCrashWhileReplacing(t *testing.T) {
 	}
 }
 
-func files(t *testing.T, dir string) map[string][]byte {
+func readIdentityFiles(t *testing.T, dir string) map[string][]byte {
 	t.Helper()
 	entries, err := os.ReadDir(filepath.Join(dir, "identity"))
 	if err != nil {
@@ -149,14 +150,14 @@ func files(t *testing.T, dir string) map[string][]byte {
 	return all
 }
 
-func trusts(id *identity.Identity, a *identity.Authority) bool {
+func trustsCA(id *identity.Identity, a *identity.Authority) bool {
 	_, err := a.Certificate.Verify(x509.VerifyOptions{Roots: id.Roots()})
 	return err == nil
 }
 
-type signed struct{ der, key []byte }
+type signedCert struct{ der, key []byte }
 
-func certificateOf(t *testing.T, a *identity.Authority, id *identity.Identity) signed {
+func issueNodeCert(t *testing.T, a *identity.Authority, id *identity.Identity) signedCert {
 	t.Helper()
 	request, key, err := identity.NewRequest(nil)
 	if err != nil {
@@ -166,12 +167,13 @@ func certificateOf(t *testing.T, a *identity.Authority, id *identity.Identity) s
 	if err != nil {
 		t.Fatal(err)
 	}
-	return signed{der, key}
+	return signedCert{der, key}
 }
 
-// TestRestoreWhileReplacing: a backup from between the two steps has both authorities, so the change can be completed after a restore.
-func TestRestoreWhileReplacing(t *testing.T) {
-	id, _ := found(t, t.TempDir())
+// TestRestoreDuringCARotation checks that a backup taken during a rotation contains both CAs, so
+// that the rotation can be completed after a restore.
+func TestRestoreDuringCARotation(t *testing.T) {
+	id, _ := bootstrapIdentity(t, t.TempDir())
 	next, err := identity.NewSuccessor("demo", time.Now())
 	if err == nil {
 		err = id.Prepare(next)
@@ -183,14 +185,14 @@ func TestRestoreWhileReplacing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	remade, err := identity.Remake(&cairn.Node{ID: id.Node, Name: id.Name}, 1, identity.Grant{
+	restored, err := identity.Remake(&cairn.Node{ID: id.Node, Name: id.Name}, 1, identity.Grant{
 		Cluster: id.Cluster, AuthorityPEM: certificates, SignerPEM: keys, GossipKey: id.GossipKey, ClusterKey: id.ClusterKey,
 	}, nil, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	if err := remade.Commit(dir, func(string) error { return nil }); err != nil {
+	if err := restored.Commit(dir, func(string) error { return nil }); err != nil {
 		t.Fatal(err)
 	}
 	loaded, err := identity.Load(dir)

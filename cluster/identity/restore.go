@@ -11,25 +11,28 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Remade is the identity of a node whose cluster is restored from a backup. It is in memory until Commit.
+// Restored is the identity of a node whose cluster is restored from a backup. It exists only in
+// memory until Commit.
 type Remade struct {
 	*Identity
-	Admin cairn.User // whose certificate stays in the data directory, as that of the first administrator does
+	Admin cairn.User // new administrator; Commit stores the certificate for LoadAdmin
 
 	bundle Bundle
 }
 
-// restorer is an administrator by a name of its own, so that the certificates of all others go on being good.
-const restorer = "restored"
+// restoredAdminName names the administrator that a restore creates. A separate name keeps the
+// certificates of all existing users valid.
+const restoredAdminName = "restored"
 
-// Remake makes it from what the backup has of the cluster. The grant needs no certificate and no addresses.
+// Restore creates a node's identity from the CAs and keys of a backup. g needs no certificate or
+// addresses.
 func Remake(node *cairn.Node, incarnation int64, g Grant, hosts []string, now time.Time) (*Remade, error) {
-	trusted, err := g.authorities()
+	trusted, err := g.parseCAs()
 	if err != nil {
 		return nil, fmt.Errorf("backup: %w", err)
 	}
 	if len(g.GossipKey) != KeyBytes || len(g.ClusterKey) != KeyBytes {
-		return nil, fmt.Errorf("backup: its keys are not those of its cluster: %w", cairn.ErrCorrupt)
+		return nil, fmt.Errorf("backup: its keys have the wrong length: %w", cairn.ErrCorrupt)
 	}
 	i := &Identity{
 		Cluster: g.Cluster, Node: node.ID, Name: node.Name,
@@ -44,22 +47,23 @@ func Remake(node *cairn.Node, incarnation int64, g Grant, hosts []string, now ti
 	if err != nil {
 		return nil, err
 	}
-	credential, err := i.certify(der, key)
+	credential, err := i.verifyCredential(der, key)
 	if err != nil {
 		return nil, err
 	}
 	i.credential.Store(credential)
-	bundle, err := i.foundAdmin(restorer, now)
+	bundle, err := i.issueAdmin(restoredAdminName, now)
 	if err != nil {
 		return nil, err
 	}
 	r := &Remade{Identity: i, Admin: *i.Founder, bundle: bundle}
-	i.Founder = nil // the cluster has been founded
+	i.Founder = nil // The restored state is already initialised.
 	return r, nil
 }
 
-// Commit gives the data directory to the node. Before that begin makes Raft's log there; what a crash leaves of it the next attempt removes.
-func (r *Remade) Commit(dataDir string, begin func(raft string) error) error {
+// Commit writes the identity to the data directory, after calling createLog to create the Raft log
+// there. It first deletes a log left by an interrupted attempt.
+func (r *Remade) Commit(dataDir string, createLog func(raft string) error) error {
 	unfinished, raft := filepath.Join(identityDir(dataDir)+".tmp", fileRestore), filepath.Join(dataDir, "raft")
 	if _, err := os.Lstat(unfinished); err == nil {
 		if err := os.RemoveAll(raft); err != nil {
@@ -68,17 +72,17 @@ func (r *Remade) Commit(dataDir string, begin func(raft string) error) error {
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("data directory: %w", err)
 	}
-	staging, err := stage(dataDir)
+	staging, err := openStagingDir(dataDir)
 	if err != nil {
 		return err
 	}
-	if err := staging.write(fileRestore, nil); err != nil {
+	if err := staging.writeFile(fileRestore, nil); err != nil {
 		return err
 	}
-	if err := begin(raft); err != nil {
+	if err := createLog(raft); err != nil {
 		return err
 	}
-	if err := staging.write(fileAdmin, r.bundle.PEM()); err != nil {
+	if err := staging.writeFile(fileAdmin, r.bundle.PEM()); err != nil {
 		return err
 	}
 	return r.commit(staging)
