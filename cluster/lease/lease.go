@@ -1,20 +1,23 @@
-// Package lease is the time-bounded right of a node to write, and the leader's account of who holds one.
+// Package lease implements a node's time-limited right to write, and the leader's record of granted
+// leases.
 //
-// The leader keeps a Table; every node keeps a Holder. Both count on a Clock that goes on while the machine sleeps. The
-// package starts no goroutine, sends nothing and commits nothing: the caller moves heartbeats and decides when to ask.
+// The leader has a Table, and every node has a Holder. Both use a Clock that keeps running during
+// suspend. The package starts no goroutines, sends nothing and commits nothing; the caller
+// transports heartbeats and drives all checks.
 //
-// What makes it safe, with TTL the length of a lease:
+// These rules make leases safe, where TTL is the lease duration:
 //
-//   - A holder counts from before it sent the heartbeat, less the age of the leader's proof that it still was the leader.
-//     So a lease ends at most TTL after a moment at which its leader was certainly the only one, however long the answer
-//     took and however long either process was stopped.
-//   - A table is made when a leader's term begins, and gives every node a full TTL before it may be condemned. So it
-//     outwaits every lease that an earlier leader gave.
-//   - A node is condemned only TTL + Margin after its last heartbeat arrived, and from that moment is refused a lease until
-//     the cluster has committed what became of it.
-//   - What a node is allowed may be taken from it while it is up only when it is withheld its lease, and has none any more.
-//   - A lease is good for a state. A node is granted one only when its own state contains that it is up, and everything that
-//     was committed before this leader's term: what it was allowed before it was condemned may be another's by now.
+//   - A holder counts its lease from the time it sent the heartbeat, minus the age of the leader's
+//     proof of leadership. A lease therefore expires at most TTL after a moment at which its
+//     grantor was the only leader, regardless of network delays and process pauses.
+//   - A new leader's table gives every node a full TTL before the node can be fenced. By then all
+//     leases of earlier leaders have expired.
+//   - A node is fenced TTL + Margin after its last heartbeat arrived. A fenced node gets no lease
+//     until the cluster has committed that it is up again.
+//   - A running node may lose its roles only after its lease was withheld and has expired.
+//   - A lease requires a current state. A node gets one only after it has applied the entry that
+//     marks it as up, and all entries committed before the leader's term. Its earlier roles may
+//     have moved to other nodes while it was fenced.
 package lease
 
 import (
@@ -27,33 +30,35 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Clock reads a time that never goes back and counts sleep. Only differences have a meaning.
+// Clock returns a monotonic time that includes suspend. Only differences between readings are
+// meaningful.
 type Clock func() time.Duration
 
-// Boottime is CLOCK_BOOTTIME.
+// Boottime returns the current reading of CLOCK_BOOTTIME.
 func Boottime() time.Duration {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
-		panic(fmt.Sprintf("lease: CLOCK_BOOTTIME: %v", err)) // every Linux has had it since 2.6.39
+		panic(fmt.Sprintf("lease: CLOCK_BOOTTIME: %v", err)) // Linux has supported this clock since 2.6.39.
 	}
 	return time.Duration(ts.Nano())
 }
 
-// Terms are the lengths that a cluster agrees on.
+// Terms holds the lease durations, on which all nodes must agree.
 type Terms struct {
-	TTL    time.Duration // of a lease
-	Margin time.Duration // on top, before a silent node is condemned: for clocks that run at different rates
+	TTL    time.Duration // duration of a lease
+	Margin time.Duration // extra wait before an unresponsive node is fenced, to allow for clock drift
 }
 
-// Holder is a node's own lease. The zero value holds none.
+// Holder is a node's own lease. The zero value holds no lease.
 type Holder struct {
 	mu    sync.Mutex
 	until time.Duration
 	held  bool
 }
 
-// Grant extends the lease after an answer to a heartbeat sent at sent, by a leader whose proof of leadership was age old
-// when it answered. An answer that arrives late never shortens a lease.
+// Grant extends the lease to sent - age + ttl. sent is the heartbeat's send time, and age is the
+// age of the leader's proof of leadership when it responded. A late response never shortens the
+// lease.
 func (h *Holder) Grant(sent, age, ttl time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -62,14 +67,15 @@ func (h *Holder) Grant(sent, age, ttl time.Duration) {
 	}
 }
 
-// Revoke ends the lease at once: the leader has said that it has condemned this node.
+// Revoke ends the lease immediately. The node calls it when the leader reports that the node is
+// fenced.
 func (h *Holder) Revoke() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.held = false
 }
 
-// Left is for how long the lease is good; not positive means that the node must not write.
+// Left returns the remaining lease time. The node must not write if it is zero or negative.
 func (h *Holder) Left(now time.Duration) time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -79,106 +85,113 @@ func (h *Holder) Left(now time.Duration) time.Duration {
 	return h.until - now
 }
 
-// Table is the account of one leader's term.
+// Table tracks the leases of all nodes during one leader's term.
 type Table struct {
-	terms Terms
-	clock Clock
-	began time.Duration
-	state uint64 // the log entry that the term began with
+	terms      Terms
+	clock      Clock
+	startedAt  time.Duration
+	startIndex uint64 // log index at which the term started
 
 	mu    sync.Mutex
-	nodes map[cairn.NodeID]*entry
+	nodes map[cairn.NodeID]*nodeLease
 }
 
-type entry struct {
-	heard     time.Duration
-	condemned bool
-	withheld  int    // by how many
-	since     uint64 // the log entry that its state must contain
+type nodeLease struct {
+	lastHeartbeat time.Duration
+	fenced        bool
+	withheld      int    // number of Withhold calls not yet released
+	requiredIndex uint64 // log index that the node must apply before it gets a lease
 }
 
-// NewTable opens the account of a term that begins now, with a state that contains the log entry of index state.
+// NewTable returns the table for a term that starts now. state is the log index that the leader has
+// applied.
 func NewTable(terms Terms, clock Clock, state uint64) *Table {
-	return &Table{terms: terms, clock: clock, began: clock(), state: state, nodes: make(map[cairn.NodeID]*entry)}
+	return &Table{terms: terms, clock: clock, startedAt: clock(), startIndex: state, nodes: make(map[cairn.NodeID]*nodeLease)}
 }
 
-func (t *Table) entry(node cairn.NodeID) *entry {
+func (t *Table) getOrCreate(node cairn.NodeID) *nodeLease {
 	e := t.nodes[node]
 	if e == nil {
-		e = &entry{heard: t.began, since: t.state}
+		e = &nodeLease{lastHeartbeat: t.startedAt, requiredIndex: t.startIndex}
 		t.nodes[node] = e
 	}
 	return e
 }
 
-// Heard records a heartbeat of a node whose state contained the log entry of index applied when it was sent, and reports whether
-// it may be answered with a lease. It may not be while the node is condemned, until Settle says what the cluster has
-// committed, nor before the node knows of that, nor while it is withheld. Only one that is condemned loses what it may still hold.
-func (t *Table) Heard(node cairn.NodeID, applied uint64) (grant, condemned bool) {
+// RecordHeartbeat records a heartbeat from a node that had applied the given log index, and reports
+// whether the node may be granted a lease. It may not while it is fenced, while its lease is
+// withheld, or before it has applied the required index. Only a fenced node must give up a lease
+// that it still holds.
+func (t *Table) Heard(node cairn.NodeID, applied uint64) (grant, fenced bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	e := t.entry(node)
-	e.heard = t.clock()
-	return !e.condemned && e.withheld == 0 && applied >= e.since, e.condemned
+	e := t.getOrCreate(node)
+	e.lastHeartbeat = t.clock()
+	return !e.fenced && e.withheld == 0 && applied >= e.requiredIndex, e.fenced
 }
 
-// Silent reports for how long a node has not been heard, in this term.
+// SinceHeartbeat returns the time since the node's last heartbeat, or since the start of the term
+// if there was none.
 func (t *Table) Silent(node cairn.NodeID) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.clock() - t.entry(node).heard
+	return t.clock() - t.getOrCreate(node).lastHeartbeat
 }
 
-// Condemn marks a node that the committed state has as up, if it has been silent for too long, and reports whether the
-// caller must now commit that it is down. After that the node gets no lease before it is settled as up.
+// FenceIfSilent fences a node that is committed as up if its heartbeats have stopped for longer
+// than TTL + Margin. It reports whether the node is fenced, in which case the caller must commit
+// that it is down. The node then gets no lease until RecordCommit marks it as up.
 func (t *Table) Condemn(node cairn.NodeID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	e := t.entry(node)
-	if t.clock()-e.heard > t.terms.TTL+t.terms.Margin {
-		e.condemned = true
+	e := t.getOrCreate(node)
+	if t.clock()-e.lastHeartbeat > t.terms.TTL+t.terms.Margin {
+		e.fenced = true
 	}
-	return e.condemned
+	return e.fenced
 }
 
-// Back reports whether a node that the committed state has as down is heard again, so that the caller should commit that
-// it is up. It stays without a lease until Settle.
+// HasReturned reports whether a node that is committed as down sends heartbeats again, in which
+// case the caller should commit that it is up. The node stays fenced until RecordCommit.
 func (t *Table) Back(node cairn.NodeID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	e := t.entry(node)
-	e.condemned = true
-	return e.heard > t.began && t.clock()-e.heard < t.terms.TTL
+	e := t.getOrCreate(node)
+	e.fenced = true
+	return e.lastHeartbeat > t.startedAt && t.clock()-e.lastHeartbeat < t.terms.TTL
 }
 
-// Settle tells the table what has been committed of a node, in the log entry of index: up lifts the condemnation.
+// RecordCommit records that the log entry at index marked the node as up or down. Marking it as up
+// lifts the fence.
 func (t *Table) Settle(node cairn.NodeID, up bool, index uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	e := t.entry(node)
-	e.condemned, e.since = !up, max(e.since, index)
+	e := t.getOrCreate(node)
+	e.fenced, e.requiredIndex = !up, max(e.requiredIndex, index)
 }
 
-// Withhold grants a node no lease until Release, and reports whether it may hold one yet: for a TTL, if its clock goes right.
+// Withhold denies the node new leases until Release. It reports whether the node may still hold a
+// lease, which lasts at most TTL on a correct clock.
 func (t *Table) Withhold(node cairn.NodeID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	e := t.entry(node)
+	e := t.getOrCreate(node)
 	e.withheld++
-	return !e.condemned
+	return !e.fenced
 }
 
-// Release takes back one Withhold. The node gets a lease again when its state contains the log entry of index.
+// Release undoes one Withhold. The node gets a lease again once it has applied the log entry at
+// index.
 func (t *Table) Release(node cairn.NodeID, index uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if e := t.nodes[node]; e != nil && e.withheld > 0 { // it may have been forgotten meanwhile
+	if e := t.nodes[node]; e != nil && e.withheld > 0 { // Forget may have dropped the node meanwhile.
 		e.withheld--
-		e.since = max(e.since, index)
+		e.requiredIndex = max(e.requiredIndex, index)
 	}
 }
 
-// Forget drops a node that has been removed.
+// Forget drops the record of a node that was removed from the cluster.
 func (t *Table) Forget(node cairn.NodeID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

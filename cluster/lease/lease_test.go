@@ -13,12 +13,12 @@ import (
 
 var terms = lease.Terms{TTL: 2 * time.Second, Margin: 500 * time.Millisecond}
 
-// clock is a clock that the test moves.
-type clock struct{ now time.Duration }
+// fakeClock is a clock that the test advances manually.
+type fakeClock struct{ now time.Duration }
 
-func (c *clock) read() time.Duration { return c.now }
+func (c *fakeClock) read() time.Duration { return c.now }
 
-func TestHolder(t *testing.T) {
+func TestHolderRemainingTime(t *testing.T) {
 	const ttl = 2 * time.Second
 	for _, test := range []struct {
 		name  string
@@ -54,34 +54,34 @@ func TestHolder(t *testing.T) {
 	}
 }
 
-func TestANewTermGivesEveryoneAFullLease(t *testing.T) {
-	c := &clock{now: time.Hour}
+func TestNewTermWaitsOutEarlierLeases(t *testing.T) {
+	c := &fakeClock{now: time.Hour}
 	table := lease.NewTable(terms, c.read, 0)
 	c.now += terms.TTL + terms.Margin
 	if table.Condemn("n1") {
-		t.Error("condemned before a lease of the earlier leader was certainly over")
+		t.Error("fenced before the earlier leader's lease had certainly expired")
 	}
 	c.now++
 	if !table.Condemn("n1") {
-		t.Error("not condemned after that")
+		t.Error("not fenced after the lease and margin had passed")
 	}
 }
 
-func TestCondemnedGetsNoLeaseUntilItIsSettled(t *testing.T) {
-	c := &clock{}
+func TestFencedNodeGetsNoLeaseUntilCommittedUp(t *testing.T) {
+	c := &fakeClock{}
 	table := lease.NewTable(terms, c.read, 7)
 	c.now = time.Second
-	if grant, condemned := table.Heard("n1", 6); grant || condemned {
-		t.Errorf("a node that does not know of everything before the term: granted %v, condemned %v", grant, condemned)
+	if grant, fenced := table.Heard("n1", 6); grant || fenced {
+		t.Errorf("a node that has not applied all entries before the term: granted %v, fenced %v", grant, fenced)
 	}
 	if grant, _ := table.Heard("n1", 7); !grant {
-		t.Fatal("refused a node that is well")
+		t.Fatal("denied a healthy node")
 	}
 	c.now += terms.TTL + terms.Margin + 1
 	if !table.Condemn("n1") {
-		t.Fatal("a silent node was not condemned")
+		t.Fatal("a silent node was not fenced")
 	}
-	if grant, condemned := table.Heard("n1", 8); grant || !condemned {
+	if grant, fenced := table.Heard("n1", 8); grant || !fenced {
 		t.Error("granted between the decision and its commit")
 	}
 	if !table.Back("n1") {
@@ -99,16 +99,16 @@ func TestCondemnedGetsNoLeaseUntilItIsSettled(t *testing.T) {
 	}
 }
 
-func TestWithheldGetsNoLeaseUntilItKnows(t *testing.T) {
-	c := &clock{}
+func TestWithheldLeaseResumesAfterReleaseIsApplied(t *testing.T) {
+	c := &fakeClock{}
 	table := lease.NewTable(terms, c.read, 7)
 	for range 2 {
 		if !table.Withhold("n1") {
 			t.Error("said that a node which is up holds no lease")
 		}
 	}
-	if grant, condemned := table.Heard("n1", 8); grant || condemned {
-		t.Errorf("withheld twice: granted %v, condemned %v", grant, condemned)
+	if grant, fenced := table.Heard("n1", 8); grant || fenced {
+		t.Errorf("withheld twice: granted %v, fenced %v", grant, fenced)
 	}
 	table.Release("n1", 9)
 	if grant, _ := table.Heard("n1", 9); grant {
@@ -124,7 +124,7 @@ func TestWithheldGetsNoLeaseUntilItKnows(t *testing.T) {
 	c.now += terms.TTL + terms.Margin + 1
 	table.Condemn("n1")
 	if table.Withhold("n1") {
-		t.Error("said that a condemned node may hold a lease")
+		t.Error("reported that a fenced node may hold a lease")
 	}
 	table.Forget("n1")
 	table.Release("n1", 10)
@@ -133,8 +133,8 @@ func TestWithheldGetsNoLeaseUntilItKnows(t *testing.T) {
 	}
 }
 
-func TestADownNodeOfAnEarlierTermIsNotBackUntilHeard(t *testing.T) {
-	c := &clock{now: time.Hour}
+func TestDownNodeStaysDownUntilHeartbeat(t *testing.T) {
+	c := &fakeClock{now: time.Hour}
 	table := lease.NewTable(terms, c.read, 0)
 	c.now += time.Second
 	if table.Back("n1") {
@@ -145,48 +145,52 @@ func TestADownNodeOfAnEarlierTermIsNotBackUntilHeard(t *testing.T) {
 	}
 }
 
-// TestNoLeaseOutlivesItsNodesDownState plays random delays, pauses, lost messages and changes of leader against the rule
-// that everything else rests on: when a leader commits that a node is down, the node holds no lease.
+// TestNoLeaseOutlivesItsNodesDownState simulates random delays, pauses, lost messages and leader
+// changes. It checks the central invariant: a node holds no lease when a leader commits that it is
+// down.
 func TestNoLeaseOutlivesItsNodesDownState(t *testing.T) {
 	seed := testseed.Get(t)
 	for round := range uint64(200) {
-		playLeases(t, rand.New(rand.NewPCG(seed, round)))
+		simulateLeases(t, rand.New(rand.NewPCG(seed, round)))
 		if t.Failed() {
 			t.Fatalf("seed %d, round %d", seed, round)
 		}
 	}
 }
 
-// leader is a leader as the node sees it. Until a successor is elected its proof is fresh; after that it stays what it was.
+// leader is a simulated leader. Its proof of leadership stays fresh until a successor is elected,
+// and then stops advancing.
 type leader struct {
 	table *lease.Table
 	proof time.Duration
 }
 
-type answer struct {
+type heartbeatResponse struct {
 	arrives, sent, age time.Duration
 	granted            bool
 }
 
-func playLeases(t *testing.T, random *rand.Rand) {
+func simulateLeases(t *testing.T, random *rand.Rand) {
 	const node = cairn.NodeID("n1")
-	c := &clock{now: time.Hour}
-	log, applied, up := uint64(0), uint64(0), uint64(0) // newest entry; newest one that the node knows; when it was last put up
+	c := &fakeClock{now: time.Hour}
+	// log is the newest entry, applied is the node's applied index, and up is the entry that last
+	// marked the node as up.
+	log, applied, up := uint64(0), uint64(0), uint64(0)
 	current := &leader{table: lease.NewTable(terms, c.read, log)}
-	old := current // may go on answering: it does not know yet that it was replaced
+	old := current // A deposed leader may keep responding, unaware that it was replaced.
 	var holder lease.Holder
-	var answers []answer
+	var responses []heartbeatResponse
 	down := false
 	for range 400 {
 		c.now += time.Duration(random.Int64N(int64(200 * time.Millisecond)))
 		current.proof = c.now
 		switch random.IntN(20) {
-		case 0: // a successor is elected
+		case 0: // Elect a new leader.
 			old, current = current, &leader{table: lease.NewTable(terms, c.read, log), proof: c.now}
-		case 1: // everything stands still
+		case 1: // Pause all processes.
 			c.now += time.Duration(random.Int64N(int64(4 * time.Second)))
 		}
-		if random.IntN(3) > 0 { // a heartbeat reaches one of them
+		if random.IntN(3) > 0 { // Deliver a heartbeat to the current or the old leader.
 			to := current
 			if random.IntN(4) == 0 {
 				to = old
@@ -194,17 +198,17 @@ func playLeases(t *testing.T, random *rand.Rand) {
 			sent := c.now - time.Duration(random.Int64N(int64(50*time.Millisecond)))
 			granted, _ := to.table.Heard(node, applied)
 			granted = granted && (to != current || !down)
-			answers = append(answers, answer{
+			responses = append(responses, heartbeatResponse{
 				arrives: c.now + time.Duration(random.Int64N(int64(3*time.Second))), sent: sent, age: c.now - to.proof, granted: granted,
 			})
 		}
-		answers = slices.DeleteFunc(answers, func(a answer) bool {
+		responses = slices.DeleteFunc(responses, func(a heartbeatResponse) bool {
 			if a.granted && a.arrives <= c.now {
 				holder.Grant(a.sent, a.age, terms.TTL)
 			}
 			return !a.granted || a.arrives <= c.now
 		})
-		if random.IntN(3) == 0 { // the node gets some of the log
+		if random.IntN(3) == 0 { // Let the node apply part of the log.
 			applied += random.Uint64N(log - applied + 1)
 		}
 		switch {
