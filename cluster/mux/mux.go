@@ -1,10 +1,12 @@
-// Package mux shares one TCP port between the protocols of a node, told apart by the ALPN name in the TLS handshake.
+// Package mux shares one TCP port between a node's protocols, selected by the ALPN name in the TLS
+// handshake.
 //
-// It knows nothing of what is spoken inside: it accepts, shakes hands under a deadline, and hands the connection to the
-// listener of its protocol. What is not TLS, names no known protocol or does not finish its handshake is dropped.
+// It accepts a connection, completes the handshake under a deadline, and passes the connection to
+// its protocol's listener. It drops connections that are not TLS, name no known protocol or do not
+// finish the handshake.
 //
-// The mux never makes a new connection wait for another one's handshake. The listener that it is
-// given limits their number; the mux exempts other nodes from that limit.
+// Handshakes never wait for each other. The underlying listener limits the number of connections,
+// and the mux exempts connections from other nodes from that limit.
 package mux
 
 import (
@@ -21,40 +23,41 @@ import (
 	"github.com/cairn-storage/cairn/cluster/identity"
 )
 
-// backlog is how many finished connections wait for their listener before they are dropped.
+// backlog is the number of established connections queued per listener. Further ones are dropped.
 const backlog = 1024
 
-// pinner is a connection of a listener that closes idle connections when it has too many.
+// pinner is a connection that can be exempted when its listener evicts idle connections.
 type pinner interface{ Pin() }
 
-// Protocols maps an ALPN name to the TLS configuration that answers it.
+// Protocols maps each ALPN name to its TLS server configuration.
 type Protocols map[string]*tls.Config
 
-// Mux owns a listener. Its goroutines are one accept loop and one per handshake; Close ends and awaits them.
+// Mux routes the connections of one listener by protocol. It runs one accept goroutine and one per
+// handshake; Close stops and waits for them.
 type Mux struct {
-	listener  net.Listener
-	listeners map[string]*listener
-	config    *tls.Config
-	patience  time.Duration // with a handshake
-	logger    *slog.Logger
-	refused   func(peer net.Addr, why error)
-	ctx       context.Context
-	cancel    context.CancelFunc
-	running   sync.WaitGroup
+	listener         net.Listener
+	listeners        map[string]*listener
+	config           *tls.Config
+	handshakeTimeout time.Duration // maximum duration of a TLS handshake
+	logger           *slog.Logger
+	refused          func(peer net.Addr, why error)
+	ctx              context.Context
+	cancel           context.CancelFunc
+	running          sync.WaitGroup
 }
 
-// New starts to serve the listener, which it then owns. Patience is how long a peer may take to prove who it is. refused hears of those who
-// show no good certificate; it may be nil.
-func New(inner net.Listener, protocols Protocols, patience time.Duration, logger *slog.Logger, refused func(peer net.Addr, why error)) *Mux {
+// New takes ownership of inner and starts serving it. refused, if not nil, is called for each peer
+// that presents no valid certificate.
+func New(inner net.Listener, protocols Protocols, handshakeTimeout time.Duration, logger *slog.Logger, refused func(peer net.Addr, why error)) *Mux {
 	ctx, cancel := context.WithCancel(context.Background())
 	m := &Mux{
-		listener:  inner,
-		listeners: make(map[string]*listener),
-		patience:  patience,
-		logger:    logger,
-		refused:   refused,
-		ctx:       ctx,
-		cancel:    cancel,
+		listener:         inner,
+		listeners:        make(map[string]*listener),
+		handshakeTimeout: handshakeTimeout,
+		logger:           logger,
+		refused:          refused,
+		ctx:              ctx,
+		cancel:           cancel,
 	}
 	for name := range protocols {
 		m.listeners[name] = &listener{addr: inner.Addr(), conns: make(chan net.Conn, backlog), closed: make(chan struct{})}
@@ -65,7 +68,7 @@ func New(inner net.Listener, protocols Protocols, patience time.Duration, logger
 			for _, name := range hello.SupportedProtos {
 				switch config := protocols[name]; {
 				case config == nil:
-				case config.GetConfigForClient != nil: // TLS would not ask again
+				case config.GetConfigForClient != nil: // crypto/tls does not call a nested GetConfigForClient.
 					return config.GetConfigForClient(hello)
 				default:
 					return config, nil
@@ -74,19 +77,20 @@ func New(inner net.Listener, protocols Protocols, patience time.Duration, logger
 			return nil, fmt.Errorf("no protocol of this port among %q", hello.SupportedProtos)
 		},
 	}
-	m.running.Go(m.accept)
+	m.running.Go(m.acceptLoop)
 	return m
 }
 
-// Listener returns the listener of a protocol. Closing it drops the connections that wait for it and later ones.
+// Listener returns the listener for a protocol. Closing it drops queued and future connections of
+// that protocol.
 func (m *Mux) Listener(protocol string) net.Listener { return m.listeners[protocol] }
 
-// Close closes the port and every listener. Connections that were handed out are their owners'.
+// Close closes the port and all listeners. Connections that were already accepted stay open.
 func (m *Mux) Close() error {
 	m.cancel()
 	err := m.listener.Close()
 	for _, l := range m.listeners {
-		_ = l.Close() // never fails
+		_ = l.Close() // Closing a protocol listener never fails.
 	}
 	m.running.Wait()
 	if errors.Is(err, net.ErrClosed) {
@@ -95,14 +99,14 @@ func (m *Mux) Close() error {
 	return err
 }
 
-func (m *Mux) accept() {
+func (m *Mux) acceptLoop() {
 	for {
 		conn, err := m.listener.Accept()
 		if err != nil {
 			if m.ctx.Err() != nil {
 				return
 			}
-			// Most likely out of descriptors: accepting again at once would only spin.
+			// The process is probably out of file descriptors, so an immediate retry would spin.
 			m.logger.Warn("port: accept", "error", err)
 			select {
 			case <-time.After(100 * time.Millisecond):
@@ -111,20 +115,20 @@ func (m *Mux) accept() {
 				return
 			}
 		}
-		m.running.Go(func() { m.handshake(conn) })
+		m.running.Go(func() { m.handshakeAndRoute(conn) })
 	}
 }
 
-func (m *Mux) handshake(conn net.Conn) {
-	ctx, cancel := context.WithTimeout(m.ctx, m.patience)
+func (m *Mux) handshakeAndRoute(conn net.Conn) {
+	ctx, cancel := context.WithTimeout(m.ctx, m.handshakeTimeout)
 	defer cancel()
 	secure := tls.Server(conn, m.config)
 	if err := secure.HandshakeContext(ctx); err != nil {
 		m.logger.Debug("port: handshake", "peer", conn.RemoteAddr().String(), "error", err)
-		if m.refused != nil && isRefusal(err) {
+		if m.refused != nil && isCertificateError(err) {
 			m.refused(conn.RemoteAddr(), err)
 		}
-		_ = conn.Close() // nothing was agreed on
+		_ = conn.Close() // The handshake failed, so the close error is irrelevant.
 		return
 	}
 	if limited, ok := conn.(pinner); ok {
@@ -133,28 +137,29 @@ func (m *Mux) handshake(conn net.Conn) {
 		}
 	}
 	l := m.listeners[secure.ConnectionState().NegotiatedProtocol]
-	if l == nil || !l.offer(secure) {
-		_ = secure.Close() // the listener is gone or does not keep up; the peer dials again
+	if l == nil || !l.enqueue(secure) {
+		_ = secure.Close() // The listener is closed or its queue is full. The peer will dial again.
 	}
 }
 
-// isRefusal reports whether a handshake failed for want of a good certificate. Clients in Go send none if theirs is of another authority, and
-// package tls has no type for that error.
-func isRefusal(err error) bool {
+// isCertificateError reports whether a handshake failed because the client had no valid
+// certificate. Go clients send none if theirs is from another CA, and package tls has no type for
+// that error.
+func isCertificateError(err error) bool {
 	_, bad := errors.AsType[*tls.CertificateVerificationError](err)
 	return bad || strings.Contains(err.Error(), "client didn't provide a certificate")
 }
 
-// listener is a net.Listener fed by the mux.
+// listener is the net.Listener of one protocol. The mux fills its queue.
 type listener struct {
 	addr   net.Addr
 	conns  chan net.Conn
 	closed chan struct{}
-	mu     sync.Mutex // orders offer and Close, so that no connection is left in a channel that nobody reads
+	mu     sync.Mutex // serializes enqueue and Close, so that no connection is left in the queue
 	done   bool
 }
 
-func (l *listener) offer(conn net.Conn) bool {
+func (l *listener) enqueue(conn net.Conn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.done {
@@ -195,7 +200,7 @@ func (l *listener) Close() error {
 	for {
 		select {
 		case conn := <-l.conns:
-			_ = conn.Close() // nobody will serve it
+			_ = conn.Close() // The connection will never be accepted.
 		default:
 			return nil
 		}

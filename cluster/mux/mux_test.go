@@ -15,8 +15,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// port serves the three protocols of a node; each answers with its own name, then echoes.
-func port(t *testing.T, refused func(net.Addr, error)) (*identity.Identity, string) {
+// startMux serves a node's three protocols. Each handler writes its protocol's name and then
+// echoes.
+func startMux(t *testing.T, refused func(net.Addr, error)) (*identity.Identity, string) {
 	t.Helper()
 	id, err := identity.Found(t.TempDir(), "n1", "demo", []string{"127.0.0.1"}, 0, time.Now())
 	if err != nil {
@@ -54,7 +55,7 @@ func port(t *testing.T, refused func(net.Addr, error)) (*identity.Identity, stri
 	return id, inner.Addr().String()
 }
 
-func ask(address string, config *tls.Config) (string, error) {
+func dialAndRead(address string, config *tls.Config) (string, error) {
 	dialer := &net.Dialer{Timeout: 5 * time.Second}
 	conn, err := tls.DialWithDialer(dialer, "tcp", address, config)
 	if err != nil {
@@ -64,13 +65,13 @@ func ask(address string, config *tls.Config) (string, error) {
 	if err := conn.SetDeadline(time.Now().Add(5 * time.Second)); err != nil {
 		return "", err
 	}
-	_ = conn.CloseWrite() // a rejection shows on the read
-	answer, err := io.ReadAll(conn)
-	return string(answer), err
+	_ = conn.CloseWrite() // A rejection surfaces on the read.
+	response, err := io.ReadAll(conn)
+	return string(response), err
 }
 
-func TestProtocolsAreToldApart(t *testing.T) {
-	id, address := port(t, nil)
+func TestRoutesByALPN(t *testing.T) {
+	id, address := startMux(t, nil)
 	for _, test := range []struct {
 		protocol string
 		config   *tls.Config
@@ -79,15 +80,15 @@ func TestProtocolsAreToldApart(t *testing.T) {
 		{identity.ProtocolRaft, id.ClientConfig(identity.ProtocolRaft, id.Node)},
 		{identity.ProtocolJoin, identity.PinnedConfig(id.Cluster.CAFingerprint)},
 	} {
-		if got, err := ask(address, test.config); err != nil || got != test.protocol {
+		if got, err := dialAndRead(address, test.config); err != nil || got != test.protocol {
 			t.Errorf("%s: got %q, %v", test.protocol, got, err)
 		}
 	}
 }
 
-func TestStrangersAreDropped(t *testing.T) {
+func TestInvalidHandshakesAreRejected(t *testing.T) {
 	refused := make(chan error, 16)
-	id, address := port(t, func(_ net.Addr, why error) { refused <- why })
+	id, address := startMux(t, func(_ net.Addr, why error) { refused <- why })
 	other, err := identity.Found(t.TempDir(), "n1", "demo", nil, 0, time.Now())
 	if err != nil {
 		t.Fatal(err)
@@ -108,19 +109,19 @@ func TestStrangersAreDropped(t *testing.T) {
 		"server is of another cluster":       other.ClientConfig(identity.ProtocolRaft, ""),
 		"pin of another cluster":             identity.PinnedConfig(other.Cluster.CAFingerprint),
 	} {
-		if got, err := ask(address, config); err == nil {
+		if got, err := dialAndRead(address, config); err == nil {
 			t.Errorf("%s: was served %q", name, got)
 		}
 	}
-	var told []string
+	var reported []string
 	for range 2 {
 		select {
 		case why := <-refused:
-			told = append(told, why.Error())
+			reported = append(reported, why.Error())
 		case <-time.After(5 * time.Second):
 		}
 	}
-	if all := strings.Join(told, "; "); !strings.Contains(all, "unknown authority") || !strings.Contains(all, "didn't provide") {
+	if all := strings.Join(reported, "; "); !strings.Contains(all, "unknown authority") || !strings.Contains(all, "didn't provide") {
 		t.Errorf("told of %q", all)
 	}
 	if len(refused) > 0 {
@@ -129,7 +130,7 @@ func TestStrangersAreDropped(t *testing.T) {
 }
 
 func TestPlaintextIsDropped(t *testing.T) {
-	_, address := port(t, nil)
+	_, address := startMux(t, nil)
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
 		t.Fatal(err)
@@ -141,19 +142,19 @@ func TestPlaintextIsDropped(t *testing.T) {
 	if err := conn.SetDeadline(time.Now().Add(5 * time.Second)); err != nil {
 		t.Fatal(err)
 	}
-	answer, err := io.ReadAll(conn)
+	response, err := io.ReadAll(conn)
 	var timeout net.Error
 	if errors.As(err, &timeout) && timeout.Timeout() {
 		t.Fatal("the connection was kept open")
 	}
-	// All that may come back is a TLS alert, record type 21.
-	if len(answer) > 0 && answer[0] != 21 {
-		t.Errorf("plaintext was answered with %q", answer)
+	// The only acceptable response is a TLS alert, record type 21.
+	if len(response) > 0 && response[0] != 21 {
+		t.Errorf("plaintext was answered with %q", response)
 	}
 }
 
 func TestSilentPeersDoNotBlockOthers(t *testing.T) {
-	id, address := port(t, nil)
+	id, address := startMux(t, nil)
 	node, err := tls.Dial("tcp", address, id.ClientConfig(identity.ProtocolRaft, id.Node))
 	if err != nil {
 		t.Fatal(err)
@@ -169,10 +170,10 @@ func TestSilentPeersDoNotBlockOthers(t *testing.T) {
 		}
 		defer conn.Close()
 	}
-	if got, err := ask(address, id.ClientConfig(identity.ProtocolRaft, id.Node)); err != nil || got != identity.ProtocolRaft {
+	if got, err := dialAndRead(address, id.ClientConfig(identity.ProtocolRaft, id.Node)); err != nil || got != identity.ProtocolRaft {
 		t.Errorf("got %q, %v", got, err)
 	}
-	_, _ = io.WriteString(node, "x") // a failure shows on the read
+	_, _ = io.WriteString(node, "x") // A failure surfaces on the read.
 	if _, err := io.ReadFull(node, make([]byte, 1)); err != nil {
 		t.Errorf("the idle connection of a node was closed: %v", err)
 	}
