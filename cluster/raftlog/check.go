@@ -28,11 +28,12 @@ const (
 )
 
 // checkDatabase returns cairn.ErrCorrupt for a file that would crash bbolt. bbolt maps the file and
-// trusts it. It reports damage by a fault or a panic, partly in goroutines of its own (also in
-// Tx.Check), so that no caller can recover. Opening read-only touches only the two meta pages.
+// trusts its contents. Damage causes a fault or a panic, sometimes in bbolt's own goroutines
+// (including those of Tx.Check), where no caller can recover. A read-only open is safe, because it
+// touches only the two meta pages.
 func checkDatabase(path string) error {
 	info, err := os.Stat(path)
-	if errors.Is(err, fs.ErrNotExist) || err == nil && info.Size() == 0 { // a new database
+	if errors.Is(err, fs.ErrNotExist) || err == nil && info.Size() == 0 { // The database is new.
 		return nil
 	}
 	if err != nil {
@@ -43,7 +44,7 @@ func checkDatabase(path string) error {
 		return err
 	}
 	if err != nil {
-		return damaged(err)
+		return corruptError(err)
 	}
 	defer db.Close()
 	file, err := os.Open(path)
@@ -52,34 +53,34 @@ func checkDatabase(path string) error {
 	}
 	defer file.Close()
 	return db.View(func(tx *bbolt.Tx) error {
-		if info, err = file.Stat(); err != nil { // now that the file is locked
+		if info, err = file.Stat(); err != nil { // Stat again now that the file is locked.
 			return err
 		}
 		if info.Size() < tx.Size() {
-			return damaged(fmt.Errorf("it has %d of %d bytes", info.Size(), tx.Size()))
+			return corruptError(fmt.Errorf("it has %d of %d bytes", info.Size(), tx.Size()))
 		}
 		size := uint64(db.Info().PageSize)
-		c := &checker{file: file, pageSize: size, seen: make([]bool, uint64(tx.Size())/size)}
-		return damaged(c.checkPage(uint64(tx.Cursor().Bucket().Root()), nil, nil))
+		c := &pageChecker{file: file, pageSize: size, seen: make([]bool, uint64(tx.Size())/size)}
+		return corruptError(c.checkPage(uint64(tx.Cursor().Bucket().Root()), nil, nil))
 	})
 }
 
-func damaged(cause error) error {
+func corruptError(cause error) error {
 	if cause == nil {
 		return nil
 	}
 	return fmt.Errorf("is damaged: %v: %w", cause, cairn.ErrCorrupt)
 }
 
-// checker reads the pages that a database uses.
-type checker struct {
+// pageChecker validates the reachable pages of a bbolt database.
+type pageChecker struct {
 	file     io.ReaderAt
 	pageSize uint64
-	seen     []bool // by page ID
+	seen     []bool // visited pages, indexed by page ID
 }
 
 // checkPage checks the tree below a page, whose keys must be in [low, high). nil is unbounded.
-func (c *checker) checkPage(id uint64, low, high []byte) error {
+func (c *pageChecker) checkPage(id uint64, low, high []byte) error {
 	pages := uint64(len(c.seen))
 	if id < 2 || id >= pages {
 		return fmt.Errorf("page %d is out of range", id)
@@ -105,7 +106,7 @@ func (c *checker) checkPage(id uint64, low, high []byte) error {
 	return c.checkElements(id, page, low, high)
 }
 
-func (c *checker) checkElements(id uint64, page, low, high []byte) error {
+func (c *pageChecker) checkElements(id uint64, page, low, high []byte) error {
 	elements, ok := parseElements(page)
 	if !ok {
 		return fmt.Errorf("page %d is invalid", id)
@@ -142,7 +143,8 @@ type element struct {
 	isBranch, isBucket bool
 }
 
-// parseElements returns false unless the page is a branch or a leaf that contains all of its elements.
+// parseElements returns false unless the page is a branch or a leaf that contains all of its
+// elements.
 func parseElements(page []byte) ([]element, bool) {
 	if len(page) < pageHeader {
 		return nil, false

@@ -12,8 +12,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// TestDamagedPagesNeverPanic changes bytes in the headers and elements of a database's pages. The
-// database is rejected as corrupt, or bbolt can read and write it.
+// TestDamagedPagesNeverPanic corrupts bytes in the headers and elements of database pages. Either
+// the database is rejected as corrupt, or bbolt can read and write it.
 func TestDamagedPagesNeverPanic(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "db")
@@ -22,7 +22,7 @@ func TestDamagedPagesNeverPanic(t *testing.T) {
 	const entries = 60
 	var all []*raft.Log
 	for i := range uint64(entries) {
-		all = append(all, entry(i+1, 1, int(i%7)*900))
+		all = append(all, newEntry(i+1, 1, int(i%7)*900))
 	}
 	must(t, errors.Join(store.StoreLogs(all), store.SetUint64([]byte(seedKey), 1), store.Close()))
 	intact, err := os.ReadFile(path)
@@ -45,8 +45,8 @@ func TestDamagedPagesNeverPanic(t *testing.T) {
 		_, err = store.LastIndex()
 		must(t, err)
 		for i := range uint64(entries) {
-			_ = store.GetLog(i+1, new(raft.Log)) // its contents may be damaged
+			_ = store.GetLog(i+1, new(raft.Log)) // The entry's contents may be damaged.
 		}
-		must(t, store.StoreLog(entry(entries+1, 1, 10)))
+		must(t, store.StoreLog(newEntry(entries+1, 1, 10)))
 	})
 }

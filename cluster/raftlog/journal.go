@@ -18,11 +18,12 @@ import (
 //	record  checksum (8 bytes), length of its entries (4 bytes), entries, zeros up to the end of a page
 //	entry   entryHeader, data, extensions
 //
-// The checksum is the XXH64 of length and entries, with the seed that the database has.
+// The checksum is the XXH64 of the length and entries, using the seed stored in the database.
 const (
-	// pageSize aligns records, so that a write that is torn cannot damage an earlier one.
+	// pageSize aligns records, so that a torn write cannot damage an earlier record.
 	pageSize = 4096
-	// journalSize is where the journal begins again. Overwriting changes no metadata, which the file system would have to flush, too.
+	// journalSize is the size at which the journal restarts from offset 0. Overwriting changes no
+	// file metadata, which would need an extra flush.
 	journalSize = 1 << 20
 
 	checksumSize = 8
@@ -36,35 +37,36 @@ type entryHeader struct {
 	Data, Extensions uint32
 }
 
-// durableFile has each write on the disk before it returns.
+// durableFile is a file whose writes reach the disk before they return.
 type durableFile interface {
 	io.WriterAt
 	io.Closer
 }
 
 type journal struct {
-	file   durableFile
-	seed   uint64
-	room   int // bytes left
-	buffer []byte
+	file      durableFile
+	seed      uint64
+	remaining int // bytes left before the journal is full
+	buffer    []byte
 }
 
-// seal leaves no room until the next reset.
-func (j *journal) seal()        { j.room = 0 }
-func (j *journal) sealed() bool { return j.room == 0 }
+// seal marks the journal as full, so that it accepts no records until the next reset.
+func (j *journal) seal()          { j.remaining = 0 }
+func (j *journal) isSealed() bool { return j.remaining == 0 }
 
-func (j *journal) reset(seed uint64) { j.seed, j.room = seed, journalSize }
+func (j *journal) reset(seed uint64) { j.seed, j.remaining = seed, journalSize }
 
-func (j *journal) fits(entries []*raft.Log) bool {
+func (j *journal) hasSpaceFor(entries []*raft.Log) bool {
 	size := recordHeader
 	for _, entry := range entries {
 		size += binary.Size(entryHeader{}) + len(entry.Data) + len(entry.Extensions)
 	}
-	return size <= j.room
+	return size <= j.remaining
 }
 
-// append writes entries that fit as one record. No record follows one that has failed.
-func (j *journal) append(entries []*raft.Log) (err error) {
+// appendRecord writes entries as one record; they must fit. A failed write seals the journal, so
+// that no record follows it.
+func (j *journal) appendRecord(entries []*raft.Log) (err error) {
 	record := append(j.buffer[:0], make([]byte, recordHeader)...)
 	for _, e := range entries {
 		header := entryHeader{e.Index, e.Term, e.Type, e.AppendedAt.UnixMicro(), uint32(len(e.Data)), uint32(len(e.Extensions))}
@@ -75,28 +77,28 @@ func (j *journal) append(entries []*raft.Log) (err error) {
 	}
 	binary.BigEndian.PutUint32(record[checksumSize:], uint32(len(record)-recordHeader))
 	binary.BigEndian.PutUint64(record, checksum(j.seed, record[checksumSize:]))
-	j.buffer = append(record, make([]byte, padded(len(record))-len(record))...)
-	if _, err := j.file.WriteAt(j.buffer, int64(journalSize-j.room)); err != nil {
+	j.buffer = append(record, make([]byte, roundUpToPage(len(record))-len(record))...)
+	if _, err := j.file.WriteAt(j.buffer, int64(journalSize-j.remaining)); err != nil {
 		j.seal()
 		return err
 	}
-	j.room -= len(j.buffer)
+	j.remaining -= len(j.buffer)
 	return nil
 }
 
-func padded(size int) int { return (size + pageSize - 1) / pageSize * pageSize }
+func roundUpToPage(size int) int { return (size + pageSize - 1) / pageSize * pageSize }
 
 func checksum(seed uint64, data []byte) uint64 {
 	sum := xxhash.NewWithSeed(seed)
-	_, _ = sum.Write(data) // never fails
+	_, _ = sum.Write(data) // Writing to a hash never fails.
 	return sum.Sum64()
 }
 
-// readJournal returns the entries up to the first invalid record. A crash can tear only the last one, so a valid record behind it shows that
-// the disk has lost acknowledged entries.
+// readJournal returns the entries before the first invalid record. A crash can tear only the last
+// record, so a valid record after an invalid one means that the disk lost acknowledged entries.
 func readJournal(data []byte, seed uint64) (entries []*raft.Log, err error) {
 	for at, end := 0, 0; at < len(data); {
-		body, valid := recordAt(data[at:], seed)
+		body, valid := parseRecord(data[at:], seed)
 		if !valid {
 			at += pageSize
 			continue
@@ -104,16 +106,16 @@ func readJournal(data []byte, seed uint64) (entries []*raft.Log, err error) {
 		if at != end {
 			return nil, fmt.Errorf("record at byte %d is damaged: %w", end, cairn.ErrCorrupt)
 		}
-		if entries, err = appendEntries(entries, body); err != nil {
+		if entries, err = decodeEntries(entries, body); err != nil {
 			return nil, fmt.Errorf("record at byte %d: %w", at, err)
 		}
-		at += padded(recordHeader + len(body))
+		at += roundUpToPage(recordHeader + len(body))
 		end = at
 	}
 	return entries, nil
 }
 
-func recordAt(data []byte, seed uint64) (body []byte, valid bool) {
+func parseRecord(data []byte, seed uint64) (body []byte, valid bool) {
 	if len(data) < recordHeader {
 		return nil, false
 	}
@@ -124,7 +126,7 @@ func recordAt(data []byte, seed uint64) (body []byte, valid bool) {
 	return data[recordHeader:end], binary.BigEndian.Uint64(data) == checksum(seed, data[checksumSize:end])
 }
 
-func appendEntries(entries []*raft.Log, body []byte) ([]*raft.Log, error) {
+func decodeEntries(entries []*raft.Log, body []byte) ([]*raft.Log, error) {
 	for len(body) > 0 {
 		var h entryHeader
 		n, err := binary.Decode(body, binary.BigEndian, &h)

@@ -1,7 +1,9 @@
-// Package raftlog stores Raft's log. The entries are in a bbolt database, which flushes the disk twice for each change. So new entries go to a
-// small journal first, with one flush, and move to the database when that is full.
+// Package raftlog stores Raft's log. The entries live in a bbolt database, which flushes the disk
+// twice per change. New entries therefore go to a small journal first, with one flush, and move to
+// the database when the journal is full.
 //
-// It does not know what entries mean, nor snapshots, terms or votes. cluster/DESIGN.md has the format and what each crash leaves.
+// The package does not interpret entries, and does not handle snapshots, terms or votes.
+// cluster/DESIGN.md describes the format and crash recovery.
 package raftlog
 
 import (
@@ -13,14 +15,15 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// database is what the log needs of bbolt. Each change is atomic and durable.
+// database is the part of the bbolt store that the log uses. Each change is atomic and durable.
 type database interface {
 	raft.LogStore
 	raft.StableStore
 	Close() error
 }
 
-// Log is a raft.LogStore. Its entries are those of the database, followed by those of the journal. The first one is always in the database.
+// Log is a raft.LogStore. It consists of the database's entries followed by the journal's. The
+// first entry is always in the database.
 type Log struct {
 	dir      string
 	upgraded func() bool
@@ -30,7 +33,7 @@ type Log struct {
 	journal *journal   // nil in format 1
 
 	mu     sync.RWMutex
-	recent []raft.Log // the entries of the journal
+	recent []raft.Log // in-memory copy of the journal's entries
 }
 
 // FirstIndex implements raft.LogStore.
@@ -38,7 +41,7 @@ func (l *Log) FirstIndex() (uint64, error) { return l.database.FirstIndex() }
 
 // LastIndex implements raft.LogStore.
 func (l *Log) LastIndex() (uint64, error) {
-	if recent := l.journaled(); len(recent) > 0 {
+	if recent := l.journalEntries(); len(recent) > 0 {
 		return recent[len(recent)-1].Index, nil
 	}
 	return l.database.LastIndex()
@@ -46,7 +49,7 @@ func (l *Log) LastIndex() (uint64, error) {
 
 // GetLog implements raft.LogStore.
 func (l *Log) GetLog(index uint64, entry *raft.Log) error {
-	if recent := l.journaled(); len(recent) > 0 && recent[0].Index <= index && index <= recent[len(recent)-1].Index {
+	if recent := l.journalEntries(); len(recent) > 0 && recent[0].Index <= index && index <= recent[len(recent)-1].Index {
 		*entry = recent[index-recent[0].Index]
 		return nil
 	}
@@ -60,7 +63,7 @@ func (l *Log) HasJournal() bool {
 	return l.journal != nil
 }
 
-func (l *Log) journaled() []raft.Log {
+func (l *Log) journalEntries() []raft.Log {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return l.recent
@@ -69,12 +72,13 @@ func (l *Log) journaled() []raft.Log {
 // StoreLog implements raft.LogStore.
 func (l *Log) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.Log{entry}) }
 
-// StoreLogs implements raft.LogStore. After an error a restart may find all of the entries, or none.
+// StoreLogs implements raft.LogStore. After an error, a restart finds either all of the entries or
+// none.
 func (l *Log) StoreLogs(entries []*raft.Log) error {
 	l.writing.Lock()
 	defer l.writing.Unlock()
 	if l.journal == nil && l.upgraded() {
-		if err := l.migrate(); err != nil {
+		if err := l.migrateToFormat2(); err != nil {
 			return fmt.Errorf("raft log: change to format 2: %w", err)
 		}
 	}
@@ -82,13 +86,13 @@ func (l *Log) StoreLogs(entries []*raft.Log) error {
 	if err != nil {
 		return err
 	}
-	if l.journal == nil || !continues(last, entries) || !l.journal.fits(entries) {
-		if err := l.emptyJournal(); err != nil {
+	if l.journal == nil || !continuesLog(last, entries) || !l.journal.hasSpaceFor(entries) {
+		if err := l.flushJournal(); err != nil {
 			return err
 		}
 		return l.sealOnError(l.database.StoreLogs(entries))
 	}
-	if err := l.journal.append(entries); err != nil {
+	if err := l.journal.appendRecord(entries); err != nil {
 		return fmt.Errorf("raft journal: %w", err)
 	}
 	l.mu.Lock()
@@ -99,7 +103,9 @@ func (l *Log) StoreLogs(entries []*raft.Log) error {
 	return nil
 }
 
-// sealOnError keeps the journal from building on a database whose last entry on disk is not known. Its next commit settles that.
+// sealOnError seals the journal if err is not nil, and returns err. After a failed database write
+// the last entry on disk is unknown, so the journal must not extend the database until its next
+// commit.
 func (l *Log) sealOnError(err error) error {
 	if err != nil && l.journal != nil {
 		l.journal.seal()
@@ -107,8 +113,8 @@ func (l *Log) sealOnError(err error) error {
 	return err
 }
 
-// continues reports whether the entries follow the last one of a log that is not empty.
-func continues(last uint64, entries []*raft.Log) bool {
+// continuesLog reports whether entries directly follow index last of a non-empty log.
+func continuesLog(last uint64, entries []*raft.Log) bool {
 	for i, entry := range entries {
 		if entry.Index != last+1+uint64(i) {
 			return false
@@ -117,12 +123,13 @@ func continues(last uint64, entries []*raft.Log) bool {
 	return last > 0 && len(entries) > 0
 }
 
-// emptyJournal moves the journal's entries to the database. A new seed then makes all of its records invalid at once.
-func (l *Log) emptyJournal() error {
+// flushJournal moves the journal's entries to the database. It then stores a new seed, which
+// atomically invalidates all journal records.
+func (l *Log) flushJournal() error {
 	if l.journal == nil {
 		return nil
 	}
-	l.journal.seal() // after an error it is not known which seed the disk has
+	l.journal.seal() // Stay sealed after an error, because the seed on disk is then unknown.
 	if len(l.recent) > 0 {
 		entries := make([]*raft.Log, len(l.recent))
 		for i := range entries {
@@ -144,39 +151,41 @@ func (l *Log) emptyJournal() error {
 	return nil
 }
 
-// deleteStep is how many old entries are deleted at a time. New entries wait for one step, and not for all that a snapshot has made needless.
+// deleteStep is the number of old entries deleted per transaction. An append then waits for one
+// step instead of a whole compaction.
 const deleteStep = 1024
 
-// DeleteRange implements raft.LogStore. A range that includes the last entry is deleted atomically, any other from its beginning on.
+// DeleteRange implements raft.LogStore. A range that includes the last entry is deleted atomically.
+// Other ranges are deleted in steps, oldest first.
 func (l *Log) DeleteRange(from, to uint64) error {
 	last, err := l.LastIndex()
 	if err != nil {
 		return err
 	}
 	for ; to < last && from+deleteStep <= to; from += deleteStep {
-		if err := l.delete(from, from+deleteStep-1); err != nil {
+		if err := l.deleteBatch(from, from+deleteStep-1); err != nil {
 			return err
 		}
 	}
-	return l.delete(from, to)
+	return l.deleteBatch(from, to)
 }
 
-func (l *Log) delete(from, to uint64) error {
+func (l *Log) deleteBatch(from, to uint64) error {
 	l.writing.Lock()
 	defer l.writing.Unlock()
 	last, err := l.database.LastIndex()
 	if err != nil {
 		return err
 	}
-	if to >= last || l.journal != nil && l.journal.sealed() {
-		if err := l.emptyJournal(); err != nil {
+	if to >= last || l.journal != nil && l.journal.isSealed() {
+		if err := l.flushJournal(); err != nil {
 			return err
 		}
 	}
 	return l.sealOnError(l.database.DeleteRange(from, to))
 }
 
-// Close closes the files. It writes nothing, so every start takes the same path as one after a crash.
+// Close closes the files. It writes nothing, so every start uses the crash recovery path.
 func (l *Log) Close() error {
 	l.writing.Lock()
 	defer l.writing.Unlock()

@@ -26,33 +26,33 @@ func must(t rapid.TB, err error) {
 	}
 }
 
-func open(t rapid.TB, dir string, upgraded bool) *Log {
+func openLog(t rapid.TB, dir string, upgraded bool) *Log {
 	t.Helper()
 	l, err := Open(dir, func() bool { return upgraded })
 	must(t, err)
 	return l
 }
 
-func entry(index, term uint64, size int) *raft.Log {
+func newEntry(index, term uint64, size int) *raft.Log {
 	return &raft.Log{
 		Index: index, Term: term, Type: raft.LogType(index % 3), AppendedAt: time.Unix(int64(term), 0),
 		Data: bytes.Repeat([]byte{byte(index + term)}, size), Extensions: []byte{byte(term)},
 	}
 }
 
-// grow stores n more entries, each by itself, and returns them.
-func grow(t rapid.TB, l *Log, n uint64) (added []*raft.Log) {
+// decodeEntries appends n entries, one per write, and returns them.
+func appendNewEntries(t rapid.TB, l *Log, n uint64) (added []*raft.Log) {
 	t.Helper()
 	last, err := l.LastIndex()
 	must(t, err)
 	for i := range n {
-		added = append(added, entry(last+1+i, 1, 100))
+		added = append(added, newEntry(last+1+i, 1, 100))
 		must(t, l.StoreLog(added[i]))
 	}
 	return added
 }
 
-func contents(t rapid.TB, l raft.LogStore) (all []*raft.Log) {
+func readAllEntries(t rapid.TB, l raft.LogStore) (all []*raft.Log) {
 	t.Helper()
 	first, err := l.FirstIndex()
 	must(t, err)
@@ -63,31 +63,33 @@ func contents(t rapid.TB, l raft.LogStore) (all []*raft.Log) {
 		must(t, l.GetLog(index, all[len(all)-1]))
 	}
 	for _, outside := range []uint64{first - 1, last + 1} {
-		if err := l.GetLog(outside, new(raft.Log)); err != raft.ErrLogNotFound { // as Raft compares it
+		// Raft also compares this error by identity.
+		if err := l.GetLog(outside, new(raft.Log)); err != raft.ErrLogNotFound {
 			t.Fatalf("entry %d of a log from %d to %d: %v", outside, first, last, err)
 		}
 	}
 	return all
 }
 
-func same(a, b []*raft.Log) bool {
+func equalEntries(a, b []*raft.Log) bool {
 	return slices.EqualFunc(a, b, func(a, b *raft.Log) bool {
 		return a.Index == b.Index && a.Term == b.Term && a.Type == b.Type && a.AppendedAt.Equal(b.AppendedAt) &&
 			bytes.Equal(a.Data, b.Data) && bytes.Equal(a.Extensions, b.Extensions)
 	})
 }
 
-// failing fails some writes to the real files, which may or may not have reached the disk.
-type failing struct {
+// faultInjector fails random writes to the real files. A failed write may or may not have reached
+// the disk.
+type faultInjector struct {
 	database
 	file durableFile
 	t    *rapid.T
 }
 
-func (f failing) fails() bool { return rapid.IntRange(0, 7).Draw(f.t, "fault") == 5 }
+func (f faultInjector) shouldFail() bool { return rapid.IntRange(0, 7).Draw(f.t, "fault") == 5 }
 
-func (f failing) try(write func() error) error {
-	if !f.fails() {
+func (f faultInjector) writeOrFail(write func() error) error {
+	if !f.shouldFail() {
 		return write()
 	}
 	if rapid.Bool().Draw(f.t, "written") {
@@ -96,21 +98,21 @@ func (f failing) try(write func() error) error {
 	return syscall.EIO
 }
 
-func (f failing) StoreLogs(entries []*raft.Log) error {
-	return f.try(func() error { return f.database.StoreLogs(entries) })
+func (f faultInjector) StoreLogs(entries []*raft.Log) error {
+	return f.writeOrFail(func() error { return f.database.StoreLogs(entries) })
 }
 
-func (f failing) SetUint64(key []byte, value uint64) error {
-	return f.try(func() error { return f.database.SetUint64(key, value) })
+func (f faultInjector) SetUint64(key []byte, value uint64) error {
+	return f.writeOrFail(func() error { return f.database.SetUint64(key, value) })
 }
 
-func (f failing) DeleteRange(from, to uint64) error {
-	return f.try(func() error { return f.database.DeleteRange(from, to) })
+func (f faultInjector) DeleteRange(from, to uint64) error {
+	return f.writeOrFail(func() error { return f.database.DeleteRange(from, to) })
 }
 
-// WriteAt garbles one byte of a write that fails. That may be in the padding, which leaves the record whole.
-func (f failing) WriteAt(data []byte, offset int64) (int, error) {
-	if !f.fails() {
+// WriteAt corrupts one byte of a failing write. If that byte is padding, the record stays valid.
+func (f faultInjector) WriteAt(data []byte, offset int64) (int, error) {
+	if !f.shouldFail() {
 		return f.file.WriteAt(data, offset)
 	}
 	torn := slices.Clone(data)
@@ -120,34 +122,34 @@ func (f failing) WriteAt(data []byte, offset int64) (int, error) {
 	return 0, syscall.EIO
 }
 
-// history is a log, and what it has to contain.
-type history struct {
+// logModel pairs a log with its expected contents.
+type logModel struct {
 	dir     string
 	log     *Log
 	term    uint64
 	want    []*raft.Log
-	unknown [][]*raft.Log // what it contains instead if a write that failed has reached the disk
+	unknown [][]*raft.Log // alternative contents, if a failed write reached the disk
 }
 
-func (h *history) restart(t *rapid.T) {
+func (h *logModel) reopenLog(t *rapid.T) {
 	must(t, h.log.Close())
-	h.log = open(t, h.dir, true)
-	h.log.database = failing{database: h.log.database, t: t}
+	h.log = openLog(t, h.dir, true)
+	h.log.database = faultInjector{database: h.log.database, t: t}
 	h.log.journal.file = struct {
 		io.WriterAt
 		io.Closer
-	}{failing{file: h.log.journal.file, t: t}, h.log.journal.file}
+	}{faultInjector{file: h.log.journal.file, t: t}, h.log.journal.file}
 }
 
-func (h *history) store(t *rapid.T) {
+func (h *logModel) storeRandomEntries(t *rapid.T) {
 	h.term++
-	next := 1000 * h.term // as after a snapshot
+	next := 1000 * h.term // An empty log continues at an arbitrary index, as after a snapshot.
 	if len(h.want) > 0 {
 		next = h.want[len(h.want)-1].Index + 1
 	}
 	var entries []*raft.Log
 	for i, size := range rapid.SliceOfN(rapid.SampledFrom([]int{0, 100, 300, 4050, 4051, 9000, journalSize / 3}), 1, 3).Draw(t, "sizes") {
-		entries = append(entries, entry(next+uint64(i), h.term, size))
+		entries = append(entries, newEntry(next+uint64(i), h.term, size))
 	}
 	if after := slices.Concat(h.want, entries); h.log.StoreLogs(entries) == nil {
 		h.want, h.unknown = after, nil
@@ -156,7 +158,7 @@ func (h *history) store(t *rapid.T) {
 	}
 }
 
-func (h *history) delete(t *rapid.T) {
+func (h *logModel) deleteRandomRange(t *rapid.T) {
 	if len(h.want) == 0 {
 		return
 	}
@@ -172,47 +174,48 @@ func (h *history) delete(t *rapid.T) {
 	}
 }
 
-func (h *history) check(t *rapid.T) {
-	got := contents(t, h.log)
-	if !same(got, h.want) && !slices.ContainsFunc(h.unknown, func(other []*raft.Log) bool { return same(got, other) }) {
+func (h *logModel) checkContents(t *rapid.T) {
+	got := readAllEntries(t, h.log)
+	if !equalEntries(got, h.want) && !slices.ContainsFunc(h.unknown, func(other []*raft.Log) bool { return equalEntries(got, other) }) {
 		t.Fatalf("has %d entries, which are not the %d acknowledged ones", len(got), len(h.want))
 	}
-	if len(h.unknown) > 0 && !h.log.journal.sealed() {
+	if len(h.unknown) > 0 && !h.log.journal.isSealed() {
 		t.Fatal("the journal takes entries after a write of unknown outcome")
 	}
 	h.want = got
 }
 
-// TestHistories: whichever writes fail, and whenever the process ends, the log has what it acknowledged, and nothing that it deleted.
-func TestHistories(t *testing.T) {
+// TestLogSurvivesFaultsAndRestarts injects random write failures and restarts. The log must retain
+// every acknowledged entry and no deleted entry.
+func TestLogSurvivesFaultsAndRestarts(t *testing.T) {
 	dir := t.TempDir()
 	rapid.Check(t, func(t *rapid.T) {
 		must(t, errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)))
-		h := &history{dir: dir, log: open(t, dir, true)}
+		h := &logModel{dir: dir, log: openLog(t, dir, true)}
 		defer func() { must(t, h.log.Close()) }()
-		h.want = grow(t, h.log, 2)
-		h.restart(t)
+		h.want = appendNewEntries(t, h.log, 2)
+		h.reopenLog(t)
 		t.Repeat(map[string]func(*rapid.T){
-			"append": h.store, "append more": h.store, "store": h.store, "delete": h.delete, "restart": h.restart, "": h.check,
+			"append": h.storeRandomEntries, "append more": h.storeRandomEntries, "store": h.storeRandomEntries, "delete": h.deleteRandomRange, "restart": h.reopenLog, "": h.checkContents,
 		})
 	})
 }
 
 func TestLongPrefixIsDeleted(t *testing.T) {
-	l := open(t, t.TempDir(), true)
+	l := openLog(t, t.TempDir(), true)
 	defer l.Close()
-	want := grow(t, l, 1)
+	want := appendNewEntries(t, l, 1)
 	for index := uint64(2); index < 3*deleteStep; index++ {
-		want = append(want, entry(index, 1, 1))
+		want = append(want, newEntry(index, 1, 1))
 	}
 	must(t, l.StoreLogs(want[1:]))
 	must(t, l.DeleteRange(1, 2*deleteStep+1))
-	if got := contents(t, l); !same(got, want[2*deleteStep+1:]) {
+	if got := readAllEntries(t, l); !equalEntries(got, want[2*deleteStep+1:]) {
 		t.Errorf("%d entries are left", len(got))
 	}
 }
 
-func TestDamage(t *testing.T) {
+func TestDamagedJournal(t *testing.T) {
 	flip := func(at int) func(string) error {
 		return func(path string) error {
 			data, err := os.ReadFile(path)
@@ -234,8 +237,8 @@ func TestDamage(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
-			l := open(t, dir, true)
-			want := grow(t, l, 4)
+			l := openLog(t, dir, true)
+			want := appendNewEntries(t, l, 4)
 			must(t, errors.Join(l.Close(), c.damage(filepath.Join(dir, journalFile))))
 			l, err := Open(dir, l.upgraded)
 			if !errors.Is(err, c.err) {
@@ -243,7 +246,7 @@ func TestDamage(t *testing.T) {
 			}
 			if err == nil {
 				defer l.Close()
-				if got := contents(t, l); !same(got, want[:c.left]) {
+				if got := readAllEntries(t, l); !equalEntries(got, want[:c.left]) {
 					t.Errorf("%d entries are left, want %d", len(got), c.left)
 				}
 			}
@@ -251,8 +254,8 @@ func TestDamage(t *testing.T) {
 	}
 }
 
-// unpack copies compressed files of testdata to a new directory.
-func unpack(t *testing.T, format string, names ...string) string {
+// unpackTestdata decompresses files from testdata into a new directory.
+func unpackTestdata(t *testing.T, format string, names ...string) string {
 	t.Helper()
 	dir := t.TempDir()
 	for _, name := range names {
@@ -266,60 +269,60 @@ func unpack(t *testing.T, format string, names ...string) string {
 	return dir
 }
 
-// asReleased reads a log as the first release does.
-func asReleased(t *testing.T, dir string) ([]*raft.Log, error) {
+// readAsFormat1 reads a log as release d41cd92 does.
+func readAsFormat1(t *testing.T, dir string) ([]*raft.Log, error) {
 	t.Helper()
-	store, err := OpenDatabase(filepath.Join(dir, firstFile))
+	store, err := OpenDatabase(filepath.Join(dir, format1File))
 	if err != nil {
 		return nil, err
 	}
-	return contents(t, store), store.Close()
+	return readAllEntries(t, store), store.Close()
 }
 
-// TestMigration begins with the log of a server of commit d41cd92 that was killed.
-func TestMigration(t *testing.T) {
-	for name, left := range map[string]map[string]string{ // beside the renamed database
+// TestMigrationToFormat2 starts from the log of a killed server of release d41cd92.
+func TestMigrationToFormat2(t *testing.T) {
+	for name, left := range map[string]map[string]string{ // Each case lists the files left beside the renamed database.
 		"without a crash":         nil,
 		"crash after the rename":  {},
-		"crash within the notice": {firstFile: ""},
-		"crash before the seed":   {firstFile: notice, journalFile: ""},
+		"crash within the notice": {format1File: ""},
+		"crash before the seed":   {format1File: format2Notice, journalFile: ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			dir := unpack(t, "format1", firstFile)
-			want, err := asReleased(t, dir)
+			dir := unpackTestdata(t, "format1", format1File)
+			want, err := readAsFormat1(t, dir)
 			must(t, err)
-			l := open(t, dir, false)
-			want = append(want, grow(t, l, 3)...)
+			l := openLog(t, dir, false)
+			want = append(want, appendNewEntries(t, l, 3)...)
 			must(t, l.Close())
-			if got, err := asReleased(t, dir); err != nil || !same(got, want) || len(got) <= 3 {
+			if got, err := readAsFormat1(t, dir); err != nil || !equalEntries(got, want) || len(got) <= 3 {
 				t.Fatalf("before all nodes are upgraded, the first release reads %d of %d entries: %v", len(got), len(want), err)
 			}
 			if left != nil {
-				must(t, os.Rename(filepath.Join(dir, firstFile), filepath.Join(dir, databaseFile)))
+				must(t, os.Rename(filepath.Join(dir, format1File), filepath.Join(dir, databaseFile)))
 			}
 			for name, text := range left {
 				must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
 			}
-			l = open(t, dir, true)
-			want = append(want, grow(t, l, 3)...)
+			l = openLog(t, dir, true)
+			want = append(want, appendNewEntries(t, l, 3)...)
 			must(t, l.Close())
-			if _, err := asReleased(t, dir); err == nil {
+			if _, err := readAsFormat1(t, dir); err == nil {
 				t.Error("the first release opens a log whose newest entries it cannot see")
 			}
-			l = open(t, dir, false)
+			l = openLog(t, dir, false)
 			defer l.Close()
-			if got := contents(t, l); !same(got, want) || len(l.recent) != 2 {
+			if got := readAllEntries(t, l); !equalEntries(got, want) || len(l.recent) != 2 {
 				t.Errorf("has %d of %d entries, %d of them in the journal", len(got), len(want), len(l.recent))
 			}
 		})
 	}
 }
 
-// TestFormat2 reads files that the first version with a journal wrote.
-func TestFormat2(t *testing.T) {
-	l := open(t, unpack(t, "format2", databaseFile, journalFile), false)
+// TestReadsFormat2Files reads stored files of format 2, to detect accidental format changes.
+func TestReadsFormat2Files(t *testing.T) {
+	l := openLog(t, unpackTestdata(t, "format2", databaseFile, journalFile), false)
 	defer l.Close()
-	if got := contents(t, l); !same(got, []*raft.Log{entry(1, 1, 100), entry(2, 1, 100), entry(3, 1, 100)}) {
+	if got := readAllEntries(t, l); !equalEntries(got, []*raft.Log{newEntry(1, 1, 100), newEntry(2, 1, 100), newEntry(3, 1, 100)}) {
 		t.Errorf("has %d other entries", len(got))
 	}
 }

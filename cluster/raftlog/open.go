@@ -21,18 +21,19 @@ import (
 )
 
 const (
-	firstFile    = "log.db"     // the database in format 1
-	databaseFile = "entries.db" // and in format 2
+	format1File  = "log.db"     // the database in format 1
+	databaseFile = "entries.db" // the database in format 2
 	journalFile  = "journal"
 	seedKey      = "JournalSeed"
 	lockTimeout  = time.Second
 
-	// notice takes the place of firstFile. An earlier program fails to open it, where it would otherwise start without the newest entries.
-	notice = "This log has format 2 (entries.db and journal), which earlier versions of Cairn cannot read. Keep this file.\n"
+	// format2Notice replaces the content of format1File. An older release fails to open it, instead
+	// of starting without the newest entries.
+	format2Notice = "This log has format 2 (entries.db and journal), which earlier versions of Cairn cannot read. Keep this file.\n"
 )
 
-// Open opens or creates the log in a directory that no other process uses. The log keeps the format of the first release until upgraded reports
-// that no earlier program will open it again.
+// Open opens or creates the log in a directory that no other process uses. The log stays in format
+// 1 until upgraded reports that no older release will open it again.
 func Open(dir string, upgraded func() bool) (*Log, error) {
 	path, err := databasePath(dir)
 	if err != nil {
@@ -42,7 +43,7 @@ func Open(dir string, upgraded func() bool) (*Log, error) {
 	if l.database, err = OpenDatabase(path); err != nil {
 		return nil, err
 	}
-	if err := l.replay(); err != nil {
+	if err := l.replayJournal(); err != nil {
 		return nil, errors.Join(fmt.Errorf("raft journal in %s: %w", dir, err), l.Close())
 	}
 	return l, nil
@@ -55,16 +56,16 @@ func databasePath(dir string) (string, error) {
 		if _, err := os.Stat(filepath.Join(dir, journalFile)); err == nil {
 			return "", fmt.Errorf("%s: is missing: %w", path, cairn.ErrCorrupt)
 		}
-		return filepath.Join(dir, firstFile), nil
+		return filepath.Join(dir, format1File), nil
 	}
-	if err == nil && info.Size() == 0 { // only a complete database gets this name
+	if err == nil && info.Size() == 0 { // Only a complete database is given this name.
 		return "", fmt.Errorf("%s: is empty: %w", path, cairn.ErrCorrupt)
 	}
 	return path, err
 }
 
-// OpenDatabase opens or creates a bbolt file, and locks it. If another process has it, the error is cairn.ErrInUse; if it is
-// damaged, cairn.ErrCorrupt.
+// OpenDatabase opens or creates a bbolt file and locks it. It returns cairn.ErrInUse if another
+// process holds the lock, and cairn.ErrCorrupt if the file is damaged.
 func OpenDatabase(path string) (store *raftboltdb.BoltStore, err error) {
 	if err = checkDatabase(path); err == nil {
 		store, err = openBolt(path)
@@ -80,22 +81,23 @@ func OpenDatabase(path string) (store *raftboltdb.BoltStore, err error) {
 
 func openBolt(path string) (_ *raftboltdb.BoltStore, err error) {
 	defer func() {
-		if p := recover(); p != nil { // checkDatabase does not read a stored list of free pages
-			err = damaged(fmt.Errorf("%v", p))
+		if p := recover(); p != nil { // checkDatabase does not validate a stored freelist.
+			err = corruptError(fmt.Errorf("%v", p))
 		}
 	}()
 	return raftboltdb.New(raftboltdb.Options{
 		Path: path,
 		BoltOptions: &bbolt.Options{
 			Timeout:        lockTimeout,
-			NoFreelistSync: true, // or every append writes the list of the pages that a truncation freed
+			NoFreelistSync: true, // Otherwise every append rewrites the list of pages freed by compaction.
 			FreelistType:   bbolt.FreelistMapType,
 		},
 	})
 }
 
-// replay reads the journal, if there is one. It needs no free space: a node whose disk is full must start, and vote.
-func (l *Log) replay() error {
+// replayJournal loads the journal, if there is one. It needs no free space, because a node with a
+// full disk must still start and vote.
+func (l *Log) replayJournal() error {
 	stored, err := l.database.Get([]byte(seedKey))
 	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		return nil
@@ -116,7 +118,8 @@ func (l *Log) replay() error {
 	}
 	l.journal = &journal{file: file}
 	data, err := io.ReadAll(io.LimitReader(file, journalSize))
-	if err := errors.Join(err, file.Sync()); err != nil { // a killed process may have left its last record in the page cache
+	// Sync, because a killed process may have left its last record only in the page cache.
+	if err := errors.Join(err, file.Sync()); err != nil {
 		return err
 	}
 	entries, err := readJournal(data, seed)
@@ -127,8 +130,9 @@ func (l *Log) replay() error {
 	if err != nil {
 		return err
 	}
-	entries = slices.DeleteFunc(entries, func(e *raft.Log) bool { return e.Index <= last }) // copied before a crash
-	if len(entries) > 0 && !continues(last, entries) {
+	// Skip entries that were copied to the database before a crash.
+	entries = slices.DeleteFunc(entries, func(e *raft.Log) bool { return e.Index <= last })
+	if len(entries) > 0 && !continuesLog(last, entries) {
 		return fmt.Errorf("begins with entry %d, but %s ends with entry %d: %w", entries[0].Index, databaseFile, last, cairn.ErrCorrupt)
 	}
 	for _, entry := range entries {
@@ -137,8 +141,9 @@ func (l *Log) replay() error {
 	return nil
 }
 
-// migrate prepares the files of format 2; the first seed completes it. No entry is copied, and each step can be repeated.
-func (l *Log) migrate() error {
+// migrateToFormat2 prepares the files of format 2. Storing the first seed completes the migration.
+// It copies no entries, and each step is idempotent.
+func (l *Log) migrateToFormat2() error {
 	path, err := databasePath(l.dir)
 	if err != nil {
 		return err
@@ -148,18 +153,18 @@ func (l *Log) migrate() error {
 			return err
 		}
 	}
-	if err := flush(l.dir); err != nil {
+	if err := syncPath(l.dir); err != nil {
 		return err
 	}
-	old := filepath.Join(l.dir, firstFile)
-	if err := os.WriteFile(old, []byte(notice), 0o600); err != nil {
+	old := filepath.Join(l.dir, format1File)
+	if err := os.WriteFile(old, []byte(format2Notice), 0o600); err != nil {
 		return err
 	}
 	file, err := openJournal(l.dir, os.O_CREATE)
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(flush(old), file.Sync(), flush(l.dir)); err != nil {
+	if err := errors.Join(syncPath(old), file.Sync(), syncPath(l.dir)); err != nil {
 		return errors.Join(err, file.Close())
 	}
 	l.journal = &journal{file: file}
@@ -171,7 +176,7 @@ func openJournal(dir string, flags int) (flushedFile, error) {
 	return flushedFile{file}, err
 }
 
-// flushedFile is the durableFile of a real disk.
+// flushedFile implements durableFile by calling fdatasync after each write.
 type flushedFile struct{ *os.File }
 
 // WriteAt implements io.WriterAt.
@@ -183,7 +188,7 @@ func (f flushedFile) WriteAt(data []byte, offset int64) (int, error) {
 	return n, os.NewSyscallError("fdatasync", syscall.Fdatasync(int(f.Fd())))
 }
 
-func flush(path string) error {
+func syncPath(path string) error {
 	file, err := os.Open(path)
 	if err != nil {
 		return err
