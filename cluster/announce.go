@@ -11,9 +11,10 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// Announce tells the cluster that this node is there: its addresses, zone, labels, command version and pools. ID, name and
-// cluster address are this node's own. It asks until it is answered or the context ends, and returns when the node is
-// registered and its own state says so. cairn.ErrDenied means that the node is no member: it was removed.
+// Announce registers this node with the cluster: its addresses, zone, labels, command version and
+// pools. The ID, name and cluster address always come from the node itself. Announce retries until
+// the leader responds or ctx is done, and returns once the local state contains the registration.
+// cairn.ErrDenied means that the node was removed from the cluster.
 func (n *Node) Announce(ctx context.Context, node cairn.Node, pools []cairn.Pool) error {
 	node.ID, node.Name, node.Address, node.Incarnation = n.identity.Node, n.identity.Name, n.config.Advertise, n.identity.Incarnation()
 	if node.CommandVersion == 0 {
@@ -32,13 +33,13 @@ func (n *Node) Announce(ctx context.Context, node cairn.Node, pools []cairn.Pool
 		if err == nil {
 			n.life.registered.Store(true)
 			n.life.announced.Store(true)
-			n.confess(ctx, meta, node)
+			n.reportRollback(ctx, meta, node)
 			return nil
 		}
 		switch {
 		case errors.Is(err, cairn.ErrDenied):
-			return n.removed() // its token was used once, and its row is gone
-		case denied(err):
+			return n.removedError() // The node's join token is consumed and its row was deleted.
+		case isPermanent(err):
 			return err
 		}
 		select {
@@ -49,23 +50,24 @@ func (n *Node) Announce(ctx context.Context, node cairn.Node, pools []cairn.Pool
 	}
 }
 
-// Announced reports whether the cluster has heard what this process says of the node and its pools.
+// Announced reports whether this process has registered the node and its pools with the cluster.
 func (n *Node) Announced() bool { return n.life.announced.Load() }
 
-// confess tells the cluster, for its operators, that this node's disk went back in time. Nothing depends on it.
-func (n *Node) confess(ctx context.Context, meta fsm.Meta, node cairn.Node) {
+// reportRollback records an event for operators if this node's disk was rolled back to an older
+// image. The event is purely informational.
+func (n *Node) reportRollback(ctx context.Context, meta fsm.Meta, node cairn.Node) {
 	forgot := n.engine.Forgot(ctx)
 	if forgot == 0 {
 		return
 	}
 	result, err := n.Apply(ctx, meta, &fsm.RegisterNode{Node: node, Forgot: forgot})
 	if err = errors.Join(err, result.Err); err != nil {
-		n.config.Logger.Warn("node: its data directory is older than before, but the event about it could not be written", "error", err)
+		n.config.Logger.Warn("node: cannot record the event that its data directory was rolled back", "error", err)
 	}
 }
 
 func (n *Node) announceOnce(ctx context.Context, registration, inventory []byte) (uint64, error) {
-	if err := n.LogError(); err != nil { // an announcement would mark the node as up
+	if err := n.LogError(); err != nil { // Announcing would mark the node as up although it cannot write.
 		return 0, err
 	}
 	leader, err := n.findLeader(ctx)
@@ -76,50 +78,52 @@ func (n *Node) announceOnce(ctx context.Context, registration, inventory []byte)
 	if leader == n.identity.Node {
 		return n.register(ctx, leader, request)
 	}
-	conn, err := n.peers.ready(ctx, leader)
+	conn, err := n.peers.readyConn(ctx, leader)
 	if err != nil {
 		return 0, err
 	}
-	answer, err := peerv1.NewPeerServiceClient(conn).Announce(ctx, request)
-	return answer.GetIndex(), fromStatus(err)
+	response, err := peerv1.NewPeerServiceClient(conn).Announce(ctx, request)
+	return response.GetIndex(), errorFromStatus(err)
 }
 
-// findLeader returns the leader that this node follows, or whom the members that it can reach follow. A node that is new,
-// or whose address has changed, is not told by Raft.
+// findLeader returns the leader that this node follows or, failing that, the leader reported by a
+// reachable member. Raft does not contact a node that is new or whose address has changed.
 func (n *Node) findLeader(ctx context.Context) (cairn.NodeID, error) {
 	if leader, _ := n.Leader(); leader != "" {
 		return leader, nil
 	}
-	for hello := range n.greet(ctx, n.acquaintances()) {
+	for hello := range n.helloAll(ctx, n.knownAddresses()) {
 		if hello.GetLeaderId() == "" {
-			continue // one of the others may know
+			continue // Another member may know the leader.
 		}
 		leader := cairn.NodeID(hello.GetLeaderId())
-		n.peers.learn(leader, hello.GetLeaderAddress())
+		n.peers.addHint(leader, hello.GetLeaderAddress())
 		return leader, nil
 	}
-	return "", n.noLeader()
+	return "", n.noLeaderError()
 }
 
-// register carries out an announcement at the leader. Clocks are compared first, because what expires does so by them.
+// register processes a node's announcement on the leader. It compares clocks first, because tokens
+// and certificates expire by wall-clock time.
 func (n *Node) register(ctx context.Context, sender cairn.NodeID, request *peerv1.AnnounceRequest) (uint64, error) {
 	t := n.term.Load()
 	if t == nil {
-		return 0, n.notLeader()
+		return 0, n.notLeaderError()
 	}
 	if err := n.checkClock(request.GetWallTime()); err != nil {
 		return 0, err
 	}
 	for _, data := range [][]byte{request.GetRegisterNode(), request.GetRegisterPools()} {
-		if err := n.speaksFor(sender, data); err != nil {
+		if err := n.authorizeCommand(sender, data); err != nil {
 			return 0, err
 		}
 	}
-	// No verdict on this node may come between its registration and the end of its condemnation.
+	// Hold the liveness lock so that the node cannot be marked down between its registration and
+	// the lifting of its lease fence.
 	select {
 	case t.liveness <- struct{}{}:
 	case <-ctx.Done():
-		return 0, fmt.Errorf("node %s: is being judged: %w: %w", n.nameOf(sender), ctx.Err(), cairn.ErrUnavailable)
+		return 0, fmt.Errorf("node %s: a change of its liveness is in progress: %w: %w", n.nodeName(sender), ctx.Err(), cairn.ErrUnavailable)
 	}
 	defer func() { <-t.liveness }()
 	// failpoint: registering
@@ -130,14 +134,14 @@ func (n *Node) register(ctx context.Context, sender cairn.NodeID, request *peerv
 	// failpoint: registered
 	t.leases.Settle(sender, true, result.Index)
 	t.leases.Heard(sender, 0)
-	t.wakeMembers()
+	t.wakeReconciler()
 	if _, err := n.commit(ctx, request.GetRegisterPools()); err != nil {
 		return 0, err
 	}
 	return result.Index, nil
 }
 
-// commit applies at this leader and makes one error of both kinds.
+// commit applies a command on this leader and returns the state machine's rejection as an error.
 func (n *Node) commit(ctx context.Context, data []byte) (fsm.Result, error) {
 	result, err := n.engine.Apply(ctx, data)
 	if err == nil {
@@ -146,8 +150,10 @@ func (n *Node) commit(ctx context.Context, data []byte) (fsm.Result, error) {
 	return result, err
 }
 
-func (n *Node) checkClock(theirs int64) error {
-	skew := time.Duration(theirs - n.config.Now().UnixNano())
+// checkClock returns an error if the given wall-clock time differs from this node's by more than
+// maxSkew.
+func (n *Node) checkClock(remoteTime int64) error {
+	skew := time.Duration(remoteTime - n.config.Now().UnixNano())
 	if skew.Abs() <= maxSkew {
 		return nil
 	}
@@ -159,13 +165,14 @@ func (n *Node) checkClock(theirs int64) error {
 		skew.Abs().Round(time.Second), direction, n.identity.Name, cairn.ErrPrecondition)
 }
 
-// speaksFor refuses a command of a node that is about another one, or that nodes do not send.
-func (n *Node) speaksFor(sender cairn.NodeID, data []byte) error {
+// authorizeCommand rejects an encoded command that concerns a node other than its sender, or that
+// nodes are not allowed to send.
+func (n *Node) authorizeCommand(sender cairn.NodeID, data []byte) error {
 	meta, command, err := fsm.Decode(data)
 	if err != nil {
 		return fmt.Errorf("command: %w: %w", err, cairn.ErrInvalid)
 	}
-	if _, purges := command.(*fsm.ExpireShare); purges { // one wrong clock must not empty the recycle bin
+	if _, purges := command.(*fsm.ExpireShare); purges { // One wrong clock must not empty the recycle bin.
 		if err := n.checkClock(meta.At); err != nil {
 			return err
 		}
@@ -173,61 +180,62 @@ func (n *Node) speaksFor(sender cairn.NodeID, data []byte) error {
 	return checkSender(sender, meta, command)
 }
 
-// checkSender is speaksFor of a command that is decoded.
+// checkSender rejects a decoded command unless nodes may send it and both its subject and its actor
+// are the sender.
 func checkSender(sender cairn.NodeID, meta fsm.Meta, command fsm.Command) error {
-	var about cairn.NodeID
+	var subject cairn.NodeID
 	switch c := command.(type) {
 	case *fsm.RegisterNode:
-		about = c.Node.ID
+		subject = c.Node.ID
 	case *fsm.RegisterPools:
-		about = c.Node
+		subject = c.Node
 	case *fsm.ReportReplica:
-		about = c.Node
+		subject = c.Node
 	case *fsm.ReportReplicas:
-		about = c.Node
+		subject = c.Node
 	case *fsm.ReportLoops:
-		about = c.Node
+		subject = c.Node
 	case *fsm.GiveWay:
-		about = c.Node
+		subject = c.Node
 	case *fsm.MarkCorrupt:
-		about = c.Node
+		subject = c.Node
 	case *fsm.PutAside:
-		about = c.Node
+		subject = c.Node
 	case *fsm.StartBackup:
-		about = c.Node
+		subject = c.Node
 	case *fsm.StartAttempt:
-		about = c.Node
+		subject = c.Node
 	case *fsm.EndAttempt:
-		about = c.Node
+		subject = c.Node
 	case *fsm.AdvanceImport:
-		about = c.Node
+		subject = c.Node
 	case *fsm.ExpireLease:
-		about = c.Node
+		subject = c.Node
 	case *fsm.CutScheduled:
-		about = c.Node
+		subject = c.Node
 	case *fsm.ExpireSnapshot:
-		about = c.Node
+		subject = c.Node
 	case *fsm.CutGroupSnapshot:
-		about = c.Node
+		subject = c.Node
 	case *fsm.CommitGroupSnapshot:
-		about = c.Node
+		subject = c.Node
 	case *fsm.FailGroupSnapshot:
-		about = c.Node
+		subject = c.Node
 	case *fsm.CutScheduledGroup:
-		about = c.Node
+		subject = c.Node
 	case *fsm.ExpireGroupSnapshot:
-		about = c.Node
+		subject = c.Node
 	case *fsm.ExpireShare:
-		about = c.Node
+		subject = c.Node
 	case *fsm.ExpireTask:
-		about = c.Node
+		subject = c.Node
 	case *fsm.AdvanceMove:
-		about = c.Node
+		subject = c.Node
 	default:
 		return fmt.Errorf("node %s: may not send %T: %w", sender, command, cairn.ErrDenied)
 	}
-	if about != sender || meta.Actor != "node/"+string(sender) {
-		return fmt.Errorf("node %s: speaks for %q as %q: %w", sender, about, meta.Actor, cairn.ErrDenied)
+	if subject != sender || meta.Actor != "node/"+string(sender) {
+		return fmt.Errorf("node %s: may not send a command about node %q as actor %q: %w", sender, subject, meta.Actor, cairn.ErrDenied)
 	}
 	return nil
 }

@@ -14,20 +14,24 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// Apply proposes a command and waits for its result. A node that does not lead forwards what speaks for itself (its row,
-// its pools, its reports) to the leader, and nothing else. What the state machine refuses is Result.Err. An error means that the command was not decided: cairn.ErrUnavailable and
-// cairn.ErrUpgrade say that nothing was done, cairn.ErrUnknownOutcome that it may have been: ask again with the same token.
+// Apply proposes a command and waits for its result. A follower forwards only commands about itself
+// (its row, pools and reports) to the leader.
+//
+// A rejection by the state machine is returned in Result.Err. An error means that the command was
+// not decided: cairn.ErrUnavailable and cairn.ErrUpgrade guarantee that it had no effect. After
+// cairn.ErrUnknownOutcome it may have been applied, so retry with the same idempotency token.
 func (n *Node) Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
 	if old := n.View().Outdated(fsm.Version(c)); len(old) > 0 {
 		return fsm.Result{}, fmt.Errorf("%s: runs an older version of Cairn that does not know this request; upgrade it first: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
 	}
 	data := fsm.Encode(meta.KnownTo(n.View().CommandVersion()), c)
-	ctx, cancel := bounded(ctx, n.config.Timing.Call)
+	ctx, cancel := withDefaultTimeout(ctx, n.config.Timing.Call)
 	defer cancel()
 	if checkSender(n.identity.Node, meta, c) == nil {
-		return n.applyAnywhere(ctx, data)
+		return n.applyOrForward(ctx, data)
 	}
-	// Only the leader could decide what such a command should say, so another leader must be asked from the start.
+	// This node built the command from decisions that it made as leader. If another node leads now,
+	// the caller must send the original request there.
 	for {
 		result, err := n.engine.Apply(ctx, data)
 		if !errors.Is(err, consensus.ErrNotLeader) {
@@ -38,16 +42,17 @@ func (n *Node) Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm.Res
 		case err != nil:
 			return fsm.Result{}, err
 		case leader != n.identity.Node:
-			return fsm.Result{}, n.notLeader()
+			return fsm.Result{}, n.notLeaderError()
 		}
 	}
 }
 
-// AwaitLeader returns the leader and its address. During an election it waits, but no longer than one takes; then it fails
-// with cairn.ErrUnavailable and says how many voters seem to answer.
+// AwaitLeader returns the leader's ID and address. It waits for an election for at most
+// Timing.Election, then fails with a cairn.ErrUnavailable that reports how many voters seem
+// reachable.
 func (n *Node) AwaitLeader(ctx context.Context) (cairn.NodeID, string, error) {
-	patience := time.NewTimer(n.config.Timing.Election)
-	defer patience.Stop()
+	timeout := time.NewTimer(n.config.Timing.Election)
+	defer timeout.Stop()
 	for {
 		changed := n.engine.LeaderChanged()
 		if leader, address := n.Leader(); leader != "" {
@@ -55,18 +60,18 @@ func (n *Node) AwaitLeader(ctx context.Context) (cairn.NodeID, string, error) {
 		}
 		select {
 		case <-changed:
-		case <-patience.C:
-			return "", "", n.noLeader()
+		case <-timeout.C:
+			return "", "", n.noLeaderError()
 		case <-ctx.Done():
-			return "", "", n.noLeader()
+			return "", "", n.noLeaderError()
 		}
 	}
 }
 
-// applyAnywhere proposes a command that speaks for this node wherever the leader is. It tries another leader only after an
-// answer that certainly means that nothing was done.
-func (n *Node) applyAnywhere(ctx context.Context, data []byte) (result fsm.Result, err error) {
-	err = n.atLeader(ctx, func(leader cairn.NodeID) (err error) {
+// applyOrForward proposes a command about this node, locally or through the leader. It retries only
+// after an error that guarantees that the command had no effect.
+func (n *Node) applyOrForward(ctx context.Context, data []byte) (result fsm.Result, err error) {
+	err = n.withLeader(ctx, func(leader cairn.NodeID) (err error) {
 		if leader == n.identity.Node {
 			result, err = n.engine.Apply(ctx, data)
 		} else {
@@ -77,56 +82,58 @@ func (n *Node) applyAnywhere(ctx context.Context, data []byte) (result fsm.Resul
 	return result, err
 }
 
-// forward sends a command to the leader, once.
+// forward sends a command to the leader without retrying.
 func (n *Node) forward(ctx context.Context, leader cairn.NodeID, data []byte) (fsm.Result, error) {
-	// gRPC tries a dead leader again and again. After the time of an election another one leads.
+	// gRPC keeps redialing a dead leader. Give up after one election timeout, when another node
+	// should lead.
 	connecting, cancel := context.WithTimeout(ctx, n.config.Timing.Election)
 	defer cancel()
-	conn, err := n.peers.ready(connecting, leader)
+	conn, err := n.peers.readyConn(connecting, leader)
 	if err != nil {
 		return fsm.Result{}, err
 	}
 	// failpoint: forwarding
-	answer, err := peerv1.NewPeerServiceClient(conn).Apply(ctx, &peerv1.ApplyRequest{Command: data})
+	response, err := peerv1.NewPeerServiceClient(conn).Apply(ctx, &peerv1.ApplyRequest{Command: data})
 	// failpoint: forwarded
 	if err != nil {
-		if refused := fromStatus(err); errors.Is(refused, cairn.ErrDenied) {
+		if refused := errorFromStatus(err); errors.Is(refused, cairn.ErrDenied) {
 			return fsm.Result{}, refused
 		}
 		return fsm.Result{}, fmt.Errorf("leader %s: %w: %w", leader, err, cairn.ErrUnknownOutcome)
 	}
-	if err := failureError(answer.GetUndecided()); err != nil {
+	if err := errorFromPB(response.GetUndecided()); err != nil {
 		return fsm.Result{}, err
 	}
 	result := fsm.Result{
-		ID: answer.GetId(), Index: answer.GetIndex(), Replayed: answer.GetReplayed(), Err: failureError(answer.GetRefused()),
+		ID: response.GetId(), Index: response.GetIndex(), Replayed: response.GetReplayed(), Err: errorFromPB(response.GetRefused()),
 	}
-	for _, part := range answer.GetEach() {
-		result.Each = append(result.Each, failureError(part.GetRefused()))
+	for _, part := range response.GetEach() {
+		result.Each = append(result.Each, errorFromPB(part.GetRefused()))
 	}
 	return result, nil
 }
 
-// atLeader calls the function with the leader, again if that one turns out not to lead, until the time of an election has
-// passed. The function must return consensus.ErrNotLeader or cairn.ErrUnavailable only if nothing was done.
-func (n *Node) atLeader(ctx context.Context, call func(cairn.NodeID) error) error {
-	patience := time.NewTimer(n.config.Timing.Election)
-	defer patience.Stop()
+// withLeader invokes call with the current leader's ID, and retries for up to Timing.Election if
+// that node is unavailable or no longer leads. call must return consensus.ErrNotLeader or
+// cairn.ErrUnavailable only if it had no effect.
+func (n *Node) withLeader(ctx context.Context, call func(cairn.NodeID) error) error {
+	timeout := time.NewTimer(n.config.Timing.Election)
+	defer timeout.Stop()
 	for {
 		changed := n.engine.LeaderChanged()
 		var err error
 		if leader, _ := n.engine.Leader(); leader == "" {
-			err = n.noLeader()
+			err = n.noLeaderError()
 		} else if err = call(cairn.NodeID(leader)); err == nil || !errors.Is(err, consensus.ErrNotLeader) && !errors.Is(err, cairn.ErrUnavailable) {
 			return err
 		}
 		if errors.Is(err, consensus.ErrNotLeader) {
-			err = n.noLeader()
+			err = n.noLeaderError()
 		}
 		select {
 		case <-changed:
-		case <-time.After(n.config.Timing.Raft.Heartbeat / 4): // the same leader, perhaps ready by now
-		case <-patience.C:
+		case <-time.After(n.config.Timing.Raft.Heartbeat / 4): // The same leader may be ready by now.
+		case <-timeout.C:
 			return err
 		case <-ctx.Done():
 			return err
@@ -134,41 +141,45 @@ func (n *Node) atLeader(ctx context.Context, call func(cairn.NodeID) error) erro
 	}
 }
 
-// noLeader says what is known of why there is none.
-func (n *Node) noLeader() error {
+// noLeaderError returns an error that lists the voters that gossip can reach and the quorum size.
+func (n *Node) noLeaderError() error {
 	voters := n.engine.Voters()
-	answering := []string{}
+	reachable := []string{}
 	for _, m := range n.gossip.Members() {
 		if slices.Contains(voters, raftID(m.ID)) {
-			answering = append(answering, n.nameOf(m.ID))
+			reachable = append(reachable, n.nodeName(m.ID))
 		}
 	}
-	slices.Sort(answering)
+	slices.Sort(reachable)
 	return fmt.Errorf("cluster: has no leader; %d of %d voters seem to answer %v, but %d are needed: %w",
-		len(answering), len(voters), answering, len(voters)/2+1, cairn.ErrUnavailable)
+		len(reachable), len(voters), reachable, len(voters)/2+1, cairn.ErrUnavailable)
 }
 
-func (n *Node) nameOf(id cairn.NodeID) string {
+// nodeName returns the name of a node, or its ID if the node is unknown.
+func (n *Node) nodeName(id cairn.NodeID) string {
 	if node := n.View().Node(id); node != nil {
 		return node.Name
 	}
 	return string(id)
 }
 
-// bounded gives the context a deadline, if it has none.
-func bounded(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
+// withDefaultTimeout applies timeout to ctx unless ctx already has a deadline.
+func withDefaultTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
 	}
-	return context.WithTimeout(ctx, limit)
+	return context.WithTimeout(ctx, timeout)
 }
 
-// meta stamps a command of the cluster itself.
-func (n *Node) meta() fsm.Meta { return fsm.Meta{At: n.config.Now().UnixNano(), Actor: "cluster"} }
+// clusterMeta returns the metadata for a command that the cluster itself issues.
+func (n *Node) clusterMeta() fsm.Meta {
+	return fsm.Meta{At: n.config.Now().UnixNano(), Actor: "cluster"}
+}
 
-// lead-only commands go to this node's engine and nowhere else: in another node's term they would be wrong.
-func (n *Node) applyHere(ctx context.Context, c fsm.Command) (fsm.Result, error) {
-	data := fsm.Encode(n.meta(), c)
+// applyLocally proposes a leader-only command through the local engine. It never forwards, because
+// the command would be invalid in another leader's term.
+func (n *Node) applyLocally(ctx context.Context, c fsm.Command) (fsm.Result, error) {
+	data := fsm.Encode(n.clusterMeta(), c)
 	result, err := n.engine.Apply(ctx, data)
 	if err != nil {
 		return fsm.Result{}, err

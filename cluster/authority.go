@@ -15,14 +15,15 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// The cluster's authority is replaced in two steps, so that nobody is locked out. All nodes have what a step needs before it is committed: first the new
-// authority, and then certificates that it has signed.
+// CA rotation has two steps, so that no node or user is locked out. Before a step is committed,
+// every node stores what the step needs: first the new CA, then a node certificate signed by it.
 
-// ReplaceAuthority makes a new authority whose certificates count from then on, beside those of the old one. It runs at the leader.
+// ReplaceAuthority starts a CA rotation. It creates a new CA that is trusted alongside the old one.
+// It must run on the leader.
 func (n *Node) ReplaceAuthority(ctx context.Context, meta fsm.Meta) error {
 	n.life.authority.Lock()
 	defer n.life.authority.Unlock()
-	cluster, err := n.decided(ctx)
+	cluster, err := n.committedClusterRow(ctx)
 	if err != nil {
 		return err
 	}
@@ -32,19 +33,20 @@ func (n *Node) ReplaceAuthority(ctx context.Context, meta fsm.Meta) error {
 		if err != nil {
 			return err
 		}
-		if command.Nodes, err = n.handOut(ctx, next, false); err != nil {
+		if command.Nodes, err = n.distributeCA(ctx, next, false); err != nil {
 			return err
 		}
 		command.Next = next.Fingerprint()
 	}
-	return n.agreed(n.Apply(ctx, meta, command))
+	return n.joinResultError(n.Apply(ctx, meta, command))
 }
 
-// FinishAuthority makes the new authority the cluster's. Users without a certificate of it lose access, but only by force.
+// FinishAuthority completes a CA rotation and stops trusting the old CA. Unless force is set, it
+// fails if a user without a certificate from the new CA would lose access.
 func (n *Node) FinishAuthority(ctx context.Context, meta fsm.Meta, force bool) error {
 	n.life.authority.Lock()
 	defer n.life.authority.Unlock()
-	cluster, err := n.decided(ctx)
+	cluster, err := n.committedClusterRow(ctx)
 	if err != nil {
 		return err
 	}
@@ -52,7 +54,7 @@ func (n *Node) FinishAuthority(ctx context.Context, meta fsm.Meta, force bool) e
 	for node := range n.View().Nodes() {
 		command.Nodes = append(command.Nodes, node.ID)
 	}
-	// What would be refused is refused before nodes change their certificates.
+	// Validate the command before any node replaces its certificate.
 	if tried := n.machine.DryRun(meta, command); tried.Err != nil || tried.Replayed {
 		return tried.Err
 	}
@@ -61,20 +63,22 @@ func (n *Node) FinishAuthority(ctx context.Context, meta fsm.Meta, force bool) e
 		return cairn.CauseLeaderLacksKey.Wrap(fmt.Errorf("CA: the leader %s does not have the key of the new one; transfer the leadership and try again: %w", n.identity.Name, cairn.ErrPrecondition),
 			n.identity.Name)
 	}
-	if command.Nodes, err = n.handOut(ctx, next, true); err != nil {
+	if command.Nodes, err = n.distributeCA(ctx, next, true); err != nil {
 		return err
 	}
-	return n.agreed(n.Apply(ctx, meta, command))
+	return n.joinResultError(n.Apply(ctx, meta, command))
 }
 
-func (n *Node) agreed(result fsm.Result, err error) error {
+// joinResultError combines a proposal error with the state machine's rejection.
+func (n *Node) joinResultError(result fsm.Result, err error) error {
 	return errors.Join(err, result.Err)
 }
 
-// decided returns the cluster's row when nothing that was proposed before can change it any more.
-func (n *Node) decided(ctx context.Context) (*cairn.Cluster, error) {
+// committedClusterRow returns the cluster's row after all earlier proposals have been applied or
+// discarded. It must run on the leader.
+func (n *Node) committedClusterRow(ctx context.Context) (*cairn.Cluster, error) {
 	if !n.engine.Leading() {
-		return nil, n.notLeader()
+		return nil, n.notLeaderError()
 	}
 	if err := n.engine.Begin(ctx); err != nil {
 		return nil, err
@@ -85,9 +89,11 @@ func (n *Node) decided(ctx context.Context) (*cairn.Cluster, error) {
 	return nil, fmt.Errorf("cluster: is not initialised yet: %w", cairn.ErrUnavailable)
 }
 
-// handOut gives the authority to every node that may still come back with its data directory, and returns them. One that takes no part is an error.
-func (n *Node) handOut(ctx context.Context, next *identity.Authority, adopt bool) (nodes []cairn.NodeID, err error) {
-	ctx, cancel := bounded(ctx, n.config.Timing.Call)
+// distributeCA sends the new CA to every node that is not declared lost, and returns their IDs. It
+// fails if any of them is unreachable. If adopt is set, each node also switches to a certificate
+// from the new CA.
+func (n *Node) distributeCA(ctx context.Context, next *identity.Authority, adopt bool) (nodes []cairn.NodeID, err error) {
+	ctx, cancel := withDefaultTimeout(ctx, n.config.Timing.Call)
 	defer cancel()
 	certificate, key, err := next.EncodePEM()
 	if err != nil {
@@ -99,31 +105,32 @@ func (n *Node) handOut(ctx context.Context, next *identity.Authority, adopt bool
 		}
 	}
 	request := &peerv1.TakeAuthorityRequest{CertificatePem: certificate, KeyPem: key, Adopt: adopt}
-	// A key that only some nodes have is of no use, and known to them.
-	if err := n.toAll(nodes, func(id cairn.NodeID) error { _, err := n.peers.ready(ctx, id); return err }); err != nil {
+	// Check connectivity first. A key that reaches only some nodes is useless, but those nodes
+	// would still hold it.
+	if err := n.forAllNodes(nodes, func(id cairn.NodeID) error { _, err := n.peers.readyConn(ctx, id); return err }); err != nil {
 		return nil, err
 	}
-	return nodes, n.toAll(nodes, func(id cairn.NodeID) error {
+	return nodes, n.forAllNodes(nodes, func(id cairn.NodeID) error {
 		if id == n.identity.Node {
-			return n.takeAuthority(request)
+			return n.installNextCA(request)
 		}
-		conn, err := n.peers.ready(ctx, id)
+		conn, err := n.peers.readyConn(ctx, id)
 		if err != nil {
 			return err
 		}
 		_, err = peerv1.NewPeerServiceClient(conn).TakeAuthority(ctx, request)
-		return fromStatus(err)
+		return errorFromStatus(err)
 	})
 }
 
-// toAll does something with all nodes at once.
-func (n *Node) toAll(nodes []cairn.NodeID, do func(cairn.NodeID) error) error {
+// forAllNodes calls do for all nodes concurrently and returns the first error in node order.
+func (n *Node) forAllNodes(nodes []cairn.NodeID, do func(cairn.NodeID) error) error {
 	failed := make([]error, len(nodes))
 	var calls sync.WaitGroup
 	for i, id := range nodes {
 		calls.Go(func() {
 			if err := do(id); err != nil {
-				failed[i] = cairn.CauseNodeAbsent.Wrap(fmt.Errorf("CA: every node has to take part, but node %s does not; start it, or remove it: %w", n.nameOf(id), err), n.nameOf(id))
+				failed[i] = cairn.CauseNodeAbsent.Wrap(fmt.Errorf("CA: every node has to take part, but node %s does not; start it, or remove it: %w", n.nodeName(id), err), n.nodeName(id))
 			}
 		})
 	}
@@ -136,32 +143,35 @@ func (n *Node) toAll(nodes []cairn.NodeID, do func(cairn.NodeID) error) error {
 
 // TakeAuthority implements peerv1.PeerServiceServer.
 func (s *peerServer) TakeAuthority(ctx context.Context, request *peerv1.TakeAuthorityRequest) (*peerv1.TakeAuthorityResponse, error) {
-	_, err := s.member(ctx)
+	_, err := s.authorizeMember(ctx)
 	if err == nil {
-		err = s.node.takeAuthority(request)
+		err = s.node.installNextCA(request)
 	}
 	if err != nil {
-		return nil, toStatus(err)
+		return nil, errorToStatus(err)
 	}
 	return &peerv1.TakeAuthorityResponse{}, nil
 }
 
-func (n *Node) takeAuthority(request *peerv1.TakeAuthorityRequest) error {
+// installNextCA stores and trusts the next CA. On request, it also switches this node to a
+// certificate from that CA.
+func (n *Node) installNextCA(request *peerv1.TakeAuthorityRequest) error {
 	next, err := identity.ParseAuthority(request.GetCertificatePem(), request.GetKeyPem())
 	if err != nil {
 		return err
 	}
 	if cluster := n.View().Cluster(); cluster != nil && cluster.NextCA != "" && cluster.NextCA != next.Fingerprint() {
-		return fmt.Errorf("CA: is being replaced by another one: %w", cairn.ErrExists) // the caller led when it began, and was paused
+		// The caller was the leader when it started the rotation, and was then paused.
+		return fmt.Errorf("CA: is being replaced by another one: %w", cairn.ErrExists)
 	}
 	if err := n.identity.Prepare(next); err != nil || !request.GetAdopt() {
 		return err
 	}
-	return n.identity.Adopt(n.hosts(), n.config.Now())
+	return n.identity.Adopt(n.certificateHosts(), n.config.Now())
 }
 
-// followAuthority has the node trust whom the cluster trusts.
-func (n *Node) followAuthority() {
+// watchCA keeps the node's trusted CAs in sync with the cluster's row until the node stops.
+func (n *Node) watchCA() {
 	changed := make(chan struct{}, 1)
 	defer n.machine.Subscribe(func(changes []fsm.Change) {
 		if changes == nil || slices.ContainsFunc(changes, func(c fsm.Change) bool { return c.Table == fsm.TableCluster }) {
@@ -172,24 +182,25 @@ func (n *Node) followAuthority() {
 		}
 	})()
 	for {
-		var again <-chan time.Time
+		var retry <-chan time.Time
 		if cluster := n.View().Cluster(); cluster != nil {
 			if err := n.identity.Settle(cluster.CAFingerprint); err != nil {
-				n.config.Logger.Error("CA: the old one still counts on this node", "error", err)
-				again = time.After(renewRetry)
+				n.config.Logger.Error("CA: this node still trusts the old CA", "error", err)
+				retry = time.After(renewRetry)
 			}
 		}
 		select {
 		case <-changed:
-		case <-again:
+		case <-retry:
 		case <-n.life.ctx.Done():
 			return
 		}
 	}
 }
 
-// signer is the authority for users' certificates: the one that is replacing the cluster's, as soon as every node trusts it.
-func (n *Node) signer() *identity.Authority {
+// userCA returns the CA that signs user certificates. During a rotation, this is the new CA as soon
+// as every node trusts it.
+func (n *Node) userCA() *identity.Authority {
 	next, cluster := n.identity.Successor(), n.View().Cluster()
 	if next != nil && cluster != nil && next.Fingerprint() == cluster.NextCA {
 		return next
@@ -197,29 +208,31 @@ func (n *Node) signer() *identity.Authority {
 	return n.identity.Authority()
 }
 
-// Authorities are the certificates by which clients know the nodes: that of the cluster's authority, and of the one that is replacing it.
+// Authorities returns the CA certificates with which clients verify nodes: the cluster's CA and,
+// during a rotation, its successor.
 func (n *Node) Authorities() []*x509.Certificate {
-	current, newest := n.identity.Authority(), n.signer()
+	current, newest := n.identity.Authority(), n.userCA()
 	if current == newest {
 		return []*x509.Certificate{current.Certificate}
 	}
 	return []*x509.Certificate{current.Certificate, newest.Certificate}
 }
 
-// SignAgain has the newest authority sign a user's certificate that one of the cluster's has signed. It runs at the leader.
+// SignAgain re-signs a user's certificate with the newest CA. A trusted CA must have issued the
+// certificate. SignAgain must run on the leader.
 func (n *Node) SignAgain(ctx context.Context, meta fsm.Meta, user string, certificate *x509.Certificate) ([]byte, error) {
 	subject, err := identity.SubjectOf(certificate)
 	if err == nil {
 		_, err = certificate.Verify(x509.VerifyOptions{Roots: n.identity.Roots(), CurrentTime: n.config.Now(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
 	}
 	if err != nil || subject != (identity.Subject{Kind: identity.SubjectUser, Name: user}) {
-		return nil, fmt.Errorf("certificate: is not that of user %s: %w", user, cairn.ErrInvalid)
+		return nil, fmt.Errorf("certificate: does not belong to user %s: %w", user, cairn.ErrInvalid)
 	}
-	authority := n.signer()
+	authority := n.userCA()
 	der, err := authority.SignAgain(certificate)
 	if err != nil {
 		return nil, err
 	}
-	err = n.agreed(n.Apply(ctx, meta, &fsm.RefreshUser{Name: user, Serial: identity.Serial(certificate), Authority: authority.Fingerprint()}))
+	err = n.joinResultError(n.Apply(ctx, meta, &fsm.RefreshUser{Name: user, Serial: identity.Serial(certificate), Authority: authority.Fingerprint()}))
 	return identity.EncodeCertificate(der), err
 }

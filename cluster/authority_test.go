@@ -13,20 +13,21 @@ import (
 	"github.com/cairn-storage/cairn/cluster/identity"
 )
 
-// TestReplaceAuthority replaces the cluster's authority while it runs. Nobody is locked out before the end, and afterwards what the old one has signed counts no more.
+// TestReplaceAuthority rotates the CA of a running cluster. No node or user is locked out during
+// the rotation, and afterwards certificates from the old CA are rejected.
 func TestReplaceAuthority(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
 	leader := c.Leader()
 	old := leader.Identity().Authority()
-	ann := issue(t, leader, "ann")
+	ann := issueUserCert(t, leader, "ann")
 	down := (c.Index(leader) + 1) % 3
 	c.Kill(down)
 	if err := leader.ReplaceAuthority(t.Context(), clustertest.Meta()); !errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "node "+c.Nodes[down].Name) {
 		t.Errorf("with a node down: %v", err)
 	}
 	if leader.Identity().Successor() != nil {
-		t.Error("a node got the key of an authority that not all could have")
+		t.Error("a node received the new CA's key although not all nodes were reachable")
 	}
 	c.Restart(down)
 	c.Settle()
@@ -42,31 +43,32 @@ func TestReplaceAuthority(t *testing.T) {
 		if len(s.Authorities()) != 2 {
 			c.WaitFor("two authorities on "+s.Name, func() bool { return len(s.Authorities()) == 2 })
 		}
-		if err := greet(t, s, ann); err != nil {
+		if err := tryClientCert(t, s, ann); err != nil {
 			t.Errorf("%s refuses a certificate of the old authority: %v", s.Name, err)
 		}
 	}
-	c.Grow(4) // a node that joins meanwhile has both
+	c.Grow(4) // A node that joins during the rotation receives both CAs.
 
 	if err := c.Leader().FinishAuthority(t.Context(), clustertest.Meta(), false); !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(err.Error(), "ann") {
 		t.Errorf("with a user who would be locked out: %v", err)
 	}
 	if c.Leader().Identity().Issuer().Fingerprint() != old.Fingerprint() {
-		t.Error("nodes have changed over although that was refused")
+		t.Error("nodes switched to the new CA although the command was rejected")
 	}
 	signed, err := c.Leader().SignAgain(t.Context(), clustertest.Meta(), "ann", ann.Leaf)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := c.Leader().SignAgain(t.Context(), clustertest.Meta(), "bob", ann.Leaf); !errors.Is(err, cairn.ErrInvalid) {
-		t.Errorf("the certificate of somebody else: %v", err)
+		t.Errorf("another user's certificate: %v", err)
 	}
 	block, _ := pem.Decode(signed)
-	again := ann
-	again.Certificate = [][]byte{block.Bytes}
+	resigned := ann
+	resigned.Certificate = [][]byte{block.Bytes}
 	token := c.Token("n9")
 	c.WaitFor("the new authority is the cluster's", func() bool {
-		err := c.Leader().FinishAuthority(t.Context(), clustertest.Meta(), true) // the founder's certificate was not signed again
+		// Force is needed because the first administrator's certificate was not re-signed.
+		err := c.Leader().FinishAuthority(t.Context(), clustertest.Meta(), true)
 		if err != nil && !errors.Is(err, cairn.ErrUnavailable) && !errors.Is(err, cairn.ErrPrecondition) {
 			t.Fatal(err)
 		}
@@ -74,28 +76,28 @@ func TestReplaceAuthority(t *testing.T) {
 	})
 	for _, s := range c.Nodes {
 		c.WaitFor("the old authority is forgotten by "+s.Name, func() bool { return s.Identity().Authority().Fingerprint() != old.Fingerprint() })
-		if err := greet(t, s, ann); err == nil {
+		if err := tryClientCert(t, s, ann); err == nil {
 			t.Errorf("%s takes a certificate of the old authority", s.Name)
 		}
-		if err := greet(t, s, again); err != nil {
+		if err := tryClientCert(t, s, resigned); err != nil {
 			t.Errorf("%s refuses a certificate of the new authority: %v", s.Name, err)
 		}
 	}
-	if _, err := join(t, t.TempDir(), token); !errors.Is(err, cairn.ErrUnauthenticated) {
+	if _, err := joinCluster(t, t.TempDir(), token); !errors.Is(err, cairn.ErrUnauthenticated) {
 		t.Errorf("a token from before: %v", err)
 	}
-	for i := range c.Nodes { // all at once, so that every connection is new
+	for i := range c.Nodes { // Restart all nodes together, so that every connection is new.
 		c.Kill(i)
 	}
 	for i := range c.Nodes {
 		c.Open(i)
 	}
 	c.Grow(5)
-	writeAnywhere(t, c, "after")
+	writeViaLeader(t, c, "after")
 }
 
-// issue makes a user.
-func issue(t *testing.T, leader *clustertest.Server, name string) tls.Certificate {
+// issueUserCert creates a user and returns the user's certificate.
+func issueUserCert(t *testing.T, leader *clustertest.Server, name string) tls.Certificate {
 	t.Helper()
 	csr, key, err := identity.NewRequest(nil)
 	if err != nil {
@@ -112,8 +114,9 @@ func issue(t *testing.T, leader *clustertest.Server, name string) tls.Certificat
 	return certificate
 }
 
-// greet reports whether the node takes the certificate. In TLS 1.3 a client hears that with the first answer.
-func greet(t *testing.T, s *clustertest.Server, certificate tls.Certificate) error {
+// tryClientCert returns an error if the node rejects the client certificate. In TLS 1.3 the client
+// learns this only on its first read.
+func tryClientCert(t *testing.T, s *clustertest.Server, certificate tls.Certificate) error {
 	t.Helper()
 	dialer := tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{certificate}, NextProtos: []string{identity.ProtocolGRPC}}}
 	conn, err := dialer.DialContext(t.Context(), "tcp", s.Address)

@@ -16,35 +16,36 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// Backup is what a cluster can be restored from: its authority, its keys and its state. Whoever reads one can speak for every node and user.
+// Backup holds everything needed to restore a cluster: its CA, keys and state. Anyone who can read
+// a backup can impersonate every node and user.
 //
-// It is written as a line of JSON, and the state as Raft's snapshots have it.
+// The encoding is one line of JSON, followed by the state in the format of a Raft snapshot.
 type Backup struct {
-	Version   int // of this format
+	Version   int // version of the backup format
 	Cluster   cairn.Cluster
-	Authority []byte // certificate and key, as PEM
+	Authority []byte // CA certificates as PEM; Signer holds their keys
 	Signer    []byte
 	GossipKey []byte
-	// ClusterKey derives secrets that are kept nowhere, such as passwords of attachments.
+	// ClusterKey derives secrets that are never stored, such as attachment passwords.
 	ClusterKey []byte
 	Patience   int
-	Node       string // that wrote it
+	Node       string // name of the node that wrote the backup
 	At         int64
-	Term       uint64 // of Raft
+	Term       uint64 // Raft term of that node's last log entry
 
 	state *fsm.Machine
 }
 
 const backupVersion = 1
 
-// maxBackupHeader is far more than keys and certificates need.
+// maxBackupHeader limits the JSON header. Keys and certificates need far less.
 const maxBackupHeader = 1 << 20
 
-// View is the state.
+// View returns the state stored in the backup.
 func (b *Backup) View() *fsm.View { return b.state.View() }
 
-// backUp writes a backup of what this node has.
-func (n *Node) backUp(out io.Writer) error {
+// writeBackup writes a backup of this node's CA, keys and state to out.
+func (n *Node) writeBackup(out io.Writer) error {
 	cluster := n.View().Cluster()
 	if cluster == nil {
 		return fmt.Errorf("node %s: has no state yet; try again when it has joined: %w", n.identity.Name, cairn.ErrUnavailable)
@@ -69,12 +70,12 @@ func (n *Node) backUp(out io.Writer) error {
 	return err
 }
 
-// ReadBackup reads a backup and checks all of it.
+// ReadBackup reads and validates a complete backup.
 func ReadBackup(in io.Reader) (*Backup, error) {
 	reader := bufio.NewReaderSize(in, maxBackupHeader)
 	header, err := reader.ReadSlice('\n')
 	if err != nil {
-		return nil, fmt.Errorf("backup: its beginning cannot be read: %w: %w", err, cairn.ErrCorrupt)
+		return nil, fmt.Errorf("backup: cannot read its header: %w: %w", err, cairn.ErrCorrupt)
 	}
 	b := &Backup{state: fsm.New()}
 	if err := json.Unmarshal(header, b); err != nil {
@@ -89,20 +90,21 @@ func ReadBackup(in io.Reader) (*Backup, error) {
 	return b, nil
 }
 
-// FetchBackup has the server of this machine write a backup. The data directory proves that this is the machine of that node.
+// FetchBackup downloads a backup from the local server at address. It authenticates with the node
+// certificate in dataDir.
 func FetchBackup(ctx context.Context, dataDir, address string) (data []byte, err error) {
 	id, err := LoadIdentity(dataDir)
 	if err != nil {
 		return nil, err
 	}
-	conn, err := connect(id, dialTCP, address)
+	conn, err := newClientConn(id, dialTCP, address)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, conn.Close()) }()
 	stream, err := peerv1.NewPeerServiceClient(conn).Backup(ctx, &peerv1.BackupRequest{})
 	if err != nil {
-		return nil, fromStatus(err)
+		return nil, errorFromStatus(err)
 	}
 	var all bytes.Buffer
 	for {
@@ -111,37 +113,38 @@ func FetchBackup(ctx context.Context, dataDir, address string) (data []byte, err
 			return all.Bytes(), nil
 		}
 		if err != nil {
-			return nil, fmt.Errorf("backup from %s: %w", address, fromStatus(err))
+			return nil, fmt.Errorf("backup from %s: %w", address, errorFromStatus(err))
 		}
 		all.Write(part.GetData())
 	}
 }
 
-// backupPart is how much of a backup is sent in one message.
-const backupPart = 256 << 10
+// backupChunkSize is the number of backup bytes sent per message.
+const backupChunkSize = 256 << 10
 
-// Backup implements peerv1.PeerServiceServer. Nobody needs the keys of another node.
+// Backup implements peerv1.PeerServiceServer. It serves only callers with this node's own
+// certificate, because no node needs another node's keys.
 func (s *peerServer) Backup(_ *peerv1.BackupRequest, stream grpc.ServerStreamingServer[peerv1.BackupResponse]) error {
 	id, err := Caller(stream.Context())
 	if err == nil && id != s.node.identity.Node {
-		err = fmt.Errorf("node %s: has its own state to back up: %w", s.node.nameOf(id), cairn.ErrDenied)
+		err = fmt.Errorf("node %s: may only back up its own state: %w", s.node.nodeName(id), cairn.ErrDenied)
 	}
 	if err != nil {
-		return toStatus(err)
+		return errorToStatus(err)
 	}
-	out := bufio.NewWriterSize(parts{stream}, backupPart)
-	if err := errors.Join(s.node.backUp(out), out.Flush()); err != nil {
-		return toStatus(err)
+	out := bufio.NewWriterSize(backupStreamWriter{stream}, backupChunkSize)
+	if err := errors.Join(s.node.writeBackup(out), out.Flush()); err != nil {
+		return errorToStatus(err)
 	}
 	return nil
 }
 
-// parts sends what is written to it in messages.
-type parts struct {
+// backupStreamWriter sends each write as one message of a backup stream.
+type backupStreamWriter struct {
 	grpc.ServerStreamingServer[peerv1.BackupResponse]
 }
 
-func (p parts) Write(data []byte) (int, error) {
+func (p backupStreamWriter) Write(data []byte) (int, error) {
 	if err := p.Send(&peerv1.BackupResponse{Data: data}); err != nil {
 		return 0, err
 	}

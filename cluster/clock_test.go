@@ -9,35 +9,36 @@ import (
 	"github.com/cairn-storage/cairn/cluster/clustertest"
 )
 
-// TestWallClocksJump: the clocks on the wall of a node and of the others jump while the node's heartbeats stall. No lease is
-// longer for that, and nobody is condemned sooner: when the node is committed as down it holds none.
-func TestWallClocksJump(t *testing.T) {
+// TestWallClockJumpsDoNotAffectLeases shifts the wall clocks while one node's heartbeats stall. The
+// shift must neither extend the node's lease nor get it marked down early: it holds no lease when
+// it is committed as down.
+func TestWallClockJumpsDoNotAffectLeases(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		name          string
-		node, leaders time.Duration // by how much
+		node, leaders time.Duration // wall clock offsets of the stalled node and of the other nodes
 	}{
-		{"the node's goes back", -time.Hour, 0},
-		{"the others' go forward", 0, time.Hour},
-		{"they part", -time.Hour, time.Hour},
+		{"node's clock jumps back", -time.Hour, 0},
+		{"other clocks jump forward", 0, time.Hour},
+		{"clocks jump apart", -time.Hour, time.Hour},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			var heartbeats stall
+			var heartbeats heartbeatBlocker
 			var offsets [3]atomic.Int64
 			c := clustertest.New(t)
 			c.Configure = func(index int, config *cluster.Config) {
 				config.Now = func() time.Time { return time.Now().Add(time.Duration(offsets[index].Load())) }
 				if index == 2 {
-					config.Free = heartbeats.free
+					config.Free = heartbeats.freeSpaceHook
 				}
 			}
 			c.Grow(3)
 			victim := c.Nodes[2]
 			c.WaitFor("it holds a lease", func() bool { return victim.LeaseValid() && c.FindLeader() != nil })
-			down, cancel := leaseWhenDown(victim)
+			down, cancel := watchLeaseWhenDown(victim)
 			defer cancel()
-			heartbeats.begin()
+			heartbeats.block()
 			offsets[0].Store(int64(test.leaders))
 			offsets[1].Store(int64(test.leaders))
 			offsets[2].Store(int64(test.node))
@@ -52,7 +53,7 @@ func TestWallClocksJump(t *testing.T) {
 			if victim.LeaseValid() {
 				t.Error("it holds a lease while it is down")
 			}
-			heartbeats.end()
+			heartbeats.unblock()
 		})
 	}
 }

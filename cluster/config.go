@@ -15,83 +15,94 @@ import (
 	"github.com/cairn-storage/cairn/cluster/lease"
 )
 
-// Config is what a node needs. DataDir, Listener, Advertise and Logger are required.
+// Config configures a Node. DataDir, Listener, Advertise and Logger are required.
 type Config struct {
-	DataDir  string
-	Listener net.Listener // the cluster port; the node owns it, also if Open fails. It limits the connections: see package mux
+	DataDir string
+	// Listener is the cluster port. The node owns it, even if Open fails. It must limit the number
+	// of connections; see package mux.
+	Listener net.Listener
 	// Advertise is the host:port at which other nodes reach Listener.
 	Advertise string
-	// Hosts are the names and addresses that the node's certificate is for, as in Init and Join; nil leaves them as they are.
+	// Hosts lists the DNS names and IP addresses for the node's certificate, as in Init and Join.
+	// If nil, the certificate keeps its current hosts.
 	Hosts  []string
 	Gossip GossipPort
-	// Deprecated: Use Gossip. These two apply where its fields are empty.
+	// Deprecated: Use Gossip. These two fields apply where its fields are empty.
 	GossipBind, GossipAdvertise string
-	// Seeds are addresses of members to ask for the leader when nothing else is known, such as after all moved at once.
+	// Seeds lists member addresses at which to look for the leader when no known address works, for
+	// example after all nodes have moved.
 	Seeds []string
-	// Free reports the free bytes of the node's pools; it is called with every heartbeat and must not block. May be nil.
+	// Free reports the free bytes of the node's pools; it is called with every heartbeat and must
+	// not block. May be nil.
 	Free func() map[cairn.PoolID]int64
-	// Duties are what else this node does while it leads the cluster. Each is run in a goroutine of its own when a term has
-	// begun, and its context ends with the term; the next term waits until it has returned.
+	// Duties are additional jobs that run while this node is the leader. Each starts in its own
+	// goroutine when a term starts, and its context is canceled when the term ends. The node's next
+	// term waits until every job has returned.
 	Duties []func(ctx context.Context)
-	// Timing may be zero, which means DefaultTiming, with the patience that the cluster was made with. It must be the same on
-	// all nodes.
+	// Timing must be the same on all nodes. The zero value means DefaultTiming, scaled by the
+	// timeout factor that the cluster was created with.
 	Timing Timing
-	// Clock counts while the machine sleeps, Now is the wall clock; both are for tests to replace.
+	// Clock is a monotonic clock that includes suspend time, and Now is the wall clock. Tests may
+	// replace both.
 	Clock lease.Clock
 	Now   func() time.Time
-	// Network is how this node reaches others; nil is the machine's own.
+	// Network connects this node to other nodes. If nil, the host's network is used.
 	Network *Network
 	// Middleware, if set, wraps the Raft log store: for fault injection and measurement.
 	Middleware func(raft.LogStore) raft.LogStore
 	Logger     *slog.Logger
-	// Refused hears of peers at the cluster port that show no good certificate, such as an expired one. It must not block. May be nil.
+	// Refused is called when a peer on the cluster port presents no valid certificate, for example
+	// an expired one. It must not block. May be nil.
 	Refused func(peer net.Addr, why error)
-	// Renewed receives the result of each attempt to renew the node's certificate. It must not block. May be nil.
+	// Renewed receives the result of each attempt to renew the node's certificate. It must not
+	// block. May be nil.
 	Renewed func(error)
 }
 
-// GossipPort is where a node gossips, as host:port.
+// GossipPort holds a node's gossip addresses, each as host:port.
 type GossipPort struct {
-	Bind      string // "": any port on the address that the node advertises
-	Advertise string // what others use
+	Bind      string // listen address; "" picks a free port on the node's advertised host
+	Advertise string // address at which other nodes reach this node's gossip
 }
 
-// Network stands in for the machine's network where there is none: whole clusters in virtual time.
+// Network replaces the host's network, so that tests can run whole clusters in virtual time.
 type Network struct {
 	// Dial connects to the cluster port of a node, as net.Dialer does.
 	Dial Dial
-	// Gossip carries the packets of gossip. It is the node's, and shut down with it.
+	// Gossip is the transport for gossip packets. The node owns it and shuts it down.
 	Gossip memberlist.Transport
 }
 
 // Dial connects to host:port.
 type Dial func(ctx context.Context, address string) (net.Conn, error)
 
-// Timing is every duration of a node.
+// Timing holds all timeouts and intervals of a node.
 type Timing struct {
 	Raft      consensus.Timing
 	Lease     lease.Terms
-	Heartbeat time.Duration // between renewals of the lease
-	// Probe is how often gossip asks a member whether it is there. Members that it does not know are looked for a tenth as
-	// often: afterwards gossip keeps itself.
+	Heartbeat time.Duration // interval between lease renewals
+	// Probe is the interval between gossip's liveness probes. The node searches for members that
+	// gossip does not know at ten times this interval; once found, gossip tracks them itself.
 	Probe time.Duration
-	// Election is how long a call waits for a leader before it says that there is none.
+	// Election is how long a call waits for a leader before it fails.
 	Election time.Duration
-	// Stable is how long a new node must have been healthy before it may vote; Pilot is how often that is looked at.
+	// Stable is how long a new node must be healthy before it may vote. Pilot is the interval at
+	// which autopilot checks this.
 	Stable, Pilot time.Duration
-	// Checkpoint is how often states are compared, if anything has changed; CheckpointEntries is how many log entries bring
-	// it forward.
+	// Checkpoint is the interval at which nodes compare their states, provided that the state
+	// changed. CheckpointEntries is the number of log entries that triggers an earlier comparison.
 	Checkpoint        time.Duration
 	CheckpointEntries uint64
-	// Dial is how long it may take to connect to another node; half of it is the longest pause between two attempts.
+	// Dial is the timeout for connecting to another node. The maximum backoff between attempts is
+	// half of it.
 	Dial time.Duration
-	// Handshake is how long who connects may take to prove who it is.
+	// Handshake is the timeout for the TLS handshake of an incoming connection.
 	Handshake time.Duration
-	// Call bounds calls whose context has no deadline.
+	// Call is the timeout for calls whose context has no deadline.
 	Call time.Duration
 }
 
-// DefaultTiming is for machines in one network.
+// DefaultTiming returns the timing for nodes on one local network.
 func DefaultTiming() Timing {
 	return Timing{
 		Raft:              consensus.DefaultTiming(),
@@ -109,9 +120,8 @@ func DefaultTiming() Timing {
 	}
 }
 
-// times is t with more patience: everything that decides that somebody does not answer takes n times as long, and what is
-// said all the time is said n times less often.
-func (t Timing) times(n int) Timing {
+// scaleBy returns t with all failure-detection timeouts and heartbeat intervals multiplied by n.
+func (t Timing) scaleBy(n int) Timing {
 	for _, wait := range []*time.Duration{
 		&t.Raft.Heartbeat, &t.Raft.Commit, &t.Raft.DiskLimit, &t.Raft.RPC, &t.Lease.TTL, &t.Lease.Margin, &t.Heartbeat, &t.Election,
 	} {
@@ -120,13 +130,13 @@ func (t Timing) times(n int) Timing {
 	return t
 }
 
-// maxSkew is how far clocks may differ when a node joins or comes back. Tokens and certificates expire by the wall
-// clock, and so do the events that people read; nothing that fences does.
+// maxSkew is the largest clock difference accepted when a node joins or restarts. Token and
+// certificate expiry and event timestamps use the wall clock; fencing does not.
 const maxSkew = 60 * time.Second
 
-func (c *Config) setDefaults(patience int) {
+func (c *Config) setDefaults(timeoutScale int) {
 	if c.Timing == (Timing{}) {
-		c.Timing = DefaultTiming().times(patience)
+		c.Timing = DefaultTiming().scaleBy(timeoutScale)
 	}
 	if c.Clock == nil {
 		c.Clock = lease.Boottime
@@ -136,9 +146,9 @@ func (c *Config) setDefaults(patience int) {
 	}
 	c.Gossip = GossipPort{Bind: cmp.Or(c.Gossip.Bind, c.GossipBind), Advertise: cmp.Or(c.Gossip.Advertise, c.GossipAdvertise)}
 	if c.Gossip.Bind == "" {
-		host, _, _ := net.SplitHostPort(c.Advertise) // Open has checked it
+		host, _, _ := net.SplitHostPort(c.Advertise) // Open has validated the address.
 		if net.ParseIP(host) == nil {
-			host = "0.0.0.0" // a name may resolve to an address that is not this machine's own
+			host = "0.0.0.0" // A host name may resolve to an address that is not local.
 		}
 		c.Gossip.Bind = net.JoinHostPort(host, "0")
 	}

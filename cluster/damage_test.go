@@ -14,8 +14,8 @@ import (
 	"github.com/cairn-storage/cairn/cluster/clustertest"
 )
 
-// TestDamagedDataDirectory damages each file of a stopped node in several ways. The node starts, or
-// returns one line that says what to do. A panic would end the test.
+// TestDamagedDataDirectory damages each file of a stopped node in several ways. The node must
+// either start or return a one-line error with advice, and must never panic.
 func TestDamagedDataDirectory(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t)
@@ -23,14 +23,14 @@ func TestDamagedDataDirectory(t *testing.T) {
 	c.Grow(1)
 	original := c.Nodes[0].DataDir
 	for i := range 25 {
-		writeAnywhere(t, c, "t"+strings.Repeat("x", i))
+		writeViaLeader(t, c, "t"+strings.Repeat("x", i))
 	}
 	c.WaitFor("a snapshot", func() bool {
 		found, _ := filepath.Glob(filepath.Join(original, "raft/snapshots/*[0-9]/state.bin"))
 		return len(found) > 0
 	})
-	c.Restart(0) // moves the journal's entries to the database
-	writeAnywhere(t, c, "last")
+	c.Restart(0) // A restart moves the journal's entries to the database.
+	writeViaLeader(t, c, "last")
 	c.Kill(0)
 
 	overwrite := func(from int) func(string) error {
@@ -49,7 +49,8 @@ func TestDamagedDataDirectory(t *testing.T) {
 		"overwritten":      overwrite(0),
 		"tail overwritten": overwrite(8192),
 	}
-	// The damages that must stop the start. Others may go unnoticed, or do no harm.
+	// For each file, the map lists the kinds of damage that must prevent startup. Other kinds may
+	// be undetected or harmless.
 	const all = "removed, empty, two pages, overwritten, tail overwritten"
 	for pattern, fatal := range map[string]string{
 		"raft/entries.db":            all,
@@ -88,7 +89,7 @@ func TestDamagedDataDirectory(t *testing.T) {
 					if err := node.Close(); err != nil || strings.Contains(", "+fatal+",", ", "+name+",") {
 						t.Errorf("the node has started (%v)", err)
 					}
-				case errors.Is(err, cairn.ErrNotFound): // no identity, which has its own advice
+				case errors.Is(err, cairn.ErrNotFound): // A missing identity has different advice.
 				case !errors.Is(err, cairn.ErrCorrupt) || !strings.Contains(err.Error(), "--rejoin") || strings.Contains(err.Error(), "\n"):
 					t.Errorf("got %q, want one line of advice", err)
 				}

@@ -9,8 +9,9 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// LogError returns why this node cannot write its Raft log, or nil. The error wraps
-// cairn.ErrUnavailable: the node's state is out of date, and other nodes must answer.
+// LogError returns the error that prevents this node from writing its Raft log, or nil. The error
+// wraps cairn.ErrUnavailable, because the node's state is stale and other nodes must serve
+// requests.
 func (n *Node) LogError() error {
 	err := n.engine.LogError()
 	if err == nil {
@@ -20,12 +21,13 @@ func (n *Node) LogError() error {
 		n.identity.Name, err, n.config.DataDir, cairn.ErrUnavailable)
 }
 
-// hasWritingMajority reports whether most voters answer and can write their logs. Only then does a
-// node that cannot write lose its lease: otherwise nothing could take over its shares.
+// hasWritingMajority reports whether a majority of voters send heartbeats and can write their logs.
+// Only then does a node that cannot write lose its lease; otherwise no node could take over its
+// shares.
 func (t *term) hasWritingMajority() bool {
 	voters, writing := t.node.engine.Voters(), 0
 	for _, id := range voters {
-		newest, age, heard := t.reports.of(cairn.NodeID(id))
+		newest, age, heard := t.reports.latest(cairn.NodeID(id))
 		if heard && newest.logError == "" && age < t.node.config.Timing.Lease.TTL {
 			writing++
 		}
@@ -33,10 +35,10 @@ func (t *term) hasWritingMajority() bool {
 	return writing > len(voters)/2
 }
 
-// reportLogError records why a node is about to be marked down. The node cannot do that without a
-// lease; it reports the recovery itself.
+// reportLogError records the log write error for which a node is about to be marked down. The node
+// cannot record it without a lease, but it reports its own recovery.
 func (t *term) reportLogError(ctx context.Context, id cairn.NodeID) {
-	newest, _, _ := t.reports.of(id)
+	newest, _, _ := t.reports.latest(id)
 	c := &fsm.ReportLoops{Node: id, Failing: []cairn.LoopFailure{{
 		Node: id, ID: cairn.LoopID{Loop: cairn.LoopState}, Owner: string(id), Since: t.node.config.Now().UnixNano(),
 		Message: "it cannot write its log; free some space on the disk of its data directory, or repair that disk: " + newest.logError,
@@ -44,12 +46,12 @@ func (t *term) reportLogError(ctx context.Context, id cairn.NodeID) {
 	if newest.logError == "" || t.node.View().CommandVersion() < fsm.Version(c) {
 		return
 	}
-	if _, err := t.node.applyHere(ctx, c); err != nil {
-		t.node.config.Logger.Warn("node: cannot record why it is down", "node", t.node.nameOf(id), "error", err)
+	if _, err := t.node.applyLocally(ctx, c); err != nil {
+		t.node.config.Logger.Warn("node: cannot record why it is down", "node", t.node.nodeName(id), "error", err)
 	}
 }
 
-// adviseOnDamage adds the next step to an error about a damaged file in the data directory.
+// adviseOnDamage appends recovery advice to an error about a damaged file in the data directory.
 func adviseOnDamage(err error, dataDir, node string) error {
 	if !errors.Is(err, cairn.ErrCorrupt) {
 		return err

@@ -34,7 +34,7 @@ func (l *faultyLog) StoreLogs(logs []*raft.Log) error {
 	return l.LogStore.StoreLogs(logs)
 }
 
-func startFaulty(t *testing.T, n int) (*clustertest.Cluster, []*faultyLog) {
+func startClusterWithFaultyLogs(t *testing.T, n int) (*clustertest.Cluster, []*faultyLog) {
 	t.Helper()
 	c := clustertest.New(t)
 	c.Timing.Raft.DiskLimit = 500 * time.Millisecond
@@ -49,11 +49,11 @@ func startFaulty(t *testing.T, n int) (*clustertest.Cluster, []*faultyLog) {
 	return c, logs
 }
 
-// TestFullDiskUnderTheLeader: the write that met it is answered as what it is, the others go on with another leader, and
-// the node follows again when there is space.
+// TestFullDiskUnderTheLeader checks that the failed write reports the full disk, that another node
+// becomes leader, and that the old leader catches up once it has space.
 func TestFullDiskUnderTheLeader(t *testing.T) {
 	t.Parallel()
-	c, logs := startFaulty(t, 3)
+	c, logs := startClusterWithFaultyLogs(t, 3)
 	old := c.Leader()
 	full := logs[c.Index(old)]
 	full.full.Store(true)
@@ -69,28 +69,30 @@ func TestFullDiskUnderTheLeader(t *testing.T) {
 	c.WaitFor("the node catches up", func() bool { return old.View().Type("y") != nil })
 }
 
-// TestFullDiskEverywhere: nothing can be written, nothing is lost, and it goes on by itself when there is space.
+// TestFullDiskEverywhere fills the disks of all nodes. Writes fail, no data is lost, and the
+// cluster resumes by itself once there is space.
 func TestFullDiskEverywhere(t *testing.T) {
 	t.Parallel()
-	c, logs := startFaulty(t, 3)
-	writeAnywhere(t, c, "before")
+	c, logs := startClusterWithFaultyLogs(t, 3)
+	writeViaLeader(t, c, "before")
 	for _, l := range logs {
 		l.full.Store(true)
 	}
 	if err := clustertest.Write(t.Context(), c.Leader(), "x"); err == nil {
-		t.Error("a write was acknowledged that nobody could store")
+		t.Error("a write was acknowledged although no node could store it")
 	}
 	for _, l := range logs {
 		l.full.Store(false)
 	}
-	writeAnywhere(t, c, "after")
-	mustRead(t, c, c.Leader(), "before")
+	writeViaLeader(t, c, "after")
+	mustReadType(t, c, c.Leader(), "before")
 }
 
-// TestHungDiskUnderTheLeader is the guard in the real thing: TLS, bbolt, leases.
+// TestHungDiskUnderTheLeader tests the hung-disk guard on complete nodes, with TLS, bbolt and
+// leases.
 func TestHungDiskUnderTheLeader(t *testing.T) {
 	t.Parallel()
-	c, logs := startFaulty(t, 3)
+	c, logs := startClusterWithFaultyLogs(t, 3)
 	old := c.Leader()
 	wait := make(chan struct{})
 	hung := logs[c.Index(old)]
@@ -115,14 +117,15 @@ func TestHungDiskUnderTheLeader(t *testing.T) {
 	if took := time.Since(began); took > 5*time.Second {
 		t.Errorf("took %s", took)
 	}
-	// It takes no part in Raft, and all the same it hears who leads, so it can ask for leases there.
+	// The hung node takes no part in Raft, but it must still learn the new leader so that it can
+	// renew its lease there.
 	c.WaitFor("the hung node knows the new leader", func() bool {
 		leader, address := old.Leader()
 		_, at := c.Leader().Leader()
 		return leader != old.Identity().Node && leader == c.Leader().Identity().Node && address == at && !old.IsLeader()
 	})
 	c.WaitFor("a lease from the new leader", old.LeaseValid)
-	// The state of the hung one stands still, so a read there must fail rather than be stale.
+	// The hung node's state is frozen, so a read there must fail rather than return stale data.
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	if view, err := old.ReadView(ctx); err == nil && view.Type("y") == nil {
@@ -135,11 +138,11 @@ func TestHungDiskUnderTheLeader(t *testing.T) {
 	c.WaitFor("it is back with a lease", func() bool { return old.LeaseValid() && old.View().Type("y") != nil })
 }
 
-// TestFullDiskUnderAFollower: its reads fail without waiting, the leader marks it down and knows why,
-// and it returns by itself.
+// TestFullDiskUnderAFollower checks that the follower's reads fail immediately, that the leader
+// marks it down with the cause, and that it recovers by itself.
 func TestFullDiskUnderAFollower(t *testing.T) {
 	t.Parallel()
-	c, logs := startFaulty(t, 3)
+	c, logs := startClusterWithFaultyLogs(t, 3)
 	index := (c.Index(c.Leader()) + 1) % 3
 	full := c.Nodes[index]
 	state := func() (cairn.NodeState, string) {
@@ -171,5 +174,5 @@ func TestFullDiskUnderAFollower(t *testing.T) {
 		now, why := state()
 		return now == cairn.NodeUp && why == "" && full.LeaseValid()
 	})
-	mustRead(t, c, full, "x")
+	mustReadType(t, c, full, "x")
 }

@@ -1,8 +1,11 @@
-// Package cluster is one node of the cluster: Raft, gossip, certificates, leases, and what the leader does in its term.
+// Package cluster implements one node of a cluster: Raft, gossip, certificates, leases and the
+// leader's background work.
 //
-// It replicates commands of package fsm and knows of the state only what membership, leases and tokens need. It knows no
-// share, no driver, no actor and no client API: the caller serves its own gRPC services on APIListener.
+// It replicates the commands of package fsm and reads only the state that membership, leases and
+// tokens need. It knows nothing about shares, drivers, actors or the client API. The caller serves
+// its own gRPC services on APIListener.
 //
-// Node composes the parts, each in a package of its own: identity (who a machine is), mux (one port by ALPN), consensus
-// (Raft with its guards), lease (the right to write, bounded by time) and gossip (hints). DESIGN.md says why.
+// Node combines the subpackages identity (certificates), mux (one port shared by ALPN), consensus
+// (Raft with its guards), lease (the time-limited right to write) and gossip (address hints).
+// DESIGN.md explains the design.
 package cluster

@@ -15,8 +15,8 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// beat renews this node's lease at whoever leads, all its life.
-func (n *Node) beat() {
+// runHeartbeats renews this node's lease with the current leader until the node stops.
+func (n *Node) runHeartbeats() {
 	var sequence uint64
 	for n.life.ctx.Err() == nil {
 		changed := n.engine.LeaderChanged()
@@ -24,7 +24,7 @@ func (n *Node) beat() {
 		switch leader {
 		case "":
 		case n.identity.Node:
-			n.beatHere(&sequence)
+			n.renewLeaderLease(&sequence)
 		default:
 			ctx, cancel := context.WithCancel(n.life.ctx)
 			go func() {
@@ -34,10 +34,10 @@ func (n *Node) beat() {
 				case <-ctx.Done():
 				}
 			}()
-			err := n.beatAt(ctx, leader, &sequence)
+			err := n.streamHeartbeats(ctx, leader, &sequence)
 			cancel()
 			if errors.Is(err, cairn.ErrNotFound) && n.life.registered.Load() {
-				n.life.fail(n.removed())
+				n.life.fail(n.removedError())
 				return
 			}
 		}
@@ -49,42 +49,42 @@ func (n *Node) beat() {
 	}
 }
 
-// beatHere renews the lease of the leader itself, by the same rules as everybody's.
-func (n *Node) beatHere(sequence *uint64) {
+// renewLeaderLease renews the leader's own lease, under the same rules as for any other node.
+func (n *Node) renewLeaderLease(sequence *uint64) {
 	t := n.term.Load()
 	if t == nil {
 		return
 	}
 	*sequence++
 	sent := n.config.Clock()
-	if answer, err := t.heard(n.identity.Node, n.heartbeat(*sequence)); err == nil {
-		n.granted(sent, answer)
+	if response, err := t.handleHeartbeat(n.identity.Node, n.newHeartbeat(*sequence)); err == nil {
+		n.updateLease(sent, response)
 	}
 }
 
-// beatAt sends heartbeats to a leader until the stream ends or falls silent.
-func (n *Node) beatAt(ctx context.Context, leader cairn.NodeID, sequence *uint64) error {
+// streamHeartbeats sends heartbeats to leader until the stream ends or the leader stops responding.
+func (n *Node) streamHeartbeats(ctx context.Context, leader cairn.NodeID, sequence *uint64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	conn, err := n.peers.ready(ctx, leader)
+	conn, err := n.peers.readyConn(ctx, leader)
 	if err != nil {
 		return err
 	}
 	stream, err := openHeartbeats(ctx, conn)
 	if err != nil {
-		return fromStatus(err)
+		return errorFromStatus(err)
 	}
-	pending := &pendingBeats{sent: make(map[uint64]time.Duration), last: n.config.Clock()}
+	pending := &pendingHeartbeats{sent: make(map[uint64]time.Duration), last: n.config.Clock()}
 	ended := make(chan error, 1)
 	go func() {
 		for {
-			answer, err := stream.Recv()
+			response, err := stream.Recv()
 			if err != nil {
-				ended <- fromStatus(err)
+				ended <- errorFromStatus(err)
 				return
 			}
-			if sent, ok := pending.answered(answer.GetSequence(), n.config.Clock()); ok {
-				n.granted(sent, answer)
+			if sent, ok := pending.recordResponse(response.GetSequence(), n.config.Clock()); ok {
+				n.updateLease(sent, response)
 			}
 		}
 	}()
@@ -93,11 +93,11 @@ func (n *Node) beatAt(ctx context.Context, leader cairn.NodeID, sequence *uint64
 	for {
 		*sequence++
 		now := n.config.Clock()
-		if silent := now - pending.send(*sequence, now); silent > n.config.Timing.Lease.TTL {
+		if silent := now - pending.recordSend(*sequence, now); silent > n.config.Timing.Lease.TTL {
 			return fmt.Errorf("leader %s: has not answered for %s: %w", leader, silent, cairn.ErrUnavailable)
 		}
-		if err := stream.Send(n.heartbeat(*sequence)); err != nil {
-			return <-ended // Send says only that it ended
+		if err := stream.Send(n.newHeartbeat(*sequence)); err != nil {
+			return <-ended // Send reports only that the stream ended; Recv has the cause.
 		}
 		select {
 		case <-ticker.C:
@@ -109,9 +109,10 @@ func (n *Node) beatAt(ctx context.Context, leader cairn.NodeID, sequence *uint64
 	}
 }
 
-// openHeartbeats begins a stream that is not opened anew behind our back: gRPC does that with one that the server has not begun to process,
-// unless it was asked for its context. Waiting for a connection meanwhile, the reader would keep Send from returning, and nobody would
-// see that the leader has fallen silent.
+// openHeartbeats opens a heartbeat stream with gRPC's transparent retry disabled. gRPC reopens a
+// stream that the server has not started to process, unless the stream's Context method was called.
+// While the retry waits for a connection, Recv would block Send, and the node would not notice that
+// the leader has stopped responding.
 func openHeartbeats(ctx context.Context, conn grpc.ClientConnInterface) (peerv1.PeerService_HeartbeatClient, error) {
 	stream, err := peerv1.NewPeerServiceClient(conn).Heartbeat(ctx)
 	if err == nil {
@@ -120,21 +121,24 @@ func openHeartbeats(ctx context.Context, conn grpc.ClientConnInterface) (peerv1.
 	return stream, err
 }
 
-// pendingBeats remembers when each heartbeat was sent: a lease counts from there, and not from its answer.
-type pendingBeats struct {
+// pendingHeartbeats records when each heartbeat was sent. A lease starts at the send time, not when
+// the response arrives.
+type pendingHeartbeats struct {
 	mu   sync.Mutex
 	sent map[uint64]time.Duration
-	last time.Duration // of the newest answer, or of the beginning
+	last time.Duration // time of the latest response, or of the start of the stream
 }
 
-func (p *pendingBeats) send(sequence uint64, now time.Duration) (last time.Duration) {
+// recordSend records a heartbeat's send time and returns the time of the latest response.
+func (p *pendingHeartbeats) recordSend(sequence uint64, now time.Duration) (last time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.sent[sequence] = now
 	return p.last
 }
 
-func (p *pendingBeats) answered(sequence uint64, now time.Duration) (sent time.Duration, ok bool) {
+// recordResponse returns the send time of the acknowledged heartbeat and forgets that heartbeat.
+func (p *pendingHeartbeats) recordResponse(sequence uint64, now time.Duration) (sent time.Duration, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	sent, ok = p.sent[sequence]
@@ -143,21 +147,22 @@ func (p *pendingBeats) answered(sequence uint64, now time.Duration) (sent time.D
 	return sent, ok
 }
 
-func (n *Node) granted(sent time.Duration, answer *peerv1.HeartbeatResponse) {
+// updateLease extends or revokes the lease according to the response to a heartbeat sent at sent.
+func (n *Node) updateLease(sent time.Duration, response *peerv1.HeartbeatResponse) {
 	switch {
-	case answer.GetRevoked():
+	case response.GetRevoked():
 		n.lease.Revoke()
-	case answer.GetTtlNanos() > 0:
+	case response.GetTtlNanos() > 0:
 		now := n.config.Clock()
-		if left := n.lease.Left(now); left != 0 { // it held one
-			n.margin.add(now, left)
+		if left := n.lease.Left(now); left != 0 { // The node has held a lease before.
+			n.margin.recordRenewal(now, left)
 		}
-		n.lease.Grant(sent, time.Duration(answer.GetProofAgeNanos()), time.Duration(answer.GetTtlNanos()))
+		n.lease.Grant(sent, time.Duration(response.GetProofAgeNanos()), time.Duration(response.GetTtlNanos()))
 	}
 }
 
-// heartbeat is this node's soft state.
-func (n *Node) heartbeat(sequence uint64) *peerv1.HeartbeatRequest {
+// newHeartbeat builds a heartbeat that carries this node's soft state.
+func (n *Node) newHeartbeat(sequence uint64) *peerv1.HeartbeatRequest {
 	lastIndex, lastTerm := n.engine.LastLog()
 	diverged, _ := n.machine.Divergence()
 	version, _ := program.Version()

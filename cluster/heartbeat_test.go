@@ -14,8 +14,9 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// goAway is a server that takes a connection, and at the first request says that it has processed none and goes.
-func goAway(conn net.Conn) error {
+// serveGoAway acts as an HTTP/2 server that responds to the first request with a GOAWAY frame
+// reporting no processed streams.
+func serveGoAway(conn net.Conn) error {
 	defer conn.Close()
 	if _, err := io.ReadFull(conn, make([]byte, len(http2.ClientPreface))); err != nil {
 		return err
@@ -35,8 +36,9 @@ func goAway(conn net.Conn) error {
 	}
 }
 
-// A leader whose process ends before it has looked at a stream of heartbeats, and cannot be reached again: the stream ends, so that the node
-// looks for a leader. gRPC would wait for a connection and open it anew, with a lock that Send needs.
+// TestHeartbeatsEndWithTheirConnection simulates a leader that exits before processing a heartbeat
+// stream and stays unreachable. The stream must fail, so that the node looks for a new leader. By
+// default gRPC would wait to reopen the stream while holding a lock that Send needs.
 func TestHeartbeatsEndWithTheirConnection(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -47,7 +49,7 @@ func TestHeartbeatsEndWithTheirConnection(t *testing.T) {
 	go func() {
 		conn, err := listener.Accept()
 		if err == nil {
-			err = goAway(conn)
+			err = serveGoAway(conn)
 		}
 		served <- err
 	}()
@@ -55,7 +57,7 @@ func TestHeartbeatsEndWithTheirConnection(t *testing.T) {
 	conn, err := grpc.NewClient("passthrough:///leader", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 			select {
-			case dials <- struct{}{}: // the first one
+			case dials <- struct{}{}: // Only the first dial succeeds.
 				return new(net.Dialer).DialContext(ctx, "tcp", listener.Addr().String())
 			default:
 				<-ctx.Done()

@@ -2,35 +2,38 @@ package cluster
 
 import "github.com/cairn-storage/cairn/cluster/identity"
 
-// Identity is who a node is; see package identity.
+// Identity holds a node's name, certificate and keys; see package identity.
 type Identity = identity.Identity
 
 // Token is a join token; see package identity.
 type Token = identity.Token
 
-// InitConfig says what Init makes.
+// InitConfig describes the cluster that Init creates.
 type InitConfig struct {
 	DataDir     string
 	NodeName    string
 	ClusterName string
 	Hosts       []string // names and addresses of this machine, for its certificate
-	Patience    int      // how many times as long as usual the nodes wait for each other, for as long as the cluster is there; 0 is 1
+	// Patience multiplies the timeouts with which nodes detect failures. It is fixed for the
+	// lifetime of the cluster. 0 means 1.
+	Patience int
 }
 
-// Init prepares the data directory of the first node of a new cluster. A crash leaves either nothing or all of it. The
-// error is cairn.ErrExists if the directory belongs to a node already.
+// Init prepares the data directory of the first node of a new cluster. It is atomic with respect to
+// crashes. It returns cairn.ErrExists if the directory already belongs to a node.
 func Init(c InitConfig) (*Identity, error) {
 	return identity.Found(c.DataDir, c.NodeName, c.ClusterName, c.Hosts, c.Patience, wallClock())
 }
 
-// LoadIdentity reads the identity of a data directory; cairn.ErrNotFound if it has none.
+// LoadIdentity reads the identity in a data directory. It returns cairn.ErrNotFound if there is
+// none.
 func LoadIdentity(dataDir string) (*Identity, error) {
 	id, err := identity.Load(dataDir)
-	if err != nil && id != nil { // the name is known
+	if err != nil && id != nil { // The node's name was readable, so the advice can include it.
 		return id, adviseOnDamage(err, dataDir, id.Name)
 	}
 	return id, adviseOnDamage(err, dataDir, "NAME")
 }
 
-// ParseToken reads what CreateToken returned.
+// ParseToken decodes a join token returned by CreateToken.
 func ParseToken(text string) (Token, error) { return identity.ParseToken(text) }

@@ -15,18 +15,19 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
-// parseElectors reads "1L 2v 3V 4s 5n": leader, voter, failed voter (capital V), stable and new non-voter.
-func parseElectors(text string) []elector {
-	var servers []elector
+// parseVoterCandidates parses a list such as "1L 2v 3V 4s 5n". The letters mean leader (L), voter
+// (v), failed voter (V), stable non-voter (s), new non-voter (n) and failed non-voter (x).
+func parseVoterCandidates(text string) []voterCandidate {
+	var servers []voterCandidate
 	for _, word := range strings.Fields(text) {
-		s := elector{id: raft.ServerID(word[:1])}
+		s := voterCandidate{id: raft.ServerID(word[:1])}
 		switch word[1] {
 		case 'L':
-			s.votes, s.leads, s.healthy = true, true, true
+			s.isVoter, s.isLeader, s.healthy = true, true, true
 		case 'v':
-			s.votes, s.healthy = true, true
+			s.isVoter, s.healthy = true, true
 		case 'V':
-			s.votes = true
+			s.isVoter = true
 		case 's':
 			s.healthy, s.stable = true, true
 		case 'n':
@@ -38,7 +39,7 @@ func parseElectors(text string) []elector {
 	return servers
 }
 
-func TestVoters(t *testing.T) {
+func TestPlanVoterChanges(t *testing.T) {
 	for _, test := range []struct{ name, servers, promote, demote string }{
 		{"alone", "1L", "", ""},
 		{"the second votes, so that what is acknowledged is on two disks", "1L 2s", "2", ""},
@@ -61,7 +62,7 @@ func TestVoters(t *testing.T) {
 		{"a leader that does not hear itself stays", "1L 2v 3v", "", ""},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			promote, demote := voters(parseElectors(test.servers))
+			promote, demote := planVoterChanges(parseVoterCandidates(test.servers))
 			got, want := fmt.Sprint(promote, demote), fmt.Sprint(strings.Fields(test.promote), strings.Fields(test.demote))
 			if got != want {
 				t.Errorf("%s: got %s, want %s", test.servers, got, want)
@@ -70,42 +71,43 @@ func TestVoters(t *testing.T) {
 	}
 }
 
-// TestVotersSettle plays random clusters against what must always hold, and that repeating the choice comes to rest.
-func TestVotersSettle(t *testing.T) {
+// TestVoterChangesConverge checks the invariants of planVoterChanges on random clusters, and that
+// repeated planning converges.
+func TestVoterChangesConverge(t *testing.T) {
 	seed := testseed.Get(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	for range 2000 {
-		servers := parseElectors("0L")
+		servers := parseVoterCandidates("0L")
 		for i := range random.IntN(9) {
-			servers = append(servers, parseElectors(fmt.Sprintf("%d%c", i+1, "vVsnx"[random.IntN(5)]))...)
+			servers = append(servers, parseVoterCandidates(fmt.Sprintf("%d%c", i+1, "vVsnx"[random.IntN(5)]))...)
 		}
 		for round := 0; ; round++ {
-			promote, demote := voters(slices.Clone(servers))
+			promote, demote := planVoterChanges(slices.Clone(servers))
 			if len(promote)+len(demote) == 0 {
 				break
 			}
 			if round > 3 {
-				t.Fatalf("does not come to rest: %+v", servers)
+				t.Fatalf("does not converge: %+v", servers)
 			}
 			healthyBefore, healthyAfter := 0, 0
 			for i := range servers {
 				s := &servers[i]
-				if s.votes && s.healthy {
+				if s.isVoter && s.healthy {
 					healthyBefore++
 				}
 				if slices.Contains(promote, s.id) {
-					if s.votes || !s.stable {
+					if s.isVoter || !s.stable {
 						t.Fatalf("promotes %+v", *s)
 					}
-					s.votes = true
+					s.isVoter = true
 				}
 				if slices.Contains(demote, s.id) {
-					if !s.votes || s.leads {
+					if !s.isVoter || s.isLeader {
 						t.Fatalf("demotes %+v", *s)
 					}
-					s.votes = false
+					s.isVoter = false
 				}
-				if s.votes && s.healthy {
+				if s.isVoter && s.healthy {
 					healthyAfter++
 				}
 			}
@@ -116,7 +118,7 @@ func TestVotersSettle(t *testing.T) {
 	}
 }
 
-func TestReconcile(t *testing.T) {
+func TestPlanConfigChanges(t *testing.T) {
 	node := func(id, address string) *cairn.Node {
 		return &cairn.Node{ID: cairn.NodeID(id), Address: address}
 	}
@@ -128,21 +130,21 @@ func TestReconcile(t *testing.T) {
 		name    string
 		servers []raft.Server
 		nodes   []*cairn.Node
-		want    []change
+		want    []configChange
 	}{
 		{"not initialised", []raft.Server{founder}, nil, nil},
 		{"in line", []raft.Server{founder}, []*cairn.Node{node("a", "h:1")}, nil},
 		{"a row that Raft does not know", []raft.Server{founder}, []*cairn.Node{node("a", "h:1"), node("b", "h:2")},
-			[]change{{changePlace, "b", "b@h:2"}}},
+			[]configChange{{changeAddOrUpdate, "b", "b@h:2"}}},
 		{"moved", []raft.Server{founder, server("b", "h:2", raft.Nonvoter)}, []*cairn.Node{node("a", "h:1"), node("b", "h:9")},
-			[]change{{changePlace, "b", "b@h:9"}}},
+			[]configChange{{changeAddOrUpdate, "b", "b@h:9"}}},
 		{"removed", []raft.Server{founder, server("b", "h:2", raft.Voter)}, []*cairn.Node{node("a", "h:1")},
-			[]change{{kind: changeRemove, id: "b"}}},
+			[]configChange{{kind: changeRemove, id: "b"}}},
 		{"the leader itself was removed", []raft.Server{founder, server("b", "h:2", raft.Voter)}, []*cairn.Node{node("b", "h:2")},
-			[]change{{kind: changeHandOver, id: "a"}}},
+			[]configChange{{kind: changeTransferLeadership, id: "a"}}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			if got := reconcile("a", test.servers, test.nodes); !slices.Equal(got, test.want) {
+			if got := planConfigChanges("a", test.servers, test.nodes); !slices.Equal(got, test.want) {
 				t.Errorf("got %v, want %v", got, test.want)
 			}
 		})
@@ -151,20 +153,20 @@ func TestReconcile(t *testing.T) {
 
 func TestFailuresKeepTheirSentinel(t *testing.T) {
 	for _, sentinel := range cairn.Sentinels() {
-		err := failureError(failure(fmt.Errorf("share x: %w", sentinel)))
+		err := errorFromPB(errorToPB(fmt.Errorf("share x: %w", sentinel)))
 		if got := fmt.Sprint(err); got != "share x: "+sentinel.Error() {
 			t.Errorf("got %q", got)
 		}
-		if unwrapped := err.(*remote).Unwrap(); unwrapped != sentinel { //nolint:errorlint // tests the identity
+		if unwrapped := err.(*remoteError).Unwrap(); unwrapped != sentinel { //nolint:errorlint // The test checks the error's identity.
 			t.Errorf("%v became %v", sentinel, unwrapped)
 		}
 	}
-	if failureError(failure(nil)) != nil {
+	if errorFromPB(errorToPB(nil)) != nil {
 		t.Error("no failure became one")
 	}
 }
 
-func TestClock(t *testing.T) {
+func TestCheckClockRejectsSkew(t *testing.T) {
 	now := time.Unix(1000, 0)
 	n := &Node{identity: &Identity{Name: "n1"}, config: Config{Now: func() time.Time { return now }}}
 	for _, test := range []struct {
@@ -181,20 +183,22 @@ func TestClock(t *testing.T) {
 	}
 }
 
-// TestPatience: what a lease must outlast keeps its proportion to the lease.
-func TestPatience(t *testing.T) {
+// TestTimingScalesProportionally checks that scaling preserves the ratio between the lease and the
+// intervals that it must outlast.
+func TestTimingScalesProportionally(t *testing.T) {
 	usual := DefaultTiming()
-	if usual.times(0) != usual || usual.times(1) != usual {
-		t.Error("a cluster that says nothing of patience has not the usual timing")
+	if usual.scaleBy(0) != usual || usual.scaleBy(1) != usual {
+		t.Error("a scale of 0 or 1 changed the default timing")
 	}
-	patient := usual.times(6)
-	if patient.Lease != (lease.Terms{TTL: 12 * time.Second, Margin: 3 * time.Second}) || patient.Heartbeat != 1500*time.Millisecond ||
-		patient.Raft.Heartbeat != 1800*time.Millisecond || patient.Raft.Commit != 600*time.Millisecond {
-		t.Errorf("six times the patience is %+v", patient)
+	scaled := usual.scaleBy(6)
+	if scaled.Lease != (lease.Terms{TTL: 12 * time.Second, Margin: 3 * time.Second}) || scaled.Heartbeat != 1500*time.Millisecond ||
+		scaled.Raft.Heartbeat != 1800*time.Millisecond || scaled.Raft.Commit != 600*time.Millisecond {
+		t.Errorf("timing scaled by 6 is %+v", scaled)
 	}
 }
 
-// TestSameHosts: a certificate that is for the right hosts is kept.
+// TestSameHosts checks that equivalent host lists compare equal, so that a matching certificate is
+// not renewed.
 func TestSameHosts(t *testing.T) {
 	for _, c := range []struct {
 		a, b []string

@@ -15,24 +15,27 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// What is shown once must come out the same when a request is asked again with its idempotency token. So a secret is
-// derived from that and the cluster key, which only nodes have, and is kept nowhere.
+// A secret that is shown only once must be identical when the request is retried with the same
+// idempotency token. Secrets are therefore derived from that token and the cluster key, which only
+// nodes hold, and are never stored.
 
-// derive returns 32 bytes for a purpose; random ones if the request has no token to repeat.
-func (n *Node) derive(purpose, token, name string) ([]byte, error) {
+// deriveSecret derives 32 bytes for the given purpose. They are random if the request has no
+// idempotency token.
+func (n *Node) deriveSecret(purpose, token, name string) ([]byte, error) {
 	if token == "" {
 		return identity.NewSecret()
 	}
 	mac := hmac.New(sha256.New, n.identity.Secret())
 	for _, part := range []string{purpose, token, name} {
-		fmt.Fprintf(mac, "%d:%s", len(part), part) // a hash never fails to be written
+		fmt.Fprintf(mac, "%d:%s", len(part), part) // Writing to a hash never fails.
 	}
 	return mac.Sum(nil), nil
 }
 
-// CreateToken makes a join token for a node of that name, and returns it with the identifier that the node will have. ttl 0
-// is an hour. It runs at the leader, which must have announced itself: in a cluster whose first row is somebody else's, the node
-// that made it would count as removed.
+// CreateToken creates a join token for a node with the given name, and returns it with the node's
+// future ID. A ttl of 0 means one hour. CreateToken must run on the leader, after the leader has
+// announced itself. If another node's row came first, the node that created the cluster would count
+// as removed.
 func (n *Node) CreateToken(ctx context.Context, meta fsm.Meta, name string, ttl time.Duration) (string, cairn.NodeID, error) {
 	id, err := uuid.NewV7()
 	if err != nil {
@@ -41,7 +44,8 @@ func (n *Node) CreateToken(ctx context.Context, meta fsm.Meta, name string, ttl 
 	return n.createToken(ctx, meta, cairn.JoinToken{Node: cairn.NodeID(id.String()), Name: name}, ttl)
 }
 
-// RejoinToken is CreateToken for a machine that becomes a member again which has lost its data directory. The member is lost from then on.
+// RejoinToken creates a join token for an existing member that has lost its data directory. It also
+// marks the member as lost.
 func (n *Node) RejoinToken(ctx context.Context, meta fsm.Meta, name string, ttl time.Duration) (string, cairn.NodeID, error) {
 	row := cairn.JoinToken{Name: name, Rejoin: true}
 	if node := n.View().NodeByName(name); node != nil {
@@ -54,7 +58,7 @@ func (n *Node) createToken(ctx context.Context, meta fsm.Meta, token cairn.JoinT
 	t := n.term.Load()
 	switch {
 	case t == nil || !n.engine.Leading():
-		return "", "", n.notLeader()
+		return "", "", n.notLeaderError()
 	case n.View().Node(n.identity.Node) == nil:
 		return "", "", fmt.Errorf("join token: the leader %s has not announced itself yet: %w", n.identity.Name, cairn.ErrUnavailable)
 	case token.Node == "":
@@ -64,7 +68,7 @@ func (n *Node) createToken(ctx context.Context, meta fsm.Meta, token cairn.JoinT
 	if err != nil {
 		return "", "", err
 	}
-	secret, err := n.derive("join token", meta.Token, token.Name)
+	secret, err := n.deriveSecret("join token", meta.Token, token.Name)
 	if err != nil {
 		return "", "", err
 	}
@@ -80,8 +84,8 @@ func (n *Node) createToken(ctx context.Context, meta fsm.Meta, token cairn.JoinT
 	if err != nil {
 		return "", "", err
 	}
-	t.wakeMembers()
-	row := n.View().Token(cairn.TokenID(result.ID)) // of the first attempt, if this was a second
+	t.wakeReconciler()
+	row := n.View().Token(cairn.TokenID(result.ID)) // On a retry, this is the row that the first attempt created.
 	if row == nil {
 		return "", "", fmt.Errorf("join token for node %s: the request was carried out, and it is gone since, used or deleted: %w", token.Name, cairn.ErrNotFound)
 	}
@@ -97,18 +101,18 @@ func (n *Node) createToken(ctx context.Context, meta fsm.Meta, token cairn.JoinT
 	return text, row.Node, err
 }
 
-// IssueUser signs a user's key and commits the user. The certificate is worth nothing before the row that names its serial.
-// It runs at the leader.
+// IssueUser signs a user's certificate request and commits the user's row. The certificate is valid
+// only once that row holds its serial number. IssueUser must run on the leader.
 func (n *Node) IssueUser(ctx context.Context, meta fsm.Meta, name string, role cairn.UserRole, project cairn.ProjectID,
 	csrDER []byte, ttl time.Duration) ([]byte, error) {
 	if !n.engine.Leading() {
-		return nil, n.notLeader()
+		return nil, n.notLeaderError()
 	}
-	serial, err := n.derive("user serial", meta.Token, name)
+	serial, err := n.deriveSecret("user serial", meta.Token, name)
 	if err != nil {
 		return nil, err
 	}
-	authority, signer := n.signer(), ""
+	authority, signer := n.userCA(), ""
 	if authority != n.identity.Authority() {
 		signer = authority.Fingerprint()
 	}

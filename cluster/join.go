@@ -16,24 +16,26 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// JoinConfig says where a machine joins with what.
+// JoinConfig configures Join.
 type JoinConfig struct {
 	DataDir string
 	Token   string
 	Hosts   []string // names and addresses of this machine, for its certificate
-	// Now is the wall clock that the cluster compares with its own; nil is the machine's.
+	// Now returns the wall-clock time, which the leader compares with its own. If nil, time.Now is
+	// used.
 	Now func() time.Time
-	// Dial is the machine's own unless set.
+	// Dial connects to a member. If nil, the host's network is used.
 	Dial Dial
-	// Version is the newest of the replicated commands that the node understands; fsm.CurrentVersion if 0.
+	// Version is the newest command version that the node supports. 0 means fsm.CurrentVersion.
 	Version uint32
 }
 
-// Join makes this machine a node of the token's cluster: it verifies that a member shows the pinned authority, trades the
-// token for a certificate and the cluster's keys, and commits them to the data directory in one rename. It can be repeated
-// after a crash, with the same token and directory.
+// Join makes this machine a node of the token's cluster. It verifies that a member presents the
+// pinned CA, exchanges the token for a certificate and the cluster's keys, and commits them to the
+// data directory with one rename. After a crash it can be retried with the same token and
+// directory.
 func Join(ctx context.Context, c JoinConfig) (*Identity, error) {
-	ctx, cancel := bounded(ctx, DefaultTiming().Call)
+	ctx, cancel := withDefaultTimeout(ctx, DefaultTiming().Call)
 	defer cancel()
 	if c.Now == nil {
 		c.Now = wallClock
@@ -51,27 +53,28 @@ func Join(ctx context.Context, c JoinConfig) (*Identity, error) {
 	}
 	failed := []error{fmt.Errorf("join: no member answers: %w", cairn.ErrUnavailable)}
 	for _, address := range token.Addresses {
-		response, err := askToJoin(ctx, c.Dial, address, &peerv1.JoinRequest{
+		response, err := sendJoinRequest(ctx, c.Dial, address, &peerv1.JoinRequest{
 			TokenId: string(token.ID), Secret: token.Secret, CertificateRequest: candidate.Request, WallTime: c.Now().UnixNano(), CommandVersion: cmp.Or(c.Version, fsm.CurrentVersion),
 		}, token.Fingerprint)
 		if err != nil {
 			failed = append(failed, fmt.Errorf("%s: %w", address, err))
 			continue
 		}
-		if err := failureError(response.GetRefused()); err != nil {
+		if err := errorFromPB(response.GetRefused()); err != nil {
 			return nil, err
 		}
-		grant, err := grantOf(response)
+		grant, err := grantFromResponse(response)
 		if err != nil {
 			return nil, err
 		}
 		return candidate.Accept(grant)
 	}
-	return nil, oneLine(failed)
+	return nil, combineJoinErrors(failed)
 }
 
-// askToJoin sends the request to one member, after that has proven that it belongs to the token's cluster.
-func askToJoin(ctx context.Context, dial Dial, address string, request *peerv1.JoinRequest, fingerprint string) (*peerv1.JoinResponse, error) {
+// sendJoinRequest sends the request to one member, after verifying the member's CA against
+// fingerprint.
+func sendJoinRequest(ctx context.Context, dial Dial, address string, request *peerv1.JoinRequest, fingerprint string) (*peerv1.JoinResponse, error) {
 	secure, err := dialTLS(ctx, dial, address, identity.PinnedConfig(fingerprint))
 	if err != nil {
 		return nil, err
@@ -80,7 +83,7 @@ func askToJoin(ctx context.Context, dial Dial, address string, request *peerv1.J
 	used := make(chan net.Conn, 1)
 	used <- secure
 	conn, err := grpc.NewClient("passthrough:///"+address,
-		grpc.WithTransportCredentials(handshaken{}),
+		grpc.WithTransportCredentials(establishedTLS{}),
 		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
 			select {
 			case first := <-used:
@@ -95,10 +98,10 @@ func askToJoin(ctx context.Context, dial Dial, address string, request *peerv1.J
 	}
 	defer conn.Close()
 	response, err := peerv1.NewJoinServiceClient(conn).Join(ctx, request)
-	return response, fromStatus(err)
+	return response, errorFromStatus(err)
 }
 
-func grantOf(response *peerv1.JoinResponse) (identity.Grant, error) {
+func grantFromResponse(response *peerv1.JoinResponse) (identity.Grant, error) {
 	cluster := response.GetCluster()
 	grant := identity.Grant{
 		Cluster: cairn.Cluster{
@@ -116,14 +119,15 @@ func grantOf(response *peerv1.JoinResponse) (identity.Grant, error) {
 	if err != nil {
 		return grant, fmt.Errorf("join: pools of the node: %w", err)
 	}
-	if had, ok := command.(*fsm.RegisterPools); ok {
-		grant.Pools = had.Pools
+	if registration, ok := command.(*fsm.RegisterPools); ok {
+		grant.Pools = registration.Pools
 	}
 	return grant, nil
 }
 
-// oneLine joins errors for people. If all but the first have the same cause, that cause decides what the error is.
-func oneLine(failed []error) error {
+// combineJoinErrors formats a summary error, failed[0], and the errors of all attempted addresses
+// as one line. If only one address was tried, it returns only that address's error.
+func combineJoinErrors(failed []error) error {
 	if len(failed) == 2 {
 		return fmt.Errorf("join: %w", failed[1])
 	}

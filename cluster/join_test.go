@@ -14,13 +14,14 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-func join(t *testing.T, dir, token string) (*cluster.Identity, error) {
+func joinCluster(t *testing.T, dir, token string) (*cluster.Identity, error) {
 	t.Helper()
 	return cluster.Join(t.Context(), cluster.JoinConfig{DataDir: dir, Token: token, Hosts: []string{"127.0.0.1"}})
 }
 
-// TestOlderProgramJoins: it could not read the state, and finds out before its token is used.
-func TestOlderProgramJoins(t *testing.T) {
+// TestJoinRejectsOlderVersion checks that a binary too old to read the state is rejected before its
+// token is consumed.
+func TestJoinRejectsOlderVersion(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 1)
 	token, dir := c.Token("n2"), t.TempDir()
@@ -28,13 +29,13 @@ func TestOlderProgramJoins(t *testing.T) {
 	if !errors.Is(err, cairn.ErrUpgrade) || !strings.Contains(err.Error(), "install the version of the other nodes") {
 		t.Errorf("an older program joins: %v", err)
 	}
-	if _, err := join(t, dir, token); err != nil {
+	if _, err := joinCluster(t, dir, token); err != nil {
 		t.Errorf("the token is used up: %v", err)
 	}
 }
 
-// edit changes a part of a token.
-func edit(t *testing.T, text string, change func(*cluster.Token)) string {
+// editToken decodes a join token, applies change and encodes it again.
+func editToken(t *testing.T, text string, change func(*cluster.Token)) string {
 	t.Helper()
 	token, err := cluster.ParseToken(text)
 	if err != nil {
@@ -47,14 +48,15 @@ func edit(t *testing.T, text string, change func(*cluster.Token)) string {
 	return text
 }
 
-// TestJoinRefusals: each is one clear line, and leaves a directory that belongs to nobody.
-func TestJoinRefusals(t *testing.T) {
+// TestJoinRejections checks that each failed join returns a clear one-line error and leaves no
+// identity in the data directory.
+func TestJoinRejections(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 1)
 	other := clustertest.Start(t, 1)
 	good := c.Token("n2")
 	used := c.Token("n3")
-	if _, err := join(t, t.TempDir(), used); err != nil {
+	if _, err := joinCluster(t, t.TempDir(), used); err != nil {
 		t.Fatal(err)
 	}
 	past := clustertest.Meta()
@@ -75,15 +77,15 @@ func TestJoinRefusals(t *testing.T) {
 		{"half a token", good[:len(good)/2], now, cairn.ErrInvalid, "paste the whole line"},
 		{"of another machine", used, now, cairn.ErrPrecondition, "was used by another machine; a token works only once"},
 		{"expired", expired, now, cairn.ErrPrecondition, "has expired; create a new one"},
-		{"wrong secret", edit(t, good, func(token *cluster.Token) { token.Secret[0]++ }), now, cairn.ErrDenied, "wrong secret"},
-		{"unknown", edit(t, good, func(token *cluster.Token) { token.ID = "x" }), now, cairn.ErrNotFound, "is not known"},
-		{"pin of another cluster", edit(t, good, func(token *cluster.Token) {
+		{"wrong secret", editToken(t, good, func(token *cluster.Token) { token.Secret[0]++ }), now, cairn.ErrDenied, "wrong secret"},
+		{"unknown", editToken(t, good, func(token *cluster.Token) { token.ID = "x" }), now, cairn.ErrNotFound, "is not known"},
+		{"pin of another cluster", editToken(t, good, func(token *cluster.Token) {
 			token.Fingerprint = other.Nodes[0].Identity().Cluster.CAFingerprint
 		}), now, cairn.ErrUnauthenticated, "another fingerprint"},
-		{"address of another cluster", edit(t, good, func(token *cluster.Token) {
+		{"address of another cluster", editToken(t, good, func(token *cluster.Token) {
 			token.Addresses = []string{other.Nodes[0].Address}
 		}), now, cairn.ErrUnauthenticated, "another fingerprint"},
-		{"nobody there", edit(t, good, func(token *cluster.Token) { token.Addresses = []string{"127.0.0.1:1"} }), now, nil, "connection refused"},
+		{"unreachable address", editToken(t, good, func(token *cluster.Token) { token.Addresses = []string{"127.0.0.1:1"} }), now, nil, "connection refused"},
 		{"clock ahead", good, func() time.Time { return now().Add(5 * time.Minute) }, cairn.ErrPrecondition, "clock: is 5m0s ahead of that of the leader n1"},
 		{"clock behind", good, func() time.Time { return now().Add(-61 * time.Second) }, cairn.ErrPrecondition, "behind that of the leader n1"},
 	} {
@@ -105,15 +107,16 @@ func TestJoinRefusals(t *testing.T) {
 			}
 		})
 	}
-	// None of it has spent the good token.
-	if id, err := join(t, t.TempDir(), good); err != nil || id.Name != "n2" {
+	// None of the failed attempts consumed the valid token.
+	if id, err := joinCluster(t, t.TempDir(), good); err != nil || id.Name != "n2" {
 		t.Errorf("good token: %v", err)
 	}
 }
 
-// TestNobodyJoinsBeforeTheFounder: the rows of nodes say who is a member. If the first one were another's, the node that made the
-// cluster would count as removed, and never come back.
-func TestNobodyJoinsBeforeTheFounder(t *testing.T) {
+// TestNoJoinBeforeFirstNodeAnnounces checks that no token is issued before the first node has a
+// row. Rows define membership, so if another node's row came first, the first node would count as
+// permanently removed.
+func TestNoJoinBeforeFirstNodeAnnounces(t *testing.T) {
 	t.Parallel()
 	c, dir := clustertest.New(t), t.TempDir()
 	if _, err := cluster.Init(cluster.InitConfig{DataDir: dir, NodeName: "n1", ClusterName: "test", Hosts: []string{"127.0.0.1"}}); err != nil {
@@ -126,13 +129,14 @@ func TestNobodyJoinsBeforeTheFounder(t *testing.T) {
 		t.Errorf("a token before the leader has announced itself: %v, want %v", err, cairn.ErrUnavailable)
 	}
 	c.Announce(0)
-	if _, err := join(t, t.TempDir(), c.Token("n2")); err != nil {
+	if _, err := joinCluster(t, t.TempDir(), c.Token("n2")); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestTwoRacers: of machines that join at the same time with one token exactly one wins.
-func TestTwoRacers(t *testing.T) {
+// TestConcurrentJoinsWithOneToken checks that exactly one of several machines that join with the
+// same token succeeds.
+func TestConcurrentJoinsWithOneToken(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
 	token := c.Token("n4")
@@ -159,14 +163,15 @@ func TestTwoRacers(t *testing.T) {
 	}
 }
 
-// TestJoinAgainAfterACrash loses the answer: the cluster has spent the token, the machine has what was on its disk before it
-// asked. The next attempt with the same directory becomes the same node.
-func TestJoinAgainAfterACrash(t *testing.T) {
+// TestJoinRetryAfterCrash simulates a lost join response: the token is consumed, but the machine's
+// disk is as it was before the request. A retry with the same directory must yield the same node.
+func TestJoinRetryAfterCrash(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 1)
 	token, dir, before := c.Token("n2"), t.TempDir(), filepath.Join(t.TempDir(), "before")
 	first, err := cluster.Join(t.Context(), cluster.JoinConfig{DataDir: dir, Token: token, Now: func() time.Time {
-		if err := os.CopyFS(before, os.DirFS(dir)); err != nil { // the clock is read when the request is made
+		// Join reads the clock just before it sends the request.
+		if err := os.CopyFS(before, os.DirFS(dir)); err != nil {
 			t.Error(err)
 		}
 		return time.Now()
@@ -175,16 +180,16 @@ func TestJoinAgainAfterACrash(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := cluster.LoadIdentity(before); !errors.Is(err, cairn.ErrNotFound) {
-		t.Fatalf("half an identity is one: %v", err)
+		t.Fatalf("an incomplete identity was loaded: %v", err)
 	}
-	second, err := join(t, before, token)
+	second, err := joinCluster(t, before, token)
 	if err != nil || first.Node != second.Node {
 		t.Fatalf("the same machine: %v", err)
 	}
-	if _, err := join(t, t.TempDir(), token); !errors.Is(err, cairn.ErrPrecondition) {
+	if _, err := joinCluster(t, t.TempDir(), token); !errors.Is(err, cairn.ErrPrecondition) {
 		t.Errorf("another machine: %v", err)
 	}
-	if _, err := join(t, dir, token); !errors.Is(err, cairn.ErrExists) || !strings.Contains(err.Error(), "already belongs to node n2 of cluster test") {
+	if _, err := joinCluster(t, dir, token); !errors.Is(err, cairn.ErrExists) || !strings.Contains(err.Error(), "already belongs to node n2 of cluster test") {
 		t.Errorf("a third time: %v", err)
 	}
 	if _, err := cluster.Init(cluster.InitConfig{DataDir: dir, NodeName: "n1", ClusterName: "other"}); !errors.Is(err, cairn.ErrExists) {
@@ -192,23 +197,25 @@ func TestJoinAgainAfterACrash(t *testing.T) {
 	}
 }
 
-// TestJoinThroughAFollower: any member answers, with all that the cluster has decided for good.
+// TestJoinThroughAFollower checks that a follower serves a join, including the cluster's fixed
+// settings.
 func TestJoinThroughAFollower(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
 	for i, s := range c.Nodes {
 		if !s.IsLeader() {
-			token := edit(t, c.Token("x"+s.Name), func(token *cluster.Token) { token.Addresses = []string{c.Nodes[i].Address} })
-			if id, err := join(t, t.TempDir(), token); err != nil || id.Patience != clustertest.Patience {
+			token := editToken(t, c.Token("x"+s.Name), func(token *cluster.Token) { token.Addresses = []string{c.Nodes[i].Address} })
+			if id, err := joinCluster(t, t.TempDir(), token); err != nil || id.Patience != clustertest.Patience {
 				t.Errorf("through %s: %+v, %v", s.Name, id, err)
 			}
 		}
 	}
 }
 
-// TestTokenAgain: a request that is repeated with its idempotency token shows the same join token. If that has been deleted, it says
-// that it was carried out all the same: "not found" alone is what nothing was done for.
-func TestTokenAgain(t *testing.T) {
+// TestCreateTokenIsIdempotent checks that a retry with the same idempotency token returns the same
+// join token. If the join token was deleted since, the error must say that the request was carried
+// out, because a plain "not found" means that nothing was done.
+func TestCreateTokenIsIdempotent(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 1)
 	meta := clustertest.Meta()
@@ -224,7 +231,7 @@ func TestTokenAgain(t *testing.T) {
 	if _, _, err := c.Leader().CreateToken(t.Context(), clustertest.Meta(), "n9", 25*time.Hour); !errors.Is(err, cairn.ErrInvalid) {
 		t.Errorf("25 hours: %v", err)
 	}
-	if _, err := join(t, t.TempDir(), second); err != nil {
+	if _, err := joinCluster(t, t.TempDir(), second); err != nil {
 		t.Error(err)
 	}
 	for row := range c.Leader().View().Tokens() {
@@ -238,8 +245,9 @@ func TestTokenAgain(t *testing.T) {
 	}
 }
 
-// TestForeignClockCannotAnnounce: a node whose clock went wrong while it was away is not taken back.
-func TestForeignClockCannotAnnounce(t *testing.T) {
+// TestAnnounceRejectsClockSkew checks that a node cannot register again if its clock drifted while
+// it was down.
+func TestAnnounceRejectsClockSkew(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
 	away := 0

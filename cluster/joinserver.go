@@ -14,7 +14,8 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// Strangers get little: one kind of small message, few at a time, and no connection that lies idle.
+// Limits for unauthenticated join clients: small messages, few concurrent streams and no idle
+// connections.
 const (
 	joinMessageLimit = 16 << 10
 	joinWindow       = 64 << 10
@@ -22,16 +23,16 @@ const (
 	joinIdle         = 30 * time.Second
 )
 
-// newJoinServer serves machines that have no certificate yet.
+// newJoinServer returns the gRPC server for machines that have no certificate yet.
 func newJoinServer(n *Node) *grpc.Server {
 	server := grpc.NewServer(
-		grpc.Creds(handshaken{}),
+		grpc.Creds(establishedTLS{}),
 		grpc.MaxRecvMsgSize(joinMessageLimit),
 		grpc.MaxHeaderListSize(joinMessageLimit),
 		grpc.StaticStreamWindowSize(joinWindow), grpc.StaticConnWindowSize(joinWindow),
 		grpc.MaxConcurrentStreams(joinStreams),
 		grpc.ConnectionTimeout(n.config.Timing.Dial),
-		grpc.KeepaliveParams(keepaliveFor(joinIdle)),
+		grpc.KeepaliveParams(keepaliveParams(joinIdle)),
 	)
 	peerv1.RegisterJoinServiceServer(server, &joinServer{node: n})
 	return server
@@ -42,43 +43,45 @@ type joinServer struct {
 	node *Node
 }
 
-// Join implements peerv1.JoinServiceServer. Any member answers; the leader decides.
+// Join implements peerv1.JoinServiceServer. Any member accepts the request and passes it to the
+// leader.
 func (s *joinServer) Join(ctx context.Context, request *peerv1.JoinRequest) (*peerv1.JoinResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.node.config.Timing.Call)
 	defer cancel()
 	var response *peerv1.JoinResponse
-	err := s.node.atLeader(ctx, func(leader cairn.NodeID) (err error) {
+	err := s.node.withLeader(ctx, func(leader cairn.NodeID) (err error) {
 		if leader == s.node.identity.Node {
-			response, err = s.node.admitHere(ctx, request)
+			response, err = s.node.admitJoiner(ctx, request)
 			return err
 		}
-		conn, err := s.node.peers.ready(ctx, leader)
+		conn, err := s.node.peers.readyConn(ctx, leader)
 		if err != nil {
 			return err
 		}
-		// Asking again is harmless: the same key gets the same answer.
-		answer, err := peerv1.NewPeerServiceClient(conn).Admit(ctx, &peerv1.AdmitRequest{Request: request})
-		response = answer.GetResponse()
-		return fromStatus(err)
+		// Retrying is safe, because the same key gets the same response.
+		admitted, err := peerv1.NewPeerServiceClient(conn).Admit(ctx, &peerv1.AdmitRequest{Request: request})
+		response = admitted.GetResponse()
+		return errorFromStatus(err)
 	})
 	if err != nil {
-		return nil, toStatus(err)
+		return nil, errorToStatus(err)
 	}
 	return response, nil
 }
 
-// admitHere consumes the token and signs the joiner's key. The token is consumed by the log: of two machines exactly one
-// wins, whichever leader they ask. What is refused is an answer; an error means that nothing was decided.
-func (n *Node) admitHere(ctx context.Context, request *peerv1.JoinRequest) (*peerv1.JoinResponse, error) {
+// admitJoiner consumes the token and signs the joining machine's key, on the leader. The token is
+// consumed through the Raft log, so exactly one of two racing machines wins. A rejection is
+// returned in the response; an error means that nothing was decided.
+func (n *Node) admitJoiner(ctx context.Context, request *peerv1.JoinRequest) (*peerv1.JoinResponse, error) {
 	if err := n.checkClock(request.GetWallTime()); err != nil {
-		return &peerv1.JoinResponse{Refused: failure(err)}, nil
+		return &peerv1.JoinResponse{Refused: errorToPB(err)}, nil
 	}
 	if err := n.checkVersion(request.GetCommandVersion()); err != nil {
-		return &peerv1.JoinResponse{Refused: failure(err)}, nil
+		return &peerv1.JoinResponse{Refused: errorToPB(err)}, nil
 	}
 	keyHash, err := identity.KeyHash(request.GetCertificateRequest())
 	if err != nil {
-		return &peerv1.JoinResponse{Refused: failure(err)}, nil
+		return &peerv1.JoinResponse{Refused: errorToPB(err)}, nil
 	}
 	consume := &fsm.ConsumeJoinToken{
 		ID: cairn.TokenID(request.GetTokenId()), SecretHash: identity.SecretHash(request.GetSecret()), KeyHash: keyHash,
@@ -87,12 +90,12 @@ func (n *Node) admitHere(ctx context.Context, request *peerv1.JoinRequest) (*pee
 	if _, err := n.ReadView(ctx); err != nil {
 		return nil, err
 	}
-	if result := n.machine.DryRun(n.meta(), consume); errors.Is(result.Err, cairn.ErrNotFound) || errors.Is(result.Err, cairn.ErrDenied) {
-		return &peerv1.JoinResponse{Refused: failure(result.Err)}, nil
+	if result := n.machine.DryRun(n.clusterMeta(), consume); errors.Is(result.Err, cairn.ErrNotFound) || errors.Is(result.Err, cairn.ErrDenied) {
+		return &peerv1.JoinResponse{Refused: errorToPB(result.Err)}, nil
 	}
-	command := fsm.Encode(n.meta(), consume)
+	command := fsm.Encode(n.clusterMeta(), consume)
 	if token := n.View().Token(cairn.TokenID(request.GetTokenId())); token != nil && token.Rejoin && len(token.UsedBy) == 0 {
-		if err := n.outOfRaft(ctx, token.Node); err != nil {
+		if err := n.ensureRemovedFromRaft(ctx, token.Node); err != nil {
 			return nil, err
 		}
 	}
@@ -103,28 +106,30 @@ func (n *Node) admitHere(ctx context.Context, request *peerv1.JoinRequest) (*pee
 		return nil, err
 	}
 	if result.Err != nil {
-		return &peerv1.JoinResponse{Refused: failure(result.Err)}, nil
+		return &peerv1.JoinResponse{Refused: errorToPB(result.Err)}, nil
 	}
 	n.config.Logger.Info("node: joins", "node", result.ID)
-	return n.grant(cairn.NodeID(result.ID), request.GetCertificateRequest())
+	return n.newJoinResponse(cairn.NodeID(result.ID), request.GetCertificateRequest())
 }
 
-// outOfRaft makes sure that a node has no vote before it comes back with an empty log, having forgotten what it acknowledged and whom it voted for:
-// Raft's configuration without it is committed.
-func (n *Node) outOfRaft(ctx context.Context, node cairn.NodeID) error {
+// ensureRemovedFromRaft returns an error unless a Raft configuration without the node is committed.
+// A node that rejoins with an empty log has forgotten its acknowledgements and votes, so it must
+// not be a voter.
+func (n *Node) ensureRemovedFromRaft(ctx context.Context, node cairn.NodeID) error {
 	term := n.engine.Raft().CurrentTerm()
-	if !n.inRaft(node) {
+	if !n.isInRaftConfig(node) {
 		if err := n.engine.Begin(ctx); err != nil {
 			return err
 		}
-		if n.engine.Raft().CurrentTerm() == term { // so what was in the log before is committed, too
+		if n.engine.Raft().CurrentTerm() == term { // In the same term, the barrier also committed all earlier entries.
 			return nil
 		}
 	}
-	return fmt.Errorf("node %s: is still being taken out of Raft's configuration; try again: %w", n.nameOf(node), cairn.ErrUnavailable)
+	return fmt.Errorf("node %s: is still being removed from Raft's configuration; try again: %w", n.nodeName(node), cairn.ErrUnavailable)
 }
 
-// checkVersion refuses a machine that could not read the state. The token stays good.
+// checkVersion rejects a joining machine whose command version is too old to read the state. The
+// token remains valid.
 func (n *Node) checkVersion(joiner uint32) error {
 	if needed := n.View().CommandVersion(); max(joiner, fsm.FirstVersion) < needed {
 		return fmt.Errorf("this machine has an older version of Cairn than the cluster; install the version of the other nodes: %w", cairn.ErrUpgrade)
@@ -132,7 +137,9 @@ func (n *Node) checkVersion(joiner uint32) error {
 	return nil
 }
 
-func (n *Node) grant(node cairn.NodeID, csr []byte) (*peerv1.JoinResponse, error) {
+// newJoinResponse signs the node's certificate and returns it with the cluster's keys and the
+// node's former pools.
+func (n *Node) newJoinResponse(node cairn.NodeID, csr []byte) (*peerv1.JoinResponse, error) {
 	now, view := n.config.Now(), n.View()
 	var incarnation int64
 	if row := view.Node(node); row != nil {
@@ -142,11 +149,11 @@ func (n *Node) grant(node cairn.NodeID, csr []byte) (*peerv1.JoinResponse, error
 	if err != nil {
 		return nil, err
 	}
-	had := &fsm.RegisterPools{Node: node}
+	formerPools := &fsm.RegisterPools{Node: node}
 	for pool := range view.PoolsOf(node) {
-		had.Pools = append(had.Pools, *pool)
+		formerPools.Pools = append(formerPools.Pools, *pool)
 	}
-	pools := fsm.Encode(n.meta(), had)
+	pools := fsm.Encode(n.clusterMeta(), formerPools)
 	certPEM, keyPEM, err := n.identity.EncodeAuthorities()
 	if err != nil {
 		return nil, err
@@ -165,7 +172,7 @@ func (n *Node) grant(node cairn.NodeID, csr []byte) (*peerv1.JoinResponse, error
 	}, nil
 }
 
-// memberAddresses are the cluster addresses of all nodes, this one first.
+// memberAddresses returns the cluster addresses of all nodes, starting with this node's.
 func (n *Node) memberAddresses() []string {
 	addresses := []string{n.config.Advertise}
 	for node := range n.View().Nodes() {

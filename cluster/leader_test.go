@@ -21,14 +21,14 @@ import (
 
 func TestTransferLeadership(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Start(t, 4) // three vote
+	c := clustertest.Start(t, 4) // Three of the four nodes are voters.
 	leader := c.Leader()
-	var heir, standby cairn.NodeID
+	var target, standby cairn.NodeID
 	for _, m := range leader.Status().Members {
 		switch {
 		case m.Node.ID == leader.Identity().Node:
 		case m.Votes:
-			heir = m.Node.ID
+			target = m.Node.ID
 		default:
 			standby = m.Node.ID
 		}
@@ -39,25 +39,26 @@ func TestTransferLeadership(t *testing.T) {
 	}{
 		"itself":         {leader.Identity().Node, cairn.ErrPrecondition},
 		"without a vote": {standby, cairn.ErrPrecondition},
-		"a stranger":     {"x", cairn.ErrNotFound},
+		"unknown node":   {"x", cairn.ErrNotFound},
 	} {
 		if err := leader.TransferLeadership(t.Context(), test.to); !errors.Is(err, test.want) {
 			t.Errorf("to %s: %v, want %v", name, err, test.want)
 		}
 	}
-	if err := leader.TransferLeadership(t.Context(), heir); err != nil {
+	if err := leader.TransferLeadership(t.Context(), target); err != nil {
 		t.Fatal(err)
 	}
-	c.WaitFor("the heir leads and writes", func() bool {
+	c.WaitFor("the transfer target leads and writes", func() bool {
 		next := c.FindLeader()
-		return next != nil && next.Identity().Node == heir && clustertest.Write(t.Context(), next, "x") == nil
+		return next != nil && next.Identity().Node == target && clustertest.Write(t.Context(), next, "x") == nil
 	})
 	if err := leader.TransferLeadership(t.Context(), ""); !errors.Is(err, cairn.ErrUnavailable) {
 		t.Errorf("at a node that does not lead: %v", err)
 	}
 }
 
-// TestIssueUser: the certificate speaks for the user whose row names its serial, and a repeated request gets the same serial.
+// TestIssueUser checks that the certificate names the user, that the user's row holds its serial
+// number, and that a retry returns the same serial number.
 func TestIssueUser(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
@@ -99,12 +100,13 @@ func TestIssueUser(t *testing.T) {
 	}
 }
 
-// TestDuties: a duty runs on the leader and nowhere else, ends with the term, and the next term of the node waits for it.
-func TestDuties(t *testing.T) {
+// TestDutiesRunOnlyOnLeader checks that a job in Config.Duties runs only on the leader, is canceled
+// with the term, and delays the node's next term until it returns.
+func TestDutiesRunOnlyOnLeader(t *testing.T) {
 	t.Parallel()
 	const nodes = 3
-	var running, begun [nodes]atomic.Int32
-	var slow atomic.Int32 // the node whose duty takes until release to end
+	var running, started [nodes]atomic.Int32
+	var slow atomic.Int32 // index of the node whose job does not return until release is closed
 	slow.Store(-1)
 	release := make(chan struct{})
 	c := clustertest.New(t)
@@ -113,7 +115,7 @@ func TestDuties(t *testing.T) {
 			if n := running[index].Add(1); n != 1 {
 				t.Errorf("%d duties run on node %d", n, index)
 			}
-			begun[index].Add(1)
+			started[index].Add(1)
 			<-ctx.Done()
 			if slow.Load() == int32(index) {
 				<-release
@@ -121,51 +123,53 @@ func TestDuties(t *testing.T) {
 			running[index].Add(-1)
 		}}
 	}
-	free := sync.OnceFunc(func() { close(release) })
-	defer free() // nodes that are closed wait for their duties
+	releaseDuty := sync.OnceFunc(func() { close(release) })
+	defer releaseDuty() // Closing a node waits for its jobs.
 	c.Grow(nodes)
 	first := c.Leader()
-	here := c.Index(first)
-	slow.Store(int32(here))
-	c.WaitFor("the leader does its duty", func() bool { return running[here].Load() == 1 })
-	terms := begun[here].Load()
-	observer := c.Nodes[(here+1)%nodes]
-	elsewhere := func() *clustertest.Server {
+	firstIndex := c.Index(first)
+	slow.Store(int32(firstIndex))
+	c.WaitFor("the leader does its duty", func() bool { return running[firstIndex].Load() == 1 })
+	terms := started[firstIndex].Load()
+	observer := c.Nodes[(firstIndex+1)%nodes]
+	otherLeader := func() *clustertest.Server {
 		for i, s := range c.Nodes {
-			if i != here && s.IsLeader() && running[i].Load() == 1 {
+			if i != firstIndex && s.IsLeader() && running[i].Load() == 1 {
 				return s
 			}
 		}
 		return nil
 	}
-	// Under load, other elections may come between.
+	// Under load, additional elections may occur.
 	c.WaitFor("another node leads and does its duty", func() bool {
 		_ = first.TransferLeadership(t.Context(), "")
-		return elsewhere() != nil
+		return otherLeader() != nil
 	})
 	before, elected := observer.Status().Term, uint64(0)
 	c.WaitFor("the first one is elected again", func() bool {
-		if s := elsewhere(); s != nil {
+		if s := otherLeader(); s != nil {
 			_ = s.TransferLeadership(t.Context(), first.Identity().Node)
 		}
 		status := observer.Status()
 		elected = status.Term
 		return status.Leader == first.Identity().Node && status.Term > before
 	})
-	// A leader whose term has begun would answer.
-	if _, err := observer.ReadView(t.Context()); err == nil && observer.Status().Term == elected || begun[here].Load() != terms {
+	// A leader whose term had started would serve this read.
+	if _, err := observer.ReadView(t.Context()); err == nil && observer.Status().Term == elected || started[firstIndex].Load() != terms {
 		t.Errorf("a term has begun while the duty of the one before it runs")
 	}
-	free()
+	releaseDuty()
 	c.WaitFor("it does its duty again", func() bool {
-		if s := elsewhere(); s != nil {
+		if s := otherLeader(); s != nil {
 			_ = s.TransferLeadership(t.Context(), first.Identity().Node)
 		}
-		return begun[here].Load() > terms
+		return started[firstIndex].Load() > terms
 	})
 }
 
-// TestCommandDoesNotWaitForADeadLeader: all reports of a node would wait behind it, also that of a standby which has taken over.
+// TestCommandDoesNotWaitForADeadLeader checks that forwarding to a dead leader gives up early.
+// Otherwise all reports of the node would queue behind that command, including the report of a
+// promoted standby.
 func TestCommandDoesNotWaitForADeadLeader(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)

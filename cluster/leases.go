@@ -10,40 +10,47 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// heard answers a heartbeat of a node, which its certificate has proven. The answer grants a lease only to a node that is
-// committed as up, knows it, and is not condemned, and only from the moment at which this node was certainly the leader.
-func (t *term) heard(node cairn.NodeID, request *peerv1.HeartbeatRequest) (*peerv1.HeartbeatResponse, error) {
+// handleHeartbeat responds to a heartbeat from an authenticated node. It grants a lease only if the
+// node is committed as up, has applied that entry, and is not fenced. The lease counts from the
+// last moment at which this node was provably the leader.
+func (t *term) handleHeartbeat(node cairn.NodeID, request *peerv1.HeartbeatRequest) (*peerv1.HeartbeatResponse, error) {
 	row := t.node.View().Node(node)
 	if row == nil {
 		return nil, fmt.Errorf("node %s: is not a member of the cluster: %w", node, cairn.ErrNotFound)
 	}
-	t.reports.put(node, request, t.node.config.Now())
-	answer := &peerv1.HeartbeatResponse{Sequence: request.GetSequence()}
-	if request.GetLogError() != "" && t.hasWritingMajority() { // the node steps aside, as if it were silent
-		return answer, nil
+	t.reports.recordHeartbeat(node, request, t.node.config.Now())
+	response := &peerv1.HeartbeatResponse{Sequence: request.GetSequence()}
+	// Treat a node that cannot write its log as unresponsive.
+	if request.GetLogError() != "" && t.hasWritingMajority() {
+		return response, nil
 	}
-	grant, condemned := t.leases.Heard(node, request.GetAppliedIndex())
-	if condemned || row.State != cairn.NodeUp {
-		answer.Revoked = true
-		return answer, nil
+	grant, fenced := t.leases.Heard(node, request.GetAppliedIndex())
+	if fenced || row.State != cairn.NodeUp {
+		response.Revoked = true
+		return response, nil
 	}
-	if !grant { // it catches up; a lease that it still holds was granted for a state that nobody has changed without it
-		return answer, nil
+	// The node is catching up or its lease is withheld. A lease that it still holds stays valid,
+	// because its roles have not changed without it.
+	if !grant {
+		return response, nil
 	}
 	if age, ok := t.node.engine.ProofAge(); ok {
-		answer.TtlNanos, answer.ProofAgeNanos = int64(t.node.config.Timing.Lease.TTL), int64(age)
+		response.TtlNanos, response.ProofAgeNanos = int64(t.node.config.Timing.Lease.TTL), int64(age)
 	}
-	return answer, nil
+	return response, nil
 }
 
-// Withhold keeps a node that may be up from what needs a lease, at the leader: it gets none before release, and Withhold returns when
-// it certainly has none any more. That holds as long as the leader's term, for the next leader grants leases again. After release the
-// node has to know the log entry of index first; whoever does not know what became of his command does not call it. An error means that
-// nothing is withheld.
+// Withhold stops renewing the lease of a node that may be up, and returns once that lease has
+// certainly expired. It must run on the leader.
+//
+// The guarantee lasts only for the leader's term, because the next leader grants leases again;
+// holds reports whether the term continues. After release(index), the node gets a lease once it has
+// applied that log entry. A caller that does not know its command's outcome must not call release.
+// After an error, nothing is withheld.
 func (n *Node) Withhold(ctx context.Context, node cairn.NodeID) (holds func() bool, release func(index uint64), err error) {
 	t := n.term.Load()
 	if t == nil {
-		return nil, nil, n.notLeader()
+		return nil, nil, n.notLeaderError()
 	}
 	holds = func() bool { return n.term.Load() == t }
 	release = func(index uint64) { t.leases.Release(node, index) }
@@ -57,22 +64,24 @@ func (n *Node) Withhold(ctx context.Context, node cairn.NodeID) (holds func() bo
 	case <-wait.C:
 	case <-ctx.Done():
 		release(0)
-		return nil, nil, fmt.Errorf("node %s: may still hold a lease: %w: %w", n.nameOf(node), ctx.Err(), cairn.ErrTimeout)
+		return nil, nil, fmt.Errorf("node %s: may still hold a lease: %w: %w", n.nodeName(node), ctx.Err(), cairn.ErrTimeout)
 	}
 	if !holds() {
-		return nil, nil, n.notLeader()
+		return nil, nil, n.notLeaderError()
 	}
 	return holds, release, nil
 }
 
-// judgeAll commits who is down, and who is up again.
-func (t *term) judgeAll(ctx context.Context) {
+// updateAllLiveness marks unresponsive nodes as down and recovered nodes as up.
+func (t *term) updateAllLiveness(ctx context.Context) {
 	for node := range t.node.View().Nodes() {
-		t.judge(ctx, node.ID)
+		t.updateLiveness(ctx, node.ID)
 	}
 }
 
-func (t *term) judge(ctx context.Context, id cairn.NodeID) {
+// updateLiveness commits that a node is down if its lease has expired, or up if its heartbeats have
+// resumed.
+func (t *term) updateLiveness(ctx context.Context, id cairn.NodeID) {
 	select {
 	case t.liveness <- struct{}{}:
 	case <-ctx.Done():
@@ -84,28 +93,28 @@ func (t *term) judge(ctx context.Context, id cairn.NodeID) {
 		t.leases.Forget(id)
 		return
 	}
-	var verdict cairn.NodeState
+	var newState cairn.NodeState
 	switch {
 	case node.State == cairn.NodeUp && t.leases.Condemn(id):
-		verdict = cairn.NodeDown
+		newState = cairn.NodeDown
 	case node.State == cairn.NodeDown && t.leases.Back(id):
-		verdict = cairn.NodeUp
+		newState = cairn.NodeUp
 	default:
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, t.node.config.Timing.Call)
 	defer cancel()
-	if verdict == cairn.NodeDown {
+	if newState == cairn.NodeDown {
 		t.reportLogError(ctx, id)
 	}
-	result, err := t.node.applyHere(ctx, &fsm.SetNodeState{Node: id, State: verdict})
+	result, err := t.node.applyLocally(ctx, &fsm.SetNodeState{Node: id, State: newState})
 	if err != nil {
-		return // judged again at the next tick; until then it gets no lease
+		return // The next tick retries. Until then the node gets no lease.
 	}
-	t.leases.Settle(id, verdict == cairn.NodeUp, result.Index)
+	t.leases.Settle(id, newState == cairn.NodeUp, result.Index)
 	logger := t.node.config.Logger
-	if newest, _, _ := t.reports.of(id); newest.logError != "" {
+	if newest, _, _ := t.reports.latest(id); newest.logError != "" {
 		logger = logger.With("log_error", newest.logError)
 	}
-	logger.Warn("node: is "+string(verdict), "node", node.Name, "silent", t.leases.Silent(id).Round(time.Millisecond))
+	logger.Warn("node: is "+string(newState), "node", node.Name, "silent", t.leases.Silent(id).Round(time.Millisecond))
 }

@@ -10,26 +10,28 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// stall holds up the heartbeats of a server, while everything else of it goes on.
-type stall struct{ wait atomic.Pointer[chan struct{}] }
+// heartbeatBlocker blocks a server's heartbeats while the rest of the server keeps running.
+type heartbeatBlocker struct{ wait atomic.Pointer[chan struct{}] }
 
-// free is the server's Config.Free, which each heartbeat calls.
-func (s *stall) free() map[cairn.PoolID]int64 {
+// freeSpaceHook serves as Config.Free, which every heartbeat calls. It blocks between block and
+// unblock.
+func (s *heartbeatBlocker) freeSpaceHook() map[cairn.PoolID]int64 {
 	if wait := s.wait.Load(); wait != nil {
 		<-*wait
 	}
 	return nil
 }
 
-func (s *stall) begin() {
+func (s *heartbeatBlocker) block() {
 	wait := make(chan struct{})
 	s.wait.Store(&wait)
 }
 
-func (s *stall) end() { close(*s.wait.Swap(nil)) }
+func (s *heartbeatBlocker) unblock() { close(*s.wait.Swap(nil)) }
 
-// leaseWhenDown receives whether a server holds a lease at the moment at which it is committed as down.
-func leaseWhenDown(s *clustertest.Server) (held <-chan bool, cancel func()) {
+// watchLeaseWhenDown returns a channel that reports whether the server holds a lease at the moment
+// it is committed as down.
+func watchLeaseWhenDown(s *clustertest.Server) (held <-chan bool, cancel func()) {
 	down := make(chan bool, 1)
 	return down, s.Machine().Subscribe(func([]fsm.Change) {
 		if s.View().Node(s.Identity().Node).State == cairn.NodeDown {
@@ -41,38 +43,39 @@ func leaseWhenDown(s *clustertest.Server) (held <-chan bool, cancel func()) {
 	})
 }
 
-// TestLeaseEndsBeforeTheNodeIsDown lets a node's heartbeats stall while everything else of it goes on: it must have no lease
-// when the others commit that it is down, and get none before they commit that it is up.
+// TestLeaseEndsBeforeTheNodeIsDown blocks only a node's heartbeats. The node must hold no lease
+// when it is committed as down, and must get none before it is committed as up.
 func TestLeaseEndsBeforeTheNodeIsDown(t *testing.T) {
 	t.Parallel()
-	var heartbeats stall
+	var heartbeats heartbeatBlocker
 	c := clustertest.New(t)
 	c.Configure = func(index int, config *cluster.Config) {
 		if index == 2 {
-			config.Free = heartbeats.free
+			config.Free = heartbeats.freeSpaceHook
 		}
 	}
 	c.Grow(3)
 	victim := c.Nodes[2]
 	id := victim.Identity().Node
 	c.WaitFor("it holds a lease", func() bool { return victim.LeaseValid() })
-	down, cancel := leaseWhenDown(victim)
+	down, cancel := watchLeaseWhenDown(victim)
 	defer cancel()
-	heartbeats.begin()
+	heartbeats.block()
 	if <-down {
 		t.Error("it held a lease when it was committed as down")
 	}
 	if victim.LeaseValid() {
 		t.Error("it holds a lease while it is down")
 	}
-	heartbeats.end()
+	heartbeats.unblock()
 	c.WaitFor("it holds a lease again", func() bool { return victim.LeaseValid() })
 	if state := c.Leader().View().Node(id).State; state != cairn.NodeUp {
 		t.Errorf("it holds a lease, and is committed as %s", state)
 	}
 }
 
-// TestWithheldLease: it has run out when Withhold returns, although the node is up, and comes back when it is released.
+// TestWithheldLease checks that the lease of a running node has expired when Withhold returns, and
+// is granted again after release.
 func TestWithheldLease(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t)
@@ -83,10 +86,11 @@ func TestWithheldLease(t *testing.T) {
 		leader := c.Leader()
 		holds, release, err := leader.Withhold(t.Context(), id)
 		if err != nil {
-			return false // the leader has changed
+			return false // The leader changed.
 		}
 		valid := victim.LeaseValid()
-		if _, err := leader.ReadView(t.Context()); valid && err == nil && holds() { // so nobody else has led meanwhile
+		// The read proves that no other node became leader meanwhile.
+		if _, err := leader.ReadView(t.Context()); valid && err == nil && holds() {
 			t.Error("it holds a lease that is withheld")
 		}
 		release(0)

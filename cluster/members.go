@@ -14,59 +14,63 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// The rows of nodes say who is a member; Raft's configuration follows them. Whoever adds, moves or removes a node commits
-// the row, and the leader's term brings the configuration in line, after a crash as well as at once.
+// The node rows define membership, and Raft's configuration follows them. Adding, moving or
+// removing a node commits its row first. The leader then reconciles the configuration, immediately
+// or after a crash.
 
 func raftID(id cairn.NodeID) raft.ServerID { return raft.ServerID(id) }
 
-// change is one step towards a Raft configuration that fits the rows.
-type change struct {
-	kind    changeKind
+// configChange is one step that brings Raft's configuration in line with the node rows.
+type configChange struct {
+	kind    configChangeKind
 	id      raft.ServerID
 	address raft.ServerAddress
 }
 
-type changeKind string
+type configChangeKind string
 
 const (
-	changePlace    changeKind = "place"    // add as a non-voter, or give it its new address
-	changeRemove   changeKind = "remove"   //
-	changeHandOver changeKind = "handover" // this leader has been removed: another one must remove it from Raft
+	changeAddOrUpdate configChangeKind = "place"  // add the node as a non-voter, or update its address
+	changeRemove      configChangeKind = "remove" // remove the node from the configuration
+	// transfer leadership, so that the next leader removes this node
+	changeTransferLeadership configChangeKind = "handover"
 )
 
-// reconcile compares the configuration with the rows. Without rows the cluster is not initialised, and nothing follows.
-func reconcile(self cairn.NodeID, servers []raft.Server, nodes []*cairn.Node) []change {
+// planConfigChanges returns the changes that make Raft's configuration match the node rows. Without
+// rows the cluster is not initialised, so it returns none.
+func planConfigChanges(self cairn.NodeID, servers []raft.Server, nodes []*cairn.Node) []configChange {
 	if len(nodes) == 0 {
 		return nil
 	}
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(node *cairn.Node) bool { return node.Lost })
-	var changes []change
+	var changes []configChange
 	rows := make(map[raft.ServerID]raft.ServerAddress)
 	for _, node := range nodes {
 		rows[raftID(node.ID)] = raftAddress(node.ID, node.Address)
 	}
-	placed := make(map[raft.ServerID]raft.ServerAddress)
+	configured := make(map[raft.ServerID]raft.ServerAddress)
 	for _, server := range servers {
-		placed[server.ID] = server.Address
+		configured[server.ID] = server.Address
 		if _, member := rows[server.ID]; member {
 			continue
 		}
 		kind := changeRemove
 		if server.ID == raftID(self) {
-			kind = changeHandOver
+			kind = changeTransferLeadership
 		}
-		changes = append(changes, change{kind: kind, id: server.ID})
+		changes = append(changes, configChange{kind: kind, id: server.ID})
 	}
 	for _, node := range nodes {
-		if id := raftID(node.ID); placed[id] != rows[id] {
-			changes = append(changes, change{kind: changePlace, id: id, address: rows[id]})
+		if id := raftID(node.ID); configured[id] != rows[id] {
+			changes = append(changes, configChange{kind: changeAddOrUpdate, id: id, address: rows[id]})
 		}
 	}
 	return changes
 }
 
-// keepMembers brings Raft's configuration in line with the rows, when woken and from time to time.
-func (t *term) keepMembers(ctx context.Context) {
+// reconcileMembership keeps Raft's configuration in line with the node rows. It runs periodically
+// and when woken.
+func (t *term) reconcileMembership(ctx context.Context) {
 	ticker := time.NewTicker(t.node.config.Timing.Pilot)
 	defer ticker.Stop()
 	for {
@@ -74,9 +78,9 @@ func (t *term) keepMembers(ctx context.Context) {
 		for node := range t.node.View().Nodes() {
 			nodes = append(nodes, node)
 		}
-		for _, c := range reconcile(t.node.identity.Node, t.node.engine.Servers(), nodes) {
-			if err := t.carryOut(ctx, c); err != nil && ctx.Err() == nil {
-				t.node.config.Logger.Warn("membership: "+string(c.kind), "node", t.node.nameOf(cairn.NodeID(c.id)), "error", err)
+		for _, c := range planConfigChanges(t.node.identity.Node, t.node.engine.Servers(), nodes) {
+			if err := t.applyConfigChange(ctx, c); err != nil && ctx.Err() == nil {
+				t.node.config.Logger.Warn("membership: "+string(c.kind), "node", t.node.nodeName(cairn.NodeID(c.id)), "error", err)
 			}
 		}
 		select {
@@ -88,21 +92,23 @@ func (t *term) keepMembers(ctx context.Context) {
 	}
 }
 
-func (t *term) carryOut(ctx context.Context, c change) error {
+func (t *term) applyConfigChange(ctx context.Context, c configChange) error {
 	ctx, cancel := context.WithTimeout(ctx, t.node.config.Timing.Call)
 	defer cancel()
 	switch c.kind {
-	case changePlace:
-		return await(ctx, t.raft.AddNonvoter(c.id, c.address, 0, t.node.config.Timing.Call)) // keeps the vote of a voter
+	case changeAddOrUpdate:
+		// AddNonvoter does not demote an existing voter.
+		return awaitFuture(ctx, t.raft.AddNonvoter(c.id, c.address, 0, t.node.config.Timing.Call))
 	case changeRemove:
-		return await(ctx, t.raft.RemoveServer(c.id, 0, t.node.config.Timing.Call))
+		return awaitFuture(ctx, t.raft.RemoveServer(c.id, 0, t.node.config.Timing.Call))
 	default:
 		return t.node.TransferLeadership(ctx, "")
 	}
 }
 
-// await waits for Raft under a deadline. A future that nobody waits for any more ends with the instance.
-func await(ctx context.Context, future raft.Future) error {
+// awaitFuture waits for a Raft future until ctx is done. An abandoned future resolves when the Raft
+// instance stops.
+func awaitFuture(ctx context.Context, future raft.Future) error {
 	done := make(chan error, 1)
 	go func() { done <- future.Error() }()
 	select {
@@ -113,38 +119,40 @@ func await(ctx context.Context, future raft.Future) error {
 	}
 }
 
-func (t *term) wakeMembers() {
+func (t *term) wakeReconciler() {
 	select {
 	case t.wake <- struct{}{}:
 	default:
 	}
 }
 
-// admitted reports whether a node may talk to this one as a member. It may if a row or Raft's configuration names it, unless it was given up, and
-// also if this node has no newest state to judge by: a node that was away may not know its own leader yet.
-func (n *Node) admitted(peer identity.Subject) bool {
+// isAdmitted reports whether peer may connect as a member. A peer is admitted if a node row or
+// Raft's configuration names it and its incarnation is current. Unknown peers are also admitted
+// while the local state is stale, because a node that was offline may not know its new leader yet.
+func (n *Node) isAdmitted(peer identity.Subject) bool {
 	id := cairn.NodeID(peer.Name)
-	if n.gaveUp(peer) != nil {
+	if n.checkIncarnation(peer) != nil {
 		return false
 	}
-	if n.View().Node(id) != nil || n.inRaft(id) {
+	if n.View().Node(id) != nil || n.isInRaftConfig(id) {
 		return true
 	}
 	current := n.engine.Leading() || time.Since(n.engine.Raft().LastContact()) < 2*n.config.Timing.Raft.Heartbeat
 	return !current || n.View().Cluster() == nil
 }
 
-// gaveUp says that the cluster has gone on without a data directory: its node was declared lost, and has joined again since or not. If the
-// certificate is newer than this node's state, that has only not arrived.
-func (n *Node) gaveUp(peer identity.Subject) error {
+// checkIncarnation rejects a certificate from a data directory whose node was declared lost,
+// whether or not the node has rejoined since. A newer incarnation is accepted, because the local
+// state may lag.
+func (n *Node) checkIncarnation(peer identity.Subject) error {
 	if row := n.View().Node(cairn.NodeID(peer.Name)); row != nil && peer.Incarnation < row.Incarnation {
 		return fmt.Errorf("node %s: was declared lost, and the cluster has gone on without this data directory: %w", row.Name, cairn.ErrDenied)
 	}
 	return nil
 }
 
-// watchMembers acts on changes of the rows of nodes: connections of a node that was removed are closed, and a node that
-// finds itself removed stops.
+// watchMembers reacts to changes of the node rows. It closes connections to removed nodes, and
+// stops this node if it was removed.
 func (n *Node) watchMembers() {
 	changed := make(chan struct{}, 1)
 	cancel := n.machine.Subscribe(func(changes []fsm.Change) {
@@ -153,8 +161,9 @@ func (n *Node) watchMembers() {
 				n.config.Logger.Error("state: differs from the leader's; drain this node, remove it and let it join again", "entry", c.Key)
 			}
 		}
-		ofNodes := func(c fsm.Change) bool { return c.Table == fsm.TableNodes }
-		if changes == nil || slices.ContainsFunc(changes, ofNodes) { // nil is everything
+		isNodeChange := func(c fsm.Change) bool { return c.Table == fsm.TableNodes }
+		// nil means that the whole state was replaced.
+		if changes == nil || slices.ContainsFunc(changes, isNodeChange) {
 			select {
 			case changed <- struct{}{}:
 			default:
@@ -168,22 +177,22 @@ func (n *Node) watchMembers() {
 		for node := range n.View().Nodes() {
 			now[node.ID] = true
 			if node.Lost {
-				n.peers.drop(node.ID)
+				n.peers.closeConn(node.ID)
 			}
 		}
 		for id := range known {
 			if !now[id] {
-				n.peers.drop(id)
+				n.peers.closeConn(id)
 			}
 		}
 		if len(known) > 0 {
-			n.raftPort.expel()
+			n.raftPort.disconnectNonMembers()
 		}
 		switch {
 		case now[n.identity.Node]:
 			n.life.registered.Store(true)
 		case known[n.identity.Node]:
-			n.life.fail(n.removed())
+			n.life.fail(n.removedError())
 		}
 		known = now
 		select {
@@ -194,29 +203,32 @@ func (n *Node) watchMembers() {
 	}
 }
 
-func (n *Node) removed() error {
+func (n *Node) removedError() error {
 	return fmt.Errorf("node %s: was removed from cluster %s; to join again it needs a new token and an empty data directory: %w",
 		n.identity.Name, n.identity.Cluster.Name, cairn.ErrDenied)
 }
 
-// RemoveMember removes a node for good, at the leader: first its row, which is the decision, then its place in Raft, which
-// any leader finishes. A refusal is Result.Err. It returns when Raft's configuration has followed, or with
-// cairn.ErrUnknownOutcome if that took longer than the context; the row is gone then all the same.
+// RemoveMember permanently removes a node. It must run on the leader. It first deletes the node's
+// row, which is the commit point, and any leader then removes the node from Raft's configuration. A
+// rejection is returned in Result.Err.
+//
+// RemoveMember waits for the configuration change. If ctx expires first, it returns
+// cairn.ErrUnknownOutcome, although the row is already deleted.
 func (n *Node) RemoveMember(ctx context.Context, meta fsm.Meta, id cairn.NodeID, force bool) (fsm.Result, error) {
-	ctx, cancel := bounded(ctx, n.config.Timing.Call)
+	ctx, cancel := withDefaultTimeout(ctx, n.config.Timing.Call)
 	defer cancel()
 	t := n.term.Load()
 	if t == nil {
-		return fsm.Result{}, n.notLeader()
+		return fsm.Result{}, n.notLeaderError()
 	}
 	result, err := n.Apply(ctx, meta, &fsm.RemoveNode{Node: id, Force: force})
 	if err != nil || result.Err != nil {
 		return result, err
 	}
-	t.wakeMembers()
+	t.wakeReconciler()
 	for {
-		if id == n.identity.Node || !n.inRaft(id) {
-			return result, nil // a leader that removes itself is taken out by its successor
+		if id == n.identity.Node || !n.isInRaftConfig(id) {
+			return result, nil // If the leader removed itself, its successor updates the configuration.
 		}
 		select {
 		case <-time.After(n.config.Timing.Raft.Heartbeat / 10):
@@ -226,7 +238,7 @@ func (n *Node) RemoveMember(ctx context.Context, meta fsm.Meta, id cairn.NodeID,
 	}
 }
 
-func (n *Node) inRaft(id cairn.NodeID) bool {
+func (n *Node) isInRaftConfig(id cairn.NodeID) bool {
 	for _, server := range n.engine.Servers() {
 		if server.ID == raftID(id) {
 			return true
@@ -235,31 +247,33 @@ func (n *Node) inRaft(id cairn.NodeID) bool {
 	return false
 }
 
-func (n *Node) notLeader() error {
+// notLeaderError returns a cairn.ErrUnavailable that names the current leader, if there is one.
+func (n *Node) notLeaderError() error {
 	leader, address := n.Leader()
 	if leader == "" {
-		return n.noLeader()
+		return n.noLeaderError()
 	}
-	return fmt.Errorf("node %s: is not the leader; the leader is %s at %s: %w", n.identity.Name, n.nameOf(leader), address, cairn.ErrUnavailable)
+	return fmt.Errorf("node %s: is not the leader; the leader is %s at %s: %w", n.identity.Name, n.nodeName(leader), address, cairn.ErrUnavailable)
 }
 
-// TransferLeadership hands leadership to a voter; "" lets Raft pick the one that is closest. The error is
-// cairn.ErrUnavailable if this node does not lead or the other did not take over: then this one still leads, or an
-// election follows.
+// TransferLeadership transfers leadership to the given voter, or to the most up-to-date one if to
+// is "". It returns cairn.ErrUnavailable if this node is not the leader or the target did not take
+// over. After a failed transfer, this node still leads or an election follows.
 func (n *Node) TransferLeadership(ctx context.Context, to cairn.NodeID) error {
-	ctx, cancel := bounded(ctx, n.config.Timing.Call)
+	ctx, cancel := withDefaultTimeout(ctx, n.config.Timing.Call)
 	defer cancel()
 	if !n.engine.Leading() {
-		return n.notLeader()
+		return n.notLeaderError()
 	}
-	// A second transfer while the first is still being cleared up is what makes Raft's flag stick.
+	// A second transfer while the first is still being cleaned up leaves Raft's transfer flag set
+	// forever.
 	if !n.life.transfer.TryLock() {
 		return fmt.Errorf("leadership: is already being transferred: %w", cairn.ErrBusy)
 	}
 	defer n.life.transfer.Unlock()
-	var server *raft.Server // the best one
+	var server *raft.Server // nil lets Raft choose the target.
 	if to != "" {
-		found, err := n.voter(to)
+		found, err := n.findTransferTarget(to)
 		if err != nil {
 			return err
 		}
@@ -271,14 +285,16 @@ func (n *Node) TransferLeadership(ctx context.Context, to cairn.NodeID) error {
 	return nil
 }
 
-func (n *Node) voter(id cairn.NodeID) (raft.Server, error) {
+// findTransferTarget returns the node's entry in Raft's configuration, provided that it is another
+// voter.
+func (n *Node) findTransferTarget(id cairn.NodeID) (raft.Server, error) {
 	for _, server := range n.engine.Servers() {
 		switch {
 		case server.ID != raftID(id):
 		case server.Suffrage != raft.Voter:
-			return server, fmt.Errorf("node %s: does not vote, so it cannot lead: %w", n.nameOf(id), cairn.ErrPrecondition)
+			return server, fmt.Errorf("node %s: does not vote, so it cannot lead: %w", n.nodeName(id), cairn.ErrPrecondition)
 		case id == n.identity.Node:
-			return server, fmt.Errorf("node %s: is already the leader: %w", n.nameOf(id), cairn.ErrPrecondition)
+			return server, fmt.Errorf("node %s: is already the leader: %w", n.nodeName(id), cairn.ErrPrecondition)
 		default:
 			return server, nil
 		}
@@ -286,8 +302,9 @@ func (n *Node) voter(id cairn.NodeID) (raft.Server, error) {
 	return raft.Server{}, fmt.Errorf("node %s: is not a member: %w", id, cairn.ErrNotFound)
 }
 
-// addresses are where a node may be, the most likely first. Each is only a try: the node proves who it is.
-func (n *Node) addresses(id cairn.NodeID) []string {
+// nodeAddresses returns a node's possible addresses, the most likely first. They are only hints:
+// the TLS handshake verifies the node's identity.
+func (n *Node) nodeAddresses(id cairn.NodeID) []string {
 	var addresses []string
 	add := func(address string) {
 		if address != "" && !slices.Contains(addresses, address) {
@@ -312,7 +329,7 @@ func (n *Node) addresses(id cairn.NodeID) []string {
 	return addresses
 }
 
-// denied tells an answer that will not change by asking again.
-func denied(err error) bool {
+// isPermanent reports whether err is a rejection that a retry cannot change.
+func isPermanent(err error) bool {
 	return errors.Is(err, cairn.ErrDenied) || errors.Is(err, cairn.ErrPrecondition) || errors.Is(err, cairn.ErrInvalid) || errors.Is(err, cairn.ErrExists)
 }

@@ -24,8 +24,9 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Node is a running member. Its goroutines are those of its parts, and one each for: the leader's term, its heartbeats,
-// changes of membership, acquaintance with peers, the renewal of its certificate, and changes of the authority. Close ends and awaits all of them.
+// Node is a running cluster member. Besides the goroutines of its components, it runs one each for
+// leadership, heartbeats, membership changes, peer discovery, certificate renewal and CA changes.
+// Close stops and waits for all of them.
 type Node struct {
 	config   Config
 	identity *Identity
@@ -37,40 +38,40 @@ type Node struct {
 	gossip   *gossip.Gossip
 	peers    *peers
 	lease    lease.Holder
-	margin   margin
+	margin   leaseMargin
 	term     atomic.Pointer[term] // set while this node leads
-	reads    *consensus.Rounds    // of a follower
-	life     life
+	reads    *consensus.Rounds    // batches this node's ReadIndex requests while it is a follower
+	life     lifecycle
 }
 
-// life is what ends a node.
-type life struct {
-	ctx        context.Context
-	cancel     context.CancelFunc
-	running    sync.WaitGroup
-	opened     chan struct{} // closed when every part is there: Raft talks to peers before Open has returned
-	stopped    chan error
-	registered atomic.Bool              // the cluster has known this node in this life
-	announced  atomic.Bool              // and has heard of its pools and addresses
-	transfer   sync.Mutex               // one leadership transfer at a time: a second one can make the first stick
-	authority  sync.Mutex               // one change of the cluster's authority at a time
-	hosts      atomic.Pointer[[]string] // of the certificate; nil leaves them as they are
-	renamed    chan struct{}
+// lifecycle holds the state of one run of a node, from Open to Close.
+type lifecycle struct {
+	ctx          context.Context
+	cancel       context.CancelFunc
+	running      sync.WaitGroup
+	opened       chan struct{} // closed once all components exist; Raft contacts peers before Open returns
+	stopped      chan error
+	registered   atomic.Bool              // this run has seen the node's row in the state
+	announced    atomic.Bool              // this run has registered the node's pools and addresses
+	transfer     sync.Mutex               // serializes leadership transfers; a second one can wedge the first
+	authority    sync.Mutex               // serializes the steps of a CA rotation
+	hosts        atomic.Pointer[[]string] // hosts for the node's certificate; nil keeps the current ones
+	hostsChanged chan struct{}
 }
 
-// fail reports why the node must stop. Only the first reason counts.
-func (l *life) fail(err error) {
+// fail reports a fatal error on the Stopped channel. Only the first error is kept.
+func (l *lifecycle) fail(err error) {
 	select {
 	case l.stopped <- err:
 	default:
 	}
 }
 
-// Open starts a node whose data directory has an identity: one that was made by Init or Join.
+// Open starts a node from a data directory prepared by Init or Join.
 func Open(_ context.Context, config Config) (_ *Node, err error) {
 	defer func() {
 		if err != nil {
-			_ = config.Listener.Close() // it may be closed already
+			_ = config.Listener.Close() // The listener may already be closed.
 		}
 	}()
 	if _, _, err := net.SplitHostPort(config.Advertise); err != nil {
@@ -82,11 +83,11 @@ func Open(_ context.Context, config Config) (_ *Node, err error) {
 	}
 	config.setDefaults(id.Patience)
 	n := &Node{config: config, identity: id, machine: fsm.New()}
-	n.life.stopped, n.life.opened, n.life.renamed = make(chan error, 1), make(chan struct{}), make(chan struct{}, 1)
+	n.life.stopped, n.life.opened, n.life.hostsChanged = make(chan error, 1), make(chan struct{}), make(chan struct{}, 1)
 	n.life.hosts.Store(&config.Hosts)
 	n.life.ctx, n.life.cancel = context.WithCancel(context.Background())
-	n.peers = newPeers(id, n.gaveUp, n.addresses, config.Network.Dial, config.Timing.Dial)
-	n.reads = consensus.NewRounds(n.life.ctx, n.askReadIndex)
+	n.peers = newPeers(id, n.checkIncarnation, n.nodeAddresses, config.Network.Dial, config.Timing.Dial)
+	n.reads = consensus.NewRounds(n.life.ctx, n.fetchReadIndex)
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, n.Close())
@@ -104,23 +105,24 @@ func Open(_ context.Context, config Config) (_ *Node, err error) {
 	}); err != nil {
 		return nil, err
 	}
-	if n.engine, err = consensus.Open(n.consensusConfig(), n.founding()); err != nil {
+	if n.engine, err = consensus.Open(n.consensusConfig(), n.bootstrapConfiguration()); err != nil {
 		return nil, adviseOnDamage(err, config.DataDir, id.Name)
 	}
-	n.start()
+	n.startLoops()
 	return n, nil
 }
 
 func (n *Node) consensusConfig() consensus.Config {
 	return consensus.Config{
 		Dir: filepath.Join(n.config.DataDir, "raft"), ID: raft.ServerID(n.identity.Node),
-		Streams: n.raftPort.layer, Machine: n.machine,
+		Streams: n.raftPort.newStreamLayer, Machine: n.machine,
 		Timing: n.config.Timing.Raft, Clock: n.config.Clock, Middleware: n.config.Middleware, Logger: n.config.Logger,
 	}
 }
 
-// founding is the first configuration of Raft, on the node that made the cluster.
-func (n *Node) founding() *raft.Configuration {
+// bootstrapConfiguration returns the initial Raft configuration on the node that created the
+// cluster, and nil on other nodes.
+func (n *Node) bootstrapConfiguration() *raft.Configuration {
 	if n.identity.Founder == nil {
 		return nil
 	}
@@ -129,20 +131,20 @@ func (n *Node) founding() *raft.Configuration {
 	}}}
 }
 
-func (n *Node) start() {
+func (n *Node) startLoops() {
 	close(n.life.opened)
 	n.joins = newJoinServer(n)
-	n.life.running.Go(func() { _ = n.joins.Serve(n.port.Listener(identity.ProtocolJoin)) }) // until the listener closes
-	n.life.running.Go(n.lead)
-	n.life.running.Go(n.beat)
+	// Serve returns when the listener closes.
+	n.life.running.Go(func() { _ = n.joins.Serve(n.port.Listener(identity.ProtocolJoin)) })
+	n.life.running.Go(n.watchLeadership)
+	n.life.running.Go(n.runHeartbeats)
 	n.life.running.Go(n.watchMembers)
-	n.life.running.Go(n.acquaint)
-	n.life.running.Go(n.renew)
-	n.life.running.Go(n.followAuthority)
+	n.life.running.Go(n.discoverPeers)
+	n.life.running.Go(n.runCertRenewal)
+	n.life.running.Go(n.watchCA)
 }
 
-// Close stops the node, in the way that a crash would, but that it tells gossip. A leader that goes in peace transfers its
-// leadership first.
+// Close stops the node and leaves gossip. For a graceful stop, transfer leadership first.
 func (n *Node) Close() error {
 	n.life.cancel()
 	if n.joins != nil {
@@ -164,65 +166,73 @@ func (n *Node) Close() error {
 	return errors.Join(failed...)
 }
 
-// Stopped receives why the node must stop: it was removed, or it can no longer do its work. The caller then closes it.
+// Stopped returns a channel that receives an error when the node must stop, because it was removed
+// or has failed. The caller must then call Close.
 func (n *Node) Stopped() <-chan error { return n.life.stopped }
 
-// Identity is who this node is.
+// Identity returns this node's identity.
 func (n *Node) Identity() *Identity { return n.identity }
 
-// Machine is the replicated state of this node.
+// Machine returns this node's replicated state machine.
 func (n *Node) Machine() *fsm.Machine { return n.machine }
 
-// Blank reports whether this node has no state yet: it has joined, and the leader has not sent it any.
+// HasEmptyLog reports whether this node has joined but has not yet received any state from the
+// leader.
 func (n *Node) Blank() bool {
 	last, _ := n.engine.LastLog()
 	return last == 0
 }
 
-// View is the state as this node knows it, perhaps an old one. It costs nothing.
+// View returns the local state, which may be stale. The call is cheap.
 func (n *Node) View() *fsm.View { return n.machine.View() }
 
-// IsLeader reports whether this node leads, as far as it knows.
+// IsLeader reports whether this node believes that it is the leader.
 func (n *Node) IsLeader() bool { return n.engine.Leading() }
 
-// Leader returns the leader that this node knows of, and its address; "" if it knows none.
+// Leader returns the ID and address of the known leader, or empty strings if there is none.
 func (n *Node) Leader() (cairn.NodeID, string) {
 	id, address := n.engine.Leader()
 	_, hostPort := splitRaftAddress(address)
 	return cairn.NodeID(id), hostPort
 }
 
-// LeaseValid reports whether this node may write now.
+// LeaseValid reports whether this node holds a valid lease, and so may write.
 func (n *Node) LeaseValid() bool { return n.LeaseLeft() > 0 }
 
-// LeaseLeft is for how long this node may still write; not positive means not at all.
+// LeaseLeft returns the remaining lease time. The node must not write if it is zero or negative.
 func (n *Node) LeaseLeft() time.Duration { return n.lease.Left(n.config.Clock()) }
 
-// APIListener returns the connections that negotiated "h2". TLS has been done: serve them with ServerCredentials.
+// APIListener returns a listener for the connections that negotiated "h2". Their TLS handshake is
+// complete, so serve them with ServerCredentials.
 func (n *Node) APIListener() net.Listener { return n.port.Listener(identity.ProtocolGRPC) }
 
-// ServerCredentials lets gRPC see the certificate of connections on which TLS has been done.
-func (n *Node) ServerCredentials() credentials.TransportCredentials { return handshaken{} }
+// ServerCredentials returns gRPC credentials that expose the peer certificates of connections from
+// APIListener.
+func (n *Node) ServerCredentials() credentials.TransportCredentials { return establishedTLS{} }
 
-// Conn returns the connection to a peer; it is shared and stays the node's. It connects when it is first used.
+// Conn returns the shared connection to a peer, which connects on first use. The node owns the
+// connection.
 func (n *Node) Conn(_ context.Context, id cairn.NodeID) (*grpc.ClientConn, error) {
-	return n.peers.conn(id)
+	return n.peers.sharedConn(id)
 }
 
-// Reach is Conn for who is in a hurry: it returns when the connection stands, or with an error that certainly means that nothing was sent.
+// ReadyConn is like Conn but waits until the connection is established. An error guarantees that
+// nothing was sent.
 func (n *Node) Reach(ctx context.Context, id cairn.NodeID) (*grpc.ClientConn, error) {
-	return n.peers.ready(ctx, id)
+	return n.peers.readyConn(ctx, id)
 }
 
-// Dial makes a connection to a peer that is the caller's own, for what would stand in the way of heartbeats on the shared one.
+// Dial opens a dedicated connection to a peer, for traffic that would delay heartbeats on the
+// shared one. The caller owns the connection.
 func (n *Node) Dial(id cairn.NodeID, options ...grpc.DialOption) (*grpc.ClientConn, error) {
-	return n.peers.open(id, options...)
+	return n.peers.newConn(id, options...)
 }
 
-// PoolFree is the free space of a pool by the newest heartbeat, at the leader; -1 if it is not known.
+// PoolFree returns a pool's free bytes from the latest heartbeat. It returns -1 if the value is
+// unknown or this node is not the leader.
 func (n *Node) PoolFree(pool cairn.PoolID) int64 {
 	if t := n.term.Load(); t != nil {
-		return t.reports.free(pool)
+		return t.reports.freeBytes(pool)
 	}
 	return -1
 }

@@ -22,8 +22,8 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// writeAnywhere writes at whoever leads, also while that changes.
-func writeAnywhere(t *testing.T, c *clustertest.Cluster, name string) {
+// writeViaLeader creates a share type on the current leader, retrying across leader changes.
+func writeViaLeader(t *testing.T, c *clustertest.Cluster, name string) {
 	t.Helper()
 	c.WaitFor("a write", func() bool {
 		err := clustertest.Write(t.Context(), c.Leader(), name)
@@ -31,12 +31,12 @@ func writeAnywhere(t *testing.T, c *clustertest.Cluster, name string) {
 	})
 }
 
-func mustRead(t *testing.T, c *clustertest.Cluster, s *clustertest.Server, name string) {
+func mustReadType(t *testing.T, c *clustertest.Cluster, s *clustertest.Server, name string) {
 	t.Helper()
 	c.WaitFor("a read at "+s.Name, func() bool {
 		view, err := s.ReadView(t.Context())
 		if errors.Is(err, cairn.ErrUnavailable) {
-			return false // an election
+			return false // An election is in progress.
 		}
 		if err != nil || view.Type(name) == nil {
 			t.Fatalf("%s does not see %s: stale, or %v", s.Name, name, err)
@@ -50,9 +50,9 @@ func TestEveryNodeReadsWhatWasWritten(t *testing.T) {
 	c := clustertest.Start(t, 3)
 	for i := range 20 {
 		name := fmt.Sprintf("t%d", i)
-		writeAnywhere(t, c, name)
+		writeViaLeader(t, c, name)
 		for _, s := range c.Nodes {
-			mustRead(t, c, s, name)
+			mustReadType(t, c, s, name)
 		}
 	}
 	for _, s := range c.Nodes {
@@ -62,31 +62,32 @@ func TestEveryNodeReadsWhatWasWritten(t *testing.T) {
 	}
 }
 
-// TestLeaderDies: another one leads and writes, the dead one is committed as down, and as up again when it is back.
-func TestLeaderDies(t *testing.T) {
+// TestLeaderFailover kills the leader. Another node must lead and accept writes, and the old leader
+// must be marked down, then up after it restarts.
+func TestLeaderFailover(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
-	writeAnywhere(t, c, "before")
+	writeViaLeader(t, c, "before")
 	old := c.Leader()
 	id, index := old.Identity().Node, c.Index(old)
 	c.Kill(index)
-	writeAnywhere(t, c, "after")
+	writeViaLeader(t, c, "after")
 	c.WaitFor("the dead node is committed as down", func() bool {
 		return c.Leader().View().Node(id).State == cairn.NodeDown
 	})
 	c.Restart(index)
-	mustRead(t, c, c.Nodes[index], "after")
+	mustReadType(t, c, c.Nodes[index], "after")
 	c.WaitFor("it is up and holds a lease", func() bool {
 		return c.Leader().View().Node(id).State == cairn.NodeUp && c.Nodes[index].LeaseValid()
 	})
 }
 
-func TestNoQuorum(t *testing.T) {
+func TestUnavailableWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t)
 	c.Timing.Election = 500 * time.Millisecond
 	c.Grow(3)
-	writeAnywhere(t, c, "before")
+	writeViaLeader(t, c, "before")
 	leader := c.Leader()
 	for i, s := range c.Nodes {
 		if s != leader {
@@ -113,8 +114,8 @@ func TestNoQuorum(t *testing.T) {
 	}
 }
 
-// TestReadsDuringTransfers moves leadership around while writes go on. Whatever was acknowledged, every node must see at
-// once.
+// TestReadsDuringTransfers transfers leadership while writes continue. Every node must immediately
+// see every acknowledged write.
 func TestReadsDuringTransfers(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
@@ -123,9 +124,9 @@ func TestReadsDuringTransfers(t *testing.T) {
 		leader := c.Leader()
 		transferred := make(chan error, 1)
 		go func() { transferred <- leader.TransferLeadership(t.Context(), "") }()
-		writeAnywhere(t, c, name)
+		writeViaLeader(t, c, name)
 		for _, s := range c.Nodes {
-			mustRead(t, c, s, name)
+			mustReadType(t, c, s, name)
 		}
 		if err := <-transferred; err != nil && !errors.Is(err, cairn.ErrUnavailable) {
 			t.Error(err)
@@ -133,7 +134,7 @@ func TestReadsDuringTransfers(t *testing.T) {
 	}
 }
 
-func TestFiveVoteAndTwoStandBy(t *testing.T) {
+func TestNonVoterReplacesFailedVoter(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 7)
 	standby := make(map[cairn.NodeID]bool)
@@ -166,17 +167,17 @@ func TestFiveVoteAndTwoStandBy(t *testing.T) {
 		}
 		return voters == 5 && replaced
 	})
-	writeAnywhere(t, c, "after")
+	writeViaLeader(t, c, "after")
 	for i, s := range c.Nodes {
 		if i != victim {
-			mustRead(t, c, s, "after")
+			mustReadType(t, c, s, "after")
 		}
 	}
 }
 
-// TestLongAbsence takes a node away until the others have truncated the log that it needs, and takes snapshots all the
-// while; then everybody is restarted from snapshots.
-func TestLongAbsence(t *testing.T) {
+// TestCatchUpFromSnapshot stops a node until the others have truncated the entries that it needs,
+// with frequent snapshots. It then restarts all nodes from their snapshots.
+func TestCatchUpFromSnapshot(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t)
 	c.Timing.Raft.SnapshotEvery, c.Timing.Raft.SnapshotCheck, c.Timing.Raft.TrailingLogs = 20, 20*time.Millisecond, 5
@@ -187,11 +188,11 @@ func TestLongAbsence(t *testing.T) {
 	}
 	c.Kill(away)
 	for i := range 100 {
-		writeAnywhere(t, c, fmt.Sprintf("t%d", i))
+		writeViaLeader(t, c, fmt.Sprintf("t%d", i))
 	}
 	c.Restart(away)
-	mustRead(t, c, c.Nodes[away], "t0")
-	mustRead(t, c, c.Nodes[away], "t99")
+	mustReadType(t, c, c.Nodes[away], "t0")
+	mustReadType(t, c, c.Nodes[away], "t99")
 	for i := range c.Nodes {
 		c.Kill(i)
 	}
@@ -217,8 +218,9 @@ func TestLongAbsence(t *testing.T) {
 	})
 }
 
-// TestMovedNode starts a node at another address: it is found there without anybody being told by hand.
-func TestMovedNode(t *testing.T) {
+// TestNodeChangesAddress restarts a node at a new address. The cluster must find it without manual
+// configuration.
+func TestNodeChangesAddress(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
 	moved := 0
@@ -232,17 +234,17 @@ func TestMovedNode(t *testing.T) {
 	if c.Nodes[moved].Address == old {
 		t.Fatal("the same port again")
 	}
-	writeAnywhere(t, c, "after")
-	mustRead(t, c, c.Nodes[moved], "after")
+	writeViaLeader(t, c, "after")
+	mustReadType(t, c, c.Nodes[moved], "after")
 	c.Settle()
 }
 
-// TestAllNodesMove gives all nodes new addresses at once, while something else that never answers has the old ones. Each knows only the
-// nodes that were started before it.
-func TestAllNodesMove(t *testing.T) {
+// TestAllNodesChangeAddress gives all nodes new addresses while unresponsive listeners occupy the
+// old ones. Each node's seeds are only the nodes started before it.
+func TestAllNodesChangeAddress(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
-	writeAnywhere(t, c, "before")
+	writeViaLeader(t, c, "before")
 	for i, s := range c.Nodes {
 		c.Kill(i)
 		silent, err := net.Listen("tcp", s.Address)
@@ -262,7 +264,7 @@ func TestAllNodesMove(t *testing.T) {
 	}
 	for i, s := range c.Nodes {
 		c.Announce(i)
-		mustRead(t, c, s, "before")
+		mustReadType(t, c, s, "before")
 	}
 	c.WaitFor("Raft's configuration has the new addresses", func() bool {
 		for _, m := range c.Leader().Status().Members {
@@ -272,7 +274,7 @@ func TestAllNodesMove(t *testing.T) {
 		}
 		return true
 	})
-	writeAnywhere(t, c, "after")
+	writeViaLeader(t, c, "after")
 }
 
 func TestRemovedNodeStops(t *testing.T) {
@@ -307,7 +309,7 @@ func TestRemovedNodeStops(t *testing.T) {
 	if err := victim.Announce(ctx, cairn.Node{}, nil); !errors.Is(err, cairn.ErrDenied) {
 		t.Errorf("it announced itself again: %v", err)
 	}
-	writeAnywhere(t, c, "after")
+	writeViaLeader(t, c, "after")
 }
 
 func expectRemoved(t *testing.T, s *clustertest.Server) {
@@ -322,8 +324,9 @@ func expectRemoved(t *testing.T, s *clustertest.Server) {
 	}
 }
 
-// TestRemovedWhileAway removes a node that is down. When it comes back it is told so.
-func TestRemovedWhileAway(t *testing.T) {
+// TestNodeRemovedWhileDown checks that a node that was removed while it was down is rejected when
+// it restarts.
+func TestNodeRemovedWhileDown(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
 	away := 0
@@ -343,7 +346,8 @@ func TestRemovedWhileAway(t *testing.T) {
 	}
 }
 
-// TestLeaderRemovesItself: a successor takes it out of Raft.
+// TestLeaderRemovesItself checks that the next leader removes the old one from Raft's
+// configuration.
 func TestLeaderRemovesItself(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
@@ -360,7 +364,7 @@ func TestLeaderRemovesItself(t *testing.T) {
 	})
 }
 
-func TestNodesSpeakForThemselvesOnly(t *testing.T) {
+func TestNodeMayOnlySendCommandsAboutItself(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
 	leader := c.Leader()
@@ -380,7 +384,7 @@ func TestNodesSpeakForThemselvesOnly(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Under load, other elections may come between.
+	// Under load, additional elections may occur.
 	inOneTerm := func(do func()) {
 		t.Helper()
 		c.WaitFor("a whole call in one term of the leader", func() bool {
@@ -415,12 +419,12 @@ func TestNodesSpeakForThemselvesOnly(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			data := fsm.Encode(test.meta, test.command)
-			var answer *peerv1.ApplyResponse
+			var response *peerv1.ApplyResponse
 			inOneTerm(func() {
-				answer, err = peerv1.NewPeerServiceClient(conn).Apply(t.Context(), &peerv1.ApplyRequest{Command: data})
+				response, err = peerv1.NewPeerServiceClient(conn).Apply(t.Context(), &peerv1.ApplyRequest{Command: data})
 			})
-			if status.Code(err) != test.want || err == nil && (answer.GetRefused() != nil || answer.GetUndecided() != nil) {
-				t.Errorf("got %v, %v, want %v", answer, err, test.want)
+			if status.Code(err) != test.want || err == nil && (response.GetRefused() != nil || response.GetUndecided() != nil) {
+				t.Errorf("got %v, %v, want %v", response, err, test.want)
 			}
 		})
 	}
@@ -428,7 +432,8 @@ func TestNodesSpeakForThemselvesOnly(t *testing.T) {
 	if _, err := peerv1.NewPeerServiceClient(conn).Apply(t.Context(), &peerv1.ApplyRequest{Command: fsm.Bundle([][]byte{pools, pools})}); status.Code(err) != codes.InvalidArgument {
 		t.Errorf("a bundle: got %v, want %v", err, codes.InvalidArgument)
 	}
-	// The same through the front door: forwarded once, and what is not the node's own is not sent at all.
+	// Repeat through Node.Apply, which forwards the node's own command once and does not send other
+	// commands.
 	var result fsm.Result
 	inOneTerm(func() { result, err = follower.Apply(t.Context(), meta(own), &fsm.RegisterNode{Node: node}) })
 	if err != nil || result.Err != nil {
@@ -445,14 +450,15 @@ func TestCheckpointsAreTaken(t *testing.T) {
 	c := clustertest.New(t)
 	c.Timing.Checkpoint = 50 * time.Millisecond
 	c.Grow(3)
-	writeAnywhere(t, c, "x")
+	writeViaLeader(t, c, "x")
 	for _, s := range c.Nodes {
 		c.WaitFor("a checkpoint on "+s.Name, func() bool { index, _ := s.Machine().LastCheckpoint(); return index > 0 })
 		if at, diverged := s.Machine().Divergence(); diverged {
 			t.Errorf("%s: diverged at %d", s.Name, at)
 		}
 	}
-	// An idle cluster takes none: two in a row without a change between would go on for ever.
+	// An idle cluster takes no checkpoints. Otherwise each checkpoint would trigger the next one
+	// forever.
 	leader := c.Leader()
 	last, _ := leader.Machine().LastCheckpoint()
 	c.WaitFor("the log is quiet", func() bool {
@@ -473,7 +479,7 @@ func TestOpenRefusesAnEmptyDirectory(t *testing.T) {
 	}
 }
 
-// TestCertificateIsRenewed starts a node on a day when a third of its certificate's time is used.
+// TestCertificateIsRenewed restarts a node after a third of its certificate's lifetime has passed.
 func TestCertificateIsRenewed(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
@@ -491,16 +497,17 @@ func TestCertificateIsRenewed(t *testing.T) {
 		return c.Nodes[node].Identity().Credential().Leaf.SerialNumber.Cmp(old) != 0
 	})
 	c.Configure = nil
-	c.Restart(node) // with what is on disk
-	writeAnywhere(t, c, "after")
-	mustRead(t, c, c.Nodes[node], "after")
+	c.Restart(node) // The restart loads the renewed certificate from disk.
+	writeViaLeader(t, c, "after")
+	mustReadType(t, c, c.Nodes[node], "after")
 }
 
-// TestAllCertificatesExpired starts a cluster that was switched off for longer than its nodes' certificates are good: no leader can be asked for new ones.
+// TestAllCertificatesExpired starts a cluster that was powered off until all node certificates
+// expired, so that no leader can renew them.
 func TestAllCertificatesExpired(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
-	writeAnywhere(t, c, "before")
+	writeViaLeader(t, c, "before")
 	for i, s := range c.Nodes {
 		node := s.Identity()
 		c.Kill(i)
@@ -519,11 +526,11 @@ func TestAllCertificatesExpired(t *testing.T) {
 	for i := range c.Nodes {
 		c.Open(i)
 	}
-	writeAnywhere(t, c, "after")
-	mustRead(t, c, c.Nodes[0], "before")
+	writeViaLeader(t, c, "after")
+	mustReadType(t, c, c.Nodes[0], "before")
 }
 
-// TestCertificateFollowsHosts: a node that is reached by other names gets a certificate for them, and keeps one that fits.
+// TestCertificateFollowsHosts checks that a node gets a new certificate when its host names change.
 func TestCertificateFollowsHosts(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 2)

@@ -23,43 +23,45 @@ import (
 
 const (
 	dialTimeout = 2 * time.Second
-	// silenceLimit ends a connection whose data nobody has acknowledged for so long: a peer that was unplugged closes
-	// nothing, and TCP by itself would wait for a quarter of an hour.
-	silenceLimit = 5 * time.Second
-	// window is fixed for calls, or gRPC would send a ping after each answer to find the best size.
-	window = 1 << 20
+	// tcpUserTimeout closes a connection whose data stays unacknowledged this long. An unplugged
+	// peer never closes its connections, and TCP would otherwise wait for 15 minutes.
+	tcpUserTimeout = 5 * time.Second
+	// flowControlWindow is static, because gRPC would otherwise send a ping after each response to
+	// tune it.
+	flowControlWindow = 1 << 20
 )
 
-// peers holds the connections to other nodes, one each, made when first used.
+// peers holds one lazily created gRPC connection per other node.
 type peers struct {
-	identity  *Identity
-	gaveUp    func(identity.Subject) error
-	addresses func(cairn.NodeID) []string
-	reach     Dial
-	patience  time.Duration // Timing.Dial
+	identity         *Identity
+	checkIncarnation func(identity.Subject) error
+	addresses        func(cairn.NodeID) []string
+	dialAddress      Dial
+	dialTimeout      time.Duration // value of Timing.Dial
 
 	mu     sync.Mutex
 	conns  map[cairn.NodeID]*grpc.ClientConn
-	hints  map[cairn.NodeID]string // where a node said it was, before the state said so
+	hints  map[cairn.NodeID]string // addresses reported by peers that the state may not contain yet
 	closed bool
 }
 
-func newPeers(id *Identity, gaveUp func(identity.Subject) error, addresses func(cairn.NodeID) []string, reach Dial, patience time.Duration) *peers {
+func newPeers(id *Identity, checkIncarnation func(identity.Subject) error, addresses func(cairn.NodeID) []string, dial Dial, timeout time.Duration) *peers {
 	return &peers{
-		identity: id, gaveUp: gaveUp, addresses: addresses, reach: reach, patience: patience,
+		identity: id, checkIncarnation: checkIncarnation, addresses: addresses, dialAddress: dial, dialTimeout: timeout,
 		conns: make(map[cairn.NodeID]*grpc.ClientConn), hints: make(map[cairn.NodeID]string),
 	}
 }
 
-// learn remembers an address that a member gave for a node. It is tried last, and the node must prove who it is.
-func (p *peers) learn(id cairn.NodeID, address string) {
+// addHint records an address that a member reported for a node. The address is tried last, and the
+// handshake verifies the node's identity.
+func (p *peers) addHint(id cairn.NodeID, address string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.hints[id] = address
 }
 
-// conn returns the connection to a node.
-func (p *peers) conn(id cairn.NodeID) (*grpc.ClientConn, error) {
+// sharedConn returns the cached connection to a node, creating it if necessary.
+func (p *peers) sharedConn(id cairn.NodeID) (*grpc.ClientConn, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
@@ -68,7 +70,7 @@ func (p *peers) conn(id cairn.NodeID) (*grpc.ClientConn, error) {
 	if conn := p.conns[id]; conn != nil {
 		return conn, nil
 	}
-	conn, err := p.open(id, grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window))
+	conn, err := p.newConn(id, grpc.WithStaticStreamWindowSize(flowControlWindow), grpc.WithStaticConnWindowSize(flowControlWindow))
 	if err != nil {
 		return nil, err
 	}
@@ -76,16 +78,16 @@ func (p *peers) conn(id cairn.NodeID) (*grpc.ClientConn, error) {
 	return conn, nil
 }
 
-// open makes a connection to a node, with options besides its own.
-func (p *peers) open(id cairn.NodeID, options ...grpc.DialOption) (*grpc.ClientConn, error) {
+// newConn creates a connection to a node, with options appended to the defaults.
+func (p *peers) newConn(id cairn.NodeID, options ...grpc.DialOption) (*grpc.ClientConn, error) {
 	conn, err := grpc.NewClient("passthrough:///"+string(id), append([]grpc.DialOption{
-		grpc.WithTransportCredentials(handshaken{}),
+		grpc.WithTransportCredentials(establishedTLS{}),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return p.dial(ctx, id, identity.ProtocolGRPC) }),
 		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: p.patience / 40, Multiplier: 1.6, Jitter: 0.2, MaxDelay: p.patience / 2},
-			MinConnectTimeout: p.patience,
+			Backoff:           backoff.Config{BaseDelay: p.dialTimeout / 40, Multiplier: 1.6, Jitter: 0.2, MaxDelay: p.dialTimeout / 2},
+			MinConnectTimeout: p.dialTimeout,
 		}),
-		// Nothing is sent twice: whether the first attempt was carried out is for the caller to find out.
+		// Never resend a request. The caller must determine whether the first attempt took effect.
 		grpc.WithDisableRetry(),
 	}, options...)...)
 	if err != nil {
@@ -94,14 +96,15 @@ func (p *peers) open(id cairn.NodeID, options ...grpc.DialOption) (*grpc.ClientC
 	return conn, nil
 }
 
-// ready waits until the connection to a node stands, so that an error before it certainly means that nothing was sent.
-func (p *peers) ready(ctx context.Context, id cairn.NodeID) (*grpc.ClientConn, error) {
-	conn, err := p.conn(id)
+// readyConn waits until the connection to a node is established. An error guarantees that nothing
+// was sent.
+func (p *peers) readyConn(ctx context.Context, id cairn.NodeID) (*grpc.ClientConn, error) {
+	conn, err := p.sharedConn(id)
 	if err != nil {
 		return nil, err
 	}
 	conn.Connect()
-	conn.ResetConnectBackoff() // a peer that was down may just have come back
+	conn.ResetConnectBackoff() // A peer that was down may have just restarted.
 	for failures := 0; ; {
 		state := conn.GetState()
 		switch state {
@@ -112,14 +115,14 @@ func (p *peers) ready(ctx context.Context, id cairn.NodeID) (*grpc.ClientConn, e
 		case connectivity.TransientFailure:
 			failures++
 		}
-		// The first failure may be that of an earlier attempt.
+		// The first failure may stem from an earlier connection attempt.
 		if failures > 1 || state == connectivity.Shutdown || !conn.WaitForStateChange(ctx, state) {
-			return nil, fmt.Errorf("node %s: does not answer at %s: %w", id, strings.Join(p.candidates(id), ", "), cairn.ErrUnavailable)
+			return nil, fmt.Errorf("node %s: does not answer at %s: %w", id, strings.Join(p.candidateAddresses(id), ", "), cairn.ErrUnavailable)
 		}
 	}
 }
 
-func (p *peers) candidates(id cairn.NodeID) []string {
+func (p *peers) candidateAddresses(id cairn.NodeID) []string {
 	addresses := p.addresses(id)
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -129,8 +132,9 @@ func (p *peers) candidates(id cairn.NodeID) []string {
 	return addresses
 }
 
-// dial connects to a node, at the first of its addresses where it proves who it is. An old one may belong to another node by now, or
-// lead nowhere, which takes long to notice: so the next one is tried a little later, whatever has become of the one before.
+// dial connects to the first of a node's addresses at which the node's certificate verifies. An old
+// address may now belong to another node, or may drop packets, which is slow to detect. The
+// attempts therefore run concurrently, with staggered starts.
 func (p *peers) dial(ctx context.Context, id cairn.NodeID, protocol string) (net.Conn, error) {
 	config := p.identity.ClientConfig(protocol, id)
 	verify := config.VerifyConnection
@@ -142,14 +146,14 @@ func (p *peers) dial(ctx context.Context, id cairn.NodeID, protocol string) (net
 		if err != nil {
 			return err
 		}
-		return p.gaveUp(peer)
+		return p.checkIncarnation(peer)
 	}
-	candidates := p.candidates(id)
+	candidates := p.candidateAddresses(id)
 	if len(candidates) == 1 {
-		return dialTLS(ctx, p.reach, candidates[0], config)
+		return dialTLS(ctx, p.dialAddress, candidates[0], config)
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // ends the attempts that are not needed any more
+	defer cancel() // Cancel the attempts that are still running.
 	type attempt struct {
 		conn net.Conn
 		err  error
@@ -159,7 +163,7 @@ func (p *peers) dial(ctx context.Context, id cairn.NodeID, protocol string) (net
 		go func(left int) {
 			for range left {
 				if late := <-attempts; late.err == nil {
-					_ = late.conn.Close() // nobody has used it
+					_ = late.conn.Close() // The connection was never used.
 				}
 			}
 		}(running)
@@ -172,10 +176,10 @@ func (p *peers) dial(ctx context.Context, id cairn.NodeID, protocol string) (net
 			candidates = candidates[1:]
 			running++
 			go func() {
-				conn, err := dialTLS(ctx, p.reach, address, config)
+				conn, err := dialTLS(ctx, p.dialAddress, address, config)
 				attempts <- attempt{conn, err}
 			}()
-			next = time.After(p.patience / 16)
+			next = time.After(p.dialTimeout / 16)
 		}
 		select {
 		case done := <-attempts:
@@ -190,14 +194,14 @@ func (p *peers) dial(ctx context.Context, id cairn.NodeID, protocol string) (net
 	return nil, errors.Join(failed...)
 }
 
-// dialTCP is the Dial of the machine's own network.
+// dialTCP implements Dial on the host's network.
 func dialTCP(ctx context.Context, address string) (net.Conn, error) {
 	d := net.Dialer{
 		Timeout: dialTimeout,
 		Control: func(_, _ string, raw syscall.RawConn) error {
 			var failed error
 			err := raw.Control(func(fd uintptr) {
-				failed = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(silenceLimit.Milliseconds()))
+				failed = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(tcpUserTimeout.Milliseconds()))
 			})
 			return errors.Join(err, failed)
 		},
@@ -205,14 +209,14 @@ func dialTCP(ctx context.Context, address string) (net.Conn, error) {
 	return d.DialContext(ctx, "tcp", address)
 }
 
-// drop closes the connection to a node that is no longer a member.
-func (p *peers) drop(id cairn.NodeID) {
+// closeConn closes the connection to a node that is no longer a member.
+func (p *peers) closeConn(id cairn.NodeID) {
 	p.mu.Lock()
 	conn := p.conns[id]
 	delete(p.conns, id)
 	p.mu.Unlock()
 	if conn != nil {
-		_ = conn.Close() // only says that it was closed before
+		_ = conn.Close() // Close fails only if the connection is already closed.
 	}
 }
 

@@ -15,24 +15,25 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// RegisterPeer adds the node-to-node service to the server of APIListener. It checks its callers itself.
+// RegisterPeer registers the node-to-node service on the server that serves APIListener. The
+// service authorizes its own callers.
 func (n *Node) RegisterPeer(s *grpc.Server) {
 	peerv1.RegisterPeerServiceServer(s, &peerServer{node: n})
 }
 
-// peerServer answers other nodes.
+// peerServer implements the node-to-node gRPC service.
 type peerServer struct {
 	peerv1.UnimplementedPeerServiceServer
 	node *Node
 }
 
-// Caller is the node that the connection's certificate proves.
+// Caller returns the ID of the calling node, taken from the connection's certificate.
 func Caller(ctx context.Context) (cairn.NodeID, error) {
-	subject, err := caller(ctx)
+	subject, err := callerSubject(ctx)
 	return cairn.NodeID(subject.Name), err
 }
 
-func caller(ctx context.Context) (identity.Subject, error) {
+func callerSubject(ctx context.Context) (identity.Subject, error) {
 	p, ok := peer.FromContext(ctx)
 	if !ok {
 		return identity.Subject{}, fmt.Errorf("caller: is not known: %w", cairn.ErrUnauthenticated)
@@ -48,17 +49,17 @@ func caller(ctx context.Context) (identity.Subject, error) {
 	return subject, err
 }
 
-// member is the caller, if it is a member.
-func (s *peerServer) member(ctx context.Context) (cairn.NodeID, error) {
-	from, err := caller(ctx)
+// authorizeMember returns the calling node's ID, or an error if the caller is not a member.
+func (s *peerServer) authorizeMember(ctx context.Context) (cairn.NodeID, error) {
+	from, err := callerSubject(ctx)
 	if err != nil {
 		return "", err
 	}
-	return cairn.NodeID(from.Name), s.admit(from)
+	return cairn.NodeID(from.Name), s.checkMembership(from)
 }
 
-func (s *peerServer) admit(from identity.Subject) error {
-	if !s.node.admitted(from) {
+func (s *peerServer) checkMembership(from identity.Subject) error {
+	if !s.node.isAdmitted(from) {
 		return fmt.Errorf("node %s: is not a member of the cluster: %w", from.Name, cairn.ErrNotFound)
 	}
 	return nil
@@ -66,48 +67,48 @@ func (s *peerServer) admit(from identity.Subject) error {
 
 // Apply implements peerv1.PeerServiceServer.
 func (s *peerServer) Apply(ctx context.Context, request *peerv1.ApplyRequest) (*peerv1.ApplyResponse, error) {
-	id, err := s.member(ctx)
+	id, err := s.authorizeMember(ctx)
 	if err != nil {
-		return nil, toStatus(err)
+		return nil, errorToStatus(err)
 	}
-	if err := s.node.speaksFor(id, request.GetCommand()); err != nil {
-		return nil, toStatus(err)
+	if err := s.node.authorizeCommand(id, request.GetCommand()); err != nil {
+		return nil, errorToStatus(err)
 	}
 	result, err := s.node.engine.Apply(ctx, request.GetCommand())
 	if errors.Is(err, consensus.ErrNotLeader) {
-		err = s.node.notLeader()
+		err = s.node.notLeaderError()
 	}
-	answer := &peerv1.ApplyResponse{
-		Id: result.ID, Index: result.Index, Replayed: result.Replayed, Refused: failure(result.Err), Undecided: failure(err),
+	response := &peerv1.ApplyResponse{
+		Id: result.ID, Index: result.Index, Replayed: result.Replayed, Refused: errorToPB(result.Err), Undecided: errorToPB(err),
 	}
 	for _, refused := range result.Each {
-		answer.Each = append(answer.Each, &peerv1.PartResult{Refused: failure(refused)})
+		response.Each = append(response.Each, &peerv1.PartResult{Refused: errorToPB(refused)})
 	}
-	return answer, nil
+	return response, nil
 }
 
 // ReadIndex implements peerv1.PeerServiceServer.
 func (s *peerServer) ReadIndex(ctx context.Context, _ *peerv1.ReadIndexRequest) (*peerv1.ReadIndexResponse, error) {
-	if _, err := s.member(ctx); err != nil {
-		return nil, toStatus(err)
+	if _, err := s.authorizeMember(ctx); err != nil {
+		return nil, errorToStatus(err)
 	}
 	s.node.engine.SpreadNow()
 	index, err := s.node.engine.ReadIndex(ctx)
 	if errors.Is(err, consensus.ErrNotLeader) {
-		err = s.node.notLeader()
+		err = s.node.notLeaderError()
 	}
 	if err != nil {
-		return nil, toStatus(err)
+		return nil, errorToStatus(err)
 	}
 	return &peerv1.ReadIndexResponse{Index: index}, nil
 }
 
-// Heartbeat implements peerv1.PeerServiceServer. The term is looked up for every message: an answer is of the term in which
-// it was asked for, or there is none.
+// Heartbeat implements peerv1.PeerServiceServer. It looks up the leader's term for every message,
+// so that each response belongs to the term in which its request arrived.
 func (s *peerServer) Heartbeat(stream grpc.BidiStreamingServer[peerv1.HeartbeatRequest, peerv1.HeartbeatResponse]) error {
-	from, err := caller(stream.Context())
+	from, err := callerSubject(stream.Context())
 	if err != nil {
-		return toStatus(err)
+		return errorToStatus(err)
 	}
 	for {
 		request, err := stream.Recv()
@@ -116,29 +117,31 @@ func (s *peerServer) Heartbeat(stream grpc.BidiStreamingServer[peerv1.HeartbeatR
 		}
 		t := s.node.term.Load()
 		if t == nil {
-			return toStatus(s.node.notLeader())
+			return errorToStatus(s.node.notLeaderError())
 		}
-		if err := s.admit(from); err != nil { // a machine that was paused does not know what has happened
-			return toStatus(err)
+		// Check every message: the sender may have been removed while it was paused.
+		if err := s.checkMembership(from); err != nil {
+			return errorToStatus(err)
 		}
-		answer, err := t.heard(cairn.NodeID(from.Name), request)
+		response, err := t.handleHeartbeat(cairn.NodeID(from.Name), request)
 		if err != nil {
-			return toStatus(err)
+			return errorToStatus(err)
 		}
-		if err := stream.Send(answer); err != nil {
+		if err := stream.Send(response); err != nil {
 			return err
 		}
 	}
 }
 
-// Hello implements peerv1.PeerServiceServer. Any node may ask: a new one has no other way to find the leader.
+// Hello implements peerv1.PeerServiceServer. It also serves nodes that are not members yet, because
+// a new node has no other way to find the leader.
 func (s *peerServer) Hello(ctx context.Context, _ *peerv1.HelloRequest) (*peerv1.HelloResponse, error) {
-	from, err := caller(ctx)
+	from, err := callerSubject(ctx)
 	if err == nil {
-		err = s.node.gaveUp(from)
+		err = s.node.checkIncarnation(from)
 	}
 	if err != nil {
-		return nil, toStatus(err)
+		return nil, errorToStatus(err)
 	}
 	leader, address := s.node.Leader()
 	index, term := s.node.engine.LastLog()
@@ -148,50 +151,50 @@ func (s *peerServer) Hello(ctx context.Context, _ *peerv1.HelloRequest) (*peerv1
 	}, nil
 }
 
-// Announce implements peerv1.PeerServiceServer. Whether the node is, or may become, a member is the state machine's
-// decision.
+// Announce implements peerv1.PeerServiceServer. The state machine decides whether the caller is, or
+// may become, a member.
 func (s *peerServer) Announce(ctx context.Context, request *peerv1.AnnounceRequest) (*peerv1.AnnounceResponse, error) {
 	id, err := Caller(ctx)
 	if err != nil {
-		return nil, toStatus(err)
+		return nil, errorToStatus(err)
 	}
 	index, err := s.node.register(ctx, id, request)
 	if errors.Is(err, consensus.ErrNotLeader) {
-		err = s.node.notLeader()
+		err = s.node.notLeaderError()
 	}
 	if err != nil {
-		return nil, toStatus(err)
+		return nil, errorToStatus(err)
 	}
 	return &peerv1.AnnounceResponse{Index: index}, nil
 }
 
 // Admit implements peerv1.PeerServiceServer.
 func (s *peerServer) Admit(ctx context.Context, request *peerv1.AdmitRequest) (*peerv1.AdmitResponse, error) {
-	if _, err := s.member(ctx); err != nil {
-		return nil, toStatus(err)
+	if _, err := s.authorizeMember(ctx); err != nil {
+		return nil, errorToStatus(err)
 	}
-	response, err := s.node.admitHere(ctx, request.GetRequest())
+	response, err := s.node.admitJoiner(ctx, request.GetRequest())
 	if err != nil {
-		return nil, toStatus(err)
+		return nil, errorToStatus(err)
 	}
 	return &peerv1.AdmitResponse{Response: response}, nil
 }
 
 // RenewCertificate implements peerv1.PeerServiceServer.
 func (s *peerServer) RenewCertificate(ctx context.Context, request *peerv1.RenewCertificateRequest) (*peerv1.RenewCertificateResponse, error) {
-	from, err := caller(ctx)
+	from, err := callerSubject(ctx)
 	if err == nil {
-		err = s.admit(from)
+		err = s.checkMembership(from)
 	}
 	if err == nil && !s.node.engine.Leading() {
-		err = s.node.notLeader() // who has the newest list of members
+		err = s.node.notLeaderError() // Only the leader's membership list is certainly current.
 	}
 	if err != nil {
-		return nil, toStatus(err)
+		return nil, errorToStatus(err)
 	}
 	der, err := s.node.identity.Issuer().SignNode(request.GetCertificateRequest(), cairn.NodeID(from.Name), from.Incarnation, s.node.config.Now())
 	if err != nil {
-		return nil, toStatus(err)
+		return nil, errorToStatus(err)
 	}
 	return &peerv1.RenewCertificateResponse{Certificate: der}, nil
 }

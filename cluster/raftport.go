@@ -14,8 +14,8 @@ import (
 	"github.com/cairn-storage/cairn/cluster/identity"
 )
 
-// raftAddress is how Raft's configuration names a node: who must answer, and where. So whoever dials an address knows
-// which certificate to expect there.
+// raftAddress returns a node's address in Raft's configuration, "<node ID>@<host:port>". The ID
+// tells the dialer which certificate to expect.
 func raftAddress(id cairn.NodeID, address string) raft.ServerAddress {
 	return raft.ServerAddress(string(id) + "@" + address)
 }
@@ -25,14 +25,14 @@ func splitRaftAddress(address raft.ServerAddress) (cairn.NodeID, string) {
 	return cairn.NodeID(id), hostPort
 }
 
-// raftPort feeds the accepted Raft connections of members to the stream layer of the Raft instance that runs now. Its one
-// goroutine ends when the listener is closed.
+// raftPort passes members' incoming Raft connections to the stream layer of the current Raft
+// instance. Its goroutine exits when the listener is closed.
 type raftPort struct {
 	node     *Node
 	listener net.Listener
 
 	mu      sync.Mutex
-	current *streams
+	current *streamLayer
 	done    chan struct{}
 }
 
@@ -52,21 +52,22 @@ func (p *raftPort) serve() {
 	for {
 		conn, err := p.listener.Accept()
 		if err != nil {
-			return // closed
+			return // The listener was closed.
 		}
 		p.mu.Lock()
 		current := p.current
 		p.mu.Unlock()
 		peer, err := identity.PeerOf(conn.(*tls.Conn).ConnectionState())
-		if err != nil || current == nil || !p.node.admitted(peer) || !current.offer(peer, conn) {
-			_ = conn.Close() // the peer finds out, and asks again if it is a member
+		if err != nil || current == nil || !p.node.isAdmitted(peer) || !current.deliverConn(peer, conn) {
+			_ = conn.Close() // A legitimate member will dial again.
 		}
 	}
 }
 
-// layer makes the stream layer of a new Raft instance.
-func (p *raftPort) layer() raft.StreamLayer {
-	s := &streams{
+// newStreamLayer creates the stream layer for a new Raft instance and routes incoming connections
+// to it.
+func (p *raftPort) newStreamLayer() raft.StreamLayer {
+	s := &streamLayer{
 		node: p.node, self: netAddress(raftAddress(p.node.identity.Node, p.node.config.Advertise)),
 		incoming: make(chan net.Conn), closed: make(chan struct{}), accepted: make(map[net.Conn]identity.Subject),
 	}
@@ -76,23 +77,23 @@ func (p *raftPort) layer() raft.StreamLayer {
 	return s
 }
 
-// expel closes the connections of nodes that are no longer members.
-func (p *raftPort) expel() {
+// disconnectNonMembers closes the connections of nodes that are no longer members.
+func (p *raftPort) disconnectNonMembers() {
 	p.mu.Lock()
 	current := p.current
 	p.mu.Unlock()
 	if current != nil {
-		current.closeUnless(p.node.admitted)
+		current.closeConnsUnless(p.node.isAdmitted)
 	}
 }
 
 func (p *raftPort) close() {
-	_ = p.listener.Close() // never fails
+	_ = p.listener.Close() // Closing a mux listener never fails.
 	<-p.done
 }
 
-// streams is the stream layer of one Raft instance.
-type streams struct {
+// streamLayer implements raft.StreamLayer for one Raft instance.
+type streamLayer struct {
 	node     *Node
 	self     netAddress
 	incoming chan net.Conn
@@ -102,45 +103,46 @@ type streams struct {
 	accepted map[net.Conn]identity.Subject
 }
 
-func (s *streams) offer(from identity.Subject, conn net.Conn) bool {
+// deliverConn passes an accepted connection to Raft. It reports false if the layer is closed.
+func (s *streamLayer) deliverConn(from identity.Subject, conn net.Conn) bool {
 	s.mu.Lock()
 	s.accepted[conn] = from
 	s.mu.Unlock()
 	select {
-	case s.incoming <- &stream{Conn: conn, layer: s}:
+	case s.incoming <- &trackedConn{Conn: conn, layer: s}:
 		return true
 	case <-s.closed:
 		return false
 	}
 }
 
-// stream forgets itself when Raft closes it.
-type stream struct {
+// trackedConn removes itself from its stream layer when Raft closes it.
+type trackedConn struct {
 	net.Conn
-	layer *streams
+	layer *streamLayer
 }
 
 // Close implements net.Conn.
-func (c *stream) Close() error {
+func (c *trackedConn) Close() error {
 	c.layer.mu.Lock()
 	delete(c.layer.accepted, c.Conn)
 	c.layer.mu.Unlock()
 	return c.Conn.Close()
 }
 
-func (s *streams) closeUnless(keep func(identity.Subject) bool) {
+func (s *streamLayer) closeConnsUnless(keep func(identity.Subject) bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for conn, from := range s.accepted {
 		if !keep(from) {
-			_ = conn.Close() // Raft's reader finds out
+			_ = conn.Close() // Raft's reader sees the error.
 			delete(s.accepted, conn)
 		}
 	}
 }
 
 // Accept implements net.Listener.
-func (s *streams) Accept() (net.Conn, error) {
+func (s *streamLayer) Accept() (net.Conn, error) {
 	select {
 	case conn := <-s.incoming:
 		return conn, nil
@@ -149,8 +151,8 @@ func (s *streams) Accept() (net.Conn, error) {
 	}
 }
 
-// Close implements net.Listener. The port goes on to be open.
-func (s *streams) Close() error {
+// Close implements net.Listener. The shared port stays open.
+func (s *streamLayer) Close() error {
 	s.mu.Lock()
 	select {
 	case <-s.closed:
@@ -158,15 +160,15 @@ func (s *streams) Close() error {
 		close(s.closed)
 	}
 	s.mu.Unlock()
-	s.closeUnless(func(identity.Subject) bool { return false })
+	s.closeConnsUnless(func(identity.Subject) bool { return false })
 	return nil
 }
 
 // Addr implements net.Listener.
-func (s *streams) Addr() net.Addr { return s.self }
+func (s *streamLayer) Addr() net.Addr { return s.self }
 
 // Dial implements raft.StreamLayer.
-func (s *streams) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+func (s *streamLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(s.node.life.ctx, timeout)
 	defer cancel()
 	select {
@@ -174,12 +176,13 @@ func (s *streams) Dial(address raft.ServerAddress, timeout time.Duration) (net.C
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	// Where the node is may have changed since the configuration was written: its own word counts, given by its certificate.
+	// The node may have moved since the configuration was written, so dial it by ID. Its
+	// certificate proves its identity.
 	id, _ := splitRaftAddress(address)
 	return s.node.peers.dial(ctx, id, identity.ProtocolRaft)
 }
 
-// netAddress is an address that is only a name.
+// netAddress is a net.Addr that holds a Raft server address.
 type netAddress string
 
 // Network implements net.Addr.

@@ -10,15 +10,16 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// ReadView returns a state that contains every command whose result anybody had before the call began, on any node.
-// Without a leader it fails with cairn.ErrUnavailable; View still answers then.
+// ReadView performs a linearizable read. The returned state contains every command that was
+// acknowledged on any node before the call. Without a leader, ReadView fails with
+// cairn.ErrUnavailable, but View still works.
 func (n *Node) ReadView(ctx context.Context) (*fsm.View, error) {
-	ctx, cancel := bounded(ctx, n.config.Timing.Call)
+	ctx, cancel := withDefaultTimeout(ctx, n.config.Timing.Call)
 	defer cancel()
 	var stalled error
-	err := n.atLeader(ctx, func(leader cairn.NodeID) error {
+	err := n.withLeader(ctx, func(leader cairn.NodeID) error {
 		if leader == n.identity.Node {
-			_, err := n.engine.ReadIndex(ctx) // which waits for this node's own state
+			_, err := n.engine.ReadIndex(ctx) // ReadIndex also waits for the local state to catch up.
 			return err
 		}
 		index, err := n.reads.Do(ctx)
@@ -27,7 +28,7 @@ func (n *Node) ReadView(ctx context.Context) (*fsm.View, error) {
 		}
 		if err = n.engine.WaitApplied(ctx, index); err != nil {
 			if stalled = n.LogError(); stalled != nil {
-				return nil // another attempt would not help
+				return nil // Stop retrying: the local log cannot be written.
 			}
 		}
 		return err
@@ -38,21 +39,22 @@ func (n *Node) ReadView(ctx context.Context) (*fsm.View, error) {
 	return n.View(), nil
 }
 
-// askReadIndex is one round of a follower's readers.
-func (n *Node) askReadIndex(ctx context.Context) (uint64, error) {
+// fetchReadIndex requests a read index from the leader. Concurrent readers on a follower share one
+// call.
+func (n *Node) fetchReadIndex(ctx context.Context) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, n.config.Timing.Election)
 	defer cancel()
 	leader, _ := n.Leader()
 	if leader == "" {
-		return 0, n.noLeader()
+		return 0, n.noLeaderError()
 	}
-	conn, err := n.peers.ready(ctx, leader)
+	conn, err := n.peers.readyConn(ctx, leader)
 	if err != nil {
 		return 0, err
 	}
 	answer, err := peerv1.NewPeerServiceClient(conn).ReadIndex(ctx, &peerv1.ReadIndexRequest{})
 	if err != nil {
-		return 0, fmt.Errorf("leader %s: %w: %w", leader, err, cairn.ErrUnavailable) // a read can be asked again
+		return 0, fmt.Errorf("leader %s: %w: %w", leader, err, cairn.ErrUnavailable) // A read is always safe to retry.
 	}
 	return answer.GetIndex(), nil
 }

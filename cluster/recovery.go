@@ -22,23 +22,25 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// Recovery takes a cluster on that has lost its quorum for good, from a node that is left and whose server is stopped. No machine can tell a node that is
-// gone from one that it does not reach, so an operator says which ones are lost; what can be checked of that is.
+// Recovery revives a cluster that has permanently lost its quorum. It runs on a surviving node
+// whose server is stopped. A node cannot distinguish a destroyed peer from an unreachable one, so
+// the operator names the lost nodes, and Recovery verifies that claim as far as possible.
 type Recovery struct {
-	Dial Dial // how other nodes are reached; of tests it is their own
+	Dial Dial // connects to other nodes; tests may replace it
 
 	identity *Identity
 	log      *consensus.Stopped
 }
 
-// NewRecovery opens the data directory of a node. While its server runs, that is cairn.ErrInUse.
+// NewRecovery opens a node's data directory. It returns cairn.ErrInUse while the node's server
+// runs.
 func NewRecovery(dataDir string, logger *slog.Logger) (*Recovery, error) {
 	id, err := LoadIdentity(dataDir)
 	if err != nil {
 		return nil, err
 	}
 	dir := filepath.Join(dataDir, "raft")
-	if _, err := os.Stat(dir); err != nil { // opening it would make one
+	if _, err := os.Stat(dir); err != nil { // Opening the log would create the directory.
 		return nil, fmt.Errorf("node %s: has no state to continue with: %w: %w", id.Name, err, cairn.ErrPrecondition)
 	}
 	log, err := consensus.OpenStopped(dir, logger)
@@ -48,22 +50,22 @@ func NewRecovery(dataDir string, logger *slog.Logger) (*Recovery, error) {
 	return &Recovery{identity: id, log: log, Dial: dialTCP}, nil
 }
 
-// Close ends it.
+// Close closes the node's Raft stores.
 func (r *Recovery) Close() error { return r.log.Close() }
 
-// View is the state that the cluster would go on with.
+// View returns the state from which the recovered cluster would continue.
 func (r *Recovery) View() *fsm.View { return r.log.View() }
 
-// member is a node as the others see it.
-type member struct {
+// probedMember is another node and the result of probing it.
+type probedMember struct {
 	*cairn.Node
-	votes, lost bool
-	hello       *peerv1.HelloResponse // nil if it does not answer
-	unclear     error                 // somebody takes connections at its address and does not say who it is
+	isVoter, lost bool
+	hello         *peerv1.HelloResponse // nil if the node does not respond
+	probeErr      error                 // set if the address accepts connections but Hello fails
 }
 
-// Check finds the nodes that are lost, by their names, and refuses to go on without them while the cluster could still help itself, or another node has
-// more to go on with.
+// Check resolves the names of the lost nodes and verifies that recovery is safe. It fails if the
+// remaining nodes could still form a quorum, or if one of them has a newer log.
 func (r *Recovery) Check(ctx context.Context, names []string) ([]*cairn.Node, error) {
 	view := r.View()
 	self := view.Node(r.identity.Node)
@@ -81,102 +83,105 @@ func (r *Recovery) Check(ctx context.Context, names []string) ([]*cairn.Node, er
 		}
 		lost = append(lost, node)
 	}
-	members := r.others(ctx, lost)
-	return lost, errors.Join(r.mayGoOn(members), r.understood(members))
+	members := r.probeMembers(ctx, lost)
+	return lost, errors.Join(r.checkSafe(members), r.checkVersions(members))
 }
 
-// others asks all other members, at once.
-func (r *Recovery) others(ctx context.Context, lost []*cairn.Node) []member {
+// probeMembers concurrently probes all other members that are not already marked lost.
+func (r *Recovery) probeMembers(ctx context.Context, lost []*cairn.Node) []probedMember {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	var members []member
+	var members []probedMember
 	for node := range r.View().Nodes() {
 		if node.ID != r.identity.Node && !node.Lost {
-			members = append(members, member{Node: node, votes: r.votes(node.ID), lost: slices.ContainsFunc(lost, func(n *cairn.Node) bool { return n.ID == node.ID })})
+			members = append(members, probedMember{Node: node, isVoter: r.isVoter(node.ID), lost: slices.ContainsFunc(lost, func(n *cairn.Node) bool { return n.ID == node.ID })})
 		}
 	}
 	var calls sync.WaitGroup
 	for i := range members {
 		calls.Go(func() {
-			members[i].ask(ctx, r.identity, r.Dial)
+			members[i].probe(ctx, r.identity, r.Dial)
 		})
 	}
 	calls.Wait()
 	return members
 }
 
-// ask finds out whether a node runs. Only one that cannot be connected to is silent: one that is paused, or whose certificate has expired, may go on.
-func (m *member) ask(ctx context.Context, id *Identity, dial Dial) {
+// probe determines whether the node is running. Only a failed connection counts as absent, because
+// a node that is paused or has an expired certificate may resume.
+func (m *probedMember) probe(ctx context.Context, id *Identity, dial Dial) {
 	var connected atomic.Bool
-	answer, err := hello(ctx, id, func(ctx context.Context, address string) (net.Conn, error) {
+	response, err := sendHello(ctx, id, func(ctx context.Context, address string) (net.Conn, error) {
 		conn, err := dial(ctx, address)
 		connected.Store(connected.Load() || err == nil)
 		return conn, err
 	}, m.Address)
 	switch {
-	case err == nil && answer.GetNodeId() == string(m.ID):
-		m.hello = answer
+	case err == nil && response.GetNodeId() == string(m.ID):
+		m.hello = response
 	case err != nil && connected.Load():
-		m.unclear = err
+		m.probeErr = err
 	}
 }
 
-func (r *Recovery) votes(id cairn.NodeID) bool {
+func (r *Recovery) isVoter(id cairn.NodeID) bool {
 	return slices.ContainsFunc(r.log.Servers(), func(s raft.Server) bool { return s.ID == raftID(id) && s.Suffrage == raft.Voter })
 }
 
-// mayGoOn is the decision. The nodes that are left must be too few to elect a leader, and none of them may have more in its log than this one.
-func (r *Recovery) mayGoOn(members []member) error {
-	voters, left := 0, 0
-	if r.votes(r.identity.Node) {
-		voters, left = 1, 1
+// checkSafe verifies that the remaining nodes are too few to elect a leader, and that none of them
+// has a newer log than this node.
+func (r *Recovery) checkSafe(members []probedMember) error {
+	voters, remaining := 0, 0
+	if r.isVoter(r.identity.Node) {
+		voters, remaining = 1, 1
 	}
 	var silent []string
 	for _, m := range members {
-		answers := m.hello != nil
+		responds := m.hello != nil
 		switch {
-		case m.lost && answers:
+		case m.lost && responds:
 			return fmt.Errorf("node %s: answers at %s, so it is not lost: %w", m.Name, m.Address, cairn.ErrPrecondition)
-		case m.unclear != nil:
-			return fmt.Errorf("node %s: may still run, because %s accepts connections; switch it off, or start its server if it is not lost: %w: %w", m.Name, m.Address, m.unclear, cairn.ErrPrecondition)
-		case answers && m.hello.GetLeaderId() != "":
+		case m.probeErr != nil:
+			return fmt.Errorf("node %s: may still run, because %s accepts connections; switch it off, or start its server if it is not lost: %w: %w", m.Name, m.Address, m.probeErr, cairn.ErrPrecondition)
+		case responds && m.hello.GetLeaderId() != "":
 			return fmt.Errorf("node %s: has a leader, so the cluster has a quorum; start this node as usual: %w", m.Name, cairn.ErrPrecondition)
-		case answers && r.behind(m.hello):
+		case responds && r.isBehind(m.hello):
 			return fmt.Errorf("node %s: has decisions that this node lacks; recover the cluster there: %w", m.Name, cairn.ErrPrecondition)
-		case m.votes && !answers && !m.lost:
+		case m.isVoter && !responds && !m.lost:
 			silent = append(silent, m.Name)
 		}
-		if m.votes {
+		if m.isVoter {
 			voters++
 		}
-		if m.votes && !m.lost {
-			left++
+		if m.isVoter && !m.lost {
+			remaining++
 		}
 	}
-	if left > voters/2 {
-		return fmt.Errorf("%d of %d voters are not lost, which is a quorum; start them, and they will elect a leader%s: %w", left, voters, unless(silent), cairn.ErrPrecondition)
+	if remaining > voters/2 {
+		return fmt.Errorf("%d of %d voters are not lost, which is a quorum; start them, and they will elect a leader%s: %w", remaining, voters, lostFlagHint(silent), cairn.ErrPrecondition)
 	}
 	if len(silent) > 0 {
-		return fmt.Errorf("%s: does not answer; start its server, because it may have newer decisions than this node%s: %w", strings.Join(silent, ", "), unless(silent), cairn.ErrPrecondition)
+		return fmt.Errorf("%s: does not answer; start its server, because it may have newer decisions than this node%s: %w", strings.Join(silent, ", "), lostFlagHint(silent), cairn.ErrPrecondition)
 	}
 	return nil
 }
 
-// unless names what to add if nodes are gone, too.
-func unless(silent []string) string {
+// lostFlagHint returns advice to declare the unresponsive nodes lost as well, or "" if there are
+// none.
+func lostFlagHint(silent []string) string {
 	if len(silent) == 0 {
 		return ""
 	}
 	return ", or add --lost " + strings.Join(silent, ",") + " if it is lost for good"
 }
 
-func (r *Recovery) behind(other *peerv1.HelloResponse) bool {
+func (r *Recovery) isBehind(other *peerv1.HelloResponse) bool {
 	last := r.log.Last
 	return other.GetLastTerm() > last.Term || other.GetLastTerm() == last.Term && other.GetLastIndex() > last.Index
 }
 
-// understood refuses what a node that is left would not understand.
-func (r *Recovery) understood(members []member) error {
+// checkVersions fails if a remaining node is too old to apply the command that marks nodes as lost.
+func (r *Recovery) checkVersions(members []probedMember) error {
 	for _, m := range members {
 		if needs := fsm.Version(&fsm.SetNodeState{Lost: true}); !m.lost && m.CommandVersion < needs {
 			return fmt.Errorf("node %s: runs an older version that cannot continue without lost nodes; switch it off, and add --lost %[1]s: %w", m.Name, cairn.ErrUpgrade)
@@ -185,7 +190,8 @@ func (r *Recovery) understood(members []member) error {
 	return nil
 }
 
-// GoOn makes this node the only voter, and the others lost. It leads as soon as its server is started.
+// ForceSingleVoter makes this node the only voter and marks the given nodes as lost. The node
+// becomes leader as soon as its server starts.
 func (r *Recovery) GoOn(lost []*cairn.Node) error {
 	var servers []raft.Server
 	for _, s := range r.log.Servers() {

@@ -12,14 +12,15 @@ import (
 	"github.com/cairn-storage/cairn/cluster/clustertest"
 )
 
-// TestRejoin takes the data directory of a voter away. The node comes back with an empty one, and its vote counts again: the cluster survives the loss of another
-// node. What has the old directory is refused.
-func TestRejoin(t *testing.T) {
+// TestRejoinWithEmptyDataDir rejoins a voter that lost its data directory. Its vote must count
+// again, so that the cluster survives the loss of another node. A server that uses the old
+// directory is rejected.
+func TestRejoinWithEmptyDataDir(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
-	writeAnywhere(t, c, "before")
-	back := slices.IndexFunc(c.Nodes, func(s *clustertest.Server) bool { return !s.IsLeader() })
-	s := c.Nodes[back]
+	writeViaLeader(t, c, "before")
+	index := slices.IndexFunc(c.Nodes, func(s *clustertest.Server) bool { return !s.IsLeader() })
+	s := c.Nodes[index]
 	name, id, old := s.Name, s.Identity().Node, s.DataDir
 	if _, _, err := c.Leader().RejoinToken(t.Context(), clustertest.Meta(), name, 0); !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(err.Error(), "is up") {
 		t.Errorf("a token for a node that is up: %v", err)
@@ -27,7 +28,7 @@ func TestRejoin(t *testing.T) {
 	if _, _, err := c.Leader().RejoinToken(t.Context(), clustertest.Meta(), "n9", 0); !errors.Is(err, cairn.ErrNotFound) {
 		t.Errorf("a token for no node: %v", err)
 	}
-	c.Kill(back)
+	c.Kill(index)
 	var token string
 	c.WaitFor("a token for a node that is down", func() (ok bool) {
 		var err error
@@ -38,20 +39,20 @@ func TestRejoin(t *testing.T) {
 		return err == nil
 	})
 	s.DataDir = filepath.Join(t.TempDir(), "new")
-	identity, err := join(t, s.DataDir, token)
+	identity, err := joinCluster(t, s.DataDir, token)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if identity.Node != id || len(identity.Pools) != 1 || identity.Pools[0].Name != "p" {
 		t.Errorf("it is node %s with pools %+v, want %s with the pool that it had", identity.Node, identity.Pools, id)
 	}
-	c.Open(back)
+	c.Open(index)
 	if !s.Blank() {
 		t.Error("it has a state before it has announced itself")
 	}
-	c.Announce(back)
+	c.Announce(index)
 	c.Settle()
-	mustRead(t, c, s, "before")
+	mustReadType(t, c, s, "before")
 
 	t.Run("old directory", func(t *testing.T) {
 		c.Nodes = append(c.Nodes, &clustertest.Server{Name: name, DataDir: old})
@@ -60,23 +61,23 @@ func TestRejoin(t *testing.T) {
 		c.Open(3)
 		expectRemoved(t, c.Nodes[3])
 	})
-	c.Restart(back) // so that it says whether it believes that its disk went back in time
+	c.Restart(index) // On restart, the node would report a disk rollback if it suspected one.
 	c.Settle()
 	for e := range c.Leader().View().Events(0) {
 		if e.Kind == "node.rewound" {
 			t.Errorf("an event says: %s", e.Message())
 		}
 	}
-	c.Kill((back + 1) % 3)
-	writeAnywhere(t, c, "after")
-	mustRead(t, c, s, "after")
+	c.Kill((index + 1) % 3)
+	writeViaLeader(t, c, "after")
+	mustReadType(t, c, s, "after")
 }
 
-// TestRejoinAfterRecovery: nodes that were given up to go on without a quorum come back in the same way.
+// TestRejoinAfterRecovery checks that a node declared lost during quorum recovery can rejoin.
 func TestRejoinAfterRecovery(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 2)
-	writeAnywhere(t, c, "before")
+	writeViaLeader(t, c, "before")
 	c.WaitFor("the state everywhere", func() bool { return c.Nodes[0].View().Type("before") != nil })
 	c.Kill(0)
 	c.Kill(1)
@@ -101,5 +102,5 @@ func TestRejoinAfterRecovery(t *testing.T) {
 	c.Open(1)
 	c.Announce(1)
 	c.Settle()
-	mustRead(t, c, c.Nodes[1], "before")
+	mustReadType(t, c, c.Nodes[1], "before")
 }

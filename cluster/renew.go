@@ -18,50 +18,53 @@ const (
 	renewRetry    = 10 * time.Second
 )
 
-// renew replaces this node's certificate when a third of its time is used, or when it is for other hosts than the node has: it looks when
-// the node starts, daily, and when it is told of other hosts.
-func (n *Node) renew() {
+// runCertRenewal renews this node's certificate after a third of its lifetime, or when the node's
+// hosts change. It checks at startup, daily and after SetHosts.
+func (n *Node) runCertRenewal() {
 	next := time.Duration(0)
 	for {
 		select {
 		case <-time.After(next):
-		case <-n.life.renamed:
+		case <-n.life.hostsChanged:
 		case <-n.life.ctx.Done():
 			return
 		}
 		next = renewInterval
-		if n.config.Now().Before(n.identity.RenewAt()) && sameHosts(identity.Hosts(n.identity.Credential().Leaf), n.hosts()) {
+		if n.config.Now().Before(n.identity.RenewAt()) && sameHosts(identity.Hosts(n.identity.Credential().Leaf), n.certificateHosts()) {
 			continue
 		}
-		err := n.renewNow(n.life.ctx)
+		err := n.renewCertificate(n.life.ctx)
 		if n.config.Renewed != nil {
 			n.config.Renewed(err)
 		}
 		if err != nil {
-			n.config.Logger.Warn("certificate: renew", "until", n.identity.Credential().Leaf.NotAfter, "error", err)
+			n.config.Logger.Warn("certificate: renewal failed", "until", n.identity.Credential().Leaf.NotAfter, "error", err)
 			next = renewRetry
 		}
 	}
 }
 
-// SetHosts says by which names and addresses the machine is reached from now on. Its certificate follows.
+// SetHosts sets the DNS names and IP addresses of this machine. The node then renews its
+// certificate to match.
 func (n *Node) SetHosts(hosts []string) {
 	n.life.hosts.Store(&hosts)
 	select {
-	case n.life.renamed <- struct{}{}:
-	default: // it is about to look
+	case n.life.hostsChanged <- struct{}{}:
+	default: // A check is already pending.
 	}
 }
 
-// hosts are what the certificate is to be made for; those that it has if nobody says otherwise.
-func (n *Node) hosts() []string {
+// certificateHosts returns the hosts for the next certificate: the configured ones, or else those
+// of the current certificate.
+func (n *Node) certificateHosts() []string {
 	if hosts := n.life.hosts.Load(); hosts != nil && len(*hosts) > 0 {
 		return *hosts
 	}
 	return identity.Hosts(n.identity.Credential().Leaf)
 }
 
-// sameHosts reports whether two lists name the same hosts, however addresses are written.
+// sameHosts reports whether two lists name the same hosts, ignoring order, duplicates and IP
+// address notation.
 func sameHosts(a, b []string) bool {
 	set := func(hosts []string) []string {
 		var texts []string
@@ -77,12 +80,13 @@ func sameHosts(a, b []string) bool {
 	return slices.Equal(set(a), set(b))
 }
 
-// renewNow asks the leader to sign a new key for the node's hosts. With a certificate that has expired no leader answers: then the node signs for
-// itself. Otherwise a cluster that was switched off for that long would have no leader ever again.
-func (n *Node) renewNow(ctx context.Context) error {
+// renewCertificate asks the leader to sign a new key for the node's hosts. If the certificate has
+// already expired, no leader would accept the connection, so the node signs the new one itself.
+// Otherwise a cluster that was powered off that long could never elect a leader again.
+func (n *Node) renewCertificate(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, n.config.Timing.Call)
 	defer cancel()
-	csr, keyPEM, err := identity.NewRequest(n.hosts())
+	csr, keyPEM, err := identity.NewRequest(n.certificateHosts())
 	if err != nil {
 		return err
 	}
@@ -94,18 +98,18 @@ func (n *Node) renewNow(ctx context.Context) error {
 		return n.identity.Renew(der, keyPEM)
 	}
 	var der []byte
-	err = n.atLeader(ctx, func(leader cairn.NodeID) (err error) {
+	err = n.withLeader(ctx, func(leader cairn.NodeID) (err error) {
 		if leader == n.identity.Node {
 			der, err = n.identity.Issuer().SignNode(csr, leader, n.identity.Incarnation(), n.config.Now())
 			return err
 		}
-		conn, err := n.peers.ready(ctx, leader)
+		conn, err := n.peers.readyConn(ctx, leader)
 		if err != nil {
 			return err
 		}
-		answer, err := peerv1.NewPeerServiceClient(conn).RenewCertificate(ctx, &peerv1.RenewCertificateRequest{CertificateRequest: csr})
-		der = answer.GetCertificate()
-		return fromStatus(err)
+		response, err := peerv1.NewPeerServiceClient(conn).RenewCertificate(ctx, &peerv1.RenewCertificateRequest{CertificateRequest: csr})
+		der = response.GetCertificate()
+		return errorFromStatus(err)
 	})
 	if err != nil {
 		return err
@@ -115,6 +119,6 @@ func (n *Node) renewNow(ctx context.Context) error {
 
 func wallClock() time.Time { return time.Now() }
 
-func keepaliveFor(idle time.Duration) keepalive.ServerParameters {
+func keepaliveParams(idle time.Duration) keepalive.ServerParameters {
 	return keepalive.ServerParameters{MaxConnectionIdle: idle, MaxConnectionAge: idle}
 }

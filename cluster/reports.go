@@ -10,36 +10,37 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// reports is the soft state of a term: what each node said in its newest heartbeat. A decision that uses it writes what it
-// used into its command.
-type reports struct {
+// heartbeatReports holds the leader's soft state: the latest heartbeat of each node in this term. A
+// decision based on these values copies them into its command.
+type heartbeatReports struct {
 	clock lease.Clock
 
 	mu    sync.Mutex
-	nodes map[cairn.NodeID]report
+	nodes map[cairn.NodeID]heartbeatReport
 	pools map[cairn.PoolID]int64
 }
 
-type report struct {
+type heartbeatReport struct {
 	at       time.Duration
-	skew     time.Duration // of the node's wall clock; positive is ahead
+	skew     time.Duration // offset of the node's wall clock; positive means ahead
 	lastLog  uint64
 	lastTerm uint64
 	applied  uint64
 	diverged uint64
-	version  string // of its program
-	logError string // why it cannot write its log
+	version  string // version of the node's binary
+	logError string // error that prevents the node from writing its log
 }
 
-func newReports(clock lease.Clock) *reports {
-	return &reports{clock: clock, nodes: make(map[cairn.NodeID]report), pools: make(map[cairn.PoolID]int64)}
+func newHeartbeatReports(clock lease.Clock) *heartbeatReports {
+	return &heartbeatReports{clock: clock, nodes: make(map[cairn.NodeID]heartbeatReport), pools: make(map[cairn.PoolID]int64)}
 }
 
-// put stores a heartbeat. A node speaks for its own pools only, and leaves out those that do not answer it.
-func (r *reports) put(node cairn.NodeID, request *peerv1.HeartbeatRequest, now time.Time) {
+// recordHeartbeat stores a heartbeat. It ignores pools of other nodes, and forgets pools that the
+// node omits because they are unresponsive.
+func (r *heartbeatReports) recordHeartbeat(node cairn.NodeID, request *peerv1.HeartbeatRequest, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.nodes[node] = report{
+	r.nodes[node] = heartbeatReport{
 		at: r.clock(), skew: time.Duration(request.GetWallTime() - now.UnixNano()),
 		lastLog: request.GetLastLogIndex(), lastTerm: request.GetLastLogTerm(),
 		applied: request.GetAppliedIndex(), diverged: request.GetDivergedAt(), version: request.GetVersion(), logError: request.GetLogError(),
@@ -53,8 +54,8 @@ func (r *reports) put(node cairn.NodeID, request *peerv1.HeartbeatRequest, now t
 	}
 }
 
-// free is -1 if the pool has not been heard of in this term.
-func (r *reports) free(pool cairn.PoolID) int64 {
+// freeBytes returns a pool's reported free space, or -1 if there is no report for it in this term.
+func (r *heartbeatReports) freeBytes(pool cairn.PoolID) int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if free, ok := r.pools[pool]; ok {
@@ -63,8 +64,8 @@ func (r *reports) free(pool cairn.PoolID) int64 {
 	return -1
 }
 
-// of returns a node's newest report and its age.
-func (r *reports) of(node cairn.NodeID) (report, time.Duration, bool) {
+// latest returns a node's latest report and its age, and whether there is one.
+func (r *heartbeatReports) latest(node cairn.NodeID) (heartbeatReport, time.Duration, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	newest, ok := r.nodes[node]

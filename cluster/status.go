@@ -8,36 +8,37 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Status is the cluster as one node sees it. What only the leader hears of is unset elsewhere; see Member.Heard.
+// Status is one node's view of the cluster. Fields that come from heartbeats are set only on the
+// leader; see Member.Heard.
 type Status struct {
-	Node    cairn.NodeID // who says this
-	Leader  cairn.NodeID // "" if it knows none
+	Node    cairn.NodeID // node that produced this status
+	Leader  cairn.NodeID // "" if no leader is known
 	Term    uint64
-	Applied uint64        // newest log entry in this node's state
-	Lease   time.Duration // that this node has left; not positive means none
-	// DiskWaiting is for how long the local log has not answered a write.
+	Applied uint64        // index of the newest log entry in this node's state
+	Lease   time.Duration // remaining lease time of this node; zero or less means no lease
+	// DiskWaiting is how long the current write to the local log has been pending.
 	DiskWaiting time.Duration
-	Members     []Member // in order of identifier
+	Members     []Member // sorted by node ID
 }
 
-// Member is one node of a Status.
+// Member describes one node in a Status.
 type Member struct {
 	Node      *cairn.Node
 	InRaft    bool
 	Votes     bool
-	Answers   bool // by gossip: a hint
-	Heard     bool // the leader has had a heartbeat of it in this term; the rest is from the newest
+	Answers   bool // gossip can reach the node; only a hint
+	Heard     bool // the leader has a heartbeat from this term, which fills the fields below
 	Silent    time.Duration
-	Skew      time.Duration // of its wall clock; positive is ahead of the leader's
+	Skew      time.Duration // offset of the node's wall clock; positive means ahead of the leader
 	LastLog   uint64
 	Applied   uint64
-	Diverged  uint64 // log index of the first checkpoint at which its state differed from the leader's; 0 = none
-	Version   string // of its program
-	LogError  string // why it cannot write its log; empty if it can
-	LeaseGood bool   // it may have a lease
+	Diverged  uint64 // log index of the first checkpoint that differed from the leader's, or 0
+	Version   string // version of the node's binary
+	LogError  string // error that prevents the node from writing its log, if any
+	LeaseGood bool   // the node may hold a valid lease
 }
 
-// Status returns what this node knows, without asking anybody.
+// Status returns this node's view of the cluster without contacting other nodes.
 func (n *Node) Status() Status {
 	leader, _ := n.Leader()
 	status := Status{
@@ -55,8 +56,8 @@ func (n *Node) Status() Status {
 		m.Votes = m.InRaft && vote == raft.Voter
 		_, m.Answers = n.gossip.Find(node.ID)
 		if t := n.term.Load(); t != nil {
-			var newest report
-			newest, m.Silent, m.Heard = t.reports.of(node.ID)
+			var newest heartbeatReport
+			newest, m.Silent, m.Heard = t.reports.latest(node.ID)
 			m.Skew, m.LastLog, m.Applied, m.Diverged, m.Version = newest.skew, newest.lastLog, newest.applied, newest.diverged, newest.version
 			m.LogError = newest.logError
 			m.LeaseGood = m.Heard && node.State == cairn.NodeUp && m.Silent < n.config.Timing.Lease.TTL

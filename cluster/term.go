@@ -16,23 +16,25 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// term is what a leader does while it leads: leases, membership, voters, checkpoints, old tokens. It is made when the term
-// begins, and nothing of it survives: what matters is in the log.
+// term holds the leader's state for one Raft term. It manages leases, membership, voters,
+// checkpoints and expired tokens. It is discarded when the term ends, because everything durable is
+// in the log.
 type term struct {
 	node    *Node
 	raft    *raft.Raft
 	leases  *lease.Table
-	reports *reports
+	reports *heartbeatReports
 	pilot   *autopilot.Autopilot
-	wake    chan struct{} // membership may have to be reconciled
-	// liveness orders everything that commits or acts on whether a node is up: a lease is granted, or a node condemned,
-	// but not both. It is held while the log decides, so nobody may wait for it without an end: whoever holds it has put
-	// something in.
+	wake    chan struct{} // signals that membership may need reconciling
+	// liveness is a mutex that serializes changes to whether a node is up, so that a node is never
+	// both granted a lease and fenced. It is held while Raft commits, so it is a channel that
+	// waiters can abandon. Sending acquires it.
 	liveness chan struct{}
 }
 
-// lead follows this node's leadership. A term that was lost is ended, all of it, before the next one begins.
-func (n *Node) lead() {
+// watchLeadership starts and stops terms as this node gains and loses leadership. A term stops
+// completely before the next one starts.
+func (n *Node) watchLeadership() {
 	stop := func() {}
 	defer func() { stop() }()
 	for {
@@ -41,7 +43,7 @@ func (n *Node) lead() {
 			stop()
 			stop = func() {}
 			if leads {
-				stop = n.beginTerm()
+				stop = n.startTerm()
 			}
 		case err := <-n.engine.Failed():
 			n.life.fail(err)
@@ -51,8 +53,8 @@ func (n *Node) lead() {
 	}
 }
 
-// beginTerm starts a term's goroutines and returns what ends and awaits them.
-func (n *Node) beginTerm() (stop func()) {
+// startTerm starts a term's goroutines and returns a function that stops them and waits for them.
+func (n *Node) startTerm() (stop func()) {
 	ctx, cancel := context.WithCancel(n.life.ctx)
 	done := make(chan struct{})
 	go func() {
@@ -66,21 +68,21 @@ func (n *Node) beginTerm() (stop func()) {
 }
 
 func (n *Node) runTerm(ctx context.Context) {
-	if !n.retry(ctx, "leader: begin its term", n.engine.Begin) || !n.retry(ctx, "leader: initialise the cluster", n.found) {
+	if !n.retryWhileLeader(ctx, "leader: cannot start its term", n.engine.Begin) || !n.retryWhileLeader(ctx, "leader: cannot initialise the cluster", n.initCluster) {
 		return
 	}
 	n.config.Logger.Info("leader: this node leads the cluster", "node", n.identity.Name)
 	t := &term{
 		node: n, raft: n.engine.Raft(), leases: lease.NewTable(n.config.Timing.Lease, n.config.Clock, n.View().Index()),
-		reports: newReports(n.config.Clock), wake: make(chan struct{}, 1), liveness: make(chan struct{}, 1),
+		reports: newHeartbeatReports(n.config.Clock), wake: make(chan struct{}, 1), liveness: make(chan struct{}, 1),
 	}
-	t.pilot = t.newPilot()
+	t.pilot = t.newAutopilot()
 	n.term.Store(t)
 	var running sync.WaitGroup
-	running.Go(func() { every(ctx, n.config.Timing.Heartbeat, func() { t.judgeAll(ctx) }) })
-	running.Go(func() { t.keepMembers(ctx) })
-	running.Go(func() { t.keepCheckpoints(ctx) })
-	running.Go(func() { every(ctx, time.Minute, func() { t.deleteTokens(ctx) }) })
+	running.Go(func() { runEvery(ctx, n.config.Timing.Heartbeat, func() { t.updateAllLiveness(ctx) }) })
+	running.Go(func() { t.reconcileMembership(ctx) })
+	running.Go(func() { t.runCheckpoints(ctx) })
+	running.Go(func() { runEvery(ctx, time.Minute, func() { t.deleteExpiredTokens(ctx) }) })
 	for _, duty := range n.config.Duties {
 		running.Go(func() { duty(ctx) })
 	}
@@ -92,8 +94,9 @@ func (n *Node) runTerm(ctx context.Context) {
 	n.config.Logger.Info("leader: this node no longer leads", "node", n.identity.Name)
 }
 
-// retry calls until it succeeds or leadership is lost. Nothing that it calls does harm when it is done twice.
-func (n *Node) retry(ctx context.Context, what string, call func(context.Context) error) bool {
+// retryWhileLeader repeats call until it succeeds or leadership is lost, and reports whether it
+// succeeded. call must be idempotent.
+func (n *Node) retryWhileLeader(ctx context.Context, failureMessage string, call func(context.Context) error) bool {
 	for {
 		attempt, cancel := context.WithTimeout(ctx, n.config.Timing.Call)
 		err := call(attempt)
@@ -104,7 +107,7 @@ func (n *Node) retry(ctx context.Context, what string, call func(context.Context
 		case errors.Is(err, consensus.ErrNotLeader) || ctx.Err() != nil:
 			return false
 		}
-		n.config.Logger.Warn(what, "error", err)
+		n.config.Logger.Warn(failureMessage, "error", err)
 		select {
 		case <-time.After(n.config.Timing.Raft.Heartbeat):
 		case <-ctx.Done():
@@ -113,8 +116,8 @@ func (n *Node) retry(ctx context.Context, what string, call func(context.Context
 	}
 }
 
-// every calls at intervals until the context ends.
-func every(ctx context.Context, interval time.Duration, call func()) {
+// runEvery invokes call at the given interval until ctx is done.
+func runEvery(ctx context.Context, interval time.Duration, call func()) {
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	for {
@@ -127,13 +130,14 @@ func every(ctx context.Context, interval time.Duration, call func()) {
 	}
 }
 
-// found writes the first command of a new cluster, on the node that made it. A state of another cluster ends the node: its
-// data directory was put together from two.
-func (n *Node) found(ctx context.Context) error {
+// initCluster commits the first command of a new cluster, on the node that created it. It stops the
+// node if the state belongs to another cluster than the identity, which means that two data
+// directories were mixed.
+func (n *Node) initCluster(ctx context.Context) error {
 	cluster := n.View().Cluster()
 	if cluster == nil && n.identity.Founder != nil {
 		// failpoint: founding
-		_, err := n.applyHere(ctx, &fsm.InitCluster{Cluster: n.identity.Cluster, Admin: *n.identity.Founder})
+		_, err := n.applyLocally(ctx, &fsm.InitCluster{Cluster: n.identity.Cluster, Admin: *n.identity.Founder})
 		// failpoint: founded
 		return err
 	}
@@ -145,43 +149,44 @@ func (n *Node) found(ctx context.Context) error {
 	return nil
 }
 
-// keepCheckpoints lets all nodes compare their states, from time to time and after many entries, if there were any.
-func (t *term) keepCheckpoints(ctx context.Context) {
+// runCheckpoints proposes checkpoints at which all nodes compare their states. It does so
+// periodically and after many entries, but not while the log is idle.
+func (t *term) runCheckpoints(ctx context.Context) {
 	timing := t.node.config.Timing
 	var last uint64
 	due := time.Now().Add(timing.Checkpoint)
-	every(ctx, min(time.Second, timing.Checkpoint), func() {
+	runEvery(ctx, min(time.Second, timing.Checkpoint), func() {
 		index := t.node.View().Index()
 		if index == last || time.Now().Before(due) && index-last < timing.CheckpointEntries {
 			return
 		}
 		previous, digest := t.node.machine.LastCheckpoint()
-		data := fsm.Encode(t.node.meta(), &fsm.Checkpoint{PrevIndex: previous, PrevDigest: digest})
+		data := fsm.Encode(t.node.clusterMeta(), &fsm.Checkpoint{PrevIndex: previous, PrevDigest: digest})
 		result, err := t.node.engine.Apply(ctx, data)
 		if err != nil {
-			return // the next one compares as much
+			return // The next checkpoint covers the same state.
 		}
 		last, due = result.Index, time.Now().Add(timing.Checkpoint)
 	})
 }
 
-// tokenGrace is how long a token that was used is kept after its expiry: the machine that used it may not have started yet,
-// and is admitted because of it.
+// tokenGrace is how long a used token is retained after it expires. The machine that used it may
+// not have started yet, and needs the token's row to register.
 const tokenGrace = 24 * time.Hour
 
-// deleteTokens removes tokens that nobody can use any more.
-func (t *term) deleteTokens(ctx context.Context) {
+// deleteExpiredTokens deletes join tokens that can no longer be used.
+func (t *term) deleteExpiredTokens(ctx context.Context) {
 	view, now := t.node.View(), t.node.config.Now()
 	for token := range view.Tokens() {
-		over := now.Sub(time.Unix(0, token.ExpiresAt))
+		expiredFor := now.Sub(time.Unix(0, token.ExpiresAt))
 		if len(token.UsedBy) > 0 && view.Node(token.Node) == nil {
-			over -= tokenGrace
+			expiredFor -= tokenGrace
 		}
-		if over <= 0 {
+		if expiredFor <= 0 {
 			continue
 		}
-		if _, err := t.node.applyHere(ctx, &fsm.DeleteJoinToken{ID: token.ID}); err != nil {
-			t.node.config.Logger.Warn("join token: delete after its expiry", "node", token.Name, "error", err)
+		if _, err := t.node.applyLocally(ctx, &fsm.DeleteJoinToken{ID: token.ID}); err != nil {
+			t.node.config.Logger.Warn("join token: cannot delete an expired token", "node", token.Name, "error", err)
 		}
 	}
 }

@@ -11,10 +11,10 @@ import (
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-// Errors that are answers travel inside messages, with their sentinel. What a call itself can fail with is a gRPC status:
-// few kinds, told apart because the caller acts on them.
+// Application errors travel inside response messages, together with their sentinel. Failures of the
+// call itself use the few gRPC status codes that callers act on.
 
-func failure(err error) *peerv1.Failure {
+func errorToPB(err error) *peerv1.Failure {
 	if err == nil {
 		return nil
 	}
@@ -29,20 +29,20 @@ func failure(err error) *peerv1.Failure {
 	return f
 }
 
-// remote is an error that another node has found. Its text is that node's.
-type remote struct {
+// remoteError is an error received from another node, with that node's message.
+type remoteError struct {
 	message  string
 	sentinel error
 }
 
-func (r *remote) Error() string { return r.message }
-func (r *remote) Unwrap() error { return r.sentinel }
+func (r *remoteError) Error() string { return r.message }
+func (r *remoteError) Unwrap() error { return r.sentinel }
 
-func failureError(f *peerv1.Failure) error {
+func errorFromPB(f *peerv1.Failure) error {
 	if f == nil {
 		return nil
 	}
-	err := &remote{message: f.GetMessage()}
+	err := &remoteError{message: f.GetMessage()}
 	for _, sentinel := range cairn.Sentinels() {
 		if sentinel.Error() == f.GetSentinel() {
 			err.sentinel = sentinel
@@ -63,7 +63,7 @@ var statusCodes = []struct {
 	{cairn.ErrUnknownOutcome, codes.Unknown}, {cairn.ErrTimeout, codes.DeadlineExceeded},
 }
 
-func toStatus(err error) error {
+func errorToStatus(err error) error {
 	for _, s := range statusCodes {
 		if errors.Is(err, s.sentinel) {
 			return status.Error(s.code, err.Error())
@@ -72,15 +72,16 @@ func toStatus(err error) error {
 	return status.Error(codes.Internal, err.Error())
 }
 
-// fromStatus names the sentinel of a call that failed. A call that did not come through is unavailable.
-func fromStatus(err error) error {
+// errorFromStatus converts a gRPC status to an error that wraps the matching sentinel. Transport
+// failures become cairn.ErrUnavailable.
+func errorFromStatus(err error) error {
 	if err == nil {
 		return nil
 	}
 	s, _ := status.FromError(err)
 	for _, known := range statusCodes {
 		if s.Code() == known.code {
-			return &remote{s.Message(), known.sentinel}
+			return &remoteError{s.Message(), known.sentinel}
 		}
 	}
 	return fmt.Errorf("%w: %w", err, cairn.ErrUnavailable)

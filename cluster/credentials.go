@@ -9,11 +9,11 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// handshaken is gRPC's view of connections that are secured already. It only passes on what the handshake has found, and
-// refuses a connection without one.
-type handshaken struct{}
+// establishedTLS implements gRPC transport credentials for connections that have already completed
+// a TLS handshake. It exposes the handshake's result and rejects all other connections.
+type establishedTLS struct{}
 
-func (handshaken) info(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (establishedTLS) authInfo(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	secure, ok := conn.(*tls.Conn)
 	if !ok || !secure.ConnectionState().HandshakeComplete {
 		return nil, nil, fmt.Errorf("connection from %s: is not secured", conn.RemoteAddr())
@@ -25,22 +25,22 @@ func (handshaken) info(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
 }
 
 // ServerHandshake implements credentials.TransportCredentials.
-func (h handshaken) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return h.info(conn)
+func (h establishedTLS) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	return h.authInfo(conn)
 }
 
 // ClientHandshake implements credentials.TransportCredentials.
-func (h handshaken) ClientHandshake(_ context.Context, _ string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return h.info(conn)
+func (h establishedTLS) ClientHandshake(_ context.Context, _ string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	return h.authInfo(conn)
 }
 
 // Info implements credentials.TransportCredentials.
-func (handshaken) Info() credentials.ProtocolInfo {
+func (establishedTLS) Info() credentials.ProtocolInfo {
 	return credentials.ProtocolInfo{SecurityProtocol: "tls"}
 }
 
 // Clone implements credentials.TransportCredentials.
-func (handshaken) Clone() credentials.TransportCredentials { return handshaken{} }
+func (establishedTLS) Clone() credentials.TransportCredentials { return establishedTLS{} }
 
 // OverrideServerName implements credentials.TransportCredentials.
-func (handshaken) OverrideServerName(string) error { return nil }
+func (establishedTLS) OverrideServerName(string) error { return nil }

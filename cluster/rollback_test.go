@@ -7,8 +7,9 @@ import (
 	"github.com/cairn-storage/cairn/cluster/clustertest"
 )
 
-// TestRewoundNode restores the data directory of a node from an older image. An event says so, and the node has everything again.
-func TestRewoundNode(t *testing.T) {
+// TestRolledBackNodeCatchesUp restores a node's data directory from an older image. The cluster
+// must record an event, and the node must catch up.
+func TestRolledBackNodeCatchesUp(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 3)
 	c.Leader()
@@ -31,9 +32,10 @@ func TestRewoundNode(t *testing.T) {
 	}
 	replace(dir, image)
 	write("newer")
-	c.Restart(old)                      // which fetches it
-	c.WaitFor("an event", func() bool { // on a busy machine, the others may not hear of it in time
-		c.Restart(old) // it tells the others how far it is
+	c.Restart(old) // The node fetches the new entry.
+	// Retry, because on a busy machine the peers may not record the position in time.
+	c.WaitFor("an event", func() bool {
+		c.Restart(old) // On startup the node reports its log position to its peers.
 		replace(image, dir)
 		c.Restart(old)
 		for e := range c.Leader().View().Events(0) {

@@ -1,0 +1,172 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/raft"
+	autopilot "github.com/hashicorp/raft-autopilot"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster/consensus"
+)
+
+// maxVoters tolerates the loss of two machines. More voters would slow down every commit.
+const maxVoters = 5
+
+// voterCandidate holds the properties of a server that planVoterChanges considers.
+type voterCandidate struct {
+	id       raft.ServerID
+	isVoter  bool
+	isLeader bool
+	healthy  bool // healthy, or unhealthy for too short a time to be replaced
+	stable   bool // healthy for long enough to be promoted
+}
+
+// planVoterChanges returns the servers to promote to voters and the voters to demote.
+//
+// It aims for an odd number of at most five voters, because four tolerate no more failures than
+// three. Two voters are the exception: like one, they tolerate no failure, but every acknowledged
+// write is on two disks. A failed voter is replaced if a healthy server is available. Otherwise it
+// stays, so that a failure never shrinks the quorum and the voter can return.
+func planVoterChanges(servers []voterCandidate) (promote, demote []raft.ServerID) {
+	slices.SortStableFunc(servers, func(a, b voterCandidate) int { return cmp.Compare(a.id, b.id) })
+	var failed, healthy, waiting []voterCandidate
+	for _, s := range servers {
+		switch {
+		case s.isVoter && s.healthy || s.isLeader:
+			healthy = append(healthy, s)
+		case s.isVoter:
+			failed = append(failed, s)
+		case s.stable:
+			waiting = append(waiting, s)
+		}
+	}
+	want := targetVoterCount(len(healthy) + len(failed) + len(waiting))
+	for len(failed) > 0 && len(waiting) > 0 {
+		promote, demote = append(promote, waiting[0].id), append(demote, failed[0].id)
+		healthy, waiting, failed = append(healthy, waiting[0]), waiting[1:], failed[1:]
+	}
+	for have := len(healthy) + len(failed); have < want && len(waiting) > 0; have++ {
+		promote, waiting = append(promote, waiting[0].id), waiting[1:]
+	}
+	for surplus := len(healthy) + len(failed) - want; surplus > 0; surplus-- {
+		if len(failed) > 0 {
+			demote, failed = append(demote, failed[0].id), failed[1:]
+			continue
+		}
+		last := slices.IndexFunc(healthy, func(s voterCandidate) bool { return !s.isLeader })
+		demote, healthy = append(demote, healthy[last].id), slices.Delete(healthy, last, last+1)
+	}
+	return promote, demote
+}
+
+func targetVoterCount(servers int) int {
+	switch {
+	case servers >= maxVoters:
+		return maxVoters
+	case servers > 2 && servers%2 == 0:
+		return servers - 1
+	}
+	return servers
+}
+
+// newAutopilot returns the autopilot for this term. It only promotes and demotes servers; the node
+// rows determine membership.
+func (t *term) newAutopilot() *autopilot.Autopilot {
+	timing := t.node.config.Timing
+	return autopilot.New(t.raft, autopilotDelegate{t},
+		autopilot.WithPromoter(promoter{}),
+		autopilot.WithUpdateInterval(timing.Pilot/2),
+		autopilot.WithReconcileInterval(timing.Pilot),
+		autopilot.WithLogger(consensus.Logger(t.node.config.Logger)))
+}
+
+// autopilotDelegate supplies node information to autopilot. Node health comes from leases and
+// heartbeats, not from gossip.
+type autopilotDelegate struct{ term *term }
+
+// AutopilotConfig implements autopilot.ApplicationIntegration.
+func (v autopilotDelegate) AutopilotConfig() *autopilot.Config {
+	timing := v.term.node.config.Timing
+	return &autopilot.Config{
+		LastContactThreshold:    timing.Lease.TTL,
+		MaxTrailingLogs:         timing.Raft.TrailingLogs,
+		ServerStabilizationTime: timing.Stable,
+	}
+}
+
+// NotifyState implements autopilot.ApplicationIntegration.
+func (autopilotDelegate) NotifyState(*autopilot.State) {}
+
+// FetchServerStats implements autopilot.ApplicationIntegration using the stored heartbeats.
+func (v autopilotDelegate) FetchServerStats(_ context.Context, servers map[raft.ServerID]*autopilot.Server) map[raft.ServerID]*autopilot.ServerStats {
+	stats := make(map[raft.ServerID]*autopilot.ServerStats, len(servers))
+	for id := range servers {
+		if report, age, ok := v.term.reports.latest(cairn.NodeID(id)); ok {
+			stats[id] = &autopilot.ServerStats{LastContact: age, LastTerm: report.lastTerm, LastIndex: report.lastLog}
+		}
+	}
+	return stats
+}
+
+// KnownServers implements autopilot.ApplicationIntegration.
+func (v autopilotDelegate) KnownServers() map[raft.ServerID]*autopilot.Server {
+	servers := make(map[raft.ServerID]*autopilot.Server)
+	for node := range v.term.node.View().Nodes() {
+		status := autopilot.NodeFailed
+		if _, _, heard := v.term.reports.latest(node.ID); heard && node.State == cairn.NodeUp {
+			status = autopilot.NodeAlive
+		}
+		servers[raftID(node.ID)] = &autopilot.Server{
+			ID: raftID(node.ID), Name: node.Name, Address: raftAddress(node.ID, node.Address), NodeStatus: status,
+			RaftVersion: raft.ProtocolVersionMax, IsLeader: node.ID == v.term.node.identity.Node,
+		}
+	}
+	return servers
+}
+
+// RemoveFailedServer implements autopilot.ApplicationIntegration. Autopilot never calls it, because
+// dead server cleanup is disabled.
+func (autopilotDelegate) RemoveFailedServer(*autopilot.Server) {}
+
+// promoter adapts planVoterChanges to autopilot.Promoter.
+type promoter struct{}
+
+// CalculatePromotionsAndDemotions implements autopilot.Promoter.
+func (promoter) CalculatePromotionsAndDemotions(config *autopilot.Config, state *autopilot.State) (changes autopilot.RaftChanges) {
+	now, stabilization := time.Now(), state.ServerStabilizationTime(config)
+	// A server counts as failed only after it has been unhealthy for the whole stabilization time,
+	// because a new leader has not received any heartbeats yet.
+	failAfter := config.ServerStabilizationTime
+	var servers []voterCandidate
+	for id, s := range state.Servers {
+		servers = append(servers, voterCandidate{
+			id: id, isVoter: s.HasVotingRights(), isLeader: s.State == autopilot.RaftLeader,
+			healthy: s.Health.Healthy || now.Sub(s.Health.StableSince) < failAfter, stable: s.Health.IsStable(now, stabilization),
+		})
+	}
+	changes.Promotions, changes.Demotions = planVoterChanges(servers)
+	return changes
+}
+
+// GetServerExt implements autopilot.Promoter.
+func (promoter) GetServerExt(*autopilot.Config, *autopilot.ServerState) any { return nil }
+
+// GetStateExt implements autopilot.Promoter.
+func (promoter) GetStateExt(*autopilot.Config, *autopilot.State) any { return nil }
+
+// GetNodeTypes implements autopilot.Promoter.
+func (promoter) GetNodeTypes(*autopilot.Config, *autopilot.State) map[raft.ServerID]autopilot.NodeType {
+	return nil
+}
+
+// FilterFailedServerRemovals implements autopilot.Promoter. It allows no removals.
+func (promoter) FilterFailedServerRemovals(*autopilot.Config, *autopilot.State, *autopilot.FailedServers) *autopilot.FailedServers {
+	return &autopilot.FailedServers{}
+}
+
+// IsPotentialVoter implements autopilot.Promoter.
+func (promoter) IsPotentialVoter(autopilot.NodeType) bool { return true }
