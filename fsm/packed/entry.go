@@ -5,24 +5,25 @@ import (
 	"encoding/binary"
 )
 
-// Entry is a key with its value. Equal pairs make equal entries, and "" is none.
+// Entry is an encoded key-value pair. Equal pairs have equal entries, and "" means no entry.
 //
-// It is a sequence of tokens. Each begins with a varint, whose two lowest bits are its kind, and whose other bits are its number.
+// An entry is a sequence of tokens. Each token starts with a varint whose two lowest bits are the
+// token's kind, and whose other bits are its argument.
 type Entry string
 
 const (
-	literal  = iota // so many bytes follow
+	literal  = iota // the argument is the number of literal bytes that follow
 	newID           // the 16 bytes of a UUID follow
-	sameID          // a UUID whose bytes are at that offset of the entry
-	endOfKey        // the value follows
+	sameID          // the argument is the offset of a UUID's bytes earlier in the entry
+	endOfKey        // the key ends here, and the value follows
 
 	kindBits = 2
 )
 
-// Pack returns the entry of a key and a value.
+// Pack encodes a key and a value as an entry.
 func Pack(key string, value []byte) Entry {
-	var room [512]byte
-	return Entry(appendText(appendToken(appendText(room[:0], key), endOfKey, 0), text(value)))
+	var buf [512]byte
+	return Entry(appendPacked(appendToken(appendPacked(buf[:0], key), endOfKey, 0), unsafeString(value)))
 }
 
 func appendToken(out []byte, kind, number int) []byte {
@@ -36,13 +37,13 @@ func appendLiteral(out []byte, text string) []byte {
 	return append(appendToken(out, literal, len(text)), text...)
 }
 
-func appendText(out []byte, text string) []byte {
+func appendPacked(out []byte, text string) []byte {
 	for {
-		at, id := findID(text)
+		at, id := findUUID(text)
 		if at < 0 {
 			return appendLiteral(out, text)
 		}
-		out, text = appendLiteral(out, text[:at]), text[at+idText:]
+		out, text = appendLiteral(out, text[:at]), text[at+uuidTextLen:]
 		if earlier := bytes.Index(out, id[:]); earlier >= 0 {
 			out = appendToken(out, sameID, earlier)
 		} else {
@@ -51,37 +52,38 @@ func appendText(out []byte, text string) []byte {
 	}
 }
 
-// KeyRoom is a size for buffers on the stack that most keys fit into.
+// KeyRoom is a size for stack buffers that fits most keys.
 const KeyRoom = 192
 
-// AppendKey appends the key to out.
+// AppendKey appends the entry's key to out.
 func (e Entry) AppendKey(out []byte) []byte {
-	out, _ = e.unpack(out, 0)
+	out, _ = e.appendDecoded(out, 0)
 	return out
 }
 
-// Key returns the key.
+// Key returns the entry's key.
 func (e Entry) Key() string { return string(e.AppendKey(make([]byte, 0, KeyRoom))) }
 
-// Unpack appends the key and the value to buf, and returns the two.
+// Unpack appends the entry's key and value to buf, and returns them as separate slices.
 func (e Entry) Unpack(buf []byte) (key, value []byte) {
-	key, at := e.unpack(buf, 0)
-	both, _ := e.unpack(key, at)
+	key, at := e.appendDecoded(buf, 0)
+	both, _ := e.appendDecoded(key, at)
 	return both[len(buf):len(key)], both[len(key):]
 }
 
-// unpack appends the text from an offset to the end of the key or of the entry, and returns the offset after it.
-func (e Entry) unpack(out []byte, at int) ([]byte, int) {
+// appendDecoded decodes tokens from offset at up to the end of the key or of the entry, and appends
+// the text to out. It also returns the next offset.
+func (e Entry) appendDecoded(out []byte, at int) ([]byte, int) {
 	for at < len(e) {
 		var token int
-		token, at = varint(string(e), at)
+		token, at = readUvarint(string(e), at)
 		switch number := token >> kindBits; token & (1<<kindBits - 1) {
 		case literal:
 			out, at = append(out, e[at:at+number]...), at+number
 		case newID:
-			out, at = appendID(out, string(e[at:at+idBytes])), at+idBytes
+			out, at = appendUUID(out, string(e[at:at+uuidLen])), at+uuidLen
 		case sameID:
-			out = appendID(out, string(e[number:number+idBytes]))
+			out = appendUUID(out, string(e[number:number+uuidLen]))
 		case endOfKey:
 			return out, at
 		}
@@ -89,8 +91,8 @@ func (e Entry) unpack(out []byte, at int) ([]byte, int) {
 	return out, at
 }
 
-// varint reads what binary.AppendUvarint wrote at an offset, and returns the offset after it.
-func varint(s string, at int) (n, next int) {
+// readUvarint decodes the unsigned varint at offset at, and returns it with the next offset.
+func readUvarint(s string, at int) (n, next int) {
 	for shift := 0; ; shift += 7 {
 		b := s[at]
 		n, at = n|int(b&0x7f)<<shift, at+1

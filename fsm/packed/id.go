@@ -5,34 +5,36 @@ import (
 	"strings"
 )
 
-// A UUID is packed only in its canonical form, such as 0190f3c2-7e7a-7b3e-9a54-000000000001, so unpacking gives the same text.
+// Only UUIDs in canonical form, such as 0190f3c2-7e7a-7b3e-9a54-000000000001, are packed, so that
+// unpacking restores the same text.
 const (
-	idText    = 36
-	idBytes   = 16
-	firstDash = 8
+	uuidTextLen = 36
+	uuidLen     = 16
+	firstDash   = 8
 )
 
-// findID returns the offset of the first UUID in the text, or -1.
-func findID(text string) (at int, id [idBytes]byte) {
-	for ; at+idText <= len(text); at++ {
-		skip := strings.IndexByte(text[at+firstDash:len(text)-idText+firstDash+1], '-')
+// findUUID returns the offset and bytes of the first UUID in the text. The offset is -1 if there is
+// none.
+func findUUID(text string) (at int, id [uuidLen]byte) {
+	for ; at+uuidTextLen <= len(text); at++ {
+		skip := strings.IndexByte(text[at+firstDash:len(text)-uuidTextLen+firstDash+1], '-')
 		if skip < 0 {
 			break
 		}
 		at += skip
-		if id, ok := leadingID(text[at:]); ok {
+		if id, ok := parseLeadingUUID(text[at:]); ok {
 			return at, id
 		}
 	}
 	return -1, id
 }
 
-// leadingID returns the UUID that the text begins with.
-func leadingID(text string) (id [idBytes]byte, ok bool) {
-	if len(text) < idText || text[8] != '-' || text[13] != '-' || text[18] != '-' || text[23] != '-' {
+// parseLeadingUUID parses the canonical UUID at the start of the text.
+func parseLeadingUUID(text string) (id [uuidLen]byte, ok bool) {
+	if len(text) < uuidTextLen || text[8] != '-' || text[13] != '-' || text[18] != '-' || text[23] != '-' {
 		return id, false
 	}
-	be, t := binary.BigEndian, []byte(text[:idText])
+	be, t := binary.BigEndian, []byte(text[:uuidTextLen])
 	a, b := be.Uint64(t), uint64(be.Uint32(t[9:]))<<32|uint64(be.Uint32(t[14:]))
 	c, d := uint64(be.Uint32(t[19:]))<<32|uint64(be.Uint32(t[24:])), be.Uint64(t[28:])
 	w, x, y, z := fromHex(a), fromHex(b), fromHex(c), fromHex(d)
@@ -41,10 +43,10 @@ func leadingID(text string) (id [idBytes]byte, ok bool) {
 	return id, toHex(w) == a && toHex(x) == b && toHex(y) == c && toHex(z) == d
 }
 
-func appendID(out []byte, id string) []byte {
+func appendUUID(out []byte, id string) []byte {
 	be, raw := binary.BigEndian, []byte(id)
 	out = append(out, "00000000-0000-0000-0000-000000000000"...)
-	t, b, c := out[len(out)-idText:], toHex(be.Uint32(raw[4:])), toHex(be.Uint32(raw[8:]))
+	t, b, c := out[len(out)-uuidTextLen:], toHex(be.Uint32(raw[4:])), toHex(be.Uint32(raw[8:]))
 	be.PutUint64(t, toHex(be.Uint32(raw)))
 	be.PutUint32(t[9:], uint32(b>>32))
 	be.PutUint32(t[14:], uint32(b))
@@ -54,10 +56,10 @@ func appendID(out []byte, id string) []byte {
 	return out
 }
 
-// ones has a 1 in each byte. toHex and fromHex work on eight digits at once.
+// ones has a 1 in each byte. toHex and fromHex use it to process eight digits in parallel.
 const ones = 0x0101010101010101
 
-// toHex returns the eight lower-case digits of n.
+// toHex returns the eight lower-case hex digits of n, one per byte.
 func toHex(n uint32) uint64 {
 	x := uint64(n)
 	x = (x | x<<16) & 0x0000ffff0000ffff
@@ -67,7 +69,7 @@ func toHex(n uint32) uint64 {
 	return x + '0'*ones + letters*('a'-'0'-10)
 }
 
-// fromHex reverses toHex. It returns any number for other bytes.
+// fromHex is the inverse of toHex. Its result is unspecified for bytes that are not hex digits.
 func fromHex(digits uint64) uint32 {
 	x := digits&(0x0f*ones) + (digits>>6&ones)*9
 	x = (x | x>>4) & 0x00ff00ff00ff00ff

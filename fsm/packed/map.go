@@ -1,5 +1,6 @@
-// Package packed is an ordered map of bytes that needs little memory, and is cloned in constant time. It does not know what the bytes mean, except
-// that many of them are UUIDs. Its form exists only in memory, and may change with any release.
+// Package packed implements a compact ordered map of bytes that can be cloned in constant time. It
+// treats keys and values as opaque, except that it compresses the UUIDs in them. Its format exists
+// only in memory and may change with any release.
 package packed
 
 import (
@@ -10,7 +11,8 @@ import (
 )
 
 const (
-	// degree trades the price of a lookup against that of the first write to a node of the tree after a clone, which copies it.
+	// degree is the B-tree's degree. It trades the cost of a lookup against that of the first write
+	// after a clone, which copies a tree node.
 	degree = 8
 
 	smallPage   = 768
@@ -18,9 +20,10 @@ const (
 	manyEntries = 70_000
 )
 
-// Map keeps entries in order of key. Any number of goroutines may read it while none writes or clones it.
+// Map stores entries in key order. Concurrent reads are safe as long as no goroutine writes or
+// clones it.
 type Map struct {
-	pages *btree.BTreeG[page] // none is empty
+	pages *btree.BTreeG[page] // pages in key order; no page is empty
 	len   int
 }
 
@@ -29,13 +32,14 @@ func New() *Map {
 	return &Map{pages: btree.NewG(degree, func(a, b page) bool { return a.from < b.from })}
 }
 
-// Clone returns a map with the same entries. Neither sees what the other changes from now on.
+// Clone returns a copy-on-write copy of the map. Later changes to one map are invisible to the
+// other.
 func (m *Map) Clone() *Map { return &Map{m.pages.Clone(), m.len} }
 
 // Len returns the number of entries.
 func (m *Map) Len() int { return m.len }
 
-// Get returns the entry of the key.
+// Get returns the entry with the key, or "".
 func (m *Map) Get(key string) Entry {
 	_, found := m.pageOf(key).find(key)
 	return found
@@ -57,24 +61,26 @@ func (m *Map) Last() Entry {
 	return ""
 }
 
-// From yields the entries whose keys are at least key, in order. The map must not change meanwhile.
+// From yields the entries whose keys are at least key, in order. The map must not change during the
+// iteration.
 func (m *Map) From(key string) iter.Seq[Entry] {
 	return func(yield func(Entry) bool) {
 		first := m.pageOf(key)
-		if i, _ := first.find(key); first.each(i, yield) {
-			m.pages.AscendGreaterOrEqual(first, func(p page) bool { return p.from == first.from || p.each(0, yield) })
+		if i, _ := first.find(key); first.yieldFrom(i, yield) {
+			m.pages.AscendGreaterOrEqual(first, func(p page) bool { return p.from == first.from || p.yieldFrom(0, yield) })
 		}
 	}
 }
 
-// Replace gives the key the entry, which must have that key, or removes the key if the entry is "". It returns the entry that the key had.
+// Replace stores e, which must have the given key, or removes the key if e is "". It returns the
+// previous entry.
 func (m *Map) Replace(key string, e Entry) (old Entry) {
 	p := m.pageOf(key)
 	at, old := p.find(key)
 	if old == e {
 		return old
 	}
-	entries := make([]Entry, 0, 96) // on the stack
+	entries := make([]Entry, 0, 96) // The constant capacity keeps the slice on the stack.
 	for i := range p.len() {
 		entries = append(entries, p.entry(i))
 	}
@@ -87,12 +93,13 @@ func (m *Map) Replace(key string, e Entry) (old Entry) {
 		entries[at] = e
 	}
 	m.len += len(entries) - p.len()
-	m.store(p.from, entries)
+	m.storePage(p.from, entries)
 	return old
 }
 
-// pageSize trades the price of a write, which copies a page, against the hundred bytes that the tree needs for each page. So pages are small
-// while memory does not matter. Only a page with one entry may be larger.
+// pageSize returns the maximum size of a page. It trades the cost of a write, which copies a page,
+// against the tree's overhead of about 100 bytes per page. Pages are therefore small until the map
+// is large. Only a page with a single entry may exceed the size.
 func (m *Map) pageSize() int {
 	if m.len < manyEntries {
 		return smallPage
@@ -100,20 +107,20 @@ func (m *Map) pageSize() int {
 	return largePage
 }
 
-// store replaces the page that begins at from, by several if the entries do not fit one.
-func (m *Map) store(from string, entries []Entry) {
+// storePage replaces the page that starts at from, and splits it if the entries do not fit.
+func (m *Map) storePage(from string, entries []Entry) {
 	switch half := len(entries) / 2; {
 	case len(entries) == 0:
 		m.pages.Delete(page{from: from})
-	case half == 0 || sizeOf(entries) <= m.pageSize():
+	case half == 0 || pageBytes(entries) <= m.pageSize():
 		m.pages.ReplaceOrInsert(newPage(from, entries))
 	default:
-		m.store(from, entries[:half])
-		m.store(entries[half].Key(), entries[half:])
+		m.storePage(from, entries[:half])
+		m.storePage(entries[half].Key(), entries[half:])
 	}
 }
 
-// pageOf returns the page that the key belongs in. For keys before all pages that is a new one.
+// pageOf returns the page that the key belongs in, or an empty page if the key precedes all pages.
 func (m *Map) pageOf(key string) (found page) {
 	m.pages.DescendLessOrEqual(page{from: key}, func(p page) bool {
 		found = p
@@ -122,17 +129,18 @@ func (m *Map) pageOf(key string) (found page) {
 	return found
 }
 
-// Append adds entries in full pages. Their keys must rise, and be higher than all that the map has or had.
+// Append adds entries in full pages. Their keys must be ascending, and greater than every key that
+// the map has ever contained.
 func (m *Map) Append(entries []Entry) {
 	m.len += len(entries)
 	for len(entries) > 0 {
-		n, size := 1, sizeOf(entries[:1])
+		n, size := 1, pageBytes(entries[:1])
 		for ; n < len(entries); n++ {
-			if size += sizeOf(entries[n : n+1]); size > m.pageSize() {
+			if size += pageBytes(entries[n : n+1]); size > m.pageSize() {
 				break
 			}
 		}
-		m.store(entries[0].Key(), entries[:n])
+		m.storePage(entries[0].Key(), entries[:n])
 		entries = entries[n:]
 	}
 }

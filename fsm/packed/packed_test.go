@@ -32,23 +32,24 @@ func TestEntrySize(t *testing.T) {
 	}
 }
 
-// TestAnyByteInAnID holds the parser against that of the library.
-func TestAnyByteInAnID(t *testing.T) {
+// TestUUIDParserMatchesLibrary compares findUUID with the uuid library for every byte value at
+// every position.
+func TestUUIDParserMatchesLibrary(t *testing.T) {
 	for at := range len(id) {
 		for b := range 256 {
 			text := []byte(id)
 			text[at] = byte(b)
 			want, err := uuid.ParseBytes(text)
 			canonical := err == nil && want.String() == string(text)
-			if found, got := findID(string(text)); (found == 0) != canonical || canonical && got != want {
+			if found, got := findUUID(string(text)); (found == 0) != canonical || canonical && got != want {
 				t.Fatalf("%q: found %x at %d", text, got, found)
 			}
-			checkEntry(t, string(text), text)
+			checkRoundTrip(t, string(text), text)
 		}
 	}
 }
 
-func checkEntry(t rapid.TB, key string, value []byte) {
+func checkRoundTrip(t rapid.TB, key string, value []byte) {
 	e := Pack(key, value)
 	if k, v := e.Unpack([]byte("before")); string(k) != key || !bytes.Equal(v, value) || string(e.AppendKey(nil)) != key {
 		t.Fatalf("%q and %q come back as %q and %q", key, value, k, v)
@@ -57,32 +58,33 @@ func checkEntry(t rapid.TB, key string, value []byte) {
 
 func FuzzEntry(f *testing.F) {
 	f.Add(id+"/"+id[:35], []byte(id[20:]+id+id))
-	f.Fuzz(func(t *testing.T, key string, value []byte) { checkEntry(t, key, value) })
+	f.Fuzz(func(t *testing.T, key string, value []byte) { checkRoundTrip(t, key, value) })
 }
 
-// modelled is a map with what it should hold.
-type modelled struct {
+// modelMap pairs a Map with a Go map of its expected entries.
+type modelMap struct {
 	*Map
 	want map[string]Entry
 }
 
-// TestAnyChanges holds a map and its clones against Go's maps. Values are large enough to fill many pages, and some are larger than a page.
-func TestAnyChanges(t *testing.T) {
+// TestMapMatchesModel applies random changes to a map and its clones, and compares them with Go
+// maps. The values fill many pages, and some are larger than a page.
+func TestMapMatchesModel(t *testing.T) {
 	part := rapid.SampledFrom([]string{"", "\x00", "0", "a", "z", id, id[:20], "0190f3c2-7e7a-7b3e-9a54-0123456789ac", "f190f3c2-7e7a-7b3e-9a54-0123456789ab"})
 	keys := rapid.Custom(func(t *rapid.T) string { return part.Draw(t, "first") + part.Draw(t, "second") })
 	entry := func(t *rapid.T, key string) Entry {
 		return Pack(key, bytes.Repeat([]byte{rapid.Byte().Draw(t, "byte")}, rapid.SampledFrom([]int{0, 50, 200, 70_000}).Draw(t, "length")))
 	}
 	rapid.Check(t, func(t *rapid.T) {
-		all := []modelled{{New(), make(map[string]Entry)}}
+		all := []modelMap{{New(), make(map[string]Entry)}}
 		for _, key := range rapid.SliceOfN(keys, 0, 60).Draw(t, "appended") {
 			all[0].want[key] = entry(t, key)
 		}
-		all[0].Append(all[0].from(""))
+		all[0].Append(all[0].expectedFrom(""))
 		for range rapid.IntRange(1, 200).Draw(t, "steps") {
 			m, key, next := rapid.SampledFrom(all).Draw(t, "map"), keys.Draw(t, "key"), Entry("")
 			if len(all) < 3 && rapid.IntRange(0, 20).Draw(t, "clone") == 7 {
-				all = append(all, modelled{m.Clone(), maps.Clone(m.want)})
+				all = append(all, modelMap{m.Clone(), maps.Clone(m.want)})
 			}
 			if rapid.Bool().Draw(t, "put") {
 				next = entry(t, key)
@@ -94,13 +96,13 @@ func TestAnyChanges(t *testing.T) {
 				delete(m.want, key)
 			}
 			for _, m := range all {
-				m.check(t, keys.Draw(t, "read"))
+				m.checkMatchesModel(t, keys.Draw(t, "read"))
 			}
 		}
 	})
 }
 
-func (m modelled) from(first string) (entries []Entry) {
+func (m modelMap) expectedFrom(first string) (entries []Entry) {
 	for _, key := range slices.Sorted(maps.Keys(m.want)) {
 		if key >= first {
 			entries = append(entries, m.want[key])
@@ -109,22 +111,23 @@ func (m modelled) from(first string) (entries []Entry) {
 	return entries
 }
 
-func (m modelled) check(t *rapid.T, key string) {
-	all := m.from("")
+func (m modelMap) checkMatchesModel(t *rapid.T, key string) {
+	all := m.expectedFrom("")
 	if len(all) == 0 {
 		all = []Entry{""}
 	}
 	switch {
 	case m.Get(key) != m.want[key]:
 		t.Fatalf("key %q has another entry", key)
-	case !slices.Equal(slices.Collect(m.From(key)), m.from(key)):
+	case !slices.Equal(slices.Collect(m.From(key)), m.expectedFrom(key)):
 		t.Fatalf("other entries follow key %q", key)
 	case m.Len() != len(m.want) || m.First() != all[0] || m.Last() != all[len(all)-1]:
 		t.Fatalf("%d entries, want %d, or another one is the first or last", m.Len(), len(m.want))
 	}
 }
 
-// TestPagesAreWellFilled: larger pages would slow down writes, and smaller ones waste memory.
+// TestPagesAreWellFilled checks the page sizes: larger pages would slow down writes, and smaller
+// ones waste memory.
 func TestPagesAreWellFilled(t *testing.T) {
 	m := New()
 	for i := range 5000 {

@@ -7,15 +7,16 @@ import (
 	"unsafe"
 )
 
-// page holds the entries whose keys are at least from, and less than the next page's. It is never changed. The garbage collector does not look into it.
+// page holds the entries whose keys are at least from and less than the next page's from. A page is
+// immutable, and its data has no pointers for the garbage collector to scan.
 type page struct {
 	from string
-	data string // the offset of each entry, in two bytes, and then the entries
+	data string // the 2-byte offset of each entry, followed by the entries
 }
 
 const offsetSize = 2
 
-func sizeOf(entries []Entry) (size int) {
+func pageBytes(entries []Entry) (size int) {
 	for _, e := range entries {
 		size += offsetSize + len(e)
 	}
@@ -23,12 +24,12 @@ func sizeOf(entries []Entry) (size int) {
 }
 
 func newPage(from string, entries []Entry) page {
-	data := make([]byte, offsetSize*len(entries), sizeOf(entries))
+	data := make([]byte, offsetSize*len(entries), pageBytes(entries))
 	for i, e := range entries {
 		binary.LittleEndian.PutUint16(data[offsetSize*i:], uint16(len(data)))
 		data = append(data, e...)
 	}
-	return page{from, text(data)}
+	return page{from, unsafeString(data)}
 }
 
 func (p page) offset(i int) int { return int(p.data[offsetSize*i]) | int(p.data[offsetSize*i+1])<<8 }
@@ -47,27 +48,29 @@ func (p page) entry(i int) Entry {
 	return Entry(p.data[p.offset(i):p.offset(i+1)])
 }
 
-// find returns the position that the key has or would have, and its entry.
+// find returns the position at which the key is or would be inserted, and its entry or "".
 func (p page) find(key string) (int, Entry) {
-	var room [KeyRoom]byte
-	id, hasID := leadingID(key)
-	i, there := sort.Find(p.len(), func(i int) int {
+	var buf [KeyRoom]byte
+	id, hasID := parseLeadingUUID(key)
+	i, found := sort.Find(p.len(), func(i int) int {
 		e := p.entry(i)
-		if hasID && e[0] == newID { // UUIDs have the order of their bytes, and most keys differ in the one that they begin with
-			if order := strings.Compare(text(id[:]), string(e[1:1+idBytes])); order != 0 {
+		// Fast path: UUIDs sort like their bytes, and most keys differ in their leading UUID.
+		if hasID && e[0] == newID {
+			if order := strings.Compare(unsafeString(id[:]), string(e[1:1+uuidLen])); order != 0 {
 				return order
 			}
 		}
-		return strings.Compare(key, text(e.AppendKey(room[:0])))
+		return strings.Compare(key, unsafeString(e.AppendKey(buf[:0])))
 	})
-	if !there {
+	if !found {
 		return i, ""
 	}
 	return i, p.entry(i)
 }
 
-// each yields the entries from a position on, and reports whether more are wanted.
-func (p page) each(from int, yield func(Entry) bool) bool {
+// yieldFrom yields the entries from position from on, and reports whether the iteration should
+// continue.
+func (p page) yieldFrom(from int, yield func(Entry) bool) bool {
 	for i := from; i < p.len(); i++ {
 		if !yield(p.entry(i)) {
 			return false
@@ -76,5 +79,6 @@ func (p page) each(from int, yield func(Entry) bool) bool {
 	return true
 }
 
-// text is the bytes as a string, without a copy. They must not change while it is in use.
-func text(data []byte) string { return unsafe.String(unsafe.SliceData(data), len(data)) }
+// unsafeString returns data as a string without copying it. data must not change while the string
+// is in use.
+func unsafeString(data []byte) string { return unsafe.String(unsafe.SliceData(data), len(data)) }
