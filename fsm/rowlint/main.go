@@ -1,5 +1,6 @@
-// Rowlint reports code that compares rows by their pointers. Two reads of one row may return different pointers, depending on what a node has
-// read before. So such code passes most tests, and in the state machine it would let the states of nodes differ.
+// Rowlint reports code that compares rows by pointer. Two reads of one row may return different
+// pointers, depending on the node's row cache. Such code passes most tests, but in the state
+// machine it would let the states of nodes diverge.
 package main
 
 import (
@@ -12,13 +13,13 @@ import (
 	"golang.org/x/tools/go/analysis/singlechecker"
 )
 
-func main() { singlechecker.Main(analyzer()) }
+func main() { singlechecker.Main(newAnalyzer()) }
 
-func analyzer() *analysis.Analyzer {
+func newAnalyzer() *analysis.Analyzer {
 	return &analysis.Analyzer{Name: "rowlint", Doc: "report comparisons of pointers to rows", Run: func(pass *analysis.Pass) (any, error) {
 		for _, file := range pass.Files {
 			for node := range ast.Preorder(file) {
-				if holdsRow(compared(pass.TypesInfo, node)) {
+				if containsRowPointer(comparedType(pass.TypesInfo, node)) {
 					pass.Reportf(node.Pos(), "pointers to rows are compared: compare their IDs or their content")
 				}
 			}
@@ -27,8 +28,8 @@ func analyzer() *analysis.Analyzer {
 	}}
 }
 
-// compared returns the type whose values the node compares with each other, or nil.
-func compared(info *types.Info, node ast.Node) types.Type {
+// comparedType returns the type of the values that the syntax node compares, or nil.
+func comparedType(info *types.Info, node ast.Node) types.Type {
 	switch n := node.(type) {
 	case *ast.BinaryExpr:
 		if _, literal := ast.Unparen(n.Y).(*ast.CompositeLit); (n.Op == token.EQL || n.Op == token.NEQ) && !literal && !info.Types[n.Y].IsNil() {
@@ -46,8 +47,9 @@ func compared(info *types.Info, node ast.Node) types.Type {
 	return nil
 }
 
-// holdsRow reports whether the type is a pointer to a type of the root package, which has the rows, or a struct with one.
-func holdsRow(t types.Type) bool {
+// containsRowPointer reports whether t is a pointer to a type of the root package, which defines
+// the rows, or a struct that contains one.
+func containsRowPointer(t types.Type) bool {
 	if t == nil {
 		return false
 	}
@@ -57,7 +59,7 @@ func holdsRow(t types.Type) bool {
 		return ok && named.Obj().Pkg() != nil && named.Obj().Pkg().Path() == "github.com/cairn-storage/cairn"
 	case *types.Struct:
 		for field := range t.Fields() {
-			if holdsRow(field.Type()) {
+			if containsRowPointer(field.Type()) {
 				return true
 			}
 		}

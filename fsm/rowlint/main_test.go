@@ -7,10 +7,10 @@ import (
 	"golang.org/x/tools/go/analysis/analysistest"
 )
 
-func TestReports(t *testing.T) {
+func TestAnalyzerReportsPointerComparisons(t *testing.T) {
 	module, err := filepath.Abs("../..")
 	if err != nil {
 		t.Fatal(err)
 	}
-	analysistest.Run(t, module, analyzer(), "./fsm/rowlint/testdata")
+	analysistest.Run(t, module, newAnalyzer(), "./fsm/rowlint/testdata")
 }
