@@ -6,15 +6,16 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// CreateFencedShare makes a share over NFS whose type fails over by itself. All its replicas must be on nodes that can keep
-// clients away from their NFS servers. Address, unless it is empty, is its service address.
+// CreateFencedShare creates an NFS share whose type has automatic failover. Every replica must be
+// on a node that can fence clients from its NFS server. Address is the share's service address, or
+// empty for none.
 type CreateFencedShare struct {
 	Create  CreateShare
 	Address string
 }
 
-// SetServiceAddress gives such a share a service address, or takes it away if Address is empty. Clients that use the old
-// one have to mount anew.
+// SetServiceAddress sets the service address of a fenced share, or removes it if Address is empty.
+// Clients of the old address must remount.
 type SetServiceAddress struct {
 	Share   cairn.ShareID
 	Address string
@@ -31,19 +32,19 @@ func (c *CreateFencedShare) apply(tx *Tx) (string, error) { return c.create(tx, 
 func (c *CreateFencedShare) create(tx *Tx, from cairn.ReplicaID) (string, error) {
 	s := &c.Create.Share
 	old := tx.ShareByName(s.Project, s.Format, s.Name)
-	id, err := c.Create.create(tx, grants{fenced: true, from: from})
+	id, err := c.Create.create(tx, createOptions{fenced: true, from: from})
 	switch {
 	case err != nil || c.Address == "":
 		return id, err
 	case old == nil:
 		return id, tx.setAddress(tx.Share(s.ID), c.Address)
 	}
-	has := ""
+	current := ""
 	if row := tx.addresses.get(string(old.ID)); row != nil {
-		has = row.Address
+		current = row.Address
 	}
-	if has != c.Address {
-		return "", cause(cairn.ErrExists, "%s: exists with another service address: %q, not %q", old.Ref(), has, c.Address)
+	if current != c.Address {
+		return "", wrapf(cairn.ErrExists, "%s: exists with another service address: %q, not %q", old.Ref(), current, c.Address)
 	}
 	return id, nil
 }
@@ -52,52 +53,54 @@ func (c *SetServiceAddress) apply(tx *Tx) (string, error) {
 	share := tx.Share(c.Share)
 	switch {
 	case share == nil:
-		return "", missing(cairn.KindShare, c.Share)
+		return "", notFoundError(cairn.KindShare, c.Share)
 	case share.Deleted():
-		return "", cause(cairn.ErrPrecondition, "%s: is being deleted", share.Ref())
-	case tx.isFilling(share.ID):
-		return "", tx.busy(share, tx.Task(share.ID))
+		return "", wrapf(cairn.ErrPrecondition, "%s: is being deleted", share.Ref())
+	case tx.isRestoringOrImporting(share.ID):
+		return "", tx.busyError(share, tx.Task(share.ID))
 	}
 	old := tx.ServiceAddress(share.ID)
 	switch {
 	case c.Address == "" && !old.IsValid():
 		return string(share.ID), nil
 	case c.Address == "":
-		remove(tx, tx.addresses, string(share.ID))
-		tx.event("share.address/removed", share.Project, share.Ref(), share.Name, old)
+		removeRow(tx, tx.addresses, string(share.ID))
+		tx.emitEvent("share.address/removed", share.Project, share.Ref(), share.Name, old)
 	case old.IsValid() && old.String() == c.Address:
 		return string(share.ID), nil
 	default:
 		if err := tx.setAddress(share, c.Address); err != nil {
 			return "", err
 		}
-		tx.event("share.address", share.Project, share.Ref(), share.Name, c.Address)
+		tx.emitEvent("share.address", share.Project, share.Ref(), share.Name, c.Address)
 	}
-	tx.wantOf(tx.Replica(share.Active), nil)
+	tx.updateDesired(tx.Replica(share.Active), nil)
 	return string(share.ID), nil
 }
 
-// setAddress checks and stores a service address. Two shares with one address could only move together, which nobody promises.
+// setAddress validates and stores a service address. Each address belongs to one share: two shares
+// with the same address would have to fail over together, which Cairn does not guarantee.
 func (tx *Tx) setAddress(share *cairn.Share, text string) error {
 	if !tx.Type(share.Type).NeedsGate(share.Protocol) {
-		return cause(cairn.ErrNotSupported, "%s: cannot have a service address; that needs nfs or iscsi, and a type with failover=auto", share.Ref())
+		return wrapf(cairn.ErrNotSupported, "%s: cannot have a service address; that needs nfs or iscsi, and a type with failover=auto", share.Ref())
 	}
 	prefix, err := netip.ParsePrefix(text)
 	address := prefix.Addr()
 	switch {
 	case err != nil || prefix.String() != text:
-		return cause(cairn.ErrInvalid, "service address %q: want an address with the length of its network, such as 10.0.0.9/24", text)
+		return wrapf(cairn.ErrInvalid, "service address %q: want an address with the length of its network, such as 10.0.0.9/24", text)
 	case !address.IsGlobalUnicast() || address.Is4In6() || prefix.Bits() == 0:
-		return cause(cairn.ErrInvalid, "service address %s: clients cannot reach it", text)
+		return wrapf(cairn.ErrInvalid, "service address %s: clients cannot reach it", text)
 	}
-	if other := first(tx.addresses.by(addressesByAddress, addressKey(text))); other != nil && other.Share != share.ID {
-		return cause(cairn.ErrExists, "service address %s: belongs to %s", text, tx.Share(other.Share).Ref())
+	if other := first(tx.addresses.scanIndex(addressesByAddress, addressKey(text))); other != nil && other.Share != share.ID {
+		return wrapf(cairn.ErrExists, "service address %s: belongs to %s", text, tx.Share(other.Share).Ref())
 	}
-	put(tx, tx.addresses, &cairn.ServiceAddress{Share: share.ID, Address: text})
+	putRow(tx, tx.addresses, &cairn.ServiceAddress{Share: share.ID, Address: text})
 	return nil
 }
 
-// addressKey finds an address whatever the length of its network is. Only what was checked is stored.
+// addressKey returns the index key of a service address, which ignores the prefix length. Stored
+// addresses are always valid.
 func addressKey(text string) string {
 	prefix, err := netip.ParsePrefix(text)
 	if err != nil {

@@ -8,7 +8,7 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// maxAPITokens is per user.
+// maxAPITokens is the maximum number of API tokens per user.
 const maxAPITokens = 100
 
 // CreateAPIToken records a token, and deletes the expired tokens of its user. It does not compare
@@ -31,7 +31,7 @@ func (c *DeleteAPIToken) target() string { return "apitoken/" + string(c.ID) }
 func (c *CreateAPIToken) apply(tx *Tx) (string, error) {
 	row, user := c.Token, tx.User(c.Token.User)
 	if user == nil || user.CreatedAt != c.UserCreatedAt {
-		return "", missing(cairn.KindUser, row.User)
+		return "", notFoundError(cairn.KindUser, row.User)
 	}
 	if err := tx.checkAPIToken(&row); err != nil {
 		return "", err
@@ -40,15 +40,15 @@ func (c *CreateAPIToken) apply(tx *Tx) (string, error) {
 	count := 0
 	for other := range tx.APITokens(row.User) {
 		if count++; other.Name == row.Name {
-			return "", cause(cairn.ErrExists, "token %s: user %s has one with that name", row.Name, row.User)
+			return "", wrapf(cairn.ErrExists, "token %s: user %s has one with that name", row.Name, row.User)
 		}
 	}
 	if count >= maxAPITokens {
-		return "", cause(cairn.ErrQuota, "user %s: has %d tokens, which is the limit; delete one first", row.User, count)
+		return "", wrapf(cairn.ErrQuota, "user %s: has %d tokens, which is the limit; delete one first", row.User, count)
 	}
 	row.CreatedAt = tx.meta.At
-	put(tx, tx.apiTokens, &row)
-	tx.apiTokenEvent("apitoken.created", &row)
+	putRow(tx, tx.apiTokens, &row)
+	tx.emitAPITokenEvent("apitoken.created", &row)
 	return string(row.ID), nil
 }
 
@@ -57,18 +57,18 @@ func (tx *Tx) checkAPIToken(t *cairn.APIToken) error {
 		return err
 	}
 	switch parent := tx.APIToken(t.Parent); {
-	case !isSecret(t.Secret):
-		return cause(cairn.ErrInvalid, "token %s: has no secret", t.Name)
+	case !isValidSecret(t.Secret):
+		return wrapf(cairn.ErrInvalid, "token %s: has no secret", t.Name)
 	case t.Role == "":
-		return cause(cairn.ErrInvalid, "token %s: has no role", t.Name)
+		return wrapf(cairn.ErrInvalid, "token %s: has no role", t.Name)
 	case t.ExpiresAt <= tx.meta.At:
-		return cause(cairn.ErrInvalid, "token %s: has expired already", t.Name)
+		return wrapf(cairn.ErrInvalid, "token %s: has expired already", t.Name)
 	case tx.APIToken(t.ID) != nil:
-		return cause(cairn.ErrExists, "token %s: exists", t.ID)
+		return wrapf(cairn.ErrExists, "token %s: exists", t.ID)
 	case t.Parent != "" && parent == nil:
-		return missing(cairn.KindAPIToken, t.Parent)
+		return notFoundError(cairn.KindAPIToken, t.Parent)
 	case parent != nil && t.ExpiresAt > parent.ExpiresAt:
-		return cause(cairn.ErrDenied, "token %s: would outlive token %s, which creates it; choose a shorter lifetime", t.Name, parent.Name)
+		return wrapf(cairn.ErrDenied, "token %s: would outlive token %s, which creates it; choose a shorter lifetime", t.Name, parent.Name)
 	}
 	return nil
 }
@@ -76,7 +76,7 @@ func (tx *Tx) checkAPIToken(t *cairn.APIToken) error {
 func (c *DeleteAPIToken) apply(tx *Tx) (string, error) {
 	token := tx.APIToken(c.ID)
 	if token == nil {
-		return "", missing(cairn.KindAPIToken, c.ID)
+		return "", notFoundError(cairn.KindAPIToken, c.ID)
 	}
 	tx.removeAPIToken(token)
 	return string(c.ID), nil
@@ -84,23 +84,23 @@ func (c *DeleteAPIToken) apply(tx *Tx) (string, error) {
 
 func (tx *Tx) removeAPITokens(user string, isSelected func(*cairn.APIToken) bool) {
 	for _, token := range slices.Collect(tx.APITokens(user)) {
-		if isSelected(token) && tx.APIToken(token.ID) != nil { // it may have gone with its parent
+		if isSelected(token) && tx.APIToken(token.ID) != nil { // The token may have been removed with its parent.
 			tx.removeAPIToken(token)
 		}
 	}
 }
 
 func (tx *Tx) removeAPIToken(token *cairn.APIToken) {
-	remove(tx, tx.apiTokens, string(token.ID))
-	tx.apiTokenEvent("apitoken.deleted", token)
-	for _, child := range slices.Collect(tx.apiTokens.by(apiTokensByParent, string(token.ID)+"\x00")) {
+	removeRow(tx, tx.apiTokens, string(token.ID))
+	tx.emitAPITokenEvent("apitoken.deleted", token)
+	for _, child := range slices.Collect(tx.apiTokens.scanIndex(apiTokensByParent, string(token.ID)+"\x00")) {
 		tx.removeAPIToken(child)
 	}
 }
 
-func (tx *Tx) apiTokenEvent(kind string, t *cairn.APIToken) {
+func (tx *Tx) emitAPITokenEvent(kind string, t *cairn.APIToken) {
 	ref := cairn.Ref{Kind: cairn.KindAPIToken, ID: string(t.ID), Name: t.Name}
-	tx.event(kind, cmp.Or(t.Project, tx.User(t.User).Project), ref, t.Name, t.User)
+	tx.emitEvent(kind, cmp.Or(t.Project, tx.User(t.User).Project), ref, t.Name, t.User)
 }
 
 // APIToken returns the token, or nil. It may have expired.
@@ -108,7 +108,7 @@ func (v *View) APIToken(id cairn.TokenID) *cairn.APIToken { return v.apiTokens.g
 
 // APITokens yields the tokens of a user in order of name. "" selects all users, in order of name.
 func (v *View) APITokens(user string) iter.Seq[*cairn.APIToken] {
-	return v.apiTokens.by(apiTokensByUser, userPrefix(user))
+	return v.apiTokens.scanIndex(apiTokensByUser, userPrefix(user))
 }
 
 func userPrefix(user string) string {
@@ -123,7 +123,7 @@ const (
 	apiTokensByParent = 1
 )
 
-func newAPITokens() *table[cairn.APIToken] {
+func newAPITokenTable() *table[cairn.APIToken] {
 	return newTable(TableAPITokens, func(t *cairn.APIToken) string { return string(t.ID) },
 		func(t *cairn.APIToken) string { return t.User + "\x00" + t.Name + "\x00" },
 		func(t *cairn.APIToken) string {

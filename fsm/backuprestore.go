@@ -15,7 +15,7 @@ const (
 	RestoreCleaning  = "cleaning"  // the replica's actor deletes partial data; then RestoreCreating follows
 	RestoreShrinking = "shrinking" // the data is complete; the extra space is removed
 	RestoreExporting = "exporting"
-	restoreDeleting  = "deleting" // instead of the remaining steps, after a failure
+	restoreDeleting  = "deleting" // replaces the remaining steps after a failure
 )
 
 // StartRestore creates a share with one replica, and the task that restores a backup into it.
@@ -24,9 +24,10 @@ type StartRestore struct {
 	Task       cairn.TaskID
 	Repository string
 	Backup     string
-	// Size is the share's final size. Create may have a larger one, for the time of the restore.
+	// Size is the share's final size. The size in Create may be larger; it applies only during the
+	// restore.
 	Size int64
-	// Fallback is the size of another attempt if the data does not fit; 0 for none.
+	// Fallback is the size to retry with if the data does not fit, or 0 for no such retry.
 	Fallback int64
 }
 
@@ -36,7 +37,7 @@ func (c *StartRestore) target() string { return c.Create.target() }
 func (c *StartRestore) apply(tx *Tx) (string, error) {
 	create := &c.Create.Create
 	s := &create.Share
-	if err := tx.checkNewCopy(c.Task, c.Repository); err != nil {
+	if err := tx.checkNewBackupOrRestore(c.Task, c.Repository); err != nil {
 		return "", err
 	}
 	if err := checkText("backup", c.Backup, maxMetadataKey, false); err != nil {
@@ -44,11 +45,11 @@ func (c *StartRestore) apply(tx *Tx) (string, error) {
 	}
 	switch old := tx.ShareByName(s.Project, s.Format, s.Name); {
 	case old != nil:
-		return "", cause(cairn.ErrExists, "%s: exists and is not overwritten", old.Ref())
+		return "", wrapf(cairn.ErrExists, "%s: exists and is not overwritten", old.Ref())
 	case c.Backup == "" || len(create.Replicas) != 1 || create.Adopt != "" || s.Source != "":
-		return "", cause(cairn.ErrInvalid, "share %s: a restore needs a backup and one empty replica", s.Name)
+		return "", wrapf(cairn.ErrInvalid, "share %s: a restore needs a backup and one empty replica", s.Name)
 	case c.Size <= 0 || c.Size > s.Size || c.Fallback != 0 && (c.Fallback <= s.Size || c.Fallback > cairn.MaxSize):
-		return "", cause(cairn.ErrInvalid, "share %s: final size %d, first size %d and fallback %d: want them in this order", s.Name, c.Size, s.Size, c.Fallback)
+		return "", wrapf(cairn.ErrInvalid, "share %s: final size %d, first size %d and fallback %d: want them in this order", s.Name, c.Size, s.Size, c.Fallback)
 	}
 	if _, err := c.Create.apply(tx); err != nil {
 		return "", err
@@ -57,7 +58,7 @@ func (c *StartRestore) apply(tx *Tx) (string, error) {
 	tx.startTask(share, &cairn.Task{
 		ID: c.Task, Kind: cairn.TaskRestore, Step: RestoreCreating, Repository: c.Repository, Backup: c.Backup, Size: c.Size, Fallback: c.Fallback,
 	})
-	tx.event("backup.restoring", share.Project, share.Ref(), share.Ref(), c.Backup, c.Repository)
+	tx.emitEvent("backup.restoring", share.Project, share.Ref(), share.Ref(), c.Backup, c.Repository)
 	return string(share.ID), nil
 }
 
@@ -66,33 +67,34 @@ func (v *View) isRestoring(id cairn.ShareID) bool {
 	return task.Running() && task.Kind == cairn.TaskRestore
 }
 
-// IsIncomplete reports whether a restore has yet to finish the share's data. It is not exported then.
+// IsRestoreIncomplete reports whether a running restore has not yet completed the share's data.
+// Such a share is not exported.
 func (v *View) IsIncomplete(id cairn.ShareID) bool {
 	return v.isRestoring(id) && v.Task(id).Step != RestoreExporting
 }
 
-// endRestoreAttempt continues a restore whose copy has ended.
+// endRestoreAttempt advances a restore after an attempt to copy its data has ended.
 func (c *EndAttempt) endRestoreAttempt(tx *Tx, share *cairn.Share, task *cairn.Task) error {
 	if task.Step != RestoreCopying || task.Attempts != c.Attempt {
-		return cause(cairn.ErrStale, "task %s: attempt %d is not running", task.ID, c.Attempt)
+		return wrapf(cairn.ErrStale, "task %s: attempt %d is not running", task.ID, c.Attempt)
 	}
-	row, fault := *task, tx.since(cairn.Fault{}, c.Fault)
+	row, fault := *task, tx.mergeFault(cairn.Fault{}, c.Fault)
 	change := func(w *cairn.ReplicaWant) { w.Presence = cairn.Absent }
 	switch {
 	case fault.Healthy():
-		row.Step, row.Warnings = RestoreExporting, brief(c.Warnings)
+		row.Step, row.Warnings = RestoreExporting, truncateMessage(c.Warnings)
 		if task.Size < share.Size {
 			row.Step = RestoreShrinking
 		}
 		change = func(w *cairn.ReplicaWant) { w.Size = task.Size }
 	case fault.Code == cairn.FaultNoSpace && task.Fallback > 0 && task.Attempts < MaxAttempts:
-		if err := tx.attempt(func() error { return tx.reserveGrowth(share, task.Fallback-share.Size) }); err != nil {
-			fault.Message = brief("backup " + task.Backup + ": does not fit into " + cairn.FormatSize(share.Size) + ", and the share cannot be larger: " + err.Error())
+		if err := tx.withSavepoint(func() error { return tx.reserveGrowth(share, task.Fallback-share.Size) }); err != nil {
+			fault.Message = truncateMessage("backup " + task.Backup + ": does not fit into " + cairn.FormatSize(share.Size) + ", and the share cannot be larger: " + err.Error())
 			return tx.failRestore(task, fault)
 		}
 		grown := *share
 		grown.Size = task.Fallback
-		put(tx, tx.shares, &grown)
+		putRow(tx, tx.shares, &grown)
 		row.Step, row.Fallback = RestoreCleaning, 0
 		change = func(w *cairn.ReplicaWant) { w.Presence, w.Size = cairn.Absent, grown.Size }
 	case c.Retry && task.Attempts < MaxAttempts:
@@ -101,11 +103,12 @@ func (c *EndAttempt) endRestoreAttempt(tx *Tx, share *cairn.Share, task *cairn.T
 		return tx.failRestore(task, fault)
 	}
 	tx.updateTask(&row)
-	tx.wantOf(tx.Replica(share.Active), change)
+	tx.updateDesired(tx.Replica(share.Active), change)
 	return nil
 }
 
-// advanceRestore takes the step of a restore that a report of the active replica completes.
+// advanceRestore moves a restore to its next step if the active replica's report completes the
+// current one.
 func (r *report) advanceRestore() {
 	task, have := r.Task(r.share.ID), r.replica.Have
 	if !task.Running() || task.Kind != cairn.TaskRestore || task.Step == restoreDeleting || r.share.Active != r.replica.ID {
@@ -117,25 +120,25 @@ func (r *report) advanceRestore() {
 		row.Result = string(r.share.ID)
 		r.endTask(&row, cairn.TaskSucceeded, cairn.Fault{})
 		return
-	case task.Step == RestoreCreating && r.served():
+	case task.Step == RestoreCreating && r.isServed():
 		row.Step = RestoreReady
 	case task.Step == RestoreCleaning && have.Presence != cairn.Present && have.Fault.Healthy():
-		row.Step, r.replica.Want.Presence, r.wants = RestoreCreating, cairn.Present, true
-	case task.Step == RestoreShrinking && r.served() && have.Size == task.Size:
-		r.returnGrowth(&r.share, r.share.Size-task.Size)
-		row.Step, r.share.Size, r.wants = RestoreExporting, task.Size, true
-	case task.Step == RestoreShrinking && !have.Fault.Healthy(): // the data is complete, so the share stays
+		row.Step, r.replica.Want.Presence, r.desiredChanged = RestoreCreating, cairn.Present, true
+	case task.Step == RestoreShrinking && r.isServed() && have.Size == task.Size:
+		r.releaseGrowth(&r.share, r.share.Size-task.Size)
+		row.Step, r.share.Size, r.desiredChanged = RestoreExporting, task.Size, true
+	case task.Step == RestoreShrinking && !have.Fault.Healthy(): // The data is complete, so keep the share.
 		warning := "the share has " + cairn.FormatSize(r.share.Size) + " instead of " + cairn.FormatSize(task.Size) + ": " + have.Fault.Message
 		row.Step, row.Warnings = RestoreExporting, strings.TrimSpace(task.Warnings+"\n"+warning)
-		r.replica.Want.Size, r.replica.Have.Fault, r.wants = r.share.Size, cairn.Fault{}, true
+		r.replica.Want.Size, r.replica.Have.Fault, r.desiredChanged = r.share.Size, cairn.Fault{}, true
 	}
-	row.Fault = r.since(task.Fault, r.replica.Have.Fault)
+	row.Fault = r.mergeFault(task.Fault, r.replica.Have.Fault)
 	r.updateTask(&row)
 }
 
-// settleRestore fails a restore whose replica has a fault that no retry clears. If the share of a
-// failed restore cannot be deleted now, the task does not wait for that.
-func (tx *Tx) settleRestore(id cairn.ShareID) error {
+// failRestoreOnFault fails a restore whose replica has a permanent fault. If a fault prevents
+// deleting the share of a failed restore, the task ends without waiting for the deletion.
+func (tx *Tx) failRestoreOnFault(id cairn.ShareID) error {
 	if !tx.isRestoring(id) {
 		return nil
 	}
@@ -148,20 +151,20 @@ func (tx *Tx) settleRestore(id cairn.ShareID) error {
 	return nil
 }
 
-// failRestore deletes the share. The task fails when the share is gone, so that its name is free
-// for the next attempt: see endWithShare.
+// failRestore starts to delete the share of a failed restore. The task fails only once the share is
+// removed, so that a retry can reuse the name: see endTaskOfRemovedShare.
 func (tx *Tx) failRestore(task *cairn.Task, fault cairn.Fault) error {
 	share, row := tx.Share(task.Share), *task
 	row.Step, row.Fault = restoreDeleting, fault
 	tx.updateTask(&row)
-	tx.event("backup.restore_failed", share.Project, share.Ref(), share.Ref(), fault.Message)
-	return tx.doom(share)
+	tx.emitEvent("backup.restore_failed", share.Project, share.Ref(), share.Ref(), fault.Message)
+	return tx.startDeletion(share)
 }
 
 // discardRestore deletes the share of a restore that is aborted: it must never become available.
 func (tx *Tx) discardRestore(task *cairn.Task) {
 	if share := tx.Share(task.Share); task.Kind == cairn.TaskRestore && share != nil && share.Status == cairn.StatusCreating {
-		_ = tx.doom(share) // a share that is being created can always be deleted
-		tx.event("share.deleting", share.Project, share.Ref(), share.Name)
+		_ = tx.startDeletion(share) // Deleting a share that is being created cannot fail.
+		tx.emitEvent("share.deleting", share.Project, share.Ref(), share.Name)
 	}
 }

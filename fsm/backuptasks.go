@@ -6,13 +6,13 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// MaxAttempts is how often a backup or restore is started before its task fails.
+// MaxAttempts is the number of times that a backup or restore is tried before its task fails.
 const MaxAttempts = 5
 
-// maxBackups bounds the backups of one share that run or wait for their turn.
+// maxBackups is the maximum number of running or queued backups per share.
 const maxBackups = 8
 
-// StartBackup starts the task that backs up a share. Node is set if the share's plan requests it.
+// StartBackup starts the task that backs up a share. Node is set only for a scheduled backup.
 type StartBackup struct {
 	Node       cairn.NodeID
 	Share      cairn.ShareID
@@ -28,15 +28,15 @@ type StartAttempt struct {
 	Attempt int64
 }
 
-// EndAttempt reports the result of an attempt.
+// EndAttempt reports the result of one attempt of a backup or restore.
 type EndAttempt struct {
 	Node     cairn.NodeID
 	Task     cairn.TaskID
 	Attempt  int64
 	Fault    cairn.Fault
-	Retry    bool               // of a restore: another attempt may succeed despite Fault
-	Warnings string             // of a restore: one per line
-	Saved    cairn.BackupResult // of a backup
+	Retry    bool               // restore only: another attempt may succeed despite Fault
+	Warnings string             // restore only: one warning per line
+	Saved    cairn.BackupResult // backup only: the backup that was created
 }
 
 func (*StartBackup) op() Op           { return OpStartBackup }
@@ -48,62 +48,63 @@ func (c *StartAttempt) target() string { return "task/" + string(c.Task) }
 func (*EndAttempt) op() Op           { return OpEndAttempt }
 func (c *EndAttempt) target() string { return "task/" + string(c.Task) }
 
-func (tx *Tx) checkNewCopy(task cairn.TaskID, repository string) error {
+func (tx *Tx) checkNewBackupOrRestore(task cairn.TaskID, repository string) error {
 	if err := checkID(cairn.KindTask, task); err != nil {
 		return err
 	}
 	if tx.TaskByID(task) != nil {
-		return cause(cairn.ErrExists, "task %s: that identifier is taken", task)
+		return wrapf(cairn.ErrExists, "task %s: that identifier is taken", task)
 	}
 	return cairn.CheckName("repository", repository)
 }
 
 func (c *StartBackup) apply(tx *Tx) (string, error) {
-	if err := tx.checkNewCopy(c.Task, c.Repository); err != nil {
+	if err := tx.checkNewBackupOrRestore(c.Task, c.Repository); err != nil {
 		return "", err
 	}
-	share, err := tx.admit(c.Share, cairn.TaskBackup)
+	share, err := tx.admitTask(c.Share, cairn.TaskBackup)
 	if err != nil {
 		return "", err
 	}
 	planned := c.Node != ""
 	switch running := tx.BackupsOf(c.Share); {
 	case planned && (tx.Replica(share.Active).Node != c.Node || share.Backups.Repository != c.Repository):
-		return "", cause(cairn.ErrStale, "%s: node %s has no scheduled backup of it to %s", share.Ref(), c.Node, c.Repository)
+		return "", wrapf(cairn.ErrStale, "%s: node %s has no scheduled backup of it to %s", share.Ref(), c.Node, c.Repository)
 	case len(running) >= maxBackups || planned && len(running) > 0:
-		return "", cause(cairn.ErrBusy, "%s: has %s in progress; wait for task %s", share.Ref(), plural(len(running), "backup", "backups"), running[0].ID)
+		return "", wrapf(cairn.ErrBusy, "%s: has %s in progress; wait for task %s", share.Ref(), plural(len(running), "backup", "backups"), running[0].ID)
 	}
 	tx.startTask(share, &cairn.Task{ID: c.Task, Kind: cairn.TaskBackup, Step: "starting", Repository: c.Repository, Planned: planned})
 	return string(share.ID), nil
 }
 
-// BackupsOf returns the running backups of a share, in the order in which its node works on them.
+// BackupsOf returns the running backups of a share, in the order in which its node processes them.
 func (v *View) BackupsOf(id cairn.ShareID) []*cairn.Task {
-	return slices.Collect(v.running.by(runningByOwner, ownerKey(id)+ownerKey(cairn.TaskBackup)))
+	return slices.Collect(v.running.scanIndex(runningByOwner, ownerKey(id)+ownerKey(cairn.TaskBackup)))
 }
 
-// copyTask returns a running backup or restore whose active replica is on the node.
-func (tx *Tx) copyTask(id cairn.TaskID, node cairn.NodeID) (*cairn.Task, *cairn.Share, error) {
+// findBackupOrRestore returns a running backup or restore task and its share. It fails unless the
+// share's active replica is on the node.
+func (tx *Tx) findBackupOrRestore(id cairn.TaskID, node cairn.NodeID) (*cairn.Task, *cairn.Share, error) {
 	task := tx.TaskByID(id)
 	if !task.Running() || task.Kind != cairn.TaskBackup && task.Kind != cairn.TaskRestore {
-		return nil, nil, cause(cairn.ErrStale, "task %s: is not a running backup or restore", id)
+		return nil, nil, wrapf(cairn.ErrStale, "task %s: is not a running backup or restore", id)
 	}
 	share := tx.Share(task.Share)
 	if tx.Replica(share.Active).Node != node {
-		return nil, nil, cause(cairn.ErrStale, "%s: its active replica is not on node %s", share.Ref(), node)
+		return nil, nil, wrapf(cairn.ErrStale, "%s: its active replica is not on node %s", share.Ref(), node)
 	}
 	return task, share, nil
 }
 
 func (c *StartAttempt) apply(tx *Tx) (string, error) {
-	task, _, err := tx.copyTask(c.Task, c.Node)
+	task, _, err := tx.findBackupOrRestore(c.Task, c.Node)
 	switch {
 	case err != nil:
 		return "", err
 	case c.Attempt == task.Attempts && task.Step == RestoreCopying && task.Node == c.Node:
 		return string(c.Task), nil
 	case c.Attempt != task.Attempts+1 || c.Attempt > MaxAttempts || task.Kind == cairn.TaskRestore && task.Step != RestoreReady:
-		return "", cause(cairn.ErrStale, "task %s: attempt %d cannot start after attempt %d, in step %s", task.ID, c.Attempt, task.Attempts, task.Step)
+		return "", wrapf(cairn.ErrStale, "task %s: attempt %d cannot start after attempt %d, in step %s", task.ID, c.Attempt, task.Attempts, task.Step)
 	}
 	row := *task
 	row.Attempts, row.Step, row.Node = c.Attempt, RestoreCopying, c.Node
@@ -112,26 +113,27 @@ func (c *StartAttempt) apply(tx *Tx) (string, error) {
 }
 
 func (c *EndAttempt) apply(tx *Tx) (string, error) {
-	task, share, err := tx.copyTask(c.Task, c.Node)
+	task, share, err := tx.findBackupOrRestore(c.Task, c.Node)
 	switch {
 	case err != nil:
 		return "", err
 	case task.Kind == cairn.TaskRestore:
 		return string(c.Task), c.endRestoreAttempt(tx, share, task)
 	case task.Attempts != c.Attempt:
-		return "", cause(cairn.ErrStale, "task %s: attempt %d is not running", task.ID, c.Attempt)
+		return "", wrapf(cairn.ErrStale, "task %s: attempt %d is not running", task.ID, c.Attempt)
 	case !c.Fault.Healthy():
-		tx.endTask(task, cairn.TaskFailed, tx.since(cairn.Fault{}, c.Fault))
-		if !task.Planned { // a schedule retries every minute, and reports through its health condition
-			tx.event("backup.failed", share.Project, share.Ref(), share.Ref(), brief(c.Fault.Message))
+		tx.endTask(task, cairn.TaskFailed, tx.mergeFault(cairn.Fault{}, c.Fault))
+		// A schedule retries every minute and reports failures as a health condition.
+		if !task.Planned {
+			tx.emitEvent("backup.failed", share.Project, share.Ref(), share.Ref(), truncateMessage(c.Fault.Message))
 		}
 		return string(c.Task), nil
 	case c.Saved.ID == "":
-		return "", cause(cairn.ErrInvalid, "task %s: the report has neither a backup nor a fault", task.ID)
+		return "", wrapf(cairn.ErrInvalid, "task %s: the report has neither a backup nor a fault", task.ID)
 	}
 	row := *task
 	row.Result, row.Saved = c.Saved.ID, c.Saved
 	tx.endTask(&row, cairn.TaskSucceeded, cairn.Fault{})
-	tx.event("backup.created", share.Project, share.Ref(), share.Ref(), task.Repository, c.Saved.ID)
+	tx.emitEvent("backup.created", share.Project, share.Ref(), share.Ref(), task.Repository, c.Saved.ID)
 	return string(c.Task), nil
 }

@@ -8,43 +8,45 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// backup is mostly the next step of a running backup or restore.
-func (h *history) backup() Command {
+// randomBackupCommand usually returns the next step of a running backup or restore, and otherwise
+// starts or cancels one.
+func (h *history) randomBackupCommand() Command {
 	v := h.a.View()
-	for _, task := range runningCopies(v) {
-		if h.chance(30) {
+	for _, task := range runningBackupsAndRestores(v) {
+		if h.withProbability(30) {
 			continue
 		}
-		if h.chance(10) {
+		if h.withProbability(10) {
 			return &StopTask{Share: task.Share, Task: task.ID}
 		}
-		switch c := nextOfCopy(v, task).(type) {
+		switch c := nextAttemptCommand(v, task).(type) {
 		case *EndAttempt:
-			c.Fault.Code, c.Retry = cairn.FaultCode(h.pick("", "", "no_space", "unknown")), h.chance(50)
+			c.Fault.Code, c.Retry = cairn.FaultCode(h.pickOne("", "", "no_space", "unknown")), h.withProbability(50)
 			return c
 		case nil:
-			return honest(v, v.Replica(v.Share(task.Share).Active))
+			return convergedReport(v, v.Replica(v.Share(task.Share).Active))
 		default:
 			return c
 		}
 	}
-	if h.chance(40) {
-		return &StartBackup{Share: h.share(), Task: cairn.TaskID(h.id("t")), Repository: "offsite"}
+	if h.withProbability(40) {
+		return &StartBackup{Share: h.randomShare(), Task: cairn.TaskID(h.uniqueID("t")), Repository: "offsite"}
 	}
-	c := &StartRestore{Task: cairn.TaskID(h.id("t")), Repository: "offsite", Backup: "b1", Size: 1 << 30, Fallback: h.choose.Int64N(2) * 3 << 30}
-	c.Create.Create = *createShare(h.pick("s2", "s3"), (1+h.choose.Int64N(2))<<30)
-	c.Create.Create.Replicas[0].Pool = h.pool()
+	c := &StartRestore{Task: cairn.TaskID(h.uniqueID("t")), Repository: "offsite", Backup: "b1", Size: 1 << 30, Fallback: h.rng.Int64N(2) * 3 << 30}
+	c.Create.Create = *newCreateShare(h.pickOne("s2", "s3"), (1+h.rng.Int64N(2))<<30)
+	c.Create.Create.Replicas[0].Pool = h.randomPool()
 	return c
 }
 
-func runningCopies(v *View) []*cairn.Task {
+func runningBackupsAndRestores(v *View) []*cairn.Task {
 	return slices.DeleteFunc(slices.Collect(v.RunningTasks("")), func(t *cairn.Task) bool {
 		return t.Kind != cairn.TaskBackup && t.Kind != cairn.TaskRestore
 	})
 }
 
-// nextOfCopy is what the share's actor proposes if nothing fails; nil if the task waits for a report.
-func nextOfCopy(v *View, task *cairn.Task) Command {
+// nextAttemptCommand returns the command that the share's actor proposes next for a backup or
+// restore without failures, or nil if the task waits for a report.
+func nextAttemptCommand(v *View, task *cairn.Task) Command {
 	node := v.Replica(v.Share(task.Share).Active).Node
 	switch task.Step {
 	case RestoreReady:
@@ -55,23 +57,24 @@ func nextOfCopy(v *View, task *cairn.Task) Command {
 	return nil
 }
 
-// finishCopies takes one step of each backup and restore, and reports whether there was any.
-func finishCopies(t rapid.TB, m *Machine) (hasStepped bool) {
-	for _, task := range runningCopies(m.View()) {
-		if c := nextOfCopy(m.View(), task); c != nil {
-			apply(t, m, c)
+// advanceBackupsAndRestores takes one step of each running backup and restore, and reports whether
+// any took a step.
+func advanceBackupsAndRestores(t rapid.TB, m *Machine) (hasStepped bool) {
+	for _, task := range runningBackupsAndRestores(m.View()) {
+		if c := nextAttemptCommand(m.View(), task); c != nil {
+			mustApply(t, m, c)
 			hasStepped = true
 		}
 	}
 	return hasStepped
 }
 
-// restoreHistory has the newest restore of each share that a history has seen.
+// restoreHistory maps each share to its newest restore task in a random history.
 type restoreHistory map[cairn.ShareID]cairn.TaskID
 
-// check: a share that a restore has created is available only if that restore has succeeded.
-func (seen restoreHistory) check(t rapid.TB, v *View) {
-	for _, task := range runningCopies(v) {
+// checkAvailability verifies that a restored share is available only if its restore has succeeded.
+func (seen restoreHistory) checkAvailability(t rapid.TB, v *View) {
+	for _, task := range runningBackupsAndRestores(v) {
 		if task.Kind == cairn.TaskRestore {
 			seen[task.Share] = task.ID
 		}

@@ -8,15 +8,18 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// MaxBatch bounds CreateShares. Every other command waits while it is applied.
+// MaxBatch is the maximum number of shares in one CreateShares command, which blocks all other
+// commands while it is applied.
 const MaxBatch = 250
 
-// CreateShares creates all of the shares, in order, or none. Their sources and fences are optional.
+// CreateShares creates all of the shares, in order, or none. Each share's source snapshot and
+// fencing are optional.
 type CreateShares struct{ Shares []CreateFromSnapshot }
 
 func (*CreateShares) op() Op { return OpCreateShares }
 
-// target leaves out the formats, which a repeated request knows only if it can still find its types.
+// target hashes the projects and names of the shares. It omits their formats, because a retried
+// request can determine those only while the share types still exist.
 func (c *CreateShares) target() string {
 	names := xxhash.New()
 	for i := range c.Shares {
@@ -28,7 +31,7 @@ func (c *CreateShares) target() string {
 
 func (c *CreateShares) apply(tx *Tx) (string, error) {
 	if len(c.Shares) == 0 || len(c.Shares) > MaxBatch {
-		return "", cause(cairn.ErrInvalid, "batch of %d shares: want 1 to %d", len(c.Shares), MaxBatch)
+		return "", wrapf(cairn.ErrInvalid, "batch of %d shares: want 1 to %d", len(c.Shares), MaxBatch)
 	}
 	for i := range c.Shares {
 		var one Command = &c.Shares[i]

@@ -10,20 +10,20 @@ import (
 
 const benchShares = 100_000
 
-// fullMachine holds many shares, as a large cluster does.
-func fullMachine(b *testing.B) *Machine {
+// newLargeMachine returns a machine with as many shares as a large cluster has.
+func newLargeMachine(b *testing.B) *Machine {
 	b.Helper()
-	m := smallMachine(b)
+	m := newSmallMachine(b)
 	for i := range benchShares {
-		applyNext(b, m, encodedShare(b, i))
+		applyNext(b, m, encodeCreateShare(b, i))
 	}
 	return m
 }
 
-// encodedShare is the log entry that creates share i, with everything that a real one has.
-func encodedShare(b *testing.B, i int) []byte {
+// encodeCreateShare returns a realistic log entry that creates share number i.
+func encodeCreateShare(b *testing.B, i int) []byte {
 	b.Helper()
-	c := createShare(fmt.Sprintf("0190f3c2-7e7a-7b3e-9a54-%012x", i), 1<<20)
+	c := newCreateShare(fmt.Sprintf("0190f3c2-7e7a-7b3e-9a54-%012x", i), 1<<20)
 	c.Share.Metadata = map[string]string{"owner": "alice"}
 	data := Encode(Meta{Token: fmt.Sprintf("3f0e4a52-94f5-4f55-8d4c-%012x", i), At: int64(i), Actor: "user/alice"}, c)
 	return data
@@ -36,10 +36,10 @@ func applyNext(b *testing.B, m *Machine, data []byte) {
 }
 
 func BenchmarkApplyCreateShare(b *testing.B) {
-	m := fullMachine(b)
+	m := newLargeMachine(b)
 	entries := make([][]byte, b.N)
 	for i := range entries {
-		entries[i] = encodedShare(b, benchShares+i)
+		entries[i] = encodeCreateShare(b, benchShares+i)
 	}
 	b.ReportAllocs()
 	b.ResetTimer()
@@ -48,12 +48,12 @@ func BenchmarkApplyCreateShare(b *testing.B) {
 	}
 }
 
-// BenchmarkViewAfterApply is the worst case for copy-on-write: a view between any two entries.
+// BenchmarkViewAfterApply measures the worst case for copy-on-write: a view after every entry.
 func BenchmarkViewAfterApply(b *testing.B) {
-	m := fullMachine(b)
+	m := newLargeMachine(b)
 	entries := make([][]byte, b.N)
 	for i := range entries {
-		entries[i] = encodedShare(b, benchShares+i)
+		entries[i] = encodeCreateShare(b, benchShares+i)
 	}
 	b.ReportAllocs()
 	b.ResetTimer()
@@ -64,7 +64,7 @@ func BenchmarkViewAfterApply(b *testing.B) {
 }
 
 func BenchmarkReport(b *testing.B) {
-	m := fullMachine(b)
+	m := newLargeMachine(b)
 	entries := make([][]byte, 2)
 	for i, code := range []cairn.FaultCode{"", cairn.FaultExport} {
 		data := Encode(Meta{At: 1}, &ReportReplica{
@@ -81,7 +81,7 @@ func BenchmarkReport(b *testing.B) {
 }
 
 func BenchmarkSnapshot(b *testing.B) {
-	s := fullMachine(b).Snapshot()
+	s := newLargeMachine(b).Snapshot()
 	n, err := s.WriteTo(io.Discard)
 	if err != nil {
 		b.Fatal(err)
@@ -97,7 +97,7 @@ func BenchmarkSnapshot(b *testing.B) {
 }
 
 func BenchmarkRestore(b *testing.B) {
-	full := fullMachine(b)
+	full := newLargeMachine(b)
 	var size int64
 	for range b.N {
 		r, w := io.Pipe()

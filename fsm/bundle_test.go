@@ -17,13 +17,13 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// bundle applies the commands as one entry of the log, and tells of each what came of it.
-func (s *story) bundle(d *datadriven.TestData) string {
+// applyBundle applies the input commands as one log entry, and renders the result of each.
+func (s *story) applyBundle(d *datadriven.TestData) string {
 	var commands [][]byte
 	lines := strings.Split(d.Input, "\n")
 	for _, line := range lines {
-		meta, c := s.command(line)
-		s.told[c.op()] = true
+		meta, c := s.parseCommand(line)
+		s.coveredOps[c.op()] = true
 		data := Encode(meta, c)
 		commands = append(commands, data)
 	}
@@ -34,12 +34,13 @@ func (s *story) bundle(d *datadriven.TestData) string {
 	cancel()
 	var out strings.Builder
 	for i, line := range lines {
-		fmt.Fprintf(&out, "%s\n  %s\n", line, answer(result.Bundle[i]))
+		fmt.Fprintf(&out, "%s\n  %s\n", line, renderResult(result.Bundle[i]))
 	}
 	return out.String() + renderChanges(before, s.m.View(), changes)
 }
 
-// TestBundleFormat freezes the bytes of bundles, and what is refused as one.
+// TestBundleFormat compares the encoding of bundles, and the errors for malformed ones, with a
+// golden file.
 func TestBundleFormat(t *testing.T) {
 	datadriven.RunTest(t, filepath.Join("testdata", "bundle.txt"), func(t *testing.T, d *datadriven.TestData) string {
 		var parts [][]byte
@@ -63,16 +64,16 @@ func TestBundleFormat(t *testing.T) {
 		}
 		return out.String()
 	})
-	if _, taken := ops[bundleMark]; taken {
+	if _, taken := ops[bundleMarker]; taken {
 		t.Error("a command has the number that marks bundles")
 	}
 }
 
-// FuzzEntry: whatever the bytes of a log entry are, they are refused or applied, the framing has one form only, and each
-// command of a bundle that is refused has left nothing behind.
+// FuzzEntry checks that any log entry is either rejected or applied, that a bundle has only one
+// encoding, and that a bundle of rejected commands changes nothing.
 func FuzzEntry(f *testing.F) {
-	one := encoded(f, createShare("s2", 1))
-	two := encoded(f, &DeleteShare{ID: "s1"})
+	one := encodeCommand(f, newCreateShare("s2", 1))
+	two := encodeCommand(f, &DeleteShare{ID: "s1"})
 	f.Add(one)
 	f.Add(Bundle([][]byte{one, two}))
 	f.Add(Bundle([][]byte{one, one, two}))
@@ -95,7 +96,7 @@ func FuzzEntry(f *testing.F) {
 				t.Fatal("another form of the same bundle")
 			}
 		}
-		m := smallMachine(t)
+		m := newSmallMachine(t)
 		before := m.View()
 		result := m.Apply(before.Index()+1, entry)
 		if len(commands) > 1 && len(result.Bundle) != len(commands) {
@@ -109,38 +110,40 @@ func FuzzEntry(f *testing.F) {
 	})
 }
 
-func encoded(t testing.TB, c Command) []byte {
+func encodeCommand(t testing.TB, c Command) []byte {
 	t.Helper()
 	data := Encode(Meta{At: 1, Actor: "user/alice"}, c)
 	return data
 }
 
-// TestBundledHistory: the commands of a bundle do and answer what they would have done one entry after the other.
-func TestBundledHistory(t *testing.T) {
+// TestBundleEqualsSeparateEntries checks that bundled commands have the same effects and results as
+// the same commands in separate entries.
+func TestBundleEqualsSeparateEntries(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		h := &history{T: t, a: fleetMachine(t), b: fleetMachine(t)}
-		bundled := fleetMachine(t)
+		h := &history{T: t, a: newThreeNodeMachine(t), b: newThreeNodeMachine(t)}
+		bundled := newThreeNodeMachine(t)
 		for range rapid.IntRange(3, 12).Draw(t, "bundles") {
 			var commands [][]byte
 			var want []Result
 			for range rapid.IntRange(2, 8).Draw(t, "commands") {
-				data, result := h.step()
+				data, result := h.applyRandomCommand()
 				commands, want = append(commands, data), append(want, result)
 			}
 			got := bundled.Apply(bundled.live.index+1, Bundle(commands))
-			if err := sameAnswers(got.Bundle, want); err != nil {
+			if err := compareResults(got.Bundle, want); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if got, want := timeless(t, bundled), timeless(t, h.a); !slices.Equal(got, want) {
+		if got, want := renderRowsWithoutIndex(t, bundled), renderRowsWithoutIndex(t, h.a); !slices.Equal(got, want) {
 			t.Fatalf("rows\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 		}
 		checkState(t, bundled)
 	})
 }
 
-// sameAnswers compares results but for the index, which the commands of a bundle share.
-func sameAnswers(got, want []Result) error {
+// compareResults returns an error if the results differ. It ignores the index, which the commands
+// of a bundle share.
+func compareResults(got, want []Result) error {
 	if len(got) != len(want) {
 		return fmt.Errorf("%d answers, want %d", len(got), len(want))
 	}
@@ -154,15 +157,15 @@ func sameAnswers(got, want []Result) error {
 	return nil
 }
 
-// timeless renders all rows but for the index in events.
-func timeless(t rapid.TB, m *Machine) []string {
+// renderRowsWithoutIndex renders all rows, omitting the log index of events.
+func renderRowsWithoutIndex(t rapid.TB, m *Machine) []string {
 	var rows []string
 	v := m.View()
 	for _, table := range v.tables() {
 		if table.tableName() == TableEvents {
 			continue
 		}
-		for key, data := range table.encoded() {
+		for key, data := range table.encodedRows() {
 			rows = append(rows, fmt.Sprintf("%s %s %x", table.tableName(), key, data))
 		}
 	}
@@ -179,21 +182,22 @@ func timeless(t rapid.TB, m *Machine) []string {
 	return rows
 }
 
-// TestBundleAnswersEach has a control: the answers of two commands that trade places are noticed.
-func TestBundleAnswersEach(t *testing.T) {
-	alone, together := smallMachine(t), smallMachine(t)
+// TestBundleReturnsResultPerCommand checks each result of a bundle. As a control, it verifies that
+// the comparison detects swapped results.
+func TestBundleReturnsResultPerCommand(t *testing.T) {
+	alone, together := newSmallMachine(t), newSmallMachine(t)
 	var commands [][]byte
 	var want []Result
 	for _, c := range []Command{
-		createShare("s2", 1), createShare("s3", 1), &DeleteShare{ID: "none"}, createShare("s4", -1), &CreateUser{cairn.User{Name: "bob", Role: cairn.UserAdmin}},
+		newCreateShare("s2", 1), newCreateShare("s3", 1), &DeleteShare{ID: "none"}, newCreateShare("s4", -1), &CreateUser{cairn.User{Name: "bob", Role: cairn.UserAdmin}},
 	} {
-		data := encoded(t, c)
+		data := encodeCommand(t, c)
 		commands = append(commands, data)
 		want = append(want, alone.Apply(alone.live.index+1, data))
 	}
 	index := together.live.index + 1
 	got := together.Apply(index, Bundle(commands))
-	if err := sameAnswers(got.Bundle, want); err != nil {
+	if err := compareResults(got.Bundle, want); err != nil {
 		t.Error(err)
 	}
 	for _, r := range append(slices.Clone(got.Bundle), got) {
@@ -205,21 +209,22 @@ func TestBundleAnswersEach(t *testing.T) {
 		for j := range i {
 			swapped := slices.Clone(got.Bundle)
 			swapped[i], swapped[j] = swapped[j], swapped[i]
-			if sameAnswers(swapped, want) == nil {
-				t.Errorf("answers %d and %d have traded places, and nobody noticed", i+1, j+1)
+			if compareResults(swapped, want) == nil {
+				t.Errorf("results %d and %d were swapped, but compare as equal", i+1, j+1)
 			}
 		}
 	}
 }
 
-// TestBundleIsOneState: nobody sees a part of a bundle, and who listens hears of it once.
-func TestBundleIsOneState(t *testing.T) {
-	m := smallMachine(t)
-	before, heard := m.View().Usage("web").Shares, 0
+// TestBundleIsAtomic checks that no reader sees part of a bundle, and that subscribers are notified
+// once per bundle.
+func TestBundleIsAtomic(t *testing.T) {
+	m := newSmallMachine(t)
+	before, notifications := m.View().Usage("web").Shares, 0
 	m.Subscribe(func([]Change) {
-		heard++
-		if now := m.View().Usage("web").Shares - before; now != int64(2*heard) {
-			t.Errorf("after bundle %d there are %d shares more", heard, now)
+		notifications++
+		if now := m.View().Usage("web").Shares - before; now != int64(2*notifications) {
+			t.Errorf("after bundle %d there are %d shares more", notifications, now)
 		}
 	})
 	done := make(chan struct{})
@@ -242,32 +247,33 @@ func TestBundleIsOneState(t *testing.T) {
 	const bundles = 200
 	for i := range bundles {
 		m.Apply(m.live.index+1, Bundle([][]byte{
-			encoded(t, createShare(fmt.Sprintf("a%d", i), 1)), encoded(t, createShare(fmt.Sprintf("b%d", i), 1)),
+			encodeCommand(t, newCreateShare(fmt.Sprintf("a%d", i), 1)), encodeCommand(t, newCreateShare(fmt.Sprintf("b%d", i), 1)),
 		}))
 	}
 	close(done)
 	readers.Wait()
-	if heard != bundles {
-		t.Errorf("heard %d times of %d bundles", heard, bundles)
+	if notifications != bundles {
+		t.Errorf("got %d notifications for %d bundles", notifications, bundles)
 	}
 	checkState(t, m)
 }
 
-// TestCheckpointInABundle: what counts is the digest after the whole entry, also if there are two checkpoints in it.
+// TestCheckpointInABundle checks that a checkpoint records the digest after the whole entry, even
+// if the entry has two checkpoints.
 func TestCheckpointInABundle(t *testing.T) {
-	m := smallMachine(t)
-	check := encoded(t, &Checkpoint{})
+	m := newSmallMachine(t)
+	check := encodeCommand(t, &Checkpoint{})
 	index := m.live.index + 1
-	m.Apply(index, Bundle([][]byte{encoded(t, createShare("s2", 1)), check, encoded(t, createShare("s3", 1)), check}))
+	m.Apply(index, Bundle([][]byte{encodeCommand(t, newCreateShare("s2", 1)), check, encodeCommand(t, newCreateShare("s3", 1)), check}))
 	at, digest := m.LastCheckpoint()
 	if at != index || digest != m.View().Digest() {
 		t.Errorf("remembers %016x at %d, want %016x at %d", digest, at, m.View().Digest(), index)
 	}
-	apply(t, m, &Checkpoint{PrevIndex: at, PrevDigest: digest})
+	mustApply(t, m, &Checkpoint{PrevIndex: at, PrevDigest: digest})
 	if at, diverged := m.Divergence(); diverged {
 		t.Errorf("a false alarm at entry %d", at)
 	}
-	m.Apply(m.live.index+1, Bundle([][]byte{encoded(t, createShare("s4", 1)), encoded(t, &Checkpoint{PrevIndex: index, PrevDigest: digest + 1})}))
+	m.Apply(m.live.index+1, Bundle([][]byte{encodeCommand(t, newCreateShare("s4", 1)), encodeCommand(t, &Checkpoint{PrevIndex: index, PrevDigest: digest + 1})}))
 	if at, diverged := m.Divergence(); !diverged || at != index {
 		t.Errorf("diverged %v at %d, want an alarm at %d", diverged, at, index)
 	}

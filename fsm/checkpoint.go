@@ -1,8 +1,8 @@
 package fsm
 
-// Checkpoint compares states. Every node remembers its own digest after this entry (all of it, if it is a bundle), and
-// compares the one that it remembers of entry PrevIndex with PrevDigest, which is the leader's. The first checkpoint of a
-// leader has PrevIndex 0.
+// Checkpoint detects state divergence between nodes. Every node records its own digest after this
+// log entry (the whole entry, if it is a bundle). It also compares the digest that it recorded at
+// PrevIndex with PrevDigest, which is the leader's. A leader's first checkpoint has PrevIndex 0.
 type Checkpoint struct {
 	PrevIndex  uint64
 	PrevDigest uint64
@@ -16,21 +16,22 @@ func (*Checkpoint) apply(tx *Tx) (string, error) {
 	return "", nil
 }
 
-// checkpointsKept is how many digests a node remembers of its own.
+// checkpointsKept is the number of its own checkpoint digests that a node retains.
 const checkpointsKept = 16
 
-// checkpoints is what this node remembers of checkpoints. It is not part of the replicated state: its whole purpose is to
-// differ when the state differs.
+// checkpoints holds this node's digests at recent checkpoints. It is not replicated, because it
+// must differ between nodes whose states differ.
 type checkpoints struct {
-	passed     []checkpoint // oldest first
+	recent     []checkpoint // recent checkpoints, oldest first
 	divergedAt uint64
 }
 
 type checkpoint struct{ index, digest uint64 }
 
-// differ reports whether the check shows, for the first time, that states differ.
-func (p *checkpoints) differ(c *Checkpoint) bool {
-	for _, old := range p.passed {
+// detectDivergence compares c with the recorded digests, and reports whether it found the first
+// mismatch.
+func (p *checkpoints) detectDivergence(c *Checkpoint) bool {
+	for _, old := range p.recent {
 		if old.index == c.PrevIndex && old.digest != c.PrevDigest && p.divergedAt == 0 {
 			p.divergedAt = c.PrevIndex
 			return true
@@ -39,21 +40,22 @@ func (p *checkpoints) differ(c *Checkpoint) bool {
 	return false
 }
 
-// pass remembers the digest after the entry of index.
-func (p *checkpoints) pass(index, digest uint64) {
-	p.passed = append(p.passed, checkpoint{index, digest})
-	if len(p.passed) > checkpointsKept {
-		p.passed = p.passed[1:]
+// recordDigest records the digest of the state after the log entry at index.
+func (p *checkpoints) recordDigest(index, digest uint64) {
+	p.recent = append(p.recent, checkpoint{index, digest})
+	if len(p.recent) > checkpointsKept {
+		p.recent = p.recent[1:]
 	}
 }
 
-// LastCheckpoint returns the newest checkpoint that this machine passed and its own digest there: what a leader puts into
-// the next one. Both are 0 if there was none since the machine was made or restored.
+// LastCheckpoint returns the log index of the newest applied checkpoint and this machine's digest
+// at that index. A leader puts both into its next checkpoint. They are 0 if the machine has applied
+// no checkpoint since it was created or restored.
 func (m *Machine) LastCheckpoint() (index, digest uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if n := len(m.checkpoints.passed); n > 0 {
-		return m.checkpoints.passed[n-1].index, m.checkpoints.passed[n-1].digest
+	if n := len(m.checkpoints.recent); n > 0 {
+		return m.checkpoints.recent[n-1].index, m.checkpoints.recent[n-1].digest
 	}
 	return 0, 0
 }

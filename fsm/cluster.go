@@ -2,8 +2,8 @@ package fsm
 
 import "github.com/cairn-storage/cairn"
 
-// InitCluster names the cluster and its first administrator, and creates the share type "default". It succeeds again for
-// the same cluster.
+// InitCluster records the cluster and its first administrator, and creates the share type
+// "default". It is idempotent for the same cluster ID.
 type InitCluster struct {
 	Cluster cairn.Cluster
 	Admin   cairn.User
@@ -23,24 +23,24 @@ func (c *InitCluster) apply(tx *Tx) (string, error) {
 		if old.ID == c.Cluster.ID {
 			return string(old.ID), nil
 		}
-		return "", cause(cairn.ErrExists, "cluster %s: this is cluster %s already", c.Cluster.ID, old.ID)
+		return "", wrapf(cairn.ErrExists, "cluster %s: this is cluster %s already", c.Cluster.ID, old.ID)
 	}
 	if c.Admin.Role != cairn.UserAdmin {
-		return "", cause(cairn.ErrInvalid, "user %q: the first user must be an administrator", c.Admin.Name)
+		return "", wrapf(cairn.ErrInvalid, "user %q: the first user must be an administrator", c.Admin.Name)
 	}
 	row := c.Cluster
 	row.CreatedAt = tx.meta.At
-	put(tx, tx.clusters, &row)
-	tx.event("cluster.created", "", clusterRef(&row), row.Name)
+	putRow(tx, tx.clusters, &row)
+	tx.emitEvent("cluster.created", "", clusterRef(&row), row.Name)
 	if _, err := (&CreateUser{c.Admin}).apply(tx); err != nil {
 		return "", err
 	}
-	_, err := (&CreateType{firstType()}).apply(tx)
+	_, err := (&CreateType{defaultShareType()}).apply(tx)
 	return string(row.ID), err
 }
 
-// firstType is the share type that every cluster starts with.
-func firstType() cairn.ShareType {
+// defaultShareType returns the share type that every cluster starts with.
+func defaultShareType() cairn.ShareType {
 	return cairn.ShareType{
 		Name: cairn.DefaultType, Description: "file shares with everything that pools offer", Format: cairn.FormatFiles,
 		Snapshots: true, Clone: true, Revert: true, MountSnapshots: true,

@@ -10,19 +10,21 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// BenchmarkLibraries compares this package's codec with msgpack/v5 on the same values. DESIGN.md has the results.
+// BenchmarkLibraries compares this package's codec with msgpack/v5 on the same values. DESIGN.md
+// has the results.
 func BenchmarkLibraries(b *testing.B) {
 	b.Run("share", compareLibraries[cairn.Share](true))
 	b.Run("replica", compareLibraries[cairn.Replica](true))
 	b.Run("command", compareLibraries[CreateShare](false))
 }
 
-// compareLibraries measures the value of the golden files. Only rows share their strings with the input.
+// compareLibraries returns a benchmark of both codecs on the golden files' value of T. Only rows
+// are decoded without copying their strings.
 func compareLibraries[T any](isRow bool) func(*testing.B) {
 	return func(b *testing.B) {
 		var value T
 		v, l := reflect.ValueOf(&value).Elem(), layoutOf(reflect.TypeFor[T]())
-		fill(v, new(int))
+		fillDistinct(v, new(int))
 		data := l.append(nil, v)
 
 		var out bytes.Buffer
@@ -33,7 +35,7 @@ func compareLibraries[T any](isRow bool) func(*testing.B) {
 		if err := encoder.Encode(&value); err != nil {
 			b.Fatal(err)
 		}
-		padded := bytes.Clone(out.Bytes()) // with the trailing zero fields that layout leaves out
+		padded := bytes.Clone(out.Bytes()) // This includes the trailing zero fields that layout omits.
 		measure := func(name string, do func() error) {
 			b.Run(name, func(b *testing.B) {
 				b.ReportAllocs()
@@ -47,9 +49,9 @@ func compareLibraries[T any](isRow bool) func(*testing.B) {
 		measure("encode/msgp", func() error { data = l.append(data[:0], v); return nil })
 		measure("encode/v5", func() error { out.Reset(); return encoder.Encode(&value) })
 		measure("decode/msgp", func() error {
-			d := decoder{rest: data, shares: isRow}
-			d.value(l, reflect.ValueOf(new(T)).Elem())
-			return d.end()
+			d := decoder{rest: data, zeroCopy: isRow}
+			d.readValue(l, reflect.ValueOf(new(T)).Elem())
+			return d.finish()
 		})
 		measure("decode/v5", func() error { return msgpack.Unmarshal(padded, new(T)) })
 	}

@@ -9,16 +9,16 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// decoder reads what layout.append wrote. It stops at the first error. It allocates only for values that it has read, so a corrupt length
-// cannot make it run out of memory.
+// decoder reads the output of layout.append and stops at the first error. It allocates only for
+// values that it has already read, so a corrupt length cannot exhaust memory.
 type decoder struct {
-	rest   []byte
-	err    error
-	shares bool // strings are parts of the input, not copies
+	rest     []byte
+	err      error
+	zeroCopy bool // decoded strings alias the input instead of copying it
 }
 
-// next reads one value with a function of the library.
-func next[T any](d *decoder, read func([]byte) (T, []byte, error)) (value T) {
+// readNext reads one value with the given msgp function.
+func readNext[T any](d *decoder, read func([]byte) (T, []byte, error)) (value T) {
 	if d.err == nil {
 		if value, d.rest, d.err = read(d.rest); d.err != nil {
 			d.err = fmt.Errorf("%w: %w", cairn.ErrCorrupt, d.err)
@@ -27,58 +27,59 @@ func next[T any](d *decoder, read func([]byte) (T, []byte, error)) (value T) {
 	return value
 }
 
-// end returns the first error. Bytes that are left are one, too.
-func (d *decoder) end() error {
+// finish returns the first decoding error, or an error if input is left over.
+func (d *decoder) finish() error {
 	if d.err == nil && len(d.rest) > 0 {
-		return cause(cairn.ErrCorrupt, "%d bytes too many", len(d.rest))
+		return wrapf(cairn.ErrCorrupt, "%d bytes too many", len(d.rest))
 	}
 	return d.err
 }
 
-// value reads into v, which is zero.
-func (d *decoder) value(l *layout, v reflect.Value) {
+// readValue decodes a value of layout l into v, which must be zero.
+func (d *decoder) readValue(l *layout, v reflect.Value) {
 	switch l.kind {
 	case kindString:
-		v.SetString(d.string())
+		v.SetString(d.readString())
 	case kindBool:
-		v.SetBool(next(d, msgp.ReadBoolBytes))
+		v.SetBool(readNext(d, msgp.ReadBoolBytes))
 	case kindUint:
-		v.SetUint(next(d, msgp.ReadUint64Bytes))
+		v.SetUint(readNext(d, msgp.ReadUint64Bytes))
 	case kindInt:
-		v.SetInt(next(d, msgp.ReadInt64Bytes))
+		v.SetInt(readNext(d, msgp.ReadInt64Bytes))
 	case kindStruct:
-		d.fields(l, v)
+		d.readStruct(l, v)
 	default:
-		d.nillable(l, v)
+		d.readNillable(l, v)
 	}
 }
 
-func (d *decoder) string() string {
-	text := next(d, msgp.ReadStringZC)
-	if d.shares && len(text) > 0 {
-		return shared(text)
+func (d *decoder) readString() string {
+	text := readNext(d, msgp.ReadStringZC)
+	if d.zeroCopy && len(text) > 0 {
+		return unsafeString(text)
 	}
 	return string(text)
 }
 
-func (d *decoder) fields(l *layout, v reflect.Value) {
-	switch n := int(next(d, msgp.ReadArrayHeaderBytes)); {
+func (d *decoder) readStruct(l *layout, v reflect.Value) {
+	switch n := int(readNext(d, msgp.ReadArrayHeaderBytes)); {
 	case d.err != nil:
 	case n < l.released:
-		d.err = cause(cairn.ErrCorrupt, "%s: %d fields, want %d at least", v.Type(), n, l.released)
+		d.err = wrapf(cairn.ErrCorrupt, "%s: %d fields, want %d at least", v.Type(), n, l.released)
 	case n > len(d.rest):
-		d.err = cause(cairn.ErrCorrupt, "%s: %d fields in %d bytes", v.Type(), n, len(d.rest))
+		d.err = wrapf(cairn.ErrCorrupt, "%s: %d fields in %d bytes", v.Type(), n, len(d.rest))
 	case n > len(l.fields):
-		d.err = cause(cairn.ErrUpgrade, "%s: %d fields, but this version knows %d", v.Type(), n, len(l.fields))
+		d.err = wrapf(cairn.ErrUpgrade, "%s: %d fields, but this version knows %d", v.Type(), n, len(l.fields))
 	default:
 		for _, f := range l.fields[:n] {
-			d.value(f.layout, v.FieldByIndex(f.index))
+			d.readValue(f.layout, v.FieldByIndex(f.index))
 		}
 	}
 }
 
-// nillable keeps nil and empty apart: they have different bytes, and so different digests.
-func (d *decoder) nillable(l *layout, v reflect.Value) {
+// readNillable decodes a pointer, slice or map. It preserves the difference between nil and empty,
+// which have different encodings and therefore different digests.
+func (d *decoder) readNillable(l *layout, v reflect.Value) {
 	if msgp.IsNil(d.rest) {
 		d.rest = d.rest[1:]
 		return
@@ -86,22 +87,22 @@ func (d *decoder) nillable(l *layout, v reflect.Value) {
 	switch l.kind {
 	case kindPointer:
 		v.Set(reflect.New(v.Type().Elem()))
-		d.value(l.element, v.Elem())
+		d.readValue(l.element, v.Elem())
 	case kindBytes:
-		v.SetBytes(append([]byte{}, next(d, msgp.ReadBytesZC)...))
+		v.SetBytes(append([]byte{}, readNext(d, msgp.ReadBytesZC)...))
 	case kindMap:
 		pairs := make(map[string]string)
-		for n := next(d, msgp.ReadMapHeaderBytes); n > 0 && d.err == nil; n-- {
-			key := d.string()
-			pairs[key] = d.string()
+		for n := readNext(d, msgp.ReadMapHeaderBytes); n > 0 && d.err == nil; n-- {
+			key := d.readString()
+			pairs[key] = d.readString()
 		}
 		v.Set(reflect.ValueOf(pairs))
 	case kindSlice:
 		v.Set(reflect.MakeSlice(v.Type(), 0, 0))
-		for i, n := 0, int(next(d, msgp.ReadArrayHeaderBytes)); i < n && d.err == nil; i++ {
+		for i, n := 0, int(readNext(d, msgp.ReadArrayHeaderBytes)); i < n && d.err == nil; i++ {
 			v.Grow(1)
 			v.SetLen(i + 1)
-			d.value(l.element, v.Index(i))
+			d.readValue(l.element, v.Index(i))
 		}
 	}
 }

@@ -8,8 +8,9 @@ import (
 	"github.com/tinylib/msgp/msgp"
 )
 
-// append writes v as msgpack. Structs are arrays, so a field costs no name. Map keys are sorted and integers are as short as possible, so equal
-// values have equal bytes.
+// append appends the msgpack encoding of v to out. Structs are encoded as arrays, without field
+// names. Map keys are sorted and integers use their shortest form, so equal values have equal
+// bytes.
 func (l *layout) append(out []byte, v reflect.Value) []byte {
 	switch l.kind {
 	case kindString:
@@ -24,7 +25,7 @@ func (l *layout) append(out []byte, v reflect.Value) []byte {
 		}
 		return msgp.AppendInt64(out, v.Int())
 	case kindStruct:
-		fields := l.fields[:l.length(v)]
+		fields := l.fields[:l.numEncodedFields(v)]
 		out = msgp.AppendArrayHeader(out, uint32(len(fields)))
 		for _, f := range fields {
 			out = f.layout.append(out, v.FieldByIndex(f.index))

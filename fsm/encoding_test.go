@@ -16,16 +16,16 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// TestGoldenBytes holds the encoding of every command against the bytes in testdata/encoding.txt. The file is frozen: a line
-// that was released never changes, because logs of older releases hold such bytes. A new command adds a line. Fields that came
-// to a command later are zero in these lines.
+// TestGoldenBytes compares the encoding of every command with testdata/encoding.txt. A released
+// line never changes, because the logs of older releases contain those bytes. A new command adds a
+// line. Fields that were added to a command later are zero in these lines.
 func TestGoldenBytes(t *testing.T) {
 	golden := readGolden(t)
 	for op := range Op(255) {
 		construct, ok := ops[op]
 		if !ok {
 			if golden[op] != "" {
-				t.Errorf("op %d has golden bytes, but is not in the table: numbers are never given up", op)
+				t.Errorf("op %d has golden bytes, but is not in the table: op numbers must never be removed", op)
 			}
 			continue
 		}
@@ -34,8 +34,8 @@ func TestGoldenBytes(t *testing.T) {
 			t.Errorf("op %d makes a %T, which says that it is op %d", op, c, c.op())
 		}
 		meta, n := Meta{}, 0
-		fill(reflect.ValueOf(&meta).Elem(), &n)
-		fill(reflect.ValueOf(c).Elem(), &n)
+		fillDistinct(reflect.ValueOf(&meta).Elem(), &n)
+		fillDistinct(reflect.ValueOf(c).Elem(), &n)
 		data := Encode(meta, c)
 		line := fmt.Sprintf("%d %s %s", op, reflect.TypeOf(c).Elem().Name(), hex.EncodeToString(data))
 		switch golden[op] {
@@ -69,7 +69,8 @@ func readGolden(t *testing.T) map[Op]string {
 	return golden
 }
 
-// TestGoldenRows does the same for the rows of every table, with the bytes in testdata/rows.txt: snapshots of the state hold them.
+// TestGoldenRows compares the encoding of every table's rows with testdata/rows.txt, because state
+// snapshots contain those bytes.
 func TestGoldenRows(t *testing.T) {
 	data, err := os.ReadFile(filepath.Join("testdata", "rows.txt"))
 	if err != nil {
@@ -83,7 +84,7 @@ func TestGoldenRows(t *testing.T) {
 	for _, table := range newView().tables() {
 		name := string(table.tableName())
 		row, n := reflect.New(rowType(table)).Elem(), 0
-		fill(row, &n)
+		fillDistinct(row, &n)
 		if line := name + " " + hex.EncodeToString(layoutOf(row.Type()).append(nil, row)); line != golden[name] {
 			t.Errorf("rows of %s are encoded differently from what older snapshots hold:\n got %s\nwant %s", name, line, golden[name])
 		}
@@ -94,33 +95,33 @@ func TestGoldenRows(t *testing.T) {
 	}
 }
 
-// rowType finds the type of the table's rows in that of its function that makes keys of them.
+// rowType returns the row type of a table, taken from the parameter of its key function.
 func rowType(table anyTable) reflect.Type {
 	key, _ := reflect.TypeOf(table).Elem().FieldByName("key")
 	return key.Type.In(0).Elem()
 }
 
-// fill gives every field of the first release a value of its own, so that two fields that trade places are noticed. Those that came later
-// stay zero.
-func fill(v reflect.Value, n *int) {
+// fillDistinct gives every first-release field a distinct value, so that swapped fields are
+// detected. Later fields stay zero.
+func fillDistinct(v reflect.Value, n *int) {
 	*n++
 	switch v.Kind() {
 	case reflect.Struct:
 		for i := range v.NumField() {
 			if _, later := v.Type().Field(i).Tag.Lookup("since"); !later {
-				fill(v.Field(i), n)
+				fillDistinct(v.Field(i), n)
 			}
 		}
 	case reflect.Slice:
 		v.Set(reflect.MakeSlice(v.Type(), 2, 2))
 		for i := range v.Len() {
-			fill(v.Index(i), n)
+			fillDistinct(v.Index(i), n)
 		}
 	case reflect.Map:
 		v.Set(reflect.ValueOf(map[string]string{"z": "1", "a": "2", "m": "3"}).Convert(v.Type()))
 	case reflect.Pointer:
 		v.Set(reflect.New(v.Type().Elem()))
-		fill(v.Elem(), n)
+		fillDistinct(v.Elem(), n)
 	case reflect.String:
 		v.SetString(fmt.Sprintf("v%d", *n))
 	case reflect.Bool:
@@ -128,13 +129,13 @@ func fill(v reflect.Value, n *int) {
 	case reflect.Uint8, reflect.Uint32, reflect.Uint64:
 		v.SetUint(uint64(*n))
 	case reflect.Int64:
-		v.SetInt(int64(*n) << (*n % 40)) // of all encoded widths
+		v.SetInt(int64(*n) << (*n % 40)) // The shift covers all encoded widths.
 	default:
 		panic("a kind of field that fill does not know: " + v.Type().String())
 	}
 }
 
-// TestMapsAreSorted makes sure that the only maps in commands are of the type whose keys the encoder sorts.
+// TestMapsAreSorted checks that commands contain only the map type whose keys the encoder sorts.
 func TestMapsAreSorted(t *testing.T) {
 	var visit func(path string, typ reflect.Type)
 	visit = func(path string, typ reflect.Type) {
@@ -163,7 +164,7 @@ func TestMapsAreSorted(t *testing.T) {
 	}
 }
 
-func TestDecodeRefuses(t *testing.T) {
+func TestDecodeRejectsMalformedInput(t *testing.T) {
 	good := Encode(Meta{Token: "t"}, &DeleteShare{ID: "s"})
 	for _, c := range []struct {
 		name string
@@ -189,12 +190,13 @@ func TestDecodeRefuses(t *testing.T) {
 	}
 }
 
-// FuzzDecode: whatever the bytes are, Decode neither panics nor takes memory that they do not account for; what it accepts
-// survives another round; and no command that can be decoded makes the machine panic or leave rows behind when refused.
+// FuzzDecode checks that Decode neither panics nor allocates excessively on any input, that decoded
+// commands round-trip, and that no decoded command panics the machine or changes rows when it is
+// rejected.
 func FuzzDecode(f *testing.F) {
 	for op := range ops {
 		c, n := ops[op](), 0
-		fill(reflect.ValueOf(c).Elem(), &n)
+		fillDistinct(reflect.ValueOf(c).Elem(), &n)
 		data := Encode(Meta{}, c)
 		f.Add(data)
 	}
@@ -203,12 +205,12 @@ func FuzzDecode(f *testing.F) {
 		if err != nil {
 			return
 		}
-		again := Encode(meta, c)
-		meta2, c2, err := Decode(again)
+		reencoded := Encode(meta, c)
+		meta2, c2, err := Decode(reencoded)
 		if err != nil || meta2 != meta || !reflect.DeepEqual(c2, c) {
 			t.Fatalf("second round: %+v %+v, %v", meta2, c2, err)
 		}
-		m := smallMachine(t)
+		m := newSmallMachine(t)
 		before := m.View()
 		result := m.Apply(before.Index()+1, data)
 		if result.Err != nil && m.View().Digest() != before.Digest() {
@@ -218,21 +220,22 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// smallMachine has one of everything, under the identifiers that fill gives to the commands of the corpus where it can.
-func smallMachine(t rapid.TB) *Machine {
+// newSmallMachine returns a machine with one node, pool, share, snapshot and access rule. Where
+// possible, their IDs are those that fillDistinct gives to the commands of the fuzz corpus.
+func newSmallMachine(t rapid.TB) *Machine {
 	t.Helper()
 	m := New()
-	apply(t, m, &InitCluster{Cluster: cairn.Cluster{ID: "c1", Name: "lab"}, Admin: cairn.User{Name: "alice", Role: cairn.UserAdmin}})
-	apply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "n1:1", CommandVersion: 1}})
-	apply(t, m, &RegisterPools{Node: "n1", Pools: []cairn.Pool{bigPool("n1", "fast")}})
-	apply(t, m, createShare("s1", 1<<30))
-	apply(t, m, &ReportReplica{Node: "n1", Replica: "r-s1", Generation: 1, Epoch: 1, Have: cairn.ReplicaHave{Presence: cairn.Present, Size: 1 << 30}})
-	apply(t, m, &CreateSnapshot{cairn.Snapshot{ID: "p1", Share: "s1", Name: "p1"}})
-	apply(t, m, &AllowAccess{cairn.AccessRule{ID: "a1", Share: "s1", Kind: cairn.AccessIP, Who: "10.0.0.1", Level: cairn.AccessRW}})
+	mustApply(t, m, &InitCluster{Cluster: cairn.Cluster{ID: "c1", Name: "lab"}, Admin: cairn.User{Name: "alice", Role: cairn.UserAdmin}})
+	mustApply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "n1:1", CommandVersion: 1}})
+	mustApply(t, m, &RegisterPools{Node: "n1", Pools: []cairn.Pool{newBigPool("n1", "fast")}})
+	mustApply(t, m, newCreateShare("s1", 1<<30))
+	mustApply(t, m, &ReportReplica{Node: "n1", Replica: "r-s1", Generation: 1, Epoch: 1, Have: cairn.ReplicaHave{Presence: cairn.Present, Size: 1 << 30}})
+	mustApply(t, m, &CreateSnapshot{cairn.Snapshot{ID: "p1", Share: "s1", Name: "p1"}})
+	mustApply(t, m, &AllowAccess{cairn.AccessRule{ID: "a1", Share: "s1", Kind: cairn.AccessIP, Who: "10.0.0.1", Level: cairn.AccessRW}})
 	return m
 }
 
-func bigPool(node cairn.NodeID, name string) cairn.Pool {
+func newBigPool(node cairn.NodeID, name string) cairn.Pool {
 	return cairn.Pool{
 		ID: cairn.MakePoolID(node, name), Node: node, Name: name, Driver: "dir", Total: 1 << 60, OverSubscriptionPercent: 100,
 		Capabilities: []cairn.Capability{cairn.CapAdopt, cairn.CapClone, cairn.CapReplicate, cairn.CapResize, cairn.CapRevert, cairn.CapSnapshot},
@@ -240,7 +243,7 @@ func bigPool(node cairn.NodeID, name string) cairn.Pool {
 	}
 }
 
-func createShare(name string, size int64) *CreateShare {
+func newCreateShare(name string, size int64) *CreateShare {
 	return &CreateShare{
 		Share: cairn.Share{
 			ID: cairn.ShareID(name), Project: "web", Name: name, Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV,
@@ -250,18 +253,18 @@ func createShare(name string, size int64) *CreateShare {
 	}
 }
 
-// apply fails the test if the command is refused.
-func apply(t rapid.TB, m *Machine, c Command) Result {
+// mustApply applies the command and fails the test if it is rejected.
+func mustApply(t rapid.TB, m *Machine, c Command) Result {
 	t.Helper()
-	result := try(t, m, Meta{At: 1}, c)
+	result := tryApply(t, m, Meta{At: 1}, c)
 	if result.Err != nil {
 		t.Fatalf("%T: %v", c, result.Err)
 	}
 	return result
 }
 
-// try applies the command as the next entry of the log.
-func try(t rapid.TB, m *Machine, meta Meta, c Command) Result {
+// tryApply applies the command as the next log entry and returns its result.
+func tryApply(t rapid.TB, m *Machine, meta Meta, c Command) Result {
 	t.Helper()
 	data := Encode(meta, c)
 	return m.Apply(m.live.index+1, data)

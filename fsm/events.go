@@ -8,57 +8,60 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Each project retains its newest eventsKept events, and so does the cluster. maxEvents bounds the
-// sum. Before tenancyVersion, eventsKept bounded the sum.
+// Each project retains its newest eventsKept events, and so does the cluster. maxEvents limits the
+// total. Before tenancyVersion, the total is limited to eventsKept.
 const (
 	eventsKept = 16384
 	maxEvents  = 8 * eventsKept
 )
 
-// horizon is the newest event of a project that has been evicted.
+// horizon records the newest evicted event of a project.
 type horizon struct {
-	Project cairn.ProjectID // "" is the cluster
+	Project cairn.ProjectID // "" for events of the cluster itself
 	Seq     uint64
 }
 
-// event appends to the journal what happened: a kind of event, or kind/variant, of cairn's table of texts, with the arguments of that text. Seq has
-// no gaps, so a reader can tell that it missed nothing.
-func (tx *Tx) event(what string, project cairn.ProjectID, ref cairn.Ref, args ...any) {
-	tx.eventOf(tx.ownerOf(ref), what, project, ref, args...)
+// emitEvent appends an event to the event log. name is a "kind" or "kind/variant" from package
+// cairn's table of event texts, and args are that text's arguments. Sequence numbers have no gaps,
+// so a reader can detect missed events.
+func (tx *Tx) emitEvent(name string, project cairn.ProjectID, ref cairn.Ref, args ...any) {
+	tx.emitEventForShare(tx.owningShare(ref), name, project, ref, args...)
 }
 
-// eventOf is event for a snapshot or replica of the share whose row may be gone.
-func (tx *Tx) eventOf(share cairn.ShareID, what string, project cairn.ProjectID, ref cairn.Ref, args ...any) {
-	kind, variant, _ := strings.Cut(what, "/")
+// emitEventForShare is like emitEvent but takes the owning share explicitly. Use it for a snapshot
+// or replica whose row may already be removed.
+func (tx *Tx) emitEventForShare(share cairn.ShareID, name string, project cairn.ProjectID, ref cairn.Ref, args ...any) {
+	kind, variant, _ := strings.Cut(name, "/")
 	row := &cairn.Event{Seq: tx.LastEvent() + 1, Index: tx.index, At: tx.meta.At, Kind: kind, Project: project, Ref: ref, Variant: variant}
 	for _, arg := range args {
 		row.Args = append(row.Args, fmt.Sprint(arg))
 	}
-	if tx.knows(argsVersion) {
+	if tx.hasVersion(eventArgsVersion) {
 		row.Share = share
-		if user, asked := strings.CutPrefix(tx.meta.Actor, "user/"); asked {
+		if user, isUser := strings.CutPrefix(tx.meta.Actor, "user/"); isUser {
 			row.User, row.Address, row.Via = user, tx.meta.Address, tx.meta.Via
 		}
 	} else {
 		row.Text, row.Args, row.Variant = row.Message(), nil, ""
 	}
-	put(tx, tx.events, row)
+	putRow(tx, tx.events, row)
 	if tx.events.len() <= eventsKept {
 		return
 	}
-	if !tx.knows(tenancyVersion) {
-		remove(tx, tx.events, numberKey(tx.FirstEvent()))
+	if !tx.hasVersion(tenancyVersion) {
+		removeRow(tx, tx.events, numberKey(tx.FirstEvent()))
 		return
 	}
-	if old := evictable(tx.events, retention{eventsKept, maxEvents}, eventsByProject, row, func(e *cairn.Event) uint64 { return e.Seq }); old != nil {
-		remove(tx, tx.events, numberKey(old.Seq))
-		put(tx, tx.horizons, &horizon{old.Project, old.Seq})
+	if old := rowToEvict(tx.events, retention{eventsKept, maxEvents}, eventsByProject, row, func(e *cairn.Event) uint64 { return e.Seq }); old != nil {
+		removeRow(tx, tx.events, numberKey(old.Seq))
+		putRow(tx, tx.horizons, &horizon{old.Project, old.Seq})
 	}
 }
 
-// EventsOf is Events for one project; "" selects the events of the cluster itself.
+// EventsOf is like Events but yields the events of one project. "" selects the events of the
+// cluster itself.
 func (v *View) EventsOf(project cairn.ProjectID, after uint64) iter.Seq[*cairn.Event] {
-	return v.events.byFrom(eventsByProject, ownerKey(project), indexKey(ownerKey(project), numberKey(after+1)))
+	return v.events.scanIndexFrom(eventsByProject, ownerKey(project), indexKey(ownerKey(project), numberKey(after+1)))
 }
 
 // EventHorizon returns the Seq after which no event of the project has been evicted. "" selects all
@@ -67,7 +70,7 @@ func (v *View) EventHorizon(project cairn.ProjectID) uint64 {
 	seq := max(v.FirstEvent(), 1) - 1
 	if project == "" {
 		newest, _ := v.horizons.indexes[horizonsBySeq].last()
-		return max(seq, numberOf(newest))
+		return max(seq, parseNumberKey(newest))
 	}
 	if h := v.horizons.get(ownerKey(project)); h != nil {
 		return max(seq, h.Seq)
@@ -75,11 +78,11 @@ func (v *View) EventHorizon(project cairn.ProjectID) uint64 {
 	return seq
 }
 
-// HasEvent reports whether the event is retained.
+// HasEvent reports whether the event with this sequence number is still retained.
 func (v *View) HasEvent(seq uint64) bool { return v.events.get(numberKey(seq)) != nil }
 
-// ownerOf is the share of a snapshot or replica; "" of anything else.
-func (tx *Tx) ownerOf(ref cairn.Ref) cairn.ShareID {
+// owningShare returns the share of a snapshot or replica, or "" for any other resource.
+func (tx *Tx) owningShare(ref cairn.Ref) cairn.ShareID {
 	switch ref.Kind {
 	case cairn.KindSnapshot:
 		if snap := tx.Snapshot(cairn.SnapshotID(ref.ID)); snap != nil {

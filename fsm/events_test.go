@@ -8,15 +8,15 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// TestEventsOfBothForms: once every node knows command version 3, events have arguments instead of a text. People see no difference, also
-// when the state comes from a snapshot.
-func TestEventsOfBothForms(t *testing.T) {
-	m := smallMachine(t)
+// TestEventTextIsSameInBothFormats checks that events have arguments instead of a text from command
+// version 3 on, and that users see the same message, also after a restore from a snapshot.
+func TestEventTextIsSameInBothFormats(t *testing.T) {
+	m := newSmallMachine(t)
 	quota := &SetQuota{cairn.Quota{Project: "web", Limits: cairn.Limits{Shares: 7, Bytes: 3 << 30, Snapshots: cairn.Unlimited, SnapshotBytes: cairn.Unlimited}}}
-	apply(t, m, quota)
-	apply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "n1:1", CommandVersion: 3}})
-	apply(t, m, quota)
-	v := restored(t, m).View()
+	mustApply(t, m, quota)
+	mustApply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "n1:1", CommandVersion: 3}})
+	mustApply(t, m, quota)
+	v := cloneViaSnapshot(t, m).View()
 	events := slices.Collect(v.Events(v.LastEvent() - 2))
 	before, after := events[0], events[1]
 	const text = "quota of project web set to 7 shares, 3GiB, unlimited snapshots, unlimited of snapshots"
@@ -28,9 +28,10 @@ func TestEventsOfBothForms(t *testing.T) {
 	}
 }
 
-// TestWhoAsked: events name the user who asked, but only when every node can read that. Nodes are no users.
-func TestWhoAsked(t *testing.T) {
-	m := smallMachine(t)
+// TestEventsRecordRequestingUser checks that events name the requesting user once every node can
+// decode that, and never name a node as a user.
+func TestEventsRecordRequestingUser(t *testing.T) {
+	m := newSmallMachine(t)
 	ann := Meta{At: 1, Actor: "user/ann", Address: "10.0.0.5", Via: cairn.ViaGRPC}
 	for _, step := range []struct {
 		version uint32
@@ -41,12 +42,12 @@ func TestWhoAsked(t *testing.T) {
 		{3, ann, cairn.Event{User: "ann", Address: "10.0.0.5", Via: cairn.ViaGRPC}},
 		{3, Meta{At: 1, Actor: "node/n1"}, cairn.Event{}},
 	} {
-		apply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "n1:1", CommandVersion: step.version}})
+		mustApply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "n1:1", CommandVersion: step.version}})
 		known := step.meta.KnownTo(m.View().CommandVersion())
 		if step.version < 3 && known != (Meta{At: 1, Actor: "user/ann"}) {
 			t.Errorf("older nodes would have to read %+v", known)
 		}
-		if result := try(t, m, known, &DrainNode{Node: "n1", Draining: !m.View().Node("n1").Draining}); result.Err != nil {
+		if result := tryApply(t, m, known, &DrainNode{Node: "n1", Draining: !m.View().Node("n1").Draining}); result.Err != nil {
 			t.Fatal(result.Err)
 		}
 		v := m.View()

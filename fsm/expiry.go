@@ -7,17 +7,19 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// ExpireShare purges a share whose time in the recycle bin is over. The node of its active replica
-// sends it. Binned is when the share was deleted, so a share that was restored since is safe.
+// ExpireShare purges a share whose retention in the recycle bin has expired. The node of its active
+// replica proposes it. Binned is the deletion time, so a share that has since been restored is not
+// purged.
 type ExpireShare struct {
 	Node   cairn.NodeID
 	ID     cairn.ShareID
 	Binned int64
 }
 
-// ExpireTask fails a promotion, or a revert in its check phase, that has run for Overdue nanoseconds.
-// Node is the node of the share's or the group's actor, or "" for the leader. Replica is that of the
-// task: a rollback changes it, so a second ExpireTask cannot cancel the rollback.
+// ExpireTask fails a promotion, or a revert in its check phase, that has run for Overdue
+// nanoseconds. Node is the node of the share's or the group's actor, or "" for the leader. Replica
+// must match the task's target replica. A rollback changes that target, so a repeated ExpireTask
+// cannot cancel the rollback.
 type ExpireTask struct {
 	Node    cairn.NodeID
 	Share   cairn.ShareID
@@ -33,12 +35,12 @@ func (*ExpireTask) op() Op           { return OpExpireTask }
 func (c *ExpireTask) target() string { return "share/" + string(c.Share) }
 
 func (c *ExpireShare) apply(tx *Tx) (string, error) {
-	share, err := tx.home(c.ID, c.Node)
+	share, err := tx.shareActiveOn(c.ID, c.Node)
 	if err != nil {
 		return "", err
 	}
 	if c.Binned == 0 {
-		return "", cause(cairn.ErrInvalid, "%s: only a share in the recycle bin can expire", share.Ref())
+		return "", wrapf(cairn.ErrInvalid, "%s: only a share in the recycle bin can expire", share.Ref())
 	}
 	return (&DeleteShare{ID: c.ID, Binned: c.Binned}).apply(tx)
 }
@@ -46,10 +48,10 @@ func (c *ExpireShare) apply(tx *Tx) (string, error) {
 func (c *ExpireTask) apply(tx *Tx) (string, error) {
 	task := tx.Task(c.Share)
 	if !task.Running() || task.ID != c.Task || task.Replica != c.Replica {
-		return "", cause(cairn.ErrStale, "task %s: has ended or is being rolled back", c.Task)
+		return "", wrapf(cairn.ErrStale, "task %s: has ended or is being rolled back", c.Task)
 	}
 	if c.Node != "" && (task.Group == "" || tx.HomeOfGroup(task.Group) != c.Node) {
-		if _, err := tx.home(c.Share, c.Node); err != nil {
+		if _, err := tx.shareActiveOn(c.Share, c.Node); err != nil {
 			return "", err
 		}
 	}
@@ -59,7 +61,7 @@ func (c *ExpireTask) apply(tx *Tx) (string, error) {
 	node := tx.Node(tx.Replica(tx.Share(c.Share).Active).Node)
 	why := fmt.Sprintf("node %s did not finish its check within %s", node.Name, time.Duration(c.Overdue))
 	if !tx.abortRevert(c.Share, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultTimeout, Message: why}) {
-		return "", cause(cairn.ErrStale, "task %s: has no deadline", c.Task)
+		return "", wrapf(cairn.ErrStale, "task %s: has no deadline", c.Task)
 	}
 	return string(c.Task), nil
 }

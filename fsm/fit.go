@@ -8,39 +8,41 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Fit is what a replica asks of a pool, apart from space. Placement judges every pool by it, and the state machine the one that was
-// chosen: the same rules, so that what one of them proposes the other takes.
+// Fit describes what a replica requires of a pool, apart from space. Placement checks every pool
+// against it, and the state machine checks the chosen pool. Both use the same rules, so the state
+// machine accepts what placement proposes.
 type Fit struct {
 	Type     *cairn.ShareType
 	Protocol cairn.Protocol
-	// Driver is the only driver that will do, such as that of the other replicas; "" is any.
+	// Driver is the required pool driver, such as that of the other replicas. "" allows any driver.
 	Driver string
-	// Replicated: there are replicas that follow the active one, or will be, whether the type promises that or not.
+	// Replicated is set if the share has or will have standbys, even if its type does not specify
+	// replication.
 	Replicated bool
-	// Needs are capabilities beyond those that the type asks for, such as clone or adopt.
+	// Needs lists required capabilities beyond those of the type, such as clone or adopt.
 	Needs []cairn.Capability
 }
 
-// Misfit is the first rule that a pool does not keep.
+// Misfit describes the first rule that a pool violates.
 type Misfit struct {
 	Rule   string
-	Reason string // of the pool, for people
-	Never  bool   // neither time nor space changes it
+	Reason string // human-readable reason why the pool does not fit
+	Never  bool   // the mismatch is permanent: neither waiting nor free space helps
 }
 
-// fitRules are asked in this order. What can never change comes first, so that the reason which is shown is the one that waiting does not
-// help against.
+// fitRules lists the rules in the order in which they are checked. Permanent rules come first, so
+// that users see the reason that waiting cannot fix.
 var fitRules = []struct {
 	name  string
 	never bool
-	since uint32 // the command version from which on the state machine has the rule, too
+	since uint32 // first command version in which the state machine enforces the rule
 	check func(*Fit, *cairn.Node, *cairn.Pool) string
 }{
-	{"driver", true, 0, (*Fit).driver},
-	{"protocol", true, 0, (*Fit).protocol},
-	{"protocol", true, 0, (*Fit).gate},
-	{"protocol", true, writersVersion, (*Fit).writers},
-	{"capability", true, 0, (*Fit).capability},
+	{"driver", true, 0, (*Fit).driverMismatch},
+	{"protocol", true, 0, (*Fit).protocolMismatch},
+	{"protocol", true, 0, (*Fit).fenceMismatch},
+	{"protocol", true, writersVersion, (*Fit).liveSnapshotMismatch},
+	{"capability", true, 0, (*Fit).capabilityMismatch},
 	{"node", false, 0, func(_ *Fit, n *cairn.Node, _ *cairn.Pool) string {
 		if n == nil {
 			return "is not a member of the cluster"
@@ -50,9 +52,11 @@ var fitRules = []struct {
 		}
 		return "the node is " + string(n.State)
 	}},
-	{"draining", false, 0, func(_ *Fit, n *cairn.Node, _ *cairn.Pool) string { return unless(!n.Draining, "the node is draining") }},
+	{"draining", false, 0, func(_ *Fit, n *cairn.Node, _ *cairn.Pool) string {
+		return reasonUnless(!n.Draining, "the node is draining")
+	}},
 	{"frozen", false, 0, func(_ *Fit, _ *cairn.Node, p *cairn.Pool) string {
-		return unless(!p.Frozen, "takes no new replicas until it is thawed")
+		return reasonUnless(!p.Frozen, "takes no new replicas until it is thawed")
 	}},
 	{"fault", false, 0, func(_ *Fit, _ *cairn.Node, p *cairn.Pool) string {
 		if p.Fault.Healthy() {
@@ -62,14 +66,15 @@ var fitRules = []struct {
 	}},
 }
 
-// Check returns nil if the pool fits. node is nil if the pool's node is not a member.
+// Check returns the first rule that the pool violates, or nil if it fits. node is nil if the pool's
+// node is not a cluster member.
 func (f *Fit) Check(node *cairn.Node, pool *cairn.Pool) *Misfit {
-	return f.check(node, pool, func(uint32) bool { return true })
+	return f.checkRules(node, pool, func(uint32) bool { return true })
 }
 
-func (f *Fit) check(node *cairn.Node, pool *cairn.Pool, knows func(version uint32) bool) *Misfit {
+func (f *Fit) checkRules(node *cairn.Node, pool *cairn.Pool, supportsVersion func(version uint32) bool) *Misfit {
 	for _, rule := range fitRules {
-		if !knows(rule.since) {
+		if !supportsVersion(rule.since) {
 			continue
 		}
 		if reason := rule.check(f, node, pool); reason != "" {
@@ -79,14 +84,14 @@ func (f *Fit) check(node *cairn.Node, pool *cairn.Pool, knows func(version uint3
 	return nil
 }
 
-func unless(fits bool, reason string) string {
+func reasonUnless(fits bool, reason string) string {
 	if fits {
 		return ""
 	}
 	return reason
 }
 
-func (f *Fit) driver(_ *cairn.Node, p *cairn.Pool) string {
+func (f *Fit) driverMismatch(_ *cairn.Node, p *cairn.Pool) string {
 	if f.Driver != "" && f.Driver != p.Driver {
 		return fmt.Sprintf("is %s, the other replicas are %s", p.Driver, f.Driver)
 	}
@@ -96,42 +101,47 @@ func (f *Fit) driver(_ *cairn.Node, p *cairn.Pool) string {
 	return "is " + p.Driver + ", type " + f.Type.Name + " wants " + f.Type.Driver
 }
 
-func (f *Fit) protocol(_ *cairn.Node, p *cairn.Pool) string {
+func (f *Fit) protocolMismatch(_ *cairn.Node, p *cairn.Pool) string {
 	switch {
 	case f.Protocol == "" || slices.Contains(p.Protocols, f.Protocol):
 		return ""
 	case len(p.Protocols) == 0:
 		return fmt.Sprintf("serves no protocol, so not %s", f.Protocol)
 	}
-	return fmt.Sprintf("serves %s, not %s", commas(p.Protocols), f.Protocol)
+	return fmt.Sprintf("serves %s, not %s", joinWithCommas(p.Protocols), f.Protocol)
 }
 
-// gate is needed where a type promises that a failover happens by itself.
-func (f *Fit) gate(_ *cairn.Node, p *cairn.Pool) string {
+// fenceMismatch returns a reason if the type has automatic failover and the pool's node cannot
+// fence clients, or else "".
+func (f *Fit) fenceMismatch(_ *cairn.Node, p *cairn.Pool) string {
 	if !f.Type.NeedsGate(f.Protocol) || slices.Contains(p.Capabilities, cairn.CapFence) {
 		return ""
 	}
 	return fmt.Sprintf("its node cannot block clients of %s, which failover=auto needs; the notes of the pool say why", f.Protocol)
 }
 
-// writers whom nobody can hold write on while a snapshot is cut.
-func (f *Fit) writers(_ *cairn.Node, p *cairn.Pool) string {
-	if f.Protocol == "" || f.Protocol.Traits().Holds || !f.replicates() || slices.Contains(p.Capabilities, cairn.CapLiveSnapshot) {
+// liveSnapshotMismatch returns a reason if replication needs snapshots while clients write and the
+// pool cannot take them, or else "". Such snapshots are needed if the protocol cannot quiesce its
+// clients.
+func (f *Fit) liveSnapshotMismatch(_ *cairn.Node, p *cairn.Pool) string {
+	if f.Protocol == "" || f.Protocol.Traits().Holds || !f.needsReplication() || slices.Contains(p.Capabilities, cairn.CapLiveSnapshot) {
 		return ""
 	}
 	return fmt.Sprintf("%s cannot create snapshots while clients of %s write, which replicas need; use %s, or another driver",
 		p.Driver, f.Protocol, cairn.Protocols(f.Protocol.Traits().Format)[0])
 }
 
-func (f *Fit) replicates() bool { return f.Replicated || f.Type.Replication != cairn.ReplicationNone }
+func (f *Fit) needsReplication() bool {
+	return f.Replicated || f.Type.Replication != cairn.ReplicationNone
+}
 
-func (f *Fit) capability(_ *cairn.Node, p *cairn.Pool) string {
+func (f *Fit) capabilityMismatch(_ *cairn.Node, p *cairn.Pool) string {
 	var missing []cairn.Capability
 	for _, need := range [...]struct {
 		by         bool
 		capability cairn.Capability
 	}{
-		{f.Type.Snapshots, cairn.CapSnapshot}, {f.Type.Clone, cairn.CapClone}, {f.Type.Revert, cairn.CapRevert}, {f.replicates(), cairn.CapReplicate},
+		{f.Type.Snapshots, cairn.CapSnapshot}, {f.Type.Clone, cairn.CapClone}, {f.Type.Revert, cairn.CapRevert}, {f.needsReplication(), cairn.CapReplicate},
 	} {
 		if need.by && !slices.Contains(p.Capabilities, need.capability) {
 			missing = append(missing, need.capability)
@@ -146,10 +156,10 @@ func (f *Fit) capability(_ *cairn.Node, p *cairn.Pool) string {
 		return ""
 	}
 	slices.Sort(missing)
-	return "driver " + p.Driver + " cannot " + commas(slices.Compact(missing))
+	return "driver " + p.Driver + " cannot " + joinWithCommas(slices.Compact(missing))
 }
 
-func commas[T ~string](items []T) string {
+func joinWithCommas[T ~string](items []T) string {
 	texts := make([]string, len(items))
 	for i, item := range items {
 		texts[i] = string(item)

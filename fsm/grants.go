@@ -7,7 +7,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// maxGrants is per user. Every call of the user reads all of them.
+// maxGrants is the maximum number of role grants per user. Every API call reads all grants of its
+// user.
 const maxGrants = 64
 
 // GrantRole sets the role of a user in a project. In the user's own project it changes User.Role.
@@ -28,7 +29,7 @@ func (c *RevokeRole) target() string { return "role/" + c.User + "/" + string(c.
 func (c *GrantRole) apply(tx *Tx) (string, error) {
 	row, user := c.Grant, tx.User(c.Grant.User)
 	if user == nil {
-		return "", missing(cairn.KindUser, row.User)
+		return "", notFoundError(cairn.KindUser, row.User)
 	}
 	if err := cairn.CheckName("project", string(row.Project)); err != nil {
 		return "", err
@@ -36,21 +37,21 @@ func (c *GrantRole) apply(tx *Tx) (string, error) {
 	old := tx.grants.get(grantKey(row.User, row.Project))
 	switch {
 	case row.Role != cairn.UserMember && row.Role != cairn.UserReader:
-		return "", cause(cairn.ErrInvalid, "user %s: role %.60q: want member or reader in a project", row.User, row.Role)
+		return "", wrapf(cairn.ErrInvalid, "user %s: role %.60q: want member or reader in a project", row.User, row.Role)
 	case user.Project == "" && (user.Role != cairn.UserReader || row.Role == cairn.UserReader):
-		return "", cause(cairn.ErrPrecondition, "user %s: has role %s in every project already", row.User, user.Role)
+		return "", wrapf(cairn.ErrPrecondition, "user %s: has role %s in every project already", row.User, user.Role)
 	case old != nil && *old == row, user.Project == row.Project && user.Role == row.Role:
 		return row.User, nil
 	case user.Project == row.Project:
 		changed := *user
 		changed.Role = row.Role
-		put(tx, tx.users, &changed)
+		putRow(tx, tx.users, &changed)
 	case old == nil && len(slices.Collect(tx.Grants(row.User))) >= maxGrants:
-		return "", cause(cairn.ErrQuota, "user %s: has roles in %d further projects, which is the limit; revoke one first", row.User, maxGrants)
+		return "", wrapf(cairn.ErrQuota, "user %s: has roles in %d further projects, which is the limit; revoke one first", row.User, maxGrants)
 	default:
-		put(tx, tx.grants, &row)
+		putRow(tx, tx.grants, &row)
 	}
-	tx.event("user.granted", row.Project, cairn.Ref{Kind: cairn.KindUser, Name: row.User}, row.User, row.Role, row.Project)
+	tx.emitEvent("user.granted", row.Project, cairn.Ref{Kind: cairn.KindUser, Name: row.User}, row.User, row.Role, row.Project)
 	return row.User, nil
 }
 
@@ -58,32 +59,33 @@ func (c *RevokeRole) apply(tx *Tx) (string, error) {
 	user, key := tx.User(c.User), grantKey(c.User, c.Project)
 	switch {
 	case user == nil:
-		return "", missing(cairn.KindUser, c.User)
+		return "", notFoundError(cairn.KindUser, c.User)
 	case user.Project != "" && user.Project == c.Project:
-		return "", cause(cairn.ErrPrecondition, "user %s: belongs to project %s; delete the user, or grant it the role reader there", c.User, c.Project)
+		return "", wrapf(cairn.ErrPrecondition, "user %s: belongs to project %s; delete the user, or grant it the role reader there", c.User, c.Project)
 	case tx.grants.get(key) == nil:
-		return "", cause(cairn.ErrNotFound, "user %s: was granted no role in project %.60q", c.User, c.Project)
+		return "", wrapf(cairn.ErrNotFound, "user %s: was granted no role in project %.60q", c.User, c.Project)
 	}
-	remove(tx, tx.grants, key)
-	// Otherwise they would work again after a later grant.
+	removeRow(tx, tx.grants, key)
+	// Delete the user's API tokens for the project, or a later grant would reactivate them.
 	tx.removeAPITokens(c.User, func(t *cairn.APIToken) bool { return t.Project == c.Project && user.Project != "" })
-	tx.event("user.revoked", c.Project, cairn.Ref{Kind: cairn.KindUser, Name: c.User}, c.User, c.Project)
+	tx.emitEvent("user.revoked", c.Project, cairn.Ref{Kind: cairn.KindUser, Name: c.User}, c.User, c.Project)
 	return c.User, nil
 }
 
-// removeAccessOf removes what a later user of the same name must not inherit.
-func (tx *Tx) removeAccessOf(user string) {
+// removeTokensAndGrants removes a user's API tokens and role grants, so that a later user of the
+// same name cannot inherit them.
+func (tx *Tx) removeTokensAndGrants(user string) {
 	tx.removeAPITokens(user, func(*cairn.APIToken) bool { return true })
 	for _, grant := range slices.Collect(tx.Grants(user)) {
-		remove(tx, tx.grants, grantKey(user, grant.Project))
+		removeRow(tx, tx.grants, grantKey(user, grant.Project))
 	}
 }
 
 // Grants yields the grants of a user in order of project. "" selects all users, in order of name.
-func (v *View) Grants(user string) iter.Seq[*cairn.Grant] { return v.grants.all(userPrefix(user)) }
+func (v *View) Grants(user string) iter.Seq[*cairn.Grant] { return v.grants.scan(userPrefix(user)) }
 
 func grantKey(user string, project cairn.ProjectID) string { return user + "\x00" + string(project) }
 
-func newGrants() *table[cairn.Grant] {
+func newGrantTable() *table[cairn.Grant] {
 	return newTable(TableGrants, func(g *cairn.Grant) string { return grantKey(g.User, g.Project) })
 }

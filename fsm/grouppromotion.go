@@ -6,14 +6,15 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// PromoteGroup makes other replicas of the members of a group active, without loss and in one step, or of none. Members whose replica is active already
-// stay as they are.
+// PromoteGroup promotes the given replicas of all members of a group, atomically and without data
+// loss. Members whose given replica is already active are not changed.
 type PromoteGroup struct {
 	Group   cairn.GroupID
 	Members []MemberPromotion
 }
 
-// MemberPromotion says which replica of a member is to be active, and what task makes it so.
+// MemberPromotion names the replica to promote for one group member, and the ID of the promotion's
+// task.
 type MemberPromotion struct {
 	Share   cairn.ShareID
 	Replica cairn.ReplicaID
@@ -23,23 +24,23 @@ type MemberPromotion struct {
 func (*PromoteGroup) op() Op           { return OpPromoteGroup }
 func (c *PromoteGroup) target() string { return "group/" + string(c.Group) }
 
-// Each member is promoted as any share. Only the change of roles waits until all have caught up: until then nobody writes to any of them, and all
-// can be called off.
+// apply starts an ordinary promotion for each member. The roles change only when all members have
+// caught up. Until then no member accepts writes, and all promotions can be cancelled.
 func (c *PromoteGroup) apply(tx *Tx) (string, error) {
 	group := tx.Group(c.Group)
 	if group == nil {
-		return "", missing(cairn.KindGroup, c.Group)
+		return "", notFoundError(cairn.KindGroup, c.Group)
 	}
-	var asked []cairn.ShareID
+	var requested []cairn.ShareID
 	for _, m := range c.Members {
-		asked = append(asked, m.Share)
+		requested = append(requested, m.Share)
 	}
-	if err := tx.hasMembers(group, asked); err != nil {
+	if err := tx.checkMembersMatch(group, requested); err != nil {
 		return "", err
 	}
 	promoted := false
 	for _, m := range c.Members {
-		share, err := tx.admit(m.Share, cairn.TaskPromote)
+		share, err := tx.admitTask(m.Share, cairn.TaskPromote)
 		if err != nil {
 			return "", err
 		}
@@ -51,32 +52,34 @@ func (c *PromoteGroup) apply(tx *Tx) (string, error) {
 		}
 		row := *tx.Task(m.Share)
 		row.Group = c.Group
-		put(tx, tx.tasks, &row)
+		putRow(tx, tx.tasks, &row)
 		promoted = true
 	}
 	if !promoted {
-		return "", cause(cairn.ErrInvalid, "%s: all members are already active there", group.Ref())
+		return "", wrapf(cairn.ErrInvalid, "%s: all members are already active there", group.Ref())
 	}
 	return string(c.Group), nil
 }
 
-// hasMembers refuses what was decided for other members than the group has, and for none.
-func (tx *Tx) hasMembers(group *cairn.Group, asked []cairn.ShareID) error {
+// checkMembersMatch returns an error if the group is empty or its members differ from those in the
+// request.
+func (tx *Tx) checkMembersMatch(group *cairn.Group, requested []cairn.ShareID) error {
 	var members []cairn.ShareID
 	for s := range tx.Members(group.ID) {
 		members = append(members, s.ID)
 	}
 	switch {
 	case len(members) == 0:
-		return cause(cairn.ErrPrecondition, "%s: has no members", group.Ref())
-	case !slices.Equal(asked, members):
-		return cause(cairn.ErrStale, "%s: its members have changed; try again", group.Ref())
+		return wrapf(cairn.ErrPrecondition, "%s: has no members", group.Ref())
+	case !slices.Equal(requested, members):
+		return wrapf(cairn.ErrStale, "%s: its members have changed; try again", group.Ref())
 	}
 	return nil
 }
 
-// promotedWith returns the promotions that change roles in the same step as this one, itself included. When that has happened each comes to its end alone.
-func (tx *Tx) promotedWith(task *cairn.Task) []*cairn.Task {
+// linkedPromotions returns the promotions that change roles atomically with task, starting with
+// task itself. After the role change, each promotion finishes independently.
+func (tx *Tx) linkedPromotions(task *cairn.Task) []*cairn.Task {
 	all := []*cairn.Task{task}
 	if task.Group == "" || tx.Share(task.Share).Active == task.Replica {
 		return all

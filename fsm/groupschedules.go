@@ -4,8 +4,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// CutScheduledGroup begins the snapshot of a group that is due by its schedule. The group's home asks for it. After is Group.Scheduled as that node has
-// seen it, so however often it is asked for, and by whom, there is one snapshot.
+// CutScheduledGroup starts the group snapshot that the group's schedule makes due. The group's
+// coordinator node proposes it. After must equal Group.Scheduled, so duplicate proposals from any
+// node create only one snapshot.
 type CutScheduledGroup struct {
 	Node     cairn.NodeID
 	Snapshot cairn.GroupSnapshot
@@ -13,7 +14,7 @@ type CutScheduledGroup struct {
 	After    int64
 }
 
-// ExpireGroupSnapshot deletes a snapshot of a group that a schedule has asked for and does not keep any more.
+// ExpireGroupSnapshot deletes a scheduled group snapshot that the schedule no longer retains.
 type ExpireGroupSnapshot struct {
 	Node cairn.NodeID
 	ID   cairn.GroupSnapshotID
@@ -25,40 +26,41 @@ func (c *CutScheduledGroup) target() string { return "group/" + string(c.Snapsho
 func (*ExpireGroupSnapshot) op() Op           { return OpExpireGroupSnapshot }
 func (c *ExpireGroupSnapshot) target() string { return "groupsnapshot/" + string(c.ID) }
 
-func (c *SetSchedule) ofGroup(tx *Tx) (string, error) {
+func (c *SetSchedule) applyToGroup(tx *Tx) (string, error) {
 	old := tx.Group(c.Group)
 	switch {
 	case old == nil:
-		return "", missing(cairn.KindGroup, c.Group)
+		return "", notFoundError(cairn.KindGroup, c.Group)
 	case c.Schedule.When == cairn.Never:
-		return "", cause(cairn.ErrInvalid, "%s: never only stops the schedule of a type for one share; to stop the schedule of a group, delete it", old.Ref())
+		return "", wrapf(cairn.ErrInvalid, "%s: never only stops the schedule of a type for one share; to stop the schedule of a group, delete it", old.Ref())
 	}
 	row := *old
 	row.Schedule = c.Schedule
-	put(tx, tx.groups, &row)
-	tx.scheduled(row.Project, row.Ref(), old.Schedule, row.Schedule)
+	putRow(tx, tx.groups, &row)
+	tx.emitScheduleEvent(row.Project, row.Ref(), old.Schedule, row.Schedule)
 	return string(c.Group), nil
 }
 
 func (c *CutScheduledGroup) apply(tx *Tx) (string, error) {
-	group, err := tx.groupAt(c.Snapshot.Group, c.Node)
+	group, err := tx.groupCoordinatedBy(c.Snapshot.Group, c.Node)
 	switch {
 	case err != nil:
 		return "", err
 	case group.Scheduled != c.After:
-		return "", cause(cairn.ErrStale, "%s: the scheduled snapshot was already requested", group.Ref())
+		return "", wrapf(cairn.ErrStale, "%s: the scheduled snapshot was already requested", group.Ref())
 	case group.Schedule == cairn.Schedule{}:
-		return "", cause(cairn.ErrStale, "%s: no longer has a schedule", group.Ref())
+		return "", wrapf(cairn.ErrStale, "%s: no longer has a schedule", group.Ref())
 	}
 	row := *group
 	row.Scheduled = tx.meta.At
-	put(tx, tx.groups, &row)
-	cut := CreateGroupSnapshot{c.Snapshot, c.Members}
-	cut.Snapshot.Scheduled = true
-	return cut.apply(tx)
+	putRow(tx, tx.groups, &row)
+	create := CreateGroupSnapshot{c.Snapshot, c.Members}
+	create.Snapshot.Scheduled = true
+	return create.apply(tx)
 }
 
-// HomeOfGroup returns the node that has the snapshots of a group cut by schedule: that of the active replica of its first member; "" if it has none.
+// GroupCoordinator returns the node that runs a group's snapshot schedule: the node of its first
+// member's active replica. It returns "" for an empty group.
 func (v *View) HomeOfGroup(id cairn.GroupID) cairn.NodeID {
 	member := first(v.Members(id))
 	if member == nil {
@@ -67,14 +69,14 @@ func (v *View) HomeOfGroup(id cairn.GroupID) cairn.NodeID {
 	return v.Replica(member.Active).Node
 }
 
-// groupAt returns the group if the node is its home.
-func (tx *Tx) groupAt(id cairn.GroupID, node cairn.NodeID) (*cairn.Group, error) {
+// groupCoordinatedBy returns the group, or an error if the node is not its coordinator.
+func (tx *Tx) groupCoordinatedBy(id cairn.GroupID, node cairn.NodeID) (*cairn.Group, error) {
 	group := tx.Group(id)
 	switch {
 	case group == nil:
-		return nil, missing(cairn.KindGroup, id)
+		return nil, notFoundError(cairn.KindGroup, id)
 	case tx.HomeOfGroup(id) != node:
-		return nil, cause(cairn.ErrStale, "%s: node %s does not have its first member", group.Ref(), node)
+		return nil, wrapf(cairn.ErrStale, "%s: node %s does not have its first member", group.Ref(), node)
 	}
 	return group, nil
 }
@@ -82,13 +84,13 @@ func (tx *Tx) groupAt(id cairn.GroupID, node cairn.NodeID) (*cairn.Group, error)
 func (c *ExpireGroupSnapshot) apply(tx *Tx) (string, error) {
 	old := tx.GroupSnapshot(c.ID)
 	if old == nil {
-		return "", missing(cairn.KindGroupSnapshot, c.ID)
+		return "", notFoundError(cairn.KindGroupSnapshot, c.ID)
 	}
-	if _, err := tx.groupAt(old.Group, c.Node); err != nil {
+	if _, err := tx.groupCoordinatedBy(old.Group, c.Node); err != nil {
 		return "", err
 	}
 	if !old.Scheduled {
-		return "", cause(cairn.ErrDenied, "%s: was not created by a schedule", tx.GroupSnapshotRef(old))
+		return "", wrapf(cairn.ErrDenied, "%s: was not created by a schedule", tx.GroupSnapshotRef(old))
 	}
 	return (&DeleteGroupSnapshot{ID: c.ID}).apply(tx)
 }

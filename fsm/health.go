@@ -9,15 +9,15 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Conditions are pure functions of a view, so the API, the console and the metrics agree. No
-// command reads them: their rules and texts can change without a command version.
+// Health conditions are pure functions of a view, so the API, the console and the metrics agree. No
+// command reads them, so their rules and texts can change without a command version.
 
-// poolCritical is the fill level, in percent, from which writes to a pool are about to fail.
+// poolCritical is the usage level, in percent, at which writes to a pool are about to fail.
 const poolCritical = 95
 
-// ShareConditions returns why a share or volume is not healthy, worst first.
+// ShareConditions returns the health problems of a share or volume, worst first.
 func (v *View) ShareConditions(s *cairn.Share) []cairn.Condition {
-	if s.Bin.Closed && s.Status != cairn.StatusDeleting { // nothing is expected of the recycle bin
+	if s.Bin.Closed && s.Status != cairn.StatusDeleting { // A share in the recycle bin has no health.
 		return nil
 	}
 	var all []cairn.Condition
@@ -27,17 +27,17 @@ func (v *View) ShareConditions(s *cairn.Share) []cairn.Condition {
 	if !s.Deleted() {
 		all = append(all, v.standbyConditions(s)...)
 	}
-	for snap := range v.snapshots.by(snapshotsFaulty, string(s.ID)+"\x00") {
+	for snap := range v.snapshots.scanIndex(snapshotsFaulty, string(s.ID)+"\x00") {
 		all = append(all, cairn.Condition{
 			Health: cairn.HealthDegraded, Reason: cairn.ReasonSnapshotFault, Since: snap.Fault.At,
 			Message: "snapshot " + snap.Name + ": " + snap.Fault.Message,
 		})
-		break // one example: a share can have thousands with the same cause
+		break // Report only one snapshot: thousands may have the same fault.
 	}
-	return v.withLoops(s.Ref(), s.Project, all)
+	return v.withLoopConditions(s.Ref(), s.Project, all)
 }
 
-// faultCondition rates the fault of a share's active replica.
+// faultCondition returns the health condition for the fault of a share's active replica.
 func (v *View) faultCondition(s *cairn.Share) cairn.Condition {
 	c := cairn.Condition{Health: cairn.HealthUnavailable, Reason: cairn.ReasonReplicaFault, Message: s.Fault.Message, Since: s.Fault.At}
 	switch s.Fault.Code {
@@ -47,10 +47,10 @@ func (v *View) faultCondition(s *cairn.Share) cairn.Condition {
 		c.Reason = cairn.ReasonPoolFault
 	case cairn.FaultNoSpace, cairn.FaultInUse, cairn.FaultDataLoss, cairn.FaultUnsupport, cairn.FaultNoRevert:
 		if active := v.Replica(s.Active); active != nil && len(active.Have.Locations) > 0 {
-			c.Health = cairn.HealthDegraded // a change failed, but clients are served
+			c.Health = cairn.HealthDegraded // A change failed, but clients are still served.
 		}
 	}
-	if s.Deleted() { // no client waits for it
+	if s.Deleted() { // No client depends on a deleted share.
 		c.Health = cairn.HealthDegraded
 	}
 	return c
@@ -77,9 +77,9 @@ func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
 		case r.State == cairn.ReplicaInSync:
 			protected = true
 			continue
-		case move.Running() && move.To == r.ID && !move.Lost: // an additional replica
+		case move.Running() && move.To == r.ID && !move.Lost: // The target of a move is an extra replica.
 			continue
-		default: // the replication loop reports it if the standby cannot catch up
+		default: // The replication loop reports a standby that cannot catch up.
 			c.Health, c.Reason = cairn.HealthDegraded, cairn.ReasonStandbyOutOfSync
 			c.Message, c.Since = standby+" is not in sync yet", cmp.Or(r.OutOfSyncAt, r.CreatedAt)
 		}
@@ -93,12 +93,12 @@ func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
 	return all
 }
 
-// PoolConditions returns why a pool is not healthy, worst first.
+// PoolConditions returns the health problems of a pool, worst first.
 func (v *View) PoolConditions(p *cairn.Pool) []cairn.Condition {
 	var all []cairn.Condition
 	switch node := v.Node(p.Node); {
 	case node.State == cairn.NodeDown:
-		all = append(all, downCondition(node))
+		all = append(all, nodeDownCondition(node))
 	case !p.Fault.Healthy():
 		all = append(all, cairn.Condition{Health: cairn.HealthUnavailable, Reason: cairn.ReasonPoolFault, Message: p.Fault.Message, Since: p.Fault.At})
 	case p.Filled > 0:
@@ -111,32 +111,33 @@ func (v *View) PoolConditions(p *cairn.Pool) []cairn.Condition {
 		}
 		all = append(all, c)
 	}
-	return v.withLoops(v.poolRef(p), "", all)
+	return v.withLoopConditions(v.poolRef(p), "", all)
 }
 
-// NodeConditions returns why a node is not healthy, worst first.
+// NodeConditions returns the health problems of a node, worst first.
 func (v *View) NodeConditions(n *cairn.Node) []cairn.Condition {
 	var all []cairn.Condition
 	if n.State == cairn.NodeDown {
-		down := downCondition(n)
-		if f := v.LoopFailure(n.ID, cairn.LoopID{Loop: cairn.LoopState}); f != nil { // such as a full system disk
+		down := nodeDownCondition(n)
+		// The node's last reported failure, such as a full system disk, may explain the outage.
+		if f := v.LoopFailure(n.ID, cairn.LoopID{Loop: cairn.LoopState}); f != nil {
 			down.Message += "; last report: " + f.Message
 		}
 		all = append(all, down)
 	}
-	return v.withLoops(n.Ref(), "", all)
+	return v.withLoopConditions(n.Ref(), "", all)
 }
 
-func downCondition(n *cairn.Node) cairn.Condition {
+func nodeDownCondition(n *cairn.Node) cairn.Condition {
 	return cairn.Condition{Health: cairn.HealthUnavailable, Reason: cairn.ReasonNodeDown, Message: "node " + n.Name + " is down", Since: n.DownAt}
 }
 
-// withLoops adds the failing loops of a resource to its conditions, names the resource in each,
-// and sorts them.
-func (v *View) withLoops(ref cairn.Ref, project cairn.ProjectID, all []cairn.Condition) []cairn.Condition {
-	for f := range v.failures.by(failuresByOwner, ref.ID+"\x00") {
+// withLoopConditions appends a condition for each failing background loop of the resource. It then
+// sets the resource and project of all conditions and sorts them, worst first.
+func (v *View) withLoopConditions(ref cairn.Ref, project cairn.ProjectID, all []cairn.Condition) []cairn.Condition {
+	for f := range v.failures.scanIndex(failuresByOwner, ref.ID+"\x00") {
 		node := v.Node(f.Node)
-		if node.State == cairn.NodeDown { // its last report may be outdated
+		if node.State == cairn.NodeDown { // A down node's last report may be outdated.
 			continue
 		}
 		all = append(all, cairn.Condition{
@@ -168,33 +169,34 @@ func (v *View) Conditions() iter.Seq[cairn.Condition] {
 				}
 			}
 		}
-		for _, id := range v.suspects() {
+		for _, id := range v.possiblyUnhealthyIDs() {
 			if s := v.Share(cairn.ShareID(id)); s != nil && !emit(v.ShareConditions(s)) {
 				return
 			}
-			if g := v.Group(cairn.GroupID(id)); g != nil && !emit(v.withLoops(g.Ref(), g.Project, nil)) {
+			if g := v.Group(cairn.GroupID(id)); g != nil && !emit(v.withLoopConditions(g.Ref(), g.Project, nil)) {
 				return
 			}
 		}
 	}
 }
 
-// suspects returns the sorted IDs of all shares and groups that may have a condition.
-func (v *View) suspects() (ids []string) {
-	for s := range v.shares.by(sharesFaulty, "") {
+// possiblyUnhealthyIDs returns the sorted IDs of all shares and groups that may have a health
+// condition.
+func (v *View) possiblyUnhealthyIDs() (ids []string) {
+	for s := range v.shares.scanIndex(sharesFaulty, "") {
 		ids = append(ids, string(s.ID))
 	}
-	for r := range v.replicas.by(replicasOutOfSync, "") {
+	for r := range v.replicas.scanIndex(replicasOutOfSync, "") {
 		ids = append(ids, string(r.Share))
 	}
-	for s := range v.snapshots.by(snapshotsFaulty, "") {
+	for s := range v.snapshots.scanIndex(snapshotsFaulty, "") {
 		ids = append(ids, string(s.Share))
 	}
-	for f := range v.failures.all("") {
+	for f := range v.failures.scan("") {
 		ids = append(ids, f.Owner)
 	}
 	for p := range v.Pools() {
-		if !p.Fault.Healthy() { // its standbys count as in sync until their actors report
+		if !p.Fault.Healthy() { // Standbys in a faulty pool count as in sync until their actors report.
 			for r := range v.ReplicasIn(p.ID) {
 				ids = append(ids, string(r.Share))
 			}
@@ -204,20 +206,21 @@ func (v *View) suspects() (ids []string) {
 	return slices.Compact(ids)
 }
 
-// poolRef points to a pool by the name that commands accept.
+// poolRef returns a reference to a pool under the name that commands accept.
 func (v *View) poolRef(p *cairn.Pool) cairn.Ref {
 	return cairn.Ref{Kind: cairn.KindPool, ID: string(p.ID), Name: v.poolLabel(p)}
 }
 
-// conditionStart returns the time to record for a condition that begins with this command.
+// conditionStart returns the start time to record for a health condition that this command causes.
+// It returns 0 before healthVersion.
 func (tx *Tx) conditionStart() int64 {
-	if !tx.knows(healthVersion) {
+	if !tx.hasVersion(healthVersion) {
 		return 0
 	}
 	return tx.meta.At
 }
 
-// faultyKey indexes only the rows that have a fault.
+// faultyKey returns the key for an index of faulty rows by share, or "" if the row has no fault.
 func faultyKey(f cairn.Fault, share cairn.ShareID) string {
 	if f.Healthy() {
 		return ""

@@ -20,26 +20,27 @@ func newAPIToken(v *View, user, name string) *CreateAPIToken {
 	return c
 }
 
-func (h *history) identity() Command {
-	user, project := h.pick("alice", "bob"), cairn.ProjectID(h.pick("web", "shop"))
-	switch h.choose.IntN(8) {
+func (h *history) randomIdentityCommand() Command {
+	user, project := h.pickOne("alice", "bob"), cairn.ProjectID(h.pickOne("web", "shop"))
+	switch h.rng.IntN(8) {
 	case 0, 1:
 		return &CreateUser{cairn.User{Name: "bob", Role: cairn.UserMember, Project: "web"}}
 	case 2:
 		return &DeleteUser{"bob"}
 	case 3:
-		return &GrantRole{cairn.Grant{User: user, Project: project, Role: cairn.UserRole(h.pick("member", "reader"))}}
+		return &GrantRole{cairn.Grant{User: user, Project: project, Role: cairn.UserRole(h.pickOne("member", "reader"))}}
 	case 4:
 		return &RevokeRole{user, project}
 	case 5:
-		return &DeleteAPIToken{cairn.TokenID(h.pick("t1", "t2"))}
+		return &DeleteAPIToken{cairn.TokenID(h.pickOne("t1", "t2"))}
 	}
-	c := newAPIToken(h.a.View(), user, h.pick("t1", "t2"))
-	c.Token.Parent = cairn.TokenID(h.pick("", "", "t1"))
+	c := newAPIToken(h.a.View(), user, h.pickOne("t1", "t2"))
+	c.Token.Parent = cairn.TokenID(h.pickOne("", "", "t1"))
 	return c
 }
 
-// checkIdentities: no token or grant outlives its user, and no token its parent.
+// checkIdentities verifies that no API token or grant outlives its user, and no token outlives its
+// parent.
 func checkIdentities(t rapid.TB, v *View) {
 	for token := range v.APITokens("") {
 		if v.User(token.User) == nil || token.Parent != "" && v.APIToken(token.Parent) == nil {
@@ -63,32 +64,33 @@ func TestTokensAndGrantsAreLimited(t *testing.T) {
 			return &GrantRole{cairn.Grant{User: "mia", Project: cairn.ProjectID(name), Role: cairn.UserReader}}
 		}},
 	} {
-		m := memberMachine(t)
+		m := newMachineWithMember(t)
 		for i := range test.limit {
-			apply(t, m, test.command(m.View(), fmt.Sprint("n", i)))
+			mustApply(t, m, test.command(m.View(), fmt.Sprint("n", i)))
 		}
-		if err := try(t, m, Meta{At: 1}, test.command(m.View(), "last")).Err; !errors.Is(err, cairn.ErrQuota) {
+		if err := tryApply(t, m, Meta{At: 1}, test.command(m.View(), "last")).Err; !errors.Is(err, cairn.ErrQuota) {
 			t.Errorf("%s: got %v, want ErrQuota", name, err)
 		}
 	}
 }
 
 func TestTokenOfAnEarlierUserIsRejected(t *testing.T) {
-	m := memberMachine(t)
+	m := newMachineWithMember(t)
 	late := newAPIToken(m.View(), "mia", "ci")
-	apply(t, m, &DeleteUser{"mia"})
-	if err := try(t, m, Meta{At: 5}, &CreateUser{cairn.User{Name: "mia", Role: cairn.UserAdmin}}).Err; err != nil {
+	mustApply(t, m, &DeleteUser{"mia"})
+	if err := tryApply(t, m, Meta{At: 5}, &CreateUser{cairn.User{Name: "mia", Role: cairn.UserAdmin}}).Err; err != nil {
 		t.Fatal(err)
 	}
-	if err := try(t, m, Meta{At: 6}, late).Err; !errors.Is(err, cairn.ErrNotFound) {
+	if err := tryApply(t, m, Meta{At: 6}, late).Err; !errors.Is(err, cairn.ErrNotFound) {
 		t.Errorf("got %v, want ErrNotFound", err)
 	}
 }
 
-// TestLimitsFollowGrantsAndNarrowing: a project's limits apply to everyone who acts as its member.
-func TestLimitsFollowGrantsAndNarrowing(t *testing.T) {
-	m := memberMachine(t)
-	apply(t, m, &GrantRole{cairn.Grant{User: "mia", Project: "shop", Role: cairn.UserMember}})
+// TestLimitsApplyToGrantedAndScopedMembers checks that a project's limits apply to every user who
+// acts as its member.
+func TestLimitsApplyToGrantedAndScopedMembers(t *testing.T) {
+	m := newMachineWithMember(t)
+	mustApply(t, m, &GrantRole{cairn.Grant{User: "mia", Project: "shop", Role: cairn.UserMember}})
 	for _, test := range []struct {
 		meta    Meta
 		project cairn.ProjectID
@@ -98,8 +100,8 @@ func TestLimitsFollowGrantsAndNarrowing(t *testing.T) {
 		{Meta{Actor: "user/alice", Project: "lab"}, "lab", cairn.ErrQuota},
 		{Meta{Actor: "user/alice"}, "lab", nil},
 	} {
-		apply(t, m, &ChangeQuota{Project: test.project, Records: ownLimit(0)})
-		if err := try(t, m, test.meta, &CreateGroup{Group: cairn.Group{ID: "g", Project: test.project, Name: "g"}}).Err; !errors.Is(err, test.want) {
+		mustApply(t, m, &ChangeQuota{Project: test.project, Records: newOwnLimit(0)})
+		if err := tryApply(t, m, test.meta, &CreateGroup{Group: cairn.Group{ID: "g", Project: test.project, Name: "g"}}).Err; !errors.Is(err, test.want) {
 			t.Errorf("%+v: got %v, want %v", test.meta, err, test.want)
 		}
 	}

@@ -9,13 +9,14 @@ type StartImport struct {
 	Lease  Lease
 }
 
-// AdvanceImport reports that the node of the volume has completed a step, or that the import failed.
+// AdvanceImport reports that the node of the volume has completed a step, or that the import
+// failed.
 type AdvanceImport struct {
 	Node    cairn.NodeID
 	Task    cairn.TaskID
 	Replica cairn.ReplicaID
-	Step    string // cairn.StepOpening or cairn.StepFinishing
-	// Bootable, of the last step: the data begins with a boot sector.
+	Step    string // the completed step: cairn.StepOpening or cairn.StepFinishing
+	// Bootable is set with the last step if the data starts with a boot sector.
 	Bootable bool
 	Fault    cairn.Fault
 }
@@ -26,7 +27,7 @@ func (c *StartImport) target() string { return c.Create.target() }
 func (*AdvanceImport) op() Op           { return OpAdvanceImport }
 func (c *AdvanceImport) target() string { return "task/" + string(c.Task) }
 
-// Importing returns the running import of a volume, or nil.
+// RunningImport returns the running import task of a volume, or nil.
 func (v *View) Importing(id cairn.ShareID) *cairn.Task {
 	if task := v.Task(id); task.Running() && task.Kind == cairn.TaskImport {
 		return task
@@ -39,49 +40,49 @@ func (c *StartImport) apply(tx *Tx) (string, error) {
 	s := &create.Share
 	switch old := tx.ShareByName(s.Project, s.Format, s.Name); {
 	case old != nil && (old.Deleted() || tx.Importing(old.ID) != nil):
-		return "", cause(cairn.ErrExists, "%s: exists, and is %s; the name of an abandoned import is free after its lease has expired", old.Ref(), cairn.ShownStatus(old, tx.Task(old.ID)))
+		return "", wrapf(cairn.ErrExists, "%s: exists, and is %s; the name of an abandoned import is free after its lease has expired", old.Ref(), cairn.ShownStatus(old, tx.Task(old.ID)))
 	case old != nil:
-		return "", cause(cairn.ErrExists, "%s", old.Ref())
+		return "", wrapf(cairn.ErrExists, "%s", old.Ref())
 	case len(create.Replicas) != 1 || create.Adopt != "" || s.Source != "":
-		return "", cause(cairn.ErrInvalid, "volume %s: an import needs one empty replica", s.Name)
+		return "", wrapf(cairn.ErrInvalid, "volume %s: an import needs one empty replica", s.Name)
 	}
 	if _, err := c.Create.apply(tx); err != nil {
 		return "", err
 	}
-	return string(s.ID), c.Lease.start(tx, tx.Share(s.ID), cairn.Task{Kind: cairn.TaskImport, Step: cairn.StepCreating}, cairn.AccessRW)
+	return string(s.ID), c.Lease.startTask(tx, tx.Share(s.ID), cairn.Task{Kind: cairn.TaskImport, Step: cairn.StepCreating}, cairn.AccessRW)
 }
 
 func (c *AdvanceImport) apply(tx *Tx) (string, error) {
-	task, err := tx.leased(c.Task)
+	task, err := tx.runningLeasedTask(c.Task)
 	if err != nil {
 		return "", err
 	}
 	if task.Kind != cairn.TaskImport {
-		return "", cause(cairn.ErrInvalid, "task %s (%s): is not an import", task.ID, task.Kind)
+		return "", wrapf(cairn.ErrInvalid, "task %s (%s): is not an import", task.ID, task.Kind)
 	}
 	share, rule := *tx.Share(task.Share), tx.Rule(cairn.RuleID(task.Subject))
 	switch {
 	case tx.Replica(share.Active).Node != c.Node:
-		return "", cause(cairn.ErrStale, "%s: is not on node %s", share.Ref(), c.Node)
+		return "", wrapf(cairn.ErrStale, "%s: is not on node %s", share.Ref(), c.Node)
 	case !c.Fault.Healthy():
-		tx.abortTask(task, cairn.TaskFailed, cairn.Fault{Code: c.Fault.Code, Message: brief(c.Fault.Message), At: tx.meta.At})
+		tx.abortTask(task, cairn.TaskFailed, cairn.Fault{Code: c.Fault.Code, Message: truncateMessage(c.Fault.Message), At: tx.meta.At})
 	case c.Replica != share.Active || c.Step != task.Step:
-		return "", cause(cairn.ErrStale, "task %s (import): is %s replica %s", task.ID, task.Step, share.Active)
+		return "", wrapf(cairn.ErrStale, "task %s (import): is %s replica %s", task.ID, task.Step, share.Active)
 	case c.Step == cairn.StepOpening && rule != nil:
 		row := *task
 		row.Step = cairn.StepAttaching
 		tx.updateTask(&row)
 		tx.applyRuleNow(rule, cairn.RuleApplying)
 	case c.Step == cairn.StepFinishing && rule == nil:
-		if err := become(share.Ref(), &share.Status, cairn.StatusAvailable); err != nil {
+		if err := transitionStatus(share.Ref(), &share.Status, cairn.StatusAvailable); err != nil {
 			return "", err
 		}
 		share.Bootable = c.Bootable
-		put(tx, tx.shares, &share)
+		putRow(tx, tx.shares, &share)
 		tx.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
-		tx.event("share.created", share.Project, share.Ref(), share.Name)
+		tx.emitEvent("share.created", share.Project, share.Ref(), share.Name)
 	default:
-		return "", cause(cairn.ErrPrecondition, "task %s (import): its node cannot end the step %s now", task.ID, task.Step)
+		return "", wrapf(cairn.ErrPrecondition, "task %s (import): its node cannot end the step %s now", task.ID, task.Step)
 	}
 	return string(c.Task), nil
 }

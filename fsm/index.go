@@ -6,37 +6,38 @@ import (
 	"github.com/cairn-storage/cairn/fsm/packed"
 )
 
-// index finds rows by something else than their primary key. Rows with the same key in the index are in order of their primary keys.
+// index is a secondary index of a table. Rows with equal index keys are ordered by primary key.
 type index struct{ entries *packed.Map }
 
-// indexKey is the key of a row's entry.
+// indexKey joins a row's index key and primary key into the key of its index entry.
 func indexKey(key, primary string) string { return key + "\x00" + primary }
 
-// indexEntry packs what indexKey returned. The value says how long the primary key is.
-func indexEntry(both string, primary int) packed.Entry {
-	var room [binary.MaxVarintLen64]byte
-	return packed.Pack(both, binary.AppendUvarint(room[:0], uint64(primary)))
+// newIndexEntry packs the result of indexKey into an entry whose value is the length of the primary
+// key.
+func newIndexEntry(joined string, primaryLen int) packed.Entry {
+	var buf [binary.MaxVarintLen64]byte
+	return packed.Pack(joined, binary.AppendUvarint(buf[:0], uint64(primaryLen)))
 }
 
 func splitIndexEntry(e packed.Entry) (key, primary string) {
 	if e == "" {
 		return "", ""
 	}
-	var room [packed.KeyRoom]byte
-	text, value := e.Unpack(room[:0])
+	var buf [packed.KeyRoom]byte
+	text, value := e.Unpack(buf[:0])
 	length, _ := binary.Uvarint(value)
-	both, at := string(text), len(text)-int(length)
-	return both[:at-1], both[at:]
+	joined, at := string(text), len(text)-int(length)
+	return joined[:at-1], joined[at:]
 }
 
-// first returns the lowest key with its primary key; both are "" if there is none.
+// first returns the lowest index key and its primary key. Both are "" if the index is empty.
 func (x index) first() (key, primary string) { return splitIndexEntry(x.entries.First()) }
 
-// last returns the highest one.
+// last returns the highest index key and its primary key. Both are "" if the index is empty.
 func (x index) last() (key, primary string) { return splitIndexEntry(x.entries.Last()) }
 
-// move changes the key of a row; "" is none.
-func (x index) move(primary, from, to string) {
+// updateKey changes the index key of a row. "" means that the row is not in the index.
+func (x index) updateKey(primary, from, to string) {
 	if from == to {
 		return
 	}
@@ -44,7 +45,7 @@ func (x index) move(primary, from, to string) {
 		x.entries.Replace(indexKey(from, primary), "")
 	}
 	if to != "" {
-		both := indexKey(to, primary)
-		x.entries.Replace(both, indexEntry(both, len(primary)))
+		joined := indexKey(to, primary)
+		x.entries.Replace(joined, newIndexEntry(joined, len(primary)))
 	}
 }

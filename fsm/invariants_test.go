@@ -10,38 +10,39 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// checkState holds a machine's state against everything that can be computed from its rows.
+// checkState verifies a machine's invariants, and that its digest, counters and indexes match its
+// rows.
 func checkState(t rapid.TB, m *Machine) {
 	t.Helper()
 	v := m.View()
-	if got, want := v.Digest(), recomputed(v); got != want {
+	if got, want := v.Digest(), recomputeDigest(v); got != want {
 		t.Errorf("digest %016x, but the rows have %016x", got, want)
 	}
 	checkUsage(t, v)
 	checkReferences(t, v)
 	checkReplication(t, v)
 	checkGroups(t, v)
-	again := restored(t, m)
-	if again.View().Digest() != v.Digest() || again.View().Index() != v.Index() {
-		t.Errorf("restored: digest %016x at %d, want %016x at %d", again.View().Digest(), again.View().Index(), v.Digest(), v.Index())
+	clone := cloneViaSnapshot(t, m)
+	if clone.View().Digest() != v.Digest() || clone.View().Index() != v.Index() {
+		t.Errorf("restored: digest %016x at %d, want %016x at %d", clone.View().Digest(), clone.View().Index(), v.Digest(), v.Index())
 	}
-	if !bytes.Equal(stream(t, again), stream(t, m)) {
+	if !bytes.Equal(snapshotBytes(t, clone), snapshotBytes(t, m)) {
 		t.Error("the snapshot of a restored machine has other bytes")
 	}
-	checkIndexes(t, v, again.View())
+	checkIndexes(t, v, clone.View())
 }
 
-// recomputed builds the digest from nothing but the rows.
-func recomputed(v *View) (digest uint64) {
+// recomputeDigest computes the digest from the rows alone.
+func recomputeDigest(v *View) (digest uint64) {
 	for _, table := range v.tables() {
-		for key, data := range table.encoded() {
+		for key, data := range table.encodedRows() {
 			digest ^= rowHash(table.tableName(), key, data)
 		}
 	}
 	return digest
 }
 
-func stream(t rapid.TB, m *Machine) []byte {
+func snapshotBytes(t rapid.TB, m *Machine) []byte {
 	t.Helper()
 	var buf bytes.Buffer
 	n, err := m.Snapshot().WriteTo(&buf)
@@ -51,31 +52,32 @@ func stream(t rapid.TB, m *Machine) []byte {
 	return buf.Bytes()
 }
 
-func restored(t rapid.TB, m *Machine) *Machine {
+func cloneViaSnapshot(t rapid.TB, m *Machine) *Machine {
 	t.Helper()
-	again := New()
-	if err := again.Restore(bytes.NewReader(stream(t, m))); err != nil {
+	clone := New()
+	if err := clone.Restore(bytes.NewReader(snapshotBytes(t, m))); err != nil {
 		t.Fatal(err)
 	}
-	return again
+	return clone
 }
 
-// checkUsage counts usage and provisioning anew: they are kept up to date in small steps, so a forgotten step shows here.
+// checkUsage recounts quota usage and provisioning. Commands update them incrementally, so a missed
+// update shows here.
 func checkUsage(t rapid.TB, v *View) {
 	t.Helper()
-	usage, promised := map[cairn.ProjectID]cairn.Usage{}, map[cairn.PoolID]provision{}
-	for s := range v.shares.all("") {
+	usage, provisioned := map[cairn.ProjectID]cairn.Usage{}, map[cairn.PoolID]provision{}
+	for s := range v.shares.scan("") {
 		u := usage[s.Project]
 		for r := range v.ReplicasOf(s.ID) {
-			sum := promised[r.Pool]
+			sum := provisioned[r.Pool]
 			if sum.Pool = r.Pool; s.Bin.At != 0 {
 				sum.Binned += max(s.Size, r.Want.Size)
 			} else {
 				sum.Bytes += max(s.Size, r.Want.Size)
 			}
-			promised[r.Pool] = sum
+			provisioned[r.Pool] = sum
 			if m := v.Move(s.ID); s.Bin.At != 0 || m != nil && m.To == r.ID && m.State != cairn.TaskSucceeded {
-				continue // the quota counts what moves once
+				continue // The quota counts a moving replica only once.
 			}
 			u.Bytes += max(s.Size, r.Want.Size)
 			if s.Volume() {
@@ -102,25 +104,25 @@ func checkUsage(t rapid.TB, v *View) {
 		}
 		usage[s.Project] = u
 	}
-	if len(usage) != v.usage.len() || len(promised) != v.provisioned.len() {
-		t.Errorf("%d rows of usage and %d of provisioning, want %d and %d", v.usage.len(), v.provisioned.len(), len(usage), len(promised))
+	if len(usage) != v.usage.len() || len(provisioned) != v.provisioned.len() {
+		t.Errorf("%d rows of usage and %d of provisioning, want %d and %d", v.usage.len(), v.provisioned.len(), len(usage), len(provisioned))
 	}
 	for project, want := range usage {
 		if got := v.Usage(project); got != want {
 			t.Errorf("usage %+v, want %+v", got, want)
 		}
 	}
-	for pool, want := range promised {
+	for pool, want := range provisioned {
 		if got := v.provisioned.get(string(pool)); got == nil || *got != want {
 			t.Errorf("promised %+v, want %+v", got, want)
 		}
 	}
 }
 
-// checkReferences looks for rows that point to nothing: the leaks of a state machine.
+// checkReferences verifies that no row refers to a row that does not exist.
 func checkReferences(t rapid.TB, v *View) {
 	t.Helper()
-	for s := range v.shares.all("") {
+	for s := range v.shares.scan("") {
 		if v.Replica(s.Active) == nil {
 			t.Errorf("share %s has no active replica", s.ID)
 		}
@@ -141,18 +143,19 @@ func checkReferences(t rapid.TB, v *View) {
 			t.Errorf("snapshot %s has no share or no instance", s.ID)
 		}
 	}
-	for i := range v.instances.all("") {
-		copied := first(v.SharesFrom(i.Snapshot)) // has a snapshot that is no row, while it is being made
+	for i := range v.instances.scan("") {
+		// The temporary snapshot of a copy in progress has an instance but no snapshot row.
+		copied := first(v.SharesFrom(i.Snapshot))
 		if v.Replica(i.Replica) == nil || v.Snapshot(i.Snapshot) == nil && i.Want == cairn.Present && (copied == nil || copied.Status == cairn.StatusAvailable) {
 			t.Errorf("instance %s/%s has no snapshot or no replica", i.Snapshot, i.Replica)
 		}
 	}
-	for o := range v.origins.all("") {
+	for o := range v.origins.scan("") {
 		if v.Snapshot(o.Snapshot) == nil {
 			t.Errorf("origin of snapshot %s, which is gone", o.Snapshot)
 		}
 	}
-	for r := range v.rules.all("") {
+	for r := range v.rules.scan("") {
 		if v.Share(r.Share) == nil || r.Snapshot != "" && v.Snapshot(r.Snapshot) == nil {
 			t.Errorf("rule %s has no share or no snapshot", r.ID)
 		}
@@ -167,17 +170,19 @@ func checkReferences(t rapid.TB, v *View) {
 		if e.Seq != next {
 			t.Errorf("event %d follows %d", e.Seq, next-1)
 		}
-		if text := e.Message(); text == "" || strings.Contains(text, "%!") { // as fmt marks arguments that do not fit
+		// fmt marks mismatched arguments with "%!".
+		if text := e.Message(); text == "" || strings.Contains(text, "%!") {
 			t.Errorf("event %s/%s with %q says %q", e.Kind, e.Variant, e.Args, text)
 		}
 		next++
 	}
 }
 
-// checkReplication holds roles, states, epochs and wishes of replicas against each other.
+// checkReplication verifies that the roles, sync states, epochs and desired states of replicas are
+// consistent.
 func checkReplication(t rapid.TB, v *View) {
 	t.Helper()
-	for s := range v.shares.all("") {
+	for s := range v.shares.scan("") {
 		active, task := v.Replica(s.Active), v.Task(s.ID)
 		nodes := map[cairn.NodeID]bool{}
 		for r := range v.ReplicasOf(s.ID) {
@@ -220,7 +225,7 @@ func checkReplication(t rapid.TB, v *View) {
 				t.Errorf("share %s is to be promoted to %s: %+v", s.ID, task.Replica, to)
 			}
 		}
-		checkAcknowledged(t, v, s)
+		checkAcknowledgedSnapshots(t, v, s)
 	}
 }
 
@@ -239,12 +244,14 @@ func checkInSync(t rapid.TB, v *View, r *cairn.Replica) {
 	}
 }
 
-// checkAcknowledged: of a snapshot that was acknowledged the active replica has a copy, or a fault says that it has lost it:
-// it would cut one that it is said never to have had. While replicas are compared, it cuts nothing. Nobody is asked for a diverged one that does not have it.
-func checkAcknowledged(t rapid.TB, v *View, s *cairn.Share) {
+// checkAcknowledgedSnapshots verifies that the active replica has every acknowledged snapshot or a
+// fault for it, because it would otherwise take the snapshot again. This does not apply during
+// recovery, when it takes no snapshots. It also verifies that a diverged snapshot is desired only
+// on replicas that have it.
+func checkAcknowledgedSnapshots(t rapid.TB, v *View, s *cairn.Share) {
 	t.Helper()
 	for snap := range v.SnapshotsOf(s.ID) {
-		if i := v.Instance(snap.ID, s.Active); snap.Status == cairn.StatusAvailable && !snap.Diverged && !v.comparing(s) &&
+		if i := v.Instance(snap.ID, s.Active); snap.Status == cairn.StatusAvailable && !snap.Diverged && !v.isRecovering(s) &&
 			(i == nil || i.Want != cairn.Present || i.Have != cairn.Present && i.Fault.Healthy()) {
 			t.Errorf("snapshot %s is available, but the active replica has %+v", snap.ID, i)
 		}
@@ -256,24 +263,24 @@ func checkAcknowledged(t rapid.TB, v *View, s *cairn.Share) {
 	}
 }
 
-// checkGroups: a group snapshot has all of its snapshots until it has been available, they are of one moment, and none of them counts before that is
-// certain.
+// checkGroups verifies that a group snapshot has all its member snapshots until it is available,
+// that they are of one point in time, and that none is available earlier.
 func checkGroups(t rapid.TB, v *View) {
 	t.Helper()
-	for of := range v.groupSnapshots.all("") {
-		if v.Group(of.Group) == nil || (of.State == cairn.GroupSnapshotError) != (len(of.Snapshots) == 0 && !of.Fault.Healthy()) {
-			t.Errorf("group snapshot %+v", of)
+	for groupSnap := range v.groupSnapshots.scan("") {
+		if v.Group(groupSnap.Group) == nil || (groupSnap.State == cairn.GroupSnapshotError) != (len(groupSnap.Snapshots) == 0 && !groupSnap.Fault.Healthy()) {
+			t.Errorf("group snapshot %+v", groupSnap)
 		}
-		for _, id := range of.Snapshots {
+		for _, id := range groupSnap.Snapshots {
 			switch snap := v.Snapshot(id); {
-			case snap == nil || snap.GroupSnapshot != of.ID:
-				if of.State != cairn.GroupSnapshotAvailable {
-					t.Errorf("group snapshot %s is %s without snapshot %s", of.ID, of.State, id)
+			case snap == nil || snap.GroupSnapshot != groupSnap.ID:
+				if groupSnap.State != cairn.GroupSnapshotAvailable {
+					t.Errorf("group snapshot %s is %s without snapshot %s", groupSnap.ID, groupSnap.State, id)
 				}
-			case (of.State == cairn.GroupSnapshotAvailable) != (snap.Status == cairn.StatusAvailable):
-				t.Errorf("group snapshot %s is %s with a snapshot that is %s", of.ID, of.State, snap.Status)
-			case !of.State.Pending() && snap.CreatedAt != of.CreatedAt:
-				t.Errorf("group snapshot %s is of %d, and snapshot %s of %d", of.ID, of.CreatedAt, id, snap.CreatedAt)
+			case (groupSnap.State == cairn.GroupSnapshotAvailable) != (snap.Status == cairn.StatusAvailable):
+				t.Errorf("group snapshot %s is %s with a snapshot that is %s", groupSnap.ID, groupSnap.State, snap.Status)
+			case !groupSnap.State.Pending() && snap.CreatedAt != groupSnap.CreatedAt:
+				t.Errorf("group snapshot %s is of %d, and snapshot %s of %d", groupSnap.ID, groupSnap.CreatedAt, id, snap.CreatedAt)
 			}
 		}
 	}
@@ -293,57 +300,57 @@ func checkGroups(t rapid.TB, v *View) {
 		}
 	}
 	for s := range v.Snapshots("") {
-		if of := v.GroupSnapshot(s.GroupSnapshot); s.GroupSnapshot != "" && (of == nil || !slices.Contains(of.Snapshots, s.ID) || s.Status == cairn.StatusDeleting) {
-			t.Errorf("snapshot %+v is not of group snapshot %+v", s, of)
+		if groupSnap := v.GroupSnapshot(s.GroupSnapshot); s.GroupSnapshot != "" && (groupSnap == nil || !slices.Contains(groupSnap.Snapshots, s.ID) || s.Status == cairn.StatusDeleting) {
+			t.Errorf("snapshot %+v is not of group snapshot %+v", s, groupSnap)
 		}
 	}
 }
 
-// checkIndexes compares the indexes, which are kept in small steps, with those that a restore has built anew.
-func checkIndexes(t rapid.TB, kept, built *View) {
+// checkIndexes compares the incrementally maintained indexes with those that a restore has rebuilt.
+func checkIndexes(t rapid.TB, maintained, rebuilt *View) {
 	t.Helper()
-	for pool := range kept.Pools() {
+	for pool := range maintained.Pools() {
 		for _, role := range []cairn.Role{cairn.RoleActive, cairn.RoleStandby} {
 			other := func(r *cairn.Replica) bool { return r.Role != role }
-			in := len(slices.DeleteFunc(slices.Collect(built.ReplicasIn(pool.ID)), other))
-			on := len(slices.DeleteFunc(slices.Collect(built.ReplicasOn(pool.Node)), other))
-			if kept.CountIn(pool.ID, role) != in || kept.CountOn(pool.Node, role) != on {
-				t.Errorf("pool %s and its node count %d and %d as %s, want %d and %d", pool.ID, kept.CountIn(pool.ID, role), kept.CountOn(pool.Node, role), role, in, on)
+			in := len(slices.DeleteFunc(slices.Collect(rebuilt.ReplicasIn(pool.ID)), other))
+			on := len(slices.DeleteFunc(slices.Collect(rebuilt.ReplicasOn(pool.Node)), other))
+			if maintained.CountIn(pool.ID, role) != in || maintained.CountOn(pool.Node, role) != on {
+				t.Errorf("pool %s and its node count %d and %d as %s, want %d and %d", pool.ID, maintained.CountIn(pool.ID, role), maintained.CountOn(pool.Node, role), role, in, on)
 			}
 		}
 	}
-	for project := range kept.Projects() {
-		if got, want := kept.Footprint(project), built.Footprint(project); got != want {
+	for project := range maintained.Projects() {
+		if got, want := maintained.Footprint(project), rebuilt.Footprint(project); got != want {
 			t.Errorf("project %s has the footprint %+v, want %+v", project, got, want)
 		}
 	}
-	for r := range kept.rules.all("") {
-		if share := kept.Share(r.Share); r.Project != "" && r.Project != share.Project {
+	for r := range maintained.rules.scan("") {
+		if share := maintained.Share(r.Share); r.Project != "" && r.Project != share.Project {
 			t.Errorf("rule %s counts for project %s, but its share belongs to %s", r.ID, r.Project, share.Project)
 		}
 	}
-	sameIndexes(t, kept.events, built.events)
-	sameIndexes(t, kept.nodes, built.nodes)
-	sameIndexes(t, kept.shares, built.shares)
-	sameIndexes(t, kept.replicas, built.replicas)
-	sameIndexes(t, kept.snapshots, built.snapshots)
-	sameIndexes(t, kept.instances, built.instances)
-	sameIndexes(t, kept.rules, built.rules)
-	sameIndexes(t, kept.tasks, built.tasks)
-	sameIndexes(t, kept.running, built.running)
-	sameIndexes(t, kept.ended, built.ended)
-	sameIndexes(t, kept.moves, built.moves)
-	sameIndexes(t, kept.requests, built.requests)
-	sameIndexes(t, kept.groups, built.groups)
-	sameIndexes(t, kept.groupSnapshots, built.groupSnapshots)
+	checkSameIndexes(t, maintained.events, rebuilt.events)
+	checkSameIndexes(t, maintained.nodes, rebuilt.nodes)
+	checkSameIndexes(t, maintained.shares, rebuilt.shares)
+	checkSameIndexes(t, maintained.replicas, rebuilt.replicas)
+	checkSameIndexes(t, maintained.snapshots, rebuilt.snapshots)
+	checkSameIndexes(t, maintained.instances, rebuilt.instances)
+	checkSameIndexes(t, maintained.rules, rebuilt.rules)
+	checkSameIndexes(t, maintained.tasks, rebuilt.tasks)
+	checkSameIndexes(t, maintained.running, rebuilt.running)
+	checkSameIndexes(t, maintained.ended, rebuilt.ended)
+	checkSameIndexes(t, maintained.moves, rebuilt.moves)
+	checkSameIndexes(t, maintained.requests, rebuilt.requests)
+	checkSameIndexes(t, maintained.groups, rebuilt.groups)
+	checkSameIndexes(t, maintained.groupSnapshots, rebuilt.groupSnapshots)
 }
 
-func sameIndexes[R any](t rapid.TB, a, b *table[R]) {
+func checkSameIndexes[R any](t rapid.TB, a, b *table[R]) {
 	t.Helper()
 	for n := range a.indexes {
-		kept, built := slices.Collect(a.indexes[n].entries.From("")), slices.Collect(b.indexes[n].entries.From(""))
-		if !slices.Equal(kept, built) {
-			t.Errorf("index %d of %s has %q, want %q", n, a.name, kept, built)
+		maintained, rebuilt := slices.Collect(a.indexes[n].entries.From("")), slices.Collect(b.indexes[n].entries.From(""))
+		if !slices.Equal(maintained, rebuilt) {
+			t.Errorf("index %d of %s has %q, want %q", n, a.name, maintained, rebuilt)
 		}
 	}
 }

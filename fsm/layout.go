@@ -7,19 +7,20 @@ import (
 	"sync"
 )
 
-// layout is how a type is written. A struct is an array of its fields, those of embedded structs in their place. Fields that came after
-// the first release carry the command version that brought them, in a tag such as `since:"3"`, and stand behind all others.
-// Such fields are left out from the last one that is not zero on. So a value that uses none of them has the bytes
-// that the first release wrote, and what that release wrote is read with zeros in them.
+// layout describes how a type is encoded. A struct is an array of its fields, with embedded structs
+// flattened. Fields added after the first release follow all others and have a tag such as
+// `since:"3"` with the command version that introduced them. Trailing tagged fields are omitted if
+// they are zero. A value that uses none of them therefore has the same bytes as in the first
+// release, and data of that release decodes with zeros in those fields.
 type layout struct {
-	kind     valueKind
-	element  *layout // of a slice or pointer
-	fields   []layoutField
-	released int  // so many fields are always written
-	grows    bool // some field has a tag, here or further down
+	kind               valueKind
+	element            *layout // element layout of a slice or pointer
+	fields             []layoutField
+	released           int  // number of first-release fields, which are always encoded
+	hasVersionedFields bool // this type or a nested one has a field with a since tag
 }
 
-// valueKind lists what commands and rows can be made of.
+// valueKind enumerates the kinds of values that commands and rows can contain.
 type valueKind uint8
 
 const (
@@ -61,10 +62,10 @@ func kindOf(typ reflect.Type) valueKind {
 type layoutField struct {
 	layout *layout
 	index  []int
-	since  uint32 // 0: since the first release
+	since  uint32 // command version that introduced the field; 0 for the first release
 }
 
-// layouts remembers each layout by its type. They follow from the types alone.
+// layouts caches the layout of each reflect.Type.
 var layouts sync.Map
 
 func layoutOf(typ reflect.Type) *layout {
@@ -74,14 +75,14 @@ func layoutOf(typ reflect.Type) *layout {
 	l := &layout{kind: kindOf(typ)}
 	switch l.kind {
 	case kindStruct:
-		l.add(typ, nil)
+		l.addFields(typ, nil)
 	case kindPointer, kindSlice:
 		l.element = layoutOf(typ.Elem())
-		l.grows = l.element.grows
+		l.hasVersionedFields = l.element.hasVersionedFields
 	}
 	for i, f := range l.fields {
 		if f.since == 0 && l.released < i {
-			panic(fmt.Sprintf("fsm: %s: field %d is of the first release and stands behind a newer one", typ, i))
+			panic(fmt.Sprintf("fsm: %s: field %d has no since tag but follows a field that has one", typ, i))
 		}
 		if f.since == 0 {
 			l.released++
@@ -91,28 +92,28 @@ func layoutOf(typ reflect.Type) *layout {
 	return l
 }
 
-func (l *layout) add(typ reflect.Type, path []int) {
+func (l *layout) addFields(typ reflect.Type, path []int) {
 	for i := range typ.NumField() {
 		f := typ.Field(i)
 		index := append(path[:len(path):len(path)], i)
 		if f.Anonymous && f.Type.Kind() == reflect.Struct {
-			l.add(f.Type, index)
+			l.addFields(f.Type, index)
 			continue
 		}
 		since := uint64(0)
 		if tag, ok := f.Tag.Lookup("since"); ok {
 			var err error
 			if since, err = strconv.ParseUint(tag, 10, 32); err != nil || since < 2 {
-				panic(fmt.Sprintf("fsm: %s.%s: the tag since is to be a command version after the first one", typ, f.Name))
+				panic(fmt.Sprintf("fsm: %s.%s: the since tag must be a command version greater than 1", typ, f.Name))
 			}
 		}
 		l.fields = append(l.fields, layoutField{layoutOf(f.Type), index, uint32(since)})
-		l.grows = l.grows || since > 0 || layoutOf(f.Type).grows
+		l.hasVersionedFields = l.hasVersionedFields || since > 0 || layoutOf(f.Type).hasVersionedFields
 	}
 }
 
-// length is how many fields of v are written.
-func (l *layout) length(v reflect.Value) int {
+// numEncodedFields returns the number of fields of the struct v that are encoded.
+func (l *layout) numEncodedFields(v reflect.Value) int {
 	n := len(l.fields)
 	for n > l.released && v.FieldByIndex(l.fields[n-1].index).IsZero() {
 		n--
@@ -120,24 +121,24 @@ func (l *layout) length(v reflect.Value) int {
 	return n
 }
 
-// version returns the command version that brought the newest field which is set in v.
-func (l *layout) version(v reflect.Value) (newest uint32) {
+// requiredVersion returns the command version that introduced the newest nonzero field in v.
+func (l *layout) requiredVersion(v reflect.Value) (newest uint32) {
 	switch {
-	case !l.grows:
+	case !l.hasVersionedFields:
 	case l.kind == kindStruct:
 		for _, f := range l.fields {
 			value := v.FieldByIndex(f.index)
 			if f.since > newest && !value.IsZero() {
 				newest = f.since
 			}
-			newest = max(newest, f.layout.version(value))
+			newest = max(newest, f.layout.requiredVersion(value))
 		}
 	case l.kind == kindSlice:
 		for i := range v.Len() {
-			newest = max(newest, l.element.version(v.Index(i)))
+			newest = max(newest, l.element.requiredVersion(v.Index(i)))
 		}
 	case !v.IsNil():
-		return l.element.version(v.Elem())
+		return l.element.requiredVersion(v.Elem())
 	}
 	return newest
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// A struct as three versions have it.
+// These types model one struct in three command versions.
 type (
 	partOld struct{ Name string }
 	partNew struct {
@@ -39,18 +39,19 @@ type (
 	}
 )
 
-func encodedValue[T any](value T) []byte {
+func encodeValue[T any](value T) []byte {
 	return layoutOf(reflect.TypeFor[T]()).append(nil, reflect.ValueOf(value))
 }
 
-func decodedValue[T any](data []byte) (value T, err error) {
+func decodeValue[T any](data []byte) (value T, err error) {
 	d := decoder{rest: data}
-	d.value(layoutOf(reflect.TypeFor[T]()), reflect.ValueOf(&value).Elem())
-	return value, d.end()
+	d.readValue(layoutOf(reflect.TypeFor[T]()), reflect.ValueOf(&value).Elem())
+	return value, d.finish()
 }
 
-// TestBytesOfTheFirstRelease compares with the library and the settings that the first release wrote with.
-func TestBytesOfTheFirstRelease(t *testing.T) {
+// TestEncodingMatchesFirstRelease compares the codec with the library and settings that the first
+// release used.
+func TestEncodingMatchesFirstRelease(t *testing.T) {
 	type everyKind struct {
 		Text     cairn.Status
 		Long     string
@@ -76,15 +77,15 @@ func TestBytesOfTheFirstRelease(t *testing.T) {
 		if err := errors.Join(released.Encode(value), msgpack.Unmarshal(want.Bytes(), &back)); err != nil {
 			t.Fatal(err)
 		}
-		if got := encodedValue(value); !bytes.Equal(got, want.Bytes()) {
+		if got := encodeValue(value); !bytes.Equal(got, want.Bytes()) {
 			t.Fatalf("encoded as %x, want %x", got, want.Bytes())
 		}
-		if got, err := decodedValue[everyKind](want.Bytes()); err != nil || !reflect.DeepEqual(got, back) {
+		if got, err := decodeValue[everyKind](want.Bytes()); err != nil || !reflect.DeepEqual(got, back) {
 			t.Fatalf("decoded %#v, %v; want %#v", got, err, back)
 		}
 	}
 	compare(t, everyKind{})
-	for bit := range 64 { // where the forms of msgpack change
+	for bit := range 64 { // Test the boundaries at which msgpack changes formats.
 		for _, n := range []int64{1<<bit - 1, 1 << bit, 1<<bit + 1} {
 			size := int(uint64(n) % (1 << 17))
 			compare(t, everyKind{
@@ -95,13 +96,13 @@ func TestBytesOfTheFirstRelease(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) { compare(t, rapid.Make[everyKind]().Draw(t, "value")) })
 }
 
-func TestLayout(t *testing.T) {
+func TestLayoutOmitsTrailingZeroFields(t *testing.T) {
 	old := rowV1{"a", true, []partOld{{"x"}, {"y"}}}
 	for _, c := range []struct {
 		name    string
 		value   rowV5
-		old     bool   // the same bytes as in the first version
-		bytes   string // else these
+		old     bool   // expect the same bytes as in the first version
+		bytes   string // expected bytes in hex, unless old is set
 		version uint32
 	}{
 		{"no new field is used", rowV5{rowV4: rowV4{Name: "a", Flag: true, Parts: []partNew{{"x", 0}, {"y", 0}}}}, true, "", 0},
@@ -111,31 +112,32 @@ func TestLayout(t *testing.T) {
 		{"one behind an embedded struct", rowV5{rowV4{Name: "a"}, 9}, false, "96" + "a161" + "c2" + "c0" + "a0" + "c0" + "09", 5},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			data := encodedValue(c.value)
+			data := encodeValue(c.value)
 			if c.old {
-				c.bytes = hex.EncodeToString(encodedValue(old))
+				c.bytes = hex.EncodeToString(encodeValue(old))
 			}
 			if got := hex.EncodeToString(data); got != c.bytes {
 				t.Errorf("encoded as %s, want %s", got, c.bytes)
 			}
-			if again, err := decodedValue[rowV5](data); err != nil || !reflect.DeepEqual(again, c.value) {
+			if again, err := decodeValue[rowV5](data); err != nil || !reflect.DeepEqual(again, c.value) {
 				t.Errorf("decoded %+v, %v", again, err)
 			}
-			if got := layoutOf(reflect.TypeFor[rowV5]()).version(reflect.ValueOf(c.value)); got != c.version {
+			if got := layoutOf(reflect.TypeFor[rowV5]()).requiredVersion(reflect.ValueOf(c.value)); got != c.version {
 				t.Errorf("needs version %d, want %d", got, c.version)
 			}
-			if _, err := decodedValue[rowV1](data); c.old != (err == nil) || err != nil && !errors.Is(err, cairn.ErrUpgrade) {
+			if _, err := decodeValue[rowV1](data); c.old != (err == nil) || err != nil && !errors.Is(err, cairn.ErrUpgrade) {
 				t.Errorf("the first version reads it with %v", err)
 			}
 		})
 	}
-	if _, err := decodedValue[rowV5]([]byte{0x92, 0xa0, 0xc2}); !errors.Is(err, cairn.ErrCorrupt) {
+	if _, err := decodeValue[rowV5]([]byte{0x92, 0xa0, 0xc2}); !errors.Is(err, cairn.ErrCorrupt) {
 		t.Errorf("fewer fields than the first version had: %v", err)
 	}
 }
 
-// TestLayoutIsAppended: a field that was put between released ones would move them.
-func TestLayoutIsAppended(t *testing.T) {
+// TestLayoutRejectsInsertedField checks that a new field before a released one panics, because it
+// would shift the released fields.
+func TestLayoutRejectsInsertedField(t *testing.T) {
 	defer func() {
 		if recover() == nil {
 			t.Error("a released field may stand behind a newer one")
@@ -147,8 +149,9 @@ func TestLayoutIsAppended(t *testing.T) {
 	}]())
 }
 
-// TestVersionsOfFields: no command or row has a field of a version that this program does not know.
-func TestVersionsOfFields(t *testing.T) {
+// TestFieldVersionsAreSupported checks that no command or row has a field newer than
+// CurrentVersion.
+func TestFieldVersionsAreSupported(t *testing.T) {
 	var types []reflect.Type
 	for _, construct := range ops {
 		types = append(types, reflect.TypeOf(construct()).Elem())

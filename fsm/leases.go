@@ -10,16 +10,17 @@ import (
 // An import or export owns one attachment, through which its client copies the data. The task's
 // Subject is that attachment, and its Deadline is the client's lease.
 
-// FinishTimeout bounds the last step of an import or export. A node may have cached gigabytes.
+// FinishTimeout limits the last step of an import or export, in which a node may have to flush
+// gigabytes of cached data.
 const FinishTimeout = 30 * time.Minute
 
-// Lease is the task and the attachment of a new import or export.
+// Lease describes the task and the volume attachment of a new import or export.
 type Lease struct {
 	Task      cairn.TaskID
 	Rule      cairn.RuleID
 	Secret    cairn.Secret
 	Initiator string
-	Duration  int64 // nanoseconds
+	Duration  int64 // lease duration in nanoseconds
 }
 
 // StartExport attaches a volume read-only for as long as the client renews the lease.
@@ -29,8 +30,8 @@ type StartExport struct {
 }
 
 // RenewLease extends the lease of an import or export by Duration nanoseconds. With Complete, the
-// client reports that it has copied all data, and the task finishes without it. With Failure, the
-// client reports why it could not, and the task fails.
+// client reports that it has copied all data, and the task finishes without further renewals. With
+// Failure, the client reports why it could not copy the data, and the task fails.
 type RenewLease struct {
 	Task     cairn.TaskID
 	Duration int64
@@ -63,16 +64,16 @@ func (v *View) LeasesOf(s *cairn.Share) []*cairn.Task {
 	return slices.DeleteFunc(v.RunningTasksOf(s.ID), func(t *cairn.Task) bool { return !isLeased(t) })
 }
 
-// start records the task and its attachment.
-func (l *Lease) start(tx *Tx, s *cairn.Share, task cairn.Task, level cairn.AccessLevel) error {
+// startTask records the import or export task and creates its attachment.
+func (l *Lease) startTask(tx *Tx, s *cairn.Share, task cairn.Task, level cairn.AccessLevel) error {
 	if err := checkID(cairn.KindTask, l.Task); err != nil {
 		return err
 	}
 	switch {
 	case !s.Volume():
-		return cause(cairn.ErrInvalid, "%s: is not a volume", s.Ref())
+		return wrapf(cairn.ErrInvalid, "%s: is not a volume", s.Ref())
 	case l.Duration <= 0 || tx.TaskByID(l.Task) != nil:
-		return cause(cairn.ErrInvalid, "task %s: needs a new identifier and a lease", l.Task)
+		return wrapf(cairn.ErrInvalid, "task %s: needs a new identifier and a lease", l.Task)
 	}
 	rule := cairn.AccessRule{
 		ID: l.Rule, Share: s.ID, Kind: cairn.AccessHost, Who: string(task.Kind) + "-" + string(l.Task), Level: level, Secret: l.Secret, Initiator: l.Initiator,
@@ -86,40 +87,40 @@ func (l *Lease) start(tx *Tx, s *cairn.Share, task cairn.Task, level cairn.Acces
 }
 
 func (c *StartExport) apply(tx *Tx) (string, error) {
-	share, err := tx.admit(c.Share, cairn.TaskExport)
+	share, err := tx.admitTask(c.Share, cairn.TaskExport)
 	if err != nil {
 		return "", err
 	}
 	task := cairn.Task{Kind: cairn.TaskExport, Step: cairn.StepAttaching, Epoch: tx.Replica(share.Active).Epoch}
-	return string(share.ID), c.Lease.start(tx, share, task, cairn.AccessRO)
+	return string(share.ID), c.Lease.startTask(tx, share, task, cairn.AccessRO)
 }
 
-// leased returns a running import or export.
-func (tx *Tx) leased(id cairn.TaskID) (*cairn.Task, error) {
+// runningLeasedTask returns the running import or export with the given ID.
+func (tx *Tx) runningLeasedTask(id cairn.TaskID) (*cairn.Task, error) {
 	switch task := tx.TaskByID(id); {
 	case task == nil:
-		return nil, missing(cairn.KindTask, id)
+		return nil, notFoundError(cairn.KindTask, id)
 	case !isLeased(task):
-		return nil, cause(cairn.ErrInvalid, "task %s (%s): has no lease", id, task.Kind)
+		return nil, wrapf(cairn.ErrInvalid, "task %s (%s): has no lease", id, task.Kind)
 	case !task.Running():
-		return nil, cause(cairn.ErrPrecondition, "task %s (%s): has already ended as %s", id, task.Kind, task.State)
+		return nil, wrapf(cairn.ErrPrecondition, "task %s (%s): has already ended as %s", id, task.Kind, task.State)
 	default:
 		return task, nil
 	}
 }
 
 func (c *RenewLease) apply(tx *Tx) (string, error) {
-	task, err := tx.leased(c.Task)
+	task, err := tx.runningLeasedTask(c.Task)
 	switch {
 	case err != nil:
 		return "", err
 	case c.Failure != "":
-		tx.abortTask(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultUnknown, Message: brief("its client reported: " + c.Failure), At: tx.meta.At})
+		tx.abortTask(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultUnknown, Message: truncateMessage("its client reported: " + c.Failure), At: tx.meta.At})
 		return string(c.Task), nil
 	case task.Step == cairn.StepFinishing:
 		return string(c.Task), nil
 	case c.Complete && task.Step != cairn.StepTransferring:
-		return "", cause(cairn.ErrPrecondition, "task %s (%s): is %s, so no data can have been copied; wait for the step %s", task.ID, task.Kind, task.Step, cairn.StepTransferring)
+		return "", wrapf(cairn.ErrPrecondition, "task %s (%s): is %s, so no data can have been copied; wait for the step %s", task.ID, task.Kind, task.Step, cairn.StepTransferring)
 	}
 	row := *task
 	row.Deadline = tx.meta.At + c.Duration
@@ -129,13 +130,14 @@ func (c *RenewLease) apply(tx *Tx) (string, error) {
 		return string(c.Task), nil
 	case c.Complete:
 		row.Step, row.Deadline = cairn.StepFinishing, tx.meta.At+int64(FinishTimeout)
-		tx.revoke(task)
+		tx.revokeAttachment(task)
 	}
 	tx.updateTask(&row)
 	return string(c.Task), nil
 }
 
-// leaseFault returns why the client of a task can no longer copy the volume completely.
+// leaseFault returns the reason why the client of an import or export can no longer copy the whole
+// volume, or the zero fault.
 func (tx *Tx) leaseFault(task *cairn.Task) cairn.Fault {
 	share, rule := tx.Share(task.Share), tx.Rule(cairn.RuleID(task.Subject))
 	fault := cairn.Fault{Code: cairn.FaultExport, At: tx.meta.At}
@@ -153,12 +155,12 @@ func (tx *Tx) leaseFault(task *cairn.Task) cairn.Fault {
 }
 
 func (c *ExpireLease) apply(tx *Tx) (string, error) {
-	task, err := tx.leased(c.Task)
+	task, err := tx.runningLeasedTask(c.Task)
 	if err != nil {
 		return "", err
 	}
 	if tx.meta.At < task.Deadline {
-		return "", cause(cairn.ErrStale, "task %s (%s): its lease was renewed", task.ID, task.Kind)
+		return "", wrapf(cairn.ErrStale, "task %s (%s): its lease was renewed", task.ID, task.Kind)
 	}
 	fault := cairn.Fault{Code: cairn.FaultTimeout, At: tx.meta.At, Message: "its client stopped renewing the lease"}
 	if task.Step == cairn.StepFinishing {
@@ -168,7 +170,8 @@ func (c *ExpireLease) apply(tx *Tx) (string, error) {
 	return string(c.Task), nil
 }
 
-// failLeases fails the imports and exports of a volume whose node is down: no actor can expire them.
+// failLeases fails the imports and exports of a volume whose node is down, because no actor can
+// expire them.
 func (tx *Tx) failLeases(id cairn.ShareID, fault cairn.Fault) {
 	fault.At = tx.meta.At
 	for _, task := range tx.LeasesOf(tx.Share(id)) {
@@ -176,8 +179,9 @@ func (tx *Tx) failLeases(id cairn.ShareID, fault cairn.Fault) {
 	}
 }
 
-// revoke removes the attachment of a task. It does not queue the change behind the task's own lock.
-func (tx *Tx) revoke(task *cairn.Task) {
+// revokeAttachment removes the attachment of an import or export. The change bypasses the rule
+// queue, which the task's own lock would block.
+func (tx *Tx) revokeAttachment(task *cairn.Task) {
 	if rule := tx.Rule(cairn.RuleID(task.Subject)); rule != nil && rule.State != cairn.RuleDenying {
 		tx.applyRuleNow(rule, cairn.RuleDenying)
 	}
@@ -186,26 +190,29 @@ func (tx *Tx) revoke(task *cairn.Task) {
 func (tx *Tx) applyRuleNow(rule *cairn.AccessRule, state cairn.RuleState) {
 	row := *rule
 	row.State = state
-	put(tx, tx.rules, &row)
-	tx.want(row.Share, nil)
+	putRow(tx, tx.rules, &row)
+	tx.updateAllDesired(row.Share, nil)
 }
 
-// releaseLease removes what an import or export that did not succeed has created.
-func (tx *Tx) releaseLease(task *cairn.Task, fault cairn.Fault) {
+// cleanUpLease removes the attachment of an unsuccessful import or export, and the volume of an
+// unsuccessful import.
+func (tx *Tx) cleanUpLease(task *cairn.Task, fault cairn.Fault) {
 	share := tx.Share(task.Share)
 	if share == nil || !isLeased(task) {
 		return
 	}
 	if !fault.Healthy() {
-		tx.event("task.failed", share.Project, share.Ref(), task.Kind, share.Name, fault.Message)
+		tx.emitEvent("task.failed", share.Project, share.Ref(), task.Kind, share.Name, fault.Message)
 	}
-	tx.revoke(task)
-	if task.Kind == cairn.TaskImport && tx.doom(share) == nil { // fails only if it is being deleted
-		tx.event("share.deleting", share.Project, share.Ref(), share.Name)
+	tx.revokeAttachment(task)
+	// This fails only if deletion has already started.
+	if task.Kind == cairn.TaskImport && tx.startDeletion(share) == nil {
+		tx.emitEvent("share.deleting", share.Project, share.Ref(), share.Name)
 	}
 }
 
-// advanceLeases takes the steps of imports and exports that a report of the active replica completes.
+// advanceLeases moves imports and exports to their next step if the active replica's report
+// completes the current one.
 func (tx *Tx) advanceLeases(replica *cairn.Replica) {
 	share := tx.Share(replica.Share)
 	if share == nil || share.Active != replica.ID {

@@ -6,38 +6,38 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// testLease has an attachment whose ID is "a-" and the task's.
-func testLease(task cairn.TaskID, duration int64) Lease {
+// newTestLease returns a lease whose attachment ID is "a-" followed by the task ID.
+func newTestLease(task cairn.TaskID, duration int64) Lease {
 	return Lease{Task: task, Rule: cairn.RuleID("a-" + task), Secret: cairn.HashSecret([]byte{1}, "s"), Initiator: "iqn.2020-01.org.example:" + string(task), Duration: duration}
 }
 
-// leaseVerbs are those of imports and exports.
+// leaseVerbs maps the story verbs for imports and exports to their command builders.
 var leaseVerbs = map[string]func(*story, *args) Command{
 	"import": func(s *story, a *args) Command {
-		lease := testLease(s.task(a), a.number("lease")*second)
-		return &StartImport{CreateFencedShare{Create: *s.createShare(a).(*CreateShare)}, lease}
+		lease := newTestLease(s.nextTaskID(a), a.takeInt("lease")*second)
+		return &StartImport{CreateFencedShare{Create: *s.buildCreateShare(a).(*CreateShare)}, lease}
 	},
 	"export": func(s *story, a *args) Command {
-		return &StartExport{cairn.ShareID(a.at(0)), testLease(s.task(a), a.number("lease")*second)}
+		return &StartExport{cairn.ShareID(a.positional(0)), newTestLease(s.nextTaskID(a), a.takeInt("lease")*second)}
 	},
 	"renew-lease": func(_ *story, a *args) Command {
-		return &RenewLease{cairn.TaskID(a.at(0)), a.number("lease") * second, a.flag("complete"), a.value("failure", "")}
+		return &RenewLease{cairn.TaskID(a.positional(0)), a.takeInt("lease") * second, a.hasFlag("complete"), a.takeValue("failure", "")}
 	},
-	"expire-lease": func(_ *story, a *args) Command { return &ExpireLease{"n1", cairn.TaskID(a.at(0))} },
+	"expire-lease": func(_ *story, a *args) Command { return &ExpireLease{"n1", cairn.TaskID(a.positional(0))} },
 	"advance-import": func(_ *story, a *args) Command {
 		return &AdvanceImport{
-			cairn.NodeID(a.value("node", "n1")), cairn.TaskID(a.at(0)), cairn.ReplicaID(a.at(1)), a.at(2), a.flag("bootable"), faultFrom(a.value("fault", "")),
+			cairn.NodeID(a.takeValue("node", "n1")), cairn.TaskID(a.positional(0)), cairn.ReplicaID(a.positional(1)), a.positional(2), a.hasFlag("bootable"), parseFault(a.takeValue("fault", "")),
 		}
 	},
 }
 
-// lease starts an import or export, or mostly takes the next step of one that is running.
-func (h *history) lease() Command {
-	v, id := h.a.View(), cairn.ShareID(h.pick("v1", "s2", "s2"))
-	share, lease := v.Share(id), testLease(cairn.TaskID(h.id("t")), 1+h.choose.Int64N(2)<<50)
+// randomLeaseCommand starts an import or export, or usually takes the next step of a running one.
+func (h *history) randomLeaseCommand() Command {
+	v, id := h.a.View(), cairn.ShareID(h.pickOne("v1", "s2", "s2"))
+	share, lease := v.Share(id), newTestLease(cairn.TaskID(h.uniqueID("t")), 1+h.rng.Int64N(2)<<50)
 	if share == nil {
-		c := createShare(string(id), h.size())
-		c.Share.Type, c.Share.Format, c.Share.Protocol, c.Replicas[0].Pool = "disks", cairn.FormatBlock, cairn.ProtocolNBD, h.pool()
+		c := newCreateShare(string(id), h.randomSize())
+		c.Share.Type, c.Share.Format, c.Share.Protocol, c.Replicas[0].Pool = "disks", cairn.FormatBlock, cairn.ProtocolNBD, h.randomPool()
 		return &StartImport{CreateFencedShare{Create: *c}, lease}
 	}
 	tasks, active := v.LeasesOf(share), v.Replica(share.Active)
@@ -46,7 +46,7 @@ func (h *history) lease() Command {
 	}
 	task := tasks[0]
 	advance := &AdvanceImport{Node: active.Node, Task: task.ID, Replica: active.ID, Step: task.Step}
-	switch n := h.choose.IntN(100); {
+	switch n := h.rng.IntN(100); {
 	case n < 4:
 		return &ExpireLease{active.Node, task.ID}
 	case n < 8:
@@ -56,17 +56,17 @@ func (h *history) lease() Command {
 	case n < 15:
 		advance.Fault = cairn.Fault{Code: cairn.FaultNoSpace, Message: "m"}
 	case n < 25 || task.Step == cairn.StepTransferring:
-		return &RenewLease{task.ID, lease.Duration, h.chance(80), h.pick("", "", "", "", "", "", "", "EIO")}
+		return &RenewLease{task.ID, lease.Duration, h.withProbability(80), h.pickOne("", "", "", "", "", "", "", "EIO")}
 	case !active.Settled():
-		return honest(v, active)
+		return convergedReport(v, active)
 	}
 	return advance
 }
 
-// checkLeases: an attachment never outlives its task unless it is being removed, and a volume
-// whose import has not succeeded is never available.
+// checkLeases verifies that an attachment outlives its task only while it is being removed, and
+// that a volume is never available before its import has succeeded.
 func checkLeases(t rapid.TB, v *View) {
-	for rule := range v.rules.all("") {
+	for rule := range v.rules.scan("") {
 		if len(rule.Who) > len("import-") && rule.ID == cairn.RuleID("a-"+rule.Who[len("import-"):]) &&
 			!v.TaskByID(cairn.TaskID(rule.ID[len("a-"):])).Running() && !rule.State.Denied() {
 			t.Fatalf("attachment %+v has outlived its task", rule)
@@ -79,11 +79,12 @@ func checkLeases(t rapid.TB, v *View) {
 	}
 }
 
-// expireLeases does what the actors do when all clients have disappeared.
+// expireLeases expires all running imports and exports, as the actors do when the clients have
+// disappeared.
 func expireLeases(t rapid.TB, m *Machine) {
 	for task := range m.View().RunningTasks("") {
 		if isLeased(task) {
-			if err := try(t, m, Meta{At: task.Deadline}, &ExpireLease{Task: task.ID}).Err; err != nil {
+			if err := tryApply(t, m, Meta{At: task.Deadline}, &ExpireLease{Task: task.ID}).Err; err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -9,8 +9,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// documentedLocks reads the table of docs/tasks.md: for each running kind, whether a kind may start.
-func documentedLocks(t *testing.T) map[cairn.TaskKind]map[cairn.TaskKind]bool {
+// readDocumentedLocks parses the lock table in docs/tasks.md. The result maps each running kind of
+// task to the kinds that may start.
+func readDocumentedLocks(t *testing.T) map[cairn.TaskKind]map[cairn.TaskKind]bool {
 	page, err := os.ReadFile("../docs/tasks.md")
 	if err != nil {
 		t.Fatal(err)
@@ -29,33 +30,33 @@ func documentedLocks(t *testing.T) map[cairn.TaskKind]map[cairn.TaskKind]bool {
 	return table
 }
 
-// answerAll lets every replica report until nothing is left to do.
-func answerAll(t *testing.T, m *Machine) {
+// reportAllReplicas lets every replica report its desired state for enough rounds to converge.
+func reportAllReplicas(t *testing.T, m *Machine) {
 	t.Helper()
 	for range 4 {
 		for old := range m.View().Replicas() {
 			if r := m.View().Replica(old.ID); r != nil {
-				tell(t, m, honest(m.View(), r))
+				applyReport(t, m, convergedReport(m.View(), r))
 			}
 		}
 	}
 }
 
-// holdLock returns a state in which a task of that kind runs on the share.
-func holdLock(t *testing.T, kind cairn.TaskKind) (*Draft, cairn.ShareID) {
-	m, share := fleetMachine(t), cairn.ShareID("s1")
+// newDraftWithLock returns a state in which a task of that kind runs on the returned share.
+func newDraftWithLock(t *testing.T, kind cairn.TaskKind) (*Draft, cairn.ShareID) {
+	m, share := newThreeNodeMachine(t), cairn.ShareID("s1")
 	switch kind {
 	case cairn.TaskCreate, cairn.TaskManage, cairn.TaskUnmanage, cairn.TaskDelete:
-		create := createShare("x", 1<<30)
+		create := newCreateShare("x", 1<<30)
 		if share = "x"; kind == cairn.TaskManage {
 			create.Adopt, create.Task = "old", "t"
 		}
-		apply(t, m, create)
+		mustApply(t, m, create)
 	case cairn.TaskRevert:
-		apply(t, m, &CreateSnapshot{cairn.Snapshot{ID: "p", Share: share, Name: "p"}})
+		mustApply(t, m, &CreateSnapshot{cairn.Snapshot{ID: "p", Share: share, Name: "p"}})
 	}
 	if kind != cairn.TaskCreate && kind != cairn.TaskManage {
-		answerAll(t, m)
+		reportAllReplicas(t, m)
 	}
 	start := map[cairn.TaskKind]Command{
 		cairn.TaskExtend:        &SetSize{ID: share, Kind: kind, Size: 2 << 30, Task: "t"},
@@ -70,19 +71,20 @@ func holdLock(t *testing.T, kind cairn.TaskKind) (*Draft, cairn.ShareID) {
 		cairn.TaskGroupSnapshot: &CreateGroupSnapshot{cairn.GroupSnapshot{ID: "gs", Group: "g1", Name: "gs"}, []MemberSnapshot{{"s1", "gs1"}, {"v1", "gs2"}}},
 	}
 	if c := start[kind]; c != nil {
-		apply(t, m, c)
+		mustApply(t, m, c)
 	}
 	draft := m.Draft()
-	if task := (&cairn.Task{ID: "t", Kind: kind}); isDriven(task) {
+	if task := (&cairn.Task{ID: "t", Kind: kind}); isActorDriven(task) {
 		newTx(draft.View, Meta{}, &draft.scratch).startTask(draft.Share(share), task)
 	}
 	return draft, share
 }
 
-// TestLockTable walks all pairs of a running and a requested kind, and compares them with the
-// documentation. Each command must be rejected by the table where the table rejects its kind.
+// TestLockTable compares every pair of a running and a requested kind of task with the
+// documentation. It also checks that each command fails with the lock's error wherever the table
+// rejects its kind.
 func TestLockTable(t *testing.T) {
-	documented := documentedLocks(t)
+	documented := readDocumentedLocks(t)
 	if len(documented) != len(lockTable) {
 		t.Fatalf("docs/tasks.md has %d rows, the table %d", len(documented), len(lockTable))
 	}
@@ -91,7 +93,7 @@ func TestLockTable(t *testing.T) {
 			if at := slices.IndexFunc(l.allows, func(kind cairn.TaskKind) bool { return !documented[l.holder][kind] }); at >= 0 {
 				t.Errorf("allows %s, which docs/tasks.md does not", l.allows[at])
 			}
-			draft, id := holdLock(t, l.holder)
+			draft, id := newDraftWithLock(t, l.holder)
 			commands := map[cairn.TaskKind]Command{
 				cairn.TaskAllow:      &SetAccess{Share: id},
 				cairn.TaskDelete:     &DeleteShare{ID: id},
@@ -114,7 +116,8 @@ func TestLockTable(t *testing.T) {
 					continue
 				}
 				err := draft.Try(Meta{}, commands[kind]).Err
-				if err == nil || err.Error() != locked.Error() && !draft.Share(id).Deleted() { // rules have their own message for that
+				// Access rule commands have their own message for a deleted share.
+				if err == nil || err.Error() != locked.Error() && !draft.Share(id).Deleted() {
 					t.Errorf("%s: %v, want %v", kind, err, locked)
 				}
 			}

@@ -10,13 +10,13 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// An SMB server has one set of accounts for all projects. It compares their names without regard to
-// case, and checks access by their user IDs. So from tenancyVersion on, each user of a project has a
-// name and a user ID that no other user has. They derive from cairn.Login unless another user has
-// them already.
+// An SMB server has one set of accounts for all projects. It compares account names
+// case-insensitively and checks access by user ID. From tenancyVersion on, each user of a project
+// therefore gets a unique login name and user ID. Both derive from cairn.Login unless they collide
+// with another user's.
 
-// ResetPassword replaces the password of a user rule. Where protocols have logins, it does so in all
-// rules of that user in the project.
+// ResetPassword replaces the password of a user rule. For protocols with logins, it replaces the
+// password in all of that user's rules in the project.
 type ResetPassword struct {
 	Rule   cairn.RuleID
 	Secret cairn.Secret
@@ -28,21 +28,21 @@ func (c *ResetPassword) target() string { return "access/" + string(c.Rule) }
 func (c *ResetPassword) apply(tx *Tx) (string, error) {
 	rule := tx.Rule(c.Rule)
 	if rule == nil || rule.State.Denied() {
-		return "", missing(cairn.KindRule, c.Rule)
+		return "", notFoundError(cairn.KindRule, c.Rule)
 	}
 	share := tx.Share(rule.Share)
 	switch {
 	case share.Deleted():
-		return "", cause(cairn.ErrPrecondition, "%s: is being deleted", share.Ref())
+		return "", wrapf(cairn.ErrPrecondition, "%s: is being deleted", share.Ref())
 	case rule.Kind != cairn.AccessUser:
-		return "", cause(cairn.ErrInvalid, "%s: %s %s has no password", share.Ref(), rule.Kind, rule.Who)
-	case !isSecret(c.Secret):
-		return "", cause(cairn.ErrInvalid, "%s: a new password needs a secret", share.Ref())
+		return "", wrapf(cairn.ErrInvalid, "%s: %s %s has no password", share.Ref(), rule.Kind, rule.Who)
+	case !isValidSecret(c.Secret):
+		return "", wrapf(cairn.ErrInvalid, "%s: a new password needs a secret", share.Ref())
 	}
 	rules, next := []*cairn.AccessRule{rule}, *rule
 	if hasLogin(rule) {
 		tx.assignLogin(share.Project, &next)
-		tx.denyTransferred(share.Project, rule.Who)
+		tx.denyTransferredRules(share.Project, rule.Who)
 		for other := range tx.RulesOfLogin(share.Project, rule.Who) {
 			if other.ID != rule.ID {
 				rules = append(rules, other)
@@ -52,18 +52,18 @@ func (c *ResetPassword) apply(tx *Tx) (string, error) {
 	for _, old := range rules {
 		row := *old
 		row.Initiator, row.UID, row.Secret = next.Initiator, next.UID, c.Secret
-		to := tx.reapply(&row)
-		tx.accessEvent("access.password", to, row.Who, to.ref())
+		to := tx.reapplyRule(&row)
+		tx.emitAccessEvent("access.password", to, row.Who, to.ref())
 	}
 	return string(c.Rule), nil
 }
 
-func isSecret(s cairn.Secret) bool { return len(s.Salt) > 0 && len(s.Hash) > 0 }
+func isValidSecret(s cairn.Secret) bool { return len(s.Salt) > 0 && len(s.Hash) > 0 }
 
 func hasLogin(r *cairn.AccessRule) bool { return r.Kind == cairn.AccessUser && r.Initiator != "" }
 
-// loginOwner returns the cairn.Login that the rule's login was assigned for: the login without the
-// number that makes it unique.
+// loginOwner returns the rule's login without the numeric suffix that makes it unique, which is the
+// user's cairn.Login.
 func loginOwner(r *cairn.AccessRule) string {
 	if strings.Count(r.Initiator, "+") < 2 {
 		return r.Initiator
@@ -71,7 +71,7 @@ func loginOwner(r *cairn.AccessRule) string {
 	return r.Initiator[:strings.LastIndexByte(r.Initiator, '+')]
 }
 
-// loginIndex returns the key function of an index that has only the rules with a login.
+// loginIndex wraps an index key function so that the index contains only rules with a login.
 func loginIndex(key func(*cairn.AccessRule) string) func(*cairn.AccessRule) string {
 	return func(r *cairn.AccessRule) string {
 		if !hasLogin(r) {
@@ -86,20 +86,20 @@ func foldedLogin(r *cairn.AccessRule) string { return strings.ToLower(r.Initiato
 func uidKey(r *cairn.AccessRule) string { return numberKey(uint64(r.LoginUID())) }
 
 // hasForeignLogin reports whether a rule has the login of a project that no longer owns its share.
-// Transfers before tenancyVersion left such rules.
+// Transfers before tenancyVersion leave such rules.
 func (v *View) hasForeignLogin(r *cairn.AccessRule) bool {
-	return hasLogin(r) && v.knows(tenancyVersion) && loginOwner(r) != cairn.Login(v.Share(r.Share).Project, r.Who)
+	return hasLogin(r) && v.hasVersion(tenancyVersion) && loginOwner(r) != cairn.Login(v.Share(r.Share).Project, r.Who)
 }
 
 // RulesOfLogin yields the rules that grant access to the login of a project's user. They all have
 // the same password.
 func (v *View) RulesOfLogin(project cairn.ProjectID, user string) iter.Seq[*cairn.AccessRule] {
-	return v.rulesOfOwner(cairn.Login(project, user))
+	return v.rulesOfLoginOwner(cairn.Login(project, user))
 }
 
-func (v *View) rulesOfOwner(owner string) iter.Seq[*cairn.AccessRule] {
+func (v *View) rulesOfLoginOwner(owner string) iter.Seq[*cairn.AccessRule] {
 	return func(yield func(*cairn.AccessRule) bool) {
-		for r := range v.rules.by(rulesByLogin, owner+"\x00") {
+		for r := range v.rules.scanIndex(rulesByLogin, owner+"\x00") {
 			if !r.State.Denied() && !v.hasForeignLogin(r) && !yield(r) {
 				return
 			}
@@ -107,42 +107,42 @@ func (v *View) rulesOfOwner(owner string) iter.Seq[*cairn.AccessRule] {
 	}
 }
 
-// joinLogin gives a rule that is being granted the login of its user. If the user has a password,
-// the rule gets that one instead of its own.
-func (tx *Tx) joinLogin(project cairn.ProjectID, row *cairn.AccessRule) {
+// applyUserLogin sets the user's login in a rule that is being granted. If the user already has a
+// password, it replaces the rule's own.
+func (tx *Tx) applyUserLogin(project cairn.ProjectID, row *cairn.AccessRule) {
 	if !hasLogin(row) {
 		return
 	}
-	if tx.knows(tenancyVersion) {
+	if tx.hasVersion(tenancyVersion) {
 		tx.assignLogin(project, row)
 	}
-	for other := range tx.rulesOfOwner(loginOwner(row)) {
+	for other := range tx.rulesOfLoginOwner(loginOwner(row)) {
 		if other.ID != row.ID {
 			row.Secret = other.Secret
 			return
 		}
 	}
 	if own := tx.Rule(row.ID); own == nil || own.State.Denied() || tx.hasForeignLogin(own) {
-		tx.denyTransferred(project, row.Who) // the password is new
+		tx.denyTransferredRules(project, row.Who) // The login gets a new password.
 	}
 }
 
-// assignLogin sets the name and user ID by which the rule's user logs in to the project's shares.
+// assignLogin sets the name and user ID with which the rule's user logs in to the project's shares.
 func (tx *Tx) assignLogin(project cairn.ProjectID, row *cairn.AccessRule) {
 	row.Initiator, row.UID = cairn.Login(project, row.Who), 0
-	if known := first(tx.rules.by(rulesByLogin, row.Initiator+"\x00")); known != nil {
+	if known := first(tx.rules.scanIndex(rulesByLogin, row.Initiator+"\x00")); known != nil {
 		row.Initiator, row.UID = known.Initiator, known.UID
 		return
 	}
 	tx.makeLoginUnique(row)
 }
 
-// makeLoginUnique changes the name or the user ID of the rule's login if another user has it. A new
-// name keeps the user ID, because access lists of files contain it.
+// makeLoginUnique changes the name or user ID of the rule's login if it collides with another
+// user's. A renamed login keeps its user ID, because file ACLs contain that ID.
 func (tx *Tx) makeLoginUnique(row *cairn.AccessRule) {
 	owner, uid := loginOwner(row), row.LoginUID()
 	isTaken := func(index int, key string) bool {
-		for other := range tx.rules.by(index, key+"\x00") {
+		for other := range tx.rules.scanIndex(index, key+"\x00") {
 			if loginOwner(other) != owner {
 				return true
 			}
@@ -157,38 +157,39 @@ func (tx *Tx) makeLoginUnique(row *cairn.AccessRule) {
 	}
 }
 
-// denyTransferred denies the rules on shares of other projects that still have the login of the
-// project's user. The login gets a new password, and a server cannot keep the old one beside it.
-func (tx *Tx) denyTransferred(project cairn.ProjectID, user string) {
-	for _, rule := range slices.Collect(tx.rules.by(rulesByLogin, cairn.Login(project, user)+"\x00")) {
+// denyTransferredRules denies the rules that still use this user's login on shares that were
+// transferred to other projects. The login is getting a new password, and an SMB server cannot
+// accept both passwords.
+func (tx *Tx) denyTransferredRules(project cairn.ProjectID, user string) {
+	for _, rule := range slices.Collect(tx.rules.scanIndex(rulesByLogin, cairn.Login(project, user)+"\x00")) {
 		if !rule.State.Denied() && tx.hasForeignLogin(rule) {
-			tx.deny(tx.targetOf(rule), rule)
-			tx.want(rule.Share, nil)
+			tx.denyRule(tx.ruleTargetOf(rule), rule)
+			tx.updateAllDesired(rule.Share, nil)
 		}
 	}
 }
 
-func (tx *Tx) targetOf(rule *cairn.AccessRule) accessTo {
-	return accessTo{tx.Share(rule.Share), tx.Snapshot(rule.Snapshot)}
+func (tx *Tx) ruleTargetOf(rule *cairn.AccessRule) ruleTarget {
+	return ruleTarget{tx.Share(rule.Share), tx.Snapshot(rule.Snapshot)}
 }
 
-// reapply writes a rule whose credentials have changed, and asks its nodes to enforce them.
-func (tx *Tx) reapply(row *cairn.AccessRule) accessTo {
-	to := tx.targetOf(row)
+// reapplyRule writes a rule whose credentials have changed, and requests its nodes to enforce them.
+func (tx *Tx) reapplyRule(row *cairn.AccessRule) ruleTarget {
+	to := tx.ruleTargetOf(row)
 	if row.State == cairn.RuleActive {
-		tx.setState(to, row, cairn.RuleQueuedToUpdate)
+		tx.queueRuleChange(to, row, cairn.RuleQueuedToUpdate)
 	} else {
-		put(tx, tx.rules, row)
+		putRow(tx, tx.rules, row)
 	}
-	tx.want(row.Share, nil)
+	tx.updateAllDesired(row.Share, nil)
 	return to
 }
 
-// separateLogins makes the logins unique that were assigned before tenancyVersion. Of those that
-// collide, the one with the oldest rule stays as it is. No password changes.
-func (tx *Tx) separateLogins() {
-	var oldest []*cairn.AccessRule // of each login
-	for r := range tx.rules.by(rulesByLogin, "") {
+// deduplicateLogins makes the logins unique that were assigned before tenancyVersion. Among
+// colliding logins, the one with the oldest rule is unchanged. No password changes.
+func (tx *Tx) deduplicateLogins() {
+	var oldest []*cairn.AccessRule // oldest rule of each login
+	for r := range tx.rules.scanIndex(rulesByLogin, "") {
 		switch last := len(oldest) - 1; {
 		case last < 0 || loginOwner(oldest[last]) != loginOwner(r):
 			oldest = append(oldest, r)
@@ -202,11 +203,11 @@ func (tx *Tx) separateLogins() {
 		if tx.makeLoginUnique(&next); next.Initiator == login.Initiator && next.UID == login.UID {
 			continue
 		}
-		for _, old := range slices.Collect(tx.rules.by(rulesByLogin, loginOwner(login)+"\x00")) {
+		for _, old := range slices.Collect(tx.rules.scanIndex(rulesByLogin, loginOwner(login)+"\x00")) {
 			row := *old
 			row.Initiator, row.UID = next.Initiator, next.UID
-			to := tx.reapply(&row)
-			tx.accessEvent("access.login", to, row.Who, to.ref(), row.Initiator)
+			to := tx.reapplyRule(&row)
+			tx.emitAccessEvent("access.login", to, row.Who, to.ref(), row.Initiator)
 		}
 	}
 }

@@ -22,44 +22,44 @@ func (c *ReportLoops) target() string { return "node/" + string(c.Node) }
 func (c *ReportLoops) apply(tx *Tx) (string, error) {
 	node := tx.Node(c.Node)
 	if node == nil {
-		return "", missing(cairn.KindNode, c.Node)
+		return "", notFoundError(cairn.KindNode, c.Node)
 	}
 	for _, id := range c.Recovered {
 		old := tx.failures.get(failureKey(c.Node, id))
 		if old == nil {
 			continue
 		}
-		remove(tx, tx.failures, failureKey(c.Node, id))
+		removeRow(tx, tx.failures, failureKey(c.Node, id))
 		if s := tx.Share(cairn.ShareID(old.Owner)); id.Loop == cairn.LoopBackup && s != nil && s.Backups == (cairn.BackupPlan{}) {
-			continue // the schedule has ended; no backup has succeeded
+			continue // The schedule was removed, so this is not a recovery.
 		}
 		if ref, project, ok := tx.LoopOwner(old.Owner); ok {
-			tx.event("loop.recovered", project, ref, ref, id.Loop, node.Name)
+			tx.emitEvent("loop.recovered", project, ref, ref, id.Loop, node.Name)
 		}
 	}
 	for _, row := range c.Failing {
 		if row.Node != c.Node {
-			return "", cause(cairn.ErrDenied, "node %s: reports for node %s", c.Node, row.Node)
+			return "", wrapf(cairn.ErrDenied, "node %s: reports for node %s", c.Node, row.Node)
 		}
 		ref, project, ok := tx.LoopOwner(row.Owner)
-		if !ok { // deleted since the node looked
+		if !ok { // The owner was deleted after the node observed the failure.
 			continue
 		}
-		row.Message = brief(row.Message)
+		row.Message = truncateMessage(row.Message)
 		if old := tx.failures.get(failureKey(c.Node, row.ID)); old != nil {
 			row.Since, row.LastSuccess = old.Since, old.LastSuccess
 		} else {
-			tx.event("loop.failing", project, ref, ref, row.ID.Loop, node.Name, row.Message)
+			tx.emitEvent("loop.failing", project, ref, ref, row.ID.Loop, node.Name, row.Message)
 		}
-		put(tx, tx.failures, &row)
+		putRow(tx, tx.failures, &row)
 	}
 	return string(c.Node), nil
 }
 
-// dropLoopFailures removes the rows of a node that will never report again.
+// dropLoopFailures removes the recorded loop failures of a node that will never report again.
 func (tx *Tx) dropLoopFailures(node cairn.NodeID) {
 	for _, f := range slices.Collect(tx.LoopFailuresOn(node)) {
-		remove(tx, tx.failures, failureKey(f.Node, f.ID))
+		removeRow(tx, tx.failures, failureKey(f.Node, f.ID))
 	}
 }
 
@@ -67,9 +67,9 @@ func failureKey(node cairn.NodeID, id cairn.LoopID) string {
 	return string(node) + "/" + string(id.Loop) + "/" + id.Instance
 }
 
-// LoopFailuresOn yields the failures that a node has reported.
+// LoopFailuresOn yields the failures of background loops that a node has reported.
 func (v *View) LoopFailuresOn(node cairn.NodeID) iter.Seq[*cairn.LoopFailure] {
-	return v.failures.all(string(node) + "/")
+	return v.failures.scan(string(node) + "/")
 }
 
 // LoopFailure returns the recorded failure of a node's loop.

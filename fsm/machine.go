@@ -8,28 +8,28 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Result is the answer to a command. It is the same on every node that applies the same log.
+// Result is the outcome of a command. It is the same on every node that applies the same log.
 type Result struct {
-	ID       string // of the object that the command made or was about
+	ID       string // ID of the object that the command created or changed
 	Index    uint64
-	Replayed bool  // the idempotency token was known: the first answer, nothing was done again
-	Err      error // the command was refused and changed nothing; wraps a sentinel of package cairn
-	// Each answers for the parts of a command that has some, in their order: nil if the part was taken. What is refused has
-	// changed nothing.
+	Replayed bool  // the idempotency token was known, so this is the original result
+	Err      error // why the command was rejected; wraps a sentinel of package cairn
+	// Each holds one error per part of a multi-part command, in order, with nil for a part that
+	// succeeded. A rejected part, like a rejected command, changes nothing.
 	Each []error
-	// Bundle answers for the commands of a bundle, in their order. Then everything else but Index is empty. It is nil if the
-	// entry is one command.
+	// Bundle holds the results of a bundle's commands, in order. All other fields except Index are
+	// then empty. It is nil for an entry with a single command.
 	Bundle []Result
 	// Task is the task that the command started or joined; "" if it has none.
 	Task cairn.TaskID
 }
 
-// Machine holds the newest state. Apply and Restore are called by one goroutine, that of the log; everything else is safe
-// from any.
+// Machine holds the current replicated state. Only the goroutine that applies the log may call
+// Apply and Restore. All other methods are safe for concurrent use.
 type Machine struct {
 	mu          sync.Mutex
 	live        *View
-	frozen      *View // of live; nil after a change
+	frozen      *View // cached read-only clone of live; nil after a change
 	scratch     []byte
 	checkpoints checkpoints
 	subscribers []*subscriber
@@ -37,11 +37,12 @@ type Machine struct {
 
 type subscriber struct{ notify func([]Change) }
 
-// New returns a machine without any rows.
+// New returns a state machine with an empty state.
 func New() *Machine { return &Machine{live: newView()} }
 
-// Apply decodes one log entry and applies it: a command, or a bundle of them. It panics on an entry that it cannot decode,
-// and on an index that does not rise: going on would let this node's state differ from the others'.
+// Apply decodes and applies one log entry, which is a command or a bundle of commands. It panics if
+// the entry cannot be decoded or the index does not increase, because continuing would let this
+// node's state diverge.
 func (m *Machine) Apply(index uint64, entry []byte) Result {
 	commands, err := decodeEntry(entry)
 	if err != nil {
@@ -59,8 +60,9 @@ func (m *Machine) Apply(index uint64, entry []byte) Result {
 	return Result{Index: index, Bundle: results}
 }
 
-// apply holds the lock from the first command to the last: an index stands for one state.
-func (m *Machine) apply(index uint64, commands []stamped) ([]Result, []Change, []*subscriber) {
+// apply runs the commands of one log entry. It holds the lock throughout, so that each log index
+// identifies exactly one state.
+func (m *Machine) apply(index uint64, commands []entryCommand) ([]Result, []Change, []*subscriber) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if index <= m.live.index {
@@ -73,60 +75,64 @@ func (m *Machine) apply(index uint64, commands []stamped) ([]Result, []Change, [
 	checked := false
 	for i, c := range commands {
 		tx := newTx(m.live, c.Meta, &m.scratch)
-		results[i] = tx.run(c.Command)
+		results[i] = tx.runCommand(c.Command)
 		changes = append(changes, tx.changes...)
 		if check, ok := c.Command.(*Checkpoint); ok && results[i].Err == nil {
 			checked = true
-			if m.checkpoints.differ(check) {
+			if m.checkpoints.detectDivergence(check) {
 				changes = append(changes, Change{Table: TableDivergence, Key: numberKey(check.PrevIndex)})
 			}
 		}
 	}
 	if checked {
-		m.checkpoints.pass(index, m.live.digest)
+		m.checkpoints.recordDigest(index, m.live.digest)
 	}
 	return results, changes, m.subscribers
 }
 
-// DryRun answers what Apply would answer now, by the same code, and keeps nothing.
+// DryRun returns the result that Apply would return now. It runs the same code but discards the
+// changes.
 func (m *Machine) DryRun(meta Meta, c Command) Result { return m.Draft().Try(meta, c) }
 
-// Draft is a private copy of the state, on which commands can be tried one after the other. It is for one goroutine.
+// Draft is a private copy of the state, on which a sequence of commands can be tried. It is not
+// safe for concurrent use.
 type Draft struct {
-	*View   // changes with each command
+	*View   // state after the commands tried so far
 	scratch []byte
 }
 
-// Draft begins with the newest state.
+// Draft returns a draft of the current state.
 func (m *Machine) Draft() *Draft {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return &Draft{View: m.live.clone(toWrite)}
+	return &Draft{View: m.live.clone(forWriting)}
 }
 
 // Try applies the command to the draft.
 func (d *Draft) Try(meta Meta, c Command) Result {
-	meta, c, err := Decode(Encode(meta, c)) // as the log would have it
+	meta, c, err := Decode(Encode(meta, c)) // Round-trip the command, as the log would.
 	if err != nil {
 		return Result{Err: err}
 	}
 	d.index++
-	return newTx(d.View, meta, &d.scratch).run(c)
+	return newTx(d.View, meta, &d.scratch).runCommand(c)
 }
 
-// View returns the newest state, frozen. It is cheap and made once per change.
+// View returns an immutable view of the current state. It is cheap, and the view is cached until
+// the next change.
 func (m *Machine) View() *View {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.frozen == nil {
-		m.frozen = m.live.clone(toRead)
+		m.frozen = m.live.clone(forReading)
 	}
 	return m.frozen
 }
 
-// Subscribe has notify called after every entry that changed rows, in the order of the log, and once with nil after a
-// restore: everything may have changed. It runs on the goroutine of the log, so it must not block and must not call Apply;
-// it may call View. A call that has begun may still be running when cancel returns.
+// Subscribe registers notify to be called, in log order, after every entry that changes rows. After
+// a restore, notify is called once with nil, because any row may have changed. It runs on the
+// goroutine that applies the log, so it must not block or call Apply; it may call View. A call that
+// has started may still be running when cancel returns.
 func (m *Machine) Subscribe(notify func(changes []Change)) (cancel func()) {
 	s := &subscriber{notify}
 	m.mu.Lock()
@@ -139,8 +145,8 @@ func (m *Machine) Subscribe(notify func(changes []Change)) (cancel func()) {
 	}
 }
 
-// Divergence returns the log index of the first checkpoint at which this node's state was found to differ from the
-// leader's. It is cleared by Restore, which replaces the state.
+// Divergence returns the log index of the first checkpoint at which this node's state was found to
+// differ from the leader's. It is cleared by Restore, which replaces the state.
 func (m *Machine) Divergence() (index uint64, diverged bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

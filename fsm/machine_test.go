@@ -13,7 +13,7 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-func TestApplyPanics(t *testing.T) {
+func TestApplyPanicsOnInvalidEntry(t *testing.T) {
 	good := Encode(Meta{}, &Checkpoint{})
 	for name, apply := range map[string]func(*Machine){
 		"entry that cannot be decoded": func(m *Machine) { m.Apply(2, []byte{200}) },
@@ -34,19 +34,19 @@ func TestApplyPanics(t *testing.T) {
 
 func TestSubscribe(t *testing.T) {
 	m := New()
-	var heard []string
+	var notified []string
 	listen := func(who string) func([]Change) {
 		return func(changes []Change) {
-			heard = append(heard, fmt.Sprintf("%s:%d:%v", who, m.View().Index(), changes))
+			notified = append(notified, fmt.Sprintf("%s:%d:%v", who, m.View().Index(), changes))
 		}
 	}
 	cancelA := m.Subscribe(listen("a"))
 	m.Subscribe(listen("b"))
-	apply(t, m, &CreateUser{cairn.User{Name: "u", Role: cairn.UserAdmin}})
-	try(t, m, Meta{}, &DeleteUser{Name: "u"}) // refused: nothing to hear
+	mustApply(t, m, &CreateUser{cairn.User{Name: "u", Role: cairn.UserAdmin}})
+	tryApply(t, m, Meta{}, &DeleteUser{Name: "u"}) // A rejected command notifies no subscriber.
 	cancelA()
-	try(t, m, Meta{Token: "request"}, &SetQuota{cairn.Quota{Project: "p"}})
-	if err := m.Restore(bytes.NewReader(stream(t, smallMachine(t)))); err != nil {
+	tryApply(t, m, Meta{Token: "request"}, &SetQuota{cairn.Quota{Project: "p"}})
+	if err := m.Restore(bytes.NewReader(snapshotBytes(t, newSmallMachine(t)))); err != nil {
 		t.Fatal(err)
 	}
 	first, second := numberKey(1), numberKey(2)
@@ -56,20 +56,20 @@ func TestSubscribe(t *testing.T) {
 		"b:3:[{quotas p request} {events " + second + " request} {requests request request}]",
 		"b:7:[]",
 	}
-	if !slices.Equal(heard, want) {
-		t.Errorf("heard\n%s\nwant\n%s", strings.Join(heard, "\n"), strings.Join(want, "\n"))
+	if !slices.Equal(notified, want) {
+		t.Errorf("heard\n%s\nwant\n%s", strings.Join(notified, "\n"), strings.Join(want, "\n"))
 	}
 }
 
 func TestViewsAreFrozenAndCached(t *testing.T) {
-	m := smallMachine(t)
+	m := newSmallMachine(t)
 	v := m.View()
 	if m.View() != v {
 		t.Error("two views without a change between them")
 	}
 	digest, share := v.Digest(), v.Share("s1")
 	name := "renamed"
-	apply(t, m, &UpdateShare{ID: "s1", Name: &name, SetMetadata: map[string]string{"k": "v"}})
+	mustApply(t, m, &UpdateShare{ID: "s1", Name: &name, SetMetadata: map[string]string{"k": "v"}})
 	if v.Digest() != digest || !reflect.DeepEqual(v.Share("s1"), share) || share.Name != "s1" || share.Metadata["k"] != "" {
 		t.Error("a view has changed with the machine")
 	}
@@ -81,9 +81,10 @@ func TestViewsAreFrozenAndCached(t *testing.T) {
 	}
 }
 
-// TestReadersNeverRace reads, dry-runs and snapshots while the log goes on; the race detector judges.
+// TestReadersNeverRace reads, dry-runs and snapshots while entries are applied. It relies on the
+// race detector.
 func TestReadersNeverRace(t *testing.T) {
-	m := smallMachine(t)
+	m := newSmallMachine(t)
 	done := make(chan struct{})
 	var readers sync.WaitGroup
 	for range 2 {
@@ -99,25 +100,25 @@ func TestReadersNeverRace(t *testing.T) {
 				if used := v.Usage("web").Shares; used != shares {
 					t.Errorf("entry %d: %d shares, but usage says %d", v.Index(), shares, used)
 				}
-				m.DryRun(Meta{}, createShare(fmt.Sprintf("dry%d", n), 1))
+				m.DryRun(Meta{}, newCreateShare(fmt.Sprintf("dry%d", n), 1))
 				if n%10 == 0 {
-					stream(t, m)
+					snapshotBytes(t, m)
 				}
 			}
 		})
 	}
 	for i := range 300 {
-		apply(t, m, createShare(fmt.Sprintf("s%d", i+2), 1))
+		mustApply(t, m, newCreateShare(fmt.Sprintf("s%d", i+2), 1))
 	}
 	close(done)
 	readers.Wait()
 	checkState(t, m)
 }
 
-func TestEventsAreARing(t *testing.T) {
+func TestOldestEventsAreEvicted(t *testing.T) {
 	m := New()
 	for i := range eventsKept + 10 {
-		apply(t, m, &SetQuota{cairn.Quota{Project: "p", Limits: cairn.Limits{Shares: int64(i)}}})
+		mustApply(t, m, &SetQuota{cairn.Quota{Project: "p", Limits: cairn.Limits{Shares: int64(i)}}})
 	}
 	v := m.View()
 	if v.FirstEvent() != 11 || v.LastEvent() != eventsKept+10 || v.events.len() != eventsKept {
@@ -136,12 +137,13 @@ func TestEventsAreARing(t *testing.T) {
 	checkState(t, m)
 }
 
-func TestRequestsAreForgottenInOrder(t *testing.T) {
+func TestOldestIdempotencyTokensAreEvicted(t *testing.T) {
 	m := New()
 	quota := &SetQuota{cairn.Quota{Project: "p"}}
-	token := func(i int) Meta { return Meta{Token: fmt.Sprintf("t%d", (i*7919)%1000003)} } // not in order of their keys
+	// The tokens do not sort in the order of their creation.
+	token := func(i int) Meta { return Meta{Token: fmt.Sprintf("t%d", (i*7919)%1000003)} }
 	for i := range requestsKept + 2 {
-		if r := try(t, m, token(i), quota); r.Err != nil || r.Replayed {
+		if r := tryApply(t, m, token(i), quota); r.Err != nil || r.Replayed {
 			t.Fatalf("request %d: %+v", i, r)
 		}
 	}
@@ -156,7 +158,7 @@ func TestRequestsAreForgottenInOrder(t *testing.T) {
 	checkState(t, m)
 }
 
-func TestDigestTellsRowsApart(t *testing.T) {
+func TestRowHashSeparatesTableKeyAndValue(t *testing.T) {
 	seen := map[uint64]string{}
 	for _, row := range []struct{ table, key, value string }{
 		{"ab", "c", "d"}, {"a", "bc", "d"}, {"a", "b", "cd"}, {"", "abc", "d"}, {"ab", "cd", ""}, {"abc", "d", ""},
@@ -169,14 +171,14 @@ func TestDigestTellsRowsApart(t *testing.T) {
 	}
 }
 
-func TestProjects(t *testing.T) {
-	m := smallMachine(t)
+func TestProjectsListsQuotasAndUsage(t *testing.T) {
+	m := newSmallMachine(t)
 	for _, p := range []cairn.ProjectID{"zoo", "api", "web"} {
-		apply(t, m, &SetQuota{cairn.Quota{Project: p, Limits: cairn.Limits{Shares: 9, Bytes: -1}}})
+		mustApply(t, m, &SetQuota{cairn.Quota{Project: p, Limits: cairn.Limits{Shares: 9, Bytes: -1}}})
 	}
-	c := createShare("s9", 1)
+	c := newCreateShare("s9", 1)
 	c.Share.Project = "beta"
-	apply(t, m, c)
+	mustApply(t, m, c)
 	v := m.View()
 	if got := slices.Collect(v.Projects()); !slices.Equal(got, []cairn.ProjectID{"api", "beta", "web", "zoo"}) {
 		t.Errorf("projects %v", got)
@@ -197,8 +199,8 @@ func TestCommandVersion(t *testing.T) {
 	if v := m.View().CommandVersion(); v != CurrentVersion {
 		t.Errorf("without nodes: %d", v)
 	}
-	apply(t, m, &InitCluster{Cluster: cairn.Cluster{ID: "c", Name: "c"}, Admin: cairn.User{Name: "a", Role: cairn.UserAdmin}})
-	apply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "a", CommandVersion: CurrentVersion + 1}})
+	mustApply(t, m, &InitCluster{Cluster: cairn.Cluster{ID: "c", Name: "c"}, Admin: cairn.User{Name: "a", Role: cairn.UserAdmin}})
+	mustApply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "a", CommandVersion: CurrentVersion + 1}})
 	if v := m.View().CommandVersion(); v != CurrentVersion {
 		t.Errorf("with a newer node: %d; a node cannot propose what it does not know itself", v)
 	}
@@ -209,18 +211,18 @@ func TestCommandVersion(t *testing.T) {
 	}
 }
 
-func TestAttemptTakesBackItsOwnPart(t *testing.T) {
-	m := smallMachine(t)
+func TestSavepointUndoesOnlyItsOwnWrites(t *testing.T) {
+	m := newSmallMachine(t)
 	before := m.View()
 	tx := newTx(m.live, Meta{}, &m.scratch)
 	write := func(limit int64) {
-		put(tx, tx.quotas, &cairn.Quota{Project: "web", Limits: cairn.Limits{Shares: limit}})
+		putRow(tx, tx.quotas, &cairn.Quota{Project: "web", Limits: cairn.Limits{Shares: limit}})
 	}
 	write(1)
 	kept, changes := tx.digest, len(tx.changes)
-	err := tx.attempt(func() error {
+	err := tx.withSavepoint(func() error {
 		write(2)
-		put(tx, tx.quotas, &cairn.Quota{Project: "db"})
+		putRow(tx, tx.quotas, &cairn.Quota{Project: "db"})
 		return cairn.ErrStale
 	})
 	if !errors.Is(err, cairn.ErrStale) {
@@ -230,8 +232,8 @@ func TestAttemptTakesBackItsOwnPart(t *testing.T) {
 		t.Errorf("after a refused part: %+v, digest %x, %d changes; want what was written before it, %x, %d",
 			tx.Quota("web"), tx.digest, len(tx.changes), kept, changes)
 	}
-	err = tx.attempt(func() error { return tx.attempt(func() error { write(3); return cairn.ErrStale }) })
-	if tx.attempt(func() error { write(4); return nil }) != nil || err == nil || tx.Quota("web").Limits.Shares != 4 {
+	err = tx.withSavepoint(func() error { return tx.withSavepoint(func() error { write(3); return cairn.ErrStale }) })
+	if tx.withSavepoint(func() error { write(4); return nil }) != nil || err == nil || tx.Quota("web").Limits.Shares != 4 {
 		t.Errorf("a part after a refused one: %+v, %v", tx.Quota("web"), err)
 	}
 	if before.Quota("web").Limits.Shares == 4 {

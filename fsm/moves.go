@@ -8,8 +8,10 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// MoveShare begins to move one copy of a share to another pool. With Held it waits, in sync, for CutOver. With Lost the copy is a standby on a node
-// that is down: what it may have that no other one has does not keep a new copy from being made, only the old one from being removed.
+// MoveShare starts to move one replica of a share to another pool. With Held, the move pauses once
+// the new replica is in sync, until CutOver. Lost means that the old replica is a standby on a down
+// node. Data that may exist only there then prevents removing the old replica, but not creating the
+// new one.
 type MoveShare struct {
 	Share cairn.ShareID
 	Task  cairn.TaskID
@@ -19,14 +21,14 @@ type MoveShare struct {
 	Lost  bool
 }
 
-// CutOver lets a move go on that was held.
+// CutOver resumes a move that was started with Held.
 type CutOver struct {
 	Share cairn.ShareID
 	Move  cairn.TaskID
 }
 
-// AdvanceMove takes the next step of a move, whichever that is by the rows. The node with the active replica asks for it. Promotion is the task
-// that the change of roles gets.
+// AdvanceMove performs the next step of a move, which the rows determine. The node of the active
+// replica proposes it. Promotion is the task ID to use if that step is a promotion.
 type AdvanceMove struct {
 	Node      cairn.NodeID
 	Share     cairn.ShareID
@@ -43,17 +45,18 @@ func (c *CutOver) target() string { return "share/" + string(c.Share) + "/move" 
 func (*AdvanceMove) op() Op           { return OpAdvanceMove }
 func (c *AdvanceMove) target() string { return "share/" + string(c.Share) + "/move" }
 
-// Each step of a move follows from the rows, so whoever has the active replica goes on after any crash. There is a complete copy less at no
-// time: the old one goes when the new one counts as in sync, or is active and served.
+// The rows determine each step of a move, so the node of the active replica can resume it after any
+// crash. The number of complete replicas never drops: the old replica is removed only once the new
+// one is in sync, or active and served.
 //
-//	the new copy is not in sync                 its node pulls, as for any standby
-//	it is, and the move is held                 an operator cuts over, or cancels
-//	it is, and the old copy is active           a planned promotion, which may be called off and begun again
-//	it is, and the old copy is not active       the old copy is removed
-//	the old copy's row is gone                  the move has succeeded
-//	the new copy's row is gone                  the move has failed
+//	new replica is out of sync          its node pulls the data, like any standby
+//	in sync, and the move is held       an operator cuts over or cancels
+//	in sync, old replica is active      a planned promotion, which may be cancelled and retried
+//	in sync, old replica is a standby   the old replica is removed
+//	old replica's row is removed        the move has succeeded
+//	new replica's row is removed        the move has failed
 
-// MoveStep is what a running move does, or waits for.
+// MoveStep is the current step of a running move.
 type MoveStep string
 
 // The steps of a move, in their order.
@@ -69,10 +72,10 @@ func (v *View) Move(id cairn.ShareID) *cairn.Move { return v.moves.get(string(id
 
 // Moves yields the moves of a project, or of all if it is "", by project and share.
 func (v *View) Moves(project cairn.ProjectID) iter.Seq[*cairn.Move] {
-	return v.moves.by(movesByProject, projectPrefix(project))
+	return v.moves.scanIndex(movesByProject, projectPrefix(project))
 }
 
-// StepOf returns what a running move does next.
+// StepOf returns the current step of a running move.
 func (v *View) StepOf(m *cairn.Move) MoveStep {
 	from, to := v.Replica(m.From), v.Replica(m.To)
 	switch {
@@ -90,47 +93,51 @@ func (v *View) StepOf(m *cairn.Move) MoveStep {
 	return MoveRemoves
 }
 
-// MoveWaits says why a running move cannot take its next step now; nil if AdvanceMove does it.
+// CheckMoveCanAdvance returns the reason why a running move cannot take its next step now, or nil
+// if AdvanceMove would take it.
 func (v *View) MoveWaits(m *cairn.Move) error {
 	share, from, step := v.Share(m.Share), v.Replica(m.From), v.StepOf(m)
 	if step == MoveCopies || step == MoveHeld || from.Want.Presence != cairn.Present {
-		return cause(cairn.ErrStale, "%s: is %s", share.Ref(), step)
+		return wrapf(cairn.ErrStale, "%s: is %s", share.Ref(), step)
 	}
-	if _, err := v.admit(m.Share, cairn.TaskPromote); err != nil {
+	if _, err := v.admitTask(m.Share, cairn.TaskPromote); err != nil {
 		return err
 	}
-	clone := v.cloningFrom(from)
+	clone := v.cloneInProgressFrom(from)
 	switch {
 	case step == MovePromotes && from.Role != cairn.RoleActive:
-		return cause(cairn.ErrStale, "%s: replica %s is not served yet", share.Ref(), m.To)
+		return wrapf(cairn.ErrStale, "%s: replica %s is not served yet", share.Ref(), m.To)
 	case step == MovePromotes && clone != nil && clone.CopyOf != "":
-		return v.copying(share, clone)
+		return v.copyInProgressError(share, clone)
 	case step == MovePromotes:
 		return v.checkPromotion(share, v.Replica(m.To))
 	case clone != nil:
-		return cause(cairn.ErrInUse, "%s: %s is being created from a snapshot on it", from.Ref(), clone.Ref())
+		return wrapf(cairn.ErrInUse, "%s: %s is being created from a snapshot on it", from.Ref(), clone.Ref())
 	}
-	if v.givenUp(m, from) {
+	if v.isSourceAbandoned(m, from) {
 		return nil
 	}
-	return v.holdsNothingAlone(share, from)
+	return v.checkNoUniqueData(share, from)
 }
 
-// givenUp reports whether nobody waits for the old copy to be removed: its node is down, and perhaps for ever.
-func (v *View) givenUp(m *cairn.Move, from *cairn.Replica) bool {
+// isSourceAbandoned reports whether the move replaces a lost replica whose node is still down. Such
+// a move does not wait for that replica's removal, because the node may never return.
+func (v *View) isSourceAbandoned(m *cairn.Move, from *cairn.Replica) bool {
 	return m.Lost && v.Node(from.Node).State == cairn.NodeDown
 }
 
-// promotionRest is how long clients are left alone after a change of roles was called off, because it had kept them from writing for too long.
-const promotionRest = 5 * time.Minute
+// promotionCooldown is how long a move waits before it retries a promotion that was cancelled for
+// blocking client writes too long.
+const promotionCooldown = 5 * time.Minute
 
-// MoveRests returns until when a move waits after its promotion was called off, as Unix nanoseconds; 0 if none was.
+// MoveCooldownEnd returns the time, in Unix nanoseconds, until which a move waits after its
+// promotion failed or was cancelled. It returns 0 if there was no such promotion.
 func (v *View) MoveRests(m *cairn.Move) int64 {
 	task := v.Task(m.Share)
 	if task == nil || task.Kind != cairn.TaskPromote || task.Target() != m.To || task.State == cairn.TaskRunning || task.State == cairn.TaskSucceeded {
 		return 0
 	}
-	return task.EndedAt + int64(promotionRest)
+	return task.EndedAt + int64(promotionCooldown)
 }
 
 func (c *MoveShare) apply(tx *Tx) (string, error) {
@@ -140,84 +147,87 @@ func (c *MoveShare) apply(tx *Tx) (string, error) {
 	if err := checkID(cairn.KindReplica, c.To.ID); err != nil {
 		return "", err
 	}
-	share, err := tx.admit(c.Share, cairn.TaskMove)
+	share, err := tx.admitTask(c.Share, cairn.TaskMove)
 	if err != nil {
 		return "", err
 	}
 	from := tx.Replica(c.From)
 	if from == nil || from.Share != c.Share {
-		return "", cause(cairn.ErrNotFound, "%s: has no replica %q", share.Ref(), c.From)
+		return "", wrapf(cairn.ErrNotFound, "%s: has no replica %q", share.Ref(), c.From)
 	}
-	if err := tx.movable(share, from, c); err != nil {
+	if err := tx.checkCanMove(share, from, c); err != nil {
 		return "", err
 	}
-	put(tx, tx.moves, &cairn.Move{
+	putRow(tx, tx.moves, &cairn.Move{
 		ID: c.Task, Share: c.Share, Project: share.Project, From: from.ID, To: c.To.ID, Source: from.Pool, Target: c.To.Pool,
 		State: cairn.TaskRunning, Held: c.Held, Lost: c.Lost, StartedAt: tx.meta.At,
 	})
 	if err := tx.addStandby(share, c.To, from); err != nil {
 		return "", err
 	}
-	tx.event("share.moving", share.Project, share.Ref(), share.Name, tx.poolLabel(tx.Pool(from.Pool)), tx.poolLabel(tx.Pool(c.To.Pool)))
+	tx.emitEvent("share.moving", share.Project, share.Ref(), share.Name, tx.poolLabel(tx.Pool(from.Pool)), tx.poolLabel(tx.Pool(c.To.Pool)))
 	return string(c.Task), nil
 }
 
-// movable refuses a move that could not come to its end.
-func (tx *Tx) movable(share *cairn.Share, from *cairn.Replica, c *MoveShare) error {
+// checkCanMove rejects a move that could not complete.
+func (tx *Tx) checkCanMove(share *cairn.Share, from *cairn.Replica, c *MoveShare) error {
 	to := c.To.Pool
 	last, pool := tx.Move(share.ID), tx.Pool(to)
 	switch {
 	case last != nil && last.State != cairn.TaskSucceeded && tx.Replica(last.To) != nil:
-		return cause(cairn.ErrBusy, "%s: what its last move left in pool %s is still being removed; try again in a moment", share.Ref(), tx.labelOf(last.Target))
+		return wrapf(cairn.ErrBusy, "%s: the replica that its last move left in pool %s is still being removed; try again in a moment", share.Ref(), tx.poolLabelByID(last.Target))
 	case from.Want.Presence != cairn.Present:
-		return cause(cairn.ErrPrecondition, "%s: is being removed", from.Ref())
+		return wrapf(cairn.ErrPrecondition, "%s: is being removed", from.Ref())
 	case pool == nil:
-		return missing(cairn.KindPool, to)
+		return notFoundError(cairn.KindPool, to)
 	case from.Pool == to:
-		return cause(cairn.ErrInvalid, "%s: is already in pool %s", share.Ref(), tx.poolLabel(pool))
+		return wrapf(cairn.ErrInvalid, "%s: is already in pool %s", share.Ref(), tx.poolLabel(pool))
 	}
-	if home := tx.Pool(from.Pool); home.Driver != pool.Driver {
-		if err := tx.exchangeable(share, home, pool); err != nil {
+	if sourcePool := tx.Pool(from.Pool); sourcePool.Driver != pool.Driver {
+		if err := tx.checkCrossDriverMove(share, sourcePool, pool); err != nil {
 			return err
 		}
 	}
 	if c.Lost {
-		return tx.lost(share, from)
+		return tx.checkReplicaIsLost(share, from)
 	}
-	return tx.holdsNothingAlone(share, from)
+	return tx.checkNoUniqueData(share, from)
 }
 
-// exchangeable refuses what cannot go from one driver to another. Several copies follow each other by what their own driver has, and know each other's
-// snapshots by marks that the other driver does not keep.
-func (tx *Tx) exchangeable(share *cairn.Share, home, pool *cairn.Pool) error {
-	if !Exchanges(home, pool) {
-		return cause(cairn.ErrNotSupported, "%s: pool %s with driver %s cannot receive from pool %s with driver %s; move it to another pool with driver %[5]s, or create a new one there and copy the data",
-			share.Ref(), tx.poolLabel(pool), pool.Driver, tx.poolLabel(home), home.Driver)
+// checkCrossDriverMove returns an error unless the share can move between pools of different
+// drivers. The share must have a single replica, because replicas use their driver's own streams
+// and identify common snapshots by tags that the other driver does not preserve.
+func (tx *Tx) checkCrossDriverMove(share *cairn.Share, sourcePool, pool *cairn.Pool) error {
+	if !Exchanges(sourcePool, pool) {
+		return wrapf(cairn.ErrNotSupported, "%s: pool %s with driver %s cannot receive from pool %s with driver %s; move it to another pool with driver %[5]s, or create a new one there and copy the data",
+			share.Ref(), tx.poolLabel(pool), pool.Driver, tx.poolLabel(sourcePool), sourcePool.Driver)
 	}
 	for r := range tx.ReplicasOf(share.ID) {
 		if r.ID != share.Active {
-			return cairn.CauseSeveralReplicas.Wrap(cause(cairn.ErrPrecondition, "%s: has several replicas, and pool %s has another driver; remove the others first, and add them again after the move",
+			return cairn.CauseSeveralReplicas.Wrap(wrapf(cairn.ErrPrecondition, "%s: has several replicas, and pool %s has another driver; remove the others first, and add them again after the move",
 				share.Ref(), tx.poolLabel(pool)), share.Ref())
 		}
 	}
 	return nil
 }
 
-// Exchanges reports whether replicas can go between pools of different drivers.
+// CanMoveAcrossDrivers reports whether both pools support moving replicas between different
+// drivers.
 func Exchanges(a, b *cairn.Pool) bool {
 	return slices.Contains(a.Capabilities, cairn.CapExchange) && slices.Contains(b.Capabilities, cairn.CapExchange)
 }
 
-// Exchange reports whether two replicas are in pools of different drivers.
+// IsCrossDriver reports whether two replicas are in pools of different drivers.
 func (v *View) Exchange(a, b *cairn.Replica) bool {
 	from, to := v.Pool(a.Pool), v.Pool(b.Pool)
 	return from != nil && to != nil && from.Driver != to.Driver
 }
 
-// lost refuses to make a copy anew that is served, or may come back soon.
-func (tx *Tx) lost(share *cairn.Share, r *cairn.Replica) error {
+// checkReplicaIsLost returns an error unless r is a standby on a down node. Other replicas must not
+// be rebuilt as lost.
+func (tx *Tx) checkReplicaIsLost(share *cairn.Share, r *cairn.Replica) error {
 	if node := tx.Node(r.Node); share.Active == r.ID || node.State != cairn.NodeDown {
-		return cause(cairn.ErrStale, "%s: is active, or its node %s is up", r.Ref(), node.Name)
+		return wrapf(cairn.ErrStale, "%s: is active, or its node %s is up", r.Ref(), node.Name)
 	}
 	return nil
 }
@@ -226,27 +236,27 @@ func (c *CutOver) apply(tx *Tx) (string, error) {
 	share, move := tx.Share(c.Share), tx.Move(c.Share)
 	switch {
 	case share == nil:
-		return "", missing(cairn.KindShare, c.Share)
+		return "", notFoundError(cairn.KindShare, c.Share)
 	case !move.Running() || move.ID != c.Move:
-		return "", cause(cairn.ErrPrecondition, "%s: is not moving", share.Ref())
+		return "", wrapf(cairn.ErrPrecondition, "%s: is not moving", share.Ref())
 	case !move.Held:
 		return string(c.Share), nil
 	}
 	row := *move
 	row.Held = false
-	put(tx, tx.moves, &row)
-	tx.event("share.cut_over", share.Project, share.Ref(), share.Name, tx.labelOf(move.Target))
+	putRow(tx, tx.moves, &row)
+	tx.emitEvent("share.cut_over", share.Project, share.Ref(), share.Name, tx.poolLabelByID(move.Target))
 	return string(c.Share), nil
 }
 
 func (c *AdvanceMove) apply(tx *Tx) (string, error) {
-	share, err := tx.home(c.Share, c.Node)
+	share, err := tx.shareActiveOn(c.Share, c.Node)
 	if err != nil {
 		return "", err
 	}
 	move := tx.Move(c.Share)
 	if !move.Running() || move.ID != c.Move {
-		return "", cause(cairn.ErrStale, "%s: move %s has ended", share.Ref(), c.Move)
+		return "", wrapf(cairn.ErrStale, "%s: move %s has ended", share.Ref(), c.Move)
 	}
 	if err := tx.MoveWaits(move); err != nil {
 		return "", err
@@ -254,84 +264,88 @@ func (c *AdvanceMove) apply(tx *Tx) (string, error) {
 	switch from := tx.Replica(move.From); {
 	case tx.StepOf(move) == MovePromotes:
 		_, err = (&PromoteShare{Share: c.Share, Replica: move.To, Task: c.Promotion}).apply(tx)
-	case tx.givenUp(move, from):
-		err = tx.replaced(share, move, from)
+	case tx.isSourceAbandoned(move, from):
+		err = tx.finishRebuild(share, move, from)
 	default:
-		err = tx.remove(share, from)
+		err = tx.removeStandby(share, from)
 	}
 	return string(move.ID), err
 }
 
-// replaced ends the move of a copy that was lost with its node. If the node comes back, the copy is removed then, unless it has what no other one has: then
-// it stays, as one more.
-func (tx *Tx) replaced(share *cairn.Share, move *cairn.Move, from *cairn.Replica) error {
-	if tx.holdsNothingAlone(share, from) == nil {
-		if err := tx.remove(share, from); err != nil {
+// finishRebuild ends a move that replaced a replica on a down node. The old replica is deleted if
+// its node returns. If it has data that no other replica has, it stays as an additional replica
+// instead.
+func (tx *Tx) finishRebuild(share *cairn.Share, move *cairn.Move, from *cairn.Replica) error {
+	if tx.checkNoUniqueData(share, from) == nil {
+		if err := tx.removeStandby(share, from); err != nil {
 			return err
 		}
 	}
 	tx.endMove(share, cairn.TaskSucceeded, cairn.Fault{})
-	tx.event("share.moved", share.Project, share.Ref(), share.Name, tx.labelOf(move.Source), tx.labelOf(move.Target))
+	tx.emitEvent("share.moved", share.Project, share.Ref(), share.Name, tx.poolLabelByID(move.Source), tx.poolLabelByID(move.Target))
 	return nil
 }
 
-// stopMove calls a move off, and removes what it has copied.
-func (tx *Tx) stopMove(share *cairn.Share, move *cairn.Move) error {
+// cancelMove cancels a move and removes its new replica.
+func (tx *Tx) cancelMove(share *cairn.Share, move *cairn.Move) error {
 	from, to := tx.Replica(move.From), tx.Replica(move.To)
 	if to.Role == cairn.RoleActive || from.Want.Presence != cairn.Present {
-		return cause(cairn.ErrPrecondition, "%s: is already served from pool %s, and only its old replica is still to be removed; to undo the move, move it back afterwards",
-			share.Ref(), tx.labelOf(move.Target))
+		return wrapf(cairn.ErrPrecondition, "%s: is already served from pool %s, and only its old replica is still to be removed; to undo the move, move it back afterwards",
+			share.Ref(), tx.poolLabelByID(move.Target))
 	}
-	if tx.promotes(to) {
-		tx.callOff(tx.Task(share.ID), cairn.TaskCancelled, cairn.Fault{})
+	if tx.isPromotionTarget(to) {
+		tx.cancelPromotion(tx.Task(share.ID), cairn.TaskCancelled, cairn.Fault{})
 	}
-	if err := tx.holdsNothingAlone(share, to); err != nil {
+	if err := tx.checkNoUniqueData(share, to); err != nil {
 		return err
 	}
-	if err := tx.remove(share, tx.Replica(move.To)); err != nil {
+	if err := tx.removeStandby(share, tx.Replica(move.To)); err != nil {
 		return err
 	}
 	tx.endMove(share, cairn.TaskCancelled, cairn.Fault{})
 	return nil
 }
 
-// endMove records how a move has ended. A new copy that stays counts for the quota from now on.
+// endMove records the outcome of a move. After a successful move, the new replica counts against
+// the quota.
 func (tx *Tx) endMove(share *cairn.Share, state cairn.TaskState, fault cairn.Fault) {
 	row := *tx.Move(share.ID)
 	row.State, row.Fault, row.EndedAt = state, fault, tx.meta.At
-	put(tx, tx.moves, &row)
-	tx.retain(moveTask(&row))
+	putRow(tx, tx.moves, &row)
+	tx.recordEndedTask(moveToTask(&row))
 	if to := tx.Replica(row.To); state == cairn.TaskSucceeded && to != nil {
-		tx.use(share, cairn.Limits{Bytes: reserved(share, to)}, +1)
+		tx.adjustUsage(share, cairn.Limits{Bytes: reservedBytes(share, to)}, +1)
 	}
 }
 
-// leaves ends the move of a share whose old or new copy has just gone.
-func (tx *Tx) leaves(share *cairn.Share, gone *cairn.Replica) {
+// endMoveAfterRemoval ends the share's running move if the removed replica was its source or
+// target.
+func (tx *Tx) endMoveAfterRemoval(share *cairn.Share, removed *cairn.Replica) {
 	switch move := tx.Move(share.ID); {
 	case !move.Running():
-	case gone.ID == move.From:
+	case removed.ID == move.From:
 		tx.endMove(share, cairn.TaskSucceeded, cairn.Fault{})
-		if move.Why != "" { // there was nothing to move
+		if move.Why != "" { // PlaceElsewhere started this move, so no data was moved.
 			return
 		}
-		tx.event("share.moved", share.Project, share.Ref(), share.Name, tx.labelOf(move.Source), tx.labelOf(move.Target))
-		tx.retyped(share, move)
-	case gone.ID == move.To:
-		fault := cairn.Fault{Code: cairn.FaultNodeDown, At: tx.meta.At, Message: "its new copy in pool " + tx.labelOf(move.Target) + " was removed"}
+		tx.emitEvent("share.moved", share.Project, share.Ref(), share.Name, tx.poolLabelByID(move.Source), tx.poolLabelByID(move.Target))
+		tx.finishRetype(share, move)
+	case removed.ID == move.To:
+		fault := cairn.Fault{Code: cairn.FaultNodeDown, At: tx.meta.At, Message: "its new copy in pool " + tx.poolLabelByID(move.Target) + " was removed"}
 		tx.endMove(share, cairn.TaskFailed, fault)
-		tx.event("share.move_failed", share.Project, share.Ref(), share.Name, fault.Message)
+		tx.emitEvent("share.move_failed", share.Project, share.Ref(), share.Name, fault.Message)
 	}
 }
 
-// moving reports whether the replica is the old or the new copy of a move.
-func (tx *Tx) moving(r *cairn.Replica) bool {
+// isMoveEndpoint reports whether the replica is the source or target of a running move.
+func (tx *Tx) isMoveEndpoint(r *cairn.Replica) bool {
 	move := tx.Move(r.Share)
 	return move.Running() && (r.ID == move.From || r.ID == move.To)
 }
 
-// charged reports whether the quota counts the replica: of the two copies of a move it counts one.
-func (v *View) charged(r *cairn.Replica) bool {
+// countsAgainstQuota reports whether the replica counts against the quota. The target of a move
+// counts only once the move has succeeded.
+func (v *View) countsAgainstQuota(r *cairn.Replica) bool {
 	move := v.Move(r.Share)
 	return move == nil || move.To != r.ID || move.State == cairn.TaskSucceeded
 }

@@ -7,12 +7,13 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// RegisterNode announces a node, or that it came back: addresses, zone, labels and command version are taken over, its
-// state becomes up, and Draining and JoinedAt stay. A new node needs a consumed join token of its ID and name, unless it is
-// the first of the cluster.
+// RegisterNode records that a node has joined or restarted. It updates the node's addresses, zone,
+// labels and command version and marks it up, but keeps Draining and JoinedAt. Every new node
+// except the first needs a consumed join token with its ID and name.
 type RegisterNode struct {
 	Node cairn.Node
-	// Forgot is how many log entries the node had lost when it started, because its disk went back in time; 0 if it did not.
+	// Forgot is the number of log entries that the node was missing at startup because its disk was
+	// rolled back, or 0.
 	Forgot uint64 `since:"3"`
 }
 
@@ -20,18 +21,20 @@ type RegisterNode struct {
 type SetNodeState struct {
 	Node  cairn.NodeID
 	State cairn.NodeState
-	// Lost is decided by an operator who says that the node is gone for good. It stands until the node joins again with an empty data directory.
+	// Lost is set when an operator declares the node permanently lost. The node stays lost until it
+	// rejoins with an empty data directory.
 	Lost bool `since:"3"`
 }
 
-// DrainNode stops, or allows again, new replicas on a node.
+// DrainNode forbids new replicas on a node, or allows them again.
 type DrainNode struct {
 	Node     cairn.NodeID
 	Draining bool
 }
 
-// RemoveNode forgets a node for good, with its pools and join tokens. A node that hosts replicas is refused unless Force is
-// set; then shares whose only copy was there are lost, and an event names each.
+// RemoveNode permanently removes a node with its pools and join tokens. It rejects a node that
+// hosts replicas unless Force is set. Shares whose only replica was on the node are then lost, and
+// an event names each of them.
 type RemoveNode struct {
 	Node  cairn.NodeID
 	Force bool
@@ -58,18 +61,18 @@ func (c *RegisterNode) apply(tx *Tx) (string, error) {
 	old := tx.Node(row.ID)
 	if old == nil {
 		row.Draining, row.JoinedAt = false, tx.meta.At
-		put(tx, tx.nodes, &row)
-		tx.event("node.joined", "", row.Ref(), row.Name, row.Address)
+		putRow(tx, tx.nodes, &row)
+		tx.emitEvent("node.joined", "", row.Ref(), row.Name, row.Address)
 		return string(row.ID), nil
 	}
 	row.Draining, row.JoinedAt = old.Draining, old.JoinedAt
-	put(tx, tx.nodes, &row)
+	putRow(tx, tx.nodes, &row)
 	if old.State != cairn.NodeUp {
-		tx.event("node.up", "", row.Ref(), row.Name)
-		tx.turned(&row)
+		tx.emitEvent("node.up", "", row.Ref(), row.Name)
+		tx.handleNodeStateChange(&row)
 	}
 	if c.Forgot > 0 {
-		tx.event("node.rewound", "", row.Ref(), row.Name, c.Forgot)
+		tx.emitEvent("node.rewound", "", row.Ref(), row.Name, c.Forgot)
 	}
 	return string(row.ID), nil
 }
@@ -90,23 +93,23 @@ func checkNode(tx *Tx, n *cairn.Node) error {
 	old, named := tx.Node(n.ID), tx.NodeByName(n.Name)
 	switch {
 	case n.Address == "" || n.CommandVersion == 0:
-		return cause(cairn.ErrInvalid, "node %s: address and command version are required", n.Name)
+		return wrapf(cairn.ErrInvalid, "node %s: address and command version are required", n.Name)
 	case tx.Cluster() == nil:
-		return cause(cairn.ErrPrecondition, "node %s: the cluster has not been initialised", n.Name)
+		return wrapf(cairn.ErrPrecondition, "node %s: the cluster has not been initialised", n.Name)
 	case named != nil && named.ID != n.ID:
-		return cause(cairn.ErrExists, "node %s: another member has this name, with identifier %s", n.Name, named.ID)
+		return wrapf(cairn.ErrExists, "node %s: another member has this name, with identifier %s", n.Name, named.ID)
 	case old != nil && old.Name != n.Name:
-		return cause(cairn.ErrInvalid, "node %s: its name is %s; a node is renamed by joining anew", n.Name, old.Name)
+		return wrapf(cairn.ErrInvalid, "node %s: its name is %s; to rename a node, join it as a new one", n.Name, old.Name)
 	case old != nil && (old.Lost || n.Incarnation < old.Incarnation):
-		return cause(cairn.ErrDenied, "node %s: the cluster has gone on without it; to join again it needs a new token and an empty data directory", n.Name)
-	case old == nil && tx.nodes.len() > 0 && !tx.mayJoin(n):
-		return cause(cairn.ErrDenied, "node %s: no join token was used for identifier %s", n.Name, n.ID)
+		return wrapf(cairn.ErrDenied, "node %s: was declared lost or replaced; to join again it needs a new token and an empty data directory", n.Name)
+	case old == nil && tx.nodes.len() > 0 && !tx.hasConsumedJoinToken(n):
+		return wrapf(cairn.ErrDenied, "node %s: no join token was used for identifier %s", n.Name, n.ID)
 	}
 	return nil
 }
 
-// mayJoin reports whether a join token of the node's ID and name was consumed.
-func (tx *Tx) mayJoin(n *cairn.Node) bool {
+// hasConsumedJoinToken reports whether a join token with the node's ID and name has been consumed.
+func (tx *Tx) hasConsumedJoinToken(n *cairn.Node) bool {
 	for token := range tx.Tokens() {
 		if token.Node == n.ID && token.Name == n.Name && len(token.UsedBy) > 0 {
 			return true
@@ -119,11 +122,11 @@ func (c *SetNodeState) apply(tx *Tx) (string, error) {
 	old := tx.Node(c.Node)
 	switch {
 	case old == nil:
-		return "", missing(cairn.KindNode, c.Node)
+		return "", notFoundError(cairn.KindNode, c.Node)
 	case c.State != cairn.NodeUp && c.State != cairn.NodeDown:
-		return "", cause(cairn.ErrInvalid, "node %s: state %q: want up or down", old.Name, c.State)
+		return "", wrapf(cairn.ErrInvalid, "node %s: state %q: want up or down", old.Name, c.State)
 	case (old.Lost || c.Lost) && c.State == cairn.NodeUp:
-		return "", cause(cairn.ErrInvalid, "node %s: is lost, and cannot be up", old.Name)
+		return "", wrapf(cairn.ErrInvalid, "node %s: is lost, and cannot be up", old.Name)
 	case old.State == c.State && !c.Lost:
 		return string(c.Node), nil
 	}
@@ -135,76 +138,78 @@ func (c *SetNodeState) apply(tx *Tx) (string, error) {
 		row.DownAt = tx.conditionStart()
 	}
 	if c.Lost {
-		tx.giveUp(&row)
+		tx.markNodeLost(&row)
 	}
-	put(tx, tx.nodes, &row)
+	putRow(tx, tx.nodes, &row)
 	if old.State == c.State {
 		return string(c.Node), nil
 	}
-	// One event for the node: one for each share would push everything else out of the journal.
-	tx.event("node."+string(c.State), "", row.Ref(), row.Name)
-	tx.turned(&row)
+	// Emit a single event for the node. One event per share would evict all other events.
+	tx.emitEvent("node."+string(c.State), "", row.Ref(), row.Name)
+	tx.handleNodeStateChange(&row)
 	return string(c.Node), nil
 }
 
-// giveUp declares a node lost.
-func (tx *Tx) giveUp(node *cairn.Node) {
+// markNodeLost marks the node row as lost and raises its incarnation. The caller writes the row.
+func (tx *Tx) markNodeLost(node *cairn.Node) {
 	if !node.Lost {
-		tx.event("node.lost", "", node.Ref(), node.Name)
+		tx.emitEvent("node.lost", "", node.Ref(), node.Name)
 	}
 	node.Lost, node.Incarnation = true, max(tx.meta.At, node.Incarnation+1)
 }
 
-// turned settles what follows for the replicas of a node from its going down or coming up.
-func (tx *Tx) turned(node *cairn.Node) {
-	tx.refault(tx.ReplicasOn(node.ID))
+// handleNodeStateChange updates the replicas, shares and tasks on a node that has gone down or come
+// up.
+func (tx *Tx) handleNodeStateChange(node *cairn.Node) {
+	tx.refreshShareFaults(tx.ReplicasOn(node.ID))
 	for _, r := range slices.Collect(tx.ReplicasOn(node.ID)) {
 		switch {
 		case r.Role == cairn.RoleActive && node.State == cairn.NodeDown:
 			down := cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + node.Name + " is down"}
-			tx.failCuts(tx.Share(r.Share), down)
+			tx.failPendingGroupSnapshot(tx.Share(r.Share), down)
 			tx.abortRevert(r.Share, cairn.TaskFailed, down)
 			tx.failLeases(r.Share, down)
-			if tx.promotes(r) {
-				tx.rollBack(tx.Task(r.Share), down)
+			if tx.isPromotionTarget(r) {
+				tx.rollBackPromotion(tx.Task(r.Share), down)
 			}
 		case r.Role != cairn.RoleStandby:
 		case node.State == cairn.NodeDown:
-			tx.strand(r)
-		case r.Have.InSync: // it said so of a time that is over: it must answer anew
-			tx.wantOf(r, nil)
+			tx.handleStandbyDown(r)
+		case r.Have.InSync: // The in-sync report predates the outage, so request a new one.
+			tx.updateDesired(r, nil)
 		}
 	}
 }
 
-// strand: a standby on a node that is down follows nobody. What waits for it goes on without it. There is no event for
-// each: that of the node says it.
-func (tx *Tx) strand(r *cairn.Replica) {
-	if tx.promotes(r) {
-		tx.callOff(tx.Task(r.Share), cairn.TaskFailed,
+// handleStandbyDown marks a standby on a down node as out of sync, fails a promotion to it, and
+// lets operations that wait for it continue. It emits no replica event, because the node's event
+// covers all its replicas.
+func (tx *Tx) handleStandbyDown(r *cairn.Replica) {
+	if tx.isPromotionTarget(r) {
+		tx.cancelPromotion(tx.Task(r.Share), cairn.TaskFailed,
 			cairn.Fault{Code: cairn.FaultNodeDown, At: tx.meta.At, Message: "node " + tx.Node(r.Node).Name + ", which it was to go to, is down"})
 	}
 	if r = tx.Replica(r.ID); r.State == cairn.ReplicaInSync {
-		tx.stand(tx.Share(r.Share), r, cairn.ReplicaOutOfSync)
+		tx.setStandbyState(tx.Share(r.Share), r, cairn.ReplicaOutOfSync)
 	}
-	tx.settleResize(r.Share)
+	tx.finishResizeIfComplete(r.Share)
 }
 
 func (c *DrainNode) apply(tx *Tx) (string, error) {
 	old := tx.Node(c.Node)
 	switch {
 	case old == nil:
-		return "", missing(cairn.KindNode, c.Node)
+		return "", notFoundError(cairn.KindNode, c.Node)
 	case old.Draining == c.Draining:
 		return string(c.Node), nil
 	}
 	row := *old
 	row.Draining = c.Draining
-	put(tx, tx.nodes, &row)
+	putRow(tx, tx.nodes, &row)
 	if c.Draining {
-		tx.event("node.draining", "", row.Ref(), row.Name)
+		tx.emitEvent("node.draining", "", row.Ref(), row.Name)
 	} else {
-		tx.event("node.undrained", "", row.Ref(), row.Name)
+		tx.emitEvent("node.undrained", "", row.Ref(), row.Name)
 	}
 	return string(c.Node), nil
 }
@@ -212,71 +217,73 @@ func (c *DrainNode) apply(tx *Tx) (string, error) {
 func (c *RemoveNode) apply(tx *Tx) (string, error) {
 	node := tx.Node(c.Node)
 	if node == nil {
-		return "", missing(cairn.KindNode, c.Node)
+		return "", notFoundError(cairn.KindNode, c.Node)
 	}
 	if tx.nodes.len() == 1 {
-		return "", cause(cairn.ErrPrecondition, "node %s: is the last node of the cluster", node.Name)
+		return "", wrapf(cairn.ErrPrecondition, "node %s: is the last node of the cluster", node.Name)
 	}
-	unused := tx.goneWithBin(tx.ReplicasOn(c.Node))
+	unused := tx.purgeRecycledOn(tx.ReplicasOn(c.Node))
 	replicas := slices.Collect(tx.ReplicasOn(c.Node))
 	if !unused && !c.Force {
-		return "", cairn.CauseNodeNotEmpty.Wrap(cause(cairn.ErrInUse, "node %s: has %s; empty it first",
+		return "", cairn.CauseNodeNotEmpty.Wrap(wrapf(cairn.ErrInUse, "node %s: has %s; empty it first",
 			node.Name, plural(len(replicas), "replica", "replicas")), node.Name)
 	}
 	for _, r := range replicas {
 		share := tx.Share(r.Share)
 		switch {
-		case share.Active != r.ID || share.Restored != 0 || tx.otherThan(r) == nil:
+		case share.Active != r.ID || share.Restored != 0 || tx.survivingReplica(r) == nil:
 		case share.Status == cairn.StatusCreating:
-			return "", cause(cairn.ErrPrecondition, "node %s: %s is being created there; delete it first", node.Name, share.Ref())
+			return "", wrapf(cairn.ErrPrecondition, "node %s: %s is being created there; delete it first", node.Name, share.Ref())
 		case share.Status == cairn.StatusAvailable:
-			return "", cause(cairn.ErrPrecondition, "node %s: has the active replica of %s; promote another replica first", node.Name, share.Ref())
+			return "", wrapf(cairn.ErrPrecondition, "node %s: has the active replica of %s; promote another replica first", node.Name, share.Ref())
 		}
 	}
 	for _, r := range replicas {
-		if err := tx.lose(r, node); err != nil {
+		if err := tx.dropLostReplica(r, node); err != nil {
 			return "", err
 		}
 	}
 	for _, p := range slices.Collect(tx.PoolsOf(c.Node)) {
-		remove(tx, tx.pools, string(p.ID))
+		removeRow(tx, tx.pools, string(p.ID))
 	}
 	for _, t := range slices.Collect(tx.Tokens()) {
 		if t.Node == c.Node {
-			remove(tx, tx.tokens, string(t.ID))
+			removeRow(tx, tx.tokens, string(t.ID))
 		}
 	}
 	tx.dropLoopFailures(c.Node)
-	remove(tx, tx.nodes, string(c.Node))
-	tx.event("node.removed", "", node.Ref(), node.Name)
+	removeRow(tx, tx.nodes, string(c.Node))
+	tx.emitEvent("node.removed", "", node.Ref(), node.Name)
 	return string(c.Node), nil
 }
 
-// lose forgets a replica with its node, and the share if that was its last copy.
-func (tx *Tx) lose(r *cairn.Replica, node *cairn.Node) error {
-	if tx.Replica(r.ID) == nil { // its share was lost with another replica on this node
+// dropLostReplica removes a replica whose node or pool is being removed. It also removes the share
+// if no other replica can continue it.
+func (tx *Tx) dropLostReplica(r *cairn.Replica, node *cairn.Node) error {
+	if tx.Replica(r.ID) == nil { // The share was already removed with another replica on this node.
 		return nil
 	}
 	if r.Role == cairn.RoleActive {
 		tx.abortRevert(r.Share, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + node.Name + " was removed"})
 	}
-	if other := tx.heirOf(r); other != nil {
-		if share := tx.Share(r.Share); share.Active == r.ID { // the share is being deleted or compared, and always needs an active one
-			tx.lead(share, other, cairn.Keep{})
-		} else if tx.promotes(r) {
-			tx.callOff(tx.Task(share.ID), cairn.TaskFailed, cairn.Fault{
+	if other := tx.findSuccessor(r); other != nil {
+		// The share is being deleted or recovered, but it always needs an active replica.
+		if share := tx.Share(r.Share); share.Active == r.ID {
+			tx.switchActive(share, other, cairn.Keep{})
+		} else if tx.isPromotionTarget(r) {
+			tx.cancelPromotion(tx.Task(share.ID), cairn.TaskFailed, cairn.Fault{
 				Code: cairn.FaultNodeDown, At: tx.meta.At, Message: "node " + node.Name + ", which it was to go to, was removed",
 			})
 		}
 		share := tx.Share(r.Share)
 		tx.dropReplica(share, tx.Replica(r.ID))
-		tx.eventOf(share.ID, "replica.lost", share.Project, r.Ref(), share.Name, node.Name)
-		tx.without(share)
+		tx.emitEventForShare(share.ID, "replica.lost", share.Project, r.Ref(), share.Name, node.Name)
+		tx.resumeAfterReplicaRemoval(share)
 		return nil
 	}
 	share := *tx.Share(r.Share)
 	if share.Status != cairn.StatusDeleting {
-		if err := become(share.Ref(), &share.Status, cairn.StatusDeleting); err != nil {
+		if err := transitionStatus(share.Ref(), &share.Status, cairn.StatusDeleting); err != nil {
 			return err
 		}
 	}
@@ -284,31 +291,32 @@ func (tx *Tx) lose(r *cairn.Replica, node *cairn.Node) error {
 	if share.Bin.At != 0 {
 		return nil
 	}
-	tx.event("share.lost", share.Project, share.Ref(), share.Name, share.Size, node.Name)
+	tx.emitEvent("share.lost", share.Project, share.Ref(), share.Name, share.Size, node.Name)
 	return nil
 }
 
-// otherThan returns another replica of the same share, or nil.
-func (tx *Tx) otherThan(r *cairn.Replica) *cairn.Replica {
+// survivingReplica returns another replica of the same share that survives the loss of r, or nil.
+func (tx *Tx) survivingReplica(r *cairn.Replica) *cairn.Replica {
 	for other := range tx.ReplicasOf(r.Share) {
-		if tx.outlives(other, r) {
+		if tx.survivesLossOf(other, r) {
 			return other
 		}
 	}
 	return nil
 }
 
-// heirOf returns a replica with which the share can continue when r is lost, or nil.
-func (tx *Tx) heirOf(r *cairn.Replica) *cairn.Replica {
+// findSuccessor returns a replica with which the share can continue when r is lost, or nil.
+func (tx *Tx) findSuccessor(r *cairn.Replica) *cairn.Replica {
 	for other := range tx.ReplicasOf(r.Share) {
-		if tx.outlives(other, r) && (tx.Share(r.Share).Active != r.ID || tx.mayLead(other)) {
+		if tx.survivesLossOf(other, r) && (tx.Share(r.Share).Active != r.ID || tx.canBecomeActive(other)) {
 			return other
 		}
 	}
 	return nil
 }
 
-// outlives reports whether other remains when r is lost. Replicas on lost nodes count only after a restore, from which all nodes come back.
-func (tx *Tx) outlives(other, r *cairn.Replica) bool {
+// survivesLossOf reports whether other remains when r is lost. A replica on a lost node counts only
+// after RestoreState, when all nodes are expected to rejoin.
+func (tx *Tx) survivesLossOf(other, r *cairn.Replica) bool {
 	return other.ID != r.ID && (!tx.Node(other.Node).Lost || tx.Share(r.Share).Restored != 0)
 }

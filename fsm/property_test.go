@@ -14,77 +14,80 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// TestAnyHistory applies random commands to two machines, one of which is replaced now and then by what its snapshot holds. They
-// must agree on every answer and digest; refused commands must leave no trace; limits are never overstepped by growth; and at
-// the end everything that is kept in small steps must be what the rows say.
+// TestAnyHistory applies random commands to two machines, one of which is occasionally restored
+// from its own snapshot. The machines must agree on every result and digest, rejected commands must
+// leave no trace, and growth must never exceed a limit. At the end, all incrementally maintained
+// data must match the rows.
 func TestAnyHistory(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		h := &history{T: t, a: fleetMachine(t), b: fleetMachine(t)}
+		h := &history{T: t, a: newThreeNodeMachine(t), b: newThreeNodeMachine(t)}
 		restores := restoreHistory{}
 		for range rapid.IntRange(60, 240).Draw(t, "length") {
-			h.step()
+			h.applyRandomCommand()
 			checkReplication(t, h.a.View())
 			checkGroups(t, h.a.View())
-			restores.check(t, h.a.View())
+			restores.checkAvailability(t, h.a.View())
 			checkAttachments(t, h.a.View())
 			checkIdentities(t, h.a.View())
 			checkLeases(t, h.a.View())
 			checkTasks(t, h.a.View())
 		}
 		checkState(t, h.a)
-		if recomputed(h.b.View()) != h.a.View().Digest() {
+		if recomputeDigest(h.b.View()) != h.a.View().Digest() {
 			t.Error("the second machine has other rows")
 		}
-		settles(t, h.a)
+		checkConverges(t, h.a)
 	})
 }
 
-// fleetMachine is smallMachine with three nodes and a type whose shares may have replicas.
-func fleetMachine(t rapid.TB) *Machine {
-	m := smallMachine(t)
+// newThreeNodeMachine returns a machine with three nodes, and a replicated share and volume in one
+// group.
+func newThreeNodeMachine(t rapid.TB) *Machine {
+	m := newSmallMachine(t)
 	for _, n := range []cairn.NodeID{"n2", "n3"} {
 		token := cairn.TokenID("k-" + n)
-		apply(t, m, &CreateJoinToken{cairn.JoinToken{ID: token, Node: n, Name: string(n), SecretHash: hashOf("s"), ExpiresAt: 1 << 40}})
-		apply(t, m, &ConsumeJoinToken{ID: token, SecretHash: hashOf("s"), KeyHash: hashOf("k")})
-		apply(t, m, &RegisterNode{Node: cairn.Node{ID: n, Name: string(n), Address: "a", CommandVersion: CurrentVersion}})
-		apply(t, m, &RegisterPools{Node: n, Pools: []cairn.Pool{anyPool(n, "fast"), anyPool(n, "slow")}})
+		mustApply(t, m, &CreateJoinToken{cairn.JoinToken{ID: token, Node: n, Name: string(n), SecretHash: hashOf("s"), ExpiresAt: 1 << 40}})
+		mustApply(t, m, &ConsumeJoinToken{ID: token, SecretHash: hashOf("s"), KeyHash: hashOf("k")})
+		mustApply(t, m, &RegisterNode{Node: cairn.Node{ID: n, Name: string(n), Address: "a", CommandVersion: CurrentVersion}})
+		mustApply(t, m, &RegisterPools{Node: n, Pools: []cairn.Pool{newPoolWithVolumes(n, "fast"), newPoolWithVolumes(n, "slow")}})
 	}
-	apply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "a", CommandVersion: CurrentVersion}})
-	apply(t, m, &RegisterPools{Node: "n1", Pools: []cairn.Pool{anyPool("n1", "fast"), anyPool("n1", "slow")}})
-	apply(t, m, &CreateType{cairn.ShareType{
+	mustApply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "a", CommandVersion: CurrentVersion}})
+	mustApply(t, m, &RegisterPools{Node: "n1", Pools: []cairn.Pool{newPoolWithVolumes("n1", "fast"), newPoolWithVolumes("n1", "slow")}})
+	mustApply(t, m, &CreateType{cairn.ShareType{
 		Name: "disks", Format: cairn.FormatBlock, Replication: cairn.ReplicationDR, Failover: cairn.FailoverAuto, Snapshots: true, Clone: true, Revert: true,
 	}})
-	apply(t, m, &CreateType{cairn.ShareType{
+	mustApply(t, m, &CreateType{cairn.ShareType{
 		Name: "twin", Format: cairn.FormatFiles, Replication: cairn.ReplicationReadable, Failover: cairn.FailoverAuto,
 		Snapshots: true, Clone: true, Revert: true, MountSnapshots: true,
 	}})
-	apply(t, m, &DeleteSnapshot{ID: "p1"})
-	tell(t, m, honest(m.View(), m.View().Replica("r-s1")))
-	apply(t, m, &DeleteShare{ID: "s1"})
-	tell(t, m, honest(m.View(), m.View().Replica("r-s1")))
-	twin := createShare("s1", 1<<30)
+	mustApply(t, m, &DeleteSnapshot{ID: "p1"})
+	applyReport(t, m, convergedReport(m.View(), m.View().Replica("r-s1")))
+	mustApply(t, m, &DeleteShare{ID: "s1"})
+	applyReport(t, m, convergedReport(m.View(), m.View().Replica("r-s1")))
+	twin := newCreateShare("s1", 1<<30)
 	twin.Share.Type = "twin"
 	twin.Replicas = append(twin.Replicas, Placement{"r-s1-2", "n2/fast"}, Placement{"r-s1-3", "n3/fast"})
-	apply(t, m, twin)
-	disk := createShare("v1", 1<<30)
+	mustApply(t, m, twin)
+	disk := newCreateShare("v1", 1<<30)
 	disk.Share.Type, disk.Share.Format, disk.Share.Protocol = "disks", cairn.FormatBlock, cairn.ProtocolNBD
 	disk.Replicas = append(disk.Replicas, Placement{"r-v1-2", "n2/fast"})
-	apply(t, m, disk)
+	mustApply(t, m, disk)
 	for _, id := range []cairn.ReplicaID{"r-s1", "r-s1-2", "r-s1-3", "r-v1", "r-v1-2"} {
-		tell(t, m, honest(m.View(), m.View().Replica(id)))
+		applyReport(t, m, convergedReport(m.View(), m.View().Replica(id)))
 	}
-	apply(t, m, &CreateGroup{cairn.Group{ID: "g1", Project: "web", Name: "g1"}, []cairn.ShareID{"s1", "v1"}})
+	mustApply(t, m, &CreateGroup{cairn.Group{ID: "g1", Project: "web", Name: "g1"}, []cairn.ShareID{"s1", "v1"}})
 	return m
 }
 
-// anyPool takes volumes, too.
-func anyPool(node cairn.NodeID, name string) cairn.Pool {
-	p := bigPool(node, name)
+// newPoolWithVolumes returns a large pool that serves volumes as well as file shares.
+func newPoolWithVolumes(node cairn.NodeID, name string) cairn.Pool {
+	p := newBigPool(node, name)
 	p.Protocols = []cairn.Protocol{cairn.ProtocolNBD, cairn.ProtocolWebDAV}
 	return p
 }
 
-// checkAttachments: no volume is ever open to two hosts, nor while its last host may still be there.
+// checkAttachments verifies that no volume has two attachments, including ones that are still being
+// removed.
 func checkAttachments(t rapid.TB, v *View) {
 	for s := range v.Shares("") {
 		if n := len(slices.Collect(v.RulesOf(s.ID, ""))); s.Volume() && n > 1 {
@@ -93,23 +96,24 @@ func checkAttachments(t rapid.TB, v *View) {
 	}
 }
 
-// settles lets every node come back and answer honestly, as their actors do: when its rows are not as it finds things, or when
-// it is asked anew. However the history went, that must bring everything to an end.
-func settles(t rapid.TB, m *Machine) {
+// checkConverges brings every node back and lets it report as its actors would: when its state
+// differs from the rows, or the generation has changed. After any history, that must finish all
+// operations.
+func checkConverges(t rapid.TB, m *Machine) {
 	for n := range m.View().Nodes() {
 		for m.View().Node(n.ID).Lost {
-			apply(t, m, rejoin(m.View(), n))
+			mustApply(t, m, nextRejoinCommand(m.View(), n))
 		}
-		apply(t, m, &SetNodeState{Node: n.ID, State: cairn.NodeUp})
+		mustApply(t, m, &SetNodeState{Node: n.ID, State: cairn.NodeUp})
 	}
 	expireLeases(t, m)
-	for of := range m.View().groupSnapshots.all("") {
-		home := m.View().HomeOf(of)
-		if of.State == cairn.GroupSnapshotCreating {
-			apply(t, m, &CutGroupSnapshot{home, of.ID})
-			apply(t, m, &CommitGroupSnapshot{Node: home, ID: of.ID, At: 1, Cuts: cutsOf(m.View(), of)})
-		} else if of.State == cairn.GroupSnapshotCutting {
-			apply(t, m, &FailGroupSnapshot{home, of.ID, cairn.Fault{Code: cairn.FaultUnknown}})
+	for groupSnap := range m.View().groupSnapshots.scan("") {
+		home := m.View().HomeOf(groupSnap)
+		if groupSnap.State == cairn.GroupSnapshotCreating {
+			mustApply(t, m, &CutGroupSnapshot{home, groupSnap.ID})
+			mustApply(t, m, &CommitGroupSnapshot{Node: home, ID: groupSnap.ID, At: 1, Cuts: currentCuts(m.View(), groupSnap)})
+		} else if groupSnap.State == cairn.GroupSnapshotCutting {
+			mustApply(t, m, &FailGroupSnapshot{home, groupSnap.ID, cairn.Fault{Code: cairn.FaultUnknown}})
 		}
 	}
 	for range 100 {
@@ -118,19 +122,19 @@ func settles(t rapid.TB, m *Machine) {
 			if r = m.View().Replica(r.ID); r == nil {
 				continue
 			}
-			if !r.Corrupt.Healthy() && !r.Want.Discard && try(t, m, Meta{}, &ResyncReplica{r.ID}).Err == nil {
+			if !r.Corrupt.Healthy() && !r.Want.Discard && tryApply(t, m, Meta{}, &ResyncReplica{r.ID}).Err == nil {
 				r = m.View().Replica(r.ID)
 			}
-			if c := honest(m.View(), r); news(m.View(), r, c) {
+			if c := convergedReport(m.View(), r); hasNewInformation(m.View(), r, c) {
 				quiet = false
-				tell(t, m, c)
+				applyReport(t, m, c)
 			}
 		}
-		if finishCopies(t, m) {
+		if advanceBackupsAndRestores(t, m) {
 			quiet = false
 		}
 		for move := range m.View().Moves("") {
-			if move.Running() && try(t, m, Meta{}, advance(m.View(), move, "t-last")).Err == nil {
+			if move.Running() && tryApply(t, m, Meta{}, newAdvanceMove(m.View(), move, "t-last")).Err == nil {
 				quiet = false
 			}
 		}
@@ -138,15 +142,16 @@ func settles(t rapid.TB, m *Machine) {
 			break
 		}
 	}
-	if r := m.View().Rebalance(); r != nil && try(t, m, Meta{}, &FinishRebalance{r.Task.ID}).Err != nil {
-		apply(t, m, &StopTask{Task: r.Task.ID})
+	if r := m.View().Rebalance(); r != nil && tryApply(t, m, Meta{}, &FinishRebalance{r.Task.ID}).Err != nil {
+		mustApply(t, m, &StopTask{Task: r.Task.ID})
 	}
 	checkState(t, m)
-	checkSettled(t, m.View())
+	checkNothingPending(t, m.View())
 }
 
-// news reports whether an actor would send the report: an answer that says nothing new is not sent.
-func news(v *View, r *cairn.Replica, c *ReportReplica) bool {
+// hasNewInformation reports whether an actor would send the report. Actors do not send a report
+// that changes nothing.
+func hasNewInformation(v *View, r *cairn.Replica, c *ReportReplica) bool {
 	found := c.Have
 	found.Generation, found.Fault, found.Diverged = r.Generation, cairn.Fault{}, r.Have.Diverged
 	found.Kept = cmp.Or(found.Kept, r.Have.Kept)
@@ -159,7 +164,7 @@ func news(v *View, r *cairn.Replica, c *ReportReplica) bool {
 		}
 	}
 	for rule := range v.allRulesOf(r.Share) {
-		server := (&Tx{View: v}).server(accessTo{v.Share(r.Share), v.Snapshot(rule.Snapshot)})
+		server := (&Tx{View: v}).servingReplica(ruleTarget{v.Share(r.Share), v.Snapshot(rule.Snapshot)})
 		if server == r.ID && slices.Contains([]cairn.RuleState{cairn.RuleApplying, cairn.RuleUpdating, cairn.RuleDenying}, rule.State) {
 			return true
 		}
@@ -167,18 +172,21 @@ func news(v *View, r *cairn.Replica, c *ReportReplica) bool {
 	return false
 }
 
-// settled is what a node has of a snapshot once it has what is wanted.
-func settled(want cairn.Presence) cairn.Presence {
+// convergedPresence returns the presence that a node reports for a snapshot once it has reached the
+// desired one.
+func convergedPresence(want cairn.Presence) cairn.Presence {
 	if want == cairn.Released {
 		return cairn.Absent
 	}
 	return want
 }
 
-// checkSettled looks for what waits for somebody who has nothing more to say.
-func checkSettled(t rapid.TB, v *View) {
-	for task := range v.running.all("") {
-		if r := v.Replica(cairn.ReplicaID(task.Subject)); r == nil || r.Corrupt.Healthy() { // else it waits for an operator
+// checkNothingPending fails the test if an operation still waits after all nodes have finished
+// reporting.
+func checkNothingPending(t rapid.TB, v *View) {
+	for task := range v.running.scan("") {
+		// The task of a corrupt replica waits for an operator.
+		if r := v.Replica(cairn.ReplicaID(task.Subject)); r == nil || r.Corrupt.Healthy() {
 			t.Errorf("task %+v has not ended", v.Describe(task))
 		}
 	}
@@ -189,15 +197,15 @@ func checkSettled(t rapid.TB, v *View) {
 	}
 	for m := range v.Moves("") {
 		if m.Running() && v.CheckServes(v.Replica(m.To)) != nil && v.MoveWaits(m) != nil {
-			continue // the target pool has failed, and the move reports that
+			continue // The target pool has failed, and the move reports that.
 		}
-		if m.Running() && v.StepOf(m) != MoveHeld && !(&Tx{View: v}).holdsDiverged(v.Replica(m.From)) && v.Replica(m.To).Corrupt.Healthy() {
-			t.Errorf("move %+v does not get on", m)
+		if m.Running() && v.StepOf(m) != MoveHeld && !(&Tx{View: v}).hasDivergedData(v.Replica(m.From)) && v.Replica(m.To).Corrupt.Healthy() {
+			t.Errorf("move %+v makes no progress", m)
 		}
 	}
 	for r := range v.Replicas() {
 		w := r.Want
-		if !r.Corrupt.Healthy() && v.holdsDiverged(r) { // waits for an operator
+		if !r.Corrupt.Healthy() && v.hasDivergedData(r) { // This replica waits for an operator.
 			continue
 		}
 		if w.Presence != cairn.Present || w.Sealed || w.SyncTo != "" || w.Revert != "" || w.Keep != (cairn.Keep{}) || r.State == cairn.ReplicaOutOfSync {
@@ -209,35 +217,35 @@ func checkSettled(t rapid.TB, v *View) {
 			t.Errorf("snapshot %s is %s: %+v", s.ID, s.Status, s.Fault)
 		}
 	}
-	for s := range v.groupSnapshots.all("") {
+	for s := range v.groupSnapshots.scan("") {
 		if s.State != cairn.GroupSnapshotAvailable && s.State != cairn.GroupSnapshotError {
 			t.Errorf("group snapshot %s is %s", s.ID, s.State)
 		}
 	}
-	for i := range v.instances.all("") {
+	for i := range v.instances.scan("") {
 		if v.Snapshot(i.Snapshot) == nil {
 			t.Errorf("snapshot %s is left of a copy: %+v", i.Snapshot, i)
 		}
 	}
-	for r := range v.rules.all("") {
+	for r := range v.rules.scan("") {
 		if r.State != cairn.RuleActive && r.State != cairn.RuleError {
 			t.Errorf("rule %s is %s", r.ID, r.State)
 		}
 	}
 }
 
-func tell(t rapid.TB, m *Machine, c *ReportReplica) {
+func applyReport(t rapid.TB, m *Machine, c *ReportReplica) {
 	t.Helper()
-	apply(t, m, c)
+	mustApply(t, m, c)
 }
 
-// honest is what a node reports of a replica that has become what is wanted.
-func honest(v *View, r *cairn.Replica) *ReportReplica {
+// convergedReport returns the report of a replica that has reached its desired state.
+func convergedReport(v *View, r *cairn.Replica) *ReportReplica {
 	c := &ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch}
 	c.Have = cairn.ReplicaHave{Presence: r.Want.Presence, Size: r.Want.Size, Kept: r.Want.Keep.Snapshot}
 	share, source := v.Share(r.Share), v.Instance(r.Want.Source, r.Want.SourceReplica)
 	if share.CopyOf != "" && share.Status == cairn.StatusCreating && share.Active == r.ID && (source == nil || source.Have != cairn.Present) {
-		c.Have.Presence, c.Have.Size = cairn.Absent, 0 // there is nothing yet to make it from
+		c.Have.Presence, c.Have.Size = cairn.Absent, 0 // The source snapshot does not exist yet.
 	}
 	if r.Want.Discard && r.Want.Presence == cairn.Present {
 		c.Have.Presence, c.Have.Size = cairn.Absent, 0
@@ -251,44 +259,45 @@ func honest(v *View, r *cairn.Replica) *ReportReplica {
 	}
 	for i := range v.InstancesOn(r.ID) {
 		if r.Role == cairn.RoleStandby && v.Snapshot(i.Snapshot) == nil && i.Want == cairn.Present {
-			continue // a standby cuts nothing
+			continue // A standby takes no snapshots.
 		}
-		if of := (&Tx{View: v}).cutting(r.Share); of != nil && slices.Contains(of.Snapshots, i.Snapshot) {
-			continue // by a barrier, or not at all
+		if groupSnap := (&Tx{View: v}).pendingGroupSnapshotOf(r.Share); groupSnap != nil && slices.Contains(groupSnap.Snapshots, i.Snapshot) {
+			continue // Only a barrier takes a group snapshot.
 		}
 		if i.Have != i.Want || i.Want == cairn.Absent || !i.Fault.Healthy() {
-			c.Snapshots = append(c.Snapshots, SnapshotHave{Snapshot: i.Snapshot, Have: settled(i.Want)})
+			c.Snapshots = append(c.Snapshots, SnapshotHave{Snapshot: i.Snapshot, Have: convergedPresence(i.Want)})
 		}
 	}
 	return c
 }
 
-// history draws commands over a few identifiers, so that they get in each other's way.
+// history generates random commands over a few identifiers, so that the commands conflict.
 type history struct {
 	*rapid.T
-	a, b   *Machine
-	n      int
-	choose *rand.Rand
+	a, b *Machine
+	n    int
+	rng  *rand.Rand
 }
 
-// step draws one number and takes everything else from it: rapid prefers small numbers, and would make most choices alike. It
-// returns the command as it is in the log, and its result.
-func (h *history) step() ([]byte, Result) {
+// applyRandomCommand applies one random command to both machines, checks the invariants, and
+// returns the log entry and its result. It draws only a seed from rapid, which prefers small
+// numbers and would make most choices alike.
+func (h *history) applyRandomCommand() ([]byte, Result) {
 	h.n++
-	h.choose = rand.New(rand.NewPCG(rapid.Uint64().Draw(h.T, "choices"), uint64(h.n)))
+	h.rng = rand.New(rand.NewPCG(rapid.Uint64().Draw(h.T, "choices"), uint64(h.n)))
 	meta := Meta{At: int64(h.n), Actor: "user/alice"}
-	if h.chance(20) {
-		meta.Token = h.pick("x", "y", "z")
+	if h.withProbability(20) {
+		meta.Token = h.pickOne("x", "y", "z")
 	}
-	c := h.command()
+	c := h.randomCommand()
 	if IsTask(c) {
-		meta.Task = cairn.TaskID(h.id("request-"))
+		meta.Task = cairn.TaskID(h.uniqueID("request-"))
 	}
 	h.Logf("%d %T %+v", h.n, c, c)
 	data := Encode(meta, c)
 	before := h.a.View()
-	if h.chance(5) {
-		h.b = restored(h, h.b)
+	if h.withProbability(5) {
+		h.b = cloneViaSnapshot(h, h.b)
 	}
 	dry := h.a.DryRun(meta, c)
 	got, twin := h.a.Apply(before.Index()+1, data), h.b.Apply(before.Index()+1, data)
@@ -306,15 +315,16 @@ func (h *history) step() ([]byte, Result) {
 		h.Fatalf("%T: %v does not end with a sentinel", c, got.Err)
 	}
 	checkRequestTask(h, before, after, c, got)
-	checkLife(h, before, after, c)
-	checkCommitted(h, before, after, c)
+	checkTransitions(h, before, after, c)
+	checkGroupSnapshotCommits(h, before, after, c)
 	checkLimits(h, before, after)
-	checkKept(h, before, after)
+	checkPreserveRequests(h, before, after)
 	return data, got
 }
 
-// checkKept: what a replica was asked to put aside it is asked for until it has said that it did, or it is not to stay.
-func checkKept(t rapid.TB, before, after *View) {
+// checkPreserveRequests verifies that a request to preserve diverged data stays until the replica
+// reports it done or is being removed.
+func checkPreserveRequests(t rapid.TB, before, after *View) {
 	for old := range before.Replicas() {
 		keep, now := old.Want.Keep, after.Replica(old.ID)
 		switch {
@@ -327,8 +337,9 @@ func checkKept(t rapid.TB, before, after *View) {
 	}
 }
 
-// checkLife holds every change of a share's status against the legal table, and every row that is gone.
-func checkLife(t rapid.TB, before, after *View, c Command) {
+// checkTransitions verifies that every status change, epoch change and row removal of the command
+// is legal.
+func checkTransitions(t rapid.TB, before, after *View, c Command) {
 	for old := range before.Shares("") {
 		now := after.Share(old.ID)
 		switch {
@@ -352,14 +363,15 @@ func checkLife(t rapid.TB, before, after *View, c Command) {
 	}
 	for old := range before.Snapshots("") {
 		now := after.Snapshot(old.ID)
-		if now == nil && old.Status == cairn.StatusAvailable && after.Share(old.Share) != nil && !old.Diverged && !foundNowhere(before, after, c, old) {
+		if now == nil && old.Status == cairn.StatusAvailable && after.Share(old.Share) != nil && !old.Diverged && !isLostInRecovery(before, after, c, old) {
 			t.Fatalf("snapshot %s was available, and is gone", old.ID)
 		}
 	}
 }
 
-// foundNowhere reports whether the command ends the comparison after a restore, and no remaining replica has the snapshot.
-func foundNowhere(before, after *View, c Command, snap *cairn.Snapshot) bool {
+// isLostInRecovery reports whether the command ends the recovery after RestoreState, and no
+// remaining replica has the snapshot.
+func isLostInRecovery(before, after *View, c Command, snap *cairn.Snapshot) bool {
 	if before.Share(snap.Share).Restored == 0 || after.Share(snap.Share).Restored != 0 {
 		return false
 	}
@@ -379,9 +391,9 @@ func foundNowhere(before, after *View, c Command, snap *cairn.Snapshot) bool {
 	return true
 }
 
-// checkCommitted: a group snapshot counts as cut by the word of the node that had it cut, and never otherwise.
-func checkCommitted(t rapid.TB, before, after *View, c Command) {
-	for now := range after.groupSnapshots.all("") {
+// checkGroupSnapshotCommits verifies that only CommitGroupSnapshot marks a group snapshot as taken.
+func checkGroupSnapshotCommits(t rapid.TB, before, after *View, c Command) {
+	for now := range after.groupSnapshots.scan("") {
 		was := cairn.GroupSnapshotState("")
 		if old := before.GroupSnapshot(now.ID); old != nil {
 			was = old.State
@@ -393,10 +405,11 @@ func checkCommitted(t rapid.TB, before, after *View, c Command) {
 	}
 }
 
-// checkLimits: nothing that grew may have grown beyond its limit, except by what an earlier active replica had left.
+// checkLimits verifies that no usage has grown beyond its limit, except through the diverged data
+// of an earlier active replica.
 func checkLimits(t rapid.TB, before, after *View) {
 	if slices.ContainsFunc(slices.Collect(before.Shares("")), func(s *cairn.Share) bool { return s.Restored != 0 }) {
-		return // the size that a share has on its pool counts, whatever it is
+		return // Recovery adopts the size found on the pool, regardless of limits.
 	}
 	for p := range after.Projects() {
 		if slices.ContainsFunc(slices.Collect(after.Snapshots(p)), func(s *cairn.Snapshot) bool { return s.Diverged && before.Snapshot(s.ID) == nil }) {
@@ -405,7 +418,7 @@ func checkLimits(t rapid.TB, before, after *View) {
 		if slices.ContainsFunc(slices.Collect(before.Moves(p)), func(m *cairn.Move) bool {
 			return m.Running() && m.Lost && !after.Move(m.Share).Running() && after.Replica(m.From) != nil
 		}) {
-			continue // a lost copy stays beside the new one, and both count
+			continue // A lost replica stays beside the new one, and both count.
 		}
 		for _, r := range resources {
 			for _, volumes := range []bool{false, true} {
@@ -423,17 +436,17 @@ func checkLimits(t rapid.TB, before, after *View) {
 	}
 }
 
-// TestNoOvershoot lets clients race for quota and capacity. Whatever the order in which the log has their requests, each is
-// accepted exactly if it fits at that moment: never too much, and never less than there is.
+// TestNoOvershoot lets clients race for quota and capacity. In any log order, each request must be
+// accepted exactly if it fits at that moment.
 func TestNoOvershoot(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		capacity, limit := rapid.Int64Range(1, 40).Draw(t, "capacity"), rapid.Int64Range(0, 40).Draw(t, "limit")
-		m := smallMachine(t)
-		apply(t, m, &DeleteSnapshot{ID: "p1"})
-		pool := bigPool("n1", "race")
+		m := newSmallMachine(t)
+		mustApply(t, m, &DeleteSnapshot{ID: "p1"})
+		pool := newBigPool("n1", "race")
 		pool.Total = capacity
-		apply(t, m, &RegisterPools{Node: "n1", Pools: []cairn.Pool{bigPool("n1", "fast"), pool}})
-		apply(t, m, &SetQuota{cairn.Quota{Project: "race", Limits: cairn.Limits{Shares: -1, Bytes: limit, Snapshots: -1, SnapshotBytes: -1}}})
+		mustApply(t, m, &RegisterPools{Node: "n1", Pools: []cairn.Pool{newBigPool("n1", "fast"), pool}})
+		mustApply(t, m, &SetQuota{cairn.Quota{Project: "race", Limits: cairn.Limits{Shares: -1, Bytes: limit, Snapshots: -1, SnapshotBytes: -1}}})
 		promised, sizes := int64(0), map[cairn.ShareID]int64{}
 		for i := range rapid.IntRange(1, 30).Draw(t, "requests") {
 			size := rapid.Int64Range(1, 12).Draw(t, "size")
@@ -447,12 +460,12 @@ func TestNoOvershoot(t *testing.T) {
 				growth = size - has
 				c = &ResizeShare{ID: id, Size: size, Task: "t"}
 			} else {
-				create := createShare(string(id), size)
+				create := newCreateShare(string(id), size)
 				create.Share.Project, create.Replicas[0].Pool = "race", "n1/race"
 				c = create
 			}
 			fits := promised+growth <= min(capacity, limit)
-			result := try(t, m, Meta{}, c)
+			result := tryApply(t, m, Meta{}, c)
 			if fits != (result.Err == nil) {
 				t.Fatalf("%d promised of %d, quota %d, %d asked: %v", promised, capacity, limit, growth, result.Err)
 			}
@@ -461,7 +474,7 @@ func TestNoOvershoot(t *testing.T) {
 			}
 			promised, sizes[id] = promised+growth, size
 			r := m.View().Replica(cairn.ReplicaID("r-" + id))
-			apply(t, m, &ReportReplica{
+			mustApply(t, m, &ReportReplica{
 				Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch,
 				Have: cairn.ReplicaHave{Presence: cairn.Present, Size: r.Want.Size},
 			})

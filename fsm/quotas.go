@@ -9,15 +9,16 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// SetQuota sets all limits of a project. A limit below what the project has is legal: it only stops growth. It is in older logs;
-// nobody proposes it any more, since whoever means one limit would write back what he saw of the others.
+// SetQuota sets all limits of a project. A limit below the current usage is legal and only stops
+// growth. The command remains for replaying old logs. Use ChangeQuota instead: a caller that
+// changes one limit with SetQuota overwrites the others with possibly stale values.
 type SetQuota struct{ Quota cairn.Quota }
 
-// ChangeQuota sets those limits of a project that are not nil, and leaves the others as they are.
+// ChangeQuota sets the non-nil limits of a project and leaves the others unchanged.
 type ChangeQuota struct {
 	Project                                 cairn.ProjectID
 	Shares, Bytes, Snapshots, SnapshotBytes *int64
-	// Limits of volumes alone.
+	// Separate limits for volumes.
 	Volumes             *cairn.OwnLimit `since:"3"`
 	VolumeBytes         *cairn.OwnLimit `since:"3"`
 	VolumeSnapshots     *cairn.OwnLimit `since:"3"`
@@ -37,22 +38,22 @@ func (c *ChangeQuota) apply(tx *Tx) (string, error) {
 	return (&SetQuota{c.Change(tx.Quota(c.Project))}).apply(tx)
 }
 
-// Change returns the quota as the command makes it.
+// Change returns q with the command's limits applied.
 func (c *ChangeQuota) Change(q cairn.Quota) cairn.Quota {
-	change(&q.Limits.Shares, c.Shares)
-	change(&q.Limits.Bytes, c.Bytes)
-	change(&q.Limits.Snapshots, c.Snapshots)
-	change(&q.Limits.SnapshotBytes, c.SnapshotBytes)
-	change(&q.Volumes.Volumes, c.Volumes)
-	change(&q.Volumes.Bytes, c.VolumeBytes)
-	change(&q.Volumes.Snapshots, c.VolumeSnapshots)
-	change(&q.Volumes.SnapshotBytes, c.VolumeSnapshotBytes)
-	change(&q.Records, c.Records)
-	change(&q.MetadataBytes, c.MetadataBytes)
+	setIfNotNil(&q.Limits.Shares, c.Shares)
+	setIfNotNil(&q.Limits.Bytes, c.Bytes)
+	setIfNotNil(&q.Limits.Snapshots, c.Snapshots)
+	setIfNotNil(&q.Limits.SnapshotBytes, c.SnapshotBytes)
+	setIfNotNil(&q.Volumes.Volumes, c.Volumes)
+	setIfNotNil(&q.Volumes.Bytes, c.VolumeBytes)
+	setIfNotNil(&q.Volumes.Snapshots, c.VolumeSnapshots)
+	setIfNotNil(&q.Volumes.SnapshotBytes, c.VolumeSnapshotBytes)
+	setIfNotNil(&q.Records, c.Records)
+	setIfNotNil(&q.MetadataBytes, c.MetadataBytes)
 	return q
 }
 
-func change[T any](limit, to *T) {
+func setIfNotNil[T any](limit, to *T) {
 	if to != nil {
 		*limit = *to
 	}
@@ -64,48 +65,49 @@ func (c *SetQuota) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	for _, r := range resources {
-		own, _ := r.own(&row.Volumes).Get()
-		if limit := min(*r.of(&row.Limits), own); limit < cairn.Unlimited {
-			return "", cause(cairn.ErrInvalid, "quota of project %s: %s: limit %d: want 0 or more, or -1 for no limit", row.Project, r.name, limit)
+		own, _ := r.volumeLimit(&row.Volumes).Get()
+		if limit := min(*r.field(&row.Limits), own); limit < cairn.Unlimited {
+			return "", wrapf(cairn.ErrInvalid, "quota of project %s: %s: limit %d: want 0 or more, or -1 for no limit", row.Project, r.name, limit)
 		}
 	}
 	limits := MaxFootprint(row)
 	if limit := min(limits.Records, limits.MetadataBytes); limit < cairn.Unlimited {
-		return "", cause(cairn.ErrInvalid, "quota of project %s: records or metadata: limit %d: want 0 or more, or -1 for no limit", row.Project, limit)
+		return "", wrapf(cairn.ErrInvalid, "quota of project %s: records or metadata: limit %d: want 0 or more, or -1 for no limit", row.Project, limit)
 	}
 	ref := cairn.Ref{Kind: cairn.KindQuota, Name: string(row.Project)}
 	if limits != MaxFootprint(tx.Quota(row.Project)) {
-		tx.event("quota.set/records", row.Project, ref, row.Project, limits.Records, limits.MetadataBytes)
+		tx.emitEvent("quota.set/records", row.Project, ref, row.Project, limits.Records, limits.MetadataBytes)
 	}
-	put(tx, tx.quotas, &row)
+	putRow(tx, tx.quotas, &row)
 	l := row.Limits
 	kind, args := "quota.set", []any{row.Project, l.Shares, l.Bytes, l.Snapshots, l.SnapshotBytes}
 	if row.Volumes != (cairn.VolumeLimits{}) {
 		kind += "/volumes"
 		for _, r := range resources {
-			if own, apart := r.own(&row.Volumes).Get(); apart {
+			if own, isSeparate := r.volumeLimit(&row.Volumes).Get(); isSeparate {
 				args = append(args, own)
 			} else {
 				args = append(args, "")
 			}
 		}
 	}
-	tx.event(kind, row.Project, ref, args...)
+	tx.emitEvent(kind, row.Project, ref, args...)
 	return string(row.Project), nil
 }
 
-// resource is one amount that quotas limit. Usage and limits have the same four, so both are handled as cairn.Limits.
+// resource describes one of the four amounts that quotas limit. Usage has the same four amounts, so
+// both are handled as cairn.Limits.
 type resource struct {
 	name, volumeName string
-	text             func(int64) string
-	of               func(*cairn.Limits) *int64
-	own              func(*cairn.VolumeLimits) *cairn.OwnLimit
+	format           func(int64) string
+	field            func(*cairn.Limits) *int64
+	volumeLimit      func(*cairn.VolumeLimits) *cairn.OwnLimit
 	flag             string // the limit's name in cairn.CauseQuotaLimit
 }
 
 var resources = []resource{
 	{
-		"shares", "volumes", countText, func(l *cairn.Limits) *int64 { return &l.Shares },
+		"shares", "volumes", formatCount, func(l *cairn.Limits) *int64 { return &l.Shares },
 		func(l *cairn.VolumeLimits) *cairn.OwnLimit { return &l.Volumes }, "shares",
 	},
 	{
@@ -113,7 +115,7 @@ var resources = []resource{
 		func(l *cairn.VolumeLimits) *cairn.OwnLimit { return &l.Bytes }, "size",
 	},
 	{
-		"snapshots", "volume snapshots", countText, func(l *cairn.Limits) *int64 { return &l.Snapshots },
+		"snapshots", "volume snapshots", formatCount, func(l *cairn.Limits) *int64 { return &l.Snapshots },
 		func(l *cairn.VolumeLimits) *cairn.OwnLimit { return &l.Snapshots }, "snapshots",
 	},
 	{
@@ -122,57 +124,59 @@ var resources = []resource{
 	},
 }
 
-func countText(n int64) string { return strconv.FormatInt(n, 10) }
+func formatCount(n int64) string { return strconv.FormatInt(n, 10) }
 
-// bound is what counts against a limit.
-type bound struct {
+// quotaBound is a quota limit and the usage that counts against it.
+type quotaBound struct {
 	used, limit int64
 	name, flag  string
 }
 
-// boundOf says which limit holds for a resource of volumes, or of all other shares.
-func (r *resource) boundOf(usage cairn.Usage, quota cairn.Quota, volumes bool) bound {
-	all := used(usage)
-	own, apart := r.own(&quota.Volumes).Get()
+// boundOf returns the limit and usage of the resource, either for volumes or for all other shares.
+func (r *resource) boundOf(usage cairn.Usage, quota cairn.Quota, volumes bool) quotaBound {
+	all := usageAsLimits(usage)
+	own, isSeparate := r.volumeLimit(&quota.Volumes).Get()
 	switch {
-	case !apart:
-		return bound{*r.of(&all), *r.of(&quota.Limits), r.name, r.flag}
+	case !isSeparate:
+		return quotaBound{*r.field(&all), *r.field(&quota.Limits), r.name, r.flag}
 	case volumes:
-		return bound{*r.of(&usage.Volumes), own, r.volumeName, volumeFlag(r.flag)}
+		return quotaBound{*r.field(&usage.Volumes), own, r.volumeName, volumeFlag(r.flag)}
 	}
-	return bound{*r.of(&all) - *r.of(&usage.Volumes), *r.of(&quota.Limits), r.name, r.flag}
+	return quotaBound{*r.field(&all) - *r.field(&usage.Volumes), *r.field(&quota.Limits), r.name, r.flag}
 }
 
-// Counted returns what counts against the limits of the quota for shares.
+// ShareQuotaUsage returns the usage that counts against the quota's share limits. It excludes
+// volumes wherever they have a separate limit.
 func Counted(usage cairn.Usage, quota cairn.Quota) (l cairn.Limits) {
 	for _, r := range resources {
-		*r.of(&l) = r.boundOf(usage, quota, false).used
+		*r.field(&l) = r.boundOf(usage, quota, false).used
 	}
 	return l
 }
 
-// charge adds to what the project of a share uses, unless that would exceed a limit.
-func (tx *Tx) charge(s *cairn.Share, amounts cairn.Limits) error {
+// chargeQuota adds amounts to the usage of the share's project, or returns an error if that would
+// exceed a limit.
+func (tx *Tx) chargeQuota(s *cairn.Share, amounts cairn.Limits) error {
 	usage, quota := tx.Usage(s.Project), tx.Quota(s.Project)
 	for _, r := range resources {
-		b, asked := r.boundOf(usage, quota, s.Volume()), *r.of(&amounts)
+		b, requested := r.boundOf(usage, quota, s.Volume()), *r.field(&amounts)
 		limit := b.limit
 		if limit == cairn.Unlimited {
 			limit = math.MaxInt64
 		}
-		if asked > 0 && (b.used > limit || asked > limit-b.used) {
-			text := fmt.Sprintf("project %s: %s: %s used and %s asked, but the limit is %s", s.Project, b.name, r.text(b.used), r.text(asked), r.text(limit))
+		if requested > 0 && (b.used > limit || requested > limit-b.used) {
+			text := fmt.Sprintf("project %s: %s: %s used and %s asked, but the limit is %s", s.Project, b.name, r.format(b.used), r.format(requested), r.format(limit))
 			if b.limit == cairn.Unlimited {
-				return cause(cairn.ErrQuota, "%s", text)
+				return wrapf(cairn.ErrQuota, "%s", text)
 			}
-			return cairn.CauseQuotaLimit.Wrap(cause(cairn.ErrQuota, "%s; an administrator can raise it", text), s.Project, b.flag, enough(r.text, b.used+asked))
+			return cairn.CauseQuotaLimit.Wrap(wrapf(cairn.ErrQuota, "%s; an administrator can raise it", text), s.Project, b.flag, formatMinLimit(r.format, b.used+requested))
 		}
 	}
-	tx.use(s, amounts, +1)
+	tx.adjustUsage(s, amounts, +1)
 	return nil
 }
 
-// volumeFlag is the flag for the same limit of volumes alone.
+// volumeFlag returns the name of the volume limit that corresponds to a share limit.
 func volumeFlag(flag string) string {
 	if flag == "shares" {
 		return "volumes"
@@ -180,41 +184,42 @@ func volumeFlag(flag string) string {
 	return "volume-" + flag
 }
 
-// enough formats the lowest limit that admits sum, without rounding.
-func enough(format func(int64) string, sum int64) string {
+// formatMinLimit formats the lowest limit that admits sum, without rounding.
+func formatMinLimit(format func(int64) string, sum int64) string {
 	if sum < 0 || sum > cairn.MaxSize {
 		return "unlimited"
 	}
 	if text := format(sum); !strings.Contains(text, ".") {
 		return text
 	}
-	return countText(sum) + "B" // exactly
+	return formatCount(sum) + "B" // Use bytes to avoid rounding.
 }
 
-// giveBack lowers what the project of a share uses.
-func (tx *Tx) giveBack(s *cairn.Share, amounts cairn.Limits) { tx.use(s, amounts, -1) }
+// refundQuota subtracts amounts from the usage of the share's project.
+func (tx *Tx) refundQuota(s *cairn.Share, amounts cairn.Limits) { tx.adjustUsage(s, amounts, -1) }
 
-// use adds to what the project of a share uses. What is in the recycle bin is not used.
-func (tx *Tx) use(s *cairn.Share, amounts cairn.Limits, sign int64) {
+// adjustUsage adds sign times amounts to the usage of the share's project, without checking limits.
+// Shares in the recycle bin do not count.
+func (tx *Tx) adjustUsage(s *cairn.Share, amounts cairn.Limits, sign int64) {
 	if s.Bin.At != 0 {
 		return
 	}
 	row := tx.Usage(s.Project)
-	sum := used(row)
+	sum := usageAsLimits(row)
 	for _, r := range resources {
-		*r.of(&sum) += sign * *r.of(&amounts)
+		*r.field(&sum) += sign * *r.field(&amounts)
 		if s.Volume() {
-			*r.of(&row.Volumes) += sign * *r.of(&amounts)
+			*r.field(&row.Volumes) += sign * *r.field(&amounts)
 		}
 	}
 	if sum == (cairn.Limits{}) {
-		remove(tx, tx.usage, string(s.Project))
+		removeRow(tx, tx.usage, string(s.Project))
 		return
 	}
 	row.Shares, row.Bytes, row.Snapshots, row.SnapshotBytes = sum.Shares, sum.Bytes, sum.Snapshots, sum.SnapshotBytes
-	put(tx, tx.usage, &row)
+	putRow(tx, tx.usage, &row)
 }
 
-func used(u cairn.Usage) cairn.Limits {
+func usageAsLimits(u cairn.Usage) cairn.Limits {
 	return cairn.Limits{Shares: u.Shares, Bytes: u.Bytes, Snapshots: u.Snapshots, SnapshotBytes: u.SnapshotBytes}
 }

@@ -9,23 +9,25 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// A rebalance is a task that starts moves or promotions, its parts. The task records how many it may
-// start and which ones run, but not the plan: a plan for roles can have 25,000 entries, and every
-// leader can compute the rest of it from the rows.
+// A rebalance is a task that starts moves or promotions, called shifts, as its subtasks. The task
+// records how many shifts it may start and which ones are running, but not the plan. A plan for
+// roles can have 25,000 entries, and every leader can recompute the remainder from the rows.
 
-// maxRebalanceWarnings is how many skipped shifts a task describes.
+// maxRebalanceWarnings is the maximum number of skipped shifts that a rebalance lists in its
+// warnings.
 const maxRebalanceWarnings = 10
 
-// StartRebalance starts a rebalance of at most Total shifts, or joins a running one of the same kind.
+// StartRebalance starts a rebalance of at most Total moves or promotions, or joins a running
+// rebalance of the same kind.
 type StartRebalance struct {
 	Task  cairn.TaskID
-	Roles bool // promotions instead of moves
+	Roles bool // rebalance with promotions instead of moves
 	Total int64
 }
 
-// AdvanceRebalance starts the next shift as the task Part: it promotes Replica, or moves it to To.
-// With Skip it records why the shift was rejected instead. Handled is Rebalance.Handled as the leader
-// saw it, so a repeated command is rejected.
+// AdvanceRebalance starts the next shift as the subtask Part: it promotes Replica, or moves it to
+// To. With Skip it instead records why the shift was rejected. Handled must equal
+// Rebalance.Handled, so a duplicate command is rejected.
 type AdvanceRebalance struct {
 	Task    cairn.TaskID
 	Handled int64
@@ -36,7 +38,7 @@ type AdvanceRebalance struct {
 	Skip    string
 }
 
-// FinishRebalance ends a rebalance of which a part has failed, or no part runs.
+// FinishRebalance ends a rebalance that has a failed subtask or no running subtasks.
 type FinishRebalance struct {
 	Task cairn.TaskID
 }
@@ -50,29 +52,29 @@ func (*AdvanceRebalance) target() string { return "rebalance" }
 func (*FinishRebalance) op() Op         { return OpFinishRebalance }
 func (*FinishRebalance) target() string { return "rebalance" }
 
-// Rebalance is a running rebalance. Its task's Params is the JSON encoding.
+// Rebalance is the state of a running rebalance. It is stored as JSON in its task's Params.
 type Rebalance struct {
 	Roles   bool           `json:"roles"`
 	Total   int64          `json:"total"`
-	Handled int64          `json:"handled"` // shifts that were started or skipped
+	Handled int64          `json:"handled"` // number of moves or promotions started or skipped
 	Skipped int64          `json:"skipped"`
-	Parts   []cairn.TaskID `json:"parts"` // those that have not succeeded
+	Parts   []cairn.TaskID `json:"parts"` // subtasks that have not succeeded
 
 	Task   *cairn.Task `json:"-"`
-	Failed *cairn.Task `json:"-"` // a part that failed or was cancelled
+	Failed *cairn.Task `json:"-"` // a subtask that failed or was cancelled
 }
 
 // Rebalance returns the running rebalance, or nil.
 func (v *View) Rebalance() *Rebalance {
-	task := first(v.running.by(runningByOwner, runningKey(&cairn.Task{Kind: cairn.TaskRebalance})))
+	task := first(v.running.scanIndex(runningByOwner, runningKey(&cairn.Task{Kind: cairn.TaskRebalance})))
 	if task == nil {
 		return nil
 	}
 	r := &Rebalance{Task: task}
-	_ = json.Unmarshal([]byte(task.Params), r) // only row writes it
+	_ = json.Unmarshal([]byte(task.Params), r) // taskRow always writes valid JSON.
 	r.Parts = slices.DeleteFunc(r.Parts, func(id cairn.TaskID) bool {
 		part := v.TaskByID(id)
-		if part == nil || part.State == cairn.TaskSucceeded { // nil: its share is gone
+		if part == nil || part.State == cairn.TaskSucceeded { // A nil subtask means that its share was deleted.
 			return true
 		}
 		if !part.Running() {
@@ -83,15 +85,16 @@ func (v *View) Rebalance() *Rebalance {
 	return r
 }
 
-// row returns a copy of the task with the current parameters.
-func (r *Rebalance) row() *cairn.Task {
+// taskRow returns a copy of the rebalance's task with up-to-date Params.
+func (r *Rebalance) taskRow() *cairn.Task {
 	row := *r.Task
-	params, _ := json.Marshal(r) // numbers and strings cannot fail
+	params, _ := json.Marshal(r) // Marshaling numbers and strings cannot fail.
 	row.Params = string(params)
 	return &row
 }
 
-// describeRebalance adds the progress of the running rebalance, and the state of its move.
+// describeRebalance sets the progress of the running rebalance, and the state of its current move,
+// in out.
 func (v *View) describeRebalance(out *cairn.Task) {
 	r := v.Rebalance()
 	if r == nil {
@@ -102,7 +105,7 @@ func (v *View) describeRebalance(out *cairn.Task) {
 		out.Step += ", waiting for a slot"
 	} else if part := v.Describe(v.TaskByID(r.Parts[0])); part.Running() && !r.Roles {
 		out.Step += fmt.Sprintf(", %s: %s", v.Share(part.Share).Ref(), part.Step)
-		out.Fault, out.Blocked = v.partFault(part), part.Blocked
+		out.Fault, out.Blocked = v.subtaskFault(part), part.Blocked
 	}
 }
 
@@ -112,30 +115,30 @@ func (c *StartRebalance) apply(tx *Tx) (string, error) {
 	}
 	switch r := tx.Rebalance(); {
 	case r == nil:
-		tx.startTask(nil, (&Rebalance{Roles: c.Roles, Total: c.Total, Task: &cairn.Task{ID: c.Task, Kind: cairn.TaskRebalance}}).row())
+		tx.startTask(nil, (&Rebalance{Roles: c.Roles, Total: c.Total, Task: &cairn.Task{ID: c.Task, Kind: cairn.TaskRebalance}}).taskRow())
 	case r.Roles == c.Roles:
 		tx.task = r.Task.ID
 	default:
-		return "", cause(cairn.ErrBusy, "rebalance: task %s is a rebalance of the other kind; wait for it, or cancel it", r.Task.ID)
+		return "", wrapf(cairn.ErrBusy, "rebalance: task %s is a rebalance of the other kind; wait for it, or cancel it", r.Task.ID)
 	}
 	return string(tx.task), nil
 }
 
-func (tx *Tx) rebalance(id cairn.TaskID) (*Rebalance, error) {
+func (tx *Tx) runningRebalance(id cairn.TaskID) (*Rebalance, error) {
 	if r := tx.Rebalance(); r != nil && r.Task.ID == id {
 		return r, nil
 	}
-	return nil, cause(cairn.ErrStale, "rebalance: task %s has ended", id)
+	return nil, wrapf(cairn.ErrStale, "rebalance: task %s has ended", id)
 }
 
 func (c *AdvanceRebalance) apply(tx *Tx) (string, error) {
-	r, err := tx.rebalance(c.Task)
+	r, err := tx.runningRebalance(c.Task)
 	if err != nil {
 		return "", err
 	}
 	switch {
 	case r.Handled != c.Handled || r.Handled >= r.Total || r.Failed != nil:
-		err = cause(cairn.ErrStale, "rebalance: shift %d is not the next one", c.Handled+1)
+		err = wrapf(cairn.ErrStale, "rebalance: shift %d is not the next one", c.Handled+1)
 	case c.Skip != "":
 		r.Skipped++
 	case r.Roles:
@@ -149,7 +152,7 @@ func (c *AdvanceRebalance) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	r.Handled++
-	row := r.row()
+	row := r.taskRow()
 	if c.Skip != "" && r.Skipped <= maxRebalanceWarnings {
 		row.Warnings += "skipped " + c.Skip + "\n"
 	}
@@ -158,7 +161,7 @@ func (c *AdvanceRebalance) apply(tx *Tx) (string, error) {
 }
 
 func (c *FinishRebalance) apply(tx *Tx) (string, error) {
-	r, err := tx.rebalance(c.Task)
+	r, err := tx.runningRebalance(c.Task)
 	if err != nil {
 		return "", err
 	}
@@ -167,13 +170,13 @@ func (c *FinishRebalance) apply(tx *Tx) (string, error) {
 	case r.Failed != nil:
 		part := *r.Failed
 		part.Fault = cmp.Or(part.Fault, cairn.Fault{Code: cairn.FaultUnknown, Message: fmt.Sprintf("task %s (%s) was cancelled", part.ID, part.Kind), At: tx.meta.At})
-		state, fault = cairn.TaskFailed, tx.partFault(&part)
+		state, fault = cairn.TaskFailed, tx.subtaskFault(&part)
 	case len(r.Parts) > 0:
-		return "", cause(cairn.ErrStale, "rebalance: task %s is still running", r.Parts[0])
+		return "", wrapf(cairn.ErrStale, "rebalance: task %s is still running", r.Parts[0])
 	case r.Skipped > 0 && r.Skipped == r.Handled:
 		state, fault = cairn.TaskFailed, cairn.Fault{Code: cairn.FaultUnknown, Message: "no shift could start; the task's warnings have the reasons", At: tx.meta.At}
 	}
-	row := r.row()
+	row := r.taskRow()
 	if left := r.Total - r.Handled; left > 0 && state == cairn.TaskSucceeded {
 		row.Warnings += fmt.Sprintf("skipped %d of %d: the cluster has changed, and the current plan no longer has them\n", left, r.Total)
 	}

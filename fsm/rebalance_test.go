@@ -2,21 +2,21 @@ package fsm
 
 import "github.com/cairn-storage/cairn"
 
-// rebalance is a command of a rebalance for the random histories.
-func (h *history) rebalance() Command {
-	r, share := h.a.View().Rebalance(), h.a.View().Share(h.share())
+// randomRebalanceCommand returns a command that starts, advances or finishes a rebalance.
+func (h *history) randomRebalanceCommand() Command {
+	r, share := h.a.View().Rebalance(), h.a.View().Share(h.randomShare())
 	switch {
-	case r == nil || h.chance(10):
-		return &StartRebalance{Task: cairn.TaskID(h.id("t")), Roles: h.chance(50), Total: 2}
-	case share == nil || h.chance(20):
+	case r == nil || h.withProbability(10):
+		return &StartRebalance{Task: cairn.TaskID(h.uniqueID("t")), Roles: h.withProbability(50), Total: 2}
+	case share == nil || h.withProbability(20):
 		return &FinishRebalance{Task: r.Task.ID}
 	}
 	c := &AdvanceRebalance{
-		Task: r.Task.ID, Handled: r.Handled, Share: share.ID, Part: cairn.TaskID(h.id("t")),
-		To: Placement{cairn.ReplicaID(h.id("r")), h.pool()}, Skip: h.pick("", "", "", "busy"),
+		Task: r.Task.ID, Handled: r.Handled, Share: share.ID, Part: cairn.TaskID(h.uniqueID("t")),
+		To: Placement{cairn.ReplicaID(h.uniqueID("r")), h.randomPool()}, Skip: h.pickOne("", "", "", "busy"),
 	}
 	for row := range h.a.View().ReplicasOf(share.ID) {
-		if c.Replica == "" || h.chance(50) {
+		if c.Replica == "" || h.withProbability(50) {
 			c.Replica = row.ID
 		}
 	}

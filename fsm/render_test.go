@@ -11,7 +11,7 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// renderChanges tells what became of every row that a command wrote, and which events it caused.
+// renderChanges renders every row that a command changed, and the events that it emitted.
 func renderChanges(before, after *View, changes []Change) string {
 	var out strings.Builder
 	var seen []Change
@@ -43,7 +43,7 @@ func renderChanges(before, after *View, changes []Change) string {
 func renderRow(v *View, c Change) string {
 	switch c.Table {
 	case TableCluster:
-		return line(v.clusters.get(c.Key), func(r *cairn.Cluster) string {
+		return renderIfPresent(v.clusters.get(c.Key), func(r *cairn.Cluster) string {
 			text := "cluster " + r.Name + " " + string(r.ID)
 			if r.NextCA != "" || r.CAFingerprint != "ab" {
 				text += fmt.Sprintf(" ca=%s next=%s", r.CAFingerprint, r.NextCA)
@@ -51,11 +51,11 @@ func renderRow(v *View, c Change) string {
 			return text
 		})
 	case TableNodes:
-		return line(v.nodes.get(c.Key), renderNode)
+		return renderIfPresent(v.nodes.get(c.Key), renderNode)
 	case TablePools:
-		return line(v.pools.get(c.Key), renderPool)
+		return renderIfPresent(v.pools.get(c.Key), renderPool)
 	case TableProvisioned:
-		return line(v.provisioned.get(c.Key), func(p *provision) string {
+		return renderIfPresent(v.provisioned.get(c.Key), func(p *provision) string {
 			text := fmt.Sprintf("pool %s has promised %s", p.Pool, cairn.FormatSize(p.Bytes))
 			if p.Binned != 0 {
 				text += ", and " + cairn.FormatSize(p.Binned) + " are deleted"
@@ -63,22 +63,22 @@ func renderRow(v *View, c Change) string {
 			return text
 		})
 	case TableTypes:
-		return line(v.types.get(c.Key), renderType)
+		return renderIfPresent(v.types.get(c.Key), renderType)
 	case TableQuotas:
-		return line(v.quotas.get(c.Key), func(q *cairn.Quota) string {
+		return renderIfPresent(v.quotas.get(c.Key), func(q *cairn.Quota) string {
 			text := "quota " + string(q.Project)
 			for _, r := range resources {
-				text += " " + r.name + "=" + limitText(*r.of(&q.Limits), r.text)
+				text += " " + r.name + "=" + formatLimit(*r.field(&q.Limits), r.format)
 			}
 			for _, r := range resources {
-				if own, apart := r.own(&q.Volumes).Get(); apart {
-					text += ", " + r.volumeName + "=" + limitText(own, r.text)
+				if own, apart := r.volumeLimit(&q.Volumes).Get(); apart {
+					text += ", " + r.volumeName + "=" + formatLimit(own, r.format)
 				}
 			}
 			return text
 		})
 	case TableUsage:
-		return line(v.usage.get(c.Key), func(u *cairn.Usage) string {
+		return renderIfPresent(v.usage.get(c.Key), func(u *cairn.Usage) string {
 			text := fmt.Sprintf("project %s uses %d shares of %s, %d snapshots of %s", u.Project,
 				u.Shares, cairn.FormatSize(u.Bytes), u.Snapshots, cairn.FormatSize(u.SnapshotBytes))
 			if of := u.Volumes; of != (cairn.Limits{}) {
@@ -87,7 +87,7 @@ func renderRow(v *View, c Change) string {
 			return text
 		})
 	case TableUsers:
-		return line(v.users.get(c.Key), func(u *cairn.User) string {
+		return renderIfPresent(v.users.get(c.Key), func(u *cairn.User) string {
 			text := fmt.Sprintf("user %s %s project=%q serial=%s", u.Name, u.Role, u.Project, u.Serial)
 			if u.Authority != "" {
 				text += " ca=" + u.Authority
@@ -95,13 +95,13 @@ func renderRow(v *View, c Change) string {
 			return text
 		})
 	case TableAPITokens:
-		return line(v.apiTokens.get(c.Key), func(t *cairn.APIToken) string {
+		return renderIfPresent(v.apiTokens.get(c.Key), func(t *cairn.APIToken) string {
 			return fmt.Sprintf("API token %s of %s project=%q parent=%q", t.Name, t.User, t.Project, t.Parent)
 		})
 	case TableGrants:
-		return line(v.grants.get(c.Key), func(g *cairn.Grant) string { return fmt.Sprintf("grant %s %s in %s", g.User, g.Role, g.Project) })
+		return renderIfPresent(v.grants.get(c.Key), func(g *cairn.Grant) string { return fmt.Sprintf("grant %s %s in %s", g.User, g.Role, g.Project) })
 	case TableTokens:
-		return line(v.tokens.get(c.Key), func(t *cairn.JoinToken) string {
+		return renderIfPresent(v.tokens.get(c.Key), func(t *cairn.JoinToken) string {
 			rejoin := ""
 			if t.Rejoin {
 				rejoin = " again"
@@ -109,17 +109,17 @@ func renderRow(v *View, c Change) string {
 			return fmt.Sprintf("token %s for %s (%s)%s used=%v", t.ID, t.Name, t.Node, rejoin, len(t.UsedBy) > 0)
 		})
 	}
-	return renderWork(v, c)
+	return renderShareTableRow(v, c)
 }
 
-func renderWork(v *View, c Change) string {
+func renderShareTableRow(v *View, c Change) string {
 	switch c.Table {
 	case TableShares:
-		return line(v.shares.get(c.Key), func(s *cairn.Share) string { return renderShare(v, s) })
+		return renderIfPresent(v.shares.get(c.Key), func(s *cairn.Share) string { return renderShare(v, s) })
 	case TableReplicas:
-		return line(v.replicas.get(c.Key), renderReplica)
+		return renderIfPresent(v.replicas.get(c.Key), renderReplica)
 	case TableSnapshots:
-		return line(v.snapshots.get(c.Key), func(s *cairn.Snapshot) string {
+		return renderIfPresent(v.snapshots.get(c.Key), func(s *cairn.Snapshot) string {
 			diverged := ""
 			if s.Diverged {
 				diverged = " diverged"
@@ -133,15 +133,15 @@ func renderWork(v *View, c Change) string {
 			return fmt.Sprintf("snapshot %s %s of %s #%d %s %s%s%s", s.ID, s.Name, s.Share, s.Order, cairn.FormatSize(s.Size), s.Status, diverged, renderFault(s.Fault))
 		})
 	case TableInstances:
-		return line(v.instances.get(c.Key), func(i *cairn.SnapshotInstance) string {
+		return renderIfPresent(v.instances.get(c.Key), func(i *cairn.SnapshotInstance) string {
 			return fmt.Sprintf("instance of %s on %s: wants %s, has %s%s", i.Snapshot, i.Replica, i.Want, i.Have, renderFault(i.Fault))
 		})
 	case TableOrigins:
-		return line(v.origins.get(c.Key), func(o *cairn.SnapshotOrigin) string {
+		return renderIfPresent(v.origins.get(c.Key), func(o *cairn.SnapshotOrigin) string {
 			return fmt.Sprintf("snapshot %s was %q", o.Snapshot, o.Object)
 		})
 	case TableRules:
-		return line(v.rules.get(c.Key), func(r *cairn.AccessRule) string {
+		return renderIfPresent(v.rules.get(c.Key), func(r *cairn.AccessRule) string {
 			text := fmt.Sprintf("access %s to %s: %s %s %s %s", r.ID, accessTarget(r.Share, r.Snapshot), r.Kind, r.Who, r.Level, r.State)
 			if r.Kind == cairn.AccessUser && r.Initiator != "" {
 				text += fmt.Sprintf(", logs in as %s with %x", r.Initiator, r.Secret.Hash[:2])
@@ -152,7 +152,7 @@ func renderWork(v *View, c Change) string {
 			return text
 		})
 	case TableTasks:
-		return line(v.tasks.get(c.Key), func(t *cairn.Task) string {
+		return renderIfPresent(v.tasks.get(c.Key), func(t *cairn.Task) string {
 			to := ""
 			if t.Replica != "" {
 				to = " of " + string(t.Replica)
@@ -166,9 +166,9 @@ func renderWork(v *View, c Change) string {
 			return fmt.Sprintf("task %s of %s: %s%s %s%s", t.ID, t.Share, t.Kind, to, t.State, renderFault(t.Fault))
 		})
 	case TableAddresses:
-		return line(v.addresses.get(c.Key), func(a *cairn.ServiceAddress) string { return "address of " + string(a.Share) + ": " + a.Address })
+		return renderIfPresent(v.addresses.get(c.Key), func(a *cairn.ServiceAddress) string { return "address of " + string(a.Share) + ": " + a.Address })
 	case TableGroups:
-		return line(v.groups.get(c.Key), func(g *cairn.Group) string {
+		return renderIfPresent(v.groups.get(c.Key), func(g *cairn.Group) string {
 			text := fmt.Sprintf("group %s %s/%s of", g.ID, g.Project, g.Name)
 			for s := range v.Members(g.ID) {
 				text += " " + string(s.ID)
@@ -182,7 +182,7 @@ func renderWork(v *View, c Change) string {
 			return text
 		})
 	case TableGroupSnapshots:
-		return line(v.groupSnapshots.get(c.Key), func(s *cairn.GroupSnapshot) string {
+		return renderIfPresent(v.groupSnapshots.get(c.Key), func(s *cairn.GroupSnapshot) string {
 			text := fmt.Sprintf("group snapshot %s %s of %s %s at %ds", s.ID, s.Name, s.Group, s.State, s.CreatedAt/second)
 			if s.Cutter != "" {
 				text += " by " + string(s.Cutter)
@@ -190,11 +190,11 @@ func renderWork(v *View, c Change) string {
 			return text + fmt.Sprintf(" %v", s.Snapshots) + renderFault(s.Fault)
 		})
 	case TableFailures:
-		return line(v.failures.get(c.Key), func(f *cairn.LoopFailure) string {
+		return renderIfPresent(v.failures.get(c.Key), func(f *cairn.LoopFailure) string {
 			return fmt.Sprintf("%s of %s fails on %s since %ds: %s", f.ID.Loop, f.Owner, f.Node, f.Since/second, f.Message)
 		})
 	case TableMoves:
-		return line(v.moves.get(c.Key), func(m *cairn.Move) string {
+		return renderIfPresent(v.moves.get(c.Key), func(m *cairn.Move) string {
 			text := fmt.Sprintf("move %s of %s: %s in %s to %s in %s %s", m.ID, m.Share, m.From, m.Source, m.To, m.Target, m.State)
 			if m.Held {
 				text += ", held"
@@ -202,19 +202,19 @@ func renderWork(v *View, c Change) string {
 			return text + renderFault(m.Fault)
 		})
 	case TableEvents:
-		return line(v.events.get(c.Key), func(e *cairn.Event) string { return fmt.Sprintf("%d %s: %s", e.Seq, e.Kind, e.Message()) })
+		return renderIfPresent(v.events.get(c.Key), func(e *cairn.Event) string { return fmt.Sprintf("%d %s: %s", e.Seq, e.Kind, e.Message()) })
 	}
 	return ""
 }
 
-func limitText(n int64, text func(int64) string) string {
+func formatLimit(n int64, text func(int64) string) string {
 	if n == cairn.Unlimited {
 		return "unlimited"
 	}
 	return text(n)
 }
 
-func line[R any](r *R, render func(*R) string) string {
+func renderIfPresent[R any](r *R, render func(*R) string) string {
 	if r == nil {
 		return ""
 	}
@@ -297,7 +297,8 @@ func renderShare(v *View, s *cairn.Share) string {
 	return text + renderFault(s.Fault)
 }
 
-// renderReplica leaves out role, state and epoch of a replica that has always been active.
+// renderReplica renders a replica's row. It omits the role, state and epoch of a replica that has
+// always been active.
 func renderReplica(r *cairn.Replica) string {
 	text := fmt.Sprintf("replica %s in %s ", r.ID, r.Pool)
 	switch {
@@ -313,7 +314,7 @@ func renderReplica(r *cairn.Replica) string {
 	if r.Want.Sealed {
 		sealed = "and a last sync point"
 	}
-	text += renderMore([]more{
+	text += renderOptionalFields([]optionalField{
 		{"cloned from", string(r.Want.Source)}, {"adopting", r.Want.Adopt}, {"reverted to", string(r.Want.Revert)}, {"left as", r.Want.Release},
 		{"sealed", sealed}, {"synced to", string(r.Want.SyncTo)}, {"keep", string(r.Want.Keep.Snapshot)}, {"of what follows", string(r.Want.Keep.Base)},
 	})
@@ -324,34 +325,34 @@ func renderReplica(r *cairn.Replica) string {
 		text += " discarded"
 	}
 	text += fmt.Sprintf("; has %s %s", r.Have.Presence, cairn.FormatSize(r.Have.Size))
-	text += renderMore([]more{{"sealed at", string(r.Have.Sealed)}, {"synced to", string(r.Have.Synced)}, {"kept", string(r.Have.Kept)}})
+	text += renderOptionalFields([]optionalField{{"sealed at", string(r.Have.Sealed)}, {"synced to", string(r.Have.Synced)}, {"kept", string(r.Have.Kept)}})
 	if r.Have.Diverged {
 		text += " diverged"
 	}
 	return text + renderFault(r.Have.Fault)
 }
 
-// more is a part of a row that is named only if it is set.
-type more struct{ what, value string }
+// optionalField is a labelled value that is rendered only if it is set.
+type optionalField struct{ label, value string }
 
-func renderMore(parts []more) (text string) {
+func renderOptionalFields(parts []optionalField) (text string) {
 	for _, m := range parts {
 		if m.value != "" {
-			text += " " + m.what + " " + m.value
+			text += " " + m.label + " " + m.value
 		}
 	}
 	return text
 }
 
-// show lists all rows, or those of the tables that are named.
-func (s *story) show(d *datadriven.TestData) string {
+// showTables renders the rows of the named tables, or of all tables except events.
+func (s *story) showTables(d *datadriven.TestData) string {
 	v := s.m.View()
 	var out strings.Builder
 	for _, t := range v.tables() {
 		if len(d.CmdArgs) > 0 && !d.HasArg(string(t.tableName())) || len(d.CmdArgs) == 0 && t.tableName() == TableEvents {
 			continue
 		}
-		for key := range t.encoded() {
+		for key := range t.encodedRows() {
 			if text := renderRow(v, Change{Table: t.tableName(), Key: string(key)}); text != "" {
 				fmt.Fprintln(&out, text)
 			}
@@ -363,11 +364,11 @@ func (s *story) show(d *datadriven.TestData) string {
 	return out.String()
 }
 
-// special handles the directives that look at the machine from outside.
-func (s *story) special(d *datadriven.TestData) string {
+// runInspection handles the story directives that inspect or restore the machine.
+func (s *story) runInspection(d *datadriven.TestData) string {
 	switch d.Cmd {
-	case "restore": // the machine goes on from its own snapshot
-		s.m = restored(s.t, s.m)
+	case "restore": // Continue with a machine restored from a snapshot.
+		s.m = cloneViaSnapshot(s.t, s.m)
 		return "ok\n"
 	case "health":
 		var out strings.Builder

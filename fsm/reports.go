@@ -7,36 +7,41 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// ReportReplica is what a node found and did about a replica. It is refused as cairn.ErrStale unless the node hosts the
-// replica and Generation and Epoch are the newest: an answer to an older question proves nothing.
+// ReportReplica reports the observed state of a replica. It is rejected with cairn.ErrStale unless
+// the node hosts the replica and Generation and Epoch are current, because a report on an older
+// desired state proves nothing.
 type ReportReplica struct {
 	Node       cairn.NodeID
 	Replica    cairn.ReplicaID
 	Generation uint64
 	Epoch      uint64
-	// Have is what was found; its Generation is ignored.
+	// Have is the observed state. Its Generation is ignored.
 	Have      cairn.ReplicaHave
 	Snapshots []SnapshotHave
-	// RuleFault says why access rules could not be applied, though the replica itself is served.
+	// RuleFault is the reason why access rules could not be applied although the replica is served.
 	RuleFault cairn.Fault
-	// Refused are the rules that RuleFault is about; all others are enforced. Empty: it is about all that are in flight.
+	// Refused lists the rules that RuleFault applies to; all others are enforced. If it is empty,
+	// RuleFault applies to all pending rule changes.
 	Refused []cairn.RuleID `since:"3"`
 }
 
-// SnapshotHave is what the node found of one snapshot on the replica. Absent means that it is certainly not there.
+// SnapshotHave is the observed state of one snapshot on a replica. Absent means that the snapshot
+// definitely does not exist.
 type SnapshotHave struct {
 	Snapshot  cairn.SnapshotID
 	Have      cairn.Presence
 	Fault     cairn.Fault
 	Locations []cairn.ExportLocation
-	// Cut is when the data was cut, by the clock of the node that cut it; 0 if it did not, or does not know.
+	// Cut is the time at which the reporting node took the snapshot, by its own clock. It is 0 if
+	// the node did not take the snapshot or does not know the time.
 	Cut int64 `since:"3"`
 }
 
 func (*ReportReplica) op() Op           { return OpReportReplica }
 func (c *ReportReplica) target() string { return "replica/" + string(c.Replica) }
 
-// ReportReplicas is many reports of one node in one log entry. Each is taken or refused by itself, as Result.Each says.
+// ReportReplicas batches several reports of one node into one command. Each report is accepted or
+// rejected separately, as Result.Each shows.
 type ReportReplicas struct {
 	Node    cairn.NodeID
 	Reports []ReportReplica
@@ -48,11 +53,11 @@ func (c *ReportReplicas) target() string { return "node/" + string(c.Node) }
 func (c *ReportReplicas) apply(tx *Tx) (string, error) {
 	for i := range c.Reports {
 		if about := c.Reports[i].Node; about != c.Node {
-			return "", cause(cairn.ErrDenied, "node %s: reports for node %s", c.Node, about)
+			return "", wrapf(cairn.ErrDenied, "node %s: reports for node %s", c.Node, about)
 		}
 	}
 	for i := range c.Reports {
-		tx.each = append(tx.each, tx.attempt(func() error {
+		tx.each = append(tx.each, tx.withSavepoint(func() error {
 			_, err := c.Reports[i].apply(tx)
 			return err
 		}))
@@ -60,82 +65,84 @@ func (c *ReportReplicas) apply(tx *Tx) (string, error) {
 	return string(c.Node), nil
 }
 
-// report is a ReportReplica while it is applied: copies of the rows that it changes, written once at the end.
+// report holds the state of a ReportReplica that is being applied. Its share and replica are
+// working copies, which writeRows stores at the end.
 type report struct {
 	*Tx
-	c       *ReportReplica
-	share   cairn.Share
-	replica cairn.Replica
-	wants   bool // something new is wanted of the replica: the generation rises
+	c              *ReportReplica
+	share          cairn.Share
+	replica        cairn.Replica
+	desiredChanged bool // the desired state has changed, so the generation must increase
 }
 
 func (c *ReportReplica) apply(tx *Tx) (string, error) {
 	replica := tx.Replica(c.Replica)
-	if err := c.current(replica); err != nil {
+	if err := c.checkCurrent(replica); err != nil {
 		return "", err
 	}
-	if err := c.check(); err != nil {
+	if err := c.validate(); err != nil {
 		return "", err
 	}
 	r := &report{Tx: tx, c: c, share: *tx.Share(replica.Share), replica: *replica}
 	r.replica.Have = c.Have
 	r.replica.Have.Generation = c.Generation
-	r.replica.Have.Fault = tx.since(replica.Have.Fault, c.Have.Fault)
-	found := r.replica // rows are never changed: the working copy is
-	put(tx, tx.replicas, &found)
+	r.replica.Have.Fault = tx.mergeFault(replica.Have.Fault, c.Have.Fault)
+	found := r.replica // Store a copy, because rows are immutable and r.replica keeps changing.
+	putRow(tx, tx.replicas, &found)
 	for i := range c.Snapshots {
-		if err := r.settleInstance(&c.Snapshots[i]); err != nil {
+		if err := r.applySnapshotReport(&c.Snapshots[i]); err != nil {
 			return "", err
 		}
 	}
-	if r.gone() {
+	if r.finishRemoval() {
 		return string(c.Replica), nil
 	}
 	if r.share.Restored != 0 {
-		tx.compare(r.share.ID)
+		tx.finishRecovery(r.share.ID)
 		return string(c.Replica), nil
 	}
-	if err := r.created(); err != nil {
+	if err := r.finishCreation(); err != nil {
 		return "", err
 	}
 	r.advanceRestore()
-	r.kept()
-	r.discarded()
-	r.reverted()
-	r.settleTask()
-	r.settleRules()
-	r.finish()
-	tx.settleState(r.replica.ID, c.Have.InSync && replica.Want.Keep == (cairn.Keep{}))
+	r.finishPreserve()
+	r.finishDiscard()
+	r.finishRevert()
+	r.updateExclusiveTask()
+	r.updateRuleStates()
+	r.writeRows()
+	tx.updateStandbyState(r.replica.ID, c.Have.InSync && replica.Want.Keep == (cairn.Keep{}))
 	tx.advancePromotion(r.share.ID)
 	tx.advanceRevert(r.share.ID)
 	tx.advanceLeases(&r.replica)
-	tx.closeBin(r.share.ID)
-	return string(c.Replica), tx.settleRestore(r.share.ID)
+	tx.updateBinState(r.share.ID)
+	return string(c.Replica), tx.failRestoreOnFault(r.share.ID)
 }
 
-// current refuses a report about anything but the newest state of a replica that the node hosts.
-func (c *ReportReplica) current(r *cairn.Replica) error {
+// checkCurrent rejects a report unless the node hosts the replica and the epoch and generation are
+// current.
+func (c *ReportReplica) checkCurrent(r *cairn.Replica) error {
 	switch {
 	case r == nil:
-		return cause(cairn.ErrStale, "replica %s: is gone", c.Replica)
+		return wrapf(cairn.ErrStale, "replica %s: no longer exists", c.Replica)
 	case r.Node != c.Node:
-		return cause(cairn.ErrStale, "replica %s: is on node %s, not on %s", c.Replica, r.Node, c.Node)
+		return wrapf(cairn.ErrStale, "replica %s: is on node %s, not on %s", c.Replica, r.Node, c.Node)
 	case r.Epoch != c.Epoch || r.Generation != c.Generation:
-		return cause(cairn.ErrStale, "replica %s: report of epoch %d generation %d, but it is at %d and %d",
+		return wrapf(cairn.ErrStale, "replica %s: report of epoch %d generation %d, but it is at %d and %d",
 			c.Replica, c.Epoch, c.Generation, r.Epoch, r.Generation)
 	}
 	return nil
 }
 
-func (c *ReportReplica) check() error {
+func (c *ReportReplica) validate() error {
 	switch c.Have.Presence {
 	case cairn.Present, cairn.Absent, cairn.Released:
 	default:
-		return cause(cairn.ErrInvalid, "replica %s: presence %q: want present, absent or released", c.Replica, c.Have.Presence)
+		return wrapf(cairn.ErrInvalid, "replica %s: presence %q: want present, absent or released", c.Replica, c.Have.Presence)
 	}
 	for _, s := range c.Snapshots {
 		if s.Have != cairn.Present && s.Have != cairn.Absent {
-			return cause(cairn.ErrInvalid, "replica %s: snapshot %s: presence %q: want present or absent", c.Replica, s.Snapshot, s.Have)
+			return wrapf(cairn.ErrInvalid, "replica %s: snapshot %s: presence %q: want present or absent", c.Replica, s.Snapshot, s.Have)
 		}
 	}
 	for _, id := range []cairn.SnapshotID{c.Have.Sealed, c.Have.Synced, c.Have.Kept} {
@@ -149,105 +156,112 @@ func (c *ReportReplica) check() error {
 	return nil
 }
 
-// served reports whether the node has the replica and nothing is wrong with it.
-func (r *report) served() bool {
+// isServed reports whether the replica is present and has no fault.
+func (r *report) isServed() bool {
 	return r.replica.Have.Presence == cairn.Present && r.replica.Have.Fault.Healthy()
 }
 
-// gone removes a replica that is not wanted any more once nothing of it is left, and the share that is being deleted with
-// its last one. The active one's row stays until then: a share always has one.
-func (r *report) gone() bool {
+// finishRemoval removes the row of an unwanted replica whose data is deleted, and reports whether
+// it did. A deleting share is removed with its last replica. The active replica's row stays until
+// then, because a share always has one.
+func (r *report) finishRemoval() bool {
 	have := r.replica.Have
 	if r.replica.Want.Presence == cairn.Present || have.Presence == cairn.Present || !have.Fault.Healthy() {
 		return false
 	}
 	if r.share.Active == r.replica.ID {
-		return r.bury(&r.share)
+		return r.finishShareDeletion(&r.share)
 	}
-	r.forget(&r.share, &r.replica)
+	r.finishStandbyRemoval(&r.share, &r.replica)
 	return true
 }
 
-// created makes a share available whose replica is there, and ends the task of a managed one.
-func (r *report) created() error {
-	if r.share.Status != cairn.StatusCreating || r.share.Active != r.replica.ID || !r.served() || r.IsIncomplete(r.share.ID) || r.Importing(r.share.ID) != nil {
+// finishCreation makes a new share available once its active replica is served, and ends its manage
+// task, if any.
+func (r *report) finishCreation() error {
+	if r.share.Status != cairn.StatusCreating || r.share.Active != r.replica.ID || !r.isServed() || r.IsIncomplete(r.share.ID) || r.Importing(r.share.ID) != nil {
 		return nil
 	}
-	if err := become(r.share.Ref(), &r.share.Status, cairn.StatusAvailable); err != nil {
+	if err := transitionStatus(r.share.Ref(), &r.share.Status, cairn.StatusAvailable); err != nil {
 		return err
 	}
-	r.endCopy(&r.share)
+	r.releaseCopySnapshot(&r.share)
 	if task := r.Task(r.share.ID); task.Running() && task.Kind == cairn.TaskManage {
 		r.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
-		r.event("share.managed", r.share.Project, r.share.Ref(), r.share.Name, r.replica.Want.Adopt)
+		r.emitEvent("share.managed", r.share.Project, r.share.Ref(), r.share.Name, r.replica.Want.Adopt)
 		return nil
 	}
-	r.event("share.created", r.share.Project, r.share.Ref(), r.share.Name)
+	r.emitEvent("share.created", r.share.Project, r.share.Ref(), r.share.Name)
 	return nil
 }
 
-// settleTask ends the running task of an available share if the report shows that it is done, or that it never can be.
-func (r *report) settleTask() {
+// updateExclusiveTask ends the running exclusive task of an available share if the report shows
+// that it has finished or never can. Otherwise it updates the task's fault.
+func (r *report) updateExclusiveTask() {
 	task := r.Task(r.share.ID)
 	if !task.Running() {
 		return
 	}
 	switch {
-	case isDriven(task): // its own commands end it
+	case isActorDriven(task): // An actor ends such a task with its own commands.
 		return
 	case r.share.Status != cairn.StatusAvailable:
 	case task.Kind == cairn.TaskShrink && r.replica.Have.Fault.Code == cairn.FaultDataLoss:
-		r.refuseShrink(task)
+		r.rejectShrink(task)
 		return
-	case task.Kind == cairn.TaskPromote: // advancePromotion's
+	case task.Kind == cairn.TaskPromote: // advancePromotion ends this task.
 	case task.Kind == cairn.TaskRevert && r.canRejectRevert(task):
 		r.rejectRevert(task)
 		return
 	case task.Kind == cairn.TaskRevert:
-		if r.replica.ID == r.share.Active && r.served() && r.replica.Want.Revert == "" && !r.wants {
+		if r.replica.ID == r.share.Active && r.isServed() && r.replica.Want.Revert == "" && !r.desiredChanged {
 			r.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
-			r.event("share.reverted", r.share.Project, r.share.Ref(), r.share.Name, r.Snapshot(task.Snapshot).Name)
+			r.emitEvent("share.reverted", r.share.Project, r.share.Ref(), r.share.Name, r.Snapshot(task.Snapshot).Name)
 			return
 		}
-	case r.everywhere(&r.share):
-		r.resized(&r.share, task)
+	case r.isResizeComplete(&r.share):
+		r.finishResize(&r.share, task)
 		return
 	}
 	row := *task
-	row.Fault = r.since(task.Fault, r.taskFault(&r.share, task))
-	put(r.Tx, r.tasks, &row)
+	row.Fault = r.mergeFault(task.Fault, r.taskFault(&r.share, task))
+	putRow(r.Tx, r.tasks, &row)
 }
 
-// reverted takes the wish back from a replica whose data is back, so that it may be served again. Who waits for the task
-// waits for the next report, and finds the share served. What is to be kept is kept first; the node reverts in answer to that.
-func (r *report) reverted() {
-	if r.wants && r.knows(keptFirstVersion) || r.replica.Want.CheckOnly {
+// finishRevert clears Want.Revert once the replica has reverted, so that it can be served again.
+// The task ends only with the next report, so a waiting client finds the share served. Data that
+// must be preserved is preserved first, and the node reverts afterwards.
+func (r *report) finishRevert() {
+	if r.desiredChanged && r.hasVersion(preserveFirstVersion) || r.replica.Want.CheckOnly {
 		return
 	}
-	if r.replica.Want.Revert != "" && r.served() && r.replica.Want.Keep == (cairn.Keep{}) {
-		r.replica.Want.Revert, r.wants = "", true
+	if r.replica.Want.Revert != "" && r.isServed() && r.replica.Want.Keep == (cairn.Keep{}) {
+		r.replica.Want.Revert, r.desiredChanged = "", true
 		back := r.replica.Want.Back
-		if r.replica.Want.Back = (cairn.Keep{}); r.holds(r.replica.ID, back.Base) {
+		if r.replica.Want.Back = (cairn.Keep{}); r.hasSnapshot(r.replica.ID, back.Base) {
 			r.replica.Want.Keep, r.replica.Want.Revert = back, back.Base
-			r.event("share.back", r.share.Project, r.share.Ref(), r.share.Name, r.Snapshot(back.Base).Name)
+			r.emitEvent("share.back", r.share.Project, r.share.Ref(), r.share.Name, r.Snapshot(back.Base).Name)
 			return
 		}
 		if !r.Task(r.share.ID).Running() {
-			r.event("share.taken_over", r.share.Project, r.share.Ref(), r.share.Name, r.Node(r.replica.Node).Name)
+			r.emitEvent("share.taken_over", r.share.Project, r.share.Ref(), r.share.Name, r.Node(r.replica.Node).Name)
 		}
 	}
 }
 
-// kept takes the wish back to put aside what no other replica has, and makes a snapshot of what was: listed, mounted, cloned
-// and deleted like any other. It takes quota, but is never refused for lack of it.
-func (r *report) kept() {
+// finishPreserve clears Want.Keep once the replica has preserved its diverged data, and records
+// that data as a snapshot. Users can list, mount, clone and delete it like any other. It counts
+// against the quota but is never rejected for exceeding it.
+func (r *report) finishPreserve() {
 	keep, have := r.replica.Want.Keep, r.replica.Have
-	again := r.Instance(keep.Snapshot, r.replica.ID) != nil // the same data, after it was lost with a restored disk
-	if keep == (cairn.Keep{}) || have.Kept != keep.Snapshot || r.Snapshot(keep.Snapshot) != nil && !again {
+	// The instance already exists if the same data is preserved again, after a disk was restored
+	// from an image.
+	isRecorded := r.Instance(keep.Snapshot, r.replica.ID) != nil
+	if keep == (cairn.Keep{}) || have.Kept != keep.Snapshot || r.Snapshot(keep.Snapshot) != nil && !isRecorded {
 		return
 	}
-	r.replica.Want.Keep, r.wants = cairn.Keep{}, true
-	if !have.Diverged || again {
+	r.replica.Want.Keep, r.desiredChanged = cairn.Keep{}, true
+	if !have.Diverged || isRecorded {
 		return
 	}
 	since := " after " + string(keep.Base)
@@ -255,18 +269,19 @@ func (r *report) kept() {
 		since = ""
 	}
 	row := cairn.Snapshot{
-		ID: keep.Snapshot, Share: r.share.ID, Project: r.share.Project, Name: r.divergedName(), Size: r.share.Size,
-		Status: cairn.StatusAvailable, Diverged: true, CreatedAt: r.meta.At, Order: r.nextOrder(r.share.ID),
+		ID: keep.Snapshot, Share: r.share.ID, Project: r.share.Project, Name: r.divergedSnapshotName(), Size: r.share.Size,
+		Status: cairn.StatusAvailable, Diverged: true, CreatedAt: r.meta.At, Order: r.nextSnapshotOrder(r.share.ID),
 		Description: "written by an earlier active replica" + since + "; no other replica has it",
 	}
-	put(r.Tx, r.snapshots, &row)
-	put(r.Tx, r.instances, &cairn.SnapshotInstance{Snapshot: row.ID, Replica: r.replica.ID, Want: cairn.Present, Have: cairn.Present})
-	r.use(&r.share, cairn.Limits{Snapshots: 1, SnapshotBytes: row.Size}, +1)
-	r.event("share.diverged", row.Project, row.Ref(), r.share.Name, r.Node(r.replica.Node).Name, row.Name)
+	putRow(r.Tx, r.snapshots, &row)
+	putRow(r.Tx, r.instances, &cairn.SnapshotInstance{Snapshot: row.ID, Replica: r.replica.ID, Want: cairn.Present, Have: cairn.Present})
+	r.adjustUsage(&r.share, cairn.Limits{Snapshots: 1, SnapshotBytes: row.Size}, +1)
+	r.emitEvent("share.diverged", row.Project, row.Ref(), r.share.Name, r.Node(r.replica.Node).Name, row.Name)
 }
 
-// divergedName is free: a user may have taken the first one, and several replicas may answer in one epoch.
-func (r *report) divergedName() string {
+// divergedSnapshotName returns an unused name for a diverged snapshot. A user may have taken the
+// default name, and several replicas may diverge in one epoch.
+func (r *report) divergedSnapshotName() string {
 	name := fmt.Sprintf("diverged-%d", r.replica.Epoch)
 	for n := 2; r.SnapshotByName(r.share.ID, name) != nil; n++ {
 		name = fmt.Sprintf("diverged-%d-%d", r.replica.Epoch, n)
@@ -274,48 +289,50 @@ func (r *report) divergedName() string {
 	return name
 }
 
-// refuseShrink ends a shrink that would lose data. The fault moves from the replica to the task: the share is as healthy as
-// it was.
-func (r *report) refuseShrink(task *cairn.Task) {
+// rejectShrink fails a shrink that would lose data. The fault moves from the replica to the task,
+// so the share's health is unaffected.
+func (r *report) rejectShrink(task *cairn.Task) {
 	fault := r.replica.Have.Fault
 	r.endTask(task, cairn.TaskFailed, fault)
-	r.wantOfAll(func(w *cairn.ReplicaWant) { w.Size = r.share.Size })
+	r.stageAllDesired(func(w *cairn.ReplicaWant) { w.Size = r.share.Size })
 	r.replica.Have.Fault = cairn.Fault{}
-	r.event("share.shrink_refused", r.share.Project, r.share.Ref(), r.share.Name, r.share.Size, fault.Message)
+	r.emitEvent("share.shrink_refused", r.share.Project, r.share.Ref(), r.share.Name, r.share.Size, fault.Message)
 }
 
-// wantOfAll is want, on the working copy of the replica and the rows of the others.
-func (r *report) wantOfAll(change func(*cairn.ReplicaWant)) {
+// stageAllDesired is like Tx.updateAllDesired, but changes the working copy of the reporting
+// replica instead of its row.
+func (r *report) stageAllDesired(change func(*cairn.ReplicaWant)) {
 	for _, other := range slices.Collect(r.ReplicasOf(r.share.ID)) {
 		if other.ID != r.replica.ID {
-			r.wantOf(other, change)
+			r.updateDesired(other, change)
 		}
 	}
 	if change != nil {
 		change(&r.replica.Want)
 	}
-	r.wants = true
+	r.desiredChanged = true
 }
 
-// finish writes the rows, with what is wanted next.
-func (r *report) finish() {
-	if r.handOver(&r.share) {
-		r.wantOfAll(nil)
+// writeRows dispatches queued rule changes, stores the working copies of the replica and share, and
+// emits an event if the share's fault has changed.
+func (r *report) writeRows() {
+	if r.dispatchQueuedRules(&r.share) {
+		r.stageAllDesired(nil)
 	}
-	if r.wants {
+	if r.desiredChanged {
 		r.replica.Generation++
 	}
-	put(r.Tx, r.replicas, &r.replica)
+	putRow(r.Tx, r.replicas, &r.replica)
 	before := r.share.Fault
 	if r.share.Active == r.replica.ID {
-		r.share.Fault = r.faultOf(&r.share, &r.replica)
+		r.share.Fault = r.deriveShareFault(&r.share, &r.replica)
 	}
-	put(r.Tx, r.shares, &r.share)
+	putRow(r.Tx, r.shares, &r.share)
 	switch now := r.share.Fault; {
 	case before.Code == now.Code && before.Message == now.Message:
 	case now.Healthy():
-		r.event("share.healthy", r.share.Project, r.share.Ref(), r.share.Name)
+		r.emitEvent("share.healthy", r.share.Project, r.share.Ref(), r.share.Name)
 	default:
-		r.event("share.faulty", r.share.Project, r.share.Ref(), r.share.Name, now.Message)
+		r.emitEvent("share.faulty", r.share.Project, r.share.Ref(), r.share.Name, now.Message)
 	}
 }

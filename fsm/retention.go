@@ -1,31 +1,33 @@
 package fsm
 
-// retention bounds a journal that several owners append to, so that one owner cannot evict the rows
-// of another. The journal's tally and one of its indexes have the owner as their key.
+// retention limits a history table that several owners append to, so that one owner cannot evict
+// another's rows. The table's tally and one of its indexes are keyed by owner.
 type retention struct {
-	// perOwner is how many rows an owner keeps at most. That many of the journal's newest rows are
-	// never evicted, whoever owns them.
+	// perOwner is the maximum number of rows per owner. The table's newest perOwner rows are never
+	// evicted, regardless of their owner.
 	perOwner int
-	// total bounds the journal. Beyond it, the owner with the most rows loses its oldest one.
+	// total is the maximum number of rows in the table. Above it, the owner with the most rows
+	// loses its oldest one.
 	total int
 }
 
-// ownerKey is never empty, so the rows of the owner "" are indexed and counted, too.
+// ownerKey returns the index key of an owner. The key is never empty, so rows of the owner "" are
+// also indexed and counted.
 func ownerKey[S ~string](owner S) string { return string(owner) + "\x00" }
 
-// evictable returns the row to remove after the row added was appended, or nil. index sorts the rows
-// of each owner by age, and seq numbers all rows in the order in which they were appended.
-func evictable[R any](t *table[R], keep retention, index int, added *R, seq func(*R) uint64) (victim *R) {
-	if owner := t.counted(added); t.tally.get(owner).rows > keep.perOwner {
-		return first(t.by(index, owner))
+// rowToEvict returns the row to remove after added was appended, or nil. index orders each owner's
+// rows by age, and seq returns a row's position in append order.
+func rowToEvict[R any](t *table[R], limits retention, index int, added *R, seq func(*R) uint64) (victim *R) {
+	if owner := t.tallyKey(added); t.tally.get(owner).rows > limits.perOwner {
+		return first(t.scanIndex(index, owner))
 	}
-	if t.len() <= keep.total {
+	if t.len() <= limits.total {
 		return nil
 	}
 	largest := 0
 	t.tally.counts.Ascend(func(owner count) bool {
 		if owner.rows > largest {
-			if oldest := first(t.by(index, owner.key)); seq(oldest)+uint64(keep.perOwner) <= seq(added) {
+			if oldest := first(t.scanIndex(index, owner.key)); seq(oldest)+uint64(limits.perOwner) <= seq(added) {
 				victim, largest = oldest, owner.rows
 			}
 		}

@@ -9,10 +9,10 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-func TestEvictable(t *testing.T) {
+func TestRowToEvict(t *testing.T) {
 	for _, test := range []struct {
-		name, owners string // one letter for each row, oldest first
-		want         uint64 // 0: none
+		name, owners string // owners has one letter per row, oldest first
+		want         uint64 // Seq of the evicted row; 0 for none
 	}{
 		{"within both limits", "aaabbb", 0},
 		{"owner over its limit", "baaaa", 2},
@@ -25,10 +25,10 @@ func TestEvictable(t *testing.T) {
 			var added *cairn.Event
 			for i, owner := range strings.Split(test.owners, "") {
 				added = &cairn.Event{Seq: uint64(i + 1), Project: cairn.ProjectID(owner)}
-				put(tx, tx.events, added)
+				putRow(tx, tx.events, added)
 			}
 			got := uint64(0)
-			if e := evictable(tx.events, retention{perOwner: 3, total: 6}, eventsByProject, added, func(e *cairn.Event) uint64 { return e.Seq }); e != nil {
+			if e := rowToEvict(tx.events, retention{perOwner: 3, total: 6}, eventsByProject, added, func(e *cairn.Event) uint64 { return e.Seq }); e != nil {
 				got = e.Seq
 			}
 			if got != test.want {
@@ -39,12 +39,12 @@ func TestEvictable(t *testing.T) {
 }
 
 func TestProjectEvictsOnlyItsOwnEvents(t *testing.T) {
-	m := memberMachine(t)
+	m := newMachineWithMember(t)
 	before := m.View()
 	for i := range eventsKept + 10 {
-		apply(t, m, &SetQuota{cairn.Quota{Project: "noisy", Limits: cairn.Limits{Shares: int64(i)}}})
+		mustApply(t, m, &SetQuota{cairn.Quota{Project: "noisy", Limits: cairn.Limits{Shares: int64(i)}}})
 	}
-	v := restored(t, m).View()
+	v := cloneViaSnapshot(t, m).View()
 	for _, project := range []cairn.ProjectID{"", "web"} {
 		if had, has := len(slices.Collect(before.EventsOf(project, 0))), len(slices.Collect(v.EventsOf(project, 0))); had == 0 || has != had {
 			t.Errorf("project %q had %d events, and has %d", project, had, has)
@@ -62,12 +62,12 @@ func TestProjectEvictsOnlyItsOwnEvents(t *testing.T) {
 }
 
 func TestUserEvictsOnlyItsOwnTokens(t *testing.T) {
-	m, nothing := memberMachine(t), &Checkpoint{}
+	m, nothing := newMachineWithMember(t), &Checkpoint{}
 	quiet := Meta{Token: "quiet", Actor: "user/alice"}
 	noisy := func(i int) Meta { return Meta{Token: fmt.Sprint("t", i), Actor: "user/mia"} }
-	try(t, m, quiet, nothing)
+	tryApply(t, m, quiet, nothing)
 	for i := range requestsKept + 1 {
-		try(t, m, noisy(i), nothing)
+		tryApply(t, m, noisy(i), nothing)
 	}
 	for meta, want := range map[Meta]bool{quiet: true, noisy(0): false, noisy(1): true} {
 		if got := m.DryRun(meta, nothing).Replayed; got != want {

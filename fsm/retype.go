@@ -8,8 +8,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// RetypeShare gives a share another type: where it is, or, if Task is set, by a move of its only copy to a pool that the type wants. The new copy is made as
-// the new type says, and the share has that type when the old copy is gone.
+// RetypeShare changes the type of a share. Without Task it does so in place. With Task it moves the
+// share's only replica to a pool that fits the new type. The new replica is created with the new
+// type, and the share gets that type once the old replica is removed.
 type RetypeShare struct {
 	Share cairn.ShareID
 	Type  string
@@ -24,20 +25,20 @@ func (c *RetypeShare) target() string { return "share/" + string(c.Share) + "/ty
 func (c *RetypeShare) apply(tx *Tx) (string, error) {
 	kind := cairn.TaskRetype
 	if s := tx.Share(c.Share); s != nil && s.Type == c.Type && tx.Move(c.Share).Running() {
-		kind = cairn.TaskTransfer // nothing changes, so the move is no obstacle
+		kind = cairn.TaskTransfer // The type does not change, so a running move is no conflict.
 	}
-	share, err := tx.admit(c.Share, kind)
+	share, err := tx.admitTask(c.Share, kind)
 	if err != nil {
 		return "", err
 	}
 	t := tx.OfferedType(c.Type)
 	switch {
 	case t == nil:
-		return "", missing(cairn.KindType, c.Type)
+		return "", notFoundError(cairn.KindType, c.Type)
 	case t.Name == share.Type:
 		return string(c.Share), nil
 	}
-	if err := tx.mayHaveType(share, t); err != nil {
+	if err := tx.checkTypeCompatible(share, t); err != nil {
 		return "", err
 	}
 	var pools []cairn.PoolID
@@ -46,71 +47,74 @@ func (c *RetypeShare) apply(tx *Tx) (string, error) {
 	}
 	if c.Task != "" {
 		if len(pools) > 1 {
-			return "", cause(cairn.ErrPrecondition, "%s: has %d replicas and would have to move to get another type, which needs a single one; remove the standbys first, and add them again afterwards", share.Ref(), len(pools))
+			return "", wrapf(cairn.ErrPrecondition, "%s: has %d replicas and would have to move to get another type, which needs a single one; remove the standbys first, and add them again afterwards", share.Ref(), len(pools))
 		}
 		pools = []cairn.PoolID{c.To.Pool}
 	} else if why := tx.MadeOtherwise(share, t); why != "" {
-		return "", cause(cairn.ErrPrecondition, "%s: cannot get type %s in its pool: %s", share.Ref(), t.Name, why)
+		return "", wrapf(cairn.ErrPrecondition, "%s: cannot get type %s in its pool: %s", share.Ref(), t.Name, why)
 	}
 	fit := Fit{Type: t, Protocol: share.Protocol, Replicated: len(pools) > 1 || c.Task != ""}
 	for _, id := range pools {
 		pool := tx.Pool(id)
 		if pool == nil {
-			return "", missing(cairn.KindPool, id)
+			return "", notFoundError(cairn.KindPool, id)
 		}
-		if misfit := fit.check(tx.Node(pool.Node), pool, tx.knows); misfit != nil && misfit.Never {
-			return "", cause(cairn.ErrPrecondition, "%s: cannot get type %s in pool %s: %s", share.Ref(), t.Name, tx.poolLabel(pool), misfit.Reason)
+		if misfit := fit.checkRules(tx.Node(pool.Node), pool, tx.hasVersion); misfit != nil && misfit.Never {
+			return "", wrapf(cairn.ErrPrecondition, "%s: cannot get type %s in pool %s: %s", share.Ref(), t.Name, tx.poolLabel(pool), misfit.Reason)
 		}
 	}
 	if c.Task != "" {
-		return string(c.Share), c.move(tx, share)
+		return string(c.Share), c.startMove(tx, share)
 	}
-	tx.retype(share, t)
+	tx.setShareType(share, t)
 	return string(c.Share), nil
 }
 
-func (c *RetypeShare) move(tx *Tx, share *cairn.Share) error {
+func (c *RetypeShare) startMove(tx *Tx, share *cairn.Share) error {
 	if _, err := (&MoveShare{Share: c.Share, Task: c.Task, From: share.Active, To: c.To, Held: c.Held}).apply(tx); err != nil {
 		return err
 	}
 	row := *tx.Move(c.Share)
 	row.Type = c.Type
-	put(tx, tx.moves, &row)
+	putRow(tx, tx.moves, &row)
 	return nil
 }
 
-// retype gives a share a type that it may have. What a node makes of that it sees in the type's row.
-func (tx *Tx) retype(share *cairn.Share, t *cairn.ShareType) {
+// setShareType changes the share's type, which the caller has validated. Nodes read the new
+// settings from the type's row.
+func (tx *Tx) setShareType(share *cairn.Share, t *cairn.ShareType) {
 	row := *tx.Share(share.ID)
 	row.Type = t.Name
-	put(tx, tx.shares, &row)
-	tx.want(row.ID, nil)
-	tx.event("share.retyped", row.Project, row.Ref(), row.Name, t.Name, share.Type)
-	tx.forgetType(share.Type)
+	putRow(tx, tx.shares, &row)
+	tx.updateAllDesired(row.ID, nil)
+	tx.emitEvent("share.retyped", row.Project, row.Ref(), row.Name, t.Name, share.Type)
+	tx.dropTypeIfUnused(share.Type)
 }
 
-// retyped gives a share that has moved the type that it moved for. What has changed meanwhile may forbid that.
-func (tx *Tx) retyped(share *cairn.Share, m *cairn.Move) {
+// finishRetype sets the new type of a share that has moved for a retype. It fails the task if
+// changes during the move no longer allow that type.
+func (tx *Tx) finishRetype(share *cairn.Share, m *cairn.Move) {
 	if m.Type == "" {
 		return
 	}
 	t := tx.OfferedType(m.Type)
-	err := missing(cairn.KindType, m.Type)
+	err := notFoundError(cairn.KindType, m.Type)
 	if t != nil {
-		err = tx.mayHaveType(share, t)
+		err = tx.checkTypeCompatible(share, t)
 	}
 	if err != nil {
-		tx.event("share.retype_failed", share.Project, share.Ref(), share.Name, share.Type, err)
-		failed := moveTask(tx.Move(share.ID))
+		tx.emitEvent("share.retype_failed", share.Project, share.Ref(), share.Name, share.Type, err)
+		failed := moveToTask(tx.Move(share.ID))
 		failed.State = cairn.TaskFailed
 		failed.Fault = cairn.Fault{Code: cairn.FaultUnsupport, At: tx.meta.At, Message: "it has moved, but type " + m.Type + " no longer exists or no longer fits it"}
-		tx.retain(failed)
+		tx.recordEndedTask(failed)
 		return
 	}
-	tx.retype(share, t)
+	tx.setShareType(share, t)
 }
 
-// TypeOf returns the type by which a replica is made and served: that of its share, or the one that it gets by a move.
+// TypeOf returns the type with which a replica is created and served. That is the share's type, or
+// the new type if the replica is the target of a retype move.
 func (v *View) TypeOf(share *cairn.Share, r *cairn.Replica) *cairn.ShareType {
 	if m := v.Move(share.ID); m.Running() && m.To == r.ID && m.Type != "" {
 		if t := v.OfferedType(m.Type); t != nil {
@@ -120,24 +124,26 @@ func (v *View) TypeOf(share *cairn.Share, r *cairn.Replica) *cairn.ShareType {
 	return v.Type(share.Type)
 }
 
-// tuned are the driver-qualified specs that a replica gets also when it is there already. All others are for what is made.
-var tuned = []string{"zfs:acltype", "zfs:atime", "zfs:compression", "zfs:dedup", "zfs:recordsize", "zfs:xattr"}
+// mutableSpecs lists the driver-specific extra specs that can be applied to an existing replica.
+// All others apply only at creation.
+var mutableSpecs = []string{"zfs:acltype", "zfs:atime", "zfs:compression", "zfs:dedup", "zfs:recordsize", "zfs:xattr"}
 
-// MadeOtherwise says what a type has made differently than the share has it, so that only a new copy can have it; "" if nothing.
+// ImmutableSpecChange returns a reason if type t changes an extra spec that only a newly created
+// replica can get. Otherwise it returns "".
 func (v *View) MadeOtherwise(share *cairn.Share, t *cairn.ShareType) string {
 	has := v.Type(share.Type).Specs
 	keys := slices.Sorted(maps.Keys(has))
 	keys = append(keys, slices.Sorted(maps.Keys(t.Specs))...)
 	for _, key := range keys {
-		if strings.Contains(key, ":") && !strings.HasPrefix(key, "placement:") && !slices.Contains(tuned, key) && has[key] != t.Specs[key] {
+		if strings.Contains(key, ":") && !strings.HasPrefix(key, "placement:") && !slices.Contains(mutableSpecs, key) && has[key] != t.Specs[key] {
 			return "only new replicas get the extra spec " + key
 		}
 	}
 	return ""
 }
 
-// mayHaveType refuses a type that does not offer what the share has.
-func (tx *Tx) mayHaveType(s *cairn.Share, t *cairn.ShareType) error {
+// checkTypeCompatible returns an error if type t does not support a feature that the share uses.
+func (tx *Tx) checkTypeCompatible(s *cairn.Share, t *cairn.ShareType) error {
 	snapshots, mounted, attached := 0, false, 0
 	for snap := range tx.SnapshotsOf(s.ID) {
 		snapshots++
@@ -149,9 +155,9 @@ func (tx *Tx) mayHaveType(s *cairn.Share, t *cairn.ShareType) error {
 	lacks := ""
 	switch {
 	case t.Format != s.Format:
-		return cause(cairn.ErrInvalid, "%s: type %s is for format %s, not %s", s.Ref(), t.Name, t.Format, s.Format)
+		return wrapf(cairn.ErrInvalid, "%s: type %s is for format %s, not %s", s.Ref(), t.Name, t.Format, s.Format)
 	case snapshots > 0 && !t.Snapshots:
-		lacks = "snapshots, and it has " + countText(int64(snapshots))
+		lacks = "snapshots, and it has " + formatCount(int64(snapshots))
 	case s.Group != "" && !t.Snapshots:
 		lacks = "snapshots, and it is in group " + tx.Group(s.Group).Name
 	case s.Schedule.When != "" && s.Schedule.When != cairn.Never && !t.Snapshots:
@@ -164,16 +170,17 @@ func (tx *Tx) mayHaveType(s *cairn.Share, t *cairn.ShareType) error {
 		lacks = "service addresses, and it has one"
 	case s.Volume() && attached > 1 && !t.MultiAttach():
 		lacks = "several hosts, and it has that many"
-	case s.Volume() && unpaced(s.Protocol, t):
+	case s.Volume() && hasUnenforceableRateLimit(s.Protocol, t):
 		lacks = "limits of operations or bytes per second over " + string(s.Protocol)
 	}
 	if lacks != "" {
-		return cause(cairn.ErrPrecondition, "%s: cannot get type %s, which does not offer %s", s.Ref(), t.Name, lacks)
+		return wrapf(cairn.ErrPrecondition, "%s: cannot get type %s, which does not offer %s", s.Ref(), t.Name, lacks)
 	}
 	return tx.checkSectorSize(s, t)
 }
 
-// unpaced reports whether a type has limits that the server of a protocol cannot hold volumes to.
-func unpaced(protocol cairn.Protocol, t *cairn.ShareType) bool {
+// hasUnenforceableRateLimit reports whether the type sets an I/O rate limit that the protocol's
+// server cannot enforce.
+func hasUnenforceableRateLimit(protocol cairn.Protocol, t *cairn.ShareType) bool {
 	return !protocol.Traits().Paced && t.Specs[cairn.SpecConsumer] != cairn.ConsumerFrontEnd && (t.Specs[cairn.SpecOperations] != "" || t.Specs[cairn.SpecBytes] != "")
 }

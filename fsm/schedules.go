@@ -4,8 +4,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// SetSchedule says when snapshots of a share are cut, or of all shares of a type that have no schedule of their own, or of a group as a whole. The
-// zero schedule takes it away. One of Share, Type and Group is set.
+// SetSchedule sets the snapshot schedule of a share, a type or a group. A type's schedule applies
+// to its shares that have none of their own. The zero schedule removes the schedule. Exactly one of
+// Share, Type and Group is set.
 type SetSchedule struct {
 	Share    cairn.ShareID
 	Type     string
@@ -13,15 +14,16 @@ type SetSchedule struct {
 	Group    cairn.GroupID `since:"3"`
 }
 
-// CutScheduled cuts the snapshot that is due by a schedule. The node with the active replica asks for it. After is Share.Scheduled as that node
-// has seen it, so however often it is asked for, and by whom, there is one snapshot.
+// CutScheduled creates the snapshot that a share's schedule makes due. The node of the active
+// replica proposes it. After must equal Share.Scheduled, so duplicate proposals from any node
+// create only one snapshot.
 type CutScheduled struct {
 	Node     cairn.NodeID
 	Snapshot cairn.Snapshot
 	After    int64
 }
 
-// ExpireSnapshot deletes a snapshot that a schedule has cut and does not keep any more.
+// ExpireSnapshot deletes a scheduled snapshot that the schedule no longer retains.
 type ExpireSnapshot struct {
 	Node cairn.NodeID
 	ID   cairn.SnapshotID
@@ -50,54 +52,55 @@ func (c *SetSchedule) apply(tx *Tx) (string, error) {
 	}
 	switch {
 	case c.Type != "":
-		return c.ofType(tx)
+		return c.applyToType(tx)
 	case c.Group != "":
-		return c.ofGroup(tx)
+		return c.applyToGroup(tx)
 	}
 	old := tx.Share(c.Share)
 	switch {
 	case old == nil:
-		return "", missing(cairn.KindShare, c.Share)
+		return "", notFoundError(cairn.KindShare, c.Share)
 	case old.Deleted():
-		return "", cause(cairn.ErrPrecondition, "%s: is being deleted", old.Ref())
-	case tx.isFilling(old.ID):
-		return "", tx.busy(old, tx.Task(old.ID))
+		return "", wrapf(cairn.ErrPrecondition, "%s: is being deleted", old.Ref())
+	case tx.isRestoringOrImporting(old.ID):
+		return "", tx.busyError(old, tx.Task(old.ID))
 	case !tx.Type(old.Type).Snapshots:
-		return "", cause(cairn.ErrNotSupported, "%s: type %s does not offer snapshots", old.Ref(), old.Type)
+		return "", wrapf(cairn.ErrNotSupported, "%s: type %s does not offer snapshots", old.Ref(), old.Type)
 	}
-	if c.Schedule.Keep != "" { // a schedule can always be stopped
-		if err := tx.checkWriters(old); err != nil {
+	if c.Schedule.Keep != "" { // Stopping a schedule is always allowed.
+		if err := tx.checkCanQuiesce(old); err != nil {
 			return "", err
 		}
 	}
 	row := *old
 	row.Schedule = c.Schedule
-	put(tx, tx.shares, &row)
-	tx.scheduled(row.Project, row.Ref(), old.Schedule, row.Schedule)
+	putRow(tx, tx.shares, &row)
+	tx.emitScheduleEvent(row.Project, row.Ref(), old.Schedule, row.Schedule)
 	return string(c.Share), nil
 }
 
-func (c *SetSchedule) ofType(tx *Tx) (string, error) {
+func (c *SetSchedule) applyToType(tx *Tx) (string, error) {
 	old := tx.OfferedType(c.Type)
 	switch {
 	case old == nil:
-		return "", missing(cairn.KindType, c.Type)
+		return "", notFoundError(cairn.KindType, c.Type)
 	case !old.Snapshots:
-		return "", cause(cairn.ErrNotSupported, "type %s: does not offer snapshots", c.Type)
+		return "", wrapf(cairn.ErrNotSupported, "type %s: does not offer snapshots", c.Type)
 	case c.Schedule.When == cairn.Never:
-		return "", cause(cairn.ErrInvalid, "type %s: never only stops the schedule of a type for one share; to stop the schedule for all, delete it", c.Type)
+		return "", wrapf(cairn.ErrInvalid, "type %s: never only stops the schedule of a type for one share; to stop the schedule for all, delete it", c.Type)
 	}
 	row := *old
 	row.Schedule = c.Schedule
-	put(tx, tx.types, &row)
-	tx.scheduled("", cairn.Ref{Kind: cairn.KindType, Name: c.Type}, old.Schedule, row.Schedule)
+	putRow(tx, tx.types, &row)
+	tx.emitScheduleEvent("", cairn.Ref{Kind: cairn.KindType, Name: c.Type}, old.Schedule, row.Schedule)
 	return c.Type, nil
 }
 
-// checkSchedule does not read the texts: which time zones there are depends on the machine.
+// checkSchedule validates a schedule without parsing its expressions, because the available time
+// zones differ between machines.
 func checkSchedule(s cairn.Schedule) error {
 	if (s.When == "" || s.When == cairn.Never) != (s.Keep == "") {
-		return cause(cairn.ErrInvalid, "schedule %q: keep %q: want both", s.When, s.Keep)
+		return wrapf(cairn.ErrInvalid, "schedule %q: keep %q: want both", s.When, s.Keep)
 	}
 	if err := checkText("schedule", s.When, maxMetadataKey, false); err != nil {
 		return err
@@ -105,20 +108,20 @@ func checkSchedule(s cairn.Schedule) error {
 	return checkText("keep", s.Keep, maxMetadataKey, false)
 }
 
-// scheduled appends the event of a schedule that has changed.
-func (tx *Tx) scheduled(project cairn.ProjectID, ref cairn.Ref, old, now cairn.Schedule) {
+// emitScheduleEvent emits an event if a schedule has changed.
+func (tx *Tx) emitScheduleEvent(project cairn.ProjectID, ref cairn.Ref, old, now cairn.Schedule) {
 	switch {
 	case now == old:
 	case now.When == "":
-		tx.event("schedule.deleted", project, ref, ref)
+		tx.emitEvent("schedule.deleted", project, ref, ref)
 	case now.When == cairn.Never:
-		tx.event("schedule.stopped", project, ref, ref)
+		tx.emitEvent("schedule.stopped", project, ref, ref)
 	default:
-		tx.event("schedule.set", project, ref, ref, now.When, now.Keep)
+		tx.emitEvent("schedule.set", project, ref, ref, now.When, now.Keep)
 	}
 }
 
-// ScheduleOf returns the schedule by which a share gets snapshots; the zero value if it gets none.
+// ScheduleOf returns the effective snapshot schedule of a share, or the zero value if it has none.
 func (v *View) ScheduleOf(s *cairn.Share) cairn.Schedule {
 	switch t := v.Type(s.Type); {
 	case s.Schedule.When == cairn.Never:
@@ -130,31 +133,31 @@ func (v *View) ScheduleOf(s *cairn.Share) cairn.Schedule {
 }
 
 func (c *CutScheduled) apply(tx *Tx) (string, error) {
-	share, err := tx.home(c.Snapshot.Share, c.Node)
+	share, err := tx.shareActiveOn(c.Snapshot.Share, c.Node)
 	switch {
 	case err != nil:
 		return "", err
 	case share.Scheduled != c.After:
-		return "", cause(cairn.ErrStale, "%s: the scheduled snapshot was already created", share.Ref())
+		return "", wrapf(cairn.ErrStale, "%s: the scheduled snapshot was already created", share.Ref())
 	case tx.ScheduleOf(share) == cairn.Schedule{}:
-		return "", cause(cairn.ErrStale, "%s: no longer has a schedule", share.Ref())
+		return "", wrapf(cairn.ErrStale, "%s: no longer has a schedule", share.Ref())
 	}
 	row := *share
 	row.Scheduled = tx.meta.At
-	put(tx, tx.shares, &row)
-	cut := CreateSnapshot{c.Snapshot}
-	cut.Snapshot.Scheduled = true
-	return cut.apply(tx)
+	putRow(tx, tx.shares, &row)
+	create := CreateSnapshot{c.Snapshot}
+	create.Snapshot.Scheduled = true
+	return create.apply(tx)
 }
 
-// home returns the share if the node has its active replica.
-func (tx *Tx) home(id cairn.ShareID, node cairn.NodeID) (*cairn.Share, error) {
+// shareActiveOn returns the share, or an error if its active replica is not on the node.
+func (tx *Tx) shareActiveOn(id cairn.ShareID, node cairn.NodeID) (*cairn.Share, error) {
 	share := tx.Share(id)
 	if share == nil {
-		return nil, missing(cairn.KindShare, id)
+		return nil, notFoundError(cairn.KindShare, id)
 	}
 	if active := tx.Replica(share.Active); active == nil || active.Node != node {
-		return nil, cause(cairn.ErrStale, "%s: is active on another node", share.Ref())
+		return nil, wrapf(cairn.ErrStale, "%s: is active on another node", share.Ref())
 	}
 	return share, nil
 }
@@ -162,13 +165,13 @@ func (tx *Tx) home(id cairn.ShareID, node cairn.NodeID) (*cairn.Share, error) {
 func (c *ExpireSnapshot) apply(tx *Tx) (string, error) {
 	old := tx.Snapshot(c.ID)
 	if old == nil {
-		return "", missing(cairn.KindSnapshot, c.ID)
+		return "", notFoundError(cairn.KindSnapshot, c.ID)
 	}
-	if _, err := tx.home(old.Share, c.Node); err != nil {
+	if _, err := tx.shareActiveOn(old.Share, c.Node); err != nil {
 		return "", err
 	}
 	if !old.Scheduled {
-		return "", cause(cairn.ErrDenied, "%s: was not created by a schedule", old.Ref())
+		return "", wrapf(cairn.ErrDenied, "%s: was not created by a schedule", old.Ref())
 	}
 	return (&DeleteSnapshot{ID: c.ID}).apply(tx)
 }

@@ -6,35 +6,35 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// checkSnapshots rejects a share of which no snapshot can be taken.
-func (tx *Tx) checkSnapshots(s *cairn.Share) error {
-	if err := tx.needs(s, cairn.CapSnapshot); err != nil {
+// checkSnapshotsSupported returns an error if no snapshot of the share can be taken.
+func (tx *Tx) checkSnapshotsSupported(s *cairn.Share) error {
+	if err := tx.checkCapability(s, cairn.CapSnapshot); err != nil {
 		return err
 	}
-	return tx.checkWriters(s)
+	return tx.checkCanQuiesce(s)
 }
 
-// checkWriters rejects a share whose pool needs writers to pause for a snapshot, and whose
+// checkCanQuiesce rejects a share whose pool needs writes to pause for a snapshot, but whose
 // protocol cannot pause them.
-func (tx *Tx) checkWriters(s *cairn.Share) error {
+func (tx *Tx) checkCanQuiesce(s *cairn.Share) error {
 	pool, traits := tx.Pool(tx.Replica(s.Active).Pool), s.Protocol.Traits()
-	if !tx.knows(unsupportedVersion) || s.Protocol == "" || traits.Holds || traits.Disconnects || slices.Contains(pool.Capabilities, cairn.CapLiveSnapshot) {
+	if !tx.hasVersion(unsupportedVersion) || s.Protocol == "" || traits.Holds || traits.Disconnects || slices.Contains(pool.Capabilities, cairn.CapLiveSnapshot) {
 		return nil
 	}
-	return cause(cairn.ErrNotSupported, "%s: pool %s with driver %s cannot create snapshots while clients of %s write; move it to a pool with another driver",
+	return wrapf(cairn.ErrNotSupported, "%s: pool %s with driver %s cannot create snapshots while clients of %s write; move it to a pool with another driver",
 		s.Ref(), tx.poolLabel(pool), pool.Driver, s.Protocol)
 }
 
-// rejected deletes a new snapshot that the active replica's driver does not support, and reports
-// whether it did.
-func (r *report) rejected(snap *cairn.Snapshot, i *cairn.SnapshotInstance) bool {
-	if !r.knows(unsupportedVersion) || i.Fault.Code != cairn.FaultUnsupport || i.Have == cairn.Present ||
+// failUnsupportedSnapshot deletes a new snapshot that the active replica's driver does not support,
+// and reports whether it did.
+func (r *report) failUnsupportedSnapshot(snap *cairn.Snapshot, i *cairn.SnapshotInstance) bool {
+	if !r.hasVersion(unsupportedVersion) || i.Fault.Code != cairn.FaultUnsupport || i.Have == cairn.Present ||
 		snap.Status != cairn.StatusCreating || r.share.Active != r.replica.ID {
 		return false
 	}
-	r.event("snapshot.failed/rejected", snap.Project, snap.Ref(), snap.Name, r.share.Name, i.Fault.Message)
+	r.emitEvent("snapshot.failed/rejected", snap.Project, snap.Ref(), snap.Name, r.share.Name, i.Fault.Message)
 	r.failSnapshotTask(snap, cairn.FaultUnsupport, "cannot be created: "+i.Fault.Message)
-	r.discard(snap, cairn.Absent)
-	r.wantOfAll(nil)
+	r.startSnapshotRemoval(snap, cairn.Absent)
+	r.stageAllDesired(nil)
 	return true
 }

@@ -15,69 +15,72 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// TestStories runs the commands in testdata/stories and compares results, events and rows with the text there. Each file is
-// one machine. Only commit a rewritten file (-rewrite) if you understand every line of the difference.
+// TestStories runs the data-driven scripts in testdata/stories, and compares results, events and
+// rows with their expected output. Each file uses its own machine. Commit a file rewritten with
+// -rewrite only if you understand every line of the diff.
 func TestStories(t *testing.T) {
-	told := make(map[Op]bool)
+	coveredOps := make(map[Op]bool)
 	datadriven.Walk(t, filepath.Join("testdata", "stories"), func(t *testing.T, path string) {
-		s := &story{t: t, m: New(), told: told}
+		s := &story{t: t, m: New(), coveredOps: coveredOps}
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			s.t = t
-			return s.run(d)
+			return s.runDirective(d)
 		})
 		checkState(t, s.m)
 	})
 	for op := range ops {
-		if !told[op] {
+		if !coveredOps[op] {
 			t.Errorf("no story has a %T", ops[op]())
 		}
 	}
 }
 
-// story turns lines such as "create-share backups size=10GiB" into commands.
+// story runs one data-driven test script. It turns lines such as "create-share backups size=10GiB"
+// into commands.
 type story struct {
-	t     *testing.T
-	m     *Machine
-	told  map[Op]bool
-	tasks int
-	rules int
-	at    int64
+	t          *testing.T
+	m          *Machine
+	coveredOps map[Op]bool
+	tasks      int
+	rules      int
+	at         int64
 }
 
 const second = int64(1e9)
 
-// run handles the directives: "do" shows what every command did, "bundle" what they did as one entry, "setup" only that it
-// succeeded, "show" lists rows.
-func (s *story) run(d *datadriven.TestData) string {
+// runDirective runs one directive of a script. "do" prints the effects of each command, "bundle"
+// applies the commands as one entry, "setup" prints only rejections, "try" does a dry run, and
+// "show" lists rows.
+func (s *story) runDirective(d *datadriven.TestData) string {
 	switch d.Cmd {
 	case "do":
-		return s.each(d, s.do)
+		return s.runLines(d, s.applyLine)
 	case "setup":
-		return s.each(d, func(line string) string {
-			if out := s.do(line); strings.Contains(out, " refused: ") {
+		return s.runLines(d, func(line string) string {
+			if out := s.applyLine(line); strings.Contains(out, " refused: ") {
 				return out
 			}
 			return ""
 		})
 	case "bundle":
-		return s.bundle(d)
+		return s.applyBundle(d)
 	case "try":
-		return s.each(d, func(line string) string {
-			meta, c := s.command(line)
+		return s.runLines(d, func(line string) string {
+			meta, c := s.parseCommand(line)
 			before := s.m.View()
 			result := s.m.DryRun(meta, c)
 			if s.m.View() != before {
 				return "  a dry run changed the state\n"
 			}
-			return "  would be " + answer(result) + "\n"
+			return "  would be " + renderResult(result) + "\n"
 		})
 	case "show":
-		return s.show(d)
+		return s.showTables(d)
 	}
-	return s.special(d)
+	return s.runInspection(d)
 }
 
-func (s *story) each(d *datadriven.TestData, do func(line string) string) string {
+func (s *story) runLines(d *datadriven.TestData, do func(line string) string) string {
 	var out strings.Builder
 	for line := range strings.SplitSeq(d.Input, "\n") {
 		result := do(line)
@@ -91,10 +94,10 @@ func (s *story) each(d *datadriven.TestData, do func(line string) string) string
 	return out.String()
 }
 
-// do applies one command and tells what came of it.
-func (s *story) do(line string) string {
-	meta, c := s.command(line)
-	s.told[c.op()] = true
+// applyLine applies the command on one script line, and renders its result and changes.
+func (s *story) applyLine(line string) string {
+	meta, c := s.parseCommand(line)
+	s.coveredOps[c.op()] = true
 	data := Encode(meta, c)
 	before := s.m.View()
 	var changes []Change
@@ -105,10 +108,10 @@ func (s *story) do(line string) string {
 	if result.Err != nil && (before.Digest() != after.Digest() || len(changes) > 0) {
 		s.t.Fatalf("%s: was refused, but left a trace: %v", line, changes)
 	}
-	return "  " + answer(result) + "\n" + renderChanges(before, after, changes)
+	return "  " + renderResult(result) + "\n" + renderChanges(before, after, changes)
 }
 
-func answer(r Result) string {
+func renderResult(r Result) string {
 	switch {
 	case r.Err != nil:
 		if cause, args := cairn.CauseOf(r.Err); cause != "" && cause != cairn.CauseNoSuchObject {
@@ -129,14 +132,14 @@ func answer(r Result) string {
 	return "ok " + r.ID + parts.String()
 }
 
-func (s *story) command(line string) (Meta, Command) {
+func (s *story) parseCommand(line string) (Meta, Command) {
 	a := parseArgs(s.t, line)
 	build := verbs[a.verb]
 	if build == nil {
 		build = groupVerbs[a.verb]
 	}
 	if build == nil {
-		build = lifeVerbs[a.verb]
+		build = lifecycleVerbs[a.verb]
 	}
 	if build == nil {
 		build = leaseVerbs[a.verb]
@@ -145,8 +148,8 @@ func (s *story) command(line string) (Meta, Command) {
 		s.t.Fatalf("no such verb: %s", line)
 	}
 	s.at += second
-	meta := Meta{Token: a.value("token", ""), At: s.at, Actor: a.value("actor", "user/alice")}
-	if at := a.number("at"); at != 0 {
+	meta := Meta{Token: a.takeValue("token", ""), At: s.at, Actor: a.takeValue("actor", "user/alice")}
+	if at := a.takeInt("at"); at != 0 {
 		meta.At = at * second
 	}
 	c := build(s, a)
@@ -156,7 +159,7 @@ func (s *story) command(line string) (Meta, Command) {
 	return meta, c
 }
 
-// args is a line such as: verb one two key=value "quoted text" key="quoted text".
+// args is a parsed script line such as: verb one two key=value "quoted text" key="quoted text".
 type args struct {
 	t     *testing.T
 	verb  string
@@ -189,7 +192,7 @@ func parseArgs(t *testing.T, line string) *args {
 	return a
 }
 
-// splitWords splits at spaces outside of quotes.
+// splitWords splits a script line at spaces outside of quotes.
 func splitWords(line string) []string {
 	quoted := false
 	return strings.FieldsFunc(line, func(r rune) bool {
@@ -200,33 +203,33 @@ func splitWords(line string) []string {
 	})
 }
 
-func (a *args) at(i int) string {
+func (a *args) positional(i int) string {
 	if i >= len(a.pos) {
 		a.t.Fatalf("%s: argument %d is missing", a.verb, i+1)
 	}
 	return a.pos[i]
 }
 
-func (a *args) value(key, otherwise string) string {
+func (a *args) takeValue(key, fallback string) string {
 	if v, ok := a.named[key]; ok {
 		delete(a.named, key)
 		return v
 	}
-	return otherwise
+	return fallback
 }
 
-func (a *args) flag(name string) bool { return slices.Contains(a.pos, name) }
+func (a *args) hasFlag(name string) bool { return slices.Contains(a.pos, name) }
 
-func (a *args) number(key string) int64 {
-	n, err := strconv.ParseInt(a.value(key, "0"), 10, 64)
+func (a *args) takeInt(key string) int64 {
+	n, err := strconv.ParseInt(a.takeValue(key, "0"), 10, 64)
 	if err != nil {
 		a.t.Fatalf("%s: %s: %v", a.verb, key, err)
 	}
 	return n
 }
 
-// size reads bytes without checking them, since wrong sizes are a subject of the stories.
-func (a *args) size(text string) int64 {
+// parseSize parses a size without validating it, because the stories also test invalid sizes.
+func (a *args) parseSize(text string) int64 {
 	if n, err := strconv.ParseInt(text, 10, 64); err == nil {
 		return n
 	}
@@ -237,8 +240,8 @@ func (a *args) size(text string) int64 {
 	return n
 }
 
-// under collects "prefix.key=value" arguments.
-func (a *args) under(prefix string) map[string]string {
+// takePrefixed removes the "prefix.key=value" arguments and returns them as a map.
+func (a *args) takePrefixed(prefix string) map[string]string {
 	var m map[string]string
 	for key, value := range a.named {
 		if rest, ok := strings.CutPrefix(key, prefix+"."); ok {

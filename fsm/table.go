@@ -9,55 +9,59 @@ import (
 	"github.com/cairn-storage/cairn/fsm/packed"
 )
 
-// table is an ordered set of rows of one type. It keeps them encoded, and decodes those that are read. A clone costs a few
-// allocations however large the table is; whoever writes next copies the pages that it touches.
+// table is an ordered set of rows of one type. It stores rows encoded and decodes them on read.
+// Cloning takes a few allocations regardless of size; the next writer copies the pages that it
+// changes.
 type table[R any] struct {
 	*schema[R]
 	rows    *packed.Map
 	indexes []index
 	tally   tally
-	version uint64    // tables of a schema that have the same version have the same rows
-	frozen  *table[R] // a clone for readers; nil after a change
+	version uint64    // clones with equal versions have equal rows
+	frozen  *table[R] // cached read-only clone; nil after a change
 }
 
 func newTable[R any](name Table, key func(*R) string, by ...func(*R) string) *table[R] {
-	t := &table[R]{schema: &schema[R]{name: name, key: key, indexed: by, layout: layoutOf(reflect.TypeFor[R]())}, rows: packed.New()}
+	t := &table[R]{schema: &schema[R]{name: name, key: key, indexKeys: by, layout: layoutOf(reflect.TypeFor[R]())}, rows: packed.New()}
 	for range by {
 		t.indexes = append(t.indexes, index{packed.New()})
 	}
 	return t
 }
 
-// countedBy gives a new table a tally.
+// countedBy makes a new table count its rows by the given key.
 func (t *table[R]) countedBy(key func(*R) string) *table[R] {
-	t.counted, t.tally = key, newTally()
+	t.tallyKey, t.tally = key, newTally()
 	return t
 }
 
-// ownedBy makes a change of a row settle the running tasks of its owner.
+// ownedBy sets the function that returns a row's owner. Changing a row then re-evaluates that
+// owner's running tasks.
 func (t *table[R]) ownedBy(owner func(*R) string) *table[R] {
 	t.owner = owner
 	return t
 }
 
-// records counts the rows of a new table, and the bytes of their metadata, in their project's Footprint.
-func (t *table[R]) records(project func(*R) cairn.ProjectID, bytes func(*R) int) *table[R] {
+// countedAsRecords makes the rows of a new table, and the size of their metadata, count in their
+// project's Footprint.
+func (t *table[R]) countedAsRecords(project func(*R) cairn.ProjectID, bytes func(*R) int) *table[R] {
 	t.weight = bytes
 	return t.countedBy(func(row *R) string { return string(project(row)) })
 }
 
-// purpose says what a clone is for. Readers share the clone of a table until it changes, and most entries change few tables.
-type purpose bool
+// cloneMode specifies whether a clone is for reading or writing. Readers share one clone of a table
+// until it changes, and most log entries change few tables.
+type cloneMode bool
 
 const (
-	toRead  purpose = false
-	toWrite purpose = true
+	forReading cloneMode = false
+	forWriting cloneMode = true
 )
 
-func (t *table[R]) clone(use purpose) *table[R] {
-	if use == toRead {
+func (t *table[R]) clone(mode cloneMode) *table[R] {
+	if mode == forReading {
 		if t.frozen == nil {
-			t.frozen = t.clone(toWrite)
+			t.frozen = t.clone(forWriting)
 		}
 		return t.frozen
 	}
@@ -70,51 +74,54 @@ func (t *table[R]) clone(use purpose) *table[R] {
 
 func (t *table[R]) len() int { return t.rows.Len() }
 
-// get returns the row of the key, or nil.
+// get returns the row with the primary key, or nil.
 func (t *table[R]) get(key string) *R {
 	if t.len() == 0 {
 		return nil
 	}
-	if known := t.slot(key).Load(); known != nil && known.seenIn.Load() == t.version && known.key == key {
-		return &known.row
+	if cached := t.cacheSlot(key).Load(); cached != nil && cached.seenIn.Load() == t.version && cached.key == key {
+		return &cached.row
 	}
-	return t.row(key, t.rows.Get(key))
+	return t.decodeCached(key, t.rows.Get(key))
 }
 
-// row decodes the entry that the key has; "" is nil.
-func (t *table[R]) row(key string, e packed.Entry) *R {
+// decodeCached returns the row that entry e of the key encodes, using the row cache. It returns nil
+// if e is "".
+func (t *table[R]) decodeCached(key string, e packed.Entry) *R {
 	if e == "" {
 		return nil
 	}
-	slot := t.slot(key)
-	known := slot.Load()
-	if known == nil || known.entry != e {
-		known = t.unpack(e)
-		slot.Store(known)
+	slot := t.cacheSlot(key)
+	cached := slot.Load()
+	if cached == nil || cached.entry != e {
+		cached = t.decodeEntry(e)
+		slot.Store(cached)
 	}
-	known.seenIn.Store(t.version)
-	return &known.row
+	cached.seenIn.Store(t.version)
+	return &cached.row
 }
 
-// all yields the rows whose key starts with prefix, in order of key.
-func (t *table[R]) all(prefix string) iter.Seq[*R] { return t.allFrom(prefix, prefix) }
+// scan yields the rows whose primary key starts with prefix, in key order.
+func (t *table[R]) scan(prefix string) iter.Seq[*R] { return t.scanFrom(prefix, prefix) }
 
-// allFrom is all without the keys before from.
-func (t *table[R]) allFrom(prefix, from string) iter.Seq[*R] {
+// scanFrom is like scan but skips the keys before from.
+func (t *table[R]) scanFrom(prefix, from string) iter.Seq[*R] {
 	return func(yield func(*R) bool) {
 		for e := range t.rows.From(max(prefix, from)) {
-			if key := e.Key(); !strings.HasPrefix(key, prefix) || !yield(t.row(key, e)) {
+			if key := e.Key(); !strings.HasPrefix(key, prefix) || !yield(t.decodeCached(key, e)) {
 				return
 			}
 		}
 	}
 }
 
-// by yields the rows whose key in the n-th index starts with prefix, in order of that key.
-func (t *table[R]) by(n int, prefix string) iter.Seq[*R] { return t.byFrom(n, prefix, prefix) }
+// scanIndex yields the rows whose key in index n starts with prefix, in the order of that index.
+func (t *table[R]) scanIndex(n int, prefix string) iter.Seq[*R] {
+	return t.scanIndexFrom(n, prefix, prefix)
+}
 
-// byFrom is by without the keys before from.
-func (t *table[R]) byFrom(n int, prefix, from string) iter.Seq[*R] {
+// scanIndexFrom is like scanIndex but skips the keys before from.
+func (t *table[R]) scanIndexFrom(n int, prefix, from string) iter.Seq[*R] {
 	return func(yield func(*R) bool) {
 		for e := range t.indexes[n].entries.From(max(prefix, from)) {
 			if key, primary := splitIndexEntry(e); !strings.HasPrefix(key, prefix) || !yield(t.get(primary)) {
@@ -132,23 +139,24 @@ func first[R any](seq iter.Seq[*R]) *R {
 	return nil
 }
 
-// replace gives the key the entry of a row, or removes the key if they are "" and nil. It returns the entry that the key had.
-func (t *table[R]) replace(key string, next packed.Entry, to *R) (old packed.Entry) {
+// replaceEntry stores next, the encoding of the row to, under the key and updates the indexes. If
+// next is "" and to is nil, it removes the key. It returns the previous entry.
+func (t *table[R]) replaceEntry(key string, next packed.Entry, to *R) (old packed.Entry) {
 	if old = t.rows.Replace(key, next); old == next {
 		return old
 	}
-	if len(t.indexes) > 0 || t.counted != nil {
-		from := t.row(key, old)
-		for i, keyIn := range t.indexed {
-			t.indexes[i].move(key, keyOf(keyIn, from), keyOf(keyIn, to))
+	if len(t.indexes) > 0 || t.tallyKey != nil {
+		from := t.decodeCached(key, old)
+		for i, keyIn := range t.indexKeys {
+			t.indexes[i].updateKey(key, keyOrEmpty(keyIn, from), keyOrEmpty(keyIn, to))
 		}
-		t.tally.move(t.countOf(from), t.countOf(to))
+		t.tally.replaceCount(t.countOf(from), t.countOf(to))
 	}
 	t.frozen, t.version = nil, t.versions.Add(1)
 	return old
 }
 
-func keyOf[R any](key func(*R) string, row *R) string {
+func keyOrEmpty[R any](key func(*R) string, row *R) string {
 	if key == nil || row == nil {
 		return ""
 	}

@@ -11,15 +11,16 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// TestClonesReadTheirOwnRows: all clones share the rows that were read last, also those that have changed equally often.
+// TestClonesReadTheirOwnRows checks that the row cache, which all clones of a table share, never
+// returns another clone's row, even if both clones have changed equally often.
 func TestClonesReadTheirOwnRows(t *testing.T) {
-	m := smallMachine(t)
+	m := newSmallMachine(t)
 	describe := func(text string) Command { return &UpdateShare{ID: "s1", Description: &text} }
-	apply(t, m, describe("old"))
+	mustApply(t, m, describe("old"))
 	old, left, right := m.View(), m.Draft(), m.Draft()
 	left.Try(Meta{}, describe("left"))
 	right.Try(Meta{}, describe("right"))
-	apply(t, m, describe("new"))
+	mustApply(t, m, describe("new"))
 	var reading sync.WaitGroup
 	for want, v := range map[string]*View{"old": old, "left": left.View, "right": right.View, "new": m.View()} {
 		reading.Go(func() {
@@ -34,16 +35,16 @@ func TestClonesReadTheirOwnRows(t *testing.T) {
 	reading.Wait()
 }
 
-// TestManyRows has more rows than are kept decoded, and than are restored in one batch.
-func TestManyRows(t *testing.T) {
+// TestTableLargerThanCache uses more rows than fit into the row cache or into one restore batch.
+func TestTableLargerThanCache(t *testing.T) {
 	const shares = 3000
-	m := smallMachine(t)
+	m := newSmallMachine(t)
 	id := func(i int) string { return fmt.Sprintf("0190f3c2-7e7a-7b3e-9a54-%012x", i*7919%shares) }
 	for i := range shares {
-		apply(t, m, createShare(id(i), 1))
+		mustApply(t, m, newCreateShare(id(i), 1))
 	}
 	checkState(t, m)
-	for _, v := range []*View{m.View(), restored(t, m).View()} {
+	for _, v := range []*View{m.View(), cloneViaSnapshot(t, m).View()} {
 		for i := range shares {
 			if s := v.Share(cairn.ShareID(id(i))); s == nil || s.Name != id(i) || first(v.ReplicasOf(s.ID)).ID != s.Active {
 				t.Fatalf("share %s is %+v", id(i), s)
@@ -52,7 +53,7 @@ func TestManyRows(t *testing.T) {
 	}
 }
 
-func TestLoadChecksOrder(t *testing.T) {
+func TestLoadRejectsUnsortedKeys(t *testing.T) {
 	for name, c := range map[string]struct {
 		batches string
 		want    error
@@ -64,16 +65,16 @@ func TestLoadChecksOrder(t *testing.T) {
 		"twice, across them": {"ab bc", cairn.ErrCorrupt},
 	} {
 		table := newView().provisioned
-		into, refused := table.load(), error(nil)
+		into, addErr := table.newLoader(), error(nil)
 		for batch := range strings.FieldsSeq(c.batches) {
 			var rows [][]byte
 			for _, key := range batch {
 				rows = append(rows, table.layout.append(nil, reflect.ValueOf(provision{Pool: cairn.PoolID(string(key))})))
 			}
-			refused = errors.Join(refused, into.add(rows))
+			addErr = errors.Join(addErr, into.addRows(rows))
 		}
-		if _, err := into.finish(new(sync.WaitGroup)); !errors.Is(errors.Join(refused, err), c.want) {
-			t.Errorf("%s: %v, want %v", name, errors.Join(refused, err), c.want)
+		if _, err := into.finish(new(sync.WaitGroup)); !errors.Is(errors.Join(addErr, err), c.want) {
+			t.Errorf("%s: %v, want %v", name, errors.Join(addErr, err), c.want)
 		}
 	}
 }

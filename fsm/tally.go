@@ -6,15 +6,16 @@ import (
 	"github.com/google/btree"
 )
 
-// tally counts the rows of a table by a key. Like an index it follows from the rows, so it is neither in the digest nor in snapshots.
+// tally counts the rows of a table by key. Like an index, it is derived from the rows, so it is not
+// part of the digest or of snapshots.
 type tally struct {
-	counts *btree.BTreeG[count] // nil in a table that counts nothing
+	counts *btree.BTreeG[count] // nil if the table has no tally
 }
 
 type count struct {
-	key   string // "" counts nothing
+	key   string // tally key; "" is not counted
 	rows  int
-	bytes int // sum of the rows' weights
+	bytes int // total size of the rows' metadata
 }
 
 func newTally() tally {
@@ -29,8 +30,8 @@ func (t tally) clone() tally {
 	return tally{t.counts.Clone()}
 }
 
-// move replaces what a row counts for.
-func (t tally) move(from, to count) {
+// replaceCount replaces a row's old contribution to the tally with its new one.
+func (t tally) replaceCount(from, to count) {
 	if from != to {
 		t.add(count{from.key, -from.rows, -from.bytes})
 		t.add(to)
@@ -48,7 +49,7 @@ func (t tally) add(c count) {
 	}
 }
 
-// get returns the count of a key; zero if no row has it.
+// get returns the count for a key, or zero if no row has the key.
 func (t tally) get(key string) count {
 	c, _ := t.counts.Get(count{key: key})
 	return c
@@ -58,8 +59,8 @@ func (c count) plus(more count) count {
 	return count{more.key, c.rows + more.rows, c.bytes + more.bytes}
 }
 
-// sum returns how many rows have a key that starts with prefix.
-func (t tally) sum(prefix string) (rows int) {
+// countPrefix returns the number of rows whose key starts with prefix.
+func (t tally) countPrefix(prefix string) (rows int) {
 	t.counts.AscendGreaterOrEqual(count{key: prefix}, func(c count) bool {
 		if !strings.HasPrefix(c.key, prefix) {
 			return false

@@ -6,11 +6,11 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// checkTasks: no task is recorded as running whose rows show that it has ended. That would mean
-// that a change did not reach its task.
+// checkTasks verifies that no task is recorded as running although its rows show that it has ended.
+// That would mean that a row change did not reach its task.
 func checkTasks(t rapid.TB, v *View) {
-	for task := range v.running.all("") {
-		if o := v.observe(task); o.state != cairn.TaskRunning {
+	for task := range v.running.scan("") {
+		if o := v.observeTask(task); o.state != cairn.TaskRunning {
 			t.Fatalf("task %+v is recorded as running, but its rows show %+v", task, o)
 		}
 		if s := v.Share(task.Share); s != nil && s.Project != task.Project {
@@ -18,15 +18,16 @@ func checkTasks(t rapid.TB, v *View) {
 		}
 	}
 	for task := range v.RunningTasks("") {
-		if shown := v.Describe(task); shown.Step == "" && !isDriven(task) {
+		if shown := v.Describe(task); shown.Step == "" && !isActorDriven(task) {
 			t.Fatalf("task %+v has no step", shown)
 		}
 	}
 }
 
-// checkRequestTask: each request has a task that can be looked up, and no running task disappears.
+// checkRequestTask verifies that each request has a task that can be looked up, and that no running
+// task disappears.
 func checkRequestTask(t rapid.TB, before, after *View, c Command, result Result) {
-	if !before.knows(TasksVersion) || !after.knows(TasksVersion) {
+	if !before.hasVersion(TasksVersion) || !after.hasVersion(TasksVersion) {
 		return
 	}
 	if _, isFailover := c.(*FailoverShares); IsTask(c) && !isFailover && result.Err == nil && !result.Replayed && after.TaskByID(result.Task) == nil {

@@ -19,19 +19,20 @@ import (
 // TaskRetention is how long an ended task is retained, unless newer ones evict it.
 const TaskRetention = 24 * time.Hour
 
-// Each project retains its newest tasksKept ended tasks. maxEndedTasks bounds the sum.
+// Each project retains its newest tasksKept ended tasks. maxEndedTasks limits the total.
 const (
 	tasksKept     = 16384
 	maxEndedTasks = 8 * tasksKept
 )
 
-// Expiry is spread over commands, so that none of them is slow.
+// Expiry of ended tasks is spread over many commands, so that none of them is slow.
 const (
 	maxExpiredPerTask       = 2
 	maxExpiredPerCheckpoint = 1024
 )
 
-// isExclusive reports whether the task is stored in the share's one row of the table tasks.
+// isExclusive reports whether the task is of a kind of which a share runs only one at a time. Such
+// a task is stored in the share's single row of the tasks table.
 func isExclusive(t *cairn.Task) bool {
 	switch t.Kind {
 	case cairn.TaskExtend, cairn.TaskShrink, cairn.TaskRevert, cairn.TaskPromote, cairn.TaskManage, cairn.TaskUnmanage, cairn.TaskRestore, cairn.TaskImport:
@@ -40,8 +41,8 @@ func isExclusive(t *cairn.Task) bool {
 	return false
 }
 
-// isDriven reports whether an actor advances and ends the task with commands of its own.
-func isDriven(t *cairn.Task) bool {
+// isActorDriven reports whether an actor advances and ends the task with its own commands.
+func isActorDriven(t *cairn.Task) bool {
 	switch t.Kind {
 	case cairn.TaskRestore, cairn.TaskImport, cairn.TaskExport, cairn.TaskBackup, cairn.TaskRebalance:
 		return true
@@ -51,10 +52,11 @@ func isDriven(t *cairn.Task) bool {
 
 func taskID(t *cairn.Task) string { return string(t.ID) }
 
-// taskOwner is the key by which a change of rows finds the task: see table.ownedBy.
+// taskOwner returns the key under which a changed row finds the task: see table.ownedBy.
 func taskOwner(t *cairn.Task) string { return cmp.Or(string(t.Share), t.Subject) }
 
-// runningKey is equal for tasks that wait for the same thing.
+// runningKey returns the index key of a running task. Tasks that wait for the same change have
+// equal keys.
 func runningKey(t *cairn.Task) string {
 	return ownerKey(taskOwner(t)) + ownerKey(t.Kind) + ownerKey(t.Subject)
 }
@@ -66,8 +68,8 @@ func parentKey(t *cairn.Task) string {
 	return ownerKey(t.Parent)
 }
 
-// moveTask presents a move as a task; nil if there is none.
-func moveTask(m *cairn.Move) *cairn.Task {
+// moveToTask converts a move to a task. It returns nil for nil.
+func moveToTask(m *cairn.Move) *cairn.Task {
 	task := m.Task()
 	if m != nil && m.Type != "" {
 		task.Kind = cairn.TaskRetype
@@ -80,10 +82,11 @@ func (v *View) TaskByID(id cairn.TaskID) *cairn.Task {
 	if task := cmp.Or(v.running.get(string(id)), v.ended.get(string(id))); task != nil {
 		return task
 	}
-	return cmp.Or(first(v.tasks.by(tasksByID, ownerKey(id))), moveTask(first(v.moves.by(movesByID, ownerKey(id)))))
+	return cmp.Or(first(v.tasks.scanIndex(tasksByID, ownerKey(id))), moveToTask(first(v.moves.scanIndex(movesByID, ownerKey(id)))))
 }
 
-// RunningTasks yields the running tasks of a project, or of all if it is "", in no useful order.
+// RunningTasks yields the running tasks of a project, or of all projects if it is "", in no
+// particular order.
 func (v *View) RunningTasks(project cairn.ProjectID) iter.Seq[*cairn.Task] {
 	return func(yield func(*cairn.Task) bool) {
 		for task := range v.Tasks(project) {
@@ -92,11 +95,11 @@ func (v *View) RunningTasks(project cairn.ProjectID) iter.Seq[*cairn.Task] {
 			}
 		}
 		for move := range v.Moves(project) {
-			if move.Running() && !yield(moveTask(move)) {
+			if move.Running() && !yield(moveToTask(move)) {
 				return
 			}
 		}
-		for task := range v.running.all("") {
+		for task := range v.running.scan("") {
 			if (project == "" || task.Project == project) && !yield(task) {
 				return
 			}
@@ -107,44 +110,45 @@ func (v *View) RunningTasks(project cairn.ProjectID) iter.Seq[*cairn.Task] {
 // RunningTasksOf returns the running tasks of a share. "" selects those that have neither a share
 // nor a subject, such as a rebalance.
 func (v *View) RunningTasksOf(id cairn.ShareID) []*cairn.Task {
-	all := slices.DeleteFunc([]*cairn.Task{v.Task(id), moveTask(v.Move(id))}, func(t *cairn.Task) bool { return !t.Running() })
-	return slices.AppendSeq(all, v.running.by(runningByOwner, ownerKey(id)))
+	all := slices.DeleteFunc([]*cairn.Task{v.Task(id), moveToTask(v.Move(id))}, func(t *cairn.Task) bool { return !t.Running() })
+	return slices.AppendSeq(all, v.running.scanIndex(runningByOwner, ownerKey(id)))
 }
 
-// EndedTasks yields the retained tasks of a project, or of all if it is "", by project and age.
+// EndedTasks yields the retained ended tasks of a project, or of all projects if it is "", ordered
+// by project and age.
 func (v *View) EndedTasks(project cairn.ProjectID) iter.Seq[*cairn.Task] {
-	return v.ended.by(endedByProject, projectPrefix(project))
+	return v.ended.scanIndex(endedByProject, projectPrefix(project))
 }
 
-// ClusterTasks returns the tasks that belong to no project: the running ones, and with ended also
-// the retained ones.
+// ClusterTasks returns the running tasks that belong to no project and, if ended is set, also the
+// retained ended ones.
 func (v *View) ClusterTasks(ended bool) (tasks []*cairn.Task) {
 	if r := v.Rebalance(); r != nil {
 		tasks = append(tasks, r.Task)
 	}
 	if ended {
-		tasks = slices.AppendSeq(tasks, v.ended.by(endedByProject, ownerKey("")))
+		tasks = slices.AppendSeq(tasks, v.ended.scanIndex(endedByProject, ownerKey("")))
 	}
 	return tasks
 }
 
-// runningPart returns one of the parts that a task still waits for, or nil.
-func (v *View) runningPart(parent cairn.TaskID) *cairn.Task {
-	return cmp.Or(first(v.tasks.by(tasksByParent, ownerKey(parent))), first(v.running.by(runningByParent, ownerKey(parent))))
+// runningSubtask returns one of the running subtasks of a task, or nil.
+func (v *View) runningSubtask(parent cairn.TaskID) *cairn.Task {
+	return cmp.Or(first(v.tasks.scanIndex(tasksByParent, ownerKey(parent))), first(v.running.scanIndex(runningByParent, ownerKey(parent))))
 }
 
-// startTask records a new task. s is nil if the task belongs to no share. The caller has checked
-// the locks with admit.
+// startTask records a new task. s is nil if the task belongs to no share. The caller must have
+// checked the locks with admitTask.
 func (tx *Tx) startTask(s *cairn.Share, t *cairn.Task) {
 	if s != nil {
 		t.Share, t.Project = s.ID, s.Project
-		if tx.knows(TasksVersion) {
+		if tx.hasVersion(TasksVersion) {
 			t.ShareName = s.Name
 		}
 	}
 	t.State, t.StartedAt = cairn.TaskRunning, tx.meta.At
 	tx.updateTask(t)
-	if tx.task == "" && tx.knows(TasksVersion) {
+	if tx.task == "" && tx.hasVersion(TasksVersion) {
 		tx.task = t.ID
 	}
 }
@@ -152,9 +156,9 @@ func (tx *Tx) startTask(s *cairn.Share, t *cairn.Task) {
 // updateTask replaces the row of a running task that is not a move.
 func (tx *Tx) updateTask(t *cairn.Task) {
 	if isExclusive(t) {
-		put(tx, tx.tasks, t)
+		putRow(tx, tx.tasks, t)
 	} else {
-		put(tx, tx.running, t)
+		putRow(tx, tx.running, t)
 	}
 }
 
@@ -163,39 +167,42 @@ func (tx *Tx) endTask(old *cairn.Task, state cairn.TaskState, fault cairn.Fault)
 	row := *old
 	row.State, row.Step, row.Fault, row.EndedAt = state, "", fault, tx.meta.At
 	if isExclusive(&row) {
-		put(tx, tx.tasks, &row)
+		putRow(tx, tx.tasks, &row)
 	} else {
-		remove(tx, tx.running, taskID(&row))
+		removeRow(tx, tx.running, taskID(&row))
 	}
-	tx.retain(&row)
+	tx.recordEndedTask(&row)
 }
 
-// abortTask ends a driven task from outside: a user cancels it, its share is deleted, or the
-// cluster is restored from a backup. The share of a backup or export may be gone.
+// abortTask ends an actor-driven task early and cleans up after it, for example when a user cancels
+// it, its share is deleted, or the cluster is restored from a backup. The share of a backup or
+// export may no longer exist.
 func (tx *Tx) abortTask(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
 	tx.endTask(task, state, fault)
 	tx.discardRestore(task)
-	tx.releaseLease(task, fault)
-	if isExclusive(task) && tx.handOver(tx.Share(task.Share)) {
-		tx.want(task.Share, nil)
+	tx.cleanUpLease(task, fault)
+	if isExclusive(task) && tx.dispatchQueuedRules(tx.Share(task.Share)) {
+		tx.updateAllDesired(task.Share, nil)
 	}
 }
 
-// cancelTask cancels a task of the table runningtasks.
+// cancelTask cancels a task in the runningtasks table.
 func (tx *Tx) cancelTask(task *cairn.Task) error {
-	if isDriven(task) {
+	if isActorDriven(task) {
 		tx.abortTask(task, cairn.TaskCancelled, cairn.Fault{})
 		return nil
 	}
-	if part := tx.runningPart(task.ID); part != nil && isExclusive(part) { // cancelling one member cancels all
+	// Cancelling one group member's task cancels all of them.
+	if part := tx.runningSubtask(task.ID); part != nil && isExclusive(part) {
 		_, err := (&StopTask{Share: part.Share, Task: part.ID}).apply(tx)
 		return err
 	}
-	return cause(cairn.ErrPrecondition, "task %s (%s): cannot be cancelled; request the opposite change instead", task.ID, task.Kind)
+	return wrapf(cairn.ErrPrecondition, "task %s (%s): cannot be cancelled; request the opposite change instead", task.ID, task.Kind)
 }
 
-// endWithShare retains the exclusive task of a share whose rows are being removed.
-func (tx *Tx) endWithShare(id cairn.ShareID) {
+// endTaskOfRemovedShare records the outcome of the running exclusive task of a share whose rows are
+// being removed.
+func (tx *Tx) endTaskOfRemovedShare(id cairn.ShareID) {
 	if !tx.Task(id).Running() {
 		return
 	}
@@ -206,31 +213,32 @@ func (tx *Tx) endWithShare(id cairn.ShareID) {
 	} else if row.Kind != cairn.TaskUnmanage {
 		row.State, row.Fault = cairn.TaskFailed, cairn.Fault{Code: cairn.FaultMissing, Message: "the share no longer exists", At: tx.meta.At}
 	}
-	tx.retain(&row)
+	tx.recordEndedTask(&row)
 }
 
-// retain records an ended task, and ends its parent if it was the last part or did not succeed.
-func (tx *Tx) retain(task *cairn.Task) {
-	if !tx.knows(TasksVersion) {
+// recordEndedTask stores an ended task. It also ends the parent task if this was its last subtask
+// or did not succeed.
+func (tx *Tx) recordEndedTask(task *cairn.Task) {
+	if !tx.hasVersion(TasksVersion) {
 		return
 	}
-	put(tx, tx.ended, task)
+	putRow(tx, tx.ended, task)
 	tx.expireTasks(maxExpiredPerTask)
 	age := func(t *cairn.Task) uint64 { return uint64(t.EndedAt) }
-	if old := evictable(tx.ended, retention{tasksKept, maxEndedTasks}, endedByProject, task, age); old != nil {
-		remove(tx, tx.ended, taskID(old))
+	if old := rowToEvict(tx.ended, retention{tasksKept, maxEndedTasks}, endedByProject, task, age); old != nil {
+		removeRow(tx, tx.ended, taskID(old))
 	}
 	switch parent := tx.running.get(string(task.Parent)); {
-	case parent == nil || isDriven(parent):
+	case parent == nil || isActorDriven(parent):
 	case task.State != cairn.TaskSucceeded:
-		tx.endTask(parent, task.State, tx.partFault(task))
-	case tx.runningPart(parent.ID) == nil:
+		tx.endTask(parent, task.State, tx.subtaskFault(task))
+	case tx.runningSubtask(parent.ID) == nil:
 		tx.endTask(parent, cairn.TaskSucceeded, cairn.Fault{})
 	}
 }
 
-// partFault is the fault of a part as its parent shows it.
-func (v *View) partFault(part *cairn.Task) cairn.Fault {
+// subtaskFault returns the fault of a subtask, prefixed with its share, for use in the parent task.
+func (v *View) subtaskFault(part *cairn.Task) cairn.Fault {
 	fault := part.Fault
 	if s := v.Share(part.Share); s != nil && !fault.Healthy() {
 		fault.Message = s.Ref().String() + ": " + fault.Message
@@ -242,26 +250,26 @@ func (v *View) partFault(part *cairn.Task) cairn.Fault {
 func (tx *Tx) expireTasks(limit int) {
 	for range limit {
 		endedAt, id := tx.ended.indexes[endedByAge].first()
-		if id == "" || tx.meta.At-int64(numberOf(endedAt)) <= int64(TaskRetention) {
+		if id == "" || tx.meta.At-int64(parseNumberKey(endedAt)) <= int64(TaskRetention) {
 			return
 		}
-		remove(tx, tx.ended, id)
+		removeRow(tx, tx.ended, id)
 	}
 }
 
-// transferTasks gives the running tasks of a share, and those that its own rows show, to its new
-// project. Earlier tasks stay with the project that requested them.
+// transferTasks moves a share's running tasks, and its newest exclusive task and move, to the
+// share's new project. Earlier tasks stay with the project that requested them.
 func (tx *Tx) transferTasks(s *cairn.Share) {
-	for _, old := range slices.Collect(tx.running.by(runningByOwner, ownerKey(s.ID))) {
+	for _, old := range slices.Collect(tx.running.scanIndex(runningByOwner, ownerKey(s.ID))) {
 		row := *old
 		row.Project = s.Project
 		tx.updateTask(&row)
 	}
-	for _, shown := range []*cairn.Task{tx.Task(s.ID), tx.Move(s.ID).Task()} {
-		if shown != nil && tx.ended.get(taskID(shown)) != nil {
-			row := *tx.ended.get(taskID(shown))
+	for _, latest := range []*cairn.Task{tx.Task(s.ID), tx.Move(s.ID).Task()} {
+		if latest != nil && tx.ended.get(taskID(latest)) != nil {
+			row := *tx.ended.get(taskID(latest))
 			row.Project = s.Project
-			tx.retain(&row)
+			tx.recordEndedTask(&row)
 		}
 	}
 }

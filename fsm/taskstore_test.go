@@ -9,10 +9,10 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// ask applies a user's request, and returns its task.
-func ask(t *testing.T, m *Machine, c Command) cairn.TaskID {
+// applyRequest applies a command as a user's request, and returns its task ID.
+func applyRequest(t *testing.T, m *Machine, c Command) cairn.TaskID {
 	t.Helper()
-	result := try(t, m, Meta{At: 1, Task: cairn.TaskID(fmt.Sprintf("request-%020d", m.View().Index()))}, c)
+	result := tryApply(t, m, Meta{At: 1, Task: cairn.TaskID(fmt.Sprintf("request-%020d", m.View().Index()))}, c)
 	if result.Err != nil {
 		t.Fatalf("%T: %v", c, result.Err)
 	}
@@ -27,11 +27,11 @@ func TestTaskOutcomes(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		request Command
-		then    Command // before the nodes respond
+		then    Command // applied after the request, before the nodes report
 		want    string
 	}{
-		{"create", createShare("x", 1<<30), nil, "create succeeded "},
-		{"create, then delete", createShare("x", 1<<30), &DeleteShare{ID: "x"}, "create failed the share was deleted meanwhile"},
+		{"create", newCreateShare("x", 1<<30), nil, "create succeeded "},
+		{"create, then delete", newCreateShare("x", 1<<30), &DeleteShare{ID: "x"}, "create failed the share was deleted meanwhile"},
 		{"snapshot", snapshot, nil, "snapshot succeeded "},
 		{"snapshot, then delete", snapshot, &DeleteSnapshot{ID: "p"}, "snapshot failed was deleted before it was complete"},
 		{"snapshot, then failover", snapshot, failover, "snapshot failed was not finished before node n2 took over; it is deleted"},
@@ -46,17 +46,17 @@ func TestTaskOutcomes(t *testing.T) {
 		{"delete a group", &DeleteGroup{ID: "g1", Members: true}, nil, "delete succeeded "},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			m := fleetMachine(t)
-			id := ask(t, m, c.request)
+			m := newThreeNodeMachine(t)
+			id := applyRequest(t, m, c.request)
 			if task := m.View().Describe(m.View().TaskByID(id)); !task.Running() || task.Step == "" {
 				t.Fatalf("before the nodes respond: %+v", task)
 			}
 			if c.then != nil {
-				apply(t, m, c.then)
+				mustApply(t, m, c.then)
 			}
-			answerAll(t, m)
-			answerAll(t, m)
-			task := restored(t, m).View().TaskByID(id)
+			reportAllReplicas(t, m)
+			reportAllReplicas(t, m)
+			task := cloneViaSnapshot(t, m).View().TaskByID(id)
 			if got := fmt.Sprint(task.Kind, " ", task.State, " ", task.Fault.Message); got != c.want {
 				t.Errorf("%q, want %q", got, c.want)
 			}
@@ -68,50 +68,50 @@ func TestTaskOutcomes(t *testing.T) {
 }
 
 func TestRepeatedRequestsAddNoTasks(t *testing.T) {
-	m := fleetMachine(t)
-	first := try(t, m, Meta{Token: "k", Task: "first"}, createShare("x", 1<<30))
-	if joined := ask(t, m, createShare("x", 1<<30)); first.Task != "first" || joined != "first" || m.View().running.len() != 1 {
+	m := newThreeNodeMachine(t)
+	first := tryApply(t, m, Meta{Token: "k", Task: "first"}, newCreateShare("x", 1<<30))
+	if joined := applyRequest(t, m, newCreateShare("x", 1<<30)); first.Task != "first" || joined != "first" || m.View().running.len() != 1 {
 		t.Errorf("tasks %q and %q, %d rows", first.Task, joined, m.View().running.len())
 	}
 	batch := func(other int) Result {
 		c := &CreateShares{Shares: make([]CreateFromSnapshot, 2)}
-		c.Shares[0].Create.Create, c.Shares[1].Create.Create = *createShare("x", 1<<30), *createShare(fmt.Sprint("y", other), 1<<30)
-		return try(t, m, Meta{Task: cairn.TaskID(fmt.Sprint("batch", other))}, c)
+		c.Shares[0].Create.Create, c.Shares[1].Create.Create = *newCreateShare("x", 1<<30), *newCreateShare(fmt.Sprint("y", other), 1<<30)
+		return tryApply(t, m, Meta{Task: cairn.TaskID(fmt.Sprint("batch", other))}, c)
 	}
 	for i := 1; i <= maxEqualTasks; i++ {
 		if err := batch(i).Err; errors.Is(err, cairn.ErrBusy) != (i == maxEqualTasks) {
 			t.Errorf("batch %d with the same share: %v", i, err)
 		}
 	}
-	answerAll(t, m)
-	if retry := try(t, m, Meta{Token: "k", Task: "second"}, createShare("x", 1<<30)); retry.Task != "first" {
+	reportAllReplicas(t, m)
+	if retry := tryApply(t, m, Meta{Token: "k", Task: "second"}, newCreateShare("x", 1<<30)); retry.Task != "first" {
 		t.Errorf("a retry after the end has task %q", retry.Task)
 	}
 }
 
 func TestNoTaskRowsBeforeTheUpgrade(t *testing.T) {
-	m := smallMachine(t)
-	if id := ask(t, m, createShare("x", 1<<30)); id != "" {
+	m := newSmallMachine(t)
+	if id := applyRequest(t, m, newCreateShare("x", 1<<30)); id != "" {
 		t.Errorf("task %q", id)
 	}
-	ask(t, m, &SetSize{ID: "s1", Kind: cairn.TaskExtend, Size: 2 << 30, Task: "early"})
-	answerAll(t, m)
-	ask(t, m, &SetSize{ID: "s1", Kind: cairn.TaskExtend, Size: 3 << 30, Task: "late"})
+	applyRequest(t, m, &SetSize{ID: "s1", Kind: cairn.TaskExtend, Size: 2 << 30, Task: "early"})
+	reportAllReplicas(t, m)
+	applyRequest(t, m, &SetSize{ID: "s1", Kind: cairn.TaskExtend, Size: 3 << 30, Task: "late"})
 	if v := m.View(); v.running.len()+v.ended.len() > 0 || (Meta{Task: "t"}).KnownTo(TasksVersion-1).Task != "" {
 		t.Fatal("an older node would get rows or fields that it does not know")
 	}
-	apply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "a", CommandVersion: CurrentVersion}})
-	answerAll(t, m)
-	ask(t, m, &SetSize{ID: "s1", Kind: cairn.TaskExtend, Size: 4 << 30, Task: "next"})
+	mustApply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "a", CommandVersion: CurrentVersion}})
+	reportAllReplicas(t, m)
+	applyRequest(t, m, &SetSize{ID: "s1", Kind: cairn.TaskExtend, Size: 4 << 30, Task: "next"})
 	if task := m.View().TaskByID("late"); task == nil || task.State != cairn.TaskSucceeded {
 		t.Errorf("the task that ran during the upgrade: %+v", task)
 	}
 }
 
 func TestEndedTasksAreBounded(t *testing.T) {
-	draft := fleetMachine(t).Draft()
+	draft := newThreeNodeMachine(t).Draft()
 	end := func(project cairn.ProjectID, id string, at int64) {
-		newTx(draft.View, Meta{At: at}, &draft.scratch).retain(&cairn.Task{ID: cairn.TaskID(id), Project: project, State: cairn.TaskSucceeded, EndedAt: at})
+		newTx(draft.View, Meta{At: at}, &draft.scratch).recordEndedTask(&cairn.Task{ID: cairn.TaskID(id), Project: project, State: cairn.TaskSucceeded, EndedAt: at})
 	}
 	end("quiet", "quiet", 1)
 	for i := range int64(tasksKept + 1) {

@@ -11,54 +11,54 @@ import (
 	"github.com/cairn-storage/cairn/fsm/packed"
 )
 
-// Tx is the state while one command is applied. It reads through View and sees its own writes. What it replaced it
-// remembers, so that a refused command leaves no trace.
+// Tx is the transaction in which one command is applied. It reads through View and sees its own
+// writes. It keeps an undo log, so that a rejected command leaves no trace.
 type Tx struct {
 	*View
 	meta    Meta
-	scratch *[]byte // to encode rows in
+	scratch *[]byte // reusable buffer for encoding rows
 	undo    []func()
 	changes []Change
-	each    []error      // of a command that has parts
-	task    cairn.TaskID // that the command started or joined
+	each    []error      // result of each part of a multi-part command
+	task    cairn.TaskID // task that the command started or joined
 	touched []string     // shares and group snapshots whose running tasks may have ended
 }
 
-// newTx has room for what most commands write.
+// newTx returns a transaction on v, with buffers preallocated for a typical command.
 func newTx(v *View, meta Meta, scratch *[]byte) *Tx {
-	const room = 16
-	return &Tx{View: v, meta: meta, scratch: scratch, undo: make([]func(), 0, room), changes: make([]Change, 0, room)}
+	const initialCap = 16
+	return &Tx{View: v, meta: meta, scratch: scratch, undo: make([]func(), 0, initialCap), changes: make([]Change, 0, initialCap)}
 }
 
-// Change says that a row was written or removed. It carries no payload: whoever cares reads the newest View, so changes may
-// be merged, doubled or late.
+// Change identifies a row that was written or removed. It carries no payload: subscribers read the
+// current View, so merged, duplicate or late changes do no harm.
 type Change struct {
 	Table Table
 	Key   string
-	Token string // of the request that asked for it; "" if the cluster did it by itself
+	Token string // idempotency token of the causing request; "" for changes by the cluster itself
 }
 
-// put writes the row as it is now. A row that is equal to the one that is there changes nothing.
-func put[R any](tx *Tx, t *table[R], row *R) {
+// putRow writes the current value of row to the table. Writing an identical row is a no-op.
+func putRow[R any](tx *Tx, t *table[R], row *R) {
 	key := t.key(row)
 	*tx.scratch = t.layout.append((*tx.scratch)[:0], reflect.ValueOf(row).Elem())
-	write(tx, t, key, packed.Pack(key, *tx.scratch), row)
+	writeEntry(tx, t, key, packed.Pack(key, *tx.scratch), row)
 }
 
-// remove deletes the row; it is nothing if there is none.
-func remove[R any](tx *Tx, t *table[R], key string) { write(tx, t, key, "", nil) }
+// removeRow deletes the row with the key, if it exists.
+func removeRow[R any](tx *Tx, t *table[R], key string) { writeEntry(tx, t, key, "", nil) }
 
-// write keeps the digest, and remembers how to go back.
-func write[R any](tx *Tx, t *table[R], key string, next packed.Entry, row *R) {
-	old, digest := t.replace(key, next, row), tx.digest
+// writeEntry replaces a table entry, updates the digest, and records the change and how to undo it.
+func writeEntry[R any](tx *Tx, t *table[R], key string, next packed.Entry, row *R) {
+	old, digest := t.replaceEntry(key, next, row), tx.digest
 	if old == next {
 		return
 	}
 	if t.owner != nil && tx.running.len() > 0 {
 		if row == nil {
-			row = &t.unpack(old).row
+			row = &t.decodeEntry(old).row
 		}
-		tx.touch(t.owner(row))
+		tx.markTasksDirty(t.owner(row))
 	}
 	for _, e := range [...]packed.Entry{old, next} {
 		if e != "" {
@@ -66,61 +66,65 @@ func write[R any](tx *Tx, t *table[R], key string, next packed.Entry, row *R) {
 			tx.digest ^= rowHash(t.name, key, data)
 		}
 	}
-	old = packed.Entry(strings.Clone(string(old))) // or a command with many rows would keep a page alive for each
+	// Copy the entry, or a command that writes many rows would keep a page alive for each.
+	old = packed.Entry(strings.Clone(string(old)))
 	tx.undo = append(tx.undo, func() {
 		var row *R
 		if old != "" {
-			row = &t.unpack(old).row
+			row = &t.decodeEntry(old).row
 		}
-		t.replace(key, old, row)
+		t.replaceEntry(key, old, row)
 		tx.digest = digest
 	})
 	tx.changes = append(tx.changes, Change{t.name, key, tx.meta.Token})
 }
 
-// rowHash is a row's part in the digest. The separators keep ("ab", "c") apart from ("a", "bc").
+// rowHash returns a row's contribution to the digest. The separators distinguish ("ab", "c") from
+// ("a", "bc").
 func rowHash(name Table, key, data []byte) uint64 {
-	var room [512]byte
-	text := append(append(room[:0], name...), 0)
+	var buf [512]byte
+	text := append(append(buf[:0], name...), 0)
 	text = append(append(text, key...), 0)
 	return xxhash.Sum64(append(text, data...))
 }
 
-// wake names the replicas of a share as changed, whose rows are not: what they are served with depends on the share's.
-func (tx *Tx) wake(id cairn.ShareID) {
+// wakeReplicas reports the share's replicas as changed without writing their rows. Their actors
+// then pick up a change to another row that they depend on.
+func (tx *Tx) wakeReplicas(id cairn.ShareID) {
 	for r := range tx.ReplicasOf(id) {
 		tx.changes = append(tx.changes, Change{TableReplicas, string(r.ID), tx.meta.Token})
 	}
 }
 
-// run applies the command and either keeps all of it or nothing.
-func (tx *Tx) run(c Command) Result {
+// runCommand applies the command atomically. If its idempotency token is known, it returns the
+// recorded result instead.
+func (tx *Tx) runCommand(c Command) Result {
 	result := Result{Index: tx.index}
 	if done := tx.requests.get(tx.meta.Token); done != nil {
-		if result.Err = done.match(tx.meta, c); result.Err == nil {
+		if result.Err = done.checkIsRetry(tx.meta, c); result.Err == nil {
 			result.ID, result.Task, result.Replayed = done.ID, done.Task, true
 		}
 		return result
 	}
-	hadTenancy := tx.knows(tenancyVersion)
-	result.Err = tx.attempt(func() (err error) {
-		result.ID, err = tx.applyTracked(c)
+	hadTenancy := tx.hasVersion(tenancyVersion)
+	result.Err = tx.withSavepoint(func() (err error) {
+		result.ID, err = tx.applyWithTask(c)
 		return err
 	})
 	if result.Err != nil {
 		return Result{Index: tx.index, Err: result.Err}
 	}
-	if !hadTenancy && tx.knows(tenancyVersion) { // the last older node was upgraded, removed or lost
-		tx.separateLogins()
+	if !hadTenancy && tx.hasVersion(tenancyVersion) { // The last older node was upgraded, removed or lost.
+		tx.deduplicateLogins()
 	}
-	tx.settleTasks()
+	tx.endFinishedTasks()
 	result.Each, result.Task = tx.each, tx.task
-	tx.remember(c, result.ID)
+	tx.recordRequest(c, result.ID)
 	return result
 }
 
-// attempt takes back what change has written if it fails.
-func (tx *Tx) attempt(change func() error) error {
+// withSavepoint runs change, and undoes its writes if it returns an error.
+func (tx *Tx) withSavepoint(change func() error) error {
 	undo, changes := len(tx.undo), len(tx.changes)
 	err := change()
 	if err == nil {
@@ -133,17 +137,17 @@ func (tx *Tx) attempt(change func() error) error {
 	return err
 }
 
-// cause wraps a sentinel with what a person has to know.
-func cause(sentinel error, format string, args ...any) error {
+// wrapf returns an error that prefixes sentinel with a formatted message.
+func wrapf(sentinel error, format string, args ...any) error {
 	return fmt.Errorf("%s: %w", fmt.Sprintf(format, args...), sentinel)
 }
 
-// missing says that there is no such object.
-func missing[ID ~string](kind cairn.Kind, id ID) error {
+// notFoundError returns the error for an object that does not exist.
+func notFoundError[ID ~string](kind cairn.Kind, id ID) error {
 	return cairn.CauseNoSuchObject.Wrap(fmt.Errorf("%s %q: %w", kind, string(id), cairn.ErrNotFound), kind, id)
 }
 
-// plural renders "1 snapshot" or "3 snapshots".
+// plural formats a count with its noun, such as "1 snapshot" or "3 snapshots".
 func plural(n int, one, many string) string {
 	if n == 1 {
 		return "1 " + one

@@ -7,10 +7,10 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// CreateType makes a share type. It succeeds again for the same type.
+// CreateType creates a share type. It is idempotent for an identical type.
 type CreateType struct{ Type cairn.ShareType }
 
-// DeleteType removes a share type that no share has.
+// DeleteType deletes a share type that no share uses.
 type DeleteType struct{ Name string }
 
 func (*CreateType) op() Op           { return OpCreateType }
@@ -26,16 +26,16 @@ func (c *CreateType) apply(tx *Tx) (string, error) {
 	}
 	row.CreatedAt = tx.meta.At
 	if old := tx.OfferedType(row.Name); old != nil {
-		if field := typeDifference(old, &row); field != "" {
-			return "", cause(cairn.ErrExists, "type %s: exists with another %s", row.Name, field)
+		if field := firstDifferingField(old, &row); field != "" {
+			return "", wrapf(cairn.ErrExists, "type %s: exists with another %s", row.Name, field)
 		}
 		return row.Name, nil
 	}
-	if row.Format == cairn.FormatBlock && tx.knows(volumesVersion) && !tx.holdsVolumes() {
-		return "", cause(cairn.ErrNotSupported, "type %s: format block: no pool of this cluster holds volumes", row.Name)
+	if row.Format == cairn.FormatBlock && tx.hasVersion(volumesVersion) && !tx.hasVolumePool() {
+		return "", wrapf(cairn.ErrNotSupported, "type %s: format block: no pool of this cluster holds volumes", row.Name)
 	}
-	put(tx, tx.types, &row)
-	tx.event("type.created", "", cairn.Ref{Kind: cairn.KindType, Name: row.Name}, row.Name)
+	putRow(tx, tx.types, &row)
+	tx.emitEvent("type.created", "", cairn.Ref{Kind: cairn.KindType, Name: row.Name}, row.Name)
 	return row.Name, nil
 }
 
@@ -48,25 +48,25 @@ func checkType(tx *Tx, t *cairn.ShareType) error {
 	}
 	switch {
 	case t.Format != cairn.FormatFiles && t.Format != cairn.FormatBlock:
-		return cause(cairn.ErrInvalid, "type %s: format %q: want files or block", t.Name, t.Format)
+		return wrapf(cairn.ErrInvalid, "type %s: format %q: want files or block", t.Name, t.Format)
 	case t.Replication != cairn.ReplicationNone && t.Replication != cairn.ReplicationReadable && t.Replication != cairn.ReplicationDR:
-		return cause(cairn.ErrInvalid, "type %s: replication %q: want readable or dr", t.Name, t.Replication)
+		return wrapf(cairn.ErrInvalid, "type %s: replication %q: want readable or dr", t.Name, t.Replication)
 	case t.Failover != "" && t.Failover != cairn.FailoverManual && t.Failover != cairn.FailoverAuto:
-		return cause(cairn.ErrInvalid, "type %s: failover %q: want auto or manual", t.Name, t.Failover)
+		return wrapf(cairn.ErrInvalid, "type %s: failover %q: want auto or manual", t.Name, t.Failover)
 	case t.Failover == cairn.FailoverAuto && t.Replication == cairn.ReplicationNone:
-		return cause(cairn.ErrInvalid, "type %s: automatic failover needs replication", t.Name)
+		return wrapf(cairn.ErrInvalid, "type %s: automatic failover needs replication", t.Name)
 	case t.MaxRPO < 0 || t.MaxRPO > 0 && t.Failover != cairn.FailoverAuto:
-		return cause(cairn.ErrInvalid, "type %s: max_rpo: want a time for automatic failover", t.Name)
+		return wrapf(cairn.ErrInvalid, "type %s: max_rpo: want a time for automatic failover", t.Name)
 	case t.RebuildAfter < 0 || t.RebuildAfter > 0 && t.Replication == cairn.ReplicationNone:
-		return cause(cairn.ErrInvalid, "type %s: rebuild_after: want a time, and a type with replication", t.Name)
-	case t.Replication != cairn.ReplicationNone && t.Format != cairn.FormatFiles && !tx.knows(volumesVersion):
-		return cause(cairn.ErrNotSupported, "type %s: only file shares can be replicated", t.Name)
+		return wrapf(cairn.ErrInvalid, "type %s: rebuild_after: want a time, and a type with replication", t.Name)
+	case t.Replication != cairn.ReplicationNone && t.Format != cairn.FormatFiles && !tx.hasVersion(volumesVersion):
+		return wrapf(cairn.ErrNotSupported, "type %s: only file shares can be replicated", t.Name)
 	case t.Replication == cairn.ReplicationReadable && t.Format != cairn.FormatFiles:
-		return cause(cairn.ErrNotSupported, "type %s: standbys of a volume cannot be read; use replication dr", t.Name)
+		return wrapf(cairn.ErrNotSupported, "type %s: standbys of a volume cannot be read; use replication dr", t.Name)
 	case (t.Clone || t.Revert || t.MountSnapshots) && !t.Snapshots:
-		return cause(cairn.ErrInvalid, "type %s: clone, revert and mounted snapshots need snapshots", t.Name)
+		return wrapf(cairn.ErrInvalid, "type %s: clone, revert and mounted snapshots need snapshots", t.Name)
 	case t.MountSnapshots && t.Format != cairn.FormatFiles:
-		return cause(cairn.ErrInvalid, "type %s: only snapshots of file shares can be mounted", t.Name)
+		return wrapf(cairn.ErrInvalid, "type %s: only snapshots of file shares can be mounted", t.Name)
 	}
 	if err := checkText("driver", t.Driver, maxMetadataKey, false); err != nil {
 		return err
@@ -74,13 +74,13 @@ func checkType(tx *Tx, t *cairn.ShareType) error {
 	if _, err := cairn.BinTime(t.Specs); err != nil {
 		return fmt.Errorf("type %s: %w", t.Name, err)
 	}
-	if _, err := cairn.ParseRate(t.Specs); err != nil && t.Format == cairn.FormatBlock && tx.knows(volumesVersion) {
+	if _, err := cairn.ParseRate(t.Specs); err != nil && t.Format == cairn.FormatBlock && tx.hasVersion(volumesVersion) {
 		return fmt.Errorf("type %s: %w", t.Name, err)
 	}
 	return checkMetadata(t.Specs)
 }
 
-func typeDifference(a, b *cairn.ShareType) string {
+func firstDifferingField(a, b *cairn.ShareType) string {
 	switch {
 	case a.Format != b.Format:
 		return "format"
@@ -96,16 +96,16 @@ func typeDifference(a, b *cairn.ShareType) string {
 	return ""
 }
 
-// OffersReplicas reports whether shares of the type can have standbys. The types that every cluster starts with offer everything that
-// pools can, and its row is from before they could feed standbys; so there it is up to the pools, and a share with one replica needs
-// none that can.
+// OffersReplicas reports whether shares of the type can have standbys. The default types offer
+// every feature of their pools, but their rows predate replication. For them the pools decide, and
+// a share with a single replica needs no pool that can replicate.
 func (v *View) OffersReplicas(t *cairn.ShareType) bool {
 	if t.Replication != cairn.ReplicationNone {
 		return true
 	}
-	for _, first := range []cairn.ShareType{firstType(), firstVolumeType()} {
-		if t.Name == first.Name && t.Description == first.Description && typeDifference(t, &first) == "" {
-			return v.knows(replicasVersion)
+	for _, first := range []cairn.ShareType{defaultShareType(), defaultVolumeType()} {
+		if t.Name == first.Name && t.Description == first.Description && firstDifferingField(t, &first) == "" {
+			return v.hasVersion(replicasVersion)
 		}
 	}
 	return false
@@ -114,7 +114,7 @@ func (v *View) OffersReplicas(t *cairn.ShareType) bool {
 func (c *DeleteType) apply(tx *Tx) (string, error) {
 	old := tx.OfferedType(c.Name)
 	if old == nil {
-		return "", missing(cairn.KindType, c.Name)
+		return "", notFoundError(cairn.KindType, c.Name)
 	}
 	users := 0
 	for s := range tx.Shares("") {
@@ -128,25 +128,25 @@ func (c *DeleteType) apply(tx *Tx) (string, error) {
 		}
 	}
 	if users > 0 {
-		return "", cause(cairn.ErrInUse, "type %s: %s", c.Name, plural(users, "share has it", "shares have it"))
+		return "", wrapf(cairn.ErrInUse, "type %s: %s", c.Name, plural(users, "share has it", "shares have it"))
 	}
 	row := *old
 	row.Retired = true
-	put(tx, tx.types, &row)
-	tx.forgetType(c.Name)
-	tx.event("type.deleted", "", cairn.Ref{Kind: cairn.KindType, Name: c.Name}, c.Name)
+	putRow(tx, tx.types, &row)
+	tx.dropTypeIfUnused(c.Name)
+	tx.emitEvent("type.deleted", "", cairn.Ref{Kind: cairn.KindType, Name: c.Name}, c.Name)
 	return c.Name, nil
 }
 
-// forgetType removes a deleted type when no share in the recycle bin has it any more.
-func (tx *Tx) forgetType(name string) {
+// dropTypeIfUnused removes the row of a deleted type once no share in the recycle bin uses it.
+func (tx *Tx) dropTypeIfUnused(name string) {
 	if t := tx.Type(name); t == nil || !t.Retired {
 		return
 	}
-	for s := range tx.shares.all("") {
+	for s := range tx.shares.scan("") {
 		if s.Type == name {
 			return
 		}
 	}
-	remove(tx, tx.types, name)
+	removeRow(tx, tx.types, name)
 }

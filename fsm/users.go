@@ -2,7 +2,8 @@ package fsm
 
 import "github.com/cairn-storage/cairn"
 
-// CreateUser records a client certificate. For a user that exists with the same role and project it is a renewal.
+// CreateUser records a user and its client certificate. For an existing user with the same role and
+// project, it records a renewed certificate.
 type CreateUser struct{ User cairn.User }
 
 // DeleteUser revokes a user's certificate, API tokens and roles.
@@ -23,15 +24,15 @@ func (c *CreateUser) apply(tx *Tx) (string, error) {
 	ref := cairn.Ref{Kind: cairn.KindUser, Name: row.Name}
 	if old := tx.User(row.Name); old != nil {
 		if old.Role != row.Role || old.Project != row.Project {
-			return "", cause(cairn.ErrExists, "user %s: exists with role %s and project %q", row.Name, old.Role, old.Project)
+			return "", wrapf(cairn.ErrExists, "user %s: exists with role %s and project %q", row.Name, old.Role, old.Project)
 		}
 		row.CreatedAt = old.CreatedAt
-		put(tx, tx.users, &row)
-		tx.event("user.renewed", row.Project, ref, row.Name)
+		putRow(tx, tx.users, &row)
+		tx.emitEvent("user.renewed", row.Project, ref, row.Name)
 		return row.Name, nil
 	}
-	put(tx, tx.users, &row)
-	tx.event("user.created", row.Project, ref, row.Name, row.Role)
+	putRow(tx, tx.users, &row)
+	tx.emitEvent("user.created", row.Project, ref, row.Name, row.Role)
 	return row.Name, nil
 }
 
@@ -42,15 +43,15 @@ func checkUser(u *cairn.User) error {
 	switch u.Role {
 	case cairn.UserAdmin, cairn.UserOperator:
 		if u.Project != "" {
-			return cause(cairn.ErrInvalid, "user %s: role %s is for every project", u.Name, u.Role)
+			return wrapf(cairn.ErrInvalid, "user %s: role %s is for every project", u.Name, u.Role)
 		}
 	case cairn.UserMember:
 		if u.Project == "" {
-			return cause(cairn.ErrInvalid, "user %s: role %s needs a project", u.Name, u.Role)
+			return wrapf(cairn.ErrInvalid, "user %s: role %s needs a project", u.Name, u.Role)
 		}
 	case cairn.UserReader:
 	default:
-		return cause(cairn.ErrInvalid, "user %s: role %q: want admin, operator, member or reader", u.Name, u.Role)
+		return wrapf(cairn.ErrInvalid, "user %s: role %q: want admin, operator, member or reader", u.Name, u.Role)
 	}
 	if u.Project == "" {
 		return nil
@@ -61,7 +62,7 @@ func checkUser(u *cairn.User) error {
 func (c *DeleteUser) apply(tx *Tx) (string, error) {
 	user := tx.User(c.Name)
 	if user == nil {
-		return "", missing(cairn.KindUser, c.Name)
+		return "", notFoundError(cairn.KindUser, c.Name)
 	}
 	if user.Role == cairn.UserAdmin {
 		admins := 0
@@ -71,11 +72,11 @@ func (c *DeleteUser) apply(tx *Tx) (string, error) {
 			}
 		}
 		if admins == 1 {
-			return "", cause(cairn.ErrPrecondition, "user %s: is the last administrator; create another one first", c.Name)
+			return "", wrapf(cairn.ErrPrecondition, "user %s: is the last administrator; create another one first", c.Name)
 		}
 	}
-	tx.removeAccessOf(c.Name)
-	remove(tx, tx.users, c.Name)
-	tx.event("user.deleted", user.Project, cairn.Ref{Kind: cairn.KindUser, Name: c.Name}, c.Name)
+	tx.removeTokensAndGrants(c.Name)
+	removeRow(tx, tx.users, c.Name)
+	tx.emitEvent("user.deleted", user.Project, cairn.Ref{Kind: cairn.KindUser, Name: c.Name}, c.Name)
 	return c.Name, nil
 }

@@ -9,89 +9,92 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// verbs is the language of the stories. Identifiers are made from names: share backups is s-backups with replica r-backups.
+// verbs maps the verbs of story scripts to their command builders. Identifiers derive from names:
+// the share "backups" is s-backups, with the replica r-backups.
 var verbs = map[string]func(*story, *args) Command{
 	"init": func(s *story, a *args) Command {
 		return &InitCluster{
-			Cluster: cairn.Cluster{ID: cairn.ClusterID(a.value("id", "c1")), Name: a.at(0), CAFingerprint: "ab"},
-			Admin:   cairn.User{Name: a.value("admin", "alice"), Role: cairn.UserRole(a.value("role", "admin")), Serial: "01"},
+			Cluster: cairn.Cluster{ID: cairn.ClusterID(a.takeValue("id", "c1")), Name: a.positional(0), CAFingerprint: "ab"},
+			Admin:   cairn.User{Name: a.takeValue("admin", "alice"), Role: cairn.UserRole(a.takeValue("role", "admin")), Serial: "01"},
 		}
 	},
 	"checkpoint": func(s *story, a *args) Command {
-		c := &Checkpoint{PrevIndex: uint64(a.number("prev")), PrevDigest: uint64(a.number("digest"))}
-		if a.flag("honest") {
+		c := &Checkpoint{PrevIndex: uint64(a.takeInt("prev")), PrevDigest: uint64(a.takeInt("digest"))}
+		if a.hasFlag("honest") {
 			c.PrevIndex, c.PrevDigest = s.m.LastCheckpoint()
 		}
 		return c
 	},
 	"token": func(s *story, a *args) Command {
 		return &CreateJoinToken{cairn.JoinToken{
-			ID: cairn.TokenID(a.at(0)), Node: cairn.NodeID(a.at(1)), Name: a.value("name", a.at(1)),
-			SecretHash: hashOf(a.value("secret", "sesame")), ExpiresAt: a.number("expires") * second, Rejoin: a.flag("rejoin"),
+			ID: cairn.TokenID(a.positional(0)), Node: cairn.NodeID(a.positional(1)), Name: a.takeValue("name", a.positional(1)),
+			SecretHash: hashOf(a.takeValue("secret", "sesame")), ExpiresAt: a.takeInt("expires") * second, Rejoin: a.hasFlag("rejoin"),
 		}}
 	},
 	"use-token": func(s *story, a *args) Command {
-		return &ConsumeJoinToken{cairn.TokenID(a.at(0)), hashOf(a.value("secret", "sesame")), hashOf(a.value("key", "key"))}
+		return &ConsumeJoinToken{cairn.TokenID(a.positional(0)), hashOf(a.takeValue("secret", "sesame")), hashOf(a.takeValue("key", "key"))}
 	},
-	"delete-token": func(s *story, a *args) Command { return &DeleteJoinToken{cairn.TokenID(a.at(0))} },
+	"delete-token": func(s *story, a *args) Command { return &DeleteJoinToken{cairn.TokenID(a.positional(0))} },
 	"node": func(s *story, a *args) Command {
 		return &RegisterNode{Node: cairn.Node{
-			ID: cairn.NodeID(a.at(0)), Name: a.value("name", a.at(0)), Address: a.value("address", a.at(0)+":7451"),
-			HTTPAddress: a.at(0) + ":7452", Zone: a.value("zone", ""), CommandVersion: uint32(a.size(a.value("version", "1"))),
-			Incarnation: a.number("incarnation") * second,
-		}, Forgot: uint64(a.number("forgot"))}
+			ID: cairn.NodeID(a.positional(0)), Name: a.takeValue("name", a.positional(0)), Address: a.takeValue("address", a.positional(0)+":7451"),
+			HTTPAddress: a.positional(0) + ":7452", Zone: a.takeValue("zone", ""), CommandVersion: uint32(a.parseSize(a.takeValue("version", "1"))),
+			Incarnation: a.takeInt("incarnation") * second,
+		}, Forgot: uint64(a.takeInt("forgot"))}
 	},
 	"node-state": func(s *story, a *args) Command {
-		return &SetNodeState{cairn.NodeID(a.at(0)), cairn.NodeState(a.at(1)), a.flag("lost")}
+		return &SetNodeState{cairn.NodeID(a.positional(0)), cairn.NodeState(a.positional(1)), a.hasFlag("lost")}
 	},
-	"drain":       func(s *story, a *args) Command { return &DrainNode{cairn.NodeID(a.at(0)), true} },
-	"undrain":     func(s *story, a *args) Command { return &DrainNode{cairn.NodeID(a.at(0)), false} },
-	"remove-node": func(s *story, a *args) Command { return &RemoveNode{cairn.NodeID(a.at(0)), a.flag("force")} },
-	"pools":       (*story).pools,
-	"freeze":      func(s *story, a *args) Command { return &FreezePool{cairn.PoolID(a.at(0)), true} },
-	"thaw":        func(s *story, a *args) Command { return &FreezePool{cairn.PoolID(a.at(0)), false} },
-	"fill":        func(s *story, a *args) Command { return &ReportFill{cairn.PoolID(a.at(0)), a.number("percent")} },
+	"drain":       func(s *story, a *args) Command { return &DrainNode{cairn.NodeID(a.positional(0)), true} },
+	"undrain":     func(s *story, a *args) Command { return &DrainNode{cairn.NodeID(a.positional(0)), false} },
+	"remove-node": func(s *story, a *args) Command { return &RemoveNode{cairn.NodeID(a.positional(0)), a.hasFlag("force")} },
+	"pools":       (*story).buildRegisterPools,
+	"freeze":      func(s *story, a *args) Command { return &FreezePool{cairn.PoolID(a.positional(0)), true} },
+	"thaw":        func(s *story, a *args) Command { return &FreezePool{cairn.PoolID(a.positional(0)), false} },
+	"fill": func(s *story, a *args) Command {
+		return &ReportFill{cairn.PoolID(a.positional(0)), a.takeInt("percent")}
+	},
 	"create-user": func(s *story, a *args) Command {
 		return &CreateUser{cairn.User{
-			Name: a.at(0), Role: cairn.UserRole(a.at(1)), Project: cairn.ProjectID(a.value("project", "")), Serial: a.value("serial", "02"),
-			ExpiresAt: a.number("expires") * second,
+			Name: a.positional(0), Role: cairn.UserRole(a.positional(1)), Project: cairn.ProjectID(a.takeValue("project", "")), Serial: a.takeValue("serial", "02"),
+			ExpiresAt: a.takeInt("expires") * second,
 		}}
 	},
 	"grant": func(_ *story, a *args) Command {
-		return &GrantRole{cairn.Grant{User: a.at(0), Project: cairn.ProjectID(a.at(1)), Role: cairn.UserRole(a.at(2))}}
+		return &GrantRole{cairn.Grant{User: a.positional(0), Project: cairn.ProjectID(a.positional(1)), Role: cairn.UserRole(a.positional(2))}}
 	},
-	"revoke": func(_ *story, a *args) Command { return &RevokeRole{a.at(0), cairn.ProjectID(a.at(1))} },
+	"revoke": func(_ *story, a *args) Command { return &RevokeRole{a.positional(0), cairn.ProjectID(a.positional(1))} },
 	"create-api-token": func(s *story, a *args) Command {
-		c := newAPIToken(s.m.View(), a.at(0), a.at(1))
-		c.Token.ID, c.Token.Parent = cairn.TokenID(a.value("id", a.at(1))), cairn.TokenID(a.value("parent", ""))
-		c.Token.Project, c.Token.ExpiresAt = cairn.ProjectID(a.value("project", "")), a.number("expires")*second
+		c := newAPIToken(s.m.View(), a.positional(0), a.positional(1))
+		c.Token.ID, c.Token.Parent = cairn.TokenID(a.takeValue("id", a.positional(1))), cairn.TokenID(a.takeValue("parent", ""))
+		c.Token.Project, c.Token.ExpiresAt = cairn.ProjectID(a.takeValue("project", "")), a.takeInt("expires")*second
 		return c
 	},
-	"delete-api-token": func(_ *story, a *args) Command { return &DeleteAPIToken{cairn.TokenID(a.at(0))} },
-	"delete-user":      func(s *story, a *args) Command { return &DeleteUser{a.at(0)} },
+	"delete-api-token": func(_ *story, a *args) Command { return &DeleteAPIToken{cairn.TokenID(a.positional(0))} },
+	"delete-user":      func(s *story, a *args) Command { return &DeleteUser{a.positional(0)} },
 	"create-type": func(s *story, a *args) Command {
 		return &CreateType{cairn.ShareType{
-			Name: a.at(0), Format: cairn.Format(a.value("format", "files")), Driver: a.value("driver", ""),
-			Replication: cairn.ReplicationType(a.value("replication", "")), Failover: cairn.FailoverPolicy(a.value("failover", "")),
-			MaxRPO: a.number("max-rpo") * second, RebuildAfter: a.number("rebuild-after") * second,
-			Snapshots: a.flag("snapshots"), Clone: a.flag("clone"), Revert: a.flag("revert"), MountSnapshots: a.flag("mount"),
-			Specs: a.under("spec"),
+			Name: a.positional(0), Format: cairn.Format(a.takeValue("format", "files")), Driver: a.takeValue("driver", ""),
+			Replication: cairn.ReplicationType(a.takeValue("replication", "")), Failover: cairn.FailoverPolicy(a.takeValue("failover", "")),
+			MaxRPO: a.takeInt("max-rpo") * second, RebuildAfter: a.takeInt("rebuild-after") * second,
+			Snapshots: a.hasFlag("snapshots"), Clone: a.hasFlag("clone"), Revert: a.hasFlag("revert"), MountSnapshots: a.hasFlag("mount"),
+			Specs: a.takePrefixed("spec"),
 		}}
 	},
-	"delete-type": func(s *story, a *args) Command { return &DeleteType{a.at(0)} },
+	"delete-type": func(s *story, a *args) Command { return &DeleteType{a.positional(0)} },
 	"set-quota": func(s *story, a *args) Command {
-		return &SetQuota{cairn.Quota{Project: cairn.ProjectID(a.at(0)), Limits: cairn.Limits{
-			Shares: a.size(a.value("shares", "-1")), Bytes: a.size(a.value("bytes", "-1")),
-			Snapshots: a.size(a.value("snapshots", "-1")), SnapshotBytes: a.size(a.value("snapshot-bytes", "-1")),
+		return &SetQuota{cairn.Quota{Project: cairn.ProjectID(a.positional(0)), Limits: cairn.Limits{
+			Shares: a.parseSize(a.takeValue("shares", "-1")), Bytes: a.parseSize(a.takeValue("bytes", "-1")),
+			Snapshots: a.parseSize(a.takeValue("snapshots", "-1")), SnapshotBytes: a.parseSize(a.takeValue("snapshot-bytes", "-1")),
 		}}}
 	},
 	"change-quota": func(s *story, a *args) Command {
 		limit := func(key string) *int64 {
-			text := a.value(key, "")
+			text := a.takeValue(key, "")
 			if text == "" {
 				return nil
 			}
-			n := a.size(text)
+			n := a.parseSize(text)
 			return &n
 		}
 		own := func(key string) *cairn.OwnLimit {
@@ -100,49 +103,49 @@ var verbs = map[string]func(*story, *args) Command{
 				return nil
 			}
 			l := cairn.MakeOwnLimit(*n)
-			if *n == -9 { // together with shares
+			if *n == -9 { // -9 makes volumes use the same limit as shares.
 				l = 0
 			}
 			return &l
 		}
 		return &ChangeQuota{
-			cairn.ProjectID(a.at(0)), limit("shares"), limit("bytes"), limit("snapshots"), limit("snapshot-bytes"),
+			cairn.ProjectID(a.positional(0)), limit("shares"), limit("bytes"), limit("snapshots"), limit("snapshot-bytes"),
 			own("volumes"), own("volume-bytes"), own("volume-snapshots"), own("volume-snapshot-bytes"), own("records"), own("metadata"),
 		}
 	},
-	"create-share": (*story).createShare,
+	"create-share": (*story).buildCreateShare,
 	"create-fenced": func(s *story, a *args) Command {
-		address := a.value("address", "")
-		return &CreateFencedShare{Create: *s.createShare(a).(*CreateShare), Address: address}
+		address := a.takeValue("address", "")
+		return &CreateFencedShare{Create: *s.buildCreateShare(a).(*CreateShare), Address: address}
 	},
 	"create-from": func(s *story, a *args) Command {
-		from, address := cairn.ReplicaID(a.value("from", "")), a.value("address", "")
-		return &CreateFromSnapshot{CreateFencedShare{*s.createShare(a).(*CreateShare), address}, from}
+		from, address := cairn.ReplicaID(a.takeValue("from", "")), a.takeValue("address", "")
+		return &CreateFromSnapshot{CreateFencedShare{*s.buildCreateShare(a).(*CreateShare), address}, from}
 	},
 	"create-batch": func(s *story, a *args) Command {
 		c := &CreateShares{}
 		for _, name := range a.pos {
-			c.Shares = append(c.Shares, CreateFromSnapshot{Create: CreateFencedShare{Create: *s.createShare(parseArgs(s.t, "create-share "+name)).(*CreateShare)}})
+			c.Shares = append(c.Shares, CreateFromSnapshot{Create: CreateFencedShare{Create: *s.buildCreateShare(parseArgs(s.t, "create-share "+name)).(*CreateShare)}})
 		}
 		return c
 	},
 	"set-address": func(s *story, a *args) Command {
-		return &SetServiceAddress{cairn.ShareID(a.at(0)), a.value("to", "")}
+		return &SetServiceAddress{cairn.ShareID(a.positional(0)), a.takeValue("to", "")}
 	},
 	"resize": func(s *story, a *args) Command {
-		return &ResizeShare{cairn.ShareID(a.at(0)), a.size(a.at(1)), s.task(a)}
+		return &ResizeShare{cairn.ShareID(a.positional(0)), a.parseSize(a.positional(1)), s.nextTaskID(a)}
 	},
 	"extend": func(s *story, a *args) Command {
-		return &SetSize{cairn.ShareID(a.at(0)), cairn.TaskExtend, a.size(a.at(1)), s.task(a)}
+		return &SetSize{cairn.ShareID(a.positional(0)), cairn.TaskExtend, a.parseSize(a.positional(1)), s.nextTaskID(a)}
 	},
 	"shrink": func(s *story, a *args) Command {
-		return &SetSize{cairn.ShareID(a.at(0)), cairn.TaskShrink, a.size(a.at(1)), s.task(a)}
+		return &SetSize{cairn.ShareID(a.positional(0)), cairn.TaskShrink, a.parseSize(a.positional(1)), s.nextTaskID(a)}
 	},
 	"revert": func(s *story, a *args) Command {
-		return &RevertShare{cairn.ShareID(a.at(0)), cairn.SnapshotID(a.at(1)), s.task(a)}
+		return &RevertShare{cairn.ShareID(a.positional(0)), cairn.SnapshotID(a.positional(1)), s.nextTaskID(a)}
 	},
 	"update": func(s *story, a *args) Command {
-		c := &UpdateShare{ID: cairn.ShareID(a.at(0)), SetMetadata: a.under("set")}
+		c := &UpdateShare{ID: cairn.ShareID(a.positional(0)), SetMetadata: a.takePrefixed("set")}
 		if name, ok := a.named["name"]; ok {
 			c.Name = &name
 			delete(a.named, "name")
@@ -151,144 +154,144 @@ var verbs = map[string]func(*story, *args) Command{
 			c.Description = &text
 			delete(a.named, "description")
 		}
-		if text := a.value("bootable", ""); text != "" {
+		if text := a.takeValue("bootable", ""); text != "" {
 			is := text == "yes"
 			c.Bootable = &is
 		}
-		if text := a.value("protected", ""); text != "" {
+		if text := a.takeValue("protected", ""); text != "" {
 			is := text == "yes"
 			c.Protected = &is
 		}
-		if key := a.value("remove", ""); key != "" {
+		if key := a.takeValue("remove", ""); key != "" {
 			c.RemoveMetadata = strings.Split(key, ",")
 		}
 		return c
 	},
 	"unmanage": func(s *story, a *args) Command {
-		return &UnmanageShare{cairn.ShareID(a.at(0)), s.task(a), a.value("release", "left-behind")}
+		return &UnmanageShare{cairn.ShareID(a.positional(0)), s.nextTaskID(a), a.takeValue("release", "left-behind")}
 	},
-	"cancel": func(s *story, a *args) Command { return &CancelTask{cairn.ShareID(a.at(0))} },
+	"cancel": func(s *story, a *args) Command { return &CancelTask{cairn.ShareID(a.positional(0))} },
 	"stop": func(s *story, a *args) Command {
-		return &StopTask{cairn.ShareID(a.at(0)), cairn.TaskID(a.at(1)), int64(a.number("overdue")) * second}
+		return &StopTask{cairn.ShareID(a.positional(0)), cairn.TaskID(a.positional(1)), int64(a.takeInt("overdue")) * second}
 	},
 	"create-snapshot": func(s *story, a *args) Command {
 		return &CreateSnapshot{cairn.Snapshot{
-			ID: cairn.SnapshotID(a.value("id", "p-"+a.at(1))), Share: cairn.ShareID(a.at(0)), Name: a.at(1), Metadata: a.under("meta"),
+			ID: cairn.SnapshotID(a.takeValue("id", "p-"+a.positional(1))), Share: cairn.ShareID(a.positional(0)), Name: a.positional(1), Metadata: a.takePrefixed("meta"),
 		}}
 	},
 	"manage-snapshot": func(s *story, a *args) Command {
 		return &ManageSnapshot{cairn.Snapshot{
-			ID: cairn.SnapshotID(a.value("id", "p-"+a.at(1))), Share: cairn.ShareID(a.at(0)), Name: a.at(1),
-		}, a.value("object", "theirs")}
+			ID: cairn.SnapshotID(a.takeValue("id", "p-"+a.positional(1))), Share: cairn.ShareID(a.positional(0)), Name: a.positional(1),
+		}, a.takeValue("object", "theirs")}
 	},
-	"unmanage-snapshot": func(s *story, a *args) Command { return &UnmanageSnapshot{cairn.SnapshotID(a.at(0))} },
-	"delete-snapshot":   func(s *story, a *args) Command { return &DeleteSnapshot{cairn.SnapshotID(a.at(0))} },
+	"unmanage-snapshot": func(s *story, a *args) Command { return &UnmanageSnapshot{cairn.SnapshotID(a.positional(0))} },
+	"delete-snapshot":   func(s *story, a *args) Command { return &DeleteSnapshot{cairn.SnapshotID(a.positional(0))} },
 	"set-schedule": func(s *story, a *args) Command {
 		return &SetSchedule{
-			Share: cairn.ShareID(a.value("share", "")), Type: a.value("type", ""), Schedule: cairn.Schedule{When: a.value("when", ""), Keep: a.value("keep", "")},
+			Share: cairn.ShareID(a.takeValue("share", "")), Type: a.takeValue("type", ""), Schedule: cairn.Schedule{When: a.takeValue("when", ""), Keep: a.takeValue("keep", "")},
 		}
 	},
 	"start-backup": func(s *story, a *args) Command {
-		return &StartBackup{cairn.NodeID(a.value("node", "")), cairn.ShareID(a.at(0)), s.task(a), a.value("to", "offsite")}
+		return &StartBackup{cairn.NodeID(a.takeValue("node", "")), cairn.ShareID(a.positional(0)), s.nextTaskID(a), a.takeValue("to", "offsite")}
 	},
 	"start-restore": func(s *story, a *args) Command {
-		final, fallback := a.size(a.value("final", "10GiB")), a.size(a.value("fallback", "0"))
-		return &StartRestore{CreateFencedShare{Create: *s.createShare(a).(*CreateShare)}, s.task(a), "offsite", "b1", final, fallback}
+		final, fallback := a.parseSize(a.takeValue("final", "10GiB")), a.parseSize(a.takeValue("fallback", "0"))
+		return &StartRestore{CreateFencedShare{Create: *s.buildCreateShare(a).(*CreateShare)}, s.nextTaskID(a), "offsite", "b1", final, fallback}
 	},
 	"start-attempt": func(_ *story, a *args) Command {
-		return &StartAttempt{cairn.NodeID(a.value("node", "n1")), cairn.TaskID(a.at(0)), a.size(a.at(1))}
+		return &StartAttempt{cairn.NodeID(a.takeValue("node", "n1")), cairn.TaskID(a.positional(0)), a.parseSize(a.positional(1))}
 	},
 	"end-attempt": func(_ *story, a *args) Command {
 		return &EndAttempt{
-			Node: cairn.NodeID(a.value("node", "n1")), Task: cairn.TaskID(a.at(0)), Attempt: a.size(a.at(1)),
-			Fault: faultFrom(a.value("fault", "")), Retry: a.flag("retry"), Saved: cairn.BackupResult{ID: a.value("saved", "")},
+			Node: cairn.NodeID(a.takeValue("node", "n1")), Task: cairn.TaskID(a.positional(0)), Attempt: a.parseSize(a.positional(1)),
+			Fault: parseFault(a.takeValue("fault", "")), Retry: a.hasFlag("retry"), Saved: cairn.BackupResult{ID: a.takeValue("saved", "")},
 		}
 	},
 	"plan-backups": func(s *story, a *args) Command {
-		return &PlanBackups{cairn.ShareID(a.at(0)), cairn.BackupPlan{When: a.value("when", ""), Keep: a.value("keep", ""), Repository: a.value("to", "")}}
+		return &PlanBackups{cairn.ShareID(a.positional(0)), cairn.BackupPlan{When: a.takeValue("when", ""), Keep: a.takeValue("keep", ""), Repository: a.takeValue("to", "")}}
 	},
 	"cut-scheduled": func(s *story, a *args) Command {
 		return &CutScheduled{
-			cairn.NodeID(a.value("node", "n1")), cairn.Snapshot{ID: cairn.SnapshotID("p-" + a.at(1)), Share: cairn.ShareID(a.at(0)), Name: a.at(1)},
-			int64(a.size(a.value("after", "0"))) * second,
+			cairn.NodeID(a.takeValue("node", "n1")), cairn.Snapshot{ID: cairn.SnapshotID("p-" + a.positional(1)), Share: cairn.ShareID(a.positional(0)), Name: a.positional(1)},
+			int64(a.parseSize(a.takeValue("after", "0"))) * second,
 		}
 	},
 	"expire-snapshot": func(s *story, a *args) Command {
-		return &ExpireSnapshot{cairn.NodeID(a.value("node", "n1")), cairn.SnapshotID(a.at(0))}
+		return &ExpireSnapshot{cairn.NodeID(a.takeValue("node", "n1")), cairn.SnapshotID(a.positional(0))}
 	},
 	"allow": func(s *story, a *args) Command {
-		return &AllowAccess{s.rule(a, cairn.ShareID(a.at(0)), cairn.SnapshotID(a.value("snapshot", "")), a.pos[1:])}
+		return &AllowAccess{s.buildRule(a, cairn.ShareID(a.positional(0)), cairn.SnapshotID(a.takeValue("snapshot", "")), a.pos[1:])}
 	},
-	"deny": func(s *story, a *args) Command { return &DenyAccess{cairn.RuleID(a.at(0))} },
+	"deny": func(s *story, a *args) Command { return &DenyAccess{cairn.RuleID(a.positional(0))} },
 	"reset-password": func(s *story, a *args) Command {
-		c := &ResetPassword{Rule: cairn.RuleID(a.at(0))}
-		if !a.flag("secretless") {
-			c.Secret = cairn.HashSecret([]byte{1}, "new for "+a.at(0))
+		c := &ResetPassword{Rule: cairn.RuleID(a.positional(0))}
+		if !a.hasFlag("secretless") {
+			c.Secret = cairn.HashSecret([]byte{1}, "new for "+a.positional(0))
 		}
 		return c
 	},
 	"set-access": func(s *story, a *args) Command {
-		c := &SetAccess{Share: cairn.ShareID(a.at(0)), Snapshot: cairn.SnapshotID(a.value("snapshot", ""))}
+		c := &SetAccess{Share: cairn.ShareID(a.positional(0)), Snapshot: cairn.SnapshotID(a.takeValue("snapshot", ""))}
 		for _, rule := range a.pos[1:] {
-			c.Rules = append(c.Rules, s.rule(a, c.Share, c.Snapshot, strings.Split(rule, ",")))
+			c.Rules = append(c.Rules, s.buildRule(a, c.Share, c.Snapshot, strings.Split(rule, ",")))
 		}
 		return c
 	},
-	"report":  (*story).report,
-	"reports": (*story).reports,
+	"report":  (*story).buildReport,
+	"reports": (*story).buildReportBatch,
 	"add-replica": func(s *story, a *args) Command {
-		return &AddReplica{cairn.ShareID(a.at(0)), Placement{cairn.ReplicaID(a.at(1)), cairn.PoolID(a.at(2))}}
+		return &AddReplica{cairn.ShareID(a.positional(0)), Placement{cairn.ReplicaID(a.positional(1)), cairn.PoolID(a.positional(2))}}
 	},
 	"remove-replica": func(s *story, a *args) Command {
-		return &RemoveReplica{cairn.ReplicaID(a.at(0)), a.flag("force")}
+		return &RemoveReplica{cairn.ReplicaID(a.positional(0)), a.hasFlag("force")}
 	},
-	"resync": func(s *story, a *args) Command { return &ResyncReplica{cairn.ReplicaID(a.at(0))} },
+	"resync": func(s *story, a *args) Command { return &ResyncReplica{cairn.ReplicaID(a.positional(0))} },
 	"mark-corrupt": func(s *story, a *args) Command {
-		c := &MarkCorrupt{Replica: cairn.ReplicaID(a.at(0)), Finding: "it differs"}
+		c := &MarkCorrupt{Replica: cairn.ReplicaID(a.positional(0)), Finding: "it differs"}
 		if r := s.m.View().Replica(c.Replica); r != nil {
-			c.Node, c.Epoch = r.Node, r.Epoch-uint64(a.number("epochs-behind"))
+			c.Node, c.Epoch = r.Node, r.Epoch-uint64(a.takeInt("epochs-behind"))
 		}
 		return c
 	},
 	"promote": func(s *story, a *args) Command {
-		return &PromoteShare{cairn.ShareID(a.at(0)), cairn.ReplicaID(a.at(1)), s.task(a)}
+		return &PromoteShare{cairn.ShareID(a.positional(0)), cairn.ReplicaID(a.positional(1)), s.nextTaskID(a)}
 	},
 	"move": func(s *story, a *args) Command {
 		return &MoveShare{
-			Share: cairn.ShareID(a.at(0)), Task: s.task(a), From: cairn.ReplicaID(a.at(1)), To: Placement{cairn.ReplicaID(a.at(2)), cairn.PoolID(a.at(3))}, Held: a.flag("held"), Lost: a.flag("lost"),
+			Share: cairn.ShareID(a.positional(0)), Task: s.nextTaskID(a), From: cairn.ReplicaID(a.positional(1)), To: Placement{cairn.ReplicaID(a.positional(2)), cairn.PoolID(a.positional(3))}, Held: a.hasFlag("held"), Lost: a.hasFlag("lost"),
 		}
 	},
 	"cut-over": func(s *story, a *args) Command {
-		return &CutOver{Share: cairn.ShareID(a.at(0)), Move: cairn.TaskID(a.at(1))}
+		return &CutOver{Share: cairn.ShareID(a.positional(0)), Move: cairn.TaskID(a.positional(1))}
 	},
 	"advance-move": func(s *story, a *args) Command {
-		return &AdvanceMove{Node: cairn.NodeID(a.at(0)), Share: cairn.ShareID(a.at(1)), Move: cairn.TaskID(a.at(2)), Promotion: s.task(a)}
+		return &AdvanceMove{Node: cairn.NodeID(a.positional(0)), Share: cairn.ShareID(a.positional(1)), Move: cairn.TaskID(a.positional(2)), Promotion: s.nextTaskID(a)}
 	},
-	"failover": (*story).failover,
+	"failover": (*story).buildFailover,
 	"give-way": func(s *story, a *args) Command {
 		to := *a
 		to.pos = a.pos[1:]
-		return &GiveWay{Node: cairn.NodeID(a.at(0)), To: s.failover(&to).(*FailoverShares).Failovers[0]}
+		return &GiveWay{Node: cairn.NodeID(a.positional(0)), To: s.buildFailover(&to).(*FailoverShares).Failovers[0]}
 	},
 	"put-aside": func(s *story, a *args) Command {
 		c := &PutAside{
-			Node: cairn.NodeID(a.at(0)), Replica: cairn.ReplicaID(a.at(1)), Epoch: uint64(a.size(a.value("epoch", "1"))),
-			Keep: cairn.Keep{Snapshot: cairn.SnapshotID(a.value("keep", "")), Base: cairn.SnapshotID(a.value("base", ""))},
+			Node: cairn.NodeID(a.positional(0)), Replica: cairn.ReplicaID(a.positional(1)), Epoch: uint64(a.parseSize(a.takeValue("epoch", "1"))),
+			Keep: cairn.Keep{Snapshot: cairn.SnapshotID(a.takeValue("keep", "")), Base: cairn.SnapshotID(a.takeValue("base", ""))},
 		}
 		return c
 	},
 }
 
-func shareIDs(names []string) (ids []cairn.ShareID) {
+func toShareIDs(names []string) (ids []cairn.ShareID) {
 	for _, name := range names {
 		ids = append(ids, cairn.ShareID(name))
 	}
 	return ids
 }
 
-// failover reads "share:replica", with options such as ":sync~y1:window~3:keep~k1:epoch~2:forced". The epoch is by default
-// the share's: what a leader that has just asked would say.
-func (s *story) failover(a *args) Command {
+// buildFailover parses "share:replica", with options such as
+// ":sync~y1:window~3:keep~k1:epoch~2:forced". The epoch defaults to the share's current one.
+func (s *story) buildFailover(a *args) Command {
 	c := &FailoverShares{}
 	for _, text := range a.pos {
 		parts := strings.Split(text, ":")
@@ -296,19 +299,19 @@ func (s *story) failover(a *args) Command {
 		if share := s.m.View().Share(f.Share); share != nil {
 			f.Epoch = s.m.View().Replica(share.Active).Epoch
 		}
-		f.Keep = cairn.SnapshotID("kept-by-" + string(f.Share) + "-" + countText(int64(f.Epoch)))
+		f.Keep = cairn.SnapshotID("kept-by-" + string(f.Share) + "-" + formatCount(int64(f.Epoch)))
 		for _, option := range parts[2:] {
 			switch key, value, _ := strings.Cut(option, "~"); key {
 			case "sync":
 				f.Snapshot = cairn.SnapshotID(value)
 			case "window":
-				f.Window = a.size(value) * second
+				f.Window = a.parseSize(value) * second
 			case "keep":
 				f.Keep = cairn.SnapshotID(value)
 			case "back":
 				f.Back = cairn.Keep{Snapshot: "newer-of-" + cairn.SnapshotID(f.Share), Base: cairn.SnapshotID(value)}
 			case "epoch":
-				f.Epoch = uint64(a.size(value))
+				f.Epoch = uint64(a.parseSize(value))
 			case "forced":
 				f.Forced = true
 			default:
@@ -320,47 +323,47 @@ func (s *story) failover(a *args) Command {
 	return c
 }
 
-func (s *story) task(a *args) cairn.TaskID {
+func (s *story) nextTaskID(a *args) cairn.TaskID {
 	s.tasks++
-	return cairn.TaskID(a.value("task", "t"+countText(int64(s.tasks))))
+	return cairn.TaskID(a.takeValue("task", "t"+formatCount(int64(s.tasks))))
 }
 
-func (s *story) rule(a *args, share cairn.ShareID, snapshot cairn.SnapshotID, words []string) cairn.AccessRule {
+func (s *story) buildRule(a *args, share cairn.ShareID, snapshot cairn.SnapshotID, words []string) cairn.AccessRule {
 	if len(words) < 3 {
 		a.t.Fatalf("%s: want kind, client and level", a.verb)
 	}
 	s.rules++
 	r := cairn.AccessRule{
-		ID: cairn.RuleID(a.value("id", "a"+countText(int64(s.rules)))), Share: share, Snapshot: snapshot,
+		ID: cairn.RuleID(a.takeValue("id", "a"+formatCount(int64(s.rules)))), Share: share, Snapshot: snapshot,
 		Kind: cairn.AccessKind(words[0]), Who: words[1], Level: cairn.AccessLevel(words[2]),
 	}
 	if r.Kind.HasSecret() && !slices.Contains(words, "secretless") {
 		r.Secret = cairn.Secret{Salt: []byte{1}, Hash: hashOf(string(r.ID))}
 	}
-	r.Initiator = a.value("initiator", "")
+	r.Initiator = a.takeValue("initiator", "")
 	return r
 }
 
-func (s *story) createShare(a *args) Command {
-	name := a.at(0)
+func (s *story) buildCreateShare(a *args) Command {
+	name := a.positional(0)
 	c := &CreateShare{
 		Share: cairn.Share{
-			ID: cairn.ShareID(a.value("id", "s-"+name)), Project: cairn.ProjectID(a.value("project", "web")), Name: name,
-			Format: cairn.Format(a.value("format", "files")), Protocol: cairn.Protocol(a.value("protocol", "webdav")),
-			Type: a.value("type", "default"), Size: a.size(a.value("size", "10GiB")),
-			Source: cairn.SnapshotID(a.value("source", "")), CopyOf: cairn.ShareID(a.value("copy-of", "")), Metadata: a.under("meta"), Description: a.value("description", ""),
+			ID: cairn.ShareID(a.takeValue("id", "s-"+name)), Project: cairn.ProjectID(a.takeValue("project", "web")), Name: name,
+			Format: cairn.Format(a.takeValue("format", "files")), Protocol: cairn.Protocol(a.takeValue("protocol", "webdav")),
+			Type: a.takeValue("type", "default"), Size: a.parseSize(a.takeValue("size", "10GiB")),
+			Source: cairn.SnapshotID(a.takeValue("source", "")), CopyOf: cairn.ShareID(a.takeValue("copy-of", "")), Metadata: a.takePrefixed("meta"), Description: a.takeValue("description", ""),
 		},
-		Replicas: []Placement{{cairn.ReplicaID(a.value("replica", "r-"+name)), cairn.PoolID(a.value("pool", "n1/fast"))}},
-		Adopt:    a.value("adopt", ""),
+		Replicas: []Placement{{cairn.ReplicaID(a.takeValue("replica", "r-"+name)), cairn.PoolID(a.takeValue("pool", "n1/fast"))}},
+		Adopt:    a.takeValue("adopt", ""),
 	}
 	if c.Adopt != "" {
-		c.Task = s.task(a)
+		c.Task = s.nextTaskID(a)
 	}
-	c.Found.Epoch = uint64(a.number("found"))
-	for _, name := range strings.FieldsFunc(a.value("snapshots", ""), func(r rune) bool { return r == ',' }) {
+	c.Found.Epoch = uint64(a.takeInt("found"))
+	for _, name := range strings.FieldsFunc(a.takeValue("snapshots", ""), func(r rune) bool { return r == ',' }) {
 		c.Found.Snapshots = append(c.Found.Snapshots, FoundSnapshot{ID: cairn.SnapshotID("p-" + name), Name: name, CutAt: second})
 	}
-	for i, pool := range strings.FieldsFunc(a.value("replicas", ""), func(r rune) bool { return r == ',' }) {
+	for i, pool := range strings.FieldsFunc(a.takeValue("replicas", ""), func(r rune) bool { return r == ',' }) {
 		if i == 0 {
 			c.Replicas[0].Pool = cairn.PoolID(pool)
 			continue
@@ -368,20 +371,21 @@ func (s *story) createShare(a *args) Command {
 		id := fmt.Sprintf("%s-%d", c.Replicas[0].ID, i+1)
 		c.Replicas = append(c.Replicas, Placement{cairn.ReplicaID(id), cairn.PoolID(pool)})
 	}
-	if a.flag("nowhere") {
+	if a.hasFlag("nowhere") {
 		c.Replicas = nil
 	}
 	return c
 }
 
-// pools reads "fast:100GiB", with options such as ":reserved~10:over~200:without~clone:proto~nfs:driver~zfs:fault~broken".
-func (s *story) pools(a *args) Command {
-	node := cairn.NodeID(a.at(0))
+// buildRegisterPools parses "fast:100GiB", with options such as
+// ":reserved~10:over~200:without~clone:proto~nfs:driver~zfs:fault~broken".
+func (s *story) buildRegisterPools(a *args) Command {
+	node := cairn.NodeID(a.positional(0))
 	c := &RegisterPools{Node: node}
 	for _, text := range a.pos[1:] {
 		parts := strings.Split(text, ":")
 		pool := cairn.Pool{
-			ID: cairn.MakePoolID(node, parts[0]), Node: node, Name: parts[0], Driver: "dir", Total: a.size(parts[1]),
+			ID: cairn.MakePoolID(node, parts[0]), Node: node, Name: parts[0], Driver: "dir", Total: a.parseSize(parts[1]),
 			OverSubscriptionPercent: 100, Protocols: []cairn.Protocol{cairn.ProtocolWebDAV},
 			Capabilities: []cairn.Capability{
 				cairn.CapAdopt, cairn.CapAdoptSnapshot, cairn.CapClone, cairn.CapReplicate, cairn.CapResize, cairn.CapRevert, cairn.CapSnapshot, cairn.CapUsage,
@@ -391,9 +395,9 @@ func (s *story) pools(a *args) Command {
 			key, value, _ := strings.Cut(option, "~")
 			switch key {
 			case "reserved":
-				pool.ReservedPercent = a.size(value)
+				pool.ReservedPercent = a.parseSize(value)
 			case "over":
-				pool.OverSubscriptionPercent = a.size(value)
+				pool.OverSubscriptionPercent = a.parseSize(value)
 			case "without":
 				pool.Capabilities = slices.DeleteFunc(pool.Capabilities, func(c cairn.Capability) bool { return string(c) == value })
 			case "with":
@@ -418,46 +422,48 @@ func (s *story) pools(a *args) Command {
 	return c
 }
 
-// report answers for the newest generation, having what is wanted, unless arguments say otherwise.
-func (s *story) report(a *args) Command {
-	c := &ReportReplica{Replica: cairn.ReplicaID(a.at(0)), Have: cairn.ReplicaHave{Presence: cairn.Presence(a.at(1))}}
+// buildReport returns a report for the current generation and desired size, unless arguments
+// override them.
+func (s *story) buildReport(a *args) Command {
+	c := &ReportReplica{Replica: cairn.ReplicaID(a.positional(0)), Have: cairn.ReplicaHave{Presence: cairn.Presence(a.positional(1))}}
 	if r := s.m.View().Replica(c.Replica); r != nil {
 		c.Node, c.Generation, c.Epoch, c.Have.Size = r.Node, r.Generation, r.Epoch, r.Want.Size
 	}
-	c.Node = cairn.NodeID(a.value("node", string(c.Node)))
-	c.Generation -= uint64(a.number("behind"))
-	c.Epoch -= uint64(a.number("epochs-behind"))
-	if size := a.value("size", ""); size != "" {
-		c.Have.Size = a.size(size)
+	c.Node = cairn.NodeID(a.takeValue("node", string(c.Node)))
+	c.Generation -= uint64(a.takeInt("behind"))
+	c.Epoch -= uint64(a.takeInt("epochs-behind"))
+	if size := a.takeValue("size", ""); size != "" {
+		c.Have.Size = a.parseSize(size)
 	}
-	c.Have.Fault = faultFrom(a.value("fault", ""))
-	c.RuleFault = faultFrom(a.value("rule-fault", ""))
-	if refused := a.value("refused", ""); refused != "" {
+	c.Have.Fault = parseFault(a.takeValue("fault", ""))
+	c.RuleFault = parseFault(a.takeValue("rule-fault", ""))
+	if refused := a.takeValue("refused", ""); refused != "" {
 		c.Refused = []cairn.RuleID{cairn.RuleID(refused)}
 	}
-	if url := a.value("url", ""); url != "" {
+	if url := a.takeValue("url", ""); url != "" {
 		c.Have.Locations = []cairn.ExportLocation{{URL: url, Preferred: true}}
 	}
-	c.Have.InSync, c.Have.Diverged = a.flag("in-sync"), a.flag("diverged")
-	c.Have.Sealed, c.Have.Synced = cairn.SnapshotID(a.value("sealed", "")), cairn.SnapshotID(a.value("synced", ""))
-	c.Have.Kept, c.Have.Epoch = cairn.SnapshotID(a.value("kept", "")), uint64(a.number("epoch"))
-	for _, word := range a.pos[2:] { // snapshot:presence[:fault]
+	c.Have.InSync, c.Have.Diverged = a.hasFlag("in-sync"), a.hasFlag("diverged")
+	c.Have.Sealed, c.Have.Synced = cairn.SnapshotID(a.takeValue("sealed", "")), cairn.SnapshotID(a.takeValue("synced", ""))
+	c.Have.Kept, c.Have.Epoch = cairn.SnapshotID(a.takeValue("kept", "")), uint64(a.takeInt("epoch"))
+	for _, word := range a.pos[2:] { // Each word has the form snapshot:presence[:fault].
 		parts := strings.SplitN(word, ":", 3)
 		if len(parts) == 1 {
-			continue // a flag
+			continue // The word is a flag, not a snapshot.
 		}
 		have := SnapshotHave{Snapshot: cairn.SnapshotID(parts[0]), Have: cairn.Presence(parts[1])}
 		if len(parts) == 3 {
-			have.Fault = faultFrom(parts[2])
+			have.Fault = parseFault(parts[2])
 		}
 		c.Snapshots = append(c.Snapshots, have)
 	}
 	return c
 }
 
-// reports is many reports of one node: "node replica:presence[:generations-behind]…".
-func (s *story) reports(a *args) Command {
-	c := &ReportReplicas{Node: cairn.NodeID(a.at(0))}
+// buildReportBatch parses several reports of one node: "node
+// replica:presence[:generations-behind]…".
+func (s *story) buildReportBatch(a *args) Command {
+	c := &ReportReplicas{Node: cairn.NodeID(a.positional(0))}
 	for _, word := range a.pos[1:] {
 		parts := strings.SplitN(word, ":", 3)
 		one := ReportReplica{Node: c.Node, Replica: cairn.ReplicaID(parts[0]), Have: cairn.ReplicaHave{Presence: cairn.Presence(parts[1])}}
@@ -476,8 +482,8 @@ func (s *story) reports(a *args) Command {
 	return c
 }
 
-// faultFrom reads "code/message".
-func faultFrom(text string) cairn.Fault {
+// parseFault parses "code/message".
+func parseFault(text string) cairn.Fault {
 	code, message, _ := strings.Cut(text, "/")
 	return cairn.Fault{Code: cairn.FaultCode(code), Message: message}
 }

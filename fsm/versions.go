@@ -5,34 +5,35 @@ import "reflect"
 // CurrentVersion is the newest command version that this program understands.
 const CurrentVersion uint32 = 8
 
-// The command version that introduced each behaviour. A behaviour applies once every node
-// understands its version. New commands are listed in Version; new fields have a `since` tag.
+// The command version that introduced each behaviour. A behaviour applies once every node supports
+// its version. New commands are listed in Version; new fields have a `since` tag.
 const (
 	FirstVersion         = 2 // the first release, which does not report its version when it joins
 	BundleVersion uint32 = 2 // several commands share a log entry
 
-	CutVersion          uint32 = 3 // reports state when a snapshot was taken
-	LeadVersion         uint32 = 3 // reports state that an object has the epoch of its active replica
-	OverdueVersion      uint32 = 3 // StopTask.Overdue may be set
-	RefusedRulesVersion uint32 = 3 // reports name the rejected rules
-	MissingPoolVersion         = 3 // a share may leave a missing pool of a node that is up
-	argsVersion                = 3 // events have arguments instead of a text
-	keptFirstVersion           = 3 // a report of preserved data does not also complete the revert
-	levelVersion               = 3 // AllowAccess changes the level of a rule instead of failing
-	replicasVersion            = 3 // the first type of a cluster offers replicas
-	unservedVersion            = 3 // a replica preserves nothing unless it was served since it became active
-	volumesVersion             = 3 // volumes are devices, not directories
-	writersVersion             = 3 // the state machine checks Fit.writers
+	CutVersion           uint32 = 3 // reports include the time at which a snapshot was taken
+	LeadVersion          uint32 = 3 // the report of an active replica includes its epoch
+	OverdueVersion       uint32 = 3 // StopTask.Overdue may be set
+	RefusedRulesVersion  uint32 = 3 // reports name the rejected rules
+	MissingPoolVersion          = 3 // a share may leave a missing pool of a node that is up
+	eventArgsVersion            = 3 // events have arguments instead of a text
+	preserveFirstVersion        = 3 // a report of preserved data does not also complete the revert
+	levelVersion                = 3 // AllowAccess changes the level of a rule instead of failing
+	replicasVersion             = 3 // the default share type offers replicas
+	unservedVersion             = 3 // a replica preserves data only if it was served while active
+	volumesVersion              = 3 // volumes are devices, not directories
+	writersVersion              = 3 // the state machine checks Fit.liveSnapshotMismatch
 
-	FilesPathVersion = 4 // nodes serve /files/
+	FilesPathVersion = 4 // nodes serve the HTTP path /files/
 
-	loginsVersion = 5 // protocols with logins exist
+	loginsVersion = 5 // shares may use protocols with logins
 
-	journalVersion = 6 // nodes read a log with a journal
+	journalVersion = 6 // nodes can read a Raft log that has a journal
 
-	// The comparison after a restore decides about snapshots that the active replica lacks, and a
-	// replica that is being removed does not become the active one of an available share.
-	comparedVersion = 7
+	// After RestoreState, the comparison of replicas decides about snapshots that the active
+	// replica lacks. A replica that is being removed cannot become the active one of an available
+	// share.
+	recoveryVersion = 7
 
 	ExpiryVersion                  = 8 // actors purge the recycle bin and cancel overdue tasks
 	MonthsVersion                  = 8 // schedules accept the unit "mo"
@@ -51,8 +52,9 @@ const (
 	unsupportedVersion             = 8 // a snapshot that can never be taken fails instead of being retried
 )
 
-// Version returns the version of the command set that introduced the command, or the newest of the fields that it uses. It may be
-// proposed only when View.CommandVersion is at least that.
+// Version returns the command version that c requires: the one that introduced the command or, if
+// later, the newest field that it sets. c may be proposed only when View.CommandVersion is at least
+// that.
 func Version(c Command) uint32 {
 	introduced := uint32(1)
 	switch c.op() {
@@ -81,5 +83,5 @@ func Version(c Command) uint32 {
 	case OpReportLoops, OpResetPassword:
 		introduced = 8
 	}
-	return max(introduced, layoutOf(reflect.TypeOf(c)).version(reflect.ValueOf(c)))
+	return max(introduced, layoutOf(reflect.TypeOf(c)).requiredVersion(reflect.ValueOf(c)))
 }

@@ -7,12 +7,12 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// reattach = "auto" is the extra spec of types whose volumes keep their attachments through a failover: for programs that open the disk anew
-// and do not mind that it is older.
+// reattach is an extra spec. With the value "auto", volumes keep their attachments through a
+// failover. It suits programs that reopen the disk and tolerate older data.
 const reattach = "reattach"
 
-// holdsVolumes reports whether some pool of the cluster does.
-func (tx *Tx) holdsVolumes() bool {
+// hasVolumePool reports whether any pool of the cluster can serve volumes.
+func (tx *Tx) hasVolumePool() bool {
 	for pool := range tx.Pools() {
 		if slices.ContainsFunc(pool.Protocols, func(p cairn.Protocol) bool { return p.Traits().Format == cairn.FormatBlock }) {
 			return true
@@ -21,24 +21,25 @@ func (tx *Tx) holdsVolumes() bool {
 	return false
 }
 
-// offerVolumes makes the first type for volumes as soon as a pool holds some.
-func (tx *Tx) offerVolumes() error {
-	if !tx.knows(volumesVersion) || tx.OfferedType(cairn.VolumeType) != nil || !tx.holdsVolumes() {
+// ensureDefaultVolumeType creates the default volume type as soon as a pool can serve volumes.
+func (tx *Tx) ensureDefaultVolumeType() error {
+	if !tx.hasVersion(volumesVersion) || tx.OfferedType(cairn.VolumeType) != nil || !tx.hasVolumePool() {
 		return nil
 	}
-	_, err := (&CreateType{firstVolumeType()}).apply(tx)
+	_, err := (&CreateType{defaultVolumeType()}).apply(tx)
 	return err
 }
 
-func firstVolumeType() cairn.ShareType {
+func defaultVolumeType() cairn.ShareType {
 	return cairn.ShareType{
 		Name: cairn.VolumeType, Description: "volumes with everything that pools offer", Format: cairn.FormatBlock,
 		Snapshots: true, Clone: true, Revert: true,
 	}
 }
 
-// attachment returns an attachment of the volume to another host than that one, also while it ends, or nil.
-func (tx *Tx) attachment(s *cairn.Share, except string) *cairn.AccessRule {
+// findAttachment returns an attachment of the volume to any host other than except, or nil. It
+// includes attachments that are being removed.
+func (tx *Tx) findAttachment(s *cairn.Share, except string) *cairn.AccessRule {
 	for rule := range tx.RulesOf(s.ID, "") {
 		if rule.Who != except {
 			return rule
@@ -47,19 +48,21 @@ func (tx *Tx) attachment(s *cairn.Share, except string) *cairn.AccessRule {
 	return nil
 }
 
-// detached makes sure that no host has the volume as a disk, which would not survive what is to come. Clients of files do.
-func (tx *Tx) detached(s *cairn.Share) error {
+// checkDetached returns an error if a host has the volume attached, because the host would not
+// survive the operation. File shares always pass, because their clients do.
+func (tx *Tx) checkDetached(s *cairn.Share) error {
 	if !s.Volume() {
 		return nil
 	}
-	if rule := tx.attachment(s, ""); rule != nil {
-		return cairn.CauseAttached.Wrap(cause(cairn.ErrInUse, "%s: is attached to host %s; detach it first", s.Ref(), rule.Who), s.Name, rule.Who, s.Project)
+	if rule := tx.findAttachment(s, ""); rule != nil {
+		return cairn.CauseAttached.Wrap(wrapf(cairn.ErrInUse, "%s: is attached to host %s; detach it first", s.Ref(), rule.Who), s.Name, rule.Who, s.Project)
 	}
 	return nil
 }
 
-// checkHost refuses a host that its server could not tell from others. Protocols that do not know initiators have none.
-func checkHost(to accessTo, r *cairn.AccessRule) error {
+// checkHost rejects a host that the volume's server could not distinguish from other hosts. It
+// clears Initiator for protocols without initiators.
+func checkHost(to ruleTarget, r *cairn.AccessRule) error {
 	if err := cairn.CheckName("host", r.Who); err != nil {
 		return err
 	}
@@ -68,54 +71,56 @@ func checkHost(to accessTo, r *cairn.AccessRule) error {
 		r.Initiator = ""
 		return nil
 	case r.Initiator == "":
-		return cause(cairn.ErrInvalid, "%s: is served over %s; name the initiator of host %s, which is in /etc/iscsi/initiatorname.iscsi there", to.ref(), to.share.Protocol, r.Who)
+		return wrapf(cairn.ErrInvalid, "%s: is served over %s; name the initiator of host %s, which is in /etc/iscsi/initiatorname.iscsi there", to.ref(), to.share.Protocol, r.Who)
 	}
 	return cairn.CheckInitiator(r.Initiator)
 }
 
-// checkInitiator refuses another initiator for a host that has the volume, and two hosts with one initiator: the server could not tell them
-// apart.
-func (tx *Tx) checkInitiator(to accessTo, rule *cairn.AccessRule) error {
+// checkInitiator rejects a new initiator for a host that has the volume attached. It also rejects
+// two hosts with the same initiator, which the server could not distinguish.
+func (tx *Tx) checkInitiator(to ruleTarget, rule *cairn.AccessRule) error {
 	for other := range tx.RulesOf(to.share.ID, "") {
 		switch {
 		case other.Who == rule.Who && other.Initiator != rule.Initiator:
-			return cause(cairn.ErrExists, "%s: is attached to host %s with initiator %s; to change it, detach the volume first", to.ref(), other.Who, other.Initiator)
+			return wrapf(cairn.ErrExists, "%s: is attached to host %s with initiator %s; to change it, detach the volume first", to.ref(), other.Who, other.Initiator)
 		case other.Who != rule.Who && tx.isSameInitiator(other.Initiator, rule.Initiator) && rule.Initiator != "":
-			return cause(cairn.ErrExists, "%s: is attached to host %s with the same initiator, %s; each host needs its own", to.ref(), other.Who, other.Initiator)
+			return wrapf(cairn.ErrExists, "%s: is attached to host %s with the same initiator, %s; each host needs its own", to.ref(), other.Who, other.Initiator)
 		}
 	}
 	return nil
 }
 
 func (tx *Tx) isSameInitiator(a, b string) bool {
-	return a == b || tx.knows(foldedInitiatorsVersion) && strings.EqualFold(a, b)
+	return a == b || tx.hasVersion(foldedInitiatorsVersion) && strings.EqualFold(a, b)
 }
 
-// checkAttachment refuses a second writer, and a host whose last attachment has not ended everywhere: a new one has a secret of its own,
-// so that what is left of the old one cannot come back.
-func (tx *Tx) checkAttachment(to accessTo, old, rule *cairn.AccessRule) error {
+// checkAttachment rejects a second host unless the type allows multi-attach. It also rejects a host
+// whose previous attachment is still being removed: each attachment gets its own secret, so that
+// the remains of an old one cannot reconnect.
+func (tx *Tx) checkAttachment(to ruleTarget, old, rule *cairn.AccessRule) error {
 	if !to.share.Volume() {
 		return nil
 	}
 	if old != nil && old.State.Denied() {
-		return cause(cairn.ErrBusy, "%s: is being detached from host %s; try again when it is", to.ref(), old.Who)
+		return wrapf(cairn.ErrBusy, "%s: is being detached from host %s; try again when it is", to.ref(), old.Who)
 	}
-	if other := tx.attachment(to.share, rule.Who); other != nil && !tx.Type(to.share.Type).MultiAttach() {
-		return cause(cairn.ErrInUse, "%s: is attached to host %s; its type allows one", to.ref(), other.Who)
+	if other := tx.findAttachment(to.share, rule.Who); other != nil && !tx.Type(to.share.Type).MultiAttach() {
+		return wrapf(cairn.ErrInUse, "%s: is attached to host %s; its type allows one", to.ref(), other.Who)
 	}
 	return tx.checkInitiator(to, rule)
 }
 
-// endAttachments ends those of a volume that another replica has taken over: it is as of the last sync point, and a mounted file system
-// does not survive that its disk goes back in time. Whoever attaches the volume again knows.
+// endAttachments detaches all hosts from a volume after a failover. The volume is back at its last
+// sync point, and a mounted file system does not survive its disk going back in time. Reattaching
+// is then a deliberate act.
 func (tx *Tx) endAttachments(s *cairn.Share) {
 	if !s.Volume() || tx.Type(s.Type).Specs[reattach] == "auto" {
 		return
 	}
 	for _, rule := range slices.Collect(tx.RulesOf(s.ID, "")) {
 		if !rule.State.Denied() {
-			tx.deny(accessTo{share: s}, rule)
-			tx.event("access.ended", s.Project, s.Ref(), rule.Who, s.Ref(), tx.Node(tx.Replica(s.Active).Node).Name)
+			tx.denyRule(ruleTarget{share: s}, rule)
+			tx.emitEvent("access.ended", s.Project, s.Ref(), rule.Who, s.Ref(), tx.Node(tx.Replica(s.Active).Node).Name)
 		}
 	}
 }

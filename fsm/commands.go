@@ -1,0 +1,319 @@
+package fsm
+
+import (
+	"fmt"
+	"reflect"
+
+	"github.com/tinylib/msgp/msgp"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// Op identifies a command type in the log. Op numbers are append-only: a released number keeps its
+// meaning and its command's fields forever.
+type Op uint8
+
+// The op numbers of all commands. 255 is reserved as the marker of a bundle.
+const (
+	OpInitCluster      Op = 1
+	OpCheckpoint       Op = 2
+	OpCreateJoinToken  Op = 3
+	OpConsumeJoinToken Op = 4
+	OpDeleteJoinToken  Op = 5
+	OpRegisterNode     Op = 6
+	OpSetNodeState     Op = 7
+	OpDrainNode        Op = 8
+	OpRemoveNode       Op = 9
+	OpRegisterPools    Op = 10
+	OpFreezePool       Op = 11
+	OpCreateUser       Op = 12
+	OpDeleteUser       Op = 13
+	OpCreateType       Op = 14
+	OpDeleteType       Op = 15
+	OpSetQuota         Op = 16
+	OpChangeQuota      Op = 17
+	OpCreateShare      Op = 20
+	OpDeleteShare      Op = 21
+	OpResizeShare      Op = 22
+	OpRevertShare      Op = 23
+	OpUpdateShare      Op = 24
+	OpSetSize          Op = 25
+	OpUnmanageShare    Op = 27
+	OpCancelTask       Op = 28
+	OpStopTask         Op = 29
+	OpCreateSnapshot   Op = 30
+	OpDeleteSnapshot   Op = 31
+	OpManageSnapshot   Op = 32
+	OpUnmanageSnapshot Op = 33
+	OpSetSchedule      Op = 34
+	OpCutScheduled     Op = 35
+	OpExpireSnapshot   Op = 36
+	OpAllowAccess      Op = 40
+	OpDenyAccess       Op = 41
+	OpSetAccess        Op = 42
+	OpResetPassword    Op = 140
+	OpReportReplica    Op = 50
+	OpReportReplicas   Op = 51
+	OpAddReplica       Op = 60
+	OpRemoveReplica    Op = 61
+	OpResyncReplica    Op = 62
+	OpPromoteShare     Op = 63
+	OpFailoverShares   Op = 64
+	OpGiveWay          Op = 65
+	OpPutAside         Op = 66
+	OpMarkCorrupt      Op = 160
+
+	OpCreateFromSnapshot Op = 26
+	OpCreateFencedShare  Op = 70
+	OpSetServiceAddress  Op = 71
+
+	OpMoveShare   Op = 72
+	OpCutOver     Op = 73
+	OpAdvanceMove Op = 74
+
+	OpRestoreShare Op = 110
+	OpRetypeShare  Op = 111
+	OpOfferShare   Op = 112
+	OpAcceptShare  Op = 113
+
+	OpPlaceElsewhere Op = 114
+	OpDeleteOrphan   Op = 115
+
+	OpStartImport   Op = 205
+	OpStartExport   Op = 206
+	OpRenewLease    Op = 207
+	OpExpireLease   Op = 208
+	OpAdvanceImport Op = 209
+
+	OpCreateAPIToken Op = 220
+	OpDeleteAPIToken Op = 221
+	OpGrantRole      Op = 222
+	OpRevokeRole     Op = 223
+
+	OpCreateGroup Op = 80
+	OpUpdateGroup Op = 81
+	OpDeleteGroup Op = 82
+
+	OpCreateGroupSnapshot Op = 83
+	OpCutGroupSnapshot    Op = 84
+	OpCommitGroupSnapshot Op = 85
+	OpFailGroupSnapshot   Op = 86
+	OpDeleteGroupSnapshot Op = 87
+	OpRevertGroup         Op = 88
+	OpCreateGroupFrom     Op = 89
+
+	OpCutScheduledGroup   Op = 96
+	OpExpireGroupSnapshot Op = 97
+	OpPromoteGroup        Op = 98
+
+	OpPlanBackups  Op = 130
+	OpRestoreState Op = 131
+
+	OpReplaceAuthority Op = 132
+	OpFinishAuthority  Op = 133
+	OpRefreshUser      Op = 134
+	OpReportFill       Op = 135
+
+	OpCreateShares Op = 136
+
+	OpReportLoops Op = 185
+
+	OpStartBackup  Op = 200
+	OpStartRestore Op = 201
+	OpStartAttempt Op = 202
+	OpEndAttempt   Op = 203
+
+	OpExpireShare      Op = 210
+	OpExpireTask       Op = 211
+	OpStartRebalance   Op = 212
+	OpAdvanceRebalance Op = 213
+	OpFinishRebalance  Op = 214
+)
+
+// ops maps each op number to the constructor of its command.
+var ops = map[Op]func() Command{
+	OpInitCluster:      func() Command { return new(InitCluster) },
+	OpCheckpoint:       func() Command { return new(Checkpoint) },
+	OpCreateJoinToken:  func() Command { return new(CreateJoinToken) },
+	OpConsumeJoinToken: func() Command { return new(ConsumeJoinToken) },
+	OpDeleteJoinToken:  func() Command { return new(DeleteJoinToken) },
+	OpRegisterNode:     func() Command { return new(RegisterNode) },
+	OpSetNodeState:     func() Command { return new(SetNodeState) },
+	OpDrainNode:        func() Command { return new(DrainNode) },
+	OpRemoveNode:       func() Command { return new(RemoveNode) },
+	OpRegisterPools:    func() Command { return new(RegisterPools) },
+	OpFreezePool:       func() Command { return new(FreezePool) },
+	OpCreateUser:       func() Command { return new(CreateUser) },
+	OpDeleteUser:       func() Command { return new(DeleteUser) },
+	OpCreateType:       func() Command { return new(CreateType) },
+	OpDeleteType:       func() Command { return new(DeleteType) },
+	OpSetQuota:         func() Command { return new(SetQuota) },
+	OpChangeQuota:      func() Command { return new(ChangeQuota) },
+	OpCreateShare:      func() Command { return new(CreateShare) },
+	OpDeleteShare:      func() Command { return new(DeleteShare) },
+	OpResizeShare:      func() Command { return new(ResizeShare) },
+	OpRevertShare:      func() Command { return new(RevertShare) },
+	OpUpdateShare:      func() Command { return new(UpdateShare) },
+	OpSetSize:          func() Command { return new(SetSize) },
+	OpUnmanageShare:    func() Command { return new(UnmanageShare) },
+	OpCancelTask:       func() Command { return new(CancelTask) },
+	OpStopTask:         func() Command { return new(StopTask) },
+	OpCreateSnapshot:   func() Command { return new(CreateSnapshot) },
+	OpDeleteSnapshot:   func() Command { return new(DeleteSnapshot) },
+	OpManageSnapshot:   func() Command { return new(ManageSnapshot) },
+	OpUnmanageSnapshot: func() Command { return new(UnmanageSnapshot) },
+	OpSetSchedule:      func() Command { return new(SetSchedule) },
+	OpCutScheduled:     func() Command { return new(CutScheduled) },
+	OpExpireSnapshot:   func() Command { return new(ExpireSnapshot) },
+	OpAllowAccess:      func() Command { return new(AllowAccess) },
+	OpDenyAccess:       func() Command { return new(DenyAccess) },
+	OpSetAccess:        func() Command { return new(SetAccess) },
+	OpResetPassword:    func() Command { return new(ResetPassword) },
+	OpReportLoops:      func() Command { return new(ReportLoops) },
+	OpReportReplica:    func() Command { return new(ReportReplica) },
+	OpReportReplicas:   func() Command { return new(ReportReplicas) },
+	OpAddReplica:       func() Command { return new(AddReplica) },
+	OpRemoveReplica:    func() Command { return new(RemoveReplica) },
+	OpResyncReplica:    func() Command { return new(ResyncReplica) },
+	OpPromoteShare:     func() Command { return new(PromoteShare) },
+	OpFailoverShares:   func() Command { return new(FailoverShares) },
+	OpGiveWay:          func() Command { return new(GiveWay) },
+	OpPutAside:         func() Command { return new(PutAside) },
+	OpMarkCorrupt:      func() Command { return new(MarkCorrupt) },
+
+	OpCreateFromSnapshot: func() Command { return new(CreateFromSnapshot) },
+	OpCreateFencedShare:  func() Command { return new(CreateFencedShare) },
+	OpSetServiceAddress:  func() Command { return new(SetServiceAddress) },
+
+	OpMoveShare:   func() Command { return new(MoveShare) },
+	OpCutOver:     func() Command { return new(CutOver) },
+	OpAdvanceMove: func() Command { return new(AdvanceMove) },
+
+	OpRestoreShare: func() Command { return new(RestoreShare) },
+	OpRetypeShare:  func() Command { return new(RetypeShare) },
+	OpOfferShare:   func() Command { return new(OfferShare) },
+	OpAcceptShare:  func() Command { return new(AcceptShare) },
+
+	OpExpireShare:      func() Command { return new(ExpireShare) },
+	OpExpireTask:       func() Command { return new(ExpireTask) },
+	OpStartRebalance:   func() Command { return new(StartRebalance) },
+	OpAdvanceRebalance: func() Command { return new(AdvanceRebalance) },
+	OpFinishRebalance:  func() Command { return new(FinishRebalance) },
+	OpPlaceElsewhere:   func() Command { return new(PlaceElsewhere) },
+	OpDeleteOrphan:     func() Command { return new(DeleteOrphan) },
+	OpStartImport:      func() Command { return new(StartImport) },
+	OpStartExport:      func() Command { return new(StartExport) },
+	OpRenewLease:       func() Command { return new(RenewLease) },
+	OpExpireLease:      func() Command { return new(ExpireLease) },
+	OpAdvanceImport:    func() Command { return new(AdvanceImport) },
+
+	OpCreateAPIToken: func() Command { return new(CreateAPIToken) },
+	OpDeleteAPIToken: func() Command { return new(DeleteAPIToken) },
+	OpGrantRole:      func() Command { return new(GrantRole) },
+	OpRevokeRole:     func() Command { return new(RevokeRole) },
+
+	OpCreateGroup: func() Command { return new(CreateGroup) },
+	OpUpdateGroup: func() Command { return new(UpdateGroup) },
+	OpDeleteGroup: func() Command { return new(DeleteGroup) },
+
+	OpCreateGroupSnapshot: func() Command { return new(CreateGroupSnapshot) },
+	OpCutGroupSnapshot:    func() Command { return new(CutGroupSnapshot) },
+	OpCommitGroupSnapshot: func() Command { return new(CommitGroupSnapshot) },
+	OpFailGroupSnapshot:   func() Command { return new(FailGroupSnapshot) },
+	OpDeleteGroupSnapshot: func() Command { return new(DeleteGroupSnapshot) },
+	OpRevertGroup:         func() Command { return new(RevertGroup) },
+	OpCreateGroupFrom:     func() Command { return new(CreateGroupFrom) },
+
+	OpCutScheduledGroup:   func() Command { return new(CutScheduledGroup) },
+	OpExpireGroupSnapshot: func() Command { return new(ExpireGroupSnapshot) },
+	OpPromoteGroup:        func() Command { return new(PromoteGroup) },
+
+	OpPlanBackups:  func() Command { return new(PlanBackups) },
+	OpStartBackup:  func() Command { return new(StartBackup) },
+	OpStartRestore: func() Command { return new(StartRestore) },
+	OpStartAttempt: func() Command { return new(StartAttempt) },
+	OpEndAttempt:   func() Command { return new(EndAttempt) },
+	OpRestoreState: func() Command { return new(RestoreState) },
+
+	OpReplaceAuthority: func() Command { return new(ReplaceAuthority) },
+	OpFinishAuthority:  func() Command { return new(FinishAuthority) },
+	OpRefreshUser:      func() Command { return new(RefreshUser) },
+	OpReportFill:       func() Command { return new(ReportFill) },
+
+	OpCreateShares: func() Command { return new(CreateShares) },
+}
+
+// Command is one change to the replicated state. Only this package implements it.
+type Command interface {
+	op() Op
+	// target identifies the object of the command by a string that stays the same when the request
+	// is retried. It prevents reuse of an idempotency token for another object.
+	target() string
+	// apply validates the command and changes the state, or returns an error that wraps a sentinel
+	// of package cairn.
+	apply(tx *Tx) (id string, err error)
+}
+
+// Meta is the metadata of a command, such as its requester and time.
+type Meta struct {
+	Token string // idempotency token; "" for commands that are never retried, such as reports
+	At    int64  // Unix nanoseconds, set by the proposer; the state machine's only clock
+	Actor string // requester: "user/alice", "node/<id>" or "cluster"
+	// Address and Via are the client address and front end of a user's request. Older nodes cannot
+	// decode them: see KnownTo.
+	Address string `since:"3"`
+	Via     string `since:"3"`
+	// Task is the ID for the command's task, if NeedsTaskID reports true. A command that carries
+	// its own task ID keeps that ID.
+	Task cairn.TaskID `since:"8"`
+	// Project is set if the request is confined to one project. The limits of members then apply
+	// to it, whatever the role of the user.
+	Project cairn.ProjectID `since:"8"`
+	// Fingerprint is a hash of the request's values, or 0. A retry must have the same fingerprint.
+	Fingerprint uint64 `since:"8"`
+}
+
+// KnownTo returns m without the fields that nodes of the given command version cannot decode.
+func (m Meta) KnownTo(version uint32) Meta {
+	if version < eventArgsVersion {
+		m.Address, m.Via = "", ""
+	}
+	if version < TasksVersion {
+		m.Task, m.Fingerprint = "", 0
+	}
+	if version < tenancyVersion {
+		m.Project = ""
+	}
+	return m
+}
+
+// Encode serializes a command for the log: the op number, then the msgpack array [Meta, Command].
+func Encode(meta Meta, c Command) []byte {
+	const initialCap = 512 // large enough for most commands
+	data := msgp.AppendArrayHeader(append(make([]byte, 0, initialCap), byte(c.op())), 2)
+	data = layoutOf(reflect.TypeFor[Meta]()).append(data, reflect.ValueOf(meta))
+	return layoutOf(reflect.TypeOf(c)).append(data, reflect.ValueOf(c))
+}
+
+// Decode parses the output of Encode. It returns cairn.ErrCorrupt for malformed bytes, and
+// cairn.ErrUpgrade for an unknown op number.
+func Decode(data []byte) (Meta, Command, error) {
+	if len(data) == 0 {
+		return Meta{}, nil, fmt.Errorf("command: empty: %w", cairn.ErrCorrupt)
+	}
+	construct, ok := ops[Op(data[0])]
+	if !ok {
+		return Meta{}, nil, fmt.Errorf("command: op %d is not known to this version: %w", data[0], cairn.ErrUpgrade)
+	}
+	meta, c := Meta{}, construct()
+	d := decoder{rest: data[1:]}
+	if readNext(&d, msgp.ReadArrayHeaderBytes) != 2 {
+		return Meta{}, nil, fmt.Errorf("command %T: want an array of 2: %w", c, cairn.ErrCorrupt)
+	}
+	d.readValue(layoutOf(reflect.TypeFor[Meta]()), reflect.ValueOf(&meta).Elem())
+	d.readValue(layoutOf(reflect.TypeOf(c)).element, reflect.ValueOf(c).Elem())
+	if err := d.finish(); err != nil {
+		return Meta{}, nil, fmt.Errorf("command %T: %w", c, err)
+	}
+	return meta, c, nil
+}

@@ -1,0 +1,129 @@
+package fsm
+
+import (
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// A pool goes back in time when its machine or disk is restored from an older image. Standbys may
+// then have newer data than the active replica, within the same epoch. Two commands protect that
+// data: GiveWay before the active replica is served, and PutAside afterwards.
+
+// GiveWay hands the active role to a standby that has newer data than the active replica. The
+// active replica's node proposes it before serving the share. No operator is needed, because no
+// client is being served and the older data is preserved too.
+type GiveWay struct {
+	Node cairn.NodeID // node of the active replica
+	// To names the standby that takes over and its sync point. To.Keep names the snapshot that
+	// preserves the older data, or is "" if there is none.
+	To Failover
+}
+
+// PutAside makes a replica preserve its data as a diverged snapshot. A standby does so before it
+// follows an active replica that lacks some of that data. An active replica does so if its data
+// dates from when it was a standby, and then continues from Keep.Base, its newest sync point.
+type PutAside struct {
+	Node    cairn.NodeID // node that hosts the replica
+	Replica cairn.ReplicaID
+	Epoch   uint64
+	// For a standby, Keep.Base is the newest snapshot that it shares with the active replica, or ""
+	// if there is none. An empty Keep.Snapshot means that the data is already preserved; the
+	// command then only preserves the user snapshots that the active replica has lost.
+	Keep cairn.Keep
+}
+
+func (*GiveWay) op() Op           { return OpGiveWay }
+func (c *GiveWay) target() string { return "share/" + string(c.To.Share) }
+
+func (*PutAside) op() Op           { return OpPutAside }
+func (c *PutAside) target() string { return "replica/" + string(c.Replica) }
+
+func (c *GiveWay) apply(tx *Tx) (string, error) {
+	f := c.To
+	f.Forced = true
+	share, to, err := f.findShareAndTarget(tx)
+	if err != nil {
+		return "", err
+	}
+	from := tx.Replica(share.Active)
+	if from.Node != c.Node {
+		return "", wrapf(cairn.ErrStale, "%s: its active replica is not on node %s", share.Ref(), c.Node)
+	}
+	if !to.Corrupt.Healthy() {
+		return "", tx.corruptError(share, to)
+	}
+	if err := f.promoteTarget(tx, share, to); err != nil {
+		return "", err
+	}
+	if f.Keep == "" {
+		tx.setStandbyState(tx.Share(share.ID), tx.Replica(from.ID), cairn.ReplicaOutOfSync)
+	}
+	tx.emitEvent("share.restored", share.Project, share.Ref(), share.Name, tx.Node(from.Node).Name, tx.Node(to.Node).Name)
+	return string(share.ID), nil
+}
+
+func (c *PutAside) apply(tx *Tx) (string, error) {
+	row := tx.Replica(c.Replica)
+	switch {
+	case row == nil || row.Node != c.Node || row.Epoch != c.Epoch:
+		return "", wrapf(cairn.ErrStale, "replica %s: is not on node %s in epoch %d", c.Replica, c.Node, c.Epoch)
+	case row.Want.Presence != cairn.Present:
+		return "", wrapf(cairn.ErrPrecondition, "%s: is being removed", row.Ref())
+	case row.Want.Keep != (cairn.Keep{}):
+		return string(c.Replica), nil
+	case row.Role == cairn.RoleActive:
+		return string(c.Replica), c.rollForwardActive(tx, row)
+	}
+	share := tx.Share(row.Share)
+	found := tx.preserveLostSnapshots(share, row)
+	if c.Keep.Snapshot == "" {
+		if !found {
+			return "", wrapf(cairn.ErrPrecondition, "%s: the active replica has not reported a missing snapshot", row.Ref())
+		}
+		return string(c.Replica), nil
+	}
+	if err := checkID(cairn.KindSnapshot, c.Keep.Snapshot); err != nil {
+		return "", err
+	}
+	tx.updateDesired(row, func(w *cairn.ReplicaWant) { w.Keep = c.Keep })
+	tx.setStandbyState(share, tx.Replica(row.ID), cairn.ReplicaOutOfSync)
+	tx.emitEvent("share.restored/kept", share.Project, share.Ref(), share.Name, tx.Node(tx.Replica(share.Active).Node).Name, tx.Node(row.Node).Name)
+	return string(c.Replica), nil
+}
+
+// rollForwardActive makes an active replica preserve its data and then continue from a newer sync
+// point.
+func (c *PutAside) rollForwardActive(tx *Tx, row *cairn.Replica) error {
+	for _, id := range []cairn.SnapshotID{c.Keep.Snapshot, c.Keep.Base} {
+		if err := checkID(cairn.KindSnapshot, id); err != nil {
+			return err
+		}
+	}
+	if row.Want.Revert != "" {
+		return wrapf(cairn.ErrStale, "%s: is already being reverted to snapshot %s", row.Ref(), row.Want.Revert)
+	}
+	tx.updateDesired(row, func(w *cairn.ReplicaWant) { w.Keep, w.Revert = c.Keep, c.Keep.Base })
+	share := tx.Share(row.Share)
+	tx.emitEvent("share.restored/standby", share.Project, share.Ref(), share.Name, tx.Node(row.Node).Name)
+	return nil
+}
+
+// preserveLostSnapshots marks as diverged the snapshots that the standby has but the active replica
+// has lost, so that the standby retains them. It reports whether there were any.
+func (tx *Tx) preserveLostSnapshots(share *cairn.Share, standby *cairn.Replica) (found bool) {
+	for _, i := range slices.Collect(tx.InstancesOn(standby.ID)) {
+		snap, lost := tx.Snapshot(i.Snapshot), tx.Instance(i.Snapshot, share.Active)
+		if i.Have != cairn.Present || snap == nil || snap.Status != cairn.StatusAvailable || snap.Diverged || lost == nil || lost.Fault.Code != cairn.FaultMissing {
+			continue
+		}
+		removeRow(tx, tx.instances, instanceKey(lost.Snapshot, lost.Replica))
+		tx.markDiverged(snap)
+		found = true
+		tx.emitEvent("snapshot.diverged/restored", snap.Project, snap.Ref(), snap.Name, share.Name, tx.Node(tx.Replica(share.Active).Node).Name, tx.Node(standby.Node).Name)
+	}
+	if found {
+		tx.updateSnapshotStatuses(share)
+	}
+	return found
+}

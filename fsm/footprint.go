@@ -1,0 +1,167 @@
+package fsm
+
+import (
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// Every node keeps all rows in memory, so a member can create only a limited number of them, even
+// in a project without a quota. The counted rows are called records: shares and volumes (including
+// recycled ones), snapshots, access rules, attachments, groups and group snapshots. Every other row
+// of a project belongs to a record, and each record has a bounded number of such rows.
+
+// Default footprint limits, for a project whose quota does not set them.
+const (
+	DefaultMaxRecords       = 100_000
+	DefaultMaxMetadataBytes = 32 << 20
+)
+
+// maxRulesPerShare bounds the rules that members add to a share and its snapshots. Every report of
+// the share's node reads all of them.
+const maxRulesPerShare = 4096
+
+// Footprint is the size of a project in the replicated state, or the limit on that size.
+type Footprint struct {
+	Records int64
+	// MetadataBytes is the length of the names, descriptions and metadata of the records.
+	MetadataBytes int64
+}
+
+// Footprint returns the project's current number of records and bytes of metadata.
+func (v *View) Footprint(project cairn.ProjectID) (f Footprint) {
+	for _, t := range [...]tally{v.shares.tally, v.snapshots.tally, v.rules.tally, v.groups.tally, v.groupSnapshots.tally} {
+		c := t.get(string(project))
+		f.Records, f.MetadataBytes = f.Records+int64(c.rows), f.MetadataBytes+int64(c.bytes)
+	}
+	return f
+}
+
+// MaxFootprint returns the limits that a quota sets, or the defaults. Each may be cairn.Unlimited.
+func MaxFootprint(q cairn.Quota) Footprint {
+	limits := Footprint{DefaultMaxRecords, DefaultMaxMetadataBytes}
+	if n, isSet := q.Records.Get(); isSet {
+		limits.Records = n
+	}
+	if n, isSet := q.MetadataBytes.Get(); isSet {
+		limits.MetadataBytes = n
+	}
+	return limits
+}
+
+func metadataBytes(name, description string, metadata map[string]string) int {
+	n := len(name) + len(description)
+	for key, value := range metadata {
+		n += len(key) + len(value)
+	}
+	return n
+}
+
+// memberProjects returns the projects in which the user who requested the command acts as a member.
+func (tx *Tx) memberProjects() (projects []cairn.ProjectID) {
+	if tx.meta.Project != "" {
+		return []cairn.ProjectID{tx.meta.Project}
+	}
+	name, isUser := strings.CutPrefix(tx.meta.Actor, "user/")
+	user := tx.User(name)
+	if !isUser || user == nil {
+		return nil
+	}
+	if user.Role == cairn.UserMember {
+		projects = append(projects, user.Project)
+	}
+	for grant := range tx.Grants(name) {
+		if grant.Role == cairn.UserMember {
+			projects = append(projects, grant.Project)
+		}
+	}
+	return projects
+}
+
+func (tx *Tx) hasMember(project cairn.ProjectID) bool {
+	for user := range tx.Users() {
+		if user.Role == cairn.UserMember && user.Project == project {
+			return true
+		}
+	}
+	for grant := range tx.Grants("") {
+		if grant.Role == cairn.UserMember && grant.Project == project {
+			return true
+		}
+	}
+	for token := range tx.APITokens("") {
+		if token.Role == cairn.UserMember && token.Project == project {
+			return true
+		}
+	}
+	return tx.meta.Project == project
+}
+
+// limitedProjects returns the projects whose limits apply to the command. They apply to all
+// commands of a member, and to the snapshots of schedules, which a member can set.
+func (tx *Tx) limitedProjects(c Command) []cairn.ProjectID {
+	if !tx.hasVersion(tenancyVersion) {
+		return nil
+	}
+	switch c := c.(type) {
+	case *CutScheduled:
+		if share := tx.Share(c.Snapshot.Share); share != nil {
+			return []cairn.ProjectID{share.Project}
+		}
+	case *CutScheduledGroup:
+		if group := tx.Group(c.Snapshot.Group); group != nil {
+			return []cairn.ProjectID{group.Project}
+		}
+	}
+	return tx.memberProjects()
+}
+
+// applyWithFootprintLimits applies a command, and rejects it if it leaves a project both larger
+// than before and over a footprint limit. Comparing states covers every command, including future
+// ones.
+func (tx *Tx) applyWithFootprintLimits(c Command) (id string, err error) {
+	projects := tx.limitedProjects(c)
+	before := make([]Footprint, len(projects))
+	for i, project := range projects {
+		before[i] = tx.Footprint(project)
+	}
+	id, err = c.apply(tx)
+	for i := 0; err == nil && i < len(projects); i++ {
+		err = tx.checkFootprint(projects[i], before[i])
+	}
+	return id, err
+}
+
+// checkFootprint returns an error if the project has grown beyond a limit.
+func (tx *Tx) checkFootprint(project cairn.ProjectID, before Footprint) error {
+	after, limits := tx.Footprint(project), MaxFootprint(tx.Quota(project))
+	for _, r := range [...]struct {
+		name, flag           string
+		text                 func(int64) string
+		before, after, limit int64
+	}{
+		{"records (shares, volumes, snapshots, access rules and groups)", "records", formatCount, before.Records, after.Records, limits.Records},
+		{"names, descriptions and metadata", "metadata", cairn.FormatSize, before.MetadataBytes, after.MetadataBytes, limits.MetadataBytes},
+	} {
+		if r.after > r.before && r.limit != cairn.Unlimited && r.after > r.limit && tx.hasMember(project) {
+			return cairn.CauseQuotaLimit.Wrap(wrapf(cairn.ErrQuota, "project %s: %s: %s used, the recycle bin included, and %s asked, but the limit is %s; an administrator can raise it",
+				project, r.name, r.text(r.before), r.text(r.after-r.before), r.text(r.limit)), project, r.flag, formatMinLimit(r.text, r.after))
+		}
+	}
+	return nil
+}
+
+// checkRuleCount rejects a member's command that has added rules to a share and left it with more
+// than maxRulesPerShare. before is the total number of rules before the command.
+func (tx *Tx) checkRuleCount(s *cairn.Share, before int) error {
+	if tx.rules.len() <= max(before, maxRulesPerShare) || !tx.hasVersion(tenancyVersion) || len(tx.memberProjects()) == 0 {
+		return nil
+	}
+	n := 0
+	for range tx.allRulesOf(s.ID) {
+		if n++; n > maxRulesPerShare {
+			return wrapf(cairn.ErrQuota, "%s: would have more than %d access rules, those of its snapshots included; remove some, or ask an operator to add more", s.Ref(), maxRulesPerShare)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,143 @@
+package fsm
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// CreateJoinToken creates a token with which one machine can join under a name. Only the SHA-256 of
+// the secret enters the log. A rejoin token, for a member that has lost its data directory, also
+// declares that member lost, so the cluster rejects the old directory if it reappears.
+type CreateJoinToken struct{ Token cairn.JoinToken }
+
+// ConsumeJoinToken redeems a join token. KeyHash is the SHA-256 of the joining node's public key. A
+// retry with the same key gets the same result, and any other key is rejected.
+type ConsumeJoinToken struct {
+	ID         cairn.TokenID
+	SecretHash []byte
+	KeyHash    []byte
+}
+
+// DeleteJoinToken revokes a join token.
+type DeleteJoinToken struct{ ID cairn.TokenID }
+
+func (*CreateJoinToken) op() Op           { return OpCreateJoinToken }
+func (c *CreateJoinToken) target() string { return "token/" + c.Token.Name }
+
+func (*ConsumeJoinToken) op() Op           { return OpConsumeJoinToken }
+func (c *ConsumeJoinToken) target() string { return "token/" + string(c.ID) }
+
+func (*DeleteJoinToken) op() Op           { return OpDeleteJoinToken }
+func (c *DeleteJoinToken) target() string { return "token/" + string(c.ID) }
+
+func (c *CreateJoinToken) apply(tx *Tx) (string, error) {
+	row := c.Token
+	if err := checkID(cairn.KindToken, row.ID); err != nil {
+		return "", err
+	}
+	if err := checkID(cairn.KindNode, row.Node); err != nil {
+		return "", err
+	}
+	if err := cairn.CheckName("node", row.Name); err != nil {
+		return "", err
+	}
+	switch {
+	case len(row.SecretHash) != sha256.Size:
+		return "", wrapf(cairn.ErrInvalid, "token for node %s: the secret's hash has %d bytes, want %d", row.Name, len(row.SecretHash), sha256.Size)
+	case row.ExpiresAt <= tx.meta.At:
+		return "", wrapf(cairn.ErrInvalid, "token for node %s: has already expired", row.Name)
+	case tx.Token(row.ID) != nil:
+		return "", wrapf(cairn.ErrExists, "token %s: exists", row.ID)
+	}
+	node := tx.Node(row.Node)
+	if err := checkTokenNode(tx, &row, node); err != nil {
+		return "", err
+	}
+	for _, other := range slices.Collect(tx.Tokens()) {
+		switch {
+		case other.Name != row.Name:
+		case row.Rejoin && (len(other.UsedBy) > 0 || other.ExpiresAt <= tx.meta.At):
+			removeRow(tx, tx.tokens, string(other.ID))
+		case len(other.UsedBy) > 0 || other.ExpiresAt > tx.meta.At:
+			return "", wrapf(cairn.ErrExists, "token for node %s: token %s is for that name; delete it first", row.Name, other.ID)
+		}
+	}
+	if row.Rejoin {
+		lost := *node
+		tx.markNodeLost(&lost)
+		putRow(tx, tx.nodes, &lost)
+	}
+	row.UsedBy, row.CreatedAt = nil, tx.meta.At
+	putRow(tx, tx.tokens, &row)
+	tx.emitEvent("token.created", "", tokenRef(&row), row.Name)
+	return string(row.ID), nil
+}
+
+// checkTokenNode returns an error unless a machine may join as the token's node. node is that
+// node's row, or nil if it is not a member.
+func checkTokenNode(tx *Tx, token *cairn.JoinToken, node *cairn.Node) error {
+	switch {
+	case token.Rejoin && (node == nil || node.Name != token.Name):
+		return wrapf(cairn.ErrNotFound, "token for node %s: is not a member, so there is nothing to rejoin", token.Name)
+	case token.Rejoin && node.State == cairn.NodeUp:
+		return wrapf(cairn.ErrPrecondition, "token for node %s: is up; stop its server, and wait until it counts as down", token.Name)
+	case token.Rejoin:
+		return nil
+	case node != nil:
+		return wrapf(cairn.ErrExists, "token for node %s: node identifier %s is taken", token.Name, token.Node)
+	case tx.NodeByName(token.Name) != nil:
+		return cairn.CauseNodeIsMember.Wrap(wrapf(cairn.ErrExists, "token for node %s: a node of that name is a member; if its data directory is lost, create a token for rejoining", token.Name),
+			token.Name)
+	}
+	return nil
+}
+
+func tokenRef(t *cairn.JoinToken) cairn.Ref {
+	return cairn.Ref{Kind: cairn.KindToken, ID: string(t.ID), Name: t.Name}
+}
+
+func (c *ConsumeJoinToken) apply(tx *Tx) (string, error) {
+	token := tx.Token(c.ID)
+	switch {
+	case token == nil:
+		return "", wrapf(cairn.ErrNotFound, "join token: is not known; it may have been deleted")
+	case !bytes.Equal(token.SecretHash, c.SecretHash):
+		return "", wrapf(cairn.ErrDenied, "join token for node %s: wrong secret", token.Name)
+	case len(c.KeyHash) != sha256.Size:
+		return "", wrapf(cairn.ErrInvalid, "join token for node %s: the key's hash has %d bytes, want %d", token.Name, len(c.KeyHash), sha256.Size)
+	case bytes.Equal(token.UsedBy, c.KeyHash):
+		if node := tx.Node(token.Node); node != nil && node.Lost {
+			return "", wrapf(cairn.ErrPrecondition, "join token for node %s: is from before that node was declared lost; create a new one", token.Name)
+		}
+		return string(token.Node), nil
+	case len(token.UsedBy) > 0:
+		return "", wrapf(cairn.ErrPrecondition, "join token for node %s: was used by another machine; a token works only once, so create a new one", token.Name)
+	case token.ExpiresAt <= tx.meta.At:
+		return "", wrapf(cairn.ErrPrecondition, "join token for node %s: has expired; create a new one", token.Name)
+	}
+	row := *token
+	row.UsedBy = c.KeyHash
+	putRow(tx, tx.tokens, &row)
+	if token.Rejoin {
+		node := *tx.Node(token.Node)
+		// The node's recorded command version may be old, and must not hold back the cluster's
+		// version until the node registers.
+		node.Lost, node.CommandVersion = false, max(node.CommandVersion, tx.minNodeVersion())
+		putRow(tx, tx.nodes, &node)
+	}
+	tx.emitEvent("token.used", "", tokenRef(&row), row.Name)
+	return string(row.Node), nil
+}
+
+func (c *DeleteJoinToken) apply(tx *Tx) (string, error) {
+	token := tx.Token(c.ID)
+	if token == nil {
+		return "", notFoundError(cairn.KindToken, c.ID)
+	}
+	removeRow(tx, tx.tokens, string(c.ID))
+	tx.emitEvent("token.deleted", "", tokenRef(token), token.Name)
+	return string(c.ID), nil
+}

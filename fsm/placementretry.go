@@ -1,0 +1,71 @@
+package fsm
+
+import (
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// PlaceElsewhere retries the creation of a share in another pool, after it failed in the pool of
+// the active replica. It is recorded as a move with no data to copy, and Move.Why keeps the
+// original fault.
+type PlaceElsewhere struct {
+	Share cairn.ShareID
+	Task  cairn.TaskID
+	From  cairn.ReplicaID
+	To    Placement
+}
+
+func (*PlaceElsewhere) op() Op           { return OpPlaceElsewhere }
+func (c *PlaceElsewhere) target() string { return "share/" + string(c.Share) + "/move" }
+
+func (c *PlaceElsewhere) apply(tx *Tx) (string, error) {
+	share, from := tx.Share(c.Share), tx.Replica(c.From)
+	switch {
+	case share == nil:
+		return "", notFoundError(cairn.KindShare, c.Share)
+	case share.Active != c.From || !tx.Misplaced(share):
+		return "", wrapf(cairn.ErrStale, "%s: no longer needs another pool", share.Ref())
+	}
+	if err := checkID(cairn.KindTask, c.Task); err != nil {
+		return "", err
+	}
+	if err := checkID(cairn.KindReplica, c.To.ID); err != nil {
+		return "", err
+	}
+	why, epoch := share.Fault.Message, from.Epoch+1
+	putRow(tx, tx.moves, &cairn.Move{
+		ID: c.Task, Share: c.Share, Project: share.Project, From: from.ID, To: c.To.ID, Source: from.Pool, Target: c.To.Pool,
+		State: cairn.TaskRunning, StartedAt: tx.meta.At, Why: why,
+	})
+	for _, old := range slices.Collect(tx.ReplicasOf(c.Share)) {
+		row := *old
+		row.Epoch, row.Generation = epoch, row.Generation+1
+		if row.ID == from.ID { // The old node removes the incomplete object.
+			row.Role, row.State, row.Want.Presence = cairn.RoleStandby, cairn.ReplicaOutOfSync, cairn.Absent
+		}
+		putRow(tx, tx.replicas, &row)
+	}
+	next := &cairn.Replica{Role: cairn.RoleActive, State: cairn.ReplicaActive, Epoch: epoch, Want: cairn.ReplicaWant{Presence: cairn.Present, Size: share.Size}}
+	if err := tx.placeReplica(share, c.To, next, tx.Replica(from.ID)); err != nil {
+		return "", err
+	}
+	row := *share
+	row.Active, row.Fault = c.To.ID, cairn.Fault{}
+	putRow(tx, tx.shares, &row)
+	tx.emitEvent("share.elsewhere", row.Project, row.Ref(), row.Name, tx.poolLabelByID(from.Pool), tx.poolLabelByID(c.To.Pool), why)
+	return string(c.Task), nil
+}
+
+// CanPlaceElsewhere reports whether the creation of a share is failing in its pool, and nothing
+// ties the share to that pool.
+func (v *View) Misplaced(s *cairn.Share) bool {
+	active := v.Replica(s.Active)
+	return s.Status == cairn.StatusCreating && !s.Fault.Healthy() && !s.Pinned && s.Source == "" &&
+		active.Want.Adopt == "" && active.Have.Presence != cairn.Present && !v.Move(s.ID).Running()
+}
+
+// Creating yields the shares that are being created.
+func (v *View) Creating() func(yield func(*cairn.Share) bool) {
+	return v.shares.scanIndex(sharesCreating, "")
+}

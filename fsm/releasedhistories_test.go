@@ -1,0 +1,77 @@
+package fsm
+
+import (
+	"bufio"
+	"compress/gzip"
+	"encoding/binary"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+// TestReleasedHistories replays logs of the first release and compares the state after each entry
+// with the state that the release had. A difference means that a rule has changed without a command
+// version (see View.hasVersion). Nodes of two versions would then diverge, and an old log would
+// produce another state.
+//
+// That release wrote the file while running its own tests: stories, random histories, failovers and
+// the API. Each history starts with its number of entries. Each entry has its index, length and
+// bytes, and the first two bytes of the digest.
+func TestReleasedHistories(t *testing.T) {
+	file, err := os.Open(filepath.Join("testdata", "histories.gz"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	unpacked, err := gzip.NewReader(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	in, histories := bufio.NewReader(unpacked), 0
+	for ; ; histories++ {
+		entries, err := binary.ReadUvarint(in)
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		replayHistory(t, histories, in, entries)
+	}
+	if histories < 200 {
+		t.Errorf("%d histories", histories)
+	}
+}
+
+// replayHistory reads all entries of one history, and applies them up to the first one that
+// produces a different state.
+func replayHistory(t *testing.T, history int, in *bufio.Reader, entries uint64) {
+	t.Helper()
+	m, same := New(), true
+	for range entries {
+		index, err := binary.ReadUvarint(in)
+		if err != nil {
+			t.Fatal(err)
+		}
+		length, err := binary.ReadUvarint(in)
+		if err != nil {
+			t.Fatal(err)
+		}
+		data := make([]byte, length+2)
+		if _, err := io.ReadFull(in, data); err != nil {
+			t.Fatal(err)
+		}
+		if !same {
+			continue
+		}
+		entry, want := data[:length], binary.BigEndian.Uint16(data[length:])
+		result := m.Apply(index, entry)
+		if got := uint16(m.View().Digest() >> 48); got != want {
+			same = false
+			_, c, err := Decode(entry)
+			t.Errorf("history %d, entry %d: another state than in the release after %T %+v (%v): result %+v", history, index, c, c, err, result)
+		}
+	}
+}

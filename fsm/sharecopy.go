@@ -1,0 +1,182 @@
+package fsm
+
+import (
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// CreateFromSnapshot creates a share from a snapshot. If From is empty, the share is cloned in a
+// pool that has the snapshot. Otherwise the replica From sends the snapshot to another pool. Until
+// the share is available, the snapshot cannot be deleted or unmanaged, and From can be removed only
+// together with its node.
+type CreateFromSnapshot struct {
+	Create CreateFencedShare // also used for shares that need no fencing
+	From   cairn.ReplicaID
+}
+
+func (*CreateFromSnapshot) op() Op           { return OpCreateFromSnapshot }
+func (c *CreateFromSnapshot) target() string { return c.Create.target() }
+
+func (c *CreateFromSnapshot) apply(tx *Tx) (string, error) {
+	if c.Create.Create.Share.Source == "" {
+		return "", wrapf(cairn.ErrInvalid, "share %s: has no source snapshot", c.Create.Create.Share.Name)
+	}
+	if c.From != "" && c.Create.Create.Share.CopyOf != "" {
+		return "", wrapf(cairn.ErrInvalid, "share %s: a copy always comes from the active replica, so no source replica may be named", c.Create.Create.Share.Name)
+	}
+	if c.From != "" {
+		if err := checkID(cairn.KindReplica, c.From); err != nil {
+			return "", err
+		}
+	}
+	return c.Create.create(tx, c.From)
+}
+
+// checkCanSendSnapshot returns an error unless the replica can send the source snapshot of s to the
+// pool.
+func (tx *Tx) checkCanSendSnapshot(s *cairn.Share, from cairn.ReplicaID, to cairn.PoolID) error {
+	source := tx.Replica(from)
+	if source == nil {
+		return notFoundError(cairn.KindReplica, from)
+	}
+	if i := tx.Instance(s.Source, from); i == nil || i.Have != cairn.Present || i.Want != cairn.Present {
+		return wrapf(cairn.ErrPrecondition, "share %s: %s does not have snapshot %s", s.Name, source.Ref(), s.Source)
+	}
+	return tx.checkCanStream(s, "snapshot "+string(s.Source), source, to)
+}
+
+// checkCanStream returns an error unless the source replica can stream the data for s to the pool.
+// sourceName names that data in error messages.
+func (tx *Tx) checkCanStream(s *cairn.Share, sourceName string, source *cairn.Replica, to cairn.PoolID) error {
+	pool := tx.Pool(to)
+	if pool == nil {
+		return notFoundError(cairn.KindPool, to)
+	}
+	sourcePool := tx.Pool(source.Pool)
+	switch node := tx.Node(source.Node); {
+	case node.State != cairn.NodeUp:
+		return wrapf(cairn.ErrPrecondition, "share %s: node %s, which has %s, is %s", s.Name, node.Name, sourceName, node.State)
+	case sourcePool.Driver != pool.Driver:
+		return wrapf(cairn.ErrNotSupported, "share %s: %s is in pool %s, whose driver %s cannot send it to pool %s with driver %s",
+			s.Name, sourceName, tx.poolLabel(sourcePool), sourcePool.Driver, tx.poolLabel(pool), pool.Driver)
+	}
+	for _, p := range []*cairn.Pool{sourcePool, pool} {
+		if !slices.Contains(p.Capabilities, cairn.CapReplicate) {
+			return wrapf(cairn.ErrNotSupported, "pool %s: does not support %s", tx.poolLabel(p), cairn.CapReplicate)
+		}
+	}
+	return nil
+}
+
+// A direct copy of a share is created from a temporary snapshot. That snapshot has an instance on
+// the source's active replica but no snapshot row, so it appears in no list, counts against no
+// quota, and needs no deletion by a user. The rows determine each step:
+//
+//	instance is desired but absent       the source's node takes the snapshot; the copy waits
+//	instance is present                  the copy's node clones or receives the snapshot
+//	copy is available or removed         the source's node deletes the snapshot
+//	source has a new active replica      the incomplete copy is deleted
+
+// checkCopySource returns an error unless s can be copied from the share s.CopyOf.
+func (tx *Tx) checkCopySource(s *cairn.Share) error {
+	if err := checkID(cairn.KindSnapshot, s.Source); err != nil {
+		return err
+	}
+	origin, err := tx.admitTask(s.CopyOf, cairn.TaskSnapshot)
+	switch {
+	case err != nil:
+		return err
+	case tx.Snapshot(s.Source) != nil || first(tx.InstancesOf(s.Source)) != nil:
+		return wrapf(cairn.ErrExists, "snapshot %s: that identifier is taken", s.Source)
+	case origin.Project != s.Project:
+		return wrapf(cairn.ErrInvalid, "share %s: %s belongs to another project", s.Name, origin.Ref())
+	case origin.Format != s.Format:
+		return wrapf(cairn.ErrInvalid, "share %s: %s has another format", s.Name, origin.Ref())
+	case s.Size < origin.Size:
+		return wrapf(cairn.ErrInvalid, "share %s: %s is smaller than %s, which has %s", s.Name, cairn.FormatSize(s.Size), origin.Ref(), cairn.FormatSize(origin.Size))
+	}
+	return tx.checkSnapshotsSupported(origin)
+}
+
+// requestCopySnapshot requests the temporary snapshot that s is copied from, and returns the
+// replica that will take it.
+func (tx *Tx) requestCopySnapshot(s *cairn.Share, to cairn.PoolID) (cairn.ReplicaID, error) {
+	origin := tx.Share(s.CopyOf)
+	active := tx.Replica(origin.Active)
+	if active.Pool != to || slices.Contains(tx.Pool(to).Capabilities, cairn.CapLinkedClone) {
+		if err := tx.checkCanStream(s, origin.Ref().String(), active, to); err != nil {
+			return "", err
+		}
+	}
+	putRow(tx, tx.instances, &cairn.SnapshotInstance{Snapshot: s.Source, Replica: active.ID, Want: cairn.Present, Have: cairn.Absent})
+	tx.updateDesired(active, nil)
+	return active.ID, nil
+}
+
+// updateCopySnapshot applies the reported state of the temporary snapshot of a share copy.
+func (r *report) updateCopySnapshot(old *cairn.SnapshotInstance, have *SnapshotHave) {
+	if old.Want != cairn.Present && have.Have == cairn.Absent && have.Fault.Healthy() {
+		removeRow(r.Tx, r.instances, instanceKey(old.Snapshot, old.Replica))
+		return
+	}
+	row := *old
+	row.Have, row.Fault = have.Have, r.mergeFault(old.Fault, have.Fault)
+	putRow(r.Tx, r.instances, &row)
+	for clone := range r.SharesFrom(old.Snapshot) {
+		r.wakeReplicas(clone.ID)
+	}
+}
+
+// releaseCopySnapshot requests deletion of the temporary snapshot that s was copied from, if any.
+func (tx *Tx) releaseCopySnapshot(s *cairn.Share) {
+	if s.CopyOf == "" {
+		return
+	}
+	for _, i := range slices.Collect(tx.InstancesOf(s.Source)) {
+		if i.Want != cairn.Absent {
+			row := *i
+			row.Want = cairn.Absent
+			putRow(tx, tx.instances, &row)
+			tx.updateDesired(tx.Replica(i.Replica), nil)
+		}
+	}
+}
+
+// abandonCopies deletes the shares that are being copied from a replica that is losing the active
+// role or being removed. That replica may already have taken the temporary snapshot, and no
+// snapshot is ever taken twice.
+func (tx *Tx) abandonCopies(origin *cairn.Share, active *cairn.Replica) {
+	for _, i := range slices.Collect(tx.InstancesOn(active.ID)) {
+		if tx.Snapshot(i.Snapshot) != nil {
+			continue
+		}
+		for _, clone := range slices.Collect(tx.SharesFrom(i.Snapshot)) {
+			if clone.Status != cairn.StatusCreating {
+				continue
+			}
+			row := *clone
+			row.Status, row.Group = cairn.StatusDeleting, ""
+			putRow(tx, tx.shares, &row)
+			tx.updateAllDesired(row.ID, func(w *cairn.ReplicaWant) { w.Presence, w.Keep = cairn.Absent, cairn.Keep{} })
+			tx.emitEvent("share.copy_failed", row.Project, row.Ref(), row.Name, origin.Name, tx.Node(active.Node).Name)
+		}
+	}
+}
+
+// copyAwaitingSnapshot returns a copy of origin whose temporary snapshot has not been taken yet, or
+// nil.
+func (tx *Tx) copyAwaitingSnapshot(origin *cairn.Share) *cairn.Share {
+	for i := range tx.InstancesOn(origin.Active) {
+		if clone := first(tx.SharesFrom(i.Snapshot)); clone != nil && clone.CopyOf != "" && clone.Status == cairn.StatusCreating && i.Have != cairn.Present {
+			return clone
+		}
+	}
+	return nil
+}
+
+// copyInProgressError returns the error for a request that would delete or change origin while
+// clone is being copied from it.
+func (v *View) copyInProgressError(origin, clone *cairn.Share) error {
+	return wrapf(cairn.ErrInUse, "%s: %s is being copied from it; try again when that is available", origin.Ref(), clone.Ref())
+}

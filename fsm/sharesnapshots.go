@@ -1,0 +1,181 @@
+package fsm
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// CreateSnapshot takes a snapshot of a share. It sets Project, Size, Status, Fault, Order and
+// CreatedAt of Snapshot. A name that is in use is rejected even for an identical request, because a
+// new request means a new point in time.
+type CreateSnapshot struct{ Snapshot cairn.Snapshot }
+
+// DeleteSnapshot deletes a snapshot. It succeeds for a snapshot that is already being deleted.
+type DeleteSnapshot struct{ ID cairn.SnapshotID }
+
+func (*CreateSnapshot) op() Op { return OpCreateSnapshot }
+func (c *CreateSnapshot) target() string {
+	return "share/" + string(c.Snapshot.Share) + "/snapshot/" + c.Snapshot.Name
+}
+
+func (*DeleteSnapshot) op() Op           { return OpDeleteSnapshot }
+func (c *DeleteSnapshot) target() string { return "snapshot/" + string(c.ID) }
+
+func (c *CreateSnapshot) apply(tx *Tx) (string, error) {
+	row := c.Snapshot
+	if err := checkSnapshot(&row); err != nil {
+		return "", err
+	}
+	share, err := tx.admitSnapshot(&row)
+	if err != nil {
+		return "", err
+	}
+	if err := tx.checkSnapshotsSupported(share); err != nil {
+		return "", err
+	}
+	if err := tx.addSnapshot(share, &row); err != nil {
+		return "", err
+	}
+	tx.emitEvent("snapshot.creating", row.Project, row.Ref(), row.Name, share.Name)
+	return string(row.ID), nil
+}
+
+// addSnapshot charges quota for a new snapshot, writes its row, and requests it on every replica.
+func (tx *Tx) addSnapshot(share *cairn.Share, row *cairn.Snapshot) error {
+	if err := tx.chargeQuota(share, cairn.Limits{Snapshots: 1, SnapshotBytes: share.Size}); err != nil {
+		return err
+	}
+	row.Project, row.Size, row.Status, row.Fault, row.CreatedAt = share.Project, share.Size, "", cairn.Fault{}, tx.meta.At
+	row.Order, row.Diverged = tx.nextSnapshotOrder(share.ID), false
+	if err := transitionStatus(row.Ref(), &row.Status, cairn.StatusCreating); err != nil {
+		return err
+	}
+	putRow(tx, tx.snapshots, row)
+	for r := range tx.ReplicasOf(share.ID) {
+		if r.Want.Presence != cairn.Present {
+			continue
+		}
+		putRow(tx, tx.instances, &cairn.SnapshotInstance{Snapshot: row.ID, Replica: r.ID, Want: cairn.Present, Have: cairn.Absent})
+	}
+	tx.updateAllDesired(share.ID, nil)
+	return nil
+}
+
+// admitSnapshot returns the share of a new snapshot, or an error if the share cannot have a
+// snapshot with that ID and name now.
+func (tx *Tx) admitSnapshot(row *cairn.Snapshot) (*cairn.Share, error) {
+	share, err := tx.admitTask(row.Share, cairn.TaskSnapshot)
+	switch {
+	case err != nil:
+		return nil, err
+	case !tx.Type(share.Type).Snapshots:
+		return nil, wrapf(cairn.ErrNotSupported, "%s: type %s does not offer snapshots", share.Ref(), share.Type)
+	case tx.Snapshot(row.ID) != nil:
+		return nil, wrapf(cairn.ErrExists, "snapshot %s: that identifier is taken", row.ID)
+	case row.GroupSnapshot != "" && !tx.isInNewGroupSnapshot(row):
+		return nil, wrapf(cairn.ErrInvalid, "snapshot %s: group snapshot %s has none of that identifier", row.ID, row.GroupSnapshot)
+	case tx.SnapshotByName(share.ID, row.Name) != nil:
+		return nil, wrapf(cairn.ErrExists, "%s: has a snapshot %s", share.Ref(), row.Name)
+	}
+	return share, nil
+}
+
+func checkSnapshot(s *cairn.Snapshot) error {
+	if err := checkID(cairn.KindSnapshot, s.ID); err != nil {
+		return err
+	}
+	if err := cairn.CheckName("snapshot", s.Name); err != nil {
+		return err
+	}
+	if err := checkText("description", s.Description, maxDescription, true); err != nil {
+		return err
+	}
+	return checkMetadata(s.Metadata)
+}
+
+// nextSnapshotOrder returns the Order for the share's next snapshot.
+func (tx *Tx) nextSnapshotOrder(id cairn.ShareID) uint64 {
+	order := uint64(1)
+	for old := range tx.SnapshotsOf(id) {
+		order = old.Order + 1
+	}
+	return order
+}
+
+// newestSnapshot returns the share's snapshot with the highest Order, or nil. It ignores diverged
+// snapshots.
+func (tx *Tx) newestSnapshot(id cairn.ShareID) (newest *cairn.Snapshot) {
+	for s := range tx.SnapshotsOf(id) {
+		if !s.Diverged {
+			newest = s
+		}
+	}
+	return newest
+}
+
+func (c *DeleteSnapshot) apply(tx *Tx) (string, error) {
+	old := tx.Snapshot(c.ID)
+	switch {
+	case old == nil:
+		return "", notFoundError(cairn.KindSnapshot, c.ID)
+	case tx.isBeingUnmanaged(old):
+		return "", wrapf(cairn.ErrBusy, "%s: is being released", old.Ref())
+	case old.Status == cairn.StatusDeleting:
+		return string(c.ID), nil
+	}
+	if err := tx.checkNotInGroupSnapshot(old); err != nil {
+		return "", err
+	}
+	if err := tx.checkSnapshotUnused(old); err != nil {
+		return "", err
+	}
+	tx.startSnapshotRemoval(old, cairn.Absent)
+	tx.updateAllDesired(old.Share, nil)
+	tx.emitEvent("snapshot.deleting", old.Project, old.Ref(), old.Name)
+	return string(c.ID), nil
+}
+
+// checkNotInGroupSnapshot returns an error if the snapshot belongs to a group snapshot.
+func (tx *Tx) checkNotInGroupSnapshot(old *cairn.Snapshot) error {
+	groupSnap := tx.GroupSnapshot(old.GroupSnapshot)
+	if groupSnap == nil {
+		return nil
+	}
+	return cairn.CauseInGroupSnapshot.Wrap(wrapf(cairn.ErrInUse, "%s: belongs to snapshot %s of group %s, and can only be deleted with it",
+		old.Ref(), groupSnap.Name, tx.Group(groupSnap.Group).Name), tx.Group(groupSnap.Group).Name, groupSnap.Name, groupSnap.Project)
+}
+
+// checkSnapshotUnused returns an error if a running clone or revert needs the snapshot.
+func (tx *Tx) checkSnapshotUnused(old *cairn.Snapshot) error {
+	for clone := range tx.SharesFrom(old.ID) {
+		if clone.Status == cairn.StatusCreating {
+			return wrapf(cairn.ErrInUse, "%s: %s is being created from it", old.Ref(), clone.Ref())
+		}
+	}
+	share := tx.Share(old.Share)
+	task, want := tx.Task(old.Share), tx.Replica(share.Active).Want
+	if task.Running() && task.Snapshot == old.ID || want.Back.Base == old.ID || want.Revert == old.ID {
+		return wrapf(cairn.ErrInUse, "%s: %s is being reverted to it", old.Ref(), share.Ref())
+	}
+	return nil
+}
+
+// startSnapshotRemoval marks a snapshot as deleting and sets the desired state of all its instances
+// to want, which is absent or released. The caller must increment the replicas' generation.
+func (tx *Tx) startSnapshotRemoval(old *cairn.Snapshot, want cairn.Presence) {
+	row := *old
+	if err := transitionStatus(row.Ref(), &row.Status, cairn.StatusDeleting); err != nil {
+		panic(fmt.Errorf("fsm: %w", err)) // Every other status can become deleting.
+	}
+	row.GroupSnapshot = ""
+	putRow(tx, tx.snapshots, &row)
+	tx.failGroupSnapshotOf(old)
+	tx.purgeClones(old)
+	for _, i := range slices.Collect(tx.InstancesOf(row.ID)) {
+		wanted := *i
+		wanted.Want = want
+		putRow(tx, tx.instances, &wanted)
+	}
+}

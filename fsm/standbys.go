@@ -1,0 +1,260 @@
+package fsm
+
+import (
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// MaxReplicas is the maximum number of replicas of a share.
+const MaxReplicas = 8
+
+// AddReplica adds a standby to a share. The standby receives the data and existing snapshots from
+// the active replica.
+type AddReplica struct {
+	Share   cairn.ShareID
+	Replica Placement
+}
+
+// RemoveReplica removes a standby. Without Force, it is rejected while the standby has data that no
+// other replica has. With Force, the row of a standby on a down node is removed immediately. If
+// that node returns, its object is an orphan, which the node logs for an operator to delete.
+type RemoveReplica struct {
+	Replica cairn.ReplicaID
+	Force   bool
+}
+
+// ResyncReplica makes a standby synchronize now instead of at the end of its interval. A corrupt
+// standby is copied again in full.
+type ResyncReplica struct{ Replica cairn.ReplicaID }
+
+func (*AddReplica) op() Op           { return OpAddReplica }
+func (c *AddReplica) target() string { return "share/" + string(c.Share) + "/replica" }
+
+func (*RemoveReplica) op() Op           { return OpRemoveReplica }
+func (c *RemoveReplica) target() string { return "replica/" + string(c.Replica) }
+
+func (*ResyncReplica) op() Op           { return OpResyncReplica }
+func (c *ResyncReplica) target() string { return "replica/" + string(c.Replica) }
+
+func (c *AddReplica) apply(tx *Tx) (string, error) {
+	if err := checkID(cairn.KindReplica, c.Replica.ID); err != nil {
+		return "", err
+	}
+	share, err := tx.admitTask(c.Share, cairn.TaskAddReplica)
+	if err != nil {
+		return "", err
+	}
+	replicas := slices.Collect(tx.ReplicasOf(c.Share))
+	switch {
+	case !tx.OffersReplicas(tx.Type(share.Type)):
+		return "", wrapf(cairn.ErrNotSupported, "%s: type %s does not offer replicas", share.Ref(), share.Type)
+	case len(replicas) >= MaxReplicas:
+		return "", wrapf(cairn.ErrPrecondition, "%s: already has %d replicas", share.Ref(), len(replicas))
+	case tx.Move(c.Share).Running() && tx.Exchange(replicas[0], replicas[len(replicas)-1]):
+		return "", wrapf(cairn.ErrBusy, "%s: is moving to a pool with another driver; add the replica after the move", share.Ref())
+	}
+	if err := tx.addStandby(share, c.Replica, nil); err != nil {
+		return "", err
+	}
+	tx.emitEvent("replica.adding", share.Project, cairn.Ref{Kind: cairn.KindReplica, ID: string(c.Replica.ID)}, share.Name, tx.poolLabelByID(c.Replica.Pool))
+	return string(c.Replica.ID), nil
+}
+
+// addStandby creates the rows of a new standby. replaces is the replica that it will replace in a
+// move, or nil.
+func (tx *Tx) addStandby(share *cairn.Share, where Placement, replaces *cairn.Replica) error {
+	row := &cairn.Replica{
+		Role: cairn.RoleStandby, State: cairn.ReplicaOutOfSync, Epoch: tx.Replica(share.Active).Epoch,
+		Want: cairn.ReplicaWant{Presence: cairn.Present, Size: share.Size},
+	}
+	if err := tx.placeReplica(share, where, row, replaces); err != nil {
+		return err
+	}
+	for snap := range tx.SnapshotsOf(share.ID) {
+		if !snap.Diverged && snap.Status != cairn.StatusDeleting {
+			putRow(tx, tx.instances, &cairn.SnapshotInstance{Snapshot: snap.ID, Replica: row.ID, Want: cairn.Present, Have: cairn.Absent})
+		}
+	}
+	return nil
+}
+
+func (c *RemoveReplica) apply(tx *Tx) (string, error) {
+	row := tx.Replica(c.Replica)
+	if row == nil {
+		return "", notFoundError(cairn.KindReplica, c.Replica)
+	}
+	share, isNodeDown := tx.Share(row.Share), tx.Node(row.Node).State == cairn.NodeDown
+	switch {
+	case share.Active == c.Replica:
+		return "", wrapf(cairn.ErrPrecondition, "%s: is the active replica of %s; promote another one first, or delete the share", row.Ref(), share.Ref())
+	case tx.isPromotionTarget(row):
+		return "", tx.busyError(share, tx.Task(share.ID))
+	case c.Force && isNodeDown:
+		tx.finishStandbyRemoval(share, row)
+		return string(c.Replica), nil
+	case row.Want.Presence != cairn.Present:
+		return string(c.Replica), nil
+	case tx.isMoveEndpoint(row):
+		return "", cairn.CauseMoving.Wrap(wrapf(cairn.ErrBusy, "%s: %s is moving to or from it; wait for the move, or cancel it", row.Ref(), share.Ref()),
+			share.Ref(), share.Project)
+	case !c.Force:
+		if err := tx.checkNoUniqueData(share, row); err != nil {
+			return "", err
+		}
+	}
+	return string(c.Replica), tx.removeStandby(share, row)
+}
+
+// checkNoUniqueData returns an error if the replica has, or may have, data that no other replica
+// has.
+func (v *View) checkNoUniqueData(share *cairn.Share, row *cairn.Replica) error {
+	if v.hasDivergedData(row) {
+		return cairn.CauseDiverged.Wrap(wrapf(cairn.ErrInUse, "%s: has data of %s that no other replica has; copy what you need from its diverged snapshots, and delete them", row.Ref(), share.Ref()),
+			share.Ref(), share.Project)
+	}
+	if !v.isRecovering(share) {
+		return nil
+	}
+	for snap := range v.SnapshotsOf(share.ID) {
+		if v.hasSnapshot(row.ID, snap.ID) && !v.hasSnapshot(share.Active, snap.ID) {
+			return wrapf(cairn.ErrInUse, "%s: may have the only copy of snapshot %s; wait until %s is served again", row.Ref(), snap.Name, share.Ref())
+		}
+	}
+	return nil
+}
+
+// removeStandby starts to remove a standby, unless a share is being created from one of its
+// snapshots.
+func (tx *Tx) removeStandby(share *cairn.Share, row *cairn.Replica) error {
+	if clone := tx.cloneInProgressFrom(row); clone != nil {
+		return wrapf(cairn.ErrInUse, "%s: %s is being created from a snapshot on it", row.Ref(), clone.Ref())
+	}
+	tx.retireStandby(share, row)
+	return nil
+}
+
+// cloneInProgressFrom returns a share that is being created from a snapshot on the replica, or nil.
+func (v *View) cloneInProgressFrom(r *cairn.Replica) *cairn.Share {
+	for i := range v.InstancesOn(r.ID) {
+		for clone := range v.SharesFrom(i.Snapshot) {
+			if clone.Status == cairn.StatusCreating && v.Replica(clone.Active).Want.SourceReplica == r.ID {
+				return clone
+			}
+		}
+	}
+	return nil
+}
+
+// hasDivergedData reports whether the replica has, or may have, diverged data that no other replica
+// has.
+func (v *View) hasDivergedData(r *cairn.Replica) bool {
+	if r.Want.Keep != (cairn.Keep{}) {
+		return true
+	}
+	for i := range v.InstancesOn(r.ID) {
+		if snap := v.Snapshot(i.Snapshot); snap != nil && snap.Diverged && v.isOnlyInstance(i) {
+			return true
+		}
+	}
+	return false
+}
+
+// isOnlyInstance reports whether no other replica has, or will receive, the instance's snapshot.
+func (v *View) isOnlyInstance(instance *cairn.SnapshotInstance) bool {
+	for i := range v.InstancesOf(instance.Snapshot) {
+		if i.Replica != instance.Replica && i.Want == cairn.Present {
+			return false
+		}
+	}
+	return true
+}
+
+// retireStandby requests deletion of a standby and its snapshot instances. From then on no
+// operation waits for the standby.
+func (tx *Tx) retireStandby(share *cairn.Share, old *cairn.Replica) {
+	for _, i := range slices.Collect(tx.InstancesOn(old.ID)) {
+		if snap := tx.Snapshot(i.Snapshot); snap != nil && snap.Status == cairn.StatusAvailable && tx.isOnlyInstance(i) {
+			tx.startSnapshotRemoval(snap, cairn.Absent)
+			tx.emitEvent("snapshot.deleting/last", snap.Project, snap.Ref(), snap.Name)
+		}
+		wanted := *i
+		wanted.Want = cairn.Absent
+		putRow(tx, tx.instances, &wanted)
+	}
+	row := *old
+	row.State = cairn.ReplicaOutOfSync
+	row.Want.Presence, row.Want.Keep = cairn.Absent, cairn.Keep{}
+	row.Generation++
+	putRow(tx, tx.replicas, &row)
+	tx.emitEvent("replica.removing", share.Project, row.Ref(), share.Name, tx.poolLabel(tx.Pool(row.Pool)))
+	tx.updateSnapshotStatuses(share)
+	tx.finishResizeIfComplete(share.ID)
+}
+
+// finishStandbyRemoval removes a standby's rows and resumes the operations that waited for it.
+func (tx *Tx) finishStandbyRemoval(share *cairn.Share, row *cairn.Replica) {
+	tx.dropReplica(share, row)
+	tx.emitEventForShare(share.ID, "replica.removed", share.Project, row.Ref(), share.Name, tx.poolLabel(tx.Pool(row.Pool)))
+	tx.resumeAfterReplicaRemoval(share)
+}
+
+// resumeAfterReplicaRemoval completes the share's operations that were waiting only for a removed
+// replica.
+func (tx *Tx) resumeAfterReplicaRemoval(share *cairn.Share) {
+	if tx.finishShareDeletion(share) {
+		return
+	}
+	tx.finishRecovery(share.ID)
+	tx.updateSnapshotStatuses(share)
+	tx.finishResizeIfComplete(share.ID)
+	tx.updateBinState(share.ID)
+}
+
+// finishShareDeletion removes the rows of a deleting share once no replica has data left, and
+// reports whether it did.
+func (tx *Tx) finishShareDeletion(share *cairn.Share) bool {
+	if share.Status != cairn.StatusDeleting {
+		return false
+	}
+	for r := range tx.ReplicasOf(share.ID) {
+		if r.Have.Presence == cairn.Present || !r.Settled() {
+			return false
+		}
+	}
+	active := tx.Replica(share.Active)
+	tx.dropShare(share)
+	if share.Bin.Closed { // The event was emitted when the share entered the recycle bin.
+		return true
+	}
+	if active.Have.Presence == cairn.Released {
+		tx.emitEvent("share.unmanaged", share.Project, share.Ref(), share.Name, active.Want.Release)
+	} else {
+		tx.emitEvent("share.deleted", share.Project, share.Ref(), share.Name)
+	}
+	return true
+}
+
+func (c *ResyncReplica) apply(tx *Tx) (string, error) {
+	row := tx.Replica(c.Replica)
+	switch {
+	case row == nil:
+		return "", notFoundError(cairn.KindReplica, c.Replica)
+	case row.Role != cairn.RoleStandby:
+		return "", wrapf(cairn.ErrPrecondition, "%s: is the active replica, which the others follow", row.Ref())
+	case row.Want.Presence != cairn.Present:
+		return "", wrapf(cairn.ErrPrecondition, "%s: is being removed", row.Ref())
+	}
+	if tx.hasVersion(corruptVersion) {
+		for _, r := range []*cairn.Replica{row, tx.Replica(tx.Share(row.Share).Active)} {
+			if node := tx.Node(r.Node); node.State != cairn.NodeUp {
+				return "", wrapf(cairn.ErrPrecondition, "%s: cannot be updated, because node %s is down; it resumes when the node is back", row.Ref(), node.Name)
+			}
+		}
+	}
+	if !row.Corrupt.Healthy() {
+		return string(c.Replica), tx.discardCorrupt(row)
+	}
+	tx.updateDesired(row, nil)
+	return string(c.Replica), nil
+}

@@ -1,0 +1,266 @@
+package fsm
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// RestoreState starts a cluster from a backup of its state. The pools are newer than the backup:
+// shares may have been written, resized, reverted and failed over since. Therefore no operation
+// that was running at the time of the backup resumes, and no share is served until all its replicas
+// have reported their state. Objects that the state does not know stay on their pools without rows.
+type RestoreState struct {
+	Node  cairn.NodeID // first node of the restored cluster; all others must rejoin
+	Taken int64        // time at which the backup was taken
+}
+
+func (*RestoreState) op() Op           { return OpRestoreState }
+func (c *RestoreState) target() string { return "cluster" }
+
+// restoreEpochJump is added to every epoch by RestoreState. It exceeds the number of role changes
+// that a share can have had since the backup.
+const restoreEpochJump = 1 << 16
+
+func (c *RestoreState) apply(tx *Tx) (string, error) {
+	self := tx.Node(c.Node)
+	switch {
+	case tx.Cluster() == nil:
+		return "", wrapf(cairn.ErrPrecondition, "the backup is of a cluster that has not been initialised")
+	case self == nil:
+		return "", notFoundError(cairn.KindNode, c.Node)
+	}
+	for _, old := range slices.Collect(tx.Nodes()) {
+		row := *old
+		row.State, row.Lost = cairn.NodeDown, row.ID != c.Node
+		// The new incarnation excludes all earlier data directories from the cluster.
+		row.Incarnation = max(tx.meta.At, row.Incarnation+1)
+		putRow(tx, tx.nodes, &row)
+	}
+	tx.dropTransientRows()
+	for _, task := range slices.Collect(tx.RunningTasks("")) {
+		if isActorDriven(task) {
+			tx.abortTask(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultUnknown, At: tx.meta.At, Message: "the cluster was restored from a backup"})
+		}
+	}
+	for _, share := range slices.Collect(tx.shares.scan("")) {
+		tx.startRecovery(share)
+	}
+	tx.emitEvent("cluster.restored", "", clusterRef(tx.Cluster()), self.Name, tx.meta.At-c.Taken)
+	return string(c.Node), nil
+}
+
+// dropTransientRows removes the rows of objects that were being created or were in the recycle bin
+// at the time of the backup. They may be in use by now, and acting on the old state could delete
+// their data.
+func (tx *Tx) dropTransientRows() {
+	for _, groupSnap := range slices.Collect(tx.groupSnapshots.scan("")) {
+		if groupSnap.State.Pending() {
+			removeRow(tx, tx.groupSnapshots, string(groupSnap.ID))
+		}
+	}
+	for _, snap := range slices.Collect(tx.Snapshots("")) {
+		if snap.Status == cairn.StatusCreating {
+			tx.dropSnapshot(snap)
+		}
+	}
+	for _, binned := range []bool{false, true} { // Drop incomplete copies before their recycled sources.
+		for _, share := range slices.Collect(tx.shares.scan("")) {
+			if share.Status == cairn.StatusCreating && !binned || share.Bin.At != 0 && binned {
+				tx.dropShare(share)
+				tx.emitEvent("share.unmanaged/kept", share.Project, share.Ref(), share.Name)
+			}
+		}
+	}
+}
+
+// startRecovery fails the share's running task, raises its epoch, and requests a new report from
+// every replica.
+func (tx *Tx) startRecovery(share *cairn.Share) {
+	why := cairn.Fault{Code: cairn.FaultUnknown, At: tx.meta.At, Message: "the cluster was restored from a backup"}
+	switch task := tx.Task(share.ID); {
+	case !task.Running() || share.Status != cairn.StatusAvailable:
+	case task.Kind == cairn.TaskPromote:
+		tx.cancelPromotion(task, cairn.TaskFailed, why)
+	case task.Kind == cairn.TaskExtend || task.Kind == cairn.TaskShrink:
+		tx.endTask(task, cairn.TaskFailed, why)
+		tx.undoResize(share, task)
+	default:
+		tx.endTask(task, cairn.TaskFailed, why)
+		tx.dispatchQueuedRules(share)
+	}
+	for _, old := range slices.Collect(tx.ReplicasOf(share.ID)) {
+		row := *old
+		row.Epoch, row.Generation = row.Epoch+restoreEpochJump, row.Generation+1
+		row.Want.Revert, row.Want.Sealed, row.Want.SyncTo, row.Want.Back = "", false, "", cairn.Keep{}
+		row.Want.CheckOnly, row.Want.Discard = false, false
+		if row.Role == cairn.RoleStandby {
+			row.State = cairn.ReplicaOutOfSync
+		}
+		putRow(tx, tx.replicas, &row)
+	}
+	for _, old := range slices.Collect(tx.SnapshotsOf(share.ID)) {
+		row := *old
+		row.Scheduled = false // Otherwise the schedule would expire all these snapshots immediately.
+		putRow(tx, tx.snapshots, &row)
+	}
+	row := *tx.Share(share.ID)
+	if row.Status == cairn.StatusAvailable {
+		row.Restored = tx.meta.At
+	}
+	row.Fault = tx.deriveShareFault(&row, tx.Replica(row.Active))
+	putRow(tx, tx.shares, &row)
+	tx.updateSnapshotStatuses(&row)
+}
+
+// isRecovering reports whether decisions about a share's snapshots must wait for finishRecovery.
+// Until a replica has reported, its snapshot rows are those of the backup, and it may have received
+// any of the snapshots since.
+func (v *View) isRecovering(share *cairn.Share) bool {
+	return share.Restored != 0 && v.hasVersion(recoveryVersion)
+}
+
+// canBecomeActive reports whether a replica may become active. A replica that is being removed may
+// not, because it would delete the data of an available share.
+func (v *View) canBecomeActive(r *cairn.Replica) bool {
+	return r.Want.Presence == cairn.Present || v.Share(r.Share).Status != cairn.StatusAvailable || !v.hasVersion(recoveryVersion)
+}
+
+// hasReported reports whether a replica has reported its state since the cluster was restored. A
+// report of a read failure does not count.
+func hasReported(r *cairn.Replica) bool {
+	return r.Have.Generation == r.Generation && (r.Have.Fault.Healthy() || r.Have.Fault.Code == cairn.FaultMissing)
+}
+
+// unreportedReplica returns a replica of a recovering share that has not yet reported its state, or
+// nil.
+func (v *View) unreportedReplica(share *cairn.Share) *cairn.Replica {
+	if share.Restored == 0 {
+		return nil
+	}
+	for r := range v.ReplicasOf(share.ID) {
+		if r.Want.Presence == cairn.Present && !hasReported(r) {
+			return r
+		}
+	}
+	return nil
+}
+
+// finishRecovery makes the replica with the newest data active, once all replicas have reported
+// after RestoreState. No other replica loses data: each preserves its unique data as a snapshot
+// before it follows the active one.
+func (tx *Tx) finishRecovery(id cairn.ShareID) {
+	share := tx.Share(id)
+	if share == nil || share.Restored == 0 {
+		return
+	}
+	row := *share
+	if tx.unreportedReplica(share) != nil {
+		row.Fault = tx.deriveShareFault(&row, tx.Replica(row.Active))
+		putRow(tx, tx.shares, &row)
+		return
+	}
+	row.Restored = 0
+	putRow(tx, tx.shares, &row)
+	active := tx.Replica(share.Active)
+	newest, certain := tx.findLastActive(active)
+	if newest.ID != active.ID {
+		tx.switchActive(&row, newest, cairn.Keep{})
+		tx.setStandbyState(tx.Share(id), tx.Replica(active.ID), cairn.ReplicaOutOfSync)
+		tx.emitEvent("share.restored", share.Project, share.Ref(), share.Name, tx.Node(active.Node).Name, tx.Node(newest.Node).Name)
+	}
+	if tx.hasVersion(recoveryVersion) { // RemoveNode may have chosen the active replica.
+		tx.resolveMissingSnapshots(tx.Share(id), newest)
+		tx.updateSnapshotStatuses(tx.Share(id))
+	}
+	for _, r := range slices.Collect(tx.ReplicasOf(id)) {
+		if isPresentAndHealthy(r) && r.Have.Sealed == "" && (r.ID != newest.ID || !certain) {
+			tx.preserveUnsyncedData(r)
+		}
+	}
+	tx.adoptObservedSize(id, newest.Have.Size)
+	tx.updateAllDesired(id, nil)
+	row = *tx.Share(id)
+	row.Fault = tx.deriveShareFault(&row, tx.Replica(row.Active))
+	putRow(tx, tx.shares, &row)
+}
+
+// findLastActive returns the replica that was active last. The result is uncertain if several
+// replicas have the same newest sync point and their pools cannot seal. One of them may appear to
+// have taken over, but so does a standby whose disk was rolled back, and whose own data is older
+// than the sync points it has received.
+func (tx *Tx) findLastActive(active *cairn.Replica) (best *cairn.Replica, certain bool) {
+	certain = true
+	for r := range tx.ReplicasOf(active.Share) {
+		switch order := compareRecency(r, cmp.Or(best, r)); {
+		case r.ID != active.ID && !tx.canBecomeActive(r):
+		case best == nil || order > 0:
+			best, certain = r, true
+		case order == 0:
+			certain = best.Have.Epoch <= 1 // In epoch 1 the roles have never changed.
+			if led := cmp.Compare(boolToInt(r.Have.Led), boolToInt(best.Have.Led)); led > 0 || led == 0 && r.ID == active.ID {
+				best = r
+			}
+		}
+	}
+	return best, certain
+}
+
+// preserveUnsyncedData requests a replica to preserve any writes after its newest sync point as a
+// snapshot. An active replica then reverts to that sync point.
+func (tx *Tx) preserveUnsyncedData(r *cairn.Replica) {
+	point := r.Have.Synced
+	tx.updateDesired(r, func(w *cairn.ReplicaWant) {
+		if w.Keep == (cairn.Keep{}) {
+			w.Keep = cairn.Keep{Snapshot: cairn.SnapshotID(fmt.Sprintf("%s-%d", r.ID, r.Epoch)), Base: point}
+		}
+		if r.Role == cairn.RoleActive {
+			w.Revert = point
+		}
+	})
+}
+
+// isPresentAndHealthy reports whether a replica is desired, was found on its pool, and has no
+// fault.
+func isPresentAndHealthy(r *cairn.Replica) bool {
+	return r.Want.Presence == cairn.Present && r.Have.Presence == cairn.Present && r.Have.Fault.Healthy()
+}
+
+// compareRecency returns a positive number if replica a was active more recently than b. It
+// compares presence, then epoch, then newest sync point, and finally prefers an unsealed replica.
+func compareRecency(a, b *cairn.Replica) int {
+	return cmp.Or(
+		cmp.Compare(boolToInt(isPresentAndHealthy(a)), boolToInt(isPresentAndHealthy(b))),
+		cmp.Compare(a.Have.Epoch, b.Have.Epoch),
+		cmp.Compare(a.Have.Synced, b.Have.Synced),
+		cmp.Compare(boolToInt(a.Have.Sealed == ""), boolToInt(b.Have.Sealed == "")),
+	)
+}
+
+func boolToInt(yes bool) int {
+	if yes {
+		return 1
+	}
+	return 0
+}
+
+// adoptObservedSize sets the share's size to the size found on its pool, which may have changed
+// after the backup. It ignores quota and capacity limits.
+func (tx *Tx) adoptObservedSize(id cairn.ShareID, size int64) {
+	row := *tx.Share(id)
+	growth := size - row.Size
+	if size == 0 || growth == 0 {
+		return
+	}
+	for _, r := range slices.Collect(tx.ReplicasOf(id)) {
+		if tx.countsAgainstQuota(r) {
+			tx.adjustUsage(&row, cairn.Limits{Bytes: growth}, +1)
+		}
+		tx.releaseCapacity(&row, r.Pool, -growth)
+	}
+	row.Size = size
+	putRow(tx, tx.shares, &row)
+	tx.updateAllDesired(id, func(w *cairn.ReplicaWant) { w.Size = size })
+}

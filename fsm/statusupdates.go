@@ -1,0 +1,203 @@
+package fsm
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// applySnapshotReport applies the reported state of one snapshot on the replica. It ignores a
+// snapshot instance that has been removed in the meantime.
+func (r *report) applySnapshotReport(have *SnapshotHave) error {
+	old, snap := r.Instance(have.Snapshot, r.replica.ID), r.Snapshot(have.Snapshot)
+	switch {
+	case old == nil:
+		return nil
+	case snap == nil:
+		r.updateCopySnapshot(old, have)
+		return nil
+	}
+	if old.Want != cairn.Present && have.Have == cairn.Absent && have.Fault.Healthy() {
+		removeRow(r.Tx, r.instances, instanceKey(old.Snapshot, old.Replica))
+		if first(r.InstancesOf(snap.ID)) == nil {
+			object := r.ObjectOf(snap)
+			r.dropSnapshot(snap)
+			if old.Want == cairn.Released {
+				r.emitEventForShare(snap.Share, "snapshot.unmanaged", snap.Project, snap.Ref(), snap.Name, r.share.Name, object)
+				return nil
+			}
+			r.emitEventForShare(snap.Share, "snapshot.deleted", snap.Project, snap.Ref(), snap.Name, r.share.Name)
+			return nil
+		}
+		return r.updateSnapshotStatus(&r.share, snap)
+	}
+	row := *old
+	row.Have, row.Locations, row.Fault = have.Have, have.Locations, r.mergeFault(old.Fault, have.Fault)
+	if snap.Status == cairn.StatusAvailable && row.Have != cairn.Present && row.Fault.Healthy() && (snap.Diverged || r.share.Active == r.replica.ID) {
+		row.Fault = r.mergeFault(old.Fault, cairn.Fault{Code: cairn.FaultMissing, Message: "snapshot is not on its replica any more"})
+	}
+	putRow(r.Tx, r.instances, &row)
+	if r.failUnsupportedSnapshot(snap, &row) {
+		return nil
+	}
+	if snap.Status == cairn.StatusCreating && have.Have == cairn.Present && have.Cut > snap.CreatedAt && snap.GroupSnapshot == "" {
+		updated := *snap
+		updated.CreatedAt = have.Cut
+		putRow(r.Tx, r.snapshots, &updated)
+		snap = &updated
+	}
+	return r.updateSnapshotStatus(&r.share, snap)
+}
+
+// updateSnapshotStatuses recomputes the status of all snapshots of a share, after a replica was
+// removed or changed its sync state. It drops snapshots that have no instance left.
+func (tx *Tx) updateSnapshotStatuses(share *cairn.Share) {
+	for _, snap := range slices.Collect(tx.SnapshotsOf(share.ID)) {
+		if first(tx.InstancesOf(snap.ID)) == nil {
+			tx.dropSnapshot(snap)
+			if snap.Status == cairn.StatusDeleting {
+				tx.emitEventForShare(snap.Share, "snapshot.deleted", snap.Project, snap.Ref(), snap.Name, share.Name)
+			} else {
+				tx.emitEventForShare(snap.Share, "snapshot.lost", snap.Project, snap.Ref(), snap.Name, share.Name)
+			}
+			continue
+		}
+		if err := tx.updateSnapshotStatus(share, snap); err != nil {
+			panic(fmt.Errorf("fsm: %w", err)) // The transition from creating to available is always legal.
+		}
+	}
+}
+
+// updateStandbyState derives the sync state of a standby from its node's report. A standby is in
+// sync only if it has every snapshot that users have seen as available.
+func (tx *Tx) updateStandbyState(id cairn.ReplicaID, inSync bool) {
+	old, state := tx.Replica(id), cairn.ReplicaOutOfSync
+	if old == nil || old.Role != cairn.RoleStandby {
+		return
+	}
+	if inSync && tx.canBeInSync(old) {
+		state = cairn.ReplicaInSync
+	}
+	if state == old.State {
+		return
+	}
+	share := tx.Share(old.Share)
+	tx.emitEvent("replica."+string(state), share.Project, old.Ref(), share.Name, tx.poolLabel(tx.Pool(old.Pool)))
+	tx.setStandbyState(share, old, state)
+}
+
+// setStandbyState sets the sync state of a standby, and recomputes the snapshot statuses that
+// depend on it.
+func (tx *Tx) setStandbyState(share *cairn.Share, old *cairn.Replica, state cairn.ReplicaState) {
+	row := *old
+	row.State = state
+	if state == cairn.ReplicaOutOfSync && old.State != state {
+		row.OutOfSyncAt = tx.conditionStart()
+	}
+	putRow(tx, tx.replicas, &row)
+	tx.updateSnapshotStatuses(share)
+}
+
+// canBeInSync reports whether an up-to-date standby may count as in sync. It must be present,
+// desired, healthy and reachable, and have every available snapshot that is replicated to it.
+func (tx *Tx) canBeInSync(r *cairn.Replica) bool {
+	if r.Want.Presence != cairn.Present || r.Have.Presence != cairn.Present || !r.Have.Fault.Healthy() || !r.Corrupt.Healthy() || tx.Node(r.Node).State != cairn.NodeUp {
+		return false
+	}
+	for i := range tx.InstancesOn(r.ID) {
+		snap := tx.Snapshot(i.Snapshot)
+		if snap != nil && i.Want == cairn.Present && i.Have != cairn.Present && snap.Status == cairn.StatusAvailable && !snap.Diverged {
+			return false
+		}
+	}
+	return true
+}
+
+// affectsSnapshotStatus reports whether an instance determines its snapshot's status. As in
+// Manila's aggregate_status, instances on out-of-sync replicas do not, unless the snapshot is
+// diverged and so exists nowhere else.
+func (tx *Tx) affectsSnapshotStatus(snap *cairn.Snapshot, i *cairn.SnapshotInstance) bool {
+	return snap.Diverged || tx.Replica(i.Replica).State != cairn.ReplicaOutOfSync
+}
+
+// updateSnapshotStatus derives the status and fault of a snapshot from its instances.
+func (tx *Tx) updateSnapshotStatus(share *cairn.Share, old *cairn.Snapshot) error {
+	row, fault := *old, cairn.Fault{}
+	for i := range tx.InstancesOf(old.ID) {
+		if fault.Healthy() && tx.affectsSnapshotStatus(old, i) {
+			fault = i.Fault
+		}
+	}
+	groupSnap := tx.GroupSnapshot(old.GroupSnapshot)
+	if row.Status == cairn.StatusCreating && tx.isSnapshotComplete(old) && (groupSnap == nil || groupSnap.State == cairn.GroupSnapshotAvailable) {
+		if err := transitionStatus(row.Ref(), &row.Status, cairn.StatusAvailable); err != nil {
+			return err
+		}
+		tx.emitEvent("snapshot.created", row.Project, row.Ref(), row.Name, share.Name)
+	}
+	row.Fault = tx.mergeFault(old.Fault, fault)
+	putRow(tx, tx.snapshots, &row)
+	switch {
+	case row.Fault == old.Fault:
+	case row.Fault.Healthy():
+		tx.emitEvent("snapshot.healthy", row.Project, row.Ref(), row.Name, share.Name)
+	default:
+		tx.emitEvent("snapshot.faulty", row.Project, row.Ref(), row.Name, share.Name, row.Fault.Message)
+	}
+	return tx.updateGroupSnapshotStatus(row.GroupSnapshot)
+}
+
+// isSnapshotComplete reports whether the snapshot is present and healthy on every replica that
+// determines its status.
+func (tx *Tx) isSnapshotComplete(snap *cairn.Snapshot) bool {
+	for i := range tx.InstancesOf(snap.ID) {
+		if tx.affectsSnapshotStatus(snap, i) && (i.Have != cairn.Present || !i.Fault.Healthy()) {
+			return false
+		}
+	}
+	return true
+}
+
+// updateRuleStates records the outcome of pending access rule changes. The report is for the
+// current generation, so it covers all of them. A report says nothing about rules if the replica is
+// not served, or if the report itself changes the desired state.
+func (r *report) updateRuleStates() {
+	if !r.isServed() || r.desiredChanged {
+		return
+	}
+	for _, rule := range slices.Collect(r.allRulesOf(r.share.ID)) {
+		switch to := (ruleTarget{&r.share, r.Snapshot(rule.Snapshot)}); {
+		case r.servingReplica(to) != r.replica.ID:
+		case r.c.RuleFault.Healthy() || len(r.c.Refused) > 0 && !slices.Contains(r.c.Refused, rule.ID):
+			r.markRuleEnforced(to, rule)
+		default:
+			r.markRuleFailed(to, rule)
+		}
+	}
+}
+
+func (r *report) markRuleEnforced(to ruleTarget, rule *cairn.AccessRule) {
+	row := *rule
+	switch rule.State {
+	case cairn.RuleDenying:
+		removeRow(r.Tx, r.rules, string(rule.ID))
+		r.emitAccessEvent("access.removed", to, row.Kind, row.Who, to.ref())
+	case cairn.RuleApplying, cairn.RuleUpdating, cairn.RuleError:
+		row.State = cairn.RuleActive
+		putRow(r.Tx, r.rules, &row)
+		r.emitAccessEvent("access.applied", to, row.Kind, row.Who, row.Level, to.ref())
+	}
+}
+
+// markRuleFailed sets a rule that was being applied or updated to the error state. A rule that is
+// being denied keeps its state, because a rule in the error state counts as granted.
+func (r *report) markRuleFailed(to ruleTarget, rule *cairn.AccessRule) {
+	switch rule.State {
+	case cairn.RuleApplying, cairn.RuleUpdating:
+		row := *rule
+		row.State = cairn.RuleError
+		putRow(r.Tx, r.rules, &row)
+		r.emitAccessEvent("access.error", to, row.Kind, row.Who, to.ref(), truncateMessage(r.c.RuleFault.Message))
+	}
+}

@@ -1,0 +1,331 @@
+package fsm
+
+import (
+	"iter"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// Table is the name of a table in changes, digests and snapshots. Released names never change.
+type Table string
+
+// The table names. TableDivergence has no rows: a change to it signals that the result of
+// Machine.Divergence may have changed.
+const (
+	TableCluster        Table = "cluster"
+	TableNodes          Table = "nodes"
+	TablePools          Table = "pools"
+	TableProvisioned    Table = "provisioned"
+	TableTypes          Table = "types"
+	TableQuotas         Table = "quotas"
+	TableUsage          Table = "usage"
+	TableUsers          Table = "users"
+	TableTokens         Table = "tokens"
+	TableAPITokens      Table = "apitokens"
+	TableGrants         Table = "grants"
+	TableShares         Table = "shares"
+	TableReplicas       Table = "replicas"
+	TableSnapshots      Table = "snapshots"
+	TableInstances      Table = "instances"
+	TableOrigins        Table = "origins"
+	TableRules          Table = "rules"
+	TableTasks          Table = "tasks"
+	TableRunningTasks   Table = "runningtasks"
+	TableEndedTasks     Table = "endedtasks"
+	TableAddresses      Table = "addresses"
+	TableGroups         Table = "groups"
+	TableGroupSnapshots Table = "groupsnapshots"
+	TableMoves          Table = "moves"
+	TableFailures       Table = "failures"
+	TableEvents         Table = "events"
+	TableRequests       Table = "requests"
+	TableHorizons       Table = "horizons"
+	TableDivergence     Table = "divergence"
+)
+
+// clusterTables holds the tables of nodes, pools, types, quotas and users.
+type clusterTables struct {
+	clusters    *table[cairn.Cluster]
+	nodes       *table[cairn.Node]
+	pools       *table[cairn.Pool]
+	provisioned *table[provision]
+	types       *table[cairn.ShareType]
+	quotas      *table[cairn.Quota]
+	usage       *table[cairn.Usage]
+	users       *table[cairn.User]
+	tokens      *table[cairn.JoinToken]
+	apiTokens   *table[cairn.APIToken]
+	grants      *table[cairn.Grant]
+}
+
+// shareTables holds the tables of shares and their dependent rows.
+type shareTables struct {
+	shares         *table[cairn.Share]
+	replicas       *table[cairn.Replica]
+	snapshots      *table[cairn.Snapshot]
+	instances      *table[cairn.SnapshotInstance]
+	origins        *table[cairn.SnapshotOrigin]
+	rules          *table[cairn.AccessRule]
+	tasks          *table[cairn.Task] // the newest exclusive task of each share
+	running        *table[cairn.Task] // all other running tasks, except moves
+	addresses      *table[cairn.ServiceAddress]
+	groups         *table[cairn.Group]
+	groupSnapshots *table[cairn.GroupSnapshot]
+	moves          *table[cairn.Move]
+	failures       *table[cairn.LoopFailure]
+}
+
+// historyTables holds the tables of events, past requests and ended tasks.
+type historyTables struct {
+	events   *table[cairn.Event]
+	requests *table[request]
+	horizons *table[horizon]
+	ended    *table[cairn.Task]
+}
+
+// provision records the bytes provisioned on a pool. It is separate from the pool's row, which the
+// node reports.
+type provision struct {
+	Pool  cairn.PoolID
+	Bytes int64
+	// Binned is the number of bytes of shares that are in the recycle bin or are being purged from
+	// it.
+	Binned int64 `since:"3"`
+}
+
+// The numbers of each table's indexes, in the order of the arguments to newTable. Each part of an
+// index key ends with a zero byte, which no name or identifier contains, so a prefix never matches
+// half a part.
+const (
+	nodesByName    = 0
+	nodesByVersion = 1
+
+	sharesByName   = 0
+	sharesBySource = 1
+	sharesByGroup  = 2
+	sharesInBin    = 3
+	sharesCreating = 4
+	sharesFaulty   = 5
+
+	replicasByShare   = 0
+	replicasByPool    = 1
+	replicasOutOfSync = 2
+
+	snapshotsByOrder = 0
+	snapshotsByName  = 1
+	snapshotsFaulty  = 2
+
+	instancesByReplica    = 0
+	rulesByTarget         = 0
+	rulesByLogin          = 1
+	rulesByFoldedLogin    = 2
+	rulesByUID            = 3
+	tasksByProject        = 0
+	tasksByID             = 1
+	tasksByParent         = 2
+	runningByOwner        = 0
+	runningByParent       = 1
+	endedByProject        = 0
+	endedByAge            = 1
+	addressesByAddress    = 0
+	groupsByName          = 0
+	groupSnapshotsByGroup = 0
+	requestsByAge         = 0
+	requestsByActor       = 1
+	eventsByProject       = 0
+	horizonsBySeq         = 0
+	movesByProject        = 0
+	movesByID             = 1
+	failuresByOwner       = 0
+)
+
+func newView() *View {
+	return &View{
+		clusterTables: clusterTables{
+			clusters:    newTable(TableCluster, func(*cairn.Cluster) string { return "cluster" }),
+			nodes:       newTable(TableNodes, func(n *cairn.Node) string { return string(n.ID) }, func(n *cairn.Node) string { return n.Name + "\x00" }, versionKey),
+			pools:       newTable(TablePools, func(p *cairn.Pool) string { return string(p.ID) }),
+			provisioned: newTable(TableProvisioned, func(p *provision) string { return string(p.Pool) }),
+			types:       newTable(TableTypes, func(t *cairn.ShareType) string { return t.Name }),
+			quotas:      newTable(TableQuotas, func(q *cairn.Quota) string { return string(q.Project) }),
+			usage:       newTable(TableUsage, func(u *cairn.Usage) string { return string(u.Project) }),
+			users:       newTable(TableUsers, func(u *cairn.User) string { return u.Name }),
+			tokens:      newTable(TableTokens, func(t *cairn.JoinToken) string { return string(t.ID) }),
+			apiTokens:   newAPITokenTable(),
+			grants:      newGrantTable(),
+		},
+		shareTables:   newShareTables(),
+		historyTables: newHistoryTables(),
+	}
+}
+
+func newHistoryTables() historyTables {
+	project := func(e *cairn.Event) string { return ownerKey(e.Project) }
+	return historyTables{
+		events: newTable(TableEvents, func(e *cairn.Event) string { return numberKey(e.Seq) }, project).countedBy(project),
+		requests: newTable(TableRequests, func(r *request) string { return r.Token },
+			func(r *request) string { return numberKey(r.Seq) },
+			func(r *request) string { return ownerKey(r.Actor) + numberKey(r.Seq) }).
+			countedBy(func(r *request) string { return ownerKey(r.Actor) }),
+		ended: newTable(TableEndedTasks, taskID,
+			func(t *cairn.Task) string { return ownerKey(t.Project) + numberKey(uint64(t.EndedAt)) },
+			func(t *cairn.Task) string { return numberKey(uint64(t.EndedAt)) }).
+			countedBy(func(t *cairn.Task) string { return ownerKey(t.Project) }),
+		horizons: newTable(TableHorizons, func(h *horizon) string { return ownerKey(h.Project) }, func(h *horizon) string { return numberKey(h.Seq) }),
+	}
+}
+
+func newShareTables() shareTables {
+	return shareTables{
+		shares: newTable(TableShares, func(s *cairn.Share) string { return string(s.ID) },
+			func(s *cairn.Share) string {
+				if s.Bin.Closed {
+					return ""
+				}
+				return shareNameKey(s.Project, s.Format, s.Name)
+			},
+			func(s *cairn.Share) string {
+				if s.Source == "" {
+					return ""
+				}
+				return string(s.Source) + "\x00"
+			},
+			func(s *cairn.Share) string {
+				if s.Group == "" {
+					return ""
+				}
+				return string(s.Group) + "\x00"
+			},
+			func(s *cairn.Share) string {
+				if s.Bin.At == 0 {
+					return ""
+				}
+				return shareNameKey(s.Project, s.Format, s.Name) + numberKey(uint64(s.Bin.At))
+			},
+			func(s *cairn.Share) string {
+				if s.Status != cairn.StatusCreating {
+					return ""
+				}
+				return string(s.ID)
+			},
+			func(s *cairn.Share) string { return faultyKey(s.Fault, s.ID) }).
+			ownedBy(func(r *cairn.Share) string { return string(r.ID) }).
+			countedAsRecords(func(r *cairn.Share) cairn.ProjectID { return r.Project }, func(r *cairn.Share) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
+		replicas: newTable(TableReplicas, func(r *cairn.Replica) string { return string(r.ID) },
+			func(r *cairn.Replica) string { return string(r.Share) + "\x00" },
+			func(r *cairn.Replica) string { return string(r.Pool) + "\x00" }, outOfSyncKey).
+			ownedBy(func(r *cairn.Replica) string { return string(r.Share) }).
+			countedBy(func(r *cairn.Replica) string { return string(r.Role) + "\x00" + string(r.Pool) + "\x00" }),
+		snapshots: newTable(TableSnapshots, func(s *cairn.Snapshot) string { return string(s.ID) },
+			func(s *cairn.Snapshot) string { return string(s.Share) + "\x00" + numberKey(s.Order) },
+			func(s *cairn.Snapshot) string {
+				return string(s.Project) + "\x00" + string(s.Share) + "\x00" + s.Name + "\x00"
+			},
+			func(s *cairn.Snapshot) string { return faultyKey(s.Fault, s.Share) }).
+			ownedBy(func(r *cairn.Snapshot) string { return string(r.Share) }).
+			countedAsRecords(func(r *cairn.Snapshot) cairn.ProjectID { return r.Project }, func(r *cairn.Snapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
+		instances: newTable(TableInstances, func(i *cairn.SnapshotInstance) string { return instanceKey(i.Snapshot, i.Replica) },
+			func(i *cairn.SnapshotInstance) string { return string(i.Replica) + "\x00" }),
+		origins: newTable(TableOrigins, func(o *cairn.SnapshotOrigin) string { return string(o.Snapshot) }),
+		rules: newTable(TableRules, func(r *cairn.AccessRule) string { return string(r.ID) },
+			func(r *cairn.AccessRule) string {
+				return ruleTargetKey(r.Share, r.Snapshot) + string(r.Kind) + "\x00" + r.Who + "\x00"
+			},
+			loginIndex(loginOwner), loginIndex(foldedLogin), loginIndex(uidKey)).
+			ownedBy(func(r *cairn.AccessRule) string { return string(r.Share) }).
+			countedAsRecords(func(r *cairn.AccessRule) cairn.ProjectID { return r.Project }, func(r *cairn.AccessRule) int { return len(r.Who) + len(r.Initiator) }),
+		tasks: newTable(TableTasks, func(t *cairn.Task) string { return string(t.Share) },
+			func(t *cairn.Task) string { return string(t.Project) + "\x00" + string(t.Share) + "\x00" },
+			func(t *cairn.Task) string { return ownerKey(t.ID) }, parentKey),
+		running: newTable(TableRunningTasks, taskID, runningKey, parentKey),
+		addresses: newTable(TableAddresses, func(a *cairn.ServiceAddress) string { return string(a.Share) },
+			func(a *cairn.ServiceAddress) string { return addressKey(a.Address) }),
+		groups: newTable(TableGroups, func(g *cairn.Group) string { return string(g.ID) },
+			func(g *cairn.Group) string { return string(g.Project) + "\x00" + g.Name + "\x00" }).
+			countedAsRecords(func(r *cairn.Group) cairn.ProjectID { return r.Project }, func(r *cairn.Group) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
+		groupSnapshots: newTable(TableGroupSnapshots, func(s *cairn.GroupSnapshot) string { return string(s.ID) },
+			func(s *cairn.GroupSnapshot) string { return string(s.Group) + "\x00" }).
+			ownedBy(func(r *cairn.GroupSnapshot) string { return string(r.ID) }).
+			countedAsRecords(func(r *cairn.GroupSnapshot) cairn.ProjectID { return r.Project }, func(r *cairn.GroupSnapshot) int { return metadataBytes(r.Name, r.Description, r.Metadata) }),
+		moves: newTable(TableMoves, func(m *cairn.Move) string { return string(m.Share) },
+			func(m *cairn.Move) string { return string(m.Project) + "\x00" + string(m.Share) + "\x00" },
+			func(m *cairn.Move) string { return ownerKey(m.ID) }),
+		failures: newTable(TableFailures, func(f *cairn.LoopFailure) string { return failureKey(f.Node, f.ID) },
+			func(f *cairn.LoopFailure) string { return f.Owner + "\x00" }),
+	}
+}
+
+// versionKey returns a node's key in the index by command version. It omits lost nodes, which never
+// apply a command again.
+func versionKey(n *cairn.Node) string {
+	if n.Lost {
+		return ""
+	}
+	return numberKey(uint64(n.CommandVersion))
+}
+
+func shareNameKey(project cairn.ProjectID, format cairn.Format, name string) string {
+	return string(project) + "\x00" + name + "\x00" + string(format) + "\x00"
+}
+
+func instanceKey(snapshot cairn.SnapshotID, replica cairn.ReplicaID) string {
+	return string(snapshot) + "/" + string(replica)
+}
+
+func ruleTargetKey(share cairn.ShareID, snapshot cairn.SnapshotID) string {
+	return string(share) + "\x00" + string(snapshot) + "\x00"
+}
+
+// numberKey formats n as a key that sorts in numeric order.
+func numberKey(n uint64) string {
+	var key [20]byte
+	for i := range key {
+		key[len(key)-1-i] = '0' + byte(n%10)
+		n /= 10
+	}
+	return string(key[:])
+}
+
+// parseNumberKey is the inverse of numberKey. It returns 0 for "".
+func parseNumberKey(key string) (n uint64) {
+	for _, digit := range []byte(key) {
+		n = 10*n + uint64(digit-'0')
+	}
+	return n
+}
+
+// anyTable is the type-independent interface of a table that digests and snapshots use.
+type anyTable interface {
+	tableName() Table
+	len() int
+	// encodedRows yields the key and bytes of every row, in key order. Both are valid only until
+	// the next row.
+	encodedRows() iter.Seq2[[]byte, []byte]
+	newLoader() loader
+}
+
+// tables returns all tables in the order in which snapshots store them.
+func (v *View) tables() []anyTable {
+	return []anyTable{
+		v.clusters, v.nodes, v.pools, v.provisioned, v.types, v.quotas, v.usage, v.users, v.tokens, v.apiTokens, v.grants,
+		v.shares, v.replicas, v.snapshots, v.instances, v.rules, v.tasks, v.origins, v.addresses, v.groups, v.groupSnapshots, v.moves, v.failures,
+		v.events, v.requests, v.horizons, v.running, v.ended,
+	}
+}
+
+// clone returns a copy-on-write copy of the state. Later changes to one copy are invisible to the
+// other.
+func (v *View) clone(mode cloneMode) *View {
+	return &View{
+		index: v.index, digest: v.digest,
+		clusterTables: clusterTables{
+			v.clusters.clone(mode), v.nodes.clone(mode), v.pools.clone(mode), v.provisioned.clone(mode), v.types.clone(mode), v.quotas.clone(mode),
+			v.usage.clone(mode), v.users.clone(mode), v.tokens.clone(mode), v.apiTokens.clone(mode), v.grants.clone(mode),
+		},
+		shareTables: shareTables{
+			v.shares.clone(mode), v.replicas.clone(mode), v.snapshots.clone(mode), v.instances.clone(mode), v.origins.clone(mode), v.rules.clone(mode), v.tasks.clone(mode), v.running.clone(mode),
+			v.addresses.clone(mode), v.groups.clone(mode), v.groupSnapshots.clone(mode), v.moves.clone(mode), v.failures.clone(mode),
+		},
+		historyTables: historyTables{v.events.clone(mode), v.requests.clone(mode), v.horizons.clone(mode), v.ended.clone(mode)},
+	}
+}
