@@ -12,169 +12,174 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// Adopt marks a thin volume of the pool that is somebody else's, gives it the name of the replica, and says that it is ready.
+// Adopt turns an unmanaged logical volume into a replica. It tags the volume, renames it to the
+// replica ID and then marks it ready.
 func (p *store) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) (drivers.Object, error) {
-	return call(ctx, p, spec.ID, "adopt "+name, func(o *op) (drivers.Object, error) {
-		if err := errors.Join(o.check(spec), checkName("logical volume", name)); err != nil {
+	return mutateWithResult(ctx, p, spec.ID, "adopt "+name, func(o *op) (drivers.Object, error) {
+		if err := errors.Join(o.checkSpec(spec), checkName("logical volume", name)); err != nil {
 			return drivers.Object{}, err
 		}
-		all, err := o.list()
+		all, err := o.listVolumes()
 		if err != nil {
 			return drivers.Object{}, err
 		}
-		f, err := o.read(all)
+		f, err := o.replicaFromListing(all)
 		switch {
 		case errors.Is(err, cairn.ErrNotFound):
-			theirs, err := o.adoptable(all, name, spec.Size)
+			unmanaged, err := o.findAdoptableVolume(all, name, spec.Size)
 			if err != nil {
 				return drivers.Object{}, err
 			}
-			err = o.retag(&theirs, "id="+string(spec.ID), "epoch="+strconv.FormatUint(spec.Epoch, 10), "size="+strconv.FormatInt(spec.Size, 10), "state="+stateAdopting, "adopted="+name, clearMark(spec))
+			err = o.setTags(&unmanaged, "id="+string(spec.ID), "epoch="+strconv.FormatUint(spec.Epoch, 10), "size="+strconv.FormatInt(spec.Size, 10), "state="+stateAdopting, "adopted="+name, clearTag(spec))
 			if err != nil {
 				return drivers.Object{}, err
 			}
-			f = found{id: spec.ID, head: theirs, epoch: spec.Epoch}
+			f = replicaVolumes{id: spec.ID, head: unmanaged, epoch: spec.Epoch}
 		case err != nil:
 			return drivers.Object{}, err
 		}
-		if err := o.admit(&f, spec.Epoch); err != nil {
+		if err := o.admitEpoch(&f, spec.Epoch); err != nil {
 			return drivers.Object{}, err
 		}
 		if f.head.tags["state"] == stateAdopting && f.head.tags["adopted"] == name {
-			if err := o.rename(&f.head, string(spec.ID)); err != nil {
+			if err := o.renameVolume(&f.head, string(spec.ID)); err != nil {
 				return drivers.Object{}, err
 			}
-			if err := o.grow(&f.head, spec.Size); err != nil { // only that of a file share may be smaller
+			if err := o.growVolume(&f.head, spec.Size); err != nil { // Only the volume of a file share can be smaller.
 				return drivers.Object{}, err
 			}
-			if err := o.retag(&f.head, "state="); err != nil {
+			if err := o.setTags(&f.head, "state="); err != nil {
 				return drivers.Object{}, err
 			}
-			if f, err = o.look(); err != nil {
+			if f, err = o.findReplica(); err != nil {
 				return drivers.Object{}, err
 			}
 		}
-		return o.same(f, spec.Size, wanted{adopted: name})
+		return o.statIfMatches(f, spec.Size, provenance{adopted: name})
 	})
 }
 
-// adoptable finds somebody else's thin volume of exactly that size. That of a file share may be smaller.
-func (o *op) adoptable(all listing, name string, size int64) (volume, error) {
-	v := all.named(name)
+// findAdoptableVolume returns the unmanaged logical volume with the given name. The volume must
+// have exactly the given size, except that the volume of a file share may be smaller.
+func (o *op) findAdoptableVolume(all listing, name string, size int64) (volume, error) {
+	v := all.findVolume(name)
 	switch {
 	case v == nil:
-		return volume{}, fmt.Errorf("logical volume %s: %w", o.path(name), cairn.ErrNotFound)
+		return volume{}, fmt.Errorf("logical volume %s: %w", o.lvPath(name), cairn.ErrNotFound)
 	case len(v.tags) > 0:
-		return volume{}, fmt.Errorf("logical volume %s is already managed: %w", o.path(name), cairn.ErrExists)
-	case o.unfit(*v) != "":
-		return volume{}, fmt.Errorf("logical volume %s %s: %w", o.path(name), o.unfit(*v), cairn.ErrPrecondition)
-	case !o.isThick() && all.named(v.Origin) != nil && all.named(v.Origin).Pool != o.thin: // which no stream would have
-		return volume{}, fmt.Errorf("logical volume %s has a part of its data in %s, outside the thin pool; copy it to a new volume first: %w", o.path(name), o.path(v.Origin), cairn.ErrPrecondition)
+		return volume{}, fmt.Errorf("logical volume %s is already managed: %w", o.lvPath(name), cairn.ErrExists)
+	case o.unadoptableReason(*v) != "":
+		return volume{}, fmt.Errorf("logical volume %s %s: %w", o.lvPath(name), o.unadoptableReason(*v), cairn.ErrPrecondition)
+	case !o.isThick() && all.findVolume(v.Origin) != nil && all.findVolume(v.Origin).Pool != o.thin:
+		// Replication streams would omit the data that is stored in an external origin.
+		return volume{}, fmt.Errorf("logical volume %s has a part of its data in %s, outside the thin pool; copy it to a new volume first: %w", o.lvPath(name), o.lvPath(v.Origin), cairn.ErrPrecondition)
 	case int64(v.Size) > size:
-		return volume{}, fmt.Errorf("logical volume %s has %d bytes, more than %d: %w", o.path(name), v.Size, size, cairn.ErrDataLoss)
+		return volume{}, fmt.Errorf("logical volume %s has %d bytes, more than %d: %w", o.lvPath(name), v.Size, size, cairn.ErrDataLoss)
 	case int64(v.Size) < size && o.files == nil:
-		return volume{}, fmt.Errorf("logical volume %s has %d bytes, not %d; manage it with its own size and extend it afterwards: %w", o.path(name), v.Size, size, cairn.ErrPrecondition)
+		return volume{}, fmt.Errorf("logical volume %s has %d bytes, not %d; manage it with its own size and extend it afterwards: %w", o.lvPath(name), v.Size, size, cairn.ErrPrecondition)
 	}
-	return *v, errors.Join(checkIdle(*v), o.checkFiles(*v))
+	return *v, errors.Join(checkIdle(*v), o.checkFileSystem(*v))
 }
 
-// unfit says why somebody else's logical volume cannot be one of this pool; "" if it can.
-func (o *op) unfit(v volume) string {
+// unadoptableReason returns why this pool cannot adopt an unmanaged volume, or "" if it can.
+func (o *op) unadoptableReason(v volume) string {
 	switch {
 	case o.isThick() && (v.Layout != "linear" || v.Role != "public"):
-		return "is not a linear volume by itself, but " + v.Layout + " (" + v.Role + ")"
+		return "is not a standalone linear volume, but " + v.Layout + " (" + v.Role + ")"
 	case v.Pool != o.thin:
-		return "is not a thin volume of " + o.path(o.thin)
+		return "is not a thin volume of " + o.lvPath(o.thin)
 	}
 	return ""
 }
 
-// rename gives a volume of ours another name, unless it has that.
-func (o *op) rename(v *volume, name string) error {
+// renameVolume renames a managed volume, unless it already has that name.
+func (o *op) renameVolume(v *volume, name string) error {
 	if v.Name == name {
 		return nil
 	}
-	if err := o.change("lvrename", o.group, v.Name, name); err != nil {
+	if err := o.runLVM("lvrename", o.group, v.Name, name); err != nil {
 		return err
 	}
 	v.Name = name
 	return nil
 }
 
-// Release says that the volume is somebody else's, gives it the name, and takes the mark away.
+// Release turns a replica into an unmanaged volume. It records the release in a tag, renames the
+// volume and then removes Cairn's tags.
 func (p *store) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, name string) error {
-	return change(ctx, p, id, "release as "+name, func(o *op) error {
+	return mutate(ctx, p, id, "release as "+name, func(o *op) error {
 		if err := checkName("logical volume", name); err != nil {
 			return err
 		}
-		all, err := o.list()
+		all, err := o.listVolumes()
 		if err != nil {
 			return err
 		}
-		f, err := o.read(all)
-		taken := all.named(name)
-		if errors.Is(err, cairn.ErrNotFound) && taken != nil && len(taken.tags) == 0 {
+		f, err := o.replicaFromListing(all)
+		existing := all.findVolume(name)
+		if errors.Is(err, cairn.ErrNotFound) && existing != nil && len(existing.tags) == 0 {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if err := o.admit(&f, epoch); err != nil {
+		if err := o.admitEpoch(&f, epoch); err != nil {
 			return err
 		}
-		if !f.ready() {
-			return o.removeAll(f)
+		if !f.isReady() {
+			return o.removeReplica(f)
 		}
 		switch {
 		case len(f.snapshots) > 0:
 			return fmt.Errorf("snapshot %s: %w", f.snapshots[0].tags["snapshot"], cairn.ErrInUse)
-		case len(f.aside) > 0:
-			return fmt.Errorf("%s exists for a snapshot that Cairn did not create: %w", o.path(f.aside[0].Name), cairn.ErrInUse)
-		case taken != nil && taken.Name != f.head.Name:
-			return fmt.Errorf("logical volume %s exists: %w", o.path(name), cairn.ErrExists)
+		case len(f.retired) > 0:
+			return fmt.Errorf("%s exists for a snapshot that Cairn did not create: %w", o.lvPath(f.retired[0].Name), cairn.ErrInUse)
+		case existing != nil && existing.Name != f.head.Name:
+			return fmt.Errorf("logical volume %s exists: %w", o.lvPath(name), cairn.ErrExists)
 		}
-		if err := o.unmount(f.head); err != nil {
+		if err := o.unmountVolume(f.head); err != nil {
 			return err
 		}
-		if err := o.retag(&f.head, "state="+stateReleasing, "released="+name); err != nil {
+		if err := o.setTags(&f.head, "state="+stateReleasing, "released="+name); err != nil {
 			return err
 		}
-		return o.letGo(f.head, name)
+		return o.unmanageVolume(f.head, name)
 	})
 }
 
-// letGo gives a volume its name and takes our mark away, with one command.
-func (o *op) letGo(v volume, name string) error {
-	if err := o.unmount(v); err != nil {
+// unmanageVolume unmounts and renames a volume, and then removes all Cairn tags with one command.
+func (o *op) unmanageVolume(v volume, name string) error {
+	if err := o.unmountVolume(v); err != nil {
 		return err
 	}
-	if err := o.rename(&v, name); err != nil {
+	if err := o.renameVolume(&v, name); err != nil {
 		return err
 	}
-	var none []string
+	var removals []string
 	for _, tag := range slices.Sorted(maps.Keys(v.tags)) {
-		none = append(none, tag+"=")
+		removals = append(removals, tag+"=")
 	}
-	return o.retag(&v, none...)
+	return o.setTags(&v, removals...)
 }
 
-// Survey lists the logical volumes of others in the volume group. One that was cut from a replica is a snapshot of that.
+// Survey lists the unmanaged logical volumes of the volume group. A volume whose origin is a
+// replica is reported as a snapshot of that replica.
 func (p *store) Survey(ctx context.Context, after string, limit int) (found []drivers.Foreign, more bool, err error) {
-	theirs, err := look(ctx, p, "", "survey", func(o *op) (theirs []drivers.Foreign, err error) {
-		all, err := o.list()
+	unmanaged, err := inspect(ctx, p, "", "survey", func(o *op) (unmanaged []drivers.Foreign, err error) {
+		all, err := o.listVolumes()
 		for _, v := range all.volumes {
 			if len(v.tags) > 0 {
 				continue
 			}
-			one := drivers.Foreign{Name: v.Name, Format: o.holds(), Size: int64(v.Size)}
-			if origin := all.named(v.Origin); origin != nil {
-				one.Replica = cairn.ReplicaID(origin.tags["id"])
+			entry := drivers.Foreign{Name: v.Name, Format: o.replicaFormat(), Size: int64(v.Size)}
+			if origin := all.findVolume(v.Origin); origin != nil {
+				entry.Replica = cairn.ReplicaID(origin.tags["id"])
 			}
-			one.Unfit = o.unfit(v)
-			theirs = append(theirs, one)
+			entry.Unfit = o.unadoptableReason(v)
+			unmanaged = append(unmanaged, entry)
 		}
-		return theirs, err
+		return unmanaged, err
 	})
-	found, more = drivers.PageOf(theirs, after, limit)
+	found, more = drivers.PageOf(unmanaged, after, limit)
 	return found, more, err
 }

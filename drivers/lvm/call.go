@@ -13,59 +13,64 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// op is one call on the pool: its context, and the replica that it is about.
+// op holds the context and the replica ID of one driver call.
 type op struct {
 	*store
 	ctx context.Context
 	id  cairn.ReplicaID
 }
 
-// call runs f, which may change the replica.
-func call[T any](ctx context.Context, p *store, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
+// mutateWithResult runs f, which may modify the replica, under the replica's lock.
+func mutateWithResult[T any](ctx context.Context, p *store, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
 	return calls.Change(ctx, &p.calls, id, what, func() (T, error) { return f(&op{store: p, ctx: ctx, id: id}) })
 }
 
-// change is call for what returns no value.
-func change(ctx context.Context, p *store, id cairn.ReplicaID, what string, f func(*op) error) error {
-	_, err := call(ctx, p, id, what, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
+// mutate is like mutateWithResult for a function that returns only an error.
+func mutate(ctx context.Context, p *store, id cairn.ReplicaID, what string, f func(*op) error) error {
+	_, err := mutateWithResult(ctx, p, id, what, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
 	return err
 }
 
-// look runs f, which only looks. The ID "" is the pool itself.
-func look[T any](ctx context.Context, p *store, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
+// inspect runs the read-only function f. An empty ID stands for the pool itself.
+func inspect[T any](ctx context.Context, p *store, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
 	return calls.Look(ctx, &p.calls, id, what, func() (T, error) { return f(&op{store: p, ctx: ctx, id: id}) })
 }
 
-// path is how the tools name a logical volume.
-func (p *store) path(name string) string { return p.group + "/" + name }
+// lvPath returns the "group/name" path by which LVM's tools identify a logical volume.
+func (p *store) lvPath(name string) string { return p.group + "/" + name }
 
-// do is the only way to change the storage. A call whose context has ended takes no further step.
-func (o *op) do(name string, change func() error) error {
+// runStep runs one step that modifies the storage. All modifications go through it. It returns
+// without running the step if the context is done.
+func (o *op) runStep(name string, change func() error) error {
 	if err := o.ctx.Err(); err != nil {
 		return err
 	}
 	return o.step(name, change)
 }
 
-// change runs a tool of LVM that changes something. If the thin pool is stuck it is mended, for the next call.
-func (o *op) change(name string, args ...string) error { return o.mend(o.tool(name, args...)) }
+// runLVM runs a modifying LVM command. If the failure shows damage from a killed command, runLVM
+// repairs it so that the next call can succeed.
+func (o *op) runLVM(name string, args ...string) error {
+	return o.repairAfterKill(o.runLVMWithoutRepair(name, args...))
+}
 
-// tool runs a tool of LVM that changes something. One that was killed would leave devices suspended, with everybody who uses them. Whoever looks
-// next waits for it, for LVM locks its metadata.
-func (o *op) tool(name string, args ...string) error {
-	on, err := o.disks.of(o)
+// runLVMWithoutRepair runs a modifying LVM command. The command is never killed, because that would
+// leave devices suspended and their users hanging. The next LVM command waits for it, because LVM
+// locks its metadata.
+func (o *op) runLVMWithoutRepair(name string, args ...string) error {
+	deviceArgs, err := o.disks.args(o)
 	if err != nil {
 		return err
 	}
-	c := tool.Cmd{Name: name, Args: slices.Concat(on, withoutArchive(args)), Steady: true}
-	return o.do(c.String(), func() error {
-		_, err := o.run(c)
+	c := tool.Cmd{Name: name, Args: slices.Concat(deviceArgs, withoutArchive(args)), Steady: true}
+	return o.runStep(c.String(), func() error {
+		_, err := o.runTool(c)
 		return err
 	})
 }
 
-// withoutArchive keeps LVM from copying all metadata of the volume group to /etc/lvm/archive, which it
-// would do for every sync point. LVM accepts --config only once.
+// withoutArchive keeps LVM from copying all metadata of the volume group to /etc/lvm/archive, which
+// it would do for every sync point. LVM accepts --config only once.
 func withoutArchive(args []string) []string {
 	const setting = "backup/archive=0"
 	at := slices.Index(args, "--config")
@@ -77,38 +82,39 @@ func withoutArchive(args []string) []string {
 	return args
 }
 
-// run runs a tool and gives its failure the meaning that its message has.
-func (o *op) run(c tool.Cmd) ([]byte, error) {
+// runTool runs a command and maps known error messages to sentinel errors.
+func (o *op) runTool(c tool.Cmd) ([]byte, error) {
 	result, err := o.runner.Run(o.ctx, c)
 	return result.Stdout, messages.Diagnose(err)
 }
 
-// checkName refuses what is not one name of LVM.
+// checkName returns an error unless name is valid as a single LVM name.
 func checkName(what, name string) error {
 	return cairn.CheckName(what, strings.ReplaceAll(name, "+", "-"))
 }
 
-// What callers within this package look for.
+// Errors that runTool derives from the messages of the tools.
 var (
-	// errGone: the tool says that there is no such logical volume.
-	errGone = errors.New("is not in the volume group")
-	// errNoGroup: none of the disks that LVM may read has the volume group.
-	errNoGroup = fmt.Errorf("no disk has it: %w", cairn.ErrUnavailable)
-	// errExtend: the kernel extends an ext4 in use only for who may exceed quotas.
-	errExtend       = fmt.Errorf("the server needs the capability CAP_SYS_RESOURCE for this: %w", cairn.ErrDenied)
+	// errVolumeNotFound means that LVM reports no such logical volume.
+	errVolumeNotFound = errors.New("is not in the volume group")
+	// errNoGroup means that none of the disks that LVM may read belongs to the volume group.
+	errNoGroup = fmt.Errorf("not found on any disk: %w", cairn.ErrUnavailable)
+	// errResizeDenied means that the process lacks the capability that the kernel requires to
+	// extend a mounted ext4.
+	errResizeDenied = fmt.Errorf("the server needs the capability CAP_SYS_RESOURCE for this: %w", cairn.ErrDenied)
 	errMetadataFull = fmt.Errorf("the metadata area of the volume group is full; delete snapshots, or move volumes to another group: %w", cairn.ErrNoSpace)
 	errNoTarget     = fmt.Errorf("a kernel module is not loaded; run: modprobe -a dm-snapshot dm-thin-pool: %w", cairn.ErrUnavailable)
-	// errNumbers: see lastNumber.
-	errNumbers = fmt.Errorf("LVM has no number left for a volume of this thin pool; move its volumes to a new one: %w", cairn.ErrNoSpace)
+	// errThinIDsExhausted means that LVM has assigned maxThinID.
+	errThinIDsExhausted = fmt.Errorf("LVM has no device IDs left in this thin pool; move its volumes to a new one: %w", cairn.ErrNoSpace)
 )
 
-// messages are the texts of LVM 2.03 in the C locale that this package knows, the more telling first. Whatever else a tool says is an
-// error of its own: it is neither absence nor success.
+// messages maps known messages of LVM 2.03 in the C locale to errors, the most specific first. Any
+// other message remains a plain error and never counts as "not found" or as success.
 var messages = tool.Messages{
 	{regexp.MustCompile(`Volume group "[^"]*" not found`), errNoGroup},
 	{regexp.MustCompile(`(?i)while PVs are missing|is missing PVs|Couldn't find device with uuid`), cairn.ErrUnavailable},
 	{regexp.MustCompile(`^device-mapper: message ioctl on \S+ +failed: Device or resource busy`), cairn.ErrInUse},
-	{regexp.MustCompile(`Permission denied to resize filesystem`), errExtend},
+	{regexp.MustCompile(`Permission denied to resize filesystem`), errResizeDenied},
 	{regexp.MustCompile(`Required device-mapper target\(s\) not detected`), errNoTarget},
 	{regexp.MustCompile(`exceeds maximum metadata size|too large for circular buffer`), errMetadataFull},
 	{regexp.MustCompile(`(?i)permission denied|operation not permitted`), cairn.ErrDenied},
@@ -116,6 +122,6 @@ var messages = tool.Messages{
 	{regexp.MustCompile(`already exists in volume group`), cairn.ErrExists},
 	{regexp.MustCompile(`Names (starting|including) "[^"]*" are reserved|invalid characters|name "[^"]*" is too long|is invalid`), cairn.ErrInvalid},
 	{regexp.MustCompile(`(?i)free space in (thin )?pool \S+ reached threshold|insufficient (suitable )?(free|allocatable) (space|extents)|No space left on device`), cairn.ErrNoSpace},
-	{regexp.MustCompile(`Cannot find free device_id`), errNumbers},
-	{regexp.MustCompile(`Failed to find logical volume|Logical volume \S+ not found in volume group|Existing logical volume "[^"]*" not found|Snapshot origin LV \S+ not found`), errGone},
+	{regexp.MustCompile(`Cannot find free device_id`), errThinIDsExhausted},
+	{regexp.MustCompile(`Failed to find logical volume|Logical volume \S+ not found in volume group|Existing logical volume "[^"]*" not found|Snapshot origin LV \S+ not found`), errVolumeNotFound},
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-func TestLabReadsChanges(t *testing.T) {
-	s, remove := lab(t).harness().New(t)
+func TestLabSendReadsOnlyChanges(t *testing.T) {
+	s, remove := newLabMachine(t).newHarness().New(t)
 	defer remove()
 	p, err := s.Open(t.Context(), func(_ string, do func() error) error { return do() })
 	must(t, err)

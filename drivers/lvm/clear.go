@@ -11,8 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// checkClear refuses what cannot be promised.
-func (s *store) checkClear(value string) error {
+// checkClearSpec returns an error if the value of the clear extra spec is invalid or this pool
+// cannot honour it.
+func (s *store) checkClearSpec(value string) error {
 	switch {
 	case value != cairn.ClearZero && value != "none":
 		return fmt.Errorf("extra spec %s: want zero or none, not %.40q: %w", cairn.SpecClear, value, cairn.ErrInvalid)
@@ -23,17 +24,17 @@ func (s *store) checkClear(value string) error {
 	return nil
 }
 
-// clearMark is the tag that keeps the wish with the volume.
-func clearMark(spec drivers.CreateSpec) string {
+// clearTag returns the tag that records whether the volume must be zeroed on deletion.
+func clearTag(spec drivers.CreateSpec) string {
 	if spec.Specs[cairn.SpecClear] == cairn.ClearZero {
 		return "clear=" + cairn.ClearZero
 	}
 	return "clear="
 }
 
-// clear writes zeros over a volume that is to be removed, if its type wants that. From the first one on it is half deleted, and the next call
-// goes on.
-func (o *op) clear(v *volume) error {
+// zeroBeforeRemoval overwrites a volume with zeros if its share type requires that. Before the
+// first write it tags the volume as partly deleted, so that the next call resumes the deletion.
+func (o *op) zeroBeforeRemoval(v *volume) error {
 	if v.tags["clear"] == "" {
 		return nil
 	}
@@ -41,32 +42,35 @@ func (o *op) clear(v *volume) error {
 		if err := checkIdle(*v); err != nil {
 			return err
 		}
-		if err := o.retag(v, "state="+stateClearing, "at="); err != nil {
+		if err := o.setTags(v, "state="+stateClearing, "at="); err != nil {
 			return err
 		}
 	}
-	if v.isCopyOnWrite() { // whose device shows the volume, and not what it has kept
-		if err := o.change("lvconvert", "-y", "--splitsnapshot", o.path(v.Name)); err != nil {
+	// The device of a snapshot presents the origin's data, not the copy-on-write store that must be
+	// zeroed.
+	if v.isCopyOnWrite() {
+		if err := o.runLVM("lvconvert", "-y", "--splitsnapshot", o.lvPath(v.Name)); err != nil {
 			return err
 		}
-		v.Size = number(v.room)
+		v.Size = number(v.allocated)
 	}
 	if v.Permissions == "read-only" {
-		if err := o.change("lvchange", "-p", "rw", o.path(v.Name)); err != nil {
+		if err := o.runLVM("lvchange", "-p", "rw", o.lvPath(v.Name)); err != nil {
 			return err
 		}
 	}
-	if err := o.wake(*v); err != nil {
+	if err := o.activateThick(*v); err != nil {
 		return err
 	}
-	return o.overwrite(v, wipe)
+	return o.overwriteVolume(v, overwriteWithZeros)
 }
 
-// wipe writes zeros over a part of a device. The disk is not asked to give the blocks back, with what they hold.
-func wipe(f *os.File, start, end int64) error {
+// overwriteWithZeros zeroes a range of a device. It avoids discarding, because discarded blocks
+// could retain their data.
+func overwriteWithZeros(f *os.File, start, end int64) error {
 	err := unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_ZERO_RANGE|unix.FALLOC_FL_KEEP_SIZE, start, end-start)
 	if errors.Is(err, unix.EOPNOTSUPP) {
-		return erase(f, start, end)
+		return zeroRange(f, start, end)
 	}
 	return err
 }

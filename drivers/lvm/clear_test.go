@@ -17,94 +17,95 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-var clears = map[string]string{cairn.SpecClear: cairn.ClearZero}
+var clearSpecs = map[string]string{cairn.SpecClear: cairn.ClearZero}
 
-// clearing is a pool of whose volumes nothing may be left.
-type clearing struct{ *lvm.Thick }
+// clearingPool wraps a thick pool so that all its volumes are zeroed on deletion.
+type clearingPool struct{ *lvm.Thick }
 
-func (p clearing) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	spec.Specs = clears
+func (p clearingPool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
+	spec.Specs = clearSpecs
 	return p.Thick.Create(ctx, spec)
 }
 
-func (p clearing) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snap cairn.SnapshotID) (drivers.Object, error) {
-	spec.Specs = clears
+func (p clearingPool) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snap cairn.SnapshotID) (drivers.Object, error) {
+	spec.Specs = clearSpecs
 	return p.Thick.Clone(ctx, spec, source, snap)
 }
 
-func (p clearing) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) (drivers.Object, error) {
-	spec.Specs = clears
+func (p clearingPool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) (drivers.Object, error) {
+	spec.Specs = clearSpecs
 	return p.Thick.Adopt(ctx, spec, name)
 }
 
-type clearedStorage struct{ thickStorage }
+type clearingStorage struct{ thickStorage }
 
-func (s clearedStorage) Open(ctx context.Context, step drivertest.Step) (drivers.Pool, error) {
-	p, err := lvm.OpenThick(ctx, s.config(step))
+func (s clearingStorage) Open(ctx context.Context, step drivertest.Step) (drivers.Pool, error) {
+	p, err := lvm.OpenThick(ctx, s.poolConfig(step))
 	if err != nil {
 		return nil, err
 	}
-	return clearing{p}, nil
+	return clearingPool{p}, nil
 }
 
-func (s clearedStorage) Close(p drivers.Pool) error { return p.(clearing).Close() }
+func (s clearingStorage) Close(p drivers.Pool) error { return p.(clearingPool).Close() }
 
-// TestThickCrashSweep has volumes that are cleared, which adds steps to what others do.
+// TestThickCrashSweep runs the crash sweep with volumes that are zeroed on deletion, which have
+// additional steps.
 func TestThickCrashSweep(t *testing.T) {
-	h := thickHarness()
+	h := newThickHarness()
 	h.Every = 24
 	plain := h.New
 	h.New = func(t *testing.T) (drivertest.Storage, func()) {
 		s, remove := plain(t)
-		return clearedStorage{s.(thickStorage)}, remove
+		return clearingStorage{s.(thickStorage)}, remove
 	}
 	drivertest.CrashSweep(t, h)
 }
 
-// After volumes that are to be cleared nothing that was written to them is on the disks, whenever their deletion was interrupted.
-func TestNothingIsLeft(t *testing.T) {
+// No data of a cleared volume may remain on the disks, wherever its deletion was interrupted.
+func TestClearLeavesNoDataOnDisk(t *testing.T) {
 	const secret = "nobody else may read this"
 	for _, tt := range []struct {
 		name  string
 		specs map[string]string
 		left  bool
-	}{{"cleared", clears, false}, {"not cleared", nil, true}} {
+	}{{"cleared", clearSpecs, false}, {"not cleared", nil, true}} {
 		t.Run(tt.name, func(t *testing.T) {
-			m, dir, remove := simulate(t, 0)
+			m, dir, remove := newSimMachine(t, 0)
 			defer remove()
 			for last, done := 1, false; !done; last++ {
-				live := func(step drivertest.Step) *lvm.Thick {
-					p, err := lvm.OpenThick(t.Context(), thickStorage{storage{m}}.config(step))
+				openPool := func(step drivertest.Step) *lvm.Thick {
+					p, err := lvm.OpenThick(t.Context(), thickStorage{storage{m}}.poolConfig(step))
 					must(t, err)
 					return p
 				}
-				p := live(nil)
+				p := openPool(nil)
 				spec := drivers.CreateSpec{ID: "r1", Epoch: 1, Size: 64 << 20, Format: cairn.FormatBlock, Specs: tt.specs}
 				object, err := p.Create(t.Context(), spec)
 				must(t, err)
-				must(t, write(object.Root, secret+" 1"))
+				must(t, writeText(object.Root, secret+" 1"))
 				_, err = p.CreateSnapshot(t.Context(), "r1", 1, "s1")
 				must(t, err)
-				must(t, write(object.Root, secret+" 2"))
+				must(t, writeText(object.Root, secret+" 2"))
 				spec.ID = "r2"
 				_, err = p.Clone(t.Context(), spec, "r1", "s1")
 				must(t, errors.Join(err, p.Revert(t.Context(), "r1", 1, "s1")))
 				steps := 0
-				end := func(p *lvm.Thick) error {
+				deleteAll := func(p *lvm.Thick) error {
 					return errors.Join(p.DeleteSnapshot(t.Context(), "r1", 1, "s1"), p.Delete(t.Context(), "r1", 1), p.Delete(t.Context(), "r2", 1))
 				}
-				err = end(live(func(_ string, do func() error) error {
+				err = deleteAll(openPool(func(_ string, do func() error) error {
 					if steps++; steps > last {
 						return errors.New("the process is dead")
 					}
 					return do()
 				}))
 				if done = err == nil; !done {
-					must(t, end(live(nil)))
+					must(t, deleteAll(openPool(nil)))
 				}
-				all, err := m.list()
+				all, err := m.listVolumes()
 				must(t, err)
-				left, err := holds(filepath.Join(dir, "disk"), secret)
+				left, err := diskContains(filepath.Join(dir, "disk"), secret)
 				if must(t, err); left != tt.left || len(all) > 0 {
 					t.Fatalf("interrupted after step %d: left on the disk: %t; volumes: %v", last, !tt.left, all)
 				}
@@ -114,18 +115,18 @@ func TestNothingIsLeft(t *testing.T) {
 	}
 }
 
-func TestClearIsRefused(t *testing.T) {
-	l := newLuck(t)
-	spec := drivers.CreateSpec{ID: "r2", Epoch: 1, Size: gib, Format: cairn.FormatBlock, Specs: clears}
+func TestUnsupportedClearIsRejected(t *testing.T) {
+	l := newFixture(t)
+	spec := drivers.CreateSpec{ID: "r2", Epoch: 1, Size: gib, Format: cairn.FormatBlock, Specs: clearSpecs}
 	_, err := l.p.Create(t.Context(), spec)
-	l.is("Create on a thin pool", err, cairn.ErrNotSupported, "shares blocks")
+	l.checkError("Create on a thin pool", err, cairn.ErrNotSupported, "shares blocks")
 	spec.Specs = map[string]string{cairn.SpecClear: "shred"}
 	_, err = l.p.Create(t.Context(), spec)
-	l.is("Create with another way to clear", err, cairn.ErrInvalid, "want zero or none")
+	l.checkError("Create with another way to clear", err, cairn.ErrInvalid, "want zero or none")
 }
 
-// holds reads what is no hole of a disk.
-func holds(disk, text string) (found bool, err error) {
+// diskContains reports whether the allocated ranges of a disk file contain text.
+func diskContains(disk, text string) (found bool, err error) {
 	f, err := os.Open(disk)
 	if err != nil {
 		return false, err
@@ -143,9 +144,9 @@ func holds(disk, text string) (found bool, err error) {
 	return found, errors.Join(err, f.Close())
 }
 
-func write(root, text string) error { return writeAt(root, text, 20<<20) }
+func writeText(root, text string) error { return writeTextAt(root, text, 20<<20) }
 
-func writeAt(root, text string, at int64) error {
+func writeTextAt(root, text string, at int64) error {
 	f, err := os.OpenFile(root, os.O_RDWR, 0)
 	if err != nil {
 		return err

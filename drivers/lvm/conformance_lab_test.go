@@ -18,10 +18,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// lab makes a volume group with a thin pool on a disk in memory.
-func lab(t *testing.T) machine { return labSized(t, 1<<30, "512m") }
+// newLabMachine creates a volume group with a thin pool on an in-memory disk.
+func newLabMachine(t *testing.T) machine { return newLabMachineWithSize(t, 1<<30, "512m") }
 
-func labSized(t *testing.T, disk int64, pool string) machine {
+func newLabMachineWithSize(t *testing.T, disk int64, pool string) machine {
 	m := machine{Runner: tool.NewMachine(), group: "lab-vg", patience: 10 * time.Minute}
 	run := func(name string, args ...string) string {
 		t.Helper()
@@ -31,7 +31,7 @@ func labSized(t *testing.T, disk int64, pool string) machine {
 	}
 	m.disk = run("losetup", "-f", "--show", labdisk.New(t, disk))
 	t.Cleanup(func() {
-		_, err := m.run("vgremove", "-f", m.group)
+		_, err := m.runLVM("vgremove", "-f", m.group)
 		must(t, err)
 		_, err = m.Run(context.Background(), tool.Cmd{Name: "losetup", Args: []string{"-d", m.disk}})
 		must(t, err)
@@ -39,14 +39,15 @@ func labSized(t *testing.T, disk int64, pool string) machine {
 	run("vgcreate", "--devices", m.disk, m.group, m.disk)
 	run("lvcreate", "--devices", m.disk, "-y", "--type", "thin-pool", "-L", pool, "-n", "pool", m.group)
 	run("lvchange", "--devices", m.disk, "--errorwhenfull", "y", m.group+"/pool")
-	m.disks.Written = m.written
+	m.disks.Written = m.visitMappedRanges
 	return m
 }
 
-var mapped = regexp.MustCompile(`<same begin="(\d+)" length="(\d+)"/>`)
+var mappedRangePattern = regexp.MustCompile(`<same begin="(\d+)" length="(\d+)"/>`)
 
-// written asks the thin pool which blocks a device has: to read a whole one takes the emulated processor a second.
-func (m machine) written(root string, visit func(start, end int64) error) error {
+// visitMappedRanges calls visit for the ranges that the thin pool has mapped for a device. Reading
+// a whole device would take a second under emulation.
+func (m machine) visitMappedRanges(root string, visit func(start, end int64) error) error {
 	run := func(name string, args ...string) ([]byte, error) {
 		result, err := m.Run(context.Background(), tool.Cmd{Name: name, Args: args})
 		return result.Stdout, err
@@ -57,7 +58,7 @@ func (m machine) written(root string, visit func(start, end int64) error) error 
 	if err != nil {
 		return err
 	}
-	id := strings.Fields(string(table))[4] // start, length, "thin", device of the pool, number in it
+	id := strings.Fields(string(table))[4] // Fields: start, length, "thin", pool device, thin device ID.
 	f, err := os.Open(root)
 	if err != nil {
 		return err
@@ -73,7 +74,7 @@ func (m machine) written(root string, visit func(start, end int64) error) error 
 	if _, releaseErr := run("dmsetup", "message", dm+"-tpool", "0", "release_metadata_snap"); err != nil || releaseErr != nil {
 		return errors.Join(err, releaseErr)
 	}
-	for _, found := range mapped.FindAllSubmatch(out, -1) {
+	for _, found := range mappedRangePattern.FindAllSubmatch(out, -1) {
 		begin, _ := strconv.ParseInt(string(found[1]), 10, 64)
 		length, _ := strconv.ParseInt(string(found[2]), 10, 64)
 		if err := visit(begin<<16, (begin+length)<<16); err != nil {
@@ -83,17 +84,19 @@ func (m machine) written(root string, visit func(start, end int64) error) error 
 	return nil
 }
 
-// TestLabConformance tries what needs most of the real tools. TestLabNBD tries the rest of them, and TestLabConformanceSweep every clause.
+// TestLabConformance runs the conformance clause that depends most on the real tools. TestLabNBD
+// covers the other tools, and TestLabConformanceSweep runs every clause.
 func TestLabConformance(t *testing.T) {
-	h := lab(t).harness()
+	h := newLabMachine(t).newHarness()
 	h.Clauses = []string{"send: what is sent is what is received"}
 	drivertest.Conformance(t, h)
 }
 
-// TestLabConformanceSweep takes minutes of emulation, so only a sweep of the lab runs it.
+// TestLabConformanceSweep runs every conformance clause. It takes minutes under emulation, so it
+// runs only in a full lab sweep.
 func TestLabConformanceSweep(t *testing.T) {
 	if drivertest.Every(t, 2) > 1 {
 		t.Skip("runs with CAIRN_SWEEP_EVERY=1")
 	}
-	drivertest.Conformance(t, lab(t).harness())
+	drivertest.Conformance(t, newLabMachine(t).newHarness())
 }

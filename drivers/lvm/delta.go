@@ -13,52 +13,54 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// span is a part of a volume, in bytes.
+// span is a byte range of a volume.
 type span struct {
-	start, end int64
-	gone       bool // it was given back, so it is zeros
+	start, end  int64
+	isDiscarded bool // The range was discarded and reads as zeros.
 }
 
-// delta lists what differs between two volumes of the thin pool, in order, without reading either. If they are the same one it is all that was
-// ever written.
-func (o *op) delta(from, to volume) ([]span, error) {
+// diffVolumes returns the ranges that differ between two thin volumes, in ascending order, without
+// reading their data. If both are the same volume, it returns all ranges that were ever written.
+func (o *op) diffVolumes(from, to volume) ([]span, error) {
 	if err := o.checkThinDelta(); err != nil {
 		return nil, err
 	}
-	return calls.Do(o.ctx, &o.calls, "metadata snapshot", func() ([]span, error) { // of which a thin pool can have one
-		err := o.message("reserve_metadata_snap")
-		if errors.Is(err, cairn.ErrInUse) { // an earlier process has left it
-			if err = o.message("release_metadata_snap"); err == nil {
-				err = o.message("reserve_metadata_snap")
+	// A thin pool can have only one metadata snapshot at a time.
+	return calls.Do(o.ctx, &o.calls, "metadata snapshot", func() ([]span, error) {
+		err := o.sendPoolMessage("reserve_metadata_snap")
+		if errors.Is(err, cairn.ErrInUse) { // An earlier process left its metadata snapshot behind.
+			if err = o.sendPoolMessage("release_metadata_snap"); err == nil {
+				err = o.sendPoolMessage("reserve_metadata_snap")
 			}
 		}
 		if err != nil {
 			return nil, err
 		}
-		spans, err := o.compare(from, to)
-		// Its blocks could not be used again, so it goes also when the caller has left.
-		return spans, errors.Join(err, o.last().message("release_metadata_snap"))
+		spans, err := o.runThinDelta(from, to)
+		// Release the metadata snapshot even after cancellation, or the pool could not reuse its
+		// blocks.
+		return spans, errors.Join(err, o.withoutCancel().sendPoolMessage("release_metadata_snap"))
 	})
 }
 
-// device is the name that the device mapper has for a part of the thin pool.
-func (p *store) device(part string) string {
-	double := strings.NewReplacer("-", "--")
-	return double.Replace(p.group) + "-" + double.Replace(p.thin) + part
+// poolDMName returns the device-mapper name of a thin pool component, such as "-tpool".
+func (p *store) poolDMName(part string) string {
+	escaper := strings.NewReplacer("-", "--")
+	return escaper.Replace(p.group) + "-" + escaper.Replace(p.thin) + part
 }
 
-func (o *op) message(text string) error {
-	c := tool.Cmd{Name: "dmsetup", Args: []string{"message", o.device("-tpool"), "0", text}}
-	return o.do(c.String(), func() error {
-		_, err := o.run(c)
+func (o *op) sendPoolMessage(text string) error {
+	c := tool.Cmd{Name: "dmsetup", Args: []string{"message", o.poolDMName("-tpool"), "0", text}}
+	return o.runStep(c.String(), func() error {
+		_, err := o.runTool(c)
 		return err
 	})
 }
 
-// compare runs thin_delta on the metadata snapshot.
-func (o *op) compare(from, to volume) (spans []span, err error) {
+// runThinDelta compares two volumes by running thin_delta on the metadata snapshot.
+func (o *op) runThinDelta(from, to volume) (spans []span, err error) {
 	c := tool.Cmd{Name: "thin_delta", Args: []string{
-		"-m", "--thin1", strconv.FormatInt(int64(from.Thin), 10), "--thin2", strconv.FormatInt(int64(to.Thin), 10), "/dev/mapper/" + o.device("_tmeta"),
+		"-m", "--thin1", strconv.FormatInt(int64(from.Thin), 10), "--thin2", strconv.FormatInt(int64(to.Thin), 10), "/dev/mapper/" + o.poolDMName("_tmeta"),
 	}}
 	out, in := io.Pipe()
 	parsed := make(chan error, 1)
@@ -73,8 +75,9 @@ func (o *op) compare(from, to volume) (spans []span, err error) {
 	return spans, errors.Join(messages.Diagnose(err), <-parsed)
 }
 
-// parseDelta reads what thin_delta says. whole: of what is the same, too.
-func parseDelta(r io.Reader, whole bool) ([]span, error) {
+// parseDelta parses the XML output of thin_delta. With includeSame it also returns identical
+// ranges.
+func parseDelta(r io.Reader, includeSame bool) ([]span, error) {
 	var spans []span
 	block := int64(0)
 	d := xml.NewDecoder(r)
@@ -94,33 +97,34 @@ func parseDelta(r io.Reader, whole bool) ([]span, error) {
 		case xml.EndElement:
 			ended = e.Name.Local == "superblock"
 		case xml.StartElement:
-			found, err := numbers(e)
+			attrs, err := parseNumericAttrs(e)
 			if err != nil {
 				return nil, err
 			}
 			switch kind := e.Name.Local; kind {
 			case "superblock":
-				block = found["data_block_size"] * 512
+				block = attrs["data_block_size"] * 512
 			case "different", "right_only", "left_only", "same":
-				if kind != "same" || whole {
-					spans = join(spans, span{found["begin"] * block, (found["begin"] + found["length"]) * block, kind == "left_only"})
+				if kind != "same" || includeSame {
+					spans = appendSpan(spans, span{attrs["begin"] * block, (attrs["begin"] + attrs["length"]) * block, kind == "left_only"})
 				}
 			}
 		}
 	}
 }
 
-// join adds a span, to the last one if it goes on there.
-func join(spans []span, next span) []span {
-	if n := len(spans); n > 0 && spans[n-1].end == next.start && spans[n-1].gone == next.gone {
+// appendSpan appends a span, merging it with the last one if they are adjacent and of the same
+// kind.
+func appendSpan(spans []span, next span) []span {
+	if n := len(spans); n > 0 && spans[n-1].end == next.start && spans[n-1].isDiscarded == next.isDiscarded {
 		spans[n-1].end = next.end
 		return spans
 	}
 	return append(spans, next)
 }
 
-func numbers(e xml.StartElement) (map[string]int64, error) {
-	found := make(map[string]int64)
+func parseNumericAttrs(e xml.StartElement) (map[string]int64, error) {
+	attrs := make(map[string]int64)
 	for _, a := range e.Attr {
 		switch a.Name.Local {
 		case "data_block_size", "begin", "length":
@@ -128,8 +132,8 @@ func numbers(e xml.StartElement) (map[string]int64, error) {
 			if err != nil {
 				return nil, fmt.Errorf("thin_delta: %s=%q: %w", a.Name.Local, a.Value, err)
 			}
-			found[a.Name.Local] = n
+			attrs[a.Name.Local] = n
 		}
 	}
-	return found, nil
+	return attrs, nil
 }

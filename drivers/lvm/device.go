@@ -17,24 +17,25 @@ import (
 	"github.com/cairn-storage/cairn/drivers/calls"
 )
 
-// devices remembers who needs the device of a snapshot: it goes with the last of them.
-type devices struct {
+// deviceUsers tracks the users of snapshot devices, so that a device is deactivated after its last
+// user.
+type deviceUsers struct {
 	mu    sync.Mutex
-	users map[user]bool
+	users map[deviceUser]bool
 }
 
-// user is a stream, or with nil the exporters.
-type user struct {
+// deviceUser identifies a user of a snapshot's device: a stream, or the exporters if stream is nil.
+type deviceUser struct {
 	volume string
 	stream *op
 }
 
-// need notes a user, or that it is none any more, and reports whether somebody needs the device now.
-func (d *devices) need(u user, needed bool) bool {
+// setInUse adds or removes a user, and reports whether the device still has any users.
+func (d *deviceUsers) setInUse(u deviceUser, needed bool) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.users == nil {
-		d.users = make(map[user]bool)
+		d.users = make(map[deviceUser]bool)
 	}
 	if d.users[u] = true; !needed {
 		delete(d.users, u)
@@ -47,23 +48,24 @@ func (d *devices) need(u user, needed bool) bool {
 	return false
 }
 
-// activate gives a snapshot its device.
-func (o *op) activate(v volume, stream *op) error {
+// activateSnapshot registers a user of the snapshot and activates its device.
+func (o *op) activateSnapshot(v volume, stream *op) error {
 	_, err := calls.Do(o.ctx, &o.calls, "device "+v.Name, func() (struct{}, error) {
-		o.devices.need(user{v.Name, stream}, true)
-		return struct{}{}, o.change("lvchange", "-a", "y", "-K", o.path(v.Name))
+		o.devices.setInUse(deviceUser{v.Name, stream}, true)
+		return struct{}{}, o.runLVM("lvchange", "-a", "y", "-K", o.lvPath(v.Name))
 	})
 	return err
 }
 
-// deactivate takes the device away when nobody needs it any more. One that somebody has open stays.
-func (o *op) deactivate(name string, stream *op) error {
+// deactivateSnapshot unregisters a user of the snapshot and deactivates its device if no user
+// remains. A device that is still open stays active.
+func (o *op) deactivateSnapshot(name string, stream *op) error {
 	_, err := calls.Do(o.ctx, &o.calls, "device "+name, func() (struct{}, error) {
-		if o.devices.need(user{name, stream}, false) {
+		if o.devices.setInUse(deviceUser{name, stream}, false) {
 			return struct{}{}, nil
 		}
-		err := o.change("lvchange", "-a", "n", o.path(name))
-		if errors.Is(err, errGone) || errors.Is(err, cairn.ErrInUse) {
+		err := o.runLVM("lvchange", "-a", "n", o.lvPath(name))
+		if errors.Is(err, errVolumeNotFound) || errors.Is(err, cairn.ErrInUse) {
 			err = nil
 		}
 		return struct{}{}, err
@@ -71,22 +73,25 @@ func (o *op) deactivate(name string, stream *op) error {
 	return err
 }
 
-// openSnapshot opens a snapshot for a stream. done closes it again.
+// openSnapshot opens a snapshot's device for a stream. The caller must call done to close it.
 func (o *op) openSnapshot(v volume) (f *os.File, done func() error, err error) {
-	if err := o.activate(v, o); err != nil {
+	if err := o.activateSnapshot(v, o); err != nil {
 		return nil, nil, err
 	}
 	if f, err = os.Open(v.Path); err != nil {
-		return nil, nil, errors.Join(err, o.last().deactivate(v.Name, o))
+		return nil, nil, errors.Join(err, o.withoutCancel().deactivateSnapshot(v.Name, o))
 	}
-	return f, func() error { return errors.Join(f.Close(), o.last().deactivate(v.Name, o)) }, nil
+	return f, func() error { return errors.Join(f.Close(), o.withoutCancel().deactivateSnapshot(v.Name, o)) }, nil
 }
 
-// last is for what has to be done also when the caller has left.
-func (o *op) last() *op { return &op{store: o.store, ctx: context.WithoutCancel(o.ctx), id: o.id} }
+// withoutCancel returns a copy of o for cleanup that must run even after cancellation.
+func (o *op) withoutCancel() *op {
+	return &op{store: o.store, ctx: context.WithoutCancel(o.ctx), id: o.id}
+}
 
-// inSys returns where the kernel tells of a block device; ok is false of anything else.
-func inSys(sys, path string) (dir string, ok bool) {
+// sysfsDir returns the sysfs directory of a block device. ok is false if path is not a block
+// device.
+func sysfsDir(sys, path string) (dir string, ok bool) {
 	var st unix.Stat_t
 	if err := unix.Stat(path, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFBLK {
 		return "", false
@@ -94,18 +99,19 @@ func inSys(sys, path string) (dir string, ok bool) {
 	return filepath.Join(sys, "dev", "block", fmt.Sprintf("%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev))), true
 }
 
-// suspended reports whether a device holds all requests until it is resumed.
-func suspended(path string) bool {
-	dir, ok := inSys("/sys", path)
+// isSuspended reports whether a device-mapper device is suspended, which blocks all its I/O.
+func isSuspended(path string) bool {
+	dir, ok := sysfsDir("/sys", path)
 	if !ok {
 		return false
 	}
-	said, err := os.ReadFile(filepath.Join(dir, "dm", "suspended"))
-	return err == nil && strings.TrimSpace(string(said)) == "1"
+	content, err := os.ReadFile(filepath.Join(dir, "dm", "suspended"))
+	return err == nil && strings.TrimSpace(string(content)) == "1"
 }
 
-// flush makes what was written to a volume durable, and known to the thin pool. One without a device has nothing left to flush.
-func flush(v volume) error {
+// flushDevice makes the writes to a volume durable and visible in the thin pool's metadata. An
+// inactive volume has nothing to flush.
+func flushDevice(v volume) error {
 	f, err := os.Open(v.Path)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -116,9 +122,10 @@ func flush(v volume) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// zero makes a part of a volume zeros. What can be given back to the thin pool is; it does not say what it could not take, such as half a
-// block, so that is looked for.
-func zero(f *os.File, start, end int64) error {
+// discardAndZero zeroes a range of a thin volume and returns as many blocks as possible to the thin
+// pool. The pool silently ignores some discards, such as partial blocks, so after a discard the
+// range is read back and any remaining data is overwritten.
+func discardAndZero(f *os.File, start, end int64) error {
 	err := unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, start, end-start)
 	if err == nil || !errors.Is(err, unix.EOPNOTSUPP) {
 		return err
@@ -128,9 +135,9 @@ func zero(f *os.File, start, end int64) error {
 	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), blkDiscard, uintptr(unsafe.Pointer(&area))); errno != 0 && errno != unix.EOPNOTSUPP {
 		return fmt.Errorf("%s: discard: %w", f.Name(), errno)
 	}
-	buffer, zeros := make([]byte, piece), make([]byte, piece)
-	for at := start; at < end; at += piece {
-		part := buffer[:min(piece, end-at)]
+	buffer, zeros := make([]byte, maxRecordSize), make([]byte, maxRecordSize)
+	for at := start; at < end; at += maxRecordSize {
+		part := buffer[:min(maxRecordSize, end-at)]
 		if _, err := f.ReadAt(part, at); err != nil {
 			return err
 		}

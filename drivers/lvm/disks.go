@@ -14,42 +14,44 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// disks are those of the volume group. Every command names them: LVM would read all others as well, which waits for ever for a volume that this
-// very machine serves and uses, and finds the volume groups of guests.
+// disks tracks the physical volumes of the volume group. Every command lists them with --devices.
+// Otherwise LVM would scan all block devices, find the volume groups of guests, and hang on a
+// volume that this machine both serves and uses.
 type disks struct {
-	fixed []string // by the operator
-	sys   string   // where the kernel tells of its devices
+	configured []string // disks that the operator configured
+	sys        string   // mount point of sysfs
 
-	mu    sync.Mutex
-	found []string
+	mu         sync.Mutex
+	discovered []string
 }
 
-// forget has the disks looked for anew, and reports whether that makes sense.
-func (d *disks) forget() bool {
+// invalidate drops the discovered disks and reports whether they will be discovered again, which is
+// not the case for configured disks.
+func (d *disks) invalidate() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.found = nil
-	return len(d.fixed) == 0
+	d.discovered = nil
+	return len(d.configured) == 0
 }
 
-// of returns the arguments that name the disks.
-func (d *disks) of(o *op) ([]string, error) {
-	if len(d.fixed) > 0 {
-		return only(d.fixed), nil
+// args returns the --devices arguments for the volume group, discovering its disks if necessary.
+func (d *disks) args(o *op) ([]string, error) {
+	if len(d.configured) > 0 {
+		return devicesArgs(d.configured), nil
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if len(d.found) == 0 {
-		found, err := d.find(o)
+	if len(d.discovered) == 0 {
+		found, err := d.discover(o)
 		if err != nil {
 			return nil, err
 		}
-		d.found = found
+		d.discovered = found
 	}
-	return only(d.found), nil
+	return devicesArgs(d.discovered), nil
 }
 
-func only(disks []string) []string {
+func devicesArgs(disks []string) []string {
 	var args []string
 	for _, disk := range disks {
 		args = append(args, "--devices", disk)
@@ -57,13 +59,13 @@ func only(disks []string) []string {
 	return args
 }
 
-// find asks LVM which of the machine's own disks have the volume group.
-func (d *disks) find(o *op) ([]string, error) {
-	own, err := ownDisks(d.sys)
+// discover asks LVM which of the local disks belong to the volume group.
+func (d *disks) discover(o *op) ([]string, error) {
+	local, err := listLocalDisks(d.sys)
 	if err != nil {
 		return nil, err
 	}
-	var said struct {
+	var parsed struct {
 		Report []struct {
 			Rows []struct {
 				Disk  string `json:"pv_name"`
@@ -71,87 +73,92 @@ func (d *disks) find(o *op) ([]string, error) {
 			} `json:"pv"`
 		} `json:"report"`
 	}
-	if len(own) > 0 {
-		out, err := o.run(tool.Cmd{Name: "pvs", Args: slices.Concat(only(own), asJSON, []string{"-o", "pv_name,vg_name"})})
+	if len(local) > 0 {
+		out, err := o.runTool(tool.Cmd{Name: "pvs", Args: slices.Concat(devicesArgs(local), asJSON, []string{"-o", "pv_name,vg_name"})})
 		if err != nil {
 			return nil, fmt.Errorf("disks: %w", err)
 		}
-		if err := json.Unmarshal(out, &said); err != nil {
+		if err := json.Unmarshal(out, &parsed); err != nil {
 			return nil, fmt.Errorf("disks: pvs: want a report as JSON, not %.100q: %w", out, errors.Join(err, cairn.ErrCorrupt))
 		}
 	}
 	var found []string
-	for _, report := range said.Report {
+	for _, report := range parsed.Report {
 		for _, row := range report.Rows {
-			if row.Group == o.group && filepath.IsAbs(row.Disk) { // one that is missing is "[unknown]", and lvs counts it
+			// pvs lists a missing disk as "[unknown]". It is skipped here, and lvs reports it as
+			// missing.
+			if row.Group == o.group && filepath.IsAbs(row.Disk) {
 				found = append(found, row.Disk)
 			}
 		}
 	}
 	if len(found) == 0 {
-		return nil, fmt.Errorf("volume group %s: %w among this machine's own disks; if it lies on others, name them in pool.lvm.disks", o.group, errNoGroup)
+		return nil, fmt.Errorf("volume group %s: %w local to this machine; if it is on other disks, list them in pool.lvm.disks", o.group, errNoGroup)
 	}
 	return found, nil
 }
 
-// ownDisks lists the disks and partitions that neither another machine nor this one serves. It reads none of them.
-func ownDisks(sys string) ([]string, error) {
+// listLocalDisks returns the disks and partitions that are local hardware, as opposed to devices
+// served by this or another machine. It reads only sysfs.
+func listLocalDisks(sys string) ([]string, error) {
 	class := filepath.Join(sys, "class", "block")
 	entries, err := os.ReadDir(class)
 	if err != nil {
 		return nil, fmt.Errorf("disks: %w", err)
 	}
-	var own []string
+	var local []string
 	for _, entry := range entries {
 		if size, err := os.ReadFile(filepath.Join(class, entry.Name(), "size")); err != nil || strings.TrimSpace(string(size)) == "0" {
-			continue // it is gone, or has no medium
+			continue // The device has disappeared or has no medium.
 		}
-		if isOwn(filepath.Join(class, entry.Name())) {
-			own = append(own, "/dev/"+entry.Name())
+		if isLocalDevice(filepath.Join(class, entry.Name())) {
+			local = append(local, "/dev/"+entry.Name())
 		}
 	}
-	return own, nil
+	return local, nil
 }
 
-// served are parts of a device's place in the kernel's tree that say that somebody serves it: an iSCSI session, a target that this machine
-// has for itself, a network.
-var served = []string{"/session", "/tcm_loop", "/pseudo", "/rbd/", "/nvme-fabrics/"}
+// remotePathParts are parts of a sysfs device path that identify a served device: an iSCSI session,
+// a loopback target or network storage.
+var remotePathParts = []string{"/session", "/tcm_loop", "/pseudo", "/rbd/", "/nvme-fabrics/"}
 
-// isOwn reports whether a block device is hardware of this machine, or made of nothing else. What it cannot tell is not.
-func isOwn(device string) bool {
-	place, err := filepath.EvalSymlinks(device)
+// isLocalDevice reports whether a block device is local hardware, or is built only from local
+// hardware. It returns false if it cannot tell.
+func isLocalDevice(device string) bool {
+	sysPath, err := filepath.EvalSymlinks(device)
 	if err != nil {
 		return false
 	}
-	if !strings.Contains(place, "/devices/virtual/") {
-		return !slices.ContainsFunc(served, func(part string) bool { return strings.Contains(place, part) })
+	if !strings.Contains(sysPath, "/devices/virtual/") {
+		return !slices.ContainsFunc(remotePathParts, func(part string) bool { return strings.Contains(sysPath, part) })
 	}
-	if _, err := os.Stat(filepath.Join(place, "partition")); err == nil {
-		return isOwn(filepath.Dir(place))
+	if _, err := os.Stat(filepath.Join(sysPath, "partition")); err == nil {
+		return isLocalDevice(filepath.Dir(sysPath))
 	}
-	if strings.Contains(place, "/nvme-subsystem/") {
-		return isLocalNVMe(filepath.Dir(place))
+	if strings.Contains(sysPath, "/nvme-subsystem/") {
+		return isLocalNVMe(filepath.Dir(sysPath))
 	}
-	if uuid, err := os.ReadFile(filepath.Join(place, "dm", "uuid")); err == nil && !isLayer(string(uuid)) {
-		return false // such as a logical volume
+	if uuid, err := os.ReadFile(filepath.Join(sysPath, "dm", "uuid")); err == nil && !isCryptOrMultipath(string(uuid)) {
+		return false // For example, a logical volume.
 	}
-	below, err := os.ReadDir(filepath.Join(place, "slaves"))
+	below, err := os.ReadDir(filepath.Join(sysPath, "slaves"))
 	if err != nil || len(below) == 0 {
-		return false // a loop device, an NBD client, a zvol
+		return false // For example, a loop device, an NBD client or a zvol.
 	}
-	return !slices.ContainsFunc(below, func(e os.DirEntry) bool { return !isOwn(filepath.Join(place, "slaves", e.Name())) })
+	return !slices.ContainsFunc(below, func(e os.DirEntry) bool { return !isLocalDevice(filepath.Join(sysPath, "slaves", e.Name())) })
 }
 
-// isLayer tells encryption and multipath from what holds somebody's data.
-func isLayer(uuid string) bool {
+// isCryptOrMultipath reports whether a device-mapper UUID belongs to an encryption or multipath
+// layer, as opposed to a volume with user data.
+func isCryptOrMultipath(uuid string) bool {
 	return strings.HasPrefix(uuid, "CRYPT-") || strings.Contains(uuid, "mpath-")
 }
 
-// isLocalNVMe reports whether all ways to the disk of an NVMe subsystem are on this machine's bus.
+// isLocalNVMe reports whether all controllers of an NVMe subsystem are attached by PCIe.
 func isLocalNVMe(subsystem string) bool {
-	ways, err := filepath.Glob(filepath.Join(subsystem, "nvme*", "transport"))
-	return err == nil && len(ways) > 0 && !slices.ContainsFunc(ways, func(way string) bool {
-		transport, err := os.ReadFile(way)
+	paths, err := filepath.Glob(filepath.Join(subsystem, "nvme*", "transport"))
+	return err == nil && len(paths) > 0 && !slices.ContainsFunc(paths, func(path string) bool {
+		transport, err := os.ReadFile(path)
 		return err != nil || strings.TrimSpace(string(transport)) != "pcie"
 	})
 }

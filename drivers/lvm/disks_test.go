@@ -12,19 +12,20 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Only what is certainly hardware of this machine is read: a volume that it serves and uses itself would hang, and guests have volume groups.
-func TestOwnDisks(t *testing.T) {
+// Only devices that are certainly local hardware may be scanned. A volume that this machine both
+// serves and uses would hang, and guests have their own volume groups.
+func TestDiscoveryScansOnlyLocalDisks(t *testing.T) {
 	sys := t.TempDir()
 	for _, d := range []struct {
-		at     string            // below devices
-		files  map[string]string // in it
-		slaves []string          // places, as at
+		at     string            // path under /sys/devices
+		files  map[string]string // contents of files in that directory, by name
+		slaves []string          // paths of the underlying devices, in the same form
 	}{
 		{at: "pci0000:00/0000:00:1f.2/ata1/host0/target0:0:0/0:0:0:0/block/sda"},
 		{at: "pci0000:00/0000:00:1f.2/ata1/host0/target0:0:0/0:0:0:0/block/sda/sda1", files: map[string]string{"partition": "1"}},
 		{at: "pci0000:00/0000:00:1f.2/ata2/host1/target1:0:0/1:0:0:0/block/sr0", files: map[string]string{"size": "0"}},
 		{at: "pci0000:00/0000:00:03.0/virtio1/block/vda"},
-		{at: "platform/host2/session1/target2:0:0/2:0:0:0/block/sdb"}, // iSCSI
+		{at: "platform/host2/session1/target2:0:0/2:0:0:0/block/sdb"}, // iSCSI disk
 		{at: "tcm_loop_0/tcm_loop_adapter_0/host3/target3:0:1/3:0:1:0/block/sdc"},
 		{at: "rbd/0/block/rbd0"},
 		{at: "virtual/block/loop0"},
@@ -34,17 +35,18 @@ func TestOwnDisks(t *testing.T) {
 		{at: "virtual/block/dm-0", files: map[string]string{"dm/uuid": "LVM-abc"}, slaves: []string{"pci0000:00/0000:00:03.0/virtio1/block/vda"}},
 		{at: "virtual/block/dm-1", files: map[string]string{"dm/uuid": "CRYPT-LUKS2-x"}, slaves: []string{"pci0000:00/0000:00:03.0/virtio1/block/vda"}},
 		{at: "virtual/block/dm-2", files: map[string]string{"dm/uuid": "mpath-x"}, slaves: []string{"platform/host2/session1/target2:0:0/2:0:0:0/block/sdb"}},
-		{at: "virtual/block/dm-3", files: map[string]string{"dm/uuid": "CRYPT-LUKS2-y"}, slaves: []string{"virtual/block/dm-0"}}, // a guest's
+		// An encrypted device inside a logical volume belongs to a guest.
+		{at: "virtual/block/dm-3", files: map[string]string{"dm/uuid": "CRYPT-LUKS2-y"}, slaves: []string{"virtual/block/dm-0"}},
 		{at: "virtual/block/md0", slaves: []string{"pci0000:00/0000:00:1f.2/ata1/host0/target0:0:0/0:0:0:0/block/sda/sda1", "pci0000:00/0000:00:03.0/virtio1/block/vda"}},
 		{at: "virtual/block/md0/md0p1", files: map[string]string{"partition": "1"}},
 		{at: "virtual/block/md1", slaves: []string{"pci0000:00/0000:00:03.0/virtio1/block/vda", "virtual/block/nbd0"}},
 		{at: "virtual/nvme-subsystem/nvme-subsys0/nvme0n1", files: map[string]string{"../nvme0/transport": "pcie\n"}},
 		{at: "virtual/nvme-subsystem/nvme-subsys1/nvme1n1", files: map[string]string{"../nvme1/transport": "tcp\n"}},
 	} {
-		place := filepath.Join(sys, "devices", d.at)
+		dir := filepath.Join(sys, "devices", d.at)
 		write := func(name, text string) {
 			t.Helper()
-			path := filepath.Join(place, name)
+			path := filepath.Join(dir, name)
 			if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 				t.Fatal(err)
 			}
@@ -66,41 +68,41 @@ func TestOwnDisks(t *testing.T) {
 			write(name, text)
 		}
 		for _, slave := range d.slaves {
-			link(filepath.Join(sys, "devices", slave), filepath.Join(place, "slaves", filepath.Base(slave)))
+			link(filepath.Join(sys, "devices", slave), filepath.Join(dir, "slaves", filepath.Base(slave)))
 		}
-		link(place, filepath.Join(sys, "class", "block", filepath.Base(d.at)))
+		link(dir, filepath.Join(sys, "class", "block", filepath.Base(d.at)))
 	}
-	got, err := ownDisks(sys)
+	got, err := listLocalDisks(sys)
 	want := []string{"/dev/dm-1", "/dev/md0", "/dev/md0p1", "/dev/nvme0n1", "/dev/sda", "/dev/sda1", "/dev/vda"}
 	if err != nil || !slices.Equal(got, want) {
 		t.Errorf("own disks: %v, %v; want %v", got, err, want)
 	}
 
 	for group, want := range map[string][]string{"data": {"--devices", "/dev/md0", "--devices", "/dev/sda1"}, "guests": nil} {
-		asked := &pvs{}
-		o := &op{store: &store{group: group, runner: asked, disks: disks{sys: sys}}, ctx: t.Context()}
-		on, err := o.disks.of(o)
+		runner := &fakePVS{}
+		o := &op{store: &store{group: group, runner: runner, disks: disks{sys: sys}}, ctx: t.Context()}
+		on, err := o.disks.args(o)
 		if !slices.Equal(on, want) || errors.Is(err, cairn.ErrUnavailable) != (want == nil) {
 			t.Errorf("disks of %s: %v, %v; want %v", group, on, err, want)
 		}
-		if _, again := o.disks.of(o); again == nil && asked.times != 1 {
-			t.Errorf("the disks of %s were looked for %d times", group, asked.times)
+		if _, secondErr := o.disks.args(o); secondErr == nil && runner.calls != 1 {
+			t.Errorf("the disks of %s were looked for %d times", group, runner.calls)
 		}
-		if !slices.Equal(asked.of, only(got)) {
-			t.Errorf("LVM was told to read %v; want %v", asked.of, only(got))
+		if !slices.Equal(runner.deviceArgs, devicesArgs(got)) {
+			t.Errorf("LVM was told to read %v; want %v", runner.deviceArgs, devicesArgs(got))
 		}
 	}
 }
 
-// pvs answers as LVM does.
-type pvs struct {
+// fakePVS is a Runner that returns a fixed pvs report and records its calls.
+type fakePVS struct {
 	Runner
-	of    []string
-	times int
+	deviceArgs []string
+	calls      int
 }
 
-func (p *pvs) Run(_ context.Context, c tool.Cmd) (tool.Result, error) {
-	p.of, p.times = c.Args[:slices.Index(c.Args, "--config")], p.times+1
+func (p *fakePVS) Run(_ context.Context, c tool.Cmd) (tool.Result, error) {
+	p.deviceArgs, p.calls = c.Args[:slices.Index(c.Args, "--config")], p.calls+1
 	return tool.Result{Stdout: []byte(`{"report": [{"pv": [
 		{"pv_name":"/dev/md0", "vg_name":"data"}, {"pv_name":"/dev/sda1", "vg_name":"data"}, {"pv_name":"[unknown]", "vg_name":"data"}, {"pv_name":"/dev/vda", "vg_name":"root"}, {"pv_name":"/dev/dm-1", "vg_name":""}
 	]}]}`)}, nil

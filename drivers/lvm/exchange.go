@@ -17,16 +17,17 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// What goes to a pool of another driver, or comes from one, are the files of a share, or a volume as the one file of a directory.
+// This file exchanges snapshots with pools of other drivers, as archive streams. A share is sent as
+// its files, and a volume as a directory with a single file.
 
 // ExchangeVersion implements drivers.Exchanger.
 func (p *Pool) ExchangeVersion() int { return archive.Version }
 
 var _ drivers.Exchanger = (*Pool)(nil)
 
-// sendAbroad is Send for a pool of another driver.
-func (o *op) sendAbroad(spec drivers.SendSpec, w io.Writer) error {
-	snap, base, release, err := o.source(spec)
+// sendArchive implements Send for a destination pool of another driver.
+func (o *op) sendArchive(spec drivers.SendSpec, w io.Writer) error {
+	snap, base, release, err := o.pinSendSnapshots(spec)
 	if err != nil {
 		return err
 	}
@@ -44,82 +45,85 @@ func (o *op) sendDisk(snap, base volume, label archive.Label, w io.Writer) (err 
 		return err
 	}
 	defer func() { err = errors.Join(err, done()) }()
-	d := archive.Disk{Name: image.In(""), Data: once{f}}
-	if d.Size, err = snap.bytes(); err != nil {
+	d := archive.Disk{Name: image.In(""), Data: uncachedReader{f}}
+	if d.Size, err = snap.logicalSize(); err != nil {
 		return err
 	}
 	if label.Base != "" {
-		if d.Before, err = base.bytes(); err != nil {
+		if d.Before, err = base.logicalSize(); err != nil {
 			return err
 		}
 	}
-	spans, err := o.delta(base, snap)
+	spans, err := o.diffVolumes(base, snap)
 	if err != nil {
 		return err
 	}
 	for _, part := range spans {
-		d.Changes = append(d.Changes, tree.Difference{Start: part.start, End: part.end, Zero: part.gone})
+		d.Changes = append(d.Changes, tree.Difference{Start: part.start, End: part.end, Zero: part.isDiscarded})
 	}
 	return d.Write(o.ctx, w, label)
 }
 
 func (o *op) sendFiles(snap, base volume, label archive.Label, version int, w io.Writer) (err error) {
 	d := archive.Diff{}
-	top, done, err := o.filesOf(snap)
+	top, done, err := o.openSnapshotTree(snap)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, done()) }()
 	if d.Tree = top; label.Base != "" {
-		top, done, err := o.filesOf(base)
+		top, done, err := o.openSnapshotTree(base)
 		if err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, done()) }()
-		cut, err := base.number("cut")
+		createdAt, err := base.numericTag("cut")
 		if err != nil {
 			return err
 		}
-		d.Base, d.Unchanged = top, archive.UnchangedSince(time.Unix(int64(cut), 0)) // 1970 if it is not known: then all files are read
+		// Without a cairn.cut tag the time is 1970, so all files are read.
+		d.Base, d.Unchanged = top, archive.UnchangedSince(time.Unix(int64(createdAt), 0))
 	}
 	return d.Write(o.ctx, w, label, version)
 }
 
-// filesOf opens the files of a snapshot for a stream. done closes them again.
-func (o *op) filesOf(v volume) (top *tree.Dir, done func() error, err error) {
-	if err := o.activate(v, o); err != nil {
+// openSnapshotTree opens the file tree of a snapshot for a stream. The caller must call done to
+// close it.
+func (o *op) openSnapshotTree(v volume) (top *tree.Dir, done func() error, err error) {
+	if err := o.activateSnapshot(v, o); err != nil {
 		return nil, nil, err
 	}
-	end := func() error { return o.last().deactivate(v.Name, o) }
-	if top, err = openFiles(v); err != nil {
-		return nil, nil, errors.Join(err, end())
+	deactivate := func() error { return o.withoutCancel().deactivateSnapshot(v.Name, o) }
+	if top, err = mountDetached(v); err != nil {
+		return nil, nil, errors.Join(err, deactivate())
 	}
-	return top, func() error { top.Release(); return end() }, nil
+	return top, func() error { top.Release(); return deactivate() }, nil
 }
 
-// openFiles mounts the file system of a snapshot where nobody else sees it, until its directory is closed. So nobody is in the way of exporters, and no
-// crash leaves a mount behind.
-func openFiles(v volume) (*tree.Dir, error) {
-	k, _, err := kindOf(v.Path)
+// mountDetached mounts a snapshot's file system without attaching it to the directory tree. The
+// mount lasts until the returned directory is closed, so it does not interfere with exporters and
+// cannot outlive a crash.
+func mountDetached(v volume) (*tree.Dir, error) {
+	k, _, err := detectFS(v.Path)
 	if err != nil {
 		return nil, err
 	}
-	made, err := unix.Fsopen(k.name, unix.FSOPEN_CLOEXEC)
+	fsContext, err := unix.Fsopen(k.name, unix.FSOPEN_CLOEXEC)
 	if err != nil {
 		return nil, fmt.Errorf("fsopen %s: %w", k.name, err)
 	}
-	defer unix.Close(made)
-	err = unix.FsconfigSetString(made, "source", v.Path)
+	defer unix.Close(fsContext)
+	err = unix.FsconfigSetString(fsContext, "source", v.Path)
 	for option := range strings.SplitSeq("ro,"+k.readOnly, ",") {
-		err = errors.Join(err, unix.FsconfigSetFlag(made, option))
+		err = errors.Join(err, unix.FsconfigSetFlag(fsContext, option))
 	}
 	if err == nil {
-		err = unix.FsconfigCreate(made)
+		err = unix.FsconfigCreate(fsContext)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("mount %s: %w; dmesg says more", v.Path, err)
+		return nil, fmt.Errorf("mount %s: %w; see dmesg for details", v.Path, err)
 	}
-	mounted, err := unix.Fsmount(made, unix.FSMOUNT_CLOEXEC, unix.MOUNT_ATTR_RDONLY|unix.MOUNT_ATTR_NODEV|unix.MOUNT_ATTR_NOSUID)
+	mounted, err := unix.Fsmount(fsContext, unix.FSMOUNT_CLOEXEC, unix.MOUNT_ATTR_RDONLY|unix.MOUNT_ATTR_NODEV|unix.MOUNT_ATTR_NOSUID)
 	if err != nil {
 		return nil, fmt.Errorf("mount %s: %w", v.Path, err)
 	}
@@ -127,96 +131,96 @@ func openFiles(v volume) (*tree.Dir, error) {
 	return tree.Open(mounted, ".")
 }
 
-// arrival is what a pool of another driver has sent.
-type arrival struct {
-	size  int64                 // of the snapshot that it becomes
-	write func(v *volume) error // makes a volume that has the base, or nothing, that snapshot, durably
+// incomingArchive is an opened stream from a pool of another driver.
+type incomingArchive struct {
+	size  int64                 // size of the resulting snapshot
+	write func(v *volume) error // durably applies the stream to a volume that is empty or equals the base
 }
 
-// arrive reads the beginning of a stream.
-func (o *op) arrive(spec drivers.ReceiveSpec, r io.Reader) (arrival, error) {
+// openArchive reads the header of an archive stream.
+func (o *op) openArchive(spec drivers.ReceiveSpec, r io.Reader) (incomingArchive, error) {
 	stream, err := archive.Open(r, archive.Label{Tree: string(spec.Snapshot), Base: string(spec.Base)})
 	if err != nil {
-		return arrival{}, err
+		return incomingArchive{}, err
 	}
 	if o.files != nil {
-		return arrival{spec.Size, func(v *volume) error { return o.writeFiles(*v, stream) }}, nil
+		return incomingArchive{spec.Size, func(v *volume) error { return o.writeFiles(*v, stream) }}, nil
 	}
 	disk, err := stream.Disk(image.In(""))
 	if err != nil {
-		return arrival{}, err
+		return incomingArchive{}, err
 	}
-	return arrival{disk.Size, func(v *volume) error { return o.writeDisk(*v, disk) }}, nil
+	return incomingArchive{disk.Size, func(v *volume) error { return o.writeDisk(*v, disk) }}, nil
 }
 
-// receiveAbroad is Receive for what a pool of another driver has sent.
-func (o *op) receiveAbroad(spec drivers.ReceiveSpec, r io.Reader) error {
-	f, err := o.look()
+// receiveArchive implements Receive for a stream from a pool of another driver.
+func (o *op) receiveArchive(spec drivers.ReceiveSpec, r io.Reader) error {
+	f, err := o.findReplica()
 	switch {
-	case err == nil && f.ready():
-		return o.arriveInto(f, spec, r)
+	case err == nil && f.isReady():
+		return o.receiveIncrementalArchive(f, spec, r)
 	case err != nil && !errors.Is(err, cairn.ErrNotFound):
 		return err
 	case spec.Base != "":
-		return fmt.Errorf("base %s: the replica is not there: %w", spec.Base, cairn.ErrPrecondition)
+		return fmt.Errorf("base %s: the replica does not exist: %w", spec.Base, cairn.ErrPrecondition)
 	}
-	from, err := o.arrive(spec, r)
+	from, err := o.openArchive(spec, r)
 	if err != nil {
 		return err
 	}
 	spec.Size = from.size
-	_, err = o.make(spec.CreateSpec, wanted{}, func(pool volume) error { return o.arriveNew(spec, pool, from) })
+	_, err = o.ensureReplica(spec.CreateSpec, provenance{}, func(pool volume) error { return o.receiveFullArchive(spec, pool, from) })
 	return err
 }
 
-// arriveNew makes a replica of what is sent.
-func (o *op) arriveNew(spec drivers.ReceiveSpec, pool volume, from arrival) error {
-	if err := o.fits(spec.Size); err != nil {
+// receiveFullArchive creates a replica from an archive stream.
+func (o *op) receiveFullArchive(spec drivers.ReceiveSpec, pool volume, from incomingArchive) error {
+	if err := o.checkMinSize(spec.Size); err != nil {
 		return err
 	}
-	var more []string
+	var extraTags []string
 	if o.files != nil {
-		more = []string{"sealed=" + sealed}
+		extraTags = []string{"sealed=" + sealed}
 	}
-	if _, err := o.create(spec.CreateSpec, pool, more...); err != nil {
+	if _, err := o.createThinVolume(spec.CreateSpec, pool, extraTags...); err != nil {
 		return err
 	}
 	if err := o.mkfs(); err != nil {
 		return err
 	}
-	f, err := o.look()
+	f, err := o.findReplica()
 	if err == nil {
 		err = from.write(&f.head)
 	}
 	if err == nil {
-		err = o.cut(f, spec.Snapshot)
+		err = o.takeSnapshot(f, spec.Snapshot)
 	}
 	if err == nil {
-		return o.finish(f.head)
+		return o.markComplete(f.head)
 	}
-	return o.undo(err)
+	return o.cleanUpFailedReceive(err)
 }
 
-// arriveInto makes a snapshot of what is sent, out of the base.
-func (o *op) arriveInto(f found, spec drivers.ReceiveSpec, r io.Reader) error {
-	base, half, err := o.baseOf(&f, spec)
+// receiveIncrementalArchive creates a snapshot by applying an archive stream to its base.
+func (o *op) receiveIncrementalArchive(f replicaVolumes, spec drivers.ReceiveSpec, r io.Reader) error {
+	base, partial, err := o.findReceiveBase(&f, spec)
 	if err != nil || base.Name == "" {
 		return err
 	}
-	from, err := o.arrive(spec, r)
+	from, err := o.openArchive(spec, r)
 	if err != nil {
 		return err
 	}
-	if from.size == 0 { // a volume as that of the base
-		if from.size, err = base.bytes(); err != nil {
+	if from.size == 0 { // The volume has the same size as the base.
+		if from.size, err = base.logicalSize(); err != nil {
 			return err
 		}
 	}
-	if err = o.begin(base, half, spec.Snapshot, from.size); err == nil {
-		err = o.fill(spec.Snapshot, from.size, from.write)
+	if err = o.createReceiveVolume(base, partial, spec.Snapshot, from.size); err == nil {
+		err = o.writeReceivedSnapshot(spec.Snapshot, from.size, from.write)
 	}
 	if err != nil {
-		return o.undo(err)
+		return o.cleanUpFailedReceive(err)
 	}
 	return nil
 }
@@ -227,30 +231,32 @@ func (o *op) writeDisk(v volume, disk *archive.DiskReader) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	err = disk.Apply(o.ctx, func(at, length int64, data []byte) error { return o.write(f, at, min(length, int64(v.Size)-at), data) })
+	err = disk.Apply(o.ctx, func(at, length int64, data []byte) error {
+		return o.writeRecord(f, at, min(length, int64(v.Size)-at), data)
+	})
 	if err != nil {
 		return err
 	}
-	return o.do("flush", f.Sync)
+	return o.runStep("flush", f.Sync)
 }
 
-// writeFiles changes the files of a volume to what is sent, durably.
+// writeFiles durably applies an archive stream to the file system of a volume.
 func (o *op) writeFiles(v volume, stream *archive.Reader) (err error) {
 	if err := o.mount(v, false); err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, o.last().release(o.root(v))) }()
-	if err := o.extendFiles(v); err != nil {
+	defer func() { err = errors.Join(err, o.withoutCancel().unmountPath(o.exportRoot(v))) }()
+	if err := o.growFileSystem(v); err != nil {
 		return err
 	}
-	top, err := tree.Open(unix.AT_FDCWD, o.root(v))
+	top, err := tree.Open(unix.AT_FDCWD, o.exportRoot(v))
 	if err != nil {
 		return err
 	}
 	defer top.Release()
 	missing, err := stream.Apply(o.ctx, top, tree.While(o.ctx))
 	if err == nil && missing != (archive.Missing{}) {
-		o.log.Warn("lvm: something has not come from the pool of another driver", "replica", o.id, "missing", missing)
+		o.log.Warn("lvm: some data from the pool of another driver could not be stored", "replica", o.id, "missing", missing)
 	}
 	return err
 }

@@ -1,7 +1,7 @@
 package lvm
 
-// SetSys makes the pool read sysfs at dir.
-func (s *store) SetSys(dir string) { s.disks.sys = dir }
+// SetSysfsRoot makes the pool read sysfs at dir.
+func (s *store) SetSysfsRoot(dir string) { s.disks.sys = dir }
 
-// Mkfs returns the command that creates a share's file system, without the device.
-func Mkfs(fileSystem string) []string { return kinds()[fileSystem].make }
+// MkfsCommand returns the command that creates a share's file system, without the device.
+func MkfsCommand(fileSystem string) []string { return fsTypes()[fileSystem].mkfsArgs }

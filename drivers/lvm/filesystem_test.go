@@ -9,7 +9,7 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-func TestKindOf(t *testing.T) {
+func TestDetectFS(t *testing.T) {
 	head := func(change func(head []byte)) []byte {
 		all := make([]byte, 4096)
 		change(all)
@@ -24,8 +24,8 @@ func TestKindOf(t *testing.T) {
 	}{
 		{"xfs", head(func(h []byte) { copy(h, "XFSB") }), "xfs", false, nil},
 		{"ext4", head(func(h []byte) { h[1080], h[1081], h[1082] = 0x53, 0xef, 1 }), "ext4", false, nil},
-		{"ext4 that has noted errors", head(func(h []byte) { h[1080], h[1081], h[1082] = 0x53, 0xef, 3 }), "ext4", true, nil},
-		{"nothing", head(func([]byte) {}), "", false, errNoKind},
+		{"ext4 with recorded errors", head(func(h []byte) { h[1080], h[1081], h[1082] = 0x53, 0xef, 3 }), "ext4", true, nil},
+		{"nothing", head(func([]byte) {}), "", false, errUnknownFS},
 		{"a disk with partitions", head(func(h []byte) { h[510], h[511] = 0x55, 0xaa }), "", false, cairn.ErrPrecondition},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -33,7 +33,7 @@ func TestKindOf(t *testing.T) {
 			if err := os.WriteFile(device, test.head, 0o600); err != nil {
 				t.Fatal(err)
 			}
-			k, faulty, err := kindOf(device)
+			k, faulty, err := detectFS(device)
 			if k.name != test.kind || faulty != test.faulty || !errors.Is(err, test.want) {
 				t.Errorf("%q, %t, %v; want %q, %t, %v", k.name, faulty, err, test.kind, test.faulty, test.want)
 			}

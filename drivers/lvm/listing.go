@@ -18,11 +18,12 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// What is asked of all logical volumes at once is in the metadata of the volume group. What only the kernel knows would be asked of each
-// device, and is asked of the thin pool alone.
+// A listing of all volumes requests only columns from the volume group's metadata. Columns that
+// come from the kernel cost a query per device, so they are requested only for the thin pool.
 const (
 	volumeColumns = "lv_name,lv_size,lv_tags,lv_path,pool_lv,origin,thin_id,vg_extent_size,vg_missing_pv_count"
-	// thickColumns are what thick volumes have besides, and what says whose volume group it is.
+	// thickColumns adds the columns for thick volumes and for the volume group, whose tags identify
+	// its owner.
 	thickColumns = volumeColumns + ",lv_layout,lv_role,lv_permissions,origin_size," + groupColumns
 	poolColumns  = "lv_name,lv_size,lv_tags,vg_missing_pv_count,data_percent,metadata_percent,lv_health_status,lv_when_full,zero," + metadataColumns
 )
@@ -32,29 +33,29 @@ type volume struct {
 	Name    string `json:"lv_name"`
 	Size    number `json:"lv_size"`
 	Tags    string `json:"lv_tags"`
-	Path    string `json:"lv_path"` // of its device, which is there while it is active
+	Path    string `json:"lv_path"` // device path; exists only while the volume is active
 	Pool    string `json:"pool_lv"`
 	Origin  string `json:"origin"`
 	Thin    number `json:"thin_id"`
 	Extent  number `json:"vg_extent_size"`
 	Missing number `json:"vg_missing_pv_count"`
-	thick
+	thickAttrs
 
-	tags  map[string]string // those of ours, without their prefix
-	files bool              // it has, or is to have, a file system
+	tags          map[string]string // Cairn's tags, without their prefix
+	hasFileSystem bool              // The volume has or will have a file system.
 }
 
-// thinPool is the logical volume of the pool itself.
+// thinPool is the lvs row of the thin pool itself.
 type thinPool struct {
 	volume
-	Data     percent `json:"data_percent"` // how full it is
+	Data     percent `json:"data_percent"` // percentage of the data space in use
 	Metadata percent `json:"metadata_percent"`
 	Health   string  `json:"lv_health_status"`
 	WhenFull string  `json:"lv_when_full"`
 	Zero     string  `json:"zero"`
 }
 
-// number and percent are "" in a report where they have no meaning.
+// number and percent are numeric report columns. LVM prints "" where a column does not apply.
 type (
 	number  int64
 	percent float64
@@ -74,7 +75,7 @@ func (p *percent) UnmarshalText(text []byte) error {
 	return err
 }
 
-// tagPrefix begins every tag of ours, such as cairn.epoch=3.
+// tagPrefix starts every Cairn tag, such as cairn.epoch=3.
 const tagPrefix = "cairn."
 
 func parseTags(tags string) map[string]string {
@@ -88,8 +89,8 @@ func parseTags(tags string) map[string]string {
 	return ours
 }
 
-// active reports whether the volume has a device.
-func (v volume) active() (bool, error) {
+// isActive reports whether the volume's device exists.
+func (v volume) isActive() (bool, error) {
 	_, err := os.Stat(v.Path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
@@ -97,8 +98,8 @@ func (v volume) active() (bool, error) {
 	return err == nil, err
 }
 
-// number reads a tag that is one; "" is 0.
-func (v volume) number(tag string) (uint64, error) {
+// numericTag parses a tag as a number. A missing tag is 0.
+func (v volume) numericTag(tag string) (uint64, error) {
 	n, err := strconv.ParseUint(cmp.Or(v.tags[tag], "0"), 10, 63)
 	if err != nil {
 		return 0, fmt.Errorf("logical volume %s: tag %s%s=%q is not a number: %w", v.Name, tagPrefix, tag, v.tags[tag], cairn.ErrCorrupt)
@@ -106,14 +107,14 @@ func (v volume) number(tag string) (uint64, error) {
 	return n, nil
 }
 
-// listing is every logical volume of the group at one moment.
+// listing holds all logical volumes of the volume group at one point in time.
 type listing struct {
 	volumes []volume
-	group   group // zero for a thin pool
+	group   group // zero value in a thin pool
 }
 
-// named returns the volume of that name, or nil.
-func (l listing) named(name string) *volume {
+// findVolume returns the volume with the given name, or nil.
+func (l listing) findVolume(name string) *volume {
 	at := slices.IndexFunc(l.volumes, func(v volume) bool { return v.Name == name })
 	if at < 0 {
 		return nil
@@ -121,70 +122,74 @@ func (l listing) named(name string) *volume {
 	return &l.volumes[at]
 }
 
-// hasSnapshots reports whether something in the volume group is a snapshot of v.
+// hasSnapshots reports whether any volume in the listing is a snapshot of v.
 func (l listing) hasSnapshots(v volume) bool {
 	return slices.ContainsFunc(l.volumes, func(s volume) bool { return s.Origin == v.Name })
 }
 
-// listings numbers the listings of a volume group, so that those who wait at the same time share one.
+// listings numbers the runs of lvs, so that concurrent callers can share one result.
 type listings struct {
-	begun    atomic.Uint64
-	highest  atomic.Int64 // number of a volume in the thin pool, at the last listing
-	finished uint64       // the last that succeeded, and what it said; both under the lock "list volumes"
+	started       atomic.Uint64
+	highestThinID atomic.Int64 // highest thin device ID in the last listing
+	// finished and last are the number and the result of the last successful listing. The lock
+	// "list volumes" guards both.
+	finished uint64
 	last     listing
 }
 
-// list lists the volume group as it is at some moment after the call, in which the thin pool has shown our mark.
-func (o *op) list() (listing, error) {
-	turn := o.listings.begun.Load() + 1
+// listVolumes returns a listing of the volume group that started after this call did. It fails
+// unless the pool has the expected ownership tag.
+func (o *op) listVolumes() (listing, error) {
+	seq := o.listings.started.Load() + 1
 	return calls.Do(o.ctx, &o.calls, "list volumes", func() (listing, error) {
-		if o.listings.finished >= turn {
+		if o.listings.finished >= seq {
 			return o.listings.last, nil
 		}
-		turn := o.listings.begun.Add(1)
+		seq := o.listings.started.Add(1)
 		columns := volumeColumns
 		if o.isThick() {
 			columns = thickColumns
 		}
-		volumes, err := report[volume](o, "lvs", columns, o.group, func(v volume) int64 { return int64(v.Missing) })
+		volumes, err := queryReport[volume](o, "lvs", columns, o.group, func(v volume) int64 { return int64(v.Missing) })
 		if err != nil {
 			return listing{}, err
 		}
-		volumes = slices.CompactFunc(volumes, func(a, b volume) bool { return a.Name == b.Name }) // there is a row for each segment
+		// lvs prints one row for each segment of a volume.
+		volumes = slices.CompactFunc(volumes, func(a, b volume) bool { return a.Name == b.Name })
 		highest := number(0)
 		for i := range volumes {
-			volumes[i].tags, volumes[i].files = parseTags(volumes[i].Tags), o.files != nil
-			volumes[i].measure()
+			volumes[i].tags, volumes[i].hasFileSystem = parseTags(volumes[i].Tags), o.files != nil
+			volumes[i].normalizeSize()
 			highest = max(highest, volumes[i].Thin)
 		}
-		o.listings.highest.Store(int64(highest))
+		o.listings.highestThinID.Store(int64(highest))
 		all := listing{volumes: volumes}
-		if err := o.checkMark(&all); err != nil {
+		if err := o.checkPoolTag(&all); err != nil {
 			return listing{}, err
 		}
-		o.listings.finished, o.listings.last = turn, all
+		o.listings.finished, o.listings.last = seq, all
 		return all, nil
 	})
 }
 
-func (o *op) checkMark(all *listing) error {
+func (o *op) checkPoolTag(all *listing) error {
 	if o.isThick() {
-		return o.checkGroup(all)
+		return o.checkGroupTag(all)
 	}
-	pool := all.named(o.thin)
+	pool := all.findVolume(o.thin)
 	if pool == nil {
-		return fmt.Errorf("thin pool %s is not there: %w", o.path(o.thin), cairn.ErrUnavailable)
+		return fmt.Errorf("thin pool %s does not exist: %w", o.lvPath(o.thin), cairn.ErrUnavailable)
 	}
 	if err := o.checkOwner(pool.tags["pool"]); err != nil {
-		return fmt.Errorf("thin pool %s: %w", o.path(o.thin), err)
+		return fmt.Errorf("thin pool %s: %w", o.lvPath(o.thin), err)
 	}
 	return nil
 }
 
-// lookAtPool asks the kernel how the thin pool is.
-func (o *op) lookAtPool() (thinPool, error) {
-	pools, err := report[thinPool](o, "lvs", poolColumns, o.path(o.thin), func(p thinPool) int64 { return int64(p.Missing) })
-	if errors.Is(err, errGone) || err == nil && len(pools) != 1 {
+// queryThinPool returns the usage and health of the thin pool, as the kernel reports them.
+func (o *op) queryThinPool() (thinPool, error) {
+	pools, err := queryReport[thinPool](o, "lvs", poolColumns, o.lvPath(o.thin), func(p thinPool) int64 { return int64(p.Missing) })
+	if errors.Is(err, errVolumeNotFound) || err == nil && len(pools) != 1 {
 		return thinPool{}, fmt.Errorf("is missing; create it with: lvcreate --type thin-pool -l 90%%FREE -n %s %s: %w", o.thin, o.group, cairn.ErrUnavailable)
 	}
 	if err != nil {
@@ -195,45 +200,48 @@ func (o *op) lookAtPool() (thinPool, error) {
 	return pool, nil
 }
 
-// asJSON asks for a report as JSON, with errors on stderr: LVM of Debian 13 would put them into it.
+// asJSON requests a JSON report with errors on stderr. By default, the LVM of Debian 13 puts errors
+// into the report.
 var asJSON = []string{"--config", "log/report_command_log=0", "--reportformat", "json"}
 
-// report runs lvs or vgs. When a disk is missing it looks for the disks again, for they may have other names by now.
-func report[T any](o *op, lister, columns, of string, missing func(T) int64) ([]T, error) {
-	rows, lost, err := reportOnce(o, lister, columns, of, missing)
-	if (lost > 0 || errors.Is(err, errNoGroup)) && o.disks.forget() {
-		rows, lost, err = reportOnce(o, lister, columns, of, missing)
+// queryReport runs lvs or vgs and returns the rows. If a disk is missing, it rediscovers the disks
+// and retries once, because their names may have changed.
+func queryReport[T any](o *op, lister, columns, target string, missing func(T) int64) ([]T, error) {
+	rows, missingDisks, err := queryReportOnce(o, lister, columns, target, missing)
+	if (missingDisks > 0 || errors.Is(err, errNoGroup)) && o.disks.invalidate() {
+		rows, missingDisks, err = queryReportOnce(o, lister, columns, target, missing)
 	}
-	if err == nil && lost > 0 {
-		err = fmt.Errorf("volume group %s: %d of its disks are missing: %w", o.group, lost, cairn.ErrUnavailable)
+	if err == nil && missingDisks > 0 {
+		err = fmt.Errorf("volume group %s: %d of its disks are missing: %w", o.group, missingDisks, cairn.ErrUnavailable)
 	}
 	return rows, err
 }
 
-func reportOnce[T any](o *op, lister, columns, of string, missing func(T) int64) (rows []T, lost int64, err error) {
-	on, err := o.disks.of(o)
+func queryReportOnce[T any](o *op, lister, columns, target string, missing func(T) int64) (rows []T, missingDisks int64, err error) {
+	deviceArgs, err := o.disks.args(o)
 	if err != nil {
 		return nil, 0, err
 	}
-	out, err := o.run(tool.Cmd{Name: lister, Args: slices.Concat(on, asJSON, []string{"--units", "b", "--nosuffix", "-o", columns, of})})
+	out, err := o.runTool(tool.Cmd{Name: lister, Args: slices.Concat(deviceArgs, asJSON, []string{"--units", "b", "--nosuffix", "-o", columns, target})})
 	if err != nil {
 		return nil, 0, err
 	}
-	var said struct {
-		Report []map[string][]T `json:"report"` // "lv" of lvs, "vg" of vgs
+	var parsed struct {
+		Report []map[string][]T `json:"report"` // key "lv" for lvs, "vg" for vgs
 	}
-	if err := json.Unmarshal(out, &said); err != nil || len(said.Report) != 1 {
+	if err := json.Unmarshal(out, &parsed); err != nil || len(parsed.Report) != 1 {
 		return nil, 0, fmt.Errorf("%s: want a report as JSON, not %.100q: %w", lister, out, errors.Join(err, cairn.ErrCorrupt))
 	}
-	rows = said.Report[0][strings.TrimSuffix(lister, "s")]
+	rows = parsed.Report[0][strings.TrimSuffix(lister, "s")]
 	for _, row := range rows {
-		lost = max(lost, missing(row))
+		missingDisks = max(missingDisks, missing(row))
 	}
-	return rows, lost, nil
+	return rows, missingDisks, nil
 }
 
-// retag changes tags of ours with one command: "name=value", and "name=" for none. A volume that has them already is left alone.
-func (o *op) retag(v *volume, changes ...string) error {
+// setTags changes Cairn tags with one command: "name=value" sets a tag, and "name=" removes it. It
+// runs no command if nothing would change.
+func (o *op) setTags(v *volume, changes ...string) error {
 	var args []string
 	for _, change := range changes {
 		name, value, _ := strings.Cut(change, "=")
@@ -251,10 +259,10 @@ func (o *op) retag(v *volume, changes ...string) error {
 	if len(args) == 0 {
 		return nil
 	}
-	if err := o.change("lvchange", append(args, o.path(v.Name))...); err != nil {
+	if err := o.runLVM("lvchange", append(args, o.lvPath(v.Name))...); err != nil {
 		return err
 	}
-	v.tags = maps.Clone(v.tags) // others have the same listing
+	v.tags = maps.Clone(v.tags) // The map belongs to a listing that other calls share.
 	for _, change := range changes {
 		name, value, _ := strings.Cut(change, "=")
 		if v.tags[name] = value; value == "" {

@@ -1,16 +1,18 @@
-// Package lvm keeps volumes as thin logical volumes of LVM 2.03 or newer, in one thin pool of one volume group (Pool), or as thick ones in the
-// rest of it (Thick). It runs the tools of LVM and reads nothing but their JSON.
+// Package lvm stores replicas as logical volumes of LVM 2.03 or newer: as thin volumes in one thin
+// pool (Pool), or as thick volumes in the rest of the volume group (Thick). It runs LVM's tools and
+// parses only their JSON reports.
 //
-// It does not know shares, exporters, clients or nodes, and it never touches a logical volume that does not carry its mark. Tags are the marks:
-// the volume group's metadata holds them, and one command changes several of them at once. The layout, with what every operation leaves
-// behind when power fails, is in DESIGN.md.
+// The package knows nothing about shares, exporters, clients or nodes, and never touches a logical
+// volume without Cairn's tags. Tags are stored in the volume group's metadata, and one command
+// changes several of them atomically. DESIGN.md describes the layout and the state that each
+// operation leaves after a power failure.
 //
-//	<group>/<thin pool>             cairn.pool says which pool of which node this is; of thick volumes the group itself has that tag
-//	<group>/<replica>               cairn.id and the other tags of a mark; its device is Root
-//	<group>/<replica>+<snapshot>    cairn.of and cairn.snapshot; it has a device only while somebody reads it
-//	<group>/<replica>+              what takes the place of a replica when it is reverted
-//	<group>/<replica>++<number>     a thick volume that was reverted, which is there for its snapshots
-//	<group>/<anything else>         not ours
+//	<group>/<thin pool>             cairn.pool names the node and pool; for thick volumes the group has this tag
+//	<group>/<replica>               cairn.id and the replica's other tags; its device is Root
+//	<group>/<replica>+<snapshot>    cairn.of and cairn.snapshot; active only while it is being read
+//	<group>/<replica>+              the volume that replaces the replica in a revert
+//	<group>/<replica>++<number>     a reverted thick volume, retained for its snapshots
+//	<group>/<anything else>         unmanaged
 package lvm
 
 import (
@@ -32,33 +34,37 @@ type Runner interface {
 	tool.Streamer
 }
 
-// Config is what Open needs to know.
+// Config holds the settings for opening a pool.
 type Config struct {
-	// Group is the volume group, and ThinPool the thin pool in it. Both may hold logical volumes of others: they are never touched.
+	// Group names the volume group, and ThinPool the thin pool in it. Both may contain unmanaged
+	// logical volumes, which are never touched.
 	Group, ThinPool string
-	// Disks are those of the volume group, such as /dev/sdb. LVM reads no others. None: they are looked for among the machine's own, which
-	// leaves out whatever may be served by this machine or belong to a guest.
+	// Disks lists the physical volumes of the volume group, such as /dev/sdb. LVM reads no other
+	// devices. If empty, they are discovered among the local disks, which excludes devices that
+	// this machine may serve or that may belong to a guest.
 	Disks []string
-	// FileSystem is what new file shares get, xfs or ext4, and Mounts the directory below which they are mounted. Both are for OpenShares.
+	// FileSystem is the file system of new shares, xfs or ext4. Mounts is the directory under which
+	// shares are mounted. Only OpenShares uses them.
 	FileSystem, Mounts string
-	// PoolID is written on the thin pool when it becomes a pool, and must match ever after.
+	// PoolID is stored in a tag on the thin pool at first use, and must match on every later open.
 	PoolID cairn.PoolID
-	// MustExist says that the pool has been used before: a thin pool without a mark is then another one and an error, not a new pool.
+	// MustExist means that the pool has been used before. An untagged thin pool is then the wrong
+	// one, and causes an error instead of being initialized.
 	MustExist bool
-	Logger    *slog.Logger // nil: slog.Default()
-	Runner    Runner       // nil: the tools of this machine
-	// Step, if set, is called for everything that changes the storage: it names the step, and has it done by calling do. Tests end the
-	// driver before or after any step here.
+	Logger    *slog.Logger // defaults to slog.Default()
+	Runner    Runner       // defaults to running the tools on this machine
+	// Step, if set, wraps every step that modifies the storage. It receives the step's name and
+	// must call do to run it. Tests use it to stop the driver before or after any step.
 	Step func(name string, do func() error) error
 }
 
 // Pool is an open thin pool.
 type Pool struct{ *store }
 
-// store is a part of a volume group that is a pool.
+// store implements the operations that thin and thick pools have in common.
 //
-// Calls that change a replica exclude each other, for as long as their tools run. Those that only look do not wait for them, and share the
-// listings of the volume group that they wait for.
+// Calls that modify the same replica are serialized until their commands have exited. Read-only
+// calls do not wait for them, and concurrent calls share listings of the volume group.
 type store struct {
 	group, thin  string
 	poolID       cairn.PoolID
@@ -69,10 +75,10 @@ type store struct {
 	calls        calls.Calls
 	claims       calls.Claims
 	listings     listings
-	devices      devices
-	written      written
-	files        *files      // nil in a pool of volumes
-	hasThinDelta atomic.Bool // its version has been checked
+	devices      deviceUsers
+	writeTracker writeTracker
+	files        *shareMounts // nil in a pool of block volumes
+	hasThinDelta atomic.Bool  // The version of thin_delta has passed the check.
 }
 
 var (
@@ -91,17 +97,18 @@ var (
 	_ drivers.Receiver        = (*Pool)(nil)
 )
 
-// Open opens the thin pool, and marks it as a pool first if it is not one yet. One that belongs to another pool or node is
-// cairn.ErrPrecondition; one that does not answer is cairn.ErrUnavailable.
+// Open opens the thin pool, and tags it as a Cairn pool on first use. It returns
+// cairn.ErrPrecondition if the thin pool belongs to another pool or node, and cairn.ErrUnavailable
+// if it is inaccessible.
 func Open(ctx context.Context, cfg Config) (*Pool, error) { return openThin(ctx, cfg, nil) }
 
-func openThin(ctx context.Context, cfg Config, files *files) (*Pool, error) {
+func openThin(ctx context.Context, cfg Config, files *shareMounts) (*Pool, error) {
 	if err := checkName("thin pool", cfg.ThinPool); err != nil {
 		return nil, err
 	}
 	s, err := openStore(ctx, cfg, func(o *op, mustExist bool) error {
 		o.files = files
-		return o.open(mustExist)
+		return o.initThinPool(mustExist)
 	})
 	if err != nil {
 		return nil, fmt.Errorf("thin pool %s/%s: %w", cfg.Group, cfg.ThinPool, err)
@@ -114,7 +121,7 @@ func openStore(ctx context.Context, cfg Config, open func(o *op, mustExist bool)
 		return nil, err
 	}
 	p := &store{
-		group: cfg.Group, thin: cfg.ThinPool, poolID: cfg.PoolID, disks: disks{fixed: cfg.Disks, sys: "/sys"}, written: written{sys: "/sys"},
+		group: cfg.Group, thin: cfg.ThinPool, poolID: cfg.PoolID, disks: disks{configured: cfg.Disks, sys: "/sys"}, writeTracker: writeTracker{sys: "/sys"},
 		log: cmp.Or(cfg.Logger, slog.Default()), runner: cfg.Runner, step: cfg.Step, calls: calls.Calls{Pool: cfg.PoolID},
 	}
 	if p.runner == nil {
@@ -137,63 +144,64 @@ func openStore(ctx context.Context, cfg Config, open func(o *op, mustExist bool)
 	return p, nil
 }
 
-// Calls are those that the pool has been asked for.
+// Calls returns the pool's call tracker.
 func (p *store) Calls() *calls.Calls { return &p.calls }
 
-// Close waits for calls that are still at work.
+// Close waits for running calls to finish.
 func (p *store) Close() error {
 	p.calls.Wait()
 	return nil
 }
 
-func (o *op) open(mustExist bool) error {
-	pool, err := o.lookAtPool()
+func (o *op) initThinPool(mustExist bool) error {
+	pool, err := o.queryThinPool()
 	if err != nil {
 		return err
 	}
-	mark, holds := pool.tags["pool"], ""
-	if err := o.checkOwner(mark); err != nil && (mark != "" || mustExist) {
+	owner, holds := pool.tags["pool"], ""
+	if err := o.checkOwner(owner); err != nil && (owner != "" || mustExist) {
 		return err
 	}
-	if o.holds() == cairn.FormatFiles {
+	if o.replicaFormat() == cairn.FormatFiles {
 		holds = string(cairn.FormatFiles)
 	}
 	switch {
-	case mark != "" && pool.tags["holds"] != holds && holds == "":
+	case owner != "" && pool.tags["holds"] != holds && holds == "":
 		return fmt.Errorf("has been used for file shares, and needs its pool.lvm.filesystem; volumes need their own thin pool: %w", cairn.ErrPrecondition)
-	case mark != "" && pool.tags["holds"] != holds:
+	case owner != "" && pool.tags["holds"] != holds:
 		return fmt.Errorf("has been used for volumes; file shares need their own thin pool: %w", cairn.ErrPrecondition)
 	case pool.Zero != "zero":
-		return fmt.Errorf("gives new volumes blocks with old data of others; run: lvchange --zero y %s: %w", o.path(o.thin), cairn.ErrPrecondition)
-	case mark == "":
-		if err := o.retag(&pool.volume, "pool="+string(o.poolID), "holds="+holds); err != nil {
+		return fmt.Errorf("does not zero new blocks, so volumes could expose old data; run: lvchange --zero y %s: %w", o.lvPath(o.thin), cairn.ErrPrecondition)
+	case owner == "":
+		if err := o.setTags(&pool.volume, "pool="+string(o.poolID), "holds="+holds); err != nil {
 			return err
 		}
 	}
-	if err := o.checkTools(); err != nil {
+	if err := o.checkFSTools(); err != nil {
 		return err
 	}
-	return o.tidy()
+	return o.recoverAfterRestart()
 }
 
-// holds is the format of the pool's replicas.
-func (s *store) holds() cairn.Format {
+// replicaFormat returns the format of the pool's replicas.
+func (s *store) replicaFormat() cairn.Format {
 	if s.files != nil {
 		return cairn.FormatFiles
 	}
 	return cairn.FormatBlock
 }
 
-// checkOwner refuses what another pool, or none, has marked.
-func (s *store) checkOwner(mark string) error {
-	switch mark {
+// checkOwner returns an error unless the value of the cairn.pool tag is this pool's ID.
+func (s *store) checkOwner(owner string) error {
+	switch owner {
 	case string(s.poolID):
 		return nil
 	case "":
-		return errNoPool
+		return errNoPoolTag
 	}
-	return fmt.Errorf("belongs to pool %s, not to %s: %w", mark, s.poolID, cairn.ErrPrecondition)
+	return fmt.Errorf("belongs to pool %s, not to %s: %w", owner, s.poolID, cairn.ErrPrecondition)
 }
 
-// errNoPool: the thin pool, or the volume group, answers, and is not the one that it was.
-var errNoPool = fmt.Errorf("carries no mark of a pool; is it the right volume group?: %w", cairn.ErrUnavailable)
+// errNoPoolTag means that the thin pool or volume group is accessible but untagged, so it is not
+// the one that was used before.
+var errNoPoolTag = fmt.Errorf("has no Cairn pool tag; is it the right volume group?: %w", cairn.ErrUnavailable)

@@ -16,20 +16,21 @@ import (
 	"github.com/cairn-storage/cairn/drivers/mounts"
 )
 
-// files is what a pool of file shares has besides. One of volumes has none.
-type files struct {
-	kind kind   // of new shares
-	dir  string // each is mounted below it, by the name of its replica or snapshot
+// shareMounts holds the additional state of a pool of file shares.
+type shareMounts struct {
+	fsType fsType // file system of new shares
+	dir    string // parent directory of the mount points, which are named after the replica or snapshot
 
-	mu     sync.Mutex
-	filled map[string]number // by root: how large the volume was when its file system was last made to fill it
+	mu      sync.Mutex
+	grownTo map[string]number // by mount point: the volume size to which the file system was last extended
 }
 
-// mountFlags are for what users can write: the node runs and trusts nothing of it. Clients over NFS see no difference.
+// mountFlags keep the node from trusting device files and setuid bits that users write. They make
+// no difference to NFS clients.
 const mountFlags = unix.MS_NODEV | unix.MS_NOSUID
 
-// root is where exporters find a volume: its device, or where its file system is mounted.
-func (p *store) root(v volume) string {
+// exportRoot returns the path that exporters serve for a volume: its device or its mount point.
+func (p *store) exportRoot(v volume) string {
 	if p.files == nil {
 		return v.Path
 	}
@@ -39,21 +40,21 @@ func (p *store) root(v volume) string {
 	return filepath.Join(p.files.dir, v.tags["id"])
 }
 
-// mounted reports whether the file system of a volume is mounted at its root and answers, and whether it can be written to. It costs the same
-// however many mounts there are.
-func (p *store) mounted(v volume) (there, writable bool) {
+// mountState reports whether a volume's file system is mounted at its mount point and responds, and
+// whether it is writable. The cost does not depend on the number of mounts.
+func (p *store) mountState(v volume) (isMounted, writable bool) {
 	var at unix.Statx_t
 	var fs unix.Statfs_t
-	root := p.root(v)
+	root := p.exportRoot(v)
 	if err := unix.Statx(unix.AT_FDCWD, root, unix.AT_SYMLINK_NOFOLLOW|unix.AT_NO_AUTOMOUNT, 0, &at); err != nil {
 		return false, false
 	}
-	device, err := deviceOf(v.Path)
-	there = err == nil && at.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 && device == mounts.Device{Major: at.Dev_major, Minor: at.Dev_minor}
-	return there, there && unix.Statfs(root, &fs) == nil && fs.Flags&unix.ST_RDONLY == 0
+	device, err := deviceNumber(v.Path)
+	isMounted = err == nil && at.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 && device == mounts.Device{Major: at.Dev_major, Minor: at.Dev_minor}
+	return isMounted, isMounted && unix.Statfs(root, &fs) == nil && fs.Flags&unix.ST_RDONLY == 0
 }
 
-func deviceOf(path string) (mounts.Device, error) {
+func deviceNumber(path string) (mounts.Device, error) {
 	var st unix.Stat_t
 	if err := unix.Stat(path, &st); err != nil {
 		return mounts.Device{}, fmt.Errorf("%s: %w", path, err)
@@ -61,43 +62,44 @@ func deviceOf(path string) (mounts.Device, error) {
 	return mounts.Device{Major: unix.Major(st.Rdev), Minor: unix.Minor(st.Rdev)}, nil
 }
 
-// shown reports whether exporters find what they are to serve.
-func (p *store) shown(v volume) bool {
+// isExportable reports whether exporters can find the volume's data at its export root.
+func (p *store) isExportable(v volume) bool {
 	if p.files == nil || v.tags["sealed"] == sealing {
 		return true
 	}
-	there, _ := p.mounted(v)
-	return there
+	isMounted, _ := p.mountState(v)
+	return isMounted
 }
 
-// inPlace reports whether there is nothing for attach to do.
-func (p *store) inPlace(v volume) bool {
-	there, writable := p.mounted(v)
-	if !there || writable != (v.tags["sealed"] == "") {
+// isMountUpToDate reports whether ensureMounted has nothing to do.
+func (p *store) isMountUpToDate(v volume) bool {
+	isMounted, writable := p.mountState(v)
+	if !isMounted || writable != (v.tags["sealed"] == "") {
 		return false
 	}
 	p.files.mu.Lock()
 	defer p.files.mu.Unlock()
-	return !writable || p.files.filled[p.root(v)] == v.Size
+	return !writable || p.files.grownTo[p.exportRoot(v)] == v.Size
 }
 
-// attach mounts a share as its mark wants it: for writing, and then as large as its volume, or read-only if it is sealed. What has files
-// open on one that was shut down is left to close them.
-func (o *op) attach(v *volume) error {
-	if o.files == nil || o.inPlace(*v) {
+// ensureMounted mounts a share as its tags specify: read-only if it is sealed, otherwise writable
+// and extended to fill its volume. A file system that was shut down by Seal stays mounted until its
+// open files are closed.
+func (o *op) ensureMounted(v *volume) error {
+	if o.files == nil || o.isMountUpToDate(*v) {
 		return nil
 	}
-	if there, writable := o.mounted(*v); there && writable && v.tags["sealed"] == "" {
-		o.extendLater(*v)
+	if isMounted, writable := o.mountState(*v); isMounted && writable && v.tags["sealed"] == "" {
+		o.tryGrowFileSystem(*v)
 		return nil
 	}
-	err := o.release(o.root(*v))
+	err := o.unmountPath(o.exportRoot(*v))
 	if v.tags["sealed"] == sealing {
 		if errors.Is(err, cairn.ErrInUse) {
 			return nil
 		}
 		if err == nil {
-			err = o.recover(v)
+			err = o.replayJournal(v)
 		}
 	}
 	if err == nil {
@@ -106,59 +108,62 @@ func (o *op) attach(v *volume) error {
 	if err != nil {
 		return err
 	}
-	if there, _ := o.mounted(*v); !there {
-		return o.dead(*v)
+	if isMounted, _ := o.mountState(*v); !isMounted {
+		return o.handleShutDownFS(*v)
 	}
-	o.extendLater(*v)
+	o.tryGrowFileSystem(*v)
 	return nil
 }
 
-// dead is what to do about a file system that the kernel has shut down, as after an error of the disk or in a full thin pool. It can be used
-// again when everybody has let go of it. Exporters have mounts of their own.
-func (o *op) dead(v volume) error {
-	device, err := deviceOf(v.Path)
+// handleShutDownFS unmounts a file system that the kernel has shut down, for example after a disk
+// error or in a full thin pool. It returns an error with recovery instructions. The file system
+// becomes usable only after all its mounts are gone, and exporters have their own.
+func (o *op) handleShutDownFS(v volume) error {
+	device, err := deviceNumber(v.Path)
 	all, listErr := mounts.Read(mounts.Own)
-	if err := errors.Join(err, listErr, o.release(o.root(v))); err != nil {
+	if err := errors.Join(err, listErr, o.unmountPath(o.exportRoot(v))); err != nil {
 		return err
 	}
 	run := "umount -l"
 	for _, point := range slices.Sorted(maps.Keys(all)) {
-		if all[point].Device == device && point != o.root(v) {
+		if all[point].Device == device && point != o.exportRoot(v) {
 			run += " " + point
 		}
 	}
-	return fmt.Errorf("%s: the kernel has shut its file system down, and dmesg says why; then run: %s && exportfs -f: %w", o.path(v.Name), run, cairn.ErrUnavailable)
+	return fmt.Errorf("%s: the kernel has shut down its file system; see dmesg for the cause, then run: %s && exportfs -f: %w", o.lvPath(v.Name), run, cairn.ErrUnavailable)
 }
 
-// extendLater is extendFiles for a share that clients can go on with as it is: what fails is tried again by the next look.
-func (o *op) extendLater(v volume) {
-	if err := o.extendFiles(v); err != nil {
+// tryGrowFileSystem calls growFileSystem and only logs a failure, because clients can keep using
+// the share. The next Stat retries.
+func (o *op) tryGrowFileSystem(v volume) {
+	if err := o.growFileSystem(v); err != nil {
 		o.log.Warn("lvm: a file system is smaller than its volume, and cannot be extended now", "replica", o.id, "error", err)
 	}
 }
 
-// recover empties the journal of what was shut down while it was sealed.
-func (o *op) recover(v *volume) error {
+// replayJournal replays the journal of a file system that Seal shut down, and tags the share as
+// fully sealed.
+func (o *op) replayJournal(v *volume) error {
 	if err := o.mount(*v, false); err != nil {
 		return err
 	}
-	if err := o.release(o.root(*v)); err != nil {
+	if err := o.unmountPath(o.exportRoot(*v)); err != nil {
 		return err
 	}
-	return o.retag(v, "sealed="+sealed)
+	return o.setTags(v, "sealed="+sealed)
 }
 
-// mount mounts the file system of a volume at its root.
+// mount mounts a volume's file system at its export root.
 func (o *op) mount(v volume, readOnly bool) error {
-	k, faulty, err := kindOf(v.Path)
+	k, hasErrors, err := detectFS(v.Path)
 	if err != nil {
 		return err
 	}
-	damaged := fmt.Errorf("%s: its %s is damaged; run: %s %s: %w", o.path(v.Name), k.name, k.repair, v.Path, cairn.ErrCorrupt)
-	if faulty && !readOnly {
+	damaged := fmt.Errorf("%s: its %s is damaged; run: %s %s: %w", o.lvPath(v.Name), k.name, k.repair, v.Path, cairn.ErrCorrupt)
+	if hasErrors && !readOnly {
 		return damaged
 	}
-	root := o.root(v)
+	root := o.exportRoot(v)
 	if err := os.MkdirAll(root, 0o700); err != nil {
 		return err
 	}
@@ -166,55 +171,56 @@ func (o *op) mount(v volume, readOnly bool) error {
 	if readOnly {
 		flags, options = flags|unix.MS_RDONLY, k.readOnly
 	}
-	o.files.forget(root)
-	err = o.do("mount "+root, func() error { return unix.Mount(v.Path, root, k.name, flags, options) })
+	o.files.forgetGrownSize(root)
+	err = o.runStep("mount "+root, func() error { return unix.Mount(v.Path, root, k.name, flags, options) })
 	switch {
 	case errors.Is(err, unix.EUCLEAN), errors.Is(err, unix.EBADMSG):
 		return fmt.Errorf("%w: %w", damaged, err)
 	case err != nil:
-		return fmt.Errorf("mount %s at %s: %w; dmesg says more", v.Path, root, err)
+		return fmt.Errorf("mount %s at %s: %w; see dmesg for details", v.Path, root, err)
 	}
 	return nil
 }
 
-func (f *files) forget(root string) {
+func (f *shareMounts) forgetGrownSize(root string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	delete(f.filled, root)
+	delete(f.grownTo, root)
 }
 
-// extendFiles makes a file system that can be written to fill its volume.
-func (o *op) extendFiles(v volume) error {
-	if o.files == nil || o.inPlace(v) {
+// growFileSystem extends a writable file system to fill its volume.
+func (o *op) growFileSystem(v volume) error {
+	if o.files == nil || o.isMountUpToDate(v) {
 		return nil
 	}
-	if _, writable := o.mounted(v); !writable {
-		return nil // whatever mounts it for writing does
+	if _, writable := o.mountState(v); !writable {
+		return nil // The file system is extended when it is next mounted writable.
 	}
-	k, _, err := kindOf(v.Path)
+	k, _, err := detectFS(v.Path)
 	if err != nil {
 		return err
 	}
-	if err := o.command(k.grow(v.Path, o.root(v))); err != nil {
+	if err := o.runFSTool(k.grow(v.Path, o.exportRoot(v))); err != nil {
 		return err
 	}
 	o.files.mu.Lock()
 	defer o.files.mu.Unlock()
-	o.files.filled[o.root(v)] = v.Size
+	o.files.grownTo[o.exportRoot(v)] = v.Size
 	return nil
 }
 
-// release unmounts whatever is mounted at a root. What is in use is cairn.ErrInUse.
-func (o *op) release(root string) error {
+// unmountPath unmounts the file system at root, if any. It returns cairn.ErrInUse if the mount is
+// busy.
+func (o *op) unmountPath(root string) error {
 	all, err := mounts.Read(mounts.Own)
-	if _, there := all[root]; err != nil || !there {
+	if _, isMounted := all[root]; err != nil || !isMounted {
 		return err
 	}
-	err = o.do("unmount "+root, func() error {
+	err = o.runStep("unmount "+root, func() error {
 		if err := unix.Unmount(root, unix.UMOUNT_NOFOLLOW); err != nil {
 			return err
 		}
-		return os.Remove(root) // so that nobody takes an empty directory for the share
+		return os.Remove(root) // An empty directory could be mistaken for the share.
 	})
 	if errors.Is(err, unix.EBUSY) {
 		return fmt.Errorf("files are open there; to see who uses them, run: fuser -vm %s: %w", root, cairn.ErrInUse)
@@ -222,68 +228,70 @@ func (o *op) release(root string) error {
 	return err
 }
 
-// unmount unmounts the file system of a volume, if it has one that is mounted.
-func (o *op) unmount(v volume) error {
+// unmountVolume unmounts a volume's file system, if it is mounted.
+func (o *op) unmountVolume(v volume) error {
 	if o.files == nil {
 		return nil
 	}
-	device, err := deviceOf(v.Path)
+	device, err := deviceNumber(v.Path)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 	all, listErr := mounts.Read(mounts.Own)
-	if err := errors.Join(err, listErr); err != nil || all[o.root(v)].Device != device {
+	if err := errors.Join(err, listErr); err != nil || all[o.exportRoot(v)].Device != device {
 		return err
 	}
-	return o.release(o.root(v))
+	return o.unmountPath(o.exportRoot(v))
 }
 
-// show mounts a snapshot.
-func (o *op) show(v volume) error {
-	if o.shown(v) {
+// mountSnapshot mounts a snapshot read-only, unless it is already mounted.
+func (o *op) mountSnapshot(v volume) error {
+	if o.isExportable(v) {
 		return nil
 	}
 	return o.mount(v, true)
 }
 
-// hide unmounts a snapshot, unless somebody reads it.
-func (o *op) hide(name string) error {
+// unmountSnapshot unmounts a snapshot, unless it is in use.
+func (o *op) unmountSnapshot(name string) error {
 	if o.files == nil {
 		return nil
 	}
-	if err := o.release(filepath.Join(o.files.dir, name)); !errors.Is(err, cairn.ErrInUse) {
+	if err := o.unmountPath(filepath.Join(o.files.dir, name)); !errors.Is(err, cairn.ErrInUse) {
 		return err
 	}
 	return nil
 }
 
-// flush makes what was written to a volume durable, and known to the thin pool.
-func (o *op) flush(v volume) error {
+// flushVolume syncs the volume's file system, if any, and then flushes its device.
+func (o *op) flushVolume(v volume) error {
 	if o.files != nil {
-		if _, writable := o.mounted(v); writable {
-			root, err := os.Open(o.root(v))
+		if _, writable := o.mountState(v); writable {
+			root, err := os.Open(o.exportRoot(v))
 			if err != nil {
 				return err
 			}
 			if err := errors.Join(unix.Syncfs(int(root.Fd())), root.Close()); err != nil {
-				return fmt.Errorf("%s: flush: %w", o.root(v), err)
+				return fmt.Errorf("%s: flush: %w", o.exportRoot(v), err)
 			}
 		}
 	}
-	return flush(v)
+	return flushDevice(v)
 }
 
-// superblock is where ext4 notes that it is in use.
+// superblock is the byte range of the ext4 superblock, which records that the file system is in
+// use.
 var superblock = span{start: 1024, end: 2048}
 
-// changes leaves out of what differs from a snapshot the one thing that no client has written: when a snapshot has been cut, ext4 notes in its
-// superblock that it is in use again. Without this a share that nobody writes to would be cut for ever.
-func (o *op) changes(snap, now volume, spans []span) ([]span, error) {
-	const most = 16 << 20
-	if o.files == nil || len(spans) != 1 || spans[0].start != 0 || spans[0].gone || spans[0].end > most {
+// ignoreSuperblockChange returns no spans if the volume differs from the snapshot only in the ext4
+// superblock. ext4 marks itself as in use again after every snapshot, so an idle share would
+// otherwise always look changed and get new snapshots for ever.
+func (o *op) ignoreSuperblockChange(snap, head volume, spans []span) ([]span, error) {
+	const maxCompared = 16 << 20
+	if o.files == nil || len(spans) != 1 || spans[0].start != 0 || spans[0].isDiscarded || spans[0].end > maxCompared {
 		return spans, nil
 	}
-	if k, _, err := kindOf(now.Path); err != nil || k.name != "ext4" {
+	if k, _, err := detectFS(head.Path); err != nil || k.name != "ext4" {
 		return spans, err
 	}
 	release, err := o.claims.Read(snap.Name)
@@ -295,19 +303,20 @@ func (o *op) changes(snap, now volume, spans []span) ([]span, error) {
 	if err != nil {
 		return nil, err
 	}
-	then, err := readHead(f.Name(), spans[0].end)
+	old, err := readWithoutSuperblock(f.Name(), spans[0].end)
 	if err := errors.Join(err, done()); err != nil {
 		return nil, err
 	}
-	current, err := readHead(now.Path, spans[0].end)
-	if err != nil || !bytes.Equal(then, current) {
+	current, err := readWithoutSuperblock(head.Path, spans[0].end)
+	if err != nil || !bytes.Equal(old, current) {
 		return spans, err
 	}
 	return nil, nil
 }
 
-// readHead reads the beginning of a device from the disk, without the superblock of ext4.
-func readHead(device string, size int64) ([]byte, error) {
+// readWithoutSuperblock reads the start of a device with direct I/O and zeroes the ext4 superblock
+// in the result.
+func readWithoutSuperblock(device string, size int64) ([]byte, error) {
 	f, err := os.OpenFile(device, os.O_RDONLY|unix.O_DIRECT, 0)
 	if err != nil {
 		return nil, err

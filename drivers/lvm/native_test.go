@@ -15,7 +15,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// runNative runs a program, and skips the test on a machine that lacks it.
+// runNative runs a program as root. It skips the test if the program is missing or the user is not
+// root.
 func runNative(t *testing.T, name string, args ...string) string {
 	t.Helper()
 	if _, err := exec.LookPath(name); err != nil || os.Geteuid() != 0 {
@@ -26,13 +27,13 @@ func runNative(t *testing.T, name string, args ...string) string {
 	return strings.TrimSpace(string(result.Stdout))
 }
 
-func sparseFile(t *testing.T, size int64) string {
+func createSparseFile(t *testing.T, size int64) string {
 	file := filepath.Join(t.TempDir(), "disk")
 	must(t, errors.Join(os.WriteFile(file, nil, 0o600), os.Truncate(file, size)))
 	return file
 }
 
-func loopDevice(t *testing.T, file, sectorSize string) string {
+func attachLoopDevice(t *testing.T, file, sectorSize string) string {
 	if _, err := os.Stat("/dev/loop-control"); err != nil {
 		t.Skip(err)
 	}
@@ -41,7 +42,8 @@ func loopDevice(t *testing.T, file, sectorSize string) string {
 	return device
 }
 
-// privateLVM runs the real LVM with its own directory in place of /etc/lvm, and without the device mapper.
+// privateLVM runs the real LVM with its own directory in place of /etc/lvm, and without the device
+// mapper.
 type privateLVM struct {
 	lvm.Runner
 	dir string
@@ -49,22 +51,22 @@ type privateLVM struct {
 
 func (r privateLVM) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 	if c.Name == "modprobe" {
-		return tool.Result{}, errors.New("the test leaves the kernel alone")
+		return tool.Result{}, errors.New("the test does not load kernel modules")
 	}
 	c.Name, c.Args = "env", slices.Concat([]string{"LVM_SYSTEM_DIR=" + r.dir, c.Name}, c.Args)
 	return r.Runner.Run(ctx, c)
 }
 
-// TestNativeGroupMetadata checks with the real LVM that the driver's changes are not archived, and that
-// the pool warns before the metadata area is full.
+// TestNativeGroupMetadata checks with the real LVM that the driver's changes are not archived, and
+// that the pool warns before the metadata area is full.
 func TestNativeGroupMetadata(t *testing.T) {
 	if _, err := exec.LookPath("vgcreate"); err != nil {
 		t.Skip(err)
 	}
 	dir := t.TempDir()
 	must(t, os.WriteFile(filepath.Join(dir, "lvm.conf"), []byte("global { activation=0 }\n"), 0o600))
-	m := machine{Runner: privateLVM{tool.NewMachine(), dir}, group: fmt.Sprint("cairn-test-", os.Getpid()), disk: loopDevice(t, sparseFile(t, gib), "512")}
-	_, err := m.run("vgcreate", "--setautoactivation", "n", m.group, m.disk)
+	m := machine{Runner: privateLVM{tool.NewMachine(), dir}, group: fmt.Sprint("cairn-test-", os.Getpid()), disk: attachLoopDevice(t, createSparseFile(t, gib), "512")}
+	_, err := m.runLVM("vgcreate", "--setautoactivation", "n", m.group, m.disk)
 	must(t, err)
 	archives := func() int {
 		files, err := filepath.Glob(filepath.Join(dir, "archive", "*"))
@@ -72,7 +74,7 @@ func TestNativeGroupMetadata(t *testing.T) {
 		return len(files)
 	}
 	before := archives()
-	p, err := lvm.OpenThick(t.Context(), storage{m}.config(nil)) // tags the group
+	p, err := lvm.OpenThick(t.Context(), storage{m}.poolConfig(nil)) // Opening the pool tags the volume group.
 	must(t, err)
 	if added := archives() - before; added != 0 {
 		t.Errorf("the driver's change added %d archives", added)
@@ -83,7 +85,7 @@ func TestNativeGroupMetadata(t *testing.T) {
 		for i := range 150 {
 			args = append(args, "--addtag", fmt.Sprintf("%d-%01000d", round, i))
 		}
-		_, err := m.run("vgchange", args...)
+		_, err := m.runLVM("vgchange", args...)
 		must(t, err)
 		info, err := p.Info(t.Context())
 		must(t, err)
@@ -96,7 +98,8 @@ func TestNativeGroupMetadata(t *testing.T) {
 	}
 }
 
-// TestNativeLargeSectors checks that a file system created on 512-byte sectors mounts on 4096-byte ones.
+// TestNativeLargeSectors checks that a file system created on 512-byte sectors mounts on 4096-byte
+// ones.
 func TestNativeLargeSectors(t *testing.T) {
 	known, err := os.ReadFile("/proc/filesystems")
 	must(t, err)
@@ -105,9 +108,9 @@ func TestNativeLargeSectors(t *testing.T) {
 			if !strings.Contains(string(known), fileSystem) {
 				t.Skipf("the kernel has no %s", fileSystem)
 			}
-			file, mkfs, root := sparseFile(t, 300<<20), lvm.Mkfs(fileSystem), t.TempDir()
-			runNative(t, mkfs[0], append(mkfs[1:], loopDevice(t, file, "512"))...)
-			runNative(t, "mount", "-t", fileSystem, loopDevice(t, file, "4096"), root)
+			file, mkfs, root := createSparseFile(t, 300<<20), lvm.MkfsCommand(fileSystem), t.TempDir()
+			runNative(t, mkfs[0], append(mkfs[1:], attachLoopDevice(t, file, "512"))...)
+			runNative(t, "mount", "-t", fileSystem, attachLoopDevice(t, file, "4096"), root)
 			runNative(t, "umount", root)
 		})
 	}

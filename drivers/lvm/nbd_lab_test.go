@@ -22,13 +22,13 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// anybody may serve.
-type anybody struct{}
+// allowAllGuard is a guard that permits serving every replica.
+type allowAllGuard struct{}
 
-func (anybody) Check(cairn.ReplicaID, uint64) error { return nil }
+func (allowAllGuard) Check(cairn.ReplicaID, uint64) error { return nil }
 
-// disk is the kernel's client of a volume that the exporter serves.
-type disk struct {
+// nbdClient drives the kernel's NBD client against a volume that the exporter serves.
+type nbdClient struct {
 	*testing.T
 	m    machine
 	e    *nbd.Exporter
@@ -41,18 +41,19 @@ const (
 	secret  = "w-Secret_1"
 )
 
-// TestLabNBD writes to a volume as a host does: what is flushed, discarded and added is so on the logical volume.
+// TestLabNBD writes to a volume over NBD, as a host does, and checks that writes, discards and
+// resizes reach the logical volume.
 func TestLabNBD(t *testing.T) {
-	m := lab(t)
+	m := newLabMachine(t)
 	_, err := m.Run(t.Context(), tool.Cmd{Name: "modprobe", Args: []string{"nbd"}})
 	must(t, err)
-	p, err := lvm.Open(t.Context(), storage{m}.config(nil))
+	p, err := lvm.Open(t.Context(), storage{m}.poolConfig(nil))
 	must(t, err)
 	t.Cleanup(func() { must(t, p.Close()) })
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	port := listener.Addr().(*net.TCPAddr).Port
-	e, err := nbd.New(nbd.Config{Host: "127.0.0.1", Port: port, Plain: true, Guard: anybody{}, Logger: slog.New(slog.DiscardHandler)})
+	e, err := nbd.New(nbd.Config{Host: "127.0.0.1", Port: port, Plain: true, Guard: allowAllGuard{}, Logger: slog.New(slog.DiscardHandler)})
 	must(t, err)
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
@@ -63,27 +64,27 @@ func TestLabNBD(t *testing.T) {
 		<-ended
 	})
 
-	d := &disk{T: t, m: m, e: e, port: strconv.Itoa(port), pool: p}
-	const small, large = 10<<20 + 4096, 40 << 20 // LVM rounds the first one up
+	d := &nbdClient{T: t, m: m, e: e, port: strconv.Itoa(port), pool: p}
+	const small, large = 10<<20 + 4096, 40 << 20 // LVM rounds small up to a whole extent.
 	_, err = p.Create(t.Context(), drivers.CreateSpec{ID: "r1", Epoch: 1, Size: small, Format: cairn.FormatBlock})
 	must(t, err)
 	d.attach(small)
-	d.write(small-4096, bytes.Repeat([]byte("end\n"), 1024))
-	d.write(0, bytes.Repeat([]byte("begin\n"), 200_000))
-	d.run("blkdiscard", "-o", "0", "-l", "65536", nbdDisk)
-	d.holds(0, make([]byte, 65536))
-	d.run("blkdiscard", "-z", "-o", "65536", "-l", "4096", nbdDisk)
-	d.holds(65536, make([]byte, 4096))
+	d.writeAndVerify(small-4096, bytes.Repeat([]byte("end\n"), 1024))
+	d.writeAndVerify(0, bytes.Repeat([]byte("begin\n"), 200_000))
+	d.runCommand("blkdiscard", "-o", "0", "-l", "65536", nbdDisk)
+	d.checkContents(0, make([]byte, 65536))
+	d.runCommand("blkdiscard", "-z", "-o", "65536", "-l", "4096", nbdDisk)
+	d.checkContents(65536, make([]byte, 4096))
 	d.detach()
 
-	must(t, p.Resize(t.Context(), "r1", 1, large)) // while it is exported
+	must(t, p.Resize(t.Context(), "r1", 1, large)) // Resize while the volume is exported.
 	d.attach(large)
-	d.holds(small-4096, bytes.Repeat([]byte("end\n"), 1024))
-	d.holds(small, make([]byte, large-small))
-	d.write(large-4096, bytes.Repeat([]byte("new\n"), 1024))
+	d.checkContents(small-4096, bytes.Repeat([]byte("end\n"), 1024))
+	d.checkContents(small, make([]byte, large-small))
+	d.writeAndVerify(large-4096, bytes.Repeat([]byte("new\n"), 1024))
 	_, err = p.CreateSnapshot(t.Context(), "r1", 1, "s1")
 	must(t, err)
-	d.write(large-4096, bytes.Repeat([]byte("odd\n"), 1024))
+	d.writeAndVerify(large-4096, bytes.Repeat([]byte("odd\n"), 1024))
 	d.detach()
 
 	if err := p.Revert(t.Context(), "r1", 1, "s1"); !errors.Is(err, cairn.ErrInUse) {
@@ -92,25 +93,26 @@ func TestLabNBD(t *testing.T) {
 	must(t, e.Unexport(t.Context(), drivers.ExportID{Replica: "r1"}))
 	must(t, p.Revert(t.Context(), "r1", 1, "s1"))
 	d.attach(large)
-	d.holds(large-4096, bytes.Repeat([]byte("new\n"), 1024))
+	d.checkContents(large-4096, bytes.Repeat([]byte("new\n"), 1024))
 
-	// The volume group lies on a loop device, which is not looked for.
-	config := storage{m}.config(nil)
+	// The volume group is on a loop device, which disk discovery skips.
+	config := storage{m}.poolConfig(nil)
 	config.Disks = nil
 	if _, err := lvm.Open(t.Context(), config); !errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "pool.lvm.disks") {
 		t.Errorf("Open without the disks: %v; want to be asked for them", err)
 	}
 
-	// What a tool of LVM leaves that is killed while it cuts a snapshot: whoever uses the volume hangs, until the next server opens the pool.
-	d.run("dmsetup", "suspend", strings.ReplaceAll(m.group, "-", "--")+"-r1")
-	next, err := lvm.Open(t.Context(), storage{m}.config(nil))
+	// Simulate an LVM command that was killed during a snapshot. Users of the volume hang until the
+	// next server opens the pool.
+	d.runCommand("dmsetup", "suspend", strings.ReplaceAll(m.group, "-", "--")+"-r1")
+	next, err := lvm.Open(t.Context(), storage{m}.poolConfig(nil))
 	must(t, err)
-	d.write(0, []byte("goes on"))
+	d.writeAndVerify(0, []byte("goes on"))
 	must(t, next.Close())
 	d.detach()
 }
 
-func (d *disk) run(name string, args ...string) string {
+func (d *nbdClient) runCommand(name string, args ...string) string {
 	d.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
@@ -119,8 +121,8 @@ func (d *disk) run(name string, args ...string) string {
 	return strings.TrimSpace(string(result.Stdout))
 }
 
-// attach exports the volume as it is and connects the kernel to it.
-func (d *disk) attach(size int64) {
+// attach exports the volume with its current size and connects the kernel's client to it.
+func (d *nbdClient) attach(size int64) {
 	d.Helper()
 	object, err := d.pool.Stat(d.Context(), "r1")
 	must(d.T, err)
@@ -131,27 +133,27 @@ func (d *disk) attach(size int64) {
 		}},
 	})
 	must(d.T, err)
-	d.run("nbd-client", "127.0.0.1", d.port, nbdDisk, "-name", "db/"+secret)
-	if got := d.run("blockdev", "--getsize64", nbdDisk); got != strconv.FormatInt(size, 10) {
+	d.runCommand("nbd-client", "127.0.0.1", d.port, nbdDisk, "-name", "db/"+secret)
+	if got := d.runCommand("blockdev", "--getsize64", nbdDisk); got != strconv.FormatInt(size, 10) {
 		d.Errorf("the disk has %s bytes; want %d", got, size)
 	}
 }
 
-func (d *disk) detach() {
+func (d *nbdClient) detach() {
 	d.Helper()
-	d.run("nbd-client", "-d", nbdDisk)
+	d.runCommand("nbd-client", "-d", nbdDisk)
 }
 
-func (d *disk) write(at int64, data []byte) {
+func (d *nbdClient) writeAndVerify(at int64, data []byte) {
 	d.Helper()
 	f, err := os.OpenFile(nbdDisk, os.O_RDWR, 0)
 	must(d.T, err)
 	_, err = f.WriteAt(data, at)
 	must(d.T, errors.Join(err, f.Sync(), f.Close()))
-	d.holds(at, data)
+	d.checkContents(at, data)
 }
 
-func (d *disk) holds(at int64, want []byte) {
+func (d *nbdClient) checkContents(at int64, want []byte) {
 	d.Helper()
 	f, err := os.Open(nbdDisk)
 	must(d.T, err)

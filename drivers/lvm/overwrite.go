@@ -10,55 +10,57 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// stride is how much of a volume is written in one step, between which a call can end.
-const stride = 256 << 20
+// bytesPerStep is the amount written in one step. A call can be cancelled between steps.
+const bytesPerStep = 256 << 20
 
-// overwrite has write fill a volume that nobody uses, part by part, durably. How far it has come is noted in the tag cairn.at, so that it goes on after a crash.
-func (o *op) overwrite(v *volume, write func(f *os.File, start, end int64) error) (err error) {
+// overwriteVolume durably fills an unused volume by calling write for consecutive ranges. It
+// records its progress in the tag cairn.at, so that it can resume after a crash.
+func (o *op) overwriteVolume(v *volume, write func(f *os.File, start, end int64) error) (err error) {
 	f, err := os.OpenFile(v.Path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	begun, err := v.number("at")
+	resumeAt, err := v.numericTag("at")
 	if err != nil {
 		return err
 	}
 	size := int64(v.Size)
-	for at, noted := int64(begun), int64(begun); at < size; {
-		end := min(at+stride, size)
-		if err := o.do("write blocks", func() error { return write(f, at, end) }); err != nil {
+	for at, recorded := int64(resumeAt), int64(resumeAt); at < size; {
+		end := min(at+bytesPerStep, size)
+		if err := o.runStep("write blocks", func() error { return write(f, at, end) }); err != nil {
 			return err
 		}
-		if at = end; at-noted >= noteEvery && at < size {
-			if err := o.do("flush", f.Sync); err != nil {
+		if at = end; at-recorded >= checkpointInterval && at < size {
+			if err := o.runStep("flush", f.Sync); err != nil {
 				return err
 			}
-			if err := o.retag(v, "at="+strconv.FormatInt(at, 10)); err != nil {
+			if err := o.setTags(v, "at="+strconv.FormatInt(at, 10)); err != nil {
 				return err
 			}
-			noted = at
+			recorded = at
 		}
 	}
-	return o.do("flush", f.Sync)
+	return o.runStep("flush", f.Sync)
 }
 
-// copyOf copies from a volume. What is zeros there, or beyond its end, is not written as data.
-func copyOf(from *os.File) func(to *os.File, start, end int64) error {
+// copyFrom returns a function that copies ranges from a volume. Ranges that are all zeros or beyond
+// the end of the source are zeroed instead of written.
+func copyFrom(from *os.File) func(to *os.File, start, end int64) error {
 	return func(to *os.File, start, end int64) error { return copyBlocks(to, from, start, end) }
 }
 
 func copyBlocks(to, from *os.File, start, end int64) error {
-	buffer, zeros := make([]byte, piece), make([]byte, piece)
-	for at := start; at < end; at += piece {
-		part := buffer[:min(piece, end-at)]
+	buffer, zeros := make([]byte, maxRecordSize), make([]byte, maxRecordSize)
+	for at := start; at < end; at += maxRecordSize {
+		part := buffer[:min(maxRecordSize, end-at)]
 		n, err := from.ReadAt(part, at)
 		if err != nil && !errors.Is(err, io.EOF) {
 			return err
 		}
 		clear(part[n:])
 		if bytes.Equal(part, zeros[:len(part)]) {
-			err = erase(to, at, at+int64(len(part)))
+			err = zeroRange(to, at, at+int64(len(part)))
 		} else {
 			_, err = to.WriteAt(part, at)
 		}
@@ -69,9 +71,9 @@ func copyBlocks(to, from *os.File, start, end int64) error {
 	return nil
 }
 
-// erase makes a part of a device zeros, whatever it holds. The kernel has the disk do it where that promises zeros, and writes them where it does
-// not; a discard promises nothing.
-func erase(f *os.File, start, end int64) error {
+// zeroRange zeroes a range of a device. The kernel offloads this to the disk if the disk guarantees
+// zeros, and writes them itself otherwise. A plain discard would guarantee nothing.
+func zeroRange(f *os.File, start, end int64) error {
 	err := unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, start, end-start)
 	if errors.Is(err, unix.EOPNOTSUPP) {
 		err = unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_ZERO_RANGE|unix.FALLOC_FL_KEEP_SIZE, start, end-start)

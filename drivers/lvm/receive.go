@@ -12,101 +12,103 @@ import (
 	"github.com/cairn-storage/cairn/drivers/calls"
 )
 
-// Receive writes the blocks of a stream to a volume that begins as a snapshot of the base, which then becomes the snapshot. A replica that
-// comes into being has the snapshot's data; that of one which is there stays as it is, and Revert makes it equal to the snapshot.
+// Receive creates a snapshot from a stream, by writing its blocks to a writable snapshot of the
+// base. A newly created replica has the snapshot's data. The data of an existing replica is
+// unchanged until Revert makes it equal to the snapshot.
 func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reader) error {
-	return change(ctx, p.store, spec.ID, "receive", func(o *op) error {
-		if err := errors.Join(o.check(spec.CreateSpec), cairn.CheckName("snapshot", string(spec.Snapshot))); err != nil {
+	return mutate(ctx, p.store, spec.ID, "receive", func(o *op) error {
+		if err := errors.Join(o.checkSpec(spec.CreateSpec), cairn.CheckName("snapshot", string(spec.Snapshot))); err != nil {
 			return err
 		}
 		if spec.Exchange {
-			return o.receiveAbroad(spec, r)
+			return o.receiveArchive(spec, r)
 		}
-		f, err := o.look()
+		f, err := o.findReplica()
 		switch {
-		case err == nil && f.ready():
-			return o.receiveInto(f, spec, r)
+		case err == nil && f.isReady():
+			return o.receiveIncremental(f, spec, r)
 		case err != nil && !errors.Is(err, cairn.ErrNotFound):
 			return err
 		case spec.Base != "":
-			return fmt.Errorf("base %s: the replica is not there: %w", spec.Base, cairn.ErrPrecondition)
+			return fmt.Errorf("base %s: the replica does not exist: %w", spec.Base, cairn.ErrPrecondition)
 		}
 		stream, err := openStream(r, spec.Snapshot, "")
 		if err != nil {
 			return err
 		}
-		if stream.goesOn(f.head) {
-			if err := o.admit(&f, spec.Epoch); err != nil {
+		if stream.isContinuationOf(f.head) {
+			if err := o.admitEpoch(&f, spec.Epoch); err != nil {
 				return err
 			}
-			if err := o.receiveRest(f, stream); err != nil {
+			if err := o.finishFullReceive(f, stream); err != nil {
 				return err
 			}
-			return o.attach(&f.head)
+			return o.ensureMounted(&f.head)
 		}
 		if stream.From > 0 {
-			return fmt.Errorf("stream: begins at %d, and what comes before is not here: %w", stream.From, cairn.ErrPrecondition)
+			return fmt.Errorf("stream: resumes at offset %d, but the earlier data has not been received: %w", stream.From, cairn.ErrPrecondition)
 		}
 		spec.Size = stream.Size
-		_, err = o.make(spec.CreateSpec, wanted{}, func(pool volume) error { return o.receiveAll(spec, pool, stream) })
+		_, err = o.ensureReplica(spec.CreateSpec, provenance{}, func(pool volume) error { return o.receiveFull(spec, pool, stream) })
 		return err
 	})
 }
 
-// receiveAll makes a replica of a stream.
-func (o *op) receiveAll(spec drivers.ReceiveSpec, pool volume, stream *streamReader) error {
-	var more []string
+// receiveFull creates a replica from a full stream.
+func (o *op) receiveFull(spec drivers.ReceiveSpec, pool volume, stream *streamReader) error {
+	var extraTags []string
 	if o.files != nil {
-		more = []string{"sealed=" + sealed}
+		extraTags = []string{"sealed=" + sealed}
 	}
-	if _, err := o.create(spec.CreateSpec, pool, more...); err != nil {
+	if _, err := o.createThinVolume(spec.CreateSpec, pool, extraTags...); err != nil {
 		return err
 	}
-	f, err := o.look()
+	f, err := o.findReplica()
 	if err != nil {
 		return err
 	}
-	return o.receiveRest(f, stream)
+	return o.finishFullReceive(f, stream)
 }
 
-// receiveRest writes a stream to a replica that is half made, and makes that whole.
-func (o *op) receiveRest(f found, stream *streamReader) error {
-	err := o.unpack(&f.head, stream)
+// finishFullReceive writes the stream to an incomplete replica, snapshots it and marks it complete.
+func (o *op) finishFullReceive(f replicaVolumes, stream *streamReader) error {
+	err := o.applyStream(&f.head, stream)
 	if err == nil {
-		err = o.cut(f, stream.Snapshot)
+		err = o.takeSnapshot(f, stream.Snapshot)
 	}
 	if err == nil {
-		return o.finish(f.head)
+		return o.markComplete(f.head)
 	}
-	return o.undo(err)
+	return o.cleanUpFailedReceive(err)
 }
 
-// baseOf finds what a stream into a replica that is there begins with: the base, and what an earlier attempt has left of the snapshot. There is no
-// base if the snapshot has arrived already.
-func (o *op) baseOf(f *found, spec drivers.ReceiveSpec) (base, half volume, err error) {
-	if err := o.admit(f, spec.Epoch); err != nil {
+// findReceiveBase returns the base of an incremental stream, and the incomplete snapshot that an
+// earlier attempt left, if any. The base is the zero value if the snapshot has already been
+// received.
+func (o *op) findReceiveBase(f *replicaVolumes, spec drivers.ReceiveSpec) (base, partial volume, err error) {
+	if err := o.admitEpoch(f, spec.Epoch); err != nil {
 		return volume{}, volume{}, err
 	}
-	half, err = f.snapshot(spec.Snapshot)
+	partial, err = f.findSnapshot(spec.Snapshot)
 	switch {
 	case err == nil:
-		return volume{}, half, nil
+		return volume{}, partial, nil
 	case spec.Base == "":
-		return volume{}, half, fmt.Errorf("a stream of everything, for a replica that is there: %w", cairn.ErrExists)
+		return volume{}, partial, fmt.Errorf("full stream for an existing replica: %w", cairn.ErrExists)
 	}
-	base, err = f.snapshot(spec.Base)
+	base, err = f.findSnapshot(spec.Base)
 	if errors.Is(err, cairn.ErrNotFound) {
-		err = fmt.Errorf("is not here: %w", cairn.ErrPrecondition)
+		err = fmt.Errorf("does not exist on this pool: %w", cairn.ErrPrecondition)
 	}
 	if err != nil {
-		return volume{}, half, fmt.Errorf("base %s: %w", spec.Base, err)
+		return volume{}, partial, fmt.Errorf("base %s: %w", spec.Base, err)
 	}
-	return base, half, nil
+	return base, partial, nil
 }
 
-// receiveInto makes a snapshot of a stream.
-func (o *op) receiveInto(f found, spec drivers.ReceiveSpec, r io.Reader) error {
-	base, half, err := o.baseOf(&f, spec)
+// receiveIncremental creates a snapshot of an existing replica from an incremental stream.
+func (o *op) receiveIncremental(f replicaVolumes, spec drivers.ReceiveSpec, r io.Reader) error {
+	base, partial, err := o.findReceiveBase(&f, spec)
 	if err != nil || base.Name == "" {
 		return err
 	}
@@ -114,131 +116,138 @@ func (o *op) receiveInto(f found, spec drivers.ReceiveSpec, r io.Reader) error {
 	if err != nil {
 		return err
 	}
-	if !stream.goesOn(half) {
+	if !stream.isContinuationOf(partial) {
 		if stream.From > 0 {
-			return fmt.Errorf("stream: begins at %d, and what comes before is not here: %w", stream.From, cairn.ErrPrecondition)
+			return fmt.Errorf("stream: resumes at offset %d, but the earlier data has not been received: %w", stream.From, cairn.ErrPrecondition)
 		}
-		if err := o.begin(base, half, stream.Snapshot, stream.Size); err != nil {
+		if err := o.createReceiveVolume(base, partial, stream.Snapshot, stream.Size); err != nil {
 			return err
 		}
 	}
-	if err := o.fill(stream.Snapshot, stream.Size, func(v *volume) error { return o.unpack(v, stream) }); err != nil {
-		return o.undo(err)
+	if err := o.writeReceivedSnapshot(stream.Snapshot, stream.Size, func(v *volume) error { return o.applyStream(v, stream) }); err != nil {
+		return o.cleanUpFailedReceive(err)
 	}
 	return nil
 }
 
-// begin makes the volume that is to become a snapshot, in the place of what is half made.
-func (o *op) begin(base, half volume, snap cairn.SnapshotID, size int64) error {
-	if half.Name != "" {
-		if err := o.discard(half); err != nil {
+// createReceiveVolume creates the writable snapshot of base that a stream is written to. It first
+// removes the incomplete volume of an earlier attempt.
+func (o *op) createReceiveVolume(base, partial volume, snap cairn.SnapshotID, size int64) error {
+	if partial.Name != "" {
+		if err := o.removeOrUnmanage(partial); err != nil {
 			return err
 		}
 	}
-	args := append([]string{"-y", "-s", "-k", "y", "-p", "rw", "-n", o.snapshotName(snap)}, o.snapshotMarks(snap, size)...)
-	return o.change("lvcreate", append(args, o.path(base.Name))...)
+	args := append([]string{"-y", "-s", "-k", "y", "-p", "rw", "-n", o.snapshotName(snap)}, o.snapshotTagArgs(snap, size)...)
+	return o.runLVM("lvcreate", append(args, o.lvPath(base.Name))...)
 }
 
-// fill has what is sent written to the volume that is to become a snapshot, and makes it one.
-func (o *op) fill(snap cairn.SnapshotID, size int64, write func(*volume) error) error {
-	f, err := o.look()
+// writeReceivedSnapshot calls write on the volume from createReceiveVolume, and then makes the
+// volume a complete, read-only snapshot.
+func (o *op) writeReceivedSnapshot(snap cairn.SnapshotID, size int64, write func(*volume) error) error {
+	f, err := o.findReplica()
 	if err != nil {
 		return err
 	}
-	v, err := f.snapshot(snap)
+	v, err := f.findSnapshot(snap)
 	if v.Name == "" {
 		return err
 	}
-	if err := o.grow(&v, size); err != nil {
+	if err := o.growVolume(&v, size); err != nil {
 		return err
 	}
-	if err := o.activate(v, o); err != nil {
+	if err := o.activateSnapshot(v, o); err != nil {
 		return err
 	}
-	if err := errors.Join(write(&v), o.last().deactivate(v.Name, o)); err != nil {
+	if err := errors.Join(write(&v), o.withoutCancel().deactivateSnapshot(v.Name, o)); err != nil {
 		return err
 	}
-	if _, err := o.list(); err != nil { // which may be hours later: LVM changes the metadata also while disks are missing
+	// Check again for missing disks. The write may have taken hours, and LVM would change the
+	// metadata even while disks are missing.
+	if _, err := o.listVolumes(); err != nil {
 		return err
 	}
-	if err := o.change("lvchange", "-p", "r", o.path(v.Name)); err != nil {
+	if err := o.runLVM("lvchange", "-p", "r", o.lvPath(v.Name)); err != nil {
 		return err
 	}
-	return o.finish(v)
+	return o.markComplete(v)
 }
 
-// unpack writes a stream to its end, durably. Of one that breaks off it notes how far it has come.
-func (o *op) unpack(v *volume, stream *streamReader) (err error) {
+// applyStream durably writes all records of a stream to a volume. If the stream is interrupted, it
+// records the offset reached.
+func (o *op) applyStream(v *volume, stream *streamReader) (err error) {
 	f, err := os.OpenFile(v.Path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	come, noted := stream.From, stream.From
+	received, recorded := stream.From, stream.From
 	for {
-		at, length, data, err := stream.next()
+		at, length, data, err := stream.readRecord()
 		switch {
-		case errors.Is(err, errEnd):
-			if err := o.do("flush", f.Sync); err != nil {
+		case errors.Is(err, errEndOfStream):
+			if err := o.runStep("flush", f.Sync); err != nil {
 				return err
 			}
-			return o.retag(v, "at=") // what fails from here on takes a new stream
-		case errors.Is(err, errBrokenOff) && come > noted:
-			return errors.Join(err, o.note(v, f, stream, come))
+			return o.setTags(v, "at=") // After this point, a failure requires a new stream.
+		case errors.Is(err, errInterrupted) && received > recorded:
+			return errors.Join(err, o.saveProgress(v, f, stream, received))
 		case err != nil:
 			return err
 		}
-		if err := o.write(f, at, min(length, int64(v.Size)-at), data); err != nil {
+		if err := o.writeRecord(f, at, min(length, int64(v.Size)-at), data); err != nil {
 			return err
 		}
-		if come = at + length; come-noted >= noteEvery {
-			if err := o.note(v, f, stream, come); err != nil {
+		if received = at + length; received-recorded >= checkpointInterval {
+			if err := o.saveProgress(v, f, stream, received); err != nil {
 				return err
 			}
-			noted = come
+			recorded = received
 		}
 	}
 }
 
-// write writes a record. Of the last extent there may be more in the stream than here.
-func (o *op) write(f *os.File, at, length int64, data []byte) error {
+// writeRecord writes one record, or zeros if data is nil. The length may be zero or less, because
+// the sender's last extent can reach beyond this volume.
+func (o *op) writeRecord(f *os.File, at, length int64, data []byte) error {
 	if length <= 0 {
 		return nil
 	}
-	return o.do("write blocks", func() error {
+	return o.runStep("write blocks", func() error {
 		if data == nil {
-			return zero(f, at, at+length)
+			return discardAndZero(f, at, at+length)
 		}
 		_, err := f.WriteAt(data[:length], at)
 		return err
 	})
 }
 
-// undo removes what a stream has half made, so that a thin pool that is full does not stay full. One that broke off can go on.
-func (o *op) undo(err error) error {
-	if errors.Is(err, errBrokenOff) {
+// cleanUpFailedReceive removes the incomplete volumes of a failed stream, so that a full thin pool
+// does not stay full. It retains them if the stream was only interrupted and can resume.
+func (o *op) cleanUpFailedReceive(err error) error {
+	if errors.Is(err, errInterrupted) {
 		return err
 	}
 	return calls.Undo(o.ctx, err, func() error {
-		f, err := o.look()
+		f, err := o.findReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		return o.abandon(f)
+		return o.removePartialReceive(f)
 	})
 }
 
-// abandon removes what a stream has half made.
-func (o *op) abandon(f found) error {
-	if !f.ready() {
-		return o.removeAll(f)
+// removePartialReceive removes the incomplete replica or snapshots that a stream left.
+func (o *op) removePartialReceive(f replicaVolumes) error {
+	if !f.isReady() {
+		return o.removeReplica(f)
 	}
 	for _, v := range f.snapshots {
-		if v.tags["state"] == stateMaking {
-			if err := o.remove(v); err != nil {
+		if v.tags["state"] == stateCreating {
+			if err := o.removeVolume(v); err != nil {
 				return err
 			}
 		}
@@ -246,19 +255,19 @@ func (o *op) abandon(f found) error {
 	return nil
 }
 
-// Abandon removes what a stream has half made.
+// Abandon removes the incomplete replica or snapshots that a stream left.
 func (p *Pool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return change(ctx, p.store, id, "abandon", func(o *op) error {
-		f, err := o.look()
+	return mutate(ctx, p.store, id, "abandon", func(o *op) error {
+		f, err := o.findReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if err := o.admit(&f, epoch); err != nil {
+		if err := o.admitEpoch(&f, epoch); err != nil {
 			return err
 		}
-		return o.abandon(f)
+		return o.removePartialReceive(f)
 	})
 }

@@ -13,48 +13,51 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// Stat looks at one replica, and gives it its device back if it is ready and has none, as after a restart of the machine.
+// Stat returns the state of one replica. It activates a complete replica that is inactive, for
+// example after a reboot.
 func (p *store) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
-	return look(ctx, p, id, "stat", func(o *op) (drivers.Object, error) {
-		f, err := o.look()
+	return inspect(ctx, p, id, "stat", func(o *op) (drivers.Object, error) {
+		f, err := o.findReplica()
 		if err != nil {
 			return drivers.Object{}, err
 		}
-		return o.served(f)
+		return o.activateAndStat(f)
 	})
 }
 
-// served is object for a replica that is to have a device, and of a file share the mount.
-func (o *op) served(f found) (drivers.Object, error) {
-	if f.ready() {
-		there, err := f.head.active()
-		if err == nil && !there {
-			err = o.change("lvchange", "-a", "y", o.path(f.head.Name))
+// activateAndStat activates a complete replica, mounts it if it is a file share, and returns its
+// state.
+func (o *op) activateAndStat(f replicaVolumes) (drivers.Object, error) {
+	if f.isReady() {
+		isActive, err := f.head.isActive()
+		if err == nil && !isActive {
+			err = o.runLVM("lvchange", "-a", "y", o.lvPath(f.head.Name))
 		}
 		if err == nil {
-			err = o.attach(&f.head)
+			err = o.ensureMounted(&f.head)
 		}
 		if err != nil {
 			return drivers.Object{}, err
 		}
 	}
-	object, err := o.object(f)
-	if err == nil && f.ready() && !object.Ready {
+	object, err := o.replicaToObject(f)
+	if err == nil && f.isReady() && !object.Ready {
 		err = fmt.Errorf("%s is missing, though LVM has activated it; is udev running?: %w", f.head.Path, cairn.ErrUnavailable)
 	}
 	return object, err
 }
 
-// List reads every mark with one command. It activates nothing: what has no device is not ready until Stat has given it one.
+// List returns all replicas, with one run of lvs. It activates nothing, so an inactive replica is
+// not ready until Stat has activated it.
 func (p *store) List(ctx context.Context) ([]drivers.Object, error) {
-	return look(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
-		all, err := o.list()
+	return inspect(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
+		all, err := o.listVolumes()
 		if err != nil {
 			return nil, err
 		}
 		var objects []drivers.Object
-		err = o.each(all, func(one *op, f found) error {
-			object, err := one.object(f)
+		err = o.forEachReplica(all, func(replicaOp *op, f replicaVolumes) error {
+			object, err := replicaOp.replicaToObject(f)
 			objects = append(objects, object)
 			return err
 		})
@@ -65,9 +68,9 @@ func (p *store) List(ctx context.Context) ([]drivers.Object, error) {
 	})
 }
 
-// each calls do for every replica of a listing, in order of ID.
-func (o *op) each(all listing, do func(one *op, f found) error) error {
-	groups := make(map[cairn.ReplicaID][]volume) // so that each is found among its own
+// forEachReplica calls do for every replica in a listing, in order of ID.
+func (o *op) forEachReplica(all listing, do func(replicaOp *op, f replicaVolumes) error) error {
+	groups := make(map[cairn.ReplicaID][]volume) // Grouping avoids a scan of the whole listing per replica.
 	for _, v := range all.volumes {
 		if v.Pool == o.thin {
 			id := cairn.ReplicaID(v.tags["id"] + v.tags["of"])
@@ -76,13 +79,15 @@ func (o *op) each(all listing, do func(one *op, f found) error) error {
 	}
 	delete(groups, "")
 	for _, id := range slices.Sorted(maps.Keys(groups)) {
-		one := &op{store: o.store, ctx: o.ctx, id: id}
-		f, err := one.read(listing{volumes: groups[id]})
+		replicaOp := &op{store: o.store, ctx: o.ctx, id: id}
+		f, err := replicaOp.replicaFromListing(listing{volumes: groups[id]})
 		if errors.Is(err, cairn.ErrPrecondition) {
-			continue // of what was removed by hand only snapshots are left, which keeps nobody from looking at the others
+			// The replica was removed by hand and only its snapshots remain. That must not prevent
+			// listing the other replicas.
+			continue
 		}
 		if err == nil {
-			err = do(one, f)
+			err = do(replicaOp, f)
 		}
 		if err != nil {
 			return fmt.Errorf("replica %s: %w", id, err)
@@ -91,8 +96,8 @@ func (o *op) each(all listing, do func(one *op, f found) error) error {
 	return nil
 }
 
-// check refuses a specification that this driver cannot fulfil.
-func (s *store) check(spec drivers.CreateSpec) error {
+// checkSpec returns an error if this pool cannot create a replica with the given specification.
+func (s *store) checkSpec(spec drivers.CreateSpec) error {
 	switch volume := spec.Format == cairn.FormatBlock; {
 	case volume && s.files != nil:
 		return fmt.Errorf("volumes: this thin pool is for file shares only: %w", cairn.ErrNotSupported)
@@ -101,7 +106,7 @@ func (s *store) check(spec drivers.CreateSpec) error {
 	}
 	for _, key := range slices.Sorted(maps.Keys(spec.Specs)) {
 		if key == cairn.SpecClear {
-			if err := s.checkClear(spec.Specs[key]); err != nil {
+			if err := s.checkClearSpec(spec.Specs[key]); err != nil {
 				return err
 			}
 		} else if strings.HasPrefix(key, "lvm:") {
@@ -111,111 +116,118 @@ func (s *store) check(spec drivers.CreateSpec) error {
 	return cairn.CheckSize(spec.Size)
 }
 
-// Create makes an empty volume.
+// Create creates an empty replica.
 func (p *store) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	return call(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
-		return o.make(spec, wanted{}, func(pool volume) error {
-			if err := o.fits(spec.Size); err != nil {
+	return mutateWithResult(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
+		return o.ensureReplica(spec, provenance{}, func(pool volume) error {
+			if err := o.checkMinSize(spec.Size); err != nil {
 				return err
 			}
-			v, err := o.create(spec, pool)
+			v, err := o.createThinVolume(spec, pool)
 			if err == nil {
 				err = o.mkfs()
 			}
 			if err != nil {
 				return err
 			}
-			return o.finish(v)
+			return o.markComplete(v)
 		})
 	})
 }
 
-// create makes a volume that is all zeros. It is half made until finish.
-func (o *op) create(spec drivers.CreateSpec, pool volume, more ...string) (volume, error) {
-	size := pool.rounded(spec.Size)
-	args := append([]string{"-y", "-W", "n", "-V", sized(size), "--thinpool", o.thin, "-n", string(spec.ID)}, marks(spec, more...)...)
-	return made(string(spec.ID), size, pool), o.change("lvcreate", append(args, o.group)...)
+// createThinVolume creates a thin volume of zeros. The volume is incomplete until markComplete.
+func (o *op) createThinVolume(spec drivers.CreateSpec, pool volume, extraTags ...string) (volume, error) {
+	size := pool.roundToExtents(spec.Size)
+	args := append([]string{"-y", "-W", "n", "-V", formatBytes(size), "--thinpool", o.thin, "-n", string(spec.ID)}, replicaTagArgs(spec, extraTags...)...)
+	return newIncompleteVolume(string(spec.ID), size, pool), o.runLVM("lvcreate", append(args, o.group)...)
 }
 
-// made is a volume that lvcreate has just made.
-func made(name string, size int64, like volume) volume {
-	return volume{Name: name, Size: number(size), Extent: like.Extent, tags: map[string]string{"state": stateMaking}}
+// newIncompleteVolume returns the description of a volume that lvcreate has just created.
+func newIncompleteVolume(name string, size int64, like volume) volume {
+	return volume{Name: name, Size: number(size), Extent: like.Extent, tags: map[string]string{"state": stateCreating}}
 }
 
-// finish says that a volume is whole. LVM writes its metadata, with our tags, before the kernel makes the volume: what a command leaves that was
-// ended in between has no data, or that of some later time. So nothing counts before lvcreate has succeeded.
-func (o *op) finish(v volume) error { return o.retag(&v, "state=", "at=", "receiving=", "base=") }
-
-// marks are the tags of a new replica that is not whole yet, as arguments, with more of the form name=value.
-func marks(spec drivers.CreateSpec, more ...string) []string {
-	return tags(append([]string{"state=" + stateMaking, "id=" + string(spec.ID), "epoch=" + strconv.FormatUint(spec.Epoch, 10), "size=" + strconv.FormatInt(spec.Size, 10), clearMark(spec), "label=" + spec.Label}, more...)...)
+// markComplete removes the tags that mark a volume as incomplete. This is a separate command
+// because LVM writes its metadata, including tags, before the kernel creates the volume. An
+// lvcreate that is killed in between leaves a volume with no data, or with data from a later time.
+func (o *op) markComplete(v volume) error {
+	return o.setTags(&v, "state=", "at=", "receiving=", "base=")
 }
 
-func tags(all ...string) []string {
+// replicaTagArgs returns the lvcreate arguments that tag a new, incomplete replica. Extra tags have
+// the form name=value.
+func replicaTagArgs(spec drivers.CreateSpec, extraTags ...string) []string {
+	return addTagArgs(append([]string{"state=" + stateCreating, "id=" + string(spec.ID), "epoch=" + strconv.FormatUint(spec.Epoch, 10), "size=" + strconv.FormatInt(spec.Size, 10), clearTag(spec), "label=" + spec.Label}, extraTags...)...)
+}
+
+func addTagArgs(all ...string) []string {
 	var args []string
 	for _, tag := range all {
-		if !strings.HasSuffix(tag, "=") { // which is none
+		if !strings.HasSuffix(tag, "=") { // An empty value means no tag.
 			args = append(args, "--addtag", tagPrefix+tag)
 		}
 	}
 	return args
 }
 
-// sized is a size as LVM takes it.
-func sized(n int64) string { return strconv.FormatInt(n, 10) + "b" }
+// formatBytes formats a size as an LVM argument.
+func formatBytes(n int64) string { return strconv.FormatInt(n, 10) + "b" }
 
-// wanted is what tells one replica from another of the same ID, beside its size.
-type wanted struct {
+// provenance records the snapshot or unmanaged volume that a replica was created from. Together
+// with the size, it distinguishes a repeated request from a conflicting one.
+type provenance struct {
 	source  cairn.SnapshotID
 	adopted string
 }
 
-// make finds the replica that is wanted, or has it made by build, after what was half made has been removed. build gets to know the thin pool.
-func (o *op) make(spec drivers.CreateSpec, want wanted, build func(pool volume) error) (drivers.Object, error) {
-	if err := o.check(spec); err != nil {
+// ensureReplica returns the requested replica if it exists. Otherwise it removes any incomplete one
+// that cannot be resumed and calls build, passing the thin pool's volume.
+func (o *op) ensureReplica(spec drivers.CreateSpec, want provenance, build func(pool volume) error) (drivers.Object, error) {
+	if err := o.checkSpec(spec); err != nil {
 		return drivers.Object{}, err
 	}
-	all, err := o.list()
+	all, err := o.listVolumes()
 	if err != nil {
 		return drivers.Object{}, err
 	}
-	f, err := o.read(all)
+	f, err := o.replicaFromListing(all)
 	switch {
 	case errors.Is(err, cairn.ErrNotFound):
 	case err != nil:
 		return drivers.Object{}, err
 	default:
-		if err := o.admit(&f, spec.Epoch); err != nil {
+		if err := o.admitEpoch(&f, spec.Epoch); err != nil {
 			return drivers.Object{}, err
 		}
-		if f.ready() {
-			return o.same(f, spec.Size, want)
+		if f.isReady() {
+			return o.statIfMatches(f, spec.Size, want)
 		}
-		if !o.goesOn(f.head, spec, want) {
-			if err := o.removeAll(f); err != nil {
+		if !o.canResumeCreate(f.head, spec, want) {
+			if err := o.removeReplica(f); err != nil {
 				return drivers.Object{}, err
 			}
 		}
 	}
 	var pool volume
 	if !o.isThick() {
-		if err := o.checkRoom(); err != nil {
+		if err := o.checkFreeSpace(); err != nil {
 			return drivers.Object{}, err
 		}
-		pool = *all.named(o.thin)
+		pool = *all.findVolume(o.thin)
 	}
 	if err := build(pool); err != nil {
 		return drivers.Object{}, err
 	}
-	if f, err = o.look(); err != nil {
+	if f, err = o.findReplica(); err != nil {
 		return drivers.Object{}, err
 	}
-	return o.served(f)
+	return o.activateAndStat(f)
 }
 
-// same reports the replica that is there if it is the one that is wanted.
-func (o *op) same(f found, size int64, want wanted) (drivers.Object, error) {
-	object, err := o.served(f)
+// statIfMatches returns the existing replica if its size and provenance match the request, and
+// cairn.ErrExists otherwise.
+func (o *op) statIfMatches(f replicaVolumes, size int64, want provenance) (drivers.Object, error) {
+	object, err := o.activateAndStat(f)
 	if adopted := f.head.tags["adopted"]; err == nil && (object.Size != size || object.Source != want.source || adopted != want.adopted) {
 		return drivers.Object{}, fmt.Errorf("with size %s, source %q and origin %q, not %s, %q and %q: %w",
 			cairn.FormatSize(object.Size), object.Source, adopted, cairn.FormatSize(size), want.source, want.adopted, cairn.ErrExists)
@@ -225,82 +237,84 @@ func (o *op) same(f found, size int64, want wanted) (drivers.Object, error) {
 
 // Delete removes a volume that has no snapshots.
 func (p *store) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return change(ctx, p, id, "delete", func(o *op) error {
-		all, err := o.list()
+	return mutate(ctx, p, id, "delete", func(o *op) error {
+		all, err := o.listVolumes()
 		if err != nil {
 			return err
 		}
-		f, err := o.read(all)
+		f, err := o.replicaFromListing(all)
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if err := o.admit(&f, epoch); err != nil {
+		if err := o.admitEpoch(&f, epoch); err != nil {
 			return err
 		}
-		for _, v := range all.volumes { // which lvremove would take along if it is not thin
-			ofIt := func(head volume) bool { return v.Origin == head.Name }
-			if len(v.tags) == 0 && slices.ContainsFunc(append(f.aside, f.head), ofIt) {
-				return fmt.Errorf("%s is a snapshot of it that Cairn did not create: %w", o.path(v.Name), cairn.ErrInUse)
+		// Check for unmanaged snapshots, because lvremove deletes thick snapshots along with their
+		// origin.
+		for _, v := range all.volumes {
+			isOrigin := func(head volume) bool { return v.Origin == head.Name }
+			if len(v.tags) == 0 && slices.ContainsFunc(append(f.retired, f.head), isOrigin) {
+				return fmt.Errorf("%s is a snapshot of it that Cairn did not create: %w", o.lvPath(v.Name), cairn.ErrInUse)
 			}
 		}
-		return o.removeAll(f)
+		return o.removeReplica(f)
 	})
 }
 
-// removeAll removes a replica, and before it what a call has half made of its snapshots. What is being adopted or released is somebody else's
-// and only loses its mark.
-func (o *op) removeAll(f found) error {
+// removeReplica removes a replica's incomplete snapshots and then the replica. A volume that is
+// being adopted or released belongs to the user and only loses its tags.
+func (o *op) removeReplica(f replicaVolumes) error {
 	for _, v := range f.snapshots {
-		if f.ready() && v.tags["state"] == "" {
+		if f.isReady() && v.tags["state"] == "" {
 			return fmt.Errorf("snapshot %s: %w", v.tags["snapshot"], cairn.ErrInUse)
 		}
 	}
-	for _, v := range slices.Concat(f.snapshots, f.aside) {
-		if err := o.discard(v); err != nil {
+	for _, v := range slices.Concat(f.snapshots, f.retired) {
+		if err := o.removeOrUnmanage(v); err != nil {
 			return err
 		}
 	}
-	return o.discard(f.head)
+	return o.removeOrUnmanage(f.head)
 }
 
 // Resize extends a volume, also while it is in use.
 func (p *store) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, size int64) error {
-	return change(ctx, p, id, "resize", func(o *op) error {
+	return mutate(ctx, p, id, "resize", func(o *op) error {
 		if err := cairn.CheckSize(size); err != nil {
 			return err
 		}
-		f, err := o.lookReady(epoch)
+		f, err := o.findReadyReplica(epoch)
 		if err != nil {
 			return err
 		}
-		switch now, err := f.head.number("size"); {
+		switch current, err := f.head.numericTag("size"); {
 		case err != nil:
 			return err
-		case size < int64(now) && o.files != nil:
-			return fmt.Errorf("to %s, from %s: the file system of a share on LVM cannot shrink: %w", cairn.FormatSize(size), cairn.FormatSize(int64(now)), cairn.ErrDataLoss)
-		case size < int64(now):
-			return fmt.Errorf("to %s, from %s: a volume never shrinks: %w", cairn.FormatSize(size), cairn.FormatSize(int64(now)), cairn.ErrNotSupported)
+		case size < int64(current) && o.files != nil:
+			return fmt.Errorf("to %s, from %s: the file system of a share on LVM cannot shrink: %w", cairn.FormatSize(size), cairn.FormatSize(int64(current)), cairn.ErrDataLoss)
+		case size < int64(current):
+			return fmt.Errorf("to %s, from %s: a volume never shrinks: %w", cairn.FormatSize(size), cairn.FormatSize(int64(current)), cairn.ErrNotSupported)
 		}
-		return o.grow(&f.head, size)
+		return o.growVolume(&f.head, size)
 	})
 }
 
-// grow makes a logical volume at least as large as size, and records that.
-func (o *op) grow(v *volume, size int64) error {
+// growVolume extends a logical volume to at least size, and records the size in its tag.
+func (o *op) growVolume(v *volume, size int64) error {
 	if o.isThick() {
 		return o.growThick(v, size)
 	}
-	if to := v.rounded(size); to > int64(v.Size) {
-		if err := o.change("lvextend", "-L", sized(to), o.path(v.Name)); err != nil {
+	if to := v.roundToExtents(size); to > int64(v.Size) {
+		if err := o.runLVM("lvextend", "-L", formatBytes(to), o.lvPath(v.Name)); err != nil {
 			return err
 		}
 		v.Size = number(to)
 	}
-	if err := o.extendFiles(*v); err != nil {
+	if err := o.growFileSystem(*v); err != nil {
 		return err
 	}
-	return o.retag(v, "size="+strconv.FormatInt(size, 10))
+	return o.setTags(v, "size="+strconv.FormatInt(size, 10))
 }

@@ -14,33 +14,34 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// withoutMissing withdraws the capabilities that need a kernel module or a tool which this machine
-// lacks, and adds a warning for each cause.
-func (o *op) withoutMissing(info drivers.Info) drivers.Info {
+// dropUnavailableCapabilities removes the capabilities that need a kernel module or a tool which
+// this machine lacks, and adds a warning for each cause.
+func (o *op) dropUnavailableCapabilities(info drivers.Info) drivers.Info {
 	if o.lacksSnapshotModule() {
 		info.Lacks = append(info.Lacks, cairn.CapSnapshot, cairn.CapClone, cairn.CapRevert, cairn.CapReplicate, cairn.CapExchange)
-		info.Notes = append(info.Notes, warning("no snapshots, clones or replicas: the kernel module dm-snapshot is not loaded; run: modprobe dm-snapshot"))
+		info.Notes = append(info.Notes, formatWarning("no snapshots, clones or replicas: the kernel module dm-snapshot is not loaded; run: modprobe dm-snapshot"))
 	}
 	if o.isThick() {
 		return info
 	}
-	// Other errors, such as a timeout, do not show that the tool is unfit.
+	// Other errors, such as a timeout, do not prove that the tool is unusable.
 	if err := o.checkThinDelta(); errors.Is(err, cairn.ErrNotSupported) {
 		info.Lacks = append(info.Lacks, cairn.CapReplicate, cairn.CapExchange)
-		info.Notes = append(info.Notes, warning("no replicas or moves: %s", strings.TrimSuffix(err.Error(), ": "+cairn.ErrNotSupported.Error())))
+		info.Notes = append(info.Notes, formatWarning("no replicas or moves: %s", strings.TrimSuffix(err.Error(), ": "+cairn.ErrNotSupported.Error())))
 	}
 	return info
 }
 
-// lacksSnapshotModule reports whether dm-snapshot is certainly not in the kernel. lvcreate -s asks for
-// it even for thin snapshots. sysfs also lists it when it is built in, because it has parameters.
+// lacksSnapshotModule reports whether dm-snapshot is certainly not in the kernel. lvcreate -s asks
+// for it even for thin snapshots. sysfs also lists it when it is built in, because it has
+// parameters.
 func (s *store) lacksSnapshotModule() bool {
 	_, err := os.Stat(filepath.Join(s.disks.sys, "module", "dm_snapshot"))
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// loadSnapshotModule does at the start what LVM would do for the first snapshot. It fails under a
-// systemd unit that forbids loading modules; Info then warns.
+// loadSnapshotModule loads dm-snapshot at startup, as LVM would for the first snapshot. It fails
+// under a systemd unit that forbids loading modules, and Info then warns.
 func (o *op) loadSnapshotModule() {
 	if !o.lacksSnapshotModule() {
 		return
@@ -50,17 +51,17 @@ func (o *op) loadSnapshotModule() {
 	}
 }
 
-// faultyThinDelta matches the output of thin_delta -V for versions 1.0.0 to 1.0.5. Version 1.0.0 calls
-// itself "thin_delta 0.9.0", and the real 0.9.0 prints only the number.
+// faultyThinDelta matches the output of thin_delta -V for versions 1.0.0 to 1.0.5. Version 1.0.0
+// calls itself "thin_delta 0.9.0", and the real 0.9.0 prints only the number.
 var faultyThinDelta = regexp.MustCompile(`^(thin_delta 0\.9\.0|(thin_delta )?1\.0\.[0-5])($|\D)`)
 
-// checkThinDelta returns cairn.ErrNotSupported if thin_delta is missing or can report changed blocks as
-// equal. Only success is cached, so an upgrade takes effect without a restart.
+// checkThinDelta returns cairn.ErrNotSupported if thin_delta is missing or can report changed
+// blocks as equal. Only success is cached, so an upgrade takes effect without a restart.
 func (o *op) checkThinDelta() error {
 	if o.hasThinDelta.Load() {
 		return nil
 	}
-	out, err := o.run(tool.Cmd{Name: "thin_delta", Args: []string{"-V"}})
+	out, err := o.runTool(tool.Cmd{Name: "thin_delta", Args: []string{"-V"}})
 	version := strings.TrimSpace(string(out))
 	switch {
 	case errors.Is(err, cairn.ErrNotSupported):

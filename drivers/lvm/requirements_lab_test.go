@@ -11,17 +11,17 @@ import (
 	"github.com/cairn-storage/cairn/drivers/lvm"
 )
 
-// TestLabRequirements checks that a complete machine gets no warning, and that changes of a thin pool
-// are not archived.
+// TestLabRequirements checks that a machine with all required tools and modules gets no warning,
+// and that changes to a thin pool are not archived.
 func TestLabRequirements(t *testing.T) {
-	m := lab(t)
+	m := newLabMachine(t)
 	archives := func() int {
 		files, err := filepath.Glob("/etc/lvm/archive/" + m.group + "_*")
 		must(t, err)
 		return len(files)
 	}
 	before := archives()
-	p, err := lvm.Open(t.Context(), storage{m}.config(nil))
+	p, err := lvm.Open(t.Context(), storage{m}.poolConfig(nil))
 	must(t, err)
 	if info, err := p.Info(t.Context()); err != nil || len(info.Lacks) > 0 || hasWarning(info, "") {
 		t.Errorf("Info: %+v, %v", info, err)

@@ -24,18 +24,18 @@ func hasWarning(info drivers.Info, text string) bool {
 }
 
 func TestMissingSnapshotModule(t *testing.T) {
-	m, _, remove := simulate(t, gib)
+	m, _, remove := newSimMachine(t, gib)
 	t.Cleanup(remove)
-	thin, err := lvm.Open(t.Context(), storage{m}.config(nil))
+	thin, err := lvm.Open(t.Context(), storage{m}.poolConfig(nil))
 	must(t, err)
-	thick, err := lvm.OpenThick(t.Context(), storage{m}.config(nil))
+	thick, err := lvm.OpenThick(t.Context(), storage{m}.poolConfig(nil))
 	must(t, err)
 	for name, pool := range map[string]interface {
 		drivers.Pool
-		SetSys(string)
+		SetSysfsRoot(string)
 	}{"thin": thin, "thick": thick} {
 		sys := t.TempDir()
-		pool.SetSys(sys)
+		pool.SetSysfsRoot(sys)
 		for _, isMissing := range []bool{true, false} {
 			info, err := pool.Info(t.Context())
 			must(t, err)
@@ -47,7 +47,7 @@ func TestMissingSnapshotModule(t *testing.T) {
 	}
 }
 
-// otherThinDelta is a machine with another version of thin_delta, or with none.
+// otherThinDelta is a Runner that simulates another version of thin_delta, or its absence.
 type otherThinDelta struct {
 	lvm.Runner
 	version string
@@ -63,8 +63,8 @@ func (r *otherThinDelta) Run(ctx context.Context, c tool.Cmd) (tool.Result, erro
 	return tool.Result{Stdout: []byte(r.version + "\n")}, nil
 }
 
-func TestFaultyThinDelta(t *testing.T) {
-	l := newLuck(t)
+func TestFaultyThinDeltaIsRejected(t *testing.T) {
+	l := newFixture(t)
 	sys := t.TempDir()
 	must(t, os.MkdirAll(filepath.Join(sys, "module", "dm_snapshot"), 0o755))
 	for version, isRejected := range map[string]bool{
@@ -73,9 +73,9 @@ func TestFaultyThinDelta(t *testing.T) {
 	} {
 		m, tools := l.m, &otherThinDelta{l.m.Runner, version}
 		m.Runner = tools
-		p, err := lvm.Open(t.Context(), storage{m}.config(nil))
+		p, err := lvm.Open(t.Context(), storage{m}.poolConfig(nil))
 		must(t, err)
-		p.SetSys(sys)
+		p.SetSysfsRoot(sys)
 		info, err := p.Info(t.Context())
 		must(t, err)
 		err = p.Send(t.Context(), "r1", drivers.SendSpec{Snapshot: "s1"}, io.Discard)

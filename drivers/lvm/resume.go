@@ -12,21 +12,24 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// A stream has the blocks of a volume in their order. So how far it has come is one number, which the tag cairn.at of the half made volume has:
-// everything before it is on the disk. It is noted when a stream breaks off, and now and then before, for what nobody can note.
+// A stream contains a volume's blocks in ascending order, so a single offset describes its
+// progress. The tag cairn.at of the incomplete volume stores that offset, and all data before it is
+// durable. The tag is written when a stream is interrupted, and periodically in case the process
+// crashes.
 
-// noteEvery is how many bytes come between two notes.
-const noteEvery = 4 << 30
+// checkpointInterval is the number of bytes between two updates of the tag cairn.at.
+const checkpointInterval = 4 << 30
 
-// Partial is how far a stream has come that broke off, and from which base.
+// Partial returns the resume token and the snapshot ID of an interrupted stream. The token contains
+// the offset reached and the base.
 func (p *Pool) Partial(ctx context.Context, id cairn.ReplicaID) (token string, snap cairn.SnapshotID, err error) {
-	_, err = look(ctx, p.store, id, "partial", func(o *op) (struct{}, error) {
-		f, err := o.look()
+	_, err = inspect(ctx, p.store, id, "partial", func(o *op) (struct{}, error) {
+		f, err := o.findReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return struct{}{}, nil
 		}
 		for _, v := range append([]volume{f.head}, f.snapshots...) {
-			if v.tags["state"] == stateMaking && v.tags["at"] != "" {
+			if v.tags["state"] == stateCreating && v.tags["at"] != "" {
 				token, snap = v.tags["at"]+"+"+v.tags["base"], cairn.SnapshotID(v.tags["receiving"])
 			}
 		}
@@ -35,8 +38,9 @@ func (p *Pool) Partial(ctx context.Context, id cairn.ReplicaID) (token string, s
 	return token, snap, err
 }
 
-// resumed is where a stream is to go on. What came from another base is of no use, so then it begins anew.
-func resumed(spec drivers.SendSpec) (int64, error) {
+// resumeOffset returns the offset at which to resume sending. It is 0 if the partial data came from
+// a different base and is therefore useless.
+func resumeOffset(spec drivers.SendSpec) (int64, error) {
 	if spec.Resume == "" {
 		return 0, nil
 	}
@@ -44,23 +48,23 @@ func resumed(spec drivers.SendSpec) (int64, error) {
 	from, err := strconv.ParseInt(at, 10, 64)
 	switch {
 	case !ok || err != nil || from < 0:
-		return 0, fmt.Errorf("resume token %.40q: is none of this driver: %w", spec.Resume, cairn.ErrInvalid)
+		return 0, fmt.Errorf("resume token %.40q: was not issued by this driver: %w", spec.Resume, cairn.ErrInvalid)
 	case base != string(spec.Base):
 		return 0, nil
 	}
 	return from, nil
 }
 
-// goesOn reports whether the stream goes on where the half made volume ends.
-func (s *streamReader) goesOn(v volume) bool {
-	return s.From > 0 && v.tags["state"] == stateMaking && v.tags["at"] == strconv.FormatInt(s.From, 10) &&
+// isContinuationOf reports whether the stream resumes exactly where the incomplete volume ends.
+func (s *streamReader) isContinuationOf(v volume) bool {
+	return s.From > 0 && v.tags["state"] == stateCreating && v.tags["at"] == strconv.FormatInt(s.From, 10) &&
 		v.tags["receiving"] == string(s.Snapshot) && v.tags["base"] == string(s.Base)
 }
 
-// note writes down how far a stream has come, once that is on the disk.
-func (o *op) note(v *volume, f *os.File, s *streamReader, at int64) error {
-	if err := o.do("flush", f.Sync); err != nil {
+// saveProgress flushes the volume and then records the stream's offset in its tags.
+func (o *op) saveProgress(v *volume, f *os.File, s *streamReader, at int64) error {
+	if err := o.runStep("flush", f.Sync); err != nil {
 		return err
 	}
-	return o.retag(v, "at="+strconv.FormatInt(at, 10), "receiving="+string(s.Snapshot), "base="+string(s.Base))
+	return o.setTags(v, "at="+strconv.FormatInt(at, 10), "receiving="+string(s.Snapshot), "base="+string(s.Base))
 }

@@ -11,9 +11,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// A stream that broke off goes on where it did, also after a restart, and nothing comes twice.
-func TestReceiveGoesOn(t *testing.T) {
-	l := newLuck(t)
+// An interrupted stream resumes at the offset that it reached, without sending the earlier data
+// again.
+func TestReceiveResumesInterruptedStream(t *testing.T) {
+	l := newFixture(t)
 	const size = 32 << 20
 	object, err := l.p.Create(t.Context(), drivers.CreateSpec{ID: "v1", Epoch: 1, Size: size, Format: cairn.FormatBlock})
 	must(t, err)
@@ -38,8 +39,8 @@ func TestReceiveGoesOn(t *testing.T) {
 		must(t, errors.Join(err, disk.Close()))
 		_, err = l.p.CreateSnapshot(t.Context(), "v1", 1, snap)
 		must(t, err)
-		whole := stream(drivers.SendSpec{Snapshot: snap, Base: base})
-		if err := receive(snap, base, whole[:len(whole)*3/4]); !errors.Is(err, io.ErrUnexpectedEOF) {
+		full := stream(drivers.SendSpec{Snapshot: snap, Base: base})
+		if err := receive(snap, base, full[:len(full)*3/4]); !errors.Is(err, io.ErrUnexpectedEOF) {
 			t.Errorf("Receive of three quarters: %v", err)
 		}
 		token, partial, err := l.p.Partial(t.Context(), "r2")
@@ -47,10 +48,10 @@ func TestReceiveGoesOn(t *testing.T) {
 			t.Fatalf("Partial: %q, %s, %v; want %s", token, partial, err, snap)
 		}
 		rest := stream(drivers.SendSpec{Snapshot: snap, Base: base, Resume: token})
-		if len(rest) > len(whole)/2 {
-			t.Errorf("the rest of %d bytes has %d", len(whole), len(rest))
+		if len(rest) > len(full)/2 {
+			t.Errorf("the rest of %d bytes has %d", len(full), len(rest))
 		}
-		if other := stream(drivers.SendSpec{Snapshot: snap, Base: "s1", Resume: token}); len(other) < len(whole)/2 {
+		if other := stream(drivers.SendSpec{Snapshot: snap, Base: "s1", Resume: token}); len(other) < len(full)/2 {
 			t.Errorf("from another base only the rest was sent: %d bytes", len(other))
 		}
 		must(t, receive(snap, base, rest))
@@ -63,10 +64,10 @@ func TestReceiveGoesOn(t *testing.T) {
 		want, wantErr := os.ReadFile(object.Root)
 		got, gotErr := os.ReadFile(copied.Root)
 		if must(t, errors.Join(wantErr, gotErr)); !bytes.Equal(got, want) {
-			t.Errorf("%s is another one than was sent", snap)
+			t.Errorf("%s differs from the snapshot that was sent", snap)
 		}
 	}
 	if err := l.p.Send(t.Context(), "v1", drivers.SendSpec{Snapshot: "s2", Resume: "noise"}, io.Discard); !errors.Is(err, cairn.ErrInvalid) {
-		t.Errorf("Send with a token that is none: %v", err)
+		t.Errorf("Send with an invalid token: %v", err)
 	}
 }

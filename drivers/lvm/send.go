@@ -18,13 +18,14 @@ import (
 	"github.com/cairn-storage/cairn/drivers/calls"
 )
 
-// source finds the volumes of a stream and keeps them until release is called. Without a base, base is the snapshot itself: see delta.
-func (o *op) source(spec drivers.SendSpec) (snap, base volume, release func(), err error) {
-	snap, releaseSnap, err := o.claim(spec.Snapshot)
+// pinSendSnapshots finds the snapshot and the base of a stream, and prevents their deletion until
+// release is called. For a full stream, base is the snapshot itself; see diffVolumes.
+func (o *op) pinSendSnapshots(spec drivers.SendSpec) (snap, base volume, release func(), err error) {
+	snap, releaseSnap, err := o.pinSnapshot(spec.Snapshot)
 	if err != nil || spec.Base == "" {
 		return snap, snap, releaseSnap, err
 	}
-	base, releaseBase, err := o.claim(spec.Base)
+	base, releaseBase, err := o.pinSnapshot(spec.Base)
 	if err != nil {
 		releaseSnap()
 		return volume{}, volume{}, nil, fmt.Errorf("base: %w", err)
@@ -37,13 +38,13 @@ func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSp
 	return calls.Send(ctx, &p.calls, id, "send snapshot "+string(spec.Snapshot), w, func(w io.Writer) (err error) {
 		o := &op{store: p.store, ctx: ctx, id: id}
 		if spec.Exchange {
-			return o.sendAbroad(spec, w)
+			return o.sendArchive(spec, w)
 		}
-		from, err := resumed(spec)
+		from, err := resumeOffset(spec)
 		if err != nil {
 			return err
 		}
-		snap, base, release, err := o.source(spec)
+		snap, base, release, err := o.pinSendSnapshots(spec)
 		if err != nil {
 			return err
 		}
@@ -53,11 +54,11 @@ func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSp
 			return err
 		}
 		defer func() { err = errors.Join(err, done()) }()
-		spans, err := o.delta(base, snap)
+		spans, err := o.diffVolumes(base, snap)
 		if err != nil {
 			return err
 		}
-		size, err := snap.bytes()
+		size, err := snap.logicalSize()
 		if err != nil {
 			return err
 		}
@@ -69,19 +70,20 @@ func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSp
 			if part.start, part.end = max(part.start, from), min(part.end, int64(snap.Size)); part.start >= part.end {
 				continue
 			}
-			if err := o.sendSpan(s, once{f}, part); err != nil {
+			if err := o.sendSpan(s, uncachedReader{f}, part); err != nil {
 				return err
 			}
 		}
-		return s.end()
+		return s.writeEnd()
 	})
 }
 
-// once is a device that is read once, and takes no memory from what clients read again.
-type once struct{ device *os.File }
+// uncachedReader reads a device and drops the data from the page cache, so that a stream does not
+// evict data that clients read repeatedly.
+type uncachedReader struct{ device *os.File }
 
 // ReadAt implements io.ReaderAt.
-func (o once) ReadAt(data []byte, at int64) (int, error) {
+func (o uncachedReader) ReadAt(data []byte, at int64) (int, error) {
 	n, err := o.device.ReadAt(data, at)
 	if err != nil {
 		return n, err
@@ -90,41 +92,41 @@ func (o once) ReadAt(data []byte, at int64) (int, error) {
 }
 
 func (o *op) sendSpan(s *streamWriter, f io.ReaderAt, part span) error {
-	if part.gone {
-		return s.record(recordZeros, part.start, part.end-part.start, nil)
+	if part.isDiscarded {
+		return s.writeRecord(recordZeros, part.start, part.end-part.start, nil)
 	}
-	buffer := make([]byte, min(piece, part.end-part.start))
-	for at := part.start; at < part.end; at += piece {
+	buffer := make([]byte, min(maxRecordSize, part.end-part.start))
+	for at := part.start; at < part.end; at += maxRecordSize {
 		if err := o.ctx.Err(); err != nil {
 			return err
 		}
-		data := buffer[:min(piece, part.end-at)]
+		data := buffer[:min(maxRecordSize, part.end-at)]
 		if _, err := f.ReadAt(data, at); err != nil {
 			return err
 		}
-		if err := s.record(recordData, at, int64(len(data)), data); err != nil {
+		if err := s.writeRecord(recordData, at, int64(len(data)), data); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// SendSize asks the thin pool.
+// SendSize estimates the size of a stream from the thin pool's metadata.
 func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSpec) (int64, error) {
-	return look(ctx, p.store, id, "size of snapshot "+string(spec.Snapshot), func(o *op) (int64, error) {
-		snap, base, release, err := o.source(spec)
+	return inspect(ctx, p.store, id, "size of snapshot "+string(spec.Snapshot), func(o *op) (int64, error) {
+		snap, base, release, err := o.pinSendSnapshots(spec)
 		if err != nil {
 			return 0, err
 		}
 		defer release()
-		from, err := resumed(spec)
+		from, err := resumeOffset(spec)
 		if err != nil {
 			return 0, err
 		}
-		spans, err := o.delta(base, snap)
+		spans, err := o.diffVolumes(base, snap)
 		total := int64(len(streamMagic))
 		for _, part := range spans {
-			if !part.gone {
+			if !part.isDiscarded {
 				total += max(0, part.end-max(part.start, from))
 			}
 		}
@@ -132,34 +134,35 @@ func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.Se
 	})
 }
 
-// Changed asks the kernel how much was written to the device, if it is known since when: from when the snapshot was cut, or from when the
-// thin pool was asked. So a volume that nobody writes to costs one run of thin_delta after a start, and nothing from then on.
+// Changed returns the number of bytes changed since a snapshot. It uses the kernel's write counter
+// for the device if it has a baseline, taken when the snapshot was created or when thin_delta last
+// ran. So an idle volume costs one run of thin_delta after a restart, and none after that.
 func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.SnapshotID) (int64, error) {
-	return look(ctx, p.store, id, "changes since "+string(since), func(o *op) (int64, error) {
-		f, err := o.look()
+	return inspect(ctx, p.store, id, "changes since "+string(since), func(o *op) (int64, error) {
+		f, err := o.findReplica()
 		if err != nil {
 			return 0, err
 		}
-		snap, err := f.snapshot(since)
+		snap, err := f.findSnapshot(since)
 		if err != nil {
 			return 0, err
 		}
-		if !f.ready() || len(f.left) > 0 { // a revert that was cut off has yet to be finished
+		if !f.isReady() || len(f.leftovers) > 0 { // An interrupted revert must still be finished.
 			return 1, nil
 		}
-		if n, ok := o.written.since(id, snap.Name, f.head); ok && n > 0 {
+		if n, ok := o.writeTracker.changedSince(id, snap.Name, f.head); ok && n > 0 {
 			return n, nil
 		}
-		if err := o.flush(f.head); err != nil { // what is still in memory counts, too
+		if err := o.flushVolume(f.head); err != nil { // Writes that are still cached count too.
 			return 0, err
 		}
-		if n, ok := o.written.since(id, snap.Name, f.head); ok {
+		if n, ok := o.writeTracker.changedSince(id, snap.Name, f.head); ok {
 			return n, nil
 		}
-		now, known := o.written.of(f.head)
-		spans, err := o.delta(snap, f.head)
+		now, known := o.writeTracker.readCounter(f.head)
+		spans, err := o.diffVolumes(snap, f.head)
 		if err == nil {
-			spans, err = o.changes(snap, f.head, spans)
+			spans, err = o.ignoreSuperblockChange(snap, f.head, spans)
 		}
 		if err != nil {
 			return 0, err
@@ -169,71 +172,74 @@ func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.Snap
 			total += part.end - part.start
 		}
 		if known {
-			o.written.keep(id, mark{snapshot: snap.Name, at: now, before: total})
+			o.writeTracker.setBaseline(id, writeBaseline{snapshot: snap.Name, counter: now, changedBytes: total})
 		}
 		return total, nil
 	})
 }
 
-// written remembers of each replica how much was written to its device when it was last compared with a snapshot.
-type written struct {
-	sys string // where the kernel tells of its devices
+// writeTracker stores, for each replica, the device's write counter at the last comparison with a
+// snapshot.
+type writeTracker struct {
+	sys string // mount point of sysfs
 
-	mu    sync.Mutex
-	marks map[cairn.ReplicaID]mark
+	mu        sync.Mutex
+	baselines map[cairn.ReplicaID]writeBaseline
 }
 
-// mark is one such comparison: what the device had counted, and what differed before.
-type mark struct {
-	snapshot string
-	at       count
-	before   int64
+// writeBaseline records the write counter at a comparison with a snapshot, and how many bytes
+// differed at that time.
+type writeBaseline struct {
+	snapshot     string
+	counter      writeCounter
+	changedBytes int64
 }
 
-// count is how many bytes the kernel has written to a device, or discarded, since it made it.
-type count struct {
-	device uint64 // no two since the machine has started have the same
+// writeCounter is the number of bytes written to or discarded from a device since its activation.
+type writeCounter struct {
+	device uint64 // the kernel's diskseq, which is unique until the next boot
 	bytes  int64
 }
 
-// of returns the count of a volume's device, if the kernel has one.
-func (w *written) of(v volume) (count, bool) {
-	dir, ok := inSys(w.sys, v.Path)
+// readCounter returns the write counter of a volume's device, if the kernel maintains one.
+func (w *writeTracker) readCounter(v volume) (writeCounter, bool) {
+	dir, ok := sysfsDir(w.sys, v.Path)
 	if !ok {
-		return count{}, false
+		return writeCounter{}, false
 	}
-	var said [3]string
+	var contents [3]string
 	for i, name := range []string{"diskseq", "queue/iostats", "stat"} {
 		text, err := os.ReadFile(filepath.Join(dir, name))
 		if err != nil {
-			return count{}, false
+			return writeCounter{}, false
 		}
-		said[i] = strings.TrimSpace(string(text))
+		contents[i] = strings.TrimSpace(string(text))
 	}
-	device, err := strconv.ParseUint(said[0], 10, 64)
-	fields := strings.Fields(said[2]) // as in Documentation/block/stat.rst of Linux
-	if err != nil || said[1] != "1" || len(fields) < 15 {
-		return count{}, false
+	device, err := strconv.ParseUint(contents[0], 10, 64)
+	fields := strings.Fields(contents[2]) // See Documentation/block/stat.rst in Linux.
+	if err != nil || contents[1] != "1" || len(fields) < 15 {
+		return writeCounter{}, false
 	}
 	wrote, err := strconv.ParseInt(fields[6], 10, 64)
 	discarded, discardErr := strconv.ParseInt(fields[13], 10, 64)
-	return count{device, (wrote + discarded) * 512}, err == nil && discardErr == nil
+	return writeCounter{device, (wrote + discarded) * 512}, err == nil && discardErr == nil
 }
 
-// since returns what has changed since a snapshot, if it was compared with the same device.
-func (w *written) since(id cairn.ReplicaID, snapshot string, v volume) (int64, bool) {
-	now, known := w.of(v)
+// changedSince returns the bytes changed since a snapshot, and whether a baseline exists for that
+// snapshot and device.
+func (w *writeTracker) changedSince(id cairn.ReplicaID, snapshot string, v volume) (int64, bool) {
+	now, known := w.readCounter(v)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	then, ok := w.marks[id]
-	return then.before + now.bytes - then.at.bytes, known && ok && then.snapshot == snapshot && then.at.device == now.device
+	baseline, ok := w.baselines[id]
+	return baseline.changedBytes + now.bytes - baseline.counter.bytes, known && ok && baseline.snapshot == snapshot && baseline.counter.device == now.device
 }
 
-func (w *written) keep(id cairn.ReplicaID, m mark) {
+func (w *writeTracker) setBaseline(id cairn.ReplicaID, m writeBaseline) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.marks == nil {
-		w.marks = make(map[cairn.ReplicaID]mark)
+	if w.baselines == nil {
+		w.baselines = make(map[cairn.ReplicaID]writeBaseline)
 	}
-	w.marks[id] = m
+	w.baselines[id] = m
 }

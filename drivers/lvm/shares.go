@@ -14,7 +14,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Shares is an open thin pool of file shares: each replica is a thin volume with a file system, which is mounted below Config.Mounts.
+// Shares is an open thin pool of file shares: each replica is a thin volume with a file system,
+// which is mounted below Config.Mounts.
 type Shares struct{ *Pool }
 
 var (
@@ -25,168 +26,173 @@ var (
 	_ drivers.Measurer      = (*Shares)(nil)
 )
 
-// OpenShares is Open for a pool of file shares. A thin pool that has been one of volumes is cairn.ErrPrecondition, and the other way round.
+// OpenShares is like Open for a pool of file shares. A thin pool that has been used for block
+// volumes cannot be used for shares, and vice versa: the error is cairn.ErrPrecondition.
 func OpenShares(ctx context.Context, cfg Config) (*Shares, error) {
-	k, ok := kinds()[cfg.FileSystem]
+	k, ok := fsTypes()[cfg.FileSystem]
 	if !ok {
 		return nil, fmt.Errorf("file system %q: want one of %q: %w", cfg.FileSystem, FileSystems(), cairn.ErrInvalid)
 	}
 	if err := os.MkdirAll(cfg.Mounts, 0o700); err != nil {
 		return nil, fmt.Errorf("mount points: %w", err)
 	}
-	dir, err := filepath.EvalSymlinks(cfg.Mounts) // as the kernel lists it
+	dir, err := filepath.EvalSymlinks(cfg.Mounts) // The kernel lists mount points by their resolved paths.
 	if err != nil {
 		return nil, fmt.Errorf("mount points: %w", err)
 	}
-	p, err := openThin(ctx, cfg, &files{kind: k, dir: dir, filled: make(map[string]number)})
+	p, err := openThin(ctx, cfg, &shareMounts{fsType: k, dir: dir, grownTo: make(map[string]number)})
 	if err != nil {
 		return nil, err
 	}
 	return &Shares{p}, nil
 }
 
-// checkTools says what has to be installed before a share is placed here.
-func (o *op) checkTools() error {
+// checkFSTools returns an error with installation instructions if a tool for the file system is
+// missing.
+func (o *op) checkFSTools() error {
 	if o.files == nil {
 		return nil
 	}
-	for _, name := range o.files.kind.tools {
-		if _, err := o.run(tool.Cmd{Name: name, Args: []string{"-V"}}); errors.Is(err, cairn.ErrNotSupported) {
-			return fmt.Errorf("%w; run: apt-get install %s", err, o.files.kind.pkg)
+	for _, name := range o.files.fsType.tools {
+		if _, err := o.runTool(tool.Cmd{Name: name, Args: []string{"-V"}}); errors.Is(err, cairn.ErrNotSupported) {
+			return fmt.Errorf("%w; run: apt-get install %s", err, o.files.fsType.pkg)
 		}
 	}
 	return nil
 }
 
-// Info is that of the thin pool.
+// Info returns the thin pool's Info, adjusted for file shares.
 func (s *Shares) Info(ctx context.Context) (drivers.Info, error) {
 	info, err := s.Pool.Info(ctx)
 	info.Layout, info.Volumes, info.GrowsOnly, info.SameUUID = drivers.LayoutFileSystem, false, true, true
 	return info, err
 }
 
-// errAside: the file system is not mounted as its mark wants it, which is for a call to change that has the replica for itself.
-var errAside = errors.New("is not mounted")
+// errNeedsMount means that the mount does not match the replica's tags. Fixing that requires the
+// replica's lock.
+var errNeedsMount = errors.New("is not mounted")
 
-// Stat looks at one replica, and mounts it if it is ready and is not mounted, as after a restart of the machine. It also finishes what a call
-// that was cut off has left of a seal or an extension.
+// Stat returns the state of one replica. It mounts a complete replica that is not mounted, for
+// example after a reboot. It also finishes an interrupted seal or resize.
 func (s *Shares) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
-	object, err := look(ctx, s.store, id, "stat", func(o *op) (drivers.Object, error) {
-		f, err := o.look()
+	object, err := inspect(ctx, s.store, id, "stat", func(o *op) (drivers.Object, error) {
+		f, err := o.findReplica()
 		if err != nil {
 			return drivers.Object{}, err
 		}
-		if f.ready() && !o.inPlace(f.head) {
-			return drivers.Object{}, errAside
+		if f.isReady() && !o.isMountUpToDate(f.head) {
+			return drivers.Object{}, errNeedsMount
 		}
-		return o.object(f)
+		return o.replicaToObject(f)
 	})
-	if !errors.Is(err, errAside) {
+	if !errors.Is(err, errNeedsMount) {
 		return object, err
 	}
-	return call(ctx, s.store, id, "mount", func(o *op) (drivers.Object, error) {
-		f, err := o.look()
+	return mutateWithResult(ctx, s.store, id, "mount", func(o *op) (drivers.Object, error) {
+		f, err := o.findReplica()
 		if err != nil {
 			return drivers.Object{}, err
 		}
-		return o.served(f)
+		return o.activateAndStat(f)
 	})
 }
 
-// Usage is what the file system says is used.
+// Usage returns the used space that the file system reports.
 func (s *Shares) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
 	if _, err := s.Stat(ctx, id); err != nil {
 		return 0, err
 	}
-	return look(ctx, s.store, id, "usage", func(o *op) (int64, error) {
-		f, err := o.look()
+	return inspect(ctx, s.store, id, "usage", func(o *op) (int64, error) {
+		f, err := o.findReplica()
 		if err != nil {
 			return 0, err
 		}
-		if err := o.flush(f.head); err != nil { // only then it knows where everything goes
+		if err := o.flushVolume(f.head); err != nil { // The figure is accurate only after all blocks are allocated.
 			return 0, err
 		}
 		var fs unix.Statfs_t
-		err = unix.Statfs(o.root(f.head), &fs)
+		err = unix.Statfs(o.exportRoot(f.head), &fs)
 		return int64(fs.Blocks-fs.Bfree) * fs.Bsize, err
 	})
 }
 
-// What the tag cairn.sealed says. A replica without it can be written to.
+// Values of the tag cairn.sealed. A replica without the tag is writable.
 const (
-	// sealed: the journal is empty, so the volume is whole as it is, and nothing writes to it.
+	// sealed means that nothing writes to the volume and its journal is empty, so it is consistent.
 	sealed = "yes"
-	// sealing: nobody can write any more, and somebody still has files open. The journal may not be empty.
+	// sealing means that writes fail, but some files are still open. The journal may not be empty.
 	sealing = "open"
 )
 
-// Seal makes the file system read-only. Where somebody has files open for writing, which keeps the kernel from that, it writes down what it
-// has and shuts the file system down: then every write fails, and it is mounted again when the files are closed.
+// Seal remounts the file system read-only. If files that are open for writing prevent that, Seal
+// flushes the file system and shuts it down. All writes then fail, and the file system is mounted
+// again once the files are closed.
 func (s *Shares) Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return change(ctx, s.store, id, "seal", func(o *op) error {
-		f, err := o.look()
+	return mutate(ctx, s.store, id, "seal", func(o *op) error {
+		f, err := o.findReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if err := o.admit(&f, epoch); err != nil || !f.ready() {
+		if err := o.admitEpoch(&f, epoch); err != nil || !f.isReady() {
 			return err
 		}
-		if err := o.attach(&f.head); err != nil || f.head.tags["sealed"] != "" {
+		if err := o.ensureMounted(&f.head); err != nil || f.head.tags["sealed"] != "" {
 			return err
 		}
-		err = o.do("remount "+o.root(f.head)+" read-only", func() error {
-			return unix.Mount("", o.root(f.head), "", unix.MS_REMOUNT|unix.MS_RDONLY|mountFlags, "")
+		err = o.runStep("remount "+o.exportRoot(f.head)+" read-only", func() error {
+			return unix.Mount("", o.exportRoot(f.head), "", unix.MS_REMOUNT|unix.MS_RDONLY|mountFlags, "")
 		})
 		if err == nil {
-			return o.retag(&f.head, "sealed="+sealed)
+			return o.setTags(&f.head, "sealed="+sealed)
 		}
 		if !errors.Is(err, unix.EBUSY) {
 			return err
 		}
-		if err := o.retag(&f.head, "sealed="+sealing); err != nil {
+		if err := o.setTags(&f.head, "sealed="+sealing); err != nil {
 			return err
 		}
-		return o.do("shut down "+o.root(f.head), func() error { return shutDown(o.root(f.head)) })
+		return o.runStep("shut down "+o.exportRoot(f.head), func() error { return shutDownFS(o.exportRoot(f.head)) })
 	})
 }
 
 // Unseal mounts the file system for writing.
 func (s *Shares) Unseal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return change(ctx, s.store, id, "unseal", func(o *op) error {
-		f, err := o.lookReady(epoch)
+	return mutate(ctx, s.store, id, "unseal", func(o *op) error {
+		f, err := o.findReadyReplica(epoch)
 		if err != nil {
 			return err
 		}
 		if f.head.tags["sealed"] == sealing {
-			if err := o.unmount(f.head); err != nil {
+			if err := o.unmountVolume(f.head); err != nil {
 				return err
 			}
 		}
-		if err := o.retag(&f.head, "sealed="); err != nil {
+		if err := o.setTags(&f.head, "sealed="); err != nil {
 			return err
 		}
-		return o.attach(&f.head)
+		return o.ensureMounted(&f.head)
 	})
 }
 
-// Survey lists the thin volumes of others, and says which of them hold no file system that a share can have.
+// Survey lists the unmanaged volumes, and reports those without a supported file system as unfit.
 func (s *Shares) Survey(ctx context.Context, after string, limit int) ([]drivers.Foreign, bool, error) {
 	found, more, err := s.Pool.Survey(ctx, after, limit)
 	if err != nil {
 		return nil, false, err
 	}
-	_, err = look(ctx, s.store, "", "survey", func(o *op) (struct{}, error) {
-		all, err := o.list()
+	_, err = inspect(ctx, s.store, "", "survey", func(o *op) (struct{}, error) {
+		all, err := o.listVolumes()
 		for i := range found {
-			v := all.named(found[i].Name)
+			v := all.findVolume(found[i].Name)
 			if v == nil || found[i].Unfit != "" {
 				continue
 			}
-			if _, _, err := kindOf(v.Path); errors.Is(err, errNoKind) { // one without a device is not read for this
-				found[i].Unfit = errNoKind.Error()
+			// An inactive volume is not activated for this check.
+			if _, _, err := detectFS(v.Path); errors.Is(err, errUnknownFS) {
+				found[i].Unfit = errUnknownFS.Error()
 			}
 		}
 		return struct{}{}, err

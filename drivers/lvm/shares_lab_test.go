@@ -25,19 +25,19 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// shares is a thin pool of file shares, for package drivertest.
-type shares struct {
+// shareStorage implements drivertest.Storage for a thin pool of file shares.
+type shareStorage struct {
 	storage
-	kind, dir string // of their file systems, and where they are mounted
+	kind, dir string // file system type, and parent directory of the mount points
 }
 
-func labShares(t *testing.T, kind string) shares {
-	return shares{storage{labSized(t, 1300<<20, "1200m")}, kind, t.TempDir()}
+func newLabShareStorage(t *testing.T, kind string) shareStorage {
+	return shareStorage{storage{newLabMachineWithSize(t, 1300<<20, "1200m")}, kind, t.TempDir()}
 }
 
-// Open looks at every replica, as an actor does when its node starts.
-func (s shares) Open(ctx context.Context, step drivertest.Step) (drivers.Pool, error) {
-	cfg := s.config(step)
+// Open opens the pool and stats every replica, as the actors do when a node starts.
+func (s shareStorage) Open(ctx context.Context, step drivertest.Step) (drivers.Pool, error) {
+	cfg := s.poolConfig(step)
 	cfg.FileSystem, cfg.Mounts = s.kind, s.dir
 	p, err := lvm.OpenShares(ctx, cfg)
 	if err != nil {
@@ -55,22 +55,22 @@ func (s shares) Open(ctx context.Context, step drivertest.Step) (drivers.Pool, e
 	return p, nil
 }
 
-func (s shares) Close(p drivers.Pool) error { return p.(*lvm.Shares).Close() }
+func (s shareStorage) Close(p drivers.Pool) error { return p.(*lvm.Shares).Close() }
 
-func (s shares) tool(name string, args ...string) error {
+func (s shareStorage) runCommand(name string, args ...string) error {
 	_, err := s.Run(context.Background(), tool.Cmd{Name: name, Args: args})
 	return err
 }
 
-func (s shares) Plant(name string) (string, error) {
+func (s shareStorage) Plant(name string) (string, error) {
 	device, err := s.storage.Plant(name)
 	if err != nil {
 		return "", err
 	}
-	return filepath.Join(s.dir, name), s.tool("mkfs."+s.kind, "-q", device)
+	return filepath.Join(s.dir, name), s.runCommand("mkfs."+s.kind, "-q", device)
 }
 
-func (s shares) Survey(objects []drivers.Object) (foreign map[string]string, debris []string, err error) {
+func (s shareStorage) Survey(objects []drivers.Object) (foreign map[string]string, debris []string, err error) {
 	foreign, debris, err = s.storage.Survey(objects)
 	for name, device := range foreign {
 		foreign[name] = filepath.Join(s.dir, filepath.Base(device))
@@ -78,129 +78,133 @@ func (s shares) Survey(objects []drivers.Object) (foreign map[string]string, deb
 	return foreign, debris, err
 }
 
-// clean unmounts everything first.
-func (s shares) clean() error {
+// unmountAndReset unmounts all shares and then resets the pool.
+func (s shareStorage) unmountAndReset() error {
 	all, err := mounts.Read(mounts.Own)
 	if err != nil {
 		return err
 	}
 	for point := range all {
 		if strings.HasPrefix(point, s.dir+"/") {
-			err = errors.Join(err, s.tool("umount", point))
+			err = errors.Join(err, s.runCommand("umount", point))
 		}
 	}
-	return errors.Join(err, s.machine.clean())
+	return errors.Join(err, s.machine.resetPool())
 }
 
-// trees mounts what is not mounted, such as a snapshot that nobody reads, for as long as it looks at it.
-type trees struct {
+// shareData implements drivertest.Data. It temporarily mounts volumes that are not mounted, such as
+// unused snapshots.
+type shareData struct {
 	drivertest.Tree
-	on shares
+	storage shareStorage
 }
 
-func (d trees) within(root, how string, use func() error) error {
+func (d shareData) withMounted(root, options string, use func() error) error {
 	all, err := mounts.Read(mounts.Own)
 	if _, there := all[root]; err != nil || there {
 		return errors.Join(err, use())
 	}
 	name := filepath.Base(root)
-	at := d.on.group + "/" + name
-	if _, err := d.on.run("lvchange", "-a", "y", "-K", at); err != nil {
+	at := d.storage.group + "/" + name
+	if _, err := d.storage.runLVM("lvchange", "-a", "y", "-K", at); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(root, 0o700); err != nil {
 		return err
 	}
-	if err := d.on.tool("mount", "-t", d.on.kind, "-o", how, "/dev/"+at, root); err != nil {
+	if err := d.storage.runCommand("mount", "-t", d.storage.kind, "-o", options, "/dev/"+at, root); err != nil {
 		return err
 	}
-	err = errors.Join(use(), d.on.tool("umount", root))
+	err = errors.Join(use(), d.storage.runCommand("umount", root))
 	if strings.Contains(name, "+") {
-		_, closeErr := d.on.run("lvchange", "-a", "n", at)
+		_, closeErr := d.storage.runLVM("lvchange", "-a", "n", at)
 		err = errors.Join(err, closeErr)
 	}
 	return err
 }
 
-func (d trees) Fill(root, seed string) error {
-	how := map[string]string{"xfs": "nouuid", "ext4": "rw"}[d.on.kind]
-	return d.within(root, how, func() error { return d.Tree.Fill(root, seed) })
+func (d shareData) Fill(root, seed string) error {
+	options := map[string]string{"xfs": "nouuid", "ext4": "rw"}[d.storage.kind]
+	return d.withMounted(root, options, func() error { return d.Tree.Fill(root, seed) })
 }
 
-func (d trees) Fingerprint(root string) (print string, err error) {
-	how := map[string]string{"xfs": "ro,nouuid,norecovery", "ext4": "ro,noload"}[d.on.kind]
-	err = d.within(root, how, func() error {
+func (d shareData) Fingerprint(root string) (print string, err error) {
+	options := map[string]string{"xfs": "ro,nouuid,norecovery", "ext4": "ro,noload"}[d.storage.kind]
+	err = d.withMounted(root, options, func() error {
 		print, err = d.Tree.Fingerprint(root)
 		return err
 	})
 	return print, err
 }
 
-func (s shares) harness() drivertest.Harness {
+func (s shareStorage) newHarness() drivertest.Harness {
 	return drivertest.Harness{
 		New: func(t *testing.T) (drivertest.Storage, func()) {
 			return s, func() {
-				if err := s.clean(); err != nil {
+				if err := s.unmountAndReset(); err != nil {
 					t.Error(err)
 				}
 			}
 		},
-		Data: drivertest.Ordinary(trees{drivertest.Tree{Except: "lost+found"}, s}), Patience: s.patience, Every: s.every,
+		Data: drivertest.Ordinary(shareData{drivertest.Tree{Except: "lost+found"}, s}), Patience: s.patience, Every: s.every,
 	}
 }
 
-// TestLabSharesCrash tries a few crash points of some operations.
+// TestLabSharesCrash tests a sample of the crash points of some operations.
 func TestLabSharesCrash(t *testing.T) {
 	for _, kind := range []string{"xfs", "ext4"} {
 		t.Run(kind, func(t *testing.T) {
-			s := labShares(t, kind)
+			s := newLabShareStorage(t, kind)
 			s.every = 960
-			drivertest.CrashSweep(t, s.harness())
+			drivertest.CrashSweep(t, s.newHarness())
 		})
 	}
 }
 
-// TestLabShares tries what needs most of the kernel. TestLabSharesSweep tries every clause.
+// TestLabShares runs the conformance clauses that depend most on the kernel. TestLabSharesSweep
+// runs every clause.
 func TestLabShares(t *testing.T) {
 	for _, kind := range []string{"xfs", "ext4"} {
 		t.Run(kind, func(t *testing.T) {
-			h := labShares(t, kind).harness()
+			h := newLabShareStorage(t, kind).newHarness()
 			h.Clauses = []string{"send: what is sent is what is received", "send: changed", "seal", "resize"}
 			drivertest.Conformance(t, h)
 		})
 	}
 }
 
-// TestLabSharesSweep takes many minutes of emulation, so only a sweep of the lab runs it.
+// TestLabSharesSweep runs every conformance clause. It takes many minutes under emulation, so it
+// runs only in a full lab sweep.
 func TestLabSharesSweep(t *testing.T) {
 	if drivertest.Every(t, 2) > 1 {
 		t.Skip("runs with CAIRN_SWEEP_EVERY=1")
 	}
 	for _, kind := range []string{"xfs", "ext4"} {
-		t.Run(kind, func(t *testing.T) { drivertest.Conformance(t, labShares(t, kind).harness()) })
+		t.Run(kind, func(t *testing.T) { drivertest.Conformance(t, newLabShareStorage(t, kind).newHarness()) })
 	}
 }
 
-// wherever is Data of shares, and of directories that need not be mounted.
-type wherever struct{ trees }
+// mixedShareData is test data for both LVM shares and plain directories, which need no mount.
+type mixedShareData struct{ shareData }
 
-func (w wherever) Fill(root, seed string) error {
-	if strings.HasPrefix(root, w.on.dir+"/") {
-		return w.trees.Fill(root, seed)
+func (w mixedShareData) Fill(root, seed string) error {
+	if strings.HasPrefix(root, w.storage.dir+"/") {
+		return w.shareData.Fill(root, seed)
 	}
 	return w.Tree.Fill(root, seed)
 }
 
-func (w wherever) Fingerprint(root string) (string, error) {
-	if strings.HasPrefix(root, w.on.dir+"/") {
-		return w.trees.Fingerprint(root)
+func (w mixedShareData) Fingerprint(root string) (string, error) {
+	if strings.HasPrefix(root, w.storage.dir+"/") {
+		return w.shareData.Fingerprint(root)
 	}
 	return w.Tree.Fingerprint(root)
 }
 
-// TestLabExchangeReadsChanges: of a large file that is as in the base nothing is read, or clients would wait too long when a share leaves.
+// TestLabExchangeReadsChanges checks that a large file that is unchanged since the base is not
+// read. Otherwise clients would wait too long when a share moves to another pool.
 func TestLabExchangeReadsChanges(t *testing.T) {
-	s := labShares(t, "xfs")
+	s := newLabShareStorage(t, "xfs")
 	p, err := s.Open(t.Context(), nil)
 	must(t, err)
 	object, err := p.Create(t.Context(), drivers.CreateSpec{ID: "r1", Epoch: 1, Size: 512 << 20, Format: cairn.FormatFiles})
@@ -208,7 +212,9 @@ func TestLabExchangeReadsChanges(t *testing.T) {
 	const size = 64 << 20
 	must(t, os.WriteFile(filepath.Join(object.Root, "large"), bytes.Repeat([]byte("x"), size), 0o600))
 	written, snap := time.Now(), cairn.SnapshotID("")
-	for i := 0; time.Since(written) < 3*time.Second || i < 2; i++ { // a file that was changed just before the base was cut is read
+	// A file that changed just before the base was taken is always read, so wait until it is old
+	// enough.
+	for i := 0; time.Since(written) < 3*time.Second || i < 2; i++ {
 		snap = cairn.SnapshotID(fmt.Sprint("s", i))
 		_, err := p.(*lvm.Shares).CreateSnapshot(t.Context(), "r1", 1, snap)
 		must(t, err)
@@ -219,12 +225,12 @@ func TestLabExchangeReadsChanges(t *testing.T) {
 	before := bytesRead(t)
 	must(t, p.(*lvm.Shares).Send(t.Context(), "r1", drivers.SendSpec{Snapshot: "last", Base: snap, Version: archive.Version, Exchange: true}, io.Discard))
 	if read := bytesRead(t) - before; read > size/4 {
-		t.Errorf("%d bytes were read for a change of 3, beside a file of %d that is as before", read, size)
+		t.Errorf("%d bytes were read for a change of 3 bytes, next to an unchanged file of %d", read, size)
 	}
-	must(t, errors.Join(s.Close(p), s.clean()))
+	must(t, errors.Join(s.Close(p), s.unmountAndReset()))
 }
 
-// bytesRead is how much this process has read, from memory too.
+// bytesRead returns the number of bytes that this process has read, including from the page cache.
 func bytesRead(t *testing.T) (n int64) {
 	data, err := os.ReadFile("/proc/self/io")
 	must(t, err)
@@ -233,19 +239,19 @@ func bytesRead(t *testing.T) (n int64) {
 	return n
 }
 
-// TestLabExchange has shares go to a directory and back.
+// TestLabExchange replicates shares to a dir pool and back.
 func TestLabExchange(t *testing.T) {
 	for _, kind := range []string{"xfs", "ext4"} {
 		t.Run(kind, func(t *testing.T) {
 			other, err := dir.Open(t.Context(), dir.Config{Path: t.TempDir(), PoolID: "node-2/dir", Logger: slog.New(slog.DiscardHandler)})
 			must(t, err)
-			s := labShares(t, kind)
+			s := newLabShareStorage(t, kind)
 			p, err := s.Open(t.Context(), nil)
 			must(t, err)
-			shares, files := p.(*lvm.Shares), drivertest.Ordinary(wherever{trees{drivertest.Tree{Except: "lost+found"}, s}})
+			shares, files := p.(*lvm.Shares), drivertest.Ordinary(mixedShareData{shareData{drivertest.Tree{Except: "lost+found"}, s}})
 			drivertest.Exchange(t, files, shares, other, "a")
 			drivertest.Exchange(t, files, other, shares, "b")
-			must(t, errors.Join(s.Close(p), s.clean(), other.Close()))
+			must(t, errors.Join(s.Close(p), s.unmountAndReset(), other.Close()))
 		})
 	}
 }

@@ -10,24 +10,25 @@ import (
 	"github.com/cairn-storage/cairn/drivers/lvm"
 )
 
-// TestPoolsStayApart: a thin pool that has been used in one way is refused in the other, and takes nothing of the other format.
-func TestPoolsStayApart(t *testing.T) {
+// TestPoolFormatIsFixed checks that a thin pool used for volumes cannot be opened for file shares
+// or vice versa, and that it rejects replicas of the other format.
+func TestPoolFormatIsFixed(t *testing.T) {
 	for _, test := range []struct {
 		name          string
-		first, second string // file systems; "" for volumes
+		first, second string // file system for each open; "" opens a pool of volumes
 		want          error
-		says          string
+		wantText      string
 	}{
 		{"file shares after volumes", "", "xfs", cairn.ErrPrecondition, "has been used for volumes"},
 		{"volumes after file shares", "ext4", "", cairn.ErrPrecondition, "has been used for file shares"},
 		{"another file system for new shares", "ext4", "xfs", nil, ""},
-		{"a file system that is none of ours", "", "btrfs", cairn.ErrInvalid, `"btrfs": want one of ["ext4" "xfs"]`},
+		{"an unsupported file system", "", "btrfs", cairn.ErrInvalid, `"btrfs": want one of ["ext4" "xfs"]`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			m, _, remove := simulate(t, 60*gib)
+			m, _, remove := newSimMachine(t, 60*gib)
 			defer remove()
 			open := func(kind string) (drivers.Pool, error) {
-				cfg := storage{m}.config(nil)
+				cfg := storage{m}.poolConfig(nil)
 				cfg.FileSystem, cfg.Mounts = kind, t.TempDir()
 				if kind == "" {
 					return lvm.Open(t.Context(), cfg)
@@ -41,8 +42,8 @@ func TestPoolsStayApart(t *testing.T) {
 				t.Errorf("Create of format %s: %v; want cairn.ErrNotSupported", other, err)
 			}
 			_, err = open(test.second)
-			if !errors.Is(err, test.want) || err != nil && !strings.Contains(err.Error(), test.says) {
-				t.Errorf("opened again: %v; want %v that says %s", err, test.want, test.says)
+			if !errors.Is(err, test.want) || err != nil && !strings.Contains(err.Error(), test.wantText) {
+				t.Errorf("opened again: %v; want %v that says %s", err, test.want, test.wantText)
 			}
 		})
 	}

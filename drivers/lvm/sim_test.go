@@ -12,9 +12,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/lvmsim"
 )
 
-// simulate makes a machine whose tools are those of package lvmsim, in memory if this one lets us: what is durable is not what a simulator
-// can tell. size is that of the thin pool; with 0 there is none.
-func simulate(t *testing.T, size int64) (m machine, dir string, remove func()) {
+// newSimMachine creates a machine whose tools are simulated by package lvmsim. Its files are in
+// memory if possible, because a simulator cannot test durability anyway. size is the size of the
+// thin pool, or 0 for no thin pool.
+func newSimMachine(t *testing.T, size int64) (m machine, dir string, remove func()) {
 	base := ""
 	if shared := "/dev/shm"; unix.Access(shared, unix.W_OK) == nil {
 		base = shared
@@ -40,17 +41,17 @@ func simulate(t *testing.T, size int64) (m machine, dir string, remove func()) {
 	}
 }
 
-// simHarness gives every test a machine of its own.
-func simHarness() drivertest.Harness {
-	var machines sync.Map // by directory
+// newSimHarness returns a harness that gives every test its own simulated machine.
+func newSimHarness() drivertest.Harness {
+	var machines sync.Map // keyed by the machine's directory
 	return drivertest.Harness{
 		New: func(t *testing.T) (drivertest.Storage, func()) {
-			m, dir, remove := simulate(t, 60*gib)
+			m, dir, remove := newSimMachine(t, 60*gib)
 			machines.Store(dir, m)
 			return storage{m}, func() { machines.Delete(dir); remove() }
 		},
 		Every: 12,
-		Data: data{on: func(root string) (m machine) {
+		Data: volumeData{machineFor: func(root string) (m machine) {
 			machines.Range(func(dir, on any) bool {
 				if strings.HasPrefix(root, dir.(string)+"/") {
 					m = on.(machine)
@@ -62,6 +63,6 @@ func simHarness() drivertest.Harness {
 	}
 }
 
-func TestConformance(t *testing.T) { drivertest.Conformance(t, simHarness()) }
+func TestConformance(t *testing.T) { drivertest.Conformance(t, newSimHarness()) }
 
-func TestCrashSweep(t *testing.T) { drivertest.CrashSweep(t, simHarness()) }
+func TestCrashSweep(t *testing.T) { drivertest.CrashSweep(t, newSimHarness()) }

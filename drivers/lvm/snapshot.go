@@ -15,89 +15,94 @@ import (
 	"github.com/cairn-storage/cairn/drivers/calls"
 )
 
-// CreateSnapshot cuts a point in time, which has what was written before.
+// CreateSnapshot takes a snapshot that contains all earlier writes.
 func (p *store) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
-	return call(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
+	return mutateWithResult(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return drivers.SnapshotObject{}, err
 		}
-		f, err := o.lookReady(epoch)
+		f, err := o.findReadyReplica(epoch)
 		if err != nil {
 			return drivers.SnapshotObject{}, err
 		}
-		v, err := f.snapshot(snap)
-		if err != nil && v.Name != "" { // half made, by a call or a stream
-			if err = o.discard(v); err == nil {
+		v, err := f.findSnapshot(snap)
+		if err != nil && v.Name != "" { // An earlier call or stream left the snapshot incomplete.
+			if err = o.removeOrUnmanage(v); err == nil {
 				err = cairn.ErrNotFound
 			}
 		}
 		if errors.Is(err, cairn.ErrNotFound) {
-			if err = o.cut(f, snap, "cut="+strconv.FormatInt(time.Now().Unix(), 10)); err == nil {
-				f, err = o.look()
+			if err = o.takeSnapshot(f, snap, "cut="+strconv.FormatInt(time.Now().Unix(), 10)); err == nil {
+				f, err = o.findReplica()
 			}
 			if err == nil {
-				v, err = f.snapshot(snap)
+				v, err = f.findSnapshot(snap)
 			}
 		}
 		if err != nil {
 			return drivers.SnapshotObject{}, err
 		}
-		return drivers.SnapshotObject{ID: snap, Ready: true, Root: o.root(v), Order: v.order()}, nil
+		return drivers.SnapshotObject{ID: snap, Ready: true, Root: o.exportRoot(v), Order: v.creationOrder()}, nil
 	})
 }
 
-// cut cuts a snapshot. It gets no device: see OpenSnapshot. The time in the tag cairn.cut is one before which every change is in it; a snapshot of what
-// another node has written has none, for its clock may be another one.
-func (o *op) cut(f found, snap cairn.SnapshotID, more ...string) error {
-	size, err := f.head.bytes()
+// takeSnapshot creates an inactive snapshot; see OpenSnapshot. If the caller passes a cairn.cut
+// tag, the snapshot contains all changes made before that time. Snapshots of data from another node
+// have no such tag, because that node's clock may differ.
+func (o *op) takeSnapshot(f replicaVolumes, snap cairn.SnapshotID, extraTags ...string) error {
+	size, err := f.head.logicalSize()
 	if err != nil {
 		return err
 	}
-	if f.ready() { // LVM freezes what is mounted while it cuts; of anything else the journal may not be empty
-		if err := o.attach(&f.head); err != nil {
+	// LVM freezes a mounted file system during a snapshot. An unmounted one may have a non-empty
+	// journal, so mount it first.
+	if f.isReady() {
+		if err := o.ensureMounted(&f.head); err != nil {
 			return err
 		}
 	}
-	if err := o.flush(f.head); err != nil { // which would hold up writers for longer while the snapshot is cut
+	// Flush first, so that writers are blocked for less time during the snapshot.
+	if err := o.flushVolume(f.head); err != nil {
 		return err
 	}
 	if o.isThick() {
-		return o.cutThick(f, snap, size)
+		return o.takeThickSnapshot(f, snap, size)
 	}
-	before, known := o.written.of(f.head)
-	v := made(o.snapshotName(snap), size, f.head)
-	args := append([]string{"-y", "-s", "-k", "y", "-p", "r", "-n", v.Name}, o.snapshotMarks(snap, size, more...)...)
-	if err := o.change("lvcreate", append(args, o.path(f.head.Name))...); err != nil {
+	before, known := o.writeTracker.readCounter(f.head)
+	v := newIncompleteVolume(o.snapshotName(snap), size, f.head)
+	args := append([]string{"-y", "-s", "-k", "y", "-p", "r", "-n", v.Name}, o.snapshotTagArgs(snap, size, extraTags...)...)
+	if err := o.runLVM("lvcreate", append(args, o.lvPath(f.head.Name))...); err != nil {
 		return err
 	}
-	if known && o.files == nil { // freezing a file system writes to it
-		o.written.keep(o.id, mark{snapshot: v.Name, at: before})
+	if known && o.files == nil { // Freezing a file system writes to it, so shares get no baseline.
+		o.writeTracker.setBaseline(o.id, writeBaseline{snapshot: v.Name, counter: before})
 	}
-	return o.finish(v)
+	return o.markComplete(v)
 }
 
-// snapshotMarks is marks for a snapshot.
-func (o *op) snapshotMarks(snap cairn.SnapshotID, size int64, more ...string) []string {
-	return tags(append([]string{"state=" + stateMaking, "of=" + string(o.id), "snapshot=" + string(snap), "size=" + strconv.FormatInt(size, 10)}, more...)...)
+// snapshotTagArgs returns the lvcreate arguments that tag a new, incomplete snapshot.
+func (o *op) snapshotTagArgs(snap cairn.SnapshotID, size int64, extraTags ...string) []string {
+	return addTagArgs(append([]string{"state=" + stateCreating, "of=" + string(o.id), "snapshot=" + string(snap), "size=" + strconv.FormatInt(size, 10)}, extraTags...)...)
 }
 
-// DeleteSnapshot removes one snapshot. Clones do not depend on it: the thin pool counts who has a block.
+// DeleteSnapshot removes one snapshot. Clones do not depend on it, because the thin pool counts the
+// references to each block.
 func (p *store) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return change(ctx, p, id, "delete snapshot", func(o *op) error {
+	return mutate(ctx, p, id, "delete snapshot", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return err
 		}
-		f, err := o.look()
+		f, err := o.findReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if err := o.admit(&f, epoch); err != nil {
+		if err := o.admitEpoch(&f, epoch); err != nil {
 			return err
 		}
-		v, err := f.snapshot(snap)
+		v, err := f.findSnapshot(snap)
 		if v.Name == "" {
 			if errors.Is(err, cairn.ErrNotFound) {
 				return nil
@@ -109,61 +114,63 @@ func (p *store) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch ui
 			return err
 		}
 		defer release()
-		if err := o.discard(v); err != nil || len(f.aside) == 0 {
+		if err := o.removeOrUnmanage(v); err != nil || len(f.retired) == 0 {
 			return err
 		}
-		if f, err = o.look(); err != nil {
+		if f, err = o.findReplica(); err != nil {
 			return err
 		}
-		return o.settle(&f) // it may have been the last that a volume was kept for
+		return o.cleanUpLeftovers(&f) // The snapshot may have been the last one of a retired volume.
 	})
 }
 
-// Revert makes a volume of the snapshot, which takes the place of the replica's in the moment in which it is whole.
+// Revert creates a new volume from the snapshot. The new volume replaces the replica's volume as
+// soon as it is complete.
 func (p *store) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return change(ctx, p, id, "revert", func(o *op) error {
-		f, err := o.lookReady(epoch)
+	return mutate(ctx, p, id, "revert", func(o *op) error {
+		f, err := o.findReadyReplica(epoch)
 		if err != nil {
 			return err
 		}
-		from, err := f.snapshot(snap)
+		from, err := f.findSnapshot(snap)
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(o.unmount(f.head), checkIdle(f.head)); err != nil {
+		if err := errors.Join(o.unmountVolume(f.head), checkIdle(f.head)); err != nil {
 			return err
 		}
-		turn, err := f.head.number("turn")
+		turn, err := f.head.numericTag("turn")
 		if err != nil {
 			return err
 		}
-		size, err := f.head.bytes()
+		size, err := f.head.logicalSize()
 		if err != nil {
 			return err
 		}
-		then, err := from.bytes()
+		snapSize, err := from.logicalSize()
 		if err != nil {
 			return err
 		}
-		spec := drivers.CreateSpec{ID: id, Epoch: epoch, Size: max(size, then), Label: f.head.tags["label"]}
-		more := []string{"turn=" + strconv.FormatUint(turn+1, 10), "reverted=" + string(snap), "source=" + f.head.tags["source"], "adopted=" + f.head.tags["adopted"], "clear=" + f.head.tags["clear"]}
+		spec := drivers.CreateSpec{ID: id, Epoch: epoch, Size: max(size, snapSize), Label: f.head.tags["label"]}
+		extraTags := []string{"turn=" + strconv.FormatUint(turn+1, 10), "reverted=" + string(snap), "source=" + f.head.tags["source"], "adopted=" + f.head.tags["adopted"], "clear=" + f.head.tags["clear"]}
 		if f.head.tags["sealed"] != "" {
-			more = append(more, "sealed="+sealed)
+			extraTags = append(extraTags, "sealed="+sealed)
 		}
-		if err := o.copy(from, string(id)+turnSuffix, spec, more...); err != nil {
+		if err := o.cloneVolume(from, string(id)+replacementSuffix, spec, extraTags...); err != nil {
 			return err
 		}
-		if f, err = o.look(); err != nil {
+		if f, err = o.findReplica(); err != nil {
 			return err
 		}
-		if err := o.settle(&f); err != nil {
+		if err := o.cleanUpLeftovers(&f); err != nil {
 			return err
 		}
-		return o.attach(&f.head)
+		return o.ensureMounted(&f.head)
 	})
 }
 
-// checkIdle is cairn.ErrInUse while somebody may write to the volume: the machine, or an exporter.
+// checkIdle returns cairn.ErrInUse if the local machine or an exporter may be writing to the
+// volume.
 func checkIdle(v volume) error {
 	mode := os.O_RDWR
 	if v.Permissions == "read-only" {
@@ -171,7 +178,7 @@ func checkIdle(v volume) error {
 	}
 	f, err := os.OpenFile(v.Path, mode|unix.O_EXCL, 0)
 	switch {
-	case errors.Is(err, os.ErrNotExist): // it has no device
+	case errors.Is(err, os.ErrNotExist): // The volume is inactive.
 		return nil
 	case err != nil:
 		return calls.Classify(err)
@@ -179,51 +186,52 @@ func checkIdle(v volume) error {
 	return f.Close()
 }
 
-// copy makes a volume that shares its blocks with a snapshot.
-func (o *op) copy(from volume, name string, spec drivers.CreateSpec, more ...string) error {
+// cloneVolume creates a volume from a snapshot. A thin volume shares the snapshot's blocks, and a
+// thick one is a copy.
+func (o *op) cloneVolume(from volume, name string, spec drivers.CreateSpec, extraTags ...string) error {
 	if o.isThick() {
-		return o.build(name, spec, &from, more...)
+		return o.buildThickVolume(name, spec, &from, extraTags...)
 	}
-	args := append([]string{"-y", "-s", "-k", "n", "-p", "rw", "-n", name}, marks(spec, more...)...)
-	if err := o.change("lvcreate", append(args, o.path(from.Name))...); err != nil {
+	args := append([]string{"-y", "-s", "-k", "n", "-p", "rw", "-n", name}, replicaTagArgs(spec, extraTags...)...)
+	if err := o.runLVM("lvcreate", append(args, o.lvPath(from.Name))...); err != nil {
 		return err
 	}
-	v := made(name, int64(from.Size), from)
+	v := newIncompleteVolume(name, int64(from.Size), from)
 	v.tags["size"] = strconv.FormatInt(spec.Size, 10)
-	if err := o.grow(&v, spec.Size); err != nil {
+	if err := o.growVolume(&v, spec.Size); err != nil {
 		return err
 	}
-	return o.finish(v)
+	return o.markComplete(v)
 }
 
-// Clone makes a replica that shares its blocks with a snapshot.
+// Clone creates a replica from a snapshot. In a thin pool the two share their blocks.
 func (p *store) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snap cairn.SnapshotID) (drivers.Object, error) {
-	return call(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
-		return o.make(spec, wanted{source: snap}, func(volume) error {
-			from, release, err := (&op{store: p, ctx: ctx, id: source}).claim(snap)
+	return mutateWithResult(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
+		return o.ensureReplica(spec, provenance{source: snap}, func(volume) error {
+			from, release, err := (&op{store: p, ctx: ctx, id: source}).pinSnapshot(snap)
 			if err != nil {
 				return fmt.Errorf("source replica %s: %w", source, err)
 			}
 			defer release()
-			if size, err := from.bytes(); err != nil || spec.Size < size {
+			if size, err := from.logicalSize(); err != nil || spec.Size < size {
 				return fmt.Errorf("snapshot %s has %s, more than %s: %w", snap, cairn.FormatSize(size), cairn.FormatSize(spec.Size), errors.Join(err, cairn.ErrDataLoss))
 			}
-			return o.copy(from, string(spec.ID), spec, "source="+string(snap))
+			return o.cloneVolume(from, string(spec.ID), spec, "source="+string(snap))
 		})
 	})
 }
 
-// claim finds a snapshot that is whole, and keeps it from being deleted until release is called.
-func (o *op) claim(snap cairn.SnapshotID) (v volume, release func(), err error) {
+// pinSnapshot finds a complete snapshot and prevents its deletion until release is called.
+func (o *op) pinSnapshot(snap cairn.SnapshotID) (v volume, release func(), err error) {
 	if err := cairn.CheckName("replica", string(o.id)); err != nil {
 		return volume{}, nil, err
 	}
 	if release, err = o.claims.Read(o.snapshotName(snap)); err != nil {
 		return volume{}, nil, err
 	}
-	f, err := o.look()
+	f, err := o.findReplica()
 	if err == nil {
-		v, err = f.snapshot(snap)
+		v, err = f.findSnapshot(snap)
 	}
 	if err != nil {
 		release()
@@ -232,33 +240,33 @@ func (o *op) claim(snap cairn.SnapshotID) (v volume, release func(), err error) 
 	return v, release, nil
 }
 
-// OpenSnapshot gives a snapshot its device.
+// OpenSnapshot activates a snapshot, and mounts it if it belongs to a file share.
 func (p *Pool) OpenSnapshot(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) error {
-	return change(ctx, p.store, id, "open snapshot", func(o *op) error {
-		f, err := o.look()
+	return mutate(ctx, p.store, id, "open snapshot", func(o *op) error {
+		f, err := o.findReplica()
 		if err != nil {
 			return err
 		}
-		v, err := f.snapshot(snap)
+		v, err := f.findSnapshot(snap)
 		if err != nil {
 			return err
 		}
-		if err := o.activate(v, nil); err != nil {
+		if err := o.activateSnapshot(v, nil); err != nil {
 			return err
 		}
-		return o.show(v)
+		return o.mountSnapshot(v)
 	})
 }
 
-// CloseSnapshot takes the device away again.
+// CloseSnapshot unmounts and deactivates a snapshot, unless it is still in use.
 func (p *Pool) CloseSnapshot(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) error {
-	return change(ctx, p.store, id, "close snapshot", func(o *op) error {
+	return mutate(ctx, p.store, id, "close snapshot", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return err
 		}
-		if err := o.hide(o.snapshotName(snap)); err != nil {
+		if err := o.unmountSnapshot(o.snapshotName(snap)); err != nil {
 			return err
 		}
-		return o.deactivate(o.snapshotName(snap), nil)
+		return o.deactivateSnapshot(o.snapshotName(snap), nil)
 	})
 }

@@ -8,107 +8,115 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// How full a thin pool may get, in percent: from warnAt on the operator is told, from fullAt on nothing new is made.
+// Usage thresholds of a thin pool, in percent. The operator is warned from warnPercent, and no new
+// volumes are created from fullPercent.
 const (
-	warnAt = 80
-	fullAt = 90
-	// warnMetadataAt is earlier: from 75% on LVM makes neither volumes nor snapshots in a pool with up to 16 MiB of metadata.
-	warnMetadataAt = 65
+	warnPercent = 80
+	fullPercent = 90
+	// warnMetadataPercent is lower, because in a pool with up to 16 MiB of metadata LVM creates no
+	// volumes or snapshots from 75%.
+	warnMetadataPercent = 65
 )
 
-// LVM numbers the volumes of a thin pool. The next one gets the highest number that there is and one more, up to lastNumber; then LVM makes none.
+// LVM gives each new thin volume the highest existing device ID plus one, and creates no volumes
+// beyond maxThinID. The pool warns when fewer than thinIDWarnMargin IDs remain.
 const (
-	lastNumber = 1<<24 - 1
-	manyBefore = lastNumber / 10
+	maxThinID        = 1<<24 - 1
+	thinIDWarnMargin = maxThinID / 10
 )
 
-// Info reports how full the thin pool is. Its metadata counts as well: without room there nothing can be written either.
+// Info reports the capacity and usage of the thin pool. Metadata usage counts too, because writes
+// also fail when the metadata is full.
 func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
-	return look(ctx, p.store, "", "info", func(o *op) (drivers.Info, error) {
-		pool, err := o.lookAtPool()
+	return inspect(ctx, p.store, "", "info", func(o *op) (drivers.Info, error) {
+		pool, err := o.queryThinPool()
 		if err != nil {
 			return drivers.Info{}, err
 		}
 		if pool.tags["pool"] != string(o.poolID) {
-			return drivers.Info{}, errNoPool
+			return drivers.Info{}, errNoPoolTag
 		}
 		total := int64(pool.Size)
 		info := drivers.Info{
-			Total: total, Free: total - int64(float64(total)/100*float64(pool.full())),
+			Total: total, Free: total - int64(float64(total)/100*float64(pool.usedPercent())),
 			Enforcement: drivers.EnforcedByFileSystem, Layout: drivers.LayoutDevice, Volumes: true, AtomicSnapshots: true,
-			Notes: o.notes(pool),
+			Notes: o.poolNotes(pool),
 		}
-		return o.withoutMissing(info), nil
+		return o.dropUnavailableCapabilities(info), nil
 	})
 }
 
-// full is how full the pool is, by data or by metadata.
-func (p thinPool) full() percent { return min(100, max(p.Data, p.Metadata)) }
+// usedPercent returns the higher of the pool's data usage and metadata usage.
+func (p thinPool) usedPercent() percent { return min(100, max(p.Data, p.Metadata)) }
 
-// warning formats a note that needs an operator's action.
-func warning(format string, args ...any) string {
+// formatWarning formats a note that needs an operator's action.
+func formatWarning(format string, args ...any) string {
 	return cairn.WarningPrefix + fmt.Sprintf(format, args...)
 }
 
-// groupNotes warns when the metadata area of the volume group is nearly full. The area holds the old
-// and the new version of the metadata, so LVM reports half of it as free in an empty group.
-func (o *op) groupNotes(g group) []string {
-	if usable := g.MetadataSize / 2; g.MetadataFree*100 >= usable*(100-warnAt) {
+// groupMetadataWarnings returns a warning if the metadata area of the volume group is nearly full.
+// The area holds the old and the new version of the metadata, so LVM reports half of it as free in
+// an empty group.
+func (o *op) groupMetadataWarnings(g group) []string {
+	if usable := g.MetadataSize / 2; g.MetadataFree*100 >= usable*(100-warnPercent) {
 		return nil
 	}
-	return []string{warning("the metadata area of volume group %s is more than %d%% full; when it is full, LVM creates no volumes or snapshots; "+
-		"delete snapshots, or move volumes to a group created with a larger --metadatasize", o.group, warnAt)}
+	return []string{formatWarning("the metadata area of volume group %s is more than %d%% full; when it is full, LVM creates no volumes or snapshots; "+
+		"delete snapshots, or move volumes to a group created with a larger --metadatasize", o.group, warnPercent)}
 }
 
-// notes do not change with every percent, for the whole cluster is told of them.
-func (o *op) notes(pool thinPool) []string {
-	notes := o.groupNotes(pool.group)
-	at := o.path(o.thin)
-	if pool.Data >= warnAt {
-		notes = append(notes, warning("thin pool %s is more than %d%% full; when it is full, writes to its volumes fail; run: lvextend -l +10%%LV %s", at, warnAt, at))
+// poolNotes returns the warnings and hints for a thin pool. They omit the current percentages,
+// because every change to a note is published to the whole cluster.
+func (o *op) poolNotes(pool thinPool) []string {
+	notes := o.groupMetadataWarnings(pool.group)
+	path := o.lvPath(o.thin)
+	if pool.Data >= warnPercent {
+		notes = append(notes, formatWarning("thin pool %s is more than %d%% full; when it is full, writes to its volumes fail; run: lvextend -l +10%%LV %s", path, warnPercent, path))
 	}
-	if pool.Metadata >= warnMetadataAt {
-		notes = append(notes, warning("the metadata of thin pool %s is more than %d%% full; from 75%% on LVM creates no snapshots, so replicas fall behind; run: lvextend --poolmetadatasize +256M %s",
-			at, warnMetadataAt, at))
+	if pool.Metadata >= warnMetadataPercent {
+		notes = append(notes, formatWarning("the metadata of thin pool %s is more than %d%% full; from 75%% on LVM creates no snapshots, so replicas fall behind; run: lvextend --poolmetadatasize +256M %s",
+			path, warnMetadataPercent, path))
 	}
-	if o.listings.highest.Load() > lastNumber-manyBefore {
-		notes = append(notes, warning("LVM has used more than 90%% of the numbers for volumes of thin pool %s, and creates no volume or snapshot after the last one; "+
-			"move its volumes to a new thin pool", at))
+	if o.listings.highestThinID.Load() > maxThinID-thinIDWarnMargin {
+		notes = append(notes, formatWarning("LVM has used more than 90%% of the device IDs of thin pool %s, and creates no volume or snapshot after the last one; "+
+			"move its volumes to a new thin pool", path))
 	}
 	if pool.Health != "" {
-		notes = append(notes, warning("thin pool %s is not healthy: %s", at, pool.Health))
+		notes = append(notes, formatWarning("thin pool %s is not healthy: %s", path, pool.Health))
 	}
 	if pool.WhenFull == "queue" {
-		notes = append(notes, fmt.Sprintf("when thin pool %s is full, writes to its volumes hang for a minute before they fail; to let them fail at once, run: lvchange --errorwhenfull y %s", at, at))
+		notes = append(notes, fmt.Sprintf("when thin pool %s is full, writes to its volumes hang for a minute before they fail; to let them fail at once, run: lvchange --errorwhenfull y %s", path, path))
 	}
 	return notes
 }
 
-// checkRoom refuses new volumes in a pool that is nearly full: those that are there will need the rest.
-func (o *op) checkRoom() error {
-	pool, err := o.lookAtPool()
-	if err == nil && pool.full() >= fullAt {
-		err = fmt.Errorf("thin pool %s is %.0f%% full, and accepts no new volumes from %d%% on: %w", o.path(o.thin), pool.full(), fullAt, cairn.ErrNoSpace)
+// checkFreeSpace rejects new volumes in a nearly full pool, because the existing volumes will need
+// the remaining space.
+func (o *op) checkFreeSpace() error {
+	pool, err := o.queryThinPool()
+	if err == nil && pool.usedPercent() >= fullPercent {
+		err = fmt.Errorf("thin pool %s is %.0f%% full, and accepts no new volumes from %d%% on: %w", o.lvPath(o.thin), pool.usedPercent(), fullPercent, cairn.ErrNoSpace)
 	}
 	return err
 }
 
-// Usage is how much of the volume the thin pool keeps, shared with snapshots or not. LVM says it in hundredths of a percent.
+// Usage returns the space allocated to the volume in the thin pool, including blocks shared with
+// snapshots. LVM reports it with a precision of 0.01%.
 func (p *Pool) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
-	return look(ctx, p.store, id, "usage", func(o *op) (int64, error) {
-		f, err := o.look()
+	return inspect(ctx, p.store, id, "usage", func(o *op) (int64, error) {
+		f, err := o.findReplica()
 		if err != nil {
 			return 0, err
 		}
-		if _, err := o.served(f); err != nil { // LVM asks the device
+		if _, err := o.activateAndStat(f); err != nil { // LVM reports usage only for an active volume.
 			return 0, err
 		}
-		if err := flush(f.head); err != nil {
+		if err := flushDevice(f.head); err != nil {
 			return 0, err
 		}
-		rows, err := report[thinPool](o, "lvs", poolColumns, o.path(f.head.Name), func(v thinPool) int64 { return int64(v.Missing) })
+		rows, err := queryReport[thinPool](o, "lvs", poolColumns, o.lvPath(f.head.Name), func(v thinPool) int64 { return int64(v.Missing) })
 		if err == nil && len(rows) != 1 {
-			err = fmt.Errorf("logical volume %s: is gone again: %w", o.path(f.head.Name), cairn.ErrUnavailable)
+			err = fmt.Errorf("logical volume %s: no longer exists: %w", o.lvPath(f.head.Name), cairn.ErrUnavailable)
 		}
 		if err != nil {
 			return 0, err

@@ -12,12 +12,13 @@ import (
 	"github.com/cairn-storage/cairn/drivers/lvmsim"
 )
 
-// TestNearlyFull: the operator is told at 80%, and from 90% on there are no new volumes, while those that are there go on.
-func TestNearlyFull(t *testing.T) {
+// TestNearlyFullPool checks that the pool warns at 80% and rejects new volumes from 90%, while
+// existing volumes keep working.
+func TestNearlyFullPool(t *testing.T) {
 	const size = 100 << 20
-	m, _, remove := simulate(t, size)
+	m, _, remove := newSimMachine(t, size)
 	t.Cleanup(remove)
-	p, err := lvm.Open(t.Context(), storage{m}.config(nil))
+	p, err := lvm.Open(t.Context(), storage{m}.poolConfig(nil))
 	must(t, err)
 	spec := drivers.CreateSpec{ID: "r1", Epoch: 1, Size: gib, Format: cairn.FormatBlock}
 	object, err := p.Create(t.Context(), spec)
@@ -25,19 +26,19 @@ func TestNearlyFull(t *testing.T) {
 	for _, step := range []struct {
 		written int64
 		note    bool
-		refused error
+		wantErr error
 	}{
 		{70 << 20, false, nil}, {85 << 20, true, nil}, {95 << 20, true, cairn.ErrNoSpace},
 	} {
-		must(t, fill(object.Root, step.written))
+		must(t, fillDevice(object.Root, step.written))
 		info, err := p.Info(t.Context())
 		must(t, err)
 		if noted := strings.Contains(strings.Join(info.Notes, ""), "run: lvextend -l +10%LV data/pool"); noted != step.note || info.Total != size || info.Free > size-step.written {
 			t.Errorf("with %d bytes written: %+v; want a note: %t", step.written, info, step.note)
 		}
 		spec.ID = "r2"
-		if _, err := p.Create(t.Context(), spec); !errors.Is(err, step.refused) {
-			t.Errorf("Create with %d bytes written: %v; want %v", step.written, err, step.refused)
+		if _, err := p.Create(t.Context(), spec); !errors.Is(err, step.wantErr) {
+			t.Errorf("Create with %d bytes written: %v; want %v", step.written, err, step.wantErr)
 		}
 		_, err = p.CreateSnapshot(t.Context(), "r1", 1, "s1")
 		must(t, err)
@@ -46,30 +47,31 @@ func TestNearlyFull(t *testing.T) {
 	}
 }
 
-// TestMetadataNearlyFull: the operator is told before LVM refuses snapshots.
+// TestMetadataNearlyFull checks that the pool warns before LVM starts to reject snapshots.
 func TestMetadataNearlyFull(t *testing.T) {
-	m, _, remove := simulate(t, 100<<20)
+	m, _, remove := newSimMachine(t, 100<<20)
 	t.Cleanup(remove)
-	p, err := lvm.Open(t.Context(), storage{m}.config(nil))
+	p, err := lvm.Open(t.Context(), storage{m}.poolConfig(nil))
 	must(t, err)
 	_, err = p.Create(t.Context(), drivers.CreateSpec{ID: "r1", Epoch: 1, Size: gib, Format: cairn.FormatBlock})
 	must(t, err)
-	for percent, want := range map[float64]struct{ note, cuts bool }{50: {false, true}, 70: {true, true}, 76: {true, false}} {
+	for percent, want := range map[float64]struct{ note, canSnapshot bool }{50: {false, true}, 70: {true, true}, 76: {true, false}} {
 		m.Runner.(*lvmsim.LVM).FillMetadata(percent)
 		info, err := p.Info(t.Context())
 		must(t, err)
 		noted := strings.Contains(strings.Join(info.Notes, ""), "run: lvextend --poolmetadatasize +256M data/pool")
 		_, err = p.CreateSnapshot(t.Context(), "r1", 1, "s1")
-		if noted != want.note || (err == nil) != want.cuts {
+		if noted != want.note || (err == nil) != want.canSnapshot {
 			t.Errorf("with metadata %.0f%% full: note %t, snapshot: %v; want %+v", percent, noted, err, want)
 		}
 		must(t, p.DeleteSnapshot(t.Context(), "r1", 1, "s1"))
 	}
 }
 
-// TestGroupMetadataNearlyFull: a thin pool warns before its volume group has no room for another volume.
+// TestGroupMetadataNearlyFull checks that a thin pool warns before the metadata area of its volume
+// group is full.
 func TestGroupMetadataNearlyFull(t *testing.T) {
-	l := newLuck(t)
+	l := newFixture(t)
 	for percent, want := range map[int]bool{0: false, 79: false, 81: true, 100: true} {
 		l.sim.FillGroupMetadata(percent)
 		info, err := l.p.Info(t.Context())
@@ -80,8 +82,8 @@ func TestGroupMetadataNearlyFull(t *testing.T) {
 	}
 }
 
-// fill writes to the first bytes of a device.
-func fill(root string, size int64) error {
+// fillDevice writes size bytes to the start of a device.
+func fillDevice(root string, size int64) error {
 	f, err := os.OpenFile(root, os.O_RDWR, 0)
 	if err != nil {
 		return err

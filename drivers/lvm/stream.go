@@ -13,23 +13,24 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// A stream is a line that says what it is, a line of JSON, and records: a byte that says which kind, where, how many bytes, of recordData the
-// bytes, and the checksum of the whole stream up to there. Without a recordEnd a stream has broken off.
+// A stream consists of a magic line, a JSON header line and records. A record has a type byte, an
+// offset, a length, the data (recordData only) and the checksum of the stream so far. A stream
+// without a recordEnd was interrupted.
 const (
 	streamMagic = "cairn-lvm-stream-1\n"
 	recordData  = 'd'
 	recordZeros = 'z'
 	recordEnd   = 'e'
-	// piece is the most that a record of data has.
-	piece = 1 << 20
+	// maxRecordSize is the maximum amount of data in one record.
+	maxRecordSize = 1 << 20
 )
 
-// header says what a stream is of.
+// header identifies the contents of a stream.
 type header struct {
 	Snapshot cairn.SnapshotID `json:"snapshot"`
 	Base     cairn.SnapshotID `json:"base"`
 	Size     int64            `json:"size"`
-	// From is where it goes on, if what comes before has arrived.
+	// From is the offset at which a resumed stream starts.
 	From int64 `json:"from,omitempty"`
 }
 
@@ -46,22 +47,22 @@ func newStreamWriter(w io.Writer, h header) (*streamWriter, error) {
 	if err != nil {
 		return nil, err
 	}
-	return s, s.write(append([]byte(streamMagic), append(line, '\n')...))
+	return s, s.writeChecksummed(append([]byte(streamMagic), append(line, '\n')...))
 }
 
-func (s *streamWriter) write(data []byte) error {
+func (s *streamWriter) writeChecksummed(data []byte) error {
 	s.sum.Write(data)
 	_, err := s.w.Write(data)
 	return err
 }
 
-func (s *streamWriter) record(kind byte, at, length int64, data []byte) error {
+func (s *streamWriter) writeRecord(kind byte, at, length int64, data []byte) error {
 	head := binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64([]byte{kind}, uint64(at)), uint64(length))
-	if err := s.write(head); err != nil {
+	if err := s.writeChecksummed(head); err != nil {
 		return err
 	}
 	if len(data) > 0 {
-		if err := s.write(data); err != nil {
+		if err := s.writeChecksummed(data); err != nil {
 			return err
 		}
 	}
@@ -69,7 +70,7 @@ func (s *streamWriter) record(kind byte, at, length int64, data []byte) error {
 	return err
 }
 
-func (s *streamWriter) end() error { return s.record(recordEnd, 0, 0, nil) }
+func (s *streamWriter) writeEnd() error { return s.writeRecord(recordEnd, 0, 0, nil) }
 
 type streamReader struct {
 	header
@@ -78,56 +79,59 @@ type streamReader struct {
 	buffer []byte
 }
 
-// openStream reads what a stream is of, and refuses what is none, or of something else.
+// openStream reads the header of a stream. It rejects input that is not an LVM stream, or that has
+// a different snapshot or base.
 func openStream(r io.Reader, snap, base cairn.SnapshotID) (*streamReader, error) {
-	s := &streamReader{r: bufio.NewReaderSize(r, 64<<10), sum: crc32.New(castagnoli), buffer: make([]byte, piece)}
+	s := &streamReader{r: bufio.NewReaderSize(r, 64<<10), sum: crc32.New(castagnoli), buffer: make([]byte, maxRecordSize)}
 	magic, err := s.r.ReadSlice('\n')
 	if err != nil || string(magic) != streamMagic {
-		return nil, fmt.Errorf("stream: does not begin as one of this driver: %w", cairn.ErrInvalid)
+		return nil, fmt.Errorf("stream: is not in the format of this driver: %w", cairn.ErrInvalid)
 	}
 	s.sum.Write(magic)
 	line, err := s.r.ReadSlice('\n')
 	if err != nil {
-		return nil, brokenOff(err)
+		return nil, wrapInterrupted(err)
 	}
 	s.sum.Write(line)
 	if err := json.Unmarshal(line, &s.header); err != nil {
 		return nil, fmt.Errorf("stream: header: %w: %w", err, cairn.ErrInvalid)
 	}
 	if s.Snapshot != snap || s.Base != base {
-		return nil, fmt.Errorf("stream: brings snapshot %q from %q, not %q from %q: %w", s.Snapshot, s.Base, snap, base, cairn.ErrInvalid)
+		return nil, fmt.Errorf("stream: contains snapshot %q based on %q, not %q based on %q: %w", s.Snapshot, s.Base, snap, base, cairn.ErrInvalid)
 	}
 	return s, cairn.CheckSize(s.Size)
 }
 
 var (
-	// errEnd: the stream was whole.
-	errEnd = errors.New("stream: is at its end")
-	// errBrokenOff: no more of it came.
-	errBrokenOff = errors.New("stream: has broken off")
+	// errEndOfStream means that the stream was read completely.
+	errEndOfStream = errors.New("stream: end reached")
+	// errInterrupted means that the input ended before the end record.
+	errInterrupted = errors.New("stream: interrupted")
 )
 
-// brokenOff says what a reader says that has no more. Nobody may take it for the end of the stream.
-func brokenOff(err error) error {
+// wrapInterrupted wraps a read error in errInterrupted. It replaces io.EOF, which a caller could
+// mistake for the regular end of the stream.
+func wrapInterrupted(err error) error {
 	if errors.Is(err, io.EOF) {
 		err = io.ErrUnexpectedEOF
 	}
-	return fmt.Errorf("%w: %w", errBrokenOff, err)
+	return fmt.Errorf("%w: %w", errInterrupted, err)
 }
 
-// next returns the next record; of zeros there is no data. At the end of a whole stream it is errEnd. data is valid until the next call.
-func (s *streamReader) next() (at, length int64, data []byte, err error) {
+// readRecord returns the next record, or errEndOfStream at the end of a complete stream. data is
+// nil for a record of zeros, and is valid only until the next call.
+func (s *streamReader) readRecord() (at, length int64, data []byte, err error) {
 	var head [17]byte
-	if err := s.read(head[:]); err != nil {
+	if err := s.readChecksummed(head[:]); err != nil {
 		return 0, 0, nil, err
 	}
 	at, length = int64(binary.LittleEndian.Uint64(head[1:])), int64(binary.LittleEndian.Uint64(head[9:]))
 	kind, damaged := head[0], fmt.Errorf("stream: is damaged: %w", cairn.ErrCorrupt)
 	switch {
 	case kind == recordEnd && at == 0 && length == 0, kind == recordZeros && at >= 0 && length > 0 && at+length > at:
-	case kind == recordData && at >= 0 && length > 0 && length <= piece && at+length > at:
+	case kind == recordData && at >= 0 && length > 0 && length <= maxRecordSize && at+length > at:
 		data = s.buffer[:length]
-		if err := s.read(data); err != nil {
+		if err := s.readChecksummed(data); err != nil {
 			return 0, 0, nil, err
 		}
 	default:
@@ -136,19 +140,19 @@ func (s *streamReader) next() (at, length int64, data []byte, err error) {
 	var sum [4]byte
 	switch _, err := io.ReadFull(s.r, sum[:]); {
 	case err != nil:
-		return 0, 0, nil, brokenOff(err)
+		return 0, 0, nil, wrapInterrupted(err)
 	case binary.LittleEndian.Uint32(sum[:]) != s.sum.Sum32():
 		return 0, 0, nil, damaged
 	case kind == recordEnd:
-		return 0, 0, nil, errEnd
+		return 0, 0, nil, errEndOfStream
 	}
 	return at, length, data, nil
 }
 
-// read reads what the checksum is of.
-func (s *streamReader) read(data []byte) error {
+// readChecksummed fills data from the stream and adds it to the running checksum.
+func (s *streamReader) readChecksummed(data []byte) error {
 	if _, err := io.ReadFull(s.r, data); err != nil {
-		return brokenOff(err)
+		return wrapInterrupted(err)
 	}
 	s.sum.Write(data)
 	return nil

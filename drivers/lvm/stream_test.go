@@ -10,12 +10,12 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-func testStream(t testing.TB) []byte {
+func newTestStream(t testing.TB) []byte {
 	t.Helper()
 	var b bytes.Buffer
 	s, err := newStreamWriter(&b, header{Snapshot: "s2", Base: "s1", Size: 1 << 20})
 	if err == nil {
-		err = errors.Join(s.record(recordData, 65536, 5, []byte("hello")), s.record(recordZeros, 0, 65536, nil), s.end())
+		err = errors.Join(s.writeRecord(recordData, 65536, 5, []byte("hello")), s.writeRecord(recordZeros, 0, 65536, nil), s.writeEnd())
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -23,31 +23,31 @@ func testStream(t testing.TB) []byte {
 	return b.Bytes()
 }
 
-func readAll(stream []byte) error {
+func readAllRecords(stream []byte) error {
 	s, err := openStream(bytes.NewReader(stream), "s2", "s1")
 	for err == nil {
-		_, _, _, err = s.next()
+		_, _, _, err = s.readRecord()
 	}
-	if errors.Is(err, errEnd) {
+	if errors.Is(err, errEndOfStream) {
 		return nil
 	}
 	return err
 }
 
-// A stream is whole or refused: cut off at any byte, or with any byte changed.
-func TestDamagedStream(t *testing.T) {
-	stream := testStream(t)
-	if err := readAll(stream); err != nil {
+// A stream must be rejected if it is truncated at any byte, or if any byte is changed.
+func TestDamagedStreamIsRejected(t *testing.T) {
+	stream := newTestStream(t)
+	if err := readAllRecords(stream); err != nil {
 		t.Fatal(err)
 	}
 	for at := range stream {
-		if err := readAll(stream[:at]); err == nil {
-			t.Errorf("the first %d of %d bytes were taken for the whole stream", at, len(stream))
+		if err := readAllRecords(stream[:at]); err == nil {
+			t.Errorf("the first %d of %d bytes were accepted as a complete stream", at, len(stream))
 		}
 		damaged := slices.Clone(stream)
 		damaged[at] ^= 1
-		if err := readAll(damaged); err == nil {
-			t.Errorf("a stream with another byte %d was accepted", at)
+		if err := readAllRecords(damaged); err == nil {
+			t.Errorf("a stream with byte %d changed was accepted", at)
 		}
 	}
 	if _, err := openStream(bytes.NewReader(stream), "s3", "s1"); !errors.Is(err, cairn.ErrInvalid) {
@@ -56,8 +56,8 @@ func TestDamagedStream(t *testing.T) {
 }
 
 func FuzzStream(f *testing.F) {
-	f.Add(testStream(f))
-	f.Fuzz(func(_ *testing.T, stream []byte) { _ = readAll(stream) })
+	f.Add(newTestStream(f))
+	f.Fuzz(func(_ *testing.T, stream []byte) { _ = readAllRecords(stream) })
 }
 
 func TestParseDelta(t *testing.T) {
@@ -72,10 +72,10 @@ func TestParseDelta(t *testing.T) {
 </superblock>`
 	const k = 64 << 10
 	for name, c := range map[string]struct {
-		report string
-		whole  bool
-		want   []span
-		err    bool
+		report      string
+		includeSame bool
+		want        []span
+		err         bool
 	}{
 		"what differs":  {report, false, []span{{0, k, true}, {3 * k, 6 * k, false}}, false},
 		"all there is":  {report, true, []span{{0, k, true}, {k, 18 * k, false}}, false},
@@ -83,7 +83,7 @@ func TestParseDelta(t *testing.T) {
 		"half a report": {report[:200], false, nil, true},
 		"no number":     {strings.Replace(report, `"3" length`, `"x" length`, 1), false, nil, true},
 	} {
-		got, err := parseDelta(strings.NewReader(c.report), c.whole)
+		got, err := parseDelta(strings.NewReader(c.report), c.includeSame)
 		if !slices.Equal(got, c.want) || (err != nil) != c.err {
 			t.Errorf("%s: %v, %v; want %v", name, got, err, c.want)
 		}

@@ -12,8 +12,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/calls"
 )
 
-// Thick is an open pool of thick volumes: each has all of its size from the beginning, in the free space of a volume group. What else is there,
-// such as a thin pool of Cairn, is left alone.
+// Thick is an open pool of thick volumes, which are fully allocated from the free space of a volume
+// group. Other contents of the group, such as a Cairn thin pool, are not touched.
 type Thick struct{ *store }
 
 var (
@@ -28,11 +28,11 @@ var (
 	_ drivers.Measurer      = (*Thick)(nil)
 )
 
-// OpenThick opens the volume group, and marks it as a pool first if it is not one yet. Config.ThinPool is of no use; errors are as those of
-// Open.
+// OpenThick opens the volume group, and tags it as a Cairn pool on first use. It ignores
+// Config.ThinPool and returns the same errors as Open.
 func OpenThick(ctx context.Context, cfg Config) (*Thick, error) {
 	cfg.ThinPool = ""
-	s, err := openStore(ctx, cfg, (*op).openGroup)
+	s, err := openStore(ctx, cfg, (*op).initGroup)
 	if err != nil {
 		return nil, fmt.Errorf("volume group %s: %w", cfg.Group, err)
 	}
@@ -42,19 +42,19 @@ func OpenThick(ctx context.Context, cfg Config) (*Thick, error) {
 // isThick reports whether this is a pool of thick volumes.
 func (s *store) isThick() bool { return s.thin == "" }
 
-// thick is what lvs says of thick volumes alone.
-type thick struct {
+// thickAttrs holds the lvs columns that only thick pools request.
+type thickAttrs struct {
 	Layout string `json:"lv_layout"`
 	Role   string `json:"lv_role"`
-	// OriginSize is how large the volume was that this is a snapshot of.
+	// OriginSize is the size of this snapshot's origin volume.
 	OriginSize  number `json:"origin_size"`
 	Permissions string `json:"lv_permissions"`
 	group
-	// room is what it takes of the volume group.
-	room int64
+	// allocated is the number of bytes that the volume occupies in the volume group.
+	allocated int64
 }
 
-// group is what LVM says of the volume group.
+// group holds the report columns of the volume group.
 type group struct {
 	GroupTags string `json:"vg_tags"`
 	Free      number `json:"vg_free"`
@@ -68,24 +68,25 @@ const (
 	groupColumns    = "vg_tags,vg_free," + metadataColumns
 )
 
-// measure tells the size of a device from what it takes: lvs says of a snapshot how much it can hold of what is overwritten.
-func (v *volume) measure() {
-	if v.room = int64(v.Size); v.isCopyOnWrite() {
+// normalizeSize sets allocated to the size that lvs reports, and Size to the size of the device.
+// They differ for a thick snapshot, where lvs reports the size of the copy-on-write store.
+func (v *volume) normalizeSize() {
+	if v.allocated = int64(v.Size); v.isCopyOnWrite() {
 		v.Size = v.OriginSize
 	}
 }
 
 func (v volume) isCopyOnWrite() bool { return strings.Contains(v.Role, "thicksnapshot") }
 
-// lookAtGroup asks for the volume group itself.
-func (o *op) lookAtGroup() (group, error) {
+// queryVG returns the tags and the free space of the volume group.
+func (o *op) queryVG() (group, error) {
 	type row struct {
 		group
 		Missing number `json:"vg_missing_pv_count"`
 	}
-	groups, err := report[row](o, "vgs", groupColumns+",vg_missing_pv_count", o.group, func(r row) int64 { return int64(r.Missing) })
+	groups, err := queryReport[row](o, "vgs", groupColumns+",vg_missing_pv_count", o.group, func(r row) int64 { return int64(r.Missing) })
 	if err == nil && len(groups) != 1 {
-		err = fmt.Errorf("is not there: %w", cairn.ErrUnavailable)
+		err = fmt.Errorf("does not exist: %w", cairn.ErrUnavailable)
 	}
 	if err != nil {
 		return group{}, err
@@ -93,31 +94,32 @@ func (o *op) lookAtGroup() (group, error) {
 	return groups[0].group, nil
 }
 
-func (o *op) openGroup(mustExist bool) error {
-	g, err := o.lookAtGroup()
+func (o *op) initGroup(mustExist bool) error {
+	g, err := o.queryVG()
 	if err != nil {
 		return err
 	}
-	mark := parseTags(g.GroupTags)["pool"]
-	if err := o.checkOwner(mark); err != nil && (mark != "" || mustExist) {
+	owner := parseTags(g.GroupTags)["pool"]
+	if err := o.checkOwner(owner); err != nil && (owner != "" || mustExist) {
 		return err
 	}
-	if mark == "" {
-		if err := o.change("vgchange", "--addtag", tagPrefix+"pool="+string(o.poolID), o.group); err != nil {
+	if owner == "" {
+		if err := o.runLVM("vgchange", "--addtag", tagPrefix+"pool="+string(o.poolID), o.group); err != nil {
 			return err
 		}
 	}
-	return o.tidy()
+	return o.recoverAfterRestart()
 }
 
-// checkGroup is checkMark for thick volumes. A volume group that has no volumes is not in a list of them.
-func (o *op) checkGroup(all *listing) error {
+// checkGroupTag implements checkPoolTag for thick pools. It queries the volume group separately if
+// the listing has no rows.
+func (o *op) checkGroupTag(all *listing) error {
 	var g group
 	if len(all.volumes) > 0 {
 		g = all.volumes[0].group
 	} else {
 		var err error
-		if g, err = o.lookAtGroup(); err != nil {
+		if g, err = o.queryVG(); err != nil {
 			return err
 		}
 	}
@@ -128,118 +130,125 @@ func (o *op) checkGroup(all *listing) error {
 	return nil
 }
 
-// Info counts what is free in the volume group and what the pool's volumes have. The rest is somebody else's.
+// Info reports the capacity as the free space of the volume group plus the size of the pool's
+// volumes. Space used by other volumes does not count.
 func (t *Thick) Info(ctx context.Context) (drivers.Info, error) {
-	return look(ctx, t.store, "", "info", func(o *op) (drivers.Info, error) {
-		all, err := o.list()
+	return inspect(ctx, t.store, "", "info", func(o *op) (drivers.Info, error) {
+		all, err := o.listVolumes()
 		if err != nil {
 			return drivers.Info{}, err
 		}
 		total := int64(all.group.Free)
 		for _, v := range all.volumes {
 			if v.Pool == "" && v.tags["id"]+v.tags["of"] != "" {
-				total += v.room
+				total += v.allocated
 			}
 		}
 		info := drivers.Info{
 			Total: total, Free: int64(all.group.Free),
 			Enforcement: drivers.EnforcedByFileSystem, Layout: drivers.LayoutDevice, Volumes: true, AtomicSnapshots: true, Thick: true,
-			Notes: o.groupNotes(all.group),
+			Notes: o.groupMetadataWarnings(all.group),
 		}
-		return o.withoutMissing(info), nil
+		return o.dropUnavailableCapabilities(info), nil
 	})
 }
 
-// Usage is the size of the volume: nobody else can have any of it.
+// Usage returns the size of the volume, because a thick volume is fully allocated.
 func (t *Thick) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
-	return look(ctx, t.store, id, "usage", func(o *op) (int64, error) {
-		f, err := o.look()
+	return inspect(ctx, t.store, id, "usage", func(o *op) (int64, error) {
+		f, err := o.findReplica()
 		return int64(f.head.Size), err
 	})
 }
 
-// Create makes a volume of zeros, which takes as long as to write them.
+// Create creates a volume and fills it with zeros, which takes as long as writing the whole volume.
 func (t *Thick) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	return call(ctx, t.store, spec.ID, "create", func(o *op) (drivers.Object, error) {
-		return o.make(spec, wanted{}, func(volume) error { return o.build(string(spec.ID), spec, nil) })
+	return mutateWithResult(ctx, t.store, spec.ID, "create", func(o *op) (drivers.Object, error) {
+		return o.ensureReplica(spec, provenance{}, func(volume) error { return o.buildThickVolume(string(spec.ID), spec, nil) })
 	})
 }
 
-// goesOn reports whether a half made volume is the beginning of the one that is wanted.
-func (o *op) goesOn(v volume, spec drivers.CreateSpec, want wanted) bool {
-	return o.isThick() && v.tags["state"] == stateMaking && v.Name == string(spec.ID) && v.tags["size"] == strconv.FormatInt(spec.Size, 10) &&
+// canResumeCreate reports whether an incomplete thick volume matches the request, so that its
+// creation can resume.
+func (o *op) canResumeCreate(v volume, spec drivers.CreateSpec, want provenance) bool {
+	return o.isThick() && v.tags["state"] == stateCreating && v.Name == string(spec.ID) && v.tags["size"] == strconv.FormatInt(spec.Size, 10) &&
 		v.tags["source"] == string(want.source)
 }
 
-// build makes a volume of zeros or, with from, a copy of a snapshot, or goes on with the one of that name, and says that it is whole.
-func (o *op) build(name string, spec drivers.CreateSpec, from *volume, more ...string) error {
-	v, err := o.allot(name, spec.Size, marks(spec, more...))
+// buildThickVolume creates a volume, or resumes an incomplete one of that name. It fills the volume
+// with zeros or, if from is set, with a copy of that snapshot, and marks it complete.
+func (o *op) buildThickVolume(name string, spec drivers.CreateSpec, from *volume, extraTags ...string) error {
+	v, err := o.allocateVolume(name, spec.Size, replicaTagArgs(spec, extraTags...))
 	if err == nil && from == nil {
-		err = o.overwrite(&v, erase)
+		err = o.overwriteVolume(&v, zeroRange)
 	} else if err == nil {
-		err = o.copyOnto(&v, *from)
+		err = o.copySnapshotTo(&v, *from)
 	}
 	if err != nil {
 		return err
 	}
-	return o.finish(v)
+	return o.markComplete(v)
 }
 
-// allot takes room from the volume group, unless it has been taken before. It holds what others have left there.
-func (o *op) allot(name string, size int64, marks []string) (volume, error) {
-	all, err := o.list()
+// allocateVolume creates a thick volume, unless it already exists. Its extents still contain the
+// data of previous users.
+func (o *op) allocateVolume(name string, size int64, tagArgs []string) (volume, error) {
+	all, err := o.listVolumes()
 	if err != nil {
 		return volume{}, err
 	}
-	if v := all.named(name); v != nil {
-		return *v, o.wake(*v)
+	if v := all.findVolume(name); v != nil {
+		return *v, o.activateThick(*v)
 	}
-	// Signatures are wiped before udev looks at the device: it would assemble the RAID, or read the file system, that was there.
-	args := append([]string{"-y", "-W", "y", "-L", sized(size), "-n", name}, marks...)
-	if err := o.alone(func() error { return o.change("lvcreate", append(args, o.group)...) }); err != nil {
+	// Wipe signatures before udev probes the device, or udev would assemble an old RAID or read an
+	// old file system.
+	args := append([]string{"-y", "-W", "y", "-L", formatBytes(size), "-n", name}, tagArgs...)
+	if err := o.withExtentLock(func() error { return o.runLVM("lvcreate", append(args, o.group)...) }); err != nil {
 		return volume{}, err
 	}
-	if all, err = o.list(); err != nil {
+	if all, err = o.listVolumes(); err != nil {
 		return volume{}, err
 	}
-	v := all.named(name)
+	v := all.findVolume(name)
 	if v == nil {
-		return volume{}, fmt.Errorf("logical volume %s: is gone again: %w", o.path(name), cairn.ErrUnavailable)
+		return volume{}, fmt.Errorf("logical volume %s: no longer exists: %w", o.lvPath(name), cairn.ErrUnavailable)
 	}
 	return *v, nil
 }
 
-// alone runs what takes or gives back extents. Nothing else of this pool does meanwhile.
-func (o *op) alone(f func() error) error {
+// withExtentLock runs f, which allocates or frees extents, while no other call on this pool does.
+func (o *op) withExtentLock(f func() error) error {
 	_, err := calls.Do(o.ctx, &o.calls, "extents", func() (struct{}, error) { return struct{}{}, f() })
 	return err
 }
 
-// wake gives a volume its device, with its snapshots.
-func (o *op) wake(v volume) error {
-	if there, err := v.active(); there || err != nil {
+// activateThick activates a thick volume together with its snapshots.
+func (o *op) activateThick(v volume) error {
+	if there, err := v.isActive(); there || err != nil {
 		return err
 	}
-	return o.change("lvchange", "-a", "y", "-y", o.path(v.Name))
+	return o.runLVM("lvchange", "-a", "y", "-y", o.lvPath(v.Name))
 }
 
-// growThick extends a volume by zeros. They are written before the volume has them: a host may see the device grow while it uses it, and a crash
-// would leave it with what others have written.
+// growThick extends a volume with zeroed extents. The zeros are written before the extents are
+// added. Otherwise a host could read old data of other users as the device grows, and a crash would
+// leave that data in the volume.
 func (o *op) growThick(v *volume, size int64) error {
-	if to := v.rounded(size); to > int64(v.Size) {
-		if err := o.extend(*v, to); err != nil {
+	if to := v.roundToExtents(size); to > int64(v.Size) {
+		if err := o.addZeroedExtents(*v, to); err != nil {
 			return err
 		}
 		v.Size = number(to)
 	}
-	return o.retag(v, "size="+strconv.FormatInt(size, 10))
+	return o.setTags(v, "size="+strconv.FormatInt(size, 10))
 }
 
-// blank makes a volume of zeros whose extents another one is to get, and returns where they are, as LVM takes it.
-func (o *op) blank(name string, size int64) (parts []string, err error) {
-	v, err := o.allot(name, size, tags("state="+stateMaking, "id="+string(o.id)))
+// allocateZeroedExtents creates a zeroed temporary volume and returns its extent ranges in the
+// format that lvextend accepts.
+func (o *op) allocateZeroedExtents(name string, size int64) (parts []string, err error) {
+	v, err := o.allocateVolume(name, size, addTagArgs("state="+stateCreating, "id="+string(o.id)))
 	if err == nil {
-		err = o.overwrite(&v, erase)
+		err = o.overwriteVolume(&v, zeroRange)
 	}
 	if err != nil {
 		return nil, err
@@ -248,7 +257,7 @@ func (o *op) blank(name string, size int64) (parts []string, err error) {
 		Ranges  string `json:"seg_pe_ranges"`
 		Missing number `json:"vg_missing_pv_count"`
 	}
-	segments, err := report[segment](o, "lvs", "seg_pe_ranges,vg_missing_pv_count", o.path(name), func(s segment) int64 { return int64(s.Missing) })
+	segments, err := queryReport[segment](o, "lvs", "seg_pe_ranges,vg_missing_pv_count", o.lvPath(name), func(s segment) int64 { return int64(s.Missing) })
 	if err != nil {
 		return nil, err
 	}
@@ -258,52 +267,57 @@ func (o *op) blank(name string, size int64) (parts []string, err error) {
 	return parts, nil
 }
 
-// wakeAll gives devices back that an extension has taken which was cut off. Of what fails Stat says why.
-func (o *op) wakeAll(all listing) {
+// reactivateOrigins activates thick volumes with snapshots, which an interrupted resize may have
+// left inactive. It only logs failures, because Stat reports them.
+func (o *op) reactivateOrigins(all listing) {
 	for _, v := range all.volumes {
 		if v.Pool != "" || v.tags["id"] == "" || v.tags["state"] != "" || !all.hasSnapshots(v) {
 			continue
 		}
-		if err := o.wake(v); err != nil {
-			o.log.Warn("lvm: a volume has no device", "pool", o.poolID, "volume", v.Name, "error", err)
+		if err := o.activateThick(v); err != nil {
+			o.log.Warn("lvm: cannot activate a volume", "pool", o.poolID, "volume", v.Name, "error", err)
 		}
 	}
 }
 
-const whyIdle = "LVM extends a thick volume with snapshots only while it is not in use; detach it, or delete its snapshots"
+const mustBeIdleMessage = "LVM extends a thick volume with snapshots only while it is not in use; detach it, or delete its snapshots"
 
-// extend gives a volume extents with zeros. LVM does not extend what has snapshots while it has a device.
-func (o *op) extend(v volume, to int64) error {
-	all, err := o.list()
+// addZeroedExtents extends a thick volume to the given size. LVM extends a volume with snapshots
+// only while it is inactive.
+func (o *op) addZeroedExtents(v volume, to int64) error {
+	all, err := o.listVolumes()
 	if err != nil {
 		return err
 	}
-	at := o.path(v.Name)
-	copied := all.hasSnapshots(v)
-	if copied {
+	path := o.lvPath(v.Name)
+	hasSnapshots := all.hasSnapshots(v)
+	if hasSnapshots {
 		if err := checkIdle(v); err != nil {
-			return fmt.Errorf("%s: %w", whyIdle, err)
+			return fmt.Errorf("%s: %w", mustBeIdleMessage, err)
 		}
 	}
-	blank := string(o.id) + turnSuffix
-	parts, err := o.blank(blank, to-int64(v.Size))
+	tempName := string(o.id) + replacementSuffix
+	parts, err := o.allocateZeroedExtents(tempName, to-int64(v.Size))
 	if err != nil {
 		return err
 	}
-	err = o.alone(func() error {
-		// A disk that is told to discard promises nothing about what it holds then. If somebody else is quicker, LVM refuses the extension.
-		if err := o.change("lvremove", "-f", "--config", "devices/issue_discards=0", o.path(blank)); err != nil {
+	err = o.withExtentLock(func() error {
+		// Disable discards, because the contents of discarded blocks are undefined. If another
+		// process allocates the freed extents first, lvextend fails.
+		if err := o.runLVM("lvremove", "-f", "--config", "devices/issue_discards=0", o.lvPath(tempName)); err != nil {
 			return err
 		}
-		if copied { // at the last moment: the machine gives all volumes their devices when it finds their disks, and that may be now
-			if err := o.change("lvchange", "-a", "n", at); err != nil {
-				return fmt.Errorf("%s: %w", whyIdle, err)
+		// Deactivate as late as possible, because the system activates all volumes whenever it
+		// discovers their disks.
+		if hasSnapshots {
+			if err := o.runLVM("lvchange", "-a", "n", path); err != nil {
+				return fmt.Errorf("%s: %w", mustBeIdleMessage, err)
 			}
 		}
-		return o.change("lvextend", append([]string{"-L", sized(to), at}, parts...)...)
+		return o.runLVM("lvextend", append([]string{"-L", formatBytes(to), path}, parts...)...)
 	})
-	if copied {
-		err = errors.Join(err, o.change("lvchange", "-a", "y", at))
+	if hasSnapshots {
+		err = errors.Join(err, o.runLVM("lvchange", "-a", "y", path))
 	}
 	return err
 }

@@ -20,12 +20,13 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// labThick makes a volume group on a disk in memory that is not empty. group makes it, and remove ends it.
-func labThick(t *testing.T) (m machine, file string, group func(t *testing.T), remove func()) {
+// newThickLabMachine creates an in-memory disk that contains old data. createGroup creates a volume
+// group on it, and remove removes the group.
+func newThickLabMachine(t *testing.T) (m machine, file string, createGroup func(t *testing.T), remove func()) {
 	m = machine{Runner: tool.NewMachine(), group: "lab-thick", patience: 30 * time.Minute}
 	file = labdisk.New(t, 20<<30)
 	for at := int64(0); at < 512<<20; at += 4 << 20 {
-		must(t, writeAt(file, "what others have left", at))
+		must(t, writeTextAt(file, "what others have left", at))
 	}
 	result, err := m.Run(t.Context(), tool.Cmd{Name: "losetup", Args: []string{"-f", "--show", file}})
 	must(t, err)
@@ -34,39 +35,41 @@ func labThick(t *testing.T) (m machine, file string, group func(t *testing.T), r
 		_, err := m.Run(context.Background(), tool.Cmd{Name: "losetup", Args: []string{"-d", m.disk}})
 		must(t, err)
 	})
-	group = func(t *testing.T) {
-		_, err := m.run("vgcreate", m.group, m.disk)
+	createGroup = func(t *testing.T) {
+		_, err := m.runLVM("vgcreate", m.group, m.disk)
 		must(t, err)
 	}
-	return m, file, group, func() {
-		_, err := m.run("vgremove", "-f", m.group)
+	return m, file, createGroup, func() {
+		_, err := m.runLVM("vgremove", "-f", m.group)
 		must(t, err)
 	}
 }
 
-// TestLabThickSweep takes a quarter of an hour of emulation, so only a sweep of the lab runs it.
+// TestLabThickSweep runs every conformance clause. It takes 15 minutes under emulation, so it runs
+// only in a full lab sweep.
 func TestLabThickSweep(t *testing.T) {
 	if drivertest.Every(t, 2) > 1 {
 		t.Skip("runs with CAIRN_SWEEP_EVERY=1")
 	}
-	m, _, group, remove := labThick(t)
+	m, _, createGroup, remove := newThickLabMachine(t)
 	drivertest.Conformance(t, drivertest.Harness{
 		New: func(t *testing.T) (drivertest.Storage, func()) {
-			group(t)
+			createGroup(t)
 			return thickStorage{storage{m}}, remove
 		},
-		Data: data{thick: true, on: func(string) machine { return m }}, Patience: m.patience,
+		Data: volumeData{thick: true, machineFor: func(string) machine { return m }}, Patience: m.patience,
 	})
 }
 
-// TestLabThick is a life of small volumes on a disk that others have used. In the end it looks for what was written on the disk itself.
-func TestLabThick(t *testing.T) {
-	m, file, group, remove := labThick(t)
-	group(t)
+// TestLabThickLifecycle creates, resizes, snapshots, reverts and deletes small volumes on a disk
+// with old data. It then searches the raw disk for the data that it wrote.
+func TestLabThickLifecycle(t *testing.T) {
+	m, file, createGroup, remove := newThickLabMachine(t)
+	createGroup(t)
 	defer remove()
-	p, err := lvm.OpenThick(t.Context(), storage{m}.config(nil))
+	p, err := lvm.OpenThick(t.Context(), storage{m}.poolConfig(nil))
 	must(t, err)
-	for secret, specs := range map[string]map[string]string{"this is to be cleared": clears, "this is left": nil} {
+	for secret, specs := range map[string]map[string]string{"this is to be cleared": clearSpecs, "this is left": nil} {
 		object, err := p.Create(t.Context(), drivers.CreateSpec{ID: "r1", Epoch: 1, Size: 64 << 20, Format: cairn.FormatBlock, Specs: specs})
 		must(t, err)
 		used, err := os.Open(object.Root)
@@ -76,10 +79,10 @@ func TestLabThick(t *testing.T) {
 		}
 		must(t, used.Close())
 		for _, snap := range []cairn.SnapshotID{"s1", "s2"} {
-			must(t, write(object.Root, secret))
+			must(t, writeText(object.Root, secret))
 			_, err := p.CreateSnapshot(t.Context(), "r1", 1, snap)
 			must(t, err)
-			must(t, write(object.Root, strings.ToUpper(secret)))
+			must(t, writeText(object.Root, strings.ToUpper(secret)))
 		}
 		must(t, errors.Join(p.Revert(t.Context(), "r1", 1, "s1"), p.Resize(t.Context(), "r1", 1, 128<<20)))
 		if data, err := os.ReadFile(object.Root); err != nil || len(data) != 128<<20 || bytes.Count(data, []byte(secret)) != 1000 {
@@ -89,7 +92,7 @@ func TestLabThick(t *testing.T) {
 		_, err = m.Run(t.Context(), tool.Cmd{Name: "blockdev", Args: []string{"--flushbufs", m.disk}})
 		must(t, err)
 		for _, text := range []string{secret, strings.ToUpper(secret)} {
-			if left, err := holds(file, text); err != nil || left != (specs == nil) {
+			if left, err := diskContains(file, text); err != nil || left != (specs == nil) {
 				t.Errorf("%q is on the disk: %t, %v", text, left, err)
 			}
 		}

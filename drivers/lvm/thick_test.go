@@ -13,11 +13,11 @@ import (
 	"github.com/cairn-storage/cairn/drivers/lvm"
 )
 
-// thickStorage is a volume group without a thin pool.
+// thickStorage implements drivertest.Storage for a volume group without a thin pool.
 type thickStorage struct{ storage }
 
 func (s thickStorage) Open(ctx context.Context, step drivertest.Step) (drivers.Pool, error) {
-	p, err := lvm.OpenThick(ctx, s.config(step))
+	p, err := lvm.OpenThick(ctx, s.poolConfig(step))
 	if err != nil {
 		return nil, err
 	}
@@ -27,39 +27,40 @@ func (s thickStorage) Open(ctx context.Context, step drivertest.Step) (drivers.P
 func (s thickStorage) Close(p drivers.Pool) error { return p.(*lvm.Thick).Close() }
 
 func (s thickStorage) Plant(name string) (string, error) {
-	if _, err := s.run("lvcreate", "-y", "-W", "y", "-L", fmt.Sprintf("%db", gib), "-n", name, s.group); err != nil {
+	if _, err := s.runLVM("lvcreate", "-y", "-W", "y", "-L", fmt.Sprintf("%db", gib), "-n", name, s.group); err != nil {
 		return "", err
 	}
-	all, err := s.list()
-	at := slices.IndexFunc(all, func(v logical) bool { return v.Name == name })
+	all, err := s.listVolumes()
+	at := slices.IndexFunc(all, func(v lvRow) bool { return v.Name == name })
 	if err != nil || at < 0 {
 		return "", fmt.Errorf("%s is not there: %w", name, err)
 	}
 	return all[at].Path, nil
 }
 
-// Survey accounts for volumes that are kept for their snapshots.
+// Survey is like storage.Survey, but volumes that are retained for their snapshots are not debris.
 func (s thickStorage) Survey(objects []drivers.Object) (map[string]string, []string, error) {
 	foreign, debris, err := s.storage.Survey(objects)
 	if err != nil {
 		return nil, nil, err
 	}
-	all, err := s.list()
+	all, err := s.listVolumes()
 	return foreign, slices.DeleteFunc(debris, func(name string) bool {
-		return slices.ContainsFunc(all, func(v logical) bool { return v.Origin == name })
+		return slices.ContainsFunc(all, func(v lvRow) bool { return v.Origin == name })
 	}), err
 }
 
-// thickHarness gives every test a volume group of its own, whose disks hold what others have left.
-func thickHarness() drivertest.Harness {
-	var machines sync.Map // by directory
+// newThickHarness returns a harness that gives every test its own volume group, on disks that
+// contain old data.
+func newThickHarness() drivertest.Harness {
+	var machines sync.Map // keyed by the machine's directory
 	return drivertest.Harness{
 		New: func(t *testing.T) (drivertest.Storage, func()) {
-			m, dir, remove := simulate(t, 0)
+			m, dir, remove := newSimMachine(t, 0)
 			machines.Store(dir, m)
 			return thickStorage{storage{m}}, func() { machines.Delete(dir); remove() }
 		},
-		Data: data{thick: true, on: func(root string) (m machine) {
+		Data: volumeData{thick: true, machineFor: func(root string) (m machine) {
 			machines.Range(func(dir, on any) bool {
 				if strings.HasPrefix(root, dir.(string)+"/") {
 					m = on.(machine)
@@ -71,4 +72,4 @@ func thickHarness() drivertest.Harness {
 	}
 }
 
-func TestThickConformance(t *testing.T) { drivertest.Conformance(t, thickHarness()) }
+func TestThickConformance(t *testing.T) { drivertest.Conformance(t, newThickHarness()) }

@@ -20,14 +20,14 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// killer kills lvcreate at one of its calls to the kernel.
-type killer struct {
+// killingRunner is a Runner that kills lvcreate at one of its ioctl calls.
+type killingRunner struct {
 	lvm.Runner
-	at    int    // the call, from 1; 0: none
-	trace string // a file with the calls of the last lvcreate
+	at    int    // number of that ioctl, from 1; 0 means no kill
+	trace string // file that receives the strace output of the last lvcreate
 }
 
-func (k *killer) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
+func (k *killingRunner) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 	if c.Name == "lvcreate" {
 		args := []string{"-o", k.trace, "-e", "trace=ioctl"}
 		if k.at > 0 {
@@ -38,18 +38,19 @@ func (k *killer) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 	return k.Runner.Run(ctx, c)
 }
 
-// TestLabThickKilledSweep kills lvcreate wherever it has devices suspended while it cuts a snapshot: users of the volume would hang for ever. It
-// takes two minutes of emulation, so only a sweep of the lab runs it.
+// TestLabThickKilledSweep kills lvcreate after each suspend during a snapshot, which would make the
+// volume's users hang for ever. It takes two minutes under emulation, so it runs only in a full lab
+// sweep.
 func TestLabThickKilledSweep(t *testing.T) {
 	if drivertest.Every(t, 2) > 1 {
 		t.Skip("runs with CAIRN_SWEEP_EVERY=1")
 	}
-	m, _, group, remove := labThick(t)
+	m, _, group, remove := newThickLabMachine(t)
 	group(t)
 	defer remove()
-	k := &killer{Runner: m.Runner, trace: t.TempDir() + "/calls"}
+	k := &killingRunner{Runner: m.Runner, trace: t.TempDir() + "/calls"}
 	m.Runner = k
-	p, err := lvm.OpenThick(t.Context(), storage{m}.config(nil))
+	p, err := lvm.OpenThick(t.Context(), storage{m}.poolConfig(nil))
 	must(t, err)
 	object, err := p.Create(t.Context(), drivers.CreateSpec{ID: "r1", Epoch: 1, Size: 64 << 20, Format: cairn.FormatBlock})
 	must(t, err)
@@ -72,7 +73,7 @@ func TestLabThickKilledSweep(t *testing.T) {
 		t.Logf("killed at call %d: %v", call+1, err)
 		text := "written after " + string(snap)
 		written := make(chan error, 1)
-		go func() { written <- write(object.Root, text) }()
+		go func() { written <- writeText(object.Root, text) }()
 		select {
 		case err := <-written:
 			must(t, err)
@@ -90,7 +91,7 @@ func TestLabThickKilledSweep(t *testing.T) {
 		must(t, err)
 		at := slices.IndexFunc(object.Snapshots, func(s drivers.SnapshotObject) bool { return s.ID == snap })
 		if data, err := os.ReadFile(object.Snapshots[at].Root); err != nil || !bytes.Contains(data, []byte(text)) {
-			t.Errorf("%s does not have what was written before it was cut: %v", snap, err)
+			t.Errorf("%s lacks data that was written before the snapshot: %v", snap, err)
 		}
 		must(t, p.DeleteSnapshot(t.Context(), "r1", 1, snap))
 	}

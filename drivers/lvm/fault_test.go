@@ -16,98 +16,99 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// luck is a pool with the volume r1, whose snapshot is s1.
-type luck struct {
+// fixture is a simulated pool with the volume r1 and its snapshot s1.
+type fixture struct {
 	*testing.T
 	m   machine
 	sim *lvmsim.LVM
 	p   *lvm.Pool
 }
 
-func newLuck(t *testing.T) luck {
+func newFixture(t *testing.T) fixture {
 	t.Helper()
-	m, _, remove := simulate(t, gib)
+	m, _, remove := newSimMachine(t, gib)
 	t.Cleanup(remove)
-	p, err := lvm.Open(t.Context(), storage{m}.config(nil))
+	p, err := lvm.Open(t.Context(), storage{m}.poolConfig(nil))
 	must(t, err)
 	_, err = p.Create(t.Context(), drivers.CreateSpec{ID: "r1", Epoch: 1, Size: gib, Format: cairn.FormatBlock})
 	must(t, err)
 	_, err = p.CreateSnapshot(t.Context(), "r1", 1, "s1")
 	must(t, err)
-	return luck{t, m, m.Runner.(*lvmsim.LVM), p}
+	return fixture{t, m, m.Runner.(*lvmsim.LVM), p}
 }
 
-func (l luck) is(what string, err, want error, text string) {
+func (l fixture) checkError(what string, err, want error, text string) {
 	l.Helper()
 	if !errors.Is(err, want) || err != nil && !strings.Contains(err.Error(), text) {
 		l.Errorf("%s: %v; want %v with %q in it", what, err, want, text)
 	}
 }
 
-// LVM changes the metadata also while disks are missing, on the others: then not even the tag of an epoch may be touched.
-func TestMissingDisk(t *testing.T) {
-	l := newLuck(t)
+// LVM changes the metadata on the remaining disks while a disk is missing, so the driver must
+// change nothing then, not even the epoch tag.
+func TestNoChangesWhileDiskIsMissing(t *testing.T) {
+	l := newFixture(t)
 	putBack := l.sim.Pull(l.m.disk)
 	_, err := l.p.Stat(t.Context(), "r1")
-	l.is("Stat", err, cairn.ErrUnavailable, "")
-	l.is("Delete", l.p.Delete(t.Context(), "r1", 2), cairn.ErrUnavailable, "")
-	l.is("DeleteSnapshot", l.p.DeleteSnapshot(t.Context(), "r1", 2, "s1"), cairn.ErrUnavailable, "")
-	_, err = lvm.Open(t.Context(), storage{l.m}.config(nil))
-	l.is("Open", err, cairn.ErrUnavailable, "")
+	l.checkError("Stat", err, cairn.ErrUnavailable, "")
+	l.checkError("Delete", l.p.Delete(t.Context(), "r1", 2), cairn.ErrUnavailable, "")
+	l.checkError("DeleteSnapshot", l.p.DeleteSnapshot(t.Context(), "r1", 2, "s1"), cairn.ErrUnavailable, "")
+	_, err = lvm.Open(t.Context(), storage{l.m}.poolConfig(nil))
+	l.checkError("Open", err, cairn.ErrUnavailable, "")
 	putBack()
 	if object, err := l.p.Stat(t.Context(), "r1"); err != nil || object.Epoch != 1 || len(object.Snapshots) != 1 {
 		t.Errorf("Stat when the disk is back: %+v, %v", object, err)
 	}
 }
 
-func TestRemovedByHand(t *testing.T) {
-	l := newLuck(t)
-	_, err := l.m.run("lvremove", "-f", "data/r1")
+func TestManuallyRemovedVolume(t *testing.T) {
+	l := newFixture(t)
+	_, err := l.m.runLVM("lvremove", "-f", "data/r1")
 	must(t, err)
 	_, err = l.p.Stat(t.Context(), "r1")
-	l.is("Stat of what has a snapshot left", err, cairn.ErrPrecondition, "data/r1+s1 has its snapshot")
+	l.checkError("Stat of a replica with only a snapshot left", err, cairn.ErrPrecondition, "data/r1+s1 is a snapshot of the replica")
 	if all, err := l.p.List(t.Context()); err != nil || len(all) > 0 {
-		t.Errorf("List: %+v, %v; want that the others can be looked at", all, err)
+		t.Errorf("List: %+v, %v; want an empty list and no error", all, err)
 	}
-	_, err = l.m.run("lvremove", "-f", "data/r1+s1")
+	_, err = l.m.runLVM("lvremove", "-f", "data/r1+s1")
 	must(t, err)
 	_, err = l.p.Stat(t.Context(), "r1")
-	l.is("Stat", err, cairn.ErrNotFound, "")
+	l.checkError("Stat", err, cairn.ErrNotFound, "")
 }
 
-// A thin pool that is not the one that it was is never taken for a new one.
-func TestAnotherPool(t *testing.T) {
-	l := newLuck(t)
-	config := storage{l.m}.config(nil)
+// A thin pool with a different or missing ownership tag must never be mistaken for a new pool.
+func TestOpenRejectsWrongPool(t *testing.T) {
+	l := newFixture(t)
+	config := storage{l.m}.poolConfig(nil)
 	config.PoolID = "node-2/tank"
 	_, err := lvm.Open(t.Context(), config)
-	l.is("Open of another node's pool", err, cairn.ErrPrecondition, "belongs to pool node-1/tank")
-	_, err = l.m.run("lvchange", "--deltag", "cairn.pool="+string(poolID), "data/pool")
+	l.checkError("Open of another node's pool", err, cairn.ErrPrecondition, "belongs to pool node-1/tank")
+	_, err = l.m.runLVM("lvchange", "--deltag", "cairn.pool="+string(poolID), "data/pool")
 	must(t, err)
 	config.PoolID, config.MustExist = poolID, true
 	_, err = lvm.Open(t.Context(), config)
-	l.is("Open of a pool without its mark", err, cairn.ErrUnavailable, "no mark")
+	l.checkError("Open of a pool without its tag", err, cairn.ErrUnavailable, "no Cairn pool tag")
 	_, err = l.p.Stat(t.Context(), "r1")
-	l.is("Stat", err, cairn.ErrUnavailable, "no mark")
+	l.checkError("Stat", err, cairn.ErrUnavailable, "no Cairn pool tag")
 	config.ThinPool, config.MustExist = "other", false
 	_, err = lvm.Open(t.Context(), config)
-	l.is("Open of what is not there", err, cairn.ErrUnavailable, "lvcreate --type thin-pool")
+	l.checkError("Open of a missing thin pool", err, cairn.ErrUnavailable, "lvcreate --type thin-pool")
 }
 
-func TestInUse(t *testing.T) {
-	l := newLuck(t)
+func TestDeleteSnapshotInUse(t *testing.T) {
+	l := newFixture(t)
 	must(t, l.p.OpenSnapshot(t.Context(), "r1", "s1"))
 	for _, use := range []lvmsim.Use{lvmsim.Open, lvmsim.Mounted, lvmsim.Stacked} {
 		leave, err := l.sim.Occupy("r1+s1", use)
 		must(t, err)
-		l.is("DeleteSnapshot while it is "+string(use), l.p.DeleteSnapshot(t.Context(), "r1", 1, "s1"), cairn.ErrInUse, "r1+s1")
+		l.checkError("DeleteSnapshot while it is "+string(use), l.p.DeleteSnapshot(t.Context(), "r1", 1, "s1"), cairn.ErrInUse, "r1+s1")
 		leave()
 	}
 }
 
-// Volume groups, disks and texts that nobody has seen are neither absence nor success.
-func TestUnknownText(t *testing.T) {
-	l := newLuck(t)
+// An error message from LVM, known or not, must never be interpreted as "not found" or as success.
+func TestLVMErrorClassification(t *testing.T) {
+	l := newFixture(t)
 	for text, want := range map[string]error{
 		"Something that nobody has seen.":                 nil,
 		"Cannot find free device_id.":                     cairn.ErrNoSpace,
@@ -123,15 +124,16 @@ func TestUnknownText(t *testing.T) {
 	}
 }
 
-// Something may kill a tool that cuts a snapshot: users of the volume would hang for ever, LVM would cut the snapshot at some later time, and at
-// the worst moment nothing can be made in the thin pool any more.
-func TestKilledTool(t *testing.T) {
+// If lvcreate is killed during a snapshot, the volume's users could hang for ever, LVM could take
+// the snapshot at a later time, and in the worst case the thin pool could accept no new volumes.
+// The driver must repair all of these.
+func TestRecoveryFromKilledLVCreate(t *testing.T) {
 	for name, at := range map[string]lvmsim.Moment{"before the cut": lvmsim.BeforeCut, "before LVM knows of it": lvmsim.BeforeValid} {
 		t.Run(name, func(t *testing.T) {
-			l := newLuck(t)
+			l := newFixture(t)
 			l.sim.KillNext(at)
 			_, err := l.p.CreateSnapshot(t.Context(), "r1", 1, "s2")
-			l.is("CreateSnapshot that is killed", err, cairn.ErrUnknownOutcome, "killed")
+			l.checkError("CreateSnapshot that is killed", err, cairn.ErrUnknownOutcome, "killed")
 			object, err := l.p.Stat(t.Context(), "r1")
 			must(t, err)
 			for _, snap := range object.Snapshots {
@@ -139,12 +141,12 @@ func TestKilledTool(t *testing.T) {
 					t.Errorf("snapshot %s is ready: %t", snap.ID, snap.Ready)
 				}
 			}
-			must(t, fill(object.Root, 5)) // which is in the snapshot that is cut next
+			must(t, fillDevice(object.Root, 5)) // The next snapshot must contain this write.
 			for range 2 {
 				if _, err = l.p.CreateSnapshot(t.Context(), "r1", 1, "s2"); err == nil {
 					break
 				}
-				l.is("CreateSnapshot in a thin pool that is stuck", err, cairn.ErrUnavailable, "try again")
+				l.checkError("CreateSnapshot in a thin pool that is stuck", err, cairn.ErrUnavailable, "try again")
 			}
 			must(t, err)
 			must(t, l.p.Revert(t.Context(), "r1", 1, "s2"))
@@ -155,31 +157,32 @@ func TestKilledTool(t *testing.T) {
 			must(t, err)
 			_, err = f.Read(got)
 			if must(t, errors.Join(err, f.Close())); string(got) != "xxxxx" {
-				t.Errorf("the snapshot holds %q, which is of an earlier time", got)
+				t.Errorf("the snapshot contains stale data: %q", got)
 			}
 		})
 	}
 }
 
-func TestHangingTool(t *testing.T) {
-	l := newLuck(t)
+func TestHangingCommandTimesOut(t *testing.T) {
+	l := newFixture(t)
 	release := l.sim.Hang()
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	_, err := l.p.Stat(ctx, "r1")
-	l.is("Stat", err, cairn.ErrTimeout, "")
+	l.checkError("Stat", err, cairn.ErrTimeout, "")
 	release()
 	_, err = l.p.Stat(t.Context(), "r1")
 	must(t, err)
 }
 
-// Every tool of LVM is told which disks it may read, and no guest's volume group is ever named.
-func TestNamesItsDisks(t *testing.T) {
-	l := newLuck(t)
-	seen := &watcher{Runner: l.m.Runner}
+// Every LVM command must list the disks that it may read, so that it never sees a guest's volume
+// group.
+func TestCommandsListTheirDevices(t *testing.T) {
+	l := newFixture(t)
+	recorder := &recordingRunner{Runner: l.m.Runner}
 	m := l.m
-	m.Runner = seen
-	p, err := lvm.Open(t.Context(), storage{m}.config(nil))
+	m.Runner = recorder
+	p, err := lvm.Open(t.Context(), storage{m}.poolConfig(nil))
 	must(t, err)
 	must(t, p.Revert(t.Context(), "r1", 1, "s1"))
 	must(t, p.Resize(t.Context(), "r1", 1, 2*gib))
@@ -187,7 +190,7 @@ func TestNamesItsDisks(t *testing.T) {
 	must(t, p.CloseSnapshot(t.Context(), "r1", "s1"))
 	must(t, p.DeleteSnapshot(t.Context(), "r1", 1, "s1"))
 	must(t, p.Delete(t.Context(), "r1", 1))
-	for _, c := range seen.ran {
+	for _, c := range recorder.ran {
 		if c.Name == "modprobe" {
 			continue
 		}
@@ -203,37 +206,37 @@ func TestNamesItsDisks(t *testing.T) {
 	}
 }
 
-type watcher struct {
+type recordingRunner struct {
 	lvm.Runner
 	ran []tool.Cmd
 }
 
-func (w *watcher) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
+func (w *recordingRunner) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 	w.ran = append(w.ran, c)
 	return w.Runner.Run(ctx, c)
 }
 
-// A snapshot has a device while somebody needs it, and no longer.
-func TestSnapshotDevice(t *testing.T) {
-	l := newLuck(t)
+// A snapshot's device exists only while the snapshot is in use.
+func TestSnapshotIsActiveOnlyWhileInUse(t *testing.T) {
+	l := newFixture(t)
 	object, err := l.p.Stat(t.Context(), "r1")
 	must(t, err)
 	device := object.Snapshots[0].Root
-	there := func(want bool, when string) {
+	checkExists := func(want bool, when string) {
 		t.Helper()
 		if _, err := os.Stat(device); (err == nil) != want {
 			t.Errorf("%s %s: %v; want it there: %t", filepath.Base(device), when, err, want)
 		}
 	}
-	there(false, "after it was cut")
+	checkExists(false, "after it was created")
 	must(t, l.p.OpenSnapshot(t.Context(), "r1", "s1"))
-	there(true, "while it is open")
+	checkExists(true, "while it is open")
 	must(t, l.p.Send(t.Context(), "r1", drivers.SendSpec{Snapshot: "s1"}, &strings.Builder{}))
-	there(true, "after it was sent, too")
+	checkExists(true, "after it was sent, too")
 	must(t, l.p.CloseSnapshot(t.Context(), "r1", "s1"))
-	there(false, "after it was closed")
+	checkExists(false, "after it was closed")
 	must(t, l.p.OpenSnapshot(t.Context(), "r1", "s1"))
-	_, err = lvm.Open(t.Context(), storage{l.m}.config(nil))
+	_, err = lvm.Open(t.Context(), storage{l.m}.poolConfig(nil))
 	must(t, err)
-	there(false, "after a restart")
+	checkExists(false, "after a restart")
 }

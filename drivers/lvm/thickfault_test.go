@@ -12,71 +12,72 @@ import (
 	"github.com/cairn-storage/cairn/drivers/lvmsim"
 )
 
-// newThick is a pool with the thick volume r1, whose snapshot is s1.
-func newThick(t *testing.T, step drivertest.Step) (luck, *lvm.Thick) {
+// newThickFixture returns a simulated pool with the thick volume r1 and its snapshot s1.
+func newThickFixture(t *testing.T, step drivertest.Step) (fixture, *lvm.Thick) {
 	t.Helper()
-	m, _, remove := simulate(t, 0)
+	m, _, remove := newSimMachine(t, 0)
 	t.Cleanup(remove)
-	p, err := lvm.OpenThick(t.Context(), storage{m}.config(step))
+	p, err := lvm.OpenThick(t.Context(), storage{m}.poolConfig(step))
 	must(t, err)
 	_, err = p.Create(t.Context(), drivers.CreateSpec{ID: "r1", Epoch: 1, Size: gib, Format: cairn.FormatBlock})
 	must(t, err)
 	_, err = p.CreateSnapshot(t.Context(), "r1", 1, "s1")
 	must(t, err)
-	return luck{T: t, m: m, sim: m.Runner.(*lvmsim.LVM)}, p
+	return fixture{T: t, m: m, sim: m.Runner.(*lvmsim.LVM)}, p
 }
 
-func TestLostSnapshot(t *testing.T) {
-	l, p := newThick(t, nil)
+func TestInvalidThickSnapshotIsRejected(t *testing.T) {
+	l, p := newThickFixture(t, nil)
 	must(t, p.OpenSnapshot(t.Context(), "r1", "s1"))
 	must(t, l.sim.Lose("r1+s1"))
-	l.is("OpenSnapshot", p.OpenSnapshot(t.Context(), "r1", "s1"), cairn.ErrCorrupt, "no longer valid")
-	l.is("Revert", p.Revert(t.Context(), "r1", 1, "s1"), cairn.ErrCorrupt, "no longer valid")
+	l.checkError("OpenSnapshot", p.OpenSnapshot(t.Context(), "r1", "s1"), cairn.ErrCorrupt, "no longer valid")
+	l.checkError("Revert", p.Revert(t.Context(), "r1", 1, "s1"), cairn.ErrCorrupt, "no longer valid")
 	_, err := p.Clone(t.Context(), drivers.CreateSpec{ID: "r2", Epoch: 1, Size: gib, Format: cairn.FormatBlock}, "r1", "s1")
-	l.is("Clone", err, cairn.ErrCorrupt, "no longer valid")
+	l.checkError("Clone", err, cairn.ErrCorrupt, "no longer valid")
 	if all, err := p.List(t.Context()); err != nil || len(all) != 2 || all[0].Reverted != "" || all[1].Ready {
-		t.Errorf("List: %+v, %v; want r1 as it was, and r2 half made", all, err)
+		t.Errorf("List: %+v, %v; want r1 unchanged, and r2 incomplete", all, err)
 	}
 	must(t, errors.Join(p.DeleteSnapshot(t.Context(), "r1", 1, "s1"), p.Delete(t.Context(), "r1", 1), p.Delete(t.Context(), "r2", 1)))
 }
 
-// What a revert has put aside never takes the place of a volume that is gone.
-func TestThickRemovedByHand(t *testing.T) {
-	l, p := newThick(t, nil)
+// The old volume that a revert retained must never replace a head volume that was removed.
+func TestManuallyRemovedThickVolume(t *testing.T) {
+	l, p := newThickFixture(t, nil)
 	must(t, p.Revert(t.Context(), "r1", 1, "s1"))
-	_, err := l.m.run("lvremove", "-f", "data/r1")
+	_, err := l.m.runLVM("lvremove", "-f", "data/r1")
 	must(t, err)
 	_, err = p.Stat(t.Context(), "r1")
-	l.is("Stat", err, cairn.ErrPrecondition, "data/r1+s1 has its snapshot")
+	l.checkError("Stat", err, cairn.ErrPrecondition, "data/r1+s1 is a snapshot of the replica")
 	if all, err := p.List(t.Context()); err != nil || len(all) > 0 {
 		t.Errorf("List: %+v, %v; want nothing", all, err)
 	}
 }
 
-// LVM extends a volume with snapshots only while it has no device.
-func TestExtendedWhileUsed(t *testing.T) {
-	l, p := newThick(t, nil)
+// LVM extends a volume with snapshots only while it is inactive.
+func TestThickResizeWhileInUse(t *testing.T) {
+	l, p := newThickFixture(t, nil)
 	leave, err := l.sim.Occupy("r1", lvmsim.Mounted)
 	must(t, err)
-	l.is("Resize of what has a snapshot and is used", p.Resize(t.Context(), "r1", 1, 2*gib), cairn.ErrInUse, "detach it, or delete its snapshots")
+	l.checkError("Resize of a volume that has a snapshot and is in use", p.Resize(t.Context(), "r1", 1, 2*gib), cairn.ErrInUse, "detach it, or delete its snapshots")
 	must(t, p.DeleteSnapshot(t.Context(), "r1", 1, "s1"))
 	must(t, p.Resize(t.Context(), "r1", 1, 2*gib))
 	leave()
 }
 
-// Somebody may take the extents that were written with zeros before the volume has them. It gets no others.
-func TestExtentsAreTaken(t *testing.T) {
-	var l luck
+// Another process may allocate the zeroed extents before lvextend does. The resize must then fail
+// instead of using other extents.
+func TestResizeFailsIfZeroedExtentsAreTaken(t *testing.T) {
+	var l fixture
 	taken := false
-	l, p := newThick(t, func(name string, do func() error) error {
+	l, p := newThickFixture(t, func(name string, do func() error) error {
 		if strings.HasPrefix(name, "lvextend") && !taken {
 			taken = true
-			_, err := l.m.run("lvcreate", "-y", "-W", "y", "-L", "4194304b", "-n", "theirs", "data")
+			_, err := l.m.runLVM("lvcreate", "-y", "-W", "y", "-L", "4194304b", "-n", "theirs", "data")
 			must(t, err)
 		}
 		return do()
 	})
-	l.is("Resize", p.Resize(t.Context(), "r1", 1, 2*gib), cairn.ErrNoSpace, "only 255 available")
+	l.checkError("Resize", p.Resize(t.Context(), "r1", 1, 2*gib), cairn.ErrNoSpace, "only 255 available")
 	object, err := p.Stat(t.Context(), "r1")
 	if must(t, err); object.Size != gib || !taken {
 		t.Errorf("the volume has %d bytes; want what it had", object.Size)
@@ -84,17 +85,17 @@ func TestExtentsAreTaken(t *testing.T) {
 	must(t, p.Resize(t.Context(), "r1", 1, 2*gib))
 }
 
-// A large volume is not begun anew when the call that makes it is cut off.
-func TestCreateGoesOn(t *testing.T) {
-	m, _, remove := simulate(t, 0)
+// An interrupted Create of a large volume resumes instead of starting over.
+func TestThickCreateResumes(t *testing.T) {
+	m, _, remove := newSimMachine(t, 0)
 	t.Cleanup(remove)
 	spec := drivers.CreateSpec{ID: "r1", Epoch: 1, Size: 6 * gib, Format: cairn.FormatBlock}
 	written := 0
-	create := func(most int) error {
+	create := func(maxWrites int) error {
 		written = 0
-		p, err := lvm.OpenThick(t.Context(), storage{m}.config(func(name string, do func() error) error {
+		p, err := lvm.OpenThick(t.Context(), storage{m}.poolConfig(func(name string, do func() error) error {
 			if name == "write blocks" {
-				if written++; written > most {
+				if written++; written > maxWrites {
 					return errors.New("the process is dead")
 				}
 			}
@@ -105,17 +106,18 @@ func TestCreateGoesOn(t *testing.T) {
 		return err
 	}
 	if err := create(20); err == nil {
-		t.Fatal("Create has not been cut off")
+		t.Fatal("Create was not interrupted")
 	}
-	if must(t, create(100)); written != 8 { // the last 2 GiB
+	if must(t, create(100)); written != 8 { // 8 steps cover the last 2 GiB.
 		t.Errorf("%d parts are written after the first 5 GiB; want 8", written)
 	}
 }
 
-// A thin pool and the rest of its volume group are two pools, and neither touches what the other has.
-func TestThinAndThick(t *testing.T) {
-	l := newLuck(t)
-	thick := storage{l.m}.config(nil)
+// A thin pool and the rest of its volume group are separate pools, and neither touches the other's
+// volumes.
+func TestThinAndThickPoolsAreIndependent(t *testing.T) {
+	l := newFixture(t)
+	thick := storage{l.m}.poolConfig(nil)
 	thick.PoolID = "node-1/solid"
 	p, err := lvm.OpenThick(t.Context(), thick)
 	must(t, err)
@@ -124,7 +126,7 @@ func TestThinAndThick(t *testing.T) {
 	must(t, err)
 	spec.ID = "r1"
 	_, err = p.Create(t.Context(), spec)
-	l.is("Create of what the thin pool has", err, cairn.ErrExists, "foreign")
+	l.checkError("Create with a name that the thin pool uses", err, cairn.ErrExists, "foreign")
 	for name, pool := range map[string]drivers.Pool{"r1": l.p, "r2": p} {
 		all, err := pool.List(t.Context())
 		if err != nil || len(all) != 1 || string(all[0].ID) != name {
@@ -140,12 +142,12 @@ func TestThinAndThick(t *testing.T) {
 	}
 	thick.PoolID = "node-2/solid"
 	_, err = lvm.OpenThick(t.Context(), thick)
-	l.is("Open of another node's volume group", err, cairn.ErrPrecondition, "belongs to pool node-1/solid")
-	_, err = l.m.run("vgchange", "--deltag", "cairn.pool=node-1/solid", "data")
+	l.checkError("Open of another node's volume group", err, cairn.ErrPrecondition, "belongs to pool node-1/solid")
+	_, err = l.m.runLVM("vgchange", "--deltag", "cairn.pool=node-1/solid", "data")
 	must(t, err)
 	thick.PoolID, thick.MustExist = "node-1/solid", true
 	_, err = lvm.OpenThick(t.Context(), thick)
-	l.is("Open of a volume group without its mark", err, cairn.ErrUnavailable, "no mark")
+	l.checkError("Open of a volume group without its tag", err, cairn.ErrUnavailable, "no Cairn pool tag")
 	_, err = p.Stat(t.Context(), "r2")
-	l.is("Stat", err, cairn.ErrUnavailable, "no mark")
+	l.checkError("Stat", err, cairn.ErrUnavailable, "no Cairn pool tag")
 }
