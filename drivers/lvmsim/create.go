@@ -6,136 +6,137 @@ import (
 	"strings"
 )
 
-// create is lvcreate: a thin volume or a thin snapshot.
-func (l *LVM) create(run *call) error {
-	name := run.value("-n")
+// lvcreate simulates lvcreate, for thin and thick volumes and snapshots.
+func (l *LVM) lvcreate(run *call) error {
+	name := run.optionValue("-n")
 	if err := checkName(name); err != nil {
 		return err
 	}
 	if err := checkTags(run.options["--addtag"]); err != nil {
 		return err
 	}
-	if len(run.args) != 1 || run.value("-p") == "" && len(run.options["-s"]) > 0 {
-		return unknown("%s", run.cmd)
+	if len(run.args) != 1 || run.optionValue("-p") == "" && len(run.options["-s"]) > 0 {
+		return notSimulatedError("%s", run.cmd)
 	}
-	made := &volume{name: name, tags: slices.Clone(run.options["--addtag"]), readOnly: run.is("-p", "r"), skip: run.is("-k", "y")}
-	made.retag(nil, nil)
+	created := &volume{name: name, tags: slices.Clone(run.options["--addtag"]), readOnly: run.hasOptionValue("-p", "r"), skipActivation: run.hasOptionValue("-k", "y")}
+	created.updateTags(nil, nil)
 	if len(run.options["-L"]) > 0 {
-		return l.createThick(run, made)
+		return l.createThick(run, created)
 	}
-	begin := l.empty
+	prepare := l.prepareThinVolume
 	if len(run.options["-s"]) > 0 {
-		begin = l.snapshot
+		prepare = l.prepareThinSnapshot
 	}
-	if err := begin(run, made); err != nil {
+	if err := prepare(run, created); err != nil {
 		return err
 	}
-	if l.find(name) != nil {
-		return l.exists(name)
+	if l.findVolume(name) != nil {
+		return l.alreadyExistsError(name)
 	}
-	if err := l.add(run, made); err != nil {
+	if err := l.addThinVolume(run, created); err != nil {
 		return err
 	}
-	l.warnOfSizes(run)
-	run.say("Logical volume %q created.", name)
+	l.warnIfOverprovisioned(run)
+	run.printLine("Logical volume %q created.", name)
 	return nil
 }
 
-// add makes a volume in the thin pool, unless the command is killed, and activates it.
-func (l *LVM) add(run *call, made *volume) error {
+// addThinVolume adds a volume to the thin pool and activates it, unless the command is to be
+// killed.
+func (l *LVM) addThinVolume(run *call, created *volume) error {
 	pool := l.group.Name + "/" + l.volumes[0].name
-	if err := l.checkRoom(pool); err != nil {
+	if err := l.checkPoolSpace(pool); err != nil {
 		return err
 	}
-	if err := l.settle("Failed to suspend " + pool + " with queued messages."); err != nil {
+	if err := l.applyPendingChanges("Failed to suspend " + pool + " with queued messages."); err != nil {
 		return err
 	}
 	for _, v := range l.volumes {
-		made.thin = max(made.thin, v.thin+1)
+		created.thinID = max(created.thinID, v.thinID+1)
 	}
-	made.family = l.thin.transaction + 1
-	if made.origin != nil {
-		made.family = made.origin.family
+	created.family = l.thin.transaction + 1
+	if created.origin != nil {
+		created.family = created.origin.family
 		l.thin.snapshots++
 	}
 	var err error
-	if made.file, err = l.newFile(made.size, made.origin); err != nil {
+	if created.file, err = l.createBackingFile(created.size, created.origin); err != nil {
 		return err
 	}
-	l.volumes = append(l.volumes, made)
+	l.volumes = append(l.volumes, created)
 	l.thin.transaction++
 	if l.faults.kill != Whole {
-		made.made, l.faults.kill = l.faults.kill, Whole
-		return killed(run.cmd, made)
+		created.killedAt, l.faults.kill = l.faults.kill, Whole
+		return killCreate(run.cmd, created)
 	}
-	if made.skip {
+	if created.skipActivation {
 		return nil
 	}
-	return l.activate(made)
+	return l.activate(created)
 }
 
-// checkRoom refuses new volumes in a thin pool that is full.
-func (l *LVM) checkRoom(pool string) error {
-	_, full, err := l.usage()
+// checkPoolSpace rejects new volumes if the thin pool's data or metadata is full.
+func (l *LVM) checkPoolSpace(pool string) error {
+	_, full, err := l.poolUsage()
 	var why []string
 	if full {
 		why = append(why, "WARNING: Thin pool "+pool+" is out of data space.")
 	}
-	if l.faults.metadata >= lowMetadata {
-		why = append(why, fmt.Sprintf("WARNING: Remaining free space in metadata of thin pool %s is too low (%.2f%% >= %.2f%%). Resize is recommended.", pool, l.faults.metadata, lowMetadata))
+	if l.faults.metadata >= metadataLimitPercent {
+		why = append(why, fmt.Sprintf("WARNING: Remaining free space in metadata of thin pool %s is too low (%.2f%% >= %.2f%%). Resize is recommended.", pool, l.faults.metadata, metadataLimitPercent))
 	}
 	if err != nil || len(why) == 0 {
 		return err
 	}
-	return fail(append(why, "Cannot create new thin volume, free space in thin pool "+pool+" reached threshold.")...)
+	return commandFailure(append(why, "Cannot create new thin volume, free space in thin pool "+pool+" reached threshold.")...)
 }
 
-// empty is a new volume of zeros.
-func (l *LVM) empty(run *call, made *volume) error {
-	size, err := parseSize("--virtualsize", run.value("-V"))
+// prepareThinVolume validates the arguments for an empty thin volume and sets its size.
+func (l *LVM) prepareThinVolume(run *call, created *volume) error {
+	size, err := parseSize("--virtualsize", run.optionValue("-V"))
 	if err != nil {
 		return err
 	}
-	if !run.is("-W", "n") || run.value("-k")+run.value("-p") != "" {
-		return unknown("%s", run.cmd)
+	if !run.hasOptionValue("-W", "n") || run.optionValue("-k")+run.optionValue("-p") != "" {
+		return notSimulatedError("%s", run.cmd)
 	}
-	if err := l.openWhole(run, run.args[0]); err != nil {
+	if err := l.openCompleteGroup(run, run.args[0]); err != nil {
 		return err
 	}
-	switch pool := l.find(run.value("--thinpool")); {
+	switch pool := l.findVolume(run.optionValue("--thinpool")); {
 	case pool == nil:
-		return fail(fmt.Sprintf("Pool %s not found in Volume group %s.", run.value("--thinpool"), l.group.Name))
+		return commandFailure(fmt.Sprintf("Pool %s not found in Volume group %s.", run.optionValue("--thinpool"), l.group.Name))
 	case !pool.isPool():
-		return fail(fmt.Sprintf("Logical volume %s/%s is not a thin pool.", l.group.Name, pool.name))
+		return commandFailure(fmt.Sprintf("Logical volume %s/%s is not a thin pool.", l.group.Name, pool.name))
 	}
-	if made.size = rounded(size); made.size > size {
-		run.say("Rounding up size to full physical extent %s", display(made.size))
+	if created.size = roundToExtents(size); created.size > size {
+		run.printLine("Rounding up size to full physical extent %s", formatSize(created.size))
 	}
 	return nil
 }
 
-// snapshot is a volume that begins as another one is.
-func (l *LVM) snapshot(run *call, made *volume) error {
+// prepareThinSnapshot validates the arguments for a thin snapshot and sets its size and origin.
+func (l *LVM) prepareThinSnapshot(run *call, created *volume) error {
 	group, name, _ := strings.Cut(run.args[0], "/")
-	if err := l.openWhole(run, group); err != nil {
+	if err := l.openCompleteGroup(run, group); err != nil {
 		return err
 	}
-	origin := l.find(name)
+	origin := l.findVolume(name)
 	switch {
 	case origin == nil:
-		return fail(fmt.Sprintf("Snapshot origin LV %s not found in Volume group %s.", name, group))
-	case origin.isPool() || run.value("-V")+run.value("--thinpool")+run.value("-W") != "":
-		return unknown("%s", run.cmd)
+		return commandFailure(fmt.Sprintf("Snapshot origin LV %s not found in Volume group %s.", name, group))
+	case origin.isPool() || run.optionValue("-V")+run.optionValue("--thinpool")+run.optionValue("-W") != "":
+		return notSimulatedError("%s", run.cmd)
 	}
-	made.size, made.origin = origin.size, origin
+	created.size, created.origin = origin.size, origin
 	return nil
 }
 
-func (l *LVM) exists(name string) error {
-	return fail(fmt.Sprintf("Logical Volume %q already exists in volume group %q", name, l.group.Name))
+func (l *LVM) alreadyExistsError(name string) error {
+	return commandFailure(fmt.Sprintf("Logical Volume %q already exists in volume group %q", name, l.group.Name))
 }
 
-// What no name of a logical volume may begin with, and what none may have in it.
+// Prefixes and substrings that LVM forbids in the names of logical volumes.
 var (
 	reservedPrefixes = []string{"pvmove", "snapshot"}
 	reservedParts    = strings.Fields("_cdata _cmeta _corig _cpool _cvol _wcorig _mimage _mlog _rimage _rmeta _tdata _tmeta _vdata _imeta _iorig _pmspare _vorigin")
@@ -145,28 +146,29 @@ func checkName(name string) error {
 	const help = "Run `lvcreate --help' for more information."
 	for _, reserved := range reservedPrefixes {
 		if strings.HasPrefix(name, reserved) {
-			return invalid(fmt.Sprintf("Names starting %q are reserved. Please choose a different LV name.", reserved), help)
+			return usageFailure(fmt.Sprintf("Names starting %q are reserved. Please choose a different LV name.", reserved), help)
 		}
 	}
 	for _, reserved := range reservedParts {
 		if strings.Contains(name, reserved) {
-			return invalid(fmt.Sprintf("Names including %q are reserved. Please choose a different LV name.", reserved), help)
+			return usageFailure(fmt.Sprintf("Names including %q are reserved. Please choose a different LV name.", reserved), help)
 		}
 	}
 	if strings.HasPrefix(name, "-") || strings.Contains(name, " ") {
-		return invalid(fmt.Sprintf("Logical volume name %q is invalid.", name), help)
+		return usageFailure(fmt.Sprintf("Logical volume name %q is invalid.", name), help)
 	}
 	if strings.Trim(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_+.-") != "" || strings.Trim(name, ".") == "" || len(name) > 100 {
-		return unknown("the name %q", name)
+		return notSimulatedError("the name %q", name)
 	}
 	return nil
 }
 
-// rounded is the size that LVM gives to a volume that is to have size bytes.
-func rounded(size int64) int64 { return (size + extent - 1) / extent * extent }
+// roundToExtents rounds size up to a multiple of the extent size.
+func roundToExtents(size int64) int64 { return (size + extent - 1) / extent * extent }
 
-// warnOfSizes is what LVM says when the volumes of a thin pool could grow beyond it.
-func (l *LVM) warnOfSizes(run *call) {
+// warnIfOverprovisioned prints LVM's warnings if the thin volumes together are larger than the
+// pool.
+func (l *LVM) warnIfOverprovisioned(run *call) {
 	var sum int64
 	for _, v := range l.volumes[1:] {
 		if v.thick == nil {
@@ -178,18 +180,19 @@ func (l *LVM) warnOfSizes(run *call) {
 		return
 	}
 	beyond, limit := "", pool.size
-	if free := l.group.Size - pool.size - 2*extent; sum > l.group.Size { // the pool has metadata, and room to repair it
+	// Two extents hold the pool's metadata and its spare for repairs.
+	if free := l.group.Size - pool.size - 2*extent; sum > l.group.Size {
 		beyond, limit = " and the size of whole volume group", l.group.Size
 	} else if sum > free {
 		beyond, limit = " and the amount of free space in volume group", free
 	}
-	run.warn("WARNING: Sum of all thin volume sizes (%s) exceeds the size of thin pool %s/%s%s (%s).", display(sum), l.group.Name, pool.name, beyond, display(limit))
-	run.say("WARNING: You have not turned on protection against thin pools running out of space.")
-	run.say("WARNING: Set activation/thin_pool_autoextend_threshold below 100 to trigger automatic extension of thin pools before they get full.")
+	run.printWarning("WARNING: Sum of all thin volume sizes (%s) exceeds the size of thin pool %s/%s%s (%s).", formatSize(sum), l.group.Name, pool.name, beyond, formatSize(limit))
+	run.printLine("WARNING: You have not turned on protection against thin pools running out of space.")
+	run.printLine("WARNING: Set activation/thin_pool_autoextend_threshold below 100 to trigger automatic extension of thin pools before they get full.")
 }
 
-// display is a size for people; a < says that it was rounded up.
-func display(size int64) string {
+// formatSize formats a size as LVM does. A leading "<" means that the value was rounded up.
+func formatSize(size int64) string {
 	unit, name := float64(1<<60), 0
 	names := []string{"EiB", "PiB", "TiB", "GiB", "MiB", "KiB"}
 	for float64(size) < unit && name < len(names)-1 {

@@ -9,34 +9,36 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// faults are what goes wrong. They are guarded by LVM.mu.
+// faults holds the injected faults. It is guarded by LVM.mu.
 type faults struct {
-	texts    []string
-	hanging  chan struct{} // closed when tools answer again; nil while they do
-	pulled   []string      // disks
-	kill     Moment        // at which the next lvcreate is killed
-	metadata float64       // how full that of the thin pool is, in percent; 0: nearly empty
-	// groupMetadata is how full the metadata area of the volume group is, in percent.
+	failures []string
+	hanging  chan struct{} // closed when commands stop hanging; nil unless they hang
+	pulled   []string      // disks that are removed from the machine
+	kill     Moment        // point at which the next lvcreate is killed
+	metadata float64       // metadata usage of the thin pool, in percent; 0 means nearly empty
+	// groupMetadata is the usage of the volume group's metadata area, in percent.
 	groupMetadata int
 }
 
-func (f *faults) next() (string, bool) {
-	if len(f.texts) == 0 {
+func (f *faults) popFailure() (string, bool) {
+	if len(f.failures) == 0 {
 		return "", false
 	}
-	text := f.texts[0]
-	f.texts = f.texts[1:]
+	text := f.failures[0]
+	f.failures = f.failures[1:]
 	return text, true
 }
 
-// FailNext makes the next command change nothing, write text and a newline to stderr, and exit with 5. Several wait in line.
+// FailNext makes the next command write text and a newline to stderr and exit with status 5,
+// without changing anything. Repeated calls queue up.
 func (l *LVM) FailNext(text string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.faults.texts = append(l.faults.texts, "  "+text+"\n")
+	l.faults.failures = append(l.faults.failures, "  "+text+"\n")
 }
 
-// Hang makes every command from now on wait, having done nothing, until release is called or its context ends.
+// Hang blocks every later command, before it has any effect, until release is called or the
+// command's context is done.
 func (l *LVM) Hang() (release func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -52,8 +54,8 @@ func (l *LVM) Hang() (release func()) {
 	}
 }
 
-// wait waits while tools hang.
-func (l *LVM) wait(ctx context.Context, c tool.Cmd) error {
+// waitWhileHanging blocks while Hang is in effect.
+func (l *LVM) waitWhileHanging(ctx context.Context, c tool.Cmd) error {
 	l.mu.Lock()
 	hanging := l.faults.hanging
 	l.mu.Unlock()
@@ -64,11 +66,11 @@ func (l *LVM) wait(ctx context.Context, c tool.Cmd) error {
 	case <-hanging:
 		return nil
 	case <-ctx.Done():
-		return ended(c, "killed; outcome unknown, check before trying again", ctx.Err(), cairn.ErrUnknownOutcome)
+		return contextError(c, "killed; outcome unknown, check before trying again", ctx.Err(), cairn.ErrUnknownOutcome)
 	}
 }
 
-// Pull takes a disk away from the machine.
+// Pull removes a disk from the machine until putBack is called.
 func (l *LVM) Pull(disk string) (putBack func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -80,45 +82,46 @@ func (l *LVM) Pull(disk string) (putBack func()) {
 	}
 }
 
-// lowMetadata is how full the metadata of a small thin pool may be, in percent, for LVM to make a volume in it.
-const lowMetadata = 75.0
+// metadataLimitPercent is the metadata usage from which LVM creates no volumes in a small thin
+// pool.
+const metadataLimitPercent = 75.0
 
-// FillMetadata fills the metadata of the thin pool, up to so many percent.
+// FillMetadata sets the metadata usage of the thin pool, in percent.
 func (l *LVM) FillMetadata(percent float64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.faults.metadata = percent
 }
 
-// The default metadata area of a volume group, and what is free of it in an empty group, in bytes.
+// Size of a volume group's default metadata area, and its free space in an empty group, in bytes.
 const (
 	groupMetadataSize = 1044480
 	groupMetadataFree = 520192
 )
 
-// FillGroupMetadata sets how full LVM reports the metadata area of the volume group, in percent.
+// FillGroupMetadata sets the reported usage of the volume group's metadata area, in percent.
 func (l *LVM) FillGroupMetadata(percent int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.faults.groupMetadata = percent
 }
 
-// Lose makes the kernel give a thick snapshot up, as after an error of the disk.
+// InvalidateSnapshot marks a thick snapshot invalid, as the kernel does after a disk error.
 func (l *LVM) Lose(name string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	v := l.find(name)
-	if v == nil || v.thick == nil || v.thick.cut == 0 {
-		return fmt.Errorf("lvmsim: %s is no thick snapshot", name)
+	v := l.findVolume(name)
+	if v == nil || v.thick == nil || v.thick.originSize == 0 {
+		return fmt.Errorf("lvmsim: %s is not a thick snapshot", name)
 	}
-	v.thick.lost = true
+	v.thick.isInvalid = true
 	return nil
 }
 
-// Use is how the device of a volume is in use, in the words of LVM.
+// Use describes how a volume's device is in use, in the wording of LVM's messages.
 type Use string
 
-// The ways to use a device.
+// The ways in which a device can be in use.
 const (
 	Idle    Use = ""
 	Open    Use = "in use"
@@ -126,11 +129,11 @@ const (
 	Stacked Use = "is used by another device"
 )
 
-// Occupy makes the device of a volume busy.
+// Occupy marks a volume's device as busy until leave is called.
 func (l *LVM) Occupy(name string, use Use) (leave func(), err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	v := l.find(name)
+	v := l.findVolume(name)
 	if v == nil || !v.active {
 		return nil, fmt.Errorf("lvmsim: %s has no device", name)
 	}

@@ -11,79 +11,85 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Moment is a place in the middle of lvcreate.
+// Moment is a point during lvcreate at which the command can be killed.
 type Moment int
 
-// What a volume is whose lvcreate was killed.
+// Points at which lvcreate can be killed. Whole means that it runs to completion.
 const (
 	Whole Moment = iota
-	// BeforeCut: the metadata of LVM has the volume, and the thin pool has not. It is made when LVM next changes something in the pool.
+	// BeforeCut means that LVM's metadata has the volume, but the thin pool does not. LVM creates
+	// the volume at its next change to the pool.
 	BeforeCut
-	// BeforeValid: the thin pool has it, too, but LVM does not know that. If it is a snapshot LVM changes nothing in the pool from then on.
+	// BeforeValid means that the thin pool also has the volume, but LVM has not recorded that. If
+	// the volume is a snapshot, all later changes to the pool fail.
 	BeforeValid
 )
 
-// KillNext kills the next lvcreate at that moment. The origin of a snapshot stays suspended, so that its device hangs: until it is refreshed
-// the simulator knows nothing else. Files do not hang.
+// KillNext kills the next lvcreate at the given point. The origin of a snapshot stays suspended,
+// and until it is refreshed no other modifying command is simulated. A real device would hang, but
+// the simulator's files do not.
 func (l *LVM) KillNext(at Moment) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.faults.kill = at
 }
 
-// killed ends the command that was making a volume.
-func killed(c tool.Cmd, made *volume) error {
-	if made.origin != nil {
-		made.origin.suspended = true
+// killCreate leaves the new volume's origin suspended, and returns the error of a command killed by
+// SIGKILL.
+func killCreate(c tool.Cmd, created *volume) error {
+	if created.origin != nil {
+		created.origin.suspended = true
 	}
 	err := tool.NewExitError(c, -1, nil, nil)
 	err.Signal = syscall.SIGKILL
 	return err
 }
 
-// checkSuspended refuses what would hang.
-func (l *LVM) checkSuspended(run *call) error {
+// checkNotSuspended rejects commands that would hang on a suspended volume.
+func (l *LVM) checkNotSuspended(run *call) error {
 	for _, v := range l.volumes {
-		if v.suspended && !run.looks() && len(run.options["--refresh"]) == 0 {
-			return unknown("%s while %s is suspended", run.cmd, v.name)
+		if v.suspended && !run.isReadOnly() && len(run.options["--refresh"]) == 0 {
+			return notSimulatedError("%s while %s is suspended", run.cmd, v.name)
 		}
 	}
 	return nil
 }
 
-// refresh resumes a volume that is suspended. Otherwise LVM suspends and resumes it, and before that does what is left to be done in the pool.
-func (l *LVM) refresh(run *call, v *volume) error {
+// refreshVolume resumes a suspended volume. For any other active volume, LVM first applies the
+// pending changes to the thin pool, and then suspends and resumes the volume.
+func (l *LVM) refreshVolume(run *call, v *volume) error {
 	switch {
 	case v.isPool():
-		return unknown("%s", run.cmd)
+		return notSimulatedError("%s", run.cmd)
 	case v.suspended:
 		v.suspended = false
-		run.warn("Attempted to decrement suspended device counter below zero.")
+		run.printWarning("Attempted to decrement suspended device counter below zero.")
 	case v.active:
-		return l.settle(fmt.Sprintf("Failed to suspend %s/%s.", l.group.Name, v.name))
+		return l.applyPendingChanges(fmt.Sprintf("Failed to suspend %s/%s.", l.group.Name, v.name))
 	}
 	return nil
 }
 
-// settle does what a killed command has left to be done in the thin pool. If that is impossible the command that needs it ends with why.
-func (l *LVM) settle(why ...string) error {
+// applyPendingChanges completes the thin pool changes that a killed command left. If that is
+// impossible, it returns LVM's error, followed by the lines in why.
+func (l *LVM) applyPendingChanges(why ...string) error {
 	for _, v := range l.volumes {
 		switch {
-		case v.made == BeforeValid && v.origin == nil:
-			v.made = Whole
-		case v.made == BeforeCut:
-			file, err := l.newFile(v.size, v.origin)
+		case v.killedAt == BeforeValid && v.origin == nil:
+			v.killedAt = Whole
+		case v.killedAt == BeforeCut:
+			file, err := l.createBackingFile(v.size, v.origin)
 			if err := errors.Join(err, os.Remove(v.file)); err != nil {
 				return err
 			}
-			v.file, v.made = file, Whole
-		case v.made == BeforeValid:
-			return fail(append([]string{
+			v.file, v.killedAt = file, Whole
+		case v.killedAt == BeforeValid:
+			return commandFailure(append([]string{
 				"device-mapper: message ioctl on  (253:0) failed: File exists",
-				fmt.Sprintf("Failed to process message \"create_snap %d %d\".", v.thin, v.origin.thin),
-				fmt.Sprintf("Thin pool %s (253:0) already contain thin device with device_id %d.", l.mapped("-tpool"), v.thin),
-				fmt.Sprintf("Manual intervention may be required to remove device dev_id=%d in thin pool metadata.", v.thin),
-				fmt.Sprintf("Optionally new thin volume with device_id=%d can be manually added into a volume group.", v.thin),
+				fmt.Sprintf("Failed to process message \"create_snap %d %d\".", v.thinID, v.origin.thinID),
+				fmt.Sprintf("Thin pool %s (253:0) already contain thin device with device_id %d.", l.poolDMName("-tpool"), v.thinID),
+				fmt.Sprintf("Manual intervention may be required to remove device dev_id=%d in thin pool metadata.", v.thinID),
+				fmt.Sprintf("Optionally new thin volume with device_id=%d can be manually added into a volume group.", v.thinID),
 				"WARNING: When uncertain how to do this, contact support!",
 			}, why...)...)
 		}
@@ -91,19 +97,20 @@ func (l *LVM) settle(why ...string) error {
 	return nil
 }
 
-// discard has the thin pool forget a volume: dmsetup message POOL 0 "delete 7".
-func (l *LVM) discard(run *call, refused func(string) error) error {
-	at := slices.IndexFunc(l.volumes, func(v *volume) bool { return fmt.Sprintf("delete %d", v.thin) == run.args[3] })
+// deleteThinDevice simulates dmsetup message POOL 0 "delete ID", which removes a volume from the
+// kernel's thin pool.
+func (l *LVM) deleteThinDevice(run *call, reject func(string) error) error {
+	at := slices.IndexFunc(l.volumes, func(v *volume) bool { return fmt.Sprintf("delete %d", v.thinID) == run.args[3] })
 	switch {
 	case !strings.HasPrefix(run.args[3], "delete "):
-		return unknown("%s", run.cmd)
+		return notSimulatedError("%s", run.cmd)
 	case at < 0:
-		return refused("No data available")
+		return reject("No data available")
 	case l.volumes[at].active:
-		return refused("Device or resource busy")
-	case l.volumes[at].made != BeforeValid:
-		return unknown("%s of what LVM takes for whole", run.cmd)
+		return reject("Device or resource busy")
+	case l.volumes[at].killedAt != BeforeValid:
+		return notSimulatedError("%s of a volume that LVM considers complete", run.cmd)
 	}
-	l.volumes[at].made = BeforeCut
+	l.volumes[at].killedAt = BeforeCut
 	return nil
 }

@@ -17,30 +17,30 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Group is a volume group with a thin pool, as they are at the start. Without a Pool it has none.
+// Group describes the initial volume group. If Pool is empty, the group has no thin pool.
 type Group struct {
 	Name     string
-	Disks    []string // as --devices names them
-	Size     int64    // in bytes
+	Disks    []string // device paths, as passed to --devices
+	Size     int64    // size of the volume group in bytes
 	Pool     string
-	PoolSize int64 // in bytes
+	PoolSize int64 // size of the thin pool in bytes
 	Tags     []string
 }
 
 const (
-	extent = 4 << 20  // bytes
-	chunk  = 64 << 10 // bytes; what the thin pool counts
+	extent = 4 << 20  // extent size in bytes
+	chunk  = 64 << 10 // allocation unit of the thin pool in bytes
 )
 
-// LVM is the tools of one machine. It is safe for concurrent use.
+// LVM simulates the LVM tools of one machine. It is safe for concurrent use.
 type LVM struct {
 	dir string
-	key maphash.Seed // of the contents of blocks
+	key maphash.Seed // seed for hashing the contents of blocks
 
 	mu      sync.Mutex
 	group   Group
-	volumes []*volume // in the order in which they were made; the thin pool is the first
-	serial  int       // of files
+	volumes []*volume // in creation order; the first is the thin pool
+	serial  int       // number of the last backing file created
 	thin    thinPool
 	faults  faults
 }
@@ -50,11 +50,12 @@ var (
 	_ tool.Streamer = (*LVM)(nil)
 )
 
-// New makes a machine with a volume group. Everything that it keeps is in dir, which must be empty and absolute.
+// New returns a simulator with one volume group. It stores all its files in dir, which must be an
+// absolute path to an empty directory.
 func New(dir string, group Group) (*LVM, error) {
 	l := &LVM{dir: dir, key: maphash.MakeSeed(), group: group}
 	l.volumes = []*volume{{name: group.Pool, size: group.PoolSize, active: true}}
-	if err := errors.Join(os.MkdirAll(l.device(""), 0o755), os.Mkdir(filepath.Join(dir, "volumes"), 0o755), l.newDisk()); err != nil {
+	if err := errors.Join(os.MkdirAll(l.devicePath(""), 0o755), os.Mkdir(filepath.Join(dir, "volumes"), 0o755), l.createDisk()); err != nil {
 		return nil, fmt.Errorf("lvmsim: %w", err)
 	}
 	return l, nil
@@ -63,30 +64,30 @@ func New(dir string, group Group) (*LVM, error) {
 // Run implements tool.Runner.
 func (l *LVM) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 	if err := ctx.Err(); err != nil {
-		return tool.Result{}, ended(c, "not started", err, cairn.ErrUnavailable)
+		return tool.Result{}, contextError(c, "not started", err, cairn.ErrUnavailable)
 	}
 	run, err := parseCall(c)
 	if err == nil {
-		err = l.wait(ctx, c)
+		err = l.waitWhileHanging(ctx, c)
 	}
 	if err == nil {
-		err = l.perform(run)
+		err = l.execute(run)
 	}
-	var refused *failure
-	if errors.As(err, &refused) {
-		run.stderr.WriteString(refused.text)
-		return tool.Result{}, tool.NewExitError(c, refused.code, run.stdout.Bytes(), run.stderr.Bytes())
+	var rejection *failure
+	if errors.As(err, &rejection) {
+		run.stderr.WriteString(rejection.text)
+		return tool.Result{}, tool.NewExitError(c, rejection.code, run.stdout.Bytes(), run.stderr.Bytes())
 	}
 	if err != nil {
 		return tool.Result{}, err
 	}
 	if ctx.Err() != nil {
-		return tool.Result{}, ended(c, "killed; outcome unknown, check before trying again", ctx.Err(), cairn.ErrUnknownOutcome)
+		return tool.Result{}, contextError(c, "killed; outcome unknown, check before trying again", ctx.Err(), cairn.ErrUnknownOutcome)
 	}
 	return tool.Result{Stdout: run.stdout.Bytes(), Stderr: run.stderr.Bytes()}, nil
 }
 
-// Stream implements tool.Streamer. No tool of LVM reads stdin.
+// Stream implements tool.Streamer. It ignores stdin, which no LVM tool reads.
 func (l *LVM) Stream(ctx context.Context, c tool.Cmd, _ io.Reader, stdout io.Writer) (tool.Result, error) {
 	result, err := l.Run(ctx, c)
 	if err != nil || stdout == nil {
@@ -98,105 +99,115 @@ func (l *LVM) Stream(ctx context.Context, c tool.Cmd, _ io.Reader, stdout io.Wri
 	return tool.Result{Stderr: result.Stderr}, nil
 }
 
-// ended is the error of a tool whose context has ended, as tool.Machine gives it.
-func ended(c tool.Cmd, what string, err, canceled error) error {
+// contextError returns the error that tool.Machine returns for a command whose context is done.
+func contextError(c tool.Cmd, what string, err, canceled error) error {
 	if errors.Is(err, context.DeadlineExceeded) {
 		canceled = cairn.ErrTimeout
 	}
 	return fmt.Errorf("%s: %s: %w: %w", c, what, canceled, err)
 }
 
-// perform runs a command while nothing else runs.
-func (l *LVM) perform(run *call) error {
+// execute runs a command under the simulator's lock.
+func (l *LVM) execute(run *call) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if text, ok := l.faults.next(); ok {
+	if text, ok := l.faults.popFailure(); ok {
 		return &failure{text: text, code: 5}
 	}
-	if run.lvm() && len(run.options["--devices"]) == 0 {
-		return unknown("%s without --devices, which reads every disk of the machine", run.cmd)
+	if run.isLVMCommand() && len(run.options["--devices"]) == 0 {
+		return notSimulatedError("%s without --devices, which reads every disk of the machine", run.cmd)
 	}
 	return run.do(l, run)
 }
 
-// call is one run of a command.
+// call holds the parsed arguments and the output of one command.
 type call struct {
-	cmd     tool.Cmd
-	do      func(*LVM, *call) error
-	options map[string][]string // "" for each time that one without a value was given
-	args    []string
-	stdout  bytes.Buffer
-	stderr  bytes.Buffer
-	there   []string // the disks of the volume group that it may read
-	missing int      // how many others there are
+	cmd          tool.Cmd
+	do           func(*LVM, *call) error
+	options      map[string][]string // values by option; "" for each use of an option without a value
+	args         []string
+	stdout       bytes.Buffer
+	stderr       bytes.Buffer
+	presentDisks []string // disks of the volume group that the command may read
+	missing      int      // number of the group's other disks
 }
 
-// lvm reports whether the command is one of LVM itself.
-func (c *call) lvm() bool { return c.cmd.Name != "dmsetup" && c.cmd.Name != "thin_delta" }
+// isLVMCommand reports whether the command belongs to LVM itself, unlike dmsetup and thin_delta.
+func (c *call) isLVMCommand() bool { return c.cmd.Name != "dmsetup" && c.cmd.Name != "thin_delta" }
 
-// looks reports whether the command changes nothing.
-func (c *call) looks() bool { return c.cmd.Name == "lvs" || c.cmd.Name == "pvs" || c.cmd.Name == "vgs" }
+// isReadOnly reports whether the command is an LVM report, which changes nothing.
+func (c *call) isReadOnly() bool {
+	return c.cmd.Name == "lvs" || c.cmd.Name == "pvs" || c.cmd.Name == "vgs"
+}
 
-// value is the value of an option, or "".
-func (c *call) value(option string) string { return strings.Join(c.options[option], ",") }
+// optionValue returns the value of an option, or "".
+func (c *call) optionValue(option string) string { return strings.Join(c.options[option], ",") }
 
-// is reports whether an option has that value.
-func (c *call) is(option, value string) bool { return slices.Equal(c.options[option], []string{value}) }
+// hasOptionValue reports whether an option was given once, with that value.
+func (c *call) hasOptionValue(option, value string) bool {
+	return slices.Equal(c.options[option], []string{value})
+}
 
-// say writes a line to stdout as LVM does, and warn one to stderr.
-func (c *call) say(format string, args ...any)  { fmt.Fprintf(&c.stdout, "  "+format+"\n", args...) }
-func (c *call) warn(format string, args ...any) { fmt.Fprintf(&c.stderr, "  "+format+"\n", args...) }
+// printLine writes a line to stdout in LVM's format, and printWarning writes one to stderr.
+func (c *call) printLine(format string, args ...any) {
+	fmt.Fprintf(&c.stdout, "  "+format+"\n", args...)
+}
+func (c *call) printWarning(format string, args ...any) {
+	fmt.Fprintf(&c.stderr, "  "+format+"\n", args...)
+}
 
-// failure is how a command ends that the tool refuses.
+// failure is the result of a command that the simulated tool rejects.
 type failure struct {
-	text string // on stderr
+	text string // output on stderr
 	code int
 }
 
 func (f *failure) Error() string { return strings.TrimSpace(f.text) }
 
-// fail is what LVM says to a command that it cannot carry out, each line for itself.
-func fail(lines ...string) error {
+// commandFailure returns LVM's failure, with exit status 5, for a command that it cannot carry out.
+func commandFailure(lines ...string) error {
 	return &failure{text: "  " + strings.Join(lines, "\n  ") + "\n", code: 5}
 }
 
-// invalid is what LVM says to a command that makes no sense.
-func invalid(lines ...string) error {
+// usageFailure returns LVM's failure, with exit status 3, for invalid arguments.
+func usageFailure(lines ...string) error {
 	return &failure{text: "  " + strings.Join(lines, "\n  ") + "\n", code: 3}
 }
 
-// unknown is what the simulator says when it does not know what the tool would say.
-func unknown(format string, args ...any) error {
+// notSimulatedError returns the error for a case in which the real tool's behaviour was not
+// recorded.
+func notSimulatedError(format string, args ...any) error {
 	return fmt.Errorf("lvmsim: not simulated: "+format, args...)
 }
 
-// verbs are the commands with the options that are simulated; a colon says that one has a value.
-var verbs = map[string]struct {
+// commands lists the simulated commands and their options. A colon marks an option that takes a
+// value.
+var commands = map[string]struct {
 	options string
 	do      func(*LVM, *call) error
 }{
-	"dmsetup":    {"", (*LVM).message},
-	"lvchange":   {"--devices: --config: --addtag: --deltag: -a: -K -p: --refresh -y", (*LVM).change},
-	"lvconvert":  {"--devices: --config: -y --splitsnapshot", (*LVM).split},
-	"lvcreate":   {"--devices: --config: -y -W: -V: --thinpool: -n: --addtag: -s -k: -p: -L: -c:", (*LVM).create},
-	"lvextend":   {"--devices: --config: -L:", (*LVM).extend},
-	"lvremove":   {"--devices: -f --config:", (*LVM).remove},
-	"lvrename":   {"--devices: --config:", (*LVM).rename},
-	"lvs":        {"--devices: --config: --reportformat: --units: --nosuffix -o:", (*LVM).report},
-	"pvs":        {"--devices: --config: --reportformat: -o:", (*LVM).reportDisks},
-	"thin_delta": {"-V -m --thin1: --thin2:", (*LVM).delta},
-	"vgchange":   {"--devices: --config: --addtag: --deltag:", (*LVM).tagGroup},
-	"vgrename":   {"--devices:", (*LVM).renameGroup},
-	"vgs":        {"--devices: --config: --reportformat: --units: --nosuffix -o:", (*LVM).reportGroup},
+	"dmsetup":    {"", (*LVM).dmsetupMessage},
+	"lvchange":   {"--devices: --config: --addtag: --deltag: -a: -K -p: --refresh -y", (*LVM).lvchange},
+	"lvconvert":  {"--devices: --config: -y --splitsnapshot", (*LVM).splitSnapshot},
+	"lvcreate":   {"--devices: --config: -y -W: -V: --thinpool: -n: --addtag: -s -k: -p: -L: -c:", (*LVM).lvcreate},
+	"lvextend":   {"--devices: --config: -L:", (*LVM).lvextend},
+	"lvremove":   {"--devices: -f --config:", (*LVM).lvremove},
+	"lvrename":   {"--devices: --config:", (*LVM).lvrename},
+	"lvs":        {"--devices: --config: --reportformat: --units: --nosuffix -o:", (*LVM).lvs},
+	"pvs":        {"--devices: --config: --reportformat: -o:", (*LVM).pvs},
+	"thin_delta": {"-V -m --thin1: --thin2:", (*LVM).thinDelta},
+	"vgchange":   {"--devices: --config: --addtag: --deltag:", (*LVM).vgchange},
+	"vgrename":   {"--devices:", (*LVM).vgrename},
+	"vgs":        {"--devices: --config: --reportformat: --units: --nosuffix -o:", (*LVM).vgs},
 }
 
 func parseCall(c tool.Cmd) (*call, error) {
-	verb, ok := verbs[c.Name]
+	command, ok := commands[c.Name]
 	if !ok {
-		return nil, unknown("%s", c)
+		return nil, notSimulatedError("%s", c)
 	}
-	run := &call{cmd: c, do: verb.do, options: make(map[string][]string)}
-	known := strings.Fields(verb.options)
+	run := &call{cmd: c, do: command.do, options: make(map[string][]string)}
+	known := strings.Fields(command.options)
 	for i := 0; i < len(c.Args); i++ {
 		switch arg := c.Args[i]; {
 		case !strings.HasPrefix(arg, "-"):
@@ -207,7 +218,7 @@ func parseCall(c tool.Cmd) (*call, error) {
 			i++
 			run.options[arg] = append(run.options[arg], c.Args[i])
 		default:
-			return nil, unknown("option %s of %s", arg, c)
+			return nil, notSimulatedError("option %s of %s", arg, c)
 		}
 	}
 	return run, nil

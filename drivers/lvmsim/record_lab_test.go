@@ -17,23 +17,23 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-// TestLabRecordLVM asks the real tools again what the transcripts in testdata ask, and writes them anew. For a new question, add its line
-// with a $ to one of them.
+// TestLabRecordLVM reruns the commands of the transcripts in testdata with the real tools, and
+// rewrites the transcripts. To record a new command, add a line starting with $ to a transcript.
 func TestLabRecordLVM(t *testing.T) {
 	for _, disk := range disks {
-		machine(t, "losetup", disk, labdisk.New(t, 300<<20))
-		t.Cleanup(func() { machine(t, "losetup", "-d", disk) })
+		runUnrecorded(t, "losetup", disk, labdisk.New(t, 300<<20))
+		t.Cleanup(func() { runUnrecorded(t, "losetup", "-d", disk) })
 	}
-	for name, tr := range transcripts(t) {
+	for name, tr := range loadTranscripts(t) {
 		t.Run(name, func(t *testing.T) {
-			makeGroup(t)
-			r := &transcript.Recorder{Tools: tool.NewMachine(), Names: &transcript.Names{Cells: lvmsim.Cells}, Header: []string{version(t)}}
-			defer save(t, r, name)
+			createRealGroup(t)
+			r := &transcript.Recorder{Tools: tool.NewMachine(), Names: &transcript.Names{Cells: lvmsim.Cells}, Header: []string{toolVersions(t)}}
+			defer saveTranscript(t, r, name)
 			for _, x := range tr.Exchanges {
 				for _, comment := range x.Comments {
 					r.Comment(comment)
 				}
-				ctx, cancel := context.WithTimeout(t.Context(), patience)
+				ctx, cancel := context.WithTimeout(t.Context(), commandTimeout)
 				_, err := r.Run(ctx, tool.Cmd{Name: x.Argv[0], Args: x.Argv[1:]})
 				cancel()
 				if err != nil && !errors.As(err, new(*tool.ExitError)) {
@@ -44,25 +44,27 @@ func TestLabRecordLVM(t *testing.T) {
 	}
 }
 
-// patience bounds a command under emulation.
-const patience = time.Minute
+// commandTimeout limits a command under emulation.
+const commandTimeout = time.Minute
 
-// makeGroup makes what newMachine simulates.
-func makeGroup(t *testing.T) {
+// createRealGroup creates the volume group that newMachine simulates.
+func createRealGroup(t *testing.T) {
 	on := strings.Join(disks, ",")
-	machine(t, "vgcreate", append([]string{"--devices", on, "--setautoactivation", "n", "vg"}, disks...)...) // or udev does it, at some time
+	// Disable autoactivation, or udev would activate volumes at an unpredictable time.
+	runUnrecorded(t, "vgcreate", append([]string{"--devices", on, "--setautoactivation", "n", "vg"}, disks...)...)
 	t.Cleanup(func() {
-		machine(t, "vgremove", "--devices", on, "-f", "vg")
-		machine(t, "wipefs", append([]string{"-q", "-a"}, disks...)...) // what a disk remembers that was missing
+		runUnrecorded(t, "vgremove", "--devices", on, "-f", "vg")
+		// Remove the stale metadata of a disk that was missing.
+		runUnrecorded(t, "wipefs", append([]string{"-q", "-a"}, disks...)...)
 	})
-	machine(t, "lvcreate", "--devices", on, "-y", "--type", "thin-pool", "-L", "48M", "--poolmetadatasize", "4M", "-n", "pool", "vg")
-	machine(t, "lvchange", "--devices", on, "--errorwhenfull", "y", "vg/pool")
+	runUnrecorded(t, "lvcreate", "--devices", on, "-y", "--type", "thin-pool", "-L", "48M", "--poolmetadatasize", "4M", "-n", "pool", "vg")
+	runUnrecorded(t, "lvchange", "--devices", on, "--errorwhenfull", "y", "vg/pool")
 }
 
-// machine runs what is not part of the transcript.
-func machine(t *testing.T, name string, args ...string) string {
+// runUnrecorded runs a command that is not part of the transcript.
+func runUnrecorded(t *testing.T, name string, args ...string) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), patience)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), commandTimeout)
 	defer cancel()
 	got, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: name, Args: args})
 	if err != nil {
@@ -71,11 +73,11 @@ func machine(t *testing.T, name string, args ...string) string {
 	return string(got.Stdout)
 }
 
-func version(t *testing.T) string {
-	return strings.Join(strings.Fields(machine(t, "dpkg-query", "-W", "lvm2", "thin-provisioning-tools")), " ")
+func toolVersions(t *testing.T) string {
+	return strings.Join(strings.Fields(runUnrecorded(t, "dpkg-query", "-W", "lvm2", "thin-provisioning-tools")), " ")
 }
 
-func save(t *testing.T, r *transcript.Recorder, file string) {
+func saveTranscript(t *testing.T, r *transcript.Recorder, file string) {
 	tr, err := r.Transcript()
 	if err != nil {
 		t.Error(err)

@@ -8,21 +8,21 @@ import (
 	"strings"
 )
 
-// report is lvs, as JSON and in bytes.
-func (l *LVM) report(run *call) error {
-	if !run.is("--reportformat", "json") || !run.is("--units", "b") || len(run.options["--nosuffix"]) == 0 || len(run.args) != 1 {
-		return unknown("%s", run.cmd)
+// lvs simulates lvs, with JSON output and sizes in bytes.
+func (l *LVM) lvs(run *call) error {
+	if !run.hasOptionValue("--reportformat", "json") || !run.hasOptionValue("--units", "b") || len(run.options["--nosuffix"]) == 0 || len(run.args) != 1 {
+		return notSimulatedError("%s", run.cmd)
 	}
 	var rows []string
 	row := func(v *volume) error {
-		columns, segments := strings.Split(run.value("-o"), ","), []string{""}
+		columns, segments := strings.Split(run.optionValue("-o"), ","), []string{""}
 		if v.thick != nil && slices.ContainsFunc(columns, func(c string) bool { return c == "thin_id" || c == "seg_pe_ranges" }) {
-			segments = l.segments(v.thick.extents) // then there is a row for each
+			segments = l.formatSegments(v.thick.extents) // With these columns, lvs prints one row per segment.
 		}
 		for _, segment := range segments {
 			fields := make([]string, len(columns))
 			for i, column := range columns {
-				value, err := l.column(run, v, column)
+				value, err := l.volumeColumn(run, v, column)
 				if column == "seg_pe_ranges" && v.thick != nil {
 					value, err = segment, nil
 				}
@@ -37,8 +37,8 @@ func (l *LVM) report(run *call) error {
 	}
 	var err error
 	if strings.Contains(run.args[0], "/") {
-		err = l.named(run, row)
-	} else if err = l.open(run, run.args[0]); err == nil {
+		err = l.forEachNamedVolume(run, row)
+	} else if err = l.openGroup(run, run.args[0]); err == nil {
 		for _, v := range slices.SortedFunc(slices.Values(l.volumes), func(a, b *volume) int { return cmp.Compare(a.name, b.name) }) {
 			if v.name == "" {
 				continue
@@ -48,33 +48,32 @@ func (l *LVM) report(run *call) error {
 			}
 		}
 	}
-	run.list("lv", rows)
+	run.printReport("lv", rows)
 	return err
 }
 
-// reportGroup is vgs.
-func (l *LVM) reportGroup(run *call) error {
-	if !run.is("--reportformat", "json") || !run.is("--units", "b") || len(run.options["--nosuffix"]) == 0 || len(run.args) != 1 {
-		return unknown("%s", run.cmd)
+func (l *LVM) vgs(run *call) error {
+	if !run.hasOptionValue("--reportformat", "json") || !run.hasOptionValue("--units", "b") || len(run.options["--nosuffix"]) == 0 || len(run.args) != 1 {
+		return notSimulatedError("%s", run.cmd)
 	}
 	var rows []string
-	err := l.open(run, run.args[0])
+	err := l.openGroup(run, run.args[0])
 	if err == nil {
-		fields := strings.Split(run.value("-o"), ",")
+		fields := strings.Split(run.optionValue("-o"), ",")
 		for i, column := range fields {
 			value, ok := l.groupColumn(run, column)
 			if !ok {
-				return unknown("column %s of the volume group", column)
+				return notSimulatedError("column %s of the volume group", column)
 			}
 			fields[i] = fmt.Sprintf("%q:%q", column, value)
 		}
 		rows = append(rows, "{"+strings.Join(fields, ", ")+"}")
 	}
-	run.list("vg", rows)
+	run.printReport("vg", rows)
 	return err
 }
 
-// groupColumn is what vgs and lvs say of the volume group.
+// groupColumn returns the value of a volume group column of vgs or lvs.
 func (l *LVM) groupColumn(run *call, name string) (value string, ok bool) {
 	switch name {
 	case "vg_extent_size":
@@ -88,29 +87,30 @@ func (l *LVM) groupColumn(run *call, name string) (value string, ok bool) {
 	case "vg_mda_free":
 		return strconv.Itoa(groupMetadataFree * (100 - l.faults.groupMetadata) / 100), true
 	case "vg_free":
-		return strconv.Itoa(len(l.free()) * extent), true
+		return strconv.Itoa(len(l.freeExtents()) * extent), true
 	}
 	return "", false
 }
 
-// reportDisks is pvs: which of the disks that it may read have the volume group. One that this lacks is listed as unknown.
-func (l *LVM) reportDisks(run *call) error {
-	if !run.is("--reportformat", "json") || !run.is("-o", "pv_name,vg_name") || len(run.args) > 0 {
-		return unknown("%s", run.cmd)
+// pvs simulates pvs. It lists the given disks that belong to the volume group, and each missing
+// disk as "[unknown]".
+func (l *LVM) pvs(run *call) error {
+	if !run.hasOptionValue("--reportformat", "json") || !run.hasOptionValue("-o", "pv_name,vg_name") || len(run.args) > 0 {
+		return notSimulatedError("%s", run.cmd)
 	}
 	var rows []string
-	if err := l.open(run, l.group.Name); err == nil {
-		for _, disk := range append(slices.Sorted(slices.Values(run.there)), slices.Repeat([]string{"[unknown]"}, run.missing)...) {
+	if err := l.openGroup(run, l.group.Name); err == nil {
+		for _, disk := range append(slices.Sorted(slices.Values(run.presentDisks)), slices.Repeat([]string{"[unknown]"}, run.missing)...) {
 			rows = append(rows, fmt.Sprintf(`{"pv_name":%q, "vg_name":%q}`, disk, l.group.Name))
 		}
 	}
-	run.list("pv", rows)
+	run.printReport("pv", rows)
 	return nil
 }
 
-// list writes a report.
-func (c *call) list(of string, rows []string) {
-	fmt.Fprintf(&c.stdout, "  {\n      \"report\": [\n          {\n              %q: [\n", of)
+// printReport writes a JSON report to stdout.
+func (c *call) printReport(section string, rows []string) {
+	fmt.Fprintf(&c.stdout, "  {\n      \"report\": [\n          {\n              %q: [\n", section)
 	for i, row := range rows {
 		end := ","
 		if i == len(rows)-1 {
@@ -121,8 +121,8 @@ func (c *call) list(of string, rows []string) {
 	c.stdout.WriteString("              ]\n          }\n      ]\n  }\n")
 }
 
-// column is what lvs says about a volume.
-func (l *LVM) column(run *call, v *volume, name string) (string, error) {
+// volumeColumn returns the value of an lvs column for a volume.
+func (l *LVM) volumeColumn(run *call, v *volume, name string) (string, error) {
 	if value, ok := l.groupColumn(run, name); ok {
 		return value, nil
 	}
@@ -144,7 +144,7 @@ func (l *LVM) column(run *call, v *volume, name string) (string, error) {
 	}
 	switch name {
 	case "lv_path":
-		return l.device(v.name), nil
+		return l.devicePath(v.name), nil
 	case "pool_lv":
 		return l.volumes[0].name, nil
 	case "origin":
@@ -153,7 +153,7 @@ func (l *LVM) column(run *call, v *volume, name string) (string, error) {
 		}
 		return v.origin.name, nil
 	case "thin_id":
-		return strconv.Itoa(v.thin), nil
+		return strconv.Itoa(v.thinID), nil
 	case "metadata_percent", "lv_when_full", "origin_size":
 		return "", nil
 	case "lv_permissions":
@@ -173,13 +173,13 @@ func (l *LVM) column(run *call, v *volume, name string) (string, error) {
 		if !v.active {
 			return "", nil
 		}
-		found, err := l.blocks(v)
-		return percent(len(found), int(v.size/chunk)), err
+		found, err := l.readBlocks(v)
+		return formatPercent(len(found), int(v.size/chunk)), err
 	}
-	return "", unknown("column %s of %s", name, v.name)
+	return "", notSimulatedError("column %s of %s", name, v.name)
 }
 
-// poolColumn is what lvs says about the thin pool alone.
+// poolColumn returns the value of an lvs column that is specific to the thin pool.
 func (l *LVM) poolColumn(run *call, name string) (string, error) {
 	switch name {
 	case "lv_path", "pool_lv", "origin", "thin_id", "origin_size":
@@ -198,7 +198,7 @@ func (l *LVM) poolColumn(run *call, name string) (string, error) {
 		}
 		return emptyMetadata, nil
 	case "data_percent", "lv_health_status":
-		used, full, err := l.usage()
+		used, full, err := l.poolUsage()
 		switch {
 		case name == "data_percent":
 			return used, err
@@ -209,5 +209,5 @@ func (l *LVM) poolColumn(run *call, name string) (string, error) {
 		}
 		return "", err
 	}
-	return "", unknown("column %s of the thin pool", name)
+	return "", notSimulatedError("column %s of the thin pool", name)
 }

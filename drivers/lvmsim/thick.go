@@ -13,33 +13,35 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// thick is what a logical volume has that lies on the disks by itself, and not in the thin pool.
+// thick holds the state of a thick volume, which is stored directly on the disks instead of in the
+// thin pool.
 type thick struct {
-	extents []int // of the volume group, in the order of the volume
-	// cut is how large the volume was that this is a snapshot of; 0 of what is none. The snapshot's own size is what it can hold.
-	cut int64
-	// lost: the kernel has given the snapshot up.
-	lost bool
+	extents []int // extent numbers in the volume group, in logical order
+	// originSize is the size of a snapshot's origin, and 0 if the volume is not a snapshot. A
+	// snapshot's own size is that of its copy-on-write store.
+	originSize int64
+	// isInvalid means that the kernel has invalidated the snapshot.
+	isInvalid bool
 }
 
-// invalid is what lvs says of a snapshot that is lost.
-func (v *volume) invalid() string {
-	if v.thick.lost {
+// snapshotInvalidColumn returns the value of the lvs column lv_snapshot_invalid.
+func (v *volume) snapshotInvalidColumn() string {
+	if v.thick.isInvalid {
 		return "snapshot invalid"
 	}
 	return ""
 }
 
-// litter is what others have left on the disks: something in one extent of so many.
-const litter = 16
+// oldDataInterval is the distance, in extents, between the pieces of old data on a new disk.
+const oldDataInterval = 16
 
-// newDisk makes what no logical volume has. It holds what was there before.
-func (l *LVM) newDisk() error {
-	disk, err := os.Create(l.disk())
+// createDisk creates the file that backs the unallocated extents, and scatters old data over it.
+func (l *LVM) createDisk() error {
+	disk, err := os.Create(l.diskPath())
 	if err != nil {
 		return err
 	}
-	for at := int64(0); at < l.group.Size; at += litter * extent {
+	for at := int64(0); at < l.group.Size; at += oldDataInterval * extent {
 		if _, err = disk.WriteAt([]byte(strings.Repeat("what others have left\n", 400)), at); err != nil {
 			break
 		}
@@ -47,17 +49,18 @@ func (l *LVM) newDisk() error {
 	return errors.Join(err, disk.Truncate(l.group.Size), disk.Close())
 }
 
-func (l *LVM) disk() string { return filepath.Join(l.dir, "disk") }
+func (l *LVM) diskPath() string { return filepath.Join(l.dir, "disk") }
 
-// free are the extents that no logical volume has. The thin pool lies at the beginning with room to repair its metadata, which are on the last disk.
-func (l *LVM) free() []int {
+// freeExtents returns the unallocated extents. The thin pool's data and its spare metadata are at
+// the start, and its metadata is on the last disk.
+func (l *LVM) freeExtents() []int {
 	taken := make(map[int]bool)
 	if pool := l.volumes[0]; pool.name != "" {
 		data := int(pool.size/extent) + 1
 		for i := range data {
 			taken[i] = true
 		}
-		taken[max(data, (len(l.group.Disks)-1)*l.onDisk())] = true
+		taken[max(data, (len(l.group.Disks)-1)*l.extentsPerDisk())] = true
 	}
 	for _, v := range l.volumes[1:] {
 		if v.thick != nil {
@@ -75,24 +78,26 @@ func (l *LVM) free() []int {
 	return free
 }
 
-// allocate finds room for so many bytes, among the given extents if there are any.
-func (l *LVM) allocate(size int64, among []int) ([]int, error) {
-	free, n := l.free(), int(size/extent)
+// allocateExtents returns free extents for size bytes. If among is not empty, it chooses only from
+// those.
+func (l *LVM) allocateExtents(size int64, among []int) ([]int, error) {
+	free, n := l.freeExtents(), int(size/extent)
 	if len(among) > 0 {
 		free = slices.DeleteFunc(free, func(at int) bool { return !slices.Contains(among, at) })
 	}
 	if len(free) < n && len(among) > 0 {
-		return nil, fail(fmt.Sprintf("Insufficient free space: %d extents needed, but only %d available", n, len(free)))
+		return nil, commandFailure(fmt.Sprintf("Insufficient free space: %d extents needed, but only %d available", n, len(free)))
 	}
 	if len(free) < n {
-		return nil, fail(fmt.Sprintf("Volume group %q has insufficient free space (%d extents): %d required.", l.group.Name, len(free), n))
+		return nil, commandFailure(fmt.Sprintf("Volume group %q has insufficient free space (%d extents): %d required.", l.group.Name, len(free), n))
 	}
 	return free[:n], nil
 }
 
-// move copies what extents hold between the disks and the file of a volume, where they begin at an offset.
-func (l *LVM) move(file string, at int64, extents []int, back bool) (err error) {
-	disk, err := os.OpenFile(l.disk(), os.O_RDWR, 0)
+// copyExtents copies extents from the disk to a volume's file, starting at the file offset at. With
+// toDisk it copies the other way.
+func (l *LVM) copyExtents(file string, at int64, extents []int, toDisk bool) (err error) {
+	disk, err := os.OpenFile(l.diskPath(), os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
@@ -104,7 +109,7 @@ func (l *LVM) move(file string, at int64, extents []int, back bool) (err error) 
 	defer func() { err = errors.Join(err, own.Close()) }()
 	for i, e := range extents {
 		from, to, begin, end := disk, own, int64(e)*extent, at+int64(i)*extent
-		if back {
+		if toDisk {
 			from, to, begin, end = own, disk, end, begin
 		}
 		if err := copyExtent(from, to, begin, end); err != nil {
@@ -114,7 +119,7 @@ func (l *LVM) move(file string, at int64, extents []int, back bool) (err error) 
 	return nil
 }
 
-// copyExtent copies an extent with its holes.
+// copyExtent copies one extent, preserving its holes.
 func copyExtent(from, to *os.File, begin, end int64) error {
 	if err := unix.Fallocate(int(to.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, end, extent); err != nil {
 		return err
@@ -139,55 +144,56 @@ func copyExtent(from, to *os.File, begin, end int64) error {
 	return nil
 }
 
-// createThick is lvcreate of what lies on the disks by itself.
-func (l *LVM) createThick(run *call, made *volume) error {
-	size, err := parseSize("--size", run.value("-L"))
+// createThick simulates lvcreate for a thick volume or snapshot.
+func (l *LVM) createThick(run *call, created *volume) error {
+	size, err := parseSize("--size", run.optionValue("-L"))
 	if err != nil {
 		return err
 	}
 	group, name, _ := strings.Cut(run.args[0], "/")
-	if err := l.openWhole(run, group); err != nil {
+	if err := l.openCompleteGroup(run, group); err != nil {
 		return err
 	}
-	made.thick = &thick{}
+	created.thick = &thick{}
 	if len(run.options["-s"]) == 0 {
-		return l.thickVolume(run, made, size)
+		return l.createThickVolume(run, created, size)
 	}
-	origin := l.find(name)
+	origin := l.findVolume(name)
 	switch {
 	case origin == nil:
-		return fail(fmt.Sprintf("Snapshot origin LV %s not found in Volume group %s.", name, group))
-	case origin.thick == nil || origin.thick.cut > 0:
-		return unknown("%s", run.cmd)
+		return commandFailure(fmt.Sprintf("Snapshot origin LV %s not found in Volume group %s.", name, group))
+	case origin.thick == nil || origin.thick.originSize > 0:
+		return notSimulatedError("%s", run.cmd)
 	}
-	return l.thickSnapshot(run, made, origin, size)
+	return l.createThickSnapshot(run, created, origin, size)
 }
 
-// thickVolume is a new volume. It holds what was there, but for its first 4 KiB.
-func (l *LVM) thickVolume(run *call, made *volume, size int64) (err error) {
-	if !run.is("-W", "y") || run.value("-k")+run.value("-p")+run.value("-c") != "" {
-		return unknown("%s", run.cmd)
+// createThickVolume creates a volume that retains the old data of its extents, except for the first
+// 4 KiB.
+func (l *LVM) createThickVolume(run *call, created *volume, size int64) (err error) {
+	if !run.hasOptionValue("-W", "y") || run.optionValue("-k")+run.optionValue("-p")+run.optionValue("-c") != "" {
+		return notSimulatedError("%s", run.cmd)
 	}
-	if made.size = rounded(size); made.size > size {
-		run.say("Rounding up size to full physical extent %s", display(made.size))
+	if created.size = roundToExtents(size); created.size > size {
+		run.printLine("Rounding up size to full physical extent %s", formatSize(created.size))
 	}
-	if l.find(made.name) != nil {
-		return l.exists(made.name)
+	if l.findVolume(created.name) != nil {
+		return l.alreadyExistsError(created.name)
 	}
-	if made.thick.extents, err = l.allocate(made.size, nil); err != nil {
+	if created.thick.extents, err = l.allocateExtents(created.size, nil); err != nil {
 		return err
 	}
-	if made.file, err = l.newFile(made.size, nil); err != nil {
+	if created.file, err = l.createBackingFile(created.size, nil); err != nil {
 		return err
 	}
-	if err := errors.Join(l.move(made.file, 0, made.thick.extents, false), wipe(made.file)); err != nil {
+	if err := errors.Join(l.copyExtents(created.file, 0, created.thick.extents, false), wipeSignatures(created.file)); err != nil {
 		return err
 	}
-	return l.place(run, made)
+	return l.addThickVolume(run, created)
 }
 
-// wipe makes the first 4 KiB zeros.
-func wipe(file string) error {
+// wipeSignatures zeroes the first 4 KiB of a file.
+func wipeSignatures(file string) error {
 	f, err := os.OpenFile(file, os.O_RDWR, 0)
 	if err != nil {
 		return err
@@ -196,106 +202,109 @@ func wipe(file string) error {
 	return errors.Join(err, f.Close())
 }
 
-// thickSnapshot is a volume that takes what is overwritten in another one.
-func (l *LVM) thickSnapshot(run *call, made, origin *volume, size int64) (err error) {
-	if !run.is("-c", "64k") || run.value("-k")+run.value("-W") != "" {
-		return unknown("%s", run.cmd)
+// createThickSnapshot creates a copy-on-write snapshot of a thick volume.
+func (l *LVM) createThickSnapshot(run *call, created, origin *volume, size int64) (err error) {
+	if !run.hasOptionValue("-c", "64k") || run.optionValue("-k")+run.optionValue("-W") != "" {
+		return notSimulatedError("%s", run.cmd)
 	}
-	if most := copyOnWriteSize(origin.size); rounded(size) > most {
-		run.say("Reducing COW size %s down to maximum usable size %s.", display(rounded(size)), display(most))
-		size = most
-	} else if rounded(size) < most {
-		return unknown("%s, which may get full", run.cmd)
+	if maxSize := copyOnWriteSize(origin.size); roundToExtents(size) > maxSize {
+		run.printLine("Reducing COW size %s down to maximum usable size %s.", formatSize(roundToExtents(size)), formatSize(maxSize))
+		size = maxSize
+	} else if roundToExtents(size) < maxSize {
+		return notSimulatedError("%s, which may get full", run.cmd)
 	}
-	if l.find(made.name) != nil {
-		return l.exists(made.name)
+	if l.findVolume(created.name) != nil {
+		return l.alreadyExistsError(created.name)
 	}
-	made.size, made.thick.cut, made.origin = size, origin.size, origin
-	if made.thick.extents, err = l.allocate(made.size, nil); err != nil {
+	created.size, created.thick.originSize, created.origin = size, origin.size, origin
+	if created.thick.extents, err = l.allocateExtents(created.size, nil); err != nil {
 		return err
 	}
-	if made.file, err = l.newFile(origin.size, origin); err != nil {
+	if created.file, err = l.createBackingFile(origin.size, origin); err != nil {
 		return err
 	}
-	return l.place(run, made)
+	return l.addThickVolume(run, created)
 }
 
-// copyOnWriteSize is how much a snapshot can ever need: a header, each chunk of the volume, and 16 bytes about each.
+// copyOnWriteSize returns the most space that a snapshot can need: a header, every chunk of the
+// origin, and 16 bytes of metadata per chunk.
 func copyOnWriteSize(origin int64) int64 {
 	const chunk = 64 << 10
 	chunks, described := (origin+chunk-1)/chunk, int64(chunk/16)
-	return rounded((1 + chunks + (chunks+described)/described) * chunk)
+	return roundToExtents((1 + chunks + (chunks+described)/described) * chunk)
 }
 
-func (l *LVM) place(run *call, made *volume) error {
-	l.volumes = append(l.volumes, made)
-	run.say("Logical volume %q created.", made.name)
-	return l.activate(made)
+func (l *LVM) addThickVolume(run *call, created *volume) error {
+	l.volumes = append(l.volumes, created)
+	run.printLine("Logical volume %q created.", created.name)
+	return l.activate(created)
 }
 
-// snapshotsOf are those whose devices come and go with that of a thick volume.
-func (l *LVM) snapshotsOf(v *volume) []*volume {
+// thickSnapshotsOf returns the snapshots of a thick volume, which are activated and deactivated
+// with it.
+func (l *LVM) thickSnapshotsOf(v *volume) []*volume {
 	if v.thick == nil {
 		return nil
 	}
 	return slices.DeleteFunc(slices.Clone(l.volumes), func(s *volume) bool { return s.origin != v || s.thick == nil })
 }
 
-// roomFor finds what a thick volume is extended by: some of the given extents, or those behind its last one if they are free.
-func (l *LVM) roomFor(v *volume, to int64, among []string) ([]int, error) {
-	if snapshots := l.snapshotsOf(v); len(snapshots) > 0 && v.active {
-		return nil, fail("Snapshot origin volumes can be resized only while inactive: try lvchange -an.")
+// extentsForGrowth chooses the extents to add to a thick volume: from the given ranges if there are
+// any, otherwise preferably those after its last extent.
+func (l *LVM) extentsForGrowth(v *volume, to int64, among []string) ([]int, error) {
+	if snapshots := l.thickSnapshotsOf(v); len(snapshots) > 0 && v.active {
+		return nil, commandFailure("Snapshot origin volumes can be resized only while inactive: try lvchange -an.")
 	}
 	var wanted []int
 	for _, part := range among {
-		extents, err := l.parseRange(part)
+		extents, err := l.parseExtentRange(part)
 		if err != nil {
 			return nil, err
 		}
 		wanted = append(wanted, extents...)
 	}
-	free, next := l.free(), v.thick.extents[len(v.thick.extents)-1]+1
+	free, next := l.freeExtents(), v.thick.extents[len(v.thick.extents)-1]+1
 	if at := slices.Index(free, next); at >= 0 && len(wanted) == 0 {
 		if n := int((to - v.size) / extent); at+n <= len(free) && free[at+n-1] == next+n-1 {
 			return free[at : at+n], nil
 		}
 	}
-	return l.allocate(to-v.size, wanted)
+	return l.allocateExtents(to-v.size, wanted)
 }
 
-// onDisk is how many extents each disk has.
-func (l *LVM) onDisk() int { return int(l.group.Size/extent) / len(l.group.Disks) }
+// extentsPerDisk returns the number of extents on each disk.
+func (l *LVM) extentsPerDisk() int { return int(l.group.Size/extent) / len(l.group.Disks) }
 
-// segments are extents as LVM writes them, such as /dev/sdb:3-7.
-func (l *LVM) segments(extents []int) []string {
+// formatSegments formats extents as LVM's ranges, such as /dev/sdb:3-7.
+func (l *LVM) formatSegments(extents []int) []string {
 	var all []string
 	for i := 0; i < len(extents); {
-		first, disk := extents[i], extents[i]/l.onDisk()
+		first, disk := extents[i], extents[i]/l.extentsPerDisk()
 		last := first
-		for i++; i < len(extents) && extents[i] == last+1 && extents[i]/l.onDisk() == disk; i++ {
+		for i++; i < len(extents) && extents[i] == last+1 && extents[i]/l.extentsPerDisk() == disk; i++ {
 			last++
 		}
-		all = append(all, fmt.Sprintf("%s:%d-%d", l.group.Disks[disk], first%l.onDisk(), last%l.onDisk()))
+		all = append(all, fmt.Sprintf("%s:%d-%d", l.group.Disks[disk], first%l.extentsPerDisk(), last%l.extentsPerDisk()))
 	}
 	return all
 }
 
-func (l *LVM) parseRange(part string) ([]int, error) {
+func (l *LVM) parseExtentRange(part string) ([]int, error) {
 	for i, disk := range l.group.Disks {
 		var first, last int
 		if n, _ := fmt.Sscanf(part, disk+":%d-%d", &first, &last); n == 2 {
 			var extents []int
 			for at := first; at <= last; at++ {
-				extents = append(extents, i*l.onDisk()+at)
+				extents = append(extents, i*l.extentsPerDisk()+at)
 			}
 			return extents, nil
 		}
 	}
-	return nil, unknown("physical extents %s", part)
+	return nil, notSimulatedError("physical extents %s", part)
 }
 
-// release gives the extents of a volume back, with what it holds.
-func (l *LVM) release(v *volume) error {
+// releaseExtents writes a thick volume's data back to the disk, where it remains as old data.
+func (l *LVM) releaseExtents(v *volume) error {
 	if v.thick == nil {
 		return nil
 	}
@@ -305,47 +314,49 @@ func (l *LVM) release(v *volume) error {
 	if err := os.Truncate(v.file, v.size); err != nil {
 		return err
 	}
-	return l.move(v.file, 0, v.thick.extents, true)
+	return l.copyExtents(v.file, 0, v.thick.extents, true)
 }
 
-// split is lvconvert --splitsnapshot: what a snapshot has kept is a volume by itself then.
-func (l *LVM) split(run *call) error {
+// splitSnapshot simulates lvconvert --splitsnapshot, which turns a snapshot's copy-on-write store
+// into an independent volume.
+func (l *LVM) splitSnapshot(run *call) error {
 	if len(run.args) != 1 || len(run.options["--splitsnapshot"]) == 0 || len(run.options["-y"]) == 0 {
-		return unknown("%s", run.cmd)
+		return notSimulatedError("%s", run.cmd)
 	}
-	return l.named(run, func(v *volume) error {
-		if v.thick == nil || v.thick.cut == 0 || run.missing > 0 {
-			return unknown("%s", run.cmd)
+	return l.forEachNamedVolume(run, func(v *volume) error {
+		if v.thick == nil || v.thick.originSize == 0 || run.missing > 0 {
+			return notSimulatedError("%s", run.cmd)
 		}
-		if use, err := v.use(); err != nil || use != Idle {
-			return errors.Join(err, fail(fmt.Sprintf("Logical volume %s/%s %s.", l.group.Name, v.name, use)))
+		if use, err := v.currentUse(); err != nil || use != Idle {
+			return errors.Join(err, commandFailure(fmt.Sprintf("Logical volume %s/%s %s.", l.group.Name, v.name, use)))
 		}
-		v.thick.cut, v.origin = 0, nil
-		run.say("Logical Volume %s/%s split from its origin.", l.group.Name, v.name)
+		v.thick.originSize, v.origin = 0, nil
+		run.printLine("Logical Volume %s/%s split from its origin.", l.group.Name, v.name)
 		return errors.Join(os.Chmod(v.file, 0o644), os.Truncate(v.file, v.size))
 	})
 }
 
-// activateThick gives a thick volume and all its snapshots their devices, or takes them away. One of them stands for all.
-func (l *LVM) activateThick(run *call, v *volume, active bool) error {
-	if v.thick.cut > 0 {
+// setThickActive activates or deactivates a thick volume together with all its snapshots. v may be
+// the origin or any of the snapshots.
+func (l *LVM) setThickActive(run *call, v *volume, active bool) error {
+	if v.thick.originSize > 0 {
 		v = v.origin
 	}
-	all := append([]*volume{v}, l.snapshotsOf(v)...)
+	all := append([]*volume{v}, l.thickSnapshotsOf(v)...)
 	if active && run.missing > 0 {
-		return unknown("%s", run.cmd)
+		return notSimulatedError("%s", run.cmd)
 	}
 	for _, one := range all {
-		use, err := one.use()
+		use, err := one.currentUse()
 		switch {
 		case err != nil:
 			return err
 		case use == Idle || active:
 		case one != v:
-			return fail(fmt.Sprintf("Logical volume %s/%s %s.", l.group.Name, one.name, use),
+			return commandFailure(fmt.Sprintf("Logical volume %s/%s %s.", l.group.Name, one.name, use),
 				fmt.Sprintf("LV %s/%s has open 1 snapshot(s), not deactivating.", l.group.Name, v.name))
 		default:
-			return fail(fmt.Sprintf("Logical volume %s/%s %s.", l.group.Name, v.name, use))
+			return commandFailure(fmt.Sprintf("Logical volume %s/%s %s.", l.group.Name, v.name, use))
 		}
 	}
 	for _, one := range all {
@@ -362,17 +373,17 @@ func (l *LVM) activateThick(run *call, v *volume, active bool) error {
 	return nil
 }
 
-// thickColumn is what lvs says about a thick volume alone.
+// thickColumn returns the value of an lvs column that is specific to thick volumes.
 func (l *LVM) thickColumn(v *volume, name string) (string, error) {
-	snapshots := len(l.snapshotsOf(v))
+	snapshots := len(l.thickSnapshotsOf(v))
 	switch name {
 	case "lv_path":
-		return l.device(v.name), nil
+		return l.devicePath(v.name), nil
 	case "pool_lv", "thin_id":
 		return "", nil
 	case "lv_snapshot_invalid":
-		if v.thick.cut > 0 && v.active {
-			return v.invalid(), nil
+		if v.thick.originSize > 0 && v.active {
+			return v.snapshotInvalidColumn(), nil
 		}
 		return "unknown", nil
 	case "origin":
@@ -389,7 +400,7 @@ func (l *LVM) thickColumn(v *volume, name string) (string, error) {
 		return "linear", nil
 	case "lv_role":
 		switch {
-		case v.thick.cut > 0:
+		case v.thick.originSize > 0:
 			return "public,snapshot,thicksnapshot", nil
 		case snapshots > 1:
 			return "public,origin,thickorigin,multithickorigin", nil
@@ -399,12 +410,12 @@ func (l *LVM) thickColumn(v *volume, name string) (string, error) {
 		return "public", nil
 	case "origin_size":
 		switch {
-		case v.thick.cut > 0:
-			return strconv.FormatInt(v.thick.cut, 10), nil
+		case v.thick.originSize > 0:
+			return strconv.FormatInt(v.thick.originSize, 10), nil
 		case snapshots > 0:
 			return strconv.FormatInt(v.size, 10), nil
 		}
 		return "", nil
 	}
-	return "", unknown("column %s of %s", name, v.name)
+	return "", notSimulatedError("column %s of %s", name, v.name)
 }

@@ -16,11 +16,11 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-// disks are those of the volume group vg in every transcript.
+// disks lists the physical volumes of the volume group vg in every transcript.
 var disks = []string{"/dev/loop10", "/dev/loop11"}
 
-// transcripts are all that were recorded, by name.
-func transcripts(t *testing.T) map[string]*transcript.Transcript {
+// loadTranscripts returns all recorded transcripts by name.
+func loadTranscripts(t *testing.T) map[string]*transcript.Transcript {
 	t.Helper()
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
@@ -41,9 +41,9 @@ func transcripts(t *testing.T) map[string]*transcript.Transcript {
 	return all
 }
 
-// The simulator answers as the real tools did, word for word.
-func TestVerify(t *testing.T) {
-	for name, tr := range transcripts(t) {
+// The simulator's output must match that of the real tools exactly.
+func TestSimulatorMatchesTranscripts(t *testing.T) {
+	for name, tr := range loadTranscripts(t) {
 		t.Run(name, func(t *testing.T) {
 			m := newMachine(t)
 			tr.Exchanges = slices.DeleteFunc(tr.Exchanges, func(x transcript.Exchange) bool { return notSimulated[strings.Join(x.Argv, " ")] })
@@ -52,41 +52,43 @@ func TestVerify(t *testing.T) {
 	}
 }
 
-// notSimulated are commands of the transcripts for which the simulator has no answer.
+// notSimulated lists the commands in the transcripts that the simulator does not support.
 var notSimulated = map[string]bool{
-	// No driver may do this while a disk is missing: the metadata of the others is changed.
+	// No driver may run these while a disk is missing, because they change the metadata on the
+	// other disks.
 	"lvchange --devices /dev/loop10 --addtag x vg/r1": true,
 	"lvremove --devices /dev/loop10 -f vg/r1":         true,
 	"lvs --devices /dev/loop10 --config log/report_command_log=0 --reportformat json --units b --nosuffix -o lv_name vg": true,
-	// A snapshot that can get full, and does. Tests say that one is lost: see Lose.
-	onBoth("lvcreate", "-y -s -c 64k -p r -L 4194304b -n r2+s1 vg/r2"):                                                                              true,
-	onBoth("lvs", "--config log/report_command_log=0 --reportformat json --units b --nosuffix -o lv_snapshot_invalid,vg_missing_pv_count vg/r2+s1"): true,
-	"cmp -n 65536 /dev/vg/r2+s1 /dev/vg/r2":                                                                                                         true,
-	onBoth("lvremove", "-f vg/r2+s1"):                                                                                                               true,
+	// These commands fill up an undersized snapshot. Tests use InvalidateSnapshot instead.
+	commandOnBothDisks("lvcreate", "-y -s -c 64k -p r -L 4194304b -n r2+s1 vg/r2"):                                                                              true,
+	commandOnBothDisks("lvs", "--config log/report_command_log=0 --reportformat json --units b --nosuffix -o lv_snapshot_invalid,vg_missing_pv_count vg/r2+s1"): true,
+	"cmp -n 65536 /dev/vg/r2+s1 /dev/vg/r2":       true,
+	commandOnBothDisks("lvremove", "-f vg/r2+s1"): true,
 }
 
-func onBoth(name, rest string) string {
+func commandOnBothDisks(name, rest string) string {
 	return name + " --devices /dev/loop10 --devices /dev/loop11 " + rest
 }
 
-// recorded is the machine of the transcripts: LVM is simulated, and what only touches devices is run on files.
-type recorded struct {
+// replayMachine runs the commands of the transcripts. It simulates LVM, and runs commands that only
+// access devices on the backing files.
+type replayMachine struct {
 	*lvmsim.LVM
-	dir  string
-	idle func()
+	dir           string
+	releaseDevice func()
 }
 
-func newMachine(t *testing.T) *recorded {
+func newMachine(t *testing.T) *replayMachine {
 	t.Helper()
 	dir := t.TempDir()
 	l, err := lvmsim.New(dir, lvmsim.Group{Name: "vg", Disks: disks, Size: 592 << 20, Pool: "pool", PoolSize: 48 << 20})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &recorded{LVM: l, dir: dir}
+	return &replayMachine{LVM: l, dir: dir}
 }
 
-func (m *recorded) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
+func (m *replayMachine) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 	switch line := c.String(); {
 	case strings.HasPrefix(line, "sh testdata/killed.sh"):
 		m.KillNext(map[string]lvmsim.Moment{"1": lvmsim.BeforeCut, "2": lvmsim.BeforeValid}[c.Args[1]])
@@ -104,23 +106,23 @@ func (m *recorded) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 	case c.Name == "blkdiscard":
 		return tool.NewMachine().Run(ctx, tool.Cmd{Name: "fallocate", Args: append([]string{"--punch-hole"}, c.Args...)})
 	case strings.HasPrefix(line, "losetup -d"), c.Name == "umount", strings.HasPrefix(line, "dmsetup remove"):
-		m.idle()
+		m.releaseDevice()
 		return tool.Result{}, nil
 	case c.Name == "losetup":
 		f, err := os.Open(c.Args[1])
-		m.idle = func() { f.Close() }
+		m.releaseDevice = func() { f.Close() }
 		return tool.Result{}, err
 	case c.Name == "mkfs.ext4":
 		return tool.Result{}, nil
 	case c.Name == "mount":
-		return m.occupy(lvmsim.Mounted)
+		return m.markBusy(lvmsim.Mounted)
 	case strings.HasPrefix(line, "dmsetup create"):
-		return m.occupy(lvmsim.Stacked)
+		return m.markBusy(lvmsim.Stacked)
 	}
 	return m.LVM.Run(ctx, c)
 }
 
-func (m *recorded) occupy(use lvmsim.Use) (_ tool.Result, err error) {
-	m.idle, err = m.Occupy("r1", use)
+func (m *replayMachine) markBusy(use lvmsim.Use) (_ tool.Result, err error) {
+	m.releaseDevice, err = m.Occupy("r1", use)
 	return tool.Result{}, err
 }

@@ -15,17 +15,17 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// run runs a command of LVM on all disks.
-func (m *recorded) run(ctx context.Context, line string) error {
+// runLVM runs an LVM command line on all disks.
+func (m *replayMachine) runLVM(ctx context.Context, line string) error {
 	words := strings.Fields(line)
 	_, err := m.LVM.Run(ctx, tool.Cmd{Name: words[0], Args: append([]string{"--devices", disks[0], "--devices", disks[1]}, words[1:]...)})
 	return err
 }
 
-const makeR1 = "lvcreate -y -W n -V 4194304b --thinpool pool -n r1 vg"
+const createR1 = "lvcreate -y -W n -V 4194304b --thinpool pool -n r1 vg"
 
-// A driver takes whatever LVM reports for the truth, so a simulator that makes something up is worse than none.
-func TestNothingIsGuessed(t *testing.T) {
+// A driver trusts whatever LVM reports, so a simulator that invents output is worse than none.
+func TestUnrecordedCommandsAreRejected(t *testing.T) {
 	m := newMachine(t)
 	for _, line := range []string{
 		"lvs vg", "vgs vg", "lvcreate -y -L 4194304b -n r1 vg", "lvcreate -y -V 4194304b --thinpool pool -n r1 vg", "lvcreate -s -n r1 vg/pool",
@@ -33,7 +33,7 @@ func TestNothingIsGuessed(t *testing.T) {
 		"lvremove -f vg/pool", "lvremove -f vg", "lvchange -a n vg/pool", "lvchange -a ay vg/pool", "lvchange vg/pool", "lvextend -L +4194304b vg/pool",
 		"lvrename vg pool other", "vgrename vg",
 	} {
-		if err := m.run(t.Context(), line); err == nil || errors.As(err, new(*tool.ExitError)) || !strings.HasPrefix(err.Error(), "lvmsim: not simulated") {
+		if err := m.runLVM(t.Context(), line); err == nil || errors.As(err, new(*tool.ExitError)) || !strings.HasPrefix(err.Error(), "lvmsim: not simulated") {
 			t.Errorf("%s: %v; want an error of the simulator", line, err)
 		}
 	}
@@ -44,54 +44,54 @@ func TestNothingIsGuessed(t *testing.T) {
 
 func TestOpenDeviceIsInUse(t *testing.T) {
 	m := newMachine(t)
-	if err := m.run(t.Context(), makeR1); err != nil {
+	if err := m.runLVM(t.Context(), createR1); err != nil {
 		t.Fatal(err)
 	}
 	f, err := os.Open(filepath.Join(m.dir, "dev", "vg", "r1"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := m.run(t.Context(), "lvremove -f vg/r1"); err == nil || !strings.Contains(err.Error(), "in use") {
+	if err := m.runLVM(t.Context(), "lvremove -f vg/r1"); err == nil || !strings.Contains(err.Error(), "in use") {
 		t.Errorf("lvremove of an open device: %v", err)
 	}
 	f.Close()
-	if err := m.run(t.Context(), "lvremove -f vg/r1"); err != nil {
+	if err := m.runLVM(t.Context(), "lvremove -f vg/r1"); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestFaults(t *testing.T) {
+func TestInjectedFaults(t *testing.T) {
 	m := newMachine(t)
 	m.FailNext("Something new.")
 	var exit *tool.ExitError
-	if err := m.run(t.Context(), makeR1); !errors.As(err, &exit) || exit.Code != 5 || string(exit.Stderr) != "  Something new.\n" {
+	if err := m.runLVM(t.Context(), createR1); !errors.As(err, &exit) || exit.Code != 5 || string(exit.Stderr) != "  Something new.\n" {
 		t.Errorf("a command that was to fail: %v", err)
 	}
 	putBack := m.Pull(disks[1])
-	if err := m.run(t.Context(), makeR1); err == nil || !strings.Contains(err.Error(), "while PVs are missing") {
+	if err := m.runLVM(t.Context(), createR1); err == nil || !strings.Contains(err.Error(), "while PVs are missing") {
 		t.Errorf("lvcreate without a disk: %v", err)
 	}
 	putBack()
-	if err := m.run(t.Context(), makeR1); err != nil {
+	if err := m.runLVM(t.Context(), createR1); err != nil {
 		t.Error(err)
 	}
 }
 
-// A command that hangs has done nothing, and its end says that nobody knows.
-func TestHang(t *testing.T) {
+// A hanging command has no effect, and fails with a timeout when its deadline expires.
+func TestHangBlocksCommands(t *testing.T) {
 	m := newMachine(t)
 	synctest.Test(t, func(t *testing.T) {
 		release := m.Hang()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if err := m.run(ctx, makeR1); !errors.Is(err, cairn.ErrTimeout) {
+		if err := m.runLVM(ctx, createR1); !errors.Is(err, cairn.ErrTimeout) {
 			t.Errorf("killed by a deadline: %v", err)
 		}
 		go func() {
 			time.Sleep(time.Minute)
 			release()
 		}()
-		if err := m.run(t.Context(), makeR1); err != nil {
+		if err := m.runLVM(t.Context(), createR1); err != nil {
 			t.Error(err)
 		}
 	})
