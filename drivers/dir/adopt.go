@@ -14,16 +14,17 @@ import (
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
-// Adopt places an empty replica beside the directory of that name, and then moves the directory into it as its data: one
-// rename, before which the directory is as it was and after which the replica is ready.
+// Adopt turns the named directory into a replica. It first creates an empty replica and then moves
+// the directory into it with one rename. Before that rename the directory's data is unchanged, and
+// after it the replica is ready.
 func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) (drivers.Object, error) {
-	return call(ctx, p, spec.ID, "adopt", func(o *op) (drivers.Object, error) {
+	return mutateWithResult(ctx, p, spec.ID, "adopt", func(o *op) (drivers.Object, error) {
 		if err := pooldir.CheckForeign(name); err != nil {
 			return drivers.Object{}, err
 		}
-		want := marked(spec, stateAdopting)
+		want := newMarker(spec, stateAdopting)
 		want.Adopted = name
-		object, err := o.make(spec, &want, func(string) error {
+		object, err := o.ensureReplica(spec, &want, func(string) error {
 			if err := o.checkAdoptable(name, spec.Size); err != nil {
 				return err
 			}
@@ -37,38 +38,39 @@ func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) 
 		if err != nil || object.Ready {
 			return object, err
 		}
-		if err := o.moveIn(want, name); err != nil {
-			return drivers.Object{}, o.undo(err, func() error { return o.remove(found{mark: want, placed: true}) })
+		if err := o.moveDataIn(want, name); err != nil {
+			return drivers.Object{}, o.rollBack(err, func() error { return o.removeReplica(replicaState{marker: want, isPlaced: true}) })
 		}
 		want.State = stateReady
-		if err := o.writeMark(o.home(o.id), want); err != nil {
+		if err := o.writeMarker(o.replicaDir(o.id), want); err != nil {
 			return drivers.Object{}, err
 		}
-		return o.object(found{mark: want, placed: true, data: true})
+		return o.replicaToObject(replicaState{marker: want, isPlaced: true, hasData: true})
 	})
 }
 
-// moveIn has the data counted and limited before it is the replica's.
-func (o *op) moveIn(m mark, name string) error {
+// moveDataIn applies the replica's quota project and limit to the named directory, and then renames
+// it to be the replica's data directory.
+func (o *op) moveDataIn(m marker, name string) error {
 	from := filepath.Join(o.path, name)
 	if m.Project != 0 {
-		if err := o.retag(from, 0, m.Project); err != nil {
+		if err := o.setTreeProject(from, 0, m.Project); err != nil {
 			return err
 		}
 	}
-	if err := o.limit(m.Project, m.Size); err != nil {
+	if err := o.setLimit(m.Project, m.Size); err != nil {
 		return err
 	}
-	return o.rename("COMMIT move data in", from, filepath.Join(o.home(o.id), "data"))
+	return o.rename("COMMIT move data in", from, filepath.Join(o.replicaDir(o.id), "data"))
 }
 
-// checkAdoptable makes sure that name is a directory that nobody owns and that does not hold more than size.
+// checkAdoptable checks that name is an unmanaged directory with at most size bytes of data.
 func (o *op) checkAdoptable(name string, size int64) error {
 	path := filepath.Join(o.path, name)
 	info, err := os.Lstat(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		if err := o.checkPoolMark(); err != nil {
+		if err := o.checkPoolMarker(); err != nil {
 			return err
 		}
 		return fmt.Errorf("directory %s: %w", path, cairn.ErrNotFound)
@@ -77,62 +79,65 @@ func (o *op) checkAdoptable(name string, size int64) error {
 	case !info.IsDir():
 		return fmt.Errorf("%s: is not a directory: %w", path, cairn.ErrInvalid)
 	}
-	switch m, err := pooldir.ReadMark[mark](path); {
+	switch m, err := pooldir.ReadMark[marker](path); {
 	case err == nil:
-		return fmt.Errorf("%s carries the mark of replica %s: %w", path, m.ID, cairn.ErrExists)
+		return fmt.Errorf("%s has the marker file of replica %s: %w", path, m.ID, cairn.ErrExists)
 	case !errors.Is(err, pooldir.ErrNoMark):
 		return err
 	}
-	return o.checkFits(path, size)
+	return o.checkDirFits(path, size)
 }
 
-// Release is Adopt backwards: the mark says what is going to happen, one rename moves the data out, and the rest of the
-// replica is removed.
+// Release is the reverse of Adopt. It records the release in the marker file, moves the data out
+// with one rename, and removes the rest of the replica.
 func (p *Pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, name string) error {
-	return change(ctx, p, id, "release", func(o *op) error {
+	return mutate(ctx, p, id, "release", func(o *op) error {
 		if err := pooldir.CheckForeign(name); err != nil {
 			return err
 		}
-		f, err := o.look()
+		f, err := o.findReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return o.checkReleased(name)
 		}
 		if err != nil {
 			return err
 		}
-		if err := o.admit(&f, epoch); err != nil {
+		if err := o.admitEpoch(&f, epoch); err != nil {
 			return err
 		}
-		if err := f.checkWhole(o.home(id)); err != nil {
+		if err := f.checkNotDamaged(o.replicaDir(id)); err != nil {
 			return err
 		}
 		switch {
-		case f.ready():
-			err = o.moveOut(&f, name)
-		case f.outside(name):
+		case f.isReady():
+			err = o.moveDataOut(&f, name)
+		case f.isDataOutside(name):
 			err = o.checkReleased(name)
 		default:
-			err = f.checkReady(o.home(id))
+			err = f.checkReady(o.replicaDir(id))
 		}
 		if err != nil {
 			return err
 		}
-		return o.remove(f)
+		return o.removeReplica(f)
 	})
 }
 
-// outside: the data of a replica that is not ready stands outside under that name, because it was moved out, or never in.
-func (f found) outside(name string) bool {
+// isDataOutside reports whether the data of a replica that is not ready is in the pool directory
+// under the given name, because it was already moved out or never moved in.
+func (f replicaState) isDataOutside(name string) bool {
 	switch f.State {
 	case stateReleasing:
 		return f.Released == name
 	case stateAdopting:
 		return f.Adopted == name
 	}
-	return f.State == "" // cut off when even the mark was removed: only the name can tell
+	// The removal was interrupted after the marker file was deleted, so only the name can identify
+	// the data.
+	return f.State == ""
 }
 
-func (o *op) moveOut(f *found, name string) error {
+func (o *op) moveDataOut(f *replicaState, name string) error {
 	if err := o.checkNoSnapshots(); err != nil {
 		return err
 	}
@@ -143,23 +148,24 @@ func (o *op) moveOut(f *found, name string) error {
 		return err
 	}
 	f.State, f.Released = stateReleasing, name
-	if err := o.writeMark(o.home(o.id), f.mark); err != nil {
+	if err := o.writeMarker(o.replicaDir(o.id), f.marker); err != nil {
 		return err
 	}
-	f.data = false
-	return o.rename("COMMIT move data out", filepath.Join(o.home(o.id), "data"), to)
+	f.hasData = false
+	return o.rename("COMMIT move data out", filepath.Join(o.replicaDir(o.id), "data"), to)
 }
 
-// checkReleased is nil if an unmarked directory of that name is there, as a completed release leaves it.
+// checkReleased returns nil if an unmanaged directory of that name exists, as after a completed
+// release.
 func (o *op) checkReleased(name string) error {
 	return o.checkAdoptable(name, cairn.MaxSize)
 }
 
-// Survey lists the directories without a mark.
+// Survey lists the unmanaged directories, which have no marker file.
 func (p *Pool) Survey(ctx context.Context, after string, limit int) (found []drivers.Foreign, more bool, err error) {
-	found, err = look(ctx, p, "", "survey", func(o *op) (found []drivers.Foreign, err error) {
+	found, err = inspect(ctx, p, "", "survey", func(o *op) (found []drivers.Foreign, err error) {
 		found, more, err = pooldir.Survey(ctx, p.path, p.poolID, after, limit, func(ctx context.Context, dir string) (int64, error) {
-			return (&op{Pool: p, ctx: ctx}).usage(dir)
+			return (&op{Pool: p, ctx: ctx}).apparentSize(dir)
 		})
 		return found, err
 	})

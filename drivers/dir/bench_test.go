@@ -12,23 +12,23 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-// BenchmarkVolumes says what one volume costs among 10, 100 and 1,000 others: to be made, to be looked at, and when the pool is opened again. Each
-// "x10" is the ratio to what it cost among 10.
+// BenchmarkVolumes measures the cost per volume of Create, Stat and reopening, in pools of 10, 100
+// and 1,000 volumes. Each "x10" metric is the ratio to the cost with 10 volumes.
 func BenchmarkVolumes(b *testing.B) {
-	costs := make(map[string]time.Duration) // among 10
-	for _, many := range []int{10, 100, 1000} {
-		b.Run(fmt.Sprint(many), func(b *testing.B) {
+	costs := make(map[string]time.Duration) // cost per volume with 10 volumes
+	for _, count := range []int{10, 100, 1000} {
+		b.Run(fmt.Sprint(count), func(b *testing.B) {
 			spent := make(map[string]time.Duration)
 			for b.Loop() {
-				volumes(b, many, func(what string, do func()) {
+				measureVolumeOps(b, count, func(what string, do func()) {
 					start := time.Now()
 					do()
 					spent[what] += time.Since(start)
 				})
 			}
 			for what, all := range spent {
-				each := all / time.Duration(b.N*many)
-				if many == 10 {
+				each := all / time.Duration(b.N*count)
+				if count == 10 {
 					costs[what] = each
 				}
 				b.ReportMetric(float64(each.Microseconds()), what+"-µs")
@@ -38,7 +38,7 @@ func BenchmarkVolumes(b *testing.B) {
 	}
 }
 
-func volumes(b *testing.B, many int, measure func(string, func())) {
+func measureVolumeOps(b *testing.B, count int, measure func(string, func())) {
 	config := dir.Config{Path: b.TempDir(), PoolID: "n1/data", Logger: slog.New(slog.DiscardHandler)}
 	p, err := dir.Open(b.Context(), config)
 	if err != nil {
@@ -46,19 +46,19 @@ func volumes(b *testing.B, many int, measure func(string, func())) {
 	}
 	each := func(do func(cairn.ReplicaID) error) func() {
 		return func() {
-			for i := range many {
+			for i := range count {
 				if err := do(cairn.ReplicaID(fmt.Sprint("r", i))); err != nil {
 					b.Fatal(err)
 				}
 			}
 		}
 	}
-	look := func(id cairn.ReplicaID) error { _, err := p.Stat(b.Context(), id); return err }
+	stat := func(id cairn.ReplicaID) error { _, err := p.Stat(b.Context(), id); return err }
 	measure("create", each(func(id cairn.ReplicaID) error {
 		_, err := p.Create(b.Context(), drivers.CreateSpec{ID: id, Epoch: 1, Size: gib, Format: cairn.FormatBlock})
 		return err
 	}))
-	measure("look", each(look))
+	measure("look", each(stat))
 	if err := p.Close(); err != nil {
 		b.Fatal(err)
 	}
@@ -66,14 +66,15 @@ func volumes(b *testing.B, many int, measure func(string, func())) {
 		if p, err = dir.Open(b.Context(), config); err != nil {
 			b.Fatal(err)
 		}
-		each(look)()
+		each(stat)()
 	})
 	if err := p.Close(); err != nil {
 		b.Fatal(err)
 	}
 }
 
-// BenchmarkRounds is on the file system of temporary files. Without reflink it has to read the whole volume.
+// BenchmarkRounds measures replication rounds on the file system of the temporary directory.
+// Without reflinks, each round reads the whole volume.
 func BenchmarkRounds(b *testing.B) {
 	p, err := dir.Open(b.Context(), dir.Config{Path: b.TempDir(), PoolID: "n1/data", Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {

@@ -13,15 +13,16 @@ import (
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
-// op is one call on the pool: its context, and the replica that it is about.
+// op holds the context and the replica ID of one driver call.
 type op struct {
 	*Pool
 	ctx context.Context
 	id  cairn.ReplicaID
 }
 
-// do is the only way to change the file system. A call whose context has ended takes no further step.
-func (o *op) do(name string, change func() error) error {
+// runStep runs one step that modifies the file system. All modifications go through it. It returns
+// without running the step if the context is done.
+func (o *op) runStep(name string, change func() error) error {
 	if err := o.ctx.Err(); err != nil {
 		return err
 	}
@@ -31,55 +32,58 @@ func (o *op) do(name string, change func() error) error {
 	return err
 }
 
-// call runs f, which may change the replica.
-func call[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
+// mutateWithResult runs f, which may modify the replica, under the replica's lock.
+func mutateWithResult[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
 	return calls.Change(ctx, &p.calls, id, what, func() (T, error) {
 		defer p.reserve.refill()
 		return f(&op{Pool: p, ctx: ctx, id: id})
 	})
 }
 
-// change is call for what returns no value.
-func change(ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) error) error {
-	_, err := call(ctx, p, id, what, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
+// mutate is like mutateWithResult for a function that returns only an error.
+func mutate(ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) error) error {
+	_, err := mutateWithResult(ctx, p, id, what, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
 	return err
 }
 
-// look runs f, which only looks, and takes no lock. The ID "" is the pool itself.
-func look[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
+// inspect runs the read-only function f without taking a lock. An empty ID stands for the pool
+// itself.
+func inspect[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
 	return calls.Beside(ctx, &p.calls, id, what, func() (T, error) { return f(&op{Pool: p, ctx: ctx, id: id}) })
 }
 
-// undo is calls.Undo.
-func (o *op) undo(err error, remove func() error) error { return calls.Undo(o.ctx, err, remove) }
+// rollBack calls remove to clean up after the failure err; see calls.Undo.
+func (o *op) rollBack(err error, remove func() error) error { return calls.Undo(o.ctx, err, remove) }
 
-// mkdir makes a directory, or finds it there.
+// mkdir creates a directory as a step. An existing directory is not an error.
 func (o *op) mkdir(name, path string) error {
-	err := o.do(name, func() error { return os.Mkdir(path, 0o700) })
+	err := o.runStep(name, func() error { return os.Mkdir(path, 0o700) })
 	if errors.Is(err, os.ErrExist) {
 		return nil
 	}
 	return err
 }
 
-// rename is pooldir.Rename as a step.
+// rename runs pooldir.Rename as a step.
 func (o *op) rename(name, from, to string) error {
-	return o.do(name, func() error { return pooldir.Rename(from, to) })
+	return o.runStep(name, func() error { return pooldir.Rename(from, to) })
 }
 
-// takeAway is the rename that starts a removal. It may use the reserve.
-func (o *op) takeAway(name, from, to string) error {
-	return o.do(name, func() error { return o.reserve.use(func() error { return pooldir.Rename(from, to) }) })
+// renameForRemoval runs the rename that starts a removal. On a full disk it uses the space reserve.
+func (o *op) renameForRemoval(name, from, to string) error {
+	return o.runStep(name, func() error { return o.reserve.retryIfFull(func() error { return pooldir.Rename(from, to) }) })
 }
 
-// budgeted runs a copy within the pool's budget, as an op that is cancelled when space runs out.
-func (o *op) budgeted(cost pooldir.Cost, run func(*op) error) error {
+// runWithinBudget runs a copy within the pool's space budget. The op passed to run is cancelled
+// when space runs out.
+func (o *op) runWithinBudget(cost pooldir.Cost, run func(*op) error) error {
 	return o.budget.Run(o.ctx, cost, func(ctx context.Context) error { return run(&op{Pool: o.Pool, ctx: ctx, id: o.id}) })
 }
 
-// syncAll makes everything on the file system durable: one call for a tree of any number of files.
+// syncAll makes everything on the file system durable. One call covers a tree with any number of
+// files.
 func (o *op) syncAll() error {
-	return o.do("sync file system", func() error {
+	return o.runStep("sync file system", func() error {
 		if err := unix.Syncfs(int(o.dir.Fd())); err != nil {
 			return fmt.Errorf("syncfs: %w", err)
 		}

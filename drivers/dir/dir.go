@@ -1,19 +1,22 @@
-// Package dir keeps replicas as plain directories of one file system. It needs no root, no tool and no kernel module, and
-// runs wherever RENAME_EXCHANGE does (ext4, xfs, btrfs, tmpfs). Snapshots and clones share blocks where the file system
-// has FICLONE and are full copies elsewhere.
+// Package dir stores replicas as plain directories on one file system. It needs no root privileges,
+// tools or kernel modules, and runs on any file system with RENAME_EXCHANGE (ext4, xfs, btrfs,
+// tmpfs). Snapshots and clones share blocks if the file system supports FICLONE, and are full
+// copies otherwise.
 //
-// It does not know shares, exporters or clients. Where the file system is mounted with project quotas and the process may set
-// them, they hold replicas to their sizes; elsewhere the exporter has to. The layout, with what every operation leaves behind when power fails, is in DESIGN.md.
+// The package knows nothing about shares, exporters or clients. If the file system is mounted with
+// project quotas and the process may set them, quotas enforce the sizes of replicas. Otherwise the
+// exporter must. DESIGN.md describes the layout and the state that each operation leaves after a
+// power failure.
 //
-//	<pool>/.cairn-pool                 the pool's mark: which pool of which node this is
-//	<pool>/.cairn-work/<replica>/      half made or half removed; all of it is disposable
-//	<pool>/<replica>/.cairn-replica    the replica's mark: ID, epoch, size, state
+//	<pool>/.cairn-pool                 the pool's marker file: names the node and pool
+//	<pool>/.cairn-work/<replica>/      partly created or partly removed; always safe to delete
+//	<pool>/<replica>/.cairn-replica    the replica's marker file: ID, epoch, size, state
 //	<pool>/<replica>/data/             Root
 //	<pool>/<replica>/staging/          Staging
 //	<pool>/<replica>/snapshots/<id>/   ready snapshots
-//	<pool>/<replica>/work/<id>/        snapshots half made or half removed
-//	<pool>/<replica>/revert/           the other side of a revert in progress
-//	<pool>/<anything else>             not ours
+//	<pool>/<replica>/work/<id>/        partly created or partly removed snapshots
+//	<pool>/<replica>/revert/           during a revert: first the new data, then the old
+//	<pool>/<anything else>             unmanaged
 package dir
 
 import (
@@ -32,34 +35,37 @@ import (
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
-// Config is what Open needs to know.
+// Config holds the settings for opening a pool.
 type Config struct {
-	// Path is the directory of the pool. It may hold directories of others: they are never touched unless adopted.
+	// Path is the pool directory. It may contain unmanaged directories, which are never touched
+	// unless they are adopted.
 	Path string
-	// PoolID is written into the directory when it becomes a pool, and must match ever after.
+	// PoolID is stored in the pool's marker file at first use, and must match on every later open.
 	PoolID cairn.PoolID
-	// MustExist says that the pool has been used before: a directory without a mark is then an unmounted disk and an
-	// error, not a new pool.
+	// MustExist means that the pool has been used before. A directory without a marker file then
+	// indicates an unmounted disk, and causes an error instead of being initialized.
 	MustExist bool
-	// MaxBytes caps what the pool says is its size; 0 is the size of the file system.
+	// MaxBytes caps the capacity that the pool reports. 0 means the size of the file system.
 	MaxBytes int64
-	Logger   *slog.Logger // nil: slog.Default()
-	// Step, if set, is called for everything that changes the file system: it names the step, and has it done by calling
-	// do. Tests end the driver before or after any step here. Steps of one copy run concurrently.
+	Logger   *slog.Logger // defaults to slog.Default()
+	// Step, if set, wraps every step that modifies the file system. It receives the step's name and
+	// must call do to run it. Tests use it to stop the driver before or after any step. The steps
+	// of one copy run concurrently.
 	Step func(name string, do func() error) error
 }
 
 // Pool is an open pool directory. It implements every optional interface of package drivers.
 //
-// Each call runs in a goroutine of its own so that the caller gets away when its context ends, even from a disk that
-// hangs. What was started then stops before its next step; until it has, it holds the lock of its replica.
+// Each call runs in its own goroutine, so that the caller can return when its context is done even
+// if the disk hangs. The goroutine then stops before its next step, and holds the replica's lock
+// until it does.
 type Pool struct {
-	path    string // absolute
+	path    string // absolute path of the pool directory
 	poolID  cairn.PoolID
 	log     *slog.Logger
 	step    func(name string, do func() error) error
 	dir     *os.File // the pool directory, locked against other processes
-	device  uint64   // of the file system, to notice another one mounted inside
+	device  uint64   // device number of the file system, used to detect nested mounts
 	reflink bool
 	size    *pooldir.Size
 	budget  *pooldir.Budget
@@ -83,8 +89,9 @@ var (
 	_ drivers.Receiver      = (*Pool)(nil)
 )
 
-// Open opens the pool in cfg.Path, and makes the directory a pool first if it is not one yet. A directory that belongs to
-// another pool or node is cairn.ErrPrecondition; one that another process has open is cairn.ErrInUse.
+// Open opens the pool in cfg.Path, and initializes the directory on first use. It returns
+// cairn.ErrPrecondition if the directory belongs to another pool or node, and cairn.ErrInUse if
+// another process has it open.
 func Open(ctx context.Context, cfg Config) (*Pool, error) {
 	path, err := filepath.Abs(cfg.Path)
 	if err != nil {
@@ -98,7 +105,7 @@ func Open(ctx context.Context, cfg Config) (*Pool, error) {
 		p.step = func(_ string, do func() error) error { return do() }
 	}
 	o := &op{Pool: p, ctx: ctx}
-	if err := o.open(cfg.MustExist); err != nil {
+	if err := o.initPool(cfg.MustExist); err != nil {
 		if p.dir != nil {
 			err = errors.Join(err, pooldir.Unlock(p.dir))
 		}
@@ -108,19 +115,19 @@ func Open(ctx context.Context, cfg Config) (*Pool, error) {
 	return p, nil
 }
 
-// Calls are those that the pool has been asked for.
+// Calls returns the pool's call tracker.
 func (p *Pool) Calls() *calls.Calls { return &p.calls }
 
-// Close waits for calls that are still at work, and lets another process open the pool.
+// Close waits for running calls to finish and unlocks the pool for other processes.
 func (p *Pool) Close() error {
 	p.calls.Wait()
 	p.size.Close()
 	return errors.Join(p.reserve.close(), pooldir.Unlock(p.dir))
 }
 
-func (o *op) open(mustExist bool) error {
+func (o *op) initPool(mustExist bool) error {
 	if !mustExist {
-		err := o.do("make pool directory", func() error { return os.Mkdir(o.path, 0o755) })
+		err := o.runStep("make pool directory", func() error { return os.Mkdir(o.path, 0o755) })
 		if err != nil && !errors.Is(err, os.ErrExist) {
 			return err
 		}
@@ -134,9 +141,9 @@ func (o *op) open(mustExist bool) error {
 		return fmt.Errorf("stat: %w", err)
 	}
 	o.device = st.Dev
-	switch err := o.checkPoolMark(); {
+	switch err := o.checkPoolMarker(); {
 	case errors.Is(err, pooldir.ErrNoMark) && !mustExist:
-		if err := o.writePoolMark(); err != nil {
+		if err := o.writePoolMarker(); err != nil {
 			return err
 		}
 	case err != nil:
@@ -145,49 +152,50 @@ func (o *op) open(mustExist bool) error {
 	if err := o.mkdir("make work directory", o.workRoot()); err != nil {
 		return err
 	}
-	// What an earlier process did just before it was killed is visible now; from here on it is durable as well.
+	// The last changes of a killed process are visible but may not be durable, so sync them.
 	if err := o.syncAll(); err != nil {
 		return err
 	}
 	if err := o.detectFeatures(); err != nil {
 		return err
 	}
-	if err := o.settleProjects(); err != nil {
+	if err := o.reconcileQuotas(); err != nil {
 		return err
 	}
-	if err := o.emptyStagings(); err != nil {
+	if err := o.clearStagingDirs(); err != nil {
 		return err
 	}
 	return o.reserve.open(o.path)
 }
 
-// emptyStagings removes what exporters of an earlier process were preparing when it died: nothing of it was acknowledged. An exporter
-// does so itself when it begins to serve a replica; that of a standby nobody serves. What cannot be removed is left to it.
-func (o *op) emptyStagings() error {
+// clearStagingDirs removes the unfinished uploads of the previous process. None of them was
+// acknowledged. An exporter also does this when it starts to serve a replica, but no exporter
+// serves a standby. Files that cannot be removed are left to the exporter.
+func (o *op) clearStagingDirs() error {
 	ids, err := pooldir.Candidates(o.path, o.poolID)
 	if err != nil {
 		return err
 	}
 	for _, id := range ids {
-		if left, err := os.ReadDir(filepath.Join(o.home(id), "staging")); err == nil && len(left) == 0 {
+		if left, err := os.ReadDir(filepath.Join(o.replicaDir(id), "staging")); err == nil && len(left) == 0 {
 			continue
 		}
 		replica := &op{Pool: o.Pool, ctx: o.ctx, id: id}
-		object, err := replica.stat()
+		object, err := replica.statReplica()
 		if err == nil && object.Staging != "" {
-			err = replica.removeBelow(object.Staging)
+			err = replica.removeContents(object.Staging)
 		}
 		if err != nil && !errors.Is(err, cairn.ErrNotFound) && !errors.Is(err, drivers.ErrForeign) {
-			o.log.Warn("dir: leftovers of uploads could not be removed", "replica", id, "err", err)
+			o.log.Warn("dir: cannot remove unfinished uploads", "replica", id, "err", err)
 		}
 	}
 	return nil
 }
 
-// Info reports the size of the file system, or the cap on it.
+// Info reports the capacity of the file system, capped at Config.MaxBytes, and the pool's features.
 func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
-	return look(ctx, p, "", "info", func(o *op) (drivers.Info, error) {
-		if err := o.checkPoolMark(); err != nil {
+	return inspect(ctx, p, "", "info", func(o *op) (drivers.Info, error) {
+		if err := o.checkPoolMarker(); err != nil {
 			return drivers.Info{}, err
 		}
 		total, free, err := o.size.Read(o.reflink)
@@ -201,9 +209,9 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 			Layout:      drivers.LayoutDirectory,
 			Volumes:     true,
 		}
-		if !o.quota.on() {
+		if !o.quota.isEnabled() {
 			info.Enforcement = drivers.EnforcedByExporter
-			info.Notes = append(info.Notes, "sizes are enforced by the exporter and not by quotas: "+o.quota.why)
+			info.Notes = append(info.Notes, "sizes are enforced by the exporter and not by quotas: "+o.quota.disabledReason)
 		}
 		if !o.reflink {
 			info.Notes = append(info.Notes, "no reflink: clones, snapshots and reverts are full copies")
@@ -215,8 +223,8 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 
 func (p *Pool) workRoot() string { return filepath.Join(p.path, pooldir.Work) }
 
-// home is where a replica is once it is placed.
-func (p *Pool) home(id cairn.ReplicaID) string { return filepath.Join(p.path, string(id)) }
+// replicaDir returns the final location of a replica.
+func (p *Pool) replicaDir(id cairn.ReplicaID) string { return filepath.Join(p.path, string(id)) }
 
-// work is where a replica is while it is half made or half removed.
-func (p *Pool) work(id cairn.ReplicaID) string { return filepath.Join(p.workRoot(), string(id)) }
+// workDir returns the location of a replica that is partly created or partly removed.
+func (p *Pool) workDir(id cairn.ReplicaID) string { return filepath.Join(p.workRoot(), string(id)) }

@@ -8,19 +8,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ProjectOf is the project of a file or directory, and whether a directory hands it down.
+// ProjectOf returns the quota project of a file or directory, and whether new entries inherit it.
 func ProjectOf(path string) (id uint32, inherited bool, err error) {
 	return ProjectAt(unix.AT_FDCWD, path)
 }
 
-// ProjectAt does the same for a name in an open directory.
+// ProjectAt is like ProjectOf for a name in an open directory.
 func ProjectAt(at int, name string) (id uint32, inherited bool, err error) {
 	x, err := withFsxattr(at, name, func(*fsxattr) bool { return false })
 	return uint32(x.Project), x.Flags&projInherit != 0, err
 }
 
-// LimitOf is the limit, in bytes, of a project of the file system that dir is on.
-func LimitOf(dir string, id uint32) (int64, error) {
+// QuotaLimit returns the limit in bytes of a project on the file system that contains dir.
+func QuotaLimit(dir string, id uint32) (int64, error) {
 	f, err := os.Open(dir)
 	if err != nil {
 		return 0, err

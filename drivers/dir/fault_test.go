@@ -14,9 +14,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-// The disk is full at one step after the other, and has room again afterwards. Every call says so, keeps what there was, and
-// leaves nothing half made behind, since nobody may come back to a disk that is full.
-func TestNoSpace(t *testing.T) {
+// TestNoSpaceAtEveryStep injects a single ENOSPC at each step in turn. Every call must report it,
+// retain the existing data and leave nothing incomplete, because a call that failed on a full disk
+// may never be retried.
+func TestNoSpaceAtEveryStep(t *testing.T) {
 	ctx := t.Context()
 	ops := map[string]func(p *dir.Pool) error{
 		"create": func(p *dir.Pool) error {
@@ -36,31 +37,32 @@ func TestNoSpace(t *testing.T) {
 	}
 	for name, op := range ops {
 		t.Run(name, func(t *testing.T) {
-			for at := 1; fillUpAt(t, at, op); at++ {
+			for at := 1; runWithNoSpaceAt(t, at, op); at++ {
 			}
 		})
 	}
 }
 
-// fillUpAt lets the disk be full at one step of op, and reports whether op has so many.
-func fillUpAt(t *testing.T, at int, op func(*dir.Pool) error) bool {
+// runWithNoSpaceAt runs op with ENOSPC injected at the given step, and reports whether op reached
+// that step.
+func runWithNoSpaceAt(t *testing.T, at int, op func(*dir.Pool) error) bool {
 	t.Helper()
-	s, remove := newStorage(t, memory(t))
+	s, remove := newStorage(t, inMemoryDir(t))
 	defer remove()
 	counter := &fullDisk{}
-	opened, err := s.Open(t.Context(), counter.step)
+	opened, err := s.Open(t.Context(), counter.runStep)
 	must(t, err)
 	p := opened.(*dir.Pool)
-	must(t, drivertest.Tree{}.Fill(create(t, p, "r1").Root, "one"))
+	must(t, drivertest.Tree{}.Fill(createReplica(t, p, "r1").Root, "one"))
 	_, err = p.CreateSnapshot(t.Context(), "r1", 1, "s1")
 	must(t, err)
 	_, err = s.Plant("theirs")
 	must(t, err)
-	counter.set(at)
+	counter.failAtStep(at)
 	err = op(p)
-	hit := counter.set(0)
+	hit := counter.failAtStep(0)
 	if hit {
-		is(t, "on a full disk", err, cairn.ErrNoSpace)
+		checkErrorIs(t, "on a full disk", err, cairn.ErrNoSpace)
 	} else {
 		must(t, err)
 	}
@@ -68,7 +70,7 @@ func fillUpAt(t *testing.T, at int, op func(*dir.Pool) error) bool {
 	must(t, err)
 	for _, object := range seen.Objects {
 		if !object.Ready || slices.ContainsFunc(object.Snapshots, func(s drivers.SnapshotObject) bool { return !s.Ready }) {
-			t.Errorf("disk full at step %d: left half made: %+v", at, object)
+			t.Errorf("disk full at step %d: left incomplete: %+v", at, object)
 		}
 	}
 	if len(seen.Debris) > 0 {
@@ -79,29 +81,30 @@ func fillUpAt(t *testing.T, at int, op func(*dir.Pool) error) bool {
 	return hit
 }
 
-// fullDisk is a Step that finds the disk full, once.
+// fullDisk provides a Step that fails once with ENOSPC.
 type fullDisk struct {
 	mu   sync.Mutex
-	left int // steps until the disk is full, that one included; 0: never
+	left int // steps up to and including the one that fails; 0 means never
 	hit  bool
 }
 
-// set says which of the steps from now on finds the disk full, and reports whether the one set before has come.
-func (f *fullDisk) set(at int) (hit bool) {
+// failAtStep selects the step that fails, counted from now, and reports whether the previously
+// selected step was reached.
+func (f *fullDisk) failAtStep(at int) (hit bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	hit, f.hit, f.left = f.hit, false, at
 	return hit
 }
 
-func (f *fullDisk) step(name string, do func() error) error {
-	if f.full() {
+func (f *fullDisk) runStep(name string, do func() error) error {
+	if f.shouldFail() {
 		return fmt.Errorf("%s: %w", name, unix.ENOSPC)
 	}
 	return do()
 }
 
-func (f *fullDisk) full() bool {
+func (f *fullDisk) shouldFail() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.left == 0 {

@@ -10,8 +10,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/dir"
 )
 
-// FuzzReceive: whatever comes as a stream, nothing is written outside the replica, and what was refused leaves nothing that is
-// ready.
+// FuzzReceive checks that no stream writes outside the replica, and that a rejected stream leaves
+// no ready replica.
 func FuzzReceive(f *testing.F) {
 	root := f.TempDir()
 	p, err := dir.Open(f.Context(), dir.Config{Path: filepath.Join(root, "pool"), PoolID: poolID})
@@ -36,7 +36,7 @@ func FuzzReceive(f *testing.F) {
 			f.Fatal(err)
 		}
 	}
-	if err := os.Truncate(filepath.Join(object.Root, "file"), 1<<20); err != nil { // a hole
+	if err := os.Truncate(filepath.Join(object.Root, "file"), 1<<20); err != nil { // Make the file sparse.
 		f.Fatal(err)
 	}
 	if err := os.Symlink("../../..", filepath.Join(object.Root, "up")); err != nil {
@@ -62,7 +62,7 @@ func FuzzReceive(f *testing.F) {
 		err := p.Receive(t.Context(), spec, bytes.NewReader(data))
 		object, statErr := p.Stat(t.Context(), "copy")
 		if err != nil && statErr == nil && object.Ready {
-			t.Errorf("a stream that was refused (%v) has made a replica", err)
+			t.Errorf("a rejected stream (%v) created a replica", err)
 		}
 		if statErr == nil {
 			if err := p.DeleteSnapshot(t.Context(), "copy", 1, "s"); err != nil {

@@ -17,26 +17,26 @@ import (
 
 const poolID cairn.PoolID = "node-1/default"
 
-// storage is a pool directory, for package drivertest.
+// storage implements drivertest.Storage for a pool directory.
 type storage struct{ drivertest.Folder }
 
-// newStorage makes a pool directory under base.
+// newStorage creates a pool directory under base.
 func newStorage(t *testing.T, base string) (drivertest.Storage, func()) {
 	parent, err := os.MkdirTemp(base, "cairn-dir-")
 	if err != nil {
 		t.Error(err)
 	}
 	return storage{drivertest.Folder{Path: filepath.Join(parent, "pool")}}, func() {
-		reopenDirs(parent)
+		makeDirsRemovable(parent)
 		if err := os.RemoveAll(parent); err != nil {
 			t.Error(err)
 		}
 	}
 }
 
-// memory is where a sweep of hundreds of crash points runs: in memory if the machine lets us, since what is durable is not
-// what a sweep can tell. The other tests run on a real disk.
-func memory(t *testing.T) string {
+// inMemoryDir returns a directory in memory if possible. Sweeps over hundreds of crash points use
+// it, because they cannot observe durability anyway. Other tests use a real disk.
+func inMemoryDir(t *testing.T) string {
 	const shared = "/dev/shm"
 	if unix.Access(shared, unix.W_OK) == nil {
 		return shared
@@ -44,8 +44,9 @@ func memory(t *testing.T) string {
 	return t.TempDir()
 }
 
-// reopenDirs gives closed directories back the permission to be removed with the test's directory.
-func reopenDirs(root string) {
+// makeDirsRemovable restores the permissions of all directories under root, so that test cleanup
+// can remove them.
+func makeDirsRemovable(root string) {
 	_ = filepath.WalkDir(root, func(path string, d os.DirEntry, err error) error {
 		if err == nil && d.IsDir() {
 			return os.Chmod(path, 0o700)
@@ -57,15 +58,15 @@ func reopenDirs(root string) {
 func (s storage) Open(ctx context.Context, step drivertest.Step) (drivers.Pool, error) {
 	p, err := dir.Open(ctx, dir.Config{Path: s.Path, PoolID: poolID, Step: step, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
-		return nil, err // not a nil *dir.Pool in an interface
+		return nil, err // Avoid returning a nil *dir.Pool in a non-nil interface.
 	}
 	return p, nil
 }
 
 func (s storage) Close(p drivers.Pool) error { return p.(*dir.Pool).Close() }
 
-// Survey accounts for every name that the layout in the package comment allows, and for no other. The temporary file of a
-// mark is allowed: there is one at most, and the next mark replaces it.
+// Survey reports every name that the layout in the package comment does not allow. A temporary
+// marker file is allowed, because there is at most one and the next write replaces it.
 func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, error) {
 	return s.Account(objects, func(object drivers.Object) (known, dirs []string) {
 		known = []string{".cairn-replica", ".cairn-replica.tmp", "staging", "snapshots", "work"}
@@ -79,14 +80,14 @@ func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, 
 	})
 }
 
-// harness keeps pools under base.
-func harness(base string) drivertest.Harness {
+// newHarness returns a harness that creates its pools under base.
+func newHarness(base string) drivertest.Harness {
 	return drivertest.Harness{
 		New:  func(t *testing.T) (drivertest.Storage, func()) { return newStorage(t, base) },
 		Data: drivertest.Tree{},
 	}
 }
 
-func TestCrashSweep(t *testing.T) { drivertest.CrashSweep(t, harness(memory(t))) }
+func TestCrashSweep(t *testing.T) { drivertest.CrashSweep(t, newHarness(inMemoryDir(t))) }
 
-func TestConformance(t *testing.T) { drivertest.Conformance(t, harness(t.TempDir())) }
+func TestConformance(t *testing.T) { drivertest.Conformance(t, newHarness(t.TempDir())) }

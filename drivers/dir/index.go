@@ -11,77 +11,80 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// ident tells a file from the same file with other contents: the kernel sets the time of change with every write, and no
-// client can.
-type ident struct {
+// fileVersion identifies a file and the version of its contents. The kernel updates ctime on every
+// write, and clients cannot set it.
+type fileVersion struct {
 	file  tree.ID
 	ctime unix.Timespec
 	size  int64
 }
 
 const (
-	// indexesKept is how many snapshots of a replica have an index, and indexMost how many files one may hold, of which none has a
-	// path longer than indexPath.
-	indexesKept = 3
-	indexMost   = 200_000
-	indexPath   = 4096
+	// maxIndexes is the number of snapshots per replica that have an index. An index holds at most
+	// maxIndexedFiles files, with paths of at most maxIndexedPathLen bytes.
+	maxIndexes        = 3
+	maxIndexedFiles   = 200_000
+	maxIndexedPathLen = 4096
 )
 
-// settled returns what a file is, if nothing has changed it since shortly before the given time. So what was written just before a snapshot is in
-// no index.
-func settled(by time.Time) func(*tree.Node) (ident, bool) {
+// stableVersionFunc returns a function that gives a file's version and reports whether the file
+// last changed at least one clock tick before the given time. Files written just before a snapshot
+// are therefore never indexed.
+func stableVersionFunc(by time.Time) func(*tree.Node) (fileVersion, bool) {
 	by = by.Add(-tree.ClockTick)
-	return func(n *tree.Node) (ident, bool) {
-		return ident{tree.IDOf(&n.Stat), n.Stat.Ctim, n.Stat.Size}, time.Unix(n.Stat.Ctim.Unix()).Before(by)
+	return func(n *tree.Node) (fileVersion, bool) {
+		return fileVersion{tree.IDOf(&n.Stat), n.Stat.Ctim, n.Stat.Size}, time.Unix(n.Stat.Ctim.Unix()).Before(by)
 	}
 }
 
-// index says what the files of a replica's data were when a snapshot was cut. It saves reading them, and nothing else:
-// without it, contents are compared.
+// index records the versions of a replica's files at the time of a snapshot. It is only an
+// optimization: without it, file contents are compared.
 type index struct {
-	snap  cairn.SnapshotID
-	files map[string]ident
-	whole bool // no file is missing because it was written just before
+	snap       cairn.SnapshotID
+	files      map[string]fileVersion
+	isComplete bool // No file was omitted for being written just before the snapshot.
 }
 
-// file looks for a node of the snapshot.
-func (x index) file(n *tree.Node) (ident, bool) {
-	if len(x.files) == 0 || n.PathLength() > indexPath {
-		return ident{}, false
+// lookUpVersion returns the recorded version of a file, and whether the index has it.
+func (x index) lookUpVersion(n *tree.Node) (fileVersion, bool) {
+	if len(x.files) == 0 || n.PathLength() > maxIndexedPathLen {
+		return fileVersion{}, false
 	}
-	was, known := x.files[n.Path()]
-	return was, known
+	version, known := x.files[n.Path()]
+	return version, known
 }
 
-// indexes are those of the newest snapshots that this process has cut.
+// indexes holds the indexes of the newest snapshots that this process has taken.
 type indexes struct {
 	mu  sync.Mutex
 	all map[cairn.ReplicaID][]index
 }
 
-// makeIndex looks at data that nobody writes to. A tree that is too large has none.
-func (o *op) makeIndex(snap cairn.SnapshotID, data string) (index, error) {
-	x, now := index{snap: snap, files: make(map[string]ident), whole: true}, settled(time.Now())
+// buildIndex indexes a data directory that is not being written to. Files beyond the limits of an
+// index are omitted.
+func (o *op) buildIndex(snap cairn.SnapshotID, data string) (index, error) {
+	x, versionOf := index{snap: snap, files: make(map[string]fileVersion), isComplete: true}, stableVersionFunc(time.Now())
 	top, err := o.openTree(data)
 	if err != nil {
 		return x, err
 	}
 	defer top.Release()
 	err = tree.Walk(o.ctx, top, tree.Each(func(n *tree.Node) error {
-		if !tree.IsFile(&n.Stat) || len(x.files) >= indexMost || n.PathLength() > indexPath {
+		if !tree.IsFile(&n.Stat) || len(x.files) >= maxIndexedFiles || n.PathLength() > maxIndexedPathLen {
 			return nil
 		}
-		is, known := now(n)
-		if x.whole = x.whole && known; known {
-			x.files[n.Path()] = is
+		version, known := versionOf(n)
+		if x.isComplete = x.isComplete && known; known {
+			x.files[n.Path()] = version
 		}
 		return nil
 	}))
 	return x, err
 }
 
-// keep replaces the index that the snapshot has.
-func (i *indexes) keep(id cairn.ReplicaID, x index) {
+// putIndex stores the index of a snapshot, replacing any earlier one, and evicts the oldest
+// indexes.
+func (i *indexes) putIndex(id cairn.ReplicaID, x index) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if i.all == nil {
@@ -89,11 +92,11 @@ func (i *indexes) keep(id cairn.ReplicaID, x index) {
 	}
 	list := slices.DeleteFunc(slices.Clone(i.all[id]), func(old index) bool { return old.snap == x.snap })
 	list = append(list, x)
-	i.all[id] = list[max(0, len(list)-indexesKept):]
+	i.all[id] = list[max(0, len(list)-maxIndexes):]
 }
 
-// of returns the index of a snapshot; one that is not kept knows no file.
-func (i *indexes) of(id cairn.ReplicaID, snap cairn.SnapshotID) index {
+// getIndex returns the index of a snapshot, or an empty index if there is none.
+func (i *indexes) getIndex(id cairn.ReplicaID, snap cairn.SnapshotID) index {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	for _, x := range i.all[id] {

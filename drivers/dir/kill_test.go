@@ -18,60 +18,61 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
-// killedActions is how long the life is that the children live through, until one of them reaches its end.
-const killedActions = 60
+// numActions is the length of the action sequence that the child processes work through.
+const numActions = 60
 
-// TestKill kills real processes with -9 at random moments in the middle of their work on a real disk, until one of them
-// gets to the end of a random life of replicas. After every kill the next one repeats the action that was interrupted. What
-// is on the disk in the end has to be what a life without a kill leaves.
-func TestKill(t *testing.T) {
+// TestRecoveryAfterKill runs a random sequence of actions on a real disk, in child processes
+// that it kills at random times. Each new child repeats the interrupted action. The final state
+// must equal that of a run without kills.
+func TestRecoveryAfterKill(t *testing.T) {
 	if path := os.Getenv("CAIRN_TEST_KILL"); path != "" {
-		liveOn(t, path)
+		runChildActions(t, path)
 		return
 	}
 	first := testseed.Get(t)
 	for seed := first; seed != first+3; seed++ {
-		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { testKill(t, seed) })
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { testKillsWithSeed(t, seed) })
 	}
 }
 
-func testKill(t *testing.T, seed uint64) {
+func testKillsWithSeed(t *testing.T, seed uint64) {
 	r := rand.New(rand.NewPCG(seed, 2))
 	base := t.TempDir()
 	killed, remove := newStorage(t, base)
 	defer remove()
 	next, kills := 0, 0
-	for next < killedActions {
+	for next < numActions {
 		var completed int
-		completed, err := killedChild(t, killed.(storage).Path, seed, next, r.IntN(12), time.Duration(r.IntN(6_000))*time.Microsecond)
+		completed, err := runAndKillChild(t, killed.(storage).Path, seed, next, r.IntN(12), time.Duration(r.IntN(6_000))*time.Microsecond)
 		if err != nil {
 			t.Fatalf("seed %d: child that began at action %d: %v", seed, next, err)
 		}
 		next += completed
-		if next < killedActions {
+		if next < numActions {
 			kills++
 		}
 	}
-	reference, removeReference := newStorage(t, memory(t))
+	reference, removeReference := newStorage(t, inMemoryDir(t))
 	defer removeReference()
-	for i, action := range drivertest.RandomActions(seed, killedActions)[:killedActions] {
-		if err := perform(t.Context(), reference, action); err != nil {
+	for i, action := range drivertest.RandomActions(seed, numActions)[:numActions] {
+		if err := performAction(t.Context(), reference, action); err != nil {
 			t.Fatalf("seed %d: action %d without a kill: %v", seed, i, err)
 		}
 	}
-	got, want := observe(t, killed), observe(t, reference)
+	got, want := observePool(t, killed), observePool(t, reference)
 	if got.String() != want.String() || len(got.Debris) > 0 {
 		t.Errorf("seed %d: after %d kills:\n%s\nwithout a kill:\n%s", seed, kills, got, want)
 	}
-	t.Logf("%d actions, %d kills, %d replicas in the end", killedActions, kills, len(got.Objects))
+	t.Logf("%d actions, %d kills, %d replicas in the end", numActions, kills, len(got.Objects))
 }
 
-// killedChild lets a child begin at an action, kills it some time after it has said that it has completed so many, and
-// returns how many it has completed when it dies.
-func killedChild(t *testing.T, path string, seed uint64, next, actions int, after time.Duration) (completed int, err error) {
+// runAndKillChild starts a child at action next. Once the child has reported the given number of
+// actions, runAndKillChild waits for the delay after and kills it. It returns the number of actions
+// that the child completed.
+func runAndKillChild(t *testing.T, path string, seed uint64, next, actions int, after time.Duration) (completed int, err error) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	child := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestKill$")
+	child := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestRecoveryAfterKill$")
 	child.Env = append(os.Environ(), "CAIRN_TEST_KILL="+path, fmt.Sprint("CAIRN_TEST_SEED=", seed), fmt.Sprint("CAIRN_TEST_NEXT=", next))
 	out, err := child.StdoutPipe()
 	if err != nil {
@@ -80,7 +81,7 @@ func killedChild(t *testing.T, path string, seed uint64, next, actions int, afte
 	if err := child.Start(); err != nil {
 		return 0, err
 	}
-	var trouble []string
+	var unexpected []string
 	var kill *time.Timer
 	lines := bufio.NewScanner(out)
 	for lines.Scan() {
@@ -89,10 +90,11 @@ func killedChild(t *testing.T, path string, seed uint64, next, actions int, afte
 		case "done":
 			completed++
 		default:
-			trouble = append(trouble, line)
+			unexpected = append(unexpected, line)
 		}
 		if kill == nil && completed == actions {
-			kill = time.AfterFunc(after, func() { _ = child.Process.Kill() }) // it may have ended: then Wait says so
+			// The child may have exited already, which Wait reports.
+			kill = time.AfterFunc(after, func() { _ = child.Process.Kill() })
 		}
 	}
 	_, _ = io.Copy(io.Discard, out)
@@ -100,17 +102,18 @@ func killedChild(t *testing.T, path string, seed uint64, next, actions int, afte
 	if kill != nil {
 		kill.Stop()
 	}
-	if len(trouble) > 0 {
-		return completed, errors.New(strings.Join(trouble, "\n"))
+	if len(unexpected) > 0 {
+		return completed, errors.New(strings.Join(unexpected, "\n"))
 	}
-	if err != nil && child.ProcessState.ExitCode() != -1 { // -1: killed, as it should be
+	if err != nil && child.ProcessState.ExitCode() != -1 { // -1 means killed by a signal, as expected.
 		return completed, err
 	}
 	return completed, nil
 }
 
-// liveOn is the child: it performs one action after the other and says so on stdout.
-func liveOn(t *testing.T, path string) {
+// runChildActions is the child's main function. It performs the remaining actions and reports each
+// on stdout.
+func runChildActions(t *testing.T, path string) {
 	seed, err := strconv.ParseUint(os.Getenv("CAIRN_TEST_SEED"), 10, 64)
 	if err != nil {
 		t.Fatal(err)
@@ -125,7 +128,7 @@ func liveOn(t *testing.T, path string) {
 		t.Fatal(err)
 	}
 	fmt.Println("open")
-	for i, action := range drivertest.RandomActions(seed, killedActions)[next:killedActions] {
+	for i, action := range drivertest.RandomActions(seed, numActions)[next:numActions] {
 		if err := action.Do(t.Context(), p, s, drivertest.Tree{}); err != nil {
 			t.Fatalf("action %d, %s: %v", next+i, action.Name, err)
 		}
@@ -136,8 +139,8 @@ func liveOn(t *testing.T, path string) {
 	}
 }
 
-// perform opens the pool for one action.
-func perform(ctx context.Context, s drivertest.Storage, action drivertest.Action) error {
+// performAction opens the pool, performs one action and closes the pool.
+func performAction(ctx context.Context, s drivertest.Storage, action drivertest.Action) error {
 	p, err := s.Open(ctx, nil)
 	if err != nil {
 		return err
@@ -145,7 +148,7 @@ func perform(ctx context.Context, s drivertest.Storage, action drivertest.Action
 	return errors.Join(action.Do(ctx, p, s, drivertest.Tree{}), s.Close(p))
 }
 
-func observe(t *testing.T, s drivertest.Storage) drivertest.Observation {
+func observePool(t *testing.T, s drivertest.Storage) drivertest.Observation {
 	t.Helper()
 	p, err := s.Open(t.Context(), nil)
 	if err != nil {

@@ -11,9 +11,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/dir"
 )
 
-// A delete, or a delete and whatever comes next under that name, between List's look at the mark of a replica and its look at
-// the data is no damage. List holds no lock, so it is stopped at that point by a mark that is a pipe.
-func TestListBesideDelete(t *testing.T) {
+// List must not report damage if a replica is deleted, and possibly replaced, between reading its
+// marker file and checking its data. List holds no lock, so the test pauses it there by replacing
+// the marker file with a FIFO.
+func TestListDuringDelete(t *testing.T) {
 	tests := map[string]func(t *testing.T, home string){
 		"gone":     func(*testing.T, string) {},
 		"replaced": func(t *testing.T, home string) { must(t, os.Mkdir(home, 0o700)) },
@@ -22,25 +23,25 @@ func TestListBesideDelete(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			var p *dir.Pool
 			var path string
-			p, path = open(t, func(name string, do func() error) error {
+			p, path = openTestPool(t, func(name string, do func() error) error {
 				if name != "COMMIT take replica away" {
 					return do()
 				}
-				return listAround(t, p, path, func() error {
+				return listDuringMove(t, p, path, func() error {
 					err := do()
 					next(t, filepath.Join(path, "r1"))
 					return err
 				})
 			})
-			create(t, p, "r1")
+			createReplica(t, p, "r1")
 			must(t, p.Delete(t.Context(), "r1", 1))
 		})
 	}
 }
 
-// listAround lists the pool while away moves r1 to the work directory, which happens when List has opened its mark for the
-// last time.
-func listAround(t *testing.T, p *dir.Pool, path string, away func() error) error {
+// listDuringMove runs List, and calls move, which moves r1 to the work directory, after List has
+// opened r1's marker file for the last time.
+func listDuringMove(t *testing.T, p *dir.Pool, path string, move func() error) error {
 	mark := filepath.Join(path, "r1/.cairn-replica")
 	content, err := os.ReadFile(mark)
 	must(t, err)
@@ -56,25 +57,26 @@ func listAround(t *testing.T, p *dir.Pool, path string, away func() error) error
 		objects, err := p.List(t.Context())
 		ended <- listing{objects, err}
 	}()
-	whose, err := os.OpenFile(mark, os.O_WRONLY, 0) // when this returns, List has opened it, to see whose mark it is
+	// This returns once List has opened the marker file to check which replica it belongs to.
+	firstOpen, err := os.OpenFile(mark, os.O_WRONLY, 0)
 	must(t, err)
 	must(t, os.Rename(mark+".second", mark))
-	answer(t, whose, content)
-	replica, err := os.OpenFile(mark, os.O_WRONLY, 0) // and now to see the replica
+	writeAndClose(t, firstOpen, content)
+	replica, err := os.OpenFile(mark, os.O_WRONLY, 0) // This returns once List has opened it again to read the replica.
 	must(t, err)
-	moved := away()
+	moved := move()
 	kept := filepath.Join(path, ".cairn-work/r1/.cairn-replica")
 	must(t, os.Rename(kept+".kept", kept))
-	answer(t, replica, content)
+	writeAndClose(t, replica, content)
 	got := <-ended
 	must(t, got.err)
 	if len(got.objects) != 1 || got.objects[0].ID != "r1" || got.objects[0].Ready {
-		t.Errorf("List: %+v; want r1, half removed", got.objects)
+		t.Errorf("List: %+v; want r1, partly removed", got.objects)
 	}
 	return moved
 }
 
-func answer(t *testing.T, pipe *os.File, content []byte) {
+func writeAndClose(t *testing.T, pipe *os.File, content []byte) {
 	_, err := pipe.Write(content)
 	must(t, err)
 	must(t, pipe.Close())

@@ -11,8 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
-// Measure reads what project quotas have counted, and the blocks of volumes. Everything else has to be counted, snapshots included: they
-// belong to no project.
+// Measure returns the usage that is known without a tree walk: from project quotas, and from the
+// allocated blocks of volumes. For all other directories, including snapshots, which belong to no
+// project, it returns the path for the caller to walk.
 func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Holding, error) {
 	return calls.Measure(ctx, &p.calls, func() (map[cairn.ReplicaID]drivers.Holding, error) {
 		ids, err := pooldir.Candidates(p.path, p.poolID)
@@ -25,18 +26,18 @@ func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Holding
 				return nil, err
 			}
 			o := &op{Pool: p, ctx: ctx, id: id}
-			f, err := o.look()
-			if err != nil || !f.ready() { // whoever asks for it is told why
+			f, err := o.findReplica()
+			if err != nil || !f.isReady() { // Stat reports the error to callers that request this replica.
 				continue
 			}
-			holding := drivers.Holding{Amount: o.amount(f, filepath.Join(o.home(id), "data"), f.Project), Snapshots: make(map[cairn.SnapshotID]drivers.Amount)}
-			snapshots, err := o.snapshots()
+			holding := drivers.Holding{Amount: o.dirUsage(f, filepath.Join(o.replicaDir(id), "data"), f.Project), Snapshots: make(map[cairn.SnapshotID]drivers.Amount)}
+			snapshots, err := o.listSnapshots()
 			if err != nil {
 				continue
 			}
 			for _, snap := range snapshots {
 				if snap.Ready {
-					holding.Snapshots[snap.ID] = o.amount(f, snap.Root, 0)
+					holding.Snapshots[snap.ID] = o.dirUsage(f, snap.Root, 0)
 				}
 			}
 			all[id] = holding
@@ -45,17 +46,18 @@ func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Holding
 	})
 }
 
-// amount is how much a directory of a replica holds, whose files belong to a project or to none.
-func (o *op) amount(f found, data string, counted project) drivers.Amount {
+// dirUsage returns the usage of a replica's data or snapshot directory. quotaProject is 0 if its
+// files belong to no project.
+func (o *op) dirUsage(f replicaState, data string, quotaProject project) drivers.Amount {
 	amount := drivers.Amount{Bytes: drivers.Unknown, Exclusive: drivers.Unknown}
 	switch {
 	case f.Volume:
 		if _, used, err := image.Size(data); err == nil {
 			amount.Bytes = used
 		}
-	case counted != 0 && o.quota.on():
-		if now, err := o.getQuota(counted); err == nil {
-			amount.Bytes = int64(now.Space)
+	case quotaProject != 0 && o.quota.isEnabled():
+		if current, err := o.getQuota(quotaProject); err == nil {
+			amount.Bytes = int64(current.Space)
 		}
 	default:
 		amount.Files = data

@@ -13,14 +13,16 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-// mountTest names the test that this process was started for, with a mount namespace of its own.
-const mountTest = "CAIRN_TEST_MOUNT"
+// mountTestEnv is the environment variable that names the test for which a child process with its
+// own mount namespace was started.
+const mountTestEnv = "CAIRN_TEST_MOUNT"
 
-// withMounts runs body as root in a process that has a mount namespace of its own: what it mounts nobody else sees, and the
-// kernel takes away when the process ends, however it ends, at the latest with this one. wrapper is a command that starts it.
-func withMounts(t *testing.T, body func(t *testing.T), wrapper ...string) {
+// withMountNamespace runs body as root in a child process with a private mount namespace. The
+// kernel removes its mounts when the child exits, and the child never outlives this process.
+// wrapper is an optional command that starts the child.
+func withMountNamespace(t *testing.T, body func(t *testing.T), wrapper ...string) {
 	t.Helper()
-	if os.Getenv(mountTest) != "" {
+	if os.Getenv(mountTestEnv) != "" {
 		if err := syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""); err != nil {
 			t.Fatalf("private mounts: %v", err)
 		}
@@ -32,16 +34,16 @@ func withMounts(t *testing.T, body func(t *testing.T), wrapper ...string) {
 	}
 	args := append(wrapper, os.Args[0], "-test.run=^"+strings.ReplaceAll(t.Name(), "/", "$/^")+"$", drivertest.Verbose, "-test.timeout=0")
 	cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
-	cmd.Env = append(os.Environ(), mountTest+"="+t.Name())
+	cmd.Env = append(os.Environ(), mountTestEnv+"="+t.Name())
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
 	out, err := cmd.CombinedOutput()
 	drivertest.Replay(t, out, err)
 }
 
-// loopDisk is a file that has a file system in it, and where to mount it.
+// loopDisk is a file system image and its mount point.
 type loopDisk struct{ image, dir string }
 
-// newLoopDisk makes the file system with the given command, in a file below base.
+// newLoopDisk creates a file system image under base with the given mkfs command.
 func newLoopDisk(t *testing.T, base string, mkfs ...string) loopDisk {
 	t.Helper()
 	parent, err := os.MkdirTemp(base, "cairn-loop-")
@@ -51,17 +53,17 @@ func newLoopDisk(t *testing.T, base string, mkfs ...string) loopDisk {
 	must(t, os.Mkdir(d.dir, 0o755))
 	must(t, os.WriteFile(d.image, nil, 0o600))
 	must(t, os.Truncate(d.image, gib))
-	if err := execute(append(mkfs, d.image)...); err != nil {
+	if err := runCommand(append(mkfs, d.image)...); err != nil {
 		t.Skipf("cannot make such a file system: %v", err)
 	}
 	return d
 }
 
-// mount mounts it on a loop device until unmount is called or the test ends. If this machine cannot do that the test is
-// skipped.
+// mount mounts the image on a loop device until unmount is called or the test ends. It skips the
+// test if the machine cannot mount it.
 func (d loopDisk) mount(t *testing.T, options string) (unmount func()) {
 	t.Helper()
-	if err := execute("mount", "-o", "loop,"+options, d.image, d.dir); err != nil {
+	if err := runCommand("mount", "-o", "loop,"+options, d.image, d.dir); err != nil {
 		t.Skipf("cannot mount such a file system: %v", err)
 	}
 	unmount = sync.OnceFunc(func() {
@@ -73,7 +75,7 @@ func (d loopDisk) mount(t *testing.T, options string) (unmount func()) {
 	return unmount
 }
 
-func execute(command ...string) error {
+func runCommand(command ...string) error {
 	out, err := exec.Command(command[0], command[1:]...).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%s: %w: %s", command[0], err, strings.TrimSpace(string(out)))

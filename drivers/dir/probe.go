@@ -12,14 +12,16 @@ import (
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
-// With less free space the probe could mistake a full disk for a quota, or for a missing feature.
+// Free space and inodes that the probe needs. With less, it could mistake a full disk for a quota
+// or for a missing feature.
 const (
 	probeBytes  = 1 << 20
 	probeInodes = 8
 )
 
-// detectFeatures finds out whether the file system has reflinks and project quotas. A full pool must
-// open, so that an operator can delete something: its features are inferred without a write.
+// detectFeatures determines whether the file system supports reflinks and project quotas. A full
+// pool must still open, so that an operator can delete data. Its features are inferred without
+// writing.
 func (o *op) detectFeatures() error {
 	var st unix.Statfs_t
 	if err := unix.Fstatfs(int(o.dir.Fd()), &st); err != nil {
@@ -27,24 +29,24 @@ func (o *op) detectFeatures() error {
 	}
 	hasSpace := (st.Blocks == 0 || int64(st.Bavail)*st.Frsize >= probeBytes) && (st.Files == 0 || st.Ffree >= probeInodes)
 	if hasSpace {
-		if err := o.probe(); !isFull(err) {
+		if err := o.probeFeatures(); !isDiskFull(err) {
 			return err
 		}
 	}
 	o.log.Warn("pool is full; delete snapshots or shares, or enlarge it", "path", o.path)
-	if err := o.removeTree(o.probeDir()); err != nil && !isFull(err) {
+	if err := o.removeTree(o.probeDir()); err != nil && !isDiskFull(err) {
 		return err
 	}
 	o.reflink = inferReflink(filepath.Join(o.path, pooldir.PoolFile))
 	var err error
-	o.quota.why, err = o.inferQuota()
+	o.quota.disabledReason, err = o.inferQuota()
 	return err
 }
 
 func (o *op) probeDir() string { return filepath.Join(o.workRoot(), ".probe") }
 
-// probe tests each feature by using it.
-func (o *op) probe() error {
+// probeFeatures tests each file system feature by using it.
+func (o *op) probeFeatures() error {
 	dir := o.probeDir()
 	if err := o.removeTree(dir); err != nil {
 		return err
@@ -53,7 +55,7 @@ func (o *op) probe() error {
 		return err
 	}
 	a, b := filepath.Join(dir, "a"), filepath.Join(dir, "b")
-	err := o.do("probe", func() error {
+	err := o.runStep("probe", func() error {
 		if err := os.WriteFile(a, []byte("cairn"), 0o600); err != nil {
 			return err
 		}
@@ -64,7 +66,7 @@ func (o *op) probe() error {
 			return fmt.Errorf("file system cannot exchange two directories (%w), which a revert needs: %w", err, cairn.ErrNotSupported)
 		}
 		o.reflink = canReflink(b, a)
-		o.quota.why = o.probeQuota(dir)
+		o.quota.disabledReason = o.probeQuota(dir)
 		return nil
 	})
 	if err != nil {
@@ -73,7 +75,7 @@ func (o *op) probe() error {
 	return o.removeTree(dir)
 }
 
-// canReflink reports whether the file system shares blocks between files, by doing it.
+// canReflink reports whether the file system supports reflinks, by cloning a file.
 func canReflink(from, to string) bool {
 	in, err := os.Open(from)
 	if err != nil {
@@ -88,8 +90,9 @@ func canReflink(from, to string) bool {
 	return unix.IoctlFileClone(int(out.Fd()), int(in.Fd())) == nil
 }
 
-// inferReflink asks to clone a non-empty file onto itself, which never changes it. A file system with
-// reflinks rejects the overlap (EINVAL), any other the request (EOPNOTSUPP).
+// inferReflink detects reflink support without writing, by trying to clone a non-empty file onto
+// itself. A file system with reflinks rejects the overlap (EINVAL). Any other rejects the request
+// (EOPNOTSUPP).
 func inferReflink(path string) bool {
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -99,7 +102,8 @@ func inferReflink(path string) bool {
 	return errors.Is(unix.IoctlFileClone(int(file.Fd()), int(file.Fd())), unix.EINVAL)
 }
 
-// inferQuota relies on an earlier probe: a replica has a project only if quotas were enforced.
+// inferQuota returns why quotas are unavailable, or "" if they work. It relies on an earlier probe:
+// a replica has a project only if quotas were enforced.
 func (o *op) inferQuota() (why string, err error) {
 	if _, why := o.checkQuotaSupport(); why != "" {
 		return why, nil
@@ -109,7 +113,7 @@ func (o *op) inferQuota() (why string, err error) {
 		return "", err
 	}
 	for _, id := range ids {
-		if m, err := pooldir.ReadMark[mark](o.home(id)); err == nil && m.Project != 0 {
+		if m, err := pooldir.ReadMark[marker](o.replicaDir(id)); err == nil && m.Project != 0 {
 			return "", nil
 		}
 	}

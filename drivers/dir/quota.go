@@ -17,24 +17,27 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// project is an ID by which ext4 and xfs count and limit what a set of files uses. A replica has one; its data and staging
-// directories carry it and hand it down to what is made in them. 0 is the project of everything else, and has no limit.
+// project is the ID by which ext4 and xfs account for and limit the usage of a set of files. A
+// replica's data and staging directories have its project, and new files inherit it. All other
+// files have project 0, which has no limit.
 type project uint32
 
-// quota is what Open found out about project quotas, and which projects are taken. The latter is in the marks as well.
+// quota records whether project quotas work, and which projects are assigned. The marker files
+// store the assignments durably.
 type quota struct {
-	why    string // why the file system does not hold replicas to their sizes; "" if it does
-	mu     sync.Mutex
-	owners map[project]cairn.ReplicaID
+	disabledReason string // why the file system does not enforce sizes; "" if it does
+	mu             sync.Mutex
+	owners         map[project]cairn.ReplicaID
 }
 
-func (q *quota) on() bool { return q.why == "" }
+func (q *quota) isEnabled() bool { return q.disabledReason == "" }
 
-// unlimited lifts a limit.
+// unlimited is the limit value that removes a limit.
 const unlimited = 0
 
-// probeQuota finds out whether the kernel refuses a write beyond a quota, by trying it in dir. A process with
-// CAP_SYS_RESOURCE may exceed the quotas of ext4, so reading how the file system is mounted would not tell.
+// probeQuota tests in dir whether the kernel rejects a write beyond a quota. It returns why quotas
+// do not work, or "". The mount options are not conclusive, because a process with CAP_SYS_RESOURCE
+// may exceed the quotas of ext4.
 func (o *op) probeQuota(dir string) (why string) {
 	probe, why := o.checkQuotaSupport()
 	if why != "" {
@@ -46,38 +49,39 @@ func (o *op) probeQuota(dir string) (why string) {
 	if err == nil {
 		err = os.WriteFile(filepath.Join(limited, "large"), make([]byte, 2*limit), 0o600)
 		switch {
-		case isFull(err):
+		case isDiskFull(err):
 			err = nil
 		case err == nil:
-			err = errors.New("a write beyond one is accepted; drop CAP_SYS_RESOURCE, and mount so that they are enforced")
+			err = errors.New("a write beyond the quota succeeded; drop CAP_SYS_RESOURCE, and mount with quota enforcement")
 		}
 	}
 	if err := errors.Join(err, o.setQuota(probe, unlimited)); err != nil {
-		return fmt.Sprintf("project quotas do not hold this process (%v)", err)
+		return fmt.Sprintf("project quotas do not limit this process (%v)", err)
 	}
 	return ""
 }
 
 // checkQuotaSupport returns an unused project, or why quotas cannot be set. It writes nothing.
 func (o *op) checkQuotaSupport() (unused project, why string) {
-	if outer, err := projectOf(unix.AT_FDCWD, o.path); err != nil {
+	if outer, err := getProject(unix.AT_FDCWD, o.path); err != nil {
 		return 0, fmt.Sprintf("the file system has no project IDs (%v)", err)
 	} else if outer != 0 {
 		return 0, fmt.Sprintf("the pool directory itself belongs to project %d", outer)
 	}
-	unused, err := o.freeProject(".probe")
+	unused, err := o.findUnusedProject(".probe")
 	if errors.Is(err, unix.EPERM) {
-		return 0, "this process may not set quotas: that takes CAP_SYS_ADMIN"
+		return 0, "this process may not set quotas: it needs CAP_SYS_ADMIN"
 	} else if err != nil {
 		return 0, fmt.Sprintf("the file system is not mounted with prjquota (%v)", err)
 	}
 	return unused, ""
 }
 
-// settleProjects brings the replicas that are there in line with quotas: which projects are taken, trees without a project,
-// limits that a crash or a time without quotas has left behind. What cannot be read here is an error of whoever asks for it.
-func (o *op) settleProjects() error {
-	if !o.quota.on() {
+// reconcileQuotas loads the assigned projects, and repairs the projects and limits that a crash or
+// a period without quotas has left wrong. It skips unreadable replicas, whose errors are reported
+// when they are accessed.
+func (o *op) reconcileQuotas() error {
+	if !o.quota.isEnabled() {
 		return nil
 	}
 	ids, err := pooldir.Candidates(o.path, o.poolID)
@@ -85,19 +89,19 @@ func (o *op) settleProjects() error {
 		return err
 	}
 	o.quota.owners = make(map[project]cairn.ReplicaID)
-	var ready []found
+	var ready []replicaState
 	for _, id := range ids {
-		f, err := (&op{Pool: o.Pool, ctx: o.ctx, id: id}).look()
+		f, err := (&op{Pool: o.Pool, ctx: o.ctx, id: id}).findReplica()
 		if err != nil {
 			continue
 		}
 		o.quota.owners[f.Project] = id
-		if f.ready() {
+		if f.isReady() {
 			ready = append(ready, f)
 		}
 	}
 	for _, f := range ready {
-		if err := (&op{Pool: o.Pool, ctx: o.ctx, id: f.ID}).enforce(f.mark); isFull(err) {
+		if err := (&op{Pool: o.Pool, ctx: o.ctx, id: f.ID}).enforceQuota(f.marker); isDiskFull(err) {
 			o.log.Warn("pool is too full to set a quota; free some space and restart the server", "replica", f.ID, "error", err)
 		} else if err != nil {
 			return fmt.Errorf("replica %s: project: %w", f.ID, err)
@@ -106,63 +110,67 @@ func (o *op) settleProjects() error {
 	return nil
 }
 
-// enforce gives a ready replica its project, if it has none yet, and its limit.
-func (o *op) enforce(m mark) error {
+// enforceQuota assigns a project to a ready replica if it has none, and sets its limit.
+func (o *op) enforceQuota(m marker) error {
 	if m.Volume {
 		return nil
 	}
-	home := o.home(o.id)
+	home := o.replicaDir(o.id)
 	if m.Project == 0 {
-		if err := o.assign(&m); err != nil {
+		if err := o.assignProject(&m); err != nil {
 			return err
 		}
-		if err := o.writeMark(home, m); err != nil {
+		if err := o.writeMarker(home, m); err != nil {
 			return err
 		}
 	}
 	for _, sub := range []string{"staging", "data"} {
-		// The root of a tree is given away last, so it speaks for all that is in it.
+		// The root of a tree gets the project last, so it shows whether the whole tree has it.
 		root := filepath.Join(home, sub)
-		if now, err := projectOf(unix.AT_FDCWD, root); err != nil {
+		if current, err := getProject(unix.AT_FDCWD, root); err != nil {
 			return err
-		} else if now != m.Project {
-			o.log.Info("giving files to the project that limits their replica", "replica", o.id, "directory", root, "project", m.Project)
-			if err := o.retag(root, 0, m.Project); err != nil {
+		} else if current != m.Project {
+			o.log.Info("assigning files to the quota project of their replica", "replica", o.id, "directory", root, "project", m.Project)
+			if err := o.setTreeProject(root, 0, m.Project); err != nil {
 				return err
 			}
 		}
 	}
-	if now, err := o.getQuota(m.Project); err != nil || now.Hardlimit == quotaBlocks(m.Size) {
+	if current, err := o.getQuota(m.Project); err != nil || current.Hardlimit == quotaBlocks(m.Size) {
 		return err
 	}
-	return o.limit(m.Project, m.Size)
+	return o.setLimit(m.Project, m.Size)
 }
 
-// assign chooses the project of a replica that has none, where quotas are on. It is taken from here on, and for ever once the
-// mark is written, until the replica is discarded.
-func (o *op) assign(m *mark) (err error) {
-	if !o.quota.on() || m.Project != 0 || m.Volume { // whose size is that of its disk; what the file system adds for itself is no user's
+// assignProject chooses a project for a replica that has none, if quotas are enabled. The project
+// is reserved immediately, and durably once the marker file is written, until the replica is
+// removed.
+func (o *op) assignProject(m *marker) (err error) {
+	// A volume needs no project. Its disk image limits its size, and file system overhead must not
+	// count against the user.
+	if !o.quota.isEnabled() || m.Project != 0 || m.Volume {
 		return nil
 	}
 	o.quota.mu.Lock()
 	defer o.quota.mu.Unlock()
-	if m.Project, err = o.freeProject(o.id); err == nil {
+	if m.Project, err = o.findUnusedProject(o.id); err == nil {
 		o.quota.owners[m.Project] = o.id
 	}
 	return err
 }
 
-// release lets a project be taken by others: its replica and its mark are gone.
-func (q *quota) release(p project) {
+// releaseProject makes a project available again after its replica and marker file have been
+// removed.
+func (q *quota) releaseProject(p project) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	delete(q.owners, p)
 }
 
-// freeProject derives a project that no replica of this pool has taken and no file of the file system belongs to. It is a
-// large number, because administrators choose small ones, and depends on the pool, because another one on the same file
-// system may be looking for one at the same time.
-func (p *Pool) freeProject(id cairn.ReplicaID) (project, error) {
+// findUnusedProject returns a project that no replica of this pool and no file on the file system
+// uses. The ID is large, because administrators choose small ones. It depends on the pool, because
+// another pool on the same file system may be choosing one at the same time.
+func (p *Pool) findUnusedProject(id cairn.ReplicaID) (project, error) {
 	const tries = 100
 	for n := range tries {
 		h := fnv.New32a()
@@ -171,26 +179,28 @@ func (p *Pool) freeProject(id cairn.ReplicaID) (project, error) {
 		if owner, taken := p.quota.owners[chosen]; taken && owner != id {
 			continue
 		}
-		if now, err := p.getQuota(chosen); err != nil {
+		if current, err := p.getQuota(chosen); err != nil {
 			return 0, err
-		} else if now.Inodes == 0 {
+		} else if current.Inodes == 0 {
 			return chosen, nil
 		}
 	}
 	return 0, fmt.Errorf("no free project ID in %d tries: %w", tries, cairn.ErrExists)
 }
 
-// limit sets what the files of a project may use, in bytes, where quotas are on. Usage beyond it stays and cannot grow.
-func (o *op) limit(p project, size int64) error {
-	if p == 0 || !o.quota.on() {
+// setLimit sets the limit of a project in bytes, if quotas are enabled. Existing usage above the
+// limit remains but cannot grow.
+func (o *op) setLimit(p project, size int64) error {
+	if p == 0 || !o.quota.isEnabled() {
 		return nil
 	}
-	return o.do("set limit", func() error { return o.setQuota(p, size) })
+	return o.runStep("set limit", func() error { return o.setQuota(p, size) })
 }
 
-// letGo takes the files back from the project that are not, or no more, in the directory of the replica: an adoption did not
-// happen, or a release did. Files of other projects are none of its business.
-func (o *op) letGo(m mark) error {
+// clearProjectOutside removes the replica's project from its data outside the replica directory,
+// after an adoption that did not commit or a release that did. Files of other projects are not
+// changed.
+func (o *op) clearProjectOutside(m marker) error {
 	name := m.Adopted
 	if m.State == stateReleasing {
 		name = m.Released
@@ -198,18 +208,19 @@ func (o *op) letGo(m mark) error {
 	if m.Project == 0 || m.State == stateReady {
 		return nil
 	}
-	return o.retag(filepath.Join(o.path, name), m.Project, 0)
+	return o.setTreeProject(filepath.Join(o.path, name), m.Project, 0)
 }
 
-// retag gives all files and directories of a tree to project to, its root last; if that is 0, only those of project from. Links and
-// special files hold no blocks and are left alone, because there is no way to open them.
-func (o *op) retag(root string, from, to project) error {
+// setTreeProject assigns all files and directories of a tree to the project to, the root last. If
+// to is 0, it changes only those in the project from. It skips symbolic links and special files,
+// which hold no blocks and cannot be opened.
+func (o *op) setTreeProject(root string, from, to project) error {
 	visit := func(at int, name string) error {
-		now, err := projectOf(at, name)
-		if err != nil || now == to || to == 0 && now != from {
+		current, err := getProject(at, name)
+		if err != nil || current == to || to == 0 && current != from {
 			return err
 		}
-		return o.do("set project", func() error { return setProject(at, name, to) })
+		return o.runStep("set project", func() error { return setProject(at, name, to) })
 	}
 	top, err := o.openTree(root)
 	if to == 0 && errors.Is(err, fs.ErrNotExist) {
@@ -225,7 +236,8 @@ func (o *op) retag(root string, from, to project) error {
 		case !tree.IsDir(&n.Stat) && !tree.IsFile(&n.Stat):
 			return nil
 		}
-		if err := visit(n.Dir.FD(), n.Name); !errors.Is(err, fs.ErrNotExist) { // its owner has removed it
+		// The file's owner may have removed it in the meantime.
+		if err := visit(n.Dir.FD(), n.Name); !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 		return nil
@@ -236,21 +248,23 @@ func (o *op) retag(root string, from, to project) error {
 	return visit(top.FD(), ".")
 }
 
-// checkNoProject refuses a directory that somebody else limits, or counts. A file system that cannot tell has no projects.
+// checkNoProject rejects a directory that already has a quota project of its own. A file system
+// that cannot report projects has none.
 func (o *op) checkNoProject(path string) error {
-	outer, err := projectOf(unix.AT_FDCWD, o.path)
+	outer, err := getProject(unix.AT_FDCWD, o.path)
 	if err != nil {
 		return nil
 	}
-	p, err := projectOf(unix.AT_FDCWD, path)
+	p, err := getProject(unix.AT_FDCWD, path)
 	if err == nil && p != outer {
 		err = fmt.Errorf("%s belongs to project %d, which is not Cairn's: %w", path, p, cairn.ErrPrecondition)
 	}
 	return err
 }
 
-// What follows is the kernel's interface (linux/fs.h, linux/quota.h, linux/dqblk_xfs.h), of which golang.org/x/sys has only
-// the numbers of the calls. Q_GETQUOTA and Q_SETQUOTA work on xfs as well as on ext4.
+// The following definitions come from linux/fs.h, linux/quota.h and linux/dqblk_xfs.h, because
+// golang.org/x/sys has only the system call numbers. Q_GETQUOTA and Q_SETQUOTA work on both xfs and
+// ext4.
 const (
 	fsGetXattr  = 0x801c581f // FS_IOC_FSGETXATTR
 	fsSetXattr  = 0x401c5820 // FS_IOC_FSSETXATTR
@@ -263,7 +277,7 @@ const (
 	qifBlock  = 1024 // QIF_DQBLKSIZE: the unit of limits
 )
 
-// fsxattr is struct fsxattr.
+// fsxattr mirrors the kernel's struct fsxattr.
 type fsxattr struct {
 	Flags, ExtSize, Extents uint32
 	Project                 project
@@ -271,7 +285,7 @@ type fsxattr struct {
 	_                       [8]byte
 }
 
-// dqblk is struct if_dqblk: limits in units of 1 KiB, usage in bytes.
+// dqblk mirrors the kernel's struct if_dqblk. Limits are in units of 1 KiB, and usage is in bytes.
 type dqblk struct {
 	Hardlimit, Softlimit, Space            uint64
 	InodeHardlimit, InodeSoftlimit, Inodes uint64
@@ -281,11 +295,11 @@ type dqblk struct {
 
 func quotaBlocks(size int64) uint64 { return (uint64(size) + qifBlock - 1) / qifBlock }
 
-// getQuota reads usage and limits of a project; of one that nobody has used yet they are 0.
+// getQuota returns the usage and limits of a project. They are 0 for an unused project.
 func (p *Pool) getQuota(id project) (dqblk, error) {
 	var q dqblk
 	err := p.quotactl("get quota", qGetQuota, id, &q)
-	if errors.Is(err, unix.ENOENT) { // what xfs says of a project that it has no record of
+	if errors.Is(err, unix.ENOENT) { // xfs returns ENOENT for a project that it has no record of.
 		return dqblk{}, nil
 	}
 	return q, err
@@ -304,19 +318,22 @@ func (p *Pool) quotactl(what string, cmd uintptr, id project, q *dqblk) error {
 	return nil
 }
 
-// projectOf reads the project of a file or directory, which has that name in the directory at.
-func projectOf(at int, name string) (project, error) {
+// getProject returns the project of the named file or directory, relative to the directory
+// descriptor at.
+func getProject(at int, name string) (project, error) {
 	x, err := withFsxattr(at, name, func(*fsxattr) bool { return false })
 	return x.Project, err
 }
 
-// setProject gives a file or directory to a project, and has a directory hand it down, or not if it is 0.
+// setProject assigns a file or directory to a project. A directory passes a non-zero project on to
+// new entries.
 func setProject(at int, name string, p project) error {
 	_, err := withFsxattr(at, name, func(x *fsxattr) bool { x.Project = p; return true })
 	return err
 }
 
-// withFsxattr reads the attributes of a file or directory, and writes them back if change says so.
+// withFsxattr reads the attributes of a file or directory, and writes them back if change returns
+// true.
 func withFsxattr(at int, name string, change func(*fsxattr) bool) (x fsxattr, err error) {
 	f, err := tree.OpenFile(at, name, os.O_RDONLY, 0)
 	if err != nil {

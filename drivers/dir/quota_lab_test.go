@@ -24,49 +24,49 @@ import (
 
 const mib = 1 << 20
 
-// quotaDisks make file systems that can have project quotas.
+// quotaDisks holds the mkfs commands for file systems with project quotas.
 var quotaDisks = map[string][]string{
 	"ext4": {"mkfs.ext4", "-q", "-F", "-O", "quota,project", "-E", "quotatype=prjquota"},
 	"xfs":  {"mkfs.xfs", "-q", "-f"},
 }
 
-// heldToQuotas starts a process without the capability to exceed the quotas of ext4.
-var heldToQuotas = []string{"setpriv", "--bounding-set=-sys_resource"}
+// dropSysResource is a wrapper command that drops the capability to exceed the quotas of ext4.
+var dropSysResource = []string{"setpriv", "--bounding-set=-sys_resource"}
 
-// withQuotas runs body on each of them.
+// withQuotas runs body on each file system of quotaDisks, mounted with project quotas.
 func withQuotas(t *testing.T, body func(t *testing.T, mnt string)) {
 	for name, mkfs := range quotaDisks {
 		t.Run(name, func(t *testing.T) {
-			withMounts(t, func(t *testing.T) {
-				disk := newLoopDisk(t, memory(t), mkfs...)
+			withMountNamespace(t, func(t *testing.T) {
+				disk := newLoopDisk(t, inMemoryDir(t), mkfs...)
 				disk.mount(t, "prjquota")
 				body(t, disk.dir)
-			}, heldToQuotas...)
+			}, dropSysResource...)
 		})
 	}
 }
 
 func TestLabQuotaConformance(t *testing.T) {
-	withQuotas(t, func(t *testing.T, mnt string) { drivertest.Conformance(t, quotaHarness(mnt)) })
+	withQuotas(t, func(t *testing.T, mnt string) { drivertest.Conformance(t, newQuotaHarness(mnt)) })
 }
 
-// TestLabQuotaCrashSweep crashes around the steps that have to do with projects and limits. The others are swept without
-// quotas, on a machine that is faster than a lab.
+// TestLabQuotaCrashSweep crashes around the steps that involve projects and limits. The other steps
+// are swept without quotas, outside the slow lab.
 func TestLabQuotaCrashSweep(t *testing.T) {
 	withQuotas(t, func(t *testing.T, mnt string) {
-		h := quotaHarness(mnt)
+		h := newQuotaHarness(mnt)
 		h.Every = 32
 		h.New = func(t *testing.T) (drivertest.Storage, func()) {
 			s, remove := newStorage(t, mnt)
-			return leanStorage{quotaStorage{s.(storage)}}, remove
+			return quotaStepsStorage{quotaStorage{s.(storage)}}, remove
 		}
 		drivertest.CrashSweep(t, h)
 	})
 }
 
-// quotaHarness is harness with pools whose quotas are surveyed, too.
-func quotaHarness(base string) drivertest.Harness {
-	h := harness(base)
+// newQuotaHarness is like newHarness, but its surveys also check the quotas.
+func newQuotaHarness(base string) drivertest.Harness {
+	h := newHarness(base)
 	h.Data = drivertest.Ordinary(h.Data)
 	h.New = func(t *testing.T) (drivertest.Storage, func()) {
 		s, remove := newStorage(t, base)
@@ -75,7 +75,8 @@ func quotaHarness(base string) drivertest.Harness {
 	return h
 }
 
-// quotaStorage takes for debris what is counted for the wrong project, and a limit that is not the size.
+// quotaStorage also reports as debris any file in the wrong project, and any limit that differs
+// from the replica's size.
 type quotaStorage struct{ storage }
 
 func (s quotaStorage) Survey(objects []drivers.Object) (map[string]string, []string, error) {
@@ -83,7 +84,7 @@ func (s quotaStorage) Survey(objects []drivers.Object) (map[string]string, []str
 	if err != nil {
 		return nil, nil, err
 	}
-	owned := make(map[string]uint32) // trees, and the project that they must belong to
+	owned := make(map[string]uint32) // expected project of each tree
 	for _, root := range foreign {
 		owned[root] = 0
 	}
@@ -101,14 +102,14 @@ func (s quotaStorage) Survey(objects []drivers.Object) (map[string]string, []str
 			return nil, nil, err
 		}
 		owned[object.Root], owned[object.Staging] = project, project
-		if limit, err := dir.LimitOf(s.Path, project); err != nil {
+		if limit, err := dir.QuotaLimit(s.Path, project); err != nil {
 			return nil, nil, err
 		} else if project == 0 || limit != object.Size {
 			debris = append(debris, fmt.Sprintf("%s has size %d, project %d and limit %d", object.ID, object.Size, project, limit))
 		}
 	}
 	for root, project := range owned {
-		strays, err := notOf(root, project)
+		strays, err := findFilesOutsideProject(root, project)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -117,11 +118,11 @@ func (s quotaStorage) Survey(objects []drivers.Object) (map[string]string, []str
 	return foreign, debris, nil
 }
 
-// leanStorage shows only some steps to whoever opens it.
-type leanStorage struct{ quotaStorage }
+// quotaStepsStorage passes only quota and commit steps to the Step hook.
+type quotaStepsStorage struct{ quotaStorage }
 
-func (s leanStorage) Open(ctx context.Context, step drivertest.Step) (drivers.Pool, error) {
-	var dead atomic.Pointer[error] // what the first step said that was not taken: none is taken after it
+func (s quotaStepsStorage) Open(ctx context.Context, step drivertest.Step) (drivers.Pool, error) {
+	var dead atomic.Pointer[error] // error of the first failed step; no step runs after it
 	return s.quotaStorage.Open(ctx, func(name string, do func() error) error {
 		if err := dead.Load(); err != nil {
 			return *err
@@ -138,15 +139,15 @@ func (s leanStorage) Open(ctx context.Context, step drivertest.Step) (drivers.Po
 	})
 }
 
-// notOf finds what in a tree does not belong to a project.
-func notOf(root string, project uint32) ([]string, error) {
+// findFilesOutsideProject returns the entries of a tree that do not belong to the project.
+func findFilesOutsideProject(root string, project uint32) ([]string, error) {
 	top, err := tree.Open(unix.AT_FDCWD, root)
 	if err != nil {
 		return nil, err
 	}
 	defer top.Release()
 	var strays []string
-	look := func(at int, name string, isDir bool) error {
+	checkEntry := func(at int, name string, isDir bool) error {
 		has, inherited, err := dir.ProjectAt(at, name)
 		if has != project || inherited != (isDir && project != 0) {
 			strays = append(strays, fmt.Sprintf("%s: %s has project %d, inherited: %t; want %d", root, name, has, inherited, project))
@@ -157,19 +158,20 @@ func notOf(root string, project uint32) ([]string, error) {
 		if !tree.IsDir(&n.Stat) && !tree.IsFile(&n.Stat) {
 			return nil
 		}
-		return look(n.Dir.FD(), n.Name, tree.IsDir(&n.Stat))
+		return checkEntry(n.Dir.FD(), n.Name, tree.IsDir(&n.Stat))
 	}))
-	return strays, errors.Join(err, look(top.FD(), ".", true))
+	return strays, errors.Join(err, checkEntry(top.FD(), ".", true))
 }
 
-// limits are the projects other than 0 that have a limit or use anything, as the administrator's tool reports them.
-func limits(t *testing.T, mnt string) []string {
+// listActiveProjects returns the non-zero projects that have a limit or any usage, according to
+// repquota.
+func listActiveProjects(t *testing.T, mnt string) []string {
 	t.Helper()
 	out, err := exec.Command("repquota", "-P", "-n", "-v", mnt).Output()
 	must(t, err)
 	var found []string
 	for line := range strings.Lines(string(out)) {
-		f := strings.Fields(line) // #77 -- used soft hard inodes soft hard
+		f := strings.Fields(line) // Format: #77 -- used soft hard inodes soft hard
 		if len(f) == 8 && f[0] != "#0" && strings.HasPrefix(f[0], "#") && (f[2] != "0" || f[4] != "0" || f[5] != "0") {
 			found = append(found, strings.TrimSpace(line))
 		}
@@ -177,8 +179,8 @@ func limits(t *testing.T, mnt string) []string {
 	return found
 }
 
-// put writes a file and reports whether there was room for it.
-func put(t *testing.T, path string, size int64) bool {
+// tryWriteFile writes a file and reports whether there was enough space for it.
+func tryWriteFile(t *testing.T, path string, size int64) bool {
 	t.Helper()
 	err := os.WriteFile(path, make([]byte, size), 0o644)
 	if errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.ENOSPC) {
@@ -189,7 +191,8 @@ func put(t *testing.T, path string, size int64) bool {
 	return true
 }
 
-// TestLabQuota: the kernel holds a replica to its size, whatever becomes of it.
+// TestLabQuota checks that the kernel enforces a replica's size after a create, resize,
+// revert and clone.
 func TestLabQuota(t *testing.T) {
 	withQuotas(t, func(t *testing.T, mnt string) {
 		ctx := t.Context()
@@ -201,23 +204,23 @@ func TestLabQuota(t *testing.T) {
 		if info.Enforcement != drivers.EnforcedByFileSystem {
 			t.Fatalf("Info: %+v; want sizes enforced by the file system", info)
 		}
-		room := func(when, path string, size int64, want bool) {
+		checkFits := func(when, path string, size int64, want bool) {
 			t.Helper()
-			if got := put(t, path, size); got != want {
+			if got := tryWriteFile(t, path, size); got != want {
 				t.Errorf("%s: room for %d bytes in %s: %t; want %t", when, size, path, got, want)
 			}
 		}
 		r1, err := p.Create(ctx, drivers.CreateSpec{ID: "r1", Epoch: 1, Size: 8 * mib})
 		must(t, err)
-		room("created", r1.Root+"/half", 5*mib, true)
-		room("created", r1.Root+"/beyond", 5*mib, false)
-		room("created, an upload", r1.Staging+"/beyond", 5*mib, false)
-		room("created, an upload", r1.Staging+"/upload", mib, true)
+		checkFits("created", r1.Root+"/half", 5*mib, true)
+		checkFits("created", r1.Root+"/beyond", 5*mib, false)
+		checkFits("created, an upload", r1.Staging+"/beyond", 5*mib, false)
+		checkFits("created, an upload", r1.Staging+"/upload", mib, true)
 		must(t, os.Rename(r1.Staging+"/upload", r1.Root+"/upload"))
 
-		is(t, "shrink below what is used", p.Resize(ctx, "r1", 1, 4*mib), cairn.ErrDataLoss)
+		checkErrorIs(t, "shrink below what is used", p.Resize(ctx, "r1", 1, 4*mib), cairn.ErrDataLoss)
 		must(t, p.Resize(ctx, "r1", 1, 7*mib))
-		room("shrunk", r1.Root+"/beyond", 2*mib, false)
+		checkFits("shrunk", r1.Root+"/beyond", 2*mib, false)
 
 		used, err := p.Usage(ctx, "r1")
 		must(t, err)
@@ -228,31 +231,31 @@ func TestLabQuota(t *testing.T) {
 		if now, err := p.Usage(ctx, "r1"); err != nil || now != used || used < 6*mib || used > 7*mib {
 			t.Errorf("usage with two snapshots: %d, %v; want %d as before, a little over 6 MiB", now, err, used)
 		}
-		// While it lasts there is the old and the new data, more than the size.
+		// During the revert, the old and the new data together exceed the size.
 		must(t, p.Revert(ctx, "r1", 1, "s1"))
-		room("reverted", r1.Root+"/beyond", 2*mib, false)
+		checkFits("reverted", r1.Root+"/beyond", 2*mib, false)
 		must(t, p.Resize(ctx, "r1", 1, 12*mib))
-		room("grown", r1.Root+"/more", 5*mib, true)
-		room("grown", r1.Root+"/beyond", 2*mib, false)
+		checkFits("grown", r1.Root+"/more", 5*mib, true)
+		checkFits("grown", r1.Root+"/beyond", 2*mib, false)
 
 		r2, err := p.Clone(ctx, drivers.CreateSpec{ID: "r2", Epoch: 1, Size: 8 * mib}, "r1", "s1")
 		must(t, err)
-		room("cloned", r2.Root+"/beyond", 3*mib, false)
-		room("cloned", r2.Root+"/within", mib, true)
+		checkFits("cloned", r2.Root+"/beyond", 3*mib, false)
+		checkFits("cloned", r2.Root+"/within", mib, true)
 
 		for _, snap := range []cairn.SnapshotID{"s1", "s2"} {
 			must(t, p.DeleteSnapshot(ctx, "r1", 1, snap))
 		}
 		must(t, p.Delete(ctx, "r1", 1))
 		must(t, p.Delete(ctx, "r2", 1))
-		if left := limits(t, mnt); len(left) > 0 {
+		if left := listActiveProjects(t, mnt); len(left) > 0 {
 			t.Errorf("after the last replica: %q", left)
 		}
 	})
 }
 
-// TestLabQuotaAdopt: adopted data is counted and limited, what is moved about in it stays so, and a release gives it back as it
-// was.
+// TestLabQuotaAdopt checks that adopted data counts against the quota, also after renames, and that
+// a release removes the quota.
 func TestLabQuotaAdopt(t *testing.T) {
 	withQuotas(t, func(t *testing.T, mnt string) {
 		ctx := t.Context()
@@ -262,60 +265,62 @@ func TestLabQuotaAdopt(t *testing.T) {
 		defer func() { must(t, p.Close()) }()
 		theirs := filepath.Join(path, "theirs")
 		must(t, os.MkdirAll(theirs+"/sub", 0o755))
-		put(t, theirs+"/sub/half", 5*mib)
+		tryWriteFile(t, theirs+"/sub/half", 5*mib)
 		r1, err := p.Adopt(ctx, drivers.CreateSpec{ID: "r1", Epoch: 1, Size: 8 * mib}, "theirs")
 		must(t, err)
-		if put(t, r1.Root+"/sub/beyond", 5*mib) {
+		if tryWriteFile(t, r1.Root+"/sub/beyond", 5*mib) {
 			t.Error("adopted data grew beyond its size")
 		}
 		must(t, os.Rename(r1.Root+"/sub/half", r1.Staging+"/half"))
 		must(t, os.Rename(r1.Staging+"/half", r1.Root+"/half"))
 		must(t, p.Release(ctx, "r1", 1, "theirs"))
-		if !put(t, theirs+"/sub/beyond", 5*mib) {
+		if !tryWriteFile(t, theirs+"/sub/beyond", 5*mib) {
 			t.Error("released data still has a limit")
 		}
-		if left := limits(t, mnt); len(left) > 0 {
+		if left := listActiveProjects(t, mnt); len(left) > 0 {
 			t.Errorf("after the release: %q", left)
 		}
 
-		must(t, execute("chattr", "-p", "77", "+P", theirs))
+		must(t, runCommand("chattr", "-p", "77", "+P", theirs))
 		_, err = p.Adopt(ctx, drivers.CreateSpec{ID: "r1", Epoch: 1, Size: gib}, "theirs")
-		is(t, "Adopt of a directory with a project of its own", err, cairn.ErrPrecondition)
+		checkErrorIs(t, "Adopt of a directory with a project of its own", err, cairn.ErrPrecondition)
 	})
 }
 
-// TestLabQuotaTaken: a replica does not get a project that somebody else's files belong to.
-func TestLabQuotaTaken(t *testing.T) {
+// TestLabQuotaSkipsUsedProject checks that a replica never gets a project that other files already
+// use.
+func TestLabQuotaSkipsUsedProject(t *testing.T) {
 	withQuotas(t, func(t *testing.T, mnt string) {
 		p, err := dir.Open(t.Context(), dir.Config{Path: filepath.Join(mnt, "pool"), PoolID: poolID})
 		must(t, err)
 		defer func() { must(t, p.Close()) }()
-		taken, _, err := dir.ProjectOf(create(t, p, "r1").Root)
+		taken, _, err := dir.ProjectOf(createReplica(t, p, "r1").Root)
 		must(t, err)
 		must(t, p.Delete(t.Context(), "r1", 1))
 		other := filepath.Join(mnt, "other")
 		must(t, os.Mkdir(other, 0o755))
-		must(t, execute("chattr", "-p", fmt.Sprint(taken), other))
-		now, _, err := dir.ProjectOf(create(t, p, "r1").Root)
+		must(t, runCommand("chattr", "-p", fmt.Sprint(taken), other))
+		now, _, err := dir.ProjectOf(createReplica(t, p, "r1").Root)
 		must(t, err)
 		if now == 0 || now == taken {
-			t.Errorf("project of r1: %d; somebody else has %d", now, taken)
+			t.Errorf("project of r1: %d; other files use %d", now, taken)
 		}
 	})
 }
 
-// TestLabQuotaComesLater: what was made while the pool had no quotas gets its limit when it is opened with them.
-func TestLabQuotaComesLater(t *testing.T) {
+// TestLabQuotaAppliesToExistingReplicas checks that a replica created without quotas gets its limit
+// when the pool is opened with them.
+func TestLabQuotaAppliesToExistingReplicas(t *testing.T) {
 	for name, mkfs := range quotaDisks {
 		t.Run(name, func(t *testing.T) {
-			withMounts(t, func(t *testing.T) {
-				disk := newLoopDisk(t, memory(t), mkfs...)
+			withMountNamespace(t, func(t *testing.T) {
+				disk := newLoopDisk(t, inMemoryDir(t), mkfs...)
 				unmount := disk.mount(t, "rw")
 				s := quotaStorage{storage{drivertest.Folder{Path: filepath.Join(disk.dir, "pool")}}}
 				p, err := s.Open(t.Context(), nil)
 				must(t, err)
-				noteAbout(t, p, "not by quotas")
-				object := create(t, p.(*dir.Pool), "r1")
+				checkExporterEnforcesSizes(t, p, "not by quotas")
+				object := createReplica(t, p.(*dir.Pool), "r1")
 				must(t, drivertest.Tree{}.Fill(object.Root, "one"))
 				must(t, s.Close(p))
 				unmount()
@@ -329,29 +334,31 @@ func TestLabQuotaComesLater(t *testing.T) {
 				if len(seen.Objects) != 1 || !seen.Objects[0].Ready || len(seen.Debris) > 0 {
 					t.Errorf("opened with quotas: %v", seen)
 				}
-			}, heldToQuotas...)
+			}, dropSysResource...)
 		})
 	}
 }
 
-// TestLabQuotaExceeded: ext4 lets a process with CAP_SYS_RESOURCE exceed quotas, and the pool says so instead of claiming them.
-func TestLabQuotaExceeded(t *testing.T) {
-	withMounts(t, func(t *testing.T) {
-		disk := newLoopDisk(t, memory(t), quotaDisks["ext4"]...)
+// TestLabQuotaDetectsBypassCapability checks that the pool does not claim quota enforcement on ext4
+// when the process has CAP_SYS_RESOURCE, which lets it exceed quotas.
+func TestLabQuotaDetectsBypassCapability(t *testing.T) {
+	withMountNamespace(t, func(t *testing.T) {
+		disk := newLoopDisk(t, inMemoryDir(t), quotaDisks["ext4"]...)
 		disk.mount(t, "prjquota")
 		p, err := dir.Open(t.Context(), dir.Config{Path: filepath.Join(disk.dir, "pool"), PoolID: poolID})
 		must(t, err)
 		defer func() { must(t, p.Close()) }()
-		noteAbout(t, p, "CAP_SYS_RESOURCE")
-		create(t, p, "r1")
-		if left := limits(t, disk.dir); len(left) > 0 {
+		checkExporterEnforcesSizes(t, p, "CAP_SYS_RESOURCE")
+		createReplica(t, p, "r1")
+		if left := listActiveProjects(t, disk.dir); len(left) > 0 {
 			t.Errorf("projects: %q; want none", left)
 		}
 	})
 }
 
-// noteAbout makes sure that the pool leaves sizes to the exporter, and says why.
-func noteAbout(t *testing.T, p drivers.Pool, why string) {
+// checkExporterEnforcesSizes checks that the pool leaves size enforcement to the exporter, and
+// gives the reason in a note.
+func checkExporterEnforcesSizes(t *testing.T, p drivers.Pool, why string) {
 	t.Helper()
 	info, err := p.Info(t.Context())
 	must(t, err)

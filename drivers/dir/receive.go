@@ -19,11 +19,12 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// Receive builds a snapshot aside, out of the base's files and what the stream brings, and places it last. The files that two
-// received snapshots have in common are the same on disk: nobody writes to a snapshot. A replica that comes into being has the
-// snapshot's data; that of one which is there stays as it is, and Revert makes it equal to the snapshot.
+// Receive builds a snapshot in a work directory, from the base's files and the stream, and then
+// renames it into place. Received snapshots share unchanged files through hard links, which is safe
+// because snapshots are never written to. A newly created replica has the snapshot's data. The data
+// of an existing replica is unchanged until Revert makes it equal to the snapshot.
 func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reader) error {
-	return change(ctx, p, spec.ID, "receive", func(o *op) error {
+	return mutate(ctx, p, spec.ID, "receive", func(o *op) error {
 		for _, snap := range []cairn.SnapshotID{spec.Snapshot, spec.Base} {
 			if snap != "" || snap == spec.Snapshot {
 				if err := cairn.CheckName("snapshot", string(snap)); err != nil {
@@ -31,105 +32,110 @@ func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reade
 				}
 			}
 		}
-		f, err := o.look()
-		if err == nil && f.ready() {
-			return o.receiveInto(&f, spec, r)
+		f, err := o.findReplica()
+		if err == nil && f.isReady() {
+			return o.receiveIncremental(&f, spec, r)
 		}
 		if err != nil && !errors.Is(err, cairn.ErrNotFound) {
 			return err
 		}
 		if spec.Base != "" {
-			return fmt.Errorf("base %s: the replica is not there: %w", spec.Base, cairn.ErrPrecondition)
+			return fmt.Errorf("base %s: the replica does not exist: %w", spec.Base, cairn.ErrPrecondition)
 		}
-		want := marked(spec.CreateSpec, stateReady)
+		want := newMarker(spec.CreateSpec, stateReady)
 		want.Order = []cairn.SnapshotID{spec.Snapshot}
-		_, err = o.make(spec.CreateSpec, &want, func(data string) error {
+		_, err = o.ensureReplica(spec.CreateSpec, &want, func(data string) error {
 			snapshot := filepath.Join(filepath.Dir(data), "snapshots", string(spec.Snapshot))
-			if !o.reflink { // the snapshot, and its copy as the data
+			if !o.reflink { // Space is needed twice: for the snapshot and for its copy in data.
 				if err := o.budget.Check(pooldir.Cost{Bytes: 2 * o.streamCost(spec).Bytes}); err != nil {
 					return err
 				}
 			}
-			if err := o.unpack(&want, spec, "", snapshot, r); err != nil {
+			if err := o.unpackStream(&want, spec, "", snapshot, r); err != nil {
 				return err
 			}
 			if want.LeftOut+want.Unmade != "" {
-				if err := o.writeMark(filepath.Dir(data), want); err != nil {
+				if err := o.writeMarker(filepath.Dir(data), want); err != nil {
 					return err
 				}
 			}
-			return o.copyAside(snapshot, data, want.Project)
+			return o.copyDurably(snapshot, data, want.Project)
 		})
 		return err
 	})
 }
 
-func (o *op) receiveInto(f *found, spec drivers.ReceiveSpec, r io.Reader) error {
-	if err := o.admit(f, spec.Epoch); err != nil {
+func (o *op) receiveIncremental(f *replicaState, spec drivers.ReceiveSpec, r io.Reader) error {
+	if err := o.admitEpoch(f, spec.Epoch); err != nil {
 		return err
 	}
-	switch err := o.checkSnapshot(o.id, spec.Snapshot); {
+	switch err := o.checkSnapshotExists(o.id, spec.Snapshot); {
 	case err == nil:
 		return nil
 	case !errors.Is(err, cairn.ErrNotFound):
 		return err
 	case spec.Base == "":
-		return fmt.Errorf("a stream of everything, for a replica that is there: %w", cairn.ErrExists)
+		return fmt.Errorf("full stream for an existing replica: %w", cairn.ErrExists)
 	}
-	switch err := o.checkSnapshot(o.id, spec.Base); {
+	switch err := o.checkSnapshotExists(o.id, spec.Base); {
 	case errors.Is(err, cairn.ErrNotFound):
-		return fmt.Errorf("base %s: is not here: %w", spec.Base, cairn.ErrPrecondition)
+		return fmt.Errorf("base %s: does not exist on this pool: %w", spec.Base, cairn.ErrPrecondition)
 	case err != nil:
 		return fmt.Errorf("base: %w", err)
 	}
-	// A replica that was to become active has a whole copy beside its data if its revert was cut off and another one took over.
-	if _, err := os.Lstat(o.aside()); !errors.Is(err, fs.ErrNotExist) {
-		if err := o.endRevert(*f); err != nil {
+	// A standby has a full copy in its revert directory if its promotion was interrupted during the
+	// revert and another replica became active.
+	if _, err := os.Lstat(o.revertDir()); !errors.Is(err, fs.ErrNotExist) {
+		if err := o.cleanUpRevert(*f); err != nil {
 			return err
 		}
 	}
-	// When it was served, a disk that failed may have kept what was left of uploads, and its exporter is gone.
-	if err := o.removeBelow(filepath.Join(o.home(o.id), "staging")); err != nil {
+	// A disk failure while the replica was active may have left unfinished uploads, and no exporter
+	// will remove them now.
+	if err := o.removeContents(filepath.Join(o.replicaDir(o.id), "staging")); err != nil {
 		return err
 	}
-	work := o.snapshotWork(o.id, spec.Snapshot)
+	work := o.snapshotWorkDir(o.id, spec.Snapshot)
 	err := o.removeTree(work)
 	if err == nil {
-		err = o.unpack(&f.mark, spec, o.snapshot(o.id, spec.Base), work, r)
+		err = o.unpackStream(&f.marker, spec, o.snapshotDir(o.id, spec.Base), work, r)
 	}
 	if err == nil {
-		err = o.append(f, spec.Snapshot)
+		err = o.recordNewestSnapshot(f, spec.Snapshot)
 	}
 	if err == nil {
-		err = o.rename("COMMIT place snapshot", work, o.snapshot(o.id, spec.Snapshot))
+		err = o.rename("COMMIT place snapshot", work, o.snapshotDir(o.id, spec.Snapshot))
 	}
 	if err != nil {
-		return o.undo(err, func() error { return o.removeTree(work) })
+		return o.rollBack(err, func() error { return o.removeTree(work) })
 	}
 	return nil
 }
 
-// Partial is always empty: a stream that broke off begins anew.
+// Partial always returns an empty token, because this driver restarts an interrupted stream from
+// the beginning.
 func (p *Pool) Partial(context.Context, cairn.ReplicaID) (string, cairn.SnapshotID, error) {
 	return "", "", nil
 }
 
-// Abandon has nothing to throw away that the next Receive would not. It keeps the epoch, as every change does.
+// Abandon only records the epoch, as every modifying call does. The next Receive removes any
+// partial data.
 func (p *Pool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return change(ctx, p, id, "abandon", func(o *op) error {
-		f, err := o.look()
+	return mutate(ctx, p, id, "abandon", func(o *op) error {
+		f, err := o.findReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		return o.admit(&f, epoch)
+		return o.admitEpoch(&f, epoch)
 	})
 }
 
-// streamCost is what a stream is known to need. A dir sender counts each changed file in full, which is
-// too much where the file shares blocks with the base. Other drivers count in other ways.
+// streamCost returns the space that a stream is known to need. A dir sender counts each changed
+// file in full, which is too much if the file shares blocks with the base. Other drivers estimate
+// differently.
 func (o *op) streamCost(spec drivers.ReceiveSpec) pooldir.Cost {
 	if spec.Exchange || o.reflink && spec.Base != "" {
 		return pooldir.Cost{}
@@ -137,21 +143,22 @@ func (o *op) streamCost(spec drivers.ReceiveSpec) pooldir.Cost {
 	return pooldir.Cost{Bytes: min(max(spec.Estimate, 0), math.MaxInt64/4)}
 }
 
-// unpack makes the tree to of the base and a stream, durably and within the budget. The mark gets to know what it lacks.
-func (o *op) unpack(m *mark, spec drivers.ReceiveSpec, base, to string, r io.Reader) error {
-	err := o.budgeted(o.streamCost(spec), func(o *op) error { return o.applyStream(m, spec, base, to, o.budget.Limit(r)) })
+// unpackStream durably builds the tree to from the base and a stream, within the space budget. It
+// records in m which files are missing.
+func (o *op) unpackStream(m *marker, spec drivers.ReceiveSpec, base, to string, r io.Reader) error {
+	err := o.runWithinBudget(o.streamCost(spec), func(o *op) error { return o.applyStream(m, spec, base, to, o.budget.Limit(r)) })
 	if err != nil {
 		return err
 	}
 	return o.syncAll()
 }
 
-func (o *op) applyStream(m *mark, spec drivers.ReceiveSpec, base, to string, r io.Reader) error {
+func (o *op) applyStream(m *marker, spec drivers.ReceiveSpec, base, to string, r io.Reader) error {
 	stream, err := archive.Open(r, archive.Label{Tree: string(spec.Snapshot), Base: string(spec.Base)})
 	if err != nil {
 		return err
 	}
-	if err := o.begin(base, to); err != nil {
+	if err := o.createFromBase(base, to); err != nil {
 		return err
 	}
 	top, err := o.openTree(to)
@@ -159,7 +166,7 @@ func (o *op) applyStream(m *mark, spec drivers.ReceiveSpec, base, to string, r i
 		return err
 	}
 	defer top.Release()
-	missing, err := stream.Apply(o.ctx, top, o.do)
+	missing, err := stream.Apply(o.ctx, top, o.runStep)
 	if err != nil {
 		return err
 	}
@@ -167,9 +174,10 @@ func (o *op) applyStream(m *mark, spec drivers.ReceiveSpec, base, to string, r i
 	return nil
 }
 
-// begin makes the tree that a stream changes: a directory with the files of the base.
-func (o *op) begin(base, to string) error {
-	if err := o.do("make directory", func() error { return makeDir(to, 0o700, 0) }); err != nil || base == "" {
+// createFromBase creates the directory that a stream is applied to, with hard links to the files of
+// the base.
+func (o *op) createFromBase(base, to string) error {
+	if err := o.runStep("make directory", func() error { return mkdirInProject(to, 0o700, 0) }); err != nil || base == "" {
 		return err
 	}
 	from, err := o.openTree(base)
@@ -182,25 +190,25 @@ func (o *op) begin(base, to string) error {
 		return err
 	}
 	defer top.Release()
-	l := &linking{op: o, at: tree.NewCursor(top)}
-	defer l.at.Close()
+	l := &hardLinker{op: o, cursor: tree.NewCursor(top)}
+	defer l.cursor.Close()
 	return tree.Walk(o.ctx, from, l)
 }
 
-// linking makes a tree whose files are those of another one.
-type linking struct {
+// hardLinker is a tree.Visitor that replicates a tree with hard links to its files.
+type hardLinker struct {
 	*op
-	at      *tree.Cursor
+	cursor  *tree.Cursor
 	entered bool
 }
 
 // Visit implements tree.Visitor.
-func (l *linking) Visit(n *tree.Node) (into bool, err error) {
+func (l *hardLinker) Visit(n *tree.Node) (into bool, err error) {
 	if tree.IsDir(&n.Stat) {
 		return true, nil
 	}
-	return false, l.do("link file", func() error {
-		if err := unix.Linkat(n.Dir.FD(), n.Name, l.at.Dir().FD(), n.Name, 0); err != nil {
+	return false, l.runStep("link file", func() error {
+		if err := unix.Linkat(n.Dir.FD(), n.Name, l.cursor.Dir().FD(), n.Name, 0); err != nil {
 			return fmt.Errorf("link %s: %w", tree.Short(n.Path()), err)
 		}
 		return nil
@@ -208,16 +216,16 @@ func (l *linking) Visit(n *tree.Node) (into bool, err error) {
 }
 
 // Enter implements tree.Visitor.
-func (l *linking) Enter(name string, _ *tree.Dir, _ []string) error {
-	if !l.entered { // the top is there
+func (l *hardLinker) Enter(name string, _ *tree.Dir, _ []string) error {
+	if !l.entered { // The top directory already exists.
 		l.entered = true
 		return nil
 	}
-	if err := l.do("link directory", func() error { return l.at.Dir().Mkdir(name) }); err != nil {
+	if err := l.runStep("link directory", func() error { return l.cursor.Dir().Mkdir(name) }); err != nil {
 		return err
 	}
-	return l.at.Down(name)
+	return l.cursor.Down(name)
 }
 
 // Leave implements tree.Visitor.
-func (l *linking) Leave(*tree.Node) error { return l.at.Up() }
+func (l *hardLinker) Leave(*tree.Node) error { return l.cursor.Up() }

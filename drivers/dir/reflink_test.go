@@ -15,26 +15,27 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-// TestReflink has the pool on file systems that share blocks between files, which the directory for temporary files is
-// seldom on. It takes root and a loop device.
+// TestReflink tests the pool on file systems with reflinks, which the temporary directory rarely
+// has. It needs root and a loop device.
 func TestReflink(t *testing.T) {
 	for name, mkfs := range map[string][]string{"xfs": {"mkfs.xfs", "-q"}, "btrfs": {"mkfs.btrfs", "-q"}} {
 		t.Run(name, func(t *testing.T) {
-			withMounts(t, func(t *testing.T) {
+			withMountNamespace(t, func(t *testing.T) {
 				disk := newLoopDisk(t, t.TempDir(), mkfs...)
 				disk.mount(t, "rw")
-				t.Run("conformance", func(t *testing.T) { drivertest.Conformance(t, harness(disk.dir)) })
-				if name == "xfs" { // on btrfs volumes are a matter of its own driver
-					t.Run("conformance of volumes", func(t *testing.T) { drivertest.Conformance(t, harness(disk.dir).OfVolumes()) })
+				t.Run("conformance", func(t *testing.T) { drivertest.Conformance(t, newHarness(disk.dir)) })
+				if name == "xfs" { // The btrfs driver handles volumes on btrfs.
+					t.Run("conformance of volumes", func(t *testing.T) { drivertest.Conformance(t, newHarness(disk.dir).OfVolumes()) })
 				}
 				t.Run("blocks are shared", func(t *testing.T) { testBlocksAreShared(t, disk.dir) })
-				t.Run("changes alone are read and sent", func(t *testing.T) { testChangesAreRead(t, disk.dir) })
+				t.Run("changes alone are read and sent", func(t *testing.T) { testOnlyChangesAreRead(t, disk.dir) })
 			})
 		})
 	}
 }
 
-// testBlocksAreShared: a snapshot, a clone of it and a revert to it of a large file together take much less than the file.
+// testBlocksAreShared checks that a snapshot, a clone and a revert of a large file together use
+// much less space than the file.
 func testBlocksAreShared(t *testing.T, mnt string) {
 	const size = 64 << 20
 	p, err := dir.Open(t.Context(), dir.Config{Path: filepath.Join(mnt, "pool"), PoolID: poolID})
@@ -46,22 +47,22 @@ func testBlocksAreShared(t *testing.T, mnt string) {
 		t.Errorf("Notes: %q; want none about reflinks", info.Notes)
 	}
 	data := make([]byte, size)
-	_, err = rand.Read(data) // never fails; no file system can compress it
+	_, err = rand.Read(data) // Random data cannot be compressed by the file system.
 	must(t, err)
-	must(t, os.WriteFile(filepath.Join(create(t, p, "r1").Root, "large"), data, 0o644))
-	before := free(t, mnt)
+	must(t, os.WriteFile(filepath.Join(createReplica(t, p, "r1").Root, "large"), data, 0o644))
+	before := freeBytes(t, mnt)
 	_, err = p.CreateSnapshot(t.Context(), "r1", 1, "s1")
 	must(t, err)
 	_, err = p.Clone(t.Context(), drivers.CreateSpec{ID: "r2", Epoch: 1, Size: gib}, "r1", "s1")
 	must(t, err)
 	must(t, p.Revert(t.Context(), "r1", 1, "s1"))
-	if took := before - free(t, mnt); took > size/8 {
+	if took := before - freeBytes(t, mnt); took > size/8 {
 		t.Errorf("snapshot, clone and revert of a file of %d bytes took %d", size, took)
 	}
 }
 
-// free is what statfs says when everything is on the disk.
-func free(t *testing.T, mnt string) int64 {
+// freeBytes syncs the file system and returns its free space.
+func freeBytes(t *testing.T, mnt string) int64 {
 	t.Helper()
 	f, err := os.Open(mnt)
 	must(t, err)
@@ -72,7 +73,7 @@ func free(t *testing.T, mnt string) int64 {
 	return int64(st.Bfree) * st.Bsize
 }
 
-func testChangesAreRead(t *testing.T, mnt string) {
+func testOnlyChangesAreRead(t *testing.T, mnt string) {
 	p, err := dir.Open(t.Context(), dir.Config{Path: filepath.Join(mnt, "volumes"), PoolID: poolID})
 	must(t, err)
 	defer func() { must(t, p.Close()) }()

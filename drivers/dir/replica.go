@@ -16,79 +16,86 @@ import (
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
-// found is a replica as it is on disk.
-type found struct {
-	mark
-	placed bool // in the pool directory itself; if not, half made or half removed in the work directory
-	data   bool // the data directory is there
+// replicaState is the state of a replica as observed on disk.
+type replicaState struct {
+	marker
+	// isPlaced means that the replica is in its final location. Otherwise it is in the work
+	// directory, partly created or partly removed.
+	isPlaced bool
+	hasData  bool // The data directory exists.
 }
 
-// ready: clients may be served.
-func (f found) ready() bool { return f.placed && f.data }
+// isReady reports whether the replica can be served to clients.
+func (f replicaState) isReady() bool { return f.isPlaced && f.hasData }
 
-// damaged: it was ready and has lost its data directory. That is never taken for half made, which may be made again.
-func (f found) damaged() bool { return f.placed && !f.data && f.State == stateReady }
+// isDamaged reports whether a replica that was ready has lost its data. Such a replica must never
+// be treated as incomplete, because it would then be re-created empty.
+func (f replicaState) isDamaged() bool { return f.isPlaced && !f.hasData && f.State == stateReady }
 
-// look finds the replica of o. cairn.ErrNotFound only if it is certainly absent.
-func (o *op) look() (found, error) {
-	f, err := o.lookIn(o.home(o.id))
+// findReplica returns the state of o's replica. It returns cairn.ErrNotFound only if the replica is
+// certainly absent.
+func (o *op) findReplica() (replicaState, error) {
+	f, err := o.readReplicaDir(o.replicaDir(o.id))
 	switch {
 	case errors.Is(err, pooldir.ErrNoMark):
-		return found{}, fmt.Errorf("%s carries no mark: %w", o.home(o.id), drivers.ErrForeign)
+		return replicaState{}, fmt.Errorf("%s has no Cairn marker file: %w", o.replicaDir(o.id), drivers.ErrForeign)
 	case !errors.Is(err, fs.ErrNotExist):
-		f.placed = true
+		f.isPlaced = true
 		return f, err
 	}
-	f, err = o.lookIn(o.work(o.id))
+	f, err = o.readReplicaDir(o.workDir(o.id))
 	switch {
-	case errors.Is(err, pooldir.ErrNoMark): // cut off between the first two steps, or the last two
-		return found{mark: mark{ID: o.id}}, nil
+	case errors.Is(err, pooldir.ErrNoMark):
+		// A creation was interrupted before writing the marker file, or a removal after deleting
+		// it.
+		return replicaState{marker: marker{ID: o.id}}, nil
 	case !errors.Is(err, fs.ErrNotExist):
 		return f, err
 	}
-	if err := o.checkPoolMark(); err != nil {
-		return found{}, err
+	if err := o.checkPoolMarker(); err != nil {
+		return replicaState{}, err
 	}
-	return found{}, cairn.ErrNotFound
+	return replicaState{}, cairn.ErrNotFound
 }
 
-func (o *op) lookIn(dir string) (found, error) {
+func (o *op) readReplicaDir(dir string) (replicaState, error) {
 	info, err := os.Lstat(dir)
 	if err != nil {
-		return found{}, err
+		return replicaState{}, err
 	}
 	if !info.IsDir() {
-		return found{}, pooldir.ErrNoMark
+		return replicaState{}, pooldir.ErrNoMark
 	}
-	m, err := pooldir.ReadMark[mark](dir)
+	m, err := pooldir.ReadMark[marker](dir)
 	if err != nil {
-		return found{}, err
+		return replicaState{}, err
 	}
 	if m.ID != o.id {
-		return found{}, fmt.Errorf("%s carries the mark of replica %s: %w", dir, m.ID, cairn.ErrCorrupt)
+		return replicaState{}, fmt.Errorf("%s has the marker file of replica %s: %w", dir, m.ID, cairn.ErrCorrupt)
 	}
-	f := found{mark: m, data: true}
-	if err := f.measure(filepath.Join(dir, "data"), dir == o.home(o.id)); errors.Is(err, fs.ErrNotExist) {
-		f.data = false
-		// List looks at replicas that other calls are working on. If the directory has been moved since its mark was read, then the
-		// data has gone with it and nothing is damaged.
+	f := replicaState{marker: m, hasData: true}
+	if err := f.statData(filepath.Join(dir, "data"), dir == o.replicaDir(o.id)); errors.Is(err, fs.ErrNotExist) {
+		f.hasData = false
+		// List reads replicas while other calls modify them. If the directory was moved after its
+		// marker file was read, the data moved with it and the replica is not damaged.
 		if now, err := os.Lstat(dir); err != nil {
-			return found{}, err
+			return replicaState{}, err
 		} else if !os.SameFile(info, now) {
-			return found{}, fmt.Errorf("%s was replaced: %w", dir, fs.ErrNotExist)
+			return replicaState{}, fmt.Errorf("%s was replaced: %w", dir, fs.ErrNotExist)
 		}
 	} else if err != nil {
-		return found{}, err
+		return replicaState{}, err
 	}
-	if f.data {
-		f.State = stateReady // an adoption whose data has arrived, or a release that did not happen
+	if f.hasData {
+		f.State = stateReady // The data is in place, so either an adoption has committed or a release has not.
 	}
 	return f, nil
 }
 
-// measure is fs.ErrNotExist if there is no data, or not all of it. A placed volume has the size that its disk has, so that growing is one step;
-// the mark says below which size it has lost something.
-func (f *found) measure(data string, placed bool) error {
+// statData returns fs.ErrNotExist if the data is missing or truncated. A placed volume takes its
+// size from its disk image, so that growing is one atomic step. An image smaller than the size in
+// the marker file has lost data.
+func (f *replicaState) statData(data string, placed bool) error {
 	if !f.Volume || !placed {
 		_, err := os.Lstat(data)
 		return err
@@ -101,91 +108,94 @@ func (f *found) measure(data string, placed bool) error {
 	return err
 }
 
-// lookReady finds a replica that must be complete, and admits the epoch to it.
-func (o *op) lookReady(epoch uint64) (found, error) {
-	f, err := o.look()
+// findReadyReplica finds the replica, checks that it is ready, and checks the epoch with
+// admitEpoch.
+func (o *op) findReadyReplica(epoch uint64) (replicaState, error) {
+	f, err := o.findReplica()
 	if err != nil {
-		return found{}, err
+		return replicaState{}, err
 	}
-	if err := f.checkReady(o.home(o.id)); err != nil {
-		return found{}, err
+	if err := f.checkReady(o.replicaDir(o.id)); err != nil {
+		return replicaState{}, err
 	}
-	return f, o.admit(&f, epoch)
+	return f, o.admitEpoch(&f, epoch)
 }
 
-func (f found) checkReady(home string) error {
-	if err := f.checkWhole(home); err != nil {
+func (f replicaState) checkReady(home string) error {
+	if err := f.checkNotDamaged(home); err != nil {
 		return err
 	}
-	if !f.ready() {
+	if !f.isReady() {
 		return fmt.Errorf("partly created or partly removed: %w", cairn.ErrPrecondition)
 	}
 	return nil
 }
 
-func (f found) checkWhole(home string) error {
-	if f.damaged() {
+func (f replicaState) checkNotDamaged(home string) error {
+	if f.isDamaged() {
 		return fmt.Errorf("data is missing from %s: %w", home, cairn.ErrCorrupt)
 	}
 	return nil
 }
 
-// admit refuses an epoch below that of the replica, and makes a higher one durable before anything is done in its name.
-func (o *op) admit(f *found, epoch uint64) error {
+// admitEpoch rejects an epoch below the replica's, and persists a higher one before any work is
+// done under it.
+func (o *op) admitEpoch(f *replicaState, epoch uint64) error {
 	if epoch < f.Epoch {
 		return fmt.Errorf("epoch %d is below %d: %w", epoch, f.Epoch, cairn.ErrStale)
 	}
-	if epoch == f.Epoch || !f.placed {
+	if epoch == f.Epoch || !f.isPlaced {
 		return nil
 	}
 	f.Epoch = epoch
-	return o.writeMark(o.home(o.id), f.mark)
+	return o.writeMarker(o.replicaDir(o.id), f.marker)
 }
 
-// object renders what was found for the contract.
-func (o *op) object(f found) (drivers.Object, error) {
-	home := o.home(o.id)
-	if err := f.checkWhole(home); err != nil {
+// replicaToObject converts a replica's state to a drivers.Object.
+func (o *op) replicaToObject(f replicaState) (drivers.Object, error) {
+	home := o.replicaDir(o.id)
+	if err := f.checkNotDamaged(home); err != nil {
 		return drivers.Object{}, err
 	}
-	object := drivers.Object{ID: f.ID, Epoch: f.Epoch, Size: f.Size, Reverted: f.Reverted, Source: f.Source, LeftOut: f.lacks(), Format: drivers.FormatOf(f.Volume), Label: f.Label}
-	if !f.placed {
+	object := drivers.Object{ID: f.ID, Epoch: f.Epoch, Size: f.Size, Reverted: f.Reverted, Source: f.Source, LeftOut: f.describeMissing(), Format: drivers.FormatOf(f.Volume), Label: f.Label}
+	if !f.isPlaced {
 		return object, nil
 	}
-	if f.ready() {
-		object.Ready, object.Root, object.Staging = true, f.root(filepath.Join(home, "data")), filepath.Join(home, "staging")
+	if f.isReady() {
+		object.Ready, object.Root, object.Staging = true, f.exportRoot(filepath.Join(home, "data")), filepath.Join(home, "staging")
 	}
 	var err error
-	object.Snapshots, err = o.snapshots()
+	object.Snapshots, err = o.listSnapshots()
 	for i := range object.Snapshots {
 		snap := &object.Snapshots[i]
-		if snap.Order = f.orderOf(snap.ID); snap.Ready {
-			snap.Root = f.root(snap.Root)
+		if snap.Order = f.snapshotOrder(snap.ID); snap.Ready {
+			snap.Root = f.exportRoot(snap.Root)
 		}
 	}
 	return object, err
 }
 
-// root is what clients see of a directory with data.
-func (m *mark) root(data string) string {
+// exportRoot returns the path that exporters serve for a data directory: the directory itself, or
+// the disk image in it.
+func (m *marker) exportRoot(data string) string {
 	if m.Volume {
 		return image.In(data)
 	}
 	return data
 }
 
-// snapshots lists those of a placed replica, in order of ID.
-func (o *op) snapshots() ([]drivers.SnapshotObject, error) {
+// listSnapshots returns the snapshots of a placed replica, sorted by ID.
+func (o *op) listSnapshots() ([]drivers.SnapshotObject, error) {
 	var list []drivers.SnapshotObject
 	for _, sub := range []string{"snapshots", "work"} {
-		entries, err := os.ReadDir(filepath.Join(o.home(o.id), sub))
+		entries, err := os.ReadDir(filepath.Join(o.replicaDir(o.id), sub))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, err
 		}
 		for _, entry := range entries {
 			snap := drivers.SnapshotObject{ID: cairn.SnapshotID(entry.Name())}
 			if sub == "snapshots" {
-				snap.Ready, snap.Root = true, filepath.Join(o.home(o.id), sub, entry.Name())
+				snap.Ready, snap.Root = true, filepath.Join(o.replicaDir(o.id), sub, entry.Name())
 			}
 			list = append(list, snap)
 		}
@@ -194,9 +204,10 @@ func (o *op) snapshots() ([]drivers.SnapshotObject, error) {
 	return list, nil
 }
 
-// checkNoSnapshots is cairn.ErrInUse while a ready snapshot is there. One that is half made or half removed holds nothing.
+// checkNoSnapshots returns cairn.ErrInUse if the replica has a ready snapshot. Incomplete snapshots
+// do not count.
 func (o *op) checkNoSnapshots() error {
-	list, err := o.snapshots()
+	list, err := o.listSnapshots()
 	if err != nil {
 		return err
 	}
@@ -207,90 +218,91 @@ func (o *op) checkNoSnapshots() error {
 	return nil
 }
 
-// Stat looks at one replica and walks no data.
+// Stat returns the state of one replica without walking its data.
 func (p *Pool) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
-	return call(ctx, p, id, "stat", (*op).stat)
+	return mutateWithResult(ctx, p, id, "stat", (*op).statReplica)
 }
 
-func (o *op) stat() (drivers.Object, error) {
-	f, err := o.look()
+func (o *op) statReplica() (drivers.Object, error) {
+	f, err := o.findReplica()
 	if err != nil {
 		return drivers.Object{}, err
 	}
-	return o.object(f)
+	return o.replicaToObject(f)
 }
 
-// List reads every mark and walks no data. It takes no lock: a replica that is being changed meanwhile is reported as it is
-// at that instant.
+// List returns all replicas from their marker files, without walking their data. It takes no lock,
+// so a replica that is being modified is reported in its momentary state.
 func (p *Pool) List(ctx context.Context) ([]drivers.Object, error) {
-	return look(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
+	return inspect(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
 		return pooldir.List(p.path, p.poolID, func(id cairn.ReplicaID) (drivers.Object, error) {
-			return (&op{Pool: p, ctx: ctx, id: id}).stat()
+			return (&op{Pool: p, ctx: ctx, id: id}).statReplica()
 		})
 	})
 }
 
-// Create makes an empty replica.
+// Create creates an empty replica.
 func (p *Pool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	return call(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
-		want := marked(spec, stateReady)
-		return o.make(spec, &want, func(data string) error {
-			if err := o.do("make data", func() error { return makeDir(data, 0o755, want.Project) }); err != nil || !want.Volume {
+	return mutateWithResult(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
+		want := newMarker(spec, stateReady)
+		return o.ensureReplica(spec, &want, func(data string) error {
+			if err := o.runStep("make data", func() error { return mkdirInProject(data, 0o755, want.Project) }); err != nil || !want.Volume {
 				return err
 			}
-			return o.do("make disk", func() error { return image.Make(data, want.Size) })
+			return o.runStep("make disk", func() error { return image.Make(data, want.Size) })
 		})
 	})
 }
 
-// marked is the mark of a new replica.
-func marked(spec drivers.CreateSpec, s state) mark {
-	return mark{ID: spec.ID, Epoch: spec.Epoch, Size: spec.Size, Volume: spec.Format == cairn.FormatBlock, State: s, Label: spec.Label}
+// newMarker returns the marker of a new replica.
+func newMarker(spec drivers.CreateSpec, s state) marker {
+	return marker{ID: spec.ID, Epoch: spec.Epoch, Size: spec.Size, Volume: spec.Format == cairn.FormatBlock, State: s, Label: spec.Label}
 }
 
-// make finds the replica that want describes, or builds it in the work directory and places it with one rename. fill makes
-// its data. want gets the project that the replica has.
-func (o *op) make(spec drivers.CreateSpec, want *mark, fill func(data string) error) (drivers.Object, error) {
+// ensureReplica returns the replica that want describes if it exists. Otherwise it builds the
+// replica in the work directory, calls fill to create the data, and renames the replica into place.
+// It sets want.Project to the replica's project.
+func (o *op) ensureReplica(spec drivers.CreateSpec, want *marker, fill func(data string) error) (drivers.Object, error) {
 	if err := checkSpec(spec); err != nil {
 		return drivers.Object{}, err
 	}
-	f, err := o.look()
+	f, err := o.findReplica()
 	switch {
 	case errors.Is(err, cairn.ErrNotFound):
 	case err != nil:
 		return drivers.Object{}, err
 	default:
-		if err := o.admit(&f, spec.Epoch); err != nil {
+		if err := o.admitEpoch(&f, spec.Epoch); err != nil {
 			return drivers.Object{}, err
 		}
-		if f.ready() || f.damaged() {
-			return o.same(f, *want)
+		if f.isReady() || f.isDamaged() {
+			return o.statIfMatches(f, *want)
 		}
-		if err := o.unplace(f); err != nil {
+		if err := o.moveToWorkDir(f); err != nil {
 			return drivers.Object{}, err
 		}
-		if err := o.letGo(f.mark); err != nil {
+		if err := o.clearProjectOutside(f.marker); err != nil {
 			return drivers.Object{}, err
 		}
 	}
 	want.Project = f.Project
-	if err := o.assign(want); err != nil {
+	if err := o.assignProject(want); err != nil {
 		return drivers.Object{}, err
 	}
-	if err := o.build(*want, fill); err != nil {
-		return drivers.Object{}, o.undo(err, o.discard)
+	if err := o.buildReplica(*want, fill); err != nil {
+		return drivers.Object{}, o.rollBack(err, o.removeWorkDir)
 	}
-	return o.object(found{mark: *want, placed: true, data: want.State == stateReady})
+	return o.replicaToObject(replicaState{marker: *want, isPlaced: true, hasData: want.State == stateReady})
 }
 
-// same reports the replica that is there if it is the one that is wanted.
-func (o *op) same(f found, want mark) (drivers.Object, error) {
-	object, err := o.object(f)
+// statIfMatches returns the existing replica if it matches want, and cairn.ErrExists otherwise.
+func (o *op) statIfMatches(f replicaState, want marker) (drivers.Object, error) {
+	object, err := o.replicaToObject(f)
 	if err != nil {
 		return drivers.Object{}, err
 	}
 	if f.Volume != want.Volume {
-		return drivers.Object{}, fmt.Errorf("as a share instead of a volume, or the other way round: %w", cairn.ErrExists)
+		return drivers.Object{}, fmt.Errorf("as a share instead of a volume, or vice versa: %w", cairn.ErrExists)
 	}
 	if f.Size != want.Size || f.Source != want.Source || f.Adopted != want.Adopted {
 		return drivers.Object{}, fmt.Errorf("with size %s, source %q and origin %q, not %s, %q and %q: %w",
@@ -299,20 +311,20 @@ func (o *op) same(f found, want mark) (drivers.Object, error) {
 	return object, nil
 }
 
-// build makes the whole replica aside and places it last. Remains of an earlier attempt keep their mark, and so their
-// epoch, until the new one replaces it.
-func (o *op) build(want mark, fill func(data string) error) error {
-	work := o.work(o.id)
+// buildReplica creates the whole replica in the work directory and then renames it into place. The
+// marker file of an earlier attempt, and with it the epoch, remains until the new one replaces it.
+func (o *op) buildReplica(want marker, fill func(data string) error) error {
+	work := o.workDir(o.id)
 	if err := o.mkdir("make replica", work); err != nil {
 		return err
 	}
-	if err := o.writeMark(work, want); err != nil {
+	if err := o.writeMarker(work, want); err != nil {
 		return err
 	}
-	if err := o.clear(work); err != nil {
+	if err := o.removeAllButMarker(work); err != nil {
 		return err
 	}
-	if err := o.do("make staging", func() error { return makeDir(filepath.Join(work, "staging"), 0o700, want.Project) }); err != nil {
+	if err := o.runStep("make staging", func() error { return mkdirInProject(filepath.Join(work, "staging"), 0o700, want.Project) }); err != nil {
 		return err
 	}
 	for _, sub := range []string{"snapshots", "work"} {
@@ -324,98 +336,102 @@ func (o *op) build(want mark, fill func(data string) error) error {
 		return err
 	}
 	if want.State == stateReady {
-		if err := o.fill(want, filepath.Join(work, "data")); err != nil {
+		if err := o.growImage(want, filepath.Join(work, "data")); err != nil {
 			return err
 		}
-		if err := o.limit(want.Project, want.Size); err != nil {
+		if err := o.setLimit(want.Project, want.Size); err != nil {
 			return err
 		}
 	}
-	if err := o.do("sync replica", func() error { return pooldir.Sync(work) }); err != nil {
+	if err := o.runStep("sync replica", func() error { return pooldir.Sync(work) }); err != nil {
 		return err
 	}
-	return o.rename("COMMIT place replica", work, o.home(o.id))
+	return o.rename("COMMIT place replica", work, o.replicaDir(o.id))
 }
 
-// fill makes the disk of a volume as large as the volume: it may be a copy of a smaller one.
-func (o *op) fill(m mark, data string) error {
+// growImage extends a volume's disk image to the volume's size, because the image may be a copy of
+// a smaller one.
+func (o *op) growImage(m marker, data string) error {
 	if !m.Volume {
 		return nil
 	}
-	return o.do("grow disk", func() error { return image.Grow(data, m.Size) })
+	return o.runStep("grow disk", func() error { return image.Grow(data, m.Size) })
 }
 
 // Delete removes a replica that has no snapshots.
 func (p *Pool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return change(ctx, p, id, "delete", func(o *op) error {
-		f, err := o.look()
+	return mutate(ctx, p, id, "delete", func(o *op) error {
+		f, err := o.findReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if err := o.admit(&f, epoch); err != nil {
+		if err := o.admitEpoch(&f, epoch); err != nil {
 			return err
 		}
-		// Stat cannot list the snapshots of a damaged replica, so the caller cannot delete them first.
-		if err := o.checkNoSnapshots(); err != nil && !f.damaged() {
+		// Stat cannot list the snapshots of a damaged replica, so the caller cannot delete them
+		// first.
+		if err := o.checkNoSnapshots(); err != nil && !f.isDamaged() {
 			return err
 		}
-		return o.remove(f)
+		return o.removeReplica(f)
 	})
 }
 
-// remove takes a replica away whatever its state: out of the pool in one step, then piece by piece.
-func (o *op) remove(f found) error {
-	if err := o.unplace(f); err != nil {
+// removeReplica removes a replica in any state. It first moves the replica out of the pool
+// directory atomically, and then deletes its files.
+func (o *op) removeReplica(f replicaState) error {
+	if err := o.moveToWorkDir(f); err != nil {
 		return err
 	}
-	return o.discard()
+	return o.removeWorkDir()
 }
 
-// unplace moves a placed replica to the work directory, from where it is no longer served, cloned or counted.
-func (o *op) unplace(f found) error {
-	if !f.placed {
+// moveToWorkDir moves a placed replica to the work directory, where it is no longer served, cloned
+// or counted.
+func (o *op) moveToWorkDir(f replicaState) error {
+	if !f.isPlaced {
 		return nil
 	}
-	if err := o.discard(); err != nil {
+	if err := o.removeWorkDir(); err != nil {
 		return err
 	}
-	return o.takeAway("COMMIT take replica away", o.home(o.id), o.work(o.id))
+	return o.renameForRemoval("COMMIT take replica away", o.replicaDir(o.id), o.workDir(o.id))
 }
 
-// discard removes what is in the work directory of the replica, its mark last.
-func (o *op) discard() error {
-	work := o.work(o.id)
+// removeWorkDir removes the replica's work directory, deleting the marker file last.
+func (o *op) removeWorkDir() error {
+	work := o.workDir(o.id)
 	if _, err := os.Lstat(work); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	m, err := pooldir.ReadMark[mark](work)
+	m, err := pooldir.ReadMark[marker](work)
 	if err != nil && !errors.Is(err, pooldir.ErrNoMark) {
 		return err
 	}
-	if err := o.letGo(m); err != nil {
+	if err := o.clearProjectOutside(m); err != nil {
 		return err
 	}
-	if err := o.clear(work); err != nil {
+	if err := o.removeAllButMarker(work); err != nil {
 		return err
 	}
-	if err := o.limit(m.Project, unlimited); err != nil {
+	if err := o.setLimit(m.Project, unlimited); err != nil {
 		return err
 	}
 	if err := o.removeTree(work); err != nil {
 		return err
 	}
-	if err := o.do("sync removal", func() error { return pooldir.Sync(o.workRoot()) }); err != nil {
+	if err := o.runStep("sync removal", func() error { return pooldir.Sync(o.workRoot()) }); err != nil {
 		return err
 	}
-	o.quota.release(m.Project)
+	o.quota.releaseProject(m.Project)
 	return nil
 }
 
-// clear removes everything in a half-made replica but its mark.
-func (o *op) clear(work string) error {
+// removeAllButMarker removes everything in an incomplete replica except its marker file.
+func (o *op) removeAllButMarker(work string) error {
 	entries, err := os.ReadDir(work)
 	if err != nil {
 		return err

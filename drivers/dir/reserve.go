@@ -17,17 +17,17 @@ const (
 	reserveStep  = 32 << 10
 )
 
-// reserve is disk space for the steps that must succeed on a full pool: recording an epoch, and the
-// rename that starts a removal. It consists of blocks that are allocated beyond the end of the pool's
-// mark, so it needs no inode and changes nothing that any version reads.
+// reserve is disk space set aside for the steps that must succeed on a full pool: recording an
+// epoch, and the rename that starts a removal. It consists of blocks allocated beyond the end of
+// the pool's marker file, so it needs no inode and changes nothing that any release reads.
 type reserve struct {
 	mu      sync.Mutex
-	mark    *os.File    // nil until the pool is open, and after it is closed
-	isShort atomic.Bool // the disk was too full to allocate all of it
+	file    *os.File    // the pool's marker file; nil unless the pool is open
+	isShort atomic.Bool // The disk was too full to allocate the whole reserve.
 }
 
 func (r *reserve) open(pool string) (err error) {
-	if r.mark, err = os.OpenFile(filepath.Join(pool, pooldir.PoolFile), os.O_WRONLY, 0); err != nil {
+	if r.file, err = os.OpenFile(filepath.Join(pool, pooldir.PoolFile), os.O_WRONLY, 0); err != nil {
 		return err
 	}
 	r.allocate()
@@ -37,54 +37,56 @@ func (r *reserve) open(pool string) (err error) {
 func (r *reserve) close() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	mark := r.mark
-	if r.mark = nil; mark == nil {
+	file := r.file
+	if r.file = nil; file == nil {
 		return nil
 	}
-	return mark.Close()
+	return file.Close()
 }
 
-// allocate takes as much of the reserve as it can. A file system without fallocate has none.
+// allocate allocates as much of the reserve as possible. A file system without fallocate gets no
+// reserve.
 func (r *reserve) allocate() {
 	var err error
 	for end := int64(reserveStep); end <= reserveBytes && err == nil; end += reserveStep {
-		err = unix.Fallocate(int(r.mark.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, end)
+		err = unix.Fallocate(int(r.file.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, end)
 	}
-	r.isShort.Store(isFull(err))
+	r.isShort.Store(isDiskFull(err))
 }
 
-// refill completes a reserve that is short.
+// refill retries the allocation of an incomplete reserve.
 func (r *reserve) refill() {
 	if !r.isShort.Load() {
 		return
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.mark != nil {
+	if r.file != nil {
 		r.allocate()
 	}
 }
 
-// use runs an idempotent change. If the disk is full, it runs it again with the reserve released.
-func (r *reserve) use(change func() error) error {
+// retryIfFull runs an idempotent change. If the disk is full, it releases the reserve and runs the
+// change again.
+func (r *reserve) retryIfFull(change func() error) error {
 	err := change()
-	if !isFull(err) {
+	if !isDiskFull(err) {
 		return err
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.mark == nil {
+	if r.file == nil {
 		return err
 	}
-	info, failed := r.mark.Stat()
-	if failed == nil {
-		failed = r.mark.Truncate(info.Size())
+	info, releaseErr := r.file.Stat()
+	if releaseErr == nil {
+		releaseErr = r.file.Truncate(info.Size())
 	}
-	if failed != nil {
-		return errors.Join(err, failed)
+	if releaseErr != nil {
+		return errors.Join(err, releaseErr)
 	}
-	defer r.allocate() // before clients take the rest
+	defer r.allocate() // Reallocate before clients use the freed space.
 	return change()
 }
 
-func isFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }
+func isDiskFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }

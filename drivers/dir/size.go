@@ -9,13 +9,14 @@ import (
 	"github.com/cairn-storage/cairn/drivers/image"
 )
 
-// Resize changes the limit, and then the size in the mark. Without quotas shrinking walks the data.
+// Resize sets the quota limit and then records the size in the marker file. Without quotas,
+// shrinking walks the data to measure its usage.
 func (p *Pool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, size int64) error {
-	return change(ctx, p, id, "resize", func(o *op) error {
+	return mutate(ctx, p, id, "resize", func(o *op) error {
 		if err := cairn.CheckSize(size); err != nil {
 			return err
 		}
-		f, err := o.lookReady(epoch)
+		f, err := o.findReadyReplica(epoch)
 		if err != nil || f.Size == size {
 			return err
 		}
@@ -24,66 +25,67 @@ func (p *Pool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, siz
 			if f.Size = size; size < before {
 				return fmt.Errorf("a volume cannot shrink: %w", cairn.ErrNotSupported)
 			}
-			if err := o.fill(f.mark, filepath.Join(o.home(id), "data")); err != nil {
+			if err := o.growImage(f.marker, filepath.Join(o.replicaDir(id), "data")); err != nil {
 				return err
 			}
-			return o.writeMark(o.home(id), f.mark)
+			return o.writeMarker(o.replicaDir(id), f.marker)
 		}
 		if size < f.Size {
-			used, err := o.used(f)
+			used, err := o.usedBytes(f)
 			if err == nil {
-				err = fits(used, size)
+				err = checkUsageFits(used, size)
 			}
 			if err != nil {
 				return err
 			}
 		}
-		if err := o.limit(f.Project, size); err != nil {
+		if err := o.setLimit(f.Project, size); err != nil {
 			return err
 		}
 		f.Size = size
-		return o.writeMark(o.home(id), f.mark)
+		return o.writeMarker(o.replicaDir(id), f.marker)
 	})
 }
 
-// Usage is what is compared with the size: where quotas are on, what the file system has counted, the blocks of directories
-// and of uploads in progress included. Elsewhere it walks the data and counts the bytes that files appear to have, each
-// hard-linked file once, because that is what the exporter counts when it enforces the size.
+// Usage returns the usage that counts against the replica's size. With quotas, this is the file
+// system's figure, which includes directories and uploads in progress. Otherwise Usage walks the
+// data and sums the apparent file sizes, counting hard-linked files once, as the exporter does when
+// it enforces the size.
 func (p *Pool) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
-	return call(ctx, p, id, "usage", func(o *op) (int64, error) {
-		f, err := o.look()
+	return mutateWithResult(ctx, p, id, "usage", func(o *op) (int64, error) {
+		f, err := o.findReplica()
 		if err != nil {
 			return 0, err
 		}
-		if err := f.checkReady(o.home(id)); err != nil {
+		if err := f.checkReady(o.replicaDir(id)); err != nil {
 			return 0, err
 		}
-		return o.used(f)
+		return o.usedBytes(f)
 	})
 }
 
-func (o *op) used(f found) (int64, error) {
+func (o *op) usedBytes(f replicaState) (int64, error) {
 	if f.Volume {
-		_, used, err := image.Size(filepath.Join(o.home(o.id), "data"))
+		_, used, err := image.Size(filepath.Join(o.replicaDir(o.id), "data"))
 		return used, err
 	}
-	if f.Project == 0 || !o.quota.on() {
-		return o.usage(filepath.Join(o.home(o.id), "data"))
+	if f.Project == 0 || !o.quota.isEnabled() {
+		return o.apparentSize(filepath.Join(o.replicaDir(o.id), "data"))
 	}
-	now, err := o.getQuota(f.Project)
-	return int64(now.Space), err
+	current, err := o.getQuota(f.Project)
+	return int64(current.Space), err
 }
 
-// checkFits is cairn.ErrDataLoss if a directory holds more than size.
-func (o *op) checkFits(dir string, size int64) error {
-	used, err := o.usage(dir)
+// checkDirFits returns cairn.ErrDataLoss if a directory contains more than size bytes.
+func (o *op) checkDirFits(dir string, size int64) error {
+	used, err := o.apparentSize(dir)
 	if err != nil {
 		return err
 	}
-	return fits(used, size)
+	return checkUsageFits(used, size)
 }
 
-func fits(used, size int64) error {
+func checkUsageFits(used, size int64) error {
 	if used > size {
 		return fmt.Errorf("%s (%d bytes) are used, more than %s: %w", cairn.FormatSize(used), used, cairn.FormatSize(size), cairn.ErrDataLoss)
 	}

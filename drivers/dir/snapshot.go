@@ -14,54 +14,57 @@ import (
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
-func (p *Pool) snapshot(id cairn.ReplicaID, snap cairn.SnapshotID) string {
-	return filepath.Join(p.home(id), "snapshots", string(snap))
+func (p *Pool) snapshotDir(id cairn.ReplicaID, snap cairn.SnapshotID) string {
+	return filepath.Join(p.replicaDir(id), "snapshots", string(snap))
 }
 
-func (p *Pool) snapshotWork(id cairn.ReplicaID, snap cairn.SnapshotID) string {
-	return filepath.Join(p.home(id), "work", string(snap))
+func (p *Pool) snapshotWorkDir(id cairn.ReplicaID, snap cairn.SnapshotID) string {
+	return filepath.Join(p.replicaDir(id), "work", string(snap))
 }
 
-// checkSnapshot is cairn.ErrNotFound if the replica, which is there, certainly has no ready snapshot of that ID.
-func (p *Pool) checkSnapshot(id cairn.ReplicaID, snap cairn.SnapshotID) error {
+// checkSnapshotExists returns cairn.ErrNotFound if an existing replica certainly has no ready
+// snapshot with that ID.
+func (p *Pool) checkSnapshotExists(id cairn.ReplicaID, snap cairn.SnapshotID) error {
 	if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 		return err
 	}
-	_, err := os.Lstat(p.snapshot(id, snap))
+	_, err := os.Lstat(p.snapshotDir(id, snap))
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("snapshot %s: %w", snap, cairn.ErrNotFound)
 	}
 	return err
 }
 
-// CreateSnapshot copies the data aside and places the copy last. The caller has stopped writers.
+// CreateSnapshot copies the data to a work directory and then renames the copy into place. The
+// caller must have quiesced writes.
 func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
-	return call(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
+	return mutateWithResult(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return drivers.SnapshotObject{}, err
 		}
-		f, err := o.lookReady(epoch)
+		f, err := o.findReadyReplica(epoch)
 		if err != nil {
 			return drivers.SnapshotObject{}, err
 		}
-		object := drivers.SnapshotObject{ID: snap, Ready: true, Root: f.root(o.snapshot(id, snap))}
-		if err := o.checkSnapshot(id, snap); !errors.Is(err, cairn.ErrNotFound) {
-			object.Order = f.orderOf(snap)
+		object := drivers.SnapshotObject{ID: snap, Ready: true, Root: f.exportRoot(o.snapshotDir(id, snap))}
+		if err := o.checkSnapshotExists(id, snap); !errors.Is(err, cairn.ErrNotFound) {
+			object.Order = f.snapshotOrder(snap)
 			return object, err
 		}
-		if err := o.cut(&f, snap); err != nil {
-			return drivers.SnapshotObject{}, o.undo(err, func() error { return o.removeTree(o.snapshotWork(id, snap)) })
+		if err := o.takeSnapshot(&f, snap); err != nil {
+			return drivers.SnapshotObject{}, o.rollBack(err, func() error { return o.removeTree(o.snapshotWorkDir(id, snap)) })
 		}
-		object.Order = f.orderOf(snap)
+		object.Order = f.snapshotOrder(snap)
 		return object, nil
 	})
 }
 
-// append makes a snapshot that is about to be placed the newest one. Names of snapshots that are gone are dropped.
-func (o *op) append(f *found, snap cairn.SnapshotID) error {
+// recordNewestSnapshot appends a snapshot to the order in the marker file, before the snapshot is
+// renamed into place. It drops the IDs of snapshots that no longer exist.
+func (o *op) recordNewestSnapshot(f *replicaState, snap cairn.SnapshotID) error {
 	order := []cairn.SnapshotID{}
 	for _, old := range f.Order {
-		switch err := o.checkSnapshot(o.id, old); {
+		switch err := o.checkSnapshotExists(o.id, old); {
 		case err == nil:
 			order = append(order, old)
 		case !errors.Is(err, cairn.ErrNotFound):
@@ -69,41 +72,44 @@ func (o *op) append(f *found, snap cairn.SnapshotID) error {
 		}
 	}
 	f.Order = append(order, snap)
-	return o.writeMark(o.home(o.id), f.mark)
+	return o.writeMarker(o.replicaDir(o.id), f.marker)
 }
 
-// orderOf is the place of a snapshot among the replica's, 0 if nobody has written it down.
-func (m *mark) orderOf(snap cairn.SnapshotID) uint64 { return uint64(slices.Index(m.Order, snap) + 1) }
+// snapshotOrder returns a snapshot's position in creation order, starting at 1, or 0 if it is not
+// recorded.
+func (m *marker) snapshotOrder(snap cairn.SnapshotID) uint64 {
+	return uint64(slices.Index(m.Order, snap) + 1)
+}
 
-func (o *op) cut(f *found, snap cairn.SnapshotID) error {
-	work, data := o.snapshotWork(o.id, snap), filepath.Join(o.home(o.id), "data")
-	x, err := o.makeIndex(snap, data)
+func (o *op) takeSnapshot(f *replicaState, snap cairn.SnapshotID) error {
+	work, data := o.snapshotWorkDir(o.id, snap), filepath.Join(o.replicaDir(o.id), "data")
+	x, err := o.buildIndex(snap, data)
 	if err != nil {
 		return err
 	}
-	if err := o.copyAside(data, work, 0); err != nil {
+	if err := o.copyDurably(data, work, 0); err != nil {
 		return err
 	}
-	if err := o.append(f, snap); err != nil {
+	if err := o.recordNewestSnapshot(f, snap); err != nil {
 		return err
 	}
-	o.indexes.keep(o.id, x)
-	return o.rename("COMMIT place snapshot", work, o.snapshot(o.id, snap))
+	o.indexes.putIndex(o.id, x)
+	return o.rename("COMMIT place snapshot", work, o.snapshotDir(o.id, snap))
 }
 
-// copyAside makes a durable copy of a project in a place that holds nothing but remains. A full copy
-// starts only if it fits into the budget.
-func (o *op) copyAside(src, dst string, p project) error {
+// copyDurably replaces any leftovers at dst with a durable copy of src, in the quota project p. A
+// full copy starts only if it fits into the space budget.
+func (o *op) copyDurably(src, dst string, p project) error {
 	if err := o.removeTree(dst); err != nil {
 		return err
 	}
-	if err := o.copyBudgeted(src, dst, p); err != nil {
+	if err := o.copyWithinBudget(src, dst, p); err != nil {
 		return err
 	}
 	return o.syncAll()
 }
 
-func (o *op) copyBudgeted(src, dst string, p project) error {
+func (o *op) copyWithinBudget(src, dst string, p project) error {
 	if o.reflink {
 		return o.copyTree(src, dst, p)
 	}
@@ -111,27 +117,27 @@ func (o *op) copyBudgeted(src, dst string, p project) error {
 	if err != nil {
 		return err
 	}
-	return o.budgeted(cost, func(o *op) error { return o.copyTree(src, dst, p) })
+	return o.runWithinBudget(cost, func(o *op) error { return o.copyTree(src, dst, p) })
 }
 
-// DeleteSnapshot takes the snapshot out of sight in one step, then removes it. Copies made from it do not depend on it;
-// cairn.ErrInUse only while one is being made.
+// DeleteSnapshot atomically moves the snapshot to a work directory and then removes it. Clones do
+// not depend on the snapshot, so the error is cairn.ErrInUse only while it is being copied.
 func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return change(ctx, p, id, "delete snapshot", func(o *op) error {
+	return mutate(ctx, p, id, "delete snapshot", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return err
 		}
-		f, err := o.look()
+		f, err := o.findReplica()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if err := o.admit(&f, epoch); err != nil {
+		if err := o.admitEpoch(&f, epoch); err != nil {
 			return err
 		}
-		if !f.placed { // being removed, and its snapshots with it
+		if !f.isPlaced { // The replica is being removed, along with its snapshots.
 			return nil
 		}
 		return o.removeSnapshot(snap)
@@ -139,124 +145,127 @@ func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 }
 
 func (o *op) removeSnapshot(snap cairn.SnapshotID) error {
-	release, err := o.claims.Remove(o.snapshot(o.id, snap))
+	release, err := o.claims.Remove(o.snapshotDir(o.id, snap))
 	if err != nil {
 		return err
 	}
 	defer release()
-	work := o.snapshotWork(o.id, snap)
+	work := o.snapshotWorkDir(o.id, snap)
 	if err := o.removeTree(work); err != nil {
 		return err
 	}
-	switch err := o.checkSnapshot(o.id, snap); {
+	switch err := o.checkSnapshotExists(o.id, snap); {
 	case errors.Is(err, cairn.ErrNotFound):
 	case err != nil:
 		return err
 	default:
-		if err := o.takeAway("COMMIT take snapshot away", o.snapshot(o.id, snap), work); err != nil {
+		if err := o.renameForRemoval("COMMIT take snapshot away", o.snapshotDir(o.id, snap), work); err != nil {
 			return err
 		}
 		if err := o.removeTree(work); err != nil {
 			return err
 		}
 	}
-	return o.do("sync removal", func() error { return pooldir.Sync(filepath.Dir(work)) })
+	return o.runStep("sync removal", func() error { return pooldir.Sync(filepath.Dir(work)) })
 }
 
-// Revert exchanges the data with a copy of the snapshot. Every call that succeeds has done so anew: it never concludes
-// from an earlier revert to the same snapshot that there is nothing to do, since clients may have written in between.
-// What an interrupted one left is removed first.
+// Revert exchanges the data with a copy of the snapshot, after removing the leftovers of an
+// interrupted revert. It never skips the work because of an earlier revert to the same snapshot,
+// since clients may have written in between.
 func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return change(ctx, p, id, "revert", func(o *op) error {
-		f, err := o.lookReady(epoch)
+	return mutate(ctx, p, id, "revert", func(o *op) error {
+		f, err := o.findReadyReplica(epoch)
 		if err != nil {
 			return err
 		}
-		if err := o.checkSnapshot(id, snap); err != nil {
+		if err := o.checkSnapshotExists(id, snap); err != nil {
 			return err
 		}
-		// Both sides belong to the project until the old data is removed.
-		err = o.limit(f.Project, unlimited)
+		// Lift the limit, because both the old and the new data count until the old data is
+		// removed.
+		err = o.setLimit(f.Project, unlimited)
 		if err == nil {
-			err = o.revert(&f, snap)
+			err = o.swapInSnapshot(&f, snap)
 		}
 		if err == nil {
-			err = o.endRevert(f)
+			err = o.cleanUpRevert(f)
 		}
 		if err != nil {
-			return o.undo(err, func() error { return o.endRevert(f) })
+			return o.rollBack(err, func() error { return o.cleanUpRevert(f) })
 		}
 		return nil
 	})
 }
 
-// aside is where the copy of a revert is made, and where the old data is then.
-func (o *op) aside() string { return filepath.Join(o.home(o.id), "revert") }
+// revertDir returns the directory that holds the copy of the snapshot before the exchange, and the
+// old data after it.
+func (o *op) revertDir() string { return filepath.Join(o.replicaDir(o.id), "revert") }
 
-func (o *op) revert(f *found, snap cairn.SnapshotID) error {
-	home, aside := o.home(o.id), o.aside()
-	if err := o.copyAside(o.snapshot(o.id, snap), aside, f.Project); err != nil {
+func (o *op) swapInSnapshot(f *replicaState, snap cairn.SnapshotID) error {
+	home, revertPath := o.replicaDir(o.id), o.revertDir()
+	if err := o.copyDurably(o.snapshotDir(o.id, snap), revertPath, f.Project); err != nil {
 		return err
 	}
-	if err := o.fill(f.mark, aside); err != nil {
+	if err := o.growImage(f.marker, revertPath); err != nil {
 		return err
 	}
-	err := o.do("COMMIT exchange data", func() error { return pooldir.Exchange(aside, filepath.Join(home, "data")) })
+	err := o.runStep("COMMIT exchange data", func() error { return pooldir.Exchange(revertPath, filepath.Join(home, "data")) })
 	if err != nil {
 		return err
 	}
 	f.Reverted = snap
-	return o.writeMark(home, f.mark)
+	return o.writeMarker(home, f.marker)
 }
 
-// endRevert removes what a revert has left. The tree goes last: while it is there, this is to be done.
-func (o *op) endRevert(f found) error {
-	if err := o.limit(f.Project, f.Size); err != nil {
+// cleanUpRevert restores the quota limit and removes the revert directory. The directory goes last,
+// because its presence shows that cleanup is pending.
+func (o *op) cleanUpRevert(f replicaState) error {
+	if err := o.setLimit(f.Project, f.Size); err != nil {
 		return err
 	}
-	if err := o.removeTree(o.aside()); err != nil {
+	if err := o.removeTree(o.revertDir()); err != nil {
 		return err
 	}
-	return o.do("sync removal", func() error { return pooldir.Sync(o.home(o.id)) })
+	return o.runStep("sync removal", func() error { return pooldir.Sync(o.replicaDir(o.id)) })
 }
 
-// Clone makes a replica whose data is a copy of a snapshot. The copy does not depend on the snapshot.
+// Clone creates a replica whose data is an independent copy of a snapshot.
 func (p *Pool) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snap cairn.SnapshotID) (drivers.Object, error) {
-	return call(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
-		want := marked(spec, stateReady)
+	return mutateWithResult(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
+		want := newMarker(spec, stateReady)
 		want.Source = snap
-		return o.make(spec, &want, func(data string) error {
-			release, err := o.claims.Read(o.snapshot(source, snap))
+		return o.ensureReplica(spec, &want, func(data string) error {
+			release, err := o.claims.Read(o.snapshotDir(source, snap))
 			if err != nil {
 				return err
 			}
 			defer release()
 			origin := &op{Pool: p, ctx: ctx, id: source}
-			if err := origin.checkSource(snap, want); err != nil {
+			if err := origin.checkCloneSource(snap, want); err != nil {
 				return err
 			}
-			return o.copyAside(p.snapshot(source, snap), data, want.Project)
+			return o.copyDurably(p.snapshotDir(source, snap), data, want.Project)
 		})
 	})
 }
 
-// checkSource makes sure that the snapshot to clone is there and fits.
-func (o *op) checkSource(snap cairn.SnapshotID, into mark) error {
+// checkCloneSource checks that the snapshot exists and fits into the clone.
+func (o *op) checkCloneSource(snap cairn.SnapshotID, into marker) error {
 	if err := cairn.CheckName("replica", string(o.id)); err != nil {
 		return err
 	}
-	f, err := o.look()
+	f, err := o.findReplica()
 	if err != nil {
 		return fmt.Errorf("source replica %s: %w", o.id, err)
 	}
-	if !f.placed {
+	if !f.isPlaced {
 		return fmt.Errorf("source replica %s: partly created or partly removed: %w", o.id, cairn.ErrPrecondition)
 	}
 	if f.Volume != into.Volume {
 		return fmt.Errorf("source replica %s: a share cannot be created from a volume, nor a volume from a share: %w", o.id, cairn.ErrPrecondition)
 	}
-	if err := o.checkSnapshot(o.id, snap); err != nil {
+	if err := o.checkSnapshotExists(o.id, snap); err != nil {
 		return fmt.Errorf("source replica %s: %w", o.id, err)
 	}
-	return o.checkFits(o.snapshot(o.id, snap), into.Size)
+	return o.checkDirFits(o.snapshotDir(o.id, snap), into.Size)
 }

@@ -23,16 +23,17 @@ import (
 )
 
 func TestFullDiskSweep(t *testing.T) {
-	h := harness(memory(t))
+	h := newHarness(inMemoryDir(t))
 	h.Data = smallTree{}
 	drivertest.FullDiskSweep(t, h)
 }
 
 func TestFullDiskSweepOfVolumes(t *testing.T) {
-	drivertest.FullDiskSweep(t, harness(memory(t)).OfVolumes())
+	drivertest.FullDiskSweep(t, newHarness(inMemoryDir(t)).OfVolumes())
 }
 
-// smallTree has one file, directory and link. More of each would repeat the same steps.
+// smallTree is test data with one file, directory and link. More of each would only repeat the same
+// steps.
 type smallTree struct{ drivertest.Tree }
 
 func (smallTree) Fill(root, seed string) error {
@@ -44,8 +45,8 @@ func (smallTree) Fill(root, seed string) error {
 	)
 }
 
-// smallDisk mounts a tmpfs of that many MiB.
-func smallDisk(t *testing.T, mebibytes int) string {
+// mountSmallTmpfs mounts a tmpfs of the given size and returns its mount point.
+func mountSmallTmpfs(t *testing.T, mebibytes int) string {
 	t.Helper()
 	mnt := t.TempDir()
 	must(t, syscall.Mount("small", mnt, "tmpfs", 0, fmt.Sprintf("size=%dm", mebibytes)))
@@ -53,7 +54,7 @@ func smallDisk(t *testing.T, mebibytes int) string {
 	return mnt
 }
 
-// fillDisk takes every free block of a file system.
+// fillDisk allocates every free block of a file system.
 func fillDisk(t *testing.T, mnt string) {
 	t.Helper()
 	file, err := os.CreateTemp(mnt, "filler")
@@ -70,7 +71,7 @@ func fillDisk(t *testing.T, mnt string) {
 	}
 }
 
-func openAt(t *testing.T, mnt string, step drivertest.Step) *dir.Pool {
+func openPoolAt(t *testing.T, mnt string, step drivertest.Step) *dir.Pool {
 	t.Helper()
 	p, err := dir.Open(t.Context(), dir.Config{Path: filepath.Join(mnt, "pool"), PoolID: poolID, Step: step, Logger: slog.New(slog.DiscardHandler)})
 	must(t, err)
@@ -82,8 +83,8 @@ func writeMiB(t *testing.T, object drivers.Object, name string, mebibytes int) {
 	must(t, os.WriteFile(filepath.Join(object.Root, name), bytes.Repeat([]byte("x"), mebibytes<<20), 0o600))
 }
 
-// A pool without one free block opens with the features that it had, and everything on it can be
-// deleted. With its reserve that also works in a new epoch, which has to be recorded first.
+// A completely full pool must open with its previous features, and allow everything on it to be
+// deleted. With the reserve, this also works in a new epoch, which must be recorded first.
 func TestFullPoolOpensAndDeletes(t *testing.T) {
 	loop := func(mkfs ...string) func(*testing.T) string {
 		return func(t *testing.T) string {
@@ -92,7 +93,7 @@ func TestFullPoolOpensAndDeletes(t *testing.T) {
 			return disk.dir
 		}
 	}
-	tmpfs := func(t *testing.T) string { return smallDisk(t, 16) }
+	tmpfs := func(t *testing.T) string { return mountSmallTmpfs(t, 16) }
 	for name, test := range map[string]struct {
 		mount      func(*testing.T) string
 		hasReserve bool
@@ -103,10 +104,10 @@ func TestFullPoolOpensAndDeletes(t *testing.T) {
 		"pool_of_an_old_release": {tmpfs, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withMounts(t, func(t *testing.T) {
+			withMountNamespace(t, func(t *testing.T) {
 				mnt, ctx, epoch := test.mount(t), t.Context(), uint64(2)
-				p := openAt(t, mnt, nil)
-				writeMiB(t, create(t, p, "r1"), "file", 2)
+				p := openPoolAt(t, mnt, nil)
+				writeMiB(t, createReplica(t, p, "r1"), "file", 2)
 				_, err := p.CreateSnapshot(ctx, "r1", 1, "s1")
 				must(t, err)
 				before, err := p.Info(ctx)
@@ -119,7 +120,7 @@ func TestFullPoolOpensAndDeletes(t *testing.T) {
 				}
 				fillDisk(t, mnt)
 
-				p = openAt(t, mnt, nil)
+				p = openPoolAt(t, mnt, nil)
 				defer func() { must(t, p.Close()) }()
 				after, err := p.Info(ctx)
 				must(t, err)
@@ -134,19 +135,20 @@ func TestFullPoolOpensAndDeletes(t *testing.T) {
 	}
 }
 
-// Each copy of 10 MiB would fit into the 11 MiB that are free, but not leave the headroom.
+// Each copy of 10 MiB would fit into the 11 MiB that are free, but would not leave the required
+// headroom.
 func TestCopiesLeaveHeadroom(t *testing.T) {
-	withMounts(t, func(t *testing.T) {
-		mnt, ctx := smallDisk(t, 32), t.Context()
+	withMountNamespace(t, func(t *testing.T) {
+		mnt, ctx := mountSmallTmpfs(t, 32), t.Context()
 		var written atomic.Int64
-		p := openAt(t, mnt, func(name string, do func() error) error {
+		p := openPoolAt(t, mnt, func(name string, do func() error) error {
 			if name == "copy file" || name == "write file" {
 				written.Add(1)
 			}
 			return do()
 		})
 		defer func() { must(t, p.Close()) }()
-		object := create(t, p, "r1")
+		object := createReplica(t, p, "r1")
 		writeMiB(t, object, "file", 10)
 		_, err := p.CreateSnapshot(ctx, "r1", 1, "s1")
 		must(t, err)
@@ -187,13 +189,14 @@ func TestCopiesLeaveHeadroom(t *testing.T) {
 	})
 }
 
-// A copy in progress counts against the next one, and is cancelled when clients need its space.
-func TestCopyYieldsToClients(t *testing.T) {
-	withMounts(t, func(t *testing.T) {
-		mnt, ctx := smallDisk(t, 32), t.Context()
-		p := openAt(t, mnt, nil)
+// A copy in progress counts against the budget of the next one, and is cancelled when clients need
+// its space.
+func TestCopyIsCancelledWhenClientsNeedSpace(t *testing.T) {
+	withMountNamespace(t, func(t *testing.T) {
+		mnt, ctx := mountSmallTmpfs(t, 32), t.Context()
+		p := openPoolAt(t, mnt, nil)
 		defer func() { must(t, p.Close()) }()
-		object := create(t, p, "r1")
+		object := createReplica(t, p, "r1")
 		writeMiB(t, object, "file", 10)
 		reader, writer := io.Pipe()
 		received := make(chan error, 1)
@@ -201,21 +204,21 @@ func TestCopyYieldsToClients(t *testing.T) {
 			spec := drivers.ReceiveSpec{CreateSpec: drivers.CreateSpec{ID: "r2", Epoch: 1, Size: gib}, Snapshot: "s1", Estimate: 9 << 20}
 			received <- p.Receive(ctx, spec, reader)
 		}()
-		_, err := writer.Write([]byte{0}) // returns when the receive has started
+		_, err := writer.Write([]byte{0}) // This returns once Receive has started reading.
 		must(t, err)
 		_, err = p.CreateSnapshot(ctx, "r1", 1, "s1")
-		is(t, "snapshot beside a stream", err, drivers.ErrOverBudget)
+		checkErrorIs(t, "snapshot beside a stream", err, drivers.ErrOverBudget)
 
 		writeMiB(t, object, "more", 20)
 		go func() { _, _ = writer.Write([]byte{0}) }()
-		is(t, "stream on a pool that clients have filled", <-received, drivers.ErrOverBudget)
+		checkErrorIs(t, "stream on a pool that clients have filled", <-received, drivers.ErrOverBudget)
 		must(t, reader.CloseWithError(context.Canceled))
 	})
 }
 
-// A pool with a cap counts its own data and snapshots, and nothing else on the file system.
+// A pool with MaxBytes counts its own data and snapshots, and nothing else on the file system.
 func TestCappedPoolReportsItsUsage(t *testing.T) {
-	path := memory(t)
+	path := inMemoryDir(t)
 	s, remove := newStorage(t, path)
 	defer remove()
 	synctest.Test(t, func(t *testing.T) {
@@ -234,7 +237,7 @@ func TestCappedPoolReportsItsUsage(t *testing.T) {
 		must(t, err)
 		writeMiB(t, drivers.Object{Root: foreign}, "file", 2)
 		wantUsed("empty", 0)
-		writeMiB(t, create(t, p, "r1"), "file", 4)
+		writeMiB(t, createReplica(t, p, "r1"), "file", 4)
 		wantUsed("with a file", 4)
 		_, err = p.CreateSnapshot(t.Context(), "r1", 1, "s1")
 		must(t, err)

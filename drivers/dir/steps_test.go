@@ -17,33 +17,34 @@ import (
 	"github.com/cairn-storage/cairn/drivers/dir"
 )
 
-// TestSteps holds every operation to the order of its steps. A crash sweep cannot see what is durable; here a reader can:
-// what a COMMIT depends on is synced above it. Steps of one copy come in any order and are shown counted and sorted.
-func TestSteps(t *testing.T) {
+// TestStepOrder compares the steps of every operation with a golden file. A crash sweep cannot
+// observe durability, but a reader of that file can check that everything a COMMIT depends on is
+// synced before it. The steps of one copy run in any order, so they are sorted and counted.
+func TestStepOrder(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "pool")
 	var recorded recorder
 	var p *dir.Pool
 	datadriven.RunTest(t, "testdata/steps", func(t *testing.T, d *datadriven.TestData) string {
-		recorded.take()
+		recorded.drain()
 		if d.Cmd == "open" {
 			var err error
-			p, err = dir.Open(t.Context(), dir.Config{Path: path, PoolID: poolID, Step: recorded.step})
+			p, err = dir.Open(t.Context(), dir.Config{Path: path, PoolID: poolID, Step: recorded.recordStep})
 			must(t, err)
-			return recorded.take()
+			return recorded.drain()
 		}
 		args := make([]string, 3)
 		for i, arg := range d.CmdArgs {
 			args[i] = arg.Key
 		}
-		if err := operate(t.Context(), p, path, d.Cmd, args); err != nil {
-			return recorded.take() + "error: " + err.Error() + "\n"
+		if err := runOperation(t.Context(), p, path, d.Cmd, args); err != nil {
+			return recorded.drain() + "error: " + err.Error() + "\n"
 		}
-		return recorded.take()
+		return recorded.drain()
 	})
 	must(t, p.Close())
 }
 
-func operate(ctx context.Context, p *dir.Pool, path, op string, args []string) error {
+func runOperation(ctx context.Context, p *dir.Pool, path, op string, args []string) error {
 	id, snap := cairn.ReplicaID(args[0]), cairn.SnapshotID(args[1])
 	spec := drivers.CreateSpec{ID: id, Epoch: 1, Size: gib}
 	var err error
@@ -69,7 +70,7 @@ func operate(ctx context.Context, p *dir.Pool, path, op string, args []string) e
 		_, err = p.Adopt(ctx, spec, args[1])
 	case "release":
 		err = p.Release(ctx, id, 2, args[1])
-	case "put": // a client
+	case "put": // Simulate a client's write.
 		err = os.WriteFile(filepath.Join(path, args[0], "data", args[1]), []byte("data"), 0o644)
 	default:
 		err = fmt.Errorf("no operation %q", op)
@@ -77,21 +78,21 @@ func operate(ctx context.Context, p *dir.Pool, path, op string, args []string) e
 	return err
 }
 
-// recorder is a Step that remembers names.
+// recorder provides a Step that records the names of the steps.
 type recorder struct {
 	mu    sync.Mutex
 	names []string
 }
 
-func (r *recorder) step(name string, do func() error) error {
+func (r *recorder) recordStep(name string, do func() error) error {
 	r.mu.Lock()
 	r.names = append(r.names, name)
 	r.mu.Unlock()
 	return do()
 }
 
-// take renders what was recorded since the last take.
-func (r *recorder) take() string {
+// drain formats and clears the recorded steps.
+func (r *recorder) drain() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	names := r.names

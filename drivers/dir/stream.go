@@ -11,7 +11,8 @@ import (
 // StreamVersion implements drivers.Versioner.
 func (p *Pool) StreamVersion() int { return archive.Version }
 
-// ExchangeVersion implements drivers.Exchanger: the pool's own streams are those that others read.
+// ExchangeVersion implements drivers.Exchanger. The pool's native stream format is the one that
+// other drivers read.
 func (p *Pool) ExchangeVersion() int { return archive.Version }
 
 var (
@@ -19,30 +20,32 @@ var (
 	_ drivers.Exchanger = (*Pool)(nil)
 )
 
-// known says what the files of a tree and of its base were, where that is known: what was the same file on both sides need not be read.
-type known struct {
-	now, then func(*tree.Node) (ident, bool)
+// versionLookups holds the functions that return the known file versions of a tree and of its base.
+// A file with the same version in both need not be read.
+type versionLookups struct {
+	inTree, inBase func(*tree.Node) (fileVersion, bool)
 }
 
-// indexed knows what the files were when the snapshots were cut.
-func (o *op) indexed(spec drivers.SendSpec) known {
-	return known{o.indexes.of(o.id, spec.Snapshot).file, o.indexes.of(o.id, spec.Base).file}
+// lookupsFromIndexes returns the file versions recorded when the stream's snapshot and base were
+// taken.
+func (o *op) lookupsFromIndexes(spec drivers.SendSpec) versionLookups {
+	return versionLookups{o.indexes.getIndex(o.id, spec.Snapshot).lookUpVersion, o.indexes.getIndex(o.id, spec.Base).lookUpVersion}
 }
 
-func (k known) unchanged(n *tree.Node, _ *unix.Stat_t) bool {
-	now, ok := k.now(n)
-	then, was := k.then(n)
+func (k versionLookups) isUnchanged(n *tree.Node, _ *unix.Stat_t) bool {
+	now, ok := k.inTree(n)
+	then, was := k.inBase(n)
 	return ok && was && now == then
 }
 
-// compare has use work with two trees that are open. base may be "".
-func (o *op) compare(path, base string, k known, use func(archive.Diff) error) error {
+// withDiff opens two trees and calls use with their diff. base may be "".
+func (o *op) withDiff(path, base string, k versionLookups, use func(archive.Diff) error) error {
 	top, err := o.openTree(path)
 	if err != nil {
 		return err
 	}
 	defer top.Release()
-	d := archive.Diff{Tree: top, Unchanged: k.unchanged}
+	d := archive.Diff{Tree: top, Unchanged: k.isUnchanged}
 	if base != "" {
 		if d.Base, err = o.openTree(base); err != nil {
 			return err
@@ -52,8 +55,8 @@ func (o *op) compare(path, base string, k known, use func(archive.Diff) error) e
 	return use(d)
 }
 
-func (o *op) difference(path, base string, k known) (size int64, err error) {
-	err = o.compare(path, base, k, func(d archive.Diff) (err error) {
+func (o *op) diffSize(path, base string, k versionLookups) (size int64, err error) {
+	err = o.withDiff(path, base, k, func(d archive.Diff) (err error) {
 		size, err = d.Size(o.ctx)
 		return err
 	})

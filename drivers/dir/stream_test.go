@@ -22,8 +22,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-// send cuts a snapshot of r1 and returns its stream.
-func send(t *testing.T, p *dir.Pool, spec drivers.SendSpec) []byte {
+// snapshotAndSend takes a snapshot of r1 and returns its stream.
+func snapshotAndSend(t *testing.T, p *dir.Pool, spec drivers.SendSpec) []byte {
 	t.Helper()
 	_, err := p.CreateSnapshot(t.Context(), "r1", 1, spec.Snapshot)
 	must(t, err)
@@ -32,8 +32,8 @@ func send(t *testing.T, p *dir.Pool, spec drivers.SendSpec) []byte {
 	return stream.Bytes()
 }
 
-// receive makes a snapshot of r2 of a stream, and returns what is there then.
-func receive(t *testing.T, p *dir.Pool, snap, base cairn.SnapshotID, stream []byte) drivers.Object {
+// receiveAndStat receives a stream as a snapshot of r2, and returns the state of r2.
+func receiveAndStat(t *testing.T, p *dir.Pool, snap, base cairn.SnapshotID, stream []byte) drivers.Object {
 	t.Helper()
 	spec := drivers.ReceiveSpec{CreateSpec: drivers.CreateSpec{ID: "r2", Epoch: 1, Size: gib}, Snapshot: snap, Base: base}
 	must(t, p.Receive(t.Context(), spec, bytes.NewReader(stream)))
@@ -42,11 +42,12 @@ func receive(t *testing.T, p *dir.Pool, snap, base cairn.SnapshotID, stream []by
 	return object
 }
 
-// TestFirstStreams reads what the first release has sent: all of a tree, and then another one without the directory "sub".
-func TestFirstStreams(t *testing.T) {
-	p, _ := open(t, nil)
+// TestReceiveFirstReleaseStreams receives streams recorded from the first release: a full one, and
+// an incremental one without the directory "sub".
+func TestReceiveFirstReleaseStreams(t *testing.T) {
+	p, _ := openTestPool(t, nil)
 	want := t.TempDir()
-	defer reopenDirs(want)
+	defer makeDirsRemovable(want)
 	base := cairn.SnapshotID("")
 	for i, snap := range []cairn.SnapshotID{"s1", "s2"} {
 		file, err := os.Open(filepath.Join("testdata/release", string(snap)+".tar.gz"))
@@ -56,33 +57,35 @@ func TestFirstStreams(t *testing.T) {
 		must(t, err)
 		stream, err := io.ReadAll(unpacked)
 		must(t, err)
-		object := receive(t, p, snap, base, stream)
+		object := receiveAndStat(t, p, snap, base, stream)
 		must(t, drivertest.Tree{}.Fill(want, string(snap)))
 		if snap == "s2" {
 			must(t, os.RemoveAll(filepath.Join(want, "sub")))
 		}
-		for _, root := range []string{want, object.Snapshots[i].Root} { // whose mode and time are those of the test's directory
+		// The mode and time of the roots come from the test's directory, so normalize them.
+		for _, root := range []string{want, object.Snapshots[i].Root} {
 			must(t, errors.Join(os.Chmod(root, 0o755), os.Chtimes(root, time.Unix(0, 0), time.Unix(0, 0))))
 		}
-		if got, want := fingerprint(t, object.Snapshots[i].Root), fingerprint(t, want); got != want {
+		if got, want := fingerprintTree(t, object.Snapshots[i].Root), fingerprintTree(t, want); got != want {
 			t.Errorf("%s holds\n%s\nwant\n%s", snap, got, want)
 		}
 		base = snap
 	}
 }
 
-func fingerprint(t *testing.T, root string) string {
+func fingerprintTree(t *testing.T, root string) string {
 	t.Helper()
 	print, err := drivertest.Tree{}.Fingerprint(root)
 	must(t, err)
 	return print
 }
 
-// TestOlderReceivers: who does not say what it reads gets nothing but what the first release knows.
-func TestOlderReceivers(t *testing.T) {
-	p, _ := open(t, nil)
-	must(t, drivertest.Tree{}.FillStrange(create(t, p, "r1").Root))
-	stream := tar.NewReader(bytes.NewReader(send(t, p, drivers.SendSpec{Snapshot: "s1"})))
+// TestSendDefaultsToFirstFormat checks that a receiver that specifies no stream version gets only
+// records that the first release understands.
+func TestSendDefaultsToFirstFormat(t *testing.T) {
+	p, _ := openTestPool(t, nil)
+	must(t, drivertest.Tree{}.FillStrange(createReplica(t, p, "r1").Root))
+	stream := tar.NewReader(bytes.NewReader(snapshotAndSend(t, p, drivers.SendSpec{Snapshot: "s1"})))
 	known := []string{"CAIRN.base", "CAIRN.snapshot", "CAIRN.gone", "CAIRN.entries", "CAIRN.left", "path", "linkpath", "mtime", "size", "uid", "gid"}
 	for first := true; ; first = false {
 		h, err := stream.Next()
@@ -104,22 +107,24 @@ func TestOlderReceivers(t *testing.T) {
 	}
 }
 
-// TestSocketIsLeftOut: a socket is dead without its program. It keeps nothing else from travelling, takes nothing's place, and is named.
-func TestSocketIsLeftOut(t *testing.T) {
-	source, _ := open(t, nil)
-	root := create(t, source, "r1").Root
-	p, path := open(t, nil)
+// TestSocketIsOmittedFromStream checks that a socket, which is useless without its process, is
+// omitted and reported. Other files must still be sent, and the file that the socket replaced must
+// be removed.
+func TestSocketIsOmittedFromStream(t *testing.T) {
+	source, _ := openTestPool(t, nil)
+	root := createReplica(t, source, "r1").Root
+	p, path := openTestPool(t, nil)
 	agent := filepath.Join(root, "agent")
 	must(t, os.WriteFile(agent, []byte("text"), 0o644))
-	if left := receive(t, p, "s1", "", send(t, source, drivers.SendSpec{Snapshot: "s1", Version: 2})).LeftOut; left != "" {
+	if left := receiveAndStat(t, p, "s1", "", snapshotAndSend(t, source, drivers.SendSpec{Snapshot: "s1", Version: 2})).LeftOut; left != "" {
 		t.Errorf("nothing was left out, and yet %q", left)
 	}
 	must(t, os.Remove(agent))
 	must(t, unix.Mknod(agent, unix.S_IFSOCK|0o755, 0))
-	for i, snap := range []cairn.SnapshotID{"s2", "s3"} { // also of what has not changed since
+	for i, snap := range []cairn.SnapshotID{"s2", "s3"} { // In s3 the socket is unchanged, but must still be reported.
 		must(t, os.WriteFile(filepath.Join(root, string(snap)), nil, 0o644))
 		base := []cairn.SnapshotID{"s1", "s2"}[i]
-		object := receive(t, p, snap, base, send(t, source, drivers.SendSpec{Snapshot: snap, Base: base, Version: 2}))
+		object := receiveAndStat(t, p, snap, base, snapshotAndSend(t, source, drivers.SendSpec{Snapshot: snap, Base: base, Version: 2}))
 		if object.LeftOut != "agent (a socket)" {
 			t.Errorf("%s: left out is %q", snap, object.LeftOut)
 		}
@@ -130,18 +135,18 @@ func TestSocketIsLeftOut(t *testing.T) {
 	}
 }
 
-// TestHolesAreNotSent: a sparse image costs what is in it.
+// TestHolesAreNotSent checks that the stream of a sparse file contains only its data.
 func TestHolesAreNotSent(t *testing.T) {
-	p, _ := open(t, nil)
-	image := filepath.Join(create(t, p, "r1").Root, "image")
+	p, _ := openTestPool(t, nil)
+	image := filepath.Join(createReplica(t, p, "r1").Root, "image")
 	must(t, os.WriteFile(image, []byte("begin"), 0o644))
 	must(t, os.Truncate(image, 512<<20))
-	stream := send(t, p, drivers.SendSpec{Snapshot: "s1", Version: 2})
+	stream := snapshotAndSend(t, p, drivers.SendSpec{Snapshot: "s1", Version: 2})
 	size, err := p.SendSize(t.Context(), "r1", drivers.SendSpec{Snapshot: "s1", Version: 2})
 	if err != nil || len(stream) > 64<<10 || size > 64<<10 {
 		t.Errorf("the stream of a file that is a hole has %d bytes, estimated at %d, %v", len(stream), size, err)
 	}
-	object := receive(t, p, "s1", "", stream)
+	object := receiveAndStat(t, p, "s1", "", stream)
 	var st unix.Stat_t
 	must(t, unix.Stat(filepath.Join(object.Root, "image"), &st))
 	if st.Size != 512<<20 || st.Blocks*512 > 64<<10 {
@@ -153,19 +158,19 @@ func TestHolesAreNotSent(t *testing.T) {
 	}
 }
 
-// TestIdleDataIsReadOnce: a new process does not know that nothing has changed since the last snapshot, nor does any of what was written right before
-// that. It finds that out, and does not go on reading with every look.
+// TestIdleDataIsReadOnce checks that Changed stops rereading unchanged files. It must read them
+// once after a restart, and if they were written just before the snapshot.
 func TestIdleDataIsReadOnce(t *testing.T) {
-	t.Run("after a restart", func(t *testing.T) { testIdleData(t, true) })
-	t.Run("written right before the snapshot", func(t *testing.T) { testIdleData(t, false) })
+	t.Run("after a restart", func(t *testing.T) { testIdleDataIsReadOnce(t, true) })
+	t.Run("written right before the snapshot", func(t *testing.T) { testIdleDataIsReadOnce(t, false) })
 }
 
-func testIdleData(t *testing.T, restart bool) {
+func testIdleDataIsReadOnce(t *testing.T, restart bool) {
 	const size = 8 << 20
 	config := dir.Config{Path: filepath.Join(t.TempDir(), "pool"), PoolID: poolID}
 	p, err := dir.Open(t.Context(), config)
 	must(t, err)
-	must(t, os.WriteFile(filepath.Join(create(t, p, "r1").Root, "large"), bytes.Repeat([]byte("x"), size), 0o644))
+	must(t, os.WriteFile(filepath.Join(createReplica(t, p, "r1").Root, "large"), bytes.Repeat([]byte("x"), size), 0o644))
 	_, err = p.CreateSnapshot(t.Context(), "r1", 1, "s1")
 	must(t, err)
 	if restart {
@@ -174,7 +179,8 @@ func testIdleData(t *testing.T, restart bool) {
 		must(t, err)
 	}
 	defer func() { must(t, p.Close()) }()
-	for until := time.Now().Add(10 * time.Second); time.Now().Before(until); { // what was written just now is always read
+	// Recently written files are always read, so retry until the file is old enough.
+	for until := time.Now().Add(10 * time.Second); time.Now().Before(until); {
 		before := drivertest.BytesRead(t)
 		changed, err := p.Changed(t.Context(), "r1", "s1")
 		must(t, err)
@@ -185,5 +191,5 @@ func testIdleData(t *testing.T, restart bool) {
 			return
 		}
 	}
-	t.Error("idle data is read again with every look")
+	t.Error("idle data is read again by every call")
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// openTree opens a directory of the pool. One that somebody has mounted another file system on is cairn.ErrInUse.
+// openTree opens a directory of the pool. It returns cairn.ErrInUse if another file system is
+// mounted there.
 func (o *op) openTree(path string) (*tree.Dir, error) {
 	top, err := tree.Open(unix.AT_FDCWD, path)
 	if err == nil && top.ID().Device != o.device {
@@ -22,15 +23,15 @@ func (o *op) openTree(path string) (*tree.Dir, error) {
 	return top, err
 }
 
-// copyTree copies the directory src to dst, which does not exist, as tree.Copier does. All of it belongs to project p. Nothing in it is
-// durable before the next syncAll.
+// copyTree copies the directory src to the new directory dst with tree.Copier, and assigns the copy
+// to project p. The copy is not durable until the next syncAll.
 func (o *op) copyTree(src, dst string, p project) error {
 	from, err := o.openTree(src)
 	if err != nil {
 		return err
 	}
 	defer from.Release()
-	if err := o.do("copy directory", func() error { return makeDir(dst, 0o700, p) }); err != nil {
+	if err := o.runStep("copy directory", func() error { return mkdirInProject(dst, 0o700, p) }); err != nil {
 		return err
 	}
 	to, err := o.openTree(dst)
@@ -38,7 +39,7 @@ func (o *op) copyTree(src, dst string, p project) error {
 		return err
 	}
 	defer to.Release()
-	c := tree.Copier{Do: o.do, Reflink: o.reflink}
+	c := tree.Copier{Do: o.runStep, Reflink: o.reflink}
 	if p != 0 {
 		c.Made = func(dir *tree.Dir) error { return setProject(dir.FD(), ".", p) }
 	}
@@ -48,7 +49,7 @@ func (o *op) copyTree(src, dst string, p project) error {
 	return nil
 }
 
-// removeTree removes whatever is at path, or nothing, as tree.Remove does.
+// removeTree removes path with tree.Remove. A missing path is not an error.
 func (o *op) removeTree(path string) error {
 	var st unix.Stat_t
 	if err := unix.Lstat(path, &st); errors.Is(err, unix.ENOENT) {
@@ -59,27 +60,28 @@ func (o *op) removeTree(path string) error {
 	if tree.IsDir(&st) && st.Dev != o.device {
 		return fmt.Errorf("%s: another file system is mounted there: %w", path, cairn.ErrInUse)
 	}
-	return tree.Remove(o.ctx, unix.AT_FDCWD, path, o.do)
+	return tree.Remove(o.ctx, unix.AT_FDCWD, path, o.runStep)
 }
 
-// removeBelow empties a directory.
-func (o *op) removeBelow(path string) error {
+// removeContents removes everything inside a directory.
+func (o *op) removeContents(path string) error {
 	top, err := o.openTree(path)
 	if err != nil {
 		return err
 	}
 	defer top.Release()
-	return tree.Empty(o.ctx, top, o.do)
+	return tree.Empty(o.ctx, top, o.runStep)
 }
 
-// usage adds up the bytes that the files of a tree appear to have, each file once.
-func (o *op) usage(path string) (int64, error) {
+// apparentSize returns the sum of the apparent sizes of a tree's files, counting hard-linked files
+// once.
+func (o *op) apparentSize(path string) (int64, error) {
 	size, err := tree.SizeOf(o.ctx, unix.AT_FDCWD, path)
 	return size.Used, err
 }
 
-// makeDir makes a directory of a project.
-func makeDir(path string, mode fs.FileMode, p project) error {
+// mkdirInProject creates a directory and assigns it to project p.
+func mkdirInProject(path string, mode fs.FileMode, p project) error {
 	if err := os.Mkdir(path, mode); err != nil || p == 0 {
 		return err
 	}

@@ -9,29 +9,32 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-func TestCrashSweepOfVolumes(t *testing.T) { drivertest.CrashSweep(t, harness(memory(t)).OfVolumes()) }
-
-func TestConformanceOfVolumes(t *testing.T) {
-	drivertest.Conformance(t, harness(t.TempDir()).OfVolumes())
+func TestCrashSweepOfVolumes(t *testing.T) {
+	drivertest.CrashSweep(t, newHarness(inMemoryDir(t)).OfVolumes())
 }
 
-// A disk that has lost its end, or is gone, is never taken for a volume that may be made or extended.
-func TestLostDiskIsNotHalfMade(t *testing.T) {
+func TestConformanceOfVolumes(t *testing.T) {
+	drivertest.Conformance(t, newHarness(t.TempDir()).OfVolumes())
+}
+
+// A volume whose disk image is truncated or missing must be reported as corrupt, and never be
+// re-created or extended.
+func TestLostDiskImageIsCorrupt(t *testing.T) {
 	for name, lose := range map[string]func(disk string) error{
-		"cut off": func(disk string) error { return os.Truncate(disk, gib/2) },
-		"gone":    os.Remove,
+		"truncated": func(disk string) error { return os.Truncate(disk, gib/2) },
+		"gone":      os.Remove,
 	} {
 		t.Run(name, func(t *testing.T) {
-			p, _ := open(t, nil)
+			p, _ := openTestPool(t, nil)
 			spec := drivers.CreateSpec{ID: "r1", Epoch: 1, Size: gib, Format: cairn.FormatBlock}
 			object, err := p.Create(t.Context(), spec)
 			must(t, err)
 			must(t, lose(object.Root))
 			_, err = p.Stat(t.Context(), "r1")
-			is(t, "Stat", err, cairn.ErrCorrupt)
+			checkErrorIs(t, "Stat", err, cairn.ErrCorrupt)
 			_, err = p.Create(t.Context(), spec)
-			is(t, "Create", err, cairn.ErrCorrupt)
-			is(t, "Resize", p.Resize(t.Context(), "r1", 1, 2*gib), cairn.ErrCorrupt)
+			checkErrorIs(t, "Create", err, cairn.ErrCorrupt)
+			checkErrorIs(t, "Resize", p.Resize(t.Context(), "r1", 1, 2*gib), cairn.ErrCorrupt)
 			must(t, p.Delete(t.Context(), "r1", 1))
 		})
 	}

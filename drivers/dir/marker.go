@@ -1,0 +1,74 @@
+package dir
+
+import (
+	"path/filepath"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/archive"
+	"github.com/cairn-storage/cairn/drivers/pooldir"
+)
+
+// state names the operation in progress on a replica in its final location. In stateReady the data
+// directory must exist. In the other states, its presence shows whether the operation has
+// committed.
+type state string
+
+const (
+	stateReady     state = "ready"
+	stateAdopting  state = "adopting"
+	stateReleasing state = "releasing"
+)
+
+// marker is the content of a replica's marker file: the metadata that the directory tree does not
+// show.
+type marker struct {
+	Format   int              `json:"format"`
+	ID       cairn.ReplicaID  `json:"id"`
+	Epoch    uint64           `json:"epoch"`
+	Size     int64            `json:"size"`
+	State    state            `json:"state"`
+	Source   cairn.SnapshotID `json:"source,omitempty"`
+	Reverted cairn.SnapshotID `json:"reverted,omitempty"`
+	// Order lists the snapshots from the oldest to the newest. It may include snapshots that do not
+	// exist.
+	Order []cairn.SnapshotID `json:"order,omitempty"`
+	// Project is the replica's quota project, or 0 if the pool has never had project quotas.
+	Project project `json:"project,omitempty"`
+	// Volume means that the data is a disk image of at least Size bytes; see package image.
+	Volume bool `json:"volume,omitempty"`
+	// LeftOut describes the files that the latest stream omitted. Unmade describes those that it
+	// contained but this process was not permitted to create.
+	LeftOut string `json:"left_out,omitempty"`
+	Unmade  string `json:"unmade,omitempty"`
+	Label   string `json:"label,omitempty"`
+	// Adopted is the directory's name before it was adopted. Released is the name that a release
+	// gives it.
+	Adopted  string `json:"adopted,omitempty"`
+	Released string `json:"released,omitempty"`
+}
+
+// describeMissing returns a readable description of the sender's files that this replica lacks.
+func (m *marker) describeMissing() string {
+	return archive.Missing{LeftOut: m.LeftOut, Unmade: m.Unmade}.String()
+}
+
+// checkPoolMarker checks that the directory's marker file identifies this pool.
+func (p *Pool) checkPoolMarker() error { return pooldir.Check(p.path, p.poolID) }
+
+func (o *op) writePoolMarker() error {
+	return replaceMarkerFile(o, "pool mark", filepath.Join(o.path, pooldir.PoolFile), pooldir.PoolMark{Format: pooldir.Format, Pool: o.poolID})
+}
+
+func (o *op) writeMarker(dir string, m marker) error {
+	m.Format = pooldir.Format
+	return replaceMarkerFile(o, "mark", filepath.Join(dir, pooldir.ReplicaFile), m)
+}
+
+func replaceMarkerFile[M any](o *op, what, file string, m M) error {
+	// Replacing a marker file frees as much space as it takes, so it may use the reserve.
+	err := o.runStep("write "+what, func() error { return o.reserve.retryIfFull(func() error { return pooldir.Write(file, m) }) })
+	if err != nil {
+		return err
+	}
+	return o.runStep("replace "+what, func() error { return pooldir.Replace(file) })
+}
