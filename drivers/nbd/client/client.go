@@ -1,5 +1,5 @@
-// Package client opens volumes over NBD with TLS, and reads and writes them with one request at a time. Conn is for those who do more. It does
-// not know where volumes are.
+// Package client opens volumes over NBD with TLS, and reads and writes them one request at a time.
+// Callers that need concurrent requests use Client.Conn. The package does not locate volumes.
 package client
 
 import (
@@ -19,14 +19,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What the protocol calls these (github.com/NetworkBlockDevice/nbd, doc/proto.md).
+// Constants from the NBD specification (github.com/NetworkBlockDevice/nbd, doc/proto.md).
 const (
-	magicServer   = 0x4e42444d41474943
-	magicOption   = 0x49484156454F5054
-	magicReply    = 0x3e889045565a9
-	magicRequest  = 0x25609513
-	magicSimple   = 0x67446698
-	flagsOfClient = 3 // fixed newstyle, no zeroes
+	magicServer  = 0x4e42444d41474943
+	magicOption  = 0x49484156454F5054
+	magicReply   = 0x3e889045565a9
+	magicRequest = 0x25609513
+	magicSimple  = 0x67446698
+	clientFlags  = 3 // fixed newstyle, no zeroes
 
 	optStartTLS        = 5
 	optGo              = 7
@@ -49,10 +49,11 @@ const (
 	stateForwarded = 1 << 1
 )
 
-// State is what a Cairn server reports about an open volume. It is zero for other servers and for
+// State holds Cairn's extra information about an open volume. It is zero for other servers and for
 // older releases.
 type State struct {
-	// Verifier changes whenever the server may have lost writes that it acknowledged but did not flush.
+	// Verifier changes whenever the server may have lost writes that it acknowledged but did not
+	// flush.
 	Verifier string
 	// IsShared is set if several hosts may write to the volume.
 	IsShared bool
@@ -60,10 +61,10 @@ type State struct {
 	IsForwarded bool
 }
 
-// Client has a volume open.
+// Client is a connection to an open volume.
 type Client struct {
 	Size     int64
-	Flags    uint16 // what the server can do, as it says it
+	Flags    uint16 // transmission flags that the server announced
 	State    State
 	MinBlock uint32 // the minimum block size that the server has announced, or 0
 	conn     net.Conn
@@ -86,7 +87,8 @@ type Forwarded struct {
 	HasAllocation bool // the client selected base:allocation
 }
 
-// Dial opens the volume of a URL such as nbds://host:port/name. timeout bounds this, and each request.
+// Dial opens the volume at a URL such as nbds://host:port/name. timeout bounds the handshake and
+// each request.
 func Dial(ctx context.Context, address string, ca *x509.CertPool, timeout time.Duration) (*Client, error) {
 	u, err := url.Parse(address)
 	if err != nil || u.Scheme != "nbds" {
@@ -104,14 +106,14 @@ func DialFor(ctx context.Context, origin Forwarded, hostPort, name string, secur
 
 func dial(ctx context.Context, hostPort, name string, secure *tls.Config, timeout time.Duration, origin *Forwarded) (*Client, error) {
 	// A forwarded client may be unable to reconnect, so it waits for a busy server.
-	return connect(ctx, hostPort, timeout, origin == nil, func(c *Client) error { return c.open(ctx, name, secure, origin) })
+	return connect(ctx, hostPort, timeout, origin == nil, func(c *Client) error { return c.selectExport(ctx, name, secure, origin) })
 }
 
-func connect(ctx context.Context, hostPort string, timeout time.Duration, isImpatient bool, handshake func(*Client) error) (*Client, error) {
-	// A server whose machine has lost its power says nothing: it is given up after some 20 seconds of that.
+func connect(ctx context.Context, hostPort string, timeout time.Duration, useUserTimeout bool, handshake func(*Client) error) (*Client, error) {
+	// A server that has lost power sends nothing. Keepalives detect that after about 20 seconds.
 	dialer := net.Dialer{Timeout: timeout, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 5 * time.Second, Count: 3}}
-	if isImpatient {
-		dialer.Control = impatient
+	if useUserTimeout {
+		dialer.Control = setUserTimeout
 	}
 	conn, err := dialer.DialContext(ctx, "tcp", hostPort)
 	if err != nil {
@@ -129,11 +131,12 @@ func connect(ctx context.Context, hostPort string, timeout time.Duration, isImpa
 	return c, nil
 }
 
-// impatient gives up a connection when what was sent is not acknowledged.
-func impatient(_, _ string, raw syscall.RawConn) (err error) {
-	const patience = 20 * time.Second
+// setUserTimeout makes the kernel close the connection when sent data stays unacknowledged for 20
+// seconds.
+func setUserTimeout(_, _ string, raw syscall.RawConn) (err error) {
+	const userTimeout = 20 * time.Second
 	failed := raw.Control(func(fd uintptr) {
-		err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(patience.Milliseconds()))
+		err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(userTimeout.Milliseconds()))
 	})
 	return errors.Join(failed, err)
 }
@@ -149,38 +152,38 @@ func (c *Client) startTLS(ctx context.Context, secure *tls.Config) error {
 	if binary.BigEndian.Uint64(hello[:]) != magicServer || binary.BigEndian.Uint64(hello[8:]) != magicOption {
 		return errors.New("is not an NBD server")
 	}
-	if _, err := c.conn.Write(binary.BigEndian.AppendUint32(nil, flagsOfClient)); err != nil {
+	if _, err := c.conn.Write(binary.BigEndian.AppendUint32(nil, clientFlags)); err != nil {
 		return err
 	}
 	if _, err := c.negotiate(optStartTLS, nil); err != nil {
 		return err
 	}
-	within := tls.Client(c.conn, secure)
-	if err := within.HandshakeContext(ctx); err != nil {
+	tlsConn := tls.Client(c.conn, secure)
+	if err := tlsConn.HandshakeContext(ctx); err != nil {
 		return err
 	}
-	c.conn = within
+	c.conn = tlsConn
 	return nil
 }
 
-func (c *Client) open(ctx context.Context, name string, secure *tls.Config, origin *Forwarded) error {
+func (c *Client) selectExport(ctx context.Context, name string, secure *tls.Config, origin *Forwarded) error {
 	if err := c.startTLS(ctx, secure); err != nil {
 		return err
 	}
 	if origin != nil {
-		if err := c.announce(name, *origin); err != nil {
+		if err := c.announceForwarding(name, *origin); err != nil {
 			return err
 		}
 	}
-	wish := binary.BigEndian.AppendUint16(appendString(nil, name), 2)
-	wish = binary.BigEndian.AppendUint16(wish, infoBlockSize)
-	infos, err := c.negotiate(optGo, binary.BigEndian.AppendUint16(wish, infoState))
+	goRequest := binary.BigEndian.AppendUint16(appendString(nil, name), 2)
+	goRequest = binary.BigEndian.AppendUint16(goRequest, infoBlockSize)
+	infos, err := c.negotiate(optGo, binary.BigEndian.AppendUint16(goRequest, infoState))
 	if err != nil {
 		return err
 	}
 	export := infos[infoExport]
 	if len(export) < 10 {
-		return errors.New("the server does not say how large it is")
+		return errors.New("the server did not report the volume's size")
 	}
 	c.Size, c.Flags = int64(binary.BigEndian.Uint64(export)), binary.BigEndian.Uint16(export[8:])
 	if sizes := infos[infoBlockSize]; len(sizes) >= 4 {
@@ -192,14 +195,16 @@ func (c *Client) open(ctx context.Context, name string, secure *tls.Config, orig
 	return c.conn.SetDeadline(time.Time{})
 }
 
-// announce marks the connection as forwarded, and repeats what the original client negotiated.
-func (c *Client) announce(name string, origin Forwarded) error {
+// announceForwarding marks the connection as forwarded, and repeats the options that the original
+// client negotiated.
+func (c *Client) announceForwarding(name string, origin Forwarded) error {
 	plain := []byte{0}
 	if origin.IsPlain {
 		plain[0] = 1
 	}
 	_, err := c.negotiate(optForwarded, plain)
-	// An older server never forwards, but it cannot decide about a client without TLS.
+	// An older server never forwards, so it need not know the option. However, it cannot apply its
+	// TLS policy to a forwarded plaintext client.
 	var rejected *RejectedError
 	if errors.As(err, &rejected) && rejected.Reply == repErrUnsup && !origin.IsPlain {
 		err = nil
@@ -217,7 +222,8 @@ func appendString(b []byte, s string) []byte {
 	return append(binary.BigEndian.AppendUint32(b, uint32(len(s))), s...)
 }
 
-// negotiate sends an option, and returns the information in the replies, by its type.
+// negotiate sends an option and returns the data of the NBD_REP_INFO replies, keyed by information
+// type.
 func (c *Client) negotiate(option uint32, data []byte) (map[uint16][]byte, error) {
 	infos := make(map[uint16][]byte)
 	b := binary.BigEndian.AppendUint64(nil, magicOption)
@@ -233,7 +239,7 @@ func (c *Client) negotiate(option uint32, data []byte) (map[uint16][]byte, error
 		}
 		kind, length := binary.BigEndian.Uint32(header[12:]), binary.BigEndian.Uint32(header[16:])
 		if binary.BigEndian.Uint64(header[:]) != magicReply || length > 4096 {
-			return nil, errors.New("no answer to an option")
+			return nil, errors.New("malformed reply to an option")
 		}
 		text := make([]byte, length)
 		if _, err := io.ReadFull(c.conn, text); err != nil {
@@ -253,27 +259,29 @@ func (c *Client) negotiate(option uint32, data []byte) (map[uint16][]byte, error
 	}
 }
 
-// Conn is the connection, without a deadline, for whoever speaks the protocol by himself from now on.
+// Conn returns the connection, without a deadline, for callers that implement the transmission
+// phase themselves.
 func (c *Client) Conn() net.Conn { return c.conn }
 
-// Read fills p with what is at the offset.
+// Read reads len(p) bytes at offset.
 func (c *Client) Read(p []byte, offset int64) error {
-	return c.request(Request{Command: Read, Offset: uint64(offset), Length: uint32(len(p))}, p)
+	return c.roundTrip(Request{Command: Read, Offset: uint64(offset), Length: uint32(len(p))}, p)
 }
 
-// Write returns when p is on the disk of the server.
+// Write writes p at offset and returns once the data is durable on the server.
 func (c *Client) Write(p []byte, offset int64) error {
-	return c.request(Request{Command: Write, Flags: FlagFUA, Offset: uint64(offset), Length: uint32(len(p))}, p)
+	return c.roundTrip(Request{Command: Write, Flags: FlagFUA, Offset: uint64(offset), Length: uint32(len(p))}, p)
 }
 
 // Flush returns when every write that the server has acknowledged, on any connection, is durable.
-func (c *Client) Flush() error { return c.request(Request{Command: Flush}, nil) }
+func (c *Client) Flush() error { return c.roundTrip(Request{Command: Flush}, nil) }
 
 // SetTimeout changes the time limit of each later request.
 func (c *Client) SetTimeout(timeout time.Duration) { c.timeout = timeout }
 
-// request does one command. After an error nobody knows what the server has done, and the client can only be closed.
-func (c *Client) request(q Request, p []byte) error {
+// roundTrip sends one request and waits for its reply. After an error the request's outcome is
+// unknown, and the client must be closed.
+func (c *Client) roundTrip(q Request, p []byte) error {
 	if err := c.conn.SetDeadline(time.Now().Add(c.timeout)); err != nil {
 		return err
 	}
@@ -287,16 +295,16 @@ func (c *Client) request(q Request, p []byte) error {
 			return err
 		}
 	}
-	var answer [ReplySize]byte
-	if _, err := io.ReadFull(c.conn, answer[:]); err != nil {
+	var header [ReplySize]byte
+	if _, err := io.ReadFull(c.conn, header[:]); err != nil {
 		return err
 	}
-	reply, err := ParseReply(answer[:])
+	reply, err := ParseReply(header[:])
 	switch {
 	case err != nil:
 		return err
 	case reply.Cookie != c.cookie:
-		return errors.New("an answer to another question")
+		return errors.New("reply has an unexpected cookie")
 	case reply.Error != 0:
 		return fmt.Errorf("error %d of the server: %w", reply.Error, syscall.Errno(reply.Error))
 	case q.Command != Read:
@@ -306,7 +314,7 @@ func (c *Client) request(q Request, p []byte) error {
 	return err
 }
 
-// Close ends the connection.
+// Close sends a disconnect request and closes the connection.
 func (c *Client) Close() error {
 	_, err := c.conn.Write(Request{Command: Disconnect}.Append(nil))
 	return errors.Join(err, c.conn.Close())

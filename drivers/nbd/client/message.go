@@ -7,7 +7,7 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Sizes of messages, without the data that follows them.
+// Header sizes in bytes, without payloads.
 const (
 	RequestSize = 28
 	ReplySize   = 16
@@ -26,15 +26,15 @@ const (
 // FlagFUA makes a change durable before it is acknowledged.
 const FlagFUA uint16 = 1
 
-// Request is one command, without what it writes.
+// Request is an NBD request header, without the payload of a write.
 type Request struct {
 	Flags, Command uint16
-	Cookie         uint64 // comes back with the reply
+	Cookie         uint64 // request ID, echoed in the reply
 	Offset         uint64
 	Length         uint32
 }
 
-// Append appends the request as it is sent.
+// Append appends the request's wire encoding to b.
 func (q Request) Append(b []byte) []byte {
 	b = binary.BigEndian.AppendUint32(b, magicRequest)
 	b = binary.BigEndian.AppendUint16(b, q.Flags)
@@ -44,10 +44,10 @@ func (q Request) Append(b []byte) []byte {
 	return binary.BigEndian.AppendUint32(b, q.Length)
 }
 
-// ParseRequest reads RequestSize bytes.
+// ParseRequest decodes a request from the first RequestSize bytes of b.
 func ParseRequest(b []byte) (Request, error) {
 	if binary.BigEndian.Uint32(b) != magicRequest {
-		return Request{}, fmt.Errorf("no request: %w", cairn.ErrInvalid)
+		return Request{}, fmt.Errorf("invalid request magic: %w", cairn.ErrInvalid)
 	}
 	return Request{
 		Flags: binary.BigEndian.Uint16(b[4:]), Command: binary.BigEndian.Uint16(b[6:]),
@@ -55,23 +55,23 @@ func ParseRequest(b []byte) (Request, error) {
 	}, nil
 }
 
-// Reply is the answer to one command. What was read follows it, unless it has an error.
+// Reply is the header of an NBD simple reply. The data of a successful read follows it.
 type Reply struct {
 	Error  uint32 // 0 is success
 	Cookie uint64
 }
 
-// Append appends the reply as it is sent.
+// Append appends the reply's wire encoding to b.
 func (p Reply) Append(b []byte) []byte {
 	b = binary.BigEndian.AppendUint32(b, magicSimple)
 	b = binary.BigEndian.AppendUint32(b, p.Error)
 	return binary.BigEndian.AppendUint64(b, p.Cookie)
 }
 
-// ParseReply reads ReplySize bytes.
+// ParseReply decodes a reply from the first ReplySize bytes of b.
 func ParseReply(b []byte) (Reply, error) {
 	if binary.BigEndian.Uint32(b) != magicSimple {
-		return Reply{}, fmt.Errorf("no reply: %w", cairn.ErrInvalid)
+		return Reply{}, fmt.Errorf("invalid reply magic: %w", cairn.ErrInvalid)
 	}
 	return Reply{Error: binary.BigEndian.Uint32(b[4:]), Cookie: binary.BigEndian.Uint64(b[8:])}, nil
 }

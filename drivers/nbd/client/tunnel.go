@@ -21,7 +21,7 @@ type Tunnel struct {
 	running  sync.WaitGroup
 
 	mu  sync.Mutex
-	err error // of the last failed handshake with the server
+	err error // error of the last failed handshake with the server
 }
 
 // OpenTunnel listens on a loopback port and forwards each connection to hostPort over TLS. timeout
@@ -78,8 +78,8 @@ func (t *Tunnel) forward(ctx context.Context, local net.Conn, hostPort string, s
 		return
 	}
 	context.AfterFunc(ctx, func() { _ = server.conn.Close() })
-	if greet(local, timeout) != nil {
-		return // the local program reports the closed connection
+	if replayGreeting(local, timeout) != nil {
+		return // The local program reports the closed connection.
 	}
 	t.running.Go(func() {
 		defer cancel()
@@ -88,13 +88,14 @@ func (t *Tunnel) forward(ctx context.Context, local net.Conn, hostPort string, s
 	_, _ = io.Copy(local, server.conn)
 }
 
-// greet repeats the start of the handshake, which the tunnel has completed with the server.
-func greet(local net.Conn, timeout time.Duration) error {
+// replayGreeting performs the start of the handshake with the local program. The tunnel has already
+// completed that part with the server.
+func replayGreeting(local net.Conn, timeout time.Duration) error {
 	if err := local.SetDeadline(time.Now().Add(timeout)); err != nil {
 		return err
 	}
 	hello := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, magicServer), magicOption)
-	if _, err := local.Write(binary.BigEndian.AppendUint16(hello, flagsOfClient)); err != nil {
+	if _, err := local.Write(binary.BigEndian.AppendUint16(hello, clientFlags)); err != nil {
 		return err
 	}
 	if _, err := io.ReadFull(local, make([]byte, 4)); err != nil {
