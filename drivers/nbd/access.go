@@ -8,7 +8,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// level is what a client may do; a higher one includes the lower.
+// level is a client's access level. A higher level includes the lower ones.
 type level int
 
 const (
@@ -17,7 +17,8 @@ const (
 	levelWrite
 )
 
-// credential is what a client shows: the name that it asks for, "<volume>/<secret>", and the name in its certificate, if it has one.
+// credential identifies a client. It consists of the requested export name, "<volume>/<secret>",
+// and the common name of the client's certificate, if any.
 type credential struct {
 	volume      string
 	secret      string
@@ -29,8 +30,8 @@ func newCredential(name, certificate string) credential {
 	return credential{volume, secret, certificate}
 }
 
-// terms are how a volume is served at one time: immutable, replaced as a whole.
-type terms struct {
+// settings are a volume's current export spec and size. They are immutable and replaced atomically.
+type settings struct {
 	spec drivers.ExportSpec
 	size int64
 }
@@ -38,9 +39,9 @@ type terms struct {
 func checkSpec(spec drivers.ExportSpec) error {
 	switch {
 	case spec.ID.Replica == "" || spec.Share == "" && spec.ID.Snapshot == "":
-		return fmt.Errorf("spec names no replica or no volume: %w", cairn.ErrInvalid)
+		return fmt.Errorf("export spec has no replica or volume ID: %w", cairn.ErrInvalid)
 	case spec.Standby:
-		return fmt.Errorf("a volume of a replica that is not active would change under its readers: %w", cairn.ErrNotSupported)
+		return fmt.Errorf("cannot export a standby replica, because its data would change under its readers: %w", cairn.ErrNotSupported)
 	case spec.Size < 0:
 		return fmt.Errorf("size %d: %w", spec.Size, cairn.ErrInvalid)
 	}
@@ -58,41 +59,41 @@ func checkSpec(spec drivers.ExportSpec) error {
 	return nil
 }
 
-// readOnly reports whether nobody may write, whatever the rules say.
-func readOnly(spec drivers.ExportSpec) bool { return spec.ReadOnly || spec.ID.Snapshot != "" }
+// isReadOnly reports whether the export is read-only regardless of the access rules.
+func isReadOnly(spec drivers.ExportSpec) bool { return spec.ReadOnly || spec.ID.Snapshot != "" }
 
-// nameOf is the volume's name for clients, without their secret.
-func nameOf(spec drivers.ExportSpec) string {
+// exportName returns the volume's NBD export name without a secret.
+func exportName(spec drivers.ExportSpec) string {
 	if spec.ID.Snapshot != "" {
 		return string(spec.ID.Snapshot)
 	}
 	return string(spec.Share)
 }
 
-// excludes reports whether a connection relies on something that these terms no longer grant: its
-// level of access, or being the volume's only writer.
-func (t *terms) excludes(c *connection) bool {
-	return t.levelOf(c.credential) < c.level || c.knowsState && t.spec.MultiAttach && !c.state.IsShared
+// mustDisconnect reports whether c relies on something that these settings do not grant: its access
+// level, or being the volume's only writer.
+func (t *settings) mustDisconnect(c *connection) bool {
+	return t.accessLevel(c.credential) < c.level || c.knowsState && t.spec.MultiAttach && !c.state.IsShared
 }
 
-// levelOf is the highest level of all rules that the credential fits.
-func (t *terms) levelOf(c credential) level {
-	have := levelNone
+// accessLevel returns the highest level of all rules that match the credential.
+func (t *settings) accessLevel(c credential) level {
+	granted := levelNone
 	for _, rule := range t.spec.Rules {
-		var fits bool
+		var matches bool
 		switch rule.Kind {
 		case cairn.AccessHost, cairn.AccessUser:
-			fits = rule.Secret.Matches(c.secret)
+			matches = rule.Secret.Matches(c.secret)
 		case cairn.AccessCert:
-			fits = c.certificate != "" && rule.Who == c.certificate
+			matches = c.certificate != "" && rule.Who == c.certificate
 		}
 		switch {
-		case !fits || rule.State.Denied():
-		case rule.Level == cairn.AccessRW && !readOnly(t.spec):
-			have = max(have, levelWrite)
+		case !matches || rule.State.Denied():
+		case rule.Level == cairn.AccessRW && !isReadOnly(t.spec):
+			granted = max(granted, levelWrite)
 		default:
-			have = max(have, levelRead)
+			granted = max(granted, levelRead)
 		}
 	}
-	return have
+	return granted
 }

@@ -16,20 +16,22 @@ import (
 	"time"
 )
 
-// trusting is for fio, which lets no URI name a file with certificates.
-const trusting = "tls-verify-peer=false"
+// skipVerify disables certificate verification for fio, which does not accept certificate paths in
+// a URI.
+const skipVerify = "tls-verify-peer=false"
 
-// rounds of each comparison, of which the median counts.
+// rounds is the number of runs of each comparison. The median is reported.
 const rounds = 9
 
-// BenchmarkFio compares this server with qemu-nbd and nbdkit, turn and turn about on one file in the page cache. What counts is the ratio of
-// requests per second: at least 0.9 of each is promised. The file has no holes: for those qemu-nbd sends no data.
+// BenchmarkFio compares this server with qemu-nbd and nbdkit in interleaved runs on one file in the
+// page cache. The target is at least 0.9 times the IOPS of each. The file has no holes, because
+// qemu-nbd sends no data for holes.
 func BenchmarkFio(b *testing.B) {
-	for _, by := range []way{overTCP, overTLS} {
-		s := serveClients(b, by, "fio", "qemu-nbd", "nbdkit")
+	for _, by := range []transport{overTCP, overTLS} {
+		s := newTestServer(b, by, "fio", "qemu-nbd", "nbdkit")
 		s.must(os.WriteFile(s.spec.Root, bytes.Repeat([]byte("full"), volumeSize/4), 0o600))
-		ours := strings.Replace(s.uri, "tls-certificates="+s.certificates, trusting, 1)
-		others := []rival{s.rival("qemu-nbd", by), s.rival("nbdkit", by)}
+		ours := strings.Replace(s.uri, "tls-certificates="+s.certificates, skipVerify, 1)
+		others := []baselineServer{s.startBaselineServer("qemu-nbd", by), s.startBaselineServer("nbdkit", by)}
 		for _, job := range []struct {
 			name  string
 			bs    string
@@ -38,11 +40,11 @@ func BenchmarkFio(b *testing.B) {
 			{"randread", "4k", 1}, {"randread", "4k", 32}, {"randwrite", "4k", 1}, {"randwrite", "4k", 32}, {"read", "1m", 4}, {"write", "1m", 4},
 		} {
 			b.Run(fmt.Sprintf("%s/%s-%s-depth-%d", by, job.name, job.bs, job.depth), func(b *testing.B) {
-				servers := append([]rival{{"", ours}}, others...)
+				servers := append([]baselineServer{{"", ours}}, others...)
 				results := make([][]float64, len(servers))
 				for range rounds {
 					for _, i := range rand.Perm(len(servers)) {
-						results[i] = append(results[i], s.fio(servers[i].uri, job.name, job.bs, job.depth))
+						results[i] = append(results[i], s.measureIOPS(servers[i].uri, job.name, job.bs, job.depth))
 					}
 				}
 				b.ReportMetric(0, "ns/op")
@@ -64,10 +66,10 @@ func median(values []float64) float64 {
 	return values[len(values)/2]
 }
 
-// rival is another server of the same file.
-type rival struct{ name, uri string }
+// baselineServer is another NBD server that exports the same file.
+type baselineServer struct{ name, uri string }
 
-func (s *served) rival(name string, by way) rival {
+func (s *testServer) startBaselineServer(name string, by transport) baselineServer {
 	s.Helper()
 	port := strconv.Itoa(freePort(s.TB))
 	args := map[string][]string{
@@ -76,7 +78,7 @@ func (s *served) rival(name string, by way) rival {
 	}[name]
 	uri := "nbd://127.0.0.1:" + port
 	if by == overTLS {
-		uri = "nbds://127.0.0.1:" + port + "?" + trusting
+		uri = "nbds://127.0.0.1:" + port + "?" + skipVerify
 		args = append(args, map[string][]string{
 			"qemu-nbd": {"--object", "tls-creds-x509,id=tls,endpoint=server,verify-peer=no,dir=" + s.certificates, "--tls-creds", "tls"},
 			"nbdkit":   {"--tls=require", "--tls-certificates=" + s.certificates},
@@ -92,7 +94,7 @@ func (s *served) rival(name string, by way) rival {
 	for {
 		if conn, err := net.Dial("tcp", "127.0.0.1:"+port); err == nil {
 			_ = conn.Close()
-			return rival{name, uri}
+			return baselineServer{name, uri}
 		}
 		select {
 		case <-time.After(20 * time.Millisecond):
@@ -112,10 +114,10 @@ func freePort(t testing.TB) int {
 	return listener.Addr().(*net.TCPAddr).Port
 }
 
-// fio returns the requests per second of half a second.
-func (s *served) fio(uri, job, bs string, depth int) float64 {
+// measureIOPS runs fio for half a second and returns the requests per second.
+func (s *testServer) measureIOPS(uri, job, bs string, depth int) float64 {
 	s.Helper()
-	out := s.run("fio", "--output-format=json", "--name=job", "--ioengine=nbd", "--uri="+uri, "--rw="+job, "--bs="+bs, "--iodepth="+strconv.Itoa(depth),
+	out := s.mustRun("fio", "--output-format=json", "--name=job", "--ioengine=nbd", "--uri="+uri, "--rw="+job, "--bs="+bs, "--iodepth="+strconv.Itoa(depth),
 		"--size="+strconv.Itoa(volumeSize), "--time_based", "--runtime=500ms")
 	var result struct {
 		Jobs []map[string]json.RawMessage `json:"jobs"`

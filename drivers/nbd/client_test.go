@@ -25,36 +25,36 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
-// Real clients, with the name and the secret in the forms that their users write.
+// These tests run real NBD clients, and pass the export name and secret as users would.
 
-// volumeSize is that of the volume that real clients use.
+// volumeSize is the size of the volume in tests with real clients.
 const volumeSize = 24 << 20
 
-// served is a volume behind a socket: a Unix socket, or with TLS a port of this machine.
-type served struct {
+// testServer exports a volume on a Unix socket or a loopback TCP port.
+type testServer struct {
 	*fixture
 	uri          string
 	port         int
-	certificates string // a directory as libnbd and qemu read it
+	certificates string // certificate directory in the layout of libnbd and qemu
 }
 
-// way is how clients reach the server.
-type way string
+// transport selects how clients connect to the server.
+type transport string
 
 const (
-	overUnix way = "unix"
-	overTCP  way = "tcp"
-	overTLS  way = "tls"
+	overUnix transport = "unix"
+	overTCP  transport = "tcp"
+	overTLS  transport = "tls"
 )
 
-func serveClients(t testing.TB, by way, programs ...string) *served {
+func newTestServer(t testing.TB, by transport, programs ...string) *testServer {
 	t.Helper()
 	for _, program := range programs {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("needs %s: apt-get install qemu-utils libnbd-bin fio", program)
 		}
 	}
-	s := &served{certificates: t.TempDir()}
+	s := &testServer{certificates: t.TempDir()}
 	network, address := "tcp", "127.0.0.1:0"
 	if by == overUnix {
 		network, address = "unix", filepath.Join(s.certificates, "nbd.sock")
@@ -68,11 +68,11 @@ func serveClients(t testing.TB, by way, programs ...string) *served {
 			s.port, c.Port = at.Port, at.Port
 		}
 		if by == overTLS {
-			c.Plain, c.TLS = false, certify(t, s.certificates)
+			c.Plain, c.TLS = false, createTestCerts(t, s.certificates)
 		}
 	})
-	s.spec.Root, s.spec.Size = s.file("large", volumeSize), volumeSize
-	s.uri = s.export() + "/" + writer
+	s.spec.Root, s.spec.Size = s.createFile("large", volumeSize), volumeSize
+	s.uri = s.mustExport() + "/" + writer
 	switch by {
 	case overUnix:
 		s.uri = "nbd+unix:///" + testVolume + "/" + writer + "?socket=" + address
@@ -82,7 +82,7 @@ func serveClients(t testing.TB, by way, programs ...string) *served {
 	ended := make(chan error, 1)
 	go func() { ended <- s.e.Serve(s.ctx, listener) }()
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), patience)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), testTimeout)
 		defer cancel()
 		if err := s.e.Unexport(ctx, s.spec.ID); err != nil {
 			t.Error(err)
@@ -93,8 +93,9 @@ func serveClients(t testing.TB, by way, programs ...string) *served {
 	return s
 }
 
-// certify makes an authority, and with it a certificate for this machine and one for a client; their files are in dir.
-func certify(t testing.TB, dir string) *tls.Config {
+// createTestCerts creates a CA with a loopback server certificate and a client certificate. It
+// writes them to dir and returns the server's TLS configuration.
+func createTestCerts(t testing.TB, dir string) *tls.Config {
 	t.Helper()
 	authority, authorityKey := &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "test"}, NotAfter: time.Now().Add(time.Hour),
@@ -149,17 +150,17 @@ func newKey(t testing.TB) *ecdsa.PrivateKey {
 	return key
 }
 
-// run runs a client and returns what it says. It fails the test if the client does.
-func (s *served) run(name string, args ...string) string {
+// mustRun runs a client program and returns its output. It fails the test if the program fails.
+func (s *testServer) mustRun(name string, args ...string) string {
 	s.Helper()
-	out, err := s.try(name, args...)
+	out, err := s.runProgram(name, args...)
 	if err != nil {
 		s.Fatal(err)
 	}
 	return out
 }
 
-func (s *served) try(name string, args ...string) (string, error) {
+func (s *testServer) runProgram(name string, args ...string) (string, error) {
 	cmd := exec.CommandContext(s.ctx, name, args...)
 	cmd.Dir = s.TempDir()
 	out, err := cmd.CombinedOutput()
@@ -169,12 +170,12 @@ func (s *served) try(name string, args ...string) (string, error) {
 	return string(out), err
 }
 
-// image is a file with data and holes.
-func (s *served) image() (path string, content []byte) {
+// createSparseImage creates a file with random data and holes.
+func (s *testServer) createSparseImage() (path string, content []byte) {
 	s.Helper()
 	seed := testseed.Get(s)
 	random := mathrand.New(mathrand.NewPCG(seed, 0))
-	path, content = s.file("image", volumeSize), make([]byte, volumeSize)
+	path, content = s.createFile("image", volumeSize), make([]byte, volumeSize)
 	file, err := os.OpenFile(path, os.O_WRONLY, 0)
 	s.must(err)
 	defer file.Close()
@@ -189,44 +190,44 @@ func (s *served) image() (path string, content []byte) {
 	return path, content
 }
 
-func (s *served) holds(want []byte) {
+func (s *testServer) checkVolumeContent(want []byte) {
 	s.Helper()
 	if got, err := os.ReadFile(s.spec.Root); err != nil || !bytes.Equal(got, want) {
 		s.Errorf("the volume does not hold what the client has written (%v)", err)
 	}
 }
 
-func TestNbdinfo(t *testing.T) {
-	s := serveClients(t, overTLS, "nbdinfo")
+func TestNbdinfoHandshakeAndAccess(t *testing.T) {
+	s := newTestServer(t, overTLS, "nbdinfo")
 	for _, want := range []string{"with TLS", "using structured packets", "can_multi_conn: true", fmt.Sprint("export-size: ", volumeSize)} {
-		if out := s.run("nbdinfo", s.uri); !strings.Contains(out, want) {
+		if out := s.mustRun("nbdinfo", s.uri); !strings.Contains(out, want) {
 			t.Errorf("nbdinfo does not say %q:\n%s", want, out)
 		}
 	}
-	if out := s.run("nbdinfo", "--list", strings.Replace(s.uri, testVolume+"/"+writer, "", 1)); strings.Contains(out, "export=") {
-		t.Errorf("who has no secret is told of volumes:\n%s", out)
+	if out := s.mustRun("nbdinfo", "--list", strings.Replace(s.uri, testVolume+"/"+writer, "", 1)); strings.Contains(out, "export=") {
+		t.Errorf("volumes are listed to a client without a secret:\n%s", out)
 	}
 	plain := strings.Replace(s.uri, "nbds:", "nbd:", 1)
-	if out, err := s.try("nbdinfo", plain[:strings.Index(plain, "?")]); err == nil {
+	if out, err := s.runProgram("nbdinfo", plain[:strings.Index(plain, "?")]); err == nil {
 		t.Errorf("a client without TLS was let in:\n%s", out)
 	}
 
 	s.spec.Rules = []cairn.AccessRule{{Kind: cairn.AccessCert, Who: "machine", Level: cairn.AccessRO}}
-	s.export()
-	if out := s.run("nbdinfo", strings.Replace(s.uri, "/"+writer, "", 1)); !strings.Contains(out, "is_read_only: true") {
+	s.mustExport()
+	if out := s.mustRun("nbdinfo", strings.Replace(s.uri, "/"+writer, "", 1)); !strings.Contains(out, "is_read_only: true") {
 		t.Errorf("a client with a certificate is told\n%s", out)
 	}
 }
 
-func TestNbdcopy(t *testing.T) {
-	for _, by := range []way{overUnix, overTLS} {
+func TestNbdcopyRoundTrip(t *testing.T) {
+	for _, by := range []transport{overUnix, overTLS} {
 		t.Run(string(by), func(t *testing.T) {
-			s := serveClients(t, by, "nbdcopy")
-			image, content := s.image()
-			s.run("nbdcopy", "--connections=4", "--flush", image, s.uri)
-			s.holds(content)
+			s := newTestServer(t, by, "nbdcopy")
+			image, content := s.createSparseImage()
+			s.mustRun("nbdcopy", "--connections=4", "--flush", image, s.uri)
+			s.checkVolumeContent(content)
 			back := filepath.Join(t.TempDir(), "back")
-			s.run("nbdcopy", "--connections=4", s.uri, back)
+			s.mustRun("nbdcopy", "--connections=4", s.uri, back)
 			if got, err := os.ReadFile(back); err != nil || !bytes.Equal(got, content) {
 				t.Errorf("what was copied back is not what was copied there (%v)", err)
 			}
@@ -234,35 +235,36 @@ func TestNbdcopy(t *testing.T) {
 	}
 }
 
-func TestQemu(t *testing.T) {
-	s := serveClients(t, overTCP, "qemu-img", "qemu-io")
-	image, content := s.image()
-	s.run("qemu-img", "convert", "-n", "-f", "raw", "-O", "raw", "-W", "-m", "8", image, s.uri)
-	s.holds(content)
-	s.run("qemu-img", "compare", "-f", "raw", "-F", "raw", image, s.uri)
-	if got, want := s.run("qemu-img", "map", "--output=json", "-f", "raw", s.uri), s.run("qemu-img", "map", "--output=json", "-f", "raw", s.spec.Root); got != want {
+func TestQemuImgAndQemuIO(t *testing.T) {
+	s := newTestServer(t, overTCP, "qemu-img", "qemu-io")
+	image, content := s.createSparseImage()
+	s.mustRun("qemu-img", "convert", "-n", "-f", "raw", "-O", "raw", "-W", "-m", "8", image, s.uri)
+	s.checkVolumeContent(content)
+	s.mustRun("qemu-img", "compare", "-f", "raw", "-F", "raw", image, s.uri)
+	if got, want := s.mustRun("qemu-img", "map", "--output=json", "-f", "raw", s.uri), s.mustRun("qemu-img", "map", "--output=json", "-f", "raw", s.spec.Root); got != want {
 		t.Errorf("the map of the volume is\n%s, that of its file\n%s", got, want)
 	}
-	s.run("qemu-io", "-f", "raw", s.uri,
+	s.mustRun("qemu-io", "-f", "raw", s.uri,
 		"-c", "write -P 7 1M 1M", "-c", "write -f -P 8 1000 1000", "-c", "read -P 7 1M 1M", "-c", "read -P 8 1000 1000",
 		"-c", "write -z -u 1M 64k", "-c", "write -z 1100k 4k", "-c", "read -P 0 1M 64k", "-c", "read -P 0 1100k 4k", "-c", "discard 1500k 100k", "-c", "flush")
 }
 
-// TestQemuGoesOn: a client that connects again notices nothing when its volume changes its place, here its epoch.
-func TestQemuGoesOn(t *testing.T) {
-	s := serveClients(t, overTCP, "qemu-io")
+// TestQemuReconnectsAfterEpochChange checks that a reconnecting client sees no error when its
+// volume fails over, which the test simulates with a new epoch.
+func TestQemuReconnectsAfterEpochChange(t *testing.T) {
+	s := newTestServer(t, overTCP, "qemu-io")
 	cmd := exec.CommandContext(s.ctx, "qemu-io", "--image-opts",
 		fmt.Sprintf("driver=raw,file.driver=nbd,file.host=127.0.0.1,file.port=%d,file.export=%s/%s,file.reconnect-delay=15", s.port, testVolume, writer))
-	orders, err := cmd.StdinPipe()
+	stdin, err := cmd.StdinPipe()
 	s.must(err)
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
 	s.must(cmd.Start())
 	for i := range 3 {
-		_, err := fmt.Fprintf(orders, "write -P %d %d 512\n", 'a'+i, i*512)
+		_, err := fmt.Fprintf(stdin, "write -P %d %d 512\n", 'a'+i, i*512)
 		s.must(err)
 		want := strings.Repeat(string(rune('a'+i)), 512)
-		for s.stored(int64(i*512), 512) != want {
+		for s.readBackingFile(int64(i*512), 512) != want {
 			select {
 			case <-time.After(time.Millisecond):
 			case <-s.ctx.Done():
@@ -270,28 +272,28 @@ func TestQemuGoesOn(t *testing.T) {
 			}
 		}
 		s.spec.Epoch++
-		s.export()
+		s.mustExport()
 	}
-	s.must(orders.Close())
+	s.must(stdin.Close())
 	if err := cmd.Wait(); err != nil || strings.Contains(out.String(), "failed") {
 		t.Errorf("qemu-io: %v:\n%s", err, out.String())
 	}
 }
 
 func TestQemuWithTLS(t *testing.T) {
-	s := serveClients(t, overTLS, "qemu-img")
-	image, content := s.image()
-	s.run("qemu-img", "convert", "-n", "-f", "raw", "--object", "tls-creds-x509,id=tls,endpoint=client,dir="+s.certificates, "--target-image-opts", image,
+	s := newTestServer(t, overTLS, "qemu-img")
+	image, content := s.createSparseImage()
+	s.mustRun("qemu-img", "convert", "-n", "-f", "raw", "--object", "tls-creds-x509,id=tls,endpoint=client,dir="+s.certificates, "--target-image-opts", image,
 		fmt.Sprintf("driver=raw,file.driver=nbd,file.host=127.0.0.1,file.port=%d,file.export=%s/%s,file.tls-creds=tls", s.port, testVolume, writer))
-	s.holds(content)
+	s.checkVolumeContent(content)
 }
 
-func TestFio(t *testing.T) {
-	s := serveClients(t, overUnix, "fio")
-	if out := s.run("fio", "--enghelp"); !strings.Contains(out, "nbd") {
+func TestFioVerifiesWrittenData(t *testing.T) {
+	s := newTestServer(t, overUnix, "fio")
+	if out := s.mustRun("fio", "--enghelp"); !strings.Contains(out, "nbd") {
 		t.Skip("needs a fio with the nbd engine: apt-get install fio")
 	}
-	s.run("fio", "--ioengine=nbd", "--uri="+s.uri, "--verify_state_save=0", "--verify=crc32c", "--verify_fatal=1", "--iodepth=32", "--size=8M", "--fsync=100",
+	s.mustRun("fio", "--ioengine=nbd", "--uri="+s.uri, "--verify_state_save=0", "--verify=crc32c", "--verify_fatal=1", "--iodepth=32", "--size=8M", "--fsync=100",
 		"--name=small", "--rw=randwrite", "--bs=4k", "--name=mixed", "--offset=8M", "--rw=randrw", "--bsrange=512-256k", "--bs_unaligned=1",
 		"--name=long", "--offset=16M", "--rw=write", "--bs=1M")
 }

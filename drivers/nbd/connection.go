@@ -13,70 +13,74 @@ import (
 )
 
 const (
-	// inProgress bounds the requests of one connection that run side by side; so does what they carry, which is at most maxPayload.
-	inProgress = 128
-	// readAhead is how much of what a client has sent is taken at once.
+	// maxInFlight limits the concurrent requests of one connection. Their payloads total at most
+	// maxPayload bytes.
+	maxInFlight = 128
+	// readAhead is the size of the buffer for reading from a client.
 	readAhead = 16 << 10
 )
 
-// connection is one client in the transmission phase. One of its goroutines leads: it reads the requests and answers those that need no wait.
+// connection is a client connection in the transmission phase. At any time one goroutine is the
+// reader: it reads requests and executes those that cannot block.
 type connection struct {
-	agreement
-	raw     net.Conn // below TLS
+	session
+	raw     net.Conn // the transport beneath TLS
 	in      *bufio.Reader
 	buffers *buffers
-	// ready are answers that only the leader has: it sends them before it waits for anything.
-	ready  []byte
-	budget *semaphore.Weighted
+	// pending holds replies that the reader has batched. Only the reader uses it, and sends it
+	// before blocking.
+	pending []byte
+	budget  *semaphore.Weighted
 
-	ctx   context.Context // ends when the connection is cut
-	end   context.CancelFunc
-	work  sync.WaitGroup
-	ended chan struct{} // closed when no request is in progress and none will be
-	// failure is what the client did wrong, when ended is closed.
+	ctx    context.Context // canceled when the connection is aborted
+	cancel context.CancelFunc
+	work   sync.WaitGroup
+	done   chan struct{} // closed after the last request has finished
+	// failure is the client's protocol violation, if any. It is valid once done is closed.
 	failure error
 
 	sending sync.Mutex
 }
 
-func newConnection(ctx context.Context, agreed agreement, raw net.Conn, b *buffers) *connection {
+func newConnection(ctx context.Context, negotiated session, raw net.Conn, b *buffers) *connection {
 	c := &connection{
-		agreement: agreed, raw: raw, buffers: b, in: bufio.NewReaderSize(agreed.conn, readAhead),
-		budget: semaphore.NewWeighted(maxPayload), ended: make(chan struct{}),
+		session: negotiated, raw: raw, buffers: b, in: bufio.NewReaderSize(negotiated.conn, readAhead),
+		budget: semaphore.NewWeighted(maxPayload), done: make(chan struct{}),
 	}
-	c.ctx, c.end = context.WithCancel(ctx)
+	c.ctx, c.cancel = context.WithCancel(ctx)
 	return c
 }
 
-// cut ends the connection without waiting for what is in progress.
-func (c *connection) cut() {
-	c.end()
-	_ = c.raw.Close() // whatever was not sent the client asks for again
+// abort closes the connection without waiting for in-flight requests.
+func (c *connection) abort() {
+	c.cancel()
+	_ = c.raw.Close() // The client resends unacknowledged requests.
 }
 
-// serve answers requests until the client or we end the connection, and returns when the last one is done. Its error says what the client did
-// wrong.
+// serve handles requests until either side closes the connection, and returns when the last request
+// has finished. It returns an error only for a protocol violation.
 func (c *connection) serve() error {
-	defer close(c.ended)
-	defer c.end()
-	c.work.Go(c.lead)
+	defer close(c.done)
+	defer c.cancel()
+	c.work.Go(c.readRequests)
 	c.work.Wait()
 	return c.failure
 }
 
-// lead reads requests, until one takes longer: then another goroutine leads on, and this one ends with that request. So what a client writes
-// stays with the processor that has received it.
-func (c *connection) lead() {
+// readRequests reads and executes requests until one may block. It then starts a new reader
+// goroutine, executes that request and returns. This keeps a write's payload on the CPU that
+// received it.
+func (c *connection) readRequests() {
 	for c.ctx.Err() == nil {
-		q, err := c.receive()
+		q, err := c.readRequest()
 		if err != nil {
-			var broken violation
-			if errors.As(err, &broken) {
-				c.failure = broken
+			var protocolErr violation
+			if errors.As(err, &protocolErr) {
+				c.failure = protocolErr
 			}
 			return
 		}
-		if !c.volume.memory.reserve(q.footprint()) {
+		if !c.volume.memory.tryReserve(q.maxMemory()) {
 			if c.runSerially(q) != nil {
 				return
 			}
@@ -85,106 +89,108 @@ func (c *connection) lead() {
 		var payload *buffer
 		if q.command == cmdWrite {
 			payload = c.buffers.get(int(q.length))
-			if c.fill(payload.data()) != nil {
+			if c.readFull(payload.data()) != nil {
 				c.release(q, payload)
 				return
 			}
 		}
-		refused := c.judge(q)
-		if refused == codeOK && !c.pace(q) {
+		result := c.validate(q)
+		if result == codeOK && !c.waitForRateLimit(q) {
 			c.release(q, payload)
 			return
 		}
-		if refused == codeOK && (q.command == cmdRead && c.readNow(q) || q.command == cmdWrite && c.writeNow(q, payload)) {
+		if result == codeOK && (q.command == cmdRead && c.tryInlineRead(q) || q.command == cmdWrite && c.tryInlineWrite(q, payload)) {
 			c.release(q, payload)
 			continue
 		}
-		c.flush()
-		c.work.Go(c.lead)
-		if refused != codeOK {
-			c.refuse(q, refused)
+		c.sendPending()
+		c.work.Go(c.readRequests)
+		if result != codeOK {
+			c.replyError(q, result)
 		} else {
-			c.run(q, payload)
+			c.execute(q, payload)
 		}
 		c.release(q, payload)
 		return
 	}
 }
 
-// violation is a breach of the protocol. Everything else that ends a connection is the network's, or the client's right.
+// violation is a protocol error by the client. Network errors and disconnects are not violations.
 type violation string
 
 func (v violation) Error() string { return string(v) }
 
-// receive reads the header of a request, and waits until the connection's budget has room for it.
-// An error is the end of the connection.
-func (c *connection) receive() (request, error) {
+// readRequest reads a request header and waits until the request fits the connection's budget.
+// After an error the connection must be closed.
+func (c *connection) readRequest() (request, error) {
 	var header [requestSize]byte
-	if err := c.fill(header[:]); err != nil {
+	if err := c.readFull(header[:]); err != nil {
 		return request{}, err
 	}
 	q, ok := parseRequest(header[:])
 	switch {
 	case !ok:
-		return q, violation("no request where one has to begin")
+		return q, violation("invalid request magic")
 	case q.command == cmdDisconnect:
-		c.flush()
+		c.sendPending()
 		return q, io.EOF
 	case q.command == cmdWrite && q.length > maxPayload:
-		return q, violation("a write that is larger than it may be")
+		return q, violation("write exceeds the maximum payload size")
 	}
-	if c.budget.TryAcquire(q.cost()) {
+	if c.budget.TryAcquire(q.budgetCost()) {
 		return q, nil
 	}
-	c.flush()
-	return q, c.budget.Acquire(c.ctx, q.cost())
+	c.sendPending()
+	return q, c.budget.Acquire(c.ctx, q.budgetCost())
 }
 
-// cost is the part of a connection's budget that a request takes: its data, and for many short ones their number.
-func (q request) cost() int64 {
+// budgetCost returns how much of the connection's budget the request uses: its payload size, with a
+// minimum that limits the number of small requests.
+func (q request) budgetCost() int64 {
 	if q.command != cmdRead && q.command != cmdWrite {
-		return maxPayload / inProgress
+		return maxPayload / maxInFlight
 	}
-	return min(max(maxPayload/inProgress, int64(q.length)), maxPayload)
+	return min(max(maxPayload/maxInFlight, int64(q.length)), maxPayload)
 }
 
-// release gives back what a request has taken.
+// release frees a request's buffer, memory reservation and budget.
 func (c *connection) release(q request, payload *buffer) {
 	if payload != nil {
 		c.buffers.put(payload)
 	}
-	c.volume.memory.release(q.footprint())
-	c.budget.Release(q.cost())
+	c.volume.memory.release(q.maxMemory())
+	c.budget.Release(q.budgetCost())
 }
 
-// fill reads what the client sends. Before it waits for that, the client gets the answers that are ready.
-func (c *connection) fill(p []byte) error {
+// readFull fills p from the client. It sends the pending replies first if the read may block.
+func (c *connection) readFull(p []byte) error {
 	if c.in.Buffered() < len(p) {
-		c.flush()
+		c.sendPending()
 	}
 	_, err := io.ReadFull(c.in, p)
 	return err
 }
 
-// flush sends the answers of the leader.
-func (c *connection) flush() {
-	if len(c.ready) > 0 {
-		c.send(c.ready)
-		c.ready = c.ready[:0]
+// sendPending sends the replies that the reader has batched.
+func (c *connection) sendPending() {
+	if len(c.pending) > 0 {
+		c.send(c.pending)
+		c.pending = c.pending[:0]
 	}
 }
 
-// send writes whole answers.
+// send writes one or more complete replies, and aborts the connection if the write fails.
 func (c *connection) send(p []byte) {
 	c.sending.Lock()
 	defer c.sending.Unlock()
 	if _, err := c.conn.Write(p); err != nil {
-		c.cut()
+		c.abort()
 	}
 }
 
-// flagsOf are the flags that a command may have, besides FUA, which all may.
-func flagsOf(c command) (flags uint16, known bool) {
+// allowedFlags returns the flags that are valid for a command, apart from FUA, which is always
+// valid.
+func allowedFlags(c command) (flags uint16, known bool) {
 	switch c {
 	case cmdRead:
 		return flagDF, true
@@ -196,20 +202,21 @@ func flagsOf(c command) (flags uint16, known bool) {
 	return 0, c == cmdWrite || c == cmdFlush || c == cmdTrim || c == cmdCache
 }
 
-// judge says what is wrong with a request, as far as that does not depend on the device.
-func (c *connection) judge(q request) code {
-	flags, known := flagsOf(q.command)
-	changes := q.command == cmdWrite || q.command == cmdTrim || q.command == cmdWriteZeroes
-	size := uint64(c.volume.terms.Load().size)
+// validate returns the error code for an invalid or forbidden request, or codeOK. It does not
+// access the device.
+func (c *connection) validate(q request) code {
+	flags, known := allowedFlags(q.command)
+	isWrite := q.command == cmdWrite || q.command == cmdTrim || q.command == cmdWriteZeroes
+	size := uint64(c.volume.settings.Load().size)
 	switch {
 	case !known, q.flags&^(flags|flagFUA) != 0, q.flags&flagDF != 0 && !c.structured, q.command == cmdBlockStatus && !c.allocation:
 		return codeInvalid
-	case changes && c.level < levelWrite:
+	case isWrite && c.level < levelWrite:
 		return codePerm
 	case q.command == cmdFlush:
 		return codeOK
 	case q.offset > size || uint64(q.length) > size-q.offset:
-		if changes && q.command != cmdTrim {
+		if isWrite && q.command != cmdTrim {
 			return codeNoSpace
 		}
 		return codeInvalid
@@ -224,13 +231,13 @@ func (c *connection) judge(q request) code {
 	return codeOK
 }
 
-// refuse answers a request with an error.
-func (c *connection) refuse(q request, result code) {
+// replyError sends an error reply to a request.
+func (c *connection) replyError(q request, result code) {
 	if !c.structured {
-		c.send(appendSimple(make([]byte, 0, simpleSize), q.cookie, result))
+		c.send(appendSimpleReply(make([]byte, 0, simpleSize), q.cookie, result))
 		return
 	}
-	b := appendChunk(make([]byte, 0, chunkSize+6), q.cookie, chunkError, chunkDone, 6)
+	b := appendChunkHeader(make([]byte, 0, chunkSize+6), q.cookie, chunkError, chunkDone, 6)
 	b = binary.BigEndian.AppendUint32(b, uint32(result))
 	c.send(binary.BigEndian.AppendUint16(b, 0))
 }

@@ -14,19 +14,22 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// device is the file or block device that a volume lies on. All connections use one open file: so each sees at once what another has
-// written, and a flush covers what was answered on all of them.
+// device is the file or block device that backs a volume. All connections share one open file, so
+// each sees the others' writes immediately, and a flush covers the writes acknowledged on all of
+// them.
 type device struct {
-	file  *os.File
-	block bool // a block device, not a file
-	// broken: the kernel could not store what was written, has told us once, and counts it as stored now. No flush may succeed any more
-	// until the device is opened anew. (qemu-nbd does the same.)
-	broken atomic.Bool
-	// waits: the kernel cannot tell for this device whether a read would wait for the disk.
-	waits atomic.Bool
+	file    *os.File
+	isBlock bool // true for a block device, false for a regular file
+	// syncFailed is set after a failed sync. The kernel reports lost writes once and then treats
+	// the pages as clean, so every later flush must fail until the device is reopened. qemu-nbd
+	// does the same.
+	syncFailed atomic.Bool
+	// lacksNoWait is set if the device does not support RWF_NOWAIT reads.
+	lacksNoWait atomic.Bool
 }
 
-// openDevice errors: cairn.ErrNotFound if there is certainly nothing, cairn.ErrInUse if the machine itself uses the block device.
+// openDevice opens a volume's file or block device. It returns cairn.ErrNotFound if path definitely
+// does not exist, and cairn.ErrInUse if this host uses the block device.
 func openDevice(path string, readOnly bool) (*device, error) {
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -42,7 +45,7 @@ func openDevice(path string, readOnly bool) (*device, error) {
 	if readOnly {
 		flags = os.O_RDONLY
 	} else if block {
-		flags |= unix.O_EXCL // refused while it is mounted here, or part of another device
+		flags |= unix.O_EXCL // fails if the device is mounted or part of another device
 	}
 	file, err := os.OpenFile(path, flags, 0)
 	if errors.Is(err, unix.EBUSY) {
@@ -50,17 +53,19 @@ func openDevice(path string, readOnly bool) (*device, error) {
 	} else if err != nil {
 		return nil, err
 	}
-	return &device{file: file, block: block}, nil
+	return &device{file: file, isBlock: block}, nil
 }
 
-// close gives the device back. What clients have flushed is stored, and the rest was promised to nobody.
+// close closes the device without syncing. Flushed writes are already durable, and NBD guarantees
+// nothing for the others.
 func (d *device) close() { _ = d.file.Close() }
 
-// errReplaced: the path of the volume names another device now.
+// errReplaced means that the volume's path refers to a different device than the open one.
 var errReplaced = errors.New("the device was replaced")
 
-// fit returns how many bytes of the device clients get by spec. A size that it had not before is durable when it returns.
-func (d *device) fit(spec drivers.ExportSpec, before int64) (int64, error) {
+// exportedSize returns how many bytes of the device spec exports. If a writable volume has grown
+// beyond previous, it makes the new size durable first.
+func (d *device) exportedSize(spec drivers.ExportSpec, previous int64) (int64, error) {
 	opened, err := d.file.Stat()
 	if err != nil {
 		return 0, err
@@ -70,18 +75,18 @@ func (d *device) fit(spec drivers.ExportSpec, before int64) (int64, error) {
 	} else if !os.SameFile(opened, named) {
 		return 0, errReplaced
 	}
-	size, err := d.file.Seek(0, io.SeekEnd) // nothing else uses the position in the file
+	size, err := d.file.Seek(0, io.SeekEnd) // Nothing else uses the file offset.
 	switch {
 	case err != nil:
 		return 0, fmt.Errorf("size: %w", err)
-	case size < spec.Size && !readOnly(spec):
-		return 0, fmt.Errorf("%s has %d bytes, and the volume %d: %w", spec.Root, size, spec.Size, cairn.ErrPrecondition)
+	case size < spec.Size && !isReadOnly(spec):
+		return 0, fmt.Errorf("%s has %d bytes, but the volume needs %d: %w", spec.Root, size, spec.Size, cairn.ErrPrecondition)
 	case spec.Size > 0:
-		size = min(size, spec.Size) // a snapshot may be from before the volume grew
+		size = min(size, spec.Size) // A snapshot may predate a resize of the volume.
 	}
-	if size > before && !readOnly(spec) {
+	if size > previous && !isReadOnly(spec) {
 		if err = d.file.Sync(); err != nil {
-			d.broken.Store(true)
+			d.syncFailed.Store(true)
 		}
 	}
 	return size, err
@@ -95,14 +100,14 @@ func (d *device) read(p []byte, offset int64) error {
 	return err
 }
 
-// readCached reads only what takes no wait for the disk, and reports whether that was everything.
+// readCached reads from the page cache without blocking, and reports whether it filled p.
 func (d *device) readCached(p []byte, offset int64) bool {
-	if d.waits.Load() {
+	if d.lacksNoWait.Load() {
 		return false
 	}
 	n, err := unix.Preadv2(int(d.file.Fd()), [][]byte{p}, offset, unix.RWF_NOWAIT)
 	if errors.Is(err, unix.EOPNOTSUPP) {
-		d.waits.Store(true)
+		d.lacksNoWait.Store(true)
 	}
 	return err == nil && n == len(p)
 }
@@ -112,27 +117,27 @@ func (d *device) write(p []byte, offset int64) error {
 	return err
 }
 
-// sync returns when everything that was written is on the disk. fdatasync is enough: it stores what is needed to read the data again, the
-// place of new blocks too, and flushes the cache of the disk.
+// sync makes all writes durable. fdatasync is sufficient: it persists the metadata needed to read
+// the data back, including block allocations, and flushes the disk's cache.
 func (d *device) sync() error {
-	if d.broken.Load() {
-		return fmt.Errorf("an earlier flush failed, and what was written before may be lost: %w", unix.EIO)
+	if d.syncFailed.Load() {
+		return fmt.Errorf("an earlier flush failed, so earlier writes may be lost: %w", unix.EIO)
 	}
-	err := retry(func() error { return unix.Fdatasync(int(d.file.Fd())) })
+	err := ignoringEINTR(func() error { return unix.Fdatasync(int(d.file.Fd())) })
 	if err != nil {
-		d.broken.Store(true)
+		d.syncFailed.Store(true)
 		return fmt.Errorf("fdatasync: %w", err)
 	}
 	return nil
 }
 
-// cache asks the kernel to read ahead.
-func (d *device) cache(offset, length int64) error {
-	return retry(func() error { return unix.Fadvise(int(d.file.Fd()), offset, length, unix.FADV_WILLNEED) })
+// prefetch asks the kernel to read a range into the page cache.
+func (d *device) prefetch(offset, length int64) error {
+	return ignoringEINTR(func() error { return unix.Fadvise(int(d.file.Fd()), offset, length, unix.FADV_WILLNEED) })
 }
 
-// retry repeats a system call that a signal has interrupted.
-func retry(call func() error) error {
+// ignoringEINTR repeats a system call until no signal interrupts it.
+func ignoringEINTR(call func() error) error {
 	for {
 		if err := call(); !errors.Is(err, unix.EINTR) {
 			return err

@@ -15,8 +15,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
-// loop makes a block device of an image.
-func (f *fixture) loop(image string) string {
+// attachLoopDevice attaches image to a loop device and returns the device's path.
+func (f *fixture) attachLoopDevice(image string) string {
 	f.Helper()
 	if os.Geteuid() != 0 {
 		f.Skip("needs root, for a loop device")
@@ -30,25 +30,26 @@ func (f *fixture) loop(image string) string {
 	return device
 }
 
-// TestDeviceKeepsWhatIsWritten does random things to a file and to a block device, at any offset, and to a copy in memory.
-func TestDeviceKeepsWhatIsWritten(t *testing.T) {
+// TestDeviceMatchesMemoryModel applies random operations at random offsets to a file or block
+// device, and compares it with a copy in memory.
+func TestDeviceMatchesMemoryModel(t *testing.T) {
 	for _, kind := range []string{"file", "block device"} {
 		t.Run(kind, func(t *testing.T) {
 			f := newFixture(t, nil)
-			path := f.file("device", 256<<10)
+			path := f.createFile("device", 256<<10)
 			if kind == "block device" {
-				path = f.loop(path)
+				path = f.attachLoopDevice(path)
 			}
 			d, err := openDevice(path, false)
 			f.must(err)
 			defer d.close()
 			seed := testseed.Get(t)
-			f.compare(d, rand.New(rand.NewPCG(seed, 0)))
+			f.checkRandomOperations(d, rand.New(rand.NewPCG(seed, 0)))
 		})
 	}
 }
 
-func (f *fixture) compare(d *device, random *rand.Rand) {
+func (f *fixture) checkRandomOperations(d *device, random *rand.Rand) {
 	const size = 256 << 10
 	want := make([]byte, size)
 	for step := range 300 {
@@ -69,28 +70,28 @@ func (f *fixture) compare(d *device, random *rand.Rand) {
 			}
 			err = d.write(part, at)
 		case 2:
-			if err = d.zero(at, end-at, hole, fast); fast && errors.Is(err, errSlow) {
-				err = nil // and nothing has changed
+			if err = d.zeroRange(at, end-at, hole, fast); fast && errors.Is(err, errSlowZero) {
+				err = nil // The range must be unchanged.
 			} else {
 				clear(part)
 			}
 		case 3:
 			f.must(d.trim(at, end-at))
-			err = d.read(part, at) // it may have any data now, but no other place may
+			err = d.read(part, at) // The trimmed range is undefined; the rest must not change.
 		}
 		got := make([]byte, size)
 		f.must(errors.Join(err, d.read(got, 0)))
 		if !bytes.Equal(got, want) {
 			f.Fatalf("step %d: action %d (hole %t, fast %t) on %d bytes at %d has left something else", step, action, hole, fast, length, offset)
 		}
-		f.mapped(d, want, at, end)
+		f.checkExtents(d, want, at, end)
 	}
 }
 
-// mapped fails unless the extents cover the range, and all that are holes read as zeros.
-func (f *fixture) mapped(d *device, content []byte, at, end int64) {
+// checkExtents fails the test unless the extents cover the range and all holes read as zeros.
+func (f *fixture) checkExtents(d *device, content []byte, at, end int64) {
 	f.Helper()
-	found, err := d.extents(at, end, 1<<20)
+	found, err := d.listExtents(at, end, 1<<20)
 	f.must(err)
 	for _, e := range found {
 		if e.length <= 0 || at+e.length > end || e.hole && len(bytes.Trim(content[at:at+e.length], "\x00")) > 0 {
@@ -103,20 +104,21 @@ func (f *fixture) mapped(d *device, content []byte, at, end int64) {
 	}
 }
 
-// TestBlockDeviceInUse: what the machine itself uses is not served to be written, and what is served the machine cannot mount.
+// TestBlockDeviceInUse checks that a device in use by the host cannot be exported for writing, and
+// that the host cannot mount an exported device.
 func TestBlockDeviceInUse(t *testing.T) {
 	f := newFixture(t, nil)
-	f.spec.Root = f.loop(f.spec.Root)
+	f.spec.Root = f.attachLoopDevice(f.spec.Root)
 	mounted, err := os.OpenFile(f.spec.Root, os.O_RDWR|unix.O_EXCL, 0)
 	f.must(err)
 	if _, err := f.e.Export(f.ctx, f.spec); !errors.Is(err, cairn.ErrInUse) {
 		t.Errorf("a block device that is in use: %v", err)
 	}
 	f.must(mounted.Close())
-	f.export()
+	f.mustExport()
 	if file, err := os.OpenFile(f.spec.Root, os.O_RDWR|unix.O_EXCL, 0); err == nil {
 		t.Error("the machine can use a block device that is served", file.Close())
 	}
-	f.must(f.attached(writer).write(testSize-3, "end"))
+	f.must(f.mustAttach(writer).write(testSize-3, "end"))
 	f.must(f.e.Unexport(f.ctx, f.spec.ID))
 }

@@ -8,22 +8,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// extent is a part of a device that holds data, or nothing, which reads as zeros.
+// extent is a range of a device that is either data or a hole. A hole reads as zeros.
 type extent struct {
 	length int64
 	hole   bool
 }
 
-// extents says what lies between offset and end, in order, of which it tells the first few: at least one, and at most as many as asked for.
-// Of a block device nobody knows: it is all data.
-func (d *device) extents(offset, end int64, most int) ([]extent, error) {
+// listExtents returns the first extents between offset and end, in order: at least one and at most
+// limit. A block device cannot report holes, so it is all data.
+func (d *device) listExtents(offset, end int64, limit int) ([]extent, error) {
 	var found []extent
-	for at := offset; at < end && len(found) < most && !d.block; {
+	for at := offset; at < end && len(found) < limit && !d.isBlock; {
 		data, err := d.seek(at, unix.SEEK_DATA)
 		if errors.Is(err, unix.ENXIO) {
 			data = end // no data follows
 		} else if errors.Is(err, unix.EINVAL) {
-			break // a file system without holes
+			break // The file system does not support SEEK_DATA.
 		} else if err != nil {
 			return nil, err
 		}
@@ -35,7 +35,7 @@ func (d *device) extents(offset, end int64, most int) ([]extent, error) {
 		if err != nil {
 			return nil, err
 		}
-		if hole = min(hole, end); hole > at { // else somebody has punched one just now
+		if hole = min(hole, end); hole > at { // false if a hole was punched concurrently
 			found, at = append(found, extent{hole - at, false}), hole
 		}
 	}
@@ -54,30 +54,31 @@ func (d *device) seek(offset int64, whence int) (int64, error) {
 	}
 }
 
-// errSlow: zeros would take as long as other data.
-var errSlow = errors.New("zeros are not faster than data here")
+// errSlowZero means that zeroing a range would be no faster than writing it.
+var errSlowZero = errors.New("zeros are not faster than data here")
 
-// zero makes a range read as zeros. hole: it may give the blocks back; else they stay, or come, so that later writes find room. fast: errSlow
-// if that is no faster than writing.
-func (d *device) zero(offset, length int64, hole, fast bool) error {
+// zeroRange makes a range read as zeros. If mayPunch is set, it may deallocate the blocks.
+// Otherwise the blocks end up allocated, so that later writes cannot run out of space. If fast is
+// set, it returns errSlowZero instead of falling back to writing zeros.
+func (d *device) zeroRange(offset, length int64, mayPunch, fast bool) error {
 	modes := []uint32{unix.FALLOC_FL_ZERO_RANGE}
-	if hole {
+	if mayPunch {
 		modes = []uint32{unix.FALLOC_FL_PUNCH_HOLE, unix.FALLOC_FL_ZERO_RANGE}
 	}
 	for _, mode := range modes {
-		if d.block && fast && mode == unix.FALLOC_FL_ZERO_RANGE {
-			continue // the kernel may write them one by one
+		if d.isBlock && fast && mode == unix.FALLOC_FL_ZERO_RANGE {
+			continue // The kernel may fall back to writing zeros.
 		}
-		err := retry(func() error { return unix.Fallocate(int(d.file.Fd()), mode|unix.FALLOC_FL_KEEP_SIZE, offset, length) })
-		// A block device refuses what is not a multiple of its blocks.
-		if !errors.Is(err, unix.EOPNOTSUPP) && (!d.block || !errors.Is(err, unix.EINVAL)) {
+		err := ignoringEINTR(func() error { return unix.Fallocate(int(d.file.Fd()), mode|unix.FALLOC_FL_KEEP_SIZE, offset, length) })
+		// A block device returns EINVAL for a range that is not block-aligned.
+		if !errors.Is(err, unix.EOPNOTSUPP) && (!d.isBlock || !errors.Is(err, unix.EINVAL)) {
 			return err
 		}
 	}
 	if fast {
-		return errSlow
+		return errSlowZero
 	}
-	zeros := make([]byte, min(length, piece))
+	zeros := make([]byte, min(length, pieceSize))
 	for length > 0 {
 		n := min(length, int64(len(zeros)))
 		if err := d.write(zeros[:n], offset); err != nil {
@@ -88,26 +89,27 @@ func (d *device) zero(offset, length int64, hole, fast bool) error {
 	return nil
 }
 
-// trim gives blocks back whose data nobody needs, as far as the device can. It is a hint: what cannot be given back stays.
+// trim discards a range as far as the device supports it. It is only a hint, so blocks may stay
+// allocated.
 func (d *device) trim(offset, length int64) error {
 	var err error
-	if d.block {
-		// Thin LVM and many disks know how to discard, and not how to write zeros.
-		const sector = 4096 // no device has larger ones
+	if d.isBlock {
+		// Thin LVM and many disks support discard, but not write-zeroes.
+		const sector = 4096 // the largest sector size of any device
 		first, end := (offset+sector-1)/sector*sector, (offset+length)/sector*sector
 		if first >= end {
 			return nil
 		}
-		what := [2]uint64{uint64(first), uint64(end - first)}
-		err = retry(func() error {
-			_, _, errno := unix.Syscall(unix.SYS_IOCTL, d.file.Fd(), unix.BLKDISCARD, uintptr(unsafe.Pointer(&what)))
+		byteRange := [2]uint64{uint64(first), uint64(end - first)}
+		err = ignoringEINTR(func() error {
+			_, _, errno := unix.Syscall(unix.SYS_IOCTL, d.file.Fd(), unix.BLKDISCARD, uintptr(unsafe.Pointer(&byteRange)))
 			if errno != 0 {
 				return errno
 			}
 			return nil
 		})
 	} else {
-		err = retry(func() error {
+		err = ignoringEINTR(func() error {
 			return unix.Fallocate(int(d.file.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, offset, length)
 		})
 	}

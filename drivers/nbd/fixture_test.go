@@ -18,10 +18,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// patience bounds every wait of the tests: a hang fails with a name.
-const patience = time.Minute
+// testTimeout bounds every wait, so that a hang fails the test that caused it.
+const testTimeout = time.Minute
 
-// The volume of the tests, the client that may write it and the one that may read it.
+// The test volume, and the secrets of a read-write and a read-only client.
 const (
 	testVolume = "0198c000-0000-7000-8000-000000000001"
 	testSize   = 1 << 20
@@ -29,7 +29,7 @@ const (
 	reader     = "r-Secret_2"
 )
 
-// guard answers for the lease; the zero guard lets everything pass.
+// guard is a fake drivers.Guard. The zero value allows everything.
 type guard struct {
 	mu    sync.Mutex
 	check func() error
@@ -45,27 +45,27 @@ func (g *guard) Check(cairn.ReplicaID, uint64) error {
 	return check()
 }
 
-func (g *guard) answer(check func() error) {
+func (g *guard) setCheck(check func() error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.check = check
 }
 
-// fixture is an exporter with one volume, a file, that clients reach through pipes.
+// fixture is an exporter with one file-backed volume. Clients connect through in-memory pipes.
 type fixture struct {
 	testing.TB
 	ctx   context.Context
 	e     *Exporter
 	guard *guard
 	spec  drivers.ExportSpec
-	// served counts the clients of dial; the log is complete when they have ended.
+	// served tracks the connections from dial. The log is complete once they have finished.
 	served *sync.WaitGroup
 	log    *bytes.Buffer
 }
 
 func newFixture(t testing.TB, change func(*Config)) *fixture {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	if _, ok := t.(*testing.B); ok {
 		ctx, cancel = context.WithCancel(t.Context())
 	}
@@ -80,10 +80,10 @@ func newFixture(t testing.TB, change func(*Config)) *fixture {
 	f.must(err)
 	f.spec = drivers.ExportSpec{
 		ID: drivers.ExportID{Replica: "0198c000-0000-7000-8000-0000000000a1"}, Share: testVolume, Epoch: 4, Size: testSize,
-		Root:  f.file("volume", testSize),
+		Root:  f.createFile("volume", testSize),
 		Rules: []cairn.AccessRule{userRule("writer", writer, cairn.AccessRW), userRule("reader", reader, cairn.AccessRO)},
 	}
-	f.export()
+	f.mustExport()
 	return f
 }
 
@@ -94,8 +94,8 @@ func userRule(who, secret string, level cairn.AccessLevel) cairn.AccessRule {
 	}
 }
 
-// file makes an empty file for a volume.
-func (f *fixture) file(name string, size int64) string {
+// createFile creates a sparse file to back a volume.
+func (f *fixture) createFile(name string, size int64) string {
 	f.Helper()
 	path := filepath.Join(f.TempDir(), name)
 	f.must(os.WriteFile(path, nil, 0o600))
@@ -110,22 +110,22 @@ func (f *fixture) must(err error) {
 	}
 }
 
-func (f *fixture) export() string {
+func (f *fixture) mustExport() string {
 	f.Helper()
 	at, err := f.e.Export(f.ctx, f.spec)
 	f.must(err)
 	return at[0].URL
 }
 
-// onDisk fails unless the file has these bytes at offset.
-func (f *fixture) onDisk(offset int64, want string) {
+// checkOnDisk fails the test unless the volume's file contains want at offset.
+func (f *fixture) checkOnDisk(offset int64, want string) {
 	f.Helper()
-	if got := f.stored(offset, len(want)); got != want {
+	if got := f.readBackingFile(offset, len(want)); got != want {
 		f.Errorf("the volume has %q at %d, want %q", got, offset, want)
 	}
 }
 
-func (f *fixture) stored(offset int64, length int) string {
+func (f *fixture) readBackingFile(offset int64, length int) string {
 	f.Helper()
 	file, err := os.Open(f.spec.Root)
 	f.must(err)
@@ -136,7 +136,7 @@ func (f *fixture) stored(offset int64, length int) string {
 	return string(got)
 }
 
-// dial connects a client that has said nothing yet.
+// dial returns a new client connection, before the handshake.
 func (f *fixture) dial() net.Conn {
 	client, server := net.Pipe()
 	f.served.Go(func() { f.e.ServeConn(f.ctx, server) })
@@ -147,7 +147,7 @@ func (f *fixture) dial() net.Conn {
 	return client
 }
 
-// client is a client in the transmission phase, with simple replies.
+// client is a test client in the transmission phase. It uses simple replies.
 type client struct {
 	net.Conn
 	size  uint64
@@ -156,11 +156,12 @@ type client struct {
 
 func (f *fixture) attach(name string) (*client, error) {
 	f.Helper()
-	return f.greet(f.dial(), name)
+	return f.runHandshake(f.dial(), name)
 }
 
-// greet is a whole handshake with NBD_OPT_GO. Its error names the reply that refused.
-func (f *fixture) greet(conn net.Conn, name string) (*client, error) {
+// runHandshake selects an export with NBD_OPT_GO. If the server rejects it, the error contains the
+// reply type.
+func (f *fixture) runHandshake(conn net.Conn, name string) (*client, error) {
 	f.Helper()
 	c := &client{Conn: conn}
 	_, err := io.ReadFull(c, make([]byte, 18))
@@ -193,27 +194,28 @@ func (f *fixture) greet(conn net.Conn, name string) (*client, error) {
 	}
 }
 
-func (f *fixture) attached(secret string) *client {
+func (f *fixture) mustAttach(secret string) *client {
 	f.Helper()
 	c, err := f.attach(testVolume + "/" + secret)
 	f.must(err)
 	return c
 }
 
-// begin sends a request.
-func (c *client) begin(command command, flags uint16, offset uint64, length int, payload string) error {
+// sendRequest sends a request without waiting for the reply.
+func (c *client) sendRequest(command command, flags uint16, offset uint64, length int, payload string) error {
 	b := binary.BigEndian.AppendUint32(nil, magicRequest)
 	b = binary.BigEndian.AppendUint16(b, flags)
 	b = binary.BigEndian.AppendUint16(b, uint16(command))
-	b = binary.BigEndian.AppendUint64(b, offset) // the cookie
+	b = binary.BigEndian.AppendUint64(b, offset) // The offset doubles as the cookie.
 	b = binary.BigEndian.AppendUint64(b, offset)
 	b = binary.BigEndian.AppendUint32(b, uint32(length))
 	_, err := c.Write(append(b, payload...))
 	return err
 }
 
-// verdict reads an answer and the data of a read. An error is that of the connection.
-func (c *client) verdict(length int) (code, string, error) {
+// readReply reads a reply and, if it reports success, length bytes of data. It returns an error
+// only if the connection fails.
+func (c *client) readReply(length int) (code, string, error) {
 	header := make([]byte, simpleSize)
 	if _, err := io.ReadFull(c, header); err != nil {
 		return 0, "", err
@@ -228,21 +230,21 @@ func (c *client) verdict(length int) (code, string, error) {
 }
 
 func (c *client) write(offset uint64, data string) error {
-	if err := c.begin(cmdWrite, 0, offset, len(data), data); err != nil {
+	if err := c.sendRequest(cmdWrite, 0, offset, len(data), data); err != nil {
 		return err
 	}
-	return c.success()
+	return c.expectSuccess()
 }
 
 func (c *client) flush() error {
-	if err := c.begin(cmdFlush, 0, 0, 0, ""); err != nil {
+	if err := c.sendRequest(cmdFlush, 0, 0, 0, ""); err != nil {
 		return err
 	}
-	return c.success()
+	return c.expectSuccess()
 }
 
-func (c *client) success() error {
-	result, _, err := c.verdict(0)
+func (c *client) expectSuccess() error {
+	result, _, err := c.readReply(0)
 	if err == nil && result != codeOK {
 		err = fmt.Errorf("answered with error %d", result)
 	}
@@ -250,18 +252,18 @@ func (c *client) success() error {
 }
 
 func (c *client) read(offset uint64, length int) (string, error) {
-	if err := c.begin(cmdRead, 0, offset, length, ""); err != nil {
+	if err := c.sendRequest(cmdRead, 0, offset, length, ""); err != nil {
 		return "", err
 	}
-	result, data, err := c.verdict(length)
+	result, data, err := c.readReply(length)
 	if err == nil && result != codeOK {
 		err = fmt.Errorf("answered with error %d", result)
 	}
 	return data, err
 }
 
-// ended fails unless the server has ended the connection.
-func (f *fixture) ended(what string, c *client) {
+// checkDisconnected fails the test unless the server has closed the connection.
+func (f *fixture) checkDisconnected(what string, c *client) {
 	f.Helper()
 	if _, err := c.read(0, 1); err == nil {
 		f.Errorf("%s is still served", what)

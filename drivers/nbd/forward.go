@@ -19,13 +19,13 @@ const (
 	maxForwardWait = 15 * time.Second
 	dialTimeout    = 5 * time.Second
 	retryInterval  = 100 * time.Millisecond
-	// recallInterval is how often a forwarded connection checks that its route is still valid.
-	recallInterval = time.Second
+	// routeCheckInterval is how often a forwarded connection checks that its route is still valid.
+	routeCheckInterval = time.Second
 )
 
-// Forwarding is how an exporter reaches volumes that other nodes serve.
+// Forwarding configures how an exporter reaches volumes that other nodes serve.
 type Forwarding struct {
-	// Route looks a volume up in this node's state, which may be stale. It must not block.
+	// Route looks up a volume in this node's state, which may be stale. It must not block.
 	Route func(volume cairn.ShareID) Route
 	// TLS verifies that the peer is the given node. It must offer no client certificate.
 	TLS func(cairn.NodeID) *tls.Config
@@ -33,18 +33,19 @@ type Forwarding struct {
 	Wait time.Duration
 }
 
-// Route is where a volume is served. It is zero for an unknown volume.
+// Route identifies the node that serves a volume. It is zero for an unknown volume.
 type Route struct {
 	Rules   []cairn.AccessRule
-	Node    cairn.NodeID // of the active replica; "" if that is on this node
+	Node    cairn.NodeID // node of the active replica; "" if it is this node
 	Address string       // host:port of that node; "" while it does not serve the volume
 }
 
-// admits reports whether a rule has the client's secret. The serving node decides about access;
-// this check keeps other clients from causing connections or learning that the volume exists.
-func (r Route) admits(who credential) bool {
-	who.certificate = "" // is not forwarded
-	return (&terms{spec: drivers.ExportSpec{Rules: r.Rules}}).levelOf(who) != levelNone
+// allowsClient reports whether a rule matches the client's secret. The serving node makes the
+// access decision. This check only keeps unauthorized clients from causing connections or learning
+// that the volume exists.
+func (r Route) allowsClient(cred credential) bool {
+	cred.certificate = "" // Certificates are not forwarded.
+	return (&settings{spec: drivers.ExportSpec{Rules: r.Rules}}).accessLevel(cred) != levelNone
 }
 
 // upstream is the connection to the node that serves a forwarded client.
@@ -53,26 +54,26 @@ type upstream struct {
 	node   cairn.NodeID
 }
 
-// close does not send TLS's closing alert, which could block.
+// close closes the transport without the TLS close_notify alert, which could block.
 func (u *upstream) close() { _ = u.server.Conn().(*tls.Conn).NetConn().Close() }
 
-// locate finds a volume on this node or, through Forwarding, on another one. A forwarded query is
-// never forwarded again, so nodes with different views of the state create no loop.
-func (e *Exporter) locate(ctx context.Context, q query, slot *clientSlot) (offer, error) {
+// locateVolume finds a volume on this node or, through Forwarding, on another one. A forwarded
+// query is never forwarded again, so nodes with different views of the state create no loop.
+func (e *Exporter) locateVolume(ctx context.Context, q query, slot *clientSlot) (offer, error) {
 	f, start := e.config.Forwarding, time.Now()
 	for {
-		found, err := e.find(q.credential)
+		found, err := e.findLocalVolume(q.credential)
 		if err == nil {
-			return found, slot.acquire()
+			return found, slot.acquireSlot()
 		}
 		if f == nil || q.isForwarded || !isTransient(err) {
 			return offer{}, err
 		}
 		route := f.Route(cairn.ShareID(q.volume))
-		if !route.admits(q.credential) {
+		if !route.allowsClient(q.credential) {
 			return offer{}, err
 		}
-		if err := slot.acquire(); err != nil || q.isProbe {
+		if err := slot.acquireSlot(); err != nil || q.isProbe {
 			return offer{}, err
 		}
 		if route.Address != "" {
@@ -94,9 +95,9 @@ func (e *Exporter) locate(ctx context.Context, q query, slot *clientSlot) (offer
 
 // isTransient reports whether the volume may be available elsewhere or later.
 func isTransient(err error) bool {
-	var refused *refusal
-	if errors.As(err, &refused) {
-		return refused.reply == repErrUnknown || refused.reply == repErrShut
+	var rejected *optionError
+	if errors.As(err, &rejected) {
+		return rejected.reply == repErrUnknown || rejected.reply == repErrShut
 	}
 	return err != nil
 }
@@ -107,9 +108,9 @@ func (f *Forwarding) connect(ctx context.Context, route Route, q query) (offer, 
 	var rejected *nbdclient.RejectedError
 	switch {
 	case errors.As(err, &rejected) && optionReply(rejected.Reply) == repErrUnsup:
-		return offer{}, errNeedsTLS // an older release
+		return offer{}, errNeedsTLS // The node runs a release without forwarding.
 	case errors.As(err, &rejected):
-		return offer{}, &refusal{optionReply(rejected.Reply), rejected.Text}
+		return offer{}, &optionError{optionReply(rejected.Reply), rejected.Text}
 	case err != nil:
 		return offer{}, err
 	}
@@ -119,34 +120,35 @@ func (f *Forwarding) connect(ctx context.Context, route Route, q query) (offer, 
 }
 
 // splice copies the transmission phase in both directions, until either side closes or the volume
-// has another node. It acknowledges, buffers and repeats nothing. raw is the client below TLS.
-func (f *Forwarding) splice(ctx context.Context, agreed agreement, raw net.Conn) {
+// moves to another node. It never acknowledges, buffers or retries a request. raw is the client's
+// transport beneath TLS.
+func (f *Forwarding) splice(ctx context.Context, negotiated session, raw net.Conn) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	server := agreed.upstream.server.Conn().(*tls.Conn)
+	server := negotiated.upstream.server.Conn().(*tls.Conn)
 	var copies sync.WaitGroup
 	defer copies.Wait()
-	defer agreed.release()
+	defer negotiated.release()
 	defer raw.Close()
 	copies.Go(func() {
 		defer cancel()
-		if _, err := io.Copy(agreed.conn, server); err == nil {
-			_ = agreed.conn.Close() // TLS clients expect the closing alert
+		if _, err := io.Copy(negotiated.conn, server); err == nil {
+			_ = negotiated.conn.Close() // TLS clients expect close_notify.
 		}
 	})
 	copies.Go(func() {
 		defer cancel()
-		if _, err := io.Copy(server, agreed.conn); err != nil || server.CloseWrite() != nil {
+		if _, err := io.Copy(server, negotiated.conn); err != nil || server.CloseWrite() != nil {
 			return
 		}
-		select { // the client may still read replies
+		select { // The client may still be reading replies.
 		case <-ctx.Done():
-		case <-time.After(lastRequests):
+		case <-time.After(drainTimeout):
 		}
 	})
-	ticker := time.NewTicker(recallInterval)
+	ticker := time.NewTicker(routeCheckInterval)
 	defer ticker.Stop()
-	for f.Route(cairn.ShareID(agreed.credential.volume)).Node == agreed.upstream.node {
+	for f.Route(cairn.ShareID(negotiated.credential.volume)).Node == negotiated.upstream.node {
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():

@@ -16,20 +16,20 @@ import (
 	nbdclient "github.com/cairn-storage/cairn/drivers/nbd/client"
 )
 
-// testNode is an exporter on a port, whose view of the volume the test sets.
+// testNode is an exporter on a TCP port. The test controls its route to the volume.
 type testNode struct {
 	*fixture
 	address      string
 	certificates string
 	route        atomic.Pointer[Route]
 	dials        atomic.Int64
-	routed       chan struct{} // receives when the node looks up a route
+	routed       chan struct{} // signaled when the node looks up a route
 }
 
 // startNodes returns two nodes. The second serves the volume, and the first forwards to it.
 func startNodes(t *testing.T, wait time.Duration) (front, back *testNode) {
 	dir := t.TempDir()
-	secure := certify(t, dir)
+	secure := createTestCerts(t, dir)
 	start := func() *testNode {
 		n := &testNode{certificates: dir, routed: make(chan struct{}, 1)}
 		n.route.Store(&Route{})
@@ -49,7 +49,7 @@ func startNodes(t *testing.T, wait time.Duration) (front, back *testNode) {
 				},
 			}
 		})
-		n.address = n.listen()
+		n.address = n.serveLoopback()
 		return n
 	}
 	front, back = start(), start()
@@ -58,8 +58,9 @@ func startNodes(t *testing.T, wait time.Duration) (front, back *testNode) {
 	return front, back
 }
 
-// listen serves the exporter on a port of the loopback interface until the test ends.
-func (f *fixture) listen() string {
+// serveLoopback serves the exporter on a loopback port until the test ends, and returns the
+// address.
+func (f *fixture) serveLoopback() string {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	f.must(err)
 	ctx, cancel := context.WithCancel(f.ctx)
@@ -73,8 +74,8 @@ func (n *testNode) routeTo(other *testNode) {
 	n.route.Store(&Route{Rules: n.spec.Rules, Node: cairn.NodeID(other.address), Address: other.address})
 }
 
-func (n *testNode) open(secret string) (*nbdclient.Client, error) {
-	c, err := nbdclient.Dial(n.ctx, "nbds://"+n.address+"/"+testVolume+"/"+secret, n.e.config.TLS.ClientCAs, patience)
+func (n *testNode) openVolume(secret string) (*nbdclient.Client, error) {
+	c, err := nbdclient.Dial(n.ctx, "nbds://"+n.address+"/"+testVolume+"/"+secret, n.e.config.TLS.ClientCAs, testTimeout)
 	if err == nil {
 		n.Cleanup(func() { _ = c.Close() })
 	}
@@ -84,7 +85,7 @@ func (n *testNode) open(secret string) (*nbdclient.Client, error) {
 func (n *testNode) wantRejection(secret string, want optionReply) {
 	n.Helper()
 	var rejected *nbdclient.RejectedError
-	if _, err := n.open(secret); !errors.As(err, &rejected) || optionReply(rejected.Reply) != want {
+	if _, err := n.openVolume(secret); !errors.As(err, &rejected) || optionReply(rejected.Reply) != want {
 		n.Errorf("open: %v, want reply %#x", err, uint32(want))
 	}
 }
@@ -96,37 +97,37 @@ func TestForwardedAccess(t *testing.T) {
 		t.Error("a client without a secret caused a connection to another node")
 	}
 
-	c, err := front.open(writer)
+	c, err := front.openVolume(writer)
 	front.must(err)
 	front.must(c.Write([]byte("forwarded"), 512))
-	back.onDisk(512, "forwarded")
-	direct, err := back.open(writer)
+	back.checkOnDisk(512, "forwarded")
+	direct, err := back.openVolume(writer)
 	back.must(err)
 	if !c.State.IsForwarded || direct.State.IsForwarded || c.State.Verifier != direct.State.Verifier || c.Size != testSize {
 		t.Errorf("forwarded: %+v with %d bytes; direct: %+v", c.State, c.Size, direct.State)
 	}
-	readOnly, err := front.open(reader)
+	readOnly, err := front.openVolume(reader)
 	front.must(err)
 	if readOnly.Flags&volumeReadOnly == 0 || readOnly.Write([]byte("x"), 0) == nil {
 		t.Error("a reader can write through another node")
 	}
 
-	back.spec.Rules = back.spec.Rules[1:] // the first node has not learned of it
-	back.export()
+	back.spec.Rules = back.spec.Rules[1:] // The front node still has the old rules.
+	back.mustExport()
 	if c.Write([]byte("x"), 0) == nil {
 		t.Error("a detached host can write through another node")
 	}
 	front.wantRejection(writer, repErrShut)
-	back.guard.answer(func() error { return cairn.ErrStale })
+	back.guard.setCheck(func() error { return cairn.ErrStale })
 	front.wantRejection(reader, repErrShut)
 }
 
-// TestForwardingKeepsTLSPolicy: the node with the volume decides whether its clients need TLS.
+// TestForwardingKeepsTLSPolicy checks that the serving node decides whether its clients need TLS.
 func TestForwardingKeepsTLSPolicy(t *testing.T) {
 	front, back := startNodes(t, 0)
 	strict := newFixture(t, func(c *Config) { c.Plain, c.TLS = false, back.e.config.TLS })
-	front.must(front.attached(writer).write(0, "plain"))
-	front.routeTo(&testNode{address: strict.listen()})
+	front.must(front.mustAttach(writer).write(0, "plain"))
+	front.routeTo(&testNode{address: strict.serveLoopback()})
 	if _, err := front.attach(testVolume + "/" + writer); err == nil || !strings.Contains(err.Error(), "needs TLS") {
 		t.Errorf("a client without TLS: %v", err)
 	}
@@ -142,13 +143,13 @@ func TestForwardingHasNoLoops(t *testing.T) {
 	}
 }
 
-// TestForwardingWaitsAndRecalls: a client waits for a volume that is changing its node, and is
-// disconnected from a node that has lost the volume.
-func TestForwardingWaitsAndRecalls(t *testing.T) {
-	front, back := startNodes(t, patience)
+// TestForwardingFollowsRouteChanges checks that a client waits while its volume moves to another
+// node, and is disconnected from a node that has lost the volume.
+func TestForwardingFollowsRouteChanges(t *testing.T) {
+	front, back := startNodes(t, testTimeout)
 	front.route.Store(&Route{Rules: front.spec.Rules})
 	go func() { <-front.routed; <-front.routed; front.routeTo(back) }()
-	c, err := front.open(writer)
+	c, err := front.openVolume(writer)
 	front.must(err)
 	front.must(c.Flush())
 	front.routeTo(front)
@@ -157,15 +158,16 @@ func TestForwardingWaitsAndRecalls(t *testing.T) {
 	}
 }
 
-// TestForwardedBlockStatus: structured replies and base:allocation reach the client.
+// TestForwardedBlockStatus checks that structured replies and base:allocation reach a forwarded
+// client.
 func TestForwardedBlockStatus(t *testing.T) {
 	if _, err := exec.LookPath("nbdinfo"); err != nil {
 		t.Skip("needs nbdinfo: apt-get install libnbd-bin")
 	}
 	front, back := startNodes(t, 0)
-	back.must(back.attached(writer).write(0, "data"))
+	back.must(back.mustAttach(writer).write(0, "data"))
 	mapOf := func(n *testNode) string {
-		return (&served{fixture: n.fixture}).run("nbdinfo", "--map", "nbds://"+n.address+"/"+testVolume+"/"+reader+"?tls-certificates="+n.certificates)
+		return (&testServer{fixture: n.fixture}).mustRun("nbdinfo", "--map", "nbds://"+n.address+"/"+testVolume+"/"+reader+"?tls-certificates="+n.certificates)
 	}
 	if got, want := mapOf(front), mapOf(back); got != want || !strings.Contains(got, "hole") {
 		t.Errorf("map through the other node:\n%swant:\n%s", got, want)

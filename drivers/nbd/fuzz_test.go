@@ -10,17 +10,17 @@ import (
 	"testing"
 )
 
-// script is the connection of a client that has sent everything already and reads nothing.
-type script struct {
-	net.Conn // a pipe that nobody uses, for deadlines and addresses
-	says     io.Reader
+// scriptedConn is a connection that reads fixed input and discards all writes.
+type scriptedConn struct {
+	net.Conn // an unused pipe that provides deadlines and addresses
+	input    io.Reader
 }
 
-func (s script) Read(p []byte) (int, error)  { return s.says.Read(p) }
-func (s script) Write(p []byte) (int, error) { return len(p), nil }
+func (s scriptedConn) Read(p []byte) (int, error)  { return s.input.Read(p) }
+func (s scriptedConn) Write(p []byte) (int, error) { return len(p), nil }
 
-// FuzzClient: whatever a client sends, before and after it has its volume, the server ends the connection in order, and touches nothing but
-// the volume.
+// FuzzClient checks that for any client input, during or after the handshake, the server closes the
+// connection cleanly and writes nothing outside the volume.
 func FuzzClient(f *testing.F) {
 	files, err := filepath.Glob("testdata/protocol/*")
 	if err != nil {
@@ -31,28 +31,28 @@ func FuzzClient(f *testing.F) {
 		if err != nil {
 			f.Fatal(err)
 		}
-		var says []byte
+		var input []byte
 		for line := range strings.Lines(string(text)) {
 			line, _, _ = strings.Cut(line, "#")
 			if rest, ok := strings.CutPrefix(line, "> "); ok {
-				b, err := decode(rest)
+				b, err := decodeScriptBytes(rest)
 				if err != nil {
 					f.Fatal(err)
 				}
-				says = append(says, b...)
+				input = append(input, b...)
 			}
 		}
-		f.Add(says)
+		f.Add(input)
 	}
 	x := newFixture(f, nil)
-	x.must(os.Truncate(x.spec.Root, testSize+4096)) // the pool's file may be longer than the volume
-	f.Fuzz(func(t *testing.T, says []byte) {
+	x.must(os.Truncate(x.spec.Root, testSize+4096)) // The backing file may be longer than the volume.
+	f.Fuzz(func(t *testing.T, input []byte) {
 		client, server := net.Pipe()
 		defer client.Close()
-		x.e.ServeConn(t.Context(), script{server, bytes.NewReader(says)})
+		x.e.ServeConn(t.Context(), scriptedConn{server, bytes.NewReader(input)})
 		x := *x
 		x.TB = t
-		x.onDisk(testSize, strings.Repeat("\x00", 4096))
+		x.checkOnDisk(testSize, strings.Repeat("\x00", 4096))
 		if info, err := os.Stat(x.spec.Root); err != nil || info.Size() != testSize+4096 {
 			t.Errorf("the file of the volume has become %v, %v", info, err)
 		}

@@ -13,35 +13,35 @@ import (
 	nbdclient "github.com/cairn-storage/cairn/drivers/nbd/client"
 )
 
-// What a client may send before it has shown a credential.
+// Limits on what an unauthenticated client may send.
 const (
-	maxName    = 4096 // bytes of a string, by the specification
+	maxName    = 4096 // maximum string length in the NBD specification
 	maxOption  = 4 * maxName
 	maxOptions = 64
 )
 
-// Sizes of requests that clients are told.
+// Block size constraints that the server announces to clients.
 const (
 	minBlock       = 1
 	preferredBlock = 4096
 	maxPayload     = 32 << 20
 )
 
-// errEnded: the connection has ended in a way that nothing is wrong with, and there is nobody to answer.
-var errEnded = errors.New("the connection has ended")
+// errClosed means that the connection was closed normally, so no reply is sent.
+var errClosed = errors.New("connection closed")
 
-// refusal is an answer during the handshake that tells the client why it does not get what it wants.
-type refusal struct {
+// optionError is an error reply to a handshake option. Its text is sent to the client.
+type optionError struct {
 	reply optionReply
 	text  string
 }
 
-func (r *refusal) Error() string { return r.text }
+func (r *optionError) Error() string { return r.text }
 
-// offer is a volume as a client gets it.
+// offer describes a volume and the access that one client is granted to it.
 type offer struct {
 	volume     *volume   // nil if another node serves the volume
-	upstream   *upstream // the connection to that node
+	upstream   *upstream // connection to the serving node; nil for a local volume
 	level      level
 	size       int64
 	sectorSize int64
@@ -67,14 +67,14 @@ func (o offer) release() {
 // query is a client's request for a volume.
 type query struct {
 	credential
-	nbdclient.Forwarded // what the client has negotiated
+	nbdclient.Forwarded // options that the client has negotiated
 
-	isForwarded bool // by another node
-	isProbe     bool // only the client's access matters; nothing is opened
+	isForwarded bool // another node forwards the connection
+	isProbe     bool // only check access, without opening the volume
 }
 
-// flags says what the client can do with the volume.
-func (o offer) flags(structured bool) uint16 {
+// transmissionFlags returns the NBD flags that tell the client which commands it can use.
+func (o offer) transmissionFlags(structured bool) uint16 {
 	if o.upstream != nil {
 		return o.upstream.server.Flags
 	}
@@ -90,170 +90,171 @@ func (o offer) flags(structured bool) uint16 {
 	return flags
 }
 
-// handshake is the fixed newstyle negotiation with one client. It reads no byte further than it has to, so nothing that was sent before
-// TLS can be taken for something that was sent within.
+// handshake is the fixed newstyle negotiation with one client. It never reads ahead, so plaintext
+// sent before STARTTLS cannot be mistaken for data sent over TLS.
 type handshake struct {
 	conn net.Conn
-	tls  *tls.Config // nil offers none
-	// plain lets clients in without TLS.
-	plain bool
-	// find says what a client gets; its errors are *refusal.
+	tls  *tls.Config // nil disables TLS
+	// allowPlain permits clients without TLS.
+	allowPlain bool
+	// find looks up the volume that a client requests. Its errors have the type *optionError.
 	find func(query) (offer, error)
 
 	encrypted   bool
 	isForwarded bool
 	certificate string
-	agreed      agreement
-	// mapped is the name of the volume that the client has chosen base:allocation for.
-	mapped *string
+	session     session
+	// contextExport is the export name for which the client has selected base:allocation.
+	contextExport *string
 }
 
-// agreement is what a handshake has led to.
-type agreement struct {
+// session is the result of a successful handshake.
+type session struct {
 	offer
-	conn       net.Conn // with TLS, if that was agreed
+	conn       net.Conn // the TLS connection, if TLS was negotiated
 	credential credential
 	structured bool
 	allocation bool
 	knowsState bool // the client has requested infoState
 }
 
-// run returns what the client and we have agreed on, or errEnded, or why there is no way to go on.
-func (h *handshake) run(ctx context.Context) (agreement, error) {
+// run performs the handshake. It returns errClosed if the client aborts or disconnects between
+// options.
+func (h *handshake) run(ctx context.Context) (session, error) {
 	hello := binary.BigEndian.AppendUint64(nil, magicServer)
 	hello = binary.BigEndian.AppendUint64(hello, magicOption)
 	hello = binary.BigEndian.AppendUint16(hello, flagFixedNewstyle|flagNoZeroes)
 	if _, err := h.conn.Write(hello); err != nil {
-		return agreement{}, err
+		return session{}, err
 	}
-	var answer [4]byte
-	if _, err := io.ReadFull(h.conn, answer[:]); err != nil {
-		return agreement{}, err
+	var response [4]byte
+	if _, err := io.ReadFull(h.conn, response[:]); err != nil {
+		return session{}, err
 	}
-	flags := binary.BigEndian.Uint32(answer[:])
+	flags := binary.BigEndian.Uint32(response[:])
 	if flags&^(flagFixedNewstyle|flagNoZeroes) != 0 {
-		return agreement{}, fmt.Errorf("unknown client flags %#x", flags)
+		return session{}, fmt.Errorf("unknown client flags %#x", flags)
 	}
 	for range maxOptions {
-		option, data, err := h.next()
+		option, data, err := h.readOption()
 		if err != nil {
-			return agreement{}, err
+			return session{}, err
 		}
 		if flags&flagFixedNewstyle == 0 && option != optExportName {
-			return agreement{}, fmt.Errorf("option %d from a client without fixed newstyle", option)
+			return session{}, fmt.Errorf("option %d from a client without fixed newstyle", option)
 		}
-		done, err := h.answer(ctx, option, data, flags&flagNoZeroes != 0)
+		done, err := h.handleOption(ctx, option, data, flags&flagNoZeroes != 0)
 		if done || err != nil {
-			h.agreed.conn = h.conn
-			return h.agreed, err
+			h.session.conn = h.conn
+			return h.session, err
 		}
 	}
-	return agreement{}, fmt.Errorf("more than %d options", maxOptions)
+	return session{}, fmt.Errorf("more than %d options", maxOptions)
 }
 
-// next reads an option.
-func (h *handshake) next() (option, []byte, error) {
+// readOption reads the next option and its data.
+func (h *handshake) readOption() (option, []byte, error) {
 	var header [16]byte
 	if _, err := io.ReadFull(h.conn, header[:]); errors.Is(err, io.EOF) {
-		return 0, nil, errEnded
+		return 0, nil, errClosed
 	} else if err != nil {
 		return 0, nil, err
 	}
 	if magic := binary.BigEndian.Uint64(header[:]); magic != magicOption {
-		return 0, nil, fmt.Errorf("%#x where an option has to begin", magic)
+		return 0, nil, fmt.Errorf("invalid option magic %#x", magic)
 	}
 	length := binary.BigEndian.Uint32(header[12:])
 	if length > maxOption {
-		return 0, nil, fmt.Errorf("an option of %d bytes", length)
+		return 0, nil, fmt.Errorf("option of %d bytes is too long", length)
 	}
 	data := make([]byte, length)
 	_, err := io.ReadFull(h.conn, data)
 	return option(binary.BigEndian.Uint32(header[8:])), data, err
 }
 
-// answer deals with one option. done: the client has its volume.
-func (h *handshake) answer(ctx context.Context, option option, data []byte, noZeroes bool) (done bool, err error) {
+// handleOption replies to one option. done is true once the client has selected a volume.
+func (h *handshake) handleOption(ctx context.Context, option option, data []byte, noZeroes bool) (done bool, err error) {
 	switch {
 	case option == optAbort:
-		_ = h.reply(option, repAck, nil) // the client may be gone already, as it may
-		return false, errEnded
+		_ = h.reply(option, repAck, nil) // The client need not wait for this reply.
+		return false, errClosed
 	case option == optExportName:
-		return true, h.exportName(string(data), noZeroes)
+		return true, h.handleExportName(string(data), noZeroes)
 	case option == optStartTLS && h.tls != nil && !h.encrypted && len(data) == 0:
 		return false, h.startTLS(ctx)
 	}
 	err = h.negotiate(option, data)
-	var refused *refusal
-	if errors.As(err, &refused) {
-		return false, h.reply(option, refused.reply, []byte(refused.text))
+	var rejected *optionError
+	if errors.As(err, &rejected) {
+		return false, h.reply(option, rejected.reply, []byte(rejected.text))
 	}
 	return option == optGo && err == nil, err
 }
 
-// negotiate deals with the options that can be refused.
+// negotiate handles the options that have error replies. It returns an *optionError to reject one.
 func (h *handshake) negotiate(option option, data []byte) error {
 	switch option {
 	case optStartTLS:
 		switch {
 		case h.tls == nil:
-			return &refusal{repErrPolicy, "this server has no TLS."}
+			return &optionError{repErrPolicy, "this server has no TLS."}
 		case h.encrypted:
-			return &refusal{repErrInvalid, "TLS has begun already."}
+			return &optionError{repErrInvalid, "TLS has begun already."}
 		}
 		return errMalformed
 	case optList, optInfo, optGo, optStructuredReply, optListContexts, optSetContexts, optForwarded:
 	default:
-		if err := h.needTLS(); err != nil {
+		if err := h.requireTLS(); err != nil {
 			return err
 		}
-		return &refusal{repErrUnsup, "this server does not know the option."}
+		return &optionError{repErrUnsup, "this server does not know the option."}
 	}
-	if err := h.needTLS(); err != nil {
+	if err := h.requireTLS(); err != nil {
 		return err
 	}
 	switch option {
 	case optInfo, optGo:
-		return h.info(option, data)
+		return h.handleInfo(option, data)
 	case optListContexts, optSetContexts:
-		return h.contexts(option, data)
+		return h.handleMetaContexts(option, data)
 	case optForwarded:
-		return h.forwarded(data)
+		return h.handleForwarded(data)
 	}
 	if len(data) > 0 {
 		return errMalformed
 	}
-	// A list names nothing: whoever may use a volume knows its name.
+	// NBD_OPT_LIST returns an empty list, because authorized clients know their volume's name.
 	if option == optStructuredReply {
-		h.agreed.structured = true
+		h.session.structured = true
 	}
 	return h.reply(option, repAck, nil)
 }
 
-var errMalformed = &refusal{repErrInvalid, "the data of the option is malformed."}
+var errMalformed = &optionError{repErrInvalid, "the data of the option is malformed."}
 
-// forwarded notes that the peer forwards a client's connection. The option only takes rights away,
-// so the peer need not prove that it is a node.
-func (h *handshake) forwarded(data []byte) error {
+// handleForwarded records that the peer forwards a client's connection. The option only removes
+// rights, so the peer need not prove that it is a node.
+func (h *handshake) handleForwarded(data []byte) error {
 	if len(data) != 1 {
 		return errMalformed
 	}
-	if h.isForwarded = true; data[0] != 0 && !h.plain {
+	if h.isForwarded = true; data[0] != 0 && !h.allowPlain {
 		return errNeedsTLS
 	}
 	return h.reply(optForwarded, repAck, nil)
 }
 
-var errNeedsTLS = &refusal{repErrTLSReqd, "this server needs TLS: use nbds://, or the TLS options of the client."}
+var errNeedsTLS = &optionError{repErrTLSReqd, "this server needs TLS: use nbds://, or the TLS options of the client."}
 
-// needTLS refuses what a client may only ask within TLS.
-func (h *handshake) needTLS() error {
-	if h.encrypted || h.plain {
+// requireTLS returns errNeedsTLS if the connection is unencrypted and the server requires TLS.
+func (h *handshake) requireTLS() error {
+	if h.encrypted || h.allowPlain {
 		return nil
 	}
 	return errNeedsTLS
 }
 
-// startTLS goes on with the same connection, encrypted, and forgets what was agreed before.
+// startTLS upgrades the connection to TLS and discards the options negotiated so far.
 func (h *handshake) startTLS(ctx context.Context) error {
 	if err := h.reply(optStartTLS, repAck, nil); err != nil {
 		return err
@@ -262,77 +263,79 @@ func (h *handshake) startTLS(ctx context.Context) error {
 	if err := conn.HandshakeContext(ctx); err != nil {
 		return fmt.Errorf("TLS: %w", err)
 	}
-	h.conn, h.encrypted, h.agreed, h.mapped = conn, true, agreement{}, nil
+	h.conn, h.encrypted, h.session, h.contextExport = conn, true, session{}, nil
 	if chains := conn.ConnectionState().VerifiedChains; len(chains) > 0 {
 		h.certificate = chains[0][0].Subject.CommonName
 	}
 	return nil
 }
 
-// choose makes the named volume the one that is agreed on.
-func (h *handshake) choose(name string) error {
+// selectExport looks up the named volume and records it in the session.
+func (h *handshake) selectExport(name string) error {
 	q := query{credential: newCredential(name, h.certificate), isForwarded: h.isForwarded}
-	q.IsPlain, q.IsStructured, q.HasAllocation = !h.encrypted, h.agreed.structured, h.mapped != nil && *h.mapped == name
+	q.IsPlain, q.IsStructured, q.HasAllocation = !h.encrypted, h.session.structured, h.contextExport != nil && *h.contextExport == name
 	found, err := h.find(q)
 	if err != nil {
 		return err
 	}
-	h.agreed.offer, h.agreed.credential, h.agreed.allocation, h.agreed.knowsState = found, q.credential, q.HasAllocation, false
+	h.session.offer, h.session.credential, h.session.allocation, h.session.knowsState = found, q.credential, q.HasAllocation, false
 	return nil
 }
 
-// exportName is the old way to choose a volume, which knows no refusal but the end.
-func (h *handshake) exportName(name string, noZeroes bool) error {
-	if err := h.needTLS(); err != nil {
+// handleExportName handles the legacy NBD_OPT_EXPORT_NAME, which can only be rejected by closing
+// the connection.
+func (h *handshake) handleExportName(name string, noZeroes bool) error {
+	if err := h.requireTLS(); err != nil {
 		return err
 	}
-	if err := h.choose(name); err != nil {
+	if err := h.selectExport(name); err != nil {
 		return err
 	}
-	answer := binary.BigEndian.AppendUint64(nil, uint64(h.agreed.size))
-	answer = binary.BigEndian.AppendUint16(answer, h.agreed.flags(h.agreed.structured))
+	response := binary.BigEndian.AppendUint64(nil, uint64(h.session.size))
+	response = binary.BigEndian.AppendUint16(response, h.session.transmissionFlags(h.session.structured))
 	if !noZeroes {
-		answer = append(answer, make([]byte, 124)...)
+		response = append(response, make([]byte, 124)...)
 	}
-	_, err := h.conn.Write(answer)
+	_, err := h.conn.Write(response)
 	return err
 }
 
-// info tells of a volume, and with optGo chooses it.
-func (h *handshake) info(option option, data []byte) error {
+// handleInfo handles NBD_OPT_INFO and NBD_OPT_GO. Both describe a volume, and NBD_OPT_GO also
+// selects it.
+func (h *handshake) handleInfo(option option, data []byte) error {
 	name, rest, ok := cutString(data)
 	if !ok || len(rest) < 2 || len(rest) != 2+2*int(binary.BigEndian.Uint16(rest)) {
 		return errMalformed
 	}
-	if err := h.choose(name); err != nil {
+	if err := h.selectExport(name); err != nil {
 		return err
 	}
 	if option == optInfo {
-		h.agreed.release()
+		h.session.release()
 	}
-	answer := binary.BigEndian.AppendUint16(nil, infoExport)
-	answer = binary.BigEndian.AppendUint64(answer, uint64(h.agreed.size))
-	answer = binary.BigEndian.AppendUint16(answer, h.agreed.flags(h.agreed.structured))
-	if err := h.reply(option, repInfo, answer); err != nil {
+	response := binary.BigEndian.AppendUint16(nil, infoExport)
+	response = binary.BigEndian.AppendUint64(response, uint64(h.session.size))
+	response = binary.BigEndian.AppendUint16(response, h.session.transmissionFlags(h.session.structured))
+	if err := h.reply(option, repInfo, response); err != nil {
 		return err
 	}
 	var wantsBlockSize bool
 	for wanted := rest[2:]; len(wanted) > 0; wanted = wanted[2:] {
 		kind := binary.BigEndian.Uint16(wanted)
 		wantsBlockSize = wantsBlockSize || kind == infoBlockSize
-		h.agreed.knowsState = h.agreed.knowsState || kind == infoState
+		h.session.knowsState = h.session.knowsState || kind == infoState
 	}
 	if wantsBlockSize {
-		answer := binary.BigEndian.AppendUint16(nil, infoBlockSize)
-		for _, size := range []uint32{h.agreed.minBlock(), preferredBlock, maxPayload} {
-			answer = binary.BigEndian.AppendUint32(answer, size)
+		response := binary.BigEndian.AppendUint16(nil, infoBlockSize)
+		for _, size := range []uint32{h.session.minBlock(), preferredBlock, maxPayload} {
+			response = binary.BigEndian.AppendUint32(response, size)
 		}
-		if err := h.reply(option, repInfo, answer); err != nil {
+		if err := h.reply(option, repInfo, response); err != nil {
 			return err
 		}
 	}
-	if h.agreed.knowsState {
-		if err := h.reply(option, repInfo, encodeState(h.agreed.state)); err != nil {
+	if h.session.knowsState {
+		if err := h.reply(option, repInfo, encodeState(h.session.state)); err != nil {
 			return err
 		}
 	}
@@ -350,13 +353,14 @@ func encodeState(state nbdclient.State) []byte {
 	return append(append(binary.BigEndian.AppendUint16(nil, infoState), flags), state.Verifier...)
 }
 
-// contexts lists or chooses what BLOCK_STATUS tells of a volume: base:allocation or nothing.
-func (h *handshake) contexts(option option, data []byte) error {
+// handleMetaContexts lists or selects the metadata contexts for BLOCK_STATUS. Only base:allocation
+// is supported.
+func (h *handshake) handleMetaContexts(option option, data []byte) error {
 	if option == optSetContexts {
-		h.mapped = nil
+		h.contextExport = nil
 	}
 	name, rest, ok := cutString(data)
-	if !ok || len(rest) < 4 || !h.agreed.structured {
+	if !ok || len(rest) < 4 || !h.session.structured {
 		return errMalformed
 	}
 	count := binary.BigEndian.Uint32(rest)
@@ -378,7 +382,7 @@ func (h *handshake) contexts(option option, data []byte) error {
 	if found {
 		id := uint32(0)
 		if option == optSetContexts {
-			h.mapped, id = &name, allocationID
+			h.contextExport, id = &name, allocationID
 		}
 		if err := h.reply(option, repContext, append(binary.BigEndian.AppendUint32(nil, id), allocation...)); err != nil {
 			return err
@@ -387,7 +391,7 @@ func (h *handshake) contexts(option option, data []byte) error {
 	return h.reply(option, repAck, nil)
 }
 
-// cutString takes a string with its length in front from b.
+// cutString splits a length-prefixed string off the start of b.
 func cutString(b []byte) (s string, rest []byte, ok bool) {
 	if len(b) < 4 {
 		return "", nil, false

@@ -16,29 +16,29 @@ import (
 	"github.com/cairn-storage/cairn/drivers/internal/connlimit"
 )
 
-// TestIdleConnectionsDoNotBlock: a client gets its volume although 1,000 connections from its own
-// address are idle, and an attached client is not evicted.
+// TestIdleConnectionsDoNotBlock checks that a client can attach despite 1,000 idle connections from
+// its address, and that an attached client is not evicted.
 func TestIdleConnectionsDoNotBlock(t *testing.T) {
 	f := newFixture(t, nil)
-	address := f.listen()
+	address := f.serveLoopback()
 	dial := func() net.Conn {
 		conn, err := net.Dial("tcp", address)
 		f.must(err)
 		f.Cleanup(func() { _ = conn.Close() })
 		return conn
 	}
-	before, err := f.greet(dial(), testVolume+"/"+writer)
+	before, err := f.runHandshake(dial(), testVolume+"/"+writer)
 	f.must(err)
 	f.must(before.flush())
 	oldest := dial()
 	_, err = io.ReadFull(oldest, make([]byte, 18))
 	f.must(err)
-	f.must(oldest.SetDeadline(time.Now().Add(handshakeTime - time.Second)))
+	f.must(oldest.SetDeadline(time.Now().Add(handshakeTimeout - time.Second)))
 	for range 1000 {
 		_, err := io.ReadFull(dial(), make([]byte, 18))
 		f.must(err)
 	}
-	after, err := f.greet(dial(), testVolume+"/"+writer)
+	after, err := f.runHandshake(dial(), testVolume+"/"+writer)
 	f.must(err)
 	f.must(after.write(0, "new"))
 	f.must(before.write(512, "old"))
@@ -47,8 +47,9 @@ func TestIdleConnectionsDoNotBlock(t *testing.T) {
 	}
 }
 
-// TestClientsPerAddress: a client beyond the limit is told why, and gets in when another one has left.
-func TestClientsPerAddress(t *testing.T) {
+// TestConnectionLimitPerAddress checks that a client over the limit gets an explanatory error, and
+// is admitted after another client disconnects.
+func TestConnectionLimitPerAddress(t *testing.T) {
 	f := newFixture(t, nil)
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	f.must(err)
@@ -60,7 +61,7 @@ func TestClientsPerAddress(t *testing.T) {
 		accepted, err := limited.Accept()
 		f.must(err)
 		f.served.Go(func() { f.e.ServeConn(f.ctx, accepted) })
-		return f.greet(conn, testVolume+"/"+writer)
+		return f.runHandshake(conn, testVolume+"/"+writer)
 	}
 	for range 2 {
 		first, err := attach()
@@ -73,8 +74,9 @@ func TestClientsPerAddress(t *testing.T) {
 	}
 }
 
-// TestStalledClientsHoldBoundedMemory: clients start 4 GiB of requests and then stall. The heap stays
-// within the limit, other clients are served, and all memory is released afterwards.
+// TestStalledClientsHoldBoundedMemory starts 4 GiB of requests from clients that then stall. The
+// heap must stay within the limit, other clients must be served, and all memory must be released
+// afterwards.
 func TestStalledClientsHoldBoundedMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, nil)
@@ -90,17 +92,17 @@ func TestStalledClientsHoldBoundedMemory(t *testing.T) {
 		for v := range 8 {
 			spec := f.spec
 			spec.Share, spec.ID.Replica = cairn.ShareID(fmt.Sprint("v", v)), cairn.ReplicaID(fmt.Sprint("r", v))
-			spec.Root, spec.Size = f.file("large", maxPayload), maxPayload
+			spec.Root, spec.Size = f.createFile("large", maxPayload), maxPayload
 			_, err := f.e.Export(f.ctx, spec)
 			f.must(err)
 			for i := range 16 {
 				c, err := f.attach(string(spec.Share) + "/" + writer)
 				f.must(err)
-				command := cmdWrite // without its payload
+				command := cmdWrite // The payload is never sent.
 				if i == 1 {
-					command = cmdRead // whose reply is never read
+					command = cmdRead // The reply is never read.
 				}
-				f.must(c.begin(command, 0, 0, maxPayload, ""))
+				f.must(c.sendRequest(command, 0, 0, maxPayload, ""))
 				stalled = append(stalled, c)
 			}
 		}
@@ -108,7 +110,7 @@ func TestStalledClientsHoldBoundedMemory(t *testing.T) {
 		if grown, limit := heap()-before, int64(nodeMemory+len(stalled)*256<<10); grown > limit {
 			t.Errorf("the heap grew by %d MiB, want at most %d MiB", grown>>20, limit>>20)
 		}
-		other := f.attached(writer)
+		other := f.mustAttach(writer)
 		f.must(other.write(0, strings.Repeat("x", testSize)))
 		for _, c := range append(stalled, other) {
 			f.must(c.Close())
@@ -120,25 +122,26 @@ func TestStalledClientsHoldBoundedMemory(t *testing.T) {
 	})
 }
 
-// TestRequestsWithoutMemory: with no memory left, requests are slower but have the same results.
+// TestRequestsWithoutMemory checks that requests return the same results when the memory budget is
+// exhausted.
 func TestRequestsWithoutMemory(t *testing.T) {
 	f := newFixture(t, nil)
 	f.e.memory.used.Store(nodeMemory)
-	c, data := f.attached(writer), strings.Repeat("0123456", 3*piece/7+100)
+	c, data := f.mustAttach(writer), strings.Repeat("0123456", 3*pieceSize/7+100)
 	f.must(c.write(5, data))
-	f.onDisk(5, data)
-	for _, length := range []int{0, 10, piece, len(data)} {
+	f.checkOnDisk(5, data)
+	for _, length := range []int{0, 10, pieceSize, len(data)} {
 		if got, err := c.read(5, length); err != nil || got != data[:length] {
 			t.Errorf("read of %d bytes returns other data (%v)", length, err)
 		}
 	}
-	if c.write(testSize-piece, data) == nil || f.attached(reader).write(0, data) == nil {
+	if c.write(testSize-pieceSize, data) == nil || f.mustAttach(reader).write(0, data) == nil {
 		t.Error("an invalid write succeeded")
 	}
-	f.onDisk(testSize-piece, "\x00")
+	f.checkOnDisk(testSize-pieceSize, "\x00")
 	f.must(c.flush())
-	f.must(os.Truncate(f.spec.Root, 2*piece))
-	if _, err := c.read(0, 3*piece); err == nil || !strings.Contains(err.Error(), "error 5") {
+	f.must(os.Truncate(f.spec.Root, 2*pieceSize))
+	if _, err := c.read(0, 3*pieceSize); err == nil || !strings.Contains(err.Error(), "error 5") {
 		t.Errorf("read that fails in its last piece: %v, want EIO", err)
 	}
 }

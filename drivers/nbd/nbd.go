@@ -1,14 +1,18 @@
-// Package nbd serves volumes, which are files or block devices, over NBD: the fixed newstyle protocol of
-// github.com/NetworkBlockDevice/nbd, with TLS, structured replies and block status.
+// Package nbd exports volumes, which are files or block devices, over NBD. It implements the fixed
+// newstyle protocol of github.com/NetworkBlockDevice/nbd, with TLS, structured replies and block
+// status.
 //
-// The protocol knows no passwords. So a client shows its secret in the name that it asks for, "<volume>/<secret>", and is let in if an
-// access rule of the kind "user" has it. The name goes over TLS, or in the open where the configuration allows that. Secrets of letters,
-// digits, "-" and "_" need no escaping in any client: an export location with "/" and the secret after it is a URI.
+// NBD has no passwords, so a client sends its secret in the export name, "<volume>/<secret>". The
+// client is admitted if an access rule has that secret. The name is sent over TLS, unless the
+// configuration allows plaintext. Secrets of letters, digits, "-" and "_" need no escaping in any
+// client, so an export location followed by "/" and the secret is a valid URI.
 //
-// A connection lasts as long as what its client was told holds. When a rule, the role, the epoch or the lease of the node changes for the
-// worse, it ends without an answer, never with an error: so a client that can connect again repeats the request where the volume is now.
+// When a change of the rules, role, epoch or node lease revokes a client's access, the server
+// closes the connection instead of replying with an error. A client that can reconnect then retries
+// its requests at the volume's current location.
 //
-// The package does not know what a lease is (drivers.Guard answers for it), how a pool keeps its volumes, nor where secrets come from.
+// The package leaves lease checks to drivers.Guard. It does not depend on how pools store volumes
+// or how secrets are issued.
 package nbd
 
 import (
@@ -29,26 +33,28 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// Config is what an exporter needs from its node.
+// Config configures an Exporter.
 type Config struct {
-	// Host and Port are where clients reach the node.
+	// Host and Port are the address at which clients reach the node.
 	Host string
 	Port int
-	// TLS, if it is nil, offers clients none. One that asks for certificates lets rules of the kind "cert" work.
+	// TLS is the server's TLS configuration; nil disables TLS. Rules of kind "cert" work only if it
+	// requests client certificates.
 	TLS *tls.Config
-	// Plain lets clients in without TLS: whoever can read the network sees their secrets and their data.
+	// Plain permits clients without TLS, which exposes their secrets and data on the network.
 	Plain  bool
 	Guard  drivers.Guard
 	Logger *slog.Logger
-	// Forwarding lets clients reach the volumes of other nodes through this one; nil does not.
+	// Forwarding lets clients reach other nodes' volumes through this node; nil disables it.
 	Forwarding *Forwarding
 }
 
-// Exporter implements drivers.Exporter and drivers.Quiescer. Goroutines are those of Serve.
+// Exporter implements drivers.Exporter and drivers.Quiescer. Clients are handled only by Serve and
+// ServeConn.
 type Exporter struct {
 	config  Config
 	buffers buffers
-	memory  allowance
+	memory  memoryBudget
 	threads *semaphore.Weighted
 
 	mu      sync.RWMutex
@@ -61,31 +67,34 @@ var (
 	_ drivers.Quiescer = (*Exporter)(nil)
 )
 
-// New returns an exporter that serves nothing yet. Errors: cairn.ErrInvalid if no client could ever get in.
+// New returns an exporter without exports. It returns cairn.ErrInvalid if config allows neither TLS
+// nor plaintext.
 func New(config Config) (*Exporter, error) {
 	if config.TLS == nil && !config.Plain {
 		return nil, fmt.Errorf("nbd: neither TLS nor plain connections are allowed: %w", cairn.ErrInvalid)
 	}
 	return &Exporter{
 		config:  config,
-		memory:  allowance{limit: nodeMemory},
+		memory:  memoryBudget{limit: nodeMemory},
 		threads: semaphore.NewWeighted(allThreads),
 		volumes: make(map[drivers.ExportID]*volume),
 		fences:  make(map[cairn.ReplicaID]uint64),
 	}, nil
 }
 
-// Export serves spec, or changes the terms of what is served. Its rules are the whole set of clients: when it returns, those that are gone
-// from it have no request in progress and no connection. A volume that grew is larger at once, for clients that ask again.
+// Export starts or updates the export of a volume. The rules in spec replace all previous rules:
+// when Export returns, revoked clients have no connections or in-flight requests. Clients see a
+// larger size when they reconnect.
 //
-// Errors: cairn.ErrInvalid or cairn.ErrNotSupported for a spec that cannot be served, cairn.ErrNotFound if Root is certainly absent,
-// cairn.ErrPrecondition if it is smaller than the volume, cairn.ErrInUse if the machine itself uses the device, cairn.ErrStale for an epoch
-// below the one that is served or fenced.
+// It returns cairn.ErrInvalid or cairn.ErrNotSupported for a spec that cannot be served,
+// cairn.ErrNotFound if Root definitely does not exist, cairn.ErrPrecondition if Root is smaller
+// than the volume, cairn.ErrInUse if this host uses the device, and cairn.ErrStale for an epoch
+// below the exported or fenced one.
 func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
 	if err := e.export(ctx, spec); err != nil {
 		return nil, fmt.Errorf("export %s: %w", spec.ID, err)
 	}
-	return []cairn.ExportLocation{{URL: e.url(spec), Preferred: !readOnly(spec), ReadOnly: readOnly(spec)}}, nil
+	return []cairn.ExportLocation{{URL: e.exportURL(spec), Preferred: !isReadOnly(spec), ReadOnly: isReadOnly(spec)}}, nil
 }
 
 func (e *Exporter) export(ctx context.Context, spec drivers.ExportSpec) error {
@@ -93,12 +102,12 @@ func (e *Exporter) export(ctx context.Context, spec drivers.ExportSpec) error {
 		return err
 	}
 	spec.Rules = slices.Clone(spec.Rules)
-	current, floor := e.known(spec.ID)
-	if spec.Epoch < floor {
-		return fmt.Errorf("epoch %d is below %d: %w", spec.Epoch, floor, cairn.ErrStale)
+	current, minEpoch := e.lookupExport(spec.ID)
+	if spec.Epoch < minEpoch {
+		return fmt.Errorf("epoch %d is below %d: %w", spec.Epoch, minEpoch, cairn.ErrStale)
 	}
-	if current != nil && current.serves(spec) {
-		if err := current.adopt(ctx, spec); !errors.Is(err, errReplaced) {
+	if current != nil && current.canUpdateInPlace(spec) {
+		if err := current.applySpec(ctx, spec); !errors.Is(err, errReplaced) {
 			return err
 		}
 	}
@@ -113,13 +122,13 @@ func (e *Exporter) export(ctx context.Context, spec drivers.ExportSpec) error {
 	defer e.mu.Unlock()
 	if e.volumes[spec.ID] != nil || e.fences[spec.ID.Replica] > spec.Epoch {
 		opened.device.close()
-		return fmt.Errorf("another call has exported or fenced it in the meantime: %w", cairn.ErrStale)
+		return fmt.Errorf("exported or fenced by a concurrent call: %w", cairn.ErrStale)
 	}
 	e.volumes[spec.ID] = opened
 	return nil
 }
 
-func (e *Exporter) url(spec drivers.ExportSpec) string {
+func (e *Exporter) exportURL(spec drivers.ExportSpec) string {
 	scheme, host := "nbds", e.config.Host
 	if e.config.TLS == nil {
 		scheme = "nbd"
@@ -127,47 +136,48 @@ func (e *Exporter) url(spec drivers.ExportSpec) string {
 	if spec.Address.IsValid() {
 		host = spec.Address.Addr().String()
 	}
-	return scheme + "://" + net.JoinHostPort(host, strconv.Itoa(e.config.Port)) + "/" + nameOf(spec)
+	return scheme + "://" + net.JoinHostPort(host, strconv.Itoa(e.config.Port)) + "/" + exportName(spec)
 }
 
-// known returns the volume of the ID, or nil, and the lowest epoch that Export may still have.
-func (e *Exporter) known(id drivers.ExportID) (*volume, uint64) {
+// lookupExport returns the exported volume, or nil, and the lowest epoch that Export accepts for
+// id.
+func (e *Exporter) lookupExport(id drivers.ExportID) (*volume, uint64) {
 	e.mu.RLock()
 	defer e.mu.RUnlock()
-	v, floor := e.volumes[id], e.fences[id.Replica]
+	v, minEpoch := e.volumes[id], e.fences[id.Replica]
 	if v != nil {
-		floor = max(floor, v.terms.Load().spec.Epoch)
+		minEpoch = max(minEpoch, v.settings.Load().spec.Epoch)
 	}
-	return v, floor
+	return v, minEpoch
 }
 
-// Unexport ends the connections of the volume and returns when no request is in progress. If the context ends first it is served no more, but
-// still listed; Unexport again waits again.
+// Unexport closes the volume's connections and waits for in-flight requests. If ctx is done first,
+// the volume is no longer served but stays in Exports, and the next Unexport resumes waiting.
 func (e *Exporter) Unexport(ctx context.Context, id drivers.ExportID) error {
-	v, _ := e.known(id)
+	v, _ := e.lookupExport(id)
 	if v == nil {
 		return nil
 	}
-	if err := v.shut(ctx); err != nil {
+	if err := v.shutdown(ctx); err != nil {
 		return fmt.Errorf("unexport %s: %w", id, err)
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.volumes[id] != v {
-		return nil // another call has removed it
+		return nil // A concurrent call has removed the volume.
 	}
 	delete(e.volumes, id)
 	v.device.close()
 	return nil
 }
 
-// Exports lists what is served, in order of replica, then snapshot.
+// Exports lists the current exports, sorted by replica and then by snapshot.
 func (e *Exporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 	e.mu.RLock()
 	defer e.mu.RUnlock()
 	specs := make([]drivers.ExportSpec, 0, len(e.volumes))
 	for _, v := range e.volumes {
-		spec := v.terms.Load().spec
+		spec := v.settings.Load().spec
 		spec.Rules = slices.Clone(spec.Rules)
 		specs = append(specs, spec)
 	}
@@ -177,25 +187,26 @@ func (e *Exporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 	return specs, nil
 }
 
-// Fence ends every connection to the replica in a lower epoch, lets no new one in, and returns when no request is in progress. Snapshots are
-// read on.
+// Fence closes all connections to the replica if its epoch is less than below, rejects new ones,
+// and waits for in-flight requests. Snapshots stay readable.
 func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) error {
 	e.mu.Lock()
 	e.fences[id] = max(e.fences[id], below)
 	v := e.volumes[drivers.ExportID{Replica: id}]
 	e.mu.Unlock()
-	if v == nil || v.terms.Load().spec.Epoch >= below {
+	if v == nil || v.settings.Load().spec.Epoch >= below {
 		return nil
 	}
-	if err := v.shut(ctx); err != nil {
+	if err := v.shutdown(ctx); err != nil {
 		return fmt.Errorf("fence %s: %w", id, err)
 	}
 	return nil
 }
 
-// Quiesce holds changes and flushes. Reads go on. A second caller waits until the first one resumes.
+// Quiesce blocks writes and flushes until resume is called or ctx is done. Reads continue. A second
+// caller waits until the first one resumes.
 func (e *Exporter) Quiesce(ctx context.Context, id drivers.ExportID) (resume func(), err error) {
-	v, _ := e.known(id)
+	v, _ := e.lookupExport(id)
 	if v == nil {
 		return func() {}, nil
 	}
@@ -207,36 +218,37 @@ func (e *Exporter) Quiesce(ctx context.Context, id drivers.ExportID) (resume fun
 	return func() { stop(); release() }, nil
 }
 
-var errNotServed = &refusal{repErrShut, "this server may not serve the volume now: try again."}
+var errNotServed = &optionError{repErrShut, "this server may not serve the volume now: try again."}
 
-// find says what a client gets. Whoever has no right to a volume is told what would be the answer if there were none.
-func (e *Exporter) find(who credential) (offer, error) {
+// findLocalVolume looks up the volume that a client requests. An unauthorized client gets the same
+// error as for a volume that does not exist.
+func (e *Exporter) findLocalVolume(cred credential) (offer, error) {
 	var best offer
-	var of drivers.ExportSpec
+	var bestSpec drivers.ExportSpec
 	e.mu.RLock()
 	for _, v := range e.volumes {
-		now := v.terms.Load()
-		if nameOf(now.spec) != who.volume || !v.open() {
+		current := v.settings.Load()
+		if exportName(current.spec) != cred.volume || !v.isOpen() {
 			continue
 		}
-		have := now.levelOf(who)
-		if have == levelNone {
+		granted := current.accessLevel(cred)
+		if granted == levelNone {
 			continue
 		}
-		// Two replicas of a volume may be on this node: the active one is meant.
-		if best.volume == nil || readOnly(of) && !readOnly(now.spec) || readOnly(of) == readOnly(now.spec) && of.Epoch < now.spec.Epoch {
-			best, of = offer{volume: v, level: have, size: now.size, sectorSize: now.spec.SectorSize}, now.spec
-			best.state.Verifier, best.state.IsShared = v.verifier, now.spec.MultiAttach
+		// This node may have two replicas of the volume. Prefer the active one.
+		if best.volume == nil || isReadOnly(bestSpec) && !isReadOnly(current.spec) || isReadOnly(bestSpec) == isReadOnly(current.spec) && bestSpec.Epoch < current.spec.Epoch {
+			best, bestSpec = offer{volume: v, level: granted, size: current.size, sectorSize: current.spec.SectorSize}, current.spec
+			best.state.Verifier, best.state.IsShared = v.verifier, current.spec.MultiAttach
 		}
 	}
 	e.mu.RUnlock()
 	switch {
 	case best.volume == nil:
-		return offer{}, &refusal{repErrUnknown, "this server has no such volume for you: check its location and secret."}
-	case best.volume.check() != nil:
+		return offer{}, &optionError{repErrUnknown, "this server has no such volume for you: check its location and secret."}
+	case best.volume.checkGuard() != nil:
 		return offer{}, errNotServed
-	case best.volume.full():
-		return offer{}, &refusal{repErrPolicy, fmt.Sprintf("the volume has %d connections already.", maxConnections)}
+	case best.volume.isFull():
+		return offer{}, &optionError{repErrPolicy, fmt.Sprintf("the volume has %d connections already.", maxConnections)}
 	}
 	return best, nil
 }

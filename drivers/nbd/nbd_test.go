@@ -14,22 +14,22 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-func TestClientsAreKnownByTheirSecret(t *testing.T) {
+func TestSecretAuthenticatesClient(t *testing.T) {
 	f := newFixture(t, nil)
-	c := f.attached(writer)
+	c := f.mustAttach(writer)
 	f.must(c.write(4096, "hello"))
-	f.onDisk(4096, "hello")
+	f.checkOnDisk(4096, "hello")
 	if c.size != testSize || c.flags&volumeReadOnly != 0 {
 		t.Errorf("a writer is told size %d and flags %#x", c.size, c.flags)
 	}
-	r := f.attached(reader)
+	r := f.mustAttach(reader)
 	if got, err := r.read(4096, 5); err != nil || got != "hello" {
 		t.Errorf("a reader reads %q, %v", got, err)
 	}
 	if err := r.write(4096, "no"); r.flags&volumeReadOnly == 0 || err == nil {
 		t.Errorf("a reader is told flags %#x, and its write is answered with %v", r.flags, err)
 	}
-	f.onDisk(4096, "hello")
+	f.checkOnDisk(4096, "hello")
 	for what, name := range map[string]string{
 		"a wrong secret":          testVolume + "/" + writer + "x",
 		"the start of a secret":   testVolume + "/" + writer[:4],
@@ -48,31 +48,31 @@ func TestClientsAreKnownByTheirSecret(t *testing.T) {
 
 func TestRulesAreReplaced(t *testing.T) {
 	f := newFixture(t, nil)
-	w, r := f.attached(writer), f.attached(reader)
+	w, r := f.mustAttach(writer), f.mustAttach(reader)
 	f.spec.Rules = []cairn.AccessRule{userRule("reader", reader, cairn.AccessRO), userRule("other", "other", cairn.AccessRW)}
-	f.export()
-	f.ended("a client whose rule is gone", w)
+	f.mustExport()
+	f.checkDisconnected("a client whose rule is gone", w)
 	if _, err := r.read(0, 1); err != nil {
 		t.Errorf("a client whose rule stayed: %v", err)
 	}
-	f.attached("other")
+	f.mustAttach("other")
 
 	f.spec.Rules = []cairn.AccessRule{userRule("reader", reader, cairn.AccessRW), userRule("other", "other", cairn.AccessRO)}
-	f.export()
-	if c := f.attached(reader); c.flags&volumeReadOnly != 0 {
+	f.mustExport()
+	if c := f.mustAttach(reader); c.flags&volumeReadOnly != 0 {
 		t.Error("a client that may write now is told that it may not")
 	}
 	f.spec.Rules[0].State = cairn.RuleDenying
-	f.export()
-	f.ended("a client whose rule is being denied", r)
+	f.mustExport()
+	f.checkDisconnected("a client whose rule is being denied", r)
 	f.spec.Rules = nil
-	f.export()
+	f.mustExport()
 	if _, err := f.attach(testVolume + "/other"); err == nil {
-		t.Error("a volume without rules lets somebody in")
+		t.Error("a volume without rules admits a client")
 	}
 }
 
-func TestSpecsThatCannotBeServed(t *testing.T) {
+func TestExportRejectsInvalidSpecs(t *testing.T) {
 	f := newFixture(t, nil)
 	for _, c := range []struct {
 		name   string
@@ -98,16 +98,17 @@ func TestSpecsThatCannotBeServed(t *testing.T) {
 		})
 	}
 	if _, err := New(Config{}); !errors.Is(err, cairn.ErrInvalid) {
-		t.Errorf("an exporter that lets nobody in: %v", err)
+		t.Errorf("an exporter without TLS or plain connections: %v", err)
 	}
-	f.attached(writer)
+	f.mustAttach(writer)
 }
 
-func TestSnapshotBesideVolume(t *testing.T) {
+func TestExportSnapshotAlongsideVolume(t *testing.T) {
 	f := newFixture(t, nil)
-	f.must(f.attached(writer).write(0, "live"))
+	f.must(f.mustAttach(writer).write(0, "live"))
 	snapshot := f.spec
-	snapshot.ID.Snapshot, snapshot.Root = "0198c000-0000-7000-8000-0000000000c1", f.file("snapshot", testSize/2) // from before the volume grew
+	// The snapshot predates a resize, so it is smaller than the volume.
+	snapshot.ID.Snapshot, snapshot.Root = "0198c000-0000-7000-8000-0000000000c1", f.createFile("snapshot", testSize/2)
 	f.must(os.WriteFile(snapshot.Root+"x", nil, 0o600))
 	at, err := f.e.Export(f.ctx, snapshot)
 	f.must(err)
@@ -127,27 +128,29 @@ func TestSnapshotBesideVolume(t *testing.T) {
 	}
 }
 
-// TestTwoReplicas: of two replicas of a volume on one node the active one answers, also who may only read.
-func TestTwoReplicas(t *testing.T) {
+// TestActiveReplicaIsPreferred checks that the active replica serves all clients, including
+// read-only ones, when a node has several replicas of a volume.
+func TestActiveReplicaIsPreferred(t *testing.T) {
 	f := newFixture(t, nil)
-	f.must(f.attached(writer).write(0, "active"))
+	f.must(f.mustAttach(writer).write(0, "active"))
 	for _, id := range []cairn.ReplicaID{"0198c000-0000-7000-8000-0000000000a0", "0198c000-0000-7000-8000-0000000000a2"} {
 		other := f.spec
-		other.ID.Replica, other.Root, other.ReadOnly, other.Epoch = id, f.file(string(id), testSize), true, 9
+		other.ID.Replica, other.Root, other.ReadOnly, other.Epoch = id, f.createFile(string(id), testSize), true, 9
 		_, err := f.e.Export(f.ctx, other)
 		f.must(err)
 	}
 	for range 10 {
-		if got, err := f.attached(reader).read(0, 6); got != "active" || err != nil {
+		if got, err := f.mustAttach(reader).read(0, 6); got != "active" || err != nil {
 			t.Fatalf("a reader gets %q, %v", got, err)
 		}
 	}
 }
 
-// TestVolumeGrows: who asks again sees the new size, and who is there already may write up to it.
+// TestVolumeGrows checks that new connections see the larger size, and that existing ones can write
+// up to it.
 func TestVolumeGrows(t *testing.T) {
 	f := newFixture(t, nil)
-	before := f.attached(writer)
+	before := f.mustAttach(writer)
 	if err := before.write(testSize, "x"); err == nil {
 		t.Error("a write beyond the end succeeded")
 	}
@@ -156,21 +159,21 @@ func TestVolumeGrows(t *testing.T) {
 		t.Error("a write beyond the size of the volume succeeded, because the file is longer")
 	}
 	f.spec.Size = 2 * testSize
-	f.export()
+	f.mustExport()
 	f.must(before.write(testSize, "x"))
-	f.onDisk(testSize, "x")
-	if after := f.attached(writer); after.size != 2*testSize {
+	f.checkOnDisk(testSize, "x")
+	if after := f.mustAttach(writer); after.size != 2*testSize {
 		t.Errorf("a new client is told %d bytes", after.size)
 	}
 }
 
 func TestUnexportAndFence(t *testing.T) {
 	f := newFixture(t, nil)
-	c := f.attached(writer)
-	f.must(f.e.Fence(f.ctx, f.spec.ID.Replica, f.spec.Epoch)) // below 4: epoch 4 itself goes on
+	c := f.mustAttach(writer)
+	f.must(f.e.Fence(f.ctx, f.spec.ID.Replica, f.spec.Epoch)) // Fencing below epoch 4 does not affect epoch 4.
 	f.must(c.write(0, "a"))
 	f.must(f.e.Fence(f.ctx, f.spec.ID.Replica, f.spec.Epoch+1))
-	f.ended("a client below the fence", c)
+	f.checkDisconnected("a client below the fence", c)
 	if _, err := f.attach(testVolume + "/" + writer); err == nil {
 		t.Error("a client was let in below the fence")
 	}
@@ -178,36 +181,37 @@ func TestUnexportAndFence(t *testing.T) {
 		t.Errorf("export below the fence: %v", err)
 	}
 	f.spec.Epoch++
-	f.export()
-	c = f.attached(writer)
+	f.mustExport()
+	c = f.mustAttach(writer)
 	f.must(c.write(0, "b"))
 	f.spec.Epoch++
-	f.export()
-	f.ended("a client of an earlier epoch", c)
-	c = f.attached(writer)
+	f.mustExport()
+	f.checkDisconnected("a client of an earlier epoch", c)
+	c = f.mustAttach(writer)
 	f.must(f.e.Unexport(f.ctx, f.spec.ID))
 	f.must(f.e.Unexport(f.ctx, f.spec.ID))
-	f.ended("a client of a withdrawn volume", c)
+	f.checkDisconnected("a client of a withdrawn volume", c)
 	if list, err := f.e.Exports(f.ctx); err != nil || len(list) != 0 {
 		t.Errorf("exports after the last was withdrawn: %v, %v", list, err)
 	}
-	f.onDisk(0, "b")
+	f.checkOnDisk(0, "b")
 }
 
-// TestGuardIsAsked: a client that this node may not serve is told nothing of its request, so that it asks the next node.
-func TestGuardIsAsked(t *testing.T) {
+// TestGuardFailureClosesConnection checks that a request that the guard rejects gets no reply, so
+// that the client retries on another node.
+func TestGuardFailureClosesConnection(t *testing.T) {
 	f := newFixture(t, nil)
 	for _, cause := range []error{cairn.ErrStale, cairn.ErrUnavailable} {
-		f.must(f.attached(writer).write(0, "yes"))
+		f.must(f.mustAttach(writer).write(0, "yes"))
 		for what, request := range map[string]func(*client) error{
 			"a write":      func(c *client) error { return c.write(0, "no!") },
 			"a flush":      (*client).flush,
 			"a small read": func(c *client) error { _, err := c.read(0, 1); return err },
 			"a long read":  func(c *client) error { _, err := c.read(0, 128<<10); return err },
 		} {
-			f.guard.answer(nil)
-			c := f.attached(writer)
-			f.guard.answer(func() error { return cause })
+			f.guard.setCheck(nil)
+			c := f.mustAttach(writer)
+			f.guard.setCheck(func() error { return cause })
 			if err := request(c); err == nil || strings.Contains(err.Error(), "answered") {
 				t.Errorf("%s that the guard refuses: %v, want no answer", what, err)
 			}
@@ -215,20 +219,21 @@ func TestGuardIsAsked(t *testing.T) {
 		if _, err := f.attach(testVolume + "/" + writer); err == nil || !strings.Contains(err.Error(), "0x80000007") {
 			t.Errorf("a client that the guard refuses is told %v", err)
 		}
-		f.guard.answer(nil)
-		f.onDisk(0, "yes")
+		f.guard.setCheck(nil)
+		f.checkOnDisk(0, "yes")
 	}
 }
 
-// TestDiskHangs: what takes a client away returns in time, and says so until the disk answers. The guard hangs in the place of the disk.
-func TestDiskHangs(t *testing.T) {
+// TestCallsTimeOutWhileDiskHangs checks that Unexport, Fence and Quiesce return a timeout until the
+// disk responds. A blocking guard simulates the hung disk.
+func TestCallsTimeOutWhileDiskHangs(t *testing.T) {
 	f := newFixture(t, nil)
-	c := f.attached(writer)
+	c := f.mustAttach(writer)
 	hanging, answers := make(chan struct{}), make(chan struct{})
-	f.guard.answer(func() error { close(hanging); <-answers; return nil })
-	f.must(c.begin(cmdWrite, 0, 0, 1, "x"))
+	f.guard.setCheck(func() error { close(hanging); <-answers; return nil })
+	f.must(c.sendRequest(cmdWrite, 0, 0, 1, "x"))
 	<-hanging
-	f.guard.answer(nil)
+	f.guard.setCheck(nil)
 	for what, call := range map[string]func(context.Context) error{
 		"unexport": func(ctx context.Context) error { return f.e.Unexport(ctx, f.spec.ID) },
 		"fence":    func(ctx context.Context) error { return f.e.Fence(ctx, f.spec.ID.Replica, f.spec.Epoch+1) },
@@ -247,7 +252,7 @@ func TestDiskHangs(t *testing.T) {
 	f.must(f.e.Unexport(f.ctx, f.spec.ID))
 }
 
-func TestQuiesceHoldsWriters(t *testing.T) {
+func TestQuiesceBlocksWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, nil)
 		for _, ends := range []string{"resume", "context"} {
@@ -258,7 +263,7 @@ func TestQuiesceHoldsWriters(t *testing.T) {
 			if ends == "context" {
 				resume = cancel
 			}
-			w, flusher, r := f.attached(writer), f.attached(writer), f.attached(writer)
+			w, flusher, r := f.mustAttach(writer), f.mustAttach(writer), f.mustAttach(writer)
 			done := make(chan error, 2)
 			go func() { done <- w.write(0, ends) }()
 			go func() { done <- flusher.flush() }()
@@ -268,27 +273,28 @@ func TestQuiesceHoldsWriters(t *testing.T) {
 			}
 			resume()
 			f.must(errors.Join(<-done, <-done))
-			f.onDisk(0, ends)
+			f.checkOnDisk(0, ends)
 		}
 	})
 }
 
-// TestClientTakesNoAnswers: it is in nobody's way.
-func TestClientTakesNoAnswers(t *testing.T) {
+// TestStalledClientBlocksNoOthers checks that a client that never reads replies blocks neither
+// other clients nor Quiesce and Unexport.
+func TestStalledClientBlocksNoOthers(t *testing.T) {
 	f := newFixture(t, nil)
-	greedy := f.attached(writer)
-	f.must(greedy.begin(cmdWrite, flagFUA, 0, 5, "first"))
+	stalled := f.mustAttach(writer)
+	f.must(stalled.sendRequest(cmdWrite, flagFUA, 0, 5, "first"))
 	for range 2 * volumeThreads {
-		// More than the connection may have in progress is not even read.
-		f.must(greedy.SetWriteDeadline(time.Now().Add(50 * time.Millisecond)))
-		if greedy.begin(cmdRead, 0, 0, 128<<10, "") != nil {
+		// The server stops reading at the connection's in-flight limit.
+		f.must(stalled.SetWriteDeadline(time.Now().Add(50 * time.Millisecond)))
+		if stalled.sendRequest(cmdRead, 0, 0, 128<<10, "") != nil {
 			break
 		}
 	}
 	resume, err := f.e.Quiesce(f.ctx, f.spec.ID)
 	f.must(err)
 	resume()
-	other := f.attached(writer)
+	other := f.mustAttach(writer)
 	f.must(other.write(0, "other"))
 	if got, err := other.read(0, 128<<10); err != nil || got[:5] != "other" {
 		t.Errorf("another client reads %.5q, %v", got, err)
@@ -296,31 +302,31 @@ func TestClientTakesNoAnswers(t *testing.T) {
 	f.must(f.e.Unexport(f.ctx, f.spec.ID))
 }
 
-// TestSilentClient: who does not say who it is is not waited for.
-func TestSilentClient(t *testing.T) {
+// TestHandshakeTimesOut checks that the server disconnects a client that sends nothing.
+func TestHandshakeTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, nil)
 		f.ctx = t.Context()
-		began := time.Now()
+		start := time.Now()
 		conn := f.dial()
 		for {
 			if _, err := conn.Read(make([]byte, 64)); err != nil {
 				break
 			}
 		}
-		if took := time.Since(began); took != handshakeTime {
+		if took := time.Since(start); took != handshakeTimeout {
 			t.Errorf("a silent client was cut after %v", took)
 		}
 	})
 }
 
-func TestNothingSecretIsLogged(t *testing.T) {
+func TestSecretsAreNotLogged(t *testing.T) {
 	f := newFixture(t, nil)
-	c := f.attached(writer)
+	c := f.mustAttach(writer)
 	_, _ = f.attach(testVolume + "/wrong-" + writer)
-	_, err := c.Write(make([]byte, requestSize)) // no request
+	_, err := c.Write(make([]byte, requestSize)) // invalid request magic
 	f.must(err)
-	f.ended("a client that breaks the protocol", c)
+	f.checkDisconnected("a client that breaks the protocol", c)
 	f.served.Wait()
 	if text := f.log.String(); strings.Contains(text, writer) || !strings.Contains(text, "broke the protocol") {
 		t.Errorf("the log has %s", text)

@@ -7,7 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Numbers of the specification, doc/proto.md of github.com/NetworkBlockDevice/nbd. All are sent with the high byte first.
+// Magic numbers from the specification, doc/proto.md in github.com/NetworkBlockDevice/nbd. All
+// numbers on the wire are big-endian.
 const (
 	magicServer  uint64 = 0x4e42444d41474943 // "NBDMAGIC"
 	magicOption  uint64 = 0x49484156454f5054 // "IHAVEOPT"
@@ -17,13 +18,13 @@ const (
 	magicChunk   uint32 = 0x668e33ef
 )
 
-// Flags of the handshake: the server's, and the client's answer with the same bits.
+// Handshake flags. The server and the client use the same bits.
 const (
 	flagFixedNewstyle = 1 << iota
 	flagNoZeroes
 )
 
-// option is what a client can ask for during the handshake.
+// option is the type of a client's request during the handshake.
 type option uint32
 
 const (
@@ -38,7 +39,7 @@ const (
 	optSetContexts     option = 10
 )
 
-// optionReply is the kind of an answer during the handshake.
+// optionReply is the type of the server's reply to an option.
 type optionReply uint32
 
 const (
@@ -53,7 +54,7 @@ const (
 	repErrShut    optionReply = 1<<31 + 7
 )
 
-// Kinds of information about a volume.
+// Information types of NBD_REP_INFO replies.
 const (
 	infoExport    uint16 = 0
 	infoBlockSize uint16 = 3
@@ -68,7 +69,7 @@ const (
 	stateForwarded byte = 1 << 1
 )
 
-// Flags of a volume during transmission.
+// Transmission flags, which announce a volume's capabilities.
 const (
 	volumeHasFlags   uint16 = 1 << 0
 	volumeReadOnly   uint16 = 1 << 1
@@ -82,7 +83,7 @@ const (
 	volumeFastZeroes uint16 = 1 << 11
 )
 
-// command is what a client asks of a volume.
+// command is the type of a request in the transmission phase.
 type command uint16
 
 const (
@@ -105,7 +106,7 @@ const (
 	flagFastZero
 )
 
-// Kinds of chunks of a structured reply, and the flag of the last one.
+// Chunk types of a structured reply, and the flag that marks the last chunk.
 const (
 	chunkNone        uint16 = 0
 	chunkData        uint16 = 1
@@ -116,14 +117,15 @@ const (
 	chunkDone uint16 = 1
 )
 
-// The metadata context that says which blocks are allocated, its number, and its flags for a hole, which reads as zeros.
+// The name and ID of the metadata context that reports block allocation, and its status flags for a
+// hole that reads as zeros.
 const (
 	allocation          = "base:allocation"
 	allocationID        = 1
 	stateHole    uint32 = 1<<0 | 1<<1
 )
 
-// code is an error as the protocol sends it. 0 is success.
+// code is an NBD error code. 0 is success.
 type code uint32
 
 const (
@@ -137,8 +139,8 @@ const (
 	codeNotSup   code = 95
 )
 
-// codeOf translates the errors of a device. What is not known is an input/output error.
-func codeOf(err error) code {
+// errorCode converts a device error to an NBD error code. Unknown errors become EIO.
+func errorCode(err error) code {
 	var errno unix.Errno
 	switch errors.As(err, &errno); errno {
 	case unix.ENOSPC, unix.EDQUOT, unix.EFBIG:
@@ -154,15 +156,15 @@ func codeOf(err error) code {
 	return codeIO
 }
 
-// Sizes of messages.
+// Message sizes in bytes.
 const (
 	requestSize = 28
 	simpleSize  = 16
 	chunkSize   = 20
-	dataSize    = chunkSize + 8 // of a chunk with data, without the data
+	dataSize    = chunkSize + 8 // header of a data chunk, including its offset
 )
 
-// request is one command of a client, without what it writes.
+// request is an NBD request header, without the payload of a write.
 type request struct {
 	flags   uint16
 	command command
@@ -171,7 +173,7 @@ type request struct {
 	length  uint32
 }
 
-// parseRequest reads a request from its 28 bytes; ok is false if they are none.
+// parseRequest decodes a 28-byte request header. ok is false if the magic number is wrong.
 func parseRequest(b []byte) (q request, ok bool) {
 	return request{
 		flags:   binary.BigEndian.Uint16(b[4:]),
@@ -182,15 +184,15 @@ func parseRequest(b []byte) (q request, ok bool) {
 	}, binary.BigEndian.Uint32(b) == magicRequest
 }
 
-// Appending the headers of replies. What a chunk carries is appended after it.
+// The following functions append reply headers. The caller appends the payload.
 
-func appendSimple(b []byte, cookie uint64, result code) []byte {
+func appendSimpleReply(b []byte, cookie uint64, result code) []byte {
 	b = binary.BigEndian.AppendUint32(b, magicSimple)
 	b = binary.BigEndian.AppendUint32(b, uint32(result))
 	return binary.BigEndian.AppendUint64(b, cookie)
 }
 
-func appendChunk(b []byte, cookie uint64, kind, flags uint16, length uint32) []byte {
+func appendChunkHeader(b []byte, cookie uint64, kind, flags uint16, length uint32) []byte {
 	b = binary.BigEndian.AppendUint32(b, magicChunk)
 	b = binary.BigEndian.AppendUint16(b, flags)
 	b = binary.BigEndian.AppendUint16(b, kind)

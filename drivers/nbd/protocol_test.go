@@ -14,8 +14,8 @@ import (
 	"testing"
 )
 
-// names stand for bytes in testdata/protocol.
-var names = map[string]string{
+// macros maps the abbreviations in testdata/protocol to their bytes.
+var macros = map[string]string{
 	"opt":    "\"IHAVEOPT\"",
 	"rep":    "0003e889045565a9",
 	"req":    "25609513",
@@ -29,12 +29,13 @@ var (
 	repeat = regexp.MustCompile(`^(\d+)\*(..)$`)
 )
 
-// decode reads bytes as they are written in testdata/protocol: in hexadecimal, as "text", as 16*00 for sixteen zeros, or by their name.
-func decode(text string) ([]byte, error) {
+// decodeScriptBytes parses the byte notation of testdata/protocol: hexadecimal, "text", 16*00 for
+// sixteen zeros, or a macro.
+func decodeScriptBytes(text string) ([]byte, error) {
 	var b []byte
 	for _, w := range word.FindAllString(text, -1) {
-		if meaning, ok := names[w]; ok {
-			more, err := decode(meaning)
+		if meaning, ok := macros[w]; ok {
+			more, err := decodeScriptBytes(meaning)
 			if err != nil {
 				return nil, err
 			}
@@ -59,8 +60,9 @@ func decode(text string) ([]byte, error) {
 	return b, nil
 }
 
-// TestProtocol plays what clients send (>) and compares what the server answers (<), byte by byte. "end" is the end of the connection.
-func TestProtocol(t *testing.T) {
+// TestProtocolScripts replays client input (>) and compares the server's replies (<) byte by byte.
+// "end" expects the connection to close.
+func TestProtocolScripts(t *testing.T) {
 	files, err := filepath.Glob("testdata/protocol/*")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("%v, %v", files, err)
@@ -76,17 +78,17 @@ func TestProtocol(t *testing.T) {
 					c.Plain, c.TLS = false, &tls.Config{}
 				}
 			})
-			f.play(string(script))
+			f.runScript(string(script))
 		})
 	}
 }
 
-func (f *fixture) play(script string) {
+func (f *fixture) runScript(script string) {
 	conn := f.dial()
 	for i, line := range strings.Split(script, "\n") {
 		line, _, _ = strings.Cut(line, "#")
 		direction, text, _ := strings.Cut(strings.TrimSpace(line), " ")
-		b, err := decode(text)
+		b, err := decodeScriptBytes(text)
 		switch direction {
 		case ">":
 			if err == nil {
@@ -98,11 +100,11 @@ func (f *fixture) play(script string) {
 				_, err = io.ReadFull(conn, got)
 			}
 			if !bytes.Equal(got, b) {
-				f.Fatalf("line %d: the server sent\n%s, want\n%s (%v)", i+1, shown(got), shown(b), err)
+				f.Fatalf("line %d: the server sent\n%s, want\n%s (%v)", i+1, quoteTruncated(got), quoteTruncated(b), err)
 			}
 		case "end":
 			if n, err := conn.Read(make([]byte, 1)); n != 0 || err != io.EOF {
-				f.Errorf("line %d: the connection goes on: %v", i+1, err)
+				f.Errorf("line %d: the connection is still open: %v", i+1, err)
 			}
 			err = nil
 		default:
@@ -114,18 +116,19 @@ func (f *fixture) play(script string) {
 	}
 }
 
-func shown(b []byte) string {
+func quoteTruncated(b []byte) string {
 	if len(b) > 200 {
 		return fmt.Sprintf("%q… (%d bytes)", b[:200], len(b))
 	}
 	return fmt.Sprintf("%q", b)
 }
 
-// TestBrokenClients: what breaks the protocol ends the connection.
-func TestBrokenClients(t *testing.T) {
+// TestProtocolViolationClosesConnection checks that the server disconnects clients that send
+// malformed input.
+func TestProtocolViolationClosesConnection(t *testing.T) {
 	f := newFixture(t, nil)
 	start := "< \"NBDMAGIC\" \"IHAVEOPT\" 0003\n"
-	for name, says := range map[string]string{
+	for name, input := range map[string]string{
 		"unknown client flags":    "> 00000007",
 		"no option":               "> 00000003 0000000000000000 00000007 00000000",
 		"a huge option":           "> 00000003 opt 00000063 00010000",
@@ -137,7 +140,7 @@ func TestBrokenClients(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := *f
 			f.TB = t
-			f.play(start + says + "\nend")
+			f.runScript(start + input + "\nend")
 		})
 	}
 }

@@ -8,53 +8,56 @@ import (
 )
 
 const (
-	// holeWorth is the shortest read for which it pays to ask the file system where holes are.
-	holeWorth = 64 << 10
-	// manyExtents is how many parts a read is answered in at most, and mostExtents how many a block status has.
-	manyExtents = 8
-	mostExtents = 4096
+	// minSparseRead is the smallest read for which querying the file system for holes pays off.
+	minSparseRead = 64 << 10
+	// maxReadChunks limits the chunks of a read reply, and maxStatusExtents the extents of a block
+	// status reply.
+	maxReadChunks    = 8
+	maxStatusExtents = 4096
 )
 
-// run does what a request asks for, and answers it.
-func (c *connection) run(q request, payload *buffer) {
+// execute runs a valid request and sends its reply.
+func (c *connection) execute(q request, payload *buffer) {
 	switch q.command {
 	case cmdRead:
-		c.read(q)
+		c.executeRead(q)
 	case cmdBlockStatus:
-		c.status(q)
+		c.executeBlockStatus(q)
 	case cmdCache:
-		c.done(q, c.use(func(d *device) error { return d.cache(int64(q.offset), int64(q.length)) }))
+		c.replyResult(q, c.withDevice(func(d *device) error { return d.prefetch(int64(q.offset), int64(q.length)) }))
 	default:
-		c.done(q, c.change(q, payload))
+		c.replyResult(q, c.executeWrite(q, payload))
 	}
 }
 
-// use lets a request use the device, as one of a bounded number. It does not last until the request is answered: a client that takes no answers
-// is in nobody's way. If the volume may not be served here now it is errEnded, and so is the connection: the client does not take that for the fate
-// of its data, and asks again where the volume is.
-func (c *connection) use(do func(*device) error) error {
+// withDevice calls do while holding one of the limited I/O slots. The slot is released before the
+// reply is sent, so a client that does not read replies blocks no other client. If this node may no
+// longer serve the volume, withDevice aborts the connection and returns errClosed. The client then
+// retries at the volume's new location instead of treating its data as lost.
+func (c *connection) withDevice(do func(*device) error) error {
 	v := c.volume
-	for _, threads := range []*semaphore.Weighted{v.threads, v.shared} {
+	for _, threads := range []*semaphore.Weighted{v.threads, v.nodeThreads} {
 		if threads.Acquire(c.ctx, 1) != nil {
-			return errEnded
+			return errClosed
 		}
 		defer threads.Release(1)
 	}
-	if v.check() != nil {
-		c.cut()
-		return errEnded
+	if v.checkGuard() != nil {
+		c.abort()
+		return errClosed
 	}
 	return do(v.device)
 }
 
-// change does what Quiesce holds.
-func (c *connection) change(q request, payload *buffer) error {
+// executeWrite runs a write, trim, write-zeroes or flush request. It waits while the volume is
+// quiesced.
+func (c *connection) executeWrite(q request, payload *buffer) error {
 	if c.volume.writers.Acquire(c.ctx, 1) != nil {
-		return errEnded
+		return errClosed
 	}
 	defer c.volume.writers.Release(1)
 	offset, length := int64(q.offset), int64(q.length)
-	return c.use(func(d *device) error {
+	return c.withDevice(func(d *device) error {
 		var err error
 		switch {
 		case q.command == cmdFlush:
@@ -66,7 +69,7 @@ func (c *connection) change(q request, payload *buffer) error {
 		case q.command == cmdTrim:
 			err = d.trim(offset, length)
 		case q.command == cmdWriteZeroes:
-			err = d.zero(offset, length, q.flags&flagNoHole == 0, q.flags&flagFastZero != 0)
+			err = d.zeroRange(offset, length, q.flags&flagNoHole == 0, q.flags&flagFastZero != 0)
 		}
 		if err == nil && q.flags&flagFUA != 0 {
 			err = d.sync()
@@ -75,53 +78,53 @@ func (c *connection) change(q request, payload *buffer) error {
 	})
 }
 
-// done answers a request that carries no data back.
-func (c *connection) done(q request, err error) {
+// replyResult sends the reply to a request that returns no data.
+func (c *connection) replyResult(q request, err error) {
 	if err != nil {
-		c.fail(q, err)
+		c.replyDeviceError(q, err)
 		return
 	}
-	c.send(appendSimple(make([]byte, 0, simpleSize), q.cookie, codeOK))
+	c.send(appendSimpleReply(make([]byte, 0, simpleSize), q.cookie, codeOK))
 }
 
-// fail tells the client that the device has failed, and the operator why.
-func (c *connection) fail(q request, err error) {
+// replyDeviceError logs a device error and sends its error code to the client.
+func (c *connection) replyDeviceError(q request, err error) {
 	switch {
-	case errors.Is(err, errEnded):
-	case errors.Is(err, errSlow):
-		c.refuse(q, codeNotSup)
+	case errors.Is(err, errClosed):
+	case errors.Is(err, errSlowZero):
+		c.replyError(q, codeNotSup)
 	default:
-		c.volume.warn(q, err)
-		c.refuse(q, codeOf(err))
+		c.volume.logDeviceError(q, err)
+		c.replyError(q, errorCode(err))
 	}
 }
 
-// appendDataHeader begins an answer with data, of which length bytes are to follow.
+// appendDataHeader appends the header of a reply that carries length bytes of data.
 func (c *connection) appendDataHeader(b []byte, q request, offset uint64, length uint32, flags uint16) []byte {
 	if !c.structured {
-		return appendSimple(b, q.cookie, codeOK)
+		return appendSimpleReply(b, q.cookie, codeOK)
 	}
-	b = appendChunk(b, q.cookie, chunkData, flags, 8+length)
+	b = appendChunkHeader(b, q.cookie, chunkData, flags, 8+length)
 	return binary.BigEndian.AppendUint64(b, offset)
 }
 
-func (c *connection) read(q request) {
+func (c *connection) executeRead(q request) {
 	if q.length == 0 {
 		if c.structured {
-			c.send(appendChunk(nil, q.cookie, chunkNone, chunkDone, 0))
+			c.send(appendChunkHeader(nil, q.cookie, chunkNone, chunkDone, 0))
 		} else {
-			c.done(q, nil)
+			c.replyResult(q, nil)
 		}
 		return
 	}
 	parts := []extent{{int64(q.length), false}}
-	if c.structured && q.length >= holeWorth {
-		found, err := c.extents(q, manyExtents)
+	if c.structured && q.length >= minSparseRead {
+		found, err := c.listExtents(q, maxReadChunks)
 		if err != nil {
-			c.fail(q, err)
+			c.replyDeviceError(q, err)
 			return
 		}
-		if whole(found) == int64(q.length) && (len(found) == 1 || q.flags&flagDF == 0) {
+		if totalLength(found) == int64(q.length) && (len(found) == 1 || q.flags&flagDF == 0) {
 			parts = found
 		}
 	}
@@ -131,58 +134,58 @@ func (c *connection) read(q request) {
 		if i == len(parts)-1 {
 			flags = chunkDone
 		}
-		if !c.sendPart(q, at, part, flags) {
+		if !c.sendExtent(q, at, part, flags) {
 			return
 		}
 		at += uint64(part.length)
 	}
 }
 
-func (c *connection) extents(q request, most int) (found []extent, err error) {
-	err = c.use(func(d *device) error {
-		found, err = d.extents(int64(q.offset), int64(q.offset)+int64(q.length), most)
+func (c *connection) listExtents(q request, limit int) (found []extent, err error) {
+	err = c.withDevice(func(d *device) error {
+		found, err = d.listExtents(int64(q.offset), int64(q.offset)+int64(q.length), limit)
 		return err
 	})
 	return found, err
 }
 
-func whole(extents []extent) (sum int64) {
+func totalLength(extents []extent) (sum int64) {
 	for _, e := range extents {
 		sum += e.length
 	}
 	return sum
 }
 
-// sendPart answers a part of a read. ok is false if the answer has ended with an error.
-func (c *connection) sendPart(q request, offset uint64, part extent, flags uint16) (ok bool) {
+// sendExtent sends one extent of a read reply. ok is false if it ended the reply with an error.
+func (c *connection) sendExtent(q request, offset uint64, part extent, flags uint16) (ok bool) {
 	if part.hole {
-		b := appendChunk(make([]byte, 0, chunkSize+12), q.cookie, chunkHole, flags, 12)
+		b := appendChunkHeader(make([]byte, 0, chunkSize+12), q.cookie, chunkHole, flags, 12)
 		b = binary.BigEndian.AppendUint64(b, offset)
 		c.send(binary.BigEndian.AppendUint32(b, uint32(part.length)))
 		return true
 	}
-	answer := c.buffers.get(int(part.length))
-	defer c.buffers.put(answer)
-	if err := c.use(func(d *device) error { return d.read(answer.data(), int64(offset)) }); err != nil {
-		c.fail(q, err)
+	reply := c.buffers.get(int(part.length))
+	defer c.buffers.put(reply)
+	if err := c.withDevice(func(d *device) error { return d.read(reply.data(), int64(offset)) }); err != nil {
+		c.replyDeviceError(q, err)
 		return false
 	}
-	c.send(answer.with(c.appendDataHeader(nil, q, offset, uint32(part.length), flags)))
+	c.send(reply.withHeader(c.appendDataHeader(nil, q, offset, uint32(part.length), flags)))
 	return true
 }
 
-// status says which parts of a range hold data.
-func (c *connection) status(q request) {
-	most := mostExtents
+// executeBlockStatus replies with the data extents and holes of the requested range.
+func (c *connection) executeBlockStatus(q request) {
+	limit := maxStatusExtents
 	if q.flags&flagReqOne != 0 {
-		most = 1
+		limit = 1
 	}
-	found, err := c.extents(q, most)
+	found, err := c.listExtents(q, limit)
 	if err != nil {
-		c.fail(q, err)
+		c.replyDeviceError(q, err)
 		return
 	}
-	b := appendChunk(nil, q.cookie, chunkBlockStatus, chunkDone, uint32(4+8*len(found)))
+	b := appendChunkHeader(nil, q.cookie, chunkBlockStatus, chunkDone, uint32(4+8*len(found)))
 	b = binary.BigEndian.AppendUint32(b, allocationID)
 	for _, e := range found {
 		state := uint32(0)

@@ -19,8 +19,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// hurried returns both ends of a connection, ours after hurry.
-func hurried(t *testing.T) (*socket, net.Conn) {
+// newBlockingSocketPair returns both ends of a TCP connection. The server's end uses blocking I/O.
+func newBlockingSocketPair(t *testing.T) (*socket, net.Conn) {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
@@ -30,19 +30,20 @@ func hurried(t *testing.T) (*socket, net.Conn) {
 	accepted, err := listener.Accept()
 	must(t, err)
 	s := &socket{Conn: accepted}
-	if s.hurry(); s.eager == nil {
-		t.Fatal("a TCP connection does not hurry")
+	if s.enableBlockingIO(); s.blocking == nil {
+		t.Fatal("blocking I/O was not enabled on a TCP connection")
 	}
 	t.Cleanup(func() { _ = client.Close(); _ = s.Close() })
 	return s, client
 }
 
-// sleeping returns when somebody waits for the client without a thread: only then the socket does not block.
-func sleeping(t *testing.T, s *socket) {
+// waitUntilPolling waits until a read or write has fallen back to Go's poller. The socket is
+// non-blocking only during that time.
+func waitUntilPolling(t *testing.T, s *socket) {
 	t.Helper()
 	for flags := 0; flags&unix.O_NONBLOCK == 0; runtime.Gosched() {
 		must(t, t.Context().Err())
-		must(t, control(s.eager, func(fd int) (err error) {
+		must(t, withFD(s.blocking, func(fd int) (err error) {
 			flags, err = unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
 			return err
 		}))
@@ -50,12 +51,12 @@ func sleeping(t *testing.T, s *socket) {
 }
 
 func TestSocketReadsAfterSilence(t *testing.T) {
-	s, client := hurried(t)
+	s, client := newBlockingSocketPair(t)
 	for _, word := range []string{"one", "two"} {
 		read := make(chan error, 1)
 		got := make([]byte, len(word))
 		go func() { _, err := io.ReadFull(s, got); read <- err }()
-		sleeping(t, s)
+		waitUntilPolling(t, s)
 		_, err := client.Write([]byte(word))
 		must(t, errors.Join(err, <-read))
 		if string(got) != word {
@@ -65,9 +66,9 @@ func TestSocketReadsAfterSilence(t *testing.T) {
 }
 
 func TestSocketCloseWakesReader(t *testing.T) {
-	for name, until := range map[string]func(*testing.T, *socket){"at once": func(*testing.T, *socket) {}, "after silence": sleeping} {
+	for name, until := range map[string]func(*testing.T, *socket){"at once": func(*testing.T, *socket) {}, "after silence": waitUntilPolling} {
 		t.Run(name, func(t *testing.T) {
-			s, _ := hurried(t)
+			s, _ := newBlockingSocketPair(t)
 			read := make(chan error, 1)
 			go func() { _, err := s.Read(make([]byte, 1)); read <- err }()
 			until(t, s)
@@ -79,16 +80,17 @@ func TestSocketCloseWakesReader(t *testing.T) {
 	}
 }
 
-// TestSocketWritesAll to a client that takes nothing until the writer sleeps, and gives up on one that takes nothing more.
+// TestSocketWritesAll checks that a write completes if the client starts reading late, and times
+// out if the client stops reading.
 func TestSocketWritesAll(t *testing.T) {
-	s, client := hurried(t)
+	s, client := newBlockingSocketPair(t)
 	sent := make([]byte, 32<<20)
 	for i := range sent {
 		sent[i] = byte(i >> 12)
 	}
 	written := make(chan error, 1)
 	go func() { _, err := s.Write(sent); written <- err }()
-	sleeping(t, s)
+	waitUntilPolling(t, s)
 	got := make([]byte, len(sent))
 	_, err := io.ReadFull(client, got)
 	must(t, errors.Join(err, <-written))

@@ -16,141 +16,147 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// maxConnections to one volume. Clients that use several take as many as they have processors.
+// maxConnections limits the connections to one volume. Multi-connection clients open one per CPU.
 const maxConnections = 64
 
-// A request that waits for a disk takes a thread of the process, of which Go allows 10,000 before it gives up. So a disk that hangs may have only
-// some of them, and all requests together leave enough for the rest of the node.
+// A request that waits for a disk occupies a thread, and Go aborts a process with more than 10,000
+// threads. These limits keep one hung disk from occupying all threads, and leave enough for the
+// rest of the node.
 const (
 	volumeThreads = 64
 	allThreads    = 2048
 )
 
-// allWriters is more than there can be: who has them all is alone.
+// allWriters is the full weight of the writers semaphore. Acquiring it excludes all writes.
 const allWriters = math.MaxInt64
 
-// volume is one device that is served, in one role and epoch. A connection belongs to it and to what its client was allowed when it began:
-// when that changes the connection ends, and the client learns the new state when it connects again.
+// volume is a device that is exported in one role and epoch. A connection keeps the access that it
+// was granted at the handshake. When that access is revoked, the connection is closed, and the
+// client learns the new state when it reconnects.
 type volume struct {
-	device *device
-	guard  drivers.Guard
-	logger *slog.Logger
-	terms  atomic.Pointer[terms]
-	// writers holds one for each change or flush in progress; see Quiesce.
+	device   *device
+	guard    drivers.Guard
+	logger   *slog.Logger
+	settings atomic.Pointer[settings]
+	// writers is a semaphore of which each in-flight write or flush holds one unit; see Quiesce.
 	writers *semaphore.Weighted
-	// threads of this volume, and of all.
-	threads, shared *semaphore.Weighted
-	pacer           pacer
-	memory          allowance
-	// verifier identifies this opening of the device. While it lasts, an acknowledged write is either
-	// kept or makes every later flush fail.
+	// threads and nodeThreads limit the concurrent device calls of this volume and of all volumes.
+	threads, nodeThreads *semaphore.Weighted
+	limiter              rateLimiter
+	memory               memoryBudget
+	// verifier identifies this opening of the device. While it is unchanged, an acknowledged write
+	// is either retained or makes every later flush fail.
 	verifier string
 
 	deviceErrors, protocolErrors throttle
 
-	busy atomic.Int64 // until when writes are expected to wait for the disk
+	slowUntil atomic.Int64 // Unix time in ns until which writes do not run inline
 
 	mu          sync.Mutex
 	connections map[*connection]struct{}
-	closed      bool // to new connections
+	closed      bool // new connections are rejected
 }
 
-// openVolume opens the device of a volume.
+// openVolume opens a volume's device and applies spec.
 func (e *Exporter) openVolume(ctx context.Context, spec drivers.ExportSpec) (*volume, error) {
-	opened, err := await(ctx, func() (*device, error) { return openDevice(spec.Root, readOnly(spec)) }, (*device).close)
+	opened, err := runCancelable(ctx, func() (*device, error) { return openDevice(spec.Root, isReadOnly(spec)) }, (*device).close)
 	if err != nil {
 		return nil, err
 	}
 	v := &volume{
-		device: opened, guard: e.config.Guard, logger: e.config.Logger.With("volume", nameOf(spec)),
-		writers: semaphore.NewWeighted(allWriters), threads: semaphore.NewWeighted(volumeThreads), shared: e.threads,
-		memory: allowance{limit: volumeMemory, parent: &e.memory}, verifier: rand.Text(),
+		device: opened, guard: e.config.Guard, logger: e.config.Logger.With("volume", exportName(spec)),
+		writers: semaphore.NewWeighted(allWriters), threads: semaphore.NewWeighted(volumeThreads), nodeThreads: e.threads,
+		memory: memoryBudget{limit: volumeMemory, parent: &e.memory}, verifier: rand.Text(),
 		connections: make(map[*connection]struct{}),
 	}
-	if err := v.adopt(ctx, spec); err != nil {
+	if err := v.applySpec(ctx, spec); err != nil {
 		opened.close()
 		return nil, err
 	}
 	return v, nil
 }
 
-// adopt makes spec the terms of the volume. Who may do less now than before is cut first, for the disk may not answer.
-func (v *volume) adopt(ctx context.Context, spec drivers.ExportSpec) error {
-	next := &terms{spec: spec}
-	if now := v.terms.Load(); now != nil {
-		next.size = now.size
-		v.terms.Store(next)
-		if err := v.end(ctx, next.excludes); err != nil {
+// applySpec updates the volume's settings. It disconnects clients that lose access before it
+// accesses the disk, which may hang.
+func (v *volume) applySpec(ctx context.Context, spec drivers.ExportSpec) error {
+	next := &settings{spec: spec}
+	if current := v.settings.Load(); current != nil {
+		next.size = current.size
+		v.settings.Store(next)
+		if err := v.disconnect(ctx, next.mustDisconnect); err != nil {
 			return err
 		}
 	}
-	size, err := await(ctx, func() (int64, error) { return v.device.fit(spec, next.size) }, nil)
+	size, err := runCancelable(ctx, func() (int64, error) { return v.device.exportedSize(spec, next.size) }, nil)
 	if err != nil {
 		return err
 	}
-	v.terms.Store(&terms{spec: spec, size: size})
+	v.settings.Store(&settings{spec: spec, size: size})
 	return nil
 }
 
-// serves reports whether spec can be had by a change of terms: the same device in the same role.
-func (v *volume) serves(spec drivers.ExportSpec) bool {
-	now := v.terms.Load().spec
-	return v.open() && now.Root == spec.Root && now.Share == spec.Share && now.Epoch == spec.Epoch && readOnly(now) == readOnly(spec)
+// canUpdateInPlace reports whether spec exports the same device in the same role and epoch, so that
+// applySpec is sufficient.
+func (v *volume) canUpdateInPlace(spec drivers.ExportSpec) bool {
+	current := v.settings.Load().spec
+	return v.isOpen() && current.Root == spec.Root && current.Share == spec.Share && current.Epoch == spec.Epoch && isReadOnly(current) == isReadOnly(spec)
 }
 
-// enter makes the connection one of the volume's, unless it is closed to it.
-func (v *volume) enter(c *connection) bool {
+// addConnection registers c. It returns false if the volume is closed, is at its connection limit,
+// or no longer grants c's access.
+func (v *volume) addConnection(c *connection) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.closed || len(v.connections) >= maxConnections || v.terms.Load().excludes(c) {
+	if v.closed || len(v.connections) >= maxConnections || v.settings.Load().mustDisconnect(c) {
 		return false
 	}
 	v.connections[c] = struct{}{}
 	return true
 }
 
-func (v *volume) leave(c *connection) {
+func (v *volume) removeConnection(c *connection) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	delete(v.connections, c)
 }
 
-// full reports whether there is room for no other connection.
-func (v *volume) full() bool {
+// isFull reports whether the volume has reached its connection limit.
+func (v *volume) isFull() bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return len(v.connections) >= maxConnections
 }
 
-// open reports whether new connections are let in.
-func (v *volume) open() bool {
+// isOpen reports whether the volume accepts new connections.
+func (v *volume) isOpen() bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return !v.closed
 }
 
-// shut lets nobody in any more, ends all connections, and returns when no request is in progress.
-func (v *volume) shut(ctx context.Context) error {
+// shutdown rejects new connections, closes the existing ones, and waits for their in-flight
+// requests.
+func (v *volume) shutdown(ctx context.Context) error {
 	v.mu.Lock()
 	v.closed = true
 	v.mu.Unlock()
-	return v.end(ctx, func(*connection) bool { return true })
+	return v.disconnect(ctx, func(*connection) bool { return true })
 }
 
-// end ends some connections and returns when none of them has a request in progress.
-func (v *volume) end(ctx context.Context, which func(*connection) bool) error {
+// disconnect closes the connections that match, and waits for their in-flight requests.
+func (v *volume) disconnect(ctx context.Context, match func(*connection) bool) error {
 	v.mu.Lock()
-	var ended []*connection
+	var aborted []*connection
 	for c := range v.connections {
-		if which(c) {
-			c.cut()
-			ended = append(ended, c)
+		if match(c) {
+			c.abort()
+			aborted = append(aborted, c)
 		}
 	}
 	v.mu.Unlock()
-	for _, c := range ended {
+	for _, c := range aborted {
 		select {
-		case <-c.ended:
+		case <-c.done:
 		case <-ctx.Done():
 			return fmt.Errorf("requests in progress: %w: %w", cairn.ErrTimeout, ctx.Err())
 		}
@@ -158,30 +164,31 @@ func (v *volume) end(ctx context.Context, which func(*connection) bool) error {
 	return nil
 }
 
-// check asks whether the volume may still be served here.
-func (v *volume) check() error {
-	spec := v.terms.Load().spec
+// checkGuard returns an error if this node may no longer serve the volume.
+func (v *volume) checkGuard() error {
+	spec := v.settings.Load().spec
 	return v.guard.Check(spec.ID.Replica, spec.Epoch)
 }
 
-// warn tells the operator that the device fails. A client learns only that something has.
-func (v *volume) warn(q request, err error) {
-	if v.deviceErrors.allow() {
-		v.logger.Error("the device of a volume fails, and its clients get errors; others within a minute are not logged", "command", q.command, "offset", q.offset, "err", err)
+// logDeviceError logs a device error, at most once a minute. Clients get only an error code.
+func (v *volume) logDeviceError(q request, err error) {
+	if v.deviceErrors.shouldLog() {
+		v.logger.Error("I/O error on a volume's device was returned to a client; others within a minute are not logged", "command", q.command, "offset", q.offset, "err", err)
 	}
 }
 
-// throttle limits a kind of log message to one a minute.
+// throttle limits one kind of log message to one per minute.
 type throttle struct{ last atomic.Int64 }
 
-func (t *throttle) allow() bool {
+func (t *throttle) shouldLog() bool {
 	now, last := time.Now().UnixNano(), t.last.Load()
 	return (last == 0 || now-last > int64(time.Minute)) && t.last.CompareAndSwap(last, now)
 }
 
-// await returns what do does, or when the context ends, for a disk that hangs cannot be interrupted. What do brings after that is given to
-// undo, if there is one.
-func await[T any](ctx context.Context, do func() (T, error), undo func(T)) (result T, err error) {
+// runCancelable runs do in a goroutine and returns its result, or a timeout error once ctx is done,
+// because I/O on a hung disk cannot be interrupted. If do succeeds after that, its result is passed
+// to undo, which may be nil.
+func runCancelable[T any](ctx context.Context, do func() (T, error), undo func(T)) (result T, err error) {
 	if err := ctx.Err(); err != nil {
 		return result, err
 	}
@@ -206,5 +213,5 @@ func await[T any](ctx context.Context, do func() (T, error), undo func(T)) (resu
 			}
 		}()
 	}
-	return result, fmt.Errorf("the disk does not answer: %w: %w", cairn.ErrTimeout, ctx.Err())
+	return result, fmt.Errorf("the disk does not respond: %w: %w", cairn.ErrTimeout, ctx.Err())
 }

@@ -9,12 +9,13 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// TestRate: all clients of a volume together keep to its limits, and to none once it has none.
-func TestRate(t *testing.T) {
+// TestRateLimit checks that the limits apply to all clients of a volume combined, and that removing
+// them takes effect.
+func TestRateLimit(t *testing.T) {
 	const piece = 64 << 10
 	for name, c := range map[string]struct {
 		rate cairn.Rate
-		want time.Duration // for 40 pieces of 64 KiB after a pause
+		want time.Duration // duration of 40 requests of 64 KiB after an idle period
 	}{
 		"none":       {cairn.Rate{}, 0},
 		"operations": {cairn.Rate{Operations: 100}, 290 * time.Millisecond},
@@ -25,23 +26,23 @@ func TestRate(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				f := newFixture(t, nil)
 				f.spec.Rate = c.rate
-				f.export()
-				one, other := f.attached(writer), f.attached(writer)
-				began := time.Now()
+				f.mustExport()
+				one, other := f.mustAttach(writer), f.mustAttach(writer)
+				start := time.Now()
 				for i := range 20 {
 					f.must(one.write(uint64(i%8)*piece, strings.Repeat("x", piece)))
 					if _, err := other.read(0, piece); err != nil {
 						t.Fatal(err)
 					}
 				}
-				if took := time.Since(began); took != c.want {
+				if took := time.Since(start); took != c.want {
 					t.Errorf("took %v, want %v", took, c.want)
 				}
 				f.spec.Rate = cairn.Rate{}
-				f.export()
-				began = time.Now()
+				f.mustExport()
+				start = time.Now()
 				f.must(one.write(0, "free"))
-				if took := time.Since(began); took != 0 {
+				if took := time.Since(start); took != 0 {
 					t.Errorf("without a limit a write took %v", took)
 				}
 			})
@@ -49,20 +50,21 @@ func TestRate(t *testing.T) {
 	}
 }
 
-// TestRateAndEnd: who waits for its turn keeps nobody from ending the export.
-func TestRateAndEnd(t *testing.T) {
+// TestRateLimitDoesNotDelayUnexport checks that Unexport interrupts a request that waits for the
+// rate limiter.
+func TestRateLimitDoesNotDelayUnexport(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, nil)
 		f.spec.Rate = cairn.Rate{Bytes: 1}
-		f.export()
-		c := f.attached(writer)
+		f.mustExport()
+		c := f.mustAttach(writer)
 		f.must(c.write(0, "much"))
-		f.must(c.begin(cmdRead, 0, 0, 1<<10, ""))
+		f.must(c.sendRequest(cmdRead, 0, 0, 1<<10, ""))
 		synctest.Wait()
-		began := time.Now()
+		start := time.Now()
 		f.must(f.e.Unexport(f.ctx, f.spec.ID))
-		if took := time.Since(began); took != 0 {
-			t.Errorf("the end took %v", took)
+		if took := time.Since(start); took != 0 {
+			t.Errorf("Unexport took %v", took)
 		}
 	})
 }
