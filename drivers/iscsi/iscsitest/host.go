@@ -1,4 +1,5 @@
-// Package iscsitest has hosts for tests of targets: programs with libiscsi that are not ours, qemu-io and iscsi-test-cu.
+// Package iscsitest provides initiators and shared checks for testing iSCSI targets. It uses the
+// third-party libiscsi clients qemu-io and iscsi-test-cu, and a minimal initiator of its own.
 package iscsitest
 
 import (
@@ -19,13 +20,13 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// host is a qemu-io that has the volume open and does one thing at a time.
+// host is a qemu-io process that has the volume open and runs one command at a time.
 type host struct {
 	stdin io.Writer
 	lines <-chan string
 }
 
-// Login is that of a drivertest.VolumeHarness.
+// Login connects to a target with qemu-io. It is meant for drivertest.VolumeHarness.Login.
 func Login(t *testing.T, at cairn.ExportLocation, as cairn.AccessRule, secret string) (drivertest.Host, error) {
 	t.Helper()
 	where, err := url.Parse(at.URL)
@@ -42,7 +43,7 @@ func Login(t *testing.T, at cairn.ExportLocation, as cairn.AccessRule, secret st
 	if as.Level == cairn.AccessRO {
 		args = append(args, "-r")
 	}
-	h, err := start(t, append(args, "--image-opts", options))
+	h, err := startQemuIO(t, append(args, "--image-opts", options))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -50,13 +51,13 @@ func Login(t *testing.T, at cairn.ExportLocation, as cairn.AccessRule, secret st
 	return h, err
 }
 
-// start runs qemu-io until the test ends.
-func start(t *testing.T, args []string) (*host, error) {
+// startQemuIO starts qemu-io, which runs until the test ends.
+func startQemuIO(t *testing.T, args []string) (*host, error) {
 	commands, stdin, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
-	said, output := io.Pipe()
+	reader, output := io.Pipe()
 	process, err := tool.Start(tool.Spec{Name: "qemu-io", Args: args, Stdin: commands, Stdout: output, Stderr: output})
 	if err = errors.Join(err, commands.Close()); err != nil {
 		return nil, errors.Join(err, stdin.Close())
@@ -64,12 +65,12 @@ func start(t *testing.T, args []string) (*host, error) {
 	lines := make(chan string, 100)
 	go func() {
 		defer close(lines)
-		for scanner := bufio.NewScanner(said); scanner.Scan(); {
+		for scanner := bufio.NewScanner(reader); scanner.Scan(); {
 			lines <- scanner.Text()
 		}
 	}()
 	go func() {
-		_ = process.Wait() // its last line says why
+		_ = process.Wait() // The last output line reports any failure.
 		_ = output.Close()
 	}()
 	t.Cleanup(func() {
@@ -80,8 +81,9 @@ func start(t *testing.T, args []string) (*host, error) {
 	return &host{stdin, lines}, nil
 }
 
-// do sends a command, and returns the line of its answer that matches.
-func (h *host) do(ctx context.Context, command string, want *regexp.Regexp) ([]string, error) {
+// runCommand sends a command to qemu-io and returns the submatches of the first output line that
+// matches want.
+func (h *host) runCommand(ctx context.Context, command string, want *regexp.Regexp) ([]string, error) {
 	if _, err := fmt.Fprintln(h.stdin, command); err != nil {
 		return nil, err
 	}
@@ -101,25 +103,25 @@ func (h *host) do(ctx context.Context, command string, want *regexp.Regexp) ([]s
 }
 
 var (
-	done   = regexp.MustCompile(`^(?:qemu-io> )*(?:wrote|read) \d+/\d+ bytes`)
-	length = regexp.MustCompile(`^(?:qemu-io> )*([\d.]+) (KiB|MiB|bytes)$`)
+	ioDonePattern = regexp.MustCompile(`^(?:qemu-io> )*(?:wrote|read) \d+/\d+ bytes`)
+	lengthPattern = regexp.MustCompile(`^(?:qemu-io> )*([\d.]+) (KiB|MiB|bytes)$`)
 )
 
 // Write implements drivertest.Host, with FUA.
 func (h *host) Write(ctx context.Context, block int, with byte) error {
-	_, err := h.do(ctx, fmt.Sprintf("write -f -P %d %d %d", with, block*drivertest.VolumeBlock, drivertest.VolumeBlock), done)
+	_, err := h.runCommand(ctx, fmt.Sprintf("write -f -P %d %d %d", with, block*drivertest.VolumeBlock, drivertest.VolumeBlock), ioDonePattern)
 	return err
 }
 
 // Read implements drivertest.Host.
 func (h *host) Read(ctx context.Context, block int, want byte) (bool, error) {
-	_, err := h.do(ctx, fmt.Sprintf("read -P %d %d %d", want, block*drivertest.VolumeBlock, drivertest.VolumeBlock), done)
+	_, err := h.runCommand(ctx, fmt.Sprintf("read -P %d %d %d", want, block*drivertest.VolumeBlock, drivertest.VolumeBlock), ioDonePattern)
 	return err == nil, err
 }
 
 // Size implements drivertest.Host.
 func (h *host) Size(ctx context.Context) (int64, error) {
-	found, err := h.do(ctx, "length", length)
+	found, err := h.runCommand(ctx, "length", lengthPattern)
 	if err != nil {
 		return 0, err
 	}

@@ -24,11 +24,11 @@ const (
 	StatusReservationConflict = 0x18
 )
 
-// sessionTimeout bounds the life of a session, also on an emulated machine.
+// sessionTimeout limits the lifetime of a session. It is long enough for an emulated machine.
 const sessionTimeout = 5 * time.Minute
 
-// Session is a minimal initiator (RFC 7143). It can do what the programs of libiscsi cannot: leave a
-// reservation in place, and stop in the middle of a login. It never logs in again by itself.
+// Session is a minimal initiator (RFC 7143). Unlike the libiscsi programs, it can leave a
+// reservation in place and stop in the middle of a login. It never reconnects automatically.
 type Session struct {
 	conn                net.Conn
 	command, nextStatus uint32
@@ -50,10 +50,10 @@ func Authenticate(t *testing.T, at cairn.ExportLocation, as cairn.AccessRule) (*
 	}
 	s := &Session{conn: conn, command: 1}
 	target, _, _ := strings.Cut(strings.TrimPrefix(where.Path, "/"), "/")
-	if _, err := s.login(0, "InitiatorName="+as.Initiator, "TargetName="+target, "SessionType=Normal", "AuthMethod=CHAP"); err != nil {
+	if _, err := s.sendLogin(0, "InitiatorName="+as.Initiator, "TargetName="+target, "SessionType=Normal", "AuthMethod=CHAP"); err != nil {
 		return nil, err
 	}
-	keys, err := s.login(0, "CHAP_A=5")
+	keys, err := s.sendLogin(0, "CHAP_A=5")
 	if err != nil {
 		return nil, err
 	}
@@ -68,14 +68,14 @@ func Authenticate(t *testing.T, at cairn.ExportLocation, as cairn.AccessRule) (*
 	chap := cairn.AttachmentCHAP(as.ID, drivertest.VolumeSecret(as.ID))
 	response := md5.Sum(append(append([]byte{byte(id)}, chap.Password...), challenge...))
 	const toOperationalStage = 0x81
-	_, err = s.login(toOperationalStage, "CHAP_N="+chap.User, fmt.Sprintf("CHAP_R=0x%x", response))
+	_, err = s.sendLogin(toOperationalStage, "CHAP_N="+chap.User, fmt.Sprintf("CHAP_R=0x%x", response))
 	return s, err
 }
 
 // FinishLogin completes the login that Authenticate has started.
 func (s *Session) FinishLogin() error {
 	const toFullFeaturePhase = 0x87
-	_, err := s.login(toFullFeaturePhase, strings.Fields(`HeaderDigest=None DataDigest=None InitialR2T=Yes ImmediateData=Yes
+	_, err := s.sendLogin(toFullFeaturePhase, strings.Fields(`HeaderDigest=None DataDigest=None InitialR2T=Yes ImmediateData=Yes
 		MaxBurstLength=262144 FirstBurstLength=65536 DefaultTime2Wait=2 DefaultTime2Retain=0 MaxOutstandingR2T=1 ErrorRecoveryLevel=0
 		IFMarker=No OFMarker=No MaxConnections=1 MaxRecvDataSegmentLength=262144 DataPDUInOrder=Yes DataSequenceInOrder=Yes`)...)
 	return err
@@ -90,10 +90,10 @@ func Connect(t *testing.T, at cairn.ExportLocation, as cairn.AccessRule) (*Sessi
 	return s, s.FinishLogin()
 }
 
-// login sends one login request, and closes the connection if it fails.
-func (s *Session) login(stages byte, pairs ...string) (map[string]string, error) {
+// sendLogin sends one login request, and closes the connection if it fails.
+func (s *Session) sendLogin(stages byte, pairs ...string) (map[string]string, error) {
 	header := [48]byte{0: 0x43, 1: stages, 8: 0x80, 13: 1} // the ISID is the same in every session
-	header, text, err := s.exchange(header, []byte(strings.Join(pairs, "\x00")+"\x00"))
+	header, text, err := s.roundTrip(header, []byte(strings.Join(pairs, "\x00")+"\x00"))
 	if err == nil && header[36] != 0 {
 		err = fmt.Errorf("login rejected with status %x", header[36:38])
 	}
@@ -109,8 +109,9 @@ func (s *Session) login(stages byte, pairs ...string) (map[string]string, error)
 	return keys, nil
 }
 
-// exchange sends a request and returns the response that has its status, with all data before it.
-func (s *Session) exchange(header [48]byte, out []byte) (_ [48]byte, in []byte, err error) {
+// roundTrip sends a PDU and returns the response that carries its status, together with all data
+// received.
+func (s *Session) roundTrip(header [48]byte, out []byte) (_ [48]byte, in []byte, err error) {
 	binary.BigEndian.PutUint32(header[4:], uint32(len(out)))
 	binary.BigEndian.PutUint32(header[16:], s.command) // task tag
 	binary.BigEndian.PutUint32(header[24:], s.command)
@@ -136,9 +137,9 @@ func (s *Session) exchange(header [48]byte, out []byte) (_ [48]byte, in []byte, 
 	}
 }
 
-// execute runs a SCSI command that writes out or reads inSize bytes. It repeats the command after a
-// check condition, which is how a target reports a unit attention.
-func (s *Session) execute(cdb, out []byte, inSize int) (status byte, in []byte, err error) {
+// executeSCSI runs a SCSI command that writes out or reads inSize bytes. It repeats the command
+// after a check condition, which is how a target reports a unit attention.
+func (s *Session) executeSCSI(cdb, out []byte, inSize int) (status byte, in []byte, err error) {
 	const read, write, attempts = 0xc1, 0xa1, 4
 	request := [48]byte{0: 0x01, 1: read, 9: 1}
 	if len(out) > 0 {
@@ -148,7 +149,7 @@ func (s *Session) execute(cdb, out []byte, inSize int) (status byte, in []byte, 
 	copy(request[32:], cdb)
 	for range attempts {
 		var response [48]byte
-		response, in, err = s.exchange(request, out)
+		response, in, err = s.roundTrip(request, out)
 		s.command++
 		if status = response[3]; err != nil || status != StatusCheckCondition {
 			break
@@ -161,7 +162,7 @@ func (s *Session) execute(cdb, out []byte, inSize int) (status byte, in []byte, 
 func (s *Session) Write(sector uint32, sectorSize int, with byte) (byte, error) {
 	cdb := []byte{0: 0x2a, 1: 0x08, 8: 1, 9: 0} // WRITE(10) with FUA
 	binary.BigEndian.PutUint32(cdb[2:], sector)
-	status, _, err := s.execute(cdb, []byte(strings.Repeat(string(rune(with)), sectorSize)), 0)
+	status, _, err := s.executeSCSI(cdb, []byte(strings.Repeat(string(rune(with)), sectorSize)), 0)
 	return status, err
 }
 
@@ -174,7 +175,7 @@ type Capacity struct {
 // Capacity reads the disk's geometry.
 func (s *Session) Capacity() (Capacity, error) {
 	const size = 32
-	status, in, err := s.execute([]byte{0: 0x9e, 1: 0x10, 13: size}, nil, size)
+	status, in, err := s.executeSCSI([]byte{0: 0x9e, 1: 0x10, 13: size}, nil, size)
 	if err != nil || status != StatusGood || len(in) < size {
 		return Capacity{}, fmt.Errorf("read capacity: status %#x, %d bytes, error %v", status, len(in), err) //nolint:errorlint // may be nil
 	}
@@ -188,13 +189,14 @@ const (
 	registerIgnoreKey = 6
 )
 
-// reserveOut sends PERSISTENT RESERVE OUT for the type "write exclusive, registrants only".
-func (s *Session) reserveOut(action byte, key, newKey uint64) error {
+// persistentReserveOut sends PERSISTENT RESERVE OUT for the type "write exclusive, registrants
+// only".
+func (s *Session) persistentReserveOut(action byte, key, newKey uint64) error {
 	const registrantsOnly = 5
 	parameters := make([]byte, 24)
 	binary.BigEndian.PutUint64(parameters, key)
 	binary.BigEndian.PutUint64(parameters[8:], newKey)
-	status, _, err := s.execute([]byte{0: 0x5f, 1: action, 2: registrantsOnly, 8: 24}, parameters, 0)
+	status, _, err := s.executeSCSI([]byte{0: 0x5f, 1: action, 2: registrantsOnly, 8: 24}, parameters, 0)
 	if err == nil && status != StatusGood {
 		err = fmt.Errorf("persistent reserve out, action %d: status %#x", action, status)
 	}

@@ -14,14 +14,16 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// suites of iscsi-test-cu that take a second together, of 46 that take half a minute: what depends on how a disk was set up.
+// suites lists the iscsi-test-cu suites whose results depend on how a disk is configured. They take
+// one second in total, whereas all 46 take half a minute.
 var suites = []string{
 	"GetLBAStatus", "Inquiry", "Mandatory", "ModeSense6", "PrinReadKeys", "ProutRegister", "ProutReserve", "Read16", "ReadCapacity10", "ReadCapacity16",
 	"ReadOnly", "ReportSupportedOpcodes", "TestUnitReady", "Unmap", "WriteSame16", "iSCSIResiduals",
 }
 
-// Compare fails if iscsi-test-cu finds more wrong with a volume than with a bare disk of the same server, which asks for no password. The suite logs
-// in as two hosts, to which both are exported.
+// CompareWithBareDisk fails the test if iscsi-test-cu reports different numbers of failures for a
+// Cairn volume and for a bare disk, which is a plain LUN of the same server without authentication.
+// The suite logs in as the hosts one and two, so both disks must admit them.
 func Compare(t *testing.T, volume cairn.ExportLocation, bare string, one, two cairn.AccessRule) {
 	t.Helper()
 	chap := cairn.AttachmentCHAP(one.ID, drivertest.VolumeSecret(one.ID))
@@ -42,17 +44,18 @@ func Compare(t *testing.T, volume cairn.ExportLocation, bare string, one, two ca
 		return string(found[1])
 	}
 	for _, suite := range suites {
-		began := time.Now()
+		start := time.Now()
 		var want, got string
 		var both sync.WaitGroup
 		both.Go(func() { want = failures(bare, suite) })
 		both.Go(func() { got = failures(ours, suite) })
 		both.Wait()
-		if t.Logf("%s: %s of a volume fail, and %s of a bare disk (%v)", suite, got, want, time.Since(began)); got != want {
+		if t.Logf("%s: %s of a volume fail, and %s of a bare disk (%v)", suite, got, want, time.Since(start)); got != want {
 			t.Errorf("%s: %s tests fail with a volume, and %s with a bare disk", suite, got, want)
 		}
 	}
 }
 
-// summary has the numbers of tests: total, ran, passed, failed.
+// summary matches the test totals of iscsi-test-cu (total, ran, passed, failed) and captures the
+// failures.
 var summary = regexp.MustCompile(`(?m)^ *tests +\d+ +\d+ +\d+ +(\d+)`)

@@ -22,41 +22,41 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func export(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec) cairn.ExportLocation {
+func mustExport(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec) cairn.ExportLocation {
 	t.Helper()
 	at, err := e.Export(t.Context(), spec)
 	must(t, err)
 	return at[0]
 }
 
-func connect(t *testing.T, at cairn.ExportLocation, as cairn.AccessRule) *Session {
+func mustConnect(t *testing.T, at cairn.ExportLocation, as cairn.AccessRule) *Session {
 	t.Helper()
 	s, err := Connect(t, at, as)
 	must(t, err)
 	return s
 }
 
-func wantWrite(t *testing.T, what string, s *Session, want byte) {
+func checkWriteStatus(t *testing.T, what string, s *Session, want byte) {
 	t.Helper()
 	if status, err := s.Write(0, cairn.DefaultSectorSize, 'a'); status != want || err != nil {
 		t.Fatalf("%s: write: status %#x, %v; want status %#x", what, status, err, want)
 	}
 }
 
-// Reservations checks that a persistent reservation keeps fencing a host through every change of an
-// exported volume. spec.Root is a file. restart returns the exporter of a new process; it is nil for a
-// server that loses reservations then, and that ties registrations to a session.
+// CheckReservations checks that a persistent reservation keeps fencing a host through every change
+// of an exported volume. spec.Root must be a file. restart returns the exporter of a new process.
+// It is nil for a server that loses reservations on a restart and ties registrations to a session.
 func Reservations(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec, restart func() *iscsi.Exporter) {
 	const key = 7
 	holder, fenced, third := drivertest.VolumeRule("holder", cairn.AccessRW), drivertest.VolumeRule("fenced", cairn.AccessRW), drivertest.VolumeRule("third", cairn.AccessRW)
 	spec.Rules = []cairn.AccessRule{holder, fenced}
-	at := export(t, e, spec)
+	at := mustExport(t, e, spec)
 	attach := func(rules ...cairn.AccessRule) func() {
-		return func() { spec.Rules = rules; export(t, e, spec) }
+		return func() { spec.Rules = rules; mustExport(t, e, spec) }
 	}
-	session := connect(t, at, holder)
-	must(t, session.reserveOut(registerIgnoreKey, 0, key))
-	must(t, session.reserveOut(reserve, key, 0))
+	session := mustConnect(t, at, holder)
+	must(t, session.persistentReserveOut(registerIgnoreKey, 0, key))
+	must(t, session.persistentReserveOut(reserve, key, 0))
 	for _, step := range []struct {
 		name   string
 		change func()
@@ -70,12 +70,12 @@ func Reservations(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec, rest
 		{"extend", func() {
 			spec.Size *= 2
 			must(t, os.Truncate(spec.Root, spec.Size))
-			export(t, e, spec)
+			mustExport(t, e, spec)
 		}},
 		{"restart", func() {
 			if restart != nil {
 				e = restart()
-				export(t, e, spec)
+				mustExport(t, e, spec)
 			}
 		}},
 		{"attach another host", attach(third, holder, fenced)},
@@ -84,8 +84,8 @@ func Reservations(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec, rest
 		{"attach the holder again", attach(fenced, holder)},
 	} {
 		step.change()
-		session := connect(t, at, fenced)
-		wantWrite(t, step.name+": fenced host", session, StatusReservationConflict)
+		session := mustConnect(t, at, fenced)
+		checkWriteStatus(t, step.name+": fenced host", session, StatusReservationConflict)
 		if got, err := session.Capacity(); got.Size != spec.Size || err != nil {
 			t.Fatalf("%s: capacity %+v, %v; want %d bytes", step.name, got, err, spec.Size)
 		}
@@ -95,27 +95,28 @@ func Reservations(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec, rest
 			}
 			continue
 		}
-		session = connect(t, at, holder)
+		session = mustConnect(t, at, holder)
 		if restart == nil {
-			must(t, session.reserveOut(registerIgnoreKey, 0, key))
+			must(t, session.persistentReserveOut(registerIgnoreKey, 0, key))
 		}
-		wantWrite(t, step.name+": holder", session, StatusGood)
+		checkWriteStatus(t, step.name+": holder", session, StatusGood)
 	}
 }
 
-// Capitals checks that a host attached with capitals in its initiator name logs in with and without them.
+// CheckInitiatorCase checks that a host whose initiator name has upper-case letters can log in with
+// that name and with its lower-case form.
 func Capitals(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec) {
 	rule, other := drivertest.VolumeRule("db1", cairn.AccessRW), drivertest.VolumeRule("db2", cairn.AccessRW)
 	rule.Initiator = "iqn.1991-05.com.microsoft:WIN-DB1"
 	lower := rule
 	lower.Initiator = strings.ToLower(rule.Initiator)
 	spec.Rules = []cairn.AccessRule{rule, other}
-	at := export(t, e, spec)
+	at := mustExport(t, e, spec)
 	for _, as := range []cairn.AccessRule{rule, lower} {
-		wantWrite(t, as.Initiator, connect(t, at, as), StatusGood)
+		checkWriteStatus(t, as.Initiator, mustConnect(t, at, as), StatusGood)
 	}
 	spec.Rules = []cairn.AccessRule{other}
-	export(t, e, spec)
+	mustExport(t, e, spec)
 	for _, as := range []cairn.AccessRule{rule, lower} {
 		if _, err := Connect(t, at, as); err == nil {
 			t.Errorf("%s logs in after it was detached", as.Initiator)
@@ -123,11 +124,11 @@ func Capitals(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec) {
 	}
 }
 
-// SectorSize checks that hosts see spec.SectorSize, and address the volume's last sector by it. It
-// returns what hosts see, and withdraws the export.
+// CheckSectorSize checks that hosts see spec.SectorSize and can address the volume's last sector
+// with it. It removes the export and returns the capacity that hosts saw.
 func SectorSize(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec) Capacity {
 	t.Helper()
-	session := connect(t, export(t, e, spec), spec.Rules[0])
+	session := mustConnect(t, mustExport(t, e, spec), spec.Rules[0])
 	got, err := session.Capacity()
 	if err != nil || got.Size != spec.Size || spec.SectorSize != 0 && got.SectorSize != spec.SectorSize {
 		t.Fatalf("capacity %+v, %v; want %d bytes in sectors of %d", got, err, spec.Size, spec.SectorSize)
