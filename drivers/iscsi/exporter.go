@@ -17,28 +17,31 @@ import (
 	"github.com/cairn-storage/cairn/drivers/calls"
 )
 
-// Door is a target with the disk behind it.
+// TargetConfig describes an iSCSI target and the disk that it exports.
 type Door struct {
 	Target
 	Disk Disk
-	Root string // a file or a block device
-	Size int64  // of what hosts see; a device may be larger
+	Root string // path of the backing file or block device
+	Size int64  // size that hosts see, in bytes; Root may be larger
 	// SectorSize is the logical block size that hosts see, in bytes. 0 leaves it to the server.
 	SectorSize int64
 	// DeviceSectorSize is the logical block size of Root if it is a block device, and 0 for a file.
 	DeviceSectorSize int64
 	// FileID identifies the inode or device at Root. It changes when a revert replaces the disk.
 	FileID string
-	// Epoch of the role in which it is served: no session outlives it.
+	// Epoch is the epoch of the replica's role. All sessions are closed when it changes.
 	Epoch uint64
 }
 
-// Server is a program that speaks iSCSI. It is called for one volume at a time, and for several at once.
+// Server is an iSCSI target implementation, such as LIO or tgtd. Calls for one volume are
+// serialized. Calls for different volumes may be concurrent.
 type Server interface {
-	// Open lets in exactly the hosts of the door. One that is open under that name has the same disk, size and epoch; sessions of hosts that
-	// are not in it any more have ended when Open returns, and those of the others go on.
-	Open(ctx context.Context, door Door) error
-	// Shut takes a door away, and returns when no request is in progress there. Of what is not open it succeeds.
+	// Open creates or updates a target so that it admits exactly the configured hosts. An existing
+	// target of that name has the same disk, size and epoch. When Open returns, the sessions of
+	// removed hosts are closed. The other hosts keep their access.
+	Open(ctx context.Context, cfg Door) error
+	// Shut removes a target and waits for its in-flight requests. It succeeds if the target does
+	// not exist.
 	Shut(ctx context.Context, name string) error
 }
 
@@ -50,34 +53,35 @@ type Pauser interface {
 	Pause(ctx context.Context, name string) error
 }
 
-// Config is what an exporter needs from its node.
+// Config configures an Exporter.
 type Config struct {
 	Server Server
-	// Portals are where hosts reach the node, the preferred one first.
+	// Portals are the addresses at which hosts reach the node, with the preferred one first.
 	Portals []netip.AddrPort
-	// Listen are the addresses that the server listens on: service addresses need one that stands for all.
+	// Listen holds the server's listen addresses. Service addresses require a wildcard address.
 	Listen  []netip.AddrPort
 	Secrets Secrets
 	Guard   drivers.Guard
 	Logger  *slog.Logger
 }
 
-// Exporter implements drivers.Exporter with a Server. It asks the guard when something is exported; for the rest, Fence has to be called.
+// Exporter implements drivers.Exporter on top of a Server. It checks the guard only in Export, so
+// the caller must use Fence to stop a running export.
 type Exporter struct {
 	config Config
-	calls  calls.Calls // one at a time for each disk
+	calls  calls.Calls // serializes the operations on each disk
 
 	mu     sync.Mutex
 	served map[drivers.ExportID]*export
 	fences map[cairn.ReplicaID]uint64
 }
 
-// export is what was asked for last, and what may be open for it.
+// export holds the most recently requested spec and the targets that may exist for it.
 type export struct {
-	spec    drivers.ExportSpec
-	doors   []Door
-	settled bool // all of it is as asked for
-	paused  bool // by Quiesce, and not exported since
+	spec      drivers.ExportSpec
+	targets   []Door
+	isApplied bool // the targets match spec
+	paused    bool // paused by Quiesce and not exported again since
 }
 
 var (
@@ -86,12 +90,12 @@ var (
 	_ drivers.Quiescer    = (*Exporter)(nil)
 )
 
-// NewExporter returns an exporter that serves nothing yet.
+// NewExporter returns an exporter without exports.
 func NewExporter(config Config) *Exporter {
 	return &Exporter{config: config, served: make(map[drivers.ExportID]*export), fences: make(map[cairn.ReplicaID]uint64)}
 }
 
-// Close ends the server, if it is one that Cairn has started.
+// Close closes the Server if it implements io.Closer.
 func (e *Exporter) Close() error {
 	if closer, ok := e.config.Server.(io.Closer); ok {
 		return closer.Close()
@@ -107,22 +111,23 @@ func (*Exporter) CheckPool(info drivers.Info) error {
 	return nil
 }
 
-// Export serves spec to its hosts. They see a new size after a rescan.
+// Export starts or updates the export of a volume. Hosts see a new size after a rescan.
 //
-// Errors: cairn.ErrInvalid and cairn.ErrNotSupported for a spec that cannot be served, cairn.ErrNotFound if Root is certainly absent,
-// cairn.ErrPrecondition if it is smaller than the volume, cairn.ErrStale for an epoch below the one that is served or fenced. The guard's
-// error if it refuses.
+// It returns cairn.ErrInvalid or cairn.ErrNotSupported for a spec that cannot be served,
+// cairn.ErrNotFound if Root definitely does not exist, cairn.ErrPrecondition if Root is smaller
+// than the volume, cairn.ErrStale for an epoch below the exported or fenced one, and the guard's
+// error if the guard rejects the export.
 func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
 	targets, err := Targets(spec, e.config.Secrets)
 	if err == nil {
-		err = e.reachable(spec)
+		err = e.checkServiceAddress(spec)
 	}
 	if err == nil {
 		err = e.config.Guard.Check(spec.ID.Replica, spec.Epoch)
 	}
 	if err == nil {
 		spec.Rules = slices.Clone(spec.Rules)
-		err = e.serve(ctx, spec, targets)
+		err = e.applySpec(ctx, spec, targets)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("export %s: %w", spec.ID, err)
@@ -130,8 +135,8 @@ func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn
 	return Locations(spec, e.config.Portals), nil
 }
 
-// reachable refuses a service address that nobody would answer at.
-func (e *Exporter) reachable(spec drivers.ExportSpec) error {
+// checkServiceAddress rejects a service address on which the server would not listen.
+func (e *Exporter) checkServiceAddress(spec drivers.ExportSpec) error {
 	address := spec.Address.Addr()
 	if address.IsValid() && !slices.ContainsFunc(e.config.Listen, func(at netip.AddrPort) bool { return at.Addr().IsUnspecified() && at.Addr().Is4() == address.Is4() }) {
 		return fmt.Errorf("service address %s: this node's iscsi.listen names single addresses; remove it, or set it to all of them, such as 0.0.0.0:%d: %w", address, Port, cairn.ErrNotSupported)
@@ -139,37 +144,39 @@ func (e *Exporter) reachable(spec drivers.ExportSpec) error {
 	return nil
 }
 
-// do is alone with a disk. What hangs with it is left behind when the context ends, and keeps others out.
-func (e *Exporter) do(ctx context.Context, of drivers.ExportSpec, f func() error) error {
-	_, err := calls.Do(ctx, &e.calls, idOf(of), func() (struct{}, error) { return struct{}{}, f() })
+// withDiskLock runs f with exclusive access to the volume's disk. If ctx is done first, it returns,
+// but f keeps running and blocks other calls for that disk.
+func (e *Exporter) withDiskLock(ctx context.Context, spec drivers.ExportSpec, f func() error) error {
+	_, err := calls.Do(ctx, &e.calls, diskID(spec), func() (struct{}, error) { return struct{}{}, f() })
 	if errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, cairn.ErrTimeout) {
 		err = fmt.Errorf("%w: %w", cairn.ErrTimeout, err)
 	}
 	return err
 }
 
-// serve takes away first, for the disk may not answer.
-func (e *Exporter) serve(ctx context.Context, spec drivers.ExportSpec, targets []Target) error {
-	x, err := e.enter(spec)
+// applySpec makes the volume's targets match spec. It revokes access before it inspects the disk,
+// which may hang.
+func (e *Exporter) applySpec(ctx context.Context, spec drivers.ExportSpec, targets []Target) error {
+	x, err := e.registerExport(spec)
 	if err != nil {
 		return err
 	}
-	err = e.do(ctx, spec, func() error {
+	err = e.withDiskLock(ctx, spec, func() error {
 		x.paused = false
-		if err := e.evict(ctx, spec); err != nil {
+		if err := e.evictOtherReplicas(ctx, spec); err != nil {
 			return err
 		}
-		return x.narrow(ctx, e.config.Server, spec, targets)
+		return x.revokeAccess(ctx, e.config.Server, spec, targets)
 	})
 	if err != nil {
 		return err
 	}
-	disk, err := calls.Do(ctx, &e.calls, "", func() (geometry, error) { return measure(spec) })
+	disk, err := calls.Do(ctx, &e.calls, "", func() (geometry, error) { return inspectDisk(spec) })
 	if err != nil {
 		return err
 	}
-	return e.do(ctx, spec, func() error {
-		if err := e.current(x, spec); err != nil {
+	return e.withDiskLock(ctx, spec, func() error {
+		if err := e.checkCurrent(x, spec); err != nil {
 			return err
 		}
 		wanted := make([]Door, len(targets))
@@ -179,159 +186,165 @@ func (e *Exporter) serve(ctx context.Context, spec drivers.ExportSpec, targets [
 				Size: disk.size, SectorSize: spec.SectorSize, DeviceSectorSize: disk.deviceSectorSize,
 			}
 		}
-		_, grows := e.config.Server.(Pauser)
-		if err := x.shut(ctx, e.config.Server, func(old Door) bool { return old.Size > disk.size || old.Size < disk.size && !grows }); err != nil {
+		_, canGrow := e.config.Server.(Pauser)
+		if err := x.removeTargets(ctx, e.config.Server, func(old Door) bool { return old.Size > disk.size || old.Size < disk.size && !canGrow }); err != nil {
 			return err
 		}
-		if err := x.open(ctx, e.config.Server, wanted); err != nil {
+		if err := x.openTargets(ctx, e.config.Server, wanted); err != nil {
 			return err
 		}
-		return e.settle(x, spec)
+		return e.markApplied(x, spec)
 	})
 }
 
-// enter notes what is asked for. Until it is settled it is listed without hosts.
-func (e *Exporter) enter(spec drivers.ExportSpec) (*export, error) {
+// registerExport checks the epoch and records spec as requested. Until markApplied succeeds,
+// Exports lists the export without rules.
+func (e *Exporter) registerExport(spec drivers.ExportSpec) (*export, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	x, floor := e.served[spec.ID], e.fence(spec.ID)
+	x, lowest := e.served[spec.ID], e.minEpoch(spec.ID)
 	if x != nil {
-		floor = max(floor, x.spec.Epoch)
+		lowest = max(lowest, x.spec.Epoch)
 	}
 	for _, other := range e.served {
-		if idOf(other.spec) == idOf(spec) && other.spec.ID != spec.ID && other.spec.Epoch > spec.Epoch {
-			floor = other.spec.Epoch
+		if diskID(other.spec) == diskID(spec) && other.spec.ID != spec.ID && other.spec.Epoch > spec.Epoch {
+			lowest = other.spec.Epoch
 		}
 	}
-	if spec.Epoch < floor {
-		return nil, fmt.Errorf("epoch %d is below %d: %w", spec.Epoch, floor, cairn.ErrStale)
+	if spec.Epoch < lowest {
+		return nil, fmt.Errorf("epoch %d is below %d: %w", spec.Epoch, lowest, cairn.ErrStale)
 	}
 	if x == nil {
 		x = &export{}
 		e.served[spec.ID] = x
 	}
-	x.spec, x.settled = spec, false
+	x.spec, x.isApplied = spec, false
 	return x, nil
 }
 
-// fence is the lowest epoch in which the replica may be served. Snapshots do not change.
-func (e *Exporter) fence(id drivers.ExportID) uint64 {
+// minEpoch returns the lowest epoch in which id may be exported. Snapshots are immutable and are
+// never fenced.
+func (e *Exporter) minEpoch(id drivers.ExportID) uint64 {
 	if id.Snapshot != "" {
 		return 0
 	}
 	return e.fences[id.Replica]
 }
 
-// current returns nil while nobody has fenced or withdrawn what this call serves.
-func (e *Exporter) current(x *export, spec drivers.ExportSpec) error {
+// checkCurrent returns cairn.ErrStale if a concurrent call has fenced or removed the export.
+func (e *Exporter) checkCurrent(x *export, spec drivers.ExportSpec) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.served[spec.ID] != x || spec.Epoch < e.fence(spec.ID) {
-		return fmt.Errorf("another call has withdrawn or fenced it in the meantime: %w", cairn.ErrStale)
+	if e.served[spec.ID] != x || spec.Epoch < e.minEpoch(spec.ID) {
+		return fmt.Errorf("unexported or fenced by a concurrent call: %w", cairn.ErrStale)
 	}
 	return nil
 }
 
-// settle notes that all is as asked for. A fence that came meanwhile waits to shut it.
-func (e *Exporter) settle(x *export, spec drivers.ExportSpec) error {
-	err := e.current(x, spec)
+// markApplied records that the targets match spec, unless the export was fenced meanwhile. In that
+// case Fence is waiting for the disk lock and will remove the targets.
+func (e *Exporter) markApplied(x *export, spec drivers.ExportSpec) error {
+	err := e.checkCurrent(x, spec)
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	x.settled = err == nil
+	x.isApplied = err == nil
 	return err
 }
 
-// evict shuts the doors of another replica of the volume on this node, which has given way.
-func (e *Exporter) evict(ctx context.Context, spec drivers.ExportSpec) error {
+// evictOtherReplicas removes the targets of the volume's other replicas on this node, which the
+// replica in spec supersedes.
+func (e *Exporter) evictOtherReplicas(ctx context.Context, spec drivers.ExportSpec) error {
 	e.mu.Lock()
 	var others []*export
 	for id, other := range e.served {
-		if id != spec.ID && idOf(other.spec) == idOf(spec) {
+		if id != spec.ID && diskID(other.spec) == diskID(spec) {
 			others = append(others, other)
-			other.settled = false
+			other.isApplied = false
 		}
 	}
 	e.mu.Unlock()
 	for _, other := range others {
-		if err := other.shut(ctx, e.config.Server, all); err != nil {
+		if err := other.removeTargets(ctx, e.config.Server, matchAll); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func all(Door) bool { return true }
+func matchAll(Door) bool { return true }
 
-// narrow ends the sessions of hosts that may not go on: those without a rule, and all if the role or the disk is another one.
-func (x *export) narrow(ctx context.Context, server Server, spec drivers.ExportSpec, targets []Target) error {
-	for i := len(x.doors) - 1; i >= 0; i-- {
-		door := x.doors[i]
-		var stay []Host
-		if at := slices.IndexFunc(targets, func(t Target) bool { return t.Name == door.Name }); at >= 0 && door.Root == spec.Root && door.Epoch == spec.Epoch {
-			stay = slices.DeleteFunc(slices.Clone(door.Hosts), func(h Host) bool { return !slices.Contains(targets[at].Hosts, h) })
+// revokeAccess closes the sessions of hosts that have no rule any more. If the epoch or the disk
+// has changed, it closes all sessions.
+func (x *export) revokeAccess(ctx context.Context, server Server, spec drivers.ExportSpec, targets []Target) error {
+	for i := len(x.targets) - 1; i >= 0; i-- {
+		cfg := x.targets[i]
+		var remaining []Host
+		if at := slices.IndexFunc(targets, func(t Target) bool { return t.Name == cfg.Name }); at >= 0 && cfg.Root == spec.Root && cfg.Epoch == spec.Epoch {
+			remaining = slices.DeleteFunc(slices.Clone(cfg.Hosts), func(h Host) bool { return !slices.Contains(targets[at].Hosts, h) })
 		}
 		switch {
-		case len(stay) == 0:
-			if err := x.shut(ctx, server, func(d Door) bool { return d.Name == door.Name }); err != nil {
+		case len(remaining) == 0:
+			if err := x.removeTargets(ctx, server, func(d Door) bool { return d.Name == cfg.Name }); err != nil {
 				return err
 			}
-		case len(stay) < len(door.Hosts):
-			door.Hosts = stay
-			if err := server.Open(ctx, door); err != nil {
+		case len(remaining) < len(cfg.Hosts):
+			cfg.Hosts = remaining
+			if err := server.Open(ctx, cfg); err != nil {
 				return err
 			}
-			x.doors[i] = door
+			x.targets[i] = cfg
 		}
 	}
 	return nil
 }
 
-func (x *export) shut(ctx context.Context, server Server, which func(Door) bool) error {
-	for _, door := range slices.Clone(x.doors) {
-		if !which(door) {
+func (x *export) removeTargets(ctx context.Context, server Server, match func(Door) bool) error {
+	for _, cfg := range slices.Clone(x.targets) {
+		if !match(cfg) {
 			continue
 		}
-		if err := server.Shut(ctx, door.Name); err != nil {
+		if err := server.Shut(ctx, cfg.Name); err != nil {
 			return err
 		}
-		x.doors = slices.DeleteFunc(x.doors, func(d Door) bool { return d.Name == door.Name })
+		x.targets = slices.DeleteFunc(x.targets, func(d Door) bool { return d.Name == cfg.Name })
 	}
 	return nil
 }
 
-func (x *export) open(ctx context.Context, server Server, wanted []Door) error {
-	for _, door := range wanted {
-		x.doors = append(slices.DeleteFunc(x.doors, func(d Door) bool { return d.Name == door.Name }), door)
-		if err := server.Open(ctx, door); err != nil {
+func (x *export) openTargets(ctx context.Context, server Server, wanted []Door) error {
+	for _, cfg := range wanted {
+		x.targets = append(slices.DeleteFunc(x.targets, func(d Door) bool { return d.Name == cfg.Name }), cfg)
+		if err := server.Open(ctx, cfg); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// pause stops all requests. A server that cannot pause loses its reservations.
+// pause stops all I/O on the export's targets. If the server is not a Pauser, it removes the
+// targets, which loses their reservations.
 func (x *export) pause(ctx context.Context, server Server) error {
 	stop := server.Shut
 	if pauser, ok := server.(Pauser); ok {
 		stop = pauser.Pause
 	}
 	x.paused = true
-	for _, door := range x.doors {
-		if err := stop(ctx, door.Name); err != nil {
+	for _, cfg := range x.targets {
+		if err := stop(ctx, cfg.Name); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// Unexport ends the sessions of all hosts, and returns when no request is in progress.
+// Unexport closes the sessions of all hosts and waits for their in-flight requests.
 func (e *Exporter) Unexport(ctx context.Context, id drivers.ExportID) error {
-	x, spec := e.find(id)
+	x, spec := e.lookupExport(id)
 	if x == nil {
 		return nil
 	}
-	err := e.do(ctx, spec, func() error {
-		if err := x.shut(ctx, e.config.Server, all); err != nil {
+	err := e.withDiskLock(ctx, spec, func() error {
+		if err := x.removeTargets(ctx, e.config.Server, matchAll); err != nil {
 			return err
 		}
 		e.mu.Lock()
@@ -347,7 +360,7 @@ func (e *Exporter) Unexport(ctx context.Context, id drivers.ExportID) error {
 	return nil
 }
 
-func (e *Exporter) find(id drivers.ExportID) (*export, drivers.ExportSpec) {
+func (e *Exporter) lookupExport(id drivers.ExportID) (*export, drivers.ExportSpec) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if x := e.served[id]; x != nil {
@@ -356,14 +369,15 @@ func (e *Exporter) find(id drivers.ExportID) (*export, drivers.ExportSpec) {
 	return nil, drivers.ExportSpec{}
 }
 
-// Exports lists what is served, in order of replica, then snapshot. What could not be served as it was asked for is listed without hosts.
+// Exports lists the current exports, sorted by replica and then by snapshot. An export that was not
+// fully applied is listed without rules.
 func (e *Exporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	specs := make([]drivers.ExportSpec, 0, len(e.served))
 	for _, x := range e.served {
 		spec := x.spec
-		if spec.Rules = slices.Clone(spec.Rules); !x.settled {
+		if spec.Rules = slices.Clone(spec.Rules); !x.isApplied {
 			spec.Rules = nil
 		}
 		specs = append(specs, spec)
@@ -374,20 +388,21 @@ func (e *Exporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 	return specs, nil
 }
 
-// Fence ends every session of a lower epoch, lets no new one in, and returns when no request is in progress. Snapshots are read on.
+// Fence closes the replica's sessions whose epoch is less than below, rejects new ones, and waits
+// for in-flight requests. Snapshots stay readable.
 func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) error {
 	e.mu.Lock()
 	e.fences[id] = max(e.fences[id], below)
 	e.mu.Unlock()
-	x, spec := e.find(drivers.ExportID{Replica: id})
+	x, spec := e.lookupExport(drivers.ExportID{Replica: id})
 	if x == nil || spec.Epoch >= below {
 		return nil
 	}
-	err := e.do(ctx, spec, func() error {
+	err := e.withDiskLock(ctx, spec, func() error {
 		e.mu.Lock()
-		x.settled = x.settled && x.spec.Epoch >= below
+		x.isApplied = x.isApplied && x.spec.Epoch >= below
 		e.mu.Unlock()
-		return x.shut(ctx, e.config.Server, func(d Door) bool { return d.Epoch < below })
+		return x.removeTargets(ctx, e.config.Server, func(d Door) bool { return d.Epoch < below })
 	})
 	if err != nil {
 		return fmt.Errorf("fence %s: %w", id, err)
@@ -395,46 +410,46 @@ func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) 
 	return nil
 }
 
-// resumeTimeout bounds how long the end of a pause takes.
+// resumeTimeout limits how long resuming a quiesced volume may take.
 const resumeTimeout = 30 * time.Second
 
-// Quiesce ends the sessions, whose hosts wait and log in again when resume has been called: a pause of some seconds, that is for a snapshot
-// now and then.
+// Quiesce closes the volume's sessions. The hosts wait and log in again after resume is called. The
+// pause lasts several seconds, so it suits only occasional snapshots.
 func (e *Exporter) Quiesce(ctx context.Context, id drivers.ExportID) (resume func(), err error) {
-	x, spec := e.find(id)
+	x, spec := e.lookupExport(id)
 	if x == nil {
 		return func() {}, nil
 	}
-	if err := e.do(ctx, spec, func() error { return x.pause(ctx, e.config.Server) }); err != nil {
-		e.unsettle(x) // some hosts may be locked out already
+	if err := e.withDiskLock(ctx, spec, func() error { return x.pause(ctx, e.config.Server) }); err != nil {
+		e.markUnapplied(x) // Some hosts may already be locked out.
 		return nil, fmt.Errorf("quiesce %s: %w", id, err)
 	}
 	reopen := sync.OnceFunc(func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), resumeTimeout)
 		defer cancel()
-		if err := e.do(ctx, spec, func() error { return e.reopen(ctx, x, spec) }); err != nil {
-			e.config.Logger.Error("a volume is not served again after a snapshot", "volume", idOf(spec), "error", err)
+		if err := e.withDiskLock(ctx, spec, func() error { return e.resumeTargets(ctx, x, spec) }); err != nil {
+			e.config.Logger.Error("cannot resume the export of a volume after a snapshot", "volume", diskID(spec), "error", err)
 		}
 	})
 	stop := context.AfterFunc(ctx, reopen)
 	return func() { stop(); reopen() }, nil
 }
 
-func (e *Exporter) reopen(ctx context.Context, x *export, spec drivers.ExportSpec) error {
-	if e.current(x, spec) != nil || !x.paused {
-		return nil // another call has decided what is served
+func (e *Exporter) resumeTargets(ctx context.Context, x *export, spec drivers.ExportSpec) error {
+	if e.checkCurrent(x, spec) != nil || !x.paused {
+		return nil // Another call has changed the export since the pause.
 	}
 	x.paused = false
-	err := x.open(ctx, e.config.Server, slices.Clone(x.doors))
+	err := x.openTargets(ctx, e.config.Server, slices.Clone(x.targets))
 	if err != nil {
-		e.unsettle(x)
+		e.markUnapplied(x)
 	}
 	return err
 }
 
-// unsettle has the volume listed without hosts, so that it is exported again.
-func (e *Exporter) unsettle(x *export) {
+// markUnapplied makes Exports list the volume without rules, so that the caller exports it again.
+func (e *Exporter) markUnapplied(x *export) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	x.settled = false
+	x.isApplied = false
 }

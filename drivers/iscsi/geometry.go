@@ -15,15 +15,15 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// geometry describes the file or block device behind a volume.
+// geometry describes the file or block device that backs a volume.
 type geometry struct {
 	size             int64 // bytes that hosts see
 	deviceSectorSize int64 // 0 for a file
 	fileID           string
 }
 
-// measure inspects the file or block device, and checks that it fits the volume.
-func measure(spec drivers.ExportSpec) (geometry, error) {
+// inspectDisk returns the geometry of spec.Root, and checks that its size suits the volume.
+func inspectDisk(spec drivers.ExportSpec) (geometry, error) {
 	file, err := os.Open(spec.Root)
 	if errors.Is(err, fs.ErrNotExist) {
 		return geometry{}, fmt.Errorf("%w: %w", cairn.ErrNotFound, err)
@@ -54,16 +54,17 @@ func measure(spec drivers.ExportSpec) (geometry, error) {
 		}
 		g.deviceSectorSize = int64(sector)
 	}
-	return g, fits(spec, size, isDevice)
+	return g, checkDiskSize(spec, size, isDevice)
 }
 
-// fits refuses a disk that is too small, and a device that is larger than the volume: targets show all of it, and what a host keeps in the rest
-// would neither be replicated nor move along.
-func fits(spec drivers.ExportSpec, size int64, device bool) error {
+// checkDiskSize rejects a disk that is too small, and a block device that is larger than the
+// volume. A target exposes the entire device, and data that a host wrote beyond the volume's size
+// would be neither replicated nor migrated.
+func checkDiskSize(spec drivers.ExportSpec, size int64, isDevice bool) error {
 	switch {
 	case size < spec.Size || size == 0:
-		return fmt.Errorf("%s: has %d bytes, the volume %d: %w", spec.Root, size, spec.Size, cairn.ErrPrecondition)
-	case device && spec.Size > 0 && size > spec.Size:
+		return fmt.Errorf("%s: has %d bytes, but the volume needs %d: %w", spec.Root, size, spec.Size, cairn.ErrPrecondition)
+	case isDevice && spec.Size > 0 && size > spec.Size:
 		return fmt.Errorf("%s: the pool has rounded the volume up from %d to %d bytes, and hosts would use the rest over iSCSI; extend the volume to %s: %w",
 			spec.Root, spec.Size, size, cairn.FormatSize(size), cairn.ErrNotSupported)
 	}

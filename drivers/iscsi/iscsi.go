@@ -1,8 +1,9 @@
-// Package iscsi says how a volume looks over iSCSI, whichever program serves it: its names, numbers and portals, and who may log in with what.
-// All of that follows from the volume's ID and its attachments. So a host sees the same disk after a restart, a move, and a failover to a node
-// that has another target.
+// Package iscsi defines how a volume appears over iSCSI, independently of the target
+// implementation: its names, LUN, portals and login credentials. All of these derive from the
+// volume's ID and attachments. A host therefore sees the same disk after a restart, a migration, or
+// a failover to a node with a different target implementation.
 //
-// It serves nothing, and does not know the programs that do.
+// The package does not implement the protocol. Exporter delegates that to a Server.
 package iscsi
 
 import (
@@ -14,81 +15,84 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// What every volume has in common.
+// Properties that all volumes share.
 const (
-	// Prefix begins the names of all targets that are Cairn's.
+	// Prefix is the start of every target name that Cairn creates.
 	Prefix = "iqn.2026-12.io.github.cairn-storage:"
-	// LUN is the number of the disk in its target. tgt keeps 0 for itself.
+	// LUN is the disk's logical unit number in its target. tgt reserves LUN 0 for its controller.
 	LUN = 1
-	// Port is where hosts expect a target.
+	// Port is the standard iSCSI port.
 	Port = 3260
-	// Vendor, Product and Revision are what the disk says of itself.
+	// Vendor, Product and Revision are the disk's SCSI INQUIRY data.
 	Vendor, Product, Revision = "CAIRN", "VOLUME", "1"
 )
 
-// readOnly ends the name of the target for hosts that may only read: tgt knows no rights of a single host.
-const readOnly = ".ro"
+// readOnlySuffix marks the name of the target for read-only hosts. They need a separate target
+// because tgt has no per-host permissions.
+const readOnlySuffix = ".ro"
 
-// Target is one door to a volume.
+// Target is one iSCSI target of a volume, with the hosts that may log in to it.
 type Target struct {
 	Name     string
 	ReadOnly bool
-	Hosts    []Host // in order of their attachments; never empty
+	Hosts    []Host // in attachment order; never empty
 }
 
-// Host may log in, if it has both the name and the password.
+// Host is an initiator that may log in. It must present both its name and its CHAP password.
 type Host struct {
 	Initiator string
 	CHAP      cairn.CHAP
 }
 
-// Secrets tells the secret of an attachment.
+// Secrets returns the secret of an attachment.
 type Secrets func(cairn.RuleID) string
 
-// Disk is what hosts know a volume by.
+// Disk holds the identifiers by which hosts recognize a volume.
 type Disk struct {
 	Serial string
-	// NAA is its worldwide name, 32 hexadecimal digits. They are those that LIO makes of the serial number.
+	// NAA is the disk's World Wide Name in 32 hexadecimal digits. It equals the value that LIO
+	// derives from the serial number.
 	NAA string
 }
 
-// DiskOf names the volume, or the snapshot.
+// DiskOf returns the disk identifiers of the volume or snapshot in spec.
 func DiskOf(spec drivers.ExportSpec) Disk {
-	serial := idOf(spec)
+	serial := diskID(spec)
 	const registered, digits = "6001405", 25
 	number := strings.ReplaceAll(serial, "-", "") + strings.Repeat("0", digits)
 	return Disk{Serial: serial, NAA: registered + number[:digits]}
 }
 
-func idOf(spec drivers.ExportSpec) string {
+func diskID(spec drivers.ExportSpec) string {
 	if spec.ID.Snapshot != "" {
 		return string(spec.ID.Snapshot)
 	}
 	return string(spec.Share)
 }
 
-func targetName(spec drivers.ExportSpec, reads bool) string {
-	name := Prefix + idOf(spec)
-	if reads {
-		name += readOnly
+func targetName(spec drivers.ExportSpec, readOnly bool) string {
+	name := Prefix + diskID(spec)
+	if readOnly {
+		name += readOnlySuffix
 	}
 	return name
 }
 
-// TargetsOf are the names of all targets that a volume can have.
+// TargetsOf returns the names of all targets that a volume can have.
 func TargetsOf(volume cairn.ShareID) []string {
 	spec := drivers.ExportSpec{Share: volume}
 	return []string{targetName(spec, false), targetName(spec, true)}
 }
 
-// frozen reports whether nobody may write, whatever the rules say.
-func frozen(spec drivers.ExportSpec) bool { return spec.ReadOnly || spec.ID.Snapshot != "" }
+// isReadOnly reports whether the export is read-only regardless of the access rules.
+func isReadOnly(spec drivers.ExportSpec) bool { return spec.ReadOnly || spec.ID.Snapshot != "" }
 
-// Targets are the doors that spec asks for: one for hosts that may write and one for those that may only read, each if there are any.
+// Targets returns the targets that spec requires: one for read-write hosts and one for read-only
+// hosts, each only if it has hosts.
 //
-// Errors: cairn.ErrInvalid and cairn.ErrNotSupported for a spec that cannot be served.
+// It returns cairn.ErrInvalid or cairn.ErrNotSupported for a spec that cannot be served.
 func Targets(spec drivers.ExportSpec, secrets Secrets) ([]Target, error) {
-	if err := check(spec); err != nil {
+	if err := validateSpec(spec); err != nil {
 		return nil, err
 	}
 	writers, readers := Target{Name: targetName(spec, false)}, Target{Name: targetName(spec, true), ReadOnly: true}
@@ -96,11 +100,11 @@ func Targets(spec drivers.ExportSpec, secrets Secrets) ([]Target, error) {
 		if rule.State.Denied() {
 			continue
 		}
-		host, err := hostOf(rule, secrets)
+		host, err := hostFromRule(rule, secrets)
 		if err != nil {
 			return nil, err
 		}
-		if rule.Level == cairn.AccessRW && !frozen(spec) {
+		if rule.Level == cairn.AccessRW && !isReadOnly(spec) {
 			writers.Hosts = append(writers.Hosts, host)
 		} else {
 			readers.Hosts = append(readers.Hosts, host)
@@ -115,19 +119,19 @@ func Targets(spec drivers.ExportSpec, secrets Secrets) ([]Target, error) {
 	return all, nil
 }
 
-func check(spec drivers.ExportSpec) error {
+func validateSpec(spec drivers.ExportSpec) error {
 	switch {
 	case spec.ID.Replica == "" || spec.Share == "" && spec.ID.Snapshot == "":
-		return fmt.Errorf("spec names no replica or no volume: %w", cairn.ErrInvalid)
+		return fmt.Errorf("export spec has no replica or volume ID: %w", cairn.ErrInvalid)
 	case spec.Standby:
-		return fmt.Errorf("a volume of a replica that is not active would change under its readers: %w", cairn.ErrNotSupported)
+		return fmt.Errorf("cannot export a standby replica, because its data would change under its readers: %w", cairn.ErrNotSupported)
 	case spec.Size < 0:
 		return fmt.Errorf("size %d: %w", spec.Size, cairn.ErrInvalid)
 	}
 	return nil
 }
 
-func hostOf(rule cairn.AccessRule, secrets Secrets) (Host, error) {
+func hostFromRule(rule cairn.AccessRule, secrets Secrets) (Host, error) {
 	if rule.Kind != cairn.AccessHost {
 		return Host{}, fmt.Errorf("access rule %s: kind %q: iSCSI supports only hosts: %w", rule.ID, rule.Kind, cairn.ErrInvalid)
 	}
@@ -138,16 +142,17 @@ func hostOf(rule cairn.AccessRule, secrets Secrets) (Host, error) {
 		return Host{}, fmt.Errorf("access rule %s: %w", rule.ID, err)
 	}
 	secret := secrets(rule.ID)
-	if !rule.Secret.Matches(secret) { // what is served with it would let in somebody else
+	if !rule.Secret.Matches(secret) { // The host was given a different password.
 		return Host{}, fmt.Errorf("access rule %s: its secret is not the one that this node derives: %w", rule.ID, cairn.ErrInvalid)
 	}
 	return Host{Initiator: rule.Initiator, CHAP: cairn.AttachmentCHAP(rule.ID, secret)}, nil
 }
 
-// Locations are where hosts find spec: each door at each portal of the node, or at the volume's own address.
+// Locations returns the URL of each target at each of the node's portals, or at the volume's
+// service address if it has one.
 func Locations(spec drivers.ExportSpec, portals []netip.AddrPort) (locations []cairn.ExportLocation) {
-	for _, reads := range []bool{false, true} {
-		if !reads && frozen(spec) {
+	for _, readOnly := range []bool{false, true} {
+		if !readOnly && isReadOnly(spec) {
 			continue
 		}
 		for i, portal := range portals {
@@ -158,7 +163,7 @@ func Locations(spec drivers.ExportSpec, portals []netip.AddrPort) (locations []c
 				portal = netip.AddrPortFrom(spec.Address.Addr(), portal.Port())
 			}
 			locations = append(locations, cairn.ExportLocation{
-				URL: fmt.Sprintf("iscsi://%s/%s/%d", portal, targetName(spec, reads), LUN), Preferred: i == 0 && !reads, ReadOnly: reads,
+				URL: fmt.Sprintf("iscsi://%s/%s/%d", portal, targetName(spec, readOnly), LUN), Preferred: i == 0 && !readOnly, ReadOnly: readOnly,
 			})
 		}
 	}
