@@ -8,13 +8,14 @@ import (
 	"strings"
 )
 
-// Files are those by which the kernel's target is told what to do. Paths are relative to its directory.
+// Files provides access to the configfs files that control the kernel's target. Paths are relative
+// to the target's configfs directory.
 type Files interface {
 	Mkdir(dir string) error
 	// Remove removes a directory or a link.
 	Remove(name string) error
 	Link(to, name string) error
-	// Target is where a link leads.
+	// Target returns the destination of a symbolic link.
 	Target(name string) (string, error)
 	Write(name, text string) error
 	Read(name string) (string, error)
@@ -24,60 +25,60 @@ type Files interface {
 	Device(disk string) (bool, error)
 }
 
-// Configfs is the directory where configfs has the target.
+// Configfs implements Files for the target's configfs directory at this path.
 type Configfs string
 
 const defaultFiles = Configfs("/sys/kernel/config/target")
 
-func (c Configfs) at(name string) string { return filepath.Join(string(c), name) }
+func (c Configfs) absPath(name string) string { return filepath.Join(string(c), name) }
 
 // Mkdir implements Files.
-func (c Configfs) Mkdir(dir string) error { return os.Mkdir(c.at(dir), 0o755) }
+func (c Configfs) Mkdir(dir string) error { return os.Mkdir(c.absPath(dir), 0o755) }
 
 // Remove implements Files.
-func (c Configfs) Remove(name string) error { return os.Remove(c.at(name)) }
+func (c Configfs) Remove(name string) error { return os.Remove(c.absPath(name)) }
 
 // Link implements Files.
-func (c Configfs) Link(to, name string) error { return os.Symlink(c.at(to), c.at(name)) }
+func (c Configfs) Link(to, name string) error { return os.Symlink(c.absPath(to), c.absPath(name)) }
 
 // Target implements Files.
 func (c Configfs) Target(name string) (string, error) {
-	to, err := os.Readlink(c.at(name))
+	to, err := os.Readlink(c.absPath(name))
 	if err != nil {
 		return "", err
 	}
-	if !filepath.IsAbs(to) { // the kernel shows links in that way
-		to = filepath.Join(filepath.Dir(c.at(name)), to)
+	if !filepath.IsAbs(to) { // The kernel reports relative links.
+		to = filepath.Join(filepath.Dir(c.absPath(name)), to)
 	}
 	inside, err := filepath.Rel(string(c), to)
 	if err != nil || strings.HasPrefix(inside, "..") {
-		return "", fmt.Errorf("%s: leads out of the target's directory, to %s", name, to)
+		return "", fmt.Errorf("%s: link points outside the target's configfs directory, to %s", name, to)
 	}
 	return inside, nil
 }
 
-// Write implements Files. The kernel takes a file's text in one piece.
+// Write implements Files. The kernel expects the entire value in one write.
 func (c Configfs) Write(name, text string) error {
-	file, err := os.OpenFile(c.at(name), os.O_WRONLY, 0)
+	file, err := os.OpenFile(c.absPath(name), os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
 	_, err = file.WriteString(text)
-	if closing := file.Close(); err == nil {
-		err = closing
+	if closeErr := file.Close(); err == nil {
+		err = closeErr
 	}
 	return err
 }
 
 // Read implements Files.
 func (c Configfs) Read(name string) (string, error) {
-	text, err := os.ReadFile(c.at(name))
+	text, err := os.ReadFile(c.absPath(name))
 	return string(text), err
 }
 
 // List implements Files.
 func (c Configfs) List(dir string) (names []string, err error) {
-	entries, err := os.ReadDir(c.at(dir))
+	entries, err := os.ReadDir(c.absPath(dir))
 	for _, entry := range entries {
 		if entry.IsDir() {
 			names = append(names, entry.Name())
@@ -92,8 +93,8 @@ func (Configfs) Device(disk string) (bool, error) {
 	return err == nil && info.Mode().Type() == fs.ModeDevice, err
 }
 
-// CreateReservationDir creates the directory in which the kernel notes each registration for a
-// persistent reservation, and returns its path. Without it, hosts get an error when they register.
+// CreateReservationDir creates the directory in which the kernel records registrations for
+// persistent reservations, and returns its path. Without it, hosts get an error when they register.
 func CreateReservationDir() (string, error) {
 	root, err := defaultFiles.Read("dbroot")
 	if err != nil {

@@ -14,9 +14,10 @@ import (
 // noPassword unsets an ACL's password. The kernel then rejects every login of that host.
 const noPassword = "NULL"
 
-// foldInitiators converts initiator names to lower case, as the kernel does with the name in a login.
-// Of two hosts whose names differ only in case, the one attached in lower case keeps its access.
-func foldInitiators(hosts []iscsi.Host) []iscsi.Host {
+// lowercaseInitiators converts initiator names to lower case, as the kernel does with the name in a
+// login. Of two hosts whose names differ only in case, the one attached in lower case keeps its
+// access.
+func lowercaseInitiators(hosts []iscsi.Host) []iscsi.Host {
 	var folded []iscsi.Host
 	for _, host := range hosts {
 		lower := strings.ToLower(host.Initiator)
@@ -30,53 +31,56 @@ func foldInitiators(hosts []iscsi.Host) []iscsi.Host {
 	return folded
 }
 
-func mappedLUN(acl string) string { return fmt.Sprintf("%s/lun_%d", acl, iscsi.LUN) }
+func mappedLUNPath(acl string) string { return fmt.Sprintf("%s/lun_%d", acl, iscsi.LUN) }
 
-// aclParts lists the objects of an ACL in the order of their removal.
-func aclParts(acl string) []string { return []string{mappedLUN(acl) + "/disk", mappedLUN(acl), acl} }
+// aclPaths returns the configfs objects of an ACL in the order in which they must be removed.
+func aclPaths(acl string) []string {
+	return []string{mappedLUNPath(acl) + "/disk", mappedLUNPath(acl), acl}
+}
 
-// admit lets a host in. Its password comes last: without one the kernel refuses it, and by then the disk has its rights.
-func (s *Server) admit(door iscsi.Door, host iscsi.Host) error {
-	group := groupOf(door.Name)
+// configureACL creates or updates a host's ACL. It sets the password last. The kernel rejects
+// logins until then, so write protection is in place before the host can connect.
+func (s *Server) configureACL(cfg iscsi.Door, host iscsi.Host) error {
+	group := portalGroupPath(cfg.Name)
 	acl := group + "/acls/" + host.Initiator
-	lun := mappedLUN(acl)
+	lun := mappedLUNPath(acl)
 	for _, dir := range []string{acl, lun} {
-		if err := s.make(dir); err != nil {
+		if err := s.ensureDir(dir); err != nil {
 			return err
 		}
 	}
-	if err := s.link(lunOf(group), lun+"/disk"); err != nil {
+	if err := s.ensureLink(lunPath(group), lun+"/disk"); err != nil {
 		return err
 	}
-	if door.ReadOnly {
-		if err := s.set(lun, setting{"write_protect", "1"}); err != nil {
+	if cfg.ReadOnly {
+		if err := s.writeAttrs(lun, setting{"write_protect", "1"}); err != nil {
 			return err
 		}
 	}
-	if password, err := s.read(acl + "/auth/password"); err != nil || password == host.CHAP.Password {
+	if password, err := s.readAttr(acl + "/auth/password"); err != nil || password == host.CHAP.Password {
 		return err
 	}
-	return s.set(acl+"/auth", setting{"userid_mutual", host.CHAP.TargetUser}, setting{"password_mutual", host.CHAP.TargetPassword},
+	return s.writeAttrs(acl+"/auth", setting{"userid_mutual", host.CHAP.TargetUser}, setting{"password_mutual", host.CHAP.TargetPassword},
 		setting{"userid", host.CHAP.User}, setting{"password", host.CHAP.Password})
 }
 
-// revokeIfDetached locks out an initiator whose ACL belongs to no host of the door. It pauses the
-// target first: the host would get errors if its disk went during its session.
+// revokeIfDetached locks out an initiator whose ACL matches no host in cfg. It pauses the target
+// first, because the host would get I/O errors if its LUN disappeared during a session.
 //
 // The holder of a reservation keeps its ACL, without a password. Removing the ACL would release the
 // reservation, and let fenced hosts write.
-func (s *Server) revokeIfDetached(ctx context.Context, door iscsi.Door, initiator string) error {
-	group := groupOf(door.Name)
+func (s *Server) revokeIfDetached(ctx context.Context, cfg iscsi.Door, initiator string) error {
+	group := portalGroupPath(cfg.Name)
 	acl := group + "/acls/" + initiator
-	password, err := s.read(acl + "/auth/password")
+	password, err := s.readAttr(acl + "/auth/password")
 	if err != nil {
 		return err
 	}
-	if slices.ContainsFunc(door.Hosts, func(h iscsi.Host) bool { return h.Initiator == initiator && h.CHAP.Password == password }) {
+	if slices.ContainsFunc(cfg.Hosts, func(h iscsi.Host) bool { return h.Initiator == initiator && h.CHAP.Password == password }) {
 		return nil
 	}
 	if password != noPassword {
-		if err := s.Pause(ctx, door.Name); err != nil {
+		if err := s.Pause(ctx, cfg.Name); err != nil {
 			return err
 		}
 	}
@@ -85,25 +89,26 @@ func (s *Server) revokeIfDetached(ctx context.Context, door iscsi.Door, initiato
 		return err
 	}
 	if holder == initiator {
-		return s.set(acl+"/auth", setting{"password", noPassword})
+		return s.writeAttrs(acl+"/auth", setting{"password", noPassword})
 	}
-	for _, part := range aclParts(acl) {
-		if err := s.remove(part); err != nil {
+	for _, part := range aclPaths(acl) {
+		if err := s.removeIfExists(part); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// reservationHolder returns the initiator that holds the persistent reservation on a target's disk, or "".
+// reservationHolder returns the initiator that holds the persistent reservation on a target's disk,
+// or "".
 func (s *Server) reservationHolder(group string) (string, error) {
-	disk, err := s.files.Target(lunOf(group) + "/disk")
+	disk, err := s.files.Target(lunPath(group) + "/disk")
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil
 	} else if err != nil {
 		return "", err
 	}
-	text, err := s.read(disk + "/pr/res_holder") // SPC-3 Reservation: iSCSI Initiator: NAME,i,0xISID
+	text, err := s.readAttr(disk + "/pr/res_holder") // Format: "SPC-3 Reservation: iSCSI Initiator: NAME,i,0xISID"
 	_, port, _ := strings.Cut(text, "Initiator: ")
 	name, _, _ := strings.Cut(port, ",")
 	return name, err

@@ -1,7 +1,9 @@
-// Package lio serves volumes over iSCSI with the target of the Linux kernel, LIO, through its files in configfs alone.
+// Package lio exports volumes over iSCSI with LIO, the Linux kernel's target, which it controls
+// only through configfs.
 //
-// What it makes there bears Cairn's names: targets begin with iscsi.Prefix, and disks lie below an adapter of their own. What others have made is
-// left alone. It does not know which volumes are served to whom: iscsi.Exporter does.
+// Cairn's targets have names that start with iscsi.Prefix, and its disks belong to dedicated HBAs.
+// The package never touches other objects. iscsi.Exporter decides which hosts may access which
+// volumes.
 package lio
 
 import (
@@ -22,22 +24,22 @@ import (
 	"github.com/cairn-storage/cairn/drivers/iscsi"
 )
 
-// Config says where the kernel serves.
+// Config configures a Server.
 type Config struct {
-	// Listen are the addresses for hosts.
+	// Listen holds the addresses on which the kernel accepts hosts.
 	Listen []netip.AddrPort
-	// Files are the kernel's; Configfs if it is nil.
+	// Files provides access to configfs. If it is nil, the default Configfs is used.
 	Files  Files
 	Logger *slog.Logger
 }
 
-// Server implements iscsi.Server. The kernel goes on serving when this process has ended.
+// Server implements iscsi.Server. The kernel keeps serving its targets after this process exits.
 type Server struct {
 	config Config
 	files  Files
 
 	mu       sync.Mutex
-	retained map[string]retained // by the disk's serial number
+	retained map[string]retainedTarget // by the disk's serial number
 }
 
 var (
@@ -45,12 +47,14 @@ var (
 	_ iscsi.Pauser = (*Server)(nil)
 )
 
-// adapter is the number of the ones that hold Cairn's disks; tools count theirs from 0.
-const adapter = "_3260"
+// hbaSuffix is the number of the HBAs that hold Cairn's disks. It avoids clashes with other tools,
+// which count from 0.
+const hbaSuffix = "_3260"
 
-// New takes away what an earlier process has left: nothing is served before it is exported anew. A target with a persistent
-// reservation is only paused, for retainFor. Errors: cairn.ErrInvalid for a config,
-// cairn.ErrNotSupported if the kernel has no target.
+// New returns a server after removing the targets that an earlier process has left, so nothing is
+// served until it is exported again. A target with a persistent reservation is only paused, for
+// retainFor. New returns cairn.ErrInvalid for an invalid config and cairn.ErrNotSupported if the
+// kernel has no target support.
 func New(ctx context.Context, config Config) (*Server, error) {
 	if len(config.Listen) == 0 {
 		return nil, fmt.Errorf("lio: no address to listen on: %w", cairn.ErrInvalid)
@@ -58,20 +62,21 @@ func New(ctx context.Context, config Config) (*Server, error) {
 	if config.Files == nil {
 		config.Files = defaultFiles
 	}
-	s := &Server{config: config, files: config.Files, retained: make(map[string]retained)}
-	var one calls.Calls // a disk that hangs does not let go of its target
-	if _, err := calls.Do(ctx, &one, "", func() (struct{}, error) { return struct{}{}, s.clear(ctx, true) }); err != nil {
+	s := &Server{config: config, files: config.Files, retained: make(map[string]retainedTarget)}
+	var tracker calls.Calls // Removing a target blocks while its disk hangs.
+	if _, err := calls.Do(ctx, &tracker, "", func() (struct{}, error) { return struct{}{}, s.removeAllTargets(ctx, true) }); err != nil {
 		return nil, fmt.Errorf("lio: %w", err)
 	}
 	return s, nil
 }
 
-// clear removes all of Cairn's targets and disks, or all that have no reservation.
-func (s *Server) clear(ctx context.Context, keepReserved bool) error {
+// removeAllTargets removes Cairn's targets and disks. With keepReserved, it retains those that have
+// a reservation.
+func (s *Server) removeAllTargets(ctx context.Context, keepReserved bool) error {
 	if _, err := s.files.List("core"); errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("the kernel has no target, or configfs is not mounted; try: modprobe -a target_core_mod iscsi_target_mod: %w", cairn.ErrNotSupported)
 	}
-	if err := s.make("iscsi"); err != nil { // loads the module
+	if err := s.ensureDir("iscsi"); err != nil { // This loads the kernel module.
 		return err
 	}
 	targets, err := s.files.List("iscsi")
@@ -91,12 +96,12 @@ func (s *Server) clear(ctx context.Context, keepReserved bool) error {
 		}
 	}
 	for _, kind := range []string{"fileio", "iblock"} {
-		disks, err := s.files.List("core/" + kind + adapter)
+		disks, err := s.files.List("core/" + kind + hbaSuffix)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 		for _, disk := range disks {
-			if err := s.remove("core/" + kind + adapter + "/" + disk); err != nil && !s.isRetained(disk) && disk != "hba_info" && disk != "hba_mode" {
+			if err := s.removeIfExists("core/" + kind + hbaSuffix + "/" + disk); err != nil && !s.isRetained(disk) && disk != "hba_info" && disk != "hba_mode" {
 				return err
 			}
 		}
@@ -104,32 +109,32 @@ func (s *Server) clear(ctx context.Context, keepReserved bool) error {
 	return nil
 }
 
-// make makes a directory that may be there.
-func (s *Server) make(dir string) error {
+// ensureDir creates a directory unless it exists.
+func (s *Server) ensureDir(dir string) error {
 	if err := s.files.Mkdir(dir); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
 	return nil
 }
 
-// remove removes what may be gone.
-func (s *Server) remove(name string) error {
+// removeIfExists removes a directory or link, and ignores a missing one.
+func (s *Server) removeIfExists(name string) error {
 	if err := s.files.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return nil
 }
 
-// read returns a file's value.
-func (s *Server) read(name string) (string, error) {
+// readAttr returns the value of a configfs attribute without surrounding white space.
+func (s *Server) readAttr(name string) (string, error) {
 	text, err := s.files.Read(name)
 	return strings.TrimSpace(text), err
 }
 
-// setting is a file with what is written into it.
+// setting is the name of a configfs attribute and the value to write to it.
 type setting struct{ file, text string }
 
-func (s *Server) set(dir string, all ...setting) error {
+func (s *Server) writeAttrs(dir string, all ...setting) error {
 	for _, one := range all {
 		if err := s.files.Write(path.Join(dir, one.file), one.text); err != nil {
 			return err
@@ -138,8 +143,8 @@ func (s *Server) set(dir string, all ...setting) error {
 	return nil
 }
 
-// link creates a link that may exist.
-func (s *Server) link(to, name string) error {
+// ensureLink creates a symbolic link unless it exists.
+func (s *Server) ensureLink(to, name string) error {
 	if err := s.files.Link(to, name); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
@@ -148,135 +153,141 @@ func (s *Server) link(to, name string) error {
 
 // Open implements iscsi.Server. It changes an existing target in place, because the kernel drops a
 // host's persistent reservations with the host's ACL.
-func (s *Server) Open(ctx context.Context, door iscsi.Door) error {
-	if err := s.adopt(ctx, door); err != nil {
+func (s *Server) Open(ctx context.Context, cfg iscsi.Door) error {
+	if err := s.adoptRetained(ctx, cfg); err != nil {
 		return err
 	}
-	door.Hosts = foldInitiators(door.Hosts)
-	acls, err := s.files.List(groupOf(door.Name) + "/acls")
+	cfg.Hosts = lowercaseInitiators(cfg.Hosts)
+	acls, err := s.files.List(portalGroupPath(cfg.Name) + "/acls")
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return s.create(ctx, door)
+		return s.createTarget(ctx, cfg)
 	case err != nil:
 		return err
 	}
 	for _, initiator := range acls {
-		if err := s.revokeIfDetached(ctx, door, initiator); err != nil {
+		if err := s.revokeIfDetached(ctx, cfg, initiator); err != nil {
 			return err
 		}
 	}
-	return s.build(door)
+	return s.ensureTarget(cfg)
 }
 
-// Pause implements iscsi.Pauser. Disabling a target closes its sessions and waits for their requests.
+// Pause implements iscsi.Pauser. Disabling a target closes its sessions and waits for their
+// requests.
 func (s *Server) Pause(_ context.Context, name string) error {
-	err := s.set(groupOf(name), setting{"enable", "0"})
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.EINVAL) { // it is disabled already
+	err := s.writeAttrs(portalGroupPath(name), setting{"enable", "0"})
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.EINVAL) { // The target is missing or already disabled.
 		return nil
 	}
 	return err
 }
 
-func groupOf(target string) string { return "iscsi/" + target + "/tpgt_1" }
+func portalGroupPath(target string) string { return "iscsi/" + target + "/tpgt_1" }
 
-// create makes a target, which listens when all of it is there.
-func (s *Server) create(ctx context.Context, door iscsi.Door) error {
-	err := s.build(door)
-	if err != nil { // a half of it would be in the way of the next try
-		err = errors.Join(err, s.Shut(ctx, door.Name))
+// createTarget creates a target. The target accepts logins only when it is complete.
+func (s *Server) createTarget(ctx context.Context, cfg iscsi.Door) error {
+	err := s.ensureTarget(cfg)
+	if err != nil { // An incomplete target would block the next attempt.
+		err = errors.Join(err, s.Shut(ctx, cfg.Name))
 	}
 	return err
 }
 
-// build adds to a target whatever it lacks, and enables it.
-func (s *Server) build(door iscsi.Door) error {
-	disk, err := s.disk(door)
+// ensureTarget creates the missing parts of a target and enables it.
+func (s *Server) ensureTarget(cfg iscsi.Door) error {
+	disk, err := s.ensureBackstore(cfg)
 	if err != nil {
 		return err
 	}
-	group := groupOf(door.Name)
-	for _, dir := range []string{path.Dir(group), group, lunOf(group)} {
-		if err := s.make(dir); err != nil {
+	group := portalGroupPath(cfg.Name)
+	for _, dir := range []string{path.Dir(group), group, lunPath(group)} {
+		if err := s.ensureDir(dir); err != nil {
 			return err
 		}
 	}
-	if err := s.link(disk, lunOf(group)+"/disk"); err != nil {
+	if err := s.ensureLink(disk, lunPath(group)+"/disk"); err != nil {
 		return err
 	}
-	for _, host := range door.Hosts {
-		if err := s.admit(door, host); err != nil {
+	for _, host := range cfg.Hosts {
+		if err := s.configureACL(cfg, host); err != nil {
 			return err
 		}
 	}
-	if enabled, err := s.read(group + "/enable"); err != nil || enabled == "1" {
+	if enabled, err := s.readAttr(group + "/enable"); err != nil || enabled == "1" {
 		return err
 	}
-	if err := s.set(group+"/attrib", setting{"authentication", "1"}, setting{"generate_node_acls", "0"}, setting{"demo_mode_discovery", "0"}); err != nil {
+	if err := s.writeAttrs(group+"/attrib", setting{"authentication", "1"}, setting{"generate_node_acls", "0"}, setting{"demo_mode_discovery", "0"}); err != nil {
 		return err
 	}
 	for _, at := range s.config.Listen {
-		if err := s.make(group + "/np/" + at.String()); errors.Is(err, syscall.EADDRINUSE) {
+		if err := s.ensureDir(group + "/np/" + at.String()); errors.Is(err, syscall.EADDRINUSE) {
 			return fmt.Errorf("another server, such as tgtd, listens on %s: %w", at, cairn.ErrInUse)
 		} else if err != nil {
 			return fmt.Errorf("listen on %s: %w", at, err)
 		}
 	}
-	return s.set(group, setting{"enable", "1"})
+	return s.writeAttrs(group, setting{"enable", "1"})
 }
 
-func lunOf(dir string) string { return fmt.Sprintf("%s/lun/lun_%d", dir, iscsi.LUN) }
+func lunPath(dir string) string { return fmt.Sprintf("%s/lun/lun_%d", dir, iscsi.LUN) }
 
-// disk makes the disk, which both doors of a volume share: the kernel opens a device once.
-func (s *Server) disk(door iscsi.Door) (string, error) {
-	kind, control := "fileio", fmt.Sprintf("fd_dev_name=%s,fd_dev_size=%d,fd_buffered_io=1", door.Root, door.Size)
-	device, err := s.files.Device(door.Root)
+// ensureBackstore creates or resizes the volume's disk object and returns its path. Both targets of
+// a volume share it, because the kernel opens a device only once.
+func (s *Server) ensureBackstore(cfg iscsi.Door) (string, error) {
+	kind, control := "fileio", fmt.Sprintf("fd_dev_name=%s,fd_dev_size=%d,fd_buffered_io=1", cfg.Root, cfg.Size)
+	device, err := s.files.Device(cfg.Root)
 	switch {
 	case err != nil:
 		return "", err
-	case strings.ContainsAny(door.Root, ",\n"):
-		return "", fmt.Errorf("the kernel's target cannot use a path with a comma or a line break: %q: %w", door.Root, cairn.ErrNotSupported)
-	case device && (door.SectorSize == 0 || door.SectorSize >= door.DeviceSectorSize):
+	case strings.ContainsAny(cfg.Root, ",\n"):
+		return "", fmt.Errorf("the kernel's target cannot use a path with a comma or a line break: %q: %w", cfg.Root, cairn.ErrNotSupported)
+	case device && (cfg.SectorSize == 0 || cfg.SectorSize >= cfg.DeviceSectorSize):
 		// Smaller sectors than the device's need the page cache, and so fileio.
-		kind, control = "iblock", "udev_path="+door.Root+",readonly=0"
+		kind, control = "iblock", "udev_path="+cfg.Root+",readonly=0"
 	}
-	dir := "core/" + kind + adapter + "/" + door.Disk.Serial
-	if err := s.make(path.Dir(dir)); err != nil {
+	dir := "core/" + kind + hbaSuffix + "/" + cfg.Disk.Serial
+	if err := s.ensureDir(path.Dir(dir)); err != nil {
 		return "", err
 	}
 	switch err := s.files.Mkdir(dir); {
 	case errors.Is(err, fs.ErrExist):
-		if err := s.same(dir, door); err != nil || device {
-			return dir, err // the kernel follows the size of a device by itself
+		if err := s.checkBackingPath(dir, cfg); err != nil || device {
+			return dir, err // The kernel tracks a block device's size automatically.
 		}
-		return dir, s.set(dir, setting{"control", fmt.Sprintf("fd_dev_size=%d", door.Size)})
+		return dir, s.writeAttrs(dir, setting{"control", fmt.Sprintf("fd_dev_size=%d", cfg.Size)})
 	case err != nil:
 		return "", err
 	}
-	// All paths are to one kernel, so they are equally good. Of its own accord it would let any host change that for the others.
-	err = s.set(dir, setting{"control", control}, setting{"udev_path", door.Root}, setting{"alias", identity(door)},
+	// All paths lead to the same kernel and are equally good, so ALUA is implicit only. By default
+	// any host could change the path states for all other hosts.
+	err = s.writeAttrs(dir, setting{"control", control}, setting{"udev_path", cfg.Root}, setting{"alias", diskAlias(cfg)},
 		setting{"wwn/vendor_id", iscsi.Vendor}, setting{"wwn/product_id", iscsi.Product},
-		setting{"wwn/revision", iscsi.Revision}, setting{"enable", "1"}, setting{"wwn/vpd_unit_serial", door.Disk.Serial},
+		setting{"wwn/revision", iscsi.Revision}, setting{"enable", "1"}, setting{"wwn/vpd_unit_serial", cfg.Disk.Serial},
 		setting{"alua/default_tg_pt_gp/alua_access_type", "1"})
-	if err == nil && door.SectorSize != 0 {
-		err = s.set(dir+"/attrib", setting{"block_size", strconv.FormatInt(door.SectorSize, 10)})
+	if err == nil && cfg.SectorSize != 0 {
+		err = s.writeAttrs(dir+"/attrib", setting{"block_size", strconv.FormatInt(cfg.SectorSize, 10)})
 	}
 	if err != nil {
-		return "", errors.Join(err, s.remove(dir))
+		return "", errors.Join(err, s.removeIfExists(dir))
 	}
 	if device && kind == "fileio" {
-		return dir, nil // its discards would bypass the page cache, and fail for parts of a device's sector
+		// Discards stay disabled. They would bypass the page cache, and fail for part of a device's
+		// sector.
+		return dir, nil
 	}
-	if err := s.set(dir+"/attrib", setting{"emulate_tpu", "1"}, setting{"emulate_tpws", "1"}); err != nil {
-		s.config.Logger.Info("a volume takes no discards: its device does not", "volume", door.Disk.Serial, "error", err)
+	if err := s.writeAttrs(dir+"/attrib", setting{"emulate_tpu", "1"}, setting{"emulate_tpws", "1"}); err != nil {
+		s.config.Logger.Info("discards are disabled for a volume because its device does not support them", "volume", cfg.Disk.Serial, "error", err)
 	}
 	return dir, nil
 }
 
-// same makes sure that the disk which is there is the one behind the door.
-func (s *Server) same(dir string, door iscsi.Door) error {
-	at, err := s.read(dir + "/udev_path")
-	if err == nil && at != door.Root {
-		err = fmt.Errorf("%s: is still served from %s: %w", door.Disk.Serial, at, cairn.ErrInUse)
+// checkBackingPath returns cairn.ErrInUse if the existing disk object uses a path other than
+// cfg.Root.
+func (s *Server) checkBackingPath(dir string, cfg iscsi.Door) error {
+	at, err := s.readAttr(dir + "/udev_path")
+	if err == nil && at != cfg.Root {
+		err = fmt.Errorf("%s: is still served from %s: %w", cfg.Disk.Serial, at, cairn.ErrInUse)
 	}
 	return err
 }
@@ -286,8 +297,8 @@ func (s *Server) Shut(ctx context.Context, name string) error {
 	if err := s.Pause(ctx, name); err != nil {
 		return err
 	}
-	group := groupOf(name)
-	disk, err := s.files.Target(lunOf(group) + "/disk")
+	group := portalGroupPath(name)
+	disk, err := s.files.Target(lunPath(group) + "/disk")
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -297,9 +308,9 @@ func (s *Server) Shut(ctx context.Context, name string) error {
 	}
 	var parts []string
 	for _, host := range acls {
-		parts = append(parts, aclParts(group+"/acls/"+host)...)
+		parts = append(parts, aclPaths(group+"/acls/"+host)...)
 	}
-	parts = append(parts, lunOf(group)+"/disk", lunOf(group))
+	parts = append(parts, lunPath(group)+"/disk", lunPath(group))
 	portals, err := s.files.List(group + "/np")
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -308,14 +319,15 @@ func (s *Server) Shut(ctx context.Context, name string) error {
 		parts = append(parts, group+"/np/"+at)
 	}
 	for _, part := range append(parts, group, path.Dir(group)) {
-		if err := s.remove(part); err != nil {
+		if err := s.removeIfExists(part); err != nil {
 			return err
 		}
 	}
 	if disk == "" {
 		return nil
 	}
-	if err := s.remove(disk); err != nil && !errors.Is(err, syscall.EBUSY) { // the other door of the volume has it
+	// EBUSY means that the volume's other target still uses the disk.
+	if err := s.removeIfExists(disk); err != nil && !errors.Is(err, syscall.EBUSY) {
 		return err
 	}
 	return nil

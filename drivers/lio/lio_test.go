@@ -18,24 +18,24 @@ func newServer(t *testing.T, files Files) (*Server, error) {
 	return New(t.Context(), Config{Listen: listen, Files: files, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
 }
 
-func doorFor(hosts ...string) iscsi.Door {
-	door := iscsi.Door{Target: iscsi.Target{Name: iscsi.Prefix + "v1"}, Disk: iscsi.Disk{Serial: "v1"}, Root: "/pool/v1/disk", Size: 1 << 20, Epoch: 1}
+func newTargetConfig(hosts ...string) iscsi.Door {
+	cfg := iscsi.Door{Target: iscsi.Target{Name: iscsi.Prefix + "v1"}, Disk: iscsi.Disk{Serial: "v1"}, Root: "/pool/v1/disk", Size: 1 << 20, Epoch: 1}
 	for _, name := range hosts {
-		door.Hosts = append(door.Hosts, iscsi.Host{Initiator: "iqn.2020-01.org.example:" + name, CHAP: cairn.AttachmentCHAP(cairn.RuleID(name), "secret")})
+		cfg.Hosts = append(cfg.Hosts, iscsi.Host{Initiator: "iqn.2020-01.org.example:" + name, CHAP: cairn.AttachmentCHAP(cairn.RuleID(name), "secret")})
 	}
-	return door
+	return cfg
 }
 
-// made lists the targets and disks that are there.
-func made(t *testing.T, files Files) (all []string) {
+// listTargetsAndDisks returns the paths of the existing targets and disks.
+func listTargetsAndDisks(t *testing.T, files Files) (all []string) {
 	t.Helper()
-	for _, dir := range []string{"iscsi", "core/fileio_0", "core/fileio" + adapter, "core/iblock" + adapter} {
+	for _, dir := range []string{"iscsi", "core/fileio_0", "core/fileio" + hbaSuffix, "core/iblock" + hbaSuffix} {
 		names, err := files.List(dir)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			t.Fatal(err)
 		}
 		for _, name := range names {
-			if name != "discovery_auth" { // which comes with the directory
+			if name != "discovery_auth" { // The kernel creates this directory itself.
 				all = append(all, dir+"/"+name)
 			}
 		}
@@ -43,27 +43,27 @@ func made(t *testing.T, files Files) (all []string) {
 	return all
 }
 
-func TestDoors(t *testing.T) {
-	k := newKernel(t)
+func TestOpenAndShutTargets(t *testing.T) {
+	k := newFakeConfigfs(t)
 	s, err := newServer(t, k)
 	if err != nil {
 		t.Fatal(err)
 	}
-	writers, readers := doorFor("web1"), doorFor("web2")
+	writers, readers := newTargetConfig("web1"), newTargetConfig("web2")
 	readers.Name, readers.ReadOnly = readers.Name+".ro", true
-	for _, door := range []iscsi.Door{writers, readers, doorFor("web1", "web3"), doorFor("web3")} {
-		if err := s.Open(t.Context(), door); err != nil {
+	for _, cfg := range []iscsi.Door{writers, readers, newTargetConfig("web1", "web3"), newTargetConfig("web3")} {
+		if err := s.Open(t.Context(), cfg); err != nil {
 			t.Fatal(err)
 		}
-		group := groupOf(door.Name)
+		group := portalGroupPath(cfg.Name)
 		hosts, err := k.List(group + "/acls")
-		if err != nil || len(hosts) != len(door.Hosts) || k.nodes[group+"/enable"] != "1" || k.nodes[group+"/attrib/authentication"] != "1" || k.nodes[group+"/attrib/generate_node_acls"] != "0" {
-			t.Errorf("%v are let in, %v; want %v", hosts, err, door.Hosts)
+		if err != nil || len(hosts) != len(cfg.Hosts) || k.nodes[group+"/enable"] != "1" || k.nodes[group+"/attrib/authentication"] != "1" || k.nodes[group+"/attrib/generate_node_acls"] != "0" {
+			t.Errorf("%v are let in, %v; want %v", hosts, err, cfg.Hosts)
 		}
-		for _, host := range door.Hosts {
+		for _, host := range cfg.Hosts {
 			acl := group + "/acls/" + host.Initiator
-			if k.nodes[acl+"/auth/password"] != host.CHAP.Password || k.nodes[acl+"/auth/password_mutual"] != host.CHAP.TargetPassword || (k.nodes[acl+"/lun_1/write_protect"] == "1") != door.ReadOnly {
-				t.Errorf("host %s of %s has another password or other rights", host.Initiator, door.Name)
+			if k.nodes[acl+"/auth/password"] != host.CHAP.Password || k.nodes[acl+"/auth/password_mutual"] != host.CHAP.TargetPassword || (k.nodes[acl+"/lun_1/write_protect"] == "1") != cfg.ReadOnly {
+				t.Errorf("host %s of %s has another password or other rights", host.Initiator, cfg.Name)
 			}
 		}
 	}
@@ -71,19 +71,19 @@ func TestDoors(t *testing.T) {
 		t.Fatal(err)
 	}
 	if k.nodes["core/fileio_3260/v1"] == "" {
-		t.Error("the disk went while the other door has it")
+		t.Error("the disk was removed while the other target uses it")
 	}
-	moved := doorFor("web1")
+	moved := newTargetConfig("web1")
 	moved.Root = "/elsewhere"
 	if err := s.Open(t.Context(), moved); !errors.Is(err, cairn.ErrInUse) {
-		t.Errorf("another disk behind the doors of one volume: %v", err)
+		t.Errorf("a second backing path for one volume: %v", err)
 	}
 	for range 2 {
 		if err := s.Shut(t.Context(), readers.Name); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if left := made(t, k); len(left) > 0 {
+	if left := listTargetsAndDisks(t, k); len(left) > 0 {
 		t.Errorf("left: %q", left)
 	}
 	k.device = true
@@ -92,22 +92,23 @@ func TestDoors(t *testing.T) {
 	}
 }
 
-func TestEveryStep(t *testing.T) {
-	sweep(t, func() Files { return newKernel(t) }, doorFor().Root)
+func TestRecoveryAfterEveryStep(t *testing.T) {
+	sweepCrashPoints(t, func() Files { return newFakeConfigfs(t) }, newTargetConfig().Root)
 }
 
-// sweep: whichever call is the last one of a process, the next one begins with nothing of it, and leaves alone what others have.
-func sweep(t *testing.T, files func() Files, disk string) {
-	door := func(hosts ...string) iscsi.Door {
-		door := doorFor(hosts...)
-		door.Root = disk
-		return door
+// sweepCrashPoints simulates a crash at each configfs call in turn. It checks that the next process
+// removes all of Cairn's objects and leaves foreign ones alone.
+func sweepCrashPoints(t *testing.T, files func() Files, disk string) {
+	newConfig := func(hosts ...string) iscsi.Door {
+		newConfig := newTargetConfig(hosts...)
+		newConfig.Root = disk
+		return newConfig
 	}
-	theirs := []string{"iscsi/iqn.2003-01.org.linux-iscsi.theirs", "core/fileio_0/theirs"}
+	foreign := []string{"iscsi/iqn.2003-01.org.linux-iscsi.theirs", "core/fileio_0/theirs"}
 	steps := 0
-	for whole := false; !whole; steps++ {
-		d := &dying{Files: files()}
-		for _, dir := range append([]string{"core/fileio_0", "iscsi"}, theirs...) {
+	for completed := false; !completed; steps++ {
+		d := &crashingFiles{Files: files()}
+		for _, dir := range append([]string{"core/fileio_0", "iscsi"}, foreign...) {
 			if err := d.Mkdir(dir); err != nil && !errors.Is(err, fs.ErrExist) {
 				t.Fatal(err)
 			}
@@ -116,27 +117,27 @@ func sweep(t *testing.T, files func() Files, disk string) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		d.calls, d.last = 0, steps+1
-		err = errors.Join(s.Open(t.Context(), door("web1")), s.Open(t.Context(), door("web1", "web2")), s.Open(t.Context(), door("web2")), s.Shut(t.Context(), door().Name))
-		if whole = d.calls < d.last; whole != (err == nil) {
-			t.Fatalf("step %d: %v", d.last, err)
+		d.calls, d.failFrom = 0, steps+1
+		err = errors.Join(s.Open(t.Context(), newConfig("web1")), s.Open(t.Context(), newConfig("web1", "web2")), s.Open(t.Context(), newConfig("web2")), s.Shut(t.Context(), newConfig().Name))
+		if completed = d.calls < d.failFrom; completed != (err == nil) {
+			t.Fatalf("step %d: %v", d.failFrom, err)
 		}
-		d.last = 0
+		d.failFrom = 0
 		if s, err = newServer(t, d); err != nil {
 			t.Fatalf("after step %d: %v", steps, err)
 		}
-		if left := made(t, d); !slices.Equal(left, theirs) {
-			t.Fatalf("after step %d there are %q, want %q", steps, left, theirs)
+		if left := listTargetsAndDisks(t, d); !slices.Equal(left, foreign) {
+			t.Fatalf("after step %d there are %q, want %q", steps, left, foreign)
 		}
-		if err := s.Open(t.Context(), door("web1")); err != nil {
+		if err := s.Open(t.Context(), newConfig("web1")); err != nil {
 			t.Fatalf("after step %d: %v", steps, err)
 		}
 	}
 	t.Logf("%d steps", steps-1)
 }
 
-func TestNoKernelTarget(t *testing.T) {
-	k := newKernel(t)
+func TestNewFailsWithoutKernelTarget(t *testing.T) {
+	k := newFakeConfigfs(t)
 	delete(k.nodes, "core")
 	if _, err := newServer(t, k); !errors.Is(err, cairn.ErrNotSupported) {
 		t.Errorf("a kernel without a target: %v", err)

@@ -13,19 +13,20 @@ import (
 	"github.com/cairn-storage/cairn/drivers/iscsi"
 )
 
-// retainFor is how long a target of an earlier process waits to be exported again. It keeps its disk
-// open, which blocks a revert or deletion of the replica.
+// retainFor is how long a target of an earlier process waits to be exported again. It keeps its
+// disk open, which blocks a revert or deletion of the replica.
 const retainFor = 10 * time.Minute
 
-// retained is a paused target of an earlier process, whose disk has a persistent reservation.
-type retained struct {
+// retainedTarget is a paused target of an earlier process whose disk has a persistent reservation.
+type retainedTarget struct {
 	name, disk string
 	expiry     *time.Timer
 }
 
-// identity is stored as a disk's alias. A later process uses the disk only if it is the same.
-func identity(door iscsi.Door) string {
-	return fmt.Sprintf("epoch=%d,file=%s", door.Epoch, door.FileID)
+// diskAlias returns the epoch and file ID that are stored as a disk's alias. A later process reuses
+// the disk only if they match.
+func diskAlias(cfg iscsi.Door) string {
+	return fmt.Sprintf("epoch=%d,file=%s", cfg.Epoch, cfg.FileID)
 }
 
 // retainOrShut pauses a target of an earlier process if one of its hosts holds a reservation, and
@@ -34,7 +35,7 @@ func (s *Server) retainOrShut(ctx context.Context, name string) error {
 	if err := s.Pause(ctx, name); err != nil {
 		return err
 	}
-	group := groupOf(name)
+	group := portalGroupPath(name)
 	holder, err := s.reservationHolder(group)
 	if err != nil {
 		return err
@@ -55,14 +56,14 @@ func (s *Server) retainOrShut(ctx context.Context, name string) error {
 			return s.dropReservation(ctx, name, "iscsi.listen has changed")
 		}
 	}
-	disk, err := s.files.Target(lunOf(group) + "/disk")
+	disk, err := s.files.Target(lunPath(group) + "/disk")
 	if err != nil {
 		return err
 	}
 	serial := path.Base(disk)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.retained[serial] = retained{name: name, disk: disk, expiry: time.AfterFunc(retainFor, func() { s.expire(serial) })}
+	s.retained[serial] = retainedTarget{name: name, disk: disk, expiry: time.AfterFunc(retainFor, func() { s.expireRetained(serial) })}
 	return nil
 }
 
@@ -73,28 +74,29 @@ func (s *Server) isRetained(serial string) bool {
 	return ok
 }
 
-// adopt ends the retention of the door's disk. The target stays only if it is exactly this door's.
-func (s *Server) adopt(ctx context.Context, door iscsi.Door) error {
+// adoptRetained ends the retention of the disk in cfg. It keeps the retained target only if its
+// name, epoch and file match cfg.
+func (s *Server) adoptRetained(ctx context.Context, cfg iscsi.Door) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	old, ok := s.retained[door.Disk.Serial]
+	old, ok := s.retained[cfg.Disk.Serial]
 	if !ok {
 		return nil
 	}
-	alias, err := s.read(old.disk + "/alias")
-	if err == nil && (old.name != door.Name || alias != identity(door)) {
+	alias, err := s.readAttr(old.disk + "/alias")
+	if err == nil && (old.name != cfg.Name || alias != diskAlias(cfg)) {
 		err = s.dropReservation(ctx, old.name, "the volume has changed")
 	}
 	if err != nil {
 		return err
 	}
 	old.expiry.Stop()
-	delete(s.retained, door.Disk.Serial)
+	delete(s.retained, cfg.Disk.Serial)
 	return nil
 }
 
-// expire removes a retained target that was not exported again.
-func (s *Server) expire(serial string) {
+// expireRetained removes a retained target that was not exported again.
+func (s *Server) expireRetained(serial string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	old, ok := s.retained[serial]

@@ -22,9 +22,10 @@ import (
 
 const root = Configfs("/sys/kernel/config/target")
 
-func run(t *testing.T, line string, args ...any) (string, error) {
+func runShell(t *testing.T, line string, args ...any) (string, error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), time.Minute) // also when the test ends
+	// Commands must also work during cleanup.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), time.Minute)
 	defer cancel()
 	line = fmt.Sprintf(line, args...)
 	out, err := exec.CommandContext(ctx, "sh", "-c", line).CombinedOutput()
@@ -34,21 +35,22 @@ func run(t *testing.T, line string, args ...any) (string, error) {
 	return string(out), err
 }
 
-func must(t *testing.T, line string, args ...any) string {
+func mustRunShell(t *testing.T, line string, args ...any) string {
 	t.Helper()
-	out, err := run(t, line, args...)
+	out, err := runShell(t, line, args...)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return strings.TrimSpace(out)
 }
 
-type open struct{}
+type allowAllGuard struct{}
 
-func (open) Check(cairn.ReplicaID, uint64) error { return nil }
+func (allowAllGuard) Check(cairn.ReplicaID, uint64) error { return nil }
 
-// record lists what is in a new directory of each kind, as the simulator has it.
-func record(t *testing.T, disk string) string {
+// recordConfigfsObjects lists the contents of a new configfs directory of each kind, in the format
+// of testdata/objects.txt.
+func recordConfigfsObjects(t *testing.T, disk string) string {
 	var text strings.Builder
 	for _, dir := range []string{
 		"core/fileio_9", "core/fileio_9/x", "iscsi", "iscsi/iqn.x", "iscsi/iqn.x/tpgt_1", "iscsi/iqn.x/tpgt_1/lun/lun_1", "iscsi/iqn.x/tpgt_1/acls/iqn.y", "iscsi/iqn.x/tpgt_1/acls/iqn.y/lun_1",
@@ -56,66 +58,67 @@ func record(t *testing.T, disk string) string {
 		if err := root.Mkdir(dir); err != nil && dir != "iscsi" {
 			t.Fatal(err)
 		}
-		if kindOf(dir) == "disk" {
-			must(t, "cd %s/%s; echo -n fd_dev_name=%s,fd_dev_size=1048576 >control; echo 1 >enable", root, dir, disk)
+		if objectKind(dir) == "disk" {
+			mustRunShell(t, "cd %s/%s; echo -n fd_dev_name=%s,fd_dev_size=1048576 >control; echo 1 >enable", root, dir, disk)
 		}
-		for line := range strings.Lines(must(t, `cd %s/%s; find . -mindepth 1 -type d -printf '%%P/\n' -o -type f -printf '%%P\n' | grep -v -e statistics -e '^iqn' -e '/iqn' | LC_ALL=C sort`, root, dir)) {
-			fmt.Fprintf(&text, "%s %s\n", kindOf(dir), strings.TrimSpace(line))
+		for line := range strings.Lines(mustRunShell(t, `cd %s/%s; find . -mindepth 1 -type d -printf '%%P/\n' -o -type f -printf '%%P\n' | grep -v -e statistics -e '^iqn' -e '/iqn' | LC_ALL=C sort`, root, dir)) {
+			fmt.Fprintf(&text, "%s %s\n", objectKind(dir), strings.TrimSpace(line))
 		}
 	}
-	must(t, "cd %s; rmdir iscsi/iqn.x/tpgt_1/acls/iqn.y/lun_1 iscsi/iqn.x/tpgt_1/acls/iqn.y iscsi/iqn.x/tpgt_1/lun/lun_1 iscsi/iqn.x/tpgt_1 iscsi/iqn.x core/fileio_9/x core/fileio_9", root)
+	mustRunShell(t, "cd %s; rmdir iscsi/iqn.x/tpgt_1/acls/iqn.y/lun_1 iscsi/iqn.x/tpgt_1/acls/iqn.y iscsi/iqn.x/tpgt_1/lun/lun_1 iscsi/iqn.x/tpgt_1 iscsi/iqn.x core/fileio_9/x core/fileio_9", root)
 	return text.String()
 }
 
-// newDisk makes one on a machine whose kernel has a target.
+// newDisk loads the kernel's target modules and creates a backing file.
 func newDisk(t *testing.T) string {
-	must(t, "modprobe -a target_core_mod target_core_file iscsi_target_mod iscsi_tcp; mountpoint -q /sys/kernel/config || mount -t configfs configfs /sys/kernel/config")
+	mustRunShell(t, "modprobe -a target_core_mod target_core_file iscsi_target_mod iscsi_tcp; mountpoint -q /sys/kernel/config || mount -t configfs configfs /sys/kernel/config")
 	disk := filepath.Join(t.TempDir(), "disk")
-	must(t, "truncate -s 64M %s", disk)
+	mustRunShell(t, "truncate -s 64M %s", disk)
 	return disk
 }
 
-// TestLabRecordObjects writes testdata/objects.txt anew.
+// TestLabRecordObjects regenerates testdata/objects.txt.
 func TestLabRecordObjects(t *testing.T) {
-	if err := os.WriteFile(filepath.Join(os.Getenv("CAIRN_LAB_OUT"), "objects.txt"), []byte(record(t, newDisk(t))), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(os.Getenv("CAIRN_LAB_OUT"), "objects.txt"), []byte(recordConfigfsObjects(t, newDisk(t))), 0o600); err != nil {
 		t.Fatal(err)
 	}
 }
 
 func startInitiator(t *testing.T, name string) {
 	t.Helper()
-	must(t, "echo InitiatorName=%s >/etc/iscsi/initiatorname.iscsi; mkdir -p /run/lock/iscsi; iscsid", name)
-	t.Cleanup(func() { _, _ = run(t, "iscsiadm -m node -u; iscsiadm -k 0") })
+	mustRunShell(t, "echo InitiatorName=%s >/etc/iscsi/initiatorname.iscsi; mkdir -p /run/lock/iscsi; iscsid", name)
+	t.Cleanup(func() { _, _ = runShell(t, "iscsiadm -m node -u; iscsiadm -k 0") })
 }
 
-func chapOf(spec drivers.ExportSpec) cairn.CHAP {
+func chapCredentials(spec drivers.ExportSpec) cairn.CHAP {
 	rule := spec.Rules[0]
 	return cairn.AttachmentCHAP(rule.ID, drivertest.VolumeSecret(rule.ID))
 }
 
-// nodeAt tells the initiator of a volume's target, and returns the command that logs in to it.
-func nodeAt(t *testing.T, spec drivers.ExportSpec, at netip.AddrPort) string {
+// addInitiatorNode creates an open-iscsi node record for the volume's target, and returns the
+// iscsiadm command prefix that selects it.
+func addInitiatorNode(t *testing.T, spec drivers.ExportSpec, at netip.AddrPort) string {
 	t.Helper()
-	node, chap := fmt.Sprintf("iscsiadm -m node -T %s%s -p %s", iscsi.Prefix, spec.Share, at), chapOf(spec)
-	must(t, "%s -o new", node)
-	set(t, node, "initial_login_retry_max", "1")
-	set(t, node, "auth.authmethod", "CHAP")
-	set(t, node, "auth.username", chap.User)
-	set(t, node, "auth.password", chap.Password)
-	set(t, node, "auth.username_in", chap.TargetUser)
-	set(t, node, "auth.password_in", chap.TargetPassword)
+	node, chap := fmt.Sprintf("iscsiadm -m node -T %s%s -p %s", iscsi.Prefix, spec.Share, at), chapCredentials(spec)
+	mustRunShell(t, "%s -o new", node)
+	setSessionOption(t, node, "initial_login_retry_max", "1")
+	setSessionOption(t, node, "auth.authmethod", "CHAP")
+	setSessionOption(t, node, "auth.username", chap.User)
+	setSessionOption(t, node, "auth.password", chap.Password)
+	setSessionOption(t, node, "auth.username_in", chap.TargetUser)
+	setSessionOption(t, node, "auth.password_in", chap.TargetPassword)
 	return node
 }
 
-func set(t *testing.T, node, name, value string) {
+func setSessionOption(t *testing.T, node, name, value string) {
 	t.Helper()
-	must(t, "%s -o update -n node.session.%s -v '%s'", node, name, value)
+	mustRunShell(t, "%s -o update -n node.session.%s -v '%s'", node, name, value)
 }
 
-// TestLabServe: the initiator of the kernel has a volume as its disk, through LIO.
-func TestLabServe(t *testing.T) {
+// TestLabKernelInitiator checks that the kernel's initiator can use a volume as a disk through LIO.
+func TestLabKernelInitiator(t *testing.T) {
 	disk := newDisk(t)
-	objects := record(t, disk)
+	objects := recordConfigfsObjects(t, disk)
 	if known, err := os.ReadFile("testdata/objects.txt"); err != nil || string(known) != objects {
 		t.Errorf("the simulator has other objects than this kernel, %v:\n%s", err, objects)
 	}
@@ -124,7 +127,7 @@ func TestLabServe(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := iscsi.NewExporter(iscsi.Config{Server: server, Portals: []netip.AddrPort{at}, Secrets: drivertest.VolumeSecret, Guard: open{}, Logger: slog.Default()})
+	e := iscsi.NewExporter(iscsi.Config{Server: server, Portals: []netip.AddrPort{at}, Secrets: drivertest.VolumeSecret, Guard: allowAllGuard{}, Logger: slog.Default()})
 	spec := drivers.ExportSpec{
 		ID: drivers.ExportID{Replica: "r1"}, Share: "0198c000-0000-7000-8000-0000000000b1", Epoch: 1, Size: 64 << 20, Root: disk,
 		Rules: []cairn.AccessRule{drivertest.VolumeRule("web1", cairn.AccessRW)},
@@ -137,44 +140,44 @@ func TestLabServe(t *testing.T) {
 	}
 	export()
 	startInitiator(t, spec.Rules[0].Initiator)
-	node := nodeAt(t, spec, at)
-	set(t, node, "auth.password", "wrong")
-	if _, err := run(t, "%s --login", node); err == nil {
+	node := addInitiatorNode(t, spec, at)
+	setSessionOption(t, node, "auth.password", "wrong")
+	if _, err := runShell(t, "%s --login", node); err == nil {
 		t.Error("a host logs in with a wrong password")
 	}
-	set(t, node, "auth.password", chapOf(spec).Password)
-	must(t, "%s --login", node)
-	must(t, "udevadm settle")
-	device := must(t, "readlink -f /dev/disk/by-id/wwn-0x%s", iscsi.DiskOf(spec).NAA)
-	must(t, "mkfs.ext4 -q %s; mkdir -p /run/volume; mount %s /run/volume; head -c 1M /dev/urandom >/run/volume/file; sync", device, device)
-	sum := must(t, "sha256sum </run/volume/file")
+	setSessionOption(t, node, "auth.password", chapCredentials(spec).Password)
+	mustRunShell(t, "%s --login", node)
+	mustRunShell(t, "udevadm settle")
+	device := mustRunShell(t, "readlink -f /dev/disk/by-id/wwn-0x%s", iscsi.DiskOf(spec).NAA)
+	mustRunShell(t, "mkfs.ext4 -q %s; mkdir -p /run/volume; mount %s /run/volume; head -c 1M /dev/urandom >/run/volume/file; sync", device, device)
+	sum := mustRunShell(t, "sha256sum </run/volume/file")
 
 	spec.Size = 128 << 20
-	must(t, "truncate -s %d %s", spec.Size, disk)
-	export() // under a mounted file system, which waits
-	must(t, "echo more >/run/volume/more; sync; iscsiadm -m session --rescan; resize2fs %s", device)
-	if size := must(t, "blockdev --getsize64 %s", device); size != fmt.Sprint(spec.Size) {
+	mustRunShell(t, "truncate -s %d %s", spec.Size, disk)
+	export() // The mounted file system waits during the resize.
+	mustRunShell(t, "echo more >/run/volume/more; sync; iscsiadm -m session --rescan; resize2fs %s", device)
+	if size := mustRunShell(t, "blockdev --getsize64 %s", device); size != fmt.Sprint(spec.Size) {
 		t.Errorf("the host sees %s bytes, want %d", size, spec.Size)
 	}
-	must(t, "umount /run/volume; mount %s /run/volume", device)
-	if again := must(t, "sha256sum </run/volume/file"); again != sum {
+	mustRunShell(t, "umount /run/volume; mount %s /run/volume", device)
+	if again := mustRunShell(t, "sha256sum </run/volume/file"); again != sum {
 		t.Error("the file has changed")
 	}
-	must(t, "umount /run/volume; %s --logout", node)
+	mustRunShell(t, "umount /run/volume; %s --logout", node)
 
 	other := drivertest.VolumeRule("web2", cairn.AccessRW)
 	spec.Rules = []cairn.AccessRule{other}
 	export()
-	if _, err := run(t, "%s --login", node); err == nil {
+	if _, err := runShell(t, "%s --login", node); err == nil {
 		t.Error("a host logs in that is not attached any more")
 	}
 	if err := e.Unexport(t.Context(), spec.ID); err != nil {
 		t.Fatal(err)
 	}
-	if left := must(t, "find %s/iscsi %s/core -maxdepth 2 | grep -e %s -e %s || true", root, root, spec.Share, iscsi.Prefix); left != "" {
+	if left := mustRunShell(t, "find %s/iscsi %s/core -maxdepth 2 | grep -e %s -e %s || true", root, root, spec.Share, iscsi.Prefix); left != "" {
 		t.Errorf("left: %s", left)
 	}
-	if _, err := run(t, "%s --login", node); err == nil {
+	if _, err := runShell(t, "%s --login", node); err == nil {
 		t.Error("a host logs in to what is not served")
 	}
 }

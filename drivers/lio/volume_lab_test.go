@@ -27,28 +27,28 @@ func TestLabReservations(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { // TestLabSuite compares with a bare disk, whose second host needs no password
+	t.Cleanup(func() { // TestLabLibiscsiSuite compares with a bare disk, whose second host needs no password.
 		if err := os.RemoveAll(dir); err != nil {
 			t.Error(err)
 		}
 	})
-	start := func() *iscsi.Exporter { return newExporter(t, open{}) }
+	start := func() *iscsi.Exporter { return newExporter(t, allowAllGuard{}) }
 	iscsitest.Reservations(t, start(), spec, start)
 }
 
-func TestLabCapitals(t *testing.T) {
+func TestLabInitiatorCase(t *testing.T) {
 	spec := newVolume(t)
-	iscsitest.Capitals(t, newExporter(t, open{}), spec)
+	iscsitest.Capitals(t, newExporter(t, allowAllGuard{}), spec)
 }
 
 // TestLabSectorSize checks each sector size on a file and on devices with small and large sectors.
 func TestLabSectorSize(t *testing.T) {
 	spec := newVolume(t)
-	e, file := newExporter(t, open{}), spec.Root
+	e, file := newExporter(t, allowAllGuard{}), spec.Root
 	for _, device := range []int64{0, 512, 4096} {
 		if device != 0 {
-			loop := must(t, "losetup --find --show --sector-size %d %s", device, file)
-			t.Cleanup(func() { must(t, "losetup --detach %s", loop) })
+			loop := mustRunShell(t, "losetup --find --show --sector-size %d %s", device, file)
+			t.Cleanup(func() { mustRunShell(t, "losetup --detach %s", loop) })
 			spec.Root = loop
 		}
 		for _, spec.SectorSize = range []int64{0, 512, 4096} {
