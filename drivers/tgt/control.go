@@ -10,10 +10,11 @@ import (
 	"time"
 )
 
-// callTimeout is how long tgtd may take to answer. It does one thing at a time, and none of ours waits for more than a disk's first answer.
+// callTimeout limits how long tgtd may take to respond. tgtd handles one request at a time, and
+// none of Cairn's requests waits for more than a disk's first response.
 const callTimeout = 10 * time.Second
 
-// mode and op are what a request is about, in the numbers of tgtadm.h.
+// mode and op are the object type and operation of a request, as numbered in tgtadm.h.
 type (
 	mode int32
 	op   int32
@@ -36,10 +37,12 @@ const (
 	opUpdate op = 5
 )
 
-// outgoing is the direction of an account by which the target proves itself.
+// outgoing is the direction of the account with which the target authenticates itself in mutual
+// CHAP.
 const outgoing = 1
 
-// request is struct tgtadm_req, which is the same from tgt 1.0.60 to 1.0.97. What it does not say follows as text, such as "user=a,password=b".
+// request mirrors struct tgtadm_req, which is unchanged from tgt 1.0.60 to 1.0.97. Further
+// parameters follow it as text, such as "user=a,password=b".
 type request struct {
 	Mode       mode
 	Op         op
@@ -49,28 +52,28 @@ type request struct {
 	Session    uint64
 	LUN        uint64
 	Connection uint32
-	_          [2]uint32 // host number, type of the device: a disk
+	_          [2]uint32 // host number and device type; type 0 is a disk
 	Direction  uint32
 	_          [2]uint32 // pack, force
 }
 
-// refusal is tgtd's answer to what it has not done, in the numbers of tgtadm_error.h.
-type refusal uint32
+// errorCode is the error in a response from tgtd, as numbered in tgtadm_error.h.
+type errorCode uint32
 
 const (
-	noTarget      refusal = 4
-	noSession     refusal = 6
-	noConnection  refusal = 7
-	bindingExists refusal = 12
-	noBinding     refusal = 13
-	noUser        refusal = 15
-	targetActive  refusal = 19
-	lunActive     refusal = 20
+	noTarget      errorCode = 4
+	noSession     errorCode = 6
+	noConnection  errorCode = 7
+	bindingExists errorCode = 12
+	noBinding     errorCode = 13
+	noUser        errorCode = 15
+	targetActive  errorCode = 19
+	lunActive     errorCode = 20
 )
 
 // Error implements error.
-func (r refusal) Error() string {
-	if text := map[refusal]string{
+func (r errorCode) Error() string {
+	if text := map[errorCode]string{
 		noTarget: "no such target", noSession: "no such session", noConnection: "no such connection", noUser: "no such account",
 		targetActive: "the target has sessions", lunActive: "the disk has requests in progress", 17: "invalid request, or the disk cannot be opened",
 	}[r]; text != "" {
@@ -79,12 +82,13 @@ func (r refusal) Error() string {
 	return fmt.Sprintf("tgtd: error %d", uint32(r))
 }
 
-// control is the socket by which tgtadm talks to tgtd. It is used directly: a program's arguments, with the passwords in them, are visible to
-// every user of the machine.
-type control string
+// controlSocket is the path of the socket that tgtadm uses to manage tgtd. Cairn uses it directly,
+// because tgtadm's arguments would expose passwords to every user of the machine.
+type controlSocket string
 
-// call returns what tgtd shows. A refusal has changed nothing.
-func (c control) call(ctx context.Context, r request, text string) (string, error) {
+// call sends a request and returns tgtd's output. If the error is an errorCode, the request has
+// changed nothing.
+func (c controlSocket) call(ctx context.Context, r request, text string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", string(c))
@@ -107,16 +111,16 @@ func (c control) call(ctx context.Context, r request, text string) (string, erro
 	if _, err := conn.Write(out.Bytes()); err != nil {
 		return "", fmt.Errorf("tgtd: %w", err)
 	}
-	var answer struct{ Error, Length uint32 }
-	if err := binary.Read(conn, binary.NativeEndian, &answer); err != nil {
-		return "", fmt.Errorf("tgtd: no answer: %w", err)
+	var response struct{ Error, Length uint32 }
+	if err := binary.Read(conn, binary.NativeEndian, &response); err != nil {
+		return "", fmt.Errorf("tgtd: no response: %w", err)
 	}
-	if answer.Error != 0 {
-		return "", refusal(answer.Error)
+	if response.Error != 0 {
+		return "", errorCode(response.Error)
 	}
-	shown, err := io.ReadAll(io.LimitReader(conn, int64(answer.Length)-int64(binary.Size(answer))))
+	output, err := io.ReadAll(io.LimitReader(conn, int64(response.Length)-int64(binary.Size(response))))
 	if err != nil {
-		return "", fmt.Errorf("tgtd: no answer: %w", err)
+		return "", fmt.Errorf("tgtd: no response: %w", err)
 	}
-	return string(bytes.TrimRight(shown, "\x00")), nil
+	return string(bytes.TrimRight(output, "\x00")), nil
 }

@@ -16,39 +16,39 @@ import (
 	"github.com/cairn-storage/cairn/drivers/iscsi"
 )
 
-// daemon is one process of tgtd, with what it was told. Nobody else talks to it.
+// daemon tracks one tgtd process and the targets configured in it. Only Cairn manages that process.
 type daemon struct {
-	control control
+	control controlSocket
 	listen  []netip.AddrPort
 	logger  *slog.Logger
 
 	mu      sync.Mutex
-	last    int32
+	lastID  int32
 	targets map[string]*target
 }
 
-// target is a door as tgtd has it.
+// target is the state of one target in tgtd.
 type target struct {
-	id   int32
-	door iscsi.Door // Hosts lists every host that may have an account
-	// hasDisk: the target and its disk exist.
+	id     int32
+	config iscsi.Door // Hosts lists every host that may have an account
+	// hasDisk is set while the target and its disk exist.
 	hasDisk bool
-	// isServing: the last open has succeeded, and no pause has followed.
+	// isServing is set if the last openTarget succeeded and no pause has followed.
 	isServing bool
-	// isDirty: a change of accounts has failed, so some of them may be missing.
+	// isDirty is set if an account change has failed, so some accounts may be missing.
 	isDirty bool
 }
 
-func newDaemon(c control, config Config) *daemon {
+func newDaemon(c controlSocket, config Config) *daemon {
 	return &daemon{control: c, listen: config.Listen, logger: config.Logger, targets: make(map[string]*target)}
 }
 
-// pollEvery is how often tgtd is asked for something that it does not tell by itself.
-const pollEvery = 10 * time.Millisecond
+// pollInterval is how often to poll tgtd, which sends no notifications.
+const pollInterval = 10 * time.Millisecond
 
-// poll asks until done says so.
+// poll calls done until it returns true or an error, or ctx is done.
 func poll(ctx context.Context, what string, done func() (bool, error)) error {
-	ticker := time.NewTicker(pollEvery)
+	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	for {
 		if ok, err := done(); ok || err != nil {
@@ -62,20 +62,20 @@ func poll(ctx context.Context, what string, done func() (bool, error)) error {
 	}
 }
 
-// listens waits until tgtd answers, and makes sure that it listens where it should: it goes on without an address that is taken, and falls
-// back to all addresses of the machine.
-func (d *daemon) listens(ctx context.Context) error {
-	var shown string
+// waitForPortals waits until tgtd responds, and checks that it listens on the configured addresses.
+// tgtd silently skips an address that is in use, and falls back to all addresses of the machine.
+func (d *daemon) waitForPortals(ctx context.Context) error {
+	var output string
 	err := poll(ctx, "has not started", func() (bool, error) {
 		var err error
-		shown, err = d.control.call(ctx, request{Mode: modePortal, Op: opShow}, "")
-		return err == nil, nil // it makes the socket when it is ready
+		output, err = d.control.call(ctx, request{Mode: modePortal, Op: opShow}, "")
+		return err == nil, nil // tgtd creates the socket when it is ready.
 	})
 	if err != nil {
 		return err
 	}
 	have := make(map[netip.AddrPort]bool)
-	for line := range strings.Lines(shown) {
+	for line := range strings.Lines(output) {
 		text, ok := strings.CutPrefix(strings.TrimSpace(line), "Portal: ")
 		text, _, _ = strings.Cut(text, ",")
 		at, err := netip.ParseAddrPort(text)
@@ -92,59 +92,60 @@ func (d *daemon) listens(ctx context.Context) error {
 	return nil
 }
 
-// tried reports whether tgtd was told of the door.
-func (d *daemon) tried(name string) bool {
+// hasTarget reports whether creation of the named target has been attempted in this process.
+func (d *daemon) hasTarget(name string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.targets[name] != nil
 }
 
-func (d *daemon) find(name string) *target {
+func (d *daemon) findTarget(name string) *target {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.targets[name]
 }
 
-// make numbers a new target. No number is used twice: a host that is about to log in to the old one would end up in the new one.
-func (d *daemon) make(door iscsi.Door) *target {
+// allocateTarget registers a new target with a fresh ID. IDs are never reused, because a host that
+// is logging in to the old target would end up in the new one.
+func (d *daemon) allocateTarget(cfg iscsi.Door) *target {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.last++
-	t := &target{id: d.last, door: door}
-	d.targets[door.Name] = t
+	d.lastID++
+	t := &target{id: d.lastID, config: cfg}
+	d.targets[cfg.Name] = t
 	return t
 }
 
-// open serves the door. It keeps an existing target if it can, because the target's disk holds the
-// persistent reservations.
-func (d *daemon) open(ctx context.Context, door iscsi.Door) error {
-	t := d.find(door.Name)
+// openTarget creates or updates a target. It keeps an existing target if it can, because the
+// target's disk holds the persistent reservations.
+func (d *daemon) openTarget(ctx context.Context, cfg iscsi.Door) error {
+	t := d.findTarget(cfg.Name)
 	if t != nil {
-		kept, err := d.update(ctx, t, door)
+		kept, err := d.updateTarget(ctx, t, cfg)
 		if err != nil {
 			return err
 		}
 		if !kept {
-			if err := d.shut(ctx, door.Name); err != nil {
+			if err := d.removeTarget(ctx, cfg.Name); err != nil {
 				return err
 			}
 			t = nil
 		}
 	}
 	if t == nil {
-		t = d.make(door)
-		t.door.Hosts = nil
-		if err := d.create(ctx, t); err != nil {
+		t = d.allocateTarget(cfg)
+		t.config.Hosts = nil
+		if err := d.createTarget(ctx, t); err != nil {
 			return err
 		}
 	}
 	if !t.isServing {
-		if err := d.setReadOnly(ctx, t, door.ReadOnly); err != nil {
+		if err := d.setReadOnly(ctx, t, cfg.ReadOnly); err != nil {
 			return err
 		}
 	}
-	for _, host := range door.Hosts {
-		if err := d.admit(ctx, t, host); err != nil {
+	for _, host := range cfg.Hosts {
+		if err := d.admitHost(ctx, t, host); err != nil {
 			return err
 		}
 	}
@@ -152,22 +153,22 @@ func (d *daemon) open(ctx context.Context, door iscsi.Door) error {
 	return nil
 }
 
-// update gives a target the door's size and removes the hosts that the door lacks. It reports
-// false if the target has to be re-created instead.
-func (d *daemon) update(ctx context.Context, t *target, door iscsi.Door) (kept bool, err error) {
-	if !t.hasDisk || t.door.Root != door.Root || t.door.Epoch != door.Epoch {
+// updateTarget applies the size in cfg and removes the hosts that cfg lacks. It returns false if
+// the target must be re-created instead.
+func (d *daemon) updateTarget(ctx context.Context, t *target, cfg iscsi.Door) (kept bool, err error) {
+	if !t.hasDisk || t.config.Root != cfg.Root || t.config.Epoch != cfg.Epoch {
 		return false, nil
 	}
-	revokes := t.isDirty || slices.ContainsFunc(t.door.Hosts, func(h iscsi.Host) bool { return !slices.Contains(door.Hosts, h) })
-	if !revokes && t.door.Size == door.Size {
+	revokes := t.isDirty || slices.ContainsFunc(t.config.Hosts, func(h iscsi.Host) bool { return !slices.Contains(cfg.Hosts, h) })
+	if !revokes && t.config.Size == cfg.Size {
 		return true, nil
 	}
-	isSealed, err := d.pause(ctx, t)
+	noPendingLogins, err := d.pauseTarget(ctx, t)
 	if err != nil {
 		return false, err
 	}
-	if revokes && !isSealed {
-		d.logger.Warn("tgt: re-creating a target to lock out a detached host, because a login is in progress; its persistent reservations are lost", "target", door.Name)
+	if revokes && !noPendingLogins {
+		d.logger.Warn("tgt: re-creating a target to lock out a detached host, because a login is in progress; its persistent reservations are lost", "target", cfg.Name)
 		return false, nil
 	}
 	if revokes {
@@ -175,40 +176,40 @@ func (d *daemon) update(ctx context.Context, t *target, door iscsi.Door) (kept b
 		if err := d.deleteAccounts(ctx, t); err != nil {
 			return false, err
 		}
-		t.door.Hosts, t.isDirty = nil, false
+		t.config.Hosts, t.isDirty = nil, false
 	}
-	if t.door.Size != door.Size {
+	if t.config.Size != cfg.Size {
 		// tgtd reads the size when it opens the path, and only an offline disk can be opened again.
-		if err := d.configureDisk(ctx, t, "online=0,path="+door.Root); err != nil {
-			return false, fmt.Errorf("%s: %w", door.Root, err)
+		if err := d.configureDisk(ctx, t, "online=0,path="+cfg.Root); err != nil {
+			return false, fmt.Errorf("%s: %w", cfg.Root, err)
 		}
-		t.door.Size = door.Size
+		t.config.Size = cfg.Size
 	}
 	return true, nil
 }
 
-// create makes a target with its disk that lets nobody in.
-func (d *daemon) create(ctx context.Context, t *target) error {
-	if _, err := d.control.call(ctx, request{Mode: modeTarget, Op: opNew, Target: t.id}, "targetname="+t.door.Name); err != nil {
+// createTarget creates a target and its disk, without admitting any host.
+func (d *daemon) createTarget(ctx context.Context, t *target) error {
+	if _, err := d.control.call(ctx, request{Mode: modeTarget, Op: opNew, Target: t.id}, "targetname="+t.config.Name); err != nil {
 		return err
 	}
-	disk := "path=" + t.door.Root + ",bstype=rdwr"
-	if t.door.SectorSize != 0 {
-		disk += ",blocksize=" + strconv.FormatInt(t.door.SectorSize, 10)
+	disk := "path=" + t.config.Root + ",bstype=rdwr"
+	if t.config.SectorSize != 0 {
+		disk += ",blocksize=" + strconv.FormatInt(t.config.SectorSize, 10)
 	}
 	if _, err := d.control.call(ctx, request{Mode: modeDevice, Op: opNew, Target: t.id, LUN: iscsi.LUN}, disk); err != nil {
-		return fmt.Errorf("%s: %w", t.door.Root, err)
+		return fmt.Errorf("%s: %w", t.config.Root, err)
 	}
 	// No version of tgtd discards correctly on a block device: see DESIGN.md.
 	err := d.configureDisk(ctx, t, strings.Join([]string{
-		"vendor_id=" + iscsi.Vendor, "product_id=" + iscsi.Product, "product_rev=" + iscsi.Revision, "scsi_sn=" + t.door.Disk.Serial, "scsi_id=" + t.door.Disk.NAA,
-		"thin_provisioning=" + flag(t.door.DeviceSectorSize == 0),
+		"vendor_id=" + iscsi.Vendor, "product_id=" + iscsi.Product, "product_rev=" + iscsi.Revision, "scsi_sn=" + t.config.Disk.Serial, "scsi_id=" + t.config.Disk.NAA,
+		"thin_provisioning=" + formatBool(t.config.DeviceSectorSize == 0),
 	}, ","))
 	t.hasDisk = err == nil
 	return err
 }
 
-func flag(on bool) string {
+func formatBool(on bool) string {
 	if on {
 		return "1"
 	}
@@ -221,33 +222,34 @@ func (d *daemon) configureDisk(ctx context.Context, t *target, settings string) 
 }
 
 func (d *daemon) setReadOnly(ctx context.Context, t *target, readOnly bool) error {
-	return d.configureDisk(ctx, t, "readonly="+flag(readOnly))
+	return d.configureDisk(ctx, t, "readonly="+formatBool(readOnly))
 }
 
-// admit lets a host in. Its password comes first: a target without any would ask for none. tgtd has one name and password of its own for a
-// target, which are those for the first host.
-func (d *daemon) admit(ctx context.Context, t *target, host iscsi.Host) error {
-	if !slices.Contains(t.door.Hosts, host) {
-		t.door.Hosts, t.isDirty = append(t.door.Hosts, host), true
-		if err := d.account(ctx, t, host.CHAP.User, host.CHAP.Password, 0); err != nil {
+// admitHost allows a host to log in. It adds the account first, because a target without accounts
+// requires no password. tgtd supports one outgoing account per target, so the first host's is used.
+func (d *daemon) admitHost(ctx context.Context, t *target, host iscsi.Host) error {
+	if !slices.Contains(t.config.Hosts, host) {
+		t.config.Hosts, t.isDirty = append(t.config.Hosts, host), true
+		if err := d.addAccount(ctx, t, host.CHAP.User, host.CHAP.Password, 0); err != nil {
 			return err
 		}
-		if len(t.door.Hosts) == 1 {
-			if err := d.account(ctx, t, host.CHAP.TargetUser, host.CHAP.TargetPassword, outgoing); err != nil {
+		if len(t.config.Hosts) == 1 {
+			if err := d.addAccount(ctx, t, host.CHAP.TargetUser, host.CHAP.TargetPassword, outgoing); err != nil {
 				return err
 			}
 		}
 		t.isDirty = false
 	}
-	return d.bind(ctx, t, host, opBind)
+	return d.updateInitiatorBinding(ctx, t, host, opBind)
 }
 
-// bind adds or removes a host's initiator name. tgtd compares names exactly, and a host may send its
-// name as it was attached or in lower case, which is the normal form (RFC 3722).
-func (d *daemon) bind(ctx context.Context, t *target, host iscsi.Host, change op) error {
+// updateInitiatorBinding adds or removes a host's initiator name. tgtd compares names exactly, and
+// a host may send its name as it was attached or in lower case, which is the normal form (RFC
+// 3722).
+func (d *daemon) updateInitiatorBinding(ctx context.Context, t *target, host iscsi.Host, change op) error {
 	for _, name := range slices.Compact([]string{host.Initiator, strings.ToLower(host.Initiator)}) {
 		_, err := d.control.call(ctx, request{Mode: modeTarget, Op: change, Target: t.id}, "initiator-name="+name)
-		if err != nil && !refused(err, bindingExists, noBinding) {
+		if err != nil && !hasErrorCode(err, bindingExists, noBinding) {
 			return err
 		}
 	}
@@ -257,8 +259,8 @@ func (d *daemon) bind(ctx context.Context, t *target, host iscsi.Host, change op
 // rejectLogins removes the initiator names of all hosts.
 func (d *daemon) rejectLogins(ctx context.Context, t *target) error {
 	t.isServing = false
-	for _, host := range t.door.Hosts {
-		if err := d.bind(ctx, t, host, opUnbind); err != nil {
+	for _, host := range t.config.Hosts {
+		if err := d.updateInitiatorBinding(ctx, t, host, opUnbind); err != nil {
 			return err
 		}
 	}
@@ -266,9 +268,9 @@ func (d *daemon) rejectLogins(ctx context.Context, t *target) error {
 }
 
 func (d *daemon) deleteAccounts(ctx context.Context, t *target) error {
-	for _, host := range t.door.Hosts {
+	for _, host := range t.config.Hosts {
 		for _, user := range []string{host.CHAP.User, host.CHAP.TargetUser} {
-			if _, err := d.control.call(ctx, request{Mode: modeAccount, Op: opDelete}, "user="+user); err != nil && !refused(err, noUser) {
+			if _, err := d.control.call(ctx, request{Mode: modeAccount, Op: opDelete}, "user="+user); err != nil && !hasErrorCode(err, noUser) {
 				return err
 			}
 		}
@@ -276,7 +278,7 @@ func (d *daemon) deleteAccounts(ctx context.Context, t *target) error {
 	return nil
 }
 
-func (d *daemon) account(ctx context.Context, t *target, user, password string, direction uint32) error {
+func (d *daemon) addAccount(ctx context.Context, t *target, user, password string, direction uint32) error {
 	if _, err := d.control.call(ctx, request{Mode: modeAccount, Op: opNew}, "user="+user+",password="+password); err != nil {
 		return err
 	}
@@ -284,28 +286,29 @@ func (d *daemon) account(ctx context.Context, t *target, user, password string, 
 	return err
 }
 
-// shut takes a target away: nobody can log in any more, sessions are ended, and when the last of their requests is, tgtd lets it go.
-func (d *daemon) shut(ctx context.Context, name string) error {
-	t := d.find(name)
+// removeTarget rejects new logins, closes the sessions, and deletes the target once its last
+// request has completed.
+func (d *daemon) removeTarget(ctx context.Context, name string) error {
+	t := d.findTarget(name)
 	if t == nil {
 		return nil
 	}
 	t.hasDisk = false
-	if err := d.rejectLogins(ctx, t); err != nil && !refused(err, noTarget) {
+	if err := d.rejectLogins(ctx, t); err != nil && !hasErrorCode(err, noTarget) {
 		return err
 	}
 	closed := make(map[session]bool)
 	err := poll(ctx, "requests in progress", func() (bool, error) {
-		if _, err := d.end(ctx, t, closed); err != nil {
+		if _, err := d.closeConnections(ctx, t, closed); err != nil {
 			return false, err
 		}
 		_, err := d.control.call(ctx, request{Mode: modeTarget, Op: opDelete, Target: t.id}, "")
-		if refused(err, targetActive, lunActive) {
+		if hasErrorCode(err, targetActive, lunActive) {
 			return false, nil
 		}
-		return err == nil || refused(err, noTarget), err
+		return err == nil || hasErrorCode(err, noTarget), err
 	})
-	if err != nil && !refused(err, noTarget) {
+	if err != nil && !hasErrorCode(err, noTarget) {
 		return err
 	}
 	if err := d.deleteAccounts(ctx, t); err != nil {
@@ -317,12 +320,12 @@ func (d *daemon) shut(ctx context.Context, name string) error {
 	return nil
 }
 
-func refused(err error, as ...refusal) bool {
-	var r refusal
+func hasErrorCode(err error, codes ...errorCode) bool {
+	var r errorCode
 	if !errors.As(err, &r) {
 		return false
 	}
-	for _, one := range as {
+	for _, one := range codes {
 		if r == one {
 			return true
 		}
@@ -330,26 +333,26 @@ func refused(err error, as ...refusal) bool {
 	return false
 }
 
-// session is a connection of a host, by the numbers that tgtd gives.
+// session identifies a host's connection by tgtd's session and connection IDs.
 type session struct {
 	id         uint64
 	connection uint32
 }
 
-// end closes the connections of a target that it has not closed before. It reports whether the
-// target had none: tgtd lists a closed connection until its last request has completed.
-func (d *daemon) end(ctx context.Context, t *target, closed map[session]bool) (isIdle bool, err error) {
-	shown, err := d.control.call(ctx, request{Mode: modeConnection, Op: opShow, Target: t.id}, "")
+// closeConnections closes the target's connections that are not yet in closed. It reports whether
+// the target had none: tgtd lists a closed connection until its last request has completed.
+func (d *daemon) closeConnections(ctx context.Context, t *target, closed map[session]bool) (isIdle bool, err error) {
+	output, err := d.control.call(ctx, request{Mode: modeConnection, Op: opShow, Target: t.id}, "")
 	if err != nil {
 		return false, err
 	}
-	open := sessions(shown)
+	open := parseSessions(output)
 	for _, s := range open {
 		if closed[s] {
 			continue
 		}
 		_, err := d.control.call(ctx, request{Mode: modeConnection, Op: opDelete, Target: t.id, Session: s.id, Connection: s.connection}, "")
-		if err != nil && !refused(err, noSession, noConnection) {
+		if err != nil && !hasErrorCode(err, noSession, noConnection) {
 			return false, err
 		}
 		closed[s] = true
@@ -357,19 +360,19 @@ func (d *daemon) end(ctx context.Context, t *target, closed map[session]bool) (i
 	return len(open) == 0, nil
 }
 
-// sessions reads what tgtd shows of the connections of a target.
-func sessions(shown string) (all []session) {
-	var now session
-	for line := range strings.Lines(shown) {
+// parseSessions parses tgtd's listing of a target's connections.
+func parseSessions(output string) (all []session) {
+	var current session
+	for line := range strings.Lines(output) {
 		key, value, _ := strings.Cut(strings.TrimSpace(line), ": ")
 		n, err := strconv.ParseUint(value, 10, 32)
 		switch {
 		case err != nil:
 		case key == "Session":
-			now.id = n
+			current.id = n
 		case key == "Connection":
-			now.connection = uint32(n)
-			all = append(all, now)
+			current.connection = uint32(n)
+			all = append(all, current)
 		}
 	}
 	return all

@@ -20,8 +20,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/iscsi/iscsitest"
 )
 
-// needs skips a test on a machine without the programs.
-func needs(t *testing.T, programs ...string) {
+// requirePrograms skips the test unless the programs are installed.
+func requirePrograms(t *testing.T, programs ...string) {
 	t.Helper()
 	for _, name := range programs {
 		if _, err := exec.LookPath(name); err != nil {
@@ -30,7 +30,7 @@ func needs(t *testing.T, programs ...string) {
 	}
 }
 
-// newServer has a port of its own.
+// newServer returns a server with its own loopback port.
 func newServer(t *testing.T) (*Server, netip.AddrPort) {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -41,7 +41,7 @@ func newServer(t *testing.T) (*Server, netip.AddrPort) {
 	if err := listener.Close(); err != nil {
 		t.Fatal(err)
 	}
-	dir, err := os.MkdirTemp("", "tgt") // the name of a socket is short
+	dir, err := os.MkdirTemp("", "tgt") // t.TempDir could exceed the limit on socket paths.
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,9 +67,10 @@ func newExporter(t *testing.T, guard drivers.Guard) (*iscsi.Exporter, *Server) {
 	}), server
 }
 
-// TestNativeConformance: a real tgtd, and hosts that are QEMU's.
+// TestNativeConformance runs the exporter conformance suite against a real tgtd, with QEMU as the
+// initiator.
 func TestNativeConformance(t *testing.T) {
-	needs(t, "tgtd", "qemu-io")
+	requirePrograms(t, "tgtd", "qemu-io")
 	drivertest.VolumeExporterConformance(t, drivertest.VolumeHarness{
 		New: func(t *testing.T, guard drivers.Guard) drivers.Exporter {
 			e, _ := newExporter(t, guard)
@@ -79,11 +80,11 @@ func TestNativeConformance(t *testing.T) {
 	})
 }
 
-// moment is for what has to happen soon.
-const moment = 30 * time.Second
+// testTimeout bounds operations that should finish quickly.
+const testTimeout = 30 * time.Second
 
-// volume is a file that one host has attached.
-func volume(t *testing.T) drivers.ExportSpec {
+// newVolumeSpec creates a file-backed volume and returns a spec that attaches one host.
+func newVolumeSpec(t *testing.T) drivers.ExportSpec {
 	t.Helper()
 	spec := drivers.ExportSpec{
 		ID: drivers.ExportID{Replica: "0198c000-0000-7000-8000-0000000000a1"}, Share: "0198c000-0000-7000-8000-0000000000b1", Epoch: 4, Size: 16 << 20,
@@ -98,17 +99,18 @@ func volume(t *testing.T) drivers.ExportSpec {
 	return spec
 }
 
-type open struct{}
+type allowAllGuard struct{}
 
-func (open) Check(cairn.ReplicaID, uint64) error { return nil }
+func (allowAllGuard) Check(cairn.ReplicaID, uint64) error { return nil }
 
-// TestNativeRestart: a tgtd that is killed comes back with what it served, and its host goes on.
+// TestNativeRestart checks that a killed tgtd is restarted with its targets, and that the host
+// continues without errors.
 func TestNativeRestart(t *testing.T) {
-	needs(t, "tgtd", "qemu-io")
-	ctx, cancel := context.WithTimeout(t.Context(), moment)
+	requirePrograms(t, "tgtd", "qemu-io")
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
-	e, server := newExporter(t, open{})
-	spec := volume(t)
+	e, server := newExporter(t, allowAllGuard{})
+	spec := newVolumeSpec(t)
 	at, err := e.Export(ctx, spec)
 	if err != nil {
 		t.Fatal(err)
@@ -131,29 +133,31 @@ func TestNativeRestart(t *testing.T) {
 	}
 }
 
-// TestNativeAddressTaken: tgtd itself would go on, on all addresses of the machine.
-func TestNativeAddressTaken(t *testing.T) {
-	needs(t, "tgtd")
-	ctx, cancel := context.WithTimeout(t.Context(), moment)
+// TestNativeAddressInUse checks that Export fails if the port is in use. tgtd itself would fall
+// back to all addresses of the machine.
+func TestNativeAddressInUse(t *testing.T) {
+	requirePrograms(t, "tgtd")
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
-	e, server := newExporter(t, open{})
+	e, server := newExporter(t, allowAllGuard{})
 	taken, err := net.Listen("tcp", server.config.Listen[0].String())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer taken.Close()
-	if _, err := e.Export(ctx, volume(t)); !errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "another server") {
+	if _, err := e.Export(ctx, newVolumeSpec(t)); !errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "another server") {
 		t.Errorf("export where another server listens: %v", err)
 	}
 }
 
-// TestNativeMutualCHAP: the target proves itself to a host that asks for it, and its names are those that every target of ours has.
+// TestNativeMutualCHAP checks that the target authenticates itself on request, and reports Cairn's
+// INQUIRY data.
 func TestNativeMutualCHAP(t *testing.T) {
-	needs(t, "tgtd", "iscsi-inq")
-	ctx, cancel := context.WithTimeout(t.Context(), moment)
+	requirePrograms(t, "tgtd", "iscsi-inq")
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
-	e, _ := newExporter(t, open{})
-	spec := volume(t)
+	e, _ := newExporter(t, allowAllGuard{})
+	spec := newVolumeSpec(t)
 	at, err := e.Export(ctx, spec)
 	if err != nil {
 		t.Fatal(err)
@@ -178,6 +182,6 @@ func TestNativeMutualCHAP(t *testing.T) {
 		}
 	}
 	if out, err := inquire(chap.TargetPassword + "x"); err == nil {
-		t.Errorf("a target with another password is believed: %s", out)
+		t.Errorf("a target with the wrong password was accepted: %s", out)
 	}
 }

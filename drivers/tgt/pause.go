@@ -14,28 +14,30 @@ import (
 )
 
 const (
-	// loginTimeout is how long a pause waits for logins in progress, and loginInterval how often it
-	// looks for them.
+	// loginTimeout is how long a pause waits for logins in progress, and loginInterval is how often
+	// it checks for them.
 	loginTimeout  = 2 * time.Second
 	loginInterval = 50 * time.Millisecond
 	// allTargets is the target number that selects every target.
 	allTargets = -1
 )
 
-// pause rejects logins, closes the target's sessions and waits for their requests. The disk stays.
+// pauseTarget rejects logins, closes the target's sessions and waits for their requests. It keeps
+// the disk.
 //
-// tgtd checks the initiator's name only when a login starts, so a login in progress can still become
-// a session. isSealed reports that there is none. Otherwise such a session finds the disk read-only.
-func (d *daemon) pause(ctx context.Context, t *target) (isSealed bool, err error) {
+// tgtd checks the initiator's name only when a login starts, so a login in progress can still
+// become a session. noPendingLogins reports that there is no such login. Otherwise the disk is made
+// read-only, so that a late session cannot write.
+func (d *daemon) pauseTarget(ctx context.Context, t *target) (noPendingLogins bool, err error) {
 	if err := d.rejectLogins(ctx, t); err != nil {
 		return false, err
 	}
-	if isSealed, err = d.awaitLogins(ctx); err != nil {
+	if noPendingLogins, err = d.awaitLogins(ctx); err != nil {
 		return false, err
 	}
 	// Sessions are closed before the disk becomes read-only, or their hosts would get write errors.
-	if err := d.closeSessions(ctx, t); err != nil || isSealed {
-		return isSealed, err
+	if err := d.closeSessions(ctx, t); err != nil || noPendingLogins {
+		return noPendingLogins, err
 	}
 	if err := d.setReadOnly(ctx, t, true); err != nil {
 		return false, err
@@ -45,11 +47,11 @@ func (d *daemon) pause(ctx context.Context, t *target) (isSealed bool, err error
 
 func (d *daemon) closeSessions(ctx context.Context, t *target) error {
 	closed := make(map[session]bool)
-	return poll(ctx, "requests in progress", func() (bool, error) { return d.end(ctx, t, closed) })
+	return poll(ctx, "requests in progress", func() (bool, error) { return d.closeConnections(ctx, t, closed) })
 }
 
-// awaitLogins reports whether, at some moment within loginTimeout, no login was in progress. tgtd does
-// not list logins, so each connection to its portals that is not a session counts as one.
+// awaitLogins reports whether, at some moment within loginTimeout, no login was in progress. tgtd
+// does not list logins, so each connection to its portals that is not a session counts as one.
 func (d *daemon) awaitLogins(ctx context.Context) (bool, error) {
 	for deadline := time.Now().Add(loginTimeout); ; {
 		before, err := d.listSessions(ctx)
@@ -81,8 +83,8 @@ func (d *daemon) awaitLogins(ctx context.Context) (bool, error) {
 
 // listSessions returns the numbers of the sessions of all targets. Each has one connection.
 func (d *daemon) listSessions(ctx context.Context) (ids []string, err error) {
-	shown, err := d.control.call(ctx, request{Mode: modeTarget, Op: opShow, Target: allTargets}, "")
-	for line := range strings.Lines(shown) {
+	output, err := d.control.call(ctx, request{Mode: modeTarget, Op: opShow, Target: allTargets}, "")
+	for line := range strings.Lines(output) {
 		if id, ok := strings.CutPrefix(strings.TrimSpace(line), "I_T nexus: "); ok {
 			ids = append(ids, id)
 		}
@@ -90,7 +92,8 @@ func (d *daemon) listSessions(ctx context.Context) (ids []string, err error) {
 	return ids, err
 }
 
-// countConnections counts the TCP connections to the portals that a process has accepted and not closed.
+// countConnections counts the TCP connections to the portals that a process has accepted and not
+// closed.
 func countConnections(portals []netip.AddrPort) (int, error) {
 	proc, err := procfs.NewDefaultFS()
 	if err != nil {
@@ -100,7 +103,7 @@ func countConnections(portals []netip.AddrPort) (int, error) {
 	//nolint:staticcheck // reading /proc is fast enough for a check that runs only while a target pauses
 	for _, read := range []func() (procfs.NetTCP, error){proc.NetTCP, proc.NetTCP6} {
 		sockets, err := read()
-		if err != nil && !errors.Is(err, fs.ErrNotExist) { // a kernel without IPv6
+		if err != nil && !errors.Is(err, fs.ErrNotExist) { // A kernel without IPv6 lacks the second file.
 			return 0, fmt.Errorf("connections of tgtd: %w", err)
 		}
 		for _, socket := range sockets {

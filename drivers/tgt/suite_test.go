@@ -10,30 +10,32 @@ import (
 	"github.com/cairn-storage/cairn/drivers/iscsi/iscsitest"
 )
 
-// TestNativeSuite: the tests of libiscsi find nothing wrong with a volume that they do not find with a bare disk of tgtd.
-func TestNativeSuite(t *testing.T) {
-	needs(t, "tgtd", "iscsi-test-cu")
-	spec := volume(t)
+// TestNativeLibiscsiSuite checks that libiscsi's tests fail no more often on a volume than on a
+// bare tgtd disk.
+func TestNativeLibiscsiSuite(t *testing.T) {
+	requirePrograms(t, "tgtd", "iscsi-test-cu")
+	spec := newVolumeSpec(t)
 	second := drivertest.VolumeRule("web2", cairn.AccessRW) // the suite logs in as two hosts
 	spec.Rules = append(spec.Rules, second)
-	e, _ := newExporter(t, open{})
+	e, _ := newExporter(t, allowAllGuard{})
 	at, err := e.Export(t.Context(), spec)
 	if err != nil {
 		t.Fatal(err)
 	}
-	iscsitest.Compare(t, at[0], bareDisk(t, spec.Rules[0].Initiator, second.Initiator), spec.Rules[0], second)
+	iscsitest.Compare(t, at[0], createBareDisk(t, spec.Rules[0].Initiator, second.Initiator), spec.Rules[0], second)
 }
 
-// bareDisk is one of tgtd as it is, but thin.
-func bareDisk(t *testing.T, initiators ...string) string {
+// createBareDisk creates a thin-provisioned disk with otherwise default tgtd settings, and returns
+// its URL.
+func createBareDisk(t *testing.T, initiators ...string) string {
 	t.Helper()
 	s, at := newServer(t)
-	spec := volume(t)
-	door := iscsi.Door{Target: iscsi.Target{Name: "iqn.2020-01.org.example:bare"}, Root: spec.Root, Size: spec.Size, Disk: iscsi.DiskOf(spec)}
-	if err := s.Open(t.Context(), door); err != nil {
+	spec := newVolumeSpec(t)
+	cfg := iscsi.Door{Target: iscsi.Target{Name: "iqn.2020-01.org.example:bare"}, Root: spec.Root, Size: spec.Size, Disk: iscsi.DiskOf(spec)}
+	if err := s.Open(t.Context(), cfg); err != nil {
 		t.Fatal(err)
 	}
-	d, err := s.up(t.Context())
+	d, err := s.waitForDaemon(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

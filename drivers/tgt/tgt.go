@@ -1,9 +1,10 @@
-// Package tgt serves volumes over iSCSI with a tgtd (github.com/fujita/tgt) that Cairn starts and supervises. It needs no module of the kernel.
+// Package tgt exports volumes over iSCSI with a tgtd (github.com/fujita/tgt) that Cairn starts and
+// supervises. It needs no kernel module.
 //
-// The tgtd has a control socket of its own, in the node's data directory. Another one on the machine, that of the package's service for
-// example, is never spoken to.
+// That tgtd has its own control socket in the node's data directory. The package never contacts
+// another tgtd on the machine, such as the distribution's service.
 //
-// The package does not know which volumes are served to whom: iscsi.Exporter does.
+// iscsi.Exporter decides which hosts may access which volumes.
 package tgt
 
 import (
@@ -26,27 +27,28 @@ import (
 )
 
 const (
-	// firstPause is how long a tgtd that has ended is waited with first.
-	firstPause = 500 * time.Millisecond
-	// maxStart is how long a start may take until it counts as hung.
-	maxStart = 30 * time.Second
-	// askEvery is how often a tgtd that runs is asked whether it does.
-	askEvery = 10 * time.Second
-	// lastWords is how many lines of its log are kept for the error of a tgtd that has ended.
-	lastWords = 3
+	// initialBackoff is the delay before the first restart of tgtd.
+	initialBackoff = 500 * time.Millisecond
+	// startTimeout is how long a start may take before tgtd is considered hung.
+	startTimeout = 30 * time.Second
+	// healthCheckInterval is how often the server checks that tgtd responds.
+	healthCheckInterval = 10 * time.Second
+	// logTailLines is how many log lines the error includes when tgtd exits.
+	logTailLines = 3
 )
 
-// Config says how tgtd runs.
+// Config configures a Server.
 type Config struct {
-	Binary string // tgtd
-	// StateDir is for the control socket; it is made.
+	Binary string // name or path of the program; the default is "tgtd"
+	// StateDir holds the control socket. New creates it.
 	StateDir string
-	// Listen are the addresses for hosts.
+	// Listen holds the addresses on which tgtd accepts hosts.
 	Listen []netip.AddrPort
 	Logger *slog.Logger
 }
 
-// Server implements iscsi.Server. From the first door until Close one goroutine keeps tgtd running, with all doors that are open.
+// Server implements iscsi.Server. From the first Open until Close, a goroutine supervises tgtd and
+// restores the open targets after a restart.
 type Server struct {
 	config  Config
 	running context.Context
@@ -54,14 +56,14 @@ type Server struct {
 	wg      sync.WaitGroup
 
 	mu      sync.Mutex
-	changed chan struct{} // closed at every change of what follows
+	changed chan struct{} // closed and replaced whenever a field below changes
 	started bool
-	// wanted is what the next tgtd begins with.
+	// wanted holds the targets to restore when tgtd restarts.
 	wanted  map[string]iscsi.Door
-	daemon  *daemon // that serves all of it; nil while none does
+	daemon  *daemon // the running tgtd; nil until it has restored the targets
 	process *tool.Process
-	failure error // why none runs; nil before the first start, and while one starts
-	words   []string
+	failure error // why tgtd is down; nil before and during a start
+	logTail []string
 }
 
 var (
@@ -69,7 +71,8 @@ var (
 	_ iscsi.Pauser = (*Server)(nil)
 )
 
-// New returns a server that does not run yet. Errors: cairn.ErrInvalid for a config, and those of the state directory.
+// New returns a server, which starts tgtd on the first Open. It returns cairn.ErrInvalid for an
+// invalid config, and an error if it cannot create the state directory.
 func New(config Config) (*Server, error) {
 	if err := config.Validate(); err != nil {
 		return nil, err
@@ -88,21 +91,21 @@ func (c Config) Validate() error {
 	if len(c.Listen) == 0 {
 		return fmt.Errorf("tgt: no address to listen on: %w", cairn.ErrInvalid)
 	}
-	if most := 90; len(c.StateDir) > most { // a socket's name has 107 bytes
-		return fmt.Errorf("tgt: state directory %s: has more than %d bytes: %w", c.StateDir, most, cairn.ErrInvalid)
+	if limit := 90; len(c.StateDir) > limit { // A socket path is limited to 107 bytes.
+		return fmt.Errorf("tgt: state directory %s: has more than %d bytes: %w", c.StateDir, limit, cairn.ErrInvalid)
 	}
 	return nil
 }
 
-// Close ends tgtd, and returns when it has ended.
+// Close stops tgtd and waits for it to exit.
 func (s *Server) Close() error {
-	s.update(func() { s.started = true }) // or an Open that comes late would start one
+	s.updateState(func() { s.started = true }) // Keep a late Open from starting tgtd.
 	s.cancel()
 	s.wg.Wait()
 	return nil
 }
 
-// PID is the tgtd that runs for this server, 0 if none does.
+// PID returns the process ID of this server's tgtd, or 0 if it is not running.
 func (s *Server) PID() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -112,61 +115,62 @@ func (s *Server) PID() int {
 	return s.process.Pid()
 }
 
-// Open implements iscsi.Server. cairn.ErrUnavailable, with what tgtd says, if it does not run.
-func (s *Server) Open(ctx context.Context, door iscsi.Door) error {
-	if !plain(door.Root) {
-		return fmt.Errorf("tgtd cannot use a path with a comma or a line break: %q: %w", door.Root, cairn.ErrNotSupported)
+// Open implements iscsi.Server. If tgtd is not running, it returns cairn.ErrUnavailable with tgtd's
+// last log lines.
+func (s *Server) Open(ctx context.Context, cfg iscsi.Door) error {
+	if !isSafePath(cfg.Root) {
+		return fmt.Errorf("tgtd cannot use a path with a comma or a line break: %q: %w", cfg.Root, cairn.ErrNotSupported)
 	}
-	s.update(func() {
-		delete(s.wanted, door.Name) // a host that is to go would come back with the next tgtd
+	s.updateState(func() {
+		delete(s.wanted, cfg.Name) // Otherwise a restart of tgtd would readmit a revoked host.
 		if !s.started {
 			s.started = true
-			s.wg.Go(s.run)
+			s.wg.Go(s.superviseDaemon)
 		}
 	})
-	daemon, err := s.up(ctx)
+	daemon, err := s.waitForDaemon(ctx)
 	if err != nil {
 		return err
 	}
-	if err := daemon.open(ctx, door); err != nil {
+	if err := daemon.openTarget(ctx, cfg); err != nil {
 		return err
 	}
-	ended := false
-	s.update(func() {
-		if ended = s.daemon != daemon; !ended {
-			s.wanted[door.Name] = door
+	exited := false
+	s.updateState(func() {
+		if exited = s.daemon != daemon; !exited {
+			s.wanted[cfg.Name] = cfg
 		}
 	})
-	if ended {
-		return fmt.Errorf("tgtd has ended in the meantime: %w", cairn.ErrUnavailable)
+	if exited {
+		return fmt.Errorf("tgtd exited during the operation: %w", cairn.ErrUnavailable)
 	}
 	return nil
 }
 
-// plain reports whether tgtd reads the path as one value.
-func plain(path string) bool { return !strings.ContainsAny(path, ",\n\x00") }
+// isSafePath reports whether path has no characters that tgtd treats as separators.
+func isSafePath(path string) bool { return !strings.ContainsAny(path, ",\n\x00") }
 
-// Shut implements iscsi.Server. A tgtd that does not run serves nobody.
+// Shut implements iscsi.Server. It succeeds if tgtd is not running, because nothing is served then.
 func (s *Server) Shut(ctx context.Context, name string) error {
-	return s.withdraw(ctx, name, func(d *daemon) error { return d.shut(ctx, name) })
+	return s.withdrawTarget(ctx, name, func(d *daemon) error { return d.removeTarget(ctx, name) })
 }
 
 // Pause implements iscsi.Pauser.
 func (s *Server) Pause(ctx context.Context, name string) error {
-	return s.withdraw(ctx, name, func(d *daemon) error {
-		t := d.find(name)
+	return s.withdrawTarget(ctx, name, func(d *daemon) error {
+		t := d.findTarget(name)
 		if t == nil || !t.hasDisk {
-			return d.shut(ctx, name)
+			return d.removeTarget(ctx, name)
 		}
-		_, err := d.pause(ctx, t)
+		_, err := d.pauseTarget(ctx, t)
 		return err
 	})
 }
 
-// withdraw keeps the next tgtd from serving a target, and calls stop if one is running.
-func (s *Server) withdraw(ctx context.Context, name string, stop func(*daemon) error) error {
-	s.update(func() { delete(s.wanted, name) })
-	daemon, err := s.up(ctx)
+// withdrawTarget keeps a restarted tgtd from serving the target, and calls stop if tgtd is running.
+func (s *Server) withdrawTarget(ctx context.Context, name string, stop func(*daemon) error) error {
+	s.updateState(func() { delete(s.wanted, name) })
+	daemon, err := s.waitForDaemon(ctx)
 	switch {
 	case errors.Is(err, cairn.ErrUnavailable):
 		return nil
@@ -176,8 +180,8 @@ func (s *Server) withdraw(ctx context.Context, name string, stop func(*daemon) e
 	return stop(daemon)
 }
 
-// update changes the state and wakes those who wait.
-func (s *Server) update(do func()) {
+// updateState runs do under the lock and wakes the goroutines that wait for a change.
+func (s *Server) updateState(do func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	do()
@@ -185,8 +189,9 @@ func (s *Server) update(do func()) {
 	s.changed = make(chan struct{})
 }
 
-// up waits for a start that is under way. cairn.ErrUnavailable if tgtd does not run.
-func (s *Server) up(ctx context.Context) (*daemon, error) {
+// waitForDaemon returns the running tgtd, waiting for a start in progress. It returns
+// cairn.ErrUnavailable if tgtd is not running.
+func (s *Server) waitForDaemon(ctx context.Context) (*daemon, error) {
 	for {
 		s.mu.Lock()
 		started, daemon, failure, changed := s.started, s.daemon, s.failure, s.changed
@@ -207,36 +212,36 @@ func (s *Server) up(ctx context.Context) (*daemon, error) {
 	}
 }
 
-// run keeps tgtd running until the server is closed.
-func (s *Server) run() {
-	tool.Keep(s.running, firstPause, s.attempt, func(err error, pause time.Duration) {
-		s.config.Logger.Error("tgtd has ended; volumes over iSCSI are not served until it runs again", "error", err, "restart_in", pause)
+// superviseDaemon keeps tgtd running until the server is closed.
+func (s *Server) superviseDaemon() {
+	tool.Keep(s.running, initialBackoff, s.runAndRecordFailure, func(err error, pause time.Duration) {
+		s.config.Logger.Error("tgtd has ended; iSCSI volumes are unavailable until it restarts", "error", err, "restart_in", pause)
 	})
 }
 
-// attempt runs tgtd to its end, and keeps why it has ended for those who ask.
-func (s *Server) attempt(ctx context.Context) error {
-	s.update(func() { s.failure = nil })
-	err := fmt.Errorf("tgtd is not running: %w", s.once(ctx))
-	s.update(func() {
-		if len(s.words) > 0 {
-			err = fmt.Errorf("%w: %s", err, strings.Join(s.words, "; "))
+// runAndRecordFailure runs tgtd until it exits, and stores the cause for waitForDaemon.
+func (s *Server) runAndRecordFailure(ctx context.Context) error {
+	s.updateState(func() { s.failure = nil })
+	err := fmt.Errorf("tgtd is not running: %w", s.runProcess(ctx))
+	s.updateState(func() {
+		if len(s.logTail) > 0 {
+			err = fmt.Errorf("%w: %s", err, strings.Join(s.logTail, "; "))
 		}
 		s.failure = err
 	})
 	return err
 }
 
-// once runs tgtd to its end and returns why it has ended.
-func (s *Server) once(ctx context.Context) error {
+// runProcess starts tgtd, waits for it to exit, and returns the cause.
+func (s *Server) runProcess(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	s.update(func() { s.words = nil })
+	s.updateState(func() { s.logTail = nil })
 	var portals []string
 	for _, at := range s.config.Listen {
 		portals = append(portals, "portal="+at.String())
 	}
-	socket, log := filepath.Join(s.config.StateDir, "control"), &tool.Lines{Each: s.heard}
+	socket, log := filepath.Join(s.config.StateDir, "control"), &tool.Lines{Each: s.handleLogLine}
 	process, err := tool.Start(tool.Spec{
 		Name: s.config.Binary, Args: []string{"-f", "-C", controlPort, "--iscsi", strings.Join(portals, ",")}, Env: []string{"TGT_IPC_SOCKET=" + socket},
 		Stdout: log, Stderr: log, OwnGroup: true,
@@ -244,16 +249,18 @@ func (s *Server) once(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s.update(func() { s.process = process })
+	s.updateState(func() { s.process = process })
 	stop := context.AfterFunc(ctx, func() { _ = process.Kill() })
 	defer stop()
 	var serving sync.WaitGroup
 	killed := ""
-	serving.Go(func() { killed = s.serve(ctx, process, newDaemon(control(socket+"."+controlPort), s.config)) })
+	serving.Go(func() {
+		killed = s.monitorProcess(ctx, process, newDaemon(controlSocket(socket+"."+controlPort), s.config))
+	})
 	err = process.Wait()
 	cancel()
 	serving.Wait()
-	s.update(func() { s.process, s.daemon = nil, nil })
+	s.updateState(func() { s.process, s.daemon = nil, nil })
 	switch {
 	case killed != "":
 		return errors.New(killed)
@@ -263,15 +270,15 @@ func (s *Server) once(ctx context.Context) error {
 	return err
 }
 
-// controlPort is a number that only tells the sockets of one directory apart.
+// controlPort is tgtd's control port number. It is only a suffix of the socket's file name.
 const controlPort = "1"
 
-// serve opens what is wanted with a tgtd that has just begun, and then asks it from time to time. One that does not answer is
-// killed, and why is returned.
-func (s *Server) serve(ctx context.Context, process *tool.Process, d *daemon) (killed string) {
-	err := s.begin(ctx, d)
+// monitorProcess restores the targets in a newly started tgtd and then checks its health
+// periodically. If tgtd fails, monitorProcess kills it and returns the reason.
+func (s *Server) monitorProcess(ctx context.Context, process *tool.Process, d *daemon) (killed string) {
+	err := s.restoreTargets(ctx, d)
 	for err == nil {
-		timer := time.NewTimer(askEvery)
+		timer := time.NewTimer(healthCheckInterval)
 		select {
 		case <-timer.C:
 			_, err = d.control.call(ctx, request{Mode: modePortal, Op: opShow}, "")
@@ -287,18 +294,18 @@ func (s *Server) serve(ctx context.Context, process *tool.Process, d *daemon) (k
 	return err.Error()
 }
 
-func (s *Server) begin(ctx context.Context, d *daemon) error {
-	ctx, cancel := context.WithTimeout(ctx, maxStart)
+func (s *Server) restoreTargets(ctx context.Context, d *daemon) error {
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	if err := d.listens(ctx); err != nil {
+	if err := d.waitForPortals(ctx); err != nil {
 		return err
 	}
 	for {
 		s.mu.Lock()
 		var next *iscsi.Door
-		for name, door := range s.wanted {
-			if !d.tried(name) {
-				next = &door
+		for name, cfg := range s.wanted {
+			if !d.hasTarget(name) {
+				next = &cfg
 				break
 			}
 		}
@@ -310,21 +317,22 @@ func (s *Server) begin(ctx context.Context, d *daemon) error {
 			return nil
 		}
 		s.mu.Unlock()
-		if err := d.open(ctx, *next); err != nil {
-			s.config.Logger.Error("a volume is not served again by tgtd", "target", next.Name, "error", err) // the others are
+		if err := d.openTarget(ctx, *next); err != nil {
+			// The remaining targets are still restored.
+			s.config.Logger.Error("cannot restore a volume's target after tgtd restarted", "target", next.Name, "error", err)
 		}
 	}
 }
 
-// heard takes one line of the log.
-func (s *Server) heard(text string) {
+// handleLogLine logs one line of tgtd's output and adds it to the log tail.
+func (s *Server) handleLogLine(text string) {
 	if strings.Contains(text, "io error") {
-		s.config.Logger.Warn(text) // hosts get an error, too
+		s.config.Logger.Warn(text) // The host gets an error too.
 	} else {
 		s.config.Logger.Debug(text)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.words = append(s.words, text)
-	s.words = slices.Clone(s.words[max(0, len(s.words)-lastWords):])
+	s.logTail = append(s.logTail, text)
+	s.logTail = slices.Clone(s.logTail[max(0, len(s.logTail)-logTailLines):])
 }

@@ -12,22 +12,22 @@ import (
 )
 
 func TestNativeReservations(t *testing.T) {
-	needs(t, "tgtd")
-	e, _ := newExporter(t, open{})
-	iscsitest.Reservations(t, e, volume(t), nil)
+	requirePrograms(t, "tgtd")
+	e, _ := newExporter(t, allowAllGuard{})
+	iscsitest.Reservations(t, e, newVolumeSpec(t), nil)
 }
 
-func TestNativeCapitals(t *testing.T) {
-	needs(t, "tgtd")
-	e, _ := newExporter(t, open{})
-	iscsitest.Capitals(t, e, volume(t))
+func TestNativeInitiatorCase(t *testing.T) {
+	requirePrograms(t, "tgtd")
+	e, _ := newExporter(t, allowAllGuard{})
+	iscsitest.Capitals(t, e, newVolumeSpec(t))
 }
 
 func TestNativeSectorSize(t *testing.T) {
-	needs(t, "tgtd")
-	e, _ := newExporter(t, open{})
+	requirePrograms(t, "tgtd")
+	e, _ := newExporter(t, allowAllGuard{})
 	for size, want := range map[int64]int64{0: 512, 512: 512, 4096: 4096} {
-		spec := volume(t)
+		spec := newVolumeSpec(t)
 		spec.SectorSize = size
 		if got := iscsitest.SectorSize(t, e, spec); got.SectorSize != want || !got.CanDiscard {
 			t.Errorf("file with sector size %d: %+v; want sectors of %d, and discards", size, got, want)
@@ -35,13 +35,14 @@ func TestNativeSectorSize(t *testing.T) {
 	}
 }
 
-// TestNativeBlockDevice checks small sectors on a device with large ones, and that no discards are offered.
+// TestNativeBlockDevice checks small sectors on a device with large ones, and that no discards are
+// offered.
 func TestNativeBlockDevice(t *testing.T) {
-	needs(t, "tgtd", "losetup")
+	requirePrograms(t, "tgtd", "losetup")
 	if _, err := os.Stat("/dev/loop-control"); err != nil || os.Geteuid() != 0 {
 		t.Skip("needs root and loop devices")
 	}
-	spec := volume(t)
+	spec := newVolumeSpec(t)
 	out, err := exec.Command("losetup", "--find", "--show", "--sector-size", "4096", spec.Root).Output()
 	if err != nil {
 		t.Fatal(err)
@@ -52,7 +53,7 @@ func TestNativeBlockDevice(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	e, _ := newExporter(t, open{})
+	e, _ := newExporter(t, allowAllGuard{})
 	if got := iscsitest.SectorSize(t, e, spec); got.CanDiscard {
 		t.Errorf("%+v: discards are offered on a block device", got)
 	}
@@ -61,12 +62,12 @@ func TestNativeBlockDevice(t *testing.T) {
 // TestNativeSlowLogin checks that a login which started before a snapshot or a detach cannot write
 // during the snapshot or after the detach.
 func TestNativeSlowLogin(t *testing.T) {
-	needs(t, "tgtd")
+	requirePrograms(t, "tgtd")
 	for _, change := range []string{"snapshot", "detach"} {
 		t.Run(change, func(t *testing.T) {
 			t.Parallel()
-			e, _ := newExporter(t, open{})
-			spec, slow := volume(t), drivertest.VolumeRule("slow", cairn.AccessRW)
+			e, _ := newExporter(t, allowAllGuard{})
+			spec, slow := newVolumeSpec(t), drivertest.VolumeRule("slow", cairn.AccessRW)
 			spec.Rules = append(spec.Rules, slow)
 			at, err := e.Export(t.Context(), spec)
 			if err != nil {
