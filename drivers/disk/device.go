@@ -18,7 +18,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Numbers of linux/nbd-netlink.h.
+// Constants from linux/nbd-netlink.h.
 const (
 	driverName    = "nbd"
 	driverVersion = 1
@@ -40,27 +40,29 @@ const (
 
 const (
 	blockSize = 512
-	// deadTimeout is for how many seconds the kernel holds requests for another relay when one is gone.
+	// deadTimeout is how many seconds the kernel queues requests while it waits for a new relay.
 	deadTimeout = 600
 )
 
-// Driver is the kernel's NBD driver. It remembers of each device which volume it is.
+// Driver is a netlink connection to the kernel's NBD driver. The kernel stores each device's volume
+// ID as its backend identifier.
 type Driver struct {
 	conn   *genetlink.Conn
 	family uint16
 }
 
-// OpenDriver loads the driver if it is a module. cairn.ErrNotSupported if the kernel has none.
+// OpenDriver connects to the kernel's NBD driver, and loads the module if necessary. It returns
+// cairn.ErrNotSupported if the kernel has no such driver.
 func OpenDriver(ctx context.Context) (*Driver, error) {
 	conn, err := genetlink.Dial(nil)
 	if err != nil {
 		return nil, fmt.Errorf("kernel: %w", err)
 	}
 	family, err := conn.GetFamily(driverName)
-	if errors.Is(err, fs.ErrNotExist) { // that of Debian 12 does not load it for that
-		_, loading := tool.NewMachine().Run(ctx, tool.Cmd{Name: "modprobe", Args: []string{driverName}})
+	if errors.Is(err, fs.ErrNotExist) { // Debian 12's kernel does not load the module on demand.
+		_, loadErr := tool.NewMachine().Run(ctx, tool.Cmd{Name: "modprobe", Args: []string{driverName}})
 		if family, err = conn.GetFamily(driverName); errors.Is(err, fs.ErrNotExist) {
-			err = fmt.Errorf("this machine's kernel has no NBD driver (%v): %w", loading, cairn.ErrNotSupported)
+			err = fmt.Errorf("this machine's kernel has no NBD driver (%v): %w", loadErr, cairn.ErrNotSupported)
 		}
 	}
 	if err != nil {
@@ -69,27 +71,28 @@ func OpenDriver(ctx context.Context) (*Driver, error) {
 	return &Driver{conn, family.ID}, nil
 }
 
-// Close ends the conversation with the driver; devices stay.
+// Close closes the netlink connection. Devices stay connected.
 func (d *Driver) Close() error { return d.conn.Close() }
 
-// Connect makes a device of the volume, whose requests come over the socket.
+// Connect creates an NBD device for the volume and returns its path. The kernel sends the device's
+// requests to socket.
 func (d *Driver) Connect(volume string, size int64, flags uint16, socket *os.File) (device string, err error) {
-	return d.connect(volume, size, blockSize, flags, socket)
+	return d.connectDevice(volume, size, blockSize, flags, socket)
 }
 
-func (d *Driver) connect(volume string, size int64, sectorSize uint32, flags uint16, socket *os.File) (device string, err error) {
-	answer, err := d.ask(cmdConnect, netlink.Request, func(a *netlink.AttributeEncoder) {
+func (d *Driver) connectDevice(volume string, size int64, sectorSize uint32, flags uint16, socket *os.File) (device string, err error) {
+	replies, err := d.executeCommand(cmdConnect, netlink.Request, func(a *netlink.AttributeEncoder) {
 		a.Uint64(attrSize, uint64(size))
 		a.Uint64(attrBlockSize, uint64(sectorSize))
 		a.Uint64(attrServerFlags, uint64(flags))
 		a.Uint64(attrDeadTimeout, deadTimeout)
 		a.String(attrBackend, volume)
-		sockets(a, socket)
+		encodeSocketAttr(a, socket)
 	})
 	if err != nil {
 		return "", fmt.Errorf("device for volume %s: %w", volume, err)
 	}
-	for _, message := range answer {
+	for _, message := range replies {
 		attributes, err := netlink.NewAttributeDecoder(message.Data)
 		if err != nil {
 			return "", fmt.Errorf("device for volume %s: %w", volume, err)
@@ -100,29 +103,30 @@ func (d *Driver) connect(volume string, size int64, sectorSize uint32, flags uin
 			}
 		}
 	}
-	return "", fmt.Errorf("device for volume %s: the kernel does not say which: %w", volume, cairn.ErrUnknownOutcome)
+	return "", fmt.Errorf("device for volume %s: the kernel did not return a device index: %w", volume, cairn.ErrUnknownOutcome)
 }
 
-// Resume gives a device a new socket if nobody is at the end of its old one; else the new one is closed.
+// Resume gives a device a new socket if the peer of its old socket has exited. Otherwise the kernel
+// closes the new socket.
 func (d *Driver) Resume(device, volume string, size int64, socket *os.File) error {
-	return d.change(device, volume, size, func(a *netlink.AttributeEncoder) { sockets(a, socket) })
+	return d.reconfigureDevice(device, volume, size, func(a *netlink.AttributeEncoder) { encodeSocketAttr(a, socket) })
 }
 
-// Resize says how large the volume is now.
+// Resize tells the kernel the volume's current size.
 func (d *Driver) Resize(device, volume string, size int64) error {
-	return d.change(device, volume, size, func(*netlink.AttributeEncoder) {})
+	return d.reconfigureDevice(device, volume, size, func(*netlink.AttributeEncoder) {})
 }
 
-func (d *Driver) change(device, volume string, size int64, more func(*netlink.AttributeEncoder)) error {
-	index, err := indexOf(device)
+func (d *Driver) reconfigureDevice(device, volume string, size int64, addAttrs func(*netlink.AttributeEncoder)) error {
+	index, err := parseDeviceIndex(device)
 	if err != nil {
 		return err
 	}
-	_, err = d.ask(cmdReconfigure, silent, func(a *netlink.AttributeEncoder) {
+	_, err = d.executeCommand(cmdReconfigure, requestWithAck, func(a *netlink.AttributeEncoder) {
 		a.Uint32(attrIndex, index)
 		a.Uint64(attrSize, uint64(size))
 		a.String(attrBackend, volume)
-		more(a)
+		addAttrs(a)
 	})
 	if err != nil {
 		return fmt.Errorf("%s: %w", device, err)
@@ -130,19 +134,19 @@ func (d *Driver) change(device, volume string, size int64, more func(*netlink.At
 	return nil
 }
 
-// Disconnect takes the device away. Requests that wait get an error.
+// Disconnect removes the device. Pending requests fail.
 func (d *Driver) Disconnect(device string) error {
-	index, err := indexOf(device)
+	index, err := parseDeviceIndex(device)
 	if err != nil {
 		return err
 	}
-	if _, err := d.ask(cmdDisconnect, silent, func(a *netlink.AttributeEncoder) { a.Uint32(attrIndex, index) }); err != nil {
+	if _, err := d.executeCommand(cmdDisconnect, requestWithAck, func(a *netlink.AttributeEncoder) { a.Uint32(attrIndex, index) }); err != nil {
 		return fmt.Errorf("%s: disconnect: %w", device, err)
 	}
 	return nil
 }
 
-func sockets(a *netlink.AttributeEncoder, socket *os.File) {
+func encodeSocketAttr(a *netlink.AttributeEncoder, socket *os.File) {
 	a.Nested(attrSockets, func(list *netlink.AttributeEncoder) error {
 		list.Nested(itemSocket, func(item *netlink.AttributeEncoder) error {
 			item.Uint32(socketFD, uint32(socket.Fd()))
@@ -152,24 +156,24 @@ func sockets(a *netlink.AttributeEncoder, socket *os.File) {
 	})
 }
 
-// silent is for commands that have no answer but that they are done.
-const silent = netlink.Request | netlink.Acknowledge
+// requestWithAck is the flag set for commands whose only reply is an acknowledgement.
+const requestWithAck = netlink.Request | netlink.Acknowledge
 
-func (d *Driver) ask(command uint8, flags netlink.HeaderFlags, fill func(*netlink.AttributeEncoder)) ([]genetlink.Message, error) {
+func (d *Driver) executeCommand(command uint8, flags netlink.HeaderFlags, fill func(*netlink.AttributeEncoder)) ([]genetlink.Message, error) {
 	attributes := netlink.NewAttributeEncoder()
 	fill(attributes)
 	data, err := attributes.Encode()
 	if err != nil {
 		return nil, err
 	}
-	answer, err := d.conn.Execute(genetlink.Message{Header: genetlink.Header{Command: command, Version: driverVersion}, Data: data}, d.family, flags)
+	replies, err := d.conn.Execute(genetlink.Message{Header: genetlink.Header{Command: command, Version: driverVersion}, Data: data}, d.family, flags)
 	if errors.Is(err, unix.EPERM) {
 		err = fmt.Errorf("only root can connect disks: %w", cairn.ErrDenied)
 	}
-	return answer, err
+	return replies, err
 }
 
-func indexOf(device string) (uint32, error) {
+func parseDeviceIndex(device string) (uint32, error) {
 	index, err := strconv.ParseUint(strings.TrimPrefix(device, "/dev/nbd"), 10, 32)
 	if err != nil {
 		return 0, fmt.Errorf("%s: is not an NBD device: %w", device, cairn.ErrInvalid)
@@ -177,7 +181,7 @@ func indexOf(device string) (uint32, error) {
 	return uint32(index), nil
 }
 
-// Find returns the device that is the volume, or "".
+// Find returns the path of the volume's NBD device, or "" if there is none.
 func Find(volume string) (device string, err error) {
 	backends, err := filepath.Glob("/sys/block/nbd*/backend")
 	if err != nil {
@@ -186,7 +190,7 @@ func Find(volume string) (device string, err error) {
 	for _, backend := range backends {
 		name, err := os.ReadFile(backend)
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENODEV) {
-			continue // disconnected meanwhile
+			continue // The device was disconnected meanwhile.
 		}
 		if err != nil {
 			return "", fmt.Errorf("devices of this machine: %w", err)
@@ -198,20 +202,23 @@ func Find(volume string) (device string, err error) {
 	return "", nil
 }
 
-// Settle makes sure that nobody uses the device, and that everything which was written to it has arrived. cairn.ErrInUse while it is mounted, or
-// part of another device.
-func Settle(device string) error { return claim(device, unix.Fsync) }
+// Settle checks that the device is not in use and flushes all its writes. It returns cairn.ErrInUse
+// if the device is mounted or part of another device.
+func Settle(device string) error { return withExclusiveOpen(device, unix.Fsync) }
 
-// unused returns nil if nobody uses the device, also if its server does not answer.
-func unused(device string) error { return claim(device, func(int) error { return nil }) }
+// checkUnused returns nil if the device is not in use. It works even if the server does not
+// respond.
+func checkUnused(device string) error {
+	return withExclusiveOpen(device, func(int) error { return nil })
+}
 
-// claim does something with a device that nobody uses.
-func claim(device string, do func(fd int) error) error {
+// withExclusiveOpen opens the device exclusively and calls do with its descriptor.
+func withExclusiveOpen(device string, do func(fd int) error) error {
 	fd, err := unix.Open(device, unix.O_RDONLY|unix.O_EXCL|unix.O_CLOEXEC, 0)
 	switch {
 	case errors.Is(err, unix.EBUSY):
 		return fmt.Errorf("%s: is mounted or otherwise in use: %w", device, cairn.ErrInUse)
-	case errors.Is(err, unix.ENXIO): // the kernel has given it up, and told whoever had written to it
+	case errors.Is(err, unix.ENXIO): // The kernel has dropped the device and already failed its writes.
 		return nil
 	case err != nil:
 		return fmt.Errorf("%s: %w", device, err)

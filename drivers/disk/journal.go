@@ -6,47 +6,50 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
 )
 
-// journal keeps the changes that a server has answered and may still lose: a server that loses its power forgets what was not flushed. The
-// kernel does not know that, and would take the next flush for theirs.
+// journal holds the writes that the server has acknowledged but not yet flushed. A server that
+// loses power loses these writes. The kernel would not notice, and would assume that its next flush
+// had made them durable, so the relay replays them.
 type journal struct {
-	changes  []*exchange // in the order in which they were answered; after is their number
-	size     int64       // bytes
-	answered uint64      // changes, ever
-	verifier string      // of the server that has all of changes
-	lost     bool        // one is gone for good, and the next flush has to say so
+	changes      []*exchange // in acknowledgement order; after is each one's sequence number
+	size         int64       // memory used by changes, in bytes
+	acknowledged uint64      // total number of acknowledged changes
+	verifier     string      // verifier of the server that has received all of changes
+	lost         bool        // a change was lost, so the kernel's next flush must fail
 }
 
-// cost of keeping a change, with what the list itself takes.
-func (x *exchange) cost() int64 { return int64(len(x.data)) + 128 }
+// memorySize returns the memory that journaling the change uses, including overhead.
+func (x *exchange) memorySize() int64 { return int64(len(x.data)) + 128 }
 
-// note is told of every answer, and corrects the one to a flush that does not hold.
-func (j *journal) note(x *exchange, reply *client.Reply) {
+// recordReply updates the journal for a reply. If a change was lost, it turns the reply to the
+// kernel's next flush into an error.
+func (j *journal) recordReply(x *exchange, reply *client.Reply) {
 	switch x.Command {
 	case client.Read:
 	case client.Flush:
-		j.flushed(x, reply)
+		j.recordFlush(x, reply)
 	default:
 		if reply.Error != 0 {
 			return
 		}
-		// Also one that went to the disk at once: an older one to the same place would be repeated without it.
-		j.answered++
-		x.after = j.answered
+		// Journal FUA writes too. Otherwise a replay of an older write to the same range would
+		// overwrite them.
+		j.acknowledged++
+		x.after = j.acknowledged
 		j.changes = append(j.changes, x)
-		j.size += x.cost()
+		j.size += x.memorySize()
 	}
 }
 
-func (j *journal) flushed(x *exchange, reply *client.Reply) {
+func (j *journal) recordFlush(x *exchange, reply *client.Reply) {
 	if reply.Error != 0 && x.Cookie != ownCookie {
-		return // the kernel is told
+		return // The kernel receives the error itself.
 	}
 	if reply.Error != 0 {
 		j.lost = true
 	}
 	covered := 0
 	for covered < len(j.changes) && j.changes[covered].after <= x.after {
-		j.size -= j.changes[covered].cost()
+		j.size -= j.changes[covered].memorySize()
 		covered++
 	}
 	clear(j.changes[:covered])

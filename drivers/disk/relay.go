@@ -1,7 +1,9 @@
-// Package disk makes volumes disks of this machine. The kernel's NBD driver sends its requests over a socket to a Relay, which has them
-// answered by the server, wherever the volume is then.
+// Package disk attaches volumes to this machine as block devices, over NBD or iSCSI. For NBD, the
+// kernel's driver sends its requests over a socket to a Relay, which forwards them to the volume's
+// current server.
 //
-// It does not know the cluster: whoever opens a volume says how its server is found.
+// The package has no knowledge of the cluster. The caller supplies a function that connects to the
+// server.
 package disk
 
 import (
@@ -19,84 +21,89 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
 )
 
-// ownCookie is that of the relay's own flushes. The kernel's are a count and a tag of at most 16 bits.
+// ownCookie identifies the relay's own flushes. It cannot clash with the kernel's cookies, which
+// consist of a counter and a tag of at most 16 bits.
 const ownCookie = math.MaxUint64
 
-// Config is what a relay needs.
+// Config configures a Relay.
 type Config struct {
-	// Kernel is the other end of the socket that the kernel has.
+	// Kernel is the relay's end of the socket pair whose other end the kernel holds.
 	Kernel net.Conn
-	// Server is the first connection, and Open makes another one whenever one ends. Open tries until it succeeds; what it returns as an error ends
-	// the relay.
+	// Server is the initial connection. Open reconnects whenever a connection is lost. Open must
+	// retry until it succeeds, because an error from it stops the relay.
 	Server *client.Client
 	Open   func(context.Context) (*client.Client, error)
-	// Grown is told that the volume is larger than it was.
+	// Grown is called with the new size when the volume has grown.
 	Grown func(size int64) error
-	// Keep is how many bytes of changes are kept at most until they are flushed.
+	// Keep limits the bytes of unflushed writes in the journal.
 	Keep int64
 }
 
-// Relay answers the kernel's requests. A server that is gone, restarted or has lost its power is not noticed by who uses the disk, apart from
-// the time it takes: what had no answer is sent again. If the server may have lost writes that it
-// acknowledged since the last flush, the relay replays those first.
+// Relay forwards the kernel's requests to an NBD server. It resends unanswered requests after a
+// reconnect, so users of the disk notice only a delay when the server disappears, restarts or loses
+// power. If the server may have lost writes that it acknowledged since the last flush, the relay
+// replays those first.
 //
-// On a volume that other hosts may write, a replay could overwrite their newer data. There the relay
-// makes each change durable before it acknowledges the change, so it has nothing to replay.
+// On a volume that other hosts may write, a replay could overwrite their newer data. There the
+// relay makes each change durable before it acknowledges the change, so it has nothing to replay.
 type Relay struct {
 	config Config
 
-	sending sync.Mutex // held by whoever writes to the server
+	sending sync.Mutex // serializes writes to the server
 
-	mu      sync.Mutex
-	settled *sync.Cond // when a request has been answered, and at the end
-	server  net.Conn   // the newest connection
-	ready   bool       // it takes requests
-	// isShared is set while changes are sent with FUA and not journaled. It changes between connections.
+	mu       sync.Mutex
+	progress *sync.Cond // signaled after each reply and when the relay stops
+	server   net.Conn   // the current connection
+	ready    bool       // the connection accepts requests
+	// isShared is set while changes are sent with FUA and not journaled. It changes between
+	// connections.
 	isShared bool
-	ended    bool
-	waiting  map[uint64]*exchange // requests without an answer, by cookie
-	unsafe   journal
+	stopped  bool
+	waiting  map[uint64]*exchange // unanswered requests by cookie
+	journal  journal
 }
 
-// exchange is a request with what it writes.
+// exchange is a request with its write payload.
 type exchange struct {
 	client.Request
 	data []byte
-	// after is how many changes had been answered when it was sent: those that a flush covers.
+	// after is the number of changes that were acknowledged before this request was sent. A flush
+	// covers exactly those changes.
 	after uint64
 }
 
-// NewRelay returns a relay; Run runs it.
+// NewRelay returns a relay. Call Run to start it.
 func NewRelay(config Config) *Relay {
 	r := &Relay{config: config, server: config.Server.Conn(), waiting: make(map[uint64]*exchange)}
-	r.settled = sync.NewCond(&r.mu)
+	r.progress = sync.NewCond(&r.mu)
 	return r
 }
 
-// errReleased: the kernel has let go of the disk.
+// errReleased means that the kernel has disconnected the device.
 var errReleased = errors.New("disconnected")
 
-// Run answers requests until the kernel lets go of the disk, which is nil, or the context ends, or Open gives up.
+// Run relays requests until ctx is done, Open fails, or the kernel disconnects the device. It
+// returns nil in the last case.
 func (r *Relay) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer context.AfterFunc(ctx, r.end)()
-	go func() { cancel(r.requests()) }()
-	err := r.follow(ctx)
+	defer context.AfterFunc(ctx, r.closeConnections)()
+	go func() { cancel(r.readKernelRequests()) }()
+	err := r.reconnectLoop(ctx)
 	switch cause := context.Cause(ctx); {
 	case errors.Is(cause, errReleased):
 		return nil
 	case cause != nil:
 		return cause
 	}
-	r.end()
+	r.closeConnections()
 	return err
 }
 
-// follow uses one connection after the other.
-func (r *Relay) follow(ctx context.Context) (err error) {
+// reconnectLoop serves one server connection after another until Open or Grown fails.
+func (r *Relay) reconnectLoop(ctx context.Context) (err error) {
 	for server := r.config.Server; ; {
-		r.serve(server.Conn(), server.State)
+		r.serveConnection(server.Conn(), server.State)
 		size := server.Size
 		if server, err = r.config.Open(ctx); err != nil {
 			return err
@@ -109,19 +116,20 @@ func (r *Relay) follow(ctx context.Context) (err error) {
 	}
 }
 
-// end lets go of both sides.
-func (r *Relay) end() {
+// closeConnections stops the relay and closes its kernel and server connections.
+func (r *Relay) closeConnections() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.ended = true
-	r.settled.Broadcast()
+	r.stopped = true
+	r.progress.Broadcast()
 	r.config.Kernel.Close()
 	if r.server != nil {
 		r.server.Close()
 	}
 }
 
-// Reconnect ends the connection to the server, to learn from the next one what is new.
+// Reconnect closes the server connection, so that the next handshake picks up changes such as a new
+// size.
 func (r *Relay) Reconnect() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -130,13 +138,13 @@ func (r *Relay) Reconnect() {
 	}
 }
 
-// requests takes those of the kernel until it lets go of the disk.
-func (r *Relay) requests() error {
+// readKernelRequests submits the kernel's requests until the kernel disconnects the device.
+func (r *Relay) readKernelRequests() error {
 	in := bufio.NewReaderSize(r.config.Kernel, 64<<10)
 	for {
 		var header [client.RequestSize]byte
 		if _, err := io.ReadFull(in, header[:]); err != nil {
-			return errReleased // it closes the socket with and without a word
+			return errReleased // The kernel may close the socket without a disconnect request.
 		}
 		q, err := client.ParseRequest(header[:])
 		if err != nil {
@@ -151,49 +159,50 @@ func (r *Relay) requests() error {
 			if _, err := io.ReadFull(in, x.data); err != nil {
 				return errReleased
 			}
-			r.makeRoom()
+			r.waitForJournalSpace()
 		}
 		r.submit(x)
 	}
 }
 
-// makeRoom flushes before too much is kept, and waits when it is.
-func (r *Relay) makeRoom() {
+// waitForJournalSpace starts a flush when the journal is half full, and blocks while it exceeds its
+// limit.
+func (r *Relay) waitForJournalSpace() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.unsafe.size > r.config.Keep/2 && r.waiting[ownCookie] == nil {
+	if r.journal.size > r.config.Keep/2 && r.waiting[ownCookie] == nil {
 		r.mu.Unlock()
 		r.submit(&exchange{Request: client.Request{Command: client.Flush, Cookie: ownCookie}})
 		r.mu.Lock()
 	}
-	for r.unsafe.size > r.config.Keep && !r.ended {
-		r.settled.Wait()
+	for r.journal.size > r.config.Keep && !r.stopped {
+		r.progress.Wait()
 	}
 }
 
-// submit sends a request, or leaves it to the next connection.
+// submit sends a request, or queues it for the next connection.
 func (r *Relay) submit(x *exchange) {
 	r.sending.Lock()
 	defer r.sending.Unlock()
 	r.mu.Lock()
-	x.after = r.unsafe.answered
+	x.after = r.journal.acknowledged
 	r.waiting[x.Cookie] = x
 	server, ready, isShared := r.server, r.ready, r.isShared
 	r.mu.Unlock()
 	if ready {
-		_ = send(server, x, isShared) // a failure closes the connection, which the response reader detects
+		_ = sendRequest(server, x, isShared) // A failure closes the connection, which forwardReplies detects.
 	}
 }
 
 // isChange reports whether the request modifies the volume.
 func (x *exchange) isChange() bool { return x.Command != client.Read && x.Command != client.Flush }
 
-func send(server net.Conn, x *exchange, isShared bool) error {
+func sendRequest(server net.Conn, x *exchange, isShared bool) error {
 	q := x.Request
 	if isShared && x.isChange() {
 		q.Flags |= client.FlagFUA
 	}
-	const small = 16 << 10 // what is cheaper to copy than to send by itself
+	const small = 16 << 10 // payloads up to this size are cheaper to copy than to send separately
 	message, rest := q.Append(make([]byte, 0, client.RequestSize+min(len(x.data), small))), x.data
 	if len(rest) <= small {
 		message, rest = append(message, rest...), nil
@@ -205,30 +214,33 @@ func send(server net.Conn, x *exchange, isShared bool) error {
 	return err
 }
 
-// serve uses a connection until it ends.
-func (r *Relay) serve(server net.Conn, state client.State) {
+// serveConnection replays the journal if necessary, and then relays requests until the connection
+// fails.
+func (r *Relay) serveConnection(server net.Conn, state client.State) {
 	defer server.Close()
 	r.mu.Lock()
 	r.server = server
-	ended := r.ended
+	ended := r.stopped
 	r.mu.Unlock()
 	in := bufio.NewReaderSize(server, 64<<10)
-	if ended || r.resume(server, in, state) != nil {
+	if ended || r.replayJournal(server, in, state) != nil {
 		return
 	}
 	sent := make(chan struct{})
 	r.sending.Lock()
-	waiting := r.open(state.IsShared)
-	go func() { // beside the answers: a server whose answers are not read may stop reading requests
+	waiting := r.enableSending(state.IsShared)
+	// Resend concurrently with reading the replies. A server whose replies are not read may stop
+	// reading requests.
+	go func() {
 		defer close(sent)
 		defer r.sending.Unlock()
 		for _, x := range waiting {
-			if send(server, x, state.IsShared) != nil {
+			if sendRequest(server, x, state.IsShared) != nil {
 				return
 			}
 		}
 	}()
-	_ = r.answers(in) // whatever ended them, the next connection goes on
+	_ = r.forwardReplies(in) // After any error, the next connection takes over.
 	r.mu.Lock()
 	r.ready = false
 	r.mu.Unlock()
@@ -236,57 +248,58 @@ func (r *Relay) serve(server net.Conn, state client.State) {
 	<-sent
 }
 
-// open lets requests be sent, and returns those that wait already.
-func (r *Relay) open(isShared bool) []*exchange {
+// enableSending marks the connection as ready and returns the unanswered requests.
+func (r *Relay) enableSending(isShared bool) []*exchange {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.ready, r.isShared = true, isShared
 	return slices.Collect(maps.Values(r.waiting))
 }
 
-// resume brings a new connection up to date with the journal.
-func (r *Relay) resume(server net.Conn, in io.Reader, state client.State) error {
-	if state.Verifier == "" || state.Verifier != r.unsafe.verifier {
-		for _, x := range r.unsafe.changes { // one after the other, since they may overlap
+// replayJournal resends the journaled writes on a new connection, unless the server's verifier
+// shows that it still has them.
+func (r *Relay) replayJournal(server net.Conn, in io.Reader, state client.State) error {
+	if state.Verifier == "" || state.Verifier != r.journal.verifier {
+		for _, x := range r.journal.changes { // Replay sequentially, because the writes may overlap.
 			reply, err := roundTrip(server, in, x)
 			if err != nil {
 				return err
 			}
 			if reply.Error != 0 {
-				r.unsafe.lost = true
+				r.journal.lost = true
 			}
 		}
-		r.unsafe.verifier = state.Verifier // only now: an interrupted replay starts again
+		r.journal.verifier = state.Verifier // Set last, so that an interrupted replay starts again.
 	}
-	if !state.IsShared || len(r.unsafe.changes) == 0 {
+	if !state.IsShared || len(r.journal.changes) == 0 {
 		return nil
 	}
 	// The volume has become shared. Flush the journal, so that it is never replayed.
-	flush := &exchange{Request: client.Request{Command: client.Flush, Cookie: ownCookie}, after: r.unsafe.answered}
+	flush := &exchange{Request: client.Request{Command: client.Flush, Cookie: ownCookie}, after: r.journal.acknowledged}
 	reply, err := roundTrip(server, in, flush)
 	if err != nil {
 		return err
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.unsafe.note(flush, &reply)
-	r.settled.Broadcast()
+	r.journal.recordReply(flush, &reply)
+	r.progress.Broadcast()
 	return nil
 }
 
 // roundTrip runs a request on a connection that has no other request in progress.
 func roundTrip(server net.Conn, in io.Reader, x *exchange) (client.Reply, error) {
-	if err := send(server, x, false); err != nil {
+	if err := sendRequest(server, x, false); err != nil {
 		return client.Reply{}, err
 	}
 	reply, err := readReply(in)
 	if err == nil && reply.Cookie != x.Cookie {
-		err = errStray
+		err = errUnexpectedReply
 	}
 	return reply, err
 }
 
-var errStray = errors.New("an answer without a request")
+var errUnexpectedReply = errors.New("reply matches no request")
 
 func readReply(in io.Reader) (client.Reply, error) {
 	var header [client.ReplySize]byte
@@ -296,8 +309,8 @@ func readReply(in io.Reader) (client.Reply, error) {
 	return client.ParseReply(header[:])
 }
 
-// answers passes them on to the kernel until the connection ends.
-func (r *Relay) answers(in io.Reader) error {
+// forwardReplies passes the server's replies to the kernel until the connection fails.
+func (r *Relay) forwardReplies(in io.Reader) error {
 	var message []byte
 	for {
 		reply, err := readReply(in)
@@ -308,7 +321,7 @@ func (r *Relay) answers(in io.Reader) error {
 		x := r.waiting[reply.Cookie]
 		r.mu.Unlock()
 		if x == nil {
-			return errStray
+			return errUnexpectedReply
 		}
 		message = append(message[:0], make([]byte, client.ReplySize)...)
 		if x.Command == client.Read && reply.Error == 0 {
@@ -317,7 +330,7 @@ func (r *Relay) answers(in io.Reader) error {
 				return err
 			}
 		}
-		if r.settle(x, &reply); x.Cookie == ownCookie {
+		if r.completeRequest(x, &reply); x.Cookie == ownCookie {
 			continue
 		}
 		reply.Append(message[:0])
@@ -327,13 +340,14 @@ func (r *Relay) answers(in io.Reader) error {
 	}
 }
 
-// settle takes note of an answer, before the kernel sees it and can use its cookie again.
-func (r *Relay) settle(x *exchange, reply *client.Reply) {
+// completeRequest records a reply. It must run before the kernel sees the reply and can reuse the
+// cookie.
+func (r *Relay) completeRequest(x *exchange, reply *client.Reply) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.waiting, x.Cookie)
 	if !r.isShared || !x.isChange() {
-		r.unsafe.note(x, reply)
+		r.journal.recordReply(x, reply)
 	}
-	r.settled.Broadcast()
+	r.progress.Broadcast()
 }

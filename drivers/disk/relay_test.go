@@ -26,13 +26,13 @@ import (
 )
 
 const (
-	size     = 1 << 20
-	secret   = "w-Secret_1"
-	patience = time.Minute // a hang fails with a name
+	size        = 1 << 20
+	secret      = "w-Secret_1"
+	testTimeout = time.Minute // fails a test that hangs
 )
 
-// machine is a host with a volume as its disk, and the server with the volume.
-type machine struct {
+// fixture is a relay between a simulated kernel and a real NBD server.
+type fixture struct {
 	*testing.T
 	ctx      context.Context
 	exporter *nbd.Exporter
@@ -40,28 +40,28 @@ type machine struct {
 	ca       *x509.CertPool
 	spec     drivers.ExportSpec
 	relay    *Relay
-	kernel   net.Conn // what the kernel's end of the socket is
+	kernel   net.Conn // the kernel's end of the socket
 	done     chan error
 	grown    chan int64
 	cookie   uint64
 
 	mu       sync.Mutex
-	detached error // what opening the volume says
+	detached error // if set, the error that dialServer returns
 }
 
-type free struct{}
+type allowAllGuard struct{}
 
-func (free) Check(cairn.ReplicaID, uint64) error { return nil }
+func (allowAllGuard) Check(cairn.ReplicaID, uint64) error { return nil }
 
-func start(t *testing.T, keep int64) *machine {
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	m := &machine{T: t, ctx: ctx, done: make(chan error, 1), grown: make(chan int64, 1), ca: x509.NewCertPool()}
-	certified := httptest.NewTLSServer(nil) // for its certificate
+func newFixture(t *testing.T, keep int64) *fixture {
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	m := &fixture{T: t, ctx: ctx, done: make(chan error, 1), grown: make(chan int64, 1), ca: x509.NewCertPool()}
+	certified := httptest.NewTLSServer(nil) // provides a test certificate
 	certified.Close()
 	m.ca.AddCert(certified.Certificate())
 	var err error
 	m.exporter, err = nbd.New(nbd.Config{
-		Host: "127.0.0.1", Guard: free{}, Logger: slog.New(slog.DiscardHandler),
+		Host: "127.0.0.1", Guard: allowAllGuard{}, Logger: slog.New(slog.DiscardHandler),
 		TLS: &tls.Config{Certificates: certified.TLS.Certificates, MinVersion: tls.VersionTLS12},
 	})
 	m.must(err)
@@ -78,26 +78,26 @@ func start(t *testing.T, keep int64) *machine {
 		}},
 	}
 	m.must(os.WriteFile(m.spec.Root, make([]byte, size), 0o600))
-	m.serve()
+	m.exportVolume()
 	m.address = fmt.Sprintf("nbds://%s/db/%s", listener.Addr(), secret)
-	first, err := client.Dial(ctx, m.address, m.ca, patience)
+	first, err := client.Dial(ctx, m.address, m.ca, testTimeout)
 	m.must(err)
 	ours, theirs := net.Pipe()
 	m.kernel = theirs
-	m.relay = NewRelay(Config{Kernel: ours, Server: first, Open: m.open, Grown: func(size int64) error { m.grown <- size; return nil }, Keep: keep})
+	m.relay = NewRelay(Config{Kernel: ours, Server: first, Open: m.dialServer, Grown: func(size int64) error { m.grown <- size; return nil }, Keep: keep})
 	go func() { m.done <- m.relay.Run(ctx) }()
 	return m
 }
 
-func (m *machine) must(err error) {
+func (m *fixture) must(err error) {
 	m.Helper()
 	if err != nil {
 		m.Fatal(err)
 	}
 }
 
-// open finds the volume, as soon as it is served again.
-func (m *machine) open(ctx context.Context) (*client.Client, error) {
+// dialServer connects to the volume, retrying until it is exported.
+func (m *fixture) dialServer(ctx context.Context) (*client.Client, error) {
 	for {
 		m.mu.Lock()
 		detached := m.detached
@@ -105,40 +105,40 @@ func (m *machine) open(ctx context.Context) (*client.Client, error) {
 		if err := errors.Join(detached, ctx.Err()); err != nil {
 			return nil, err
 		}
-		if server, err := client.Dial(ctx, m.address, m.ca, patience); err == nil {
+		if server, err := client.Dial(ctx, m.address, m.ca, testTimeout); err == nil {
 			return server, nil
 		}
 	}
 }
 
-func (m *machine) serve() {
+func (m *fixture) exportVolume() {
 	m.Helper()
 	_, err := m.exporter.Export(m.ctx, m.spec)
 	m.must(err)
 }
 
-func (m *machine) withdraw() {
+func (m *fixture) unexportVolume() {
 	m.Helper()
 	m.must(m.exporter.Unexport(m.ctx, m.spec.ID))
 }
 
-// losePower takes the volume back to what it was at the last flush.
-func (m *machine) losePower(flushed []byte) {
+// simulatePowerLoss restarts the export with the contents that the volume had at the last flush.
+func (m *fixture) simulatePowerLoss(flushed []byte) {
 	m.Helper()
-	m.withdraw()
+	m.unexportVolume()
 	m.must(os.WriteFile(m.spec.Root, flushed, 0o600))
-	m.serve()
+	m.exportVolume()
 }
 
-func (m *machine) stored() []byte {
+func (m *fixture) readBackingFile() []byte {
 	m.Helper()
 	content, err := os.ReadFile(m.spec.Root)
 	m.must(err)
 	return content
 }
 
-// send is what the kernel sends.
-func (m *machine) send(command uint16, offset uint64, length int, data []byte) {
+// sendKernelRequest sends a request as the kernel would.
+func (m *fixture) sendKernelRequest(command uint16, offset uint64, length int, data []byte) {
 	m.Helper()
 	m.cookie++
 	q := client.Request{Command: command, Cookie: m.cookie, Offset: offset, Length: uint32(length)}
@@ -146,8 +146,8 @@ func (m *machine) send(command uint16, offset uint64, length int, data []byte) {
 	m.must(err)
 }
 
-// receive is the answer to the last request, and what was read.
-func (m *machine) receive(length int) (code uint32, data []byte) {
+// readKernelReply returns the error code and data of the reply to the last request.
+func (m *fixture) readKernelReply(length int) (code uint32, data []byte) {
 	m.Helper()
 	header := make([]byte, client.ReplySize)
 	_, err := io.ReadFull(m.kernel, header)
@@ -165,101 +165,103 @@ func (m *machine) receive(length int) (code uint32, data []byte) {
 	return reply.Error, data
 }
 
-func (m *machine) write(offset uint64, text string) {
+func (m *fixture) write(offset uint64, text string) {
 	m.Helper()
-	m.send(client.Write, offset, len(text), []byte(text))
-	if code, _ := m.receive(0); code != 0 {
+	m.sendKernelRequest(client.Write, offset, len(text), []byte(text))
+	if code, _ := m.readKernelReply(0); code != 0 {
 		m.Fatalf("write %q: error %d", text, code)
 	}
 }
 
-func (m *machine) flush() (code uint32) {
+func (m *fixture) flush() (code uint32) {
 	m.Helper()
-	m.send(client.Flush, 0, 0, nil)
-	code, _ = m.receive(0)
+	m.sendKernelRequest(client.Flush, 0, 0, nil)
+	code, _ = m.readKernelReply(0)
 	return code
 }
 
-func (m *machine) reads(offset uint64, want string) {
+func (m *fixture) checkRead(offset uint64, want string) {
 	m.Helper()
-	m.send(client.Read, offset, len(want), nil)
-	if code, got := m.receive(len(want)); code != 0 || string(got) != want {
+	m.sendKernelRequest(client.Read, offset, len(want), nil)
+	if code, got := m.readKernelReply(len(want)); code != 0 || string(got) != want {
 		m.Errorf("read %q at %d, error %d; want %q", got, offset, code, want)
 	}
 }
 
-// TestServerLosesPower: the kernel was told that writes are done, and has not asked for a flush since. They are there all the same, in order.
-func TestServerLosesPower(t *testing.T) {
-	m := start(t, size)
+// TestReplayAfterPowerLoss checks that acknowledged but unflushed writes are replayed in order
+// after the server loses power.
+func TestReplayAfterPowerLoss(t *testing.T) {
+	m := newFixture(t, size)
 	m.write(0, "flushed")
 	if code := m.flush(); code != 0 {
 		t.Fatalf("flush: error %d", code)
 	}
-	before := m.stored()
+	before := m.readBackingFile()
 	m.write(4096, "1st of two")
 	m.write(4096, "2nd")
 	m.write(9000, "another")
-	for range 2 { // once more before anybody flushes
-		m.losePower(before)
-		m.reads(4096, "2nd of two")
-		m.reads(0, "flushed")
-		m.reads(9000, "another")
+	for range 2 { // The second power loss also precedes any flush.
+		m.simulatePowerLoss(before)
+		m.checkRead(4096, "2nd of two")
+		m.checkRead(0, "flushed")
+		m.checkRead(9000, "another")
 	}
 	if code := m.flush(); code != 0 {
 		t.Errorf("flush: error %d", code)
 	}
-	after := m.stored()
+	after := m.readBackingFile()
 	m.write(4096, "3rd")
-	m.losePower(after)
-	m.reads(4096, "3rd of two")
+	m.simulatePowerLoss(after)
+	m.checkRead(4096, "3rd of two")
 }
 
-// otherHostWrites writes durably on a connection of its own.
-func (m *machine) otherHostWrites(offset int64, text string) {
+// writeFromOtherHost writes durably on a separate connection.
+func (m *fixture) writeFromOtherHost(offset int64, text string) {
 	m.Helper()
-	other, err := client.Dial(m.ctx, m.address, m.ca, patience)
+	other, err := client.Dial(m.ctx, m.address, m.ca, testTimeout)
 	m.must(err)
 	m.must(errors.Join(other.Write([]byte(text), offset), other.Close()))
 }
 
-// TestReconnectDoesNotReplay: a server that has lost nothing gets nothing twice, and the journal is
-// still there when it does lose something.
+// TestReconnectDoesNotReplay checks that the relay replays nothing to a server that has lost
+// nothing, but keeps the journal for a later power loss.
 func TestReconnectDoesNotReplay(t *testing.T) {
-	m := start(t, size)
+	m := newFixture(t, size)
 	m.write(0, "older")
 	m.write(4096, "unflushed")
-	m.otherHostWrites(0, "newer")
+	m.writeFromOtherHost(0, "newer")
 	m.relay.Reconnect()
-	m.reads(0, "newer")
-	m.losePower(make([]byte, size))
-	m.reads(4096, "unflushed")
+	m.checkRead(0, "newer")
+	m.simulatePowerLoss(make([]byte, size))
+	m.checkRead(4096, "unflushed")
 }
 
-// TestSharedVolumeIsNeverReplayed: after a restart or a move, the relay does not overwrite what another
-// host wrote, even with a write from before the volume became shared.
+// TestSharedVolumeIsNeverReplayed checks that after a restart or a move the relay never overwrites
+// another host's data, even with a write from before the volume became shared.
 func TestSharedVolumeIsNeverReplayed(t *testing.T) {
-	m := start(t, size)
+	m := newFixture(t, size)
 	m.write(0, "older")
 	m.spec.MultiAttach = true
-	m.serve()
+	m.exportVolume()
 	m.write(4096, "older")
-	m.otherHostWrites(0, "newer")
-	m.otherHostWrites(4096, "newer")
-	m.withdraw()
-	m.serve()
-	m.reads(0, "newer")
-	m.reads(4096, "newer")
+	m.writeFromOtherHost(0, "newer")
+	m.writeFromOtherHost(4096, "newer")
+	m.unexportVolume()
+	m.exportVolume()
+	m.checkRead(0, "newer")
+	m.checkRead(4096, "newer")
 }
 
-// TestSharedWritesAreDurable: a change that is not journaled is sent with FUA.
+// TestSharedWritesAreDurable checks that changes to a shared volume, which are not journaled, are
+// sent with FUA.
 func TestSharedWritesAreDurable(t *testing.T) {
 	for _, command := range []uint16{client.Write, client.Trim, client.WriteZeroes} {
 		kernel, ours := net.Pipe()
 		server, theirs := net.Pipe()
 		r := &Relay{config: Config{Kernel: ours}, waiting: make(map[uint64]*exchange)}
-		r.settled = sync.NewCond(&r.mu)
+		r.progress = sync.NewCond(&r.mu)
 		var running sync.WaitGroup
-		running.Go(func() { r.serve(theirs, client.State{Verifier: "v", IsShared: true}) })
+		running.Go(func() { r.serveConnection(theirs, client.State{Verifier: "v", IsShared: true}) })
 		running.Go(func() { r.submit(&exchange{Request: client.Request{Command: command, Cookie: 1}}) })
 		header := make([]byte, client.RequestSize)
 		_, err := io.ReadFull(server, header)
@@ -271,26 +273,28 @@ func TestSharedWritesAreDurable(t *testing.T) {
 	}
 }
 
-// TestServerIsAway: a request that finds no server is answered when there is one again.
-func TestServerIsAway(t *testing.T) {
-	m := start(t, size)
-	m.withdraw()
-	m.send(client.Write, 512, 5, []byte("later"))
-	m.serve()
-	if code, _ := m.receive(0); code != 0 {
+// TestRequestWaitsForServer checks that a request sent while the server is down completes when the
+// server returns.
+func TestRequestWaitsForServer(t *testing.T) {
+	m := newFixture(t, size)
+	m.unexportVolume()
+	m.sendKernelRequest(client.Write, 512, 5, []byte("later"))
+	m.exportVolume()
+	if code, _ := m.readKernelReply(0); code != 0 {
 		t.Errorf("write: error %d", code)
 	}
-	m.reads(512, "later")
+	m.checkRead(512, "later")
 }
 
-// TestLostChange: what cannot be repeated is an error of the next flush, once, as the kernel reports lost pages.
-func TestLostChange(t *testing.T) {
-	m := start(t, size)
+// TestFailedReplayFailsNextFlush checks that a write that cannot be replayed fails exactly one
+// flush, as the kernel does for lost pages.
+func TestFailedReplayFailsNextFlush(t *testing.T) {
+	m := newFixture(t, size)
 	m.write(0, "text")
 	m.spec.Rules[0].Level = cairn.AccessRO
-	m.withdraw()
-	m.serve()
-	m.reads(0, "text")
+	m.unexportVolume()
+	m.exportVolume()
+	m.checkRead(0, "text")
 	if code := m.flush(); code != uint32(unix.EIO) {
 		t.Errorf("flush: error %d, want %d", code, unix.EIO)
 	}
@@ -299,15 +303,16 @@ func TestLostChange(t *testing.T) {
 	}
 }
 
-// TestKeepsLittle: who never flushes does not fill the memory.
-func TestKeepsLittle(t *testing.T) {
+// TestJournalSizeIsBounded checks that the journal stays within its limit if the kernel never
+// flushes.
+func TestJournalSizeIsBounded(t *testing.T) {
 	const keep = 64 << 10
-	m := start(t, keep)
+	m := newFixture(t, keep)
 	text := string(bytes.Repeat([]byte("x"), 8<<10))
 	for i := range uint64(100) {
 		m.write(i*8<<10, text)
 		m.relay.mu.Lock()
-		kept := m.relay.unsafe.size
+		kept := m.relay.journal.size
 		m.relay.mu.Unlock()
 		if kept > keep+9<<10 {
 			t.Fatalf("%d bytes are kept after %d writes, want %d at most", kept, i+1, keep)
@@ -315,11 +320,11 @@ func TestKeepsLittle(t *testing.T) {
 	}
 }
 
-func TestGrows(t *testing.T) {
-	m := start(t, size)
+func TestReconnectDetectsLargerVolume(t *testing.T) {
+	m := newFixture(t, size)
 	m.must(os.Truncate(m.spec.Root, 2*size))
 	m.spec.Size = 2 * size
-	m.serve()
+	m.exportVolume()
 	m.relay.Reconnect()
 	if got := <-m.grown; got != 2*size {
 		t.Errorf("has grown to %d, want %d", got, 2*size)
@@ -327,21 +332,22 @@ func TestGrows(t *testing.T) {
 	m.write(2*size-4, "last")
 }
 
-// TestEnds: the kernel lets go, or the volume was taken from the host.
-func TestEnds(t *testing.T) {
+// TestRunStopsOnDisconnectOrDetach checks that Run returns when the kernel disconnects or the
+// volume is detached from the host.
+func TestRunStopsOnDisconnectOrDetach(t *testing.T) {
 	t.Run("released", func(t *testing.T) {
-		m := start(t, size)
-		m.send(client.Disconnect, 0, 0, nil)
+		m := newFixture(t, size)
+		m.sendKernelRequest(client.Disconnect, 0, 0, nil)
 		if err := <-m.done; err != nil {
 			t.Error(err)
 		}
 	})
 	t.Run("detached", func(t *testing.T) {
-		m := start(t, size)
+		m := newFixture(t, size)
 		m.mu.Lock()
 		m.detached = cairn.ErrNotFound
 		m.mu.Unlock()
-		m.withdraw()
+		m.unexportVolume()
 		if err := <-m.done; !errors.Is(err, cairn.ErrNotFound) {
 			t.Errorf("ended with %v", err)
 		}

@@ -6,13 +6,13 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
 )
 
-// TestSectorSize checks that a host learns of large sectors from the NBD server.
+// TestSectorSize checks that the NBD server announces large sectors to the host.
 func TestSectorSize(t *testing.T) {
-	m := start(t, size)
+	m := newFixture(t, size)
 	for sectorSize, want := range map[int64]uint32{0: 1, 512: 1, 4096: 4096} {
 		m.spec.SectorSize = sectorSize
-		m.serve()
-		server, err := client.Dial(m.ctx, m.address, m.ca, patience)
+		m.exportVolume()
+		server, err := client.Dial(m.ctx, m.address, m.ca, testTimeout)
 		m.must(err)
 		if server.MinBlock != want || server.Size != size {
 			t.Errorf("sector size %d: minimum block %d, size %d; want %d, %d", sectorSize, server.MinBlock, server.Size, want, size)

@@ -14,25 +14,26 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
 )
 
-// Dir is where this machine's disks have their logs.
+// Dir is the directory for the logs and the lock file of this machine's attached disks.
 const Dir = "/run/cairn"
 
-// keep is how many bytes of changes that were not flushed a volume may hold in memory.
-const keep = 64 << 20
+// journalLimit is how many bytes of unflushed writes a volume may hold in memory.
+const journalLimit = 64 << 20
 
-// Host is a volume that is becoming a disk of this machine.
+// Host holds the volume ID and callbacks that Serve needs to attach a volume to this machine.
 type Host struct {
 	Volume string
-	// Open is that of Config.
+	// Open connects to the volume's server; see Config.Open.
 	Open func(context.Context) (*client.Client, error)
-	// Ready is told the device as soon as it can be used.
+	// Ready is called with the device's path as soon as the device is usable.
 	Ready func(device string) error
-	// Attached is told of the relay, which can be asked to look whether the volume has grown.
+	// Attached is called with the relay, whose Reconnect method detects a larger size.
 	Attached func(*Relay)
 }
 
-// Serve makes the volume a disk, or goes on with the one that it is already, and answers its requests until somebody takes the device away,
-// which is nil. An error of Open takes it away here: whoever uses it gets errors.
+// Serve attaches the volume as an NBD device, or resumes its existing device, and relays the
+// device's requests. It returns nil when the device is disconnected. If Open fails, Serve
+// disconnects the device, and its users get I/O errors.
 func Serve(ctx context.Context, h Host) error {
 	driver, err := OpenDriver(ctx)
 	if err != nil {
@@ -47,8 +48,8 @@ func Serve(ctx context.Context, h Host) error {
 	if err != nil {
 		return errors.Join(err, server.Close())
 	}
-	device, err := driver.attach(h.Volume, server, theirs)
-	err = errors.Join(err, theirs.Close()) // the kernel has it
+	device, err := driver.attachVolume(h.Volume, server, theirs)
+	err = errors.Join(err, theirs.Close()) // The kernel holds its own reference.
 	if err == nil {
 		err = h.Ready(device)
 	}
@@ -56,7 +57,7 @@ func Serve(ctx context.Context, h Host) error {
 		return errors.Join(err, server.Close(), ours.Close())
 	}
 	relay := NewRelay(Config{
-		Kernel: ours, Server: server, Open: h.Open, Keep: keep,
+		Kernel: ours, Server: server, Open: h.Open, Keep: journalLimit,
 		Grown: func(size int64) error { return driver.Resize(device, h.Volume, size) },
 	})
 	h.Attached(relay)
@@ -66,8 +67,9 @@ func Serve(ctx context.Context, h Host) error {
 	return nil
 }
 
-// attach is done by one process at a time, or a volume could become two disks.
-func (d *Driver) attach(volume string, server *client.Client, socket *os.File) (string, error) {
+// attachVolume creates or resumes the volume's device. A file lock keeps two processes from
+// creating two devices for one volume.
+func (d *Driver) attachVolume(volume string, server *client.Client, socket *os.File) (string, error) {
 	lock, err := os.OpenFile(filepath.Join(Dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return "", fmt.Errorf("disks of this machine: %w", err)
@@ -83,10 +85,10 @@ func (d *Driver) attach(volume string, server *client.Client, socket *os.File) (
 	case device != "":
 		return device, d.Resume(device, volume, server.Size, socket)
 	}
-	return d.connect(volume, server.Size, max(blockSize, server.MinBlock), server.Flags, socket)
+	return d.connectDevice(volume, server.Size, max(blockSize, server.MinBlock), server.Flags, socket)
 }
 
-// socketPair is a connection between this process and the kernel.
+// socketPair creates the connection between this process and the kernel.
 func socketPair() (ours net.Conn, theirs *os.File, err error) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
