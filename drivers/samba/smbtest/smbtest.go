@@ -1,4 +1,5 @@
-// Package smbtest is an SMB client for tests: one connection that stays, as users have it.
+// Package smbtest provides an SMB client for tests. It keeps its connections open, as real clients
+// do.
 package smbtest
 
 import (
@@ -18,10 +19,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/samba"
 )
 
-// Client implements drivertest.Client. It connects again when the server has ended its connection, as other clients do.
+// Client implements drivertest.Client. It reconnects when the server has closed its connection.
 type Client struct {
-	User, Password string     // "" is a guest
-	From           netip.Addr // where connections come from; whichever the system chooses if zero
+	User, Password string     // an empty User logs in as a guest
+	From           netip.Addr // source address; if zero, the system chooses one
 
 	mu     sync.Mutex
 	mounts map[string]*mount
@@ -32,37 +33,38 @@ type mount struct {
 	share   *smb2.Share
 }
 
-// refusals are the answers that mean no ([MS-ERREF] 2.3).
-var refusals = map[uint32]error{
+// statusErrors maps NTSTATUS codes ([MS-ERREF] 2.3) to Cairn's sentinel errors.
+var statusErrors = map[uint32]error{
 	0xC00000A2: cairn.ErrDenied,          // write-protected
 	0xC000006D: cairn.ErrUnauthenticated, // logon failure
 	0xC00000CC: cairn.ErrNotFound,        // no such share
 	0xC000007F: cairn.ErrNoSpace,         // disk full
 }
 
-func verdict(err error) error {
-	var answer *smb2.ResponseError
+func translateError(err error) error {
+	var response *smb2.ResponseError
 	switch {
-	case errors.Is(err, os.ErrPermission): // the library has translated it
+	case errors.Is(err, os.ErrPermission): // The library has already translated the status.
 		return fmt.Errorf("%w: %w", cairn.ErrDenied, err)
 	case errors.Is(err, os.ErrNotExist):
 		return fmt.Errorf("%w: %w", cairn.ErrNotFound, err)
-	case !errors.As(err, &answer):
+	case !errors.As(err, &response):
 		return err
 	}
-	if sentinel := refusals[answer.Code]; sentinel != nil {
+	if sentinel := statusErrors[response.Code]; sentinel != nil {
 		return fmt.Errorf("%w: %w", sentinel, err)
 	}
 	return err
 }
 
-// do uses a share. A connection that the server has ended, or that does not answer, is not used again; one that was good before is replaced at once.
-func (c *Client) do(ctx context.Context, at cairn.ExportLocation, use func(*smb2.Share) error) error {
+// withShare calls use with the mounted share. It discards a cached connection that is closed or
+// unresponsive, and retries once on a new one.
+func (c *Client) withShare(ctx context.Context, at cairn.ExportLocation, use func(*smb2.Share) error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if m := c.mounts[at.URL]; m != nil {
-		err := verdict(use(m.share.WithContext(ctx)))
-		if err == nil || answered(err) {
+		err := translateError(use(m.share.WithContext(ctx)))
+		if err == nil || isServerResponse(err) {
 			return err
 		}
 		delete(c.mounts, at.URL)
@@ -72,33 +74,33 @@ func (c *Client) do(ctx context.Context, at cairn.ExportLocation, use func(*smb2
 	}
 	session, share, err := samba.Connect(ctx, at.URL, c.User, c.Password, c.From)
 	if err != nil {
-		return verdict(err)
+		return translateError(err)
 	}
 	if c.mounts == nil {
 		c.mounts = make(map[string]*mount)
 	}
 	c.mounts[at.URL] = &mount{session, share}
-	return verdict(use(share))
+	return translateError(use(share))
 }
 
-func answered(err error) bool {
-	var answer *smb2.ResponseError
-	return errors.As(err, &answer) || errors.Is(err, cairn.ErrDenied) || errors.Is(err, cairn.ErrNotFound)
+func isServerResponse(err error) bool {
+	var response *smb2.ResponseError
+	return errors.As(err, &response) || errors.Is(err, cairn.ErrDenied) || errors.Is(err, cairn.ErrNotFound)
 }
 
-// Close ends all connections.
+// Close closes all connections.
 func (c *Client) Close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, m := range c.mounts {
-		_ = m.session.Logoff() // the server may have ended it
+		_ = m.session.Logoff() // The server may have closed the session already.
 	}
 	c.mounts = nil
 }
 
 // Read implements drivertest.Client.
 func (c *Client) Read(ctx context.Context, at cairn.ExportLocation, name string) (data []byte, err error) {
-	err = c.do(ctx, at, func(share *smb2.Share) error {
+	err = c.withShare(ctx, at, func(share *smb2.Share) error {
 		data, err = share.ReadFile(name)
 		return err
 	})
@@ -107,7 +109,7 @@ func (c *Client) Read(ctx context.Context, at cairn.ExportLocation, name string)
 
 // Write implements drivertest.Client.
 func (c *Client) Write(ctx context.Context, at cairn.ExportLocation, name string, data []byte) error {
-	return c.do(ctx, at, func(share *smb2.Share) error {
+	return c.withShare(ctx, at, func(share *smb2.Share) error {
 		file, err := share.Create(name)
 		if err != nil {
 			return err
@@ -117,9 +119,10 @@ func (c *Client) Write(ctx context.Context, at cairn.ExportLocation, name string
 	})
 }
 
-// Keep leaves a file to its owner alone, as Windows does in the tab Security.
+// RestrictToOwner sets a file's ACL so that only its owner has access, as the Security tab in
+// Windows would.
 func (c *Client) Keep(ctx context.Context, at cairn.ExportLocation, name string) error {
-	return c.do(ctx, at, func(share *smb2.Share) error {
+	return c.withShare(ctx, at, func(share *smb2.Share) error {
 		now, err := share.SecurityInfo(name, smb2.OwnerSecurityInformation)
 		if err != nil {
 			return err
@@ -133,10 +136,11 @@ func (c *Client) Keep(ctx context.Context, at cairn.ExportLocation, name string)
 	})
 }
 
-// Begin implements drivertest.Client: the write goes to a file beside name, which is renamed when it is complete.
+// Begin implements drivertest.Client. It writes to a temporary file, which is renamed to name on
+// Close.
 func (c *Client) Begin(ctx context.Context, at cairn.ExportLocation, name string, first []byte) (io.WriteCloser, error) {
 	u := &upload{name: name}
-	return u, c.do(ctx, at, func(share *smb2.Share) (err error) {
+	return u, c.withShare(ctx, at, func(share *smb2.Share) (err error) {
 		u.share = share
 		if u.File, err = share.OpenFile(name+".part", os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644); err != nil {
 			return err
@@ -152,10 +156,10 @@ type upload struct {
 	name  string
 }
 
-// Close gives the server's verdict on the whole write.
+// Close finishes the upload and returns the server's result for the entire write.
 func (u *upload) Close() error {
 	if err := u.File.Close(); err != nil {
-		return verdict(err)
+		return translateError(err)
 	}
-	return verdict(u.share.Rename(u.name+".part", u.name))
+	return translateError(u.share.Rename(u.name+".part", u.name))
 }
