@@ -7,14 +7,14 @@ import (
 	"strings"
 	"unicode/utf16"
 
-	//nolint:staticcheck // NTLM knows a password by this ([MS-NLMP] 3.3.2); passwords of logins have 160 random bits
+	//nolint:staticcheck // NTLM requires MD4 password hashes ([MS-NLMP] 3.3.2); login passwords have 160 random bits
 	"golang.org/x/crypto/md4"
 
 	"github.com/cairn-storage/cairn"
 )
 
-// group is the group of all users.
-const group = cairn.LoginGID
+// loginGID is the group ID of all SMB users.
+const loginGID = cairn.LoginGID
 
 func (a Account) uid() uint32 {
 	if a.UID != 0 {
@@ -23,9 +23,9 @@ func (a Account) uid() uint32 {
 	return cairn.LoginUID(a.Name)
 }
 
-// unambiguous splits accounts with different names into those that Samba can tell apart, and the
-// names of the others. It ignores the case of names, and checks access by user ID.
-func unambiguous(accounts []Account) (distinct []Account, ambiguous []string) {
+// partitionAccounts splits accounts with different names into those that Samba can distinguish and
+// the names of the others. Samba ignores the case of names, and checks access by user ID.
+func partitionAccounts(accounts []Account) (distinct []Account, ambiguous []string) {
 	names, ids := make(map[string]int), make(map[uint32]int)
 	for _, account := range accounts {
 		names[strings.ToLower(account.Name)]++
@@ -41,25 +41,27 @@ func unambiguous(accounts []Account) (distinct []Account, ambiguous []string) {
 	return distinct, ambiguous
 }
 
-// domainSID is what security identifiers of the cluster's users begin with: access lists in files are the same on every node.
+// domainSID returns the prefix of the security identifiers (SIDs) of the cluster's users. It
+// depends only on the cluster ID, so file ACLs mean the same on every node.
 func domainSID(cluster string) string {
 	sum := domainHash(cluster)
 	return fmt.Sprintf("S-1-5-21-%d-%d-%d", binary.BigEndian.Uint32(sum[:]), binary.BigEndian.Uint32(sum[4:]), binary.BigEndian.Uint32(sum[8:]))
 }
 
-// accountFiles are the users as Samba looks for them: as those of the machine, where it finds only these, and with their passwords (smbpasswd(5)).
-func accountFiles(accounts []Account) (passwd, groups, secrets []byte) {
+// renderAccountFiles returns the passwd and group files that replace the machine's user database
+// for Samba, and the smbpasswd(5) file with the password hashes.
+func renderAccountFiles(accounts []Account) (passwd, groups, secrets []byte) {
 	var users, hashes bytes.Buffer
-	fmt.Fprintf(&users, "root:x:0:0::/:/bin/false\n%s:x:65534:%d::/:/bin/false\n", guest, group)
+	fmt.Fprintf(&users, "root:x:0:0::/:/bin/false\n%s:x:65534:%d::/:/bin/false\n", guestUser, loginGID)
 	for _, a := range accounts {
-		fmt.Fprintf(&users, "%s:x:%d:%d::/:/bin/false\n", a.Name, a.uid(), group)
+		fmt.Fprintf(&users, "%s:x:%d:%d::/:/bin/false\n", a.Name, a.uid(), loginGID)
 		fmt.Fprintf(&hashes, "%s:%d:%s:%X:[U          ]:LCT-00000001:\n", a.Name, a.uid(), strings.Repeat("X", 32), ntHash(a.Password))
 	}
-	return users.Bytes(), fmt.Appendf(nil, "root:x:0:\ncairn:x:%d:\n", group), hashes.Bytes()
+	return users.Bytes(), fmt.Appendf(nil, "root:x:0:\ncairn:x:%d:\n", loginGID), hashes.Bytes()
 }
 
-// guest is who clients of ip rules are.
-const guest = "nobody"
+// guestUser is the account for clients that ip rules admit.
+const guestUser = "nobody"
 
 func ntHash(password string) []byte {
 	h := md4.New()

@@ -13,76 +13,76 @@ import (
 	"github.com/cairn-storage/cairn/drivers/samba"
 )
 
-// A session that logged in with a password and then left its share must not come back after the
+// A session that logged in but is connected to no share must not be able to open one after the
 // password has changed.
-func TestSessionEndsWithItsPassword(t *testing.T) {
-	needsSamba(t)
+func TestPasswordChangeRevokesIdleSession(t *testing.T) {
+	requireSamba(t)
 	config := samba.DefaultConfig()
 	config.StateDir, config.RunDir, config.Port = t.TempDir(), "/tmp", freePort(t, 20000+uint16(os.Getpid()%10000))
-	config.ServiceAddresses, config.Guard = []netip.Addr{netip.MustParseAddr("127.0.0.1")}, anyone{}
+	config.ServiceAddresses, config.Guard = []netip.Addr{netip.MustParseAddr("127.0.0.1")}, allowAllGuard{}
 	config.Logger = slog.New(slog.NewTextHandler(t.Output(), nil))
 	config.Account = func(rule cairn.AccessRule) (samba.Account, error) {
 		return samba.Account{Name: rule.Who, Password: string(rule.Secret.Salt)}, nil
 	}
 	e, err := samba.New(config)
-	check(t, err)
-	t.Cleanup(func() { check(t, e.Close()) })
-	spec := specOf(t, "1")
+	must(t, err)
+	t.Cleanup(func() { must(t, e.Close()) })
+	spec := newSpec(t, "1")
 	export := func(password string) string {
 		spec.Rules = []cairn.AccessRule{{ID: "a", Kind: cairn.AccessUser, Who: "shop+ann", Level: cairn.AccessRW, Secret: cairn.Secret{Salt: []byte(password)}}}
 		at, err := e.Export(t.Context(), spec)
-		check(t, err)
+		must(t, err)
 		return at[0].URL
 	}
 	at := export("old")
 	u, err := url.Parse(at)
-	check(t, err)
+	must(t, err)
 	logIn := func() (mount func() error) {
 		idle, _, err := samba.Connect(t.Context(), "smb://"+u.Host+"/IPC$", "shop+ann", "old", netip.Addr{})
-		check(t, err)
+		must(t, err)
 		return func() error {
 			_, err := idle.WithContext(t.Context()).Mount(strings.TrimPrefix(u.Path, "/"))
 			return err
 		}
 	}
 	before, after := logIn(), logIn()
-	check(t, before())
+	must(t, before())
 
 	export("new")
-	for range 20 { // until its process has read the new configuration, the old door rejects it anyway
+	for range 20 { // Retry, because the old admission file rejects it anyway until smbd reloads.
 		if after() == nil {
 			t.Fatal("a session with the old password opens the share")
 		}
 	}
 	session, _, err := samba.Connect(t.Context(), at, "shop+ann", "new", netip.Addr{})
-	check(t, err)
-	check(t, session.Logoff())
+	must(t, err)
+	must(t, session.Logoff())
 }
 
-// Until every node is upgraded, the state may have logins that Samba takes for one.
-func TestAmbiguousLoginsOpenNothing(t *testing.T) {
-	needsSamba(t)
+// Until every node is upgraded, the state may contain logins that Samba cannot distinguish.
+func TestAmbiguousLoginsAreRejected(t *testing.T) {
+	requireSamba(t)
 	for name, users := range map[string][2]string{"case": {"shop+ann", "Shop+ann"}, "user ID": {"web+u47568", "api+u1895"}} {
 		t.Run(name, func(t *testing.T) {
-			e, _ := newExporter(t, anyone{})
+			e, _ := newExporter(t, allowAllGuard{})
 			victim, _ := userRule(t, users[0], cairn.AccessRW)
 			other, password := userRule(t, users[1], cairn.AccessRW)
 			bob, bobsPassword := userRule(t, "bob", cairn.AccessRW)
-			at, err := e.Export(t.Context(), specOf(t, "1", victim, bob))
-			check(t, err)
-			_, err = e.Export(t.Context(), specOf(t, "2", other))
-			check(t, err)
+			at, err := e.Export(t.Context(), newSpec(t, "1", victim, bob))
+			must(t, err)
+			_, err = e.Export(t.Context(), newSpec(t, "2", other))
+			must(t, err)
 			if _, _, err := samba.Connect(t.Context(), at[0].URL, users[1], password, netip.Addr{}); err == nil {
 				t.Errorf("%s opens the share of %s", users[1], users[0])
 			}
 			session, _, err := samba.Connect(t.Context(), at[0].URL, "bob", bobsPassword, netip.Addr{})
-			check(t, err)
-			check(t, session.Logoff())
+			must(t, err)
+			must(t, session.Logoff())
 		})
 	}
 }
 
-func specOf(t *testing.T, digit string, rules ...cairn.AccessRule) drivers.ExportSpec {
+func newSpec(t *testing.T, digit string, rules ...cairn.AccessRule) drivers.ExportSpec {
 	return drivers.ExportSpec{
 		ID:    drivers.ExportID{Replica: cairn.ReplicaID("0198c000-0000-7000-8000-0000000000a" + digit)},
 		Share: cairn.ShareID("0198c000-0000-7000-8000-0000000000b" + digit), Root: t.TempDir(), Epoch: 1, Rules: rules,

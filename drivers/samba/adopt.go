@@ -12,13 +12,13 @@ const (
 	sidPrefix  = "\x01\x05\x00\x00\x00\x00\x00\x05\x15\x00\x00\x00"
 	domainSize = 12
 	// firstRID is the lowest RID of a Cairn user. Active Directory stays below 2^30 by default.
-	firstRID = 2*group + 1000
+	firstRID = 2*loginGID + 1000
 	guestRID = 501
 	guestUID = 65534
 )
 
-// AdoptACL returns a value of security.NTACL in which the users of any Cairn cluster are replaced by
-// those of the same name in this cluster. owner is the user ID of the file.
+// AdoptACL returns a value of security.NTACL in which the users of any Cairn cluster are replaced
+// by those of the same name in this cluster. owner is the user ID of the file.
 //
 // A RID depends only on the user's name, so only the domain changes. A domain is a Cairn cluster's
 // if the list names a Cairn user in it, or the guest who owns the file; other domains stay. The

@@ -12,8 +12,8 @@ import (
 )
 
 func TestAdoptACL(t *testing.T) {
-	// list encodes identifiers with other bytes between them.
-	list := func(sids ...string) (acl []byte) {
+	// encodeACL encodes SIDs with filler bytes between them.
+	encodeACL := func(sids ...string) (acl []byte) {
 		for _, sid := range sids {
 			parts := strings.Split(sid, "-")[3:]
 			acl = append(acl, 0xff, 1, 1, byte(len(parts)), 0, 0, 0, 0, 0, 5)
@@ -33,11 +33,11 @@ func TestAdoptACL(t *testing.T) {
 		owner     uint32
 		acl, want []byte
 	}{
-		"user and group":  {cairn.LoginUID("ann"), list(lost+"-513", lost+ann, system, foreign), list(own+"-513", own+ann, system, foreign)},
-		"same cluster":    {cairn.LoginUID("ann"), list(own + ann), list(own + ann)},
-		"guest":           {guestUID, list(lost + "-501"), list(own + "-501")},
-		"foreign guest":   {0, list(lost + "-501"), list(lost + "-501")},
-		"truncated value": {cairn.LoginUID("ann"), list(lost + ann)[:27], list(lost + ann)[:27]},
+		"user and group":  {cairn.LoginUID("ann"), encodeACL(lost+"-513", lost+ann, system, foreign), encodeACL(own+"-513", own+ann, system, foreign)},
+		"same cluster":    {cairn.LoginUID("ann"), encodeACL(own + ann), encodeACL(own + ann)},
+		"guest":           {guestUID, encodeACL(lost + "-501"), encodeACL(own + "-501")},
+		"foreign guest":   {0, encodeACL(lost + "-501"), encodeACL(lost + "-501")},
+		"truncated value": {cairn.LoginUID("ann"), encodeACL(lost + ann)[:27], encodeACL(lost + ann)[:27]},
 	} {
 		before := bytes.Clone(c.acl)
 		if got := AdoptACL(c.acl, c.owner, "new"); !bytes.Equal(got, c.want) || !bytes.Equal(c.acl, before) {

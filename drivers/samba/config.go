@@ -18,23 +18,27 @@ import (
 	"github.com/cairn-storage/cairn/drivers/record"
 )
 
-// Config is what an exporter needs from its node.
+// Config configures an Exporter.
 type Config struct {
-	// Binary is looked up in PATH unless it has a slash.
+	// Binary is the smbd program. It is looked up in PATH unless it contains a slash.
 	Binary string
-	// StateDir remembers where the files of the smbd before are, so that they can be removed. They are in RunDir, whose path is short: sockets are there.
+	// RunDir is the parent of smbd's runtime directory. Its path must be short, because that
+	// directory holds sockets. StateDir holds a link to the runtime directory, so that the next
+	// process can remove it.
 	StateDir, RunDir string
-	// ServiceAddresses are where clients reach this node, the preferred one first. Samba listens on all addresses.
+	// ServiceAddresses are the addresses at which clients reach this node, with the preferred one
+	// first. Samba listens on all addresses.
 	ServiceAddresses []netip.Addr
 	Port             uint16
-	// Cluster is what security identifiers are made from.
+	// Cluster is the cluster ID, from which security identifiers are derived.
 	Cluster string
-	// Account is what the user of a rule logs in as. An error refuses the rule.
+	// Account returns the login for a user rule. An error rejects the rule.
 	Account func(cairn.AccessRule) (Account, error)
-	// Encrypt makes clients with a password encrypt what they send and get, as far as they can.
+	// Encrypt enables SMB encryption for authenticated clients that support it.
 	Encrypt bool
-	// IgnoreSize serves replicas whose pool holds nobody to their size. Samba does not either: a share may grow until the pool is full. Without it
-	// such an export is cairn.ErrNotSupported.
+	// IgnoreSize permits exporting replicas whose pool does not enforce their size. Samba does not
+	// enforce it either, so such a share can grow until the pool is full. Without IgnoreSize, the
+	// export fails with cairn.ErrNotSupported.
 	IgnoreSize bool
 	// Used returns how many bytes an export occupies, without blocking. Nil counts as 0 bytes.
 	Used   func(drivers.ExportID) int64
@@ -42,7 +46,7 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// DefaultConfig has what a node uses unless it is told otherwise.
+// DefaultConfig returns a Config with the default binary, run directory and port.
 func DefaultConfig() Config { return Config{Binary: "smbd", RunDir: "/run", Port: smbPort} }
 
 const smbPort = 445
@@ -53,58 +57,61 @@ func (c Config) validate() error {
 		return fmt.Errorf("service addresses: want at least one: %w", cairn.ErrInvalid)
 	case c.Port == 0:
 		return fmt.Errorf("port: want 1 to 65535: %w", cairn.ErrInvalid)
-	case !isPlain(c.RunDir):
-		return fmt.Errorf("run directory %q: %s: %w", c.RunDir, wantPlain, cairn.ErrInvalid)
+	case !isSafePath(c.RunDir):
+		return fmt.Errorf("run directory %q: %s: %w", c.RunDir, safePathHint, cairn.ErrInvalid)
 	}
 	return nil
 }
 
-// isPlain reports whether a path is the same for Samba, which replaces %, and for a shell.
-func isPlain(path string) bool {
+// isSafePath reports whether path is absolute and has no characters that Samba (such as %) or a
+// shell would interpret.
+func isSafePath(path string) bool {
 	return filepath.IsAbs(path) && !strings.ContainsFunc(path, func(c rune) bool {
 		return unicode.IsSpace(c) || unicode.IsControl(c) || strings.ContainsRune("%\"'`$\\;&|<>()*?[]#~", c)
 	})
 }
 
-const wantPlain = "want an absolute path without spaces and special characters"
+const safePathHint = "want an absolute path without spaces and special characters"
 
-// terms are what clients connect by.
-type terms struct {
-	place
-	epoch    uint64
-	fenced   bool
-	audience audience
-	quota    quota
+// settings are the export settings under which clients connect.
+type settings struct {
+	bindMount
+	epoch  uint64
+	fenced bool
+	access accessList
+	quota  quota
 }
 
-// include reports whether clients that have connected by these terms may go on by the next.
-func (t terms) include(next terms) bool {
-	return t.place == next.place && t.epoch == next.epoch && t.fenced == next.fenced && next.audience.includes(t.audience)
+// allowsLiveUpdate reports whether clients that connected under t may stay connected under next.
+func (t settings) allowsLiveUpdate(next settings) bool {
+	return t.bindMount == next.bindMount && t.epoch == next.epoch && t.fenced == next.fenced && next.access.includes(t.access)
 }
 
-// service is what clients connect to.
+// service is a share in smb.conf.
 type service struct {
-	terms
-	// door is a file: nobody can connect by these terms once it is gone, whatever an smbd has read before.
-	door string
+	settings
+	// admission names the service's admission file. Once that file is removed, no client can
+	// connect under these settings, even through an smbd process that has an old configuration.
+	admission string
 }
 
-// place is where the processes of clients find files: root is mounted at point. Its name has the device in it, because Samba remembers for minutes which
-// files a client had open, by path and number (lease_match in source3/smbd/open.c). It refuses one that has the same number at another path, and one that
-// has another number at the same path.
-type place struct {
+// bindMount is the mount through which smbd reaches a share's files: root is mounted at point. The
+// name of point includes the device number, because Samba remembers a client's open files by path
+// and file ID for minutes (lease_match in source3/smbd/open.c). It rejects a file with the same ID
+// at another path, or with another ID at the same path.
+type bindMount struct {
 	root, point string
 	readOnly    bool
 }
 
 const configFile = "smb.conf"
 
-// render is smb.conf, for every Samba from 4.17 on.
-func (c Config) render(dir string, services map[string]service) []byte {
-	strangers := "Never"
+// renderSMBConf returns the contents of smb.conf, for Samba 4.17 and later.
+func (c Config) renderSMBConf(dir string, services map[string]service) []byte {
+	mapToGuest := "Never"
 	for _, s := range services {
-		if len(s.audience.hosts) > 0 { // whose clients have no account, whatever they call themselves
-			strangers = "Bad User"
+		if len(s.access.hosts) > 0 { // Clients of ip rules have no account, whichever name they send.
+			mapToGuest = "Bad User"
 		}
 	}
 	var out bytes.Buffer
@@ -137,27 +144,27 @@ func (c Config) render(dir string, services map[string]service) []byte {
 	acl_xattr:ignore system acls = yes
 	acl_xattr:default acl style = everyone
 	root preexec close = yes
-`, dir, c.Port, guest, strangers, strings.Join(modules, " "))
+`, dir, c.Port, guestUser, mapToGuest, strings.Join(vfsModules, " "))
 	for _, name := range slices.Sorted(maps.Keys(services)) {
 		s := services[name]
-		fmt.Fprintf(&out, "[%s]\n\tpath = %s\n%s", name, s.point, s.audience.lines())
-		if c.Encrypt && len(s.audience.hosts) == 0 { // a guest has no key
+		fmt.Fprintf(&out, "[%s]\n\tpath = %s\n%s", name, s.point, s.access.renderConfig())
+		if c.Encrypt && len(s.access.hosts) == 0 { // A guest session has no encryption key.
 			out.WriteString("\tserver smb encrypt = desired\n")
 		}
 		fmt.Fprintf(&out, "\tshadow:mountpoint = %s\n\tshadow:snapdir = %s\n", s.point, filepath.Join(dir, versionsDir, name))
 		if s.quota.size > 0 {
 			fmt.Fprintf(&out, "\tdfree command = %s\n", filepath.Join(dir, spaceMount, name))
 		}
-		if s.fenced { // after a failover nobody knows what a client had open
+		if s.fenced { // After a failover, the new server knows no open handles.
 			out.WriteString("\tdurable handles = no\n")
 		}
-		fmt.Fprintf(&out, "\troot preexec = /bin/sh %s %s %%d %%u\n", filepath.Join(dir, enterFile), s.door)
+		fmt.Fprintf(&out, "\troot preexec = /bin/sh %s %s %%d %%u\n", filepath.Join(dir, preexecFile), s.admission)
 	}
 	return out.Bytes()
 }
 
-// locations are where clients find an export.
-func (c Config) locations(spec drivers.ExportSpec) (all []cairn.ExportLocation) {
+// exportLocations returns the smb:// URLs of an export.
+func (c Config) exportLocations(spec drivers.ExportSpec) (all []cairn.ExportLocation) {
 	for i, addr := range spec.ServedAt(c.ServiceAddresses) {
 		host := addr.String()
 		if addr.Is6() {

@@ -20,49 +20,50 @@ import (
 )
 
 const (
-	// maxStart is how long a start may take until it counts as hung.
-	maxStart = time.Minute
-	// lastWords is how many lines are kept for the error of an smbd that has ended.
-	lastWords = 3
+	// startTimeout is how long a start may take before smbd is considered hung.
+	startTimeout = time.Minute
+	// logTailLines is how many log lines the error includes when smbd exits.
+	logTailLines = 3
 )
 
-// server is the smbd that listens, which starts a process for each client. One goroutine starts it and starts it again.
+// server supervises the main smbd process, which listens and forks a process for each client.
 type server struct {
 	binary, dir string
 	cluster     string
 	port        uint16
 	logger      *slog.Logger
 
-	mu      sync.Mutex
-	changed chan struct{} // closed at every change of what follows
-	process *tool.Process
-	group   int  // of its processes; 0 when the last one has ended
-	heeds   bool // signals: before, they would end it
-	ready   bool
-	failure error // why it does not run; nil before the first start and while it runs
-	words   []string
+	mu        sync.Mutex
+	changed   chan struct{} // closed whenever a field below changes
+	process   *tool.Process
+	group     int  // process group ID; 0 once all its processes have exited
+	canReload bool // smbd handles SIGHUP; earlier, the signal would kill it
+	ready     bool
+	failure   error // why smbd is down; nil before the first start and while it runs
+	logTail   []string
 }
 
-// run keeps smbd running until ctx ends.
-func (s *server) run(ctx context.Context) {
-	tool.Keep(ctx, time.Second, s.once, func(err error, pause time.Duration) {
-		s.logger.Error("samba: has ended; its shares are not served until it runs again", "error", err, "restart_in", pause)
+// superviseDaemon keeps smbd running until ctx is done.
+func (s *server) superviseDaemon(ctx context.Context) {
+	tool.Keep(ctx, time.Second, s.runProcess, func(err error, pause time.Duration) {
+		s.logger.Error("samba: smbd exited; SMB shares are unavailable until it restarts", "error", err, "restart_in", pause)
 	})
 }
 
-// once runs smbd to its end, and returns why it has ended. Its clients' processes end with it.
-func (s *server) once(ctx context.Context) error {
-	if err := complete(ctx, s.binary); err != nil {
-		return s.ended(err)
+// runProcess starts smbd, waits for it to exit, and returns the cause. It then kills the remaining
+// client processes.
+func (s *server) runProcess(ctx context.Context) error {
+	if err := checkDependencies(ctx, s.binary); err != nil {
+		return s.recordExit(err)
 	}
 	if err := fence.Foreign(s.port, func() int { return 0 }); err != nil {
-		return s.ended(err)
+		return s.recordExit(err)
 	}
-	if err := s.clear(); err != nil {
-		return s.ended(err)
+	if err := s.resetStateDirs(); err != nil {
+		return s.recordExit(err)
 	}
-	s.update(func() { s.words = nil })
-	log := &tool.Lines{Each: s.read}
+	s.updateState(func() { s.logTail = nil })
+	log := &tool.Lines{Each: s.handleLogLine}
 	process, err := tool.Start(tool.Spec{
 		Name: s.binary,
 		Args: []string{"--foreground", "--no-process-group", "--debug-stdout", "--configfile=" + filepath.Join(s.dir, configFile)},
@@ -72,30 +73,32 @@ func (s *server) once(ctx context.Context) error {
 		Stdout: log, Stderr: log, OwnGroup: true,
 	})
 	if err != nil {
-		return s.ended(err)
+		return s.recordExit(err)
 	}
-	s.update(func() { s.process, s.group = process, process.Pid() })
+	s.updateState(func() { s.process, s.group = process, process.Pid() })
 	stop := context.AfterFunc(ctx, func() { _ = process.Kill() })
 	defer stop()
-	starting, started := context.WithTimeout(ctx, maxStart)
+	starting, started := context.WithTimeout(ctx, startTimeout)
 	defer started()
-	if err := s.listens(starting, process); err != nil {
-		_ = process.Kill() // its end says the rest
+	if err := s.waitUntilListening(starting, process); err != nil {
+		_ = process.Kill() // Wait reports the failure.
 	}
 	err = process.Wait()
 	if err == nil {
 		err = errors.New("exit 0")
 	}
-	err = s.ended(err)
-	// What hangs with a disk might write later, in the time of another one. Close tries again.
-	if killAll(ctx, s.dir, process.Pid()) == nil {
-		s.update(func() { s.group = 0 })
+	err = s.recordExit(err)
+	// A process that is blocked on a disk could still write after another node has taken over, so
+	// the group is tracked until it is empty. Close retries the kill.
+	if killSambaProcesses(ctx, s.dir, process.Pid()) == nil {
+		s.updateState(func() { s.group = 0 })
 	}
 	return err
 }
 
-// clear gives smbd a fresh memory: locks and open files of before are those of another time, in which another node may have been the writer.
-func (s *server) clear() error {
+// resetStateDirs clears smbd's databases. Its old locks and open files are stale, because another
+// node may have been the writer in between.
+func (s *server) resetStateDirs() error {
 	for _, name := range []string{"private", "lock", "state", "cache", "pid", "ncalrpc", sessionsDir} {
 		path := filepath.Join(s.dir, name)
 		if err := errors.Join(os.RemoveAll(path), os.Mkdir(path, 0o755)); err != nil {
@@ -103,25 +106,26 @@ func (s *server) clear() error {
 		}
 	}
 	private := filepath.Join(s.dir, "private")
-	// Samba takes the identifier over from there (source3/passdb/machine_sid.c).
+	// Samba imports its SID from this file (source3/passdb/machine_sid.c).
 	return errors.Join(os.Chmod(private, 0o700), os.WriteFile(filepath.Join(private, "MACHINE.SID"), []byte(domainSID(s.cluster)+"\n"), 0o600))
 }
 
-// listens waits until smbd does.
-func (s *server) listens(ctx context.Context, process *tool.Process) error {
-	ticker := time.NewTicker(pollEvery)
+// waitUntilListening waits until smbd accepts connections or exits. It marks the server ready in
+// the first case.
+func (s *server) waitUntilListening(ctx context.Context, process *tool.Process) error {
+	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	for {
 		listens, err := fence.Listens(s.port, process.Pid())
 		if err != nil {
 			return err
 		}
-		if listens && answers(ctx, s.port) { // it listens for IPv6 first
-			s.update(func() { s.heeds = true })
-			if err := s.reload(); err != nil { // of what was written while it started
+		if listens && acceptsConnections(ctx, s.port) { // smbd binds IPv6 first, so check IPv4 too.
+			s.updateState(func() { s.canReload = true })
+			if err := s.reloadConfig(); err != nil { // Apply configuration changes made during the start.
 				return err
 			}
-			s.update(func() { s.ready, s.failure = true, nil })
+			s.updateState(func() { s.ready, s.failure = true, nil })
 			return nil
 		}
 		select {
@@ -134,38 +138,39 @@ func (s *server) listens(ctx context.Context, process *tool.Process) error {
 	}
 }
 
-func answers(ctx context.Context, port uint16) bool {
+func acceptsConnections(ctx context.Context, port uint16) bool {
 	connection, err := (&net.Dialer{}).DialContext(ctx, "tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(int(port))))
 	return err == nil && connection.Close() == nil
 }
 
-func (s *server) ended(err error) error {
-	s.update(func() {
+func (s *server) recordExit(err error) error {
+	s.updateState(func() {
 		s.failure = fmt.Errorf("samba is not running: %w", err)
-		if len(s.words) > 0 {
-			s.failure = fmt.Errorf("%w: %s", s.failure, strings.Join(s.words, "; "))
+		if len(s.logTail) > 0 {
+			s.failure = fmt.Errorf("%w: %s", s.failure, strings.Join(s.logTail, "; "))
 		}
 		err = s.failure
-		s.process, s.heeds, s.ready = nil, false, false
+		s.process, s.canReload, s.ready = nil, false, false
 	})
 	return err
 }
 
-// read takes one line of the log. With the level of Samba's default, all but the greeting are complaints.
-func (s *server) read(text string) {
+// handleLogLine logs one line of smbd's output and adds it to the log tail. At Samba's default log
+// level, all lines except the banner are errors.
+func (s *server) handleLogLine(text string) {
 	text = strings.TrimSpace(text)
-	if text == "" || strings.HasPrefix(text, "[") { // time and place in the source of the next line
+	if text == "" || strings.HasPrefix(text, "[") { // Skip the header line with time and source location.
 		return
 	}
 	s.logger.Debug("samba: " + text)
-	s.update(func() {
-		s.words = append(s.words, text)
-		s.words = s.words[max(0, len(s.words)-lastWords):]
+	s.updateState(func() {
+		s.logTail = append(s.logTail, text)
+		s.logTail = s.logTail[max(0, len(s.logTail)-logTailLines):]
 	})
 }
 
-// update changes the state and wakes those who wait.
-func (s *server) update(do func()) {
+// updateState runs do under the lock and wakes the goroutines that wait for a change.
+func (s *server) updateState(do func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	do()
@@ -175,8 +180,8 @@ func (s *server) update(do func()) {
 	}
 }
 
-// up waits for a start that is under way. cairn.ErrUnavailable if smbd does not run.
-func (s *server) up(ctx context.Context) error {
+// waitUntilReady waits for a start in progress. It returns cairn.ErrUnavailable if smbd has failed.
+func (s *server) waitUntilReady(ctx context.Context) error {
 	for {
 		s.mu.Lock()
 		ready, failure := s.ready, s.failure
@@ -199,7 +204,8 @@ func (s *server) up(ctx context.Context) error {
 	}
 }
 
-// pids are the smbd that runs, 0 if none does, and the group of all processes that there may be of it.
+// pids returns the PID of the main smbd, or 0 if it is not running, and the ID of its process
+// group, which may outlive it.
 func (s *server) pids() (smbd, group int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -209,15 +215,16 @@ func (s *server) pids() (smbd, group int) {
 	return smbd, s.group
 }
 
-// reload has every smbd read its configuration before its next request: it looks at signals first. One that starts does so when it is ready.
-func (s *server) reload() error {
+// reloadConfig sends SIGHUP to every smbd process. Each handles the signal before its next request.
+// An smbd that is still starting is reloaded once it is ready.
+func (s *server) reloadConfig() error {
 	s.mu.Lock()
-	heeds, group := s.heeds, s.group
+	heeds, group := s.canReload, s.group
 	s.mu.Unlock()
 	if !heeds {
 		return nil
 	}
-	pids, err := members(group, "smbd")
+	pids, err := listGroupProcesses(group, "smbd")
 	if err != nil {
 		return err
 	}

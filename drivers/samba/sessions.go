@@ -15,19 +15,22 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Directories of a running smbd: a file for each door, and one for each process that has let a client in through it.
+// Subdirectories of smbd's runtime directory. admissionDir holds each service's admission file.
+// sessionsDir holds a record for each process that has admitted a client, named after the admission
+// file and the PID.
 const (
-	doorsDir    = "doors"
-	sessionsDir = "sessions"
+	admissionDir = "doors"
+	sessionsDir  = "sessions"
 )
 
-// enter is a script that Samba runs before a client is connected, with the number of the process that serves it. It notes that process, and then looks
-// for the door. So whoever takes a door away finds the processes of all that came through it. Last, it compares the start time of the
-// process with revokedFile.
+// preexecScript runs before Samba connects a client to a share, and gets the PID of the serving
+// process. It first records that PID and then checks that the admission file exists. So after
+// removing an admission file, the exporter finds every process that was admitted by it. Finally,
+// the script compares the process's start time with revokedFile.
 const (
-	enterFile = "enter"
-	enter     = `dir=${0%/*}
-: > "$dir/` + sessionsDir + `/$1.$2" && test -e "$dir/` + doorsDir + `/$1" || exit 1
+	preexecFile   = "enter"
+	preexecScript = `dir=${0%/*}
+: > "$dir/` + sessionsDir + `/$1.$2" && test -e "$dir/` + admissionDir + `/$1" || exit 1
 pid=$2 user=$3
 read -r stat < "/proc/$pid/stat" || exit 1
 set -- ${stat##*) }
@@ -40,30 +43,31 @@ done < "$dir/` + revokedFile + `"
 `
 )
 
-// Processes that serve a client are asked to end, so that it can take up its open files again (durable handles), and killed after a while: a disk
-// may hang. Then they are looked for again and again.
+// A client's process first gets SIGTERM, so that the client can reclaim its open files (durable
+// handles). It gets SIGKILL after termGracePeriod, because a disk may hang. The exporter checks for
+// its exit every pollInterval.
 const (
-	farewell  = time.Second
-	pollEvery = 5 * time.Millisecond
+	termGracePeriod = time.Second
+	pollInterval    = 5 * time.Millisecond
 )
 
-// sessions are the processes of a group that have let a client in through a door, or through any if that is "". Notes of those that have ended are
-// removed.
-func sessions(dir, door string, group int) (pids []int, err error) {
+// listSessionPIDs returns the live processes of the group that have admitted a client with the
+// given admission file, or with any if it is "". It removes the records of exited processes.
+func listSessionPIDs(dir, admission string, group int) (pids []int, err error) {
 	notes, err := os.ReadDir(filepath.Join(dir, sessionsDir))
 	if err != nil {
 		return nil, err
 	}
 	for _, note := range notes {
-		through, number, _ := strings.Cut(note.Name(), ".")
-		if door != "" && through != door {
+		admittedBy, number, _ := strings.Cut(note.Name(), ".")
+		if admission != "" && admittedBy != admission {
 			continue
 		}
 		pid, err := strconv.Atoi(number)
 		if err != nil {
 			return nil, fmt.Errorf("sessions: %q: %w", note.Name(), cairn.ErrCorrupt)
 		}
-		alive, err := runs(pid, group)
+		alive, err := isAliveInGroup(pid, group)
 		if err != nil {
 			return nil, err
 		}
@@ -78,28 +82,29 @@ func sessions(dir, door string, group int) (pids []int, err error) {
 	return pids, nil
 }
 
-// end ends the processes that have let a client in through a door that is gone, and returns when none of their requests is in progress.
-func end(ctx context.Context, dir, door string, group int) error {
-	ticker := time.NewTicker(pollEvery)
+// terminateSessions terminates the processes that have admitted clients with a removed admission
+// file, and waits until they have exited.
+func terminateSessions(ctx context.Context, dir, admission string, group int) error {
+	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
-	asked, began := make(map[int]syscall.Signal), time.Now()
+	signaled, start := make(map[int]syscall.Signal), time.Now()
 	for {
-		pids, err := sessions(dir, door, group)
+		pids, err := listSessionPIDs(dir, admission, group)
 		if err != nil || len(pids) == 0 {
 			return err
 		}
 		signal := syscall.SIGTERM
-		if time.Since(began) > farewell {
+		if time.Since(start) > termGracePeriod {
 			signal = syscall.SIGKILL
 		}
 		for _, pid := range pids {
-			if asked[pid] == signal {
+			if signaled[pid] == signal {
 				continue
 			}
 			if err := syscall.Kill(pid, signal); err != nil && !errors.Is(err, syscall.ESRCH) {
 				return fmt.Errorf("process %d of smbd: signal %v: %w", pid, signal, err)
 			}
-			asked[pid] = signal
+			signaled[pid] = signal
 		}
 		select {
 		case <-ticker.C:
@@ -109,21 +114,21 @@ func end(ctx context.Context, dir, door string, group int) error {
 	}
 }
 
-// release unmounts a snapshot, for which it ends the processes of clients that have a file open there.
-func release(ctx context.Context, point string, group int) error {
+// unmountSnapshot unmounts a snapshot, and kills the client processes that have a file open in it.
+func unmountSnapshot(ctx context.Context, point string, group int) error {
 	for {
-		asked, cancel := context.WithTimeout(ctx, farewell)
-		err := unbind(asked, point)
+		attemptCtx, cancel := context.WithTimeout(ctx, termGracePeriod)
+		err := removeBindMount(attemptCtx, point)
 		cancel()
 		if err == nil || ctx.Err() != nil || !errors.Is(err, cairn.ErrTimeout) {
 			return err
 		}
-		pids, err := members(group, "smbd")
+		pids, err := listGroupProcesses(group, "smbd")
 		if err != nil {
 			return err
 		}
 		for _, pid := range pids {
-			if open, err := uses(pid, group, point); err != nil {
+			if open, err := hasOpenFilesUnder(pid, group, point); err != nil {
 				return err
 			} else if !open {
 				continue
@@ -135,13 +140,14 @@ func release(ctx context.Context, point string, group int) error {
 	}
 }
 
-// uses reports whether a process has something open below a directory. One that has ended has nothing.
-func uses(pid, group int, dir string) (bool, error) {
+// hasOpenFilesUnder reports whether a process has an open file or its working directory under dir.
+// It returns false for a process that has exited.
+func hasOpenFilesUnder(pid, group int, dir string) (bool, error) {
 	links, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid))
 	for _, link := range append(links, fmt.Sprintf("/proc/%d/cwd", pid)) {
 		at, err := os.Readlink(link)
-		if errors.Is(err, fs.ErrPermission) { // also the result for a process that has just exited
-			if alive, failed := runs(pid, group); !alive {
+		if errors.Is(err, fs.ErrPermission) { // A process that has just exited also causes this error.
+			if alive, failed := isAliveInGroup(pid, group); !alive {
 				return false, failed
 			}
 			return false, fmt.Errorf("process %d of smbd: %w; give the server the capability CAP_SYS_PTRACE", pid, err)
@@ -153,15 +159,15 @@ func uses(pid, group int, dir string) (bool, error) {
 	return false, nil
 }
 
-// runs reports whether a process of the group is at work. What has ended and was not waited for is not.
-func runs(pid, group int) (bool, error) {
+// isAliveInGroup reports whether pid is a live member of the process group. Zombies do not count.
+func isAliveInGroup(pid, group int) (bool, error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ESRCH) {
 		return false, nil
 	} else if err != nil {
 		return false, err
 	}
-	// The name of the program, in brackets, may hold anything (proc_pid_stat(5)).
+	// The parenthesized command name may contain any character (proc_pid_stat(5)).
 	fields := strings.Fields(string(text[strings.LastIndexByte(string(text), ')')+1:]))
 	const state, processGroup = 0, 2
 	if len(fields) <= processGroup {
@@ -170,17 +176,18 @@ func runs(pid, group int) (bool, error) {
 	return fields[state] != "Z" && fields[state] != "X" && fields[processGroup] == strconv.Itoa(group), nil
 }
 
-// killAll kills the processes of a group, and those that run with the configuration in a directory: programs that smbd starts for itself, in groups of their
-// own, and that would go on without it. It returns when all have ended.
-func killAll(ctx context.Context, dir string, group int) error {
-	ticker := time.NewTicker(pollEvery)
+// killSambaProcesses kills the process group, and all processes that use the smb.conf in dir, and
+// waits until they have exited. The latter are helpers that smbd starts in separate groups and that
+// would outlive it.
+func killSambaProcesses(ctx context.Context, dir string, group int) error {
+	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	for {
-		left, err := members(group, "") // none, if it is not known
+		left, err := listGroupProcesses(group, "") // empty if the group is unknown
 		if err != nil {
 			return err
 		}
-		helpers, err := configured(dir)
+		helpers, err := listProcessesUsingConfig(dir)
 		if err != nil {
 			return err
 		}
@@ -195,19 +202,19 @@ func killAll(ctx context.Context, dir string, group int) error {
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
-			return fmt.Errorf("samba: killed and not ended: %w: %w", cairn.ErrTimeout, context.Cause(ctx))
+			return fmt.Errorf("samba: processes have not exited after SIGKILL: %w: %w", cairn.ErrTimeout, context.Cause(ctx))
 		}
 	}
 }
 
-// configured are the processes that were started with the configuration in a directory, and still say so.
-func configured(dir string) (pids []int, err error) {
+// listProcessesUsingConfig returns the processes whose command line names the smb.conf in dir.
+func listProcessesUsingConfig(dir string) (pids []int, err error) {
 	commands, err := filepath.Glob("/proc/[0-9]*/cmdline")
 	if err != nil {
 		return nil, err
 	}
 	for _, path := range commands {
-		command, err := os.ReadFile(path) // empty when it has ended
+		command, err := os.ReadFile(path) // empty for a process that has exited
 		if err != nil || !strings.Contains(string(command), "="+filepath.Join(dir, configFile)) {
 			continue
 		}
@@ -220,9 +227,9 @@ func configured(dir string) (pids []int, err error) {
 	return pids, nil
 }
 
-// members are the processes of the group that are at work, and whose program has a name that begins like this.
-func members(group int, name string) (pids []int, err error) {
-	if group == 0 { // the kernel's own, and those of other containers
+// listGroupProcesses returns the live processes of a group whose command name starts with name.
+func listGroupProcesses(group int, name string) (pids []int, err error) {
+	if group == 0 { // Group 0 holds kernel threads and processes of other containers.
 		return nil, nil
 	}
 	entries, err := os.ReadDir("/proc")
@@ -234,7 +241,7 @@ func members(group int, name string) (pids []int, err error) {
 		if err != nil {
 			continue
 		}
-		if alive, err := runs(pid, group); err != nil {
+		if alive, err := isAliveInGroup(pid, group); err != nil {
 			return nil, err
 		} else if !alive {
 			continue

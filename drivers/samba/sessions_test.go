@@ -7,8 +7,9 @@ import (
 	"testing"
 )
 
-// TestMembers: only processes of the group are found. 0 is no group: the kernel's own processes have it.
-func TestMembers(t *testing.T) {
+// TestListGroupProcesses checks that only the group's processes are listed. Group 0, which kernel
+// threads have, must match nothing.
+func TestListGroupProcesses(t *testing.T) {
 	child := exec.CommandContext(t.Context(), "sleep", "60")
 	child.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := child.Start(); err != nil {
@@ -20,17 +21,17 @@ func TestMembers(t *testing.T) {
 		name  string
 		want  []int
 	}{{group, "", []int{group}}, {group, "sl", []int{group}}, {group, "smbd", nil}, {0, "", nil}} {
-		if got, err := members(c.group, c.name); err != nil || !slices.Equal(got, c.want) {
+		if got, err := listGroupProcesses(c.group, c.name); err != nil || !slices.Equal(got, c.want) {
 			t.Errorf("members of %d named %q: %v, %v; want %v", c.group, c.name, got, err, c.want)
 		}
 	}
-	if err := killAll(t.Context(), t.TempDir(), group); err != nil {
+	if err := killSambaProcesses(t.Context(), t.TempDir(), group); err != nil {
 		t.Fatal(err)
 	}
 	if err := child.Wait(); err == nil {
 		t.Error("the process has not been killed")
 	}
-	if got, err := members(group, ""); err != nil || got != nil {
+	if got, err := listGroupProcesses(group, ""); err != nil || got != nil {
 		t.Errorf("members of a group that has ended: %v, %v", got, err)
 	}
 }

@@ -15,9 +15,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/record"
 )
 
-// Samba runs a "dfree command" as the user, and without arguments of ours. So spaceDir has a link
-// to the script for each service, and beside it a file with the service's numbers. The directory
-// is mounted at spaceMount, because /run usually forbids execution.
+// Samba runs the "dfree command" as the user, and Cairn cannot pass it arguments. So for each
+// service, spaceDir holds a link to the script and a file with the service's size and free space.
+// The directory is mounted at spaceMount, because /run usually forbids execution.
 const (
 	spaceDir        = "space"
 	spaceMount      = "dfree"
@@ -35,14 +35,14 @@ set -- $(stat -f -c '%a %S' "$root")
 echo "$total" $((free > 0 ? free : 1)) 1024
 `
 
-// quota is the size of an export whose file system reports a larger one, as btrfs does. It is zero
-// where the numbers of the file system are correct.
+// quota is the size of an export whose file system reports a larger size, as btrfs does. It is zero
+// if the file system's figures are correct.
 type quota struct {
 	id   drivers.ExportID
 	size int64
 }
 
-func quotaOf(spec drivers.ExportSpec) (quota, error) {
+func detectQuota(spec drivers.ExportSpec) (quota, error) {
 	var stat unix.Statfs_t
 	if err := unix.Statfs(spec.Root, &stat); err != nil {
 		return quota{}, fmt.Errorf("root %s: %w", spec.Root, err)
@@ -53,8 +53,9 @@ func quotaOf(spec drivers.ExportSpec) (quota, error) {
 	return quota{spec.ID, spec.Size}, nil
 }
 
-// writeSpace updates the files of a service, or removes them. The caller holds e.mu.
-func (e *Exporter) writeSpace(name string) error {
+// updateSpaceFiles writes a service's free-space files, or removes them if it has no quota. The
+// caller holds e.mu.
+func (e *Exporter) updateSpaceFiles(name string) error {
 	s, link := e.services[name], filepath.Join(e.server.dir, spaceDir, name)
 	old, exists := e.space[name]
 	if s.quota.size == 0 {
@@ -73,7 +74,7 @@ func (e *Exporter) writeSpace(name string) error {
 		return nil
 	}
 	if !exists {
-		if err := bind(filepath.Dir(link), filepath.Join(e.server.dir, spaceMount), true); err != nil {
+		if err := ensureBindMount(filepath.Dir(link), filepath.Join(e.server.dir, spaceMount), true); err != nil {
 			return err
 		}
 		if err := os.Symlink(spaceScriptFile, link); err != nil && !errors.Is(err, fs.ErrExist) {
@@ -87,8 +88,8 @@ func (e *Exporter) writeSpace(name string) error {
 	return nil
 }
 
-// refreshSpace keeps the free space of all services current until ctx ends.
-func (e *Exporter) refreshSpace(ctx context.Context) {
+// refreshSpaceLoop updates the free space of all services periodically until ctx is done.
+func (e *Exporter) refreshSpaceLoop(ctx context.Context) {
 	ticker := time.NewTicker(spaceInterval)
 	defer ticker.Stop()
 	for failing := false; ; {
@@ -100,7 +101,7 @@ func (e *Exporter) refreshSpace(ctx context.Context) {
 		var failed error
 		e.mu.Lock()
 		for name := range e.services {
-			if err := e.writeSpace(name); err != nil {
+			if err := e.updateSpaceFiles(name); err != nil {
 				failed = err
 			}
 		}

@@ -20,22 +20,22 @@ import (
 	"github.com/cairn-storage/cairn/drivers/samba"
 )
 
-// mountTmpfs returns a directory on a file system of its own.
+// mountTmpfs mounts a new tmpfs and returns its directory.
 func mountTmpfs(t *testing.T, options string) string {
 	t.Helper()
 	dir := t.TempDir()
-	check(t, unix.Mount("tmpfs", dir, "tmpfs", 0, options))
-	t.Cleanup(func() { check(t, unix.Unmount(dir, 0)) })
+	must(t, unix.Mount("tmpfs", dir, "tmpfs", 0, options))
+	t.Cleanup(func() { must(t, unix.Unmount(dir, 0)) })
 	return dir
 }
 
-// awaitSpace waits until a client sees a size and a free space, in KiB.
-func (s *share) awaitSpace(size, free int) {
+// awaitSpace waits until a client sees the given size and free space, in KiB.
+func (s *testShare) awaitSpace(size, free int) {
 	s.Helper()
 	ticker := time.NewTicker(200 * time.Millisecond)
 	defer ticker.Stop()
 	for deadline := time.Now().Add(time.Minute); ; <-ticker.C {
-		listing := s.client("ls")
+		listing := s.runSMBClient("ls")
 		if m := regexp.MustCompile(`(\d+) blocks of size (\d+)\. (\d+) blocks`).FindStringSubmatch(listing); m != nil {
 			number := func(i int) int { n, _ := strconv.Atoi(m[i]); return n }
 			if number(1)*number(2) == size<<10 && number(3)*number(2) == free<<10 {
@@ -48,15 +48,15 @@ func (s *share) awaitSpace(size, free int) {
 	}
 }
 
-// TestFreeSpace: clients see the size of the share and what it can still hold, not the pool's.
+// TestFreeSpace checks that clients see the share's size and free space instead of the pool's.
 func TestFreeSpace(t *testing.T) {
-	needsSamba(t)
+	requireSamba(t)
 	const mib = 1024
 	pool := mountTmpfs(t, "size=100m")
 	var used atomic.Int64
-	s := newShare(t, func(c *samba.Config) { c.Used = func(drivers.ExportID) int64 { return used.Load() } })
+	s := newTestShare(t, func(c *samba.Config) { c.Used = func(drivers.ExportID) int64 { return used.Load() } })
 	s.spec.Root, s.spec.Size = pool, 20<<20
-	s.export(s.spec)
+	s.mustExport(s.spec)
 	s.awaitSpace(20*mib, 20*mib)
 	used.Store(15 << 20)
 	s.awaitSpace(20*mib, 5*mib)
@@ -64,22 +64,23 @@ func TestFreeSpace(t *testing.T) {
 	s.awaitSpace(20*mib, 1)
 
 	s.spec.Size = 40 << 20
-	s.export(s.spec)
+	s.mustExport(s.spec)
 	s.awaitSpace(40*mib, 19*mib)
 
 	other, err := unix.Open(pool, unix.O_TMPFILE|unix.O_WRONLY|unix.O_CLOEXEC, 0o600)
-	check(t, err)
+	must(t, err)
 	defer unix.Close(other)
-	check(t, unix.Fallocate(other, 0, 0, 97<<20)) // other shares fill the pool
+	must(t, unix.Fallocate(other, 0, 0, 97<<20)) // Simulate other shares filling the pool.
 	s.awaitSpace(40*mib, 3*mib)
 
-	s.spec.Size = 100 << 20 // the file system has the size of the share
-	s.export(s.spec)
+	s.spec.Size = 100 << 20 // The share is as large as the file system.
+	s.mustExport(s.spec)
 	s.awaitSpace(100*mib, 3*mib)
 }
 
-// listenLikeSamba binds a port as smbd does, which lets several processes share it.
-func listenLikeSamba(t *testing.T, port string) (net.Listener, error) {
+// listenWithReusePort binds a port with SO_REUSEPORT, as a default smbd does, which lets several
+// processes share it.
+func listenWithReusePort(t *testing.T, port string) (net.Listener, error) {
 	config := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) (err error) {
 		failed := raw.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEPORT, 1) })
 		return errors.Join(failed, err)
@@ -87,21 +88,22 @@ func listenLikeSamba(t *testing.T, port string) (net.Listener, error) {
 	return config.Listen(t.Context(), "tcp4", ":"+port)
 }
 
-// TestSecondSamba: clients are never divided between two servers, whichever starts first.
-func TestSecondSamba(t *testing.T) {
-	s := newShare(t)
+// TestPortIsNotSharedWithAnotherSamba checks that clients are never split between two servers,
+// whichever starts first.
+func TestPortIsNotSharedWithAnotherSamba(t *testing.T) {
+	s := newTestShare(t)
 	at, err := url.Parse(s.at.URL)
-	check(t, err)
-	if second, err := listenLikeSamba(t, at.Port()); !errors.Is(err, unix.EADDRINUSE) {
+	must(t, err)
+	if second, err := listenWithReusePort(t, at.Port()); !errors.Is(err, unix.EADDRINUSE) {
 		t.Errorf("a server that starts later: %v; want EADDRINUSE", err)
 		if err == nil {
-			check(t, second.Close())
+			must(t, second.Close())
 		}
 	}
 
-	e, config := newExporter(t, anyone{})
-	first, err := listenLikeSamba(t, fmt.Sprint(config.Port))
-	check(t, err)
+	e, config := newExporter(t, allowAllGuard{})
+	first, err := listenWithReusePort(t, fmt.Sprint(config.Port))
+	must(t, err)
 	defer first.Close()
 	if _, err := e.Export(t.Context(), s.spec); !errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "that Cairn has not started") {
 		t.Errorf("export beside a server that started earlier: %v", err)

@@ -21,27 +21,29 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// suites are those of smbtorture that test what a server with shares does. What its scans and stress tests find is not the same twice.
+// suites lists the smbtorture suites that test file serving. The scans and stress tests are
+// omitted, because their results are not reproducible.
 var suites = []string{
 	"acls", "compound", "connect", "create", "credits", "delete-on-close-perms", "dir", "durable-open", "durable-v2-open", "ea", "getinfo", "ioctl", "lease",
 	"lock", "maximum_allowed", "mkdir", "notify", "openattr", "oplock", "read", "rename", "rw", "session", "setinfo", "sharemode", "streams", "tcon", "timestamps", "winattr",
 }
 
-// suiteTimeout ends suites in which a test waits for what never comes.
+// suiteTimeout stops a suite in which a test hangs.
 const suiteTimeout = 45 * time.Second
 
-// TestTorture runs smbtorture on a share, and on one of a Samba with nothing but a share in its configuration. What passes there passes here.
+// TestTorture runs smbtorture against a Cairn share and against a Samba with a minimal
+// configuration. Every test that passes on the latter must pass on Cairn.
 func TestTorture(t *testing.T) {
 	if os.Getenv("CAIRN_SMBTORTURE") == "" {
 		t.Skip("takes a minute: make smbtorture")
 	}
-	needsSamba(t)
+	requireSamba(t)
 	if _, err := exec.LookPath("smbtorture"); err != nil {
 		t.Skip("needs smbtorture: apt-get install samba-testsuite")
 	}
 	rule, password := userRule(t, "alice", cairn.AccessRW)
-	e, config := newExporter(t, anyone{})
-	plain := startPlain(t, filepath.Join(config.StateDir, "run"), freePort(t, config.Port+1))
+	e, config := newExporter(t, allowAllGuard{})
+	plain := startBaselineSamba(t, filepath.Join(config.StateDir, "run"), freePort(t, config.Port+1))
 	var group sync.WaitGroup
 	var mu sync.Mutex
 	locations := make(map[string]string)
@@ -59,7 +61,7 @@ func TestTorture(t *testing.T) {
 		locations[suite] = at[0].URL
 		for location, results := range map[string]map[string]string{at[0].URL: ours, plain(suite): theirs} {
 			group.Go(func() {
-				found := torture(t, location, suite, password)
+				found := runSMBTorture(t, location, suite, password)
 				mu.Lock()
 				defer mu.Unlock()
 				maps.Copy(results, found)
@@ -74,14 +76,16 @@ func TestTorture(t *testing.T) {
 		case ours[test] == success:
 			passed++
 		default:
-			suite, _, _ := strings.Cut(test, ".") // its share is idle by now: a test with a time limit may have been late
-			again := torture(t, locations[suite], test, password)
-			if result := again[test]; result != success {
+			// Retry on the now idle share, because a timing-sensitive test may have failed under
+			// load.
+			suite, _, _ := strings.Cut(test, ".")
+			retried := runSMBTorture(t, locations[suite], test, password)
+			if result := retried[test]; result != success {
 				t.Errorf("%s: %q, then %q; passes on a Samba without Cairn", test, ours[test], result)
 			}
 		}
 	}
-	t.Logf("smbtorture: %d tests pass here and there, %d of %d here", passed, count(ours), len(ours))
+	t.Logf("smbtorture: %d tests pass here and there, %d of %d here", passed, countSuccesses(ours), len(ours))
 	if passed == 0 {
 		t.Error("smbtorture has run nothing")
 	}
@@ -89,7 +93,7 @@ func TestTorture(t *testing.T) {
 
 const success = "success"
 
-func count(results map[string]string) (n int) {
+func countSuccesses(results map[string]string) (n int) {
 	for _, result := range results {
 		if result == success {
 			n++
@@ -98,8 +102,8 @@ func count(results map[string]string) (n int) {
 	return n
 }
 
-// torture runs a suite, or one of its tests, and returns how each has ended.
-func torture(t *testing.T, location, what, password string) map[string]string {
+// runSMBTorture runs a suite or a single test, and returns the result of each test.
+func runSMBTorture(t *testing.T, location, what, password string) map[string]string {
 	ctx, cancel := context.WithTimeout(t.Context(), suiteTimeout)
 	defer cancel()
 	u, err := url.Parse(location)
@@ -126,13 +130,14 @@ func torture(t *testing.T, location, what, password string) map[string]string {
 	return results
 }
 
-// startPlain runs a Samba with a share for each suite, and the users of another one, which may still come.
-func startPlain(t *testing.T, users string, port uint16) (location func(suite string) string) {
+// startBaselineSamba starts a Samba with a minimal configuration and a share for each suite. It
+// reads the user files in another Samba's runtime directory, which may be written later.
+func startBaselineSamba(t *testing.T, users string, port uint16) (location func(suite string) string) {
 	t.Helper()
 	users, err := filepath.EvalSymlinks(users)
-	check(t, err)
-	dir, err := os.MkdirTemp("/tmp", "plain-smb-") // sockets are there, whose names are short
-	check(t, err)
+	must(t, err)
+	dir, err := os.MkdirTemp("/tmp", "plain-smb-") // The directory holds sockets, so its path must be short.
+	must(t, err)
 	var text strings.Builder
 	fmt.Fprintf(&text, "[global]\nserver role = standalone server\ndisable netbios = yes\nsmb ports = %d\npassdb backend = smbpasswd:%s/smbpasswd\n", port, users)
 	for _, key := range []string{"private dir", "lock directory", "state directory", "cache directory", "pid directory", "ncalrpc dir"} {
@@ -140,21 +145,21 @@ func startPlain(t *testing.T, users string, port uint16) (location func(suite st
 	}
 	for _, suite := range suites {
 		path := filepath.Join(dir, "share-"+suite)
-		check(t, errors.Join(os.Mkdir(path, 0o777), os.Chmod(path, 0o777)))
+		must(t, errors.Join(os.Mkdir(path, 0o777), os.Chmod(path, 0o777)))
 		fmt.Fprintf(&text, "[%s]\npath = %s\nread only = no\nvalid users = alice\n", suite, path)
 	}
-	check(t, errors.Join(os.Chmod(dir, 0o755), os.WriteFile(filepath.Join(dir, "smb.conf"), []byte(text.String()), 0o600)))
+	must(t, errors.Join(os.Chmod(dir, 0o755), os.WriteFile(filepath.Join(dir, "smb.conf"), []byte(text.String()), 0o600)))
 	smbd, err := tool.Start(tool.Spec{
 		Name: "smbd", Args: []string{"--foreground", "--no-process-group", "--debug-stdout", "--configfile=" + filepath.Join(dir, "smb.conf")},
 		Env:    []string{"LD_PRELOAD=libnss_wrapper.so", "NSS_WRAPPER_PASSWD=" + filepath.Join(users, "passwd"), "NSS_WRAPPER_GROUP=" + filepath.Join(users, "group")},
 		Stdout: io.Discard, OwnGroup: true,
 	})
-	check(t, err)
-	t.Cleanup(func() { check(t, errors.Join(smbd.Kill(), os.RemoveAll(dir))) })
+	must(t, err)
+	t.Cleanup(func() { must(t, errors.Join(smbd.Kill(), os.RemoveAll(dir))) })
 	return func(suite string) string { return fmt.Sprintf("smb://127.0.0.1:%d/%s", port, suite) }
 }
 
-func check(t *testing.T, err error) {
+func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)

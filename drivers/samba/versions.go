@@ -9,11 +9,11 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// version is a snapshot that clients see with their share, mounted at point.
+// version is a snapshot that clients see under Previous Versions. It is mounted at point.
 type version struct{ root, point string }
 
-// settleVersion mounts the snapshot of that name for the clients of its share, or unmounts it.
-func (e *Exporter) settleVersion(ctx context.Context, name string) error {
+// reconcileVersionMount mounts or unmounts the named snapshot as a previous version of its share.
+func (e *Exporter) reconcileVersionMount(ctx context.Context, name string) error {
 	e.mu.Lock()
 	entry := e.record.Served()[name]
 	old, mounted := e.versions[name]
@@ -21,7 +21,7 @@ func (e *Exporter) settleVersion(ctx context.Context, name string) error {
 	wanted := entry.Spec.Version != 0
 	if mounted && (!wanted || old.root != entry.Spec.Root) {
 		_, group := e.server.pids()
-		if err := release(ctx, old.point, group); err != nil {
+		if err := unmountSnapshot(ctx, old.point, group); err != nil {
 			return err
 		}
 		e.mu.Lock()
@@ -32,9 +32,9 @@ func (e *Exporter) settleVersion(ctx context.Context, name string) error {
 	if !wanted || mounted {
 		return nil
 	}
-	next := e.newVersion(name, entry.Spec)
-	err := bind(next.root, next.point, true)
-	if err != nil { // it is tried again
+	next := e.allocateVersion(name, entry.Spec)
+	err := ensureBindMount(next.root, next.point, true)
+	if err != nil { // Forget the mount, so that the next call retries it.
 		e.mu.Lock()
 		delete(e.versions, name)
 		e.mu.Unlock()
@@ -42,8 +42,9 @@ func (e *Exporter) settleVersion(ctx context.Context, name string) error {
 	return err
 }
 
-// newVersion finds a place that no other snapshot has: the names have seconds.
-func (e *Exporter) newVersion(name string, spec drivers.ExportSpec) version {
+// allocateVersion reserves a unique mount point for a snapshot. Names have a resolution of one
+// second, so it advances the time on a collision.
+func (e *Exporter) allocateVersion(name string, spec drivers.ExportSpec) version {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	taken := make(map[string]bool)
@@ -51,15 +52,16 @@ func (e *Exporter) newVersion(name string, spec drivers.ExportSpec) version {
 		taken[other.point] = true
 	}
 	at := time.Unix(0, spec.Version).UTC()
-	for taken[e.versionAt(spec.Share, at)] {
+	for taken[e.versionPath(spec.Share, at)] {
 		at = at.Add(time.Second)
 	}
-	next := version{spec.Root, e.versionAt(spec.Share, at)}
+	next := version{spec.Root, e.versionPath(spec.Share, at)}
 	e.versions[name] = next
 	return next
 }
 
-// versionAt is where Samba looks for what a share was then (vfs_shadow_copy2(8)).
-func (e *Exporter) versionAt(share cairn.ShareID, at time.Time) string {
+// versionPath returns the path at which vfs_shadow_copy2(8) expects the share's snapshot from the
+// given time.
+func (e *Exporter) versionPath(share cairn.ShareID, at time.Time) string {
 	return filepath.Join(e.server.dir, versionsDir, string(share), at.Format("@GMT-2006.01.02-15.04.05"))
 }

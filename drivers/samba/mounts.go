@@ -15,15 +15,17 @@ import (
 	"github.com/cairn-storage/cairn/drivers/mounts"
 )
 
-// rootsDir has a mount point for each service, and versionsDir one for each snapshot, by share. Users reach files only there: pools keep them in directories
-// of root's.
+// rootsDir holds a mount point for each service, and versionsDir one for each snapshot, grouped by
+// share. Users can reach files only through these mounts, because pools store them in directories
+// that only root may enter.
 const (
 	rootsDir    = "roots"
 	versionsDir = "versions"
 )
 
-// bind mounts root at a mount point, unless that is there. What is mounted below another mount of the same file system does not appear there: it would keep it busy.
-func bind(root, point string, readOnly bool) error {
+// ensureBindMount bind-mounts root at point unless something is mounted there. The mount is
+// private: mounts that propagated into it would keep it busy.
+func ensureBindMount(root, point string, readOnly bool) error {
 	var stat unix.Statx_t
 	err := unix.Statx(unix.AT_FDCWD, point, unix.AT_SYMLINK_NOFOLLOW, 0, &stat)
 	if err == nil && stat.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 {
@@ -31,7 +33,7 @@ func bind(root, point string, readOnly bool) error {
 	} else if err != nil && !errors.Is(err, unix.ENOENT) {
 		return fmt.Errorf("%s: %w", point, err)
 	}
-	if err := os.MkdirAll(point, 0o755); err != nil { // users list the versions of their share
+	if err := os.MkdirAll(point, 0o755); err != nil { // Users must be able to list their share's versions.
 		return err
 	}
 	flags := uintptr(unix.MS_REMOUNT | unix.MS_BIND | unix.MS_NOSUID | unix.MS_NODEV)
@@ -43,26 +45,27 @@ func bind(root, point string, readOnly bool) error {
 		err = errors.Join(unix.Mount("", point, "", unix.MS_PRIVATE, ""), unix.Mount("", point, "", flags, ""))
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("mount %s: %w", root, err), unbind(context.Background(), point))
+		return errors.Join(fmt.Errorf("mount %s: %w", root, err), removeBindMount(context.Background(), point))
 	}
 	return nil
 }
 
-// unbind unmounts a mount point and removes it. The kernel refuses that while anybody has a request in progress there. Of what is gone it succeeds.
-func unbind(ctx context.Context, point string) error {
-	ticker := time.NewTicker(pollEvery)
+// removeBindMount unmounts point and removes the directory. It retries while in-flight requests
+// keep the mount busy, and succeeds if point does not exist.
+func removeBindMount(ctx context.Context, point string) error {
+	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	for {
 		err := unix.Unmount(point, unix.UMOUNT_NOFOLLOW)
 		switch {
 		case errors.Is(err, unix.ENOENT):
 			return nil
-		case errors.Is(err, unix.EINVAL): // not, or no longer, mounted
+		case errors.Is(err, unix.EINVAL): // Nothing is mounted there.
 			return os.Remove(point)
 		case err != nil && !errors.Is(err, unix.EBUSY):
 			return fmt.Errorf("unmount %s: %w", point, err)
 		case err == nil:
-			continue // there may be another one below
+			continue // Another mount may be stacked underneath.
 		}
 		select {
 		case <-ticker.C:
@@ -72,10 +75,11 @@ func unbind(ctx context.Context, point string) error {
 	}
 }
 
-// removeDir ends what is left of an smbd, and removes its directory. Where something may be mounted, also a moment after it was looked, only empty directories are
-// removed: what was mounted are users' files.
-func removeDir(ctx context.Context, dir string) error {
-	if err := killAll(ctx, dir, 0); err != nil {
+// removeRunDir kills the remaining processes of an smbd and removes its runtime directory. Wherever
+// a mount can exist, it removes only empty directories. A mount could appear just after the check,
+// and a recursive removal would then delete users' files.
+func removeRunDir(ctx context.Context, dir string) error {
+	if err := killSambaProcesses(ctx, dir, 0); err != nil {
 		return err
 	}
 	for {
@@ -87,7 +91,7 @@ func removeDir(ctx context.Context, dir string) error {
 		for point := range all {
 			if strings.HasPrefix(point, dir+"/") {
 				mounted = true
-				if err := unbind(ctx, point); err != nil {
+				if err := removeBindMount(ctx, point); err != nil {
 					return err
 				}
 			}

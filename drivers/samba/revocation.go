@@ -11,18 +11,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A client that has logged in stays logged in, even without a connection to any share. Closing a
-// door does not find such a session. So the script enter rejects a user whose process started before
-// the user's account was replaced, and ends that process.
+// A client stays logged in even when it is connected to no share, and removing an admission file
+// does not end such a session. So the preexec script rejects a user whose smbd process started
+// before the user's account was replaced, and kills that process.
 
 const (
 	// revokedFile has a line for each replaced account: its name, and the tick of the replacement.
 	revokedFile = "revoked"
-	// allAccounts stands for every name there.
+	// allAccounts is the wildcard name in revokedFile.
 	allAccounts = "/"
-	// tick is the unit of the start times of processes (USER_HZ in proc_pid_stat(5)).
+	// tick is the unit of process start times (USER_HZ in proc_pid_stat(5)).
 	tick = 10 * time.Millisecond
-	// maxRemembered bounds the accounts that are remembered after their last rule is gone.
+	// maxRemembered limits how many accounts are remembered after their last rule was removed.
 	maxRemembered = 4096
 )
 
@@ -33,9 +33,10 @@ type revocations struct {
 	newest    int64
 }
 
-// publish records the accounts that smbd knows from now on, and returns the text of revokedFile.
-func (r *revocations) publish(accounts []Account) ([]byte, error) {
-	now, err := sinceBoot()
+// recordAccounts records the accounts that smbd now has, revokes the ones they replace, and returns
+// the contents of revokedFile.
+func (r *revocations) recordAccounts(accounts []Account) ([]byte, error) {
+	now, err := timeSinceBoot()
 	if err != nil {
 		return nil, err
 	}
@@ -65,7 +66,7 @@ func (e *Exporter) awaitRevocations(ctx context.Context) error {
 	e.mu.Lock()
 	until := time.Duration(e.revocations.newest) * tick
 	e.mu.Unlock()
-	now, err := sinceBoot()
+	now, err := timeSinceBoot()
 	if err != nil || now >= until {
 		return err
 	}
@@ -77,7 +78,7 @@ func (e *Exporter) awaitRevocations(ctx context.Context) error {
 	}
 }
 
-func sinceBoot() (time.Duration, error) {
+func timeSinceBoot() (time.Duration, error) {
 	var now unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now); err != nil {
 		return 0, fmt.Errorf("time since boot: %w", err)

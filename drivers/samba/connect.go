@@ -13,8 +13,9 @@ import (
 	"github.com/cloudsoda/go-smb2"
 )
 
-// Connect connects to the share at a location as a user, or as a guest without a name. from is where the connection comes from, whichever address the
-// system chooses if it is zero. End the session by Logoff.
+// Connect logs in and mounts the share at location. An empty user logs in as a guest. from is the
+// source address; if it is zero, the system chooses one. The caller must call Logoff on the
+// session.
 func Connect(ctx context.Context, location, user, password string, from netip.Addr) (*smb2.Session, *smb2.Share, error) {
 	u, err := url.Parse(location)
 	if err != nil {
@@ -46,7 +47,7 @@ func Connect(ctx context.Context, location, user, password string, from netip.Ad
 	return session, share.WithContext(ctx), nil
 }
 
-// Reach returns nil if this machine can read the root of what is served at a location.
+// CheckReadable returns nil if this machine can list the root of the share at location as a guest.
 func Reach(ctx context.Context, location string) error {
 	session, share, err := Connect(ctx, location, "", "", netip.Addr{})
 	if err != nil {

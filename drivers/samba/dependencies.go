@@ -13,22 +13,25 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// nssWrapper answers programs that ask the C library for users: those of shares are none of this machine. Samba's own tests run with it.
+// nssWrapper intercepts the C library's user lookups, because share users are not users of this
+// machine. Samba's own tests use it too.
 const nssWrapper = "libnss_wrapper.so"
 
-// modules are what shares need of Samba: previous versions, streams of Windows, and access lists.
-var modules = []string{"shadow_copy2", "streams_xattr", "acl_xattr"}
+// vfsModules are the Samba modules that shares need: previous versions, alternate data streams and
+// Windows ACLs.
+var vfsModules = []string{"shadow_copy2", "streams_xattr", "acl_xattr"}
 
-// CheckInstalled returns an error that names a library or module which smbd needs and lacks.
-func (c Config) CheckInstalled(ctx context.Context) error { return complete(ctx, c.Binary) }
+// CheckInstalled returns an error that names a missing library or module that smbd needs.
+func (c Config) CheckInstalled(ctx context.Context) error { return checkDependencies(ctx, c.Binary) }
 
-// complete returns nil if everything that smbd needs is installed. It would start without, and refuse its clients.
-func complete(ctx context.Context, binary string) error {
+// checkDependencies returns an error if a library or module that smbd needs is missing. smbd would
+// start anyway, and then reject all clients.
+func checkDependencies(ctx context.Context, binary string) error {
 	result, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "env", Args: []string{"LD_PRELOAD=" + nssWrapper, binary, "--build-options"}})
 	if err != nil {
 		return err
 	}
-	if strings.Contains(string(result.Stderr), nssWrapper) { // the loader's complaint
+	if strings.Contains(string(result.Stderr), nssWrapper) { // The dynamic loader could not preload the library.
 		return fmt.Errorf("%s is not installed; on Debian: apt-get install libnss-wrapper: %w", nssWrapper, cairn.ErrNotFound)
 	}
 	for line := range strings.Lines(string(result.Stdout)) {
@@ -36,7 +39,7 @@ func complete(ctx context.Context, binary string) error {
 		if !ok {
 			continue
 		}
-		for _, module := range modules {
+		for _, module := range vfsModules {
 			if _, err := os.Stat(filepath.Join(dir, "vfs", module+".so")); errors.Is(err, fs.ErrNotExist) {
 				return fmt.Errorf("samba's module %s is not installed; on Debian: apt-get install samba-vfs-modules: %w", module, cairn.ErrNotFound)
 			} else if err != nil {

@@ -11,24 +11,25 @@ import (
 	"github.com/cairn-storage/cairn/drivers/record"
 )
 
-// Account is what a user logs in as. Samba knows one password for each name, whatever share it is for.
+// Account holds an SMB user's login. Samba has one password per name across all shares.
 type Account struct {
 	Name, Password string
 	// UID is the user ID; 0 derives it from Name.
 	UID uint32
 }
 
-// audience is who may use an export: users with a password, or everybody who comes from some networks.
-type audience struct {
+// accessList lists who may use an export: either users with passwords, or all clients from certain
+// networks.
+type accessList struct {
 	readers, writers []Account
 	hosts            []netip.Prefix
-	// hostsWrite is the level of all hosts: Samba does not have one for each.
+	// hostsWrite grants write access to all hosts. Samba has no per-host access level.
 	hostsWrite bool
 }
 
-// audienceOf reads access rules. Errors: those of Config.Account; cairn.ErrNotSupported for rules that Samba cannot hold clients to, and
-// cairn.ErrInvalid for what is no rule.
-func (c Config) audienceOf(rules []cairn.AccessRule, readOnly bool) (a audience, err error) {
+// buildAccessList converts access rules. It returns cairn.ErrNotSupported for rules that Samba
+// cannot enforce, cairn.ErrInvalid for malformed rules, and any error from Config.Account.
+func (c Config) buildAccessList(rules []cairn.AccessRule, readOnly bool) (a accessList, err error) {
 	var hosts []cairn.AccessRule
 	for _, rule := range rules {
 		switch {
@@ -48,7 +49,7 @@ func (c Config) audienceOf(rules []cairn.AccessRule, readOnly bool) (a audience,
 				a.readers = append(a.readers, account)
 			}
 		default:
-			return a, fmt.Errorf("access rule %s: SMB knows clients by a password or by their address; use a user or an ip rule: %w", rule.ID, cairn.ErrNotSupported)
+			return a, fmt.Errorf("access rule %s: SMB identifies clients by password or address; use a user or an ip rule: %w", rule.ID, cairn.ErrNotSupported)
 		}
 	}
 	writers, readers, err := record.Networks(hosts, readOnly)
@@ -64,23 +65,23 @@ func (c Config) audienceOf(rules []cairn.AccessRule, readOnly bool) (a audience,
 	return a, nil
 }
 
-// includes reports whether everybody in the other one may do the same in this one.
-func (a audience) includes(other audience) bool {
-	return a.hostsWrite == other.hostsWrite && contains(a.readers, other.readers) && contains(a.writers, other.writers) && contains(a.hosts, other.hosts)
+// includes reports whether a grants every client in other the same access.
+func (a accessList) includes(other accessList) bool {
+	return a.hostsWrite == other.hostsWrite && containsAll(a.readers, other.readers) && containsAll(a.writers, other.writers) && containsAll(a.hosts, other.hosts)
 }
 
-func contains[T comparable](all, some []T) bool {
+func containsAll[T comparable](all, some []T) bool {
 	return !slices.ContainsFunc(some, func(one T) bool { return !slices.Contains(all, one) })
 }
 
-// lines are the part of smb.conf that lets them in, and nobody else.
-func (a audience) lines() string {
+// renderConfig returns the smb.conf lines that admit exactly these clients.
+func (a accessList) renderConfig() string {
 	if len(a.hosts) == 0 {
-		return fmt.Sprintf("\tvalid users = %s\n\twrite list = %s\n", names(a.accounts()), names(a.writers))
+		return fmt.Sprintf("\tvalid users = %s\n\twrite list = %s\n", formatUserList(a.accounts()), formatUserList(a.writers))
 	}
 	var hosts []string
 	for _, network := range a.hosts {
-		hosts = append(hosts, hostsOf(network))
+		hosts = append(hosts, formatNetwork(network))
 	}
 	level := ""
 	if a.hostsWrite {
@@ -89,19 +90,21 @@ func (a audience) lines() string {
 	return fmt.Sprintf("\tguest ok = yes\n\tguest only = yes\n%s\thosts deny = ALL\n\thosts allow = %s\n", level, strings.Join(hosts, " "))
 }
 
-// nobodyName is no user: an empty list of valid users would let in all.
-const nobodyName = "-"
+// placeholderUser matches no user. It keeps "valid users" from being empty, which would admit all
+// users.
+const placeholderUser = "-"
 
-func names(accounts []Account) string {
-	list := []string{nobodyName}
+func formatUserList(accounts []Account) string {
+	list := []string{placeholderUser}
 	for _, account := range accounts {
 		list = append(list, account.Name)
 	}
 	return strings.Join(list, " ")
 }
 
-// hostsOf writes a network as Samba reads it (lib/util/access.c). A length of three digits would be an address there, so IPv6 has its mask.
-func hostsOf(network netip.Prefix) string {
+// formatNetwork formats a network for "hosts allow" (see Samba's lib/util/access.c). Samba would
+// parse a three-digit prefix length as an address, so IPv6 networks use a mask.
+func formatNetwork(network netip.Prefix) string {
 	if network.Addr().Is4() || network.IsSingleIP() {
 		return strings.TrimSuffix(network.String(), "/128")
 	}
@@ -109,4 +112,4 @@ func hostsOf(network netip.Prefix) string {
 	return network.Addr().String() + "/" + mask
 }
 
-func (a audience) accounts() []Account { return slices.Concat(a.readers, a.writers) }
+func (a accessList) accounts() []Account { return slices.Concat(a.readers, a.writers) }

@@ -1,0 +1,194 @@
+package samba
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/calls"
+	"github.com/cairn-storage/cairn/drivers/record"
+)
+
+// applyChange runs mutate on the recorded exports and applies the result to the named service. When
+// it returns, no client is served under revoked settings. A hung disk blocks no other service.
+func (e *Exporter) applyChange(ctx context.Context, name string, mutate func() error) error {
+	if err := e.mutateAndRevoke(name, mutate); err != nil {
+		return err
+	}
+	_, err := calls.Do(ctx, &e.calls, name, func() (struct{}, error) { return struct{}{}, e.reconcileService(ctx, name) })
+	if errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, cairn.ErrTimeout) {
+		err = fmt.Errorf("%w: %w", cairn.ErrTimeout, err)
+	}
+	return err
+}
+
+// mutateAndRevoke runs mutate, and removes the service's admission file if a client loses access.
+// From then on no client can connect under the old settings, and all that did are recorded in
+// sessionsDir.
+func (e *Exporter) mutateAndRevoke(name string, mutate func() error) error {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if err := mutate(); err != nil {
+		return err
+	}
+	old, served := e.services[name]
+	if next, wanted := e.desiredSettings(name); !served || wanted && old.allowsLiveUpdate(next) {
+		return nil
+	}
+	if err := os.Remove(e.admissionPath(old.admission)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	e.draining[old.admission] = name
+	delete(e.services, name)
+	return nil
+}
+
+func (e *Exporter) admissionPath(name string) string {
+	return filepath.Join(e.server.dir, admissionDir, name)
+}
+
+// desiredSettings returns the recorded settings of a service, and false if the service should have
+// no clients.
+func (e *Exporter) desiredSettings(name string) (settings, bool) {
+	entry, ok := e.record.Served()[name]
+	return e.settings[entry.Spec.ID], ok && len(entry.Spec.Rules) > 0
+}
+
+// reconcileService disconnects the service's revoked clients, and then updates its mounts and
+// smbd's configuration to match the desired settings.
+func (e *Exporter) reconcileService(ctx context.Context, name string) error {
+	if err := e.reconcileVersionMount(ctx, name); err != nil {
+		return err
+	}
+	if err := e.drainRevokedClients(ctx, name); err != nil {
+		return err
+	}
+	e.mu.Lock()
+	next, wanted := e.desiredSettings(name)
+	old, mounted := e.mounts[name]
+	e.mu.Unlock()
+	if mounted && (!wanted || old != next.bindMount) {
+		if err := removeBindMount(ctx, old.point); err != nil {
+			return err
+		}
+		e.mu.Lock()
+		delete(e.mounts, name)
+		e.mu.Unlock()
+	}
+	if wanted {
+		e.mu.Lock()
+		e.mounts[name] = next.bindMount // Record the mount first, so that a later call always cleans it up.
+		e.mu.Unlock()
+		if err := ensureBindMount(next.root, next.point, next.readOnly); err != nil {
+			return err
+		}
+	}
+	if err := e.publishService(name, next.bindMount); err != nil {
+		return err
+	}
+	return e.awaitRevocations(ctx)
+}
+
+// drainRevokedClients terminates the service's sessions whose admission file was removed.
+func (e *Exporter) drainRevokedClients(ctx context.Context, name string) error {
+	e.mu.Lock()
+	leaving := maps.Clone(e.draining)
+	e.mu.Unlock()
+	for admission, owner := range leaving {
+		if owner != name {
+			continue
+		}
+		if _, group := e.server.pids(); group != 0 {
+			if err := terminateSessions(ctx, e.server.dir, admission, group); err != nil {
+				return err
+			}
+		}
+		e.mu.Lock()
+		delete(e.draining, admission)
+		e.mu.Unlock()
+	}
+	return nil
+}
+
+// publishService writes the service's desired settings to smbd's configuration and reloads it. If
+// the desired mount has changed since the caller mounted at, it returns cairn.ErrStale, and the
+// later call publishes instead.
+func (e *Exporter) publishService(name string, at bindMount) error {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	next, wanted := e.desiredSettings(name)
+	if wanted {
+		if next.bindMount != at {
+			return fmt.Errorf("changed by a concurrent call: %w", cairn.ErrStale)
+		}
+		current, served := e.services[name]
+		if !served {
+			e.lastAdmissionID++
+			current.admission = strconv.Itoa(e.lastAdmissionID)
+			if err := os.WriteFile(e.admissionPath(current.admission), nil, 0o600); err != nil {
+				return err
+			}
+		}
+		current.settings = next
+		e.services[name] = current
+	}
+	if err := e.updateSpaceFiles(name); err != nil {
+		return err
+	}
+	if err := e.writeConfigFiles(); err != nil {
+		return err
+	}
+	return e.server.reloadConfig()
+}
+
+// writeConfigFiles writes the files that smbd reads. It writes the users before the shares that
+// refer to them.
+func (e *Exporter) writeConfigFiles() error {
+	accounts, ambiguous := partitionAccounts(e.servedAccounts())
+	if len(ambiguous) > 0 {
+		e.config.Logger.Warn("samba: users cannot log in, because their names differ only in case or have the same user ID; they get distinct logins when every node is upgraded",
+			"count", len(ambiguous), "first", ambiguous[0])
+	}
+	users, groups, secrets := renderAccountFiles(accounts)
+	write := func(name string, text []byte, mode os.FileMode) error {
+		return record.WriteFile(filepath.Join(e.server.dir, name), text, mode)
+	}
+	if err := errors.Join(write("passwd", users, 0o644), write("group", groups, 0o644), write("smbpasswd", secrets, 0o600)); err != nil {
+		return err
+	}
+	revoked, err := e.revocations.recordAccounts(accounts) // Only now can no new process read an old password.
+	if err != nil {
+		return err
+	}
+	if err := write(revokedFile, revoked, 0o600); err != nil {
+		return err
+	}
+	return write(configFile, e.config.renderSMBConf(e.server.dir, e.services), 0o600)
+}
+
+// servedAccounts returns the accounts of all services, sorted by name. It deletes the accounts that
+// no export uses.
+func (e *Exporter) servedAccounts() []Account {
+	exported, served := make(map[string]bool), make(map[string]Account)
+	for _, t := range e.settings {
+		for _, account := range t.access.accounts() {
+			exported[account.Name] = true
+		}
+	}
+	for _, s := range e.services {
+		for _, account := range s.access.accounts() {
+			served[account.Name] = e.accounts[account.Name]
+			exported[account.Name] = true
+		}
+	}
+	maps.DeleteFunc(e.accounts, func(name string, _ Account) bool { return !exported[name] })
+	return slices.SortedFunc(maps.Values(served), func(a, b Account) int { return strings.Compare(a.Name, b.Name) })
+}
