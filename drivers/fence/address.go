@@ -14,34 +14,37 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Addresses holds service addresses on interfaces of this machine, each with a lifetime after which the kernel takes it away.
-// The lifetime is in whole seconds and counted from when the kernel gets it, so an address may outlive its lease by a second,
-// or by the time for which this process was stopped at the wrong moment: it is where clients look, not what keeps them out.
+// Addresses manages service addresses on this machine's interfaces. Each address has a lifetime,
+// after which the kernel removes it. The lifetime is in whole seconds and starts when the kernel
+// receives the command. An address may therefore outlive its lease by a second, or by as long as
+// this process was paused. Addresses only direct clients to a node; the Gate does the fencing.
 //
-// An address that somebody else has configured, without a lifetime, is never touched.
+// A permanent address, which Cairn has not configured, is never touched.
 type Addresses struct {
 	Runner tool.Runner
-	// Interface takes all addresses; "" is the one that has an address in the same network.
+	// Interface is the interface for all addresses. If it is "", each address goes to the interface
+	// that is in the same subnet.
 	Interface string
-	// Announce tells the network that the address is at this interface now.
+	// Announce tells the network's neighbors that the address has moved to the interface.
 	Announce func(iface string, address netip.Addr) error
 	Logger   *slog.Logger
 
-	mu   sync.Mutex
-	held map[netip.Prefix]*held
+	mu       sync.Mutex
+	assigned map[netip.Prefix]*assignment
 }
 
-// held is an address that was added here.
-type held struct {
-	iface string
-	tell  int // announcements that are left
+// assignment is the state of an address that this process has added.
+type assignment struct {
+	iface             string
+	announcementsLeft int // number of announcements still to send
 }
 
-// announcements is how often an address that has arrived is announced, once with each renewal: one may be lost, and the old
-// holder may have answered in between.
+// announcements is how many times a new address is announced, once per renewal. An announcement may
+// be lost, and the previous owner may reply in between.
 const announcements = 10
 
-// Hold adds the address, or extends its life, unless wanted says no by now. cairn.ErrExists if somebody else has configured it.
+// AddOrRenew adds the address or extends its lifetime, unless wanted returns false under the lock.
+// It returns cairn.ErrExists if the address is configured outside of Cairn.
 func (a *Addresses) Hold(ctx context.Context, address netip.Prefix, life time.Duration, wanted func() bool) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -50,32 +53,32 @@ func (a *Addresses) Hold(ctx context.Context, address netip.Prefix, life time.Du
 	if !wanted() {
 		return nil
 	}
-	h := a.held[address]
+	h := a.assigned[address]
 	if h == nil {
-		iface, err := a.place(ctx, address)
+		iface, err := a.chooseInterface(ctx, address)
 		if err != nil {
 			return fmt.Errorf("service address %s: %w", address, err)
 		}
-		h = &held{iface: iface, tell: announcements}
+		h = &assignment{iface: iface, announcementsLeft: announcements}
 	}
 	seconds := strconv.FormatInt(int64((life+time.Second-1)/time.Second), 10)
 	args := []string{"address", "replace", address.String(), "dev", h.iface, "valid_lft", seconds, "preferred_lft", seconds}
 	if address.Addr().Is6() {
-		args = append(args, "nodad") // it was another node's a moment ago, and is needed now
+		args = append(args, "nodad") // Skip duplicate address detection: the previous owner just had the address.
 	}
 	if _, err := a.Runner.Run(ctx, tool.Cmd{Name: "ip", Args: args}); err != nil {
-		delete(a.held, address)
+		delete(a.assigned, address)
 		return fmt.Errorf("service address %s: %w", address, err)
 	}
-	if a.held == nil {
-		a.held = make(map[netip.Prefix]*held)
+	if a.assigned == nil {
+		a.assigned = make(map[netip.Prefix]*assignment)
 	}
-	if a.held[address] == nil {
-		a.Logger.Info("service address is here", "address", address, "interface", h.iface)
+	if a.assigned[address] == nil {
+		a.Logger.Info("service address added", "address", address, "interface", h.iface)
 	}
-	a.held[address] = h
-	if h.tell > 0 {
-		h.tell--
+	a.assigned[address] = h
+	if h.announcementsLeft > 0 {
+		h.announcementsLeft--
 		if err := a.Announce(h.iface, address.Addr()); err != nil {
 			return fmt.Errorf("service address %s: announce: %w", address, err)
 		}
@@ -83,20 +86,20 @@ func (a *Addresses) Hold(ctx context.Context, address netip.Prefix, life time.Du
 	return nil
 }
 
-// Drop takes the address away. Of one that is not there, or not ours, it succeeds.
+// Drop removes the address. It does nothing if the address is absent or was not added by Cairn.
 func (a *Addresses) Drop(ctx context.Context, address netip.Prefix) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	delete(a.held, address)
-	links, err := a.links(ctx)
+	delete(a.assigned, address)
+	links, err := a.listLinks(ctx)
 	if err != nil {
 		return fmt.Errorf("service address %s: %w", address, err)
 	}
 	for _, link := range links {
-		for _, one := range link.Addresses {
-			if one.prefix() != address || one.forever() {
+		for _, info := range link.Addresses {
+			if info.prefix() != address || info.isPermanent() {
 				continue
 			}
 			if _, err := a.Runner.Run(ctx, tool.Cmd{Name: "ip", Args: []string{"address", "delete", address.String(), "dev", link.Name}}); err != nil {
@@ -107,23 +110,23 @@ func (a *Addresses) Drop(ctx context.Context, address netip.Prefix) error {
 	return nil
 }
 
-// link is what `ip -j address` says of an interface.
+// link is an interface in the output of `ip -j address`.
 type link struct {
-	Name      string       `json:"ifname"`
-	Flags     []string     `json:"flags"`
-	Addresses []configured `json:"addr_info"`
+	Name      string     `json:"ifname"`
+	Flags     []string   `json:"flags"`
+	Addresses []addrInfo `json:"addr_info"`
 }
 
-type configured struct {
+type addrInfo struct {
 	Local  netip.Addr `json:"local"`
 	Length int        `json:"prefixlen"`
-	Life   int64      `json:"valid_life_time"` // seconds
+	Life   int64      `json:"valid_life_time"` // remaining lifetime in seconds
 }
 
-func (c configured) prefix() netip.Prefix { return netip.PrefixFrom(c.Local, c.Length) }
-func (c configured) forever() bool        { return c.Life == 1<<32-1 }
+func (c addrInfo) prefix() netip.Prefix { return netip.PrefixFrom(c.Local, c.Length) }
+func (c addrInfo) isPermanent() bool    { return c.Life == 1<<32-1 }
 
-func (a *Addresses) links(ctx context.Context) ([]link, error) {
+func (a *Addresses) listLinks(ctx context.Context) ([]link, error) {
 	result, err := a.Runner.Run(ctx, tool.Cmd{Name: "ip", Args: []string{"-j", "address", "show"}})
 	if err != nil {
 		return nil, err
@@ -135,19 +138,19 @@ func (a *Addresses) links(ctx context.Context) ([]link, error) {
 	return links, nil
 }
 
-// place finds the interface for an address.
-func (a *Addresses) place(ctx context.Context, address netip.Prefix) (string, error) {
-	links, err := a.links(ctx)
+// chooseInterface returns the interface to which an address should be added.
+func (a *Addresses) chooseInterface(ctx context.Context, address netip.Prefix) (string, error) {
+	links, err := a.listLinks(ctx)
 	if err != nil {
 		return "", err
 	}
 	found := a.Interface
 	for _, link := range links {
-		for _, one := range link.Addresses {
+		for _, info := range link.Addresses {
 			switch {
-			case one.Local == address.Addr() && one.forever():
+			case info.Local == address.Addr() && info.isPermanent():
 				return "", fmt.Errorf("is configured on %s, and not by Cairn: %w", link.Name, cairn.ErrExists)
-			case one.Local != address.Addr() && found == "" && one.prefix().Masked().Contains(address.Addr()):
+			case info.Local != address.Addr() && found == "" && info.prefix().Masked().Contains(address.Addr()):
 				found = link.Name
 			}
 		}

@@ -10,22 +10,23 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// Export serves spec; what must be fenced only behind the gate: cairn.ErrNotSupported on a machine that cannot have one, and
-// cairn.ErrUnavailable while the gate is first needed and there is no lease.
+// Export implements drivers.Exporter. An export that needs fencing is served only behind the gate.
+// For such an export it returns cairn.ErrNotSupported if this machine cannot create a gate, and
+// cairn.ErrUnavailable if the gate must be created while the node has no lease.
 func (k *Keeper) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
-	if !fenced(spec) {
+	if !needsFencing(spec) {
 		locations, err := k.config.Exporter.Export(ctx, spec)
 		if err == nil {
-			k.forget(ctx, spec.ID) // it may have been fenced before
+			k.untrackExport(ctx, spec.ID) // The export may have needed fencing before.
 		}
 		return locations, err
 	}
-	if unfit := k.Unfit(); unfit != nil {
-		return nil, fmt.Errorf("export replica %s: %w", spec.ID.Replica, errNoGate(unfit))
+	if cause := k.Unfit(); cause != nil {
+		return nil, fmt.Errorf("export replica %s: %w", spec.ID.Replica, errNoGate(cause))
 	}
-	k.enter(spec)
-	defer k.leave(spec.ID)
-	if err := k.arm(ctx); err != nil {
+	k.beginExport(spec)
+	defer k.endExport(spec.ID)
+	if err := k.ensureGate(ctx); err != nil {
 		return nil, fmt.Errorf("export replica %s: %w", spec.ID.Replica, err)
 	}
 	locations, err := k.config.Exporter.Export(ctx, spec)
@@ -35,14 +36,15 @@ func (k *Keeper) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.E
 	return locations, err
 }
 
-// Unexport stops serving. The service address goes first: a client whose server has gone silent asks again, and finds the next
-// one; a client that is told that the share is gone gives up.
+// Unexport removes an export. It removes the service address first, because a client that gets no
+// response retries and finds the next server, whereas a client that is told that the share is gone
+// gives up.
 func (k *Keeper) Unexport(ctx context.Context, id drivers.ExportID) error {
 	k.setAddress(ctx, id, netip.Prefix{})
 	if err := k.config.Exporter.Unexport(ctx, id); err != nil {
 		return err
 	}
-	k.forget(ctx, id)
+	k.untrackExport(ctx, id)
 	return nil
 }
 
@@ -58,14 +60,14 @@ func (k *Keeper) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) er
 
 // CheckPool implements drivers.PoolChecker.
 func (k *Keeper) CheckPool(info drivers.Info) error {
-	if picky, ok := k.config.Exporter.(drivers.PoolChecker); ok {
-		return picky.CheckPool(info)
+	if checker, ok := k.config.Exporter.(drivers.PoolChecker); ok {
+		return checker.CheckPool(info)
 	}
 	return nil
 }
 
-// Close stops what the exporter has started. The gate and the addresses are left: they end by themselves, also if clients are
-// served on by a server that is not ours to stop.
+// Close closes the wrapped exporter. It leaves the gate and the addresses to expire, which also
+// fences a server that Cairn cannot stop.
 func (k *Keeper) Close() error {
 	if closer, ok := k.config.Exporter.(io.Closer); ok {
 		return closer.Close()
@@ -73,40 +75,40 @@ func (k *Keeper) Close() error {
 	return nil
 }
 
-// enter notes that spec may be reachable from now on.
-func (k *Keeper) enter(spec drivers.ExportSpec) {
-	k.books.Lock()
-	defer k.books.Unlock()
-	k.entering[spec.ID] = spec
+// beginExport records that spec may be reachable from now on.
+func (k *Keeper) beginExport(spec drivers.ExportSpec) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.pending[spec.ID] = spec
 	if _, known := k.fenced[spec.ID]; !known {
 		k.fenced[spec.ID] = netip.Prefix{}
 	}
 }
 
-func (k *Keeper) leave(id drivers.ExportID) {
-	k.books.Lock()
-	defer k.books.Unlock()
-	delete(k.entering, id)
+func (k *Keeper) endExport(id drivers.ExportID) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	delete(k.pending, id)
 }
 
-func (k *Keeper) forget(ctx context.Context, id drivers.ExportID) {
+func (k *Keeper) untrackExport(ctx context.Context, id drivers.ExportID) {
 	k.setAddress(ctx, id, netip.Prefix{})
-	k.books.Lock()
-	defer k.books.Unlock()
-	if _, entering := k.entering[id]; !entering {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if _, entering := k.pending[id]; !entering {
 		delete(k.fenced, id)
 	}
 }
 
-// setAddress notes the address of a fenced export, and takes another one that it had away. That this fails is no reason to
-// serve on: the address goes by itself.
+// setAddress records the service address of a fenced export and removes its previous one. A failed
+// removal is only logged, because the address expires anyway.
 func (k *Keeper) setAddress(ctx context.Context, id drivers.ExportID, address netip.Prefix) {
-	k.books.Lock()
+	k.mu.Lock()
 	old, known := k.fenced[id]
 	if known {
 		k.fenced[id] = address
 	}
-	k.books.Unlock()
+	k.mu.Unlock()
 	if !known || old == address || !old.IsValid() {
 		return
 	}
@@ -115,10 +117,10 @@ func (k *Keeper) setAddress(ctx context.Context, id drivers.ExportID, address ne
 	}
 }
 
-// addresses lists what must be held.
-func (k *Keeper) addresses() map[netip.Prefix]bool {
-	k.books.Lock()
-	defer k.books.Unlock()
+// desiredAddresses returns the set of service addresses that must be assigned to this node.
+func (k *Keeper) desiredAddresses() map[netip.Prefix]bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
 	all := make(map[netip.Prefix]bool)
 	for _, address := range k.fenced {
 		if address.IsValid() {
@@ -128,24 +130,25 @@ func (k *Keeper) addresses() map[netip.Prefix]bool {
 	return all
 }
 
-// idle reports whether nothing is fenced, as far as is known.
-func (k *Keeper) idle() bool {
-	k.books.Lock()
-	defer k.books.Unlock()
-	return len(k.fenced) == 0 && len(k.entering) == 0
+// isIdle reports whether no known export needs fencing.
+func (k *Keeper) isIdle() bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return len(k.fenced) == 0 && len(k.pending) == 0
 }
 
-// underFence lists what is, or is about to be, served and must be fenced.
-func (k *Keeper) underFence(ctx context.Context) ([]drivers.ExportSpec, error) {
-	k.books.Lock()
+// listFencedExports returns the current and pending exports that need fencing.
+func (k *Keeper) listFencedExports(ctx context.Context) ([]drivers.ExportSpec, error) {
+	k.mu.Lock()
 	var all []drivers.ExportSpec
-	for _, spec := range k.entering {
+	for _, spec := range k.pending {
 		all = append(all, spec)
 	}
-	k.books.Unlock()
-	served, err := k.config.Exporter.Exports(ctx) // after the others: what was entering is in one of the two
+	k.mu.Unlock()
+	// Read last, so that an export that finishes meanwhile is in one of the lists.
+	served, err := k.config.Exporter.Exports(ctx)
 	for _, spec := range served {
-		if fenced(spec) {
+		if needsFencing(spec) {
 			all = append(all, spec)
 		}
 	}

@@ -1,12 +1,14 @@
-// Package fence keeps a share that another node may take over from being reached here after that node may have done so,
-// although its server is one that Cairn cannot stop in time: that of the kernel, or any other while every process of Cairn is
-// stopped or dead.
+// Package fence makes a share unreachable on this node before another node can take it over. It
+// works for servers that Cairn cannot stop in time: the kernel's NFS server, or any server while
+// all Cairn processes are paused or dead.
 //
-// Two things in the kernel end by themselves. A Gate is a table of the packet filter that lets traffic of one server pass
-// only as long as an element of a set lives. A service address is an address of an interface with a lifetime. A Keeper renews
-// both, under a lease, and stands before the exporter so that nothing that needs the gate is served without it.
+// It uses two kernel objects that expire on their own. A Gate is a packet filter table that passes
+// one server's traffic only while a set element with a timeout exists. A service address is an
+// interface address with a lifetime. A FencedExporter renews both while the node has a lease, and
+// wraps the exporter so that no export that needs the gate is served without it.
 //
-// It knows the driver contract and two tools, nft and ip. It does not know where a lease comes from, nor who is active.
+// The package depends only on the driver contract and the tools nft and ip. The caller supplies the
+// lease and decides which replica is active.
 package fence
 
 import (
@@ -19,37 +21,40 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// Lease tells for how long this node may still write; not positive means not at all. It is asked often and must not block.
+// Lease returns how much longer this node may write. Zero or less means that it has no lease. It is
+// called often and must not block.
 type Lease func() time.Duration
 
-// Config is what a Keeper works with.
+// Config configures a FencedExporter.
 type Config struct {
-	// Protocol is what clients speak, for messages.
+	// Protocol names the clients' protocol in messages.
 	Protocol cairn.Protocol
-	// Exporter serves what the gate lets through.
+	// Exporter is the wrapped exporter, whose server is behind the gate.
 	Exporter drivers.Exporter
 	Guard    drivers.Guard
 	Gate     *Gate
-	// Addresses holds service addresses on the interfaces of the machine.
+	// Addresses manages the service addresses on the machine's interfaces.
 	Addresses *Addresses
 	Lease     Lease
-	// Settle returns when this node knows everything that the cluster had decided before the call.
+	// Settle is a read barrier: it returns once this node has applied everything that the cluster
+	// committed before the call.
 	Settle func(ctx context.Context) error
-	// Foreign is why what listens behind the gate is not the exporter's server, nil if it is; nil does not ask, for a server
-	// that is the machine's.
+	// Foreign returns an error if the process that listens behind the gate is not the exporter's
+	// server. It is nil for a server that Cairn does not start.
 	Foreign func() error
 	Logger  *slog.Logger
-	// Every is how often the lease is looked at: 100 ms unless set.
+	// Every is the interval between lease checks. The default is 100 ms.
 	Every time.Duration
 }
 
-// callTimeout bounds each call of a tool. One that takes longer is of a machine on which the gate has closed by itself.
+// callTimeout limits each nft or ip call. If a call takes longer, the gate has already expired.
 const callTimeout = 10 * time.Second
 
-// fenced reports whether an export must not be reached without a lease. Snapshots do not change, whoever is active.
-func fenced(spec drivers.ExportSpec) bool { return spec.Fenced && spec.ID.Snapshot == "" }
+// needsFencing reports whether an export must be unreachable without a lease. Snapshots are
+// immutable, so they never need fencing.
+func needsFencing(spec drivers.ExportSpec) bool { return spec.Fenced && spec.ID.Snapshot == "" }
 
-// errNoGate is what is said of a machine without one.
-func errNoGate(why error) error {
-	return fmt.Errorf("automatic failover needs a gate in the packet filter, which this node cannot create: %w: %w", why, cairn.ErrNotSupported)
+// errNoGate returns the error for a machine that cannot create a gate.
+func errNoGate(cause error) error {
+	return fmt.Errorf("automatic failover needs a gate in the packet filter, which this node cannot create: %w: %w", cause, cairn.ErrNotSupported)
 }

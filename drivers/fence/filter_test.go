@@ -12,21 +12,22 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// filter is as much of the kernel's packet filter as the gate uses, behind tool.Runner, on the clock of the test. TestVerify
-// holds it to what the real one answers.
-type filter struct {
+// fakeNetfilter is a tool.Runner that simulates the nft and ip commands that this package uses, on
+// the test's clock. TestFakeNetfilterMatchesTranscript compares it with the real nft.
+type fakeNetfilter struct {
 	mu     sync.Mutex
-	tables map[string]map[string]map[string]time.Time // table, set, element: until when; zero is for good
-	// before is called before each script, outside of the lock: the process may be stopped there.
+	tables map[string]map[string]map[string]time.Time // expiry by table, set and element; zero means never
+	// before is called before each command, without the lock. Tests use it to simulate a paused
+	// process.
 	before func(script string)
-	addrs  map[string]time.Time // of ip address
+	addrs  map[string]time.Time // expiry of each address that ip has added
 }
 
-func newFilter() *filter {
-	return &filter{tables: map[string]map[string]map[string]time.Time{}, before: func(string) {}, addrs: map[string]time.Time{}}
+func newFakeNetfilter() *fakeNetfilter {
+	return &fakeNetfilter{tables: map[string]map[string]map[string]time.Time{}, before: func(string) {}, addrs: map[string]time.Time{}}
 }
 
-func (f *filter) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
+func (f *fakeNetfilter) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 	if err := ctx.Err(); err != nil {
 		return tool.Result{}, err
 	}
@@ -35,21 +36,21 @@ func (f *filter) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 	defer f.mu.Unlock()
 	switch {
 	case c.Name == "ip":
-		return f.ip(c)
+		return f.runIPCommand(c)
 	case len(c.Stdin) == 0:
-		return f.list(c)
+		return f.listTable(c)
 	case slices.Contains(c.Args, "-c"):
 		return tool.Result{}, nil
 	}
-	before := clone(f.tables)
-	if err := f.script(c); err != nil {
+	before := cloneTables(f.tables)
+	if err := f.applyScript(c); err != nil {
 		f.tables = before
 		return tool.Result{}, err
 	}
 	return tool.Result{}, nil
 }
 
-func clone(tables map[string]map[string]map[string]time.Time) map[string]map[string]map[string]time.Time {
+func cloneTables(tables map[string]map[string]map[string]time.Time) map[string]map[string]map[string]time.Time {
 	copied := map[string]map[string]map[string]time.Time{}
 	for table, sets := range tables {
 		copied[table] = map[string]map[string]time.Time{}
@@ -63,7 +64,7 @@ func clone(tables map[string]map[string]map[string]time.Time) map[string]map[str
 	return copied
 }
 
-func (f *filter) script(c tool.Cmd) error {
+func (f *fakeNetfilter) applyScript(c tool.Cmd) error {
 	for number, line := range strings.Split(string(c.Stdin), "\n") {
 		words := strings.Fields(strings.NewReplacer("{", " ", "}", " ").Replace(line))
 		if len(words) < 2 {
@@ -113,33 +114,33 @@ func (f *filter) script(c tool.Cmd) error {
 	return nil
 }
 
-func (f *filter) list(c tool.Cmd) (tool.Result, error) {
+func (f *fakeNetfilter) listTable(c tool.Cmd) (tool.Result, error) {
 	name := c.Args[len(c.Args)-1]
 	sets, ok := f.tables[name]
 	if !ok {
 		return tool.Result{}, tool.NewExitError(c, 1, nil, []byte("Error: No such file or directory\n"))
 	}
 	elements := ""
-	if f.alive(sets["open"], "2049") {
+	if f.hasLiveElement(sets["open"], "2049") {
 		elements = `, "elem": [2049]`
 	}
 	return tool.Result{Stdout: fmt.Appendf(nil, `{"nftables": [{"metainfo": {"version": "1"}}, {"table": {"name": %q, "handle": 7}}, {"set": {"name": "open"%s}}]}`, name, elements)}, nil
 }
 
-func (f *filter) alive(set map[string]time.Time, element string) bool {
+func (f *fakeNetfilter) hasLiveElement(set map[string]time.Time, element string) bool {
 	until, ok := set[element]
 	return ok && (until.IsZero() || time.Now().Before(until))
 }
 
-// passes reports whether clients are let through now.
-func (f *filter) passes() bool {
+// passesTraffic reports whether clients can currently reach the server.
+func (f *fakeNetfilter) passesTraffic() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	sets, ok := f.tables["cairn_nfs"]
-	return !ok || f.alive(sets["open"], "2049")
+	return !ok || f.hasLiveElement(sets["open"], "2049")
 }
 
-func (f *filter) ip(c tool.Cmd) (tool.Result, error) {
+func (f *fakeNetfilter) runIPCommand(c tool.Cmd) (tool.Result, error) {
 	switch c.Args[1] {
 	case "replace":
 		life, err := time.ParseDuration(c.Args[6] + "s")
@@ -159,37 +160,37 @@ func (f *filter) ip(c tool.Cmd) (tool.Result, error) {
 	return tool.Result{Stdout: []byte(text + "]}]")}, nil
 }
 
-func (f *filter) has(address string) bool {
+func (f *fakeNetfilter) hasAddress(address string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return time.Now().Before(f.addrs[address])
 }
 
-// noTools is a machine on which nothing is installed.
-type noTools struct{}
+// missingToolsRunner simulates a machine on which no tool is installed.
+type missingToolsRunner struct{}
 
-func (noTools) Run(_ context.Context, c tool.Cmd) (tool.Result, error) {
+func (missingToolsRunner) Run(_ context.Context, c tool.Cmd) (tool.Result, error) {
 	return tool.Result{}, fmt.Errorf("%s: not started: is not installed: %w", c, cairn.ErrNotSupported)
 }
 
-// breaking is a filter whose tools fail until it is mended.
-type breaking struct {
-	*filter
+// failingRunner wraps a fakeNetfilter and fails all commands until stopFailing is called.
+type failingRunner struct {
+	*fakeNetfilter
 	mu  sync.Mutex
 	err error
 }
 
-func (b *breaking) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
+func (b *failingRunner) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 	b.mu.Lock()
 	err := b.err
 	b.mu.Unlock()
 	if err != nil {
 		return tool.Result{}, err
 	}
-	return b.filter.Run(ctx, c)
+	return b.fakeNetfilter.Run(ctx, c)
 }
 
-func (b *breaking) mend() {
+func (b *failingRunner) stopFailing() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.err = nil

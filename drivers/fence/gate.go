@@ -17,52 +17,58 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Gate is a table of the kernel's packet filter, ours alone, that decides about the traffic of one port of this machine. While
-// the port is in its set the table lets everything pass; else it drops what clients send and resets connections on which the
-// server answers, so that an answer that was late does not come later still. The element in the set has a timeout: it goes
-// unless it is renewed, whatever has become of who renews it.
+// Gate is a packet filter fence: an nftables table, owned by Cairn, that controls the traffic of
+// one port. While the port is in the table's "open" set, all traffic passes. Otherwise the table
+// drops requests and resets the connections on which the server replies, so that a late reply is
+// never retransmitted. The set element has a timeout, so the gate closes unless it is renewed, even
+// if this process hangs or dies.
 //
-// What local programs ask over 127.0.0.1 and ::1 passes always: the exporter asks the server for its own purposes. The table
-// accepts for nobody: what other tables drop stays dropped.
+// Local traffic to 127.0.0.1 and ::1 always passes, because the exporter queries the server itself.
+// The table does not override other tables: packets that they drop stay dropped.
 //
-// It is safe for concurrent use. The kernel counts timeouts on a clock that cannot be set, and that stands still in suspend.
+// A Gate is safe for concurrent use. The kernel measures timeouts on a monotonic clock that stops
+// during suspend.
 type Gate struct {
 	Runner tool.Runner
-	Table  string // of family inet
-	Port   uint16 // TCP and UDP, of the server
-	// Ports is the file that says what the server listens on, KernelPorts; "" if it listens on Port alone, as it was told to.
+	Table  string // name of the table, in the inet family
+	Port   uint16 // the server's TCP and UDP port
+	// Ports is the path of a file that lists the server's ports, such as KernelPorts. It is "" if
+	// the server is configured to listen only on Port.
 	Ports string
 
 	mu     sync.Mutex
 	ticket uint16
-	shape  string // of the table when it was made
+	shape  string // the table's normalized listing after Create
 }
 
-// errLost: the gate is not as the caller thought, closed for example. Nothing has been changed.
-var errLost = errors.New("the gate has closed")
+// errGateLost means that the table or a set element was missing, for example because the gate had
+// closed. The command has changed nothing.
+var errGateLost = errors.New("the gate has closed")
 
-// safety is taken off every timeout, for the resolution of the kernel's clock.
-const safety = 20 * time.Millisecond
+// safetyMargin is subtracted from every timeout to allow for the resolution of the kernel's clock.
+const safetyMargin = 20 * time.Millisecond
 
-// Check returns nil if this process can make the gate here. It changes nothing. cairn.ErrNotSupported if nft is not installed
-// or the server listens where the gate is not; without the right to change the packet filter it is what nft says.
+// Check returns nil if this process can create the gate. It changes nothing. It returns
+// cairn.ErrNotSupported if nft is not installed or the server listens on a port that the gate does
+// not cover, and nft's error if the process may not change the packet filter.
 func (g *Gate) Check(ctx context.Context) error {
-	if err := g.CheckPorts(); err != nil && !errors.Is(err, fs.ErrNotExist) { // it may be started later, and is looked at again
+	// The server may start later. Its ports are checked again before the gate opens.
+	if err := g.CheckPorts(); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	_, err := g.nft(ctx, g.script(true), "-c")
+	_, err := g.runNft(ctx, g.tableScript(true), "-c")
 	return err
 }
 
-// Make puts the table there, whole and in one step, in the place of any that is there. open lets everything pass for good,
-// which is the same as no table; else it is closed.
+// Create atomically creates or replaces the table. If open is set, the gate passes all traffic
+// without a timeout, as if there were no table. Otherwise it is closed.
 func (g *Gate) Make(ctx context.Context, open bool) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if _, err := g.nft(ctx, g.script(open)); err != nil {
+	if _, err := g.runNft(ctx, g.tableScript(open)); err != nil {
 		return fmt.Errorf("gate: %w", err)
 	}
-	shape, _, err := g.list(ctx)
+	shape, _, err := g.inspectTable(ctx)
 	if err != nil {
 		return fmt.Errorf("gate: %w", err)
 	}
@@ -70,7 +76,7 @@ func (g *Gate) Make(ctx context.Context, open bool) error {
 	return nil
 }
 
-func (g *Gate) script(open bool) string {
+func (g *Gate) tableScript(open bool) string {
 	elements := ""
 	if open {
 		elements = fmt.Sprintf(" elements = { %d };", g.Port)
@@ -104,61 +110,68 @@ table inet %[1]s {
 `, g.Table, g.Port, elements)
 }
 
-// Remove takes the table away: everything passes. Of one that is not there it succeeds.
+// Remove deletes the table, so that all traffic passes. It succeeds if the table does not exist.
 func (g *Gate) Remove(ctx context.Context) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.shape = ""
-	if _, err := g.nft(ctx, fmt.Sprintf("add table inet %[1]s\ndelete table inet %[1]s\n", g.Table)); err != nil {
+	if _, err := g.runNft(ctx, fmt.Sprintf("add table inet %[1]s\ndelete table inet %[1]s\n", g.Table)); err != nil {
 		return fmt.Errorf("gate: %w", err)
 	}
 	return nil
 }
 
-// Shut closes the gate now.
+// Shut closes the gate immediately.
 func (g *Gate) Shut(ctx context.Context) error {
-	if _, err := g.nft(ctx, fmt.Sprintf("flush set inet %s open\n", g.Table)); err != nil {
+	if _, err := g.runNft(ctx, fmt.Sprintf("flush set inet %s open\n", g.Table)); err != nil {
 		return fmt.Errorf("gate: shut: %w", err)
 	}
 	return nil
 }
 
-// Renew keeps an open gate open until the lease ends, less a part, and returns for how long. errLost if it is closed already.
+// Renew extends an open gate until shortly before the lease expires, and returns the new timeout.
+// It returns errGateLost if the gate has already closed.
 func (g *Gate) Renew(ctx context.Context, lease Lease) (time.Duration, error) {
-	return g.pass(ctx, lease, "delete element inet %[1]s open { %[2]d }\n", func(context.Context) error { return nil })
+	return g.openWithTicket(ctx, lease, "delete element inet %[1]s open { %[2]d }\n", func(context.Context) error { return nil })
 }
 
-// Open opens the gate under a lease if verify, which is called after the lease was found to be valid, finds nothing in the
-// way. errLost if that took so long that it proves nothing any more.
+// Open opens the gate and returns its timeout. It first checks that the lease is valid, and then
+// calls verify, which must succeed. It returns errGateLost if that took so long that the result may
+// be stale.
 func (g *Gate) Open(ctx context.Context, lease Lease, verify func(context.Context) error) (time.Duration, error) {
-	return g.pass(ctx, lease, "flush set inet %[1]s open\n", verify)
+	return g.openWithTicket(ctx, lease, "flush set inet %[1]s open\n", verify)
 }
 
-// pass puts a timeout into the set that certainly is over before the lease. The kernel counts it from when it gets it, and
-// nothing bounds how late that is: this process may be stopped right before. So the command spends a ticket that was put down
-// before the lease was looked at, and has a timeout itself. A command that comes later than that changes nothing.
+// openWithTicket opens the gate with a timeout that is guaranteed to expire before the lease. The
+// kernel starts the timeout when it receives the command, which can be arbitrarily late, because
+// this process may be paused just before. So the command also deletes a ticket, which is an
+// expiring set element that was added before the lease was read. If the ticket has expired, the
+// whole command fails.
 //
-//	t1 ticket put down, for a quarter of what was left        t2 the lease has L left        t3 < t1 + quarter: the kernel acts
-//	the gate closes at t3 + (L - quarter) < t1 + L <= t2 + L, the end of the lease
-func (g *Gate) pass(ctx context.Context, lease Lease, before string, verify func(context.Context) error) (time.Duration, error) {
+//	t1                  the ticket is added, valid for a quarter of the remaining lease
+//	t2 >= t1            the lease has L left
+//	t3 < t1 + quarter   the kernel applies the command
+//
+// The gate closes at t3 + (L - quarter) < t1 + L <= t2 + L, which is when the lease expires.
+func (g *Gate) openWithTicket(ctx context.Context, lease Lease, before string, verify func(context.Context) error) (time.Duration, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	quarter := (lease() / 4).Truncate(time.Millisecond)
-	if quarter <= safety {
+	if quarter <= safetyMargin {
 		return 0, fmt.Errorf("gate: this node holds no lease: %w", cairn.ErrUnavailable)
 	}
-	g.ticket = g.ticket%65535 + 1 // each its own: a command that was given up cannot spend another one's
-	if _, err := g.nft(ctx, fmt.Sprintf("add element inet %s ticket { %d timeout %dms }\n", g.Table, g.ticket, quarter.Milliseconds())); err != nil {
+	g.ticket = g.ticket%65535 + 1 // Tickets are unique, so an abandoned command cannot use a later one.
+	if _, err := g.runNft(ctx, fmt.Sprintf("add element inet %s ticket { %d timeout %dms }\n", g.Table, g.ticket, quarter.Milliseconds())); err != nil {
 		return 0, fmt.Errorf("gate: %w", err)
 	}
-	timeout := (lease() - quarter - safety).Truncate(time.Millisecond)
+	timeout := (lease() - quarter - safetyMargin).Truncate(time.Millisecond)
 	if timeout <= 0 {
-		return 0, fmt.Errorf("gate: the lease ends: %w", cairn.ErrUnavailable)
+		return 0, fmt.Errorf("gate: the lease is about to expire: %w", cairn.ErrUnavailable)
 	}
 	if err := verify(ctx); err != nil {
 		return 0, err
 	}
-	_, err := g.nft(ctx, fmt.Sprintf("delete element inet %[1]s ticket { %[3]d }\n"+before+"add element inet %[1]s open { %[2]d timeout %[4]dms }\n",
+	_, err := g.runNft(ctx, fmt.Sprintf("delete element inet %[1]s ticket { %[3]d }\n"+before+"add element inet %[1]s open { %[2]d timeout %[4]dms }\n",
 		g.Table, g.Port, g.ticket, timeout.Milliseconds()))
 	if err != nil {
 		return 0, fmt.Errorf("gate: %w", err)
@@ -166,26 +179,27 @@ func (g *Gate) pass(ctx context.Context, lease Lease, before string, verify func
 	return timeout, nil
 }
 
-// Whole reports whether the table is as it was made, whoever has been at it since.
+// IsIntact reports whether the table still exists and is unchanged since Create.
 func (g *Gate) Whole(ctx context.Context) (bool, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	shape, _, err := g.list(ctx)
-	if errors.Is(err, errLost) {
+	shape, _, err := g.inspectTable(ctx)
+	if errors.Is(err, errGateLost) {
 		return false, nil
 	}
 	return err == nil && g.shape != "" && shape == g.shape, err
 }
 
-// IsOpen reports whether traffic passes now because the port is in the set.
+// IsOpen reports whether the port is in the "open" set, so that traffic passes.
 func (g *Gate) IsOpen(ctx context.Context) (bool, error) {
-	_, open, err := g.list(ctx)
+	_, open, err := g.inspectTable(ctx)
 	return open, err
 }
 
-// list reads the table: what does not change, and whether it is open. errLost if there is none.
-func (g *Gate) list(ctx context.Context) (shape string, open bool, err error) {
-	out, err := g.nft(ctx, "", "list", "table", "inet", g.Table)
+// inspectTable returns a normalized listing of the table without its changing parts, and whether
+// the gate is open. It returns errGateLost if the table does not exist.
+func (g *Gate) inspectTable(ctx context.Context) (shape string, open bool, err error) {
+	out, err := g.runNft(ctx, "", "list", "table", "inet", g.Table)
 	if err != nil {
 		return "", false, err
 	}
@@ -209,7 +223,7 @@ func (g *Gate) list(ctx context.Context) (shape string, open bool, err error) {
 			}
 			delete(fields, "elem")
 			delete(fields, "handle")
-			line, err := json.Marshal(fields) // keys sorted
+			line, err := json.Marshal(fields) // Marshal sorts the keys.
 			if err != nil {
 				return "", false, fmt.Errorf("nft list table: %w", err)
 			}
@@ -219,8 +233,9 @@ func (g *Gate) list(ctx context.Context) (shape string, open bool, err error) {
 	return text.String(), open, nil
 }
 
-// nft runs a script, or the command in args. What names something that is not there is errLost.
-func (g *Gate) nft(ctx context.Context, script string, args ...string) ([]byte, error) {
+// runNft runs nft with a script, or with the command in args. It returns errGateLost if an object
+// does not exist.
+func (g *Gate) runNft(ctx context.Context, script string, args ...string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	c := tool.Cmd{Name: "nft", Args: append([]string{"-j"}, args...)}
@@ -230,7 +245,7 @@ func (g *Gate) nft(ctx context.Context, script string, args ...string) ([]byte, 
 	result, err := g.Runner.Run(ctx, c)
 	var exit *tool.ExitError
 	if errors.As(err, &exit) && exit.Code == 1 && strings.Contains(string(exit.Stderr), "No such file or directory") {
-		return nil, fmt.Errorf("%w: %w", errLost, err)
+		return nil, fmt.Errorf("%w: %w", errGateLost, err)
 	}
 	return result.Stdout, err
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-func read(t *testing.T) *transcript.Transcript {
+func loadTranscript(t *testing.T) *transcript.Transcript {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("testdata", "tools.txt"))
 	if err != nil {
@@ -30,8 +30,9 @@ func read(t *testing.T) *transcript.Transcript {
 	return recorded
 }
 
-// volatile are link-layer addresses, what is made of them, and what is left of lifetimes.
-func volatile() *transcript.Names {
+// volatileFields returns the transcript masks for values that differ between runs: MAC addresses,
+// link-local addresses and link states.
+func volatileFields() *transcript.Names {
 	cells := []struct {
 		form    string
 		pattern *regexp.Regexp
@@ -62,11 +63,14 @@ func volatile() *transcript.Names {
 	}}
 }
 
-// TestTools plays what the real tools have answered, failures too.
-func TestTools(t *testing.T) { useTools(t, transcript.NewPlayer(t, read(t), volatile())) }
+// TestReplayToolTranscript runs the gate and address commands against recorded output of the real
+// tools, including failures.
+func TestReplayToolTranscript(t *testing.T) {
+	exerciseToolCommands(t, transcript.NewPlayer(t, loadTranscript(t), volatileFields()))
+}
 
-// useTools runs every command of the gate and of addresses, and some that fail.
-func useTools(t *testing.T, run tool.Runner) {
+// exerciseToolCommands runs every Gate and Addresses command, including some that must fail.
+func exerciseToolCommands(t *testing.T, run tool.Runner) {
 	ctx := t.Context()
 	g := &Gate{Runner: run, Table: "cairn_nfs", Port: 2049}
 	check := func(what string, got, want error) {
@@ -75,7 +79,7 @@ func useTools(t *testing.T, run tool.Runner) {
 			t.Errorf("%s: %v, want %v", what, got, want)
 		}
 	}
-	whole := func(want bool) {
+	checkIntact := func(want bool) {
 		t.Helper()
 		if got, err := g.Whole(ctx); err != nil || got != want {
 			t.Errorf("whole %t, %v; want %t", got, err, want)
@@ -92,25 +96,25 @@ func useTools(t *testing.T, run tool.Runner) {
 
 	check("check", g.Check(ctx), nil)
 	check("remove what is not there", g.Remove(ctx), nil)
-	whole(false)
+	checkIntact(false)
 	_, err := g.Renew(ctx, hour)
-	check("renew what is not there", err, errLost)
+	check("renew what is not there", err, errGateLost)
 	check("make", g.Make(ctx, true), nil)
 	isOpen(true)
 	check("make again", g.Make(ctx, false), nil)
-	whole(true)
+	checkIntact(true)
 	isOpen(false)
 	_, err = g.Renew(ctx, hour)
-	check("renew what is closed", err, errLost)
+	check("renew what is closed", err, errGateLost)
 	timeout, err := g.Open(ctx, hour, nothing)
 	check("open", err, nil)
-	if timeout != time.Hour-15*time.Minute-safety {
+	if timeout != time.Hour-15*time.Minute-safetyMargin {
 		t.Errorf("open for %s", timeout)
 	}
 	isOpen(true)
 	_, err = g.Renew(ctx, hour)
 	check("renew", err, nil)
-	whole(true)
+	checkIntact(true)
 	check("shut", g.Shut(ctx), nil)
 	isOpen(false)
 	_, err = g.Open(ctx, func() time.Duration { return 0 }, nothing)
@@ -140,9 +144,9 @@ func useTools(t *testing.T, run tool.Runner) {
 	wanted = false
 	check("hold what is not wanted any more", a.Hold(ctx, address, time.Second, func() bool { return wanted }), nil)
 	yes := func() bool { return true }
-	check("somebody else's", a.Hold(ctx, netip.MustParsePrefix("10.0.0.1/24"), time.Second, yes), cairn.ErrExists)
+	check("foreign address", a.Hold(ctx, netip.MustParsePrefix("10.0.0.1/24"), time.Second, yes), cairn.ErrExists)
 	check("no interface", a.Hold(ctx, netip.MustParsePrefix("10.9.0.9/24"), time.Second, yes), cairn.ErrPrecondition)
-	check("somebody else's is not dropped", a.Drop(ctx, netip.MustParsePrefix("10.0.0.1/24")), nil)
+	check("foreign address is not dropped", a.Drop(ctx, netip.MustParsePrefix("10.0.0.1/24")), nil)
 	if announced != 4 {
 		t.Errorf("announced %d times", announced)
 	}
@@ -154,10 +158,10 @@ func useTools(t *testing.T, run tool.Runner) {
 	}
 }
 
-// The simulated packet filter answers to the gate's commands as the real one has.
-func TestFilterIsLikeTheRealOne(t *testing.T) {
-	f := newFilter()
-	for _, x := range read(t).Exchanges {
+// The simulated packet filter must succeed and fail on the same commands as the recorded nft.
+func TestFakeNetfilterMatchesTranscript(t *testing.T) {
+	f := newFakeNetfilter()
+	for _, x := range loadTranscript(t).Exchanges {
 		if x.Argv[0] != "nft" {
 			continue
 		}

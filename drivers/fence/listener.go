@@ -12,19 +12,21 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Foreign returns cairn.ErrInUse if a program listens on the TCP port that is not the process own, which is 0 if that does not
-// run: what it serves nobody has decided, and the gate would let clients through to it. Other errors say that it cannot be told.
+// CheckPortOwner returns cairn.ErrInUse if a process other than own() listens on the TCP port. own
+// returns 0 if Cairn's server is not running. Cairn does not control what such a process serves,
+// and the gate would let clients reach it. Any other error means that the listener could not be
+// identified.
 func Foreign(port uint16, own func() int) error {
-	listening, err := listeningOn(port)
+	listening, err := listeningSocketInodes(port)
 	if err != nil {
 		return err
 	}
 	if len(listening) == 0 {
 		return nil
 	}
-	sockets, err := socketsOf(own())
+	sockets, err := processSocketInodes(own())
 	if err != nil {
-		return fmt.Errorf("port %d: who listens is not known: %w", port, err)
+		return fmt.Errorf("port %d: cannot identify the listening process: %w", port, err)
 	}
 	for _, socket := range listening {
 		if !slices.Contains(sockets, socket) {
@@ -34,35 +36,36 @@ func Foreign(port uint16, own func() int) error {
 	return nil
 }
 
-// Listens reports whether a process listens on the TCP port, at whatever address.
+// Listens reports whether the process listens on the TCP port, on any address.
 func Listens(port uint16, pid int) (bool, error) {
-	listening, err := listeningOn(port)
+	listening, err := listeningSocketInodes(port)
 	if err != nil {
 		return false, err
 	}
-	sockets, err := socketsOf(pid)
+	sockets, err := processSocketInodes(pid)
 	if err != nil {
-		return false, fmt.Errorf("port %d: who listens is not known: %w", port, err)
+		return false, fmt.Errorf("port %d: cannot identify the listening process: %w", port, err)
 	}
 	return slices.ContainsFunc(listening, func(socket string) bool { return slices.Contains(sockets, socket) }), nil
 }
 
-// listeningOn are the inodes of all sockets that listen on the port.
-func listeningOn(port uint16) (listening []string, err error) {
+// listeningSocketInodes returns the inodes of all sockets that listen on the port.
+func listeningSocketInodes(port uint16) (listening []string, err error) {
 	for _, table := range []string{"/proc/self/net/tcp", "/proc/self/net/tcp6"} {
 		text, err := os.ReadFile(table)
-		if errors.Is(err, fs.ErrNotExist) { // a kernel without IPv6
+		if errors.Is(err, fs.ErrNotExist) { // A kernel without IPv6 lacks the second file.
 			continue
 		} else if err != nil {
-			return nil, fmt.Errorf("port %d: who listens is not known: %w", port, err)
+			return nil, fmt.Errorf("port %d: cannot identify the listening process: %w", port, err)
 		}
-		listening = append(listening, listeners(string(text), port)...)
+		listening = append(listening, parseListeners(string(text), port)...)
 	}
 	return listening, nil
 }
 
-// listeners are the inodes of the sockets of a table of the kernel's (proc_net_tcp(5)) that listen on the port.
-func listeners(table string, port uint16) (inodes []string) {
+// parseListeners returns the inodes of the sockets that listen on the port in a proc_net_tcp(5)
+// table.
+func parseListeners(table string, port uint16) (inodes []string) {
 	const local, state, inode, listens = 1, 3, 9, "0A"
 	suffix := fmt.Sprintf(":%04X", port)
 	for line := range strings.Lines(table) {
@@ -74,8 +77,8 @@ func listeners(table string, port uint16) (inodes []string) {
 	return inodes
 }
 
-// socketsOf are the inodes of the sockets that a process has open; one that has ended has none.
-func socketsOf(pid int) (inodes []string, err error) {
+// processSocketInodes returns the inodes of a process's open sockets, or none if it has exited.
+func processSocketInodes(pid int) (inodes []string, err error) {
 	if pid == 0 {
 		return nil, nil
 	}
@@ -89,7 +92,7 @@ func socketsOf(pid int) (inodes []string, err error) {
 	for _, entry := range entries {
 		target, err := os.Readlink(filepath.Join(dir, entry.Name()))
 		if err != nil {
-			continue // closed meanwhile
+			continue // The descriptor was closed meanwhile.
 		}
 		if inode, ok := strings.CutPrefix(target, "socket:["); ok {
 			inodes = append(inodes, strings.TrimSuffix(inode, "]"))

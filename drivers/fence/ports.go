@@ -8,11 +8,13 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// KernelPorts is where the kernel lists what its NFS server of this network namespace listens on.
+// KernelPorts is the file that lists the ports of the kernel's NFS server in this network
+// namespace.
 const KernelPorts = "/proc/fs/nfsd/portlist"
 
-// CheckPorts returns nil if the gate is before every port of the server: cairn.ErrNotSupported names another one, or RDMA,
-// which does not pass the packet filter. fs.ErrNotExist if the kernel has no NFS server yet.
+// CheckPorts returns nil if the gate covers every port of the server. It returns
+// cairn.ErrNotSupported for any other port and for RDMA, which bypasses the packet filter. It
+// returns fs.ErrNotExist if the kernel has no NFS server yet.
 func (g *Gate) CheckPorts() error {
 	if g.Ports == "" {
 		return nil
@@ -25,7 +27,7 @@ func (g *Gate) CheckPorts() error {
 	for line := range strings.Lines(string(text)) {
 		transport, port, _ := strings.Cut(strings.TrimSpace(line), " ")
 		if transport != "tcp" && transport != "udp" || port != want {
-			return fmt.Errorf("the NFS server listens on %s port %q too, and the gate is before TCP and UDP port %s only: %w", transport, port, want, cairn.ErrNotSupported)
+			return fmt.Errorf("the NFS server listens on %s port %q too, but the gate covers only TCP and UDP port %s: %w", transport, port, want, cairn.ErrNotSupported)
 		}
 	}
 	return nil

@@ -15,8 +15,8 @@ import (
 
 func TestCheckPorts(t *testing.T) {
 	for name, tt := range map[string]struct {
-		ports string
-		says  string // "" if the gate is enough
+		ports   string
+		wantErr string // expected error text; "" if the gate covers all ports
 	}{
 		"its port, IPv4 and IPv6": {"tcp 2049\ntcp 2049\n", ""},
 		"and UDP":                 {"udp 2049\ntcp 2049\n", ""},
@@ -28,7 +28,7 @@ func TestCheckPorts(t *testing.T) {
 		"what is not known":       {"tcp\n", `tcp port ""`},
 	} {
 		t.Run(name, func(t *testing.T) {
-			g := &Gate{Runner: newFilter(), Table: "cairn_nfs", Port: 2049, Ports: filepath.Join(t.TempDir(), "portlist")}
+			g := &Gate{Runner: newFakeNetfilter(), Table: "cairn_nfs", Port: 2049, Ports: filepath.Join(t.TempDir(), "portlist")}
 			if err := g.CheckPorts(); !errors.Is(err, fs.ErrNotExist) {
 				t.Errorf("no server: %v, want fs.ErrNotExist", err)
 			}
@@ -39,26 +39,26 @@ func TestCheckPorts(t *testing.T) {
 				t.Fatal(err)
 			}
 			for what, err := range map[string]error{"ports": g.CheckPorts(), "fitness": g.Check(t.Context())} {
-				if tt.says == "" && err != nil || tt.says != "" && (!errors.Is(err, cairn.ErrNotSupported) || !strings.Contains(err.Error(), tt.says)) {
-					t.Errorf("%s: %v, want %q", what, err, tt.says)
+				if tt.wantErr == "" && err != nil || tt.wantErr != "" && (!errors.Is(err, cairn.ErrNotSupported) || !strings.Contains(err.Error(), tt.wantErr)) {
+					t.Errorf("%s: %v, want %q", what, err, tt.wantErr)
 				}
 			}
 		})
 	}
 }
 
-// A server that has got another port since the node was started is not opened to clients.
-func TestPortSinceTheStart(t *testing.T) {
-	w := newWorld(t)
-	w.active("r1", 1)
-	w.until = time.Now().Add(time.Hour)
-	w.start()
-	w.keeper.config.Gate.Ports = filepath.Join(t.TempDir(), "portlist")
+// Export must fail if the server has started to listen on an uncovered port since the node started.
+func TestUncoveredPortRejectsExport(t *testing.T) {
+	w := newFakeNode(t)
+	w.setActiveEpoch("r1", 1)
+	w.leaseExpiry = time.Now().Add(time.Hour)
+	w.startProcess()
+	w.exporter.config.Gate.Ports = filepath.Join(t.TempDir(), "portlist")
 	export := func(ports string) error {
-		if err := os.WriteFile(w.keeper.config.Gate.Ports, []byte(ports), 0o600); err != nil {
+		if err := os.WriteFile(w.exporter.config.Gate.Ports, []byte(ports), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		_, err := w.keeper.Export(t.Context(), share("r1", 1))
+		_, err := w.exporter.Export(t.Context(), newFencedSpec("r1", 1))
 		return err
 	}
 	if err := export("tcp 2049\ntcp 20490\n"); !errors.Is(err, cairn.ErrNotSupported) || len(w.exports) != 0 {
@@ -69,50 +69,50 @@ func TestPortSinceTheStart(t *testing.T) {
 	}
 }
 
-// A server that gets another port while the gate is open loses what must be fenced, and nothing else; also if that takes more than
-// one attempt. Without the port it is served again.
-func TestPortWhileOpen(t *testing.T) {
-	w := newWorld(t)
-	w.active("r1", 1)
-	w.until = time.Now().Add(time.Hour)
-	w.start()
+// If the server starts to listen on an uncovered port while the gate is open, only the fenced
+// exports are removed, with retries if necessary. They can be exported again once the port is gone.
+func TestUncoveredPortRemovesFencedExports(t *testing.T) {
+	w := newFakeNode(t)
+	w.setActiveEpoch("r1", 1)
+	w.leaseExpiry = time.Now().Add(time.Hour)
+	w.startProcess()
 	ports := filepath.Join(t.TempDir(), "portlist")
-	w.keeper.config.Gate.Ports = ports
+	w.exporter.config.Gate.Ports = ports
 	listen := func(list string) {
 		t.Helper()
 		if err := os.WriteFile(ports, []byte(list), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	plain := share("r2", 1)
+	plain := newFencedSpec("r2", 1)
 	plain.Fenced = false
 	listen("tcp 2049\n")
-	for _, spec := range []drivers.ExportSpec{share("r1", 1), plain} {
-		if _, err := w.keeper.Export(t.Context(), spec); err != nil {
+	for _, spec := range []drivers.ExportSpec{newFencedSpec("r1", 1), plain} {
+		if _, err := w.exporter.Export(t.Context(), spec); err != nil {
 			t.Fatal(err)
 		}
 	}
-	w.keeper.look(t.Context())
-	if len(w.exports) != 2 || !w.filter.passes() {
+	w.exporter.reconcile(t.Context())
+	if len(w.exports) != 2 || !w.filter.passesTraffic() {
 		t.Fatalf("before: %v", w.exports)
 	}
 	listen("tcp 2049\ntcp 20490\n")
-	w.stuck = true
-	w.keeper.look(t.Context())
-	if w.filter.passes() {
+	w.failUnexport = true
+	w.exporter.reconcile(t.Context())
+	if w.filter.passesTraffic() {
 		t.Error("the gate is open although there is a way round it")
 	}
-	w.stuck = false
-	w.keeper.look(t.Context())
-	if _, served := w.exports[share("r1", 1).ID]; served || len(w.exports) != 1 {
+	w.failUnexport = false
+	w.exporter.reconcile(t.Context())
+	if _, served := w.exports[newFencedSpec("r1", 1).ID]; served || len(w.exports) != 1 {
 		t.Errorf("served beside the gate: %v", w.exports)
 	}
-	if _, err := w.keeper.Export(t.Context(), share("r1", 1)); !errors.Is(err, cairn.ErrNotSupported) {
+	if _, err := w.exporter.Export(t.Context(), newFencedSpec("r1", 1)); !errors.Is(err, cairn.ErrNotSupported) {
 		t.Errorf("served again: %v", err)
 	}
 	listen("tcp 2049\n")
-	w.keeper.look(t.Context())
-	if _, err := w.keeper.Export(t.Context(), share("r1", 1)); err != nil || len(w.exports) != 2 {
+	w.exporter.reconcile(t.Context())
+	if _, err := w.exporter.Export(t.Context(), newFencedSpec("r1", 1)); err != nil || len(w.exports) != 2 {
 		t.Errorf("not served again: %v, %v", err, w.exports)
 	}
 }

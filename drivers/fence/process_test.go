@@ -14,9 +14,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-func (n *network) keeper() *tool.Process {
+func (n *network) startHelperProcess() *tool.Process {
 	n.t.Helper()
-	child, err := tool.Start(tool.Spec{Name: os.Args[0], Args: []string{"-test.run=^TestKeeperProcess$"}, Env: []string{keeperChild + "=1"}, Stderr: os.Stderr, OwnGroup: true})
+	child, err := tool.Start(tool.Spec{Name: os.Args[0], Args: []string{"-test.run=^TestFenceHelperProcess$"}, Env: []string{helperProcessEnv + "=1"}, Stderr: os.Stderr, OwnGroup: true})
 	if err != nil {
 		n.t.Fatal(err)
 	}
@@ -24,10 +24,12 @@ func (n *network) keeper() *tool.Process {
 	return child
 }
 
-// TestKeeperProcess is no test: it is the process that TestRootNobodyRenews stops and kills. A heart beats in it.
-func TestKeeperProcess(t *testing.T) {
-	if os.Getenv(keeperChild) == "" {
-		t.Skip("is started by TestRootNobodyRenews")
+// TestFenceHelperProcess is not a real test. It is the child process that
+// TestRootGateExpiresWithoutRenewal pauses and kills. It renews its own lease with a simulated
+// heartbeat.
+func TestFenceHelperProcess(t *testing.T) {
+	if os.Getenv(helperProcessEnv) == "" {
+		t.Skip("is started by TestRootGateExpiresWithoutRenewal")
 	}
 	var holder lease.Holder
 	beat := func() { holder.Grant(lease.Boottime(), 0, ttl) }
@@ -38,7 +40,7 @@ func TestKeeperProcess(t *testing.T) {
 		}
 	}()
 	logger := slog.New(slog.NewTextHandler(os.Stderr, nil))
-	spec := share("r1", 1)
+	spec := newFencedSpec("r1", 1)
 	server := &fakeServer{}
 	k, err := NewKeeper(t.Context(), Config{
 		Exporter: server, Guard: server, Gate: &Gate{Runner: tool.NewMachine(), Table: "cairn_nfs", Port: 2049},
@@ -58,7 +60,7 @@ func TestKeeperProcess(t *testing.T) {
 	k.Run(t.Context())
 }
 
-// fakeServer stands for a server that goes on by itself, and is always in the right.
+// fakeServer is an exporter whose exports are never removed, and a guard that allows everything.
 type fakeServer struct {
 	mu    sync.Mutex
 	specs []drivers.ExportSpec

@@ -26,18 +26,20 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-// The tests in this file use the real tools on the real kernel, in network namespaces of their own: `make test-root`.
+// The tests in this file use the real tools and kernel in private network namespaces. Run them with
+// `make test-root`.
 
 const (
-	inNamespace = "CAIRN_FENCE_NAMESPACE" // names the test that this process was started for
-	keeperChild = "CAIRN_FENCE_KEEPER"    // this process keeps a gate
-	patience    = 60 * time.Second
+	namespaceEnv     = "CAIRN_FENCE_NAMESPACE" // name of the test that the child process runs
+	helperProcessEnv = "CAIRN_FENCE_KEEPER"    // set in the child process that renews a gate
+	testTimeout      = 60 * time.Second
 )
 
-// alone runs body in a process with a network namespace of its own, in which eth0, 10.0.0.1/24, leads to another namespace.
-func alone(t *testing.T, body func(t *testing.T, n *network)) {
+// runInNetNamespace runs body in a child process with a private network namespace. Its eth0,
+// 10.0.0.1/24, is connected to a client's namespace.
+func runInNetNamespace(t *testing.T, body func(t *testing.T, n *network)) {
 	t.Helper()
-	if os.Getenv(inNamespace) == t.Name() {
+	if os.Getenv(namespaceEnv) == t.Name() {
 		body(t, newNetwork(t))
 		return
 	}
@@ -51,7 +53,7 @@ func alone(t *testing.T, body func(t *testing.T, n *network)) {
 		t.Skip("nft is not installed")
 	}
 	cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=5m")
-	cmd.Env = append(os.Environ(), inNamespace+"="+t.Name())
+	cmd.Env = append(os.Environ(), namespaceEnv+"="+t.Name())
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
 	out, err := cmd.CombinedOutput()
 	if strings.Contains(string(out), "--- SKIP: "+t.Name()) {
@@ -63,10 +65,10 @@ func alone(t *testing.T, body func(t *testing.T, n *network)) {
 	t.Logf("in a network namespace of its own:\n%s", out)
 }
 
-// network is the node's namespace, which is that of this process, and a client's.
+// network connects the node's namespace, in which this process runs, to a client's namespace.
 type network struct {
 	t      *testing.T
-	client int // a file of the client's namespace
+	client int // file descriptor of the client's namespace
 	gate   *Gate
 }
 
@@ -82,22 +84,22 @@ func newNetwork(t *testing.T) *network {
 		t.Fatal(err)
 	}
 	path := fmt.Sprintf("/proc/%d/ns/net", peer.Pid())
-	n.await("the client's namespace", func() bool {
+	n.waitFor("the client's namespace", func() bool {
 		theirs, err := os.Readlink(path)
 		return err == nil && theirs != own
 	})
 	if n.client, err = unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
 		t.Fatal(err)
 	}
-	n.must("ip", "link", "set", "lo", "up")
-	n.must("ip", "link", "add", "eth0", "type", "veth", "peer", "name", "eth0", "netns", fmt.Sprint(peer.Pid()))
-	n.must("ip", "address", "add", "10.0.0.1/24", "dev", "eth0")
-	n.must("ip", "address", "add", "fd00::1/64", "dev", "eth0", "nodad")
-	n.must("ip", "link", "set", "eth0", "up")
+	n.mustRun("ip", "link", "set", "lo", "up")
+	n.mustRun("ip", "link", "add", "eth0", "type", "veth", "peer", "name", "eth0", "netns", fmt.Sprint(peer.Pid()))
+	n.mustRun("ip", "address", "add", "10.0.0.1/24", "dev", "eth0")
+	n.mustRun("ip", "address", "add", "fd00::1/64", "dev", "eth0", "nodad")
+	n.mustRun("ip", "link", "set", "eth0", "up")
 	for _, args := range [][]string{
 		{"link", "set", "lo", "up"}, {"address", "add", "10.0.0.2/24", "dev", "eth0"}, {"address", "add", "fd00::2/64", "dev", "eth0", "nodad"}, {"link", "set", "eth0", "up"},
 	} {
-		n.there("ip", args...)
+		n.runInClientNamespace("ip", args...)
 	}
 	return n
 }
@@ -106,9 +108,9 @@ type readyWriter struct{}
 
 func (*readyWriter) Write(data []byte) (int, error) { return len(data), nil }
 
-func (n *network) must(name string, args ...string) string {
+func (n *network) mustRun(name string, args ...string) string {
 	n.t.Helper()
-	ctx, cancel := context.WithTimeout(n.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(n.t.Context(), testTimeout)
 	defer cancel()
 	result, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: name, Args: args})
 	if err != nil {
@@ -117,36 +119,36 @@ func (n *network) must(name string, args ...string) string {
 	return string(result.Stdout)
 }
 
-// there runs a tool in the client's namespace.
-func (n *network) there(name string, args ...string) string {
+// runInClientNamespace runs a tool in the client's network namespace.
+func (n *network) runInClientNamespace(name string, args ...string) string {
 	n.t.Helper()
-	return n.must("nsenter", append([]string{fmt.Sprintf("--net=/proc/%d/fd/%d", os.Getpid(), n.client), name}, args...)...)
+	return n.mustRun("nsenter", append([]string{fmt.Sprintf("--net=/proc/%d/fd/%d", os.Getpid(), n.client), name}, args...)...)
 }
 
-func (n *network) await(what string, is func() bool) {
+func (n *network) waitFor(what string, condition func() bool) {
 	n.t.Helper()
-	deadline := time.NewTimer(patience)
+	deadline := time.NewTimer(testTimeout)
 	defer deadline.Stop()
 	ticker := time.NewTicker(10 * time.Millisecond)
 	defer ticker.Stop()
-	for !is() {
+	for !condition() {
 		select {
 		case <-ticker.C:
 		case <-deadline.C:
-			n.t.Fatalf("%s: not within %s", what, patience)
+			n.t.Fatalf("%s: not within %s", what, testTimeout)
 		}
 	}
 }
 
-// dial connects from the client's namespace.
-func (n *network) dial(address string) (net.Conn, error) {
+// dialFromClient opens a TCP connection from the client's namespace.
+func (n *network) dialFromClient(address string) (net.Conn, error) {
 	type answer struct {
 		conn net.Conn
 		err  error
 	}
 	done := make(chan answer)
 	go func() {
-		runtime.LockOSThread() // and never unlocked: the thread is in the other namespace, and ends with this goroutine
+		runtime.LockOSThread() // Never unlocked, so the thread in the other namespace exits with the goroutine.
 		if err := unix.Setns(n.client, unix.CLONE_NEWNET); err != nil {
 			done <- answer{nil, err}
 			return
@@ -158,8 +160,8 @@ func (n *network) dial(address string) (net.Conn, error) {
 	return a.conn, a.err
 }
 
-// echo answers every line that a client sends, on all addresses.
-func (n *network) echo() {
+// startEchoServer starts an echo server on port 2049 of all addresses.
+func (n *network) startEchoServer() {
 	listener, err := net.Listen("tcp", ":2049")
 	if err != nil {
 		n.t.Fatal(err)
@@ -176,55 +178,57 @@ func (n *network) echo() {
 	}()
 }
 
-// ask makes one exchange with the server from the client's namespace, and says when it began.
-func (n *network) ask(address string) (began time.Duration, ok bool) {
-	began = lease.Boottime()
-	conn, err := n.dial(address)
+// probeServer sends one line from the client's namespace. It returns the start time and whether the
+// echo arrived.
+func (n *network) probeServer(address string) (start time.Duration, ok bool) {
+	start = lease.Boottime()
+	conn, err := n.dialFromClient(address)
 	if err != nil {
-		return began, false
+		return start, false
 	}
 	defer conn.Close()
 	if err := conn.SetDeadline(time.Now().Add(300 * time.Millisecond)); err != nil {
-		return began, false
+		return start, false
 	}
 	if _, err := fmt.Fprintln(conn, "hello"); err != nil {
-		return began, false
+		return start, false
 	}
 	line, err := bufio.NewReader(conn).ReadString('\n')
-	return began, err == nil && line == "hello\n"
+	return start, err == nil && line == "hello\n"
 }
 
-func (n *network) awaitReach(address string, want bool) {
+func (n *network) waitForReachability(address string, want bool) {
 	n.t.Helper()
-	n.await(fmt.Sprintf("%s is reached: %t", address, want), func() bool { _, ok := n.ask(address); return ok == want })
+	n.waitFor(fmt.Sprintf("%s is reached: %t", address, want), func() bool { _, ok := n.probeServer(address); return ok == want })
 }
 
 var servers = []string{"10.0.0.1:2049", "[fd00::1]:2049"}
 
-func TestRootGate(t *testing.T) {
-	alone(t, func(t *testing.T, n *network) {
-		n.echo()
-		n.must("nft", "add", "table", "inet", "others")
-		n.must("nft", "add", "chain", "inet", "others", "in", "{ type filter hook input priority 0; policy accept; }")
-		before := n.must("nft", "list", "ruleset")
+func TestRootGateBlocksAndPassesTraffic(t *testing.T) {
+	runInNetNamespace(t, func(t *testing.T, n *network) {
+		n.startEchoServer()
+		n.mustRun("nft", "add", "table", "inet", "others")
+		n.mustRun("nft", "add", "chain", "inet", "others", "in", "{ type filter hook input priority 0; policy accept; }")
+		before := n.mustRun("nft", "list", "ruleset")
 		g := n.gate
 		if err := g.Check(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if after := n.must("nft", "list", "ruleset"); after != before {
+		if after := n.mustRun("nft", "list", "ruleset"); after != before {
 			t.Fatalf("Check has changed the packet filter:\n%s", after)
 		}
 		for _, server := range servers {
-			n.awaitReach(server, true)
+			n.waitForReachability(server, true)
 		}
 		if err := g.Make(t.Context(), false); err != nil {
 			t.Fatal(err)
 		}
 		for _, server := range servers {
-			n.awaitReach(server, false)
+			n.waitForReachability(server, false)
 		}
-		for _, local := range []string{"127.0.0.1:2049", "[::1]:2049"} { // what the exporter asks for itself
-			conn, err := net.DialTimeout("tcp", local, patience)
+		// The exporter's own loopback queries must pass.
+		for _, local := range []string{"127.0.0.1:2049", "[::1]:2049"} {
+			conn, err := net.DialTimeout("tcp", local, testTimeout)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -239,19 +243,19 @@ func TestRootGate(t *testing.T) {
 				t.Fatal(err)
 			}
 			for _, server := range servers {
-				n.awaitReach(server, true)
+				n.waitForReachability(server, true)
 			}
 			if err := g.Shut(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			for _, server := range servers {
-				n.awaitReach(server, false)
+				n.waitForReachability(server, false)
 			}
 		}
 		if whole, err := g.Whole(t.Context()); err != nil || !whole {
 			t.Errorf("whole %t, %v", whole, err)
 		}
-		n.must("nft", "flush", "chain", "inet", "cairn_nfs", "refused")
+		n.mustRun("nft", "flush", "chain", "inet", "cairn_nfs", "refused")
 		if whole, err := g.Whole(t.Context()); err != nil || whole {
 			t.Errorf("a chain was flushed: whole %t, %v", whole, err)
 		}
@@ -260,22 +264,23 @@ func TestRootGate(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if after := n.must("nft", "list", "ruleset"); after != before {
+		if after := n.mustRun("nft", "list", "ruleset"); after != before {
 			t.Errorf("others' rules were\n%s\nand are\n%s", before, after)
 		}
 	})
 }
 
-// A ticket that is over opens nothing, however the command was delayed; nor does a renewal of what has closed.
-func TestRootLateCommand(t *testing.T) {
-	alone(t, func(t *testing.T, n *network) {
+// Neither an expired ticket nor the renewal of a closed gate may open the gate, however late the
+// command is.
+func TestRootLateCommandDoesNotOpenGate(t *testing.T) {
+	runInNetNamespace(t, func(t *testing.T, n *network) {
 		g := n.gate
 		if err := g.Make(t.Context(), false); err != nil {
 			t.Fatal(err)
 		}
 		stopped := func(context.Context) error {
-			n.await("the end of the ticket", func() bool {
-				return !strings.Contains(n.must("nft", "list", "set", "inet", "cairn_nfs", "ticket"), "elements")
+			n.waitFor("the end of the ticket", func() bool {
+				return !strings.Contains(n.mustRun("nft", "list", "set", "inet", "cairn_nfs", "ticket"), "elements")
 			})
 			return nil
 		}
@@ -286,33 +291,34 @@ func TestRootLateCommand(t *testing.T) {
 			}
 			return open
 		}
-		if _, err := g.Open(t.Context(), func() time.Duration { return 2 * time.Second }, stopped); !errors.Is(err, errLost) || isOpen() {
+		if _, err := g.Open(t.Context(), func() time.Duration { return 2 * time.Second }, stopped); !errors.Is(err, errGateLost) || isOpen() {
 			t.Errorf("late: %v, open %t", err, isOpen())
 		}
-		if _, err := g.Renew(t.Context(), func() time.Duration { return time.Hour }); !errors.Is(err, errLost) || isOpen() {
+		if _, err := g.Renew(t.Context(), func() time.Duration { return time.Hour }); !errors.Is(err, errGateLost) || isOpen() {
 			t.Errorf("renewed although closed: %v, open %t", err, isOpen())
 		}
 		nothing := func(context.Context) error { return nil }
-		n.await("open", func() bool {
+		n.waitFor("open", func() bool {
 			_, err := g.Open(t.Context(), func() time.Duration { return 8 * time.Second }, nothing)
 			return err == nil
 		})
-		n.await("closed by itself", func() bool { return !isOpen() })
-		if _, err := g.Renew(t.Context(), func() time.Duration { return time.Hour }); !errors.Is(err, errLost) {
+		n.waitFor("closed by itself", func() bool { return !isOpen() })
+		if _, err := g.Renew(t.Context(), func() time.Duration { return time.Hour }); !errors.Is(err, errGateLost) {
 			t.Errorf("renewed after it had closed: %v", err)
 		}
 	})
 }
 
-// An answer that the server gives while the gate is closed is not sent when it opens: the connection is reset.
-func TestRootLateAnswer(t *testing.T) {
-	alone(t, func(t *testing.T, n *network) {
+// A reply that the server sends while the gate is closed must not be delivered when it opens. The
+// connection is reset instead.
+func TestRootClosedGateResetsLateReply(t *testing.T) {
+	runInNetNamespace(t, func(t *testing.T, n *network) {
 		listener, err := net.Listen("tcp", "10.0.0.1:2049")
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer listener.Close()
-		client, err := n.dial("10.0.0.1:2049")
+		client, err := n.dialFromClient("10.0.0.1:2049")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -328,7 +334,7 @@ func TestRootLateAnswer(t *testing.T) {
 		if _, err := fmt.Fprintln(server, "done"); err != nil {
 			t.Fatal(err)
 		}
-		if err := server.SetDeadline(time.Now().Add(patience)); err != nil {
+		if err := server.SetDeadline(time.Now().Add(testTimeout)); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := server.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
@@ -337,7 +343,7 @@ func TestRootLateAnswer(t *testing.T) {
 		if err := n.gate.Remove(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if err := client.SetDeadline(time.Now().Add(patience)); err != nil {
+		if err := client.SetDeadline(time.Now().Add(testTimeout)); err != nil {
 			t.Fatal(err)
 		}
 		_, _ = fmt.Fprintln(client, "well?")
@@ -347,13 +353,13 @@ func TestRootLateAnswer(t *testing.T) {
 	})
 }
 
-// A process that keeps the gate is stopped, and killed: from TTL after that on nobody is let through.
-func TestRootNobodyRenews(t *testing.T) {
-	alone(t, func(t *testing.T, n *network) {
-		n.echo()
-		child := n.keeper()
+// If the renewing process is paused or killed, no client may get through after the lease's TTL.
+func TestRootGateExpiresWithoutRenewal(t *testing.T) {
+	runInNetNamespace(t, func(t *testing.T, n *network) {
+		n.startEchoServer()
+		child := n.startHelperProcess()
 		for _, server := range append(servers, "10.0.0.9:2049") {
-			n.awaitReach(server, true)
+			n.waitForReachability(server, true)
 		}
 		for _, end := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGKILL} {
 			stopped := lease.Boottime()
@@ -361,35 +367,35 @@ func TestRootNobodyRenews(t *testing.T) {
 				t.Fatal(err)
 			}
 			last := time.Duration(0)
-			n.await("closed", func() bool {
-				began, ok := n.ask(servers[0])
+			n.waitFor("closed", func() bool {
+				start, ok := n.probeServer(servers[0])
 				if ok {
-					last = began - stopped
+					last = start - stopped
 				}
-				return !ok && began-stopped > 2*ttl
+				return !ok && start-stopped > 2*ttl
 			})
 			t.Logf("%v: the last exchange that was answered began %v later; the lease has %v", end, last, ttl)
 			if last > ttl {
 				t.Errorf("%v: an exchange that began %v later was answered", end, last)
 			}
-			n.await("no address", func() bool { return !strings.Contains(n.must("ip", "-j", "address", "show"), "10.0.0.9") })
+			n.waitFor("no address", func() bool { return !strings.Contains(n.mustRun("ip", "-j", "address", "show"), "10.0.0.9") })
 			if end == syscall.SIGSTOP {
 				if err := syscall.Kill(child.Pid(), syscall.SIGCONT); err != nil {
 					t.Fatal(err)
 				}
 			} else {
-				child = n.keeper()
+				child = n.startHelperProcess()
 			}
 			for _, server := range append(servers, "10.0.0.9:2049") {
-				n.awaitReach(server, true)
+				n.waitForReachability(server, true)
 			}
 		}
 	})
 }
 
-// An address that arrives is made known: who remembered it elsewhere finds it here.
-func TestRootAnnounce(t *testing.T) {
-	alone(t, func(t *testing.T, n *network) {
+// A new address must be announced, so that neighbors with a stale cache entry find this node.
+func TestRootAnnounceUpdatesNeighborCache(t *testing.T) {
+	runInNetNamespace(t, func(t *testing.T, n *network) {
 		a := &Addresses{Runner: tool.NewMachine(), Announce: Announce, Logger: slog.New(slog.DiscardHandler)}
 		card, err := net.InterfaceByName("eth0")
 		if err != nil {
@@ -398,31 +404,32 @@ func TestRootAnnounce(t *testing.T) {
 		yes := func() bool { return true }
 		for _, address := range []string{"10.0.0.9/24", "fd00::9/64"} {
 			prefix := netip.MustParsePrefix(address)
-			n.await("the client knows where "+address+" is", func() bool {
-				if !strings.Contains(n.there("ip", "neighbour", "show", prefix.Addr().String()), "lladdr") { // a link that comes up forgets
-					n.there("ip", "neighbour", "replace", prefix.Addr().String(), "lladdr", "02:00:00:00:00:77", "dev", "eth0", "nud", "stale")
+			n.waitFor("the client knows where "+address+" is", func() bool {
+				// A link that comes up flushes its neighbor cache.
+				if !strings.Contains(n.runInClientNamespace("ip", "neighbour", "show", prefix.Addr().String()), "lladdr") {
+					n.runInClientNamespace("ip", "neighbour", "replace", prefix.Addr().String(), "lladdr", "02:00:00:00:00:77", "dev", "eth0", "nud", "stale")
 				}
-				a.held = nil // it arrives anew: announcements are bounded, and the link may still be coming up
+				a.assigned = nil // Restart the limited announcements, as the link may still be coming up.
 				if err := a.Hold(t.Context(), prefix, time.Minute, yes); err != nil && !errors.Is(err, syscall.EADDRNOTAVAIL) {
 					t.Fatal(err)
 				}
-				return strings.Contains(n.there("ip", "neighbour", "show", prefix.Addr().String()), card.HardwareAddr.String())
+				return strings.Contains(n.runInClientNamespace("ip", "neighbour", "show", prefix.Addr().String()), card.HardwareAddr.String())
 			})
 			for range 2 {
 				if err := a.Drop(t.Context(), prefix); err != nil {
 					t.Fatal(err)
 				}
 			}
-			if strings.Contains(n.must("ip", "-j", "address", "show"), prefix.Addr().String()) {
+			if strings.Contains(n.mustRun("ip", "-j", "address", "show"), prefix.Addr().String()) {
 				t.Errorf("%s is still there", address)
 			}
 		}
 		mine := netip.MustParsePrefix("10.0.0.1/24")
 		if err := a.Hold(t.Context(), mine, time.Minute, yes); !errors.Is(err, cairn.ErrExists) {
-			t.Errorf("an address that somebody has configured: %v, want cairn.ErrExists", err)
+			t.Errorf("a foreign address: %v, want cairn.ErrExists", err)
 		}
-		if err := a.Drop(t.Context(), mine); err != nil || !strings.Contains(n.must("ip", "-j", "address", "show"), "10.0.0.1") {
-			t.Errorf("an address that somebody has configured was taken away: %v", err)
+		if err := a.Drop(t.Context(), mine); err != nil || !strings.Contains(n.mustRun("ip", "-j", "address", "show"), "10.0.0.1") {
+			t.Errorf("a foreign address was removed: %v", err)
 		}
 		if err := a.Hold(t.Context(), netip.MustParsePrefix("10.9.0.9/24"), time.Minute, yes); !errors.Is(err, cairn.ErrPrecondition) {
 			t.Errorf("no interface: %v, want cairn.ErrPrecondition", err)
@@ -430,12 +437,13 @@ func TestRootAnnounce(t *testing.T) {
 	})
 }
 
-// TestRootRecord holds the recorded transcript to the tools, and writes it anew with CAIRN_RECORD set.
-func TestRootRecord(t *testing.T) {
-	alone(t, func(t *testing.T, n *network) {
-		version := strings.TrimSpace(n.must("nft", "--version")) + ", " + strings.TrimSpace(n.must("ip", "-V"))
-		recorder := &transcript.Recorder{Tools: tool.NewMachine(), Names: volatile(), Header: []string{version}}
-		useTools(t, recorder)
+// TestRootRecordToolTranscript compares the recorded transcript with the real tools, and rewrites
+// it if CAIRN_RECORD is set.
+func TestRootRecordToolTranscript(t *testing.T) {
+	runInNetNamespace(t, func(t *testing.T, n *network) {
+		version := strings.TrimSpace(n.mustRun("nft", "--version")) + ", " + strings.TrimSpace(n.mustRun("ip", "-V"))
+		recorder := &transcript.Recorder{Tools: tool.NewMachine(), Names: volatileFields(), Header: []string{version}}
+		exerciseToolCommands(t, recorder)
 		recorded, err := recorder.Transcript()
 		if err != nil {
 			t.Fatal(err)
@@ -447,8 +455,8 @@ func TestRootRecord(t *testing.T) {
 			}
 			return
 		}
-		if diff := transcript.Diff(read(t), recorded); diff != "" {
-			t.Logf("the tools of this machine answer otherwise (CAIRN_RECORD=1 writes the transcript anew):\n%s", diff)
+		if diff := transcript.Diff(loadTranscript(t), recorded); diff != "" {
+			t.Logf("the tools of this machine differ from the transcript (CAIRN_RECORD=1 rewrites it):\n%s", diff)
 		}
 	})
 }

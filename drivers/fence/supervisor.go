@@ -1,0 +1,395 @@
+package fence
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+// FencedExporter wraps an exporter. It serves the exports that need fencing behind a gate, and
+// renews the gate and the service addresses. The gate has three states:
+//
+//   - absent: no export needs fencing and there is no table, so other shares do not depend on the
+//     lease.
+//   - closed: another node may have taken over one of the exports, so all clients are blocked.
+//   - open: the gate has been open continuously since all exports were verified, under a lease, to
+//     belong to this node.
+//
+// Only the change from closed to open needs verification. While the gate is open the lease has not
+// expired, so no export can have been taken over.
+type Keeper struct {
+	config    Config
+	supported chan struct{} // closed once this machine can create a gate
+
+	// gateMu serializes changes to the gate and guards the following four fields.
+	gateMu     sync.Mutex
+	state      state
+	renewAt    time.Time
+	checkAt    time.Time // time of the next check of the table
+	lastLogged string    // the error that was logged last
+
+	mu         sync.Mutex
+	supportErr error // why this machine cannot create a gate, as of the last check
+	lastErr    error // result of the last reconcileGate
+	pending    map[drivers.ExportID]drivers.ExportSpec
+	// fenced maps each export that needs fencing and may be reachable to its service address.
+	fenced map[drivers.ExportID]netip.Prefix
+	// withholdTables holds the names of the tables that Withhold is using.
+	withholdTables map[string]bool
+}
+
+type state int
+
+const (
+	absent state = iota
+	closed
+	open
+)
+
+var _ drivers.Exporter = (*Keeper)(nil)
+
+const checkInterval = 5 * time.Second
+
+// NewFencedExporter returns an exporter that takes over the exports of an earlier process. When it
+// returns, those that need fencing are behind a closed gate, or have been removed if this machine
+// cannot create one.
+func NewKeeper(ctx context.Context, config Config) (*Keeper, error) {
+	if config.Every <= 0 {
+		config.Every = 100 * time.Millisecond
+	}
+	k := &Keeper{
+		config: config, supported: make(chan struct{}), pending: make(map[drivers.ExportID]drivers.ExportSpec), fenced: make(map[drivers.ExportID]netip.Prefix),
+		withholdTables: make(map[string]bool),
+	}
+	if k.supportErr = config.Gate.Check(ctx); k.supportErr == nil {
+		close(k.supported)
+	}
+	leftover, err := k.listFencedExports(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("fence: %w", err)
+	}
+	for _, spec := range leftover {
+		k.fenced[spec.ID] = spec.Address
+	}
+	switch {
+	case k.supportErr == nil && len(leftover) > 0:
+		k.state = closed
+		err = config.Gate.Make(ctx, false)
+	case k.supportErr == nil:
+		err = config.Gate.Remove(ctx)
+	default:
+		for _, spec := range leftover {
+			err = errors.Join(err, k.Unexport(ctx, spec.ID))
+		}
+	}
+	if err != nil {
+		return nil, fmt.Errorf("fence: %w", err)
+	}
+	return k, nil
+}
+
+// SupportError returns why this node cannot fence exports, or nil if it can.
+func (k *Keeper) Unfit() error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.supportErr
+}
+
+// Supported returns a channel that is closed once this node can fence exports.
+func (k *Keeper) Fit() <-chan struct{} { return k.supported }
+
+// Run maintains the gate and the service addresses until ctx is done.
+func (k *Keeper) Run(ctx context.Context) {
+	ticker := time.NewTicker(k.config.Every)
+	defer ticker.Stop()
+	for {
+		k.reconcile(ctx)
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+	}
+}
+
+// reconcile updates the gate, and renews the service addresses whenever it has opened or renewed
+// the gate.
+func (k *Keeper) reconcile(ctx context.Context) {
+	if k.Unfit() != nil {
+		k.recheckSupport(ctx)
+		return
+	}
+	if timeout := k.reconcileGate(ctx); timeout > 0 {
+		for address := range k.desiredAddresses() {
+			if err := k.config.Addresses.Hold(ctx, address, timeout, func() bool { return k.desiredAddresses()[address] }); err != nil {
+				k.config.Logger.Warn("cannot add or renew a service address", "address", address, "error", err)
+			}
+		}
+	}
+}
+
+// recheckSupport periodically checks whether this machine can create a gate after all. nft may have
+// failed or timed out only temporarily at startup.
+func (k *Keeper) recheckSupport(ctx context.Context) {
+	k.gateMu.Lock()
+	defer k.gateMu.Unlock()
+	now := time.Now()
+	if now.Before(k.checkAt) {
+		return
+	}
+	k.checkAt = now.Add(checkInterval)
+	err := k.config.Gate.Check(ctx)
+	if err == nil {
+		err = k.config.Gate.Remove(ctx) // Remove an earlier process's table; no export needs fencing.
+	}
+	k.mu.Lock()
+	k.supportErr = err
+	k.mu.Unlock()
+	if err == nil {
+		k.config.Logger.Info("shares can fail over from this node, which can now have a gate", "protocol", k.config.Protocol)
+		close(k.supported)
+	}
+}
+
+// reconcileGate performs the state change or renewal that is due. It returns the gate's new
+// timeout, or 0 if it has neither opened nor renewed the gate.
+func (k *Keeper) reconcileGate(ctx context.Context) time.Duration {
+	k.gateMu.Lock()
+	defer k.gateMu.Unlock()
+	var timeout time.Duration
+	var err error
+	switch bypassErr := k.checkBypass(); {
+	case k.state == absent:
+	case k.isIdle():
+		err = k.removeGateIfUnused(ctx)
+	case bypassErr != nil:
+		err = k.unexportFenced(ctx, bypassErr)
+	case k.state == open && k.config.Lease() <= 0:
+		err = k.closeGate(ctx)
+	case k.state == open:
+		timeout, err = k.renewGate(ctx)
+	case k.config.Lease() > 0:
+		timeout, err = k.reopenGate(ctx)
+	}
+	k.recordResult(ctx, err)
+	if err != nil {
+		return 0
+	}
+	return timeout
+}
+
+// recordResult stores err for Err, and logs it unless it repeats the previous error.
+func (k *Keeper) recordResult(ctx context.Context, err error) {
+	text := ""
+	if err != nil {
+		text = err.Error()
+	}
+	if text != "" && text != k.lastLogged && ctx.Err() == nil {
+		k.config.Logger.Warn("cannot maintain the gate; clients are blocked or soon will be", "protocol", k.config.Protocol, "error", err)
+	}
+	k.lastLogged = text
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.lastErr = err
+}
+
+// Err returns why the last attempt to open, renew or close the gate failed, or nil.
+func (k *Keeper) Err() error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.lastErr
+}
+
+// closeGate closes the gate and removes the service addresses after the lease has expired. The
+// kernel has already closed the gate, or is about to.
+func (k *Keeper) closeGate(ctx context.Context) error {
+	if err := k.config.Gate.Shut(ctx); err != nil && !errors.Is(err, errGateLost) {
+		return err
+	}
+	k.state = closed
+	k.config.Logger.Warn("gate is closed: this node holds no lease", "exports", k.countFencedExports())
+	for address := range k.desiredAddresses() {
+		if err := k.config.Addresses.Drop(ctx, address); err != nil {
+			k.config.Logger.Warn("service address could not be removed; it expires within seconds", "address", address, "error", err)
+		}
+	}
+	return nil
+}
+
+func (k *Keeper) countFencedExports() int {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return len(k.fenced)
+}
+
+// checkBypass returns an error if the server has started to listen on a port that the gate does not
+// cover.
+func (k *Keeper) checkBypass() error {
+	if k.state == absent {
+		return nil
+	}
+	if err := k.config.Gate.CheckPorts(); errors.Is(err, cairn.ErrNotSupported) {
+		return err
+	}
+	return nil
+}
+
+// unexportFenced closes the gate and removes the exports that need fencing, because clients can
+// bypass the gate. It is repeated until no such export is left or the bypass is gone.
+func (k *Keeper) unexportFenced(ctx context.Context, cause error) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	if err := k.config.Gate.Shut(ctx); err != nil && !errors.Is(err, errGateLost) {
+		return errors.Join(cause, err)
+	}
+	k.state = closed
+	specs, err := k.listFencedExports(ctx)
+	for _, spec := range specs {
+		err = errors.Join(err, k.Unexport(ctx, spec.ID))
+	}
+	return errors.Join(fmt.Errorf("gate: shares that must be fenced are no longer served: %w", cause), err)
+}
+
+// renewGate extends an open gate when that is due. If the gate has closed anyway, because the
+// renewal was late or the table was modified, the state becomes closed, and reopenGate takes over.
+func (k *Keeper) renewGate(ctx context.Context) (time.Duration, error) {
+	now := time.Now()
+	if now.Before(k.renewAt) {
+		return 0, nil
+	}
+	if err := k.checkIntegrity(ctx, now); err != nil {
+		return 0, err
+	}
+	timeout, err := k.config.Gate.Renew(ctx, k.config.Lease)
+	if errors.Is(err, errGateLost) {
+		k.state = closed
+	}
+	return k.scheduleRenewal(timeout, err)
+}
+
+// checkIntegrity periodically verifies that the table is unchanged and that the exporter's own
+// server is behind it.
+func (k *Keeper) checkIntegrity(ctx context.Context, now time.Time) error {
+	if !now.After(k.checkAt) {
+		return nil
+	}
+	k.checkAt = now.Add(checkInterval)
+	if intact, err := k.config.Gate.Whole(ctx); err != nil {
+		return err
+	} else if !intact {
+		k.state = closed
+		return fmt.Errorf("table inet %s of the packet filter was changed or removed; Cairn creates it again: %w", k.config.Gate.Table, cairn.ErrUnavailable)
+	}
+	if err := k.checkListener(); err != nil {
+		k.state = closed
+		return errors.Join(fmt.Errorf("gate: %w", err), k.config.Gate.Shut(ctx))
+	}
+	return nil
+}
+
+// checkListener returns an error if the server behind the gate is not the exporter's own.
+func (k *Keeper) checkListener() error {
+	if k.config.Foreign == nil {
+		return nil
+	}
+	return k.config.Foreign()
+}
+
+// scheduleRenewal sets the time of the next renewal unless err is set, and passes the result
+// through.
+func (k *Keeper) scheduleRenewal(timeout time.Duration, err error) (time.Duration, error) {
+	if err != nil {
+		return 0, err
+	}
+	k.renewAt = time.Now().Add(timeout / 3)
+	return timeout, nil
+}
+
+// reopenGate opens a closed gate if this node may still serve all the exports behind it.
+func (k *Keeper) reopenGate(ctx context.Context) (time.Duration, error) {
+	if intact, err := k.config.Gate.Whole(ctx); err != nil {
+		return 0, err
+	} else if !intact {
+		if err := k.config.Gate.Make(ctx, false); err != nil {
+			return 0, err
+		}
+	}
+	timeout, err := k.scheduleRenewal(k.config.Gate.Open(ctx, k.config.Lease, k.verifyExports))
+	if err != nil {
+		return 0, err
+	}
+	k.state, k.checkAt = open, time.Now().Add(checkInterval)
+	k.config.Logger.Info("gate is open", "exports", k.countFencedExports())
+	return timeout, nil
+}
+
+// verifyExports returns nil if the gate covers the server and this node may serve every export that
+// needs fencing. The gate's ticket limits how long that result is valid.
+func (k *Keeper) verifyExports(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	if err := errors.Join(k.config.Gate.CheckPorts(), k.checkListener()); err != nil {
+		return fmt.Errorf("gate: %w", err)
+	}
+	if err := k.config.Settle(ctx); err != nil {
+		return fmt.Errorf("gate: cannot catch up with the cluster's state: %w", err)
+	}
+	specs, err := k.listFencedExports(ctx)
+	if err != nil {
+		return fmt.Errorf("gate: cannot list the exports: %w", err)
+	}
+	for _, spec := range specs {
+		if err := k.config.Guard.Check(spec.ID.Replica, spec.Epoch); err != nil {
+			return fmt.Errorf("gate: share %s is still served here: %w", spec.Share, err)
+		}
+	}
+	return nil
+}
+
+// ensureGate creates the gate for the first export that needs it. The gate starts open, so that
+// clients of other shares are not interrupted.
+func (k *Keeper) ensureGate(ctx context.Context) error {
+	k.gateMu.Lock()
+	defer k.gateMu.Unlock()
+	if k.state != absent {
+		return k.checkBypass()
+	}
+	if err := k.config.Gate.Make(ctx, true); err != nil {
+		return err
+	}
+	_, err := k.scheduleRenewal(k.config.Gate.Open(ctx, k.config.Lease, k.verifyExports))
+	if err != nil {
+		return errors.Join(err, k.config.Gate.Remove(ctx))
+	}
+	k.state, k.checkAt = open, time.Now().Add(checkInterval)
+	return nil
+}
+
+// removeGateIfUnused removes the gate once no export needs it.
+func (k *Keeper) removeGateIfUnused(ctx context.Context) error {
+	specs, err := k.listFencedExports(ctx)
+	if err != nil {
+		return err
+	}
+	if len(specs) > 0 {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		for _, spec := range specs {
+			if _, known := k.fenced[spec.ID]; !known {
+				k.fenced[spec.ID] = spec.Address
+			}
+		}
+		return nil
+	}
+	if err := k.config.Gate.Remove(ctx); err != nil {
+		return err
+	}
+	k.state = absent
+	return nil
+}
