@@ -30,8 +30,8 @@ type Limits struct {
 	PerClient int // concurrent acquisitions of one client
 }
 
-// within lowers the limits so that one port cannot use up the process's file descriptors.
-func (l Limits) within(descriptors uint64) Limits {
+// capToFileLimit lowers the limits so that one port cannot use up the process's file descriptors.
+func (l Limits) capToFileLimit(descriptors uint64) Limits {
 	share := int(max(2, min(descriptors/8, 1<<30)))
 	if l.Active > share {
 		l.Active, l.PerClient = share, min(l.PerClient, share/2)
@@ -46,7 +46,7 @@ type Listener struct {
 	limits Limits
 
 	mu       sync.Mutex
-	idle     list.List // of *Conn, oldest first
+	idle     list.List // idle *Conn values, oldest first
 	idleFrom map[netip.Addr]int
 	active   int
 	activeOf map[string]int
@@ -56,7 +56,7 @@ type Listener struct {
 func Listen(inner net.Listener, limits Limits) *Listener {
 	var files unix.Rlimit
 	if unix.Getrlimit(unix.RLIMIT_NOFILE, &files) == nil {
-		limits = limits.within(files.Cur)
+		limits = limits.capToFileLimit(files.Cur)
 	}
 	return &Listener{Listener: inner, limits: limits, idleFrom: make(map[netip.Addr]int), activeOf: make(map[string]int)}
 }
@@ -72,31 +72,31 @@ func (l *Listener) Accept() (net.Conn, error) {
 		c.host = tcp.AddrPort().Addr().Unmap()
 	}
 	for {
-		victim, added := l.add(c)
+		victim, added := l.addOrEvict(c)
 		switch {
 		case added:
 			return c, nil
 		case victim != nil:
-			_ = victim.Conn.Close() // its server sees the error on the next read
+			_ = victim.Conn.Close() // The connection's handler sees an error on its next read.
 		default:
 			time.Sleep(grace / 25)
 		}
 	}
 }
 
-// add registers c if there is a free slot. Otherwise it unregisters and returns a connection to
-// close, or nil if that connection is still within its grace period.
-func (l *Listener) add(c *Conn) (victim *Conn, added bool) {
+// addOrEvict registers c if there is a free slot. Otherwise it unregisters and returns a connection
+// to close, or nil if that connection is still within its grace period.
+func (l *Listener) addOrEvict(c *Conn) (victim *Conn, added bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.idle.Len() < l.limits.Idle {
 		l.markIdle(c)
 		return nil, true
 	}
-	most := 0
+	maxIdle := 0
 	for e := l.idle.Front(); e != nil; e = e.Next() {
-		if other := e.Value.(*Conn); l.idleFrom[other.host] > most {
-			victim, most = other, l.idleFrom[other.host]
+		if other := e.Value.(*Conn); l.idleFrom[other.host] > maxIdle {
+			victim, maxIdle = other, l.idleFrom[other.host]
 		}
 	}
 	if time.Since(victim.idleSince) < grace {
@@ -139,9 +139,9 @@ type Conn struct {
 	host     netip.Addr
 
 	// Guarded by the listener's mutex.
-	element   *list.Element // nil unless idle
+	element   *list.Element // entry in the idle list; nil unless idle
 	idleSince time.Time
-	holds     int
+	refs      int
 	isClosed  bool
 }
 
@@ -157,12 +157,13 @@ func (c *Conn) Close() error {
 func (c *Conn) Pin() {
 	c.listener.mu.Lock()
 	defer c.listener.mu.Unlock()
-	c.holds++
+	c.refs++
 	c.listener.unmarkIdle(c)
 }
 
-// Acquire keeps the connection open until release is called, once. client names whose limit
-// applies, such as an address or a user. Errors: cairn.ErrUnavailable.
+// Acquire protects the connection from eviction until release is called, which must happen only
+// once. client is the key for the per-client limit, such as an address or a user. Acquire returns
+// cairn.ErrUnavailable at a limit or if the connection is closed.
 func (c *Conn) Acquire(client string) (release func(), err error) {
 	l := c.listener
 	l.mu.Lock()
@@ -178,14 +179,14 @@ func (c *Conn) Acquire(client string) (release func(), err error) {
 	}
 	l.active++
 	l.activeOf[client]++
-	c.holds++
+	c.refs++
 	l.unmarkIdle(c)
 	return func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		l.active--
 		decrement(l.activeOf, client)
-		if c.holds--; c.holds == 0 && !c.isClosed {
+		if c.refs--; c.refs == 0 && !c.isClosed {
 			l.markIdle(c)
 		}
 	}, nil

@@ -10,26 +10,26 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// peer is a connection that records whether it was closed.
-type peer struct {
+// fakeConn is a connection that records whether it was closed.
+type fakeConn struct {
 	net.Conn
 	address  *net.TCPAddr
 	isClosed bool
 }
 
-func (p *peer) RemoteAddr() net.Addr { return p.address }
-func (p *peer) Close() error         { p.isClosed = true; return nil }
+func (p *fakeConn) RemoteAddr() net.Addr { return p.address }
+func (p *fakeConn) Close() error         { p.isClosed = true; return nil }
 
-type port struct {
+type fakeListener struct {
 	net.Listener
-	next *peer
+	next *fakeConn
 }
 
-func (p *port) Accept() (net.Conn, error) { return p.next, nil }
+func (p *fakeListener) Accept() (net.Conn, error) { return p.next, nil }
 
-func connect(t *testing.T, l *Listener, host string) *Conn {
+func acceptFrom(t *testing.T, l *Listener, host string) *Conn {
 	t.Helper()
-	l.Listener.(*port).next = &peer{address: &net.TCPAddr{IP: net.ParseIP(host)}}
+	l.Listener.(*fakeListener).next = &fakeConn{address: &net.TCPAddr{IP: net.ParseIP(host)}}
 	conn, err := l.Accept()
 	if err != nil {
 		t.Fatal(err)
@@ -37,12 +37,12 @@ func connect(t *testing.T, l *Listener, host string) *Conn {
 	return conn.(*Conn)
 }
 
-func isClosed(c *Conn) bool { return c.Conn.(*peer).isClosed }
+func isClosed(c *Conn) bool { return c.Conn.(*fakeConn).isClosed }
 
 func TestFloodDisplacesOnlyItsOwnIdleConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := Listen(&port{}, Limits{Idle: 8, Active: 2, PerClient: 2})
-		other, pinned, busy := connect(t, l, "127.0.0.2"), connect(t, l, "127.0.0.1"), connect(t, l, "127.0.0.1")
+		l := Listen(&fakeListener{}, Limits{Idle: 8, Active: 2, PerClient: 2})
+		other, pinned, busy := acceptFrom(t, l, "127.0.0.2"), acceptFrom(t, l, "127.0.0.1"), acceptFrom(t, l, "127.0.0.1")
 		pinned.Pin()
 		release, err := busy.Acquire("a")
 		if err != nil {
@@ -50,7 +50,7 @@ func TestFloodDisplacesOnlyItsOwnIdleConnections(t *testing.T) {
 		}
 		var flood []*Conn
 		for range 1000 {
-			flood = append(flood, connect(t, l, "127.0.0.1"))
+			flood = append(flood, acceptFrom(t, l, "127.0.0.1"))
 		}
 		for i, c := range flood {
 			if want := i < len(flood)-7; isClosed(c) != want {
@@ -62,7 +62,7 @@ func TestFloodDisplacesOnlyItsOwnIdleConnections(t *testing.T) {
 		}
 		release()
 		for range 8 {
-			connect(t, l, "127.0.0.1")
+			acceptFrom(t, l, "127.0.0.1")
 		}
 		if _, err := busy.Acquire("a"); !isClosed(busy) || err == nil {
 			t.Errorf("a released connection was not displaced: %v", err)
@@ -72,9 +72,9 @@ func TestFloodDisplacesOnlyItsOwnIdleConnections(t *testing.T) {
 
 func TestNewConnectionHasTimeForItsHandshake(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l, start := Listen(&port{}, Limits{Idle: 1, Active: 1, PerClient: 1}), time.Now()
-		connect(t, l, "127.0.0.1")
-		connect(t, l, "127.0.0.1")
+		l, start := Listen(&fakeListener{}, Limits{Idle: 1, Active: 1, PerClient: 1}), time.Now()
+		acceptFrom(t, l, "127.0.0.1")
+		acceptFrom(t, l, "127.0.0.1")
 		if waited := time.Since(start); waited != grace {
 			t.Errorf("displaced after %v, want %v", waited, grace)
 		}
@@ -82,8 +82,8 @@ func TestNewConnectionHasTimeForItsHandshake(t *testing.T) {
 }
 
 func TestAcquisitionsAreLimited(t *testing.T) {
-	l := Listen(&port{}, Limits{Idle: 1, Active: 3, PerClient: 2})
-	c := connect(t, l, "127.0.0.1")
+	l := Listen(&fakeListener{}, Limits{Idle: 1, Active: 3, PerClient: 2})
+	c := acceptFrom(t, l, "127.0.0.1")
 	var releases []func()
 	for i, step := range []struct {
 		client string
@@ -108,7 +108,7 @@ func TestAcquisitionsAreLimited(t *testing.T) {
 func TestLimitsFitTheDescriptors(t *testing.T) {
 	limits := Limits{Idle: 1024, Active: 2048, PerClient: 1024}
 	for descriptors, want := range map[uint64]Limits{1024: {128, 128, 64}, 1 << 20: limits, ^uint64(0): limits} {
-		if got := limits.within(descriptors); got != want {
+		if got := limits.capToFileLimit(descriptors); got != want {
 			t.Errorf("%d descriptors: %+v, want %+v", descriptors, got, want)
 		}
 	}
