@@ -13,46 +13,47 @@ import (
 	"github.com/cairn-storage/cairn/drivers/image"
 )
 
-// Adopt marks the dataset of that name, renames it, and then says that it is ready. Until then its data is somebody else's:
-// whatever takes the replica away gives it back its name.
+// Adopt tags the named dataset, renames it, and then marks it ready. Until that last step the data
+// belongs to the user, so removing the replica restores the dataset's original name.
 func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) (drivers.Object, error) {
-	return call(ctx, p, spec.ID, "adopt", func(o *op) (drivers.Object, error) {
-		if err := o.checkForeignName(name); err != nil {
+	return runChange(ctx, p, spec.ID, "adopt", func(o *op) (drivers.Object, error) {
+		if err := o.checkExternalName(name); err != nil {
 			return drivers.Object{}, err
 		}
-		w, err := o.wishes(spec)
+		w, err := o.parseSpec(spec)
 		if err != nil {
 			return drivers.Object{}, err
 		}
-		f, err := o.look()
+		f, err := o.observe()
 		switch {
 		case errors.Is(err, cairn.ErrNotFound):
 		case err != nil:
 			return drivers.Object{}, err
 		default:
-			if err := o.admit(&f, spec.Epoch); err != nil {
+			if err := o.acceptEpoch(&f, spec.Epoch); err != nil {
 				return drivers.Object{}, err
 			}
-			if f.ready() {
-				return o.same(f, spec, wanted{adopted: name})
+			if f.isReady() {
+				return o.matchExisting(f, spec, provenance{adopted: name})
 			}
 			if f.state != stateAdopting || f.adopted != name {
-				if err := o.remove(f); err != nil {
+				if err := o.removeReplica(f); err != nil {
 					return drivers.Object{}, err
 				}
-				f = found{}
+				f = observation{}
 			}
 		}
-		return o.adopt(f, spec, w, name)
+		return o.continueAdoption(f, spec, w, name)
 	})
 }
 
-// adopt goes on where f, an adoption of the same name or nothing, is.
-func (o *op) adopt(f found, spec drivers.CreateSpec, w wishes, name string) (drivers.Object, error) {
-	home := o.at(spec.ID)
-	if f.at == "" {
-		f.at = o.dataset + "/" + name
-		r, err := o.checkAdoptable(f.at, spec.Size)
+// continueAdoption adopts the named dataset. f is either the zero value or an interrupted adoption
+// of the same name, which it resumes.
+func (o *op) continueAdoption(f observation, spec drivers.CreateSpec, w createOptions, name string) (drivers.Object, error) {
+	target := o.replicaDataset(spec.ID)
+	if f.name == "" {
+		f.name = o.dataset + "/" + name
+		r, err := o.checkAdoptable(f.name, spec.Size)
 		if err == nil && isVolume(spec.Format) {
 			err = o.checkDisk(r, spec.Size)
 		}
@@ -62,39 +63,40 @@ func (o *op) adopt(f found, spec drivers.CreateSpec, w wishes, name string) (dri
 		if err != nil {
 			return drivers.Object{}, err
 		}
-		err = o.zfs(slices.Concat([]string{"set"}, properties(mark(spec, stateAdopting)), []string{"cairn:adopted=" + name, f.at})...)
+		err = o.runZFS(slices.Concat([]string{"set"}, optionValues(tagOptions(spec, stateAdopting)), []string{"cairn:adopted=" + name, f.name})...)
 		if err != nil {
 			return drivers.Object{}, err
 		}
 	}
-	if f.at != home {
-		if err := o.zfs("rename", f.at, home); err != nil {
-			return drivers.Object{}, o.giveBack(spec.ID, err)
+	if f.name != target {
+		if err := o.runZFS("rename", f.name, target); err != nil {
+			return drivers.Object{}, o.undoAdoption(spec.ID, err)
 		}
 	}
-	if err := o.zfs("inherit", "mountpoint", home); err != nil {
-		return drivers.Object{}, o.giveBack(spec.ID, err)
+	if err := o.runZFS("inherit", "mountpoint", target); err != nil {
+		return drivers.Object{}, o.undoAdoption(spec.ID, err)
 	}
-	limits := properties(w.limits)
+	limits := optionValues(w.limits)
 	if w.keyFile != "" {
 		limits = append(limits, "cairn:key="+w.keyFile)
 	}
 	for _, limit := range limits {
-		if err := o.zfs("set", limit, home); err != nil {
-			return drivers.Object{}, o.giveBack(spec.ID, err)
+		if err := o.runZFS("set", limit, target); err != nil {
+			return drivers.Object{}, o.undoAdoption(spec.ID, err)
 		}
 	}
-	if err := o.tune(home, tuning{asked: w.asked}); err != nil {
-		return drivers.Object{}, o.giveBack(spec.ID, err)
+	if err := o.applyTuning(target, tuning{requested: w.requested}); err != nil {
+		return drivers.Object{}, o.undoAdoption(spec.ID, err)
 	}
-	if err := o.zfs("set", "cairn:state="+string(stateReady), "readonly=off", home); err != nil { // and remounts it
+	// Setting readonly also remounts the dataset.
+	if err := o.runZFS("set", "cairn:state="+string(stateReady), "readonly=off", target); err != nil {
 		return drivers.Object{}, err
 	}
-	return o.again()
+	return o.statCreated()
 }
 
-// properties are the values of options.
-func properties(options []string) []string {
+// optionValues returns the name=value arguments of a list of "-o name=value" options.
+func optionValues(options []string) []string {
 	var values []string
 	for i := 1; i < len(options); i += 2 {
 		values = append(values, options[i])
@@ -102,29 +104,31 @@ func properties(options []string) []string {
 	return values
 }
 
-// giveBack undoes an adoption that was refused. It is a courtesy: Delete does the same.
-func (o *op) giveBack(id cairn.ReplicaID, err error) error {
+// undoAdoption rolls back an adoption that failed with err, and returns err. The rollback is best
+// effort: Delete performs it too.
+func (o *op) undoAdoption(id cairn.ReplicaID, err error) error {
 	if o.ctx.Err() != nil || errors.Is(err, cairn.ErrTimeout) || errors.Is(err, cairn.ErrUnknownOutcome) {
 		return err
 	}
-	f, lookErr := o.look()
-	if lookErr == nil && f.state == stateAdopting {
-		lookErr = o.remove(f)
+	f, undoErr := o.observe()
+	if undoErr == nil && f.state == stateAdopting {
+		undoErr = o.removeReplica(f)
 	}
-	if lookErr != nil {
-		return fmt.Errorf("%w (and it still carries a mark: %v)", err, lookErr)
+	if undoErr != nil {
+		return fmt.Errorf("%w (and the dataset still has its Cairn tag: %v)", err, undoErr)
 	}
 	return err
 }
 
-// checkAdoptable makes sure that a dataset is a file system that nobody owns, that does not hold more than size.
-func (o *op) checkAdoptable(at string, size int64) (row, error) {
-	rows, err := o.list("-d", "1", "-t", "filesystem,volume", at)
-	if errors.Is(err, errGone) {
-		if _, err := o.parent(); err != nil {
-			return nil, unavailable(err)
+// checkAdoptable verifies that a dataset is an untagged file system without children. If size is
+// positive, the data must also fit in size bytes.
+func (o *op) checkAdoptable(dataset string, size int64) (row, error) {
+	rows, err := o.listRows("-d", "1", "-t", "filesystem,volume", dataset)
+	if errors.Is(err, errNoDataset) {
+		if _, err := o.readParent(); err != nil {
+			return nil, missingAsUnavailable(err)
 		}
-		return nil, fmt.Errorf("dataset %s: %w", at, cairn.ErrNotFound)
+		return nil, fmt.Errorf("dataset %s: %w", dataset, cairn.ErrNotFound)
 	}
 	if err != nil {
 		return nil, err
@@ -132,24 +136,25 @@ func (o *op) checkAdoptable(at string, size int64) (row, error) {
 	r := rows[0]
 	switch {
 	case r["cairn:id"] != "":
-		return nil, fmt.Errorf("dataset %s carries the mark of replica %s: %w", at, r["cairn:id"], cairn.ErrExists)
+		return nil, fmt.Errorf("dataset %s is tagged as replica %s: %w", dataset, r["cairn:id"], cairn.ErrExists)
 	case r["type"] != "filesystem":
-		return nil, fmt.Errorf("dataset %s: is a %s, not a file system: %w", at, r["type"], cairn.ErrInvalid)
+		return nil, fmt.Errorf("dataset %s: is a %s, not a file system: %w", dataset, r["type"], cairn.ErrInvalid)
 	case len(rows) > 1:
-		return nil, fmt.Errorf("dataset %s: has datasets of its own below it, the first is %s: %w", at, rows[1]["name"], cairn.ErrInUse)
+		return nil, fmt.Errorf("dataset %s: has child datasets, the first is %s: %w", dataset, rows[1]["name"], cairn.ErrInUse)
 	case size > 0:
 		return r, checkFits(r, size)
 	}
 	return r, nil
 }
 
-// Release is Adopt backwards: the mark says what is going to happen, the dataset gets its name, and loses its mark.
+// Release reverses Adopt. It records the intended name on the dataset, renames the dataset, and
+// removes its Cairn tags.
 func (p *Pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, name string) error {
-	return change(ctx, p, id, "release", func(o *op) error {
-		if err := o.checkForeignName(name); err != nil {
+	return runChangeNoResult(ctx, p, id, "release", func(o *op) error {
+		if err := o.checkExternalName(name); err != nil {
 			return err
 		}
-		f, err := o.look()
+		f, err := o.observe()
 		if errors.Is(err, cairn.ErrNotFound) {
 			_, err := o.checkAdoptable(o.dataset+"/"+name, 0)
 			return err
@@ -157,11 +162,11 @@ func (p *Pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, na
 		if err != nil {
 			return err
 		}
-		if err := o.admit(&f, epoch); err != nil {
+		if err := o.acceptEpoch(&f, epoch); err != nil {
 			return err
 		}
 		switch {
-		case f.ready():
+		case f.isReady():
 			err = o.startRelease(&f, name)
 		case f.state == stateReleasing && f.released == name, f.state == stateAdopting && f.adopted == name:
 		default:
@@ -170,11 +175,11 @@ func (p *Pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, na
 		if err != nil {
 			return err
 		}
-		return o.letGo(f, name)
+		return o.renameAndUntag(f, name)
 	})
 }
 
-func (o *op) startRelease(f *found, name string) error {
+func (o *op) startRelease(f *observation, name string) error {
 	for _, r := range f.snapshots {
 		if r["cairn:snapshot"] != "" {
 			return f.checkNoSnapshots()
@@ -187,58 +192,61 @@ func (o *op) startRelease(f *found, name string) error {
 	default:
 		return fmt.Errorf("dataset %s/%s: %w", o.dataset, name, drivers.ErrForeign)
 	}
-	return o.zfs("set", "cairn:state="+string(stateReleasing), "cairn:released="+name, f.at)
+	return o.runZFS("set", "cairn:state="+string(stateReleasing), "cairn:released="+name, f.name)
 }
 
-// letGo gives a dataset its name and takes its mark away: the state first, without which the rest is disposable, and the ID
-// last, by which it is found until then.
-func (o *op) letGo(f found, name string) error {
-	at := o.dataset + "/" + name
-	if f.at != at {
-		if err := o.zfs("rename", f.at, at); err != nil {
+// renameAndUntag gives a dataset its external name and removes its Cairn tags. It removes the state
+// first, because a missing state means that a release is in progress. It removes the ID last,
+// because a retry finds the dataset by its ID.
+func (o *op) renameAndUntag(f observation, name string) error {
+	dataset := o.dataset + "/" + name
+	if f.name != dataset {
+		if err := o.runZFS("rename", f.name, dataset); err != nil {
 			return err
 		}
 	}
-	f, err := o.lookAt(at)
+	f, err := o.observeDataset(dataset)
 	if err != nil {
 		return err
 	}
-	mark := slices.DeleteFunc(slices.Clone(columns), func(column string) bool {
+	tags := slices.DeleteFunc(slices.Clone(columns), func(column string) bool {
 		return !strings.HasPrefix(column, "cairn:") || column == "cairn:pool" || column == "cairn:id" || column == "cairn:state" || f.row[column] == ""
 	})
-	for _, property := range slices.Concat([]string{"cairn:state"}, mark, []string{"cairn:id"}) {
-		if err := o.zfs("inherit", property, at); err != nil {
+	for _, property := range slices.Concat([]string{"cairn:state"}, tags, []string{"cairn:id"}) {
+		if err := o.runZFS("inherit", property, dataset); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// checkForeignName refuses names that are not those of a dataset directly below the pool's.
-func (o *op) checkForeignName(name string) error {
+// checkExternalName rejects a name that is not valid for a direct child of the pool's dataset.
+func (o *op) checkExternalName(name string) error {
 	if strings.HasPrefix(name, "-") {
-		return fmt.Errorf("name %q: would be taken for an option: %w", name, cairn.ErrInvalid)
+		return fmt.Errorf("name %q: must not start with a hyphen: %w", name, cairn.ErrInvalid)
 	}
 	return checkComponent(name)
 }
 
-// Survey lists the datasets without a mark, and the snapshots of replicas that somebody else has cut.
+// Survey lists unmanaged objects: untagged datasets, and snapshots of replicas that Cairn did not
+// create.
 func (p *Pool) Survey(ctx context.Context, after string, limit int) (found []drivers.Foreign, more bool, err error) {
-	all, err := look(ctx, p, "", "survey", func(o *op) ([]drivers.Foreign, error) {
-		rows, err := o.list("-d", "2", "-t", "filesystem,volume,snapshot", o.dataset)
+	all, err := runQuery(ctx, p, "", "survey", func(o *op) ([]drivers.Foreign, error) {
+		rows, err := o.listRows("-d", "2", "-t", "filesystem,volume,snapshot", o.dataset)
 		if err != nil {
-			return nil, unavailable(err)
+			return nil, missingAsUnavailable(err)
 		}
 		if err := o.checkParent(rows[0]); err != nil {
 			return nil, err
 		}
-		return o.foreign(rows[1:])
+		return o.unmanagedObjects(rows[1:])
 	})
 	found, more = drivers.PageOf(all, after, limit)
 	return found, more, err
 }
 
-func (o *op) foreign(rows []row) (all []drivers.Foreign, err error) {
+// unmanagedObjects returns the untagged datasets and snapshots in a listing of the pool.
+func (o *op) unmanagedObjects(rows []row) (all []drivers.Foreign, err error) {
 	parents := make(map[string]bool)
 	for _, r := range rows {
 		if r["type"] != "snapshot" {
@@ -246,32 +254,32 @@ func (o *op) foreign(rows []row) (all []drivers.Foreign, err error) {
 		}
 	}
 	for _, r := range rows {
-		at := r["name"]
-		if r["type"] == "snapshot" || path.Dir(at) != o.dataset || r["cairn:id"] != "" {
+		dataset := r["name"]
+		if r["type"] == "snapshot" || path.Dir(dataset) != o.dataset || r["cairn:id"] != "" {
 			continue
 		}
-		one := drivers.Foreign{Name: path.Base(at), Format: cairn.FormatFiles, Size: r.number("referenced")}
+		object := drivers.Foreign{Name: path.Base(dataset), Format: cairn.FormatFiles, Size: r.intValue("referenced")}
 		switch {
 		case r["type"] == "volume":
-			one.Format, one.Unfit = cairn.FormatBlock, "is a zvol, and this driver takes file systems"
-		case parents[at]:
-			one.Unfit = "has datasets of its own below it"
+			object.Format, object.Unfit = cairn.FormatBlock, "is a zvol, and this driver supports only file systems"
+		case parents[dataset]:
+			object.Unfit = "has child datasets"
 		case r["mounted"] == "yes":
 			if size, ok, err := image.Found(r["mountpoint"], zfsEntry); err == nil && ok {
-				one.Format, one.Size = cairn.FormatBlock, size
+				object.Format, object.Size = cairn.FormatBlock, size
 			}
 		}
-		all = append(all, one)
+		all = append(all, object)
 	}
-	for id, rows := range o.marked(rows) {
-		f, err := (&op{Pool: o.Pool, ctx: o.ctx, id: id}).read(rows)
+	for id, rows := range o.groupByReplica(rows) {
+		f, err := (&op{Pool: o.Pool, ctx: o.ctx, id: id}).parseObservation(rows)
 		if err != nil {
 			return nil, err
 		}
 		for _, r := range f.snapshots {
-			name, own := strings.CutPrefix(r["name"], f.at+"@")
-			if own && f.ready() && r["cairn:snapshot"] == "" && r["cairn:was"] == "" {
-				all = append(all, drivers.Foreign{Name: name, Replica: id, Format: f.format(), Size: f.sizeOf(r)})
+			name, own := strings.CutPrefix(r["name"], f.name+"@")
+			if own && f.isReady() && r["cairn:snapshot"] == "" && r["cairn:was"] == "" {
+				all = append(all, drivers.Foreign{Name: name, Replica: id, Format: f.format(), Size: f.snapshotSize(r)})
 			}
 		}
 	}

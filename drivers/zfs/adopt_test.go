@@ -9,75 +9,76 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-func TestAdoption(t *testing.T) {
-	m, _ := simulated(t)
-	adoption(newFixture(t, m, nil))
+func TestAdoptAndRelease(t *testing.T) {
+	m, _ := newSimMachine(t)
+	testAdoptAndRelease(newFixture(t, m, nil))
 }
 
-// adoption manages a dataset of somebody's with the snapshots that it has, uses it as a share, and gives it back as it was: under its
-// name, with its snapshots under theirs, the same ones, and with no property that it had not.
-func adoption(f *fixture) {
+// testAdoptAndRelease adopts a user's dataset and its snapshots, uses it as a share, and releases
+// it. The dataset and the snapshots must regain their names, keep their GUIDs, and have no new
+// properties.
+func testAdoptAndRelease(f *fixture) {
 	ctx := f.Context()
-	theirs := f.s.dataset + "/theirs"
-	f.zfs("create", "-o", "compression=lz4", "-o", "org.example:backup=nightly", theirs)
-	root := f.property("mountpoint", "theirs")
+	unmanaged := f.s.dataset + "/theirs"
+	f.runZFS("create", "-o", "compression=lz4", "-o", "org.example:backup=nightly", unmanaged)
+	root := f.getProperty("mountpoint", "theirs")
 	write := func(text string) { must(f.T, os.WriteFile(filepath.Join(root, "file"), []byte(text), 0o644)) }
 	write("monday")
-	f.zfs("snapshot", "-o", "org.example:keep=7", theirs+"@daily-1")
+	f.runZFS("snapshot", "-o", "org.example:keep=7", unmanaged+"@daily-1")
 	write("tuesday")
-	f.zfs("snapshot", theirs+"@daily-2")
+	f.runZFS("snapshot", unmanaged+"@daily-2")
 	write("today")
-	local := func(of string) string { // not the limits: a size stays set
-		return f.zfs("get", "-Hp", "-s", "local", "-o", "property,value",
+	localProperties := func(name string) string { // Limits are omitted, because they remain set.
+		return f.runZFS("get", "-Hp", "-s", "local", "-o", "property,value",
 			"compression,org.example:backup,org.example:keep,cairn:id,cairn:epoch,cairn:state,cairn:size,cairn:adopted,cairn:released,cairn:reverted,cairn:snapshot,cairn:was",
-			f.s.dataset+"/"+of)
+			f.s.dataset+"/"+name)
 	}
-	guids := func(of string) string {
-		return f.zfs("list", "-Hp", "-d", "1", "-t", "filesystem,snapshot", "-o", "guid", f.s.dataset+"/"+of)
+	guids := func(name string) string {
+		return f.runZFS("list", "-Hp", "-d", "1", "-t", "filesystem,snapshot", "-o", "guid", f.s.dataset+"/"+name)
 	}
-	before, same, keep := local("theirs"), guids("theirs"), local("theirs@daily-1")
+	before, wantGUIDs, snapshotBefore := localProperties("theirs"), guids("theirs"), localProperties("theirs@daily-1")
 
 	_, err := f.p.Adopt(ctx, drivers.CreateSpec{ID: "r1", Epoch: 1, Size: gib / 8}, "theirs")
 	must(f.T, err)
-	f.holds(f.stat("r1").Root, "today")
-	if n := len(f.stat("r1").Snapshots); n != 0 {
-		f.Errorf("%d snapshots are ours before they were managed", n)
+	f.expectContent(f.mustStat("r1").Root, "today")
+	if n := len(f.mustStat("r1").Snapshots); n != 0 {
+		f.Errorf("%d snapshots are listed before their adoption", n)
 	}
 	must(f.T, f.p.AdoptSnapshot(ctx, "r1", 1, "s1", "daily-1"))
 	must(f.T, f.p.AdoptSnapshot(ctx, "r1", 1, "s2", "daily-2"))
-	f.open(nil) // as after a restart
-	object := f.stat("r1")
+	f.openPool(nil) // Simulate a restart.
+	object := f.mustStat("r1")
 	if len(object.Snapshots) != 2 || object.Snapshots[0].ID != "s1" || object.Snapshots[1].ID != "s2" {
 		f.Fatalf("managed: %+v", object)
 	}
-	f.holds(object.Root, "today")
-	f.holds(object.Snapshots[0].Root, "monday")
-	f.holds(object.Snapshots[1].Root, "tuesday")
-	if now := guids("r1"); now != same {
-		f.Errorf("managed, these are other objects:\n%s\nnot\n%s", now, same)
+	f.expectContent(object.Root, "today")
+	f.expectContent(object.Snapshots[0].Root, "monday")
+	f.expectContent(object.Snapshots[1].Root, "tuesday")
+	if now := guids("r1"); now != wantGUIDs {
+		f.Errorf("GUIDs changed during adoption:\n%s\nwant\n%s", now, wantGUIDs)
 	}
-	// They do what snapshots of a share do: here a copy of one is made, and the data goes back to another.
-	f.transfer("r1", "r2", "s1", "")
-	f.holds(f.stat("r2").Root, "monday")
+	// Adopted snapshots behave like any others: send one, and revert to the other.
+	f.replicateSnapshot("r1", "r2", "s1", "")
+	f.expectContent(f.mustStat("r2").Root, "monday")
 	must(f.T, f.p.Revert(ctx, "r1", 1, "s2"))
-	f.holds(f.stat("r1").Root, "tuesday")
+	f.expectContent(f.mustStat("r1").Root, "tuesday")
 
-	f.is("Release with managed snapshots", f.p.Release(ctx, "r1", 1, "theirs"), cairn.ErrInUse)
+	f.expectError("Release with managed snapshots", f.p.Release(ctx, "r1", 1, "theirs"), cairn.ErrInUse)
 	must(f.T, f.p.ReleaseSnapshot(ctx, "r1", 1, "s2", "other-name"))
 	must(f.T, f.p.ReleaseSnapshot(ctx, "r1", 1, "s1", "s1"))
 	must(f.T, f.p.Release(ctx, "r1", 1, "theirs"))
 	if _, err := f.p.Stat(ctx, "r1"); err == nil {
-		f.Error("a replica that was let go of is there")
+		f.Error("a released replica still exists")
 	}
-	if got := guids("theirs"); got != same {
-		f.Errorf("given back, these are other objects:\n%s\nnot\n%s", got, same)
+	if got := guids("theirs"); got != wantGUIDs {
+		f.Errorf("GUIDs changed during release:\n%s\nwant\n%s", got, wantGUIDs)
 	}
-	if got := local("theirs@daily-1"); got != keep {
-		f.Errorf("a snapshot that was given back has\n%s\nand had\n%s", got, keep)
+	if got := localProperties("theirs@daily-1"); got != snapshotBefore {
+		f.Errorf("the released snapshot has\n%s\nand had\n%s", got, snapshotBefore)
 	}
-	if got := local("theirs"); got != before {
-		f.Errorf("what was given back has\n%s\nand had\n%s", got, before)
+	if got := localProperties("theirs"); got != before {
+		f.Errorf("the released dataset has\n%s\nand had\n%s", got, before)
 	}
-	f.zfs("list", "-Hp", "-o", "name", theirs+"@daily-2")
-	f.holds(f.property("mountpoint", "theirs"), "tuesday")
+	f.runZFS("list", "-Hp", "-o", "name", unmanaged+"@daily-2")
+	f.expectContent(f.getProperty("mountpoint", "theirs"), "tuesday")
 }

@@ -14,41 +14,42 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// op is one call on the pool: its context, and the replica that it is about.
+// op holds the context and the replica ID of one call on the pool.
 type op struct {
 	*Pool
 	ctx context.Context
 	id  cairn.ReplicaID
 }
 
-// call runs f, which may change the replica.
-func call[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
-	return calls.Change(ctx, &p.calls, id, what, func() (T, error) { return f(&op{Pool: p, ctx: ctx, id: id}) })
+// runChange runs f, which may modify the replica, under the replica's lock.
+func runChange[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, action string, f func(*op) (T, error)) (T, error) {
+	return calls.Change(ctx, &p.calls, id, action, func() (T, error) { return f(&op{Pool: p, ctx: ctx, id: id}) })
 }
 
-// change is call for what returns no value.
-func change(ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) error) error {
-	_, err := call(ctx, p, id, what, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
+// runChangeNoResult is like runChange for a function that returns only an error.
+func runChangeNoResult(ctx context.Context, p *Pool, id cairn.ReplicaID, action string, f func(*op) error) error {
+	_, err := runChange(ctx, p, id, action, func(o *op) (struct{}, error) { return struct{}{}, f(o) })
 	return err
 }
 
-// look runs f, which only looks. The ID "" is the pool itself.
-func look[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, what string, f func(*op) (T, error)) (T, error) {
-	return calls.Look(ctx, &p.calls, id, what, func() (T, error) { return f(&op{Pool: p, ctx: ctx, id: id}) })
+// runQuery runs f, which does not modify the replica. An empty id refers to the pool itself.
+func runQuery[T any](ctx context.Context, p *Pool, id cairn.ReplicaID, action string, f func(*op) (T, error)) (T, error) {
+	return calls.Look(ctx, &p.calls, id, action, func() (T, error) { return f(&op{Pool: p, ctx: ctx, id: id}) })
 }
 
-// zfs runs a command that changes something.
-func (o *op) zfs(args ...string) error {
-	_, err := o.query("zfs", args...)
+// runZFS runs a zfs command and discards its output.
+func (o *op) runZFS(args ...string) error {
+	_, err := o.runTool("zfs", args...)
 	return err
 }
 
-// query runs a tool and gives its failure the meaning that its message has.
-func (o *op) query(name string, args ...string) (string, error) {
-	return o.run(tool.Cmd{Name: name, Args: args})
+// runTool runs a tool and returns its standard output. It maps known error messages to sentinel
+// errors.
+func (o *op) runTool(name string, args ...string) (string, error) {
+	return o.runCmd(tool.Cmd{Name: name, Args: args})
 }
 
-func (o *op) run(c tool.Cmd) (string, error) {
+func (o *op) runCmd(c tool.Cmd) (string, error) {
 	result, err := o.runner.Run(o.ctx, c)
 	if err != nil {
 		return "", messages.Diagnose(err)
@@ -56,7 +57,8 @@ func (o *op) run(c tool.Cmd) (string, error) {
 	return string(result.Stdout), nil
 }
 
-// columns are what is asked of everything that is listed. The mountpoint is the last: it may hold anything but a newline.
+// columns are the properties that every "zfs list" requests. The mountpoint comes last because it
+// may contain any character except a newline.
 var columns = []string{
 	"name", "type", "mounted", "readonly", "refquota", "used", "available", "referenced", "origin", "receive_resume_token",
 	"keystatus", "encryptionroot", "createtxg", "userrefs", "clones", "defer_destroy",
@@ -65,44 +67,44 @@ var columns = []string{
 	"mountpoint",
 }
 
-// row is one line of zfs list: values by column. What is not set or has no meaning is "".
+// row is one line of "zfs list" output, keyed by column. Unset or inapplicable properties are "".
 type row map[string]string
 
-func (r row) number(column string) int64 {
+func (r row) intValue(column string) int64 {
 	n, err := strconv.ParseInt(r[column], 10, 64)
 	if err != nil {
-		return 0 // "none", or nothing of that kind
+		return 0 // The value is "none", or the property does not apply.
 	}
 	return n
 }
 
-// snapshotName is the name of a snapshot without that of its dataset; "" of what is none.
+// snapshotName returns the part of the name after "@", or "" if r is not a snapshot.
 func (r row) snapshotName() string {
 	_, name, _ := strings.Cut(r["name"], "@")
 	return name
 }
 
-// list runs zfs list with all columns.
-func (o *op) list(args ...string) ([]row, error) { return o.listOnly(nil, args...) }
+// listRows runs "zfs list" and returns all columns.
+func (o *op) listRows(args ...string) ([]row, error) { return o.listColumns(nil, args...) }
 
-// listOnly is list that keeps some columns; nil is all.
-func (o *op) listOnly(kept []string, args ...string) ([]row, error) {
-	out, err := o.query("zfs", append([]string{"list", "-Hp", "-o", strings.Join(columns, ",")}, args...)...)
+// listColumns is like listRows but retains only the wanted columns. Nil selects all columns.
+func (o *op) listColumns(wanted []string, args ...string) ([]row, error) {
+	out, err := o.runTool("zfs", append([]string{"list", "-Hp", "-o", strings.Join(columns, ",")}, args...)...)
 	if err != nil {
 		return nil, err
 	}
-	rows, err := parseRows(out, kept...)
+	rows, err := parseRows(out, wanted...)
 	if err == nil && len(rows) == 0 {
-		err = errors.New("zfs list: succeeded and listed nothing")
+		err = errors.New("zfs list: succeeded with empty output")
 	}
 	return rows, err
 }
 
-// parseRows reads what list has asked for, and keeps the given columns; none are all.
-func parseRows(out string, kept ...string) ([]row, error) {
+// parseRows parses "zfs list" output and retains the wanted columns, or all if none are given.
+func parseRows(out string, wanted ...string) ([]row, error) {
 	keep := make([]bool, len(columns))
 	for i, column := range columns {
-		keep[i] = len(kept) == 0 || slices.Contains(kept, column)
+		keep[i] = len(wanted) == 0 || slices.Contains(wanted, column)
 	}
 	var rows []row
 	for line := range strings.Lines(out) {
@@ -110,7 +112,7 @@ func parseRows(out string, kept ...string) ([]row, error) {
 		if len(fields) != len(columns) {
 			return nil, fmt.Errorf("zfs list: line %q has %d columns, not %d", line, len(fields), len(columns))
 		}
-		r := make(row, cmp.Or(len(kept), len(columns)))
+		r := make(row, cmp.Or(len(wanted), len(columns)))
 		for i, field := range fields {
 			if field != "-" && keep[i] {
 				r[columns[i]] = field

@@ -9,7 +9,7 @@ import (
 )
 
 func TestLabReadsChanges(t *testing.T) {
-	s, remove := lab(t).harness().New(t)
+	s, remove := newLabMachine(t).newHarness().New(t)
 	defer remove()
 	p, err := s.Open(t.Context(), func(_ string, do func() error) error { return do() })
 	must(t, err)

@@ -14,40 +14,42 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-// lab makes a zpool on a file.
-func lab(t *testing.T) machine {
+// newLabMachine creates a real zpool that is backed by a file.
+func newLabMachine(t *testing.T) machine {
 	dir := t.TempDir()
 	disk := labdisk.New(t, 512<<20)
-	m := machine{Runner: tool.NewMachine(), zpool: "tank", patience: 10 * time.Minute, serial: new(atomic.Int64)}
-	m.recorded = &transcript.Recorded{Tools: tool.NewMachine(), Shapes: shapes(t), T: t}
+	m := machine{Runner: tool.NewMachine(), zpool: "tank", timeout: 10 * time.Minute, serial: new(atomic.Int64)}
+	m.recorded = &transcript.Recorded{Tools: tool.NewMachine(), Shapes: readRecordedShapes(t), T: t}
 	m.export = func() (func() error, error) {
-		_, err := m.run("zpool", "export", m.zpool)
+		_, err := m.runTool("zpool", "export", m.zpool)
 		return func() error {
-			_, err := m.run("zpool", "import", "-d", filepath.Dir(disk), m.zpool)
+			_, err := m.runTool("zpool", "import", "-d", filepath.Dir(disk), m.zpool)
 			return err
 		}, err
 	}
-	_, err := m.run("zpool", "create", "-O", "mountpoint="+filepath.Join(dir, "tank"), m.zpool, disk)
+	_, err := m.runTool("zpool", "create", "-O", "mountpoint="+filepath.Join(dir, "tank"), m.zpool, disk)
 	must(t, err)
 	t.Cleanup(func() {
-		_, err := m.run("zpool", "destroy", m.zpool)
+		_, err := m.runTool("zpool", "destroy", m.zpool)
 		must(t, err)
 	})
 	return m
 }
 
 func TestLabConformance(t *testing.T) {
-	h := lab(t).harness()
+	h := newLabMachine(t).newHarness()
 	h.Data = drivertest.Ordinary(h.Data)
 	drivertest.Conformance(t, h)
 }
 
-// TestLabCrashSweep tries a few of the crash points that the simulator is swept with in full. CAIRN_SWEEP_EVERY=1 tries all, in an
-// hour of emulation.
+// TestLabCrashSweep tests a sample of the crash points that TestCrashSweep covers on the simulator.
+// CAIRN_SWEEP_EVERY=1 tests all of them, which takes an hour under emulation.
 func TestLabCrashSweep(t *testing.T) {
-	m := lab(t)
-	m.every = 48
-	drivertest.CrashSweep(t, m.harness())
+	m := newLabMachine(t)
+	m.sweepStride = 48
+	drivertest.CrashSweep(t, m.newHarness())
 }
 
-func TestLabExchange(t *testing.T) { exchange(t, lab(t), data{drivertest.Tree{Except: ".zfs"}}) }
+func TestLabExchange(t *testing.T) {
+	testExchangeWithDir(t, newLabMachine(t), automountTree{drivertest.Tree{Except: ".zfs"}})
+}

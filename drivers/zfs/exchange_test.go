@@ -9,13 +9,14 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-func TestExchange(t *testing.T) {
-	m, _ := simulated(t)
-	exchange(t, m, drivertest.Ordinary(data{drivertest.Tree{Except: ".zfs"}}))
+func TestExchangeWithDirPool(t *testing.T) {
+	m, _ := newSimMachine(t)
+	testExchangeWithDir(t, m, drivertest.Ordinary(automountTree{drivertest.Tree{Except: ".zfs"}}))
 }
 
-// exchange has shares with that data, and volumes, go from ZFS to a directory and back.
-func exchange(t *testing.T, m machine, files drivertest.Data) {
+// testExchangeWithDir replicates volumes, and shares with the given files, between ZFS and a dir
+// pool in both directions.
+func testExchangeWithDir(t *testing.T, m machine, files drivertest.Data) {
 	other, err := dir.Open(t.Context(), dir.Config{Path: t.TempDir(), PoolID: "node-2/dir", Logger: slog.New(slog.DiscardHandler)})
 	must(t, err)
 	t.Cleanup(func() { must(t, other.Close()) })

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// FuzzRows: what zfs list prints is read as whole lines with all their columns, or not at all.
+// FuzzRows checks that parseRows either parses every line of "zfs list" output completely or fails.
 func FuzzRows(f *testing.F) {
 	f.Add(strings.Join(columns, "\t") + "\n")
 	f.Add(strings.Repeat("-\t", len(columns)-1) + "-\n")

@@ -26,68 +26,71 @@ const poolID cairn.PoolID = "node-1/tank"
 
 const gib = 1 << 30
 
-// machine is where zfs and zpool run, with one zpool.
+// machine is a real or simulated host with the zfs and zpool tools and one zpool.
 type machine struct {
 	zfs.Runner
-	zpool    string
-	export   func() (repair func() error, err error) // takes the zpool away
-	pretends bool                                    // as in drivertest.Harness
-	patience time.Duration                           // too
-	every    int                                     // too
-	recorded *transcript.Recorded                    // fails the test for what the driver runs and no transcript has; nil: does not
+	zpool  string
+	export func() (repair func() error, err error) // runs the equivalent of "zpool export"
+	// the tools are simulated, so limits and readonly do not stop writers
+	simulated   bool
+	timeout     time.Duration // test timeout for drivertest.Harness
+	sweepStride int           // a crash sweep tests every nth crash point
+	// If recorded is not nil, it fails the test when the driver runs a command that appears in no
+	// transcript.
+	recorded *transcript.Recorded
 	serial   *atomic.Int64
 }
 
-func (m machine) run(name string, args ...string) (string, error) {
+func (m machine) runTool(name string, args ...string) (string, error) {
 	result, err := m.Run(context.Background(), tool.Cmd{Name: name, Args: args})
 	return string(result.Stdout), err
 }
 
-// harness gives every test a dataset of its own.
-func (m machine) harness() drivertest.Harness {
+// newHarness returns a harness that gives every test its own dataset.
+func (m machine) newHarness() drivertest.Harness {
 	return drivertest.Harness{
 		New: func(t *testing.T) (drivertest.Storage, func()) {
 			s := storage{machine: m, dataset: fmt.Sprintf("%s/t%d", m.zpool, m.serial.Add(1))}
 			return s, func() {
-				if _, err := m.run("zfs", "destroy", "-r", s.dataset); err != nil && !strings.Contains(err.Error(), "does not exist") {
+				if _, err := m.runTool("zfs", "destroy", "-r", s.dataset); err != nil && !strings.Contains(err.Error(), "does not exist") {
 					t.Error(err)
 				}
 			}
 		},
-		Pretends: m.pretends,
-		Patience: m.patience,
-		Every:    m.every,
-		Data:     data{drivertest.Tree{Except: ".zfs"}},
+		Pretends: m.simulated,
+		Patience: m.timeout,
+		Every:    m.sweepStride,
+		Data:     automountTree{drivertest.Tree{Except: ".zfs"}},
 	}
 }
 
-// data looks into a root before it looks at it: a snapshot is mounted when somebody enters it.
-type data struct{ drivertest.Tree }
+// automountTree enters a root before reading it, because ZFS mounts a snapshot on first access.
+type automountTree struct{ drivertest.Tree }
 
-func (d data) Fingerprint(root string) (string, error) {
+func (d automountTree) Fingerprint(root string) (string, error) {
 	if _, err := os.Stat(root + "/."); err != nil {
 		return "", err
 	}
 	return d.Tree.Fingerprint(root)
 }
 
-// storage is a dataset for a pool, for package drivertest.
+// storage implements drivertest.Storage with a dataset.
 type storage struct {
 	machine
 	dataset string
 }
 
-func (s storage) config(step drivertest.Step) zfs.Config {
+func (s storage) poolConfig(step drivertest.Step) zfs.Config {
 	if s.recorded != nil {
 		s.Runner = s.recorded
 	}
-	return zfs.Config{Dataset: s.dataset, PoolID: poolID, Runner: stepper{s.machine, step}, Logger: slog.New(slog.DiscardHandler)}
+	return zfs.Config{Dataset: s.dataset, PoolID: poolID, Runner: stepRunner{s.machine, step}, Logger: slog.New(slog.DiscardHandler)}
 }
 
 func (s storage) Open(ctx context.Context, step drivertest.Step) (drivers.Pool, error) {
-	p, err := zfs.Open(ctx, s.config(step))
+	p, err := zfs.Open(ctx, s.poolConfig(step))
 	if err != nil {
-		return nil, err // not a nil *zfs.Pool in an interface
+		return nil, err // Avoid returning an interface that holds a nil *zfs.Pool.
 	}
 	return p, nil
 }
@@ -95,15 +98,15 @@ func (s storage) Open(ctx context.Context, step drivertest.Step) (drivers.Pool, 
 func (s storage) Close(p drivers.Pool) error { return p.(*zfs.Pool).Close() }
 
 func (s storage) Plant(name string) (string, error) {
-	if _, err := s.run("zfs", "create", s.dataset+"/"+name); err != nil {
+	if _, err := s.runTool("zfs", "create", s.dataset+"/"+name); err != nil {
 		return "", err
 	}
-	return s.dir(name), nil
+	return s.mountpoint(name), nil
 }
 
-// dir is where a dataset is mounted.
-func (s storage) dir(name string) string {
-	root, err := s.run("zfs", "get", "-Hp", "-o", "value", "mountpoint", s.dataset+"/"+name)
+// mountpoint returns the mount point of a child dataset.
+func (s storage) mountpoint(name string) string {
+	root, err := s.runTool("zfs", "get", "-Hp", "-o", "value", "mountpoint", s.dataset+"/"+name)
 	if err != nil {
 		return err.Error()
 	}
@@ -111,13 +114,14 @@ func (s storage) dir(name string) string {
 }
 
 func (s storage) PlantSnapshot(id cairn.ReplicaID, name string) error {
-	_, err := s.run("zfs", "snapshot", fmt.Sprintf("%s/%s@%s", s.dataset, id, name))
+	_, err := s.runTool("zfs", "snapshot", fmt.Sprintf("%s/%s@%s", s.dataset, id, name))
 	return err
 }
 
 func (s storage) Break() (func() error, error) { return s.export() }
 
-// Survey accounts for every dataset, snapshot and hold, and for every property of ours on what is not ours.
+// Survey classifies every dataset, snapshot and hold that objects do not explain as unmanaged or as
+// debris. Cairn properties on an unmanaged dataset count as debris.
 func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, error) {
 	known, ready := make(map[string]bool), make(map[string]bool)
 	for _, object := range objects {
@@ -127,14 +131,14 @@ func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, 
 			known[string(object.ID)+"@"+string(snap.ID)] = true
 		}
 	}
-	out, err := s.run("zfs", "list", "-Hp", "-r", "-t", "filesystem,volume,snapshot", "-o", "name,cairn:id,cairn:state,cairn:epoch,userrefs,defer_destroy,cairn:snapshot,cairn:was,cairn:receiving,mountpoint", s.dataset)
+	out, err := s.runTool("zfs", "list", "-Hp", "-r", "-t", "filesystem,volume,snapshot", "-o", "name,cairn:id,cairn:state,cairn:epoch,userrefs,defer_destroy,cairn:snapshot,cairn:was,cairn:receiving,mountpoint", s.dataset)
 	if err != nil {
 		return nil, nil, err
 	}
-	keeps := make(map[string]bool) // which have snapshots
+	hasSnapshots := make(map[string]bool) // datasets that have snapshots
 	for line := range strings.Lines(out) {
 		if at, _, ok := strings.Cut(strings.TrimPrefix(line, s.dataset+"/"), "@"); ok {
-			keeps[at] = true
+			hasSnapshots[at] = true
 		}
 	}
 	foreign, debris := make(map[string]string), []string(nil)
@@ -149,11 +153,12 @@ func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, 
 		case known[name] && refs != "0" && refs != "-":
 			debris = append(debris, name+" is held")
 		case known[name], known[id] && !ready[id] && (name == id+"-in" || name == id+"-in/data"):
-		case known[id] && !isSnapshot && state == "aside" && keeps[name]:
-		case known[id] && isSnapshot && (known[id+"@"+snap] || column[5] == "on"): // goes with what depends on it
+		case known[id] && !isSnapshot && state == "aside" && hasSnapshots[name]:
+		case known[id] && isSnapshot && (known[id+"@"+snap] || column[5] == "on"):
+			// Known, or awaiting deferred destruction.
 		case isSnapshot && column[7] != "-" && known[id+"@"+path.Base(column[7])]:
 		case known[id] && isSnapshot && column[6] == "-" && column[7] == "-" && column[8] != snap:
-			foreign[name] = filepath.Join(s.dir(at), ".zfs", "snapshot", snap)
+			foreign[name] = filepath.Join(s.mountpoint(at), ".zfs", "snapshot", snap)
 		case id == "-" && !isSnapshot && mark == "--":
 			foreign[name] = column[9]
 		default:
@@ -163,14 +168,14 @@ func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, 
 	return foreign, debris, nil
 }
 
-// stepper passes every command that changes something through a step.
-type stepper struct {
+// stepRunner runs every modifying command through a drivertest.Step, which can inject faults.
+type stepRunner struct {
 	machine
 	step drivertest.Step
 }
 
-func (s stepper) Run(ctx context.Context, c tool.Cmd) (result tool.Result, err error) {
-	if readOnly(c) {
+func (s stepRunner) Run(ctx context.Context, c tool.Cmd) (result tool.Result, err error) {
+	if isReadOnlyCommand(c) {
 		return s.machine.Run(ctx, c)
 	}
 	stepErr := s.step(c.String(), func() error {
@@ -180,8 +185,8 @@ func (s stepper) Run(ctx context.Context, c tool.Cmd) (result tool.Result, err e
 	return result, stepErr
 }
 
-func (s stepper) Stream(ctx context.Context, c tool.Cmd, stdin io.Reader, stdout io.Writer) (result tool.Result, err error) {
-	if readOnly(c) {
+func (s stepRunner) Stream(ctx context.Context, c tool.Cmd, stdin io.Reader, stdout io.Writer) (result tool.Result, err error) {
+	if isReadOnlyCommand(c) {
 		return s.machine.Stream(ctx, c, stdin, stdout)
 	}
 	stepErr := s.step(c.String(), func() error {
@@ -191,7 +196,7 @@ func (s stepper) Stream(ctx context.Context, c tool.Cmd, stdin io.Reader, stdout
 	return result, stepErr
 }
 
-func readOnly(c tool.Cmd) bool {
+func isReadOnlyCommand(c tool.Cmd) bool {
 	return c.Name == "cat" || slices.Contains([]string{"list", "get", "holds", "send", "sync"}, c.Args[0])
 }
 

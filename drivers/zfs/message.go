@@ -9,28 +9,32 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// What callers within this package look for. Each wraps what it is to the outside if nobody reads more into it.
+// Errors that this package tests for. Some wrap the sentinel error that callers see if the package
+// does not handle them.
 var (
-	// errGone: the tool says that there is no such dataset. It says the same of every dataset of a zpool that is not
-	// imported, so it is not cairn.ErrNotFound until the parent has answered as well.
-	errGone = errors.New("dataset does not exist")
-	// errNotImported: the kernel knows no zpool of that name.
+	// errNoDataset means that zfs reports no such dataset. It reports the same for every dataset of
+	// a zpool that is not imported, so this becomes cairn.ErrNotFound only after the pool's dataset
+	// has been read successfully.
+	errNoDataset = errors.New("dataset does not exist")
+	// errNotImported means that the kernel knows no zpool of that name.
 	errNotImported = fmt.Errorf("no such pool, or ZFS is not loaded: %w", cairn.ErrUnavailable)
-	// errTooSmall: a limit below what is in use.
+	// errTooSmall means that a limit is below the space in use.
 	errTooSmall = fmt.Errorf("size is less than what is used: %w", cairn.ErrDataLoss)
-	// errNotRemounted: a property is set, and what is mounted could not be given it.
+	// errNotRemounted means that a property was set but could not be applied to the existing mount.
 	errNotRemounted = fmt.Errorf("is set, but does not apply to what is mounted already: %w", cairn.ErrInUse)
-	// errMoved: what belongs to a replica was renamed while it was looked at.
-	errMoved = errors.New("changed while it was looked at")
-	// errThere and errNotThere: a hold, bookmark or mount is, or is not, there already.
-	errThere    = errors.New("is there already")
-	errNotThere = errors.New("is not there")
+	// errRenamed means that one of a replica's datasets was renamed while the replica was being
+	// read.
+	errRenamed = errors.New("changed while it was being read")
+	// errAlreadyPresent and errNotPresent mean that a hold, bookmark or mount already exists, or
+	// does not exist.
+	errAlreadyPresent = errors.New("is there already")
+	errNotPresent     = errors.New("is not there")
 )
 
-// messages are the texts of OpenZFS 2.1 and 2.2 in the C locale that this package knows, the more telling first. Whatever
-// else a tool says is an error of its own: it is neither absence nor success.
+// messages maps error texts of OpenZFS 2.1 and 2.2 in the C locale to errors, the most specific
+// first. Any other text remains an unclassified error, which means neither absence nor success.
 var messages = tool.Messages{
-	// The pool.
+	// Pool availability and permissions.
 	{regexp.MustCompile(`^cat: /proc/spl/kstat/zfs/[^/]*/state: No such file or directory`), errNotImported},
 	{regexp.MustCompile(`pool I/O is currently suspended`), cairn.ErrUnavailable},
 	{regexp.MustCompile(`(?m)^cannot open '[^']*': (no such pool|pool is unavailable)`), cairn.ErrUnavailable},
@@ -49,13 +53,13 @@ var messages = tool.Messages{
 	{regexp.MustCompile(`invalid (backup )?stream|stream is not a valid`), cairn.ErrInvalid},
 	// Mounts that are in use.
 	{regexp.MustCompile(`property may be set but unable to remount filesystem`), errNotRemounted},
-	// What depends on what.
+	// Dependencies between datasets and snapshots.
 	{regexp.MustCompile(`(file system|filesystem|volume|snapshot) has (dependent clones|children)`), cairn.ErrInUse},
 	{regexp.MustCompile(`(dataset|pool|target|device) is busy|pool or dataset is busy`), cairn.ErrInUse},
 	{regexp.MustCompile(`more recent snapshots or bookmarks exist`), cairn.ErrPrecondition},
 	// Holds, bookmarks and mounts.
-	{regexp.MustCompile(`tag already exists on this dataset|bookmark exists|filesystem already mounted`), errThere},
-	{regexp.MustCompile(`no such tag on this dataset`), errNotThere},
+	{regexp.MustCompile(`tag already exists on this dataset|bookmark exists|filesystem already mounted`), errAlreadyPresent},
+	{regexp.MustCompile(`no such tag on this dataset`), errNotPresent},
 	// Space.
 	{regexp.MustCompile(`size is less than current used or reserved space`), errTooSmall},
 	{regexp.MustCompile(`(?i)out of space|size is greater than available space|no space left on device|quota exceeded`), cairn.ErrNoSpace},
@@ -63,5 +67,5 @@ var messages = tool.Messages{
 	{regexp.MustCompile(`dataset already exists`), cairn.ErrExists},
 	{regexp.MustCompile(`name is too long|invalid character|bad property list|invalid property|must be one of|bad numeric value|must be power of 2`), cairn.ErrInvalid},
 	{regexp.MustCompile(`(?i)key load error|incorrect key|encryption key not loaded|key must be loaded|key is not loaded`), cairn.ErrUnavailable},
-	{regexp.MustCompile(`(?m)^cannot (open|create) '[^']*': (dataset|no such pool|parent) does not exist|could not find any snapshots to destroy|^bookmark '[^']*' does not exist`), errGone},
+	{regexp.MustCompile(`(?m)^cannot (open|create) '[^']*': (dataset|no such pool|parent) does not exist|could not find any snapshots to destroy|^bookmark '[^']*' does not exist`), errNoDataset},
 }

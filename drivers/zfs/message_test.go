@@ -10,22 +10,23 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// The texts are those of OpenZFS 2.1.11, but for those that are marked with the version that differs.
+// TestDiagnose uses error texts from OpenZFS 2.1.11, unless a case notes another version.
 func TestDiagnose(t *testing.T) {
 	tests := []struct {
 		text string
-		want error // nil: an error of its own
+		want error // nil means that the error stays unclassified
 	}{
-		{"cannot open 'tank/r1': dataset does not exist", errGone},
-		{"cannot create 'tank/nope/x': parent does not exist", errGone},
-		{"could not find any snapshots to destroy; check snapshot names.", errGone},
-		{"bookmark 'tank/r1#nope' does not exist.", errGone},
+		{"cannot open 'tank/r1': dataset does not exist", errNoDataset},
+		{"cannot create 'tank/nope/x': parent does not exist", errNoDataset},
+		{"could not find any snapshots to destroy; check snapshot names.", errNoDataset},
+		{"bookmark 'tank/r1#nope' does not exist.", errNoDataset},
 		{"cat: /proc/spl/kstat/zfs/tank/state: No such file or directory", errNotImported},
 		{"cannot open 'tank': no such pool", cairn.ErrUnavailable},
 		{"cannot open 'tank': pool is unavailable", cairn.ErrUnavailable},
 		{"cannot set property for 'tank/r1': pool I/O is currently suspended", cairn.ErrUnavailable},
 		{"The ZFS modules are not loaded.\nTry running '/sbin/modprobe zfs' as root to load them.", cairn.ErrUnavailable},
-		{"The ZFS modules cannot be auto-loaded.\nTry running 'modprobe zfs' as root to manually load them.", cairn.ErrUnavailable}, // 2.2
+		// This text is from OpenZFS 2.2.
+		{"The ZFS modules cannot be auto-loaded.\nTry running 'modprobe zfs' as root to manually load them.", cairn.ErrUnavailable},
 		{"cannot create 'tank/denied': permission denied", cairn.ErrDenied},
 		{"Permission denied the ZFS utilities must be run as root.", cairn.ErrDenied},
 		{"cannot create 'tank/r1': dataset already exists", cairn.ErrExists},
@@ -34,10 +35,10 @@ func TestDiagnose(t *testing.T) {
 		{"cannot destroy 'tank/r1@s1': snapshot has dependent clones\nuse '-R' to destroy the following datasets:\ntank/r2", cairn.ErrInUse},
 		{"cannot destroy snapshot tank/r1@s1: dataset is busy", cairn.ErrInUse},
 		{"cannot unmount '/tank/r1': pool or dataset is busy", cairn.ErrInUse},
-		{"cannot create bookmark 'tank/r1#s1': bookmark exists", errThere},
-		{"cannot mount 'tank/r1': filesystem already mounted", errThere},
-		{"cannot hold snapshot 'tank/r1@s1': tag already exists on this dataset", errThere},
-		{"cannot release hold from snapshot 'tank/r1@s1': no such tag on this dataset", errNotThere},
+		{"cannot create bookmark 'tank/r1#s1': bookmark exists", errAlreadyPresent},
+		{"cannot mount 'tank/r1': filesystem already mounted", errAlreadyPresent},
+		{"cannot hold snapshot 'tank/r1@s1': tag already exists on this dataset", errAlreadyPresent},
+		{"cannot release hold from snapshot 'tank/r1@s1': no such tag on this dataset", errNotPresent},
 		{"cannot set property for 'tank/r1': size is less than current used or reserved space", cairn.ErrDataLoss},
 		{"cannot set property for 'tank/r1': size is greater than available space", cairn.ErrNoSpace},
 		{"cannot create 'tank/r9': out of space", cairn.ErrNoSpace},
@@ -66,12 +67,12 @@ func TestDiagnose(t *testing.T) {
 			err = messages.Diagnose(err)
 			var exit *tool.ExitError
 			if !errors.As(err, &exit) {
-				t.Errorf("Diagnose: %v; has lost what the tool said", err)
+				t.Errorf("Diagnose: %v; does not wrap the tool's error", err)
 			}
 			if tt.want != nil && !errors.Is(err, tt.want) {
 				t.Errorf("Diagnose: %v; want %v", err, tt.want)
 			}
-			for _, other := range append(cairn.Sentinels(), errGone, errThere, errNotThere) {
+			for _, other := range append(cairn.Sentinels(), errNoDataset, errAlreadyPresent, errNotPresent) {
 				if errors.Is(err, other) && !errors.Is(tt.want, other) {
 					t.Errorf("Diagnose: %v is %v as well", err, other)
 				}
@@ -94,7 +95,7 @@ func TestParseRows(t *testing.T) {
 	if err != nil || len(rows) != 2 || !reflect.DeepEqual(rows[0], want) {
 		t.Errorf("parseRows: %v, %v; want %v first", rows, err, want)
 	}
-	if n := rows[0].number("refquota"); n != 1<<30 {
+	if n := rows[0].intValue("refquota"); n != 1<<30 {
 		t.Errorf("refquota: %d", n)
 	}
 	for _, bad := range []string{"tank/r1\n", "\n", line("/a") + "cut off", "NAME  USED\n"} {

@@ -14,17 +14,19 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Receive writes the stream below the snapshot's own name, without a mark, and marks the snapshot when all of it is there.
-// What broke off is kept for a resumed stream; any other stream needs Abandon first.
+// Receive stores the stream as an untagged snapshot under its final name, and tags the snapshot
+// once it is complete. An interrupted stream is retained so that it can be resumed; any other
+// stream needs Abandon first.
 //
-// A replica that comes into being is received into a dataset that is made for it and marked first. "zfs receive" makes a dataset
-// in one transaction group and sets its properties in the next: what power left between them has the mark of what it is in.
+// A new replica is received into a child of a staging dataset that is created and tagged first.
+// "zfs receive" creates a dataset in one transaction group and sets its properties in the next. If
+// power fails in between, the dataset still inherits the tag of its parent.
 func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reader) error {
-	return change(ctx, p, spec.ID, "receive", func(o *op) error {
+	return runChangeNoResult(ctx, p, spec.ID, "receive", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(spec.Snapshot)); err != nil {
 			return err
 		}
-		w, err := o.wishes(spec.CreateSpec)
+		w, err := o.parseSpec(spec.CreateSpec)
 		if err != nil {
 			return err
 		}
@@ -32,123 +34,128 @@ func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reade
 		if err != nil {
 			return err
 		}
-		if f.named(spec.Snapshot) == nil {
+		if f.findAnySnapshot(spec.Snapshot) == nil {
 			before := f
-			receive := o.receive
+			receive := o.receiveNative
 			if spec.Exchange {
-				receive = o.receiveFiles
+				receive = o.receiveArchive
 			}
 			if f, err = receive(f, spec, w, r); err != nil {
-				return o.refill(before, err)
+				return o.regrowAfterFailure(before, err)
 			}
 		}
 		return o.completeReceive(f, spec, w)
 	})
 }
 
-// prepareReceive finds what the stream goes to: nothing if the replica is to come into being. The name of the snapshot is
-// recorded before an incremental stream makes it, so that it is known as ours without its mark.
-func (o *op) prepareReceive(spec drivers.ReceiveSpec) (found, error) {
-	f, err := o.look()
+// prepareReceive returns the replica that the stream applies to, or the zero value for a new
+// replica. Before an incremental stream it records the snapshot's name, so that the snapshot is
+// recognized as Cairn's even before it is tagged.
+func (o *op) prepareReceive(spec drivers.ReceiveSpec) (observation, error) {
+	f, err := o.observe()
 	if errors.Is(err, cairn.ErrNotFound) {
 		if spec.Base != "" {
-			return found{}, fmt.Errorf("is absent, and the stream starts from snapshot %s: %w", spec.Base, cairn.ErrPrecondition)
+			return observation{}, fmt.Errorf("does not exist, but the stream starts from snapshot %s: %w", spec.Base, cairn.ErrPrecondition)
 		}
-		return found{}, nil
+		return observation{}, nil
 	}
 	if err != nil {
-		return found{}, err
+		return observation{}, err
 	}
-	if err := o.admit(&f, spec.Epoch); err != nil {
-		return found{}, err
+	if err := o.acceptEpoch(&f, spec.Epoch); err != nil {
+		return observation{}, err
 	}
-	if f.state == stateReceiving && f.receiving == spec.Snapshot && (f.incoming() || f.named(spec.Snapshot) != nil) {
+	if f.state == stateReceiving && f.receiving == spec.Snapshot && (f.isStaging() || f.findAnySnapshot(spec.Snapshot) != nil) {
 		return f, nil
 	}
 	if f.state != stateReady {
-		return found{}, o.remove(f)
+		return observation{}, o.removeReplica(f)
 	}
-	if f.volume() != isVolume(spec.Format) {
-		return found{}, fmt.Errorf("is there with another format: %w", cairn.ErrExists)
+	if f.isVolume() != isVolume(spec.Format) {
+		return observation{}, fmt.Errorf("already exists with another format: %w", cairn.ErrExists)
 	}
 	switch err := f.checkSnapshot(spec.Snapshot); {
 	case err == nil:
 		return f, nil
 	case !errors.Is(err, cairn.ErrNotFound) && f.receiving != spec.Snapshot:
-		return found{}, err
+		return observation{}, err
 	}
 	if spec.Base == "" {
-		return found{}, fmt.Errorf("is there, and the stream is not from one of its snapshots: %w", cairn.ErrExists)
+		return observation{}, fmt.Errorf("already exists, and the stream does not start from one of its snapshots: %w", cairn.ErrExists)
 	}
 	if err := f.checkSnapshot(spec.Base); err != nil {
-		return found{}, fmt.Errorf("base: %w: %w", cairn.ErrPrecondition, err)
+		return observation{}, fmt.Errorf("base: %w: %w", cairn.ErrPrecondition, err)
 	}
-	if err := o.unfill(f); err != nil {
-		return found{}, err
+	if err := o.shrinkDiskToSnapshot(f); err != nil {
+		return observation{}, err
 	}
 	if f.receiving == spec.Snapshot {
 		return f, nil
 	}
 	if f.row["receive_resume_token"] != "" {
-		return found{}, fmt.Errorf("a receive of snapshot %s broke off: resume or abandon it: %w", f.receiving, cairn.ErrPrecondition)
+		return observation{}, fmt.Errorf("a receive of snapshot %s was interrupted: resume or abandon it: %w", f.receiving, cairn.ErrPrecondition)
 	}
-	return f, o.set(f.at, readonly, "cairn:receiving="+string(spec.Snapshot)) // and need not remount it
+	return f, o.setProperties(f.name, readonly, "cairn:receiving="+string(spec.Snapshot)) // No remount is needed.
 }
 
-// receive reads the stream, and looks at what it has made.
-func (o *op) receive(f found, spec drivers.ReceiveSpec, w wishes, r io.Reader) (found, error) {
-	into := o.at(spec.ID)
+// receiveNative feeds the stream to "zfs receive" and returns the resulting state of the replica.
+func (o *op) receiveNative(f observation, spec drivers.ReceiveSpec, w createOptions, r io.Reader) (observation, error) {
+	into := o.replicaDataset(spec.ID)
 	if f.state != stateReady {
-		in := into + incomingSuffix
-		if f.at == "" {
-			// What arrives inherits the properties, and a value that this OpenZFS does not know is refused before anything arrives.
-			options := append(options("cairn:receiving="+string(spec.Snapshot), "canmount=off", readonly), options(slices.Concat(w.own, w.asked)...)...)
-			if err := o.create(wishes{tuning: w.tuning}, slices.Concat([]string{"create"}, mark(spec.CreateSpec, stateReceiving), options), in); err != nil {
-				return found{}, err
+		staging := into + incomingSuffix
+		if f.name == "" {
+			// The received dataset inherits these properties. Setting them here also rejects a
+			// value that this OpenZFS does not support before any data is received.
+			options := append(toOptions("cairn:receiving="+string(spec.Snapshot), "canmount=off", readonly), toOptions(slices.Concat(w.poolDefaults, w.requested)...)...)
+			if err := o.createDataset(createOptions{tuning: w.tuning}, slices.Concat([]string{"create"}, tagOptions(spec.CreateSpec, stateReceiving), options), staging); err != nil {
+				return observation{}, err
 			}
 		}
-		into = in + incomingData
+		into = staging + incomingData
 	}
 	_, err := o.runner.Stream(o.ctx, tool.Cmd{Name: "zfs", Args: []string{"receive", "-s", "-u", into + "@" + string(spec.Snapshot)}}, r, nil)
 	if err != nil {
-		return found{}, messages.Diagnose(err)
+		return observation{}, messages.Diagnose(err)
 	}
 	if f.state != stateReady {
-		return o.lookIncoming()
+		return o.observeStaging()
 	}
-	return o.lookAt(f.at)
+	return o.observeDataset(f.name)
 }
 
-// refill makes a volume as large again as it was before a stream that broke off.
-func (o *op) refill(before found, err error) error {
-	if !before.volume() || before.state != stateReady {
+// regrowAfterFailure restores a volume's disk to its previous size after a receive failed with err.
+// It returns err.
+func (o *op) regrowAfterFailure(before observation, err error) error {
+	if !before.isVolume() || before.state != stateReady {
 		return err
 	}
-	return calls.Undo(o.ctx, err, func() error { return o.fillAgain(before) })
+	return calls.Undo(o.ctx, err, func() error { return o.refreshAndGrowDisk(before) })
 }
 
-// incomingData is the dataset of the stream, below the one that was made for it.
+// incomingData is the child of the staging dataset that a full stream is received into.
 const incomingData = "/data"
 
-// incoming: it is what a full stream goes into, which is not ready and not in its place.
-func (f found) incoming() bool {
-	return strings.HasSuffix(f.at, incomingSuffix) && f.state == stateReceiving
+// isStaging reports whether f is the staging dataset of a full stream, which is not ready and does
+// not have the replica's name.
+func (f observation) isStaging() bool {
+	return strings.HasSuffix(f.name, incomingSuffix) && f.state == stateReceiving
 }
 
-// lookIncoming reads the dataset that was made for a full stream, and, once there is one, the row and the snapshots of what is in it.
-func (o *op) lookIncoming() (found, error) {
-	f, err := o.lookAt(o.at(o.id) + incomingSuffix)
+// observeStaging reads the staging dataset of a full stream. If its child exists, the result
+// contains the child's row and snapshots.
+func (o *op) observeStaging() (observation, error) {
+	f, err := o.observeDataset(o.replicaDataset(o.id) + incomingSuffix)
 	if err != nil {
-		return found{}, err
+		return observation{}, err
 	}
-	rows, err := o.rowsOf(f.at + incomingData)
-	if errors.Is(err, errGone) {
+	rows, err := o.listWithSnapshots(f.name + incomingData)
+	if errors.Is(err, errNoDataset) {
 		return f, nil
 	}
 	if err != nil {
-		return found{}, err
+		return observation{}, err
 	}
-	f.row, f.snapshots, f.below = rows[0], nil, nil
+	f.row, f.snapshots, f.children = rows[0], nil, nil
 	for _, r := range rows[1:] {
 		if r["type"] == "snapshot" {
 			f.snapshots = append(f.snapshots, r)
@@ -157,79 +164,79 @@ func (o *op) lookIncoming() (found, error) {
 	return f, nil
 }
 
-// completeReceive makes ready what has arrived. Limits are set now: the tool ignores those that it cannot set while it
-// receives, and succeeds.
-func (o *op) completeReceive(f found, spec drivers.ReceiveSpec, w wishes) error {
-	r := f.named(spec.Snapshot)
+// completeReceive tags the received snapshot and marks the replica ready. Limits are set only here,
+// because "zfs receive" succeeds even if it cannot set them.
+func (o *op) completeReceive(f observation, spec drivers.ReceiveSpec, w createOptions) error {
+	r := f.findAnySnapshot(spec.Snapshot)
 	if r == nil {
-		return fmt.Errorf("the stream ended and left no snapshot %s: %w", spec.Snapshot, cairn.ErrPrecondition)
+		return fmt.Errorf("the stream ended without creating snapshot %s: %w", spec.Snapshot, cairn.ErrPrecondition)
 	}
 	if r["cairn:snapshot"] == "" {
-		if err := o.zfs("set", snapshotMark, r["name"]); err != nil {
+		if err := o.runZFS("set", snapshotTag, r["name"]); err != nil {
 			return err
 		}
 	}
-	if f.incoming() {
-		if err := o.place(f, spec, w); err != nil {
+	if f.isStaging() {
+		if err := o.moveOutOfStaging(f, spec, w); err != nil {
 			return err
 		}
 	}
-	home := o.at(spec.ID)
+	target := o.replicaDataset(spec.ID)
 	if f.state != stateReady {
-		if err := o.removeEmptied(); err != nil {
+		if err := o.destroyStaging(); err != nil {
 			return err
 		}
-		if err := o.zfs("set", "cairn:state="+string(stateReady), home); err != nil {
+		if err := o.runZFS("set", "cairn:state="+string(stateReady), target); err != nil {
 			return err
 		}
 	}
 	if f.receiving != "" {
-		if err := o.zfs("inherit", "cairn:receiving", home); err != nil {
+		if err := o.runZFS("inherit", "cairn:receiving", target); err != nil {
 			return err
 		}
 	}
-	if _, err := o.again(); err != nil { // which mounts it
+	if _, err := o.statCreated(); err != nil { // This mounts the replica.
 		return err
 	}
-	return o.fillAgain(f)
+	return o.refreshAndGrowDisk(f)
 }
 
-// place gives what has arrived a mark of its own, its limits, and its name.
-func (o *op) place(f found, spec drivers.ReceiveSpec, w wishes) error {
+// moveOutOfStaging gives the received dataset its own tags, its limits and the replica's name.
+func (o *op) moveOutOfStaging(f observation, spec drivers.ReceiveSpec, w createOptions) error {
 	if err := o.checkEncrypted(w, f.row); err != nil {
 		return err
 	}
-	at := f.at + incomingData
-	own := append(properties(mark(spec.CreateSpec, stateReceiving)), "cairn:receiving="+string(spec.Snapshot), readonly)
-	if err := o.set(at, own...); err != nil {
+	dataset := f.name + incomingData
+	tags := append(optionValues(tagOptions(spec.CreateSpec, stateReceiving)), "cairn:receiving="+string(spec.Snapshot), readonly)
+	if err := o.setProperties(dataset, tags...); err != nil {
 		return err
 	}
-	limits := properties(w.limits)
+	limits := optionValues(w.limits)
 	if w.keyFile != "" {
 		limits = append(limits, "cairn:key="+w.keyFile)
 	}
 	for _, property := range limits {
-		if err := o.zfs("set", property, at); err != nil {
+		if err := o.runZFS("set", property, dataset); err != nil {
 			return err
 		}
 	}
-	if err := o.tune(at, w.tuning); err != nil {
+	if err := o.applyTuning(dataset, w.tuning); err != nil {
 		return err
 	}
-	return o.zfs("rename", at, o.at(spec.ID))
+	return o.runZFS("rename", dataset, o.replicaDataset(spec.ID))
 }
 
-// removeEmptied removes the dataset that a full stream went into, if it is there still.
-func (o *op) removeEmptied() error {
-	if err := o.zfs("destroy", o.at(o.id)+incomingSuffix); err != nil && !errors.Is(err, errGone) {
+// destroyStaging destroys the empty staging dataset of a full stream, if it exists.
+func (o *op) destroyStaging() error {
+	if err := o.runZFS("destroy", o.replicaDataset(o.id)+incomingSuffix); err != nil && !errors.Is(err, errNoDataset) {
 		return err
 	}
 	return nil
 }
 
-// Partial reads the resume token that OpenZFS keeps with what it has received.
+// Partial returns the resume token and the snapshot of an interrupted receive, if there is one.
 func (p *Pool) Partial(ctx context.Context, id cairn.ReplicaID) (token string, snap cairn.SnapshotID, err error) {
-	f, err := look(ctx, p, id, "partial", (*op).look)
+	f, err := runQuery(ctx, p, id, "partial", (*op).observe)
 	switch {
 	case errors.Is(err, cairn.ErrNotFound):
 		return "", "", nil
@@ -241,49 +248,51 @@ func (p *Pool) Partial(ctx context.Context, id cairn.ReplicaID) (token string, s
 	return f.row["receive_resume_token"], f.receiving, nil
 }
 
-// Abandon throws away what a receive has left, and a replica that only that receive has made.
+// Abandon discards the data of an interrupted receive. It also removes the replica if that receive
+// created it.
 func (p *Pool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return change(ctx, p, id, "abandon", func(o *op) error {
-		f, err := o.look()
+	return runChangeNoResult(ctx, p, id, "abandon", func(o *op) error {
+		f, err := o.observe()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if err := o.admit(&f, epoch); err != nil {
+		if err := o.acceptEpoch(&f, epoch); err != nil {
 			return err
 		}
 		switch {
 		case f.state == stateReceiving:
-			return o.discard(f)
+			return o.discardIncomplete(f)
 		case f.row["receive_resume_token"] != "":
-			if err := o.giveUp(f); err != nil {
+			if err := o.abortReceive(f); err != nil {
 				return err
 			}
 		}
 		if f.receiving == "" {
 			return nil
 		}
-		return o.zfs("inherit", "cairn:receiving", f.at)
+		return o.runZFS("inherit", "cairn:receiving", f.name)
 	})
 }
 
-// giveUp throws away what has arrived of a stream for a replica that is there.
-func (o *op) giveUp(f found) error {
-	if err := o.zfs("receive", "-A", f.at); err != nil {
+// abortReceive discards the partially received stream of an existing replica.
+func (o *op) abortReceive(f observation) error {
+	if err := o.runZFS("receive", "-A", f.name); err != nil {
 		return err
 	}
-	return o.fillAgain(f)
+	return o.refreshAndGrowDisk(f)
 }
 
-// discard removes a replica that has never been ready: what has arrived, and then what was made for it.
-func (o *op) discard(f found) error {
-	at := f.row["name"]
+// discardIncomplete removes a received replica that never became ready: first the received data,
+// then the staging dataset.
+func (o *op) discardIncomplete(f observation) error {
+	dataset := f.row["name"]
 	switch {
-	case f.incoming() && at == f.at: // nothing has arrived
+	case f.isStaging() && dataset == f.name: // No data has been received.
 	case f.row["receive_resume_token"] != "":
-		if err := o.zfs("receive", "-A", at); err != nil {
+		if err := o.runZFS("receive", "-A", dataset); err != nil {
 			return err
 		}
 	default:
@@ -291,13 +300,13 @@ func (o *op) discard(f found) error {
 			if r.snapshotName() != string(f.receiving) {
 				return f.checkNoSnapshots()
 			}
-			if err := o.zfs("destroy", r["name"]); err != nil {
+			if err := o.runZFS("destroy", r["name"]); err != nil {
 				return err
 			}
 		}
-		if err := o.zfs("destroy", at); err != nil {
+		if err := o.runZFS("destroy", dataset); err != nil {
 			return err
 		}
 	}
-	return o.removeEmptied()
+	return o.destroyStaging()
 }

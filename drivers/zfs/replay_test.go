@@ -11,22 +11,23 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-// life makes every call of the driver that needs no data. It is recorded in the lab, and replayed everywhere: what the
-// driver asks of the tools is reviewed as text, and what the real tools answer is what it is tested with.
-func life(f *fixture, comment func(string)) {
+// runLifecycle makes every driver call that needs no file data. The lab records it and
+// TestReplayLifecycle replays it, so the driver's commands can be reviewed as text and are tested
+// against the real tools' output.
+func runLifecycle(f *fixture, comment func(string)) {
 	ctx := f.Context()
-	step := func(what string, err, want error) {
+	checkResult := func(what string, err, want error) {
 		f.Helper()
 		if want == nil {
 			must(f.T, err)
 		} else {
-			f.is(what, err, want)
+			f.expectError(what, err, want)
 		}
 	}
 	try := func(what string, want error, call func() error) {
 		f.Helper()
 		comment(what)
-		step(what, call(), want)
+		checkResult(what, call(), want)
 	}
 	spec := func(id cairn.ReplicaID) drivers.CreateSpec {
 		return drivers.CreateSpec{ID: id, Epoch: 1, Size: gib / 8}
@@ -34,7 +35,7 @@ func life(f *fixture, comment func(string)) {
 	create := func(s drivers.CreateSpec) func() error {
 		return func() error { _, err := f.p.Create(ctx, s); return err }
 	}
-	cut := func(id cairn.ReplicaID, snap cairn.SnapshotID) func() error {
+	snapshot := func(id cairn.ReplicaID, snap cairn.SnapshotID) func() error {
 		return func() error { _, err := f.p.CreateSnapshot(ctx, id, 2, snap); return err }
 	}
 	thick := spec("r2")
@@ -46,8 +47,8 @@ func life(f *fixture, comment func(string)) {
 	try("create", nil, create(spec("r1")))
 	try("create what is there", nil, create(spec("r1")))
 	try("create, thick and with a reserve", nil, create(thick))
-	try("snapshot, with a higher epoch", nil, cut("r1", "s1"))
-	try("snapshot that is there", nil, cut("r1", "s1"))
+	try("snapshot, with a higher epoch", nil, snapshot("r1", "s1"))
+	try("snapshot that is there", nil, snapshot("r1", "s1"))
 	try("group snapshot", nil, func() error { return f.p.CreateGroupSnapshot(ctx, group) })
 	try("revert past a newer snapshot", nil, func() error { return f.p.Revert(ctx, "r1", 2, "s1") })
 	try("revert to what lies aside", nil, func() error { return f.p.Revert(ctx, "r1", 2, "g1") })
@@ -63,25 +64,25 @@ func life(f *fixture, comment func(string)) {
 	try("send from a base that is gone", cairn.ErrNotFound, func() error {
 		return f.p.Send(ctx, "r1", drivers.SendSpec{Snapshot: "g1", Base: "s0"}, nil)
 	})
-	try("send", nil, func() error { stream = f.stream("r1", drivers.SendSpec{Snapshot: "s1"}); return nil })
-	try("receive", nil, func() error { return f.receive("r4", "s1", "", stream) })
-	try("send what came since", nil, func() error { stream = f.stream("r1", drivers.SendSpec{Snapshot: "g1", Base: "s1"}); return nil })
-	try("receive what came since", nil, func() error { return f.receive("r4", "g1", "s1", stream) })
+	try("send", nil, func() error { stream = f.sendToBytes("r1", drivers.SendSpec{Snapshot: "s1"}); return nil })
+	try("receive", nil, func() error { return f.receiveBytes("r4", "s1", "", stream) })
+	try("send what came since", nil, func() error { stream = f.sendToBytes("r1", drivers.SendSpec{Snapshot: "g1", Base: "s1"}); return nil })
+	try("receive what came since", nil, func() error { return f.receiveBytes("r4", "g1", "s1", stream) })
 	try("partial", nil, func() error { _, _, err := f.p.Partial(ctx, "r4"); return err })
 	try("list", nil, func() error { _, err := f.p.List(ctx); return err })
 	try("info", nil, func() error { _, err := f.p.Info(ctx); return err })
 	try("revert a thick one past a newer snapshot", nil, func() error {
-		must(f.T, cut("r2", "s2")())
+		must(f.T, snapshot("r2", "s2")())
 		return f.p.Revert(ctx, "r2", 2, "g2")
 	})
 	try("delete the snapshot that it was reverted to", nil, func() error { return f.p.DeleteSnapshot(ctx, "r2", 2, "g2") })
 	try("list with what is aside", nil, func() error { _, err := f.p.List(ctx); return err })
 	try("delete the newer one", nil, func() error { return f.p.DeleteSnapshot(ctx, "r2", 2, "s2") })
-	f.zfs("snapshot", f.s.dataset+"/r1@daily_00:00")
+	f.runZFS("snapshot", f.s.dataset+"/r1@daily_00:00")
 	try("adopt a snapshot", nil, func() error { return f.p.AdoptSnapshot(ctx, "r1", 3, "s9", "daily_00:00") })
 	try("adopt a snapshot that is absent", cairn.ErrNotFound, func() error { return f.p.AdoptSnapshot(ctx, "r1", 3, "s8", "daily_00:00") })
 	try("release a snapshot", nil, func() error { return f.p.ReleaseSnapshot(ctx, "r1", 3, "s9", "other") })
-	f.zfs("destroy", f.s.dataset+"/r1@daily_00:00")
+	f.runZFS("destroy", f.s.dataset+"/r1@daily_00:00")
 	try("delete with snapshots", cairn.ErrInUse, func() error { return f.p.Delete(ctx, "r1", 3) })
 	try("delete a clone", nil, func() error { return f.p.Delete(ctx, "r3", 2) })
 	try("delete a snapshot that was sent", nil, func() error { return f.p.DeleteSnapshot(ctx, "r1", 3, "g1") })
@@ -92,27 +93,27 @@ func life(f *fixture, comment func(string)) {
 	try("delete again", nil, func() error { return f.p.Delete(ctx, "r5", 1) })
 }
 
-func TestReplay(t *testing.T) {
+func TestReplayLifecycle(t *testing.T) {
 	text, err := os.ReadFile(filepath.Join("testdata", "life.txt"))
 	must(t, err)
 	recorded, err := transcript.Parse(string(text))
 	must(t, err)
-	player := transcript.NewPlayer(t, recorded, names(t.TempDir()))
+	player := transcript.NewPlayer(t, recorded, newTranscriptNames(t.TempDir()))
 	f := &fixture{T: t, s: storage{machine: machine{Runner: player, zpool: "tank"}, dataset: "tank/cairn"}}
-	f.open(nil)
-	life(f, func(string) {})
+	f.openPool(nil)
+	runLifecycle(f, func(string) {})
 	must(t, f.p.Close())
 }
 
-// TestLifeSimulated makes sure that the life which is recorded is one that the simulator lives as well.
-func TestLifeSimulated(t *testing.T) {
-	m, _ := simulated(t)
+// TestSimulatedLifecycle checks that the recorded scenario also passes on the simulator.
+func TestSimulatedLifecycle(t *testing.T) {
+	m, _ := newSimMachine(t)
 	f := &fixture{T: t, s: storage{machine: m, dataset: "tank/cairn"}}
-	f.open(nil)
-	life(f, func(string) {})
+	f.openPool(nil)
+	runLifecycle(f, func(string) {})
 	must(t, f.p.Close())
 }
 
-func names(dir string) *transcript.Names {
+func newTranscriptNames(dir string) *transcript.Names {
 	return &transcript.Names{Fixed: map[string]string{"/dir": dir}, Cells: sim.Cells, Order: sim.Order}
 }

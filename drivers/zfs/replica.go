@@ -13,103 +13,109 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// Stat looks at one replica, and mounts it if it is ready and was unmounted.
+// Stat returns the state of one replica. It mounts the replica if it is ready but unmounted.
 func (p *Pool) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
-	return look(ctx, p, id, "stat", func(o *op) (drivers.Object, error) {
-		f, err := o.look()
+	return runQuery(ctx, p, id, "stat", func(o *op) (drivers.Object, error) {
+		f, err := o.observe()
 		if err != nil {
 			return drivers.Object{}, err
 		}
-		return o.object(f)
+		return o.mountAndDescribe(f)
 	})
 }
 
-// List reads every mark with one command, so that all are of one moment. A mark that cannot be read is an error, for nobody
-// can say what it would have told. It mounts nothing: what is not mounted is not ready until Stat has mounted it.
+// List reads the tags of all replicas with one command, so that they are from the same moment. An
+// unreadable tag is an error, because the replica's state is then unknown. List mounts nothing: an
+// unmounted replica is reported as not ready until Stat mounts it.
 func (p *Pool) List(ctx context.Context) ([]drivers.Object, error) {
-	return look(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
+	return runQuery(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
 		if err := o.checkHealth(); err != nil {
 			return nil, err
 		}
-		rows, err := o.list("-d", "2", "-t", "filesystem,volume,snapshot", o.dataset)
+		rows, err := o.listRows("-d", "2", "-t", "filesystem,volume,snapshot", o.dataset)
 		if err != nil {
-			return nil, unavailable(err)
+			return nil, missingAsUnavailable(err)
 		}
 		if err := o.checkParent(rows[0]); err != nil {
 			return nil, err
 		}
 		var objects []drivers.Object
-		for id, rows := range o.marked(rows[1:]) {
-			one := &op{Pool: p, ctx: ctx, id: id}
-			f, err := one.read(rows)
+		for id, rows := range o.groupByReplica(rows[1:]) {
+			replicaOp := &op{Pool: p, ctx: ctx, id: id}
+			f, err := replicaOp.parseObservation(rows)
 			if err != nil {
 				return nil, err
 			}
-			objects = append(objects, one.render(f, func(r row) bool { return f.ready() && r["mounted"] == "yes" }))
+			objects = append(objects, replicaOp.toObject(f, func(r row) bool { return f.isReady() && r["mounted"] == "yes" }))
 		}
 		slices.SortFunc(objects, func(a, b drivers.Object) int { return strings.Compare(string(a.ID), string(b.ID)) })
 		return objects, nil
 	})
 }
 
-// marked groups the rows of each replica, those of the dataset that counts first. A ready one under another name than its own
-// was renamed or copied by hand: it is not where the identity says, so it is not ours.
-func (o *op) marked(rows []row) map[cairn.ReplicaID][]row {
+// groupByReplica groups rows by replica, with the authoritative dataset first. It omits a ready
+// dataset that lacks its canonical name. Such a dataset was renamed or copied by hand, so Cairn
+// does not own it.
+func (o *op) groupByReplica(rows []row) map[cairn.ReplicaID][]row {
 	datasets := make(map[cairn.ReplicaID][]row)
-	below := make(map[string][]row) // rows of snapshots by their dataset
+	snapshots := make(map[string][]row) // snapshot rows, by dataset name
 	for _, r := range rows {
 		at, _, isSnapshot := strings.Cut(r["name"], "@")
 		id := cairn.ReplicaID(r["cairn:id"])
 		switch {
 		case isSnapshot:
-			below[at] = append(below[at], r)
+			snapshots[at] = append(snapshots[at], r)
 		case path.Dir(at) == o.dataset && cairn.CheckName("replica", string(id)) == nil:
 			datasets[id] = append(datasets[id], r)
 		}
 	}
 	groups := make(map[cairn.ReplicaID][]row)
 	for id, all := range datasets {
-		home := o.at(id)
-		slices.SortStableFunc(all, func(a, b row) int { return cmp.Compare(rank(home, a["name"]), rank(home, b["name"])) })
+		canonical := o.replicaDataset(id)
+		slices.SortStableFunc(all, func(a, b row) int {
+			return cmp.Compare(datasetRank(canonical, a["name"]), datasetRank(canonical, b["name"]))
+		})
 		s := state(all[0]["cairn:state"])
-		switch at := rank(home, all[0]["name"]); {
+		switch at := datasetRank(canonical, all[0]["name"]); {
 		case at < 8, at == 8 && (s == stateAdopting || s == stateReleasing || s == ""):
 		default:
 			continue
 		}
 		groups[id] = slices.Clone(all)
 		for _, r := range all {
-			groups[id] = append(groups[id], below[r["name"]]...)
+			groups[id] = append(groups[id], snapshots[r["name"]]...)
 		}
 	}
 	return groups
 }
 
-// Create makes an empty replica with one command, which makes it whole or not at all.
+// Create creates an empty replica with one atomic command.
 func (p *Pool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	return call(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
-		w, err := o.wishes(spec)
+	return runChange(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
+		w, err := o.parseSpec(spec)
 		if err != nil {
 			return drivers.Object{}, err
 		}
-		return o.make(spec, wanted{}, func() error {
-			return o.create(w, slices.Concat([]string{"create"}, w.limits, w.all(), w.born, mark(spec, born(spec.Format))), o.at(spec.ID))
+		return o.ensureReplica(spec, provenance{}, func() error {
+			return o.createDataset(w, slices.Concat([]string{"create"}, w.limits, w.tuningOptions(), w.createOnly, tagOptions(spec, initialState(spec.Format))), o.replicaDataset(spec.ID))
 		})
 	})
 }
 
-// wanted is what tells one replica from another of the same ID, beside its size.
-type wanted struct {
+// provenance records where a replica's data came from. With the size, it distinguishes replicas
+// that have the same ID.
+type provenance struct {
 	source  cairn.SnapshotID
 	adopted string
 }
 
-// mark renders the identity of a new replica as options.
-func mark(spec drivers.CreateSpec, s state) []string {
-	return options("cairn:id="+string(spec.ID), epochProperty(spec.Epoch), "cairn:state="+string(s))
+// tagOptions returns the options that tag a new replica with its ID, epoch and state.
+func tagOptions(spec drivers.CreateSpec, s state) []string {
+	return toOptions("cairn:id="+string(spec.ID), epochProperty(spec.Epoch), "cairn:state="+string(s))
 }
 
-func options(properties ...string) []string {
+// toOptions converts name=value pairs to "-o name=value" arguments.
+func toOptions(properties ...string) []string {
 	var args []string
 	for _, property := range properties {
 		args = append(args, "-o", property)
@@ -117,42 +123,44 @@ func options(properties ...string) []string {
 	return args
 }
 
-// make finds the replica that is wanted, or has it made by build, after what was half made has been removed.
-func (o *op) make(spec drivers.CreateSpec, want wanted, build func() error) (drivers.Object, error) {
-	f, err := o.look()
+// ensureReplica returns the existing replica if it matches spec and want. If the replica is absent
+// or incomplete, it removes any remains and calls build to create it.
+func (o *op) ensureReplica(spec drivers.CreateSpec, want provenance, build func() error) (drivers.Object, error) {
+	f, err := o.observe()
 	switch {
 	case errors.Is(err, cairn.ErrNotFound):
 	case err != nil:
 		return drivers.Object{}, err
 	default:
-		if err := o.admit(&f, spec.Epoch); err != nil {
+		if err := o.acceptEpoch(&f, spec.Epoch); err != nil {
 			return drivers.Object{}, err
 		}
-		if f.ready() {
-			return o.same(f, spec, want)
+		if f.isReady() {
+			return o.matchExisting(f, spec, want)
 		}
-		if err := o.remove(f); err != nil {
+		if err := o.removeReplica(f); err != nil {
 			return drivers.Object{}, err
 		}
 	}
 	err = build()
 	if err == nil && isVolume(spec.Format) {
-		err = o.finish()
+		err = o.finishVolume()
 	}
 	if err == nil {
-		return o.again()
+		return o.statCreated()
 	}
-	if errors.Is(err, cairn.ErrInUse) { // made, but somebody who looked at it has mounted it before the tool could
-		if object, lookErr := o.again(); lookErr == nil && object.Ready {
+	if errors.Is(err, cairn.ErrInUse) { // The dataset may exist: a concurrent query can mount it before zfs does.
+		if object, observeErr := o.statCreated(); observeErr == nil && object.Ready {
 			return object, nil
 		}
 	}
 	return drivers.Object{}, err
 }
 
-// same reports the replica that is there if it is the one that is wanted.
-func (o *op) same(f found, spec drivers.CreateSpec, want wanted) (drivers.Object, error) {
-	if f.volume() != isVolume(spec.Format) {
+// matchExisting returns the existing replica if it matches spec and want, and otherwise
+// cairn.ErrExists.
+func (o *op) matchExisting(f observation, spec drivers.CreateSpec, want provenance) (drivers.Object, error) {
+	if f.isVolume() != isVolume(spec.Format) {
 		return drivers.Object{}, fmt.Errorf("with another format: %w", cairn.ErrExists)
 	}
 	size := spec.Size
@@ -160,77 +168,77 @@ func (o *op) same(f found, spec drivers.CreateSpec, want wanted) (drivers.Object
 		return drivers.Object{}, fmt.Errorf("with size %s, source %q and origin %q, not %s, %q and %q: %w",
 			cairn.FormatSize(f.size()), f.source, f.adopted, cairn.FormatSize(size), want.source, want.adopted, cairn.ErrExists)
 	}
-	if err := o.fill(f); err != nil {
+	if err := o.growDisk(f); err != nil {
 		return drivers.Object{}, err
 	}
-	return o.object(f)
+	return o.mountAndDescribe(f)
 }
 
-// again looks at what a call has just made.
-func (o *op) again() (drivers.Object, error) {
-	f, err := o.lookAt(o.at(o.id))
+// statCreated mounts and returns the replica that the call has just created.
+func (o *op) statCreated() (drivers.Object, error) {
+	f, err := o.observeDataset(o.replicaDataset(o.id))
 	if err != nil {
 		return drivers.Object{}, err
 	}
-	return o.object(f)
+	return o.mountAndDescribe(f)
 }
 
 // Delete removes a replica that has no snapshots.
 func (p *Pool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return change(ctx, p, id, "delete", func(o *op) error {
-		f, err := o.look()
+	return runChangeNoResult(ctx, p, id, "delete", func(o *op) error {
+		f, err := o.observe()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if err := o.admit(&f, epoch); err != nil {
+		if err := o.acceptEpoch(&f, epoch); err != nil {
 			return err
 		}
-		return o.remove(f)
+		return o.removeReplica(f)
 	})
 }
 
-// remove takes a replica away whatever its state. What is being adopted or released is somebody else's and only loses its
-// mark. Bookmarks go with their dataset.
-func (o *op) remove(f found) error {
+// removeReplica removes a replica in any state. A dataset that is being adopted or released belongs
+// to the user, so it is untagged instead of destroyed. Bookmarks are destroyed with their dataset.
+func (o *op) removeReplica(f observation) error {
 	switch f.state {
 	case stateAdopting:
-		return o.letGo(f, f.adopted)
+		return o.renameAndUntag(f, f.adopted)
 	case stateReleasing:
-		return o.letGo(f, f.released)
+		return o.renameAndUntag(f, f.released)
 	case stateReceiving:
-		return o.discard(f)
+		return o.discardIncomplete(f)
 	}
 	if err := f.checkNoSnapshots(); err != nil {
 		return err
 	}
-	return o.zfs("destroy", f.at)
+	return o.runZFS("destroy", f.name)
 }
 
-// Seal makes the dataset read-only in the same step in which it takes the epoch. Files that clients have open are refused
-// from then on as well.
+// Seal makes the dataset read-only and stores the epoch, in one command. Writes to files that
+// clients already have open fail too.
 func (p *Pool) Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return change(ctx, p, id, "seal", func(o *op) error {
-		f, err := o.look()
+	return runChangeNoResult(ctx, p, id, "seal", func(o *op) error {
+		f, err := o.observe()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if f.sealed() && !f.opened() && epoch == f.epoch {
+		if f.isSealed() && !f.isOpenForGrowth() && epoch == f.epoch {
 			return nil
 		}
 		return o.setReadonly(f, epoch, readonly, epochProperty(epoch))
 	})
 }
 
-// Unseal makes the dataset writable in the same step in which it takes the epoch.
+// Unseal makes the dataset writable and stores the epoch, in one command.
 func (p *Pool) Unseal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return change(ctx, p, id, "unseal", func(o *op) error {
-		f, err := o.look()
+	return runChangeNoResult(ctx, p, id, "unseal", func(o *op) error {
+		f, err := o.observe()
 		if err != nil {
 			return err
 		}
@@ -238,7 +246,7 @@ func (p *Pool) Unseal(ctx context.Context, id cairn.ReplicaID, epoch uint64) err
 			return err
 		}
 		if epoch >= f.epoch {
-			if err := o.regain(f); err != nil {
+			if err := o.ensureDiskSize(f); err != nil {
 				return err
 			}
 		}
@@ -246,24 +254,27 @@ func (p *Pool) Unseal(ctx context.Context, id cairn.ReplicaID, epoch uint64) err
 	})
 }
 
-// setReadonly sets the properties, whose order matters: zfs remounts a dataset if the last of them is one that mounts have.
-// A seal does without, since a remount fails while clients write, and the property alone stops them. What was mounted
-// read-only needs the remount to be written to again, also when the property alone was set before a crash.
-func (o *op) setReadonly(f found, epoch uint64, properties ...string) error {
+// setReadonly sets the properties that seal or unseal a replica. Their order matters: zfs remounts
+// the dataset if the last property affects mounts. Sealing avoids the remount, which fails while
+// clients write; the property alone stops them. Unsealing needs the remount to make a read-only
+// mount writable, even if the property was already set before a crash.
+func (o *op) setReadonly(f observation, epoch uint64, properties ...string) error {
 	if epoch < f.epoch {
 		return fmt.Errorf("epoch %d is below %d: %w", epoch, f.epoch, cairn.ErrStale)
 	}
-	if f.opened() {
+	if f.isOpenForGrowth() {
 		properties = slices.Insert(properties, 0, "cairn:format="+formatBlock)
 	}
-	err := o.zfs(slices.Concat([]string{"set"}, properties, []string{f.at})...)
-	if errors.Is(err, errNotRemounted) { // OpenZFS 2.3.7 tries whatever the order, and has set the property then
-		if now, lookErr := o.lookAt(f.at); lookErr == nil && now.epoch == epoch && now.sealed() == slices.Contains(properties, readonly) {
+	err := o.runZFS(slices.Concat([]string{"set"}, properties, []string{f.name})...)
+	// OpenZFS 2.3.7 attempts the remount regardless of the order, but only after it has set the
+	// property.
+	if errors.Is(err, errNotRemounted) {
+		if now, observeErr := o.observeDataset(f.name); observeErr == nil && now.epoch == epoch && now.isSealed() == slices.Contains(properties, readonly) {
 			return nil
 		}
 	}
 	return err
 }
 
-// readonly is what seals a dataset.
+// readonly is the property that seals a dataset.
 const readonly = "readonly=on"

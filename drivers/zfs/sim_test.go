@@ -13,22 +13,24 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-// shapes are those of all commands that were recorded: of the driver's life, and what the simulator is held to.
-func shapes(t *testing.T) transcript.Shapes {
+// readRecordedShapes returns the shapes of all commands in the transcripts of the driver and the
+// simulator.
+func readRecordedShapes(t *testing.T) transcript.Shapes {
 	all := transcript.ReadShapes(t, "testdata/*.txt")
 	maps.Copy(all, transcript.ReadShapes(t, "../sim/testdata/z*.txt"))
 	return all
 }
 
-// simulated is a machine whose tools are those of package sim.
-func simulated(t *testing.T) (machine, *sim.ZFS) {
-	m, z, remove := simulate(t, shapes(t))
+// newSimMachine returns a machine that uses package sim, and removes it when the test ends.
+func newSimMachine(t *testing.T) (machine, *sim.ZFS) {
+	m, z, remove := newSimMachineWithCleanup(t, readRecordedShapes(t))
 	t.Cleanup(remove)
 	return m, z
 }
 
-// simulate makes a machine in memory if this one lets us, since what is durable is not what a simulator can tell.
-func simulate(t *testing.T, recorded transcript.Shapes) (m machine, z *sim.ZFS, remove func()) {
+// newSimMachineWithCleanup returns a simulated machine and a function that removes it. It stores
+// files in memory if possible, because the simulator cannot test durability anyway.
+func newSimMachineWithCleanup(t *testing.T, recorded transcript.Shapes) (m machine, z *sim.ZFS, remove func()) {
 	base := ""
 	if shared := "/dev/shm"; unix.Access(shared, unix.W_OK) == nil {
 		base = shared
@@ -41,10 +43,11 @@ func simulate(t *testing.T, recorded transcript.Shapes) (m machine, z *sim.ZFS, 
 		t.Error(err)
 	}
 	export := func() (func() error, error) { return z.Export("tank") }
-	m = machine{Runner: z, zpool: "tank", export: export, pretends: true, serial: new(atomic.Int64)}
+	m = machine{Runner: z, zpool: "tank", export: export, simulated: true, serial: new(atomic.Int64)}
 	m.recorded = &transcript.Recorded{Tools: z, Shapes: recorded, T: t}
 	return m, z, func() {
-		if err := (drivertest.Tree{}).Fill(dir, "nothing"); err != nil { // which opens closed directories
+		// Fill makes inaccessible directories removable.
+		if err := (drivertest.Tree{}).Fill(dir, "nothing"); err != nil {
 			t.Error(err)
 		}
 		if err := os.RemoveAll(dir); err != nil {
@@ -53,17 +56,17 @@ func simulate(t *testing.T, recorded transcript.Shapes) (m machine, z *sim.ZFS, 
 	}
 }
 
-// simHarness gives every test a machine of its own.
-func simHarness(t *testing.T) drivertest.Harness {
-	m, _ := simulated(t)
-	h, recorded := m.harness(), shapes(t)
+// newSimHarness returns a harness that gives every test its own simulated machine.
+func newSimHarness(t *testing.T) drivertest.Harness {
+	m, _ := newSimMachine(t)
+	h, recorded := m.newHarness(), readRecordedShapes(t)
 	h.New = func(t *testing.T) (drivertest.Storage, func()) {
-		m, _, remove := simulate(t, recorded)
+		m, _, remove := newSimMachineWithCleanup(t, recorded)
 		return storage{machine: m, dataset: "tank/cairn"}, remove
 	}
 	return h
 }
 
-func TestConformance(t *testing.T) { drivertest.Conformance(t, simHarness(t)) }
+func TestConformance(t *testing.T) { drivertest.Conformance(t, newSimHarness(t)) }
 
-func TestCrashSweep(t *testing.T) { drivertest.CrashSweep(t, simHarness(t)) }
+func TestCrashSweep(t *testing.T) { drivertest.CrashSweep(t, newSimHarness(t)) }

@@ -12,30 +12,30 @@ import (
 	"github.com/cairn-storage/cairn/drivers/calls"
 )
 
-// Resize sets the limits in the order in which OpenZFS takes them, and records the size last.
+// Resize sets the limits in an order that OpenZFS accepts, and records the size last.
 func (p *Pool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, size int64) error {
-	return change(ctx, p, id, "resize", func(o *op) error {
+	return runChangeNoResult(ctx, p, id, "resize", func(o *op) error {
 		if err := cairn.CheckSize(size); err != nil {
 			return err
 		}
-		f, err := o.lookReady(epoch)
+		f, err := o.observeReady(epoch)
 		if err != nil || f.size() == size {
-			return errors.Join(err, o.fill(f))
+			return errors.Join(err, o.growDisk(f))
 		}
-		if f.volume() {
-			return o.extend(f, size)
+		if f.isVolume() {
+			return o.extendVolume(f, size)
 		}
 		if size < f.size() {
-			if f, err = o.checkShrinks(f, size); err != nil {
+			if f, err = o.checkShrink(f, size); err != nil {
 				return err
 			}
 		}
-		return o.resize(f, size)
+		return o.setSizeLimits(f, size)
 	})
 }
 
-// extend makes a volume larger.
-func (o *op) extend(f found, size int64) error {
+// extendVolume grows a volume to size. Shrinking is not supported.
+func (o *op) extendVolume(f observation, size int64) error {
 	now, err := f.diskSize()
 	if err != nil {
 		return err
@@ -43,112 +43,116 @@ func (o *op) extend(f found, size int64) error {
 	if size < max(f.size(), now) {
 		return fmt.Errorf("a volume cannot shrink: %w", cairn.ErrNotSupported)
 	}
-	if err := o.resize(f, size); err != nil {
+	if err := o.setSizeLimits(f, size); err != nil {
 		return err
 	}
-	return o.fillAgain(f)
+	return o.refreshAndGrowDisk(f)
 }
 
-// checkShrinks is cairn.ErrDataLoss if the replica holds more than size.
-func (o *op) checkShrinks(f found, size int64) (found, error) {
-	if err := o.sync(); err != nil {
-		return found{}, err
+// checkShrink flushes the zpool and reads the replica again. It returns cairn.ErrDataLoss if the
+// data exceeds size.
+func (o *op) checkShrink(f observation, size int64) (observation, error) {
+	if err := o.syncPool(); err != nil {
+		return observation{}, err
 	}
-	f, err := o.lookAt(f.at)
+	f, err := o.observeDataset(f.name)
 	if err != nil {
-		return found{}, err
+		return observation{}, err
 	}
 	return f, checkFits(f.row, size)
 }
 
-// checkFits is cairn.ErrDataLoss if a dataset or snapshot refers to more than size.
+// checkFits returns cairn.ErrDataLoss if a dataset or snapshot references more than size bytes.
 func checkFits(r row, size int64) error {
-	if used := r.number("referenced"); used > size {
+	if used := r.intValue("referenced"); used > size {
 		return fmt.Errorf("%s: %s (%d bytes) are used, more than %s: %w", r["name"], cairn.FormatSize(used), used, cairn.FormatSize(size), cairn.ErrDataLoss)
 	}
 	return nil
 }
 
-func (o *op) resize(f found, size int64) error {
+func (o *op) setSizeLimits(f observation, size int64) error {
 	var limits []string
-	if !f.volume() {
-		limits = append(limits, "refquota="+bytes(size))
+	if !f.isVolume() {
+		limits = append(limits, "refquota="+formatBytes(size))
 	}
 	reserve, thick := f.row["cairn:reserve"], f.row["cairn:thick"] != ""
 	if reserve != "" {
 		percent, err := strconv.ParseInt(reserve, 10, 64)
 		if err != nil {
-			return fmt.Errorf("dataset %s: snapshot reserve %q is not a number: %w", f.at, reserve, cairn.ErrCorrupt)
+			return fmt.Errorf("dataset %s: snapshot reserve %q is not a number: %w", f.name, reserve, cairn.ErrCorrupt)
 		}
-		limits = append(limits, "quota="+bytes(withReserve(size, percent)))
+		limits = append(limits, "quota="+formatBytes(sizeWithReserve(size, percent)))
 	}
 	if thick {
-		limits = append(limits, "refreservation="+bytes(size))
+		limits = append(limits, "refreservation="+formatBytes(size))
 	}
 	if size < f.size() {
-		slices.Reverse(limits) // a reservation may never be more than a limit
+		slices.Reverse(limits) // A reservation must never exceed a limit.
 	}
-	// One command for each: of several in one, those that are possible are set although another one is refused.
-	for _, limit := range append(limits, "cairn:size="+bytes(size)) {
-		if err := o.zfs("set", limit, f.at); err != nil {
-			return o.explain(f, size, err)
+	// Set each limit separately, because "zfs set" applies some properties even if it rejects
+	// others.
+	for _, limit := range append(limits, "cairn:size="+formatBytes(size)) {
+		if err := o.runZFS("set", limit, f.name); err != nil {
+			return o.addUsageToError(f, size, err)
 		}
 	}
 	return nil
 }
 
-// explain says how much is used when a limit was refused because of it: clients may have written since checkShrinks.
-func (o *op) explain(f found, size int64, err error) error {
+// addUsageToError adds the current usage to an errTooSmall error. Clients may have written more
+// data since checkShrink.
+func (o *op) addUsageToError(f observation, size int64, err error) error {
 	if !errors.Is(err, errTooSmall) {
 		return err
 	}
-	now, lookErr := o.lookAt(f.at)
-	if lookErr != nil {
+	now, observeErr := o.observeDataset(f.name)
+	if observeErr != nil {
 		return err
 	}
 	return fmt.Errorf("%s (%d bytes) are used, more than %s: %w",
-		cairn.FormatSize(now.row.number("referenced")), now.row.number("referenced"), cairn.FormatSize(size), err)
+		cairn.FormatSize(now.row.intValue("referenced")), now.row.intValue("referenced"), cairn.FormatSize(size), err)
 }
 
-func bytes(n int64) string { return strconv.FormatInt(n, 10) }
+func formatBytes(n int64) string { return strconv.FormatInt(n, 10) }
 
-// Usage is what the size limits: the bytes that the data refers to, shared with snapshots or not. It waits until what has
-// been written counts, so it costs a flush of the zpool.
+// Usage returns the bytes that count against the replica's size: all that its data references,
+// whether shared with snapshots or not. It flushes the zpool so that recent writes are included.
 func (p *Pool) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
-	return look(ctx, p, id, "usage", func(o *op) (int64, error) {
-		if err := o.checkHealth(); err != nil { // a zpool that does not answer would not end its flush either
+	return runQuery(ctx, p, id, "usage", func(o *op) (int64, error) {
+		if err := o.checkHealth(); err != nil { // The flush would hang on an unresponsive zpool.
 			return 0, err
 		}
-		if err := o.sync(); err != nil {
+		if err := o.syncPool(); err != nil {
 			return 0, err
 		}
-		f, err := o.look()
+		f, err := o.observe()
 		if err != nil {
 			return 0, err
 		}
-		return f.row.number("referenced"), f.checkReady()
+		return f.row.intValue("referenced"), f.checkReady()
 	})
 }
 
-// sync waits until everything that has been written before counts. Callers that wait at the same time share a flush.
-func (o *op) sync() error {
-	turn := o.syncs.started.Load() + 1
+// syncPool waits until all earlier writes are on disk and accounted for. Concurrent callers share
+// one flush.
+func (o *op) syncPool() error {
+	seq := o.syncs.started.Load() + 1
 	_, err := calls.Do(o.ctx, &o.calls, "zpool sync", func() (struct{}, error) {
-		if o.syncs.finished >= turn {
+		if o.syncs.finished >= seq {
 			return struct{}{}, nil
 		}
-		turn := o.syncs.started.Add(1)
-		_, err := o.query("zpool", "sync", o.zpool)
+		seq := o.syncs.started.Add(1)
+		_, err := o.runTool("zpool", "sync", o.zpool)
 		if err == nil {
-			o.syncs.finished = turn
+			o.syncs.finished = seq
 		}
 		return struct{}{}, err
 	})
 	return err
 }
 
-// syncs numbers the flushes of a zpool.
-type syncs struct {
+// syncCounter numbers the flushes of a zpool.
+type syncCounter struct {
 	started  atomic.Uint64
-	finished uint64 // the last that succeeded; under the lock "zpool sync"
+	finished uint64 // number of the last successful flush; guarded by the "zpool sync" lock
 }

@@ -11,69 +11,71 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// snapshotMark is the property by which a snapshot is ours. It is not one of those that datasets have, because snapshots
-// inherit those.
-const snapshotMark = "cairn:snapshot=on"
+// snapshotTag marks a snapshot as Cairn's. Datasets never have this property, because all their
+// snapshots would inherit it.
+const snapshotTag = "cairn:snapshot=on"
 
-// CreateSnapshot cuts a point in time with one command.
+// CreateSnapshot takes a snapshot with one command.
 func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
-	return call(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
+	return runChange(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return drivers.SnapshotObject{}, err
 		}
-		f, err := o.lookReady(epoch)
+		f, err := o.observeReady(epoch)
 		if err != nil {
 			return drivers.SnapshotObject{}, err
 		}
 		err = f.checkSnapshot(snap)
 		if errors.Is(err, cairn.ErrNotFound) {
-			if err = o.zfs("snapshot", "-o", snapshotMark, f.at+"@"+string(snap)); err == nil {
-				f, err = o.lookAt(f.at)
+			if err = o.runZFS("snapshot", "-o", snapshotTag, f.name+"@"+string(snap)); err == nil {
+				f, err = o.observeDataset(f.name)
 			}
 		}
 		if err != nil {
 			return drivers.SnapshotObject{}, err
 		}
-		object, err := o.object(f)
-		at := slices.IndexFunc(object.Snapshots, func(s drivers.SnapshotObject) bool { return s.ID == snap })
-		if err != nil || at < 0 {
-			return drivers.SnapshotObject{}, errors.Join(err, fmt.Errorf("snapshot %s: disappeared again: %w", snap, cairn.ErrPrecondition))
+		object, err := o.mountAndDescribe(f)
+		i := slices.IndexFunc(object.Snapshots, func(s drivers.SnapshotObject) bool { return s.ID == snap })
+		if err != nil || i < 0 {
+			return drivers.SnapshotObject{}, errors.Join(err, fmt.Errorf("snapshot %s: no longer exists: %w", snap, cairn.ErrPrecondition))
 		}
-		return object.Snapshots[at], nil
+		return object.Snapshots[i], nil
 	})
 }
 
-// CreateGroupSnapshot cuts all snapshots with one command, which the kernel puts into one transaction group.
-func (p *Pool) CreateGroupSnapshot(ctx context.Context, cuts []drivers.Cut) error {
-	cuts = slices.Clone(cuts)
-	slices.SortFunc(cuts, func(a, b drivers.Cut) int { return strings.Compare(string(a.Replica), string(b.Replica)) })
-	for i, cut := range cuts {
-		if err := cairn.CheckName("snapshot", string(cut.Snapshot)); err != nil {
+// CreateGroupSnapshot takes all snapshots with one command, which the kernel runs in one
+// transaction group.
+func (p *Pool) CreateGroupSnapshot(ctx context.Context, requests []drivers.Cut) error {
+	requests = slices.Clone(requests)
+	slices.SortFunc(requests, func(a, b drivers.Cut) int { return strings.Compare(string(a.Replica), string(b.Replica)) })
+	for i, request := range requests {
+		if err := cairn.CheckName("snapshot", string(request.Snapshot)); err != nil {
 			return fmt.Errorf("group snapshot: %w", err)
 		}
-		if i > 0 && cut.Replica == cuts[i-1].Replica {
-			return fmt.Errorf("group snapshot: replica %s is in it twice: %w", cut.Replica, cairn.ErrInvalid)
+		if i > 0 && request.Replica == requests[i-1].Replica {
+			return fmt.Errorf("group snapshot: replica %s is listed twice: %w", request.Replica, cairn.ErrInvalid)
 		}
 	}
-	return p.cutAll(ctx, cuts, nil)
+	return p.lockAndSnapshot(ctx, requests, nil)
 }
 
-// cutAll takes the locks of the replicas in order, then cuts.
-func (p *Pool) cutAll(ctx context.Context, cuts []drivers.Cut, ops []*op) error {
-	if len(ops) < len(cuts) {
-		return change(ctx, p, cuts[len(ops)].Replica, "group snapshot", func(o *op) error {
-			return p.cutAll(ctx, cuts, append(ops, o))
+// lockAndSnapshot recursively acquires the replicas' locks in order, and then takes the snapshots.
+// ops holds the replicas that are locked so far.
+func (p *Pool) lockAndSnapshot(ctx context.Context, requests []drivers.Cut, ops []*op) error {
+	if len(ops) < len(requests) {
+		return runChangeNoResult(ctx, p, requests[len(ops)].Replica, "group snapshot", func(o *op) error {
+			return p.lockAndSnapshot(ctx, requests, append(ops, o))
 		})
 	}
 	var missing []string
 	for i, o := range ops {
-		f, err := o.lookReady(cuts[i].Epoch)
+		f, err := o.observeReady(requests[i].Epoch)
 		if err != nil {
 			return fmt.Errorf("replica %s: %w", o.id, err)
 		}
-		switch err := f.checkSnapshot(cuts[i].Snapshot); {
+		switch err := f.checkSnapshot(requests[i].Snapshot); {
 		case errors.Is(err, cairn.ErrNotFound):
-			missing = append(missing, f.at+"@"+string(cuts[i].Snapshot))
+			missing = append(missing, f.name+"@"+string(requests[i].Snapshot))
 		case err != nil:
 			return fmt.Errorf("replica %s: %w", o.id, err)
 		}
@@ -81,30 +83,31 @@ func (p *Pool) cutAll(ctx context.Context, cuts []drivers.Cut, ops []*op) error 
 	switch len(missing) {
 	case 0:
 		return nil
-	case len(cuts):
-		return ops[0].zfs(append([]string{"snapshot", "-o", snapshotMark}, missing...)...)
+	case len(requests):
+		return ops[0].runZFS(append([]string{"snapshot", "-o", snapshotTag}, missing...)...)
 	}
-	return fmt.Errorf("group snapshot: %d of %d snapshots are there, %s is not: %w", len(cuts)-len(missing), len(cuts), missing[0], cairn.ErrExists)
+	return fmt.Errorf("group snapshot: %d of %d snapshots exist, but %s does not: %w", len(requests)-len(missing), len(requests), missing[0], cairn.ErrExists)
 }
 
-// DeleteSnapshot removes one snapshot by its exact name. What depends on it, a clone or a send, makes it cairn.ErrInUse.
+// DeleteSnapshot removes one snapshot by its exact name. It returns cairn.ErrInUse if a clone or a
+// running send depends on the snapshot.
 func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return change(ctx, p, id, "delete snapshot", func(o *op) error {
+	return runChangeNoResult(ctx, p, id, "delete snapshot", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return err
 		}
-		f, err := o.look()
+		f, err := o.observe()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if err := o.admit(&f, epoch); err != nil {
+		if err := o.acceptEpoch(&f, epoch); err != nil {
 			return err
 		}
-		if s, ok := f.foster(snap); ok && s.row["cairn:snapshot"] == "" {
-			return o.giveSnapshotBack(s) // somebody else's, or so again
+		if s, ok := f.findAdoptedSnapshot(snap); ok && s.row["cairn:snapshot"] == "" {
+			return o.untagAndRenameSnapshot(s) // The snapshot is partly adopted or released, so it belongs to the user.
 		}
 		switch err := f.checkSnapshot(snap); {
 		case errors.Is(err, cairn.ErrNotFound):
@@ -116,143 +119,144 @@ func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 	})
 }
 
-// removeSnapshot destroys a snapshot. If nothing but newer snapshots that a revert has put aside depends on it, it goes with
-// the last of these.
-func (o *op) removeSnapshot(f found, snap cairn.SnapshotID) error {
-	r := f.snapshot(snap)
+// removeSnapshot destroys a snapshot. If only the replica's own datasets depend on it after a
+// revert, its destruction is deferred until the last of them is destroyed.
+func (o *op) removeSnapshot(f observation, snap cairn.SnapshotID) error {
+	r := f.findSnapshot(snap)
 	destroy := []string{"destroy", r["name"]}
-	clones, err := o.clones(r, "-r", "-t", "filesystem,volume", o.zpool)
+	clones, err := o.listClones(r, "-r", "-t", "filesystem,volume", o.zpool)
 	if err != nil {
 		return err
 	}
 	if len(clones) > 0 {
 		destroy = []string{"destroy", "-d", r["name"]}
 		for _, clone := range clones {
-			if f.besideAt(clone) == nil && clone != f.at {
+			if f.findSibling(clone) == nil && clone != f.name {
 				return fmt.Errorf("snapshot %s: the clone %s depends on it: %w", snap, clone, cairn.ErrInUse)
 			}
 		}
 	}
-	if r.number("userrefs") > 0 {
+	if r.intValue("userrefs") > 0 {
 		if err := o.releaseStaleHold(r["name"]); err != nil {
 			return err
 		}
 	}
-	if err := o.zfs(destroy...); err != nil {
+	if err := o.runZFS(destroy...); err != nil {
 		return err
 	}
 	f.snapshots = slices.DeleteFunc(f.snapshots, func(s row) bool { return s["name"] == r["name"] })
-	if len(f.beside) > 0 {
-		if err := o.settleAgain(&f, f.at); err != nil {
+	if len(f.siblings) > 0 {
+		if err := o.refreshAndRecover(&f, f.name); err != nil {
 			return err
 		}
 	}
 	return o.pruneBookmarks(f)
 }
 
-// bookmarksKept is how many snapshots that were sent and deleted can still be the base of a stream. A receiver that is
-// further behind needs a full one.
-const bookmarksKept = 64
+// maxOrphanBookmarks is the number of sent and deleted snapshots that can still be the base of a
+// stream. A receiver that lags further needs a full stream.
+const maxOrphanBookmarks = 64
 
-// pruneBookmarks removes the oldest bookmarks of snapshots that are gone.
-func (o *op) pruneBookmarks(f found) error {
-	var bare []string
+// pruneBookmarks removes the oldest bookmarks of deleted snapshots, keeping maxOrphanBookmarks.
+func (o *op) pruneBookmarks(f observation) error {
+	var orphans []string
 	for name := range f.bookmarks {
-		if f.named(cairn.SnapshotID(name)) == nil {
-			bare = append(bare, name)
+		if f.findAnySnapshot(cairn.SnapshotID(name)) == nil {
+			orphans = append(orphans, name)
 		}
 	}
-	if len(bare) <= bookmarksKept {
+	if len(orphans) <= maxOrphanBookmarks {
 		return nil
 	}
-	slices.SortFunc(bare, func(a, b string) int { return int(f.bookmarks[a] - f.bookmarks[b]) })
-	for _, name := range bare[:len(bare)-bookmarksKept] {
-		if err := o.zfs("destroy", f.at+"#"+name); err != nil {
+	slices.SortFunc(orphans, func(a, b string) int { return int(f.bookmarks[a] - f.bookmarks[b]) })
+	for _, name := range orphans[:len(orphans)-maxOrphanBookmarks] {
+		if err := o.runZFS("destroy", f.name+"#"+name); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// Revert rolls the dataset back to its newest snapshot, and gets to an older one, or one that lies aside, without destroying
-// what is newer: see aside.go. Bookmarks of newer snapshots that are gone name a past that did not happen, and go.
+// Revert rolls the dataset back if snap is its newest snapshot. It reaches an older snapshot, or
+// one in an aside dataset, without destroying newer ones; see revert.go. Bookmarks of newer,
+// deleted snapshots describe a discarded history and are removed.
 func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return change(ctx, p, id, "revert", func(o *op) error {
-		f, err := o.lookReady(epoch)
+	return runChangeNoResult(ctx, p, id, "revert", func(o *op) error {
+		f, err := o.observeReady(epoch)
 		if err != nil {
 			return err
 		}
 		if err := f.checkSnapshot(snap); err != nil {
 			return err
 		}
-		r := f.snapshot(snap)
-		shrinks, err := o.shrinks(f, r)
+		r := f.findSnapshot(snap)
+		shrinks, err := o.wouldShrinkDisk(f, r)
 		if err != nil {
 			return err
 		}
-		if f.dataset(r)["name"] != f.at || len(f.newer(r)) > 0 || shrinks {
-			return o.turn(f, r)
+		if f.datasetOf(r)["name"] != f.name || len(f.snapshotsNewerThan(r)) > 0 || shrinks {
+			return o.revertByClone(f, r)
 		}
 		if err := o.rollBack(f, r); err != nil {
 			return err
 		}
-		return o.zfs("set", "cairn:reverted="+string(snap), f.at)
+		return o.runZFS("set", "cairn:reverted="+string(snap), f.name)
 	})
 }
 
-// rollBack takes the dataset back to its newest snapshot.
-func (o *op) rollBack(f found, newest row) error {
-	for name, born := range f.bookmarks {
-		if born > newest.number("createtxg") {
-			if err := o.zfs("destroy", f.at+"#"+name); err != nil {
+// rollBack rolls the dataset back to its newest snapshot, after destroying any newer bookmarks.
+func (o *op) rollBack(f observation, newest row) error {
+	for name, txg := range f.bookmarks {
+		if txg > newest.intValue("createtxg") {
+			if err := o.runZFS("destroy", f.name+"#"+name); err != nil {
 				return err
 			}
 		}
 	}
-	return o.zfs("rollback", newest["name"])
+	return o.runZFS("rollback", newest["name"])
 }
 
-// Clone makes a replica that shares its blocks with a snapshot, with one command. The snapshot cannot be deleted while the
-// clone is there.
+// Clone creates a replica that shares its blocks with a snapshot, with one command. The snapshot
+// cannot be deleted while the clone exists.
 func (p *Pool) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snap cairn.SnapshotID) (drivers.Object, error) {
-	return call(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
-		w, err := o.wishes(spec)
+	return runChange(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
+		w, err := o.parseSpec(spec)
 		if err != nil {
 			return drivers.Object{}, err
 		}
-		return o.make(spec, wanted{source: snap}, func() error {
+		return o.ensureReplica(spec, provenance{source: snap}, func() error {
 			origin := &op{Pool: p, ctx: ctx, id: source}
-			from, err := origin.cloneable(snap, spec)
+			from, err := origin.observeCloneSource(snap, spec)
 			if err != nil {
 				return fmt.Errorf("source replica %s: %w", source, err)
 			}
 			if err := o.checkEncrypted(w, from.row); err != nil {
 				return err
 			}
-			args := append([]string{"clone", "-o", "cairn:source=" + string(snap)}, w.inherited(from)...)
-			return o.create(wishes{tuning: w.tuning}, append(args, mark(spec, born(spec.Format))...), from.snapshot(snap)["name"], o.at(spec.ID))
+			args := append([]string{"clone", "-o", "cairn:source=" + string(snap)}, w.cloneOptions(from)...)
+			return o.createDataset(createOptions{tuning: w.tuning}, append(args, tagOptions(spec, initialState(spec.Format))...), from.findSnapshot(snap)["name"], o.replicaDataset(spec.ID))
 		})
 	})
 }
 
-// cloneable makes sure that the snapshot to clone is there and fits.
-func (o *op) cloneable(snap cairn.SnapshotID, spec drivers.CreateSpec) (found, error) {
+// observeCloneSource reads the source replica and verifies that the snapshot exists and fits spec.
+func (o *op) observeCloneSource(snap cairn.SnapshotID, spec drivers.CreateSpec) (observation, error) {
 	if err := cairn.CheckName("replica", string(o.id)); err != nil {
-		return found{}, err
+		return observation{}, err
 	}
-	f, err := o.look()
+	f, err := o.observe()
 	if err != nil {
-		return found{}, err
+		return observation{}, err
 	}
 	if err := f.checkSnapshot(snap); err != nil {
-		return found{}, err
+		return observation{}, err
 	}
-	return f, o.checkClones(f, f.snapshot(snap), spec.Format, spec.Size)
+	return f, o.checkCloneable(f, f.findSnapshot(snap), spec.Format, spec.Size)
 }
 
-// inherited are the options of a clone: its key is that of its origin.
-func (w wishes) inherited(from found) []string {
-	args := slices.Concat(w.limits, w.all())
+// cloneOptions returns the options for "zfs clone". A clone uses the key of its origin.
+func (w createOptions) cloneOptions(from observation) []string {
+	args := slices.Concat(w.limits, w.tuningOptions())
 	if key := from.row["cairn:key"]; key != "" {
 		args = append(args, "-o", "cairn:key="+key)
 	}

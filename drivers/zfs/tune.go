@@ -13,113 +13,121 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// tunable are the properties of OpenZFS that a share type can ask for, as zfs:NAME. Which values they have is for the node's own
-// OpenZFS to say: newer ones know more.
+// tunable lists the OpenZFS properties that a share type can set as zfs:NAME. The node's OpenZFS
+// validates the values, because newer versions accept more.
 var tunable = map[string]bool{
 	"acltype": true, "atime": true, "compression": true, "dedup": true, "recordsize": true, "xattr": true,
 }
 
 var plainName = regexp.MustCompile(`^[a-z][a-z0-9_]*$`)
 
-// plainProperty reports whether a name is that of a property of OpenZFS, and not of a user.
-func plainProperty(name string) bool { return plainName.MatchString(name) }
+// isNativeProperty reports whether name has the form of a native OpenZFS property rather than a
+// user property.
+func isNativeProperty(name string) bool { return plainName.MatchString(name) }
 
 var plainValue = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9.,-]*$`)
 
-// onlyBorn are properties that a dataset is created with or never gets. A clone and what a stream brings have those of their data.
-var onlyBorn = map[string]bool{"casesensitivity": true, "normalization": true, "utf8only": true}
+// createOnlyProperties can only be set when a dataset is created. Clones and received datasets take
+// them from their source.
+var createOnlyProperties = map[string]bool{"casesensitivity": true, "normalization": true, "utf8only": true}
 
-// tuning are the properties of OpenZFS that a replica is given, however it is made.
+// tuning holds the OpenZFS properties to set on a replica, however it is created.
 type tuning struct {
-	asked []string // name=value, by the share type
-	own   []string // name=value, by the pool's configuration, for what is new
+	requested    []string // name=value pairs from the share type
+	poolDefaults []string // name=value pairs from the pool's configuration, for new datasets
 }
 
-func tuningOf(pool, specs map[string]string) tuning {
-	t := tuning{asked: askedFor(specs)}
+func newTuning(pool, specs map[string]string) tuning {
+	t := tuning{requested: requestedProperties(specs)}
 	for _, name := range slices.Sorted(maps.Keys(pool)) {
-		if _, overruled := specs["zfs:"+name]; !overruled && !onlyBorn[name] {
-			t.own = append(t.own, name+"="+pool[name])
+		if _, overruled := specs["zfs:"+name]; !overruled && !createOnlyProperties[name] {
+			t.poolDefaults = append(t.poolDefaults, name+"="+pool[name])
 		}
 	}
 	return t
 }
 
-func askedFor(specs map[string]string) []string {
-	var asked []string
+func requestedProperties(specs map[string]string) []string {
+	var requested []string
 	for _, name := range slices.Sorted(maps.Keys(tunable)) {
 		if value, ok := specs["zfs:"+name]; ok {
-			asked = append(asked, name+"="+value)
+			requested = append(requested, name+"="+value)
 		}
 	}
-	return asked
+	return requested
 }
 
-// bornWith are the options that only "zfs create" takes.
-func (p *Pool) bornWith() []string {
-	var born []string
-	for _, name := range slices.Sorted(maps.Keys(onlyBorn)) {
+// createOnlyOptions returns the pool's configured options that only "zfs create" accepts.
+func (p *Pool) createOnlyOptions() []string {
+	var properties []string
+	for _, name := range slices.Sorted(maps.Keys(createOnlyProperties)) {
 		if value, ok := p.options[name]; ok {
-			born = append(born, name+"="+value)
+			properties = append(properties, name+"="+value)
 		}
 	}
-	return options(born...)
+	return toOptions(properties...)
 }
 
-// all are options for a command that makes a dataset whole.
-func (t tuning) all() []string { return options(slices.Concat(t.own, t.asked, t.note())...) }
+// tuningOptions returns all properties of t as options for a command that creates a dataset.
+func (t tuning) tuningOptions() []string {
+	return toOptions(slices.Concat(t.poolDefaults, t.requested, t.trackingProperty())...)
+}
 
-// note is the property by which a replica shows what its share type has asked for. One without it was made by a version that did
-// not pass it on.
-func (t tuning) note() []string {
-	if len(t.asked) == 0 {
+// trackingProperty returns the cairn:tuning property, which records what the share type requested.
+// A replica that lacks it was created by a Cairn version that did not apply these properties.
+func (t tuning) trackingProperty() []string {
+	if len(t.requested) == 0 {
 		return nil
 	}
-	return []string{"cairn:tuning=" + strings.Join(t.asked, " ")}
+	return []string{"cairn:tuning=" + strings.Join(t.requested, " ")}
 }
 
 // Tuning implements drivers.Tuner.
-func (p *Pool) Tuning(specs map[string]string) string { return strings.Join(askedFor(specs), " ") }
+func (p *Pool) Tuning(specs map[string]string) string {
+	return strings.Join(requestedProperties(specs), " ")
+}
 
-// Tune sets what the share type asks for. It applies to what is written from now on. What an operator sets later stays, since the note
-// says that this was done.
+// Tune sets the properties that the share type requests. They apply only to later writes. An
+// operator's later changes are preserved, because cairn:tuning records that tuning is complete.
 func (p *Pool) Tune(ctx context.Context, spec drivers.CreateSpec) error {
-	return change(ctx, p, spec.ID, "tune", func(o *op) error {
-		f, err := o.lookReady(spec.Epoch)
+	return runChangeNoResult(ctx, p, spec.ID, "tune", func(o *op) error {
+		f, err := o.observeReady(spec.Epoch)
 		if err != nil {
 			return err
 		}
-		return o.tune(f.at, tuning{asked: askedFor(spec.Specs)})
+		return o.applyTuning(f.name, tuning{requested: requestedProperties(spec.Specs)})
 	})
 }
 
-// tune sets properties of a dataset that is there, and then the note: of several in one command zfs sets those that it can.
-func (o *op) tune(at string, t tuning) error {
-	for _, set := range [][]string{slices.Concat(t.own, t.asked), t.note()} {
+// applyTuning sets the properties on an existing dataset. It sets cairn:tuning in a separate, final
+// command, because "zfs set" applies some properties even if it rejects others.
+func (o *op) applyTuning(dataset string, t tuning) error {
+	for _, set := range [][]string{slices.Concat(t.poolDefaults, t.requested), t.trackingProperty()} {
 		if len(set) == 0 {
 			continue
 		}
-		if err := o.set(at, set...); err != nil {
-			return t.blame(err)
+		if err := o.setProperties(dataset, set...); err != nil {
+			return t.addSpecToError(err)
 		}
 	}
 	return nil
 }
 
-// set sets properties that a mount in use may get later: it keeps its options until it is mounted again.
-func (o *op) set(at string, properties ...string) error {
-	err := o.zfs(slices.Concat([]string{"set"}, properties, []string{at})...)
+// setProperties sets properties and ignores a failed remount. A busy mount keeps its old options
+// until it is mounted again.
+func (o *op) setProperties(dataset string, properties ...string) error {
+	err := o.runZFS(slices.Concat([]string{"set"}, properties, []string{dataset})...)
 	if errors.Is(err, errNotRemounted) {
 		return nil
 	}
 	return err
 }
 
-// blame names the extra spec whose value this OpenZFS has refused.
-func (t tuning) blame(err error) error {
-	for _, asked := range t.asked {
-		if name, _, _ := strings.Cut(asked, "="); errors.Is(err, cairn.ErrInvalid) && strings.Contains(err.Error(), "'"+name+"'") {
-			return fmt.Errorf("extra spec zfs:%s: %w", asked, err)
+// addSpecToError prefixes err with the extra spec whose value OpenZFS rejected, if there is one.
+func (t tuning) addSpecToError(err error) error {
+	for _, requested := range t.requested {
+		if name, _, _ := strings.Cut(requested, "="); errors.Is(err, cairn.ErrInvalid) && strings.Contains(err.Error(), "'"+name+"'") {
+			return fmt.Errorf("extra spec zfs:%s: %w", requested, err)
 		}
 	}
 	return err

@@ -13,79 +13,87 @@ import (
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
-// A volume is a file in a dataset of its own, so all that is done with datasets is done with it. DESIGN.md says why it is no zvol.
+// A volume is a file in its own dataset, so all dataset operations apply to it. DESIGN.md explains
+// why it is not a zvol.
 //
-// It is as large as its file is. A revert, a clone and a stream bring one that may be smaller than the replica is to be; cairn:size says
-// how large, and whatever changes the replica makes it so.
+// A volume's size is that of its disk file. A revert, a clone or a stream can produce a file that
+// is too small. cairn:size records the intended size, and calls that modify the replica grow the
+// file to it.
 
-// volumeRecord is the record size of volumes, unless something else is asked for: hosts write less at a time than the 128 KiB of files.
-const volumeRecord = "recordsize=16K"
+// volumeRecordSize is the default record size of volumes. Hosts write smaller blocks than the 128
+// KiB default for file systems.
+const volumeRecordSize = "recordsize=16K"
 
-func (f found) volume() bool { return f.row["cairn:format"] != "" }
+func (f observation) isVolume() bool { return f.row["cairn:format"] != "" }
 
-// opened: it is sealed, and its disk is written to all the same, because that has to grow. It says so in the place of its format.
-func (f found) opened() bool { return f.row["cairn:format"] == formatOpened }
+// isOpenForGrowth reports whether a sealed volume is temporarily writable so that its disk can
+// grow. This state is stored in cairn:format.
+func (f observation) isOpenForGrowth() bool { return f.row["cairn:format"] == formatOpened }
 
 const (
 	formatBlock  = "block"
 	formatOpened = "opened"
 )
 
-func (f found) format() cairn.Format {
-	if f.volume() {
+func (f observation) format() cairn.Format {
+	if f.isVolume() {
 		return cairn.FormatBlock
 	}
 	return cairn.FormatFiles
 }
 
-// isVolume reports whether a replica of that format is one.
 func isVolume(format cairn.Format) bool { return format == cairn.FormatBlock }
 
-// dataIn is what is served of a dataset or a snapshot that is mounted there.
-func (f found) dataIn(dir string) string {
-	if f.volume() {
+// dataPath returns the path to export for a dataset or snapshot that is mounted at dir.
+func (f observation) dataPath(dir string) string {
+	if f.isVolume() {
 		return image.In(dir)
 	}
 	return dir
 }
 
-// zfsEntry is what a file system shows at its root if snapdir=visible.
+// zfsEntry is the directory that appears at the root of a file system if snapdir=visible.
 const zfsEntry = ".zfs"
 
-// sizeOf a snapshot is that of its disk, or what it refers to.
-func (f found) sizeOf(snapshot row) int64 {
-	if size, _, err := image.Size(snapshotDir(f.row, snapshot)); f.volume() && err == nil {
+// snapshotSize returns the disk size of a volume's snapshot, and otherwise the bytes that the
+// snapshot references.
+func (f observation) snapshotSize(snapshot row) int64 {
+	if size, _, err := image.Size(snapshotDir(f.row, snapshot)); f.isVolume() && err == nil {
 		return size
 	}
-	return snapshot.number("referenced")
+	return snapshot.intValue("referenced")
 }
 
-// diskSize is the size of a mounted volume. One that is whole has a disk: without it, it is cairn.ErrCorrupt.
-func (f found) diskSize() (int64, error) {
+// diskSize returns the size of a mounted volume's disk file. A missing file is cairn.ErrCorrupt
+// unless the volume is still being created.
+func (f observation) diskSize() (int64, error) {
 	size, _, err := image.Size(f.row["mountpoint"])
-	if errors.Is(err, fs.ErrNotExist) && f.state != stateMaking {
-		err = fmt.Errorf("dataset %s: its disk is missing: %w", f.at, cairn.ErrCorrupt)
+	if errors.Is(err, fs.ErrNotExist) && f.state != stateCreating {
+		err = fmt.Errorf("dataset %s: its disk is missing: %w", f.name, cairn.ErrCorrupt)
 	}
 	return size, err
 }
 
-// born is the state in which a replica comes into being. What a volume is cannot be made with one command.
-func born(format cairn.Format) state {
+// initialState returns the state of a new replica. A volume starts in stateCreating, because
+// creating it takes several steps.
+func initialState(format cairn.Format) state {
 	if isVolume(format) {
-		return stateMaking
+		return stateCreating
 	}
 	return stateReady
 }
 
-// waits: a stream has broken off, and what has arrived of it is good only as long as the disk is as in the newest snapshot. It becomes as large as the
-// replica is to be when the rest has arrived, or was given up.
-func (f found) waits() bool {
-	return f.volume() && f.sealed() && f.row["receive_resume_token"] != ""
+// isAwaitingResume reports whether a sealed volume has an interrupted stream. The partial data
+// stays valid only while the disk matches the newest snapshot, so the disk cannot grow until the
+// stream is completed or abandoned.
+func (f observation) isAwaitingResume() bool {
+	return f.isVolume() && f.isSealed() && f.row["receive_resume_token"] != ""
 }
 
-// fill makes the disk as large as the replica is to be. One that is sealed is opened for that; the next stream finds it as it was.
-func (o *op) fill(f found) error {
-	if !f.volume() || f.waits() {
+// growDisk creates or extends a volume's disk file to the replica's size. A sealed volume is made
+// writable for the duration; shrinkDiskToSnapshot undoes the change before the next stream.
+func (o *op) growDisk(f observation) error {
+	if !f.isVolume() || f.isAwaitingResume() {
 		return nil
 	}
 	if err := o.mount(f); err != nil {
@@ -100,8 +108,8 @@ func (o *op) fill(f found) error {
 	case size >= f.size():
 		return nil
 	}
-	if f.sealed() {
-		if err := o.zfs("set", "cairn:format="+formatOpened, "readonly=off", f.at); err != nil {
+	if f.isSealed() {
+		if err := o.runZFS("set", "cairn:format="+formatOpened, "readonly=off", f.name); err != nil {
 			return err
 		}
 	}
@@ -110,79 +118,84 @@ func (o *op) fill(f found) error {
 	if err == nil {
 		err = pooldir.Sync(dir)
 	}
-	if f.sealed() {
-		err = errors.Join(err, o.shut(f))
+	if f.isSealed() {
+		err = errors.Join(err, o.reseal(f))
 	}
 	return err
 }
 
-// shut ends what fill has opened a sealed volume for.
-func (o *op) shut(f found) error { return o.zfs("set", readonly, "cairn:format="+formatBlock, f.at) }
+// reseal seals a volume again after growDisk made it writable.
+func (o *op) reseal(f observation) error {
+	return o.runZFS("set", readonly, "cairn:format="+formatBlock, f.name)
+}
 
-// finish makes the disk of a volume that has just been made.
-func (o *op) finish() error {
-	f, err := o.lookAt(o.at(o.id))
+// finishVolume creates or extends the disk of a new volume and marks the volume ready.
+func (o *op) finishVolume() error {
+	f, err := o.observeDataset(o.replicaDataset(o.id))
 	if err == nil {
-		err = o.fill(f)
+		err = o.growDisk(f)
 	}
-	if err == nil && !f.ready() {
-		err = o.zfs("set", "cairn:state="+string(stateReady), f.at)
+	if err == nil && !f.isReady() {
+		err = o.runZFS("set", "cairn:state="+string(stateReady), f.name)
 	}
 	return err
 }
 
-// regain makes sure that a volume is as large as it is to be, whatever a stream has left: its clients know that size.
-func (o *op) regain(f found) error {
-	if f.waits() {
-		return o.giveUp(f)
+// ensureDiskSize grows a volume's disk to the size that its clients expect. It abandons an
+// interrupted stream that would prevent this.
+func (o *op) ensureDiskSize(f observation) error {
+	if f.isAwaitingResume() {
+		return o.abortReceive(f)
 	}
-	return o.fill(f)
+	return o.growDisk(f)
 }
 
-// fillAgain is fill after a command that has changed the dataset.
-func (o *op) fillAgain(f found) error {
-	if !f.volume() {
+// refreshAndGrowDisk reads the dataset again, after a command has changed it, and calls growDisk.
+func (o *op) refreshAndGrowDisk(f observation) error {
+	if !f.isVolume() {
 		return nil
 	}
-	f, err := o.lookAt(o.at(o.id))
+	f, err := o.observeDataset(o.replicaDataset(o.id))
 	if err != nil {
 		return err
 	}
-	return o.fill(f)
+	return o.growDisk(f)
 }
 
-// fillTurned is fill for what is about to take the replica's place.
-func (o *op) fillTurned(f found) error {
-	if !f.volume() {
+// growRevertCloneDisk calls growDisk for the revert clone before it replaces the replica's dataset.
+func (o *op) growRevertCloneDisk(f observation) error {
+	if !f.isVolume() {
 		return nil
 	}
-	f, err := o.lookAt(f.at)
+	f, err := o.observeDataset(f.name)
 	if err != nil {
 		return err
 	}
-	turned := f.besideAt(f.at + turnSuffix)
-	return o.fill(found{at: turned["name"], row: turned})
+	revertClone := f.findSibling(f.name + revertCloneSuffix)
+	return o.growDisk(observation{name: revertClone["name"], row: revertClone})
 }
 
-// shrinks reports whether a rollback to the snapshot would leave a smaller disk than there is to be.
-func (o *op) shrinks(f found, snapshot row) (bool, error) {
-	if !f.volume() {
+// wouldShrinkDisk reports whether a rollback to the snapshot would make the disk smaller than the
+// replica's size.
+func (o *op) wouldShrinkDisk(f observation, snapshot row) (bool, error) {
+	if !f.isVolume() {
 		return false, nil
 	}
 	if err := o.mount(f); err != nil {
 		return false, err
 	}
-	size, _, err := image.Size(snapshotDir(f.dataset(snapshot), snapshot))
+	size, _, err := image.Size(snapshotDir(f.datasetOf(snapshot), snapshot))
 	return size < f.size(), err
 }
 
-// unfill takes a sealed volume back to its newest snapshot, which is what an incremental stream needs, if it was filled since.
-func (o *op) unfill(f found) error {
-	own := slices.DeleteFunc(slices.Clone(f.snapshots), func(r row) bool { return !strings.HasPrefix(r["name"], f.at+"@") })
-	if !f.volume() || len(own) == 0 || f.row["receive_resume_token"] != "" {
+// shrinkDiskToSnapshot rolls a sealed volume back to its newest snapshot if the disk has grown
+// since. An incremental stream requires an unmodified dataset.
+func (o *op) shrinkDiskToSnapshot(f observation) error {
+	own := slices.DeleteFunc(slices.Clone(f.snapshots), func(r row) bool { return !strings.HasPrefix(r["name"], f.name+"@") })
+	if !f.isVolume() || len(own) == 0 || f.row["receive_resume_token"] != "" {
 		return nil
 	}
-	newest := slices.MaxFunc(own, func(a, b row) int { return int(a.number("createtxg") - b.number("createtxg")) })
+	newest := slices.MaxFunc(own, func(a, b row) int { return int(a.intValue("createtxg") - b.intValue("createtxg")) })
 	before, _, err := image.Size(snapshotDir(f.row, newest))
 	if err != nil {
 		return err
@@ -190,33 +203,35 @@ func (o *op) unfill(f found) error {
 	if now, err := f.diskSize(); err != nil || now == before {
 		return err
 	}
-	return o.zfs("rollback", newest["name"])
+	return o.runZFS("rollback", newest["name"])
 }
 
-// snapshotDir is where a snapshot of a mounted dataset is read.
+// snapshotDir returns the directory of a snapshot of a mounted dataset.
 func snapshotDir(dataset, snapshot row) string {
 	return path.Join(dataset["mountpoint"], zfsEntry, "snapshot", snapshot.snapshotName())
 }
 
-// checkClones is cairn.ErrPrecondition for a snapshot of another format, and cairn.ErrDataLoss if it holds more than size.
-func (o *op) checkClones(f found, snapshot row, format cairn.Format, size int64) error {
+// checkCloneable returns cairn.ErrPrecondition if the snapshot has another format, and
+// cairn.ErrDataLoss if it is larger than size.
+func (o *op) checkCloneable(f observation, snapshot row, format cairn.Format, size int64) error {
 	switch {
-	case f.volume() != isVolume(format):
-		return fmt.Errorf("snapshot %s: is of another format: %w", snapshot["name"], cairn.ErrPrecondition)
-	case !f.volume():
+	case f.isVolume() != isVolume(format):
+		return fmt.Errorf("snapshot %s: has another format: %w", snapshot["name"], cairn.ErrPrecondition)
+	case !f.isVolume():
 		return checkFits(snapshot, size)
 	}
 	if err := o.mount(f); err != nil {
 		return err
 	}
-	has, _, err := image.Size(snapshotDir(f.dataset(snapshot), snapshot))
-	if err == nil && has > size {
-		err = fmt.Errorf("snapshot %s: has %s, more than %s: %w", snapshot["name"], cairn.FormatSize(has), cairn.FormatSize(size), cairn.ErrDataLoss)
+	diskSize, _, err := image.Size(snapshotDir(f.datasetOf(snapshot), snapshot))
+	if err == nil && diskSize > size {
+		err = fmt.Errorf("snapshot %s: has %s, more than %s: %w", snapshot["name"], cairn.FormatSize(diskSize), cairn.FormatSize(size), cairn.ErrDataLoss)
 	}
 	return err
 }
 
-// checkDisk makes sure that a dataset of somebody else is a volume of that size, and nothing besides.
+// checkDisk verifies that an unmanaged dataset contains a disk file of the given size and nothing
+// else.
 func (o *op) checkDisk(r row, size int64) error {
 	if r["mounted"] != "yes" {
 		return fmt.Errorf("dataset %s: is not mounted, so Cairn cannot tell whether it has a volume; run: zfs mount '%s': %w", r["name"], r["name"], cairn.ErrPrecondition)

@@ -1,14 +1,16 @@
-// Package zfs keeps replicas as datasets of OpenZFS 2.1 or newer, directly below one dataset of a zpool. It runs the zfs and
-// zpool tools and reads nothing but their parsable output, and what the kernel says of the zpool's health.
+// Package zfs stores replicas as datasets of OpenZFS 2.1 or newer, directly below one dataset of a
+// zpool. It runs the zfs and zpool tools, and reads only their parsable output and the kernel's
+// report of the zpool's health.
 //
-// It does not know shares, exporters, clients or nodes, and it never touches a dataset, snapshot, bookmark or hold that does
-// not carry its mark. The layout, with what every operation leaves behind when power fails, is in DESIGN.md.
+// The package knows nothing about shares, exporters, clients or nodes. It never touches a dataset,
+// snapshot, bookmark or hold that lacks Cairn's ownership tag. DESIGN.md describes the layout, and
+// the state that each operation leaves after a power failure.
 //
-//	<dataset>                      cairn:pool says which pool of which node this is
-//	<dataset>/<prefix><replica>    cairn:id and the other properties of a mark; its mountpoint is Root
-//	…@<snapshot>                   cairn:snapshot
-//	…#<snapshot>                   what is left to send from when a snapshot that was sent is deleted
-//	<dataset>/<anything else>      not ours
+//	<dataset>                      cairn:pool identifies the pool and its node
+//	<dataset>/<prefix><replica>    tagged with cairn:id and others; its mountpoint is Root
+//	…@<snapshot>                   tagged with cairn:snapshot
+//	…#<snapshot>                   bookmark: a stream base that outlives a sent snapshot
+//	<dataset>/<anything else>      unmanaged
 package zfs
 
 import (
@@ -26,37 +28,37 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Runner runs the zfs and zpool tools, and cat for the kernel's word on a zpool.
+// Runner runs the zfs and zpool tools, and cat to read a zpool's health from the kernel.
 type Runner interface {
 	tool.Runner
 	tool.Streamer
 }
 
-// Config is what Open needs to know.
+// Config holds the settings for Open.
 type Config struct {
-	// Dataset is the parent of all replicas, such as "tank" or "tank/cairn". It may hold datasets of others: they are never
-	// touched unless adopted.
+	// Dataset is the parent of all replicas, such as "tank" or "tank/cairn". It may contain
+	// unmanaged datasets, which are never touched unless adopted.
 	Dataset string
-	// PoolID is written into the dataset when it becomes a pool, and must match ever after.
+	// PoolID is written to the dataset when it becomes a pool, and must match on every later Open.
 	PoolID cairn.PoolID
-	// MustExist says that the pool has been used before: a dataset without a mark is then another disk and an error, not a
-	// new pool.
+	// MustExist specifies that the pool has been used before. An untagged dataset then indicates
+	// the wrong disk, so Open fails instead of creating a new pool.
 	MustExist bool
-	// Prefix begins the name of every replica's dataset.
+	// Prefix is prepended to the dataset name of every replica.
 	Prefix string
-	// CreateOptions are properties that replicas are created with unless an extra spec says otherwise. Properties that this
-	// package sets itself are refused.
+	// CreateOptions are default properties for new replicas; extra specs override them. Properties
+	// that this package sets itself are rejected.
 	CreateOptions map[string]string
-	// Thick reserves the whole size of a replica unless the extra spec zfs:thick says otherwise.
+	// Thick reserves the full size of each replica, unless the extra spec zfs:thick overrides it.
 	Thick  bool
-	Logger *slog.Logger // nil: slog.Default()
-	Runner Runner       // nil: the tools of this machine
+	Logger *slog.Logger // defaults to slog.Default()
+	Runner Runner       // defaults to running the tools on this machine
 }
 
 // Pool is an open dataset. It implements every optional interface of package drivers.
 //
-// Calls that change a replica exclude each other, for as long as their tools run. Those that only look do not wait for
-// them: a replica can be looked at while it is received.
+// Calls that modify a replica are mutually exclusive for as long as their tools run. Queries do not
+// wait for them, so a replica can be inspected during a receive.
 type Pool struct {
 	dataset, zpool, prefix string
 	poolID                 cairn.PoolID
@@ -66,7 +68,7 @@ type Pool struct {
 	runner                 Runner
 	calls                  calls.Calls
 	claims                 calls.Claims
-	syncs                  syncs
+	syncs                  syncCounter
 }
 
 var (
@@ -86,8 +88,9 @@ var (
 	_ drivers.Tuner            = (*Pool)(nil)
 )
 
-// Open opens the pool in cfg.Dataset, and makes the dataset a pool first if it is not one yet. A dataset that belongs to
-// another pool or node is cairn.ErrPrecondition; one that does not answer is cairn.ErrUnavailable.
+// Open opens the pool in cfg.Dataset, and initializes the dataset as a pool if necessary. It
+// returns cairn.ErrPrecondition if the dataset belongs to another pool or node, and
+// cairn.ErrUnavailable if the dataset is unavailable.
 func Open(ctx context.Context, cfg Config) (*Pool, error) {
 	p := &Pool{
 		dataset: cfg.Dataset, prefix: cfg.Prefix, poolID: cfg.PoolID,
@@ -103,7 +106,7 @@ func Open(ctx context.Context, cfg Config) (*Pool, error) {
 		return nil, fmt.Errorf("zfs dataset %s: %w", cfg.Dataset, err)
 	}
 	_, err := calls.Do(ctx, &p.calls, "", func() (struct{}, error) {
-		return struct{}{}, (&op{Pool: p, ctx: ctx}).open(cfg.MustExist)
+		return struct{}{}, (&op{Pool: p, ctx: ctx}).openPool(cfg.MustExist)
 	})
 	if err != nil {
 		return nil, fmt.Errorf("zfs dataset %s: %w", cfg.Dataset, calls.Classify(err))
@@ -111,7 +114,7 @@ func Open(ctx context.Context, cfg Config) (*Pool, error) {
 	return p, nil
 }
 
-// Validate rejects names that would mean something else to a tool.
+// Validate rejects names and options that a tool would misinterpret.
 func (cfg Config) Validate() error {
 	for _, part := range strings.Split(cfg.Dataset, "/") {
 		if err := checkComponent(part); err != nil {
@@ -124,38 +127,38 @@ func (cfg Config) Validate() error {
 		}
 	}
 	for key, value := range cfg.CreateOptions {
-		if ownProperties[key] || !plainProperty(key) || strings.ContainsAny(value, "\n\x00") {
+		if reservedProperties[key] || !isNativeProperty(key) || strings.ContainsAny(value, "\n\x00") {
 			return fmt.Errorf("create option %q: is set by this driver, or is not a property: %w", key, cairn.ErrInvalid)
 		}
 	}
 	return nil
 }
 
-// checkComponent refuses what OpenZFS does not take for one part of a dataset's name. Unlike the names that Cairn gives, it may hold
-// colons and spaces.
+// checkComponent rejects a name that is not a valid component of a dataset name. Unlike Cairn's own
+// names, it may contain colons and spaces.
 func checkComponent(name string) error {
 	return cairn.CheckName("dataset", strings.NewReplacer(":", "-", " ", "-").Replace(name))
 }
 
-// Calls are those that the pool has been asked for.
+// Calls returns the pool's call tracker.
 func (p *Pool) Calls() *calls.Calls { return &p.calls }
 
-// Close waits for calls that are still at work.
+// Close waits for running calls to finish.
 func (p *Pool) Close() error {
 	p.calls.Wait()
 	return nil
 }
 
-func (o *op) open(mustExist bool) error {
+func (o *op) openPool(mustExist bool) error {
 	if err := o.checkHealth(); err != nil {
 		return err
 	}
-	value, err := o.poolMark()
-	if errors.Is(err, errGone) && !mustExist && strings.Contains(o.dataset, "/") {
-		if err := o.zfs("create", "-o", "cairn:pool="+string(o.poolID), o.dataset); err != nil {
+	value, err := o.readPoolTag()
+	if errors.Is(err, errNoDataset) && !mustExist && strings.Contains(o.dataset, "/") {
+		if err := o.runZFS("create", "-o", "cairn:pool="+string(o.poolID), o.dataset); err != nil {
 			return err
 		}
-		value, err = o.poolMark()
+		value, err = o.readPoolTag()
 	}
 	switch {
 	case err != nil:
@@ -163,13 +166,13 @@ func (o *op) open(mustExist bool) error {
 	case value == "" && mustExist:
 		return errNoPool
 	case value == "":
-		if err := o.zfs("set", "cairn:pool="+string(o.poolID), o.dataset); err != nil {
+		if err := o.runZFS("set", "cairn:pool="+string(o.poolID), o.dataset); err != nil {
 			return err
 		}
 	case value != string(o.poolID):
 		return fmt.Errorf("belongs to pool %s, not to %s: %w", value, o.poolID, cairn.ErrPrecondition)
 	}
-	rows, err := o.list("-d", "2", "-t", "filesystem,volume,snapshot", o.dataset)
+	rows, err := o.listRows("-d", "2", "-t", "filesystem,volume,snapshot", o.dataset)
 	if err != nil {
 		return err
 	}
@@ -182,13 +185,14 @@ func (o *op) open(mustExist bool) error {
 			parent["type"], parent["mountpoint"], cairn.ErrPrecondition)
 	}
 	o.releaseStaleHolds(rows)
-	o.tidyAll(rows[1:])
+	o.cleanUpAllSiblings(rows[1:])
 	return nil
 }
 
-// poolMark reads the mark of the dataset itself; "" if it has none. One that it inherits is that of a pool around it.
-func (o *op) poolMark() (string, error) {
-	out, err := o.query("zfs", "get", "-Hp", "-o", "value,source", "cairn:pool", o.dataset)
+// readPoolTag returns the dataset's own cairn:pool property, or "" if it has none. An inherited
+// value belongs to an enclosing pool and is ignored.
+func (o *op) readPoolTag() (string, error) {
+	out, err := o.runTool("zfs", "get", "-Hp", "-o", "value,source", "cairn:pool", o.dataset)
 	if err != nil {
 		return "", err
 	}
@@ -199,19 +203,22 @@ func (o *op) poolMark() (string, error) {
 	return value, nil
 }
 
-// errNoPool: the dataset answers, and is not the one that it was.
-var errNoPool = fmt.Errorf("carries no mark of a pool; is the right zpool imported?: %w", cairn.ErrUnavailable)
+// errNoPool means that the dataset exists but lacks the pool's tag, so it is not the original
+// dataset.
+var errNoPool = fmt.Errorf("has no Cairn pool tag; is the right zpool imported?: %w", cairn.ErrUnavailable)
 
-// checkHealth makes sure that the zpool answers. Without it even a lookup may say what was true before its disks went away.
+// checkHealth verifies that the zpool is available. Without this check, a lookup could return
+// cached state from before the disks were lost.
 func (o *op) checkHealth() error {
-	_, err := o.health()
+	_, err := o.readHealth()
 	return err
 }
 
-// health asks the kernel what zpool would ask it, without what it costs to start zpool, since this stands before every call. With
-// failmode=continue a suspended zpool has the health of its disks; then zfs refuses to look at it.
-func (o *op) health() (string, error) {
-	out, err := o.query("cat", "/proc/spl/kstat/zfs/"+o.zpool+"/state")
+// readHealth reads the zpool's health from the kernel. It runs before every call, so it avoids the
+// cost of starting zpool. With failmode=continue a suspended zpool reports the health of its disks,
+// but zfs commands then fail on it.
+func (o *op) readHealth() (string, error) {
+	out, err := o.runTool("cat", "/proc/spl/kstat/zfs/"+o.zpool+"/state")
 	if err != nil {
 		return "", err
 	}
@@ -222,9 +229,9 @@ func (o *op) health() (string, error) {
 	return health, nil
 }
 
-// parent reads the dataset of the pool, which must carry our mark.
-func (o *op) parent() (row, error) {
-	rows, err := o.list("-d", "0", "-t", "filesystem,volume", o.dataset)
+// readParent reads the pool's dataset, which must have the pool's tag.
+func (o *op) readParent() (row, error) {
+	rows, err := o.listRows("-d", "0", "-t", "filesystem,volume", o.dataset)
 	if err != nil {
 		return nil, err
 	}
@@ -241,18 +248,18 @@ func (p *Pool) checkParent(parent row) error {
 	return fmt.Errorf("dataset %s belongs to pool %s, not to %s: %w", p.dataset, parent["cairn:pool"], p.poolID, cairn.ErrPrecondition)
 }
 
-// Info reports what the dataset holds and may still hold, to the byte.
+// Info reports the exact total and free bytes of the pool's dataset.
 func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
-	return look(ctx, p, "", "info", func(o *op) (drivers.Info, error) {
-		health, err := o.health()
+	return runQuery(ctx, p, "", "info", func(o *op) (drivers.Info, error) {
+		health, err := o.readHealth()
 		if err != nil {
 			return drivers.Info{}, err
 		}
-		parent, err := o.parent()
+		parent, err := o.readParent()
 		if err != nil {
 			return drivers.Info{}, err
 		}
-		used, free := parent.number("used"), parent.number("available")
+		used, free := parent.intValue("used"), parent.intValue("available")
 		info := drivers.Info{Total: used + free, Free: free, Enforcement: drivers.EnforcedByFileSystem, Layout: drivers.LayoutFileSystem, Volumes: true, AtomicSnapshots: true, LinkedClones: true}
 		if health == "DEGRADED" {
 			info.Notes = append(info.Notes, cairn.WarningPrefix+fmt.Sprintf("zpool %s is DEGRADED: it has lost redundancy; see zpool status", p.zpool))
@@ -262,7 +269,7 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 				"unless the share type has zfs:encryption", root))
 		}
 		if parent["keystatus"] == "unavailable" {
-			info.Notes = append(info.Notes, cairn.WarningPrefix+fmt.Sprintf("dataset %s: %v", o.dataset, keyMissing(parent)))
+			info.Notes = append(info.Notes, cairn.WarningPrefix+fmt.Sprintf("dataset %s: %v", o.dataset, missingKeyError(parent)))
 		}
 		return info, nil
 	})

@@ -9,17 +9,19 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-// notRecorded are texts that the tools of the lab cannot be made to say: its kernel has the module, its pools have their disks
-// when the machine starts, and its OpenZFS is older than 2.3.7, which says the last one when files are open (cmd/zfs/zfs_main.c, set_callback).
+// notRecorded lists error texts that the lab cannot provoke. Its kernel has the ZFS module, and its
+// pools have their disks at boot. Its OpenZFS is older than 2.3.7, which prints the remount error
+// when files are open (set_callback in cmd/zfs/zfs_main.c).
 var notRecorded = []string{
 	`property may be set but unable to remount filesystem`,
 	`ZFS modules (are not loaded|cannot be auto-loaded)|Unable to open /dev/zfs`,
 	`one or more devices is currently unavailable`,
 }
 
-// Every message that this package knows was said by the real tool, in the transcripts, to whom it was held.
+// TestMessagesAreRecorded checks that every pattern in messages matches real tool output in a
+// transcript, unless notRecorded lists it.
 func TestMessagesAreRecorded(t *testing.T) {
-	var said []string
+	var stderrs []string
 	for _, pattern := range []string{"testdata/*.txt", "../sim/testdata/z*.txt"} {
 		files, err := filepath.Glob(pattern)
 		if err != nil || len(files) == 0 {
@@ -36,13 +38,13 @@ func TestMessagesAreRecorded(t *testing.T) {
 			}
 			for _, x := range tr.Exchanges {
 				if x.Code != 0 {
-					said = append(said, x.Stderr)
+					stderrs = append(stderrs, x.Stderr)
 				}
 			}
 		}
 	}
 	for _, m := range messages {
-		recorded := slices.ContainsFunc(said, m.Text.MatchString)
+		recorded := slices.ContainsFunc(stderrs, m.Text.MatchString)
 		if recorded == slices.Contains(notRecorded, m.Text.String()) {
 			t.Errorf("%s: in a transcript: %t", m.Text, recorded)
 		}

@@ -16,40 +16,40 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-func TestLabDefects(t *testing.T) { defects(t, lab(t)) }
+func TestLabManilaDefects(t *testing.T) { runManilaDefectTests(t, newLabMachine(t)) }
 
-func TestLabAdoption(t *testing.T) { adoption(newFixture(t, lab(t), nil)) }
+func TestLabAdoptAndRelease(t *testing.T) { testAdoptAndRelease(newFixture(t, newLabMachine(t), nil)) }
 
-func TestLabAside(t *testing.T) { asides(t, lab(t)) }
+func TestLabRevertPastNewerSnapshots(t *testing.T) { runRevertTests(t, newLabMachine(t)) }
 
-func TestLabTuning(t *testing.T) { tunings(t, lab(t)) }
+func TestLabTuning(t *testing.T) { runTuningTests(t, newLabMachine(t)) }
 
-func TestLabEncryptedPool(t *testing.T) { encryptedPool(t, lab(t)) }
+func TestLabEncryptedPool(t *testing.T) { testEncryptedPools(t, newLabMachine(t)) }
 
-func TestLabBadLuck(t *testing.T) {
-	m := lab(t)
-	badLuck(t, m)
+func TestLabFaults(t *testing.T) {
+	m := newLabMachine(t)
+	runFaultTests(t, m)
 	t.Run("hanging", func(t *testing.T) {
 		f := newFixture(t, m, nil)
-		f.create("r1", nil)
+		f.mustCreate("r1", nil)
 		dir := t.TempDir()
 		must(t, os.WriteFile(filepath.Join(dir, "zfs"), []byte("#!/bin/sh\nsleep 1000\n"), 0o755))
 		path := os.Getenv("PATH")
 		must(t, os.Setenv("PATH", dir+":"+path))
-		f.hangs()
+		f.expectCallsTimeOut()
 		must(t, os.Setenv("PATH", path))
-		f.stat("r1")
+		f.mustStat("r1")
 	})
 }
 
-// The disk of a zpool fails under it: every write fails, and ZFS suspends the pool.
-func TestLabSuspended(t *testing.T) {
+// TestLabSuspendedPool makes every write to a zpool's disk fail, so that ZFS suspends the pool.
+func TestLabSuspendedPool(t *testing.T) {
 	dir := t.TempDir()
 	disk := labdisk.New(t, 256<<20)
-	m := machine{Runner: tool.NewMachine(), zpool: "bad", patience: 10 * time.Minute, serial: new(atomic.Int64)}
+	m := machine{Runner: tool.NewMachine(), zpool: "bad", timeout: 10 * time.Minute, serial: new(atomic.Int64)}
 	run := func(name string, args ...string) string {
 		t.Helper()
-		out, err := m.run(name, args...)
+		out, err := m.runTool(name, args...)
 		must(t, err)
 		return strings.TrimSpace(out)
 	}
@@ -67,18 +67,20 @@ func TestLabSuspended(t *testing.T) {
 		run("dmsetup", "load", "cairnbad", "--table", table)
 		run("dmsetup", "resume", "cairnbad")
 	}
-	// With failmode=continue the pool's health is that of its disks, and only what zfs says of it tells.
+	// With failmode=continue the kernel reports the health of the disks, so only the error from zfs
+	// reveals the suspension.
 	for failmode, text := range map[string]string{"wait": "is SUSPENDED", "continue": "is currently suspended"} {
 		t.Run(failmode, func(t *testing.T) {
 			run("zpool", "set", "failmode="+failmode, "bad")
 			f := newFixture(t, m, nil)
-			file := filepath.Join(f.create("r1", nil).Root, "file")
+			file := filepath.Join(f.mustCreate("r1", nil).Root, "file")
 			table(broken)
 			must(t, os.WriteFile(file, []byte("one"), 0o644))
 			flushed := make(chan error, 1)
-			go func() { _, err := m.run("zpool", "sync", "bad"); flushed <- err }() // which hangs until the disk is back
+			// This flush blocks until the disk works again.
+			go func() { _, err := m.runTool("zpool", "sync", "bad"); flushed <- err }()
 			for deadline := time.Now().Add(time.Minute); ; {
-				_, err := m.run("zfs", "list", "bad")
+				_, err := m.runTool("zfs", "list", "bad")
 				if err != nil && strings.Contains(err.Error(), "suspended") {
 					break
 				}
@@ -86,12 +88,12 @@ func TestLabSuspended(t *testing.T) {
 					t.Fatal("the pool is not suspended although its disk fails")
 				}
 			}
-			f.answersNothing(text, cairn.ErrUnavailable)
+			f.expectAllCallsFail(text, cairn.ErrUnavailable)
 			table(linear)
 			run("zpool", "clear", "bad")
 			must(t, <-flushed)
-			f.holds(f.stat("r1").Root, "one")
-			f.write("r1", "two")
+			f.expectContent(f.mustStat("r1").Root, "one")
+			f.writeFile("r1", "two")
 		})
 	}
 }

@@ -1,0 +1,347 @@
+package zfs
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// "zfs rollback" destroys all newer snapshots, so a revert past newer snapshots uses a clone
+// instead. The driver clones the target snapshot and promotes the clone (zfs promote), which moves
+// all snapshots up to the target to the clone. The clone then takes the replica's name. The
+// previous dataset becomes an "aside" dataset, which retains the newer snapshots. All these sibling
+// datasets have the replica's tag, and the driver finds them by following their origins and clones.
+//
+//	<replica>              the current data, if this dataset exists
+//	<replica>-turn         the revert clone; the current data while <replica> is absent
+//	<replica>-aside-<n>    newer snapshots retained by a revert; destroyed with the last one
+//	<replica>-in           the staging dataset of a full stream; see receive.go
+const (
+	revertCloneSuffix = "-turn"
+	asideInfix        = "-aside-"
+	incomingSuffix    = "-in"
+)
+
+// findSiblings returns the replica's sibling datasets that rows refer to as origin or clone. It
+// skips the names in seen, and adds the new ones to seen.
+func (o *op) findSiblings(rows []row, seen map[string]bool) ([]string, error) {
+	var names []string
+	for _, r := range rows {
+		origin, _, _ := strings.Cut(r["origin"], "@")
+		clones, err := o.listClones(r, "-d", "1", "-t", "filesystem,volume", o.dataset)
+		if err != nil {
+			return nil, err
+		}
+		for _, name := range append(clones, origin) {
+			if strings.HasPrefix(name, o.replicaDataset(o.id)) && !strings.Contains(name[len(o.dataset)+1:], "/") && !seen[name] && datasetRank(o.replicaDataset(o.id), name) != 8 {
+				seen[name] = true
+				names = append(names, name)
+			}
+		}
+	}
+	slices.Sort(names)
+	return names, nil
+}
+
+// clonesColumnLimit is the length at which the "clones" column may be truncated. OpenZFS 2.1
+// truncates it after 4,095 bytes, and later versions after 8,191.
+const clonesColumnLimit = 4095
+
+// listClones returns the datasets that were cloned from snapshot r. If the "clones" column may be
+// truncated, it searches by origin instead, with scope as the arguments of "zfs list".
+func (o *op) listClones(r row, scope ...string) ([]string, error) {
+	switch list := r["clones"]; {
+	case list == "":
+		return nil, nil
+	case len(list) < clonesColumnLimit:
+		return strings.Split(list, ","), nil
+	}
+	out, err := o.runTool("zfs", append([]string{"list", "-Hp", "-o", "name,origin"}, scope...)...)
+	if err != nil {
+		return nil, err
+	}
+	var names []string
+	for line := range strings.Lines(out) {
+		if name, origin, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "\t"); origin == r["name"] {
+			names = append(names, name)
+		}
+	}
+	return names, nil
+}
+
+// addRows records the replica's snapshots, bookmarks, child datasets and sibling datasets.
+func (f *observation) addRows(id cairn.ReplicaID, rows []row) {
+	for _, r := range rows {
+		switch name := r["name"]; {
+		case r["type"] != "filesystem" && r["type"] != "volume":
+		case strings.HasPrefix(name, f.name+"/"):
+			f.children = append(f.children, name)
+		case r["cairn:id"] == string(id) && path.Dir(name) == path.Dir(f.name) && name != f.name:
+			f.siblings = append(f.siblings, r)
+		}
+	}
+	for _, r := range rows {
+		at, bookmark, isBookmark := strings.Cut(r["name"], "#")
+		switch {
+		case isBookmark && at == f.name:
+			f.bookmarks[bookmark] = r.intValue("createtxg")
+		case r["type"] != "snapshot" || f.datasetOf(r) == nil:
+		case r["defer_destroy"] == "on":
+			f.deferred = append(f.deferred, r)
+		default:
+			f.snapshots = append(f.snapshots, r)
+		}
+	}
+}
+
+// datasetOf returns the row of the snapshot's dataset, or nil if that dataset does not belong to
+// this replica.
+func (f observation) datasetOf(snapshot row) row {
+	at, _, _ := strings.Cut(snapshot["name"], "@")
+	for _, r := range append([]row{f.row}, f.siblings...) {
+		if r["name"] == at {
+			return r
+		}
+	}
+	return nil
+}
+
+// originOf returns the row of the dataset that r was cloned from, or nil if r has no origin within
+// this replica.
+func (f observation) originOf(r row) row { return f.datasetOf(row{"name": r["origin"]}) }
+
+// findSibling returns the row of the named sibling dataset, or nil.
+func (f observation) findSibling(name string) row {
+	i := slices.IndexFunc(f.siblings, func(r row) bool { return r["name"] == name })
+	if i < 0 {
+		return nil
+	}
+	return f.siblings[i]
+}
+
+// snapshotsNewerThan returns the snapshots of the replica's main dataset, tagged or not, that were
+// created after the given one.
+func (f observation) snapshotsNewerThan(than row) []row {
+	return slices.DeleteFunc(slices.Concat(f.snapshots, f.deferred), func(r row) bool {
+		at, _, _ := strings.Cut(r["name"], "@")
+		return at != f.name || r.intValue("createtxg") <= than.intValue("createtxg")
+	})
+}
+
+// revertByClone reverts a replica to a snapshot that a rollback cannot reach. The commit point is
+// the rename of the current dataset to an aside name. The next call undoes a revert that crashed
+// before that point, and completes one that crashed after it.
+func (o *op) revertByClone(f observation, r row) error {
+	err := o.createRevertClone(f, r)
+	if err == nil {
+		err = o.growRevertCloneDisk(f)
+	}
+	if err == nil {
+		err = o.runZFS("set", "cairn:state="+string(stateAside), f.name)
+	}
+	if err == nil {
+		err = o.runZFS("rename", f.name, f.nextAsideName())
+	}
+	if err != nil {
+		return o.undoRevert(err)
+	}
+	return o.refreshAndRecover(&f, f.name+revertCloneSuffix)
+}
+
+// nextAsideName returns an unused name for an aside dataset.
+func (f observation) nextAsideName() string {
+	n := 1
+	for f.findSibling(f.name+asideInfix+strconv.Itoa(n)) != nil {
+		n++
+	}
+	return f.name + asideInfix + strconv.Itoa(n)
+}
+
+// createRevertClone clones snapshot r and promotes the clone until it owns all snapshots up to r.
+func (o *op) createRevertClone(f observation, r row) error {
+	for _, one := range f.snapshotsNewerThan(r) {
+		if one["cairn:snapshot"] == "" && one["defer_destroy"] != "on" {
+			return fmt.Errorf("snapshot %s is newer than %s and has no Cairn tag; it would have to be deleted first: %w", one["name"], r["name"], cairn.ErrPrecondition)
+		}
+	}
+	if len(f.children) > 0 {
+		return fmt.Errorf("child dataset %s would have to move: %w", f.children[0], cairn.ErrInUse)
+	}
+	if f.row["receive_resume_token"] != "" {
+		if err := o.runZFS("receive", "-A", f.name); err != nil {
+			return err
+		}
+	}
+	options, err := o.revertCloneOptions(f, r)
+	if err != nil {
+		return err
+	}
+	if err := o.runZFS(slices.Concat([]string{"clone"}, options, []string{r["name"], f.name + revertCloneSuffix})...); err != nil {
+		return err
+	}
+	for {
+		f, err := o.observeDataset(f.name)
+		if err != nil {
+			return err
+		}
+		revertClone := f.findSibling(f.name + revertCloneSuffix)
+		if revertClone == nil || f.originOf(revertClone) == nil {
+			return nil
+		}
+		if err := o.runZFS("promote", revertClone["name"]); err != nil {
+			return err
+		}
+	}
+}
+
+// revertCloneOptions returns the options that give a clone of r the replica's tags, limits and
+// properties.
+func (o *op) revertCloneOptions(f observation, r row) ([]string, error) {
+	reserve := int64(-1)
+	if percent := f.row["cairn:reserve"]; percent != "" {
+		var err error
+		if reserve, err = strconv.ParseInt(percent, 10, 64); err != nil {
+			return nil, fmt.Errorf("dataset %s: snapshot reserve %q is not a number: %w", f.name, percent, cairn.ErrCorrupt)
+		}
+	}
+	set := []string{
+		"cairn:id=" + string(o.id), epochProperty(f.epoch), "cairn:state=" + string(stateReady),
+		"cairn:reverted=" + r.snapshotName(), "readonly=" + f.row["readonly"],
+	}
+	for _, column := range []string{"cairn:source", "cairn:adopted", "cairn:key", "cairn:tuning"} {
+		if f.row[column] != "" {
+			set = append(set, column+"="+f.row[column])
+		}
+	}
+	out, err := o.runTool("zfs", "get", "-Hp", "-s", "local,received", "-o", "property,value", "all", f.name)
+	if err != nil {
+		return nil, err
+	}
+	for line := range strings.Lines(out) {
+		name, value, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "\t")
+		// zfs reports the *_count properties as set if the corresponding limit is set.
+		if isNativeProperty(name) && !reservedProperties[name] && !strings.HasSuffix(name, "_count") {
+			set = append(set, name+"="+value)
+		}
+	}
+	return append(limitOptions(f.format(), f.size(), f.row["cairn:thick"] != "", reserve), toOptions(set...)...), nil
+}
+
+// undoRevert rolls back a revert that failed with err, and returns err. The rollback is best
+// effort: the next call performs it too.
+func (o *op) undoRevert(err error) error {
+	if o.ctx.Err() != nil || errors.Is(err, cairn.ErrTimeout) || errors.Is(err, cairn.ErrUnknownOutcome) {
+		return err
+	}
+	f, undoErr := o.observe()
+	if undoErr == nil {
+		undoErr = o.recoverRevert(&f)
+	}
+	if undoErr != nil {
+		return fmt.Errorf("%w (and was not undone: %v)", err, undoErr)
+	}
+	return err
+}
+
+// recoverRevert completes an interrupted revertByClone that has passed its commit point, and undoes
+// one that has not. It then cleans up the sibling datasets.
+func (o *op) recoverRevert(f *observation) error {
+	target := o.replicaDataset(o.id)
+	if f.name == target+revertCloneSuffix {
+		if err := o.runZFS("rename", f.name, target); err != nil {
+			return err
+		}
+		return o.refreshAndRecover(f, target)
+	}
+	if revertClone := f.findSibling(target + revertCloneSuffix); revertClone != nil {
+		if next := f.nextToPromote(revertClone); next != nil {
+			if err := o.runZFS("promote", next["name"]); err != nil {
+				return err
+			}
+		} else if err := o.runZFS("destroy", revertClone["name"]); err != nil {
+			return err
+		}
+		return o.refreshAndRecover(f, target)
+	}
+	if f.name == target && state(f.row["cairn:state"]) == stateAside {
+		if err := o.runZFS("set", "cairn:state="+string(stateReady), target); err != nil {
+			return err
+		}
+		return o.refreshAndRecover(f, target)
+	}
+	return o.cleanUpSiblings(f)
+}
+
+// cleanUpSiblings destroys sibling datasets that have no snapshots, and removes the reservations of
+// the others.
+func (o *op) cleanUpSiblings(f *observation) error {
+	for _, r := range f.siblings {
+		hasSnapshots := slices.ContainsFunc(slices.Concat(f.snapshots, f.deferred), func(s row) bool { return f.datasetOf(s)["name"] == r["name"] })
+		switch {
+		case !hasSnapshots:
+			if err := o.runZFS("destroy", r["name"]); err != nil {
+				return err
+			}
+			return o.refreshAndRecover(f, f.name)
+		case r["cairn:thick"] != "":
+			if err := o.runZFS("set", "refreservation=none", r["name"]); err != nil {
+				return err
+			}
+			if err := o.runZFS("inherit", "cairn:thick", r["name"]); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// cleanUpAllSiblings runs cleanUpSiblings for every replica. A crash can interrupt DeleteSnapshot
+// before its cleanup, and no caller retries the deletion of a snapshot that is already absent.
+func (o *op) cleanUpAllSiblings(rows []row) {
+	for id, rows := range o.groupByReplica(rows) {
+		replicaOp := &op{Pool: o.Pool, ctx: o.ctx, id: id}
+		f, err := replicaOp.parseObservation(rows)
+		if err == nil && f.name == o.replicaDataset(id) && f.findSibling(f.name+revertCloneSuffix) == nil {
+			err = replicaOp.cleanUpSiblings(&f)
+		}
+		if err != nil {
+			o.log.Warn("cannot clean up the datasets left by a revert", "replica", id, "err", err)
+		}
+	}
+}
+
+// refreshAndRecover reads the named dataset into f and then calls recoverRevert.
+func (o *op) refreshAndRecover(f *observation, at string) error {
+	var err error
+	if *f, err = o.observeDataset(at); err != nil {
+		return err
+	}
+	return o.recoverRevert(f)
+}
+
+// nextToPromote returns the dataset to promote next when undoing a revert, or nil. Among the
+// datasets whose origin is in the revert clone, it picks the one with the oldest origin. Promoting
+// another one first would also take the snapshots that belong to the older one.
+func (f observation) nextToPromote(revertClone row) row {
+	var dependents []row
+	createTxg := make(map[string]int64)
+	for _, r := range slices.Concat(f.snapshots, f.deferred) {
+		createTxg[r["name"]] = r.intValue("createtxg")
+	}
+	for _, r := range append([]row{f.row}, f.siblings...) {
+		if at, _, ok := strings.Cut(r["origin"], "@"); ok && at == revertClone["name"] {
+			dependents = append(dependents, r)
+		}
+	}
+	slices.SortFunc(dependents, func(a, b row) int { return cmp.Compare(createTxg[a["origin"]], createTxg[b["origin"]]) })
+	if len(dependents) == 0 {
+		return nil
+	}
+	return dependents[0]
+}
