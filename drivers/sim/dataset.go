@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// identity is what every named thing has.
+// identity holds the attributes common to file systems, snapshots and bookmarks.
 type identity struct {
 	guid      uint64
 	createtxg uint64
@@ -19,62 +19,62 @@ type identity struct {
 type dataset struct {
 	name string
 	identity
-	object    uint64            // names its place below ZFS.hidden, whatever its name
-	props     map[string]string // set here
-	received  map[string]string // that came with a stream
-	shadowed  map[string]bool   // received, but inherited nevertheless
-	snapshots []*snapshot       // oldest first
-	bookmarks []*bookmark
-	origin    *snapshot
-	lock      *lock    // its key, shared with those that inherit it; nil if it is not encrypted
-	partial   *partial // of a receive that broke off
-	unborn    bool     // nothing but what a first receive has left
-	last      state    // of its contents when they were last equal to those of the latest snapshot
-	where
+	object     uint64            // names the storage directory below ZFS.hidden; stable across renames
+	props      map[string]string // locally set properties
+	received   map[string]string // properties received with a stream
+	shadowed   map[string]bool   // received properties that "zfs inherit" has overridden
+	snapshots  []*snapshot       // oldest first
+	bookmarks  []*bookmark
+	origin     *snapshot
+	encryption *keyState       // shared with datasets that inherit the key; nil if not encrypted
+	partial    *partialReceive // state of an interrupted receive, or nil
+	incomplete bool            // exists only as the remains of an incomplete first receive
+	last       state           // file metadata when the contents last equaled the latest snapshot
+	location
 }
 
-// where is where the contents of a file system are.
-type where struct {
-	place     string // on disk, with its snapshots, while it is not mounted
-	mountedAt string // "" while it is not mounted
-	occupied  bool   // as by an open file
+// location records where the contents of a file system are on disk.
+type location struct {
+	storeDir  string // directory with the snapshots and, while unmounted, the contents
+	mountedAt string // current mount point; "" if unmounted
+	occupied  bool   // cannot be unmounted, as if a file were open
 }
 
 // snapshot is a file system at a point in time.
 type snapshot struct {
-	of   *dataset
-	name string // without the file system's
+	dataset *dataset
+	name    string // short name, without the file system's name
 	identity
 	props    map[string]string
 	received map[string]string
-	holds    map[string]int64 // tag -> Unix seconds
-	deferred bool             // to be destroyed when nothing needs it any more
-	sending  int              // streams that are being written
+	holds    map[string]int64 // creation time of each hold in Unix seconds, by tag
+	deferred bool             // destroyed once it has no holds or clones (zfs destroy -d)
+	sending  int              // number of sends in progress
 	state    state
 }
 
-// bookmark is what is left of a snapshot to start a stream from.
+// bookmark marks a snapshot's point in time as the base for an incremental stream.
 type bookmark struct {
-	of   *dataset
-	name string
+	dataset *dataset
+	name    string
 	identity
 	referenced int64
 }
 
-func (s *snapshot) full() string { return s.of.name + "@" + s.name }
-func (b *bookmark) full() string { return b.of.name + "#" + b.name }
+func (s *snapshot) fullName() string { return s.dataset.name + "@" + s.name }
+func (b *bookmark) fullName() string { return b.dataset.name + "#" + b.name }
 
 func (z *ZFS) newIdentity() identity {
-	return identity{guid: z.next(), createtxg: z.txg, creation: stamp()}
+	return identity{guid: z.nextSerial(), createtxg: z.txg, creation: unixNow()}
 }
 
 func (z *ZFS) newDataset(name string) *dataset {
-	d := &dataset{name: name, identity: z.newIdentity(), object: z.next(), props: make(map[string]string), received: make(map[string]string), shadowed: make(map[string]bool)}
-	d.place = z.placeOf(d)
+	d := &dataset{name: name, identity: z.newIdentity(), object: z.nextSerial(), props: make(map[string]string), received: make(map[string]string), shadowed: make(map[string]bool)}
+	d.storeDir = z.storeDirFor(d)
 	return d
 }
 
-func (d *dataset) snapshot(name string) *snapshot {
+func (d *dataset) findSnapshot(name string) *snapshot {
 	at := slices.IndexFunc(d.snapshots, func(s *snapshot) bool { return s.name == name })
 	if at < 0 {
 		return nil
@@ -82,7 +82,7 @@ func (d *dataset) snapshot(name string) *snapshot {
 	return d.snapshots[at]
 }
 
-func (d *dataset) bookmark(name string) *bookmark {
+func (d *dataset) findBookmark(name string) *bookmark {
 	at := slices.IndexFunc(d.bookmarks, func(b *bookmark) bool { return b.name == name })
 	if at < 0 {
 		return nil
@@ -90,36 +90,36 @@ func (d *dataset) bookmark(name string) *bookmark {
 	return d.bookmarks[at]
 }
 
-// latest is the most recent snapshot, or nil.
-func (d *dataset) latest() *snapshot {
+// latestSnapshot returns the most recent snapshot, or nil.
+func (d *dataset) latestSnapshot() *snapshot {
 	if len(d.snapshots) == 0 {
 		return nil
 	}
 	return d.snapshots[len(d.snapshots)-1]
 }
 
-// entity is anything that has a name: one of its fields is set.
+// entity is a file system, a snapshot or a bookmark. Exactly one field is set.
 type entity struct {
-	set  *dataset
-	snap *snapshot
-	mark *bookmark
+	dataset  *dataset
+	snap     *snapshot
+	bookmark *bookmark
 }
 
 func (e entity) name() string {
 	switch {
 	case e.snap != nil:
-		return e.snap.full()
-	case e.mark != nil:
-		return e.mark.full()
+		return e.snap.fullName()
+	case e.bookmark != nil:
+		return e.bookmark.fullName()
 	}
-	return e.set.name
+	return e.dataset.name
 }
 
 func (e entity) kind() kinds {
 	switch {
 	case e.snap != nil:
 		return snapshotKind
-	case e.mark != nil:
+	case e.bookmark != nil:
 		return bookmarkKind
 	}
 	return filesystem
@@ -129,102 +129,102 @@ func (e entity) identity() identity {
 	switch {
 	case e.snap != nil:
 		return e.snap.identity
-	case e.mark != nil:
-		return e.mark.identity
+	case e.bookmark != nil:
+		return e.bookmark.identity
 	}
-	return e.set.identity
+	return e.dataset.identity
 }
 
-// props are those that are set on the entity itself.
-func (e entity) props() map[string]string {
+// localProps returns the properties that are set on the entity itself.
+func (e entity) localProps() map[string]string {
 	switch {
 	case e.snap != nil:
 		return e.snap.props
-	case e.mark != nil:
+	case e.bookmark != nil:
 		return nil
 	}
-	return e.set.props
+	return e.dataset.props
 }
 
-// home is the file system that an entity is, or is of.
-func (e entity) home() *dataset {
+// fileSystem returns the file system that the entity is or belongs to.
+func (e entity) fileSystem() *dataset {
 	switch {
 	case e.snap != nil:
-		return e.snap.of
-	case e.mark != nil:
-		return e.mark.of
+		return e.snap.dataset
+	case e.bookmark != nil:
+		return e.bookmark.dataset
 	}
-	return e.set
+	return e.dataset
 }
 
-// find looks a name up.
-func (z *ZFS) find(name string) (entity, bool) {
+// findEntity returns the file system, snapshot or bookmark with the given name.
+func (z *ZFS) findEntity(name string) (entity, bool) {
 	at := strings.IndexAny(name, "@#")
 	if at < 0 {
-		d := z.sets[name]
-		return entity{set: d}, d != nil
+		d := z.datasets[name]
+		return entity{dataset: d}, d != nil
 	}
-	d := z.sets[name[:at]]
+	d := z.datasets[name[:at]]
 	if d == nil {
 		return entity{}, false
 	}
 	if name[at] == '@' {
-		s := d.snapshot(name[at+1:])
+		s := d.findSnapshot(name[at+1:])
 		return entity{snap: s}, s != nil
 	}
-	b := d.bookmark(name[at+1:])
-	return entity{mark: b}, b != nil
+	b := d.findBookmark(name[at+1:])
+	return entity{bookmark: b}, b != nil
 }
 
-// open is find with the words of zfs for what it does not find.
-func (z *ZFS) open(name string, want kinds) (entity, error) {
+// openEntity is like findEntity, but fails with the error message that zfs would print.
+func (z *ZFS) openEntity(name string, want kinds) (entity, error) {
 	if err := checkName(name, want); err != nil {
-		return entity{}, refuse("cannot open '"+name+"'", err)
+		return entity{}, prefixFailure("cannot open '"+name+"'", err)
 	}
-	if p := z.poolOf(name); p != nil && p.suspended {
-		return entity{}, fail("cannot open '%s': %s", name, suspended)
+	if p := z.findImportedPool(name); p != nil && p.suspended {
+		return entity{}, toolFailure("cannot open '%s': %s", name, msgSuspended)
 	}
-	e, ok := z.find(name)
-	if set, _, isMark := strings.Cut(name, "#"); !ok && isMark && z.sets[set] != nil {
-		return entity{}, fail("cannot open '%s': no such pool or dataset", name)
+	e, ok := z.findEntity(name)
+	if set, _, isBookmark := strings.Cut(name, "#"); !ok && isBookmark && z.datasets[set] != nil {
+		return entity{}, toolFailure("cannot open '%s': no such pool or dataset", name)
 	}
 	if !ok {
-		return entity{}, fail("cannot open '%s': %s", name, absent)
+		return entity{}, toolFailure("cannot open '%s': %s", name, msgNoDataset)
 	}
 	if e.kind()&want == 0 {
-		return entity{}, unknown("%s, which is a %s", name, e.kind())
+		return entity{}, notSimulated("%s, which is a %s", name, e.kind())
 	}
 	return e, nil
 }
 
 const (
-	absent    = "dataset does not exist"
-	suspended = "pool I/O is currently suspended"
+	msgNoDataset = "dataset does not exist"
+	msgSuspended = "pool I/O is currently suspended"
 )
 
-func (z *ZFS) openSet(name string) (*dataset, error) {
-	e, err := z.open(name, filesystem)
-	return e.set, err
+func (z *ZFS) openDataset(name string) (*dataset, error) {
+	e, err := z.openEntity(name, filesystem)
+	return e.dataset, err
 }
 
 func (z *ZFS) openSnapshot(name string) (*snapshot, error) {
-	e, err := z.open(name, snapshotKind)
+	e, err := z.openEntity(name, snapshotKind)
 	return e.snap, err
 }
 
-// parent is the file system above, or nil for the root of a pool.
-func (z *ZFS) parent(d *dataset) *dataset {
+// parentOf returns the parent file system, or nil for the root of a pool.
+func (z *ZFS) parentOf(d *dataset) *dataset {
 	at := strings.LastIndexByte(d.name, '/')
 	if at < 0 {
 		return nil
 	}
-	return z.sets[d.name[:at]]
+	return z.datasets[d.name[:at]]
 }
 
-// below are the file system of that name and all below it, in order of name.
-func (z *ZFS) below(name string) []*dataset {
+// subtree returns the named file system and all its descendants, sorted by name.
+func (z *ZFS) subtree(name string) []*dataset {
 	var all []*dataset
-	for _, d := range z.sets {
+	for _, d := range z.datasets {
 		if d.name == name || strings.HasPrefix(d.name, name+"/") {
 			all = append(all, d)
 		}
@@ -233,37 +233,37 @@ func (z *ZFS) below(name string) []*dataset {
 	return all
 }
 
-// children are the file systems right below.
-func (z *ZFS) children(d *dataset) []*dataset {
-	return slices.DeleteFunc(z.below(d.name), func(child *dataset) bool { return z.parent(child) != d })
+// childrenOf returns the direct children of d.
+func (z *ZFS) childrenOf(d *dataset) []*dataset {
+	return slices.DeleteFunc(z.subtree(d.name), func(child *dataset) bool { return z.parentOf(child) != d })
 }
 
-// clones are the file systems that were cloned from a snapshot, oldest first.
-func (z *ZFS) clones(s *snapshot) []*dataset {
-	clones := slices.DeleteFunc(slices.Collect(maps.Values(z.sets)), func(d *dataset) bool { return d.origin != s })
+// clonesOf returns the file systems that were cloned from s, oldest first.
+func (z *ZFS) clonesOf(s *snapshot) []*dataset {
+	clones := slices.DeleteFunc(slices.Collect(maps.Values(z.datasets)), func(d *dataset) bool { return d.origin != s })
 	slices.SortFunc(clones, func(a, b *dataset) int { return cmp.Compare(a.object, b.object) })
 	return clones
 }
 
-func (z *ZFS) poolOf(name string) *pool {
+func (z *ZFS) findImportedPool(name string) *pool {
 	end := strings.IndexAny(name, "/@#")
 	if end < 0 {
 		end = len(name)
 	}
 	p := z.pools[name[:end]]
-	if p == nil || p.gone != nil {
+	if p == nil || p.exported != nil {
 		return nil
 	}
 	return p
 }
 
-func reversed[T any](all []T) []T {
+func reversedCopy[T any](all []T) []T {
 	all = slices.Clone(all)
 	slices.Reverse(all)
 	return all
 }
 
-// checkName refuses names as zfs does.
+// checkName rejects invalid names with the messages of zfs.
 func checkName(name string, want kinds) error {
 	at := strings.IndexAny(name, "@#")
 	set := name
@@ -272,30 +272,31 @@ func checkName(name string, want kinds) error {
 	}
 	for _, r := range name {
 		if !strings.ContainsRune("/@#-_.: ", r) && (r > 'z' || r < '0' || r > '9' && r < 'A' || r > 'Z' && r < 'a') {
-			return fail("invalid character '%c' in name", r)
+			return toolFailure("invalid character '%c' in name", r)
 		}
 	}
 	switch {
 	case at >= 0 && want == filesystem && name[at] == '@':
-		return fail("snapshot delimiter '@' is not expected here")
+		return toolFailure("snapshot delimiter '@' is not expected here")
 	case at >= 0 && want == filesystem:
-		return unknown("the name %s for a file system", name)
+		return notSimulated("the name %s for a file system", name)
 	case at < 0 && want == snapshotKind:
-		return fail("missing '@' delimiter in snapshot name")
+		return toolFailure("missing '@' delimiter in snapshot name")
 	case strings.HasPrefix(set, "/"):
-		return fail("leading slash in name")
+		return toolFailure("leading slash in name")
 	case strings.HasSuffix(set, "/"):
-		return fail("trailing slash in name")
+		return toolFailure("trailing slash in name")
 	case strings.Contains(set, "//"):
-		return fail("empty component or misplaced '@' or '#' delimiter in name")
+		return toolFailure("empty component or misplaced '@' or '#' delimiter in name")
 	case at >= 0 && (at == len(name)-1 || strings.ContainsAny(name[at+1:], "@#/")), name == "", len(name) > 255:
-		return unknown("the name %q", name)
+		return notSimulated("the name %q", name)
 	}
 	return nil
 }
 
-// refuse puts what was being done before the reason, if err is one that zfs gives.
-func refuse(what string, err error) error {
+// prefixFailure prepends the failed action to err if err is a simulated zfs failure. It returns
+// other errors unchanged.
+func prefixFailure(what string, err error) error {
 	if f, ok := errors.AsType[*failure](err); ok {
 		return &failure{text: what + ": " + f.text, code: f.code}
 	}

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-func (z *ZFS) destroy(c *call) error {
+func (z *ZFS) runDestroy(c *call) error {
 	name := c.args[0]
 	switch {
 	case strings.Contains(name, "@"):
@@ -14,38 +14,39 @@ func (z *ZFS) destroy(c *call) error {
 	case strings.Contains(name, "#"):
 		return z.destroyBookmark(c, name)
 	}
-	d, err := z.openSet(name)
+	d, err := z.openDataset(name)
 	if err != nil {
 		return err
 	}
 	switch {
-	case !strings.Contains(name, "/") && !c.has('r') && !c.has('R'):
-		return fail("cannot destroy '%[1]s': operation does not apply to pools\nuse 'zfs destroy -r %[1]s' to destroy all datasets in the pool\nuse 'zpool destroy %[1]s' to destroy the pool itself", name)
-	case !strings.Contains(name, "/"), c.has('d'):
-		return unknown("%s", c.cmd)
+	case !strings.Contains(name, "/") && !c.hasFlag('r') && !c.hasFlag('R'):
+		return toolFailure("cannot destroy '%[1]s': operation does not apply to pools\nuse 'zfs destroy -r %[1]s' to destroy all datasets in the pool\nuse 'zpool destroy %[1]s' to destroy the pool itself", name)
+	case !strings.Contains(name, "/"), c.hasFlag('d'):
+		return notSimulated("%s", c.cmd)
 	}
-	below, clones := z.dependents(d)
-	if !c.has('r') && !c.has('R') && len(below) > 0 {
-		return fail("cannot destroy '%s': filesystem has children\nuse '-r' to destroy the following datasets:\n%s", name, strings.Join(below, "\n"))
+	below, clones := z.listDependents(d)
+	if !c.hasFlag('r') && !c.hasFlag('R') && len(below) > 0 {
+		return toolFailure("cannot destroy '%s': filesystem has children\nuse '-r' to destroy the following datasets:\n%s", name, strings.Join(below, "\n"))
 	}
-	if c.has('R') && len(clones) > 0 {
-		return unknown("zfs destroy -R of what is cloned elsewhere")
+	if c.hasFlag('R') && len(clones) > 0 {
+		return notSimulated("zfs destroy -R of what is cloned elsewhere")
 	}
 	if len(clones) > 0 {
-		return fail("cannot destroy '%s': filesystem has dependent clones\nuse '-R' to destroy the following datasets:\n%s", name, strings.Join(clones, "\n"))
+		return toolFailure("cannot destroy '%s': filesystem has dependent clones\nuse '-R' to destroy the following datasets:\n%s", name, strings.Join(clones, "\n"))
 	}
 	return z.destroyTree(d)
 }
 
-// dependents are the names of what is below d, and of the clones of its snapshots that are not.
-func (z *ZFS) dependents(d *dataset) (below, clones []string) {
-	for _, one := range z.below(d.name) {
+// listDependents returns the names of d's descendants and snapshots, and of the clones of those
+// snapshots outside d.
+func (z *ZFS) listDependents(d *dataset) (below, clones []string) {
+	for _, one := range z.subtree(d.name) {
 		if one != d {
 			below = append(below, one.name)
 		}
 		for _, s := range one.snapshots {
-			below = append(below, s.full())
-			for _, clone := range z.clones(s) {
+			below = append(below, s.fullName())
+			for _, clone := range z.clonesOf(s) {
 				if !strings.HasPrefix(clone.name, d.name+"/") {
 					clones = append(clones, clone.name)
 				}
@@ -55,31 +56,31 @@ func (z *ZFS) dependents(d *dataset) (below, clones []string) {
 	return below, clones
 }
 
-// destroyTree destroys a file system with all that is below it.
+// destroyTree destroys a file system with its descendants and snapshots.
 func (z *ZFS) destroyTree(d *dataset) error {
-	sets := reversed(z.below(d.name))
+	sets := reversedCopy(z.subtree(d.name))
 	for _, one := range sets {
 		if z.faults.denied && len(one.snapshots) > 0 {
-			return fail("cannot destroy snapshots: permission denied")
+			return toolFailure("cannot destroy snapshots: permission denied")
 		}
 		for _, s := range one.snapshots {
 			if (len(s.holds) > 0 || s.sending > 0) && len(sets) > 1 {
-				return unknown("zfs destroy -r of several with snapshots that are held")
+				return notSimulated("zfs destroy -r of several with snapshots that are held")
 			} else if len(s.holds) > 0 || s.sending > 0 {
-				return fail("cannot destroy snapshot %s: dataset is busy", s.full())
+				return toolFailure("cannot destroy snapshot %s: dataset is busy", s.fullName())
 			}
 		}
 	}
 	mounted := slices.DeleteFunc(slices.Clone(sets), func(one *dataset) bool { return one.mountedAt == "" })
-	if err := z.leave(mounted); err != nil {
+	if err := z.unmountAll(mounted); err != nil {
 		return err
 	}
-	if err := z.guard("cannot destroy '"+d.name+"'", d.name); err != nil {
+	if err := z.checkFaults("cannot destroy '"+d.name+"'", d.name); err != nil {
 		return err
 	}
 	for _, one := range sets {
 		origin := one.origin
-		if err := z.drop(one); err != nil {
+		if err := z.deleteDataset(one); err != nil {
 			return err
 		}
 		if err := z.removeDeferred(origin); err != nil {
@@ -91,71 +92,71 @@ func (z *ZFS) destroyTree(d *dataset) error {
 
 func (z *ZFS) destroySnapshots(c *call, full string) error {
 	at, spec, _ := strings.Cut(full, "@")
-	d, err := z.openSet(at)
+	d, err := z.openDataset(at)
 	if err != nil {
 		return err
 	}
 	if strings.Contains(spec, "%") {
-		return unknown("a range of snapshots")
+		return notSimulated("a range of snapshots")
 	}
 	sets := []*dataset{d}
-	if c.has('r') {
-		sets = z.below(at)
+	if c.hasFlag('r') {
+		sets = z.subtree(at)
 	}
-	var doomed []*snapshot
+	var targets []*snapshot
 	for _, d := range sets {
 		for name := range strings.SplitSeq(spec, ",") {
-			if s := d.snapshot(name); s != nil {
-				doomed = append(doomed, s)
+			if s := d.findSnapshot(name); s != nil {
+				targets = append(targets, s)
 			}
 		}
 	}
-	slices.SortFunc(doomed, func(a, b *snapshot) int { return byName(entity{snap: a}, entity{snap: b}) })
-	if len(doomed) == 0 {
-		return fail("could not find any snapshots to destroy; check snapshot names.")
+	slices.SortFunc(targets, func(a, b *snapshot) int { return compareEntities(entity{snap: a}, entity{snap: b}) })
+	if len(targets) == 0 {
+		return toolFailure("could not find any snapshots to destroy; check snapshot names.")
 	}
-	if c.has('R') {
-		if err := z.destroyClones(doomed); err != nil {
+	if c.hasFlag('R') {
+		if err := z.destroyClones(targets); err != nil {
 			return err
 		}
 	}
-	if !c.has('d') {
-		if err := z.refuseCloned(doomed); err != nil {
+	if !c.hasFlag('d') {
+		if err := z.checkNoClones(targets); err != nil {
 			return err
 		}
 	}
-	return z.destroyAll(doomed, c.has('d'))
+	return z.destroyAllOrNone(targets, c.hasFlag('d'))
 }
 
-// refuseCloned refuses to destroy the origin of a clone.
-func (z *ZFS) refuseCloned(doomed []*snapshot) error {
+// checkNoClones fails if any of the snapshots is the origin of a clone.
+func (z *ZFS) checkNoClones(targets []*snapshot) error {
 	text := ""
-	for _, s := range doomed {
-		clones := z.clones(s)
+	for _, s := range targets {
+		clones := z.clonesOf(s)
 		if len(clones) == 0 {
 			continue
 		}
-		text += fmt.Sprintf("\ncannot destroy '%s': snapshot has dependent clones\nuse '-R' to destroy the following datasets:", s.full())
+		text += fmt.Sprintf("\ncannot destroy '%s': snapshot has dependent clones\nuse '-R' to destroy the following datasets:", s.fullName())
 		for _, clone := range clones {
-			for _, one := range z.below(clone.name) {
+			for _, one := range z.subtree(clone.name) {
 				for _, s := range one.snapshots {
-					text += "\n" + s.full()
+					text += "\n" + s.fullName()
 				}
 				text += "\n" + one.name
 			}
 		}
 	}
 	if text != "" {
-		return fail("%s", text[1:])
+		return toolFailure("%s", text[1:])
 	}
 	return nil
 }
 
-func (z *ZFS) destroyClones(doomed []*snapshot) error {
-	for _, s := range doomed {
-		for _, clone := range z.clones(s) {
-			if _, clones := z.dependents(clone); len(clones) > 0 {
-				return unknown("a clone of a clone of %s", s.full())
+func (z *ZFS) destroyClones(targets []*snapshot) error {
+	for _, s := range targets {
+		for _, clone := range z.clonesOf(s) {
+			if _, clones := z.listDependents(clone); len(clones) > 0 {
+				return notSimulated("a clone of a clone of %s", s.fullName())
 			}
 			if err := z.destroyTree(clone); err != nil {
 				return err
@@ -165,26 +166,27 @@ func (z *ZFS) destroyClones(doomed []*snapshot) error {
 	return nil
 }
 
-// destroyAll destroys snapshots, all or none.
-func (z *ZFS) destroyAll(doomed []*snapshot, deferred bool) error {
+// destroyAllOrNone destroys the snapshots atomically. If deferred is set, it only marks those with
+// holds or clones.
+func (z *ZFS) destroyAllOrNone(targets []*snapshot, deferred bool) error {
 	var lines []string
-	for _, s := range doomed {
+	for _, s := range targets {
 		switch {
 		case z.faults.denied:
-			return fail("cannot destroy snapshots: permission denied")
+			return toolFailure("cannot destroy snapshots: permission denied")
 		case s.sending > 0, len(s.holds) > 0 && !deferred:
-			lines = append(lines, "cannot destroy snapshot "+s.full()+": dataset is busy")
+			lines = append(lines, "cannot destroy snapshot "+s.fullName()+": dataset is busy")
 		}
 	}
 	if len(lines) > 0 {
-		return fail("%s", strings.Join(lines, "\n"))
+		return toolFailure("%s", strings.Join(lines, "\n"))
 	}
-	for _, s := range doomed {
-		if deferred && (len(s.holds) > 0 || len(z.clones(s)) > 0) {
+	for _, s := range targets {
+		if deferred && (len(s.holds) > 0 || len(z.clonesOf(s)) > 0) {
 			s.deferred = true
 			continue
 		}
-		if err := z.remove(s); err != nil {
+		if err := z.removeSnapshot(s); err != nil {
 			return err
 		}
 	}
@@ -192,17 +194,17 @@ func (z *ZFS) destroyAll(doomed []*snapshot, deferred bool) error {
 }
 
 func (z *ZFS) destroyBookmark(c *call, full string) error {
-	e, ok := z.find(full)
+	e, ok := z.findEntity(full)
 	switch {
 	case !ok:
-		return fail("bookmark '%s' does not exist.", full)
+		return toolFailure("bookmark '%s' does not exist.", full)
 	case len(c.opts) > 0:
-		return unknown("%s", c.cmd)
+		return notSimulated("%s", c.cmd)
 	}
-	if err := z.guard("cannot destroy bookmark", full); err != nil {
+	if err := z.checkFaults("cannot destroy bookmark", full); err != nil {
 		return err
 	}
-	d := e.mark.of
-	d.bookmarks = slices.DeleteFunc(d.bookmarks, func(b *bookmark) bool { return b == e.mark })
+	d := e.bookmark.dataset
+	d.bookmarks = slices.DeleteFunc(d.bookmarks, func(b *bookmark) bool { return b == e.bookmark })
 	return nil
 }

@@ -1,21 +1,28 @@
-// Package sim stands where a machine's storage tools are: zfs and zpool, and exportfs, behind tool.Runner and
-// tool.Streamer. Drivers and their crash sweeps run against it without root, without a kernel module and fast.
+// Package sim simulates the storage tools zfs, zpool and exportfs behind tool.Runner and
+// tool.Streamer. Drivers and their crash sweeps run against it quickly, without root or a kernel
+// module.
 //
-// It answers as the real tool does, word for word: the transcripts in testdata are recorded from the real tools, and a test
-// holds the simulator to every line of them. What it does not know it does not guess: an option, a property or a situation
-// beyond what was recorded is a Go error that begins with "sim: not simulated", which no driver can take for an answer.
+// Its output matches the real tools exactly: the transcripts in testdata are recorded from the real
+// tools, and a test checks the simulator against every line. It never guesses. An option, property
+// or situation that was not recorded yields a Go error that begins with "sim: not simulated", which
+// no driver can mistake for tool output.
 //
-// Metadata is in memory; contents are real directories below the directory of the simulator, so tests write to a dataset's
-// mountpoint and read its snapshots as they would on the machine. What directories cannot do without privilege is not done:
+// Metadata is kept in memory. Contents are real directories below the simulator's directory, so
+// tests write to a dataset's mountpoint and read its snapshots as on a real machine. Behavior that
+// would need privileges is not simulated:
 //
-//   - Limits do not stop writers. quota, refquota and reservations count in what the tool says, and refuse commands.
-//   - readonly, canmount and the modes of mounts are properties and no more. A mounted dataset stands at its mountpoint, an
-//     unmounted one does not.
-//   - Reading is no change. On a real pool it is one, with atime=on, and an incremental stream is refused after it.
-//   - Snapshots can be written to. They are at <mountpoint>/.zfs/snapshot/<name>, and .zfs is a link that a listing shows.
-//   - Sizes are those of files, with a little for each dataset; nothing is compressed, and what a snapshot alone holds is
-//     an estimate by file.
+//   - Limits do not stop writers. quota, refquota and reservations only affect the tool's
+//     output and make commands fail.
+//   - readonly, canmount and mount options are only stored as properties. A mounted dataset's
+//     contents are at its mountpoint, and an unmounted one's are not.
+//   - Reading does not modify a dataset. On a real pool with atime=on it does, and a later
+//     incremental stream is rejected.
+//   - Snapshots are writable. They are at <mountpoint>/.zfs/snapshot/<name>, where .zfs is a
+//     symbolic link that appears in directory listings.
+//   - Sizes are file sizes plus a small overhead per dataset. Nothing is compressed, and the
+//     space unique to a snapshot is estimated per file.
 //
-// Every command is atomic: it is done when Run returns nil, and has changed nothing when it failed, except where the tool
-// itself leaves something: the state that "zfs receive -s" keeps, a clone that cannot be mounted, one of several settings.
+// Every command is atomic: it is complete when Run returns nil, and has changed nothing when it
+// fails. The exceptions match the real tool: the state that "zfs receive -s" retains, a clone that
+// cannot be mounted, and some of several settings.
 package sim

@@ -14,8 +14,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Exports is exportfs with the table of a kernel NFS server, without its files: what it can be asked is -s, -f, -u and -i
-// with -o. The order of what -s lists is not that of the real one. It is safe for concurrent use.
+// Exports simulates exportfs and the export table of a kernel NFS server, without the exports
+// files. It supports -s, -f, -u, and -i with -o. The order of the -s output differs from the real
+// tool's. It is safe for concurrent use.
 type Exports struct {
 	mu    sync.Mutex
 	table []export
@@ -23,7 +24,7 @@ type Exports struct {
 
 var _ tool.Runner = (*Exports)(nil)
 
-// export is one line of the table.
+// export is one entry of the export table.
 type export struct {
 	path, client string
 	options      string
@@ -35,7 +36,7 @@ func NewExports() *Exports { return &Exports{} }
 // Run implements tool.Runner.
 func (x *Exports) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 	if err := ctx.Err(); err != nil {
-		return tool.Result{}, ended(c, "not started", err, cairn.ErrUnavailable)
+		return tool.Result{}, contextError(c, "not started", err, cairn.ErrUnavailable)
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -46,22 +47,22 @@ func (x *Exports) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 		for _, e := range x.table {
 			fmt.Fprintf(&run.stdout, "%s  %s(%s)\n", e.path, e.client, e.options)
 		}
-	case slices.Equal(c.Args, []string{"-f"}): // nothing is cached here
+	case slices.Equal(c.Args, []string{"-f"}): // The simulator has no cache to flush.
 	case len(c.Args) > 1 && c.Args[0] == "-u":
-		err = x.remove(run, c.Args[1:])
+		err = x.removeExports(run, c.Args[1:])
 	case len(c.Args) > 3 && c.Args[0] == "-i" && c.Args[1] == "-o":
-		err = x.add(run, c.Args[2], c.Args[3:])
+		err = x.addExports(run, c.Args[2], c.Args[3:])
 	default:
-		err = unknown("%s", c)
+		err = notSimulated("%s", c)
 	}
 	if err != nil {
 		return tool.Result{}, err
 	}
-	return run.answer(nil)
+	return run.toResult(nil)
 }
 
-func (x *Exports) add(c *call, options string, grants []string) error {
-	shown, err := showOptions(c, options)
+func (x *Exports) addExports(c *call, options string, grants []string) error {
+	formatted, err := formatOptions(c, options)
 	if err != nil || c.code != 0 {
 		return err
 	}
@@ -73,29 +74,29 @@ func (x *Exports) add(c *call, options string, grants []string) error {
 			continue
 		}
 		path = "/" + path
-		if strings.HasSuffix(client, ".invalid") { // a name that nobody can have
+		if strings.HasSuffix(client, ".invalid") { // Names under .invalid never resolve.
 			fmt.Fprintf(&c.stderr, "exportfs: Failed to resolve %s\n", client)
 			continue
 		}
-		if client, err = address(client); err != nil {
+		if client, err = normalizeClient(client); err != nil {
 			return err
 		}
 		if _, err := os.Stat(path); err != nil {
 			c.warn("exportfs: Failed to stat %s: No such file or directory", path)
 		}
 		x.table = slices.DeleteFunc(x.table, func(e export) bool { return e.path == path && e.client == client })
-		x.table = append(x.table, export{path, client, shown})
+		x.table = append(x.table, export{path, client, formatted})
 	}
 	return nil
 }
 
-func (x *Exports) remove(c *call, grants []string) error {
+func (x *Exports) removeExports(c *call, grants []string) error {
 	for _, grant := range grants {
 		client, path, ok := strings.Cut(grant, ":/")
 		if !ok {
-			return unknown("exportfs -u %s", grant)
+			return notSimulated("exportfs -u %s", grant)
 		}
-		client, err := address(client)
+		client, err := normalizeClient(client)
 		if err != nil {
 			return err
 		}
@@ -109,8 +110,9 @@ func (x *Exports) remove(c *call, grants []string) error {
 	return nil
 }
 
-// address is how a client is listed: an IPv6 address has no brackets there.
-func address(client string) (string, error) {
+// normalizeClient returns a client as "exportfs -s" lists it, without brackets around an IPv6
+// address.
+func normalizeClient(client string) (string, error) {
 	host, bits, network := strings.Cut(client, "/")
 	host = strings.TrimSuffix(strings.TrimPrefix(host, "["), "]")
 	_, err := netip.ParseAddr(host)
@@ -119,22 +121,22 @@ func address(client string) (string, error) {
 		host += "/" + bits
 	}
 	if err != nil {
-		return "", unknown("the client %q", client)
+		return "", notSimulated("the client %q", client)
 	}
 	return host, nil
 }
 
-// otherOptions are those of exports(5) that are not simulated.
-var otherOptions = []string{
+// unsupportedOptions are the options of exports(5) that are not simulated.
+var unsupportedOptions = []string{
 	"secure", "insecure", "wdelay", "no_wdelay", "hide", "nohide", "crossmnt", "nocrossmnt", "subtree_check", "mp", "refer", "replicas",
 	"secure_locks", "insecure_locks", "auth_nlm", "no_auth_nlm", "pnfs", "no_pnfs", "security_label", "nordirplus", "acl", "no_acl",
 }
 
-// nobody is whom users become if no option says otherwise: -s does not list that.
-const nobody = 65534
+// defaultAnonID is the default anonuid and anongid, which -s does not list.
+const defaultAnonID = 65534
 
-// showOptions puts options in the order in which -s lists them, with those that nobody gave.
-func showOptions(c *call, options string) (string, error) {
+// formatOptions returns the options as -s lists them: in canonical order, with defaults added.
+func formatOptions(c *call, options string) (string, error) {
 	chosen := map[string]string{"sync": "sync", "rw": "ro", "squash": "root_squash", "all": "no_all_squash"}
 	var fsid, mountpoint string
 	anonymous := map[string]string{}
@@ -157,18 +159,18 @@ func showOptions(c *call, options string) (string, error) {
 			_, id, _ := strings.Cut(option, "=")
 			n, err := strconv.ParseUint(id, 10, 32)
 			if err != nil {
-				return "", unknown("the export option %s", option)
+				return "", notSimulated("the export option %s", option)
 			}
-			if n != nobody {
-				anonymous[name] = fmt.Sprintf(",%s=%d", name, int32(n)) // with a sign
+			if n != defaultAnonID {
+				anonymous[name] = fmt.Sprintf(",%s=%d", name, int32(n)) // exportfs prints the ID as a signed number.
 			}
 		case "no_subtree_check", "sec":
 			if name == "sec" && option != "sec=sys" {
-				return "", unknown("the export option %s", option)
+				return "", notSimulated("the export option %s", option)
 			}
 		default:
-			if slices.Contains(otherOptions, name) {
-				return "", unknown("the export option %s", option)
+			if slices.Contains(unsupportedOptions, name) {
+				return "", notSimulated("the export option %s", option)
 			}
 			c.warn("exportfs: command line:0: unknown keyword \"%s\"\n", option)
 			return "", nil

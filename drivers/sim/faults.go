@@ -8,14 +8,14 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// faults are what goes wrong. They are guarded by ZFS.mu.
+// faults holds the injected faults. ZFS.mu guards it.
 type faults struct {
 	texts   []string
-	hanging chan struct{} // closed when tools answer again; nil while they do
+	hanging chan struct{} // closed when commands stop hanging; nil if they do not hang
 	denied  bool
 }
 
-func (f *faults) next() (string, bool) {
+func (f *faults) popFailure() (string, bool) {
 	if len(f.texts) == 0 {
 		return "", false
 	}
@@ -24,14 +24,16 @@ func (f *faults) next() (string, bool) {
 	return text, true
 }
 
-// FailNext makes the next command change nothing, write text and a newline to stderr, and exit with 1. Several wait in line.
+// FailNext makes the next command change nothing, write text and a newline to stderr, and exit with 1.
+// Repeated calls queue further failures.
 func (z *ZFS) FailNext(text string) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	z.faults.texts = append(z.faults.texts, text+"\n")
 }
 
-// Hang makes every command from now on wait, having done nothing, until release is called or its context ends.
+// Hang makes all later commands block before they have any effect, until release is called or their
+// context is done.
 func (z *ZFS) Hang() (release func()) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
@@ -47,8 +49,8 @@ func (z *ZFS) Hang() (release func()) {
 	}
 }
 
-// wait waits while tools hang.
-func (z *ZFS) wait(ctx context.Context, c tool.Cmd) error {
+// waitWhileHanging blocks while Hang is in effect.
+func (z *ZFS) waitWhileHanging(ctx context.Context, c tool.Cmd) error {
 	z.mu.Lock()
 	hanging := z.faults.hanging
 	z.mu.Unlock()
@@ -59,33 +61,34 @@ func (z *ZFS) wait(ctx context.Context, c tool.Cmd) error {
 	case <-hanging:
 		return nil
 	case <-ctx.Done():
-		return ended(c, "killed; outcome unknown, check before trying again", ctx.Err(), cairn.ErrUnknownOutcome)
+		return contextError(c, "killed; outcome unknown, check before trying again", ctx.Err(), cairn.ErrUnknownOutcome)
 	}
 }
 
 // Deny makes commands run as a user without privileges, until allow is called.
 func (z *ZFS) Deny() (allow func()) {
-	return z.switchOn(&z.faults.denied)
+	return z.enableFault(&z.faults.denied)
 }
 
-// Suspend suspends a pool as ZFS does when its disks are gone: zpool still knows it, and zfs can open nothing in it. resume is
-// "zpool clear".
+// Suspend suspends a pool, as ZFS does when it loses its disks. zpool still lists the pool, but zfs
+// cannot open its datasets. resume acts like "zpool clear".
 func (z *ZFS) Suspend(pool string) (resume func()) {
-	return z.switchOn(&z.pools[pool].suspended)
+	return z.enableFault(&z.pools[pool].suspended)
 }
 
-// Occupy makes a dataset busy as an open file does: it cannot be unmounted.
-func (z *ZFS) Occupy(name string) (leave func(), err error) {
+// Occupy makes a dataset busy, as an open file does, so that it cannot be unmounted until release
+// is called.
+func (z *ZFS) Occupy(name string) (release func(), err error) {
 	z.mu.Lock()
-	d := z.sets[name]
+	d := z.datasets[name]
 	z.mu.Unlock()
 	if d == nil || d.mountedAt == "" {
 		return nil, fmt.Errorf("sim: %s is not mounted", name)
 	}
-	return z.switchOn(&d.occupied), nil
+	return z.enableFault(&d.occupied), nil
 }
 
-func (z *ZFS) switchOn(fault *bool) (off func()) {
+func (z *ZFS) enableFault(fault *bool) (off func()) {
 	set := func(on bool) {
 		z.mu.Lock()
 		defer z.mu.Unlock()
@@ -95,32 +98,32 @@ func (z *ZFS) switchOn(fault *bool) (off func()) {
 	return func() { set(false) }
 }
 
-// Export takes a pool away with all its datasets, as if its disks had been pulled before the machine started. restore brings
-// it back with its contents.
+// Export removes a pool with all its datasets, as if its disks had been pulled before boot. restore
+// imports it again with its contents.
 func (z *ZFS) Export(name string) (restore func() error, err error) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	p := z.pools[name]
-	sets := z.below(name)
-	for _, d := range reversed(sets) {
+	sets := z.subtree(name)
+	for _, d := range reversedCopy(sets) {
 		if err := z.unmount(d); err != nil {
 			return nil, err
 		}
 	}
-	p.gone = make(map[string]*dataset)
+	p.exported = make(map[string]*dataset)
 	for _, d := range sets {
-		p.gone[d.name] = d
-		delete(z.sets, d.name)
+		p.exported[d.name] = d
+		delete(z.datasets, d.name)
 	}
 	return func() error {
 		z.mu.Lock()
 		defer z.mu.Unlock()
-		for name, d := range p.gone {
-			z.sets[name] = d
+		for name, d := range p.exported {
+			z.datasets[name] = d
 		}
-		p.gone = nil
-		for _, d := range z.below(name) {
-			if err := z.mountIfWanted(d); err != nil {
+		p.exported = nil
+		for _, d := range z.subtree(name) {
+			if err := z.autoMount(d); err != nil {
 				return err
 			}
 		}

@@ -9,8 +9,9 @@ import (
 	"time"
 )
 
-// held finds the snapshots that a hold or release is about, and warns of what is not there.
-func (z *ZFS) held(c *call, verb string) ([]*snapshot, error) {
+// findHoldTargets returns the snapshots that a hold or release command names, and warns about
+// missing ones.
+func (z *ZFS) findHoldTargets(c *call, verb string) ([]*snapshot, error) {
 	var found []*snapshot
 	for _, full := range c.args[1:] {
 		at, name, ok := strings.Cut(full, "@")
@@ -18,7 +19,7 @@ func (z *ZFS) held(c *call, verb string) ([]*snapshot, error) {
 			c.warn("'%s' is not a snapshot", full)
 			continue
 		}
-		d, err := z.openSet(at)
+		d, err := z.openDataset(at)
 		if f, ok := errors.AsType[*failure](err); ok {
 			c.warn("%s", f.text)
 			continue
@@ -26,9 +27,9 @@ func (z *ZFS) held(c *call, verb string) ([]*snapshot, error) {
 		if err != nil {
 			return nil, err
 		}
-		s := d.snapshot(name)
+		s := d.findSnapshot(name)
 		if s == nil {
-			c.warn("cannot %s snapshot '%s': %s", map[string]string{"hold": "hold", "release": "release hold from"}[verb], full, absent)
+			c.warn("cannot %s snapshot '%s': %s", map[string]string{"hold": "hold", "release": "release hold from"}[verb], full, msgNoDataset)
 			continue
 		}
 		found = append(found, s)
@@ -36,42 +37,42 @@ func (z *ZFS) held(c *call, verb string) ([]*snapshot, error) {
 	return found, nil
 }
 
-func (z *ZFS) hold(c *call) error {
+func (z *ZFS) runHold(c *call) error {
 	tag := c.args[0]
 	if strings.HasPrefix(tag, ".") || len(tag) > 200 {
-		return unknown("the tag %q", tag)
+		return notSimulated("the tag %q", tag)
 	}
-	found, err := z.held(c, "hold")
+	found, err := z.findHoldTargets(c, "hold")
 	if err != nil {
 		return err
 	}
 	for _, s := range found {
-		if err := z.guard("cannot hold", s.full()); err != nil {
+		if err := z.checkFaults("cannot hold", s.fullName()); err != nil {
 			c.warn("%s", err)
 			continue
 		}
 		if _, ok := s.holds[tag]; ok {
-			c.warn("cannot hold snapshot '%s': tag already exists on this dataset", s.full())
+			c.warn("cannot hold snapshot '%s': tag already exists on this dataset", s.fullName())
 			continue
 		}
-		s.holds[tag] = stamp()
+		s.holds[tag] = unixNow()
 	}
 	return nil
 }
 
-func (z *ZFS) unhold(c *call) error {
+func (z *ZFS) runRelease(c *call) error {
 	tag := c.args[0]
-	found, err := z.held(c, "release")
+	found, err := z.findHoldTargets(c, "release")
 	if err != nil {
 		return err
 	}
 	for _, s := range found {
-		if err := z.guard("cannot release", s.full()); err != nil {
+		if err := z.checkFaults("cannot release", s.fullName()); err != nil {
 			c.warn("%s", err)
 			continue
 		}
 		if _, ok := s.holds[tag]; !ok {
-			c.warn("cannot release hold from snapshot '%s': no such tag on this dataset", s.full())
+			c.warn("cannot release hold from snapshot '%s': no such tag on this dataset", s.fullName())
 			continue
 		}
 		delete(s.holds, tag)
@@ -82,17 +83,17 @@ func (z *ZFS) unhold(c *call) error {
 	return nil
 }
 
-func (z *ZFS) holds(c *call) error {
-	if !c.has('H') {
-		return unknown("%s", c.cmd)
+func (z *ZFS) runHolds(c *call) error {
+	if !c.hasFlag('H') {
+		return notSimulated("%s", c.cmd)
 	}
 	for _, full := range c.args {
 		s, err := z.openSnapshot(full)
 		if f, ok := errors.AsType[*failure](err); ok && len(c.args) == 1 {
-			return fail("%s\nno datasets available", f.text)
+			return toolFailure("%s\nno datasets available", f.text)
 		}
 		if err != nil {
-			return unknown("zfs holds of several, with %w", err)
+			return notSimulated("zfs holds of several, with %w", err)
 		}
 		for _, tag := range slices.Sorted(maps.Keys(s.holds)) {
 			at := time.Unix(s.holds[tag], 0).UTC().Format("Mon Jan _2 15:04 2006")
@@ -102,16 +103,16 @@ func (z *ZFS) holds(c *call) error {
 	return nil
 }
 
-func (z *ZFS) bookmark(c *call) error {
+func (z *ZFS) runBookmark(c *call) error {
 	from, to := c.args[0], c.args[1]
-	e, err := z.open(from, snapshotKind|bookmarkKind)
+	e, err := z.openEntity(from, snapshotKind|bookmarkKind)
 	if f, ok := errors.AsType[*failure](err); ok {
 		return &failure{text: f.text + "\n" + bookmarkUsage, code: 2}
 	}
 	if err != nil {
 		return err
 	}
-	d := e.home()
+	d := e.fileSystem()
 	if strings.HasPrefix(to, "#") {
 		to = d.name + to
 	}
@@ -119,16 +120,16 @@ func (z *ZFS) bookmark(c *call) error {
 	at, name, ok := strings.Cut(to, "#")
 	switch {
 	case !ok || checkName(to, bookmarkKind) != nil:
-		return unknown("the bookmark name %q", to)
+		return notSimulated("the bookmark name %q", to)
 	case at != d.name:
-		return fail("%s: source is not an ancestor of the new bookmark's dataset", what)
-	case d.bookmark(name) != nil:
-		return fail("%s: bookmark exists", what)
+		return toolFailure("%s: source is not an ancestor of the new bookmark's dataset", what)
+	case d.findBookmark(name) != nil:
+		return toolFailure("%s: bookmark exists", what)
 	}
-	if err := z.guard(what, to); err != nil {
+	if err := z.checkFaults(what, to); err != nil {
 		return err
 	}
-	b := &bookmark{of: d, name: name, identity: e.identity(), referenced: z.space(e, "referenced")}
+	b := &bookmark{dataset: d, name: name, identity: e.identity(), referenced: z.spaceProperty(e, "referenced")}
 	d.bookmarks = append(d.bookmarks, b)
 	return nil
 }

@@ -6,25 +6,27 @@ import (
 	"strings"
 )
 
-// lock is what an encryption root shares with the file systems that inherit its key.
-type lock struct {
+// keyState is the encryption state that an encryption root shares with the file systems that
+// inherit its key.
+type keyState struct {
 	root   *dataset
 	cipher string
-	format string // of the key
+	format string // keyformat: raw, hex or passphrase
 	key    string
 	loaded bool
 }
 
-func (d *dataset) locked() bool { return d.lock != nil && !d.lock.loaded }
+func (d *dataset) isKeyUnavailable() bool { return d.encryption != nil && !d.encryption.loaded }
 
-// takeRoot makes what was promoted the encryption root in the place of its origin. Nobody has loaded the key of the new root.
-func (d *dataset) takeRoot(from *dataset) {
-	if l := from.lock; l != nil && l.root == from {
+// becomeEncryptionRoot makes a promoted clone the encryption root in place of its origin. The new
+// root's key is not loaded.
+func (d *dataset) becomeEncryptionRoot(from *dataset) {
+	if l := from.encryption; l != nil && l.root == from {
 		l.root, l.loaded = d, false
 	}
 }
 
-func (l *lock) report(name string) string {
+func (l *keyState) propertyValue(name string) string {
 	switch {
 	case l == nil:
 		return "-"
@@ -36,12 +38,12 @@ func (l *lock) report(name string) string {
 	return "unavailable"
 }
 
-// lookupKey is a property that encryption sets once, or its keylocation.
+// lookupKey returns the value of keylocation or of a property that is fixed at creation.
 func (z *ZFS) lookupKey(e entity, name string) value {
-	def, l := properties[name], e.home().lock
+	def, l := properties[name], e.fileSystem().encryption
 	switch {
-	case l == nil || name == "keylocation" && l.root != e.set:
-		if v, ok := e.own(name); ok {
+	case l == nil || name == "keylocation" && l.root != e.dataset:
+		if v, ok := e.ownValue(name); ok {
 			return v
 		}
 		return value{def.value, "default"}
@@ -55,59 +57,59 @@ func (z *ZFS) lookupKey(e entity, name string) value {
 	return value{def.value, "-"}
 }
 
-// takeKey gives a new file system its key: its own, which comes over stdin, or that of what it is made from. It returns the
-// settings that have nothing to do with encryption.
-func (d *dataset) takeKey(set []setting, up *dataset, origin *snapshot, stdin []byte) ([]setting, error) {
+// initEncryption gives a new file system its own key from stdin, or the key of its parent or
+// origin. It returns the settings that are unrelated to encryption.
+func (d *dataset) initEncryption(set []setting, parent *dataset, origin *snapshot, stdin []byte) ([]setting, error) {
 	var rest []setting
-	own := make(map[string]string)
+	keyProps := make(map[string]string)
 	for _, s := range set {
 		switch s.name {
 		case "encryption", "keyformat", "keylocation":
-			own[s.name] = s.value
+			keyProps[s.name] = s.value
 		default:
 			rest = append(rest, s)
 		}
 	}
-	inherited := up.lock
+	inherited := parent.encryption
 	if origin != nil {
-		inherited = origin.of.lock
+		inherited = origin.dataset.encryption
 	}
-	if len(own) == 0 {
+	if len(keyProps) == 0 {
 		if origin == nil && inherited != nil && !inherited.loaded {
-			return nil, fail("encryption root's key is not loaded or provided")
+			return nil, toolFailure("encryption root's key is not loaded or provided")
 		}
-		d.lock = inherited
+		d.encryption = inherited
 		return rest, nil
 	}
-	return rest, d.newLock(own, origin, stdin)
+	return rest, d.createOwnKey(keyProps, origin, stdin)
 }
 
-func (d *dataset) newLock(own map[string]string, origin *snapshot, stdin []byte) error {
-	cipher := own["encryption"]
+func (d *dataset) createOwnKey(keyProps map[string]string, origin *snapshot, stdin []byte) error {
+	cipher := keyProps["encryption"]
 	if cipher == "on" {
 		cipher = "aes-256-gcm"
 	}
 	switch {
-	case origin != nil, own["keylocation"] != "" && own["keylocation"] != "prompt":
-		return unknown("a key of a clone, or in a file")
+	case origin != nil, keyProps["keylocation"] != "" && keyProps["keylocation"] != "prompt":
+		return notSimulated("a key of a clone, or in a file")
 	case cipher == "" || cipher == "off":
-		if own["keyformat"] != "" && cipher != "off" || cipher == "off" && len(own) > 1 {
-			return fail("Encryption must be turned on to set encryption properties.")
+		if keyProps["keyformat"] != "" && cipher != "off" || cipher == "off" && len(keyProps) > 1 {
+			return toolFailure("Encryption must be turned on to set encryption properties.")
 		}
 		d.props["encryption"] = "off"
 		return nil
-	case own["keyformat"] == "":
-		return fail("Keyformat required for new encryption root.")
+	case keyProps["keyformat"] == "":
+		return toolFailure("Keyformat required for new encryption root.")
 	}
-	key, err := readKey(own["keyformat"], stdin)
+	key, err := readKey(keyProps["keyformat"], stdin)
 	if err != nil {
 		return err
 	}
-	d.lock = &lock{root: d, cipher: cipher, format: own["keyformat"], key: key, loaded: true}
+	d.encryption = &keyState{root: d, cipher: cipher, format: keyProps["keyformat"], key: key, loaded: true}
 	return nil
 }
 
-// readKey takes a key of a format from stdin.
+// readKey parses a key in the given format from stdin.
 func readKey(format string, stdin []byte) (string, error) {
 	key := strings.TrimSuffix(string(stdin), "\n")
 	switch format {
@@ -115,45 +117,45 @@ func readKey(format string, stdin []byte) (string, error) {
 		key = string(stdin)
 		switch {
 		case len(key) < 32:
-			return "", fail("Raw key too short (expected 32).")
+			return "", toolFailure("Raw key too short (expected 32).")
 		case len(key) > 32:
-			return "", fail("Raw key too long (expected 32).")
+			return "", toolFailure("Raw key too long (expected 32).")
 		}
 	case "hex":
 		_, err := hex.DecodeString(key)
 		switch {
 		case len(key) < 64:
-			return "", fail("Hex key too short (expected 64).")
+			return "", toolFailure("Hex key too short (expected 64).")
 		case len(key) > 64:
-			return "", fail("Hex key too long (expected 64).")
+			return "", toolFailure("Hex key too long (expected 64).")
 		case err != nil:
-			return "", fail("Invalid hex character detected.")
+			return "", toolFailure("Invalid hex character detected.")
 		}
 	case "passphrase":
 		switch {
 		case len(key) < 8:
-			return "", fail("Passphrase too short (min 8).")
+			return "", toolFailure("Passphrase too short (min 8).")
 		case len(key) > 512:
-			return "", fail("Passphrase too long (max 512).")
+			return "", toolFailure("Passphrase too long (max 512).")
 		}
 	default:
-		return "", unknown("keyformat %q", format)
+		return "", notSimulated("keyformat %q", format)
 	}
 	return key, nil
 }
 
-// keyFailure is fail for commands about keys, which exit in a way of their own.
+// keyFailure is like toolFailure for key commands, which exit with 255.
 func keyFailure(format string, args ...any) error {
 	return &failure{text: fmt.Errorf(format, args...).Error(), code: 255}
 }
 
-func (z *ZFS) loadKey(c *call) error {
-	d, err := z.openSet(c.args[0])
+func (z *ZFS) runLoadKey(c *call) error {
+	d, err := z.openDataset(c.args[0])
 	if err != nil {
 		return err
 	}
 	const what = "Key load error"
-	l := d.lock
+	l := d.encryption
 	switch {
 	case l == nil:
 		return keyFailure("%s: '%s' is not encrypted.", what, d.name)
@@ -173,13 +175,13 @@ func (z *ZFS) loadKey(c *call) error {
 	return nil
 }
 
-func (z *ZFS) unloadKey(c *call) error {
-	d, err := z.openSet(c.args[0])
+func (z *ZFS) runUnloadKey(c *call) error {
+	d, err := z.openDataset(c.args[0])
 	if err != nil {
 		return err
 	}
 	const what = "Key unload error"
-	l := d.lock
+	l := d.encryption
 	switch {
 	case l == nil:
 		return keyFailure("%s: '%s' is not encrypted.", what, d.name)
@@ -188,8 +190,8 @@ func (z *ZFS) unloadKey(c *call) error {
 	case !l.loaded:
 		return keyFailure("%s: Key already unloaded for '%s'.", what, d.name)
 	}
-	for _, other := range z.sets {
-		if other.lock == l && other.mountedAt != "" {
+	for _, other := range z.datasets {
+		if other.encryption == l && other.mountedAt != "" {
 			return keyFailure("%s: '%s' is busy.", what, d.name)
 		}
 	}
@@ -197,16 +199,16 @@ func (z *ZFS) unloadKey(c *call) error {
 	return nil
 }
 
-func (z *ZFS) changeKey(c *call) error {
-	d, err := z.openSet(c.args[0])
+func (z *ZFS) runChangeKey(c *call) error {
+	d, err := z.openDataset(c.args[0])
 	if err != nil {
 		return err
 	}
 	const what = "Key change error"
-	l := d.lock
+	l := d.encryption
 	switch {
 	case l != nil && l.root != d:
-		return unknown("%s", c.cmd)
+		return notSimulated("%s", c.cmd)
 	case l == nil:
 		return keyFailure("%s: Dataset not encrypted.", what)
 	case !l.loaded:

@@ -5,14 +5,15 @@ import (
 	"strings"
 )
 
-// leave unmounts file systems, the deepest first, or refuses before the first: the command is atomic here.
-func (z *ZFS) leave(sets []*dataset) error {
+// unmountAll unmounts the file systems, which must be ordered deepest first. It checks all of them
+// before unmounting any, so that the command is atomic.
+func (z *ZFS) unmountAll(sets []*dataset) error {
 	for _, d := range sets {
 		if z.faults.denied {
-			return fail("cannot unmount '%s': unmount failed", d.mountedAt)
+			return toolFailure("cannot unmount '%s': unmount failed", d.mountedAt)
 		}
 		if d.occupied {
-			return busy(d)
+			return busyFailure(d)
 		}
 	}
 	for _, d := range sets {
@@ -23,32 +24,32 @@ func (z *ZFS) leave(sets []*dataset) error {
 	return nil
 }
 
-func busy(d *dataset) error {
-	return fail("cannot unmount '%s': pool or dataset is busy", d.mountedAt)
+func busyFailure(d *dataset) error {
+	return toolFailure("cannot unmount '%s': pool or dataset is busy", d.mountedAt)
 }
 
-// remount changes what decides where d and those below it are mounted, and mounts those that were again. If moves, nothing
-// stays where they were mounted.
+// remount unmounts d and its descendants, calls change, and mounts them again. If moves is set, it
+// removes their old mount points.
 func (z *ZFS) remount(d *dataset, moves bool, change func()) error {
 	var affected []*dataset
-	places := make(map[*dataset]string)
-	for _, one := range reversed(z.below(d.name)) {
+	oldMountpoints := make(map[*dataset]string)
+	for _, one := range reversedCopy(z.subtree(d.name)) {
 		if one.mountedAt != "" {
-			affected, places[one] = append(affected, one), one.mountedAt
+			affected, oldMountpoints[one] = append(affected, one), one.mountedAt
 		}
 	}
 	hadNone := z.mountpoint(d) == ""
-	if err := z.leave(affected); err != nil {
+	if err := z.unmountAll(affected); err != nil {
 		return err
 	}
 	for _, one := range affected {
 		if moves {
-			removeMountpoint(places[one])
+			removeMountpoint(oldMountpoints[one])
 		}
 	}
 	change()
-	for _, one := range reversed(affected) {
-		if !one.locked() && z.mountpoint(one) != "" && z.lookup(entity{set: one}, "canmount").value != "off" {
+	for _, one := range reversedCopy(affected) {
+		if !one.isKeyUnavailable() && z.mountpoint(one) != "" && z.lookupProperty(entity{dataset: one}, "canmount").value != "off" {
 			if err := z.mount(one); err != nil {
 				return err
 			}
@@ -57,52 +58,52 @@ func (z *ZFS) remount(d *dataset, moves bool, change func()) error {
 	if !hadNone {
 		return nil
 	}
-	for _, one := range z.below(d.name) {
-		if err := z.mountIfWanted(one); err != nil {
+	for _, one := range z.subtree(d.name) {
+		if err := z.autoMount(one); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (z *ZFS) mountVerb(c *call) error {
-	d, err := z.openSet(c.args[0])
+func (z *ZFS) runMount(c *call) error {
+	d, err := z.openDataset(c.args[0])
 	if err != nil {
 		return err
 	}
 	what := "cannot mount '" + d.name + "'"
-	if err := z.guard(what, d.name); err != nil {
+	if err := z.checkFaults(what, d.name); err != nil {
 		return err
 	}
-	at := z.lookup(entity{set: d}, "mountpoint").value
+	at := z.lookupProperty(entity{dataset: d}, "mountpoint").value
 	switch {
 	case at == "legacy":
-		return fail("%s: legacy mountpoint\nuse mount(8) to mount this filesystem", what)
+		return toolFailure("%s: legacy mountpoint\nuse mount(8) to mount this filesystem", what)
 	case at == "none":
-		return fail("%s: no mountpoint set", what)
-	case z.lookup(entity{set: d}, "canmount").value == "off":
-		return fail("%s: 'canmount' property is set to 'off'", what)
+		return toolFailure("%s: no mountpoint set", what)
+	case z.lookupProperty(entity{dataset: d}, "canmount").value == "off":
+		return toolFailure("%s: 'canmount' property is set to 'off'", what)
 	case d.mountedAt != "":
-		return fail("%s: filesystem already mounted", what)
-	case d.locked():
-		return fail("%s: encryption key not loaded", what)
-	case d.unborn:
-		return fail("%s: Contains partially-completed state from \"zfs receive -s\", which can be resumed with \"zfs send -t\"", what)
+		return toolFailure("%s: filesystem already mounted", what)
+	case d.isKeyUnavailable():
+		return toolFailure("%s: encryption key not loaded", what)
+	case d.incomplete:
+		return toolFailure("%s: Contains partially-completed state from \"zfs receive -s\", which can be resumed with \"zfs send -t\"", what)
 	}
 	return z.mount(d)
 }
 
-func (z *ZFS) unmountVerb(c *call) error {
+func (z *ZFS) runUnmount(c *call) error {
 	if strings.HasPrefix(c.args[0], "/") {
-		return unknown("zfs unmount of a path")
+		return notSimulated("zfs unmount of a path")
 	}
-	d, err := z.openSet(c.args[0])
+	d, err := z.openDataset(c.args[0])
 	if err != nil {
 		return err
 	}
 	if d.mountedAt == "" {
-		return fail("cannot unmount '%s': not currently mounted", d.name)
+		return toolFailure("cannot unmount '%s': not currently mounted", d.name)
 	}
-	below := slices.DeleteFunc(reversed(z.below(d.name)), func(one *dataset) bool { return one.mountedAt == "" })
-	return z.leave(below)
+	below := slices.DeleteFunc(reversedCopy(z.subtree(d.name)), func(one *dataset) bool { return one.mountedAt == "" })
+	return z.unmountAll(below)
 }

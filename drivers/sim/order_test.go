@@ -7,15 +7,15 @@ import (
 	"github.com/cairn-storage/cairn/drivers/sim"
 )
 
-func TestOrder(t *testing.T) {
-	refusals := "cannot destroy 'a@1': has clones\nuse '-R' to destroy the following datasets:\nz\nb\ncannot destroy 'a@2': has clones\nuse '-R' to destroy the following datasets:\nd\nc\n"
+func TestOrderSortsUnorderedOutput(t *testing.T) {
+	unordered := "cannot destroy 'a@1': has clones\nuse '-R' to destroy the following datasets:\nz\nb\ncannot destroy 'a@2': has clones\nuse '-R' to destroy the following datasets:\nd\nc\n"
 	ordered := "cannot destroy 'a@1': has clones\nuse '-R' to destroy the following datasets:\nb\nz\ncannot destroy 'a@2': has clones\nuse '-R' to destroy the following datasets:\nc\nd\n"
 	tests := []struct{ command, output, want string }{
 		{"exportfs -s", "/b\n/a\n", "/a\n/b\n"},
 		{"exportfs -i x", "/b\n/a\n", "/b\n/a\n"},
 		{"zfs holds -H a@s", "a@s\ty\na@s\tx\n", "a@s\tx\na@s\ty\n"},
 		{"zfs list -H", "b\na\n", "b\na\n"},
-		{"zfs destroy a@1,2", refusals, ordered},
+		{"zfs destroy a@1,2", unordered, ordered},
 		{"zfs", "b\na\n", "b\na\n"},
 		{"zfs destroy a", "", ""},
 	}

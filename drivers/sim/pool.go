@@ -7,53 +7,53 @@ import (
 	"strings"
 )
 
-// imported are the pools that are there, in order of name.
-func (z *ZFS) imported() []*pool {
+// importedPools returns the imported pools, sorted by name.
+func (z *ZFS) importedPools() []*pool {
 	var pools []*pool
 	for _, name := range slices.Sorted(maps.Keys(z.pools)) {
-		if p := z.pools[name]; p.gone == nil {
+		if p := z.pools[name]; p.exported == nil {
 			pools = append(pools, p)
 		}
 	}
 	return pools
 }
 
-// poolsOf are the pools that a command names, or all. It warns of what is not there.
-func (z *ZFS) poolsOf(c *call, names []string) []*pool {
+// selectPools returns the named pools, or all if names is empty. It warns about missing ones.
+func (z *ZFS) selectPools(c *call, names []string) []*pool {
 	if len(names) == 0 {
-		return z.imported()
+		return z.importedPools()
 	}
 	for _, name := range names {
-		if p := z.pools[name]; p == nil || p.gone != nil {
+		if p := z.pools[name]; p == nil || p.exported != nil {
 			c.warn("cannot open '%s': no such pool", name)
 		}
 	}
-	pools := slices.DeleteFunc(z.imported(), func(p *pool) bool { return !slices.Contains(names, p.name) })
+	pools := slices.DeleteFunc(z.importedPools(), func(p *pool) bool { return !slices.Contains(names, p.name) })
 	if len(pools) > 0 {
-		c.code = 0 // as the tool has it
+		c.code = 0 // zpool succeeds if it finds at least one pool.
 	}
 	return pools
 }
 
-// raw is what a pool has with what it keeps back for itself.
-func (p *pool) raw() int64 { return p.size + max(p.size/31, 128<<20) }
+// rawSize returns the pool's size including the space that ZFS reserves for itself.
+func (p *pool) rawSize() int64 { return p.size + max(p.size/31, 128<<20) }
 
-// poolProperty is what a pool says of itself.
+// poolProperty returns the value of a zpool property.
 func (z *ZFS) poolProperty(p *pool, name string) (value, error) {
-	used := func() int64 { return z.used(z.sets[p.name]) }
+	used := func() int64 { return z.usedBytes(z.datasets[p.name]) }
 	switch name {
 	case "name":
 		return value{p.name, "-"}, nil
 	case "guid":
 		return value{strconv.FormatUint(p.guid, 10), "-"}, nil
 	case "size":
-		return value{strconv.FormatInt(p.raw(), 10), "-"}, nil
+		return value{strconv.FormatInt(p.rawSize(), 10), "-"}, nil
 	case "allocated", "alloc":
 		return value{strconv.FormatInt(used(), 10), "-"}, nil
 	case "free":
-		return value{strconv.FormatInt(p.raw()-used(), 10), "-"}, nil
+		return value{strconv.FormatInt(p.rawSize()-used(), 10), "-"}, nil
 	case "capacity":
-		return value{strconv.FormatInt(used()*100/p.raw(), 10), "-"}, nil
+		return value{strconv.FormatInt(used()*100/p.rawSize(), 10), "-"}, nil
 	case "health":
 		if p.suspended {
 			return value{"SUSPENDED", "-"}, nil
@@ -68,16 +68,16 @@ func (z *ZFS) poolProperty(p *pool, name string) (value, error) {
 	case "failmode":
 		return value{"wait", "default"}, nil
 	}
-	return value{}, unknown("pool property %q", name)
+	return value{}, notSimulated("pool property %q", name)
 }
 
-func (z *ZFS) poolList(c *call) error {
-	if !c.has('H') || !c.has('p') || !c.has('o') {
-		return unknown("zpool list for people")
+func (z *ZFS) runPoolList(c *call) error {
+	if !c.hasFlag('H') || !c.hasFlag('p') || !c.hasFlag('o') {
+		return notSimulated("zpool list without -H, -p and -o")
 	}
-	for _, p := range z.poolsOf(c, c.args) {
+	for _, p := range z.selectPools(c, c.args) {
 		var fields []string
-		for name := range strings.SplitSeq(c.value('o', ""), ",") {
+		for name := range strings.SplitSeq(c.flagValue('o', ""), ",") {
 			v, err := z.poolProperty(p, name)
 			if err != nil {
 				return err
@@ -89,21 +89,21 @@ func (z *ZFS) poolList(c *call) error {
 	return nil
 }
 
-func (z *ZFS) poolGet(c *call) error {
-	if !c.has('H') || !c.has('p') {
-		return unknown("zpool get for people")
+func (z *ZFS) runPoolGet(c *call) error {
+	if !c.hasFlag('H') || !c.hasFlag('p') {
+		return notSimulated("zpool get without -H and -p")
 	}
-	for _, p := range z.poolsOf(c, c.args[1:]) {
+	for _, p := range z.selectPools(c, c.args[1:]) {
 		for name := range strings.SplitSeq(c.args[0], ",") {
 			v, err := z.poolProperty(p, name)
 			if err != nil {
 				return err
 			}
 			var fields []string
-			for field := range strings.SplitSeq(c.value('o', "name,property,value,source"), ",") {
+			for field := range strings.SplitSeq(c.flagValue('o', "name,property,value,source"), ",") {
 				text, ok := map[string]string{"name": p.name, "property": name, "value": v.value, "source": v.source}[field]
 				if !ok {
-					return unknown("column %q of zpool get", field)
+					return notSimulated("column %q of zpool get", field)
 				}
 				fields = append(fields, text)
 			}
@@ -113,34 +113,34 @@ func (z *ZFS) poolGet(c *call) error {
 	return nil
 }
 
-func (z *ZFS) poolStatus(c *call) error {
-	if len(c.args) == 0 || len(z.poolsOf(c, c.args)) > 0 {
-		return unknown("zpool status, which is for people")
+func (z *ZFS) runPoolStatus(c *call) error {
+	if len(c.args) == 0 || len(z.selectPools(c, c.args)) > 0 {
+		return notSimulated("the human-readable output of zpool status")
 	}
 	return nil
 }
 
-// kstat is cat of what the kernel says of a pool, which anybody may read.
-func (z *ZFS) kstat(c *call) error {
+// runCatKstat simulates cat of a pool's state file in /proc, which needs no privileges.
+func (z *ZFS) runCatKstat(c *call) error {
 	name, ok := strings.CutPrefix(c.args[0], "/proc/spl/kstat/zfs/")
 	name, state := strings.CutSuffix(name, "/state")
 	if !ok || !state || len(c.args) != 1 {
-		return unknown("%s", c.cmd)
+		return notSimulated("%s", c.cmd)
 	}
 	p := z.pools[name]
-	if p == nil || p.gone != nil {
-		return fail("cat: %s: No such file or directory", c.args[0])
+	if p == nil || p.exported != nil {
+		return toolFailure("cat: %s: No such file or directory", c.args[0])
 	}
 	health, err := z.poolProperty(p, "health")
 	c.stdout.WriteString(health.value + "\n")
 	return err
 }
 
-// poolSync: what has been written counts at once here.
-func (z *ZFS) poolSync(c *call) error {
-	for _, p := range z.poolsOf(c, c.args) {
+// runPoolSync has nothing to flush, because the simulator accounts for writes immediately.
+func (z *ZFS) runPoolSync(c *call) error {
+	for _, p := range z.selectPools(c, c.args) {
 		if p.suspended {
-			return unknown("zpool sync of a suspended pool, which does not end")
+			return notSimulated("zpool sync of a suspended pool, which blocks forever")
 		}
 	}
 	return nil

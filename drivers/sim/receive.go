@@ -7,158 +7,161 @@ import (
 	"strings"
 )
 
-// receiving is one stream on its way into a file system.
-type receiving struct {
+// receiveOp is the state of one "zfs receive".
+type receiveOp struct {
 	*header
-	body []byte
-	flaw flaw
-	set  []setting // -o
-	name string    // of the file system
-	snap string    // of the snapshot in it
-	to   *dataset  // nil: it is to be made
-	what string
+	body  []byte
+	fault streamFault
+	set   []setting // properties given with -o
+	name  string    // name of the destination file system
+	snap  string    // name of the snapshot to create
+	to    *dataset  // destination; nil if it does not exist yet
+	what  string
 }
 
-func (z *ZFS) receive(c *call) error {
-	if c.has('A') {
-		return z.abandon(c)
+func (z *ZFS) runReceive(c *call) error {
+	if c.hasFlag('A') {
+		return z.abortReceive(c)
 	}
 	for _, word := range c.opts['o'] {
 		if name, _, _ := strings.Cut(word, "="); properties[name].readonly {
-			return fail("cannot receive: invalid property '%s'", name)
+			return toolFailure("cannot receive: invalid property '%s'", name)
 		}
 	}
-	set, err := settings(c.opts['o'], filesystem, true, "cannot receive")
+	set, err := parseSettings(c.opts['o'], filesystem, true, "cannot receive")
 	if err != nil {
 		return err
 	}
-	if p := z.poolOf(c.args[0]); p != nil && p.suspended {
-		return unknown("a receive into a suspended pool")
+	if p := z.findImportedPool(c.args[0]); p != nil && p.suspended {
+		return notSimulated("a receive into a suspended pool")
 	}
-	r := &receiving{set: set}
-	r.header, r.body, r.flaw = decode(c.stdin)
+	r := &receiveOp{set: set}
+	r.header, r.body, r.fault = decodeStream(c.stdin)
 	switch {
-	case r.header == nil && r.flaw == foreign:
-		return fail("cannot receive: invalid stream (bad magic number)")
+	case r.header == nil && r.fault == badMagic:
+		return toolFailure("cannot receive: invalid stream (bad magic number)")
 	case r.header == nil:
-		return fail("cannot receive: failed to read from stream")
+		return toolFailure("cannot receive: failed to read from stream")
 	}
 	var named bool
 	r.name, r.snap, named = strings.Cut(c.args[0], "@")
 	if !named {
 		_, r.snap, _ = strings.Cut(r.Name, "@")
 	}
-	r.to = z.sets[r.name]
-	if err := r.check(z, c); err != nil {
+	r.to = z.datasets[r.name]
+	if err := r.checkDestination(z, c); err != nil {
 		return err
 	}
-	if done, err := r.begin(z, c); done || err != nil {
+	if done, err := r.checkKernelPreconditions(z, c); done || err != nil {
 		return err
 	}
 	if err := r.checkQuota(z, c); err != nil {
 		return err
 	}
-	if r.flaw != sound {
-		return r.breakOff(z, c)
+	if r.fault != intact {
+		return r.failIncomplete(z, c)
 	}
-	return r.finish(z, c)
+	return r.commitSnapshot(z, c)
 }
 
-// resumes reports whether the stream goes on where another one broke off.
-func (r *receiving) resumes() bool { return r.Offset > 0 }
+// isResume reports whether the stream resumes an interrupted one.
+func (r *receiveOp) isResume() bool { return r.Offset > 0 }
 
-// check refuses what libzfs refuses before it asks the kernel.
-func (r *receiving) check(z *ZFS, c *call) error {
+// checkDestination performs the checks that libzfs makes before it calls the kernel.
+func (r *receiveOp) checkDestination(z *ZFS, c *call) error {
 	r.what = "cannot receive new filesystem stream"
-	if r.From != 0 || r.resumes() {
+	if r.From != 0 || r.isResume() {
 		r.what = "cannot receive incremental stream"
 	}
-	if r.resumes() {
+	if r.isResume() {
 		r.what = "cannot receive resume stream"
 	}
-	fresh := r.From == 0 && !r.resumes()
+	fresh := r.From == 0 && !r.isResume()
 	switch {
-	case r.to != nil && fresh && !c.has('F'):
-		return fail("%s: destination '%s' exists\nmust specify -F to overwrite it", r.what, r.name)
+	case r.to != nil && fresh && !c.hasFlag('F'):
+		return toolFailure("%s: destination '%s' exists\nmust specify -F to overwrite it", r.what, r.name)
 	case r.to != nil && fresh && len(r.to.snapshots) > 0:
-		return fail("%s: destination has snapshots (eg. %s)\nmust destroy them to overwrite it", r.what, r.to.snapshots[0].full())
+		return toolFailure("%s: destination has snapshots (eg. %s)\nmust destroy them to overwrite it", r.what, r.to.snapshots[0].fullName())
 	case r.to != nil && fresh && r.to.origin != nil:
-		return fail("%s: destination '%s' is a clone\nmust destroy it to overwrite it", r.what, r.name)
-	case r.to != nil && fresh && (r.to.lock != nil || r.Raw != nil):
-		return fail("%s: zfs receive -F cannot be used to destroy an encrypted filesystem or overwrite an unencrypted one with an encrypted one", r.what)
+		return toolFailure("%s: destination '%s' is a clone\nmust destroy it to overwrite it", r.what, r.name)
+	case r.to != nil && fresh && (r.to.encryption != nil || r.Raw != nil):
+		return toolFailure("%s: zfs receive -F cannot be used to destroy an encrypted filesystem or overwrite an unencrypted one with an encrypted one", r.what)
 	case r.to == nil && (!fresh || !strings.Contains(r.name, "/")):
-		return fail("%s: destination '%s' does not exist", r.what, r.name)
+		return toolFailure("%s: destination '%s' does not exist", r.what, r.name)
 	}
 	if r.to != nil {
 		return nil
 	}
-	up := r.name[:strings.LastIndexByte(r.name, '/')]
-	if z.sets[up] == nil {
-		return fail("cannot open '%s': %s\n%s: unable to restore to destination", up, absent, r.what)
+	parent := r.name[:strings.LastIndexByte(r.name, '/')]
+	if z.datasets[parent] == nil {
+		return toolFailure("cannot open '%s': %s\n%s: unable to restore to destination", parent, msgNoDataset, r.what)
 	}
 	return nil
 }
 
-// begin refuses what the kernel refuses. done means that the snapshot is there already.
-func (r *receiving) begin(z *ZFS, c *call) (done bool, err error) {
-	if err := z.guard(r.what, r.name); err != nil {
+// checkKernelPreconditions performs the kernel's checks. done means that the snapshot already
+// exists.
+func (r *receiveOp) checkKernelPreconditions(z *ZFS, c *call) (done bool, err error) {
+	if err := z.checkFaults(r.what, r.name); err != nil {
 		return false, err
 	}
 	if err := r.checkKey(z, c); err != nil || r.to == nil {
 		return false, err
 	}
-	if p := r.to.partial; p != nil && !r.resumes() {
-		return false, fail("%s: destination %s contains partially-complete state from \"zfs receive -s\".", r.what, r.name)
-	} else if r.resumes() && (p == nil || p.To != r.To || len(p.body) != r.Offset) {
-		return false, fail("%s: kernel modules must be upgraded to receive this stream.", r.what)
+	if p := r.to.partial; p != nil && !r.isResume() {
+		return false, toolFailure("%s: destination %s contains partially-complete state from \"zfs receive -s\".", r.what, r.name)
+	} else if r.isResume() && (p == nil || p.To != r.To || len(p.body) != r.Offset) {
+		return false, toolFailure("%s: kernel modules must be upgraded to receive this stream.", r.what)
 	}
 	if r.From == 0 {
 		return false, nil
 	}
-	if r.to.snapshot(r.snap) != nil {
+	if r.to.findSnapshot(r.snap) != nil {
 		if slices.ContainsFunc(r.to.snapshots, func(s *snapshot) bool { return s.guid == r.To }) {
 			return true, nil
 		}
-		return false, fail("cannot restore to %s@%s: destination already exists", r.name, r.snap)
+		return false, toolFailure("cannot restore to %s@%s: destination already exists", r.name, r.snap)
 	}
 	at := slices.IndexFunc(r.to.snapshots, func(s *snapshot) bool { return s.guid == r.From })
 	if at < 0 {
-		return false, fail("%s: most recent snapshot of %s does not\nmatch incremental source", r.what, r.name)
+		return false, toolFailure("%s: most recent snapshot of %s does not\nmatch incremental source", r.what, r.name)
 	}
-	if c.has('F') {
+	if c.hasFlag('F') {
 		return false, nil
 	}
-	if !r.to.last.equal(z.now(r.to)) || r.to.snapshots[at].createtxg < r.to.lastChange() {
-		return false, fail("%s: destination %s has been modified\nsince most recent snapshot", r.what, r.name)
+	if !r.to.last.equal(z.currentState(r.to)) || r.to.snapshots[at].createtxg < r.to.lastChangeTxg() {
+		return false, toolFailure("%s: destination %s has been modified\nsince most recent snapshot", r.what, r.name)
 	}
 	return false, nil
 }
 
-// checkKey refuses what cannot be encrypted, or can only be with a key that is not there.
-func (r *receiving) checkKey(z *ZFS, c *call) error {
+// checkKey rejects a stream that is incompatible with the destination's encryption, or that needs a
+// key that is not loaded.
+func (r *receiveOp) checkKey(z *ZFS, c *call) error {
 	into := r.to
 	if into == nil {
-		into = z.sets[r.name[:strings.LastIndexByte(r.name, '/')]]
+		into = z.datasets[r.name[:strings.LastIndexByte(r.name, '/')]]
 	}
 	switch {
-	case r.Raw != nil && r.to != nil && r.to.lock != nil && r.to.lock.key != r.Raw.Key:
-		return fail("%s: IV set guid mismatch. See the 'zfs receive' man page section\n discussing the limitations of raw encrypted send streams.", r.what)
-	case r.Raw != nil && (r.to == nil || r.to.lock != nil), r.Raw == nil && into.lock == nil:
+	case r.Raw != nil && r.to != nil && r.to.encryption != nil && r.to.encryption.key != r.Raw.Key:
+		return toolFailure("%s: IV set guid mismatch. See the 'zfs receive' man page section\n discussing the limitations of raw encrypted send streams.", r.what)
+	case r.Raw != nil && (r.to == nil || r.to.encryption != nil), r.Raw == nil && into.encryption == nil:
 		return nil
-	case r.Raw == nil && !r.Embedded && into.lock.loaded:
+	case r.Raw == nil && !r.Embedded && into.encryption.loaded:
 		return nil
 	case r.Raw != nil:
-		return fail("%s: cannot perform raw receive on top of existing unencrypted dataset", r.what)
-	case !into.lock.loaded:
-		return fail("%s: inherited key must be loaded", r.what)
-	case c.has('s'):
-		return fail("%s: kernel modules must be upgraded to receive this stream.", r.what)
+		return toolFailure("%s: cannot perform raw receive on top of existing unencrypted dataset", r.what)
+	case !into.encryption.loaded:
+		return toolFailure("%s: inherited key must be loaded", r.what)
+	case c.hasFlag('s'):
+		return toolFailure("%s: kernel modules must be upgraded to receive this stream.", r.what)
 	}
-	return fail("%s: incompatible embedded data stream feature with encrypted receive.", r.what)
+	return toolFailure("%s: incompatible embedded data stream feature with encrypted receive.", r.what)
 }
 
-// lastChange is the point in time of the first snapshot that has the contents as they were at the latest one.
-func (d *dataset) lastChange() uint64 {
+// lastChangeTxg returns the transaction group of the newest snapshot that differs from its
+// predecessor, or 0.
+func (d *dataset) lastChangeTxg() uint64 {
 	for i := len(d.snapshots) - 1; i > 0; i-- {
 		now, before := d.snapshots[i].state, d.snapshots[i-1].state
 		if len(now) != len(before) || now.sizeWithout(before) > 0 {
@@ -168,66 +171,67 @@ func (d *dataset) lastChange() uint64 {
 	return 0
 }
 
-// checkQuota refuses what a quota above leaves no room for.
-func (r *receiving) checkQuota(z *ZFS, c *call) error {
-	up := z.sets[r.name[:max(0, strings.LastIndexByte(r.name, '/'))]]
-	if r.to != nil || up == nil || int64(len(r.body)) <= z.room(up) {
+// checkQuota rejects a new file system that would exceed an ancestor's quota.
+func (r *receiveOp) checkQuota(z *ZFS, c *call) error {
+	parent := z.datasets[r.name[:max(0, strings.LastIndexByte(r.name, '/'))]]
+	if r.to != nil || parent == nil || int64(len(r.body)) <= z.freeSpace(parent) {
 		return nil
 	}
-	if c.has('s') {
-		if err := r.create(z); err != nil {
+	if c.hasFlag('s') {
+		if err := r.createDestination(z); err != nil {
 			return err
 		}
-		r.to.unborn, r.to.partial = true, &partial{header: *r.header}
+		r.to.incomplete, r.to.partial = true, &partialReceive{header: *r.header}
 	}
-	return fail("%s: destination %s space quota exceeded.", r.what, r.name)
+	return toolFailure("%s: destination %s space quota exceeded.", r.what, r.name)
 }
 
-// breakOff keeps what has arrived, if that was asked for.
-func (r *receiving) breakOff(z *ZFS, c *call) error {
+// failIncomplete fails a truncated or damaged stream. With -s it retains the received data for
+// resuming.
+func (r *receiveOp) failIncomplete(z *ZFS, c *call) error {
 	reason := "incomplete stream"
-	if r.flaw == damaged {
+	if r.fault == damaged {
 		reason = "checksum mismatch"
 	}
-	if !c.has('s') || len(r.body) == 0 && !r.resumes() {
-		if r.resumes() && !c.has('s') {
-			return unknown("a stream that resumes, breaks off and is not to be kept")
+	if !c.hasFlag('s') || len(r.body) == 0 && !r.isResume() {
+		if r.isResume() && !c.hasFlag('s') {
+			return notSimulated("an interrupted resume stream without -s")
 		}
-		return fail("%s: %s", r.what, reason)
+		return toolFailure("%s: %s", r.what, reason)
 	}
 	if r.to == nil {
-		if err := r.create(z); err != nil {
+		if err := r.createDestination(z); err != nil {
 			return err
 		}
-		r.to.unborn = true
+		r.to.incomplete = true
 	}
 	if r.to.partial == nil {
-		r.to.partial = &partial{header: *r.header}
+		r.to.partial = &partialReceive{header: *r.header}
 	}
 	r.to.partial.body = append(r.to.partial.body, r.body...)
-	return fail("%s: checksum mismatch or incomplete stream.\nPartially received snapshot is saved.\nA resuming stream can be generated on the sending system by running:\n    zfs send -t %s",
+	return toolFailure("%s: checksum mismatch or incomplete stream.\nPartially received snapshot is saved.\nA resuming stream can be generated on the sending system by running:\n    zfs send -t %s",
 		r.what, r.to.resumeToken())
 }
 
-// create makes the metadata of a new file system.
-func (r *receiving) create(z *ZFS) error {
-	up := z.sets[r.name[:strings.LastIndexByte(r.name, '/')]]
-	d, err := z.build(r.name, nil, r.set, nil, r.what)
+// createDestination creates the metadata of the new file system.
+func (r *receiveOp) createDestination(z *ZFS) error {
+	parent := z.datasets[r.name[:strings.LastIndexByte(r.name, '/')]]
+	d, err := z.addDataset(r.name, nil, r.set, nil, r.what)
 	if err != nil {
 		return err
 	}
 	if r.Raw != nil {
-		d.lock = &lock{root: d, cipher: r.Raw.Cipher, format: r.Raw.Format, key: r.Raw.Key}
-	} else if up.lock != nil {
-		d.lock = up.lock
+		d.encryption = &keyState{root: d, cipher: r.Raw.Cipher, format: r.Raw.Format, key: r.Raw.Key}
+	} else if parent.encryption != nil {
+		d.encryption = parent.encryption
 	}
 	r.to = d
-	return d.makeStore()
+	return d.createStoreDir()
 }
 
-// finish makes the snapshot, and the file system equal to it.
-func (r *receiving) finish(z *ZFS, c *call) error {
-	if p := z.partialOf(r.to); p != nil {
+// commitSnapshot creates the snapshot and makes the file system's contents equal to it.
+func (r *receiveOp) commitSnapshot(z *ZFS, c *call) error {
+	if p := z.partialReceiveOf(r.to); p != nil {
 		r.body = append(p.body, r.body...)
 		r.header = &p.header
 	}
@@ -236,19 +240,19 @@ func (r *receiving) finish(z *ZFS, c *call) error {
 		return err
 	}
 	if r.to == nil {
-		if err := r.create(z); err != nil {
+		if err := r.createDestination(z); err != nil {
 			return err
 		}
-		r.to.unborn = true
+		r.to.incomplete = true
 	}
 	d := r.to
-	mountLater := d.unborn
-	if c.has('F') {
-		if err := r.dropNewer(z); err != nil {
+	mountLater := d.incomplete
+	if c.hasFlag('F') {
+		if err := r.destroyNewerSnapshots(z); err != nil {
 			return err
 		}
 	}
-	d.unborn, d.partial = false, nil
+	d.incomplete, d.partial = false, nil
 	if r.WithProps {
 		for _, pair := range r.Props {
 			if !slices.Contains(c.opts['x'], pair[0]) {
@@ -256,32 +260,33 @@ func (r *receiving) finish(z *ZFS, c *call) error {
 			}
 		}
 	}
-	s := &snapshot{of: d, name: r.snap, identity: identity{guid: r.To, createtxg: z.txg, creation: r.Creation}, holds: make(map[string]int64), props: make(map[string]string), received: make(map[string]string)}
+	s := &snapshot{dataset: d, name: r.snap, identity: identity{guid: r.To, createtxg: z.txg, creation: r.Creation}, holds: make(map[string]int64), props: make(map[string]string), received: make(map[string]string)}
 	for _, pair := range r.SnapProps {
 		s.received[pair[0]] = pair[1]
 	}
-	if err := unpack(nodes, s.root()); err != nil {
+	if err := unpackTree(nodes, s.contentsDir()); err != nil {
 		return err
 	}
-	if s.state, err = look(s.root(), all); err != nil {
+	if s.state, err = scanTree(s.contentsDir(), skipNothing); err != nil {
 		return err
 	}
 	d.snapshots = append(d.snapshots, s)
-	if err := z.replace(d, s.root()); err != nil {
+	if err := z.replaceContents(d, s.contentsDir()); err != nil {
 		return err
 	}
-	r.limit(z, c)
-	if mountLater && !c.has('u') {
-		return z.mountIfWanted(d)
+	r.applyProperties(z, c)
+	if mountLater && !c.hasFlag('u') {
+		return z.autoMount(d)
 	}
 	return nil
 }
 
-// limit sets limits last. One that what has come exceeds is not set, and that is no failure.
-func (r *receiving) limit(z *ZFS, c *call) {
-	delete(z.seen, r.to)
+// applyProperties sets the -o properties after the data has arrived. A limit that the data exceeds
+// is skipped with a warning, and the command still succeeds.
+func (r *receiveOp) applyProperties(z *ZFS, c *call) {
+	delete(z.scans, r.to)
 	for _, s := range r.set {
-		if properties[s.name].counts != size {
+		if properties[s.name].unit != size {
 			r.to.props[s.name] = s.value
 			continue
 		}
@@ -294,30 +299,30 @@ func (r *receiving) limit(z *ZFS, c *call) {
 	}
 }
 
-// dropNewer removes what a forced stream replaces.
-func (r *receiving) dropNewer(z *ZFS) error {
+// destroyNewerSnapshots removes the snapshots that a forced (-F) stream replaces.
+func (r *receiveOp) destroyNewerSnapshots(z *ZFS) error {
 	at := slices.IndexFunc(r.to.snapshots, func(s *snapshot) bool { return s.guid == r.From })
 	for _, s := range slices.Clone(r.to.snapshots)[at+1:] {
-		if len(s.holds) > 0 || len(z.clones(s)) > 0 {
-			return unknown("receive -F over what is cloned or held")
+		if len(s.holds) > 0 || len(z.clonesOf(s)) > 0 {
+			return notSimulated("receive -F over what is cloned or held")
 		}
-		if err := z.remove(s); err != nil {
+		if err := z.removeSnapshot(s); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (z *ZFS) partialOf(d *dataset) *partial {
+func (z *ZFS) partialReceiveOf(d *dataset) *partialReceive {
 	if d == nil {
 		return nil
 	}
 	return d.partial
 }
 
-// abandon throws away what a receive that broke off has left.
-func (z *ZFS) abandon(c *call) error {
-	d, err := z.openSet(c.args[0])
+// abortReceive discards the state of an interrupted receive (zfs receive -A).
+func (z *ZFS) abortReceive(c *call) error {
+	d, err := z.openDataset(c.args[0])
 	if f, ok := errors.AsType[*failure](err); ok {
 		return &failure{text: f.text + "\n" + receiveUsage, code: 2}
 	}
@@ -326,9 +331,9 @@ func (z *ZFS) abandon(c *call) error {
 	}
 	switch {
 	case d.partial == nil:
-		return fail("'%s' does not have any resumable receive state to abort", d.name)
-	case d.unborn:
-		return z.drop(d)
+		return toolFailure("'%s' does not have any resumable receive state to abort", d.name)
+	case d.incomplete:
+		return z.deleteDataset(d)
 	}
 	d.partial = nil
 	return nil

@@ -16,8 +16,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-// recordPatience bounds a command under emulation.
-const recordPatience = time.Minute
+// recordTimeout limits the duration of one command under emulation.
+const recordTimeout = time.Minute
 
 func TestLabRecordZFS(t *testing.T) {
 	recordZFS(t, "zfs-aside", "zfs-clones", "zfs-create", "zfs-encrypted", "zfs-snapshot", "zfs-send", "zfs-key", "zfs-space", "zfs-tuning", "zfs-volume", "zpool")
@@ -29,9 +29,9 @@ func recordZFS(t *testing.T, files ...string) {
 	for _, file := range files {
 		t.Run(file, func(t *testing.T) {
 			dir := t.TempDir()
-			makePools(t, dir)
+			createPools(t, dir)
 			r := newRecorder(t, dir, "zfs", "version")
-			defer save(t, r, file)
+			defer saveTranscript(t, r, file)
 			runScript(t, r, file)
 		})
 	}
@@ -39,37 +39,38 @@ func recordZFS(t *testing.T, files ...string) {
 
 func TestLabRecordExportfs(t *testing.T) {
 	r := newRecorder(t, t.TempDir(), "dpkg-query", "-W", "nfs-kernel-server")
-	defer save(t, r, "exportfs")
+	defer saveTranscript(t, r, "exportfs")
 	runScript(t, r, "exportfs")
 }
 
-// makePools makes three pools on files: tank, other, and frail, whose disk can be taken away.
-func makePools(t *testing.T, dir string) {
+// createPools creates three file-backed pools: tank, other, and frail, whose disk can be made to
+// fail.
+func createPools(t *testing.T, dir string) {
 	disk := func(name, size string) string {
 		file := filepath.Join(dir, "disks", name)
-		machine(t, "truncate", "-s", size, file)
+		runUnrecorded(t, "truncate", "-s", size, file)
 		return file
 	}
-	machine(t, "mkdir", filepath.Join(dir, "disks"))
-	machine(t, "zpool", "create", "-m", filepath.Join(dir, "tank"), "tank", disk("tank", "640M"))
-	machine(t, "zpool", "create", "-m", filepath.Join(dir, "other"), "other", disk("other", "256M"))
-	machine(t, "losetup", "/dev/loop7", disk("frail", "256M"))
-	machine(t, "dmsetup", "create", "frail", "--table", "0 524288 linear /dev/loop7 0")
-	machine(t, "zpool", "create", "-m", filepath.Join(dir, "frail"), "frail", "/dev/mapper/frail")
+	runUnrecorded(t, "mkdir", filepath.Join(dir, "disks"))
+	runUnrecorded(t, "zpool", "create", "-m", filepath.Join(dir, "tank"), "tank", disk("tank", "640M"))
+	runUnrecorded(t, "zpool", "create", "-m", filepath.Join(dir, "other"), "other", disk("other", "256M"))
+	runUnrecorded(t, "losetup", "/dev/loop7", disk("frail", "256M"))
+	runUnrecorded(t, "dmsetup", "create", "frail", "--table", "0 524288 linear /dev/loop7 0")
+	runUnrecorded(t, "zpool", "create", "-m", filepath.Join(dir, "frail"), "frail", "/dev/mapper/frail")
 	t.Cleanup(func() {
 		for _, c := range [][]string{
 			{"zpool", "destroy", "-f", "tank"}, {"zpool", "destroy", "-f", "other"}, {"zpool", "destroy", "-f", "frail"},
 			{"dmsetup", "remove", "frail"}, {"losetup", "-d", "/dev/loop7"},
 		} {
-			machine(t, c...)
+			runUnrecorded(t, c...)
 		}
 	})
 }
 
-// machine runs what is not part of the transcript.
-func machine(t *testing.T, argv ...string) string {
+// runUnrecorded runs a command that is not part of the transcript.
+func runUnrecorded(t *testing.T, argv ...string) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), recordPatience)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), recordTimeout)
 	defer cancel()
 	got, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: argv[0], Args: argv[1:]})
 	if err != nil {
@@ -82,11 +83,11 @@ func newRecorder(t *testing.T, dir string, version ...string) *transcript.Record
 	return &transcript.Recorder{
 		Tools:  tool.NewMachine(),
 		Names:  &transcript.Names{Fixed: map[string]string{"/dir": dir}, Cells: sim.Cells, Order: sim.Order},
-		Header: []string{strings.Join(strings.Fields(machine(t, version...)), " ")},
+		Header: []string{strings.Join(strings.Fields(runUnrecorded(t, version...)), " ")},
 	}
 }
 
-func save(t *testing.T, r *transcript.Recorder, file string) {
+func saveTranscript(t *testing.T, r *transcript.Recorder, file string) {
 	tr, err := r.Transcript()
 	if err != nil {
 		t.Error(err)
@@ -96,15 +97,15 @@ func save(t *testing.T, r *transcript.Recorder, file string) {
 	}
 }
 
-// runScript runs the commands of testdata/<file>.script. Besides commands it knows
+// runScript runs the commands in testdata/<file>.script. Scripts also support this syntax:
 //
-//	command |> NAME        keep what it writes as a stream
-//	command <| NAME        feed it that stream
-//	command <| NAME 50%    … up to there
-//	command <| NAME damaged 50%
-//	command << text        feed it a line
-//	$last                  the output of the command before
-//	await POOL STATE       wait until a pool is in that state
+//	command |> NAME              save the command's output as a stream
+//	command <| NAME              pass that stream as input
+//	command <| NAME 50%          pass only its first half
+//	command <| NAME damaged 50%  pass it with the middle byte corrupted
+//	command << text              pass one line as input
+//	$last                        the output of the previous command
+//	await POOL STATE             wait until a pool is in that state
 func runScript(t *testing.T, r *transcript.Recorder, file string) {
 	data, err := os.ReadFile(filepath.Join("testdata", file+".script"))
 	if err != nil {
@@ -116,7 +117,7 @@ func runScript(t *testing.T, r *transcript.Recorder, file string) {
 		if comment, ok := strings.CutPrefix(line, "# "); ok {
 			r.Comment(comment)
 		} else if line != "" {
-			s.line(line)
+			s.runLine(line)
 		}
 	}
 }
@@ -128,16 +129,16 @@ type script struct {
 	last    string
 }
 
-func (s *script) line(line string) {
-	ctx, cancel := context.WithTimeout(s.t.Context(), recordPatience)
+func (s *script) runLine(line string) {
+	ctx, cancel := context.WithTimeout(s.t.Context(), recordTimeout)
 	defer cancel()
 	line, text, fed := strings.Cut(line, " <<")
 	line, into, _ := strings.Cut(line, " |> ")
 	line, from, _ := strings.Cut(line, " <| ")
-	c := s.command(line)
+	c := s.parseCommand(line)
 	switch {
 	case c.Name == "await":
-		s.await(c.Args[0], c.Args[1])
+		s.waitForPoolState(c.Args[0], c.Args[1])
 		return
 	case fed:
 		c.Stdin = []byte(strings.TrimPrefix(text, " ") + "\n")
@@ -150,7 +151,7 @@ func (s *script) line(line string) {
 		_, err = s.r.Stream(ctx, c, nil, &written)
 		s.streams[into] = []byte(written.String())
 	case from != "":
-		got, err = s.r.Stream(ctx, c, strings.NewReader(s.cut(from)), nil)
+		got, err = s.r.Stream(ctx, c, strings.NewReader(s.streamInput(from)), nil)
 	default:
 		got, err = s.r.Run(ctx, c)
 	}
@@ -160,8 +161,8 @@ func (s *script) line(line string) {
 	s.last = strings.TrimSpace(string(got.Stdout))
 }
 
-// command reads words as a shell does, with $last and the directory of this run.
-func (s *script) command(line string) tool.Cmd {
+// parseCommand splits a line into words as a shell does, and substitutes $last and /dir.
+func (s *script) parseCommand(line string) tool.Cmd {
 	tr, err := transcript.Parse("$ " + strings.ReplaceAll(line, "$last", s.last) + "\n")
 	if err != nil {
 		s.t.Fatalf("%s: %v", line, err)
@@ -173,7 +174,7 @@ func (s *script) command(line string) tool.Cmd {
 	return tool.Cmd{Name: argv[0], Args: argv[1:]}
 }
 
-func (s *script) cut(from string) string {
+func (s *script) streamInput(from string) string {
 	words := strings.Fields(from)
 	stream := s.streams[words[0]]
 	if len(words) > 1 {
@@ -188,8 +189,8 @@ func (s *script) cut(from string) string {
 	return string(stream)
 }
 
-func (s *script) await(pool, state string) {
-	ctx, cancel := context.WithTimeout(s.t.Context(), recordPatience)
+func (s *script) waitForPoolState(pool, state string) {
+	ctx, cancel := context.WithTimeout(s.t.Context(), recordTimeout)
 	defer cancel()
 	tick := time.NewTicker(200 * time.Millisecond)
 	defer tick.Stop()

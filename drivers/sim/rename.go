@@ -5,12 +5,12 @@ import (
 	"strings"
 )
 
-func (z *ZFS) rename(c *call) error {
+func (z *ZFS) runRename(c *call) error {
 	from, to := c.args[0], c.args[1]
 	if strings.Contains(from, "@") {
 		return z.renameSnapshot(c, from, to)
 	}
-	d, err := z.openSet(from)
+	d, err := z.openDataset(from)
 	if err != nil {
 		return err
 	}
@@ -19,49 +19,49 @@ func (z *ZFS) rename(c *call) error {
 	}
 	what := "cannot rename to '" + to + "'"
 	if err := checkName(to, filesystem); err != nil {
-		return refuse(what, err)
+		return prefixFailure(what, err)
 	}
 	if err := z.checkParents("cannot create '"+to+"'", to, false); err != nil {
 		return err
 	}
-	if err := z.checkMove(c, d, to, what); err != nil {
+	if err := z.checkRename(c, d, to, what); err != nil {
 		return err
 	}
 	move := func() {
-		for _, one := range z.below(from) {
-			delete(z.sets, one.name)
+		for _, one := range z.subtree(from) {
+			delete(z.datasets, one.name)
 			one.name = to + one.name[len(from):]
-			z.sets[one.name] = one
+			z.datasets[one.name] = one
 		}
 	}
-	if c.has('u') {
+	if c.hasFlag('u') {
 		move()
 		return nil
 	}
 	return z.remount(d, true, move)
 }
 
-func (z *ZFS) checkMove(c *call, d *dataset, to, what string) error {
+func (z *ZFS) checkRename(c *call, d *dataset, to, what string) error {
 	switch {
-	case c.has('r'):
-		return unknown("%s", c.cmd)
-	case z.poolOf(to) != z.poolOf(d.name):
-		return fail("%s: datasets must be within same pool", what)
+	case c.hasFlag('r'):
+		return notSimulated("%s", c.cmd)
+	case z.findImportedPool(to) != z.findImportedPool(d.name):
+		return toolFailure("%s: datasets must be within same pool", what)
 	case strings.HasPrefix(to, d.name+"/"):
-		return fail("%s: New dataset name cannot be a descendant of current dataset name", what)
+		return toolFailure("%s: New dataset name cannot be a descendant of current dataset name", what)
 	}
 	what = "cannot rename '" + d.name + "'"
-	if d.mountedAt == "" || c.has('u') { // else it is unmounted first, which says what is wrong
-		if err := z.guard(what, d.name); err != nil {
+	if d.mountedAt == "" || c.hasFlag('u') { // Otherwise the unmount comes first and reports the fault.
+		if err := z.checkFaults(what, d.name); err != nil {
 			return err
 		}
 	}
-	if z.sets[to] != nil {
-		return fail("%s: dataset already exists", what)
+	if z.datasets[to] != nil {
+		return toolFailure("%s: dataset already exists", what)
 	}
-	up := z.sets[to[:strings.LastIndexByte(to, '/')]]
-	if d.lock != nil && d.lock.root != d && up.lock != d.lock && up != z.parent(d) {
-		return fail("%s: cannot move encrypted child outside of its encryption root", what)
+	newParent := z.datasets[to[:strings.LastIndexByte(to, '/')]]
+	if d.encryption != nil && d.encryption.root != d && newParent.encryption != d.encryption && newParent != z.parentOf(d) {
+		return toolFailure("%s: cannot move encrypted child outside of its encryption root", what)
 	}
 	return nil
 }
@@ -74,36 +74,36 @@ func (z *ZFS) renameSnapshot(c *call, from, to string) error {
 	what := "cannot rename to '" + to + "'"
 	at, name, ok := strings.Cut(to, "@")
 	switch {
-	case !ok || at == "" || c.has('u'):
-		return unknown("%s", c.cmd)
-	case at != s.of.name:
-		return fail("%s: snapshots must be part of same dataset", what)
+	case !ok || at == "" || c.hasFlag('u'):
+		return notSimulated("%s", c.cmd)
+	case at != s.dataset.name:
+		return toolFailure("%s: snapshots must be part of same dataset", what)
 	}
 	if err := checkName(to, snapshotKind); err != nil {
-		return refuse(what, err)
+		return prefixFailure(what, err)
 	}
-	sets := []*dataset{s.of}
-	if c.has('r') {
-		sets = z.below(s.of.name)
+	sets := []*dataset{s.dataset}
+	if c.hasFlag('r') {
+		sets = z.subtree(s.dataset.name)
 	}
 	old := s.name
 	for _, d := range sets {
-		one := d.snapshot(old)
+		one := d.findSnapshot(old)
 		if one == nil {
 			continue
 		}
-		if err := z.guard("cannot rename '"+one.full()+"'", d.name); err != nil {
+		if err := z.checkFaults("cannot rename '"+one.fullName()+"'", d.name); err != nil {
 			return err
 		}
-		if d.snapshot(name) != nil {
-			return fail("cannot rename '%s': dataset already exists", one.full())
+		if d.findSnapshot(name) != nil {
+			return toolFailure("cannot rename '%s': dataset already exists", one.fullName())
 		}
 	}
 	for _, d := range sets {
-		if one := d.snapshot(old); one != nil {
-			before := one.root()
+		if one := d.findSnapshot(old); one != nil {
+			before := one.contentsDir()
 			one.name = name
-			if err := os.Rename(before, one.root()); err != nil {
+			if err := os.Rename(before, one.contentsDir()); err != nil {
 				return err
 			}
 		}

@@ -9,14 +9,14 @@ import (
 	"strings"
 )
 
-func (z *ZFS) snapshot(c *call) error {
-	var cuts []*snapshot
+func (z *ZFS) runSnapshot(c *call) error {
+	var snapshots []*snapshot
 	for _, full := range c.args {
 		at, name, ok := strings.Cut(full, "@")
 		if !ok {
 			return &failure{text: snapshotUsage, code: 2}
 		}
-		d, err := z.openSet(at)
+		d, err := z.openDataset(at)
 		if f, ok := errors.AsType[*failure](err); ok {
 			return &failure{text: f.text + "\n" + snapshotUsage, code: 2}
 		}
@@ -24,142 +24,143 @@ func (z *ZFS) snapshot(c *call) error {
 			return err
 		}
 		sets := []*dataset{d}
-		if c.has('r') {
-			sets = z.below(at)
+		if c.hasFlag('r') {
+			sets = z.subtree(at)
 		}
 		for _, d := range sets {
-			cuts = append(cuts, &snapshot{of: d, name: name})
+			snapshots = append(snapshots, &snapshot{dataset: d, name: name})
 		}
 	}
-	err := z.cutAll(c, cuts)
-	if f, ok := errors.AsType[*failure](err); ok && (len(c.args) > 1 || c.has('r')) {
+	err := z.takeSnapshots(c, snapshots)
+	if f, ok := errors.AsType[*failure](err); ok && (len(c.args) > 1 || c.hasFlag('r')) {
 		return &failure{text: f.text + "\nno snapshots were created", code: 1}
 	}
 	return err
 }
 
-// cutAll makes snapshots at one point in time, all or none.
-func (z *ZFS) cutAll(c *call, cuts []*snapshot) error {
-	slices.SortFunc(cuts, func(a, b *snapshot) int { return strings.Compare(a.full(), b.full()) })
-	for _, s := range cuts {
-		if err := checkName(s.full(), snapshotKind); err != nil {
-			return refuse("cannot create snapshot '"+s.full()+"'", err)
+// takeSnapshots creates the snapshots atomically.
+func (z *ZFS) takeSnapshots(c *call, snapshots []*snapshot) error {
+	slices.SortFunc(snapshots, func(a, b *snapshot) int { return strings.Compare(a.fullName(), b.fullName()) })
+	for _, s := range snapshots {
+		if err := checkName(s.fullName(), snapshotKind); err != nil {
+			return prefixFailure("cannot create snapshot '"+s.fullName()+"'", err)
 		}
 	}
-	set, err := settings(c.opts['o'], snapshotKind, false, "cannot create snapshots ")
+	set, err := parseSettings(c.opts['o'], snapshotKind, false, "cannot create snapshots ")
 	if err != nil {
 		return err
 	}
-	if err := z.refuseCuts(cuts); err != nil {
+	if err := z.checkNewSnapshots(snapshots); err != nil {
 		return err
 	}
-	for _, s := range cuts {
-		s.identity, s.props, s.holds = z.newIdentity(), with(nil, set), make(map[string]int64)
-		if err := z.cut(s); err != nil {
+	for _, s := range snapshots {
+		s.identity, s.props, s.holds = z.newIdentity(), withSettings(nil, set), make(map[string]int64)
+		if err := z.takeSnapshot(s); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// refuseCuts says why snapshots cannot be made, a line for each.
-func (z *ZFS) refuseCuts(cuts []*snapshot) error {
+// checkNewSnapshots returns an error with one line for each snapshot that cannot be created.
+func (z *ZFS) checkNewSnapshots(snapshots []*snapshot) error {
 	sets := make(map[*dataset]bool)
-	for _, s := range cuts {
-		if sets[s.of] {
-			return fail("cannot create snapshots : multiple snapshots of same fs not allowed")
+	for _, s := range snapshots {
+		if sets[s.dataset] {
+			return toolFailure("cannot create snapshots : multiple snapshots of same fs not allowed")
 		}
-		sets[s.of] = true
+		sets[s.dataset] = true
 		if z.faults.denied {
-			return fail("cannot create snapshots : permission denied")
+			return toolFailure("cannot create snapshots : permission denied")
 		}
 	}
 	var lines []string
-	for _, s := range cuts {
-		what := "cannot create snapshot '" + s.full() + "'"
-		switch fresh := z.now(s.of).sizeWithout(latestState(s.of)); {
-		case s.of.snapshot(s.name) != nil:
+	for _, s := range snapshots {
+		what := "cannot create snapshot '" + s.fullName() + "'"
+		switch fresh := z.currentState(s.dataset).sizeWithout(latestState(s.dataset)); {
+		case s.dataset.findSnapshot(s.name) != nil:
 			lines = append(lines, what+": dataset already exists")
-		case s.of.unborn:
+		case s.dataset.incomplete:
 			lines = append(lines, what+": dataset is busy")
-		case min(fresh, z.limit(s.of, "refreservation")) > z.room(s.of):
-			lines = append(lines, what+": "+noSpace)
+		case min(fresh, z.limitValue(s.dataset, "refreservation")) > z.freeSpace(s.dataset):
+			lines = append(lines, what+": "+msgNoSpace)
 		}
 	}
 	if len(lines) > 0 {
-		return fail("%s", strings.Join(lines, "\n"))
+		return toolFailure("%s", strings.Join(lines, "\n"))
 	}
 	return nil
 }
 
-// cut copies the contents and adds the snapshot.
-func (z *ZFS) cut(s *snapshot) error {
-	if err := copyTree(s.of.root(), s.root(), z.skip(s.of)); err != nil {
+// takeSnapshot copies the file system's contents and adds the snapshot.
+func (z *ZFS) takeSnapshot(s *snapshot) error {
+	if err := copyTree(s.dataset.contentsDir(), s.contentsDir(), z.newSkipFunc(s.dataset)); err != nil {
 		return err
 	}
 	var err error
-	if s.of.last, err = z.stateOf(s.of); err != nil {
+	if s.dataset.last, err = z.scanDataset(s.dataset); err != nil {
 		return err
 	}
-	if s.state, err = look(s.root(), all); err != nil {
+	if s.state, err = scanTree(s.contentsDir(), skipNothing); err != nil {
 		return err
 	}
-	s.of.snapshots = append(s.of.snapshots, s)
+	s.dataset.snapshots = append(s.dataset.snapshots, s)
 	return nil
 }
 
-// remove takes a snapshot away.
-func (z *ZFS) remove(s *snapshot) error {
-	if err := removeTree(s.root()); err != nil {
+// removeSnapshot deletes a snapshot and its files.
+func (z *ZFS) removeSnapshot(s *snapshot) error {
+	if err := removeTree(s.contentsDir()); err != nil {
 		return err
 	}
-	s.of.snapshots = slices.DeleteFunc(s.of.snapshots, func(other *snapshot) bool { return other == s })
+	s.dataset.snapshots = slices.DeleteFunc(s.dataset.snapshots, func(other *snapshot) bool { return other == s })
 	return nil
 }
 
-// removeDeferred takes a snapshot away that was to go when nothing needs it, if that is now.
+// removeDeferred removes a snapshot that is marked for deferred destruction if it has no holds or
+// clones left.
 func (z *ZFS) removeDeferred(s *snapshot) error {
-	if s == nil || !s.deferred || len(s.holds) > 0 || len(z.clones(s)) > 0 {
+	if s == nil || !s.deferred || len(s.holds) > 0 || len(z.clonesOf(s)) > 0 {
 		return nil
 	}
-	return z.remove(s)
+	return z.removeSnapshot(s)
 }
 
-func (z *ZFS) rollback(c *call) error {
+func (z *ZFS) runRollback(c *call) error {
 	s, err := z.openSnapshot(c.args[0])
 	if err != nil {
 		return err
 	}
-	younger, marks := s.of.younger(s)
-	if len(younger)+len(marks) > 0 && !c.has('r') {
-		text := fmt.Sprintf("cannot rollback to '%s': more recent snapshots or bookmarks exist\nuse '-r' to force deletion of the following snapshots and bookmarks:", s.full())
-		for _, name := range append(names(younger), markNames(marks)...) {
+	newer, bookmarks := s.dataset.newerThan(s)
+	if len(newer)+len(bookmarks) > 0 && !c.hasFlag('r') {
+		text := fmt.Sprintf("cannot rollback to '%s': more recent snapshots or bookmarks exist\nuse '-r' to force deletion of the following snapshots and bookmarks:", s.fullName())
+		for _, name := range append(snapshotNames(newer), bookmarkNames(bookmarks)...) {
 			text += "\n" + name
 		}
-		return fail("%s", text)
+		return toolFailure("%s", text)
 	}
-	for _, one := range younger {
-		if clones := z.clones(one); len(clones) > 0 {
-			return fail("cannot rollback to '%s': clones of previous snapshots exist\nuse '-R' to force deletion of the following clones and dependents:\n%s",
-				s.full(), clones[0].name)
+	for _, one := range newer {
+		if clones := z.clonesOf(one); len(clones) > 0 {
+			return toolFailure("cannot rollback to '%s': clones of previous snapshots exist\nuse '-R' to force deletion of the following clones and dependents:\n%s",
+				s.fullName(), clones[0].name)
 		} else if len(one.holds) > 0 {
-			return unknown("rollback past what is held")
+			return notSimulated("rollback past what is held")
 		}
 	}
-	if err := z.guard("cannot rollback '"+s.of.name+"'", s.of.name); err != nil {
+	if err := z.checkFaults("cannot rollback '"+s.dataset.name+"'", s.dataset.name); err != nil {
 		return err
 	}
-	for _, one := range younger {
-		if err := z.remove(one); err != nil {
+	for _, one := range newer {
+		if err := z.removeSnapshot(one); err != nil {
 			return err
 		}
 	}
-	s.of.bookmarks = slices.DeleteFunc(s.of.bookmarks, func(b *bookmark) bool { return slices.Contains(marks, b) })
-	return z.replace(s.of, s.root())
+	s.dataset.bookmarks = slices.DeleteFunc(s.dataset.bookmarks, func(b *bookmark) bool { return slices.Contains(bookmarks, b) })
+	return z.replaceContents(s.dataset, s.contentsDir())
 }
 
-// younger are the snapshots and bookmarks that were made after s.
-func (d *dataset) younger(s *snapshot) (snapshots []*snapshot, bookmarks []*bookmark) {
+// newerThan returns the snapshots and bookmarks that were created after s.
+func (d *dataset) newerThan(s *snapshot) (snapshots []*snapshot, bookmarks []*bookmark) {
 	for _, other := range d.snapshots {
 		if other.createtxg > s.createtxg {
 			snapshots = append(snapshots, other)
@@ -173,21 +174,21 @@ func (d *dataset) younger(s *snapshot) (snapshots []*snapshot, bookmarks []*book
 	return snapshots, bookmarks
 }
 
-func names(snapshots []*snapshot) (all []string) {
+func snapshotNames(snapshots []*snapshot) (all []string) {
 	for _, s := range snapshots {
-		all = append(all, s.full())
+		all = append(all, s.fullName())
 	}
 	return all
 }
 
-func markNames(marks []*bookmark) (all []string) {
-	for _, b := range marks {
-		all = append(all, b.full())
+func bookmarkNames(bookmarks []*bookmark) (all []string) {
+	for _, b := range bookmarks {
+		all = append(all, b.fullName())
 	}
 	return all
 }
 
-func (z *ZFS) clone(c *call) error {
+func (z *ZFS) runClone(c *call) error {
 	s, err := z.openSnapshot(c.args[0])
 	if err != nil {
 		return err
@@ -195,65 +196,66 @@ func (z *ZFS) clone(c *call) error {
 	name := c.args[1]
 	what := "cannot create '" + name + "'"
 	if err := checkName(name, filesystem); err != nil {
-		return refuse(what, err)
+		return prefixFailure(what, err)
 	}
 	if err := z.checkParents(what, name, false); err != nil {
 		return err
 	}
-	set, err := settings(c.opts['o'], filesystem, false, what)
+	set, err := parseSettings(c.opts['o'], filesystem, false, what)
 	if err != nil {
 		return err
 	}
 	switch {
-	case z.poolOf(name) != z.poolOf(s.of.name):
-		return fail("%s: source and target pools differ", what)
-	case z.sets[name] != nil:
-		return fail("%s: dataset already exists", what)
+	case z.findImportedPool(name) != z.findImportedPool(s.dataset.name):
+		return toolFailure("%s: source and target pools differ", what)
+	case z.datasets[name] != nil:
+		return toolFailure("%s: dataset already exists", what)
 	}
-	d, err := z.build(name, s, set, nil, what)
+	d, err := z.addDataset(name, s, set, nil, what)
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(filepath.Join(d.place, "snapshot"), 0o755); err != nil {
+	if err := os.MkdirAll(filepath.Join(d.storeDir, "snapshot"), 0o755); err != nil {
 		return err
 	}
-	if err := copyTree(s.root(), filepath.Join(d.place, "data"), all); err != nil {
+	if err := copyTree(s.contentsDir(), filepath.Join(d.storeDir, "data"), skipNothing); err != nil {
 		return err
 	}
-	if d.last, err = z.stateOf(d); err != nil {
+	if d.last, err = z.scanDataset(d); err != nil {
 		return err
 	}
-	if at := z.mountpoint(d); d.locked() && at != "" && z.lookup(entity{set: d}, "canmount").value == "on" {
-		return fail("cannot mount '%s': encryption key not loaded\nfilesystem successfully created, but not mounted", at)
+	if at := z.mountpoint(d); d.isKeyUnavailable() && at != "" && z.lookupProperty(entity{dataset: d}, "canmount").value == "on" {
+		return toolFailure("cannot mount '%s': encryption key not loaded\nfilesystem successfully created, but not mounted", at)
 	}
-	return z.mountIfWanted(d)
+	return z.autoMount(d)
 }
 
-// promote turns a clone and its origin around: the snapshots and bookmarks up to the origin become those of the clone.
-func (z *ZFS) promote(c *call) error {
-	d, err := z.openSet(c.args[0])
+// runPromote reverses the dependency between a clone and its origin. The snapshots and bookmarks up
+// to the origin move to the clone.
+func (z *ZFS) runPromote(c *call) error {
+	d, err := z.openDataset(c.args[0])
 	if err != nil {
 		return err
 	}
 	what := "cannot promote '" + d.name + "'"
 	if d.origin == nil {
-		return fail("%s: not a cloned filesystem", what)
+		return toolFailure("%s: not a cloned filesystem", what)
 	}
-	if err := z.guard(what, d.name); err != nil {
+	if err := z.checkFaults(what, d.name); err != nil {
 		return err
 	}
-	from, origin := d.origin.of, d.origin
+	from, origin := d.origin.dataset, d.origin
 	at := slices.Index(from.snapshots, origin) + 1
 	moved := slices.Clone(from.snapshots[:at])
 	for _, s := range moved {
-		if d.snapshot(s.name) != nil {
-			return fail("%s: conflicting snapshot '%s' from parent '%s'", what, s.name, origin.full())
+		if d.findSnapshot(s.name) != nil {
+			return toolFailure("%s: conflicting snapshot '%s' from parent '%s'", what, s.name, origin.fullName())
 		}
 	}
 	for _, s := range moved {
-		before := s.root()
-		s.of = d
-		if err := os.Rename(before, s.root()); err != nil {
+		before := s.contentsDir()
+		s.dataset = d
+		if err := os.Rename(before, s.contentsDir()); err != nil {
 			return err
 		}
 	}
@@ -262,11 +264,11 @@ func (z *ZFS) promote(c *call) error {
 	d.origin, from.origin = from.origin, origin
 	for _, b := range slices.Clone(from.bookmarks) {
 		if b.createtxg <= origin.createtxg {
-			b.of = d
+			b.dataset = d
 			d.bookmarks = append(d.bookmarks, b)
 		}
 	}
-	from.bookmarks = slices.DeleteFunc(from.bookmarks, func(b *bookmark) bool { return b.of == d })
-	d.takeRoot(from)
+	from.bookmarks = slices.DeleteFunc(from.bookmarks, func(b *bookmark) bool { return b.dataset == d })
+	d.becomeEncryptionRoot(from)
 	return nil
 }

@@ -5,30 +5,31 @@ import (
 	"strconv"
 )
 
-// empty is what a file system takes that holds nothing.
-const empty = 24 << 10
+// emptySize is the space that an empty file system uses.
+const emptySize = 24 << 10
 
-// space is a size that the pool reports. What cannot be read on disk counts as nothing.
-func (z *ZFS) space(e entity, name string) int64 {
+// spaceProperty returns the value of a space accounting property. Unreadable contents count as
+// empty.
+func (z *ZFS) spaceProperty(e entity, name string) int64 {
 	switch {
-	case e.mark != nil:
-		return e.mark.referenced
+	case e.bookmark != nil:
+		return e.bookmark.referenced
 	case e.snap != nil:
 		return z.snapshotSpace(e.snap, name)
 	}
-	d := e.set
-	now := z.now(d)
+	d := e.dataset
+	now := z.currentState(d)
 	switch name {
 	case "referenced", "logicalreferenced":
-		return empty + now.size()
+		return emptySize + now.size()
 	case "available":
-		return z.available(d)
+		return z.availableBytes(d)
 	case "used":
-		return z.used(d)
+		return z.usedBytes(d)
 	case "logicalused":
-		return z.used(d) - z.unusedReserve(d)
+		return z.usedBytes(d) - z.unusedReserve(d)
 	case "usedbydataset":
-		return empty + now.sizeWithout(originState(d))
+		return emptySize + now.sizeWithout(originState(d))
 	case "usedbysnapshots":
 		return z.usedBySnapshots(d)
 	case "usedbychildren":
@@ -41,16 +42,17 @@ func (z *ZFS) space(e entity, name string) int64 {
 	return 0
 }
 
-// now is the state of the contents, looked at once for each command; empty if they cannot be read.
-func (z *ZFS) now(d *dataset) state {
-	if seen, ok := z.seen[d]; ok {
+// currentState returns the state of d's contents, scanned once per command. It is empty if they
+// cannot be read.
+func (z *ZFS) currentState(d *dataset) state {
+	if seen, ok := z.scans[d]; ok {
 		return seen
 	}
-	now, err := z.stateOf(d)
+	now, err := z.scanDataset(d)
 	if err != nil {
 		return nil
 	}
-	z.seen[d] = now
+	z.scans[d] = now
 	return now
 }
 
@@ -61,40 +63,40 @@ func originState(d *dataset) state {
 	return d.origin.state
 }
 
-// latestState is what the contents began from: the latest snapshot, or the origin.
+// latestState returns the state of d's latest snapshot, or of its origin if it has none.
 func latestState(d *dataset) state {
-	if s := d.latest(); s != nil {
+	if s := d.latestSnapshot(); s != nil {
 		return s.state
 	}
 	return originState(d)
 }
 
 func (z *ZFS) snapshotSpace(s *snapshot, name string) int64 {
-	before, after := originState(s.of), z.now(s.of)
-	for i, other := range s.of.snapshots {
+	before, after := originState(s.dataset), z.currentState(s.dataset)
+	for i, other := range s.dataset.snapshots {
 		if other == s && i > 0 {
-			before = s.of.snapshots[i-1].state
+			before = s.dataset.snapshots[i-1].state
 		}
-		if other == s && i+1 < len(s.of.snapshots) {
-			after = s.of.snapshots[i+1].state
+		if other == s && i+1 < len(s.dataset.snapshots) {
+			after = s.dataset.snapshots[i+1].state
 		}
 	}
 	switch name {
 	case "used":
 		others := []state{before, after}
-		for _, clone := range z.clones(s) {
-			others = append(others, z.now(clone))
+		for _, clone := range z.clonesOf(s) {
+			others = append(others, z.currentState(clone))
 		}
 		return s.state.sizeWithout(others...)
 	case "written":
 		return s.state.sizeWithout(before)
 	}
-	return empty + s.state.size()
+	return emptySize + s.state.size()
 }
 
 func (z *ZFS) usedBySnapshots(d *dataset) int64 {
 	var sum int64
-	counted := []state{z.now(d), originState(d)}
+	counted := []state{z.currentState(d), originState(d)}
 	for _, s := range d.snapshots {
 		sum += s.state.sizeWithout(counted...)
 		counted = append(counted, s.state)
@@ -104,23 +106,24 @@ func (z *ZFS) usedBySnapshots(d *dataset) int64 {
 
 func (z *ZFS) usedByChildren(d *dataset) int64 {
 	var sum int64
-	for _, child := range z.children(d) {
-		sum += max(z.used(child), z.limit(child, "reservation"))
+	for _, child := range z.childrenOf(d) {
+		sum += max(z.usedBytes(child), z.limitValue(child, "reservation"))
 	}
 	return sum
 }
 
-func (z *ZFS) used(d *dataset) int64 {
-	return empty + z.now(d).sizeWithout(originState(d)) + z.usedBySnapshots(d) + z.usedByChildren(d) + z.unusedReserve(d)
+func (z *ZFS) usedBytes(d *dataset) int64 {
+	return emptySize + z.currentState(d).sizeWithout(originState(d)) + z.usedBySnapshots(d) + z.usedByChildren(d) + z.unusedReserve(d)
 }
 
-// unusedReserve is what of a refreservation the contents have not taken since the latest snapshot.
+// unusedReserve returns the part of the refreservation that writes since the latest snapshot have
+// not consumed.
 func (z *ZFS) unusedReserve(d *dataset) int64 {
-	return max(0, z.limit(d, "refreservation")-z.now(d).sizeWithout(latestState(d)))
+	return max(0, z.limitValue(d, "refreservation")-z.currentState(d).sizeWithout(latestState(d)))
 }
 
-// limit is a quota or reservation that is set on d; 0 if none is.
-func (z *ZFS) limit(d *dataset, name string) int64 {
+// limitValue returns the named quota or reservation of d, or 0 if it is not set.
+func (z *ZFS) limitValue(d *dataset, name string) int64 {
 	n, err := strconv.ParseInt(d.props[name], 10, 64)
 	if err != nil {
 		return 0
@@ -128,70 +131,70 @@ func (z *ZFS) limit(d *dataset, name string) int64 {
 	return n
 }
 
-// available is what d can still take.
-func (z *ZFS) available(d *dataset) int64 {
-	free := z.room(d) + z.unusedReserve(d)
-	if limit := z.limit(d, "refquota"); limit > 0 {
-		free = min(free, limit-empty-z.now(d).size())
+// availableBytes returns how many more bytes can be written to d.
+func (z *ZFS) availableBytes(d *dataset) int64 {
+	free := z.freeSpace(d) + z.unusedReserve(d)
+	if limit := z.limitValue(d, "refquota"); limit > 0 {
+		free = min(free, limit-emptySize-z.currentState(d).size())
 	}
 	return max(0, free)
 }
 
-// room is what the pool and the quotas above leave for d and what is below it.
-func (z *ZFS) room(d *dataset) int64 {
-	used := z.used(d)
+// freeSpace returns the space that the pool and the quotas leave for d and its descendants.
+func (z *ZFS) freeSpace(d *dataset) int64 {
+	used := z.usedBytes(d)
 	var free int64
-	if up := z.parent(d); up == nil {
+	if up := z.parentOf(d); up == nil {
 		free = z.pools[d.name].size - used
 	} else {
-		free = z.room(up) + max(0, z.limit(d, "reservation")-used)
+		free = z.freeSpace(up) + max(0, z.limitValue(d, "reservation")-used)
 	}
-	if limit := z.limit(d, "quota"); limit > 0 {
+	if limit := z.limitValue(d, "quota"); limit > 0 {
 		free = min(free, limit-used)
 	}
 	return max(0, free)
 }
 
-// checkLimits refuses a quota below what is used and a reservation above what is free.
+// checkLimits rejects a quota below the used space and a reservation above the free space.
 func (z *ZFS) checkLimits(d *dataset, s setting) error {
 	n, err := strconv.ParseInt(s.value, 10, 64)
 	if err != nil || n == 0 {
 		return nil
 	}
-	used, referenced := z.used(d), z.space(entity{set: d}, "referenced")
+	used, referenced := z.usedBytes(d), z.spaceProperty(entity{dataset: d}, "referenced")
 	switch s.name {
 	case "quota":
-		if n < max(used, z.limit(d, "reservation")) {
-			return fail(tooSmall)
+		if n < max(used, z.limitValue(d, "reservation")) {
+			return toolFailure(msgTooSmall)
 		}
 	case "refquota":
-		if n < max(referenced, z.limit(d, "refreservation")) {
-			return fail(tooSmall)
+		if n < max(referenced, z.limitValue(d, "refreservation")) {
+			return toolFailure(msgTooSmall)
 		}
 	case "reservation":
-		if quota := z.limit(d, "quota"); quota > 0 && n > quota || n-max(used, z.limit(d, s.name)) > z.room(d) {
-			return fail(tooLarge)
+		if quota := z.limitValue(d, "quota"); quota > 0 && n > quota || n-max(used, z.limitValue(d, s.name)) > z.freeSpace(d) {
+			return toolFailure(msgTooLarge)
 		}
 	case "refreservation":
-		if refquota := z.limit(d, "refquota"); refquota > 0 && n > refquota {
-			return fail(tooLarge)
+		if refquota := z.limitValue(d, "refquota"); refquota > 0 && n > refquota {
+			return toolFailure(msgTooLarge)
 		}
-		fresh := z.now(d).sizeWithout(latestState(d))
-		if n-max(fresh, z.limit(d, s.name)) > z.room(d) {
-			return fail(tooLarge)
+		fresh := z.currentState(d).sizeWithout(latestState(d))
+		if n-max(fresh, z.limitValue(d, s.name)) > z.freeSpace(d) {
+			return toolFailure(msgTooLarge)
 		}
 	}
 	return nil
 }
 
 const (
-	tooSmall = "size is less than current used or reserved space"
-	tooLarge = "size is greater than available space"
-	noSpace  = "out of space"
+	msgTooSmall = "size is less than current used or reserved space"
+	msgTooLarge = "size is greater than available space"
+	msgNoSpace  = "out of space"
 )
 
-// with is a copy of settings with more of them.
-func with(props map[string]string, more []setting) map[string]string {
+// withSettings returns a copy of props with more applied.
+func withSettings(props map[string]string, more []setting) map[string]string {
 	now := make(map[string]string)
 	maps.Copy(now, props)
 	for _, s := range more {

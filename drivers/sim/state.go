@@ -10,22 +10,22 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// state is what is known of the contents of a tree without reading them: enough to say whether anything has changed, and
-// how much.
-type state map[string]stamped
+// state holds the metadata of every file in a tree, by path. It suffices to detect and measure
+// changes without reading the files.
+type state map[string]fileMeta
 
-type stamped struct {
+type fileMeta struct {
 	inode, mode  uint64
 	size         int64
 	mtime, ctime unix.Timespec
 }
 
-// stateOf looks at the contents of a file system.
-func (z *ZFS) stateOf(d *dataset) (state, error) {
-	return look(d.root(), z.skip(d))
+// scanDataset reads the file metadata of a file system.
+func (z *ZFS) scanDataset(d *dataset) (state, error) {
+	return scanTree(d.contentsDir(), z.newSkipFunc(d))
 }
 
-func look(root string, skip func(string) (skipped, mounted bool)) (state, error) {
+func scanTree(root string, skip func(string) (skipped, mounted bool)) (state, error) {
 	seen := make(state)
 	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
@@ -38,9 +38,10 @@ func look(root string, skip func(string) (skipped, mounted bool)) (state, error)
 		if err := unix.Lstat(path, &st); err != nil {
 			return err
 		}
-		one := stamped{inode: st.Ino, mode: uint64(st.Mode), size: kept(path, &st), mtime: st.Mtim, ctime: st.Ctim}
+		one := fileMeta{inode: st.Ino, mode: uint64(st.Mode), size: dataBytes(path, &st), mtime: st.Mtim, ctime: st.Ctim}
 		if entry.IsDir() {
-			one.size, one.ctime = 0, unix.Timespec{} // the first differs by file system, and mounting changes the second
+			// A directory's size depends on the host file system, and mounting changes its ctime.
+			one.size, one.ctime = 0, unix.Timespec{}
 		}
 		seen[path[len(root):]] = one
 		return nil
@@ -48,13 +49,13 @@ func look(root string, skip func(string) (skipped, mounted bool)) (state, error)
 	return seen, err
 }
 
-// kept is how many bytes of a file are no hole.
-func kept(path string, st *unix.Stat_t) (sum int64) {
+// dataBytes returns the size of a file without its holes.
+func dataBytes(path string, st *unix.Stat_t) (sum int64) {
 	if st.Mode&unix.S_IFMT != unix.S_IFREG || st.Blocks*512 >= st.Size {
 		return st.Size
 	}
 	f, err := os.Open(path)
-	if err != nil { // a closed file
+	if err != nil { // The file is not readable.
 		return st.Size
 	}
 	defer f.Close()
@@ -65,7 +66,7 @@ func kept(path string, st *unix.Stat_t) (sum int64) {
 	return sum
 }
 
-// equal reports whether nothing has changed in one and the same tree.
+// equal reports whether two scans of the same tree are identical.
 func (s state) equal(now state) bool {
 	if len(s) != len(now) {
 		return false
@@ -78,18 +79,19 @@ func (s state) equal(now state) bool {
 	return true
 }
 
-// size is what files take in whole sectors, hard-linked ones once.
+// size returns the space that the files use in whole sectors. Hard-linked files count once.
 func (s state) size() int64 { return s.sizeWithout() }
 
-// sizeWithout is the size of the files that are in none of the others as they are here.
+// sizeWithout returns the size of the files that do not appear unchanged in any of the other
+// states.
 func (s state) sizeWithout(others ...state) int64 {
 	var sum int64
 	counted := make(map[uint64]bool)
 	for path, one := range s {
 		shared := false
 		for _, other := range others {
-			there, ok := other[path]
-			shared = shared || ok && there.size == one.size && there.mtime == one.mtime && there.mode == one.mode
+			otherMeta, ok := other[path]
+			shared = shared || ok && otherMeta.size == one.size && otherMeta.mtime == one.mtime && otherMeta.mode == one.mode
 		}
 		if !shared && !counted[one.inode] {
 			counted[one.inode] = true

@@ -14,90 +14,93 @@ import (
 // magic begins every stream.
 const magic = "sim zfs stream 1\n"
 
-// recordSize is how much of a stream zfs reads before it looks at any of it.
+// recordSize is the number of bytes that zfs reads before it validates a stream.
 const recordSize = 312
 
-// chunkSize is how much of a stream is checked, and kept when it breaks off, at a time.
+// chunkSize is the unit in which a stream is checksummed, and retained after an interruption.
 const chunkSize = 64 << 10
 
-// header says what a stream carries. Its body is the packed tree of the snapshot, whole also if the stream is incremental.
+// header describes a stream. The body is always the snapshot's complete packed tree, even in an
+// incremental stream.
 type header struct {
-	Name      string // of the snapshot at the sender
-	To, From  uint64 // guids; From is 0 for a full stream
+	Name      string // full name of the snapshot at the sender
+	To, From  uint64 // GUIDs of the snapshot and its base; From is 0 for a full stream
 	Creation  int64
-	Offset    int // of the body, at which it goes on
-	Size      int // of the whole body
+	Offset    int // position in the body at which a resumed stream continues
+	Size      int // length of the complete body
 	WithProps bool
-	Props     [][2]string // of the file system, with WithProps
-	SnapProps [][2]string // of the snapshot, with WithProps
-	Raw       *sealed     // how it is encrypted, if it is sent as it is on disk
-	Embedded  bool        // it may have blocks that no encrypted file system can hold
+	Props     [][2]string // properties of the file system, if WithProps is set
+	SnapProps [][2]string // properties of the snapshot, if WithProps is set
+	Raw       *rawKey     // encryption parameters of a raw stream, or nil
+	Embedded  bool        // may contain embedded blocks, which encrypted file systems reject
 }
 
-// sealed is what a raw stream carries of a lock.
-type sealed struct{ Cipher, Format, Key string }
+// rawKey holds the encryption parameters that a raw stream carries.
+type rawKey struct{ Cipher, Format, Key string }
 
-// encode writes a stream of body from h.Offset on.
-func encode(h header, body []byte) ([]byte, error) {
+// encodeStream returns a stream that contains body from h.Offset on.
+func encodeStream(h header, body []byte) ([]byte, error) {
 	var head bytes.Buffer
 	h.Size = len(body)
 	if err := gob.NewEncoder(&head).Encode(h); err != nil {
 		return nil, err
 	}
 	out := bytes.NewBufferString(magic)
-	chunk(out, head.Bytes())
+	writeChunk(out, head.Bytes())
 	for rest := body[min(h.Offset, len(body)):]; len(rest) > 0; {
 		n := min(chunkSize, len(rest))
-		chunk(out, rest[:n])
+		writeChunk(out, rest[:n])
 		rest = rest[n:]
 	}
 	return out.Bytes(), nil
 }
 
-func chunk(out *bytes.Buffer, data []byte) {
-	_ = binary.Write(out, binary.BigEndian, [2]uint32{uint32(len(data)), crc32.ChecksumIEEE(data)}) // to memory
+func writeChunk(out *bytes.Buffer, data []byte) {
+	// Writes to a buffer cannot fail.
+	_ = binary.Write(out, binary.BigEndian, [2]uint32{uint32(len(data)), crc32.ChecksumIEEE(data)})
 	out.Write(data)
 }
 
-// flaw is what is wrong with a stream.
-type flaw int
+// streamFault classifies the defect of a stream, if any.
+type streamFault int
 
 const (
-	sound flaw = iota
-	foreign
+	intact streamFault = iota
+	badMagic
 	truncated
 	damaged
 )
 
-// decode reads a stream as far as it is good: its header and what there is of the body. It is nothing without a header.
-func decode(stream []byte) (*header, []byte, flaw) {
+// decodeStream returns the header and the intact prefix of the body. If the header is unreadable,
+// it returns only the fault.
+func decodeStream(stream []byte) (*header, []byte, streamFault) {
 	rest, ok := bytes.CutPrefix(stream, []byte(magic))
 	if !ok {
 		if len(stream) < recordSize {
 			return nil, nil, truncated
 		}
-		return nil, nil, foreign
+		return nil, nil, badMagic
 	}
-	head, rest, bad := cutChunk(rest)
-	if bad != sound {
+	head, rest, bad := readChunk(rest)
+	if bad != intact {
 		return nil, nil, bad
 	}
 	h := &header{}
 	if err := gob.NewDecoder(bytes.NewReader(head)).Decode(h); err != nil {
-		return nil, nil, foreign
+		return nil, nil, badMagic
 	}
 	var body []byte
 	for h.Offset+len(body) < h.Size {
 		var part []byte
-		if part, rest, bad = cutChunk(rest); bad != sound {
+		if part, rest, bad = readChunk(rest); bad != intact {
 			return h, body, bad
 		}
 		body = append(body, part...)
 	}
-	return h, body, sound
+	return h, body, intact
 }
 
-func cutChunk(s []byte) (data, rest []byte, bad flaw) {
+func readChunk(s []byte) (data, rest []byte, bad streamFault) {
 	if len(s) < 8 {
 		return nil, nil, truncated
 	}
@@ -110,7 +113,7 @@ func cutChunk(s []byte) (data, rest []byte, bad flaw) {
 	case crc32.ChecksumIEEE(s[:n]) != sum:
 		return nil, nil, damaged
 	}
-	return s[:n], s[n:], sound
+	return s[:n], s[n:], intact
 }
 
 func packBody(nodes []node) ([]byte, error) {
@@ -124,13 +127,14 @@ func unpackBody(body []byte) (nodes []node, err error) {
 	return nodes, err
 }
 
-// partial is what a receive that broke off has kept.
-type partial struct {
+// partialReceive is the state that an interrupted receive retains.
+type partialReceive struct {
 	header
 	body []byte
 }
 
-// resumeToken has the look of those of zfs.
+// resumeToken returns a token in the same format as those of zfs, or "-" if there is nothing to
+// resume.
 func (d *dataset) resumeToken() string {
 	if d.partial == nil {
 		return "-"
@@ -154,14 +158,14 @@ func parseToken(token string) (_ header, at int, err error) {
 		return header{}, 0, resumeFailure("resume token is corrupt (incorrect checksum)")
 	}
 	var numbers [3]uint64
-	for i := range numbers { // the checksum says that they are ours
+	for i := range numbers { // The valid checksum guarantees that resumeToken wrote these fields.
 		if numbers[i], err = strconv.ParseUint(string(packed[16*i:16*i+16]), 16, 64); err != nil {
 			return header{}, 0, err
 		}
 	}
 	h := header{To: numbers[0], From: numbers[1]}
 	if name, _, raw := strings.Cut(string(packed[48:]), "\x00"); raw {
-		h.Name, h.Raw = name, &sealed{}
+		h.Name, h.Raw = name, &rawKey{}
 	} else {
 		h.Name = name
 	}

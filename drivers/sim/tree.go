@@ -14,26 +14,27 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// node is one entry of a tree, with everything that a copy keeps. Owners are not: that takes privilege.
+// node is one entry of a file tree, with all metadata that a copy preserves. Ownership is omitted,
+// because setting it needs privileges.
 type node struct {
-	Path   string // "" for the root
+	Path   string // path below the root; "" for the root itself
 	Mode   uint32
 	Mtime  [2]int64 // seconds, nanoseconds
-	Target string   // of a symbolic link
-	Same   string   // the path of the first name of a file with several
-	Linked bool     // whether it is one more name
-	Size   int64    // of a file
-	Parts  []part   // of a file, without its holes
+	Target string   // target of a symbolic link
+	Same   string   // path of an earlier hard link to the same file
+	Linked bool     // whether the entry is a hard link to Same
+	Size   int64    // size of a regular file
+	Parts  []extent // data extents of a regular file, without its holes
 	Attrs  [][2]string
 }
 
-type part struct {
+type extent struct {
 	At   int64
 	Data []byte
 }
 
-// pack reads a tree, parents before what is in them.
-func pack(root string, skip func(string) (skipped, mounted bool)) ([]node, error) {
+// packTree reads a file tree into nodes, with each directory before its entries.
+func packTree(root string, skip func(string) (skipped, mounted bool)) ([]node, error) {
 	var nodes []node
 	first := make(map[uint64]string)
 	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
@@ -55,7 +56,7 @@ func pack(root string, skip func(string) (skipped, mounted bool)) ([]node, error
 		n.Same, n.Linked = first[st.Ino]
 		first[st.Ino] = n.Path
 		if !n.Linked {
-			err = n.read(path)
+			err = n.readContents(path)
 		}
 		nodes = append(nodes, n)
 		return err
@@ -63,24 +64,24 @@ func pack(root string, skip func(string) (skipped, mounted bool)) ([]node, error
 	return nodes, err
 }
 
-func (n *node) read(path string) (err error) {
+func (n *node) readContents(path string) (err error) {
 	switch n.Mode & unix.S_IFMT {
 	case unix.S_IFREG:
-		err = n.readParts(path)
+		err = n.readExtents(path)
 	case unix.S_IFLNK:
 		n.Target, err = os.Readlink(path)
 		return err
 	case unix.S_IFDIR, unix.S_IFIFO:
 	default:
-		return unknown("%s, which is a device or a socket", path)
+		return notSimulated("%s, which is a device or a socket", path)
 	}
 	if err == nil {
-		n.Attrs, err = attributes(path)
+		n.Attrs, err = readUserXattrs(path)
 	}
 	return err
 }
 
-func (n *node) readParts(path string) error {
+func (n *node) readExtents(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
 		return err
@@ -96,12 +97,12 @@ func (n *node) readParts(path string) error {
 		if _, err := f.ReadAt(data, start); err != nil && err != io.EOF {
 			return err
 		}
-		n.Parts = append(n.Parts, part{start, data})
+		n.Parts = append(n.Parts, extent{start, data})
 		return nil
 	}, func() error { return nil })
 }
 
-func (n node) writeParts(to string) error {
+func (n node) writeExtents(to string) error {
 	f, err := os.OpenFile(to, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
@@ -115,8 +116,8 @@ func (n node) writeParts(to string) error {
 	return errors.Join(err, f.Close())
 }
 
-// attributes are the extended attributes of users, in order.
-func attributes(path string) ([][2]string, error) {
+// readUserXattrs returns a file's extended attributes in the user namespace, in listing order.
+func readUserXattrs(path string) ([][2]string, error) {
 	list := make([]byte, 4096)
 	length, err := unix.Llistxattr(path, list)
 	if errors.Is(err, unix.ENOTSUP) {
@@ -140,22 +141,23 @@ func attributes(path string) ([][2]string, error) {
 	return attrs, nil
 }
 
-// unpack makes a tree. root must not exist.
-func unpack(nodes []node, root string) error {
+// unpackTree creates a file tree from nodes. root must not exist.
+func unpackTree(nodes []node, root string) error {
 	for _, n := range nodes {
-		if err := n.write(root); err != nil {
+		if err := n.createEntry(root); err != nil {
 			return fmt.Errorf("sim: copy: %w", err)
 		}
 	}
-	for i := len(nodes) - 1; i >= 0; i-- { // the deepest first: what is put into a directory changes its time
-		if err := nodes[i].finish(root + nodes[i].Path); err != nil {
+	// Process the deepest entries first, because changing a directory's entries changes its mtime.
+	for i := len(nodes) - 1; i >= 0; i-- {
+		if err := nodes[i].applyMetadata(root + nodes[i].Path); err != nil {
 			return fmt.Errorf("sim: copy: %w", err)
 		}
 	}
 	return nil
 }
 
-func (n node) write(root string) error {
+func (n node) createEntry(root string) error {
 	to := root + n.Path
 	if n.Linked {
 		return os.Link(root+n.Same, to)
@@ -168,11 +170,11 @@ func (n node) write(root string) error {
 	case unix.S_IFIFO:
 		return unix.Mkfifo(to, 0o600)
 	}
-	return n.writeParts(to)
+	return n.writeExtents(to)
 }
 
-// finish gives a copy its attributes, its mode and its time.
-func (n node) finish(to string) error {
+// applyMetadata sets the extended attributes, mode and mtime of a copied file.
+func (n node) applyMetadata(to string) error {
 	for _, attr := range n.Attrs {
 		if err := unix.Lsetxattr(to, attr[0], []byte(attr[1]), 0); err != nil {
 			return err
@@ -189,14 +191,15 @@ func (n node) finish(to string) error {
 
 // copyTree copies a tree. to must not exist.
 func copyTree(from, to string, skip func(string) (skipped, mounted bool)) error {
-	nodes, err := pack(from, skip)
+	nodes, err := packTree(from, skip)
 	if err != nil {
 		return fmt.Errorf("sim: copy: %w", err)
 	}
-	return unpack(nodes, to)
+	return unpackTree(nodes, to)
 }
 
-// removeTree removes a tree, closed directories included. Of what is not there it succeeds.
+// removeTree removes a tree, including directories without access permission. It succeeds if root
+// does not exist.
 func removeTree(root string) error {
 	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		if err == nil && entry.IsDir() {
@@ -210,8 +213,8 @@ func removeTree(root string) error {
 	return os.RemoveAll(root)
 }
 
-// all skips nothing.
-func all(string) (skipped, mounted bool) { return false, false }
+// skipNothing is a skip function that includes every path.
+func skipNothing(string) (skipped, mounted bool) { return false, false }
 
 func skipEntry(entry fs.DirEntry) error {
 	if entry.IsDir() {

@@ -1,6 +1,6 @@
 package sim
 
-// What commands say to what they cannot make sense of.
+// Usage messages that zfs prints for invalid arguments.
 const (
 	createUsage = `usage:
 	create [-Pnpuv] [-o property=value] ... <filesystem>

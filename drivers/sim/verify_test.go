@@ -16,8 +16,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-// transcripts are all that were recorded, by name.
-func transcripts(t *testing.T) map[string]*transcript.Transcript {
+// loadTranscripts returns all recorded transcripts by name.
+func loadTranscripts(t *testing.T) map[string]*transcript.Transcript {
 	t.Helper()
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
@@ -38,11 +38,11 @@ func transcripts(t *testing.T) map[string]*transcript.Transcript {
 	return all
 }
 
-// The simulator answers as the real tools did, word for word.
-func TestVerify(t *testing.T) {
-	for name, tr := range transcripts(t) {
+// TestOutputMatchesTranscripts checks that the simulator's output equals that of the real tools.
+func TestOutputMatchesTranscripts(t *testing.T) {
+	for name, tr := range loadTranscripts(t) {
 		t.Run(name, func(t *testing.T) {
-			m := newMachine(t)
+			m := newTranscriptMachine(t)
 			tr.Exchanges = slices.DeleteFunc(tr.Exchanges, func(x transcript.Exchange) bool {
 				return notSimulated[strings.Join(x.Argv, " ")]
 			})
@@ -52,10 +52,10 @@ func TestVerify(t *testing.T) {
 	}
 }
 
-// The list of exceptions has nothing that is no exception any more.
-func TestNotSimulated(t *testing.T) {
+// TestNoStaleExceptions checks that every command in notSimulated appears in a transcript.
+func TestNoStaleExceptions(t *testing.T) {
 	recorded := make(map[string]bool)
-	for _, tr := range transcripts(t) {
+	for _, tr := range loadTranscripts(t) {
 		for _, x := range tr.Exchanges {
 			recorded[strings.Join(x.Argv, " ")] = true
 		}
@@ -67,25 +67,25 @@ func TestNotSimulated(t *testing.T) {
 	}
 }
 
-// notSimulated are commands of the transcripts for which the simulator has no answer.
+// notSimulated lists the recorded commands that the simulator cannot reproduce.
 var notSimulated = map[string]bool{
-	"zfs inherit nosuch tank/a": true, // says everything that zfs knows about properties
+	"zfs inherit nosuch tank/a": true, // prints the full property help
 	"zpool get -Hp feature@encryption,feature@bookmarks,feature@bookmark_v2,feature@extensible_dataset tank": true,
-	"zfs send tank/cut":                             true, // a file system, not a snapshot
-	"zfs list -Hp -o name,clones tank/golden@image": true, // which clones it cuts off depends on a hash
-	// Limits do not stop writers, nor the mkdir of a mountpoint.
+	"zfs send tank/cut":                             true, // sends a file system instead of a snapshot
+	"zfs list -Hp -o name,clones tank/golden@image": true, // which clones are truncated depends on a hash
+	// Simulated limits stop neither writers nor the creation of a mountpoint.
 	"dd if=/dev/urandom of=/dir/tank/q/three bs=1M count=8 status=none": true,
 	"zfs create tank/q/full":                true,
 	"zfs clone tank/q@s1 tank/q/clone":      true,
 	"zfs list -Hp -o name -r -t all tank/q": true,
 	"zfs destroy tank/q@s1":                 true,
-	// A key in a file.
+	// Key files are not simulated.
 	"zfs receive -u -o encryption=on -o keyformat=hex -o keylocation=file:///dir/key tank/withKey": true,
 }
 
-// recorded is the machine of the transcripts: zfs and exportfs are simulated, what breaks the machine is broken here, and
-// what only touches files is run.
-type recorded struct {
+// transcriptMachine replays transcripts. It simulates zfs and exportfs, turns disruptive commands
+// into injected faults, and really runs commands that only touch files.
+type transcriptMachine struct {
 	z       *sim.ZFS
 	exports *sim.Exports
 	dir     string
@@ -94,7 +94,7 @@ type recorded struct {
 	restore func() error
 }
 
-func newMachine(t *testing.T) *recorded {
+func newTranscriptMachine(t *testing.T) *transcriptMachine {
 	dir := t.TempDir()
 	z, err := sim.NewZFS(dir, sim.Pool{Name: "tank", Size: 448<<20 + 1<<18}, sim.Pool{Name: "other", Size: 112 << 20}, sim.Pool{Name: "frail", Size: 112 << 20})
 	if err != nil {
@@ -103,10 +103,10 @@ func newMachine(t *testing.T) *recorded {
 	if err := os.Mkdir(filepath.Join(dir, "disks"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	return &recorded{z: z, exports: sim.NewExports(), dir: dir, srv: t.TempDir(), undo: make(map[string]func())}
+	return &transcriptMachine{z: z, exports: sim.NewExports(), dir: dir, srv: t.TempDir(), undo: make(map[string]func())}
 }
 
-func (m *recorded) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
+func (m *transcriptMachine) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 	line := strings.Join(append([]string{c.Name}, c.Args...), " ")
 	switch c.Name {
 	case "zfs", "cat":
@@ -119,15 +119,15 @@ func (m *recorded) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 		at := slices.IndexFunc(c.Args, func(arg string) bool { return !strings.HasPrefix(arg, "-") })
 		return m.z.Run(ctx, tool.Cmd{Name: c.Args[at], Args: c.Args[at+1:]})
 	case "zpool":
-		return m.zpool(ctx, c)
+		return m.runZpool(ctx, c)
 	case "mount", "umount":
-		return tool.Result{}, m.mount(c)
+		return tool.Result{}, m.simulateMount(c)
 	case "dmsetup":
 		if strings.Contains(line, "error") {
 			m.undo["frail"] = m.z.Suspend("frail")
 		}
 		return tool.Result{}, nil
-	case "sh": // no write hangs here, so none is left running when the test ends and its directory goes
+	case "sh": // Run in the foreground: no write hangs here, and none may outlive the test's directory.
 		c.Args[len(c.Args)-1] = strings.TrimSuffix(c.Args[len(c.Args)-1], "&")
 	case "dd", "ls", "mkdir", "rm":
 	default:
@@ -136,7 +136,7 @@ func (m *recorded) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 	return tool.NewMachine().Run(ctx, c)
 }
 
-func (m *recorded) zpool(ctx context.Context, c tool.Cmd) (tool.Result, error) {
+func (m *transcriptMachine) runZpool(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 	var err error
 	switch c.Args[0] {
 	case "export":
@@ -152,24 +152,24 @@ func (m *recorded) zpool(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 	return tool.Result{}, err
 }
 
-// mount: what is mounted in a file system keeps it busy.
-func (m *recorded) mount(c tool.Cmd) error {
+// simulateMount marks a file system as busy while another one is mounted inside it.
+func (m *transcriptMachine) simulateMount(c tool.Cmd) error {
 	at := c.Args[len(c.Args)-1]
 	name, ok := strings.CutPrefix(filepath.Dir(at), m.dir+"/")
 	switch {
 	case filepath.Dir(at) == m.srv:
-		return nil // the table is not asked what is mounted
+		return nil // The export table does not depend on mounts.
 	case !ok:
 		return errors.New("a mount elsewhere")
 	case c.Name == "umount":
 		m.undo[at]()
 		return nil
 	}
-	leave, err := m.z.Occupy(name)
-	m.undo[at] = leave
+	release, err := m.z.Occupy(name)
+	m.undo[at] = release
 	return err
 }
 
-func (m *recorded) Stream(ctx context.Context, c tool.Cmd, stdin io.Reader, stdout io.Writer) (tool.Result, error) {
+func (m *transcriptMachine) Stream(ctx context.Context, c tool.Cmd, stdin io.Reader, stdout io.Writer) (tool.Result, error) {
 	return m.z.Stream(ctx, c, stdin, stdout)
 }

@@ -16,18 +16,19 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// ZFS is the zfs and zpool commands of one machine with its pools. It is safe for concurrent use.
+// ZFS simulates the zfs and zpool commands and the pools of one machine. It is safe for concurrent
+// use.
 type ZFS struct {
-	dir    string // every mountpoint is below it
-	hidden string // contents that are not mounted, and snapshots
+	dir    string // directory that contains every mountpoint
+	hidden string // directory for snapshots and unmounted contents
 
-	mu     sync.Mutex
-	pools  map[string]*pool
-	sets   map[string]*dataset // by name
-	txg    uint64
-	serial uint64 // of guids and objects
-	faults faults
-	seen   map[*dataset]state // contents, as the running command has found them
+	mu       sync.Mutex
+	pools    map[string]*pool
+	datasets map[string]*dataset // datasets of imported pools, by name
+	txg      uint64
+	serial   uint64 // last GUID or object number issued
+	faults   faults
+	scans    map[*dataset]state // cache of content scans for the running command
 }
 
 var (
@@ -35,10 +36,10 @@ var (
 	_ tool.Streamer = (*ZFS)(nil)
 )
 
-// Pool is a pool that exists from the start.
+// Pool describes a pool that NewZFS creates.
 type Pool struct {
 	Name string
-	Size int64 // bytes; what datasets can have in all
+	Size int64 // total bytes available to datasets
 }
 
 type pool struct {
@@ -46,33 +47,33 @@ type pool struct {
 	guid      uint64
 	size      int64
 	suspended bool
-	gone      map[string]*dataset // its datasets while it is exported; nil while it is imported
+	exported  map[string]*dataset // the pool's datasets while it is exported; nil while it is imported
 }
 
-// NewZFS makes a machine with empty pools, mounted at dir/<name>. dir must be empty and absolute.
+// NewZFS creates a machine with empty pools, mounted at dir/<name>. dir must be empty and absolute.
 func NewZFS(dir string, pools ...Pool) (*ZFS, error) {
 	z := &ZFS{
 		dir: dir, hidden: filepath.Join(dir, ".sim"),
-		pools: make(map[string]*pool), sets: make(map[string]*dataset),
+		pools: make(map[string]*pool), datasets: make(map[string]*dataset),
 		txg: 4, serial: 1_000_000_000_000_000_000,
 	}
 	if err := os.Mkdir(z.hidden, 0o755); err != nil {
 		return nil, fmt.Errorf("sim: %w", err)
 	}
 	for _, p := range pools {
-		z.pools[p.Name] = &pool{name: p.Name, guid: z.next(), size: p.Size}
+		z.pools[p.Name] = &pool{name: p.Name, guid: z.nextSerial(), size: p.Size}
 		root := z.newDataset(p.Name)
 		root.props["mountpoint"] = filepath.Join(dir, p.Name)
-		z.sets[p.Name] = root
-		if err := errors.Join(root.makeStore(), z.mount(root)); err != nil {
+		z.datasets[p.Name] = root
+		if err := errors.Join(root.createStoreDir(), z.mount(root)); err != nil {
 			return nil, fmt.Errorf("sim: pool %s: %w", p.Name, err)
 		}
 	}
 	return z, nil
 }
 
-// next is a number that nothing had before.
-func (z *ZFS) next() uint64 {
+// nextSerial returns a new unique number.
+func (z *ZFS) nextSerial() uint64 {
 	z.serial++
 	return z.serial
 }
@@ -85,12 +86,12 @@ func (z *ZFS) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
 // Stream implements tool.Streamer.
 func (z *ZFS) Stream(ctx context.Context, c tool.Cmd, stdin io.Reader, stdout io.Writer) (tool.Result, error) {
 	if err := ctx.Err(); err != nil {
-		return tool.Result{}, ended(c, "not started", err, cairn.ErrUnavailable)
+		return tool.Result{}, contextError(c, "not started", err, cairn.ErrUnavailable)
 	}
 	run, err := parseCall(c)
-	var refused *failure
-	if errors.As(err, &refused) {
-		return tool.Result{}, tool.NewExitError(c, refused.code, nil, []byte(refused.text+"\n"))
+	var failed *failure
+	if errors.As(err, &failed) {
+		return tool.Result{}, tool.NewExitError(c, failed.code, nil, []byte(failed.text+"\n"))
 	}
 	if err != nil {
 		return tool.Result{}, err
@@ -98,58 +99,59 @@ func (z *ZFS) Stream(ctx context.Context, c tool.Cmd, stdin io.Reader, stdout io
 	if stdin == nil {
 		stdin = bytes.NewReader(c.Stdin)
 	}
-	if err := z.wait(ctx, c); err != nil {
+	if err := z.waitWhileHanging(ctx, c); err != nil {
 		return tool.Result{}, err
 	}
-	broken := run.readStdin(ctx, stdin)
-	if err := z.perform(run); err != nil {
+	ioErr := run.readStdin(ctx, stdin)
+	if err := z.execute(run); err != nil {
 		return tool.Result{}, err
 	}
 	if stdout != nil {
 		if _, err := run.stdout.WriteTo(stdout); err != nil {
-			broken = errors.Join(broken, fmt.Errorf("write its output: %w", err))
+			ioErr = errors.Join(ioErr, fmt.Errorf("write its output: %w", err))
 		}
 	}
-	z.release(run)
+	z.finishSend(run)
 	if ctx.Err() != nil {
-		return tool.Result{}, ended(c, "killed; outcome unknown, check before trying again", ctx.Err(), cairn.ErrUnknownOutcome)
+		return tool.Result{}, contextError(c, "killed; outcome unknown, check before trying again", ctx.Err(), cairn.ErrUnknownOutcome)
 	}
-	return run.answer(broken)
+	return run.toResult(ioErr)
 }
 
-// answer is what a command that has run returns; broken is why its input or output was not.
-func (c *call) answer(broken error) (tool.Result, error) {
+// toResult returns the result of a finished command. ioErr is any error from reading its input or
+// writing its output.
+func (c *call) toResult(ioErr error) (tool.Result, error) {
 	stdout, stderr := c.stdout.Bytes(), c.stderr.Bytes()
 	switch {
-	case broken != nil && c.code != 0:
-		return tool.Result{}, fmt.Errorf("%s: %w; the tool: %w", c.cmd, broken, tool.NewExitError(c.cmd, c.code, stdout, stderr))
-	case broken != nil:
-		return tool.Result{}, fmt.Errorf("%s: %w", c.cmd, broken)
+	case ioErr != nil && c.code != 0:
+		return tool.Result{}, fmt.Errorf("%s: %w; the tool: %w", c.cmd, ioErr, tool.NewExitError(c.cmd, c.code, stdout, stderr))
+	case ioErr != nil:
+		return tool.Result{}, fmt.Errorf("%s: %w", c.cmd, ioErr)
 	case c.code != 0:
 		return tool.Result{}, tool.NewExitError(c.cmd, c.code, stdout, stderr)
 	}
 	return tool.Result{Stdout: stdout, Stderr: stderr}, nil
 }
 
-// ended is the error of a tool whose context has ended, as tool.Machine gives it.
-func ended(c tool.Cmd, what string, err, canceled error) error {
+// contextError returns the error that tool.Machine reports when a tool's context is done.
+func contextError(c tool.Cmd, what string, err, canceled error) error {
 	if errors.Is(err, context.DeadlineExceeded) {
 		canceled = cairn.ErrTimeout
 	}
 	return fmt.Errorf("%s: %s: %w: %w", c, what, canceled, err)
 }
 
-// perform runs a command while nothing else runs.
-func (z *ZFS) perform(run *call) error {
+// execute runs a command under the simulator's lock.
+func (z *ZFS) execute(run *call) error {
 	z.mu.Lock()
 	defer z.mu.Unlock()
-	if text, ok := z.faults.next(); ok {
+	if text, ok := z.faults.popFailure(); ok {
 		run.stderr.WriteString(text)
 		run.code = 1
 		return nil
 	}
 	z.txg++
-	z.seen = make(map[*dataset]state)
+	z.scans = make(map[*dataset]state)
 	err := run.do(z, run)
 	var failed *failure
 	if errors.As(err, &failed) {
@@ -159,99 +161,99 @@ func (z *ZFS) perform(run *call) error {
 	if err != nil {
 		return err
 	}
-	return z.links()
+	return z.restoreControlLinks()
 }
 
 // call is one run of a command.
 type call struct {
 	cmd    tool.Cmd
 	do     func(*ZFS, *call) error
-	opts   map[byte][]string // "" for each time that a flag without a value was given
+	opts   map[byte][]string // option values by flag; "" for each use of a flag without a value
 	args   []string
 	stdin  []byte
 	stdout bytes.Buffer
 	stderr bytes.Buffer
 	code   int
-	sent   *snapshot // what is kept busy until stdout is written
+	sent   *snapshot // snapshot that stays busy until stdout is written
 }
 
-// has reports whether a flag was given.
-func (c *call) has(flag byte) bool { return len(c.opts[flag]) > 0 }
+// hasFlag reports whether a flag was given.
+func (c *call) hasFlag(flag byte) bool { return len(c.opts[flag]) > 0 }
 
-// value is the last value of an option, or what it is without.
-func (c *call) value(flag byte, without string) string {
+// flagValue returns the last value of an option, or fallback if it was not given.
+func (c *call) flagValue(flag byte, fallback string) string {
 	if given := c.opts[flag]; len(given) > 0 {
 		return given[len(given)-1]
 	}
-	return without
+	return fallback
 }
 
-// warn is a line on stderr of a command that goes on and exits with 1 at the end.
+// warn writes a line to stderr. The command continues, but finally exits with 1.
 func (c *call) warn(format string, args ...any) {
 	fmt.Fprintf(&c.stderr, format+"\n", args...)
 	c.code = 1
 }
 
-// failure is how a command ends that the tool refuses.
+// failure is an error that the real tool would report, with its exit code.
 type failure struct {
-	text string // on stderr, without the last newline
+	text string // stderr output, without the final newline
 	code int
 }
 
 func (f *failure) Error() string { return f.text }
 
-func fail(format string, args ...any) error {
+func toolFailure(format string, args ...any) error {
 	return &failure{text: fmt.Sprintf(format, args...), code: 1}
 }
 
-// unknown is what the simulator says when it does not know what the tool would say.
-func unknown(format string, args ...any) error {
+// notSimulated returns the error for a case in which the real tool's behavior is unknown.
+func notSimulated(format string, args ...any) error {
 	return fmt.Errorf("sim: not simulated: "+format, args...)
 }
 
-// verbs are the commands with the options that are simulated, as for getopt.
+// verbs lists the simulated commands, with their options in getopt syntax.
 var verbs = map[string]struct {
 	opts string
 	do   func(*ZFS, *call) error
-	min  int // arguments
+	min  int // minimum number of positional arguments
 	max  int
 }{
-	"zfs bookmark":   {"", (*ZFS).bookmark, 2, 2},
-	"zfs change-key": {"", (*ZFS).changeKey, 1, 1},
-	"zfs clone":      {"o:", (*ZFS).clone, 2, 2},
-	"zfs create":     {"puo:", (*ZFS).create, 1, 1},
-	"zfs destroy":    {"rRd", (*ZFS).destroy, 1, 1},
-	"zfs get":        {"Hprd:t:o:s:", (*ZFS).get, 2, 1000},
-	"zfs hold":       {"", (*ZFS).hold, 2, 1000},
-	"zfs holds":      {"H", (*ZFS).holds, 1, 1000},
-	"zfs inherit":    {"S", (*ZFS).inherit, 2, 1000},
-	"zfs list":       {"Hprd:t:o:", (*ZFS).list, 0, 1000},
-	"zfs load-key":   {"", (*ZFS).loadKey, 1, 1},
-	"zfs mount":      {"", (*ZFS).mountVerb, 1, 1},
-	"zfs promote":    {"", (*ZFS).promote, 1, 1},
-	"zfs receive":    {"suFo:x:A", (*ZFS).receive, 1, 1},
-	"zfs release":    {"", (*ZFS).unhold, 2, 1000},
-	"zfs rename":     {"ur", (*ZFS).rename, 2, 2},
-	"zfs rollback":   {"r", (*ZFS).rollback, 1, 1},
-	"zfs send":       {"nPwcLepi:t:", (*ZFS).send, 0, 1},
-	"zfs set":        {"", (*ZFS).set, 2, 1000},
-	"zfs snapshot":   {"ro:", (*ZFS).snapshot, 1, 1000},
-	"zfs unload-key": {"", (*ZFS).unloadKey, 1, 1},
-	"zfs unmount":    {"", (*ZFS).unmountVerb, 1, 1},
-	"zpool get":      {"Hpo:", (*ZFS).poolGet, 1, 1000},
-	"zpool list":     {"Hpo:", (*ZFS).poolList, 0, 1000},
-	"zpool status":   {"", (*ZFS).poolStatus, 0, 1},
-	"zpool sync":     {"", (*ZFS).poolSync, 0, 1},
+	"zfs bookmark":   {"", (*ZFS).runBookmark, 2, 2},
+	"zfs change-key": {"", (*ZFS).runChangeKey, 1, 1},
+	"zfs clone":      {"o:", (*ZFS).runClone, 2, 2},
+	"zfs create":     {"puo:", (*ZFS).runCreate, 1, 1},
+	"zfs destroy":    {"rRd", (*ZFS).runDestroy, 1, 1},
+	"zfs get":        {"Hprd:t:o:s:", (*ZFS).runGet, 2, 1000},
+	"zfs hold":       {"", (*ZFS).runHold, 2, 1000},
+	"zfs holds":      {"H", (*ZFS).runHolds, 1, 1000},
+	"zfs inherit":    {"S", (*ZFS).runInherit, 2, 1000},
+	"zfs list":       {"Hprd:t:o:", (*ZFS).runList, 0, 1000},
+	"zfs load-key":   {"", (*ZFS).runLoadKey, 1, 1},
+	"zfs mount":      {"", (*ZFS).runMount, 1, 1},
+	"zfs promote":    {"", (*ZFS).runPromote, 1, 1},
+	"zfs receive":    {"suFo:x:A", (*ZFS).runReceive, 1, 1},
+	"zfs release":    {"", (*ZFS).runRelease, 2, 1000},
+	"zfs rename":     {"ur", (*ZFS).runRename, 2, 2},
+	"zfs rollback":   {"r", (*ZFS).runRollback, 1, 1},
+	"zfs send":       {"nPwcLepi:t:", (*ZFS).runSend, 0, 1},
+	"zfs set":        {"", (*ZFS).runSet, 2, 1000},
+	"zfs snapshot":   {"ro:", (*ZFS).runSnapshot, 1, 1000},
+	"zfs unload-key": {"", (*ZFS).runUnloadKey, 1, 1},
+	"zfs unmount":    {"", (*ZFS).runUnmount, 1, 1},
+	"zpool get":      {"Hpo:", (*ZFS).runPoolGet, 1, 1000},
+	"zpool list":     {"Hpo:", (*ZFS).runPoolList, 0, 1000},
+	"zpool status":   {"", (*ZFS).runPoolStatus, 0, 1},
+	"zpool sync":     {"", (*ZFS).runPoolSync, 0, 1},
 }
 
-// parseCall reads the arguments as getopt does: options may stand anywhere before "--".
+// parseCall parses the arguments as getopt does: options may appear anywhere before "--".
 func parseCall(c tool.Cmd) (*call, error) {
 	name := filepath.Base(c.Name)
 	if len(c.Args) == 0 {
-		return nil, unknown("%s", c)
+		return nil, notSimulated("%s", c)
 	}
 	if name == "cat" {
-		return &call{cmd: c, do: (*ZFS).kstat, args: c.Args}, nil
+		return &call{cmd: c, do: (*ZFS).runCatKstat, args: c.Args}, nil
 	}
 	verb := c.Args[0]
 	for short, long := range map[string]string{"snap": "snapshot", "recv": "receive", "umount": "unmount"} {
@@ -261,7 +263,7 @@ func parseCall(c tool.Cmd) (*call, error) {
 	}
 	known, ok := verbs[name+" "+verb]
 	if !ok {
-		return nil, unknown("%s", c)
+		return nil, notSimulated("%s", c)
 	}
 	run := &call{cmd: c, do: known.do, opts: make(map[byte][]string)}
 	rest := c.Args[1:]
@@ -277,32 +279,33 @@ func parseCall(c tool.Cmd) (*call, error) {
 			continue
 		}
 		var err error
-		if rest, err = run.option(known.opts, arg[1:], rest); err != nil {
+		if rest, err = run.parseFlags(known.opts, arg[1:], rest); err != nil {
 			return nil, err
 		}
 	}
 	if len(run.args) < known.min || len(run.args) > known.max {
-		return nil, unknown("%s with %d arguments", c, len(run.args))
+		return nil, notSimulated("%s with %d arguments", c, len(run.args))
 	}
 	return run, nil
 }
 
-// option reads one cluster of flags, and the value of its last one.
-func (c *call) option(known, flags string, rest []string) ([]string, error) {
+// parseFlags parses one group of flags and the value of its last flag. It returns the remaining
+// arguments.
+func (c *call) parseFlags(known, flags string, rest []string) ([]string, error) {
 	for i := range flags {
 		at := strings.IndexByte(known, flags[i])
 		switch {
 		case (at < 0 || flags[i] == ':') && c.cmd.Args[0] == "create" && !strings.ContainsRune("PVbnsopuv", rune(flags[i])):
 			return nil, &failure{text: fmt.Sprintf("invalid option '%c'\n%s", flags[i], createUsage), code: 2}
 		case at < 0 || flags[i] == ':':
-			return nil, unknown("option -%c of %s", flags[i], c.cmd)
+			return nil, notSimulated("option -%c of %s", flags[i], c.cmd)
 		case at+1 == len(known) || known[at+1] != ':':
 			c.opts[flags[i]] = append(c.opts[flags[i]], "")
 			continue
 		case i+1 < len(flags):
 			c.opts[flags[i]] = append(c.opts[flags[i]], flags[i+1:])
 		case len(rest) == 0:
-			return nil, unknown("option -%c without a value", flags[i])
+			return nil, notSimulated("option -%c without a value", flags[i])
 		default:
 			c.opts[flags[i]] = append(c.opts[flags[i]], rest[0])
 			rest = rest[1:]
@@ -312,9 +315,10 @@ func (c *call) option(known, flags string, rest []string) ([]string, error) {
 	return rest, nil
 }
 
-// readStdin reads to the end for a command that reads. The end of the context or a broken reader cuts it off.
+// readStdin reads all input if the command takes any. It stops early if ctx is done or the reader
+// fails.
 func (c *call) readStdin(ctx context.Context, stdin io.Reader) error {
-	if !c.reads() {
+	if !c.readsStdin() {
 		return nil
 	}
 	type part struct {
@@ -353,16 +357,16 @@ func (c *call) readStdin(ctx context.Context, stdin io.Reader) error {
 	}
 }
 
-// reads reports whether the command reads stdin to its end.
-func (c *call) reads() bool {
+// readsStdin reports whether the command reads stdin to its end.
+func (c *call) readsStdin() bool {
 	switch c.cmd.Args[0] {
 	case "receive", "recv":
-		return !c.has('A')
+		return !c.hasFlag('A')
 	case "create", "load-key", "change-key":
 		return true
 	}
 	return false
 }
 
-// stamp is the time of now as zfs has it, in whole seconds.
-func stamp() int64 { return time.Now().Unix() }
+// unixNow returns the current time in whole seconds, as zfs stores it.
+func unixNow() int64 { return time.Now().Unix() }

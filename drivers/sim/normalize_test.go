@@ -7,12 +7,12 @@ import (
 	"github.com/cairn-storage/cairn/drivers/sim"
 )
 
-func TestCells(t *testing.T) {
+func TestCellsNormalizesVolatileValues(t *testing.T) {
 	tests := []struct {
 		name, argv, output, want string
 	}{
 		{"list", "zfs list -Hp -o name,guid,used,refquota tank/a", "tank/a\t81\t8413184\t1073741824\n", "tank/a\tGUID\t8388608\t1073741824\n"},
-		{"list of what is not", "zfs list -Hp -o name,guid,used tank/a", "tank/a\t-\t-\n", "tank/a\t-\t-\n"},
+		{"list with unset values", "zfs list -Hp -o name,guid,used tank/a", "tank/a\t-\t-\n", "tank/a\t-\t-\n"},
 		{"get", "zfs get -Hp guid,used,refquota tank/a", "tank/a\tguid\t81\t-\ntank/a\tused\t24576\t-\ntank/a\trefquota\t0\tdefault\n", "tank/a\tguid\tGUID\t-\ntank/a\tused\t0\t-\ntank/a\trefquota\t0\tdefault\n"},
 		{"get of one value", "zfs get -Hp -o value guid tank/a", "81\n", "GUID\n"},
 		{"get of values", "zfs get -Hp -o property,value guid,creation tank/a", "guid\t81\ncreation\t12\n", "guid\tGUID\ncreation\t1700000000\n"},

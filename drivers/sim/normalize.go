@@ -10,26 +10,27 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-// Cells finds in the output of zfs and zpool what differs from run to run: guids, transaction groups, times and resume
-// tokens, and sizes that depend on how a pool lays out its blocks. Sizes are rounded to MiB. It is for transcript.Names.
+// Cells locates the values in zfs and zpool output that differ between runs: GUIDs, transaction
+// groups, times, resume tokens, and sizes that depend on block layout. Each cell has a normalized
+// form; sizes are rounded to MiB. Use it as transcript.Names.Cells.
 func Cells(argv []string, output string) []transcript.Cell {
 	if len(argv) < 2 || argv[0] != "zfs" && argv[0] != "zpool" {
 		return nil
 	}
 	var cells []transcript.Cell
-	for _, at := range token.FindAllStringIndex(output, -1) {
+	for _, at := range tokenPattern.FindAllStringIndex(output, -1) {
 		cells = append(cells, transcript.Cell{Start: at[0], End: at[1], Form: "1-token-%d"})
 	}
-	for _, at := range resumed.FindAllStringSubmatchIndex(output, -1) {
+	for _, at := range resumeFieldPattern.FindAllStringSubmatchIndex(output, -1) {
 		cells = append(cells, transcript.Cell{Start: at[2], End: at[3], Form: "0x1"})
 	}
 	for _, at := range sourceGUID.FindAllStringSubmatchIndex(output, -1) {
 		cells = append(cells, transcript.Cell{Start: at[2], End: at[3], Form: "GUID"})
 	}
-	columns := columnsOf(argv)
+	columns := outputColumns(argv)
 	start := 0
 	for line := range strings.Lines(output) {
-		cells = append(cells, lineCells(columns, start, strings.TrimSuffix(line, "\n"))...)
+		cells = append(cells, findCellsInLine(columns, start, strings.TrimSuffix(line, "\n"))...)
 		start += len(line)
 	}
 	slices.SortFunc(cells, func(a, b transcript.Cell) int { return cmp.Compare(a.Start, b.Start) })
@@ -37,13 +38,14 @@ func Cells(argv []string, output string) []transcript.Cell {
 }
 
 var (
-	token      = regexp.MustCompile(`\b1-[0-9a-f]{6,}-[0-9a-f]+-[0-9a-f]{32,}`)
-	resumed    = regexp.MustCompile(`\t(?:fromguid|object|offset|bytes|toguid) = (0x[0-9a-f]+)\n`)
-	sourceGUID = regexp.MustCompile(`incremental source (0x[0-9a-f]+) no longer`)
+	tokenPattern       = regexp.MustCompile(`\b1-[0-9a-f]{6,}-[0-9a-f]+-[0-9a-f]{32,}`)
+	resumeFieldPattern = regexp.MustCompile(`\t(?:fromguid|object|offset|bytes|toguid) = (0x[0-9a-f]+)\n`)
+	sourceGUID         = regexp.MustCompile(`incremental source (0x[0-9a-f]+) no longer`)
 )
 
-// columnsOf says which property each field of a line holds; "value" is of the property that the line names.
-func columnsOf(argv []string) []string {
+// outputColumns returns the property that each field of an output line holds. A "value" column
+// holds the property that the line itself names.
+func outputColumns(argv []string) []string {
 	fields := map[string]string{
 		"zfs get": "name,property,value,source", "zpool get": "name,property,value,source",
 		"zfs list": "name,used,available,referenced,mountpoint", "zfs holds": "name,tag,creation", "zfs send": "kind,name,estimate",
@@ -54,10 +56,10 @@ func columnsOf(argv []string) []string {
 	}
 	columns := strings.Split(fields, ",")
 	if argv[1] == "get" && !slices.Contains(columns, "property") {
-		// Every line has the one property that was asked for, or nobody could tell them apart.
+		// Without a property column, the command must have requested a single property.
 		for i, column := range columns {
 			if column == "value" {
-				columns[i] = asked(argv, at)
+				columns[i] = requestedProperty(argv, at)
 			}
 		}
 	}
@@ -67,21 +69,22 @@ func columnsOf(argv []string) []string {
 	return columns
 }
 
-// asked is the first argument of a get.
-func asked(argv []string, columns int) string {
+// requestedProperty returns the first positional argument of a get command. columns is the index of
+// -o in argv.
+func requestedProperty(argv []string, columns int) string {
 	for i, arg := range argv[2:] {
-		if !strings.HasPrefix(arg, "-") && i+2 != columns+1 && !valued(argv[i+1]) {
+		if !strings.HasPrefix(arg, "-") && i+2 != columns+1 && !takesValue(argv[i+1]) {
 			return arg
 		}
 	}
 	return ""
 }
 
-func valued(option string) bool { return option == "-t" || option == "-d" || option == "-s" }
+func takesValue(option string) bool { return option == "-t" || option == "-d" || option == "-s" }
 
-func lineCells(columns []string, start int, line string) []transcript.Cell {
+func findCellsInLine(columns []string, start int, line string) []transcript.Cell {
 	fields := strings.Split(line, "\t")
-	if fields[0] == "size" && len(fields) == 2 { // of a send
+	if fields[0] == "size" && len(fields) == 2 { // The summary line of a dry-run send.
 		columns = []string{"kind", "estimate"}
 	}
 	if len(columns) < len(fields) {
@@ -93,7 +96,7 @@ func lineCells(columns []string, start int, line string) []transcript.Cell {
 		if column == "value" {
 			column = fields[slices.Index(columns, "property")]
 		}
-		if form := formOf(column, field); form != "" {
+		if form := normalizedForm(column, field); form != "" {
 			cells = append(cells, transcript.Cell{Start: start, End: start + len(field), Form: form})
 		}
 		start += len(field) + 1
@@ -101,8 +104,9 @@ func lineCells(columns []string, start int, line string) []transcript.Cell {
 	return cells
 }
 
-// formOf is what stands for a value of a property; "" for what does not differ.
-func formOf(name, value string) string {
+// normalizedForm returns the placeholder for a property value, or "" if the value is the same in
+// every run.
+func normalizedForm(name, value string) string {
 	n, err := strconv.ParseUint(value, 10, 64)
 	switch {
 	case name == "creation" && value != "-":
@@ -113,19 +117,20 @@ func formOf(name, value string) string {
 		return "9000000000000000%d"
 	case name == "createtxg" || name == "objsetid":
 		return "10%d"
-	case name == "estimate" || name == "free" || name == "size" || name == "allocated" || rounded(name):
+	case name == "estimate" || name == "free" || name == "size" || name == "allocated" || isBlockCount(name):
 		return strconv.FormatUint((n+1<<19)>>20<<20, 10)
 	}
 	return ""
 }
 
-// rounded reports whether a property counts blocks.
-func rounded(name string) bool {
-	return properties[name].counts == blocks || strings.HasPrefix(name, "written@")
+// isBlockCount reports whether a property is a size that depends on block allocation.
+func isBlockCount(name string) bool {
+	return properties[name].unit == blocks || strings.HasPrefix(name, "written@")
 }
 
-// Order sorts the lists of zfs and exportfs whose order is that of a hash in the kernel: holds, the table of exports, what a
-// refusal lists, and all properties. It is for transcript.Names.
+// Order sorts the output of zfs and exportfs whose order depends on a kernel hash table: holds, the
+// export table, the datasets listed in an error, and "zfs get all". Use it as
+// transcript.Names.Order.
 func Order(argv []string, output string) string {
 	if len(argv) < 2 {
 		return output
@@ -136,12 +141,12 @@ func Order(argv []string, output string) string {
 		slices.Sort(all)
 	case argv[0] == "zfs":
 		for i, line := range all {
-			if !listing.MatchString(line) {
+			if !listHeaderPattern.MatchString(line) {
 				continue
 			}
 			list := all[i+1:]
 			if end := slices.IndexFunc(list, func(line string) bool { return strings.Contains(line, "'") }); end >= 0 {
-				list = list[:end] // the next refusal
+				list = list[:end] // The next error message starts here.
 			}
 			slices.Sort(list)
 		}
@@ -149,4 +154,4 @@ func Order(argv []string, output string) string {
 	return strings.Join(all, "")
 }
 
-var listing = regexp.MustCompile(`^use '-[rR]' to .* the following .*:\n$`)
+var listHeaderPattern = regexp.MustCompile(`^use '-[rR]' to .* the following .*:\n$`)
