@@ -15,93 +15,94 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// Adopt takes the directory or subvolume of that name into the replica's home, copies what it holds to a data subvolume
-// without copying blocks, and removes it. A directory of another layout cannot become a subvolume, nor its files be renamed
-// into one. Until the copy is whole, whatever takes the replica away gives the original its name back.
+// Adopt moves the named directory or subvolume into the replica's directory, copies its contents to
+// a data subvolume with reflinks, and removes the original. The copy is necessary because a
+// directory cannot become a subvolume, and files cannot be renamed into one. Until the copy is
+// complete, removing the replica restores the original under its name.
 func (p *Pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) (drivers.Object, error) {
-	return call(ctx, p, spec.ID, "adopt", func(o *op) (drivers.Object, error) {
+	return runChange(ctx, p, spec.ID, "adopt", func(o *op) (drivers.Object, error) {
 		if err := pooldir.CheckForeign(name); err != nil {
 			return drivers.Object{}, err
 		}
 		if err := checkSpec(spec); err != nil {
 			return drivers.Object{}, err
 		}
-		want := marked(spec, stateAdopting)
+		want := newMetadata(spec, stateAdopting)
 		want.Adopted = name
-		f, err := o.look()
+		f, err := o.observe()
 		if err != nil && !errors.Is(err, cairn.ErrNotFound) {
 			return drivers.Object{}, err
 		}
-		if err == nil && f.placed && f.Adopted == name && (f.State == stateAdopting || f.State == stateAdopted) {
-			if err := o.admit(&f, spec.Epoch); err != nil {
+		if err == nil && f.committed && f.Adopted == name && (f.State == stateAdopting || f.State == stateAdopted) {
+			if err := o.acceptEpoch(&f, spec.Epoch); err != nil {
 				return drivers.Object{}, err
 			}
 		} else {
-			object, err := o.make(spec, want, func(string) error { return o.checkWanted(want) })
+			object, err := o.ensureReplica(spec, want, func(string) error { return o.checkAdoptionSource(want) })
 			if err != nil || object.Ready {
 				return object, err
 			}
-			f = found{mark: want, placed: true}
+			f = observation{metadata: want, committed: true}
 		}
 		f.Size = spec.Size
-		if err := o.adopt(&f); err != nil {
-			return drivers.Object{}, o.undo(err, func() error { return o.takeAway(f) })
+		if err := o.continueAdoption(&f); err != nil {
+			return drivers.Object{}, o.undoAfterError(err, func() error { return o.removeReplica(f) })
 		}
-		return o.stat()
+		return o.statReplica()
 	})
 }
 
-// adopt goes on where the state of f says.
-func (o *op) adopt(f *found) error {
+// continueAdoption runs the remaining steps of an adoption, starting from f.State.
+func (o *op) continueAdoption(f *observation) error {
 	if f.State == stateAdopting {
-		if err := o.takeIn(f); err != nil {
+		if err := o.moveOriginIntoReplica(f); err != nil {
 			return err
 		}
-		if err := o.copyIn(f); err != nil {
+		if err := o.copyOriginToData(f); err != nil {
 			return err
 		}
 		f.State, f.hasData = stateAdopted, true
-		if err := o.writeMark(o.home(o.id), f.mark); err != nil {
+		if err := o.writeMetadata(o.replicaDir(o.id), f.metadata); err != nil {
 			return err
 		}
 	}
-	if err := o.remove(o.in("origin")); err != nil {
+	if err := o.removePath(o.replicaPath("origin")); err != nil {
 		return err
 	}
 	f.State = stateReady
-	return o.writeMark(o.home(o.id), f.mark)
+	return o.writeMetadata(o.replicaDir(o.id), f.metadata)
 }
 
-func (o *op) takeIn(f *found) error {
-	taken, err := there(o.in("origin"))
-	if err != nil || taken {
+func (o *op) moveOriginIntoReplica(f *observation) error {
+	exists, err := pathExists(o.replicaPath("origin"))
+	if err != nil || exists {
 		return err
 	}
-	if err := o.checkWanted(f.mark); err != nil {
+	if err := o.checkAdoptionSource(f.metadata); err != nil {
 		return err
 	}
-	return o.rename("take origin in", filepath.Join(o.path, f.Adopted), o.in("origin"))
+	return o.rename("take origin in", filepath.Join(o.path, f.Adopted), o.replicaPath("origin"))
 }
 
-func (o *op) copyIn(f *found) error {
+func (o *op) copyOriginToData(f *observation) error {
 	for _, name := range []string{"aside", "data"} {
-		if err := o.remove(o.in(name)); err != nil {
+		if err := o.removePath(o.replicaPath(name)); err != nil {
 			return err
 		}
 	}
-	if err := o.makeData(o.in("aside"), f.mark); err != nil {
+	if err := o.createDataSubvolume(o.replicaPath("aside"), f.metadata); err != nil {
 		return err
 	}
-	if err := o.copyTree(o.in("origin"), o.in("aside", "files")); err != nil {
+	if err := o.copyTree(o.replicaPath("origin"), o.replicaPath("aside", "files")); err != nil {
 		return err
 	}
-	return o.rename("place data", o.in("aside"), o.in("data"))
+	return o.rename("place data", o.replicaPath("aside"), o.replicaPath("data"))
 }
 
-// copyTree makes the directory to, which is empty, equal to another one. Files share their blocks where the kernel lets them. All is durable
-// then.
+// copyTree copies the directory from into the empty directory to, and makes the copy durable. Files
+// share their blocks where the kernel allows it.
 func (o *op) copyTree(from, to string) error {
-	err := o.do("copy tree", func() error {
+	err := o.runStep("copy tree", func() error {
 		source, err := tree.Open(unix.AT_FDCWD, from)
 		if err != nil {
 			return err
@@ -117,66 +118,67 @@ func (o *op) copyTree(from, to string) error {
 	if err != nil {
 		return err
 	}
-	return o.flush()
+	return o.syncFS()
 }
 
-// checkWanted makes sure that what is to be adopted can be what the mark says.
-func (o *op) checkWanted(m mark) error {
+// checkAdoptionSource verifies that the directory to adopt matches the size and format in m.
+func (o *op) checkAdoptionSource(m metadata) error {
 	if err := o.checkAdoptable(m.Adopted, m.Size); err != nil || !m.Volume {
 		return err
 	}
 	return image.Check(filepath.Join(o.path, m.Adopted), m.Size)
 }
 
-// checkAdoptable makes sure that name is a directory or subvolume that nobody owns and that does not hold more than size.
+// checkAdoptable verifies that name is a directory or subvolume without a Cairn tag, and that its
+// data fits in size bytes.
 func (o *op) checkAdoptable(name string, size int64) error {
 	path := filepath.Join(o.path, name)
-	switch kind, err := kindOf(path); {
+	switch kind, err := pathKind(path); {
 	case err != nil:
 		return err
 	case kind == kindAbsent:
-		if err := o.checkPoolMark(); err != nil {
+		if err := o.checkPoolTag(); err != nil {
 			return err
 		}
 		return fmt.Errorf("directory %s: %w", path, cairn.ErrNotFound)
 	case kind == kindOther:
 		return fmt.Errorf("%s: is not a directory: %w", path, cairn.ErrInvalid)
 	}
-	switch m, err := pooldir.ReadMark[mark](path); {
+	switch m, err := pooldir.ReadMark[metadata](path); {
 	case err == nil:
-		return fmt.Errorf("%s carries the mark of replica %s: %w", path, m.ID, cairn.ErrExists)
+		return fmt.Errorf("%s is tagged as replica %s: %w", path, m.ID, cairn.ErrExists)
 	case !errors.Is(err, pooldir.ErrNoMark):
 		return err
 	}
-	used, err := o.survey(path)
+	used, err := o.measureTree(path)
 	if err != nil {
 		return err
 	}
 	return checkFits(used, size)
 }
 
-// Release copies the data to a subvolume with the layout of somebody else, without copying blocks, gives that its name, and
-// removes the replica.
+// Release copies the replica's files with reflinks into a plain subvolume, renames that to name,
+// and removes the replica.
 func (p *Pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, name string) error {
-	return change(ctx, p, id, "release", func(o *op) error {
+	return runChangeNoResult(ctx, p, id, "release", func(o *op) error {
 		if err := pooldir.CheckForeign(name); err != nil {
 			return err
 		}
-		f, err := o.look()
+		f, err := o.observe()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return o.checkReleased(name)
 		}
 		if err != nil {
 			return err
 		}
-		if err := o.admit(&f, epoch); err != nil {
+		if err := o.acceptEpoch(&f, epoch); err != nil {
 			return err
 		}
 		switch {
-		case f.ready():
+		case f.isReady():
 			err = o.startRelease(&f, name)
-		case f.outside(name) && f.placed:
-		case f.outside(name): // cut off when the rest was removed
+		case f.isInTransit(name) && f.committed:
+		case f.isInTransit(name): // An earlier Release was interrupted while it removed the replica.
 			err = o.checkReleased(name)
 		default:
 			err = f.checkReady()
@@ -184,87 +186,89 @@ func (p *Pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, na
 		if err != nil {
 			return err
 		}
-		return o.takeAway(f)
+		return o.removeReplica(f)
 	})
 }
 
-// outside: the data of a replica that is not ready is on its way from or to that name, or was.
-func (f found) outside(name string) bool {
+// isInTransit reports whether an incomplete replica is being adopted from, or released to, the
+// given name.
+func (f observation) isInTransit(name string) bool {
 	switch f.State {
 	case stateAdopting, stateAdopted:
 		return f.Adopted == name
 	case stateReleasing, stateReleased:
 		return f.Released == name
 	}
-	return f.State == "" // cut off when even the mark was removed: only the name can tell
+	return f.State == "" // The metadata is already removed, so the caller must check the name.
 }
 
-func (o *op) startRelease(f *found, name string) error {
+func (o *op) startRelease(f *observation, name string) error {
 	if err := f.checkNoSnapshots(); err != nil {
 		return err
 	}
 	to := filepath.Join(o.path, name)
-	if taken, err := there(to); err != nil {
+	if exists, err := pathExists(to); err != nil {
 		return err
-	} else if taken {
+	} else if exists {
 		return fmt.Errorf("%s: %w", to, drivers.ErrForeign)
 	}
 	f.State, f.Released = stateReleasing, name
-	return o.writeMark(o.home(o.id), f.mark)
+	return o.writeMetadata(o.replicaDir(o.id), f.metadata)
 }
 
-// giveBack gives what is somebody else's its name outside of the replica, from where it is.
-func (o *op) giveBack(f *found) error {
+// returnDataToUser moves the data of an incomplete adoption or release to its external name.
+func (o *op) returnDataToUser(f *observation) error {
 	switch f.State {
 	case stateAdopting:
-		if taken, err := there(o.in("origin")); err != nil || !taken {
+		if exists, err := pathExists(o.replicaPath("origin")); err != nil || !exists {
 			return err
 		}
-		return o.rename("give origin back", o.in("origin"), filepath.Join(o.path, f.Adopted))
+		return o.rename("give origin back", o.replicaPath("origin"), filepath.Join(o.path, f.Adopted))
 	case stateAdopted:
 		f.State, f.Released = stateReleasing, f.Adopted
-		if err := o.writeMark(o.home(o.id), f.mark); err != nil {
+		if err := o.writeMetadata(o.replicaDir(o.id), f.metadata); err != nil {
 			return err
 		}
 	}
 	if f.State == stateReleasing {
-		if err := o.copyOut(f); err != nil {
+		if err := o.copyDataForRelease(f); err != nil {
 			return err
 		}
 	}
 	if f.State != stateReleased {
 		return nil
 	}
-	if left, err := there(o.in("out")); err != nil || !left {
+	if exists, err := pathExists(o.replicaPath("out")); err != nil || !exists {
 		return err
 	}
-	return o.rename("COMMIT move data out", o.in("out"), filepath.Join(o.path, f.Released))
+	return o.rename("COMMIT move data out", o.replicaPath("out"), filepath.Join(o.path, f.Released))
 }
 
-func (o *op) copyOut(f *found) error {
-	if err := o.remove(o.in("out")); err != nil {
+func (o *op) copyDataForRelease(f *observation) error {
+	if err := o.removePath(o.replicaPath("out")); err != nil {
 		return err
 	}
-	if err := o.makeSubvolume(o.in("out")); err != nil {
+	if err := o.createSubvolume(o.replicaPath("out")); err != nil {
 		return err
 	}
-	if err := o.copyTree(o.in("data", "files"), o.in("out")); err != nil {
+	if err := o.copyTree(o.replicaPath("data", "files"), o.replicaPath("out")); err != nil {
 		return err
 	}
 	f.State = stateReleased
-	return o.writeMark(o.home(o.id), f.mark)
+	return o.writeMetadata(o.replicaDir(o.id), f.metadata)
 }
 
-// checkReleased is nil if an unmarked directory of that name is there, as a completed release leaves it.
+// checkReleased returns nil if an untagged directory with that name exists, as after a complete
+// release.
 func (o *op) checkReleased(name string) error {
 	return o.checkAdoptable(name, cairn.MaxSize)
 }
 
-// Survey lists the directories and subvolumes without a mark.
+// Survey lists the directories and subvolumes that have no Cairn tag.
 func (p *Pool) Survey(ctx context.Context, after string, limit int) (found []drivers.Foreign, more bool, err error) {
-	found, err = look(ctx, p, "", "survey", func(o *op) (found []drivers.Foreign, err error) {
+	found, err = runQuery(ctx, p, "", "survey", func(o *op) (found []drivers.Foreign, err error) {
 		found, more, err = pooldir.Survey(ctx, p.path, p.poolID, after, limit, func(ctx context.Context, dir string) (int64, error) {
-			return (&op{Pool: p, ctx: ctx}).survey(dir)
+			return (&op{Pool: p, ctx: ctx}).measureTree(dir)
 		})
 		return found, err
 	})

@@ -15,42 +15,44 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-// BenchmarkReplicate sends one large file and many small ones from one file system to another, through the driver and, turn
-// and turn about, with nothing but the tools and a flush. "ratio" is the throughput of the driver to that of the tools.
+// BenchmarkReplicate sends one large file and many small ones between two file systems. It
+// alternates between the driver and the bare tools followed by a flush. "ratio" is the driver's
+// throughput divided by that of the tools.
 func BenchmarkReplicate(b *testing.B) {
-	if !benchesHere(b) {
+	if !enterBenchNamespace(b) {
 		return
 	}
 	disks := newDisks(b, 2)
 	from, to := newFixture(b, disks[0], nil), newFixture(b, disks[1], nil)
 	const large, small = 256 * mib, 2000
-	root := from.create("r1", gib).Root
-	must(b, os.WriteFile(filepath.Join(root, "large"), random(large), 0o644))
+	root := from.mustCreate("r1", gib).Root
+	must(b, os.WriteFile(filepath.Join(root, "large"), randomBytes(large), 0o644))
 	for n := range small {
-		must(b, os.WriteFile(filepath.Join(root, fmt.Sprint("small", n)), random(8<<10), 0o644))
+		must(b, os.WriteFile(filepath.Join(root, fmt.Sprint("small", n)), randomBytes(8<<10), 0o644))
 	}
-	snap := from.snapshot("r1", "s1")
+	snap := from.mustSnapshot("r1", "s1")
 	b.SetBytes(large + small*8<<10)
 	var driver, bare time.Duration
 	for b.Loop() {
-		driver += took(func() { replicate(b, from, to) })
-		bare += took(func() { pipe(b, filepath.Dir(snap.Root), disks[1].dir) })
+		driver += measureDuration(func() { replicateWithDriver(b, from, to) })
+		bare += measureDuration(func() { replicateWithTools(b, filepath.Dir(snap.Root), disks[1].dir) })
 		must(b, to.p.DeleteSnapshot(b.Context(), "r2", 1, "s1"))
 		must(b, to.p.Delete(b.Context(), "r2", 1))
-		must(b, execute("btrfs", "subvolume", "delete", filepath.Join(disks[1].dir, "s1")))
-		must(b, execute("btrfs", "filesystem", "sync", disks[1].dir))
+		must(b, runCommand("btrfs", "subvolume", "delete", filepath.Join(disks[1].dir, "s1")))
+		must(b, runCommand("btrfs", "filesystem", "sync", disks[1].dir))
 	}
 	b.ReportMetric(float64(bare)/float64(driver), "ratio")
 	b.ReportMetric(float64(b.N)*(large+small*8<<10)/mib/driver.Seconds(), "driver-MiB/s")
 	b.ReportMetric(float64(b.N)*(large+small*8<<10)/mib/bare.Seconds(), "tools-MiB/s")
 }
 
-// benchesHere has the benchmark run in a mount namespace of its own, and reports whether this is that.
-func benchesHere(b *testing.B) bool {
-	if inNamespace(b) {
+// enterBenchNamespace reports whether the process has its own mount namespace. If not, it runs the
+// benchmark in a child process that has one.
+func enterBenchNamespace(b *testing.B) bool {
+	if isInMountNamespace(b) {
 		return true
 	}
-	out, err := startAgain(b, "-test.run=^$", "-test.bench=^"+b.Name()+"$", "-test.benchtime="+flag.Lookup("test.benchtime").Value.String())
+	out, err := rerunInMountNamespace(b, "-test.run=^$", "-test.bench=^"+b.Name()+"$", "-test.benchtime="+flag.Lookup("test.benchtime").Value.String())
 	if err != nil {
 		b.Fatalf("%v\n%s", err, out)
 	}
@@ -59,18 +61,18 @@ func benchesHere(b *testing.B) bool {
 }
 
 func BenchmarkRounds(b *testing.B) {
-	if benchesHere(b) {
+	if enterBenchNamespace(b) {
 		drivertest.BenchmarkRounds(b, newFixture(b, newDisks(b, 1)[0], nil).p, gib/2)
 	}
 }
 
-func took(do func()) time.Duration {
+func measureDuration(do func()) time.Duration {
 	start := time.Now()
 	do()
 	return time.Since(start)
 }
 
-func replicate(b *testing.B, from, to *fixture) {
+func replicateWithDriver(b *testing.B, from, to *fixture) {
 	r, w := io.Pipe()
 	sent := make(chan error, 1)
 	go func() {
@@ -83,7 +85,7 @@ func replicate(b *testing.B, from, to *fixture) {
 	must(b, <-sent)
 }
 
-func pipe(b *testing.B, snapshot, to string) {
+func replicateWithTools(b *testing.B, snapshot, to string) {
 	r, w, err := os.Pipe()
 	must(b, err)
 	send, receive := exec.Command("btrfs", "send", snapshot), exec.Command("btrfs", "receive", to)
@@ -94,5 +96,5 @@ func pipe(b *testing.B, snapshot, to string) {
 	must(b, r.Close())
 	must(b, send.Wait())
 	must(b, receive.Wait())
-	must(b, execute("sync", "-f", to))
+	must(b, runCommand("sync", "-f", to))
 }

@@ -1,18 +1,19 @@
-// Package btrfs keeps replicas as subvolumes of a btrfs file system, in one directory of it. It runs the btrfs tool for what
-// changes subvolumes and quotas, and asks the kernel itself about them.
+// Package btrfs stores replicas as subvolumes in one directory of a btrfs file system. It runs the
+// btrfs tool to change subvolumes and quotas, and queries the kernel directly for their state.
 //
-// It does not know shares, exporters, clients or nodes, and it never touches a directory or subvolume without its mark
-// unless it adopts it. The layout, with what every operation leaves behind when power fails, is in DESIGN.md.
+// The package knows nothing about shares, exporters, clients or nodes. It never touches a directory
+// or subvolume that lacks Cairn's ownership tag, except to adopt it. DESIGN.md describes the
+// layout, and the state that each operation leaves after a power failure.
 //
-//	<pool>/.cairn-pool                 the pool's mark: which pool of which node this is
-//	<pool>/.cairn-work/<replica>/      half made or half removed; all of it is disposable
-//	<pool>/<replica>/.cairn-replica    the replica's mark: ID, epoch, size, state
-//	<pool>/<replica>/data              subvolume, with files/ (Root, or that of a volume in it) and staging/ (Staging)
+//	<pool>/.cairn-pool                 the pool's tag, which identifies the pool and its node
+//	<pool>/.cairn-work/<replica>/      a partly created or removed replica; disposable
+//	<pool>/<replica>/.cairn-replica    the replica's tag and metadata: ID, epoch, size, state
+//	<pool>/<replica>/data              subvolume with files/ (Root, or its disk) and staging/
 //	<pool>/<replica>/snapshots/<id>    read-only snapshots of data
-//	<pool>/<replica>/aside             subvolume that is going to be data, or was
-//	<pool>/<replica>/receive/          what arrives in a stream
-//	<pool>/<replica>/origin, out       what is adopted; what is released
-//	<pool>/<anything else>             not ours
+//	<pool>/<replica>/aside             the next or the previous data subvolume
+//	<pool>/<replica>/receive/          destination of an incoming stream
+//	<pool>/<replica>/origin, out       data that is being adopted or released
+//	<pool>/<anything else>             unmanaged
 package btrfs
 
 import (
@@ -39,43 +40,45 @@ type Runner interface {
 	tool.Streamer
 }
 
-// Config is what Open needs to know.
+// Config holds the settings for Open.
 type Config struct {
-	// Path is the directory of the pool. It may hold directories of others: they are never touched unless adopted.
+	// Path is the directory of the pool. It may contain unmanaged directories, which are never
+	// touched unless adopted.
 	Path string
-	// PoolID is written into the directory when it becomes a pool, and must match ever after.
+	// PoolID is written to the directory when it becomes a pool, and must match on every later
+	// Open.
 	PoolID cairn.PoolID
-	// MustExist says that the pool has been used before: a directory without a mark is then an unmounted disk and an
-	// error, not a new pool.
+	// MustExist specifies that the pool has been used before. An untagged directory then indicates
+	// an unmounted disk, so Open fails instead of creating a new pool.
 	MustExist bool
-	// MaxBytes caps what the pool says is its size; 0 is the size of the file system.
+	// MaxBytes caps the size that the pool reports. 0 means the size of the file system.
 	MaxBytes int64
-	Logger   *slog.Logger // nil: slog.Default()
-	Runner   Runner       // nil: the tools of this machine
-	// Step, if set, is called for everything that changes the file system: it names the step, and has it done by calling
-	// do. Tests end the driver before or after any step here.
+	Logger   *slog.Logger // defaults to slog.Default()
+	Runner   Runner       // defaults to running the tools on this machine
+	// Step, if set, wraps every change to the file system. It receives the step's name and must
+	// call do to perform it. Tests use it to crash the driver before or after any step.
 	Step func(name string, do func() error) error
 }
 
-// Pool is an open pool directory. It implements every optional interface of package drivers but GroupSnapshotter: btrfs
-// cannot snapshot two subvolumes at one point in time.
+// Pool is an open pool directory. It implements every optional interface of package drivers except
+// GroupSnapshotter, because btrfs cannot snapshot two subvolumes atomically.
 //
-// Calls that change a replica exclude each other, for as long as their tools run. Those that only look do not wait for
-// them: a replica can be looked at while it is received.
+// Calls that modify a replica are mutually exclusive for as long as their tools run. Queries do not
+// wait for them, so a replica can be inspected during a receive.
 type Pool struct {
-	path    string // absolute
-	poolID  cairn.PoolID
-	log     *slog.Logger
-	runner  Runner
-	step    func(name string, do func() error) error
-	dir     *os.File // the pool directory, locked against other processes
-	size    *pooldir.Size
-	budget  *pooldir.Budget
-	quota   quota
-	dropped dropped
-	calls   calls.Calls
-	claims  calls.Claims
-	refused refused
+	path          string // absolute path of the pool directory
+	poolID        cairn.PoolID
+	log           *slog.Logger
+	runner        Runner
+	step          func(name string, do func() error) error
+	dir           *os.File // the pool directory, locked against other processes
+	size          *pooldir.Size
+	budget        *pooldir.Budget
+	quota         quota
+	deletedGroups groupQueue
+	calls         calls.Calls
+	claims        calls.Claims
+	sendFallbacks fallbackSet
 }
 
 var (
@@ -92,9 +95,10 @@ var (
 	_ drivers.Receiver      = (*Pool)(nil)
 )
 
-// Open opens the pool in cfg.Path, and makes the directory a pool first if it is not one yet. It turns on quotas for the
-// whole file system. A directory that belongs to another pool or node is cairn.ErrPrecondition; one that another process has
-// open is cairn.ErrInUse; one that is not on btrfs is cairn.ErrNotSupported.
+// Open opens the pool in cfg.Path, and initializes the directory as a pool if necessary. It enables
+// quotas for the whole file system. It returns cairn.ErrPrecondition if the directory belongs to
+// another pool or node, cairn.ErrInUse if another process has it open, and cairn.ErrNotSupported if
+// it is not on btrfs.
 func Open(ctx context.Context, cfg Config) (*Pool, error) {
 	path, err := filepath.Abs(cfg.Path)
 	if err != nil {
@@ -107,7 +111,7 @@ func Open(ctx context.Context, cfg Config) (*Pool, error) {
 	if p.step == nil {
 		p.step = func(_ string, do func() error) error { return do() }
 	}
-	if err := (&op{Pool: p, ctx: ctx}).open(cfg.MustExist); err != nil {
+	if err := (&op{Pool: p, ctx: ctx}).openPool(cfg.MustExist); err != nil {
 		if p.dir != nil {
 			err = errors.Join(err, pooldir.Unlock(p.dir))
 		}
@@ -117,17 +121,17 @@ func Open(ctx context.Context, cfg Config) (*Pool, error) {
 	return p, nil
 }
 
-// Calls are those that the pool has been asked for.
+// Calls returns the pool's call tracker.
 func (p *Pool) Calls() *calls.Calls { return &p.calls }
 
-// Close waits for calls that are still at work, and lets another process open the pool.
+// Close waits for running calls to finish and unlocks the pool for other processes.
 func (p *Pool) Close() error {
 	p.calls.Wait()
 	p.size.Close()
 	return pooldir.Unlock(p.dir)
 }
 
-func (o *op) open(mustExist bool) error {
+func (o *op) openPool(mustExist bool) error {
 	if !mustExist {
 		if err := o.mkdir("make pool directory", o.path, 0o755); err != nil {
 			return err
@@ -137,25 +141,26 @@ func (o *op) open(mustExist bool) error {
 	if o.dir, err = pooldir.Lock(o.path); err != nil {
 		return err
 	}
-	if err := o.markPool(mustExist); err != nil {
+	if err := o.ensurePoolTag(mustExist); err != nil {
 		return err
 	}
 	if err := o.mkdir("make work directory", o.workRoot(), 0o700); err != nil {
 		return err
 	}
-	// What an earlier process did just before it was killed is visible now; from here on it is durable as well.
-	if err := o.flush(); err != nil {
+	// A killed process may have left changes that are visible but not yet durable.
+	if err := o.syncFS(); err != nil {
 		return err
 	}
 	if err := o.enableQuota(); err != nil {
 		return err
 	}
-	return o.settleAll()
+	return o.repairAllLimits()
 }
 
-// markPool makes sure that the directory is this pool, on btrfs, or makes it that.
-func (o *op) markPool(mustExist bool) error {
-	err := o.checkPoolMark()
+// ensurePoolTag verifies that the directory is on btrfs and belongs to this pool. It tags a new
+// directory unless mustExist is set.
+func (o *op) ensurePoolTag(mustExist bool) error {
+	err := o.checkPoolTag()
 	if err != nil && (mustExist || !errors.Is(err, pooldir.ErrNoMark)) {
 		return err
 	}
@@ -169,14 +174,14 @@ func (o *op) markPool(mustExist bool) error {
 	if err == nil {
 		return nil
 	}
-	return write(o, "pool mark", filepath.Join(o.path, pooldir.PoolFile), pooldir.PoolMark{Format: pooldir.Format, Pool: o.poolID})
+	return writeTagFile(o, "pool mark", filepath.Join(o.path, pooldir.PoolFile), pooldir.PoolMark{Format: pooldir.Format, Pool: o.poolID})
 }
 
-// Info reports the size of the file system, or the cap on it. Free is what the kernel guesses: it depends on what will be
-// written.
+// Info reports the size of the file system, or MaxBytes if that is lower. Free is the kernel's
+// estimate, because it depends on what will be written.
 func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
-	return look(ctx, p, "", "info", func(o *op) (drivers.Info, error) {
-		if err := o.checkPoolMark(); err != nil {
+	return runQuery(ctx, p, "", "info", func(o *op) (drivers.Info, error) {
+		if err := o.checkPoolTag(); err != nil {
 			return drivers.Info{}, err
 		}
 		total, free, err := o.size.Read(true)
@@ -190,9 +195,9 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 			Layout:          drivers.LayoutSubvolume,
 			Volumes:         true,
 			AtomicSnapshots: true,
-			Notes:           o.quota.notes(),
+			Notes:           o.quota.operatorNotes(),
 		}
-		if !o.quota.on() {
+		if !o.quota.isEnabled() {
 			info.Enforcement = drivers.EnforcedByExporter
 		}
 		pooldir.CheckWritable(p.path, &info)
@@ -202,13 +207,13 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 
 func (p *Pool) workRoot() string { return filepath.Join(p.path, pooldir.Work) }
 
-// home is where a replica is once it is placed.
-func (p *Pool) home(id cairn.ReplicaID) string { return filepath.Join(p.path, string(id)) }
+// replicaDir returns the directory of a committed replica.
+func (p *Pool) replicaDir(id cairn.ReplicaID) string { return filepath.Join(p.path, string(id)) }
 
-// work is where a replica is while it is half made or half removed.
-func (p *Pool) work(id cairn.ReplicaID) string { return filepath.Join(p.workRoot(), string(id)) }
+// workDir returns the directory of a replica that is partly created or partly removed.
+func (p *Pool) workDir(id cairn.ReplicaID) string { return filepath.Join(p.workRoot(), string(id)) }
 
-// in is a path in the home of the replica of o.
-func (o *op) in(name ...string) string {
-	return filepath.Join(append([]string{o.home(o.id)}, name...)...)
+// replicaPath returns a path within the directory of o's replica.
+func (o *op) replicaPath(name ...string) string {
+	return filepath.Join(append([]string{o.replicaDir(o.id)}, name...)...)
 }

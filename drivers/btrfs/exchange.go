@@ -11,8 +11,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// What goes to a pool of another driver, or comes from one, are the files of a subvolume without anything else of it. A base is known by its
-// name alone.
+// Pools with different drivers exchange only the "files" directory of a snapshot, as an archive.
+// The base is identified by its name alone.
 
 // ExchangeVersion implements drivers.Exchanger.
 func (p *Pool) ExchangeVersion() int { return archive.Version }
@@ -21,47 +21,48 @@ var _ drivers.Exchanger = (*Pool)(nil)
 
 // sendFiles writes the files of a snapshot, or their differences from those of a base.
 func (o *op) sendFiles(spec drivers.SendSpec, paths []string, w io.Writer) error {
-	top, err := openFiles(paths[0])
+	top, err := openFilesDir(paths[0])
 	if err != nil {
 		return err
 	}
 	defer top.Release()
 	d := archive.Diff{Tree: top}
 	if len(paths) > 1 {
-		if d.Base, err = openFiles(paths[1]); err != nil {
+		if d.Base, err = openFilesDir(paths[1]); err != nil {
 			return err
 		}
 		defer d.Base.Release()
-		d.Unchanged = unchanged(top.FD(), d.Base.FD())
+		d.Unchanged = newUnchangedFunc(top.FD(), d.Base.FD())
 	}
-	return d.Write(o.ctx, w, label(spec.Snapshot, spec.Base), min(max(spec.Version, 1), archive.Version))
+	return d.Write(o.ctx, w, archiveLabel(spec.Snapshot, spec.Base), min(max(spec.Version, 1), archive.Version))
 }
 
-func openFiles(subvolume string) (*tree.Dir, error) {
+func openFilesDir(subvolume string) (*tree.Dir, error) {
 	return tree.Open(unix.AT_FDCWD, filepath.Join(subvolume, "files"))
 }
 
-// receiveFiles makes a subvolume of what another driver has sent, and says what that could not bring.
+// receiveFiles creates a subvolume from another driver's stream. leftOut describes the files that
+// the stream could not carry.
 func (o *op) receiveFiles(path string, spec drivers.ReceiveSpec, r io.Reader) (leftOut string, err error) {
-	stream, err := archive.Open(r, label(spec.Snapshot, spec.Base))
+	stream, err := archive.Open(r, archiveLabel(spec.Snapshot, spec.Base))
 	if err != nil {
 		return "", err
 	}
 	if spec.Base == "" {
-		err = o.makeEmpty(path)
+		err = o.createEmptyLayout(path)
 	} else {
-		err = o.snapshotTo("begin tree", o.in("snapshots", string(spec.Base)), path, false)
+		err = o.snapshotSubvolume("begin tree", o.replicaPath("snapshots", string(spec.Base)), path, false)
 	}
 	if err != nil {
 		return "", err
 	}
-	files, err := openFiles(path)
+	files, err := openFilesDir(path)
 	if err != nil {
 		return "", err
 	}
 	defer files.Release()
 	var missing archive.Missing
-	err = o.do("receive files", func() error {
+	err = o.runStep("receive files", func() error {
 		missing, err = stream.Apply(o.ctx, files, tree.While(o.ctx))
 		return err
 	})
@@ -71,14 +72,15 @@ func (o *op) receiveFiles(path string, spec drivers.ReceiveSpec, r io.Reader) (l
 	return missing.String(), o.markReceived(path)
 }
 
-// markReceived makes a subvolume that was filled here one that is complete, of which streams to pools of this driver can start.
+// markReceived marks a locally unpacked subvolume as received and read-only, so that it can be the
+// base of streams to other btrfs pools.
 func (o *op) markReceived(path string) error {
 	s, top, err := openSubvolume(path)
 	if err != nil {
 		return err
 	}
 	defer top.Release()
-	if err := o.do("set received", func() error { return setReceived(top, identity{s.UUID, s.Changed}) }); err != nil {
+	if err := o.runStep("set received", func() error { return setReceived(top, identity{s.UUID, s.Changed}) }); err != nil {
 		return err
 	}
 	return o.setReadOnly(path, true)

@@ -9,7 +9,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-func TestExchange(t *testing.T) {
+func TestExchangeWithDirPool(t *testing.T) {
 	withDisks(t, 1, func(t *testing.T, disks ...disk) {
 		other, err := dir.Open(t.Context(), dir.Config{Path: t.TempDir(), PoolID: "node-2/dir", Logger: slog.New(slog.DiscardHandler)})
 		must(t, err)

@@ -2,20 +2,20 @@ package btrfs
 
 import "os"
 
-// LimitOf is the limit of a subvolume, in bytes.
-func LimitOf(path string) (int64, error) {
+// ReadQuotaLimit returns the quota limit of the subvolume at path, in bytes.
+func ReadQuotaLimit(path string) (int64, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return 0, err
 	}
 	defer f.Close()
-	q, err := quotaOf(f)
+	q, err := findQuota(f)
 	if err != nil {
 		return 0, err
 	}
-	s, err := subvolumeAt(path)
+	s, err := statSubvolume(path)
 	if err != nil {
 		return 0, err
 	}
-	return q.group(s, "max_referenced")
+	return q.readGroupValue(s, "max_referenced")
 }

@@ -14,23 +14,24 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// mkdir makes a directory, or finds it there.
+// mkdir creates a directory as a step. It succeeds if the path exists.
 func (o *op) mkdir(name, path string, mode fs.FileMode) error {
-	err := o.do(name, func() error { return os.Mkdir(path, mode) })
+	err := o.runStep(name, func() error { return os.Mkdir(path, mode) })
 	if errors.Is(err, os.ErrExist) {
 		return nil
 	}
 	return err
 }
 
-// rename is pooldir.Rename as a step. The kernel moves no read-only subvolume to another directory.
+// rename runs pooldir.Rename as a step. The kernel cannot move a read-only subvolume to another
+// directory.
 func (o *op) rename(name, from, to string) error {
-	return o.do(name, func() error { return pooldir.Rename(from, to) })
+	return o.runStep(name, func() error { return pooldir.Rename(from, to) })
 }
 
-// flush makes everything on the file system durable, and has it counted by quotas and generations. It is no step: it changes
-// nothing that anybody sees.
-func (o *op) flush() error {
+// syncFS makes all writes to the file system durable and updates quotas and generations. It is not
+// a step, because it has no visible effect.
+func (o *op) syncFS() error {
 	if err := o.ctx.Err(); err != nil {
 		return err
 	}
@@ -40,8 +41,8 @@ func (o *op) flush() error {
 	return nil
 }
 
-// there reports whether anything is at path.
-func there(path string) (bool, error) {
+// pathExists reports whether path exists, without following symbolic links.
+func pathExists(path string) (bool, error) {
 	_, err := os.Lstat(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
@@ -49,19 +50,20 @@ func there(path string) (bool, error) {
 	return err == nil, err
 }
 
-// remove removes the subvolume or directory at path, or nothing. A subvolume goes as a whole.
-func (o *op) remove(path string) error {
-	kind, err := kindOf(path)
+// removePath removes the subvolume or directory at path, if it exists. A subvolume is removed
+// atomically.
+func (o *op) removePath(path string) error {
+	kind, err := pathKind(path)
 	switch {
 	case err != nil || kind == kindAbsent:
 		return err
 	case kind == kindSubvolume:
 		return o.deleteSubvolume(path)
 	}
-	if _, err := o.survey(path); err != nil {
+	if _, err := o.measureTree(path); err != nil {
 		return err
 	}
-	return o.do("remove directory "+filepath.Base(path), func() error {
+	return o.runStep("remove directory "+filepath.Base(path), func() error {
 		if err := tree.Remove(o.ctx, unix.AT_FDCWD, path, tree.Freely); err != nil {
 			return err
 		}
@@ -69,9 +71,10 @@ func (o *op) remove(path string) error {
 	})
 }
 
-// survey adds up the bytes that the files of a tree appear to have, each file once. Another subvolume or file system within
-// is cairn.ErrInUse: it would be lost by a copy, and destroyed by a removal.
-func (o *op) survey(root string) (int64, error) {
+// measureTree sums the apparent sizes of the files in a tree, counting hard links once. It returns
+// cairn.ErrInUse if the tree contains another subvolume or file system, which a copy would lose and
+// a removal would destroy.
+func (o *op) measureTree(root string) (int64, error) {
 	var top unix.Stat_t
 	if err := unix.Lstat(root, &top); err != nil {
 		return 0, &fs.PathError{Op: "lstat", Path: root, Err: err}
@@ -79,7 +82,7 @@ func (o *op) survey(root string) (int64, error) {
 	var size tree.Size
 	err := tree.Visit(o.ctx, unix.AT_FDCWD, root, func(n *tree.Node) error {
 		if n.Stat.Dev != top.Dev {
-			return fmt.Errorf("%s: another subvolume or file system is there: %w", tree.Short(n.Path()), cairn.ErrInUse)
+			return fmt.Errorf("%s: is a nested subvolume or file system: %w", tree.Short(n.Path()), cairn.ErrInUse)
 		}
 		return size.Add(n)
 	})

@@ -19,7 +19,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-// fixture is one pool on a disk.
+// fixture is a pool on a test file system.
 type fixture struct {
 	testing.TB
 	storage
@@ -31,14 +31,14 @@ func newFixture(t testing.TB, d disk, edit func(*btrfs.Config)) *fixture {
 	parent, err := os.MkdirTemp(d.dir, "cairn-")
 	must(t, err)
 	f := &fixture{TB: t, storage: storage{Folder: drivertest.Folder{Path: filepath.Join(parent, "pool")}}}
-	f.open(edit)
+	f.openPool(edit)
 	t.Cleanup(func() { must(t, f.p.Close()) })
 	return f
 }
 
-func (f *fixture) open(edit func(*btrfs.Config)) {
+func (f *fixture) openPool(edit func(*btrfs.Config)) {
 	f.Helper()
-	cfg := f.config(nil)
+	cfg := f.poolConfig(nil)
 	if edit != nil {
 		edit(&cfg)
 	}
@@ -47,63 +47,63 @@ func (f *fixture) open(edit func(*btrfs.Config)) {
 	must(f, err)
 }
 
-func spec(id cairn.ReplicaID, size int64) drivers.CreateSpec {
+func newCreateSpec(id cairn.ReplicaID, size int64) drivers.CreateSpec {
 	return drivers.CreateSpec{ID: id, Epoch: 1, Size: size}
 }
 
-func (f *fixture) create(id cairn.ReplicaID, size int64) drivers.Object {
+func (f *fixture) mustCreate(id cairn.ReplicaID, size int64) drivers.Object {
 	f.Helper()
-	object, err := f.p.Create(f.Context(), spec(id, size))
+	object, err := f.p.Create(f.Context(), newCreateSpec(id, size))
 	must(f, err)
 	return object
 }
 
-func (f *fixture) stat(id cairn.ReplicaID) drivers.Object {
+func (f *fixture) mustStat(id cairn.ReplicaID) drivers.Object {
 	f.Helper()
 	object, err := f.p.Stat(f.Context(), id)
 	must(f, err)
 	return object
 }
 
-func (f *fixture) write(id cairn.ReplicaID, text string) {
+func (f *fixture) writeFile(id cairn.ReplicaID, text string) {
 	f.Helper()
-	must(f, os.WriteFile(filepath.Join(f.stat(id).Root, "file"), []byte(text), 0o644))
+	must(f, os.WriteFile(filepath.Join(f.mustStat(id).Root, "file"), []byte(text), 0o644))
 }
 
-// holds checks what clients would read from a root.
-func (f *fixture) holds(root, text string) {
+// expectContent checks that the test file in root contains text.
+func (f *fixture) expectContent(root, text string) {
 	f.Helper()
 	if data, err := os.ReadFile(filepath.Join(root, "file")); err != nil || string(data) != text {
 		f.Errorf("%s holds %.40q, %v; want %.40q", root, data, err, text)
 	}
 }
 
-func (f *fixture) snapshot(id cairn.ReplicaID, snap cairn.SnapshotID) drivers.SnapshotObject {
+func (f *fixture) mustSnapshot(id cairn.ReplicaID, snap cairn.SnapshotID) drivers.SnapshotObject {
 	f.Helper()
 	object, err := f.p.CreateSnapshot(f.Context(), id, 1, snap)
 	must(f, err)
 	return object
 }
 
-func (f *fixture) changed(id cairn.ReplicaID, since cairn.SnapshotID) int64 {
+func (f *fixture) changedBytes(id cairn.ReplicaID, since cairn.SnapshotID) int64 {
 	f.Helper()
 	n, err := f.p.Changed(f.Context(), id, since)
 	must(f, err)
 	return n
 }
 
-func (f *fixture) send(id cairn.ReplicaID, snap, base cairn.SnapshotID) []byte {
+func (f *fixture) sendToBytes(id cairn.ReplicaID, snap, base cairn.SnapshotID) []byte {
 	f.Helper()
 	var stream bytes.Buffer
 	must(f, f.p.Send(f.Context(), id, drivers.SendSpec{Snapshot: snap, Base: base}, &stream))
 	return stream.Bytes()
 }
 
-func (f *fixture) receive(id cairn.ReplicaID, snap, base cairn.SnapshotID, stream io.Reader) error {
-	return f.p.Receive(f.Context(), drivers.ReceiveSpec{CreateSpec: spec(id, gib/8), Snapshot: snap, Base: base}, stream)
+func (f *fixture) receiveStream(id cairn.ReplicaID, snap, base cairn.SnapshotID, stream io.Reader) error {
+	return f.p.Receive(f.Context(), drivers.ReceiveSpec{CreateSpec: newCreateSpec(id, gib/8), Snapshot: snap, Base: base}, stream)
 }
 
-func is(t testing.TB, what string, err, want error, texts ...string) {
+func expectError(t testing.TB, what string, err, want error, texts ...string) {
 	t.Helper()
 	if !errors.Is(err, want) {
 		t.Errorf("%s: %v; want %v", what, err, want)
@@ -116,15 +116,15 @@ func is(t testing.TB, what string, err, want error, texts ...string) {
 	}
 }
 
-// random is data that no file system can compress or share.
-func random(size int) []byte {
+// randomBytes returns data that no file system can compress or deduplicate.
+func randomBytes(size int) []byte {
 	data := make([]byte, size)
-	_, _ = rand.Read(data) // never fails
+	_, _ = rand.Read(data) // rand.Read never fails.
 	return data
 }
 
-// fillUp has a file take all that the disk has left.
-func fillUp(t testing.TB, path string) {
+// fillDisk creates a file at path that takes up all free space.
+func fillDisk(t testing.TB, path string) {
 	t.Helper()
 	hog, err := os.Create(path)
 	must(t, err)
@@ -142,12 +142,12 @@ func fillUp(t testing.TB, path string) {
 	must(t, hog.Sync())
 }
 
-func (f *fixture) holdsSnapshot(id cairn.ReplicaID, snap cairn.SnapshotID) {
+func (f *fixture) expectDataEqualsSnapshot(id cairn.ReplicaID, snap cairn.SnapshotID) {
 	f.Helper()
-	want, err := drivertest.Tree{}.Fingerprint(f.stat(id).Root)
+	want, err := drivertest.Tree{}.Fingerprint(f.mustStat(id).Root)
 	must(f, err)
-	i := slices.IndexFunc(f.stat(id).Snapshots, func(s drivers.SnapshotObject) bool { return s.ID == snap })
-	if got, err := (drivertest.Tree{}).Fingerprint(f.stat(id).Snapshots[i].Root); err != nil || got != want {
+	i := slices.IndexFunc(f.mustStat(id).Snapshots, func(s drivers.SnapshotObject) bool { return s.ID == snap })
+	if got, err := (drivertest.Tree{}).Fingerprint(f.mustStat(id).Snapshots[i].Root); err != nil || got != want {
 		f.Errorf("%s@%s differs from its replica: %v", id, snap, err)
 	}
 }

@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// FuzzStream: whatever the kernel writes, and in whatever pieces, the tool of the receiver gets it, or all of its commands up to one with a long path.
+// FuzzStream checks that "btrfs receive" gets the kernel's stream unchanged, however it is split
+// into writes, up to the first command with a long path.
 func FuzzStream(f *testing.F) {
 	head := []byte(streamMagic + "\x01\x00\x00\x00")
 	mkdir := []byte("\x07\x00\x00\x00\x04\x00sum.\x0f\x00\x03\x00dir")
@@ -16,8 +17,8 @@ func FuzzStream(f *testing.F) {
 	f.Add(append(append(head, mkdir...), mkdir[:9]...), 100)
 	f.Add([]byte(treeMagic), 1)
 	f.Fuzz(func(t *testing.T, sent []byte, piece int) {
-		var line bytes.Buffer
-		c := &commands{to: &line}
+		var wire bytes.Buffer
+		c := &commandWriter{to: &wire}
 		var err error
 		for rest := sent; err == nil && len(rest) > 0; {
 			next := rest[:min(max(piece, 1), len(rest))]
@@ -25,20 +26,20 @@ func FuzzStream(f *testing.F) {
 			_, err = c.Write(next)
 		}
 		if err == nil {
-			err = c.end()
+			err = c.flushRemainder()
 		}
-		if !bytes.HasPrefix(sent, line.Bytes()) || err == nil && line.Len() != len(sent) || err != nil && !errors.Is(err, errRefused) {
-			t.Fatalf("%d of %d bytes were passed on: %v", line.Len(), len(sent), err)
+		if !bytes.HasPrefix(sent, wire.Bytes()) || err == nil && wire.Len() != len(sent) || err != nil && !errors.Is(err, errPathTooLong) {
+			t.Fatalf("%d of %d bytes were passed on: %v", wire.Len(), len(sent), err)
 		}
-		whole := line.Len()
-		line.WriteString(treeMagic + "and so on")
-		in := &incoming{in: bufio.NewReader(&line)}
+		forwarded := wire.Len()
+		wire.WriteString(treeMagic + "and so on")
+		in := &commandReader{in: bufio.NewReader(&wire)}
 		got, err := io.ReadAll(in)
-		if !bytes.HasPrefix(sent, got[:min(len(got), whole)]) {
+		if !bytes.HasPrefix(sent, got[:min(len(got), forwarded)]) {
 			t.Errorf("the tool gets %q of %q", got, sent)
 		}
-		if c.part != nil && len(c.part) == 0 && (len(got) != whole || !errors.Is(err, errTree)) {
-			t.Errorf("after %d of %d bytes: %v; want the tree", len(got), whole, err)
+		if c.pending != nil && len(c.pending) == 0 && (len(got) != forwarded || !errors.Is(err, errTreeFollows)) {
+			t.Errorf("after %d of %d bytes: %v; want the tree", len(got), forwarded, err)
 		}
 	})
 }

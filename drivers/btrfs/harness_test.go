@@ -21,36 +21,36 @@ const (
 	gib = 1 << 30
 )
 
-// storage is a pool directory, for package drivertest.
+// storage implements drivertest.Storage with a pool directory.
 type storage struct {
 	drivertest.Folder
-	// subvolumes: what others have there are subvolumes, not directories.
+	// subvolumes makes Plant create subvolumes instead of directories.
 	subvolumes bool
 }
 
-// harness keeps pools on a disk.
-func harness(d disk, subvolumes bool) drivertest.Harness {
+// newHarness returns a harness that creates its pools on d.
+func newHarness(d disk, subvolumes bool) drivertest.Harness {
 	return drivertest.Harness{
 		New: func(t *testing.T) (drivertest.Storage, func()) {
 			parent, err := os.MkdirTemp(d.dir, "cairn-")
 			if err != nil {
 				t.Error(err)
 			}
-			// What a test leaves goes with the disk.
+			// No cleanup is needed, because the whole disk is removed.
 			return storage{drivertest.Folder{Path: filepath.Join(parent, "pool")}, subvolumes}, func() {}
 		},
 		Data: drivertest.Tree{},
 	}
 }
 
-func (s storage) config(step drivertest.Step) btrfs.Config {
+func (s storage) poolConfig(step drivertest.Step) btrfs.Config {
 	return btrfs.Config{Path: s.Path, PoolID: poolID, Step: step, Logger: slog.New(slog.DiscardHandler)}
 }
 
 func (s storage) Open(ctx context.Context, step drivertest.Step) (drivers.Pool, error) {
-	p, err := btrfs.Open(ctx, s.config(step))
+	p, err := btrfs.Open(ctx, s.poolConfig(step))
 	if err != nil {
-		return nil, err // not a nil *btrfs.Pool in an interface
+		return nil, err // Avoid returning an interface that holds a nil *btrfs.Pool.
 	}
 	return p, nil
 }
@@ -62,11 +62,12 @@ func (s storage) Plant(name string) (string, error) {
 		return s.Folder.Plant(name)
 	}
 	root := filepath.Join(s.Path, name)
-	return root, execute("btrfs", "subvolume", "create", root)
+	return root, runCommand("btrfs", "subvolume", "create", root)
 }
 
-// Survey accounts for every name that the layout in the package comment allows, and for no other, and for the limits. The
-// temporary file of a mark is allowed: there is one at most, and the next mark replaces it.
+// Survey reports as debris every wrong limit, and every name that the layout in the package comment
+// does not allow. It allows the metadata's temporary file, because there is at most one and the
+// next write replaces it.
 func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, error) {
 	foreign, debris, err := s.Account(objects, func(object drivers.Object) (known, dirs []string) {
 		if !object.Ready {
@@ -85,7 +86,7 @@ func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, 
 			continue
 		}
 		var limit int64
-		limit, err = btrfs.LimitOf(filepath.Join(s.Path, string(object.ID), "data"))
+		limit, err = btrfs.ReadQuotaLimit(filepath.Join(s.Path, string(object.ID), "data"))
 		if volume := filepath.Base(object.Root) == "disk"; !object.Sealed && limit != object.Size && (!volume || limit != 0) || limit != 1 && object.Sealed {
 			debris = append(debris, fmt.Sprintf("%s has size %d, is sealed: %t, and has limit %d", object.ID, object.Size, object.Sealed, limit))
 		}
@@ -94,13 +95,13 @@ func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, 
 }
 
 func TestConformance(t *testing.T) {
-	withDisks(t, 1, func(t *testing.T, disks ...disk) { drivertest.Conformance(t, harness(disks[0], true)) })
+	withDisks(t, 1, func(t *testing.T, disks ...disk) { drivertest.Conformance(t, newHarness(disks[0], true)) })
 }
 
-// What is received on top of the first snapshot comes as a tree of files.
+// TestCrashSweep uses long paths, so that incremental streams fall back to a file archive.
 func TestCrashSweep(t *testing.T) {
 	withDisks(t, 1, func(t *testing.T, disks ...disk) {
-		h := harness(disks[0], false)
+		h := newHarness(disks[0], false)
 		h.Data = drivertest.Tree{Deep: "two"}
 		drivertest.CrashSweep(t, h)
 	})

@@ -11,7 +11,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
-// Measure reads what quotas have counted. Without them files have to be counted.
+// Measure returns the space usage that quotas have recorded. Without quotas, the caller must add up
+// the files.
 func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Holding, error) {
 	return calls.Measure(ctx, &p.calls, func() (map[cairn.ReplicaID]drivers.Holding, error) {
 		ids, err := pooldir.Candidates(p.path, p.poolID)
@@ -24,38 +25,38 @@ func (p *Pool) Measure(ctx context.Context) (map[cairn.ReplicaID]drivers.Holding
 				return nil, err
 			}
 			o := &op{Pool: p, ctx: ctx, id: id}
-			f, err := o.look()
-			if err != nil || !f.ready() { // whoever asks for it is told why
+			f, err := o.observe()
+			if err != nil || !f.isReady() { // Calls on this replica report the error.
 				continue
 			}
-			holding := drivers.Holding{Amount: o.amount(f, f.data, o.in("data")), Snapshots: make(map[cairn.SnapshotID]drivers.Amount)}
-			holding.Exclusive = drivers.Unknown
+			usage := drivers.Holding{Amount: o.subvolumeUsage(f, f.data, o.replicaPath("data")), Snapshots: make(map[cairn.SnapshotID]drivers.Amount)}
+			usage.Exclusive = drivers.Unknown
 			for _, s := range f.snapshots {
-				holding.Snapshots[s.id] = o.amount(f, s.subvolume, o.in("snapshots", string(s.id)))
+				usage.Snapshots[s.id] = o.subvolumeUsage(f, s.subvolume, o.replicaPath("snapshots", string(s.id)))
 			}
-			all[id] = holding
+			all[id] = usage
 		}
 		return all, nil
 	})
 }
 
-// amount is how much a subvolume of a replica holds.
-func (o *op) amount(f found, s subvolume, path string) drivers.Amount {
+// subvolumeUsage returns the space that one of a replica's subvolumes uses.
+func (o *op) subvolumeUsage(f observation, s subvolume, path string) drivers.Amount {
 	files := filepath.Join(path, "files")
-	if !o.quota.on() && !f.Volume {
+	if !o.quota.isEnabled() && !f.Volume {
 		return drivers.Amount{Bytes: drivers.Unknown, Exclusive: drivers.Unknown, Files: files}
 	}
 	amount := drivers.Amount{Exclusive: drivers.Unknown}
 	var err error
-	if o.quota.on() {
-		amount.Bytes, err = o.quota.group(s, "referenced")
-		if exclusive, err := o.quota.group(s, "exclusive"); err == nil {
+	if o.quota.isEnabled() {
+		amount.Bytes, err = o.quota.readGroupValue(s, "referenced")
+		if exclusive, err := o.quota.readGroupValue(s, "exclusive"); err == nil {
 			amount.Exclusive = exclusive
 		}
 	} else {
 		_, amount.Bytes, err = image.Size(files)
 	}
-	if err != nil { // it has just been removed
+	if err != nil { // The subvolume has just been removed.
 		amount.Bytes = drivers.Unknown
 	}
 	return amount

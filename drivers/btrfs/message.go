@@ -7,22 +7,23 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// messages are the texts of btrfs-progs 6.2 that this package knows, the more telling first.
-// None means absence: whether a subvolume is there is asked of the kernel. Whatever else a tool says is an error of its own.
+// messages maps error texts of btrfs-progs 6.2 to errors, the most specific first. No text proves
+// that a subvolume is absent; the driver asks the kernel instead. Any other text remains an
+// unclassified error.
 var messages = tool.Messages{
 	// Streams.
 	{regexp.MustCompile(`cannot find parent subvolume|parent subvol is not reachable`), cairn.ErrPrecondition},
 	{regexp.MustCompile(`unexpected header`), cairn.ErrInvalid},
-	// ENAMETOOLONG; older kernels say ENOMEM.
-	{regexp.MustCompile(`send ioctl failed with -(36|12)`), errRefused},
+	// ENAMETOOLONG; older kernels return ENOMEM.
+	{regexp.MustCompile(`send ioctl failed with -(36|12)`), errPathTooLong},
 	{regexp.MustCompile(`stream (requires|version) .*(newer|not supported)`), cairn.ErrUpgrade},
-	// The file system.
+	// File system errors.
 	{regexp.MustCompile(`(?i)not a btrfs filesystem`), cairn.ErrUnavailable},
 	{regexp.MustCompile(`quotas? not enabled`), cairn.ErrPrecondition},
 	{regexp.MustCompile(`No space left on device|Disk quota exceeded`), cairn.ErrNoSpace},
 	{regexp.MustCompile(`Read-only file system`), cairn.ErrUnavailable},
 	{regexp.MustCompile(`Permission denied|Operation not permitted`), cairn.ErrDenied},
-	// What is in the way.
+	// Conflicts with existing objects.
 	{regexp.MustCompile(`target path already exists|File exists`), cairn.ErrExists},
 	{regexp.MustCompile(`destroy subvolume/snapshot: Directory not empty|Device or resource busy`), cairn.ErrInUse},
 }

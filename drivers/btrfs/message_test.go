@@ -9,11 +9,11 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// The texts are those of btrfs-progs 6.2.
+// TestDiagnose uses error texts from btrfs-progs 6.2.
 func TestDiagnose(t *testing.T) {
 	tests := []struct {
 		text string
-		want error // nil: an error of its own
+		want error // nil means that the error stays unclassified
 	}{
 		{"ERROR: Not a Btrfs filesystem: Invalid argument", cairn.ErrUnavailable},
 		{"ERROR: not a btrfs filesystem: /srv/pool", cairn.ErrUnavailable},
@@ -35,14 +35,15 @@ func TestDiagnose(t *testing.T) {
 		{"ERROR: parent subvol is not reachable from inside the root subvol", cairn.ErrPrecondition},
 		{"ERROR: unexpected header", cairn.ErrInvalid},
 		{"At subvol s1\nERROR: send ioctl failed with -36: File name too long", cairn.ErrNotSupported},
-		{"At subvol s1\nERROR: send ioctl failed with -12: Cannot allocate memory", errRefused},
+		{"At subvol s1\nERROR: send ioctl failed with -12: Cannot allocate memory", errPathTooLong},
 		{"ERROR: stream requires version 3, newer than supported 2", cairn.ErrUpgrade},
-		// A stream that is cut off can be sent again, so it is nothing that can never succeed.
+		// A truncated stream can be sent again, so it must not map to a permanent error.
 		{"At subvol s1\nERROR: short read from stream: expected 53 read 32", nil},
 		{"At subvol s1\nERROR: unexpected EOF in stream", nil},
 		{"ERROR: empty stream is not considered valid", nil},
 		{"ERROR: crc32 mismatch in command", nil},
-		// Not of the subvolume, perhaps, and so no absence.
+		// These errors may concern something other than the subvolume, so they do not prove its
+		// absence.
 		{"ERROR: Could not statfs: No such file or directory", nil},
 		{"ERROR: unable to limit requested quota group: No such file or directory", nil},
 		{"ERROR: send ioctl failed with -5: Input/output error", nil},
@@ -55,7 +56,7 @@ func TestDiagnose(t *testing.T) {
 			err = messages.Diagnose(err)
 			var exit *tool.ExitError
 			if !errors.As(err, &exit) {
-				t.Errorf("Diagnose: %v; has lost what the tool said", err)
+				t.Errorf("Diagnose: %v; does not wrap the tool's error", err)
 			}
 			if tt.want != nil && !errors.Is(err, tt.want) {
 				t.Errorf("Diagnose: %v; want %v", err, tt.want)
@@ -69,7 +70,7 @@ func TestDiagnose(t *testing.T) {
 	}
 }
 
-// Only data counts, and only what is new.
+// TestExtentSize checks that only data extents of the given generation or later count.
 func TestExtentSize(t *testing.T) {
 	item := func(kind byte, disk uint64, size int) []byte {
 		item := make([]byte, size)
@@ -86,11 +87,11 @@ func TestExtentSize(t *testing.T) {
 		since uint64
 		want  int64
 	}{
-		{"in the tree", item(0, 0, 40), 7, 200},
-		{"on the disk", item(1, 4096, 53), 7, 100},
+		{"inline extent", item(0, 0, 40), 7, 200},
+		{"regular extent", item(1, 4096, 53), 7, 100},
 		{"older", item(1, 4096, 53), 8, 0},
 		{"hole", item(1, 0, 53), 7, 0},
-		{"cut off", item(1, 4096, 40), 7, 0},
+		{"truncated item", item(1, 4096, 40), 7, 0},
 		{"nothing", nil, 0, 0},
 	}
 	for _, tt := range tests {
@@ -102,25 +103,25 @@ func TestExtentSize(t *testing.T) {
 	}
 }
 
-// Changed may say 0 only of these.
-func TestEquals(t *testing.T) {
+// TestEqualsSnapshot checks the only cases in which Changed may return 0.
+func TestEqualsSnapshot(t *testing.T) {
 	a, b, c := uuid{1}, uuid{2}, uuid{3}
 	tests := []struct {
 		name       string
 		data, snap subvolume
 		want       bool
 	}{
-		{"cut from it, nothing written", subvolume{UUID: a, Generation: 7}, subvolume{UUID: b, ParentUUID: a, Created: 7}, true},
-		{"cut from it, then written", subvolume{UUID: a, Generation: 8}, subvolume{UUID: b, ParentUUID: a, Created: 7}, false},
-		{"made from it, nothing written", subvolume{UUID: a, ParentUUID: b, Created: 9, Generation: 9}, subvolume{UUID: b, Created: 7}, true},
-		{"made from it, then written", subvolume{UUID: a, ParentUUID: b, Created: 9, Generation: 10}, subvolume{UUID: b, Created: 7}, false},
+		{"snapshot of the data, nothing written", subvolume{UUID: a, Generation: 7}, subvolume{UUID: b, ParentUUID: a, Created: 7}, true},
+		{"snapshot of the data, then written", subvolume{UUID: a, Generation: 8}, subvolume{UUID: b, ParentUUID: a, Created: 7}, false},
+		{"data copied from the snapshot, nothing written", subvolume{UUID: a, ParentUUID: b, Created: 9, Generation: 9}, subvolume{UUID: b, Created: 7}, true},
+		{"data copied from the snapshot, then written", subvolume{UUID: a, ParentUUID: b, Created: 9, Generation: 10}, subvolume{UUID: b, Created: 7}, false},
 		{"received later, older data", subvolume{UUID: a, ParentUUID: c, Created: 5, Generation: 5}, subvolume{UUID: b, Created: 7}, false},
 		{"neither has a parent", subvolume{UUID: a, Created: 5, Generation: 5}, subvolume{UUID: b, Created: 5, Generation: 5}, false},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			if got := tt.data.equals(tt.snap); got != tt.want {
-				t.Errorf("equals: %t; want %t", got, tt.want)
+			if got := tt.data.equalsSnapshot(tt.snap); got != tt.want {
+				t.Errorf("equalsSnapshot: %t; want %t", got, tt.want)
 			}
 		})
 	}

@@ -15,23 +15,25 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-// mountTest names the test that this process was started for, with a mount namespace of its own.
+// mountTest is the environment variable that names the test to run in a child process with its own
+// mount namespace.
 const mountTest = "CAIRN_TEST_MOUNT"
 
-// withDisks runs body as root with new file systems of btrfs that nobody else sees.
+// withDisks runs body as root with n new btrfs file systems in a private mount namespace.
 func withDisks(t *testing.T, n int, body func(t *testing.T, disks ...disk)) {
 	t.Helper()
-	if inNamespace(t) {
+	if isInMountNamespace(t) {
 		body(t, newDisks(t, n)...)
 		return
 	}
-	out, err := startAgain(t, "-test.run=^"+t.Name()+"$", drivertest.Verbose)
+	out, err := rerunInMountNamespace(t, "-test.run=^"+t.Name()+"$", drivertest.Verbose)
 	drivertest.Replay(t, out, err)
 }
 
-// inNamespace reports whether this process was started again with a mount namespace of its own. What is mounted there the kernel
-// takes away when the process ends, however it ends, at the latest with the one that started it.
-func inNamespace(t testing.TB) bool {
+// isInMountNamespace reports whether this is the child process with its own mount namespace. The
+// kernel removes the namespace's mounts when the child exits for any reason, at the latest when its
+// parent dies.
+func isInMountNamespace(t testing.TB) bool {
 	t.Helper()
 	if os.Getenv(mountTest) != "" {
 		if err := syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""); err != nil {
@@ -45,15 +47,15 @@ func inNamespace(t testing.TB) bool {
 	return false
 }
 
-// startAgain runs this test binary with args in a mount namespace of its own.
-func startAgain(t testing.TB, args ...string) ([]byte, error) {
+// rerunInMountNamespace runs this test binary with args in a new mount namespace.
+func rerunInMountNamespace(t testing.TB, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(t.Context(), os.Args[0], append(args, "-test.timeout=0")...)
 	cmd.Env = append(os.Environ(), mountTest+"="+t.Name())
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
 	return cmd.CombinedOutput()
 }
 
-// newDisks makes and mounts file systems.
+// newDisks creates and mounts n btrfs file systems.
 func newDisks(t testing.TB, n int) []disk {
 	t.Helper()
 	var disks []disk
@@ -65,10 +67,11 @@ func newDisks(t testing.TB, n int) []disk {
 	return disks
 }
 
-// disk is a file that has a btrfs file system in it, and where to mount it.
+// disk is an image file with a btrfs file system, and its mount point.
 type disk struct{ image, dir string }
 
-// newDisk keeps the file in memory if the machine lets us: what is durable is not what these tests can tell.
+// newDisk creates an unmounted disk. It stores the image in memory if possible, because these tests
+// cannot detect whether the image is durable.
 func newDisk(t testing.TB) disk {
 	t.Helper()
 	base := "/dev/shm"
@@ -83,18 +86,18 @@ func newDisk(t testing.TB) disk {
 	must(t, os.WriteFile(d.image, nil, 0o600))
 	must(t, os.Truncate(d.image, 2*gib))
 	for _, command := range [][]string{{"mkfs.btrfs", "-q", d.image}, {"btrfs", "--version"}} {
-		if err := execute(command...); err != nil {
+		if err := runCommand(command...); err != nil {
 			t.Skipf("cannot make a btrfs file system: %v", err)
 		}
 	}
 	return d
 }
 
-// mount mounts it on a loop device until unmount is called or the test ends. If this machine cannot do that the test is
-// skipped.
+// mount mounts the disk on a loop device until unmount is called or the test ends. It skips the
+// test if mounting fails.
 func (d disk) mount(t testing.TB) (unmount func()) {
 	t.Helper()
-	if err := execute("mount", "-o", "loop", d.image, d.dir); err != nil {
+	if err := runCommand("mount", "-o", "loop", d.image, d.dir); err != nil {
 		t.Skipf("cannot mount a btrfs file system: %v", err)
 	}
 	unmount = sync.OnceFunc(func() {
@@ -106,7 +109,7 @@ func (d disk) mount(t testing.TB) (unmount func()) {
 	return unmount
 }
 
-func execute(command ...string) error {
+func runCommand(command ...string) error {
 	out, err := exec.Command(command[0], command[1:]...).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%s: %w: %s", strings.Join(command, " "), err, strings.TrimSpace(string(out)))

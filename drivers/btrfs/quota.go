@@ -17,28 +17,29 @@ import (
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
-// quota is what the file system counts and limits for each subvolume: the group 0/<ID of the subvolume>.
+// quota gives access to the file system's quota groups. Each subvolume has the group 0/<subvolume
+// ID>.
 type quota struct {
-	// groups is the directory where the kernel shows them, such as /sys/fs/btrfs/<file system>/qgroups.
+	// groups is the sysfs directory of the quota groups, /sys/fs/btrfs/<file system>/qgroups.
 	groups string
-	// why says why there are none; "" if there are.
-	why string
+	// disabledReason explains why quotas are unavailable. It is "" if they are enabled.
+	disabledReason string
 }
 
-// on reports whether sizes are enforced here.
-func (q quota) on() bool { return q.why == "" }
+// isEnabled reports whether quotas enforce sizes on this file system.
+func (q quota) isEnabled() bool { return q.disabledReason == "" }
 
-// notes are for the operator.
-func (q quota) notes() []string {
-	if !q.on() {
+// operatorNotes returns remarks on the state of quotas for drivers.Info.
+func (q quota) operatorNotes() []string {
+	if !q.isEnabled() {
 		return []string{
-			"sizes are enforced by the exporter and not by quotas: " + q.why,
-			"without quotas a sealed replica takes writes to files that were open before",
+			"sizes are enforced by the exporter and not by quotas: " + q.disabledReason,
+			"without quotas, a sealed replica accepts writes to files that were already open",
 		}
 	}
 	var notes []string
 	if text, err := os.ReadFile(filepath.Join(q.groups, "inconsistent")); err == nil && strings.TrimSpace(string(text)) == "1" {
-		notes = append(notes, "quotas are being counted, or are inconsistent, so sizes may be exceeded meanwhile; see btrfs quota rescan -s")
+		notes = append(notes, "quotas are being rescanned or are inconsistent, so sizes may be exceeded meanwhile; see btrfs quota rescan -s")
 	}
 	if text, err := os.ReadFile(filepath.Join(q.groups, "mode")); err == nil && strings.TrimSpace(string(text)) == "squota" {
 		notes = append(notes, "simple quotas: blocks that clones and snapshots share count only for the replica that wrote them")
@@ -46,9 +47,9 @@ func (q quota) notes() []string {
 	return notes
 }
 
-// quotaOf finds the quotas of the file system that a file is on.
-func quotaOf(f *os.File) (quota, error) {
-	var info [1024]byte // struct btrfs_ioctl_fs_info_args: two numbers, then the ID of the file system
+// findQuota locates the quota groups of the file system that contains f.
+func findQuota(f *os.File) (quota, error) {
+	var info [1024]byte // struct btrfs_ioctl_fs_info_args: two uint64s, then the file system's UUID
 	if err := ioctl(int(f.Fd()), fsInfo, unsafe.Pointer(&info)); err != nil {
 		return quota{}, fmt.Errorf("file system: %w", err)
 	}
@@ -56,28 +57,28 @@ func quotaOf(f *os.File) (quota, error) {
 	return quota{groups: fmt.Sprintf("/sys/fs/btrfs/%x-%x-%x-%x-%x/qgroups", id[:4], id[4:6], id[6:8], id[8:10], id[10:])}, nil
 }
 
-// enableQuota turns quotas on for the file system, unless they are on. What keeps it from that is no error: then the exporter
-// has to enforce sizes.
+// enableQuota enables quotas on the file system if they are off. Failing to enable them is not an
+// error; the exporter must then enforce sizes.
 func (o *op) enableQuota() error {
 	var err error
-	if o.quota, err = quotaOf(o.dir); err != nil {
+	if o.quota, err = findQuota(o.dir); err != nil {
 		return err
 	}
-	if on, err := there(o.quota.groups); err != nil || on {
+	if on, err := pathExists(o.quota.groups); err != nil || on {
 		return err
 	}
-	err = o.tool("enable quotas", "btrfs", "quota", "enable", o.path)
+	err = o.runTool("enable quotas", "btrfs", "quota", "enable", o.path)
 	if errors.Is(err, context.Canceled) || errors.Is(err, cairn.ErrUnknownOutcome) || errors.Is(err, cairn.ErrTimeout) {
 		return err
 	}
-	on, statErr := there(o.quota.groups)
+	on, statErr := pathExists(o.quota.groups)
 	switch {
 	case statErr != nil:
 		return statErr
 	case !on && err != nil:
-		o.quota.why = err.Error()
+		o.quota.disabledReason = err.Error()
 	case !on:
-		o.quota.why = "the kernel shows none in " + o.quota.groups
+		o.quota.disabledReason = "the kernel lists no quota groups in " + o.quota.groups
 	default:
 		return err
 	}
@@ -86,18 +87,20 @@ func (o *op) enableQuota() error {
 
 const (
 	unlimited = -1
-	// sealedLimit is less than what an empty subvolume uses, so nothing can be written, in place of old blocks either.
+	// sealedLimit is less than an empty subvolume uses, so it rejects all writes, including
+	// overwrites.
 	sealedLimit = 1
 )
 
-// limit bounds what the subvolume at path refers to, in bytes, where quotas are on. Usage beyond it stays and cannot grow.
+// setLimit limits the bytes that the subvolume at path references, if quotas are enabled. Data
+// above the limit remains but cannot grow.
 //
-// The tool is pointed at the pool, since a call on a subvolume that is at its limit is itself refused.
-func (o *op) limit(path string, size int64) error {
-	if !o.quota.on() {
+// The tool is given the pool's path, because a subvolume at its limit rejects every call on it.
+func (o *op) setLimit(path string, size int64) error {
+	if !o.quota.isEnabled() {
 		return nil
 	}
-	s, err := subvolumeAt(path)
+	s, err := statSubvolume(path)
 	if err != nil {
 		return err
 	}
@@ -105,11 +108,11 @@ func (o *op) limit(path string, size int64) error {
 	if size != unlimited {
 		value = strconv.FormatInt(size, 10)
 	}
-	return o.tool("set limit", "btrfs", "qgroup", "limit", value, "0/"+strconv.FormatUint(s.ID, 10), o.path)
+	return o.runTool("set limit", "btrfs", "qgroup", "limit", value, "0/"+strconv.FormatUint(s.ID, 10), o.path)
 }
 
-// group reads one number of a subvolume's group.
-func (q quota) group(s subvolume, name string) (int64, error) {
+// readGroupValue reads the named counter of a subvolume's quota group.
+func (q quota) readGroupValue(s subvolume, name string) (int64, error) {
 	text, err := os.ReadFile(filepath.Join(q.groups, "0_"+strconv.FormatUint(s.ID, 10), name))
 	if err != nil {
 		return 0, fmt.Errorf("quota group: %w", err)
@@ -117,23 +120,24 @@ func (q quota) group(s subvolume, name string) (int64, error) {
 	return strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
 }
 
-// used is what the size of the subvolume at path limits: what the file system has counted, the blocks of directories and of
-// uploads in progress included. Without quotas it is what its files appear to have, as the exporter counts.
-func (o *op) used(path string) (int64, error) {
-	if !o.quota.on() {
-		return o.survey(filepath.Join(path, "files"))
+// usedBytes returns the bytes that count against the size of the subvolume at path. With quotas,
+// that includes directories and uploads in progress. Without them, it is the apparent size of the
+// files, as the exporter counts it.
+func (o *op) usedBytes(path string) (int64, error) {
+	if !o.quota.isEnabled() {
+		return o.measureTree(filepath.Join(path, "files"))
 	}
-	if err := o.flush(); err != nil {
+	if err := o.syncFS(); err != nil {
 		return 0, err
 	}
-	s, err := subvolumeAt(path)
+	s, err := statSubvolume(path)
 	if err != nil {
 		return 0, err
 	}
-	return o.quota.group(s, "referenced")
+	return o.quota.readGroupValue(s, "referenced")
 }
 
-// checkFits is cairn.ErrDataLoss if used is more than size.
+// checkFits returns cairn.ErrDataLoss if used exceeds size.
 func checkFits(used, size int64) error {
 	if used > size {
 		return fmt.Errorf("%s (%d bytes) are used, more than %s: %w", cairn.FormatSize(used), used, cairn.FormatSize(size), cairn.ErrDataLoss)
@@ -141,54 +145,57 @@ func checkFits(used, size int64) error {
 	return nil
 }
 
-// dropped are the groups of subvolumes that were deleted last, oldest first.
-type dropped struct {
+// groupQueue holds the quota group IDs of recently deleted subvolumes, oldest first.
+type groupQueue struct {
 	mu  sync.Mutex
 	ids []uint64
 }
 
-// add returns the oldest when there are more than the kernel is given time for.
-func (d *dropped) add(id uint64) (oldest uint64, ok bool) {
-	const patience = 16
+// push appends id. If the queue is then too long, it removes and returns the oldest ID, whose group
+// the kernel has had time to delete.
+func (d *groupQueue) push(id uint64) (oldest uint64, ok bool) {
+	const maxQueued = 16
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.ids = append(d.ids, id)
-	if len(d.ids) <= patience {
+	if len(d.ids) <= maxQueued {
 		return 0, false
 	}
 	oldest, d.ids = d.ids[0], d.ids[1:]
 	return oldest, true
 }
 
-// dropGroup sees to it that the group of a subvolume that was deleted goes as well. Linux 6.11 and newer do it themselves, after
-// a while; before that groups without a subvolume pile up, and every commit has to count them.
+// dropGroup ensures that the quota group of a deleted subvolume is eventually destroyed. Linux 6.11
+// and later do that themselves after a delay. On older kernels orphaned groups accumulate, and
+// every commit must process them.
 func (o *op) dropGroup(id uint64) error {
-	oldest, ok := o.dropped.add(id)
-	if !ok || !o.quota.on() {
+	oldest, ok := o.deletedGroups.push(id)
+	if !ok || !o.quota.isEnabled() {
 		return nil
 	}
 	name := strconv.FormatUint(oldest, 10)
-	left, err := there(filepath.Join(o.quota.groups, "0_"+name))
-	if err != nil || !left {
+	exists, err := pathExists(filepath.Join(o.quota.groups, "0_"+name))
+	if err != nil || !exists {
 		return err
 	}
-	err = o.tool("drop quota group", "btrfs", "qgroup", "destroy", "0/"+name, o.path)
+	err = o.runTool("drop quota group", "btrfs", "qgroup", "destroy", "0/"+name, o.path)
 	if errors.Is(err, cairn.ErrInUse) {
-		return nil // the kernel says that it will do it
+		return nil // The kernel will destroy the group itself.
 	}
 	return err
 }
 
-// settleAll gives every replica the limit of its mark: a crash, or somebody who turned quotas off and on again, may have
-// left another one.
-func (o *op) settleAll() error {
+// repairAllLimits sets each replica's limit to the one in its metadata. A crash, or disabling and
+// re-enabling quotas, may have left a different limit.
+func (o *op) repairAllLimits() error {
 	ids, err := pooldir.Candidates(o.path, o.poolID)
 	if err != nil {
 		return err
 	}
 	for _, id := range ids {
-		one := &op{Pool: o.Pool, ctx: o.ctx, id: id}
-		if err := one.settle(); errors.Is(calls.Classify(err), cairn.ErrNoSpace) { // a full pool must open
+		replicaOp := &op{Pool: o.Pool, ctx: o.ctx, id: id}
+		// A full pool must still open.
+		if err := replicaOp.repairLimit(); errors.Is(calls.Classify(err), cairn.ErrNoSpace) {
 			o.log.Warn("pool is too full to set a quota; free some space and restart the server", "replica", id, "error", err)
 		} else if err != nil {
 			return fmt.Errorf("replica %s: %w", id, err)
@@ -197,30 +204,31 @@ func (o *op) settleAll() error {
 	return nil
 }
 
-func (o *op) settle() error {
-	f, err := o.look()
-	if err != nil || !f.ready() {
-		return nil // whoever asks for it is told why
+func (o *op) repairLimit() error {
+	f, err := o.observe()
+	if err != nil || !f.isReady() {
+		return nil // Calls on this replica report the error.
 	}
 	if f.Volume {
-		// Nobody asks again for an extension that has taken place.
-		if err := o.tidy(&f); err != nil {
+		// Clean up after an interrupted extension here, because no caller retries one that has
+		// taken effect.
+		if err := o.cleanUpReplica(&f); err != nil {
 			return err
 		}
 	}
-	if !o.quota.on() {
+	if !o.quota.isEnabled() {
 		return nil
 	}
-	want := f.limit()
-	if f.data.readOnly() {
+	want := f.quotaLimit()
+	if f.data.isReadOnly() {
 		want = sealedLimit
 	}
-	now, err := o.quota.group(f.data, "max_referenced")
-	if err == nil && now == max(want, 0) { // which is how the kernel shows that there is none
+	now, err := o.quota.readGroupValue(f.data, "max_referenced")
+	if err == nil && now == max(want, 0) { // The kernel reports "no limit" as 0.
 		return nil
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return o.limit(o.in("data"), want)
+	return o.setLimit(o.replicaPath("data"), want)
 }

@@ -14,97 +14,103 @@ import (
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
-// Receive has the tool make a subvolume of the stream. In a replica that comes into being this is the snapshot: the replica is
-// placed when it is complete. Its data is made from the snapshot and sealed. In a replica that is there the subvolume is made
-// beside the snapshots, and then a snapshot of that: the kernel moves no read-only subvolume. The data stays as it is until
-// Revert. What breaks off is removed.
+// Receive creates a snapshot from the stream, and removes the remains if the stream is interrupted.
+//
+// For a new replica, the received subvolume is the snapshot. The data is a sealed copy of it, and
+// the replica is committed once both are complete.
+//
+// For an existing replica, the subvolume is received into a separate directory and then
+// snapshotted, because the kernel cannot move a read-only subvolume. The data is unchanged until
+// Revert.
 func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reader) error {
-	return change(ctx, p, spec.ID, "receive", func(o *op) error {
+	return runChangeNoResult(ctx, p, spec.ID, "receive", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(spec.Snapshot)); err != nil {
 			return err
 		}
 		if err := checkSpec(spec.CreateSpec); err != nil {
 			return err
 		}
-		f, err := o.look()
-		if errors.Is(err, cairn.ErrNotFound) || err == nil && !f.ready() && !f.damaged() {
-			return o.receiveAll(spec, r)
+		f, err := o.observe()
+		if errors.Is(err, cairn.ErrNotFound) || err == nil && !f.isReady() && !f.isDamaged() {
+			return o.receiveFull(spec, r)
 		}
 		if err == nil {
-			f, err = o.lookReady(spec.Epoch)
+			f, err = o.observeReady(spec.Epoch)
 		}
 		if err != nil {
 			return err
 		}
-		return o.receiveOn(f, spec, r)
+		return o.receiveIncremental(f, spec, r)
 	})
 }
 
-// receiveAll makes a replica.
-func (o *op) receiveAll(spec drivers.ReceiveSpec, r io.Reader) error {
+// receiveFull creates a replica from a full stream.
+func (o *op) receiveFull(spec drivers.ReceiveSpec, r io.Reader) error {
 	if spec.Base != "" {
-		return fmt.Errorf("is not there, and the stream starts from snapshot %s: %w", spec.Base, cairn.ErrPrecondition)
+		return fmt.Errorf("does not exist, but the stream starts from snapshot %s: %w", spec.Base, cairn.ErrPrecondition)
 	}
-	want := marked(spec.CreateSpec, stateReady)
-	_, err := o.make(spec.CreateSpec, want, func(work string) error {
+	want := newMetadata(spec.CreateSpec, stateReady)
+	_, err := o.ensureReplica(spec.CreateSpec, want, func(work string) error {
 		snapshot := filepath.Join(work, "snapshots", string(spec.Snapshot))
-		if err := o.receive(snapshot, spec, r, &want.LeftOut); err != nil {
+		if err := o.receiveSubvolume(snapshot, spec, r, &want.LeftOut); err != nil {
 			return err
 		}
 		if want.LeftOut != "" {
-			if err := o.writeMark(work, want); err != nil {
+			if err := o.writeMetadata(work, want); err != nil {
 				return err
 			}
 		}
-		return o.writableCopy(snapshot, filepath.Join(work, "data"), want, true)
+		return o.createDataCopy(snapshot, filepath.Join(work, "data"), want, true)
 	})
 	return err
 }
 
-// receiveOn adds a snapshot to a replica.
-func (o *op) receiveOn(f found, spec drivers.ReceiveSpec, r io.Reader) error {
-	if _, err := f.snapshot(spec.Snapshot); !errors.Is(err, cairn.ErrNotFound) {
+// receiveIncremental adds a snapshot to an existing replica.
+func (o *op) receiveIncremental(f observation, spec drivers.ReceiveSpec, r io.Reader) error {
+	if _, err := f.findSnapshot(spec.Snapshot); !errors.Is(err, cairn.ErrNotFound) {
 		return err
 	}
 	if spec.Base == "" {
-		return fmt.Errorf("is there, and the stream is not from one of its snapshots: %w", cairn.ErrExists)
+		return fmt.Errorf("already exists, and the stream does not start from one of its snapshots: %w", cairn.ErrExists)
 	}
-	if _, err := f.snapshot(spec.Base); err != nil {
+	if _, err := f.findSnapshot(spec.Base); err != nil {
 		return fmt.Errorf("base: %w: %w", cairn.ErrPrecondition, err)
 	}
-	// What arrives is made from the base, and has its limit: that of the data when it was cut.
-	if err := o.limit(o.in("snapshots", string(spec.Base)), unlimited); err != nil {
+	// The received subvolume inherits the base's limit, which is the data's limit at the time of
+	// that snapshot.
+	if err := o.setLimit(o.replicaPath("snapshots", string(spec.Base)), unlimited); err != nil {
 		return err
 	}
 	leftOut := ""
-	if err := o.receiveBeside(spec, r, &leftOut); err != nil {
-		return o.undo(err, func() error { return o.tidy(&f) })
+	if err := o.receiveAndCommitSnapshot(spec, r, &leftOut); err != nil {
+		return o.undoAfterError(err, func() error { return o.cleanUpReplica(&f) })
 	}
 	if f.LeftOut == leftOut {
 		return nil
 	}
 	f.LeftOut = leftOut
-	return o.writeMark(o.home(o.id), f.mark)
+	return o.writeMetadata(o.replicaDir(o.id), f.metadata)
 }
 
-// receiveBeside makes the stream a snapshot of a replica that is there: whole or not at all.
-func (o *op) receiveBeside(spec drivers.ReceiveSpec, r io.Reader, leftOut *string) error {
-	arrived := o.in("receive", string(spec.Snapshot))
-	if err := o.receive(arrived, spec, r, leftOut); err != nil {
+// receiveAndCommitSnapshot atomically adds the stream as a snapshot of an existing replica.
+func (o *op) receiveAndCommitSnapshot(spec drivers.ReceiveSpec, r io.Reader, leftOut *string) error {
+	receivedPath := o.replicaPath("receive", string(spec.Snapshot))
+	if err := o.receiveSubvolume(receivedPath, spec, r, leftOut); err != nil {
 		return err
 	}
-	if err := o.flush(); err != nil {
+	if err := o.syncFS(); err != nil {
 		return err
 	}
-	if err := o.snapshotTo("COMMIT make snapshot", arrived, o.in("snapshots", string(spec.Snapshot)), true); err != nil {
+	if err := o.snapshotSubvolume("COMMIT make snapshot", receivedPath, o.replicaPath("snapshots", string(spec.Snapshot)), true); err != nil {
 		return err
 	}
-	return o.remove(arrived)
+	return o.removePath(receivedPath)
 }
 
-// receive makes the stream a subvolume, alone in its directory. leftOut gets what the stream could not bring.
-// Compression and shared blocks make its cost unknown: it runs while the pool has its headroom.
-func (o *op) receive(path string, spec drivers.ReceiveSpec, r io.Reader, leftOut *string) error {
+// receiveSubvolume creates a subvolume from the stream at path, whose directory must be empty. It
+// stores in leftOut what the stream could not carry. Compression and shared blocks make the
+// required space unknown, so it runs only while the pool has headroom.
+func (o *op) receiveSubvolume(path string, spec drivers.ReceiveSpec, r io.Reader, leftOut *string) error {
 	return o.budget.Run(o.ctx, pooldir.Cost{}, func(ctx context.Context) error {
 		return (&op{Pool: o.Pool, ctx: ctx, id: o.id}).applyStream(path, spec, r, leftOut)
 	})
@@ -114,10 +120,10 @@ func (o *op) applyStream(path string, spec drivers.ReceiveSpec, r io.Reader, lef
 	if spec.Exchange {
 		*leftOut, err = o.receiveFiles(path, spec, r)
 	} else {
-		in := &incoming{in: bufio.NewReaderSize(r, copyBytes)}
-		err = o.do("receive", func() error { return o.stream(in, nil, "receive", filepath.Dir(path)) })
-		if errors.Is(err, errTree) {
-			if err = o.remove(path); err == nil {
+		in := &commandReader{in: bufio.NewReaderSize(r, copyBytes)}
+		err = o.runStep("receive", func() error { return o.runStreaming(in, nil, "receive", filepath.Dir(path)) })
+		if errors.Is(err, errTreeFollows) {
+			if err = o.removePath(path); err == nil {
 				err = o.receiveTree(path, spec, in.in)
 			}
 		}
@@ -125,48 +131,50 @@ func (o *op) applyStream(path string, spec drivers.ReceiveSpec, r io.Reader, lef
 	if err != nil {
 		return err
 	}
-	return checkArrived(path)
+	return checkReceived(path)
 }
 
-// checkArrived makes sure that the stream was of the snapshot that is wanted, and that the tool has completed it.
-func checkArrived(path string) error {
-	others, err := os.ReadDir(filepath.Dir(path))
+// checkReceived verifies that the stream contained exactly the requested snapshot, and that the
+// snapshot is complete.
+func checkReceived(path string) error {
+	entries, err := os.ReadDir(filepath.Dir(path))
 	if err != nil {
 		return err
 	}
-	if len(others) != 1 || others[0].Name() != filepath.Base(path) {
-		return fmt.Errorf("the stream is not of snapshot %s alone: it has left %v: %w", filepath.Base(path), others, cairn.ErrPrecondition)
+	if len(entries) != 1 || entries[0].Name() != filepath.Base(path) {
+		return fmt.Errorf("the stream must contain only snapshot %s, but it created %v: %w", filepath.Base(path), entries, cairn.ErrPrecondition)
 	}
-	s, err := subvolumeAt(path)
-	if err == nil && (!s.readOnly() || s.Received == uuid{}) {
+	s, err := statSubvolume(path)
+	if err == nil && (!s.isReadOnly() || s.Received == uuid{}) {
 		err = fmt.Errorf("the stream has ended and %s is not complete: %w", path, cairn.ErrCorrupt)
 	}
 	return err
 }
 
-// Partial is always empty: btrfs cannot go on with a stream.
+// Partial always returns an empty token, because btrfs cannot resume a stream.
 func (p *Pool) Partial(context.Context, cairn.ReplicaID) (token string, snap cairn.SnapshotID, err error) {
 	return "", "", nil
 }
 
-// Abandon removes what a receive has left, and a replica that only that receive has made.
+// Abandon removes the remains of an interrupted receive. It also removes the replica if that
+// receive created it.
 func (p *Pool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return change(ctx, p, id, "abandon", func(o *op) error {
-		f, err := o.look()
+	return runChangeNoResult(ctx, p, id, "abandon", func(o *op) error {
+		f, err := o.observe()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if err := o.admit(&f, epoch); err != nil {
+		if err := o.acceptEpoch(&f, epoch); err != nil {
 			return err
 		}
 		switch {
-		case !f.placed:
-			return o.discard()
-		case f.ready():
-			return o.tidy(&f)
+		case !f.committed:
+			return o.removeWorkDir()
+		case f.isReady():
+			return o.cleanUpReplica(&f)
 		}
 		return nil
 	})

@@ -14,89 +14,89 @@ import (
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
-// Stat looks at one replica and walks no data.
+// Stat returns the state of one replica without walking its files.
 func (p *Pool) Stat(ctx context.Context, id cairn.ReplicaID) (drivers.Object, error) {
-	return look(ctx, p, id, "stat", (*op).stat)
+	return runQuery(ctx, p, id, "stat", (*op).statReplica)
 }
 
-func (o *op) stat() (drivers.Object, error) {
-	f, err := o.look()
+func (o *op) statReplica() (drivers.Object, error) {
+	f, err := o.observe()
 	if err != nil {
 		return drivers.Object{}, err
 	}
-	return o.object(f)
+	return o.toObject(f)
 }
 
-// List reads every mark and walks no data.
+// List returns the state of all replicas without walking their files.
 func (p *Pool) List(ctx context.Context) ([]drivers.Object, error) {
-	return look(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
+	return runQuery(ctx, p, "", "list", func(o *op) ([]drivers.Object, error) {
 		return pooldir.List(p.path, p.poolID, func(id cairn.ReplicaID) (drivers.Object, error) {
-			return (&op{Pool: p, ctx: ctx, id: id}).stat()
+			return (&op{Pool: p, ctx: ctx, id: id}).statReplica()
 		})
 	})
 }
 
-// Create makes an empty replica.
+// Create creates an empty replica.
 func (p *Pool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
-	return call(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
-		want := marked(spec, stateReady)
-		return o.make(spec, want, func(work string) error {
+	return runChange(ctx, p, spec.ID, "create", func(o *op) (drivers.Object, error) {
+		want := newMetadata(spec, stateReady)
+		return o.ensureReplica(spec, want, func(work string) error {
 			data := filepath.Join(work, "data")
-			if err := o.makeData(data, want); err != nil || !want.Volume {
+			if err := o.createDataSubvolume(data, want); err != nil || !want.Volume {
 				return err
 			}
-			return o.do("make disk", func() error { return image.Make(filepath.Join(data, "files"), want.Size) })
+			return o.runStep("make disk", func() error { return image.Make(filepath.Join(data, "files"), want.Size) })
 		})
 	})
 }
 
-// makeData makes an empty subvolume with the layout of data.
-func (o *op) makeData(path string, m mark) error {
-	if err := o.makeEmpty(path); err != nil {
+// createDataSubvolume creates an empty data subvolume with its directories and its limit.
+func (o *op) createDataSubvolume(path string, m metadata) error {
+	if err := o.createEmptyLayout(path); err != nil {
 		return err
 	}
-	return o.limit(path, m.limit())
+	return o.setLimit(path, m.quotaLimit())
 }
 
-func (o *op) makeEmpty(path string) error {
-	if err := o.makeSubvolume(path); err != nil {
+func (o *op) createEmptyLayout(path string) error {
+	if err := o.createSubvolume(path); err != nil {
 		return err
 	}
-	return o.do("make files and staging", func() error {
+	return o.runStep("make files and staging", func() error {
 		return errors.Join(os.Mkdir(filepath.Join(path, "files"), 0o755), os.Mkdir(filepath.Join(path, "staging"), 0o700))
 	})
 }
 
-// make finds the replica that want describes, or builds it in the work directory and places it with one rename. fill makes
-// its data there.
-func (o *op) make(spec drivers.CreateSpec, want mark, fill func(work string) error) (drivers.Object, error) {
+// ensureReplica returns the existing replica if it matches want. Otherwise it builds the replica in
+// the work directory, where populate creates its data, and commits it with one rename.
+func (o *op) ensureReplica(spec drivers.CreateSpec, want metadata, populate func(work string) error) (drivers.Object, error) {
 	if err := checkSpec(spec); err != nil {
 		return drivers.Object{}, err
 	}
-	f, err := o.look()
+	f, err := o.observe()
 	switch {
 	case errors.Is(err, cairn.ErrNotFound):
 	case err != nil:
 		return drivers.Object{}, err
 	default:
-		if err := o.admit(&f, spec.Epoch); err != nil {
+		if err := o.acceptEpoch(&f, spec.Epoch); err != nil {
 			return drivers.Object{}, err
 		}
-		if f.ready() || f.damaged() {
-			return o.same(f, want)
+		if f.isReady() || f.isDamaged() {
+			return o.matchExisting(f, want)
 		}
-		if err := o.unplace(f); err != nil {
+		if err := o.moveToWorkDir(f); err != nil {
 			return drivers.Object{}, err
 		}
 	}
-	if err := o.build(want, fill); err != nil {
-		return drivers.Object{}, o.undo(err, o.discard)
+	if err := o.buildReplica(want, populate); err != nil {
+		return drivers.Object{}, o.undoAfterError(err, o.removeWorkDir)
 	}
-	return o.stat()
+	return o.statReplica()
 }
 
-// same reports the replica that is there if it is the one that is wanted.
-func (o *op) same(f found, want mark) (drivers.Object, error) {
+// matchExisting returns the existing replica if it matches want, and otherwise cairn.ErrExists.
+func (o *op) matchExisting(f observation, want metadata) (drivers.Object, error) {
 	if f.Volume != want.Volume {
 		return drivers.Object{}, fmt.Errorf("as a share instead of a volume, or the other way round: %w", cairn.ErrExists)
 	}
@@ -104,94 +104,97 @@ func (o *op) same(f found, want mark) (drivers.Object, error) {
 		return drivers.Object{}, fmt.Errorf("with size %s, source %q and origin %q, not %s, %q and %q: %w",
 			cairn.FormatSize(f.Size), f.Source, f.Adopted, cairn.FormatSize(want.Size), want.Source, want.Adopted, cairn.ErrExists)
 	}
-	return o.object(f)
+	return o.toObject(f)
 }
 
-// build makes the whole replica aside and places it last. Remains of an earlier attempt keep their mark, and so their
-// epoch, until the new one replaces it.
-func (o *op) build(want mark, fill func(work string) error) error {
-	work := o.work(o.id)
+// buildReplica creates the complete replica in the work directory and then commits it. The remains
+// of an earlier attempt keep their metadata, and thus their epoch, until the new metadata replaces
+// it.
+func (o *op) buildReplica(want metadata, populate func(work string) error) error {
+	work := o.workDir(o.id)
 	if err := o.mkdir("make replica", work, 0o700); err != nil {
 		return err
 	}
-	if err := o.writeMark(work, want); err != nil {
+	if err := o.writeMetadata(work, want); err != nil {
 		return err
 	}
-	if err := o.clear(work); err != nil {
+	if err := o.clearWorkDir(work); err != nil {
 		return err
 	}
-	err := o.do("make directories", func() error {
+	err := o.runStep("make directories", func() error {
 		return errors.Join(os.Mkdir(filepath.Join(work, "snapshots"), 0o700), os.Mkdir(filepath.Join(work, "receive"), 0o700))
 	})
 	if err != nil {
 		return err
 	}
-	if err := fill(work); err != nil {
+	if err := populate(work); err != nil {
 		return err
 	}
-	if err := o.flush(); err != nil {
+	if err := o.syncFS(); err != nil {
 		return err
 	}
-	return o.rename("COMMIT place replica", work, o.home(o.id))
+	return o.rename("COMMIT place replica", work, o.replicaDir(o.id))
 }
 
 // Delete removes a replica that has no snapshots.
 func (p *Pool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return change(ctx, p, id, "delete", func(o *op) error {
-		f, err := o.look()
+	return runChangeNoResult(ctx, p, id, "delete", func(o *op) error {
+		f, err := o.observe()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if err := o.admit(&f, epoch); err != nil {
+		if err := o.acceptEpoch(&f, epoch); err != nil {
 			return err
 		}
 		if err := f.checkNoSnapshots(); err != nil {
 			return err
 		}
-		return o.takeAway(f)
+		return o.removeReplica(f)
 	})
 }
 
-// takeAway removes a replica whatever its state: out of the pool in one step, then piece by piece.
-func (o *op) takeAway(f found) error {
-	if err := o.unplace(f); err != nil {
+// removeReplica removes a replica in any state. It moves the replica out of the pool atomically and
+// then deletes its contents.
+func (o *op) removeReplica(f observation) error {
+	if err := o.moveToWorkDir(f); err != nil {
 		return err
 	}
-	return o.discard()
+	return o.removeWorkDir()
 }
 
-// unplace moves a placed replica to the work directory, from where it is no longer served, cloned or counted. What is being
-// adopted or released is somebody else's, and gets its name first.
-func (o *op) unplace(f found) error {
-	if !f.placed {
+// moveToWorkDir moves a committed replica to the work directory, where it is no longer exported,
+// cloned or counted. Data that is being adopted or released belongs to the user, and first gets its
+// external name.
+func (o *op) moveToWorkDir(f observation) error {
+	if !f.committed {
 		return nil
 	}
-	if err := o.giveBack(&f); err != nil {
+	if err := o.returnDataToUser(&f); err != nil {
 		return err
 	}
-	if err := o.discard(); err != nil {
+	if err := o.removeWorkDir(); err != nil {
 		return err
 	}
-	return o.rename("COMMIT take replica away", o.home(o.id), o.work(o.id))
+	return o.rename("COMMIT take replica away", o.replicaDir(o.id), o.workDir(o.id))
 }
 
-// discard removes what is in the work directory of the replica, its mark last.
-func (o *op) discard() error {
-	work := o.work(o.id)
-	if found, err := there(work); err != nil || !found {
+// removeWorkDir removes the replica's work directory, its metadata last.
+func (o *op) removeWorkDir() error {
+	work := o.workDir(o.id)
+	if exists, err := pathExists(work); err != nil || !exists {
 		return err
 	}
-	if err := o.clear(work); err != nil {
+	if err := o.clearWorkDir(work); err != nil {
 		return err
 	}
-	return o.remove(work)
+	return o.removePath(work)
 }
 
-// clear removes everything in a half-made replica but its mark.
-func (o *op) clear(work string) error {
+// clearWorkDir removes everything in an incomplete replica except its metadata.
+func (o *op) clearWorkDir(work string) error {
 	for _, sub := range []string{"receive", "snapshots", "."} {
 		entries, err := os.ReadDir(filepath.Join(work, sub))
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -201,7 +204,7 @@ func (o *op) clear(work string) error {
 			if entry.Name() == pooldir.ReplicaFile {
 				continue
 			}
-			if err := o.remove(filepath.Join(work, sub, entry.Name())); err != nil {
+			if err := o.removePath(filepath.Join(work, sub, entry.Name())); err != nil {
 				return err
 			}
 		}
@@ -209,21 +212,22 @@ func (o *op) clear(work string) error {
 	return nil
 }
 
-// Resize changes the limit, and then the size in the mark. A sealed replica gets its limit when it is unsealed.
+// Resize changes the limit, and then the size in the metadata. A sealed replica gets its limit when
+// it is unsealed.
 func (p *Pool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, size int64) error {
-	return change(ctx, p, id, "resize", func(o *op) error {
+	return runChangeNoResult(ctx, p, id, "resize", func(o *op) error {
 		if err := cairn.CheckSize(size); err != nil {
 			return err
 		}
-		f, err := o.lookReady(epoch)
+		f, err := o.observeReady(epoch)
 		if err != nil || f.Size == size {
 			return err
 		}
 		if f.Volume {
-			return o.grow(f, size)
+			return o.extendVolume(f, size)
 		}
 		if size < f.Size {
-			used, err := o.used(o.in("data"))
+			used, err := o.usedBytes(o.replicaPath("data"))
 			if err == nil {
 				err = checkFits(used, size)
 			}
@@ -231,104 +235,106 @@ func (p *Pool) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, siz
 				return err
 			}
 		}
-		if !f.data.readOnly() {
-			if err := o.limit(o.in("data"), size); err != nil {
+		if !f.data.isReadOnly() {
+			if err := o.setLimit(o.replicaPath("data"), size); err != nil {
 				return err
 			}
 		}
 		f.Size = size
-		return o.writeMark(o.home(id), f.mark)
+		return o.writeMetadata(o.replicaDir(id), f.metadata)
 	})
 }
 
-// grow makes a volume larger, in one step. One that is sealed is exchanged for a copy that is larger, and sealed from its beginning.
-func (o *op) grow(f found, size int64) error {
+// extendVolume grows a volume atomically. A sealed volume is replaced by a larger copy that is
+// already sealed.
+func (o *op) extendVolume(f observation, size int64) error {
 	if size < f.Size {
 		return fmt.Errorf("a volume cannot shrink: %w", cairn.ErrNotSupported)
 	}
 	f.Size = size
-	if f.data.readOnly() {
-		return o.replace(f, o.in("data"))
+	if f.data.isReadOnly() {
+		return o.replaceData(f, o.replicaPath("data"))
 	}
-	if err := o.growDisk(f.mark, o.in("data")); err != nil {
+	if err := o.growDisk(f.metadata, o.replicaPath("data")); err != nil {
 		return err
 	}
-	return o.writeMark(o.home(o.id), f.mark)
+	return o.writeMetadata(o.replicaDir(o.id), f.metadata)
 }
 
-// growDisk makes the disk of a volume as large as the volume.
-func (o *op) growDisk(m mark, data string) error {
+// growDisk extends a volume's disk file to m.Size. It does nothing for a file share.
+func (o *op) growDisk(m metadata, data string) error {
 	if !m.Volume {
 		return nil
 	}
-	return o.do("grow disk", func() error { return image.Grow(filepath.Join(data, "files"), m.Size) })
+	return o.runStep("grow disk", func() error { return image.Grow(filepath.Join(data, "files"), m.Size) })
 }
 
-// Usage is what the size limits: the bytes that the data refers to, shared with snapshots or not. It waits until what has
-// been written counts, so it costs a flush of the file system.
+// Usage returns the bytes that count against the replica's size: all that its data references,
+// whether shared with snapshots or not. It flushes the file system so that recent writes are
+// included.
 func (p *Pool) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
-	return look(ctx, p, id, "usage", func(o *op) (int64, error) {
-		f, err := o.look()
+	return runQuery(ctx, p, id, "usage", func(o *op) (int64, error) {
+		f, err := o.observe()
 		if err != nil {
 			return 0, err
 		}
 		if err := f.checkReady(); err != nil {
 			return 0, err
 		}
-		return o.used(o.in("data"))
+		return o.usedBytes(o.replicaPath("data"))
 	})
 }
 
-// Seal sets data read-only, after which nobody opens a file of it for writing, and then a limit that refuses the writes of
-// those who have one open.
+// Seal makes the data read-only, which rejects new opens for writing. It then sets a limit that
+// rejects writes to files that are already open.
 func (p *Pool) Seal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return change(ctx, p, id, "seal", func(o *op) error {
-		_, err := o.lookReady(epoch)
+	return runChangeNoResult(ctx, p, id, "seal", func(o *op) error {
+		_, err := o.observeReady(epoch)
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		return o.seal(o.in("data"))
+		return o.sealSubvolume(o.replicaPath("data"))
 	})
 }
 
-// seal makes sure that nothing can be written to a subvolume, and that what was written before is in it. The kernel refuses
-// to change a subvolume that is at its limit, so that is lifted first.
-func (o *op) seal(path string) error {
-	s, err := subvolumeAt(path)
+// sealSubvolume blocks all writes to a subvolume and flushes earlier ones. It lifts the limit
+// first, because the kernel rejects changes to a subvolume that is at its limit.
+func (o *op) sealSubvolume(path string) error {
+	s, err := statSubvolume(path)
 	if err != nil {
 		return err
 	}
-	if !s.readOnly() {
-		if err := o.limit(path, unlimited); err != nil {
+	if !s.isReadOnly() {
+		if err := o.setLimit(path, unlimited); err != nil {
 			return err
 		}
 		if err := o.setReadOnly(path, true); err != nil {
 			return err
 		}
 	}
-	if err := o.limit(path, sealedLimit); err != nil {
+	if err := o.setLimit(path, sealedLimit); err != nil {
 		return err
 	}
-	return o.flush()
+	return o.syncFS()
 }
 
-// Unseal is Seal backwards.
+// Unseal makes the data writable again and restores its limit.
 func (p *Pool) Unseal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
-	return change(ctx, p, id, "unseal", func(o *op) error {
-		f, err := o.lookReady(epoch)
-		if err != nil || !f.data.readOnly() {
+	return runChangeNoResult(ctx, p, id, "unseal", func(o *op) error {
+		f, err := o.observeReady(epoch)
+		if err != nil || !f.data.isReadOnly() {
 			return err
 		}
-		if err := o.limit(o.in("data"), unlimited); err != nil {
+		if err := o.setLimit(o.replicaPath("data"), unlimited); err != nil {
 			return err
 		}
-		if err := o.setReadOnly(o.in("data"), false); err != nil {
+		if err := o.setReadOnly(o.replicaPath("data"), false); err != nil {
 			return err
 		}
-		return o.limit(o.in("data"), f.limit())
+		return o.setLimit(o.replicaPath("data"), f.quotaLimit())
 	})
 }
 

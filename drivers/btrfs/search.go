@@ -11,7 +11,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// key is where an item is in the tree of a subvolume. The kernel keeps them in this order.
+// key identifies an item in a subvolume's B-tree. The kernel sorts items by these fields, in this
+// order.
 type key struct {
 	inode  uint64
 	kind   uint32
@@ -25,7 +26,7 @@ const (
 	treeSearch = 0xc0709411 // BTRFS_IOC_TREE_SEARCH_V2
 )
 
-// next is the first key after k; the first of all after the last one.
+// next returns the smallest key greater than k. It wraps around after the largest key.
 func (k key) next() key {
 	if k.offset++; k.offset > 0 {
 		return k
@@ -36,25 +37,27 @@ func (k key) next() key {
 	return key{inode: k.inode + 1}
 }
 
-// search is struct btrfs_ioctl_search_args_v2 of linux/btrfs.h with its buffer. Tree 0 is that of the open subvolume.
-type search struct {
+// searchArgs is struct btrfs_ioctl_search_args_v2 of linux/btrfs.h with its buffer. Tree 0 selects
+// the open subvolume.
+type searchArgs struct {
 	Tree                         uint64
 	MinInode, MaxInode           uint64
 	MinOffset, MaxOffset         uint64
 	MinGeneration, MaxGeneration uint64
 	MinKind, MaxKind             uint32
-	Items                        uint32 // how many are wanted, and then how many there are
+	Items                        uint32 // in: maximum number of items; out: number returned
 	_                            uint32
 	_                            [4]uint64
 	Size                         uint64
 	Buffer                       [64 << 10]byte
 }
 
-// searchHead is the length of struct btrfs_ioctl_search_header, which stands before each item.
-const searchHead = 32
+// searchHeaderSize is the size of struct btrfs_ioctl_search_header, which precedes each item.
+const searchHeaderSize = 32
 
-// run calls found for the items of a subvolume from one key to another one. Those that have not changed since the generation may be left out.
-func (s *search) run(subvolume int, from, to key, since uint64, found func(at key, item []byte)) error {
+// forEachItem calls visit for the items of a subvolume with keys between from and to. It may skip
+// items that are older than generation since.
+func (s *searchArgs) forEachItem(subvolume int, from, to key, since uint64, visit func(at key, item []byte)) error {
 	for {
 		s.MinInode, s.MinKind, s.MinOffset, s.MinGeneration = from.inode, from.kind, from.offset, since
 		s.MaxInode, s.MaxKind, s.MaxOffset, s.MaxGeneration = to.inode, to.kind, to.offset, math.MaxUint64
@@ -65,8 +68,8 @@ func (s *search) run(subvolume int, from, to key, since uint64, found func(at ke
 		rest := s.Buffer[:]
 		for range s.Items {
 			from = key{binary.NativeEndian.Uint64(rest[8:]), binary.NativeEndian.Uint32(rest[24:]), binary.NativeEndian.Uint64(rest[16:])}
-			end := searchHead + binary.NativeEndian.Uint32(rest[28:])
-			found(from, rest[searchHead:end])
+			end := searchHeaderSize + binary.NativeEndian.Uint32(rest[28:])
+			visit(from, rest[searchHeaderSize:end])
 			rest = rest[end:]
 		}
 		if s.Items == 0 || from == to {
@@ -76,11 +79,11 @@ func (s *search) run(subvolume int, from, to key, since uint64, found func(at ke
 	}
 }
 
-// newer adds up the data of a subvolume that is not older than a generation. Why not btrfs subvolume find-new: it crashes where a path has more
-// than 4,096 bytes.
-func newer(subvolume int, since uint64) (bytes int64, err error) {
+// bytesWrittenSince sums the file data of a subvolume that was written in generation since or
+// later. It avoids "btrfs subvolume find-new", which crashes on paths longer than 4,096 bytes.
+func bytesWrittenSince(subvolume int, since uint64) (bytes int64, err error) {
 	last := key{math.MaxUint64, math.MaxUint8, math.MaxUint64}
-	err = new(search).run(subvolume, key{}, last, since, func(at key, item []byte) {
+	err = new(searchArgs).forEachItem(subvolume, key{}, last, since, func(at key, item []byte) {
 		if at.kind == extentItem {
 			bytes += extentSize(item, since)
 		}
@@ -88,46 +91,49 @@ func newer(subvolume int, since uint64) (bytes int64, err error) {
 	return bytes, err
 }
 
-// extentSize reads struct btrfs_file_extent_item.
+// extentSize returns the data size of a struct btrfs_file_extent_item, or 0 if the extent is a hole
+// or older than since.
 func extentSize(item []byte, since uint64) int64 {
-	const inline, head, whole = 0, 21, 53
+	const inline, head, fullSize = 0, 21, 53
 	switch {
 	case len(item) < head || binary.LittleEndian.Uint64(item) < since:
 		return 0
 	case item[20] == inline:
 		return int64(binary.LittleEndian.Uint64(item[8:]))
-	case len(item) < whole || binary.LittleEndian.Uint64(item[21:]) == 0: // a hole
+	case len(item) < fullSize || binary.LittleEndian.Uint64(item[21:]) == 0:
+		// The item is truncated or describes a hole.
 		return 0
 	}
 	return int64(binary.LittleEndian.Uint64(item[45:]))
 }
 
-// version is in which transactions an inode was made and last changed.
-type version struct{ made, changed uint64 }
+// inodeVersion holds the transactions in which an inode was created and last changed.
+type inodeVersion struct{ created, changed uint64 }
 
-// version returns the zero value if it cannot find out.
-func (s *search) version(subvolume int, inode uint64) (v version) {
+// readInodeVersion returns the version of an inode, or the zero value if it cannot be read.
+func (s *searchArgs) readInodeVersion(subvolume int, inode uint64) (v inodeVersion) {
 	at := key{inode: inode, kind: inodeItem}
-	err := s.run(subvolume, at, at, 0, func(_ key, item []byte) {
+	err := s.forEachItem(subvolume, at, at, 0, func(_ key, item []byte) {
 		if len(item) >= 16 {
-			v = version{binary.LittleEndian.Uint64(item), binary.LittleEndian.Uint64(item[8:])}
+			v = inodeVersion{binary.LittleEndian.Uint64(item), binary.LittleEndian.Uint64(item[8:])}
 		}
 	})
 	if err != nil {
-		return version{}
+		return inodeVersion{}
 	}
 	return v
 }
 
-// unchanged tells archive.Diff which files of a snapshot are still those of its base. A snapshot ends a transaction, so what was written after
-// one was cut, also to data that a revert has made of it, has another version. No clock counts.
-func unchanged(snapshot, base int) func(n *tree.Node, before *unix.Stat_t) bool {
-	s := new(search)
+// newUnchangedFunc returns a predicate that tells archive.Diff which files of a snapshot are
+// unchanged from its base. Taking a snapshot ends a transaction, so any later write changes the
+// inode's version, even in data that a revert copied from the snapshot. Clocks play no part.
+func newUnchangedFunc(snapshot, base int) func(n *tree.Node, before *unix.Stat_t) bool {
+	s := new(searchArgs)
 	return func(n *tree.Node, before *unix.Stat_t) bool {
 		if n.Stat.Ino != before.Ino {
 			return false
 		}
-		now := s.version(snapshot, n.Stat.Ino)
-		return now != version{} && now == s.version(base, before.Ino)
+		now := s.readInodeVersion(snapshot, n.Stat.Ino)
+		return now != inodeVersion{} && now == s.readInodeVersion(base, before.Ino)
 	}
 }

@@ -17,48 +17,49 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// refused knows of which replicas the kernel has refused to write a stream.
-type refused struct {
-	mu sync.Mutex
-	of map[cairn.ReplicaID]bool
+// fallbackSet records the replicas whose native stream failed because of a long path.
+type fallbackSet struct {
+	mu  sync.Mutex
+	ids map[cairn.ReplicaID]bool
 }
 
-func (r *refused) was(id cairn.ReplicaID) bool {
+func (r *fallbackSet) contains(id cairn.ReplicaID) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.of[id]
+	return r.ids[id]
 }
 
-func (r *refused) note(id cairn.ReplicaID, refused bool) {
+func (r *fallbackSet) setMember(id cairn.ReplicaID, member bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.of == nil {
-		r.of = make(map[cairn.ReplicaID]bool)
+	if r.ids == nil {
+		r.ids = make(map[cairn.ReplicaID]bool)
 	}
-	if r.of[id] = refused; !refused {
-		delete(r.of, id)
+	if r.ids[id] = member; !member {
+		delete(r.ids, id)
 	}
 }
 
-// Send has the kernel write the stream, and a tree of files follow if the kernel cannot. It needs no lock: snapshot and base cannot be
-// deleted meanwhile.
+// Send writes the kernel's native stream, and falls back to a file archive if the kernel cannot
+// send the snapshot. It takes no replica lock, because claims prevent the deletion of the snapshot
+// and its base.
 func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSpec, w io.Writer) error {
 	return calls.Send(ctx, &p.calls, id, "send", w, func(w io.Writer) error {
 		o := &op{Pool: p, ctx: ctx, id: id}
-		paths := o.pathsOf(spec)
+		paths := o.snapshotPaths(spec)
 		release, err := o.claims.Read(paths...)
 		if err != nil {
 			return err
 		}
 		defer release()
-		if _, err := o.sendable(spec); err != nil {
+		if _, err := o.checkSendable(spec); err != nil {
 			return err
 		}
-		return o.send(spec, paths, w)
+		return o.writeStream(spec, paths, w)
 	})
 }
 
-func (o *op) send(spec drivers.SendSpec, paths []string, w io.Writer) error {
+func (o *op) writeStream(spec drivers.SendSpec, paths []string, w io.Writer) error {
 	args := []string{"send", paths[0]}
 	if len(paths) > 1 {
 		args = []string{"send", "-p", paths[1], paths[0]}
@@ -66,52 +67,54 @@ func (o *op) send(spec drivers.SendSpec, paths []string, w io.Writer) error {
 	if spec.Exchange {
 		return o.sendFiles(spec, paths, w)
 	}
-	m, err := pooldir.ReadMark[mark](o.home(o.id))
+	m, err := pooldir.ReadMark[metadata](o.replicaDir(o.id))
 	if err != nil {
 		return err
 	}
 	if spec.Version < streamVersion {
-		err := o.stream(nil, w, args...)
-		if errors.Is(err, errRefused) {
-			err = fmt.Errorf("upgrade the node that receives, or shorten the path: %w", err)
+		err := o.runStreaming(nil, w, args...)
+		if errors.Is(err, errPathTooLong) {
+			err = fmt.Errorf("upgrade the receiving node, or shorten the path: %w", err)
 		}
 		return err
 	}
-	// A full stream that the kernel refuses near its end is sent twice. A retry goes directly to the tree of files.
-	all := len(paths) == 1
+	// If the kernel fails near the end of a full stream, the data is sent twice. A retry therefore
+	// starts with the archive.
+	isFull := len(paths) == 1
 	if m.Volume {
 		return o.sendTree(spec, paths, archive.Version, w)
 	}
-	if !all || !o.refused.was(o.id) {
-		kernel := &commands{to: w}
-		err := o.stream(nil, kernel, args...)
+	if !isFull || !o.sendFallbacks.contains(o.id) {
+		kernel := &commandWriter{to: w}
+		err := o.runStreaming(nil, kernel, args...)
 		if err == nil {
-			return kernel.end()
+			return kernel.flushRemainder()
 		}
-		if !errors.Is(err, errRefused) {
+		if !errors.Is(err, errPathTooLong) {
 			return err
 		}
-		o.refused.note(o.id, true)
+		o.sendFallbacks.setMember(o.id, true)
 	}
 	err = o.sendTree(spec, paths, archive.Exact, w)
-	if err == nil && all {
-		o.refused.note(o.id, false) // and the next time the kernel is asked again
+	if err == nil && isFull {
+		o.sendFallbacks.setMember(o.id, false) // The next send tries the native stream again.
 	}
 	return err
 }
 
-// pathsOf are those of the snapshot to send and, if one is wanted, its base.
-func (o *op) pathsOf(spec drivers.SendSpec) []string {
-	paths := []string{o.in("snapshots", string(spec.Snapshot))}
+// snapshotPaths returns the path of the snapshot to send, followed by that of its base, if any.
+func (o *op) snapshotPaths(spec drivers.SendSpec) []string {
+	paths := []string{o.replicaPath("snapshots", string(spec.Snapshot))}
 	if spec.Base != "" {
-		paths = append(paths, o.in("snapshots", string(spec.Base)))
+		paths = append(paths, o.replicaPath("snapshots", string(spec.Base)))
 	}
 	return paths
 }
 
-// sendable makes sure that both are there, and finds the generation from which on the stream has what was written.
-func (o *op) sendable(spec drivers.SendSpec) (since uint64, err error) {
-	f, err := o.look()
+// checkSendable verifies that the snapshot and its base exist. It returns the first generation
+// whose writes the stream must contain.
+func (o *op) checkSendable(spec drivers.SendSpec) (since uint64, err error) {
+	f, err := o.observe()
 	if err != nil {
 		return 0, err
 	}
@@ -121,81 +124,83 @@ func (o *op) sendable(spec drivers.SendSpec) (since uint64, err error) {
 	if spec.Resume != "" {
 		return 0, fmt.Errorf("resume token %.20q: btrfs cannot resume a stream: %w", spec.Resume, cairn.ErrInvalid)
 	}
-	if _, err := f.snapshot(spec.Snapshot); err != nil || spec.Base == "" {
+	if _, err := f.findSnapshot(spec.Snapshot); err != nil || spec.Base == "" {
 		return 0, err
 	}
-	base, err := f.snapshot(spec.Base)
+	base, err := f.findSnapshot(spec.Base)
 	if err != nil {
 		return 0, fmt.Errorf("base: %w", err)
 	}
-	return base.written(), nil
+	return base.firstNewerGeneration(), nil
 }
 
-// written is the generation from which on something is newer than a snapshot. One that has arrived in a stream was filled after
-// it was made.
-func (s subvolume) written() uint64 {
+// firstNewerGeneration returns the first generation whose writes are not in the snapshot. A
+// received snapshot was populated after it was created.
+func (s subvolume) firstNewerGeneration() uint64 {
 	if s.Received != (uuid{}) && s.ReceivedAt >= s.Created {
 		return s.Generation + 1
 	}
-	return s.Created + 1 // cutting it has ended the transaction
+	return s.Created + 1 // Taking the snapshot ended the transaction.
 }
 
-// SendSize adds up the data that is newer than the base.
+// SendSize estimates a stream's size as the amount of data that is newer than the base.
 func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSpec) (int64, error) {
-	return look(ctx, p, id, "send size", func(o *op) (int64, error) {
-		since, err := o.sendable(spec)
+	return runQuery(ctx, p, id, "send size", func(o *op) (int64, error) {
+		since, err := o.checkSendable(spec)
 		if err != nil {
 			return 0, err
 		}
-		snapshot, err := tree.Open(unix.AT_FDCWD, o.pathsOf(spec)[0])
+		snapshot, err := tree.Open(unix.AT_FDCWD, o.snapshotPaths(spec)[0])
 		if err != nil {
 			return 0, err
 		}
 		defer snapshot.Release()
-		bytes, err := newer(snapshot.FD(), since)
+		bytes, err := bytesWrittenSince(snapshot.FD(), since)
 		return emptyStream + bytes, err
 	})
 }
 
-// emptyStream is about what a stream has that says nothing.
+// emptyStream is the approximate size of a stream without changes.
 const emptyStream = 128
 
-// Changed compares generations. What is not on disk yet does not count there, so an answer of 0 is given after a flush.
+// Changed compares the generations of the data and the snapshot. They reflect only writes that are
+// on disk, so a result of 0 is confirmed after a flush.
 func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.SnapshotID) (int64, error) {
-	return look(ctx, p, id, "changed", func(o *op) (int64, error) {
-		if n, err := o.changed(since); err != nil || n > 0 {
+	return runQuery(ctx, p, id, "changed", func(o *op) (int64, error) {
+		if n, err := o.estimateChanged(since); err != nil || n > 0 {
 			return n, err
 		}
-		if err := o.flush(); err != nil {
+		if err := o.syncFS(); err != nil {
 			return 0, err
 		}
-		return o.changed(since)
+		return o.estimateChanged(since)
 	})
 }
 
-// changed estimates with what the data shares with no snapshot: what was written since the newest one.
-func (o *op) changed(since cairn.SnapshotID) (int64, error) {
-	f, err := o.look()
+// estimateChanged returns 0 if the data equals the snapshot. Otherwise it returns the bytes that
+// the data shares with no snapshot, and at least 1.
+func (o *op) estimateChanged(since cairn.SnapshotID) (int64, error) {
+	f, err := o.observe()
 	if err != nil {
 		return 0, err
 	}
 	if err := f.checkReady(); err != nil {
 		return 0, err
 	}
-	s, err := f.snapshot(since)
-	if err != nil || f.data.equals(s.subvolume) {
+	s, err := f.findSnapshot(since)
+	if err != nil || f.data.equalsSnapshot(s.subvolume) {
 		return 0, err
 	}
-	if !o.quota.on() {
+	if !o.quota.isEnabled() {
 		return 1, nil
 	}
-	exclusive, err := o.quota.group(f.data, "exclusive")
+	exclusive, err := o.quota.readGroupValue(f.data, "exclusive")
 	return max(exclusive, 1), err
 }
 
-// equals: data certainly holds what its snapshot holds. Either s was cut from it, or it was made from s, and nothing was
-// written to it since.
-func (data subvolume) equals(s subvolume) bool {
+// equalsSnapshot reports whether data certainly has the same contents as s. That holds if one is a
+// snapshot of the other and data has not been written since.
+func (data subvolume) equalsSnapshot(s subvolume) bool {
 	return s.ParentUUID == data.UUID && data.Generation <= s.Created ||
 		data.ParentUUID == s.UUID && data.Generation == data.Created
 }

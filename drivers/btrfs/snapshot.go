@@ -12,138 +12,142 @@ import (
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
-// CreateSnapshot cuts the snapshot with one command, which makes it whole or not at all.
+// CreateSnapshot takes the snapshot with one atomic command.
 func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
-	return call(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
+	return runChange(ctx, p, id, "create snapshot", func(o *op) (drivers.SnapshotObject, error) {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return drivers.SnapshotObject{}, err
 		}
-		f, err := o.lookReady(epoch)
+		f, err := o.observeReady(epoch)
 		if err != nil {
 			return drivers.SnapshotObject{}, err
 		}
-		s, err := f.snapshot(snap)
+		s, err := f.findSnapshot(snap)
 		if errors.Is(err, cairn.ErrNotFound) {
-			if err := o.snapshotTo("COMMIT make snapshot", o.in("data"), o.in("snapshots", string(snap)), true); err != nil {
+			if err := o.snapshotSubvolume("COMMIT make snapshot", o.replicaPath("data"), o.replicaPath("snapshots", string(snap)), true); err != nil {
 				return drivers.SnapshotObject{}, err
 			}
 			s.id = snap
-			s.subvolume, err = subvolumeAt(o.in("snapshots", string(snap)))
+			s.subvolume, err = statSubvolume(o.replicaPath("snapshots", string(snap)))
 		}
 		if err != nil {
 			return drivers.SnapshotObject{}, err
 		}
-		return o.snapshotObject(f, s), nil
+		return o.toSnapshotObject(f, s), nil
 	})
 }
 
-// DeleteSnapshot removes one snapshot. Nothing but a stream depends on it: clones share its blocks and do without it.
+// DeleteSnapshot removes one snapshot. Only a running send can prevent that; clones share the
+// snapshot's blocks but do not depend on it.
 func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return change(ctx, p, id, "delete snapshot", func(o *op) error {
+	return runChangeNoResult(ctx, p, id, "delete snapshot", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return err
 		}
-		f, err := o.look()
+		f, err := o.observe()
 		if errors.Is(err, cairn.ErrNotFound) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if err := o.admit(&f, epoch); err != nil {
+		if err := o.acceptEpoch(&f, epoch); err != nil {
 			return err
 		}
-		if !f.placed { // being removed, and its snapshots with it
+		if !f.committed { // The replica is being removed, together with its snapshots.
 			return nil
 		}
-		path := o.in("snapshots", string(snap))
+		path := o.replicaPath("snapshots", string(snap))
 		release, err := o.claims.Remove(path)
 		if err != nil {
 			return err
 		}
 		defer release()
-		return o.remove(path)
+		return o.removePath(path)
 	})
 }
 
-// Revert makes a writable snapshot of the snapshot, exchanges it with the data, and removes the old data. Every call that
-// succeeds has done so anew: it never concludes from an earlier revert to the same snapshot that there is nothing to do,
-// since clients may have written in between.
+// Revert creates a writable copy of the snapshot, exchanges it with the data, and removes the old
+// data. It does so even after an earlier revert to the same snapshot, because clients may have
+// written in between.
 func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return change(ctx, p, id, "revert", func(o *op) error {
-		f, err := o.lookReady(epoch)
+	return runChangeNoResult(ctx, p, id, "revert", func(o *op) error {
+		f, err := o.observeReady(epoch)
 		if err != nil {
 			return err
 		}
-		if _, err := f.snapshot(snap); err != nil {
+		if _, err := f.findSnapshot(snap); err != nil {
 			return err
 		}
-		if err := o.revert(f, snap); err != nil {
-			return o.undo(err, func() error { return o.remove(o.in("aside")) })
+		if err := o.revertToSnapshot(f, snap); err != nil {
+			return o.undoAfterError(err, func() error { return o.removePath(o.replicaPath("aside")) })
 		}
 		return nil
 	})
 }
 
-func (o *op) revert(f found, snap cairn.SnapshotID) error {
+func (o *op) revertToSnapshot(f observation, snap cairn.SnapshotID) error {
 	f.Reverted = snap
-	return o.replace(f, o.in("snapshots", string(snap)))
+	return o.replaceData(f, o.replicaPath("snapshots", string(snap)))
 }
 
-// replace exchanges the data for a copy of a subvolume, and records what f says then.
-func (o *op) replace(f found, source string) error {
-	if err := o.writableCopy(source, o.in("aside"), f.mark, f.data.readOnly()); err != nil {
+// replaceData atomically replaces the data with a copy of the subvolume at source, and then writes
+// f's metadata.
+func (o *op) replaceData(f observation, source string) error {
+	if err := o.createDataCopy(source, o.replicaPath("aside"), f.metadata, f.data.isReadOnly()); err != nil {
 		return err
 	}
-	if err := o.do("COMMIT exchange data", func() error { return pooldir.Exchange(o.in("aside"), o.in("data")) }); err != nil {
+	if err := o.runStep("COMMIT exchange data", func() error { return pooldir.Exchange(o.replicaPath("aside"), o.replicaPath("data")) }); err != nil {
 		return err
 	}
-	if err := o.writeMark(o.home(o.id), f.mark); err != nil {
+	if err := o.writeMetadata(o.replicaDir(o.id), f.metadata); err != nil {
 		return err
 	}
-	return o.remove(o.in("aside"))
+	return o.removePath(o.replicaPath("aside"))
 }
 
-// Clone makes a replica whose data is a writable snapshot of a snapshot. It does not depend on it.
+// Clone creates a replica whose data is a writable copy of a snapshot. The clone does not depend on
+// the snapshot.
 func (p *Pool) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snap cairn.SnapshotID) (drivers.Object, error) {
-	return call(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
-		want := marked(spec, stateReady)
+	return runChange(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
+		want := newMetadata(spec, stateReady)
 		want.Source = snap
-		return o.make(spec, want, func(work string) error {
+		return o.ensureReplica(spec, want, func(work string) error {
 			origin := &op{Pool: p, ctx: ctx, id: source}
-			path, err := origin.cloneable(snap, want)
+			path, err := origin.checkCloneSource(snap, want)
 			if err != nil {
 				return fmt.Errorf("source replica %s: %w", source, err)
 			}
-			return o.writableCopy(path, work+"/data", want, false)
+			return o.createDataCopy(path, work+"/data", want, false)
 		})
 	})
 }
 
-// cloneable makes sure that the snapshot to clone is there and fits.
-func (o *op) cloneable(snap cairn.SnapshotID, into mark) (string, error) {
+// checkCloneSource verifies that the snapshot exists and fits the new replica, and returns its
+// path.
+func (o *op) checkCloneSource(snap cairn.SnapshotID, into metadata) (string, error) {
 	if err := cairn.CheckName("replica", string(o.id)); err != nil {
 		return "", err
 	}
-	f, err := o.look()
+	f, err := o.observe()
 	if err != nil {
 		return "", err
 	}
-	if !f.placed {
+	if !f.committed {
 		return "", fmt.Errorf("partly created or partly removed: %w", cairn.ErrPrecondition)
 	}
-	if _, err := f.snapshot(snap); err != nil {
+	if _, err := f.findSnapshot(snap); err != nil {
 		return "", err
 	}
 	if f.Volume != into.Volume {
 		return "", fmt.Errorf("a share cannot be created from a volume, nor a volume from a share: %w", cairn.ErrPrecondition)
 	}
-	path := o.in("snapshots", string(snap))
+	path := o.replicaPath("snapshots", string(snap))
 	var used int64
 	if f.Volume {
 		used, _, err = image.Size(filepath.Join(path, "files"))
 	} else {
-		used, err = o.used(path)
+		used, err = o.usedBytes(path)
 	}
 	if err == nil {
 		err = checkFits(used, into.Size)

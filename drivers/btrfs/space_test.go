@@ -8,18 +8,19 @@ import (
 	"github.com/cairn-storage/cairn/drivers/btrfs"
 )
 
-// A full pool opens after a restart and deletes a snapshot in a new epoch. With a cap it reports what its replicas use.
+// TestFullPoolOpensAndDeletes checks that a full pool opens after a restart and can delete a
+// snapshot in a new epoch. It also checks that a pool with MaxBytes reports its replicas' usage.
 func TestFullPoolOpensAndDeletes(t *testing.T) {
 	withDisks(t, 1, func(t *testing.T, disks ...disk) {
 		f := newFixture(t, disks[0], nil)
-		must(t, os.WriteFile(filepath.Join(f.create("r1", gib/4).Root, "file"), random(8*mib), 0o644))
-		f.snapshot("r1", "s1")
+		must(t, os.WriteFile(filepath.Join(f.mustCreate("r1", gib/4).Root, "file"), randomBytes(8*mib), 0o644))
+		f.mustSnapshot("r1", "s1")
 		must(t, f.p.Close())
-		cfg := f.config(nil)
+		cfg := f.poolConfig(nil)
 		cfg.MustExist, cfg.MaxBytes = true, 64*mib
 		p, err := btrfs.Open(t.Context(), cfg)
 		must(t, err)
-		for used := int64(0); used/mib != 8; { // the count runs in the background
+		for used := int64(0); used/mib != 8; { // Usage is measured in the background.
 			info, err := p.Info(t.Context())
 			must(t, err)
 			if used = info.Total - info.Free; used != 0 && used/mib != 8 {
@@ -28,7 +29,7 @@ func TestFullPoolOpensAndDeletes(t *testing.T) {
 		}
 		must(t, p.Close())
 
-		fillUp(t, filepath.Join(disks[0].dir, "hog"))
+		fillDisk(t, filepath.Join(disks[0].dir, "hog"))
 		f.p, err = btrfs.Open(t.Context(), cfg)
 		must(t, err)
 		must(t, f.p.DeleteSnapshot(t.Context(), "r1", 2, "s1"))

@@ -12,10 +12,12 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// A stream is what btrfs send writes: a head, and commands. If the kernel refuses to go on, version 2 continues after any command with the snapshot as a tree
-// of files (tree.go), and the receiver discards what came before.
+// A stream is the output of "btrfs send": a header followed by commands. If the kernel cannot
+// continue, stream version 2 switches after any command to an archive of the snapshot's files (see
+// tree.go). The receiver then discards the commands before it.
 
-// streamVersion is the newest that this binary writes and reads. The first one is the kernel's stream alone.
+// streamVersion is the newest stream version that this binary writes and reads. Version 1 is the
+// kernel's stream alone.
 const streamVersion = 2
 
 // StreamVersion implements drivers.Versioner.
@@ -25,68 +27,71 @@ var _ drivers.Versioner = (*Pool)(nil)
 
 const (
 	streamMagic = "btrfs-stream\x00"
-	treeMagic   = "cairn-tree" // which is no command: it would have more than a GiB
+	treeMagic   = "cairn-tree" // cannot be mistaken for a command, whose length would exceed 1 GiB
 
-	streamHead  = len(streamMagic) + 4 // with its version
-	commandHead = 10                   // struct btrfs_cmd_header: length, command, sum
+	streamHead  = len(streamMagic) + 4 // magic and version number
+	commandHead = 10                   // struct btrfs_cmd_header: length, command, checksum
 )
 
-// copyBytes is how much is read at once.
+// copyBytes is the size of the read buffer.
 const copyBytes = 128 << 10
 
-// longestPath is how long a path in a kernel's stream may be. The kernel itself takes up to 4,096 bytes, of which btrfs receive needs some for where it
-// receives.
+// longestPath is the maximum path length that the driver allows in a native stream. The kernel
+// allows 4,096 bytes, but "btrfs receive" needs some of them for its destination directory.
 const longestPath = 3 << 10
 
 var (
-	// errRefused: the kernel cannot write the stream, or btrfs receive could not read it.
-	errRefused = fmt.Errorf("btrfs sends no path of more than 4,096 bytes: %w", cairn.ErrNotSupported)
-	// errTree ends the kernel's stream for btrfs receive where the tree of files begins.
-	errTree = errors.New("the tree of files follows")
+	// errPathTooLong means that the kernel cannot write the stream, or that "btrfs receive" could
+	// not apply it.
+	errPathTooLong = fmt.Errorf("btrfs cannot send a path of more than 4,096 bytes: %w", cairn.ErrNotSupported)
+	// errTreeFollows ends the input of "btrfs receive" at the point where the file archive begins.
+	errTreeFollows = errors.New("the tree of files follows")
 )
 
-// partSize is how long the part of a kernel's stream is that begins with head: all of it, or a command.
-func partSize(head []byte) int {
+// recordSize returns the length of the stream header or command that begins with head.
+func recordSize(head []byte) int {
 	if bytes.HasPrefix([]byte(streamMagic), head[:commandHead]) {
 		return streamHead
 	}
 	return commandHead + int(binary.LittleEndian.Uint32(head))
 }
 
-// commands passes a kernel's stream on, each command as a whole or not at all.
-type commands struct {
-	to   io.Writer
-	part []byte // that is not complete yet
+// commandWriter forwards a native stream, and never writes part of a command.
+type commandWriter struct {
+	to      io.Writer
+	pending []byte // buffered bytes of an incomplete command
 }
 
 // Write implements io.Writer.
-func (c *commands) Write(data []byte) (int, error) {
-	c.part = append(c.part, data...)
-	whole := 0
-	for rest := c.part; len(rest) >= commandHead; rest = c.part[whole:] {
-		size := partSize(rest)
+func (c *commandWriter) Write(data []byte) (int, error) {
+	c.pending = append(c.pending, data...)
+	complete := 0
+	for rest := c.pending; len(rest) >= commandHead; rest = c.pending[complete:] {
+		size := recordSize(rest)
 		if len(rest) < size {
 			break
 		}
 		if size != streamHead && hasLongPath(rest[commandHead:size]) {
-			return 0, errRefused
+			return 0, errPathTooLong
 		}
-		whole += size
+		complete += size
 	}
-	if _, err := c.to.Write(c.part[:whole]); err != nil {
+	if _, err := c.to.Write(c.pending[:complete]); err != nil {
 		return 0, err
 	}
-	c.part = append(c.part[:0], c.part[whole:]...)
+	c.pending = append(c.pending[:0], c.pending[complete:]...)
 	return len(data), nil
 }
 
-// end passes on an incomplete command after btrfs send has succeeded, so that btrfs receive reports it.
-func (c *commands) end() error {
-	_, err := c.to.Write(c.part)
+// flushRemainder forwards an incomplete last command after "btrfs send" has succeeded, so that
+// "btrfs receive" reports it.
+func (c *commandWriter) flushRemainder() error {
+	_, err := c.to.Write(c.pending)
 	return err
 }
 
-// hasLongPath looks at the attributes of a command: a type, a length and a value each. The target of a symbolic link counts as a path, too.
+// hasLongPath reports whether a command's type-length-value attributes contain a path longer than
+// longestPath. The target of a symbolic link counts as a path.
 func hasLongPath(attributes []byte) bool {
 	const head, path, pathLink, data = 4, 15, 17, 19 // BTRFS_SEND_A_PATH, …_PATH_LINK and …_DATA of the kernel's send.h
 	for len(attributes) >= head {
@@ -102,30 +107,32 @@ func hasLongPath(attributes []byte) bool {
 	return false
 }
 
-// incoming reads the kernel's stream, and errTree where the tree begins: from there on in is that.
-type incoming struct {
-	in   *bufio.Reader
-	left int // of the part where it is
-	err  error
+// commandReader reads a native stream. It returns errTreeFollows where the file archive begins, and
+// leaves the archive unread in the underlying reader.
+type commandReader struct {
+	in        *bufio.Reader
+	remaining int // unread bytes of the current header or command
+	err       error
 }
 
-// Read implements io.Reader. It gives as many commands at once as have come: most are short.
-func (i *incoming) Read(data []byte) (n int, err error) {
+// Read implements io.Reader. It returns all buffered commands that fit, because most commands are
+// short.
+func (i *commandReader) Read(data []byte) (n int, err error) {
 	for n < len(data) && (n == 0 || i.in.Buffered() >= commandHead) {
-		if i.left == 0 {
-			if err := i.next(); err != nil {
+		if i.remaining == 0 {
+			if err := i.peekRecord(); err != nil {
 				if n > 0 {
-					return n, nil // the same is said next time
+					return n, nil // The next Read returns the same error.
 				}
 				return 0, err
 			}
 		}
-		end := min(len(data), n+i.left)
+		end := min(len(data), n+i.remaining)
 		if n > 0 {
 			end = min(end, n+i.in.Buffered())
 		}
 		more, err := i.in.Read(data[n:end])
-		n, i.left = n+more, i.left-more
+		n, i.remaining = n+more, i.remaining-more
 		if err != nil {
 			return n, err
 		}
@@ -133,8 +140,8 @@ func (i *incoming) Read(data []byte) (n int, err error) {
 	return n, nil
 }
 
-// next looks at the part that begins.
-func (i *incoming) next() error {
+// peekRecord determines the length of the next header or command.
+func (i *commandReader) peekRecord() error {
 	if i.err != nil {
 		return i.err
 	}
@@ -142,12 +149,12 @@ func (i *incoming) next() error {
 	switch {
 	case len(head) == 0:
 		return err
-	case len(head) < commandHead: // btrfs receive says what it thinks of that
-		i.left, i.err = len(head), err
+	case len(head) < commandHead: // Pass the truncated header on, so that "btrfs receive" reports it.
+		i.remaining, i.err = len(head), err
 	case string(head) == treeMagic:
-		return errTree
+		return errTreeFollows
 	default:
-		i.left = partSize(head)
+		i.remaining = recordSize(head)
 	}
 	return nil
 }

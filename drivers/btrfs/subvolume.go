@@ -13,7 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// kind is what stands at a path.
+// kind is the type of object at a path.
 type kind int
 
 const (
@@ -23,10 +23,11 @@ const (
 	kindOther
 )
 
-// firstFree is the inode number of the root directory of every subvolume (BTRFS_FIRST_FREE_OBJECTID), and of nothing else.
+// firstFree is the inode number of every subvolume's root directory, and of no other file
+// (BTRFS_FIRST_FREE_OBJECTID).
 const firstFree = 256
 
-func kindOf(path string) (kind, error) {
+func pathKind(path string) (kind, error) {
 	var st unix.Stat_t
 	err := unix.Lstat(path, &st)
 	switch {
@@ -42,39 +43,42 @@ func kindOf(path string) (kind, error) {
 	return kindDirectory, nil
 }
 
-// uuid names a subvolume on all machines.
+// uuid identifies a subvolume across machines.
 type uuid [16]byte
 
 // subvolume is struct btrfs_ioctl_get_subvol_info_args of linux/btrfs.h.
 type subvolume struct {
 	ID   uint64
 	Name [256]byte
-	// ParentID is the subvolume that holds it, in directory Dir.
+	// ParentID is the ID of the containing subvolume, and Dir the inode of the containing
+	// directory.
 	ParentID, Dir uint64
-	// Generation is that of the transaction that last changed it.
+	// Generation is the transaction that last changed the subvolume.
 	Generation, Flags uint64
-	// ParentUUID is that of which it is a snapshot, Received that of which a received one is a copy; zero if there is none.
+	// ParentUUID identifies the source of a snapshot, and Received the original of a received
+	// subvolume. Each is zero if it does not apply.
 	UUID, ParentUUID, Received uuid
-	Changed, Created           uint64 // generations
+	Changed, Created           uint64 // generations of the last change and of the creation
 	Sent, ReceivedAt           uint64
 	times                      [8]uint64
 	reserved                   [8]uint64
 }
 
-// The kernel's interface, of which golang.org/x/sys has no part.
+// Kernel constants that golang.org/x/sys does not provide.
 const (
 	getSubvolInfo = 0x81f8943c // BTRFS_IOC_GET_SUBVOL_INFO
 	fsInfo        = 0x8400941f // BTRFS_IOC_FS_INFO
 	flagReadOnly  = 1          // BTRFS_ROOT_SUBVOL_RDONLY
 )
 
-// readOnly: nobody can write to it but through files that were open for writing when it became so.
-func (s subvolume) readOnly() bool { return s.Flags&flagReadOnly != 0 }
+// isReadOnly reports whether the subvolume is read-only. Files that were already open for writing
+// remain writable.
+func (s subvolume) isReadOnly() bool { return s.Flags&flagReadOnly != 0 }
 
-// subvolumeAt asks about the subvolume whose root is path: fs.ErrNotExist if there is certainly nothing. Its generation counts
-// what has been written before the last flush.
-func subvolumeAt(path string) (subvolume, error) {
-	kind, err := kindOf(path)
+// statSubvolume returns the subvolume whose root is path, or fs.ErrNotExist if the path is
+// certainly absent. Its generation covers only writes before the last flush.
+func statSubvolume(path string) (subvolume, error) {
+	kind, err := pathKind(path)
 	switch {
 	case err != nil:
 		return subvolume{}, err
@@ -102,63 +106,63 @@ func ioctl(fd int, request uintptr, arg unsafe.Pointer) error {
 	return nil
 }
 
-// makeSubvolume makes an empty one.
-func (o *op) makeSubvolume(path string) error {
-	return o.tool("make subvolume "+filepath.Base(path), "btrfs", "subvolume", "create", path)
+func (o *op) createSubvolume(path string) error {
+	return o.runTool("make subvolume "+filepath.Base(path), "btrfs", "subvolume", "create", path)
 }
 
-// deleteSubvolume is durable when it returns. The kernel frees the blocks in its own time.
+// deleteSubvolume deletes a subvolume durably. The kernel frees its blocks in the background.
 func (o *op) deleteSubvolume(path string) error {
-	s, err := subvolumeAt(path)
+	s, err := statSubvolume(path)
 	if err != nil {
 		return err
 	}
-	if err := o.tool("delete subvolume "+filepath.Base(path), "btrfs", "subvolume", "delete", "--commit-after", path); err != nil {
+	if err := o.runTool("delete subvolume "+filepath.Base(path), "btrfs", "subvolume", "delete", "--commit-after", path); err != nil {
 		return err
 	}
 	return o.dropGroup(s.ID)
 }
 
-// snapshotTo makes a snapshot at a path where nothing is, durably. It has the limit of its source, which it can hardly ever
-// use, and a read-only one also says of what it is a received copy.
-func (o *op) snapshotTo(step, source, path string, readOnly bool) error {
+// snapshotSubvolume durably snapshots source at path, which must not exist. The snapshot inherits
+// the source's limit, which rarely suits it. A read-only snapshot also inherits the received UUID.
+func (o *op) snapshotSubvolume(step, source, path string, readOnly bool) error {
 	args := []string{"subvolume", "snapshot"}
 	if readOnly {
 		args = append(args, "-r")
 	}
-	// The tool would make it within a directory that is there.
-	if taken, err := there(path); err != nil {
+	// If path were an existing directory, the tool would create the snapshot inside it.
+	if exists, err := pathExists(path); err != nil {
 		return err
-	} else if taken {
+	} else if exists {
 		return fmt.Errorf("%s: %w", path, drivers.ErrForeign)
 	}
-	return o.tool(step, "btrfs", append(args, source, path)...)
+	return o.runTool(step, "btrfs", append(args, source, path)...)
 }
 
-// setReadOnly turns read-only on or off.
+// setReadOnly sets or clears the read-only flag of a subvolume.
 func (o *op) setReadOnly(path string, on bool) error {
 	value := fmt.Sprint(on)
-	return o.tool("set read-only "+value, "btrfs", "property", "set", "-t", "subvol", path, "ro", value)
+	return o.runTool("set read-only "+value, "btrfs", "property", "set", "-t", "subvol", path, "ro", value)
 }
 
-// writableCopy makes a snapshot that is going to be data, without the uploads that were in progress in the source, with the
-// limit and the size of a replica that is sealed or not.
-func (o *op) writableCopy(source, path string, m mark, sealed bool) error {
-	if err := o.remove(path); err != nil {
+// createDataCopy snapshots source at path as a future data subvolume. It removes uploads that were
+// in progress, applies the size and limit in m, and seals the copy if requested.
+func (o *op) createDataCopy(source, path string, m metadata, sealed bool) error {
+	if err := o.removePath(path); err != nil {
 		return err
 	}
-	if err := o.snapshotTo("make "+filepath.Base(path), source, path, false); err != nil {
+	if err := o.snapshotSubvolume("make "+filepath.Base(path), source, path, false); err != nil {
 		return err
 	}
-	if err := o.limit(path, unlimited); err != nil {
+	if err := o.setLimit(path, unlimited); err != nil {
 		return err
 	}
-	uploads, err := os.ReadDir(filepath.Join(source, "staging")) // in path it would change the time of the last access
+	// List the source, because listing the copy would change its atime.
+	uploads, err := os.ReadDir(filepath.Join(source, "staging"))
 	if err != nil {
 		return err
 	}
 	for _, upload := range uploads {
-		if err := o.remove(filepath.Join(path, "staging", upload.Name())); err != nil {
+		if err := o.removePath(filepath.Join(path, "staging", upload.Name())); err != nil {
 			return err
 		}
 	}
@@ -166,7 +170,7 @@ func (o *op) writableCopy(source, path string, m mark, sealed bool) error {
 		return err
 	}
 	if sealed {
-		return o.seal(path)
+		return o.sealSubvolume(path)
 	}
-	return o.limit(path, m.limit())
+	return o.setLimit(path, m.quotaLimit())
 }

@@ -18,20 +18,21 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// pair is a share on two file systems, as on two nodes.
+// pair is a share with replicas on two file systems, as on two nodes.
 type pair struct {
 	testing.TB
 	active, standby *fixture
 	from, to        cairn.ReplicaID
-	last            cairn.SnapshotID // that both have
-	cuts            int
+	last            cairn.SnapshotID // newest snapshot that both replicas have
+	snapshotCount   int
 }
 
-// sync cuts a snapshot, sends it, and makes sure that it is the same on the other side. It reports whether it went as a tree of files.
-func (p *pair) sync(step string) (asTree bool) {
+// replicateAndVerify takes a snapshot, sends it, and checks that the standby's copy is equal. It
+// reports whether the stream used a file archive.
+func (p *pair) replicateAndVerify(step string) (asTree bool) {
 	p.Helper()
-	p.cuts++
-	snap := cairn.SnapshotID(fmt.Sprint("s", p.cuts))
+	p.snapshotCount++
+	snap := cairn.SnapshotID(fmt.Sprint("s", p.snapshotCount))
 	_, err := p.active.p.CreateSnapshot(p.Context(), p.from, 2, snap)
 	must(p, err)
 	spec := drivers.SendSpec{Snapshot: snap, Base: p.last, Version: 2}
@@ -43,42 +44,43 @@ func (p *pair) sync(step string) (asTree bool) {
 	must(p, p.active.p.Send(p.Context(), p.from, spec, &stream))
 	asTree = bytes.Contains(stream.Bytes(), []byte("cairn-tree"))
 	if p.last == "" && asTree && !bytes.HasPrefix(stream.Bytes(), []byte("cairn-tree")) {
-		p.Errorf("%s: everything was sent twice, and the kernel had refused it before", step)
+		p.Errorf("%s: the full stream was sent twice, although the native stream had failed before", step)
 	}
 	if size > int64(stream.Len())+64<<10 {
 		p.Errorf("%s: SendSize is %d, and the stream has %d bytes", step, size, stream.Len())
 	}
-	into := drivers.ReceiveSpec{CreateSpec: spec2(p.to), Snapshot: snap, Base: p.last}
+	into := drivers.ReceiveSpec{CreateSpec: newEpoch2Spec(p.to), Snapshot: snap, Base: p.last}
 	if err := p.standby.p.Receive(p.Context(), into, &stream); err != nil {
 		p.Fatalf("%s: %v", step, err)
 	}
 	p.last = snap
-	want, got := p.print(p.active, p.from), p.print(p.standby, p.to)
+	want, got := p.fingerprintLastSnapshot(p.active, p.from), p.fingerprintLastSnapshot(p.standby, p.to)
 	if got != want {
 		p.Errorf("%s: the standby has\n%s\nwant\n%s", step, got, want)
 	}
 	return asTree
 }
 
-func spec2(id cairn.ReplicaID) drivers.CreateSpec {
+func newEpoch2Spec(id cairn.ReplicaID) drivers.CreateSpec {
 	return drivers.CreateSpec{ID: id, Epoch: 2, Size: gib / 4}
 }
 
-// print is what the newest snapshot of a replica has.
-func (p *pair) print(f *fixture, id cairn.ReplicaID) string {
+// fingerprintLastSnapshot returns the fingerprint of the newest common snapshot in the given
+// replica.
+func (p *pair) fingerprintLastSnapshot(f *fixture, id cairn.ReplicaID) string {
 	p.Helper()
-	for _, snap := range f.stat(id).Snapshots {
+	for _, snap := range f.mustStat(id).Snapshots {
 		if snap.ID == p.last {
-			print, err := drivertest.Tree{}.Fingerprint(snap.Root)
+			sum, err := drivertest.Tree{}.Fingerprint(snap.Root)
 			must(p, err)
-			return print
+			return sum
 		}
 	}
 	return "nothing"
 }
 
-// turn makes the standby the active one.
-func (p *pair) turn() {
+// swapRoles makes the standby active and the active replica a standby.
+func (p *pair) swapRoles() {
 	p.Helper()
 	must(p, p.active.p.Seal(p.Context(), p.from, 2))
 	must(p, p.standby.p.Revert(p.Context(), p.to, 2, p.last))
@@ -86,12 +88,12 @@ func (p *pair) turn() {
 	p.active, p.standby, p.from, p.to = p.standby, p.active, p.to, p.from
 }
 
-func (p *pair) root() string { return p.active.stat(p.from).Root }
+func (p *pair) activeRoot() string { return p.active.mustStat(p.from).Root }
 
-// write changes a file at the end of the path, however long that is, of which each name has 100 bytes.
-func (p *pair) write(levels int, text string) {
+// writeNestedFile writes a file below the given number of directories, each with a 100-byte name.
+func (p *pair) writeNestedFile(levels int, text string) {
 	p.Helper()
-	top, err := tree.Open(unix.AT_FDCWD, p.root())
+	top, err := tree.Open(unix.AT_FDCWD, p.activeRoot())
 	must(p, err)
 	defer top.Release()
 	at := tree.NewCursor(top)
@@ -109,114 +111,121 @@ func (p *pair) write(levels int, text string) {
 	must(p, errors.Join(err, file.Close()))
 }
 
-// TestLongPaths: whatever the kernel cannot send goes as a tree of files, and after it the kernel's streams go on, whoever is the active one.
+// TestLongPaths checks that a snapshot with a long path is sent as a file archive, and that later
+// streams are native again from either replica.
 func TestLongPaths(t *testing.T) {
 	withDisks(t, 2, func(t *testing.T, disks ...disk) {
 		p := &pair{TB: t, active: newFixture(t, disks[0], nil), standby: newFixture(t, disks[1], nil), from: "a1", to: "b1"}
-		_, err := p.active.p.Create(t.Context(), spec2("a1"))
+		_, err := p.active.p.Create(t.Context(), newEpoch2Spec("a1"))
 		must(t, err)
-		in := func(name string) string { return filepath.Join(p.root(), name) }
-		const short, narrow, long = 1, 36, 50 // the kernel sends a path of 3,600 bytes, which btrfs receive may not be able to use
+		inRoot := func(name string) string { return filepath.Join(p.activeRoot(), name) }
+		// The kernel can send a path of 3,600 bytes, but "btrfs receive" may be unable to use it.
+		const short, narrow, long = 1, 36, 50
 		steps := []struct {
 			name   string
 			change func()
 			asTree bool
 		}{
 			{"short paths", func() {
-				p.write(short, "one")
-				must(t, errors.Join(os.WriteFile(in("linked"), random(mib), 0o644), os.Link(in("linked"), in("again")), os.Mkdir(in("acl"), 0o2750)))
-				must(t, unix.Setxattr(in("acl"), "system.posix_acl_default", acl, 0))
-				must(t, errors.Join(unix.Setxattr(in("linked"), "user.gone", nil, 0), os.WriteFile(in("acl/old"), nil, 0o600)))
+				p.writeNestedFile(short, "one")
+				must(t, errors.Join(os.WriteFile(inRoot("linked"), randomBytes(mib), 0o644), os.Link(inRoot("linked"), inRoot("again")), os.Mkdir(inRoot("acl"), 0o2750)))
+				must(t, unix.Setxattr(inRoot("acl"), "system.posix_acl_default", acl, 0))
+				must(t, errors.Join(unix.Setxattr(inRoot("linked"), "user.gone", nil, 0), os.WriteFile(inRoot("acl/old"), nil, 0o600)))
 			}, false},
-			{"a path that only btrfs receive refuses", func() { p.write(narrow, "one") }, true},
+			{"a path that only btrfs receive refuses", func() { p.writeNestedFile(narrow, "one") }, true},
 			{"a path that is too long", func() {
-				p.write(long, "one")
-				must(t, errors.Join(unix.Mknod(in("acl/socket"), unix.S_IFSOCK|0o755, 0), unix.Mkfifo(in("acl/pipe"), 0o600), os.WriteFile(in("acl/new"), nil, 0o600)))
-				must(t, errors.Join(unix.Removexattr(in("linked"), "user.gone"), os.Mkdir(in("acl/dir"), 0o700), os.Symlink("x", in("acl/link"))))
-				must(t, unix.Setxattr(in("acl/dir"), "security.cairn", []byte("label"), 0))
+				p.writeNestedFile(long, "one")
+				must(t, errors.Join(unix.Mknod(inRoot("acl/socket"), unix.S_IFSOCK|0o755, 0), unix.Mkfifo(inRoot("acl/pipe"), 0o600), os.WriteFile(inRoot("acl/new"), nil, 0o600)))
+				must(t, errors.Join(unix.Removexattr(inRoot("linked"), "user.gone"), os.Mkdir(inRoot("acl/dir"), 0o700), os.Symlink("x", inRoot("acl/link"))))
+				must(t, unix.Setxattr(inRoot("acl/dir"), "security.cairn", []byte("label"), 0))
 			}, true},
-			{"other files", func() { p.write(short, "two") }, false},
-			{"everything else that a tree has brought", func() {
-				must(t, errors.Join(os.Remove(in("acl/socket")), os.Rename(in("acl/pipe"), in("pipe")), os.Chmod(in("acl/new"), 0o640)))
-				must(t, errors.Join(unix.Removexattr(in("acl/dir"), "security.cairn"), os.Rename(in("acl"), in("moved"))))
-				must(t, errors.Join(os.WriteFile(in("again"), random(mib), 0o644), os.Remove(in("linked"))))
+			{"other files", func() { p.writeNestedFile(short, "two") }, false},
+			{"changes to files that an archive created", func() {
+				must(t, errors.Join(os.Remove(inRoot("acl/socket")), os.Rename(inRoot("acl/pipe"), inRoot("pipe")), os.Chmod(inRoot("acl/new"), 0o640)))
+				must(t, errors.Join(unix.Removexattr(inRoot("acl/dir"), "security.cairn"), os.Rename(inRoot("acl"), inRoot("moved"))))
+				must(t, errors.Join(os.WriteFile(inRoot("again"), randomBytes(mib), 0o644), os.Remove(inRoot("linked"))))
 			}, false},
-			{"another active one, other files", func() { p.turn(); p.write(short, "three") }, false},
-			{"a long path again", func() { p.write(long, "two") }, true},
-			{"back, other files", func() { p.turn(); p.write(short, "four") }, false},
-			{"the long path is gone", func() { // the kernel removes from the top
-				must(t, tree.Remove(t.Context(), unix.AT_FDCWD, in(strings.Repeat("d", 100)), tree.Freely))
+			{"roles swapped, other files", func() { p.swapRoles(); p.writeNestedFile(short, "three") }, false},
+			{"a long path again", func() { p.writeNestedFile(long, "two") }, true},
+			{"back, other files", func() { p.swapRoles(); p.writeNestedFile(short, "four") }, false},
+			// The kernel removes the tree from the top, so the stream has no long path.
+			{"the long path is gone", func() {
+				must(t, tree.Remove(t.Context(), unix.AT_FDCWD, inRoot(strings.Repeat("d", 100)), tree.Freely))
 			}, false},
-			{"short paths again", func() { p.write(short, "five") }, false},
+			{"short paths again", func() { p.writeNestedFile(short, "five") }, false},
 		}
 		for _, step := range steps {
 			step.change()
-			if asTree := p.sync(step.name); asTree != step.asTree {
+			if asTree := p.replicateAndVerify(step.name); asTree != step.asTree {
 				t.Errorf("%s: went as a tree of files: %t", step.name, asTree)
 			}
 		}
 		c := newFixture(t, disks[1], nil)
-		p.write(long, "three")
+		p.writeNestedFile(long, "three")
 		p.standby, p.to, p.last = c, "c1", ""
-		if !p.sync("everything, to a new standby") {
+		if !p.replicateAndVerify("full stream to a new standby") {
 			t.Error("a long path went to a new standby in the kernel's stream")
 		}
 	})
 }
 
-// acl is a default ACL by which the group may read: version 2, and the entries user, group, mask and other.
+// acl is a default ACL that lets the group read: version 2, with entries for user, group, mask and
+// other.
 var acl = []byte("\x02\x00\x00\x00" + "\x01\x00\x07\x00\xff\xff\xff\xff" + "\x04\x00\x05\x00\xff\xff\xff\xff" + "\x10\x00\x05\x00\xff\xff\xff\xff" + "\x20\x00\x00\x00\xff\xff\xff\xff")
 
-// A subvolume that somebody has made within the data is in no stream, and in the way of none.
+// TestTreeWithSubvolume checks that a subvolume nested in the data is not sent and does not break a
+// stream.
 func TestTreeWithSubvolume(t *testing.T) {
 	withDisks(t, 2, func(t *testing.T, disks ...disk) {
 		a, b := newFixture(t, disks[0], nil), newFixture(t, disks[1], nil)
-		root := a.create("r1", gib/8).Root
+		root := a.mustCreate("r1", gib/8).Root
 		must(t, drivertest.Tree{Deep: "deep"}.Fill(root, "deep"))
-		must(t, execute("btrfs", "subvolume", "create", filepath.Join(root, "sub/theirs")))
+		must(t, runCommand("btrfs", "subvolume", "create", filepath.Join(root, "sub/theirs")))
 		transfer := func(snap, base cairn.SnapshotID) {
-			a.snapshot("r1", snap)
+			a.mustSnapshot("r1", snap)
 			var stream bytes.Buffer
 			must(t, a.p.Send(t.Context(), "r1", drivers.SendSpec{Snapshot: snap, Base: base, Version: 2}, &stream))
-			must(t, b.receive("r1", snap, base, &stream))
+			must(t, b.receiveStream("r1", snap, base, &stream))
 		}
 		transfer("s1", "")
-		must(t, execute("btrfs", "subvolume", "delete", filepath.Join(root, "sub/theirs")))
+		must(t, runCommand("btrfs", "subvolume", "delete", filepath.Join(root, "sub/theirs")))
 		must(t, os.RemoveAll(filepath.Join(root, "sub")))
 		transfer("s2", "s1")
 	})
 }
 
-// A node of an older version gets the kernel's streams only.
+// TestLongPathToOlderNode checks that Send fails on a long path if the receiver supports only
+// native streams.
 func TestLongPathToOlderNode(t *testing.T) {
 	withDisks(t, 1, func(t *testing.T, disks ...disk) {
 		f := newFixture(t, disks[0], nil)
-		must(t, drivertest.Tree{Deep: "deep"}.Fill(f.create("r1", gib/8).Root, "deep"))
-		f.snapshot("r1", "s1")
-		is(t, "Send of version 1", f.p.Send(t.Context(), "r1", drivers.SendSpec{Snapshot: "s1"}, io.Discard), cairn.ErrNotSupported, "4,096", "upgrade")
+		must(t, drivertest.Tree{Deep: "deep"}.Fill(f.mustCreate("r1", gib/8).Root, "deep"))
+		f.mustSnapshot("r1", "s1")
+		expectError(t, "Send of version 1", f.p.Send(t.Context(), "r1", drivers.SendSpec{Snapshot: "s1"}, io.Discard), cairn.ErrNotSupported, "4,096", "upgrade")
 	})
 }
 
-// TestTreeIsSuspicious: a tree of files is for the base that it was made from, whatever that is called, and counts when all of it has come.
-func TestTreeIsSuspicious(t *testing.T) {
+// TestTreeRejectsWrongBaseAndTruncation checks that a file archive applies only to its real base,
+// regardless of names, and only when it is complete.
+func TestTreeRejectsWrongBaseAndTruncation(t *testing.T) {
 	withDisks(t, 2, func(t *testing.T, disks ...disk) {
 		a, b := newFixture(t, disks[0], nil), newFixture(t, disks[1], nil)
 		for _, f := range []*fixture{a, b} {
-			f.create("r1", gib/8)
-			f.write("r1", "one")
-			f.snapshot("r1", "s1")
+			f.mustCreate("r1", gib/8)
+			f.writeFile("r1", "one")
+			f.mustSnapshot("r1", "s1")
 		}
-		must(t, drivertest.Tree{Deep: "deep"}.Fill(a.stat("r1").Root, "deep"))
-		a.snapshot("r1", "s2")
+		must(t, drivertest.Tree{Deep: "deep"}.Fill(a.mustStat("r1").Root, "deep"))
+		a.mustSnapshot("r1", "s2")
 		var sent bytes.Buffer
 		must(t, a.p.Send(t.Context(), "r1", drivers.SendSpec{Snapshot: "s2", Base: "s1", Version: 2}, &sent))
 		stream := sent.Bytes()
 		begin := bytes.Index(stream, []byte("cairn-tree"))
-		is(t, "Receive on another base", b.receive("r1", "s2", "s1", bytes.NewReader(stream)), cairn.ErrPrecondition)
-		is(t, "Receive of a tree alone on another base", b.receive("r1", "s2", "s1", bytes.NewReader(stream[begin:])), cairn.ErrPrecondition)
+		expectError(t, "Receive on another base", b.receiveStream("r1", "s2", "s1", bytes.NewReader(stream)), cairn.ErrPrecondition)
+		expectError(t, "Receive of a tree alone on another base", b.receiveStream("r1", "s2", "s1", bytes.NewReader(stream[begin:])), cairn.ErrPrecondition)
 		must(t, a.p.DeleteSnapshot(t.Context(), "r1", 1, "s2"))
 		for _, end := range []int{begin + 5, begin + 20, begin + 5_000, len(stream) - 2_000} {
-			if err := a.receive("r1", "s2", "s1", bytes.NewReader(stream[:end])); err == nil {
+			if err := a.receiveStream("r1", "s2", "s1", bytes.NewReader(stream[:end])); err == nil {
 				t.Errorf("Receive of %d bytes of %d succeeded", end, len(stream))
 			}
 		}
@@ -227,7 +236,7 @@ func TestTreeIsSuspicious(t *testing.T) {
 				t.Errorf("left: %+v, %v, %v", list, debris, err)
 			}
 		}
-		must(t, a.receive("r1", "s2", "s1", bytes.NewReader(stream[begin:])))
-		a.holdsSnapshot("r1", "s2")
+		must(t, a.receiveStream("r1", "s2", "s1", bytes.NewReader(stream[begin:])))
+		a.expectDataEqualsSnapshot("r1", "s2")
 	})
 }

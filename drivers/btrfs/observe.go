@@ -1,0 +1,294 @@
+package btrfs
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/image"
+	"github.com/cairn-storage/cairn/drivers/pooldir"
+)
+
+// observation is the state of a replica as read from disk.
+type observation struct {
+	metadata
+	committed bool // true in the pool directory; false in the work directory, where it is incomplete
+	hasData   bool
+	data      subvolume
+	snapshots []snapshot // sorted by ID; set only for a committed replica
+}
+
+// snapshot is a subvolume in a replica's snapshots directory.
+type snapshot struct {
+	id cairn.SnapshotID
+	subvolume
+}
+
+// isReady reports whether the replica may be exported to clients.
+func (f observation) isReady() bool { return f.committed && f.hasData && f.State == stateReady }
+
+// isDamaged reports whether a ready replica has lost its data. It must never be treated as
+// incomplete, because an incomplete replica may be re-created empty.
+func (f observation) isDamaged() bool { return f.committed && !f.hasData && f.State == stateReady }
+
+// errMoved means that a concurrent call moved the replica while it was being read.
+var errMoved = errors.New("was moved in the meantime")
+
+// observe reads the state of o's replica. It returns cairn.ErrNotFound only if the replica is
+// certainly absent.
+func (o *op) observe() (observation, error) {
+	const tries = 10 // One call moves a replica at most twice.
+	for range tries {
+		f, err := o.observeOnce()
+		if !errors.Is(err, errMoved) {
+			return f, err
+		}
+	}
+	return observation{}, fmt.Errorf("%s: %w", o.replicaDir(o.id), errMoved)
+}
+
+func (o *op) observeOnce() (observation, error) {
+	f, err := o.observeDir(o.replicaDir(o.id))
+	switch {
+	case errors.Is(err, pooldir.ErrNoMark):
+		return observation{}, fmt.Errorf("%s has no Cairn tag: %w", o.replicaDir(o.id), drivers.ErrForeign)
+	case !errors.Is(err, fs.ErrNotExist):
+		f.committed = true
+		return f, err
+	}
+	f, err = o.observeDir(o.workDir(o.id))
+	switch {
+	case errors.Is(err, pooldir.ErrNoMark):
+		// Interrupted just after creating the directory, or just before removing it.
+		return observation{metadata: metadata{ID: o.id}}, nil
+	case !errors.Is(err, fs.ErrNotExist):
+		return f, err
+	}
+	if err := o.checkPoolTag(); err != nil {
+		return observation{}, err
+	}
+	if exists, err := pathExists(o.replicaDir(o.id)); err != nil || exists {
+		return observation{}, errors.Join(err, errMoved)
+	}
+	return observation{}, cairn.ErrNotFound
+}
+
+// observeDir reads a replica's directory. It reports missing files only if the directory has not
+// moved in the meantime, and otherwise returns errMoved.
+func (o *op) observeDir(dir string) (observation, error) {
+	info, err := os.Lstat(dir)
+	if err != nil {
+		return observation{}, err
+	}
+	f, err := o.readReplicaDir(dir, info.IsDir())
+	if err == nil && !f.isDamaged() || err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, pooldir.ErrNoMark) {
+		return f, err
+	}
+	now, statErr := os.Lstat(dir)
+	switch {
+	case errors.Is(statErr, fs.ErrNotExist):
+		return observation{}, errMoved
+	case statErr != nil:
+		return observation{}, statErr
+	case !os.SameFile(info, now):
+		return observation{}, errMoved
+	case errors.Is(err, fs.ErrNotExist):
+		// Do not wrap fs.ErrNotExist, which would mean that the replica is absent.
+		return observation{}, fmt.Errorf("%w: %v", cairn.ErrCorrupt, err)
+	}
+	return f, err
+}
+
+func (o *op) readReplicaDir(dir string, isDir bool) (observation, error) {
+	if !isDir {
+		return observation{}, pooldir.ErrNoMark
+	}
+	m, err := pooldir.ReadMark[metadata](dir)
+	if err != nil {
+		return observation{}, err
+	}
+	if m.ID != o.id {
+		return observation{}, fmt.Errorf("%s is tagged as replica %s: %w", dir, m.ID, cairn.ErrCorrupt)
+	}
+	f := observation{metadata: m, committed: dir == o.replicaDir(o.id)}
+	switch f.data, err = statSubvolume(filepath.Join(dir, "data")); {
+	case err == nil:
+		f.hasData = true
+		if f.Volume && f.committed {
+			err = f.readVolumeSize(filepath.Join(dir, "data", "files"))
+		}
+		if err != nil {
+			return observation{}, err
+		}
+	case errors.Is(err, drivers.ErrForeign):
+		return observation{}, fmt.Errorf("%w: %v", cairn.ErrCorrupt, err)
+	case !errors.Is(err, fs.ErrNotExist):
+		return observation{}, err
+	}
+	if !f.committed {
+		return f, nil
+	}
+	f.snapshots, err = readSnapshots(filepath.Join(dir, "snapshots"))
+	return f, err
+}
+
+// readVolumeSize takes a volume's size from its disk file, so that growing is a single step. A disk
+// that is missing or smaller than the recorded size has lost data.
+func (f *observation) readVolumeSize(files string) error {
+	size, _, err := image.Size(files)
+	if errors.Is(err, fs.ErrNotExist) || err == nil && size < f.Size {
+		f.hasData = f.State != stateReady
+		return nil
+	}
+	f.Size = max(f.Size, size)
+	return err
+}
+
+// readSnapshots lists the subvolumes in dir, sorted by ID. It ignores other entries, which Cairn
+// did not create.
+func readSnapshots(dir string) ([]snapshot, error) {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, err
+	}
+	var list []snapshot
+	for _, entry := range entries {
+		s, err := statSubvolume(filepath.Join(dir, entry.Name()))
+		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, drivers.ErrForeign) {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		list = append(list, snapshot{cairn.SnapshotID(entry.Name()), s})
+	}
+	slices.SortFunc(list, func(a, b snapshot) int { return strings.Compare(string(a.id), string(b.id)) })
+	return list, nil
+}
+
+// observeReady reads a replica, checks that it is ready, calls acceptEpoch, and removes the remains
+// of interrupted calls.
+func (o *op) observeReady(epoch uint64) (observation, error) {
+	f, err := o.observe()
+	if err != nil {
+		return observation{}, err
+	}
+	if err := f.checkReady(); err != nil {
+		return observation{}, err
+	}
+	if err := o.acceptEpoch(&f, epoch); err != nil {
+		return observation{}, err
+	}
+	return f, o.cleanUpReplica(&f)
+}
+
+// cleanUpReplica removes the remains of an interrupted receive, and completes an interrupted
+// revert.
+func (o *op) cleanUpReplica(f *observation) error {
+	received, err := os.ReadDir(o.replicaPath("receive"))
+	if err != nil {
+		return err
+	}
+	for _, entry := range received {
+		if err := o.removePath(o.replicaPath("receive", entry.Name())); err != nil {
+			return err
+		}
+	}
+	aside, err := statSubvolume(o.replicaPath("aside"))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	for _, s := range f.snapshots {
+		// If the data subvolume is newer than the "aside" one, the revert has already exchanged
+		// them.
+		if f.data.ParentUUID == s.UUID && f.data.Created > aside.Created && f.Reverted != s.id {
+			f.Reverted = s.id
+			if err := o.writeMetadata(o.replicaDir(o.id), f.metadata); err != nil {
+				return err
+			}
+		}
+	}
+	return o.removePath(o.replicaPath("aside"))
+}
+
+func (f observation) checkReady() error {
+	switch {
+	case f.isDamaged():
+		return fmt.Errorf("its data is missing: %w", cairn.ErrCorrupt)
+	case !f.isReady():
+		return fmt.Errorf("partly created or partly removed: %w", cairn.ErrPrecondition)
+	}
+	return nil
+}
+
+// acceptEpoch rejects an epoch lower than the replica's, and persists a higher one before the call
+// changes anything else.
+func (o *op) acceptEpoch(f *observation, epoch uint64) error {
+	if epoch < f.Epoch {
+		return fmt.Errorf("epoch %d is below %d: %w", epoch, f.Epoch, cairn.ErrStale)
+	}
+	if epoch == f.Epoch || !f.committed {
+		return nil
+	}
+	f.Epoch = epoch
+	return o.writeMetadata(o.replicaDir(o.id), f.metadata)
+}
+
+// findSnapshot returns a ready snapshot, or cairn.ErrNotFound if the replica certainly has none
+// with that ID.
+func (f observation) findSnapshot(id cairn.SnapshotID) (snapshot, error) {
+	if err := cairn.CheckName("snapshot", string(id)); err != nil {
+		return snapshot{}, err
+	}
+	for _, s := range f.snapshots {
+		switch {
+		case s.id != id:
+		case !s.isReadOnly():
+			return snapshot{}, fmt.Errorf("snapshot %s: is no longer read-only, so its contents may have changed: %w", id, cairn.ErrCorrupt)
+		default:
+			return s, nil
+		}
+	}
+	return snapshot{}, fmt.Errorf("snapshot %s: %w", id, cairn.ErrNotFound)
+}
+
+// checkNoSnapshots returns cairn.ErrInUse if the replica has any snapshot.
+func (f observation) checkNoSnapshots() error {
+	if len(f.snapshots) > 0 {
+		return fmt.Errorf("has %d snapshots, the first is %s: %w", len(f.snapshots), f.snapshots[0].id, cairn.ErrInUse)
+	}
+	return nil
+}
+
+// toObject converts f to a drivers.Object.
+func (o *op) toObject(f observation) (drivers.Object, error) {
+	if f.isDamaged() {
+		return drivers.Object{}, f.checkReady()
+	}
+	object := drivers.Object{ID: f.ID, Epoch: f.Epoch, Size: f.Size, Reverted: f.Reverted, Source: f.Source, LeftOut: f.LeftOut, Format: drivers.FormatOf(f.Volume), Label: f.Label}
+	if f.isReady() {
+		object.Ready, object.Sealed = true, f.data.isReadOnly()
+		object.Root, object.Staging = f.exportPath(o.replicaPath("data")), o.replicaPath("data", "staging")
+	}
+	for _, s := range f.snapshots {
+		object.Snapshots = append(object.Snapshots, o.toSnapshotObject(f, s))
+	}
+	return object, nil
+}
+
+func (o *op) toSnapshotObject(f observation, s snapshot) drivers.SnapshotObject {
+	object := drivers.SnapshotObject{ID: s.id, Order: s.ID}
+	if s.isReadOnly() {
+		object.Ready, object.Root = true, f.exportPath(o.replicaPath("snapshots", string(s.id)))
+	}
+	return object
+}
