@@ -9,7 +9,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// level is what a client may do; a higher one includes the lower.
+// level is a client's access level. A higher level includes the lower ones.
 type level int
 
 const (
@@ -18,18 +18,18 @@ const (
 	levelWrite
 )
 
-// terms are how an export is served at one time: immutable, replaced as a whole.
-type terms struct {
+// settings describe how an export is served. They are immutable and replaced as a whole.
+type settings struct {
 	spec  drivers.ExportSpec
 	rules []grant
-	// users is the highest level that a password could give.
-	users level
+	// maxUserLevel is the highest level that any password rule grants.
+	maxUserLevel level
 	// ledger is nil unless the exporter enforces the size.
 	ledger *ledger
 	locks  *lockTable
 }
 
-// grant is an access rule, ready to be matched.
+// grant is an access rule in parsed form.
 type grant struct {
 	kind   cairn.AccessKind
 	who    string
@@ -38,14 +38,14 @@ type grant struct {
 	level  level
 }
 
-func newTerms(spec drivers.ExportSpec) (*terms, error) {
-	t := &terms{spec: spec}
+func newSettings(spec drivers.ExportSpec) (*settings, error) {
+	t := &settings{spec: spec}
 	switch {
 	case spec.ID.Replica == "" || spec.Share == "" && spec.ID.Snapshot == "":
 		return nil, fmt.Errorf("spec names no replica or no share: %w", cairn.ErrInvalid)
 	case spec.Standby && spec.ID.Snapshot == "":
-		return nil, fmt.Errorf("a replica that is not active is served from a snapshot: %w", cairn.ErrInvalid)
-	case !t.readOnly() && spec.Staging == "":
+		return nil, fmt.Errorf("a standby must be exported from a snapshot: %w", cairn.ErrInvalid)
+	case !t.isReadOnly() && spec.Staging == "":
 		return nil, fmt.Errorf("a writable replica needs a staging directory: %w", cairn.ErrInvalid)
 	}
 	for _, rule := range spec.Rules {
@@ -57,7 +57,7 @@ func newTerms(spec drivers.ExportSpec) (*terms, error) {
 			return nil, fmt.Errorf("access rule %s: %w", rule.ID, err)
 		}
 		if g.kind == cairn.AccessUser {
-			t.users = max(t.users, g.level)
+			t.maxUserLevel = max(t.maxUserLevel, g.level)
 		}
 		t.rules = append(t.rules, g)
 	}
@@ -86,46 +86,48 @@ func newGrant(rule cairn.AccessRule) (grant, error) {
 	return g, err
 }
 
-// readOnly reports whether nobody may write, whatever the rules say.
-func (t *terms) readOnly() bool { return t.spec.ReadOnly || t.spec.ID.Snapshot != "" }
+// isReadOnly reports whether the export rejects all writes, regardless of its access rules.
+func (t *settings) isReadOnly() bool { return t.spec.ReadOnly || t.spec.ID.Snapshot != "" }
 
-// rank orders the exports of one path: the writable one answers first.
-func (t *terms) rank() int {
-	if t.readOnly() {
+// rank orders exports that share a URL path. The writable export comes first and serves the
+// requests.
+func (t *settings) rank() int {
+	if t.isReadOnly() {
 		return 1
 	}
 	return 0
 }
 
-// allow returns nil if the client has the wanted level, or the refusal to send. A client that has shown no good password
-// is asked for one where that could help.
-func (t *terms) allow(r *http.Request, want level) error {
-	have, passed := t.levelOf(r)
+// authorize returns nil if the client has the wanted level, and otherwise the HTTP error to send.
+// It returns 401 if the client has not sent a valid password and a password could grant access.
+func (t *settings) authorize(r *http.Request, want level) error {
+	have, hasPassword := t.accessLevel(r)
 	switch {
 	case have >= want:
 		return nil
-	case !passed && (t.users >= want || have == levelNone && t.users > levelNone):
-		return refuse(http.StatusUnauthorized, "this share needs the user and password of one of its access rules")
+	case !hasPassword && (t.maxUserLevel >= want || have == levelNone && t.maxUserLevel > levelNone):
+		return newHTTPError(http.StatusUnauthorized, "this share needs the user and password of one of its access rules")
 	case have == levelNone:
-		return refuse(http.StatusForbidden, "no access rule of this share allows this client; ask its owner to add one")
+		return newHTTPError(http.StatusForbidden, "no access rule of this share allows this client; ask its owner to add one")
 	}
-	return refuse(http.StatusForbidden, "the access rules of this share allow this client only to read")
+	return newHTTPError(http.StatusForbidden, "the access rules of this share allow this client only to read")
 }
 
-// identity is whom the access rules see in a client.
+// identity holds the client's credentials that access rules match against.
 type identity struct {
-	user        string // who has shown a good password
+	user        string // set only if the client sent a valid password
 	certificate string
 	address     netip.Addr
 }
 
-// holder is whom a lock belongs to: the client by the best proof of who it is that it gave.
+// holder identifies the client that owns a lock, by the strongest credential that the client
+// presented.
 type holder struct {
 	Kind cairn.AccessKind `json:"kind"`
 	Name string           `json:"name"`
 }
 
-func (t *terms) identify(r *http.Request) identity {
+func (t *settings) identify(r *http.Request) identity {
 	client := identity{certificate: certificateName(r), address: clientAddress(r)}
 	user, password, _ := r.BasicAuth()
 	for _, g := range t.rules {
@@ -146,8 +148,8 @@ func (i identity) holder() holder {
 	return holder{cairn.AccessIP, i.address.String()}
 }
 
-// is reports whether the client can prove to be the holder.
-func (i identity) is(h holder) bool {
+// isHolder reports whether the client's credentials match the lock holder h.
+func (i identity) isHolder(h holder) bool {
 	switch h.Kind {
 	case cairn.AccessUser:
 		return i.user == h.Name
@@ -157,8 +159,8 @@ func (i identity) is(h holder) bool {
 	return i.address.String() == h.Name
 }
 
-// levelOf is the highest level of all rules that match, and whether a user rule is among them.
-func (t *terms) levelOf(r *http.Request) (have level, passed bool) {
+// accessLevel returns the highest level of all matching rules, and whether a user rule matched.
+func (t *settings) accessLevel(r *http.Request) (have level, hasPassword bool) {
 	user, password, _ := r.BasicAuth()
 	client, name := clientAddress(r), certificateName(r)
 	for _, g := range t.rules {
@@ -168,7 +170,7 @@ func (t *terms) levelOf(r *http.Request) (have level, passed bool) {
 			match = g.client.Contains(client)
 		case cairn.AccessUser:
 			match = g.who == user && g.secret.Matches(password)
-			passed = passed || match
+			hasPassword = hasPassword || match
 		case cairn.AccessCert:
 			match = g.who == name
 		}
@@ -176,20 +178,21 @@ func (t *terms) levelOf(r *http.Request) (have level, passed bool) {
 			have = max(have, g.level)
 		}
 	}
-	return have, passed
+	return have, hasPassword
 }
 
-// MayRead reports whether one of the rules lets the client of a request read.
+// MayRead reports whether any of the rules grants read access to the request's client.
 func MayRead(rules []cairn.AccessRule, r *http.Request) bool {
-	t, err := newTerms(drivers.ExportSpec{ID: drivers.ExportID{Replica: "any"}, Share: "any", ReadOnly: true, Rules: rules})
+	t, err := newSettings(drivers.ExportSpec{ID: drivers.ExportID{Replica: "any"}, Share: "any", ReadOnly: true, Rules: rules})
 	if err != nil {
 		return false
 	}
-	have, _ := t.levelOf(r)
+	have, _ := t.accessLevel(r)
 	return have >= levelRead
 }
 
-// clientAddress is the zero Addr, which no prefix contains, if the address cannot be read.
+// clientAddress returns the client's IP address. If the address cannot be parsed, it returns the
+// zero Addr, which matches no prefix.
 func clientAddress(r *http.Request) netip.Addr {
 	peer, err := netip.ParseAddrPort(r.RemoteAddr)
 	if err != nil {
@@ -198,7 +201,8 @@ func clientAddress(r *http.Request) netip.Addr {
 	return peer.Addr().Unmap().WithZone("")
 }
 
-// certificateName is the common name of a client certificate that the TLS layer has verified, or "".
+// certificateName returns the common name of the verified TLS client certificate, or "" if there is
+// none.
 func certificateName(r *http.Request) string {
 	if r.TLS == nil || len(r.TLS.VerifiedChains) == 0 {
 		return ""

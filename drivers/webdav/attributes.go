@@ -12,33 +12,33 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// attributes are what a file or directory has besides its name, its contents and its times.
+// attributes are the owner, mode and extended attributes of a file or directory.
 type attributes struct {
 	uid, gid uint32
-	mode     uint32            // with the file type
-	extended map[string]string // extended attributes, by name; ACLs are among them
+	mode     uint32            // includes the file type bits
+	extended map[string]string // extended attributes by name, including ACLs
 }
 
-// version changes whenever anything of a file does, its attributes included.
+// version identifies one state of a file. It changes whenever the contents or attributes change.
 type version struct {
 	id      tree.ID
 	changed unix.Timespec
 }
 
-// acls are the extended attributes that say who may do what.
-var acls = []string{"system.posix_acl_access", "system.posix_acl_default"}
+// aclAttributes are the extended attributes that store POSIX ACLs.
+var aclAttributes = []string{"system.posix_acl_access", "system.posix_acl_default"}
 
-// vouching are the extended attributes that hold for the contents that they were set with. The kernel itself drops them from a
-// file that is written to, as it does set-uid and set-gid.
-var vouching = []string{"security.capability", "security.evm", "security.ima"}
+// contentBoundAttributes are extended attributes that are valid only for the contents that they
+// were set on. The kernel drops them when a file is written, as it does set-uid and set-gid.
+var contentBoundAttributes = []string{"security.capability", "security.evm", "security.ima"}
 
-// attributesOf reads those that a successor of the file is to have.
-func attributesOf(file *os.File) (attributes, error) {
+// readAttributes returns the attributes that a replacement or copy of the file must inherit.
+func readAttributes(file *os.File) (attributes, error) {
 	var stat unix.Stat_t
 	if err := unix.Fstat(int(file.Fd()), &stat); err != nil {
 		return attributes{}, fmt.Errorf("stat %s: %w", file.Name(), err)
 	}
-	extended, err := extendedOf(file)
+	extended, err := readExtendedAttributes(file)
 	if err != nil {
 		return attributes{}, fmt.Errorf("extended attributes of %s: %w", file.Name(), err)
 	}
@@ -49,7 +49,7 @@ func attributesOf(file *os.File) (attributes, error) {
 	return a, nil
 }
 
-func extendedOf(file *os.File) (map[string]string, error) {
+func readExtendedAttributes(file *os.File) (map[string]string, error) {
 	fd := int(file.Fd())
 	if size, err := unix.Flistxattr(fd, nil); size == 0 || errors.Is(err, unix.ENOTSUP) {
 		return nil, nil
@@ -62,12 +62,12 @@ func extendedOf(file *os.File) (map[string]string, error) {
 	names := strings.Split(strings.TrimSuffix(string(buffer[:size]), "\x00"), "\x00")
 	extended := make(map[string]string, len(names))
 	for _, name := range names {
-		if slices.Contains(vouching, name) {
+		if slices.Contains(contentBoundAttributes, name) {
 			continue
 		}
 		size, err := unix.Fgetxattr(fd, name, buffer)
 		if errors.Is(err, unix.ENODATA) {
-			continue // removed meanwhile
+			continue // The attribute was removed concurrently.
 		} else if err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
@@ -76,8 +76,9 @@ func extendedOf(file *os.File) (map[string]string, error) {
 	return extended, nil
 }
 
-// holds reports whether a file with these attributes has all that another one had.
-func (a attributes) holds(other attributes) bool {
+// includes reports whether a has the same owner, mode and ACLs as other, and all of other's
+// extended attributes.
+func (a attributes) includes(other attributes) bool {
 	if a.uid != other.uid || a.gid != other.gid || a.mode != other.mode {
 		return false
 	}
@@ -86,22 +87,25 @@ func (a attributes) holds(other attributes) bool {
 			return false
 		}
 	}
-	return !slices.ContainsFunc(acls, func(name string) bool { return a.extended[name] != other.extended[name] })
+	return !slices.ContainsFunc(aclAttributes, func(name string) bool { return a.extended[name] != other.extended[name] })
 }
 
-// giveTo makes them those of file. Only root can give a file to another user, and others only to a group of their own. A file that has to
-// stay in the server's group must not become readable to anybody who could not read the old one: group and others get what both had, and
-// with an ACL nothing.
-func (a attributes) giveTo(file *os.File) error {
+// applyTo sets the attributes on file. Only root can change a file's owner, and other users can
+// only assign one of their own groups.
+//
+// If the file has to stay in the server's group, it must not become readable to users who could not
+// read the old file. Group and others then get only the permissions that both had, or none if there
+// was an ACL.
+func (a attributes) applyTo(file *os.File) error {
 	fd, mode, extended := int(file.Fd()), a.mode&0o7777, a.extended
 	err := unix.Fchown(fd, int(a.uid), int(a.gid))
-	if notOurs(err) {
+	if isChownDenied(err) {
 		err = unix.Fchown(fd, -1, int(a.gid))
 	}
-	if notOurs(err) {
+	if isChownDenied(err) {
 		both := mode & (mode >> 3) & 0o007
 		mode = mode&^0o077 | both<<3 | both
-		if _, ok := extended[acls[0]]; ok {
+		if _, ok := extended[aclAttributes[0]]; ok {
 			mode, extended = mode&^0o077, nil
 		}
 		err = nil
@@ -109,7 +113,7 @@ func (a attributes) giveTo(file *os.File) error {
 	if err != nil {
 		return fmt.Errorf("chown %s: %w", file.Name(), err)
 	}
-	for _, name := range acls {
+	for _, name := range aclAttributes {
 		if _, ok := extended[name]; ok {
 			continue
 		}
@@ -124,14 +128,15 @@ func (a attributes) giveTo(file *os.File) error {
 			return fmt.Errorf("set %s of %s: %w", name, file.Name(), err)
 		}
 	}
-	if err := unix.Fchmod(fd, mode); err != nil { // last: chown and ACLs change it
+	if err := unix.Fchmod(fd, mode); err != nil { // Set the mode last, because chown and ACLs change it.
 		return fmt.Errorf("chmod %s: %w", file.Name(), err)
 	}
 	return nil
 }
 
-// notOurs: the user or group is not one that this process may give files to, or none of its user namespace.
-func notOurs(err error) bool { return errors.Is(err, unix.EPERM) || errors.Is(err, unix.EINVAL) }
+// isChownDenied reports whether chown failed because this process may not assign the user or group,
+// or because the ID is not mapped in its user namespace.
+func isChownDenied(err error) bool { return errors.Is(err, unix.EPERM) || errors.Is(err, unix.EINVAL) }
 
 // open opens a regular file or directory for reading.
 func (en entry) open() (*os.File, error) {
@@ -142,55 +147,57 @@ func (en entry) open() (*os.File, error) {
 	return os.NewFile(uintptr(fd), en.name), nil
 }
 
-// succeed gives file the attributes of what it is about to replace, if both are files or both directories. It returns what version of
-// that it was, and whether file had others.
-func (en entry) succeed(file *os.File) (old version, changed bool, err error) {
-	found, err := en.status()
+// passAttributesTo copies the entry's attributes to file, which is about to replace the entry. It
+// does so only if both are regular files or both are directories. It returns the entry's version
+// and whether file's attributes changed.
+func (en entry) passAttributesTo(file *os.File) (old version, changed bool, err error) {
+	found, err := en.lstat()
 	if err != nil || !found.exists {
 		return version{}, false, err
 	}
-	now, err := attributesOf(file)
-	if err != nil || !found.plain() || found.mode&unix.S_IFMT != now.mode&unix.S_IFMT {
+	current, err := readAttributes(file)
+	if err != nil || !found.isFileOrDir() || found.mode&unix.S_IFMT != current.mode&unix.S_IFMT {
 		return found.version, false, err
 	}
-	var had attributes
-	switch there, err := en.open(); {
+	var oldAttrs attributes
+	switch existing, err := en.open(); {
 	case errors.Is(err, unix.ENOENT):
 		return version{}, false, nil
 	case errors.Is(err, unix.EACCES):
-		// What the server cannot read it can replace. Who else was kept from reading it is not known.
-		had = attributes{uid: found.uid, gid: found.gid, mode: found.mode &^ 0o077}
+		// The server can replace a file that it cannot read. The file's ACL is then unknown, so
+		// grant nothing to group and others.
+		oldAttrs = attributes{uid: found.uid, gid: found.gid, mode: found.mode &^ 0o077}
 	case err != nil:
 		return version{}, false, err
 	default:
-		defer there.Close()
-		if had, err = attributesOf(there); err != nil {
+		defer existing.Close()
+		if oldAttrs, err = readAttributes(existing); err != nil {
 			return version{}, false, err
 		}
 	}
-	if now.holds(had) {
+	if current.includes(oldAttrs) {
 		return found.version, false, nil
 	}
-	return found.version, true, had.giveTo(file)
+	return found.version, true, oldAttrs.applyTo(file)
 }
 
-// keepAttributes lets from have the attributes of what it is about to replace, durably. What was staged has them already, unless
-// somebody has changed them since.
-func (x *export) keepAttributes(from, to entry) error {
-	old, err := to.status()
-	if err != nil || !old.exists || old.version == from.successorOf {
+// preserveAttributes durably copies the attributes of dst to src, which is about to replace it. A
+// staged entry already has them, unless they changed after staging.
+func (x *export) preserveAttributes(src, dst entry) error {
+	old, err := dst.lstat()
+	if err != nil || !old.exists || old.version == src.attributesFrom {
 		return err
 	}
-	fresh, err := from.status()
-	if err != nil || !fresh.plain() {
+	replacement, err := src.lstat()
+	if err != nil || !replacement.isFileOrDir() {
 		return err
 	}
-	file, err := from.open()
+	file, err := src.open()
 	if err != nil {
 		return err
 	}
 	defer file.Close()
-	if _, changed, err := to.succeed(file); err != nil || !changed {
+	if _, changed, err := dst.passAttributesTo(file); err != nil || !changed {
 		return err
 	}
 	return x.owner.disk.sync(file)

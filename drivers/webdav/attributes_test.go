@@ -18,8 +18,9 @@ import (
 	fuse "github.com/cairn-storage/cairn/chaos/disk"
 )
 
-// acl is a POSIX ACL as the kernel stores it: owner, user 4711, group, mask, others.
-func acl(owner, user, group, mask, others uint16) string {
+// encodeACL returns a POSIX ACL in the kernel's format, with entries for the owner, user 4711, the
+// group, the mask and others.
+func encodeACL(owner, user, group, mask, others uint16) string {
 	b := binary.LittleEndian.AppendUint32(nil, 2)
 	for _, e := range []struct {
 		tag, perm uint16
@@ -32,8 +33,9 @@ func acl(owner, user, group, mask, others uint16) string {
 	return string(b)
 }
 
-// mark gives a file of the share attributes. Its owner changes only if the test may do that.
-func (f *fixture) mark(name string, a attributes) {
+// setAttributes sets the attributes of a file in the share. It changes the owner only when the test
+// runs as root.
+func (f *fixture) setAttributes(name string, a attributes) {
 	f.Helper()
 	path := filepath.Join(f.spec.Root, name)
 	if os.Geteuid() == 0 {
@@ -49,12 +51,12 @@ func (f *fixture) mark(name string, a attributes) {
 	f.must(unix.Chmod(path, a.mode))
 }
 
-func (f *fixture) attributes(name string) attributes {
+func (f *fixture) getAttributes(name string) attributes {
 	f.Helper()
 	file, err := os.Open(filepath.Join(f.spec.Root, name))
 	f.must(err)
 	defer file.Close()
-	a, err := attributesOf(file)
+	a, err := readAttributes(file)
 	f.must(err)
 	a.mode &= 0o7777
 	if os.Geteuid() != 0 {
@@ -63,10 +65,11 @@ func (f *fixture) attributes(name string) attributes {
 	return a
 }
 
-// TestReplacedFileKeepsItsAttributes: owner, group, mode, ACL and extended attributes, whichever request replaces it.
+// TestReplacedFileKeepsItsAttributes checks that PUT, COPY and MOVE preserve the owner, group,
+// mode, ACL and extended attributes of the file that they replace.
 func TestReplacedFileKeepsItsAttributes(t *testing.T) {
 	private := attributes{mode: 0o700, extended: map[string]string{"user.colour": "red"}}
-	shared := attributes{mode: 0o770, extended: map[string]string{"system.posix_acl_access": acl(7, 7, 0, 7, 0)}}
+	shared := attributes{mode: 0o770, extended: map[string]string{"system.posix_acl_access": encodeACL(7, 7, 0, 7, 0)}}
 	if os.Geteuid() == 0 {
 		private.uid, private.gid, shared.uid, shared.gid = 1234, 1235, 1234, 1235
 	}
@@ -80,17 +83,17 @@ func TestReplacedFileKeepsItsAttributes(t *testing.T) {
 		for what, want := range map[string]attributes{"private": private, "shared": shared} {
 			t.Run(name+"/"+what, func(t *testing.T) {
 				f := newFixture(t)
-				f.write("other", "new")
-				f.write("dir/within", "new")
-				f.mark("other", attributes{mode: 0o644, extended: map[string]string{"system.posix_acl_access": acl(6, 6, 4, 6, 4)}})
+				f.writeFile("other", "new")
+				f.writeFile("dir/within", "new")
+				f.setAttributes("other", attributes{mode: 0o644, extended: map[string]string{"system.posix_acl_access": encodeACL(6, 6, 4, 6, 4)}})
 				if strings.HasSuffix(name, "a dir") {
 					f.must(os.Mkdir(filepath.Join(f.spec.Root, "file"), 0o755))
 				} else {
-					f.write("file", "old")
+					f.writeFile("file", "old")
 				}
-				f.mark("file", want)
-				f.export()
-				var visible atomic.Int32 // files that had other attributes when they were made durable
+				f.setAttributes("file", want)
+				f.mustExport()
+				var visible atomic.Int32 // number of files synced with the wrong mode
 				f.e.disk.sync = func(file *os.File) error {
 					info, err := file.Stat()
 					if err == nil && !info.IsDir() && info.Mode().Perm() != os.FileMode(want.mode) {
@@ -98,8 +101,8 @@ func TestReplacedFileKeepsItsAttributes(t *testing.T) {
 					}
 					return errors.Join(err, file.Sync())
 				}
-				f.want(204, c.method, c.path, c.body, "Destination: "+c.to)
-				got := f.attributes("file")
+				f.expectStatus(204, c.method, c.path, c.body, "Destination: "+c.to)
+				got := f.getAttributes("file")
 				if got.uid != want.uid || got.gid != want.gid || got.mode != want.mode || !maps.Equal(got.extended, want.extended) {
 					t.Errorf("has %+v after %s, want %+v", got, c.method, want)
 				}
@@ -111,9 +114,10 @@ func TestReplacedFileKeepsItsAttributes(t *testing.T) {
 	}
 }
 
-// TestNewFilesInherit what the kernel gives a file or directory that a program makes in the same place.
-func TestNewFilesInherit(t *testing.T) {
-	inherited := map[string]string{"system.posix_acl_default": acl(7, 5, 5, 7, 0)}
+// TestNewFilesInheritFromParentDirectory checks that new files and directories get the same group
+// and ACL as if a local program had created them.
+func TestNewFilesInheritFromParentDirectory(t *testing.T) {
+	inherited := map[string]string{"system.posix_acl_default": encodeACL(7, 5, 5, 7, 0)}
 	for name, parent := range map[string]attributes{
 		"nothing":       {mode: 0o755},
 		"group":         {mode: 0o2770, gid: 1235},
@@ -124,17 +128,17 @@ func TestNewFilesInherit(t *testing.T) {
 			f := newFixture(t)
 			f.must(os.Mkdir(filepath.Join(f.spec.Root, "dir"), 0o755))
 			f.must(os.Symlink("../dir/linked", filepath.Join(f.spec.Root, "dir", "link")))
-			f.mark("dir", parent)
-			f.must(unix.Chmod(f.spec.Staging, 0o2777)) // what it hands down does not count
+			f.setAttributes("dir", parent)
+			f.must(unix.Chmod(f.spec.Staging, 0o2777)) // The staging directory's set-gid bit must have no effect.
 			file, err := os.OpenFile(filepath.Join(f.spec.Root, "dir", "want"), os.O_CREATE|os.O_EXCL, 0o666)
 			f.must(errors.Join(err, file.Close(), os.Mkdir(filepath.Join(f.spec.Root, "dir", "want-dir"), 0o777)))
-			f.export()
-			f.want(201, "PUT", "/dir/put", "new")
-			f.want(201, "PUT", "/dir/link", "new")
-			f.want(201, "LOCK", "/dir/lock", lockBody)
-			f.want(201, "MKCOL", "/dir/made", "")
+			f.mustExport()
+			f.expectStatus(201, "PUT", "/dir/put", "new")
+			f.expectStatus(201, "PUT", "/dir/link", "new")
+			f.expectStatus(201, "LOCK", "/dir/lock", lockBody)
+			f.expectStatus(201, "MKCOL", "/dir/made", "")
 			for name, like := range map[string]string{"put": "want", "linked": "want", "lock": "want", "made": "want-dir"} {
-				if got, want := f.attributes("dir/"+name), f.attributes("dir/"+like); !reflect.DeepEqual(got, want) {
+				if got, want := f.getAttributes("dir/"+name), f.getAttributes("dir/"+like); !reflect.DeepEqual(got, want) {
 					t.Errorf("%s has %+v, want %+v", name, got, want)
 				}
 			}
@@ -142,8 +146,9 @@ func TestNewFilesInherit(t *testing.T) {
 	}
 }
 
-// TestDiskWithoutUnnamedFiles: a file system that gives no name to a file made without one takes uploads all the same.
-func TestDiskWithoutUnnamedFiles(t *testing.T) {
+// TestUploadWithoutTmpfileSupport checks that uploads work on a file system that cannot link
+// O_TMPFILE files.
+func TestUploadWithoutTmpfileSupport(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("mounts a file system: run as root")
 	}
@@ -156,47 +161,49 @@ func TestDiskWithoutUnnamedFiles(t *testing.T) {
 	t.Cleanup(func() { f.must(mounted.Close()) })
 	f.spec.Root, f.spec.Staging = filepath.Join(at, "data"), filepath.Join(at, "staging")
 	f.must(errors.Join(os.Mkdir(f.spec.Root, 0o755), os.Mkdir(f.spec.Staging, 0o755)))
-	f.export()
-	t.Cleanup(func() { f.must(f.e.Unexport(context.Background(), f.spec.ID)) }) // or the disk is in use
-	f.want(201, "PUT", "/file", "new")
-	f.want(204, "PUT", "/file", "newer")
-	f.onDisk("file", "newer")
-	f.stagingIsEmpty()
+	f.mustExport()
+	// An active export would block the unmount.
+	t.Cleanup(func() { f.must(f.e.Unexport(context.Background(), f.spec.ID)) })
+	f.expectStatus(201, "PUT", "/file", "new")
+	f.expectStatus(204, "PUT", "/file", "newer")
+	f.expectFileContent("file", "newer")
+	f.expectEmptyStaging()
 }
 
-// TestAttributesThatChangeDuringAnUpload: what somebody has made private meanwhile stays so.
-func TestAttributesThatChangeDuringAnUpload(t *testing.T) {
+// TestChmodDuringUploadIsPreserved checks that a file made private during an upload stays private.
+func TestChmodDuringUploadIsPreserved(t *testing.T) {
 	f := newFixture(t)
-	f.write("file", "old")
-	f.export()
+	f.writeFile("file", "old")
+	f.mustExport()
 	resume, err := f.e.Quiesce(f.ctx, f.spec.ID)
 	f.must(err)
-	verdict := make(chan result, 1)
-	go func() { verdict <- f.do("PUT", "/file", "new") }()
-	f.waitingAtGate(1)
-	f.mark("file", attributes{mode: 0o600})
+	response := make(chan result, 1)
+	go func() { response <- f.sendRequest("PUT", "/file", "new") }()
+	f.waitForBlockedCommits(1)
+	f.setAttributes("file", attributes{mode: 0o600})
 	resume()
-	if res := <-verdict; res.status != 204 {
+	if res := <-response; res.status != 204 {
 		t.Fatalf("%d %q %v", res.status, res.body, res.err)
 	}
-	f.onDisk("file", "new")
-	if got := f.attributes("file").mode; got != 0o600 {
+	f.expectFileContent("file", "new")
+	if got := f.getAttributes("file").mode; got != 0o600 {
 		t.Errorf("mode %o after the upload, want 600", got)
 	}
 }
 
-// TestCopyHasTheAttributesOfItsSource, but nothing that vouched for other contents.
+// TestCopyHasTheAttributesOfItsSource checks that a copy gets its source's mode and extended
+// attributes, but not set-uid.
 func TestCopyHasTheAttributesOfItsSource(t *testing.T) {
 	f := newFixture(t)
-	f.write("dir/file", "old")
-	f.mark("dir", attributes{mode: 0o750})
-	f.mark("dir/file", attributes{mode: 0o4740, extended: map[string]string{"user.colour": "red"}})
-	f.export()
-	f.want(201, "COPY", "/dir", "", "Destination: /copy")
-	if got := f.attributes("copy"); got.mode != 0o750 {
+	f.writeFile("dir/file", "old")
+	f.setAttributes("dir", attributes{mode: 0o750})
+	f.setAttributes("dir/file", attributes{mode: 0o4740, extended: map[string]string{"user.colour": "red"}})
+	f.mustExport()
+	f.expectStatus(201, "COPY", "/dir", "", "Destination: /copy")
+	if got := f.getAttributes("copy"); got.mode != 0o750 {
 		t.Errorf("directory: %+v", got)
 	}
-	if got := f.attributes("copy/file"); got.mode != 0o740 || got.extended["user.colour"] != "red" {
+	if got := f.getAttributes("copy/file"); got.mode != 0o740 || got.extended["user.colour"] != "red" {
 		t.Errorf("file: %+v", got)
 	}
 	info, err := os.Stat(filepath.Join(f.spec.Root, "copy/file"))
@@ -206,10 +213,11 @@ func TestCopyHasTheAttributesOfItsSource(t *testing.T) {
 	}
 }
 
-// TestWithoutPrivilege: a server that may not give files away makes them readable to nobody else.
-func TestWithoutPrivilege(t *testing.T) {
+// TestUnprivilegedServerNeverWidensAccess checks that a server that cannot chown does not make a
+// file readable to additional users.
+func TestUnprivilegedServerNeverWidensAccess(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root, to stop being it")
+		t.Skip("needs root to switch to another user")
 	}
 	for name, c := range map[string]struct {
 		had  attributes
@@ -219,9 +227,9 @@ func TestWithoutPrivilege(t *testing.T) {
 		"public":              {attributes{uid: 1234, gid: 1235, mode: 0o644}, 0o644},
 		"of a group":          {attributes{uid: 1234, gid: 1235, mode: 0o640}, 0o600},
 		"not of a group":      {attributes{uid: 1234, gid: 1235, mode: 0o604}, 0o600},
-		"ACL":                 {attributes{uid: 1234, gid: 1235, mode: 0o674, extended: map[string]string{acls[0]: acl(6, 7, 0, 7, 4)}}, 0o600},
+		"ACL":                 {attributes{uid: 1234, gid: 1235, mode: 0o674, extended: map[string]string{aclAttributes[0]: encodeACL(6, 7, 0, 7, 4)}}, 0o600},
 		"of the server's":     {attributes{uid: 1234, gid: 1000, mode: 0o640}, 0o640},
-		"ACL of the server's": {attributes{uid: 1234, gid: 1000, mode: 0o670, extended: map[string]string{acls[0]: acl(6, 7, 0, 7, 0)}}, 0o670},
+		"ACL of the server's": {attributes{uid: 1234, gid: 1000, mode: 0o670, extended: map[string]string{aclAttributes[0]: encodeACL(6, 7, 0, 7, 0)}}, 0o670},
 	} {
 		t.Run(name, func(t *testing.T) {
 			file, err := os.Create(filepath.Join(t.TempDir(), "file"))
@@ -234,8 +242,8 @@ func TestWithoutPrivilege(t *testing.T) {
 			}
 			done := make(chan error)
 			go func() {
-				runtime.LockOSThread() // for good: the thread ends with its goroutine
-				done <- errors.Join(unix.Setfsgid(1000), unix.Setfsuid(1000), c.had.giveTo(file))
+				runtime.LockOSThread() // Never unlocked, so the thread exits with the goroutine.
+				done <- errors.Join(unix.Setfsgid(1000), unix.Setfsuid(1000), c.had.applyTo(file))
 			}()
 			if err := <-done; err != nil {
 				t.Fatal(err)

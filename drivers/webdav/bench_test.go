@@ -20,16 +20,17 @@ import (
 // parallel is how many connections the benchmarks use.
 const parallel = 16
 
-// BenchmarkSmallPut compares small PUTs over TLS with the same system calls made directly: store, fsync, rename, fsync of
-// the directory. Both are limited by the disk, so their ratio is what matters.
+// BenchmarkSmallPut compares small PUTs over TLS with the same system calls made directly: store,
+// fsync, rename, fsync of the directory. Both are limited by the disk, so their ratio is what
+// matters.
 func BenchmarkSmallPut(b *testing.B) {
 	data := strings.Repeat("x", 4096)
 	b.Run("direct", func(b *testing.B) {
 		root, staging := b.TempDir(), b.TempDir()
-		inParallel(b, func(n int64) error { return direct(root, staging, fmt.Sprint(n), data) })
+		runParallel(b, func(n int64) error { return writeFileDirectly(root, staging, fmt.Sprint(n), data) })
 	})
 	b.Run("webdav", func(b *testing.B) {
-		e, server := serve(b, &guard{}, io.Discard)
+		e, server := startServer(b, &fakeGuard{}, io.Discard)
 		_, err := e.Export(b.Context(), drivers.ExportSpec{
 			ID: drivers.ExportID{Replica: "r"}, Share: "s", Root: b.TempDir(), Staging: b.TempDir(), Size: 1 << 40, EnforceSize: true,
 			Rules: []cairn.AccessRule{localhost},
@@ -37,8 +38,8 @@ func BenchmarkSmallPut(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		client := dial(b, server, netip.Addr{})
-		inParallel(b, func(n int64) error {
+		client := newHTTPClient(b, server, netip.Addr{})
+		runParallel(b, func(n int64) error {
 			req, err := http.NewRequestWithContext(b.Context(), "PUT", fmt.Sprintf("%s/shares/s/%d", server.URL, n), strings.NewReader(data))
 			if err != nil {
 				return err
@@ -51,11 +52,12 @@ func BenchmarkSmallPut(b *testing.B) {
 	})
 }
 
-// BenchmarkLock is many clients that open and close documents at the same time, without and with saving them.
+// BenchmarkLock measures concurrent clients that lock and unlock documents, with and without saving
+// them.
 func BenchmarkLock(b *testing.B) {
 	for _, saved := range []bool{false, true} {
 		b.Run(fmt.Sprint("saved=", saved), func(b *testing.B) {
-			e, server := serve(b, &guard{}, io.Discard)
+			e, server := startServer(b, &fakeGuard{}, io.Discard)
 			root := b.TempDir()
 			_, err := e.Export(b.Context(), drivers.ExportSpec{
 				ID: drivers.ExportID{Replica: "r"}, Share: "s", Root: root, Staging: b.TempDir(), Size: 1 << 40, Rules: []cairn.AccessRule{localhost},
@@ -63,8 +65,8 @@ func BenchmarkLock(b *testing.B) {
 			if err != nil {
 				b.Fatal(err)
 			}
-			client := dial(b, server, netip.Addr{})
-			inParallel(b, func(n int64) error {
+			client := newHTTPClient(b, server, netip.Addr{})
+			runParallel(b, func(n int64) error {
 				name := fmt.Sprint("document-", n)
 				if err := os.WriteFile(filepath.Join(root, name), nil, 0o600); err != nil {
 					return err
@@ -94,7 +96,7 @@ func BenchmarkLock(b *testing.B) {
 	}
 }
 
-func inParallel(b *testing.B, do func(n int64) error) {
+func runParallel(b *testing.B, do func(n int64) error) {
 	var next atomic.Int64
 	var workers sync.WaitGroup
 	b.ResetTimer()
@@ -112,7 +114,7 @@ func inParallel(b *testing.B, do func(n int64) error) {
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "ops/s")
 }
 
-func direct(root, staging, name, data string) error {
+func writeFileDirectly(root, staging, name, data string) error {
 	file, err := os.Create(filepath.Join(staging, name))
 	if err != nil {
 		return err

@@ -14,52 +14,56 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// entry is a name in an open directory. The *at system calls on it cannot leave the share: no symbolic link was followed to the
-// directory, and one of that name is not followed either.
+// entry is a name in an open directory. The *at system calls on it cannot escape the share: the
+// directory was opened without following symbolic links, and the name is not followed either.
 type entry struct {
 	dir  *os.File
 	name string
-	// successorOf is what it has the attributes of, if it was prepared to replace that.
-	successorOf version
+	// attributesFrom is the version of the file whose attributes this staged entry has inherited,
+	// if any.
+	attributesFrom version
 }
 
-// status is what an entry is now; the zero status is absence.
+// status is the result of lstat on an entry. The zero value means that the entry does not exist.
 type status struct {
 	version
 	exists   bool
 	dir      bool
-	bytes    int64 // that are free when it is gone: of a regular file without another name, else 0
+	bytes    int64 // bytes freed by removing the entry; 0 unless it is a regular file with one link
 	uid, gid uint32
-	mode     uint32 // with the file type
+	mode     uint32 // includes the file type bits
 }
 
-// plain: it can be opened without doing anything else.
-func (s status) plain() bool { return s.dir || s.mode&unix.S_IFMT == unix.S_IFREG }
+// isFileOrDir reports whether the entry is a regular file or directory, which can be opened without
+// side effects.
+func (s status) isFileOrDir() bool { return s.dir || s.mode&unix.S_IFMT == unix.S_IFREG }
 
-// entryOf opens the directory of a path without links. cause is the status for a directory that is not there.
-func (x *export) entryOf(name string, cause int) (entry, error) {
+// openEntry opens the parent directory of name, which must contain no symbolic links. If the parent
+// does not exist, the error has the HTTP status missingStatus.
+func (x *export) openEntry(name string, missingStatus int) (entry, error) {
 	if name == "/" {
-		return entry{}, refuse(http.StatusForbidden, "the root of the share cannot be changed")
+		return entry{}, newHTTPError(http.StatusForbidden, "the root of the share cannot be changed")
 	}
 	dir, err := x.openDir(path.Dir(name))
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
-		return entry{}, refuse(cause, "the directory "+path.Dir(name)+" does not exist")
+		return entry{}, newHTTPError(missingStatus, "the directory "+path.Dir(name)+" does not exist")
 	}
 	return entry{dir: dir, name: path.Base(name)}, err
 }
 
-// sourceOf opens what is to be copied, which may be the root of the share.
-func (x *export) sourceOf(name string) (entry, error) {
+// openSource opens the source of a copy or move. Unlike openEntry, it accepts the root of the
+// share.
+func (x *export) openSource(name string) (entry, error) {
 	if name != "/" {
-		return x.entryOf(name, http.StatusNotFound)
+		return x.openEntry(name, http.StatusNotFound)
 	}
 	dir, err := x.root.Open(".")
 	return entry{dir: dir, name: "."}, err
 }
 
-func (en entry) close() { _ = en.dir.Close() } // opened for reading: nothing can be lost
+func (en entry) close() { _ = en.dir.Close() } // The directory was opened read-only, so Close loses no data.
 
-func (en entry) status() (status, error) {
+func (en entry) lstat() (status, error) {
 	var stat unix.Stat_t
 	err := unix.Fstatat(int(en.dir.Fd()), en.name, &stat, unix.AT_SYMLINK_NOFOLLOW)
 	if errors.Is(err, unix.ENOENT) {
@@ -77,9 +81,9 @@ func (en entry) status() (status, error) {
 	return found, nil
 }
 
-func (en entry) rename(to entry, flags uint) error {
-	if err := unix.Renameat2(int(en.dir.Fd()), en.name, int(to.dir.Fd()), to.name, flags); err != nil {
-		return fmt.Errorf("rename %s to %s: %w", en.name, to.name, err)
+func (en entry) rename(dst entry, flags uint) error {
+	if err := unix.Renameat2(int(en.dir.Fd()), en.name, int(dst.dir.Fd()), dst.name, flags); err != nil {
+		return fmt.Errorf("rename %s to %s: %w", en.name, dst.name, err)
 	}
 	return nil
 }
@@ -91,218 +95,231 @@ func (en entry) unlink() error {
 	return nil
 }
 
-// sync makes an entry's presence or absence durable. The kernel joins the journal commits of concurrent calls.
-func (x *export) sync(en entry) error {
+// syncParent makes the creation or removal of an entry durable. The kernel merges the journal
+// commits of concurrent calls.
+func (x *export) syncParent(en entry) error {
 	if err := x.owner.disk.sync(en.dir); err != nil {
 		return fmt.Errorf("sync directory of %s: %w", en.name, err)
 	}
 	return nil
 }
 
-// commit runs change unless the replica may not be written any more. Quiesce, Fence and Export wait for it.
+// commit runs change if the replica is still writable. Quiesce, Fence and Export wait for running
+// commits.
 func (q *request) commit(change func() error) error {
 	if err := q.x.writes.enter(q.Context()); err != nil {
 		return err
 	}
 	defer q.x.writes.leave()
-	if err := q.mayWrite(); err != nil {
+	if err := q.checkWritable(); err != nil {
 		return err
 	}
 	return change()
 }
 
-// stagingEntry is a fresh name in the staging directory.
-func (x *export) stagingEntry() entry { return entry{dir: x.stagingDir, name: x.stagingName()} }
+// newStagingEntry returns an unused name in the staging directory.
+func (x *export) newStagingEntry() entry { return entry{dir: x.stagingDir, name: x.newStagingName()} }
 
-// createFor makes a file in the staging directory that is to get the name to. It has the group, ACL and flags that the kernel gives to files in
-// the directory of that name. Where the file system cannot make such a file, or not link it (EXDEV), it has those of the staging directory.
-func (x *export) createFor(to entry) (entry, *os.File, error) {
-	en := x.stagingEntry()
-	file, err := en.createLike(to)
+// createStagedFile creates a file in the staging directory that will be renamed to dst. The file
+// gets the group, ACL and flags that the kernel gives to new files in dst's directory. If the file
+// system lacks O_TMPFILE or cannot link the file (EXDEV), it gets those of the staging directory.
+func (x *export) createStagedFile(dst entry) (entry, *os.File, error) {
+	en := x.newStagingEntry()
+	file, err := en.createViaTmpfile(dst)
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EXDEV) {
 		file, err = tree.OpenFile(int(en.dir.Fd()), en.name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666)
 	}
 	return en, file, err
 }
 
-// createLike makes the file in the directory of another entry, where it has no name, and links it to its own.
-func (en entry) createLike(to entry) (*os.File, error) {
-	fd, err := unix.Openat(int(to.dir.Fd()), ".", unix.O_TMPFILE|unix.O_WRONLY|unix.O_CLOEXEC, 0o666)
+// createViaTmpfile creates an unnamed file in the directory of dst, and links it as en.
+func (en entry) createViaTmpfile(dst entry) (*os.File, error) {
+	fd, err := unix.Openat(int(dst.dir.Fd()), ".", unix.O_TMPFILE|unix.O_WRONLY|unix.O_CLOEXEC, 0o666)
 	if err != nil {
-		return nil, fmt.Errorf("make file for %s: %w", to.name, err)
+		return nil, fmt.Errorf("create file for %s: %w", dst.name, err)
 	}
 	file := os.NewFile(uintptr(fd), en.name)
 	self := fmt.Sprintf("/proc/self/fd/%d", fd)
 	if err := unix.Linkat(unix.AT_FDCWD, self, int(en.dir.Fd()), en.name, unix.AT_SYMLINK_FOLLOW); err != nil {
-		return nil, errors.Join(fmt.Errorf("name file for %s: %w", to.name, err), file.Close())
+		return nil, errors.Join(fmt.Errorf("link staged file for %s: %w", dst.name, err), file.Close())
 	}
 	return file, nil
 }
 
-// publish commits the move of an entry to its place, durably, and removes what was there, whose attributes it keeps. may forbids it for
-// what is there now. It reports whether something was replaced.
-func (q *request) publish(from, to entry, room *reservation, may func(old status) error) (replaced bool, err error) {
-	trash := q.x.stagingEntry()
-	var buried bool
+// publish durably renames src to dst and deletes the entry that it replaces, whose attributes it
+// preserves. checkOld can reject the replacement of the existing entry. publish reports whether an
+// entry was replaced.
+func (q *request) publish(src, dst entry, space *reservation, checkOld func(old status) error) (replaced bool, err error) {
+	trash := q.x.newStagingEntry()
+	var trashed bool
 	err = q.commit(func() error {
-		if err := q.x.inherit(from, to, room.ledger); err != nil {
+		if err := q.x.inheritAttributes(src, dst, space.ledger); err != nil {
 			return err
 		}
-		if replaced, buried, err = q.x.place(from, to, trash, room, may); err != nil {
+		if replaced, trashed, err = q.x.renameIntoPlace(src, dst, trash, space, checkOld); err != nil {
 			return err
 		}
 		// failpoint: placed
-		if err := q.x.sync(to); err != nil || from.dir == q.x.stagingDir {
+		if err := q.x.syncParent(dst); err != nil || src.dir == q.x.stagingDir {
 			return err
 		}
-		return q.x.sync(from)
+		return q.x.syncParent(src)
 	})
 	// failpoint: published
-	if err == nil && buried {
-		q.x.empty(trash.name, room.ledger)
+	if err == nil && trashed {
+		q.x.emptyTrash(trash.name, space.ledger)
 	}
 	return replaced, err
 }
 
-// inherit is keepAttributes. An entry that a client moves counts already, so the properties that it
-// inherits are booked here; they never need space, because their previous owner is being replaced.
-func (x *export) inherit(from, to entry, l *ledger) error {
-	if from.dir == x.stagingDir {
-		return x.keepAttributes(from, to)
+// inheritAttributes calls preserveAttributes and updates the ledger. An entry that a client moves
+// is already counted, so its inherited properties are charged here. They need no free space,
+// because their previous owner is being replaced.
+func (x *export) inheritAttributes(src, dst entry, l *ledger) error {
+	if src.dir == x.stagingDir {
+		return x.preserveAttributes(src, dst)
 	}
-	before, err := from.overhead(l)
+	before, err := src.overhead(l)
 	if err != nil {
 		return err
 	}
-	keepErr := x.keepAttributes(from, to)
-	after, err := from.overhead(l)
+	keepErr := x.preserveAttributes(src, dst)
+	after, err := src.overhead(l)
 	if err == nil {
 		l.free(0, before-after)
 	}
 	return errors.Join(keepErr, err)
 }
 
-// finalDemand returns the exact demand of putting from in the place of to. What is buried gives no
-// credit: it is freed when the trash is emptied.
-func (x *export) finalDemand(from, to entry, room *reservation, old status, buried bool) (d demand, err error) {
-	d.bytes = room.bytes
-	if from.dir == x.stagingDir {
-		if d.overhead, err = from.overhead(room.ledger); err != nil {
+// finalDemand returns the exact space needed to replace dst with src. An entry that goes to the
+// trash gives no credit, because its space is freed only when the trash is emptied.
+func (x *export) finalDemand(src, dst entry, space *reservation, old status, trashed bool) (d demand, err error) {
+	d.bytes = space.bytes
+	if src.dir == x.stagingDir {
+		if d.overhead, err = src.overhead(space.ledger); err != nil {
 			return demand{}, err
 		}
-		d.overhead += room.overhead - room.top
+		d.overhead += space.overhead - space.top
 	}
-	if !buried {
+	if !trashed {
 		d.credit = old.bytes
-		d.overheadCredit, err = to.overhead(room.ledger)
+		d.overheadCredit, err = dst.overhead(space.ledger)
 	}
 	return d, err
 }
 
-// place renames from to to and books the change of used bytes. A file replaces a file in one rename. Where a directory is involved, what
-// was staged and the old are exchanged, so that a crash finds the old or the new in place, and the old is then buried in trash. What a
-// client moves is not: after a crash its name would hold the old, and the client, told nothing, would move that over the new.
-func (x *export) place(from, to, trash entry, room *reservation, may func(old status) error) (replaced, buried bool, err error) {
-	x.placing.Lock()
-	defer x.placing.Unlock()
-	fresh, err := from.status()
-	if err == nil && !fresh.exists {
-		err = refuse(http.StatusNotFound, "no such file or directory")
+// renameIntoPlace renames src to dst and updates the ledger. A file replaces a file in one rename.
+//
+// If either is a directory, a staged entry is atomically exchanged with the old one, which then
+// moves to trash. After a crash the destination thus holds either the old or the new entry.
+//
+// The source of a client's MOVE is never exchanged. After a crash the source name would hold the
+// old destination. The client, which got no response, would retry the MOVE and overwrite the new
+// data with the old.
+func (x *export) renameIntoPlace(src, dst, trash entry, space *reservation, checkOld func(old status) error) (replaced, trashed bool, err error) {
+	x.renameMu.Lock()
+	defer x.renameMu.Unlock()
+	source, err := src.lstat()
+	if err == nil && !source.exists {
+		err = newHTTPError(http.StatusNotFound, "no such file or directory")
 	}
 	if err != nil {
 		return false, false, err
 	}
-	old, err := to.status()
+	old, err := dst.lstat()
 	if err != nil {
 		return false, false, err
 	}
-	if err := may(old); err != nil {
+	if err := checkOld(old); err != nil {
 		return false, false, err
 	}
-	buried = old.exists && (old.dir || fresh.dir)
-	needed, err := x.finalDemand(from, to, room, old, buried)
+	trashed = old.exists && (old.dir || source.dir)
+	needed, err := x.finalDemand(src, dst, space, old, trashed)
 	if err == nil {
-		err = room.set(needed)
+		err = space.setDemand(needed)
 	}
 	if err != nil {
 		return false, false, err
 	}
 	switch {
-	case fresh.id == old.id:
-		err = from.unlink() // another name of the same file: a rename would do nothing
-	case !buried:
-		err = from.rename(to, 0)
-	case from.dir == x.stagingDir:
-		err = exchange(from, to, trash)
+	case source.id == old.id:
+		err = src.unlink() // Both are hard links to one file, so a rename would do nothing.
+	case !trashed:
+		err = src.rename(dst, 0)
+	case src.dir == x.stagingDir:
+		err = exchangeThenTrash(src, dst, trash)
 	default:
-		err = supplant(from, to, trash)
+		err = trashThenRename(src, dst, trash)
 	}
 	if err == nil {
-		room.book()
+		space.commit()
 	}
-	return old.exists, buried, err
+	return old.exists, trashed, err
 }
 
-func exchange(from, to, trash entry) error {
-	switch err := from.rename(to, unix.RENAME_EXCHANGE); {
+func exchangeThenTrash(src, dst, trash entry) error {
+	switch err := src.rename(dst, unix.RENAME_EXCHANGE); {
 	case errors.Is(err, unix.EINVAL):
-		return refuse(http.StatusNotImplemented, "this file system cannot replace a directory in one step; delete the destination first")
+		return newHTTPError(http.StatusNotImplemented, "this file system cannot replace a directory in one step; delete the destination first")
 	case err != nil:
 		return err
 	}
 	// failpoint: exchanged
-	return from.rename(trash, 0)
+	return src.rename(trash, 0)
 }
 
-// supplant removes the old before the other takes its place, as RFC 4918 section 9.9.3 has it. A crash between finds the name free, and what
-// is moved where it was.
-func supplant(from, to, trash entry) error {
-	if err := to.rename(trash, unix.RENAME_NOREPLACE); err != nil {
+// trashThenRename moves dst to trash and then renames src to dst, as RFC 4918, section 9.9.3,
+// specifies. A crash between the two steps leaves the destination absent and the source intact.
+func trashThenRename(src, dst, trash entry) error {
+	if err := dst.rename(trash, unix.RENAME_NOREPLACE); err != nil {
 		return err
 	}
 	// failpoint: supplanting
-	err := from.rename(to, unix.RENAME_NOREPLACE)
+	err := src.rename(dst, unix.RENAME_NOREPLACE)
 	if err != nil {
-		err = errors.Join(err, trash.rename(to, unix.RENAME_NOREPLACE))
+		err = errors.Join(err, trash.rename(dst, unix.RENAME_NOREPLACE))
 	}
 	return err
 }
 
-// bury commits the removal of an entry: one rename into the staging directory, however large the tree.
-func (q *request) bury(en entry) error {
-	trash := q.x.stagingEntry()
+// deleteEntry commits the removal of an entry with one rename into the staging directory, however
+// large the tree is.
+func (q *request) deleteEntry(en entry) error {
+	trash := q.x.newStagingEntry()
 	err := q.commit(func() error {
 		if err := en.rename(trash, 0); err != nil {
 			return err
 		}
 		// failpoint: buried
-		return q.x.sync(en)
+		return q.x.syncParent(en)
 	})
 	if err == nil {
-		q.x.empty(trash.name, q.terms.ledger)
+		q.x.emptyTrash(trash.name, q.settings.ledger)
 	}
 	return err
 }
 
-// empty removes what has been replaced or deleted, and frees its bytes.
-func (x *export) empty(trash string, l *ledger) {
+// emptyTrash removes a replaced or deleted entry from the staging directory and frees its space in
+// the ledger.
+func (x *export) emptyTrash(trash string, l *ledger) {
 	// failpoint: emptying
-	x.clear(leftover{name: trash, committed: true, ledger: l})
+	x.removeOrRetry(leftover{name: trash, committed: true, ledger: l})
 }
 
-// discard removes what was prepared and not published; what has been published has another name.
-func (x *export) discard(en entry) { x.clear(leftover{name: en.name}) }
+// discardStaged removes a staged entry that was not published. A published entry has been renamed,
+// so it is not affected.
+func (x *export) discardStaged(en entry) { x.removeOrRetry(leftover{name: en.name}) }
 
-// createEmpty makes the empty file of a LOCK on a name that does not exist.
-func (q *request) createEmpty() error {
-	en, err := q.x.entryOf(q.place.leads, http.StatusConflict)
+// createEmptyFile creates the empty file for a LOCK request on a path that does not exist.
+func (q *request) createEmptyFile() error {
+	en, err := q.x.openEntry(q.resolved.target, http.StatusConflict)
 	if err != nil {
 		return err
 	}
 	defer en.close()
 	return q.commit(func() error {
 		var file *os.File
-		err := q.terms.ledger.change(0, nameCost, func() (err error) {
+		err := q.settings.ledger.changeOverhead(0, nameCost, func() (err error) {
 			file, err = tree.OpenFile(int(en.dir.Fd()), en.name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666)
 			return err
 		})
@@ -310,22 +327,22 @@ func (q *request) createEmpty() error {
 			return err
 		}
 		// failpoint: empty-file-made
-		return errors.Join(q.x.owner.disk.sync(file), file.Close(), q.x.sync(en))
+		return errors.Join(q.x.owner.disk.sync(file), file.Close(), q.x.syncParent(en))
 	})
 }
 
-// makeDir makes a directory, durably.
-func (q *request) makeDir(en entry) error {
+// createDir creates a directory durably.
+func (q *request) createDir(en entry) error {
 	return q.commit(func() error {
-		errExists := refuse(http.StatusMethodNotAllowed, "this name exists already")
-		if old, err := en.status(); err != nil {
+		errExists := newHTTPError(http.StatusMethodNotAllowed, "this name exists already")
+		if old, err := en.lstat(); err != nil {
 			return err
 		} else if old.exists {
-			return errExists // also in a full share: clients create the parents of every upload
+			return errExists // Report this even in a full share, because clients create the parents of every upload.
 		}
-		err := q.terms.ledger.change(0, dirCost, func() error {
+		err := q.settings.ledger.changeOverhead(0, dirCost, func() error {
 			if err := unix.Mkdirat(int(en.dir.Fd()), en.name, 0o777); err != nil {
-				return fmt.Errorf("make directory %s: %w", en.name, err)
+				return fmt.Errorf("create directory %s: %w", en.name, err)
 			}
 			return nil
 		})
@@ -335,6 +352,6 @@ func (q *request) makeDir(en entry) error {
 			return err
 		}
 		// failpoint: directory-made
-		return q.x.sync(en)
+		return q.x.syncParent(en)
 	})
 }

@@ -14,45 +14,47 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// mutations are one request of every kind that changes files, and how to see on disk that it did.
+// mutations has one request for each method that modifies files, and a function that detects its
+// effect on disk.
 var mutations = map[string]struct {
 	method, path, to, body string
 	done                   func(root string) bool
 }{
-	"PUT":    {"PUT", "/file", "", "new", contains("file", "new")},
-	"DELETE": {"DELETE", "/file", "", "", missing("file")},
-	"MKCOL":  {"MKCOL", "/made", "", "", exists("made")},
-	"MOVE":   {"MOVE", "/file", "/moved", "", exists("moved")},
-	"COPY":   {"COPY", "/dir", "/copied", "", exists("copied")},
-	"LOCK":   {"LOCK", "/locked", "", lockBody, exists("locked")},
+	"PUT":    {"PUT", "/file", "", "new", fileHasContent("file", "new")},
+	"DELETE": {"DELETE", "/file", "", "", pathIsMissing("file")},
+	"MKCOL":  {"MKCOL", "/made", "", "", pathExists("made")},
+	"MOVE":   {"MOVE", "/file", "/moved", "", pathExists("moved")},
+	"COPY":   {"COPY", "/dir", "/copied", "", pathExists("copied")},
+	"LOCK":   {"LOCK", "/locked", "", lockBody, pathExists("locked")},
 }
 
 func newMutationFixture(t *testing.T) *fixture {
 	f := newFixture(t)
-	f.write("file", "old")
-	f.write("dir/file", "old")
-	f.export()
+	f.writeFile("file", "old")
+	f.writeFile("dir/file", "old")
+	f.mustExport()
 	return f
 }
 
-// TestPermissionEndsBeforeTheCommit takes away, in many ways, what a request had when it began. The gate is held so that
-// the request is certainly past its first check and not past its second.
-func TestPermissionEndsBeforeTheCommit(t *testing.T) {
+// TestPermissionRevokedBeforeCommit revokes a request's write permission in several ways after the
+// request has started. Quiescing the export stops the request between its first check and its
+// second.
+func TestPermissionRevokedBeforeCommit(t *testing.T) {
 	reexport := func(change func(*drivers.ExportSpec)) func(*fixture) {
-		return func(f *fixture) { change(&f.spec); f.export() }
+		return func(f *fixture) { change(&f.spec); f.mustExport() }
 	}
 	for how, c := range map[string]struct {
 		revoke func(*fixture)
 		status int
 	}{
 		"lease lost": {func(f *fixture) {
-			f.guard.answer(func(cairn.ReplicaID, uint64) error { return cairn.ErrUnavailable })
+			f.guard.setCheck(func(cairn.ReplicaID, uint64) error { return cairn.ErrUnavailable })
 		}, 503},
 		"epoch over": {func(f *fixture) {
-			f.guard.answer(func(cairn.ReplicaID, uint64) error { return cairn.ErrStale })
+			f.guard.setCheck(func(cairn.ReplicaID, uint64) error { return cairn.ErrStale })
 		}, 503},
 		"fenced": {func(f *fixture) {
-			f.e.mu.Lock() // Fence itself would wait for the gate that the test holds
+			f.e.mu.Lock() // Fence would block on the gate that the test holds.
 			defer f.e.mu.Unlock()
 			f.e.fences[f.spec.ID.Replica] = 6
 		}, 503},
@@ -65,60 +67,61 @@ func TestPermissionEndsBeforeTheCommit(t *testing.T) {
 				f := newMutationFixture(t)
 				resume, err := f.e.Quiesce(f.ctx, f.spec.ID)
 				f.must(err)
-				verdict := make(chan result, 1)
-				go func() { verdict <- f.do(m.method, m.path, m.body, "Destination: "+m.to) }()
-				f.waitingAtGate(1)
+				response := make(chan result, 1)
+				go func() { response <- f.sendRequest(m.method, m.path, m.body, "Destination: "+m.to) }()
+				f.waitForBlockedCommits(1)
 				c.revoke(f)
 				resume()
-				if res := <-verdict; res.err != nil || res.status != c.status {
+				if res := <-response; res.err != nil || res.status != c.status {
 					t.Errorf("%d %q %v, want %d", res.status, res.body, res.err, c.status)
 				}
 				if m.done(f.spec.Root) {
 					t.Errorf("a change was made after its permission had ended")
 				}
-				f.stagingIsEmpty()
+				f.expectEmptyStaging()
 			})
 		}
 	}
 }
 
-// waitingAtGate waits until n requests wait to commit. The exporter's own prepared files are then in staging, not more.
-func (f *fixture) waitingAtGate(n int) {
+// waitForBlockedCommits waits until n requests are blocked before their commit. Their changes are
+// then staged but not published.
+func (f *fixture) waitForBlockedCommits(n int) {
 	f.Helper()
-	x, _ := f.e.known(f.spec.ID)
-	f.eventually("requests at the gate", func() bool {
+	x, _ := f.e.lookupExport(f.spec.ID)
+	f.waitFor("requests at the gate", func() bool {
 		x.writes.mu.Lock()
 		defer x.writes.mu.Unlock()
 		return x.writes.waiting == n
 	})
 }
 
-// received waits for a signal.
-func (f *fixture) received(signal <-chan struct{}) {
+// waitForSignal waits for the channel, and fails the test on timeout.
+func (f *fixture) waitForSignal(signal <-chan struct{}) {
 	f.Helper()
 	select {
 	case <-signal:
 	case <-f.ctx.Done():
-		f.Fatal("waited in vain")
+		f.Fatal("timed out waiting for a signal")
 	}
 }
 
-func TestQuiesceHoldsEveryMethod(t *testing.T) {
+func TestQuiesceBlocksEveryWriteMethod(t *testing.T) {
 	for name, m := range mutations {
 		t.Run(name, func(t *testing.T) {
 			f := newMutationFixture(t)
 			ctx, cancel := context.WithCancel(f.ctx)
 			resume, err := f.e.Quiesce(ctx, f.spec.ID)
 			f.must(err)
-			verdict := make(chan result, 1)
-			go func() { verdict <- f.do(m.method, m.path, m.body, "Destination: "+m.to) }()
-			f.waitingAtGate(1)
+			response := make(chan result, 1)
+			go func() { response <- f.sendRequest(m.method, m.path, m.body, "Destination: "+m.to) }()
+			f.waitForBlockedCommits(1)
 			if m.done(f.spec.Root) {
 				t.Errorf("a change was made while writers were held")
 			}
-			f.want(200, "GET", "/dir/file", "")
-			cancel() // ends it as resume does
-			if res := <-verdict; res.err != nil || res.status >= 300 || !m.done(f.spec.Root) {
+			f.expectStatus(200, "GET", "/dir/file", "")
+			cancel() // Canceling the context resumes writes.
+			if res := <-response; res.err != nil || res.status >= 300 || !m.done(f.spec.Root) {
 				t.Errorf("after resume: %d %q %v", res.status, res.body, res.err)
 			}
 			resume()
@@ -126,8 +129,9 @@ func TestQuiesceHoldsEveryMethod(t *testing.T) {
 	}
 }
 
-// TestCommitInProgress: whoever stops writes waits for it, as long as its context says.
-func TestCommitInProgress(t *testing.T) {
+// TestStoppingWritesWaitsForCommit checks that Quiesce, Fence and Export wait for a running commit
+// until their context is done.
+func TestStoppingWritesWaitsForCommit(t *testing.T) {
 	f := newMutationFixture(t)
 	entered, proceed := make(chan struct{}), make(chan struct{})
 	release := sync.OnceFunc(func() { close(proceed) })
@@ -137,9 +141,9 @@ func TestCommitInProgress(t *testing.T) {
 		<-proceed
 		return file.Sync()
 	}
-	verdict := make(chan result, 1)
-	go func() { verdict <- f.do("MKCOL", "/made", "") }()
-	f.received(entered) // a commit is in progress
+	response := make(chan result, 1)
+	go func() { response <- f.sendRequest("MKCOL", "/made", "") }()
+	f.waitForSignal(entered) // a commit is in progress
 	ctx, cancel := context.WithCancel(f.ctx)
 	cancel()
 	if _, err := f.e.Quiesce(ctx, f.spec.ID); !errors.Is(err, cairn.ErrTimeout) {
@@ -154,126 +158,128 @@ func TestCommitInProgress(t *testing.T) {
 		t.Errorf("Export read-only with a commit in progress: %v; want cairn.ErrTimeout", err)
 	}
 	release()
-	if res := <-verdict; res.status != 201 {
+	if res := <-response; res.status != 201 {
 		t.Errorf("the commit in progress: %d %s", res.status, res.body)
 	}
-	f.want(503, "MKCOL", "/late", "") // the fence holds though its caller did not wait
+	f.expectStatus(503, "MKCOL", "/late", "") // The fence applies although Fence timed out.
 	f.must(f.e.Fence(f.ctx, f.spec.ID.Replica, 6))
 }
 
-func TestGuardAnswers(t *testing.T) {
+func TestGuardErrorsMapToHTTPStatus(t *testing.T) {
 	f := newMutationFixture(t)
-	f.guard.answer(func(id cairn.ReplicaID, epoch uint64) error {
+	f.guard.setCheck(func(id cairn.ReplicaID, epoch uint64) error {
 		if id != "replica-1" || epoch != 5 {
 			return errors.New("asked about the wrong replica or epoch")
 		}
 		return nil
 	})
-	f.want(200, "GET", "/file", "")
-	f.want(204, "PUT", "/file", "new")
+	f.expectStatus(200, "GET", "/file", "")
+	f.expectStatus(204, "PUT", "/file", "new")
 	for cause, c := range map[error]struct {
 		status int
 		retry  string
 	}{
-		cairn.ErrUnavailable:              {503, "2"},
-		cairn.ErrStale:                    {503, ""},
-		errors.New("nobody expects this"): {500, ""},
+		cairn.ErrUnavailable:           {503, "2"},
+		cairn.ErrStale:                 {503, ""},
+		errors.New("unexpected error"): {500, ""},
 	} {
-		f.guard.answer(func(cairn.ReplicaID, uint64) error { return cause })
+		f.guard.setCheck(func(cairn.ReplicaID, uint64) error { return cause })
 		for _, method := range []string{"GET", "PROPFIND", "PUT", "DELETE"} {
-			if res := f.want(c.status, method, "/file", "newer"); res.header.Get("Retry-After") != c.retry {
+			if res := f.expectStatus(c.status, method, "/file", "newer"); res.header.Get("Retry-After") != c.retry {
 				t.Errorf("%v, %s: Retry-After %q, want %q", cause, method, res.header.Get("Retry-After"), c.retry)
 			}
 		}
 	}
-	f.onDisk("file", "new")
+	f.expectFileContent("file", "new")
 }
 
 func TestFenceOutlivesTheExport(t *testing.T) {
 	f := newMutationFixture(t)
 	f.must(f.e.Fence(f.ctx, f.spec.ID.Replica, 6))
-	f.must(f.e.Fence(f.ctx, f.spec.ID.Replica, 3)) // an older fence lowers nothing
-	f.want(200, "GET", "/file", "")
+	f.must(f.e.Fence(f.ctx, f.spec.ID.Replica, 3)) // A lower epoch does not lower the fence.
+	f.expectStatus(200, "GET", "/file", "")
 	f.must(f.e.Unexport(f.ctx, f.spec.ID))
-	f.exportIsStale()
+	f.expectStaleExport()
 	f.spec.Epoch = 6
-	f.export()
-	f.want(204, "PUT", "/file", "new")
+	f.mustExport()
+	f.expectStatus(204, "PUT", "/file", "new")
 }
 
-func TestExportNeverGoesBack(t *testing.T) {
+func TestExportRejectsOlderEpoch(t *testing.T) {
 	f := newMutationFixture(t)
 	f.spec.Epoch = 4
-	f.exportIsStale()
-	f.want(204, "PUT", "/file", "of epoch 5")
+	f.expectStaleExport()
+	f.expectStatus(204, "PUT", "/file", "of epoch 5")
 }
 
-func (f *fixture) exportIsStale() {
+func (f *fixture) expectStaleExport() {
 	f.Helper()
 	if _, err := f.e.Export(f.ctx, f.spec); !errors.Is(err, cairn.ErrStale) {
 		f.Errorf("Export of epoch %d: %v; want cairn.ErrStale", f.spec.Epoch, err)
 	}
 }
 
-// TestUnexportCutsDownloads: a client that has stopped reading must not keep the export alive.
-func TestUnexportCutsDownloads(t *testing.T) {
+// TestUnexportAbortsDownloads checks that a client that has stopped reading cannot keep the export
+// alive.
+func TestUnexportAbortsDownloads(t *testing.T) {
 	f := newFixture(t)
 	f.must(os.WriteFile(filepath.Join(f.spec.Root, "large"), nil, 0o644))
 	f.must(os.Truncate(filepath.Join(f.spec.Root, "large"), 1<<30))
-	f.export()
+	f.mustExport()
 	resp, err := f.client.Get(f.url("/large"))
 	f.must(err)
 	defer resp.Body.Close()
 	f.must(f.e.Unexport(f.ctx, f.spec.ID))
 	if n, err := io.Copy(io.Discard, resp.Body); err == nil {
-		t.Errorf("a download that was cut ended well, with %d bytes", n)
+		t.Errorf("an aborted download succeeded with %d bytes", n)
 	}
-	f.want(503, "GET", "/large", "")
+	f.expectStatus(503, "GET", "/large", "")
 }
 
-// TestUnexportLetsRequestsEnd: what is nearly done when a share goes to another node is no error to its client; who comes later is sent on.
-func TestUnexportLetsRequestsEnd(t *testing.T) {
+// TestUnexportDrainsShortRequests checks that a nearly finished upload succeeds during Unexport,
+// while new requests get 503.
+func TestUnexportDrainsShortRequests(t *testing.T) {
 	f := newFixture(t)
-	f.export()
-	w, verdict, err := begin(f.ctx, f.server, f.client, f.url("/file"), "first, ")
+	f.mustExport()
+	w, response, err := startUpload(f.ctx, f.server, f.client, f.url("/file"), "first, ")
 	f.must(err)
 	withdrawn := make(chan error, 1)
 	go func() { withdrawn <- f.e.Unexport(f.ctx, f.spec.ID) }()
-	for f.do("GET", "/file", "").status != 503 { // until nobody is let in any more
+	for f.sendRequest("GET", "/file", "").status != 503 { // Wait until the export rejects new requests.
 		runtime.Gosched()
 	}
 	_, err = io.WriteString(w, "second")
 	f.must(errors.Join(err, w.Close()))
-	if res := <-verdict; res.status != 201 {
+	if res := <-response; res.status != 201 {
 		t.Errorf("an upload that was nearly done: %d %s %v", res.status, res.body, res.err)
 	}
 	f.must(<-withdrawn)
-	f.onDisk("file", "first, second")
+	f.expectFileContent("file", "first, second")
 }
 
-func TestUnexportIsBounded(t *testing.T) {
+func TestUnexportHonorsContext(t *testing.T) {
 	f := newMutationFixture(t)
 	entered, proceed := make(chan struct{}), make(chan struct{})
 	release := sync.OnceFunc(func() { close(proceed) })
 	defer release()
-	f.guard.answer(func(cairn.ReplicaID, uint64) error { close(entered); <-proceed; return nil })
-	verdict := make(chan result, 1)
-	go func() { verdict <- f.do("GET", "/file", "") }()
-	f.received(entered)
+	f.guard.setCheck(func(cairn.ReplicaID, uint64) error { close(entered); <-proceed; return nil })
+	response := make(chan result, 1)
+	go func() { response <- f.sendRequest("GET", "/file", "") }()
+	f.waitForSignal(entered)
 	ctx, cancel := context.WithCancel(f.ctx)
 	cancel()
-	for range 2 { // again, too: an export that still has requests is not "absent"
+	for range 2 { // The second call must also time out, because the export still has a request.
 		if err := f.e.Unexport(ctx, f.spec.ID); !errors.Is(err, cairn.ErrTimeout) {
 			t.Errorf("Unexport with a request in progress: %v; want cairn.ErrTimeout", err)
 		}
 	}
-	f.want(503, "PUT", "/file", "new")
+	f.expectStatus(503, "PUT", "/file", "new")
 	release()
-	<-verdict
-	f.guard.answer(nil)
+	<-response
+	f.guard.setCheck(nil)
 	f.must(f.e.Unexport(f.ctx, f.spec.ID))
-	f.export()
-	f.want(204, "PUT", "/file", "new")
+	f.mustExport()
+	f.expectStatus(204, "PUT", "/file", "new")
 }
 
 func TestExportEmptiesItsStaging(t *testing.T) {
@@ -285,66 +291,68 @@ func TestExportEmptiesItsStaging(t *testing.T) {
 	for _, name := range others {
 		f.must(os.WriteFile(filepath.Join(f.spec.Staging, name), []byte("keep"), 0o644))
 	}
-	f.export()
+	f.mustExport()
 	left, err := os.ReadDir(f.spec.Staging)
 	f.must(err)
 	if len(left) != 2 || left[0].Name() != "of-the-pool" || left[1].Name() != others[0] {
 		t.Errorf("left in staging: %v; want %v", left, others)
 	}
-	// Exported again, uploads in progress stay.
-	w, verdict, err := begin(f.ctx, f.server, f.client, f.url("/file"), "first, ")
+	// A repeated Export must not remove uploads in progress.
+	w, response, err := startUpload(f.ctx, f.server, f.client, f.url("/file"), "first, ")
 	f.must(err)
-	f.export()
+	f.mustExport()
 	_, err = io.WriteString(w, "second")
 	f.must(err)
 	f.must(w.Close())
-	if res := <-verdict; res.status != 201 {
+	if res := <-response; res.status != 201 {
 		t.Errorf("upload over a repeated Export: %d %s %v", res.status, res.body, res.err)
 	}
-	f.onDisk("file", "first, second")
+	f.expectFileContent("file", "first, second")
 }
 
-// TestTwoReplicasOfOneShare on one node share a path: the one that may be written answers.
-func TestTwoReplicasOfOneShare(t *testing.T) {
+// TestWritableReplicaServesSharedPath checks that the writable replica serves the path when a node
+// exports two replicas of one share.
+func TestWritableReplicaServesSharedPath(t *testing.T) {
 	f := newFixture(t)
-	f.write("who", "standby")
+	f.writeFile("who", "standby")
 	f.spec.ReadOnly = true
-	f.export()
+	f.mustExport()
 	active := f.spec
 	active.ID.Replica, active.ReadOnly, active.Root, active.Staging = "replica-9", false, t.TempDir(), t.TempDir()
 	f.must(os.WriteFile(filepath.Join(active.Root, "who"), []byte("active"), 0o644))
 	for range 2 {
 		_, err := f.e.Export(f.ctx, active)
 		f.must(err)
-		f.export() // order does not matter
-		if got := f.want(200, "GET", "/who", "").body; got != "active" {
+		f.mustExport() // The order of the exports does not matter.
+		if got := f.expectStatus(200, "GET", "/who", "").body; got != "active" {
 			t.Errorf("answered by the %s replica", got)
 		}
 	}
 	f.must(f.e.Unexport(f.ctx, active.ID))
-	if got := f.want(200, "GET", "/who", "").body; got != "standby" {
+	if got := f.expectStatus(200, "GET", "/who", "").body; got != "standby" {
 		t.Errorf("answered by the %s replica", got)
 	}
 }
 
-// TestRootReplaced: a directory of the same name that is another one, as after a revert, is opened anew.
-func TestRootReplaced(t *testing.T) {
+// TestRootDirIsReopenedAfterReplacement checks that Export reopens a root directory that was
+// replaced under the same name, as by a revert.
+func TestRootDirIsReopenedAfterReplacement(t *testing.T) {
 	f := newFixture(t)
 	f.spec.EnforceSize = true
-	f.write("file", "before the revert")
-	f.export()
+	f.writeFile("file", "before the revert")
+	f.mustExport()
 	f.must(os.Rename(f.spec.Root, f.spec.Root+"-old"))
-	f.write("file", "after")
-	f.export()
-	if got := f.want(200, "GET", "/file", "").body; got != "after" {
+	f.writeFile("file", "after")
+	f.mustExport()
+	if got := f.expectStatus(200, "GET", "/file", "").body; got != "after" {
 		t.Errorf("served %q", got)
 	}
-	f.countedRight()
+	f.checkLedger()
 }
 
-func TestGate(t *testing.T) {
+func TestGateBlocksCallersWhileHeld(t *testing.T) {
 	var g gate
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	ended, end := context.WithCancel(ctx)
 	end()
@@ -355,18 +363,18 @@ func TestGate(t *testing.T) {
 		}
 	}
 	must(g.enter(ctx))
-	if _, err := g.hold(ended); !errors.Is(err, context.Canceled) {
-		t.Fatalf("hold with somebody inside: %v", err)
+	if _, err := g.closeAndDrain(ended); !errors.Is(err, context.Canceled) {
+		t.Fatalf("closeAndDrain on an occupied gate: %v", err)
 	}
-	must(g.enter(ctx)) // the hold that gave up holds nobody
+	must(g.enter(ctx)) // The canceled closeAndDrain must not block callers.
 	g.leave()
 	g.leave()
-	first, err := g.hold(ctx)
+	first, err := g.closeAndDrain(ctx)
 	must(err)
-	second, err := g.hold(ctx) // holders do not exclude each other
+	second, err := g.closeAndDrain(ctx) // Holders do not exclude each other.
 	must(err)
 	first()
-	first() // counts once
+	first() // A second release has no effect.
 	if g.tryEnter() || !errors.Is(g.enter(ended), context.Canceled) {
 		t.Fatal("entered a held gate")
 	}
@@ -376,27 +384,28 @@ func TestGate(t *testing.T) {
 	}
 }
 
-// TestChangesAreSigned: the answer to a change that was made says which replica has committed it, and in which epoch; nothing else does.
-func TestChangesAreSigned(t *testing.T) {
+// TestCommitHeadersNameReplicaAndEpoch checks that responses to committed changes, and no others,
+// carry the replica and epoch headers.
+func TestCommitHeadersNameReplicaAndEpoch(t *testing.T) {
 	f := newFixture(t)
-	f.export()
-	signed := func(epoch string, answer result) {
+	f.mustExport()
+	expectEpoch := func(epoch string, res result) {
 		t.Helper()
-		if got := answer.header.Get(Epoch); got != epoch {
+		if got := res.header.Get(Epoch); got != epoch {
 			t.Errorf("epoch %q, want %q", got, epoch)
 		}
-		if got := answer.header.Get(Replica); (got == "replica-1") != (epoch != "") {
+		if got := res.header.Get(Replica); (got == "replica-1") != (epoch != "") {
 			t.Errorf("replica %q", got)
 		}
 	}
-	signed("5", f.want(201, "PUT", "/a", "one"))
+	expectEpoch("5", f.expectStatus(201, "PUT", "/a", "one"))
 	f.spec.Epoch = 6
-	f.export()
-	signed("6", f.want(204, "PUT", "/a", "two"))
-	signed("6", f.want(201, "MKCOL", "/d", ""))
-	signed("6", f.want(201, "MOVE", "/a", "", "Destination: /b"))
-	signed("6", f.want(204, "DELETE", "/b", ""))
-	signed("", f.want(409, "PUT", "/no/a", "x"))
+	f.mustExport()
+	expectEpoch("6", f.expectStatus(204, "PUT", "/a", "two"))
+	expectEpoch("6", f.expectStatus(201, "MKCOL", "/d", ""))
+	expectEpoch("6", f.expectStatus(201, "MOVE", "/a", "", "Destination: /b"))
+	expectEpoch("6", f.expectStatus(204, "DELETE", "/b", ""))
+	expectEpoch("", f.expectStatus(409, "PUT", "/no/a", "x"))
 	f.must(f.e.Fence(f.ctx, "replica-1", 7))
-	signed("", f.want(503, "PUT", "/a", "x"))
+	expectEpoch("", f.expectStatus(503, "PUT", "/a", "x"))
 }

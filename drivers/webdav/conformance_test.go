@@ -18,27 +18,27 @@ func TestExporterConformance(t *testing.T) {
 	servers := make(map[drivers.Exporter]*httptest.Server)
 	drivertest.ExporterConformance(t, drivertest.ExporterHarness{
 		New: func(t *testing.T, guard drivers.Guard) drivers.Exporter {
-			e, server := serve(t, guard, t.Output())
+			e, server := startServer(t, guard, t.Output())
 			servers[e] = server
 			return e
 		},
 		Dial: func(t *testing.T, e drivers.Exporter, as drivertest.Identity) drivertest.Client {
-			return davClient{servers[e], dial(t, servers[e], as.From), as}
+			return davClient{servers[e], newHTTPClient(t, servers[e], as.From), as}
 		},
 		UserRule: func(_ *testing.T, user string, level cairn.AccessLevel) (cairn.AccessRule, string) {
-			return userRule(user, "correct horse", level), "correct horse"
+			return newUserRule(user, "correct horse", level), "correct horse"
 		},
 	})
 }
 
-func userRule(user, password string, level cairn.AccessLevel) cairn.AccessRule {
+func newUserRule(user, password string, level cairn.AccessLevel) cairn.AccessRule {
 	return cairn.AccessRule{
 		ID: cairn.RuleID("rule-" + user), Kind: cairn.AccessUser, Who: user, Level: level, State: cairn.RuleActive,
 		Secret: cairn.HashSecret([]byte("salt of "+user), password),
 	}
 }
 
-// davClient is a client of the conformance suite.
+// davClient is the WebDAV client for the exporter conformance suite.
 type davClient struct {
 	server *httptest.Server
 	http   *http.Client
@@ -65,12 +65,12 @@ func (c davClient) send(ctx context.Context, method, url, body string) (result, 
 	}
 	res, err := roundTrip(c.http, req)
 	if err == nil {
-		err = res.verdict()
+		err = res.toError()
 	}
 	return res, err
 }
 
-func (r result) verdict() error {
+func (r result) toError() error {
 	sentinels := map[int]error{
 		http.StatusUnauthorized: cairn.ErrUnauthenticated, http.StatusForbidden: cairn.ErrDenied, http.StatusNotFound: cairn.ErrNotFound,
 		http.StatusServiceUnavailable: cairn.ErrUnavailable, http.StatusInsufficientStorage: cairn.ErrNoSpace,
@@ -85,21 +85,21 @@ func (r result) verdict() error {
 }
 
 func (c davClient) Begin(ctx context.Context, at cairn.ExportLocation, name string, first []byte) (io.WriteCloser, error) {
-	w, verdict, err := begin(ctx, c.server, c.http, at.URL+name, string(first))
+	w, response, err := startUpload(ctx, c.server, c.http, at.URL+name, string(first))
 	if err != nil {
 		return nil, err
 	}
-	return writeInProgress{w, verdict}, nil
+	return writeInProgress{w, response}, nil
 }
 
 type writeInProgress struct {
 	*io.PipeWriter
-	verdict <-chan result
+	response <-chan result
 }
 
 func (w writeInProgress) Close() error {
 	if err := w.PipeWriter.Close(); err != nil {
 		return err
 	}
-	return (<-w.verdict).verdict()
+	return (<-w.response).toError()
 }

@@ -13,25 +13,25 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// copier copies a file or tree of a share into its staging directory. Of links it copies what they say, and each name of a file becomes a
-// file of its own.
+// copier copies a file or tree of a share into the staging directory. Symbolic links are copied as
+// links. Each hard link becomes a separate file.
 type copier struct {
-	ctx    context.Context
-	disk   disk
-	deep   bool // with what is in a directory
-	room   *reservation
-	isTree bool
-	at     *tree.Cursor // where the walk is in the copy
-	had    []attributes // of the directories from the top to there
+	ctx       context.Context
+	disk      disk
+	recursive bool // whether to copy the contents of directories
+	space     *reservation
+	isTree    bool
+	cursor    *tree.Cursor // current directory in the copy
+	dirAttrs  []attributes // attributes of the source directories, from the top to the current one
 }
 
-func (c *copier) copy(from, to entry) error {
+func (c *copier) copyEntry(from, to entry) error {
 	var st unix.Stat_t
 	if err := unix.Fstatat(int(from.dir.Fd()), from.name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
 		return &fs.PathError{Op: "lstat", Path: from.name, Err: err}
 	}
 	if !tree.IsDir(&st) {
-		return c.copyOne(int(from.dir.Fd()), from.name, int(to.dir.Fd()), to.name, &st)
+		return c.copyNonDir(int(from.dir.Fd()), from.name, int(to.dir.Fd()), to.name, &st)
 	}
 	c.isTree = true
 	if err := unix.Mkdirat(int(to.dir.Fd()), to.name, 0o700); err != nil {
@@ -47,17 +47,17 @@ func (c *copier) copy(from, to entry) error {
 		return err
 	}
 	defer target.Release()
-	c.at = tree.NewCursor(target)
-	defer c.at.Close()
-	if c.deep {
+	c.cursor = tree.NewCursor(target)
+	defer c.cursor.Close()
+	if c.recursive {
 		err = tree.Walk(c.ctx, source, c)
 	} else {
-		err = c.remember(source)
+		err = c.pushDirAttributes(source)
 	}
 	if err != nil {
 		return err
 	}
-	return c.complete()
+	return c.popDirAttributes()
 }
 
 // Visit implements tree.Visitor.
@@ -65,61 +65,62 @@ func (c *copier) Visit(n *tree.Node) (into bool, err error) {
 	if tree.IsDir(&n.Stat) {
 		return true, nil
 	}
-	return false, c.copyOne(n.Dir.FD(), n.Name, c.at.Dir().FD(), n.Name, &n.Stat)
+	return false, c.copyNonDir(n.Dir.FD(), n.Name, c.cursor.Dir().FD(), n.Name, &n.Stat)
 }
 
 // Enter implements tree.Visitor.
 func (c *copier) Enter(name string, dir *tree.Dir, _ []string) error {
-	if len(c.had) > 0 { // the top is there
-		if err := unix.Mkdirat(c.at.Dir().FD(), name, 0o700); err != nil {
+	if len(c.dirAttrs) > 0 { // The top directory already exists.
+		if err := unix.Mkdirat(c.cursor.Dir().FD(), name, 0o700); err != nil {
 			return &fs.PathError{Op: "mkdir", Path: name, Err: err}
 		}
-		if err := c.at.Down(name); err != nil {
+		if err := c.cursor.Down(name); err != nil {
 			return err
 		}
 	}
-	return c.remember(dir)
+	return c.pushDirAttributes(dir)
 }
 
 // Leave implements tree.Visitor.
 func (c *copier) Leave(*tree.Node) error {
-	if err := c.complete(); err != nil {
+	if err := c.popDirAttributes(); err != nil {
 		return err
 	}
-	return c.at.Up()
+	return c.cursor.Up()
 }
 
-// remember keeps what the copy of a directory gets when all is in it.
-func (c *copier) remember(dir *tree.Dir) error {
+// pushDirAttributes saves the attributes of a source directory, which its copy gets once it is
+// filled.
+func (c *copier) pushDirAttributes(dir *tree.Dir) error {
 	file, err := tree.OpenFile(dir.FD(), ".", os.O_RDONLY, 0)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
-	had, err := attributesOf(file)
+	attrs, err := readAttributes(file)
 	if err != nil {
 		return err
 	}
-	had.mode |= 0o700 // so that the server can remove it again
-	c.had = append(c.had, had)
-	return c.room.addEntry(dirCost + propertiesCost(len(had.extended[propertiesAttribute])))
+	attrs.mode |= 0o700 // The server must be able to remove the copy.
+	c.dirAttrs = append(c.dirAttrs, attrs)
+	return c.space.addEntry(dirCost + propertiesCost(len(attrs.extended[propertiesAttribute])))
 }
 
-// complete gives the directory where the walk is in the copy what the original had.
-func (c *copier) complete() error {
-	file, err := tree.OpenFile(c.at.Dir().FD(), ".", os.O_RDONLY, 0)
+// popDirAttributes applies the saved attributes to the current directory of the copy.
+func (c *copier) popDirAttributes() error {
+	file, err := tree.OpenFile(c.cursor.Dir().FD(), ".", os.O_RDONLY, 0)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
-	last := len(c.had) - 1
-	had := c.had[last]
-	c.had = c.had[:last]
-	return had.giveTo(file)
+	last := len(c.dirAttrs) - 1
+	attrs := c.dirAttrs[last]
+	c.dirAttrs = c.dirAttrs[:last]
+	return attrs.applyTo(file)
 }
 
-// copyOne copies what is no directory.
-func (c *copier) copyOne(from int, name string, to int, as string, st *unix.Stat_t) error {
+// copyNonDir copies a regular file or symbolic link.
+func (c *copier) copyNonDir(from int, name string, to int, as string, st *unix.Stat_t) error {
 	switch {
 	case tree.IsFile(st):
 		return c.copyFile(from, name, to, as)
@@ -130,10 +131,10 @@ func (c *copier) copyOne(from int, name string, to int, as string, st *unix.Stat
 	if err != nil {
 		return err
 	}
-	if strings.HasPrefix(name, lockLink) && strings.HasPrefix(target, lockMark) {
-		return nil // a copy is not locked
+	if strings.HasPrefix(name, lockNamePrefix) && strings.HasPrefix(target, lockTargetPrefix) {
+		return nil // Locks are not copied.
 	}
-	if err := c.room.addEntry(dirCost); err != nil {
+	if err := c.space.addEntry(dirCost); err != nil {
 		return err
 	}
 	if err := unix.Symlinkat(target, to, as); err != nil {
@@ -142,7 +143,8 @@ func (c *copier) copyOne(from int, name string, to int, as string, st *unix.Stat
 	return nil
 }
 
-// copyFile copies what the file holds when it is opened. Its holes stay holes, and cost room: clients may write into them.
+// copyFile copies a regular file, up to the size that it has when opened. Holes are preserved, but
+// count against the share's size because clients may write into them.
 func (c *copier) copyFile(from int, name string, to int, as string) error {
 	in, err := tree.OpenFile(from, name, os.O_RDONLY, 0)
 	if err != nil {
@@ -156,14 +158,14 @@ func (c *copier) copyFile(from int, name string, to int, as string) error {
 	if !info.Mode().IsRegular() {
 		return errNotAFile()
 	}
-	had, err := attributesOf(in)
+	attrs, err := readAttributes(in)
 	if err != nil {
 		return err
 	}
-	if err := c.room.grow(info.Size()); err != nil {
+	if err := c.space.grow(info.Size()); err != nil {
 		return err
 	}
-	if err := c.room.addEntry(nameCost + slack(info.Size()) + propertiesCost(len(had.extended[propertiesAttribute]))); err != nil {
+	if err := c.space.addEntry(nameCost + blockPadding(info.Size()) + propertiesCost(len(attrs.extended[propertiesAttribute]))); err != nil {
 		return err
 	}
 	out, err := tree.OpenFile(to, as, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
@@ -173,24 +175,24 @@ func (c *copier) copyFile(from int, name string, to int, as string) error {
 	err = tree.CopyData(c.ctx, out, in, info.Size(), true)
 	// failpoint: file-copied
 	if err == nil {
-		err = had.giveTo(out)
+		err = attrs.applyTo(out)
 	}
 	return errors.Join(err, out.Close())
 }
 
-// finish gives the copy the attributes of what it will replace, of which it returns the version, and makes it durable, a tree by one call
-// for the whole file system: one for each of its files would take longer.
+// finish gives the copy the attributes of dest, makes it durable and returns dest's version. A tree
+// is flushed with one syncfs call, which is faster than one fsync per file.
 func (c *copier) finish(en, dest entry) (version, error) {
-	found, err := en.status()
-	if err != nil || !found.plain() {
-		return version{}, err // a symbolic link has only its name
+	found, err := en.lstat()
+	if err != nil || !found.isFileOrDir() {
+		return version{}, err // A symbolic link has no contents or attributes to flush.
 	}
 	file, err := en.open()
 	if err != nil {
 		return version{}, err
 	}
 	defer file.Close()
-	old, _, err := dest.succeed(file)
+	old, _, err := dest.passAttributesTo(file)
 	if err != nil {
 		return version{}, err
 	}

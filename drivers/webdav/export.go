@@ -18,29 +18,30 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// export is one directory that is served.
+// export is one directory served over WebDAV.
 type export struct {
 	owner *Exporter
-	path  string // of its URLs, without the last slash
+	path  string // URL path, without the trailing slash
 	root  *os.Root
-	// staging is nil where the spec has none. Entries are renamed between it and root through stagingDir.
+	// staging is nil if the spec has no staging directory. Renames between staging and root use
+	// stagingDir.
 	staging    *os.Root
 	stagingDir *os.File
-	left       leftovers
-	terms      atomic.Pointer[terms]
+	leftovers  leftoverQueue
+	settings   atomic.Pointer[settings]
 	memoryUsed int64 // part of the owner's memory budget, whose mutex guards it
 
-	requests gate       // every request is inside
-	writes   gate       // every commit is inside
-	placing  sync.Mutex // makes "what is there, does it fit, rename" one step; held for no fsync
+	requests gate       // entered by every request
+	writes   gate       // entered by every commit
+	renameMu sync.Mutex // makes stat, space check and rename atomic; never held during fsync
 
-	ctx context.Context // ends when the requests shall be cut
-	cut context.CancelFunc
+	ctx   context.Context // canceled to abort the requests in progress
+	abort context.CancelFunc
 }
 
-func (e *Exporter) open(ctx context.Context, spec drivers.ExportSpec) (*export, error) {
+func (e *Exporter) openExport(ctx context.Context, spec drivers.ExportSpec) (*export, error) {
 	x := &export{owner: e, path: exportPath(spec)}
-	x.ctx, x.cut = context.WithCancel(context.WithoutCancel(ctx))
+	x.ctx, x.abort = context.WithCancel(context.WithoutCancel(ctx))
 	if err := x.openDirs(ctx, spec); err != nil {
 		x.close()
 		return nil, err
@@ -73,14 +74,15 @@ func (x *export) openDirs(ctx context.Context, spec drivers.ExportSpec) (err err
 	if x.stagingDir, err = x.staging.Open("."); err != nil {
 		return fmt.Errorf("staging: %w", err)
 	}
-	if err := sameDevice(x.root, x.staging); err != nil {
+	if err := checkSameDevice(x.root, x.staging); err != nil {
 		return err
 	}
 	return x.emptyStaging(ctx, stagingPrefix(spec.ID.Replica))
 }
 
-// sameDevice finds out now what would else be the fault of every upload.
-func sameDevice(a, b *os.Root) error {
+// checkSameDevice returns an error if a and b are on different file systems, which would make every
+// upload fail.
+func checkSameDevice(a, b *os.Root) error {
 	var devices [2]uint64
 	for i, root := range []*os.Root{a, b} {
 		info, err := root.Stat(".")
@@ -97,14 +99,16 @@ func sameDevice(a, b *os.Root) error {
 	return nil
 }
 
-// stagingPrefix marks what is ours in a staging directory that replicas may share.
+// stagingPrefix returns the name prefix of a replica's entries in the staging directory, which
+// replicas may share.
 func stagingPrefix(id cairn.ReplicaID) string { return "webdav-" + string(id) + "-" }
 
-func (x *export) stagingName() string {
-	return stagingPrefix(x.terms.Load().spec.ID.Replica) + rand.Text()
+func (x *export) newStagingName() string {
+	return stagingPrefix(x.settings.Load().spec.ID.Replica) + rand.Text()
 }
 
-// emptyStaging removes what a crash has left. Nothing of it was acknowledged, or it was deleted.
+// emptyStaging removes the staging entries left by a crash. They are unacknowledged uploads or
+// deleted files.
 func (x *export) emptyStaging(ctx context.Context, prefix string) error {
 	// failpoint: opening
 	entries, err := fs.ReadDir(x.staging.FS(), ".")
@@ -125,10 +129,11 @@ func (x *export) emptyStaging(ctx context.Context, prefix string) error {
 	return nil
 }
 
-// serves reports whether spec can be had by a change of terms: the same directories, not moved or replaced since.
-func (x *export) serves(spec drivers.ExportSpec) bool {
-	now := x.terms.Load().spec
-	if x.ctx.Err() != nil || now.Root != spec.Root || now.Staging != spec.Staging || now.Share != spec.Share || now.Standby != spec.Standby {
+// canReuseFor reports whether the export can serve spec by changing only its settings. That
+// requires the same directories, neither moved nor replaced since they were opened.
+func (x *export) canReuseFor(spec drivers.ExportSpec) bool {
+	current := x.settings.Load().spec
+	if x.ctx.Err() != nil || current.Root != spec.Root || current.Staging != spec.Staging || current.Share != spec.Share || current.Standby != spec.Standby {
 		return false
 	}
 	opened, err := x.root.Stat(".")
@@ -139,38 +144,39 @@ func (x *export) serves(spec drivers.ExportSpec) bool {
 	return err == nil && os.SameFile(opened, named)
 }
 
-// adopt makes next the terms of the export while no commit is in progress, so that none under the old terms follows.
-// Used bytes are counted, and locks read, unless they are known: the replica may have been written by others while it was read-only.
-func (x *export) adopt(ctx context.Context, next *terms) error {
-	release, err := x.writes.hold(ctx)
+// applySettings switches the export to next while no commit is in progress, so that no later commit
+// uses the old settings. It counts the used bytes and loads the locks unless they are already
+// known, because other writers may have changed the replica while the export was read-only.
+func (x *export) applySettings(ctx context.Context, next *settings) error {
+	release, err := x.writes.closeAndDrain(ctx)
 	if err != nil {
 		return fmt.Errorf("writes in progress: %w: %w", cairn.ErrTimeout, err)
 	}
 	defer release()
-	if next.spec.EnforceSize && !next.readOnly() {
-		if now := x.terms.Load(); now != nil && now.ledger != nil {
-			next.ledger = now.ledger
-		} else if next.ledger, err = count(ctx, x.root); err != nil {
+	if next.spec.EnforceSize && !next.isReadOnly() {
+		if current := x.settings.Load(); current != nil && current.ledger != nil {
+			next.ledger = current.ledger
+		} else if next.ledger, err = measureUsage(ctx, x.root); err != nil {
 			return fmt.Errorf("count used bytes: %w", err)
 		}
 		next.ledger.resize(next.spec.Size)
 	}
-	switch now := x.terms.Load(); {
-	case next.readOnly():
+	switch current := x.settings.Load(); {
+	case next.isReadOnly():
 		next.locks = newLockTable()
-	case now != nil && !now.readOnly():
-		next.locks = now.locks
+	case current != nil && !current.isReadOnly():
+		next.locks = current.locks
 	default:
-		if next.locks, err = x.recall(next.spec.Share); err != nil {
+		if next.locks, err = x.loadLocks(next.spec.Share); err != nil {
 			return err
 		}
 	}
-	x.terms.Store(next)
+	x.settings.Store(next)
 	return nil
 }
 
-// count says what is used now.
-func count(ctx context.Context, root *os.Root) (*ledger, error) {
+// measureUsage walks root and returns a ledger with its current usage.
+func measureUsage(ctx context.Context, root *os.Root) (*ledger, error) {
 	top, err := root.Open(".")
 	if err != nil {
 		return nil, err
@@ -187,11 +193,11 @@ func count(ctx context.Context, root *os.Root) (*ledger, error) {
 	return l, err
 }
 
-// close gives back what open took; no request may be in progress.
+// close releases the export's open directories. No request may be in progress.
 func (x *export) close() {
-	x.cut()
+	x.abort()
 	if x.stagingDir != nil {
-		_ = x.stagingDir.Close() // opened for reading: nothing can be lost
+		_ = x.stagingDir.Close() // The directory was opened read-only, so Close loses no data.
 	}
 	for _, root := range []*os.Root{x.staging, x.root} {
 		if root != nil {

@@ -28,16 +28,16 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// patience bounds every wait of the tests: a hang fails with a name.
-const patience = 20 * time.Second
+// testTimeout limits every wait in the tests, so that a hang fails with a message.
+const testTimeout = 20 * time.Second
 
-// guard answers for the lease; the zero guard lets everything pass.
-type guard struct {
+// fakeGuard is a drivers.Guard with a replaceable check. The zero value allows everything.
+type fakeGuard struct {
 	mu    sync.Mutex
 	check func(cairn.ReplicaID, uint64) error
 }
 
-func (g *guard) Check(id cairn.ReplicaID, epoch uint64) error {
+func (g *fakeGuard) Check(id cairn.ReplicaID, epoch uint64) error {
 	g.mu.Lock()
 	check := g.check
 	g.mu.Unlock()
@@ -47,7 +47,7 @@ func (g *guard) Check(id cairn.ReplicaID, epoch uint64) error {
 	return check(id, epoch)
 }
 
-func (g *guard) answer(check func(cairn.ReplicaID, uint64) error) {
+func (g *fakeGuard) setCheck(check func(cairn.ReplicaID, uint64) error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.check = check
@@ -58,7 +58,7 @@ type fixture struct {
 	*testing.T
 	ctx    context.Context
 	e      *Exporter
-	guard  *guard
+	guard  *fakeGuard
 	server *httptest.Server
 	client *http.Client
 	spec   drivers.ExportSpec
@@ -85,11 +85,11 @@ func (b *logBuffer) String() string {
 var localhost = cairn.AccessRule{ID: "r1", Kind: cairn.AccessIP, Who: "127.0.0.1", Level: cairn.AccessRW, State: cairn.RuleActive}
 
 func newFixture(t *testing.T) *fixture {
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
-	f := &fixture{T: t, ctx: ctx, guard: &guard{}, log: &logBuffer{}}
-	f.e, f.server = serve(t, f.guard, f.log)
-	f.client = dial(t, f.server, netip.Addr{})
+	f := &fixture{T: t, ctx: ctx, guard: &fakeGuard{}, log: &logBuffer{}}
+	f.e, f.server = startServer(t, f.guard, f.log)
+	f.client = newHTTPClient(t, f.server, netip.Addr{})
 	base := t.TempDir()
 	f.spec = drivers.ExportSpec{
 		ID: drivers.ExportID{Replica: "replica-1"}, Share: "share-1", Epoch: 5, Size: 1 << 30,
@@ -101,14 +101,14 @@ func newFixture(t *testing.T) *fixture {
 	return f
 }
 
-// serve starts an exporter behind TLS. Client certificates are verified where they are given, as the node does.
-func serve(t testing.TB, g drivers.Guard, log io.Writer) (*Exporter, *httptest.Server) {
+// startServer starts an exporter behind a TLS server that requests client certificates.
+func startServer(t testing.TB, g drivers.Guard, log io.Writer) (*Exporter, *httptest.Server) {
 	server := httptest.NewUnstartedServer(nil)
 	e := New(Config{
 		BaseURL: "https://" + server.Listener.Addr().String(), Guard: g,
 		Logger: slog.New(slog.NewTextHandler(log, nil)),
 	})
-	server.Config.Handler = watched{e, &sync.Map{}}
+	server.Config.Handler = uploadWatcher{e, &sync.Map{}}
 	server.Config.ErrorLog = slog.NewLogLogger(slog.NewTextHandler(io.Discard, nil), slog.LevelDebug)
 	server.TLS = &tls.Config{ClientAuth: tls.RequestClientCert}
 	server.StartTLS()
@@ -116,10 +116,11 @@ func serve(t testing.TB, g drivers.Guard, log io.Writer) (*Exporter, *httptest.S
 	return e, server
 }
 
-// watched lets a client wait until the exporter has read the first bytes of its upload.
-type watched struct {
+// uploadWatcher is a handler that lets a test wait until the exporter has read the first bytes of
+// an upload.
+type uploadWatcher struct {
 	http.Handler
-	uploads *sync.Map // of *upload, by the value of the Test-Upload header
+	uploads *sync.Map // maps the Test-Upload header to *upload
 }
 
 type upload struct {
@@ -134,7 +135,7 @@ type watchedBody struct {
 }
 
 func (b *watchedBody) Read(p []byte) (int, error) {
-	if b.read >= b.upload.first { // the exporter asks for more: it has stored the first part
+	if b.read >= b.upload.first { // The exporter reads again, so it has stored the first part.
 		select {
 		case <-b.upload.seen:
 		default:
@@ -146,19 +147,20 @@ func (b *watchedBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func (h watched) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (h uploadWatcher) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if u, ok := h.uploads.Load(r.Header.Get("Test-Upload")); ok {
 		r.Body = &watchedBody{ReadCloser: r.Body, upload: u.(*upload)}
 	}
 	h.Handler.ServeHTTP(w, r)
 }
 
-// begin starts a PUT that stays in progress; finish sends the rest and returns the status.
-func begin(ctx context.Context, server *httptest.Server, client *http.Client, url, first string, headers ...string) (w *io.PipeWriter, verdict <-chan result, err error) {
+// startUpload starts a PUT and returns once the exporter has read the first part of the body. The
+// caller writes the rest to w, closes it, and receives the result from response.
+func startUpload(ctx context.Context, server *httptest.Server, client *http.Client, url, first string, headers ...string) (w *io.PipeWriter, response <-chan result, err error) {
 	r, w := io.Pipe()
 	u := &upload{first: len(first), seen: make(chan struct{})}
 	key := fmt.Sprintf("%p", u)
-	uploads := server.Config.Handler.(watched).uploads
+	uploads := server.Config.Handler.(uploadWatcher).uploads
 	uploads.Store(key, u)
 	defer uploads.Delete(key)
 	req, err := http.NewRequestWithContext(ctx, "PUT", url, r)
@@ -189,8 +191,9 @@ func begin(ctx context.Context, server *httptest.Server, client *http.Client, ur
 	}
 }
 
-// dial returns a client that connects from the given address, or from any.
-func dial(t testing.TB, server *httptest.Server, from netip.Addr) *http.Client {
+// newHTTPClient returns a client that connects from the given address, or from any address if it is
+// the zero value.
+func newHTTPClient(t testing.TB, server *httptest.Server, from netip.Addr) *http.Client {
 	transport := server.Client().Transport.(*http.Transport).Clone()
 	dialer := &net.Dialer{}
 	if from.IsValid() {
@@ -226,7 +229,7 @@ func (f *fixture) must(err error) {
 	}
 }
 
-func (f *fixture) export() cairn.ExportLocation {
+func (f *fixture) mustExport() cairn.ExportLocation {
 	f.Helper()
 	spec := f.spec
 	spec.Rules = slices.Clone(spec.Rules)
@@ -235,11 +238,11 @@ func (f *fixture) export() cairn.ExportLocation {
 	return at[0]
 }
 
-// url is that of a path in the share, as it is: already encoded.
+// url returns the URL of a path in the share. The path must already be encoded.
 func (f *fixture) url(path string) string { return f.server.URL + "/shares/share-1" + path }
 
-// do sends one request; headers are "Name: value". It may be called from any goroutine.
-func (f *fixture) do(method, path, body string, headers ...string) result {
+// sendRequest sends one request; headers are "Name: value". It may be called from any goroutine.
+func (f *fixture) sendRequest(method, path, body string, headers ...string) result {
 	f.Helper()
 	req, err := http.NewRequestWithContext(f.ctx, method, f.url(path), strings.NewReader(body))
 	if err != nil {
@@ -260,10 +263,11 @@ func (f *fixture) do(method, path, body string, headers ...string) result {
 	return res
 }
 
-// want sends a request and checks its status; every refusal must be one line.
-func (f *fixture) want(status int, method, path, body string, headers ...string) result {
+// expectStatus sends a request and checks its status. It also checks that an error body is a single
+// line.
+func (f *fixture) expectStatus(status int, method, path, body string, headers ...string) result {
 	f.Helper()
-	res := f.do(method, path, body, headers...)
+	res := f.sendRequest(method, path, body, headers...)
 	if res.err != nil || res.status != status {
 		f.Fatalf("%s %s %v: %d %.300q, %v; want %d", method, path, headers, res.status, res.body, res.err, status)
 	}
@@ -273,38 +277,38 @@ func (f *fixture) want(status int, method, path, body string, headers ...string)
 	return res
 }
 
-func (f *fixture) onDisk(name, want string) {
+func (f *fixture) expectFileContent(name, want string) {
 	f.Helper()
 	if got, err := os.ReadFile(filepath.Join(f.spec.Root, name)); err != nil || string(got) != want {
 		f.Errorf("%s on disk: %.60q, %v; want %.60q", name, got, err, want)
 	}
 }
 
-func (f *fixture) absent(name string) {
+func (f *fixture) expectAbsent(name string) {
 	f.Helper()
 	if _, err := os.Lstat(filepath.Join(f.spec.Root, name)); !errors.Is(err, fs.ErrNotExist) {
 		f.Errorf("%s is on disk (%v); want it absent", name, err)
 	}
 }
 
-func (f *fixture) stagingIsEmpty() {
+func (f *fixture) expectEmptyStaging() {
 	f.Helper()
 	if left, err := os.ReadDir(f.spec.Staging); err != nil || len(left) > 0 {
 		f.Errorf("left in staging: %v, %v", left, err)
 	}
 }
 
-func (f *fixture) write(name, data string) {
+func (f *fixture) writeFile(name, data string) {
 	f.Helper()
 	path := filepath.Join(f.spec.Root, name)
 	f.must(os.MkdirAll(filepath.Dir(path), 0o755))
 	f.must(os.WriteFile(path, []byte(data), 0o644))
 }
 
-// used is what the exporter has counted.
-func (f *fixture) used() int64 {
-	x, _ := f.e.known(f.spec.ID)
-	l := x.terms.Load().ledger
+// usedBytes returns the used bytes in the exporter's ledger.
+func (f *fixture) usedBytes() int64 {
+	x, _ := f.e.lookupExport(f.spec.ID)
+	l := x.settings.Load().ledger
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.reserved != 0 {
@@ -313,18 +317,18 @@ func (f *fixture) used() int64 {
 	return l.used
 }
 
-// countedRight compares it with a fresh walk over the directory.
-func (f *fixture) countedRight() {
+// checkLedger compares the exporter's ledger with a fresh walk of the directory.
+func (f *fixture) checkLedger() {
 	f.Helper()
 	size, err := tree.SizeOf(f.ctx, unix.AT_FDCWD, f.spec.Root)
 	f.must(err)
-	if got := f.used(); got != size.Used {
+	if got := f.usedBytes(); got != size.Used {
 		f.Errorf("exporter counts %d used bytes, the directory holds %d", got, size.Used)
 	}
-	x, _ := f.e.known(f.spec.ID)
-	fresh, err := count(f.ctx, x.root)
+	x, _ := f.e.lookupExport(f.spec.ID)
+	fresh, err := measureUsage(f.ctx, x.root)
 	f.must(err)
-	l := x.terms.Load().ledger
+	l := x.settings.Load().ledger
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.overhead != fresh.overhead || l.reservedTotal != 0 {
@@ -332,8 +336,8 @@ func (f *fixture) countedRight() {
 	}
 }
 
-// eventually waits for a condition that another goroutine of the exporter brings about.
-func (f *fixture) eventually(what string, ready func() bool) {
+// waitFor polls until ready returns true, and fails the test on timeout.
+func (f *fixture) waitFor(what string, ready func() bool) {
 	f.Helper()
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
@@ -341,7 +345,7 @@ func (f *fixture) eventually(what string, ready func() bool) {
 		select {
 		case <-tick.C:
 		case <-f.ctx.Done():
-			f.Fatalf("waited in vain: %s", what)
+			f.Fatalf("timed out waiting for: %s", what)
 		}
 	}
 }

@@ -5,22 +5,23 @@ import (
 	"sync"
 )
 
-// gate lets many enter, and lets a holder wait until all have left while nobody new enters. Unlike a sync.RWMutex it
-// obeys contexts, and several holders do not exclude each other. The zero gate is open.
+// gate admits any number of callers concurrently. A holder blocks new callers and waits until all
+// admitted ones have left. Unlike a sync.RWMutex, a gate honors contexts, and holders do not
+// exclude each other. The zero value is an open gate.
 type gate struct {
 	mu      sync.Mutex
 	inside  int
 	holders int
-	waiting int           // to enter
-	changed chan struct{} // closed at the next change; nil while nobody waits for one
+	waiting int           // number of callers blocked in enter
+	changed chan struct{} // closed at the next state change; nil if no goroutine is waiting
 }
 
-// enter waits for the holders to go. Every enter that succeeded is followed by leave.
+// enter waits until the gate has no holders. The caller must call leave after a successful enter.
 func (g *gate) enter(ctx context.Context) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.waiting++
-	err := g.wait(ctx, func() bool { return g.holders == 0 })
+	err := g.waitUntil(ctx, func() bool { return g.holders == 0 })
 	g.waiting--
 	if err != nil {
 		return err
@@ -29,7 +30,7 @@ func (g *gate) enter(ctx context.Context) error {
 	return nil
 }
 
-// tryEnter enters unless the gate is held.
+// tryEnter enters the gate and returns true, unless the gate is held.
 func (g *gate) tryEnter() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -40,8 +41,8 @@ func (g *gate) tryEnter() bool {
 	return true
 }
 
-// occupied reports whether anybody is inside.
-func (g *gate) occupied() bool {
+// isOccupied reports whether any caller has entered the gate and not yet left.
+func (g *gate) isOccupied() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.inside > 0
@@ -51,30 +52,31 @@ func (g *gate) leave() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.inside--
-	g.signal()
+	g.wakeWaiters()
 }
 
-// hold keeps newcomers out at once and returns when nobody is inside. release may be called more than once; if the
-// context ends first the gate is not held.
-func (g *gate) hold(ctx context.Context) (release func(), err error) {
+// closeAndDrain holds the gate: it blocks new callers immediately and returns when all admitted
+// ones have left. release may be called more than once. If ctx is done first, the gate is not held.
+func (g *gate) closeAndDrain(ctx context.Context) (release func(), err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.holders++
-	if err := g.wait(ctx, func() bool { return g.inside == 0 }); err != nil {
+	if err := g.waitUntil(ctx, func() bool { return g.inside == 0 }); err != nil {
 		g.holders--
-		g.signal()
+		g.wakeWaiters()
 		return nil, err
 	}
 	return sync.OnceFunc(func() {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		g.holders--
-		g.signal()
+		g.wakeWaiters()
 	}), nil
 }
 
-// wait returns with the mutex held, as it was called.
-func (g *gate) wait(ctx context.Context, ready func() bool) error {
+// waitUntil blocks until ready returns true or ctx is done. The caller must hold g.mu, which is
+// released while waiting.
+func (g *gate) waitUntil(ctx context.Context, ready func() bool) error {
 	for !ready() {
 		if g.changed == nil {
 			g.changed = make(chan struct{})
@@ -93,7 +95,7 @@ func (g *gate) wait(ctx context.Context, ready func() bool) error {
 	return nil
 }
 
-func (g *gate) signal() {
+func (g *gate) wakeWaiters() {
 	if g.changed != nil {
 		close(g.changed)
 		g.changed = nil

@@ -7,24 +7,26 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// ledger holds a replica to its size. used is the sum of the sizes of its regular files in bytes,
-// each file once however many names it has, and with its holes. The pool's Usage reports the same.
-// overhead is the rest: directories, names, partial blocks and properties. Two rules hold:
+// ledger enforces a replica's size limit. used is the total size of its regular files in bytes,
+// including holes and counting hard-linked files once. The pool's Usage reports the same number.
+// overhead covers directories, names, partial blocks and properties. The ledger maintains two
+// invariants:
 //
 //	used <= size
 //	used + overhead <= size + allowance(size)
 //
-// A write reserves before it stores, so any number of uploads together keep to both. A replica that
-// breaks a rule already accepts every change that does not make it worse.
+// Each write reserves space before it stores data, so concurrent uploads cannot break either
+// invariant. A replica that is already over a limit accepts every change that does not increase the
+// excess.
 //
-// The nil ledger limits nothing.
+// A nil ledger enforces no limit.
 type ledger struct {
 	mu            sync.Mutex
 	size          int64
 	used          int64
 	overhead      int64
-	reserved      int64 // under the first rule
-	reservedTotal int64 // under the second rule
+	reserved      int64 // bytes reserved against the limit on used
+	reservedTotal int64 // bytes reserved against the limit on used + overhead
 }
 
 // quota returns the free and the used bytes as clients see them.
@@ -40,21 +42,23 @@ func (l *ledger) totalFree() int64 {
 
 func (l *ledger) chargedOverhead() int64 { return max(0, l.overhead-allowance(l.size)) }
 
-// change runs do, which turns an overhead of before into one of after, if that fits.
-func (l *ledger) change(before, after int64, do func() error) error {
-	room := l.reserve(0)
-	defer room.drop()
-	if err := room.set(demand{overhead: after, overheadCredit: before}); err != nil {
+// changeOverhead runs do, which changes an entry's overhead from before to after, if the share has
+// enough free space.
+func (l *ledger) changeOverhead(before, after int64, do func() error) error {
+	space := l.reserve(0)
+	defer space.cancel()
+	if err := space.setDemand(demand{overhead: after, overheadCredit: before}); err != nil {
 		return err
 	}
 	if err := do(); err != nil {
 		return err
 	}
-	room.book()
+	space.commit()
 	return nil
 }
 
-// resize changes the limit. It may be below what is used: then only writes that need no room go on.
+// resize changes the size limit. If the new limit is below the usage, only writes that need no
+// additional space succeed.
 func (l *ledger) resize(size int64) {
 	if l == nil {
 		return
@@ -64,7 +68,7 @@ func (l *ledger) resize(size int64) {
 	l.size = size
 }
 
-// free books bytes that are gone.
+// free subtracts the bytes and overhead of removed entries from the usage.
 func (l *ledger) free(bytes, overhead int64) {
 	if l == nil {
 		return
@@ -75,27 +79,27 @@ func (l *ledger) free(bytes, overhead int64) {
 	l.overhead -= overhead
 }
 
-// demand is what a write adds, and the credit for the entry that it replaces.
+// demand is the space that a write adds, and the credit for the entry that it replaces.
 type demand struct {
 	bytes, credit            int64
 	overhead, overheadCredit int64
 }
 
-// held returns what the demand needs under each rule.
-func (d demand) held() (bytes, total int64) {
+// required returns the space that the demand needs in file contents alone, and including overhead.
+func (d demand) required() (bytes, total int64) {
 	return max(0, d.bytes-d.credit), max(0, d.bytes-d.credit+d.overhead-d.overheadCredit)
 }
 
-// reservation is the space of one write in progress.
+// reservation is the space reserved by one write in progress.
 type reservation struct {
 	ledger *ledger
 	demand
-	// top is the part of overhead that estimates the entry itself, without those below it. The
-	// commit replaces it with the exact value.
+	// top is the estimated overhead of the top entry, excluding the entries below it. The commit
+	// replaces it with the exact value.
 	top int64
 }
 
-// reserve begins a reservation of nothing.
+// reserve starts an empty reservation with credit for the bytes that the write will replace.
 func (l *ledger) reserve(credit int64) *reservation {
 	return &reservation{ledger: l, demand: demand{credit: credit}}
 }
@@ -104,28 +108,29 @@ func (l *ledger) reserve(credit int64) *reservation {
 func (r *reservation) grow(n int64) error {
 	next := r.demand
 	next.bytes += n
-	return r.set(next)
+	return r.setDemand(next)
 }
 
-// addEntry reserves the overhead of an entry. The first call is for the top of what is written.
+// addEntry reserves the overhead of one entry. The first call must be for the top entry of the
+// written tree.
 func (r *reservation) addEntry(overhead int64) error {
 	if r.overhead == 0 {
 		r.top = overhead
 	}
 	next := r.demand
 	next.overhead += overhead
-	return r.set(next)
+	return r.setDemand(next)
 }
 
-func (r *reservation) set(next demand) error {
+func (r *reservation) setDemand(next demand) error {
 	l := r.ledger
 	if l == nil {
 		return nil
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	bytes, total := r.held()
-	nextBytes, nextTotal := next.held()
+	bytes, total := r.required()
+	nextBytes, nextTotal := next.required()
 	if more := nextBytes - bytes; more > 0 && more > l.size-l.used-l.reserved {
 		return fmt.Errorf("share is full: %s used of %s and %s being written, this needs %s more; delete files or extend the share: %w",
 			cairn.FormatSize(l.used), cairn.FormatSize(l.size), cairn.FormatSize(l.reserved), cairn.FormatSize(more), cairn.ErrNoSpace)
@@ -140,20 +145,20 @@ func (r *reservation) set(next demand) error {
 	return nil
 }
 
-// book turns the reservation into used bytes: the write has replaced what it had credit for.
-func (r *reservation) book() { r.end(r.bytes-r.credit, r.overhead-r.overheadCredit) }
+// commit converts the reservation into used space, minus the credit for the replaced entry.
+func (r *reservation) commit() { r.finish(r.bytes-r.credit, r.overhead-r.overheadCredit) }
 
-// drop gives up what is not booked.
-func (r *reservation) drop() { r.end(0, 0) }
+// cancel releases the reservation. It does nothing after commit.
+func (r *reservation) cancel() { r.finish(0, 0) }
 
-func (r *reservation) end(used, overhead int64) {
+func (r *reservation) finish(used, overhead int64) {
 	l := r.ledger
 	if l == nil {
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	bytes, total := r.held()
+	bytes, total := r.required()
 	l.used, l.overhead = l.used+used, l.overhead+overhead
 	l.reserved, l.reservedTotal = l.reserved-bytes, l.reservedTotal-total
 	r.demand, r.top = demand{}, 0

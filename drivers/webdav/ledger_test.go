@@ -26,70 +26,71 @@ func newSizedFixture(t *testing.T, size int64) *fixture {
 func TestSizeIsEnforced(t *testing.T) {
 	const kib = 1024
 	f := newSizedFixture(t, 100*kib)
-	f.write("dir/before", strings.Repeat("b", 30*kib))
-	f.must(os.Symlink("before", filepath.Join(f.spec.Root, "dir/link"))) // has no contents
-	f.export()
-	f.want(201, "PUT", "/a", strings.Repeat("a", 50*kib))
-	refused := f.want(507, "PUT", "/b", strings.Repeat("b", 21*kib))
+	f.writeFile("dir/before", strings.Repeat("b", 30*kib))
+	f.must(os.Symlink("before", filepath.Join(f.spec.Root, "dir/link"))) // A symbolic link adds no used bytes.
+	f.mustExport()
+	f.expectStatus(201, "PUT", "/a", strings.Repeat("a", 50*kib))
+	refused := f.expectStatus(507, "PUT", "/b", strings.Repeat("b", 21*kib))
 	if want := "share is full: 80KiB used of 100KiB and 0B being written, this needs 21KiB more; delete files or extend the share: no space left\n"; refused.body != want {
 		t.Errorf("507 says %q, want %q", refused.body, want)
 	}
-	f.absent("b")
-	f.want(201, "PUT", "/b", strings.Repeat("b", 20*kib)) // to the last byte
-	f.want(507, "PUT", "/c", "c")
-	f.want(201, "PUT", "/empty", "")
-	f.want(204, "PUT", "/a", strings.Repeat("A", 50*kib)) // replaces what it counted before
-	f.want(507, "PUT", "/a", strings.Repeat("A", 50*kib+1))
-	f.want(507, "COPY", "/a", "", "Destination: /copy")
-	f.want(507, "COPY", "/dir", "", "Destination: /copy")
-	f.want(204, "COPY", "/b", "", "Destination: /a") // smaller than what it replaces
-	f.want(201, "MOVE", "/a", "", "Destination: /dir/a")
-	f.want(204, "MOVE", "/dir/a", "", "Destination: /b")
-	f.countedRight()
-	f.want(201, "COPY", "/dir", "", "Destination: /copy")
-	f.want(204, "MOVE", "/b", "", "Destination: /copy")
-	f.countedRight()
-	f.want(204, "DELETE", "/dir", "")
-	f.want(204, "DELETE", "/copy", "")
-	if used := f.used(); used != 0 {
+	f.expectAbsent("b")
+	f.expectStatus(201, "PUT", "/b", strings.Repeat("b", 20*kib)) // This fills the share to the last byte.
+	f.expectStatus(507, "PUT", "/c", "c")
+	f.expectStatus(201, "PUT", "/empty", "")
+	f.expectStatus(204, "PUT", "/a", strings.Repeat("A", 50*kib)) // The replaced file's bytes are credited.
+	f.expectStatus(507, "PUT", "/a", strings.Repeat("A", 50*kib+1))
+	f.expectStatus(507, "COPY", "/a", "", "Destination: /copy")
+	f.expectStatus(507, "COPY", "/dir", "", "Destination: /copy")
+	f.expectStatus(204, "COPY", "/b", "", "Destination: /a") // The copy is smaller than the file that it replaces.
+	f.expectStatus(201, "MOVE", "/a", "", "Destination: /dir/a")
+	f.expectStatus(204, "MOVE", "/dir/a", "", "Destination: /b")
+	f.checkLedger()
+	f.expectStatus(201, "COPY", "/dir", "", "Destination: /copy")
+	f.expectStatus(204, "MOVE", "/b", "", "Destination: /copy")
+	f.checkLedger()
+	f.expectStatus(204, "DELETE", "/dir", "")
+	f.expectStatus(204, "DELETE", "/copy", "")
+	if used := f.usedBytes(); used != 0 {
 		t.Errorf("%d bytes are counted in an empty share", used)
 	}
-	f.countedRight()
-	f.stagingIsEmpty()
+	f.checkLedger()
+	f.expectEmptyStaging()
 }
 
-func TestUnknownLengthIsCountedAsItComes(t *testing.T) {
+func TestChunkedUploadIsLimitedBySize(t *testing.T) {
 	f := newSizedFixture(t, 1000)
-	f.write("file", strings.Repeat("o", 600))
-	f.export()
+	f.writeFile("file", strings.Repeat("o", 600))
+	f.mustExport()
 	for path, c := range map[string]struct {
 		bytes, status int
 	}{
 		"/file": {1000, 204}, "/new": {1, 507}, "/none": {0, 201},
 	} {
-		if path != "/file" && f.used() != 1000 {
-			f.want(204, "PUT", "/file", strings.Repeat("f", 1000))
+		if path != "/file" && f.usedBytes() != 1000 {
+			f.expectStatus(204, "PUT", "/file", strings.Repeat("f", 1000))
 		}
-		w, verdict, err := begin(f.ctx, f.server, f.client, f.url(path), "")
+		w, response, err := startUpload(f.ctx, f.server, f.client, f.url(path), "")
 		f.must(err)
-		_, _ = io.WriteString(w, strings.Repeat("n", c.bytes)) // the verdict tells
+		_, _ = io.WriteString(w, strings.Repeat("n", c.bytes)) // The response reports any failure.
 		_ = w.Close()
-		if res := <-verdict; res.err != nil || res.status != c.status {
+		if res := <-response; res.err != nil || res.status != c.status {
 			t.Errorf("%s: %d %q %v, want %d", path, res.status, res.body, res.err, c.status)
 		}
 	}
-	f.countedRight()
+	f.checkLedger()
 }
 
-// TestConcurrentUploadsShareTheRoom: each of them would fit, all together would not.
-func TestConcurrentUploadsShareTheRoom(t *testing.T) {
+// TestConcurrentUploadsCannotExceedSize runs uploads that each fit in the share, but do not all fit
+// together.
+func TestConcurrentUploadsCannotExceedSize(t *testing.T) {
 	f := newSizedFixture(t, 10_000)
-	f.export()
+	f.mustExport()
 	var stored, refused atomic.Int64
 	var workers sync.WaitGroup
 	for n := range parallel {
 		workers.Go(func() {
-			switch res := f.do("PUT", fmt.Sprintf("/%d", n), strings.Repeat("x", 3000)); res.status {
+			switch res := f.sendRequest("PUT", fmt.Sprintf("/%d", n), strings.Repeat("x", 3000)); res.status {
 			case 201:
 				stored.Add(1)
 			case 507:
@@ -103,50 +104,52 @@ func TestConcurrentUploadsShareTheRoom(t *testing.T) {
 	if stored.Load() != 3 || refused.Load() != parallel-3 {
 		t.Errorf("%d uploads of 3000 bytes were stored in 10000, %d refused", stored.Load(), refused.Load())
 	}
-	f.countedRight()
-	// An upload in progress has its room already, and gives it back when it breaks off.
-	f.want(204, "DELETE", "/"+f.anyFile(), "")
-	w, verdict, err := begin(f.ctx, f.server, f.client, f.url("/slow"), strings.Repeat("s", 4000))
+	f.checkLedger()
+	// An upload in progress has already reserved its space, and releases it when interrupted.
+	f.expectStatus(204, "DELETE", "/"+f.firstFileName(), "")
+	w, response, err := startUpload(f.ctx, f.server, f.client, f.url("/slow"), strings.Repeat("s", 4000))
 	f.must(err)
-	f.want(507, "PUT", "/late", "x")
+	f.expectStatus(507, "PUT", "/late", "x")
 	_ = w.CloseWithError(errors.New("the client died"))
-	<-verdict
-	f.eventually("the room is given back", func() bool { return f.do("PUT", "/late", strings.Repeat("l", 4000)).status == 201 })
-	f.countedRight()
+	<-response
+	f.waitFor("the space is released", func() bool { return f.sendRequest("PUT", "/late", strings.Repeat("l", 4000)).status == 201 })
+	f.checkLedger()
 }
 
-func (f *fixture) anyFile() string {
+func (f *fixture) firstFileName() string {
 	f.Helper()
 	entries, err := os.ReadDir(f.spec.Root)
 	f.must(err)
 	return entries[0].Name()
 }
 
-// TestExportAgainDoesNotCountAgain: a file from outside shows whether the directory was walked.
-func TestExportAgainDoesNotCountAgain(t *testing.T) {
+// TestRepeatedExportDoesNotRecountUsage adds a file behind the exporter's back to detect whether
+// Export walks the directory again.
+func TestRepeatedExportDoesNotRecountUsage(t *testing.T) {
 	f := newSizedFixture(t, 1000)
-	f.write("file", "12345")
-	f.export()
-	f.write("from-outside", "1234567890")
+	f.writeFile("file", "12345")
+	f.mustExport()
+	f.writeFile("from-outside", "1234567890")
 	f.spec.Size = 2000
-	f.export()
-	if used := f.used(); used != 5 {
+	f.mustExport()
+	if used := f.usedBytes(); used != 5 {
 		t.Errorf("counted again: %d", used)
 	}
-	f.want(201, "PUT", "/more", strings.Repeat("m", 1995)) // the new size holds
-	f.want(507, "PUT", "/too-much", "x")
-	f.spec.Size = 1000 // below what is used: only what needs no room
-	f.export()
-	f.want(204, "PUT", "/more", strings.Repeat("m", 1995))
-	f.want(507, "PUT", "/more", strings.Repeat("m", 1996))
-	f.want(204, "PUT", "/more", "m")
+	f.expectStatus(201, "PUT", "/more", strings.Repeat("m", 1995)) // The new size applies.
+	f.expectStatus(507, "PUT", "/too-much", "x")
+	f.spec.Size = 1000 // With a size below the usage, only writes that need no space succeed.
+	f.mustExport()
+	f.expectStatus(204, "PUT", "/more", strings.Repeat("m", 1995))
+	f.expectStatus(507, "PUT", "/more", strings.Repeat("m", 1996))
+	f.expectStatus(204, "PUT", "/more", "m")
 
-	// While it was read-only others may have written it, so then it is counted again.
+	// Other writers may have changed a read-only export, so usage is recounted when it becomes
+	// writable.
 	f.spec.ReadOnly = true
-	f.export()
+	f.mustExport()
 	f.spec.ReadOnly = false
-	f.export()
-	f.countedRight()
+	f.mustExport()
+	f.checkLedger()
 }
 
 func TestReservationNeverOverflows(t *testing.T) {
@@ -164,19 +167,19 @@ func TestReservationNeverOverflows(t *testing.T) {
 	if err := b.grow(10); err != nil {
 		t.Errorf("the last bytes: %v", err)
 	}
-	a.drop()
-	b.book()
+	a.cancel()
+	b.commit()
 	if l.used != 20 || l.reserved != 0 {
 		t.Errorf("used %d, reserved %d", l.used, l.reserved)
 	}
 }
 
-// TestCountSurvivesAnything runs random changes from many clients on few names, so that they collide, and compares the
-// count with the directory.
-func TestCountSurvivesAnything(t *testing.T) {
+// TestLedgerMatchesDiskAfterRandomWrites runs random, colliding changes from many clients and then
+// compares the ledger with the directory.
+func TestLedgerMatchesDiskAfterRandomWrites(t *testing.T) {
 	seed := testseed.Get(t)
 	f := newSizedFixture(t, 50_000)
-	f.export()
+	f.mustExport()
 	paths := []string{"/a", "/b", "/d", "/d/a", "/d/b", "/d/e", "/d/e/a", "/f", "/f/a"}
 	var workers sync.WaitGroup
 	for w := range 8 {
@@ -187,17 +190,17 @@ func TestCountSurvivesAnything(t *testing.T) {
 				var res result
 				switch random.IntN(7) {
 				case 0:
-					res = f.do("DELETE", pick(), "")
+					res = f.sendRequest("DELETE", pick(), "")
 				case 1:
-					res = f.do("MOVE", pick(), "", "Destination: "+pick())
+					res = f.sendRequest("MOVE", pick(), "", "Destination: "+pick())
 				case 2:
-					res = f.do("COPY", pick(), "", "Destination: "+pick())
+					res = f.sendRequest("COPY", pick(), "", "Destination: "+pick())
 				case 3:
-					res = f.do("MKCOL", pick(), "")
+					res = f.sendRequest("MKCOL", pick(), "")
 				case 4:
-					res = f.do("PROPPATCH", pick(), setProperty(random.IntN(3000)))
+					res = f.sendRequest("PROPPATCH", pick(), proppatchOfSize(random.IntN(3000)))
 				default:
-					res = f.do("PUT", pick(), strings.Repeat("x", random.IntN(5000)))
+					res = f.sendRequest("PUT", pick(), strings.Repeat("x", random.IntN(5000)))
 				}
 				if res.err != nil || res.status == 500 {
 					t.Errorf("seed %d: %d %q %v", seed, res.status, res.body, res.err)
@@ -206,8 +209,8 @@ func TestCountSurvivesAnything(t *testing.T) {
 		})
 	}
 	workers.Wait()
-	f.countedRight()
-	f.stagingIsEmpty()
+	f.checkLedger()
+	f.expectEmptyStaging()
 	if log := f.log.String(); log != "" {
 		t.Errorf("seed %d: logged:\n%s", seed, log)
 	}

@@ -9,53 +9,58 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// leftover is what is of no use any more in the staging directory.
+// leftover is an entry in the staging directory that is waiting to be removed.
 type leftover struct {
-	name      string
-	committed bool // it was replaced or deleted, and its bytes count until it is gone; else it is a broken upload, which counts no more
+	name string
+	// committed is true for a replaced or deleted entry, whose bytes count until it is removed. It
+	// is false for an interrupted upload, which no longer counts.
+	committed bool
 	ledger    *ledger
 	counted   bool
 	bytes     int64
 	overhead  int64
 }
 
-// tidyEvery is how often it is tried to remove what a disk has kept that failed.
-const tidyEvery = 5 * time.Second
+// cleanupInterval is the delay between attempts to remove leftovers after a disk error.
+const cleanupInterval = 5 * time.Second
 
-// leftovers are those that could not be removed.
-type leftovers struct {
-	mu      sync.Mutex
-	all     []leftover
-	waiting bool // for tidy
+// leftoverQueue holds the leftovers whose removal failed.
+type leftoverQueue struct {
+	mu        sync.Mutex
+	all       []leftover
+	scheduled bool // whether a retry is scheduled
 }
 
-// take returns all of them; whoever takes one puts it back or has removed it.
-func (l *leftovers) take() []leftover {
+// takeAll empties the queue and returns its contents. The caller must remove each leftover or add
+// it again.
+func (l *leftoverQueue) takeAll() []leftover {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	all := l.all
-	l.all, l.waiting = nil, false
+	l.all, l.scheduled = nil, false
 	return all
 }
 
-// put has tidy called after a while.
-func (l *leftovers) put(e leftover, tidy func()) {
+// add queues a leftover and schedules retry after cleanupInterval, unless a retry is already
+// scheduled.
+func (l *leftoverQueue) add(e leftover, retry func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.all = append(l.all, e)
-	if !l.waiting {
-		l.waiting = true
-		time.AfterFunc(tidyEvery, tidy)
+	if !l.scheduled {
+		l.scheduled = true
+		time.AfterFunc(cleanupInterval, retry)
 	}
 }
 
-// clear removes one. Nothing of it was acknowledged, or its removal was: a fault here is not the client's.
-func (x *export) clear(e leftover) {
-	err := x.remove(&e)
+// removeOrRetry removes a leftover, or queues it for a retry. A failure is not reported to the
+// client, because the entry was either never acknowledged or is already deleted from the share.
+func (x *export) removeOrRetry(e leftover) {
+	err := x.removeLeftover(&e)
 	if err == nil || errors.Is(err, context.Canceled) {
-		return // withdrawn; the next Export empties the directory
+		return // If the export was withdrawn, the next Export empties the directory.
 	}
-	x.left.put(e, x.tidy)
+	x.leftovers.add(e, x.retryLeftovers)
 	message := "webdav: an interrupted upload is still in the staging directory; Cairn tries again to remove it"
 	if e.committed {
 		message = "webdav: deleted files are still in the staging directory; Cairn tries again to remove them"
@@ -63,8 +68,9 @@ func (x *export) clear(e leftover) {
 	x.owner.config.Logger.Warn(message, "export", x.path, "entry", e.name, "err", err)
 }
 
-// remove counts before it removes, and only once: half of it may be gone the next time.
-func (x *export) remove(e *leftover) error {
+// removeLeftover removes e and frees its space in the ledger. It measures e once, before the first
+// attempt, because a failed attempt may remove part of it.
+func (x *export) removeLeftover(e *leftover) error {
 	dir, err := x.staging.Open(".")
 	if err != nil {
 		return err
@@ -92,15 +98,16 @@ func (x *export) remove(e *leftover) error {
 	return nil
 }
 
-// tidy tries again to remove what is left, unless the export is withdrawn: the next one empties the directory.
-func (x *export) tidy() {
+// retryLeftovers retries the removal of all queued leftovers. It does nothing if the export was
+// withdrawn, because the next Export empties the directory.
+func (x *export) retryLeftovers() {
 	if x.requests.enter(x.ctx) != nil {
 		return
 	}
 	defer x.requests.leave()
-	for _, e := range x.left.take() {
-		if err := x.remove(&e); err != nil {
-			x.left.put(e, x.tidy) // it was logged when it was first left
+	for _, e := range x.leftovers.takeAll() {
+		if err := x.removeLeftover(&e); err != nil {
+			x.leftovers.add(e, x.retryLeftovers) // The first failure was already logged.
 		}
 	}
 }

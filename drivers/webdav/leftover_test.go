@@ -9,17 +9,17 @@ import (
 	"time"
 )
 
-// TestLeftoversAreTriedAgain: what a disk that fails has kept in the staging directory is removed when the disk is well again, and is counted until
-// then.
-func TestLeftoversAreTriedAgain(t *testing.T) {
+// TestLeftoverRemovalIsRetried checks that staging entries that a failing disk cannot remove still
+// count as used, and are removed once the disk recovers.
+func TestLeftoverRemovalIsRetried(t *testing.T) {
 	f := newFixture(t)
-	f.write("file", "precious")
-	f.write("tree/a", "aaaa")
+	f.writeFile("file", "precious")
+	f.writeFile("tree/a", "aaaa")
 	f.spec.EnforceSize = true
-	f.export()
-	x, _ := f.e.known(f.spec.ID)
-	well, use := x.staging, func(staging *os.Root) {
-		release, err := x.requests.hold(t.Context())
+	f.mustExport()
+	x, _ := f.e.lookupExport(f.spec.ID)
+	healthy, setStaging := x.staging, func(staging *os.Root) {
+		release, err := x.requests.closeAndDrain(t.Context())
 		f.must(err)
 		defer release()
 		x.staging = staging
@@ -28,46 +28,47 @@ func TestLeftoversAreTriedAgain(t *testing.T) {
 	f.must(err)
 	f.must(failing.Close())
 
-	use(failing)
-	f.want(204, "DELETE", "/file", "")
-	f.want(204, "DELETE", "/tree", "")
+	setStaging(failing)
+	f.expectStatus(204, "DELETE", "/file", "")
+	f.expectStatus(204, "DELETE", "/tree", "")
 	f.must(os.WriteFile(filepath.Join(f.spec.Staging, "webdav-upload"), []byte("half"), 0o600))
-	x.discard(entry{dir: x.stagingDir, name: "webdav-upload"})
-	x.tidy()
+	x.discardStaged(entry{dir: x.stagingDir, name: "webdav-upload"})
+	x.retryLeftovers()
 	if left, err := os.ReadDir(f.spec.Staging); err != nil || len(left) != 3 {
 		t.Fatalf("left while the disk fails: %v (%v)", left, err)
 	}
-	if got := f.used(); got != 12 {
+	if got := f.usedBytes(); got != 12 {
 		t.Errorf("%d bytes are counted while what was deleted is there, want 12", got)
 	}
 
-	use(well)
-	x.tidy()
-	f.stagingIsEmpty()
-	f.countedRight()
+	setStaging(healthy)
+	x.retryLeftovers()
+	f.expectEmptyStaging()
+	f.checkLedger()
 }
 
-// TestLeftoversWait: one attempt for all that is left, and more of them while something is.
-func TestLeftoversWait(t *testing.T) {
+// TestLeftoverRetrySchedule checks that one retry covers all leftovers, and that retries continue
+// until none remain.
+func TestLeftoverRetrySchedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var left leftovers
+		var left leftoverQueue
 		var attempts []time.Duration
-		began := time.Now()
-		var tidy func()
-		tidy = func() {
-			attempts = append(attempts, time.Since(began))
+		start := time.Now()
+		var retry func()
+		retry = func() {
+			attempts = append(attempts, time.Since(start))
 			failing := len(attempts) < 3
-			for _, e := range left.take() {
+			for _, e := range left.takeAll() {
 				if failing {
-					left.put(e, tidy)
+					left.add(e, retry)
 				}
 			}
 		}
-		left.put(leftover{name: "a"}, tidy)
-		left.put(leftover{name: "b"}, tidy)
+		left.add(leftover{name: "a"}, retry)
+		left.add(leftover{name: "b"}, retry)
 		time.Sleep(time.Hour)
 		synctest.Wait()
-		if want := []time.Duration{tidyEvery, 2 * tidyEvery, 3 * tidyEvery}; !slices.Equal(attempts, want) {
+		if want := []time.Duration{cleanupInterval, 2 * cleanupInterval, 3 * cleanupInterval}; !slices.Equal(attempts, want) {
 			t.Errorf("tried after %v, want %v", attempts, want)
 		}
 	})

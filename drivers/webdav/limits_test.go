@@ -13,11 +13,11 @@ import (
 	"testing"
 )
 
-func setProperty(bytes int) string {
+func proppatchOfSize(bytes int) string {
 	return fmt.Sprintf(proppatch, "<D:set><D:prop><X:a>"+strings.Repeat("v", bytes)+"</X:a></D:prop></D:set>")
 }
 
-func numbered(format string, n int) string {
+func repeatNumbered(format string, n int) string {
 	var b strings.Builder
 	for i := range n {
 		fmt.Fprintf(&b, format, i)
@@ -25,8 +25,8 @@ func numbered(format string, n int) string {
 	return b.String()
 }
 
-// allocated returns the bytes that do allocates, including garbage.
-func allocated(do func()) uint64 {
+// measureAllocations returns the bytes that do allocates, including garbage.
+func measureAllocations(do func()) uint64 {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	do()
@@ -34,41 +34,41 @@ func allocated(do func()) uint64 {
 	return after.TotalAlloc - before.TotalAlloc
 }
 
-func liveHeap() int64 {
+func liveHeapBytes() int64 {
 	var stats runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&stats)
 	return int64(stats.HeapAlloc)
 }
 
-func TestXMLCannotAmplify(t *testing.T) {
+func TestXMLMemoryUseIsBounded(t *testing.T) {
 	f := newFixture(t)
-	f.write("file", "x")
-	f.export()
+	f.writeFile("file", "x")
+	f.mustExport()
 	long := ` xmlns:n="urn:` + strings.Repeat("0", 20_000) + `"`
 	update := func(attributes, properties string) string {
 		return `<D:propertyupdate xmlns:D="DAV:"><D:set><D:prop` + attributes + `>` + properties + `</D:prop></D:set></D:propertyupdate>`
 	}
-	find := `<D:propfind xmlns:D="DAV:"` + long + `><D:prop>` + numbered("<n:p%d/>", 100) + `</D:prop></D:propfind>`
+	find := `<D:propfind xmlns:D="DAV:"` + long + `><D:prop>` + repeatNumbered("<n:p%d/>", 100) + `</D:prop></D:propfind>`
 	for name, test := range map[string]struct {
 		method, body string
 		want         int
 	}{
-		"long namespace":          {"PROPPATCH", update(long, numbered("<n:p%d/>", 5000)), 413},
+		"long namespace":          {"PROPPATCH", update(long, repeatNumbered("<n:p%d/>", 5000)), 413},
 		"namespace in a value":    {"PROPPATCH", update(long, "<a>"+strings.Repeat("<n:p/>", 4000)+"</a>"), 413},
 		"namespace of attributes": {"PROPPATCH", update(long, "<a>"+strings.Repeat(`<p n:a=""/>`, 4000)+"</a>"), 413},
-		"long language":           {"PROPPATCH", update(` xml:lang="`+strings.Repeat("e", 100_000)+`"`, numbered("<p%d/>", 4000)), 413},
+		"long language":           {"PROPPATCH", update(` xml:lang="`+strings.Repeat("e", 100_000)+`"`, repeatNumbered("<p%d/>", 4000)), 413},
 		"many elements":           {"PROPPATCH", update("", strings.Repeat("<a/>", 200_000)), 413},
 		"many attributes":         {"PROPPATCH", update("", "<a"+strings.Repeat(` a=""`, 200_000)+"/>"), 413},
 		"deep":                    {"LOCK", strings.Repeat("<a>", 300_000), 413},
 		"list":                    {"PROPFIND", find, 413},
-		"too large":               {"PROPPATCH", setProperty(maxXML), 400},
-		"many ordinary names":     {"PROPPATCH", update(` xmlns:n="urn:schemas-microsoft-com:"`, numbered("<n:p%d/>", 4000)), 207},
+		"too large":               {"PROPPATCH", proppatchOfSize(maxXML), 400},
+		"many ordinary names":     {"PROPPATCH", update(` xmlns:n="urn:schemas-microsoft-com:"`, repeatNumbered("<n:p%d/>", 4000)), 207},
 		"text that is escaped":    {"PROPPATCH", update("", "<a>"+strings.Repeat(`"`, maxXMLText-10)+"</a>"), 207},
-		"too much text":           {"PROPPATCH", setProperty(maxXMLText), 413},
+		"too much text":           {"PROPPATCH", proppatchOfSize(maxXMLText), 413},
 	} {
 		var got result
-		if bytes := allocated(func() { got = f.do(test.method, "/file", test.body) }); got.status != test.want || bytes > 64<<20 {
+		if bytes := measureAllocations(func() { got = f.sendRequest(test.method, "/file", test.body) }); got.status != test.want || bytes > 64<<20 {
 			t.Errorf("%s: status %d (%v) and %d MiB, want %d", name, got.status, got.err, bytes>>20, test.want)
 		}
 	}
@@ -82,48 +82,48 @@ func TestXMLCannotAmplify(t *testing.T) {
 func TestLargeRequestsShareAMemoryBudget(t *testing.T) {
 	f := newFixture(t)
 	for i := range 500 {
-		f.write(fmt.Sprintf("large/%0250d", i), "")
+		f.writeFile(fmt.Sprintf("large/%0250d", i), "")
 	}
-	f.write("small/file", "")
-	f.export()
-	x, _ := f.e.known(f.spec.ID)
+	f.writeFile("small/file", "")
+	f.mustExport()
+	x, _ := f.e.lookupExport(f.spec.ID)
 	other := memoryClaim{export: x}
-	f.must(other.grow(freeMemory + 2*nodeMemory)) // alone, it may exceed the budget
-	f.want(207, "PROPFIND", "/small", "", "Depth: 1")
-	f.want(207, "PROPPATCH", "/small", setProperty(1000))
-	f.want(503, "PROPPATCH", "/small", setProperty(20_000))
-	if got := f.want(503, "PROPFIND", "/large", "", "Depth: 1"); got.header.Get("Retry-After") == "" {
+	f.must(other.grow(unbudgetedMemory + 2*nodeMemory)) // A single large request may exceed the budget.
+	f.expectStatus(207, "PROPFIND", "/small", "", "Depth: 1")
+	f.expectStatus(207, "PROPPATCH", "/small", proppatchOfSize(1000))
+	f.expectStatus(503, "PROPPATCH", "/small", proppatchOfSize(20_000))
+	if got := f.expectStatus(503, "PROPFIND", "/large", "", "Depth: 1"); got.header.Get("Retry-After") == "" {
 		t.Error("no Retry-After")
 	}
-	if got := f.do("PROPFIND", "/", "", "Depth: infinity"); got.err == nil {
+	if got := f.sendRequest("PROPFIND", "/", "", "Depth: infinity"); got.err == nil {
 		t.Error("an incomplete list looks complete")
 	}
-	if err := other.grow(soleMemory); err == nil {
+	if err := other.grow(soleRequestMemory); err == nil {
 		t.Error("one request may use any amount of memory")
 	}
 	other.release(other.bytes)
-	if got := f.want(207, "PROPFIND", "/", "", "Depth: infinity"); strings.Count(got.body, "<D:response>") != 504 {
+	if got := f.expectStatus(207, "PROPFIND", "/", "", "Depth: infinity"); strings.Count(got.body, "<D:response>") != 504 {
 		t.Errorf("%d entries are listed", strings.Count(got.body, "<D:response>"))
 	}
-	f.eventually("the budget is free", func() bool {
+	f.waitFor("the budget is free", func() bool {
 		f.e.memory.mu.Lock()
 		defer f.e.memory.mu.Unlock()
 		return f.e.memory.used == 0 && x.memoryUsed == 0
 	})
 }
 
-func TestHeadersCannotAmplify(t *testing.T) {
+func TestRangeCountAndPathDepthAreLimited(t *testing.T) {
 	f := newFixture(t)
-	f.write("file", strings.Repeat("x", 10_000))
-	f.export()
-	f.want(206, "GET", "/file", "", "Range: bytes=0-0"+strings.Repeat(",0-0", maxRanges-1))
-	f.want(200, "GET", "/file", "", "Range: bytes=0-0"+strings.Repeat(",0-0", maxRanges))
+	f.writeFile("file", strings.Repeat("x", 10_000))
+	f.mustExport()
+	f.expectStatus(206, "GET", "/file", "", "Range: bytes=0-0"+strings.Repeat(",0-0", maxRanges-1))
+	f.expectStatus(200, "GET", "/file", "", "Range: bytes=0-0"+strings.Repeat(",0-0", maxRanges))
 	deep := strings.Repeat("/a", maxPathNames+1)
-	f.want(414, "PUT", deep, "")
-	f.want(414, "COPY", "/file", "", "Destination: "+deep)
+	f.expectStatus(414, "PUT", deep, "")
+	f.expectStatus(414, "COPY", "/file", "", "Destination: "+deep)
 }
 
-// newFastFixture enforces a size and does not wait for the disk.
+// newFastFixture returns a fixture that enforces a size and skips fsync.
 func newFastFixture(t *testing.T, size int64) *fixture {
 	f := newSizedFixture(t, size)
 	f.e.disk = disk{sync: func(*os.File) error { return nil }, syncAll: func(*os.File) error { return nil }}
@@ -132,48 +132,49 @@ func newFastFixture(t *testing.T, size int64) *fixture {
 
 func TestLocksAreBounded(t *testing.T) {
 	f := newFastFixture(t, 1<<20)
-	f.export()
+	f.mustExport()
 	body := strings.Replace(sharedLock, "</D:lockinfo>", "<D:owner>"+strings.Repeat("o", 32<<10)+"</D:owner></D:lockinfo>", 1)
-	before, token := liveHeap(), ""
+	before, token := liveHeapBytes(), ""
 	for i := range lockLimit(f.spec.Size) {
-		token = f.want(201, "LOCK", fmt.Sprintf("/%d", i), body).header.Get("Lock-Token")
+		token = f.expectStatus(201, "LOCK", fmt.Sprintf("/%d", i), body).header.Get("Lock-Token")
 	}
-	if grown := liveHeap() - before; grown > 2<<20 {
+	if grown := liveHeapBytes() - before; grown > 2<<20 {
 		t.Errorf("the locks retain %d KiB", grown>>10)
 	}
-	f.want(507, "LOCK", "/more", lockBody)
-	f.absent("more")
-	f.want(204, "UNLOCK", fmt.Sprintf("/%d", lockLimit(f.spec.Size)-1), "", "Lock-Token: "+token)
-	f.want(201, "LOCK", "/more", lockBody)
-	f.countedRight()
+	f.expectStatus(507, "LOCK", "/more", lockBody)
+	f.expectAbsent("more")
+	f.expectStatus(204, "UNLOCK", fmt.Sprintf("/%d", lockLimit(f.spec.Size)-1), "", "Lock-Token: "+token)
+	f.expectStatus(201, "LOCK", "/more", lockBody)
+	f.checkLedger()
 
 	f.spec.Size = 1 << 30
-	f.export()
+	f.mustExport()
 	for range maxSharedLocks - 1 {
-		f.want(200, "LOCK", "/0", sharedLock)
+		f.expectStatus(200, "LOCK", "/0", sharedLock)
 	}
-	f.want(507, "LOCK", "/0", sharedLock)
+	f.expectStatus(507, "LOCK", "/0", sharedLock)
 }
 
-// TestOverheadCountsAgainstTheSize compares with the blocks that the file system really uses.
+// TestOverheadCountsAgainstTheSize fills a share with small entries and compares its size with the
+// blocks that the file system really uses.
 func TestOverheadCountsAgainstTheSize(t *testing.T) {
 	const size = 256 << 10
 	for name, add := range map[string]func(f *fixture, path string) result{
-		"folders":     func(f *fixture, path string) result { return f.do("MKCOL", path, "") },
-		"empty files": func(f *fixture, path string) result { return f.do("PUT", path, "") },
-		"tiny files":  func(f *fixture, path string) result { return f.do("PUT", path, "x") },
-		"copies":      func(f *fixture, path string) result { return f.do("COPY", "/top", "", "Destination: "+path) },
+		"folders":     func(f *fixture, path string) result { return f.sendRequest("MKCOL", path, "") },
+		"empty files": func(f *fixture, path string) result { return f.sendRequest("PUT", path, "") },
+		"tiny files":  func(f *fixture, path string) result { return f.sendRequest("PUT", path, "x") },
+		"copies":      func(f *fixture, path string) result { return f.sendRequest("COPY", "/top", "", "Destination: "+path) },
 		"properties": func(f *fixture, path string) result {
-			if got := f.do("MKCOL", path, ""); got.status != 201 {
+			if got := f.sendRequest("MKCOL", path, ""); got.status != 201 {
 				return got
 			}
-			return f.do("PROPPATCH", path, setProperty(3500))
+			return f.sendRequest("PROPPATCH", path, proppatchOfSize(3500))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFastFixture(t, size)
-			f.export()
-			f.want(201, "MKCOL", "/top", "")
+			f.mustExport()
+			f.expectStatus(201, "MKCOL", "/top", "")
 			for i := 0; add(f, fmt.Sprintf("/top/%d", i)).status != http.StatusInsufficientStorage; i++ {
 				if i > 1100 || name == "copies" && i > 10 {
 					t.Fatal("the share is never full")
@@ -189,38 +190,38 @@ func TestOverheadCountsAgainstTheSize(t *testing.T) {
 			if onDisk > size+allowance(size) {
 				t.Errorf("the share takes %d KiB", onDisk>>10)
 			}
-			f.countedRight()
-			f.stagingIsEmpty()
-			f.want(204, "DELETE", "/top", "")
-			f.want(201, "PUT", "/all", strings.Repeat("x", size))
-			f.countedRight()
+			f.checkLedger()
+			f.expectEmptyStaging()
+			f.expectStatus(204, "DELETE", "/top", "")
+			f.expectStatus(201, "PUT", "/all", strings.Repeat("x", size))
+			f.checkLedger()
 		})
 	}
 }
 
-// TestShareOverItsSizeStaysUsable: earlier releases did not count overhead.
+// TestShareOverItsSizeStaysUsable covers shares filled by releases that did not count overhead.
 func TestShareOverItsSizeStaysUsable(t *testing.T) {
 	f := newFastFixture(t, 64<<10)
 	for i := range 100 {
-		f.write(fmt.Sprintf("old/%d/file", i), "text")
+		f.writeFile(fmt.Sprintf("old/%d/file", i), "text")
 	}
-	f.export()
-	if got := f.want(507, "MKCOL", "/new", ""); !strings.Contains(got.body, "folders") {
+	f.mustExport()
+	if got := f.expectStatus(507, "MKCOL", "/new", ""); !strings.Contains(got.body, "folders") {
 		t.Errorf("the response does not explain: %s", got.body)
 	}
-	f.want(507, "LOCK", "/new", lockBody)
-	f.set(507, "/old", "<D:set><D:prop><X:a/></D:prop></D:set>")
-	f.shows("/", "<D:quota-available-bytes/>", ">0<")
-	f.want(405, "MKCOL", "/old", "")
-	f.want(200, "GET", "/old/1/file", "")
-	f.want(204, "PUT", "/old/1/file", "other text")
-	f.want(200, "LOCK", "/old/2/file", lockBody)
-	f.want(201, "MOVE", "/old/3", "", "Destination: /moved")
-	f.want(204, "MOVE", "/old/4", "", "Destination: /moved")
-	f.countedRight()
+	f.expectStatus(507, "LOCK", "/new", lockBody)
+	f.expectProppatch(507, "/old", "<D:set><D:prop><X:a/></D:prop></D:set>")
+	f.expectProperties("/", "<D:quota-available-bytes/>", ">0<")
+	f.expectStatus(405, "MKCOL", "/old", "")
+	f.expectStatus(200, "GET", "/old/1/file", "")
+	f.expectStatus(204, "PUT", "/old/1/file", "other text")
+	f.expectStatus(200, "LOCK", "/old/2/file", lockBody)
+	f.expectStatus(201, "MOVE", "/old/3", "", "Destination: /moved")
+	f.expectStatus(204, "MOVE", "/old/4", "", "Destination: /moved")
+	f.checkLedger()
 	for i := 10; i < 100; i++ {
-		f.want(204, "DELETE", fmt.Sprintf("/old/%d", i), "")
+		f.expectStatus(204, "DELETE", fmt.Sprintf("/old/%d", i), "")
 	}
-	f.want(201, "MKCOL", "/new", "")
-	f.countedRight()
+	f.expectStatus(201, "MKCOL", "/new", "")
+	f.checkLedger()
 }

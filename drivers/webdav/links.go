@@ -16,59 +16,62 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// Bounds of a path with symbolic links: as many links as os.Root follows for GET, and how often a path may turn, by a link or "..".
+// Limits on path resolution. maxSymlinks is the number of links that os.Root follows for GET.
+// maxResolveSteps limits links and ".." components together.
 const (
-	mostLinks = 8
-	mostTurns = 64
+	maxSymlinks     = 8
+	maxResolveSteps = 64
 )
 
-// place is where a path of a request is. Neither at nor leads has a symbolic link in it, but at may end with one.
-type place struct {
-	path  string // as the client has it
-	at    string // the name itself, which DELETE and MOVE take away
-	leads string // what GET shows and all other methods change, or where they would make it
+// resolvedPath is a request path with its symbolic links resolved. The last component of name may
+// be a link; target contains none.
+type resolvedPath struct {
+	path   string // path as the client sent it
+	name   string // the directory entry itself, which DELETE and MOVE remove
+	target string // the file that GET reads and the other methods modify or create
 }
 
-// locate finds the place of a path. bare: of a link that leads nowhere the name will do.
-func (x *export) locate(name string, bare bool) (place, error) {
-	dir, err := x.follow(path.Dir(name))
+// resolvePath resolves the symbolic links in name. If allowBadLink is set and the last component is
+// a link that cannot be followed, the link itself becomes the target.
+func (x *export) resolvePath(name string, allowBadLink bool) (resolvedPath, error) {
+	dir, err := x.evalSymlinks(path.Dir(name))
 	if err != nil {
-		return place{}, err
+		return resolvedPath{}, err
 	}
-	found := place{path: name, at: path.Join(dir, path.Base(name))}
-	if ours, err := x.isLock(found.at); err != nil {
-		return place{}, err
-	} else if ours {
-		return place{}, errLockName()
+	found := resolvedPath{path: name, name: path.Join(dir, path.Base(name))}
+	if isLock, err := x.isLock(found.name); err != nil {
+		return resolvedPath{}, err
+	} else if isLock {
+		return resolvedPath{}, errLockName()
 	}
-	var nowhere *refusal
-	found.leads, err = x.follow(found.at)
-	if bare && errors.As(err, &nowhere) {
-		found.leads, err = found.at, nil
+	var badLink *httpError
+	found.target, err = x.evalSymlinks(found.name)
+	if allowBadLink && errors.As(err, &badLink) {
+		found.target, err = found.name, nil
 	}
 	return found, err
 }
 
-// where is the path that locks know a file or directory by, whatever path of it a client has.
-func (q *request) where(name string) string {
+// lockPath returns the link-free path under which locks on name are stored.
+func (q *request) lockPath(name string) string {
 	name = path.Clean("/" + name)
-	for _, p := range []place{q.place, q.to} {
+	for _, p := range []resolvedPath{q.resolved, q.dest} {
 		if p.path == name {
-			return p.leads
+			return p.target
 		}
 	}
-	if leads, err := q.x.follow(name); err == nil {
+	if leads, err := q.x.evalSymlinks(name); err == nil {
 		return leads
 	}
-	return name // nothing there can be locked
+	return name // A path that cannot be resolved cannot be locked either.
 }
 
-// follow returns the path of what a path leads to, without symbolic links. It only says where that is: who changes it opens it by that
-// path and follows no link, so one that is put there meanwhile leads nowhere.
-func (x *export) follow(name string) (string, error) {
-	names, links := split(name), 0
-	for range mostTurns {
-		n, text, err := x.straight(names)
+// evalSymlinks returns name with all symbolic links resolved. Callers that modify the file open the
+// returned path without following links, so a link created in the meantime is never followed.
+func (x *export) evalSymlinks(name string) (string, error) {
+	names, links := splitPath(name), 0
+	for range maxResolveSteps {
+		n, text, err := x.findFirstLink(names)
 		switch {
 		case err != nil:
 			return "", err
@@ -80,34 +83,35 @@ func (x *export) follow(name string) (string, error) {
 				end++
 			}
 			if end > 2*n {
-				return "", errLeadsOut()
+				return "", errLinkEscapes()
 			}
 			names = slices.Delete(names, n-(end-n), end)
 			continue
 		}
 		if path.IsAbs(text) {
-			return "", errLeadsOut()
+			return "", errLinkEscapes()
 		}
-		if links++; links > mostLinks {
+		if links++; links > maxSymlinks {
 			break
 		}
-		names = slices.Concat(names[:n], split(text), names[n+1:])
+		names = slices.Concat(names[:n], splitPath(text), names[n+1:])
 	}
-	return "", errCircle()
+	return "", errLinkLoop()
 }
 
-func split(name string) []string {
+func splitPath(name string) []string {
 	return slices.DeleteFunc(strings.Split(name, "/"), func(part string) bool { return part == "" || part == "." })
 }
 
-// straight returns how many names, from the root of the share on, come before the first that is a symbolic link or "..", and what the link
-// says. Where something is missing there are no links after it.
-func (x *export) straight(names []string) (n int, text string, err error) {
+// findFirstLink returns the index of the first component that is a symbolic link or "..", and the
+// link's target. It returns len(names) if there is none. Components after a missing one cannot be
+// links.
+func (x *export) findFirstLink(names []string) (n int, text string, err error) {
 	dir, err := x.root.Open(".")
 	if err != nil {
 		return 0, "", err
 	}
-	defer func() { _ = dir.Close() }() // opened for reading: nothing can be lost
+	defer func() { _ = dir.Close() }() // The directory was opened read-only, so Close loses no data.
 	for n, name := range names {
 		if name == ".." {
 			return n, "", nil
@@ -117,7 +121,7 @@ func (x *export) straight(names []string) (n int, text string, err error) {
 			return n, text, nil
 		}
 		if n == len(names)-1 && errors.Is(err, unix.EINVAL) {
-			break // no link
+			break // The last component is not a link.
 		}
 		var next *os.File
 		if errors.Is(err, unix.EINVAL) {
@@ -134,45 +138,45 @@ func (x *export) straight(names []string) (n int, text string, err error) {
 	return len(names), "", nil
 }
 
-// openDir opens a directory by a path without links.
+// openDir opens a directory without following symbolic links.
 func (x *export) openDir(name string) (*os.File, error) {
 	dir, err := x.root.Open(".")
-	for _, part := range split(name) {
+	for _, part := range splitPath(name) {
 		if err != nil {
 			break
 		}
 		var next *os.File
 		next, err = tree.OpenFile(int(dir.Fd()), part, os.O_RDONLY|unix.O_DIRECTORY, 0)
-		_ = dir.Close() // opened for reading: nothing can be lost
+		_ = dir.Close() // The directory was opened read-only, so Close loses no data.
 		dir = next
 	}
 	return dir, err
 }
 
-// moveLink moves a symbolic link to another directory, from where it leads to the same place.
-func (q *request) moveLink(source, dest entry, may func(old status) error) (int, error) {
-	text, err := filepath.Rel(path.Dir(q.to.leads), q.place.leads)
+// moveLink moves a symbolic link to another directory, and rewrites it to point to the same target.
+func (q *request) moveLink(source, dest entry, checkOld func(old status) error) (int, error) {
+	text, err := filepath.Rel(path.Dir(q.dest.target), q.resolved.target)
 	if err != nil {
 		return 0, err
 	}
-	from := q.x.stagingEntry()
+	from := q.x.newStagingEntry()
 	if err := unix.Symlinkat(text, int(from.dir.Fd()), from.name); err != nil {
-		return 0, fmt.Errorf("make symbolic link: %w", err)
+		return 0, fmt.Errorf("create symbolic link: %w", err)
 	}
-	room := q.terms.ledger.reserve(0)
-	defer room.drop()
-	replaced, err := q.publish(from, dest, room, may)
+	space := q.settings.ledger.reserve(0)
+	defer space.cancel()
+	replaced, err := q.publish(from, dest, space, checkOld)
 	if err != nil {
-		q.x.discard(from)
+		q.x.discardStaged(from)
 		return 0, err
 	}
-	return created(replaced), q.bury(source) // a crash in between leaves both names
+	return successStatus(replaced), q.deleteEntry(source) // A crash before the deletion leaves both links.
 }
 
-func errLeadsOut() *refusal {
-	return refuse(http.StatusForbidden, "a symbolic link on this path leads out of the share")
+func errLinkEscapes() *httpError {
+	return newHTTPError(http.StatusForbidden, "a symbolic link on this path leads out of the share")
 }
 
-func errCircle() *refusal {
-	return refuse(http.StatusForbidden, "the symbolic links on this path form a loop")
+func errLinkLoop() *httpError {
+	return newHTTPError(http.StatusForbidden, "the symbolic links on this path form a loop")
 }

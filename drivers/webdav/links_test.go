@@ -10,8 +10,9 @@ import (
 	"testing"
 )
 
-// state says what has a name: "" for nothing, "-> text" for a symbolic link, "dir", or the mode and contents of a file.
-func (f *fixture) state(name string) string {
+// describePath returns "" for a missing path, "-> target" for a symbolic link, "dir" for a
+// directory, and otherwise the file's mode and contents.
+func (f *fixture) describePath(name string) string {
 	f.Helper()
 	path := filepath.Join(f.spec.Root, name)
 	info, err := os.Lstat(path)
@@ -32,12 +33,13 @@ func (f *fixture) state(name string) string {
 	return fmt.Sprintf("%o %s", info.Mode().Perm(), text)
 }
 
-// TestLinks: what GET shows is what the other methods change, and only DELETE and MOVE take the link itself.
-func TestLinks(t *testing.T) {
+// TestMethodsOnLinks checks that methods modify the link target that GET reads, and that only
+// DELETE and MOVE act on the link itself.
+func TestMethodsOnLinks(t *testing.T) {
 	for name, c := range map[string]struct {
 		request string // method, path, and destination
 		status  int
-		want    map[string]string // see state
+		want    map[string]string // expected result of describePath, by path
 	}{
 		"PUT":                         {"PUT /link", 204, map[string]string{"link": "-> private", "private": "600 new"}},
 		"PUT, chain":                  {"PUT /d/chain", 204, map[string]string{"d/chain": "-> ../link", "link": "-> private", "private": "600 new"}},
@@ -93,18 +95,18 @@ func TestLinks(t *testing.T) {
 			words := strings.Fields(c.request + " -")
 			method, path, to := words[0], words[1], words[2]
 			body := map[string]string{"PUT": "new", "LOCK": lockBody, "PROPPATCH": proppatchBody}[method]
-			f.want(c.status, method, path, body, "Destination: "+to)
+			f.expectStatus(c.status, method, path, body, "Destination: "+to)
 			for name, want := range c.want {
-				if got := f.state(name); got != want {
+				if got := f.describePath(name); got != want {
 					t.Errorf("%s is %q, want %q", name, got, want)
 				}
 			}
-			if method == "PUT" && c.status < 300 && f.want(200, "GET", path, "").body != "new" {
+			if method == "PUT" && c.status < 300 && f.expectStatus(200, "GET", path, "").body != "new" {
 				t.Error("GET does not show what was PUT")
 			}
-			f.stagingIsEmpty()
-			f.countedRight()
-			if outside := f.state("../outside"); outside != "600 outside" {
+			f.expectEmptyStaging()
+			f.checkLedger()
+			if outside := f.describePath("../outside"); outside != "600 outside" {
 				t.Errorf("outside of the share: %q", outside)
 			}
 		})
@@ -116,10 +118,10 @@ const proppatchBody = `<propertyupdate xmlns="DAV:"><set><prop><displayname>x</d
 func newLinkFixture(t *testing.T) *fixture {
 	f := newFixture(t)
 	f.spec.EnforceSize = true
-	f.write("private", "old")
-	f.write("file", "file")
-	f.write("d/file", "old")
-	f.write("../outside", "outside")
+	f.writeFile("private", "old")
+	f.writeFile("file", "file")
+	f.writeFile("d/file", "old")
+	f.writeFile("../outside", "outside")
 	for _, name := range []string{"private", "d/file", "../outside"} {
 		f.must(os.Chmod(filepath.Join(f.spec.Root, name), 0o600))
 	}
@@ -130,39 +132,41 @@ func newLinkFixture(t *testing.T) *fixture {
 	} {
 		f.must(os.Symlink(text, filepath.Join(f.spec.Root, name)))
 	}
-	f.export()
+	f.mustExport()
 	return f
 }
 
-// TestLocksHoldForEveryPath that leads to the file.
-func TestLocksHoldForEveryPath(t *testing.T) {
+// TestLockAppliesThroughEverySymlink checks that a lock applies to every path that resolves to the
+// locked file.
+func TestLockAppliesThroughEverySymlink(t *testing.T) {
 	paths := []string{"/private", "/link", "/d/chain", "/dir/chain", "/top/link"}
 	for _, locked := range paths {
 		f := newLinkFixture(t)
-		token := f.lock(locked)
+		token := f.acquireLock(locked)
 		for _, path := range paths {
-			f.want(423, "PUT", path, "x")
-			f.want(423, "COPY", "/file", "", "Destination: "+path)
-			f.want(423, "DELETE", path, "")
-			f.want(204, "PUT", path, "mine", "If: ("+token+")")
-			f.want(204, "PUT", path, "mine", "If: <"+f.url(locked)+"> ("+token+")")
-			if shown := f.discovered(path); len(shown) != 1 || "<"+shown[0].Token+">" != token {
-				t.Errorf("%s is locked, and %s shows %+v", locked, path, shown)
+			f.expectStatus(423, "PUT", path, "x")
+			f.expectStatus(423, "COPY", "/file", "", "Destination: "+path)
+			f.expectStatus(423, "DELETE", path, "")
+			f.expectStatus(204, "PUT", path, "mine", "If: ("+token+")")
+			f.expectStatus(204, "PUT", path, "mine", "If: <"+f.url(locked)+"> ("+token+")")
+			if locks := f.discoverLocks(path); len(locks) != 1 || "<"+locks[0].Token+">" != token {
+				t.Errorf("%s is locked, and %s shows %+v", locked, path, locks)
 			}
 		}
-		f.want(204, "DELETE", "/link", "", "If: ("+token+")")
-		f.want(423, "PUT", "/private", "x") // is still there, and locked
-		f.want(204, "UNLOCK", locked, "", "Lock-Token: "+token)
-		f.want(204, "PUT", "/private", "free")
+		f.expectStatus(204, "DELETE", "/link", "", "If: ("+token+")")
+		f.expectStatus(423, "PUT", "/private", "x") // The target still exists and is still locked.
+		f.expectStatus(204, "UNLOCK", locked, "", "Lock-Token: "+token)
+		f.expectStatus(204, "PUT", "/private", "free")
 	}
 }
 
-// TestLinkThatComesDuringAnUpload is not replaced, and leads the upload nowhere.
-func TestLinkThatComesDuringAnUpload(t *testing.T) {
+// TestSymlinkCreatedDuringUpload checks that an upload neither replaces nor follows a link that
+// appears while it runs.
+func TestSymlinkCreatedDuringUpload(t *testing.T) {
 	for name, c := range map[string]struct {
 		replaced string
 		status   int
-		file     string // where the file is then, and what it is
+		file     string // expected path of the file afterwards
 		state    string
 	}{
 		"the file":      {"d/file", 403, "d/file-moved", "600 old"},
@@ -170,17 +174,17 @@ func TestLinkThatComesDuringAnUpload(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newLinkFixture(t)
-			w, verdict, err := begin(f.ctx, f.server, f.client, f.url("/d/file"), "new")
+			w, response, err := startUpload(f.ctx, f.server, f.client, f.url("/d/file"), "new")
 			f.must(err)
 			path := filepath.Join(f.spec.Root, c.replaced)
 			f.must(os.Rename(path, path+"-moved"))
 			f.must(os.Symlink("..", path))
 			f.must(w.Close())
-			if res := <-verdict; res.status != c.status {
+			if res := <-response; res.status != c.status {
 				t.Errorf("%d %q %v, want %d", res.status, res.body, res.err, c.status)
 			}
 			for name, want := range map[string]string{c.replaced: "-> ..", c.file: c.state, "file": "644 file"} {
-				if got := f.state(name); got != want {
+				if got := f.describePath(name); got != want {
 					t.Errorf("%s is %q, want %q", name, got, want)
 				}
 			}

@@ -10,10 +10,11 @@ import (
 	"time"
 )
 
-// mostLevels is how deep a list goes with Depth: infinity. The library is recursive, and keeps the whole path of every level.
-const mostLevels = 1000
+// maxListDepth limits the depth of a listing with Depth: infinity. x/net/webdav recurses and keeps
+// the full path of every level in memory.
+const maxListDepth = 1000
 
-// memoryPerName is what a listed entry needs besides the bytes of its name.
+// memoryPerName is the memory that a listed entry needs in addition to its name.
 const memoryPerName = 64
 
 // listing is a directory that x/net/webdav is walking.
@@ -23,20 +24,21 @@ type listing struct {
 	memory  int64
 }
 
-// list returns the entries of a directory, within the request's memory claim. The walk is
-// depth-first, so it has finished with every earlier directory that is not above this one.
-func (f *files) list(name string) ([]fs.FileInfo, error) {
+// listDir returns the entries of a directory and charges them to the request's memory claim. The
+// walk is depth-first, so listDir releases every earlier listing that is not an ancestor of this
+// one.
+func (f *requestFS) listDir(name string) ([]fs.FileInfo, error) {
 	q := f.request
-	if strings.Count(name, "/")-strings.Count(q.path, "/") > mostLevels {
+	if strings.Count(name, "/")-strings.Count(q.path, "/") > maxListDepth {
 		f.isIncomplete = true
-		return nil, refuse(http.StatusForbidden, "the directories are too deep for one list; list them with Depth: 1")
+		return nil, newHTTPError(http.StatusForbidden, "the directories are too deep for one list; list them with Depth: 1")
 	}
 	name = path.Clean("/" + name)
 	for len(f.listings) > 0 {
 		last := f.listings[len(f.listings)-1]
 		if last.path == name {
 			return last.entries, nil
-		} else if within(name, last.path) {
+		} else if isInside(name, last.path) {
 			break
 		}
 		q.memory.release(last.memory)
@@ -52,9 +54,9 @@ func (f *files) list(name string) ([]fs.FileInfo, error) {
 	return found.entries, nil
 }
 
-func (f *files) readNames(into *listing) error {
+func (f *requestFS) readNames(into *listing) error {
 	q := f.request
-	dir, _, err := readable(q.x.root, into.path)
+	dir, _, err := openForReading(q.x.root, into.path)
 	if err != nil {
 		return err
 	}

@@ -9,24 +9,26 @@ import (
 	dav "golang.org/x/net/webdav"
 )
 
-// submitted finds the tokens in an If header. Each of them counts for all that the request changes, in whichever list it is (RFC 4918, section 10.4.1).
-var submitted = regexp.MustCompile(`<([^>]+)>`)
+// tokenPattern matches the lock tokens in an If header. Each token applies to everything that the
+// request modifies, whichever list it appears in (RFC 4918, section 10.4.1).
+var tokenPattern = regexp.MustCompile(`<([^>]+)>`)
 
-// Confirm evaluates a list of an If header, for the path of the request or the tagged one, and takes the locks that the request needs: those of the client, and
-// short ones where nobody has any. So a client that has locked a file can move it, which is how Office saves.
+// Confirm evaluates one list of an If header against the request's path or the tagged path. It then
+// acquires the locks that the request needs: the client's own locks, and temporary ones for
+// unlocked paths. This lets a client move a file that it has locked, which is how Office saves.
 func (r *requestLocks) Confirm(now time.Time, tagged, destination string, conditions ...dav.Condition) (func(), error) {
-	r.expire(now)
-	about := cmp.Or(tagged, r.path)
+	r.releaseExpired(now)
+	subject := cmp.Or(tagged, r.path)
 	for _, c := range conditions {
-		holds := r.mine(c.Token, about) != nil
+		matches := r.findOwnLock(c.Token, subject) != nil
 		if c.ETag != "" {
-			tag, err := r.tag(about)
+			tag, err := r.tag(subject)
 			if err != nil {
 				return nil, err
 			}
-			holds = tag == c.ETag
+			matches = tag == c.ETag
 		}
-		if holds == c.Not {
+		if matches == c.Not {
 			return nil, dav.ErrConfirmationFailed
 		}
 	}
@@ -37,19 +39,20 @@ func (r *requestLocks) Confirm(now time.Time, tagged, destination string, condit
 	case "MOVE":
 		needed = append(needed, destination)
 	}
-	return r.hold(now, needed)
+	return r.lockPaths(now, needed)
 }
 
-// mine is the lock with the token, if it is the client's and covers the path.
-func (r *requestLocks) mine(token, name string) *lock {
-	if l := r.find(token); l != nil && r.client.is(l.Holder) && l.covers(r.where(name)) {
+// findOwnLock returns the lock with the given token if the client holds it and it covers name, and
+// otherwise nil.
+func (r *requestLocks) findOwnLock(token, name string) *lock {
+	if l := r.find(token); l != nil && r.client.isHolder(l.Holder) && l.covers(r.lockPath(name)) {
 		return l
 	}
 	return nil
 }
 
-// hold keeps others away from the paths until release is called.
-func (r *requestLocks) hold(now time.Time, names []string) (release func(), err error) {
+// lockPaths excludes other requests from the paths until release is called.
+func (r *requestLocks) lockPaths(now time.Time, names []string) (release func(), err error) {
 	var held []string
 	var releases []func()
 	release = func() {
@@ -58,19 +61,20 @@ func (r *requestLocks) hold(now time.Time, names []string) (release func(), err 
 		}
 	}
 	for _, name := range names {
-		inner := r.covering(name)
+		inner := r.findSubmittedLock(name)
 		switch {
 		case inner != "" && slices.Contains(held, inner):
 			continue
-		case inner != "" && !r.othersWithin(name):
+		case inner != "" && !r.hasForeignLocksInside(name):
 			var one func()
-			if one, err = r.system.Confirm(now, r.where(name), "", dav.Condition{Token: inner}); err == nil {
+			if one, err = r.system.Confirm(now, r.lockPath(name), "", dav.Condition{Token: inner}); err == nil {
 				held, releases = append(held, inner), append(releases, one)
 			}
 		default:
 			var token string
-			if token, err = r.Create(now, dav.LockDetails{Root: name, Duration: endless, ZeroDepth: true}); err == nil {
-				releases = append(releases, func() { _ = r.system.Unlock(time.Now(), token) }) // it is the request's own
+			if token, err = r.Create(now, dav.LockDetails{Root: name, Duration: infiniteDuration, ZeroDepth: true}); err == nil {
+				// The temporary lock belongs to this request, so Unlock cannot fail.
+				releases = append(releases, func() { _ = r.system.Unlock(time.Now(), token) })
 			}
 		}
 		if err != nil {
@@ -82,25 +86,27 @@ func (r *requestLocks) hold(now time.Time, names []string) (release func(), err 
 	return release, nil
 }
 
-// covering is the inner token of a lock on the path whose token the client has sent.
-func (r *requestLocks) covering(name string) string {
-	for _, token := range submitted.FindAllStringSubmatch(r.header, -1) {
-		if l := r.mine(token[1], name); l != nil {
+// findSubmittedLock returns the inner token of a lock that covers name and whose token the client
+// sent, or "".
+func (r *requestLocks) findSubmittedLock(name string) string {
+	for _, token := range tokenPattern.FindAllStringSubmatch(r.ifHeader, -1) {
+		if l := r.findOwnLock(token[1], name); l != nil {
 			return l.inner
 		}
 	}
 	return ""
 }
 
-// othersWithin reports whether a request that removes or replaces a directory would take something from another client.
-func (r *requestLocks) othersWithin(name string) bool {
+// hasForeignLocksInside reports whether the request would remove or replace a directory that
+// contains another client's lock.
+func (r *requestLocks) hasForeignLocksInside(name string) bool {
 	if r.method != "DELETE" && r.method != "MOVE" && r.method != "COPY" {
 		return false
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, l := range r.held {
-		if within(l.Path, r.where(name)) && !r.client.is(l.Holder) {
+		if isInside(l.Path, r.lockPath(name)) && !r.client.isHolder(l.Holder) {
 			return true
 		}
 	}

@@ -6,10 +6,13 @@ import (
 	"time"
 )
 
-// TestIfHeader: conditions hold for the path that they are about, and a token counts for whatever it locks.
+// TestIfHeader checks that each condition applies to its tagged path, and that a token applies to
+// everything that its lock covers.
 func TestIfHeader(t *testing.T) {
 	for name, test := range map[string]struct {
-		method, path, condition string // with TOKEN of /dir/locked, OTHER of /other, TAG of /free and URL before paths
+		// Placeholders: TOKEN locks /dir/locked, OTHER locks /other, TAG is the ETag of /free, URL
+		// is the share's URL.
+		method, path, condition string
 		status                  int
 	}{
 		"Office moves what it has locked":     {"MOVE", "/dir/locked", "(<TOKEN>)", 201},
@@ -30,36 +33,36 @@ func TestIfHeader(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
-			f.write("dir/locked", "old")
-			f.write("free", "old")
-			f.write("other", "old")
-			f.export()
+			f.writeFile("dir/locked", "old")
+			f.writeFile("free", "old")
+			f.writeFile("other", "old")
+			f.mustExport()
 			to := "/moved"
-			token, other := f.lock("/dir/locked"), ""
+			token, other := f.acquireLock("/dir/locked"), ""
 			if name == "tokens of both" {
-				to, other, test.status = "/other", f.lock("/other"), 204
+				to, other, test.status = "/other", f.acquireLock("/other"), 204
 			}
-			tag := f.want(200, "GET", "/free", "").header.Get("ETag")
+			tag := f.expectStatus(200, "GET", "/free", "").header.Get("ETag")
 			condition := strings.NewReplacer("<TOKEN>", token, "<OTHER>", other, "TAG", tag, "URL", f.url("")).Replace(test.condition)
 			headers := []string{"Destination: " + to}
 			if condition != "" {
 				headers = append(headers, "If: "+condition)
 			}
-			f.want(test.status, test.method, test.path, "", headers...)
+			f.expectStatus(test.status, test.method, test.path, "", headers...)
 		})
 	}
 }
 
-// TestUnmodifiedSince is of a client that does not want to overwrite somebody else's version.
-func TestUnmodifiedSince(t *testing.T) {
+// TestIfUnmodifiedSince checks that a conditional PUT does not overwrite a newer version.
+func TestIfUnmodifiedSince(t *testing.T) {
 	f := newFixture(t)
-	f.write("file", "old")
-	f.export()
+	f.writeFile("file", "old")
+	f.mustExport()
 	at := func(d time.Duration) string {
 		return "If-Unmodified-Since: " + time.Now().Add(d).UTC().Format(time.RFC1123[:26]+"GMT")
 	}
-	f.want(412, "PUT", "/file", "x", at(-time.Hour))
-	f.want(204, "PUT", "/file", "x", at(time.Hour))
-	f.want(201, "PUT", "/new", "x", at(-time.Hour))
-	f.want(409, "PUT", "/file/below", "x", at(-time.Hour))
+	f.expectStatus(412, "PUT", "/file", "x", at(-time.Hour))
+	f.expectStatus(204, "PUT", "/file", "x", at(time.Hour))
+	f.expectStatus(201, "PUT", "/new", "x", at(-time.Hour))
+	f.expectStatus(409, "PUT", "/file/below", "x", at(-time.Hour))
 }

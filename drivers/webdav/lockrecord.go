@@ -21,74 +21,76 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// A lock that a client holds is a symbolic link in the root of what is served, so that it is in every snapshot and stream of it. The link is
-// named after the lock's token and points to nothing: what it points to is the record. It takes no room of the share, and no client can
-// reach it.
+// A client's lock is stored as a symbolic link in the root of the export, so that every snapshot
+// and replication stream includes it. The link is named after the lock token, and its dangling
+// target is the lock record. It does not count against the share's size, and clients cannot access
+// it.
 const (
-	lockLink = ".cairn-lock-" // and the UUID of the token
-	lockMark = ".cairn-lock/" // and the record
-	tokenURN = "urn:uuid:"
+	lockNamePrefix   = ".cairn-lock-" // followed by the UUID of the token
+	lockTargetPrefix = ".cairn-lock/" // followed by the record as JSON
+	tokenURN         = "urn:uuid:"
 )
 
-// lockRecord is what is on disk of a lock.
+// lockRecord is the on-disk form of a lock.
 type lockRecord struct {
-	Share  cairn.ShareID `json:"share"` // a share that was made from a snapshot of another one has none of its locks
+	Share  cairn.ShareID `json:"share"` // A share created from a snapshot ignores the locks of its source.
 	Path   string        `json:"path"`
-	Deep   bool          `json:"deep,omitempty"` // with all that is under it
+	Deep   bool          `json:"deep,omitempty"` // whether the lock covers the whole subtree
 	Shared bool          `json:"shared,omitempty"`
 	Holder holder        `json:"holder"`
-	Owner  string        `json:"owner"` // XML
-	Taken  int64         `json:"taken"` // Unix time in milliseconds
-	Until  int64         `json:"until"` // Unix time; never before the end that the client was told
+	Owner  string        `json:"owner"` // owner element as XML
+	Taken  int64         `json:"taken"` // acquisition time in Unix milliseconds
+	Until  int64         `json:"until"` // expiry in Unix seconds; never earlier than the expiry reported to the client
 }
 
-// record makes durable what the request has done to a lock.
-func (q *request) record(locks *requestLocks) error {
-	if locks.ended != nil {
-		return q.commit(func() error { return q.x.erase(locks.lockTable, locks.ended) })
+// persistLockChange writes to disk the lock that the request created, refreshed or released.
+func (q *request) persistLockChange(locks *requestLocks) error {
+	if locks.released != nil {
+		return q.commit(func() error { return q.x.removeLockLinks(locks.lockTable, locks.released) })
 	}
-	l := locks.taken
+	l := locks.acquired
 	if l == nil || l.expires.Unix() < l.Until {
-		return nil // it is on disk for longer than that
+		return nil // The record on disk already outlasts the new expiry.
 	}
-	unheard := l.Until == 0 // the client does not know of it yet
+	isNew := l.Until == 0 // The client has not received the token yet.
 	err := q.commit(func() error {
-		if err := q.x.erase(locks.lockTable, locks.takeEnded()...); err != nil {
+		if err := q.x.removeLockLinks(locks.lockTable, locks.takeExpired()...); err != nil {
 			return err
 		}
-		err := q.x.write(locks.lockTable, l.token)
-		if err != nil && unheard {
-			err = errors.Join(err, q.x.erase(locks.lockTable, l))
+		err := q.x.writeLock(locks.lockTable, l.token)
+		if err != nil && isNew {
+			err = errors.Join(err, q.x.removeLockLinks(locks.lockTable, l))
 		}
 		return err
 	})
-	if err != nil && unheard {
-		_ = locks.release(time.Now(), l) // fails only for a lock that has ended already
+	if err != nil && isNew {
+		_ = locks.release(time.Now(), l) // This fails only if the lock is already released.
 	}
 	return err
 }
 
-// write puts a lock on disk as it is now.
-func (x *export) write(t *lockTable, token string) error {
+// writeLock durably stores the current state of the lock with the given token.
+func (x *export) writeLock(t *lockTable, token string) error {
 	dir, err := x.root.Open(".")
 	if err != nil {
 		return err
 	}
 	defer dir.Close()
-	until, err := x.link(t, token, dir)
+	until, err := x.writeLockLink(t, token, dir)
 	if err != nil || until == 0 {
 		return err
 	}
 	// failpoint: lock-written
-	if err := x.sync(entry{dir: dir, name: lockLink}); err != nil {
+	if err := x.syncParent(entry{dir: dir, name: lockNamePrefix}); err != nil {
 		return err
 	}
-	t.change(token, func(l *lock) { l.Until = max(l.Until, until) })
+	t.update(token, func(l *lock) { l.Until = max(l.Until, until) })
 	return nil
 }
 
-// link returns until when the lock is recorded, 0 if it has ended.
-func (x *export) link(t *lockTable, token string, dir *os.File) (until int64, err error) {
+// writeLockLink creates or replaces the symbolic link of a lock. It returns the recorded expiry, or
+// 0 if the lock no longer exists.
+func (x *export) writeLockLink(t *lockTable, token string, dir *os.File) (until int64, err error) {
 	t.recording.Lock()
 	defer t.recording.Unlock()
 	l := t.find(token)
@@ -96,54 +98,56 @@ func (x *export) link(t *lockTable, token string, dir *os.File) (until int64, er
 		return 0, nil
 	}
 	next := l.lockRecord
-	next.Share = x.terms.Load().spec.Share
+	next.Share = x.settings.Load().spec.Share
 	next.Until = l.expires.Add(min(time.Until(l.expires), lockMargin)).Unix() + 1
 	text, err := json.Marshal(next)
 	if err != nil {
 		return 0, err
 	}
-	staged := x.stagingEntry()
-	switch err := unix.Symlinkat(lockMark+string(text), int(staged.dir.Fd()), staged.name); {
+	staged := x.newStagingEntry()
+	switch err := unix.Symlinkat(lockTargetPrefix+string(text), int(staged.dir.Fd()), staged.name); {
 	case errors.Is(err, unix.ENAMETOOLONG):
-		return 0, refuse(http.StatusInsufficientStorage, "this path is too long to be locked on the file system of the node")
+		return 0, newHTTPError(http.StatusInsufficientStorage, "this path is too long to be locked on the file system of the node")
 	case err != nil:
 		return 0, fmt.Errorf("write lock: %w", err)
 	}
 	// failpoint: lock-staged
-	if err := staged.rename(entry{dir: dir, name: l.link()}, 0); err != nil {
-		x.discard(staged)
+	if err := staged.rename(entry{dir: dir, name: l.linkName()}, 0); err != nil {
+		x.discardStaged(staged)
 		return 0, err
 	}
 	return next.Until, nil
 }
 
-func (l *lock) link() string { return lockLink + strings.TrimPrefix(l.token, tokenURN) }
+func (l *lock) linkName() string { return lockNamePrefix + strings.TrimPrefix(l.token, tokenURN) }
 
-// erase removes locks that have ended from the disk. It waits for no disk: one that a power failure brings back ends by itself.
-func (x *export) erase(t *lockTable, ended ...*lock) error {
+// removeLockLinks removes the links of released locks. It does not fsync, because a lock that
+// reappears after a power failure expires on its own.
+func (x *export) removeLockLinks(t *lockTable, ended ...*lock) error {
 	t.recording.Lock()
 	defer t.recording.Unlock()
 	for _, l := range ended {
-		if err := x.root.Remove(l.link()); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := x.root.Remove(l.linkName()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("remove lock: %w", err)
 		}
 	}
 	return nil
 }
 
-// endLocks ends the locks of a file or directory that has gone. What it leaves on disk the next export finds out.
-func (q *request) endLocks(name string) {
-	q.terms.locks.end(name)
-	ended := q.terms.locks.takeEnded()
+// releaseLocksUnder releases the locks of a deleted or moved file or directory. If their links
+// cannot be removed, the next export cleans them up.
+func (q *request) releaseLocksUnder(name string) {
+	q.settings.locks.expireSubtree(name)
+	ended := q.settings.locks.takeExpired()
 	if len(ended) == 0 {
 		return
 	}
-	if err := q.commit(func() error { return q.x.erase(q.terms.locks, ended...) }); err != nil {
-		q.x.owner.config.Logger.Debug("webdav: the locks of a file that is gone are left", "export", q.x.path, "err", err)
+	if err := q.commit(func() error { return q.x.removeLockLinks(q.settings.locks, ended...) }); err != nil {
+		q.x.owner.config.Logger.Debug("webdav: cannot remove the locks of a deleted file", "export", q.x.path, "err", err)
 	}
 }
 
-// readLocks returns what the links in a directory say, by name.
+// readLocks returns the lock records in the root directory, keyed by link name.
 func readLocks(root *os.Root) (map[string]string, error) {
 	dir, err := root.Open(".")
 	if err != nil {
@@ -165,25 +169,26 @@ func readLocks(root *os.Root) (map[string]string, error) {
 	return records, nil
 }
 
-// readLock reports whether a name in the root is a lock, and not something of a client's.
+// readLock returns the record stored under name. ok is false if name is not a lock link, for
+// example a client's file.
 func readLock(root *os.Root, name string, kind fs.FileMode) (text string, ok bool, err error) {
-	if kind.Type() != fs.ModeSymlink || !strings.HasPrefix(name, lockLink) {
+	if kind.Type() != fs.ModeSymlink || !strings.HasPrefix(name, lockNamePrefix) {
 		return "", false, nil
 	}
 	target, err := root.Readlink(name)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.EINVAL) {
-		return "", false, nil // gone, or another thing by now
+		return "", false, nil // The link was removed or replaced concurrently.
 	}
-	text, ok = strings.CutPrefix(target, lockMark)
+	text, ok = strings.CutPrefix(target, lockTargetPrefix)
 	return text, ok, err
 }
 
-// isLock reports whether a path is that of a lock on disk.
+// isLock reports whether name is the path of a lock link.
 func (x *export) isLock(name string) (bool, error) {
-	if !strings.HasPrefix(name, "/"+lockLink) || path.Dir(name) != "/" {
+	if !strings.HasPrefix(name, "/"+lockNamePrefix) || path.Dir(name) != "/" {
 		return false, nil
 	}
-	info, err := x.root.Lstat(local(name))
+	info, err := x.root.Lstat(rootRelative(name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	} else if err != nil {
@@ -193,8 +198,9 @@ func (x *export) isLock(name string) (bool, error) {
 	return ok, err
 }
 
-// recall returns the locks that clients of the share hold, and removes those that hold no more. Nobody writes meanwhile.
-func (x *export) recall(share cairn.ShareID) (*lockTable, error) {
+// loadLocks reads the share's valid locks from disk and removes the stale ones. No writes may be in
+// progress.
+func (x *export) loadLocks(share cairn.ShareID) (*lockTable, error) {
 	records, err := readLocks(x.root)
 	if err != nil {
 		return nil, fmt.Errorf("read locks: %w", err)
@@ -202,41 +208,42 @@ func (x *export) recall(share cairn.ShareID) (*lockTable, error) {
 	now := time.Now()
 	var live []*lock
 	for name, text := range records {
-		l := &lock{token: tokenURN + strings.TrimPrefix(name, lockLink)}
+		l := &lock{token: tokenURN + strings.TrimPrefix(name, lockNamePrefix)}
 		if err := json.Unmarshal([]byte(text), &l.lockRecord); err != nil {
 			x.owner.config.Logger.Warn("webdav: a lock cannot be read and is ignored", "export", x.path, "lock", name, "err", err)
 			continue
 		}
 		l.expires = time.Unix(l.Until, 0)
-		there := true
+		fileExists := true
 		if l.Share == share && now.Before(l.expires) {
-			if _, err := x.root.Lstat(local(l.Path)); errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
-				there = false
+			if _, err := x.root.Lstat(rootRelative(l.Path)); errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
+				fileExists = false
 			} else if err != nil {
 				return nil, fmt.Errorf("locked file: %w", err)
 			}
 		}
-		if l.Share == share && now.Before(l.expires) && there {
+		if l.Share == share && now.Before(l.expires) && fileExists {
 			live = append(live, l)
 		} else {
-			x.forget(name)
+			x.removeStaleLock(name)
 		}
 	}
-	return x.revive(live, now)
+	return x.buildLockTable(live, now)
 }
 
-// revive fills a table. Of two locks that exclude each other the older one had ended, and came back by a power failure.
-func (x *export) revive(live []*lock, now time.Time) (*lockTable, error) {
+// buildLockTable returns a table with the given locks. If two locks conflict, it drops the older
+// one, which had been released and reappeared after a power failure.
+func (x *export) buildLockTable(live []*lock, now time.Time) (*lockTable, error) {
 	t := newLockTable()
 	slices.SortFunc(live, func(a, b *lock) int { return cmp.Compare(b.Taken, a.Taken) })
 	for _, l := range live {
-		inner, err := t.acquire(now, dav.LockDetails{Root: l.Path, Duration: endless, OwnerXML: l.Owner, ZeroDepth: !l.Deep}, l.Shared)
+		inner, err := t.acquire(now, dav.LockDetails{Root: l.Path, Duration: infiniteDuration, OwnerXML: l.Owner, ZeroDepth: !l.Deep}, l.Shared)
 		switch {
 		case err == nil:
 			l.inner = inner
 			t.add(l)
 		case errors.Is(err, dav.ErrLocked):
-			x.forget(l.link())
+			x.removeStaleLock(l.linkName())
 		default:
 			return nil, fmt.Errorf("lock %s: %w", l.Path, err)
 		}
@@ -244,14 +251,15 @@ func (x *export) revive(live []*lock, now time.Time) (*lockTable, error) {
 	return t, nil
 }
 
-// forget removes a lock that holds no more. A disk that does not let it go must not keep the share from being served.
-func (x *export) forget(link string) {
+// removeStaleLock removes the link of a lock that is no longer valid. It only logs a failure, so
+// that a disk error does not prevent the export.
+func (x *export) removeStaleLock(link string) {
 	if err := x.root.Remove(link); err != nil {
-		x.owner.config.Logger.Warn("webdav: a lock that has ended is left in the share", "export", x.path, "lock", link, "err", err)
+		x.owner.config.Logger.Warn("webdav: cannot remove a stale lock from the share", "export", x.path, "lock", link, "err", err)
 	}
 }
 
-// EndLocks removes the locks that clients hold from a directory that is not served.
+// EndLocks removes all client locks from a directory that is not exported.
 func (e *Exporter) EndLocks(ctx context.Context, dir string) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {

@@ -14,47 +14,52 @@ import (
 	dav "golang.org/x/net/webdav"
 )
 
-// maxLockTime bounds locks, so that a client that is gone does not lock a file for ever (RFC 4918, section 10.7, leaves
-// the time to the server).
+// maxLockTime limits lock timeouts, so that a vanished client cannot lock a file forever. RFC 4918,
+// section 10.7, lets the server choose the timeout.
 const maxLockTime = "Second-3600"
 
-// lockMargin is how much longer than promised a lock is on disk, at most: most refreshes then need not write.
+// lockMargin is the maximum time by which a lock's record outlasts the expiry reported to the
+// client. It lets most refreshes skip the disk write.
 const lockMargin = 10 * time.Minute
 
-// maxSharedLocks bounds the locks on one path, all of which are listed with it.
+// maxSharedLocks limits the shared locks on one path, because a listing of the path includes all of
+// them.
 const maxSharedLocks = 256
 
-// lockLimit is how many locks a share of that size may have. Each takes a block on the disk. They do
-// not count against the size, because editors lock a file to open it, also in a full share.
+// lockLimit returns the maximum number of locks in a share of the given size. Each lock takes a
+// disk block. Locks do not count against the size, because editors must lock a file to open it,
+// even in a full share.
 func lockLimit(size int64) int { return int(min(max(size/(256<<10), 256), 16384)) }
 
-// endless is the duration of all locks in the lock system of x/net/webdav.
-const endless = -1
+// infiniteDuration is the duration of every lock in the x/net/webdav lock system.
+const infiniteDuration = -1
 
-// lock is one that a client holds. It is replaced as a whole and never changed.
+// lock is a WebDAV lock held by a client. It is immutable; updates replace it.
 type lock struct {
 	lockRecord
 	token   string
-	inner   string    // its token in the lock system of x/net/webdav
-	expires time.Time // as the client was told; see lockRecord.Until
+	inner   string    // token in the x/net/webdav lock system
+	expires time.Time // expiry reported to the client; see lockRecord.Until
 }
 
-// covers reports whether the lock is on the path or, from above, on all that is under it.
-func (l *lock) covers(name string) bool { return l.Path == name || l.Deep && within(name, l.Path) }
+// covers reports whether the lock is on name, or is a depth-infinity lock on one of its ancestors.
+func (l *lock) covers(name string) bool { return l.Path == name || l.Deep && isInside(name, l.Path) }
 
-// lockTable says who holds which lock, and until when. What excludes what is for the lock system of x/net/webdav, which also has the short
-// locks that its methods take for themselves. Its tokens can be guessed and are not the same after a restart, so clients never see them.
-// Locks have no end in that system: it does not refresh one that a request is using, such as the upload of the client that holds it. Nor does it know shared
-// locks: those on the same path have one lock there together.
+// lockTable tracks the holder and expiry of each lock. It leaves conflict detection to the inner
+// lock system of x/net/webdav, which also has the temporary locks of running requests.
+//
+// Inner tokens are guessable and change on restart, so clients never see them. Inner locks never
+// expire, because the library cannot refresh a lock that a request, such as the holder's upload, is
+// using. The library has no shared locks, so all shared locks on a path use one inner lock.
 type lockTable struct {
-	system dav.LockSystem
-	mu     sync.Mutex
-	held   map[string]*lock    // by token
-	paths  map[string][]string // the tokens on each path
-	ended  []*lock             // may still be on disk
-	// creating makes "is there a free slot, take it" one step.
+	system  dav.LockSystem
+	mu      sync.Mutex
+	held    map[string]*lock    // active locks by token
+	paths   map[string][]string // lock tokens by path
+	expired []*lock             // expired locks whose links may still be on disk
+	// creating makes the limit check and the creation of a lock atomic.
 	creating sync.Mutex
-	// recording makes "what is the lock now, write that" one step.
+	// recording makes reading a lock and writing it to disk atomic.
 	recording sync.Mutex
 }
 
@@ -69,20 +74,21 @@ func (t *lockTable) add(l *lock) {
 	t.paths[l.Path] = append(t.paths[l.Path], l.token)
 }
 
-// checkLimit reports why no lock can be added on the path.
+// checkLimit returns an error if another lock on name would exceed a limit.
 func (t *lockTable) checkLimit(name string, limit int) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch {
 	case len(t.held) >= limit:
-		return refuse(http.StatusInsufficientStorage, fmt.Sprintf("this share has %d locks, which is its limit; release locks or wait until they expire", limit))
+		return newHTTPError(http.StatusInsufficientStorage, fmt.Sprintf("this share has %d locks, which is its limit; release locks or wait until they expire", limit))
 	case len(t.paths[name]) >= maxSharedLocks:
-		return refuse(http.StatusInsufficientStorage, fmt.Sprintf("this path has %d shared locks, which is the limit; release locks or wait until they expire", maxSharedLocks))
+		return newHTTPError(http.StatusInsufficientStorage, fmt.Sprintf("this path has %d shared locks, which is the limit; release locks or wait until they expire", maxSharedLocks))
 	}
 	return nil
 }
 
-// acquire makes the lock in the inner system, or joins the one of other shared locks.
+// acquire creates a lock in the inner lock system. A shared lock reuses the inner lock of other
+// shared locks on its path.
 func (t *lockTable) acquire(now time.Time, details dav.LockDetails, shared bool) (inner string, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -94,7 +100,7 @@ func (t *lockTable) acquire(now time.Time, details dav.LockDetails, shared bool)
 	return t.system.Create(now, details)
 }
 
-// release ends a lock, but not while a request uses it.
+// release removes a lock. It fails while a request is using the lock.
 func (t *lockTable) release(now time.Time, l *lock) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -102,8 +108,8 @@ func (t *lockTable) release(now time.Time, l *lock) error {
 }
 
 func (t *lockTable) releaseLocked(now time.Time, l *lock) error {
-	joined := func(token string) bool { return token != l.token && t.held[token].inner == l.inner }
-	if !slices.ContainsFunc(t.paths[l.Path], joined) {
+	sharesInnerLock := func(token string) bool { return token != l.token && t.held[token].inner == l.inner }
+	if !slices.ContainsFunc(t.paths[l.Path], sharesInnerLock) {
 		if err := t.system.Unlock(now, l.inner); err != nil && !errors.Is(err, dav.ErrNoSuchLock) {
 			return err
 		}
@@ -120,24 +126,25 @@ func (t *lockTable) remove(l *lock) {
 	}
 }
 
-// expire ends the locks whose time is over. One that a request is using lasts as long as the request.
-func (t *lockTable) expire(now time.Time) {
+// releaseExpired releases the locks whose timeout has passed. A lock that a request is using lasts
+// until the request ends.
+func (t *lockTable) releaseExpired(now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, l := range t.held {
 		if now.Before(l.expires) || t.releaseLocked(now, l) != nil {
 			continue
 		}
-		t.ended = append(t.ended, l)
+		t.expired = append(t.expired, l)
 	}
 }
 
-// takeEnded returns the locks that have ended since it was last called.
-func (t *lockTable) takeEnded() []*lock {
+// takeExpired returns the locks that have expired since the previous call.
+func (t *lockTable) takeExpired() []*lock {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	ended := t.ended
-	t.ended = nil
+	ended := t.expired
+	t.expired = nil
 	return ended
 }
 
@@ -148,8 +155,9 @@ func (t *lockTable) find(token string) *lock {
 	return t.held[token]
 }
 
-// change replaces a lock, unless it has ended.
-func (t *lockTable) change(token string, do func(*lock)) *lock {
+// update replaces a lock with a copy modified by do, and returns the copy. It returns nil if the
+// lock no longer exists.
+func (t *lockTable) update(token string, do func(*lock)) *lock {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	old := t.held[token]
@@ -162,15 +170,15 @@ func (t *lockTable) change(token string, do func(*lock)) *lock {
 	return &l
 }
 
-// empty reports whether nobody holds a lock.
-func (t *lockTable) empty() bool {
+// isEmpty reports whether the table has no locks.
+func (t *lockTable) isEmpty() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return len(t.held) == 0
 }
 
-// on returns the locks that cover a path, the nearest first.
-func (t *lockTable) on(name string, now time.Time) []*lock {
+// locksCovering returns the unexpired locks that cover a path, the nearest first.
+func (t *lockTable) locksCovering(name string, now time.Time) []*lock {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var covering []*lock
@@ -186,51 +194,53 @@ func (t *lockTable) on(name string, now time.Time) []*lock {
 	}
 }
 
-// end ends the locks on a path and under it, with what they were on: a client that locks a file, deletes it and creates it again would
-// else meet its own lock.
-func (t *lockTable) end(name string) {
+// expireSubtree expires the locks on a removed path and below it. Otherwise a client that locks a
+// file, deletes it and re-creates it would be blocked by its own lock.
+func (t *lockTable) expireSubtree(name string) {
 	t.mu.Lock()
 	for token, l := range t.held {
-		if l.Path == name || within(l.Path, name) {
+		if l.Path == name || isInside(l.Path, name) {
 			over := *l
 			over.expires = time.Time{}
 			t.held[token] = &over
 		}
 	}
 	t.mu.Unlock()
-	t.expire(time.Now())
+	t.releaseExpired(time.Now())
 }
 
-// requestLocks is the lock system as x/net/webdav sees it during one request.
+// requestLocks implements the x/net/webdav lock system for one request.
 type requestLocks struct {
 	*lockTable
-	method string
-	path   string // of the request
-	header string // If
-	client identity
-	// tag returns the entity tag of a path, "" if nothing is there.
+	method   string
+	path     string // request path
+	ifHeader string // value of the If header
+	client   identity
+	// tag returns the entity tag of a path, or "" if the path does not exist.
 	tag func(path string) (string, error)
-	// where returns the path that locks are kept by.
-	where     func(path string) string
-	shared    bool  // what the request asks for
-	blocked   bool  // somebody else has a lock, which is another refusal than a condition that does not hold
-	size      int64 // of the share
+	// lockPath returns the link-free path under which locks are stored.
+	lockPath  func(path string) string
+	shared    bool  // whether the request asks for a shared lock
+	blocked   bool  // whether a conflicting lock, rather than a failed condition, rejected the request
+	size      int64 // share size in bytes
 	overLimit error // set if the request would exceed a limit on locks
-	// taken was created or refreshed by the request, and ended was unlocked: what has to be recorded.
-	taken, ended *lock
+	// acquired is the lock that the request created or refreshed, and released the lock that it
+	// unlocked. Both must be written to disk.
+	acquired, released *lock
 }
 
-// Create is called by x/net/webdav for LOCK, and with depth 0 to find out whether a path is locked by somebody else.
-// What removes or replaces a directory needs to know that of everything in it.
+// Create creates a lock. x/net/webdav calls it for LOCK, and with depth 0 to check that no other
+// client has locked a path. Methods that remove or replace a directory must check the whole
+// subtree.
 func (r *requestLocks) Create(now time.Time, details dav.LockDetails) (string, error) {
 	switch r.method {
 	case "DELETE", "MOVE", "COPY":
 		details.ZeroDepth = false
 	}
-	r.expire(now)
-	details.Root = r.where(details.Root)
+	r.releaseExpired(now)
+	details.Root = r.lockPath(details.Root)
 	expires := now.Add(details.Duration)
-	details.Duration = endless
+	details.Duration = infiniteDuration
 	if r.method != "LOCK" {
 		return r.system.Create(now, details)
 	}
@@ -242,7 +252,7 @@ func (r *requestLocks) Create(now time.Time, details dav.LockDetails) (string, e
 	// A lock outlives its request, so it must not refer to the request's headers or body.
 	holder := r.client.holder()
 	holder.Name = strings.Clone(holder.Name)
-	details.Root, details.OwnerXML = strings.Clone(details.Root), ownerOf(details.OwnerXML, holder)
+	details.Root, details.OwnerXML = strings.Clone(details.Root), sanitizeOwner(details.OwnerXML, holder)
 	inner, err := r.acquire(now, details, r.shared)
 	if err != nil {
 		return "", err
@@ -251,25 +261,25 @@ func (r *requestLocks) Create(now time.Time, details dav.LockDetails) (string, e
 		Path: details.Root, Deep: !details.ZeroDepth, Shared: r.shared, Holder: holder, Owner: details.OwnerXML, Taken: now.UnixMilli(),
 	}}
 	r.add(l)
-	r.taken = l
+	r.acquired = l
 	return l.token, nil
 }
 
-// Refresh also works while a request is using the lock.
+// Refresh extends a lock's timeout. It works even while a request is using the lock.
 func (r *requestLocks) Refresh(now time.Time, token string, duration time.Duration) (dav.LockDetails, error) {
-	r.expire(now)
-	if l := r.find(token); l == nil || !r.client.is(l.Holder) {
+	r.releaseExpired(now)
+	if l := r.find(token); l == nil || !r.client.isHolder(l.Holder) {
 		return dav.LockDetails{}, dav.ErrNoSuchLock
 	}
-	l := r.change(token, func(l *lock) { l.expires = now.Add(duration) })
+	l := r.update(token, func(l *lock) { l.expires = now.Add(duration) })
 	if l == nil {
 		return dav.LockDetails{}, dav.ErrNoSuchLock
 	}
-	r.taken = l
+	r.acquired = l
 	return dav.LockDetails{Root: l.Path, Duration: duration, OwnerXML: l.Owner, ZeroDepth: !l.Deep}, nil
 }
 
-// Unlock ends a lock of a client, or one that a method has taken for itself.
+// Unlock releases a client's lock, or a temporary lock of the request.
 func (r *requestLocks) Unlock(now time.Time, token string) error {
 	l := r.find(token)
 	switch {
@@ -277,22 +287,22 @@ func (r *requestLocks) Unlock(now time.Time, token string) error {
 		return dav.ErrNoSuchLock
 	case l == nil:
 		return r.system.Unlock(now, token)
-	case !r.client.is(l.Holder):
+	case !r.client.isHolder(l.Holder):
 		return dav.ErrForbidden
 	}
 	if err := r.release(now, l); err != nil {
 		return err
 	}
-	r.taken, r.ended = nil, l
+	r.acquired, r.released = nil, l
 	return nil
 }
 
-// boundLock replaces a timeout that is missing or longer than an hour.
-func boundLock(h http.Header) {
+// capLockTimeout sets the Timeout header to one hour if it is missing or longer.
+func capLockTimeout(h http.Header) {
 	first, _, _ := strings.Cut(h.Get("Timeout"), ",")
 	seconds, ok := strings.CutPrefix(strings.TrimSpace(first), "Second-")
-	asked, err := time.ParseDuration(seconds + "s")
-	if !ok || err != nil || asked > time.Hour {
+	requested, err := time.ParseDuration(seconds + "s")
+	if !ok || err != nil || requested > time.Hour {
 		h.Set("Timeout", maxLockTime)
 	}
 }

@@ -7,14 +7,15 @@ import (
 	"regexp"
 )
 
-// x/net/webdav refuses shared locks. So it sees a request for one as one for an exclusive lock, and the lock table knows better.
+// x/net/webdav rejects shared locks. A request for one is therefore rewritten to ask for an
+// exclusive lock, and only the lock table records that it is shared.
 
 // supportedLocks is the property of RFC 4918, section 15.10.
 const supportedLocks = `<D:lockentry xmlns:D="DAV:"><D:lockscope><D:exclusive/></D:lockscope><D:locktype><D:write/></D:locktype></D:lockentry>` +
 	`<D:lockentry xmlns:D="DAV:"><D:lockscope><D:shared/></D:lockscope><D:locktype><D:write/></D:locktype></D:lockentry>`
 
-// scope finds the element that says whether a lock is shared, with any prefix.
-var scope = regexp.MustCompile(`(</?(?:[\w.-]+:)?)(shared|exclusive)(\s*/?>)`)
+// scopePattern matches the shared or exclusive element of a lock scope, with any namespace prefix.
+var scopePattern = regexp.MustCompile(`(</?(?:[\w.-]+:)?)(shared|exclusive)(\s*/?>)`)
 
 func (l *lock) scope() string {
 	if l.Shared {
@@ -23,17 +24,18 @@ func (l *lock) scope() string {
 	return "exclusive"
 }
 
-// readScope finds out whether the client wants to share the lock.
-func (q *request) readScope(body []byte, locks *requestLocks) {
+// rewriteSharedScope records whether the LOCK body asks for a shared lock, and if so rewrites it to
+// ask for an exclusive one.
+func (q *request) rewriteSharedScope(body []byte, locks *requestLocks) {
 	decoder := xml.NewDecoder(bytes.NewReader(body))
 	for {
 		token, err := decoder.Token()
 		if err != nil {
-			return // at the end, or where x/net/webdav finds the same mistake
+			return // End of input, or malformed XML, which x/net/webdav will report.
 		}
 		if part, ok := token.(xml.StartElement); ok && part.Name == davName("shared") {
 			locks.shared = true
-			q.Body = io.NopCloser(bytes.NewReader(scope.ReplaceAll(body, []byte("${1}exclusive${3}"))))
+			q.Body = io.NopCloser(bytes.NewReader(scopePattern.ReplaceAll(body, []byte("${1}exclusive${3}"))))
 			return
 		}
 	}

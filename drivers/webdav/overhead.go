@@ -11,33 +11,33 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// Overhead is what an entry takes on the disk besides the contents of a regular file. It is
-// computed as on ext4 and not measured, so every replica arrives at the same number.
+// Overhead is the disk space that an entry takes in addition to a regular file's contents. It is
+// computed as on ext4 rather than measured, so that all replicas get the same number.
 const (
 	blockSize = 4 << 10
 	nameCost  = 512                  // the inode and the directory entry
-	dirCost   = nameCost + blockSize // also of a symbolic link
+	dirCost   = nameCost + blockSize // also the cost of a symbolic link
 )
 
-// allowance is the overhead that does not count against a size, so that a few large files can fill
-// a share to the last byte.
+// allowance returns the overhead that does not count against the size, so that a few large files
+// can fill a share to the last byte.
 func allowance(size int64) int64 { return 256<<10 + size/256 }
 
-// slack is the unused rest of the last block.
-func slack(bytes int64) int64 { return -bytes & (blockSize - 1) }
+// blockPadding returns the unused bytes in the last block of a file of the given size.
+func blockPadding(bytes int64) int64 { return -bytes & (blockSize - 1) }
 
-func propertiesCost(bytes int) int64 { return int64(bytes) + slack(int64(bytes)) }
+func propertiesCost(bytes int) int64 { return int64(bytes) + blockPadding(int64(bytes)) }
 
-// overheadOf returns the overhead of one name in dir, without that of the entries below it.
-func overheadOf(dir int, name string, stat *unix.Stat_t) (int64, error) {
+// entryOverhead returns the overhead of one name in dir, without that of the entries below it.
+func entryOverhead(dir int, name string, stat *unix.Stat_t) (int64, error) {
 	cost := int64(dirCost)
 	switch {
 	case tree.IsFile(stat):
-		cost = nameCost + slack(stat.Size)
+		cost = nameCost + blockPadding(stat.Size)
 	case !tree.IsDir(stat):
-		if strings.HasPrefix(name, lockLink) {
-			if target, err := tree.Readlink(dir, name); err == nil && strings.HasPrefix(target, lockMark) {
-				return 0, nil // locks have a limit of their own
+		if strings.HasPrefix(name, lockNamePrefix) {
+			if target, err := tree.Readlink(dir, name); err == nil && strings.HasPrefix(target, lockTargetPrefix) {
+				return 0, nil // Locks have a separate limit.
 			}
 		}
 		return cost, nil
@@ -47,12 +47,12 @@ func overheadOf(dir int, name string, stat *unix.Stat_t) (int64, error) {
 	case err == nil:
 		return cost + propertiesCost(size), nil
 	case errors.Is(err, unix.ENODATA), errors.Is(err, unix.ENOTSUP), errors.Is(err, unix.ENOENT), errors.Is(err, unix.EACCES):
-		return cost, nil // no properties that a client could have stored
+		return cost, nil // The entry has no properties that a client could have stored.
 	}
 	return 0, fmt.Errorf("properties of %s: %w", name, err)
 }
 
-// overhead is 0 if the entry does not exist, or if l limits nothing.
+// overhead returns the entry's own overhead. It returns 0 if the entry does not exist or l is nil.
 func (en entry) overhead(l *ledger) (int64, error) {
 	if l == nil {
 		return 0, nil
@@ -63,14 +63,14 @@ func (en entry) overhead(l *ledger) (int64, error) {
 	} else if err != nil {
 		return 0, fmt.Errorf("stat %s: %w", en.name, err)
 	}
-	return overheadOf(int(en.dir.Fd()), en.name, &stat)
+	return entryOverhead(int(en.dir.Fd()), en.name, &stat)
 }
 
 // measure returns the size of an entry and the overhead of the entries below it.
 func (en entry) measure(ctx context.Context) (size tree.Size, below int64, err error) {
 	err = tree.Visit(ctx, int(en.dir.Fd()), en.name, func(n *tree.Node) error {
-		if n.Dir != nil { // nil for the entry itself
-			cost, err := overheadOf(n.Dir.FD(), n.Name, &n.Stat)
+		if n.Dir != nil { // Dir is nil for the top entry.
+			cost, err := entryOverhead(n.Dir.FD(), n.Name, &n.Stat)
 			if err != nil {
 				return err
 			}

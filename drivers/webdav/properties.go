@@ -22,20 +22,22 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// propertiesAttribute is the extended attribute that has the properties which clients have stored. So they are in every snapshot and stream of the share.
+// propertiesAttribute is the extended attribute that stores client-defined properties, so that
+// every snapshot and replication stream includes them.
 const propertiesAttribute = "user.cairn.properties"
 
-// Properties that are attributes of the file, so that other programs see what a client has set, and the other way round.
+// XML namespaces of the properties that map to file attributes. Other programs see the values that
+// a client sets, and vice versa.
 const (
 	nsDAV       = "DAV:"
 	nsApache    = "http://apache.org/dav/props/"
 	nsMicrosoft = "urn:schemas-microsoft-com:"
 )
 
-// davName is a property of RFC 4918 or 4331.
+// davName returns the XML name of a property defined in RFC 4918 or RFC 4331.
 func davName(local string) xml.Name { return xml.Name{Space: nsDAV, Local: local} }
 
-// propertyLayout is a property as it is kept.
+// propertyLayout is the stored JSON form of a property.
 type propertyLayout struct {
 	Space string `json:"s,omitempty"`
 	Name  string `json:"n"`
@@ -43,38 +45,39 @@ type propertyLayout struct {
 	XML   string `json:"x,omitempty"`
 }
 
-// storedProperties reads what clients have stored about a file or directory.
-func storedProperties(file *os.File) (map[xml.Name]dav.Property, error) {
-	buffer := make([]byte, 64<<10) // the kernel's limit
+// loadProperties reads the client-defined properties of a file or directory.
+func loadProperties(file *os.File) (map[xml.Name]dav.Property, error) {
+	buffer := make([]byte, 64<<10) // the kernel's limit for an extended attribute
 	size, err := unix.Fgetxattr(int(file.Fd()), propertiesAttribute, buffer)
 	if errors.Is(err, unix.ENODATA) || errors.Is(err, unix.ENOTSUP) {
 		return make(map[xml.Name]dav.Property), nil
 	} else if err != nil {
 		return nil, fmt.Errorf("properties of %s: %w", file.Name(), err)
 	}
-	var kept []propertyLayout
-	if err := json.Unmarshal(buffer[:size], &kept); err != nil {
+	var records []propertyLayout
+	if err := json.Unmarshal(buffer[:size], &records); err != nil {
 		return nil, fmt.Errorf("properties of %s: %w", file.Name(), err)
 	}
-	stored := make(map[xml.Name]dav.Property, len(kept))
-	for _, p := range kept {
+	stored := make(map[xml.Name]dav.Property, len(records))
+	for _, p := range records {
 		name := xml.Name{Space: p.Space, Local: p.Name}
 		stored[name] = dav.Property{XMLName: name, Lang: p.Lang, InnerXML: []byte(p.XML)}
 	}
 	return stored, nil
 }
 
-// storeProperties replaces them, within the size of the share.
+// storeProperties replaces the file's client-defined properties, if the share has enough free
+// space.
 func storeProperties(file *os.File, stored map[xml.Name]dav.Property, l *ledger) error {
-	kept := make([]propertyLayout, 0, len(stored))
+	records := make([]propertyLayout, 0, len(stored))
 	for name, p := range stored {
-		kept = append(kept, propertyLayout{name.Space, name.Local, p.Lang, string(p.InnerXML)})
+		records = append(records, propertyLayout{name.Space, name.Local, p.Lang, string(p.InnerXML)})
 	}
-	slices.SortFunc(kept, func(a, b propertyLayout) int { return strings.Compare(a.Space+"\x00"+a.Name, b.Space+"\x00"+b.Name) })
+	slices.SortFunc(records, func(a, b propertyLayout) int { return strings.Compare(a.Space+"\x00"+a.Name, b.Space+"\x00"+b.Name) })
 	var data []byte
-	if len(kept) > 0 {
+	if len(records) > 0 {
 		var err error
-		if data, err = json.Marshal(kept); err != nil {
+		if data, err = json.Marshal(records); err != nil {
 			return err
 		}
 	}
@@ -84,7 +87,7 @@ func storeProperties(file *os.File, stored map[xml.Name]dav.Property, l *ledger)
 	} else if err != nil {
 		return err
 	}
-	return l.change(propertiesCost(before), propertiesCost(len(data)), func() error {
+	return l.changeOverhead(propertiesCost(before), propertiesCost(len(data)), func() error {
 		switch {
 		case len(data) > 0:
 			return unix.Fsetxattr(int(file.Fd()), propertiesAttribute, data, 0)
@@ -95,16 +98,17 @@ func storeProperties(file *os.File, stored map[xml.Name]dav.Property, l *ledger)
 	})
 }
 
-// question is what a PROPFIND asks for.
-type question struct {
-	all   bool // whatever there is
+// propfindQuery is the set of properties that a PROPFIND requests.
+type propfindQuery struct {
+	all   bool // whether the client requests all properties
 	names map[xml.Name]bool
 }
 
-func (q question) wants(name xml.Name) bool { return q.all || q.names[name] }
+func (q propfindQuery) wants(name xml.Name) bool { return q.all || q.names[name] }
 
-// wantsStored: a list of live properties does not need to open every file.
-func (q question) wantsStored() bool {
+// wantsStored reports whether the query includes stored properties. If it does not, a listing need
+// not open every file.
+func (q propfindQuery) wantsStored() bool {
 	for name := range q.names {
 		if name.Space != nsDAV {
 			return true
@@ -113,31 +117,31 @@ func (q question) wantsStored() bool {
 	return q.all
 }
 
-// ask reads the body of a PROPFIND, which x/net/webdav reads again.
-func (q *request) ask() error {
+// parsePropfind parses the body of a PROPFIND, and leaves it for x/net/webdav to read again.
+func (q *request) parsePropfind() error {
 	body, err := q.readXML()
 	if err != nil {
 		return err
 	}
-	q.asked = question{all: len(bytes.TrimSpace(body)) == 0, names: make(map[xml.Name]bool)}
+	q.query = propfindQuery{all: len(bytes.TrimSpace(body)) == 0, names: make(map[xml.Name]bool)}
 	decoder := xml.NewDecoder(bytes.NewReader(body))
 	for depth := 0; ; {
 		token, err := decoder.Token()
 		if err != nil {
-			return nil // at the end, or where x/net/webdav finds the same mistake
+			return nil // End of input, or malformed XML, which x/net/webdav will report.
 		}
 		switch part := token.(type) {
 		case xml.StartElement:
 			for _, attribute := range part.Attr {
 				if attribute.Name.Space == "xmlns" && attribute.Value == "" {
-					return refuse(http.StatusBadRequest, "the request's XML has a prefix without a namespace")
+					return newHTTPError(http.StatusBadRequest, "the request's XML has a prefix without a namespace")
 				}
 			}
 			switch {
 			case depth == 1 && (part.Name == davName("allprop") || part.Name == davName("propname")):
-				q.asked.all = true
+				q.query.all = true
 			case depth == 2:
-				q.asked.names[part.Name] = true
+				q.query.names[part.Name] = true
 			}
 			depth++
 		case xml.EndElement:
@@ -146,59 +150,60 @@ func (q *request) ask() error {
 	}
 }
 
-// DeadProps gives x/net/webdav the properties that it does not know.
-func (d discovered) DeadProps() (map[xml.Name]dav.Property, error) {
+// DeadProps returns the requested properties that x/net/webdav does not implement itself.
+func (d propfindNode) DeadProps() (map[xml.Name]dav.Property, error) {
 	q := d.files.request
 	found := make(map[xml.Name]dav.Property)
-	if plain := d.info.IsDir() || d.info.Mode().IsRegular(); plain && q.asked.wantsStored() {
-		stored, err := d.stored()
+	if plain := d.info.IsDir() || d.info.Mode().IsRegular(); plain && q.query.wantsStored() {
+		stored, err := d.readStoredProperties()
 		if err == nil {
 			found = stored
-		} else if !errors.Is(err, fs.ErrPermission) { // what the server may not read is listed all the same
-			return nil, d.files.note(err)
+		} else if !errors.Is(err, fs.ErrPermission) { // Files that the server cannot read are still listed.
+			return nil, d.files.recordError(err)
 		}
 	}
 	add := func(name xml.Name, value string) {
 		found[name] = dav.Property{XMLName: name, InnerXML: []byte(value)}
 	}
-	if q.asked.wants(lockDiscovery) {
-		add(lockDiscovery, q.discover(d.name))
+	if q.query.wants(lockDiscovery) {
+		add(lockDiscovery, q.lockDiscoveryXML(d.name))
 	}
-	if q.asked.wants(davName("creationdate")) {
-		add(davName("creationdate"), d.created(found).UTC().Format(time.RFC3339))
+	if q.query.wants(davName("creationdate")) {
+		add(davName("creationdate"), d.creationTime(found).UTC().Format(time.RFC3339))
 	}
-	if name := (xml.Name{Space: nsApache, Local: "executable"}); q.asked.wants(name) && !d.info.IsDir() {
+	if name := (xml.Name{Space: nsApache, Local: "executable"}); q.query.wants(name) && !d.info.IsDir() {
 		add(name, map[bool]string{true: "T", false: "F"}[d.info.Mode()&0o100 != 0])
 	}
-	if name := (xml.Name{Space: nsMicrosoft, Local: "Win32LastModifiedTime"}); q.asked.names[name] {
+	if name := (xml.Name{Space: nsMicrosoft, Local: "Win32LastModifiedTime"}); q.query.names[name] {
 		add(name, d.info.ModTime().UTC().Format(http.TimeFormat))
 	}
-	if name := davName("supportedlock"); q.asked.names[name] {
+	if name := davName("supportedlock"); q.query.names[name] {
 		add(name, supportedLocks)
 	}
 	for i, name := range []xml.Name{davName("quota-available-bytes"), davName("quota-used-bytes")} {
-		if q.asked.names[name] { // RFC 4331: only by its name
-			room, err := q.room()
+		if q.query.names[name] { // RFC 4331: return quota properties only if requested by name.
+			quota, err := q.availableAndUsedBytes()
 			if err != nil {
-				return nil, d.files.note(err)
+				return nil, d.files.recordError(err)
 			}
-			add(name, strconv.FormatInt(room[i], 10))
+			add(name, strconv.FormatInt(quota[i], 10))
 		}
 	}
 	return found, nil
 }
 
-func (d discovered) stored() (map[xml.Name]dav.Property, error) {
-	file, _, err := readable(d.files.request.x.root, d.name)
+func (d propfindNode) readStoredProperties() (map[xml.Name]dav.Property, error) {
+	file, _, err := openForReading(d.files.request.x.root, d.name)
 	if err != nil {
 		return nil, err
 	}
 	defer file.Close()
-	return storedProperties(file)
+	return loadProperties(file)
 }
 
-// created is what a client has said, or else the earliest time that the file has.
-func (d discovered) created(stored map[xml.Name]dav.Property) time.Time {
+// creationTime returns the creation time that a client stored, or else the file's earliest
+// timestamp.
+func (d propfindNode) creationTime(stored map[xml.Name]dav.Property) time.Time {
 	if at, err := http.ParseTime(string(stored[xml.Name{Space: nsMicrosoft, Local: "Win32CreationTime"}].InnerXML)); err == nil {
 		return at
 	}
@@ -211,8 +216,8 @@ func (d discovered) created(stored map[xml.Name]dav.Property) time.Time {
 	return at
 }
 
-// room is how many bytes are free and used in the share.
-func (q *request) room() ([2]int64, error) {
+// availableAndUsedBytes returns the share's free and used bytes, in that order.
+func (q *request) availableAndUsedBytes() ([2]int64, error) {
 	var disk unix.Statfs_t
 	dir, err := q.x.root.Open(".")
 	if err != nil {
@@ -223,49 +228,51 @@ func (q *request) room() ([2]int64, error) {
 		return [2]int64{}, fmt.Errorf("free space: %w", err)
 	}
 	free := int64(disk.Bavail) * disk.Frsize
-	if l := q.terms.ledger; l != nil {
+	if l := q.settings.ledger; l != nil {
 		available, used := l.quota()
 		return [2]int64{min(free, available), used}, nil
 	}
 	return [2]int64{free, int64(disk.Blocks-disk.Bfree) * disk.Frsize}, nil
 }
 
-// patched is what a PROPPATCH changes.
-type patched struct{ *node }
+// proppatchNode is the file or directory that a PROPPATCH modifies.
+type proppatchNode struct{ *node }
 
-// DeadProps belongs to PROPFIND.
-func (patched) DeadProps() (map[xml.Name]dav.Property, error) { return nil, errors.ErrUnsupported }
+// DeadProps always fails. PROPFIND uses propfindNode instead.
+func (proppatchNode) DeadProps() (map[xml.Name]dav.Property, error) {
+	return nil, errors.ErrUnsupported
+}
 
 // Patch changes all of the properties or none.
-func (p patched) Patch(patches []dav.Proppatch) ([]dav.Propstat, error) {
-	q, answer := p.files.request, dav.Propstat{Status: http.StatusOK}
+func (p proppatchNode) Patch(patches []dav.Proppatch) ([]dav.Propstat, error) {
+	q, response := p.files.request, dav.Propstat{Status: http.StatusOK}
 	for _, one := range patches {
-		answer.Props = append(answer.Props, one.Props...)
+		response.Props = append(response.Props, one.Props...)
 	}
 	err := q.commit(func() error {
-		file, _, err := readable(q.x.root, q.place.leads)
+		file, _, err := openForReading(q.x.root, q.resolved.target)
 		if err != nil {
 			return err
 		}
 		defer file.Close()
-		if err := patch(file, patches, q.terms.ledger); err != nil {
+		if err := applyPatches(file, patches, q.settings.ledger); err != nil {
 			return err
 		}
 		return q.x.owner.disk.sync(file)
 	})
 	switch {
 	case errors.Is(err, cairn.ErrNoSpace), errors.Is(err, unix.ENOSPC), errors.Is(err, unix.E2BIG), errors.Is(err, unix.ERANGE), errors.Is(err, unix.EDQUOT):
-		answer.Status = http.StatusInsufficientStorage
+		response.Status = http.StatusInsufficientStorage
 	case errors.Is(err, unix.ENOTSUP), errors.Is(err, unix.EPERM), errors.Is(err, unix.EACCES):
-		answer.Status = http.StatusForbidden
+		response.Status = http.StatusForbidden
 	case err != nil:
-		return nil, p.files.note(err)
+		return nil, p.files.recordError(err)
 	}
-	return []dav.Propstat{answer}, nil
+	return []dav.Propstat{response}, nil
 }
 
-func patch(file *os.File, patches []dav.Proppatch, l *ledger) error {
-	stored, err := storedProperties(file)
+func applyPatches(file *os.File, patches []dav.Proppatch, l *ledger) error {
+	stored, err := loadProperties(file)
 	if err != nil {
 		return err
 	}
@@ -297,10 +304,11 @@ func patch(file *os.File, patches []dav.Proppatch, l *ledger) error {
 	if modified.IsZero() {
 		return nil
 	}
-	return setModified(file, modified)
+	return setModTime(file, modified)
 }
 
-// setExecutable lets those who may read a file run it, or nobody.
+// setExecutable grants execute permission to every class that may read the file, or removes it from
+// all.
 func setExecutable(file *os.File, executable bool) error {
 	info, err := file.Stat()
 	if err != nil || !info.Mode().IsRegular() {
@@ -313,9 +321,9 @@ func setExecutable(file *os.File, executable bool) error {
 	return file.Chmod(mode)
 }
 
-// setModified sets the time of the last change. Clients say it in whole seconds; the rest is that of the clock, so that two versions of a file have different
-// entity tags.
-func setModified(file *os.File, at time.Time) error {
+// setModTime sets the file's modification time. Clients send whole seconds, so it adds the clock's
+// nanoseconds to give two versions of a file different entity tags.
+func setModTime(file *os.File, at time.Time) error {
 	at = at.Truncate(time.Second).Add(time.Duration(time.Now().Nanosecond()))
 	now := unix.NsecToTimespec(at.UnixNano())
 	return tree.SetTimes(int(file.Fd()), unix.Timespec{Nsec: unix.UTIME_OMIT}, now)

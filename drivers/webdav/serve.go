@@ -12,70 +12,74 @@ import (
 // maxRanges bounds the parts of a response, each of which has its own headers and its own seek.
 const maxRanges = 256
 
-// request is one request that an export has let in.
+// request is an HTTP request that an export has admitted.
 type request struct {
 	*http.Request
-	out *wire
+	out *requestStream
 	x   *export
-	// terms are those that the request began under; see mayWrite.
-	terms  *terms
-	client identity
-	base   string   // of the URLs by which the client knows the export
-	path   string   // within the export
-	asked  question // of a PROPFIND
-	memory memoryClaim
-	// place is that of the path in a request that writes, and to that of the destination of a COPY or MOVE.
-	place, to place
+	// settings are the export's settings when the request started; see checkWritable.
+	settings *settings
+	client   identity
+	base     string        // URL prefix under which the client addresses the export
+	path     string        // path within the export
+	query    propfindQuery // properties that a PROPFIND requests
+	memory   memoryClaim
+	// resolved is the resolved path of a write request, and dest the destination of a COPY or MOVE.
+	resolved, dest resolvedPath
 }
 
-// ServeHTTP serves /shares/<share id>/…, which is also /files/<project>/<name>/…, /snapshots/<snapshot id>/… and, of replicas that are not active,
-// /replicas/<replica id>/….
+// ServeHTTP serves shares at /shares/<share id>/… and /files/<project>/<name>/…, snapshots at
+// /snapshots/<snapshot id>/…, and standbys at /replicas/<replica id>/….
 func (e *Exporter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	e.counters.requests.Add(1)
-	out := newWire(w, &e.counters, e.stall)
+	out := newRequestStream(w, &e.counters, e.stall)
 	defer out.finish()
 	if err := e.serve(out, r); err != nil {
-		answer, known := refusalOf(err)
+		response, known := toHTTPError(err)
 		if !known {
 			e.config.Logger.Error("webdav request failed", "method", r.Method, "path", r.URL.Path, "client", r.RemoteAddr, "err", err)
 		}
-		out.refuse(answer)
+		out.writeError(response)
 	}
 	if out.broken {
-		panic(http.ErrAbortHandler) // half an answer must not look like a whole one
+		panic(http.ErrAbortHandler) // A truncated response must not look complete.
 	}
 }
 
-func (e *Exporter) serve(out *wire, r *http.Request) error {
-	x, base, err := e.enter(r.URL.Path)
+func (e *Exporter) serve(out *requestStream, r *http.Request) error {
+	x, base, err := e.admitRequest(r.URL.Path)
 	if err != nil {
 		return err
 	}
 	defer x.requests.leave()
 	if x.ctx.Err() != nil {
-		return errNotServed() // while there is still a connection to say it on
+		return errNotServed() // Respond while the connection is still usable.
 	}
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
-	defer context.AfterFunc(x.ctx, func() { cancel(); out.cut() })()
+	defer context.AfterFunc(x.ctx, func() { cancel(); out.abort() })()
 	r = r.WithContext(ctx)
-	r.Body = &body{ReadCloser: r.Body, wire: out}
-	now := x.terms.Load()
-	q := &request{Request: r, out: out, x: x, terms: now, client: now.identify(r), base: base, memory: memoryClaim{export: x}}
+	r.Body = &requestBody{ReadCloser: r.Body, stream: out}
+	current := x.settings.Load()
+	q := &request{Request: r, out: out, x: x, settings: current, client: current.identify(r), base: base, memory: memoryClaim{export: x}}
 	defer func() { q.memory.release(q.memory.bytes) }()
 	return q.serve()
 }
 
-// enter lets a request into the export that answers for the path. Once another one answers in its place, who was let into the old one
-// is inside: see InUse. That this node does not serve a share is no statement about the
-// share, so it is not 404: programs that synchronise directories take that for "deleted".
-func (e *Exporter) enter(path string) (x *export, base string, err error) {
-	at, base := e.resolve(path)
-	if at == "" && strings.HasPrefix(path, "/files/") { // not 404, which would tell strangers the names of shares, and programs that one was deleted
-		return nil, "", refuse(http.StatusUnauthorized, "no share of this name allows this client; check the name, the user and the password")
+// admitRequest registers a request with the export that serves path. Lookup and registration are
+// atomic, so once another export takes over the path, InUse sees every request of the old one.
+//
+// A share that this node does not serve may still exist, so the error is not 404, which sync
+// clients interpret as "deleted".
+func (e *Exporter) admitRequest(path string) (x *export, base string, err error) {
+	at, base := e.resolveExportPath(path)
+	// A 404 would reveal share names to unauthenticated clients, and tell sync clients that the
+	// share was deleted.
+	if at == "" && strings.HasPrefix(path, "/files/") {
+		return nil, "", newHTTPError(http.StatusUnauthorized, "no share of this name allows this client; check the name, the user and the password")
 	}
 	if at == "" {
-		return nil, "", refuse(http.StatusNotFound, "want a path /files/<project>/<share>/…, /shares/<share id>/…, /snapshots/<snapshot id>/… or /replicas/<replica id>/…")
+		return nil, "", newHTTPError(http.StatusNotFound, "want a path /files/<project>/<share>/…, /shares/<share id>/…, /snapshots/<snapshot id>/… or /replicas/<replica id>/…")
 	}
 	e.mu.RLock()
 	defer e.mu.RUnlock()
@@ -85,8 +89,9 @@ func (e *Exporter) enter(path string) (x *export, base string, err error) {
 	return nil, "", errNotServed()
 }
 
-// resolve returns the path of an export by its identifier, and as much of the given path as stands for it.
-func (e *Exporter) resolve(path string) (at, base string) {
+// resolveExportPath returns the ID-based path of the export that a URL path addresses, and the
+// prefix of path that names the export.
+func (e *Exporter) resolveExportPath(path string) (at, base string) {
 	parts := strings.SplitN(path, "/", 5)
 	if len(parts) < 3 || parts[0] != "" || parts[2] == "" {
 		return "", ""
@@ -107,89 +112,89 @@ func (e *Exporter) resolve(path string) (at, base string) {
 }
 
 func errNotServed() error {
-	return refuseRole("this node does not serve that share, snapshot or replica now; look up the share's current location")
+	return newRetryElsewhereError("this node does not serve that share, snapshot or replica now; look up the share's current location")
 }
 
 func (q *request) serve() (err error) {
-	if q.path, err = q.x.clean(q.URL, q.base); err != nil {
+	if q.path, err = q.x.requestPath(q.URL, q.base); err != nil {
 		return err
 	}
 	switch q.Method {
 	case "GET", "HEAD":
-		return q.reading(q.get)
+		return q.serveRead(q.serveGet)
 	case "OPTIONS", "PROPFIND":
-		return q.reading(q.properties)
+		return q.serveRead(q.servePropfind)
 	case "PUT", "DELETE", "MKCOL", "COPY", "MOVE":
-		return q.writing(q.change)
+		return q.serveWrite(q.serveMutation)
 	case "LOCK", "UNLOCK", "PROPPATCH":
-		return q.writing(q.lock)
+		return q.serveWrite(q.serveLockOrProppatch)
 	}
-	return refuse(http.StatusMethodNotAllowed, "this method is not served here")
+	return newHTTPError(http.StatusMethodNotAllowed, "this method is not served here")
 }
 
-func (q *request) reading(do func() error) error {
-	if err := q.terms.allow(q.Request, levelRead); err != nil {
+func (q *request) serveRead(do func() error) error {
+	if err := q.settings.authorize(q.Request, levelRead); err != nil {
 		return err
 	}
-	if err := q.guard(); err != nil {
+	if err := q.checkGuard(); err != nil {
 		return err
 	}
-	if spec := q.terms.spec; spec.Standby {
+	if spec := q.settings.spec; spec.Standby {
 		q.out.Header().Set(Point, string(spec.ID.Snapshot))
 	}
 	return do()
 }
 
-func (q *request) writing(do func() error) (err error) {
-	if err := q.mayWrite(); err != nil {
+func (q *request) serveWrite(do func() error) (err error) {
+	if err := q.checkWritable(); err != nil {
 		return err
 	}
-	if q.place, err = q.x.locate(q.path, slices.Contains([]string{"DELETE", "MOVE", "UNLOCK"}, q.Method)); err != nil {
+	if q.resolved, err = q.x.resolvePath(q.path, slices.Contains([]string{"DELETE", "MOVE", "UNLOCK"}, q.Method)); err != nil {
 		return err
 	}
 	return do()
 }
 
-func (q *request) guard() error {
-	return q.x.owner.config.Guard.Check(q.terms.spec.ID.Replica, q.terms.spec.Epoch)
+func (q *request) checkGuard() error {
+	return q.x.owner.config.Guard.Check(q.settings.spec.ID.Replica, q.settings.spec.Epoch)
 }
 
-// mayWrite asks everything that can forbid a change, by the terms of this moment: when the request begins, and again when
-// it is about to commit.
-func (q *request) mayWrite() error {
-	now := q.x.terms.Load()
-	if err := now.allow(q.Request, levelWrite); err != nil {
+// checkWritable returns an error if the current settings, the fence or the guard forbid the write.
+// It runs when the request starts and again just before the commit.
+func (q *request) checkWritable() error {
+	current := q.x.settings.Load()
+	if err := current.authorize(q.Request, levelWrite); err != nil {
 		return err
 	}
-	switch spec := q.terms.spec; {
-	case now.readOnly():
-		return refuse(http.StatusForbidden, "this is a snapshot or a standby, which is read-only")
-	case now.spec.Epoch != spec.Epoch || now.ledger != q.terms.ledger || now.locks != q.terms.locks:
-		return errReplaced()
-	case q.x.owner.fence(spec.ID.Replica) > spec.Epoch:
-		return errReplaced()
+	switch spec := q.settings.spec; {
+	case current.isReadOnly():
+		return newHTTPError(http.StatusForbidden, "this is a snapshot or a standby, which is read-only")
+	case current.spec.Epoch != spec.Epoch || current.ledger != q.settings.ledger || current.locks != q.settings.locks:
+		return errRoleChanged()
+	case q.x.owner.fenceEpoch(spec.ID.Replica) > spec.Epoch:
+		return errRoleChanged()
 	}
-	return q.guard()
+	return q.checkGuard()
 }
 
-func errReplaced() error {
-	return refuseRole("the share changed its role before or during the request; nothing was changed; look up the share's current location")
+func errRoleChanged() error {
+	return newRetryElsewhereError("the share changed its role before or during the request; nothing was changed; look up the share's current location")
 }
 
-func (q *request) get() error {
-	file, info, err := readable(q.x.root, q.path)
+func (q *request) serveGet() error {
+	file, info, err := openForReading(q.x.root, q.path)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
 	if info.IsDir() {
-		return refuse(http.StatusMethodNotAllowed, "this is a directory; list it with PROPFIND")
+		return newHTTPError(http.StatusMethodNotAllowed, "this is a directory; list it with PROPFIND")
 	}
 	header := q.out.Header()
 	header.Set("ETag", entityTag(info))
 	header.Set("Content-Type", contentType(q.path))
 	header.Set("Cache-Control", "no-cache")
-	// A page that somebody has put into a share must not run scripts in the origin of the node.
+	// A page stored in a share must not run scripts in the node's origin.
 	header.Set("Content-Security-Policy", "sandbox")
 	header.Set("X-Content-Type-Options", "nosniff")
 	if strings.Count(q.Header.Get("Range"), ",") >= maxRanges {
@@ -199,72 +204,73 @@ func (q *request) get() error {
 	return nil
 }
 
-// properties serves the methods of x/net/webdav that read and stream.
-func (q *request) properties() error {
-	view := &files{request: q}
+// servePropfind serves PROPFIND and OPTIONS through x/net/webdav, and streams the response.
+func (q *request) servePropfind() error {
+	view := &requestFS{request: q}
 	if q.Method == "PROPFIND" {
 		info, err := view.Stat(q.Context(), q.path)
 		if err != nil {
 			return err
 		}
-		if err := q.ask(); err != nil {
+		if err := q.parsePropfind(); err != nil {
 			return err
 		}
-		// The library sends the status before it lists. It handles other errors when it lists again.
+		// x/net/webdav sends the status before it lists, so check the listing limits first. The
+		// library handles other errors when it lists again.
 		if info.IsDir() && q.Header.Get("Depth") != "0" {
-			if _, err := view.list(q.path); view.isIncomplete {
+			if _, err := view.listDir(q.path); view.isIncomplete {
 				return err
 			}
 		}
 	}
-	q.handler(view, q.locks()).ServeHTTP(q.out, q.Request)
-	if _, known := refusalOf(view.err); view.err != nil && (!known || view.isIncomplete) {
+	q.newDAVHandler(view, q.newLockSystem()).ServeHTTP(q.out, q.Request)
+	if _, known := toHTTPError(view.err); view.err != nil && (!known || view.isIncomplete) {
 		return view.err
 	}
 	return nil
 }
 
-// lock serves the methods of x/net/webdav that concern locks and properties.
-func (q *request) lock() error {
-	boundLock(q.Header)
+// serveLockOrProppatch serves LOCK, UNLOCK and PROPPATCH through x/net/webdav.
+func (q *request) serveLockOrProppatch() error {
+	capLockTimeout(q.Header)
 	body, err := q.readXML()
 	if err != nil {
 		return err
 	}
-	view, answer, locks := &files{request: q}, &recorder{header: http.Header{}}, q.locks()
+	view, response, locks := &requestFS{request: q}, &recorder{header: http.Header{}}, q.newLockSystem()
 	if q.Method == "LOCK" {
-		q.readScope(body, locks)
+		q.rewriteSharedScope(body, locks)
 	}
-	q.handler(view, locks).ServeHTTP(answer, q.Request)
+	q.newDAVHandler(view, locks).ServeHTTP(response, q.Request)
 	switch {
 	case view.err != nil:
 		return view.err
 	case locks.overLimit != nil:
 		return locks.overLimit
 	case locks.blocked:
-		answer.status = dav.StatusLocked
+		response.status = dav.StatusLocked
 	}
-	if err := q.record(locks); err != nil {
+	if err := q.persistLockChange(locks); err != nil {
 		return err
 	}
-	if l := locks.taken; l != nil && l.Shared {
-		answer.body = scope.ReplaceAll(answer.body, []byte("${1}"+l.scope()+"${3}"))
+	if l := locks.acquired; l != nil && l.Shared {
+		response.body = scopePattern.ReplaceAll(response.body, []byte("${1}"+l.scope()+"${3}"))
 	}
-	return answer.send(q.out)
+	return response.send(q.out)
 }
 
-func (q *request) locks() *requestLocks {
+func (q *request) newLockSystem() *requestLocks {
 	return &requestLocks{
-		lockTable: q.terms.locks, method: q.Method, path: q.path, header: q.Header.Get("If"), client: q.client, tag: q.x.tag, where: q.where,
-		size: q.terms.spec.Size,
+		lockTable: q.settings.locks, method: q.Method, path: q.path, ifHeader: q.Header.Get("If"), client: q.client, tag: q.x.entityTagAt, lockPath: q.lockPath,
+		size: q.settings.spec.Size,
 	}
 }
 
-func (q *request) handler(system dav.FileSystem, locks *requestLocks) *dav.Handler {
+func (q *request) newDAVHandler(system dav.FileSystem, locks *requestLocks) *dav.Handler {
 	return &dav.Handler{Prefix: q.base, FileSystem: system, LockSystem: locks}
 }
 
-// recorder keeps a small answer until it is certain.
+// recorder buffers a small response until the outcome of the request is known.
 type recorder struct {
 	header http.Header
 	status int
@@ -285,22 +291,23 @@ func (r *recorder) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// send passes the answer on; a refusal gets a line that tells more than its status.
-func (r *recorder) send(out *wire) error {
+// send writes the buffered response to out. For an error status it instead returns an httpError
+// with an explanation.
+func (r *recorder) send(out *requestStream) error {
 	switch {
 	case r.status == dav.StatusLocked:
-		return refuse(r.status, "a client holds a lock on this path or in it, or another request is changing it; try again later")
+		return newHTTPError(r.status, "a client holds a lock on this path or in it, or another request is changing it; try again later")
 	case r.status == http.StatusPreconditionFailed:
-		return refuse(r.status, "the request's lock tokens or conditions do not match, or another client holds the lock")
+		return newHTTPError(r.status, "the request's lock tokens or conditions do not match, or another client holds the lock")
 	case r.status == http.StatusForbidden:
-		return refuse(r.status, "another client holds this lock; it ends when that client releases it, or after its timeout")
+		return newHTTPError(r.status, "another client holds this lock; it ends when that client releases it, or after its timeout")
 	case r.status >= http.StatusBadRequest:
-		return refuse(r.status, "the request cannot be served: "+http.StatusText(r.status))
+		return newHTTPError(r.status, "the request cannot be served: "+http.StatusText(r.status))
 	}
 	for name, values := range r.header {
 		out.Header()[name] = values
 	}
 	out.WriteHeader(r.status)
-	_, _ = out.Write(r.body) // a client that is gone needs no answer
+	_, _ = out.Write(r.body) // A write error means that the client has disconnected.
 	return nil
 }

@@ -1,13 +1,15 @@
-// Package webdav serves replicas and mounted snapshots as WebDAV (RFC 4918), as an http.Handler for the node's HTTPS port.
+// Package webdav serves replicas and mounted snapshots over WebDAV (RFC 4918), as an http.Handler
+// for the node's HTTPS port.
 //
-// Reading, locks and properties are those of golang.org/x/net/webdav. What changes files is done here, because its own
-// PUT, MOVE and COPY write in place, remove the destination first and cannot say 507. Every change is prepared in the
-// staging directory, made durable, and published by one rename in a commit section. Right before the rename the section
-// asks once more whether the replica may be written here: what was slow through a fence, a demotion or a withdrawn rule
-// is refused.
+// Reads, locks and properties build on golang.org/x/net/webdav. This package implements the methods
+// that modify files, because the library's PUT, MOVE and COPY write in place, remove the
+// destination first and cannot return 507. Every change is prepared in the staging directory, made
+// durable, and published by one rename in a commit section. Just before the rename, the commit
+// checks again that the replica is writable. A slow request is thus rejected if a fence, a demotion
+// or a revoked rule overtook it.
 //
-// It does not know how TLS is set up, what a lease is (drivers.Guard answers for it), nor how a pool keeps its
-// directories. What a restart must find again, the locks that clients hold, is in the directory that is served.
+// The package knows nothing about TLS setup, leases (see drivers.Guard) or the directory layout of
+// pools. Client locks must survive a restart, so they are stored in the exported directory.
 package webdav
 
 import (
@@ -28,15 +30,15 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// stallTimeout ends a transfer that moves no byte.
+// stallTimeout is how long a transfer may make no progress before it is aborted.
 const stallTimeout = 2 * time.Minute
 
-// Config is what an exporter needs from its node. All fields are required except Named.
+// Config configures an Exporter. All fields are required except Named.
 type Config struct {
 	BaseURL string // https://host:port as clients reach it
 	Guard   drivers.Guard
 	Logger  *slog.Logger
-	// Named finds the share that is served as /files/PROJECT/NAME, too; "" if there is none.
+	// Named returns the ID of the share to serve at /files/PROJECT/NAME, or "" if there is none.
 	Named func(project, name string) cairn.ShareID
 }
 
@@ -50,15 +52,16 @@ type Exporter struct {
 
 	mu      sync.RWMutex
 	exports map[drivers.ExportID]*export
-	// paths holds the exports of each URL path, the one that answers first: two replicas of a share may be on one node.
+	// paths lists the exports of each URL path; the first one serves requests. A node may have two
+	// replicas of one share.
 	paths  map[string][]*export
 	fences map[cairn.ReplicaID]uint64
 }
 
-// disk is how data is made durable: what cannot be seen from outside, so that tests can.
+// disk holds the functions that make data durable. Tests replace them to observe the calls.
 type disk struct {
 	sync    func(*os.File) error
-	syncAll func(*os.File) error // the whole file system that the file is on
+	syncAll func(*os.File) error // syncs the whole file system that contains the file
 }
 
 func syncfs(file *os.File) error { return unix.Syncfs(int(file.Fd())) }
@@ -74,7 +77,7 @@ var (
 // CheckPool implements drivers.PoolChecker.
 func (*Exporter) CheckPool(info drivers.Info) error {
 	if info.Layout == drivers.LayoutFileSystem {
-		return errors.New("a replica has no directory beside it to prepare uploads in")
+		return errors.New("the pool has no staging directory for uploads next to its replicas")
 	}
 	return nil
 }
@@ -92,20 +95,22 @@ func New(config Config) *Exporter {
 	}
 }
 
-// Export serves spec, or changes the terms of what is served. It empties this replica's leftovers in Staging, counts
-// the used bytes and reads the locks when it opens the directory; served again from the same directory it does none of that.
-// Errors: cairn.ErrInvalid for a spec that cannot be served, cairn.ErrNotFound if Root is certainly absent, cairn.ErrStale
-// for an epoch below the one that is served or fenced.
+// Export starts serving spec, or updates the settings of an existing export. When it opens the
+// directory, it removes the replica's leftovers from Staging, counts the used bytes and loads the
+// locks. A repeated export of the same directory skips these steps.
+//
+// It returns cairn.ErrInvalid for a spec that cannot be served, cairn.ErrNotFound if Root certainly
+// does not exist, and cairn.ErrStale for an epoch below the exported or fenced one.
 func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
-	next, err := newTerms(spec)
+	next, err := newSettings(spec)
 	if err != nil {
 		return nil, fmt.Errorf("export %s: %w", spec.ID, err)
 	}
-	current, floor := e.known(spec.ID)
-	if spec.Epoch < floor {
-		return nil, fmt.Errorf("export %s: epoch %d is below %d: %w", spec.ID, spec.Epoch, floor, cairn.ErrStale)
+	current, minEpoch := e.lookupExport(spec.ID)
+	if spec.Epoch < minEpoch {
+		return nil, fmt.Errorf("export %s: epoch %d is below %d: %w", spec.ID, spec.Epoch, minEpoch, cairn.ErrStale)
 	}
-	if current != nil && !current.serves(spec) {
+	if current != nil && !current.canReuseFor(spec) {
 		if err := e.Unexport(ctx, spec.ID); err != nil {
 			return nil, err
 		}
@@ -113,11 +118,11 @@ func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn
 	}
 	opened := current == nil
 	if opened {
-		if current, err = e.open(ctx, spec); err != nil {
+		if current, err = e.openExport(ctx, spec); err != nil {
 			return nil, fmt.Errorf("export %s: %w", spec.ID, err)
 		}
 	}
-	if err := current.adopt(ctx, next); err != nil {
+	if err := current.applySettings(ctx, next); err != nil {
 		if opened {
 			current.close()
 		}
@@ -126,59 +131,63 @@ func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.exports[spec.ID] = current
-	e.route(current)
+	e.addRoute(current)
 	return []cairn.ExportLocation{{
 		URL:       e.config.BaseURL + current.path + "/",
-		Preferred: !next.readOnly(),
-		ReadOnly:  next.readOnly(),
+		Preferred: !next.isReadOnly(),
+		ReadOnly:  next.isReadOnly(),
 	}}, nil
 }
 
-// known returns the export of the ID, or nil, and the lowest epoch that Export may still have.
-func (e *Exporter) known(id drivers.ExportID) (*export, uint64) {
+// lookupExport returns the export with the given ID, or nil, and the lowest epoch that Export
+// accepts for it.
+func (e *Exporter) lookupExport(id drivers.ExportID) (*export, uint64) {
 	e.mu.RLock()
 	defer e.mu.RUnlock()
-	x, floor := e.exports[id], e.fences[id.Replica]
+	x, minEpoch := e.exports[id], e.fences[id.Replica]
 	if x != nil {
-		floor = max(floor, x.terms.Load().spec.Epoch)
+		minEpoch = max(minEpoch, x.settings.Load().spec.Epoch)
 	}
-	return x, floor
+	return x, minEpoch
 }
 
-// route enters x in the paths. A writable replica answers before a read-only one, then the higher epoch, then the later point of a
-// standby.
-func (e *Exporter) route(x *export) {
+// addRoute registers x under its URL path. If several exports share the path, a writable one takes
+// precedence, then the higher epoch, then a standby's later sync point.
+func (e *Exporter) addRoute(x *export) {
 	served := append(slices.DeleteFunc(e.paths[x.path], func(o *export) bool { return o == x }), x)
 	slices.SortFunc(served, func(a, b *export) int {
-		s, t := a.terms.Load(), b.terms.Load()
+		s, t := a.settings.Load(), b.settings.Load()
 		return cmp.Or(cmp.Compare(s.rank(), t.rank()), cmp.Compare(t.spec.Epoch, s.spec.Epoch),
 			cmp.Compare(s.spec.ID.Replica, t.spec.ID.Replica), cmp.Compare(t.spec.ID.Snapshot, s.spec.ID.Snapshot))
 	})
 	e.paths[x.path] = served
 }
 
-// lastRequests is how long those that an export has let in may go on when it is withdrawn.
-const lastRequests = time.Second
+// drainTimeout is how long requests in progress may continue after Unexport is called.
+const drainTimeout = time.Second
 
-// Unexport lets nobody in any more, cuts the requests that do not end soon, downloads too, and returns when the last one has ended. So a client
-// whose share moves to another node sees no error unless it was sending or receiving much. If the context ends first the export serves nothing
-// any more, but is still listed; Unexport again waits again.
+// Unexport rejects new requests, aborts those that do not finish within drainTimeout, including
+// downloads, and returns when the last one has ended. When a share moves to another node, only
+// clients with large transfers therefore see an error.
+//
+// If ctx is done first, the export serves nothing but is still listed, and another Unexport call
+// resumes the wait.
 func (e *Exporter) Unexport(ctx context.Context, id drivers.ExportID) error {
-	x, _ := e.known(id)
+	x, _ := e.lookupExport(id)
 	if x == nil {
 		return nil
 	}
-	rest := time.AfterFunc(lastRequests, x.cut)
-	_, err := x.requests.hold(ctx)
+	rest := time.AfterFunc(drainTimeout, x.abort)
+	_, err := x.requests.closeAndDrain(ctx)
 	rest.Stop()
-	x.cut()
+	x.abort()
 	if err != nil {
 		return fmt.Errorf("unexport %s: requests in progress: %w: %w", id, cairn.ErrTimeout, err)
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.exports[id] != x {
-		return nil // another call has removed it
+		return nil // A concurrent call has removed the export.
 	}
 	delete(e.exports, id)
 	if rest := slices.DeleteFunc(e.paths[x.path], func(o *export) bool { return o == x }); len(rest) > 0 {
@@ -190,13 +199,13 @@ func (e *Exporter) Unexport(ctx context.Context, id drivers.ExportID) error {
 	return nil
 }
 
-// Exports lists what is served, in order of replica, then snapshot.
+// Exports returns the specs of all exports, sorted by replica and then snapshot.
 func (e *Exporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 	e.mu.RLock()
 	defer e.mu.RUnlock()
 	specs := make([]drivers.ExportSpec, 0, len(e.exports))
 	for _, x := range e.exports {
-		spec := x.terms.Load().spec
+		spec := x.settings.Load().spec
 		spec.Rules = slices.Clone(spec.Rules)
 		specs = append(specs, spec)
 	}
@@ -204,17 +213,17 @@ func (e *Exporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 	return specs, nil
 }
 
-// Fence refuses every write of a lower epoch from now on, also of exports to come, and returns when no commit is in
-// progress. Uploads that still run are refused at their commit.
+// Fence rejects all writes from epochs lower than the given one, including those of future exports,
+// and returns when no such commit is in progress. Running uploads are rejected when they commit.
 func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) error {
 	e.mu.Lock()
 	e.fences[id] = max(e.fences[id], below)
 	x := e.exports[drivers.ExportID{Replica: id}]
 	e.mu.Unlock()
-	if x == nil || x.terms.Load().spec.Epoch >= below {
+	if x == nil || x.settings.Load().spec.Epoch >= below {
 		return nil
 	}
-	release, err := x.writes.hold(ctx)
+	release, err := x.writes.closeAndDrain(ctx)
 	if err != nil {
 		return fmt.Errorf("fence %s: writes in progress: %w: %w", id, cairn.ErrTimeout, err)
 	}
@@ -222,13 +231,14 @@ func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) 
 	return nil
 }
 
-// Quiesce holds the commits of the export. Reads go on, and so do uploads until they are ready to be published.
+// Quiesce blocks the export's commits until resume is called or ctx is done. Reads continue, and so
+// do uploads until they are ready to be published.
 func (e *Exporter) Quiesce(ctx context.Context, id drivers.ExportID) (resume func(), err error) {
-	x, _ := e.known(id)
+	x, _ := e.lookupExport(id)
 	if x == nil {
 		return func() {}, nil
 	}
-	release, err := x.writes.hold(ctx)
+	release, err := x.writes.closeAndDrain(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("quiesce %s: writes in progress: %w: %w", id, cairn.ErrTimeout, err)
 	}
@@ -238,12 +248,12 @@ func (e *Exporter) Quiesce(ctx context.Context, id drivers.ExportID) (resume fun
 
 // InUse reports whether a request is in progress on the export.
 func (e *Exporter) InUse(_ context.Context, id drivers.ExportID) (bool, error) {
-	x, _ := e.known(id)
-	return x != nil && x.requests.occupied(), nil
+	x, _ := e.lookupExport(id)
+	return x != nil && x.requests.isOccupied(), nil
 }
 
-// fence returns the lowest epoch that may write the replica.
-func (e *Exporter) fence(id cairn.ReplicaID) uint64 {
+// fenceEpoch returns the lowest epoch that may write to the replica.
+func (e *Exporter) fenceEpoch(id cairn.ReplicaID) uint64 {
 	e.mu.RLock()
 	defer e.mu.RUnlock()
 	return e.fences[id]

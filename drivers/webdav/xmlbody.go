@@ -9,8 +9,9 @@ import (
 	"net/http"
 )
 
-// Limits of a request's XML. The size alone bounds nothing: x/net/webdav repeats a namespace and a
-// language for every element that inherits them, in memory and in the response.
+// Limits on a request's XML. A size limit alone does not bound memory, because x/net/webdav repeats
+// the namespace and language for every element that inherits them, both in memory and in the
+// response.
 const (
 	maxXML           = 1 << 20
 	maxXMLElements   = 4096
@@ -18,24 +19,24 @@ const (
 	maxXMLDepth      = 64
 	maxXMLNames      = 256 << 10 // bytes of all names, with inherited namespaces and languages
 	maxXMLText       = 256 << 10 // bytes of text and attribute values; a file stores at most 64 KiB
-	// maxListXML is for CheckPropfind, whose callers have no memory budget.
+	// maxListXML is the smaller body limit of CheckPropfind, whose callers have no memory budget.
 	maxListXML = 16 << 10
 )
 
 // Estimates of the memory that x/net/webdav needs for a request.
 const (
-	memoryPerXMLByte    = 32 // a quote becomes &#34; and then \u0026#34;, in buffers that double
+	memoryPerXMLByte    = 32 // A quote expands to &#34; and then to \u0026#34;, in buffers that grow by doubling.
 	memoryPerXMLElement = 1 << 10
 )
 
-// readXML reads and checks the body, which can then be read again.
+// readXML reads and validates the request body, and replaces it so that it can be read again.
 func (q *request) readXML() ([]byte, error) {
 	var body bytes.Buffer
 	for {
 		n, err := io.CopyN(&body, q.Body, 4<<10)
 		switch {
 		case body.Len() > maxXML:
-			return nil, refuse(http.StatusBadRequest, "the request's XML is larger than 1 MiB; send several smaller requests")
+			return nil, newHTTPError(http.StatusBadRequest, "the request's XML is larger than 1 MiB; send several smaller requests")
 		case err != nil && !errors.Is(err, io.EOF):
 			return nil, err
 		}
@@ -54,18 +55,18 @@ func (q *request) readXML() ([]byte, error) {
 	return body.Bytes(), q.memory.grow(memory)
 }
 
-// CheckPropfind prepares a request for another handler of x/net/webdav. If the body is too large
-// or too complex it sends the response and returns false.
+// CheckPropfind validates the body of a PROPFIND that another x/net/webdav handler will serve. If
+// the body is too large or too complex, it sends an error response and returns false.
 func CheckPropfind(w http.ResponseWriter, r *http.Request) bool {
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxListXML))
 	if err != nil {
-		err = refuse(http.StatusBadRequest, "the request's XML is larger than 16 KiB, or incomplete")
+		err = newHTTPError(http.StatusBadRequest, "the request's XML is larger than 16 KiB, or incomplete")
 	} else {
 		_, err = checkXML(body)
 	}
 	if err != nil {
-		response, _ := refusalOf(err)
-		http.Error(w, response.line, response.status)
+		response, _ := toHTTPError(err)
+		http.Error(w, response.message, response.status)
 		return false
 	}
 	r.Body = io.NopCloser(bytes.NewReader(body))
@@ -86,7 +87,7 @@ func checkXML(body []byte) (memory int64, err error) {
 		if errors.Is(err, io.EOF) {
 			break
 		} else if err != nil {
-			return 0, refuse(http.StatusBadRequest, "the request's XML is not well-formed UTF-8")
+			return 0, newHTTPError(http.StatusBadRequest, "the request's XML is not well-formed UTF-8")
 		}
 		switch part := token.(type) {
 		case xml.CharData:
@@ -119,5 +120,5 @@ func checkXML(body []byte) (memory int64, err error) {
 }
 
 func errXMLLimit(limit int, what string) error {
-	return refuse(http.StatusRequestEntityTooLarge, fmt.Sprintf("the request's XML has more than %d %s; send several smaller requests", limit, what))
+	return newHTTPError(http.StatusRequestEntityTooLarge, fmt.Sprintf("the request's XML has more than %d %s; send several smaller requests", limit, what))
 }

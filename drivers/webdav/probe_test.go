@@ -10,14 +10,15 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// TestReach: only a client whom the exporter lets in, to something that is served, has reached it.
-func TestReach(t *testing.T) {
+// TestProbeNeedsExportAndPassword checks that Probe succeeds only with a valid password and while
+// the share is exported.
+func TestProbeNeedsExportAndPassword(t *testing.T) {
 	f := newFixture(t)
 	server := httptest.NewServer(f.e)
 	defer server.Close()
 	spec := drivers.ExportSpec{
 		ID: drivers.ExportID{Replica: "clone"}, Share: "clone", Root: t.TempDir(), Epoch: 1, ReadOnly: true,
-		Rules: []cairn.AccessRule{userRule("drill", "secret", cairn.AccessRO)},
+		Rules: []cairn.AccessRule{newUserRule("drill", "secret", cairn.AccessRO)},
 	}
 	if _, err := f.e.Export(t.Context(), spec); err != nil {
 		t.Fatal(err)

@@ -9,31 +9,33 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestMovedNameNeverHoldsTheOld: a client whose MOVE onto a directory was not answered moves again. At no moment, at which a crash might find
-// it, may the name that it moves from hold what it moves onto.
-func TestMovedNameNeverHoldsTheOld(t *testing.T) {
+// TestMoveOntoDirectoryNeverSwapsNames checks that the source name of a MOVE never holds the old
+// destination. Otherwise a client that retries the MOVE after a crash would overwrite the new data
+// with the old.
+func TestMoveOntoDirectoryNeverSwapsNames(t *testing.T) {
 	f := newFixture(t)
-	f.write("new/file", "new")
-	f.write("old/file", "old")
-	f.export()
+	f.writeFile("new/file", "new")
+	f.writeFile("old/file", "old")
+	f.mustExport()
 	watch, err := unix.InotifyInit1(unix.IN_CLOEXEC)
 	f.must(err)
 	defer unix.Close(watch)
 	_, err = unix.InotifyAddWatch(watch, f.spec.Root, unix.IN_MOVED_FROM|unix.IN_MOVED_TO)
 	f.must(err)
 
-	f.want(204, "MOVE", "/new", "", "Destination: /old")
+	f.expectStatus(204, "MOVE", "/new", "", "Destination: /old")
 
-	f.onDisk("old/file", "new")
-	f.absent("new")
-	f.stagingIsEmpty()
-	if got, want := moves(t, watch), []string{"from old", "from new", "to old"}; !slices.Equal(got, want) {
+	f.expectFileContent("old/file", "new")
+	f.expectAbsent("new")
+	f.expectEmptyStaging()
+	if got, want := readRenameEvents(t, watch), []string{"from old", "from new", "to old"}; !slices.Equal(got, want) {
 		t.Errorf("renames in the share: %q, want %q", got, want)
 	}
 }
 
-// moves reads from an inotify descriptor which names renames have taken away and made.
-func moves(t *testing.T, watch int) (all []string) {
+// readRenameEvents returns the rename events queued on an inotify descriptor, as "from NAME" and
+// "to NAME".
+func readRenameEvents(t *testing.T, watch int) (all []string) {
 	t.Helper()
 	buffer := make([]byte, 4096)
 	n, err := unix.Read(watch, buffer)

@@ -9,11 +9,11 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// maxListing bounds what Reach reads of an answer.
+// maxListing is the maximum number of response bytes that Probe reads.
 const maxListing = 1 << 20
 
-// Reach lists the directory at url as a client with that user and password. Errors: cairn.ErrUnavailable if there is no answer,
-// or another one than that of a WebDAV server that lets the client in.
+// Probe checks that a client with the given user and password can list the directory at url. It
+// returns cairn.ErrUnavailable if the server does not respond with a WebDAV listing.
 func Reach(ctx context.Context, client *http.Client, url, user, password string) error {
 	request, err := http.NewRequestWithContext(ctx, "PROPFIND", url, nil)
 	if err != nil {
@@ -21,17 +21,17 @@ func Reach(ctx context.Context, client *http.Client, url, user, password string)
 	}
 	request.Header.Set("Depth", "1")
 	request.SetBasicAuth(user, password)
-	answer, err := client.Do(request)
+	response, err := client.Do(request)
 	if err != nil {
 		return fmt.Errorf("%w: %w", cairn.ErrUnavailable, err)
 	}
-	defer answer.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(answer.Body, maxListing))
+	defer response.Body.Close()
+	body, err := io.ReadAll(io.LimitReader(response.Body, maxListing))
 	switch {
 	case err != nil:
 		return fmt.Errorf("%w: %w", cairn.ErrUnavailable, err)
-	case answer.StatusCode != http.StatusMultiStatus:
-		return fmt.Errorf("%s: is answered with %s (%.200q): %w", url, answer.Status, body, cairn.ErrUnavailable)
+	case response.StatusCode != http.StatusMultiStatus:
+		return fmt.Errorf("%s: unexpected response %s (%.200q): %w", url, response.Status, body, cairn.ErrUnavailable)
 	}
 	return nil
 }
