@@ -12,7 +12,7 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-func TestParse(t *testing.T) {
+func TestParseLocation(t *testing.T) {
 	for location, want := range map[string]struct {
 		address string
 		path    []string
@@ -24,15 +24,16 @@ func TestParse(t *testing.T) {
 		"10.0.0.1:/":                      {"10.0.0.1:2049", nil},
 		"n1:/srv":                         {}, "": {}, "https://10.0.0.1/srv": {}, "nfs://n1:2050/srv": {}, "nfs://%zz": {},
 	} {
-		address, path, err := parse(location)
+		address, path, err := parseLocation(location)
 		if address != want.address || !slices.Equal(path, want.path) || (err == nil) != (want.address != "") {
 			t.Errorf("%q: %q, %q, %v", location, address, path, err)
 		}
 	}
 }
 
-// scripted answers calls with results, each in fragments of three bytes.
-func scripted(t *testing.T, results ...[]byte) *Conn {
+// newScriptedConn returns a connection to a fake server that replies with the given results, in
+// fragments of three bytes.
+func newScriptedConn(t *testing.T, results ...[]byte) *Conn {
 	ours, theirs := net.Pipe()
 	t.Cleanup(func() { _ = ours.Close() })
 	go func() {
@@ -42,16 +43,16 @@ func scripted(t *testing.T, results ...[]byte) *Conn {
 			if _, err := io.ReadFull(theirs, head[:]); err != nil {
 				return
 			}
-			call := make([]byte, binary.BigEndian.Uint32(head[:])&^last)
+			call := make([]byte, binary.BigEndian.Uint32(head[:])&^lastFragment)
 			if _, err := io.ReadFull(theirs, call); err != nil {
 				return
 			}
-			reply := append(call[:4:4], result...) // its serial
+			reply := append(call[:4:4], result...) // The reply starts with the call's XID.
 			for len(reply) > 0 {
 				n := min(3, len(reply))
 				size := uint32(n)
 				if n == len(reply) {
-					size |= last
+					size |= lastFragment
 				}
 				if _, err := theirs.Write(append(binary.BigEndian.AppendUint32(nil, size), reply[:n]...)); err != nil {
 					return
@@ -63,30 +64,30 @@ func scripted(t *testing.T, results ...[]byte) *Conn {
 	return &Conn{conn: ours}
 }
 
-func accepted() *Args { return new(Args).U32(1).U32(0).U32(0).U32(0).U32(0) }
+func acceptedReplyHeader() *Args { return new(Args).U32(1).U32(0).U32(0).U32(0).U32(0) }
 
-func TestCall(t *testing.T) {
+func TestCallDecodesReplies(t *testing.T) {
 	for name, test := range map[string]struct {
 		result []byte
 		answer string
 		status Status
 		fails  bool
 	}{
-		"success":   {accepted().U32(0).Opaque("").U32(2).U32(24).U32(0).U32(9).U32(0).Raw([]byte("data")).data, "data", OK, false},
-		"refused":   {accepted().U32(13).Opaque("").U32(1).U32(24).U32(13).data, "", 13, false},
-		"cut":       {accepted().U32(0).Opaque("").U32(2).U32(24).data, "", 0, true},
-		"nothing":   {accepted().data, "", 0, true},
+		"success":   {acceptedReplyHeader().U32(0).Opaque("").U32(2).U32(24).U32(0).U32(9).U32(0).Raw([]byte("data")).data, "data", OK, false},
+		"refused":   {acceptedReplyHeader().U32(13).Opaque("").U32(1).U32(24).U32(13).data, "", 13, false},
+		"cut":       {acceptedReplyHeader().U32(0).Opaque("").U32(2).U32(24).data, "", 0, true},
+		"nothing":   {acceptedReplyHeader().data, "", 0, true},
 		"denied":    {new(Args).U32(1).U32(1).U32(1).U32(1).data, "", 0, true},
 		"not a RPC": {[]byte("HTTP"), "", 0, true},
 	} {
-		answer, status, err := scripted(t, test.result).Call(t.Context(), Op(24), Op(9))
+		answer, status, err := newScriptedConn(t, test.result).Call(t.Context(), Op(24), Op(9))
 		if string(answer) != test.answer || status != test.status || (err != nil) != test.fails {
 			t.Errorf("%s: %q, %d, %v", name, answer, status, err)
 		}
 	}
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, _, err := scripted(t).Call(ended, Op(24)); !errors.Is(err, context.Canceled) {
+	if _, _, err := newScriptedConn(t).Call(ended, Op(24)); !errors.Is(err, context.Canceled) {
 		t.Errorf("after the end of the context: %v", err)
 	}
 }
@@ -110,7 +111,7 @@ func TestIsDirectory(t *testing.T) {
 	}
 }
 
-func TestReachNowhere(t *testing.T) {
+func TestProbeRejectsHostName(t *testing.T) {
 	if err := Reach(t.Context(), "n1:/srv"); !errors.Is(err, cairn.ErrInvalid) {
 		t.Errorf("a name: %v, want cairn.ErrInvalid", err)
 	}

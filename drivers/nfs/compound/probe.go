@@ -15,14 +15,14 @@ import (
 const (
 	opGetAttr, opLookup, opPutRootFH = 9, 15, 24
 
-	attrType      = 1 // the first word of a bitmap that asks for the type alone is 1<<attrType
+	attrType      = 1 // bit number of the file type in an attribute bitmap
 	typeDirectory = 2
 
 	defaultPort = "2049"
-	pause       = 50 * time.Millisecond // before a server that has asked for it is asked again
+	retryDelay  = 50 * time.Millisecond // delay before a retry that the server requested
 )
 
-// Walk are the operations that lead from the server's root to a path.
+// Walk returns the operations that look up a path from the server's root.
 func Walk(path ...string) []*Args {
 	ops := []*Args{Op(opPutRootFH)}
 	for _, name := range path {
@@ -31,11 +31,12 @@ func Walk(path ...string) []*Args {
 	return ops
 }
 
-// Reach asks for the directory at a location, host:/path or nfs://host:port/path with the IP address of a host, and returns nil
-// if the server lets this machine get there. It needs no right to read it. Errors: cairn.ErrInvalid for another location,
-// cairn.ErrUnavailable if there is no answer or another one.
+// Probe returns nil if the server lets this machine look up the directory at location. Read
+// permission is not required. location is host:/path or nfs://host:port/path, where host is an IP
+// address. Probe returns cairn.ErrInvalid for any other form, and cairn.ErrUnavailable if the
+// server does not respond or the lookup fails.
 func Reach(ctx context.Context, location string) error {
-	address, path, err := parse(location)
+	address, path, err := parseLocation(location)
 	if err != nil {
 		return fmt.Errorf("%s: %w: %w", location, cairn.ErrInvalid, err)
 	}
@@ -45,26 +46,26 @@ func Reach(ctx context.Context, location string) error {
 	}
 	defer conn.Close()
 	for {
-		answer, status, err := conn.Call(ctx, append(Walk(path...), Op(opGetAttr).U32(1).U32(1<<attrType))...)
+		attributes, status, err := conn.Call(ctx, append(Walk(path...), Op(opGetAttr).U32(1).U32(1<<attrType))...)
 		switch {
 		case err != nil:
 			return fmt.Errorf("%s: %w: %w", location, cairn.ErrUnavailable, err)
 		case status == Delay:
-			if err := wait(ctx); err != nil {
-				return fmt.Errorf("%s: the server asks for patience: %w: %w", location, cairn.ErrUnavailable, err)
+			if err := sleepBeforeRetry(ctx); err != nil {
+				return fmt.Errorf("%s: the server still returns NFS4ERR_DELAY: %w: %w", location, cairn.ErrUnavailable, err)
 			}
 		case status != OK:
-			return fmt.Errorf("%s: is answered with NFSv4 status %d: %w", location, status, cairn.ErrUnavailable)
-		case !isDirectory(answer):
-			return fmt.Errorf("%s: is not a directory (attributes %x): %w", location, answer, cairn.ErrUnavailable)
+			return fmt.Errorf("%s: lookup failed with NFSv4 status %d: %w", location, status, cairn.ErrUnavailable)
+		case !isDirectory(attributes):
+			return fmt.Errorf("%s: is not a directory (attributes %x): %w", location, attributes, cairn.ErrUnavailable)
 		default:
 			return nil
 		}
 	}
 }
 
-func wait(ctx context.Context) error {
-	timer := time.NewTimer(pause)
+func sleepBeforeRetry(ctx context.Context) error {
+	timer := time.NewTimer(retryDelay)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
@@ -74,7 +75,8 @@ func wait(ctx context.Context) error {
 	}
 }
 
-// isDirectory reads the attributes: a bitmap, and a list of bytes that is the type alone.
+// isDirectory reports whether a GETATTR result, a bitmap followed by only the type attribute,
+// describes a directory.
 func isDirectory(attributes []byte) bool {
 	if len(attributes) < 4 {
 		return false
@@ -88,8 +90,8 @@ func isDirectory(attributes []byte) bool {
 	return binary.BigEndian.Uint32(rest) == typeDirectory
 }
 
-// parse takes a location apart.
-func parse(location string) (address string, path []string, err error) {
+// parseLocation splits a location into the server's address and the path components.
+func parseLocation(location string) (address string, path []string, err error) {
 	host, port, dir := "", defaultPort, ""
 	if strings.HasPrefix(location, "nfs://") {
 		u, err := url.Parse(location)
