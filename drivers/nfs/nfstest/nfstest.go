@@ -1,7 +1,7 @@
 //go:build lab
 
-// Package nfstest is the kernel's NFS client for tests in the lab: mounts made on a node of netlab, used through the file
-// system that all nodes share.
+// Package nfstest drives the kernel's NFS client in lab tests. It mounts exports on a netlab node
+// and accesses them through the file system that all nodes share.
 package nfstest
 
 import (
@@ -24,24 +24,26 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Client is one machine that mounts exports. What it has mounted once stays mounted until the test ends, so a later call
-// shows what a client sees that is mounted already. It implements drivertest.Client.
+// Client is one machine that mounts exports. Mounts persist until the test ends, so later calls
+// show what an already mounted client sees. It implements drivertest.Client.
 type Client struct {
 	t       *testing.T
 	node    *netlab.Node
 	options string
 
 	mu     sync.Mutex
-	mounts map[string]string // by location
+	mounts map[string]string // mount points by export location
 }
 
-// New returns a client on the node. version is 3, 4.0, 4.1 or 4.2; more options of nfs(5) may follow.
+// New returns a client on the node. version is 3, 4.0, 4.1 or 4.2; more options of nfs(5) may
+// follow.
 func New(t *testing.T, node *netlab.Node, version string, options ...string) *Client {
 	list := append([]string{"vers=" + version, "soft", "timeo=100", "retrans=2", "nosharecache", "noac", "lookupcache=none"}, options...)
 	return &Client{t: t, node: node, options: strings.Join(list, ","), mounts: make(map[string]string)}
 }
 
-// Mount mounts the location unless it is mounted, and returns where. Refusals are sentinels of package cairn.
+// Mount mounts the location if it is not mounted yet, and returns the mount point. Rejections by
+// the server wrap the sentinel errors of package cairn.
 func (c *Client) Mount(ctx context.Context, at cairn.ExportLocation) (string, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -52,18 +54,19 @@ func (c *Client) Mount(ctx context.Context, at cairn.ExportLocation) (string, er
 	if err != nil {
 		return "", err
 	}
-	source, port := mountable(at.URL)
+	source, port := mountSource(at.URL)
 	_, err = c.node.Run(ctx, tool.Cmd{Name: "mount", Args: []string{"-t", "nfs", "-o", c.options + port, source, dir}})
 	if err != nil {
-		return "", errors.Join(refusal(err), os.Remove(dir))
+		return "", errors.Join(classifyMountError(err), os.Remove(dir))
 	}
 	c.mounts[at.URL] = dir
 	c.t.Cleanup(func() { c.unmount(dir) })
 	return dir, nil
 }
 
-// mountable is the location as mount.nfs takes it: it knows no URLs, and the port is an option.
-func mountable(location string) (source, port string) {
+// mountSource converts a location to the source and port option for mount.nfs, which does not
+// accept URLs.
+func mountSource(location string) (source, port string) {
 	u, err := url.Parse(location)
 	if err != nil || u.Scheme != "nfs" {
 		return location, ""
@@ -83,8 +86,8 @@ func (c *Client) unmount(dir string) {
 	}
 }
 
-// refusal finds out what the server has said to mount.nfs.
-func refusal(err error) error {
+// classifyMountError wraps a mount.nfs error in the sentinel error that matches its message.
+func classifyMountError(err error) error {
 	var exit *tool.ExitError
 	if !errors.As(err, &exit) {
 		return err
@@ -100,8 +103,8 @@ func refusal(err error) error {
 	return err
 }
 
-// verdict gives an error of the file system the sentinel that the suite looks for.
-func verdict(err error) error {
+// classifyErrno wraps a file system error in the sentinel error that the conformance suite expects.
+func classifyErrno(err error) error {
 	for errno, sentinel := range map[syscall.Errno]error{
 		syscall.EACCES: cairn.ErrDenied, syscall.EPERM: cairn.ErrDenied, syscall.EROFS: cairn.ErrDenied,
 		syscall.ENOENT: cairn.ErrNotFound, syscall.ESTALE: cairn.ErrStale, syscall.ENOSPC: cairn.ErrNoSpace, syscall.EDQUOT: cairn.ErrNoSpace,
@@ -113,7 +116,8 @@ func verdict(err error) error {
 	return err
 }
 
-// Read implements drivertest.Client. Symbolic links are the client's to follow, and it does not.
+// Read implements drivertest.Client. NFS leaves symbolic links to the client, and Read does not
+// follow them.
 func (c *Client) Read(ctx context.Context, at cairn.ExportLocation, name string) ([]byte, error) {
 	dir, err := c.Mount(ctx, at)
 	if err != nil {
@@ -121,10 +125,10 @@ func (c *Client) Read(ctx context.Context, at cairn.ExportLocation, name string)
 	}
 	file, err := os.OpenFile(filepath.Join(dir, name), os.O_RDONLY|syscall.O_NOFOLLOW, 0)
 	if err != nil {
-		return nil, verdict(err)
+		return nil, classifyErrno(err)
 	}
 	data, err := io.ReadAll(file)
-	return data, verdict(errors.Join(err, file.Close()))
+	return data, classifyErrno(errors.Join(err, file.Close()))
 }
 
 // Write implements drivertest.Client.
@@ -135,13 +139,14 @@ func (c *Client) Write(ctx context.Context, at cairn.ExportLocation, name string
 	}
 	file, err := os.OpenFile(filepath.Join(dir, name), os.O_WRONLY|os.O_CREATE|os.O_TRUNC|syscall.O_NOFOLLOW, 0o644)
 	if err != nil {
-		return verdict(err)
+		return classifyErrno(err)
 	}
 	_, err = file.Write(data)
-	return verdict(errors.Join(err, file.Sync(), file.Close()))
+	return classifyErrno(errors.Join(err, file.Sync(), file.Close()))
 }
 
-// Begin implements drivertest.Client: the write goes to a file beside name, which is renamed when it is complete.
+// Begin implements drivertest.Client. It writes to a temporary file next to name, which Close
+// renames.
 func (c *Client) Begin(ctx context.Context, at cairn.ExportLocation, name string, first []byte) (io.WriteCloser, error) {
 	dir, err := c.Mount(ctx, at)
 	if err != nil {
@@ -150,12 +155,12 @@ func (c *Client) Begin(ctx context.Context, at cairn.ExportLocation, name string
 	path := filepath.Join(dir, name)
 	file, err := os.OpenFile(path+".part", os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
 	if err != nil {
-		return nil, verdict(err)
+		return nil, classifyErrno(err)
 	}
 	if _, err := file.Write(first); err != nil {
-		return nil, verdict(errors.Join(err, file.Close()))
+		return nil, classifyErrno(errors.Join(err, file.Close()))
 	}
-	return &upload{file, path}, verdict(file.Sync())
+	return &upload{file, path}, classifyErrno(file.Sync())
 }
 
 type upload struct {
@@ -163,15 +168,16 @@ type upload struct {
 	path string
 }
 
-// Close gives the server's verdict on the whole write.
+// Close completes the write and returns the server's error, if any.
 func (u *upload) Close() error {
 	if err := errors.Join(u.Sync(), u.File.Close()); err != nil {
-		return verdict(err)
+		return classifyErrno(err)
 	}
-	return verdict(os.Rename(u.Name(), u.path))
+	return classifyErrno(os.Rename(u.Name(), u.path))
 }
 
-// Eventually waits for a condition, for as long as anything sane takes on an emulated processor.
+// Eventually polls until condition is true. Its timeout of two minutes allows for an emulated
+// processor.
 func Eventually(t *testing.T, what string, condition func() bool) {
 	t.Helper()
 	tick := time.NewTicker(20 * time.Millisecond)
@@ -181,7 +187,7 @@ func Eventually(t *testing.T, what string, condition func() bool) {
 		select {
 		case <-tick.C:
 		case <-timeout:
-			t.Fatalf("still not: %s", what)
+			t.Fatalf("timed out waiting for: %s", what)
 		}
 	}
 }
