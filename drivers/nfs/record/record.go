@@ -11,7 +11,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/record"
 )
 
-// The types of drivers/record.
+// Aliases for the types of drivers/record.
 type (
 	Client = record.Client
 	Entry  = record.Entry
