@@ -13,28 +13,29 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nfs/nfstest"
 )
 
-func TestLabConformance3(t *testing.T) { conform(newLab(t), "3") }
+func TestLabConformance3(t *testing.T) { runConformance(newLab(t), "3") }
 
-func TestLabConformance42(t *testing.T) { conform(newLab(t), "4.2") }
+func TestLabConformance42(t *testing.T) { runConformance(newLab(t), "4.2") }
 
-// conform holds the exporter to the whole contract, through clients that stay mounted: with the oldest version, and with the
-// newest. It is the kernel's seconds that take long, not ours, so each has a guest of its own (deploy/lab/order).
-func conform(l *lab, version string) {
+// runConformance runs the exporter conformance suite through kernel clients that stay mounted. The
+// oldest and newest NFS versions each run in their own guest (deploy/lab/order), because the
+// kernel's delays dominate the run time.
+func runConformance(l *lab, version string) {
 	clients := make(map[netip.Addr]*nfstest.Client)
 	drivertest.ExporterConformance(l.T, drivertest.ExporterHarness{
 		New: func(t *testing.T, guard drivers.Guard) drivers.Exporter {
 			clear(clients)
 			at := &lab{t, l.net}
-			return at.exporter(at.config(guard))
+			return at.newExporter(at.newConfig(guard))
 		},
 		Dial: func(t *testing.T, _ drivers.Exporter, as drivertest.Identity) drivertest.Client {
 			if clients[as.From] == nil {
-				clients[as.From] = nfstest.New(t, nodeAt(t, l.net, as.From), version, options(version)...)
+				clients[as.From] = nfstest.New(t, findNodeByAddr(t, l.net, as.From), version, clientMountOptions(version)...)
 			}
 			return clients[as.From]
 		},
 		Root: func(t *testing.T) (string, string) {
-			root := (&lab{t, l.net}).tmpfs()
+			root := (&lab{t, l.net}).mountTmpfs()
 			return root, t.TempDir()
 		},
 		Inside: l.net.Nodes[0].IPv4, Outside: l.net.Nodes[1].IPv4,
@@ -42,7 +43,7 @@ func conform(l *lab, version string) {
 	})
 }
 
-func nodeAt(t *testing.T, net *netlab.Net, addr netip.Addr) *netlab.Node {
+func findNodeByAddr(t *testing.T, net *netlab.Net, addr netip.Addr) *netlab.Node {
 	for _, node := range net.Nodes {
 		if node.IPv4 == addr {
 			return node

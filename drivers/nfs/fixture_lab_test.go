@@ -22,7 +22,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/transcript"
 )
 
-// The server is the guest itself, on the bridge of the nodes, which are the clients.
+// The server runs on the guest itself, on the bridge that connects the client nodes.
 var (
 	server4 = netip.MustParseAddr("10.77.0.254")
 	server6 = netip.MustParseAddr("fd77::fe")
@@ -40,20 +40,21 @@ type lab struct {
 	net *netlab.Net
 }
 
-// newLab makes two clients and starts the NFS server, with the shortest grace period and lease that it takes.
+// newLab creates two clients and starts the NFS server, with the shortest grace period and lease
+// that it accepts.
 func newLab(t *testing.T) *lab {
 	nfstest.Eventually(t, "the network of the test before is gone", func() bool { return nfstest.Absent("/sys/class/net/lab-n1") })
 	l := &lab{t, netlab.New(t, 2)}
-	l.must("ip", "address", "add", server4.String()+"/24", "dev", "lab0")
-	l.must("ip", "address", "add", server6.String()+"/64", "dev", "lab0", "nodad")
+	l.mustRun("ip", "address", "add", server4.String()+"/24", "dev", "lab0")
+	l.mustRun("ip", "address", "add", server6.String()+"/64", "dev", "lab0", "nodad")
 	for _, dir := range []string{"/etc/exports.d", "/var/lib/nfs/v4recovery"} {
-		l.ok(os.MkdirAll(dir, 0o755))
+		l.requireNoError(os.MkdirAll(dir, 0o755))
 	}
 	for _, file := range []string{"nfsv4gracetime", "nfsv4leasetime"} {
-		l.ok(os.WriteFile("/proc/fs/nfsd/"+file, []byte("10"), 0o644))
+		l.requireNoError(os.WriteFile("/proc/fs/nfsd/"+file, []byte("10"), 0o644))
 	}
-	l.must("rpcbind", "-w")
-	t.Cleanup(func() { l.must("pkill", "-x", "rpcbind") })
+	l.mustRun("rpcbind", "-w")
+	t.Cleanup(func() { l.mustRun("pkill", "-x", "rpcbind") })
 	l.startServer()
 	t.Cleanup(l.stopServer)
 	return l
@@ -61,47 +62,47 @@ func newLab(t *testing.T) *lab {
 
 func (l *lab) startServer() {
 	l.Helper()
-	l.must("rpc.mountd")
-	l.must("rpc.nfsd", "4")
+	l.mustRun("rpc.mountd")
+	l.mustRun("rpc.nfsd", "4")
 }
 
 func (l *lab) stopServer() {
 	l.Helper()
-	l.must("rpc.nfsd", "0")
+	l.mustRun("rpc.nfsd", "0")
 	l.stopMountd()
 }
 
 func (l *lab) stopMountd() {
 	l.Helper()
-	l.must("pkill", "-x", "rpc.mountd")
+	l.mustRun("pkill", "-x", "rpc.mountd")
 	nfstest.Eventually(l.T, "the end of rpc.mountd", func() bool {
 		_, err := tool.NewMachine().Run(l.Context(), tool.Cmd{Name: "pgrep", Args: []string{"-x", "rpc.mountd"}})
 		return err != nil
 	})
 }
 
-func (l *lab) must(name string, args ...string) string {
+func (l *lab) mustRun(name string, args ...string) string {
 	l.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	result, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: name, Args: args})
-	l.ok(err)
+	l.requireNoError(err)
 	return strings.TrimSpace(string(result.Stdout))
 }
 
-func (l *lab) ok(err error) {
+func (l *lab) requireNoError(err error) {
 	l.Helper()
 	if err != nil {
 		l.Fatal(err)
 	}
 }
 
-// config of an exporter with a root and an exports file of its own.
-func (l *lab) config(guard drivers.Guard) nfs.Config {
+// newConfig returns an exporter configuration with its own root and exports file.
+func (l *lab) newConfig(guard drivers.Guard) nfs.Config {
 	l.Helper()
 	root, err := os.MkdirTemp("/srv", "cairn")
-	l.ok(err)
-	l.Cleanup(func() { l.ok(os.Remove(root)) })
+	l.requireNoError(err)
+	l.Cleanup(func() { l.requireNoError(os.Remove(root)) })
 	config := nfs.DefaultConfig()
 	config.Root = root
 	config.ExportsFile = filepath.Join("/etc/exports.d", filepath.Base(root)+".exports")
@@ -111,85 +112,87 @@ func (l *lab) config(guard drivers.Guard) nfs.Config {
 	return config
 }
 
-// exporter serves nothing any more when the test ends.
-func (l *lab) exporter(config nfs.Config) *nfs.Exporter {
+// newExporter returns an exporter whose exports are removed when the test ends.
+func (l *lab) newExporter(config nfs.Config) *nfs.Exporter {
 	l.Helper()
 	e, err := nfs.New(config)
-	l.ok(err)
+	l.requireNoError(err)
 	l.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		list, err := e.Exports(ctx)
-		l.ok(err)
+		l.requireNoError(err)
 		for _, spec := range list {
-			l.ok(e.Unexport(ctx, spec.ID))
+			l.requireNoError(e.Unexport(ctx, spec.ID))
 		}
-		l.ok(os.Remove(config.ExportsFile))
+		l.requireNoError(os.Remove(config.ExportsFile))
 	})
 	return e
 }
 
-// tmpfs is a file system of its own that costs nothing.
-func (l *lab) tmpfs() string {
+// mountTmpfs mounts a new tmpfs and returns its path. It is a cheap way to get a separate file
+// system.
+func (l *lab) mountTmpfs() string {
 	l.Helper()
 	dir := l.TempDir()
-	l.must("mount", "-t", "tmpfs", "test", dir)
-	l.Cleanup(func() { l.must("umount", dir) })
+	l.mustRun("mount", "-t", "tmpfs", "test", dir)
+	l.Cleanup(func() { l.mustRun("umount", dir) })
 	return dir
 }
 
-func (l *lab) spec(root string, rules ...cairn.AccessRule) drivers.ExportSpec {
+func (l *lab) newSpec(root string, rules ...cairn.AccessRule) drivers.ExportSpec {
 	return drivers.ExportSpec{ID: drivers.ExportID{Replica: replicaID}, Share: shareID, Root: root, Epoch: 4, Size: 1 << 30, Rules: rules}
 }
 
-func rule(who string, level cairn.AccessLevel) cairn.AccessRule {
+func newIPRule(who string, level cairn.AccessLevel) cairn.AccessRule {
 	return cairn.AccessRule{ID: cairn.RuleID("rule-" + who), Kind: cairn.AccessIP, Who: who, Level: level, State: cairn.RuleActive}
 }
 
-// callTime bounds each call of an exporter on the emulated processor.
-const callTime = time.Minute
+// callTimeout limits each exporter call on the emulated processor.
+const callTimeout = time.Minute
 
-func (l *lab) export(e drivers.Exporter, spec drivers.ExportSpec) []cairn.ExportLocation {
+func (l *lab) mustExport(e drivers.Exporter, spec drivers.ExportSpec) []cairn.ExportLocation {
 	l.Helper()
-	ctx, cancel := context.WithTimeout(l.Context(), callTime)
+	ctx, cancel := context.WithTimeout(l.Context(), callTimeout)
 	defer cancel()
 	at, err := e.Export(ctx, spec)
-	l.ok(err)
+	l.requireNoError(err)
 	return at
 }
 
-func (l *lab) unexport(e drivers.Exporter, id drivers.ExportID) {
+func (l *lab) mustUnexport(e drivers.Exporter, id drivers.ExportID) {
 	l.Helper()
-	ctx, cancel := context.WithTimeout(l.Context(), callTime)
+	ctx, cancel := context.WithTimeout(l.Context(), callTimeout)
 	defer cancel()
 	if err := e.Unexport(ctx, id); err != nil {
-		l.Fatalf("%v\nwhat the server knows:\n%s", err, l.must("sh", "-c", `cat /proc/fs/nfsd/exports /proc/net/rpc/nfsd.*/content /proc/fs/nfsd/clients/*/states
+		l.Fatalf("%v\nwhat the server knows:\n%s", err, l.mustRun("sh", "-c", `cat /proc/fs/nfsd/exports /proc/net/rpc/nfsd.*/content /proc/fs/nfsd/clients/*/states
 			grep -E "cairn|zfs|tmpfs" /proc/self/mountinfo; true`))
 	}
 }
 
-func (l *lab) reads(c *nfstest.Client, at cairn.ExportLocation, name, want string) {
+func (l *lab) expectFileContent(c *nfstest.Client, at cairn.ExportLocation, name, want string) {
 	l.Helper()
 	if got, err := c.Read(l.Context(), at, name); err != nil || string(got) != want {
 		l.Fatalf("read %s: %q, %v; want %q", name, got, err, want)
 	}
 }
 
-// anyone lets every epoch be served.
-type anyone struct{}
+// allowAllGuard is a drivers.Guard that allows every epoch.
+type allowAllGuard struct{}
 
 // Check implements drivers.Guard.
-func (anyone) Check(cairn.ReplicaID, uint64) error { return nil }
+func (allowAllGuard) Check(cairn.ReplicaID, uint64) error { return nil }
 
-// versions runs a test for each version of the protocol.
-func versions(t *testing.T, run func(t *testing.T, version string)) {
+// forEachVersion runs a subtest for each NFS version.
+func forEachVersion(t *testing.T, run func(t *testing.T, version string)) {
 	for _, version := range []string{"3", "4.0", "4.1", "4.2"} {
 		t.Run(fmt.Sprintf("v%s", version), func(t *testing.T) { run(t, version) })
 	}
 }
 
-// options of a client of the version: locks of NFSv3 need daemons of their own.
-func options(version string) []string {
+// clientMountOptions returns the mount options for an NFS version. NFSv3 locking is disabled,
+// because it needs separate daemons.
+func clientMountOptions(version string) []string {
 	if version == "3" {
 		return []string{"nolock"}
 	}

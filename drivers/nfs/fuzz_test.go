@@ -5,12 +5,13 @@ import (
 	"testing"
 )
 
-// FuzzExportfs: of what exportfs prints nothing is taken for ours that is not below our root, and what is taken needs no change.
+// FuzzExportfs checks that parseExportfs returns only paths below the root, and that a parsed table
+// has no diff with itself.
 func FuzzExportfs(f *testing.F) {
 	f.Add("/cairn/a  10.0.0.0/8(sync,wdelay,fsid=1,rw)\n/srv  *(ro)\n/cairn/a  fd00::/64(ro)\n")
 	f.Add("/cairn/a b(c\n")
 	f.Fuzz(func(t *testing.T, out string) {
-		table, err := parse([]byte(out), "/cairn")
+		table, err := parseExportfs([]byte(out), "/cairn")
 		if err != nil {
 			return
 		}
@@ -19,7 +20,7 @@ func FuzzExportfs(f *testing.F) {
 				t.Errorf("%q was taken for ours", g.path)
 			}
 		}
-		if list := changes(table, table); len(list) != 0 {
+		if list := diffTables(table, table); len(list) != 0 {
 			t.Errorf("%v to stay as it is", list)
 		}
 	})

@@ -18,20 +18,21 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// nfsdFiles are those of the kernel's server.
+// nfsdFiles is the control directory of the kernel's NFS server.
 const nfsdFiles = "/proc/fs/nfsd"
 
-// kernel is the NFS server of the machine: its tools and its files.
+// kernel controls the machine's NFS server through its tools and control files.
 type kernel struct {
-	nfsd string // nfsdFiles
+	nfsd string // control directory, normally nfsdFiles
 	run  tool.Runner
 }
 
-// Running reports what keeps the machine's NFS server from serving anybody. It changes nothing.
-func Running(ctx context.Context) error { return kernel{nfsd: nfsdFiles}.check(ctx) }
+// Running returns nil if the machine's NFS server can serve clients, and otherwise an error that
+// names the missing part. It changes nothing.
+func Running(ctx context.Context) error { return kernel{nfsd: nfsdFiles}.checkRunning(ctx) }
 
-// check reports what is missing before anybody can be served.
-func (k kernel) check(ctx context.Context) error {
+// checkRunning returns an error unless nfsd has threads and rpc.mountd is running.
+func (k kernel) checkRunning(ctx context.Context) error {
 	const start = "start it (systemctl start nfs-server, or rpcbind, rpc.mountd and rpc.nfsd)"
 	threads, err := os.ReadFile(filepath.Join(k.nfsd, "threads"))
 	switch {
@@ -42,7 +43,7 @@ func (k kernel) check(ctx context.Context) error {
 	case strings.TrimSpace(string(threads)) == "0":
 		return fmt.Errorf("the NFS server does not run: it has no threads; %s: %w", start, cairn.ErrUnavailable)
 	}
-	if daemons, err := mountds(ctx); err != nil {
+	if daemons, err := findMountds(ctx); err != nil {
 		return err
 	} else if len(daemons) == 0 {
 		return fmt.Errorf("rpc.mountd does not run, and the NFS server asks it about every client; %s: %w", start, cairn.ErrUnavailable)
@@ -50,9 +51,9 @@ func (k kernel) check(ctx context.Context) error {
 	return nil
 }
 
-// mountds finds the daemons that answer the server's questions, as directories of /proc, in our network namespace: each has a
-// server of its own.
-func mountds(ctx context.Context) ([]string, error) {
+// findMountds returns the /proc directories of the rpc.mountd and nfsv4.exportd processes in this
+// network namespace. Each namespace has its own NFS server.
+func findMountds(ctx context.Context) ([]string, error) {
 	ours, err := os.Readlink("/proc/self/ns/net")
 	if err != nil {
 		return nil, err
@@ -68,7 +69,7 @@ func mountds(ctx context.Context) ([]string, error) {
 		}
 		comm, err := os.ReadFile(filepath.Join(process, "comm"))
 		if err != nil {
-			continue // it has ended meanwhile
+			continue // The process has exited.
 		}
 		if daemon := strings.TrimSpace(string(comm)); daemon != "rpc.mountd" && daemon != "nfsv4.exportd" {
 			continue
@@ -80,9 +81,10 @@ func mountds(ctx context.Context) ([]string, error) {
 	return found, nil
 }
 
-// seen returns nil if the daemons see the mount: one in another mount namespace may not.
-func (k kernel) seen(ctx context.Context, path string, on mounts.Device) error {
-	daemons, err := mountds(ctx)
+// checkMountVisible returns nil if every mountd process sees the mount. One in another mount
+// namespace may not.
+func (k kernel) checkMountVisible(ctx context.Context, path string, device mounts.Device) error {
+	daemons, err := findMountds(ctx)
 	if err != nil {
 		return err
 	}
@@ -93,35 +95,36 @@ func (k kernel) seen(ctx context.Context, path string, on mounts.Device) error {
 		} else if err != nil {
 			return err
 		}
-		if all[path].Device != on {
+		if all[path].Device != device {
 			return fmt.Errorf("rpc.mountd does not see what is mounted on %s: Cairn and the NFS server must share a mount namespace (no PrivateMounts, PrivateTmp or ProtectSystem in the unit): %w", path, cairn.ErrUnavailable)
 		}
 	}
 	return nil
 }
 
-func (k kernel) table(ctx context.Context, root string) (table, error) {
+func (k kernel) readTable(ctx context.Context, root string) (table, error) {
 	result, err := k.run.Run(ctx, tool.Cmd{Name: "exportfs", Args: []string{"-s"}})
 	if err != nil {
 		return nil, err
 	}
-	return parse(result.Stdout, root)
+	return parseExportfs(result.Stdout, root)
 }
 
-// apply makes the table below root the wanted one. exportfs ends with 0 after some failures, and with 1 after taking away
-// what was gone, so only the table says whether it is done.
-func (k kernel) apply(ctx context.Context, root string, want table) (changed bool, err error) {
-	have, err := k.table(ctx, root)
+// applyTable makes the kernel's export table below root match want. It verifies the result by
+// reading the table back, because exportfs exits with 0 after some failures, and with 1 after
+// removing an entry that was already gone.
+func (k kernel) applyTable(ctx context.Context, root string, want table) (changed bool, err error) {
+	have, err := k.readTable(ctx, root)
 	if err != nil {
 		return false, err
 	}
-	todo := changes(have, want)
+	todo := diffTables(have, want)
 	if len(todo) == 0 {
 		return false, nil
 	}
-	var said []error
+	var failures []error
 	for _, c := range todo {
-		cmd := tool.Cmd{Name: "exportfs", Args: c.args()}
+		cmd := tool.Cmd{Name: "exportfs", Args: c.exportfsArgs()}
 		result, err := k.run.Run(ctx, cmd)
 		if ctx.Err() != nil {
 			return true, err
@@ -129,27 +132,27 @@ func (k kernel) apply(ctx context.Context, root string, want table) (changed boo
 		if err == nil && len(result.Stderr) > 0 {
 			err = fmt.Errorf("%s: %s", cmd, bytes.TrimSpace(result.Stderr))
 		}
-		said = append(said, err)
+		failures = append(failures, err)
 	}
-	if have, err = k.table(ctx, root); err != nil {
+	if have, err = k.readTable(ctx, root); err != nil {
 		return true, err
 	}
-	if len(changes(have, want)) > 0 {
-		return true, fmt.Errorf("exportfs has not taken the rules: %w: %w", cairn.ErrUnavailable, errors.Join(said...))
+	if len(diffTables(have, want)) > 0 {
+		return true, fmt.Errorf("exportfs did not apply the rules: %w: %w", cairn.ErrUnavailable, errors.Join(failures...))
 	}
 	return true, nil
 }
 
-// caches are what the server remembers of the answers of rpc.mountd.
+// caches are the kernel caches that hold the responses of rpc.mountd.
 var caches = [...]string{"auth.unix.ip", "auth.unix.gid", "nfsd.fh", "nfsd.export"}
 
-// flush makes the server forget what rpc.mountd has told it, and close the files that it keeps open between requests. It is
-// what "exportfs -f" does.
-func (k kernel) flush(ctx context.Context) error {
+// flushCaches makes the server drop its cached rpc.mountd responses and close the files that it
+// keeps open between requests, as "exportfs -f" does.
+func (k kernel) flushCaches(ctx context.Context) error {
 	return calls.Within(ctx, func() error {
-		until := strconv.FormatInt(time.Now().Unix()+1, 10) // old kernels want the time, new ones only a number
+		until := strconv.FormatInt(time.Now().Unix()+1, 10) // Old kernels need a timestamp; new ones accept any number.
 		for _, cache := range caches {
-			if err := put(filepath.Join("/proc/net/rpc", cache, "flush"), until); err != nil {
+			if err := writeControlFile(filepath.Join("/proc/net/rpc", cache, "flush"), until); err != nil {
 				return err
 			}
 		}
@@ -157,10 +160,11 @@ func (k kernel) flush(ctx context.Context) error {
 	})
 }
 
-// flushable reports whether a flush would take place at once. What is flushed is not used any more in any case. But the
-// kernel counts flushes in seconds, gives each a second of its own, and sweeps when that has come: after many flushes in
-// a row mounts stay busy for as many seconds, and one more flush would only add to them.
-func (k kernel) flushable() (bool, error) {
+// canFlushNow reports whether a flush would free cache entries immediately. Flushed entries are
+// never used again, but the kernel assigns each flush its own second and frees the entries only
+// when that second arrives. After many flushes in a row, mounts stay busy for as many seconds, and
+// another flush would only extend the wait.
+func (k kernel) canFlushNow() (bool, error) {
 	for _, cache := range caches {
 		text, err := os.ReadFile(filepath.Join("/proc/net/rpc", cache, "flush"))
 		if errors.Is(err, fs.ErrNotExist) {
@@ -172,19 +176,19 @@ func (k kernel) flushable() (bool, error) {
 		if err != nil {
 			return false, fmt.Errorf("%s: time of the last flush: %w", cache, err)
 		}
-		if time.Now().Unix() < last+2 { // both are rounded down
+		if time.Now().Unix() < last+2 { // Both times are rounded down to seconds.
 			return false, nil
 		}
 	}
 	return true, nil
 }
 
-func (k kernel) bind(ctx context.Context, root, path string) error {
+func (k kernel) bindMount(ctx context.Context, root, path string) error {
 	_, err := k.run.Run(ctx, tool.Cmd{Name: "mount", Args: []string{"--bind", root, path}})
 	return err
 }
 
-func (k kernel) mounted(path string) (*mounts.Mount, error) {
+func (k kernel) findMount(path string) (*mounts.Mount, error) {
 	all, err := mounts.Read(mounts.Own)
 	if err != nil {
 		return nil, err
@@ -195,9 +199,10 @@ func (k kernel) mounted(path string) (*mounts.Mount, error) {
 	return nil, nil
 }
 
-// release unmounts path, and returns when it is not mounted: then no request is in progress and no client holds anything.
-// Nobody is authorised for path any more.
-func (k kernel) release(ctx context.Context, path string) error {
+// unmountWhenIdle unmounts path, retrying while it is busy. Success proves that no request is in
+// progress and no client has state on the mount. The caller must already have removed all grants
+// for path.
+func (k kernel) unmountWhenIdle(ctx context.Context, path string) error {
 	for pause := 2 * time.Millisecond; ; pause = min(2*pause, 200*time.Millisecond) {
 		all, err := mounts.Read(mounts.Own)
 		if err != nil {
@@ -207,26 +212,26 @@ func (k kernel) release(ctx context.Context, path string) error {
 		if !ok {
 			return nil
 		}
-		_, busy := k.run.Run(ctx, tool.Cmd{Name: "umount", Args: []string{"-i", deepest(all, path)}})
+		_, busy := k.run.Run(ctx, tool.Cmd{Name: "umount", Args: []string{"-i", deepestMount(all, path)}})
 		switch {
 		case busy == nil:
-			continue // another mount may be below
+			continue // Another mount may remain at or below path.
 		case ctx.Err() != nil:
 			return errBusy(path, ctx, busy)
 		case !isBusy(busy):
 			return busy
 		}
-		if err := k.drop(ctx, path, m.Device); err != nil {
+		if err := k.revokeClientState(ctx, path, m.Device); err != nil {
 			return err
 		}
-		if ready, err := k.flushable(); err != nil {
+		if ready, err := k.canFlushNow(); err != nil {
 			return err
 		} else if ready {
-			if err := k.flush(ctx); err != nil {
+			if err := k.flushCaches(ctx); err != nil {
 				return err
 			}
 		}
-		if wait(ctx, pause) != nil {
+		if sleepContext(ctx, pause) != nil {
 			return errBusy(path, ctx, busy)
 		}
 	}
@@ -237,11 +242,12 @@ func isBusy(err error) bool {
 	return errors.As(err, &exit) && exit.Code == 32 && bytes.Contains(exit.Stderr, []byte("target is busy"))
 }
 
-// drop takes from clients what keeps the file system busy: locks of NFSv3, and, of those that have state of NFSv4 on it, the
-// lease, unless the kernel has revoked that state already (6.9 and later).
-func (k kernel) drop(ctx context.Context, path string, on mounts.Device) error {
+// revokeClientState releases the client state that keeps the file system busy. It drops NFSv3 locks
+// and expires the lease of each NFSv4 client with state on the file system. Linux 6.9 and later
+// revoke that state themselves, so leases survive there.
+func (k kernel) revokeClientState(ctx context.Context, path string, device mounts.Device) error {
 	return calls.Within(ctx, func() error {
-		if err := put(filepath.Join(k.nfsd, "unlock_filesystem"), path+"\n"); err != nil {
+		if err := writeControlFile(filepath.Join(k.nfsd, "unlock_filesystem"), path+"\n"); err != nil {
 			return err
 		}
 		clients, err := filepath.Glob(filepath.Join(k.nfsd, "clients/*/states"))
@@ -255,10 +261,10 @@ func (k kernel) drop(ctx context.Context, path string, on mounts.Device) error {
 			} else if err != nil {
 				return err
 			}
-			if !bytes.Contains(text, []byte(inStates(on))) {
+			if !bytes.Contains(text, []byte(superblockPattern(device))) {
 				continue
 			}
-			if err := put(filepath.Join(filepath.Dir(states), "ctl"), "expire\n"); err != nil {
+			if err := writeControlFile(filepath.Join(filepath.Dir(states), "ctl"), "expire\n"); err != nil {
 				return err
 			}
 		}
@@ -266,8 +272,9 @@ func (k kernel) drop(ctx context.Context, path string, on mounts.Device) error {
 	})
 }
 
-// put writes to a file of the server. One that is gone, with the server or the client that it stood for, needs nothing.
-func put(path, text string) error {
+// writeControlFile writes text to a control file of the server. A missing file is not an error: its
+// server or client is gone.
+func writeControlFile(path, text string) error {
 	file, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -281,7 +288,7 @@ func put(path, text string) error {
 	return err
 }
 
-func wait(ctx context.Context, pause time.Duration) error {
+func sleepContext(ctx context.Context, pause time.Duration) error {
 	timer := time.NewTimer(pause)
 	defer timer.Stop()
 	select {

@@ -8,12 +8,12 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// lock is a mutex that obeys contexts.
-type lock chan struct{}
+// ctxMutex is a mutex whose lock operation can be canceled through a context.
+type ctxMutex chan struct{}
 
-func newLock() lock { return make(lock, 1) }
+func newCtxMutex() ctxMutex { return make(ctxMutex, 1) }
 
-func (l lock) lock(ctx context.Context) (unlock func(), err error) {
+func (l ctxMutex) lock(ctx context.Context) (unlock func(), err error) {
 	select {
 	case l <- struct{}{}:
 		return func() { <-l }, nil
@@ -22,14 +22,14 @@ func (l lock) lock(ctx context.Context) (unlock func(), err error) {
 	}
 }
 
-// nameLocks lets one call at a time change the mount of a name. The zero value is ready.
+// nameLocks serializes changes to the mount of each export name. The zero value is ready to use.
 type nameLocks struct {
 	mu   sync.Mutex
 	held map[string]*nameLock
 }
 
 type nameLock struct {
-	lock
+	ctxMutex
 	users int
 }
 
@@ -40,20 +40,20 @@ func (n *nameLocks) lock(ctx context.Context, name string) (unlock func(), err e
 		if n.held == nil {
 			n.held = make(map[string]*nameLock)
 		}
-		l = &nameLock{lock: newLock()}
+		l = &nameLock{ctxMutex: newCtxMutex()}
 		n.held[name] = l
 	}
 	l.users++
 	n.mu.Unlock()
-	release, err := l.lock.lock(ctx)
+	release, err := l.ctxMutex.lock(ctx)
 	if err != nil {
-		n.leave(name)
+		n.releaseRef(name)
 		return nil, err
 	}
-	return func() { release(); n.leave(name) }, nil
+	return func() { release(); n.releaseRef(name) }, nil
 }
 
-func (n *nameLocks) leave(name string) {
+func (n *nameLocks) releaseRef(name string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	l := n.held[name]

@@ -15,13 +15,14 @@ import (
 	"github.com/cairn-storage/cairn/drivers/mounts"
 )
 
-// inStates is how /proc/fs/nfsd/clients/*/states names a file system.
-func inStates(d mounts.Device) string {
+// superblockPattern returns the text that identifies a file system in
+// /proc/fs/nfsd/clients/*/states.
+func superblockPattern(d mounts.Device) string {
 	return fmt.Sprintf(`superblock: "%02x:%02x:`, d.Major, d.Minor)
 }
 
-// deepest is a mount point below path, or path itself, that nothing is mounted below.
-func deepest(all map[string]mounts.Mount, path string) string {
+// deepestMount returns a mount point at or below path that has no mounts below it.
+func deepestMount(all map[string]mounts.Mount, path string) string {
 	last := path
 	for point := range all {
 		if strings.HasPrefix(point, path+"/") && len(point) > len(last) {
@@ -31,19 +32,21 @@ func deepest(all map[string]mounts.Mount, path string) string {
 	return last
 }
 
-// setApart keeps what is mounted below other mounts of the same file system from appearing below this one, which could not be
-// unmounted then: ZFS mounts a snapshot below the mount point of its dataset, and takes it away after minutes.
-func setApart(point string) error {
+// makeMountPrivate stops mounts below the file system's other mount points from propagating into
+// this one, where they would block the unmount. For example, ZFS mounts a snapshot below its
+// dataset and unmounts it only minutes later.
+func makeMountPrivate(point string) error {
 	if err := unix.Mount("", point, "", unix.MS_PRIVATE, ""); err != nil {
-		return fmt.Errorf("%s: set apart from other mounts: %w", point, err)
+		return fmt.Errorf("%s: make mount private: %w", point, err)
 	}
 	return nil
 }
 
-// fileSystem returns the file system whose root is the directory. Opening the directory mounts what is mounted on demand,
-// such as a snapshot of ZFS. cairn.ErrNotFound if it is certainly absent, cairn.ErrNotSupported if it is part of another
-// file system.
-func (k kernel) fileSystem(ctx context.Context, root string) (mounts.Device, error) {
+// deviceOfRoot returns the device of the file system whose root directory is root. Opening the
+// directory triggers automounts, such as those of ZFS snapshots. It returns cairn.ErrNotFound if
+// root certainly does not exist, and cairn.ErrNotSupported if root is not the root of a file
+// system.
+func (k kernel) deviceOfRoot(ctx context.Context, root string) (mounts.Device, error) {
 	var stat unix.Statx_t
 	err := calls.Within(ctx, func() error {
 		dir, err := os.OpenFile(root, unix.O_DIRECTORY|unix.O_RDONLY, 0)
@@ -72,5 +75,5 @@ func (k kernel) fileSystem(ctx context.Context, root string) (mounts.Device, err
 			return m.Device, nil
 		}
 	}
-	return mounts.Device{}, fmt.Errorf("root %s is not a mounted file system of its own; of a directory, the kernel's NFS server would also serve what is beside it: %w", root, cairn.ErrNotSupported)
+	return mounts.Device{}, fmt.Errorf("root %s is not a mounted file system of its own; exporting a directory would expose the rest of its file system: %w", root, cairn.ErrNotSupported)
 }

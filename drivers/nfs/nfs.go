@@ -1,13 +1,16 @@
-// Package nfs serves replicas and mounted snapshots through the NFS server of the Linux kernel: versions 3, 4.0, 4.1 and 4.2.
+// Package nfs serves replicas and mounted snapshots through the Linux kernel's NFS server, with NFS
+// versions 3, 4.0, 4.1 and 4.2.
 //
-// Each export is a bind mount of its root below Config.Root, named by the share or the snapshot, so that clients use the same
-// path on every node; fsid= is that ID too, so that file handles survive a move. What is served stands in one file below
-// /etc/exports.d, which also carries the record of what the exporter was told. A bind mount that could be unmounted is the
-// proof that no request is in progress: requests, open files and locks hold it.
+// Each export is a bind mount below Config.Root, named after the share or snapshot ID, so that
+// clients use the same path on every node. The ID is also the fsid, so that file handles survive a
+// move. One file in /etc/exports.d lists the exports and stores the exporter's record of its specs
+// and fences. Requests, open files and locks all pin the bind mount, so a successful unmount proves
+// that no request is in progress.
 //
-// It does not know how a pool makes its file systems, only that a root must be a file system of its own. It does not start
-// the server. drivers.Guard is asked when something is exported, not on every request: the kernel cannot ask. Whoever loses
-// the right to serve has to call Fence.
+// The package does not know how a pool creates file systems; it only requires each root to be a
+// file system of its own. It does not start the NFS server. It checks drivers.Guard on export, not
+// on each request, because the kernel cannot call it. A node that loses the right to serve must
+// call Fence.
 package nfs
 
 import (
@@ -25,22 +28,24 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Squash says whom the server takes clients' users for.
+// Squash specifies how the server maps client user IDs.
 type Squash string
 
-// Squash modes of exports(5). Without squashing, root of a client is root of the share: what who mounts a file share of
-// their own expects, and what Manila does.
+// Squash modes of exports(5). With SquashNone, root on a client is root in the share. Users expect
+// that of their own file share, and Manila does the same.
 const (
 	SquashNone Squash = "no_root_squash"
 	SquashRoot Squash = "root_squash"
 	SquashAll  Squash = "all_squash"
 )
 
-// Config is what an exporter needs from its node.
+// Config configures an Exporter.
 type Config struct {
-	// Root is the directory below which exports are mounted. It must be the same on all nodes, or clients' paths differ.
+	// Root is the directory below which exports are mounted. It must be the same on all nodes, or
+	// clients' paths differ.
 	Root string
-	// ExportsFile belongs to this exporter alone; exportfs reads it because it is in /etc/exports.d and ends in .exports.
+	// ExportsFile is owned exclusively by this exporter. It must be in /etc/exports.d and end in
+	// .exports for exportfs to read it.
 	ExportsFile string
 	// ServiceAddresses are where clients reach this node, the preferred one first.
 	ServiceAddresses []netip.Addr
@@ -50,7 +55,7 @@ type Config struct {
 	Logger           *slog.Logger
 }
 
-// DefaultConfig has the paths that a node uses unless it is told others.
+// DefaultConfig returns the default paths and squash mode.
 func DefaultConfig() Config {
 	return Config{Root: "/srv/cairn", ExportsFile: "/etc/exports.d/cairn.exports", Squash: SquashNone}
 }
@@ -58,7 +63,7 @@ func DefaultConfig() Config {
 // Validate returns cairn.ErrInvalid for a configuration that New rejects.
 func (c Config) Validate() error {
 	switch {
-	case !filepath.IsAbs(c.Root) || filepath.Clean(c.Root) != c.Root || strings.ContainsFunc(c.Root, unsafeInPath):
+	case !filepath.IsAbs(c.Root) || filepath.Clean(c.Root) != c.Root || strings.ContainsFunc(c.Root, isUnsafeInPath):
 		return fmt.Errorf("root %q: want a clean absolute path of letters, digits and ._-/: %w", c.Root, cairn.ErrInvalid)
 	case !filepath.IsAbs(c.ExportsFile) || !strings.HasSuffix(c.ExportsFile, ".exports"):
 		return fmt.Errorf("exports file %q: want an absolute path that ends in .exports: %w", c.ExportsFile, cairn.ErrInvalid)
@@ -70,8 +75,9 @@ func (c Config) Validate() error {
 	return nil
 }
 
-// unsafeInPath: exports(5), mountinfo and clients would each need another way to quote it.
-func unsafeInPath(c rune) bool {
+// isUnsafeInPath reports whether c would need quoting, which differs between exports(5), mountinfo
+// and clients.
+func isUnsafeInPath(c rune) bool {
 	return !('a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || strings.ContainsRune("._-/", c))
 }
 
@@ -81,20 +87,24 @@ type Exporter struct {
 	kernel kernel
 	names  nameLocks
 
-	// state guards what follows, the exports file and the kernel's table. It is held for no wait on clients.
-	state lock
-	// record is what the exports file says: the file is read once, and rewritten when it differs.
+	// stateMu guards the fields below, the exports file and the kernel's table. It is never held
+	// while waiting for clients.
+	stateMu ctxMutex
+	// record is the state stored in the exports file. The file is read once, and rewritten whenever
+	// it differs.
 	record  *record.Record
-	written []byte // what the exports file was left as
-	// changes counts what the server may not know yet, and confirmed says up to which of them it certainly does.
+	written []byte // last known contents of the exports file
+	// changes counts the changes that the server's caches may not reflect yet. confirmed is the
+	// count up to which they certainly do.
 	changes, confirmed uint64
-	// moving are the names that are served to nobody while their mount changes.
-	moving map[string]bool
+	// suspended holds the names that are not exported while their mount changes.
+	suspended map[string]bool
 }
 
 var _ drivers.Exporter = (*Exporter)(nil)
 
-// CheckPool implements drivers.PoolChecker. Clients could go from an exported directory to all others of its file system.
+// CheckPool implements drivers.PoolChecker. It requires one file system per replica, because
+// clients of an exported directory could reach every other directory of its file system.
 func (*Exporter) CheckPool(info drivers.Info) error {
 	if info.Layout != drivers.LayoutFileSystem {
 		return errors.New("the kernel's NFS server needs a file system for each replica, such as zfs has")
@@ -102,8 +112,8 @@ func (*Exporter) CheckPool(info drivers.Info) error {
 	return nil
 }
 
-// New returns an exporter that goes on with what its exports file says. It does not ask the kernel: see Check.
-// Errors: cairn.ErrInvalid for a config, and those of reading the file.
+// New returns an exporter that resumes from its exports file. It does not contact the kernel; see
+// Check. It returns cairn.ErrInvalid for an invalid config, or the error from reading the file.
 func New(config Config) (*Exporter, error) {
 	if err := config.Validate(); err != nil {
 		return nil, fmt.Errorf("nfs: %w", err)
@@ -118,32 +128,37 @@ func New(config Config) (*Exporter, error) {
 			"file", config.ExportsFile, "damage", what)
 	}
 	return &Exporter{
-		config: config,
-		kernel: kernel{nfsd: nfsdFiles, run: config.Runner},
-		state:  newLock(),
-		record: known, written: text,
-		moving: make(map[string]bool), changes: 1,
+		config:  config,
+		kernel:  kernel{nfsd: nfsdFiles, run: config.Runner},
+		stateMu: newCtxMutex(),
+		record:  known, written: text,
+		suspended: make(map[string]bool), changes: 1,
 	}, nil
 }
 
-// Check returns nil if the node's NFS server can serve, or cairn.ErrUnavailable with what is missing and how to start it.
-func (e *Exporter) Check(ctx context.Context) error { return e.kernel.check(ctx) }
+// Check returns nil if the node's NFS server can serve, or cairn.ErrUnavailable with what is
+// missing and how to start it.
+func (e *Exporter) Check(ctx context.Context) error { return e.kernel.checkRunning(ctx) }
 
-// Export serves spec. Root must be the root of a mounted file system: of a mere directory, a client with a forged handle
-// could reach everything beside it, and nothing would prove that its requests have ended.
+// Export serves spec. Root must be the root of a mounted file system. With a plain directory, a
+// client could reach sibling directories through a forged file handle, and no unmount could prove
+// that its requests have ended.
 //
-// Errors: cairn.ErrInvalid and cairn.ErrNotSupported for a spec or a rule that NFS cannot serve, cairn.ErrNotFound if Root is
-// certainly absent, cairn.ErrStale for an epoch below the one that is served or fenced, cairn.ErrUnavailable if the NFS
-// server does not run or does not confirm the export, cairn.ErrTimeout if what was served under the same name before is
-// still in use. The guard's error if it refuses.
+// Errors:
+//   - cairn.ErrInvalid or cairn.ErrNotSupported: NFS cannot serve the spec or one of its rules.
+//   - cairn.ErrNotFound: Root certainly does not exist.
+//   - cairn.ErrStale: the epoch is below the exported or fenced one.
+//   - cairn.ErrUnavailable: the NFS server is not running or does not confirm the export.
+//   - cairn.ErrTimeout: the previous export of the same name is still in use.
+//   - The guard's error, if it rejects the export.
 func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
-	if err := e.export(ctx, spec); err != nil {
+	if err := e.applyExport(ctx, spec); err != nil {
 		return nil, fmt.Errorf("export %s: %w", spec.ID, err)
 	}
 	var locations []cairn.ExportLocation
 	for i, addr := range spec.ServedAt(e.config.ServiceAddresses) {
 		locations = append(locations, cairn.ExportLocation{
-			URL:       host(addr) + ":" + e.path(record.Name(spec)),
+			URL:       formatHost(addr) + ":" + e.mountPath(record.Name(spec)),
 			Preferred: i == 0 && !record.ReadOnly(spec),
 			ReadOnly:  record.ReadOnly(spec),
 		})
@@ -151,15 +166,15 @@ func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn
 	return locations, nil
 }
 
-// host is an address as it stands before the colon of a location.
-func host(addr netip.Addr) string {
+// formatHost formats an address as the host part of host:path, with brackets for IPv6.
+func formatHost(addr netip.Addr) string {
 	if addr.Is6() {
 		return "[" + addr.String() + "]"
 	}
 	return addr.String()
 }
 
-func (e *Exporter) export(ctx context.Context, spec drivers.ExportSpec) error {
+func (e *Exporter) applyExport(ctx context.Context, spec drivers.ExportSpec) error {
 	name := record.Name(spec)
 	if err := validateSpec(spec, name); err != nil {
 		return err
@@ -167,7 +182,7 @@ func (e *Exporter) export(ctx context.Context, spec drivers.ExportSpec) error {
 	if err := e.config.Guard.Check(spec.ID.Replica, spec.Epoch); err != nil {
 		return err
 	}
-	if err := e.kernel.check(ctx); err != nil {
+	if err := e.kernel.checkRunning(ctx); err != nil {
 		return err
 	}
 	unlock, err := e.names.lock(ctx, name)
@@ -175,10 +190,10 @@ func (e *Exporter) export(ctx context.Context, spec drivers.ExportSpec) error {
 		return err
 	}
 	defer unlock()
-	if _, err := e.fileSystem(ctx, spec); err != nil {
+	if _, err := e.deviceToExport(ctx, spec); err != nil {
 		return err
 	}
-	if err := e.change(ctx, func(r *record.Record) error { return r.Put(spec) }); err != nil {
+	if err := e.updateRecord(ctx, func(r *record.Record) error { return r.Put(spec) }); err != nil {
 		return err
 	}
 	return e.reconcile(ctx, name)
@@ -199,21 +214,22 @@ func validateSpec(spec drivers.ExportSpec, name string) error {
 	return err
 }
 
-// Unexport takes the export away from its clients: the rules, then locks and open files that the server keeps for them, then
-// the mount. When it returns no request is in progress and the file system can be unmounted. A client with files open on
-// it loses its whole NFSv4 lease on kernels before 6.9, and recovers what it has open of other shares.
+// Unexport removes the export's rules, then the locks and open files that the server holds for its
+// clients, then the mount. When it returns, no request is in progress and the file system can be
+// unmounted. Before Linux 6.9, a client with open files on the export loses its whole NFSv4 lease,
+// and recovers its open files on other shares.
 //
-// cairn.ErrTimeout if something is still in use when ctx ends: the export is served to nobody any more, and is listed
-// without rules; Unexport again goes on.
+// It returns cairn.ErrTimeout if the mount is still busy when ctx is done. The export then serves
+// no clients and is listed without rules, and another Unexport call resumes the work.
 func (e *Exporter) Unexport(ctx context.Context, id drivers.ExportID) error {
-	if err := e.remove(ctx, id); err != nil {
+	if err := e.removeExport(ctx, id); err != nil {
 		return fmt.Errorf("unexport %s: %w", id, err)
 	}
 	return nil
 }
 
-func (e *Exporter) remove(ctx context.Context, id drivers.ExportID) error {
-	entry, err := e.entry(ctx, id)
+func (e *Exporter) removeExport(ctx context.Context, id drivers.ExportID) error {
+	entry, err := e.lookupEntry(ctx, id)
 	if err != nil || entry == nil {
 		return err
 	}
@@ -223,19 +239,20 @@ func (e *Exporter) remove(ctx context.Context, id drivers.ExportID) error {
 		return err
 	}
 	defer unlock()
-	withdrawing := e.change(ctx, func(r *record.Record) error { r.Withdraw(id); return nil })
-	if err := errors.Join(withdrawing, e.reconcile(ctx, name)); err != nil {
+	withdrawErr := e.updateRecord(ctx, func(r *record.Record) error { r.Withdraw(id); return nil })
+	if err := errors.Join(withdrawErr, e.reconcile(ctx, name)); err != nil {
 		return err
 	}
-	return e.change(ctx, func(r *record.Record) error { r.Remove(id); return nil })
+	return e.updateRecord(ctx, func(r *record.Record) error { r.Remove(id); return nil })
 }
 
-// Fence refuses lower epochs from now on, also after a restart, and takes away what is served of one, as Unexport does.
+// Fence rejects epochs lower than the given one, even after a restart, and removes an export with
+// such an epoch as Unexport does.
 func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) error {
 	withdrawn := false
-	err := e.change(ctx, func(r *record.Record) error { withdrawn = r.Fence(id, below); return nil })
+	err := e.updateRecord(ctx, func(r *record.Record) error { withdrawn = r.Fence(id, below); return nil })
 	if withdrawn {
-		err = errors.Join(err, e.remove(ctx, drivers.ExportID{Replica: id}))
+		err = errors.Join(err, e.removeExport(ctx, drivers.ExportID{Replica: id}))
 	}
 	if err != nil {
 		return fmt.Errorf("fence %s: %w", id, err)
@@ -243,4 +260,4 @@ func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) 
 	return nil
 }
 
-func (e *Exporter) path(name string) string { return filepath.Join(e.config.Root, name) }
+func (e *Exporter) mountPath(name string) string { return filepath.Join(e.config.Root, name) }

@@ -13,12 +13,13 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// probe asks the server something to which it needs a word of rpc.mountd about the asker, and returns when it has answered,
-// whatever the answer. It needs no rule that lets us in. Of a server that does not run nothing is asked: it serves nobody.
+// probe sends the server a request that forces it to query rpc.mountd about the client, and returns
+// after any reply. No access rule is needed for that. If the server is not running, it serves no
+// clients and probe does nothing.
 //
-// The server may listen on some addresses only, so each that is ours is tried.
+// The server may listen on only some addresses, so probe tries each local one.
 func (k kernel) probe(ctx context.Context, addresses []netip.Addr) error {
-	if err := k.check(ctx); errors.Is(err, cairn.ErrUnavailable) {
+	if err := k.checkRunning(ctx); errors.Is(err, cairn.ErrUnavailable) {
 		return nil
 	} else if err != nil {
 		return err
@@ -27,13 +28,13 @@ func (k kernel) probe(ctx context.Context, addresses []netip.Addr) error {
 	for pause := 2 * time.Millisecond; ; pause = min(2*pause, 200*time.Millisecond) {
 		var failures []error
 		for _, addr := range candidates {
-			err := exchange(ctx, netip.AddrPortFrom(addr, nfsPort))
+			err := sendEmptyCompound(ctx, netip.AddrPortFrom(addr, nfsPort))
 			if err == nil {
 				return nil
 			}
 			failures = append(failures, err)
 		}
-		if wait(ctx, pause) != nil { // the server closes connections of those whom it cannot ask about yet
+		if sleepContext(ctx, pause) != nil { // The server closes connections from clients that it cannot look up yet.
 			return fmt.Errorf("the NFS server or rpc.mountd does not answer: %w: %w: %w", cairn.ErrTimeout, context.Cause(ctx), errors.Join(failures...))
 		}
 	}
@@ -41,16 +42,16 @@ func (k kernel) probe(ctx context.Context, addresses []netip.Addr) error {
 
 const nfsPort = 2049
 
-// exchange sends a COMPOUND of NFSv4 without operations and waits for any reply.
-func exchange(ctx context.Context, to netip.AddrPort) error {
+// sendEmptyCompound sends an NFSv4 COMPOUND without operations and waits for any reply.
+func sendEmptyCompound(ctx context.Context, to netip.AddrPort) error {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", to.String())
 	if err != nil {
 		return err
 	}
-	defer conn.Close() // nothing is lost: the reply has come, or has not
+	defer conn.Close() // A Close error cannot affect the result.
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	if _, err := conn.Write(emptyCompound()); err != nil {
+	if _, err := conn.Write(encodeEmptyCompound()); err != nil {
 		return err
 	}
 	var reply [12]byte // record mark, xid, message type
@@ -60,15 +61,16 @@ func exchange(ctx context.Context, to netip.AddrPort) error {
 	return nil
 }
 
-// emptyCompound is one record of ONC RPC (RFC 5531): a call of NFSv4's COMPOUND (RFC 7530) as user 0 of an unnamed machine.
-func emptyCompound() []byte {
+// encodeEmptyCompound returns one ONC RPC record (RFC 5531) with an NFSv4 COMPOUND call (RFC 7530),
+// as user 0 of an unnamed machine.
+func encodeEmptyCompound() []byte {
 	call := []uint32{
 		0x63616972, 0, 2, 100003, 4, 1, // xid, call, RPC version, NFS, version, COMPOUND
 		1, 20, 0, 0, 0, 0, 0, // AUTH_SYS of 20 bytes: stamp, machine "", uid, gid, no other groups
 		0, 0, // no verifier
 		0, 0, 0, // tag "", minor version 0, no operations
 	}
-	message := binary.BigEndian.AppendUint32(nil, 1<<31|uint32(4*len(call))) // the last fragment
+	message := binary.BigEndian.AppendUint32(nil, 1<<31|uint32(4*len(call))) // The high bit marks the last fragment.
 	for _, word := range call {
 		message = binary.BigEndian.AppendUint32(message, word)
 	}

@@ -14,10 +14,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/record"
 )
 
-// change changes the record, and makes the exports file and the kernel's table agree with it. Clients may be served by the
-// old rules until reconcile has returned.
-func (e *Exporter) change(ctx context.Context, mutate func(*record.Record) error) error {
-	unlock, err := e.state.lock(ctx)
+// updateRecord modifies the record and updates the exports file and the kernel's table to match.
+// The old rules may still apply to clients until reconcile has returned.
+func (e *Exporter) updateRecord(ctx context.Context, mutate func(*record.Record) error) error {
+	unlock, err := e.stateMu.lock(ctx)
 	if err != nil {
 		return err
 	}
@@ -25,13 +25,13 @@ func (e *Exporter) change(ctx context.Context, mutate func(*record.Record) error
 	if err := mutate(e.record); err != nil {
 		return err
 	}
-	saving, err := e.settle(ctx)
-	return errors.Join(saving, err)
+	saveErr, err := e.applyRecord(ctx)
+	return errors.Join(saveErr, err)
 }
 
-// entry returns what is recorded of an export, or nil.
-func (e *Exporter) entry(ctx context.Context, id drivers.ExportID) (*record.Entry, error) {
-	unlock, err := e.state.lock(ctx)
+// lookupEntry returns the record's entry for an export, or nil.
+func (e *Exporter) lookupEntry(ctx context.Context, id drivers.ExportID) (*record.Entry, error) {
+	unlock, err := e.stateMu.lock(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -42,22 +42,23 @@ func (e *Exporter) entry(ctx context.Context, id drivers.ExportID) (*record.Entr
 	return nil, nil
 }
 
-// settle undoes what others have changed, too. The kernel's table follows even if the file cannot be written, which is saving:
-// a fence must not depend on a disk. Called with state held.
-func (e *Exporter) settle(ctx context.Context) (saving, err error) {
-	want, err := wanted(e.record.Served(), e.moving, e.config.Root, e.config.Squash)
+// applyRecord makes the exports file and the kernel's table match the record, which also reverts
+// external changes. It updates the table even if writing the file fails with saveErr, because a
+// fence must not depend on a disk. The caller must hold stateMu.
+func (e *Exporter) applyRecord(ctx context.Context) (saveErr, err error) {
+	want, err := desiredTable(e.record.Served(), e.suspended, e.config.Root, e.config.Squash)
 	if err != nil {
 		return nil, err
 	}
-	saving = e.write(render(e.record, want))
-	changed, err := e.kernel.apply(ctx, e.config.Root, want)
+	saveErr = e.writeExportsFile(renderExportsFile(e.record, want))
+	changed, err := e.kernel.applyTable(ctx, e.config.Root, want)
 	if changed {
 		e.changes++
 	}
-	return saving, err
+	return saveErr, err
 }
 
-func (e *Exporter) write(text []byte) error {
+func (e *Exporter) writeExportsFile(text []byte) error {
 	found, err := record.ReadFile(e.config.ExportsFile)
 	if err == nil && bytes.Equal(found, text) {
 		return nil
@@ -72,21 +73,21 @@ func (e *Exporter) write(text []byte) error {
 	return nil
 }
 
-// reconcile makes the mount of a name what the record says, and returns when no client is served otherwise. Called with
-// the name's lock held.
+// reconcile makes the mount for name match the record, and returns once the server applies only the
+// recorded rules. The caller must hold the name's lock.
 func (e *Exporter) reconcile(ctx context.Context, name string) error {
-	entry, serve, err := e.served(ctx, name)
+	entry, serve, err := e.lookupServedEntry(ctx, name)
 	if err != nil {
 		return err
 	}
-	path := e.path(name)
+	path := e.mountPath(name)
 	var root mounts.Device
 	if serve {
-		if root, err = e.fileSystem(ctx, entry.Spec); err != nil {
+		if root, err = e.deviceToExport(ctx, entry.Spec); err != nil {
 			return err
 		}
 	}
-	mounted, err := e.kernel.mounted(path)
+	mounted, err := e.kernel.findMount(path)
 	if err != nil {
 		return err
 	}
@@ -102,23 +103,24 @@ func (e *Exporter) reconcile(ctx context.Context, name string) error {
 				return err
 			}
 		}
-		if err := setApart(path); err != nil {
+		if err := makeMountPrivate(path); err != nil {
 			return err
 		}
-		if err := e.kernel.seen(ctx, path, root); err != nil {
+		if err := e.kernel.checkMountVisible(ctx, path, root); err != nil {
 			return err
 		}
 	}
-	if err := e.move(ctx, name, false); err != nil {
+	if err := e.setSuspended(ctx, name, false); err != nil {
 		return err
 	}
-	return e.confirm(ctx)
+	return e.confirmCaches(ctx)
 }
 
-// fileSystem is the file system to serve. ZFS unmounts a snapshot some minutes after it has mounted it, and cannot mount it
-// again while our mount holds it: then that is what is asked for, if it was made from the same root.
-func (e *Exporter) fileSystem(ctx context.Context, spec drivers.ExportSpec) (mounts.Device, error) {
-	before, err := e.entry(ctx, spec.ID)
+// deviceToExport returns the device of the file system to export. It reuses the existing bind mount
+// if that was created from the same root. ZFS unmounts an automounted snapshot after some minutes,
+// and cannot mount it again while the bind mount pins it.
+func (e *Exporter) deviceToExport(ctx context.Context, spec drivers.ExportSpec) (mounts.Device, error) {
+	before, err := e.lookupEntry(ctx, spec.ID)
 	if err != nil {
 		return mounts.Device{}, err
 	}
@@ -126,83 +128,86 @@ func (e *Exporter) fileSystem(ctx context.Context, spec drivers.ExportSpec) (mou
 	if err != nil {
 		return mounts.Device{}, err
 	}
-	ours := e.path(record.Name(spec))
-	if before != nil && !before.Withdrawn && before.Spec.Root == spec.Root && inPlace(all, ours, spec) {
+	ours := e.mountPath(record.Name(spec))
+	if before != nil && !before.Withdrawn && before.Spec.Root == spec.Root && isMountCurrent(all, ours, spec) {
 		return all[ours].Device, nil
 	}
-	return e.kernel.fileSystem(ctx, spec.Root)
+	return e.kernel.deviceOfRoot(ctx, spec.Root)
 }
 
-// unmount takes the mount away, and the name from its clients until move gives it back.
+// unmount suspends the export and removes its bind mount. The export stays suspended until
+// setSuspended resumes it.
 func (e *Exporter) unmount(ctx context.Context, name string) error {
-	if err := e.move(ctx, name, true); err != nil {
+	if err := e.setSuspended(ctx, name, true); err != nil {
 		return err
 	}
-	if err := e.kernel.release(ctx, e.path(name)); err != nil {
+	if err := e.kernel.unmountWhenIdle(ctx, e.mountPath(name)); err != nil {
 		return err
 	}
-	if err := os.Remove(e.path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(e.mountPath(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("mount point: %w", err)
 	}
 	return nil
 }
 
-// mount mounts what is served under the name. Nobody has been served from the empty mount point: see options.
+// mount bind-mounts root at the export's path. The empty mount point is never served; see
+// grantOptions.
 func (e *Exporter) mount(ctx context.Context, name, root string) error {
-	if err := os.MkdirAll(e.path(name), 0o700); err != nil {
+	if err := os.MkdirAll(e.mountPath(name), 0o700); err != nil {
 		return fmt.Errorf("mount point: %w", err)
 	}
-	if err := e.kernel.bind(ctx, root, e.path(name)); err != nil {
+	if err := e.kernel.bindMount(ctx, root, e.mountPath(name)); err != nil {
 		return err
 	}
-	unlock, err := e.state.lock(ctx)
+	unlock, err := e.stateMu.lock(ctx)
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	e.changes++ // the server may remember that nothing was mounted
+	e.changes++ // The server may have cached that nothing was mounted.
 	return nil
 }
 
-// move begins or ends the time in which a name is served to nobody because its mount changes.
-func (e *Exporter) move(ctx context.Context, name string, moving bool) error {
-	unlock, err := e.state.lock(ctx)
+// setSuspended removes a name from the kernel's table while its mount changes, or restores it.
+func (e *Exporter) setSuspended(ctx context.Context, name string, suspend bool) error {
+	unlock, err := e.stateMu.lock(ctx)
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	if e.moving[name] == moving {
+	if e.suspended[name] == suspend {
 		return nil
 	}
-	if moving {
-		e.moving[name] = true
+	if suspend {
+		e.suspended[name] = true
 	} else {
-		delete(e.moving, name)
+		delete(e.suspended, name)
 	}
-	_, err = e.settle(ctx) // the call before or after this one says what cannot be saved
+	_, err = e.applyRecord(ctx) // The preceding or following updateRecord reports a failure to save the file.
 	return err
 }
 
-// confirm returns when what the server remembers agrees with the table. Between its question and the answer of rpc.mountd
-// the table may have changed, so the old answer may come after exportfs has flushed the caches. The daemon answers one
-// question after the other: after its answer to one from now nothing old can come, and what came before is flushed.
-func (e *Exporter) confirm(ctx context.Context) error {
-	changes, confirmed, err := e.unconfirmed(ctx)
+// confirmCaches returns once the server's caches match the table. rpc.mountd may have computed a
+// response from the old table, and that response may arrive after exportfs has flushed the caches.
+// The daemon responds in order, so after its response to a new query no stale one can follow. A
+// second flush then drops the earlier ones.
+func (e *Exporter) confirmCaches(ctx context.Context) error {
+	changes, confirmed, err := e.readChangeCounts(ctx)
 	if err != nil || confirmed == changes {
 		return err
 	}
-	if confirmed == 0 { // the exporter before this one may not have come to it
-		if err := e.kernel.flush(ctx); err != nil {
+	if confirmed == 0 { // The previous process may have exited before it flushed.
+		if err := e.kernel.flushCaches(ctx); err != nil {
 			return err
 		}
 	}
 	if err := e.kernel.probe(ctx, e.config.ServiceAddresses); err != nil {
 		return err
 	}
-	if err := e.kernel.flush(ctx); err != nil {
+	if err := e.kernel.flushCaches(ctx); err != nil {
 		return err
 	}
-	unlock, err := e.state.lock(ctx)
+	unlock, err := e.stateMu.lock(ctx)
 	if err != nil {
 		return err
 	}
@@ -211,8 +216,8 @@ func (e *Exporter) confirm(ctx context.Context) error {
 	return nil
 }
 
-func (e *Exporter) unconfirmed(ctx context.Context) (changes, confirmed uint64, err error) {
-	unlock, err := e.state.lock(ctx)
+func (e *Exporter) readChangeCounts(ctx context.Context) (changes, confirmed uint64, err error) {
+	unlock, err := e.stateMu.lock(ctx)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -220,8 +225,8 @@ func (e *Exporter) unconfirmed(ctx context.Context) (changes, confirmed uint64, 
 	return e.changes, e.confirmed, nil
 }
 
-func (e *Exporter) served(ctx context.Context, name string) (record.Entry, bool, error) {
-	unlock, err := e.state.lock(ctx)
+func (e *Exporter) lookupServedEntry(ctx context.Context, name string) (record.Entry, bool, error) {
+	unlock, err := e.stateMu.lock(ctx)
 	if err != nil {
 		return record.Entry{}, false, err
 	}
@@ -230,19 +235,20 @@ func (e *Exporter) served(ctx context.Context, name string) (record.Entry, bool,
 	return entry, ok, nil
 }
 
-// Exports lists what is recorded, in order, after undoing what others have changed in the exports file and the kernel's
-// table. An export that nobody reaches as recorded, because the server does not run, the mount is gone or it is being
-// withdrawn, is listed without rules: exported again it is repaired, or the error says why not.
+// Exports reverts external changes to the exports file and the kernel's table, and returns the
+// recorded exports in order. An export is listed without rules if clients cannot reach it as
+// recorded: the server is down, the mount is gone, or the export is being withdrawn. Exporting it
+// again repairs it or returns the reason.
 func (e *Exporter) Exports(ctx context.Context) ([]drivers.ExportSpec, error) {
-	unlock, err := e.state.lock(ctx)
+	unlock, err := e.stateMu.lock(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("exports: %w", err)
 	}
 	defer unlock()
-	down := e.kernel.check(ctx)
+	down := e.kernel.checkRunning(ctx)
 	if down == nil {
-		if saving, err := e.settle(ctx); saving != nil || err != nil {
-			return nil, fmt.Errorf("exports: %w", errors.Join(saving, err))
+		if saveErr, err := e.applyRecord(ctx); saveErr != nil || err != nil {
+			return nil, fmt.Errorf("exports: %w", errors.Join(saveErr, err))
 		}
 	}
 	all, err := mounts.Read(mounts.Own)
@@ -253,7 +259,7 @@ func (e *Exporter) Exports(ctx context.Context) ([]drivers.ExportSpec, error) {
 	var list []drivers.ExportSpec
 	for _, entry := range e.record.Entries() {
 		name := record.Name(entry.Spec)
-		if down != nil || entry.Withdrawn || e.moving[name] || !inPlace(all, e.path(name), served[name].Spec) {
+		if down != nil || entry.Withdrawn || e.suspended[name] || !isMountCurrent(all, e.mountPath(name), served[name].Spec) {
 			entry.Spec.Rules = nil
 		}
 		list = append(list, entry.Spec)
@@ -261,9 +267,10 @@ func (e *Exporter) Exports(ctx context.Context) ([]drivers.ExportSpec, error) {
 	return list, nil
 }
 
-// inPlace reports whether the mount of an export is that of its root. A root that is not mounted any more is missed only
-// of a replica: ZFS unmounts snapshots that it has mounted by itself, and our mount holds them.
-func inPlace(all map[string]mounts.Mount, path string, spec drivers.ExportSpec) bool {
+// isMountCurrent reports whether the bind mount at path refers to the file system of spec.Root. An
+// unmounted root is acceptable only for a snapshot, because ZFS unmounts automounted snapshots
+// while the bind mount keeps them available.
+func isMountCurrent(all map[string]mounts.Mount, path string, spec drivers.ExportSpec) bool {
 	ours, ok := all[path]
 	root, mounted := all[spec.Root]
 	if !mounted {
@@ -272,7 +279,7 @@ func inPlace(all map[string]mounts.Mount, path string, spec drivers.ExportSpec) 
 	return ok && ours.Device == root.Device
 }
 
-// errBusy is the release that waits for clients.
+// errBusy returns the timeout error for a mount that clients still keep busy.
 func errBusy(path string, ctx context.Context, err error) error {
 	return fmt.Errorf("%s: requests in progress, or files that clients hold: %w: %w: %w", path, cairn.ErrTimeout, context.Cause(ctx), err)
 }

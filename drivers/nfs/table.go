@@ -16,19 +16,19 @@ import (
 const header = `# Written by Cairn and read by exportfs. Do not edit: changes are undone. Use "cairn access allow" and "deny".
 `
 
-// grant is one line of the kernel's table: a client and what it may do with a path.
+// grant identifies one line of the kernel's export table by its path and client.
 type grant struct {
 	path, client string
 }
 
-// table is who may do what: the options of each grant, sorted.
+// table is an export table: it maps each grant to its sorted options.
 type table map[grant][]string
 
-// wanted is the table that serves the entries under their names, except those that are moving.
-func wanted(served map[string]record.Entry, moving map[string]bool, root string, squash Squash) (table, error) {
+// desiredTable returns the export table for the served entries, except the suspended ones.
+func desiredTable(served map[string]record.Entry, suspended map[string]bool, root string, squash Squash) (table, error) {
 	t := make(table)
 	for name, entry := range served {
-		if moving[name] {
+		if suspended[name] {
 			continue
 		}
 		clients, err := record.Clients(entry.Spec.Rules, record.ReadOnly(entry.Spec))
@@ -36,39 +36,43 @@ func wanted(served map[string]record.Entry, moving map[string]bool, root string,
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
 		for _, c := range clients {
-			t[grant{filepath.Join(root, name), c.String()}] = options(name, c.Level, squashing(entry.Spec.Squash, squash))
+			t[grant{filepath.Join(root, name), c.String()}] = grantOptions(name, c.Level, squashOptions(entry.Spec.Squash, squash))
 		}
 	}
 	return t, nil
 }
 
-// options of one grant, sorted. mountpoint: exported only while something is mounted on it, so that neither a reboot nor a
-// failed mount makes the empty directory below a share. no_subtree_check: handles must not depend on a file's name, and
-// a file system of its own needs no such check.
-func options(name string, level cairn.AccessLevel, squash []string) []string {
+// grantOptions returns the sorted export options of one grant.
+//
+// "mountpoint" exports the path only while it is mounted, so that a reboot or failed mount never
+// exposes the empty directory as a share. "no_subtree_check" keeps file handles independent of file
+// names; a whole file system needs no subtree check.
+func grantOptions(name string, level cairn.AccessLevel, squash []string) []string {
 	list := []string{"fsid=" + name, "mountpoint", "no_subtree_check", "sec=sys", "sync", string(level)}
 	list = append(list, squash...)
 	slices.Sort(list)
 	return list
 }
 
-// squashing is what exports(5) calls a share's squash, or else the node's. Nobody is the default there, and not printed.
-func squashing(of cairn.Squash, node Squash) []string {
+// squashOptions returns the exports(5) options for a share's squash setting, or for the node's if
+// the share has none. It omits the IDs of the nobody user, which are the default and which exportfs
+// does not print.
+func squashOptions(share cairn.Squash, node Squash) []string {
 	var list []string
-	switch of.Mode {
+	switch share.Mode {
 	case "":
-		return node.options()
+		return node.exportOptions()
 	case cairn.SquashNone:
-		return SquashNone.options()
+		return SquashNone.exportOptions()
 	case cairn.SquashRoot:
-		list = SquashRoot.options()
+		list = SquashRoot.exportOptions()
 	default:
-		list = SquashAll.options()
+		list = SquashAll.exportOptions()
 	}
 	for _, who := range []struct {
 		option string
 		id     uint32
-	}{{anonUID, of.UID}, {anonGID, of.GID}} {
+	}{{anonUID, share.UID}, {anonGID, share.GID}} {
 		if who.id != cairn.Nobody {
 			list = append(list, fmt.Sprintf("%s%d", who.option, who.id))
 		}
@@ -78,15 +82,15 @@ func squashing(of cairn.Squash, node Squash) []string {
 
 const anonUID, anonGID = "anonuid=", "anongid="
 
-func (s Squash) options() []string {
+func (s Squash) exportOptions() []string {
 	if s == SquashAll {
 		return []string{"root_squash", "all_squash"}
 	}
 	return []string{string(s), "no_all_squash"}
 }
 
-// render is the whole exports file.
-func render(r *record.Record, t table) []byte {
+// renderExportsFile returns the complete contents of the exports file.
+func renderExportsFile(r *record.Record, t table) []byte {
 	var out bytes.Buffer
 	out.WriteString(header)
 	out.Write(r.Lines())
@@ -114,8 +118,9 @@ func compareGrants(a, b grant) int {
 	return strings.Compare(a.client, b.client)
 }
 
-// parse reads what "exportfs -s" prints, and keeps what is below root: all of that is ours.
-func parse(output []byte, root string) (table, error) {
+// parseExportfs parses the output of "exportfs -s". It returns only the entries below root, all of
+// which belong to this exporter.
+func parseExportfs(output []byte, root string) (table, error) {
 	t := make(table)
 	for _, row := range strings.Split(strings.TrimSpace(string(output)), "\n") {
 		fields := strings.Fields(row)
@@ -128,7 +133,7 @@ func parse(output []byte, root string) (table, error) {
 		}
 		list := strings.Split(strings.TrimSuffix(opts, ")"), ",")
 		for i, option := range list {
-			list[i] = unsigned(option)
+			list[i] = fixSignedID(option)
 		}
 		slices.Sort(list)
 		t[grant{fields[0], client}] = list
@@ -136,9 +141,9 @@ func parse(output []byte, root string) (table, error) {
 	return t, nil
 }
 
-// unsigned gives back the sign that exportfs has put before an identifier above 2^31: it prints them as numbers of 32 bits with one
-// (utils/exportfs/exportfs.c, dump, nfs-utils 2.6 to 2.8).
-func unsigned(option string) string {
+// fixSignedID converts a negative anonuid or anongid option back to its unsigned value. exportfs
+// prints IDs as signed 32-bit integers (utils/exportfs/exportfs.c, dump, nfs-utils 2.6 to 2.8).
+func fixSignedID(option string) string {
 	name, id, _ := strings.Cut(option, "=")
 	if name+"=" != anonUID && name+"=" != anonGID {
 		return option
@@ -149,15 +154,17 @@ func unsigned(option string) string {
 	return option
 }
 
-// holds reports whether the kernel's table has the grant with all these options, and makes nobody somebody else.
-func (t table) holds(g grant, options []string) bool {
+// hasGrant reports whether the table has the grant with all these options, and with no other
+// anonuid or anongid.
+func (t table) hasGrant(g grant, options []string) bool {
 	have, ok := t[g]
 	return ok && !slices.ContainsFunc(options, func(o string) bool { return !slices.Contains(have, o) }) &&
-		!slices.ContainsFunc(have, func(o string) bool { return isAnonymous(o) && !slices.Contains(options, o) })
+		!slices.ContainsFunc(have, func(o string) bool { return isCustomAnonID(o) && !slices.Contains(options, o) })
 }
 
-// isAnonymous: the option says who those become who are squashed. Without it they are Nobody.
-func isAnonymous(option string) bool {
+// isCustomAnonID reports whether the option maps squashed users to an ID other than the default,
+// cairn.Nobody.
+func isCustomAnonID(option string) bool {
 	id, ok := strings.CutPrefix(option, anonUID)
 	if !ok {
 		id, ok = strings.CutPrefix(option, anonGID)
@@ -165,21 +172,21 @@ func isAnonymous(option string) bool {
 	return ok && id != strconv.FormatUint(uint64(cairn.Nobody), 10)
 }
 
-// change is a run of exportfs for several grants.
+// change is one exportfs invocation for several grants.
 type change struct {
-	options string // "" takes the grants away
+	options string // export options; "" removes the grants
 	grants  []grant
 }
 
-// maxGrants bounds the length of a command line.
+// maxGrants is the maximum number of grants per exportfs command line.
 const maxGrants = 200
 
-// changes lead from the table that is to the one that is wanted. What is granted comes first: a client whose rule is only
-// rewritten is never without one.
-func changes(have, want table) []change {
+// diffTables returns the exportfs changes that turn the current table into the desired one.
+// Additions come before removals, so a client whose rule is only rewritten never loses access.
+func diffTables(have, want table) []change {
 	groups := make(map[string][]grant)
 	for g, opts := range want {
-		if !have.holds(g, opts) {
+		if !have.hasGrant(g, opts) {
 			key := strings.Join(opts, ",")
 			groups[key] = append(groups[key], g)
 		}
@@ -188,13 +195,13 @@ func changes(have, want table) []change {
 	for _, key := range slices.Sorted(maps.Keys(groups)) {
 		list = appendChanges(list, key, groups[key])
 	}
-	var gone []grant
+	var removed []grant
 	for g := range have {
 		if _, ok := want[g]; !ok {
-			gone = append(gone, g)
+			removed = append(removed, g)
 		}
 	}
-	return appendChanges(list, "", gone)
+	return appendChanges(list, "", removed)
 }
 
 func appendChanges(list []change, options string, grants []grant) []change {
@@ -205,20 +212,21 @@ func appendChanges(list []change, options string, grants []grant) []change {
 	return list
 }
 
-// args of exportfs. -i: the files of other people are not read, so nothing of theirs changes.
-func (c change) args() []string {
+// exportfsArgs returns the exportfs arguments for the change. With -i, exportfs ignores all exports
+// files, so other exports are not affected.
+func (c change) exportfsArgs() []string {
 	args := []string{"-u"}
 	if c.options != "" {
 		args = []string{"-i", "-o", c.options}
 	}
 	for _, g := range c.grants {
-		args = append(args, argument(g))
+		args = append(args, formatGrant(g))
 	}
 	return args
 }
 
-// argument is client:path, with an IPv6 client in brackets.
-func argument(g grant) string {
+// formatGrant returns client:path, with an IPv6 client in brackets.
+func formatGrant(g grant) string {
 	client := g.client
 	if addr, length, network := strings.Cut(client, "/"); strings.Contains(client, ":") {
 		client = "[" + addr + "]"

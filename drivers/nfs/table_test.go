@@ -23,7 +23,7 @@ const (
 	sharePath                   = "/srv/cairn/" + string(shareID)
 )
 
-func testRecord(t *testing.T) *record.Record {
+func newTestRecord(t *testing.T) *record.Record {
 	t.Helper()
 	r := record.New()
 	live := drivers.ExportSpec{
@@ -48,11 +48,12 @@ func testRecord(t *testing.T) *record.Record {
 	return r
 }
 
-// The golden file is what a reader of the documentation sees.
-func TestRender(t *testing.T) {
+// TestRenderExportsFile compares the exports file with a golden file, which also serves as
+// documentation.
+func TestRenderExportsFile(t *testing.T) {
 	datadriven.RunTest(t, "testdata/render", func(t *testing.T, d *datadriven.TestData) string {
-		r := testRecord(t)
-		if d.HasArg("share") { // says whom its users become
+		r := newTestRecord(t)
+		if d.HasArg("share") { // The share has its own squash setting.
 			squash := cairn.Squash{Mode: cairn.SquashAll}
 			d.ScanArgs(t, "share", (*string)(&squash.Mode), &squash.UID, &squash.GID)
 			entry, _ := r.Entry(drivers.ExportID{Replica: "0198c000-0000-7000-8000-0000000000a1"})
@@ -61,18 +62,18 @@ func TestRender(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		want, err := wanted(r.Served(), nil, "/srv/cairn", Squash(d.Cmd))
+		want, err := desiredTable(r.Served(), nil, "/srv/cairn", Squash(d.Cmd))
 		if err != nil {
 			return err.Error()
 		}
-		return string(render(r, want))
+		return string(renderExportsFile(r, want))
 	})
 }
 
-func TestWanted(t *testing.T) {
-	r := testRecord(t)
+func TestDesiredTableOmitsSuspendedAndWithdrawn(t *testing.T) {
+	r := newTestRecord(t)
 	count := func(moving map[string]bool) int {
-		table, err := wanted(r.Served(), moving, "/srv/cairn", SquashAll)
+		table, err := desiredTable(r.Served(), moving, "/srv/cairn", SquashAll)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -95,26 +96,26 @@ func TestWanted(t *testing.T) {
 	}
 }
 
-func TestParse(t *testing.T) {
+func TestParseExportfs(t *testing.T) {
 	output := strings.Join([]string{
 		`/export\040of/others  10.0.0.0/8(sync,wdelay,hide,no_subtree_check,sec=sys,rw,secure,root_squash,no_all_squash)`,
 		`/srv/cairn-of-others  *(rw)`,
 		sharePath + `  fd00::/64(sync,wdelay,hide,no_subtree_check,mountpoint,sec=sys,rw)`,
 		``,
 	}, "\n")
-	got, err := parse([]byte(output), "/srv/cairn")
+	got, err := parseExportfs([]byte(output), "/srv/cairn")
 	want := table{{sharePath, "fd00::/64"}: {"hide", "mountpoint", "no_subtree_check", "rw", "sec=sys", "sync", "wdelay"}}
 	if err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("parse: %v, %v; want %v", got, err, want)
 	}
 	for _, bad := range []string{sharePath, sharePath + " a b(rw)", sharePath + " a(rw"} {
-		if got, err := parse([]byte(bad), "/srv/cairn"); err == nil {
+		if got, err := parseExportfs([]byte(bad), "/srv/cairn"); err == nil {
 			t.Errorf("parse of %q: %v; want an error", bad, got)
 		}
 	}
 }
 
-func TestChanges(t *testing.T) {
+func TestDiffTables(t *testing.T) {
 	one, two, three := grant{sharePath, "10.0.0.1"}, grant{sharePath, "10.0.0.2"}, grant{sharePath, "fd00::/64"}
 	ro, rw := []string{"ro", "sync"}, []string{"rw", "sync"}
 	tests := []struct {
@@ -131,8 +132,8 @@ func TestChanges(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			var run []string
-			for _, c := range changes(tt.have, tt.want) {
-				run = append(run, strings.Join(c.args(), " "))
+			for _, c := range diffTables(tt.have, tt.want) {
+				run = append(run, strings.Join(c.exportfsArgs(), " "))
 			}
 			if !reflect.DeepEqual(run, tt.run) {
 				t.Errorf("changes: %q; want %q", run, tt.run)
@@ -143,18 +144,18 @@ func TestChanges(t *testing.T) {
 	for i := range 2*maxGrants + 1 {
 		many[grant{sharePath, netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}).String()}] = rw
 	}
-	if got := changes(nil, many); len(got) != 3 {
+	if got := diffTables(nil, many); len(got) != 3 {
 		t.Errorf("%d runs for %d grants; want 3", len(got), len(many))
 	}
 }
 
-func TestInStates(t *testing.T) {
-	if got, want := inStates(mounts.Device{Minor: 0x1e}), `superblock: "00:1e:`; got != want {
+func TestSuperblockPattern(t *testing.T) {
+	if got, want := superblockPattern(mounts.Device{Minor: 0x1e}), `superblock: "00:1e:`; got != want {
 		t.Errorf("inStates: %s; want %s", got, want)
 	}
 }
 
-func TestConfig(t *testing.T) {
+func TestConfigValidation(t *testing.T) {
 	tests := []struct {
 		name   string
 		change func(*Config)
@@ -182,10 +183,10 @@ func TestConfig(t *testing.T) {
 	}
 }
 
-func TestDeepest(t *testing.T) {
+func TestDeepestMount(t *testing.T) {
 	all := map[string]mounts.Mount{"/srv/a": {}, "/srv/a/b": {}, "/srv/a/b/c": {}, "/srv/ab/longer/than/all": {}, "/srv/d": {}}
 	for path, want := range map[string]string{"/srv/a": "/srv/a/b/c", "/srv/a/b": "/srv/a/b/c", "/srv/d": "/srv/d"} {
-		if got := deepest(all, path); got != want {
+		if got := deepestMount(all, path); got != want {
 			t.Errorf("deepest mount at or below %s: %s, want %s", path, got, want)
 		}
 	}
