@@ -9,10 +9,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/record"
 )
 
-// clientBlocks are the CLIENT blocks of an export. Ganesha takes the first client that matches, in the order of the file, so
-// writers stand before the readers around them. Errors: those of record.Networks; cairn.ErrNotSupported for a network that
-// Ganesha cannot be told.
-func clientBlocks(rules []cairn.AccessRule, readOnly bool) (string, error) {
+// renderClientBlocks returns the CLIENT blocks of an export. Ganesha uses the first matching block,
+// so writers precede the reader networks that contain them. It returns the errors of
+// record.Networks, and cairn.ErrNotSupported for a network that Ganesha's syntax cannot express.
+func renderClientBlocks(rules []cairn.AccessRule, readOnly bool) (string, error) {
 	writers, readers, err := record.Networks(rules, readOnly)
 	if err != nil {
 		return "", err
@@ -24,7 +24,7 @@ func clientBlocks(rules []cairn.AccessRule, readOnly bool) (string, error) {
 	}{{writers, "RW"}, {readers, "RO"}} {
 		var list []string
 		for _, network := range level.networks {
-			clients, err := spell(network)
+			clients, err := formatNetwork(network)
 			if err != nil {
 				return "", err
 			}
@@ -37,17 +37,19 @@ func clientBlocks(rules []cairn.AccessRule, readOnly bool) (string, error) {
 	return out.String(), nil
 }
 
-// Lengths of IPv6 networks: the longest that Ganesha up to 9 reads, and the shortest that is written as all of its addresses.
+// IPv6 prefix lengths: maxLength is the longest that Ganesha up to version 9 can parse, and
+// minListed the shortest that is expanded into single addresses.
 const (
 	maxLength   = 99
 	minListed   = 120
 	addressBits = 128
 )
 
-// spell writes a network as every Ganesha from 4.3 on reads it (src/config_parsing/conf_lex.l). What it does not read there
-// is a syntax error, which takes the whole file away from it: lengths of 0, which record.Networks does not have, and of three
-// digits. An IPv4 address has its length because 0.0.0.0 alone is everybody.
-func spell(network netip.Prefix) ([]string, error) {
+// formatNetwork formats a network in a syntax that every Ganesha since 4.3 can parse
+// (src/config_parsing/conf_lex.l). A prefix length of 0, which record.Networks never returns, or of
+// three digits is a syntax error that invalidates the whole file. IPv4 addresses always include the
+// length, because a bare 0.0.0.0 matches every client.
+func formatNetwork(network netip.Prefix) ([]string, error) {
 	length := network.Bits()
 	switch {
 	case network.Addr().Is4() || length <= maxLength:

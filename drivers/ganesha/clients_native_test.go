@@ -17,7 +17,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nfs/compound"
 )
 
-func rules(text string) (list []cairn.AccessRule) {
+func parseRules(text string) (list []cairn.AccessRule) {
 	for i, one := range strings.Split(text, ", ") {
 		level, who, _ := strings.Cut(one, " ")
 		list = append(list, cairn.AccessRule{ID: cairn.RuleID(fmt.Sprint(i)), Kind: cairn.AccessIP, Who: who, Level: cairn.AccessLevel(level), State: cairn.RuleActive})
@@ -25,15 +25,16 @@ func rules(text string) (list []cairn.AccessRule) {
 	return list
 }
 
-// level is what a client at that address may do with the share: "rw", "ro", or "" for nothing.
-func (n *native) level(host string) cairn.AccessLevel {
+// accessLevel returns the access that a client at host has to the share: "rw", "ro", or "" for
+// none.
+func (n *nativeFixture) accessLevel(host string) cairn.AccessLevel {
 	n.Helper()
 	const opAccess, read, write = 3, 1, 4 | 8
 	conn, err := compound.Dial(n.ctx, fmt.Sprintf("%s:%d", host, n.config.Port))
-	n.ok(err)
+	n.requireNoError(err)
 	defer conn.Close()
 	answer, status, err := conn.Call(n.ctx, append(compound.Walk("srv", "cairn", string(shareID)), compound.Op(opAccess).U32(read|write))...)
-	n.ok(err)
+	n.requireNoError(err)
 	switch {
 	case status != compound.OK:
 		return ""
@@ -43,12 +44,13 @@ func (n *native) level(host string) cairn.AccessLevel {
 	return cairn.AccessRO
 }
 
-// Everything that Cairn takes for a client means the same to Ganesha.
-func TestNativeClients(t *testing.T) {
-	n := newNative(t)
+// TestNativeClientNetworks checks that Ganesha interprets every kind of client network as Cairn
+// does.
+func TestNativeClientNetworks(t *testing.T) {
+	n := newNativeFixture(t)
 	for _, tt := range []struct {
 		rules  string
-		v4, v6 cairn.AccessLevel // of 127.0.0.1 and of ::1
+		v4, v6 cairn.AccessLevel // expected access of 127.0.0.1 and of ::1
 	}{
 		{"rw 127.0.0.1", "rw", ""},
 		{"rw 0.0.0.0/0", "rw", ""},
@@ -62,29 +64,30 @@ func TestNativeClients(t *testing.T) {
 		{"ro ::ffff:127.0.0.1, ro ::2/127", "ro", ""},
 	} {
 		spec := n.spec
-		spec.Rules = rules(tt.rules)
-		n.export(spec)
-		if v4, v6 := n.level("127.0.0.1"), n.level("[::1]"); v4 != tt.v4 || v6 != tt.v6 {
+		spec.Rules = parseRules(tt.rules)
+		n.mustExport(spec)
+		if v4, v6 := n.accessLevel("127.0.0.1"), n.accessLevel("[::1]"); v4 != tt.v4 || v6 != tt.v6 {
 			t.Errorf("%s: 127.0.0.1 has %q, ::1 has %q; want %q and %q", tt.rules, v4, v6, tt.v4, tt.v6)
 		}
 	}
-	last := n.list()
+	last := n.listExports()
 	spec := n.spec
-	spec.Rules = rules("rw 127.0.0.1, rw fd00::/112")
-	if _, err := n.e.Export(n.ctx, spec); !errors.Is(err, cairn.ErrNotSupported) || !reflect.DeepEqual(n.list(), last) {
+	spec.Rules = parseRules("rw 127.0.0.1, rw fd00::/112")
+	if _, err := n.e.Export(n.ctx, spec); !errors.Is(err, cairn.ErrNotSupported) || !reflect.DeepEqual(n.listExports(), last) {
 		t.Errorf("Export to a network that Ganesha cannot be told: %v; want cairn.ErrNotSupported, and the rules of before", err)
 	}
 }
 
-// What Ganesha refuses leaves what it served before, whether it refuses the export or cannot read its file. What is in the squash
-// mode stands for rules that it does not take.
-func TestNativeRefusedRules(t *testing.T) {
-	n := newNative(t)
-	n.spec.Rules = rules("rw 127.0.0.1, ro 10.0.0.7")
-	at := n.export(n.spec)
+// TestNativeRejectedChangeKeepsOldRules checks that the previous rules stay in force when Ganesha
+// rejects an export or cannot parse its file. An invalid squash mode stands in for rules that
+// Ganesha rejects.
+func TestNativeRejectedChangeKeepsOldRules(t *testing.T) {
+	n := newNativeFixture(t)
+	n.spec.Rules = parseRules("rw 127.0.0.1, ro 10.0.0.7")
+	at := n.mustExport(n.spec)
 	for _, mode := range []cairn.SquashMode{"all_squash; CLIENT { Clients = 0.0.0.0/0; } Squash = all", "odd ]"} {
 		spec := n.spec
-		spec.Rules = rules("rw 127.0.0.1")
+		spec.Rules = parseRules("rw 127.0.0.1")
 		spec.Squash.Mode = mode
 		var first error
 		for range 2 {
@@ -96,42 +99,44 @@ func TestNativeRefusedRules(t *testing.T) {
 		}
 		t.Log(first)
 		kept := n.spec
-		kept.Rules = kept.Rules[:1] // the other one is not granted any more
-		if list := n.list(); !reflect.DeepEqual(list, []drivers.ExportSpec{kept}) {
+		kept.Rules = kept.Rules[:1] // The second rule is no longer granted.
+		if list := n.listExports(); !reflect.DeepEqual(list, []drivers.ExportSpec{kept}) {
 			t.Errorf("Exports after squash %q was refused: %+v", mode, list)
 		}
-		n.reads(at, "hello", "world")
+		n.expectFileContent(at, "hello", "world")
 		text, err := os.ReadFile(filepath.Join(n.config.StateDir, "ganesha.conf"))
 		if err != nil || strings.Contains(string(text), string(mode)) {
 			t.Errorf("what was refused is still in the configuration: %v\n%s", err, text)
 		}
 	}
-	n.spec.Rules = rules("ro 127.0.0.1")
-	n.export(n.spec)
-	if got := n.level("127.0.0.1"); got != cairn.AccessRO {
+	n.spec.Rules = parseRules("ro 127.0.0.1")
+	n.mustExport(n.spec)
+	if got := n.accessLevel("127.0.0.1"); got != cairn.AccessRO {
 		t.Errorf("a change of rules after a refusal: level %q, want ro", got)
 	}
 }
 
-// Ganesha is in a process group of its own, so that a SIGHUP to the server's does not reach it. One that somebody sends it makes it
-// read its file once more, and is not taken for the answer to ours: a change of rules is in force when Export returns.
-func TestNativeHangup(t *testing.T) {
-	n := newNative(t)
-	n.export(n.spec)
+// TestNativeExternalSIGHUP checks that Ganesha has its own process group, so that a SIGHUP to
+// Cairn's group does not reach it. It also checks that a reload triggered by another sender does
+// not keep a rule change from taking effect.
+func TestNativeExternalSIGHUP(t *testing.T) {
+	n := newNativeFixture(t)
+	n.mustExport(n.spec)
 	group, err := syscall.Getpgid(n.e.PID())
 	if err != nil || group != n.e.PID() {
 		t.Fatalf("Ganesha %d is in the process group %d, %v", n.e.PID(), group, err)
 	}
 	for i := range 20 {
-		n.ok(syscall.Kill(n.e.PID(), syscall.SIGHUP))
+		n.requireNoError(syscall.Kill(n.e.PID(), syscall.SIGHUP))
 		want := []cairn.AccessLevel{cairn.AccessRO, cairn.AccessRW}[i%2]
 		spec := n.spec
-		spec.Rules = rules(string(want) + " 127.0.0.1")
-		n.export(spec)
-		// A reload that began just before our file was there may be taken for the answer; the right one follows at once.
-		for deadline := time.Now().Add(5 * time.Second); n.level("127.0.0.1") != want; {
+		spec.Rules = parseRules(string(want) + " 127.0.0.1")
+		n.mustExport(spec)
+		// A reload that started just before the file was written may be mistaken for ours. The
+		// right one follows immediately.
+		for deadline := time.Now().Add(5 * time.Second); n.accessLevel("127.0.0.1") != want; {
 			if time.Now().After(deadline) {
-				t.Fatalf("round %d: level %q after Export, want %q", i, n.level("127.0.0.1"), want)
+				t.Fatalf("round %d: level %q after Export, want %q", i, n.accessLevel("127.0.0.1"), want)
 			}
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
-func ipRules(text string) (rules []cairn.AccessRule) {
+func parseIPRules(text string) (rules []cairn.AccessRule) {
 	for i, one := range strings.Split(text, ", ") {
 		level, who, _ := strings.Cut(one, " ")
 		rules = append(rules, cairn.AccessRule{ID: cairn.RuleID(fmt.Sprint(i)), Kind: cairn.AccessIP, Who: who, Level: cairn.AccessLevel(level), State: cairn.RuleActive})
@@ -21,7 +21,7 @@ func ipRules(text string) (rules []cairn.AccessRule) {
 	return rules
 }
 
-func TestClientBlocks(t *testing.T) {
+func TestRenderClientBlocks(t *testing.T) {
 	tests := []struct{ name, rules, want string }{
 		{"everybody", "rw 0.0.0.0/0, ro ::/0", "RW 0.0.0.0/1 128.0.0.0/1, RO ::/1 8000::/1"},
 		{"a host", "rw 10.0.0.7, rw fd00::7", "RW 10.0.0.7/32 fd00::7"},
@@ -35,7 +35,7 @@ func TestClientBlocks(t *testing.T) {
 	block := regexp.MustCompile(`\tCLIENT \{ Clients = (.*); Access_Type = (.*); \}\n`)
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			text, err := clientBlocks(ipRules(tt.rules), false)
+			text, err := renderClientBlocks(parseIPRules(tt.rules), false)
 			var got []string
 			for _, m := range block.FindAllStringSubmatch(text, -1) {
 				got = append(got, m[2]+" "+strings.ReplaceAll(m[1], ", ", " "))
@@ -46,34 +46,37 @@ func TestClientBlocks(t *testing.T) {
 		})
 	}
 	for _, who := range []string{"fd00::/100", "fd00::/112", "fd00::/119"} {
-		if text, err := clientBlocks(ipRules("rw "+who), false); !errors.Is(err, cairn.ErrNotSupported) {
+		if text, err := renderClientBlocks(parseIPRules("rw "+who), false); !errors.Is(err, cairn.ErrNotSupported) {
 			t.Errorf("clientBlocks of %s: %q, %v; want cairn.ErrNotSupported", who, text, err)
 		}
 	}
 }
 
-// Tokens of a client list in src/config_parsing/conf_lex.l of NFS-Ganesha 4.3 and 6.5: what is none of them is a syntax error.
+// Tokens of a client list in src/config_parsing/conf_lex.l of NFS-Ganesha 4.3 and 6.5. Anything
+// else is a syntax error.
 var (
 	lexerV4  = regexp.MustCompile(`^[0-9]{1,3}(\.[0-9]{1,3}){3}(/[1-9][0-9]?)?$`)
 	lexerV6  = regexp.MustCompile(`^[0-9a-f:]*:[0-9a-f:]*(/[1-9][0-9]?)?$`)
 	lexerAny = "0.0.0.0"
 )
 
-// Whatever network is spelled, Ganesha reads it, and what it reads is that network.
-func TestSpell(t *testing.T) {
+// TestFormatNetwork checks for random networks that the output matches Ganesha's lexer and covers
+// exactly the network.
+func TestFormatNetwork(t *testing.T) {
 	seed := testseed.Get(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	for round := range 3000 {
 		var raw [16]byte
 		for i := range raw {
-			raw[i] = byte(random.Uint32() & random.Uint32() & random.Uint32()) // zeros are what is written in short
+			// Favor zeros, which IPv6 notation abbreviates.
+			raw[i] = byte(random.Uint32() & random.Uint32() & random.Uint32())
 		}
 		addr := netip.AddrFrom16(raw)
 		if round%2 == 0 {
 			addr = netip.AddrFrom4([4]byte(raw[:4]))
 		}
 		network := netip.PrefixFrom(addr, 1+random.IntN(addr.BitLen())).Masked()
-		list, err := spell(network)
+		list, err := formatNetwork(network)
 		if wide := addr.Is6() && network.Bits() > 99 && network.Bits() < 120; wide != (err != nil) {
 			t.Fatalf("seed %d: spell %s: %v", seed, network, err)
 		}

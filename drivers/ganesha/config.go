@@ -15,7 +15,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/record"
 )
 
-// Squash says whom the server takes clients' users for.
+// Squash specifies how the server maps client user IDs.
 type Squash string
 
 // Squash modes; the same as those of package nfs.
@@ -28,12 +28,13 @@ const (
 const header = `# Written by Cairn for the Ganesha that it runs. Do not edit: changes are undone. Use "cairn access allow" and "deny".
 `
 
-// render is the whole configuration, for every Ganesha from 4.3 on: what one does not know it leaves out, with a warning. Since 6
-// it does not start without CAP_SYS_RESOURCE unless Allow_Set_Io_Flusher_Fail is set, and pools with quotas on ext4 run without.
+// renderFile returns the complete configuration for every Ganesha since 4.3. Ganesha skips unknown
+// options with a warning. Since version 6 it needs Allow_Set_Io_Flusher_Fail to start without
+// CAP_SYS_RESOURCE, which is dropped for pools with ext4 quotas.
 //
-// tracing makes Ganesha say when the last request of an export that was taken away has
-// ended; it would also log every request, so it is on only while somebody waits for that.
-func (c Config) render(r *record.Record, served map[string]record.Entry, tracing bool) ([]byte, error) {
+// tracing makes Ganesha log when the last request of a removed export has ended. It also logs every
+// request, so it is enabled only while a caller waits for that line.
+func (c Config) renderFile(r *record.Record, served map[string]record.Entry, tracing bool) ([]byte, error) {
 	var out bytes.Buffer
 	out.WriteString(header)
 	out.Write(r.Lines())
@@ -54,7 +55,7 @@ NFSv4 {
 	Only_Numeric_Owners = true;
 }
 EXPORT_DEFAULTS { Access_Type = NONE; SecType = sys; Protocols = 4; Transports = TCP; Squash = %s; }
-`, level, c.Port, seconds(c.Grace), seconds(c.lease()), filepath.Join(c.StateDir, "recovery"), c.Squash)
+`, level, c.Port, wholeSeconds(c.Grace), wholeSeconds(c.leaseTime()), filepath.Join(c.StateDir, "recovery"), c.Squash)
 	for _, name := range slices.Sorted(maps.Keys(served)) {
 		if err := c.renderExport(&out, name, served[name]); err != nil {
 			return nil, err
@@ -69,7 +70,7 @@ func (c Config) renderExport(out *bytes.Buffer, name string, entry record.Entry)
 	Path = "%s";
 	Pseudo = "%s";
 	FSAL { Name = VFS; }
-`, entry.Number, entry.Spec.Root, c.path(name))
+`, entry.Number, entry.Spec.Root, c.pseudoPath(name))
 	switch s := entry.Spec.Squash; s.Mode {
 	case "":
 	case cairn.SquashNone:
@@ -77,7 +78,7 @@ func (c Config) renderExport(out *bytes.Buffer, name string, entry record.Entry)
 	default:
 		fmt.Fprintf(out, "\tSquash = %s_squash; Anonymous_Uid = %d; Anonymous_Gid = %d;\n", s.Mode, s.UID, s.GID)
 	}
-	clients, err := clientBlocks(entry.Spec.Rules, record.ReadOnly(entry.Spec))
+	clients, err := renderClientBlocks(entry.Spec.Rules, record.ReadOnly(entry.Spec))
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
@@ -86,25 +87,27 @@ func (c Config) renderExport(out *bytes.Buffer, name string, entry record.Entry)
 	return nil
 }
 
-// lease is how long a client that is silent keeps its locks; it renews them well within.
-func (c Config) lease() time.Duration { return c.Grace * 2 / 3 }
+// leaseTime returns how long a silent client keeps its locks. Clients renew their lease well within
+// that time.
+func (c Config) leaseTime() time.Duration { return c.Grace * 2 / 3 }
 
-func seconds(d time.Duration) int { return int(d / time.Second) }
+func wholeSeconds(d time.Duration) int { return int(d / time.Second) }
 
-func (c Config) path(name string) string { return filepath.Join(c.Root, name) }
+func (c Config) pseudoPath(name string) string { return filepath.Join(c.Root, name) }
 
-func (c Config) file() string { return filepath.Join(c.StateDir, "ganesha.conf") }
+func (c Config) configPath() string { return filepath.Join(c.StateDir, "ganesha.conf") }
 
-// location is host:path, as mount(8) takes it; of another port than NFS's own it is the URL of RFC 2224.
-func (c Config) location(addr netip.Addr, name string) string {
+// formatLocation returns host:path as mount(8) accepts it, or an RFC 2224 URL if the port is not
+// the default.
+func (c Config) formatLocation(addr netip.Addr, name string) string {
 	host := addr.String()
 	if addr.Is6() {
 		host = "[" + host + "]"
 	}
 	if c.Port == nfsPort {
-		return host + ":" + c.path(name)
+		return host + ":" + c.pseudoPath(name)
 	}
-	return fmt.Sprintf("nfs://%s:%d%s", host, c.Port, c.path(name))
+	return fmt.Sprintf("nfs://%s:%d%s", host, c.Port, c.pseudoPath(name))
 }
 
 const nfsPort = 2049
@@ -130,7 +133,8 @@ func (c Config) Validate() error {
 	return nil
 }
 
-// Limits of the grace period: below, clients do not renew in time; above, Ganesha takes no more.
+// Limits of the grace period. Below the minimum, clients cannot renew their lease in time. Ganesha
+// rejects values above the maximum.
 const (
 	minGrace = 3 * time.Second
 	maxGrace = 3 * time.Minute
@@ -142,7 +146,8 @@ func isPlainPath(path string) bool {
 	})
 }
 
-// isQuotable reports whether the path can stand between quotes in Ganesha's configuration, which knows no escapes.
+// isQuotable reports whether path is absolute and can be quoted in Ganesha's configuration, which
+// has no escape sequences.
 func isQuotable(path string) bool {
 	return filepath.IsAbs(path) && !strings.ContainsFunc(path, func(c rune) bool { return c == '"' || c == '\\' || unicode.IsControl(c) })
 }

@@ -13,17 +13,18 @@ import (
 	"github.com/cairn-storage/cairn/drivers/record"
 )
 
-func testConfig() Config {
+func newTestConfig() Config {
 	config := DefaultConfig()
 	config.StateDir = "/var/lib/cairn/ganesha"
 	config.ServiceAddresses = []netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd00::1")}
 	return config
 }
 
-// The golden file is what a reader of the documentation sees.
-func TestRender(t *testing.T) {
+// TestRenderConfigFile compares the configuration with a golden file, which also serves as
+// documentation.
+func TestRenderConfigFile(t *testing.T) {
 	datadriven.RunTest(t, "testdata/render", func(t *testing.T, d *datadriven.TestData) string {
-		r := testRecord(t)
+		r := newTestRecord(t)
 		if d.HasArg("squash") {
 			var squash cairn.Squash
 			d.ScanArgs(t, "squash", (*string)(&squash.Mode), &squash.UID, &squash.GID)
@@ -33,7 +34,7 @@ func TestRender(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		text, err := testConfig().render(r, r.Served(), d.HasArg("tracing"))
+		text, err := newTestConfig().renderFile(r, r.Served(), d.HasArg("tracing"))
 		if err != nil {
 			return err.Error()
 		}
@@ -41,7 +42,7 @@ func TestRender(t *testing.T) {
 	})
 }
 
-func testRecord(t *testing.T) *record.Record {
+func newTestRecord(t *testing.T) *record.Record {
 	t.Helper()
 	r := record.New()
 	live := drivers.ExportSpec{
@@ -65,7 +66,7 @@ func testRecord(t *testing.T) *record.Record {
 	return r
 }
 
-func TestValidate(t *testing.T) {
+func TestConfigValidation(t *testing.T) {
 	tests := []struct {
 		name   string
 		change func(*Config)
@@ -85,7 +86,7 @@ func TestValidate(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			config := testConfig()
+			config := newTestConfig()
 			tt.change(&config)
 			if err := config.Validate(); !errors.Is(err, tt.want) {
 				t.Errorf("validate: %v; want %v", err, tt.want)
@@ -94,42 +95,42 @@ func TestValidate(t *testing.T) {
 	}
 }
 
-func TestLocation(t *testing.T) {
-	config := testConfig()
+func TestFormatLocation(t *testing.T) {
+	config := newTestConfig()
 	for port, want := range map[uint16][2]string{
 		2049:  {"10.0.0.1:/srv/cairn/x", "[fd00::1]:/srv/cairn/x"},
 		20490: {"nfs://10.0.0.1:20490/srv/cairn/x", "nfs://[fd00::1]:20490/srv/cairn/x"},
 	} {
 		config.Port = port
 		for i, addr := range config.ServiceAddresses {
-			if got := config.location(addr, "x"); got != want[i] {
+			if got := config.formatLocation(addr, "x"); got != want[i] {
 				t.Errorf("location at port %d: %s; want %s", port, got, want[i])
 			}
 		}
 	}
 }
 
-func TestParseLine(t *testing.T) {
+func TestParseLogLine(t *testing.T) {
 	const begin = "21/11/2026 10:57:49 : epoch 6b01792d : vm : nfs-ganesha-8931[sigmgr] "
 	tests := []struct {
 		name, text string
-		want       line
+		want       logEntry
 		severe     bool
 	}{
-		{"reread", begin + "reread_exports :CONFIG :EVENT :Reread exports complete", line{"reread_exports", "CONFIG", "EVENT", "Reread exports complete"}, false},
-		{"two words", begin + "nfs_start :NFS STARTUP :EVENT :             NFS SERVER INITIALIZED", line{"nfs_start", "NFS STARTUP", "EVENT", "             NFS SERVER INITIALIZED"}, false},
-		{"severe", begin + "fsal_cfg_commit :CONFIG :CRIT :Could not create export for (/a) to (/b)", line{"fsal_cfg_commit", "CONFIG", "CRIT", "Could not create export for (/a) to (/b)"}, true},
-		{"what it does not need", begin + "gsh_dbus_pkginit :DBUS :CRIT :dbus_bus_get failed", line{"gsh_dbus_pkginit", "DBUS", "CRIT", "dbus_bus_get failed"}, false},
+		{"reread", begin + "reread_exports :CONFIG :EVENT :Reread exports complete", logEntry{"reread_exports", "CONFIG", "EVENT", "Reread exports complete"}, false},
+		{"two words", begin + "nfs_start :NFS STARTUP :EVENT :             NFS SERVER INITIALIZED", logEntry{"nfs_start", "NFS STARTUP", "EVENT", "             NFS SERVER INITIALIZED"}, false},
+		{"severe", begin + "fsal_cfg_commit :CONFIG :CRIT :Could not create export for (/a) to (/b)", logEntry{"fsal_cfg_commit", "CONFIG", "CRIT", "Could not create export for (/a) to (/b)"}, true},
+		{"what it does not need", begin + "gsh_dbus_pkginit :DBUS :CRIT :dbus_bus_get failed", logEntry{"gsh_dbus_pkginit", "DBUS", "CRIT", "dbus_bus_get failed"}, false},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			got, ok := parseLine(tt.text)
-			if !ok || got != tt.want || got.severe() != tt.severe {
-				t.Errorf("parseLine: %+v, %v, severe %v; want %+v, severe %v", got, ok, got.severe(), tt.want, tt.severe)
+			got, ok := parseLogLine(tt.text)
+			if !ok || got != tt.want || got.isSevere() != tt.severe {
+				t.Errorf("parseLine: %+v, %v, severe %v; want %+v, severe %v", got, ok, got.isSevere(), tt.want, tt.severe)
 			}
 		})
 	}
-	if got, ok := parseLine("Segmentation fault"); ok {
+	if got, ok := parseLogLine("Segmentation fault"); ok {
 		t.Errorf("parseLine of no log line: %+v", got)
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// FuzzLines: however the log of Ganesha is cut into pieces, the same lines come out.
+// FuzzLines checks that Ganesha's log yields the same lines however it is split into writes.
 func FuzzLines(f *testing.F) {
 	f.Add([]byte("01/01/2026 00:00:00 : epoch 1 : n1 : ganesha.nfsd-1[main] init :NFS STARTUP :EVENT :Export 7 pseudo (/a)\nrest"), 5)
 	f.Fuzz(func(t *testing.T, data []byte, piece int) {
@@ -16,9 +16,9 @@ func FuzzLines(f *testing.F) {
 		}
 		read := func(pieces [][]byte) (all []string) {
 			l := &tool.Lines{Each: func(text string) {
-				if parsed, ok := parseLine(text); ok {
-					_ = parsed.severe()
-					number(listed, parsed.text)
+				if parsed, ok := parseLogLine(text); ok {
+					_ = parsed.isSevere()
+					matchExportID(listedPattern, parsed.text)
 				}
 				all = append(all, text)
 			}}
@@ -27,11 +27,11 @@ func FuzzLines(f *testing.F) {
 			}
 			return all
 		}
-		var cut [][]byte
+		var chunks [][]byte
 		for rest := data; len(rest) > 0; rest = rest[min(piece, len(rest)):] {
-			cut = append(cut, rest[:min(piece, len(rest))])
+			chunks = append(chunks, rest[:min(piece, len(rest))])
 		}
-		whole, pieces := read([][]byte{data}), read(cut)
+		whole, pieces := read([][]byte{data}), read(chunks)
 		if len(whole) != bytes.Count(data, []byte("\n")) || len(pieces) != len(whole) {
 			t.Fatalf("%d lines at once, %d in pieces", len(whole), len(pieces))
 		}

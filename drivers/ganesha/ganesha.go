@@ -1,13 +1,15 @@
-// Package ganesha serves replicas and mounted snapshots through an NFS-Ganesha process that it starts, supervises and
-// reloads: NFSv4.0 to 4.2, on a machine that need not have a kernel NFS server, rpcbind or D-Bus.
+// Package ganesha serves replicas and mounted snapshots over NFSv4.0 to 4.2 through an NFS-Ganesha
+// process that it starts, supervises and reloads. The machine needs no kernel NFS server, rpcbind
+// or D-Bus.
 //
-// What is served stands in one configuration file, written whole. After a start of Cairn nothing is served until it is
-// exported again: Ganesha ends with Cairn, and another node may be the writer by now. What Ganesha says of itself is its
-// log, and nothing else is believed.
+// One configuration file lists all exports and is always rewritten in full. After Cairn starts,
+// nothing is served until it is exported again, because Ganesha exits with Cairn and another node
+// may have become the writer. Ganesha's log is the only source of information about its state.
 //
-// The package does not know how a pool keeps its directories. drivers.Guard is asked when something is exported, not on
-// every request: whoever loses the right to serve has to call Fence. A client that forges file handles reaches the whole
-// file system that a root is on; give what must be kept apart file systems of its own.
+// The package does not know the directory layout of pools. It checks drivers.Guard on export, not
+// on each request, so a node that loses the right to serve must call Fence. A client that forges
+// file handles can reach the whole file system that contains an export, so data that must be
+// isolated needs separate file systems.
 package ganesha
 
 import (
@@ -30,62 +32,71 @@ import (
 	"github.com/cairn-storage/cairn/drivers/record"
 )
 
-// fencePatience is how long a fence waits for requests to end until it ends Ganesha.
-const fencePatience = 5 * time.Second
+// fenceTimeout is how long Fence waits for requests to finish before it kills Ganesha.
+const fenceTimeout = 5 * time.Second
 
-// Config is what an exporter needs from its node.
+// Config configures an Exporter.
 type Config struct {
 	// Binary is looked up in PATH unless it has a slash.
 	Binary string
-	// Root is the path below which clients find exports. Nothing is there on the node.
+	// Root is the NFSv4 pseudo path below which clients find the exports. It need not exist on the
+	// node.
 	Root string
-	// StateDir holds the configuration and what Ganesha remembers of its clients' locks over a restart: of the clients of all
-	// shares together, so that it is on no share's pool. It belongs to this exporter and must be durable.
+	// StateDir holds the configuration and the recovery records that let clients reclaim locks
+	// after a restart. The records cover all shares, so the directory is not on any share's pool.
+	// It must be durable and used only by this exporter.
 	StateDir string
-	// ServiceAddresses are where clients reach this node, the preferred one first. Ganesha listens on all addresses.
+	// ServiceAddresses are where clients reach this node, the preferred one first. Ganesha listens
+	// on all addresses.
 	ServiceAddresses []netip.Addr
 	Port             uint16
 	Squash           Squash
-	// Grace is how long after a start clients may reclaim what they had open, while nobody may open anything else.
+	// Grace is the period after a start in which clients may reclaim their open files, and no other
+	// files can be opened.
 	Grace time.Duration
-	// Silence is how long Ganesha may leave a question unanswered until it is ended and started again.
+	// Silence is how long Ganesha may fail health checks before it is killed and restarted.
 	Silence time.Duration
-	// IgnoreSize serves replicas whose pool holds nobody to their size. Ganesha does not either: a share may grow until the
-	// pool is full. Without it such an export is cairn.ErrNotSupported.
+	// IgnoreSize allows exporting replicas whose pool does not enforce their size. Ganesha does not
+	// enforce it either, so a share may grow until the pool is full. If it is false, such an export
+	// fails with cairn.ErrNotSupported.
 	IgnoreSize bool
-	// Subvolumes: Ganesha finds the subvolumes of btrfs, although it was not built with libbtrfsutil: they are mounted.
+	// Subvolumes declares that the btrfs subvolumes are mounted, so Ganesha finds them even if it
+	// was built without libbtrfsutil.
 	Subvolumes bool
 	Guard      drivers.Guard
 	Logger     *slog.Logger
 }
 
-// DefaultConfig has what a node uses unless it is told otherwise.
+// DefaultConfig returns the default configuration.
 func DefaultConfig() Config {
 	return Config{Binary: "ganesha.nfsd", Root: "/srv/cairn", Port: nfsPort, Squash: SquashNone, Grace: 15 * time.Second, Silence: time.Minute}
 }
 
-// Exporter implements drivers.Exporter. From the first Export until Close one goroutine keeps Ganesha running.
+// Exporter implements drivers.Exporter. From the first Export until Close one goroutine keeps
+// Ganesha running.
 type Exporter struct {
 	config Config
 	server *server
-	file   *file
+	file   *configFile
 
 	start   sync.Once
 	cancel  context.CancelFunc
 	running context.Context
 	wg      sync.WaitGroup
 
-	state  *semaphore.Weighted // guards what follows, and is held while Ganesha reads its file
+	state  *semaphore.Weighted // guards the fields below; held while Ganesha reloads
 	record *record.Record
-	stale  bool // Ganesha may not have read the file since it was written
-	// refused are the rules that Ganesha did not take in the place of others. Asked again, it would interrupt the share again.
-	refused map[drivers.ExportID]refusal
+	stale  bool // whether Ganesha may not have read the current file yet
+	// rejected holds the rule changes that Ganesha rejected. They are not retried, because each
+	// attempt would interrupt the share.
+	rejected map[drivers.ExportID]rejection
 }
 
 var _ drivers.Exporter = (*Exporter)(nil)
 
-// New returns an exporter that serves nothing, and remembers the fences of the one before. Close it.
-// Errors: cairn.ErrInvalid for a config, and those of the state directory.
+// New returns an exporter that serves nothing and keeps the fences of its predecessor. The caller
+// must close it. New returns cairn.ErrInvalid for an invalid config, or an error from the state
+// directory.
 func New(config Config) (*Exporter, error) {
 	if err := config.Validate(); err != nil {
 		return nil, fmt.Errorf("ganesha: %w", err)
@@ -93,26 +104,26 @@ func New(config Config) (*Exporter, error) {
 	if err := os.MkdirAll(filepath.Join(config.StateDir, "recovery"), 0o700); err != nil {
 		return nil, fmt.Errorf("ganesha: state directory: %w", err)
 	}
-	text, err := record.ReadFile(config.file())
+	text, err := record.ReadFile(config.configPath())
 	if err != nil {
 		return nil, fmt.Errorf("ganesha: %w", err)
 	}
 	known, damage := record.Parse(text)
 	for _, what := range damage {
-		config.Logger.Warn("ganesha: configuration was changed by hand; a fence may be lost", "file", config.file(), "damage", what)
+		config.Logger.Warn("ganesha: configuration was changed by hand; a fence may be lost", "file", config.configPath(), "damage", what)
 	}
 	for _, entry := range known.Entries() {
 		known.Remove(entry.Spec.ID)
 	}
-	e := &Exporter{config: config, file: &file{path: config.file(), text: text}, state: semaphore.NewWeighted(1), record: known,
-		refused: make(map[drivers.ExportID]refusal)}
-	e.server = &server{binary: config.Binary, dir: config.StateDir, logger: config.Logger, prepare: e.file.prepare,
-		silence: config.Silence, ask: func(ctx context.Context) error { return ask(ctx, config.Port) }}
+	e := &Exporter{config: config, file: &configFile{path: config.configPath(), text: text}, state: semaphore.NewWeighted(1), record: known,
+		rejected: make(map[drivers.ExportID]rejection)}
+	e.server = &server{binary: config.Binary, dir: config.StateDir, logger: config.Logger, prepare: e.file.prepareForStart,
+		silence: config.Silence, ping: func(ctx context.Context) error { return pingServer(ctx, config.Port) }}
 	e.running, e.cancel = context.WithCancel(context.Background())
 	return e, nil
 }
 
-// Close ends Ganesha, and returns when it has ended.
+// Close kills Ganesha and waits for it to exit.
 func (e *Exporter) Close() error {
 	e.start.Do(func() {})
 	e.cancel()
@@ -120,20 +131,26 @@ func (e *Exporter) Close() error {
 	return nil
 }
 
-// PID is the Ganesha process that runs for this exporter, 0 if none does.
+// PID returns the ID of the Ganesha process, or 0 if none is running.
 func (e *Exporter) PID() int { return e.server.pid() }
 
-// Export serves spec. Errors: cairn.ErrInvalid and cairn.ErrNotSupported for a spec or a rule that NFS cannot serve,
-// cairn.ErrNotFound if Root is certainly absent, cairn.ErrStale for an epoch below the one that is served or fenced,
-// cairn.ErrUnavailable, with what Ganesha says, if it does not run or refuses. The guard's error if it refuses.
+// Export serves spec.
+//
+// Errors:
+//   - cairn.ErrInvalid or cairn.ErrNotSupported: NFS cannot serve the spec or one of its rules.
+//   - cairn.ErrNotFound: Root certainly does not exist.
+//   - cairn.ErrStale: the epoch is below the exported or fenced one.
+//   - cairn.ErrUnavailable, with Ganesha's log messages: Ganesha is not running or rejects the
+//     export.
+//   - The guard's error, if it rejects the export.
 func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
-	if err := e.export(ctx, spec); err != nil {
+	if err := e.validateAndExport(ctx, spec); err != nil {
 		return nil, fmt.Errorf("export %s: %w", spec.ID, err)
 	}
 	var locations []cairn.ExportLocation
 	for i, addr := range spec.ServedAt(e.config.ServiceAddresses) {
 		locations = append(locations, cairn.ExportLocation{
-			URL:       e.config.location(addr, record.Name(spec)),
+			URL:       e.config.formatLocation(addr, record.Name(spec)),
 			Preferred: i == 0 && !record.ReadOnly(spec),
 			ReadOnly:  record.ReadOnly(spec),
 		})
@@ -141,8 +158,8 @@ func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn
 	return locations, nil
 }
 
-func (e *Exporter) export(ctx context.Context, spec drivers.ExportSpec) error {
-	if err := e.validate(spec); err != nil {
+func (e *Exporter) validateAndExport(ctx context.Context, spec drivers.ExportSpec) error {
+	if err := e.validateSpec(spec); err != nil {
 		return err
 	}
 	if err := e.config.Guard.Check(spec.ID.Replica, spec.Epoch); err != nil {
@@ -151,36 +168,37 @@ func (e *Exporter) export(ctx context.Context, spec drivers.ExportSpec) error {
 	if err := calls.Within(ctx, func() error { return checkRoot(spec.Root) }); err != nil {
 		return err
 	}
-	return e.serve(ctx, spec)
+	return e.applyOrRollBack(ctx, spec)
 }
 
-// serve makes Ganesha serve the spec. If it refuses a set of rules, those of before stay in force.
-func (e *Exporter) serve(ctx context.Context, spec drivers.ExportSpec) error {
-	if err := e.lock(ctx); err != nil {
+// applyOrRollBack makes Ganesha serve spec. If Ganesha rejects the new rules, the previous ones
+// stay in force.
+func (e *Exporter) applyOrRollBack(ctx context.Context, spec drivers.ExportSpec) error {
+	if err := e.lockState(ctx); err != nil {
 		return err
 	}
 	defer e.state.Release(1)
 	before, served := e.record.Entry(spec.ID)
-	served = served && !before.Withdrawn && before.Spec.Root == spec.Root && e.server.serves(before.Number) == nil
-	if why := e.refused[spec.ID]; served && why.same(spec, e.server.pid()) {
+	served = served && !before.Withdrawn && before.Spec.Root == spec.Root && e.server.checkServed(before.Number) == nil
+	if why := e.rejected[spec.ID]; served && why.appliesTo(spec, e.server.pid()) {
 		return why.err
 	}
-	err := e.replace(ctx, spec)
+	err := e.replaceExport(ctx, spec)
 	switch {
 	case err == nil:
-		delete(e.refused, spec.ID)
-	case served && errors.Is(err, errRefused), errors.Is(err, errUnread):
+		delete(e.rejected, spec.ID)
+	case served && errors.Is(err, errRejected), errors.Is(err, errUnparsable):
 		if !served {
 			before = record.Entry{}
 		}
-		return e.restore(ctx, before.Spec, spec, err)
+		return e.restorePreviousRules(ctx, before.Spec, spec, err)
 	}
 	return err
 }
 
-// replace serves the spec instead of what was served under the name before. From another root or of another replica that goes
-// first: Ganesha takes no name twice.
-func (e *Exporter) replace(ctx context.Context, spec drivers.ExportSpec) error {
+// replaceExport serves spec in place of the current export of the same name. If the root or replica
+// differs, it removes the old export first, because Ganesha rejects duplicate names.
+func (e *Exporter) replaceExport(ctx context.Context, spec drivers.ExportSpec) error {
 	name := record.Name(spec)
 	before, was := e.record.Served()[name]
 	if err := e.record.Put(spec); err != nil {
@@ -188,28 +206,29 @@ func (e *Exporter) replace(ctx context.Context, spec drivers.ExportSpec) error {
 	}
 	now := e.record.Served()[name]
 	if was && before.Number != now.Number {
-		if err := e.settle(ctx, name); err != nil {
+		if err := e.applyRecord(ctx, name); err != nil {
 			return err
 		}
-		if err := e.server.drained(ctx, before.Number); err != nil {
+		if err := e.server.waitDrained(ctx, before.Number); err != nil {
 			return err
 		}
 	}
-	e.stale = e.stale || e.server.serves(now.Number) != nil // what was refused may be possible by now
-	if err := e.settle(ctx, ""); err != nil {
+	// Reload, because a rejected export may be acceptable now.
+	e.stale = e.stale || e.server.checkServed(now.Number) != nil
+	if err := e.applyRecord(ctx, ""); err != nil {
 		return err
 	}
 	e.start.Do(func() {
 		e.server.update(func() { e.server.started = true })
-		e.wg.Go(func() { e.server.run(e.running) })
+		e.wg.Go(func() { e.server.supervise(e.running) })
 	})
-	if err := e.server.up(ctx); err != nil {
+	if err := e.server.waitReady(ctx); err != nil {
 		return err
 	}
-	return e.server.serves(now.Number)
+	return e.server.checkServed(now.Number)
 }
 
-func (e *Exporter) validate(spec drivers.ExportSpec) error {
+func (e *Exporter) validateSpec(spec drivers.ExportSpec) error {
 	switch {
 	case record.Name(spec) == "":
 		return fmt.Errorf("spec names no replica, or no share or snapshot by its UUID: %w", cairn.ErrInvalid)
@@ -220,7 +239,7 @@ func (e *Exporter) validate(spec drivers.ExportSpec) error {
 	case spec.EnforceSize && !e.config.IgnoreSize:
 		return fmt.Errorf("neither the pool nor Ganesha enforces the size of the share; use a file system with quotas, or set nfs.ignore_size = true: %w", cairn.ErrNotSupported)
 	}
-	_, err := clientBlocks(spec.Rules, record.ReadOnly(spec))
+	_, err := renderClientBlocks(spec.Rules, record.ReadOnly(spec))
 	return err
 }
 
@@ -237,41 +256,43 @@ func checkRoot(root string) error {
 	return nil
 }
 
-// Unexport takes the export away, and returns when the last of its requests has ended. cairn.ErrTimeout if that is not before
-// ctx ends: the export is served to nobody any more, and is listed without rules; Unexport again waits again.
+// Unexport removes the export and returns when its last request has ended. It returns
+// cairn.ErrTimeout if ctx is done first. The export then serves no clients and is listed without
+// rules, and another Unexport call resumes the wait.
 func (e *Exporter) Unexport(ctx context.Context, id drivers.ExportID) error {
-	if err := e.remove(ctx, id); err != nil {
+	if err := e.removeExport(ctx, id); err != nil {
 		return fmt.Errorf("unexport %s: %w", id, err)
 	}
 	return nil
 }
 
-func (e *Exporter) remove(ctx context.Context, id drivers.ExportID) error {
+func (e *Exporter) removeExport(ctx context.Context, id drivers.ExportID) error {
 	var entry record.Entry
 	known := false
-	err := e.change(ctx, func() {
+	err := e.updateRecord(ctx, func() {
 		e.record.Withdraw(id)
 		entry, known = e.record.Entry(id)
 	})
 	if err != nil || !known {
 		return err
 	}
-	if err := e.server.drained(ctx, entry.Number); err != nil {
+	if err := e.server.waitDrained(ctx, entry.Number); err != nil {
 		return err
 	}
-	return e.change(ctx, func() { e.record.Remove(id) })
+	return e.updateRecord(ctx, func() { e.record.Remove(id) })
 }
 
-// Fence refuses lower epochs from now on, also after a restart, and takes away what is served of one. A Ganesha that cannot
-// be brought to that is ended, with every other export of the node, and started again without it.
+// Fence rejects epochs lower than the given one, even after a restart, and removes an export with
+// such an epoch. If Ganesha does not comply, Fence kills it, which interrupts every export of the
+// node. Ganesha then restarts without the fenced export.
 func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) error {
-	err := e.fence(ctx, id, below)
+	err := e.tryFence(ctx, id, below)
 	for tries := 0; err != nil && tries < 2; tries++ {
-		e.config.Logger.Error("ganesha: ended because a fence needs it; all shares of this node are interrupted", "replica", id, "error", err)
+		e.config.Logger.Error("ganesha: killed to enforce a fence; all shares of this node are interrupted", "replica", id, "error", err)
 		if err := e.server.kill(ctx); err != nil {
 			return fmt.Errorf("fence %s: %w", id, err)
 		}
-		err = e.fence(ctx, id, below)
+		err = e.tryFence(ctx, id, below)
 	}
 	if err != nil {
 		return fmt.Errorf("fence %s: %w", id, err)
@@ -279,55 +300,57 @@ func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) 
 	return nil
 }
 
-func (e *Exporter) fence(ctx context.Context, id cairn.ReplicaID, below uint64) error {
-	ctx, cancel := context.WithTimeout(ctx, fencePatience)
+func (e *Exporter) tryFence(ctx context.Context, id cairn.ReplicaID, below uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
 	withdrawn := false
-	err := e.change(ctx, func() { withdrawn = e.record.Fence(id, below) })
+	err := e.updateRecord(ctx, func() { withdrawn = e.record.Fence(id, below) })
 	if err == nil && withdrawn {
-		err = e.remove(ctx, drivers.ExportID{Replica: id})
+		err = e.removeExport(ctx, drivers.ExportID{Replica: id})
 	}
 	return err
 }
 
-// change changes the record, and makes Ganesha follow if it runs.
-func (e *Exporter) change(ctx context.Context, mutate func()) error {
-	if err := e.lock(ctx); err != nil {
+// updateRecord modifies the record and reloads Ganesha if it is running.
+func (e *Exporter) updateRecord(ctx context.Context, mutate func()) error {
+	if err := e.lockState(ctx); err != nil {
 		return err
 	}
 	defer e.state.Release(1)
 	mutate()
-	return e.settle(ctx, "")
+	return e.applyRecord(ctx, "")
 }
 
-// settle makes the file and a running Ganesha agree with the record, without the name. What does not run serves nobody,
-// and reads the file when it starts. Called with state held.
-func (e *Exporter) settle(ctx context.Context, without string) error {
-	text, wanted, err := e.render(without)
+// applyRecord makes the file and a running Ganesha match the record, except for the export named
+// omit. A stopped Ganesha serves nothing and reads the file when it starts. The caller must hold
+// e.state.
+func (e *Exporter) applyRecord(ctx context.Context, omit string) error {
+	text, wanted, err := e.renderConfig(omit)
 	if err != nil {
 		return err
 	}
-	if !e.stale && e.file.is(text) {
+	if !e.stale && e.file.isUpToDate(text) {
 		return nil
 	}
 	e.stale = true
-	if err := e.file.set(text, wanted); err != nil {
+	if err := e.file.setContents(text, wanted); err != nil {
 		return err
 	}
-	if err := e.server.reload(ctx, wanted); err != nil && !errors.Is(err, cairn.ErrUnavailable) {
+	if err := e.server.reloadConfig(ctx, wanted); err != nil && !errors.Is(err, cairn.ErrUnavailable) {
 		return err
 	}
 	e.stale = false
 	return nil
 }
 
-// render is the configuration without the name, and the numbers of its exports.
-func (e *Exporter) render(without string) (text []byte, wanted []uint16, err error) {
+// renderConfig returns the configuration without the named export, and the IDs of the remaining
+// exports.
+func (e *Exporter) renderConfig(omit string) (text []byte, wanted []uint16, err error) {
 	served := e.record.Served()
-	tracing := without != ""
-	delete(served, without)
+	tracing := omit != ""
+	delete(served, omit)
 	for _, entry := range e.record.Entries() {
-		if entry.Withdrawn { // Ganesha takes no name twice
+		if entry.Withdrawn { // Ganesha rejects duplicate names.
 			tracing = true
 			delete(served, record.Name(entry.Spec))
 		}
@@ -335,36 +358,36 @@ func (e *Exporter) render(without string) (text []byte, wanted []uint16, err err
 	for _, entry := range served {
 		wanted = append(wanted, entry.Number)
 	}
-	text, err = e.config.render(e.record, served, tracing)
+	text, err = e.config.renderFile(e.record, served, tracing)
 	return text, wanted, err
 }
 
-func (e *Exporter) lock(ctx context.Context) error {
+func (e *Exporter) lockState(ctx context.Context) error {
 	if err := e.state.Acquire(ctx, 1); err != nil {
 		return fmt.Errorf("another call is in progress: %w: %w", cairn.ErrTimeout, err)
 	}
 	return nil
 }
 
-// Exports lists what is recorded, in order, after undoing what others have changed in the configuration. An export that
-// nobody reaches as recorded, because Ganesha does not run, refuses it or is still giving it up, is listed without rules:
-// exported again it is repaired, or the error says why not.
+// Exports reverts external changes to the configuration and returns the recorded exports in order.
+// An export is listed without rules if clients cannot reach it as recorded: Ganesha is down, has
+// rejected it or is still removing it. Exporting it again repairs it or returns the reason.
 func (e *Exporter) Exports(ctx context.Context) ([]drivers.ExportSpec, error) {
-	if err := e.lock(ctx); err != nil {
+	if err := e.lockState(ctx); err != nil {
 		return nil, fmt.Errorf("exports: %w", err)
 	}
 	defer e.state.Release(1)
-	if e.file.touched() {
+	if e.file.wasEditedExternally() {
 		e.config.Logger.Warn("ganesha: configuration was changed by hand; the changes are undone", "file", e.file.path)
 	}
-	if err := e.settle(ctx, ""); err != nil {
+	if err := e.applyRecord(ctx, ""); err != nil {
 		return nil, fmt.Errorf("exports: %w", err)
 	}
 	var list []drivers.ExportSpec
 	served := e.record.Served()
 	for _, entry := range e.record.Entries() {
-		answers := served[record.Name(entry.Spec)] // this entry, or the one that outranks it
-		if entry.Withdrawn || e.server.serves(answers.Number) != nil {
+		active := served[record.Name(entry.Spec)] // This entry, or the one that takes precedence for its name.
+		if entry.Withdrawn || e.server.checkServed(active.Number) != nil {
 			entry.Spec.Rules = nil
 		}
 		list = append(list, entry.Spec)

@@ -13,35 +13,35 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// questions are asked of Ganesha in the time that it may be silent.
-const questions = 6
+// checksPerTimeout is the number of health checks within Config.Silence.
+const checksPerTimeout = 6
 
-// watch asks a Ganesha that has started, until ctx ends, and ends one that leaves all questions of that time unanswered: it hangs
-// for good. run starts it again, and its clients reclaim what they had open. One answer that is late says nothing: this process may
-// have been stopped when it came.
-func (s *server) watch(ctx context.Context, process *tool.Process) {
-	ticker := time.NewTicker(s.silence / questions)
+// monitorHealth checks a started Ganesha until ctx is done, and kills it if all checks within
+// Config.Silence fail. supervise then restarts it, and clients reclaim their open files. A single
+// timeout proves nothing, because this process may have been stopped when the reply arrived.
+func (s *server) monitorHealth(ctx context.Context, process *tool.Process) {
+	ticker := time.NewTicker(s.silence / checksPerTimeout)
 	defer ticker.Stop()
-	for unanswered := 0; unanswered < questions; {
+	for unanswered := 0; unanswered < checksPerTimeout; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
 		}
-		if !s.isReady() { // a start has a deadline of its own
+		if !s.isReady() { // Startup has its own deadline.
 			continue
 		}
-		asked, cancel := context.WithTimeout(ctx, s.silence/questions)
-		err := s.ask(asked)
+		pingCtx, cancel := context.WithTimeout(ctx, s.silence/checksPerTimeout)
+		err := s.ping(pingCtx)
 		cancel()
 		unanswered++
 		if err == nil {
 			unanswered = 0
 		}
 	}
-	s.logger.Error("ganesha: is ended because it does not answer", "silence", s.silence)
-	s.update(func() { s.words = append(s.words, fmt.Sprintf("it had not answered for %v", s.silence)) })
-	_ = process.Kill() // its end says the rest
+	s.logger.Error("ganesha: killed because it does not respond", "silence", s.silence)
+	s.update(func() { s.errorLines = append(s.errorLines, fmt.Sprintf("it had not answered for %v", s.silence)) })
+	_ = process.Kill() // runOnce reports the exit.
 }
 
 func (s *server) isReady() bool {
@@ -50,17 +50,20 @@ func (s *server) isReady() bool {
 	return s.ready
 }
 
-// ask asks the server on this machine for its root, which is in no file system: a disk that hangs keeps the answer back only when
-// it has used up all threads, and with them every share. Any answer is one. It returns nil, too, if the question does not get
-// there: a packet filter may be in the way, and nobody knows how Ganesha is.
-func ask(ctx context.Context, port uint16) error {
+// pingServer requests the pseudo root from the local server, and accepts any reply. The pseudo root
+// is on no file system, so a hung disk blocks the reply only after it has tied up all threads and
+// thus all shares.
+//
+// pingServer also returns nil if the connection fails without being refused. A packet filter may be
+// the cause, so Ganesha's state is unknown.
+func pingServer(ctx context.Context, port uint16) error {
 	conn, err := compound.Dial(ctx, net.JoinHostPort("127.0.0.1", strconv.Itoa(int(port))))
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		return err
 	} else if err != nil {
 		return nil
 	}
-	defer conn.Close() // nothing is lost: the answer has come, or has not
+	defer conn.Close() // A Close error cannot affect the result.
 	_, _, err = conn.Call(ctx, compound.Walk()...)
 	return err
 }

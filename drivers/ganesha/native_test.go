@@ -21,7 +21,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/ganesha"
 )
 
-// These tests run a real Ganesha on this machine and read through libnfs: no NFS in the kernel is needed.
+// These tests run a real Ganesha on this machine and read through libnfs, so they need no kernel
+// NFS support.
 
 const (
 	replicaID  cairn.ReplicaID  = "0198c000-0000-7000-8000-0000000000a1"
@@ -29,8 +30,8 @@ const (
 	snapshotID cairn.SnapshotID = "0198c000-0000-7000-8000-0000000000c1"
 )
 
-// native is an exporter with a directory to serve.
-type native struct {
+// nativeFixture is an exporter with a real Ganesha and a directory to serve.
+type nativeFixture struct {
 	*testing.T
 	ctx    context.Context
 	config ganesha.Config
@@ -38,43 +39,43 @@ type native struct {
 	spec   drivers.ExportSpec
 }
 
-func newNative(t *testing.T) *native {
+func newNativeFixture(t *testing.T) *nativeFixture {
 	t.Helper()
 	for _, program := range []string{"ganesha.nfsd", "nfs-cat", "nfs-cp"} {
 		if _, err := exec.LookPath(program); err != nil || os.Geteuid() != 0 {
 			t.Skipf("needs root and %s: apt-get install nfs-ganesha nfs-ganesha-vfs libnfs-utils", program)
 		}
 	}
-	t.Parallel()                                                   // they wait for grace periods
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // a busy machine takes long
+	t.Parallel()                                                   // The tests mostly wait for grace periods.
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // Allow for a busy machine.
 	t.Cleanup(cancel)
-	n := &native{T: t, ctx: ctx, config: ganesha.DefaultConfig()}
+	n := &nativeFixture{T: t, ctx: ctx, config: ganesha.DefaultConfig()}
 	n.config.StateDir = t.TempDir()
 	n.config.ServiceAddresses = []netip.Addr{netip.MustParseAddr("127.0.0.1")}
 	n.config.Port = freePort(t)
 	n.config.Grace = 3 * time.Second
-	n.config.Guard, n.config.Logger = anyone{}, slog.New(slog.NewTextHandler(t.Output(), nil))
+	n.config.Guard, n.config.Logger = allowAllGuard{}, slog.New(slog.NewTextHandler(t.Output(), nil))
 	n.spec = drivers.ExportSpec{
 		ID: drivers.ExportID{Replica: replicaID}, Share: shareID, Root: t.TempDir(), Epoch: 4, Size: 1 << 30,
 		Rules: []cairn.AccessRule{{ID: "r1", Kind: cairn.AccessIP, Who: "127.0.0.1", Level: cairn.AccessRW, State: cairn.RuleActive}},
 	}
-	n.ok(os.WriteFile(filepath.Join(n.spec.Root, "hello"), []byte("world"), 0o644))
-	n.open()
+	n.requireNoError(os.WriteFile(filepath.Join(n.spec.Root, "hello"), []byte("world"), 0o644))
+	n.openExporter()
 	return n
 }
 
-func (n *native) open() {
+func (n *nativeFixture) openExporter() {
 	n.Helper()
 	e, err := ganesha.New(n.config)
-	n.ok(err)
-	n.Cleanup(func() { n.ok(e.Close()) })
+	n.requireNoError(err)
+	n.Cleanup(func() { n.requireNoError(e.Close()) })
 	n.e = e
 }
 
-// portSerial makes the ports of tests that run at the same time different ones.
+// portSerial gives parallel tests distinct ports.
 var portSerial atomic.Uint32
 
-// freePort is one that nobody listens on and that no outgoing connection gets.
+// freePort returns an unused port below the ephemeral range.
 func freePort(t *testing.T) uint16 {
 	t.Helper()
 	for range 1000 {
@@ -90,30 +91,30 @@ func freePort(t *testing.T) uint16 {
 	return 0
 }
 
-func (n *native) ok(err error) {
+func (n *nativeFixture) requireNoError(err error) {
 	n.Helper()
 	if err != nil {
 		n.Fatal(err)
 	}
 }
 
-func (n *native) export(spec drivers.ExportSpec) cairn.ExportLocation {
+func (n *nativeFixture) mustExport(spec drivers.ExportSpec) cairn.ExportLocation {
 	n.Helper()
 	at, err := n.e.Export(n.ctx, spec)
-	n.ok(err)
+	n.requireNoError(err)
 	return at[0]
 }
 
-// url is a location as libnfs takes it.
-func (n *native) url(at cairn.ExportLocation, name string) string {
+// libnfsURL returns the URL of a file in the form that libnfs accepts.
+func (n *nativeFixture) libnfsURL(at cairn.ExportLocation, name string) string {
 	port := fmt.Sprint(n.config.Port)
 	return strings.Replace(at.URL, ":"+port+"/", "/", 1) + "/" + name + "?version=4&nfsport=" + port
 }
 
-// cat reads a file, however often the grace period says later.
-func (n *native) cat(at cairn.ExportLocation, name string) (string, error) {
+// readFile reads a file with nfs-cat, and retries during the grace period.
+func (n *nativeFixture) readFile(at cairn.ExportLocation, name string) (string, error) {
 	for {
-		out, err := exec.CommandContext(n.ctx, "nfs-cat", n.url(at, name)).CombinedOutput()
+		out, err := exec.CommandContext(n.ctx, "nfs-cat", n.libnfsURL(at, name)).CombinedOutput()
 		if err == nil {
 			return string(out), nil
 		}
@@ -123,46 +124,46 @@ func (n *native) cat(at cairn.ExportLocation, name string) (string, error) {
 	}
 }
 
-func (n *native) reads(at cairn.ExportLocation, name, want string) {
+func (n *nativeFixture) expectFileContent(at cairn.ExportLocation, name, want string) {
 	n.Helper()
-	if got, err := n.cat(at, name); err != nil || got != want {
+	if got, err := n.readFile(at, name); err != nil || got != want {
 		n.Fatalf("read %s: %q, %v; want %q", name, got, err, want)
 	}
 }
 
-func (n *native) refused(at cairn.ExportLocation, answers ...string) {
+func (n *nativeFixture) expectReadError(at cairn.ExportLocation, messages ...string) {
 	n.Helper()
-	_, err := n.cat(at, "hello")
-	for _, answer := range answers {
-		if err != nil && strings.Contains(err.Error(), answer) {
+	_, err := n.readFile(at, "hello")
+	for _, message := range messages {
+		if err != nil && strings.Contains(err.Error(), message) {
 			return
 		}
 	}
-	n.Errorf("read: %v; want one of %v", err, answers)
+	n.Errorf("read: %v; want one of %v", err, messages)
 }
 
-func (n *native) list() []drivers.ExportSpec {
+func (n *nativeFixture) listExports() []drivers.ExportSpec {
 	n.Helper()
 	list, err := n.e.Exports(n.ctx)
-	n.ok(err)
+	n.requireNoError(err)
 	return list
 }
 
-type anyone struct{}
+type allowAllGuard struct{}
 
 // Check implements drivers.Guard.
-func (anyone) Check(cairn.ReplicaID, uint64) error { return nil }
+func (allowAllGuard) Check(cairn.ReplicaID, uint64) error { return nil }
 
-func TestNativeServe(t *testing.T) {
-	n := newNative(t)
-	if list := n.list(); len(list) != 0 {
+func TestNativeServesSharesAndSnapshots(t *testing.T) {
+	n := newNativeFixture(t)
+	if list := n.listExports(); len(list) != 0 {
 		t.Fatalf("Exports of a new exporter: %v", list)
 	}
-	at := n.export(n.spec)
-	n.reads(at, "hello", "world")
+	at := n.mustExport(n.spec)
+	n.expectFileContent(at, "hello", "world")
 	local := filepath.Join(t.TempDir(), "up")
-	n.ok(os.WriteFile(local, []byte("bytes"), 0o644))
-	if out, err := exec.CommandContext(n.ctx, "nfs-cp", local, n.url(at, "up")).CombinedOutput(); err != nil {
+	n.requireNoError(os.WriteFile(local, []byte("bytes"), 0o644))
+	if out, err := exec.CommandContext(n.ctx, "nfs-cp", local, n.libnfsURL(at, "up")).CombinedOutput(); err != nil {
 		t.Fatalf("write: %v: %s", err, out)
 	}
 	if got, err := os.ReadFile(filepath.Join(n.spec.Root, "up")); err != nil || string(got) != "bytes" {
@@ -171,43 +172,44 @@ func TestNativeServe(t *testing.T) {
 
 	frozen := n.spec
 	frozen.ID.Snapshot, frozen.ReadOnly, frozen.Root = snapshotID, true, t.TempDir()
-	n.ok(os.WriteFile(filepath.Join(frozen.Root, "hello"), []byte("yesterday"), 0o644))
-	old := n.export(frozen)
-	n.reads(old, "hello", "yesterday")
-	if out, err := exec.CommandContext(n.ctx, "nfs-cp", local, n.url(old, "up")).CombinedOutput(); err == nil {
+	n.requireNoError(os.WriteFile(filepath.Join(frozen.Root, "hello"), []byte("yesterday"), 0o644))
+	old := n.mustExport(frozen)
+	n.expectFileContent(old, "hello", "yesterday")
+	if out, err := exec.CommandContext(n.ctx, "nfs-cp", local, n.libnfsURL(old, "up")).CombinedOutput(); err == nil {
 		t.Errorf("write to a snapshot succeeded: %s", out)
 	}
-	if list := n.list(); !reflect.DeepEqual(list, []drivers.ExportSpec{n.spec, frozen}) {
+	if list := n.listExports(); !reflect.DeepEqual(list, []drivers.ExportSpec{n.spec, frozen}) {
 		t.Errorf("Exports: %+v", list)
 	}
 
 	other := n.spec
 	other.Rules = []cairn.AccessRule{{ID: "r2", Kind: cairn.AccessIP, Who: "10.0.0.0/8", Level: cairn.AccessRW, State: cairn.RuleActive}}
-	n.export(other)
-	n.refused(at, "NFS4ERR_ACCESS", "NFS4ERR_NOENT", "NFS4ERR_PERM")
-	n.export(n.spec)
-	n.reads(at, "hello", "world")
-	n.ok(n.e.Unexport(n.ctx, n.spec.ID))
-	n.refused(at, "NFS4ERR_NOENT")
-	n.reads(old, "hello", "yesterday")
+	n.mustExport(other)
+	n.expectReadError(at, "NFS4ERR_ACCESS", "NFS4ERR_NOENT", "NFS4ERR_PERM")
+	n.mustExport(n.spec)
+	n.expectFileContent(at, "hello", "world")
+	n.requireNoError(n.e.Unexport(n.ctx, n.spec.ID))
+	n.expectReadError(at, "NFS4ERR_NOENT")
+	n.expectFileContent(old, "hello", "yesterday")
 }
 
-// Another root under the same name: what a promotion on the same node does.
-func TestNativeRootMoves(t *testing.T) {
-	n := newNative(t)
-	at := n.export(n.spec)
-	n.reads(at, "hello", "world")
+// TestNativeRootChangeKeepsPath exports another root under the same name, as a promotion on the
+// same node does.
+func TestNativeRootChangeKeepsPath(t *testing.T) {
+	n := newNativeFixture(t)
+	at := n.mustExport(n.spec)
+	n.expectFileContent(at, "hello", "world")
 	second := n.spec
 	second.ID.Replica, second.Root, second.Epoch = "0198c000-0000-7000-8000-0000000000a2", t.TempDir(), 5
-	n.ok(os.WriteFile(filepath.Join(second.Root, "hello"), []byte("moved"), 0o644))
-	n.export(second)
-	n.reads(at, "hello", "moved")
-	n.ok(n.e.Unexport(n.ctx, second.ID))
-	n.reads(at, "hello", "world")
+	n.requireNoError(os.WriteFile(filepath.Join(second.Root, "hello"), []byte("moved"), 0o644))
+	n.mustExport(second)
+	n.expectFileContent(at, "hello", "moved")
+	n.requireNoError(n.e.Unexport(n.ctx, second.ID))
+	n.expectFileContent(at, "hello", "world")
 }
 
-func TestNativeRefuses(t *testing.T) {
-	n := newNative(t)
+func TestNativeRejectsInvalidSpecs(t *testing.T) {
+	n := newNativeFixture(t)
 	tests := []struct {
 		name   string
 		change func(*drivers.ExportSpec)
@@ -229,17 +231,18 @@ func TestNativeRefuses(t *testing.T) {
 			if _, err := n.e.Export(n.ctx, spec); !errors.Is(err, tt.want) {
 				t.Errorf("Export: %v; want %v", err, tt.want)
 			}
-			if list := n.list(); len(list) != 0 {
+			if list := n.listExports(); len(list) != 0 {
 				t.Errorf("Exports: %v", list)
 			}
 		})
 	}
 }
 
-// What Ganesha itself refuses, here because the file system has no handles, is withdrawn without waiting for requests that nobody can have.
-func TestNativeRefusedByGanesha(t *testing.T) {
-	n := newNative(t)
-	at := n.export(n.spec)
+// TestNativeUnexportRejectedExport checks that Unexport does not wait for requests of an export
+// that Ganesha rejected, here because the file system has no file handles.
+func TestNativeUnexportRejectedExport(t *testing.T) {
+	n := newNativeFixture(t)
+	at := n.mustExport(n.spec)
 	spec := n.spec
 	spec.ID.Snapshot, spec.Root = snapshotID, "/proc/sys"
 	if _, err := n.e.Export(n.ctx, spec); !errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "has refused") {
@@ -247,46 +250,47 @@ func TestNativeRefusedByGanesha(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, 20*time.Second)
 	defer cancel()
-	n.ok(n.e.Unexport(ctx, spec.ID))
-	n.reads(at, "hello", "world")
+	n.requireNoError(n.e.Unexport(ctx, spec.ID))
+	n.expectFileContent(at, "hello", "world")
 }
 
-// A Ganesha that is killed comes back with its exports; meanwhile nobody is told that they are served.
-func TestNativeKilled(t *testing.T) {
-	n := newNative(t)
-	at := n.export(n.spec)
-	n.reads(at, "hello", "world")
-	n.kill()
-	for served := true; served; { // until the end is noticed
-		served = len(n.list()[0].Rules) > 0
-		n.ok(n.ctx.Err())
+// TestNativeRestartAfterKill checks that a killed Ganesha restarts with its exports, which are not
+// reported as served in the meantime.
+func TestNativeRestartAfterKill(t *testing.T) {
+	n := newNativeFixture(t)
+	at := n.mustExport(n.spec)
+	n.expectFileContent(at, "hello", "world")
+	n.killGanesha()
+	for served := true; served; { // Wait until the exporter notices the exit.
+		served = len(n.listExports()[0].Rules) > 0
+		n.requireNoError(n.ctx.Err())
 	}
 	if _, err := n.e.Export(n.ctx, n.spec); err != nil && (!errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "killed")) {
 		t.Errorf("Export while Ganesha is down: %v; want cairn.ErrUnavailable that says it was killed", err)
 	}
 	for served := false; !served; {
-		served = len(n.list()[0].Rules) > 0
-		n.ok(n.ctx.Err())
+		served = len(n.listExports()[0].Rules) > 0
+		n.requireNoError(n.ctx.Err())
 	}
-	n.reads(at, "hello", "world")
+	n.expectFileContent(at, "hello", "world")
 }
 
-func (n *native) kill() {
+func (n *nativeFixture) killGanesha() {
 	n.Helper()
 	pid, err := os.ReadFile(filepath.Join(n.config.StateDir, "ganesha.pid"))
-	n.ok(err)
-	n.ok(exec.CommandContext(n.ctx, "kill", "-KILL", strings.TrimSpace(string(pid))).Run())
+	n.requireNoError(err)
+	n.requireNoError(exec.CommandContext(n.ctx, "kill", "-KILL", strings.TrimSpace(string(pid))).Run())
 }
 
-func TestNativeHandEdit(t *testing.T) {
-	n := newNative(t)
-	n.export(n.spec)
+func TestNativeRevertsManualConfigEdits(t *testing.T) {
+	n := newNativeFixture(t)
+	n.mustExport(n.spec)
 	path := filepath.Join(n.config.StateDir, "ganesha.conf")
 	before, err := os.ReadFile(path)
-	n.ok(err)
+	n.requireNoError(err)
 	for _, edit := range []string{strings.Replace(string(before), "127.0.0.1/32;", "*;", 1), "", "# cairn: {}"} {
-		n.ok(os.WriteFile(path, []byte(edit), 0o600))
-		if list := n.list(); !reflect.DeepEqual(list, []drivers.ExportSpec{n.spec}) {
+		n.requireNoError(os.WriteFile(path, []byte(edit), 0o600))
+		if list := n.listExports(); !reflect.DeepEqual(list, []drivers.ExportSpec{n.spec}) {
 			t.Errorf("Exports: %+v", list)
 		}
 		if after, err := os.ReadFile(path); err != nil || string(after) != string(before) {
@@ -295,81 +299,83 @@ func TestNativeHandEdit(t *testing.T) {
 	}
 }
 
-// A fence holds over a restart, and the restart serves nothing.
-func TestNativeFence(t *testing.T) {
-	n := newNative(t)
-	at := n.export(n.spec)
-	n.ok(n.e.Fence(n.ctx, replicaID, 5))
-	n.refused(at, "NFS4ERR_NOENT")
-	n.ok(n.e.Close())
-	n.open()
-	if list := n.list(); len(list) != 0 {
+// TestNativeFenceSurvivesRestart checks that a restarted exporter keeps the fence and serves
+// nothing.
+func TestNativeFenceSurvivesRestart(t *testing.T) {
+	n := newNativeFixture(t)
+	at := n.mustExport(n.spec)
+	n.requireNoError(n.e.Fence(n.ctx, replicaID, 5))
+	n.expectReadError(at, "NFS4ERR_NOENT")
+	n.requireNoError(n.e.Close())
+	n.openExporter()
+	if list := n.listExports(); len(list) != 0 {
 		t.Errorf("Exports after a restart: %v", list)
 	}
 	if _, err := n.e.Export(n.ctx, n.spec); !errors.Is(err, cairn.ErrStale) {
 		t.Errorf("Export below the fence after a restart: %v; want cairn.ErrStale", err)
 	}
 	n.spec.Epoch = 5
-	n.reads(n.export(n.spec), "hello", "world")
+	n.expectFileContent(n.mustExport(n.spec), "hello", "world")
 }
 
-// A configuration that cannot be written must not keep a fence from holding: Ganesha ends, and stays down until it can.
-func TestNativeFenceWithoutDisk(t *testing.T) {
-	n := newNative(t)
-	at := n.export(n.spec)
-	n.reads(at, "hello", "world")
+// TestNativeFenceWithUnwritableConfig checks that a fence takes effect even if the configuration
+// cannot be written. Ganesha is killed and stays down until the write succeeds.
+func TestNativeFenceWithUnwritableConfig(t *testing.T) {
+	n := newNativeFixture(t)
+	at := n.mustExport(n.spec)
+	n.expectFileContent(at, "hello", "world")
 	path := filepath.Join(n.config.StateDir, "ganesha.conf")
-	n.ok(os.Remove(path))
-	n.ok(os.MkdirAll(filepath.Join(path, "taken"), 0o700)) // what no rename replaces
+	n.requireNoError(os.Remove(path))
+	n.requireNoError(os.MkdirAll(filepath.Join(path, "taken"), 0o700)) // A rename cannot replace a non-empty directory.
 	if err := n.e.Fence(n.ctx, replicaID, 5); err == nil {
 		t.Error("Fence succeeded although nothing could be written")
 	}
-	if _, err := n.cat(at, "hello"); err == nil {
+	if _, err := n.readFile(at, "hello"); err == nil {
 		t.Error("a fenced share was read")
 	}
-	n.ok(os.RemoveAll(path))
-	n.ok(n.e.Fence(n.ctx, replicaID, 5))
+	n.requireNoError(os.RemoveAll(path))
+	n.requireNoError(n.e.Fence(n.ctx, replicaID, 5))
 	n.spec.Epoch = 5
-	for { // it is started again when it is its time
+	for { // Wait for the supervisor to restart Ganesha.
 		if _, err := n.e.Export(n.ctx, n.spec); err == nil {
 			break
 		} else if !errors.Is(err, cairn.ErrUnavailable) {
 			t.Fatal(err)
 		}
 	}
-	n.reads(at, "hello", "world")
+	n.expectFileContent(at, "hello", "world")
 }
 
-// What cannot be started is said plainly.
+// TestNativeNotInstalled checks that Export reports a missing Ganesha binary clearly.
 func TestNativeNotInstalled(t *testing.T) {
-	n := newNative(t)
+	n := newNativeFixture(t)
 	n.config.Binary = "cairn-no-such-ganesha"
-	n.open()
+	n.openExporter()
 	_, err := n.e.Export(n.ctx, n.spec)
 	if !errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "executable file not found") {
 		t.Errorf("Export: %v; want cairn.ErrUnavailable that says why", err)
 	}
-	n.ok(n.e.Unexport(n.ctx, n.spec.ID))
+	n.requireNoError(n.e.Unexport(n.ctx, n.spec.ID))
 }
 
-// A Ganesha that hangs for good is ended and started again, with its exports.
-func TestNativeHangs(t *testing.T) {
-	n := newNative(t)
-	n.ok(n.e.Close())
+// TestNativeRestartAfterHang checks that a hung Ganesha is killed and restarted with its exports.
+func TestNativeRestartAfterHang(t *testing.T) {
+	n := newNativeFixture(t)
+	n.requireNoError(n.e.Close())
 	n.config.Silence = 2 * time.Second
-	n.open()
-	at := n.export(n.spec)
-	n.reads(at, "hello", "world")
+	n.openExporter()
+	at := n.mustExport(n.spec)
+	n.expectFileContent(at, "hello", "world")
 	hung := n.e.PID()
-	n.ok(exec.CommandContext(n.ctx, "kill", "-STOP", fmt.Sprint(hung)).Run())
+	n.requireNoError(exec.CommandContext(n.ctx, "kill", "-STOP", fmt.Sprint(hung)).Run())
 	for range time.Tick(10 * time.Millisecond) {
-		if n.ok(n.ctx.Err()); n.e.PID() != hung {
+		if n.requireNoError(n.ctx.Err()); n.e.PID() != hung {
 			break
 		}
 	}
 	for served := false; !served; {
-		served = len(n.list()[0].Rules) > 0
-		n.ok(n.ctx.Err())
+		served = len(n.listExports()[0].Rules) > 0
+		n.requireNoError(n.ctx.Err())
 	}
-	n.reads(at, "hello", "world")
+	n.expectFileContent(at, "hello", "world")
 }

@@ -19,19 +19,20 @@ const (
 	statusGrace, statusNoGrace, statusReclaimBad compound.Status = 10013, 10033, 10034
 )
 
-// client is an NFSv4.0 client that opens a file and locks it: libnfs cannot reclaim what it had.
+// client is an NFSv4.0 client that opens and locks a file. The test needs it because libnfs cannot
+// reclaim state.
 type client struct {
 	ctx    context.Context
 	t      *testing.T
 	addr   string
 	name   string
-	path   []string // of the directory that is exported
+	path   []string // components of the exported directory's path
 	conn   *compound.Conn
 	id     uint64
-	serial uint32 // of the owner's requests
+	serial uint32 // sequence number of the open owner's requests
 }
 
-// connect introduces the client, as the same one again after a restart.
+// connect registers the client with the server, using the same identity after a restart.
 func (c *client) connect() {
 	c.t.Helper()
 	c.serial = 0
@@ -48,127 +49,128 @@ func (c *client) connect() {
 	c.t.Cleanup(func() { _ = c.conn.Close() })
 	known := compound.Op(opSetClientID).Raw([]byte("boot0001")).Opaque(c.name)
 	known.U32(0x40000000).Opaque("tcp").Opaque("127.0.0.1.0.0").U32(1)
-	answer, status := c.call(known)
+	result, status := c.mustCall(known)
 	if status != compound.OK {
 		c.t.Fatalf("SETCLIENTID of %s: status %d", c.name, status)
 	}
-	c.id = binary.BigEndian.Uint64(answer)
-	if _, status := c.call(compound.Op(opSetClientIDConfirm).Raw(answer[:16])); status != compound.OK {
+	c.id = binary.BigEndian.Uint64(result)
+	if _, status := c.mustCall(compound.Op(opSetClientIDConfirm).Raw(result[:16])); status != compound.OK {
 		c.t.Fatalf("SETCLIENTID_CONFIRM of %s: status %d", c.name, status)
 	}
 }
 
-// open opens a file, which the client had open before if it is reclaimed, and returns the state.
-func (c *client) open(file string, reclaim bool) (state []byte, status compound.Status) {
+// openFile opens or reclaims a file and returns its state ID.
+func (c *client) openFile(file string, reclaim bool) (state []byte, status compound.Status) {
 	c.t.Helper()
 	const both = 3
 	open := compound.Op(opOpen).U32(c.serial).U32(both).U32(0).U64(c.id).Opaque(c.name).U32(0)
 	path := c.path
 	if reclaim {
 		path = append(path[:len(path):len(path)], file)
-		open.U32(1).U32(0) // CLAIM_PREVIOUS, of no delegation
+		open.U32(1).U32(0) // CLAIM_PREVIOUS, without a delegation
 	} else {
 		open.U32(0).Opaque(file) // CLAIM_NULL
 	}
-	answer, status := c.call(append(compound.Walk(path...), open)...)
+	result, status := c.mustCall(append(compound.Walk(path...), open)...)
 	if status == statusGrace || status == statusNoGrace || status == statusReclaimBad {
-		c.serial++ // they count, and change nothing
+		c.serial++ // These failures still consume a sequence number.
 	}
 	if status != compound.OK {
 		return nil, status
 	}
 	c.serial++
-	state = answer[:16]
+	state = result[:16]
 	const confirm = 2
-	if flags := binary.BigEndian.Uint32(answer[16+20:]); flags&confirm != 0 {
-		answer, status = c.call(append(compound.Walk(append(c.path[:len(c.path):len(c.path)], file)...), compound.Op(opOpenConfirm).Raw(state).U32(c.serial))...)
+	if flags := binary.BigEndian.Uint32(result[16+20:]); flags&confirm != 0 {
+		result, status = c.mustCall(append(compound.Walk(append(c.path[:len(c.path):len(c.path)], file)...), compound.Op(opOpenConfirm).Raw(state).U32(c.serial))...)
 		if status != compound.OK {
 			c.t.Fatalf("OPEN_CONFIRM of %s: status %d", c.name, status)
 		}
 		c.serial++
-		state = answer[:16]
+		state = result[:16]
 	}
 	return state, compound.OK
 }
 
-// lock locks the whole of a file that is open, or does so again.
-func (c *client) lock(file string, state []byte, reclaim bool) (status compound.Status) {
+// lockFile acquires or reclaims a write lock on the whole of an open file.
+func (c *client) lockFile(file string, state []byte, reclaim bool) (status compound.Status) {
 	c.t.Helper()
 	const write = 2
-	again := uint32(0)
+	reclaimFlag := uint32(0)
 	if reclaim {
-		again = 1
+		reclaimFlag = 1
 	}
-	lock := compound.Op(opLock).U32(write).U32(again).U64(0).U64(1<<64 - 1)
+	lock := compound.Op(opLock).U32(write).U32(reclaimFlag).U64(0).U64(1<<64 - 1)
 	lock.U32(1).U32(c.serial).Raw(state).U32(0).U64(c.id).Opaque("lock of " + c.name)
-	_, status = c.call(append(compound.Walk(append(c.path[:len(c.path):len(c.path)], file)...), lock)...)
+	_, status = c.mustCall(append(compound.Walk(append(c.path[:len(c.path):len(c.path)], file)...), lock)...)
 	c.serial++
 	return status
 }
 
-// call makes a COMPOUND, and fails the test if there is no answer.
-func (c *client) call(ops ...*compound.Args) (answer []byte, status compound.Status) {
+// mustCall sends a COMPOUND, and fails the test if there is no reply.
+func (c *client) mustCall(ops ...*compound.Args) (result []byte, status compound.Status) {
 	c.t.Helper()
-	answer, status, err := c.conn.Call(c.ctx, ops...)
+	result, status, err := c.conn.Call(c.ctx, ops...)
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	return answer, status
+	return result, status
 }
 
-// TestNativeReclaim: who had a file open and locked gets both back from the Ganesha that is started after one that was killed,
-// before anybody else can, because the records outlive it. Whoever is in no record is refused.
-func TestNativeReclaim(t *testing.T) {
-	n := newNative(t)
-	n.ok(n.e.Close())
-	n.config.Grace = 90 * time.Second // a busy machine takes long to come back
-	n.open()
-	n.export(n.spec)
+// TestNativeReclaimAfterRestart checks that the recovery records let a client reclaim its open file
+// and lock after Ganesha is killed, before any other client can open the file. A client without a
+// record cannot reclaim.
+func TestNativeReclaimAfterRestart(t *testing.T) {
+	n := newNativeFixture(t)
+	n.requireNoError(n.e.Close())
+	n.config.Grace = 90 * time.Second // Allow for a slow restart on a busy machine.
+	n.openExporter()
+	n.mustExport(n.spec)
 	known := &client{ctx: n.ctx, t: t, addr: fmt.Sprintf("127.0.0.1:%d", n.config.Port), name: "known", path: []string{"srv", "cairn", string(shareID)}}
 	stranger := &client{ctx: n.ctx, t: t, addr: known.addr, name: "stranger", path: known.path}
 	known.connect()
-	state, status := known.open("hello", false)
+	state, status := known.openFile("hello", false)
 	for status == statusGrace && n.ctx.Err() == nil {
-		state, status = known.open("hello", false)
+		state, status = known.openFile("hello", false)
 	}
 	if status != compound.OK {
 		t.Fatalf("OPEN: status %d", status)
 	}
-	if status := known.lock("hello", state, false); status != compound.OK {
+	if status := known.lockFile("hello", state, false); status != compound.OK {
 		t.Fatalf("LOCK: status %d", status)
 	}
 
 	killed := n.e.PID()
-	n.kill()
-	for n.e.PID() == killed { // until it certainly answers to nobody
-		n.ok(n.ctx.Err())
+	n.killGanesha()
+	for n.e.PID() == killed { // Wait until the old process has exited.
+		n.requireNoError(n.ctx.Err())
 	}
 	known.connect()
-	if state, status = known.open("hello", true); status != compound.OK {
+	if state, status = known.openFile("hello", true); status != compound.OK {
 		t.Fatalf("OPEN that reclaims, after a kill: status %d", status)
 	}
-	if status := known.lock("hello", state, true); status != compound.OK {
+	if status := known.lockFile("hello", state, true); status != compound.OK {
 		t.Errorf("LOCK that reclaims, after a kill: status %d", status)
 	}
 	stranger.connect()
-	if _, status := stranger.open("hello", false); status != statusGrace {
+	if _, status := stranger.openFile("hello", false); status != statusGrace {
 		t.Errorf("OPEN of a stranger during the grace period: status %d, want %d", status, statusGrace)
 	}
-	if _, status := stranger.open("hello", true); status != statusReclaimBad && status != statusNoGrace {
+	if _, status := stranger.openFile("hello", true); status != statusReclaimBad && status != statusNoGrace {
 		t.Errorf("OPEN of a stranger that reclaims what it never had: status %d", status)
 	}
 
 	// Without the records nothing can be reclaimed.
-	n.ok(n.e.Close())
+	n.requireNoError(n.e.Close())
 	recovery := filepath.Join(n.config.StateDir, "recovery")
 	if records, err := filepath.Glob(filepath.Join(recovery, "*", "*", "*")); err != nil || len(records) == 0 {
 		t.Errorf("no record in %s: %v", recovery, err)
 	}
-	n.ok(os.RemoveAll(recovery))
-	n.open()
-	n.export(n.spec)
+	n.requireNoError(os.RemoveAll(recovery))
+	n.openExporter()
+	n.mustExport(n.spec)
 	known.connect()
-	if _, status := known.open("hello", true); status != statusReclaimBad && status != statusNoGrace {
+	if _, status := known.openFile("hello", true); status != statusReclaimBad && status != statusNoGrace {
 		t.Errorf("OPEN that reclaims without a record: status %d", status)
 	}
 }

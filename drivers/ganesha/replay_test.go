@@ -20,14 +20,15 @@ import (
 	"github.com/cairn-storage/cairn/drivers/ganesha"
 )
 
-// replaying is a program that says what a Ganesha has said when it was started, and then at each SIGHUP: the parts of the log,
-// which begin with #####.
-func replaying(t *testing.T, log string) (program string) {
+// writeFakeGanesha writes a script that replays a recorded log: the first section at startup, and
+// the next one on each SIGHUP. Sections begin with #####.
+func writeFakeGanesha(t *testing.T, log string) (program string) {
 	t.Helper()
-	// A shell cannot trap what its parent ignores, as nohup does. Who takes notice of a signal leaves it to its children as it is by default.
-	heard := make(chan os.Signal, 1)
-	signal.Notify(heard, syscall.SIGHUP)
-	t.Cleanup(func() { signal.Stop(heard) })
+	// A shell cannot trap a signal that its parent ignores, as under nohup. Handling SIGHUP here
+	// gives child processes the default disposition.
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, syscall.SIGHUP)
+	t.Cleanup(func() { signal.Stop(signals) })
 	text, err := os.ReadFile(log)
 	if err != nil {
 		t.Fatal(err)
@@ -47,10 +48,11 @@ func replaying(t *testing.T, log string) (program string) {
 	return program
 }
 
-// TestEveryVersion replays the logs of the versions that Debian has had: 4.3 of Debian 12, which TestNative runs there, and 6.5 of
-// Debian 13. Since 5.8 the list of exports has an address in each line (src/support/exports.c, log_an_export), and since 6 the end of
-// a reload that refused an export is another one (src/MainNFSD/nfs_init.c, reread_config).
-func TestEveryVersion(t *testing.T) {
+// TestReplayLogsOfEachVersion replays the logs of Ganesha 4.3 (Debian 12, where TestNative runs it)
+// and 6.5 (Debian 13). Since 5.8, each line of the export list contains an address
+// (src/support/exports.c, log_an_export). Since 6, a reload that rejects an export ends with a
+// different line (src/MainNFSD/nfs_init.c, reread_config).
+func TestReplayLogsOfEachVersion(t *testing.T) {
 	logs, err := filepath.Glob("testdata/log/*")
 	if err != nil || len(logs) < 2 {
 		t.Fatalf("logs: %v, %v", logs, err)
@@ -60,9 +62,9 @@ func TestEveryVersion(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			config := ganesha.DefaultConfig()
-			config.Binary, config.StateDir = replaying(t, log), t.TempDir()
+			config.Binary, config.StateDir = writeFakeGanesha(t, log), t.TempDir()
 			config.ServiceAddresses = []netip.Addr{netip.MustParseAddr("127.0.0.1")}
-			config.Guard, config.Logger = anyone{}, slog.New(slog.NewTextHandler(t.Output(), nil))
+			config.Guard, config.Logger = allowAllGuard{}, slog.New(slog.NewTextHandler(t.Output(), nil))
 			e, err := ganesha.New(config)
 			if err != nil {
 				t.Fatal(err)
@@ -81,7 +83,7 @@ func TestEveryVersion(t *testing.T) {
 				{"rw 127.0.0.1", nil}, {"rw 10.0.0.0/8", nil},
 				{"rw 10.0.0.0/8, rw 10.1.0.1", cairn.ErrNotSupported}, {"rw 10.0.0.0/8, rw 10.1.0.2", cairn.ErrNotSupported},
 			} {
-				spec.Rules = rules(step.rules)
+				spec.Rules = parseRules(step.rules)
 				if _, err := e.Export(ctx, spec); !errors.Is(err, step.want) {
 					t.Fatalf("Export to %s: %v; want %v", step.rules, err, step.want)
 				}

@@ -23,16 +23,17 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nfs/nfstest"
 )
 
-// The server is the guest itself, on the bridge of the nodes, which are the clients: the kernel's NFS client mounts Ganesha.
+// The server runs on the guest itself, on the bridge that connects the client nodes. They mount
+// Ganesha with the kernel's NFS client.
 var server = netip.MustParseAddr("10.77.0.254")
 
 func newLabNet(t *testing.T) *netlab.Net {
 	net := netlab.New(t, 2)
-	must(t, "ip", "address", "add", server.String()+"/24", "dev", "lab0")
+	mustRun(t, "ip", "address", "add", server.String()+"/24", "dev", "lab0")
 	return net
 }
 
-func must(t *testing.T, name string, args ...string) {
+func mustRun(t *testing.T, name string, args ...string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -41,13 +42,13 @@ func must(t *testing.T, name string, args ...string) {
 	}
 }
 
-func labExporter(t *testing.T, guard drivers.Guard) (*ganesha.Exporter, ganesha.Config) {
+func newLabExporter(t *testing.T, guard drivers.Guard) (*ganesha.Exporter, ganesha.Config) {
 	t.Helper()
 	config := ganesha.DefaultConfig()
 	config.StateDir = t.TempDir()
 	config.ServiceAddresses = []netip.Addr{server}
-	config.Port = freePort(t)       // to a client every exporter is another server
-	config.Grace = 20 * time.Second // an emulated client takes long to reclaim
+	config.Port = freePort(t)       // A new port makes each exporter a different server to the clients.
+	config.Grace = 20 * time.Second // An emulated client is slow to reclaim.
 	config.Guard, config.Logger = guard, slog.New(slog.NewTextHandler(t.Output(), nil))
 	e, err := ganesha.New(config)
 	if err != nil {
@@ -61,14 +62,15 @@ func labExporter(t *testing.T, guard drivers.Guard) (*ganesha.Exporter, ganesha.
 	return e, config
 }
 
-// TestLabExporterConformance is the whole contract, through clients that stay mounted.
+// TestLabExporterConformance runs the exporter conformance suite through kernel clients that stay
+// mounted.
 func TestLabExporterConformance(t *testing.T) {
 	net := newLabNet(t)
 	clients := make(map[netip.Addr]*nfstest.Client)
 	drivertest.ExporterConformance(t, drivertest.ExporterHarness{
 		New: func(t *testing.T, guard drivers.Guard) drivers.Exporter {
 			clear(clients)
-			e, _ := labExporter(t, guard)
+			e, _ := newLabExporter(t, guard)
 			return e
 		},
 		Dial: func(t *testing.T, _ drivers.Exporter, as drivertest.Identity) drivertest.Client {
@@ -86,19 +88,20 @@ func TestLabExporterConformance(t *testing.T) {
 	})
 }
 
-// An open file with a lock, over each version of the protocol: with the export everything goes that keeps a file system
-// busy, and a Ganesha that is killed gives the clients their state back.
+// TestLabOpenFiles keeps a locked file open with each NFS version. It checks that the client
+// recovers its state after Ganesha is killed, and that Unexport leaves nothing that keeps the file
+// system busy.
 func TestLabOpenFiles(t *testing.T) {
 	net := newLabNet(t)
 	for _, version := range []string{"4.0", "4.1", "4.2"} {
 		t.Run("v"+version, func(t *testing.T) {
-			e, config := labExporter(t, anyone{})
+			e, config := newLabExporter(t, allowAllGuard{})
 			root := t.TempDir()
-			must(t, "mount", "-t", "tmpfs", "test", root)
+			mustRun(t, "mount", "-t", "tmpfs", "test", root)
 			mounted := true
 			t.Cleanup(func() {
 				if mounted {
-					must(t, "umount", root)
+					mustRun(t, "umount", root)
 				}
 			})
 			spec := drivers.ExportSpec{
@@ -126,7 +129,7 @@ func TestLabOpenFiles(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			must(t, "kill", "-KILL", strings.TrimSpace(string(pid)))
+			mustRun(t, "kill", "-KILL", strings.TrimSpace(string(pid)))
 			nfstest.Eventually(t, "Ganesha serves again and the client goes on writing", func() bool {
 				return writeSync(open, "after!") == nil
 			})
@@ -134,7 +137,7 @@ func TestLabOpenFiles(t *testing.T) {
 			if err := e.Unexport(t.Context(), spec.ID); err != nil {
 				t.Fatal(err)
 			}
-			must(t, "umount", root) // nothing holds it
+			mustRun(t, "umount", root) // The unmount proves that the file system is not busy.
 			mounted = false
 			if err := writeSync(open, "late!!"); err == nil {
 				t.Error("a write after Unexport was acknowledged")

@@ -18,68 +18,74 @@ import (
 )
 
 const (
-	// maxStart is how long a start may take until it counts as hung.
-	maxStart = time.Minute
-	// lastWords is how many severe lines are kept for the error of a Ganesha that has ended.
-	lastWords = 3
+	// startTimeout is how long a start may take before Ganesha counts as hung.
+	startTimeout = time.Minute
+	// maxErrorLines is the number of severe log lines kept for error messages.
+	maxErrorLines = 3
 )
 
-// server is the Ganesha process and what its log says of it. One goroutine starts it and starts it again.
+// server tracks the Ganesha process and the state derived from its log. One goroutine starts and
+// restarts the process.
 type server struct {
 	binary, dir string
 	logger      *slog.Logger
-	// prepare writes the configuration and returns the numbers of its exports.
+	// prepare writes the configuration and returns the IDs of its exports.
 	prepare func() ([]uint16, error)
-	// ask returns nil when Ganesha has answered something, or an error when ctx ends. After such a silence it is ended.
-	ask     func(ctx context.Context) error
+	// ping returns nil once Ganesha replies, or an error when ctx is done. Ganesha is killed after
+	// failing pings for the duration of silence.
+	ping    func(ctx context.Context) error
 	silence time.Duration
 
 	mu      sync.Mutex
-	changed chan struct{} // closed at every change of what follows
+	changed chan struct{} // closed whenever a field below changes
 	started bool
 	process *tool.Process
 	ready   bool
-	// failure is why it does not run; nil before the first start and while it runs.
-	failure error
-	words   []string
-	wanted  map[uint16]bool // the exports of the configuration
-	live    map[uint16]bool // that it has listed
-	listing map[uint16]bool // that it lists after the last reread
-	held    map[uint16]bool // that it has, or still has requests of
-	taken   map[uint16]bool // that it has ever listed
-	last    reload
+	// failure is the reason why Ganesha is not running. It is nil before the first start and while
+	// Ganesha runs.
+	failure    error
+	errorLines []string
+	wanted     map[uint16]bool // export IDs in the configuration
+	live       map[uint16]bool // exports that Ganesha has listed as served
+	listing    map[uint16]bool // exports listed since the last reload
+	inUse      map[uint16]bool // exports that Ganesha still has, or that still have requests in progress
+	everListed map[uint16]bool // exports that this process has ever listed
+	lastReload reloadState
 }
 
-// reload is what Ganesha has said since it was last sent a SIGHUP, by whomever.
-type reload struct {
-	serial int  // how many there were
-	read   bool // it has read its configuration
-	unread bool // or could not
-	errors bool // it has told what is wrong there
+// reloadState is what Ganesha has logged since its last SIGHUP, from any sender.
+type reloadState struct {
+	serial       int  // number of SIGHUPs received
+	read         bool // whether Ganesha has read the configuration
+	parseFailed  bool // whether Ganesha failed to parse the configuration
+	errorsLogged bool // whether Ganesha has logged the configuration errors
 }
 
-// over reports whether Ganesha has said everything of these exports.
-func (r reload) over(all bool) bool { return r.read && all || (r.read || r.unread) && r.errors }
+// isComplete reports whether Ganesha has logged the full result of the reload. allListed is true if
+// it has listed every wanted export.
+func (r reloadState) isComplete(allListed bool) bool {
+	return r.read && allListed || (r.read || r.parseFailed) && r.errorsLogged
+}
 
-// run keeps Ganesha running until ctx ends.
-func (s *server) run(ctx context.Context) {
-	tool.Keep(ctx, time.Second, s.once, func(err error, pause time.Duration) {
-		s.logger.Error("ganesha: has ended; its shares are not served until it runs again", "error", err, "restart_in", pause)
+// supervise keeps Ganesha running until ctx is done.
+func (s *server) supervise(ctx context.Context) {
+	tool.Keep(ctx, time.Second, s.runOnce, func(err error, pause time.Duration) {
+		s.logger.Error("ganesha: exited; its shares are not served until it restarts", "error", err, "restart_in", pause)
 	})
 }
 
-// once runs Ganesha to its end and returns why it has ended.
-func (s *server) once(ctx context.Context) error {
+// runOnce runs Ganesha until it exits, and returns the reason.
+func (s *server) runOnce(ctx context.Context) error {
 	wanted, err := s.prepare()
 	if err != nil {
-		return s.ended(err)
+		return s.recordExit(err)
 	}
-	log := &tool.Lines{Each: s.read}
+	log := &tool.Lines{Each: s.handleLogLine}
 	s.update(func() {
-		s.words = nil
-		s.wanted, s.held = set(wanted), set(wanted)
+		s.errorLines = nil
+		s.wanted, s.inUse = toSet(wanted), toSet(wanted)
 		s.live, s.ready = make(map[uint16]bool), false
-		s.listing, s.taken = s.live, make(map[uint16]bool)
+		s.listing, s.everListed = s.live, make(map[uint16]bool)
 	})
 	process, err := tool.Start(tool.Spec{
 		Name: s.binary,
@@ -89,90 +95,93 @@ func (s *server) once(ctx context.Context) error {
 		Stdout: log, Stderr: log, OwnGroup: true,
 	})
 	if err != nil {
-		return s.ended(err)
+		return s.recordExit(err)
 	}
 	s.update(func() { s.process = process })
 	stop := context.AfterFunc(ctx, func() { _ = process.Kill() })
 	defer stop()
-	hung := time.AfterFunc(maxStart, func() { s.killUnready(process) })
+	hung := time.AfterFunc(startTimeout, func() { s.killIfNotReady(process) })
 	defer hung.Stop()
 	watched, unwatch := context.WithCancel(ctx)
 	var watching sync.WaitGroup
-	watching.Go(func() { s.watch(watched, process) })
+	watching.Go(func() { s.monitorHealth(watched, process) })
 	err = process.Wait()
 	unwatch()
 	watching.Wait()
 	if err == nil {
 		err = errors.New("exit 0")
 	}
-	return s.ended(err)
+	return s.recordExit(err)
 }
 
-func (s *server) killUnready(process *tool.Process) {
+func (s *server) killIfNotReady(process *tool.Process) {
 	if !s.isReady() {
-		_ = process.Kill() // its end says the rest
+		_ = process.Kill() // runOnce reports the exit.
 	}
 }
 
-func (s *server) ended(err error) error {
+func (s *server) recordExit(err error) error {
 	s.update(func() {
 		s.failure = fmt.Errorf("ganesha is not running: %w", err)
-		if len(s.words) > 0 {
-			s.failure = fmt.Errorf("%w: %s", s.failure, strings.Join(s.words, "; "))
+		if len(s.errorLines) > 0 {
+			s.failure = fmt.Errorf("%w: %s", s.failure, strings.Join(s.errorLines, "; "))
 		}
 		err = s.failure
 		s.process, s.ready = nil, false
-		s.live, s.listing, s.held = nil, nil, nil
+		s.live, s.listing, s.inUse = nil, nil, nil
 	})
 	return err
 }
 
-// read takes one line of the log.
-func (s *server) read(text string) {
-	l, ok := parseLine(text)
+// handleLogLine parses one line of Ganesha's log and updates the state.
+func (s *server) handleLogLine(text string) {
+	l, ok := parseLogLine(text)
 	if !ok {
 		s.logger.Debug("ganesha: " + text)
 		return
 	}
-	if l.severe() {
+	if l.isSevere() {
 		s.logger.Warn("ganesha: "+l.text, "component", l.component, "severity", l.level)
 	}
-	s.update(func() { s.learn(l) })
+	s.update(func() { s.applyLogEntry(l) })
 }
 
-func (s *server) learn(l line) {
-	unread := l.function == "reread_config" && strings.HasPrefix(l.text, "Error while parsing new configuration file")
-	summary := l.function == "config_errs_to_log" || l.function == "reread_config" // they say after the cause that there was one
-	if l.severe() && !unread && (!summary || len(s.words) == 0) {
-		s.words = append(s.words, l.text)
-		s.words = s.words[max(0, len(s.words)-lastWords):]
+func (s *server) applyLogEntry(l logEntry) {
+	parseFailed := l.function == "reread_config" && strings.HasPrefix(l.text, "Error while parsing new configuration file")
+	// These functions log a summary after the actual cause.
+	summary := l.function == "config_errs_to_log" || l.function == "reread_config"
+	if l.isSevere() && !parseFailed && (!summary || len(s.errorLines) == 0) {
+		s.errorLines = append(s.errorLines, l.text)
+		s.errorLines = s.errorLines[max(0, len(s.errorLines)-maxErrorLines):]
 	}
 	switch {
 	case strings.TrimSpace(l.text) == "NFS SERVER INITIALIZED":
 		s.ready, s.failure = true, nil
 	case strings.HasPrefix(l.text, "SIGHUP_HANDLER: Received SIGHUP"):
-		s.last = reload{serial: s.last.serial + 1}
+		s.lastReload = reloadState{serial: s.lastReload.serial + 1}
 	case l.text == "Reread exports complete":
-		s.last.read = true
+		s.lastReload.read = true
 		s.listing = make(map[uint16]bool)
-	case unread: // the causes follow
-		s.last.unread = true
-	case l.function == "config_errs_to_log", summary && l.severe(): // since 6 one or the other
-		s.last.errors = true
+	case parseFailed: // The causes follow in later lines.
+		s.lastReload.parseFailed = true
+	case l.function == "config_errs_to_log", summary && l.isSevere():
+		// Since Ganesha 6, either line can report the errors.
+		s.lastReload.errorsLogged = true
 	}
-	if n, ok := number(listed, l.text); ok && l.level == "INFO" && s.listing != nil {
+	if n, ok := matchExportID(listedPattern, l.text); ok && l.level == "INFO" && s.listing != nil {
 		s.listing[n] = true
-		if s.taken != nil {
-			s.taken[n] = true
+		if s.everListed != nil {
+			s.everListed[n] = true
 		}
 	}
-	// The configuration that was read is freed too, with the numbers of its exports: of what is not in it, only the export.
-	if n, ok := number(freed, l.text); ok && !s.wanted[n] {
-		delete(s.held, n)
+	// Ganesha also logs this line when it frees the parsed configuration. It refers to the real
+	// export only if the ID is no longer configured.
+	if n, ok := matchExportID(freedPattern, l.text); ok && !s.wanted[n] {
+		delete(s.inUse, n)
 	}
 }
 
-// update changes the state and wakes those who wait.
+// update runs do under the mutex and wakes all waiters.
 func (s *server) update(do func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -183,8 +192,8 @@ func (s *server) update(do func()) {
 	}
 }
 
-// wait returns when the condition, which sees the state, holds.
-func (s *server) wait(ctx context.Context, what string, condition func() bool) error {
+// waitUntil blocks until condition, which runs under the mutex, returns true.
+func (s *server) waitUntil(ctx context.Context, what string, condition func() bool) error {
 	for {
 		s.mu.Lock()
 		if condition() {
@@ -204,11 +213,12 @@ func (s *server) wait(ctx context.Context, what string, condition func() bool) e
 	}
 }
 
-// up waits for a start that is under way. cairn.ErrUnavailable if Ganesha does not run. Ganesha can say that it is ready before its process is
-// known, and without the process it could not be told that its configuration has changed.
-func (s *server) up(ctx context.Context) error {
+// waitReady waits for a start in progress, and returns cairn.ErrUnavailable if Ganesha is not
+// running. It also waits until the process handle is set: Ganesha may log that it is ready before
+// that, and a reload needs the handle to send SIGHUP.
+func (s *server) waitReady(ctx context.Context) error {
 	var failure error
-	err := s.wait(ctx, "has not started", func() bool {
+	err := s.waitUntil(ctx, "has not started", func() bool {
 		failure = s.failure
 		if !s.started {
 			failure = errors.New("not started yet")
@@ -221,66 +231,69 @@ func (s *server) up(ctx context.Context) error {
 	return err
 }
 
-// reload makes Ganesha read its configuration, which has these exports, and returns when it lists them. Errors about others
-// are theirs: an export that Ganesha refuses is missing in the list, and so in serves.
-func (s *server) reload(ctx context.Context, wanted []uint16) error {
-	if err := s.up(ctx); err != nil {
+// reloadConfig makes Ganesha reread its configuration, which contains the wanted exports, and waits
+// for the result. A rejected export is not an error here. It is missing from Ganesha's list, so
+// checkServed reports it.
+func (s *server) reloadConfig(ctx context.Context, wanted []uint16) error {
+	if err := s.waitReady(ctx); err != nil {
 		return err
 	}
 	var process *tool.Process
 	before := 0
 	s.update(func() {
-		process, before, s.words = s.process, s.last.serial, nil
-		s.wanted = set(wanted)
+		process, before, s.errorLines = s.process, s.lastReload.serial, nil
+		s.wanted = toSet(wanted)
 		for _, n := range wanted {
-			if s.held != nil {
-				s.held[n] = true
+			if s.inUse != nil {
+				s.inUse[n] = true
 			}
 		}
 	})
 	if process == nil {
-		return s.up(ctx)
+		return s.waitReady(ctx)
 	}
 	if err := process.Signal(syscall.SIGHUP); err != nil {
 		return err
 	}
-	unread := false
-	err := s.wait(ctx, "does not answer to SIGHUP", func() bool {
+	parseFailed := false
+	err := s.waitUntil(ctx, "does not answer to SIGHUP", func() bool {
 		all := !slices.ContainsFunc(wanted, func(n uint16) bool { return !s.listing[n] })
-		if s.process == process && (s.last.serial == before || !s.last.over(all)) { // one that began before has read another file
+		// A reload that started earlier has read an older file.
+		if s.process == process && (s.lastReload.serial == before || !s.lastReload.isComplete(all)) {
 			return false
 		}
-		unread = s.process == process && s.last.unread
+		parseFailed = s.process == process && s.lastReload.parseFailed
 		s.live = s.listing
-		s.forgetRefused()
+		s.forgetRejected()
 		return true
 	})
-	if err == nil && unread {
-		err = fmt.Errorf("%w: %s", errUnread, s.said())
+	if err == nil && parseFailed {
+		err = fmt.Errorf("%w: %s", errUnparsable, s.recentErrors())
 	}
 	return err
 }
 
-// said is what Ganesha has complained of since it was last told something.
-func (s *server) said() string {
+// recentErrors returns the severe log lines since the last start or reload.
+func (s *server) recentErrors() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return strings.Join(s.words, "; ")
+	return strings.Join(s.errorLines, "; ")
 }
 
-// forgetRefused lets go of exports that are not wanted any more and that Ganesha has never listed: nobody has anything of them, and nothing
-// will be said of their end. A list comes after the word that the configuration was read, so what is known after that word is every list
-// of the configurations before, which had them.
-func (s *server) forgetRefused() {
-	for n := range s.held {
-		if !s.wanted[n] && !s.taken[n] {
-			delete(s.held, n)
+// forgetRejected stops tracking exports that are no longer wanted and that Ganesha never listed. No
+// client uses them, and Ganesha will never log that it freed them. Ganesha lists the exports after
+// it logs that it has read a configuration, so by that line the lists of all earlier configurations
+// are complete.
+func (s *server) forgetRejected() {
+	for n := range s.inUse {
+		if !s.wanted[n] && !s.everListed[n] {
+			delete(s.inUse, n)
 		}
 	}
 }
 
-// serves returns nil if Ganesha lists the export.
-func (s *server) serves(n uint16) error {
+// checkServed returns nil if Ganesha lists the export with ID n, and otherwise the reason.
+func (s *server) checkServed(n uint16) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
@@ -289,15 +302,15 @@ func (s *server) serves(n uint16) error {
 	case s.failure != nil:
 		return fmt.Errorf("%w: %w", cairn.ErrUnavailable, s.failure)
 	}
-	return fmt.Errorf("%w: %s: %w", errRefused, strings.Join(s.words, "; "), cairn.ErrUnavailable)
+	return fmt.Errorf("%w: %s: %w", errRejected, strings.Join(s.errorLines, "; "), cairn.ErrUnavailable)
 }
 
-// drained waits until no request of the export is in progress. A Ganesha that has ended has none.
-func (s *server) drained(ctx context.Context, n uint16) error {
-	return s.wait(ctx, "requests in progress", func() bool { return s.process == nil || !s.held[n] })
+// waitDrained waits until the export has no request in progress, or Ganesha has exited.
+func (s *server) waitDrained(ctx context.Context, n uint16) error {
+	return s.waitUntil(ctx, "requests in progress", func() bool { return s.process == nil || !s.inUse[n] })
 }
 
-// pid is the process that runs, 0 if none does.
+// pid returns the ID of the running process, or 0.
 func (s *server) pid() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -307,7 +320,7 @@ func (s *server) pid() int {
 	return s.process.Pid()
 }
 
-// kill ends Ganesha at once, and returns when it has ended.
+// kill kills Ganesha and waits for it to exit.
 func (s *server) kill(ctx context.Context) error {
 	s.mu.Lock()
 	process := s.process
@@ -316,16 +329,16 @@ func (s *server) kill(ctx context.Context) error {
 		return nil
 	}
 	done := make(chan error, 1)
-	go func() { done <- process.Kill() }() // it waits for a disk that hangs
+	go func() { done <- process.Kill() }() // Kill blocks while a disk hangs.
 	select {
 	case err := <-done:
 		return err
 	case <-ctx.Done():
-		return fmt.Errorf("ganesha: killed and not ended: %w: %w", cairn.ErrTimeout, context.Cause(ctx))
+		return fmt.Errorf("ganesha: did not exit after being killed: %w: %w", cairn.ErrTimeout, context.Cause(ctx))
 	}
 }
 
-func set(numbers []uint16) map[uint16]bool {
+func toSet(numbers []uint16) map[uint16]bool {
 	return maps.Collect(func(yield func(uint16, bool) bool) {
 		for _, n := range numbers {
 			if !yield(n, true) {

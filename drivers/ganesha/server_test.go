@@ -9,8 +9,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// What Ganesha says of an export that it refuses, here of a subvolume of btrfs: the words that are kept have the cause in them.
-func TestWordsOfARefusal(t *testing.T) {
+// TestErrorLinesKeepRootCause checks that the retained log lines include the cause when Ganesha
+// rejects an export, here a btrfs subvolume.
+func TestErrorLinesKeepRootCause(t *testing.T) {
 	const begin = "28/11/2026 19:10:19 : epoch 6b0b271b : vm : nfs-ganesha-4184[sigmgr] "
 	const conf = "config_errs_to_log :CONFIG :CRIT :Config File (/d/ganesha.conf:20): "
 	s := &server{logger: slog.New(slog.DiscardHandler), wanted: map[uint16]bool{1: true}}
@@ -20,58 +21,60 @@ func TestWordsOfARefusal(t *testing.T) {
 		"fsal_cfg_commit :CONFIG :CRIT :Could not create export for (/srv/cairn/s) to (/p/r/data/files)",
 		conf + "1 validation errors in block FSAL", conf + "Errors processing block (FSAL)", conf + "1 validation errors in block EXPORT",
 	} {
-		s.read(begin + text)
+		s.handleLogLine(begin + text)
 	}
 	want := []string{
 		"resolve_posix_filesystem(/p/r/data/files) returned No such file or directory (2)", "Failed to call create_export on underlying FSAL VFS",
 		"Could not create export for (/srv/cairn/s) to (/p/r/data/files)",
 	}
-	if !slices.Equal(s.words, want) || !s.last.errors {
-		t.Errorf("words %q, errors %t; want %q", s.words, s.last.errors, want)
+	if !slices.Equal(s.errorLines, want) || !s.lastReload.errorsLogged {
+		t.Errorf("words %q, errors %t; want %q", s.errorLines, s.lastReload.errorsLogged, want)
 	}
-	s.words = nil
-	s.read(begin + conf + "Unexpected token")
-	if len(s.words) != 1 {
-		t.Errorf("words %q of what nothing else is said of", s.words)
+	s.errorLines = nil
+	s.handleLogLine(begin + conf + "Unexpected token")
+	if len(s.errorLines) != 1 {
+		t.Errorf("words %q of what nothing else is said of", s.errorLines)
 	}
 }
 
-// What Ganesha never listed it has refused, and nobody has anything of it. What it lists late, since errors about another export ended
-// reload before the list came, it has: that is held until Ganesha says that it is freed.
-func TestRefusedIsForgotten(t *testing.T) {
+// TestOnlyUnlistedExportsAreForgotten checks that an export that Ganesha never listed counts as
+// rejected and unused. An export that it lists late, because errors about another export ended the
+// reload early, stays in use until Ganesha logs that it is freed.
+func TestOnlyUnlistedExportsAreForgotten(t *testing.T) {
 	const begin = "28/11/2026 19:10:19 : epoch 6b0b271b : vm : nfs-ganesha-4184[sigmgr] "
 	s := &server{
 		logger: slog.New(slog.DiscardHandler), wanted: map[uint16]bool{1: true, 2: true},
-		held: map[uint16]bool{1: true, 2: true}, taken: map[uint16]bool{},
+		inUse: map[uint16]bool{1: true, 2: true}, everListed: map[uint16]bool{},
 	}
 	reread := func() {
-		s.read(begin + "reread_exports :CONFIG :EVENT :Reread exports complete")
-		s.forgetRefused()
+		s.handleLogLine(begin + "reread_exports :CONFIG :EVENT :Reread exports complete")
+		s.forgetRejected()
 	}
 	reread()
-	s.read(begin + "log_an_export :EXPORT :INFO :Export     2 pseudo (/srv/cairn/s) with path (/p/r) and tag ((null)) perms")
-	if !s.held[1] || !s.held[2] {
-		t.Errorf("held while both are wanted: %v", s.held)
+	s.handleLogLine(begin + "log_an_export :EXPORT :INFO :Export     2 pseudo (/srv/cairn/s) with path (/p/r) and tag ((null)) perms")
+	if !s.inUse[1] || !s.inUse[2] {
+		t.Errorf("held while both are wanted: %v", s.inUse)
 	}
 	s.wanted = map[uint16]bool{}
 	reread()
-	if s.held[1] || !s.held[2] {
-		t.Errorf("held when both are withdrawn: %v; want what was listed", s.held)
+	if s.inUse[1] || !s.inUse[2] {
+		t.Errorf("held when both are withdrawn: %v; want what was listed", s.inUse)
 	}
-	s.read(begin + "free_export_resources :EXPORT :INFO :Free resources for export 0x1 id 2 path /p/r")
-	if s.held[2] {
+	s.handleLogLine(begin + "free_export_resources :EXPORT :INFO :Free resources for export 0x1 id 2 path /p/r")
+	if s.inUse[2] {
 		t.Error("held after it was freed")
 	}
 }
 
-// A Ganesha can say that it is ready before its process is known. To change the configuration then would tell nobody.
-func TestReadyBeforeItsProcessIsKnown(t *testing.T) {
+// TestWaitReadyNeedsProcessHandle covers a Ganesha that logs readiness before its process handle is
+// set. A reload at that point could not signal it.
+func TestWaitReadyNeedsProcessHandle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &server{started: true, logger: slog.New(slog.DiscardHandler)}
-		s.read("21/12/2026 15:34:15 : epoch 1 : n1 : nfs-ganesha-1[main] nfs_start :NFS STARTUP :EVENT :             NFS SERVER INITIALIZED")
+		s.handleLogLine("21/12/2026 15:34:15 : epoch 1 : n1 : nfs-ganesha-1[main] nfs_start :NFS STARTUP :EVENT :             NFS SERVER INITIALIZED")
 		up := false
 		go func() {
-			if err := s.up(t.Context()); err != nil {
+			if err := s.waitReady(t.Context()); err != nil {
 				t.Error(err)
 			}
 			up = true

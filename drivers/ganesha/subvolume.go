@@ -14,7 +14,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// What a program is linked with, by the beginnings of the names, and where the linker looks besides where the program says.
+// Name prefixes of the shared libraries to look for. libDirs lists the directories to search in
+// addition to the binary's own run path.
 const (
 	libBtrfs   = "libbtrfsutil.so"
 	libGanesha = "libganesha_nfsd.so"
@@ -35,22 +36,23 @@ func (e *Exporter) CheckPool(info drivers.Info) error {
 	return nil
 }
 
-// CheckSubvolumes returns nil if the Ganesha of that name was built to find the subvolumes of btrfs: it serves none that is not
-// mounted otherwise. cairn.ErrNotSupported if it certainly was not; any other error says that this cannot be told.
+// CheckSubvolumes returns nil if the Ganesha binary was built with btrfs subvolume support, without
+// which it serves only subvolumes that are mounted. It returns cairn.ErrNotSupported if support is
+// certainly missing. Any other error means that the answer is unknown.
 func CheckSubvolumes(binary string) error {
 	path, err := tool.Find(binary)
 	if err != nil {
 		return fmt.Errorf("ganesha: %w", err)
 	}
-	libraries, dirs, err := linkedWith(path)
+	libraries, dirs, err := readELFDependencies(path)
 	if err != nil {
 		return err
 	}
-	for _, library := range slices.Clone(libraries) { // the code is in a library of Ganesha's own
+	for _, library := range slices.Clone(libraries) { // The btrfs code is in Ganesha's own shared library.
 		if !strings.HasPrefix(library, libGanesha) {
 			continue
 		}
-		more, err := linkedWithLibrary(library, append(dirs, libDirs...))
+		more, err := findLibraryDependencies(library, append(dirs, libDirs...))
 		if err != nil {
 			return err
 		}
@@ -62,9 +64,9 @@ func CheckSubvolumes(binary string) error {
 	return nil
 }
 
-func linkedWithLibrary(name string, dirs []string) ([]string, error) {
+func findLibraryDependencies(name string, dirs []string) ([]string, error) {
 	for _, dir := range dirs {
-		libraries, _, err := linkedWith(filepath.Join(dir, name))
+		libraries, _, err := readELFDependencies(filepath.Join(dir, name))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
@@ -73,8 +75,9 @@ func linkedWithLibrary(name string, dirs []string) ([]string, error) {
 	return nil, fmt.Errorf("ganesha: %s: is in none of %s", name, strings.Join(dirs, ", "))
 }
 
-// linkedWith reads the libraries that a program or a library needs, and where it says that they are.
-func linkedWith(path string) (libraries, dirs []string, err error) {
+// readELFDependencies returns the shared libraries that a program or library needs, and its run
+// path directories.
+func readELFDependencies(path string) (libraries, dirs []string, err error) {
 	file, err := elf.Open(path)
 	if err != nil {
 		return nil, nil, fmt.Errorf("ganesha: %s: %w", path, err)

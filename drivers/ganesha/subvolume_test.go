@@ -12,7 +12,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// TestCheckSubvolumes looks at programs that are linked as Ganesha is, with a library that stands for libbtrfsutil and without.
+// TestCheckSubvolumes inspects programs linked like Ganesha, with and without a stand-in for
+// libbtrfsutil.
 func TestCheckSubvolumes(t *testing.T) {
 	compiler, err := exec.LookPath("cc")
 	if err != nil {
@@ -25,8 +26,8 @@ func TestCheckSubvolumes(t *testing.T) {
 		path := filepath.Join(dir, out)
 		err := os.WriteFile(code, []byte(source), 0o600)
 		args = append([]string{"-o", path, code, "-Wl,--no-as-needed", "-L" + dir, "-Wl,-rpath," + dir}, args...)
-		if said, failed := exec.Command(compiler, args...).CombinedOutput(); errors.Join(err, failed) != nil {
-			t.Skipf("cc: %v, %v: %s", err, failed, said)
+		if output, failed := exec.Command(compiler, args...).CombinedOutput(); errors.Join(err, failed) != nil {
+			t.Skipf("cc: %v, %v: %s", err, failed, output)
 		}
 		return path
 	}
@@ -40,7 +41,7 @@ func TestCheckSubvolumes(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		binary string
-		want   error // nil: it can; cairn.ErrNotSupported: it cannot; else it cannot be told
+		want   error // nil if supported, cairn.ErrNotSupported if not, any other error if unknown
 	}{
 		{"with", build("with", program, "-l:libganesha_nfsd.so.4"), nil},
 		{"in one piece", build("whole", program, "-l:libbtrfsutil.so.1"), nil},

@@ -11,11 +11,12 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nfs/compound"
 )
 
-// TestNativeReach: what is served to this machine is reached, and nothing else.
-func TestNativeReach(t *testing.T) {
-	n := newNative(t)
-	at := n.export(n.spec)
-	n.ok(compound.Reach(n.ctx, at.URL))
+// TestNativeProbeExport checks that compound.Probe succeeds only for directories exported to this
+// machine.
+func TestNativeProbeExport(t *testing.T) {
+	n := newNativeFixture(t)
+	at := n.mustExport(n.spec)
+	n.requireNoError(compound.Reach(n.ctx, at.URL))
 	for name, location := range map[string]string{
 		"a share that is not there":  strings.Replace(at.URL, string(shareID), "0198c000-0000-7000-8000-0000000000b2", 1),
 		"a file":                     at.URL + "/hello",
@@ -31,7 +32,7 @@ func TestNativeReach(t *testing.T) {
 	}
 	others := n.spec
 	others.Rules = []cairn.AccessRule{{ID: "r2", Kind: cairn.AccessIP, Who: "10.0.0.0/8", Level: cairn.AccessRO, State: cairn.RuleActive}}
-	n.export(others)
+	n.mustExport(others)
 	if err := compound.Reach(n.ctx, at.URL); !errors.Is(err, cairn.ErrUnavailable) {
 		t.Errorf("a share that is served to others: %v, want cairn.ErrUnavailable", err)
 	}

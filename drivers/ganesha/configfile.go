@@ -1,0 +1,70 @@
+package ganesha
+
+import (
+	"bytes"
+	"fmt"
+	"sync"
+
+	"github.com/cairn-storage/cairn/drivers/record"
+)
+
+// configFile is Ganesha's configuration file together with its desired contents.
+type configFile struct {
+	path string
+
+	mu     sync.Mutex
+	text   []byte
+	wanted []uint16 // IDs of the exports in text
+}
+
+// setContents sets the desired contents and writes them. They stay desired if the write fails, and
+// Ganesha cannot start until it succeeds.
+func (f *configFile) setContents(text []byte, wanted []uint16) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.text, f.wanted = text, wanted
+	return f.writeIfChanged()
+}
+
+// prepareForStart writes the desired contents before Ganesha starts, and returns the export IDs.
+func (f *configFile) prepareForStart() ([]uint16, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.wanted, f.writeIfChanged()
+}
+
+func (f *configFile) writeIfChanged() error {
+	if edited, err := f.differsOnDisk(); err == nil && !edited {
+		return nil
+	}
+	if err := record.WriteFile(f.path, f.text, 0o600); err != nil {
+		return fmt.Errorf("configuration: %w", err)
+	}
+	return nil
+}
+
+// isUpToDate reports whether text equals both the desired contents and the file on disk.
+func (f *configFile) isUpToDate(text []byte) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	edited, err := f.differsOnDisk()
+	return err == nil && !edited && bytes.Equal(text, f.text)
+}
+
+// wasEditedExternally reports whether another program has changed the file. It returns false if the
+// file cannot be read.
+func (f *configFile) wasEditedExternally() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	edited, err := f.differsOnDisk()
+	return err == nil && edited
+}
+
+// differsOnDisk reports whether the file on disk differs from the desired contents.
+func (f *configFile) differsOnDisk() (bool, error) {
+	found, err := record.ReadFile(f.path)
+	if err != nil {
+		return false, fmt.Errorf("configuration: %w", err)
+	}
+	return !bytes.Equal(found, f.text), nil
+}
