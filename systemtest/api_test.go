@@ -17,7 +17,7 @@ func TestAPIExamples(t *testing.T) {
 			t.Skipf("needs %s: apt-get install curl jq", program)
 		}
 	}
-	c, dir := start(t, 2), t.TempDir()
+	c, dir := startCluster(t, 2), t.TempDir()
 	page, err := os.ReadFile("../docs/api.md")
 	c.check(err)
 	blocks := map[string]string{}
@@ -25,8 +25,8 @@ func TestAPIExamples(t *testing.T) {
 		blocks[match[1]] += match[2]
 	}
 	c.check(os.WriteFile(filepath.Join(dir, "main.go"), []byte(blocks["go"]), 0o600))
-	env := []string{"CAIRN_CONFIG=" + c.AdminFile(), "NODE=" + c.follower(c.Servers()).HTTPAddress()}
-	out := shell(t, dir, blocks["sh"], env...) + shell(t, ".", `go run "$example"`, append(env, "example="+filepath.Join(dir, "main.go"))...)
+	env := []string{"CAIRN_CONFIG=" + c.AdminFile(), "NODE=" + c.pickFollower(c.Servers()).HTTPAddress()}
+	out := runShell(t, dir, blocks["sh"], env...) + runShell(t, ".", `go run "$example"`, append(env, "example="+filepath.Join(dir, "main.go"))...)
 	for _, want := range []string{"docs is available", "reason: NOT_FOUND", "share.created", "/v1/ShareService/CreateShare", "the token is revoked", "create succeeded"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("the output lacks %q", want)
@@ -34,18 +34,18 @@ func TestAPIExamples(t *testing.T) {
 	}
 }
 
-// TestConsoleShowsGrantedProjects logs in as a user with two projects, changes one of them through
-// a follower's console, and reads the live stream.
+// TestConsoleShowsGrantedProjects logs in as a user with roles in two projects, creates a share
+// through a follower's console, and reads the stream of live updates.
 func TestConsoleShowsGrantedProjects(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("curl"); err != nil {
 		t.Skip("needs curl: apt-get install curl")
 	}
-	c, dir := start(t, 2), t.TempDir()
+	c, dir := startCluster(t, 2), t.TempDir()
 	ca, err := c.CA()
 	c.check(err)
 	c.check(os.WriteFile(filepath.Join(dir, "ca.pem"), ca, 0o600))
-	out := shell(t, dir, `
+	out := runShell(t, dir, `
 cairn user create ann --role reader --project web --out ann.toml
 cairn user grant ann shop member
 cairn share create secret --size 16MiB --project other >/dev/null 2>&1
@@ -60,7 +60,7 @@ console call -d '{"call": "ShareService/CreateShare", "request": {"name": "docs"
 console call -d '{"call": "ShareService/CreateShare", "request": {"name": "docs", "size": 16777216}}'
 console live --no-buffer --max-time 30 --get -d 'project=*' --data-urlencode 'watch={"call": "ShareService/ListShares", "request": {"project": "*"}}' | grep -m1 '"rows"' || true
 cairn user revoke ann shop
-`, "CAIRN_CONFIG="+c.AdminFile(), "NODE="+c.follower(c.Servers()).HTTPAddress())
+`, "CAIRN_CONFIG="+c.AdminFile(), "NODE="+c.pickFollower(c.Servers()).HTTPAddress())
 	for _, want := range []string{`"grants":{"shop":"member"}`, "has only role reader there", `"name":"docs"`, "revoked"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("the output lacks %q", want)

@@ -15,11 +15,12 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestBackup takes a share and a volume through a repository, beside a client that writes, by way of a node that does not serve them. A node that is
-// killed in the middle leaves nothing that anybody has to clean up.
-func TestBackup(t *testing.T) {
+// TestBackupAndRestore backs up and restores a share and a volume. The share is backed up while a
+// client writes, through a node that does not serve it. Killing a node during a backup must leave
+// nothing to clean up manually.
+func TestBackupAndRestore(t *testing.T) {
 	t.Parallel()
-	c := prepare(t)
+	c := newCluster(t)
 	if _, err := exec.LookPath("restic"); err != nil {
 		t.Skip("needs restic: apt-get install restic")
 	}
@@ -33,21 +34,21 @@ func TestBackup(t *testing.T) {
 		c.check(os.WriteFile(server.File, fmt.Appendf(config, "[backup.offsite]\nrepository = %q\npassword_file = %q\n", repository, password), 0o600))
 	}
 	c.check(c.Start(t.Context(), 2))
-	s := c.makeShare("docs", "1GiB")
+	s := c.createShare("docs", "1GiB")
 	content := bytes.Repeat([]byte("some content "), 1<<18)
-	c.put(s, "kept", content)
-	home, other := c.host(s), c.Servers()[0]
-	if other == home {
+	c.putFile(s, "kept", content)
+	active, other := c.activeServer(s), c.Servers()[0]
+	if other == active {
 		other = c.Servers()[1]
 	}
 
-	c.cli("backup", "create", "docs", "--to", "nowhere").refused(t, exitPrecondition, "nowhere", "offsite", home.Name)
-	o := c.cli("backup", "create", "docs", "--to", "offsite")
-	o.refused(t, exitPrecondition, "does not exist at", "restic --repo", "init")
+	c.runCLI("backup", "create", "docs", "--to", "nowhere").expectFailure(t, exitPrecondition, "nowhere", "offsite", active.Name)
+	o := c.runCLI("backup", "create", "docs", "--to", "offsite")
+	o.expectFailure(t, exitPrecondition, "does not exist at", "restic --repo", "init")
 	_, command, _ := strings.Cut(o.stderr, "`")
 	command, _, _ = strings.Cut(command, "`")
 	if out, err := exec.CommandContext(t.Context(), "sh", "-c", command).CombinedOutput(); err != nil {
-		t.Fatalf("what the error advises: %s: %v: %s", command, err, out)
+		t.Fatalf("the command that the error recommends: %s: %v: %s", command, err, out)
 	}
 
 	writing, stop := context.WithCancel(t.Context())
@@ -60,32 +61,32 @@ func TestBackup(t *testing.T) {
 		ended <- err
 	}()
 	var first cairnv1.Backup
-	c.mustAt([]*local.Server{other}, &first, "backup", "create", "docs", "--to", "offsite")
+	c.mustRunAt([]*local.Server{other}, &first, "backup", "create", "docs", "--to", "offsite")
 	stop()
 	c.check(<-ended)
 
-	c.cli("backup", "restore", "offsite", "docs").refused(t, exitConflict, "--as")
+	c.runCLI("backup", "restore", "offsite", "docs").expectFailure(t, exitConflict, "--as")
 	var restored cairnv1.Share
-	c.mustAt([]*local.Server{other}, &restored, "backup", "restore", "offsite", "docs@"+first.GetCreatedAt()[:10], "--as", "docs2")
+	c.mustRunAt([]*local.Server{other}, &restored, "backup", "restore", "offsite", "docs@"+first.GetCreatedAt()[:10], "--as", "docs2")
 	if restored.GetName() != "docs2" || restored.GetSize() != 1<<30 {
 		t.Errorf("restored: %v", &restored)
 	}
-	if got := c.get(c.open(&restored), "kept"); !bytes.Equal(got, content) {
-		t.Errorf("restored %d bytes, want the %d of then", len(got), len(content))
+	if got := c.getFile(c.openShare(&restored), "kept"); !bytes.Equal(got, content) {
+		t.Errorf("restored %d bytes, want the %d that were backed up", len(got), len(content))
 	}
 
-	c.must(nil, "volume", "create", "db", "--size", "8MiB")
-	c.must(nil, "backup", "create", "volume/db", "--to", "offsite")
-	c.must(nil, "backup", "restore", "offsite", "volume/db", "--as", "db2")
+	c.mustRun(nil, "volume", "create", "db", "--size", "8MiB")
+	c.mustRun(nil, "backup", "create", "volume/db", "--to", "offsite")
+	c.mustRun(nil, "backup", "restore", "offsite", "volume/db", "--as", "db2")
 
 	large := bytes.Repeat(content, 20)
-	c.put(s, "large", large)
-	broken := make(chan outcome, 1)
+	c.putFile(s, "large", large)
+	interrupted := make(chan cliResult, 1)
 	go func() {
-		broken <- c.cliAt([]*local.Server{other}, "backup", "create", "docs", "--to", "offsite", "--timeout", "20s")
+		interrupted <- c.runCLIAt([]*local.Server{other}, "backup", "create", "docs", "--to", "offsite", "--timeout", "20s")
 	}()
-	frozen := func() (found []string) {
-		all, err := home.Everything()
+	tempSnapshots := func() (found []string) {
+		all, err := active.Everything()
 		c.check(err)
 		for _, one := range all {
 			if strings.Contains(one, "frozen-") {
@@ -94,16 +95,16 @@ func TestBackup(t *testing.T) {
 		}
 		return found
 	}
-	c.await(20*time.Second, "a snapshot to read", func(context.Context) (bool, error) { return len(frozen()) > 0, nil })
-	c.check(home.Kill())
-	c.check(home.Start())
-	if o := <-broken; o.code != 0 && strings.Count(o.stderr, "\n") != 1 {
+	c.await(20*time.Second, "a snapshot to read", func(context.Context) (bool, error) { return len(tempSnapshots()) > 0, nil })
+	c.check(active.Kill())
+	c.check(active.Start())
+	if o := <-interrupted; o.code != 0 && strings.Count(o.stderr, "\n") != 1 {
 		t.Errorf("%s: exit %d: %s", o.command, o.code, o.stderr)
 	}
-	c.await(30*time.Second, "that snapshot gone", func(context.Context) (bool, error) { return len(frozen()) == 0, nil })
-	c.must(nil, "backup", "create", "docs", "--to", "offsite")
-	c.must(nil, "backup", "delete", "offsite", "docs@"+first.GetId())
-	if o := c.cli("backup", "list", "offsite", "docs", "-o", "name"); strings.Contains(o.stdout, first.GetId()) || !strings.Contains(o.stdout, "docs@") {
+	c.await(30*time.Second, "the deletion of the temporary snapshot", func(context.Context) (bool, error) { return len(tempSnapshots()) == 0, nil })
+	c.mustRun(nil, "backup", "create", "docs", "--to", "offsite")
+	c.mustRun(nil, "backup", "delete", "offsite", "docs@"+first.GetId())
+	if o := c.runCLI("backup", "list", "offsite", "docs", "-o", "name"); strings.Contains(o.stdout, first.GetId()) || !strings.Contains(o.stdout, "docs@") {
 		t.Errorf("left: %s", o.stdout)
 	}
 }

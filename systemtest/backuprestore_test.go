@@ -17,8 +17,8 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// newRepository returns the configuration section of an empty repository "vault", whose key is
-// cheap to derive.
+// newRepository creates an empty restic repository "vault" and returns its configuration section.
+// The repository's key is cheap to derive, which keeps tests fast.
 func newRepository(t *testing.T) string {
 	t.Helper()
 	if _, err := exec.LookPath("restic"); err != nil {
@@ -31,10 +31,11 @@ func newRepository(t *testing.T) string {
 	return fmt.Sprintf("[backup.vault]\nrepository = %q\npassword_file = %q\n\n", repository, password)
 }
 
-// startSMBOnBtrfs starts a new cluster of one node that has the repository.
-func startSMBOnBtrfs(t *testing.T, repository string) *smbShares {
+// startSMBOnBtrfs starts a one-node cluster that serves SMB from a btrfs pool and has the given
+// backup repository section.
+func startSMBOnBtrfs(t *testing.T, repository string) *smbCluster {
 	t.Helper()
-	c := prepare(t)
+	c := newCluster(t)
 	for _, program := range []string{"smbd", "mkfs.btrfs"} {
 		if _, err := exec.LookPath(program); err != nil || os.Geteuid() != 0 {
 			t.Skipf("needs root and %s: apt-get install samba libnss-wrapper btrfs-progs", program)
@@ -48,53 +49,53 @@ func startSMBOnBtrfs(t *testing.T, repository string) *smbShares {
 	c.check(os.WriteFile(s.File, []byte(strings.NewReplacer("[[pool]]", more, `"dir"`, `"btrfs"`).Replace(string(text))), 0o600))
 	mountBtrfs(t, s.PoolDir())
 	c.check(c.Start(t.Context(), 1))
-	t.Cleanup(func() { // a killed server would leave its mounts
+	t.Cleanup(func() { // Stop gracefully, because a killed server leaves its mounts behind.
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		c.check(s.Stop(ctx))
 	})
-	return &smbShares{c}
+	return &smbCluster{c}
 }
 
-// TestRestoreInNewCluster restores a full SMB share without options. Its size stays, and a private
-// file belongs to the user of the same name.
+// TestRestoreInNewCluster restores a full SMB share without options. The share keeps its size, and
+// a private file belongs to the user with the same name in the new cluster.
 func TestRestoreInNewCluster(t *testing.T) {
 	t.Parallel()
 	repository, ctx := newRepository(t), t.Context()
 	lost := startSMBOnBtrfs(t, repository)
 	var share cairnv1.Share
-	lost.must(&share, "share", "create", "docs", "--size", "10MiB", "--proto", "smb")
-	at, ann := cairn.ExportLocation{URL: share.GetLocations()[0].GetUrl()}, lost.as(lost.allow("docs", "default", "ann", "rw"))
+	lost.mustRun(&share, "share", "create", "docs", "--size", "10MiB", "--proto", "smb")
+	at, ann := cairn.ExportLocation{URL: share.GetLocations()[0].GetUrl()}, lost.clientFor(lost.allowUser("docs", "default", "ann", "rw"))
 	lost.check(errors.Join(ann.Write(ctx, at, "private", []byte("hello")), ann.Keep(ctx, at, "private")))
 	large := make([]byte, 20<<20)
-	_, _ = rand.Read(large) // never fails
+	_, _ = rand.Read(large) // rand.Read never fails.
 	if ann.Write(ctx, at, "large", large) == nil {
 		t.Fatal("the share does not fill up")
 	}
 	large, err := ann.Read(ctx, at, "large")
 	lost.check(err)
-	lost.must(nil, "backup", "create", "docs", "--to", "vault")
+	lost.mustRun(nil, "backup", "create", "docs", "--to", "vault")
 
 	fresh := startSMBOnBtrfs(t, repository)
-	fresh.must(&share, "backup", "restore", "vault", "docs")
+	fresh.mustRun(&share, "backup", "restore", "vault", "docs")
 	if share.GetSize() != 10<<20 {
 		t.Errorf("restored with %d bytes", share.GetSize())
 	}
-	at.URL, ann = share.GetLocations()[0].GetUrl(), fresh.as(fresh.allow("docs", "default", "ann", "rw"))
+	at.URL, ann = share.GetLocations()[0].GetUrl(), fresh.clientFor(fresh.allowUser("docs", "default", "ann", "rw"))
 	for name, want := range map[string][]byte{"private": []byte("hello"), "large": large} {
 		if got, err := ann.Read(ctx, at, name); err != nil || !bytes.Equal(got, want) {
 			t.Errorf("%s: %d bytes of %d, %v", name, len(got), len(want), err)
 		}
 	}
-	_, err = fresh.as(fresh.allow("docs", "default", "bob", "rw")).Read(ctx, at, "private")
-	fresh.refused("another user reads the private file", err)
+	_, err = fresh.clientFor(fresh.allowUser("docs", "default", "bob", "rw")).Read(ctx, at, "private")
+	fresh.expectDenied("another user reads the private file", err)
 }
 
-// TestImpossibleSchedules: a schedule that can never do what it says is rejected at once. Only the
-// node that does not lead has the repository.
-func TestImpossibleSchedules(t *testing.T) {
+// TestRejectImpossibleSchedules checks that the cluster immediately rejects a schedule that can
+// never work. Only the follower has the backup repository.
+func TestRejectImpossibleSchedules(t *testing.T) {
 	t.Parallel()
-	c, repository := prepare(t), newRepository(t)
+	c, repository := newCluster(t), newRepository(t)
 	for _, more := range []string{"", repository} {
 		s, err := c.Prepare()
 		c.check(err)
@@ -103,11 +104,11 @@ func TestImpossibleSchedules(t *testing.T) {
 		c.check(os.WriteFile(s.File, append(text, more...), 0o600))
 	}
 	c.check(c.Start(t.Context(), 2))
-	c.must(nil, "share", "create", "near", "--size", "16MiB", "--zone", c.Servers()[0].Zone())
-	c.must(nil, "share", "create", "docs", "--size", "16MiB", "--zone", c.Servers()[1].Zone())
-	c.must(nil, "group", "create", "shop", "--member", "share/docs")
-	c.must(nil, "backup", "schedule", "docs", "1d", "--keep", "7x1d,12x1mo", "--to", "vault", "--dry-run")
-	c.must(nil, "schedule", "set", "near", "1d", "--keep", "7")
+	c.mustRun(nil, "share", "create", "near", "--size", "16MiB", "--zone", c.Servers()[0].Zone())
+	c.mustRun(nil, "share", "create", "docs", "--size", "16MiB", "--zone", c.Servers()[1].Zone())
+	c.mustRun(nil, "group", "create", "shop", "--member", "share/docs")
+	c.mustRun(nil, "backup", "schedule", "docs", "1d", "--keep", "7x1d,12x1mo", "--to", "vault", "--dry-run")
+	c.mustRun(nil, "schedule", "set", "near", "1d", "--keep", "7")
 	for _, bad := range []struct {
 		line string
 		code int
@@ -124,7 +125,7 @@ func TestImpossibleSchedules(t *testing.T) {
 		{"snapshot prune near --keep 12x1m --yes", exitUsage, "12x1mo"},
 		{"snapshot prune docs --keep 7x1d,12x1m --yes", exitUsage, "12x1mo"},
 	} {
-		c.cli(strings.Fields(bad.line)...).refused(t, bad.code, bad.want)
+		c.runCLI(strings.Fields(bad.line)...).expectFailure(t, bad.code, bad.want)
 	}
 }
 
@@ -132,7 +133,7 @@ func TestImpossibleSchedules(t *testing.T) {
 // absolute paths moved below an otherwise empty directory.
 func TestDocumentedStateBackup(t *testing.T) {
 	t.Parallel()
-	c, root := start(t, 1), t.TempDir()
+	c, root := startCluster(t, 1), t.TempDir()
 	page, err := os.ReadFile("../docs/operations/disaster.md")
 	c.check(err)
 	_, script, _ := strings.Cut(string(page), "<!-- install: backup -->\n```sh\n")
@@ -151,7 +152,7 @@ func TestDocumentedStateBackup(t *testing.T) {
 		if c.check(err); len(files) != 1 {
 			t.Fatalf("backups: %q", files)
 		}
-		c.check(os.Remove(files[0])) // the next one may get the same name
+		c.check(os.Remove(files[0])) // The next backup may get the same file name.
 	}
 	if passphrases[0] != passphrases[1] {
 		t.Error("the second run replaced the passphrase of earlier backups")

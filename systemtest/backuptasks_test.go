@@ -14,11 +14,11 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestKillDuringBackupAndRestore kills the command line and then the server while restic runs. Both
-// tasks finish by themselves, with one backup, no lock, and complete data.
+// TestKillDuringBackupAndRestore kills the CLI and then the server while restic runs. Both tasks
+// must finish without intervention and leave one backup, no repository lock, and complete data.
 func TestKillDuringBackupAndRestore(t *testing.T) {
 	t.Parallel()
-	c, repository := prepare(t), newRepository(t)
+	c, repository := newCluster(t), newRepository(t)
 	server, err := c.Prepare()
 	c.check(err)
 	text, err := os.ReadFile(server.File)
@@ -26,12 +26,12 @@ func TestKillDuringBackupAndRestore(t *testing.T) {
 	c.check(os.WriteFile(server.File, append(text, repository...), 0o600))
 	c.check(c.Start(t.Context(), 1))
 	content := make([]byte, 32<<20)
-	_, _ = rand.Read(content) // never fails
-	c.put(c.makeShare("docs", "1GiB"), "large", content)
+	_, _ = rand.Read(content) // rand.Read never fails.
+	c.putFile(c.createShare("docs", "1GiB"), "large", content)
 
 	interrupt := func(kind string, args ...string) (task *cairnv1.Task) {
 		t.Helper()
-		awaitTask := func(what string, is func(*cairnv1.Task) bool) {
+		awaitTask := func(what string, matches func(*cairnv1.Task) bool) {
 			c.await(time.Minute, kind+" "+what, func(ctx context.Context) (bool, error) {
 				api, err := c.API(server)
 				if err != nil {
@@ -39,7 +39,7 @@ func TestKillDuringBackupAndRestore(t *testing.T) {
 				}
 				list, err := api.Tasks().ListTasks(ctx, &cairnv1.ListTasksRequest{All: true})
 				for _, task = range list.GetTasks() {
-					if task.GetKind() == kind && is(task) {
+					if task.GetKind() == kind && matches(task) {
 						return true, nil
 					}
 				}
@@ -51,7 +51,7 @@ func TestKillDuringBackupAndRestore(t *testing.T) {
 		exited := make(chan struct{})
 		go func() {
 			defer close(exited)
-			_, _ = c.Run(ctx, args...) // the end of ctx sends SIGKILL
+			_, _ = c.Run(ctx, args...) // Cancelling ctx sends SIGKILL to the CLI.
 		}()
 		awaitTask("copies", func(task *cairnv1.Task) bool { return task.GetStep() == "copying" || task.GetState() != "running" })
 		kill()
@@ -66,7 +66,7 @@ func TestKillDuringBackupAndRestore(t *testing.T) {
 	}
 
 	backup := interrupt("backup", "backup", "create", "docs", "--to", "vault").GetResult()
-	if o := c.cli("backup", "list", "vault", "-o", "name"); strings.TrimSpace(o.stdout) != "docs@"+backup {
+	if o := c.runCLI("backup", "list", "vault", "-o", "name"); strings.TrimSpace(o.stdout) != "docs@"+backup {
 		t.Errorf("backups: %q, want only %s", o.stdout, backup)
 	}
 	dir := regexp.MustCompile(`repository = "(.*)"`).FindStringSubmatch(repository)[1]
@@ -76,8 +76,8 @@ func TestKillDuringBackupAndRestore(t *testing.T) {
 
 	interrupt("restore", "backup", "restore", "vault", "docs", "--as", "again")
 	var restored cairnv1.Share
-	c.must(&restored, "share", "show", "again")
-	if got := c.get(c.open(&restored), "large"); !bytes.Equal(got, content) {
+	c.mustRun(&restored, "share", "show", "again")
+	if got := c.getFile(c.openShare(&restored), "large"); !bytes.Equal(got, content) {
 		t.Errorf("restored %d bytes that differ from the %d of the backup", len(got), len(content))
 	}
 }

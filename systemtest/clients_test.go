@@ -13,46 +13,48 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestRclone does what docs/clients.md says, word for word, and finds the dates of the files on the server.
+// TestRclone runs the rclone commands from docs/clients.md verbatim, and checks that the server
+// preserves modification times.
 func TestRclone(t *testing.T) {
 	t.Parallel()
-	need(t, "rclone")
-	c := start(t, 1)
-	docs, url, password := c.forClient("docs")
+	skipUnlessInstalled(t, "rclone")
+	c := startCluster(t, 1)
+	docs, url, password := c.createShareForAlice("docs")
 	page, err := os.ReadFile("../docs/clients.md")
 	c.check(err)
 	block := regexp.MustCompile("(?s)<!-- client: rclone -->\n```sh\n(.*?)```").FindSubmatch(page)
 	if block == nil {
 		t.Fatal("the page has no commands for rclone")
 	}
-	dir, then := t.TempDir(), time.Date(2020, 2, 3, 4, 5, 6, 0, time.UTC)
+	dir, modTime := t.TempDir(), time.Date(2020, 2, 3, 4, 5, 6, 0, time.UTC)
 	ca, err := c.CA()
 	c.check(err)
 	photo := filepath.Join(dir, "photos", "a")
-	c.check(errors.Join(os.WriteFile(filepath.Join(dir, "cairn-ca.pem"), ca, 0o600), os.Mkdir(filepath.Dir(photo), 0o700), os.WriteFile(photo, []byte("photo"), 0o600), os.Chtimes(photo, then, then)))
-	shell(t, dir, string(block[1]), "HOME="+dir, "URL="+url, "PASSWORD="+password)
-	if got := c.get(docs, "photos/a"); string(got) != "photo" {
+	c.check(errors.Join(os.WriteFile(filepath.Join(dir, "cairn-ca.pem"), ca, 0o600), os.Mkdir(filepath.Dir(photo), 0o700), os.WriteFile(photo, []byte("photo"), 0o600), os.Chtimes(photo, modTime, modTime)))
+	runShell(t, dir, string(block[1]), "HOME="+dir, "URL="+url, "PASSWORD="+password)
+	if got := c.getFile(docs, "photos/a"); string(got) != "photo" {
 		t.Errorf("the file has %q", got)
 	}
-	kept, err := filepath.Glob(filepath.Join(c.Servers()[0].PoolDir(), "*", "data", "photos", "a"))
-	if err != nil || len(kept) != 1 {
-		t.Fatalf("%v, %v", kept, err)
+	stored, err := filepath.Glob(filepath.Join(c.Servers()[0].PoolDir(), "*", "data", "photos", "a"))
+	if err != nil || len(stored) != 1 {
+		t.Fatalf("%v, %v", stored, err)
 	}
-	if info, err := os.Stat(kept[0]); err != nil || !info.ModTime().UTC().Truncate(time.Second).Equal(then) {
-		t.Errorf("the file is of %v, want %s", info, then)
+	if info, err := os.Stat(stored[0]); err != nil || !info.ModTime().UTC().Truncate(time.Second).Equal(modTime) {
+		t.Errorf("file info is %v, want modification time %s", info, modTime)
 	}
 }
 
-// TestLitmus runs the WebDAV test suite of Debian's package litmus, through the node that serves the share and through another one.
+// TestLitmus runs the litmus WebDAV test suite through the node that serves the share and through
+// another node.
 func TestLitmus(t *testing.T) {
 	t.Parallel()
-	need(t, "litmus")
-	c := start(t, 2)
-	_, url, password := c.forClient("docs")
+	skipUnlessInstalled(t, "litmus")
+	c := startCluster(t, 2)
+	_, url, password := c.createShareForAlice("docs")
 	for _, server := range c.Servers() {
 		at := "https://" + server.HTTPAddress() + url[strings.Index(url, "/files/"):]
 		suite := exec.CommandContext(t.Context(), "litmus", "-k", at+"/", "alice", password)
-		suite.Dir = t.TempDir() // for its logs
+		suite.Dir = t.TempDir() // litmus writes its logs to the working directory.
 		out, err := suite.CombinedOutput()
 		text := strings.ReplaceAll(string(out), "\r", "\n")
 		failed := regexp.MustCompile(`(?m)^.*\bFAIL\b.*$`).FindAllString(text, -1)
@@ -62,18 +64,19 @@ func TestLitmus(t *testing.T) {
 	}
 }
 
-func need(t *testing.T, program string) {
+func skipUnlessInstalled(t *testing.T, program string) {
 	t.Helper()
 	if _, err := exec.LookPath(program); err != nil {
 		t.Skipf("%s is missing; run: apt-get install %s", program, program)
 	}
 }
 
-// forClient makes a share that alice may write, and returns its URL by name with her password.
-func (c *cluster) forClient(name string) (docs share, url, password string) {
+// createShareForAlice creates a share that the user alice may write. It also returns the share's
+// name-based URL and her password.
+func (c *cluster) createShareForAlice(name string) (docs share, url, password string) {
 	c.t.Helper()
-	docs = c.makeShare(name, "1GiB")
+	docs = c.createShare(name, "1GiB")
 	var access cairnv1.AllowAccessResponse
-	c.must(&access, "access", "allow", name, "user", "alice", "rw")
+	c.mustRun(&access, "access", "allow", name, "user", "alice", "rw")
 	return docs, "https://" + c.Servers()[0].HTTPAddress() + "/files/default/" + name, access.GetPassword().GetPassword()
 }

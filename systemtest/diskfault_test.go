@@ -16,28 +16,32 @@ import (
 	"github.com/cairn-storage/cairn/chaos/local"
 )
 
-// faulty is a cluster with disks that fail on demand.
-type faulty struct {
+// faultyCluster is a cluster whose disks fail on demand.
+type faultyCluster struct {
 	*cluster
-	disks map[string]*disk.Disk // by server
+	disks map[string]*disk.Disk // keyed by server name
 }
 
-// withFaultyDisks runs body with n servers whose data directories lie on such disks, and a share.
-func withFaultyDisks(t *testing.T, n int, body func(t *testing.T, f *faulty)) {
+// withFaultyDisks runs body with a share and n servers whose data directories are on
+// fault-injecting disks.
+func withFaultyDisks(t *testing.T, n int, body func(t *testing.T, f *faultyCluster)) {
 	t.Helper()
-	withDisksAt(t, n, (*local.Server).Disk, func(t *testing.T, f *faulty) {
-		f.must(nil, "share", "create", "docs", "--size", "1GiB")
-		f.check(f.touch(t.Context(), "docs", 0))
+	withFaultyDisksAt(t, n, (*local.Server).Disk, func(t *testing.T, f *faultyCluster) {
+		f.mustRun(nil, "share", "create", "docs", "--size", "1GiB")
+		f.check(f.writeCounter(t.Context(), "docs", 0))
 		body(t, f)
 	})
 }
 
-// withDisksAt runs body with n servers, each with such a disk at a directory. It needs FUSE.
-func withDisksAt(t *testing.T, n int, at func(*local.Server) string, body func(t *testing.T, f *faulty)) {
+// withFaultyDisksAt runs body with n servers, each with a fault-injecting disk mounted at the
+// directory that mountPoint returns. It requires FUSE.
+func withFaultyDisksAt(t *testing.T, n int, mountPoint func(*local.Server) string, body func(t *testing.T, f *faultyCluster)) {
 	t.Helper()
-	withMounts(t, func(t *testing.T) {
-		f := &faulty{disks: map[string]*disk.Disk{}}
-		t.TempDir() // is removed last, before that the disks are closed, and before that the servers are killed
+	withMountNamespace(t, func(t *testing.T) {
+		f := &faultyCluster{disks: map[string]*disk.Disk{}}
+		// Cleanups run in reverse order: kill the servers, close the disks, and remove the
+		// temporary directory last.
+		t.TempDir()
 		t.Cleanup(func() {
 			for _, d := range f.disks {
 				if err := d.Close(); err != nil {
@@ -45,13 +49,15 @@ func withDisksAt(t *testing.T, n int, at func(*local.Server) string, body func(t
 				}
 			}
 		})
-		f.cluster = prepare(t)
+		f.cluster = newCluster(t)
 		for range n {
 			s, err := f.Prepare()
 			f.check(err)
-			f.disks[s.Name] = faultyDisk(t, at(s))
+			f.disks[s.Name] = mountFaultyDisk(t, mountPoint(s))
 		}
-		t.Cleanup(func() { // a process whose disk hangs cannot be killed before the disk answers
+		// Clear the faults first, because a process that is blocked on a hung disk cannot be
+		// killed.
+		t.Cleanup(func() {
 			for _, d := range f.disks {
 				d.Set(disk.Fault{})
 			}
@@ -61,8 +67,9 @@ func withDisksAt(t *testing.T, n int, at func(*local.Server) string, body func(t
 	})
 }
 
-// faultyDisk puts one at the directory. It is closed after the servers have ended.
-func faultyDisk(t *testing.T, at string) *disk.Disk {
+// mountFaultyDisk mounts a fault-injecting disk on a directory. The caller must close the disk
+// after the servers have exited.
+func mountFaultyDisk(t *testing.T, at string) *disk.Disk {
 	t.Helper()
 	backing := at + ".backing"
 	if err := os.MkdirAll(backing, 0o700); err != nil {
@@ -70,94 +77,96 @@ func faultyDisk(t *testing.T, at string) *disk.Disk {
 	}
 	d, err := disk.Mount(backing, at)
 	if err != nil {
-		t.Skipf("no file system in user space: %v; run as root, with /dev/fuse", err)
+		t.Skipf("cannot mount a FUSE file system: %v; run as root, with /dev/fuse", err)
 	}
 	return d
 }
 
-// TestHungDisk: the disk of the leader hangs. Another server leads and takes writes within 5 s; when the disk answers again the
-// old leader follows.
-func TestHungDisk(t *testing.T) {
+// TestHungLeaderDisk hangs the leader's disk. Another server must become leader and accept writes
+// within 5 s. When the disk recovers, the old leader rejoins as a follower.
+func TestHungLeaderDisk(t *testing.T) {
 	t.Parallel()
-	withFaultyDisks(t, 3, func(t *testing.T, f *faulty) {
-		old := f.leader()
-		began := time.Now()
+	withFaultyDisks(t, 3, func(t *testing.T, f *faultyCluster) {
+		old := f.leaderServer()
+		startedAt := time.Now()
 		f.disks[old.Name].Set(disk.Fault{Hang: true})
-		f.writeElsewhere(old, 1)
-		took := time.Since(began)
+		f.writeViaOtherServers(old, 1)
+		took := time.Since(startedAt)
 		t.Logf("the leader's disk hung; first write elsewhere after %s", took.Round(time.Millisecond))
 		if took > 5*time.Second {
 			t.Errorf("took %s, want at most 5 s", took)
 		}
 		f.disks[old.Name].Set(disk.Fault{})
-		f.recovered(old, 1)
+		f.awaitRecovery(old, 1)
 	})
 }
 
-// TestHungPool: the disk under the active replica hangs. The share waits for it, and says so; an operator takes it elsewhere. The old
-// active replica follows again when its disk answers.
+// TestHungPool hangs the disk under the active replica. The share blocks and `cairn why` reports
+// the reason. An operator then forces a promotion. When the disk recovers, the old active replica
+// syncs as a standby.
 func TestHungPool(t *testing.T) {
 	t.Parallel()
-	withDisksAt(t, 3, (*local.Server).PoolDir, func(t *testing.T, f *faulty) {
-		s := f.makeCopiedBy("auto", "300ms", "docs", "64MiB", 2)
-		s.write("first", "one")
-		s.follow()
-		old := s.host()
+	withFaultyDisksAt(t, 3, (*local.Server).PoolDir, func(t *testing.T, f *faultyCluster) {
+		s := f.createReplicatedWith("auto", "300ms", "docs", "64MiB", 2)
+		s.writeFile("first", "one")
+		s.awaitNoLag()
+		old := s.activeServer()
 		f.disks[old.Name].Set(disk.Fault{Hang: true})
-		files, err := s.files(t.Context())
+		files, err := s.dialActive(t.Context())
 		f.check(err)
 		defer files.Close()
 		if err := files.Put(t.Context(), "second", strings.NewReader("two"), 3); err == nil {
 			t.Error("a write is acknowledged that cannot be on the disk")
 		}
-		s.must(nil, "snapshot", "create", "docs", "meanwhile", "--wait=false")
+		s.mustRun(nil, "snapshot", "create", "docs", "meanwhile", "--wait=false")
 		f.await(30*time.Second, "an explanation", func(context.Context) (bool, error) {
-			why := f.cli("why", "share/docs")
+			why := f.runCLI("why", "share/docs")
 			if strings.Contains(why.stdout, "node "+old.Name+" has been working on it for") {
 				return true, nil
 			}
 			return false, errors.New(why.stdout + why.stderr)
 		})
-		s.must(nil, "share", "promote", "docs", "--force", "--yes")
-		s.write("third", "three")
-		if s.host() == old {
+		s.mustRun(nil, "share", "promote", "docs", "--force", "--yes")
+		s.writeFile("third", "three")
+		if s.activeServer() == old {
 			t.Errorf("the share is still served by %s", old.Name)
 		}
 		f.disks[old.Name].Set(disk.Fault{})
 		s.awaitSync(2)
-		s.expect("first", "one")
-		s.expect("third", "three")
+		s.expectFile("first", "one")
+		s.expectFile("third", "three")
 	})
 }
 
-// TestFailingDisk: the disk of the leader refuses every write. Another server leads; the old one says so and goes on
-// when the disk is good again.
-func TestFailingDisk(t *testing.T) {
+// TestFailingLeaderDisk makes every write to the leader's disk fail. Another server becomes leader.
+// The old leader logs the error, keeps running, and rejoins when the disk recovers.
+func TestFailingLeaderDisk(t *testing.T) {
 	t.Parallel()
-	withFaultyDisks(t, 3, func(t *testing.T, f *faulty) {
-		old := f.leader()
-		began := time.Now()
+	withFaultyDisks(t, 3, func(t *testing.T, f *faultyCluster) {
+		old := f.leaderServer()
+		startedAt := time.Now()
 		f.disks[old.Name].Set(disk.Fault{Err: syscall.EIO})
-		f.writeElsewhere(old, 1)
-		t.Logf("the leader's disk failed; first write elsewhere after %s", time.Since(began).Round(time.Millisecond))
+		f.writeViaOtherServers(old, 1)
+		t.Logf("the leader's disk failed; first write elsewhere after %s", time.Since(startedAt).Round(time.Millisecond))
 		log, err := os.ReadFile(old.Log)
 		f.check(err)
 		if !bytes.Contains(log, []byte(syscall.EIO.Error())) {
 			t.Errorf("the log of %s does not say that its disk fails", old.Name)
 		}
 		if bytes.Contains(log, []byte("goroutine ")) || !old.Running() {
-			t.Errorf("%s has ended; the end of its log is %s", old.Name, old.LastLine())
+			t.Errorf("%s has crashed; its last log line is %s", old.Name, old.LastLine())
 		}
 		f.disks[old.Name].Set(disk.Fault{})
-		f.recovered(old, 1)
+		f.awaitRecovery(old, 1)
 	})
 }
 
-// TestSlowDisk: the disk of a follower takes 300 ms for everything. The others do not wait for it.
-func TestSlowDisk(t *testing.T) {
+// TestSlowFollowerDisk delays every disk operation of a follower by 300 ms. The other servers must
+// not wait for it.
+func TestSlowFollowerDisk(t *testing.T) {
 	t.Parallel()
-	withFaultyDisks(t, 3, func(t *testing.T, f *faulty) {
-		leader := f.leader()
+	withFaultyDisks(t, 3, func(t *testing.T, f *faultyCluster) {
+		leader := f.leaderServer()
 		var slow *local.Server
 		for _, s := range f.Servers() {
 			if s != leader {
@@ -166,31 +175,32 @@ func TestSlowDisk(t *testing.T) {
 		}
 		f.disks[slow.Name].Set(disk.Fault{Delay: 300 * time.Millisecond})
 		for n := range 20 {
-			f.check(f.touchAt(t.Context(), leader, "docs", n))
+			f.check(f.writeCounterAt(t.Context(), leader, "docs", n))
 		}
 		f.disks[slow.Name].Set(disk.Fault{})
-		f.recovered(slow, 19)
+		f.awaitRecovery(slow, 19)
 	})
 }
 
-// TestLostWrites: all servers are killed, and what they had not synced is lost, or torn. What was acknowledged is there.
-func TestLostWrites(t *testing.T) {
+// TestLostUnsyncedWrites kills all servers and drops or tears their unsynced writes. Every
+// acknowledged change must survive.
+func TestLostUnsyncedWrites(t *testing.T) {
 	t.Parallel()
 	for _, torn := range []bool{false, true} {
 		t.Run(fmt.Sprintf("torn=%t", torn), func(t *testing.T) {
-			withFaultyDisks(t, 3, func(t *testing.T, f *faulty) {
+			withFaultyDisks(t, 3, func(t *testing.T, f *faultyCluster) {
 				n := 0
 				for range 5 {
 					ctx, cancel := context.WithCancel(t.Context())
 					done := make(chan int)
-					go func() { // acknowledges one after the other until everybody is dead
+					go func() { // Commit changes sequentially until all servers are dead.
 						last := n
-						for f.touch(ctx, "docs", last+1) == nil {
+						for f.writeCounter(ctx, "docs", last+1) == nil {
 							last++
 						}
 						done <- last
 					}()
-					pause(t.Context(), 300*time.Millisecond)
+					sleepContext(t.Context(), 300*time.Millisecond)
 					for _, s := range f.Servers() {
 						f.check(s.Kill())
 					}
@@ -206,22 +216,22 @@ func TestLostWrites(t *testing.T) {
 					t.Logf("change %d was the last one acknowledged; %d files lost something", n, lost)
 					for _, s := range f.Servers() {
 						f.check(f.AwaitUp(t.Context(), s))
-						got, err := f.touched(t.Context(), s, "docs")
+						got, err := f.readCounter(t.Context(), s, "docs")
 						f.check(err)
 						if got < n || got > n+1 {
 							t.Fatalf("%s reads change %d, and %d was acknowledged", s.Name, got, n)
 						}
 						n = max(n, got)
 					}
-					f.agree()
+					f.awaitSameState()
 				}
 			})
 		})
 	}
 }
 
-// writeElsewhere writes change n through the other servers, as soon as that works.
-func (f *faulty) writeElsewhere(old *local.Server, n int) {
+// writeViaOtherServers retries change n through the servers other than old until it commits.
+func (f *faultyCluster) writeViaOtherServers(old *local.Server, n int) {
 	f.t.Helper()
 	var others []*local.Server
 	for _, s := range f.Servers() {
@@ -234,40 +244,42 @@ func (f *faulty) writeElsewhere(old *local.Server, n int) {
 		ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 		defer cancel()
 		attempt++
-		err := f.touchAt(ctx, others[attempt%2], "docs", n)
+		err := f.writeCounterAt(ctx, others[attempt%2], "docs", n)
 		return err == nil, err
 	})
 }
 
-// recovered waits until the server is up again, started anew if it has ended, and has change n like all others.
-func (f *faulty) recovered(s *local.Server, n int) {
+// awaitRecovery restarts the server if it has exited, waits until it is up, and checks that it has
+// change n and the same state as the other servers.
+func (f *faultyCluster) awaitRecovery(s *local.Server, n int) {
 	f.t.Helper()
 	if !s.Running() {
-		f.t.Logf("%s has ended: %s", s.Name, s.LastLine())
+		f.t.Logf("%s has exited: %s", s.Name, s.LastLine())
 		f.check(s.Start())
 	}
 	f.check(f.AwaitUp(f.t.Context(), s))
-	f.agree()
-	if got, err := f.touched(f.t.Context(), s, "docs"); err != nil || got != n {
+	f.awaitSameState()
+	if got, err := f.readCounter(f.t.Context(), s, "docs"); err != nil || got != n {
 		f.t.Errorf("%s reads change %d (%v), want %d", s.Name, got, err, n)
 	}
 }
 
-// TestPowerLoss: everything of a server lies on one ext4, which is put aside as it is at the moment at which something was
-// acknowledged: with nothing that the kernel still holds back. The server that is started on that has all of it.
+// TestPowerLoss keeps all data of a server on one ext4 image. After each acknowledged operation it
+// copies the image, which omits data that is only in the page cache. A server that starts from the
+// copy must have every acknowledged change.
 func TestPowerLoss(t *testing.T) {
 	t.Parallel()
-	withMounts(t, func(t *testing.T) {
+	withMountNamespace(t, func(t *testing.T) {
 		if os.Geteuid() != 0 {
 			t.Skip("needs a loop device: run as root")
 		}
-		c := prepare(t)
+		c := newCluster(t)
 		s, err := c.Prepare()
 		c.check(err)
 		image := filepath.Join(t.TempDir(), "image")
 		c.check(os.WriteFile(image, nil, 0o600))
 		c.check(os.Truncate(image, 256<<20))
-		if err := execute("mkfs.ext4", "-q", "-F", "-m", "0", image); err != nil {
+		if err := execCommand("mkfs.ext4", "-q", "-F", "-m", "0", image); err != nil {
 			t.Skip(err)
 		}
 		disk := filepath.Join(s.Dir, "ext4")
@@ -279,50 +291,52 @@ func TestPowerLoss(t *testing.T) {
 			c.check(os.Symlink(filepath.Join(disk, filepath.Base(dir)), dir))
 		}
 		c.check(c.Start(t.Context(), 1))
-		docs := c.makeShare("docs", "64MiB")
+		docs := c.createShare("docs", "64MiB")
 		content := strings.Repeat("acknowledged ", 10_000)
 		changes := 0
 		for round, change := range []struct {
 			name string
 			do   func()
 		}{
-			{"upload", func() { c.put(docs, "file", []byte(content)) }},
-			{"directory", func() { c.check(docs.files.Mkdir(t.Context(), "d")); c.put(docs, "d/file", []byte(content)) }},
+			{"upload", func() { c.putFile(docs, "file", []byte(content)) }},
+			{"directory", func() { c.check(docs.files.Mkdir(t.Context(), "d")); c.putFile(docs, "d/file", []byte(content)) }},
 			{"move", func() { c.check(docs.files.Move(t.Context(), "d", "e")) }},
-			{"snapshot", func() { c.must(nil, "snapshot", "create", "docs", "s") }},
-			{"overwritten", func() { c.put(docs, "file", []byte("other")) }},
-			{"revert", func() { c.must(nil, "share", "revert", "docs", "s", "--yes") }},
+			{"snapshot", func() { c.mustRun(nil, "snapshot", "create", "docs", "s") }},
+			{"overwritten", func() { c.putFile(docs, "file", []byte("other")) }},
+			{"revert", func() { c.mustRun(nil, "share", "revert", "docs", "s", "--yes") }},
 			{"clone", func() {
-				c.must(nil, "share", "create", "copy", "--from-snapshot", "docs/s")
-				c.must(nil, "access", "allow", "copy", "ip", "127.0.0.0/8", "rw")
+				c.mustRun(nil, "share", "create", "copy", "--from-snapshot", "docs/s")
+				c.mustRun(nil, "access", "allow", "copy", "ip", "127.0.0.0/8", "rw")
 			}},
 			{"deleted", func() { c.check(docs.files.Delete(t.Context(), "e")) }},
 		} {
 			change.do()
 			changes = round + 1
-			c.check(c.touch(t.Context(), "docs", changes))
-			c.check(s.Signal(syscall.SIGSTOP)) // a copy that is made under writes is of no one moment: its journal can be older than what relies on it
+			c.check(c.writeCounter(t.Context(), "docs", changes))
+			// Stop the server first. A copy taken during writes is inconsistent: its journal can be
+			// older than the data that depends on it.
+			c.check(s.Signal(syscall.SIGSTOP))
 			after := fmt.Sprintf("%s.%d", image, round)
-			c.check(execute("cp", "--sparse=always", image, after)) // what has arrived on the disk
+			c.check(execCommand("cp", "--sparse=always", image, after)) // Copy only the blocks that reached the disk.
 			c.check(s.Kill())
 			c.check(syscall.Unmount(disk, 0))
 			mountImage(t, after, disk)
 			image = after
 			c.check(s.Start())
 			c.check(c.AwaitUp(t.Context(), s))
-			c.await(convergence, "order after power was lost after "+change.name, c.wholeNow)
-			if got, err := c.touched(t.Context(), s, "docs"); err != nil || got != changes {
+			c.await(convergenceTimeout, "convergence after power loss following "+change.name, c.isConvergedWithReplicas)
+			if got, err := c.readCounter(t.Context(), s, "docs"); err != nil || got != changes {
 				t.Errorf("power lost after %s: change %d (%v), want %d", change.name, got, err, changes)
 			}
 			want := content
 			if change.name == "overwritten" {
 				want = "other"
 			}
-			if got := string(c.get(docs, "file")); got != want {
+			if got := string(c.getFile(docs, "file")); got != want {
 				t.Errorf("power lost after %s: the file has %d bytes, want %d", change.name, len(got), len(want))
 			}
 		}
-		if _, err := read(t.Context(), docs.files, "e/file"); err == nil {
+		if _, err := readDAVFile(t.Context(), docs.files, "e/file"); err == nil {
 			t.Error("a directory that was deleted is back")
 		}
 		c.check(s.Kill())
@@ -330,10 +344,10 @@ func TestPowerLoss(t *testing.T) {
 	})
 }
 
-// mountImage mounts ext4 that writes nothing by itself for as long as the test takes.
+// mountImage mounts an ext4 image with options that prevent automatic flushes during the test.
 func mountImage(t *testing.T, image, at string) {
 	t.Helper()
-	if err := execute("mount", "-o", "loop,commit=600,noauto_da_alloc", image, at); err != nil {
+	if err := execCommand("mount", "-o", "loop,commit=600,noauto_da_alloc", image, at); err != nil {
 		t.Skip(err)
 	}
 }

@@ -11,29 +11,29 @@ import (
 	"github.com/cairn-storage/cairn/chaos/local"
 )
 
-// reconfigure replaces a text in the configuration of a server.
-func (c *cluster) reconfigure(s *local.Server, old, changed string) {
+// replaceInConfig replaces a string in a server's configuration file.
+func (c *cluster) replaceInConfig(s *local.Server, old, changed string) {
 	c.t.Helper()
-	text, err := os.ReadFile(rewrite(c.t, s, old, changed))
+	text, err := os.ReadFile(writeModifiedConfig(c.t, s, old, changed))
 	c.check(err)
 	c.check(os.WriteFile(s.File, text, 0o600))
 }
 
-// TestHostNameInURL: with a name in http, the URL of a share has that name, and passes the
-// certificate check. The modes of files do not depend on the umask that the server inherited.
+// TestHostNameInURL sets a host name in the http option. The share's URL must use that name and
+// pass certificate verification. File modes must not depend on the umask that the server inherited.
 func TestHostNameInURL(t *testing.T) {
 	t.Parallel()
-	c := prepare(t)
+	c := newCluster(t)
 	s, err := c.Prepare()
 	c.check(err)
 	address := fmt.Sprintf("localhost:%d", freePort(t))
-	c.reconfigure(s, s.HTTPAddress(), address)
+	c.replaceInConfig(s, s.HTTPAddress(), address)
 	c.check(c.Start(t.Context(), 1))
-	docs := c.makeShare("docs", "10MiB")
+	docs := c.createShare("docs", "10MiB")
 	if url := docs.GetLocations()[0].GetUrl(); !strings.HasPrefix(url, "https://"+address+"/") {
 		t.Errorf("URL %s, want one at %s", url, address)
 	}
-	c.put(docs, "file", []byte("hello"))
+	c.putFile(docs, "file", []byte("hello"))
 	files, err := filepath.Glob(filepath.Join(s.PoolDir(), "*", "*", "file"))
 	if err != nil || len(files) != 1 {
 		t.Fatalf("files %q, %v", files, err)
@@ -45,18 +45,18 @@ func TestHostNameInURL(t *testing.T) {
 	}
 }
 
-// TestNewProtocolAfterRestart: the first request that a restarted server answers can use a
-// protocol that was added to its configuration.
+// TestNewProtocolAfterRestart checks that the first request after a restart can use a protocol that
+// was just added to the server's configuration.
 func TestNewProtocolAfterRestart(t *testing.T) {
 	if _, err := exec.LookPath("smbd"); err != nil || os.Geteuid() != 0 {
 		t.Skip("needs root and smbd: apt-get install samba libnss-wrapper")
 	}
 	t.Parallel()
-	c := start(t, 1)
+	c := startCluster(t, 1)
 	s := c.Servers()[0]
 	c.check(s.Stop(t.Context()))
-	c.reconfigure(s, "[[pool]]", fmt.Sprintf("[smb]\nport = %d\nignore_size = true\n\n[[pool]]", freePort(t)))
+	c.replaceInConfig(s, "[[pool]]", fmt.Sprintf("[smb]\nport = %d\nignore_size = true\n\n[[pool]]", freePort(t)))
 	c.check(s.Start())
-	defer func() { c.check(s.Stop(t.Context())) }() // a killed server leaves its mounts
-	c.must(nil, "share", "create", "docs", "--size", "1GiB", "--proto", "smb")
+	defer func() { c.check(s.Stop(t.Context())) }() // A killed server would leave its mounts behind.
+	c.mustRun(nil, "share", "create", "docs", "--size", "1GiB", "--proto", "smb")
 }

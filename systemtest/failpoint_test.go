@@ -18,55 +18,58 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
-// failpointKills says how many points are killed at: a number, "all" of them, or those that have it in their name. `make
-// failpoints` sets it, and builds what the test runs.
+// failpointKills is the environment variable that selects the failpoints to kill at: a count,
+// "all", or a substring of their names. `make failpoints` sets it and builds the test binary.
 const failpointKills = "CAIRN_FAILPOINT_KILLS"
 
-// The binary with failpoints and their list, as `make failpoints` leaves them.
+// Paths of the failpoint-enabled binary and of its list of failpoints. `make failpoints` creates
+// both.
 const (
 	failpointBinary = "../bin/cairn-failpoints"
 	failpointList   = "../bin/failpoints.txt"
 )
 
-// history is what servers do while one of them is killed: the same from the beginning to the end every time, so that it
-// reaches the same points.
-type history interface {
-	// run does everything once. When a server has been killed its context ends.
+// scenario is a workload during which one server is killed. Every run performs the same steps, so
+// that it reaches the same failpoints.
+type scenario interface {
+	// run performs the workload once. Its context is cancelled when a server has been killed.
 	run(ctx context.Context) error
-	// check starts what is dead again, and demands that everything converges and nothing is lost.
-	check()
+	// verifyRecovery restarts dead servers and checks that the cluster converges without data loss.
+	verifyRecovery()
 }
 
-// TestFailpoints kills with SIGKILL, at every failpoint, a process that makes a cluster or joins one, one server, and one of
-// three servers. Afterwards what was acknowledged is there, everything converges, no object is without a row and no row
-// without its object, and the servers agree. A point that nothing of this reaches fails the test.
+// TestFailpoints sends SIGKILL at each selected failpoint in four scenarios: cluster
+// initialization, a join, a single server, and one of three servers. After each kill, all
+// acknowledged changes must be present, the cluster must converge, pool objects and state rows must
+// match one to one, and all servers must have the same state. The test fails if no scenario reaches
+// some failpoint.
 func TestFailpoints(t *testing.T) {
 	kills := os.Getenv(failpointKills)
 	if kills == "" {
-		t.Skip("needs a binary of its own: make failpoints")
+		t.Skip("needs a failpoint binary: make failpoints")
 	}
-	p := newPoints(t)
+	p := loadFailpoints(t)
 	seed := testseed.Get(t)
 	random := rand.New(rand.NewPCG(seed, 0))
-	var all []killing
+	var all []killRecord
 	missing := slices.Clone(p.all)
 	for _, kind := range []struct {
 		name  string
-		begin func(t *testing.T) history
+		begin func(t *testing.T) scenario
 	}{
-		{"birth", func(t *testing.T) history { return &birth{t: t, points: p} }},
-		{"join", func(t *testing.T) history { return &birth{t: t, points: p, late: true} }},
-		{"one", func(t *testing.T) history { return newLife(t, p, 1) }},
-		{"three", func(t *testing.T) history { return newLife(t, p, 3) }},
+		{"birth", func(t *testing.T) scenario { return &bootstrapScenario{t: t, points: p} }},
+		{"join", func(t *testing.T) scenario { return &bootstrapScenario{t: t, points: p, joinOnly: true} }},
+		{"one", func(t *testing.T) scenario { return newWorkloadScenario(t, p, 1) }},
+		{"three", func(t *testing.T) scenario { return newWorkloadScenario(t, p, 3) }},
 	} {
 		t.Run(kind.name, func(t *testing.T) {
 			h := kind.begin(t)
-			reached := p.profile(t, h)
+			reached := p.findReachedFailpoints(t, h)
 			t.Logf("%d of %d failpoints reached", len(reached), len(p.all))
 			missing = slices.DeleteFunc(missing, func(name string) bool { return slices.Contains(reached, name) })
-			for _, name := range p.sample(random, kills, reached) {
-				p.kill(t, h, name)
-				all = append(all, killing{kind.name, name})
+			for _, name := range p.selectFailpoints(random, kills, reached) {
+				p.killAt(t, h, name)
+				all = append(all, killRecord{kind.name, name})
 			}
 		})
 	}
@@ -76,15 +79,15 @@ func TestFailpoints(t *testing.T) {
 	t.Logf("killed at %d points, of %d failpoints", len(all), len(p.all))
 }
 
-type killing struct{ history, point string }
+type killRecord struct{ scenario, point string }
 
-// points are the failpoints of the test binary, and the directory through which they are used.
-type points struct {
+// failpointSet holds the failpoint names of the test binary and the directory that controls them.
+type failpointSet struct {
 	dir string
 	all []string
 }
 
-func newPoints(t *testing.T) *points {
+func loadFailpoints(t *testing.T) *failpointSet {
 	t.Helper()
 	text, err := os.ReadFile(failpointList)
 	if err == nil {
@@ -93,13 +96,14 @@ func newPoints(t *testing.T) *points {
 	if err != nil {
 		t.Fatalf("%v: run make failpoints", err)
 	}
-	p := &points{t.TempDir(), strings.Fields(string(text))}
+	p := &failpointSet{t.TempDir(), strings.Fields(string(text))}
 	t.Setenv(failpoint.Variable, p.dir)
 	return p
 }
 
-// sample chooses points: an equal part of the kills for each of the four histories.
-func (p *points) sample(random *rand.Rand, kills string, reached []string) []string {
+// selectFailpoints chooses the failpoints to kill at. A numeric kills value is split equally among
+// the four scenarios.
+func (p *failpointSet) selectFailpoints(random *rand.Rand, kills string, reached []string) []string {
 	random.Shuffle(len(reached), func(i, j int) { reached[i], reached[j] = reached[j], reached[i] })
 	if n, err := strconv.Atoi(kills); err == nil {
 		return reached[:min(len(reached), (n+3)/4)]
@@ -108,8 +112,8 @@ func (p *points) sample(random *rand.Rand, kills string, reached []string) []str
 	return slices.DeleteFunc(reached, func(name string) bool { return kills != "all" && !strings.Contains(name, kills) })
 }
 
-// profile runs a history without a kill, and returns the points that it reaches.
-func (p *points) profile(t *testing.T, h history) []string {
+// findReachedFailpoints runs a scenario without a kill and returns the failpoints that it reaches.
+func (p *failpointSet) findReachedFailpoints(t *testing.T, h scenario) []string {
 	t.Helper()
 	file := filepath.Join(p.dir, failpoint.Reached)
 	if err := os.RemoveAll(file); err != nil {
@@ -122,7 +126,7 @@ func (p *points) profile(t *testing.T, h history) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h.check()
+	h.verifyRecovery()
 	reached := strings.Fields(string(text))
 	slices.Sort(reached)
 	reached = slices.Compact(reached)
@@ -134,16 +138,17 @@ func (p *points) profile(t *testing.T, h history) []string {
 	return reached
 }
 
-// errKilled ends what was going on when a process was killed at the point that was armed.
+// errKilled cancels the scenario when a process has been killed at the armed failpoint.
 var errKilled = errors.New("killed at a failpoint")
 
-// errAfter is an error of what was done again after the kill.
-var errAfter = errors.New("after the kill")
+// errRetryFailed marks the error of a step that was retried after the kill.
+var errRetryFailed = errors.New("after the kill")
 
-// kill has a history reach the point, where the first process dies that does.
-func (p *points) kill(t *testing.T, h history, name string) {
+// killAt arms the named failpoint, runs the scenario, and verifies the recovery. The first process
+// that reaches the failpoint dies.
+func (p *failpointSet) killAt(t *testing.T, h scenario, name string) {
 	t.Helper()
-	began := time.Now()
+	startedAt := time.Now()
 	if err := os.WriteFile(filepath.Join(p.dir, failpoint.Armed), []byte(name), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -151,37 +156,38 @@ func (p *points) kill(t *testing.T, h history, name string) {
 	watched := make(chan struct{})
 	go func() {
 		defer close(watched)
-		for p.killed() == 0 && ctx.Err() == nil {
-			pause(ctx, 5*time.Millisecond)
+		for p.killedPID() == 0 && ctx.Err() == nil {
+			sleepContext(ctx, 5*time.Millisecond)
 		}
 		cancel(errKilled)
 	}()
 	err := h.run(ctx)
-	if p.killed() == 0 && err == nil {
-		pause(t.Context(), time.Second) // it may be reached by what goes on behind the last answer
+	if p.killedPID() == 0 && err == nil {
+		sleepContext(t.Context(), time.Second) // Background work may reach the failpoint after the last response.
 	}
 	cancel(nil)
 	<-watched
-	if errors.Is(err, errAfter) {
+	if errors.Is(err, errRetryFailed) {
 		t.Fatalf("%s: %v", name, err)
 	}
-	if p.killed() == 0 {
+	if p.killedPID() == 0 {
 		t.Fatalf("%s: was not reached this time: %v", name, err)
 	}
-	h.check()
-	if err := os.Remove(p.killedFile()); err != nil {
+	h.verifyRecovery()
+	if err := os.Remove(p.killMarkerPath()); err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("%s: %s", name, time.Since(began).Round(100*time.Millisecond))
+	t.Logf("%s: %s", name, time.Since(startedAt).Round(100*time.Millisecond))
 	if t.Failed() {
 		t.Fatalf("%s: this was the last kill", name)
 	}
 }
 
-// hold keeps a point from being armed, and what is reached from being counted, until it is released.
-func (p *points) hold(late bool) (release func() error, err error) {
+// suspendIf disarms the failpoint and ignores reached failpoints until release is called. It does
+// nothing if shouldSuspend is false.
+func (p *failpointSet) suspendIf(shouldSuspend bool) (release func() error, err error) {
 	armed, reached := filepath.Join(p.dir, failpoint.Armed), filepath.Join(p.dir, failpoint.Reached)
-	if !late {
+	if !shouldSuspend {
 		return func() error { return nil }, nil
 	}
 	if err := os.Rename(armed, armed+".held"); errors.Is(err, os.ErrNotExist) {
@@ -192,26 +198,27 @@ func (p *points) hold(late bool) (release func() error, err error) {
 	return func() error { return os.Rename(armed+".held", armed) }, nil
 }
 
-func (p *points) killedFile() string {
-	found, _ := filepath.Glob(filepath.Join(p.dir, failpoint.Killed+"*")) // the pattern is good
+func (p *failpointSet) killMarkerPath() string {
+	found, _ := filepath.Glob(filepath.Join(p.dir, failpoint.Killed+"*")) // The pattern is valid, so Glob cannot fail.
 	if len(found) == 0 {
 		return ""
 	}
 	return found[0]
 }
 
-// killed is the number of the process that has died of the point that was armed; 0 if none has.
-func (p *points) killed() int {
-	_, number, _ := strings.Cut(filepath.Base(p.killedFile()), failpoint.Killed)
-	pid, _ := strconv.Atoi(number) // "" is 0
+// killedPID returns the ID of the process that died at the armed failpoint, or 0 if none has.
+func (p *failpointSet) killedPID() int {
+	_, number, _ := strings.Cut(filepath.Base(p.killMarkerPath()), failpoint.Killed)
+	pid, _ := strconv.Atoi(number) // An empty string yields 0.
 	return pid
 }
 
-// revive starts every server again that does not run, once the one that is being killed is dead.
-func (p *points) revive(c *cluster) {
+// restartDeadServers waits for the killed process to exit, and then restarts every server that is
+// not running.
+func (p *failpointSet) restartDeadServers(c *cluster) {
 	c.t.Helper()
-	c.await(30*time.Second, "the end of the process", func(context.Context) (bool, error) {
-		return !slices.ContainsFunc(c.Servers(), func(s *local.Server) bool { return s.Started() && s.Pid() == p.killed() && s.Running() }), nil
+	c.await(30*time.Second, "the killed process to exit", func(context.Context) (bool, error) {
+		return !slices.ContainsFunc(c.Servers(), func(s *local.Server) bool { return s.Started() && s.Pid() == p.killedPID() && s.Running() }), nil
 	})
 	var dead []*local.Server
 	for _, s := range c.Servers() {
@@ -225,15 +232,18 @@ func (p *points) revive(c *cluster) {
 	}
 }
 
-// birth is a cluster that is made with one server and joined by a second one. Each run makes another one.
-type birth struct {
+// bootstrapScenario initializes a cluster on one server and joins a second server. Each run creates
+// a new cluster.
+type bootstrapScenario struct {
 	t      *testing.T
-	points *points
-	late   bool // only the second server is killed, or the first one when it answers that one
-	c      *cluster
+	points *failpointSet
+	// joinOnly arms the failpoint only for the join. The kill then hits the second server, or the
+	// first server while it handles the join.
+	joinOnly bool
+	c        *cluster
 }
 
-func (b *birth) run(context.Context) error {
+func (b *bootstrapScenario) run(context.Context) error {
 	if b.c != nil {
 		if err := b.c.Close(); err != nil {
 			return err
@@ -250,26 +260,28 @@ func (b *birth) run(context.Context) error {
 		}
 	})
 	b.c = &cluster{inner, b.t}
-	release, err := b.points.hold(b.late)
+	release, err := b.points.suspendIf(b.joinOnly)
 	if err != nil {
 		return err
 	}
 	b.t.Cleanup(func() {
 		if b.t.Failed() && b.c.Cluster == inner {
-			b.c.showLogs()
+			b.c.printLogTails()
 		}
 	})
 	first, err := b.c.Prepare()
 	if err != nil {
 		return err
 	}
-	ctx := b.t.Context() // a kill does not end this history: whoever was killed is started again
-	if err := b.again(func() error {
+	// A kill does not cancel this scenario: the killed process is restarted and the step is
+	// retried.
+	ctx := b.t.Context()
+	if err := b.retryAfterKill(func() error {
 		return b.c.Tool(ctx, nil, "cluster", "init", "--config", first.File, "--out", filepath.Join(dir, "admin.toml"))
 	}); err != nil {
 		return err
 	}
-	if err := b.again(func() error { return b.started(first) }); err != nil {
+	if err := b.retryAfterKill(func() error { return b.ensureStarted(first) }); err != nil {
 		return err
 	}
 	second, err := b.c.Prepare()
@@ -277,22 +289,22 @@ func (b *birth) run(context.Context) error {
 		return err
 	}
 	var token string
-	if err := b.again(func() (err error) { token, err = b.c.Token(ctx, second.Name); return err }); err != nil {
+	if err := b.retryAfterKill(func() (err error) { token, err = b.c.Token(ctx, second.Name); return err }); err != nil {
 		return err
 	}
 	if err := release(); err != nil {
 		return err
 	}
-	if err := b.again(func() error { return b.c.Enrol(ctx, second, token) }); err != nil {
+	if err := b.retryAfterKill(func() error { return b.c.Enrol(ctx, second, token) }); err != nil {
 		return err
 	}
-	if err := b.again(func() error { return b.started(second) }); err != nil {
+	if err := b.retryAfterKill(func() error { return b.ensureStarted(second) }); err != nil {
 		return err
 	}
-	return b.again(func() error { return b.c.AwaitVoters(ctx, 2) })
+	return b.retryAfterKill(func() error { return b.c.AwaitVoters(ctx, 2) })
 }
 
-func (b *birth) started(s *local.Server) error {
+func (b *bootstrapScenario) ensureStarted(s *local.Server) error {
 	if !s.Running() {
 		if err := s.Start(); err != nil {
 			return err
@@ -301,29 +313,30 @@ func (b *birth) started(s *local.Server) error {
 	return b.c.AwaitUp(b.t.Context(), s)
 }
 
-// again does it a second time if a process was killed the first time: an operator has nothing else to do.
-func (b *birth) again(do func() error) error {
-	before := b.points.killed()
+// retryAfterKill runs do, and runs it once more if a process was killed during the first attempt.
+// Retrying must be all that an operator needs to do.
+func (b *bootstrapScenario) retryAfterKill(do func() error) error {
+	before := b.points.killedPID()
 	err := do()
-	if err == nil || b.points.killed() == before {
+	if err == nil || b.points.killedPID() == before {
 		return err
 	}
-	b.points.revive(b.c)
+	b.points.restartDeadServers(b.c)
 	if err := do(); err != nil {
-		return fmt.Errorf("%w: %w", errAfter, err)
+		return fmt.Errorf("%w: %w", errRetryFailed, err)
 	}
 	return nil
 }
 
-func (b *birth) check() {
+func (b *bootstrapScenario) verifyRecovery() {
 	b.t.Helper()
-	b.points.revive(b.c)
+	b.points.restartDeadServers(b.c)
 	b.c.check(b.c.AwaitVoters(b.t.Context(), 2))
-	b.c.await(convergence, "order after the kill", b.c.wholeNow)
+	b.c.await(convergenceTimeout, "convergence after the kill", b.c.isConvergedWithReplicas)
 	dir := filepath.Dir(b.c.Servers()[0].Dir)
 	err := filepath.WalkDir(dir, func(path string, entry os.DirEntry, err error) error {
 		if entry.Name() == "snapshots" && strings.HasSuffix(filepath.Dir(path), "raft") {
-			return filepath.SkipDir // one may be under way
+			return filepath.SkipDir // A Raft snapshot may be in progress.
 		}
 		if err == nil && strings.HasSuffix(path, ".tmp") {
 			b.t.Errorf("%s was left behind", path)

@@ -10,63 +10,64 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// savedFile is what every share has that is backed up.
-const savedFile = "letter"
+// backupFileName is the name of the file that every backed-up share contains.
+const backupFileName = "letter"
 
-// useBackups backs a share up, deletes it, and makes another one of the backup.
-func (l *life) useBackups(ctx context.Context) error {
-	name, again := l.name("saved"), l.name("restored")
-	made, err := l.make(ctx, name)
+// exerciseBackups backs up a share, deletes it, and restores the backup as a new share.
+func (l *workloadScenario) exerciseBackups(ctx context.Context) error {
+	name, restored := l.uniqueName("saved"), l.uniqueName("restored")
+	created, err := l.createOpenShare(ctx, name)
 	if err != nil {
 		return err
 	}
-	if err := l.fill(ctx, made, savedFile); err != nil {
+	if err := l.putFiles(ctx, created, backupFileName); err != nil {
 		return err
 	}
-	if err := l.all(ctx, "backup create "+name+" --to "+local.Repository); err != nil {
+	if err := l.runCommands(ctx, "backup create "+name+" --to "+local.Repository); err != nil {
 		return err
 	}
-	if err := l.remove(ctx, name); err != nil {
+	if err := l.deleteShare(ctx, name); err != nil {
 		return err
 	}
-	if err := l.all(ctx, "backup restore "+local.Repository+" "+name+" --as "+again); err != nil {
+	if err := l.runCommands(ctx, "backup restore "+local.Repository+" "+name+" --as "+restored); err != nil {
 		return err
 	}
-	l.there[again] = true
-	if err := l.isWhole(ctx, again); err != nil {
+	l.exists[restored] = true
+	if err := l.verifyRestoredShare(ctx, restored); err != nil {
 		return err
 	}
-	if err := l.all(ctx, "backup delete "+local.Repository+" "+name+" --yes"); err != nil {
+	if err := l.runCommands(ctx, "backup delete "+local.Repository+" "+name+" --yes"); err != nil {
 		return err
 	}
-	return l.remove(ctx, again)
+	return l.deleteShare(ctx, restored)
 }
 
-// isWhole reads a share that was made of a backup.
-func (l *life) isWhole(ctx context.Context, name string) error {
-	if err := l.all(ctx, "access allow "+name+" ip 127.0.0.0/8 rw"); err != nil {
+// verifyRestoredShare checks that a share restored from a backup contains the original file.
+func (l *workloadScenario) verifyRestoredShare(ctx context.Context, name string) error {
+	if err := l.runCommands(ctx, "access allow "+name+" ip 127.0.0.0/8 rw"); err != nil {
 		return err
 	}
 	var share cairnv1.Share
-	if err := l.do(ctx, &share, "share", "show", name); err != nil {
+	if err := l.runCommand(ctx, &share, "share", "show", name); err != nil {
 		return err
 	}
-	w, err := l.web(share.GetLocations()[0].GetUrl())
+	w, err := l.newRawDAVClient(share.GetLocations()[0].GetUrl())
 	if err != nil {
 		return err
 	}
 	defer w.http.CloseIdleConnections()
-	got, err := w.get(ctx, savedFile)
-	if err == nil && string(got) != contentOf(savedFile) {
-		err = fmt.Errorf("share %s was made of a backup: %s has %d bytes, which are not those that were put there", name, savedFile, len(got))
+	got, err := w.getFile(ctx, backupFileName)
+	if err == nil && string(got) != uploadContent(backupFileName) {
+		err = fmt.Errorf("restored share %s: %s has %d bytes that differ from the original", name, backupFileName, len(got))
 	}
 	return err
 }
 
-// awaitCopies waits for the backups and restores that have outlived their command and their server.
-func (l *life) awaitCopies() {
+// awaitBackupTasks waits for backup and restore tasks that continue after their CLI command or
+// server was killed.
+func (l *workloadScenario) awaitBackupTasks() {
 	l.t.Helper()
-	l.await(convergence, "the end of backups and restores", func(ctx context.Context) (bool, error) {
+	l.await(convergenceTimeout, "the end of backups and restores", func(ctx context.Context) (bool, error) {
 		api, err := l.API(l.Servers()[0])
 		if err != nil {
 			return false, err
@@ -76,24 +77,25 @@ func (l *life) awaitCopies() {
 	})
 }
 
-// checkBackups demands that a share is complete if it was restored from a backup, and that every backup in the list can be restored.
-func (l *life) checkBackups(shares map[string]bool) {
+// checkBackups checks that every restored share is complete and that every listed backup can be
+// restored.
+func (l *workloadScenario) checkBackups(shares map[string]bool) {
 	l.t.Helper()
 	if len(l.Servers()) > 1 {
-		return // they have no repository
+		return // Only the single-server cluster has a backup repository.
 	}
 	ctx := l.t.Context()
 	for name := range shares {
 		if strings.HasPrefix(name, "restored-") {
-			l.cluster.check(l.isWhole(ctx, name))
+			l.cluster.check(l.verifyRestoredShare(ctx, name))
 		}
 	}
 	list, err := l.Run(ctx, "backup", "list", local.Repository, "-o", "name")
 	l.cluster.check(err)
 	for _, backup := range strings.Fields(string(list)) {
-		l.cluster.check(l.all(ctx, "backup restore "+local.Repository+" "+backup+" --as checked"))
-		l.cluster.check(l.isWhole(ctx, "checked"))
-		l.cluster.check(l.all(ctx, "backup delete "+local.Repository+" "+backup+" --yes"))
-		l.cluster.check(l.remove(ctx, "checked"))
+		l.cluster.check(l.runCommands(ctx, "backup restore "+local.Repository+" "+backup+" --as checked"))
+		l.cluster.check(l.verifyRestoredShare(ctx, "checked"))
+		l.cluster.check(l.runCommands(ctx, "backup delete "+local.Repository+" "+backup+" --yes"))
+		l.cluster.check(l.deleteShare(ctx, "checked"))
 	}
 }

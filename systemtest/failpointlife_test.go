@@ -27,41 +27,42 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// life is what a running cluster does: restarts, shares, files, snapshots, what was there before Cairn, and with more than one
-// server replicas, promotions and failovers.
-type life struct {
+// workloadScenario exercises a running cluster: restarts, shares, files, snapshots and the adoption
+// of unmanaged directories. With more than one server it also covers replicas, promotions and
+// failovers.
+type workloadScenario struct {
 	*cluster
-	points *points
-	docs   share
-	number int // of the run
-	// What was acknowledged: files of docs with their content, and shares that are there or gone.
-	files map[string]string
-	there map[string]bool
+	points    *failpointSet
+	docs      share
+	runNumber int // number of the current run
+	// The acknowledged state: the content of each file in docs, and whether each share exists.
+	files  map[string]string
+	exists map[string]bool
 }
 
-func newLife(t *testing.T, p *points, servers int) *life {
+func newWorkloadScenario(t *testing.T, p *failpointSet, servers int) *workloadScenario {
 	t.Helper()
-	c := prepareWith(t, local.Config{Executable: failpointBinary})
+	c := newClusterWithConfig(t, local.Config{Executable: failpointBinary})
 	if servers == 1 {
 		c.check(c.AddRepository(t.Context()))
 	}
 	c.check(c.Start(t.Context(), servers))
-	l := &life{cluster: c, points: p, files: map[string]string{}, there: map[string]bool{"docs": true}}
-	l.docs = l.makeShare("docs", "1GiB")
+	l := &workloadScenario{cluster: c, points: p, files: map[string]string{}, exists: map[string]bool{"docs": true}}
+	l.docs = l.createShare("docs", "1GiB")
 	if servers > 1 {
-		l.must(nil, "type", "create", "copies", "--spec", "replication_type=dr", "--spec", "failover=auto", "--spec", "snapshot_support=true",
+		l.mustRun(nil, "type", "create", "copies", "--spec", "replication_type=dr", "--spec", "failover=auto", "--spec", "snapshot_support=true",
 			"--spec", "revert_to_snapshot_support=true", "--spec", "cairn:replication_interval=300ms")
 	}
 	return l
 }
 
-func (l *life) run(ctx context.Context) error {
-	l.number++
-	parts := []func(context.Context) error{l.restart, l.useFiles, l.useShares, l.useVolumes, l.useImages, l.useForeign}
+func (l *workloadScenario) run(ctx context.Context) error {
+	l.runNumber++
+	parts := []func(context.Context) error{l.restartServers, l.exerciseFiles, l.exerciseShares, l.exerciseVolumes, l.exerciseImages, l.exerciseManage}
 	if len(l.Servers()) > 1 {
-		parts = append(parts, l.useCopies)
+		parts = append(parts, l.exerciseReplication)
 	} else {
-		parts = append(parts, l.useBackups)
+		parts = append(parts, l.exerciseBackups)
 	}
 	for _, part := range parts {
 		if err := part(ctx); err != nil {
@@ -71,64 +72,67 @@ func (l *life) run(ctx context.Context) error {
 	return nil
 }
 
-// name is that of a share of this run.
-func (l *life) name(what string) string { return fmt.Sprintf("%s-%d", what, l.number) }
+// uniqueName returns a name with the given prefix that is unique to the current run.
+func (l *workloadScenario) uniqueName(prefix string) string {
+	return fmt.Sprintf("%s-%d", prefix, l.runNumber)
+}
 
-// do runs the command line, and reads its JSON if there is an answer to put it into.
-func (l *life) do(ctx context.Context, answer proto.Message, args ...string) error {
-	if answer != nil {
+// runCommand runs a CLI command. If response is not nil, it decodes the JSON output into it.
+func (l *workloadScenario) runCommand(ctx context.Context, response proto.Message, args ...string) error {
+	if response != nil {
 		args = append(args, "-o", "json")
 	}
 	stdout, err := l.RunAt(ctx, nil, args...)
-	if err != nil || answer == nil {
+	if err != nil || response == nil {
 		return err
 	}
-	return (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(stdout, answer)
+	return (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(stdout, response)
 }
 
-// all runs commands, one after the other.
-func (l *life) all(ctx context.Context, commands ...string) error {
+// runCommands runs CLI commands in order and stops at the first error.
+func (l *workloadScenario) runCommands(ctx context.Context, commands ...string) error {
 	for _, command := range commands {
-		if err := l.do(ctx, nil, strings.Fields(command)...); err != nil {
+		if err := l.runCommand(ctx, nil, strings.Fields(command)...); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// make creates a share, with access for everybody here, and returns where it is.
-func (l *life) make(ctx context.Context, name string, args ...string) (*cairnv1.Share, error) {
-	var made cairnv1.Share
-	if err := l.do(ctx, &made, append([]string{"share", "create", name, "--size", "16MiB"}, args...)...); err != nil {
+// createOpenShare creates a share that all loopback clients may write, and returns it.
+func (l *workloadScenario) createOpenShare(ctx context.Context, name string, args ...string) (*cairnv1.Share, error) {
+	var created cairnv1.Share
+	if err := l.runCommand(ctx, &created, append([]string{"share", "create", name, "--size", "16MiB"}, args...)...); err != nil {
 		return nil, err
 	}
-	l.there[name] = true
-	return &made, l.all(ctx, "access allow "+name+" ip 127.0.0.0/8 rw")
+	l.exists[name] = true
+	return &created, l.runCommands(ctx, "access allow "+name+" ip 127.0.0.0/8 rw")
 }
 
-// One of volumes has a name such as volume/disk-1.
-func (l *life) remove(ctx context.Context, name string) error {
-	delete(l.there, name) // from now on nobody knows
+// deleteShare deletes a share or volume. Volume names have a prefix, as in volume/disk-1.
+func (l *workloadScenario) deleteShare(ctx context.Context, name string) error {
+	delete(l.exists, name) // The outcome is unknown until the deletion is acknowledged.
 	kind := "share"
 	if strings.HasPrefix(name, "volume/") {
 		kind = "volume"
 	}
-	err := l.do(ctx, nil, kind, "delete", name, "--yes")
+	err := l.runCommand(ctx, nil, kind, "delete", name, "--yes")
 	if err == nil {
-		l.there[name] = false
+		l.exists[name] = false
 	}
 	return err
 }
 
-// restart ends every server as an operator would, and starts it again. The first one to start is another one every time.
-func (l *life) restart(ctx context.Context) error {
+// restartServers stops every server gracefully and starts it again. Each run starts a different
+// server first.
+func (l *workloadScenario) restartServers(ctx context.Context) error {
 	for _, s := range l.Servers() {
 		if err := s.Stop(ctx); err != nil {
 			return err
 		}
 	}
 	for i := range l.Servers() {
-		if err := l.Servers()[(l.number+i)%len(l.Servers())].Start(); err != nil {
+		if err := l.Servers()[(l.runNumber+i)%len(l.Servers())].Start(); err != nil {
 			return err
 		}
 	}
@@ -140,19 +144,20 @@ func (l *life) restart(ctx context.Context) error {
 	return nil
 }
 
-// useFiles changes files in every way that there is. Those that are to last are in docs.
-func (l *life) useFiles(ctx context.Context) error {
-	name := l.name("file")
+// exerciseFiles runs the WebDAV methods that modify files. It also writes a file to docs that must
+// survive the kill.
+func (l *workloadScenario) exerciseFiles(ctx context.Context) error {
+	name := l.uniqueName("file")
 	content := strings.Repeat(name+" ", 500)
 	if err := l.docs.files.Put(ctx, name, strings.NewReader(content), int64(len(content))); err != nil {
 		return err
 	}
 	l.files[name] = content
-	made, err := l.make(ctx, l.name("files"))
+	created, err := l.createOpenShare(ctx, l.uniqueName("files"))
 	if err != nil {
 		return err
 	}
-	w, err := l.web(made.GetLocations()[0].GetUrl())
+	w, err := l.newRawDAVClient(created.GetLocations()[0].GetUrl())
 	if err != nil {
 		return err
 	}
@@ -161,120 +166,121 @@ func (l *life) useFiles(ctx context.Context) error {
 		{"MKCOL", "d"}, {"PUT", "d/file"}, {"PUT", "file"}, {"PUT", "file"}, {"LOCK", "locked"},
 		{"COPY", "file", "copied"}, {"COPY", "d", "e"}, {"COPY", "d", "e"}, {"MOVE", "file", "moved"}, {"MOVE", "d", "e"}, {"DELETE", "e"},
 	} {
-		if err := w.do(ctx, step[0], step[1], step[2:]...); err != nil {
+		if err := w.sendRequest(ctx, step[0], step[1], step[2:]...); err != nil {
 			return err
 		}
 	}
-	return l.remove(ctx, made.GetName())
+	return l.deleteShare(ctx, created.GetName())
 }
 
-// useVolumes makes a disk, and a larger one.
-func (l *life) useVolumes(ctx context.Context) error {
-	name := l.name("volume/disk")
-	if err := l.all(ctx, "volume create "+strings.TrimPrefix(name, "volume/")+" --size 16MiB"); err != nil {
+// exerciseVolumes creates, extends and deletes a volume.
+func (l *workloadScenario) exerciseVolumes(ctx context.Context) error {
+	name := l.uniqueName("volume/disk")
+	if err := l.runCommands(ctx, "volume create "+strings.TrimPrefix(name, "volume/")+" --size 16MiB"); err != nil {
 		return err
 	}
-	l.there[name] = true
-	if err := l.all(ctx, "volume extend "+name+" 32MiB"); err != nil {
+	l.exists[name] = true
+	if err := l.runCommands(ctx, "volume extend "+name+" 32MiB"); err != nil {
 		return err
 	}
-	return l.remove(ctx, name)
+	return l.deleteShare(ctx, name)
 }
 
-// useShares resizes, snapshots, clones and reverts.
-func (l *life) useShares(ctx context.Context) error {
-	name, clone := l.name("share"), l.name("clone")
-	made, err := l.make(ctx, name)
+// exerciseShares resizes, snapshots, clones and reverts a share.
+func (l *workloadScenario) exerciseShares(ctx context.Context) error {
+	name, clone := l.uniqueName("share"), l.uniqueName("clone")
+	created, err := l.createOpenShare(ctx, name)
 	if err != nil {
 		return err
 	}
-	if err := l.fill(ctx, made, "first"); err != nil {
+	if err := l.putFiles(ctx, created, "first"); err != nil {
 		return err
 	}
-	if err := l.all(ctx, "share extend "+name+" 32MiB", "share shrink "+name+" 16MiB", "snapshot create "+name+" s"); err != nil {
+	if err := l.runCommands(ctx, "share extend "+name+" 32MiB", "share shrink "+name+" 16MiB", "snapshot create "+name+" s"); err != nil {
 		return err
 	}
-	if _, err := l.make(ctx, clone, "--from-snapshot", name+"/s"); err != nil {
+	if _, err := l.createOpenShare(ctx, clone, "--from-snapshot", name+"/s"); err != nil {
 		return err
 	}
-	if err := l.all(ctx, "share revert "+name+" s --yes"); err != nil {
+	if err := l.runCommands(ctx, "share revert "+name+" s --yes"); err != nil {
 		return err
 	}
-	if err := l.remove(ctx, clone); err != nil {
+	if err := l.deleteShare(ctx, clone); err != nil {
 		return err
 	}
-	if err := l.all(ctx, "snapshot delete "+name+" s"); err != nil {
+	if err := l.runCommands(ctx, "snapshot delete "+name+" s"); err != nil {
 		return err
 	}
-	return l.remove(ctx, name)
+	return l.deleteShare(ctx, name)
 }
 
-// fill puts files into a share.
-func (l *life) fill(ctx context.Context, made *cairnv1.Share, names ...string) error {
-	w, err := l.web(made.GetLocations()[0].GetUrl())
+// putFiles writes the named files to a share.
+func (l *workloadScenario) putFiles(ctx context.Context, created *cairnv1.Share, names ...string) error {
+	w, err := l.newRawDAVClient(created.GetLocations()[0].GetUrl())
 	if err != nil {
 		return err
 	}
 	defer w.http.CloseIdleConnections()
 	for _, name := range names {
-		if err := w.do(ctx, "PUT", name); err != nil {
+		if err := w.sendRequest(ctx, "PUT", name); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// useForeign manages a directory with everything in it that a directory can hold, copies it, and lets go of it.
-func (l *life) useForeign(ctx context.Context) error {
-	name := l.name("foreign")
-	home := l.Servers()[0]
-	if err := plantForeign(filepath.Join(home.PoolDir(), name)); err != nil {
+// exerciseManage adopts an unmanaged directory that contains several file types, replicates it if
+// there are several servers, and unmanages it.
+func (l *workloadScenario) exerciseManage(ctx context.Context) error {
+	name := l.uniqueName("foreign")
+	server := l.Servers()[0]
+	if err := createUnmanagedDir(filepath.Join(server.PoolDir(), name)); err != nil {
 		return err
 	}
-	manage := []string{"share", "manage", name, "--pool", home.Name + "/data", "--object", name, "--size", "16MiB"}
+	manage := []string{"share", "manage", name, "--pool", server.Name + "/data", "--object", name, "--size", "16MiB"}
 	copies := len(l.Servers()) > 1
 	if copies {
 		manage = append(manage, "--type", "copies")
 	}
 	var managed cairnv1.Share
-	if err := l.do(ctx, &managed, manage...); err != nil {
+	if err := l.runCommand(ctx, &managed, manage...); err != nil {
 		return err
 	}
-	if err := l.all(ctx, "access allow "+name+" ip 127.0.0.0/8 rw", "snapshot create "+name+" s"); err != nil {
+	if err := l.runCommands(ctx, "access allow "+name+" ip 127.0.0.0/8 rw", "snapshot create "+name+" s"); err != nil {
 		return err
 	}
 	if copies {
-		if err := l.copyForeign(ctx, name, &managed); err != nil {
+		if err := l.replicateManagedShare(ctx, name, &managed); err != nil {
 			return err
 		}
 	}
-	if err := l.all(ctx, "snapshot delete "+name+" s", "share unmanage "+name); err != nil {
+	if err := l.runCommands(ctx, "snapshot delete "+name+" s", "share unmanage "+name); err != nil {
 		return err
 	}
-	return os.RemoveAll(filepath.Join(home.PoolDir(), name))
+	return os.RemoveAll(filepath.Join(server.PoolDir(), name))
 }
 
-func (l *life) copyForeign(ctx context.Context, name string, managed *cairnv1.Share) error {
-	if err := l.all(ctx, "replica add "+name); err != nil {
+func (l *workloadScenario) replicateManagedShare(ctx context.Context, name string, managed *cairnv1.Share) error {
+	if err := l.runCommands(ctx, "replica add "+name); err != nil {
 		return err
 	}
-	s := &copied{cluster: l.cluster, name: name}
-	if err := l.inSync(ctx, s); err != nil {
+	s := &replicatedShare{cluster: l.cluster, name: name}
+	if err := l.awaitReplicated(ctx, s); err != nil {
 		return err
 	}
-	if err := l.fill(ctx, managed, "next"); err != nil {
+	if err := l.putFiles(ctx, managed, "next"); err != nil {
 		return err
 	}
-	if err := l.inSync(ctx, s); err != nil { // and the second stream is there as well
+	if err := l.awaitReplicated(ctx, s); err != nil { // Wait for the second, incremental stream too.
 		return err
 	}
-	share, err := s.show(ctx)
+	share, err := s.getShare(ctx)
 	if err != nil {
 		return err
 	}
 	for _, r := range share.GetReplicas() {
 		if r.GetState() != "active" {
-			if err := l.all(ctx, "replica remove "+name+" "+r.GetId()); err != nil {
+			if err := l.runCommands(ctx, "replica remove "+name+" "+r.GetId()); err != nil {
 				return err
 			}
 		}
@@ -282,8 +288,9 @@ func (l *life) copyForeign(ctx context.Context, name string, managed *cairnv1.Sh
 	return nil
 }
 
-// plantForeign makes a directory with links, something that is no file, and a directory that its owner must not write.
-func plantForeign(dir string) error {
+// createUnmanagedDir creates a directory that contains hard and symbolic links, a FIFO, and a
+// read-only subdirectory.
+func createUnmanagedDir(dir string) error {
 	return errors.Join(
 		os.MkdirAll(filepath.Join(dir, "closed"), 0o755),
 		os.WriteFile(filepath.Join(dir, "closed", "file"), []byte("inside"), 0o600),
@@ -295,32 +302,33 @@ func plantForeign(dir string) error {
 	)
 }
 
-// useCopies replicates a share, moves it as planned, and kills the server of its active replica.
-func (l *life) useCopies(ctx context.Context) error {
-	s := &copied{cluster: l.cluster, name: l.name("copied")}
-	made, err := l.make(ctx, s.name, "--type", "copies", "--replicas", "2")
+// exerciseReplication replicates a share, promotes its standby, and kills the server of its active
+// replica.
+func (l *workloadScenario) exerciseReplication(ctx context.Context) error {
+	s := &replicatedShare{cluster: l.cluster, name: l.uniqueName("copied")}
+	created, err := l.createOpenShare(ctx, s.name, "--type", "copies", "--replicas", "2")
 	if err != nil {
 		return err
 	}
-	if err := l.inSync(ctx, s); err != nil {
+	if err := l.awaitReplicated(ctx, s); err != nil {
 		return err
 	}
-	if err := l.fill(ctx, made, "one", "two"); err != nil {
+	if err := l.putFiles(ctx, created, "one", "two"); err != nil {
 		return err
 	}
-	if err := l.all(ctx, "snapshot create "+s.name+" s"); err != nil {
+	if err := l.runCommands(ctx, "snapshot create "+s.name+" s"); err != nil {
 		return err
 	}
-	if err := l.inSync(ctx, s); err != nil {
+	if err := l.awaitReplicated(ctx, s); err != nil {
 		return err
 	}
-	if err := l.all(ctx, "snapshot delete "+s.name+" s", "share promote "+s.name); err != nil {
+	if err := l.runCommands(ctx, "snapshot delete "+s.name+" s", "share promote "+s.name); err != nil {
 		return err
 	}
-	if err := l.inSync(ctx, s); err != nil {
+	if err := l.awaitReplicated(ctx, s); err != nil {
 		return err
 	}
-	share, err := s.show(ctx)
+	share, err := s.getShare(ctx)
 	if err != nil {
 		return err
 	}
@@ -329,7 +337,7 @@ func (l *life) useCopies(ctx context.Context) error {
 		return err
 	}
 	if err := local.Await(ctx, "a failover of "+s.name, func(ctx context.Context) (bool, error) {
-		now, err := s.show(ctx)
+		now, err := s.getShare(ctx)
 		return len(now.GetReplicas()) > 0 && now.GetReplicas()[0].GetNode() != old.Name && len(now.GetLocations()) > 0, err
 	}); err != nil {
 		return err
@@ -337,51 +345,52 @@ func (l *life) useCopies(ctx context.Context) error {
 	if err := errors.Join(old.Start(), l.AwaitUp(ctx, old)); err != nil {
 		return err
 	}
-	if err := l.inSync(ctx, s); err != nil {
+	if err := l.awaitReplicated(ctx, s); err != nil {
 		return err
 	}
-	return l.remove(ctx, s.name)
+	return l.deleteShare(ctx, s.name)
 }
 
-// inSync waits until the standbys of a share lack nothing of what was written before.
-func (l *life) inSync(ctx context.Context, s *copied) error {
-	began := time.Now()
+// awaitReplicated waits until the share's standbys have all data that was written before the call.
+func (l *workloadScenario) awaitReplicated(ctx context.Context, s *replicatedShare) error {
+	startedAt := time.Now()
 	return local.Await(ctx, "standbys of "+s.name+" in sync", func(ctx context.Context) (bool, error) {
 		api, err := s.API()
 		if err != nil {
 			return false, err
 		}
-		answer, err := api.Replicas().ListReplicas(ctx, &cairnv1.ListReplicasRequest{Share: s.name})
-		for _, r := range answer.GetReplicas() {
+		response, err := api.Replicas().ListReplicas(ctx, &cairnv1.ListReplicasRequest{Share: s.name})
+		for _, r := range response.GetReplicas() {
 			state, lag := r.GetReplica().GetState(), time.Duration(r.GetLagMs())*time.Millisecond
-			if state == "out_of_sync" || state == "in_sync" && (lag < 0 || lag > time.Since(began) || r.GetLagBytes() != 0) {
+			if state == "out_of_sync" || state == "in_sync" && (lag < 0 || lag > time.Since(startedAt) || r.GetLagBytes() != 0) {
 				return false, fmt.Errorf("%v", r)
 			}
 		}
-		return len(answer.GetReplicas()) > 1, err
+		return len(response.GetReplicas()) > 1, err
 	})
 }
 
-func (l *life) check() {
+func (l *workloadScenario) verifyRecovery() {
 	l.t.Helper()
-	began := time.Now()
-	l.points.revive(l.cluster)
-	l.awaitCopies()
-	l.await(convergence, "order after the kill", l.wholeNow)
-	if took := time.Since(began); took > convergence/3 {
-		l.t.Logf("all in order after %s", took.Round(time.Millisecond))
+	startedAt := time.Now()
+	l.points.restartDeadServers(l.cluster)
+	l.awaitBackupTasks()
+	l.await(convergenceTimeout, "convergence after the kill", l.isConvergedWithReplicas)
+	if took := time.Since(startedAt); took > convergenceTimeout/3 {
+		l.t.Logf("converged after %s", took.Round(time.Millisecond))
 	}
 	for name, content := range l.files {
-		if got, err := read(l.t.Context(), l.docs.files, name); err != nil || string(got) != content {
+		if got, err := readDAVFile(l.t.Context(), l.docs.files, name); err != nil || string(got) != content {
 			l.t.Errorf("%s was acknowledged and now reads %d bytes (%v), want %d", name, len(got), err, len(content))
 		}
 	}
-	l.agree()
-	l.sweep()
+	l.awaitSameState()
+	l.verifyAndCleanUp()
 }
 
-// sweep compares the shares with what was acknowledged, and removes what a run that was cut off has left.
-func (l *life) sweep() {
+// verifyAndCleanUp compares the existing shares with the acknowledged ones, and deletes the
+// leftovers of an interrupted run.
+func (l *workloadScenario) verifyAndCleanUp() {
 	l.t.Helper()
 	ctx := l.t.Context()
 	api, err := l.API(l.Servers()[0])
@@ -396,24 +405,24 @@ func (l *life) sweep() {
 		}
 		found[s.GetName()] = true
 	}
-	for name, there := range l.there {
-		if found[name] != there {
-			l.t.Errorf("share %s: is there: %t, and was acknowledged: %t", name, found[name], there)
+	for name, exists := range l.exists {
+		if found[name] != exists {
+			l.t.Errorf("share %s: exists: %t, want %t as acknowledged", name, found[name], exists)
 		}
 	}
 	snapshots, err := api.Snapshots().ListSnapshots(ctx, &cairnv1.ListSnapshotsRequest{Project: "*"})
 	l.cluster.check(err)
 	for _, s := range snapshots.GetSnapshots() {
-		l.cluster.check(l.all(ctx, "snapshot delete "+s.GetShareName()+" "+s.GetName()))
+		l.cluster.check(l.runCommands(ctx, "snapshot delete "+s.GetShareName()+" "+s.GetName()))
 	}
 	l.checkBackups(found)
 	l.checkImports(found)
 	for name := range found {
 		if name != "docs" {
-			l.cluster.check(l.remove(ctx, name))
+			l.cluster.check(l.deleteShare(ctx, name))
 		}
 	}
-	l.there = map[string]bool{"docs": true}
+	l.exists = map[string]bool{"docs": true}
 	left, err := filepath.Glob(filepath.Join(l.Servers()[0].PoolDir(), "foreign-*"))
 	l.cluster.check(err)
 	for _, dir := range left {
@@ -421,9 +430,11 @@ func (l *life) sweep() {
 	}
 }
 
-// wholeNow is inOrder for shares with any number of replicas: every share and snapshot is healthy, every replica settled and in
-// sync, and the pools hold what the state has there, besides sync points, and what the test has put there itself.
-func (c *cluster) wholeNow(ctx context.Context) (bool, error) {
+// isConvergedWithReplicas is like isConverged, but allows shares with any number of replicas. It
+// reports whether every share and snapshot is healthy, every replica is settled and in sync, and
+// the pools match the replicated state. It ignores sync points and directories that the test
+// created.
+func (c *cluster) isConvergedWithReplicas(ctx context.Context) (bool, error) {
 	if err := c.EmptyBin(ctx); err != nil {
 		return false, err
 	}
@@ -440,7 +451,7 @@ func (c *cluster) wholeNow(ctx context.Context) (bool, error) {
 		return false, err
 	}
 	want, diverged := map[string][]string{}, map[string]bool{}
-	replicas := map[string][]*cairnv1.Replica{} // by share
+	replicas := map[string][]*cairnv1.Replica{} // keyed by share ID
 	for _, s := range shares.GetShares() {
 		if s.GetManilaStatus() != "available" || s.GetFault() != nil {
 			return false, fmt.Errorf("share %s is %s (%v)", s.GetName(), s.GetManilaStatus(), s.GetFault())
@@ -458,7 +469,7 @@ func (c *cluster) wholeNow(ctx context.Context) (bool, error) {
 			return false, fmt.Errorf("snapshot %s/%s is %s (%v)", s.GetShareName(), s.GetName(), s.GetStatus(), s.GetFault())
 		}
 		if diverged[s.GetId()] = s.GetDiverged(); s.GetDiverged() {
-			continue // on the replica that was active once
+			continue // A diverged snapshot exists only on the formerly active replica.
 		}
 		for _, r := range replicas[s.GetShare()] {
 			want[r.GetNode()] = append(want[r.GetNode()], path.Join(r.GetId(), "snapshots", s.GetId()))
@@ -475,42 +486,42 @@ func (c *cluster) wholeNow(ctx context.Context) (bool, error) {
 		})
 		slices.Sort(want[s.Name])
 		if !slices.Equal(got, want[s.Name]) {
-			return false, fmt.Errorf("the pool of %s holds\n  %v\nand the state has there\n  %v", s.Name, got, want[s.Name])
+			return false, fmt.Errorf("the pool of %s contains\n  %v\nbut the state expects\n  %v", s.Name, got, want[s.Name])
 		}
 	}
 	state, err := c.Agree(ctx)
 	return state.Index > 0, err
 }
 
-// web speaks WebDAV, also the methods that package dav has no use for.
-type web struct {
+// rawDAVClient is a WebDAV client that can also send the methods that package dav lacks.
+type rawDAVClient struct {
 	http *http.Client
 	base string
 }
 
-func (c *cluster) web(url string) (*web, error) {
+func (c *cluster) newRawDAVClient(url string) (*rawDAVClient, error) {
 	ca, err := c.CA()
 	if err != nil {
 		return nil, err
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(ca)
-	return &web{&http.Client{
+	return &rawDAVClient{&http.Client{
 		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS13}}, Timeout: 20 * time.Second,
 	}, url}, nil
 }
 
-// lockInfo asks for a lock; on a name that does not exist that makes an empty file.
+// lockInfo is the body of a LOCK request. Locking a name that does not exist creates an empty file.
 const lockInfo = `<?xml version="1.0"?><D:lockinfo xmlns:D="DAV:"><D:lockscope><D:exclusive/></D:lockscope><D:locktype><D:write/></D:locktype></D:lockinfo>`
 
-// contentOf is what a PUT has.
-func contentOf(name string) string { return strings.Repeat(name, 3000) }
+// uploadContent returns the body that rawDAVClient uploads for the named file.
+func uploadContent(name string) string { return strings.Repeat(name, 3000) }
 
-func (w *web) do(ctx context.Context, method, name string, to ...string) error {
+func (w *rawDAVClient) sendRequest(ctx context.Context, method, name string, to ...string) error {
 	body := ""
 	switch method {
 	case http.MethodPut:
-		body = contentOf(name)
+		body = uploadContent(name)
 	case "LOCK":
 		body = lockInfo
 	}
@@ -533,7 +544,7 @@ func (w *web) do(ctx context.Context, method, name string, to ...string) error {
 	return nil
 }
 
-func (w *web) get(ctx context.Context, name string) ([]byte, error) {
+func (w *rawDAVClient) getFile(ctx context.Context, name string) ([]byte, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, w.base+name, nil)
 	if err != nil {
 		return nil, err

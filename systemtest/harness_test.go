@@ -22,21 +22,22 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// binary is how the tests call cairn: TestMain builds it and puts it first in PATH.
+// binary is the name of the cairn executable. TestMain builds it and puts it first in PATH.
 const binary = "cairn"
 
-// launcher starts every server and command with an unusual environment.
+// launcher is a script that starts every server and command in an unusual environment.
 const launcher = "testdata/environment.sh"
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	if testing.Short() || inNamespace() {
+	if testing.Short() || isInNamespace() {
 		os.Exit(m.Run())
 	}
-	os.Exit(withBinary(m.Run))
+	os.Exit(buildBinaryAndRun(m.Run))
 }
 
-func withBinary(run func() int) int {
+// buildBinaryAndRun builds cairn, puts it in PATH, and returns the exit code of run.
+func buildBinaryAndRun(run func() int) int {
 	dir, err := os.MkdirTemp("", "cairn-systemtest-")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -52,42 +53,43 @@ func withBinary(run func() int) int {
 	return run()
 }
 
-// cluster is a cluster whose failures end the test.
+// cluster wraps a local cluster with helpers that fail the test on any error.
 type cluster struct {
 	*local.Cluster
 	t *testing.T
 }
 
-// start makes a cluster of n servers, each with a pool of 10 GiB, and ends it with the test.
-func start(t *testing.T, n int) *cluster {
+// startCluster starts n servers, each with a 10 GiB pool, and stops them when the test ends.
+func startCluster(t *testing.T, n int) *cluster {
 	t.Helper()
-	c := prepare(t)
+	c := newCluster(t)
 	if err := c.Start(t.Context(), n); err != nil {
 		t.Fatal(err)
 	}
 	return c
 }
 
-// in is the same cluster in a subtest.
-func (c *cluster) in(t *testing.T) *cluster { return &cluster{c.Cluster, t} }
+// forSubtest returns a view of the cluster that reports failures to t.
+func (c *cluster) forSubtest(t *testing.T) *cluster { return &cluster{c.Cluster, t} }
 
-// prepare makes a cluster without servers.
-func prepare(t *testing.T) *cluster {
+// newCluster creates a cluster that has no servers yet.
+func newCluster(t *testing.T) *cluster {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("starts server processes: run without -short")
 	}
-	return prepareWith(t, local.Config{Executable: binary})
+	return newClusterWithConfig(t, local.Config{Executable: binary})
 }
 
-// prepareWith makes a cluster without servers, as cfg says.
-func prepareWith(t *testing.T, cfg local.Config) *cluster {
+// newClusterWithConfig creates a cluster from cfg that has no servers yet.
+func newClusterWithConfig(t *testing.T, cfg local.Config) *cluster {
 	t.Helper()
 	cfg.Dir, cfg.PoolSize = t.TempDir(), "10GiB"
-	if !cfg.FirstRelease { // which depends on its environment
+	if !cfg.FirstRelease { // The first release depends on its environment, so it runs without the launcher.
 		cfg.Launcher = launcher
 	}
-	if strings.Contains(cfg.Executable, "/") { // the launcher changes the directory
+	// The launcher changes the working directory, so the path must be absolute.
+	if strings.Contains(cfg.Executable, "/") {
 		path, err := filepath.Abs(cfg.Executable)
 		if err != nil {
 			t.Fatal(err)
@@ -104,60 +106,61 @@ func prepareWith(t *testing.T, cfg local.Config) *cluster {
 			t.Error(err)
 		}
 		if t.Failed() {
-			c.showLogs()
+			c.printLogTails()
 		}
 	})
 	return c
 }
 
-// showLogs prints the end of every server's log.
-func (c *cluster) showLogs() {
+// printLogTails prints the last lines of every server's log.
+func (c *cluster) printLogTails() {
 	const lines = 25
 	for _, s := range c.Servers() {
 		data, err := os.ReadFile(s.Log)
 		if err != nil {
-			continue // it was never started
+			continue // The server was never started.
 		}
 		all := strings.Split(strings.TrimSpace(string(data)), "\n")
 		c.t.Logf("the end of the log of %s:\n%s", s.Name, strings.Join(all[max(0, len(all)-lines):], "\n"))
 	}
 }
 
-// outcome is how a command ended.
-type outcome struct {
+// cliResult is the output and exit code of a CLI command.
+type cliResult struct {
 	command string
 	stdout  string
-	stderr  string // only of a command that did not succeed
+	stderr  string // captured only if the command failed
 	code    int
 	took    time.Duration
 }
 
-// cli runs the command line against all running servers.
-func (c *cluster) cli(args ...string) outcome {
+// runCLI runs a CLI command against all running servers.
+func (c *cluster) runCLI(args ...string) cliResult {
 	c.t.Helper()
-	return c.cliAt(nil, args...)
+	return c.runCLIAt(nil, args...)
 }
 
-// cliAt runs the command line against the given servers.
-func (c *cluster) cliAt(servers []*local.Server, args ...string) outcome {
+// runCLIAt runs a CLI command against the given servers.
+func (c *cluster) runCLIAt(servers []*local.Server, args ...string) cliResult {
 	c.t.Helper()
-	began := time.Now()
+	startedAt := time.Now()
 	stdout, err := c.RunAt(c.t.Context(), servers, args...)
-	return c.outcome(args, string(stdout), err, time.Since(began))
+	return c.newCLIResult(args, string(stdout), err, time.Since(startedAt))
 }
 
-// serverTool runs the command line on a server's own configuration: init, join, server.
-func (c *cluster) serverTool(stdin string, args ...string) outcome {
+// runLocalCommand runs a CLI command that reads a server's configuration file, such as cluster
+// init, node join or server.
+func (c *cluster) runLocalCommand(stdin string, args ...string) cliResult {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), 30*time.Second)
 	defer cancel()
-	began := time.Now()
-	return c.outcome(args, "", c.Tool(ctx, []byte(stdin), args...), time.Since(began))
+	startedAt := time.Now()
+	return c.newCLIResult(args, "", c.Tool(ctx, []byte(stdin), args...), time.Since(startedAt))
 }
 
-func (c *cluster) outcome(args []string, stdout string, err error, took time.Duration) outcome {
+func (c *cluster) newCLIResult(args []string, stdout string, err error, took time.Duration) cliResult {
 	c.t.Helper()
-	o := outcome{command: "cairn " + shorten(strings.Join(args, " ")), stdout: stdout, took: took}
+	o := cliResult{command: "cairn " + truncateText(strings.Join(args, " ")), stdout: stdout, took: took}
 	var exit *tool.ExitError
 	switch {
 	case err == nil:
@@ -169,37 +172,38 @@ func (c *cluster) outcome(args []string, stdout string, err error, took time.Dur
 	return o
 }
 
-func shorten(text string) string {
+func truncateText(text string) string {
 	if len(text) > 120 {
 		return text[:120] + "…"
 	}
 	return text
 }
 
-// must runs a command that has to succeed and reads its JSON.
-func (c *cluster) must(answer proto.Message, args ...string) {
+// mustRun runs a CLI command and fails the test if the command fails. If response is not nil,
+// mustRun decodes the JSON output into it.
+func (c *cluster) mustRun(response proto.Message, args ...string) {
 	c.t.Helper()
-	c.mustAt(nil, answer, args...)
+	c.mustRunAt(nil, response, args...)
 }
 
-// mustAt is must against the given servers.
-func (c *cluster) mustAt(servers []*local.Server, answer proto.Message, args ...string) {
+// mustRunAt is like mustRun, but contacts only the given servers.
+func (c *cluster) mustRunAt(servers []*local.Server, response proto.Message, args ...string) {
 	c.t.Helper()
-	o := c.cliAt(servers, append(args, "-o", "json")...)
+	o := c.runCLIAt(servers, append(args, "-o", "json")...)
 	if o.code != 0 {
 		c.t.Fatalf("%s: exit %d: %s", o.command, o.code, o.stderr)
 	}
-	if answer == nil {
+	if response == nil {
 		return
 	}
-	if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal([]byte(o.stdout), answer); err != nil {
+	if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal([]byte(o.stdout), response); err != nil {
 		c.t.Fatalf("%s: %v in %s", o.command, err, o.stdout)
 	}
 }
 
-// refused fails the test unless the command ended with the code, and with exactly one line on stderr, not too long, that has
-// all the words.
-func (o outcome) refused(t *testing.T, code int, words ...string) {
+// expectFailure fails the test unless the command exited with the given code, printed nothing on
+// stdout, and printed one reasonably short line on stderr that contains all the words.
+func (o cliResult) expectFailure(t *testing.T, code int, words ...string) {
 	t.Helper()
 	if o.code != code {
 		t.Errorf("%s: exit %d, want %d: %s%s", o.command, o.code, code, o.stdout, o.stderr)
@@ -210,16 +214,16 @@ func (o outcome) refused(t *testing.T, code int, words ...string) {
 	}
 	for _, word := range words {
 		if !strings.Contains(o.stderr, word) {
-			t.Errorf("%s: stderr does not say %q: %s", o.command, word, o.stderr)
+			t.Errorf("%s: stderr does not contain %q: %s", o.command, word, o.stderr)
 		}
 	}
 	if o.stdout != "" {
-		t.Errorf("%s: was refused and printed a result: %s", o.command, o.stdout)
+		t.Errorf("%s: failed but printed a result: %s", o.command, o.stdout)
 	}
 }
 
-// agree waits until all running servers are in the same state, and returns it.
-func (c *cluster) agree() local.State {
+// awaitSameState waits until all running servers have the same replicated state, and returns it.
+func (c *cluster) awaitSameState() local.State {
 	c.t.Helper()
 	state, err := c.Agree(c.t.Context())
 	if err != nil {
@@ -228,7 +232,7 @@ func (c *cluster) agree() local.State {
 	return state
 }
 
-func (c *cluster) leader() *local.Server {
+func (c *cluster) leaderServer() *local.Server {
 	c.t.Helper()
 	leader, err := c.Leader(c.t.Context())
 	if err != nil {
@@ -237,7 +241,7 @@ func (c *cluster) leader() *local.Server {
 	return leader
 }
 
-// await waits for a condition, at most so long.
+// await polls the condition until it is true, and fails the test after the time limit.
 func (c *cluster) await(limit time.Duration, what string, condition func(ctx context.Context) (bool, error)) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), limit)
@@ -247,7 +251,7 @@ func (c *cluster) await(limit time.Duration, what string, condition func(ctx con
 	}
 }
 
-// check ends the test on an error.
+// check fails the test immediately if err is not nil.
 func (c *cluster) check(err error) {
 	c.t.Helper()
 	if err != nil {
@@ -255,56 +259,56 @@ func (c *cluster) check(err error) {
 	}
 }
 
-// share is a share with a user who may write it.
+// share is a share together with a WebDAV client that has write access to it.
 type share struct {
 	*cairnv1.Share
 	files *dav.Client
 }
 
-// makeShare creates a share of the size, with access for the user "tester".
-func (c *cluster) makeShare(name, size string) share {
+// createShare creates a share of the given size and grants the user "tester" write access.
+func (c *cluster) createShare(name, size string) share {
 	c.t.Helper()
-	var made cairnv1.Share
-	c.must(&made, "share", "create", name, "--size", size)
-	return c.open(&made)
+	var created cairnv1.Share
+	c.mustRun(&created, "share", "create", name, "--size", size)
+	return c.openShare(&created)
 }
 
-// open gives the user "tester" access to a share.
-func (c *cluster) open(made *cairnv1.Share) share {
+// openShare grants the user "tester" write access to a share and creates a WebDAV client for it.
+func (c *cluster) openShare(created *cairnv1.Share) share {
 	c.t.Helper()
-	name := made.GetName()
+	name := created.GetName()
 	var access cairnv1.AllowAccessResponse
-	c.must(&access, "access", "allow", name, "user", "tester", "rw")
-	if len(made.GetLocations()) == 0 || !made.GetLocations()[0].GetPreferred() {
-		c.t.Fatalf("share %s: locations %v, want the preferred one first", name, made.GetLocations())
+	c.mustRun(&access, "access", "allow", name, "user", "tester", "rw")
+	if len(created.GetLocations()) == 0 || !created.GetLocations()[0].GetPreferred() {
+		c.t.Fatalf("share %s: locations %v, want the preferred one first", name, created.GetLocations())
 	}
 	ca, err := c.CA()
 	c.check(err)
 	files, err := dav.New(dav.Config{
-		URL: made.GetLocations()[0].GetUrl(), CA: ca, User: "tester", Password: access.GetPassword().GetPassword(),
+		URL: created.GetLocations()[0].GetUrl(), CA: ca, User: "tester", Password: access.GetPassword().GetPassword(),
 		Connections: 4, Timeout: 20 * time.Second,
 	})
 	c.check(err)
 	c.t.Cleanup(files.Close)
-	return share{made, files}
+	return share{created, files}
 }
 
-// host is the server that serves the share.
-func (c *cluster) host(s share) *local.Server { return c.Server(s.GetReplicas()[0].GetNode()) }
+// activeServer returns the server that hosts the share's active replica.
+func (c *cluster) activeServer(s share) *local.Server { return c.Server(s.GetReplicas()[0].GetNode()) }
 
-func (c *cluster) put(s share, name string, content []byte) {
+func (c *cluster) putFile(s share, name string, content []byte) {
 	c.t.Helper()
 	c.check(s.files.Put(c.t.Context(), name, bytes.NewReader(content), int64(len(content))))
 }
 
-func (c *cluster) get(s share, name string) []byte {
+func (c *cluster) getFile(s share, name string) []byte {
 	c.t.Helper()
-	content, err := read(c.t.Context(), s.files, name)
+	content, err := readDAVFile(c.t.Context(), s.files, name)
 	c.check(err)
 	return content
 }
 
-func read(ctx context.Context, files *dav.Client, name string) ([]byte, error) {
+func readDAVFile(ctx context.Context, files *dav.Client, name string) ([]byte, error) {
 	body, err := files.Get(ctx, name)
 	if err != nil {
 		return nil, err

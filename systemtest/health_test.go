@@ -21,7 +21,7 @@ import (
 func (c *cluster) awaitStatus(project string, words ...string) (code int) {
 	c.t.Helper()
 	c.await(time.Minute, fmt.Sprintf("cairn status to show %q", words), func(context.Context) (bool, error) {
-		o := c.cli("status", "--project", project)
+		o := c.runCLI("status", "--project", project)
 		code = o.code
 		for _, word := range words {
 			if !strings.Contains(o.stdout, word) {
@@ -36,7 +36,7 @@ func (c *cluster) awaitStatus(project string, words ...string) (code int) {
 // expectOutput runs a command and checks that it prints all the words.
 func (c *cluster) expectOutput(args []string, words ...string) {
 	c.t.Helper()
-	o := c.cli(args...)
+	o := c.runCLI(args...)
 	for _, word := range words {
 		if !strings.Contains(o.stdout, word) {
 			c.t.Errorf("cairn %s does not show %q:\n%s%s", strings.Join(args, " "), word, o.stdout, o.stderr)
@@ -44,29 +44,29 @@ func (c *cluster) expectOutput(args []string, words ...string) {
 	}
 }
 
-// TestHealth: scheduled backups and snapshots fail in the background, and every interface shows it
-// until they work again.
-func TestHealth(t *testing.T) {
+// TestHealthReportsBackgroundFailures makes scheduled backups and snapshots fail. Every interface
+// must show the failure until they work again.
+func TestHealthReportsBackgroundFailures(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("restic"); err != nil {
 		t.Skip("needs restic: apt-get install restic")
 	}
-	c := prepare(t)
+	c := newCluster(t)
 	c.check(c.AddRepository(t.Context()))
 	c.check(c.Start(t.Context(), 1))
 	server := c.Servers()[0]
 	repository := filepath.Join(filepath.Dir(server.Dir), local.Repository)
-	c.makeShare("docs", "16MiB")
-	c.must(nil, "share", "create", "other", "--size", "16MiB", "--project", "web")
+	c.createShare("docs", "16MiB")
+	c.mustRun(nil, "share", "create", "other", "--size", "16MiB", "--project", "web")
 	if code := c.awaitStatus("default", "project default is healthy"); code != 0 {
 		t.Errorf("healthy: exit code %d", code)
 	}
 
-	c.must(nil, "quota", "set", "web", "--snapshots", "0")
-	c.must(nil, "schedule", "set", "other", "1h", "--keep", "3", "--project", "web")
-	c.must(nil, "backup", "schedule", "docs", "1h", "--keep", "3", "--to", "offsite")
+	c.mustRun(nil, "quota", "set", "web", "--snapshots", "0")
+	c.mustRun(nil, "schedule", "set", "other", "1h", "--keep", "3", "--project", "web")
+	c.mustRun(nil, "backup", "schedule", "docs", "1h", "--keep", "3", "--to", "offsite")
 	c.check(os.Rename(repository, repository+".unplugged"))
-	c.must(nil, "share", "set", "docs", "--description", "wakes the actor")
+	c.mustRun(nil, "share", "set", "docs", "--description", "wakes the actor")
 	if code := c.awaitStatus("default", "is at risk", "share/docs", "backup fails on node "+server.Name, "next step"); code != 2 {
 		t.Errorf("at risk: exit code %d", code)
 	}
@@ -75,7 +75,7 @@ func TestHealth(t *testing.T) {
 	c.expectOutput([]string{"events", "share/docs"}, "backup fails on node")
 
 	c.check(os.Rename(repository+".unplugged", repository))
-	c.must(nil, "share", "set", "docs", "--description", "wakes the actor again")
+	c.mustRun(nil, "share", "set", "docs", "--description", "wakes the actor again")
 	c.awaitStatus("default", "is healthy")
 	c.expectOutput([]string{"events", "share/docs"}, "backup no longer fails")
 
@@ -83,59 +83,60 @@ func TestHealth(t *testing.T) {
 		t.Errorf("degraded: exit code %d", code)
 	}
 	c.check(server.Kill())
-	if o := c.cli("status", "--timeout", "1s"); o.code != 3 {
+	if o := c.runCLI("status", "--timeout", "1s"); o.code != 3 {
 		t.Errorf("no server: exit code %d: %s", o.code, o.stderr)
 	}
 }
 
-// TestReadOnlyPool: a pool whose file system has turned read-only is shown, and gets no new share.
+// TestReadOnlyPool checks that a pool whose file system became read-only appears in `cairn status`
+// and receives no new shares.
 func TestReadOnlyPool(t *testing.T) {
 	t.Parallel()
-	withMounts(t, func(t *testing.T) {
-		c := prepare(t)
+	withMountNamespace(t, func(t *testing.T) {
+		c := newCluster(t)
 		server, err := c.Prepare()
 		c.check(err)
-		mountSmall(t, server.PoolDir(), 64<<20)
+		mountSmallFS(t, server.PoolDir(), 64<<20)
 		c.check(c.Cluster.Start(t.Context(), 1))
-		// This is what ext4 does after a disk error, with errors=remount-ro.
+		// Simulate ext4's reaction to a disk error under errors=remount-ro.
 		if err := syscall.Mount("", server.PoolDir(), "", syscall.MS_REMOUNT, "abort"); err != nil {
 			t.Skipf("needs ext4 on a loop device: %v", err)
 		}
 		c.awaitStatus("*", "pool/"+server.Name, "read-only")
-		if o := c.cli("share", "create", "docs", "--size", "1MiB", "--timeout", "10s"); o.code != exitPrecondition {
+		if o := c.runCLI("share", "create", "docs", "--size", "1MiB", "--timeout", "10s"); o.code != exitPrecondition {
 			t.Errorf("share create: exit code %d: %s", o.code, o.stderr)
 		}
 	})
 }
 
-// TestStalledReplication: the active replica's disk has no space for another sync point. The
-// standby stays in sync by its state, so only the share's health shows that it no longer follows.
+// TestStalledReplication leaves the active replica's disk without space for another sync point. The
+// standby's state remains in_sync, so only the share's health shows that replication has stalled.
 func TestStalledReplication(t *testing.T) {
 	t.Parallel()
-	withMounts(t, func(t *testing.T) {
-		c := prepare(t)
+	withMountNamespace(t, func(t *testing.T) {
+		c := newCluster(t)
 		for range 3 {
 			server, err := c.Prepare()
 			c.check(err)
-			mountSmall(t, server.PoolDir(), 256<<20)
+			mountSmallFS(t, server.PoolDir(), 256<<20)
 		}
 		c.check(c.Cluster.Start(t.Context(), 3))
-		s := c.makeCopiedBy("auto", "1s", "docs", "64MiB", 2)
-		s.write("large", string(bytes.Repeat([]byte("large "), 4<<20)))
-		s.follow()
+		s := c.createReplicatedWith("auto", "1s", "docs", "64MiB", 2)
+		s.writeFile("large", string(bytes.Repeat([]byte("large "), 4<<20)))
+		s.awaitNoLag()
 		c.awaitStatus("default", "is healthy")
 
-		active := s.host()
+		active := s.activeServer()
 		ballast := filepath.Join(active.PoolDir(), "ballast")
-		fill(t, ballast, 12<<20)
-		s.write("small", "one more")
+		fillFileSystem(t, ballast, 12<<20)
+		s.writeFile("small", "one more")
 		c.awaitStatus("default", "is at risk", "replication fails on node "+active.Name, "space")
 		c.expectOutput([]string{"replica", "list", "docs", "-o", "wide"}, "sync point")
 		c.check(os.Remove(ballast))
 		c.awaitStatus("default", "is healthy")
 
 		var share cairnv1.Share
-		c.must(&share, "share", "show", "docs")
+		c.mustRun(&share, "share", "show", "docs")
 		standby := c.Server(share.GetReplicas()[1].GetNode())
 		c.check(standby.Kill())
 		c.awaitStatus("*", "is at risk", "node/"+standby.Name+": unavailable since", "2 of 3 voters", "the standby in pool "+standby.Name)

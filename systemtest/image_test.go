@@ -17,44 +17,44 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// bootImage is a raw disk that begins with a boot sector.
-func bootImage(size int) []byte { return bytes.Repeat([]byte{0x55, 0xaa}, size/2) }
+// newBootImage returns a raw disk image that starts with a boot sector.
+func newBootImage(size int) []byte { return bytes.Repeat([]byte{0x55, 0xaa}, size/2) }
 
-// useImages imports a volume and exports it again.
-func (l *life) useImages(ctx context.Context) error {
-	name, file := l.name("imported"), filepath.Join(l.t.TempDir(), "disk.raw")
-	if err := os.WriteFile(file, bootImage(1<<20), 0o600); err != nil {
+// exerciseImages imports a disk image as a volume and exports it again.
+func (l *workloadScenario) exerciseImages(ctx context.Context) error {
+	name, file := l.uniqueName("imported"), filepath.Join(l.t.TempDir(), "disk.raw")
+	if err := os.WriteFile(file, newBootImage(1<<20), 0o600); err != nil {
 		return err
 	}
-	if err := l.do(ctx, nil, "volume", "import", name, file, "--format", "raw"); err != nil {
+	if err := l.runCommand(ctx, nil, "volume", "import", name, file, "--format", "raw"); err != nil {
 		return err
 	}
-	l.there["volume/"+name] = true
-	if err := l.hasImage(ctx, name); err != nil {
+	l.exists["volume/"+name] = true
+	if err := l.verifyImportedImage(ctx, name); err != nil {
 		return err
 	}
-	return l.remove(ctx, "volume/"+name)
+	return l.deleteShare(ctx, "volume/"+name)
 }
 
-func (l *life) hasImage(ctx context.Context, name string) error {
+func (l *workloadScenario) verifyImportedImage(ctx context.Context, name string) error {
 	file := filepath.Join(l.t.TempDir(), "back.raw")
-	if err := l.do(ctx, nil, "volume", "export", name, file); err != nil {
+	if err := l.runCommand(ctx, nil, "volume", "export", name, file); err != nil {
 		return err
 	}
 	got, err := os.ReadFile(file)
-	if err == nil && !bytes.Equal(got, bootImage(1<<20)) {
+	if err == nil && !bytes.Equal(got, newBootImage(1<<20)) {
 		err = fmt.Errorf("%s: is available, but differs from its image", name)
 	}
 	return err
 }
 
-// checkImports demands that every imported volume is complete.
-func (l *life) checkImports(shares map[string]bool) {
+// checkImports checks that every imported volume is complete.
+func (l *workloadScenario) checkImports(shares map[string]bool) {
 	l.t.Helper()
 	for name := range shares {
 		if strings.HasPrefix(name, "volume/imported-") {
-			l.awaitDetached(name) // from an export that the kill interrupted
-			l.cluster.check(l.hasImage(l.t.Context(), name))
+			l.awaitDetached(name) // An export that the kill interrupted may have left an attachment.
+			l.cluster.check(l.verifyImportedImage(l.t.Context(), name))
 		}
 	}
 }
@@ -62,22 +62,23 @@ func (l *life) checkImports(shares map[string]bool) {
 func (c *cluster) awaitDetached(volume string) {
 	c.t.Helper()
 	c.await(3*cairn.TransferLease, "no attachment of "+volume, func(context.Context) (bool, error) {
-		o := c.cli("volume", "attachments", volume, "-o", "name")
+		o := c.runCLI("volume", "attachments", volume, "-o", "name")
 		return o.code == 0 && o.stdout == "", nil
 	})
 }
 
-// startCopy starts the command line, and returns when its qemu-img has connected to the volume.
-func (h *volumeHost) startCopy(temp string, args ...string) (cli *exec.Cmd, qemu int) {
+// startImageTransfer starts an import or export command, and returns when its qemu-img child has
+// connected to the volume.
+func (h *volumeHost) startImageTransfer(temp string, args ...string) (cli *exec.Cmd, qemu int) {
 	h.t.Helper()
 	cli = exec.Command(binary, args...)
 	cli.Env = append(os.Environ(), "TMPDIR="+temp, "CAIRN_CONFIG="+h.AdminFile())
 	h.check(cli.Start())
-	h.t.Cleanup(func() { _, _ = cli.Process.Kill(), cli.Wait() }) // it has usually ended
+	h.t.Cleanup(func() { _, _ = cli.Process.Kill(), cli.Wait() }) // The process has usually exited already.
 	h.await(time.Minute, "qemu-img", func(context.Context) (bool, error) {
 		lists, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", cli.Process.Pid))
 		for _, list := range lists {
-			children, _ := os.ReadFile(list) // the thread may have ended
+			children, _ := os.ReadFile(list) // The thread may have exited.
 			for child := range strings.FieldsSeq(string(children)) {
 				if line, _ := os.ReadFile("/proc/" + child + "/cmdline"); bytes.Contains(line, []byte("driver=nbd")) {
 					qemu, err = strconv.Atoi(child)
@@ -89,26 +90,26 @@ func (h *volumeHost) startCopy(temp string, args ...string) (cli *exec.Cmd, qemu
 	return cli, qemu
 }
 
-// TestKillDuringImportAndExport: after kill -9 of the server or the command line, the tasks end by
-// themselves and leave no volume, attachment, file or process.
+// TestKillDuringImportAndExport kills the server or the CLI during an image transfer. The tasks
+// must end without intervention and leave no volume, attachment, file or process behind.
 func TestKillDuringImportAndExport(t *testing.T) {
 	t.Parallel()
 	h, temp := startNBD(t), t.TempDir()
 	image := filepath.Join(h.dir, "disk.raw")
-	h.check(os.WriteFile(image, bootImage(16<<20), 0o600))
-	h.must(nil, "type", "create", "slow", "--format", "block", "--spec", cairn.SpecBytes+"=65536")
-	h.must(nil, "volume", "import", "db", image, "--format", "raw")
-	h.must(nil, "volume", "set", "db", "--type", "slow")
-	importing := func(name string) []string {
+	h.check(os.WriteFile(image, newBootImage(16<<20), 0o600))
+	h.mustRun(nil, "type", "create", "slow", "--format", "block", "--spec", cairn.SpecBytes+"=65536")
+	h.mustRun(nil, "volume", "import", "db", image, "--format", "raw")
+	h.mustRun(nil, "volume", "set", "db", "--type", "slow")
+	importArgs := func(name string) []string {
 		return []string{"volume", "import", name, image, "--format", "raw", "--type", "slow"}
 	}
-	awaitGone := func(name string) {
+	awaitDeleted := func(name string) {
 		h.await(3*cairn.TransferLease, "the deletion of "+name, func(context.Context) (bool, error) {
-			return h.cli("volume", "show", name).code == exitNotFound, nil
+			return h.runCLI("volume", "show", name).code == exitNotFound, nil
 		})
 	}
 
-	interrupted, _ := h.startCopy(temp, importing("first")...)
+	interrupted, _ := h.startImageTransfer(temp, importArgs("first")...)
 	server := h.Servers()[0]
 	h.check(server.Kill())
 	h.check(server.Start())
@@ -116,24 +117,24 @@ func TestKillDuringImportAndExport(t *testing.T) {
 	if interrupted.Wait() == nil {
 		t.Error("an import succeeded although its server was killed")
 	}
-	awaitGone("first")
-	if tasks := h.cli("task", "list", "--all").stdout; !regexp.MustCompile(`first +import +failed`).MatchString(tasks) {
+	awaitDeleted("first")
+	if tasks := h.runCLI("task", "list", "--all").stdout; !regexp.MustCompile(`first +import +failed`).MatchString(tasks) {
 		t.Errorf("the failed import is not in the list:\n%s", tasks)
 	}
 
 	var orphans []int
-	for _, args := range [][]string{importing("second"), {"volume", "export", "db", filepath.Join(temp, "db.qcow2")}} {
-		cli, qemu := h.startCopy(temp, args...)
+	for _, args := range [][]string{importArgs("second"), {"volume", "export", "db", filepath.Join(temp, "db.qcow2")}} {
+		cli, qemu := h.startImageTransfer(temp, args...)
 		h.check(cli.Process.Kill())
 		orphans = append(orphans, qemu)
 		if args[1] == "import" {
 			var volume cairnv1.Share
-			if h.must(&volume, "volume", "show", "second"); volume.GetStatus() != string(cairn.StatusImporting) {
+			if h.mustRun(&volume, "volume", "show", "second"); volume.GetStatus() != string(cairn.StatusImporting) {
 				t.Errorf("status %q during the import", volume.GetStatus())
 			}
 		}
 	}
-	awaitGone("second")
+	awaitDeleted("second")
 	h.awaitDetached("db")
 	for _, pid := range orphans {
 		if line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)); bytes.Contains(line, []byte("qemu-img")) {
@@ -144,7 +145,7 @@ func TestKillDuringImportAndExport(t *testing.T) {
 		t.Errorf("left behind: %v (%v)", left, err)
 	}
 	var again cairnv1.Share
-	if h.must(&again, "volume", "import", "second", image, "--format", "raw"); !again.GetBootable() || again.GetStatus() != string(cairn.StatusAvailable) {
+	if h.mustRun(&again, "volume", "import", "second", image, "--format", "raw"); !again.GetBootable() || again.GetStatus() != string(cairn.StatusAvailable) {
 		t.Errorf("imported again: %v, want an available, bootable volume", &again)
 	}
 }

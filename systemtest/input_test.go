@@ -11,7 +11,7 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Exit codes, as the command line promises them.
+// Documented exit codes of the CLI.
 const (
 	exitUsage        = 2
 	exitNotFound     = 3
@@ -21,13 +21,14 @@ const (
 	exitUnavailable  = 7
 )
 
-// refusals are commands that must not change anything. The share "docs" has 1 GiB, the snapshots "old" and "new", and a
-// file of 8 MiB; project "small" may have one share and has it; the pools have 10 GiB each.
-var refusals = []struct {
-	name string
-	args []string
-	code int
-	says []string
+// rejectedCommands lists commands that must fail without changing the state. They assume that share
+// "docs" has 1 GiB, the snapshots "old" and "new", and an 8 MiB file; that project "small" has used
+// its quota of one share; and that each pool has 10 GiB.
+var rejectedCommands = []struct {
+	name      string
+	args      []string
+	code      int
+	wantWords []string
 }{
 	{"size 0", []string{"share", "create", "x", "--size", "0"}, exitUsage, []string{"more than 0"}},
 	{"negative size", []string{"share", "create", "x", "--size=-1GiB"}, exitUsage, []string{"more than 0"}},
@@ -65,74 +66,77 @@ var refusals = []struct {
 	{"manage with a path", []string{"share", "manage", "x", "--pool", "n1/data", "--object", "../data", "--size", "1GiB"}, exitUsage, []string{"../data"}},
 }
 
-// TestBadInput: every bad input has one clear line, its exit code, and leaves the replicated state as it was, bit for bit.
+// TestBadInput checks that each invalid command prints a one-line error, exits with the documented
+// code, and leaves the replicated state unchanged.
 func TestBadInput(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3)
-	docs := c.makeShare("docs", "1GiB")
-	c.put(docs, "file", bytes.Repeat([]byte("x"), 8<<20))
-	c.must(nil, "share", "create", "other", "--size", "1GiB")
+	c := startCluster(t, 3)
+	docs := c.createShare("docs", "1GiB")
+	c.putFile(docs, "file", bytes.Repeat([]byte("x"), 8<<20))
+	c.mustRun(nil, "share", "create", "other", "--size", "1GiB")
 	for _, name := range []string{"old", "new"} {
-		c.must(nil, "snapshot", "create", "docs", name)
+		c.mustRun(nil, "snapshot", "create", "docs", name)
 	}
-	c.must(nil, "quota", "set", "small", "--shares", "1")
-	c.must(nil, "share", "create", "first", "--size", "1MiB", "--project", "small")
-	before := c.agree()
-	for _, refusal := range refusals {
-		t.Run(refusal.name, func(t *testing.T) {
-			c := c.in(t)
-			c.cli(refusal.args...).refused(t, refusal.code, refusal.says...)
-			if after := c.agree(); after.Digest != before.Digest {
+	c.mustRun(nil, "quota", "set", "small", "--shares", "1")
+	c.mustRun(nil, "share", "create", "first", "--size", "1MiB", "--project", "small")
+	before := c.awaitSameState()
+	for _, tc := range rejectedCommands {
+		t.Run(tc.name, func(t *testing.T) {
+			c := c.forSubtest(t)
+			c.runCLI(tc.args...).expectFailure(t, tc.code, tc.wantWords...)
+			if after := c.awaitSameState(); after.Digest != before.Digest {
 				t.Errorf("the state has changed: digest %s, was %s", after.Digest, before.Digest)
-				before = after // the next one is judged by itself
+				before = after // Reset the baseline so that later cases do not fail too.
 			}
 		})
 	}
 	t.Run("duplicate with the same specification", func(t *testing.T) {
-		c := c.in(t)
+		c := c.forSubtest(t)
 		var again cairnv1.Share
-		c.must(&again, "share", "create", "docs", "--size", "1GiB")
+		c.mustRun(&again, "share", "create", "docs", "--size", "1GiB")
 		if again.GetId() != docs.GetId() {
 			t.Errorf("the same name with the same specification is another share: %s, was %s", again.GetId(), docs.GetId())
 		}
 	})
-	t.Run("shrink below use", func(t *testing.T) { testShrinkBelowUse(t, c.in(t), docs) })
-	t.Run("manage what is not there", func(t *testing.T) { testManageNothing(t, c.in(t)) })
+	t.Run("shrink below use", func(t *testing.T) { testShrinkBelowUsage(t, c.forSubtest(t), docs) })
+	t.Run("manage what is not there", func(t *testing.T) { testManageMissingObject(t, c.forSubtest(t)) })
 }
 
-// testManageNothing: whether an object is there its node finds out, so the task goes on with the fault until somebody cancels
-// it or puts the object there; Manila calls that manage_error. Nothing is made on the pool, and the name can be used again.
-func testManageNothing(t *testing.T, c *cluster) {
+// testManageMissingObject tries to manage an object that does not exist. Only the node can detect
+// this, so the task keeps retrying with a fault until an operator cancels it or creates the object.
+// Manila calls this state manage_error. Nothing may be created in the pool, and the name must be
+// reusable.
+func testManageMissingObject(t *testing.T, c *cluster) {
 	manage := []string{"share", "manage", "x", "--pool", "n1/data", "--object", "nothing", "--size", "1GiB", "--timeout", "10s"}
-	c.cli(manage...).refused(t, exitNotFound, "nothing")
-	c.must(nil, "task", "cancel", "x")
-	c.await(10*time.Second, "the end of the share", func(context.Context) (bool, error) {
-		return c.cli("share", "show", "x").code == exitNotFound, nil
+	c.runCLI(manage...).expectFailure(t, exitNotFound, "nothing")
+	c.mustRun(nil, "task", "cancel", "x")
+	c.await(10*time.Second, "the deletion of the share", func(context.Context) (bool, error) {
+		return c.runCLI("share", "show", "x").code == exitNotFound, nil
 	})
-	c.must(nil, "share", "create", "x", "--size", "1GiB")
-	c.must(nil, "share", "delete", "x", "--yes")
-	c.check(c.inOrderNow())
+	c.mustRun(nil, "share", "create", "x", "--size", "1GiB")
+	c.mustRun(nil, "share", "delete", "x", "--yes")
+	c.check(c.awaitConverged())
 }
 
-// inOrderNow waits a moment until the pools hold what the state says.
-func (c *cluster) inOrderNow() error {
+// awaitConverged waits up to 10 s until the pools match the replicated state.
+func (c *cluster) awaitConverged() error {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 10*time.Second)
 	defer cancel()
-	return local.Await(ctx, "order", c.inOrder)
+	return local.Await(ctx, "convergence", c.isConverged)
 }
 
-// testShrinkBelowUse: what is used is known on the node only, so the request is accepted and its task fails. Size, data and
-// service stay.
-func testShrinkBelowUse(t *testing.T, c *cluster, docs share) {
-	c.cli("share", "shrink", "docs", "4MiB").refused(t, exitPrecondition, "docs", "8MiB")
+// testShrinkBelowUsage shrinks a share below its used size. Only the node knows the usage, so the
+// API accepts the request and the task fails. The share keeps its size and data and stays exported.
+func testShrinkBelowUsage(t *testing.T, c *cluster, docs share) {
+	c.runCLI("share", "shrink", "docs", "4MiB").expectFailure(t, exitPrecondition, "docs", "8MiB")
 	var now cairnv1.Share
-	c.must(&now, "share", "show", "docs")
+	c.mustRun(&now, "share", "show", "docs")
 	if now.GetSize() != docs.GetSize() || now.GetManilaStatus() != "available" {
 		t.Errorf("after a refused shrink: size %d, status %s; want %d, available", now.GetSize(), now.GetManilaStatus(), docs.GetSize())
 	}
-	if content := c.get(docs, "file"); len(content) != 8<<20 {
+	if content := c.getFile(docs, "file"); len(content) != 8<<20 {
 		t.Errorf("the file has %d bytes, want %d", len(content), 8<<20)
 	}
-	c.put(docs, "another", []byte("x"))
-	c.must(nil, "share", "shrink", "docs", "512MiB") // a possible one still works
+	c.putFile(docs, "another", []byte("x"))
+	c.mustRun(nil, "share", "shrink", "docs", "512MiB") // A valid shrink still works.
 }

@@ -12,12 +12,13 @@ import (
 	wires "github.com/cairn-storage/cairn/chaos/network"
 )
 
-// within runs something in the network namespace of a server: sockets that it makes belong to that one.
-func within(t *testing.T, server string, do func() error) {
+// runInNetNamespace calls a function in a server's network namespace. Sockets that the function
+// creates belong to that namespace.
+func runInNetNamespace(t *testing.T, server string, do func() error) {
 	t.Helper()
 	done := make(chan error)
 	go func() {
-		runtime.LockOSThread() // and never unlocked: the thread ends with this goroutine
+		runtime.LockOSThread() // Never unlock: the thread must exit with this goroutine.
 		fd, err := unix.Open("/run/netns/"+server, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		if err == nil {
 			err = unix.Setns(fd, unix.CLONE_NEWNET)
@@ -32,16 +33,16 @@ func within(t *testing.T, server string, do func() error) {
 	}
 }
 
-// TestLatency: what one server sends to another comes late, whole and in order, and no later than before once that has ended. The chaos
-// harness relies on it.
-func TestLatency(t *testing.T) {
-	withNetwork(t, 2, func(t *testing.T, n *network) {
+// TestLatencyInjection checks that data on a delayed link arrives late, complete and in order, and
+// that removing the delay restores the normal latency. The chaos harness relies on this.
+func TestLatencyInjection(t *testing.T) {
+	withNetwork(t, 2, func(t *testing.T, n *networkCluster) {
 		if n.wires.NoLatency != nil {
 			t.Skip(n.wires.NoLatency)
 		}
 		var listener net.Listener
 		var conn net.Conn
-		within(t, "n2", func() (err error) {
+		runInNetNamespace(t, "n2", func() (err error) {
 			listener, err = net.Listen("tcp", wires.Address(2)+":7000")
 			return err
 		})
@@ -54,47 +55,48 @@ func TestLatency(t *testing.T) {
 			defer other.Close()
 			_, _ = io.Copy(other, other)
 		}()
-		within(t, "n1", func() (err error) {
+		runInNetNamespace(t, "n1", func() (err error) {
 			conn, err = net.DialTimeout("tcp", wires.Address(2)+":7000", 30*time.Second)
 			return err
 		})
 		defer conn.Close()
 		n.check(conn.SetDeadline(time.Now().Add(2 * time.Minute)))
-		const late = 100 * time.Millisecond
-		n.check(n.wires.Delay(t.Context(), wires.Address(1), wires.Address(2), late))
-		if took := n.echo(conn, 1<<20); took < late {
-			t.Errorf("a megabyte and its echo took %s one way of which is %s late", took, late)
+		const delay = 100 * time.Millisecond
+		n.check(n.wires.Delay(t.Context(), wires.Address(1), wires.Address(2), delay))
+		if took := n.measureEcho(conn, 1<<20); took < delay {
+			t.Errorf("the round trip of a megabyte took %s with a one-way delay of %s", took, delay)
 		}
-		n.check(n.wires.Delay(t.Context(), wires.Address(2), wires.Address(1), late))
-		if took := n.echo(conn, 1); took < 2*late {
-			t.Errorf("a byte and its echo took %s, both ways of which are %s late", took, late)
+		n.check(n.wires.Delay(t.Context(), wires.Address(2), wires.Address(1), delay))
+		if took := n.measureEcho(conn, 1); took < 2*delay {
+			t.Errorf("the round trip of a byte took %s with a delay of %s in each direction", took, delay)
 		}
 		for _, way := range [][2]string{{wires.Address(1), wires.Address(2)}, {wires.Address(2), wires.Address(1)}} {
 			n.check(n.wires.Delay(t.Context(), way[0], way[1], 0))
 		}
-		for tries := 1; n.echo(conn, 1) >= late; tries++ {
+		for tries := 1; n.measureEcho(conn, 1) >= delay; tries++ {
 			if tries == 100 {
-				t.Fatal("what one server sends to another is late still")
+				t.Fatal("the link is still slow after the delay was removed")
 			}
 		}
 	})
 }
 
-// echo sends numbered bytes and expects them back, and returns how long that took.
-func (n *network) echo(conn net.Conn, size int) time.Duration {
+// measureEcho sends size bytes, checks that the same bytes come back, and returns the round-trip
+// time.
+func (n *networkCluster) measureEcho(conn net.Conn, size int) time.Duration {
 	n.t.Helper()
 	data := make([]byte, size)
 	for i := range data {
 		data[i] = byte(i ^ i>>8)
 	}
 	began := time.Now()
-	go func() { _, _ = conn.Write(data) }() // what is not sent does not come back
+	go func() { _, _ = conn.Write(data) }() // A failed write makes the read below fail.
 	back := make([]byte, size)
 	if _, err := io.ReadFull(conn, back); err != nil {
 		n.t.Fatal(err)
 	}
 	if string(back) != string(data) {
-		n.t.Fatalf("%d bytes came back as others", size)
+		n.t.Fatalf("the echo of %d bytes differs from the data sent", size)
 	}
 	return time.Since(began)
 }

@@ -5,11 +5,12 @@ import (
 	"testing"
 )
 
-// TestIdleConnections: more silent connections than a port holds keep no client out.
+// TestIdleConnections opens more idle connections than a port's limit, and checks that real clients
+// are still served.
 func TestIdleConnections(t *testing.T) {
 	t.Parallel()
-	c := start(t, 1)
-	server := c.leader()
+	c := startCluster(t, 1)
+	server := c.leaderServer()
 	for _, address := range []string{server.Address(), server.HTTPAddress()} {
 		for range 1500 {
 			conn, err := net.Dial("tcp", address)
@@ -17,9 +18,9 @@ func TestIdleConnections(t *testing.T) {
 			defer conn.Close()
 		}
 	}
-	docs := c.makeShare("docs", "1MiB")
-	c.put(docs, "file", []byte("text"))
-	if got := string(c.get(docs, "file")); got != "text" {
+	docs := c.createShare("docs", "1MiB")
+	c.putFile(docs, "file", []byte("text"))
+	if got := string(c.getFile(docs, "file")); got != "text" {
 		t.Errorf("the file reads %q", got)
 	}
 }

@@ -14,21 +14,22 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// touch changes metadata of a share: a small committed write. It tries the servers that run, one after the other.
-func (c *cluster) touch(ctx context.Context, share string, n int) error {
+// writeCounter commits a small change: it stores n in the share's metadata. It tries each running
+// server until one succeeds.
+func (c *cluster) writeCounter(ctx context.Context, share string, n int) error {
 	var last error
 	for _, s := range c.Servers() {
 		if !s.Running() {
 			continue
 		}
-		if last = c.touchAt(ctx, s, share, n); last == nil {
+		if last = c.writeCounterAt(ctx, s, share, n); last == nil {
 			return nil
 		}
 	}
 	return last
 }
 
-func (c *cluster) touchAt(ctx context.Context, s *local.Server, share string, n int) error {
+func (c *cluster) writeCounterAt(ctx context.Context, s *local.Server, share string, n int) error {
 	api, err := c.API(s)
 	if err != nil {
 		return err
@@ -39,77 +40,77 @@ func (c *cluster) touchAt(ctx context.Context, s *local.Server, share string, n 
 	return err
 }
 
-// touched reads, linearizably through one server, what touch wrote last.
-func (c *cluster) touched(ctx context.Context, s *local.Server, share string) (int, error) {
+// readCounter reads the last value of writeCounter linearizably through the given server.
+func (c *cluster) readCounter(ctx context.Context, s *local.Server, share string) (int, error) {
 	api, err := c.API(s)
 	if err != nil {
 		return 0, err
 	}
-	answer, err := api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: share})
+	response, err := api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: share})
 	if err != nil {
 		return 0, err
 	}
-	return strconv.Atoi(answer.GetShare().GetMetadata()["touched"])
+	return strconv.Atoi(response.GetShare().GetMetadata()["touched"])
 }
 
-// TestVotersAndOthers: of seven members five vote. A voter that is removed is replaced by one of the others; two dead voters
-// of five stop nothing.
-func TestVotersAndOthers(t *testing.T) {
+// TestVotersAndNonVoters checks that five of seven members are voters, that a non-voter replaces a
+// removed voter, and that the cluster tolerates two dead voters.
+func TestVotersAndNonVoters(t *testing.T) {
 	t.Parallel()
-	c := start(t, 7)
+	c := startCluster(t, 7)
 	c.await(time.Minute, "the versions of all nodes", func(context.Context) (bool, error) {
-		list := c.cli("node", "list", "-o", "json").stdout
+		list := c.runCLI("node", "list", "-o", "json").stdout
 		return strings.Count(list, `"version": "`) == 7 && !strings.Contains(list, `"version": ""`), nil
 	})
-	c.must(nil, "share", "create", "docs", "--size", "1GiB")
+	c.mustRun(nil, "share", "create", "docs", "--size", "1GiB")
 	status, err := c.Status(t.Context(), c.Servers()[0])
 	c.check(err)
-	others := 0
+	nonVoters := 0
 	for _, m := range status.GetMembers() {
 		if m.GetRole() == "non-voter" {
-			others++
+			nonVoters++
 		}
 	}
-	if voters := local.Voters(status); len(voters) != 5 || others != 2 {
-		t.Fatalf("%d voters and %d non-voters, want 5 and 2: %v", len(voters), others, status.GetMembers())
+	if voters := local.Voters(status); len(voters) != 5 || nonVoters != 2 {
+		t.Fatalf("%d voters and %d non-voters, want 5 and 2: %v", len(voters), nonVoters, status.GetMembers())
 	}
-	for _, s := range c.Servers() { // any node answers, also one without a vote
-		c.check(c.touchAt(t.Context(), s, "docs", 1))
+	for _, s := range c.Servers() { // Every node accepts requests, including non-voters.
+		c.check(c.writeCounterAt(t.Context(), s, "docs", 1))
 	}
-	victim := c.follower(c.without(nil, "docs"))
-	c.must(nil, "node", "remove", victim.Name)
-	c.await(20*time.Second, "end of the removed server", func(context.Context) (bool, error) { return !victim.Running(), nil })
+	victim := c.pickFollower(c.runningServersExcept(nil, "docs"))
+	c.mustRun(nil, "node", "remove", victim.Name)
+	c.await(20*time.Second, "the removed server to exit", func(context.Context) (bool, error) { return !victim.Running(), nil })
 	c.check(c.AwaitVoters(t.Context(), 5))
 	for range 2 {
-		c.check(c.voter(c.without(nil, "docs")).Kill())
+		c.check(c.pickVoter(c.runningServersExcept(nil, "docs")).Kill())
 	}
 	c.await(20*time.Second, "a write with three of five voters", func(ctx context.Context) (bool, error) {
-		err := c.touch(ctx, "docs", 2)
+		err := c.writeCounter(ctx, "docs", 2)
 		return err == nil, err
 	})
 }
 
-// without returns the running servers except one, and except the one that hosts the share.
-func (c *cluster) without(s *local.Server, share string) []*local.Server {
+// runningServersExcept returns the running servers, except s and the server that hosts the share.
+func (c *cluster) runningServersExcept(s *local.Server, share string) []*local.Server {
 	c.t.Helper()
 	var show cairnv1.Share
-	c.must(&show, "share", "show", share)
+	c.mustRun(&show, "share", "show", share)
 	return slices.DeleteFunc(c.Servers(), func(other *local.Server) bool {
 		return other == s || !other.Running() || other.Name == show.GetReplicas()[0].GetNode()
 	})
 }
 
-// follower is a voter among the servers that does not lead.
-func (c *cluster) follower(among []*local.Server) *local.Server {
+// pickFollower returns one of the given servers that is a voter but not the leader.
+func (c *cluster) pickFollower(among []*local.Server) *local.Server {
 	c.t.Helper()
-	leader := c.leader()
-	return c.voter(slices.DeleteFunc(slices.Clone(among), func(s *local.Server) bool { return s == leader }))
+	leader := c.leaderServer()
+	return c.pickVoter(slices.DeleteFunc(slices.Clone(among), func(s *local.Server) bool { return s == leader }))
 }
 
-// voter is one of the servers that votes.
-func (c *cluster) voter(among []*local.Server) *local.Server {
+// pickVoter returns one of the given servers that is a voter.
+func (c *cluster) pickVoter(among []*local.Server) *local.Server {
 	c.t.Helper()
-	status, err := c.Status(c.t.Context(), c.leader())
+	status, err := c.Status(c.t.Context(), c.leaderServer())
 	c.check(err)
 	for _, s := range among {
 		if slices.Contains(local.Voters(status), s.Name) {
@@ -120,14 +121,15 @@ func (c *cluster) voter(among []*local.Server) *local.Server {
 	return nil
 }
 
-// TestAllAtOnce: power is lost and comes back. Every committed change and every acknowledged file is there.
-func TestAllAtOnce(t *testing.T) {
+// TestWholeClusterRestart kills and restarts all servers, as in a power outage. Every committed
+// change and every acknowledged file must survive.
+func TestWholeClusterRestart(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3)
-	docs := c.makeShare("docs", "1GiB")
-	c.put(docs, "file", []byte("acknowledged"))
-	c.must(nil, "snapshot", "create", "docs", "s")
-	before := c.agree()
+	c := startCluster(t, 3)
+	docs := c.createShare("docs", "1GiB")
+	c.putFile(docs, "file", []byte("acknowledged"))
+	c.mustRun(nil, "snapshot", "create", "docs", "s")
+	before := c.awaitSameState()
 	for _, s := range c.Servers() {
 		c.check(s.Kill())
 	}
@@ -138,51 +140,52 @@ func TestAllAtOnce(t *testing.T) {
 		c.check(c.AwaitUp(t.Context(), s))
 	}
 	c.await(30*time.Second, "the file", func(ctx context.Context) (bool, error) {
-		content, err := read(ctx, docs.files, "file")
+		content, err := readDAVFile(ctx, docs.files, "file")
 		if err == nil && string(content) != "acknowledged" {
 			return false, local.Fatal(fmt.Errorf("the file holds %q", content))
 		}
 		return err == nil, err
 	})
-	if after := c.agree(); after.Index < before.Index {
+	if after := c.awaitSameState(); after.Index < before.Index {
 		t.Errorf("entry %d after the restart, was at %d before", after.Index, before.Index)
 	}
-	c.must(nil, "snapshot", "delete", "docs", "s")
-	c.must(nil, "share", "delete", "docs", "--yes")
+	c.mustRun(nil, "snapshot", "delete", "docs", "s")
+	c.mustRun(nil, "share", "delete", "docs", "--yes")
 	c.check(c.AwaitEmptyPools(t.Context()))
 }
 
-// TestLongAbsence: a node that was away while much happened has the same state soon after it is back. (That it also comes back
-// from a snapshot, when the log behind it is gone, is tested in package cluster with a short log.)
-func TestLongAbsence(t *testing.T) {
+// TestCatchUpAfterLongDowntime checks that a node which missed many changes soon reaches the same
+// state after its restart. Package cluster tests catching up from a Raft snapshot after log
+// compaction.
+func TestCatchUpAfterLongDowntime(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3)
-	c.must(nil, "share", "create", "docs", "--size", "1GiB")
-	away := c.follower(c.without(nil, "docs"))
-	c.check(away.Kill())
+	c := startCluster(t, 3)
+	c.mustRun(nil, "share", "create", "docs", "--size", "1GiB")
+	lagging := c.pickFollower(c.runningServersExcept(nil, "docs"))
+	c.check(lagging.Kill())
 	const changes = 3000
 	for n := range changes {
-		c.check(c.touch(t.Context(), "docs", n))
+		c.check(c.writeCounter(t.Context(), "docs", n))
 	}
-	c.check(away.Start())
-	c.check(c.AwaitUp(t.Context(), away))
-	c.agree()
-	n, err := c.touched(t.Context(), away, "docs")
+	c.check(lagging.Start())
+	c.check(c.AwaitUp(t.Context(), lagging))
+	c.awaitSameState()
+	n, err := c.readCounter(t.Context(), lagging, "docs")
 	c.check(err)
 	if n != changes-1 {
 		t.Errorf("the node that was away reads change %d, want %d", n, changes-1)
 	}
 }
 
-// TestRemovedNode: a removed server ends by itself and says why; started again it says it again, and the cluster does not
-// take it back without a new token.
-func TestRemovedNode(t *testing.T) {
+// TestRemovedNodeExits checks that a removed server exits and logs the reason, also when it is
+// started again. The cluster does not readmit it without a new join token.
+func TestRemovedNodeExits(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3)
-	removed := c.follower(c.Servers())
-	c.must(nil, "node", "remove", removed.Name)
+	c := startCluster(t, 3)
+	removed := c.pickFollower(c.Servers())
+	c.mustRun(nil, "node", "remove", removed.Name)
 	for _, when := range []string{"when it is removed", "when it is started again"} {
-		c.await(20*time.Second, "the end of the removed server, "+when, func(context.Context) (bool, error) { return !removed.Running(), nil })
+		c.await(20*time.Second, "the removed server to exit "+when, func(context.Context) (bool, error) { return !removed.Running(), nil })
 		if line := removed.LastLine(); !bytes.Contains([]byte(line), []byte("removed")) {
 			t.Errorf("%s its log ends with: %s", when, line)
 		}
@@ -190,47 +193,49 @@ func TestRemovedNode(t *testing.T) {
 			c.check(removed.Start())
 		}
 	}
-	c.cli("node", "show", removed.Name).refused(t, exitNotFound, removed.Name)
-	back, err := c.Join(t.Context())
+	c.runCLI("node", "show", removed.Name).expectFailure(t, exitNotFound, removed.Name)
+	replacement, err := c.Join(t.Context())
 	c.check(err)
 	c.check(c.AwaitVoters(t.Context(), 3))
-	t.Logf("%s has taken its place", back.Name)
+	t.Logf("%s has taken its place", replacement.Name)
 }
 
-// TestRollingRestart: servers are restarted one after the other while clients go on. A client sees nothing of it but time.
+// TestRollingRestart restarts the servers one at a time while a client writes. The client may see
+// delays but no errors.
 func TestRollingRestart(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3)
-	c.must(nil, "share", "create", "docs", "--size", "1GiB")
+	c := startCluster(t, 3)
+	c.mustRun(nil, "share", "create", "docs", "--size", "1GiB")
 	cfg, err := c.ClientConfig(c.Servers()...)
 	c.check(err)
-	w := startWriter(t, cfg, "docs")
+	w := startMetadataWriter(t, cfg, "docs")
 	for _, s := range c.Servers() {
-		w.flow(50)
+		w.awaitWrites(50)
 		c.check(s.Stop(t.Context()))
-		w.flow(50)
+		w.awaitWrites(50)
 		c.check(s.Start())
 		c.check(c.AwaitUp(t.Context(), s))
 		c.check(c.AwaitVoters(t.Context(), 3))
-		c.agreeUnderLoad(s)
+		c.awaitCatchUp(s)
 	}
-	written, slowest := w.end()
+	written, slowest := w.stopAndWait()
 	if slowest > 5*time.Second {
 		t.Errorf("the slowest of %d writes took %s, want at most 5 s", written, slowest)
 	}
 	t.Logf("%d writes, none failed, the slowest took %s", written, slowest)
-	c.agree()
-	n, err := c.touched(t.Context(), c.Servers()[2], "docs")
+	c.awaitSameState()
+	n, err := c.readCounter(t.Context(), c.Servers()[2], "docs")
 	c.check(err)
 	if n != written {
 		t.Errorf("the last write that can be read is %d, want %d", n, written)
 	}
 }
 
-// agreeUnderLoad waits until a server has caught up with what the leader had at some moment: the next one may go only then.
-func (c *cluster) agreeUnderLoad(s *local.Server) {
+// awaitCatchUp waits until a server has applied all entries that the leader had applied at the time
+// of the call. Only then is it safe to restart the next server.
+func (c *cluster) awaitCatchUp(s *local.Server) {
 	c.t.Helper()
-	target, err := c.Status(c.t.Context(), c.leader())
+	target, err := c.Status(c.t.Context(), c.leaderServer())
 	c.check(err)
 	c.await(20*time.Second, s.Name+" to catch up", func(ctx context.Context) (bool, error) {
 		status, err := c.Status(ctx, s)

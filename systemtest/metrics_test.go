@@ -22,36 +22,37 @@ import (
 	"github.com/cairn-storage/cairn/cmd/cairn/monitor"
 )
 
-// TestMetrics: /metrics follows the conventions of Prometheus, has what an operator watches, and names shares only to those who may know them.
-func TestMetrics(t *testing.T) {
+// TestMetricsEndpoint checks that /metrics follows the Prometheus conventions, includes the metrics
+// that operators monitor, and reveals share names only to authorized clients.
+func TestMetricsEndpoint(t *testing.T) {
 	t.Parallel()
-	c := prepare(t)
+	c := newCluster(t)
 	_, err := c.Prepare()
 	c.check(err)
-	closed, err := c.Prepare()
+	restricted, err := c.Prepare()
 	c.check(err)
-	config, err := os.ReadFile(closed.File)
+	config, err := os.ReadFile(restricted.File)
 	c.check(err)
-	c.check(os.WriteFile(closed.File, append(config, "\n[metrics]\nallow = [\"192.0.2.1\"]\n"...), 0o600))
+	c.check(os.WriteFile(restricted.File, append(config, "\n[metrics]\nallow = [\"192.0.2.1\"]\n"...), 0o600))
 	c.check(c.Start(t.Context(), 3))
-	s := c.makeCopiedBy("manual", "300ms", "docs", "64MiB", 3)
-	files, err := s.files(t.Context())
+	s := c.createReplicatedWith("manual", "300ms", "docs", "64MiB", 3)
+	files, err := s.dialActive(t.Context())
 	c.check(err)
 	c.check(files.Put(t.Context(), "file", bytes.NewReader(make([]byte, 3<<20)), 3<<20))
 
 	open := c.Servers()[0]
-	code, common := c.scrape(open, false)
+	code, common := c.scrapeMetrics(open, false)
 	if code != http.StatusOK || !strings.Contains(common, `cairn_pool_free_bytes{pool="n1/data"}`) || strings.Contains(common, "docs") {
 		t.Errorf("without a certificate: %d, %s", code, common)
 	}
-	if code, text := c.scrape(closed, false); code != http.StatusForbidden || !strings.Contains(text, "metrics.allow") {
+	if code, text := c.scrapeMetrics(restricted, false); code != http.StatusForbidden || !strings.Contains(text, "metrics.allow") {
 		t.Errorf("from an address that is not allowed: %d, %s", code, text)
 	}
 	var all string
 	c.await(time.Minute, "all metrics", func(context.Context) (bool, error) {
 		all = ""
 		for _, server := range c.Servers() {
-			code, text := c.scrape(server, true)
+			code, text := c.scrapeMetrics(server, true)
 			if code != http.StatusOK {
 				return false, fmt.Errorf("%s: %d: %s", server.Name, code, text)
 			}
@@ -72,26 +73,27 @@ func TestMetrics(t *testing.T) {
 		}
 		return true, nil
 	})
-	_, text := c.scrape(open, true)
+	_, text := c.scrapeMetrics(open, true)
 	problems, err := promlint.New(strings.NewReader(text)).Lint()
 	c.check(err)
 	for _, p := range problems {
 		t.Errorf("%s: %s", p.Metric, p.Text)
 	}
-	known := labelsOf(all)
+	known := labelsByMetric(all)
 	for _, file := range []struct{ name, unit string }{{"deploy/monitoring/alerts.yaml", "- alert:"}, {"deploy/monitoring/dashboard.json", `"id":`}, {"docs/operations/monitoring.md", "\n|"}} {
 		content, err := os.ReadFile("../" + file.name)
 		c.check(err)
 		for unit := range strings.SplitSeq(string(content), file.unit) {
-			for _, unknown := range strangers(unit, known) {
+			for _, unknown := range findUnknownMetrics(unit, known) {
 				t.Errorf("%s: there is no %s; in: %s", file.name, unknown, unit)
 			}
 		}
 	}
 }
 
-// labelsOf are the labels of every metric of Cairn: those in a scrape, and those that a cluster without faults does not show.
-func labelsOf(scraped string) map[string][]string {
+// labelsByMetric returns the label names of every Cairn metric. It covers the metrics in the
+// scraped text and the metrics that appear only during faults.
+func labelsByMetric(scraped string) map[string][]string {
 	known := make(map[string][]string)
 	for _, line := range regexp.MustCompile(`(?m)^(cairn_\w+)(?:\{(.*)\})? `).FindAllStringSubmatch(scraped, -1) {
 		known[line[1]] = nil
@@ -110,8 +112,9 @@ func labelsOf(scraped string) map[string][]string {
 	return known
 }
 
-// strangers are the metrics that a text names and that nobody has, and labels that none of its metrics has.
-func strangers(text string, known map[string][]string) (unknown []string) {
+// findUnknownMetrics returns the metrics that text mentions but Cairn does not export, and the
+// labels in text that none of the mentioned metrics has.
+func findUnknownMetrics(text string, known map[string][]string) (unknown []string) {
 	has := []string{"instance", "job"}
 	metrics := regexp.MustCompile(`cairn_\w+`).FindAllString(text, -1)
 	for _, name := range metrics {
@@ -134,8 +137,9 @@ func strangers(text string, known map[string][]string) (unknown []string) {
 	return unknown
 }
 
-// scrape reads /metrics of a server, with the administrator's certificate or without any.
-func (c *cluster) scrape(server *local.Server, known bool) (code int, text string) {
+// scrapeMetrics fetches a server's /metrics, with the administrator's client certificate or with
+// none.
+func (c *cluster) scrapeMetrics(server *local.Server, asAdmin bool) (code int, text string) {
 	c.t.Helper()
 	admin, err := c.ClientConfig(server)
 	c.check(err)
@@ -143,17 +147,17 @@ func (c *cluster) scrape(server *local.Server, known bool) (code int, text strin
 	trusted.AppendCertsFromPEM(admin.CA)
 	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: trusted}}
 	defer transport.CloseIdleConnections()
-	if known {
+	if asAdmin {
 		certificate, err := tls.X509KeyPair(admin.Certificate, admin.Key)
 		c.check(err)
 		transport.TLSClientConfig.Certificates = []tls.Certificate{certificate}
 	}
 	request, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "https://"+server.HTTPAddress()+"/metrics", nil)
 	c.check(err)
-	answer, err := transport.RoundTrip(request)
+	response, err := transport.RoundTrip(request)
 	c.check(err)
-	defer answer.Body.Close()
-	body, err := io.ReadAll(answer.Body)
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
 	c.check(err)
-	return answer.StatusCode, string(body)
+	return response.StatusCode, string(body)
 }

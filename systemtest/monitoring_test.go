@@ -16,18 +16,19 @@ import (
 	"time"
 )
 
-// TestMonitoringPage does what docs/operations/monitoring.md says, word for word but for the addresses, and starts a real Prometheus with the
-// result: it reaches every node and sees that a share fills up.
-func TestMonitoringPage(t *testing.T) {
+// TestDocumentedPrometheusSetup follows docs/operations/monitoring.md, changing only the addresses,
+// and starts a real Prometheus with the result. Prometheus must reach every node and detect a
+// nearly full share.
+func TestDocumentedPrometheusSetup(t *testing.T) {
 	t.Parallel()
 	for _, program := range []string{"prometheus", "promtool"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("%s is missing; run: apt-get install prometheus", program)
 		}
 	}
-	c := start(t, 2)
-	docs := c.makeShare("docs", "8MiB")
-	c.put(docs, "file", make([]byte, 7900<<10))
+	c := startCluster(t, 2)
+	docs := c.createShare("docs", "8MiB")
+	c.putFile(docs, "file", make([]byte, 7900<<10))
 
 	dir := t.TempDir()
 	admin, err := c.ClientConfig()
@@ -52,14 +53,14 @@ func TestMonitoringPage(t *testing.T) {
 			c.check(os.WriteFile(filepath.Join(dir, "prometheus.yml"), []byte("global: {scrape_interval: 1s, evaluation_interval: 1s}\n"+config), 0o600))
 			continue
 		}
-		shell(t, dir, strings.Replace(block[2], "cp /usr/share/cairn/alerts.yaml .", ":", 1), "CAIRN_CONFIG=admin.toml")
+		runShell(t, dir, strings.Replace(block[2], "cp /usr/share/cairn/alerts.yaml .", ":", 1), "CAIRN_CONFIG=admin.toml")
 	}
-	c.watch(dir, c.Servers()[0].Host+":19090", len(targets))
+	c.awaitPrometheusAlert(dir, c.Servers()[0].Host+":19090", len(targets))
 }
 
-// watch runs Prometheus until it has reached all targets and noticed the full share. Alerts wait for 5 minutes before they fire, and are pending until
-// then.
-func (c *cluster) watch(dir, address string, targets int) {
+// awaitPrometheusAlert runs Prometheus until it has scraped all targets and raised an alert for the
+// nearly full share. A pending alert suffices, because alerts fire only after 5 minutes.
+func (c *cluster) awaitPrometheusAlert(dir, address string, targets int) {
 	c.t.Helper()
 	ctx, cancel := context.WithCancel(c.t.Context())
 	var log bytes.Buffer
@@ -68,14 +69,14 @@ func (c *cluster) watch(dir, address string, targets int) {
 	c.check(server.Start())
 	defer func() {
 		cancel()
-		_ = server.Wait() // it was killed
+		_ = server.Wait() // Wait returns an error because the process was killed.
 		if c.t.Failed() {
 			c.t.Logf("the log of Prometheus:\n%s", &log)
 		}
 	}()
 	c.await(time.Minute, "Prometheus to see the share", func(ctx context.Context) (bool, error) {
 		var up struct{ Data struct{ Result []any } }
-		if err := ask(ctx, "http://"+address+"/api/v1/query?query=up==1", &up); err != nil || len(up.Data.Result) != targets {
+		if err := getJSON(ctx, "http://"+address+"/api/v1/query?query=up==1", &up); err != nil || len(up.Data.Result) != targets {
 			return false, fmt.Errorf("%d of %d nodes are reached: %w", len(up.Data.Result), targets, err)
 		}
 		var pending struct {
@@ -83,7 +84,7 @@ func (c *cluster) watch(dir, address string, targets int) {
 				Alerts []struct{ Labels map[string]string }
 			}
 		}
-		err := ask(ctx, "http://"+address+"/api/v1/alerts", &pending)
+		err := getJSON(ctx, "http://"+address+"/api/v1/alerts", &pending)
 		for _, alert := range pending.Data.Alerts {
 			if alert.Labels["alertname"] == "CairnShareFillsUp" && alert.Labels["resource"] == "share/docs" {
 				return true, nil
@@ -93,18 +94,18 @@ func (c *cluster) watch(dir, address string, targets int) {
 	})
 }
 
-// ask reads JSON.
-func ask(ctx context.Context, url string, into any) error {
+// getJSON fetches a URL and decodes its JSON body.
+func getJSON(ctx context.Context, url string, into any) error {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return err
 	}
-	answer, err := http.DefaultClient.Do(request)
+	response, err := http.DefaultClient.Do(request)
 	if err != nil {
 		return err
 	}
-	defer answer.Body.Close()
-	body, err := io.ReadAll(answer.Body)
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
 	if err != nil {
 		return err
 	}

@@ -11,26 +11,28 @@ import (
 	"testing"
 )
 
-// namespaceTest names the test that this process was started for, with a mount namespace of its own.
+// namespaceTest is the environment variable that names the test to run in a child process with a
+// private mount namespace.
 const namespaceTest = "CAIRN_SYSTEMTEST_NAMESPACE"
 
-func inNamespace() bool { return os.Getenv(namespaceTest) != "" }
+func isInNamespace() bool { return os.Getenv(namespaceTest) != "" }
 
-// withMounts runs body in a process that has a mount namespace of its own: what it mounts nobody else sees, and the kernel
-// takes away when the process ends, however it ends. Without root that takes a user namespace, too. Where the kernel permits
-// neither, the test is skipped.
-func withMounts(t *testing.T, body func(t *testing.T)) {
+// withMountNamespace runs body in a child process with a private mount namespace. Other processes
+// cannot see its mounts, and the kernel removes them however the process exits. Without root, the
+// child also needs a user namespace. The test is skipped if the kernel permits neither.
+func withMountNamespace(t *testing.T, body func(t *testing.T)) {
 	t.Helper()
 	withNamespaces(t, syscall.CLONE_NEWNS, body)
 }
 
-// withNamespaces is withMounts with what flags say besides.
+// withNamespaces is like withMountNamespace, but creates the namespaces that the clone flags
+// specify.
 func withNamespaces(t *testing.T, flags uintptr, body func(t *testing.T)) {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("starts server processes: run without -short")
 	}
-	if inNamespace() {
+	if isInNamespace() {
 		if err := syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""); err != nil {
 			t.Fatalf("private mounts: %v", err)
 		}
@@ -58,9 +60,9 @@ func withNamespaces(t *testing.T, flags uintptr, body func(t *testing.T)) {
 	t.Logf("in namespaces of its own:\n%s", out)
 }
 
-// mountSmall puts a file system of that many bytes on dir: ext4 on a loop device where this process may have one, because
-// that is what real disks carry, else tmpfs.
-func mountSmall(t *testing.T, dir string, size int64) {
+// mountSmallFS mounts a file system of the given size on dir. It prefers ext4 on a loop device,
+// because real disks use ext4, and falls back to tmpfs.
+func mountSmallFS(t *testing.T, dir string, size int64) {
 	t.Helper()
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		t.Fatal(err)
@@ -72,7 +74,7 @@ func mountSmall(t *testing.T, dir string, size int64) {
 		{"mount", "-o", "loop", image, dir},
 	} {
 		if err == nil {
-			err = execute(command...)
+			err = execCommand(command...)
 		}
 	}
 	what := "ext4 on a loop device"
@@ -96,7 +98,7 @@ func mountSmall(t *testing.T, dir string, size int64) {
 	})
 }
 
-func execute(command ...string) error {
+func execCommand(command ...string) error {
 	out, err := exec.Command(command[0], command[1:]...).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%s: %w: %s", command[0], err, strings.TrimSpace(string(out)))
@@ -104,8 +106,8 @@ func execute(command ...string) error {
 	return nil
 }
 
-// fill writes a file that takes all the space of its file system but so many bytes.
-func fill(t *testing.T, path string, but int64) {
+// fillFileSystem writes a file at path that leaves only leaveFree bytes free on its file system.
+func fillFileSystem(t *testing.T, path string, leaveFree int64) {
 	t.Helper()
 	file, err := os.Create(path)
 	if err != nil {
@@ -121,7 +123,7 @@ func fill(t *testing.T, path string, but int64) {
 	}
 	info, err := file.Stat()
 	if err == nil {
-		err = errors.Join(file.Truncate(max(0, info.Size()-but)), file.Sync())
+		err = errors.Join(file.Truncate(max(0, info.Size()-leaveFree)), file.Sync())
 	}
 	if err != nil {
 		t.Fatal(err)

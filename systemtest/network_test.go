@@ -11,23 +11,24 @@ import (
 	wires "github.com/cairn-storage/cairn/chaos/network"
 )
 
-// network is a cluster whose servers have a network namespace and an address each.
-type network struct {
+// networkCluster is a cluster in which each server has its own network namespace and address.
+type networkCluster struct {
 	*cluster
 	wires *wires.Network
 }
 
-// withNetwork runs body with a network for n servers, which are not started yet.
-func withNetwork(t *testing.T, n int, body func(t *testing.T, net *network)) {
+// withNetwork runs body with a virtual network for n servers. The servers are not started yet.
+func withNetwork(t *testing.T, n int, body func(t *testing.T, net *networkCluster)) {
 	t.Helper()
-	withWires(t, func(t *testing.T) (*wires.Network, error) { return wires.New(t.Context(), n) }, body)
+	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return wires.New(t.Context(), n) }, body)
 }
 
-// withWires runs body with a network that wire makes, from nothing: it has a network namespace for each server, by its name.
-func withWires(t *testing.T, wire func(t *testing.T) (*wires.Network, error), body func(t *testing.T, net *network)) {
+// withCustomNetwork runs body with the network that setup builds in an empty namespace. The network
+// must contain one namespace per server, named after the server.
+func withCustomNetwork(t *testing.T, setup func(t *testing.T) (*wires.Network, error), body func(t *testing.T, net *networkCluster)) {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("makes networks: run as root")
+		t.Skip("creates network namespaces: run as root")
 	}
 	for program, from := range map[string]string{"ip": "iproute2", "nft": "nftables"} {
 		if _, err := exec.LookPath(program); err != nil {
@@ -35,7 +36,7 @@ func withWires(t *testing.T, wire func(t *testing.T) (*wires.Network, error), bo
 		}
 	}
 	withNamespaces(t, syscall.CLONE_NEWNS|syscall.CLONE_NEWNET, func(t *testing.T) {
-		made, err := wire(t)
+		created, err := setup(t)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -43,6 +44,6 @@ func withWires(t *testing.T, wire func(t *testing.T) (*wires.Network, error), bo
 		if err != nil {
 			t.Fatal(err)
 		}
-		body(t, &network{prepareWith(t, local.Config{Executable: program, Base: netip.MustParseAddr(wires.Base)}), made})
+		body(t, &networkCluster{newClusterWithConfig(t, local.Config{Executable: program, Base: netip.MustParseAddr(wires.Base)}), created})
 	})
 }

@@ -20,15 +20,15 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// nfsShare is a share on a directory that a server's Ganesha serves, as a client with libnfs sees it: no NFS in the kernel is
-// needed.
+// nfsShare is a share in a dir pool that Ganesha exports. Tests access it with libnfs, so the
+// kernel needs no NFS support.
 type nfsShare struct {
 	*cluster
 	*cairnv1.Share
-	url string // without a file
+	url string // format string for a file's URL; %s is the file name
 }
 
-// startNFS makes one server whose pool, a directory, is served by Ganesha, and a share.
+// startNFS starts one server that exports a dir pool through Ganesha, and creates a share.
 func startNFS(t *testing.T) *nfsShare {
 	t.Helper()
 	for _, program := range []string{"ganesha.nfsd", "nfs-cat", "nfs-cp"} {
@@ -36,7 +36,7 @@ func startNFS(t *testing.T) *nfsShare {
 			t.Skipf("needs root and %s: apt-get install nfs-ganesha nfs-ganesha-vfs libnfs-utils", program)
 		}
 	}
-	c := prepare(t)
+	c := newCluster(t)
 	s, err := c.Prepare()
 	c.check(err)
 	port := freePort(t)
@@ -45,23 +45,24 @@ func startNFS(t *testing.T) *nfsShare {
 	c.check(err)
 	c.check(os.WriteFile(s.File, []byte(strings.Replace(string(text), "[[pool]]", nfs, 1)), 0o600))
 	c.check(c.Start(t.Context(), 1))
-	var made cairnv1.Share
-	c.must(&made, "share", "create", "docs", "--size", "1GiB", "--proto", "nfs")
-	if len(made.GetLocations()) != 1 {
-		t.Fatalf("locations %v, want one", made.GetLocations())
+	var created cairnv1.Share
+	c.mustRun(&created, "share", "create", "docs", "--size", "1GiB", "--proto", "nfs")
+	if len(created.GetLocations()) != 1 {
+		t.Fatalf("locations %v, want one", created.GetLocations())
 	}
-	where := made.GetLocations()[0].GetUrl()
+	where := created.GetLocations()[0].GetUrl()
 	hostPort := net.JoinHostPort(s.Host, fmt.Sprint(port))
 	if !strings.HasPrefix(where, "nfs://"+hostPort+"/") {
 		t.Fatalf("location %s, want one at %s", where, hostPort)
 	}
-	return &nfsShare{c, &made, strings.Replace(where, hostPort, s.Host, 1) + "/%s?version=4&nfsport=" + fmt.Sprint(port)}
+	return &nfsShare{c, &created, strings.Replace(where, hostPort, s.Host, 1) + "/%s?version=4&nfsport=" + fmt.Sprint(port)}
 }
 
-// portsTried keeps parallel tests from getting the same port before either has bound it.
+// portsTried counts the ports that freePort has tried, so that parallel tests never get the same
+// unbound port.
 var portsTried atomic.Int32
 
-// freePort is one that nobody listens on and that no outgoing connection gets.
+// freePort returns an unused TCP port below the ephemeral port range.
 func freePort(t *testing.T) int {
 	t.Helper()
 	next := func() int { return 20000 + os.Getpid()%10000 + int(portsTried.Add(1)) }
@@ -77,8 +78,9 @@ func freePort(t *testing.T) int {
 	return 0
 }
 
-// run runs a client. Its error has what it said.
-func run(ctx context.Context, name string, args ...string) (string, error) {
+// runProgram runs a program and returns its combined output. On failure, the error includes that
+// output.
+func runProgram(ctx context.Context, name string, args ...string) (string, error) {
 	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput()
 	if err != nil {
 		err = fmt.Errorf("%s: %w: %s", name, err, out)
@@ -86,37 +88,39 @@ func run(ctx context.Context, name string, args ...string) (string, error) {
 	return string(out), err
 }
 
-func (s *nfsShare) at(file string) string { return fmt.Sprintf(s.url, file) }
+func (s *nfsShare) fileURL(file string) string { return fmt.Sprintf(s.url, file) }
 
-// reads waits until the file is read: Ganesha has a period of grace.
-func (s *nfsShare) reads(file, want string) {
+// awaitFileContent retries until the file has the wanted content, because Ganesha rejects reads
+// during its grace period.
+func (s *nfsShare) awaitFileContent(file, want string) {
 	s.t.Helper()
 	s.await(time.Minute, "a read of "+file, func(ctx context.Context) (bool, error) {
-		out, err := run(ctx, "nfs-cat", s.at(file))
+		out, err := runProgram(ctx, "nfs-cat", s.fileURL(file))
 		return out == want, err
 	})
 }
 
-func (s *nfsShare) refused(what, name string, args ...string) {
+func (s *nfsShare) expectNFSError(what, name string, args ...string) {
 	s.t.Helper()
-	if out, err := run(s.t.Context(), name, args...); err == nil || !strings.Contains(err.Error(), "NFS4ERR") {
-		s.t.Errorf("%s: %q, %v; want an answer that refuses it", what, out, err)
+	if out, err := runProgram(s.t.Context(), name, args...); err == nil || !strings.Contains(err.Error(), "NFS4ERR") {
+		s.t.Errorf("%s: %q, %v; want an NFS error", what, out, err)
 	}
 }
 
-// TestShareOverNFS: a share on a directory is served by Ganesha to a real NFS client, with rules that hold.
+// TestShareOverNFS serves a share through Ganesha to a real NFS client, and checks that access
+// rules are enforced.
 func TestShareOverNFS(t *testing.T) {
 	t.Parallel()
 	s := startNFS(t)
-	s.refused("a read without a rule", "nfs-cat", s.at("file"))
-	s.must(nil, "access", "allow", "docs", "ip", "127.0.0.0/8", "rw")
+	s.expectNFSError("a read without a rule", "nfs-cat", s.fileURL("file"))
+	s.mustRun(nil, "access", "allow", "docs", "ip", "127.0.0.0/8", "rw")
 	local := filepath.Join(t.TempDir(), "file")
 	s.check(os.WriteFile(local, []byte("over NFS"), 0o600))
 	s.await(time.Minute, "a file written over NFS", func(ctx context.Context) (bool, error) {
-		_, err := run(ctx, "nfs-cp", local, s.at("file"))
+		_, err := runProgram(ctx, "nfs-cp", local, s.fileURL("file"))
 		return err == nil, err
 	})
-	s.reads("file", "over NFS")
+	s.awaitFileContent("file", "over NFS")
 	host := s.Server(s.GetReplicas()[0].GetNode())
 	found, err := filepath.Glob(filepath.Join(host.PoolDir(), s.GetReplicas()[0].GetId(), "*", "file"))
 	s.check(err)
@@ -127,25 +131,25 @@ func TestShareOverNFS(t *testing.T) {
 		t.Errorf("the pool holds %q (%v)", got, err)
 	}
 
-	s.records(filepath.Dir(found[0]))
-	s.becomes(local, found[0], 1234, 1235)
+	s.testChaosClient(filepath.Dir(found[0]))
+	s.testSquashing(local, found[0], 1234, 1235)
 
-	s.must(nil, "access", "deny", "docs", "ip", "127.0.0.0/8")
-	s.refused("a read after the rule was taken away", "nfs-cat", s.at("file"))
-	s.must(nil, "access", "allow", "docs", "ip", "127.0.0.1", "ro")
-	s.reads("file", "over NFS")
-	s.refused("a write with an ro rule", "nfs-cp", local, s.at("other"))
+	s.mustRun(nil, "access", "deny", "docs", "ip", "127.0.0.0/8")
+	s.expectNFSError("a read after the rule was taken away", "nfs-cat", s.fileURL("file"))
+	s.mustRun(nil, "access", "allow", "docs", "ip", "127.0.0.1", "ro")
+	s.awaitFileContent("file", "over NFS")
+	s.expectNFSError("a write with an ro rule", "nfs-cp", local, s.fileURL("other"))
 
 	s.check(host.Kill())
 	s.check(host.Start())
 	s.check(s.AwaitUp(t.Context(), host))
-	s.reads("file", "over NFS")
-	s.must(nil, "share", "delete", "docs", "--yes")
+	s.awaitFileContent("file", "over NFS")
+	s.mustRun(nil, "share", "delete", "docs", "--yes")
 	s.check(s.AwaitEmptyPools(t.Context()))
 }
 
-// records writes, lists and reads files as the clients of a chaos run do.
-func (s *nfsShare) records(root string) {
+// testChaosClient writes, lists and reads files with the NFS client that chaos runs use.
+func (s *nfsShare) testChaosClient(root string) {
 	s.t.Helper()
 	location, err := url.Parse(s.GetLocations()[0].GetUrl())
 	s.check(err)
@@ -163,8 +167,8 @@ func (s *nfsShare) records(root string) {
 	for _, name := range names {
 		got, err := client.Get(s.t.Context(), name)
 		s.check(err)
-		if there, err := os.ReadFile(filepath.Join(root, name)); err != nil || !bytes.Equal(got, there) {
-			s.t.Errorf("%s is read with %d bytes, and %d are on the disk (%v)", name, len(got), len(there), err)
+		if onDisk, err := os.ReadFile(filepath.Join(root, name)); err != nil || !bytes.Equal(got, onDisk) {
+			s.t.Errorf("%s is read with %d bytes, and %d are on the disk (%v)", name, len(got), len(onDisk), err)
 		}
 	}
 	if _, err := client.Get(s.t.Context(), "nothing"); err == nil {
@@ -173,16 +177,17 @@ func (s *nfsShare) records(root string) {
 	s.check(client.Put(s.t.Context(), "after", []byte("on a connection of its own, since the last one ended with the error")))
 }
 
-// becomes expects that a change of metadata decides, while clients go on, whose a file is that root of a client writes.
-func (s *nfsShare) becomes(local, first string, uid, gid uint32) {
+// testSquashing changes the share's squash metadata while it is exported, and checks that files
+// which a client's root user writes get the given owner.
+func (s *nfsShare) testSquashing(local, first string, uid, gid uint32) {
 	s.t.Helper()
-	s.check(os.Chmod(filepath.Dir(first), 0o777)) // the share's own directory is root's
-	s.must(nil, "share", "set", "docs", "nfs:squash=all", fmt.Sprintf("nfs:anonuid=%d", uid), fmt.Sprintf("nfs:anongid=%d", gid))
+	s.check(os.Chmod(filepath.Dir(first), 0o777)) // The share's root directory belongs to root.
+	s.mustRun(nil, "share", "set", "docs", "nfs:squash=all", fmt.Sprintf("nfs:anonuid=%d", uid), fmt.Sprintf("nfs:anongid=%d", gid))
 	attempt := 0
-	s.await(time.Minute, "a file of whom root becomes", func(ctx context.Context) (bool, error) {
+	s.await(time.Minute, "a file owned by the squashed user", func(ctx context.Context) (bool, error) {
 		attempt++
 		name := fmt.Sprintf("squashed-%d", attempt)
-		if _, err := run(ctx, "nfs-cp", local, s.at(name)); err != nil {
+		if _, err := runProgram(ctx, "nfs-cp", local, s.fileURL(name)); err != nil {
 			return false, err
 		}
 		info, err := os.Stat(filepath.Join(filepath.Dir(first), name))
@@ -191,9 +196,9 @@ func (s *nfsShare) becomes(local, first string, uid, gid uint32) {
 		}
 		owner := info.Sys().(*syscall.Stat_t)
 		if owner.Uid != uid || owner.Gid != gid {
-			return false, fmt.Errorf("%s is of %d:%d", name, owner.Uid, owner.Gid)
+			return false, fmt.Errorf("%s is owned by %d:%d", name, owner.Uid, owner.Gid)
 		}
 		return true, nil
 	})
-	s.must(nil, "share", "set", "docs", "--remove", "nfs:squash", "--remove", "nfs:anonuid", "--remove", "nfs:anongid")
+	s.mustRun(nil, "share", "set", "docs", "--remove", "nfs:squash", "--remove", "nfs:anonuid", "--remove", "nfs:anongid")
 }

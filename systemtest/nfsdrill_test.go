@@ -13,15 +13,17 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// drilled tries out a failover. The standby's Ganesha serves a clone to its own node, for as long as that takes.
-func (s *fencedNFS) drilled() {
+// testDrill runs a failover drill. During the drill, the standby's Ganesha exports a clone to its
+// own node.
+func (s *fencedNFS) testDrill() {
 	s.t.Helper()
-	s.record(3)
-	s.follow()
+	s.writeRecords(3)
+	s.awaitNoLag()
 	var d cairnv1.DrillShareResponse
 	s.await(time.Minute, "a drill over NFS", func(context.Context) (bool, error) {
-		o := s.cli("drill", "docs", "-o", "json")
-		if o.code != 0 { // its Ganesha may have read the list of subvolumes before the clone was in it
+		o := s.runCLI("drill", "docs", "-o", "json")
+		// Retry, because Ganesha may have read the subvolume list before the clone existed.
+		if o.code != 0 {
 			return false, errors.New(o.stderr)
 		}
 		return true, protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal([]byte(o.stdout), &d)
@@ -29,8 +31,8 @@ func (s *fencedNFS) drilled() {
 	if !d.GetIdentical() || d.GetFiles() < int64(len(s.records)) || d.GetRtoMs() < d.GetExportMs() || d.GetExportMs() < d.GetCloneMs() || d.GetRpoMs() < 0 {
 		s.t.Errorf("drill: %v", &d)
 	}
-	_, standby := s.ends()
-	if left := s.clones(standby); len(left) > 0 {
+	_, standby := s.activeAndStandby()
+	if left := s.listDrillClones(standby); len(left) > 0 {
 		s.t.Errorf("left on %s: %v", standby.Name, left)
 	}
 	served, err := os.ReadFile(filepath.Join(standby.DataDir(), "ganesha", "ganesha.conf"))

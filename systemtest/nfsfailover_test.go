@@ -20,7 +20,8 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// What TestNFSFailover's network has: servers on a bridge at wires.Base+1 and on, and a client.
+// Network layout for the failover tests. The client and the servers share a bridge, and server
+// addresses start at wires.Base+1.
 const (
 	bridgeBits     = "/24"
 	clientName     = "client"
@@ -28,36 +29,38 @@ const (
 	serviceAddress = "10.77.0.200"
 )
 
-// attempt bounds one question to a server: what nobody answers an NFS client waits for without end.
-const attempt = 5 * time.Second
+// attemptTimeout limits one request to a server. Without it, an NFS client would wait forever for a
+// response.
+const attemptTimeout = 5 * time.Second
 
-// TestNFSFailover has real servers fail over a share over NFS, each with a Ganesha, a packet filter and addresses of its own,
-// while a client knows nothing but the share's service address. First the active replica's server is killed, and an NFS server
-// that went on without it is put in the place of the Ganesha that died with it; then the server is stopped for longer than its
-// lease, and its Ganesha goes on. From when the next node serves, nobody reaches the old one.
+// TestNFSFailover fails over an NFS share while the client knows only the share's service address.
+// Each server has its own Ganesha, packet filter and addresses. First the test kills the active
+// replica's server, and starts an orphaned NFS server in place of the Ganesha that died with it.
+// Then it stops the active server for longer than its lease while its Ganesha keeps running. Once
+// the new node serves the share, no client may reach the old node.
 func TestNFSFailover(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
-		t.Skip("makes networks and runs NFS servers: run as root")
+		t.Skip("creates network namespaces and runs NFS servers: run as root")
 	}
 	for _, program := range []string{"ip", "nft", "mkfs.btrfs", "btrfs", "ganesha.nfsd", "nfs-cat", "nfs-cp"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("needs %s: apt-get install btrfs-progs iproute2 nftables nfs-ganesha nfs-ganesha-vfs libnfs-utils", program)
 		}
 	}
-	withWires(t, func(t *testing.T) (*wires.Network, error) { return bridge(t, 3) }, func(t *testing.T, n *network) {
+	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, 3) }, func(t *testing.T, n *networkCluster) {
 		s := startFencedNFS(t, n)
-		s.drilled()
-		s.foreign()
-		s.killed()
-		s.stopped()
+		s.testDrill()
+		s.testUnmanagedServer()
+		s.testKillActive()
+		s.testSuspendActive()
 	})
 }
 
-// bridge connects n servers and a client to a bridge in this namespace.
-func bridge(t *testing.T, n int) (*wires.Network, error) {
+// createBridge connects n servers and a client to a bridge in the current network namespace.
+func createBridge(t *testing.T, n int) (*wires.Network, error) {
 	t.Helper()
-	made, err := wires.Prepare(t.Context())
+	created, err := wires.Prepare(t.Context())
 	if err != nil {
 		return nil, err
 	}
@@ -80,59 +83,63 @@ func bridge(t *testing.T, n int) (*wires.Network, error) {
 		port(fmt.Sprintf("n%d", i), wires.Address(i))
 	}
 	port(clientName, clientAddress)
-	return made, made.All(t.Context(), commands)
+	return created, created.All(t.Context(), commands)
 }
 
-// fencedNFS is a share over NFS that fails over by itself, and what its client has written.
+// fencedNFS is an NFS share with automatic failover, together with the records that its client
+// wrote.
 type fencedNFS struct {
-	*copied
+	*replicatedShare
 	id      string
-	records []string // the files of the records, which are numbered from 0 on
+	records []string // file name of each record, indexed by record number
 }
 
-func startFencedNFS(t *testing.T, n *network) *fencedNFS {
+func startFencedNFS(t *testing.T, n *networkCluster) *fencedNFS {
 	t.Helper()
 	n.startWithGanesha(3, "")
-	n.must(nil, "type", "create", "safe", "--spec", "replication_type=dr", "--spec", "failover=auto", "--spec", "cairn:replication_interval=300ms")
-	var made cairnv1.Share
-	n.must(&made, "share", "create", "docs", "--size", "64MiB", "--proto", "nfs", "--type", "safe", "--replicas", "2", "--service-address", serviceAddress+bridgeBits)
+	n.mustRun(nil, "type", "create", "safe", "--spec", "replication_type=dr", "--spec", "failover=auto", "--spec", "cairn:replication_interval=300ms")
+	var created cairnv1.Share
+	n.mustRun(&created, "share", "create", "docs", "--size", "64MiB", "--proto", "nfs", "--type", "safe", "--replicas", "2", "--service-address", serviceAddress+bridgeBits)
 	for _, who := range []string{clientAddress, "127.0.0.1"} {
-		n.must(nil, "access", "allow", "docs", "ip", who, "rw")
+		n.mustRun(nil, "access", "allow", "docs", "ip", who, "rw")
 	}
-	s := &fencedNFS{copied: &copied{n.cluster, "docs", ""}, id: made.GetId()}
+	s := &fencedNFS{replicatedShare: &replicatedShare{n.cluster, "docs", ""}, id: created.GetId()}
 	s.awaitSync(2)
 	return s
 }
 
-// startWithGanesha starts servers on btrfs that have a Ganesha each, and what else their configuration is to have.
-func (n *network) startWithGanesha(servers int, more string) {
+// startWithGanesha starts servers that each have a btrfs pool and a Ganesha. extraConfig is added
+// to each server's configuration.
+func (n *networkCluster) startWithGanesha(servers int, extraConfig string) {
 	n.t.Helper()
-	subvolumes(n.t, n.prepareOnBtrfs(servers, more+"[nfs]\nserver = \"ganesha\"\ngrace = \"3s\"\nsubvolumes = true\n\n"))
+	exposeSubvolumes(n.t, n.prepareOnBtrfs(servers, extraConfig+"[nfs]\nserver = \"ganesha\"\ngrace = \"3s\"\nsubvolumes = true\n\n"))
 	n.check(n.Start(n.t.Context(), servers))
 }
 
-// prepareOnBtrfs prepares servers that have a pool on btrfs, whose directories it returns, and what else their configuration is to have.
-func (n *network) prepareOnBtrfs(servers int, more string) (pools []string) {
+// prepareOnBtrfs prepares servers that each have a btrfs pool, and returns the pool directories.
+// extraConfig is added to each server's configuration.
+func (n *networkCluster) prepareOnBtrfs(servers int, extraConfig string) (pools []string) {
 	n.t.Helper()
 	for range servers {
 		s, err := n.Prepare()
 		n.check(err)
 		text, err := os.ReadFile(s.File)
 		n.check(err)
-		n.check(os.WriteFile(s.File, []byte(strings.NewReplacer("[[pool]]", more+"[[pool]]", `"dir"`, `"btrfs"`).Replace(string(text))), 0o600))
+		n.check(os.WriteFile(s.File, []byte(strings.NewReplacer("[[pool]]", extraConfig+"[[pool]]", `"dir"`, `"btrfs"`).Replace(string(text))), 0o600))
 		mountBtrfs(n.t, s.PoolDir())
 		pools = append(pools, s.PoolDir())
 	}
 	return pools
 }
 
-// mountBtrfs puts a file system on dir that can make snapshots of what clients write to: clients of NFS cannot be held.
+// mountBtrfs mounts a new btrfs file system on dir. NFS tests need its atomic snapshots, because
+// writes of NFS clients cannot be quiesced.
 func mountBtrfs(t *testing.T, dir string) {
 	t.Helper()
 	image := filepath.Join(t.TempDir(), "image")
 	err := errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, 512<<20))
 	if err == nil {
-		err = errors.Join(execute("mkfs.btrfs", "-q", image), execute("mount", "-o", "loop", image, dir))
+		err = errors.Join(execCommand("mkfs.btrfs", "-q", image), execCommand("mount", "-o", "loop", image, dir))
 	}
 	if err != nil {
 		t.Skipf("needs btrfs on a loop device: %v", err)
@@ -144,8 +151,8 @@ func mountBtrfs(t *testing.T, dir string) {
 	})
 }
 
-// subvolumes has Ganeshas find what is in pools on btrfs.
-func subvolumes(t *testing.T, pools []string) {
+// exposeSubvolumes makes the subvolumes of the btrfs pools visible to Ganesha.
+func exposeSubvolumes(t *testing.T, pools []string) {
 	t.Helper()
 	listed, err := nfs.ListSubvolumes(t.Context(), t.TempDir(), pools)
 	if err != nil {
@@ -158,94 +165,98 @@ func subvolumes(t *testing.T, pools []string) {
 	})
 }
 
-// killed kills the active replica's server.
-func (s *fencedNFS) killed() {
-	s.record(5)
-	s.follow()
-	old := s.host()
-	stale := s.startStaleNFS(old)
+// testKillActive kills the active replica's server, and checks the failover and the rejoin.
+func (s *fencedNFS) testKillActive() {
+	s.writeRecords(5)
+	s.awaitNoLag()
+	old := s.activeServer()
+	stale := s.startStaleNFSClient(old)
 	s.check(old.Kill())
-	orphan := s.startOrphan(old)
-	s.takenOver(old, stale, "kill -9")
+	orphan := s.startOrphanedGanesha(old)
+	s.expectFailover(old, stale, "kill -9")
 	s.check(orphan.Kill())
 	s.check(old.Start())
-	s.rejoins(old, stale)
+	s.expectRejoin(old, stale)
 }
 
-// stopped stops the active replica's server for as long as it takes that another one serves.
-func (s *fencedNFS) stopped() {
-	s.record(5)
-	s.follow()
-	old := s.host()
-	stale := s.startStaleNFS(old)
+// testSuspendActive suspends the active replica's server until another server takes over, and then
+// checks the rejoin.
+func (s *fencedNFS) testSuspendActive() {
+	s.writeRecords(5)
+	s.awaitNoLag()
+	old := s.activeServer()
+	stale := s.startStaleNFSClient(old)
 	s.check(old.Signal(syscall.SIGSTOP))
-	s.takenOver(old, stale, "SIGSTOP")
+	s.expectFailover(old, stale, "SIGSTOP")
 	s.check(old.Signal(syscall.SIGCONT))
-	s.rejoins(old, stale)
+	s.expectRejoin(old, stale)
 }
 
-// takenOver waits until the client goes on by the service address, with every record that was synced, although an NFS server
-// goes on at the old node.
-func (s *fencedNFS) takenOver(old *local.Server, stale *staleNFS, what string) {
+// expectFailover waits until the client can write through the service address again, and checks
+// that every synced record survived. The NFS server that still runs on the old node must be
+// unreachable for clients.
+func (s *fencedNFS) expectFailover(old *local.Server, stale *staleNFSClient, what string) {
 	s.t.Helper()
-	began, synced := time.Now(), len(s.records)
-	s.awaitAway(old)
-	s.record(1)
-	stale.taken = time.Now()
-	s.t.Logf("%s of the active replica's server to the next write by the service address: %s", what, time.Since(began).Round(time.Millisecond))
+	startedAt, synced := time.Now(), len(s.records)
+	s.awaitActiveMoved(old)
+	s.writeRecords(1)
+	stale.failedOverAt = time.Now()
+	s.t.Logf("%s of the active replica's server to the next write by the service address: %s", what, time.Since(startedAt).Round(time.Millisecond))
 	for i := range synced {
-		s.has(i)
+		s.expectRecord(i)
 	}
-	s.await(time.Minute, "an NFS server that goes on at "+old.Name, func(ctx context.Context) (bool, error) {
-		out, err := inside(ctx, old.Name, "nfs-cat", s.url("127.0.0.1", s.records[0]))
-		return out == content(0), err
+	s.await(time.Minute, "the NFS server that still runs on "+old.Name, func(ctx context.Context) (bool, error) {
+		out, err := runClientInNamespace(ctx, old.Name, "nfs-cat", s.fileURL("127.0.0.1", s.records[0]))
+		return out == recordContent(0), err
 	})
-	if out, err := inside(s.t.Context(), clientName, "nfs-cat", s.url(old.Host, s.records[0])); err == nil {
+	if out, err := runClientInNamespace(s.t.Context(), clientName, "nfs-cat", s.fileURL(old.Host, s.records[0])); err == nil {
 		s.t.Errorf("%s: %s still serves clients: %q", what, old.Name, out)
 	}
-	stale.flow(1)
-	s.record(1)
+	stale.awaitAttempts(1)
+	s.writeRecords(1)
 }
 
-// awaitAway waits until another server than old is to serve the share: what is written before that may go to old.
-func (s *copied) awaitAway(old *local.Server) {
+// awaitActiveMoved waits until every server other than old knows that the active replica has left
+// old. Until then, writes may still go to old.
+func (s *replicatedShare) awaitActiveMoved(old *local.Server) {
 	s.t.Helper()
 	for _, other := range s.Servers() {
 		if other == old {
 			continue
 		}
 		s.await(time.Minute, other.Name+" to know of the share away from "+old.Name, func(ctx context.Context) (bool, error) {
-			ctx, cancel := context.WithTimeout(ctx, attempt)
+			ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 			defer cancel()
 			api, err := s.API(other)
 			if err != nil {
 				return false, err
 			}
-			share, err := showAt(ctx, api, s.name)
+			share, err := getShareAt(ctx, api, s.name)
 			return err == nil && share.GetReplicas()[0].GetNode() != old.Name, err
 		})
 	}
 }
 
-// rejoins waits until the old node has the standby. The client that writes to it has had nothing acknowledged.
-func (s *fencedNFS) rejoins(old *local.Server, stale *staleNFS) {
+// expectRejoin waits until the old node hosts an in-sync standby. It checks that the old node
+// acknowledged no write of the stale client after the failover.
+func (s *fencedNFS) expectRejoin(old *local.Server, stale *staleNFSClient) {
 	s.t.Helper()
 	s.check(s.AwaitUp(s.t.Context(), old))
 	s.awaitSync(2)
-	stale.flow(1)
-	if late := stale.end(); late.After(stale.taken) {
-		s.t.Errorf("%s acknowledged a write that began %s after another server had acknowledged one", old.Name, late.Sub(stale.taken))
+	stale.awaitAttempts(1)
+	if lastAcked := stale.stopAndWait(); lastAcked.After(stale.failedOverAt) {
+		s.t.Errorf("%s acknowledged a write that began %s after another server had acknowledged one", old.Name, lastAcked.Sub(stale.failedOverAt))
 	}
-	if s.host() == old {
+	if s.activeServer() == old {
 		s.t.Errorf("the share is at %s again", old.Name)
 	}
 	for i := range s.records {
-		s.has(i)
+		s.expectRecord(i)
 	}
 }
 
-// startOrphan runs an NFS server on what a killed server has left: the exports of before.
-func (s *fencedNFS) startOrphan(old *local.Server) *tool.Process {
+// startOrphanedGanesha starts a Ganesha with the exports that a killed server left behind.
+func (s *fencedNFS) startOrphanedGanesha(old *local.Server) *tool.Process {
 	s.t.Helper()
 	dir := filepath.Join(old.DataDir(), "ganesha")
 	log, err := os.Create(filepath.Join(s.t.TempDir(), "orphan.log"))
@@ -264,71 +275,75 @@ func (s *fencedNFS) startOrphan(old *local.Server) *tool.Process {
 	return orphan
 }
 
-func (s *fencedNFS) url(address, file string) string {
+func (s *fencedNFS) fileURL(address, file string) string {
 	return fmt.Sprintf("nfs://%s/srv/cairn/%s/%s?version=4", address, s.id, file)
 }
 
-func content(record int) string { return fmt.Sprintf("this is record %d\n", record) }
+func recordContent(record int) string { return fmt.Sprintf("this is record %d\n", record) }
 
-// record writes the next records by the service address, each of them until it is acknowledged: to a new file each time, since
-// nfs-cp takes none that is there, as one of an attempt may be of which nothing was heard.
-func (s *fencedNFS) record(n int) {
+// writeRecords writes n more records through the service address, and retries each until it is
+// acknowledged. Every attempt uses a new file name, because nfs-cp does not overwrite files and an
+// unacknowledged attempt may have created its file.
+func (s *fencedNFS) writeRecords(n int) {
 	s.t.Helper()
 	for range n {
 		file := filepath.Join(s.t.TempDir(), "record")
-		s.check(os.WriteFile(file, []byte(content(len(s.records))), 0o600))
+		s.check(os.WriteFile(file, []byte(recordContent(len(s.records))), 0o600))
 		name, attempts := "", 0
 		s.await(time.Minute, fmt.Sprint("a write of record ", len(s.records)), func(ctx context.Context) (bool, error) {
 			attempts++
 			name = fmt.Sprintf("record-%d-%d", len(s.records), attempts)
-			_, err := inside(ctx, clientName, "nfs-cp", file, s.url(serviceAddress, name))
+			_, err := runClientInNamespace(ctx, clientName, "nfs-cp", file, s.fileURL(serviceAddress, name))
 			return err == nil, err
 		})
 		s.records = append(s.records, name)
 	}
 }
 
-// has waits until a record is read by the service address, and fails the test if it is another one.
-func (s *fencedNFS) has(record int) {
+// expectRecord retries until it can read a record through the service address, and fails the test
+// if the content is wrong.
+func (s *fencedNFS) expectRecord(record int) {
 	s.t.Helper()
 	s.await(time.Minute, fmt.Sprint("a read of record ", record), func(ctx context.Context) (bool, error) {
-		out, err := inside(ctx, clientName, "nfs-cat", s.url(serviceAddress, s.records[record]))
-		if err == nil && out != content(record) {
+		out, err := runClientInNamespace(ctx, clientName, "nfs-cat", s.fileURL(serviceAddress, s.records[record]))
+		if err == nil && out != recordContent(record) {
 			err = local.Fatal(fmt.Errorf("it is %q", out))
 		}
 		return err == nil, err
 	})
 }
 
-// inside runs an NFS client in a namespace, for a while: what nobody answers it would wait for without end.
-func inside(ctx context.Context, namespace, name string, args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, attempt)
+// runClientInNamespace runs an NFS client program in a network namespace. It applies
+// attemptTimeout, because the client would otherwise wait forever for a response.
+func runClientInNamespace(ctx context.Context, namespace, name string, args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	return run(ctx, "ip", append([]string{"netns", "exec", namespace, name}, args...)...)
+	return runProgram(ctx, "ip", append([]string{"netns", "exec", namespace, name}, args...)...)
 }
 
-// staleNFS is a client that knows the address of one node only and goes on writing to it, whatever it is answered.
-type staleNFS struct {
-	taken time.Time // when another node had acknowledged a write
-	stop  context.CancelFunc
-	tried chan struct{}
-	group sync.WaitGroup
-	late  time.Time // when the newest acknowledged write began
+// staleNFSClient keeps writing to the address of a single node and ignores all errors.
+type staleNFSClient struct {
+	failedOverAt   time.Time // time by which another node had acknowledged a write
+	stop           context.CancelFunc
+	tried          chan struct{}
+	group          sync.WaitGroup
+	lastAckedStart time.Time // start time of the last acknowledged write
 }
 
-// startStaleNFS returns when some of its writes have been acknowledged.
-func (s *fencedNFS) startStaleNFS(at *local.Server) *staleNFS {
+// startStaleNFSClient starts a client that writes to the given server, and returns after three
+// acknowledged writes.
+func (s *fencedNFS) startStaleNFSClient(at *local.Server) *staleNFSClient {
 	s.t.Helper()
 	file := filepath.Join(s.t.TempDir(), "split")
 	s.check(os.WriteFile(file, []byte("x"), 0o600))
 	ctx, stop := context.WithCancel(s.t.Context())
-	c := &staleNFS{stop: stop, tried: make(chan struct{})}
+	c := &staleNFSClient{stop: stop, tried: make(chan struct{})}
 	acknowledged := make(chan struct{}, 1)
 	c.group.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
-			began := time.Now()
-			if _, err := inside(ctx, clientName, "nfs-cp", file, s.url(at.Host, fmt.Sprintf("split-%s-%d", at.Name, i))); err == nil {
-				c.late = began
+			startedAt := time.Now()
+			if _, err := runClientInNamespace(ctx, clientName, "nfs-cp", file, s.fileURL(at.Host, fmt.Sprintf("split-%s-%d", at.Name, i))); err == nil {
+				c.lastAckedStart = startedAt
 				select {
 				case acknowledged <- struct{}{}:
 				default:
@@ -337,7 +352,9 @@ func (s *fencedNFS) startStaleNFS(at *local.Server) *staleNFS {
 			select {
 			case c.tried <- struct{}{}:
 			case <-ctx.Done():
-			case <-time.After(20 * time.Millisecond): // nobody counts; a refused connection must not spin
+			case <-time.After(20 * time.Millisecond):
+				// The test is not waiting for attempts. Pause to avoid a busy loop while
+				// connections are refused.
 			}
 		}
 	})
@@ -351,16 +368,16 @@ func (s *fencedNFS) startStaleNFS(at *local.Server) *staleNFS {
 	return c
 }
 
-// flow waits for so many attempts that begin after the call, and the one in progress.
-func (c *staleNFS) flow(attempts int) {
+// awaitAttempts waits for the write in progress and for the given number of further attempts.
+func (c *staleNFSClient) awaitAttempts(attempts int) {
 	for range attempts + 1 {
 		<-c.tried
 	}
 }
 
-// end stops the client and returns when the newest write began that was acknowledged.
-func (c *staleNFS) end() time.Time {
+// stopAndWait stops the client and returns the start time of the last acknowledged write.
+func (c *staleNFSClient) stopAndWait() time.Time {
 	c.stop()
 	c.group.Wait()
-	return c.late
+	return c.lastAckedStart
 }

@@ -13,11 +13,12 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestOrphans follows docs/operations/disks.md: a node goes on with a data directory from before its shares were created. What the pool has of them is
-// listed, becomes a share again with its snapshot, or is deleted.
-func TestOrphans(t *testing.T) {
+// TestAdoptAndDeleteOrphans follows docs/operations/disks.md. A node restarts with a data directory
+// that predates its shares. The orphaned objects in its pool must be listed, and can be adopted
+// with their snapshots or deleted.
+func TestAdoptAndDeleteOrphans(t *testing.T) {
 	t.Parallel()
-	c := start(t, 1)
+	c := startCluster(t, 1)
 	s := c.Servers()[0]
 	old := filepath.Join(s.Dir, "old")
 	restart := func(before func() error) {
@@ -25,17 +26,17 @@ func TestOrphans(t *testing.T) {
 		c.check(errors.Join(s.Stop(t.Context()), before(), s.Start(), c.AwaitUp(t.Context(), s)))
 	}
 	restart(func() error { return exec.Command("cp", "-a", s.DataDir(), old).Run() })
-	docs := c.makeShare("docs", "1GiB")
+	docs := c.createShare("docs", "1GiB")
 	var junk cairnv1.Share
-	c.must(&junk, "volume", "create", "junk", "--size", "1GiB")
-	c.put(docs, "file", []byte("one"))
-	c.must(nil, "snapshot", "create", "docs", "s")
-	c.put(docs, "file", []byte("two"))
+	c.mustRun(&junk, "volume", "create", "junk", "--size", "1GiB")
+	c.putFile(docs, "file", []byte("one"))
+	c.mustRun(nil, "snapshot", "create", "docs", "s")
+	c.putFile(docs, "file", []byte("two"))
 	restart(func() error { return errors.Join(os.RemoveAll(s.DataDir()), os.Rename(old, s.DataDir())) })
 
 	var listed string
 	c.await(20*time.Second, "two orphans", func(context.Context) (bool, error) {
-		listed = c.cli("pool", "list", "--unmanaged").stdout
+		listed = c.runCLI("pool", "list", "--unmanaged").stdout
 		return strings.Contains(listed, "share (orphan)") && strings.Contains(listed, "volume (orphan)"), nil
 	})
 	_, command, _ := strings.Cut(listed, "cairn share manage docs ")
@@ -43,25 +44,25 @@ func TestOrphans(t *testing.T) {
 	if !ok || !strings.Contains(command, docs.GetReplicas()[0].GetId()) {
 		t.Fatalf("pool list --unmanaged says %q, want the command for docs", listed)
 	}
-	var back cairnv1.Share
-	c.must(&back, append([]string{"share", "manage", "docs"}, strings.Fields(command)...)...)
-	if got := c.get(c.open(&back), "file"); string(got) != "two" {
+	var adopted cairnv1.Share
+	c.mustRun(&adopted, append([]string{"share", "manage", "docs"}, strings.Fields(command)...)...)
+	if got := c.getFile(c.openShare(&adopted), "file"); string(got) != "two" {
 		t.Errorf("the file reads %q, want what was written last", got)
 	}
-	found := strings.TrimPrefix(strings.TrimSpace(c.cli("snapshot", "list", "docs", "-o", "name").stdout), "snapshot/")
+	found := strings.TrimPrefix(strings.TrimSpace(c.runCLI("snapshot", "list", "docs", "-o", "name").stdout), "snapshot/")
 	var before cairnv1.Share
-	c.must(&before, "share", "create", "before", "--from-snapshot", found)
-	if got := c.get(c.open(&before), "file"); string(got) != "one" {
-		t.Errorf("in snapshot %s the file reads %q, want what it was when that was cut", found, got)
+	c.mustRun(&before, "share", "create", "before", "--from-snapshot", found)
+	if got := c.getFile(c.openShare(&before), "file"); string(got) != "one" {
+		t.Errorf("in snapshot %s the file reads %q, want its content at the time of the snapshot", found, got)
 	}
 
 	id := junk.GetReplicas()[0].GetId()
-	c.cli("pool", "delete-object", "n1/data", id).refused(t, exitUsage, "perhaps the only copy", "--yes")
-	c.must(nil, "pool", "delete-object", "n1/data", id, "--yes")
+	c.runCLI("pool", "delete-object", "n1/data", id).expectFailure(t, exitUsage, "perhaps the only copy", "--yes")
+	c.mustRun(nil, "pool", "delete-object", "n1/data", id, "--yes")
 	if _, err := os.Stat(filepath.Join(s.PoolDir(), id)); !os.IsNotExist(err) {
 		t.Errorf("the deleted orphan is still there (%v)", err)
 	}
-	if o := c.cli("pool", "objects", "n1/data"); o.code != 0 || o.stdout != "" {
+	if o := c.runCLI("pool", "objects", "n1/data"); o.code != 0 || o.stdout != "" {
 		t.Errorf("%s: exit %d: %s, want nothing", o.command, o.code, o.stdout)
 	}
 }

@@ -12,50 +12,51 @@ import (
 	wires "github.com/cairn-storage/cairn/chaos/network"
 )
 
-// TestPartition cuts the server off that leads the cluster and serves the share, while a client of it goes on writing: what it
-// says is lost, or what it is told, or both. Another server takes over, and from its first acknowledged write on the old one
-// acknowledges none, also when it is started again, still cut off and with the epoch of before.
-func TestPartition(t *testing.T) {
+// TestPartitionFencesOldActive partitions the server that is both Raft leader and active replica
+// while a client keeps writing to it. The partition drops outbound packets, inbound packets, or
+// both. After another server has acknowledged a write, the old server must acknowledge none, even
+// if it restarts with its old epoch while still partitioned.
+func TestPartitionFencesOldActive(t *testing.T) {
 	t.Parallel()
-	withNetwork(t, 3, func(t *testing.T, n *network) {
+	withNetwork(t, 3, func(t *testing.T, n *networkCluster) {
 		n.check(n.Start(t.Context(), 3))
-		s := n.makeCopied("docs", 3)
+		s := n.createReplicated("docs", 3)
 		for _, p := range []struct {
 			name           string
-			mute, deaf     bool // nothing is heard of it; it hears nothing
+			mute, deaf     bool // mute drops the server's outbound packets, deaf its inbound packets
 			restartedAlone bool
 		}{
 			{name: "mute", mute: true},
 			{name: "deaf", deaf: true},
 			{name: "cut off and restarted", mute: true, deaf: true, restartedAlone: true},
 		} {
-			began := time.Now()
-			old := s.leads()
-			s.write(p.name, "before")
-			s.follow()
-			client := s.startStale(old)
-			mend := n.partition(old, p.mute, p.deaf)
-			s.writeAway(old, p.name, "after")
-			taken := time.Now()
-			client.flow(10)
+			startedAt := time.Now()
+			old := s.promoteToLeaderNode()
+			s.writeFile(p.name, "before")
+			s.awaitNoLag()
+			client := s.startStaleClient(old)
+			heal := n.partitionServer(old, p.mute, p.deaf)
+			s.writeAfterFailover(old, p.name, "after")
+			failedOverAt := time.Now()
+			client.awaitAttempts(10)
 			if p.restartedAlone {
 				n.check(old.Kill())
 				n.check(old.Start())
-				client.flow(40)
+				client.awaitAttempts(40)
 			}
-			if late := client.end(); late.After(taken) {
-				t.Errorf("%s: %s acknowledged a write that began %s after another server had acknowledged one", p.name, old.Name, late.Sub(taken))
+			if lastAcked := client.stopAndWait(); lastAcked.After(failedOverAt) {
+				t.Errorf("%s: %s acknowledged a write that began %s after another server had acknowledged one", p.name, old.Name, lastAcked.Sub(failedOverAt))
 			}
-			n.check(mend(t.Context()))
+			n.check(heal(t.Context()))
 			s.awaitSync(3)
-			s.follow()
-			s.expect(p.name, "after")
-			t.Logf("%s: written elsewhere after %s", p.name, taken.Sub(began).Round(time.Millisecond))
+			s.awaitNoLag()
+			s.expectFile(p.name, "after")
+			t.Logf("%s: written elsewhere after %s", p.name, failedOverAt.Sub(startedAt).Round(time.Millisecond))
 		}
 	})
 }
 
-func (n *network) partition(s *local.Server, mute, deaf bool) (mend func(context.Context) error) {
+func (n *networkCluster) partitionServer(s *local.Server, mute, deaf bool) (heal func(context.Context) error) {
 	n.t.Helper()
 	var others []string
 	for _, other := range n.Servers() {
@@ -63,23 +64,23 @@ func (n *network) partition(s *local.Server, mute, deaf bool) (mend func(context
 			others = append(others, other.Host)
 		}
 	}
-	mend, err := n.wires.Cut(n.t.Context(), wires.Around(s.Host, others, mute, deaf))
+	heal, err := n.wires.Cut(n.t.Context(), wires.Around(s.Host, others, mute, deaf))
 	n.check(err)
-	return mend
+	return heal
 }
 
-// leads promotes the share to the leader and returns that one.
-func (s *copied) leads() *local.Server {
+// promoteToLeaderNode makes the replica on the Raft leader's node active, and returns that server.
+func (s *replicatedShare) promoteToLeaderNode() *local.Server {
 	s.t.Helper()
-	leader := s.leader()
-	if s.host() != leader {
-		s.must(nil, "share", "promote", s.name, "--to", leader.Name)
+	leader := s.leaderServer()
+	if s.activeServer() != leader {
+		s.mustRun(nil, "share", "promote", s.name, "--to", leader.Name)
 	}
 	return leader
 }
 
-// writeAway stores a file as soon as another server than old takes it.
-func (s *copied) writeAway(old *local.Server, name, content string) {
+// writeAfterFailover retries writing a file until a server other than old accepts it.
+func (s *replicatedShare) writeAfterFailover(old *local.Server, name, content string) {
 	s.t.Helper()
 	var others []*local.Server
 	for _, other := range s.Servers() {
@@ -92,11 +93,11 @@ func (s *copied) writeAway(old *local.Server, name, content string) {
 		if err != nil {
 			return false, err
 		}
-		share, err := showAt(ctx, api, s.name)
+		share, err := getShareAt(ctx, api, s.name)
 		if err != nil || share.GetReplicas()[0].GetNode() == old.Name || len(share.GetLocations()) == 0 {
 			return false, err
 		}
-		files, err := s.at(share.GetLocations()[0].GetUrl())
+		files, err := s.dialURL(share.GetLocations()[0].GetUrl())
 		if err != nil {
 			return false, err
 		}
@@ -106,55 +107,57 @@ func (s *copied) writeAway(old *local.Server, name, content string) {
 	})
 }
 
-// stale is a client that knows one server only and goes on writing to it, whatever it is answered.
-type stale struct {
-	files *dav.Client
-	stop  chan struct{}
-	tried chan struct{}
-	group sync.WaitGroup
-	late  time.Time // when the newest acknowledged write began
+// staleClient keeps writing to a single server and ignores all errors.
+type staleClient struct {
+	files          *dav.Client
+	stop           chan struct{}
+	tried          chan struct{}
+	group          sync.WaitGroup
+	lastAckedStart time.Time // start time of the last acknowledged write
 }
 
-func (s *copied) startStale(at *local.Server) *stale {
+func (s *replicatedShare) startStaleClient(at *local.Server) *staleClient {
 	s.t.Helper()
-	share, err := s.show(s.t.Context())
+	share, err := s.getShare(s.t.Context())
 	s.check(err)
 	if share.GetReplicas()[0].GetNode() != at.Name {
 		s.t.Fatalf("share %s is not at %s", s.name, at.Name)
 	}
-	files, err := s.at(share.GetLocations()[0].GetUrl())
+	files, err := s.dialURL(share.GetLocations()[0].GetUrl())
 	s.check(err)
-	c := &stale{files: files, stop: make(chan struct{}), tried: make(chan struct{})}
-	c.group.Go(func() { c.run(s.t.Context()) })
+	c := &staleClient{files: files, stop: make(chan struct{}), tried: make(chan struct{})}
+	c.group.Go(func() { c.writeLoop(s.t.Context()) })
 	return c
 }
 
-func (c *stale) run(ctx context.Context) {
+func (c *staleClient) writeLoop(ctx context.Context) {
 	for {
-		began := time.Now()
+		startedAt := time.Now()
 		if err := c.files.Put(ctx, "split", strings.NewReader("x"), 1); err == nil {
-			c.late = began
+			c.lastAckedStart = startedAt
 		}
 		select {
 		case c.tried <- struct{}{}:
 		case <-c.stop:
 			return
-		case <-time.After(20 * time.Millisecond): // nobody counts; a refused connection must not spin
+		case <-time.After(20 * time.Millisecond):
+			// The test is not waiting for attempts. Pause to avoid a busy loop while connections
+			// are refused.
 		}
 	}
 }
 
-// flow waits for so many attempts.
-func (c *stale) flow(attempts int) {
+// awaitAttempts waits for the given number of write attempts.
+func (c *staleClient) awaitAttempts(attempts int) {
 	for range attempts {
 		<-c.tried
 	}
 }
 
-// end stops the client and returns when the newest write began that was acknowledged.
-func (c *stale) end() time.Time {
+// stopAndWait stops the client and returns the start time of the last acknowledged write.
+func (c *staleClient) stopAndWait() time.Time {
 	close(c.stop)
 	c.group.Wait()
 	c.files.Close()
-	return c.late
+	return c.lastAckedStart
 }

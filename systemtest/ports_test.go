@@ -15,14 +15,15 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// TestPorts: whatever a server listens on speaks TLS, but for two ports. That of NBD begins in plain, as its protocol has it, and tells nothing before TLS;
-// that of gossip takes only what is encrypted with the cluster's key.
-func TestPorts(t *testing.T) {
+// TestAllPortsAreEncrypted checks that every listening port of a server speaks TLS, with two
+// exceptions. NBD starts in plaintext, as its protocol requires, but reveals nothing before TLS.
+// Gossip accepts only messages that are encrypted with the cluster's key.
+func TestAllPortsAreEncrypted(t *testing.T) {
 	t.Parallel()
 	if _, err := tool.Find("ss"); err != nil {
 		t.Skip("needs ss: apt-get install iproute2")
 	}
-	c := start(t, 1)
+	c := startCluster(t, 1)
 	server := c.Servers()[0]
 	list, err := tool.NewMachine().Run(t.Context(), tool.Cmd{Name: "ss", Args: []string{"-Htlnp"}})
 	c.check(err)
@@ -33,11 +34,11 @@ func TestPorts(t *testing.T) {
 		}
 		address := strings.Fields(line)[3]
 		switch {
-		case speaksTLS(address):
+		case canHandshakeTLS(address):
 			kinds["TLS"]++
-		case wantsTLS(address):
+		case isNBDRequiringTLS(address):
 			kinds["NBD"]++
-		case c.refusesGossip(address):
+		case c.isGossipJoinRejected(address):
 			kinds["gossip"]++
 		default:
 			t.Errorf("%s talks without encryption", address)
@@ -48,7 +49,7 @@ func TestPorts(t *testing.T) {
 	}
 }
 
-func speaksTLS(address string) bool {
+func canHandshakeTLS(address string) bool {
 	dialer := &net.Dialer{Timeout: 5 * time.Second}
 	conn, err := tls.DialWithDialer(dialer, "tcp", address, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2", "http/1.1"}})
 	if err != nil {
@@ -57,8 +58,9 @@ func speaksTLS(address string) bool {
 	return conn.Close() == nil
 }
 
-// wantsTLS asks an NBD server in plain for the names of its volumes.
-func wantsTLS(address string) bool {
+// isNBDRequiringTLS requests the export list in plaintext, and reports whether the peer is an NBD
+// server that demands TLS.
+func isNBDRequiringTLS(address string) bool {
 	conn, err := net.DialTimeout("tcp", address, 5*time.Second)
 	if err != nil {
 		return false
@@ -69,16 +71,18 @@ func wantsTLS(address string) bool {
 	if _, err := io.ReadFull(conn, greeting); err != nil || string(greeting[:16]) != "NBDMAGICIHAVEOPT" {
 		return false
 	}
-	if _, err := io.WriteString(conn, "\x00\x00\x00\x03IHAVEOPT\x00\x00\x00\x03\x00\x00\x00\x00"); err != nil { // flags of the client, NBD_OPT_LIST
+	// Send the client flags, followed by an NBD_OPT_LIST request.
+	if _, err := io.WriteString(conn, "\x00\x00\x00\x03IHAVEOPT\x00\x00\x00\x03\x00\x00\x00\x00"); err != nil {
 		return false
 	}
-	answer := make([]byte, 20) // magic, option, type, length
-	_, err = io.ReadFull(conn, answer)
-	return err == nil && string(answer[12:16]) == "\x80\x00\x00\x05" // NBD_REP_ERR_TLS_REQD
+	reply := make([]byte, 20) // reply header: magic, option, type, length
+	_, err = io.ReadFull(conn, reply)
+	return err == nil && string(reply[12:16]) == "\x80\x00\x00\x05" // The type must be NBD_REP_ERR_TLS_REQD.
 }
 
-// refusesGossip asks for the members, as a program does that does not know the cluster's key.
-func (c *cluster) refusesGossip(address string) bool {
+// isGossipJoinRejected reports whether the address rejects a gossip join that lacks the cluster's
+// key.
+func (c *cluster) isGossipJoinRejected(address string) bool {
 	c.t.Helper()
 	config := memberlist.DefaultLocalConfig()
 	config.Name, config.BindAddr, config.BindPort, config.Logger = "stranger", "127.0.0.1", 0, log.New(io.Discard, "", 0)

@@ -15,24 +15,24 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestNoQuorum: with one of three servers left nothing can be changed, and whoever tries learns so soon. What the server
-// knows can still be read on request, and the share that it hosts is served.
+// TestNoQuorum kills two of three servers. Changes must fail quickly, stale reads must still work,
+// and the surviving server must keep serving its share.
 func TestNoQuorum(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3)
-	docs := c.makeShare("docs", "1GiB")
-	c.put(docs, "file", []byte("before"))
-	before := c.agree()
-	left := c.host(docs)
+	c := startCluster(t, 3)
+	docs := c.createShare("docs", "1GiB")
+	c.putFile(docs, "file", []byte("before"))
+	before := c.awaitSameState()
+	survivor := c.activeServer(docs)
 	var dead []*local.Server
 	for _, s := range c.Servers() {
-		if s != left {
+		if s != survivor {
 			c.check(s.Kill())
 			dead = append(dead, s)
 		}
 	}
 	c.await(10*time.Second, "the end of the last leader's term", func(ctx context.Context) (bool, error) {
-		status, err := c.Status(ctx, left)
+		status, err := c.Status(ctx, survivor)
 		return status.GetLeader() == "", err
 	})
 	for _, args := range [][]string{
@@ -42,53 +42,53 @@ func TestNoQuorum(t *testing.T) {
 		{"node", "token", "create", "--name", "n9"},
 		{"share", "list"},
 	} {
-		o := c.cli(args...)
-		o.refused(t, exitUnavailable, "leader")
+		o := c.runCLI(args...)
+		o.expectFailure(t, exitUnavailable, "leader")
 		if o.took > 5*time.Second {
 			t.Errorf("%s: took %s, want less than 5 s", o.command, o.took)
 		}
 	}
-	stale := c.cli("share", "show", "docs", "--stale", "-o", "json")
+	stale := c.runCLI("share", "show", "docs", "--stale", "-o", "json")
 	var shown cairnv1.Share
 	if err := protojson.Unmarshal([]byte(stale.stdout), &shown); stale.code != 0 || err != nil || shown.GetId() != docs.GetId() {
 		t.Errorf("%s: exit %d: %s (%v)", stale.command, stale.code, stale.stderr, err)
 	}
-	if status := c.cli("cluster", "status"); status.code != 0 || !strings.Contains(status.stdout, "none") {
+	if status := c.runCLI("cluster", "status"); status.code != 0 || !strings.Contains(status.stdout, "none") {
 		t.Errorf("%s: exit %d: %s%s", status.command, status.code, status.stdout, status.stderr)
 	}
-	c.await(15*time.Second, "the dead nodes to be called down", func(ctx context.Context) (bool, error) {
-		status, err := c.Status(ctx, left)
+	c.await(15*time.Second, "the dead nodes to be reported as down", func(ctx context.Context) (bool, error) {
+		status, err := c.Status(ctx, survivor)
 		down := slices.DeleteFunc(status.GetMembers(), func(m *cairnv1.Member) bool { return m.GetState() != "down" })
 		return len(down) == len(dead), err
 	})
-	if pools := c.cli("pool", "list", "--stale"); strings.Count(pools.stdout, "node_down") != len(dead) {
+	if pools := c.runCLI("pool", "list", "--stale"); strings.Count(pools.stdout, "node_down") != len(dead) {
 		t.Errorf("%s: exit %d: %s%s; want the pools of %d dead nodes to say so", pools.command, pools.code, pools.stdout, pools.stderr, len(dead))
 	}
-	c.put(docs, "file", []byte("during"))
-	if got := c.get(docs, "file"); string(got) != "during" {
+	c.putFile(docs, "file", []byte("during"))
+	if got := c.getFile(docs, "file"); string(got) != "during" {
 		t.Errorf("the share reads %q, want what was written without a quorum", got)
 	}
 	c.check(dead[0].Start())
 	c.await(30*time.Second, "a write with a quorum again", func(ctx context.Context) (bool, error) {
-		err := c.touch(ctx, "docs", 1)
+		err := c.writeCounter(ctx, "docs", 1)
 		return err == nil, err
 	})
-	if after := c.agree(); after.Index <= before.Index {
+	if after := c.awaitSameState(); after.Index <= before.Index {
 		t.Errorf("entry %d, want more than %d", after.Index, before.Index)
 	}
-	if o := c.cli("share", "show", "x"); o.code != exitNotFound {
+	if o := c.runCLI("share", "show", "x"); o.code != exitNotFound {
 		t.Errorf("the share that was refused without a quorum: exit %d, want %d: %s", o.code, exitNotFound, o.stderr)
 	}
 }
 
-// TestLeaderStopped: a leader that stands still for a while loses its office; when it goes on it must not answer a read with
-// what it remembers.
-func TestLeaderStopped(t *testing.T) {
+// TestSuspendedLeaderServesNoStaleReads suspends the leader until another one is elected. After it
+// resumes, the old leader must not answer reads from its outdated state.
+func TestSuspendedLeaderServesNoStaleReads(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3)
-	c.must(nil, "share", "create", "docs", "--size", "1GiB")
-	c.check(c.touch(t.Context(), "docs", 0))
-	old := c.leader()
+	c := startCluster(t, 3)
+	c.mustRun(nil, "share", "create", "docs", "--size", "1GiB")
+	c.check(c.writeCounter(t.Context(), "docs", 0))
+	old := c.leaderServer()
 	c.check(old.Signal(syscall.SIGSTOP))
 	t.Cleanup(func() { _ = old.Signal(syscall.SIGCONT) })
 	others := make([]*local.Server, 0, 2)
@@ -98,26 +98,28 @@ func TestLeaderStopped(t *testing.T) {
 		}
 	}
 	stopped := time.Now()
-	c.await(10*time.Second, "a write while the leader stands still", func(ctx context.Context) (bool, error) {
+	c.await(10*time.Second, "a write while the leader is suspended", func(ctx context.Context) (bool, error) {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
-		err := c.touchAt(ctx, others[0], "docs", 1)
+		err := c.writeCounterAt(ctx, others[0], "docs", 1)
 		return err == nil, err
 	})
 	t.Logf("first committed write %s after SIGSTOP of %s", time.Since(stopped), old.Name)
 	c.check(old.Signal(syscall.SIGCONT))
-	for n := 1; n < 200; n++ { // reads race with the old leader's discovery that it is none any more
-		c.readsNoLess(old, n)
-		c.check(c.touchAt(t.Context(), others[n%2], "docs", n+1))
+	// These reads race with the old leader's discovery that it has lost leadership.
+	for n := 1; n < 200; n++ {
+		c.expectFreshRead(old, n)
+		c.check(c.writeCounterAt(t.Context(), others[n%2], "docs", n+1))
 	}
-	c.agree()
+	c.awaitSameState()
 }
 
-// readsNoLess reads through a server until it answers; what it answers must include change n.
-func (c *cluster) readsNoLess(s *local.Server, n int) {
+// expectFreshRead retries a read through a server until it succeeds. The result must include change
+// n.
+func (c *cluster) expectFreshRead(s *local.Server, n int) {
 	c.t.Helper()
 	c.await(10*time.Second, "a read through "+s.Name, func(ctx context.Context) (bool, error) {
-		got, err := c.touched(ctx, s, "docs")
+		got, err := c.readCounter(ctx, s, "docs")
 		if err == nil && got < n {
 			return false, local.Fatal(fmt.Errorf("stale read: %s answers with change %d after change %d was committed", s.Name, got, n))
 		}

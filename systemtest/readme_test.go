@@ -13,11 +13,12 @@ import (
 	"time"
 )
 
-// quickStart marks the blocks of the README that are run here, in their order, in one shell.
-const quickStart = "<!-- quick start: tested by systemtest -->"
+// quickStartMarker precedes each README code block that TestQuickStart runs. The blocks run in
+// order in one shell.
+const quickStartMarker = "<!-- quick start: tested by systemtest -->"
 
-// TestQuickStart does what a new user does: it copies the commands of the README into a shell, in a copy of the repository
-// and with a home directory of its own. Every command has to succeed.
+// TestQuickStart runs the README's commands as a new user would, in a copy of the repository and
+// with an empty home directory. Every command must succeed.
 func TestQuickStart(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
@@ -28,17 +29,19 @@ func TestQuickStart(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	out := shell(t, clone, strings.Join(marked(t, string(readme)), "\n"),
+	out := runShell(t, clone, strings.Join(extractQuickStartBlocks(t, string(readme)), "\n"),
 		"HOME="+t.TempDir(), "GOPATH="+goEnv(t, "GOPATH"), "GOCACHE="+goEnv(t, "GOCACHE"),
-		"RELEASE_FLAGS=-buildvcs=false "+goEnv(t, "GOFLAGS")) // the flags of this test, whose packages are compiled already
+		// Pass on this test's build flags, so that the build reuses the compiled packages.
+		"RELEASE_FLAGS=-buildvcs=false "+goEnv(t, "GOFLAGS"))
 	if !strings.Contains(out, "\nsame\n") {
 		t.Error("the quick start did not say that the file which it read is the one that it wrote")
 	}
 }
 
-// TestReleasedData goes on with the data of a cluster of the first release: testdata/release.tar.gz was written by three of its servers and never
-// changes. Among it are a log, snapshots of the state, and pools with a replicated share.
-func TestReleasedData(t *testing.T) {
+// TestReleasedDataStillLoads runs a cluster on data from the first release. Three servers of that
+// release wrote testdata/release.tar.gz, which must never change. It contains a Raft log, state
+// snapshots, and pools with a replicated share.
+func TestReleasedDataStillLoads(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
 		t.Skip("starts server processes: run without -short")
@@ -51,11 +54,12 @@ func TestReleasedData(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	shell(t, ".", string(script), "archive="+archive, "dir="+t.TempDir())
+	runShell(t, ".", string(script), "archive="+archive, "dir="+t.TempDir())
 }
 
-// shell runs commands as a user types them. Each of them has to succeed, and none may leave a process behind.
-func shell(t *testing.T, dir, commands string, env ...string) string {
+// runShell runs commands in bash and returns their output. Every command must succeed, and none may
+// leave a process behind.
+func runShell(t *testing.T, dir, commands string, env ...string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
@@ -76,28 +80,29 @@ func shell(t *testing.T, dir, commands string, env ...string) string {
 	return string(out)
 }
 
-// marked returns the fenced sh blocks that follow a mark.
-func marked(t *testing.T, readme string) []string {
+// extractQuickStartBlocks returns the fenced sh blocks that follow a quickStartMarker.
+func extractQuickStartBlocks(t *testing.T, readme string) []string {
 	t.Helper()
 	var blocks []string
-	for _, part := range strings.Split(readme, quickStart)[1:] {
+	for _, part := range strings.Split(readme, quickStartMarker)[1:] {
 		block, ok := strings.CutPrefix(strings.TrimLeft(part, "\n"), "```sh\n")
 		block, _, ended := strings.Cut(block, "\n```")
 		if !ok || !ended {
-			t.Fatalf("README.md: a mark %q is not followed by a fenced sh block", quickStart)
+			t.Fatalf("README.md: a mark %q is not followed by a fenced sh block", quickStartMarker)
 		}
 		if regexp.MustCompile(`(?m)(^|\s)#`).MatchString(block) {
-			t.Errorf("README.md: zsh takes no comments at its prompt:\n%s", block)
+			t.Errorf("README.md: interactive zsh does not accept comments:\n%s", block)
 		}
 		blocks = append(blocks, block)
 	}
 	if len(blocks) == 0 {
-		t.Fatalf("README.md: has no block marked %q", quickStart)
+		t.Fatalf("README.md: has no block marked %q", quickStartMarker)
 	}
 	return blocks
 }
 
-// copyRepository copies what git would clone, and what is not committed yet.
+// copyRepository copies the working tree, including uncommitted files but not ignored ones, to a
+// temporary directory.
 func copyRepository(t *testing.T) string {
 	t.Helper()
 	clone := filepath.Join(t.TempDir(), "cairn")
@@ -110,7 +115,7 @@ func copyRepository(t *testing.T) string {
 	for name := range strings.SplitSeq(strings.TrimSuffix(string(names), "\x00"), "\x00") {
 		data, err := os.ReadFile(filepath.Join("..", name))
 		if errors.Is(err, os.ErrNotExist) {
-			continue // deleted and not committed
+			continue // The file is deleted, but the deletion is not committed yet.
 		}
 		if err == nil {
 			err = os.MkdirAll(filepath.Dir(filepath.Join(clone, name)), 0o755)

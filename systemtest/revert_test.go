@@ -5,23 +5,24 @@ import (
 	"testing"
 )
 
-// TestRevertThenRead: when `share revert` returns the share is served, with the content of the snapshot. A script that reads in
-// its next line must not find that nobody answers.
-func TestRevertThenRead(t *testing.T) {
+// TestReadRightAfterRevert checks that the share is exported with the snapshot's content as soon as
+// `share revert` returns, so that a script can read it immediately.
+func TestReadRightAfterRevert(t *testing.T) {
 	t.Parallel()
-	c := start(t, 1)
-	docs := c.makeShare("docs", "1GiB")
-	c.put(docs, "file", []byte("before"))
-	const others = 1000 // an exporter has something to count when it opens the share again
+	c := startCluster(t, 1)
+	docs := c.createShare("docs", "1GiB")
+	c.putFile(docs, "file", []byte("before"))
+	// Many files slow down the exporter's usage scan when it reopens the share.
+	const others = 1000
 	for n := range others {
-		c.put(docs, fmt.Sprintf("other-%d", n), nil)
+		c.putFile(docs, fmt.Sprintf("other-%d", n), nil)
 	}
-	c.must(nil, "snapshot", "create", "docs", "s")
+	c.mustRun(nil, "snapshot", "create", "docs", "s")
 	for round := range 3 {
-		c.put(docs, "file", []byte("damaged"))
-		c.put(docs, fmt.Sprintf("new-%d", round), []byte("x"))
-		c.must(nil, "share", "revert", "docs", "s", "--yes")
-		if got := c.get(docs, "file"); string(got) != "before" {
+		c.putFile(docs, "file", []byte("damaged"))
+		c.putFile(docs, fmt.Sprintf("new-%d", round), []byte("x"))
+		c.mustRun(nil, "share", "revert", "docs", "s", "--yes")
+		if got := c.getFile(docs, "file"); string(got) != "before" {
 			t.Fatalf("round %d: the file reads %q after the revert, want what the snapshot holds", round, got)
 		}
 		tree, err := docs.files.List(t.Context())

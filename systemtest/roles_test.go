@@ -16,17 +16,18 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// runAs runs a command in this process, which is much cheaper than starting the binary.
-func runAs(ctx context.Context, config string, args ...string) outcome {
+// runCLIAs runs a CLI command with a user's configuration file. It runs in this process, which is
+// much cheaper than starting the binary.
+func runCLIAs(ctx context.Context, config string, args ...string) cliResult {
 	var stdout, stderr strings.Builder
 	getenv := func(key string) string { return map[string]string{"CAIRN_CONFIG": config}[key] }
 	code := cli.Main(ctx, args, getenv, strings.NewReader(""), &stdout, &stderr)
-	return outcome{command: "cairn " + strings.Join(args, " "), stdout: stdout.String(), stderr: stderr.String(), code: code}
+	return cliResult{command: "cairn " + strings.Join(args, " "), stdout: stdout.String(), stderr: stderr.String(), code: code}
 }
 
 // helpByCommand returns the help of every command below path that has no subcommands.
 func helpByCommand(t *testing.T, path ...string) map[string]string {
-	help := runAs(t.Context(), "", append([]string{"help"}, path...)...).stdout
+	help := runCLIAs(t.Context(), "", append([]string{"help"}, path...)...).stdout
 	_, list, isGroup := strings.Cut(help, "\nCommands:\n")
 	if !isGroup {
 		return map[string]string{strings.Join(path, " "): help}
@@ -39,8 +40,9 @@ func helpByCommand(t *testing.T, path ...string) map[string]string {
 	return all
 }
 
-// command returns the command of the line, or "" if there is none.
-func (c commandCase) command(helps map[string]string) string {
+// commandName returns the name of the command that the case's line runs, or "" if there is no such
+// command.
+func (c commandCase) commandName(helps map[string]string) string {
 	for name := range helps {
 		if strings.HasPrefix(c.line+" ", name+" ") {
 			return name
@@ -53,10 +55,10 @@ func (c commandCase) command(helps map[string]string) string {
 func TestEveryCommandHasRoles(t *testing.T) {
 	helps, covered := helpByCommand(t), localCommands()
 	for _, c := range commandCases() {
-		if c.command(helps) == "" {
+		if c.commandName(helps) == "" {
 			t.Errorf("%s: no such command", c.line)
 		}
-		covered = append(covered, c.command(helps))
+		covered = append(covered, c.commandName(helps))
 	}
 	for name := range helps {
 		if !slices.Contains(covered, name) {
@@ -65,19 +67,19 @@ func TestEveryCommandHasRoles(t *testing.T) {
 	}
 }
 
-// roleUser is a user of TestCommandsByRole.
+// roleUser is a test user of TestCommandsByRole, with the roles whose commands it may run.
 type roleUser struct {
 	name, config string
-	may          []audience
-	// outsider is bound to another project, and only runs commands that have --project.
-	outsider bool
+	roles        []minRole
+	// isOutsider marks a user of another project, who runs only the commands that have --project.
+	isOutsider bool
 }
 
 // TestCommandsByRole runs every command as the reader and the member of one project, and with
 // --project in another. The default project stays empty, so a request that loses its project fails.
 func TestCommandsByRole(t *testing.T) {
 	t.Parallel()
-	c := prepare(t)
+	c := newCluster(t)
 	for _, program := range []string{"restic", "qemu-img"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("needs %s: apt-get install restic qemu-utils", program)
@@ -85,77 +87,77 @@ func TestCommandsByRole(t *testing.T) {
 	}
 	c.check(c.AddRepository(t.Context()))
 	c.check(c.Start(t.Context(), 2))
-	c.must(nil, "type", "create", "copies", "--spec", "replication_type=dr", "--spec", "snapshot_support=true", "--spec", "cairn:replication_interval=300ms")
+	c.mustRun(nil, "type", "create", "copies", "--spec", "replication_type=dr", "--spec", "snapshot_support=true", "--spec", "cairn:replication_interval=300ms")
 	dir := t.TempDir()
 	create := func(name string, args ...string) string {
 		file := filepath.Join(dir, name+".toml")
-		c.must(nil, append([]string{"user", "create", name, "--out", file}, args...)...)
+		c.mustRun(nil, append([]string{"user", "create", name, "--out", file}, args...)...)
 		return file
 	}
 	member := create("member", "--role", "member", "--project", "web")
-	for project, users := range map[string][]roleUser{ // the user who may do most comes last
+	for project, users := range map[string][]roleUser{ // The most privileged user comes last.
 		"web": {
-			{name: "reader", config: create("reader", "--role", "reader", "--project", "web"), may: []audience{projectReader}},
-			{name: "member", config: member, may: []audience{projectReader, projectMember}},
+			{name: "reader", config: create("reader", "--role", "reader", "--project", "web"), roles: []minRole{projectReader}},
+			{name: "member", config: member, roles: []minRole{projectReader, projectMember}},
 		},
 		"shop": {
-			{name: "member of web", config: member, outsider: true},
-			{name: "reader of all projects", config: create("auditor", "--role", "reader"), may: []audience{projectReader, clusterReader}},
-			{name: "administrator", config: create("root2", "--role", "admin"), may: []audience{projectReader, projectMember, clusterReader, administrator}},
+			{name: "member of web", config: member, isOutsider: true},
+			{name: "reader of all projects", config: create("auditor", "--role", "reader"), roles: []minRole{projectReader, clusterReader}},
+			{name: "administrator", config: create("root2", "--role", "admin"), roles: []minRole{projectReader, projectMember, clusterReader, administrator}},
 		},
 	} {
-		t.Run(project, func(t *testing.T) { c.in(t).runCommandCases(project, project == "shop", users) })
+		t.Run(project, func(t *testing.T) { c.forSubtest(t).runCommandCases(project, project == "shop", users) })
 	}
-	if o := c.cli("share", "list", "-o", "name"); o.code != 0 || o.stdout != "" {
+	if o := c.runCLI("share", "list", "-o", "name"); o.code != 0 || o.stdout != "" {
 		t.Errorf("the default project has shares: %s%s", o.stdout, o.stderr)
 	}
 }
 
 func (c *cluster) runCommandCases(project string, withFlag bool, users []roleUser) {
 	helps, values := helpByCommand(c.t), map[string]string{"DIR": c.t.TempDir(), "PROJECT": project}
-	for _, one := range commandCases() {
-		if strings.Contains(one.line, "$STANDBY") {
-			values["STANDBY"] = c.standbyOf("ha", project)
+	for _, tc := range commandCases() {
+		if strings.Contains(tc.line, "$STANDBY") {
+			values["STANDBY"] = c.standbyNode("ha", project)
 		}
-		if kind, _, _ := strings.Cut(one.line, " "); strings.Contains(one.line, "$KEY") {
-			c.must(nil, kind, "create", "gift", "--size", "16MiB", "--project", "donor")
-			values["KEY"] = strings.TrimSpace(c.cli(kind, "transfer", "gift", "--project", "donor").stdout)
+		if kind, _, _ := strings.Cut(tc.line, " "); strings.Contains(tc.line, "$KEY") {
+			c.mustRun(nil, kind, "create", "gift", "--size", "16MiB", "--project", "donor")
+			values["KEY"] = strings.TrimSpace(c.runCLI(kind, "transfer", "gift", "--project", "donor").stdout)
 		}
-		args := strings.Fields(os.Expand(one.line, func(key string) string { return values[key] }))
-		hasFlag := withFlag && strings.Contains(helps[one.command(helps)], "      --project ")
+		args := strings.Fields(os.Expand(tc.line, func(key string) string { return values[key] }))
+		hasFlag := withFlag && strings.Contains(helps[tc.commandName(helps)], "      --project ")
 		if hasFlag {
 			args = append(args, "--project", project)
 		}
 		for _, user := range users {
-			if user.outsider && !hasFlag {
+			if user.isOutsider && !hasFlag {
 				continue
 			}
-			o := runAs(c.t.Context(), user.config, args...)
-			if !slices.Contains(user.may, one.who) {
-				if o.code != cmp.Or(one.denied, 1) || !strings.Contains(o.stderr, "permission denied") {
+			o := runCLIAs(c.t.Context(), user.config, args...)
+			if !slices.Contains(user.roles, tc.role) {
+				if o.code != cmp.Or(tc.denied, 1) || !strings.Contains(o.stderr, "permission denied") {
 					c.t.Errorf("%s as %s: exit %d, want permission denied: %s", o.command, user.name, o.code, o.stderr)
 				}
 				continue
 			}
-			if one.eventually {
+			if tc.eventually {
 				c.await(time.Minute, o.command, func(ctx context.Context) (bool, error) {
 					if o.code != 0 {
-						o = runAs(ctx, user.config, args...)
+						o = runCLIAs(ctx, user.config, args...)
 					}
 					return o.code == 0, nil
 				})
 			}
-			if o.code != one.code {
-				c.t.Errorf("%s as %s: exit %d, want %d: %s", o.command, user.name, o.code, one.code, o.stderr)
+			if o.code != tc.code {
+				c.t.Errorf("%s as %s: exit %d, want %d: %s", o.command, user.name, o.code, tc.code, o.stderr)
 			}
 		}
 	}
 }
 
-// standbyOf returns the node of a share's standby.
-func (c *cluster) standbyOf(name, project string) string {
+// standbyNode returns the node of a share's standby.
+func (c *cluster) standbyNode(name, project string) string {
 	var s cairnv1.Share
-	c.must(&s, "share", "show", name, "--project", project)
+	c.mustRun(&s, "share", "show", name, "--project", project)
 	for _, r := range s.GetReplicas() {
 		if r.GetState() != "active" {
 			return r.GetNode()

@@ -10,36 +10,38 @@ import (
 	"github.com/cairn-storage/cairn/chaos/local"
 )
 
-// search looks for all secrets in what somebody may read.
-func (s *secrets) search(name, text string) {
+// expectNoSecrets fails the test if text contains a tracked secret. It ignores secrets that were
+// typed into free-text fields.
+func (s *secretTracker) expectNoSecrets(name, text string) {
 	s.t.Helper()
-	for where, secret := range s.found {
-		if !s.texts[where] && strings.Contains(text, secret) {
+	for where, secret := range s.byOrigin {
+		if !s.isFreeText[where] && strings.Contains(text, secret) {
 			s.t.Errorf("%s has the secret of %s", name, where)
 		}
 	}
 }
 
-// searchRunning looks where users and monitoring look: at events, metrics, and the list of processes.
-func (s *secrets) searchRunning(server *local.Server) {
+// scanRunningServer checks that events, metrics and process command lines contain no secrets.
+func (s *secretTracker) scanRunningServer(server *local.Server) {
 	s.t.Helper()
-	s.search("the list of events", s.cli("events", "-o", "json").stdout)
-	code, metrics := s.scrape(server, true)
+	s.expectNoSecrets("the list of events", s.runCLI("events", "-o", "json").stdout)
+	code, metrics := s.scrapeMetrics(server, true)
 	if code != http.StatusOK || !strings.Contains(metrics, "cairn_") {
 		s.t.Fatalf("metrics: %d: %s", code, metrics)
 	}
-	s.search("/metrics", metrics)
+	s.expectNoSecrets("/metrics", metrics)
 	processes, err := filepath.Glob("/proc/[0-9]*/cmdline")
 	s.check(err)
 	for _, process := range processes {
-		if line, err := os.ReadFile(process); err == nil { // else it has ended
-			s.search("the command line "+strings.ReplaceAll(string(line), "\x00", " "), string(line))
+		if line, err := os.ReadFile(process); err == nil { // An error means that the process has exited.
+			s.expectNoSecrets("the command line "+strings.ReplaceAll(string(line), "\x00", " "), string(line))
 		}
 	}
 }
 
-// searchDisks looks at everything that servers have written: logs, the Raft log, and snapshots of the state. Only the directory of the identity has keys.
-func (s *secrets) searchDisks() {
+// scanServerFiles checks that the files which servers wrote contain no secrets: logs, the Raft log
+// and state snapshots. Only the identity directory may contain keys.
+func (s *secretTracker) scanServerFiles() {
 	s.t.Helper()
 	description := false
 	for _, server := range s.Servers() {
@@ -53,12 +55,12 @@ func (s *secrets) searchDisks() {
 				return nil
 			}
 			text, err := os.ReadFile(path)
-			s.search(path, string(text))
-			description = description || strings.Contains(string(text), s.found["description"])
+			s.expectNoSecrets(path, string(text))
+			description = description || strings.Contains(string(text), s.byOrigin["description"])
 			return err
 		}))
 	}
 	if !description {
-		s.t.Error("not even the description of a share was found, so the search is blind")
+		s.t.Error("the scan did not find the share's description, so it cannot be trusted to find secrets")
 	}
 }

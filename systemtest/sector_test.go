@@ -10,11 +10,11 @@ import (
 func TestSectorSize(t *testing.T) {
 	t.Parallel()
 	h := startNBD(t)
-	h.must(nil, "type", "create", "large", "--format", "block", "--spec", "sector_size=4096",
+	h.mustRun(nil, "type", "create", "large", "--format", "block", "--spec", "sector_size=4096",
 		"--spec", "snapshot_support=true", "--spec", "create_share_from_snapshot_support=true")
-	h.must(nil, "volume", "create", "origin", "--size", "8MiB", "--type", "large")
-	h.must(nil, "volume", "create", "db", "--from", "origin", "--type", "volume")
-	out, err := exec.CommandContext(t.Context(), "nbdinfo", h.trusted(h.attach())).CombinedOutput()
+	h.mustRun(nil, "volume", "create", "origin", "--size", "8MiB", "--type", "large")
+	h.mustRun(nil, "volume", "create", "db", "--from", "origin", "--type", "volume")
+	out, err := exec.CommandContext(t.Context(), "nbdinfo", h.urlWithCA(h.attachVolume())).CombinedOutput()
 	if err != nil || !strings.Contains(string(out), "block_size_minimum: 4096") {
 		t.Errorf("nbdinfo of the copy: %v; want a minimum block size of 4096:\n%s", err, out)
 	}

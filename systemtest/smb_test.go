@@ -15,15 +15,15 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// smbShares are shares on a directory that a server's Samba serves.
-type smbShares struct{ *cluster }
+// smbCluster is a cluster that exports shares through Samba.
+type smbCluster struct{ *cluster }
 
-func startSMB(t *testing.T) *smbShares {
+func startSMB(t *testing.T) *smbCluster {
 	t.Helper()
 	if _, err := exec.LookPath("smbd"); err != nil || os.Geteuid() != 0 {
 		t.Skip("needs root and smbd: apt-get install samba libnss-wrapper")
 	}
-	c := prepare(t)
+	c := newCluster(t)
 	s, err := c.Prepare()
 	c.check(err)
 	text, err := os.ReadFile(s.File)
@@ -31,68 +31,69 @@ func startSMB(t *testing.T) *smbShares {
 	smb := fmt.Sprintf("[smb]\nport = %d\nignore_size = true\n\n[[pool]]", freePort(t))
 	c.check(os.WriteFile(s.File, []byte(strings.Replace(string(text), "[[pool]]", smb, 1)), 0o600))
 	c.check(c.Start(t.Context(), 1))
-	t.Cleanup(func() { // of one that is killed, mounts would stay
+	t.Cleanup(func() { // Stop gracefully, because a killed server leaves its mounts behind.
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		c.check(s.Stop(ctx))
 	})
-	return &smbShares{c}
+	return &smbCluster{c}
 }
 
-// make makes a share, and returns where it is.
-func (s *smbShares) make(name, project string) cairn.ExportLocation {
+// createSMBShare creates an SMB share and returns its export location.
+func (s *smbCluster) createSMBShare(name, project string) cairn.ExportLocation {
 	s.t.Helper()
-	var made cairnv1.Share
-	s.must(&made, "share", "create", name, "--size", "1GiB", "--proto", "smb", "--project", project)
-	return cairn.ExportLocation{URL: made.GetLocations()[0].GetUrl()}
+	var created cairnv1.Share
+	s.mustRun(&created, "share", "create", name, "--size", "1GiB", "--proto", "smb", "--project", project)
+	return cairn.ExportLocation{URL: created.GetLocations()[0].GetUrl()}
 }
 
-// allow lets a user in, and returns what it logs in with; nil if it keeps its password.
-func (s *smbShares) allow(share, project, user, level string) *cairnv1.NewPassword {
+// allowUser grants a user access to a share. It returns the user's new credentials, or nil if the
+// user already has a password.
+func (s *smbCluster) allowUser(share, project, user, level string) *cairnv1.NewPassword {
 	s.t.Helper()
 	var allowed cairnv1.AllowAccessResponse
-	s.must(&allowed, "access", "allow", share, "user", user, level, "--project", project)
+	s.mustRun(&allowed, "access", "allow", share, "user", user, level, "--project", project)
 	return allowed.GetPassword()
 }
 
-func (s *smbShares) as(user *cairnv1.NewPassword) *smbtest.Client {
+func (s *smbCluster) clientFor(user *cairnv1.NewPassword) *smbtest.Client {
 	client := &smbtest.Client{User: user.GetWho(), Password: user.GetPassword()}
 	s.t.Cleanup(client.Close)
 	return client
 }
 
-func (s *smbShares) refused(what string, err error) {
+func (s *smbCluster) expectDenied(what string, err error) {
 	s.t.Helper()
 	if !errors.Is(err, cairn.ErrDenied) && !errors.Is(err, cairn.ErrUnauthenticated) && !errors.Is(err, cairn.ErrNotFound) {
-		s.t.Errorf("%s: %v; want an answer that refuses it", what, err)
+		s.t.Errorf("%s: %v; want the server to reject it", what, err)
 	}
 }
 
-// TestShareOverSMB: users have one password for all shares of their project, access lists are kept in the files, and rules hold, also when the server
-// was killed.
+// TestShareOverSMB checks that a user has one password for all shares of a project, that ACLs are
+// stored in the files, and that access rules are enforced, also after the server was killed.
 func TestShareOverSMB(t *testing.T) {
 	t.Parallel()
 	s, ctx := startSMB(t), t.Context()
-	docs, media, web := s.make("docs", "default"), s.make("media", "default"), s.make("docs", "web")
-	login := s.allow("docs", "default", "alice", "rw")
-	if again := s.allow("media", "default", "alice", "ro"); again != nil || login.GetWho() != "alice" {
+	docs, media, web := s.createSMBShare("docs", "default"), s.createSMBShare("media", "default"), s.createSMBShare("docs", "web")
+	login := s.allowUser("docs", "default", "alice", "rw")
+	if again := s.allowUser("media", "default", "alice", "ro"); again != nil || login.GetWho() != "alice" {
 		t.Errorf("alice is %q, and has another password for the next share: %v", login.GetWho(), again)
 	}
-	other := s.allow("docs", "web", "alice", "rw")
+	other := s.allowUser("docs", "web", "alice", "rw")
 	if other.GetWho() != "web+alice" || other.GetPassword() == login.GetPassword() {
 		t.Errorf("the alice of another project is %q, with the same password: %t", other.GetWho(), other.GetPassword() == login.GetPassword())
 	}
-	alice, bob := s.as(login), s.as(s.allow("docs", "default", "bob", "rw"))
+	alice, bob := s.clientFor(login), s.clientFor(s.allowUser("docs", "default", "bob", "rw"))
 	s.check(alice.Write(ctx, docs, "plan", []byte("hers")))
-	s.refused("a write with an ro rule", alice.Write(ctx, media, "plan", nil))
-	s.refused("a user of another project", s.as(other).Write(ctx, docs, "plan", nil))
-	s.check(s.as(other).Write(ctx, web, "plan", []byte("of web")))
+	s.expectDenied("a write with an ro rule", alice.Write(ctx, media, "plan", nil))
+	s.expectDenied("a user of another project", s.clientFor(other).Write(ctx, docs, "plan", nil))
+	s.check(s.clientFor(other).Write(ctx, web, "plan", []byte("of web")))
 
 	_, err := bob.Read(ctx, docs, "plan")
 	s.check(err)
 	s.check(alice.Keep(ctx, docs, "plan"))
 	_, err = bob.Read(ctx, docs, "plan")
-	s.refused("a file whose access list names another user", err)
+	s.expectDenied("a file whose access list names another user", err)
 
 	host := s.Servers()[0]
 	s.check(host.Kill())
@@ -103,13 +104,13 @@ func TestShareOverSMB(t *testing.T) {
 		return string(got) == "hers", err
 	})
 	_, err = bob.Read(ctx, docs, "plan")
-	s.refused("a file whose access list names another user, after a restart", err)
+	s.expectDenied("a file whose access list names another user, after a restart", err)
 
-	s.must(nil, "access", "deny", "docs", "user", "alice")
+	s.mustRun(nil, "access", "deny", "docs", "user", "alice")
 	_, err = alice.Read(ctx, docs, "plan")
-	s.refused("a read after the rule was taken away", err)
-	s.must(nil, "share", "delete", "docs", "--yes")
-	s.must(nil, "share", "delete", "media", "--yes")
-	s.must(nil, "share", "delete", "docs", "--project", "web", "--yes")
+	s.expectDenied("a read after the rule was taken away", err)
+	s.mustRun(nil, "share", "delete", "docs", "--yes")
+	s.mustRun(nil, "share", "delete", "media", "--yes")
+	s.mustRun(nil, "share", "delete", "docs", "--project", "web", "--yes")
 	s.check(s.AwaitEmptyPools(ctx))
 }

@@ -19,91 +19,94 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestSMBFailover has a share over SMB served by three real servers in turn, while a client knows nothing but its service address: it is promoted
-// elsewhere, then the active replica's server is killed, and then stopped for longer than its lease. From when the next node serves, nobody reaches the
-// old one.
+// TestSMBFailover moves an SMB share among three servers while the client knows only the service
+// address. The test promotes a standby, then kills the active replica's server, and then suspends
+// it for longer than its lease. Once the new node serves the share, no client may reach the old
+// node.
 func TestSMBFailover(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
-		t.Skip("makes networks and runs SMB servers: run as root")
+		t.Skip("creates network namespaces and runs SMB servers: run as root")
 	}
 	for _, program := range []string{"ip", "nft", "mkfs.btrfs", "btrfs", "smbd", "smbclient"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("needs %s: apt-get install btrfs-progs iproute2 nftables samba samba-vfs-modules libnss-wrapper smbclient", program)
 		}
 	}
-	withWires(t, func(t *testing.T) (*wires.Network, error) { return bridge(t, 3) }, func(t *testing.T, n *network) {
+	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, 3) }, func(t *testing.T, n *networkCluster) {
 		s := startFencedSMB(t, n)
-		s.check(s.client.Write(t.Context(), s.at(serviceAddress), "diary", nil))
-		s.check(s.client.Keep(t.Context(), s.at(serviceAddress), "diary"))
-		s.versions()
-		s.drilled()
-		s.promoted()
-		s.away("kill -9", (*local.Server).Kill, (*local.Server).Start)
-		s.away("SIGSTOP", signal(syscall.SIGSTOP), signal(syscall.SIGCONT))
-		_, err := s.client.Read(t.Context(), s.at(serviceAddress), "diary")
+		s.check(s.client.Write(t.Context(), s.locationAt(serviceAddress), "diary", nil))
+		s.check(s.client.Keep(t.Context(), s.locationAt(serviceAddress), "diary"))
+		s.testPreviousVersions()
+		s.testDrill()
+		s.testPromotion()
+		s.testFailover("kill -9", (*local.Server).Kill, (*local.Server).Start)
+		s.testFailover("SIGSTOP", signalSender(syscall.SIGSTOP), signalSender(syscall.SIGCONT))
+		_, err := s.client.Read(t.Context(), s.locationAt(serviceAddress), "diary")
 		s.check(err)
-		if _, err := s.other.Read(t.Context(), s.at(serviceAddress), "diary"); !errors.Is(err, cairn.ErrDenied) {
-			t.Errorf("a file that was left to its owner on another node, read by somebody else: %v", err)
+		if _, err := s.other.Read(t.Context(), s.locationAt(serviceAddress), "diary"); !errors.Is(err, cairn.ErrDenied) {
+			t.Errorf("another user reads an owner-only file after the failovers: %v", err)
 		}
 	})
 }
 
-func signal(one syscall.Signal) func(*local.Server) error {
-	return func(s *local.Server) error { return s.Signal(one) }
+func signalSender(sig syscall.Signal) func(*local.Server) error {
+	return func(s *local.Server) error { return s.Signal(sig) }
 }
 
-// fencedSMB is a share over SMB that fails over by itself.
+// fencedSMB is an SMB share with automatic failover.
 type fencedSMB struct {
-	*copied
+	*replicatedShare
 	id      string
-	client  *smbtest.Client // that knows the service address
-	other   *smbtest.Client // of another user
+	client  *smbtest.Client // client of user alice, which connects through the service address
+	other   *smbtest.Client // client of a second user, bob
 	written int
 }
 
-func startFencedSMB(t *testing.T, n *network) *fencedSMB {
+func startFencedSMB(t *testing.T, n *networkCluster) *fencedSMB {
 	t.Helper()
 	n.prepareOnBtrfs(3, "[smb]\n\n")
 	n.check(n.Start(t.Context(), 3))
-	n.must(nil, "type", "create", "safe", "--spec", "replication_type=dr", "--spec", "failover=auto", "--spec", "cairn:replication_interval=300ms",
+	n.mustRun(nil, "type", "create", "safe", "--spec", "replication_type=dr", "--spec", "failover=auto", "--spec", "cairn:replication_interval=300ms",
 		"--spec", "snapshot_support=true", "--spec", "mount_snapshot_support=true")
-	var made cairnv1.Share
-	n.must(&made, "share", "create", "docs", "--size", "64MiB", "--proto", "smb", "--type", "safe", "--replicas", "2", "--service-address", serviceAddress+bridgeBits)
-	shares := &smbShares{n.cluster}
-	s := &fencedSMB{copied: &copied{n.cluster, "docs", ""}, id: made.GetId()}
-	s.client, s.other = shares.as(shares.allow("docs", "default", "alice", "rw")), shares.as(shares.allow("docs", "default", "bob", "rw"))
+	var created cairnv1.Share
+	n.mustRun(&created, "share", "create", "docs", "--size", "64MiB", "--proto", "smb", "--type", "safe", "--replicas", "2", "--service-address", serviceAddress+bridgeBits)
+	shares := &smbCluster{n.cluster}
+	s := &fencedSMB{replicatedShare: &replicatedShare{n.cluster, "docs", ""}, id: created.GetId()}
+	s.client, s.other = shares.clientFor(shares.allowUser("docs", "default", "alice", "rw")), shares.clientFor(shares.allowUser("docs", "default", "bob", "rw"))
 	s.awaitSync(2)
 	return s
 }
 
-func (s *fencedSMB) at(host string) cairn.ExportLocation {
+func (s *fencedSMB) locationAt(host string) cairn.ExportLocation {
 	return cairn.ExportLocation{URL: "smb://" + host + "/" + s.id}
 }
 
-// record writes the next records by the service address, each of them until it is acknowledged.
-func (s *fencedSMB) record(n int) {
+// writeRecords writes n more records through the service address, and retries each until it is
+// acknowledged.
+func (s *fencedSMB) writeRecords(n int) {
 	s.t.Helper()
 	for range n {
 		s.await(time.Minute, fmt.Sprint("a write of record ", s.written), func(ctx context.Context) (bool, error) {
-			ctx, cancel := context.WithTimeout(ctx, attempt)
+			ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 			defer cancel()
-			err := s.client.Write(ctx, s.at(serviceAddress), fmt.Sprint("record-", s.written), []byte(content(s.written)))
+			err := s.client.Write(ctx, s.locationAt(serviceAddress), fmt.Sprint("record-", s.written), []byte(recordContent(s.written)))
 			return err == nil, err
 		})
 		s.written++
 	}
 }
 
-// has reads all records by the service address.
-func (s *fencedSMB) has(records int) {
+// expectRecords reads the given number of records through the service address and checks their
+// content.
+func (s *fencedSMB) expectRecords(records int) {
 	s.t.Helper()
 	for i := range records {
 		s.await(time.Minute, fmt.Sprint("a read of record ", i), func(ctx context.Context) (bool, error) {
-			ctx, cancel := context.WithTimeout(ctx, attempt)
+			ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 			defer cancel()
-			got, err := s.client.Read(ctx, s.at(serviceAddress), fmt.Sprint("record-", i))
-			if err == nil && string(got) != content(i) {
+			got, err := s.client.Read(ctx, s.locationAt(serviceAddress), fmt.Sprint("record-", i))
+			if err == nil && string(got) != recordContent(i) {
 				err = local.Fatal(fmt.Errorf("it is %q", got))
 			}
 			return err == nil, err
@@ -111,86 +114,90 @@ func (s *fencedSMB) has(records int) {
 	}
 }
 
-// versions has a client see a snapshot as a previous version of a file, until the snapshot is deleted.
-func (s *fencedSMB) versions() {
+// testPreviousVersions checks that a client sees a snapshot as a previous version of a file until
+// the snapshot is deleted.
+func (s *fencedSMB) testPreviousVersions() {
 	s.t.Helper()
-	s.record(1)
-	s.must(nil, "snapshot", "create", "docs", "before")
+	s.writeRecords(1)
+	s.mustRun(nil, "snapshot", "create", "docs", "before")
 	seen := func(want bool) func(context.Context) (bool, error) {
 		return func(ctx context.Context) (bool, error) {
-			out, err := run(ctx, "smbclient", "//"+serviceAddress+"/"+s.id, "-U", s.client.User+"%"+s.client.Password, "-c", "allinfo record-0")
+			out, err := runProgram(ctx, "smbclient", "//"+serviceAddress+"/"+s.id, "-U", s.client.User+"%"+s.client.Password, "-c", "allinfo record-0")
 			return strings.Contains(out, "@GMT-") == want, err
 		}
 	}
 	s.await(time.Minute, "a previous version", seen(true))
-	s.must(nil, "snapshot", "delete", "docs", "before")
+	s.mustRun(nil, "snapshot", "delete", "docs", "before")
 	s.await(time.Minute, "no previous version", seen(false))
 }
 
-// drilled tries out a failover.
-func (s *fencedSMB) drilled() {
+// testDrill runs a failover drill and checks that the standby has all records.
+func (s *fencedSMB) testDrill() {
 	s.t.Helper()
-	s.record(2)
-	s.follow()
+	s.writeRecords(2)
+	s.awaitNoLag()
 	var d cairnv1.DrillShareResponse
-	s.must(&d, "drill", "docs")
+	s.mustRun(&d, "drill", "docs")
 	if !d.GetIdentical() || d.GetFiles() < int64(s.written) {
 		s.t.Errorf("a drill over SMB: %v", &d)
 	}
 }
 
-// promoted moves the share while it is used: nothing that was acknowledged is lost.
-func (s *fencedSMB) promoted() {
-	s.record(5)
-	old := s.host()
-	s.must(nil, "share", "promote", "docs")
-	if s.host() == old {
+// testPromotion promotes the standby while the share is in use, and checks that no acknowledged
+// write is lost.
+func (s *fencedSMB) testPromotion() {
+	s.writeRecords(5)
+	old := s.activeServer()
+	s.mustRun(nil, "share", "promote", "docs")
+	if s.activeServer() == old {
 		s.t.Errorf("the share is still at %s", old.Name)
 	}
-	s.record(1)
-	s.has(s.written)
+	s.writeRecords(1)
+	s.expectRecords(s.written)
 	s.awaitSync(2)
 }
 
-// away takes the active replica's server away, for as long as it takes that another one serves.
-func (s *fencedSMB) away(what string, take, back func(*local.Server) error) {
+// testFailover disables the active replica's server until another server takes over, and then
+// restores it. The old server must acknowledge no write after the failover.
+func (s *fencedSMB) testFailover(what string, disable, restore func(*local.Server) error) {
 	s.t.Helper()
-	s.record(5)
-	s.follow()
-	synced, old := s.written, s.host()
-	stale := s.startStaleSMB(old)
-	began := time.Now()
-	s.check(take(old))
-	s.awaitAway(old)
-	s.record(1)
-	taken := time.Now()
-	s.t.Logf("%s of the active replica's server to the next write by the service address: %s", what, taken.Sub(began).Round(time.Millisecond))
-	s.has(synced)
-	s.check(back(old))
+	s.writeRecords(5)
+	s.awaitNoLag()
+	synced, old := s.written, s.activeServer()
+	stale := s.startStaleSMBClient(old)
+	startedAt := time.Now()
+	s.check(disable(old))
+	s.awaitActiveMoved(old)
+	s.writeRecords(1)
+	failedOverAt := time.Now()
+	s.t.Logf("%s of the active replica's server to the next write by the service address: %s", what, failedOverAt.Sub(startedAt).Round(time.Millisecond))
+	s.expectRecords(synced)
+	s.check(restore(old))
 	s.check(s.AwaitUp(s.t.Context(), old))
 	s.awaitSync(2)
-	if late := stale(); late.After(taken) {
-		s.t.Errorf("%s acknowledged a write that began %s after another server had acknowledged one", old.Name, late.Sub(taken))
+	if lastAcked := stale(); lastAcked.After(failedOverAt) {
+		s.t.Errorf("%s acknowledged a write that began %s after another server had acknowledged one", old.Name, lastAcked.Sub(failedOverAt))
 	}
-	s.has(synced)
+	s.expectRecords(synced)
 }
 
-// startStaleSMB has a client write to one node, whatever it is answered, and returns when it has been acknowledged something. end returns when the newest
-// acknowledged write began.
-func (s *fencedSMB) startStaleSMB(old *local.Server) (end func() time.Time) {
+// startStaleSMBClient starts a client that keeps writing to one node and ignores errors. It returns
+// after the first acknowledged write. The returned function stops the client and returns the start
+// time of the last acknowledged write.
+func (s *fencedSMB) startStaleSMBClient(old *local.Server) (end func() time.Time) {
 	s.t.Helper()
 	ctx, stop := context.WithCancel(s.t.Context())
 	client, acknowledged := &smbtest.Client{User: s.client.User, Password: s.client.Password}, make(chan struct{}, 1)
 	var group sync.WaitGroup
-	var late time.Time
+	var lastAcked time.Time
 	group.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
-			began := time.Now()
-			asked, cancel := context.WithTimeout(ctx, time.Second)
-			err := client.Write(asked, s.at(old.Host), fmt.Sprintf("split-%s-%d", old.Name, i), []byte("x"))
+			startedAt := time.Now()
+			attemptCtx, cancel := context.WithTimeout(ctx, time.Second)
+			err := client.Write(attemptCtx, s.locationAt(old.Host), fmt.Sprintf("split-%s-%d", old.Name, i), []byte("x"))
 			cancel()
 			if err == nil {
-				late = began
+				lastAcked = startedAt
 				select {
 				case acknowledged <- struct{}{}:
 				default:
@@ -198,7 +205,7 @@ func (s *fencedSMB) startStaleSMB(old *local.Server) (end func() time.Time) {
 			}
 			select {
 			case <-ctx.Done():
-			case <-time.After(20 * time.Millisecond): // a refused connection must not spin
+			case <-time.After(20 * time.Millisecond): // Avoid a busy loop while connections are refused.
 			}
 		}
 	})
@@ -210,6 +217,6 @@ func (s *fencedSMB) startStaleSMB(old *local.Server) (end func() time.Time) {
 	return func() time.Time {
 		stop()
 		group.Wait()
-		return late
+		return lastAcked
 	}
 }

@@ -19,64 +19,67 @@ import (
 	"github.com/cairn-storage/cairn/drivers/webdav"
 )
 
-// TestReadableStandby reads standbys while the active replica is written to, through a promotion, a failover and a removal: what
-// belongs together is of one point in time, it goes on, and only the active replica is ever written.
+// TestReadableStandby reads from standbys while a client writes to the active replica, across a
+// promotion, a failover and a replica removal. Reads must be consistent with one sync point, sync
+// points must only advance, and only the active replica may accept writes.
 func TestReadableStandby(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3)
-	s := c.makeCopiedOf("readable", "auto", "300ms", "docs", "1GiB", 3)
-	s.write("first", "0")
-	s.write("second", "0")
-	first := s.standby("")
-	s.showsAtLast(first, 0)
+	c := startCluster(t, 3)
+	s := c.createReplicatedOfType("readable", "auto", "300ms", "docs", "1GiB", 3)
+	s.writeFile("first", "0")
+	s.writeFile("second", "0")
+	first := s.awaitReadableStandby("")
+	s.awaitStandbyValue(first, 0)
 	const last = 20
 	newest := ""
 	for n := 1; n <= last; n++ {
-		s.write("first", fmt.Sprint(n))
-		newest = s.readsOnePoint(first, newest)
-		s.write("second", fmt.Sprint(n))
-		newest = s.readsOnePoint(first, newest)
+		s.writeFile("first", fmt.Sprint(n))
+		newest = s.expectConsistentRead(first, newest)
+		s.writeFile("second", fmt.Sprint(n))
+		newest = s.expectConsistentRead(first, newest)
 	}
-	s.showsAtLast(first, last)
-	s.refuses(first, http.StatusForbidden)
+	s.awaitStandbyValue(first, last)
+	s.expectRejected(first, http.StatusForbidden)
 
-	from := s.host().Name
-	s.must(nil, "share", "promote", "docs", "--to", first.node)
-	if s.host().Name != first.node {
-		t.Fatalf("the share is at %s, not at %s", s.host().Name, first.node)
+	from := s.activeServer().Name
+	s.mustRun(nil, "share", "promote", "docs", "--to", first.node)
+	if s.activeServer().Name != first.node {
+		t.Fatalf("the share is at %s, not at %s", s.activeServer().Name, first.node)
 	}
-	s.refuses(first, http.StatusServiceUnavailable) // where it was read nobody writes, also now
-	s.expect("second", fmt.Sprint(last))
-	s.write("first", "21")
-	s.write("second", "21")
-	old := s.standby(from)
-	s.showsAtLast(old, 21)
-	s.refuses(old, http.StatusForbidden)
+	// The standby's URL must reject writes even after its replica has become active.
+	s.expectRejected(first, http.StatusServiceUnavailable)
+	s.expectFile("second", fmt.Sprint(last))
+	s.writeFile("first", "21")
+	s.writeFile("second", "21")
+	old := s.awaitReadableStandby(from)
+	s.awaitStandbyValue(old, 21)
+	s.expectRejected(old, http.StatusForbidden)
 
 	s.awaitSync(3)
-	s.follow()
-	killed := s.host()
+	s.awaitNoLag()
+	killed := s.activeServer()
 	s.check(killed.Kill())
-	s.write("first", "22")
-	s.write("second", "22")
-	s.showsAtLast(s.standby(""), 22)
+	s.writeFile("first", "22")
+	s.writeFile("second", "22")
+	s.awaitStandbyValue(s.awaitReadableStandby(""), 22)
 	s.check(killed.Start())
 	s.awaitSync(3)
-	back := s.standby(killed.Name)
-	s.showsAtLast(back, 22)
-	s.must(nil, "replica", "remove", "docs", killed.Name, "--yes")
-	s.refuses(back, http.StatusServiceUnavailable)
+	back := s.awaitReadableStandby(killed.Name)
+	s.awaitStandbyValue(back, 22)
+	s.mustRun(nil, "replica", "remove", "docs", killed.Name, "--yes")
+	s.expectRejected(back, http.StatusServiceUnavailable)
 }
 
-// A standby that its node cannot show follows all the same, and `cairn why` says that clients cannot read it, and why not.
+// TestStandbyThatCannotBeRead checks that a standby keeps replicating when its node cannot export
+// it, and that `cairn why` reports why clients cannot read it.
 func TestStandbyThatCannotBeRead(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3)
-	s := c.makeCopiedOf("readable", "manual", "300ms", "docs", "1GiB", 2)
-	s.write("first", "0")
-	s.write("second", "0")
-	at := s.standby("")
-	s.showsAtLast(at, 0)
+	c := startCluster(t, 3)
+	s := c.createReplicatedOfType("readable", "manual", "300ms", "docs", "1GiB", 2)
+	s.writeFile("first", "0")
+	s.writeFile("second", "0")
+	at := s.awaitReadableStandby("")
+	s.awaitStandbyValue(at, 0)
 	server := s.Server(at.node)
 	s.check(server.Kill())
 	points, err := filepath.Glob(filepath.Join(server.PoolDir(), "*", "snapshots", "sync-*"))
@@ -89,22 +92,24 @@ func TestStandbyThatCannotBeRead(t *testing.T) {
 		return unix.Renameat2(unix.AT_FDCWD, point, unix.AT_FDCWD, filepath.Join(aside, filepath.Base(point)), unix.RENAME_EXCHANGE)
 	}
 	for _, point := range points {
-		s.check(os.WriteFile(filepath.Join(aside, filepath.Base(point)), nil, 0o600)) // no directory that could be served
+		// Replace the sync point's directory with a regular file, which cannot be exported.
+		s.check(os.WriteFile(filepath.Join(aside, filepath.Base(point)), nil, 0o600))
 		s.check(exchange(point))
 	}
 	s.check(server.Start())
-	s.why("available, but a standby has a problem", "clients cannot read this standby now", "not a directory")
+	s.awaitWhyOutput("available, but a standby has a problem", "clients cannot read this standby now", "not a directory")
 	for _, point := range points {
-		if err := exchange(point); !errors.Is(err, unix.ENOENT) { // the standby may need only the newest one by now
+		// The standby may have deleted all but the newest sync point by now.
+		if err := exchange(point); !errors.Is(err, unix.ENOENT) {
 			s.check(err)
 		}
 	}
-	s.showsAtLast(at, 0)
-	s.why("nothing is pending")
+	s.awaitStandbyValue(at, 0)
+	s.awaitWhyOutput("nothing is pending")
 }
 
-// why waits until the summary of the share has all of the texts.
-func (s *copied) why(texts ...string) {
+// awaitWhyOutput waits until the output of `cairn why` for the share contains all the texts.
+func (s *replicatedShare) awaitWhyOutput(texts ...string) {
 	s.t.Helper()
 	s.await(30*time.Second, fmt.Sprintf("cairn why says %q", texts), func(ctx context.Context) (bool, error) {
 		out, err := s.Run(ctx, "why", "share/docs")
@@ -117,18 +122,19 @@ func (s *copied) why(texts ...string) {
 	})
 }
 
-// standby is a replica that is read.
-type standby struct {
+// standbyClient is a WebDAV client for the read-only export of a standby.
+type standbyClient struct {
 	node, url string
 	files     *dav.Client
 }
 
-// standby waits until a replica that is not active can be read, on that node or on any that is up.
-func (s *copied) standby(node string) *standby {
+// awaitReadableStandby waits for a readable standby on the given node, or on any running node if
+// node is empty, and returns a client for it.
+func (s *replicatedShare) awaitReadableStandby(node string) *standbyClient {
 	s.t.Helper()
-	at := &standby{}
+	at := &standbyClient{}
 	s.await(30*time.Second, "a standby that can be read at node "+node, func(ctx context.Context) (bool, error) {
-		share, err := s.show(ctx)
+		share, err := s.getShare(ctx)
 		for _, r := range share.GetReplicas() {
 			if len(r.GetLocations()) == 0 || node != "" && r.GetNode() != node || !s.Server(r.GetNode()).Running() {
 				continue
@@ -154,8 +160,8 @@ func (s *copied) standby(node string) *standby {
 	return at
 }
 
-// number reads a file, and from what point in time.
-func (at *standby) number(ctx context.Context, name string) (n int, point string, err error) {
+// readNumber returns the number that a file contains and the sync point from which it was served.
+func (at *standbyClient) readNumber(ctx context.Context, name string) (n int, point string, err error) {
 	body, header, err := at.files.GetHeader(ctx, name)
 	if err != nil {
 		return 0, "", err
@@ -169,27 +175,30 @@ func (at *standby) number(ctx context.Context, name string) (n int, point string
 	return n, header.Get(webdav.Point), err
 }
 
-// pair reads both files from one point in time.
-func (at *standby) pair(ctx context.Context) (first, second int, point string, err error) {
+// readPair reads the files "first" and "second", and retries until both come from the same sync
+// point.
+func (at *standbyClient) readPair(ctx context.Context) (first, second int, point string, err error) {
 	for {
-		first, before, err := at.number(ctx, "first")
+		first, before, err := at.readNumber(ctx, "first")
 		if err != nil {
 			return 0, 0, "", err
 		}
-		second, point, err := at.number(ctx, "second")
+		second, point, err := at.readNumber(ctx, "second")
 		if err != nil || point == before {
 			return first, second, point, err
 		}
 	}
 }
 
-// readsOnePoint: the first file is written before the second one, so at no point in time is it the older one, or newer by two.
-func (s *copied) readsOnePoint(at *standby, newest string) string {
+// expectConsistentRead reads both files, checks that they are consistent, and returns their sync
+// point, which must not be older than newest. The test writes "first" before "second", so first
+// must equal second or second+1.
+func (s *replicatedShare) expectConsistentRead(at *standbyClient, newest string) string {
 	s.t.Helper()
 	var first, second int
 	var point string
 	s.await(30*time.Second, "both files at node "+at.node, func(ctx context.Context) (_ bool, err error) {
-		first, second, point, err = at.pair(ctx) // a node that is late for its lease refuses
+		first, second, point, err = at.readPair(ctx) // A node rejects reads while its lease renewal is late.
 		return err == nil, err
 	})
 	if point == "" || point < newest || first < second || first > second+1 {
@@ -198,11 +207,11 @@ func (s *copied) readsOnePoint(at *standby, newest string) string {
 	return point
 }
 
-// showsAtLast waits until both files are so far.
-func (s *copied) showsAtLast(at *standby, n int) {
+// awaitStandbyValue waits until both files on the standby contain n.
+func (s *replicatedShare) awaitStandbyValue(at *standbyClient, n int) {
 	s.t.Helper()
 	s.await(30*time.Second, fmt.Sprintf("%d at node %s", n, at.node), func(ctx context.Context) (bool, error) {
-		first, second, point, err := at.pair(ctx)
+		first, second, point, err := at.readPair(ctx)
 		if err == nil && (first != n || second != n) {
 			err = fmt.Errorf("reads %d and %d at %q", first, second, point)
 		}
@@ -210,21 +219,22 @@ func (s *copied) showsAtLast(at *standby, n int) {
 	})
 }
 
-// refuses tries to write, and to read if that is not served either.
-func (s *copied) refuses(at *standby, status int) {
+// expectRejected checks that a write to the standby's URL fails with the given status. For status
+// 503, reads must fail too.
+func (s *replicatedShare) expectRejected(at *standbyClient, status int) {
 	s.t.Helper()
 	ctx := s.t.Context()
 	if err := at.files.Put(ctx, "first", strings.NewReader("x"), 1); dav.StatusOf(err) != status {
 		s.t.Errorf("a write at %s ended with %v, want status %d", at.url, err, status)
 	}
-	if _, _, err := at.number(ctx, "first"); status == http.StatusServiceUnavailable && dav.StatusOf(err) != status {
+	if _, _, err := at.readNumber(ctx, "first"); status == http.StatusServiceUnavailable && dav.StatusOf(err) != status {
 		s.t.Errorf("a read at %s ended with %v, want status %d", at.url, err, status)
 	}
-	share, err := s.show(ctx)
+	share, err := s.getShare(ctx)
 	s.check(err)
 	for _, location := range share.GetLocations() {
 		if location.GetReadOnly() || location.GetUrl() == at.url {
-			s.t.Errorf("the share is said to be at %v", location)
+			s.t.Errorf("the share lists a standby's location: %v", location)
 		}
 	}
 }

@@ -20,20 +20,22 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestSupportBundle: a bundle has none of the secrets that people have typed, or Cairn has made, whatever is left of the cluster.
-func TestSupportBundle(t *testing.T) {
+// TestSupportBundleHasNoSecrets checks that a support bundle contains no secret that a user typed
+// or Cairn generated. It covers a healthy cluster, a lost quorum, and a cluster with no running
+// server.
+func TestSupportBundleHasNoSecrets(t *testing.T) {
 	t.Parallel()
-	c := prepare(t)
+	c := newCluster(t)
 	first, err := c.Prepare()
 	c.check(err)
-	s := &secrets{cluster: c, found: map[string]string{}, texts: map[string]bool{}}
-	overISCSI := s.configure(first)
+	s := &secretTracker{cluster: c, byOrigin: map[string]string{}, isFreeText: map[string]bool{}}
+	overISCSI := s.addConfigSecrets(first)
 	c.check(c.Start(t.Context(), 2))
-	s.plant(overISCSI)
-	s.mistype(first)
+	s.createClusterSecrets(overISCSI)
+	s.misplaceSecrets(first)
 
-	asAdmin := func(args ...string) outcome { return c.cliAt([]*local.Server{first}, args...) }
-	files := s.bundle(asAdmin, "--server", first.File)
+	asAdmin := func(args ...string) cliResult { return c.runCLIAt([]*local.Server{first}, args...) }
+	files := s.createAndScanBundle(asAdmin, "--server", first.File)
 	for name, word := range map[string]string{
 		"README.txt": "support-bundle", "version.txt": "cairn ", "cluster.json": `"leader"`, "nodes.json": first.Name, "pools.json": first.Name + "/data",
 		"shares.json": `"docs"`, "events.json": "share.created", "why.txt": "healthy", "configuration.txt": first.DataDir(),
@@ -45,17 +47,17 @@ func TestSupportBundle(t *testing.T) {
 	}
 
 	member := filepath.Join(t.TempDir(), "bob.toml")
-	c.must(nil, "user", "create", "bob", "--role", "member", "--project", "default", "--out", member)
-	s.keysIn(filepath.Dir(member))
-	files = s.bundle(func(args ...string) outcome { return c.serverTool("", args...) }, "--config", member)
+	c.mustRun(nil, "user", "create", "bob", "--role", "member", "--project", "default", "--out", member)
+	s.trackKeysIn(filepath.Dir(member))
+	files = s.createAndScanBundle(func(args ...string) cliResult { return c.runLocalCommand("", args...) }, "--config", member)
 	if !strings.Contains(files["shares.json"], `"docs"`) || !strings.Contains(files["events.json"], "share.created") || !strings.Contains(files["README.txt"], "nodes.json is missing: user bob") {
 		t.Errorf("for a member of one project: %v", files)
 	}
 
-	s.searchRunning(first)
+	s.scanRunningServer(first)
 	other := c.Servers()[1]
 	c.check(other.Kill())
-	files = s.bundle(asAdmin, "--server", first.File)
+	files = s.createAndScanBundle(asAdmin, "--server", first.File)
 	for name, word := range map[string]string{
 		"README.txt": "may be old", "cluster.json": other.Name, "nodes.json": first.Name, "pools.json": first.Name + "/data", "shares.json": `"docs"`, "events.json": "share.created",
 		"why.txt": "== node/" + other.Name,
@@ -66,99 +68,103 @@ func TestSupportBundle(t *testing.T) {
 	}
 
 	c.check(first.Kill())
-	files = s.bundle(asAdmin, "--server", first.File, "--log", first.Log, "--timeout", "10s")
+	files = s.createAndScanBundle(asAdmin, "--server", first.File, "--log", first.Log, "--timeout", "10s")
 	if !strings.Contains(files["log.txt"], "node is a member") || !strings.Contains(files["README.txt"], "is missing") || files["nodes.json"] != "" {
 		t.Errorf("without any server: %v", files)
 	}
-	s.searchDisks()
+	s.scanServerFiles()
 }
 
-// secrets are what must not be found, by where they are.
-type secrets struct {
+// secretTracker records the secrets that must not leak, keyed by a description of their origin.
+type secretTracker struct {
 	*cluster
-	found map[string]string
-	texts map[string]bool // those that are typed where the cluster keeps or shows what is typed: bundles alone have none of them
+	byOrigin map[string]string
+	// isFreeText marks secrets typed into fields that the cluster stores or displays verbatim. Only
+	// support bundles must omit them.
+	isFreeText map[string]bool
 }
 
-func (s *secrets) add(where, secret string) {
+func (s *secretTracker) trackSecret(origin, secret string) {
 	s.t.Helper()
 	if len(secret) < 12 {
-		s.t.Fatalf("%s: %q is no secret that could be looked for", where, secret)
+		s.t.Fatalf("%s: %q is too short to search for", origin, secret)
 	}
-	s.found[where] = secret
+	s.byOrigin[origin] = secret
 }
 
-// text is typed for a place that is no secret's.
-func (s *secrets) text(where string) string {
-	secret := s.typed(where)
-	s.texts[where] = true
+// newFreeTextSecret generates and tracks a secret for a field that is not meant to hold secrets.
+func (s *secretTracker) newFreeTextSecret(origin string) string {
+	secret := s.newSecret(origin)
+	s.isFreeText[origin] = true
 	return secret
 }
 
-// typed makes up a secret that somebody types somewhere.
-func (s *secrets) typed(where string) string {
-	secret := fmt.Sprintf("hunter2-%s-%d", where, len(s.found))
-	s.add(where, secret)
+// newSecret generates and tracks a unique secret that stands for user input.
+func (s *secretTracker) newSecret(origin string) string {
+	secret := fmt.Sprintf("hunter2-%s-%d", origin, len(s.byOrigin))
+	s.trackSecret(origin, secret)
 	return secret
 }
 
-// configure puts secrets where a configuration takes or names them. It reports whether the server serves iSCSI.
-func (s *secrets) configure(server *local.Server) (overISCSI bool) {
+// addConfigSecrets adds secrets to a server's configuration and to the files that it names. It
+// reports whether the server serves iSCSI.
+func (s *secretTracker) addConfigSecrets(server *local.Server) (overISCSI bool) {
 	s.t.Helper()
 	host := &volumeHost{s.cluster, s.t.TempDir()}
 	overISCSI = host.configureISCSI(server)
 	config, err := os.ReadFile(server.File)
 	s.check(err)
 	password := filepath.Join(s.t.TempDir(), "password")
-	s.check(os.WriteFile(password, []byte(s.typed("backup-password")), 0o600))
-	s.check(os.WriteFile(server.File, fmt.Appendf([]byte(fmt.Sprintf("labels = { key = %q }\n%s", s.text("label"), config)),
-		"[backup.offsite]\nrepository = %q\npassword_file = %q\n", "s3:https://127.0.0.1:1/"+s.text("bucket"), password), 0o600))
+	s.check(os.WriteFile(password, []byte(s.newSecret("backup-password")), 0o600))
+	s.check(os.WriteFile(server.File, fmt.Appendf([]byte(fmt.Sprintf("labels = { key = %q }\n%s", s.newFreeTextSecret("label"), config)),
+		"[backup.offsite]\nrepository = %q\npassword_file = %q\n", "s3:https://127.0.0.1:1/"+s.newFreeTextSecret("bucket"), password), 0o600))
 	return overISCSI
 }
 
-// plant has the cluster make secrets, and types some where text is taken.
-func (s *secrets) plant(overISCSI bool) {
+// createClusterSecrets makes the cluster generate secrets, and types other secrets into free-text
+// fields.
+func (s *secretTracker) createClusterSecrets(overISCSI bool) {
 	s.t.Helper()
-	s.makeShare("docs", "1GiB")
+	s.createShare("docs", "1GiB")
 	var access cairnv1.AllowAccessResponse
-	s.must(&access, "access", "allow", "docs", "user", "ann", "rw")
-	s.add("access password", access.GetPassword().GetPassword())
-	s.must(nil, "share", "set", "docs", "key="+s.text("metadata"), "--description", s.text("description"))
+	s.mustRun(&access, "access", "allow", "docs", "user", "ann", "rw")
+	s.trackSecret("access password", access.GetPassword().GetPassword())
+	s.mustRun(nil, "share", "set", "docs", "key="+s.newFreeTextSecret("metadata"), "--description", s.newFreeTextSecret("description"))
 	var offer cairnv1.OfferShareResponse
-	s.must(&offer, "share", "transfer", "docs")
+	s.mustRun(&offer, "share", "transfer", "docs")
 	_, key, _ := strings.Cut(offer.GetKey(), ".")
-	s.add("transfer key", key)
+	s.trackSecret("transfer key", key)
 	token, err := s.Token(s.t.Context(), "n9")
 	s.check(err)
-	s.add("join token", token)
+	s.trackSecret("join token", token)
 	decoded, err := base64.RawURLEncoding.DecodeString(token)
 	s.check(err)
 	var parts struct{ Secret string }
 	s.check(json.Unmarshal(decoded, &parts))
-	s.add("secret in the join token", parts.Secret)
+	s.trackSecret("secret in the join token", parts.Secret)
 
-	s.must(nil, "volume", "create", "db", "--size", "8MiB", "--proto", "nbd")
+	s.mustRun(nil, "volume", "create", "db", "--size", "8MiB", "--proto", "nbd")
 	var attachment cairnv1.Attachment
-	s.must(&attachment, "volume", "attach", "db", "--host", "web1")
-	s.add("NBD secret", path.Base(attachment.GetUrls()[0]))
+	s.mustRun(&attachment, "volume", "attach", "db", "--host", "web1")
+	s.trackSecret("NBD secret", path.Base(attachment.GetUrls()[0]))
 	if overISCSI {
-		s.must(nil, "volume", "create", "lun", "--size", "8MiB", "--proto", "iscsi")
-		s.must(&attachment, "volume", "attach", "lun", "--host", "web1", "--initiator", "iqn.2020-01.org.example:web1")
-		s.add("CHAP password", attachment.GetConnection().GetData().GetAuthPassword())
-		s.add("CHAP password of the target", attachment.GetConnection().GetData().GetTargetAuthPassword())
+		s.mustRun(nil, "volume", "create", "lun", "--size", "8MiB", "--proto", "iscsi")
+		s.mustRun(&attachment, "volume", "attach", "lun", "--host", "web1", "--initiator", "iqn.2020-01.org.example:web1")
+		s.trackSecret("CHAP password", attachment.GetConnection().GetData().GetAuthPassword())
+		s.trackSecret("CHAP password of the target", attachment.GetConnection().GetData().GetTargetAuthPassword())
 	}
 	for _, server := range s.Servers() {
-		s.keysIn(filepath.Join(server.DataDir(), "identity"))
+		s.trackKeysIn(filepath.Join(server.DataDir(), "identity"))
 	}
-	s.keysIn(filepath.Dir(s.Servers()[0].Dir)) // the administrator's
+	s.trackKeysIn(filepath.Dir(s.Servers()[0].Dir)) // This directory contains the administrator's key.
 }
 
-// keysIn takes every private key, and each key in identity.json, from the files of a directory.
-func (s *secrets) keysIn(dir string) {
+// trackKeysIn tracks every private key in a directory's files, and the keys in identity.json.
+func (s *secretTracker) trackKeysIn(dir string) {
 	s.t.Helper()
 	entries, err := os.ReadDir(dir)
 	s.check(err)
-	before := len(s.found)
+	before := len(s.byOrigin)
 	for _, entry := range entries {
 		if entry.IsDir() {
 			continue
@@ -171,53 +177,57 @@ func (s *secrets) keysIn(dir string) {
 			if key == nil {
 				s.t.Fatalf("%s: its key cannot be read", file)
 			}
-			s.add(file, strings.Split(string(block), "\n")[2]) // the first line is the same for all keys of a kind
+			// Use the second line of the key, because the first line is the same for all keys of a
+			// type.
+			s.trackSecret(file, strings.Split(string(block), "\n")[2])
 		}
 		for _, key := range regexp.MustCompile(`"(GossipKey|ClusterKey)": ?"([^"]+)"`).FindAllSubmatch(text, -1) {
-			s.add(file+" "+string(key[1]), string(key[2]))
+			s.trackSecret(file+" "+string(key[1]), string(key[2]))
 		}
 	}
-	if len(s.found) == before {
+	if len(s.byOrigin) == before {
 		s.t.Fatalf("%s: has no keys", dir)
 	}
 }
 
-// mistype has a running server read a configuration with secrets in the wrong places, fail at backups, and share its log with another program.
-func (s *secrets) mistype(server *local.Server) {
+// misplaceSecrets makes a running server reload invalid configurations that have secrets in the
+// wrong fields. It also appends another program's secret to the server's log.
+func (s *secretTracker) misplaceSecrets(server *local.Server) {
 	s.t.Helper()
 	good, err := os.ReadFile(server.File)
 	s.check(err)
 	for _, wrong := range []string{
-		strings.Replace(string(good), "s3:https://", "s3:https://AKIA:"+s.typed("repository")+"@", 1),
-		strings.Replace(string(good), "password_file = \"", "password_file = \""+s.text("password_file"), 1),
-		"[https]\ncertificate = \"/c\"\nkey = \"" + s.text("https.key") + "\"\n",
-		s.text("unknown-key") + " = 1\n",
-		"listen = \"" + s.text("listen") + "\"\n",
+		strings.Replace(string(good), "s3:https://", "s3:https://AKIA:"+s.newSecret("repository")+"@", 1),
+		strings.Replace(string(good), "password_file = \"", "password_file = \""+s.newFreeTextSecret("password_file"), 1),
+		"[https]\ncertificate = \"/c\"\nkey = \"" + s.newFreeTextSecret("https.key") + "\"\n",
+		s.newFreeTextSecret("unknown-key") + " = 1\n",
+		"listen = \"" + s.newFreeTextSecret("listen") + "\"\n",
 	} {
 		s.check(os.WriteFile(server.File, []byte(wrong), 0o600))
-		before := strings.Count(s.log(server), "not reloaded")
+		before := strings.Count(s.readServerLog(server), "not reloaded")
 		s.check(server.Signal(syscall.SIGHUP))
 		s.await(10*time.Second, "the server to refuse "+wrong, func(context.Context) (bool, error) {
-			return strings.Count(s.log(server), "not reloaded") > before, nil
+			return strings.Count(s.readServerLog(server), "not reloaded") > before, nil
 		})
 	}
 	s.check(os.WriteFile(server.File, good, 0o600))
 	log, err := os.OpenFile(server.Log, os.O_APPEND|os.O_WRONLY, 0)
 	s.check(err)
-	_, err = fmt.Fprintf(log, "export AWS_SECRET_ACCESS_KEY=%s\n", s.text("log"))
+	_, err = fmt.Fprintf(log, "export AWS_SECRET_ACCESS_KEY=%s\n", s.newFreeTextSecret("log"))
 	s.check(err)
 	s.check(log.Close())
 }
 
-func (s *secrets) log(server *local.Server) string {
+func (s *secretTracker) readServerLog(server *local.Server) string {
 	s.t.Helper()
 	text, err := os.ReadFile(server.Log)
 	s.check(err)
 	return string(text)
 }
 
-// bundle makes one, looks for all secrets in it, and returns its files.
-func (s *secrets) bundle(run func(args ...string) outcome, args ...string) map[string]string {
+// createAndScanBundle creates a support bundle, checks that it contains no tracked secret, and
+// returns its files by name.
+func (s *secretTracker) createAndScanBundle(run func(args ...string) cliResult, args ...string) map[string]string {
 	s.t.Helper()
 	dir := s.t.TempDir()
 	archive := filepath.Join(dir, "bundle.tar.gz")
@@ -234,9 +244,9 @@ func (s *secrets) bundle(run func(args ...string) outcome, args ...string) map[s
 		text, err := os.ReadFile(filepath.Join(dir, "cairn-support", entry.Name()))
 		s.check(err)
 		files[entry.Name()] = string(text)
-		for where, secret := range s.found {
+		for origin, secret := range s.byOrigin {
 			if strings.Contains(string(text), secret) {
-				s.t.Errorf("%s has the secret of %s", entry.Name(), where)
+				s.t.Errorf("%s has the secret of %s", entry.Name(), origin)
 			}
 		}
 	}

@@ -13,36 +13,37 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestFullSystemDiskStepsAside: the leader's system disk fills up, without any reserve left. Commands
-// go on, also through that node alone. It is marked down, still serves its share, and returns by itself.
-func TestFullSystemDiskStepsAside(t *testing.T) {
+// TestLeaderSystemDiskFull fills the leader's system disk after removing its space reserve.
+// Commands must keep working, even through that node. The node is marked down, keeps serving its
+// share, and recovers automatically once space is free.
+func TestLeaderSystemDiskFull(t *testing.T) {
 	t.Parallel()
-	withMounts(t, func(t *testing.T) {
-		c := prepare(t)
+	withMountNamespace(t, func(t *testing.T) {
+		c := newCluster(t)
 		for range 3 {
 			s, err := c.Prepare()
 			c.check(err)
-			mountSmall(t, s.Disk(), 32<<20)
+			mountSmallFS(t, s.Disk(), 32<<20)
 		}
 		c.check(c.Cluster.Start(t.Context(), 3))
-		victim := c.leader()
+		victim := c.leaderServer()
 		var created cairnv1.Share
-		c.must(&created, "share", "create", "docs", "--size", "10MiB", "--zone", victim.Zone())
-		docs := c.open(&created)
-		c.put(docs, "file", []byte("text"))
+		c.mustRun(&created, "share", "create", "docs", "--size", "10MiB", "--zone", victim.Zone())
+		docs := c.openShare(&created)
+		c.putFile(docs, "file", []byte("text"))
 
 		ballast := filepath.Join(victim.Disk(), "ballast")
 		c.check(os.Remove(filepath.Join(victim.DataDir(), "raft", "reserve")))
-		fill(t, ballast, 0)
+		fillFileSystem(t, ballast, 0)
 		alone, n := []*local.Server{victim}, 0
 		c.await(60*time.Second, "the node is marked down", func(context.Context) (bool, error) {
 			n++
-			c.mustAt(alone, nil, "share", "set", "docs", "k="+strings.Repeat("x", 900+n%100))
+			c.mustRunAt(alone, nil, "share", "set", "docs", "k="+strings.Repeat("x", 900+n%100))
 			var node cairnv1.GetNodeResponse
-			c.mustAt(alone, &node, "node", "show", victim.Name)
+			c.mustRunAt(alone, &node, "node", "show", victim.Name)
 			return node.GetNode().GetState() == "down", nil
 		})
-		c.mustAt(alone, nil, "share", "create", "more", "--size", "10MiB")
+		c.mustRunAt(alone, nil, "share", "create", "more", "--size", "10MiB")
 		api, err := c.API(victim)
 		c.check(err)
 		health, err := api.Cluster().GetHealth(t.Context(), &cairnv1.GetHealthRequest{})
@@ -50,47 +51,47 @@ func TestFullSystemDiskStepsAside(t *testing.T) {
 		if text := health.String(); !strings.Contains(text, "no space left") || strings.Contains(text, "no_leader") {
 			t.Errorf("the cluster's health, through the node: %s", text)
 		}
-		if got := c.get(docs, "file"); string(got) != "text" {
+		if got := c.getFile(docs, "file"); string(got) != "text" {
 			t.Errorf("the node's share has %q", got)
 		}
 
 		c.check(os.Remove(ballast))
 		c.check(c.AwaitUp(t.Context(), victim))
-		c.agree()
+		c.awaitSameState()
 	})
 }
 
-// TestFullDiskUnderPoolAndLog: the only node has its pool and its data directory on one disk, and is
-// restarted when that is full. It serves its share, and deleting a snapshot frees space.
+// TestFullDiskUnderPoolAndLog restarts a single node whose pool and data directory share a full
+// disk. The node must serve its share, and deleting a snapshot must free space.
 func TestFullDiskUnderPoolAndLog(t *testing.T) {
 	t.Parallel()
-	withMounts(t, func(t *testing.T) {
-		c := prepare(t)
+	withMountNamespace(t, func(t *testing.T) {
+		c := newCluster(t)
 		s, err := c.Prepare()
 		c.check(err)
-		mountSmall(t, s.Disk(), 32<<20)
+		mountSmallFS(t, s.Disk(), 32<<20)
 		pool := filepath.Join(s.Disk(), "pool")
 		c.check(os.Mkdir(pool, 0o755))
 		c.check(os.MkdirAll(s.PoolDir(), 0o755))
 		c.check(syscall.Mount(pool, s.PoolDir(), "", syscall.MS_BIND, ""))
 		t.Cleanup(func() { _ = syscall.Unmount(s.PoolDir(), syscall.MNT_DETACH) })
 		c.check(c.Cluster.Start(t.Context(), 1))
-		docs := c.makeShare("docs", "16MiB")
+		docs := c.createShare("docs", "16MiB")
 		content := []byte(strings.Repeat("text", 1<<20))
-		c.put(docs, "file", content)
-		c.must(nil, "snapshot", "create", "docs", "old")
+		c.putFile(docs, "file", content)
+		c.mustRun(nil, "snapshot", "create", "docs", "old")
 		c.check(s.Stop(t.Context()))
-		fill(t, filepath.Join(s.Disk(), "ballast"), 0)
+		fillFileSystem(t, filepath.Join(s.Disk(), "ballast"), 0)
 
 		c.check(s.Start())
 		c.await(30*time.Second, "a change after the restart", func(ctx context.Context) (bool, error) {
-			err := c.touch(ctx, "docs", 1)
+			err := c.writeCounter(ctx, "docs", 1)
 			return err == nil, err
 		})
-		c.must(nil, "snapshot", "delete", "docs", "old")
-		if got := c.get(docs, "file"); len(got) != len(content) {
+		c.mustRun(nil, "snapshot", "delete", "docs", "old")
+		if got := c.getFile(docs, "file"); len(got) != len(content) {
 			t.Errorf("the file has %d bytes, want %d", len(got), len(content))
 		}
-		c.put(docs, "more", content[:1<<20])
+		c.putFile(docs, "more", content[:1<<20])
 	})
 }

@@ -21,14 +21,15 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// spans are what servers have told a collector: by trace, "node: name" of each span, in no order.
-type spans struct {
+// spanCollector is a fake OpenTelemetry collector. For each trace ID, it records the spans as
+// "node: name", in no particular order.
+type spanCollector struct {
 	mu    sync.Mutex
 	names map[string][]string
 	roots map[string]int
 }
 
-func (s *spans) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (s *spanCollector) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body := io.Reader(r.Body)
 	if r.Header.Get("Content-Encoding") == "gzip" {
 		unpacked, err := gzip.NewReader(r.Body)
@@ -68,13 +69,14 @@ func (s *spans) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// TestTraces follows a change from the call to the drivers of all nodes, in one trace that has the request's token as its ID.
-func TestTraces(t *testing.T) {
+// TestTraceCoversAllNodes checks that one trace follows a change from the API call to the drivers
+// on all nodes. The trace ID is the request's idempotency token.
+func TestTraceCoversAllNodes(t *testing.T) {
 	t.Parallel()
-	heard := &spans{names: map[string][]string{}, roots: map[string]int{}}
-	server := httptest.NewServer(heard)
+	received := &spanCollector{names: map[string][]string{}, roots: map[string]int{}}
+	server := httptest.NewServer(received)
 	t.Cleanup(server.Close)
-	c := prepare(t)
+	c := newCluster(t)
 	for range 3 {
 		s, err := c.Prepare()
 		c.check(err)
@@ -83,8 +85,8 @@ func TestTraces(t *testing.T) {
 		c.check(os.WriteFile(s.File, fmt.Appendf(text, "[log]\ntraces = %q\n", server.URL+"/v1/traces"), 0o600))
 	}
 	c.check(c.Start(t.Context(), 3))
-	c.must(nil, "type", "create", "copies", "--spec", "replication_type=dr")
-	follower := c.follower(c.Servers())
+	c.mustRun(nil, "type", "create", "copies", "--spec", "replication_type=dr")
+	follower := c.pickFollower(c.Servers())
 	api, err := c.API(follower)
 	c.check(err)
 	token := uuid.New()
@@ -94,9 +96,9 @@ func TestTraces(t *testing.T) {
 	c.check(err)
 	trace := fmt.Sprintf("%x", token[:])
 	c.await(time.Minute, "the trace of a new share", func(context.Context) (bool, error) {
-		heard.mu.Lock()
-		defer heard.mu.Unlock()
-		names, count := heard.names[trace], map[string]int{}
+		received.mu.Lock()
+		defer received.mu.Unlock()
+		names, count := received.names[trace], map[string]int{}
 		for _, name := range names {
 			_, what, _ := strings.Cut(name, ": ")
 			count[what]++
@@ -105,10 +107,10 @@ func TestTraces(t *testing.T) {
 		for _, s := range c.Servers() {
 			forwarded = forwarded && slices.Contains(names, s.Name+": actor replica")
 		}
-		if !forwarded || heard.roots[trace] != 1 || count["driver create"] == 0 || count["driver receive"] < 2 {
-			return false, fmt.Errorf("%d roots: %v, %q", heard.roots[trace], count, names)
+		if !forwarded || received.roots[trace] != 1 || count["driver create"] == 0 || count["driver receive"] < 2 {
+			return false, fmt.Errorf("%d roots: %v, %q", received.roots[trace], count, names)
 		}
 		return true, nil
 	})
-	c.agree()
+	c.awaitSameState()
 }

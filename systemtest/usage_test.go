@@ -12,29 +12,30 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestUsage: every node tells how full a share, a volume and a snapshot are, whoever has them. What a node that is dead has, nobody knows, and
-// nobody says that it is nothing.
-func TestUsage(t *testing.T) {
+// TestUsageReporting checks that every node reports the used bytes of a share, a volume and a
+// snapshot, whichever node hosts them. Usage on a dead node must be reported as unknown, not as
+// zero.
+func TestUsageReporting(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3)
+	c := startCluster(t, 3)
 	const written = 3 << 20
-	s := c.makeCopiedBy("manual", "300ms", "docs", "64MiB", 2)
-	files, err := s.files(t.Context())
+	s := c.createReplicatedWith("manual", "300ms", "docs", "64MiB", 2)
+	files, err := s.dialActive(t.Context())
 	c.check(err)
 	c.check(files.Put(t.Context(), "file", bytes.NewReader(make([]byte, written)), written))
-	c.must(nil, "snapshot", "create", "docs", "monday")
-	c.must(nil, "volume", "create", "db", "--size", "1GiB")
+	c.mustRun(nil, "snapshot", "create", "docs", "monday")
+	c.mustRun(nil, "volume", "create", "db", "--size", "1GiB")
 
 	usage := func(at *local.Server, args ...string) (*cairnv1.Share, error) {
 		var found cairnv1.Share
-		c.mustAt([]*local.Server{at}, &found, args...)
+		c.mustRunAt([]*local.Server{at}, &found, args...)
 		if found.GetUsage() == nil {
-			return &found, fmt.Errorf("%s: %s: nothing is known", at.Name, strings.Join(args, " "))
+			return &found, fmt.Errorf("%s: %s: no usage is reported", at.Name, strings.Join(args, " "))
 		}
 		return &found, nil
 	}
 	for _, server := range c.Servers() {
-		c.await(time.Minute, "usage of what is there", func(context.Context) (bool, error) {
+		c.await(time.Minute, "usage of all objects", func(context.Context) (bool, error) {
 			docs, err := usage(server, "share", "show", "docs")
 			if err != nil || docs.GetUsage().GetBytes() != written || docs.GetReplicas()[1].LagMs == nil {
 				return false, fmt.Errorf("docs: %v, %v, %w", docs.GetUsage(), docs.GetReplicas(), err)
@@ -43,25 +44,25 @@ func TestUsage(t *testing.T) {
 				return false, fmt.Errorf("an empty volume: %v, %w", db.GetUsage(), err)
 			}
 			var snapshot cairnv1.Snapshot
-			c.mustAt([]*local.Server{server}, &snapshot, "snapshot", "show", "docs", "monday")
+			c.mustRunAt([]*local.Server{server}, &snapshot, "snapshot", "show", "docs", "monday")
 			if snapshot.GetUsage().GetBytes() != written {
 				return false, fmt.Errorf("snapshot: %v", snapshot.GetUsage())
 			}
 			return true, nil
 		})
 	}
-	if o := c.cli("share", "list", "--usage", "-H"); !strings.Contains(o.stdout, "3MiB") || !strings.Contains(o.stdout, " 4% ") {
+	if o := c.runCLI("share", "list", "--usage", "-H"); !strings.Contains(o.stdout, "3MiB") || !strings.Contains(o.stdout, " 4% ") {
 		t.Errorf("%s: %s%s", o.command, o.stdout, o.stderr)
 	}
 
-	host := s.host()
+	host := s.activeServer()
 	c.check(host.Kill())
 	left := c.Servers()[0]
 	if left == host {
 		left = c.Servers()[1]
 	}
 	c.await(time.Minute, "a dead node's figures to be unknown", func(context.Context) (bool, error) {
-		o := c.cliAt([]*local.Server{left}, "share", "list", "--usage", "-H")
+		o := c.runCLIAt([]*local.Server{left}, "share", "list", "--usage", "-H")
 		if fields := strings.Fields(o.stdout); o.code != 0 || len(fields) < 5 || fields[3] != "-" || fields[4] != "-" {
 			return false, fmt.Errorf("exit %d: %s%s", o.code, o.stdout, o.stderr)
 		}

@@ -16,21 +16,22 @@ import (
 	nbd "github.com/cairn-storage/cairn/drivers/nbd/client"
 )
 
-// TestVolumeMovesUnderQEMU: QEMU knows one address, and keeps its disk when the volume moves away.
+// TestVolumeMovesUnderQEMU checks that QEMU, which knows only one address, keeps access to a volume
+// that moves to another node.
 func TestVolumeMovesUnderQEMU(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("qemu-io"); err != nil {
 		t.Skip("needs qemu-io: apt-get install qemu-utils")
 	}
-	h := &volumeHost{start(t, 2), t.TempDir()}
+	h := &volumeHost{startCluster(t, 2), t.TempDir()}
 	ca, err := h.CA()
 	h.check(err)
 	h.check(os.WriteFile(filepath.Join(h.dir, "ca-cert.pem"), ca, 0o600))
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(ca)
-	h.must(nil, "type", "create", "shared", "--format", "block", "--spec", "multiattach=true")
-	h.must(nil, "volume", "create", "db", "--size", "8MiB", "--type", "shared")
-	first := h.attach()
+	h.mustRun(nil, "type", "create", "shared", "--format", "block", "--spec", "multiattach=true")
+	h.mustRun(nil, "volume", "create", "db", "--size", "8MiB", "--type", "shared")
+	first := h.attachVolume()
 	at, err := url.Parse(first)
 	h.check(err)
 
@@ -41,7 +42,7 @@ func TestVolumeMovesUnderQEMU(t *testing.T) {
 	commands, err := qemu.StdinPipe()
 	h.check(err)
 	h.check(qemu.Start())
-	// write returns when QEMU's write is on the node of the URL.
+	// write makes QEMU write a pattern, and waits until the pattern is readable at url.
 	write := func(url string, pattern byte) {
 		_, err := fmt.Fprintf(commands, "write -f -P %d 0 512\n", pattern)
 		h.check(err)
@@ -58,8 +59,8 @@ func TestVolumeMovesUnderQEMU(t *testing.T) {
 		})
 	}
 	write(first, 1)
-	h.must(nil, "volume", "move", "db")
-	second := h.attach()
+	h.mustRun(nil, "volume", "move", "db")
+	second := h.attachVolume()
 	if second == first {
 		t.Fatal("the volume has not changed its node")
 	}
@@ -68,7 +69,7 @@ func TestVolumeMovesUnderQEMU(t *testing.T) {
 	if err := qemu.Wait(); err != nil || strings.Contains(out.String(), "failed") {
 		t.Errorf("qemu-io: %v:\n%s", err, &out)
 	}
-	h.must(nil, "volume", "detach", "db", "--host", "web1")
+	h.mustRun(nil, "volume", "detach", "db", "--host", "web1")
 	if _, err := nbd.Dial(t.Context(), first, roots, time.Minute); err == nil {
 		t.Error("a detached host reaches the volume through another node")
 	}

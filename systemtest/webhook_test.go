@@ -15,17 +15,18 @@ import (
 	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
 )
 
-// TestWebhook: a program outside the cluster hears what happens, also what did while the server or the program was stopped.
-func TestWebhook(t *testing.T) {
+// TestWebhookDelivery checks that a webhook receives signed events, even across receiver errors and
+// server restarts.
+func TestWebhookDelivery(t *testing.T) {
 	t.Parallel()
-	c := start(t, 1)
+	c := startCluster(t, 1)
 	server := c.Servers()[0]
 	const secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSwMfKQ9r8GKYqr"
 	verifier, err := standardwebhooks.NewWebhook(secret)
 	c.check(err)
-	heard, broken := make(chan string, 100), make(chan bool, 1)
-	broken <- true // once
-	known := map[string]bool{}
+	received, failOnce := make(chan string, 100), make(chan bool, 1)
+	failOnce <- true // Fail the first delivery only.
+	seen := map[string]bool{}
 	receiver := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var message struct {
 			Type string
@@ -33,21 +34,23 @@ func TestWebhook(t *testing.T) {
 		}
 		body, err := io.ReadAll(r.Body)
 		if err != nil || verifier.Verify(body, r.Header) != nil || json.Unmarshal(body, &message) != nil {
-			t.Errorf("%v, or not as signed: %s", err, body)
+			t.Errorf("%v, or invalid signature: %s", err, body)
 		}
 		select {
-		case <-broken:
+		case <-failOnce:
 			w.WriteHeader(http.StatusBadGateway)
 		default:
-			if id := r.Header.Get(standardwebhooks.HeaderWebhookID); !known[id] { // a server that is killed may send an event again
-				known[id] = true
-				heard <- message.Type + " " + message.Data.Resource
+			// Ignore duplicates, because a killed server may send an event again.
+			if id := r.Header.Get(standardwebhooks.HeaderWebhookID); !seen[id] {
+				seen[id] = true
+				received <- message.Type + " " + message.Data.Resource
 			}
 		}
 	}))
 	defer receiver.Close()
 	file := filepath.Join(t.TempDir(), "secret")
-	c.check(os.WriteFile(file, []byte("\ufeff"+secret+"\r\n"), 0o600)) // as some editors save it
+	// Some editors save files with a byte order mark and CRLF.
+	c.check(os.WriteFile(file, []byte("\ufeff"+secret+"\r\n"), 0o600))
 	page, err := os.ReadFile("../docs/operations/monitoring.md")
 	c.check(err)
 	section := regexp.MustCompile("(?ms)^```toml\n(.*?)^```$").FindSubmatch(page)
@@ -58,18 +61,18 @@ func TestWebhook(t *testing.T) {
 	expect := func(want string) {
 		t.Helper()
 		select {
-		case got := <-heard:
+		case got := <-received:
 			if got != want {
-				t.Errorf("the receiver hears of %q, want %q", got, want)
+				t.Errorf("the receiver got %q, want %q", got, want)
 			}
 		case <-time.After(time.Minute):
-			t.Fatalf("the receiver does not hear of %q; the server's last line is: %s", want, server.LastLine())
+			t.Fatalf("the receiver did not get %q; the server's last log line is: %s", want, server.LastLine())
 		}
 	}
 	c.check(server.Kill())
 	c.check(server.Start())
-	c.must(nil, "share", "create", "docs", "--size", "1GiB")
-	c.must(nil, "share", "create", "media", "--size", "1GiB")
+	c.mustRun(nil, "share", "create", "docs", "--size", "1GiB")
+	c.mustRun(nil, "share", "create", "media", "--size", "1GiB")
 	expect("share.created share/docs")
 	expect("share.created share/media")
 	if strings.Contains(server.LastLine(), receiver.URL) {
@@ -77,6 +80,6 @@ func TestWebhook(t *testing.T) {
 	}
 	c.check(server.Kill())
 	c.check(server.Start())
-	c.must(nil, "share", "create", "mail", "--size", "1GiB")
+	c.mustRun(nil, "share", "create", "mail", "--size", "1GiB")
 	expect("share.created share/mail")
 }

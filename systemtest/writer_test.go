@@ -10,33 +10,34 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// writer is a client that changes metadata of a share all the time, counting up: number n is written before n+1. The client
-// library repeats what was not decided, with the same token; an error that is left is a failure that a user would have seen.
-type writer struct {
-	t       *testing.T
-	api     *client.Client
-	share   string
-	stop    chan struct{}
-	moved   chan struct{}
-	done    chan struct{}
-	written int
-	slowest time.Duration
-	err     error
+// metadataWriter continuously increments a counter in a share's metadata, writing n before n+1. The
+// client library retries requests with an unknown outcome under the same idempotency token, so any
+// remaining error is one that a user would have seen.
+type metadataWriter struct {
+	t        *testing.T
+	api      *client.Client
+	share    string
+	stop     chan struct{}
+	progress chan struct{}
+	done     chan struct{}
+	written  int
+	slowest  time.Duration
+	err      error
 }
 
-func startWriter(t *testing.T, cfg client.Config, share string) *writer {
+func startMetadataWriter(t *testing.T, cfg client.Config, share string) *metadataWriter {
 	t.Helper()
 	api, err := client.Dial(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &writer{t: t, api: api, share: share, stop: make(chan struct{}), moved: make(chan struct{}), done: make(chan struct{})}
-	go w.run(t.Context())
+	w := &metadataWriter{t: t, api: api, share: share, stop: make(chan struct{}), progress: make(chan struct{}), done: make(chan struct{})}
+	go w.writeLoop(t.Context())
 	t.Cleanup(func() {
 		select {
 		case <-w.done:
 		default:
-			w.end()
+			w.stopAndWait()
 		}
 		if err := api.Close(); err != nil {
 			t.Error(err)
@@ -45,7 +46,7 @@ func startWriter(t *testing.T, cfg client.Config, share string) *writer {
 	return w
 }
 
-func (w *writer) run(ctx context.Context) {
+func (w *metadataWriter) writeLoop(ctx context.Context) {
 	defer close(w.done)
 	for {
 		select {
@@ -63,26 +64,27 @@ func (w *writer) run(ctx context.Context) {
 		w.written++
 		w.slowest = max(w.slowest, time.Since(began))
 		select {
-		case w.moved <- struct{}{}:
+		case w.progress <- struct{}{}:
 		default:
 		}
 	}
 }
 
-// flow waits for so many writes.
-func (w *writer) flow(writes int) {
+// awaitWrites waits for the given number of further writes.
+func (w *metadataWriter) awaitWrites(writes int) {
 	w.t.Helper()
 	for range writes {
 		select {
-		case <-w.moved:
+		case <-w.progress:
 		case <-w.done:
 			w.t.Fatalf("write %d: %v", w.written+1, w.err)
 		}
 	}
 }
 
-// end stops the writer and returns how many writes it made and how long the slowest took.
-func (w *writer) end() (written int, slowest time.Duration) {
+// stopAndWait stops the writer, and returns the number of writes and the duration of the slowest
+// one.
+func (w *metadataWriter) stopAndWait() (written int, slowest time.Duration) {
 	w.t.Helper()
 	close(w.stop)
 	<-w.done

@@ -8,97 +8,101 @@ import (
 	"github.com/chromedp/chromedp/kb"
 )
 
-// typed is what somebody types into a field of a dialog.
-type typed struct{ field, text string }
+// fieldInput is the text that a user types into one field of a dialog.
+type fieldInput struct{ field, text string }
 
-// reach presses Tab until the element with that name has the focus, as somebody does who has no mouse.
-func (s *stage) reach(name string) {
+// tabTo presses Tab until the named element has the focus, as a keyboard-only user would.
+func (s *consoleFixture) tabTo(name string) {
 	s.t.Helper()
-	const most = 200
-	for range most {
-		s.run(chromedp.KeyEvent(kb.Tab))
-		at := get(s.page, chromedp.Evaluate[string]("(e => e.getAttribute('aria-label') || e.name || e.innerText)(document.activeElement)"))
+	const maxTabs = 200
+	for range maxTabs {
+		s.runActions(chromedp.KeyEvent(kb.Tab))
+		at := runForResult(s.page, chromedp.Evaluate[string]("(e => e.getAttribute('aria-label') || e.name || e.innerText)(document.activeElement)"))
 		if at == name {
 			return
 		}
 	}
-	s.t.Fatalf("Tab does not reach %q on a page that says:\n%s", name, s.text("body"))
+	s.t.Fatalf("Tab does not reach %q on a page with this text:\n%s", name, s.innerText("body"))
 }
 
-// act opens the dialog of an action with the keyboard, tries it without changing anything, and then does it. The dialog shows the command that does the same.
-func (s *stage) act(title, command, would string, fields ...typed) {
+// submitAction opens an action's dialog with the keyboard, fills in the fields, performs a dry run,
+// and submits the dialog. The dialog must show the equivalent CLI command.
+func (s *consoleFixture) submitAction(title, command, dryRunText string, fields ...fieldInput) {
 	s.t.Helper()
-	s.says("body", "Log out")
-	s.run(chromedp.WaitVisible(chromedp.CSS(fmt.Sprintf("button[aria-label=%q]", title))))
-	s.run(chromedp.Focus(chromedp.CSS(fmt.Sprintf("button[aria-label=%q]", title))), chromedp.KeyEvent(kb.Enter))
-	s.says("dialog h2", title)
+	s.awaitText("body", "Log out")
+	s.runActions(chromedp.WaitVisible(chromedp.CSS(fmt.Sprintf("button[aria-label=%q]", title))))
+	s.runActions(chromedp.Focus(chromedp.CSS(fmt.Sprintf("button[aria-label=%q]", title))), chromedp.KeyEvent(kb.Enter))
+	s.awaitText("dialog h2", title)
 	for _, one := range fields {
-		s.reach(one.field)
-		s.run(chromedp.KeyEvent(one.text))
+		s.tabTo(one.field)
+		s.runActions(chromedp.KeyEvent(one.text))
 	}
-	s.says("dialog", command)
-	s.reach("Dry run")
-	s.run(chromedp.KeyEvent(kb.Enter))
-	s.says("dialog", "This would work. Nothing was changed.", would)
-	s.picture("dialog")
-	s.run(chromedp.Click(chromedp.CSS("dialog button.main")))
+	s.awaitText("dialog", command)
+	s.tabTo("Dry run")
+	s.runActions(chromedp.KeyEvent(kb.Enter))
+	s.awaitText("dialog", "This would work. Nothing was changed.", dryRunText)
+	s.saveScreenshot("dialog")
+	s.runActions(chromedp.Click(chromedp.CSS("dialog button.main")))
 }
 
-// acts does everything that a page can change, and leaves the shares where they were.
-func (s *stage) acts() {
+// testActions performs every action that the console offers. The share docs ends up on its original
+// node.
+func (s *consoleFixture) testActions() {
 	s.t.Helper()
 	standby := ""
 	for _, server := range s.cluster.Servers() {
-		if strings.Contains(s.cairn("replica", "list", "docs", "-H"), server.Name) && server != s.serving {
+		if strings.Contains(s.runCLI("replica", "list", "docs", "-H"), server.Name) && server != s.serving {
 			standby = server.Name
 		}
 	}
-	done := func() { s.t.Helper(); s.run(chromedp.WaitNotPresent(chromedp.CSS("dialog"))) }
+	awaitDialogClosed := func() { s.t.Helper(); s.runActions(chromedp.WaitNotPresent(chromedp.CSS("dialog"))) }
 
-	s.turn("cluster") // ends the search of before
-	s.turn("shares")
-	s.act("Create a share", "cairn share create made --size 1GiB", "n1/data", typed{"name", "made"}, typed{"amount", "1"})
-	done()
-	s.says("tbody", "made")
+	s.goToPage("cluster") // Leaving the page clears the previous search filter.
+	s.goToPage("shares")
+	s.submitAction("Create a share", "cairn share create made --size 1GiB", "n1/data", fieldInput{"name", "made"}, fieldInput{"amount", "1"})
+	awaitDialogClosed()
+	s.awaitText("tbody", "made")
 
-	s.turn("share/" + s.docs)
-	s.act("Take a snapshot of share/docs", "cairn snapshot create docs tuesday", "", typed{"name", "tuesday"})
-	done()
-	s.says("main", "tuesday")
+	s.goToPage("share/" + s.docs)
+	s.submitAction("Take a snapshot of share/docs", "cairn snapshot create docs tuesday", "", fieldInput{"name", "tuesday"})
+	awaitDialogClosed()
+	s.awaitText("main", "tuesday")
 
-	s.act("Allow access to share/docs", "cairn access allow docs user bob rw", "", typed{"kind", "u"}, typed{"who", "bob"})
-	s.says("dialog", "The password of bob")
-	s.run(chromedp.Click(chromedp.CSS("dialog .buttons button")))
-	done()
-	s.act("Deny user bob access to share/docs", "cairn access deny docs user bob", "")
-	done()
-	s.run(chromedp.WaitNotPresent(chromedp.CSS(`button[aria-label="Deny user bob access to share/docs"]`)))
+	s.submitAction("Allow access to share/docs", "cairn access allow docs user bob rw", "", fieldInput{"kind", "u"}, fieldInput{"who", "bob"})
+	s.awaitText("dialog", "The password of bob")
+	s.runActions(chromedp.Click(chromedp.CSS("dialog .buttons button")))
+	awaitDialogClosed()
+	s.submitAction("Deny user bob access to share/docs", "cairn access deny docs user bob", "")
+	awaitDialogClosed()
+	s.runActions(chromedp.WaitNotPresent(chromedp.CSS(`button[aria-label="Deny user bob access to share/docs"]`)))
 
-	for _, node := range []string{standby, s.serving.Name} { // and back
-		s.act("Promote the replica of share/docs on "+node, "cairn share promote docs --to "+node, "")
-		done()
-		s.run(chromedp.WaitNotPresent(chromedp.CSS(fmt.Sprintf("button[aria-label=%q]", "Promote the replica of share/docs on "+node))))
+	for _, node := range []string{standby, s.serving.Name} { // Promote the standby, and then the original node.
+		s.submitAction("Promote the replica of share/docs on "+node, "cairn share promote docs --to "+node, "")
+		awaitDialogClosed()
+		s.runActions(chromedp.WaitNotPresent(chromedp.CSS(fmt.Sprintf("button[aria-label=%q]", "Promote the replica of share/docs on "+node))))
 	}
 
-	s.act("Revert share/docs to tuesday", "cairn share revert docs tuesday", "")
-	s.says("dialog", "will lose all changes since snapshot tuesday") // and is not carried out before that was confirmed
-	s.run(chromedp.Click(chromedp.CSS(`dialog [name="sure"]`)), chromedp.Click(chromedp.CSS("dialog button.main")))
-	done()
+	s.submitAction("Revert share/docs to tuesday", "cairn share revert docs tuesday", "")
+	// The console asks for confirmation before it reverts.
+	s.awaitText("dialog", "will lose all changes since snapshot tuesday")
+	s.runActions(chromedp.Click(chromedp.CSS(`dialog [name="sure"]`)), chromedp.Click(chromedp.CSS("dialog button.main")))
+	awaitDialogClosed()
 
-	s.turn("node/" + s.node.Name)
-	s.act("Drain node "+s.node.Name, "cairn node drain "+s.node.Name, "")
-	done()
-	s.act("End draining of node "+s.node.Name, "cairn node drain "+s.node.Name+" --undo", "")
-	done()
-	s.moves()
+	s.goToPage("node/" + s.node.Name)
+	s.submitAction("Drain node "+s.node.Name, "cairn node drain "+s.node.Name, "")
+	awaitDialogClosed()
+	s.submitAction("End draining of node "+s.node.Name, "cairn node drain "+s.node.Name+" --undo", "")
+	awaitDialogClosed()
+	s.testManualMove()
 }
 
-// moves has a share move by hand: the new replica waits until it may take over.
-func (s *stage) moves() {
+// testManualMove moves a share with a manual cut-over: the new replica waits until the user
+// confirms.
+func (s *consoleFixture) testManualMove() {
 	s.t.Helper()
-	s.cairn("share", "create", "films", "--size", "1GiB")
-	s.turn("share/" + s.show("default", "films").GetId())
-	s.act("Move share/films to another pool", "cairn share move films --cut-over manual", "It would go to", typed{"hold", " "})
-	s.act("Cut over share/films to its new replica", "cairn share move films --cut-over", "")
-	s.says("main", "has moved from pool")
+	s.runCLI("share", "create", "films", "--size", "1GiB")
+	s.goToPage("share/" + s.getShare("default", "films").GetId())
+	s.submitAction("Move share/films to another pool", "cairn share move films --cut-over manual", "It would go to", fieldInput{"hold", " "})
+	s.submitAction("Cut over share/films to its new replica", "cairn share move films --cut-over", "")
+	s.awaitText("main", "has moved from pool")
 }

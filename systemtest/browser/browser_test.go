@@ -1,4 +1,4 @@
-// Package browser tests the console as people see it: real servers, and a real Chromium without a window.
+// Package browser tests the web console end to end, with real servers and a headless Chromium.
 package browser
 
 import (
@@ -26,10 +26,11 @@ import (
 
 var screenshots = flag.String("screenshots", "", "`DIR` for pictures of the pages")
 
-// stepTime is what one step may take on a busy machine.
-const stepTime = 2 * time.Minute
+// stepTimeout limits one browser action. It is generous to allow for busy machines.
+const stepTimeout = 2 * time.Minute
 
-// binary is cairn as TestMain has built it.
+// binary is the path of the cairn executable. TestMain sets it, and startCluster builds the
+// executable.
 var binary string
 
 func TestMain(m *testing.M) {
@@ -45,8 +46,8 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// chromium skips the test where there is none.
-func chromium(t *testing.T) string {
+// findChromium returns the path of Chromium, and skips the test if it is not installed.
+func findChromium(t *testing.T) string {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("starts servers and a browser: run without -short")
@@ -60,8 +61,8 @@ func chromium(t *testing.T) string {
 	return ""
 }
 
-// start makes a cluster of three servers.
-func start(t *testing.T) *local.Cluster {
+// startCluster builds cairn and starts a cluster of three servers.
+func startCluster(t *testing.T) *local.Cluster {
 	t.Helper()
 	build := exec.Command("go", "build", "-C", "../..", "-o", binary, "./cmd/cairn")
 	if out, err := build.CombinedOutput(); err != nil {
@@ -82,18 +83,19 @@ func start(t *testing.T) *local.Cluster {
 	return cluster
 }
 
-// page is a window of a browser, whose errors end the test.
+// page is a browser window. Unexpected errors in its JavaScript console fail the test.
 type page struct {
 	t   *testing.T
 	ctx context.Context
 
 	mu     sync.Mutex
 	errors []string
-	// expected are parts of the errors that Chromium reports now, whatever the page does: of connections that fail, and of requests that are refused.
+	// expected lists substrings of console errors that are currently tolerated. Chromium always
+	// logs failed connections and rejected requests, even if the page handles them.
 	expected []string
 }
 
-func open(t *testing.T, executable string) *page {
+func openBrowser(t *testing.T, executable string) *page {
 	t.Helper()
 	options := append(chromedp.DefaultExecAllocatorOptions[:],
 		chromedp.ExecPath(executable), chromedp.NoSandbox, chromedp.WindowSize(1360, 900), chromedp.IgnoreCertErrors)
@@ -101,7 +103,7 @@ func open(t *testing.T, executable string) *page {
 	ctx, end := chromedp.NewContext(allocated)
 	t.Cleanup(func() { end(); release() })
 	p := &page{t: t, ctx: ctx}
-	if err := chromedp.Listen(ctx, p.hear); err != nil {
+	if err := chromedp.Listen(ctx, p.recordConsoleError); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
@@ -114,7 +116,7 @@ func open(t *testing.T, executable string) *page {
 	return p
 }
 
-func (p *page) hear(event any) {
+func (p *page) recordConsoleError(event any) {
 	text := ""
 	switch event := event.(type) {
 	case *runtime.EventExceptionThrown:
@@ -141,26 +143,26 @@ func (p *page) hear(event any) {
 	}
 }
 
-// expect says which errors may come now.
-func (p *page) expect(parts ...string) {
+// allowErrors replaces the list of tolerated console errors.
+func (p *page) allowErrors(parts ...string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.expected = parts
 }
 
-func (p *page) run(steps ...chromedp.Action[chromedp.Void]) {
+func (p *page) runActions(steps ...chromedp.Action[chromedp.Void]) {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(p.ctx, stepTime)
+	ctx, cancel := context.WithTimeout(p.ctx, stepTimeout)
 	defer cancel()
 	if err := chromedp.Do(ctx, steps...); err != nil {
 		p.t.Fatal(err)
 	}
 }
 
-// get is run for a step with a result.
-func get[T any](p *page, step chromedp.Action[T]) T {
+// runForResult runs a browser action and returns its result.
+func runForResult[T any](p *page, step chromedp.Action[T]) T {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(p.ctx, stepTime)
+	ctx, cancel := context.WithTimeout(p.ctx, stepTimeout)
 	defer cancel()
 	value, err := chromedp.Run(ctx, step)
 	if err != nil {
@@ -169,24 +171,24 @@ func get[T any](p *page, step chromedp.Action[T]) T {
 	return value
 }
 
-// text is what a part of the page says.
-func (p *page) text(selector string) string {
+// innerText returns the text of the element that matches the selector.
+func (p *page) innerText(selector string) string {
 	p.t.Helper()
 	quoted, err := json.Marshal(selector)
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	return get(p, chromedp.Evaluate[string](fmt.Sprintf("document.querySelector(%s)?.innerText ?? ''", quoted)))
+	return runForResult(p, chromedp.Evaluate[string](fmt.Sprintf("document.querySelector(%s)?.innerText ?? ''", quoted)))
 }
 
-// says waits until a part of the page has all the words.
-func (p *page) says(selector string, words ...string) {
+// awaitText waits until the element that matches the selector contains all the words.
+func (p *page) awaitText(selector string, words ...string) {
 	p.t.Helper()
 	last := ""
 	ctx, cancel := context.WithTimeout(p.t.Context(), 45*time.Second)
 	defer cancel()
 	err := local.Await(ctx, "the page", func(context.Context) (bool, error) {
-		last = p.text(selector)
+		last = p.innerText(selector)
 		for _, word := range words {
 			if !strings.Contains(last, word) {
 				return false, fmt.Errorf("no %q", word)
@@ -195,24 +197,24 @@ func (p *page) says(selector string, words ...string) {
 		return true, nil
 	})
 	if err != nil {
-		p.picture("failure")
-		p.t.Fatalf("%s: %v; it says:\n%s", selector, errors.Unwrap(err), last)
+		p.saveScreenshot("failure")
+		p.t.Fatalf("%s: %v; its text is:\n%s", selector, errors.Unwrap(err), last)
 	}
 }
 
-// picture takes a screenshot, if the test is asked for that.
-func (p *page) picture(name string) {
+// saveScreenshot saves a screenshot if the -screenshots flag is set.
+func (p *page) saveScreenshot(name string) {
 	p.t.Helper()
 	if *screenshots == "" {
 		return
 	}
-	if err := os.WriteFile(filepath.Join(*screenshots, name+".png"), get(p, chromedp.CaptureScreenshot()), 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(*screenshots, name+".png"), runForResult(p, chromedp.CaptureScreenshot()), 0o644); err != nil {
 		p.t.Fatal(err)
 	}
 }
 
-// scheme is light or dark, as the user's system asks for.
-func (p *page) scheme(name string) {
+// setColorScheme emulates the system's "light" or "dark" color scheme preference.
+func (p *page) setColorScheme(name string) {
 	p.t.Helper()
 	wanted := emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: name}}}
 	if _, err := chromedp.Call(p.ctx, emulation.SetEmulatedMedia, wanted); err != nil {

@@ -15,38 +15,38 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// trick is a description that would be a script, if a page took text for HTML.
-const trick = `<img src=x onerror="document.title='tricked'">`
+// xssPayload is a share description that runs a script if a page renders it as HTML.
+const xssPayload = `<img src=x onerror="document.title='tricked'">`
 
-// stage is a cluster with something to see, and a browser in which the administrator is logged in.
-type stage struct {
+// consoleFixture is a cluster with sample data, and a browser in which the administrator logs in.
+type consoleFixture struct {
 	*page
 	cluster *local.Cluster
 	docs    string        // ID of a share with two replicas
-	serving *local.Server // has the active one
-	node    *local.Server // another one, whose console the browser shows
+	serving *local.Server // server of the active replica of docs
+	node    *local.Server // server whose console the browser shows; differs from serving
 }
 
-func (s *stage) check(err error) {
+func (s *consoleFixture) check(err error) {
 	s.t.Helper()
 	if err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-// url is where the node has something.
-func (s *stage) url(path string) string { return "https://" + s.node.HTTPAddress() + path }
+// nodeURL returns the URL of a path on the node that serves the console.
+func (s *consoleFixture) nodeURL(path string) string { return "https://" + s.node.HTTPAddress() + path }
 
-// login is a link to the node's console.
-func (s *stage) login() string {
+// createLoginLink returns a single-use login link for the node's console.
+func (s *consoleFixture) createLoginLink() string {
 	s.t.Helper()
 	out, err := s.cluster.RunAt(s.t.Context(), []*local.Server{s.node}, "user", "login")
 	s.check(err)
 	return strings.TrimSpace(string(out))
 }
 
-// cairn runs a command and returns what it prints.
-func (s *stage) cairn(args ...string) string {
+// runCLI runs a CLI command and returns its output.
+func (s *consoleFixture) runCLI(args ...string) string {
 	s.t.Helper()
 	out, err := s.cluster.Run(s.t.Context(), args...)
 	if err != nil {
@@ -55,7 +55,7 @@ func (s *stage) cairn(args ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-func (s *stage) furnish() {
+func (s *consoleFixture) createSampleData() {
 	s.t.Helper()
 	for _, line := range []string{
 		"type create safe --spec replication_type=dr --spec failover=auto --spec snapshot_support=true --spec revert_to_snapshot_support=true --spec cairn:replication_interval=300ms",
@@ -67,10 +67,10 @@ func (s *stage) furnish() {
 		"access allow docs ip 10.1.2.0/24 ro",
 		"group create shop --member share/media --member volume/db",
 	} {
-		s.cairn(strings.Fields(line)...)
+		s.runCLI(strings.Fields(line)...)
 	}
-	s.cairn("share", "set", "docs", "--description", trick)
-	docs := s.show("default", "docs")
+	s.runCLI("share", "set", "docs", "--description", xssPayload)
+	docs := s.getShare("default", "docs")
 	s.docs = docs.GetId()
 	s.serving = s.cluster.Server(docs.GetReplicas()[0].GetNode())
 	for _, server := range s.cluster.Servers() {
@@ -80,7 +80,7 @@ func (s *stage) furnish() {
 	}
 }
 
-func (s *stage) show(project, share string) *pb.Share {
+func (s *consoleFixture) getShare(project, share string) *pb.Share {
 	s.t.Helper()
 	api, err := s.cluster.API()
 	s.check(err)
@@ -89,32 +89,33 @@ func (s *stage) show(project, share string) *pb.Share {
 	return found.GetShare()
 }
 
-// visit opens a link as if it had been typed: from another page.
-func (s *stage) visit(url string) {
+// openURL loads a URL from a blank page, as if the user had typed it.
+func (s *consoleFixture) openURL(url string) {
 	s.t.Helper()
-	s.run(chromedp.Navigate("about:blank"), chromedp.Navigate(url))
+	s.runActions(chromedp.Navigate("about:blank"), chromedp.Navigate(url))
 }
 
-// turn opens a page of the console as its links do.
-func (s *stage) turn(page string) {
+// goToPage navigates to a console page by changing the URL fragment, as the console's links do.
+func (s *consoleFixture) goToPage(page string) {
 	s.t.Helper()
-	get(s.page, chromedp.Evaluate[string]("location.hash = '#/"+page+"'"))
+	runForResult(s.page, chromedp.Evaluate[string]("location.hash = '#/"+page+"'"))
 }
 
-// TestConsole logs in, looks at every page, kills a node meanwhile, and logs out. No page may report an error.
+// TestConsole logs in, visits every page, kills nodes while pages are open, and logs out. No page
+// may report an error.
 func TestConsole(t *testing.T) {
-	executable := chromium(t)
-	s := &stage{cluster: start(t)}
-	s.page = open(t, executable)
-	s.furnish()
+	executable := findChromium(t)
+	s := &consoleFixture{cluster: startCluster(t)}
+	s.page = openBrowser(t, executable)
+	s.createSampleData()
 
-	s.visit(s.url("/console/"))
-	s.says("main", "Log in", "cairn user login")
-	s.picture("login")
-	link := s.login()
-	s.visit(link)
-	s.says("#session", "admin")
-	s.says("main", "All is well", "n1", "n2", "n3", "leads", "10GiB", "docs")
+	s.openURL(s.nodeURL("/console/"))
+	s.awaitText("main", "Log in", "cairn user login")
+	s.saveScreenshot("login")
+	link := s.createLoginLink()
+	s.openURL(link)
+	s.awaitText("#session", "admin")
+	s.awaitText("main", "All is well", "n1", "n2", "n3", "leads", "10GiB", "docs")
 
 	for page, words := range map[string][]string{
 		"shares":            {"docs", "media", "available", "2GiB", "2 shares"},
@@ -124,35 +125,36 @@ func TestConsole(t *testing.T) {
 		"tasks":             {"extend", "succeeded", "media"},
 		"events":            {"docs", "by admin"},
 		"node/n2":           {"Can it be stopped?", "cairn node ok-to-stop n2", "Used · n2/data", "cairn history node/n2"},
-		"share/" + s.docs:   {"docs", trick, "active", "in sync", "monday", "10.1.2.0/24", "cairn why share/docs", "Used · ", "Behind · "},
+		"share/" + s.docs:   {"docs", xssPayload, "active", "in sync", "monday", "10.1.2.0/24", "cairn why share/docs", "Used · ", "Behind · "},
 		"share/not-a-share": {"not-a-share"},
 	} {
-		s.turn(page)
-		s.says("main", words...)
+		s.goToPage(page)
+		s.awaitText("main", words...)
 		name, _, _ := strings.Cut(page, "/")
-		s.picture(name)
+		s.saveScreenshot(name)
 	}
-	s.finds()
-	s.keepsFilesOut()
-	s.acts()
-	s.seesFailover()
-	s.refusesUsedLink(link)
-	s.keepsToRole()
+	s.testSearchFilter()
+	s.testShareFilesCannotRunScripts()
+	s.testActions()
+	s.testNodeFailures()
+	s.testUsedLoginLinkIsRejected(link)
+	s.testMemberSeesOnlyProject()
 }
 
-// finds uses the table with the keyboard alone.
-func (s *stage) finds() {
-	s.turn("shares")
-	s.says("main", "2 shares")
-	s.run(chromedp.SendKeys(chromedp.CSS("#filter"), "medi"))
-	s.says("main", "1 share")
-	if body := s.text("tbody"); strings.Contains(body, "docs") || !strings.Contains(body, "media") {
+// testSearchFilter filters the table of shares with the keyboard.
+func (s *consoleFixture) testSearchFilter() {
+	s.goToPage("shares")
+	s.awaitText("main", "2 shares")
+	s.runActions(chromedp.SendKeys(chromedp.CSS("#filter"), "medi"))
+	s.awaitText("main", "1 share")
+	if body := s.innerText("tbody"); strings.Contains(body, "docs") || !strings.Contains(body, "media") {
 		s.t.Errorf("the search for medi finds %s", body)
 	}
 }
 
-// keepsFilesOut: a page that somebody has put into a share has the console's origin, and can neither run scripts nor see the session.
-func (s *stage) keepsFilesOut() {
+// testShareFilesCannotRunScripts opens an HTML file that a user uploaded to a share. The file has
+// the console's origin, so it must not be able to run scripts or read the session.
+func (s *consoleFixture) testShareFilesCannotRunScripts() {
 	api, err := s.cluster.API()
 	s.check(err)
 	rule, err := api.Access().AllowAccess(s.t.Context(), &pb.AllowAccessRequest{Target: &pb.AccessTarget{Share: "docs"}, Kind: "user", Who: "eve", Level: "rw"})
@@ -160,7 +162,7 @@ func (s *stage) keepsFilesOut() {
 	s.check(s.cluster.AwaitServed(s.t.Context(), "docs"))
 	ca, err := s.cluster.CA()
 	s.check(err)
-	share, password := s.url("/shares/"+s.docs+"/"), rule.GetPassword().GetPassword()
+	share, password := s.nodeURL("/shares/"+s.docs+"/"), rule.GetPassword().GetPassword()
 	files, err := dav.New(dav.Config{URL: share, User: "eve", Password: password, CA: ca})
 	s.check(err)
 	defer files.Close()
@@ -179,63 +181,66 @@ func (s *stage) keepsFilesOut() {
 	}
 }
 
-// seesFailover kills the node that answers the browser, which waits for it, and then the node of a share.
-func (s *stage) seesFailover() {
+// testNodeFailures kills the node that serves the console, and checks that the page reconnects. It
+// then kills a share's node, and checks that the page shows the failover.
+func (s *consoleFixture) testNodeFailures() {
 	s.t.Helper()
-	s.scheme("dark")
-	s.turn("cluster")
-	s.says("main", "All is well")
-	s.expect("net::ERR_", "status of 503")
+	s.setColorScheme("dark")
+	s.goToPage("cluster")
+	s.awaitText("main", "All is well")
+	s.allowErrors("net::ERR_", "status of 503")
 	s.check(s.node.Kill())
-	s.says("#connection", "does not answer", s.serving.Name)
-	s.picture("gone")
+	s.awaitText("#connection", "does not answer", s.serving.Name)
+	s.saveScreenshot("gone")
 	s.check(s.cluster.Revive(s.t.Context(), s.node))
-	s.run(chromedp.WaitNotVisible(chromedp.CSS("#connection")))
-	s.says("main", "All is well")
-	s.expect()
+	s.runActions(chromedp.WaitNotVisible(chromedp.CSS("#connection")))
+	s.awaitText("main", "All is well")
+	s.allowErrors()
 	s.check(s.serving.Kill())
-	s.says(".verdict", s.serving.Name+" is down")
-	s.picture("failover")
-	s.turn("share/" + s.docs)
-	s.says("main", "docs", "takes over from node "+s.serving.Name)
-	s.picture("taken-over")
+	s.awaitText(".verdict", s.serving.Name+" is down")
+	s.saveScreenshot("failover")
+	s.goToPage("share/" + s.docs)
+	s.awaitText("main", "docs", "takes over from node "+s.serving.Name)
+	s.saveScreenshot("taken-over")
 }
 
-// refusesUsedLink: nobody gets in with a link from somebody's history.
-func (s *stage) refusesUsedLink(link string) {
+// testUsedLoginLinkIsRejected checks that a login link, such as one from a browser history, does
+// not work twice.
+func (s *consoleFixture) testUsedLoginLinkIsRejected(link string) {
 	s.t.Helper()
-	s.run(chromedp.Click(chromedp.CSS("#session button")))
-	s.says("main", "Log in")
-	s.expect("status of 401")
-	s.visit(link)
-	s.says("main", "was used before", "cairn user login")
-	s.expect()
+	s.runActions(chromedp.Click(chromedp.CSS("#session button")))
+	s.awaitText("main", "Log in")
+	s.allowErrors("status of 401")
+	s.openURL(link)
+	s.awaitText("main", "was used before", "cairn user login")
+	s.allowErrors()
 }
 
-// keepsToRole: a member of a project sees that, and nothing of the cluster.
-func (s *stage) keepsToRole() {
+// testMemberSeesOnlyProject checks that a project member sees the project but no cluster-wide pages
+// or actions.
+func (s *consoleFixture) testMemberSeesOnlyProject() {
 	s.t.Helper()
 	file := filepath.Join(s.t.TempDir(), "ann.toml")
-	s.cairn("user", "create", "ann", "--role", "member", "--project", "web", "--out", file)
-	s.cairn("share", "create", "site", "--size", "1GiB", "--project", "web")
+	s.runCLI("user", "create", "ann", "--role", "member", "--project", "web", "--out", file)
+	s.runCLI("share", "create", "site", "--size", "1GiB", "--project", "web")
 	link, err := tool.NewMachine().Run(s.t.Context(), tool.Cmd{Name: binary, Args: []string{"user", "login", "--config", file}})
 	s.check(err)
-	s.visit(strings.TrimSpace(string(link.Stdout)))
-	s.says("#session", "ann, member of web")
-	s.says("main", "site", "1 share")
-	if pages := s.text("#pages"); strings.Contains(pages, "Cluster") {
+	s.openURL(strings.TrimSpace(string(link.Stdout)))
+	s.awaitText("#session", "ann, member of web")
+	s.awaitText("main", "site", "1 share")
+	if pages := s.innerText("#pages"); strings.Contains(pages, "Cluster") {
 		s.t.Errorf("a member of a project is offered these pages: %s", pages)
 	}
-	site := s.show("web", "site")
-	s.turn("share/" + site.GetId())
-	s.says("main", "Take a snapshot", "Allow")
-	if page := s.text("main"); strings.Contains(page, "Move") {
+	site := s.getShare("web", "site")
+	s.goToPage("share/" + site.GetId())
+	s.awaitText("main", "Take a snapshot", "Allow")
+	if page := s.innerText("main"); strings.Contains(page, "Move") {
 		s.t.Errorf("a member is offered to move a share: %s", page)
 	}
 	drain := `fetch('call', { method: 'POST', body: '{"call":"NodeService/DrainNode","request":{"node":"n1"}}' }).then(answer => answer.text())`
-	if answer := get(s.page, chromedp.Evaluate[string](drain, chromedp.EvalAwaitPromise)); !strings.Contains(answer, "PermissionDenied") {
-		s.t.Errorf("a member drains a node: %s", answer)
+	if response := runForResult(s.page, chromedp.Evaluate[string](drain, chromedp.EvalAwaitPromise)); !strings.Contains(response, "PermissionDenied") {
+		s.t.Errorf("a member drains a node: %s", response)
 	}
-	s.cairn("user", "delete", "ann")
-	s.says("main", "Log in")
+	s.runCLI("user", "delete", "ann")
+	s.awaitText("main", "Log in")
 }

@@ -14,28 +14,29 @@ import (
 
 var shares = flag.Int("shares", 0, "how many shares TestManyShares makes; 0 skips it")
 
-// TestManyShares uses the tables of a cluster with many shares, and says how long a browser takes for them.
+// TestManyShares logs how long the browser takes to show and filter the tables of a cluster with
+// many shares.
 func TestManyShares(t *testing.T) {
 	if *shares == 0 {
 		t.Skip("takes minutes: make console-test SHARES=10000")
 	}
-	executable := chromium(t)
-	s := &stage{cluster: start(t)}
-	s.page = open(t, executable)
+	executable := findChromium(t)
+	s := &consoleFixture{cluster: startCluster(t)}
+	s.page = openBrowser(t, executable)
 	s.node = s.cluster.Servers()[0]
 	api, err := s.cluster.API()
 	s.check(err)
-	var making errgroup.Group
-	making.SetLimit(32)
+	var creators errgroup.Group
+	creators.SetLimit(32)
 	for i := range *shares {
-		making.Go(func() error {
+		creators.Go(func() error {
 			_, err := api.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: fmt.Sprintf("share-%05d", i), Size: 1 << 20})
 			return err
 		})
 	}
-	s.check(making.Wait())
-	s.visit(s.login())
-	s.says("#session", "admin")
+	s.check(creators.Wait())
+	s.openURL(s.createLoginLink())
+	s.awaitText("#session", "admin")
 	last := fmt.Sprintf("share-%05d", *shares-1)
 	for _, step := range []struct {
 		what, page, selector string
@@ -47,12 +48,12 @@ func TestManyShares(t *testing.T) {
 		{"a search", "shares", "main", []string{"1 share", last}, last},
 	} {
 		began := time.Now()
-		s.turn(step.page)
+		s.goToPage(step.page)
 		if step.typed != "" {
-			s.run(chromedp.SendKeys(chromedp.CSS("#filter"), step.typed))
+			s.runActions(chromedp.SendKeys(chromedp.CSS("#filter"), step.typed))
 		}
-		s.says(step.selector, step.words...)
+		s.awaitText(step.selector, step.words...)
 		t.Logf("%d shares: %s after %s", *shares, step.what, time.Since(began).Round(10*time.Millisecond))
-		s.picture(step.page + "-many")
+		s.saveScreenshot(step.page + "-many")
 	}
 }

@@ -14,31 +14,32 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestReplicaFull: the disk of a standby is full. The active replica goes on taking writes and snapshots, the other standby
-// follows, and what is told of the full one says why it does not. When there is room again it catches up by itself.
-func TestReplicaFull(t *testing.T) {
+// TestStandbyDiskFull fills the disk of a standby. The active replica keeps accepting writes and
+// snapshots, the other standby stays in sync, and the full standby's fault gives the reason. Once
+// space is free, that standby catches up automatically.
+func TestStandbyDiskFull(t *testing.T) {
 	t.Parallel()
-	withMounts(t, func(t *testing.T) {
-		c := prepare(t)
+	withMountNamespace(t, func(t *testing.T) {
+		c := newCluster(t)
 		var small *local.Server
 		for range 3 {
 			s, err := c.Prepare()
 			c.check(err)
 			small = s
 		}
-		mountSmall(t, small.PoolDir(), 256<<20)
+		mountSmallFS(t, small.PoolDir(), 256<<20)
 		c.check(c.Cluster.Start(t.Context(), 3))
-		s := c.makeCopiedBy("auto", "300ms", "docs", "64MiB", 3)
-		if s.host() == small {
-			s.must(nil, "share", "promote", "docs")
+		s := c.createReplicatedWith("auto", "300ms", "docs", "64MiB", 3)
+		if s.activeServer() == small {
+			s.mustRun(nil, "share", "promote", "docs")
 		}
-		active := s.host()
-		s.write("first", "one")
-		s.follow()
+		active := s.activeServer()
+		s.writeFile("first", "one")
+		s.awaitNoLag()
 		ballast := filepath.Join(small.PoolDir(), "ballast")
-		fill(t, ballast, 1<<20)
+		fillFileSystem(t, ballast, 1<<20)
 
-		files, err := s.files(t.Context())
+		files, err := s.dialActive(t.Context())
 		c.check(err)
 		defer files.Close()
 		slowest := time.Duration(0)
@@ -48,16 +49,17 @@ func TestReplicaFull(t *testing.T) {
 			c.check(files.Put(t.Context(), fmt.Sprint("large-", n), bytes.NewReader(content), int64(len(content))))
 			slowest = max(slowest, time.Since(began))
 		}
-		s.state(small, "out_of_sync", "space")
-		s.must(nil, "snapshot", "create", "docs", "while-full")
-		s.state(s.third(active, small), "in_sync", "")
-		if s.host() != active {
-			t.Errorf("the share has moved to %s", s.host().Name)
+		s.awaitReplicaState(small, "out_of_sync", "space")
+		s.mustRun(nil, "snapshot", "create", "docs", "while-full")
+		s.awaitReplicaState(s.thirdServer(active, small), "in_sync", "")
+		if s.activeServer() != active {
+			t.Errorf("the share has moved to %s", s.activeServer().Name)
 		}
 		t.Logf("the slowest of 5 writes of %d MiB took %s", len(content)>>20, slowest.Round(time.Millisecond))
 		objects, err := active.Objects()
 		c.check(err)
-		for _, object := range objects { // what waits for the full one must not pile up here
+		// Sync points for the full standby must not accumulate on the active replica.
+		for _, object := range objects {
 			if inside, err := active.Inside(object, "snapshots"); err != nil || len(inside) > 6 {
 				t.Errorf("the active replica keeps %d snapshots (%v)", len(inside), err)
 			}
@@ -65,14 +67,14 @@ func TestReplicaFull(t *testing.T) {
 
 		c.check(os.Remove(ballast))
 		s.awaitSync(3)
-		s.follow()
-		s.must(nil, "share", "promote", "docs", "--to", small.Name)
-		s.expect("large-4", string(content))
+		s.awaitNoLag()
+		s.mustRun(nil, "share", "promote", "docs", "--to", small.Name)
+		s.expectFile("large-4", string(content))
 	})
 }
 
-// third is the server that is none of the two.
-func (s *copied) third(a, b *local.Server) *local.Server {
+// thirdServer returns a server that is neither a nor b.
+func (s *replicatedShare) thirdServer(a, b *local.Server) *local.Server {
 	for _, other := range s.Servers() {
 		if other != a && other != b {
 			return other
@@ -81,11 +83,12 @@ func (s *copied) third(a, b *local.Server) *local.Server {
 	return nil
 }
 
-// state waits until the replica on a server is in the state, with that word in its fault.
-func (s *copied) state(at *local.Server, state, word string) {
+// awaitReplicaState waits until the replica on a server has the given state and its fault message
+// contains word.
+func (s *replicatedShare) awaitReplicaState(at *local.Server, state, word string) {
 	s.t.Helper()
 	s.await(time.Minute, fmt.Sprintf("%s to be %s", at.Name, state), func(ctx context.Context) (bool, error) {
-		share, err := s.show(ctx)
+		share, err := s.getShare(ctx)
 		var found *cairnv1.Replica
 		for _, r := range share.GetReplicas() {
 			if r.GetNode() == at.Name {

@@ -15,15 +15,15 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestFolders: below the URL of any node a client finds the shares that it may read by project and name, and works with them there. Nobody else learns
-// their names.
-func TestFolders(t *testing.T) {
+// TestBrowseSharesByName checks that on any node a client can list and use, by project and name,
+// the shares that it may read. Other clients must not learn the names of those shares.
+func TestBrowseSharesByName(t *testing.T) {
 	t.Parallel()
-	c := start(t, 2)
-	docs, other := c.makeShare("docs", "1GiB"), c.makeShare("other", "1GiB")
-	c.put(docs, "file", []byte("old"))
+	c := startCluster(t, 2)
+	docs, other := c.createShare("docs", "1GiB"), c.createShare("other", "1GiB")
+	c.putFile(docs, "file", []byte("old"))
 	var access cairnv1.AllowAccessResponse
-	c.must(&access, "access", "allow", "docs", "user", "ann", "rw")
+	c.mustRun(&access, "access", "allow", "docs", "user", "ann", "rw")
 	password := access.GetPassword().GetPassword()
 	ca, err := c.CA()
 	c.check(err)
@@ -31,7 +31,7 @@ func TestFolders(t *testing.T) {
 	roots.AppendCertsFromPEM(ca)
 	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}, Timeout: 10 * time.Second}
 	defer client.CloseIdleConnections()
-	ask := func(url, method, user, password string) (int, string) {
+	send := func(url, method, user, password string) (int, string) {
 		t.Helper()
 		request, err := http.NewRequestWithContext(t.Context(), method, url, nil)
 		c.check(err)
@@ -39,12 +39,12 @@ func TestFolders(t *testing.T) {
 		if user != "" {
 			request.SetBasicAuth(user, password)
 		}
-		answer, err := client.Do(request)
+		response, err := client.Do(request)
 		c.check(err)
-		defer answer.Body.Close()
-		text, err := io.ReadAll(answer.Body)
+		defer response.Body.Close()
+		text, err := io.ReadAll(response.Body)
 		c.check(err)
-		return answer.StatusCode, string(text)
+		return response.StatusCode, string(text)
 	}
 	defer func() {
 		log, err := os.ReadFile(c.Servers()[0].Log)
@@ -54,19 +54,19 @@ func TestFolders(t *testing.T) {
 	}()
 	for _, server := range c.Servers() {
 		top := "https://" + server.HTTPAddress()
-		if status, _ := ask(top+"/", "OPTIONS", "", ""); status != http.StatusOK {
-			t.Errorf("OPTIONS of a client that has shown no password: %d", status)
+		if status, _ := send(top+"/", "OPTIONS", "", ""); status != http.StatusOK {
+			t.Errorf("OPTIONS without credentials: %d", status)
 		}
 		for path, want := range map[string]string{"/": "/files/", "/files": "/files/default/", "/files/default/": "/files/default/docs/", "/shares": "/shares/" + docs.GetId() + "/"} {
-			status, text := ask(top+path, "PROPFIND", "ann", password)
+			status, text := send(top+path, "PROPFIND", "ann", password)
 			if status != http.StatusMultiStatus || !strings.Contains(text, "<D:href>"+want+"</D:href>") || strings.Contains(text, "other") || strings.Contains(text, other.GetId()) {
 				t.Errorf("%s%s: %d %s, want %s alone", top, path, status, text, want)
 			}
 		}
 		for _, path := range []string{"/", "/files/default/", "/files/default/docs/", "/files/default/no-such-share/"} {
 			for _, wrong := range []string{"", "guess"} {
-				if status, text := ask(top+path, "PROPFIND", wrong, wrong); status != http.StatusUnauthorized {
-					t.Errorf("%s%s for a stranger: %d %s", top, path, status, text)
+				if status, text := send(top+path, "PROPFIND", wrong, wrong); status != http.StatusUnauthorized {
+					t.Errorf("%s%s with wrong or no credentials: %d %s", top, path, status, text)
 				}
 			}
 		}
@@ -78,7 +78,7 @@ func TestFolders(t *testing.T) {
 		if list, err := files.List(t.Context()); err != nil || len(list.Files) < 2 {
 			t.Errorf("%v, %v", list, err)
 		}
-		if got := c.get(docs, name+"-moved"); string(got) != "new" {
+		if got := c.getFile(docs, name+"-moved"); string(got) != "new" {
 			t.Errorf("%s has %q", name, got)
 		}
 		files.Close()

@@ -1,0 +1,110 @@
+package systemtest
+
+import (
+	"bytes"
+	"context"
+	"net/http"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/cairn-storage/cairn/chaos/dav"
+	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// TestPoolFull fills a pool's disk. An upload fails and preserves the old file. A snapshot reports
+// why it is blocked and completes once space is free. No data is leaked.
+func TestPoolFull(t *testing.T) {
+	t.Parallel()
+	withMountNamespace(t, func(t *testing.T) {
+		c := newCluster(t)
+		first, err := c.Prepare()
+		c.check(err)
+		mountSmallFS(t, first.PoolDir(), 96<<20)
+		c.check(c.Cluster.Start(t.Context(), 1))
+		docs := c.createShare("docs", "64MiB")
+		content := bytes.Repeat([]byte("old "), 2<<20)
+		c.putFile(docs, "file", content)
+		ballast := filepath.Join(first.PoolDir(), "ballast") // a file that Cairn does not manage
+		fillFileSystem(t, ballast, 1<<20)
+
+		next := bytes.Repeat([]byte("new "), 3<<20)
+		err = docs.files.Put(t.Context(), "file", bytes.NewReader(next), int64(len(next)))
+		if dav.StatusOf(err) != http.StatusInsufficientStorage {
+			t.Errorf("upload on a full disk: %v, want 507", err)
+		}
+		if got := c.getFile(docs, "file"); !bytes.Equal(got, content) {
+			t.Errorf("after a failed upload the old file has %d bytes or another content, want %d", len(got), len(content))
+		}
+		c.runCLI("snapshot", "create", "docs", "s", "--timeout", "5s").expectFailure(t, exitTimeout, "space")
+		var why cairnv1.WhyResponse
+		c.mustRun(&why, "why", "snapshot/docs/s")
+		t.Logf("cairn why: %s", why.GetSummary())
+
+		c.check(os.Remove(ballast))
+		c.await(90*time.Second, "the snapshot to complete after space was freed", func(ctx context.Context) (bool, error) {
+			var snap cairnv1.Snapshot
+			c.mustRun(&snap, "snapshot", "show", "docs", "s")
+			return snap.GetStatus() == "available" && snap.GetFault() == nil, nil
+		})
+		c.putFile(docs, "file", next)
+		c.mustRun(nil, "snapshot", "delete", "docs", "s")
+		c.mustRun(nil, "share", "delete", "docs", "--yes")
+		c.check(c.AwaitEmptyPools(t.Context()))
+	})
+}
+
+// TestRaftLogFull fills the disk of a voter. The other voters keep committing without it. Once
+// space is free, the voter rejoins and reaches the same state.
+func TestRaftLogFull(t *testing.T) {
+	t.Parallel()
+	for _, role := range []string{"leader", "follower"} {
+		t.Run(role, func(t *testing.T) { testRaftLogFull(t, role == "leader") })
+	}
+}
+
+func testRaftLogFull(t *testing.T, isLeader bool) {
+	withMountNamespace(t, func(t *testing.T) {
+		c := newCluster(t)
+		for range 3 {
+			s, err := c.Prepare()
+			c.check(err)
+			// init and join create the data directory, so mount the small file system on its
+			// parent.
+			mountSmallFS(t, s.Disk(), 64<<20)
+		}
+		c.check(c.Cluster.Start(t.Context(), 3))
+		c.mustRun(nil, "share", "create", "docs", "--size", "1GiB")
+		victim := c.leaderServer()
+		if !isLeader {
+			for _, s := range c.Servers() {
+				if s.Name != victim.Name {
+					victim = s
+					break
+				}
+			}
+		}
+		ballast := filepath.Join(victim.Disk(), "ballast")
+		fillFileSystem(t, ballast, 0)
+		c.await(15*time.Second, "a write while one disk is full", func(ctx context.Context) (bool, error) {
+			err := c.writeCounter(ctx, "docs", 0)
+			return err == nil, err
+		})
+		for n := range 500 {
+			c.check(c.writeCounter(t.Context(), "docs", n))
+		}
+		t.Logf("the log of %s ends with: %s", victim.Name, victim.LastLine())
+		c.check(os.Remove(ballast))
+		if !victim.Running() {
+			c.check(victim.Start())
+		}
+		c.check(c.AwaitUp(t.Context(), victim))
+		c.awaitSameState()
+		n, err := c.readCounter(t.Context(), victim, "docs")
+		c.check(err)
+		if n != 499 {
+			t.Errorf("%s reads change %d, want 499", victim.Name, n)
+		}
+	})
+}

@@ -1,0 +1,126 @@
+package systemtest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/cairn-storage/cairn/chaos/local"
+	"github.com/cairn-storage/cairn/drivers/tool"
+)
+
+// testUnmanagedServer replaces the active node's Ganesha with one that Cairn did not start, with
+// the same exports. The packet filter must block clients from that server even though the node
+// holds its lease. When the unmanaged server exits, the node's own Ganesha must return.
+func (s *fencedNFS) testUnmanagedServer() {
+	s.t.Helper()
+	s.writeRecords(1)
+	active := s.activeServer()
+	server := s.replaceGanesha(active)
+	s.await(time.Minute, "the packet filter to block the unmanaged server", func(ctx context.Context) (bool, error) {
+		open, err := isNFSFenceOpen(ctx, active)
+		return !open, err
+	})
+	s.awaitReadable(active.Name, "127.0.0.1") // The unmanaged server works when accessed locally.
+	out, readErr := runClientInNamespace(s.t.Context(), clientName, "nfs-cat", s.fileURL(active.Host, s.records[0]))
+	open, err := isNFSFenceOpen(s.t.Context(), active)
+	s.check(server.Kill())
+	s.awaitReadable(clientName, serviceAddress)
+	switch {
+	case s.activeServer() != active:
+		// A slow machine lost the lease and the share failed over, so the result is inconclusive.
+		s.t.Logf("the share has moved to %s meanwhile: the packet filter was not checked", s.activeServer().Name)
+	case readErr == nil:
+		s.t.Errorf("a client reached the unmanaged server: %q", out)
+	case open || err != nil:
+		s.t.Errorf("packet filter: open %t, %v", open, err)
+	}
+}
+
+// awaitReadable waits until a client in the given namespace can read the first record at an
+// address. The timeout is long because NFS servers restart with backoff and have a grace period.
+func (s *fencedNFS) awaitReadable(namespace, address string) {
+	s.t.Helper()
+	s.await(3*time.Minute, "a read in "+namespace+" at "+address, func(ctx context.Context) (bool, error) {
+		out, err := runClientInNamespace(ctx, namespace, "nfs-cat", s.fileURL(address, s.records[0]))
+		return out == recordContent(0), err
+	})
+}
+
+// replaceGanesha kills a node's Ganesha and starts another one with the same exports before Cairn
+// restarts its own.
+func (s *fencedNFS) replaceGanesha(active *local.Server) *tool.Process {
+	s.t.Helper()
+	own, dir := filepath.Join(active.DataDir(), "ganesha"), s.t.TempDir()
+	text, err := os.ReadFile(filepath.Join(own, "ganesha.conf"))
+	s.check(err)
+	config := filepath.Join(dir, "ganesha.conf")
+	s.check(os.WriteFile(config, []byte(strings.ReplaceAll(string(text), filepath.Join(own, "recovery"), dir)), 0o600))
+	var server *tool.Process
+	s.await(time.Minute, "another server on the port", func(ctx context.Context) (bool, error) {
+		if err := killGanesha(filepath.Join(own, "ganesha.pid")); err != nil {
+			return false, err
+		}
+		log, err := os.Create(filepath.Join(dir, "log"))
+		if err != nil {
+			return false, err
+		}
+		defer log.Close()
+		server, err = tool.Start(tool.Spec{
+			Name: "ip", Args: []string{"netns", "exec", active.Name, "ganesha.nfsd", "-F", "-f", config, "-p", filepath.Join(dir, "pid"), "-L", "STDERR"},
+			Stdout: log, Stderr: log, OwnGroup: true,
+		})
+		if err != nil {
+			return false, err
+		}
+		for ctx.Err() == nil {
+			output, err := os.ReadFile(log.Name())
+			if err != nil || strings.Contains(string(output), "NFS SERVER INITIALIZED") {
+				return err == nil, err
+			}
+			select {
+			case <-server.Done():
+				return false, fmt.Errorf("Cairn's Ganesha restarted first: %w", server.Wait())
+			case <-time.After(10 * time.Millisecond):
+			}
+		}
+		return false, errors.Join(ctx.Err(), server.Kill())
+	})
+	s.t.Cleanup(func() {
+		if err := server.Kill(); err != nil {
+			s.t.Error(err)
+		}
+	})
+	return server
+}
+
+// killGanesha kills the Ganesha named by a PID file, unless it has already exited.
+func killGanesha(file string) error {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return err
+	}
+	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	if err != nil {
+		return err
+	}
+	if name, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid)); err != nil || string(name) != "ganesha.nfsd\n" {
+		return nil // Another process may have reused the PID.
+	}
+	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
+		return err
+	}
+	return nil
+}
+
+// isNFSFenceOpen reports whether the node's packet filter admits NFS clients.
+func isNFSFenceOpen(ctx context.Context, active *local.Server) (bool, error) {
+	out, err := runProgram(ctx, "ip", "netns", "exec", active.Name, "nft", "list", "set", "inet", "cairn_nfs", "open")
+	return strings.Contains(out, "elements"), err
+}
