@@ -24,50 +24,51 @@ import (
 
 const pageFile = "../../docs/performance.md"
 
-// BenchmarkCairn measures everything that has a goal. A missed goal is reported and fails nothing: what a machine can do on a bad day is not a
-// property of the code. CAIRN_BENCH_PAGE=write writes the page, and =compare fails if a ratio is far below that on the page.
+// BenchmarkCairn runs all benchmarks. A missed goal is reported but does not fail the run, because
+// results depend on the machine and its load. CAIRN_BENCH_PAGE=write writes docs/performance.md.
+// CAIRN_BENCH_PAGE=compare fails if a ratio is far below the one on that page.
 func BenchmarkCairn(b *testing.B) {
 	r := &report{}
-	b.Run("etcd", r.etcd)
-	b.Run("disk", r.disk)
-	b.Run("log", r.log)
-	b.Run("api", r.api)
-	b.Run("batch", r.batch)
-	b.Run("watchers", r.watchers)
-	b.Run("idle-actor", r.idleActor)
-	b.Run("webdav", r.webdav)
-	b.Run("nbd", r.nbd)
-	b.Run("stream", r.stream)
-	b.Run("failover", r.failover)
-	b.Run("takeover", r.takeover)
-	b.Run("fleet", r.fleet)
-	b.Run("restart", r.restart)
-	b.Run("zone", r.zone)
-	b.Run("size", r.size)
-	b.Run("soak", r.soak)
+	b.Run("etcd", r.benchAgainstEtcd)
+	b.Run("disk", r.benchDisk)
+	b.Run("log", r.benchRaftLog)
+	b.Run("api", r.benchAPI)
+	b.Run("batch", r.benchBatchCreate)
+	b.Run("watchers", r.benchWatchers)
+	b.Run("idle-actor", r.benchIdleActors)
+	b.Run("webdav", r.benchWebDAV)
+	b.Run("nbd", r.benchNBD)
+	b.Run("stream", r.benchReplicationStream)
+	b.Run("failover", r.benchLeaderFailover)
+	b.Run("takeover", r.benchTakeover)
+	b.Run("fleet", r.benchFleetFailover)
+	b.Run("restart", r.benchRestart)
+	b.Run("zone", r.benchZoneFailure)
+	b.Run("size", r.benchStateSize)
+	b.Run("soak", r.benchSoak)
 	switch mode := os.Getenv("CAIRN_BENCH_PAGE"); {
 	case b.Failed():
 	case mode == "write":
-		check(b, os.WriteFile("../../docs/images/cost.svg", []byte(plot(r.curves)), 0o644))
-		check(b, os.WriteFile(pageFile, []byte(r.page(processor(b))), 0o644))
+		check(b, os.WriteFile("../../docs/images/cost.svg", []byte(plotSVG(r.curves)), 0o644))
+		check(b, os.WriteFile(pageFile, []byte(r.renderPage(cpuModelName(b))), 0o644))
 	case mode == "compare":
 		page, err := os.ReadFile(pageFile)
 		check(b, err)
-		for _, loss := range r.losses(string(page)) {
-			b.Error(loss)
+		for _, regression := range r.findRegressions(string(page)) {
+			b.Error(regression)
 		}
 	}
 }
 
-// disk is what one durable write of 512 bytes takes, without anything else.
-func (r *report) disk(b *testing.B) {
+// benchDisk measures one durable 512-byte append to a plain file, as a baseline.
+func (r *report) benchDisk(b *testing.B) {
 	file, err := os.Create(filepath.Join(b.TempDir(), "file"))
 	if err != nil {
 		b.Fatal(err)
 	}
 	defer file.Close()
 	block := make([]byte, 512)
-	result, err := load(b.Context(), 1, 2000, func(context.Context, int) error {
+	result, err := runLoad(b.Context(), 1, 2000, func(context.Context, int) error {
 		if _, err := file.Write(block); err != nil {
 			return err
 		}
@@ -76,48 +77,49 @@ func (r *report) disk(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	r.result(row{what: "the disk: append of 512 bytes and fdatasync", figures: []float64{milliseconds(result.p50)}, unit: "ms"})
+	r.addRow(row{title: "the disk: append of 512 bytes and fdatasync", figures: []float64{toMilliseconds(result.p50)}, unit: "ms"})
 }
 
-// Clients at once, and calls in all, of the measurements.
+// The number of concurrent clients, and the total number of calls in each measurement.
 const (
-	many       = 128
-	writesOne  = 400
-	writesMany = 4000
-	readsOne   = 4000
-	readsMany  = 30_000
+	manyClients = 128
+	writesOne   = 400
+	writesMany  = 4000
+	readsOne    = 4000
+	readsMany   = 30_000
 )
 
-// lab is everything that the measurements of the API need.
-type lab struct {
-	echo    cairnv1.ShareServiceClient
-	raw     func(ctx context.Context, n int) error
-	cluster *inProcess
-	leader  *client.Client
+// apiFixture holds the cluster and the baselines for the API benchmarks.
+type apiFixture struct {
+	echo         cairnv1.ShareServiceClient
+	rawRaftApply func(ctx context.Context, n int) error
+	cluster      *inProcessCluster
+	leader       *client.Client
 }
 
-// kept is a share that stays, for reads.
-const kept = "kept"
+// keptShare is the name of the share that read benchmarks use. It survives the cleanup between
+// rounds.
+const keptShare = "kept"
 
-func newLab(b *testing.B) *lab {
+func newAPIFixture(b *testing.B) *apiFixture {
 	b.Helper()
-	l := &lab{cluster: newInProcess(b, tempDir(b, "cluster"))}
-	l.leader = l.cluster.leader()
-	made, err := l.leader.Shares().CreateShare(b.Context(), &cairnv1.CreateShareRequest{Name: kept, Size: 1 << 20, Type: shareType})
+	l := &apiFixture{cluster: newInProcessCluster(b, tempDir(b, "cluster"))}
+	l.leader = l.cluster.leaderClient()
+	created, err := l.leader.Shares().CreateShare(b.Context(), &cairnv1.CreateShareRequest{Name: keptShare, Size: 1 << 20, Type: shareType})
 	if err != nil {
 		b.Fatal(err)
 	}
 	l.cluster.await("the share to be available", func(ctx context.Context) (bool, error) {
-		answer, err := l.leader.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: kept})
-		made.Share = answer.GetShare()
-		return answer.GetShare().GetStatus() == string(cairn.StatusAvailable), err
+		response, err := l.leader.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: keptShare})
+		created.Share = response.GetShare()
+		return response.GetShare().GetStatus() == string(cairn.StatusAvailable), err
 	})
-	l.echo = newEcho(b, made.GetShare())
-	l.raw = newRawRaft(b, tempDir(b, "raft")).applier(sampleCommand(b))
+	l.echo = startEchoServer(b, created.GetShare())
+	l.rawRaftApply = newRawRaft(b, tempDir(b, "raft")).newApplyCall(sampleCommand(b))
 	return l
 }
 
-// sampleCommand has the size that a CreateShare has in the log.
+// sampleCommand returns an encoded CreateShare command with a realistic log entry size.
 func sampleCommand(b *testing.B) []byte {
 	b.Helper()
 	data := fsm.Encode(fsm.Meta{Token: "01900000-0000-7000-8000-000000000000", At: time.Now().UnixNano(), Actor: "user/admin"}, &fsm.CreateShare{
@@ -130,19 +132,20 @@ func sampleCommand(b *testing.B) []byte {
 	return data
 }
 
-// turns measures several things, one after the other, in every round, and returns the samples of each.
-func turns(b *testing.B, clients, calls int, prepare func(), things ...thing) [][]sample {
+// measureInterleaved measures each workload once per round, in order, and returns the samples of
+// each workload.
+func measureInterleaved(b *testing.B, clients, calls int, prepare func(), workloads ...workload) [][]sample {
 	b.Helper()
-	samples := make([][]sample, len(things))
+	samples := make([][]sample, len(workloads))
 	for round := range rounds {
 		prepare()
-		for i, thing := range things {
-			call := thing(round)
-			runtime.GC() // what an earlier turn left behind is not this one's to clear away
-			if _, err := load(b.Context(), clients, calls/10, func(ctx context.Context, n int) error { return call(ctx, -n) }); err != nil {
+		for i, newCall := range workloads {
+			call := newCall(round)
+			runtime.GC() // Do not charge this workload for the previous one's garbage.
+			if _, err := runLoad(b.Context(), clients, calls/10, func(ctx context.Context, n int) error { return call(ctx, -n) }); err != nil {
 				b.Fatal(err)
 			}
-			result, err := load(b.Context(), clients, calls, func(ctx context.Context, n int) error { return call(ctx, n+1) })
+			result, err := runLoad(b.Context(), clients, calls, func(ctx context.Context, n int) error { return call(ctx, n+1) })
 			if err != nil {
 				b.Fatal(err)
 			}
@@ -152,111 +155,117 @@ func turns(b *testing.B, clients, calls int, prepare func(), things ...thing) []
 	return samples
 }
 
-// thing is what is measured: the call of a round. The numbers of warm-up calls are 0 and less, the others more than 0.
-type thing func(round int) func(ctx context.Context, n int) error
+// workload returns the call to measure in a round. Warm-up calls get n <= 0, and measured calls get
+// n > 0.
+type workload func(round int) func(ctx context.Context, n int) error
 
-// always is a thing that is the same in every round.
-func always(call func(ctx context.Context, n int) error) thing {
+// fixedWorkload returns a workload that makes the same call in every round.
+func fixedWorkload(call func(ctx context.Context, n int) error) workload {
 	return func(int) func(ctx context.Context, n int) error { return call }
 }
 
-func (r *report) api(b *testing.B) {
-	l := newLab(b)
-	b.Run("create-1-client", func(b *testing.B) { r.createOne(b, l) })
-	b.Run("create-128-clients", func(b *testing.B) { r.createMany(b, l) })
-	b.Run("get-1-client", func(b *testing.B) { r.get(b, l, 1, readsOne) })
-	b.Run("get-128-clients", func(b *testing.B) { r.get(b, l, many, readsMany) })
-	b.Run("get-after-write", func(b *testing.B) { r.getAfterWrite(b, l) })
+func (r *report) benchAPI(b *testing.B) {
+	l := newAPIFixture(b)
+	b.Run("create-1-client", func(b *testing.B) { r.benchCreateOneClient(b, l) })
+	b.Run("create-128-clients", func(b *testing.B) { r.benchCreateManyClients(b, l) })
+	b.Run("get-1-client", func(b *testing.B) { r.benchGet(b, l, 1, readsOne) })
+	b.Run("get-128-clients", func(b *testing.B) { r.benchGet(b, l, manyClients, readsMany) })
+	b.Run("get-after-write", func(b *testing.B) { r.benchGetAfterWrite(b, l) })
 }
 
-// createOne compares the latency of a committed CreateShare with the sum of what it is made of.
-func (r *report) createOne(b *testing.B, l *lab) {
+// benchCreateOneClient compares the latency of a committed CreateShare with the sum of a gRPC echo
+// and a raw Raft commit.
+func (r *report) benchCreateOneClient(b *testing.B, l *apiFixture) {
 	echo := func(ctx context.Context, _ int) error {
 		_, err := l.echo.CreateShare(ctx, &cairnv1.CreateShareRequest{Name: "round-1-1000", Size: 1 << 20, Type: shareType})
 		return err
 	}
-	samples := turns(b, 1, writesOne, func() { l.cluster.clear(kept) },
-		always(echo), always(l.raw), func(round int) func(context.Context, int) error { return create(l.leader, fmt.Sprintf("one%d", round)) })
+	samples := measureInterleaved(b, 1, writesOne, func() { l.cluster.deleteSharesExcept(keptShare) },
+		fixedWorkload(echo), fixedWorkload(l.rawRaftApply), func(round int) func(context.Context, int) error {
+			return newCreateShareCall(l.leader, fmt.Sprintf("one%d", round))
+		})
 	one := row{
-		what: "committed creation, 1 client: time against an echo plus raw Raft", unit: "×", goal: atMost(1.25), why: "changes-with-one-client",
-		detail: fmt.Sprintf("%v; echo: %v; raw Raft: %v", median(samples[2]), median(samples[0]), median(samples[1])),
+		title: "committed creation, 1 client: time against an echo plus raw Raft", unit: "×", goal: atMost(1.25), missAnchor: "changes-with-one-client",
+		detail: fmt.Sprintf("%v; echo: %v; raw Raft: %v", medianSample(samples[2]), medianSample(samples[0]), medianSample(samples[1])),
 	}
 	for i := range rounds {
 		one.figures = append(one.figures, float64(samples[2][i].p50)/float64(samples[0][i].p50+samples[1][i].p50))
 	}
-	r.result(one)
+	r.addRow(one)
 }
 
-func (r *report) createMany(b *testing.B, l *lab) {
-	calls := min(writesMany, mostShares(b))
-	samples := turns(b, many, calls, func() { l.cluster.clear(kept) },
-		always(l.raw), func(round int) func(context.Context, int) error {
-			return create(l.leader, fmt.Sprintf("many%d", round))
+func (r *report) benchCreateManyClients(b *testing.B, l *apiFixture) {
+	calls := min(writesMany, maxShares(b))
+	samples := measureInterleaved(b, manyClients, calls, func() { l.cluster.deleteSharesExcept(keptShare) },
+		fixedWorkload(l.rawRaftApply), func(round int) func(context.Context, int) error {
+			return newCreateShareCall(l.leader, fmt.Sprintf("many%d", round))
 		})
-	r.result(versus("committed creation, "+clientsText(many), samples[1], "raw Raft", samples[0]))
+	r.addRow(compareRates("committed creation, "+formatClientCount(manyClients), samples[1], "raw Raft", samples[0]))
 }
 
-// get compares a linearizable read, of the leader and of any server, with an echo of the same answer.
-func (r *report) get(b *testing.B, l *lab, clients, calls int) {
+// benchGet compares linearizable reads, at the leader and at any server, with a gRPC echo of the
+// same response.
+func (r *report) benchGet(b *testing.B, l *apiFixture, clients, calls int) {
 	read := func(shares cairnv1.ShareServiceClient) func(ctx context.Context, _ int) error {
 		return func(ctx context.Context, _ int) error {
-			_, err := shares.GetShare(ctx, &cairnv1.GetShareRequest{Share: kept})
+			_, err := shares.GetShare(ctx, &cairnv1.GetShareRequest{Share: keptShare})
 			return err
 		}
 	}
-	samples := turns(b, clients, calls, func() {}, always(read(l.echo)), always(read(l.leader.Shares())), always(read(l.cluster.all.Shares())))
+	samples := measureInterleaved(b, clients, calls, func() {}, fixedWorkload(read(l.echo)), fixedWorkload(read(l.leader.Shares())), fixedWorkload(read(l.cluster.anyServer.Shares())))
 	for i, where := range []string{"the leader", "any node"} {
-		one := versus(fmt.Sprintf("linearizable get at %s, %s", where, clientsText(clients)), samples[i+1], "an echo", samples[0])
+		one := compareRates(fmt.Sprintf("linearizable get at %s, %s", where, formatClientCount(clients)), samples[i+1], "an echo", samples[0])
 		if clients == 1 {
-			one.goal, one.why = atLeast([]float64{0.6, 0.4}[i]), "reads-with-one-client"
+			one.goal, one.missAnchor = atLeast([]float64{0.6, 0.4}[i]), "reads-with-one-client"
 		}
-		r.result(one)
+		r.addRow(one)
 	}
 }
 
-// getAfterWrite changes a share through the leader and reads it through a follower, which has to hear of the commit first.
-func (r *report) getAfterWrite(b *testing.B, l *lab) {
-	follower := l.cluster.follower()
+// benchGetAfterWrite updates a share through the leader and reads it through a follower, which must
+// learn of the commit first.
+func (r *report) benchGetAfterWrite(b *testing.B, l *apiFixture) {
+	follower := l.cluster.followerClient()
 	var reads []float64
-	result, err := load(b.Context(), 1, rounds*writesOne, func(ctx context.Context, n int) error {
-		_, err := l.leader.Shares().UpdateShare(ctx, &cairnv1.UpdateShareRequest{Share: kept, SetMetadata: map[string]string{"n": strconv.Itoa(n)}})
+	result, err := runLoad(b.Context(), 1, rounds*writesOne, func(ctx context.Context, n int) error {
+		_, err := l.leader.Shares().UpdateShare(ctx, &cairnv1.UpdateShareRequest{Share: keptShare, SetMetadata: map[string]string{"n": strconv.Itoa(n)}})
 		if err != nil {
 			return err
 		}
 		began := time.Now()
-		answer, err := follower.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: kept})
-		reads = append(reads, milliseconds(time.Since(began)))
-		if err == nil && answer.GetShare().GetMetadata()["n"] != strconv.Itoa(n) {
-			return fmt.Errorf("stale read: %v, want n=%d", answer.GetShare().GetMetadata(), n)
+		response, err := follower.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: keptShare})
+		reads = append(reads, toMilliseconds(time.Since(began)))
+		if err == nil && response.GetShare().GetMetadata()["n"] != strconv.Itoa(n) {
+			return fmt.Errorf("stale read: %v, want n=%d", response.GetShare().GetMetadata(), n)
 		}
 		return err
 	})
 	if err != nil {
 		b.Fatal(err)
 	}
-	r.result(row{
-		what: "get at a follower right after a change", figures: each(slices.Collect(slices.Chunk(reads, writesOne)), middle), unit: "ms", goal: atMost(1),
+	r.addRow(row{
+		title: "get at a follower right after a change", figures: mapToFloats(slices.Collect(slices.Chunk(reads, writesOne)), median), unit: "ms", goal: atMost(1),
 		detail: "both calls: " + result.String(),
 	})
 }
 
-// idleActors is how many actors there are that have nothing to do.
+// idleActors is the number of actors that benchIdleActors creates.
 const idleActors = 100_000
 
-// sleeper is an actor that has nothing to do for an hour.
-type sleeper struct{ passes *atomic.Int64 }
+// idleActor is an actor that does no work and asks to run again in an hour.
+type idleActor struct{ passes *atomic.Int64 }
 
 // Reconcile implements actors.Actor.
-func (s sleeper) Reconcile(context.Context, string) (actors.Outcome, error) {
+func (s idleActor) Reconcile(context.Context, string) (actors.Outcome, error) {
 	s.passes.Add(1)
 	return actors.Outcome{Again: time.Hour}, nil
 }
 
-func (r *report) idleActor(b *testing.B) {
+func (r *report) benchIdleActors(b *testing.B) {
 	var passes atomic.Int64
 	runtime := actors.New(actors.Config{})
-	runtime.Handle(cairn.KindReplica, sleeper{&passes})
-	heap, goroutines := memory()
+	runtime.Handle(cairn.KindReplica, idleActor{&passes})
+	heap, goroutines := measureMemory()
 	for i := range idleActors {
 		runtime.Wake(actors.Key{Kind: cairn.KindReplica, ID: fmt.Sprintf("01900000-0000-7000-8000-%012x", i)})
 	}
@@ -267,16 +276,16 @@ func (r *report) idleActor(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	heapAfter, goroutinesAfter := memory()
+	heapAfter, goroutinesAfter := measureMemory()
 	bytes, more := (heapAfter-heap)/idleActors, goroutinesAfter-goroutines
-	r.result(row{what: "idle actor", figures: []float64{bytes}, unit: "bytes", goal: atMost(200), detail: fmt.Sprintf("%d of them add %.0f goroutines", idleActors, max(0, more))})
+	r.addRow(row{title: "idle actor", figures: []float64{bytes}, unit: "bytes", goal: atMost(200), detail: fmt.Sprintf("%d of them add %.0f goroutines", idleActors, max(0, more))})
 	if err := runtime.Close(b.Context()); err != nil {
 		b.Fatal(err)
 	}
 }
 
-// memory is the live heap in bytes, and the number of goroutines.
-func memory() (heap, goroutines float64) {
+// measureMemory returns the live heap in bytes and the number of goroutines.
+func measureMemory() (heap, goroutines float64) {
 	runtime.GC()
 	runtime.GC()
 	var stats runtime.MemStats
@@ -284,18 +293,18 @@ func memory() (heap, goroutines float64) {
 	return float64(stats.HeapAlloc), float64(runtime.NumGoroutine())
 }
 
-// kills is how many leaders are killed.
-const kills = 10
+// leaderKills is the number of times that benchLeaderFailover kills the leader.
+const leaderKills = 10
 
-// failover kills the leader of three real server processes with SIGKILL, and takes the time until the first write that began
-// after it is committed.
-func (r *report) failover(b *testing.B) {
-	c, ctx := newServers(b, "10GiB"), b.Context()
+// benchLeaderFailover kills the leader of three server processes with SIGKILL, and measures the
+// time until a write that started after the kill commits.
+func (r *report) benchLeaderFailover(b *testing.B) {
+	c, ctx := startFailoverCluster(b, "10GiB"), b.Context()
 	if _, err := c.Run(ctx, "share", "create", "bench", "--size", "1GiB"); err != nil {
 		b.Fatal(err)
 	}
 	var took []time.Duration
-	for range kills {
+	for range leaderKills {
 		f, err := c.KillLeader(ctx, "bench")
 		if err != nil {
 			b.Fatal(err)
@@ -305,8 +314,8 @@ func (r *report) failover(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
-	r.result(row{
-		what: "kill -9 of the leader to the next committed change", figures: each(took, time.Duration.Seconds), unit: "s", goal: atMost(1),
-		detail: "heartbeat time-out: " + consensusHeartbeat().String(),
+	r.addRow(row{
+		title: "kill -9 of the leader to the next committed change", figures: mapToFloats(took, time.Duration.Seconds), unit: "s", goal: atMost(1),
+		detail: "heartbeat time-out: " + heartbeatTimeout().String(),
 	})
 }

@@ -20,24 +20,26 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// inProcess is three complete servers in this process, the raw Raft's like: the only thing that is not real is the pool.
-type inProcess struct {
-	b       *testing.B
-	configs []node.Config
-	admin   client.Config
-	all     *client.Client   // any server
-	each    []*client.Client // one server
-	serving *errgroup.Group
-	stop    context.CancelFunc
+// inProcessCluster runs three complete servers in this process, like the raw Raft baseline. Only
+// the pool driver is fake.
+type inProcessCluster struct {
+	b         *testing.B
+	configs   []node.Config
+	admin     client.Config
+	anyServer *client.Client   // client that may use any server
+	perServer []*client.Client // one client per server
+	serving   *errgroup.Group
+	stop      context.CancelFunc
 }
 
-// shareType promises nothing that a pool which does nothing could not keep.
+// shareType is the name of a share type that requires no capabilities, so the no-op pool supports
+// it.
 const shareType = "bare"
 
-func newInProcess(b *testing.B, dir string) *inProcess {
+func newInProcessCluster(b *testing.B, dir string) *inProcessCluster {
 	b.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	p := &inProcess{b: b, stop: cancel}
+	p := &inProcessCluster{b: b, stop: cancel}
 	p.serving, ctx = errgroup.WithContext(ctx)
 	b.Cleanup(p.close)
 	layout, err := local.New(local.Config{Dir: dir})
@@ -49,52 +51,52 @@ func newInProcess(b *testing.B, dir string) *inProcess {
 		p.check(err)
 		p.configs = append(p.configs, config)
 		if i == 0 {
-			p.found()
+			p.initCluster()
 		} else {
-			p.join(config)
+			p.joinNode(config)
 		}
-		p.serve(ctx, config)
-		p.dial()
+		p.startNode(ctx, config)
+		p.reconnectClients()
 		p.awaitUp(config.Name)
 	}
 	p.await("three voters", func(ctx context.Context) (bool, error) {
-		status, err := p.all.Cluster().GetClusterStatus(ctx, &cairnv1.GetClusterStatusRequest{})
+		status, err := p.anyServer.Cluster().GetClusterStatus(ctx, &cairnv1.GetClusterStatusRequest{})
 		return len(local.Voters(status)) == 3, err
 	})
-	_, err = p.all.Types().CreateType(context.Background(), &cairnv1.CreateTypeRequest{Type: &cairnv1.ShareType{Name: shareType, Format: string(cairn.FormatFiles)}})
+	_, err = p.anyServer.Types().CreateType(context.Background(), &cairnv1.CreateTypeRequest{Type: &cairnv1.ShareType{Name: shareType, Format: string(cairn.FormatFiles)}})
 	p.check(err)
 	return p
 }
 
-func (p *inProcess) check(err error) {
+func (p *inProcessCluster) check(err error) {
 	p.b.Helper()
 	if err != nil {
 		p.b.Fatal(err)
 	}
 }
 
-func (p *inProcess) found() {
+func (p *inProcessCluster) initCluster() {
 	bundle, err := node.InitCluster(p.configs[0], "bench", 1)
 	p.check(err)
 	p.admin, err = client.ParseConfig(bundle)
 	p.check(err)
 }
 
-func (p *inProcess) join(config node.Config) {
-	answer, err := p.all.Nodes().CreateNodeToken(context.Background(), &cairnv1.CreateNodeTokenRequest{Name: config.Name})
+func (p *inProcessCluster) joinNode(config node.Config) {
+	response, err := p.anyServer.Nodes().CreateNodeToken(context.Background(), &cairnv1.CreateNodeTokenRequest{Name: config.Name})
 	p.check(err)
-	p.check(node.Join(context.Background(), config, answer.GetToken()))
+	p.check(node.Join(context.Background(), config, response.GetToken()))
 }
 
-func (p *inProcess) serve(ctx context.Context, config node.Config) {
+func (p *inProcessCluster) startNode(ctx context.Context, config node.Config) {
 	n, err := node.Open(ctx, config, noopDrivers(config), slog.New(slog.DiscardHandler))
 	p.check(err)
 	p.serving.Go(func() error { return n.Serve(ctx) })
 }
 
-// dial connects to what there is so far.
-func (p *inProcess) dial() {
-	p.hangUp()
+// reconnectClients replaces the clients with new ones for all servers that have been added so far.
+func (p *inProcessCluster) reconnectClients() {
+	p.closeClients()
 	p.admin.Addresses = nil
 	for _, config := range p.configs {
 		p.admin.Addresses = append(p.admin.Addresses, config.Listen)
@@ -102,58 +104,58 @@ func (p *inProcess) dial() {
 		one.Addresses = []string{config.Listen}
 		c, err := client.Dial(one)
 		p.check(err)
-		p.each = append(p.each, c)
+		p.perServer = append(p.perServer, c)
 	}
 	var err error
-	p.all, err = client.Dial(p.admin)
+	p.anyServer, err = client.Dial(p.admin)
 	p.check(err)
 }
 
-func (p *inProcess) hangUp() {
-	for _, c := range p.each {
+func (p *inProcessCluster) closeClients() {
+	for _, c := range p.perServer {
 		_ = c.Close()
 	}
-	p.each = nil
-	if p.all != nil {
-		_ = p.all.Close()
+	p.perServer = nil
+	if p.anyServer != nil {
+		_ = p.anyServer.Close()
 	}
 }
 
-func (p *inProcess) close() {
-	p.hangUp()
+func (p *inProcessCluster) close() {
+	p.closeClients()
 	p.stop()
 	if err := p.serving.Wait(); err != nil && !errors.Is(err, context.Canceled) {
 		p.b.Error(err)
 	}
 }
 
-func (p *inProcess) await(what string, condition func(ctx context.Context) (bool, error)) {
+func (p *inProcessCluster) await(what string, condition func(ctx context.Context) (bool, error)) {
 	p.b.Helper()
 	p.check(local.Await(context.Background(), what, condition))
 }
 
-func (p *inProcess) awaitUp(name string) {
+func (p *inProcessCluster) awaitUp(name string) {
 	p.await(name+" to be up", func(ctx context.Context) (bool, error) {
 		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
-		answer, err := p.all.Nodes().GetNode(ctx, &cairnv1.GetNodeRequest{Node: name})
-		return answer.GetNode().GetState() == "up" && answer.GetNode().GetRaftRole() != "", err
+		response, err := p.anyServer.Nodes().GetNode(ctx, &cairnv1.GetNodeRequest{Node: name})
+		return response.GetNode().GetState() == "up" && response.GetNode().GetRaftRole() != "", err
 	})
 }
 
-// leader is the connection to the server that leads, follower one to another.
-func (p *inProcess) leader() *client.Client   { return p.server(true) }
-func (p *inProcess) follower() *client.Client { return p.server(false) }
+// leaderClient returns the client of the leader. followerClient returns the client of a follower.
+func (p *inProcessCluster) leaderClient() *client.Client   { return p.awaitClientByRole(true) }
+func (p *inProcessCluster) followerClient() *client.Client { return p.awaitClientByRole(false) }
 
-func (p *inProcess) server(leads bool) *client.Client {
+func (p *inProcessCluster) awaitClientByRole(wantLeader bool) *client.Client {
 	var found *client.Client
 	p.await("a leader", func(ctx context.Context) (bool, error) {
-		for i, c := range p.each {
+		for i, c := range p.perServer {
 			status, err := c.Cluster().GetClusterStatus(ctx, &cairnv1.GetClusterStatusRequest{})
 			if err != nil {
 				return false, err
 			}
-			if status.GetLeader() != "" && leads == (status.GetLeader() == p.configs[i].Name) {
+			if status.GetLeader() != "" && wantLeader == (status.GetLeader() == p.configs[i].Name) {
 				found = c
 			}
 		}
@@ -162,8 +164,8 @@ func (p *inProcess) server(leads bool) *client.Client {
 	return found
 }
 
-// create is one committed CreateShare with a name of its own.
-func create(c *client.Client, round string) func(ctx context.Context, n int) error {
+// newCreateShareCall returns a call that commits one CreateShare with a unique name.
+func newCreateShareCall(c *client.Client, round string) func(ctx context.Context, n int) error {
 	shares := c.Shares()
 	return func(ctx context.Context, n int) error {
 		_, err := shares.CreateShare(ctx, &cairnv1.CreateShareRequest{Name: fmt.Sprintf("%s.%d", round, n), Size: 1 << 20, Type: shareType})
@@ -171,18 +173,19 @@ func create(c *client.Client, round string) func(ctx context.Context, n int) err
 	}
 }
 
-// clear deletes all shares but the one named, and waits until they are gone: an exporter keeps files open for each share.
-func (p *inProcess) clear(but string) {
+// deleteSharesExcept deletes all shares except the named one, and waits until they are gone. This
+// frees the file descriptors that the exporter holds for each share.
+func (p *inProcessCluster) deleteSharesExcept(keep string) {
 	p.b.Helper()
-	p.await("the end of all shares", func(ctx context.Context) (bool, error) {
-		list, err := p.all.Shares().ListShares(ctx, &cairnv1.ListSharesRequest{})
+	p.await("the deletion of all shares", func(ctx context.Context) (bool, error) {
+		list, err := p.anyServer.Shares().ListShares(ctx, &cairnv1.ListSharesRequest{})
 		if err != nil {
 			return false, err
 		}
 		var names []string
 		left := 0
 		for _, s := range list.GetShares() {
-			if s.GetName() == but {
+			if s.GetName() == keep {
 				continue
 			}
 			left++
@@ -190,16 +193,16 @@ func (p *inProcess) clear(but string) {
 				names = append(names, s.GetId())
 			}
 		}
-		return left == 0, p.remove(ctx, names)
+		return left == 0, p.deleteShares(ctx, names)
 	})
 }
 
-func (p *inProcess) remove(ctx context.Context, ids []string) error {
+func (p *inProcessCluster) deleteShares(ctx context.Context, ids []string) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(64)
 	for _, id := range ids {
 		group.Go(func() error {
-			_, err := p.all.Shares().DeleteShare(ctx, &cairnv1.DeleteShareRequest{Share: id})
+			_, err := p.anyServer.Shares().DeleteShare(ctx, &cairnv1.DeleteShareRequest{Share: id})
 			if errors.Is(err, cairn.ErrNotFound) {
 				return nil
 			}
@@ -209,8 +212,9 @@ func (p *inProcess) remove(ctx context.Context, ids []string) error {
 	return group.Wait()
 }
 
-// mostShares is how many shares one process can serve: each takes three open files of the limit.
-func mostShares(b *testing.B) int {
+// maxShares returns how many shares one process can serve within RLIMIT_NOFILE. Each share needs
+// three file descriptors.
+func maxShares(b *testing.B) int {
 	b.Helper()
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
@@ -219,7 +223,7 @@ func mostShares(b *testing.B) int {
 	return int(limit.Cur / 10 * 3)
 }
 
-// tempDir is on the disk that the probes measure.
+// tempDir creates a named temporary directory on the disk that the baselines measure.
 func tempDir(b *testing.B, name string) string {
 	b.Helper()
 	dir := filepath.Join(b.TempDir(), name)

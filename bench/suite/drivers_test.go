@@ -8,8 +8,9 @@ import (
 	"testing"
 )
 
-// metricsOf runs a benchmark that needs the insides of another package, and returns its figures by their unit.
-func metricsOf(b *testing.B, pkg, name string, count int) func(unit string) []float64 {
+// runPackageBenchmark runs a benchmark of another package, which needs that package's internals. It
+// returns a function that looks up the reported values by unit.
+func runPackageBenchmark(b *testing.B, pkg, name string, count int) func(unit string) []float64 {
 	b.Helper()
 	var out []byte
 	for range count {
@@ -33,27 +34,27 @@ func metricsOf(b *testing.B, pkg, name string, count int) func(unit string) []fl
 	}
 }
 
-func (r *report) nbd(b *testing.B) {
+func (r *report) benchNBD(b *testing.B) {
 	for _, job := range []string{"randread-4k-depth-32", "randwrite-4k-depth-32", "read-1m-depth-4", "write-1m-depth-4"} {
-		metric := metricsOf(b, "./drivers/nbd", "Fio/(?i)tls/^"+job, 1)
-		r.result(row{
-			what: "NBD with TLS, " + job + ": rate against the faster of qemu-nbd and nbdkit", unit: "×", goal: atLeast(0.9), why: "volumes",
-			figures: []float64{min(metric("of-qemu-nbd")[0], metric("of-nbdkit")[0])}, detail: short(metric("iops")[0]) + "/s; median of nine rounds",
+		metric := runPackageBenchmark(b, "./drivers/nbd", "Fio/(?i)tls/^"+job, 1)
+		r.addRow(row{
+			title: "NBD with TLS, " + job + ": rate against the faster of qemu-nbd and nbdkit", unit: "×", goal: atLeast(0.9), missAnchor: "volumes",
+			figures: []float64{min(metric("of-qemu-nbd")[0], metric("of-nbdkit")[0])}, detail: formatFigure(metric("iops")[0]) + "/s; median of nine rounds",
 		})
 	}
 }
 
-func (r *report) stream(b *testing.B) {
+func (r *report) benchReplicationStream(b *testing.B) {
 	if os.Getuid() != 0 {
 		b.Skip("needs root, to mount btrfs")
 	}
-	metric := metricsOf(b, "./replication", "Btrfs", rounds)
-	r.result(row{
-		what: "stream between two nodes: rate against btrfs send and receive", figures: metric("ratio"), unit: "×", goal: atLeast(0.8), why: "streams-between-btrfs",
-		detail: short(middle(metric("MiB/s"))) + " MiB/s",
+	metric := runPackageBenchmark(b, "./replication", "Btrfs", rounds)
+	r.addRow(row{
+		title: "stream between two nodes: rate against btrfs send and receive", figures: metric("ratio"), unit: "×", goal: atLeast(0.8), missAnchor: "streams-between-btrfs",
+		detail: formatFigure(median(metric("MiB/s"))) + " MiB/s",
 	})
-	r.result(row{
-		what: "that stream: processor time of both nodes", figures: metric("cpu-s/GiB"), unit: "s/GiB",
-		detail: "the tools take another " + short(middle(metric("tools-cpu-s/GiB"))),
+	r.addRow(row{
+		title: "that stream: processor time of both nodes", figures: metric("cpu-s/GiB"), unit: "s/GiB",
+		detail: "the tools take another " + formatFigure(median(metric("tools-cpu-s/GiB"))),
 	})
 }

@@ -20,37 +20,38 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// echo is the API's own service with answers that are made already: what gRPC, mutual TLS 1.3 and the loopback network take
-// for messages of this size.
-type echo struct {
+// echoService implements the share API with canned responses. It measures the cost of gRPC, mutual
+// TLS 1.3 and the loopback network for messages of the real size.
+type echoService struct {
 	cairnv1.UnimplementedShareServiceServer
 	share *cairnv1.Share
 }
 
 // CreateShare implements cairnv1.ShareServiceServer.
-func (e *echo) CreateShare(context.Context, *cairnv1.CreateShareRequest) (*cairnv1.CreateShareResponse, error) {
+func (e *echoService) CreateShare(context.Context, *cairnv1.CreateShareRequest) (*cairnv1.CreateShareResponse, error) {
 	return &cairnv1.CreateShareResponse{Share: e.share, Event: 1}, nil
 }
 
 // GetShare implements cairnv1.ShareServiceServer.
-func (e *echo) GetShare(context.Context, *cairnv1.GetShareRequest) (*cairnv1.GetShareResponse, error) {
+func (e *echoService) GetShare(context.Context, *cairnv1.GetShareRequest) (*cairnv1.GetShareResponse, error) {
 	return &cairnv1.GetShareResponse{Share: e.share, Event: 1}, nil
 }
 
-// newEcho serves the share and returns a client.
-func newEcho(b *testing.B, share *cairnv1.Share) cairnv1.ShareServiceClient {
+// startEchoServer starts an echoService that returns the given share, and returns a client for it.
+func startEchoServer(b *testing.B, share *cairnv1.Share) cairnv1.ShareServiceClient {
 	b.Helper()
 	return serveShares(b, func(creds credentials.TransportCredentials) *grpc.Server {
 		server := grpc.NewServer(grpc.Creds(creds))
-		cairnv1.RegisterShareServiceServer(server, &echo{share: share})
+		cairnv1.RegisterShareServiceServer(server, &echoService{share: share})
 		return server
 	})
 }
 
-// serveShares runs a server with mutual TLS, and returns a client of the user admin.
+// serveShares starts a gRPC server with mutual TLS, and returns a client that authenticates as the
+// user admin.
 func serveShares(b *testing.B, newServer func(credentials.TransportCredentials) *grpc.Server) cairnv1.ShareServiceClient {
 	b.Helper()
-	certificate, pool := selfSigned(b)
+	certificate, pool := newSelfSignedCert(b)
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		b.Fatal(err)
@@ -76,8 +77,8 @@ func serveShares(b *testing.B, newServer func(credentials.TransportCredentials) 
 	return cairnv1.NewShareServiceClient(conn)
 }
 
-// selfSigned makes one certificate for both sides.
-func selfSigned(b *testing.B) (tls.Certificate, *x509.CertPool) {
+// newSelfSignedCert creates one certificate for both client and server, and a pool that trusts it.
+func newSelfSignedCert(b *testing.B) (tls.Certificate, *x509.CertPool) {
 	b.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// freeAddresses returns n different ones on the loopback network.
+// freeAddresses returns n distinct unused loopback addresses.
 func freeAddresses(b *testing.B, n int) (addresses []string) {
 	b.Helper()
 	for range n {
@@ -29,10 +29,11 @@ func freeAddresses(b *testing.B, n int) (addresses []string) {
 	return addresses
 }
 
-// startEtcd runs three members of the version in ../etcd/go.mod, with their default settings, and returns a client of the leader.
+// startEtcd starts three etcd members with default settings, and returns a client of the leader.
+// ../etcd/go.mod pins the version.
 func startEtcd(b *testing.B) *etcd.Client {
 	b.Helper()
-	program, addresses := build(b, "../etcd", "go.etcd.io/etcd/server/v3"), freeAddresses(b, 6)
+	program, addresses := buildProgram(b, "../etcd", "go.etcd.io/etcd/server/v3"), freeAddresses(b, 6)
 	clients, peers := addresses[:3], addresses[3:]
 	var members []string
 	for i, peer := range peers {
@@ -44,7 +45,7 @@ func startEtcd(b *testing.B) *etcd.Client {
 			"--listen-peer-urls", "http://"+peers[i], "--initial-advertise-peer-urls", "http://"+peers[i], "--initial-cluster", strings.Join(members, ","))
 		server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 		check(b, server.Start())
-		b.Cleanup(func() { _ = server.Wait() }) // it was killed
+		b.Cleanup(func() { _ = server.Wait() }) // Wait returns an error because the process was killed.
 	}
 	client, err := etcd.New(etcd.Config{Endpoints: clients, Logger: zap.NewNop()})
 	check(b, err)
@@ -65,54 +66,56 @@ func startEtcd(b *testing.B) *etcd.Client {
 	return client
 }
 
-// rivals hold the same keys: as identifiers of shares in Cairn, whose descriptions are the values.
-type rivals struct {
+// etcdComparison holds clients of etcd and Cairn that use the same keys. In Cairn, a key is a share
+// ID and the value is the share's description.
+type etcdComparison struct {
 	etcd   *etcd.Client
 	shares cairnv1.ShareServiceClient
 	keys   []string
 	writes atomic.Int64
 }
 
-func (v *rivals) key(n int) string { return v.keys[max(n, -n)%len(v.keys)] }
+func (v *etcdComparison) keyForCall(n int) string { return v.keys[max(n, -n)%len(v.keys)] }
 
-// value has 256 bytes, and is new each time.
-func (v *rivals) value() string { return fmt.Sprintf("%0256d", v.writes.Add(1)) }
+// nextValue returns a unique 256-byte value.
+func (v *etcdComparison) nextValue() string { return fmt.Sprintf("%0256d", v.writes.Add(1)) }
 
-func (v *rivals) put(ctx context.Context, n int) error {
-	_, err := v.etcd.Put(ctx, v.key(n), v.value())
+func (v *etcdComparison) etcdPut(ctx context.Context, n int) error {
+	_, err := v.etcd.Put(ctx, v.keyForCall(n), v.nextValue())
 	return err
 }
 
-func (v *rivals) get(ctx context.Context, n int) error {
-	_, err := v.etcd.Get(ctx, v.key(n))
+func (v *etcdComparison) etcdGet(ctx context.Context, n int) error {
+	_, err := v.etcd.Get(ctx, v.keyForCall(n))
 	return err
 }
 
-func (v *rivals) update(ctx context.Context, n int) error {
-	_, err := v.shares.UpdateShare(ctx, &cairnv1.UpdateShareRequest{Share: v.key(n), Description: new(v.value())})
+func (v *etcdComparison) updateShare(ctx context.Context, n int) error {
+	_, err := v.shares.UpdateShare(ctx, &cairnv1.UpdateShareRequest{Share: v.keyForCall(n), Description: new(v.nextValue())})
 	return err
 }
 
-func (v *rivals) getShare(ctx context.Context, n int) error {
-	_, err := v.shares.GetShare(ctx, &cairnv1.GetShareRequest{Share: v.key(n)})
+func (v *etcdComparison) getShare(ctx context.Context, n int) error {
+	_, err := v.shares.GetShare(ctx, &cairnv1.GetShareRequest{Share: v.keyForCall(n)})
 	return err
 }
 
-// etcd compares three processes of Cairn with three of etcd, each through its own client and at its leader.
-func (r *report) etcd(b *testing.B) {
-	peer, s := startEtcd(b), startServers(b, 3, "", noPools)
-	v := &rivals{etcd: peer, shares: s.leader().Shares(), keys: s.createAll(512)}
+// benchAgainstEtcd compares three Cairn processes with three etcd processes. Each system is
+// accessed at its leader through its own client library.
+func (r *report) benchAgainstEtcd(b *testing.B) {
+	peer, s := startEtcd(b), startServers(b, 3, "", noopPools)
+	v := &etcdComparison{etcd: peer, shares: s.leaderClient().Shares(), keys: s.createShares(512)}
 	s.awaitAvailable()
-	for _, write := range []func(context.Context, int) error{v.put, v.update} {
-		_, err := load(b.Context(), many, len(v.keys), write)
+	for _, write := range []func(context.Context, int) error{v.etcdPut, v.updateShare} {
+		_, err := runLoad(b.Context(), manyClients, len(v.keys), write)
 		check(b, err)
 	}
-	compare := func(what string, clients, calls int, want goal, theirs, ours thing) {
+	compare := func(what string, clients, calls int, want goal, theirs, ours workload) {
 		b.Run(fmt.Sprint(what, "-", clients), func(b *testing.B) {
-			samples := turns(b, clients, calls, func() {}, theirs, ours)
-			one := versus(fmt.Sprintf("%s, %s", what, clientsText(clients)), samples[1], "etcd", samples[0])
-			one.goal, one.why, one.guarded = want, "against-etcd", clients >= many
-			r.result(one)
+			samples := measureInterleaved(b, clients, calls, func() {}, theirs, ours)
+			one := compareRates(fmt.Sprintf("%s, %s", what, formatClientCount(clients)), samples[1], "etcd", samples[0])
+			one.goal, one.missAnchor, one.isGuarded = want, "against-etcd", clients >= manyClients
+			r.addRow(one)
 		})
 	}
 	loads := []struct {
@@ -120,9 +123,9 @@ func (r *report) etcd(b *testing.B) {
 		changes        goal
 	}{{1, 500, atLeast(1.2)}, {16, 2500, atLeast(1.2)}, {128, 8000, atLeast(3)}, {512, 10_000, atLeast(3)}}
 	for _, l := range loads {
-		compare("committed change", l.clients, l.calls, l.changes, always(v.put), always(v.update))
+		compare("committed change", l.clients, l.calls, l.changes, fixedWorkload(v.etcdPut), fixedWorkload(v.updateShare))
 	}
 	for _, l := range loads {
-		compare("linearizable get", l.clients, 2*l.calls, atLeast(3), always(v.get), always(v.getShare))
+		compare("linearizable get", l.clients, 2*l.calls, atLeast(3), fixedWorkload(v.etcdGet), fixedWorkload(v.getShare))
 	}
 }

@@ -21,7 +21,8 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// fleetSize is how many shares fail over together; CAIRN_BENCH_FLEET says otherwise. What is promised is promised of 1000.
+// fleetSize returns how many shares fail over together. CAIRN_BENCH_FLEET overrides the default of
+// 1000, to which the goal applies.
 func fleetSize() int {
 	if n, err := strconv.Atoi(os.Getenv("CAIRN_BENCH_FLEET")); err == nil && n > 0 {
 		return n
@@ -29,35 +30,38 @@ func fleetSize() int {
 	return 1000
 }
 
-// fleetClients is how many clients write, each to one share after another. On a machine with two processors, one for each share
-// would measure themselves.
+// fleetClients is the number of concurrent clients, each of which writes to one share after
+// another. On a two-core machine, one client per share would mostly measure the load of the
+// clients.
 const fleetClients = 64
 
-// fleet is many shares with two copies, the active ones on the first of three servers.
+// fleet is a set of shares with two replicas each. All active replicas are on the first of three
+// servers.
 type fleet struct {
-	*replicated
+	*processCluster
 	ids, passwords []string
 }
 
 func newFleet(b *testing.B, n int) *fleet {
 	b.Helper()
-	f := &fleet{replicated: newServers(b, "30GiB"), ids: make([]string, n), passwords: make([]string, n)}
-	// Placement prefers the emptiest pool, and only then the node that leads least.
+	f := &fleet{processCluster: startFailoverCluster(b, "30GiB"), ids: make([]string, n), passwords: make([]string, n)}
+	// Fill the other pools, because placement prefers the emptiest pool and only then the node with
+	// the fewest active replicas.
 	for _, other := range f.Servers()[1:] {
-		_, err := f.api(other).Shares().CreateShare(b.Context(), &cairnv1.CreateShareRequest{Name: "ballast-" + other.Name, Size: 20 << 30, Zone: other.Zone()})
+		_, err := f.clientFor(other).Shares().CreateShare(b.Context(), &cairnv1.CreateShareRequest{Name: "ballast-" + other.Name, Size: 20 << 30, Zone: other.Zone()})
 		f.check(err)
 	}
-	api, err := f.API() // whoever leads
+	api, err := f.API() // This client reaches whichever server is the leader.
 	f.check(err)
 	group, ctx := errgroup.WithContext(b.Context())
 	group.SetLimit(fleetClients)
 	for i := range n {
 		group.Go(func() error {
-			made, err := api.Shares().CreateShare(ctx, &cairnv1.CreateShareRequest{Name: fmt.Sprint("fleet-", i), Size: 1 << 20, Type: "copies", Replicas: 2})
+			created, err := api.Shares().CreateShare(ctx, &cairnv1.CreateShareRequest{Name: fmt.Sprint("fleet-", i), Size: 1 << 20, Type: "copies", Replicas: 2})
 			if err != nil {
 				return err
 			}
-			f.ids[i] = made.GetShare().GetId()
+			f.ids[i] = created.GetShare().GetId()
 			access, err := api.Access().AllowAccess(ctx, &cairnv1.AllowAccessRequest{
 				Target: &cairnv1.AccessTarget{Share: f.ids[i]}, Kind: "user", Who: "bench", Level: "rw",
 			})
@@ -69,18 +73,19 @@ func newFleet(b *testing.B, n int) *fleet {
 	return f
 }
 
-// settled waits until every share has its active replica on the first server and another one in sync.
-func (f *fleet) settled(n int) {
+// awaitSettled waits until every share has its active replica on the first server and a standby in
+// sync.
+func (f *fleet) awaitSettled(n int) {
 	f.b.Helper()
 	first := f.Servers()[0]
 	f.check(local.Await(f.b.Context(), "all shares in sync", func(ctx context.Context) (bool, error) {
 		seen := 0
 		for page := ""; ; {
-			answer, err := f.api(first).Shares().ListShares(ctx, &cairnv1.ListSharesRequest{PageToken: page, Read: &cairnv1.Read{Stale: true}})
+			response, err := f.clientFor(first).Shares().ListShares(ctx, &cairnv1.ListSharesRequest{PageToken: page, Read: &cairnv1.Read{Stale: true}})
 			if err != nil {
 				return false, err
 			}
-			for _, share := range answer.GetShares() {
+			for _, share := range response.GetShares() {
 				if !strings.HasPrefix(share.GetName(), "fleet-") {
 					continue
 				}
@@ -94,15 +99,15 @@ func (f *fleet) settled(n int) {
 				}
 				seen++
 			}
-			if page = answer.GetNextPageToken(); page == "" {
+			if page = response.GetNextPageToken(); page == "" {
 				return seen == n, nil
 			}
 		}
 	}))
 }
 
-// web is a client that trusts the cluster.
-func (s *replicated) web() *http.Client {
+// newHTTPClient returns an HTTP client that trusts the cluster's CA.
+func (s *processCluster) newHTTPClient() *http.Client {
 	s.b.Helper()
 	ca, err := s.CA()
 	s.check(err)
@@ -114,20 +119,21 @@ func (s *replicated) web() *http.Client {
 	}
 }
 
-// write returns how long after began every share had been written to, through a server that has none of the active replicas
-// yet: requests wait there for the share, as those of any client do.
-func (f *fleet) write(began time.Time, through *local.Server) []time.Duration {
+// writeToAllShares writes to every share, and returns for each the time from startedAt to the
+// successful write. It writes through a server that has no active replica yet, where requests wait
+// for the share as any client's would.
+func (f *fleet) writeToAllShares(startedAt time.Time, through *local.Server) []time.Duration {
 	f.b.Helper()
-	files := f.web()
+	files := f.newHTTPClient()
 	defer files.CloseIdleConnections()
 	took := make([]time.Duration, len(f.ids))
 	group, ctx := errgroup.WithContext(f.b.Context())
 	group.SetLimit(fleetClients)
 	for i, id := range f.ids {
 		group.Go(func() (err error) {
-			for time.Since(began) < 5*time.Minute {
-				if err = put(ctx, files, "https://"+through.HTTPAddress()+"/shares/"+id+"/record", f.passwords[i]); err == nil {
-					took[i] = time.Since(began)
+			for time.Since(startedAt) < 5*time.Minute {
+				if err = putOneByte(ctx, files, "https://"+through.HTTPAddress()+"/shares/"+id+"/record", f.passwords[i]); err == nil {
+					took[i] = time.Since(startedAt)
 					return nil
 				}
 			}
@@ -138,50 +144,52 @@ func (f *fleet) write(began time.Time, through *local.Server) []time.Duration {
 	return took
 }
 
-// put writes one byte.
-func put(ctx context.Context, files *http.Client, url, password string) error {
+// putOneByte uploads a one-byte file to url.
+func putOneByte(ctx context.Context, files *http.Client, url, password string) error {
 	request, err := http.NewRequestWithContext(ctx, http.MethodPut, url, strings.NewReader("x"))
 	if err != nil {
 		return err
 	}
 	request.SetBasicAuth("bench", password)
-	answer, err := files.Do(request)
+	response, err := files.Do(request)
 	if err != nil {
 		return err
 	}
-	_, err = io.Copy(io.Discard, answer.Body)
-	if err = errors.Join(err, answer.Body.Close()); err == nil && answer.StatusCode >= 300 {
-		err = errors.New(answer.Status)
+	_, err = io.Copy(io.Discard, response.Body)
+	if err = errors.Join(err, response.Body.Close()); err == nil && response.StatusCode >= 300 {
+		err = errors.New(response.Status)
 	}
 	return err
 }
 
-// fleet kills a node with many active replicas until all of them can be written elsewhere.
-func (r *report) fleet(b *testing.B) {
+// benchFleetFailover kills a node with many active replicas, and measures the time until all of its
+// shares are writable on other nodes.
+func (r *report) benchFleetFailover(b *testing.B) {
 	n := fleetSize()
 	f := newFleet(b, n)
-	f.settled(n)
-	old, asked := f.Servers()[0], f.Servers()[1]
-	began := time.Now()
-	sound := slices.Max(f.write(began, asked))
-	f.settled(n)
-	began = time.Now()
+	f.awaitSettled(n)
+	old, observer := f.Servers()[0], f.Servers()[1]
+	startedAt := time.Now()
+	baseline := slices.Max(f.writeToAllShares(startedAt, observer))
+	f.awaitSettled(n)
+	startedAt = time.Now()
 	f.check(old.Kill())
-	took := f.write(began, asked)
+	took := f.writeToAllShares(startedAt, observer)
 	all := slices.Max(took)
-	down, decided, promoted := f.milestones(asked, began)
-	r.result(row{
-		what: fmt.Sprintf("kill -9 of a node with %d active replicas to a write to each", n), figures: []float64{all.Seconds()}, unit: "s", goal: atMost(15),
-		detail: fmt.Sprintf("lease over after %v, decided after %v, taken over after %v; the writes alone: %v", down, decided, promoted, sound.Round(time.Millisecond)),
+	down, decided, promoted := f.failoverMilestones(observer, startedAt)
+	r.addRow(row{
+		title: fmt.Sprintf("kill -9 of a node with %d active replicas to a write to each", n), figures: []float64{all.Seconds()}, unit: "s", goal: atMost(15),
+		detail: fmt.Sprintf("lease over after %v, decided after %v, taken over after %v; the writes alone: %v", down, decided, promoted, baseline.Round(time.Millisecond)),
 	})
 }
 
-// milestones are when the node was down, the last share had failed over, and the last one had been taken over, as events say.
-func (f *fleet) milestones(asked *local.Server, began time.Time) (down, decided, promoted time.Duration) {
+// failoverMilestones derives three durations from the event log: until the node was marked down,
+// until the last failover was committed, and until the last new active replica took over.
+func (f *fleet) failoverMilestones(observer *local.Server, startedAt time.Time) (down, decided, promoted time.Duration) {
 	f.b.Helper()
 	for after, more := uint64(0), true; more; {
-		events, err := f.api(asked).Events().ListEvents(f.b.Context(), &cairnv1.ListEventsRequest{
-			Project: "*", Since: began.UTC().Format(time.RFC3339Nano), After: after, Read: &cairnv1.Read{Stale: true},
+		events, err := f.clientFor(observer).Events().ListEvents(f.b.Context(), &cairnv1.ListEventsRequest{
+			Project: "*", Since: startedAt.UTC().Format(time.RFC3339Nano), After: after, Read: &cairnv1.Read{Stale: true},
 		})
 		f.check(err)
 		more = len(events.GetEvents()) > 0
@@ -189,7 +197,7 @@ func (f *fleet) milestones(asked *local.Server, began time.Time) (down, decided,
 			after = event.GetSeq()
 			at, err := time.Parse(time.RFC3339Nano, event.GetAt())
 			f.check(err)
-			took := at.Sub(began).Round(time.Millisecond)
+			took := at.Sub(startedAt).Round(time.Millisecond)
 			switch event.GetKind() {
 			case "node.down":
 				down = took

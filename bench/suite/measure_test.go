@@ -8,22 +8,23 @@ import (
 	"time"
 )
 
-// rounds is how often everything is measured; the median counts. What is compared takes turns, so that a slow moment of the
-// machine hurts all of it.
+// rounds is the number of times that each measurement is repeated; the median is reported. Compared
+// workloads alternate, so that a temporary slowdown of the machine affects all of them.
 const rounds = 5
 
-// sample is what clients saw that called something again and again.
+// sample holds the latency percentiles and the throughput of one load run.
 type sample struct {
 	p50, p99  time.Duration
 	perSecond float64
 }
 
 func (s sample) String() string {
-	return fmt.Sprintf("%s/s, p50 %s ms", short(s.perSecond), short(milliseconds(s.p50)))
+	return fmt.Sprintf("%s/s, p50 %s ms", formatFigure(s.perSecond), formatFigure(toMilliseconds(s.p50)))
 }
 
-// load has a number of clients make calls, calls in all, each client one after the other.
-func load(ctx context.Context, clients, calls int, call func(ctx context.Context, n int) error) (sample, error) {
+// runLoad distributes the given total number of calls over concurrent clients. Each client makes
+// its calls sequentially.
+func runLoad(ctx context.Context, clients, calls int, call func(ctx context.Context, n int) error) (sample, error) {
 	if calls == 0 {
 		return sample{}, nil
 	}
@@ -57,44 +58,45 @@ func load(ctx context.Context, clients, calls int, call func(ctx context.Context
 	return sample{took[calls/2], took[calls*99/100], float64(calls) / elapsed.Seconds()}, nil
 }
 
-// inRounds measures once for each round.
-func inRounds(measure func() float64) (figures []float64) {
+// measureRounds calls measure once per round and returns the results.
+func measureRounds(measure func() float64) (figures []float64) {
 	for range rounds {
 		figures = append(figures, measure())
 	}
 	return figures
 }
 
-// each takes one figure from each measurement.
-func each[T any](all []T, figure func(T) float64) (figures []float64) {
+// mapToFloats extracts one number from each measurement.
+func mapToFloats[T any](all []T, figure func(T) float64) (figures []float64) {
 	for _, one := range all {
 		figures = append(figures, figure(one))
 	}
 	return figures
 }
 
-// versus compares rates round by round: what disturbed a round is in both.
-func versus(what string, ours []sample, peer string, theirs []sample) row {
-	one := row{what: what + ": rate against " + peer, unit: "×", detail: fmt.Sprintf("%v; %s: %v", median(ours), peer, median(theirs))}
+// compareRates returns a row with the throughput ratio of each round. Comparing within a round
+// cancels out noise that affected both sides.
+func compareRates(what string, ours []sample, peer string, theirs []sample) row {
+	one := row{title: what + ": rate against " + peer, unit: "×", detail: fmt.Sprintf("%v; %s: %v", medianSample(ours), peer, medianSample(theirs))}
 	for i := range ours {
 		one.figures = append(one.figures, ours[i].perSecond/theirs[i].perSecond)
 	}
 	return one
 }
 
-func milliseconds(d time.Duration) float64 { return d.Seconds() * 1000 }
+func toMilliseconds(d time.Duration) float64 { return d.Seconds() * 1000 }
 
-func clientsText(n int) string {
+func formatClientCount(n int) string {
 	if n == 1 {
 		return "1 client"
 	}
 	return fmt.Sprint(n, " clients")
 }
 
-// median is of p50 and of the rate, each by itself.
-func median(samples []sample) sample {
+// medianSample returns the median p50 and the median rate of the samples, computed independently.
+func medianSample(samples []sample) sample {
 	return sample{
-		p50:       time.Duration(middle(each(samples, func(s sample) float64 { return float64(s.p50) }))),
-		perSecond: middle(each(samples, func(s sample) float64 { return s.perSecond })),
+		p50:       time.Duration(median(mapToFloats(samples, func(s sample) float64 { return float64(s.p50) }))),
+		perSecond: median(mapToFloats(samples, func(s sample) float64 { return s.perSecond })),
 	}
 }

@@ -15,19 +15,19 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// noop is a pool that does nothing but remember. All replicas have the same two empty directories, so that the exporter has
-// something to serve.
-type noop struct {
+// noopPool is a pool driver that only records its objects in memory. All replicas share the same
+// two empty directories, so that the exporter has something to serve.
+type noopPool struct {
 	root, staging string
 
 	mu      sync.Mutex
 	objects map[cairn.ReplicaID]drivers.Object
 }
 
-var _ drivers.Pool = (*noop)(nil)
+var _ drivers.Pool = (*noopPool)(nil)
 
-func newNoop(dir string) (*noop, error) {
-	p := &noop{root: filepath.Join(dir, "root"), staging: filepath.Join(dir, "staging"), objects: map[cairn.ReplicaID]drivers.Object{}}
+func newNoopPool(dir string) (*noopPool, error) {
+	p := &noopPool{root: filepath.Join(dir, "root"), staging: filepath.Join(dir, "staging"), objects: map[cairn.ReplicaID]drivers.Object{}}
 	for _, dir := range []string{p.root, p.staging} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return nil, err
@@ -36,22 +36,22 @@ func newNoop(dir string) (*noop, error) {
 	return p, nil
 }
 
-// noopDrivers puts it in the place of directories.
+// noopDrivers returns a driver table in which noopPool replaces the dir driver.
 func noopDrivers(config node.Config) map[string]node.OpenPool {
 	return map[string]node.OpenPool{
 		node.DriverDir: func(context.Context, cairn.PoolID, node.PoolConfig, bool, *slog.Logger) (drivers.Pool, error) {
-			return newNoop(filepath.Join(config.DataDir, "noop"))
+			return newNoopPool(filepath.Join(config.DataDir, "noop"))
 		},
 	}
 }
 
 // Info implements drivers.Pool.
-func (p *noop) Info(context.Context) (drivers.Info, error) {
+func (p *noopPool) Info(context.Context) (drivers.Info, error) {
 	return drivers.Info{Total: cairn.MaxSize, Free: cairn.MaxSize, Enforcement: drivers.EnforcedByFileSystem, AtomicSnapshots: true}, nil
 }
 
 // Stat implements drivers.Pool.
-func (p *noop) Stat(_ context.Context, id cairn.ReplicaID) (drivers.Object, error) {
+func (p *noopPool) Stat(_ context.Context, id cairn.ReplicaID) (drivers.Object, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	object, ok := p.objects[id]
@@ -62,7 +62,7 @@ func (p *noop) Stat(_ context.Context, id cairn.ReplicaID) (drivers.Object, erro
 }
 
 // List implements drivers.Pool.
-func (p *noop) List(context.Context) ([]drivers.Object, error) {
+func (p *noopPool) List(context.Context) ([]drivers.Object, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	all := make([]drivers.Object, 0, len(p.objects))
@@ -73,7 +73,7 @@ func (p *noop) List(context.Context) ([]drivers.Object, error) {
 }
 
 // Create implements drivers.Pool.
-func (p *noop) Create(_ context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
+func (p *noopPool) Create(_ context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	object := drivers.Object{ID: spec.ID, Epoch: spec.Epoch, Size: spec.Size, Ready: true, Root: p.root, Staging: p.staging}
@@ -82,7 +82,7 @@ func (p *noop) Create(_ context.Context, spec drivers.CreateSpec) (drivers.Objec
 }
 
 // Delete implements drivers.Pool.
-func (p *noop) Delete(_ context.Context, id cairn.ReplicaID, _ uint64) error {
+func (p *noopPool) Delete(_ context.Context, id cairn.ReplicaID, _ uint64) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.objects, id)

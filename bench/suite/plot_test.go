@@ -7,14 +7,14 @@ import (
 	"strings"
 )
 
-// curve is one cost at 1,000 shares, and at each tenfold of that.
+// curve holds one cost measured at 1,000 shares, 10,000 shares and so on.
 type curve struct {
 	name  string
 	costs []float64
 }
 
-// plot draws each curve relative to its first cost, as SVG.
-func plot(curves []curve) string {
+// plotSVG draws each curve relative to its first cost, as an SVG image.
+func plotSVG(curves []curve) string {
 	const left, bottom, width, height = 50, 270, 420, 220
 	top := 2.0
 	for _, c := range curves {

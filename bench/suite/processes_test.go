@@ -19,18 +19,18 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestMain also stands in for `cairn server --config FILE`, with pools that do nothing.
+// TestMain lets the test binary also act as `cairn server --config FILE` with no-op pools.
 func TestMain(m *testing.M) {
 	if len(os.Args) != 4 || os.Args[1] != "server" {
 		os.Exit(m.Run())
 	}
-	if err := serveNoop(os.Args[3]); err != nil {
+	if err := runNoopServer(os.Args[3]); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
 }
 
-func serveNoop(file string) error {
+func runNoopServer(file string) error {
 	config, err := node.LoadConfig(file)
 	if err != nil {
 		return err
@@ -38,18 +38,18 @@ func serveNoop(file string) error {
 	return node.Run(context.Background(), config, noopDrivers(config), os.Stderr, nil, nil, node.Supervisor{})
 }
 
-// pools says what the servers keep shares in.
-type pools bool
+// poolKind selects the pool driver that the servers use.
+type poolKind bool
 
 const (
-	directories pools = false
-	noPools     pools = true
+	dirPools  poolKind = false
+	noopPools poolKind = true
 )
 
 // startServers runs n server processes with default timings.
-func startServers(b *testing.B, n int, poolSize string, kind pools) *replicated {
+func startServers(b *testing.B, n int, poolSize string, kind poolKind) *processCluster {
 	b.Helper()
-	c, err := local.New(local.Config{Dir: b.TempDir(), Executable: build(b, "../..", "./cmd/cairn"), PoolSize: poolSize})
+	c, err := local.New(local.Config{Dir: b.TempDir(), Executable: buildProgram(b, "../..", "./cmd/cairn"), PoolSize: poolSize})
 	check(b, err)
 	b.Cleanup(func() { check(b, c.Close()) })
 	self, err := os.Executable()
@@ -57,19 +57,20 @@ func startServers(b *testing.B, n int, poolSize string, kind pools) *replicated 
 	for range n {
 		server, err := c.Prepare()
 		check(b, err)
-		if kind == noPools {
+		if kind == noopPools {
 			server.Use(self)
 		}
 	}
 	check(b, c.Start(b.Context(), n))
-	s := &replicated{Cluster: c, b: b}
-	_, err = s.leader().Types().CreateType(b.Context(), &cairnv1.CreateTypeRequest{Type: &cairnv1.ShareType{Name: shareType, Format: "files"}})
+	s := &processCluster{Cluster: c, b: b}
+	_, err = s.leaderClient().Types().CreateType(b.Context(), &cairnv1.CreateTypeRequest{Type: &cairnv1.ShareType{Name: shareType, Format: "files"}})
 	check(b, err)
 	return s
 }
 
-// build compiles a program of the module in dir, unless bin has it already.
-func build(b *testing.B, dir, program string) string {
+// buildProgram compiles a program of the module in dir into bin/bench, unless it is up to date, and
+// returns its path.
+func buildProgram(b *testing.B, dir, program string) string {
 	b.Helper()
 	binary, err := filepath.Abs(filepath.Join("..", "..", "bin", "bench", program))
 	check(b, err)
@@ -79,34 +80,34 @@ func build(b *testing.B, dir, program string) string {
 	return binary
 }
 
-func (s *replicated) leader() *client.Client {
+func (s *processCluster) leaderClient() *client.Client {
 	s.b.Helper()
 	leader, err := s.Leader(s.b.Context())
 	s.check(err)
-	return s.api(leader)
+	return s.clientFor(leader)
 }
 
-// createAll creates n shares in batches, and returns their identifiers.
-func (s *replicated) createAll(n int) (ids []string) {
+// createShares creates n shares in batches and returns their IDs.
+func (s *processCluster) createShares(n int) (ids []string) {
 	s.b.Helper()
-	for api := s.leader(); len(ids) < n; {
+	for api := s.leaderClient(); len(ids) < n; {
 		batch := &cairnv1.CreateSharesRequest{}
 		for i := range min(fsm.MaxBatch, n-len(ids)) {
 			batch.Shares = append(batch.Shares, &cairnv1.CreateShareRequest{Name: fmt.Sprint("share-", len(ids)+i), Size: 1 << 20, Type: shareType})
 		}
-		answer, err := api.Shares().CreateShares(s.b.Context(), batch)
+		response, err := api.Shares().CreateShares(s.b.Context(), batch)
 		s.check(err)
-		for _, made := range answer.GetShares() {
-			ids = append(ids, made.GetShare().GetId())
+		for _, created := range response.GetShares() {
+			ids = append(ids, created.GetShare().GetId())
 		}
 	}
 	return ids
 }
 
 // awaitAvailable waits until every share is available.
-func (s *replicated) awaitAvailable() {
+func (s *processCluster) awaitAvailable() {
 	s.b.Helper()
-	for api, token, more := s.leader(), "", true; more; more = token != "" {
+	for api, token, more := s.leaderClient(), "", true; more; more = token != "" {
 		s.check(local.Await(s.b.Context(), "available shares", func(ctx context.Context) (bool, error) {
 			page, err := api.Shares().ListShares(ctx, &cairnv1.ListSharesRequest{PageToken: token, PageSize: 200})
 			if err != nil || slices.ContainsFunc(page.GetShares(), func(s *cairnv1.Share) bool { return s.GetStatus() != "available" }) {
@@ -118,18 +119,18 @@ func (s *replicated) awaitAvailable() {
 	}
 }
 
-// cpuTime is what the threads of a process have used so far.
+// cpuTime returns the CPU time that all threads of a process have used so far.
 func cpuTime(b *testing.B, pid int) time.Duration {
 	b.Helper()
-	const scheduled = 2 // the clock of a process, as clock_getcpuclockid(3) names it
+	const scheduled = 2 // selects the process CPU clock, encoded as in clock_getcpuclockid(3)
 	var used unix.Timespec
 	check(b, unix.ClockGettime(^int32(pid)<<3|scheduled, &used))
 	return time.Duration(used.Nano())
 }
 
-// idleCPU is the percentage of a core that a server uses while no client calls.
-func idleCPU(b *testing.B, server *local.Server, long time.Duration) float64 {
+// measureIdleCPU returns the percentage of one core that a server uses while it has no clients.
+func measureIdleCPU(b *testing.B, server *local.Server, duration time.Duration) float64 {
 	before := cpuTime(b, server.Pid())
-	local.Pause(b.Context(), long)
-	return 100 * float64(cpuTime(b, server.Pid())-before) / float64(long)
+	local.Pause(b.Context(), duration)
+	return 100 * float64(cpuTime(b, server.Pid())-before) / float64(duration)
 }

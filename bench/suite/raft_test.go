@@ -17,8 +17,9 @@ import (
 	"github.com/cairn-storage/cairn/cluster/raftlog"
 )
 
-// The settings that package cluster/consensus gives Raft beyond its timing, but for the entries in a group: its callers do not
-// share entries, so a small group would hold them up. The probe is to be the same Raft with nothing around it.
+// These Raft settings match those of package cluster/consensus, so that the baseline is the same
+// Raft without Cairn. Only maxAppendEntries differs: the baseline does not batch commands into
+// shared entries, so a small limit would slow it down.
 const (
 	maxAppendEntries = 1024
 	logCache         = 2 * maxAppendEntries
@@ -32,10 +33,10 @@ type rawRaft struct {
 	stores    []io.Closer
 }
 
-// rawCluster is three members.
+// rawCluster is a Raft cluster of three rawRaft members.
 type rawCluster []*rawRaft
 
-// newRawRaft starts three members, with their files in dir.
+// newRawRaft starts a three-member Raft cluster that stores its files in dir.
 func newRawRaft(b *testing.B, dir string) rawCluster {
 	b.Helper()
 	var members rawCluster
@@ -59,14 +60,14 @@ func newRawRaft(b *testing.B, dir string) rawCluster {
 	if err := members[0].BootstrapCluster(configuration).Error(); err != nil {
 		b.Fatal(err)
 	}
-	if _, err := members.leader(b.Context()); err != nil {
+	if _, err := members.awaitLeader(b.Context()); err != nil {
 		b.Fatal(err)
 	}
 	return members
 }
 
-// leader waits for one.
-func (c rawCluster) leader(ctx context.Context) (*raft.Raft, error) {
+// awaitLeader waits until a member is the leader and returns it.
+func (c rawCluster) awaitLeader(ctx context.Context) (*raft.Raft, error) {
 	ticker := time.NewTicker(time.Millisecond)
 	defer ticker.Stop()
 	for {
@@ -83,12 +84,12 @@ func (c rawCluster) leader(ctx context.Context) (*raft.Raft, error) {
 	}
 }
 
-// applier commits entries of a size. A leader that a busy machine has deposed costs what it costs: finding the next one is in
-// the time.
-func (c rawCluster) applier(command []byte) func(ctx context.Context, n int) error {
+// newApplyCall returns a call that commits the command. If a busy machine causes an election, the
+// measured time includes finding the new leader.
+func (c rawCluster) newApplyCall(command []byte) func(ctx context.Context, n int) error {
 	return func(ctx context.Context, _ int) error {
 		for {
-			leader, err := c.leader(ctx)
+			leader, err := c.awaitLeader(ctx)
 			if err != nil {
 				return err
 			}
@@ -131,7 +132,7 @@ func openRawRaft(dir string, id raft.ServerID) (*rawRaft, error) {
 	config.LeaderLeaseTimeout, config.CommitTimeout = timing.Heartbeat/2, timing.Commit
 	config.MaxAppendEntries, config.TrailingLogs = maxAppendEntries, timing.TrailingLogs
 	config.SnapshotThreshold, config.SnapshotInterval = timing.SnapshotEvery, timing.SnapshotCheck
-	r.Raft, err = raft.NewRaft(config, nothing{}, logs, votes, raft.NewDiscardSnapshotStore(), r.transport)
+	r.Raft, err = raft.NewRaft(config, noopFSM{}, logs, votes, raft.NewDiscardSnapshotStore(), r.transport)
 	return r, err
 }
 
@@ -143,43 +144,44 @@ func (r *rawRaft) close() error {
 	return err
 }
 
-// nothing is a state machine without a state.
-type nothing struct{}
+// noopFSM is a Raft state machine that has no state.
+type noopFSM struct{}
 
 // Apply implements raft.FSM.
-func (nothing) Apply(*raft.Log) any { return nil }
+func (noopFSM) Apply(*raft.Log) any { return nil }
 
 // ApplyBatch implements raft.BatchingFSM.
-func (nothing) ApplyBatch(logs []*raft.Log) []any { return make([]any, len(logs)) }
+func (noopFSM) ApplyBatch(logs []*raft.Log) []any { return make([]any, len(logs)) }
 
 // Snapshot implements raft.FSM.
-func (nothing) Snapshot() (raft.FSMSnapshot, error) { return nothing{}, nil }
+func (noopFSM) Snapshot() (raft.FSMSnapshot, error) { return noopFSM{}, nil }
 
 // Restore implements raft.FSM.
-func (nothing) Restore(source io.ReadCloser) error { return source.Close() }
+func (noopFSM) Restore(source io.ReadCloser) error { return source.Close() }
 
 // Persist implements raft.FSMSnapshot.
-func (nothing) Persist(sink raft.SnapshotSink) error { return sink.Close() }
+func (noopFSM) Persist(sink raft.SnapshotSink) error { return sink.Close() }
 
 // Release implements raft.FSMSnapshot.
-func (nothing) Release() {}
+func (noopFSM) Release() {}
 
-// consensusHeartbeat is how long a follower waits for a dead leader before it stands.
-func consensusHeartbeat() time.Duration { return consensus.DefaultTiming().Heartbeat }
+// heartbeatTimeout returns how long a follower waits for a dead leader before it starts an
+// election.
+func heartbeatTimeout() time.Duration { return consensus.DefaultTiming().Heartbeat }
 
-// log compares the log with its journal and without.
-func (r *report) log(b *testing.B) {
+// benchRaftLog compares appends to the Raft log with and without its journal.
+func (r *report) benchRaftLog(b *testing.B) {
 	command := sampleCommand(b)
-	appending := func(journal bool) thing {
+	appending := func(journal bool) workload {
 		log, err := raftlog.Open(b.TempDir(), func() bool { return journal })
 		check(b, err)
 		b.Cleanup(func() { check(b, log.Close()) })
 		index := uint64(0)
-		return always(func(context.Context, int) error {
+		return fixedWorkload(func(context.Context, int) error {
 			index++
 			return log.StoreLog(&raft.Log{Index: index, Term: 1, Data: command})
 		})
 	}
-	samples := turns(b, 1, 1000, func() {}, appending(false), appending(true))
-	r.result(versus("append to the log", samples[1], "bbolt alone", samples[0]))
+	samples := measureInterleaved(b, 1, 1000, func() {}, appending(false), appending(true))
+	r.addRow(compareRates("append to the log", samples[1], "bbolt alone", samples[0]))
 }

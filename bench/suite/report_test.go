@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// goal is a bound on a figure. The zero value is none.
+// goal is an upper or lower bound on a result. The zero value means no goal.
 type goal struct {
 	relation string
 	bound    float64
@@ -19,26 +19,28 @@ type goal struct {
 func atLeast(bound float64) goal { return goal{"≥", bound} }
 func atMost(bound float64) goal  { return goal{"≤", bound} }
 
-func (g goal) missedBy(figure float64) bool {
+func (g goal) isMissedBy(figure float64) bool {
 	return g.relation == "≥" && figure < g.bound || g.relation == "≤" && figure > g.bound
 }
 
-// row is one thing that was measured.
+// row is one measurement in the report's table.
 type row struct {
-	what    string
-	figures []float64 // one for each round
-	unit    string
-	goal    goal
-	detail  string
-	why     string // the section of README.md that explains a miss
-	// guarded: CI fails if this ratio of rates falls. It must be bound by the processors, or it would change with the machine's disk.
-	guarded bool
+	title      string
+	figures    []float64 // one value per round
+	unit       string
+	goal       goal
+	detail     string
+	missAnchor string // anchor of the README.md section that explains a missed goal
+	// isGuarded makes CI fail if this throughput ratio drops. The workload must be CPU-bound, or
+	// the ratio would depend on the machine's disk.
+	isGuarded bool
 }
 
-func middle(figures []float64) float64 { return slices.Sorted(slices.Values(figures))[len(figures)/2] }
+func median(figures []float64) float64 { return slices.Sorted(slices.Values(figures))[len(figures)/2] }
 
-// short renders three digits, and all of those before the point.
-func short(figure float64) string {
+// formatFigure formats a number with three significant digits, but never drops digits before the
+// decimal point.
+func formatFigure(figure float64) string {
 	if figure >= 100 {
 		return fmt.Sprintf("%.0f", figure)
 	}
@@ -48,28 +50,28 @@ func short(figure float64) string {
 func (r row) String() string {
 	var spread, verdict string
 	if len(r.figures) > 1 {
-		spread = short(slices.Min(r.figures)) + " to " + short(slices.Max(r.figures))
+		spread = formatFigure(slices.Min(r.figures)) + " to " + formatFigure(slices.Max(r.figures))
 	}
-	switch bound := r.goal.relation + " " + short(r.goal.bound); {
+	switch bound := r.goal.relation + " " + formatFigure(r.goal.bound); {
 	case r.goal == goal{}:
-	case !r.goal.missedBy(middle(r.figures)):
+	case !r.goal.isMissedBy(median(r.figures)):
 		verdict = bound + ": met"
-	case r.why == "":
+	case r.missAnchor == "":
 		verdict = bound + ": **missed**"
 	default:
-		verdict = fmt.Sprintf("%s: **[missed](../bench/README.md#%s)**", bound, r.why)
+		verdict = fmt.Sprintf("%s: **[missed](../bench/README.md#%s)**", bound, r.missAnchor)
 	}
-	return fmt.Sprintf("| %s | %s %s | %s | %s | %s |", r.what, short(middle(r.figures)), r.unit, spread, verdict, r.detail)
+	return fmt.Sprintf("| %s | %s %s | %s | %s | %s |", r.title, formatFigure(median(r.figures)), r.unit, spread, verdict, r.detail)
 }
 
-// report collects what the page shows.
+// report collects the rows and curves for docs/performance.md.
 type report struct {
 	rows   []row
 	curves []curve
 }
 
-// result adds a row, and shows it at once.
-func (r *report) result(one row) {
+// addRow adds a row to the report and prints it immediately.
+func (r *report) addRow(one row) {
 	r.rows = append(r.rows, one)
 	fmt.Println(one)
 }
@@ -85,7 +87,7 @@ A result is the median of the rounds, mostly five, in which Cairn and its peer t
 ![Cost against the number of shares](images/cost.svg)
 `
 
-func (r *report) page(processor string) string {
+func (r *report) renderPage(processor string) string {
 	var table strings.Builder
 	for _, row := range r.rows {
 		fmt.Fprintln(&table, row)
@@ -93,7 +95,7 @@ func (r *report) page(processor string) string {
 	return fmt.Sprintf(pageFormat, runtime.NumCPU(), processor, runtime.Version(), &table)
 }
 
-func processor(b *testing.B) string {
+func cpuModelName(b *testing.B) string {
 	info, err := os.ReadFile("/proc/cpuinfo")
 	check(b, err)
 	for line := range strings.Lines(string(info)) {
@@ -104,39 +106,41 @@ func processor(b *testing.B) string {
 	return runtime.GOARCH
 }
 
-// tolerated is the part of a ratio that may be lost.
-const tolerated = 0.3
+// regressionTolerance is the fraction by which a guarded ratio may drop.
+const regressionTolerance = 0.3
 
-// losses compares the guarded rows with an earlier page. The best round counts: a busy machine spoils some rounds, and slower code all.
-func (r *report) losses(page string) (losses []string) {
-	guarded := slices.DeleteFunc(slices.Clone(r.rows), func(r row) bool { return !r.guarded })
+// findRegressions compares the guarded rows with an earlier page. It uses the best round, because a
+// busy machine slows down some rounds, while slower code slows down all of them.
+func (r *report) findRegressions(page string) (regressions []string) {
+	guarded := slices.DeleteFunc(slices.Clone(r.rows), func(r row) bool { return !r.isGuarded })
 	if len(guarded) == 0 {
 		return []string{"no guarded row was measured"}
 	}
 	for _, row := range guarded {
-		_, rest, _ := strings.Cut(page, "| "+row.what+" | ")
+		_, rest, _ := strings.Cut(page, "| "+row.title+" | ")
 		text, _, _ := strings.Cut(rest, " ")
 		if before, err := strconv.ParseFloat(text, 64); err != nil {
-			losses = append(losses, row.what+": is not on the page; run: make bench")
-		} else if now := slices.Max(row.figures); now < before*(1-tolerated) {
-			losses = append(losses, fmt.Sprintf("%s: fell from %s to %s", row.what, text, short(now)))
+			regressions = append(regressions, row.title+": is not on the page; run: make bench")
+		} else if now := slices.Max(row.figures); now < before*(1-regressionTolerance) {
+			regressions = append(regressions, fmt.Sprintf("%s: fell from %s to %s", row.title, text, formatFigure(now)))
 		}
 	}
-	return losses
+	return regressions
 }
 
+// TestLosses checks that findRegressions reports guarded rows that dropped or are missing.
 func TestLosses(t *testing.T) {
-	page := (&report{rows: []row{{what: "gets", figures: []float64{1, 2, 9}, unit: "×"}}}).page("any")
+	page := (&report{rows: []row{{title: "gets", figures: []float64{1, 2, 9}, unit: "×"}}}).renderPage("any")
 	for name, c := range map[string]struct {
 		now  row
 		want string
 	}{
-		"one good round": {row{what: "gets", figures: []float64{0.1, 1.41, 0.2}, guarded: true}, ""},
-		"slower":         {row{what: "gets", figures: []float64{1.39, 1.3}, guarded: true}, "gets: fell from 2 to 1.39"},
-		"renamed":        {row{what: "reads", figures: []float64{2}, guarded: true}, "reads: is not on the page; run: make bench"},
-		"not measured":   {row{what: "gets", figures: []float64{2}}, "no guarded row was measured"},
+		"one good round": {row{title: "gets", figures: []float64{0.1, 1.41, 0.2}, isGuarded: true}, ""},
+		"slower":         {row{title: "gets", figures: []float64{1.39, 1.3}, isGuarded: true}, "gets: fell from 2 to 1.39"},
+		"renamed":        {row{title: "reads", figures: []float64{2}, isGuarded: true}, "reads: is not on the page; run: make bench"},
+		"not measured":   {row{title: "gets", figures: []float64{2}}, "no guarded row was measured"},
 	} {
-		if got := strings.Join((&report{rows: []row{c.now}}).losses(page), "\n"); got != c.want {
+		if got := strings.Join((&report{rows: []row{c.now}}).findRegressions(page), "\n"); got != c.want {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
 	}

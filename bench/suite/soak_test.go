@@ -27,36 +27,38 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// soakTime is how long a cluster is watched; CAIRN_BENCH_SOAK says so, such as 1h. Without it nothing is.
-func soakTime(b *testing.B) time.Duration {
+// soakDuration returns the duration in CAIRN_BENCH_SOAK, such as 1h. It skips the benchmark if the
+// variable is unset.
+func soakDuration(b *testing.B) time.Duration {
 	text := os.Getenv("CAIRN_BENCH_SOAK")
 	if text == "" {
-		b.Skip("takes as long as CAIRN_BENCH_SOAK says, such as 1h")
+		b.Skip("set CAIRN_BENCH_SOAK to a duration, such as 1h")
 	}
-	long, err := time.ParseDuration(text)
+	duration, err := time.ParseDuration(text)
 	if err != nil {
 		b.Fatalf("CAIRN_BENCH_SOAK: %v", err)
 	}
-	return long
+	return duration
 }
 
 const (
-	soakSamples = 60
-	soakFile    = 64 << 10 // bytes, of each write
-	soakFiles   = 100      // that are written over and over
-	// soakFill is how many changes are made before anything is measured: then the log, the journal of events and the memory of
-	// requests, which are bounded by less, are as long as they get, and what still grows grows without an end.
-	soakFill    = 150_000
-	soakFillers = 64 // clients that make them
+	soakSamples  = 60
+	soakFileSize = 64 << 10 // size of each write in bytes
+	soakFiles    = 100      // number of files that are overwritten in rotation
+	// soakWarmupChanges is the number of changes to commit before measuring. It exceeds the limits
+	// of the Raft log, the event journal and the idempotency records, so any later growth is a
+	// leak.
+	soakWarmupChanges = 150_000
+	soakWarmupClients = 64 // number of clients that commit the warm-up changes
 )
 
-// fill makes soakFill changes.
-func (s *replicated) fill(ctx context.Context, api *client.Client) {
+// commitWarmupChanges commits soakWarmupChanges metadata updates.
+func (s *processCluster) commitWarmupChanges(ctx context.Context, api *client.Client) {
 	s.b.Helper()
 	var left atomic.Int64
-	left.Store(soakFill)
+	left.Store(soakWarmupChanges)
 	filling, ctx := errgroup.WithContext(ctx)
-	for range soakFillers {
+	for range soakWarmupClients {
 		filling.Go(func() error {
 			for n := left.Add(-1); n >= 0; n = left.Add(-1) {
 				_, err := api.Shares().UpdateShare(ctx, &cairnv1.UpdateShareRequest{Share: "bench", SetMetadata: map[string]string{"n": strconv.FormatInt(n, 10)}})
@@ -70,11 +72,12 @@ func (s *replicated) fill(ctx context.Context, api *client.Client) {
 	s.check(filling.Wait())
 }
 
-// sizes are what must not grow while nothing but the same work is done again and again.
-type sizes struct{ memory, descriptors, goroutines, state float64 }
+// resourceUsage holds the quantities that must not grow under a steady workload.
+type resourceUsage struct{ memory, descriptors, goroutines, state float64 }
 
-// anonymous is the memory of a process without pages of files, such as the log's, which the kernel takes back when it needs them.
-func anonymous(pid int) (float64, error) {
+// readAnonymousRSS returns a process's anonymous resident memory in bytes. This excludes
+// file-backed pages, such as the Raft log's, which the kernel can reclaim.
+func readAnonymousRSS(pid int) (float64, error) {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
 		return 0, err
@@ -88,15 +91,16 @@ func anonymous(pid int) (float64, error) {
 	return kib * 1024, err
 }
 
-// sizesOf asks a server and its kernel, and takes the bytes of its data directory, which has the log.
-func (s *replicated) sizesOf(ctx context.Context, web *http.Client, server *local.Server) (now sizes) {
+// measureUsage reads a server's resource usage from its metrics, from /proc, and from the size of
+// its data directory, which contains the Raft log.
+func (s *processCluster) measureUsage(ctx context.Context, web *http.Client, server *local.Server) (now resourceUsage) {
 	s.b.Helper()
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+server.HTTPAddress()+"/metrics", nil)
 	s.check(err)
-	answer, err := web.Do(request)
+	response, err := web.Do(request)
 	s.check(err)
-	defer answer.Body.Close()
-	lines := bufio.NewScanner(answer.Body)
+	defer response.Body.Close()
+	lines := bufio.NewScanner(response.Body)
 	for lines.Scan() {
 		name, text, _ := strings.Cut(lines.Text(), " ")
 		value, _ := strconv.ParseFloat(text, 64)
@@ -108,7 +112,7 @@ func (s *replicated) sizesOf(ctx context.Context, web *http.Client, server *loca
 		}
 	}
 	s.check(lines.Err())
-	now.memory, err = anonymous(server.Pid())
+	now.memory, err = readAnonymousRSS(server.Pid())
 	s.check(err)
 	s.check(filepath.WalkDir(server.DataDir(), func(_ string, entry fs.DirEntry, err error) error {
 		if err != nil || !entry.Type().IsRegular() {
@@ -123,11 +127,12 @@ func (s *replicated) sizesOf(ctx context.Context, web *http.Client, server *loca
 	return now
 }
 
-// work writes files, and makes and removes a share, until ctx ends. Every failure is one that a client saw.
-func (s *replicated) work(ctx context.Context, api *client.Client, files *dav.Client) (done, failed int) {
-	data := bytes.Repeat([]byte{0x5a}, soakFile)
+// runSoakWorkload writes files and creates and deletes shares until ctx is done. It returns the
+// numbers of successful and failed client operations.
+func (s *processCluster) runSoakWorkload(ctx context.Context, api *client.Client, files *dav.Client) (done, failed int) {
+	data := bytes.Repeat([]byte{0x5a}, soakFileSize)
 	for n := 0; ctx.Err() == nil; n++ {
-		errs := []error{files.Put(ctx, fmt.Sprint("file-", n%soakFiles), bytes.NewReader(data), soakFile)}
+		errs := []error{files.Put(ctx, fmt.Sprint("file-", n%soakFiles), bytes.NewReader(data), soakFileSize)}
 		if n%10 == 0 {
 			name := fmt.Sprint("soak-", n)
 			_, err := api.Shares().CreateShare(ctx, &cairnv1.CreateShareRequest{Name: name, Size: 1 << 20, Type: "copies"})
@@ -152,8 +157,9 @@ func (s *replicated) work(ctx context.Context, api *client.Client, files *dav.Cl
 	return done, failed
 }
 
-// busy starts so many processes that do nothing but compute, until the benchmark ends.
-func busy(b *testing.B, processes int) {
+// startBusyLoops starts the given number of CPU-bound processes, which run until the benchmark
+// ends.
+func startBusyLoops(b *testing.B, processes int) {
 	b.Helper()
 	for range processes {
 		cmd := exec.Command("sh", "-c", "while :; do :; done")
@@ -165,51 +171,52 @@ func busy(b *testing.B, processes int) {
 	}
 }
 
-// soak watches three servers that do the same work again and again: what grows, and whether the leader changes. CAIRN_BENCH_BUSY is how
-// many busy processes there are beside them for each processor.
-func (r *report) soak(b *testing.B) {
-	long := soakTime(b)
-	beside, _ := strconv.Atoi(os.Getenv("CAIRN_BENCH_BUSY"))
-	s := newReplicated(b)
-	active, _ := s.inSync()
+// benchSoak runs a steady workload on three servers, and reports resource growth and leader
+// elections. CAIRN_BENCH_BUSY sets the number of competing CPU-bound processes per core.
+func (r *report) benchSoak(b *testing.B) {
+	duration := soakDuration(b)
+	busyPerCPU, _ := strconv.Atoi(os.Getenv("CAIRN_BENCH_BUSY"))
+	s := startWithReplicatedShare(b)
+	active, _ := s.awaitInSync()
 	ca, err := s.CA()
 	s.check(err)
-	share, err := s.api(active).Shares().GetShare(b.Context(), &cairnv1.GetShareRequest{Share: "bench"})
+	share, err := s.clientFor(active).Shares().GetShare(b.Context(), &cairnv1.GetShareRequest{Share: "bench"})
 	s.check(err)
 	files, err := dav.New(dav.Config{URL: share.GetShare().GetLocations()[0].GetUrl(), CA: ca, User: "bench", Password: s.password, Connections: 1})
 	s.check(err)
 	defer files.Close()
-	s.fill(b.Context(), s.api(active))
+	s.commitWarmupChanges(b.Context(), s.clientFor(active))
 	before, err := s.Status(b.Context(), active)
 	s.check(err)
-	busy(b, beside*runtime.NumCPU())
-	ctx, cancel := context.WithTimeout(b.Context(), long)
+	startBusyLoops(b, busyPerCPU*runtime.NumCPU())
+	ctx, cancel := context.WithTimeout(b.Context(), duration)
 	defer cancel()
 	var done, failed int
 	var working sync.WaitGroup
-	api := s.api(active)
-	working.Go(func() { done, failed = s.work(ctx, api, files) })
-	all := s.watch(ctx, long/soakSamples)
+	api := s.clientFor(active)
+	working.Go(func() { done, failed = s.runSoakWorkload(ctx, api, files) })
+	all := s.sampleUsage(ctx, duration/soakSamples)
 	working.Wait()
 	after, err := s.Status(b.Context(), active)
 	s.check(err)
-	title := fmt.Sprintf("%v of %d operations beside %d busy processes on %d CPUs: ", long, done, beside*runtime.NumCPU(), runtime.NumCPU())
+	title := fmt.Sprintf("%v of %d operations beside %d busy processes on %d CPUs: ", duration, done, busyPerCPU*runtime.NumCPU(), runtime.NumCPU())
 	elections := after.GetTerm() - before.GetTerm()
-	r.result(row{what: title + "elections and failed operations", figures: []float64{float64(elections) + float64(failed)}, goal: atMost(0), detail: fmt.Sprint(elections, " elections")})
+	r.addRow(row{title: title + "elections and failed operations", figures: []float64{float64(elections) + float64(failed)}, goal: atMost(0), detail: fmt.Sprint(elections, " elections")})
 	for _, what := range []struct {
 		name  string
-		value func(sizes) float64
+		value func(resourceUsage) float64
 	}{
-		{"memory of three servers, MiB", func(s sizes) float64 { return s.memory / (1 << 20) }}, {"descriptors", func(s sizes) float64 { return s.descriptors }},
-		{"goroutines", func(s sizes) float64 { return s.goroutines }}, {"state and log on disk, MiB", func(s sizes) float64 { return s.state / (1 << 20) }},
+		{"memory of three servers, MiB", func(s resourceUsage) float64 { return s.memory / (1 << 20) }}, {"descriptors", func(s resourceUsage) float64 { return s.descriptors }},
+		{"goroutines", func(s resourceUsage) float64 { return s.goroutines }}, {"state and log on disk, MiB", func(s resourceUsage) float64 { return s.state / (1 << 20) }},
 	} {
-		r.result(row{what: what.name + ", in the last sixth", figures: []float64{sixth(all, 5, what.value)}, detail: "in the second: " + short(sixth(all, 1, what.value))})
+		r.addRow(row{title: what.name + ", in the last sixth", figures: []float64{meanOfSixth(all, 5, what.value)}, detail: "in the second: " + formatFigure(meanOfSixth(all, 1, what.value))})
 	}
 }
 
-// watch takes samples, each of all servers together.
-func (s *replicated) watch(ctx context.Context, every time.Duration) (all []sizes) {
-	web := s.web()
+// sampleUsage samples the total resource usage of all servers at the given interval until ctx is
+// done.
+func (s *processCluster) sampleUsage(ctx context.Context, every time.Duration) (all []resourceUsage) {
+	web := s.newHTTPClient()
 	defer web.CloseIdleConnections()
 	for {
 		select {
@@ -217,17 +224,18 @@ func (s *replicated) watch(ctx context.Context, every time.Duration) (all []size
 		case <-ctx.Done():
 			return all
 		}
-		var sum sizes
+		var sum resourceUsage
 		for _, server := range s.Servers() {
-			now := s.sizesOf(s.b.Context(), web, server)
+			now := s.measureUsage(s.b.Context(), web, server)
 			sum.memory, sum.descriptors, sum.goroutines, sum.state = sum.memory+now.memory, sum.descriptors+now.descriptors, sum.goroutines+now.goroutines, sum.state+now.state
 		}
 		all = append(all, sum)
 	}
 }
 
-// sixth is the mean of a part of the samples.
-func sixth(all []sizes, part int, value func(sizes) float64) (mean float64) {
+// meanOfSixth splits the samples into six equal parts, and returns the mean of the part with the
+// given zero-based index.
+func meanOfSixth(all []resourceUsage, part int, value func(resourceUsage) float64) (mean float64) {
 	some := all[part*len(all)/6 : (part+1)*len(all)/6]
 	for _, one := range some {
 		mean += value(one) / float64(len(some))

@@ -16,25 +16,27 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// takeovers is how many nodes are killed; CAIRN_BENCH_TAKEOVERS says otherwise. What is promised is promised of 50.
-func takeovers() int {
+// takeoverCount returns how many times benchTakeover kills a node. CAIRN_BENCH_TAKEOVERS overrides
+// the default. The documented guarantee refers to 50 kills.
+func takeoverCount() int {
 	if n, err := strconv.Atoi(os.Getenv("CAIRN_BENCH_TAKEOVERS")); err == nil && n > 0 {
 		return n
 	}
 	return rounds
 }
 
-// replicated is a share on three real servers with the timing that they have by default.
-type replicated struct {
+// processCluster is a cluster of real server processes with default timing. If it has a share
+// "bench", password belongs to that share's user.
+type processCluster struct {
 	*local.Cluster
 	b        *testing.B
 	password string
 }
 
-func newReplicated(b *testing.B) *replicated {
+func startWithReplicatedShare(b *testing.B) *processCluster {
 	b.Helper()
-	s := newServers(b, "10GiB")
-	api := s.api(s.Servers()[0])
+	s := startFailoverCluster(b, "10GiB")
+	api := s.clientFor(s.Servers()[0])
 	_, err := api.Shares().CreateShare(b.Context(), &cairnv1.CreateShareRequest{Name: "bench", Size: 1 << 30, Type: "copies", Replicas: 3})
 	s.check(err)
 	access, err := api.Access().AllowAccess(b.Context(), &cairnv1.AllowAccessRequest{
@@ -45,37 +47,38 @@ func newReplicated(b *testing.B) *replicated {
 	return s
 }
 
-// newServers runs three servers that know a type whose shares fail over by themselves.
-func newServers(b *testing.B, poolSize string) *replicated {
+// startFailoverCluster starts three servers and creates a share type with automatic failover.
+func startFailoverCluster(b *testing.B, poolSize string) *processCluster {
 	b.Helper()
-	s := startServers(b, 3, poolSize, directories)
-	_, err := s.leader().Types().CreateType(b.Context(), &cairnv1.CreateTypeRequest{Type: &cairnv1.ShareType{
+	s := startServers(b, 3, poolSize, dirPools)
+	_, err := s.leaderClient().Types().CreateType(b.Context(), &cairnv1.CreateTypeRequest{Type: &cairnv1.ShareType{
 		Name: "copies", Format: "files", Specs: map[string]string{"replication_type": "dr", "failover": "auto"},
 	}})
 	s.check(err)
 	return s
 }
 
-func (s *replicated) check(err error) {
+func (s *processCluster) check(err error) {
 	s.b.Helper()
 	if err != nil {
 		s.b.Fatal(err)
 	}
 }
 
-func (s *replicated) api(server *local.Server) *client.Client {
+func (s *processCluster) clientFor(server *local.Server) *client.Client {
 	s.b.Helper()
 	api, err := s.API(server)
 	s.check(err)
 	return api
 }
 
-// inSync waits until nothing is left to do, and returns the active replica's server and another one.
-func (s *replicated) inSync() (active, other *local.Server) {
+// awaitInSync waits until all three replicas are settled and in sync, and returns the active
+// replica's server and a standby's server.
+func (s *processCluster) awaitInSync() (active, other *local.Server) {
 	s.b.Helper()
 	s.check(local.Await(s.b.Context(), "three replicas in sync", func(ctx context.Context) (bool, error) {
-		answer, err := s.api(s.Servers()[0]).Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: "bench"})
-		replicas := answer.GetShare().GetReplicas()
+		response, err := s.clientFor(s.Servers()[0]).Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: "bench"})
+		replicas := response.GetShare().GetReplicas()
 		for _, r := range replicas {
 			if r.GetState() == "out_of_sync" || !r.GetSettled() {
 				return false, fmt.Errorf("%s is %s: %s", r.GetNode(), r.GetState(), r.GetFault().GetMessage())
@@ -84,13 +87,14 @@ func (s *replicated) inSync() (active, other *local.Server) {
 		if len(replicas) == 3 {
 			active, other = s.Server(replicas[0].GetNode()), s.Server(replicas[1].GetNode())
 		}
-		return len(replicas) == 3 && len(answer.GetShare().GetLocations()) > 0, err
+		return len(replicas) == 3 && len(response.GetShare().GetLocations()) > 0, err
 	}))
 	return active, other
 }
 
-// writable returns when the first write was answered at another server than old, as known to the server that is asked.
-func (s *replicated) writable(asked, old *local.Server) time.Time {
+// awaitWritable retries a write until a server other than old acknowledges it, and returns that
+// time. It looks up the share's location at observer.
+func (s *processCluster) awaitWritable(observer, old *local.Server) time.Time {
 	s.b.Helper()
 	ca, err := s.CA()
 	s.check(err)
@@ -98,8 +102,8 @@ func (s *replicated) writable(asked, old *local.Server) time.Time {
 	defer cancel()
 	last := errors.New("the share did not move")
 	for ; ctx.Err() == nil; time.Sleep(2 * time.Millisecond) {
-		answer, err := s.api(asked).Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: "bench", Read: &cairnv1.Read{Stale: true}})
-		share := answer.GetShare()
+		response, err := s.clientFor(observer).Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: "bench", Read: &cairnv1.Read{Stale: true}})
+		share := response.GetShare()
 		if err != nil || share.GetReplicas()[0].GetNode() == old.Name || len(share.GetLocations()) == 0 {
 			continue
 		}
@@ -117,25 +121,25 @@ func (s *replicated) writable(asked, old *local.Server) time.Time {
 	return time.Time{}
 }
 
-// phases is how long a takeover took, from the kill on.
-type phases struct {
+// takeoverPhases holds the time from the kill to each phase of a failover.
+type takeoverPhases struct {
 	down, decided, promoted, writable time.Duration
 }
 
-func (s *replicated) takeover() phases {
+func (s *processCluster) measureTakeover() takeoverPhases {
 	s.b.Helper()
-	old, asked := s.inSync()
+	old, observer := s.awaitInSync()
 	began := time.Now()
 	s.check(old.Kill())
-	p := phases{writable: s.writable(asked, old).Sub(began)}
-	events, err := s.api(asked).Events().ListEvents(s.b.Context(), &cairnv1.ListEventsRequest{
+	p := takeoverPhases{writable: s.awaitWritable(observer, old).Sub(began)}
+	events, err := s.clientFor(observer).Events().ListEvents(s.b.Context(), &cairnv1.ListEventsRequest{
 		Project: "*", Since: began.UTC().Format(time.RFC3339Nano), Read: &cairnv1.Read{Stale: true},
 	})
 	s.check(err)
 	for _, event := range events.GetEvents() {
 		at, err := time.Parse(time.RFC3339Nano, event.GetAt())
 		s.check(err)
-		switch event.GetKind() { // all of them are clocks of this machine
+		switch event.GetKind() { // All event times come from this machine's clock.
 		case "node.down":
 			p.down = at.Sub(began)
 		case "share.failover":
@@ -148,30 +152,31 @@ func (s *replicated) takeover() phases {
 	return p
 }
 
-// takeover kills the node of the active replica of a share until it can be written elsewhere, and promotes it when it is idle.
-func (r *report) takeover(b *testing.B) {
-	s := newReplicated(b)
-	var all []phases
-	for range takeovers() {
-		all = append(all, s.takeover())
+// benchTakeover measures the time from killing a share's active node until the share is writable on
+// another node. It also measures the planned promotion of an idle share.
+func (r *report) benchTakeover(b *testing.B) {
+	s := startWithReplicatedShare(b)
+	var all []takeoverPhases
+	for range takeoverCount() {
+		all = append(all, s.measureTakeover())
 	}
-	part := func(of func(phases) time.Duration) []float64 {
-		return each(all, func(p phases) float64 { return of(p).Seconds() })
+	part := func(phase func(takeoverPhases) time.Duration) []float64 {
+		return mapToFloats(all, func(p takeoverPhases) float64 { return phase(p).Seconds() })
 	}
-	r.result(row{
-		what: "kill -9 of a share's node to a write elsewhere", figures: part(func(p phases) time.Duration { return p.writable }), unit: "s", goal: atMost(5),
-		detail: fmt.Sprintf("lease over after %.2f s, decided after %.2f s, taken over after %.2f s", middle(part(func(p phases) time.Duration { return p.down })),
-			middle(part(func(p phases) time.Duration { return p.decided })), middle(part(func(p phases) time.Duration { return p.promoted }))),
+	r.addRow(row{
+		title: "kill -9 of a share's node to a write elsewhere", figures: part(func(p takeoverPhases) time.Duration { return p.writable }), unit: "s", goal: atMost(5),
+		detail: fmt.Sprintf("lease over after %.2f s, decided after %.2f s, taken over after %.2f s", median(part(func(p takeoverPhases) time.Duration { return p.down })),
+			median(part(func(p takeoverPhases) time.Duration { return p.decided })), median(part(func(p takeoverPhases) time.Duration { return p.promoted }))),
 	})
-	r.result(row{what: "planned promotion of an idle share to a write at its new place", figures: inRounds(s.promotion), unit: "s", goal: atMost(1)})
+	r.addRow(row{title: "planned promotion of an idle share to a write at its new place", figures: measureRounds(s.measurePromotion), unit: "s", goal: atMost(1)})
 }
 
-// promotion returns how many seconds a planned one takes.
-func (s *replicated) promotion() float64 {
+// measurePromotion returns the seconds from a planned promotion until the share is writable again.
+func (s *processCluster) measurePromotion() float64 {
 	s.b.Helper()
-	old, _ := s.inSync()
+	old, _ := s.awaitInSync()
 	began := time.Now()
-	_, err := s.api(old).Replicas().PromoteShare(s.b.Context(), &cairnv1.PromoteShareRequest{Share: "bench"})
+	_, err := s.clientFor(old).Replicas().PromoteShare(s.b.Context(), &cairnv1.PromoteShareRequest{Share: "bench"})
 	s.check(err)
-	return s.writable(old, old).Sub(began).Seconds()
+	return s.awaitWritable(old, old).Sub(began).Seconds()
 }

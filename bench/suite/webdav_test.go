@@ -21,19 +21,20 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Sizes of files, and clients at once.
+// File sizes and the number of concurrent clients for the WebDAV benchmarks.
 const (
 	smallFile = 4 << 10
 	largeFile = 1 << 30
 	uploaders = 8
 )
 
-// webdav compares with Apache on the same disk. Apache answers before anything is durable, so each of its files is flushed after it.
-func (r *report) webdav(b *testing.B) {
+// benchWebDAV compares Cairn with Apache on the same disk. Apache responds before data is durable,
+// so the benchmark fsyncs each file that it uploads to Apache.
+func (r *report) benchWebDAV(b *testing.B) {
 	if _, err := exec.LookPath("apache2"); err != nil {
 		b.Fatal("needs apache2: apt-get install apache2-bin")
 	}
-	direct, passed := cairnDoors(b)
+	direct, forwarded := startWebDAVShare(b)
 	peer, dir := startApache(b)
 	for i, c := range []struct {
 		name           string
@@ -45,33 +46,34 @@ func (r *report) webdav(b *testing.B) {
 		{"4 KiB, 1 client", smallFile, 1, 1000, 1, "small-files"}, {"4 KiB, 8 clients", smallFile, uploaders, 1000, 1, "small-files"}, {"1 GiB", largeFile, 1, 1, 1.5, "large-files"},
 	} {
 		b.Run(c.name, func(b *testing.B) {
-			var up, down []thing
-			for n, config := range []dav.Config{peer, direct, passed} {
+			var up, down []workload
+			for n, config := range []dav.Config{peer, direct, forwarded} {
 				files, err := dav.New(config)
 				check(b, err)
 				defer files.Close()
 				t := &transfers{files: files, prefix: fmt.Sprint(i, "-", n), size: c.size}
 				if n == 0 {
-					t.unflushed = dir
+					t.syncDir = dir
 				}
-				up, down = append(up, t.upload), append(down, t.download)
+				up, down = append(up, t.newUploadCall), append(down, t.newDownloadCall)
 			}
-			for n, things := range [][]thing{up, down} {
-				what, samples := "WebDAV "+[]string{"upload", "download"}[n]+" of "+c.name, turns(b, c.clients, c.files, func() {}, things...)
-				here, there := versus(what, samples[1], "Apache", samples[0]), versus(what+", through another node", samples[2], "Apache", samples[0])
-				here.goal, here.why, there.goal, there.why = atLeast(c.goal), c.why, atLeast(0.9), c.why
-				r.result(here)
-				r.result(there)
+			for n, workloads := range [][]workload{up, down} {
+				what, samples := "WebDAV "+[]string{"upload", "download"}[n]+" of "+c.name, measureInterleaved(b, c.clients, c.files, func() {}, workloads...)
+				here, there := compareRates(what, samples[1], "Apache", samples[0]), compareRates(what+", through another node", samples[2], "Apache", samples[0])
+				here.goal, here.missAnchor, there.goal, there.missAnchor = atLeast(c.goal), c.why, atLeast(0.9), c.why
+				r.addRow(here)
+				r.addRow(there)
 			}
 		})
 	}
 }
 
-// cairnDoors are two ways to a share without copies: the node that has it, and another one.
-func cairnDoors(b *testing.B) (direct, passed dav.Config) {
+// startWebDAVShare creates an unreplicated share and returns two client configurations: one for the
+// share's node, and one for a node that forwards requests.
+func startWebDAVShare(b *testing.B) (direct, forwarded dav.Config) {
 	b.Helper()
-	s := newServers(b, "10GiB")
-	api := s.api(s.Servers()[0])
+	s := startFailoverCluster(b, "10GiB")
+	api := s.clientFor(s.Servers()[0])
 	_, err := api.Shares().CreateShare(b.Context(), &cairnv1.CreateShareRequest{Name: "bench", Size: 8 << 30})
 	s.check(err)
 	access, err := api.Access().AllowAccess(b.Context(), &cairnv1.AllowAccessRequest{
@@ -82,55 +84,56 @@ func cairnDoors(b *testing.B) (direct, passed dav.Config) {
 	s.check(err)
 	var locations []*cairnv1.ExportLocation
 	s.check(local.Await(b.Context(), "a share", func(ctx context.Context) (bool, error) {
-		answer, err := api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: "bench"})
-		locations = answer.GetShare().GetLocations()
+		response, err := api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: "bench"})
+		locations = response.GetShare().GetLocations()
 		return len(locations) > 1, err
 	}))
 	direct = dav.Config{
 		URL: locations[0].GetUrl(), CA: ca, User: "bench", Password: access.GetPassword().GetPassword(), Connections: uploaders, Timeout: time.Minute,
 	}
-	passed = direct
-	passed.URL = locations[1].GetUrl()
-	return direct, passed
+	forwarded = direct
+	forwarded.URL = locations[1].GetUrl()
+	return direct, forwarded
 }
 
-// transfers writes files of one size to a server, and reads them again.
+// transfers uploads files of one size to a server and downloads them again.
 type transfers struct {
-	files     *dav.Client
-	prefix    string
-	size      int64
-	unflushed string // the server's directory, if it does not flush by itself
+	files   *dav.Client
+	prefix  string
+	size    int64
+	syncDir string // directory to fsync after uploads; empty if the server syncs itself
 }
 
-// name is new for each small file. A large one is overwritten, to spare the disk.
-func (t *transfers) name(round, n int) string {
+// fileName returns a unique name for each small file. Large files reuse one name to save disk
+// space.
+func (t *transfers) fileName(round, n int) string {
 	if t.size == largeFile {
 		return t.prefix
 	}
 	return fmt.Sprintf("%s-%d-%d", t.prefix, round, n)
 }
 
-func (t *transfers) upload(round int) func(context.Context, int) error {
+func (t *transfers) newUploadCall(round int) func(context.Context, int) error {
 	block := strings.Repeat("x", int(min(t.size, 1<<20)))
 	return func(ctx context.Context, n int) error {
 		blocks := make([]io.Reader, t.size/int64(len(block)))
 		for i := range blocks {
 			blocks[i] = strings.NewReader(block)
 		}
-		name, body := t.name(round, n), blocks[0]
+		name, body := t.fileName(round, n), blocks[0]
 		if len(blocks) > 1 {
 			body = io.MultiReader(blocks...)
 		}
-		if err := t.files.Put(ctx, name, body, t.size); err != nil || t.unflushed == "" {
+		if err := t.files.Put(ctx, name, body, t.size); err != nil || t.syncDir == "" {
 			return err
 		}
-		return errors.Join(flush(filepath.Join(t.unflushed, name)), flush(t.unflushed))
+		return errors.Join(fsyncPath(filepath.Join(t.syncDir, name)), fsyncPath(t.syncDir))
 	}
 }
 
-func (t *transfers) download(round int) func(context.Context, int) error {
+func (t *transfers) newDownloadCall(round int) func(context.Context, int) error {
 	return func(ctx context.Context, n int) error {
-		body, err := t.files.Get(ctx, t.name(round, n))
+		body, err := t.files.Get(ctx, t.fileName(round, n))
 		if err != nil {
 			return err
 		}
@@ -142,7 +145,7 @@ func (t *transfers) download(round int) func(context.Context, int) error {
 	}
 }
 
-func flush(path string) error {
+func fsyncPath(path string) error {
 	file, err := os.Open(path)
 	if err != nil {
 		return err
@@ -150,7 +153,7 @@ func flush(path string) error {
 	return errors.Join(file.Sync(), file.Close())
 }
 
-// apacheConfig is for the modules of Debian. Without a lock database it would refuse to write.
+// apacheConfig uses Debian's module paths. Apache rejects writes without a lock database.
 const apacheConfig = `ServerRoot %[1]s
 ServerName localhost
 Listen %[2]s
@@ -183,16 +186,17 @@ KeepAliveTimeout 600
 </Directory>
 `
 
-// startApache serves a directory over WebDAV and TLS, with a password, on the disk of the servers' pools.
+// startApache serves a password-protected directory over WebDAV and TLS, on the same disk as the
+// servers' pools.
 func startApache(b *testing.B) (config dav.Config, dir string) {
 	b.Helper()
-	home, err := os.MkdirTemp("", "cairn-bench-apache") // which Apache's own user can reach
+	home, err := os.MkdirTemp("", "cairn-bench-apache") // Apache's user cannot access b.TempDir.
 	check(b, err)
 	b.Cleanup(func() { check(b, os.RemoveAll(home)) })
 	dir = filepath.Join(home, "files")
 	check(b, errors.Join(os.Mkdir(dir, 0o777), os.Chmod(home, 0o777), os.Chmod(dir, 0o777)))
 	ca := writeCertificate(b, home)
-	// The password is "secret", in the form that htpasswd -s gives it.
+	// The password is "secret", hashed as by htpasswd -s.
 	check(b, os.WriteFile(filepath.Join(home, "users"), []byte("bench:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n"), 0o644))
 	address := freeAddresses(b, 1)[0]
 	user := ""
@@ -204,7 +208,7 @@ func startApache(b *testing.B) (config dav.Config, dir string) {
 	server := exec.CommandContext(b.Context(), "apache2", "-f", file, "-DFOREGROUND")
 	server.Cancel = func() error { return server.Process.Signal(syscall.SIGTERM) }
 	check(b, server.Start())
-	b.Cleanup(func() { _ = server.Wait() }) // it was told to end
+	b.Cleanup(func() { _ = server.Wait() }) // Cancelling the context has already sent SIGTERM.
 	check(b, local.Await(b.Context(), "Apache", func(ctx context.Context) (bool, error) {
 		connection, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
 		if err == nil {
@@ -222,13 +226,14 @@ func check(b *testing.B, err error) {
 	}
 }
 
-// writeCertificate writes a certificate of 127.0.0.1 and its key, and returns the certificate.
+// writeCertificate writes a certificate for 127.0.0.1 and its key to dir, and returns the
+// certificate as PEM.
 func writeCertificate(b *testing.B, dir string) []byte {
 	b.Helper()
-	made, _ := selfSigned(b)
-	secret, err := x509.MarshalPKCS8PrivateKey(made.PrivateKey)
+	created, _ := newSelfSignedCert(b)
+	secret, err := x509.MarshalPKCS8PrivateKey(created.PrivateKey)
 	check(b, err)
-	cert := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: made.Certificate[0]})
+	cert := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: created.Certificate[0]})
 	check(b, os.WriteFile(filepath.Join(dir, "cert.pem"), cert, 0o644))
 	check(b, os.WriteFile(filepath.Join(dir, "key.pem"), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), 0o600))
 	return cert
