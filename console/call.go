@@ -18,14 +18,16 @@ import (
 )
 
 const (
-	// changeTime is how long a page waits for the answer to a change. It may ask again: each change has a token, and is made once.
-	changeTime = 20 * time.Second
-	// maxCall bounds what a page sends for one call.
-	maxCall = 64 << 10
+	// actionTimeout is the timeout for a mutating call. The page may retry, because an idempotency
+	// token ensures that each change is applied once.
+	actionTimeout = 20 * time.Second
+	// maxCallBytes limits the size of the request body of one call.
+	maxCallBytes = 64 << 10
 )
 
-// changes are the calls that a page may make when its user asks for that, and what it looks up before.
-var changes = []string{
+// actionMethods lists the API methods that a page may call for a user's action, including the
+// lookups that precede an action.
+var actionMethods = []string{
 	pb.AccessService_AllowAccess_FullMethodName,
 	pb.AccessService_DenyAccess_FullMethodName,
 	pb.ClusterService_ExplainPlacement_FullMethodName,
@@ -38,19 +40,20 @@ var changes = []string{
 	pb.SnapshotService_CreateSnapshot_FullMethodName,
 }
 
-// asked is a call of the API as pages name it.
-type asked struct {
-	Call    string          `json:"call"` // such as ClusterService/Why
+// callRequest is the JSON form of an API call that a page sends.
+type callRequest struct {
+	Call    string          `json:"call"` // service and method, such as ClusterService/Why
 	Request json.RawMessage `json:"request"`
 }
 
-// read finds the method among those that are allowed, and reads the request.
-func (a asked) read(allowed []string) (method string, request proto.Message, answer protoreflect.MessageType, err error) {
+// parse checks that the method is in allowed. It returns the full method name, the decoded request
+// and the type of the response.
+func (a callRequest) parse(allowed []string) (method string, request proto.Message, responseType protoreflect.MessageType, err error) {
 	method = "/cairn.v1." + a.Call
 	if !slices.Contains(allowed, method) {
-		return "", nil, nil, fmt.Errorf("call %.80q: pages cannot make it: %w", a.Call, cairn.ErrInvalid)
+		return "", nil, nil, fmt.Errorf("call %.80q: not allowed from the console: %w", a.Call, cairn.ErrInvalid)
 	}
-	input, answer, err := typesOf(method)
+	input, responseType, err := lookupMessageTypes(method)
 	if err != nil {
 		return "", nil, nil, err
 	}
@@ -60,43 +63,44 @@ func (a asked) read(allowed []string) (method string, request proto.Message, ans
 			return "", nil, nil, fmt.Errorf("call %s: %v: %w", a.Call, err, cairn.ErrInvalid)
 		}
 	}
-	return method, request, answer, nil
+	return method, request, responseType, nil
 }
 
-// call makes one call for who is logged in. What the API answers, also if it refuses, is an answer of this request.
-func (c *Console) call(w http.ResponseWriter, r *http.Request) {
-	s, _, err := c.sessionOf(w, r)
+// handleCall makes one API call as the logged-in user. It returns API errors in the body of a
+// response with status 200.
+func (c *Console) handleCall(w http.ResponseWriter, r *http.Request) {
+	s, _, err := c.authenticate(w, r)
 	if err != nil {
-		refuse(w, statusOf(err), err)
+		writeError(w, httpStatusForError(err), err)
 		return
 	}
-	var page asked
-	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxCall)).Decode(&page); err != nil {
-		refuse(w, http.StatusBadRequest, fmt.Errorf("call: %v: %w", err, cairn.ErrInvalid))
+	var body callRequest
+	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxCallBytes)).Decode(&body); err != nil {
+		writeError(w, http.StatusBadRequest, fmt.Errorf("call: %v: %w", err, cairn.ErrInvalid))
 		return
 	}
-	method, request, kind, err := page.read(changes)
+	method, request, responseType, err := body.parse(actionMethods)
 	if err != nil {
-		refuse(w, statusOf(err), err)
+		writeError(w, httpStatusForError(err), err)
 		return
 	}
 	ctx, api := c.connect(r, s.Person)
-	ctx, cancel := context.WithTimeout(ctx, changeTime)
+	ctx, cancel := context.WithTimeout(ctx, actionTimeout)
 	defer cancel()
-	result := kind.New().Interface()
+	result := responseType.New().Interface()
 	if err := api.Invoke(ctx, method, request, result); err != nil {
 		text := status.Convert(err)
-		answer(w, http.StatusOK, struct {
-			Error problem `json:"error"`
-		}{problem{text.Code().String(), text.Message()}})
+		writeJSON(w, http.StatusOK, struct {
+			Error errorBody `json:"error"`
+		}{errorBody{text.Code().String(), text.Message()}})
 		return
 	}
 	text, err := protojson.Marshal(result)
 	if err != nil {
-		refuse(w, http.StatusInternalServerError, err)
+		writeError(w, http.StatusInternalServerError, err)
 		return
 	}
-	answer(w, http.StatusOK, struct {
+	writeJSON(w, http.StatusOK, struct {
 		Answer json.RawMessage `json:"answer"`
 	}{text})
 }

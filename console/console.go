@@ -1,8 +1,9 @@
-// Package console is the page that shows the cluster in a browser: who may see it, and what it is told. Every node serves it at
-// /console/ of its HTTP port.
+// Package console serves the web console: it authenticates browsers and sends them the cluster's
+// state. Every node serves the console at /console/ on its HTTP port.
 //
-// It has no rights and no state of its own. What a page shows and changes are calls of the API in the name of the user who is logged in. It
-// does not know the state machine, who may call what, or how a node is reached.
+// The console has no privileges and no persistent state. Pages read and change the cluster through
+// API calls made as the logged-in user. The package does not depend on the state machine, the
+// authorization rules or the transport between nodes.
 package console
 
 import (
@@ -26,69 +27,75 @@ import (
 //go:embed web
 var files embed.FS
 
-// Path is where a node serves the console.
+// Path is the URL path under which a node serves the console.
 const Path = "/console/"
 
-// policy lets the page load what is in web, and nothing else; no text can become a script.
-const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
+// contentSecurityPolicy lets a page load only the files in web, and prevents any text from being
+// run as a script.
+const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
 
-// Config is what a console is made of. All fields are needed unless their comment says otherwise.
+// Config configures a Console. All fields are required unless their comment says otherwise.
 type Config struct {
 	Self cairn.NodeID
-	// Key is a secret of the cluster, the same on all nodes. Sessions end when it changes.
+	// Key returns a secret that all nodes of the cluster share. Changing it invalidates all
+	// sessions.
 	Key func() []byte
-	// URL is the node's HTTPS port as browsers know it, without a path.
+	// URL is the base URL at which browsers reach the node's HTTPS port, without a path.
 	URL string
-	// Connect returns the API as the person has it, whose browser is at the address.
+	// Connect returns an API connection that acts as the given person. address is the browser's
+	// address.
 	Connect func(who Person, address string) grpc.ClientConnInterface
-	// API and OnBehalf are used if Connect is nil. API is a connection to this node's own gRPC port,
-	// which the console closes. OnBehalf makes a call one of the person's.
+	// API and OnBehalf are used if Connect is nil. API is a connection to this node's own gRPC
+	// port, which the console closes. OnBehalf returns a context whose calls act as the given
+	// person.
 	API      *grpc.ClientConn
 	OnBehalf func(ctx context.Context, who Person, address string) context.Context
-	// Grants yields the user's roles in further projects. May be nil.
+	// Grants yields the user's roles in additional projects. It may be nil.
 	Grants func(user string) iter.Seq[*cairn.Grant]
-	// User is the person's user. ErrUnauthenticated says that the certificate is not the newest one of a user, and ErrUnavailable that the node does not know yet.
+	// User looks up the person's user. It returns ErrUnauthenticated if the certificate is not a
+	// user's newest one, and ErrUnavailable if the node cannot tell yet.
 	User func(Person) (*cairn.User, error)
-	// Certificate is who the client's certificate is for, if it has shown one that is good.
+	// Certificate returns the owner of the request's client certificate, or false if the client
+	// presented no valid certificate.
 	Certificate func(*http.Request) (Person, bool)
-	// Redeem asks another node whom a login link is for.
+	// Redeem redeems a login link at the node that created it, and returns the link's owner.
 	Redeem func(ctx context.Context, node cairn.NodeID, secret string) (Person, error)
 	Audit  func(audit.Entry)
 	Logger *slog.Logger
 }
 
-// Person is a user with one certificate.
+// Person identifies a user and one certificate of that user.
 type Person struct {
 	User   string `json:"user"`
-	Serial string `json:"serial"` // of the certificate, hex
+	Serial string `json:"serial"` // serial number of the certificate, in hex
 }
 
-// Console answers browsers. Close ends what is being answered.
+// Console is the HTTP handler of the web console. Close cancels its open streams.
 type Console struct {
-	config  Config
-	logins  logins
-	pages   openPages
-	handler http.Handler
-	closing context.Context
-	close   context.CancelFunc
+	config        Config
+	logins        logins
+	pages         openPages
+	handler       http.Handler
+	closing       context.Context
+	cancelStreams context.CancelFunc
 }
 
-// New returns a console that is ready.
+// New returns a Console that is ready to serve requests.
 func New(config Config) (*Console, error) {
 	pages, err := fs.Sub(files, "web")
 	if err != nil {
 		return nil, err
 	}
-	c := &Console{config: config, logins: logins{open: make(map[string]login)}}
-	c.closing, c.close = context.WithCancel(context.Background())
+	c := &Console{config: config, logins: logins{bySecret: make(map[string]login)}}
+	c.closing, c.cancelStreams = context.WithCancel(context.Background())
 	mux := http.NewServeMux()
 	mux.Handle("GET "+Path, http.StripPrefix(Path, http.FileServerFS(pages)))
-	mux.HandleFunc("GET "+Path+"session", c.showSession)
-	mux.HandleFunc("POST "+Path+"session", c.beginSession)
-	mux.HandleFunc("DELETE "+Path+"session", c.endSession)
-	mux.HandleFunc("GET "+Path+"live", c.live)
-	mux.HandleFunc("POST "+Path+"call", c.call)
+	mux.HandleFunc("GET "+Path+"session", c.handleGetSession)
+	mux.HandleFunc("POST "+Path+"session", c.handleLogin)
+	mux.HandleFunc("DELETE "+Path+"session", c.handleLogout)
+	mux.HandleFunc("GET "+Path+"live", c.handleLive)
+	mux.HandleFunc("POST "+Path+"call", c.handleCall)
 	c.handler = http.NewCrossOriginProtection().Handler(mux)
 	return c, nil
 }
@@ -96,52 +103,52 @@ func New(config Config) (*Console, error) {
 // ServeHTTP implements http.Handler.
 func (c *Console) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	header := w.Header()
-	header.Set("Content-Security-Policy", policy)
+	header.Set("Content-Security-Policy", contentSecurityPolicy)
 	header.Set("X-Content-Type-Options", "nosniff")
 	header.Set("Referrer-Policy", "no-referrer")
 	header.Set("Cross-Origin-Opener-Policy", "same-origin")
 	header.Set("Cross-Origin-Resource-Policy", "same-origin")
-	header.Set("Cache-Control", "no-cache") // the next version of the node has other files
+	header.Set("Cache-Control", "no-cache") // a node upgrade changes the files
 	c.handler.ServeHTTP(w, r)
 }
 
-// Close ends all streams, so that the node can stop, and the connection to its API.
+// Close cancels all open streams, so that the node can stop, and closes the API connection.
 func (c *Console) Close() {
-	c.close()
+	c.cancelStreams()
 	if c.config.API != nil {
-		_ = c.config.API.Close() // only says that it was closed before
+		_ = c.config.API.Close() // fails only if it is already closed
 	}
 }
 
-// connect returns the API for a person's request, and the context of calls to it.
+// connect returns the context and the connection for API calls made as the given person.
 func (c *Console) connect(r *http.Request, who Person) (context.Context, grpc.ClientConnInterface) {
 	if c.config.Connect == nil {
-		return c.config.OnBehalf(r.Context(), who, addressOf(r)), c.config.API
+		return c.config.OnBehalf(r.Context(), who, remoteHost(r)), c.config.API
 	}
-	return r.Context(), c.config.Connect(who, addressOf(r))
+	return r.Context(), c.config.Connect(who, remoteHost(r))
 }
 
-// answer sends JSON that nobody keeps.
-func answer(w http.ResponseWriter, status int, body any) {
+// writeJSON writes a JSON response that must not be cached.
+func writeJSON(w http.ResponseWriter, status int, body any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(body) // the browser has gone
+	_ = json.NewEncoder(w).Encode(body) // fails only if the browser has disconnected
 }
 
-// problem is an error as pages get it: one line for people.
-type problem struct {
+// errorBody is the JSON form of an error, with a one-line message for the user.
+type errorBody struct {
 	Code    string `json:"code"`
 	Message string `json:"message"`
 }
 
-func refuse(w http.ResponseWriter, status int, err error) {
-	answer(w, status, struct {
-		Error problem `json:"error"`
-	}{problem{http.StatusText(status), err.Error()}})
+func writeError(w http.ResponseWriter, status int, err error) {
+	writeJSON(w, status, struct {
+		Error errorBody `json:"error"`
+	}{errorBody{http.StatusText(status), err.Error()}})
 }
 
-func statusOf(err error) int {
+func httpStatusForError(err error) int {
 	switch {
 	case errors.Is(err, cairn.ErrInvalid):
 		return http.StatusBadRequest
@@ -151,7 +158,7 @@ func statusOf(err error) int {
 	return http.StatusServiceUnavailable
 }
 
-func addressOf(r *http.Request) string {
+func remoteHost(r *http.Request) string {
 	host, _, err := net.SplitHostPort(r.RemoteAddr)
 	if err != nil {
 		return r.RemoteAddr
@@ -159,9 +166,9 @@ func addressOf(r *http.Request) string {
 	return host
 }
 
-// unixTime is a time in a cookie: whole seconds.
+// unixTime is a timestamp in a cookie, in seconds since the Unix epoch.
 type unixTime int64
 
-func at(t time.Time) unixTime { return unixTime(t.Unix()) }
+func toUnixTime(t time.Time) unixTime { return unixTime(t.Unix()) }
 
-func (u unixTime) time() time.Time { return time.Unix(int64(u), 0) }
+func (u unixTime) toTime() time.Time { return time.Unix(int64(u), 0) }

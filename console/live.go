@@ -20,64 +20,70 @@ import (
 )
 
 const (
-	// settle is how long a pass waits for more events after the first, which seldom comes alone.
-	settle = 150 * time.Millisecond
-	// rest is how much longer than a pass the pause after it is.
-	rest = 10
-	// sendTime is how long a browser may take for one message.
-	sendTime = 10 * time.Second
-	// maxWatches is more than any page has.
+	// debounceDelay is how long a refresh waits after the first event, because events tend to come
+	// in bursts.
+	debounceDelay = 150 * time.Millisecond
+	// cooldownFactor is the length of the pause after a refresh, as a multiple of the time that the
+	// refresh took.
+	cooldownFactor = 10
+	// sendTimeout is the deadline for writing one message to the browser.
+	sendTimeout = 10 * time.Second
+	// maxWatches limits the watches of one stream. No page needs this many.
 	maxWatches = 16
 )
 
-// live is all that a page shows, and what changes in it, as server-sent events.
-func (c *Console) live(w http.ResponseWriter, r *http.Request) {
-	s, _, err := c.sessionOf(w, r)
+// handleLive streams a page's initial data and later changes as server-sent events.
+func (c *Console) handleLive(w http.ResponseWriter, r *http.Request) {
+	s, _, err := c.authenticate(w, r)
 	if errors.Is(err, cairn.ErrUnavailable) {
-		refuse(w, statusOf(err), err)
+		writeError(w, httpStatusForError(err), err)
 		return
 	}
 	if err != nil {
-		w.WriteHeader(http.StatusNoContent) // tells the browser not to connect again; the page finds out why
+		// Status 204 stops the browser from reconnecting. The page then queries its session to
+		// learn why.
+		w.WriteHeader(http.StatusNoContent)
 		return
 	}
 	release, err := c.pages.acquire(s.User)
 	if err != nil {
-		refuse(w, statusOf(err), err)
+		writeError(w, httpStatusForError(err), err)
 		return
 	}
 	defer release()
 	ctx, api := c.connect(r, s.Person)
-	ctx, cancel := context.WithDeadline(ctx, s.ends())
+	ctx, cancel := context.WithDeadline(ctx, s.expiresAt())
 	defer cancel()
 	defer context.AfterFunc(c.closing, cancel)()
 	l := &stream{w: w, control: http.NewResponseController(w), api: api}
 	follow, err := l.open(ctx, r)
 	if err != nil {
-		refuse(w, statusOf(err), err)
+		writeError(w, httpStatusForError(err), err)
 		return
 	}
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("Cache-Control", "no-store")
-	// The browser connects again by itself. It begins anew then: the events after the last one may not be kept any more.
-	if l.write("retry: 1000\n\n") == nil && l.run(ctx, follow) != nil {
-		_ = l.write("id:\n\n") // if it does not hear this, it tries with the last event first
+	// The browser reconnects automatically. Clear its last event ID so that it starts from scratch,
+	// because the events after that ID may have been evicted.
+	if l.writeAndFlush("retry: 1000\n\n") == nil && l.run(ctx, follow) != nil {
+		// If this write is lost, the browser first tries to resume from its last event.
+		_ = l.writeAndFlush("id:\n\n")
 	}
 }
 
-// stream is one page that is being shown.
+// stream is the server-sent event stream of one open page.
 type stream struct {
-	api     grpc.ClientConnInterface
-	watches []*watch
-	events  bool // the page shows them
+	api         grpc.ClientConnInterface
+	watches     []*watch
+	showsEvents bool // whether the page displays events
 
-	seq     atomic.Uint64 // of the newest event that the page has, or does not want
+	seq     atomic.Uint64 // sequence number of the newest event that was sent or skipped
 	mu      sync.Mutex
 	w       http.ResponseWriter
 	control *http.ResponseController
 }
 
-// open reads what the page wants, and begins to follow the events.
+// open parses the page's watches and event filter, and subscribes to the API's event stream.
 func (l *stream) open(ctx context.Context, r *http.Request) (pb.EventService_FollowEventsClient, error) {
 	query := r.URL.Query()
 	if len(query["watch"]) > maxWatches {
@@ -94,12 +100,12 @@ func (l *stream) open(ctx context.Context, r *http.Request) (pb.EventService_Fol
 	if err != nil {
 		return nil, fmt.Errorf("history %q: want a number: %w", query.Get("history"), cairn.ErrInvalid)
 	}
-	l.events = history > 0
+	l.showsEvents = history > 0
 	client, project, resource := pb.NewEventServiceClient(l.api), query.Get("project"), query.Get("resource")
 	if last, err := strconv.ParseUint(r.Header.Get("Last-Event-ID"), 10, 64); err == nil {
 		l.seq.Store(last)
 	} else if resource == "" {
-		first, err := before(ctx, client, project, history)
+		first, err := historyStart(ctx, client, project, history)
 		if err != nil {
 			return nil, err
 		}
@@ -108,59 +114,60 @@ func (l *stream) open(ctx context.Context, r *http.Request) (pb.EventService_Fol
 	return client.FollowEvents(ctx, &pb.FollowEventsRequest{After: l.seq.Load(), Project: project, Resource: resource})
 }
 
-// before is the event after which the newest ones begin, as many as history says; 0 if no more than that are kept.
-func before(ctx context.Context, client pb.EventServiceClient, project string, history uint64) (uint64, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+// historyStart returns the sequence number that precedes the newest history events. It returns 0 if
+// the cluster retains no more events than that.
+func historyStart(ctx context.Context, client pb.EventServiceClient, project string, history uint64) (uint64, error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	request := &pb.ListEventsRequest{PageSize: 1, Project: project, Read: &pb.Read{Stale: true}}
-	answer, err := client.ListEvents(ctx, request)
-	if err != nil || answer.GetNewest() <= history {
+	response, err := client.ListEvents(ctx, request)
+	if err != nil || response.GetNewest() <= history {
 		return 0, err
 	}
-	request.After = answer.GetNewest() - history
+	request.After = response.GetNewest() - history
 	if _, err := client.ListEvents(ctx, request); err != nil {
-		return 0, nil // it is not kept any more
+		return 0, nil // the event has been evicted
 	}
 	return request.After, nil
 }
 
-// run follows the events. After each one, and with each sign of life, it looks whether something else has changed.
+// run forwards events to the page. It refreshes the watches after each event and each heartbeat.
 func (l *stream) run(ctx context.Context, follow pb.EventService_FollowEventsClient) error {
-	heard, ended := make(chan *pb.FollowEventsResponse), make(chan error, 1)
+	messages, recvErr := make(chan *pb.FollowEventsResponse), make(chan error, 1)
 	go func() {
 		for {
 			message, err := follow.Recv()
 			if err != nil {
-				ended <- err
+				recvErr <- err
 				return
 			}
 			select {
-			case heard <- message:
+			case messages <- message:
 			case <-ctx.Done():
 				return
 			}
 		}
 	}()
-	next, waiting, rested := time.NewTimer(0), true, time.Time{}
+	next, isScheduled, cooldownEnd := time.NewTimer(0), true, time.Time{}
 	defer next.Stop()
 	for {
 		select {
-		case message := <-heard:
-			if err := l.hear(message); err != nil {
+		case message := <-messages:
+			if err := l.forwardEvent(message); err != nil {
 				return err
 			}
-			if !waiting {
-				waiting = true
-				next.Reset(max(settle, time.Until(rested)))
+			if !isScheduled {
+				isScheduled = true
+				next.Reset(max(debounceDelay, time.Until(cooldownEnd)))
 			}
 		case <-next.C:
-			waiting = false
-			began := time.Now()
-			if err := l.pass(ctx); err != nil {
+			isScheduled = false
+			start := time.Now()
+			if err := l.refreshWatches(ctx); err != nil {
 				return err
 			}
-			rested = time.Now().Add(rest * time.Since(began))
-		case err := <-ended:
+			cooldownEnd = time.Now().Add(cooldownFactor * time.Since(start))
+		case err := <-recvErr:
 			return err
 		case <-ctx.Done():
 			return ctx.Err()
@@ -168,44 +175,45 @@ func (l *stream) run(ctx context.Context, follow pb.EventService_FollowEventsCli
 	}
 }
 
-func (l *stream) hear(message *pb.FollowEventsResponse) error {
+// forwardEvent sends an event or a heartbeat to the page.
+func (l *stream) forwardEvent(message *pb.FollowEventsResponse) error {
 	l.seq.Store(message.GetSeq())
 	if message.GetEvent() == nil {
-		return l.send("alive", struct{}{})
+		return l.sendEvent("alive", struct{}{})
 	}
-	if !l.events {
+	if !l.showsEvents {
 		return nil
 	}
 	text, err := protojson.Marshal(message.GetEvent())
 	if err != nil {
 		return err
 	}
-	return l.send("event", json.RawMessage(text))
+	return l.sendEvent("event", json.RawMessage(text))
 }
 
-// pass makes all calls at once: one that takes long holds no other up.
-func (l *stream) pass(ctx context.Context) error {
+// refreshWatches polls all watches concurrently, so that a slow call does not delay the others.
+func (l *stream) refreshWatches(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for _, one := range l.watches {
 		group.Go(func() error {
-			return one.look(ctx, l.api, func(u update) error { return l.send("update", u) })
+			return one.refresh(ctx, l.api, func(u update) error { return l.sendEvent("update", u) })
 		})
 	}
 	return group.Wait()
 }
 
-func (l *stream) send(event string, data any) error {
+func (l *stream) sendEvent(event string, data any) error {
 	text, err := json.Marshal(data)
 	if err != nil {
 		return err
 	}
-	return l.write("id: %d\nevent: %s\ndata: %s\n\n", l.seq.Load(), event, text)
+	return l.writeAndFlush("id: %d\nevent: %s\ndata: %s\n\n", l.seq.Load(), event, text)
 }
 
-func (l *stream) write(format string, args ...any) error {
+func (l *stream) writeAndFlush(format string, args ...any) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.control.SetWriteDeadline(time.Now().Add(sendTime)); err != nil {
+	if err := l.control.SetWriteDeadline(time.Now().Add(sendTimeout)); err != nil {
 		return err
 	}
 	if _, err := fmt.Fprintf(l.w, format, args...); err != nil {

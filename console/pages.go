@@ -7,13 +7,14 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Limits of the pages that receive live updates from one node. Each retains a digest of its rows.
+// Limits on the pages that receive live updates from one node. The node retains digests of each
+// page's rows.
 const (
 	maxPages        = 256
 	maxPagesPerUser = 64
 )
 
-// openPages counts them. The zero value is ready.
+// openPages counts the pages that receive live updates. The zero value is ready to use.
 type openPages struct {
 	mu     sync.Mutex
 	total  int

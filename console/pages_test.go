@@ -12,7 +12,7 @@ import (
 )
 
 func TestOpenPagesAreLimited(t *testing.T) {
-	c := consoleOf(t, "key")
+	c := newTestConsole(t, "key")
 	open := func(user string, n int) (release func()) {
 		for range n {
 			var err error
@@ -23,7 +23,7 @@ func TestOpenPagesAreLimited(t *testing.T) {
 		return release
 	}
 	release := open(ann.User, maxPagesPerUser)
-	value, err := c.seal(newSession(ann, time.Now()))
+	value, err := c.encodeSession(newSession(ann, time.Now()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -43,7 +43,7 @@ func TestOpenPagesAreLimited(t *testing.T) {
 }
 
 func TestOneUserCannotTakeAllLoginLinks(t *testing.T) {
-	c := consoleOf(t, "key")
+	c := newTestConsole(t, "key")
 	for i := range maxLoginsPerUser + 1 {
 		if _, _, err := c.CreateLogin(ann); errors.Is(err, cairn.ErrBusy) != (i == maxLoginsPerUser) {
 			t.Fatalf("link %d: %v", i, err)

@@ -18,57 +18,59 @@ import (
 
 const (
 	cookieName = "__Secure-cairn-console"
-	// idleTime ends a session without requests, and fullTime every one.
-	idleTime = time.Hour
-	fullTime = 12 * time.Hour
-	// renewal is how old a cookie gets before a request renews it.
-	renewal = time.Minute
-	// maxBody bounds what a page sends to log in.
-	maxBody = 4 << 10
+	// A session expires after idleTimeout without a request, and after maxSessionAge at the latest.
+	idleTimeout   = time.Hour
+	maxSessionAge = 12 * time.Hour
+	// renewInterval is the age at which a request renews the cookie.
+	renewInterval = time.Minute
+	// maxLoginBytes limits the size of a login request's body.
+	maxLoginBytes = 4 << 10
 )
 
-// session is what the cookie says. Each node can check it, and none keeps it.
+// session is the content of the session cookie. Any node can verify it, and no node stores it.
 type session struct {
 	Person
-	Idle unixTime `json:"idle"` // ends then, unless there is a request before
-	Full unixTime `json:"full"` // ends then
+	Idle unixTime `json:"idle"` // idle expiry, which requests extend
+	Full unixTime `json:"full"` // absolute expiry
 }
 
 func newSession(who Person, now time.Time) session {
-	return session{who, at(now.Add(idleTime)), at(now.Add(fullTime))}
+	return session{who, toUnixTime(now.Add(idleTimeout)), toUnixTime(now.Add(maxSessionAge))}
 }
 
-func (s session) ends() time.Time { return min(s.Idle, s.Full).time() }
+func (s session) expiresAt() time.Time { return min(s.Idle, s.Full).toTime() }
 
-// mac has a key for this purpose alone, so that nothing else that is made with the cluster's key is a cookie.
-func (c *Console) mac(text string) ([]byte, error) {
+// computeMAC returns the HMAC of text. It derives a key for this purpose only, so that no other
+// value signed with the cluster's key is a valid cookie.
+func (c *Console) computeMAC(text string) ([]byte, error) {
 	key, err := hkdf.Key(sha256.New, c.config.Key(), nil, "cairn console session", sha256.Size)
 	if err != nil {
-		return nil, fmt.Errorf("key of the console: %w", err)
+		return nil, fmt.Errorf("derive the console's session key: %w", err)
 	}
 	mac := hmac.New(sha256.New, key)
 	mac.Write([]byte(text))
 	return mac.Sum(nil), nil
 }
 
-func (c *Console) seal(s session) (string, error) {
+func (c *Console) encodeSession(s session) (string, error) {
 	data, err := json.Marshal(s)
 	if err != nil {
 		return "", err
 	}
 	text := base64.RawURLEncoding.EncodeToString(data)
-	mac, err := c.mac(text)
+	mac, err := c.computeMAC(text)
 	return text + "." + base64.RawURLEncoding.EncodeToString(mac), err
 }
 
-// unseal returns the session of a cookie that a node of this cluster has made and that has not ended.
-func (c *Console) unseal(value string, now time.Time) (session, bool) {
+// decodeSession returns the session in a cookie value. It reports false unless a node of this
+// cluster signed the value and the session has not expired.
+func (c *Console) decodeSession(value string, now time.Time) (session, bool) {
 	text, signature, _ := strings.Cut(value, ".")
 	mac, err := base64.RawURLEncoding.DecodeString(signature)
 	if err != nil {
 		return session{}, false
 	}
-	if want, err := c.mac(text); err != nil || !hmac.Equal(mac, want) {
+	if want, err := c.computeMAC(text); err != nil || !hmac.Equal(mac, want) {
 		return session{}, false
 	}
 	data, err := base64.RawURLEncoding.DecodeString(text)
@@ -76,14 +78,15 @@ func (c *Console) unseal(value string, now time.Time) (session, bool) {
 		return session{}, false
 	}
 	var s session
-	if err := json.Unmarshal(data, &s); err != nil || !now.Before(s.ends()) {
+	if err := json.Unmarshal(data, &s); err != nil || !now.Before(s.expiresAt()) {
 		return session{}, false
 	}
 	return s, true
 }
 
-// sessionOf is the session of a request from the page itself, and its user. It renews the cookie.
-func (c *Console) sessionOf(w http.ResponseWriter, r *http.Request) (session, *cairn.User, error) {
+// authenticate returns the session and the user of a same-origin request, and renews the cookie
+// when that is due.
+func (c *Console) authenticate(w http.ResponseWriter, r *http.Request) (session, *cairn.User, error) {
 	if site := r.Header.Get("Sec-Fetch-Site"); site != "" && site != "same-origin" {
 		return session{}, nil, cairn.ErrUnauthenticated
 	}
@@ -92,47 +95,49 @@ func (c *Console) sessionOf(w http.ResponseWriter, r *http.Request) (session, *c
 		return session{}, nil, cairn.ErrUnauthenticated
 	}
 	now := time.Now()
-	s, ok := c.unseal(cookie.Value, now)
+	s, ok := c.decodeSession(cookie.Value, now)
 	if !ok {
 		return session{}, nil, cairn.ErrUnauthenticated
 	}
 	user, err := c.config.User(s.Person)
-	if err == nil && s.Idle.time().Sub(now) < idleTime-renewal {
-		s.Idle = at(now.Add(idleTime))
-		c.give(w, s)
+	if err == nil && s.Idle.toTime().Sub(now) < idleTimeout-renewInterval {
+		s.Idle = toUnixTime(now.Add(idleTimeout))
+		c.setSessionCookie(w, s)
 	}
 	return s, user, err
 }
 
-// give sets the cookie. Its path keeps it away from clients' requests for shares.
-func (c *Console) give(w http.ResponseWriter, s session) {
-	value, err := c.seal(s)
+// setSessionCookie sets the session cookie. The cookie's path keeps it out of requests for shares.
+func (c *Console) setSessionCookie(w http.ResponseWriter, s session) {
+	value, err := c.encodeSession(s)
 	if err != nil {
-		c.config.Logger.Error("console: session cannot be sealed", "error", err) // it would be a bug, and the browser is logged out
+		// This error would be a bug. The browser is then logged out.
+		c.config.Logger.Error("console: cannot sign the session cookie", "error", err)
 		return
 	}
-	http.SetCookie(w, cookie(value, int(time.Until(s.Full.time()).Seconds())))
+	http.SetCookie(w, newCookie(value, int(time.Until(s.Full.toTime()).Seconds())))
 }
 
-func cookie(value string, maxAge int) *http.Cookie {
+func newCookie(value string, maxAge int) *http.Cookie {
 	return &http.Cookie{
 		Name: cookieName, Value: value, Path: Path, MaxAge: maxAge, Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode,
 	}
 }
 
-// shownSession is what the page knows of its session. Certificate is whom the browser's certificate is for, while nobody is logged in.
-type shownSession struct {
+// sessionInfo describes the session to the page. If no user is logged in, Certificate names the
+// owner of the browser's client certificate.
+type sessionInfo struct {
 	User    string `json:"user,omitempty"`
 	Role    string `json:"role,omitempty"`
 	Project string `json:"project,omitempty"`
-	// Grants are the roles in further projects.
+	// Grants are the user's roles in additional projects.
 	Grants      map[cairn.ProjectID]cairn.UserRole `json:"grants,omitempty"`
 	Ends        string                             `json:"ends,omitempty"`
 	Certificate string                             `json:"certificate,omitempty"`
 }
 
-func (c *Console) shown(s session, user *cairn.User) shownSession {
-	out := shownSession{User: user.Name, Role: string(user.Role), Project: string(user.Project), Ends: s.Full.time().UTC().Format(time.RFC3339)}
+func (c *Console) describeSession(s session, user *cairn.User) sessionInfo {
+	out := sessionInfo{User: user.Name, Role: string(user.Role), Project: string(user.Project), Ends: s.Full.toTime().UTC().Format(time.RFC3339)}
 	if c.config.Grants != nil {
 		out.Grants = make(map[cairn.ProjectID]cairn.UserRole)
 		for grant := range c.config.Grants(user.Name) {
@@ -142,62 +147,63 @@ func (c *Console) shown(s session, user *cairn.User) shownSession {
 	return out
 }
 
-// showSession tells the page who is logged in. Nobody is no error.
-func (c *Console) showSession(w http.ResponseWriter, r *http.Request) {
-	s, user, err := c.sessionOf(w, r)
+// handleGetSession tells the page which user is logged in. A missing session is not an error.
+func (c *Console) handleGetSession(w http.ResponseWriter, r *http.Request) {
+	s, user, err := c.authenticate(w, r)
 	switch {
 	case err == nil:
-		answer(w, http.StatusOK, c.shown(s, user))
+		writeJSON(w, http.StatusOK, c.describeSession(s, user))
 	case errors.Is(err, cairn.ErrUnavailable):
-		refuse(w, statusOf(err), err)
+		writeError(w, httpStatusForError(err), err)
 	default:
 		who, _ := c.config.Certificate(r)
-		answer(w, http.StatusOK, shownSession{Certificate: who.User})
+		writeJSON(w, http.StatusOK, sessionInfo{Certificate: who.User})
 	}
 }
 
-// beginSession logs in by a link, or without one by the browser's certificate.
-func (c *Console) beginSession(w http.ResponseWriter, r *http.Request) {
+// handleLogin starts a session from a login link or, without a link, from the browser's client
+// certificate.
+func (c *Console) handleLogin(w http.ResponseWriter, r *http.Request) {
 	var request struct {
 		Token string `json:"token"`
 	}
-	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxBody)).Decode(&request); err != nil {
-		refuse(w, http.StatusBadRequest, fmt.Errorf("login: %v: %w", err, cairn.ErrInvalid))
+	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxLoginBytes)).Decode(&request); err != nil {
+		writeError(w, http.StatusBadRequest, fmt.Errorf("login: %v: %w", err, cairn.ErrInvalid))
 		return
 	}
-	who, err := c.identify(r, request.Token)
+	who, err := c.identifyPerson(r, request.Token)
 	var user *cairn.User
 	if err == nil {
 		user, err = c.config.User(who)
 	}
-	e := audit.Entry{User: who.User, Address: addressOf(r), Via: cairn.ViaConsole, Call: "login", Outcome: audit.OK}
+	e := audit.Entry{User: who.User, Address: remoteHost(r), Via: cairn.ViaConsole, Call: "login", Outcome: audit.OK}
 	if err != nil {
 		if e.Outcome, e.Refused = "Unauthenticated", true; errors.Is(err, cairn.ErrUnavailable) {
-			e.Outcome, e.Refused = "Unavailable", false // nobody has said that the login is wrong
+			e.Outcome, e.Refused = "Unavailable", false // the credentials were not rejected
 		}
 		c.config.Audit(e)
-		refuse(w, statusOf(err), err)
+		writeError(w, httpStatusForError(err), err)
 		return
 	}
 	e.Role = string(user.Role)
 	c.config.Audit(e)
 	s := newSession(who, time.Now())
-	c.give(w, s)
-	answer(w, http.StatusOK, c.shown(s, user))
+	c.setSessionCookie(w, s)
+	writeJSON(w, http.StatusOK, c.describeSession(s, user))
 }
 
-func (c *Console) identify(r *http.Request, token string) (Person, error) {
+func (c *Console) identifyPerson(r *http.Request, token string) (Person, error) {
 	if token != "" {
-		return c.redeem(r.Context(), token)
+		return c.redeemToken(r.Context(), token)
 	}
 	who, ok := c.config.Certificate(r)
 	if !ok {
-		return who, fmt.Errorf("login: the browser has shown no certificate of a user; run: cairn user login: %w", cairn.ErrUnauthenticated)
+		return who, fmt.Errorf("login: the browser presented no user certificate; run: cairn user login: %w", cairn.ErrUnauthenticated)
 	}
 	return who, nil
 }
 
-func (c *Console) endSession(w http.ResponseWriter, _ *http.Request) {
-	http.SetCookie(w, cookie("", -1))
-	answer(w, http.StatusOK, shownSession{})
+func (c *Console) handleLogout(w http.ResponseWriter, _ *http.Request) {
+	http.SetCookie(w, newCookie("", -1))
+	writeJSON(w, http.StatusOK, sessionInfo{})
 }

@@ -14,8 +14,8 @@ import (
 
 var ann = Person{User: "ann", Serial: "7f"}
 
-// consoleOf makes a console without an API, for a cluster in which ann is a user.
-func consoleOf(t *testing.T, key string) *Console {
+// newTestConsole returns a console without an API connection. Its only user is ann.
+func newTestConsole(t *testing.T, key string) *Console {
 	t.Helper()
 	c, err := New(Config{
 		Self: "n1", Key: func() []byte { return []byte(key) }, URL: "https://n1:7452",
@@ -34,10 +34,11 @@ func consoleOf(t *testing.T, key string) *Console {
 	return c
 }
 
-// TestCall: a page makes only calls that are on the list, and only for who is logged in.
-func TestCall(t *testing.T) {
-	c := consoleOf(t, "key")
-	value, err := c.seal(newSession(ann, time.Now()))
+// TestCallRequiresSessionAndAllowedMethod checks that a page can call only the allowed methods, and
+// only with a same-origin session.
+func TestCallRequiresSessionAndAllowedMethod(t *testing.T) {
+	c := newTestConsole(t, "key")
+	value, err := c.encodeSession(newSession(ann, time.Now()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,13 +47,13 @@ func TestCall(t *testing.T) {
 		body, site, cookie string
 		want               int
 	}{
-		"nobody is logged in":       {good, "same-origin", "", http.StatusUnauthorized},
-		"from another page":         {good, "cross-site", value, http.StatusForbidden},
-		"from a neighbour":          {good, "same-site", value, http.StatusForbidden},
-		"a call for other programs": {`{"call":"ShareService/DeleteShare"}`, "same-origin", value, http.StatusBadRequest},
-		"a service between nodes":   {`{"call":"../cairn.peer.v1.LeaseService/Renew"}`, "same-origin", value, http.StatusBadRequest},
-		"a field that is not there": {`{"call":"NodeService/DrainNode","request":{"knot":"n1"}}`, "same-origin", value, http.StatusBadRequest},
-		"no JSON":                   {"node=n1", "same-origin", value, http.StatusBadRequest},
+		"not logged in":      {good, "same-origin", "", http.StatusUnauthorized},
+		"cross-site request": {good, "cross-site", value, http.StatusForbidden},
+		"same-site request":  {good, "same-site", value, http.StatusForbidden},
+		"method not allowed": {`{"call":"ShareService/DeleteShare"}`, "same-origin", value, http.StatusBadRequest},
+		"peer service":       {`{"call":"../cairn.peer.v1.LeaseService/Renew"}`, "same-origin", value, http.StatusBadRequest},
+		"unknown field":      {`{"call":"NodeService/DrainNode","request":{"knot":"n1"}}`, "same-origin", value, http.StatusBadRequest},
+		"invalid JSON":       {"node=n1", "same-origin", value, http.StatusBadRequest},
 	} {
 		request := httptest.NewRequest(http.MethodPost, Path+"call", strings.NewReader(test.body))
 		request.Header.Set("Sec-Fetch-Site", test.site)
@@ -65,19 +66,20 @@ func TestCall(t *testing.T) {
 	}
 }
 
-// TestSeal: every node of the cluster takes a cookie until it ends, and no other one does; nothing in it can be changed.
-func TestSeal(t *testing.T) {
-	c, now := consoleOf(t, "key"), time.Now()
-	sealed := func(c *Console, s session) string {
-		value, err := c.seal(s)
+// TestSessionCookieValidation checks that every node of the cluster accepts a cookie until it
+// expires, and that cookies of other clusters and modified cookies are rejected.
+func TestSessionCookieValidation(t *testing.T) {
+	c, now := newTestConsole(t, "key"), time.Now()
+	encode := func(c *Console, s session) string {
+		value, err := c.encodeSession(s)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return value
 	}
-	good := sealed(c, newSession(ann, now))
+	good := encode(c, newSession(ann, now))
 	root := newSession(Person{User: "root", Serial: "7f"}, now)
-	text, _, _ := strings.Cut(sealed(c, root), ".")
+	text, _, _ := strings.Cut(encode(c, root), ".")
 	_, signature, _ := strings.Cut(good, ".")
 	for name, test := range map[string]struct {
 		value string
@@ -85,23 +87,24 @@ func TestSeal(t *testing.T) {
 		ok    bool
 	}{
 		"good":            {good, now, true},
-		"other node":      {sealed(consoleOf(t, "key"), newSession(ann, now)), now, true},
-		"other cluster":   {sealed(consoleOf(t, "another"), newSession(ann, now)), now, false},
+		"other node":      {encode(newTestConsole(t, "key"), newSession(ann, now)), now, true},
+		"other cluster":   {encode(newTestConsole(t, "another"), newSession(ann, now)), now, false},
 		"other user":      {text + "." + signature, now, false},
-		"idle":            {good, now.Add(idleTime + time.Second), false},
-		"old but renewed": {sealed(c, session{ann, at(now.Add(fullTime + idleTime)), at(now.Add(fullTime))}), now.Add(fullTime + time.Second), false},
-		"cut off":         {good[:len(good)-2], now, false},
+		"idle":            {good, now.Add(idleTimeout + time.Second), false},
+		"old but renewed": {encode(c, session{ann, toUnixTime(now.Add(maxSessionAge + idleTimeout)), toUnixTime(now.Add(maxSessionAge))}), now.Add(maxSessionAge + time.Second), false},
+		"truncated":       {good[:len(good)-2], now, false},
 		"empty":           {"", now, false},
 	} {
-		if s, ok := c.unseal(test.value, test.at); ok != test.ok || ok && s.Person != ann {
+		if s, ok := c.decodeSession(test.value, test.at); ok != test.ok || ok && s.Person != ann {
 			t.Errorf("%s: %v, %v", name, s, ok)
 		}
 	}
 }
 
-// TestLink: a link works once, within a minute, and on any node.
-func TestLink(t *testing.T) {
-	c := consoleOf(t, "key")
+// TestLoginLinkIsSingleUseAndExpires checks that a login link works only once and only for a
+// minute.
+func TestLoginLinkIsSingleUseAndExpires(t *testing.T) {
+	c := newTestConsole(t, "key")
 	url, _, err := c.CreateLogin(ann)
 	if err != nil {
 		t.Fatal(err)
@@ -110,29 +113,30 @@ func TestLink(t *testing.T) {
 	if !found {
 		t.Fatalf("the link is %s", url)
 	}
-	if who, err := c.redeem(t.Context(), token); err != nil || who != ann {
+	if who, err := c.redeemToken(t.Context(), token); err != nil || who != ann {
 		t.Errorf("first time: %v, %v", who, err)
 	}
-	if who, err := c.redeem(t.Context(), token); !errors.Is(err, cairn.ErrUnauthenticated) {
+	if who, err := c.redeemToken(t.Context(), token); !errors.Is(err, cairn.ErrUnauthenticated) {
 		t.Errorf("second time: %v, %v", who, err)
 	}
-	secret, _, err := c.logins.add(ann, time.Now().Add(-loginTime))
+	secret, _, err := c.logins.add(ann, time.Now().Add(-loginTTL))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if who, err := c.logins.take(secret, time.Now()); !errors.Is(err, cairn.ErrUnauthenticated) {
+	if who, err := c.logins.consume(secret, time.Now()); !errors.Is(err, cairn.ErrUnauthenticated) {
 		t.Errorf("after a minute: %v, %v", who, err)
 	}
 }
 
-// TestNotReady: a node that does not know the users yet neither logs anybody out nor counts a login as refused.
-func TestNotReady(t *testing.T) {
-	c := consoleOf(t, "key")
+// TestUnavailableNodeKeepsSessions checks that a node that cannot look up users yet neither logs
+// users out nor audits a login as rejected.
+func TestUnavailableNodeKeepsSessions(t *testing.T) {
+	c := newTestConsole(t, "key")
 	var entries []audit.Entry
 	c.config.User = func(Person) (*cairn.User, error) { return nil, cairn.ErrUnavailable }
 	c.config.Certificate = func(*http.Request) (Person, bool) { return ann, true }
 	c.config.Audit = func(e audit.Entry) { entries = append(entries, e) }
-	value, err := c.seal(newSession(ann, time.Now()))
+	value, err := c.encodeSession(newSession(ann, time.Now()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -140,9 +144,9 @@ func TestNotReady(t *testing.T) {
 		method, path, _ := strings.Cut(call, " ")
 		request := httptest.NewRequest(method, "https://n1:7452/console/"+path, strings.NewReader("{}"))
 		request.AddCookie(&http.Cookie{Name: cookieName, Value: value})
-		answer := httptest.NewRecorder()
-		if c.ServeHTTP(answer, request); answer.Code != http.StatusServiceUnavailable {
-			t.Errorf("%s: %d %s", call, answer.Code, answer.Body)
+		response := httptest.NewRecorder()
+		if c.ServeHTTP(response, request); response.Code != http.StatusServiceUnavailable {
+			t.Errorf("%s: %d %s", call, response.Code, response.Body)
 		}
 	}
 	if len(entries) != 1 || entries[0].Refused || entries[0].Outcome != "Unavailable" {
@@ -150,10 +154,11 @@ func TestNotReady(t *testing.T) {
 	}
 }
 
-// TestOtherSites: a session is only for requests of the page itself.
-func TestOtherSites(t *testing.T) {
-	c := consoleOf(t, "key")
-	value, err := c.seal(newSession(ann, time.Now()))
+// TestCrossOriginRequestsHaveNoSession checks that a session is valid only for same-origin
+// requests.
+func TestCrossOriginRequestsHaveNoSession(t *testing.T) {
+	c := newTestConsole(t, "key")
+	value, err := c.encodeSession(newSession(ann, time.Now()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -171,10 +176,10 @@ func TestOtherSites(t *testing.T) {
 		request := httptest.NewRequest(test.method, "https://n1:7452/console/session", strings.NewReader("{}"))
 		request.Header.Set("Sec-Fetch-Site", test.site)
 		request.AddCookie(&http.Cookie{Name: cookieName, Value: value})
-		answer := httptest.NewRecorder()
-		c.ServeHTTP(answer, request)
-		if body := answer.Body.String(); answer.Code != test.status || !strings.Contains(body, test.has) {
-			t.Errorf("%s from %s: %d %s", test.method, test.site, answer.Code, body)
+		response := httptest.NewRecorder()
+		c.ServeHTTP(response, request)
+		if body := response.Body.String(); response.Code != test.status || !strings.Contains(body, test.has) {
+			t.Errorf("%s from %s: %d %s", test.method, test.site, response.Code, body)
 		}
 	}
 }

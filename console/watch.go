@@ -22,14 +22,15 @@ import (
 )
 
 const (
-	// callTime is how long a page waits for an up-to-date answer before it takes an old one.
-	callTime = 3 * time.Second
-	// maxRows is how many rows of a list a browser gets.
+	// callTimeout is how long a watch waits for a consistent response before it falls back to a
+	// stale read.
+	callTimeout = 3 * time.Second
+	// maxRows limits the rows of a list that are sent to a browser.
 	maxRows = 20_000
 )
 
-// reads are the calls that a page may ask for. None of them changes anything.
-var reads = []string{
+// watchMethods lists the API methods that a page may watch. All are read-only.
+var watchMethods = []string{
 	pb.AccessService_ListAccess_FullMethodName,
 	pb.ClusterService_GetClusterStatus_FullMethodName,
 	pb.ClusterService_GetHealth_FullMethodName,
@@ -47,52 +48,53 @@ var reads = []string{
 	pb.TaskService_ListTasks_FullMethodName,
 }
 
-// watch is a call whose answer a page shows, and what the page has of that answer.
+// watch is an API call whose response a page displays. It tracks which parts of the response the
+// page already has.
 type watch struct {
-	index   int
-	method  string
-	request proto.Message
-	answer  protoreflect.MessageType
-	rows    protoreflect.FieldDescriptor // of a list that comes by pages; nil of any other answer
-	fields  []protoreflect.Name          // of a row that the page shows; empty: all
+	index        int
+	method       string
+	request      proto.Message
+	responseType protoreflect.MessageType
+	rows         protoreflect.FieldDescriptor // field that holds the rows of a paginated list; nil for other responses
+	fields       []protoreflect.Name          // row fields that the page displays; empty means all
 
-	last  uint64            // digest of the update that was sent last; of a list only errors count
-	sent  map[string]uint64 // digests of the rows by ID
-	whole bool              // the page knows that it has them all
+	lastDigest uint64            // digest of the last update sent; for a list, only of an error
+	sent       map[string]uint64 // digests of the rows sent, by row ID
+	isComplete bool              // whether the page was told that its list is complete
 }
 
-// update is what has changed in an answer.
+// update describes the changes in a watch's response.
 type update struct {
 	Watch  int               `json:"watch"`
 	Answer json.RawMessage   `json:"answer,omitempty"`
 	Rows   []json.RawMessage `json:"rows,omitempty"`
-	Gone   []string          `json:"gone,omitempty"`  // IDs of rows
-	Whole  bool              `json:"whole,omitempty"` // the page has all rows now
-	More   bool              `json:"more,omitempty"`  // that there is room for
-	Stale  bool              `json:"stale,omitempty"` // this node alone has answered, from what it last knew
-	Error  *problem          `json:"error,omitempty"`
+	Gone   []string          `json:"gone,omitempty"`  // IDs of removed rows
+	Whole  bool              `json:"whole,omitempty"` // the page's list is complete with this update
+	More   bool              `json:"more,omitempty"`  // the list was truncated at maxRows
+	Stale  bool              `json:"stale,omitempty"` // the response is a stale read of this node's state
+	Error  *errorBody        `json:"error,omitempty"`
 }
 
 func newWatch(index int, text string) (*watch, error) {
 	var page struct {
-		asked
+		callRequest
 		Fields []protoreflect.Name `json:"fields"`
 	}
 	if err := json.Unmarshal([]byte(text), &page); err != nil {
 		return nil, fmt.Errorf("watch: %v: %w", err, cairn.ErrInvalid)
 	}
-	method, request, output, err := page.read(reads)
+	method, request, output, err := page.parse(watchMethods)
 	if err != nil {
 		return nil, err
 	}
-	w := &watch{index: index, method: method, request: request, answer: output, fields: page.Fields, sent: make(map[string]uint64)}
+	w := &watch{index: index, method: method, request: request, responseType: output, fields: page.Fields, sent: make(map[string]uint64)}
 	if fields := output.Descriptor().Fields(); fields.ByName("next_page_token") != nil {
 		w.rows = fields.ByNumber(1)
 	}
 	return w, nil
 }
 
-func typesOf(method string) (input, output protoreflect.MessageType, err error) {
+func lookupMessageTypes(method string) (input, output protoreflect.MessageType, err error) {
 	found, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(strings.ReplaceAll(method[1:], "/", ".")))
 	if err != nil {
 		return nil, nil, fmt.Errorf("method %s: %w", method, err)
@@ -108,101 +110,104 @@ func typesOf(method string) (input, output protoreflect.MessageType, err error) 
 	return input, output, err
 }
 
-// look calls, and sends what has changed. The error is that of sending, or that the user may not call any more.
-func (w *watch) look(ctx context.Context, api grpc.ClientConnInterface, send func(update) error) error {
+// refresh repeats the call and sends the changes. It returns an error if sending fails or the user
+// is no longer authenticated.
+func (w *watch) refresh(ctx context.Context, api grpc.ClientConnInterface, send func(update) error) error {
 	if w.rows != nil {
-		return w.list(ctx, api, send)
+		return w.refreshList(ctx, api, send)
 	}
-	answer, stale, err := w.call(ctx, api, w.request)
+	response, stale, err := w.invoke(ctx, api, w.request)
 	if err != nil {
-		return w.fail(ctx, err, send)
+		return w.reportError(ctx, err, send)
 	}
-	text, err := protojson.Marshal(answer)
+	text, err := protojson.Marshal(response)
 	if err != nil {
 		return err
 	}
-	return w.changed(update{Answer: text, Stale: stale}, send)
+	return w.sendIfChanged(update{Answer: text, Stale: stale}, send)
 }
 
-// changed sends an update unless it is the last one again.
-func (w *watch) changed(u update, send func(update) error) error {
+// sendIfChanged sends an update unless it equals the previous one.
+func (w *watch) sendIfChanged(u update, send func(update) error) error {
 	u.Watch = w.index
 	text, err := json.Marshal(u)
 	if err != nil {
 		return err
 	}
-	if digest := xxhash.Sum64(text); digest != w.last {
-		w.last = digest
+	if digest := xxhash.Sum64(text); digest != w.lastDigest {
+		w.lastDigest = digest
 		return send(u)
 	}
 	return nil
 }
 
-// fail tells the page why there is no answer. What it shows stays.
-func (w *watch) fail(ctx context.Context, err error, send func(update) error) error {
+// reportError sends the error of a failed call to the page, which keeps its current data. It
+// returns the error instead if the context is done or the user is no longer authenticated.
+func (w *watch) reportError(ctx context.Context, err error, send func(update) error) error {
 	text := status.Convert(err)
 	if ctx.Err() != nil || text.Code() == codes.Unauthenticated {
 		return err
 	}
-	w.whole = false
-	return w.changed(update{Error: &problem{text.Code().String(), text.Message()}}, send)
+	w.isComplete = false
+	return w.sendIfChanged(update{Error: &errorBody{text.Code().String(), text.Message()}}, send)
 }
 
-// list sends the rows that are new or have changed, page by page, and at the end which ones are gone.
-func (w *watch) list(ctx context.Context, api grpc.ClientConnInterface, send func(update) error) error {
+// refreshList sends the new and changed rows page by page, and finally the IDs of removed rows.
+func (w *watch) refreshList(ctx context.Context, api grpc.ClientConnInterface, send func(update) error) error {
 	request, seen := proto.Clone(w.request), make(map[string]bool)
 	for {
-		u, next, err := w.page(ctx, api, request, seen)
+		u, next, err := w.fetchPage(ctx, api, request, seen)
 		if err != nil {
-			return w.fail(ctx, err, send)
+			return w.reportError(ctx, err, send)
 		}
 		if next == "" || len(seen) >= maxRows {
 			u.More = next != ""
-			return w.finish(u, seen, send)
+			return w.sendLastPage(u, seen, send)
 		}
 		if len(u.Rows) > 0 {
 			if err := send(u); err != nil {
 				return err
 			}
 		}
-		setText(request, "page_token", next)
+		setStringField(request, "page_token", next)
 	}
 }
 
-// page has the changed rows of one page, and the token of the next one.
-func (w *watch) page(ctx context.Context, api grpc.ClientConnInterface, request proto.Message, seen map[string]bool) (u update, next string, err error) {
-	answer, stale, err := w.call(ctx, api, request)
+// fetchPage returns the changed rows of one page of the list, and the token of the next page.
+func (w *watch) fetchPage(ctx context.Context, api grpc.ClientConnInterface, request proto.Message, seen map[string]bool) (u update, next string, err error) {
+	response, stale, err := w.invoke(ctx, api, request)
 	if err != nil {
 		return u, "", err
 	}
 	u = update{Watch: w.index, Stale: stale}
-	message := answer.ProtoReflect()
+	message := response.ProtoReflect()
 	rows := message.Get(w.rows).List()
 	for i := range rows.Len() {
-		if err := w.row(rows.Get(i).Message(), seen, &u); err != nil {
+		if err := w.addRowIfChanged(rows.Get(i).Message(), seen, &u); err != nil {
 			return u, "", err
 		}
 	}
 	return u, message.Get(message.Descriptor().Fields().ByName("next_page_token")).String(), nil
 }
 
-// finish sends the last page, unless nothing has changed in the whole list.
-func (w *watch) finish(u update, seen map[string]bool, send func(update) error) error {
+// sendLastPage sends the last page with the IDs of removed rows, unless the page's list is already
+// up to date.
+func (w *watch) sendLastPage(u update, seen map[string]bool, send func(update) error) error {
 	for id := range w.sent {
 		if !seen[id] {
 			u.Gone = append(u.Gone, id)
 			delete(w.sent, id)
 		}
 	}
-	if w.whole && len(u.Rows)+len(u.Gone) == 0 {
+	if w.isComplete && len(u.Rows)+len(u.Gone) == 0 {
 		return nil
 	}
-	w.last, w.whole, u.Whole = 0, true, true
+	w.lastDigest, w.isComplete, u.Whole = 0, true, true
 	return send(u)
 }
 
-// row adds a row to the update if the page does not have it like that.
-func (w *watch) row(row protoreflect.Message, seen map[string]bool, u *update) error {
+// addRowIfChanged adds a row to the update if it differs from the version last sent.
+func (w *watch) addRowIfChanged(row protoreflect.Message, seen map[string]bool, u *update) error {
 	id := row.Get(row.Descriptor().Fields().ByName("id")).String()
 	seen[id] = true
 	if len(w.fields) > 0 {
@@ -224,26 +229,27 @@ func (w *watch) row(row protoreflect.Message, seen map[string]bool, u *update) e
 	return nil
 }
 
-// call makes the call. If the cluster cannot decide on an up-to-date answer, the node gives the one that it has.
-func (w *watch) call(ctx context.Context, api grpc.ClientConnInterface, request proto.Message) (answer proto.Message, stale bool, err error) {
+// invoke makes the API call. If a consistent read is unavailable or times out, it retries as a
+// stale read of this node's state.
+func (w *watch) invoke(ctx context.Context, api grpc.ClientConnInterface, request proto.Message) (response proto.Message, stale bool, err error) {
 	try := func(request proto.Message) error {
-		ctx, cancel := context.WithTimeout(ctx, callTime)
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
-		answer = w.answer.New().Interface()
-		return api.Invoke(ctx, w.method, request, answer)
+		response = w.responseType.New().Interface()
+		return api.Invoke(ctx, w.method, request, response)
 	}
 	err = try(request)
 	read := request.ProtoReflect().Descriptor().Fields().ByName("read")
 	if code := status.Code(err); read == nil || code != codes.Unavailable && code != codes.DeadlineExceeded {
-		return answer, false, err
+		return response, false, err
 	}
-	old := proto.Clone(request)
-	how := old.ProtoReflect().Mutable(read).Message()
-	how.Set(how.Descriptor().Fields().ByName("stale"), protoreflect.ValueOfBool(true))
-	err = try(old)
-	return answer, true, err
+	staleRequest := proto.Clone(request)
+	readOptions := staleRequest.ProtoReflect().Mutable(read).Message()
+	readOptions.Set(readOptions.Descriptor().Fields().ByName("stale"), protoreflect.ValueOfBool(true))
+	err = try(staleRequest)
+	return response, true, err
 }
 
-func setText(m proto.Message, field protoreflect.Name, text string) {
+func setStringField(m proto.Message, field protoreflect.Name, text string) {
 	m.ProtoReflect().Set(m.ProtoReflect().Descriptor().Fields().ByName(field), protoreflect.ValueOfString(text))
 }

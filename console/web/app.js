@@ -1,12 +1,12 @@
-// Ties the page together: who is logged in, which page is shown, and what all pages have in common.
+// Entry point: handles the session, routing, and the elements that all pages share.
 
-import { perform } from './act.js';
+import { openActionDialog } from './act.js';
 import { actions } from './actions.js';
 import * as cluster from './cluster.js';
 import { announce, h } from './dom.js';
 import * as lists from './lists.js';
-import { follow } from './live.js';
-import { leave, login, session as loadSession } from './login.js';
+import { subscribe } from './live.js';
+import { logout, renderLogin, loadSession } from './login.js';
 import * as node from './node.js';
 import * as share from './share.js';
 
@@ -18,11 +18,11 @@ const details = { share, volume: share, node };
 /** @type {import('./login.js').Session} */
 let session = {};
 let stop = () => {};
-let wait = 0;
-let others = []; // consoles of other nodes, for when this one is gone
+let noticeTimer = 0;
+let otherNodes = []; // other nodes, whose consoles are offered if this node stops responding
 
-// route reads #/shares or #/share/ID. Who is bound to a project does not see the cluster.
-function route() {
+// parseRoute parses #/shares or #/share/ID. Users bound to a project cannot open the cluster page.
+function parseRoute() {
   const [, kind, id] = location.hash.split('/');
   if (id && details[kind]) return { page: details[kind], kind, id: decodeURIComponent(id) };
   const first = session.project ? 'shares' : 'cluster';
@@ -30,24 +30,24 @@ function route() {
   return { page: pages[name], kind: name };
 }
 
-function open() {
+function openPage() {
   stop();
-  const at = route();
-  menu(at.kind);
+  const at = parseRoute();
+  renderMenu(at.kind);
   document.title = `${at.page.title(at)} · Cairn`;
   main.replaceChildren();
   at.page.build?.(main, session);
-  stop = follow(at.page.wants(session, at), {
+  stop = subscribe(at.page.subscription(session, at), {
     draw(answers, events) {
-      remember(answers);
+      rememberOtherNodes(answers);
       at.page.draw(main, answers, events, session, at);
     },
-    state: connected,
-    ended: () => enter({}),
+    state: setConnectionState,
+    ended: () => applySession({}),
   });
 }
 
-function menu(current) {
+function renderMenu(current) {
   const list = document.getElementById('pages');
   const names = Object.keys(pages).filter(name => !(name === 'cluster' && session.project));
   list.replaceChildren(...names.map(name => h('li', {}, h('a', {
@@ -55,36 +55,36 @@ function menu(current) {
   }, pages[name].title({})))));
 }
 
-function remember(answers) {
+function rememberOtherNodes(answers) {
   const nodes = answers.map(answer => answer.value?.nodes).find(Boolean);
-  if (nodes) others = nodes.filter(one => one.state === 'up' && one.httpAddress && one.httpAddress !== location.host);
+  if (nodes) otherNodes = nodes.filter(one => one.state === 'up' && one.httpAddress && one.httpAddress !== location.host);
 }
 
-// connected tells of a connection that is lost, unless it is back at once.
-function connected(up) {
+// setConnectionState shows a notice if the connection stays lost for more than a moment.
+function setConnectionState(up) {
   if (!up) {
-    wait ||= setTimeout(lost, 1500);
+    noticeTimer ||= setTimeout(showConnectionLost, 1500);
     return;
   }
-  clearTimeout(wait);
-  wait = 0;
+  clearTimeout(noticeTimer);
+  noticeTimer = 0;
   if (!connection.hidden) {
     connection.hidden = true;
     connection.replaceChildren();
-    announce('The connection is back.');
+    announce('The connection is restored.');
   }
 }
 
-function lost() {
+function showConnectionLost() {
   connection.hidden = false;
   connection.replaceChildren(
-    `${location.host} does not answer. What you see is the last that it told; the page goes on as soon as it can. `,
-    ...(others.length ? ['Other nodes: ', ...others.flatMap(one => [h('a', { href: `https://${one.httpAddress}/console/${location.hash}` }, one.name), ' '])] : []),
+    `${location.host} does not respond. This page shows the last data received and reconnects automatically. `,
+    ...(otherNodes.length ? ['Other nodes: ', ...otherNodes.flatMap(one => [h('a', { href: `https://${one.httpAddress}/console/${location.hash}` }, one.name), ' '])] : []),
   );
 }
 
-// enter shows the console to who is logged in, and the way in to others.
-function enter(newest) {
+// applySession shows the console to a logged-in user, and the login page otherwise.
+function applySession(newest) {
   session = newest;
   stop();
   stop = () => {};
@@ -93,27 +93,27 @@ function enter(newest) {
     corner.replaceChildren();
     document.getElementById('pages').replaceChildren();
     document.title = 'Log in · Cairn';
-    connected(true);
-    return login(main, session, enter);
+    setConnectionState(true);
+    return renderLogin(main, session, applySession);
   }
   const out = h('button', { type: 'button' }, 'Log out');
   out.addEventListener('click', async () => {
-    await leave();
+    await logout();
     location.reload();
   });
   corner.replaceChildren(h('span', { class: 'small' }, [session.user, session.role !== session.user && `, ${session.role}`, session.project && ` of ${session.project}`].filter(Boolean).join('')), out);
-  open();
+  openPage();
 }
 
-// What elements do that dom.js draws anew.
+// Clicks are handled by delegation, because dom.js replaces and reuses elements.
 document.addEventListener('click', async event => {
   const target = /** @type {HTMLElement} */ (event.target);
-  if (target.closest?.('.skip')) { // the part of the address behind # is the page
+  if (target.closest?.('.skip')) { // the URL fragment selects the page, so it must not change
     event.preventDefault();
     return main.focus();
   }
   const act = /** @type {HTMLElement} */ (target.closest?.('[data-act]'));
-  if (act) return perform(actions[act.dataset.act], JSON.parse(act.dataset.on), session);
+  if (act) return openActionDialog(actions[act.dataset.act], JSON.parse(act.dataset.on), session);
   const button = /** @type {HTMLElement} */ (target.closest?.('[data-copy]'));
   if (!button) return;
   await navigator.clipboard.writeText(button.dataset.copy);
@@ -123,11 +123,11 @@ document.addEventListener('click', async event => {
 });
 
 window.addEventListener('hashchange', async () => {
-  if (location.hash.startsWith('#login=')) return enter(await loadSession());
+  if (location.hash.startsWith('#login=')) return applySession(await loadSession());
   if (!location.hash.startsWith('#/') || !session.user) return;
-  open();
+  openPage();
   main.focus();
   announce(document.title);
 });
 
-enter(await loadSession());
+applySession(await loadSession());

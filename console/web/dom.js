@@ -1,7 +1,8 @@
-// Makes and changes elements. Texts become text nodes and attributes, never HTML, so what users have typed stays text.
+// Creates and updates DOM elements. Strings become text nodes or attributes, never HTML, so user
+// input cannot inject markup.
 
 const SVG = 'http://www.w3.org/2000/svg';
-const drawn = new Set(['svg', 'rect', 'path']);
+const svgElements = new Set(['svg', 'rect', 'path']);
 
 /**
  * h creates an element. It leaves out attributes and children that are null or false.
@@ -12,7 +13,7 @@ const drawn = new Set(['svg', 'rect', 'path']);
  * @returns {Name extends keyof HTMLElementTagNameMap ? HTMLElementTagNameMap[Name] : SVGElement}
  */
 export function h(name, attributes = {}, ...children) {
-  const element = drawn.has(name) ? document.createElementNS(SVG, name) : document.createElement(name);
+  const element = svgElements.has(name) ? document.createElementNS(SVG, name) : document.createElement(name);
   for (const [key, value] of Object.entries(attributes)) {
     if (value !== null && value !== undefined && value !== false) element.setAttribute(key, value === true ? '' : value);
   }
@@ -20,14 +21,15 @@ export function h(name, attributes = {}, ...children) {
   return /** @type {any} */ (element);
 }
 
-// show makes the children of an element equal to the given ones, and keeps what is equal already: focus, selection and scroll positions stay.
-// Elements that are shown have no listeners of their own; see the end of app.js.
-export function show(parent, ...children) {
+// updateChildren makes an element's children match the given ones. It reuses existing nodes, which
+// preserves focus, selection and scroll positions. The children must have no event listeners of
+// their own; see the delegated handler in app.js.
+export function updateChildren(parent, ...children) {
   const wanted = h('div', {}, ...children).childNodes;
-  reconcile(parent, [...wanted]);
+  reconcileChildren(parent, [...wanted]);
 }
 
-function reconcile(parent, wanted) {
+function reconcileChildren(parent, wanted) {
   wanted.forEach((node, i) => {
     const old = parent.childNodes[i];
     if (!old) {
@@ -39,13 +41,13 @@ function reconcile(parent, wanted) {
     } else {
       for (const { name } of [...old.attributes]) if (!node.hasAttribute(name)) old.removeAttribute(name);
       for (const { name, value } of node.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
-      reconcile(old, [...node.childNodes]);
+      reconcileChildren(old, [...node.childNodes]);
     }
   });
   while (parent.childNodes.length > wanted.length) parent.lastChild.remove();
 }
 
-// announce has screen readers say a line.
+// announce makes screen readers read out a line of text.
 export function announce(text) {
   document.getElementById('announcement').textContent = text;
 }

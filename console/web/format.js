@@ -1,9 +1,9 @@
-// Numbers and times as people read them, the same way as on the command line.
+// Formats numbers and times in the same way as the CLI.
 
 const units = ['B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB'];
 
-// size is for bytes. The API sends them as text; -1 or nothing means that they are not known.
-export function size(bytes) {
+// formatSize formats a number of bytes, which the API sends as a string. -1 means unknown.
+export function formatSize(bytes) {
   let value = Number(bytes ?? 0);
   if (value < 0) return 'unknown';
   let unit = 0;
@@ -11,7 +11,7 @@ export function size(bytes) {
   return (Number.isInteger(value) ? value : value.toFixed(2)) + units[unit];
 }
 
-export function duration(milliseconds) {
+export function formatDuration(milliseconds) {
   const seconds = milliseconds / 1000;
   if (seconds < 10) return `${seconds.toFixed(1)} s`;
   if (seconds < 120) return `${Math.round(seconds)} s`;
@@ -20,12 +20,12 @@ export function duration(milliseconds) {
   return `${Math.round(seconds / 86400)} days`;
 }
 
-export const count = number => Number(number).toLocaleString('en');
+export const formatCount = number => Number(number).toLocaleString('en');
 
-export const plural = (number, one, many = `${one}s`) => `${count(number)} ${Number(number) === 1 ? one : many}`;
+export const pluralize = (number, one, many = `${one}s`) => `${formatCount(number)} ${Number(number) === 1 ? one : many}`;
 
-// clock is a time of today, or a date.
-export function clock(at) {
+// formatTime formats a timestamp, and omits the date if it is today.
+export function formatTime(at) {
   const time = new Date(at);
   const today = time.toDateString() === new Date().toDateString();
   return today ? time.toLocaleTimeString('en-GB') : time.toLocaleString('en-GB', { dateStyle: 'medium', timeStyle: 'short' });

@@ -1,46 +1,47 @@
-// What a page shows, as the node pushes it: answers of the API, rows of lists, and events.
+// Receives a page's data as the node pushes it: API responses, rows of lists, and events.
 
-// Answer is the newest answer to one call. A list has rows by their IDs.
-class Answer {
+// WatchState holds the latest response to one call. For a list, it holds the rows by ID.
+class WatchState {
   value = null;
   rows = new Map();
   whole = false;
   more = false;
   stale = false;
   error = null;
-  #coming = this.rows;
+  #pendingRows = this.rows;
 
-  // begin is for a new connection, which sends everything again. The old rows are shown until the new ones are there.
-  begin() {
-    this.#coming = this.whole ? new Map() : this.rows;
+  // restart prepares for a new connection, which resends everything. The old rows stay visible until
+  // the new list is complete.
+  restart() {
+    this.#pendingRows = this.whole ? new Map() : this.rows;
   }
 
-  take(update) {
+  applyUpdate(update) {
     this.error = update.error ?? null;
     this.stale = update.stale ?? false;
     if (update.answer) this.value = update.answer;
-    for (const row of update.rows ?? []) this.#coming.set(row.id, row);
-    for (const id of update.gone ?? []) this.#coming.delete(id);
+    for (const row of update.rows ?? []) this.#pendingRows.set(row.id, row);
+    for (const id of update.gone ?? []) this.#pendingRows.delete(id);
     if (update.whole) {
-      this.rows = this.#coming;
+      this.rows = this.#pendingRows;
       this.whole = true;
       this.more = update.more ?? false;
     }
   }
 }
 
-// follow shows a page what it asks for until the returned function is called. wants has
+// subscribe streams a page's data until the returned function is called. subscription specifies:
 //   calls: [{call, request, fields}], as in console/watch.go
-//   history, project, resource: which events, and how many old ones
-// and draw(answers, events) is called when something has changed, newest event first; state(up) when the connection is lost or back; and
-// ended() when nobody is logged in any more.
-export function follow(wants, { draw, state, ended }) {
-  const answers = wants.calls.map(() => new Answer());
+//   history, project, resource: the number of past events, and the event filter
+// It calls draw(answers, events) after a change, with the newest event first. It calls state(up)
+// when the connection is lost or restored, and ended() when the session has ended.
+export function subscribe(subscription, { draw, state, ended }) {
+  const answers = subscription.calls.map(() => new WatchState());
   const events = new Map();
   let source = null, frame = 0, retry = 0, closed = false;
 
-  const query = new URLSearchParams(wants.calls.map(call => ['watch', JSON.stringify(call)]));
-  for (const key of ['history', 'project', 'resource']) if (wants[key]) query.set(key, wants[key]);
+  const query = new URLSearchParams(subscription.calls.map(call => ['watch', JSON.stringify(call)]));
+  for (const key of ['history', 'project', 'resource']) if (subscription[key]) query.set(key, subscription[key]);
 
   const redraw = () => {
     frame ||= requestAnimationFrame(() => {
@@ -49,7 +50,7 @@ export function follow(wants, { draw, state, ended }) {
     });
   };
 
-  const open = () => {
+  const connect = () => {
     clearTimeout(retry);
     if (closed || source || document.hidden) return;
     source = new EventSource(`live?${query}`);
@@ -68,34 +69,34 @@ export function follow(wants, { draw, state, ended }) {
       if (events.size > 1000) events.delete(events.keys().next().value);
       redraw();
     });
-    source.addEventListener('error', lost);
+    source.addEventListener('error', handleError);
   };
 
-  // The browser connects again by itself, unless the node has refused.
-  const lost = async () => {
+  // The browser reconnects automatically, unless the node rejected the request.
+  const handleError = async () => {
     state(false);
     if (source?.readyState !== EventSource.CLOSED) return;
-    pause();
+    disconnect();
     const session = await fetch('session').then(answer => answer.json()).catch(() => null);
     if (session && !session.user && !session.error) ended();
-    else retry = setTimeout(open, 1000);
+    else retry = setTimeout(connect, 1000);
   };
 
-  const pause = () => {
+  const disconnect = () => {
     source?.close();
     source = null;
   };
 
-  // Browsers open few connections to a host, so a page that nobody sees gives its own back.
-  const seen = () => (document.hidden ? pause() : open());
+  // Browsers allow few connections per host, so a hidden page closes its stream.
+  const handleVisibilityChange = () => (document.hidden ? disconnect() : connect());
 
-  document.addEventListener('visibilitychange', seen);
-  open();
+  document.addEventListener('visibilitychange', handleVisibilityChange);
+  connect();
   return () => {
     closed = true;
     clearTimeout(retry);
     cancelAnimationFrame(frame);
-    document.removeEventListener('visibilitychange', seen);
-    pause();
+    document.removeEventListener('visibilitychange', handleVisibilityChange);
+    disconnect();
   };
 }

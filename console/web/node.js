@@ -1,16 +1,16 @@
-// One node: what it has, why it is as it is, and what stopping it would cost.
+// The page of one node: its pools, an explanation of its state, and the impact of stopping it.
 
-import { button } from './act.js';
+import { actionButton } from './act.js';
 import { actions } from './actions.js';
-import { charts } from './chart.js';
-import { command } from './command.js';
-import { h, show } from './dom.js';
-import { errorOf, eventList, facts, fault, heading, mark, poolBar, staleNote } from './parts.js';
-import { explained } from './share.js';
+import { renderCharts } from './chart.js';
+import { renderCommand } from './command.js';
+import { h, updateChildren } from './dom.js';
+import { renderError, eventList, renderFacts, renderFault, renderHeading, statusMark, poolBar, staleNote } from './parts.js';
+import { renderExplanation } from './share.js';
 
 export const title = ({ id }) => `Node ${id}`;
 
-export const wants = (_, { id }) => ({
+export const subscription = (_, { id }) => ({
   calls: [
     { call: 'NodeService/GetNode', request: { node: id } },
     { call: 'PoolService/ListPools' },
@@ -24,24 +24,24 @@ export const wants = (_, { id }) => ({
 
 export function draw(main, answers, events, session, { id }) {
   const [found, disks, why, stop, past] = answers, node = found.value?.node;
-  if (!node) return show(main, h('h1', {}, id), errorOf(found) || h('p', { class: 'empty' }, 'Loading …'));
-  show(main,
-    h('div', { class: 'heading' }, h('h1', {}, node.name), node.state === 'up' ? mark('good', 'up') : mark('bad', node.state), node.draining && mark('busy', 'draining'),
-      button(session, node.draining ? actions.undrain : actions.drain, { node: node.name }),
-      command('node', 'show', node.name)),
-    errorOf(found), staleNote(answers),
-    h('section', { class: 'why' }, heading('Why it is as it is', command('why', `node/${node.name}`)), errorOf(why), explained(why.value)),
-    facts([
+  if (!node) return updateChildren(main, h('h1', {}, id), renderError(found) || h('p', { class: 'empty' }, 'Loading …'));
+  updateChildren(main,
+    h('div', { class: 'heading' }, h('h1', {}, node.name), node.state === 'up' ? statusMark('good', 'up') : statusMark('bad', node.state), node.draining && statusMark('busy', 'draining'),
+      actionButton(session, node.draining ? actions.undrain : actions.drain, { node: node.name }),
+      renderCommand('node', 'show', node.name)),
+    renderError(found), staleNote(answers),
+    h('section', { class: 'why' }, renderHeading('Diagnosis', renderCommand('why', `node/${node.name}`)), renderError(why), renderExplanation(why.value)),
+    renderFacts([
       ['Role', node.raftRole], ['Zone', node.zone], ['Replicas', node.replicas], ['API', node.address],
       ['Console', h('a', { href: `https://${node.httpAddress}/console/` }, node.httpAddress)],
     ]),
-    h('section', {}, heading('Pools', command('pool', 'list')), errorOf(disks), (disks.value?.pools ?? []).filter(pool => pool.node === node.name).map(pool =>
-      h('div', { class: 'pool' }, h('h3', {}, pool.name.split('/').pop(), h('span', { class: 'small' }, ` ${pool.driver}`)), fault(pool.fault), poolBar(pool),
+    h('section', {}, renderHeading('Pools', renderCommand('pool', 'list')), renderError(disks), (disks.value?.pools ?? []).filter(pool => pool.node === node.name).map(pool =>
+      h('div', { class: 'pool' }, h('h3', {}, pool.name.split('/').pop(), h('span', { class: 'small' }, ` ${pool.driver}`)), renderFault(pool.fault), poolBar(pool),
         (pool.notes ?? []).map(note => h('p', { class: 'small' }, note))))),
-    h('section', {}, heading('The last day', command('history', `node/${node.name}`)), errorOf(past), charts(past.value)),
-    h('section', {}, heading('Can it be stopped?', command('node', 'ok-to-stop', node.name)), errorOf(stop), stop.value && [
-      h('p', {}, stop.value.ok ? mark('good', 'Yes: nothing is lost or interrupted.') : mark('bad', 'Not without harm:')),
+    h('section', {}, renderHeading('Last 24 hours', renderCommand('history', `node/${node.name}`)), renderError(past), renderCharts(past.value)),
+    h('section', {}, renderHeading('Can it be stopped?', renderCommand('node', 'ok-to-stop', node.name)), renderError(stop), stop.value && [
+      h('p', {}, stop.value.ok ? statusMark('good', 'Yes: nothing is lost or interrupted.') : statusMark('bad', 'Not safely:')),
       h('ul', {}, (stop.value.reasons ?? []).slice(0, 20).map(reason => h('li', {}, reason))),
     ]),
-    h('section', {}, heading('What happened', command('events', `node/${node.name}`)), eventList(events.slice(0, 50))));
+    h('section', {}, renderHeading('Recent events', renderCommand('events', `node/${node.name}`)), eventList(events.slice(0, 50))));
 }

@@ -1,18 +1,19 @@
-// A table of many rows: sorted, filtered, and 100 rows at a time, so that 10,000 are as quick as ten.
+// A sortable, filterable table. It shows 100 rows at a time, so it stays fast with 10,000 rows.
 
-import { announce, h, show } from './dom.js';
-import { count, plural } from './format.js';
+import { announce, h, updateChildren } from './dom.js';
+import { formatCount, pluralize } from './format.js';
 
 const PAGE = 100;
 
 const order = new Intl.Collator('en', { numeric: true });
 const compare = (a, b) => (typeof a === 'number' && typeof b === 'number' ? a - b : order.compare(a ?? '', b ?? ''));
 
-// table makes one. Columns have a name, value(row) to sort and find by, cell(row) if that is not what is shown, and number if it is one.
-export function table({ caption, columns, noun, empty }) {
+// createTable returns a table. Each column has a name and value(row), which is used to sort and
+// filter. The optional cell(row) overrides what is displayed, and number marks a numeric column.
+export function createTable({ caption, columns, noun, empty }) {
   let rows = [], found = [], page = 0, sorted = 0, down = false, answer = null, wanted = '';
   const texts = new WeakMap();
-  const textOf = row => {
+  const searchText = row => {
     if (!texts.has(row)) texts.set(row, columns.map(column => column.value(row)).join(' ').toLowerCase());
     return texts.get(row);
   };
@@ -20,7 +21,7 @@ export function table({ caption, columns, noun, empty }) {
   const filter = h('input', { type: 'search', id: 'filter', autocomplete: 'off', spellcheck: 'false' });
   const head = h('tr'), body = h('tbody'), summary = h('span', { class: 'small' });
   const back = h('button', { type: 'button' }, 'Previous'), on = h('button', { type: 'button' }, 'Next');
-  const pager = h('nav', { class: 'pager', 'aria-label': `Parts of the list` }, back, on);
+  const pager = h('nav', { class: 'pager', 'aria-label': `Pagination` }, back, on);
   const element = h('div', { class: 'list' },
     h('div', { class: 'tools' }, h('label', { for: 'filter' }, 'Find'), filter, summary, pager),
     h('div', { class: 'scroll', tabindex: 0, role: 'region', 'aria-label': caption },
@@ -32,28 +33,28 @@ export function table({ caption, columns, noun, empty }) {
       down = sorted === i && !down;
       sorted = i;
       page = 0;
-      arrange();
+      filterAndSort();
     });
     head.append(h('th', { scope: 'col', class: column.number && 'number' }, button));
   });
   filter.addEventListener('input', () => {
     wanted = filter.value.trim().toLowerCase();
     page = 0;
-    arrange();
-    announce(`${plural(found.length, noun)} found`);
+    filterAndSort();
+    announce(`${pluralize(found.length, noun)} found`);
   });
-  back.addEventListener('click', () => turn(-1));
-  on.addEventListener('click', () => turn(1));
+  back.addEventListener('click', () => turnPage(-1));
+  on.addEventListener('click', () => turnPage(1));
 
-  const turn = by => {
+  const turnPage = by => {
     page += by;
     draw();
     announce(summary.textContent);
   };
 
-  const arrange = () => {
+  const filterAndSort = () => {
     const words = wanted.split(/\s+/).filter(Boolean);
-    found = words.length ? rows.filter(row => words.every(word => textOf(row).includes(word))) : rows.slice();
+    found = words.length ? rows.filter(row => words.every(word => searchText(row).includes(word))) : rows.slice();
     const { value } = columns[sorted];
     found.sort((a, b) => (down ? -1 : 1) * compare(value(a), value(b)));
     draw();
@@ -66,11 +67,11 @@ export function table({ caption, columns, noun, empty }) {
       if (i === sorted) cell.setAttribute('aria-sort', down ? 'descending' : 'ascending');
       else cell.removeAttribute('aria-sort');
     });
-    show(body, shown.map(row => h('tr', {}, columns.map((column, i) =>
+    updateChildren(body, shown.map(row => h('tr', {}, columns.map((column, i) =>
       h(i ? 'td' : 'th', { scope: !i && 'row', class: column.number && 'number' }, (column.cell ?? column.value)(row))))),
-    !shown.length && h('tr', {}, h('td', { colspan: columns.length, class: 'empty' }, answer?.whole ? (wanted ? 'Nothing fits.' : empty) : 'Loading …')));
-    const range = found.length > PAGE ? `${count(from + 1)} to ${count(from + shown.length)} of ` : '';
-    summary.textContent = range + plural(found.length, noun) + (answer?.more ? ' (there are more: the command line lists all)' : '');
+    !shown.length && h('tr', {}, h('td', { colspan: columns.length, class: 'empty' }, answer?.whole ? (wanted ? 'No matches.' : empty) : 'Loading …')));
+    const range = found.length > PAGE ? `${formatCount(from + 1)} to ${formatCount(from + shown.length)} of ` : '';
+    summary.textContent = range + pluralize(found.length, noun) + (answer?.more ? ' (there are more: the command line lists all)' : '');
     pager.hidden = found.length <= PAGE;
     back.disabled = page === 0;
     on.disabled = from + PAGE >= found.length;
@@ -81,7 +82,7 @@ export function table({ caption, columns, noun, empty }) {
     update(newest, select = () => true) {
       answer = newest;
       rows = [...newest.rows.values()].filter(select);
-      arrange();
+      filterAndSort();
     },
   };
 }
