@@ -20,10 +20,11 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Members of the group: first some that are on one node, and then others, too. What is missing here has its writer in package barrier (WebDAV, and NBD on dir
-// and btrfs) or in chaos runs (NFS on btrfs).
+// Members of the group. The test starts with those on one node and then adds those on other nodes.
+// Other combinations are tested in package barrier (WebDAV, and NBD on dir and btrfs) or in chaos
+// runs (NFS on btrfs).
 var (
-	onOneNode = []member{
+	membersOnOneNode = []member{
 		{node: "n1", driver: "zfs", protocol: cairn.ProtocolNFS},
 		{node: "n1", driver: "zfs", protocol: cairn.ProtocolNBD},
 		{node: "n1", driver: "zfs", protocol: cairn.ProtocolISCSI},
@@ -33,114 +34,118 @@ var (
 		{node: "n1", driver: "btrfs", protocol: cairn.ProtocolISCSI},
 		{node: "n1", driver: "dir", protocol: cairn.ProtocolISCSI},
 	}
-	onOthers = []member{
+	membersOnOtherNodes = []member{
 		{node: "n2", driver: "zfs", protocol: cairn.ProtocolISCSI},
 		{node: "n3", driver: "zfs", protocol: cairn.ProtocolNFS},
 	}
 )
 
-// TestLabGroup has the guest's kernel write records to the members of a group in turn, each only after the one before was answered. No snapshot of the
-// group may have a record without all before it: with all members on one node, on three, and when a server is killed while its node holds clients back.
+// TestLabGroup checks that group snapshots preserve write order. The guest's kernel writes records
+// to the members in turn, each after the previous one was acknowledged. A snapshot that contains a
+// record must contain all earlier ones. The test covers members on one node, members on three
+// nodes, and a server that is killed while its node quiesces clients.
 func TestLabGroup(t *testing.T) {
 	g := newGroup(t)
-	g.join(onOneNode)
-	g.cut()
-	g.join(onOthers)
-	g.cut()
+	g.addMembers(membersOnOneNode)
+	g.snapshotAndVerify()
+	g.addMembers(membersOnOtherNodes)
+	g.snapshotAndVerify()
 	n3, revived := g.cluster.Server("n3"), make(chan error, 1)
-	g.doom(n3)
-	go func() { revived <- g.revive(n3) }()
-	g.cut()
-	check(t, <-revived)
-	g.end()
+	g.killOnNextSnapshot(n3)
+	go func() { revived <- g.restartAfterKill(n3) }()
+	g.snapshotAndVerify()
+	mustSucceed(t, <-revived)
+	g.deleteAll()
 }
 
-// group is three nodes with pools of all drivers, and shares and volumes on them that are written to in turn.
+// group is a test fixture: three nodes with pools of all drivers, and shares and volumes that
+// receive writes in turn.
 type group struct {
 	*lan
-	lvm     string            // the disk of the volume group
-	dirs    map[string]string // of pools that are directories, by driver
-	writer  writer
-	members []*member // in the order in which they have joined
-	cuts    int
+	lvm           string            // loop device of the LVM volume group
+	dirs          map[string]string // directories of the dir and btrfs pools, by driver
+	writer        writer
+	members       []*member // in the order in which they were added
+	snapshotCount int
 }
 
 func newGroup(t *testing.T) *group {
-	g := &group{lan: newLAN(t, ""), lvm: lvmPools(t), dirs: map[string]string{"btrfs": btrfsPool(t), "dir": t.TempDir()}}
-	g.patience = 30 // clients are held for as long as all these tools take here
+	g := &group{lan: newLAN(t, ""), lvm: createLVMPools(t), dirs: map[string]string{"btrfs": createBtrfsPool(t), "dir": t.TempDir()}}
+	g.timeoutScale = 30 // clients stay quiesced while the tools run, which is slow in the lab
 	startInitiator(t)
-	g.ownDirectories("/etc/exports.d", "/srv/cairn")
-	g.connect()
-	for _, node := range g.net.Nodes[:servers] {
-		serveNFS(node)
+	g.makePrivateMounts("/etc/exports.d", "/srv/cairn")
+	g.createNetwork()
+	for _, node := range g.net.Nodes[:serverCount] {
+		startNFSServer(node)
 	}
-	g.phase("nodes")
-	more := map[string]string{"n1": "[iscsi]\nserver = \"tgt\"\n[nbd]\nlisten = \"10.77.0.1:10809\"\n", "n2": "[iscsi]\nserver = \"lio\"\n"}
+	g.logPhase("nodes")
+	extraConfig := map[string]string{"n1": "[iscsi]\nserver = \"tgt\"\n[nbd]\nlisten = \"10.77.0.1:10809\"\n", "n2": "[iscsi]\nserver = \"lio\"\n"}
 	for driver, dir := range g.dirs {
-		more["n1"] += fmt.Sprintf("[[pool]]\nname = %q\ndriver = %[1]q\npath = %q\n", driver, dir)
+		extraConfig["n1"] += fmt.Sprintf("[[pool]]\nname = %q\ndriver = %[1]q\npath = %q\n", driver, dir)
 	}
 	for name, format := range map[string]string{"volumes": "", "shares": "filesystem = \"ext4\"\n"} {
-		more["n1"] += fmt.Sprintf("[[pool]]\nname = %q\ndriver = \"lvm\"\n[pool.lvm]\nvolume_group = \"labvg\"\nthin_pool = %[1]q\ndisks = [%q]\n%s", name, g.lvm, format)
+		extraConfig["n1"] += fmt.Sprintf("[[pool]]\nname = %q\ndriver = \"lvm\"\n[pool.lvm]\nvolume_group = \"labvg\"\nthin_pool = %[1]q\ndisks = [%q]\n%s", name, g.lvm, format)
 	}
-	g.startCluster(func(node string) string { return "[nfs]\nserver = \"kernel\"\n" + more[node] })
+	g.startCluster(func(node string) string { return "[nfs]\nserver = \"kernel\"\n" + extraConfig[node] })
 	api, err := g.cluster.API()
-	check(t, err)
+	mustSucceed(t, err)
 	for _, driver := range []string{"zfs", "lvm", "btrfs", "dir"} {
 		for _, format := range []cairn.Format{cairn.FormatFiles, cairn.FormatBlock} {
 			_, err := api.Types().CreateType(t.Context(), &cairnv1.CreateTypeRequest{Type: &cairnv1.ShareType{
-				Name: typeOf(driver, format), Format: string(format), Specs: map[string]string{"driver": driver, "snapshot_support": "true"},
+				Name: shareTypeName(driver, format), Format: string(format), Specs: map[string]string{"driver": driver, "snapshot_support": "true"},
 			}})
-			check(t, err)
+			mustSucceed(t, err)
 		}
 	}
 	return g
 }
 
-// lvmPools makes a volume group with a thin pool for volumes and one for file shares, and returns its disk.
-func lvmPools(t *testing.T) (disk string) {
-	disk = strings.TrimSpace(run(t, "losetup", "-f", "--show", labdisk.New(t, 512<<20)))
-	t.Cleanup(func() { run(t, "losetup", "-d", disk) })
-	run(t, "vgcreate", "--devices", disk, "labvg", disk)
-	t.Cleanup(func() { run(t, "vgremove", "-f", "--devices", disk, "labvg") })
+// createLVMPools creates a volume group with one thin pool for volumes and one for file shares. It
+// returns the group's disk.
+func createLVMPools(t *testing.T) (disk string) {
+	disk = strings.TrimSpace(runCommand(t, "losetup", "-f", "--show", labdisk.New(t, 512<<20)))
+	t.Cleanup(func() { runCommand(t, "losetup", "-d", disk) })
+	runCommand(t, "vgcreate", "--devices", disk, "labvg", disk)
+	t.Cleanup(func() { runCommand(t, "vgremove", "-f", "--devices", disk, "labvg") })
 	for _, pool := range []string{"volumes", "shares"} {
-		run(t, "lvcreate", "--devices", disk, "-y", "--type", "thin-pool", "-L", "200m", "-n", pool, "labvg")
-		run(t, "lvchange", "--devices", disk, "--errorwhenfull", "y", "labvg/"+pool)
+		runCommand(t, "lvcreate", "--devices", disk, "-y", "--type", "thin-pool", "-L", "200m", "-n", pool, "labvg")
+		runCommand(t, "lvchange", "--devices", disk, "--errorwhenfull", "y", "labvg/"+pool)
 	}
 	return disk
 }
 
-func btrfsPool(t *testing.T) (dir string) {
+func createBtrfsPool(t *testing.T) (dir string) {
 	disk, dir := labdisk.New(t, 512<<20), t.TempDir()
-	run(t, "mkfs.btrfs", "-q", disk)
-	run(t, "mount", "-o", "loop", disk, dir)
-	t.Cleanup(func() { run(t, "umount", dir) })
+	runCommand(t, "mkfs.btrfs", "-q", disk)
+	runCommand(t, "mount", "-o", "loop", disk, dir)
+	t.Cleanup(func() { runCommand(t, "umount", dir) })
 	return dir
 }
 
-// join makes shares and volumes, and puts them into the group.
-func (g *group) join(members []member) {
+// addMembers creates shares and volumes and adds them to the group.
+func (g *group) addMembers(members []member) {
 	g.Helper()
 	api, err := g.cluster.API()
-	check(g.T, err)
+	mustSucceed(g.T, err)
 	change := &cairnv1.UpdateGroupRequest{Group: "shop"}
 	for _, m := range members {
-		g.make(api, &m)
-		g.members, change.Add = append(g.members, &m), append(change.Add, m.ref())
-		g.phase(m.name())
+		g.createMember(api, &m)
+		g.members, change.Add = append(g.members, &m), append(change.Add, m.qualifiedName())
+		g.logPhase(m.name())
 	}
 	if len(g.members) == len(members) {
 		_, err = api.Groups().CreateGroup(g.Context(), &cairnv1.CreateGroupRequest{Name: change.Group, Members: change.Add})
 	} else {
 		_, err = api.Groups().UpdateGroup(g.Context(), change)
 	}
-	check(g.T, err)
+	mustSucceed(g.T, err)
 }
 
-// more waits until every member has answered the writer again.
-func (g *group) more() {
+// waitForMoreWrites waits until every member has acknowledged another write.
+func (g *group) waitForMoreWrites() {
 	g.Helper()
 	until := g.writer.written.Load() + 2*int64(len(g.members))
-	check(g.T, local.Await(g.Context(), "more records", func(context.Context) (bool, error) {
+	mustSucceed(g.T, local.Await(g.Context(), "more records", func(context.Context) (bool, error) {
 		select {
 		case err := <-g.writer.stopped:
 			return false, local.Fatal(err)
@@ -150,75 +155,79 @@ func (g *group) more() {
 	}))
 }
 
-// cut has a snapshot of the group made while its members are written to. It must have all records up to its newest one, and all that had been answered before.
-func (g *group) cut() {
+// snapshotAndVerify takes a group snapshot during writes. The snapshot must contain every record up
+// to its newest one, and every record acknowledged before the request.
+func (g *group) snapshotAndVerify() {
 	g.Helper()
 	g.writer.start(g.members)
-	g.more()
+	g.waitForMoreWrites()
 	var snapshot cairnv1.GroupSnapshot
 	var before int64
-	check(g.T, local.Await(g.Context(), "a snapshot", func(ctx context.Context) (bool, error) {
-		g.cuts++
+	mustSucceed(g.T, local.Await(g.Context(), "a snapshot", func(ctx context.Context) (bool, error) {
+		g.snapshotCount++
 		before = g.writer.written.Load()
-		out, err := g.cluster.Run(ctx, "group", "snapshot", "create", "shop", "--name", fmt.Sprint("at-", g.cuts), "-o", "json")
+		out, err := g.cluster.Run(ctx, "group", "snapshot", "create", "shop", "--name", fmt.Sprint("at-", g.snapshotCount), "-o", "json")
 		if err == nil {
 			return true, protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(out, &snapshot)
 		}
-		g.phase(err.Error())
-		// A server that takes longer to restart than its lease lasts is down meanwhile.
+		g.logPhase(err.Error())
+		// A server counts as down if its restart takes longer than its lease.
 		if !strings.Contains(err.Error(), "you can repeat the command") && !strings.Contains(err.Error(), "which has it, is down") {
 			err = local.Fatal(err)
 		}
 		return false, err
 	}))
-	g.more()
-	check(g.T, g.writer.stop())
-	g.phase(fmt.Sprintf("snapshot %s, clients were held for %d ms", snapshot.GetName(), snapshot.GetHeldUs()/1000))
+	g.waitForMoreWrites()
+	mustSucceed(g.T, g.writer.stop())
+	g.logPhase(fmt.Sprintf("snapshot %s, clients were quiesced for %d ms", snapshot.GetName(), snapshot.GetHeldUs()/1000))
 	var records []int64
-	for _, of := range snapshot.GetMembers() {
+	for _, memberSnapshot := range snapshot.GetMembers() {
 		for _, m := range g.members {
-			if m.ref() == of.GetName() {
-				records = append(records, g.read(m, of.GetSnapshot())...)
+			if m.qualifiedName() == memberSnapshot.GetName() {
+				records = append(records, g.readSnapshotRecords(m, memberSnapshot.GetSnapshot())...)
 			}
 		}
 	}
 	newest, err := validate.InOrder(records)
 	if err != nil || newest < before {
-		g.Errorf("snapshot %s has %d records up to %d, and %d had been answered before: %v", snapshot.GetName(), len(records), newest, before, err)
+		g.Errorf("snapshot %s has %d records up to %d, and %d had been acknowledged before: %v", snapshot.GetName(), len(records), newest, before, err)
 	}
-	g.phase(fmt.Sprintf("it has %d records", newest))
+	g.logPhase(fmt.Sprintf("the snapshot has %d records", newest))
 }
 
-// killer stands in for zfs, and kills the server that asks for a snapshot.
-const killer = `#!/bin/sh
+// killerScript wraps zfs and kills the server that runs "zfs snapshot".
+const killerScript = `#!/bin/sh
 [ "$1" = snapshot ] || exec %s "$@"
 kill -s KILL "$PPID"
 `
 
-// doom has a server killed when it cuts its next snapshot, which is while its node holds clients back. Watching for that moment from outside
-// would not do: one run of nft can take longer than the hold.
-func (g *group) doom(server *local.Server) {
+// killOnNextSnapshot arranges for the server to be killed when it takes its next snapshot, while
+// its node quiesces clients. Polling for that moment would not work, because one run of nft can
+// take longer than the quiesce.
+func (g *group) killOnNextSnapshot(server *local.Server) {
 	g.Helper()
 	zfs, err := tool.Find("zfs")
-	check(g.T, err)
+	mustSucceed(g.T, err)
 	script := filepath.Join(server.ToolDir(), "killer")
-	check(g.T, os.MkdirAll(server.ToolDir(), 0o755))
-	check(g.T, os.WriteFile(script, fmt.Appendf(nil, killer, zfs), 0o755))
-	check(g.T, os.Rename(script, filepath.Join(server.ToolDir(), "zfs"))) // the server must not find half of it
+	mustSucceed(g.T, os.MkdirAll(server.ToolDir(), 0o755))
+	mustSucceed(g.T, os.WriteFile(script, fmt.Appendf(nil, killerScript, zfs), 0o755))
+	// The rename is atomic, so the server never runs a partly written script.
+	mustSucceed(g.T, os.Rename(script, filepath.Join(server.ToolDir(), "zfs")))
 }
 
-// revive waits until a doomed server is dead, and starts it again. Its kernel answers clients meanwhile.
-func (g *group) revive(server *local.Server) error {
+// restartAfterKill waits until the server has been killed, and restarts it. Meanwhile the node's
+// kernel keeps serving clients.
+func (g *group) restartAfterKill(server *local.Server) error {
 	if err := local.Await(g.Context(), server.Name+" to die", func(context.Context) (bool, error) { return !server.Running(), nil }); err != nil {
 		return err
 	}
-	g.phase(server.Name + " is dead")
-	tables, err := g.node(server).Run(g.Context(), tool.Cmd{Name: "nft", Args: []string{"list", "tables"}})
+	g.logPhase(server.Name + " is dead")
+	tables, err := g.nodeForServer(server).Run(g.Context(), tool.Cmd{Name: "nft", Args: []string{"list", "tables"}})
 	if err != nil {
 		return err
 	}
 	if !strings.Contains(string(tables.Stdout), "_held") {
-		g.Errorf("%s held no clients when it died: its tables are %q", server.Name, tables.Stdout)
+		g.Errorf("%s was not quiescing clients when it died: its tables are %q", server.Name, tables.Stdout)
 	}
 	if err := os.RemoveAll(server.ToolDir()); err != nil {
 		return err
@@ -226,18 +235,19 @@ func (g *group) revive(server *local.Server) error {
 	return server.Start()
 }
 
-// end deletes everything, or the kernel's target would keep the node's network.
-func (g *group) end() {
+// deleteAll deletes the group and its members. Otherwise the kernel's iSCSI target would keep the
+// node's network namespace alive.
+func (g *group) deleteAll() {
 	g.Helper()
 	for _, m := range g.members {
-		m.leave()
+		m.release()
 	}
-	g.cairn("group", "delete", "shop", "--with-members", "--snapshots", "--yes")
-	g.phase("the end")
+	g.runCLI("group", "delete", "shop", "--with-members", "--snapshots", "--yes")
+	g.logPhase("cleanup done")
 }
 
-// read returns the records that the snapshot of a member has, from the pool.
-func (g *group) read(m *member, snapshot string) []int64 {
+// readSnapshotRecords reads the records in a member's snapshot directly from the pool.
+func (g *group) readSnapshotRecords(m *member, snapshot string) []int64 {
 	g.Helper()
 	var root string
 	switch m.driver {
@@ -251,18 +261,19 @@ func (g *group) read(m *member, snapshot string) []int64 {
 		volume, on := "labvg/"+m.replica+"+"+snapshot, g.net.Nodes[0]
 		on.Must("lvchange", "--devices", g.lvm, "-ay", "-K", volume)
 		defer on.Must("lvchange", "--devices", g.lvm, "-an", volume)
-		device := "/dev/dm-" + strings.TrimSpace(on.Must("lvs", "--devices", g.lvm, "--noheadings", "-o", "lv_kernel_minor", volume)) // the kernel's own name
+		// Use the kernel's own name for the device.
+		device := "/dev/dm-" + strings.TrimSpace(on.Must("lvs", "--devices", g.lvm, "--noheadings", "-o", "lv_kernel_minor", volume))
 		if m.isVolume() {
-			return g.onDisk(device)
+			return g.readVolumeRecords(device)
 		}
 		root = g.TempDir()
-		run(g.T, "mount", "-o", "ro,noload", device, root)
-		defer run(g.T, "umount", root)
+		runCommand(g.T, "mount", "-o", "ro,noload", device, root)
+		defer runCommand(g.T, "umount", root)
 	}
 	if m.isVolume() {
-		return g.onDisk(filepath.Join(root, "disk"))
+		return g.readVolumeRecords(filepath.Join(root, "disk"))
 	}
 	entries, err := os.ReadDir(root)
-	check(g.T, err)
-	return numbers(entries)
+	mustSucceed(g.T, err)
+	return recordsFromFileNames(entries)
 }

@@ -15,39 +15,40 @@ import (
 	"github.com/cairn-storage/cairn/chaos/local"
 )
 
-// TestLabISCSIFailover has a host whose kernel has a volume mounted, by its service address, go on writing while another replica is promoted: from a
-// node with tgt to one with the kernel's target. Then that server is killed, and the kernel goes on serving: the host must not find the volume at the
-// standby, which is as of the last sync point, before it attaches it again.
+// TestLabISCSIFailover mounts a volume through its service address and keeps writing during a
+// promotion from a node with tgt to a node with the kernel's target. It then kills the new active
+// server, whose kernel keeps serving. The standby has only the data of the last sync point, so the
+// host must not reach the volume there until it attaches the volume again.
 func TestLabISCSIFailover(t *testing.T) {
 	s := newISCSIHost(t)
-	device := s.attach()
-	run(t, "mkfs.ext4", "-q", device)
-	run(t, "mount", device, s.dir)
-	first := s.active()
-	s.files.during("a promotion", func() error {
+	device := s.attachVolume()
+	runCommand(t, "mkfs.ext4", "-q", device)
+	runCommand(t, "mount", device, s.dir)
+	first := s.activeServer()
+	s.files.writeDuring("a promotion", func() error {
 		return local.Await(t.Context(), "a promotion", func(ctx context.Context) (bool, error) {
 			_, err := s.cluster.Run(ctx, "share", "promote", "volume/db", "--to", "n2", "--yes", "--timeout", "5m")
-			if err != nil && !strings.Contains(err.Error(), "was cancelled") { // as on a busy machine
+			if err != nil && !strings.Contains(err.Error(), "was cancelled") { // can happen on a busy machine
 				err = local.Fatal(err)
 			}
 			return err == nil, err
 		})
 	})
-	active := s.active()
+	active := s.activeServer()
 	if active == first {
 		t.Fatalf("the volume is still at %s", active.Name)
 	}
-	s.files.verify(device)
-	s.settle(time.Now())
+	s.files.remountAndVerify(device)
+	s.waitForSyncPoint(time.Now())
 
-	s.forgets(5)
-	check(t, active.Kill())
-	s.left(active)
-	s.phase("another node is to serve")
-	if err := <-stored(t, s.dir, "lost", "text"); err == nil {
+	s.setRecoveryTimeout(5)
+	mustSucceed(t, active.Kill())
+	s.waitForFailover(active)
+	s.logPhase("another node is active")
+	if err := <-writeFileAsync(t, s.dir, "lost", "text"); err == nil {
 		t.Error("a write was acknowledged after the failover")
 	}
-	check(t, local.Await(t.Context(), "a refusal while the old disk is mounted", func(ctx context.Context) (bool, error) {
+	mustSucceed(t, local.Await(t.Context(), "a rejection while the old disk is mounted", func(ctx context.Context) (bool, error) {
 		_, err := s.cluster.Run(ctx, "volume", "attach", "db", "--here", "--timeout", "5m")
 		switch {
 		case err == nil:
@@ -55,54 +56,58 @@ func TestLabISCSIFailover(t *testing.T) {
 		case strings.Contains(err.Error(), "unmount it first"):
 			return true, nil
 		}
-		return false, err // the old attachment has to end before
+		return false, err // the old attachment must expire first
 	}))
-	run(t, "umount", s.dir)
-	device = s.attach()
-	s.files.verify(device)
-	s.files.during("the return of the old node", func() error { return s.cluster.Revive(t.Context(), active) })
-	s.files.verify(device)
-	run(t, "umount", s.dir)
-	s.cairn("volume", "detach", "db", "--here")
-	s.cairn("volume", "delete", "db", "--snapshots", "--yes") // or the kernel's target would keep the node's network. The old node may have kept some
+	runCommand(t, "umount", s.dir)
+	device = s.attachVolume()
+	s.files.remountAndVerify(device)
+	s.files.writeDuring("the return of the old node", func() error { return s.cluster.Revive(t.Context(), active) })
+	s.files.remountAndVerify(device)
+	runCommand(t, "umount", s.dir)
+	s.runCLI("volume", "detach", "db", "--here")
+	// Delete the volume, or the kernel's target would keep the node's network namespace alive. The
+	// old node may have preserved diverged snapshots.
+	s.runCLI("volume", "delete", "db", "--snapshots", "--yes")
 }
 
-// iscsiHost is the guest, with a volume that fails over by itself between a node with tgt and one with the kernel's target. Its third node votes.
+// iscsiHost is a test fixture in which the guest uses a volume with automatic failover between a
+// node with tgt and a node with the kernel's target. The third node only votes.
 type iscsiHost struct {
 	*lan
-	dir   string // where the volume is mounted
-	files *written
+	dir   string // mount point of the volume
+	files *fileWriter
 }
 
 func newISCSIHost(t *testing.T) *iscsiHost {
 	s := &iscsiHost{lan: newLAN(t, "volume/db"), dir: t.TempDir()}
-	s.files = &written{T: t, dir: s.dir}
+	s.files = &fileWriter{T: t, dir: s.dir}
 	startInitiator(t)
-	s.connect()
+	s.createNetwork()
 	s.startCluster(func(node string) string {
 		return map[string]string{"n1": "[iscsi]\nserver = \"tgt\"\n", "n2": "[iscsi]\nserver = \"lio\"\n"}[node]
 	})
-	s.cairn("type", "create", "safe", "--format", "block", "--spec", "replication_type=dr", "--spec", "failover=auto")
-	s.cairn("volume", "create", "db", "--size", "64MiB", "--type", "safe", "--zone", "zone-n1", "--service-address", serviceAddress+"/24")
-	s.cairn("replica", "add", "volume/db", "--zone", "zone-n2", "--timeout", "5m")
-	s.phase("volume")
+	s.runCLI("type", "create", "safe", "--format", "block", "--spec", "replication_type=dr", "--spec", "failover=auto")
+	s.runCLI("volume", "create", "db", "--size", "64MiB", "--type", "safe", "--zone", "zone-n1", "--service-address", serviceAddress+"/24")
+	s.runCLI("replica", "add", "volume/db", "--zone", "zone-n2", "--timeout", "5m")
+	s.logPhase("volume")
 	return s
 }
 
-// attach makes the volume a disk of the guest.
-func (s *iscsiHost) attach() (device string) {
+// attachVolume attaches the volume to the guest and returns its block device.
+func (s *iscsiHost) attachVolume() (device string) {
 	s.Helper()
-	device = strings.TrimSpace(s.cairn("volume", "attach", "db", "--here", "--timeout", "5m"))
-	s.phase("attached as " + device)
+	device = strings.TrimSpace(s.runCLI("volume", "attach", "db", "--here", "--timeout", "5m"))
+	s.logPhase("attached as " + device)
 	return device
 }
 
-// forgets lets requests wait for that many seconds for a new session, and not for two minutes.
-func (s *iscsiHost) forgets(seconds int) {
+// setRecoveryTimeout sets how long iSCSI requests wait for a new session. The default is two
+// minutes.
+func (s *iscsiHost) setRecoveryTimeout(seconds int) {
 	s.Helper()
 	sessions, err := filepath.Glob("/sys/class/iscsi_session/session*/recovery_tmo")
-	check(s.T, err)
+	mustSucceed(s.T, err)
 	for _, file := range sessions {
-		check(s.T, os.WriteFile(file, []byte(fmt.Sprint(seconds)), 0))
+		mustSucceed(s.T, os.WriteFile(file, []byte(fmt.Sprint(seconds)), 0))
 	}
 }

@@ -19,50 +19,52 @@ import (
 )
 
 const (
-	administrator  = "10.77.0.254/24" // the guest itself, on the bridge of the nodes
+	guestAddress   = "10.77.0.254/24" // address of the guest on the nodes' bridge
 	serviceAddress = "10.77.0.200"
-	servers        = 3
+	serverCount    = 3
 )
 
-// lan is a cluster whose servers have nodes of their own, each with a zpool, and one share or volume that moves between them.
+// lan is a test cluster in which each server has its own netlab node and zpool. One share or volume
+// moves between the servers.
 type lan struct {
 	*operator
-	share string
-	net   *netlab.Net // the servers and, last, a client
-	began time.Time
-	// patience is that of the cluster.
-	patience int
+	share     string
+	net       *netlab.Net // the servers' nodes, followed by one client node
+	startedAt time.Time
+	// timeoutScale multiplies the cluster's timeouts.
+	timeoutScale int
 }
 
-// newLAN makes the zpools. What a node is to have for itself is prepared before connect.
+// newLAN creates the zpools. Call makePrivateMounts, if needed, before createNetwork.
 func newLAN(t *testing.T, share string) *lan {
-	s := &lan{operator: &operator{T: t}, share: share, began: time.Now(), patience: patience}
-	for i := 1; i <= servers; i++ {
-		s.zpool(fmt.Sprintf("labn%d", i))
+	s := &lan{operator: &operator{T: t}, share: share, startedAt: time.Now(), timeoutScale: defaultTimeoutScale}
+	for i := 1; i <= serverCount; i++ {
+		s.createZpool(fmt.Sprintf("labn%d", i))
 	}
 	return s
 }
 
-// connect makes the nodes, and gives the guest itself an address in their network.
-func (s *lan) connect() {
+// createNetwork creates the nodes and gives the guest an address in their network.
+func (s *lan) createNetwork() {
 	s.Helper()
-	s.net = netlab.New(s.T, servers+1)
-	run(s.T, "ip", "address", "add", administrator, "dev", "lab0")
+	s.net = netlab.New(s.T, serverCount+1)
+	runCommand(s.T, "ip", "address", "add", guestAddress, "dev", "lab0")
 }
 
-// ownDirectories makes mounts of directories so that what a node mounts there is its own, as on a machine.
-func (s *lan) ownDirectories(dirs ...string) {
+// makePrivateMounts turns directories into private mounts, so that a node's mounts in them are
+// invisible to other nodes.
+func (s *lan) makePrivateMounts(dirs ...string) {
 	s.Helper()
 	for _, dir := range dirs {
-		check(s.T, os.MkdirAll(dir, 0o755))
-		run(s.T, "mount", "--bind", dir, dir)
-		s.Cleanup(func() { run(s.T, "umount", dir) })
-		run(s.T, "mount", "--make-private", dir)
+		mustSucceed(s.T, os.MkdirAll(dir, 0o755))
+		runCommand(s.T, "mount", "--bind", dir, dir)
+		s.Cleanup(func() { runCommand(s.T, "umount", dir) })
+		runCommand(s.T, "mount", "--make-private", dir)
 	}
 }
 
-// serveNFS starts the kernel's NFS server on a node.
-func serveNFS(node *netlab.Node) {
+// startNFSServer starts the kernel's NFS server on a node.
+func startNFSServer(node *netlab.Node) {
 	node.Must("sh", "-ec", `mount -t tmpfs exports /etc/exports.d
 		mount -t tmpfs cairn /srv/cairn
 		echo 10 >/proc/fs/nfsd/nfsv4gracetime
@@ -72,32 +74,33 @@ func serveNFS(node *netlab.Node) {
 		rpc.nfsd 4`)
 }
 
-func (s *lan) phase(what string) {
+func (s *lan) logPhase(what string) {
 	s.Helper()
-	s.Logf("%5.1f s: %s", time.Since(s.began).Seconds(), what)
+	s.Logf("%5.1f s: %s", time.Since(s.startedAt).Seconds(), what)
 }
 
-func (s *lan) zpool(name string) {
+func (s *lan) createZpool(name string) {
 	s.Helper()
-	run(s.T, "zpool", "create", "-m", "/"+name, name, labdisk.New(s.T, 256<<20))
-	s.Cleanup(func() { run(s.T, "zpool", "destroy", "-f", name) })
+	runCommand(s.T, "zpool", "create", "-m", "/"+name, name, labdisk.New(s.T, 256<<20))
+	s.Cleanup(func() { runCommand(s.T, "zpool", "destroy", "-f", name) })
 }
 
-// startCluster starts the servers, each on its node, with the node's zpool and what else its configuration has.
-func (s *lan) startCluster(more func(node string) string) {
+// startCluster starts each server on its own node with that node's zpool. extraConfig returns
+// additional configuration for a node.
+func (s *lan) startCluster(extraConfig func(node string) string) {
 	s.Helper()
 	dir := s.TempDir()
 	program := filepath.Join(dir, "cairn-on-node")
 	script := "#!/bin/sh\n"
-	for _, node := range s.net.Nodes[:servers] {
+	for _, node := range s.net.Nodes[:serverCount] {
 		script += fmt.Sprintf("[ \"$1 $3\" != 'server %s' ] || exec %s \"$@\"\n", filepath.Join(dir, node.Name, "cairn.toml"), strings.Join(node.Command("cairn"), " "))
 	}
-	check(s.T, os.WriteFile(program, []byte(script+"exec cairn \"$@\"\n"), 0o700))
-	c, err := local.New(local.Config{Dir: dir, Executable: program, Base: netip.MustParseAddr("10.77.0.0"), Patience: s.patience})
-	check(s.T, err)
+	mustSucceed(s.T, os.WriteFile(program, []byte(script+"exec cairn \"$@\"\n"), 0o700))
+	c, err := local.New(local.Config{Dir: dir, Executable: program, Base: netip.MustParseAddr("10.77.0.0"), Patience: s.timeoutScale})
+	mustSucceed(s.T, err)
 	s.cluster = c
 	s.Cleanup(func() {
-		check(s.T, c.Close())
+		mustSucceed(s.T, c.Close())
 		for _, server := range c.Servers() {
 			if s.Failed() {
 				log, _ := os.ReadFile(server.Log)
@@ -105,23 +108,23 @@ func (s *lan) startCluster(more func(node string) string) {
 			}
 		}
 	})
-	for range servers {
+	for range serverCount {
 		server, err := c.Prepare()
-		check(s.T, err)
+		mustSucceed(s.T, err)
 		text, err := os.ReadFile(server.File)
-		check(s.T, err)
+		mustSucceed(s.T, err)
 		general, _, _ := strings.Cut(string(text), "[[pool]]")
-		pool := fmt.Sprintf("[[pool]]\nname = \"data\"\ndriver = \"zfs\"\n[pool.zfs]\ndataset = \"lab%s\"\n\n%s", server.Name, more(server.Name))
-		check(s.T, os.WriteFile(server.File, []byte(general+pool), 0o600))
+		pool := fmt.Sprintf("[[pool]]\nname = \"data\"\ndriver = \"zfs\"\n[pool.zfs]\ndataset = \"lab%s\"\n\n%s", server.Name, extraConfig(server.Name))
+		mustSucceed(s.T, os.WriteFile(server.File, []byte(general+pool), 0o600))
 	}
-	check(s.T, c.Start(s.Context(), servers))
-	s.phase("cluster")
+	mustSucceed(s.T, c.Start(s.Context(), serverCount))
+	s.logPhase("cluster")
 }
 
-// patience is that of clusters: four nodes share one emulated processor.
-const patience = 10
+// defaultTimeoutScale is large because four nodes share one emulated CPU.
+const defaultTimeoutScale = 10
 
-func (s *lan) node(server *local.Server) *netlab.Node {
+func (s *lan) nodeForServer(server *local.Server) *netlab.Node {
 	for _, node := range s.net.Nodes {
 		if node.Name == server.Name {
 			return node
@@ -131,59 +134,61 @@ func (s *lan) node(server *local.Server) *netlab.Node {
 	return nil
 }
 
-// show asks a server for the share.
-func (s *lan) show(ctx context.Context, at *local.Server) (*cairnv1.Share, error) {
+// getShare fetches the share from the given server.
+func (s *lan) getShare(ctx context.Context, server *local.Server) (*cairnv1.Share, error) {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
-	api, err := s.cluster.API(at)
+	api, err := s.cluster.API(server)
 	if err != nil {
 		return nil, err
 	}
-	answer, err := api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: s.share})
-	return answer.GetShare(), err
+	response, err := api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: s.share})
+	return response.GetShare(), err
 }
 
-// active is the server with the active replica.
-func (s *lan) active() *local.Server {
+// activeServer returns the server that has the active replica.
+func (s *lan) activeServer() *local.Server {
 	s.Helper()
-	share, err := s.show(s.Context(), s.cluster.Servers()[0])
-	check(s.T, err)
+	share, err := s.getShare(s.Context(), s.cluster.Servers()[0])
+	mustSucceed(s.T, err)
 	return s.cluster.Server(share.GetReplicas()[0].GetNode())
 }
 
-// settle returns when the standby is in sync and has a sync point of that time or later, and with it all that was acknowledged before.
-func (s *lan) settle(at time.Time) {
+// waitForSyncPoint waits until the standby is in sync and has a sync point taken after the given
+// time. The standby then has every write acknowledged before that time.
+func (s *lan) waitForSyncPoint(at time.Time) {
 	s.Helper()
-	check(s.T, local.Await(s.Context(), "a sync point", func(ctx context.Context) (bool, error) {
+	mustSucceed(s.T, local.Await(s.Context(), "a sync point", func(ctx context.Context) (bool, error) {
 		api, err := s.cluster.API(s.cluster.Servers()[0])
 		if err != nil {
 			return false, err
 		}
-		asked := time.Now()
-		answer, err := api.Replicas().ListReplicas(ctx, &cairnv1.ListReplicasRequest{Share: s.share})
-		for _, r := range answer.GetReplicas() {
+		requestedAt := time.Now()
+		response, err := api.Replicas().ListReplicas(ctx, &cairnv1.ListReplicasRequest{Share: s.share})
+		for _, r := range response.GetReplicas() {
 			lag := time.Duration(r.GetLagMs()) * time.Millisecond
-			if r.GetReplica().GetState() == "in_sync" && lag >= 0 && asked.Add(-lag).After(at) {
+			if r.GetReplica().GetState() == "in_sync" && lag >= 0 && requestedAt.Add(-lag).After(at) {
 				return true, nil
 			}
 		}
 		if err == nil {
-			err = fmt.Errorf("%v", answer)
+			err = fmt.Errorf("%v", response)
 		}
 		return false, err
 	}))
-	s.phase("the standby has what was written")
+	s.logPhase("the standby is in sync")
 }
 
-// left waits until every other server knows that the active replica has left a node.
-func (s *lan) left(old *local.Server) {
+// waitForFailover waits until every other server reports that the active replica is no longer on
+// old.
+func (s *lan) waitForFailover(old *local.Server) {
 	s.Helper()
 	for _, other := range s.cluster.Servers() {
 		if other == old {
 			continue
 		}
-		check(s.T, local.Await(s.Context(), other.Name+" to know of the share away from "+old.Name, func(ctx context.Context) (bool, error) {
-			share, err := s.show(ctx, other)
+		mustSucceed(s.T, local.Await(s.Context(), other.Name+" to see the share move away from "+old.Name, func(ctx context.Context) (bool, error) {
+			share, err := s.getShare(ctx, other)
 			return err == nil && share.GetReplicas()[0].GetNode() != old.Name, err
 		}))
 	}

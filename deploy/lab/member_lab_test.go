@@ -20,80 +20,85 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// member is a share or a volume on a pool of some driver, and how the guest writes records to it.
+// member is a share or volume in the group, with the functions that the guest uses to write records
+// to it.
 type member struct {
 	node, driver string
 	protocol     cairn.Protocol
 
 	replica string
-	write   func(n int64) error // returns when record n was answered
-	leave   func()              // ends the guest's use of it
+	write   func(n int64) error // writes record n and waits for the acknowledgement
+	release func()              // unmounts the share or detaches the volume
 }
 
 func (m *member) isVolume() bool { return m.protocol.Traits().Format == cairn.FormatBlock }
 
 func (m *member) name() string { return fmt.Sprintf("%s-%s-%s", m.node, m.driver, m.protocol) }
 
-// ref is the name that members of groups have.
-func (m *member) ref() string {
+// qualifiedName returns the name by which a group refers to the member.
+func (m *member) qualifiedName() string {
 	if m.isVolume() {
 		return "volume/" + m.name()
 	}
 	return "share/" + m.name()
 }
 
-// typeOf is the name of the type whose shares or volumes are on pools of a driver.
-func typeOf(driver string, format cairn.Format) string { return driver + "-" + string(format) }
+// shareTypeName returns the name of the share type for a driver and a format.
+func shareTypeName(driver string, format cairn.Format) string { return driver + "-" + string(format) }
 
-// make makes the share or volume, and has the guest use it.
-func (g *group) make(api *client.Client, m *member) {
+// createMember creates the share or volume, and mounts or attaches it in the guest.
+func (g *group) createMember(api *client.Client, m *member) {
 	g.Helper()
-	made, err := api.Shares().CreateShare(g.Context(), &cairnv1.CreateShareRequest{
-		Name: m.name(), Size: 16 << 20, Type: typeOf(m.driver, m.protocol.Traits().Format), Protocol: string(m.protocol), Zone: "zone-" + m.node,
+	created, err := api.Shares().CreateShare(g.Context(), &cairnv1.CreateShareRequest{
+		Name: m.name(), Size: 16 << 20, Type: shareTypeName(m.driver, m.protocol.Traits().Format), Protocol: string(m.protocol), Zone: "zone-" + m.node,
 	})
-	check(g.T, err)
-	id := made.GetShare().GetId()
+	mustSucceed(g.T, err)
+	id := created.GetShare().GetId()
 	if !m.isVolume() {
 		_, err := api.Access().AllowAccess(g.Context(), &cairnv1.AllowAccessRequest{Target: &cairnv1.AccessTarget{Share: id}, Kind: "ip", Who: "10.77.0.0/24", Level: "rw"})
-		check(g.T, err)
+		mustSucceed(g.T, err)
 	}
-	check(g.T, g.cluster.AwaitServed(g.Context(), id))
-	shown, err := api.Shares().GetShare(g.Context(), &cairnv1.GetShareRequest{Share: id})
-	check(g.T, err)
-	m.replica = shown.GetShare().GetReplicas()[0].GetId()
+	mustSucceed(g.T, g.cluster.AwaitServed(g.Context(), id))
+	fetched, err := api.Shares().GetShare(g.Context(), &cairnv1.GetShareRequest{Share: id})
+	mustSucceed(g.T, err)
+	m.replica = fetched.GetShare().GetReplicas()[0].GetId()
 	if m.isVolume() {
-		g.attach(m)
+		g.attachVolume(m)
 	} else {
-		g.mount(m, shown.GetShare().GetLocations()[0].GetUrl())
+		g.mountShare(m, fetched.GetShare().GetLocations()[0].GetUrl())
 	}
 }
 
-// mount has records written as files, each of which is on the server's disk when it is closed.
-func (g *group) mount(m *member, location string) {
+// mountShare mounts the share and sets m.write to store each record as a file. The file is on the
+// server's disk once it is closed.
+func (g *group) mountShare(m *member, location string) {
 	g.Helper()
 	dir := g.TempDir()
-	run(g.T, "mount", "-t", "nfs4", location, dir)
+	runCommand(g.T, "mount", "-t", "nfs4", location, dir)
 	g.Cleanup(func() {
-		if g.Failed() { // or whoever looks at it next would wait for a server that has ended
-			run(g.T, "umount", "-f", "-l", dir)
+		// Force the unmount, or the next access would hang on the stopped server.
+		if g.Failed() {
+			runCommand(g.T, "umount", "-f", "-l", dir)
 		}
 	})
-	m.leave = func() { run(g.T, "umount", dir) }
-	m.write = func(n int64) error { return store(filepath.Join(dir, strconv.FormatInt(n, 10))) }
+	m.release = func() { runCommand(g.T, "umount", dir) }
+	m.write = func(n int64) error { return createFileSync(filepath.Join(dir, strconv.FormatInt(n, 10))) }
 }
 
 const recordSize = 4096
 
-// attach has records written to a disk of the guest, one after the other, past its cache and without a flush: the answer alone counts.
-func (g *group) attach(m *member) {
+// attachVolume attaches the volume and sets m.write to append records with O_DIRECT and without a
+// flush. Only the acknowledgement orders the writes.
+func (g *group) attachVolume(m *member) {
 	g.Helper()
-	disk, err := os.OpenFile(strings.TrimSpace(g.cairn("volume", "attach", m.name(), "--here", "--timeout", "5m")), os.O_WRONLY|syscall.O_DIRECT, 0)
-	check(g.T, err)
-	record, err := unix.Mmap(-1, 0, recordSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON) // aligned, as that wants it
-	check(g.T, err)
-	m.leave = func() {
-		check(g.T, disk.Close())
-		g.cairn("volume", "detach", m.name(), "--here", "--timeout", "5m")
+	disk, err := os.OpenFile(strings.TrimSpace(g.runCLI("volume", "attach", m.name(), "--here", "--timeout", "5m")), os.O_WRONLY|syscall.O_DIRECT, 0)
+	mustSucceed(g.T, err)
+	// O_DIRECT requires an aligned buffer.
+	record, err := unix.Mmap(-1, 0, recordSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
+	mustSucceed(g.T, err)
+	m.release = func() {
+		mustSucceed(g.T, disk.Close())
+		g.runCLI("volume", "detach", m.name(), "--here", "--timeout", "5m")
 	}
 	m.write = func(n int64) error {
 		binary.BigEndian.PutUint64(record, uint64(n))
@@ -102,11 +107,11 @@ func (g *group) attach(m *member) {
 	}
 }
 
-// onDisk reads the records of a volume.
-func (g *group) onDisk(path string) (records []int64) {
+// readVolumeRecords returns the record numbers stored in a volume.
+func (g *group) readVolumeRecords(path string) (records []int64) {
 	g.Helper()
 	disk, err := os.ReadFile(path)
-	check(g.T, err)
+	mustSucceed(g.T, err)
 	for ; len(disk) >= recordSize; disk = disk[recordSize:] {
 		if n := binary.BigEndian.Uint64(disk); n != 0 {
 			records = append(records, int64(n))
@@ -115,8 +120,8 @@ func (g *group) onDisk(path string) (records []int64) {
 	return records
 }
 
-// numbers are the records of a share.
-func numbers(files []fs.DirEntry) (records []int64) {
+// recordsFromFileNames returns the record numbers of a share, which are the names of its files.
+func recordsFromFileNames(files []fs.DirEntry) (records []int64) {
 	for _, file := range files {
 		if n, err := strconv.ParseInt(file.Name(), 10, 64); err == nil {
 			records = append(records, n)
@@ -125,28 +130,29 @@ func numbers(files []fs.DirEntry) (records []int64) {
 	return records
 }
 
-// writer writes numbered records to members in turn, each only after the one before was answered. It goes on where it was stopped.
+// writer writes numbered records to the members in turn, each after the previous one was
+// acknowledged. When restarted, it continues with the next number.
 type writer struct {
-	written atomic.Int64
-	ending  chan struct{}
-	stopped chan error
+	written  atomic.Int64
+	stopping chan struct{}
+	stopped  chan error
 }
 
 func (w *writer) start(members []*member) {
-	w.ending, w.stopped = make(chan struct{}), make(chan error, 1)
+	w.stopping, w.stopped = make(chan struct{}), make(chan error, 1)
 	go func() { w.stopped <- w.run(members) }()
 }
 
-// stop returns the error that a member has answered.
+// stop stops the writer and returns the error of a failed write, if any.
 func (w *writer) stop() error {
-	close(w.ending)
+	close(w.stopping)
 	return <-w.stopped
 }
 
 func (w *writer) run(members []*member) error {
 	for n := w.written.Load() + 1; ; n++ {
 		select {
-		case <-w.ending:
+		case <-w.stopping:
 			return nil
 		default:
 		}

@@ -14,123 +14,131 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// TestLabNFSFailover has the kernel's NFS client, with a hard mount by a share's service address, go through two failovers between
-// real servers, each on a node with a zpool and the kernel's NFS server. First the server of the active replica's node is killed, and
-// what a machine that dies would take with it stays: the kernel goes on serving, so it is the packet filter and the lifetime of the
-// address that must get it out of the way. Then the node is cut off from all others with everything on it alive, and comes back.
-// All the time a client of the old node's own address, on its side of the partition, tries to write there.
+// TestLabNFSFailover takes the kernel's NFS client through two failovers, with a hard mount of a
+// share's service address. Each server is real and runs on a node with a zpool and the kernel's NFS
+// server. First the test kills the server of the active replica. Unlike after a machine failure,
+// the kernel keeps serving, so the packet filter and the expiry of the address must fence it. Then
+// the test partitions the active node from all others while everything on it keeps running, and
+// heals the partition. Throughout, a client on the old node's side of the partition tries to write
+// to that node's own address.
 //
-// fio runs through both, with files that it has opened before, and must meet no error: no stale handle, no EIO. What it can
-// demand of its data, when standbys are as of their last sync point:
+// fio runs through both failovers on files that it opened earlier, and must see no error, such as a
+// stale handle or EIO. A standby has only the data of its last sync point, so the test can expect
+// the following:
 //
-//   - "settled" was in a sync point before the first failover and is only read: each block must have its checksum at every moment.
-//   - "rewritten" was so, too, and is then written at random places all the time. A failover may take acknowledged writes back, so no
-//     block has to be the newest. Each has to be whole, one that was written, and at its place: so fio writes without verifying, and
-//     another one verifies in the end, which takes any block with its own checksum and offset.
-//   - What is written after a failover is verified at once, and again in the end: "after-kill" was in a sync point before the
-//     second failover, and nothing comes after "after-partition".
+//   - "settled" is in a sync point before the first failover and is only read. Every block must
+//     match its checksum at all times.
+//   - "rewritten" is also in that sync point, and is then overwritten continuously at random
+//     offsets. A failover may lose acknowledged writes, so a block need not be the newest version.
+//     It must be a complete block that was written at that offset. Therefore fio writes without
+//     verifying, and a final run accepts any block with a valid checksum and offset.
+//   - Files written after a failover are verified immediately and again at the end. "after-kill" is
+//     in a sync point before the second failover, and no failover follows "after-partition".
 func TestLabNFSFailover(t *testing.T) {
 	s := newNFSFailover(t)
-	s.lay("settled", "rewritten")
-	s.settle(time.Now())
+	s.writeAndVerify("settled", "rewritten")
+	s.waitForSyncPoint(time.Now())
 	load := s.startLoad()
 
-	active := s.active()
-	stale := s.startStale(active)
-	began := time.Now()
-	check(t, active.Kill())
-	s.takenOver(active, load, "kill -9", began)
-	stale.taken = time.Now()
-	s.lay("after-kill")
-	laid := time.Now()
-	s.tries(stale, active)
-	if table := s.node(active).Must("exportfs", "-s"); !strings.Contains(table, strings.TrimPrefix(s.source, ":")) {
-		t.Errorf("the kernel of %s does not go on serving, so nothing was kept from it:\n%s", active.Name, table)
+	active := s.activeServer()
+	stale := s.startStaleWriter(active)
+	start := time.Now()
+	mustSucceed(t, active.Kill())
+	s.waitForTakeover(active, load, "kill -9", start)
+	stale.takeoverAt = time.Now()
+	s.writeAndVerify("after-kill")
+	writtenAt := time.Now()
+	s.waitForStaleWrites(stale, active)
+	if table := s.nodeForServer(active).Must("exportfs", "-s"); !strings.Contains(table, strings.TrimPrefix(s.source, ":")) {
+		t.Errorf("the kernel of %s stopped serving, so the fence was not tested:\n%s", active.Name, table)
 	}
-	check(t, active.Start())
-	s.rejoins(active, stale)
-	s.settle(laid) // and there is a standby again
+	mustSucceed(t, active.Start())
+	s.verifyRejoin(active, stale)
+	s.waitForSyncPoint(writtenAt) // also waits until there is a standby again
 
-	active = s.active()
-	stale = s.startStale(active)
-	began = time.Now()
-	s.net.Isolate(s.node(active))
-	s.takenOver(active, load, "partition", began)
-	stale.taken = time.Now()
-	s.lay("after-partition")
-	s.tries(stale, active)
+	active = s.activeServer()
+	stale = s.startStaleWriter(active)
+	start = time.Now()
+	s.net.Isolate(s.nodeForServer(active))
+	s.waitForTakeover(active, load, "partition", start)
+	stale.takeoverAt = time.Now()
+	s.writeAndVerify("after-partition")
+	s.waitForStaleWrites(stale, active)
 	s.net.Heal()
-	s.rejoins(active, stale)
+	s.verifyRejoin(active, stale)
 
-	load.end()
+	load.stopAndVerify()
 	for _, file := range []string{"settled", "rewritten", "after-kill", "after-partition"} {
-		s.fio(job(s.dir, file, "--rw=read"))
+		s.runFio(fioJobArgs(s.dir, file, "--rw=read"))
 	}
-	s.phase("all files are verified")
+	s.logPhase("all files are verified")
 }
 
-// nfsFailover is a share over NFS that fails over by itself between three nodes, and a client that knows its service address.
+// nfsFailover is a test fixture: an NFS share with automatic failover among three nodes, and a
+// client that mounts its service address.
 type nfsFailover struct {
 	*lan
-	source string // of mounts, after the address
-	dir    string // where the client has it
+	source string // part of the mount source that follows the address
+	dir    string // mount point on the client
 }
 
 func newNFSFailover(t *testing.T) *nfsFailover {
 	s := &nfsFailover{lan: newLAN(t, "docs")}
-	s.ownDirectories("/etc/exports.d", "/srv/cairn")
-	s.connect()
-	for _, node := range s.net.Nodes[:servers] {
-		serveNFS(node)
+	s.makePrivateMounts("/etc/exports.d", "/srv/cairn")
+	s.createNetwork()
+	for _, node := range s.net.Nodes[:serverCount] {
+		startNFSServer(node)
 	}
-	s.phase("nodes")
+	s.logPhase("nodes")
 	s.startCluster(func(string) string { return "[nfs]\nserver = \"kernel\"\n" })
-	s.cairn("type", "create", "safe", "--spec", "replication_type=dr", "--spec", "failover=auto")
-	var made struct{ ID string }
-	text := s.cairn("share", "create", "docs", "--size", "64MiB", "--proto", "nfs", "--type", "safe", "--replicas", "2",
+	s.runCLI("type", "create", "safe", "--spec", "replication_type=dr", "--spec", "failover=auto")
+	var created struct{ ID string }
+	text := s.runCLI("share", "create", "docs", "--size", "64MiB", "--proto", "nfs", "--type", "safe", "--replicas", "2",
 		"--service-address", serviceAddress+"/24", "-o", "json")
-	check(t, json.Unmarshal([]byte(text), &made))
-	s.source = ":/srv/cairn/" + made.ID
-	s.cairn("access", "allow", "docs", "ip", "10.77.0.0/24", "rw")
-	s.phase("share")
-	s.dir = s.mount(s.client(), serviceAddress, "vers=4.2,hard,timeo=50")
+	mustSucceed(t, json.Unmarshal([]byte(text), &created))
+	s.source = ":/srv/cairn/" + created.ID
+	s.runCLI("access", "allow", "docs", "ip", "10.77.0.0/24", "rw")
+	s.logPhase("share")
+	s.dir = s.mountShare(s.clientNode(), serviceAddress, "vers=4.2,hard,timeo=50")
 	return s
 }
 
-func (s *nfsFailover) client() *netlab.Node { return s.net.Nodes[servers] }
+func (s *nfsFailover) clientNode() *netlab.Node { return s.net.Nodes[serverCount] }
 
-// takenOver waits until the client's load goes on at another node.
-func (s *nfsFailover) takenOver(old *local.Server, load *nfsLoad, what string, began time.Time) {
+// waitForTakeover waits until another node serves the client's load.
+func (s *nfsFailover) waitForTakeover(old *local.Server, load *nfsLoad, fault string, start time.Time) {
 	s.Helper()
-	s.left(old)
-	s.phase("another node is to serve")
-	load.goesOn()
-	s.phase("the load goes on")
-	s.Logf("%s of the active replica's node to the next read and write by the service address: %s", what, time.Since(began).Round(time.Millisecond))
+	s.waitForFailover(old)
+	s.logPhase("another node is active")
+	load.waitForProgress()
+	s.logPhase("the load has resumed")
+	s.Logf("%s of the active replica's node to the next read and write by the service address: %s", fault, time.Since(start).Round(time.Millisecond))
 }
 
-// tries waits for attempts at writing to the old node, which can be reached.
-func (s *nfsFailover) tries(stale *staleWriter, old *local.Server) {
+// waitForStaleWrites checks that the old node is reachable, and waits for another attempt to write
+// to it.
+func (s *nfsFailover) waitForStaleWrites(stale *staleWriter, old *local.Server) {
 	s.Helper()
-	run(s.T, "ping", "-n", "-q", "-c", "1", "-w", "30", old.Host)
-	stale.flow(1)
+	runCommand(s.T, "ping", "-n", "-q", "-c", "1", "-w", "30", old.Host)
+	stale.waitForAttempts(1)
 }
 
-// rejoins waits until the old node has withdrawn the share and needs no gate any more, and holds what it has acknowledged since the
-// failover against the time when another one had acknowledged something.
-func (s *nfsFailover) rejoins(old *local.Server, stale *staleWriter) {
+// verifyRejoin waits until the old node has withdrawn the share and removed its packet filter
+// fence. It then checks that the old node acknowledged no write that started after the new active
+// node had acknowledged one.
+func (s *nfsFailover) verifyRejoin(old *local.Server, stale *staleWriter) {
 	s.Helper()
-	check(s.T, s.cluster.AwaitUp(s.Context(), old))
-	check(s.T, local.Await(s.Context(), "the end of the gate of "+old.Name, func(ctx context.Context) (bool, error) {
-		tables, err := s.node(old).Run(ctx, tool.Cmd{Name: "nft", Args: []string{"list", "tables"}})
+	mustSucceed(s.T, s.cluster.AwaitUp(s.Context(), old))
+	mustSucceed(s.T, local.Await(s.Context(), "the removal of the fence on "+old.Name, func(ctx context.Context) (bool, error) {
+		tables, err := s.nodeForServer(old).Run(ctx, tool.Cmd{Name: "nft", Args: []string{"list", "tables"}})
 		return err == nil && !strings.Contains(string(tables.Stdout), "cairn_nfs"), err
 	}))
-	stale.flow(1)
-	if late := stale.end(); late.After(stale.taken) {
-		s.Errorf("%s acknowledged a write that began %s after another server had acknowledged one", old.Name, late.Sub(stale.taken))
+	stale.waitForAttempts(1)
+	if late := stale.stopWriting(); late.After(stale.takeoverAt) {
+		s.Errorf("%s acknowledged a write that began %s after another server had acknowledged one", old.Name, late.Sub(stale.takeoverAt))
 	}
-	if s.active() == old {
+	if s.activeServer() == old {
 		s.Errorf("the share is at %s again", old.Name)
 	}
-	s.phase(old.Name + " is back, and serves the share to nobody")
+	s.logPhase(old.Name + " is back and does not export the share")
 }

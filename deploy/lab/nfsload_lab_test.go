@@ -20,48 +20,50 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// fioTime bounds one run of fio, in which a hard mount may wait for a failover.
-const fioTime = 5 * time.Minute
+// fioTimeout limits one run of fio, during which a hard mount may block on a failover.
+const fioTimeout = 5 * time.Minute
 
-// job is one of fio on one file, past the client's cache; each block has its own checksum and says where it belongs.
-func job(dir, file string, more ...string) []string {
+// fioJobArgs returns the arguments of a fio job that uses direct I/O on one file. Each block
+// contains its checksum and offset.
+func fioJobArgs(dir, file string, more ...string) []string {
 	return append([]string{
 		"--name=" + file, "--filename=" + filepath.Join(dir, file), "--ioengine=psync", "--direct=1", "--bs=16k", "--size=512k",
 		"--fallocate=none", "--thread", "--verify=crc32c", "--verify_fatal=1",
 	}, more...)
 }
 
-// fio runs jobs on the client to their end.
-func (s *nfsFailover) fio(jobs ...[]string) {
+// runFio runs fio jobs on the client and waits for them to finish.
+func (s *nfsFailover) runFio(jobs ...[]string) {
 	s.Helper()
 	var args []string
 	for _, one := range jobs {
 		args = append(args, one...)
 	}
-	ctx, cancel := context.WithTimeout(s.Context(), fioTime)
+	ctx, cancel := context.WithTimeout(s.Context(), fioTimeout)
 	defer cancel()
-	_, err := s.client().Run(ctx, tool.Cmd{Name: "fio", Args: args})
-	check(s.T, err)
+	_, err := s.clientNode().Run(ctx, tool.Cmd{Name: "fio", Args: args})
+	mustSucceed(s.T, err)
 }
 
-// lay writes files and verifies them.
-func (s *nfsFailover) lay(files ...string) {
+// writeAndVerify writes the files with fio and verifies them.
+func (s *nfsFailover) writeAndVerify(files ...string) {
 	s.Helper()
 	var jobs [][]string
 	for _, file := range files {
-		jobs = append(jobs, job(s.dir, file, "--rw=write", "--do_verify=1"))
+		jobs = append(jobs, fioJobArgs(s.dir, file, "--rw=write", "--do_verify=1"))
 	}
-	s.fio(jobs...)
-	s.phase(fmt.Sprintf("%v written and verified", files))
+	s.runFio(jobs...)
+	s.logPhase(fmt.Sprintf("%v written and verified", files))
 }
 
-// mount mounts the share on a node, or in the guest itself, by an address, until the test ends.
-func (s *nfsFailover) mount(on tool.Runner, address, options string) string {
+// mountShare mounts the share from the given address, on a node or in the guest, until the test
+// ends.
+func (s *nfsFailover) mountShare(on tool.Runner, address, options string) string {
 	s.Helper()
 	dir, err := os.MkdirTemp("/srv", "client")
-	check(s.T, err)
+	mustSucceed(s.T, err)
 	_, err = on.Run(s.Context(), tool.Cmd{Name: "mount", Args: []string{"-t", "nfs", "-o", options, address + s.source, dir}})
-	check(s.T, err)
+	mustSucceed(s.T, err)
 	s.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
@@ -72,52 +74,52 @@ func (s *nfsFailover) mount(on tool.Runner, address, options string) string {
 	return dir
 }
 
-// nfsLoad is a fio that reads and verifies one file, and writes another one, until it is told to end.
+// nfsLoad is a fio process that reads and verifies one file and writes another until it is stopped.
 type nfsLoad struct {
-	s       *nfsFailover
-	process *tool.Process
-	said    string // file
+	s          *nfsFailover
+	process    *tool.Process
+	reportPath string // path of fio's JSON report
 }
 
 func (s *nfsFailover) startLoad() *nfsLoad {
 	s.Helper()
-	l := &nfsLoad{s: s, said: filepath.Join(s.TempDir(), "fio.json")}
+	l := &nfsLoad{s: s, reportPath: filepath.Join(s.TempDir(), "fio.json")}
 	forever := []string{"--time_based", "--runtime=1d", "--rate_iops=5"}
-	args := append([]string{"--output-format=json", "--output=" + l.said}, job(s.dir, "settled", append(forever, "--rw=randread")...)...)
-	args = append(args, job(s.dir, "rewritten", append(forever, "--rw=randwrite", "--norandommap", "--do_verify=0")...)...)
-	process, err := s.client().Start(tool.Spec{Name: "fio", Args: args, OwnGroup: true})
-	check(s.T, err)
+	args := append([]string{"--output-format=json", "--output=" + l.reportPath}, fioJobArgs(s.dir, "settled", append(forever, "--rw=randread")...)...)
+	args = append(args, fioJobArgs(s.dir, "rewritten", append(forever, "--rw=randwrite", "--norandommap", "--do_verify=0")...)...)
+	process, err := s.clientNode().Start(tool.Spec{Name: "fio", Args: args, OwnGroup: true})
+	mustSucceed(s.T, err)
 	l.process = process
-	s.Cleanup(func() { check(s.T, process.Kill()) })
-	l.goesOn()
-	s.phase("load")
+	s.Cleanup(func() { mustSucceed(s.T, process.Kill()) })
+	l.waitForProgress()
+	s.logPhase("load")
 	return l
 }
 
-// goesOn waits until the client has had answers to some reads and writes that it was still waiting for, or had not begun, when this was called.
-func (l *nfsLoad) goesOn() {
+// waitForProgress waits until the client has completed several more reads and writes.
+func (l *nfsLoad) waitForProgress() {
 	l.s.Helper()
-	const some = 3
-	reads, writes, err := l.answers()
-	check(l.s.T, err)
-	check(l.s.T, local.Await(l.s.Context(), "answers to the load", func(context.Context) (bool, error) {
+	const minOps = 3
+	reads, writes, err := l.completedOps()
+	mustSucceed(l.s.T, err)
+	mustSucceed(l.s.T, local.Await(l.s.Context(), "progress of the load", func(context.Context) (bool, error) {
 		select {
 		case <-l.process.Done():
-			text, _ := os.ReadFile(l.said)
+			text, _ := os.ReadFile(l.reportPath)
 			text, _, _ = bytes.Cut(text, []byte("\n{"))
-			return false, local.Fatal(fmt.Errorf("fio has ended: %w: %s", l.process.Wait(), text))
+			return false, local.Fatal(fmt.Errorf("fio has exited: %w: %s", l.process.Wait(), text))
 		default:
 		}
-		r, w, err := l.answers()
-		if err == nil && (r < reads+some || w < writes+some) {
+		r, w, err := l.completedOps()
+		if err == nil && (r < reads+minOps || w < writes+minOps) {
 			err = fmt.Errorf("%d reads and %d writes since", r-reads, w-writes)
 		}
 		return err == nil, err
 	}))
 }
 
-// answers are how many reads and writes of the client have been answered, by its kernel's count.
-func (l *nfsLoad) answers() (reads, writes int, err error) {
+// completedOps returns the number of reads and writes that the client's kernel has completed.
+func (l *nfsLoad) completedOps() (reads, writes int, err error) {
 	text, err := os.ReadFile("/proc/self/mountstats")
 	if err != nil {
 		return 0, 0, err
@@ -146,18 +148,18 @@ func (l *nfsLoad) answers() (reads, writes int, err error) {
 	return reads, writes, nil
 }
 
-// end ends the load, which must have met no error.
-func (l *nfsLoad) end() {
+// stopAndVerify stops the load and checks that fio saw no error.
+func (l *nfsLoad) stopAndVerify() {
 	l.s.Helper()
-	l.s.client().Must("pkill", "-INT", "-x", "fio")
+	l.s.clientNode().Must("pkill", "-INT", "-x", "fio")
 	select {
 	case <-l.process.Done():
-	case <-time.After(fioTime):
-		l.s.Fatal("fio does not end")
+	case <-time.After(fioTimeout):
+		l.s.Fatal("fio did not exit")
 	}
-	text, err := os.ReadFile(l.said)
-	check(l.s.T, err)
-	var said struct {
+	text, err := os.ReadFile(l.reportPath)
+	mustSucceed(l.s.T, err)
+	var result struct {
 		Jobs []struct {
 			JobName     string
 			Error       int
@@ -167,36 +169,36 @@ func (l *nfsLoad) end() {
 		}
 	}
 	_, report, _ := bytes.Cut(text, []byte("\n{"))
-	check(l.s.T, json.Unmarshal(append([]byte("{"), report...), &said))
-	if len(said.Jobs) != 2 || said.Jobs[0].Error != 0 || said.Jobs[1].Error != 0 || said.Jobs[0].Read.Total == 0 || said.Jobs[1].Write.Total == 0 {
-		l.s.Errorf("the load: %+v\n%s", said, text)
+	mustSucceed(l.s.T, json.Unmarshal(append([]byte("{"), report...), &result))
+	if len(result.Jobs) != 2 || result.Jobs[0].Error != 0 || result.Jobs[1].Error != 0 || result.Jobs[0].Read.Total == 0 || result.Jobs[1].Write.Total == 0 {
+		l.s.Errorf("the load: %+v\n%s", result, text)
 	}
-	l.s.phase(fmt.Sprintf("%d reads verified, %d writes", said.Jobs[0].Read.Total, said.Jobs[1].Write.Total))
+	l.s.logPhase(fmt.Sprintf("%d reads verified, %d writes", result.Jobs[0].Read.Total, result.Jobs[1].Write.Total))
 }
 
-// staleWriter knows the address of one node only and goes on writing to it, whatever it is answered. It is on that node's side of
-// every partition.
+// staleWriter keeps writing to one node's own address, regardless of errors. It is on that node's
+// side of every partition.
 type staleWriter struct {
-	taken time.Time // when another node had acknowledged a write
-	stop  context.CancelFunc
-	tried chan struct{}
-	group sync.WaitGroup
-	late  time.Time // when the newest acknowledged write began
+	takeoverAt     time.Time // time by which the new active node had acknowledged a write
+	stop           context.CancelFunc
+	tried          chan struct{}
+	group          sync.WaitGroup
+	lastAckedStart time.Time // start time of the newest acknowledged write
 }
 
-// startStale returns when some of its writes have been acknowledged.
-func (s *nfsFailover) startStale(at *local.Server) *staleWriter {
+// startStaleWriter starts a staleWriter and waits until the server has acknowledged three writes.
+func (s *nfsFailover) startStaleWriter(at *local.Server) *staleWriter {
 	s.Helper()
-	dir := s.mount(tool.NewMachine(), at.Host, "vers=3,nolock,soft,timeo=20,retrans=1,noac,lookupcache=none")
+	dir := s.mountShare(tool.NewMachine(), at.Host, "vers=3,nolock,soft,timeo=20,retrans=1,noac,lookupcache=none")
 	ctx, stop := context.WithCancel(s.Context())
 	c := &staleWriter{stop: stop, tried: make(chan struct{})}
-	s.Cleanup(func() { c.end() })
+	s.Cleanup(func() { c.stopWriting() })
 	acknowledged := make(chan struct{}, 1)
 	c.group.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
-			began := time.Now()
-			if err := store(filepath.Join(dir, fmt.Sprintf("stale-%s-%d", at.Name, i))); err == nil {
-				c.late = began
+			start := time.Now()
+			if err := createFileSync(filepath.Join(dir, fmt.Sprintf("stale-%s-%d", at.Name, i))); err == nil {
+				c.lastAckedStart = start
 				select {
 				case acknowledged <- struct{}{}:
 				default:
@@ -205,7 +207,7 @@ func (s *nfsFailover) startStale(at *local.Server) *staleWriter {
 			select {
 			case c.tried <- struct{}{}:
 			case <-ctx.Done():
-			case <-time.After(500 * time.Millisecond): // nobody counts
+			case <-time.After(500 * time.Millisecond): // the test is not waiting for attempts
 			}
 		}
 	})
@@ -216,11 +218,11 @@ func (s *nfsFailover) startStale(at *local.Server) *staleWriter {
 			s.Fatalf("%s acknowledges no writes", at.Name)
 		}
 	}
-	s.phase("a client of " + at.Name + " alone")
+	s.logPhase("a client writes directly to " + at.Name + " only")
 	return c
 }
 
-func store(path string) error {
+func createFileSync(path string) error {
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL|syscall.O_SYNC, 0o644)
 	if err != nil {
 		return err
@@ -229,16 +231,17 @@ func store(path string) error {
 	return errors.Join(err, file.Close())
 }
 
-// flow waits for so many attempts that begin after the call, and the one in progress.
-func (c *staleWriter) flow(attempts int) {
+// waitForAttempts waits for the write attempt in progress and for the given number of further
+// attempts.
+func (c *staleWriter) waitForAttempts(attempts int) {
 	for range attempts + 1 {
 		<-c.tried
 	}
 }
 
-// end stops the client and returns when the newest write began that was acknowledged.
-func (c *staleWriter) end() time.Time {
+// stopWriting stops the writer and returns the start time of the newest acknowledged write.
+func (c *staleWriter) stopWriting() time.Time {
 	c.stop()
 	c.group.Wait()
-	return c.late
+	return c.lastAckedStart
 }

@@ -15,57 +15,58 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// TestLabSMB has the kernel's SMB client, which knows a share's service address, go through a planned promotion and a failover between real servers with
-// zpools. A file that it holds open goes on, and no call returns an error.
+// TestLabSMB takes the kernel's SMB client through a planned promotion and a failover between real
+// servers with zpools. The client mounts the share's service address. An open file must stay
+// usable, and no call may fail.
 func TestLabSMB(t *testing.T) {
 	s := newLAN(t, "docs")
-	s.connect()
+	s.createNetwork()
 	s.startCluster(func(string) string { return "[smb]\n" })
-	s.cairn("type", "create", "safe", "--spec", "replication_type=dr", "--spec", "failover=auto")
-	var made struct{ ID string }
-	text := s.cairn("share", "create", "docs", "--size", "64MiB", "--proto", "smb", "--type", "safe", "--replicas", "2", "--service-address", serviceAddress+"/24", "-o", "json")
-	check(t, json.Unmarshal([]byte(text), &made))
+	s.runCLI("type", "create", "safe", "--spec", "replication_type=dr", "--spec", "failover=auto")
+	var created struct{ ID string }
+	text := s.runCLI("share", "create", "docs", "--size", "64MiB", "--proto", "smb", "--type", "safe", "--replicas", "2", "--service-address", serviceAddress+"/24", "-o", "json")
+	mustSucceed(t, json.Unmarshal([]byte(text), &created))
 	var allowed struct{ Password struct{ Password string } }
-	check(t, json.Unmarshal([]byte(s.cairn("access", "allow", "docs", "user", "alice", "rw", "-o", "json")), &allowed))
-	s.phase("share")
+	mustSucceed(t, json.Unmarshal([]byte(s.runCLI("access", "allow", "docs", "user", "alice", "rw", "-o", "json")), &allowed))
+	s.logPhase("share")
 
-	dir := s.mountSMB(made.ID, "alice", allowed.Password.Password)
+	dir := s.mountSMB(created.ID, "alice", allowed.Password.Password)
 	file, err := os.Create(filepath.Join(dir, "open"))
-	check(t, err)
+	mustSucceed(t, err)
 	defer file.Close()
 	w := &smbWriter{lan: s, file: file}
-	w.write(3)
-	s.settle(time.Now())
+	w.appendRecords(3)
+	s.waitForSyncPoint(time.Now())
 
-	old := s.active()
-	s.cairn("share", "promote", "docs")
-	if s.active() == old {
+	old := s.activeServer()
+	s.runCLI("share", "promote", "docs")
+	if s.activeServer() == old {
 		t.Errorf("the share is still at %s", old.Name)
 	}
-	began := time.Now()
-	w.write(3)
-	s.phase(fmt.Sprintf("promoted: the next writes took %s", time.Since(began).Round(time.Millisecond)))
-	s.settle(time.Now())
+	start := time.Now()
+	w.appendRecords(3)
+	s.logPhase(fmt.Sprintf("promoted: the next writes took %s", time.Since(start).Round(time.Millisecond)))
+	s.waitForSyncPoint(time.Now())
 
-	old, began = s.active(), time.Now()
-	check(t, old.Kill())
-	s.left(old)
-	w.write(3)
-	s.phase(fmt.Sprintf("failover: written again %s after kill -9", time.Since(began).Round(time.Millisecond)))
-	w.verify()
-	check(t, old.Start())
-	check(t, s.cluster.AwaitUp(t.Context(), old))
+	old, start = s.activeServer(), time.Now()
+	mustSucceed(t, old.Kill())
+	s.waitForFailover(old)
+	w.appendRecords(3)
+	s.logPhase(fmt.Sprintf("failover: written again %s after kill -9", time.Since(start).Round(time.Millisecond)))
+	w.verifyRecords()
+	mustSucceed(t, old.Start())
+	mustSucceed(t, s.cluster.AwaitUp(t.Context(), old))
 }
 
-// mountSMB mounts a share on the client by the service address, until the test ends.
+// mountSMB mounts a share on the client through the service address, until the test ends.
 func (s *lan) mountSMB(share, user, password string) string {
 	s.Helper()
-	client := s.net.Nodes[servers]
+	client := s.net.Nodes[serverCount]
 	dir, err := os.MkdirTemp("/srv", "client")
-	check(s.T, err)
+	mustSucceed(s.T, err)
 	options := fmt.Sprintf("username=%s,password=%s,hard,cache=none,echo_interval=2", user, password)
 	_, err = client.Run(s.Context(), tool.Cmd{Name: "mount", Args: []string{"-t", "cifs", "-o", options, "//" + serviceAddress + "/" + share, dir}})
-	check(s.T, err)
+	mustSucceed(s.T, err)
 	s.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
@@ -73,7 +74,7 @@ func (s *lan) mountSMB(share, user, password string) string {
 			s.Error(err)
 		}
 	})
-	s.phase("mounted")
+	s.logPhase("mounted")
 	return dir
 }
 
@@ -84,7 +85,7 @@ type smbWriter struct {
 	records int
 }
 
-func (w *smbWriter) write(n int) {
+func (w *smbWriter) appendRecords(n int) {
 	w.Helper()
 	for range n {
 		_, err := fmt.Fprintf(w.file, "record %4d\n", w.records)
@@ -95,11 +96,11 @@ func (w *smbWriter) write(n int) {
 	}
 }
 
-// verify reads all records by another descriptor.
-func (w *smbWriter) verify() {
+// verifyRecords reads the file through a new descriptor and checks all records.
+func (w *smbWriter) verifyRecords() {
 	w.Helper()
 	text, err := os.ReadFile(w.file.Name())
-	check(w.T, err)
+	mustSucceed(w.T, err)
 	want := ""
 	for i := range w.records {
 		want += fmt.Sprintf("record %4d\n", i)

@@ -1,6 +1,6 @@
 //go:build lab
 
-// Package labdisk gives the lab's tests disks in memory, which the emulator has nothing to do for.
+// Package labdisk provides in-memory disks for lab tests, which avoid the cost of emulated I/O.
 package labdisk
 
 import (
@@ -9,9 +9,10 @@ import (
 	"testing"
 )
 
-// New makes a file of that size, full of zeros and in a directory of its own, which are there until the test ends. It is for
-// zpools and loop devices; a zpool on it must be destroyed before. What a test proves of durability it proves without a
-// power failure, so it proves the same here.
+// New creates a zero-filled file of the given size for a zpool or a loop device, and returns its
+// path. The file and its private directory are removed when the test ends, so a zpool on it must be
+// destroyed first. Lab tests never simulate a power failure, so a disk in memory does not weaken
+// their durability checks.
 func New(t testing.TB, size int64) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("/dev/shm", "disk")

@@ -1,14 +1,16 @@
 //go:build lab
 
-// Package netlab makes several nodes out of one guest of the lab: network namespaces joined by a bridge, with partitions and
-// bad links that are real.
+// Package netlab simulates several nodes in one lab guest. The nodes are network namespaces on a
+// bridge, with real partitions and degraded links.
 //
-// A node has a network, a host name, a process tree and its own /run and /var/lib/nfs, and so its own NFS server, its own
-// rpcbind and its own NFS client identity. It shares the kernel, the disks, the rest of the file system and what is mounted
-// there: ZFS pools are known in every node, and a file system that one node mounts is mounted for the test too, with its
-// traffic still going through that node's network. The package does not know what runs on the nodes.
+// Each node has its own network, host name, process tree, /run and /var/lib/nfs. It therefore has
+// its own NFS server, rpcbind and NFS client identity. Nodes share the kernel, the disks, and the
+// rest of the file system with its mounts. ZFS pools are visible on every node. A file system that
+// one node mounts is visible to the test too, and its traffic still uses that node's network. The
+// package does not depend on what runs on the nodes.
 //
-// It is for tests in the lab (root, Linux, one Net at a time), and its functions fail the test instead of returning errors.
+// The package is for lab tests (root, Linux, one Net at a time). Its functions fail the test
+// instead of returning errors.
 package netlab
 
 import (
@@ -25,11 +27,12 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// setupTime bounds each command that makes or changes the network. The lab's processor is emulated.
-const setupTime = time.Minute
+// setupTimeout limits each command that creates or changes the network. It is long because the
+// lab's CPU is emulated.
+const setupTimeout = time.Minute
 
-// Net is a number of nodes on one bridge. Every node reaches every other until Cut says otherwise. The test itself is on no
-// network but its own loopback.
+// Net is a set of nodes on one bridge. All nodes can reach each other until Cut is called. The test
+// process has only its own loopback interface.
 type Net struct {
 	Nodes []*Node
 	t     testing.TB
@@ -42,22 +45,22 @@ type Node struct {
 	IPv6 netip.Addr // fd77::1/64, fd77::2/64, …
 
 	t      testing.TB
-	anchor *tool.Process // holds the namespaces
-	port   string        // of the bridge, where this node is plugged in
+	anchor *tool.Process // process that keeps the namespaces alive
+	port   string        // name of the node's port on the bridge
 }
 
-// New makes a network. It is gone, with every process on its nodes, when the test ends.
+// New creates a network. The network and all processes on its nodes are removed when the test ends.
 func New(t testing.TB, nodes int) *Net {
 	t.Helper()
 	n := &Net{t: t}
-	host(t, "ip", "link", "add", bridge, "type", "bridge")
-	t.Cleanup(func() { host(t, "ip", "link", "delete", bridge) })
-	host(t, "ip", "link", "set", bridge, "up")
-	rules(t, fmt.Sprintf(`table bridge %s {
+	runOnHost(t, "ip", "link", "add", bridge, "type", "bridge")
+	t.Cleanup(func() { runOnHost(t, "ip", "link", "delete", bridge) })
+	runOnHost(t, "ip", "link", "set", bridge, "up")
+	applyNftRules(t, fmt.Sprintf(`table bridge %s {
 		set cut { type ifname . ifname; }
 		chain forward { type filter hook forward priority 0; iifname . oifname @cut drop; }
 	}`, bridge))
-	t.Cleanup(func() { rules(t, "delete table bridge "+bridge) })
+	t.Cleanup(func() { applyNftRules(t, "delete table bridge "+bridge) })
 	for i := range nodes {
 		n.Nodes = append(n.Nodes, newNode(t, i+1))
 	}
@@ -66,13 +69,14 @@ func New(t testing.TB, nodes int) *Net {
 
 const bridge = "lab0"
 
-// Cut drops every frame from one node to another, and none in the other direction. The nodes are told nothing.
+// Cut silently drops every frame from one node to another. The opposite direction is unaffected.
 func (n *Net) Cut(from, to *Node) {
 	n.t.Helper()
-	rules(n.t, fmt.Sprintf("add element bridge %s cut { %s . %s }", bridge, from.port, to.port))
+	applyNftRules(n.t, fmt.Sprintf("add element bridge %s cut { %s . %s }", bridge, from.port, to.port))
 }
 
-// Isolate cuts the given nodes off from all others, both ways. Among themselves they still talk.
+// Isolate partitions the given nodes from all others, in both directions. They can still reach each
+// other.
 func (n *Net) Isolate(nodes ...*Node) {
 	n.t.Helper()
 	inside := map[*Node]bool{}
@@ -89,10 +93,10 @@ func (n *Net) Isolate(nodes ...*Node) {
 	}
 }
 
-// Heal takes back every Cut and Isolate.
+// Heal reverts every Cut and Isolate.
 func (n *Net) Heal() {
 	n.t.Helper()
-	rules(n.t, fmt.Sprintf("flush set bridge %s cut", bridge))
+	applyNftRules(n.t, fmt.Sprintf("flush set bridge %s cut", bridge))
 }
 
 func newNode(t testing.TB, number int) *Node {
@@ -104,11 +108,11 @@ func newNode(t testing.TB, number int) *Node {
 		port: fmt.Sprintf("lab-n%d", number),
 		t:    t,
 	}
-	node.hold()
-	t.Cleanup(node.remove)
+	node.createNamespaces()
+	t.Cleanup(node.destroy)
 	pid := strconv.Itoa(node.anchor.Pid())
-	host(t, "ip", "link", "add", node.port, "type", "veth", "peer", "name", "eth0", "netns", pid)
-	host(t, "ip", "link", "set", node.port, "master", bridge, "up")
+	runOnHost(t, "ip", "link", "add", node.port, "type", "veth", "peer", "name", "eth0", "netns", pid)
+	runOnHost(t, "ip", "link", "set", node.port, "master", bridge, "up")
 	node.Must("ip", "link", "set", "lo", "up")
 	node.Must("ip", "address", "add", node.IPv4.String()+"/24", "dev", "eth0")
 	node.Must("ip", "address", "add", node.IPv6.String()+"/64", "dev", "eth0", "nodad")
@@ -116,9 +120,10 @@ func newNode(t testing.TB, number int) *Node {
 	return node
 }
 
-// hold makes the namespaces and the process that keeps them. A mount below / is seen everywhere and one below /proc, /run and
-// /var/lib/nfs is not: the guest's init has made it so.
-func (n *Node) hold() {
+// createNamespaces creates the node's namespaces and the process that keeps them alive. The guest's
+// init has set up mount propagation so that mounts are shared among nodes, except below /proc, /run
+// and /var/lib/nfs.
+func (n *Node) createNamespaces() {
 	n.t.Helper()
 	const machine = `set -e
 hostname "$1"
@@ -133,7 +138,7 @@ mkdir -p /var/lib/nfs/sm /var/lib/nfs/sm.bak /var/lib/nfs/v4recovery /var/lib/nf
 : >/var/lib/nfs/rmtab
 echo ready
 exec sleep infinity`
-	output := &firstLine{seen: make(chan struct{})}
+	output := &firstLineWriter{seen: make(chan struct{})}
 	anchor, err := tool.Start(tool.Spec{
 		Name: "unshare",
 		Args: []string{
@@ -150,18 +155,19 @@ exec sleep infinity`
 	select {
 	case <-output.seen:
 	case <-anchor.Done():
-	case <-time.After(setupTime):
+	case <-time.After(setupTimeout):
 	}
 	if line := output.String(); line != "ready\n" {
 		n.t.Errorf("node %s: namespaces: %s", n.Name, line)
-		n.remove()
+		n.destroy()
 		n.t.FailNow()
 	}
 }
 
-// remove ends every process of the node. The kernel's NFS threads are none and hold the network namespace, so they go first.
-func (n *Node) remove() {
-	ctx, cancel := context.WithTimeout(context.Background(), setupTime)
+// destroy kills all processes of the node. It first stops the kernel's NFS threads, which are not
+// among those processes but keep the network namespace alive.
+func (n *Node) destroy() {
+	ctx, cancel := context.WithTimeout(context.Background(), setupTimeout)
 	defer cancel()
 	stop := tool.Cmd{Name: "sh", Args: []string{"-c", "[ ! -e /proc/fs/nfsd/threads ] || echo 0 >/proc/fs/nfsd/threads"}}
 	if _, err := n.Run(ctx, stop); err != nil {
@@ -172,32 +178,35 @@ func (n *Node) remove() {
 	}
 }
 
-// Run implements tool.Runner: the tool runs on the node.
+// Run implements tool.Runner by running the tool on the node.
 func (n *Node) Run(ctx context.Context, c tool.Cmd) (tool.Result, error) {
-	c.Args = n.enter(c.Name, c.Args)
+	c.Args = n.nsenterArgs(c.Name, c.Args)
 	c.Name = "nsenter"
 	return tool.NewMachine().Run(ctx, c)
 }
 
-// Start starts a long-running process on the node. It ends with the node at the latest.
+// Start starts a long-running process on the node. The process is killed when the node is
+// destroyed.
 func (n *Node) Start(s tool.Spec) (*tool.Process, error) {
-	s.Args = n.enter(s.Name, s.Args)
+	s.Args = n.nsenterArgs(s.Name, s.Args)
 	s.Name = "nsenter"
 	return tool.Start(s)
 }
 
-// Must runs a tool on the node, fails the test if the tool fails, and returns what it has printed.
+// Must runs a tool on the node and returns its standard output. It fails the test if the tool
+// fails.
 func (n *Node) Must(name string, args ...string) string {
 	n.t.Helper()
-	return must(n.t, n, tool.Cmd{Name: name, Args: args})
+	return mustRun(n.t, n, tool.Cmd{Name: name, Args: args})
 }
 
-// Command is the command line that runs a tool on the node, for a program that starts it itself.
+// Command returns the command line that runs a tool on the node, for callers that start the process
+// themselves.
 func (n *Node) Command(name string, args ...string) []string {
-	return append([]string{"nsenter"}, n.enter(name, args)...)
+	return append([]string{"nsenter"}, n.nsenterArgs(name, args)...)
 }
 
-func (n *Node) enter(name string, args []string) []string {
+func (n *Node) nsenterArgs(name string, args []string) []string {
 	space := fmt.Sprintf("/proc/%d/ns/", n.anchor.Pid())
 	return append([]string{
 		"--net=" + space + "net", "--uts=" + space + "uts", "--mount=" + space + "mnt", "--pid=" + space + "pid_for_children",
@@ -205,40 +214,40 @@ func (n *Node) enter(name string, args []string) []string {
 	}, args...)
 }
 
-// Link is what the node's cable does to what the node sends. The zero value is a good cable.
+// Link describes the faults applied to a node's outgoing packets. The zero value is a healthy link.
 type Link struct {
 	Delay, Jitter time.Duration
-	Loss          float64 // share of the packets that are lost, 0 to 1
+	Loss          float64 // fraction of packets lost, from 0 to 1
 	Down          bool
 }
 
-// SetLink replaces the node's cable.
+// SetLink replaces the fault settings of the node's link.
 func (n *Node) SetLink(l Link) {
 	n.t.Helper()
 	n.Must("tc", "qdisc", "replace", "dev", "eth0", "root", "netem", "limit", "10000",
-		"delay", microseconds(l.Delay), microseconds(l.Jitter), "loss", fmt.Sprintf("%.3f%%", l.Loss*100))
+		"delay", formatMicroseconds(l.Delay), formatMicroseconds(l.Jitter), "loss", fmt.Sprintf("%.3f%%", l.Loss*100))
 	state := "up"
 	if l.Down {
 		state = "down"
 	}
-	host(n.t, "ip", "link", "set", n.port, state)
+	runOnHost(n.t, "ip", "link", "set", n.port, state)
 }
 
-func microseconds(d time.Duration) string { return fmt.Sprintf("%dus", d.Microseconds()) }
+func formatMicroseconds(d time.Duration) string { return fmt.Sprintf("%dus", d.Microseconds()) }
 
-func host(t testing.TB, name string, args ...string) {
+func runOnHost(t testing.TB, name string, args ...string) {
 	t.Helper()
-	must(t, tool.NewMachine(), tool.Cmd{Name: name, Args: args})
+	mustRun(t, tool.NewMachine(), tool.Cmd{Name: name, Args: args})
 }
 
-func rules(t testing.TB, text string) {
+func applyNftRules(t testing.TB, text string) {
 	t.Helper()
-	must(t, tool.NewMachine(), tool.Cmd{Name: "nft", Args: []string{"-f", "-"}, Stdin: []byte(text)})
+	mustRun(t, tool.NewMachine(), tool.Cmd{Name: "nft", Args: []string{"-f", "-"}, Stdin: []byte(text)})
 }
 
-func must(t testing.TB, r tool.Runner, c tool.Cmd) string {
+func mustRun(t testing.TB, r tool.Runner, c tool.Cmd) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), setupTime)
+	ctx, cancel := context.WithTimeout(context.Background(), setupTimeout)
 	defer cancel()
 	result, err := r.Run(ctx, c)
 	if err != nil {
@@ -247,15 +256,15 @@ func must(t testing.TB, r tool.Runner, c tool.Cmd) string {
 	return strings.TrimRight(string(result.Stdout), "\n")
 }
 
-// firstLine is a writer that says when a line has come.
-type firstLine struct {
+// firstLineWriter buffers output and closes seen when the first line is complete.
+type firstLineWriter struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 	seen chan struct{}
 }
 
 // Write implements io.Writer.
-func (f *firstLine) Write(data []byte) (int, error) {
+func (f *firstLineWriter) Write(data []byte) (int, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	before := bytes.IndexByte(f.text.Bytes(), '\n')
@@ -266,7 +275,7 @@ func (f *firstLine) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-func (f *firstLine) String() string {
+func (f *firstLineWriter) String() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.text.String()

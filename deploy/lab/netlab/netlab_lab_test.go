@@ -23,60 +23,60 @@ func TestLabPartition(t *testing.T) {
 	a, b, c := net.Nodes[0], net.Nodes[1], net.Nodes[2]
 	for _, from := range net.Nodes {
 		for _, to := range net.Nodes {
-			wantReach(t, from, to, true)
+			assertReachable(t, from, to, true)
 		}
 	}
 
 	net.Cut(b, a)
-	before := echoes(t, b)
-	wantReach(t, a, b, false)
-	if after := echoes(t, b); after == before {
+	before := countEchoRequests(t, b)
+	assertReachable(t, a, b, false)
+	if after := countEchoRequests(t, b); after == before {
 		t.Error("b to a is cut, and nothing of a reaches b either: the cut is not one-way")
 	}
-	wantReach(t, a, c, true)
-	wantReach(t, b, c, true)
+	assertReachable(t, a, c, true)
+	assertReachable(t, b, c, true)
 	net.Heal()
 
 	net.Cut(a, b)
-	before = echoes(t, b)
-	wantReach(t, a, b, false)
-	if after := echoes(t, b); after != before {
+	before = countEchoRequests(t, b)
+	assertReachable(t, a, b, false)
+	if after := countEchoRequests(t, b); after != before {
 		t.Errorf("a to b is cut, and %d requests of a reached b", after-before)
 	}
 	net.Heal()
-	wantReach(t, a, b, true)
+	assertReachable(t, a, b, true)
 
 	net.Isolate(a, b)
-	wantReach(t, a, b, true)
-	wantReach(t, a, c, false)
-	wantReach(t, c, b, false)
+	assertReachable(t, a, b, true)
+	assertReachable(t, a, c, false)
+	assertReachable(t, c, b, false)
 	net.Heal()
-	wantReach(t, a, c, true)
-	wantReach(t, c, b, true)
+	assertReachable(t, a, c, true)
+	assertReachable(t, c, b, true)
 }
 
-func TestLabLink(t *testing.T) {
+func TestLabLinkFaults(t *testing.T) {
 	net := netlab.New(t, 2)
 	a, b := net.Nodes[0], net.Nodes[1]
 	const delay = 900 * time.Millisecond
-	if rtt := roundTrip(t, a, b); rtt >= delay {
+	if rtt := minRoundTrip(t, a, b); rtt >= delay {
 		t.Fatalf("a round trip takes %v on a good link: too long to see a delay of %v", rtt, delay)
 	}
 	a.SetLink(netlab.Link{Delay: delay})
-	if rtt := roundTrip(t, a, b); rtt < delay {
+	if rtt := minRoundTrip(t, a, b); rtt < delay {
 		t.Errorf("a round trip takes %v with a delay of %v", rtt, delay)
 	}
 	a.SetLink(netlab.Link{Loss: 1})
-	wantReach(t, b, a, false)
+	assertReachable(t, b, a, false)
 	a.SetLink(netlab.Link{Down: true})
-	wantReach(t, b, a, false)
+	assertReachable(t, b, a, false)
 	a.SetLink(netlab.Link{})
-	if rtt := roundTrip(t, a, b); rtt >= delay {
+	if rtt := minRoundTrip(t, a, b); rtt >= delay {
 		t.Errorf("a round trip takes %v after the link was made good", rtt)
 	}
 }
 
-func TestLabNodesAreMachines(t *testing.T) {
+func TestLabNodeIsolation(t *testing.T) {
 	net := netlab.New(t, 2)
 	a, b := net.Nodes[0], net.Nodes[1]
 	shared := t.TempDir()
@@ -103,7 +103,7 @@ func TestLabNodesAreMachines(t *testing.T) {
 	a.Must("touch", filepath.Join(shared, "file"))
 	b.Must("test", "-e", filepath.Join(shared, "file"))
 	if _, err := os.Lstat(filepath.Join(shared, "file")); err != nil {
-		t.Errorf("what node a mounts is not seen by the test: %v", err)
+		t.Errorf("the test cannot see node a's mount: %v", err)
 	}
 	a.Must("umount", shared)
 
@@ -116,7 +116,7 @@ func TestLabNodesAreMachines(t *testing.T) {
 	}
 }
 
-func TestLabNodesEnd(t *testing.T) {
+func TestLabNodesAreCleanedUp(t *testing.T) {
 	var process *tool.Process
 	t.Run("node", func(t *testing.T) {
 		node := netlab.New(t, 1).Nodes[0]
@@ -128,7 +128,7 @@ func TestLabNodesEnd(t *testing.T) {
 	select {
 	case <-process.Done():
 	case <-time.After(time.Minute):
-		t.Error("a process of a node lives on after the test")
+		t.Error("a node's process outlived the test")
 	}
 	left, err := tool.NewMachine().Run(t.Context(), tool.Cmd{Name: "ip", Args: []string{"-brief", "link"}})
 	if err != nil {
@@ -139,20 +139,20 @@ func TestLabNodesEnd(t *testing.T) {
 	}
 }
 
-func wantReach(t *testing.T, from, to *netlab.Node, want bool) {
+func assertReachable(t *testing.T, from, to *netlab.Node, want bool) {
 	t.Helper()
-	patience := 2 // seconds: what is cut does not answer later either
+	timeout := 2 // seconds; a longer wait would not help across a partition
 	if want {
-		patience = 60
+		timeout = 60
 	}
 	for _, address := range []string{to.IPv4.String(), to.IPv6.String()} {
-		if _, err := ping(t, from, "-c", "1", "-w", strconv.Itoa(patience), address); (err == nil) != want {
+		if _, err := ping(t, from, "-c", "1", "-w", strconv.Itoa(timeout), address); (err == nil) != want {
 			t.Errorf("%s reaches %s: %t, want %t (%v)", from.Name, address, err == nil, want, err)
 		}
 	}
 }
 
-// ping runs ping, which fails if there was no answer.
+// ping runs ping on a node. It returns an error if no reply arrives.
 func ping(t *testing.T, from *netlab.Node, args ...string) (string, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
@@ -160,15 +160,16 @@ func ping(t *testing.T, from *netlab.Node, args ...string) (string, error) {
 	result, err := from.Run(ctx, tool.Cmd{Name: "ping", Args: append([]string{"-n"}, args...)})
 	var exit *tool.ExitError
 	if err != nil && !(errors.As(err, &exit) && exit.Code == 1) {
-		t.Fatal(err) // 1 is: no answer
+		t.Fatal(err) // exit code 1 only means no reply
 	}
 	return string(result.Stdout), err
 }
 
 var pingTime = regexp.MustCompile(`time=([0-9.]+) ms`)
 
-// roundTrip is the shortest of some: the processor may be busy with something else for most of them.
-func roundTrip(t *testing.T, from, to *netlab.Node) time.Duration {
+// minRoundTrip returns the shortest round-trip time of five pings, because a busy CPU may delay
+// most of them.
+func minRoundTrip(t *testing.T, from, to *netlab.Node) time.Duration {
 	t.Helper()
 	text, err := ping(t, from, "-c", "5", "-w", "60", "-W", "10", to.IPv4.String())
 	if err != nil {
@@ -188,8 +189,8 @@ func roundTrip(t *testing.T, from, to *netlab.Node) time.Duration {
 	return shortest
 }
 
-// echoes is the number of ICMP echo requests that the node's kernel has received.
-func echoes(t *testing.T, node *netlab.Node) int {
+// countEchoRequests returns the number of ICMP echo requests that the node's kernel has received.
+func countEchoRequests(t *testing.T, node *netlab.Node) int {
 	t.Helper()
 	text := node.Must("nstat", "-az", "IcmpInEchos")
 	for line := range strings.Lines(text) {
