@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. Each has a unit test in alerts_test.yaml. What to do about an alert is in its description.
+# Alert rules for Prometheus. Each has a unit test in alerts_test.yaml, and a description with the remedy.
 groups:
   - name: cairn
     rules:
@@ -8,7 +8,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Pool {{ $labels.pool }} is {{ $value | humanizePercentage }} full.
-          description: "Find what fills it: cairn share list --usage --project '*'. Then extend the pool, delete snapshots, or move shares: cairn rebalance."
+          description: "Find the largest shares: cairn share list --usage --project '*'. Then extend the pool, delete snapshots, or move shares: cairn rebalance."
       - alert: CairnPoolFull
         expr: 1 - cairn_pool_free_bytes / cairn_pool_size_bytes > 0.95
         for: 1m
@@ -21,8 +21,8 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: Pool {{ $labels.pool }} will be full within a day if it goes on like this.
-          description: "Find what grows: cairn share list --usage --project '*'."
+          summary: Pool {{ $labels.pool }} will be full within a day at the current rate.
+          description: "Find the growing shares: cairn share list --usage --project '*'."
       - alert: CairnPoolFault
         expr: cairn_pool_healthy == 0
         for: 1m
@@ -76,21 +76,21 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The replica of {{ $labels.resource }} in pool {{ $labels.pool }} is {{ $value | humanizeDuration }} behind. A failover would lose as much."
+          summary: "The replica of {{ $labels.resource }} in pool {{ $labels.pool }} is {{ $value | humanizeDuration }} behind. A failover would lose the writes of that period."
           description: "See why: cairn why {{ $labels.resource }} --project {{ $labels.project }}."
       - alert: CairnFailover
         expr: increase(cairn_failovers_total[10m]) > 0
         labels: {severity: warning}
         annotations:
           summary: Shares or volumes have failed over to other nodes.
-          description: "See which, and why: cairn events."
+          description: "See the affected shares and the cause: cairn events."
       - alert: CairnNodeDown
         expr: up{job="cairn"} == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Node {{ $labels.instance }} does not answer.
-          description: "See what the cluster says: cairn node list."
+          summary: Node {{ $labels.instance }} does not respond.
+          description: "Check the node's state: cairn node list."
       - alert: CairnNoLeader
         expr: sum(cairn_raft_leader) == 0
         for: 1m
@@ -103,8 +103,8 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: Node {{ $labels.instance }} nearly loses its lease, and then stops serving.
-          description: Its disk, its processors or the network are overloaded. On slow machines make clusters with a higher --patience.
+          summary: Node {{ $labels.instance }} is close to losing its lease, which would stop it from serving.
+          description: The node's disk, CPUs or network are overloaded. On slow machines, create clusters with a higher --patience.
       - alert: CairnStateDiverged
         expr: cairn_state_diverged == 1
         labels: {severity: critical}
@@ -116,4 +116,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Calls to pool {{ $labels.pool }} have timed out.
-          description: "Look at its disks, and at the log of the node."
+          description: "Check the pool's disks and the node's log."

@@ -1,4 +1,4 @@
-# promtool test rules alerts_test.yaml. In each test one thing is wrong, and another one is just good enough.
+# Run with: promtool test rules alerts_test.yaml. Each test has a series that fires and one that just does not.
 rule_files: [alerts.yaml]
 evaluation_interval: 1m
 tests:
@@ -16,7 +16,7 @@ tests:
           - exp_labels: {severity: warning, pool: n1/data}
             exp_annotations:
               summary: Pool n1/data is 85% full.
-              description: "Find what fills it: cairn share list --usage --project '*'. Then extend the pool, delete snapshots, or move shares: cairn rebalance."
+              description: "Find the largest shares: cairn share list --usage --project '*'. Then extend the pool, delete snapshots, or move shares: cairn rebalance."
   - interval: 1m
     input_series:
       - {series: 'cairn_pool_size_bytes{pool="n1/data"}', values: 100x20}
@@ -43,8 +43,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, pool: n1/data}
             exp_annotations:
-              summary: Pool n1/data will be full within a day if it goes on like this.
-              description: "Find what grows: cairn share list --usage --project '*'."
+              summary: Pool n1/data will be full within a day at the current rate.
+              description: "Find the growing shares: cairn share list --usage --project '*'."
   - interval: 1m
     input_series:
       - {series: 'cairn_pool_healthy{pool="n1/data"}', values: 0x20}
@@ -106,7 +106,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, project: a, resource: share/docs, pool: n2/data}
             exp_annotations:
-              summary: The replica of share/docs in pool n2/data is 2h 0m 0s behind. A failover would lose as much.
+              summary: The replica of share/docs in pool n2/data is 2h 0m 0s behind. A failover would lose the writes of that period.
               description: "See why: cairn why share/docs --project a."
   - interval: 1m
     input_series:
@@ -120,7 +120,7 @@ tests:
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations:
               summary: Shares or volumes have failed over to other nodes.
-              description: "See which, and why: cairn events."
+              description: "See the affected shares and the cause: cairn events."
   - interval: 1m
     input_series:
       - {series: 'up{job="cairn", instance="n1"}', values: 0x5}
@@ -132,8 +132,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: cairn, instance: n1}
             exp_annotations:
-              summary: Node n1 does not answer.
-              description: "See what the cluster says: cairn node list."
+              summary: Node n1 does not respond.
+              description: "Check the node's state: cairn node list."
   - interval: 1m
     input_series:
       - {series: 'cairn_raft_leader{instance="n1"}', values: 1x3 0x5}
@@ -157,8 +157,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations:
-              summary: Node n1 nearly loses its lease, and then stops serving.
-              description: Its disk, its processors or the network are overloaded. On slow machines make clusters with a higher --patience.
+              summary: Node n1 is close to losing its lease, which would stop it from serving.
+              description: The node's disk, CPUs or network are overloaded. On slow machines, create clusters with a higher --patience.
   - interval: 1m
     input_series:
       - {series: 'cairn_state_diverged{instance="n1"}', values: 1x5}
@@ -182,7 +182,7 @@ tests:
           - exp_labels: {severity: warning, pool: n1/data}
             exp_annotations:
               summary: Calls to pool n1/data have timed out.
-              description: "Look at its disks, and at the log of the node."
+              description: "Check the pool's disks and the node's log."
   - interval: 1m
     input_series:
       - {series: 'cairn_health_condition{project="web", resource="share/docs", reason="backup_failing", health="at_risk"}', values: 1x40}

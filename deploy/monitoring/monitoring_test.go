@@ -1,5 +1,5 @@
-// Package monitoring holds alert rules for Prometheus and a dashboard for Grafana. That their metrics exist is tested against real servers, by
-// TestMetrics of package systemtest.
+// Package monitoring contains Prometheus alert rules and a Grafana dashboard. TestMetrics in
+// package systemtest checks against real servers that their metrics exist.
 package monitoring
 
 import (
@@ -21,8 +21,8 @@ import (
 	"gopkg.in/yaml.v3"
 )
 
-// read decodes a file of this folder. JSON is YAML, too.
-func read(t *testing.T, name string, into any) {
+// decodeFile decodes a YAML or JSON file in this directory.
+func decodeFile(t *testing.T, name string, into any) {
 	t.Helper()
 	text, err := os.ReadFile(name)
 	if err == nil {
@@ -33,8 +33,8 @@ func read(t *testing.T, name string, into any) {
 	}
 }
 
-// promtool runs the tool of Prometheus on its own files.
-func promtool(t *testing.T, args ...string) {
+// runPromtool runs Prometheus's promtool. It skips the test if the tool is not installed.
+func runPromtool(t *testing.T, args ...string) {
 	t.Helper()
 	if _, err := exec.LookPath("promtool"); err != nil {
 		t.Skip("promtool is missing; run: apt-get install prometheus")
@@ -44,8 +44,9 @@ func promtool(t *testing.T, args ...string) {
 	}
 }
 
-// TestAlerts: every alert has a unit test in which it fires, and all of these pass.
-func TestAlerts(t *testing.T) {
+// TestEveryAlertHasPassingTest checks that every alert has a unit test in which it fires, and that
+// all unit tests pass.
+func TestEveryAlertHasPassingTest(t *testing.T) {
 	var rules struct {
 		Groups []struct {
 			Rules []struct{ Alert string }
@@ -59,8 +60,8 @@ func TestAlerts(t *testing.T) {
 			} `yaml:"alert_rule_test"`
 		}
 	}
-	read(t, "alerts.yaml", &rules)
-	read(t, "alerts_test.yaml", &tests)
+	decodeFile(t, "alerts.yaml", &rules)
+	decodeFile(t, "alerts_test.yaml", &tests)
 	fires := make(map[string]bool)
 	for _, test := range tests.Tests {
 		for _, c := range test.Cases {
@@ -72,13 +73,14 @@ func TestAlerts(t *testing.T) {
 	}
 	for _, rule := range rules.Groups[0].Rules {
 		if !fires[rule.Alert] {
-			t.Errorf("%s: no test in alerts_test.yaml lets it fire", rule.Alert)
+			t.Errorf("%s: no test in alerts_test.yaml makes it fire", rule.Alert)
 		}
 	}
-	promtool(t, "test", "rules", "alerts_test.yaml")
+	runPromtool(t, "test", "rules", "alerts_test.yaml")
 }
 
-// TestDashboardSchema reads the dashboard with Grafana's own schema, in which nothing may be unknown. What is missing gets a default from Grafana.
+// TestDashboardSchema validates the dashboard against Grafana's schema. Unknown fields are errors.
+// Missing fields are allowed, because Grafana supplies defaults.
 func TestDashboardSchema(t *testing.T) {
 	text, err := os.ReadFile("dashboard.json")
 	if err != nil {
@@ -108,8 +110,9 @@ func TestDashboardSchema(t *testing.T) {
 	}
 }
 
-// TestDashboard: no two panels have the same ID or place, and Prometheus understands every query.
-func TestDashboard(t *testing.T) {
+// TestDashboardLayoutAndQueries checks that panels have unique IDs and do not overlap, and that
+// Prometheus accepts every query.
+func TestDashboardLayoutAndQueries(t *testing.T) {
 	text, err := os.ReadFile("dashboard.json")
 	if err != nil {
 		t.Fatal(err)
@@ -136,7 +139,7 @@ func TestDashboard(t *testing.T) {
 		for x := p.GridPos.X; x < p.GridPos.X+p.GridPos.W; x++ {
 			for y := p.GridPos.Y; y < p.GridPos.Y+p.GridPos.H; y++ {
 				if other := taken[[2]int{x, y}]; other != "" || x >= 24 {
-					t.Fatalf("%s: lies over %q, or outside", p.Title, other)
+					t.Fatalf("%s: overlaps %q or lies outside the grid", p.Title, other)
 				}
 				taken[[2]int{x, y}] = p.Title
 			}
@@ -149,5 +152,5 @@ func TestDashboard(t *testing.T) {
 	if err := os.WriteFile(file, []byte(rules.String()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	promtool(t, "check", "rules", file)
+	runPromtool(t, "check", "rules", file)
 }
