@@ -3,7 +3,7 @@
 # test's network namespace, which has only loopback.
 
 work=$(mktemp -d)
-said=$work/said
+output=$work/output
 declare -A init=() # process ID of each machine's systemd
 cgroups=()
 
@@ -13,7 +13,7 @@ cleanup() {
     ((status == 0)) || { echo "--- journal of $name" && nsenter -a -t "${init[$name]}" journalctl -u 'cairn*' -n 25 --no-pager; } >&2 || true
     kill -KILL "${init[$name]}" 2>/dev/null || true
   done
-  for job in $(jobs -p); do kill "$job" 2>/dev/null || true; done # a machine that has not booted
+  for job in $(jobs -p); do kill "$job" 2>/dev/null || true; done # machines that are still booting
   wait
   for group in "${cgroups[@]}"; do find "$group" -depth -type d -delete || true; done
   [[ ! -d $work/btrfs ]] || umount "$work/btrfs" || true
@@ -41,7 +41,7 @@ own_cgroups() {
   for dir in $(findmnt -n -o TARGET -t cgroup -O name=systemd); do echo "$dir$(sed -n 's/^[0-9]*:name=systemd://p' /proc/self/cgroup)"; done
 }
 
-# has_booted NAME PID: the child of systemd-nspawn is a systemd that has started its services.
+# has_booted NAME PID reports whether the systemd under systemd-nspawn has started its services.
 has_booted() {
   local child
   child=$(pgrep -P "$2" -x systemd) || { cat "$work/$1.console" && return 1; }
@@ -56,7 +56,7 @@ machine() {
   tar -C "$root" -xf "$store/$2.tar"
   : >"$root/etc/machine-id"
   cp "$deb" "$root/root"
-  # In a shared cgroup, each systemd would take the units of the others for its own.
+  # In a shared cgroup, each systemd would treat the other machines' units as its own.
   # The name is the same in both hierarchies, or systemd-nspawn would create a third cgroup.
   for parent in $(own_cgroups); do groups+=("$parent/cairn-$name-${work##*.}"); done
   mkdir "${groups[@]}"
@@ -69,20 +69,20 @@ machine() {
   await "$name to boot" has_booted "$name" $!
 }
 
-# try NAME: runs commands there, from stdin, until one fails. Their output is in $said.
+# try NAME runs commands from stdin on a machine until one fails. It writes their output to $output.
 try() {
   nsenter -a -t "${init[$1]}" /usr/bin/env -i HOME=/root PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive LC_ALL=C.UTF-8 \
-    bash -euo pipefail -c 'cd; trap "echo failed: \$BASH_COMMAND" ERR; eval "$0"' "$(cat)" </dev/null >"$said" 2>&1
+    bash -euo pipefail -c 'cd; trap "echo failed: \$BASH_COMMAND" ERR; eval "$0"' "$(cat)" </dev/null >"$output" 2>&1
 }
 
 # on NAME: like try, but a failure ends the test.
 on() {
   try "$1" || {
-    cat "$said" >&2
+    cat "$output" >&2
     die "a command has failed on $1"
   }
 }
 
-# eventually NAME COMMANDS: repeats them until they succeed.
-eventually() { await "this on $1: $2" attempt "$@"; }
-attempt() { try "$1" <<<"$2" || { cat "$said" && return 1; }; }
+# eventually NAME COMMANDS: retries the commands on a machine until they succeed.
+eventually() { await "these commands to succeed on $1: $2" attempt "$@"; }
+attempt() { try "$1" <<<"$2" || { cat "$output" && return 1; }; }

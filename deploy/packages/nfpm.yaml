@@ -1,4 +1,4 @@
-# The packages, from what deploy/packages/build has laid out.
+# nFPM configuration. It packages the files that deploy/packages/build has staged.
 name: cairn
 arch: ${ARCH}
 platform: linux

@@ -1,22 +1,22 @@
 # shellcheck shell=bash disable=SC2154 # machines.sh sets the variables
-# Part of the package test: the commands of the manual, on three clean machines.
+# Part of the package test: runs the manual's commands on three clean machines.
 
-# page MARK: what the pages have for it.
+# page MARK prints the manual's code blocks that are tagged with MARK.
 page() {
   awk -v mark="$1" '/^<!-- install:/ { on = index($0 " ", " " mark " ") } /^```/ { code = !code; on = on && code; next } code && on' docs/operations/{install,disaster,ca,monitoring}.md
 }
 
-# joins NUMBER: one more machine.
+# joins NUMBER boots another machine and joins it to the cluster.
 joins() {
   machine "n$1" clean
   cp "$work/n1/root/token" "$work/n$1/root"
   { page one | sed -n 's/^apt-get install/& -y/p' && page two; } | sed "s/n1/n$1/; s/10\.0\.0\.1/10.0.0.$1/" | on "n$1"
 }
 
-# up NUMBER: so many nodes are up, and the share is served.
+# up NUMBER checks that exactly NUMBER nodes are up and that the share can be shown.
 up() {
   on n1 <<<'cairn node list; cairn share show docs'
-  [[ $(grep -c ' up ' "$said") == "$1" ]] || { cat "$said" >&2 && die "$1 nodes are to be up"; }
+  [[ $(grep -c ' up ' "$output") == "$1" ]] || { cat "$output" >&2 && die "expected $1 nodes to be up"; }
 }
 
 step "the first machine"
@@ -30,28 +30,28 @@ on n1 <<<'cairn node token create --name n3 > token'
 joins 3
 up 3
 
-step "another CA"
+step "CA rotation"
 page ca | sed 's/ca finish/& --yes/' | on n1
 up 3
 
 step "alerts"
-cp "$(command -v prometheus)" "$(command -v promtool)" "$work/n1/usr/local/bin" # they come from Debian, and there is no network here
+cp "$(command -v prometheus)" "$(command -v promtool)" "$work/n1/usr/local/bin" # the machines have no network, so copy the host's binaries
 { echo 'global: {scrape_interval: 1s, evaluation_interval: 1s}' && page prometheus.yml; } >"$work/n1/root/prometheus.yml"
 page prometheus | on n1
 on n1 <<<'sed -i "s/for: 1m/for: 2s/" alerts.yaml; setsid prometheus --config.file=prometheus.yml >prometheus.log 2>&1 & echo $! >prometheus.pid'
 alert() {
   for _ in {1..60}; do
     on n1 <<<'promtool query instant http://127.0.0.1:9090 "ALERTS{alertstate=\"firing\"}" || true'
-    ! grep "\"$1\"" "$said" || return 0
+    ! grep "\"$1\"" "$output" || return 0
     sleep 1
   done
   cat "$work/n1/root/prometheus.log" >&2
-  die "there is no alert $1"
+  die "alert $1 did not fire"
 }
 
 step "a backup of the state"
 page backup | on n1
-on n1 <<<'rm /mnt/backup/*; systemctl start cairn-backup.service' # what the timer does
+on n1 <<<'rm /mnt/backup/*; systemctl start cairn-backup.service' # the service that the timer starts
 
 step "most voters are lost"
 for name in n2 n3; do on "$name" <<<'systemctl stop cairn; rm -r /var/lib/cairn'; done
@@ -90,7 +90,7 @@ grep 'skipped: restic' demo.out
 rm -r cairn-demo tree
 tail -n 1 demo.out
 END
-tail -n 1 "$said"
+tail -n 1 "$output"
 
 step "the units"
 on n1 <<<'systemd-analyze verify --man=no cairn.service cairn-backup.service cairn-backup.timer'
@@ -99,18 +99,18 @@ step "upgrade"
 on n2 <<<'cd /tmp; dpkg-deb -R ~/cairn_*.deb new; sed -i "s/^Version: .*/&.1/" new/DEBIAN/control; rm ~/cairn_*.deb; dpkg-deb -Zgzip -z1 -b new ~/cairn_new.deb; rm -r new'
 echo '# of the operator' >>"$work/n2/etc/cairn/cairn.toml"
 page upgrade | sed 's/^apt-get install/& -y/' | on n2
-grep -q 'until it is restarted' "$said" || die "an upgrade does not say that the server is still the old one"
+grep -q 'until it is restarted' "$output" || die "the upgrade does not report that the old server is still running"
 
-step "removal, and back"
+step "removal and reinstallation"
 page remove | sed 's/remove/& -y/' | on n2
-[[ ! -e $work/n2/usr/bin/cairn ]] || die "the program is still there"
-grep -q 'of the operator' "$work/n2/etc/cairn/cairn.toml" || die "the configuration has not survived"
+[[ ! -e $work/n2/usr/bin/cairn ]] || die "the binary still exists after removal"
+grep -q 'of the operator' "$work/n2/etc/cairn/cairn.toml" || die "removal deleted the configuration"
 on n2 <<<'apt-get install -y ./cairn_new.deb; systemctl start cairn'
 up 3
 
 step "purge"
 page purge | sed 's/purge/& -y/' | on n2
-grep -q '/var/lib/cairn stays' "$said" || die "purge does not say what it leaves"
+grep -q '/var/lib/cairn stays' "$output" || die "purge does not report the data that it keeps"
 [[ -d $work/n2/var/lib/cairn/identity && -d $work/n2/srv/cairn ]] || die "purge has deleted data"
 left=$(find "$work/n2"/{etc,usr} -xdev -iname '*cairn*' ! -name Pitcairn)
 [[ -z $left ]] || die "purge leaves $left"

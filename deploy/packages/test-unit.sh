@@ -9,7 +9,8 @@ mount -o loop "$work/btrfs.img" "$work/btrfs"
 btrfs quota enable "$work/btrfs"
 machine nas storage --bind "$work/btrfs:/mnt/pool" --bind-ro /sys/fs/btrfs
 
-# A container cannot load modules, so its modprobe records the call. restic is the real one.
+# A container cannot load modules, so a fake modprobe records the call. The restic wrapper records its
+# environment and runs the real restic.
 on nas <<'END'
 printf '#!/bin/sh\n{ echo "$@"; grep CapBnd /proc/self/status; } >/run/modprobe.called\n' >/usr/local/sbin/modprobe
 printf '#!/bin/sh\nenv >/run/restic.env\nexec /usr/bin/restic "$@"\n' >/usr/local/bin/restic
@@ -90,7 +91,7 @@ END
 eventually nas '(ls -l /proc/[0-9]*/fd || true) | grep "@GMT.*/data"'
 on nas <<<'cairn snapshot delete docs before --timeout 2m'
 
-step "a backup, and what children inherit"
+step "a backup, and the environment of child processes"
 on nas <<'END'
 cairn backup create docs --to usb
 cairn backup restore usb docs --as copy

@@ -1,4 +1,5 @@
-// Command manual writes the manual pages of cairn into a directory, for the packages. It is no part of the product.
+// Command manual writes cairn's man pages into a directory. It is a packaging tool and is not
+// shipped.
 package main
 
 import (
