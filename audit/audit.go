@@ -1,5 +1,5 @@
-// Package audit writes one line for each change that somebody asked for, and for each request that was refused. It never holds a request up: a
-// disk that is full or does not answer costs lines, and the log says how many.
+// Package audit logs one line for each requested change and each rejected request. Logging never
+// blocks a request. If the disk is full or hangs, the log drops entries and records how many.
 package audit
 
 import (
@@ -10,98 +10,100 @@ import (
 	"time"
 )
 
-// OK is the outcome of a request that was carried out.
+// OK is the outcome of a successful request.
 const OK = "ok"
 
 const (
-	waiting        = 1024 // entries that wait for the disk
-	refusalsPerSec = 50   // anybody can be refused as often as he likes
-	closeTimeout   = 5 * time.Second
-	longest        = 256 // of a text: names are shorter, but a refused request can hold anything
+	queueSize           = 1024 // maximum number of entries waiting to be written
+	maxRejectionsPerSec = 50   // rate limit, because any client can cause unlimited rejections
+	closeTimeout        = 5 * time.Second
+	maxValueLen         = 256 // in bytes; valid names are shorter, but a rejected request can contain anything
 )
 
-// Entry is who asked for what, and what became of it. It holds no secret.
+// Entry records the caller, the call and the outcome of one request. It contains no secrets.
 type Entry struct {
 	User    string
 	Role    string
 	Address string
 	Via     string
 	Call    string
-	// Resource is what the call was about, by the names of the request's fields.
+	// Resource identifies the target of the call. Its keys are the names of request fields.
 	Resource map[string]string
-	Outcome  string // OK, or the code of the error
+	Outcome  string // OK or the error code
 	Token    string // ID of the API token that was used, if any
-	Request  string // idempotency token: a retry has the same
-	Refused  bool   // certainly nothing was changed; only so many of these are written per second
+	Request  string // idempotency token, which is the same for retries
+	Refused  bool   // the request was rejected and changed nothing; such entries are rate-limited
 }
 
-type stamped struct {
+type timedEntry struct {
 	Entry
 	at time.Time
 }
 
-// Log is safe for concurrent use.
+// Log writes audit entries asynchronously. It is safe for concurrent use.
 type Log struct {
 	handler slog.Handler
-	file    *file // nil: the entries go to the server's log
+	file    *lazyFile // nil if entries go to the server's log
 	logger  *slog.Logger
 
-	entries chan stamped
+	entries chan timedEntry
 	reopen  chan struct{}
 	closing chan struct{}
 	closed  chan struct{}
 	once    sync.Once
 
-	mu       sync.Mutex
-	second   int64
-	refusals int   // in this second
-	omitted  int   // not written, and not told yet
-	err      error // of the last write
+	mu         sync.Mutex
+	second     int64
+	rejections int   // number of rejections in the current second
+	omitted    int   // number of dropped entries not yet reported
+	err        error // result of the last write
 }
 
-// Open starts a log. Entries go to the file of that path, as JSON, or to the logger if it is "". The logger also hears when the file cannot be written.
+// Open starts an audit log. Entries go to the file at path as JSON, or to logger if path is empty.
+// Errors in writing the file are reported to logger.
 func Open(path string, logger *slog.Logger) *Log {
 	l := &Log{
 		handler: logger.Handler(), logger: logger,
-		entries: make(chan stamped, waiting), reopen: make(chan struct{}, 1), closing: make(chan struct{}), closed: make(chan struct{}),
+		entries: make(chan timedEntry, queueSize), reopen: make(chan struct{}, 1), closing: make(chan struct{}), closed: make(chan struct{}),
 	}
 	if path != "" {
-		l.file = &file{path: path}
-		l.handler = slog.NewJSONHandler(l.file, &slog.HandlerOptions{ReplaceAttr: withoutLevel})
+		l.file = &lazyFile{path: path}
+		l.handler = slog.NewJSONHandler(l.file, &slog.HandlerOptions{ReplaceAttr: dropLevelAttr})
 	}
 	go l.run()
 	return l
 }
 
-func withoutLevel(groups []string, a slog.Attr) slog.Attr {
+func dropLevelAttr(groups []string, a slog.Attr) slog.Attr {
 	if len(groups) == 0 && a.Key == slog.LevelKey {
 		return slog.Attr{}
 	}
 	return a
 }
 
-// Write adds an entry. It does not wait.
+// Write queues an entry without blocking.
 func (l *Log) Write(e Entry) {
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if second := now.Unix(); second != l.second {
-		l.second, l.refusals = second, 0
+		l.second, l.rejections = second, 0
 	}
 	if e.Refused {
-		if l.refusals++; l.refusals > refusalsPerSec {
+		if l.rejections++; l.rejections > maxRejectionsPerSec {
 			l.omitted++
 			return
 		}
 	}
 	select {
-	case l.entries <- stamped{e, now}:
+	case l.entries <- timedEntry{e, now}:
 	default:
 		l.omitted++
 	}
 }
 
-// Reopen makes the file anew if it was renamed or removed, for programs that rotate logs.
+// Reopen makes the log reopen its file, creating it if needed. Call it after log rotation has
+// renamed or removed the file.
 func (l *Log) Reopen() {
 	select {
 	case l.reopen <- struct{}{}:
@@ -109,7 +111,7 @@ func (l *Log) Reopen() {
 	}
 }
 
-// Close writes what waits, if the disk answers.
+// Close flushes the queued entries. It gives up after closeTimeout if the disk hangs.
 func (l *Log) Close() {
 	l.once.Do(func() { close(l.closing) })
 	select {
@@ -127,17 +129,17 @@ func (l *Log) run() {
 		var err error
 		select {
 		case e := <-l.entries:
-			err = l.put(e)
+			err = l.writeEntry(e)
 		case <-tick.C:
-			err = l.tellOmitted()
+			err = l.reportOmitted()
 		case <-l.reopen:
 			l.file.close()
 			continue
 		case <-l.closing:
 			for len(l.entries) > 0 {
-				_ = l.put(<-l.entries) // what is lost is counted
+				_ = l.writeEntry(<-l.entries) // writeEntry counts failed writes
 			}
-			_ = l.tellOmitted() // nothing is left to tell it to
+			_ = l.reportOmitted() // there is nowhere left to report a failure
 			l.file.close()
 			return
 		}
@@ -148,21 +150,21 @@ func (l *Log) run() {
 	}
 }
 
-// put writes one entry, or counts it.
-func (l *Log) put(e stamped) error {
+// writeEntry writes one entry. If that fails, it counts the entry as omitted.
+func (l *Log) writeEntry(e timedEntry) error {
 	record := slog.NewRecord(e.at, slog.LevelInfo, "audit", 0)
 	resource := make([]any, 0, len(e.Resource))
-	for _, name := range fields {
+	for _, name := range resourceFields {
 		if value := e.Resource[name]; value != "" {
-			resource = append(resource, text(name, value))
+			resource = append(resource, truncatedAttr(name, value))
 		}
 	}
-	record.AddAttrs(text("user", e.User), text("role", e.Role), text("address", e.Address), text("via", e.Via),
-		text("call", e.Call), slog.Group("resource", resource...), text("outcome", e.Outcome), text("request", e.Request))
+	record.AddAttrs(truncatedAttr("user", e.User), truncatedAttr("role", e.Role), truncatedAttr("address", e.Address), truncatedAttr("via", e.Via),
+		truncatedAttr("call", e.Call), slog.Group("resource", resource...), truncatedAttr("outcome", e.Outcome), truncatedAttr("request", e.Request))
 	if e.Token != "" {
-		record.AddAttrs(text("token", e.Token))
+		record.AddAttrs(truncatedAttr("token", e.Token))
 	}
-	err := l.handle(record)
+	err := l.writeRecord(record)
 	if err != nil {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -171,10 +173,12 @@ func (l *Log) put(e stamped) error {
 	return err
 }
 
-func text(name, value string) slog.Attr { return slog.String(name, value[:min(len(value), longest)]) }
+func truncatedAttr(name, value string) slog.Attr {
+	return slog.String(name, value[:min(len(value), maxValueLen)])
+}
 
-// tellOmitted writes how many entries are missing here.
-func (l *Log) tellOmitted() error {
+// reportOmitted logs the number of entries dropped since the last report.
+func (l *Log) reportOmitted() error {
 	l.mu.Lock()
 	omitted := l.omitted
 	l.mu.Unlock()
@@ -183,7 +187,7 @@ func (l *Log) tellOmitted() error {
 	}
 	record := slog.NewRecord(time.Now(), slog.LevelWarn, "audit entries omitted", 0)
 	record.AddAttrs(slog.Int("omitted", omitted))
-	err := l.handle(record)
+	err := l.writeRecord(record)
 	if err == nil {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -192,7 +196,7 @@ func (l *Log) tellOmitted() error {
 	return err
 }
 
-func (l *Log) handle(record slog.Record) error {
+func (l *Log) writeRecord(record slog.Record) error {
 	if !l.handler.Enabled(context.Background(), record.Level) {
 		return nil
 	}
@@ -203,11 +207,11 @@ func (l *Log) handle(record slog.Record) error {
 	return err
 }
 
-// Err returns why entries are not being written, or nil.
+// Err returns the reason why entries are not being written, or nil.
 func (l *Log) Err() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.err == nil && len(l.entries) == waiting {
+	if l.err == nil && len(l.entries) == queueSize {
 		return errors.New("audit log: the disk does not keep up, so entries are omitted")
 	}
 	return l.err

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-func read(t *testing.T, path string) string {
+func readFile(t *testing.T, path string) string {
 	t.Helper()
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -21,8 +21,9 @@ func read(t *testing.T, path string) string {
 	return string(data)
 }
 
-// TestRotation: entries go to the file of that name once the log is told that it was renamed.
-func TestRotation(t *testing.T) {
+// TestReopenAfterRotation checks that entries go to a new file after the old one is renamed and
+// Reopen is called.
+func TestReopenAfterRotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "audit.log")
 		log := Open(path, slog.New(slog.DiscardHandler))
@@ -36,17 +37,18 @@ func TestRotation(t *testing.T) {
 		log.Write(Entry{User: "bob\n\"x", Outcome: "PermissionDenied", Refused: true})
 		log.Close()
 		const want = `,"msg":"audit","user":"ann","role":"member","address":"10.0.0.5","via":"grpc","call":"DeleteShare","resource":{"share":"docs"},"outcome":"ok","request":"t1"}` + "\n"
-		if old := read(t, path+".1"); !strings.HasPrefix(old, `{"time":"`) || !strings.HasSuffix(old, want) {
+		if old := readFile(t, path+".1"); !strings.HasPrefix(old, `{"time":"`) || !strings.HasSuffix(old, want) {
 			t.Errorf("before: %s", old)
 		}
-		if now := read(t, path); strings.Count(now, "\n") != 1 || !json.Valid([]byte(now)) || !strings.Contains(now, "bob") {
+		if now := readFile(t, path); strings.Count(now, "\n") != 1 || !json.Valid([]byte(now)) || !strings.Contains(now, "bob") {
 			t.Errorf("after: %s", now)
 		}
 	})
 }
 
-// TestFlood: refusals are limited and counted, and leave room for changes.
-func TestFlood(t *testing.T) {
+// TestRejectionsAreRateLimited checks that excess rejections are dropped and counted, and do not
+// crowd out successful changes.
+func TestRejectionsAreRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "audit.log")
 		log := Open(path, slog.New(slog.DiscardHandler))
@@ -54,29 +56,30 @@ func TestFlood(t *testing.T) {
 			log.Write(Entry{User: "eve", Refused: true})
 		}
 		log.Write(Entry{User: "ann", Outcome: OK})
-		time.Sleep(2 * time.Second) // virtual
+		time.Sleep(2 * time.Second) // virtual time
 		log.Write(Entry{User: "eve", Refused: true})
 		log.Close()
-		text := read(t, path)
-		if n := strings.Count(text, "eve"); n != refusalsPerSec+1 || !strings.Contains(text, `"user":"ann"`) || !strings.Contains(text, `"omitted":950}`) {
-			t.Errorf("%d refusals:\n%s", n, text)
+		text := readFile(t, path)
+		if n := strings.Count(text, "eve"); n != maxRejectionsPerSec+1 || !strings.Contains(text, `"user":"ann"`) || !strings.Contains(text, `"omitted":950}`) {
+			t.Errorf("%d rejections:\n%s", n, text)
 		}
 	})
 }
 
-// TestFullDisk: nobody waits, the server's log says it once, and the number of lost entries is written when there is room again.
+// TestFullDisk checks that a full disk blocks no writer and is reported once in the server's log.
+// The number of lost entries is written when space is available again.
 func TestFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		path, said := filepath.Join(t.TempDir(), "audit.log"), new(bytes.Buffer)
+		path, serverLog := filepath.Join(t.TempDir(), "audit.log"), new(bytes.Buffer)
 		if err := os.Symlink("/dev/full", path); err != nil {
 			t.Fatal(err)
 		}
-		log := Open(path, slog.New(slog.NewTextHandler(said, nil)))
+		log := Open(path, slog.New(slog.NewTextHandler(serverLog, nil)))
 		for range 3 {
 			log.Write(Entry{User: "ann", Outcome: OK})
 			synctest.Wait()
 		}
-		if text := said.String(); strings.Count(text, "no space left") != 1 {
+		if text := serverLog.String(); strings.Count(text, "no space left") != 1 {
 			t.Errorf("the server's log: %s", text)
 		}
 		if err := os.Remove(path); err != nil {
@@ -85,9 +88,9 @@ func TestFullDisk(t *testing.T) {
 		log.Reopen()
 		synctest.Wait()
 		log.Write(Entry{User: "bob", Outcome: OK})
-		time.Sleep(2 * time.Second) // virtual
+		time.Sleep(2 * time.Second) // virtual time
 		log.Close()
-		if text := read(t, path); !strings.Contains(text, "bob") || !strings.Contains(text, `"omitted":3}`) {
+		if text := readFile(t, path); !strings.Contains(text, "bob") || !strings.Contains(text, `"omitted":3}`) {
 			t.Errorf("after: %s", text)
 		}
 	})

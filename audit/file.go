@@ -5,15 +5,16 @@ import (
 	"os"
 )
 
-// file is opened when something is written, so that it may be missing or its disk full when the server starts.
-type file struct {
+// lazyFile is a log file that is opened on the first write. The server can therefore start even if
+// the file is missing or its disk is full.
+type lazyFile struct {
 	path string
 	open *os.File
-	torn bool // the last line is not complete
+	torn bool // the last line was only partly written
 }
 
-// Write implements io.Writer. It is called with whole lines.
-func (f *file) Write(line []byte) (int, error) {
+// Write implements io.Writer. Each call must pass complete lines.
+func (f *lazyFile) Write(line []byte) (int, error) {
 	if f.open == nil {
 		opened, err := os.OpenFile(f.path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o640)
 		if err != nil {
@@ -35,8 +36,9 @@ func (f *file) Write(line []byte) (int, error) {
 	return n, nil
 }
 
-// close has the next Write open the file again. Lines are complete, so an error at the end changes nothing.
-func (f *file) close() {
+// close closes the file, so that the next Write reopens it. It ignores errors, because every line
+// has already been written.
+func (f *lazyFile) close() {
 	if f != nil && f.open != nil {
 		_ = f.open.Close()
 		f.open, f.torn = nil, false
