@@ -1,7 +1,8 @@
-// Package history remembers numbers over the last day, such as how full a disk was. It keeps one number for every ten minutes, so that a graph can be drawn
-// of it, in memory and in a file from which it goes on after a restart.
+// Package history records time series of the last day, such as disk usage, for graphs. It keeps one
+// value per ten minutes in memory, and saves the series to a file so that they survive a restart.
 //
-// It does not know what the numbers mean. Monitoring with more detail, and for longer, is the job of Prometheus.
+// The package does not interpret the values. Use Prometheus for higher resolution or longer
+// retention.
 package history
 
 import (
@@ -17,74 +18,75 @@ import (
 )
 
 const (
-	// Step is how much time one number stands for.
+	// Step is the time span that one value covers.
 	Step = 10 * time.Minute
-	// slots are those of a day, and the one that has just begun.
+	// slots is the number of steps in a day, plus the current step.
 	slots = 24*6 + 1
 )
 
-// Series is a day of numbers, the oldest first. NaN is not known.
+// Series holds one day of values, oldest first. NaN marks a missing value.
 type Series struct {
-	Began  time.Time // of the first number
+	Began  time.Time // start of the first value's step
 	Values []float32
 }
 
-// line is a series as it is kept, each number at the place of its slot.
-type line struct {
-	Newest int64 // slot
+// ring stores a series as a ring buffer, indexed by ringIndex.
+type ring struct {
+	Newest int64 // slot of the newest value
 	Values []float32
 }
 
-// Recorder keeps series by their names. Its zero value is empty.
+// Recorder stores time series by name. The zero value is ready to use.
 type Recorder struct {
 	mu    sync.Mutex
-	lines map[string]*line
+	rings map[string]*ring
 }
 
-func slotOf(at time.Time) int64 { return at.UnixNano() / int64(Step) }
+func slotForTime(at time.Time) int64 { return at.UnixNano() / int64(Step) }
 
-// place is where the number of a slot is kept, also on a machine whose clock has not been set.
-func place(slot int64) int64 { return (slot%slots + slots) % slots }
+// ringIndex returns the index of a slot in a ring. It also handles negative slots, which occur if
+// the machine's clock is not set.
+func ringIndex(slot int64) int64 { return (slot%slots + slots) % slots }
 
-// Last notes a number: the last one of a step is kept.
+// Last records a value, replacing any earlier value in the same step.
 func (r *Recorder) Last(name string, at time.Time, value float64) {
-	r.note(name, at, func(float32) float32 { return float32(value) })
+	r.record(name, at, func(float32) float32 { return float32(value) })
 }
 
-// Peak notes a number of which the highest is kept.
+// Peak records a value, keeping the maximum of each step.
 func (r *Recorder) Peak(name string, at time.Time, value float64) {
-	r.note(name, at, func(old float32) float32 {
-		if old > float32(value) { // NaN is not
+	r.record(name, at, func(old float32) float32 {
+		if old > float32(value) { // false if old is NaN
 			return old
 		}
 		return float32(value)
 	})
 }
 
-func (r *Recorder) note(name string, at time.Time, next func(old float32) float32) {
+func (r *Recorder) record(name string, at time.Time, next func(old float32) float32) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	l, slot := r.lines[name], slotOf(at)
+	l, slot := r.rings[name], slotForTime(at)
 	if l == nil {
-		l = &line{Newest: slot - slots, Values: make([]float32, slots)}
-		if r.lines == nil {
-			r.lines = make(map[string]*line)
+		l = &ring{Newest: slot - slots, Values: make([]float32, slots)}
+		if r.rings == nil {
+			r.rings = make(map[string]*ring)
 		}
-		r.lines[name] = l
+		r.rings[name] = l
 	}
 	for s := max(l.Newest+1, slot-slots+1); s <= slot; s++ {
-		l.Values[place(s)] = float32(math.NaN())
+		l.Values[ringIndex(s)] = float32(math.NaN())
 	}
 	if l.Newest = max(l.Newest, slot); slot > l.Newest-slots { // the clock may have been set back
-		l.Values[place(slot)] = next(l.Values[place(slot)])
+		l.Values[ringIndex(slot)] = next(l.Values[ringIndex(slot)])
 	}
 }
 
-// Read returns the last day of a series; false if there is nothing.
+// Read returns the last day of a series, or false if the series has no values in that day.
 func (r *Recorder) Read(name string, now time.Time) (Series, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	l, last := r.lines[name], slotOf(now)
+	l, last := r.rings[name], slotForTime(now)
 	if l == nil || l.Newest <= last-slots {
 		return Series{}, false
 	}
@@ -93,22 +95,23 @@ func (r *Recorder) Read(name string, now time.Time) (Series, bool) {
 	for i := range s.Values {
 		s.Values[i] = float32(math.NaN())
 		if slot := first + int64(i); slot <= l.Newest && slot > l.Newest-slots {
-			s.Values[i] = l.Values[place(slot)]
+			s.Values[i] = l.Values[ringIndex(slot)]
 		}
 	}
 	return s, true
 }
 
-// Save writes the file anew, without series that have ended more than a day ago. A crash leaves the old file.
+// Save atomically replaces the file, so a crash leaves the old one. It drops series whose newest
+// value is more than a day old.
 func (r *Recorder) Save(path string, now time.Time) (err error) {
 	r.mu.Lock()
-	kept := make(map[string]line, len(r.lines))
-	for name, l := range r.lines {
-		if l.Newest <= slotOf(now)-slots {
-			delete(r.lines, name)
+	kept := make(map[string]ring, len(r.rings))
+	for name, l := range r.rings {
+		if l.Newest <= slotForTime(now)-slots {
+			delete(r.rings, name)
 			continue
 		}
-		kept[name] = line{l.Newest, append([]float32(nil), l.Values...)}
+		kept[name] = ring{l.Newest, append([]float32(nil), l.Values...)}
 	}
 	r.mu.Unlock()
 	temporary := path + ".tmp"
@@ -125,7 +128,7 @@ func (r *Recorder) Save(path string, now time.Time) (err error) {
 	return nil
 }
 
-// Load reads what Save wrote. Without a file there is nothing to read.
+// Load reads a file that Save wrote. A missing file is not an error.
 func (r *Recorder) Load(path string) error {
 	file, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -135,7 +138,7 @@ func (r *Recorder) Load(path string) error {
 		return fmt.Errorf("history: %w", err)
 	}
 	defer file.Close()
-	saved := make(map[string]*line)
+	saved := make(map[string]*ring)
 	if err := gob.NewDecoder(file).Decode(&saved); err != nil {
 		return fmt.Errorf("history: %s: %w", path, err)
 	}
@@ -146,15 +149,16 @@ func (r *Recorder) Load(path string) error {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.lines = saved
+	r.rings = saved
 	return nil
 }
 
 // sampleInterval is how often Run takes samples.
 const sampleInterval = 15 * time.Second
 
-// Run calls sample periodically until the context ends. It saves the series after each Step and at
-// the end, and passes each result to saved. A crash loses the samples since the last save.
+// Run calls sample periodically until the context is done. It saves the series after each Step and
+// before it returns, and passes each result to saved. A crash loses the samples since the last
+// save.
 func (r *Recorder) Run(ctx context.Context, path string, sample func(now time.Time), saved func(error)) {
 	defer func() { saved(r.Save(path, time.Now())) }()
 	tick := time.NewTicker(sampleInterval)

@@ -11,10 +11,11 @@ import (
 	"pgregory.net/rapid"
 )
 
-func at(step int64) time.Time { return time.Unix(0, step*int64(Step)) }
+func timeOfStep(step int64) time.Time { return time.Unix(0, step*int64(Step)) }
 
-// TestRecorder compares the recorder with a map of all numbers that were ever noted, while time goes on, jumps, and is set back, and the file is read again.
-func TestRecorder(t *testing.T) {
+// TestRecorderMatchesModel compares the recorder with a map of all recorded values, while the clock
+// advances, jumps and goes back, and the file is saved and reloaded.
+func TestRecorderMatchesModel(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "history")
 	rapid.Check(t, func(t *rapid.T) {
 		r := &Recorder{}
@@ -26,9 +27,9 @@ func TestRecorder(t *testing.T) {
 			if now > newest-slots {
 				want[now] = max(want[now], float32(value))
 			}
-			r.Peak("a", at(now).Add(time.Minute), value)
+			r.Peak("a", timeOfStep(now).Add(time.Minute), value)
 			if rapid.IntRange(0, 9).Draw(t, "restart") == 0 {
-				if err := r.Save(path, at(now)); err != nil {
+				if err := r.Save(path, timeOfStep(now)); err != nil {
 					t.Fatal(err)
 				}
 				r = &Recorder{}
@@ -36,58 +37,58 @@ func TestRecorder(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			got, known := r.Read("a", at(now).Add(2*time.Minute))
-			if !known || !got.Began.Equal(at(now-slots+1)) || len(got.Values) != slots {
+			got, known := r.Read("a", timeOfStep(now).Add(2*time.Minute))
+			if !known || !got.Began.Equal(timeOfStep(now-slots+1)) || len(got.Values) != slots {
 				t.Fatalf("known %v, began %s with %d numbers", known, got.Began, len(got.Values))
 			}
 			for i, have := range got.Values {
 				step := now - slots + 1 + int64(i)
-				number, noted := want[step]
-				if noted = noted && step > newest-slots; noted != !math.IsNaN(float64(have)) || noted && number != have {
-					t.Fatalf("step %d of now %d: %v, want %v %v", step, now, have, number, noted)
+				number, isRecorded := want[step]
+				if isRecorded = isRecorded && step > newest-slots; isRecorded != !math.IsNaN(float64(have)) || isRecorded && number != have {
+					t.Fatalf("step %d of now %d: %v, want %v %v", step, now, have, number, isRecorded)
 				}
 			}
 		}
 	})
 }
 
-func TestLastAndNothing(t *testing.T) {
+func TestLastOverwritesAndSeriesExpires(t *testing.T) {
 	var r Recorder
-	if _, known := r.Read("a", at(9)); known {
-		t.Error("there is something before anything was noted")
+	if _, known := r.Read("a", timeOfStep(9)); known {
+		t.Error("the series exists before any value was recorded")
 	}
-	r.Last("a", at(9), 7)
-	r.Last("a", at(9), 3)
-	if got, _ := r.Read("a", at(9)); got.Values[slots-1] != 3 {
+	r.Last("a", timeOfStep(9), 7)
+	r.Last("a", timeOfStep(9), 3)
+	if got, _ := r.Read("a", timeOfStep(9)); got.Values[slots-1] != 3 {
 		t.Errorf("the last number is %v", got.Values[slots-1])
 	}
-	if _, known := r.Read("a", at(9+slots)); known {
+	if _, known := r.Read("a", timeOfStep(9+slots)); known {
 		t.Error("a series that ended a day ago is still there")
 	}
 }
 
-// TestDamagedFile: a file that is not good is an error, and nothing of it is taken.
-func TestDamagedFile(t *testing.T) {
+// TestLoadRejectsDamagedFile checks that Load fails on a damaged file and loads no part of it.
+func TestLoadRejectsDamagedFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "history")
 	var r Recorder
 	if err := r.Load(path); err != nil {
 		t.Errorf("without a file: %v", err)
 	}
-	r.Last("a", at(9), 7)
-	if err := r.Save(path, at(9)); err != nil {
+	r.Last("a", timeOfStep(9), 7)
+	if err := r.Save(path, timeOfStep(9)); err != nil {
 		t.Fatal(err)
 	}
-	whole, err := os.ReadFile(path)
+	content, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, text := range [][]byte{whole[:len(whole)/2], nil, []byte("something else")} {
+	for _, text := range [][]byte{content[:len(content)/2], nil, []byte("something else")} {
 		if err := os.WriteFile(path, text, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		var again Recorder
-		if err := again.Load(path); err == nil || !strings.Contains(err.Error(), path) || len(again.lines) > 0 {
-			t.Errorf("%d bytes: %v, %d series", len(text), err, len(again.lines))
+		var reloaded Recorder
+		if err := reloaded.Load(path); err == nil || !strings.Contains(err.Error(), path) || len(reloaded.rings) > 0 {
+			t.Errorf("%d bytes: %v, %d series", len(text), err, len(reloaded.rings))
 		}
 	}
 }
