@@ -1,9 +1,10 @@
-// Package program says which version of Cairn this is.
+// Package program reports the version of the running Cairn binary.
 package program
 
 import "runtime/debug"
 
-// Version is that of the module, such as v1.2.0, and the commit that it was built from. Either is empty if the Go tool did not know it.
+// Version returns the module version, such as v1.2.0, and the commit of the build. Either is empty
+// if the Go tool did not record it.
 func Version() (version, commit string) {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
