@@ -11,15 +11,16 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 )
 
-// Actor traces the passes of an actor that carry out a change. share says whose resource that is; "" is nobody's.
+// Actor wraps an actor so that its reconcile runs are traced while they carry out a change. share
+// returns the share that a resource belongs to, or "" if there is none.
 func (t *Tracer) Actor(kind cairn.Kind, actor actors.Actor, share func(id string) cairn.ShareID) actors.Actor {
 	if t == nil {
 		return actor
 	}
-	return &traced{t, kind, actor, share}
+	return &tracedActor{t, kind, actor, share}
 }
 
-type traced struct {
+type tracedActor struct {
 	tracer *Tracer
 	kind   cairn.Kind
 	actor  actors.Actor
@@ -27,15 +28,15 @@ type traced struct {
 }
 
 // Reconcile implements actors.Actor.
-func (a *traced) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
+func (a *tracedActor) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
 	a.tracer.mu.Lock()
-	why := a.tracer.causes[a.share(id)]
+	change := a.tracer.activeChanges[a.share(id)]
 	a.tracer.mu.Unlock()
-	if time.Now().After(why.ends) { // or there is none
+	if time.Now().After(change.expiresAt) { // also true if the share has no traced change
 		return a.actor.Reconcile(ctx, id)
 	}
-	ctx, span := a.tracer.tracer.Start(trace.ContextWithSpanContext(ctx, rootOf(why.token)), "actor "+string(a.kind), trace.WithAttributes(attribute.String("id", id)))
+	ctx, span := a.tracer.tracer.Start(trace.ContextWithSpanContext(ctx, rootSpanContext(change.token)), "actor "+string(a.kind), trace.WithAttributes(attribute.String("id", id)))
 	outcome, err := a.actor.Reconcile(ctx, id)
-	finish(span, err)
+	endSpan(span, err)
 	return outcome, err
 }

@@ -1,8 +1,9 @@
-// Package tracing tells an OpenTelemetry collector what became of a change: the call of the API, what actors did for it on each node, and what they asked
-// of storage drivers.
+// Package tracing exports OpenTelemetry traces of changes. A trace covers the API call, the actors'
+// work on each node, and their calls to storage drivers.
 //
-// The trace of a change has the change's idempotency token as its ID. Every node finds the token in the log, so nothing has to carry a trace from
-// one node to another. The package knows views and changes of package fsm, and package actors.
+// The trace ID is the change's idempotency token. Every node finds the token in the Raft log, so no
+// trace context has to be propagated between nodes. The package depends on package actors and on
+// the views and changes of package fsm.
 package tracing
 
 import (
@@ -29,33 +30,33 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// Config is what a Tracer is made of. All fields are needed.
+// Config configures a Tracer. All fields are required.
 type Config struct {
-	URL     string // of the collector, which speaks OTLP over HTTP
-	Node    string // its name
+	URL     string // URL of the collector (OTLP over HTTP)
+	Node    string // name of this node
 	Version string
 	Logger  *slog.Logger
 }
 
-// Tracer sends spans. A nil Tracer does nothing.
+// Tracer creates and exports spans. A nil Tracer does nothing.
 type Tracer struct {
 	provider *sdk.TracerProvider
 	tracer   trace.Tracer
 
-	mu     sync.Mutex
-	causes map[cairn.ShareID]cause // of what shares are busy with
+	mu            sync.Mutex
+	activeChanges map[cairn.ShareID]activeChange // the change in progress for each share
 }
 
-// cause is a change that is being carried out.
-type cause struct {
-	token string
-	ends  time.Time // of the trace, whatever the share still waits for
+// activeChange is a traced change that is still in progress.
+type activeChange struct {
+	token     string
+	expiresAt time.Time // tracing stops at this time, even if the share is still busy
 }
 
-// longest is how long a trace can get.
-const longest = 10 * time.Minute
+// maxTraceDuration limits the duration of a trace.
+const maxTraceDuration = 10 * time.Minute
 
-// New returns a Tracer, which connects when it has something to send.
+// New returns a Tracer. It connects to the collector when it first exports spans.
 func New(ctx context.Context, cfg Config) (*Tracer, error) {
 	return NewObserved(ctx, cfg, func(error) {})
 }
@@ -68,11 +69,11 @@ func NewObserved(ctx context.Context, cfg Config, observe func(error)) (*Tracer,
 	}
 	about := resource.NewSchemaless(
 		attribute.String("service.name", "cairn"), attribute.String("service.instance.id", cfg.Node), attribute.String("service.version", cfg.Version))
-	provider := sdk.NewTracerProvider(sdk.WithBatcher(&quiet{collector, cfg, observe}), sdk.WithIDGenerator(ids{}), sdk.WithResource(about))
-	return &Tracer{provider: provider, tracer: provider.Tracer("github.com/cairn-storage/cairn"), causes: make(map[cairn.ShareID]cause)}, nil
+	provider := sdk.NewTracerProvider(sdk.WithBatcher(&loggingExporter{collector, cfg, observe}), sdk.WithIDGenerator(idGenerator{}), sdk.WithResource(about))
+	return &Tracer{provider: provider, tracer: provider.Tracer("github.com/cairn-storage/cairn"), activeChanges: make(map[cairn.ShareID]activeChange)}, nil
 }
 
-// Close sends what is left.
+// Close flushes the remaining spans and shuts the tracer down.
 func (t *Tracer) Close(ctx context.Context) error {
 	if t == nil {
 		return nil
@@ -80,22 +81,22 @@ func (t *Tracer) Close(ctx context.Context) error {
 	return t.provider.Shutdown(ctx)
 }
 
-// Call begins the span of a call that changes something. The first node that gets it has the root of the trace, and the leader, to which it is
-// forwarded, a part of that.
-func (t *Tracer) Call(ctx context.Context, token, name string, forwarded bool) (within context.Context, end func(error)) {
+// Call starts the span of a mutating API call. The node that first receives the call creates the
+// root span. If the call is forwarded, the leader creates a child span.
+func (t *Tracer) Call(ctx context.Context, token, name string, forwarded bool) (spanCtx context.Context, end func(error)) {
 	if t == nil {
 		return ctx, func(error) {}
 	}
 	if forwarded {
-		ctx = trace.ContextWithSpanContext(ctx, rootOf(token))
+		ctx = trace.ContextWithSpanContext(ctx, rootSpanContext(token))
 	} else {
 		ctx = context.WithValue(ctx, rootKey{}, token)
 	}
-	within, span := t.tracer.Start(ctx, name, trace.WithSpanKind(trace.SpanKindServer))
-	return within, func(err error) { finish(span, err) }
+	spanCtx, span := t.tracer.Start(ctx, name, trace.WithSpanKind(trace.SpanKindServer))
+	return spanCtx, func(err error) { endSpan(span, err) }
 }
 
-// Follow learns which changes the shares are busy with.
+// Follow updates, from state machine changes, which traced change each share is working on.
 func (t *Tracer) Follow(v *fsm.View, changes []fsm.Change) {
 	if t == nil {
 		return
@@ -103,17 +104,17 @@ func (t *Tracer) Follow(v *fsm.View, changes []fsm.Change) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, change := range changes {
-		share := shareOf(v, change)
+		share := shareForChange(v, change)
 		if change.Token != "" && share != "" {
-			t.causes[share] = cause{change.Token, time.Now().Add(longest)}
+			t.activeChanges[share] = activeChange{change.Token, time.Now().Add(maxTraceDuration)}
 		}
-		if _, traced := t.causes[share]; traced && !busy(v, share) {
-			delete(t.causes, share)
+		if _, traced := t.activeChanges[share]; traced && !isShareBusy(v, share) {
+			delete(t.activeChanges, share)
 		}
 	}
 }
 
-func shareOf(v *fsm.View, change fsm.Change) cairn.ShareID {
+func shareForChange(v *fsm.View, change fsm.Change) cairn.ShareID {
 	switch change.Table {
 	case fsm.TableReplicas:
 		if row := v.Replica(cairn.ReplicaID(change.Key)); row != nil {
@@ -125,8 +126,9 @@ func shareOf(v *fsm.View, change fsm.Change) cairn.ShareID {
 	return ""
 }
 
-// busy reports whether a node has something to do for the share, or a standby is still to be filled.
-func busy(v *fsm.View, share cairn.ShareID) bool {
+// isShareBusy reports whether a node has pending work for the share, or a standby is still out of
+// sync.
+func isShareBusy(v *fsm.View, share cairn.ShareID) bool {
 	if v.Task(share).Running() || v.Move(share).Running() {
 		return true
 	}
@@ -138,66 +140,69 @@ func busy(v *fsm.View, share cairn.ShareID) bool {
 	return false
 }
 
-// finish ends a span with what went wrong, if anything did.
-func finish(span trace.Span, err error) {
+// endSpan ends a span, and marks it as failed if err is not nil.
+func endSpan(span trace.Span, err error) {
 	if err != nil {
 		span.SetStatus(codes.Error, err.Error())
 	}
 	span.End()
 }
 
-// rootKey is the token of the change whose root span is begun.
+// rootKey is the context key for the token of the change whose root span is being started.
 type rootKey struct{}
 
-// rootOf is the first span of a change, as every node can tell it.
-func rootOf(token string) trace.SpanContext {
+// rootSpanContext derives the root span of a change from its token, so that all nodes agree on it.
+func rootSpanContext(token string) trace.SpanContext {
 	sum := sha256.Sum256([]byte(token))
 	id, err := uuid.Parse(token)
-	if err != nil { // the API takes any text
+	if err != nil { // the API accepts any string as a token
 		copy(id[:], sum[8:])
 	}
 	return trace.NewSpanContext(trace.SpanContextConfig{TraceID: trace.TraceID(id), SpanID: trace.SpanID(sum[:8]), TraceFlags: trace.FlagsSampled, Remote: true})
 }
 
-// ids gives the first span of a change the IDs that all nodes expect, and others random ones.
-type ids struct{}
+// idGenerator derives the IDs of a root span from the change's token, and gives other spans random
+// IDs.
+type idGenerator struct{}
 
-func (ids) NewIDs(ctx context.Context) (trace.TraceID, trace.SpanID) {
+func (idGenerator) NewIDs(ctx context.Context) (trace.TraceID, trace.SpanID) {
 	token, _ := ctx.Value(rootKey{}).(string)
-	root := rootOf(token)
+	root := rootSpanContext(token)
 	return root.TraceID(), root.SpanID()
 }
 
-func (ids) NewSpanID(context.Context, trace.TraceID) (id trace.SpanID) {
+func (idGenerator) NewSpanID(context.Context, trace.TraceID) (id trace.SpanID) {
 	for i := range id {
 		id[i] = byte(rand.Uint32())
 	}
 	return id
 }
 
-// quiet logs that spans could not be sent, and keeps nobody from working. They are lost then.
-type quiet struct {
+// loggingExporter logs export errors instead of returning them. The spans of a failed export are
+// lost.
+type loggingExporter struct {
 	sdk.SpanExporter
 	cfg     Config
 	observe func(error)
 }
 
 // ExportSpans implements sdk.SpanExporter.
-func (q *quiet) ExportSpans(ctx context.Context, spans []sdk.ReadOnlySpan) error {
+func (q *loggingExporter) ExportSpans(ctx context.Context, spans []sdk.ReadOnlySpan) error {
 	err := q.SpanExporter.ExportSpans(ctx, spans)
 	if err != nil {
-		err = errors.New(hide(err.Error(), q.cfg.URL))
-		q.cfg.Logger.Warn("traces: were not sent", "spans", len(spans), "error", err)
+		err = errors.New(redactURLPath(err.Error(), q.cfg.URL))
+		q.cfg.Logger.Warn("traces: spans were not sent", "spans", len(spans), "error", err)
 	}
 	q.observe(err)
 	return nil
 }
 
-// hide leaves out the path of the collector's URL, which may have a token in it.
-func hide(text, collector string) string {
+// redactURLPath removes the path of the collector's URL from text, because the path may contain a
+// token.
+func redactURLPath(text, collector string) string {
 	u, err := url.Parse(collector)
 	if err != nil {
-		return "the URL of the collector cannot be read"
+		return "the collector's URL is invalid"
 	}
 	return strings.ReplaceAll(text, u.Host+u.EscapedPath(), u.Host)
 }

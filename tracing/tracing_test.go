@@ -9,8 +9,9 @@ import (
 	"testing"
 )
 
-// TestSecretOfTheCollector: the path of a URL can have a token in it. The log says that traces were not sent, and where to, without that.
-func TestSecretOfTheCollector(t *testing.T) {
+// TestExportErrorRedactsURLPath checks that the log message for a failed export names the collector
+// but omits the URL's path, which may contain a token.
+func TestExportErrorRedactsURLPath(t *testing.T) {
 	server := httptest.NewServer(http.NotFoundHandler())
 	defer server.Close()
 	var log bytes.Buffer
