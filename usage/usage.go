@@ -1,7 +1,8 @@
-// Package usage measures how much data the pools of this node hold, and answers from memory. Other nodes ask when somebody wants to know:
-// figures that change with every write are neither replicated nor sent around.
+// Package usage measures the space used on this node's pools and serves the results from memory.
+// Usage changes with every write, so it is neither replicated nor broadcast. Other nodes query it
+// on demand.
 //
-// It knows pools by package drivers. It knows neither shares nor the cluster.
+// The package accesses pools through package drivers. It does not depend on shares or the cluster.
 package usage
 
 import (
@@ -18,48 +19,55 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
-// Place is a replica, or one of its snapshots.
+// Place identifies a replica or one of its snapshots.
 type Place struct {
 	Replica  cairn.ReplicaID
-	Snapshot cairn.SnapshotID // "" is the replica itself
+	Snapshot cairn.SnapshotID // empty for the replica itself
 }
 
-// Reading is how much data there was at a place, and when.
+// Reading is the measured size of a replica or snapshot, with the time of the measurement.
 type Reading struct {
 	Bytes int64
-	// Exclusive is what deleting it would free; drivers.Unknown if nobody knows.
+	// Exclusive is the number of bytes that deleting the replica or snapshot would free, or
+	// drivers.Unknown.
 	Exclusive int64
 	At        time.Time
 }
 
-// every is how often a pool is measured. A measurement may take a tenth of the time at most, so on a pool that takes long it is less often.
+// A pool is measured at most once per minInterval. After each piece of work the meter pauses
+// cooldownFactor times as long, so measuring takes at most a tenth of the time.
 const (
-	every = 10 * time.Second
-	rest  = 9
-	// perPlace stretches that for a pool with many replicas: with 6,000 of them, an idle node would use 14 % of a core.
-	perPlace = 10 * time.Millisecond
-	// burst is how long it counts before it rests. Waking up costs more than counting a small share.
-	burst = 10 * time.Millisecond
-	// patience is how long a pool may take to answer.
-	patience = 5 * time.Minute
+	minInterval    = 10 * time.Second
+	cooldownFactor = 9
+	// intervalPerReading lengthens the interval for a pool with many replicas. Without it, an idle
+	// node with 6,000 replicas would use 14% of a core.
+	intervalPerReading = 10 * time.Millisecond
+	// minBurst is how long the meter scans files before it pauses. Waking up costs more than
+	// scanning a small share.
+	minBurst = 10 * time.Millisecond
+	// measureTimeout is the deadline for a pool's Measure call.
+	measureTimeout = 5 * time.Minute
 )
 
 // Meter measures pools. Set its fields before Run.
 type Meter struct {
-	// Pools are what is measured: each returns its driver as it is now. Those that are no drivers.Measurer are left out.
+	// Pools maps each pool to a function that returns its current driver. Drivers that do not
+	// implement drivers.Measurer are skipped.
 	Pools map[cairn.PoolID]func() drivers.Pool
-	// Wanted says whether anybody will ask for a snapshot, so that files are not counted for nothing.
+	// Wanted reports whether a snapshot's size can be requested. The files of other snapshots are
+	// not scanned.
 	Wanted func(cairn.SnapshotID) bool
 	// Observe receives the result of each measurement of a pool. May be nil.
 	Observe func(cairn.PoolID, error)
 	Logger  *slog.Logger
 
-	counting calls.Calls // so that a disk that hangs holds up nobody else
+	scans    calls.Calls // runs scans so that a hung disk does not block other pools
 	mu       sync.Mutex
 	readings map[cairn.PoolID]map[Place]Reading
 }
 
-// Read returns the newest reading; false means that the place is not there, or that nobody knows yet.
+// Read returns the newest reading. It returns false if the replica or snapshot does not exist or
+// has not been measured yet.
 func (m *Meter) Read(pool cairn.PoolID, at Place) (Reading, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -67,80 +75,83 @@ func (m *Meter) Read(pool cairn.PoolID, at Place) (Reading, bool) {
 	return reading, ok
 }
 
-// Run measures until the context ends.
+// Run measures the pools periodically until the context is done.
 func (m *Meter) Run(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	for id, driver := range m.Pools {
 		running.Go(func() {
 			for ctx.Err() == nil {
-				begin := time.Now()
+				start := time.Now()
 				if pool, ok := driver().(drivers.Measurer); ok {
-					err := m.measure(ctx, id, pool)
+					err := m.measurePool(ctx, id, pool)
 					if m.Observe != nil && ctx.Err() == nil {
 						m.Observe(id, err)
 					}
 					if err != nil && ctx.Err() == nil {
-						m.Logger.Debug("usage is not known", "pool", id, "error", err) // readings that get old tell people
+						// Debug level is enough, because users see the age of each reading.
+						m.Logger.Debug("cannot measure pool usage", "pool", id, "error", err)
 					}
 				}
-				pause(ctx, m.interval(id)-time.Since(begin))
+				sleep(ctx, m.measureInterval(id)-time.Since(start))
 			}
 		})
 	}
 }
 
-func (m *Meter) interval(id cairn.PoolID) time.Duration {
+func (m *Meter) measureInterval(id cairn.PoolID) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return min(max(every, perPlace*time.Duration(len(m.readings[id]))), 2*time.Minute)
+	return min(max(minInterval, intervalPerReading*time.Duration(len(m.readings[id]))), 2*time.Minute)
 }
 
-// measure replaces the readings of a pool, then counts files where the pool does not know. Until that is done the last count stays.
-func (m *Meter) measure(ctx context.Context, id cairn.PoolID, pool drivers.Measurer) error {
-	begin := time.Now()
-	patient, cancel := context.WithTimeout(ctx, patience)
-	all, err := pool.Measure(patient)
+// measurePool replaces a pool's readings, and then scans the files of replicas and snapshots whose
+// size the driver does not report. Their previous readings remain until the scan finishes.
+func (m *Meter) measurePool(ctx context.Context, id cairn.PoolID, pool drivers.Measurer) error {
+	start := time.Now()
+	measureCtx, cancel := context.WithTimeout(ctx, measureTimeout)
+	all, err := pool.Measure(measureCtx)
 	cancel()
 	if err != nil {
 		return err
 	}
-	for _, c := range m.replace(id, all) {
-		if took := time.Since(begin); took >= burst {
-			pause(ctx, rest*took)
-			begin = time.Now()
+	for _, c := range m.replaceReadings(id, all) {
+		if took := time.Since(start); took >= minBurst {
+			sleep(ctx, cooldownFactor*took)
+			start = time.Now()
 		}
-		size, err := calls.Do(ctx, &m.counting, string(id), func() (tree.Size, error) { return tree.SizeOf(ctx, unix.AT_FDCWD, c.files) })
+		size, err := calls.Do(ctx, &m.scans, string(id), func() (tree.Size, error) { return tree.SizeOf(ctx, unix.AT_FDCWD, c.files) })
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if err == nil { // or it has just been removed, or cannot be read: its reading gets old
-			m.put(id, c.at, Reading{size.Used, drivers.Unknown, time.Now()})
+		// On an error the directory was just removed or is unreadable, and the old reading remains.
+		if err == nil {
+			m.storeReading(id, c.at, Reading{size.Used, drivers.Unknown, time.Now()})
 		}
 	}
-	pause(ctx, rest*time.Since(begin))
+	sleep(ctx, cooldownFactor*time.Since(start))
 	return nil
 }
 
-// count is what has to be counted.
-type count struct {
+// scanJob is a replica or snapshot whose size must be computed by scanning a directory.
+type scanJob struct {
 	at    Place
 	files string
 }
 
-// replace stores what the pool knows, and returns what is to be counted: replicas first, then snapshots, which never change and so are
-// counted once.
-func (m *Meter) replace(id cairn.PoolID, all map[cairn.ReplicaID]drivers.Holding) (counts []count) {
+// replaceReadings stores the sizes that the driver reported, and returns the scans still needed.
+// Replicas come first. Snapshots never change, so each is scanned only once.
+func (m *Meter) replaceReadings(id cairn.PoolID, all map[cairn.ReplicaID]drivers.Holding) (jobs []scanJob) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	old, next, now := m.readings[id], make(map[Place]Reading), time.Now()
-	var snapshots []count
+	var snapshots []scanJob
 	for replica, holding := range all {
 		at := Place{Replica: replica}
 		last, known := old[at]
 		switch {
 		case holding.Files != "":
-			counts = append(counts, count{at, holding.Files})
+			jobs = append(jobs, scanJob{at, holding.Files})
 			if known {
 				next[at] = last
 			}
@@ -154,7 +165,7 @@ func (m *Meter) replace(id cairn.PoolID, all map[cairn.ReplicaID]drivers.Holding
 			case amount.Files != "" && known:
 				next[at] = Reading{last.Bytes, last.Exclusive, now}
 			case amount.Files != "" && m.Wanted(snap):
-				snapshots = append(snapshots, count{at, amount.Files})
+				snapshots = append(snapshots, scanJob{at, amount.Files})
 			case amount.Bytes >= 0:
 				next[at] = Reading{amount.Bytes, amount.Exclusive, now}
 			}
@@ -164,16 +175,16 @@ func (m *Meter) replace(id cairn.PoolID, all map[cairn.ReplicaID]drivers.Holding
 		m.readings = make(map[cairn.PoolID]map[Place]Reading)
 	}
 	m.readings[id] = next
-	return append(counts, snapshots...)
+	return append(jobs, snapshots...)
 }
 
-func (m *Meter) put(id cairn.PoolID, at Place, reading Reading) {
+func (m *Meter) storeReading(id cairn.PoolID, at Place, reading Reading) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.readings[id][at] = reading
 }
 
-func pause(ctx context.Context, d time.Duration) {
+func sleep(ctx context.Context, d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
