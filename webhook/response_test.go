@@ -19,7 +19,8 @@ type receiverFunc func() *http.Response
 
 func (f receiverFunc) RoundTrip(*http.Request) (*http.Response, error) { return f(), nil }
 
-// TestFailedResponses: the receiver fails the first attempt and accepts later ones.
+// TestFailedResponses checks when the sender retries, and what it reports, after the receiver fails
+// the first attempt.
 func TestFailedResponses(t *testing.T) {
 	for name, test := range map[string]struct {
 		status     int
@@ -45,7 +46,7 @@ func TestFailedResponses(t *testing.T) {
 				var reports []error
 				sender, err := New(Config{
 					URL: "http://127.0.0.1/", Secret: secret, File: file, Pause: time.Second, Logger: slog.New(slog.DiscardHandler),
-					Log:    func() Log { return history{{Seq: 1, Kind: "node.down"}} },
+					Log:    func() Log { return fakeLog{{Seq: 1, Kind: "node.down"}} },
 					Data:   func(*cairn.Event) ([]byte, error) { return []byte("{}"), nil },
 					Report: func(err error) { reports = append(reports, err) },
 				})

@@ -1,5 +1,7 @@
-// Package webhook posts events to a URL, signed as https://www.standardwebhooks.com describes. Every event is sent, in order, until the receiver has taken
-// it. An event may arrive twice, and has the same webhook-id then. The package does not know what events mean, or how a node hears of them.
+// Package webhook posts events to a URL, signed as https://www.standardwebhooks.com describes.
+// Events are sent in order, and each is retried until the receiver accepts it. An event may arrive
+// twice, with the same webhook-id. The package does not depend on the meaning of events or on how a
+// node learns of them.
 package webhook
 
 import (
@@ -25,70 +27,73 @@ import (
 )
 
 const (
-	// answerTime is what a receiver may take for one event, and longestPause what lies between two attempts at most.
-	answerTime   = 30 * time.Second
-	longestPause = 5 * time.Minute
-	// maxRetryAfter caps what a receiver may ask for: the cluster retains only so many events.
+	// requestTimeout limits one delivery attempt, and maxBackoff limits the pause between two
+	// attempts.
+	requestTimeout = 30 * time.Second
+	maxBackoff     = 5 * time.Minute
+	// maxRetryAfter caps a receiver's Retry-After header, because the cluster retains a limited
+	// number of events.
 	maxRetryAfter = time.Hour
-	// unsaved is how many events that nobody wants may pass before their number is kept.
-	unsaved = 100
+	// maxUnsavedEvents is how many filtered-out events may be skipped before the position is saved.
+	maxUnsavedEvents = 100
 )
 
 // ErrGone is reported when the receiver has responded with 410 Gone. Run then returns.
 var ErrGone = errors.New("the receiver responded 410 Gone, so the webhook is disabled; correct or remove its url and restart the server")
 
-// Config is what a webhook is made of. All fields but Kinds and Report are needed.
+// Config configures a Sender. All fields except Kinds and Report are required.
 type Config struct {
 	URL    string
-	Secret string   // whsec_ and base64, as the receiver has it
-	Kinds  []string // of the events that are sent, such as share.failover or pool.*; none means all
-	File   string   // keeps the number of the last event, also while the server is stopped
+	Secret string   // signing secret shared with the receiver: "whsec_" followed by base64
+	Kinds  []string // patterns of event kinds to send, such as share.failover or pool.*; empty means all
+	File   string   // path of the file that persists the sequence number of the last event
 	Log    func() Log
-	// Data is what the API says of an event, as JSON.
+	// Data returns the API's JSON representation of an event.
 	Data   func(*cairn.Event) ([]byte, error)
-	Pause  time.Duration // after a failure; each further one is twice as long
+	Pause  time.Duration // initial backoff after a failure; doubles with each further failure
 	Logger *slog.Logger
 	// Report is called with nil whenever the sender makes progress or has nothing to send, and with
 	// the error of every failed attempt. It must not block. Errors never contain the URL.
 	Report func(error)
 }
 
-// Log has the events that a node knows, as fsm.View has them. Old ones are forgotten.
+// Log provides the events that a node retains, as fsm.View does. Old events are evicted.
 type Log interface {
 	Events(after uint64) iter.Seq[*cairn.Event]
 	FirstEvent() uint64
 	LastEvent() uint64
 }
 
-// Sender is one webhook.
+// Sender delivers events to one webhook URL.
 type Sender struct {
 	config     Config
 	signer     *standardwebhooks.Webhook
 	client     *http.Client
-	wake       chan struct{} // depth one: it says only "look again"
-	pause      time.Duration
-	retryAfter time.Duration // requested by the last failed response
-	sent       uint64        // the last event that was sent, or that nobody wants
-	saved      uint64        // what the file says
+	wake       chan struct{} // capacity 1; signals that there may be new events
+	backoff    time.Duration
+	retryAfter time.Duration // delay that the last failed response requested
+	sent       uint64        // sequence number of the last event sent or skipped
+	saved      uint64        // sequence number stored in the file
 	file       *os.File
 }
 
-// New checks the secret.
+// New returns a Sender. It fails if the secret is malformed.
 func New(config Config) (*Sender, error) {
 	signer, err := standardwebhooks.NewWebhook(config.Secret)
 	if err != nil {
-		return nil, fmt.Errorf("secret: is not whsec_ and base64: %w", cairn.ErrInvalid) // what the library says may show part of it
+		// Do not wrap the library's error, which may reveal part of the secret.
+		return nil, fmt.Errorf("secret: is not whsec_ and base64: %w", cairn.ErrInvalid)
 	}
 	if config.Report == nil {
 		config.Report = func(error) {}
 	}
 	return &Sender{
-		config: config, signer: signer, wake: make(chan struct{}, 1), pause: config.Pause,
-		client: &http.Client{Timeout: answerTime, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }},
+		config: config, signer: signer, wake: make(chan struct{}, 1), backoff: config.Pause,
+		client: &http.Client{Timeout: requestTimeout, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }},
 	}, nil
 }
 
-// Wake says that there may be new events. It does not block.
+// Wake notifies the sender that there may be new events. It does not block.
 func (s *Sender) Wake() {
 	select {
 	case s.wake <- struct{}{}:
@@ -96,17 +101,18 @@ func (s *Sender) Wake() {
 	}
 }
 
-// Run sends until the context ends or the receiver is gone. The first time it begins with what happens from then on, and later where it has stopped.
+// Run delivers events until the context is done or the receiver responds 410 Gone. The first run
+// skips existing events. Later runs resume from the saved position.
 func (s *Sender) Run(ctx context.Context) {
-	if err := s.open(); err != nil {
-		s.config.Logger.Error("webhook: no event is sent until the server is started again, because the last one cannot be kept", "error", err)
+	if err := s.loadPosition(); err != nil {
+		s.config.Logger.Error("webhook: cannot open the position file; no events are sent until the server restarts", "error", err)
 		s.config.Report(err)
 		return
 	}
 	defer s.file.Close()
 	failing := false
 	for ctx.Err() == nil {
-		err := s.catchUp(ctx)
+		err := s.sendPending(ctx)
 		if ctx.Err() != nil {
 			return
 		}
@@ -117,7 +123,7 @@ func (s *Sender) Run(ctx context.Context) {
 		}
 		if failed := err != nil; failed != failing {
 			failing = failed
-			s.tell(err)
+			s.logDeliveryState(err)
 		}
 		if err == nil {
 			select {
@@ -127,24 +133,24 @@ func (s *Sender) Run(ctx context.Context) {
 			continue
 		}
 		select {
-		case <-time.After(max(s.pause, s.retryAfter)):
-			s.pause, s.retryAfter = min(2*s.pause, longestPause), 0
+		case <-time.After(max(s.backoff, s.retryAfter)):
+			s.backoff, s.retryAfter = min(2*s.backoff, maxBackoff), 0
 		case <-ctx.Done():
 		}
 	}
 }
 
-// open reads which event was the last.
-func (s *Sender) open() (err error) {
+// loadPosition opens the position file and reads the sequence number of the last processed event.
+func (s *Sender) loadPosition() (err error) {
 	if s.file, err = os.OpenFile(s.config.File, os.O_RDWR|os.O_CREATE, 0o600); err != nil {
 		return err
 	}
 	switch _, err = fmt.Fscan(s.file, &s.sent); {
-	case errors.Is(err, io.EOF): // there was none
+	case errors.Is(err, io.EOF): // the file is new, so skip existing events
 		s.sent = s.config.Log().LastEvent()
-		err = s.save()
+		err = s.savePosition()
 	case err != nil:
-		err = fmt.Errorf("%s: has no number; delete the file to begin with new events: %w", s.config.File, err)
+		err = fmt.Errorf("%s: contains no sequence number; delete the file to start with new events: %w", s.config.File, err)
 	}
 	s.saved = s.sent
 	if err != nil {
@@ -153,8 +159,9 @@ func (s *Sender) open() (err error) {
 	return nil
 }
 
-// save needs no second file: a disk writes the few bytes whole or not at all.
-func (s *Sender) save() error {
+// savePosition overwrites the position in place. It needs no temporary file, because a disk writes
+// so few bytes atomically.
+func (s *Sender) savePosition() error {
 	if _, err := s.file.WriteAt(fmt.Appendf(nil, "%020d\n", s.sent), 0); err != nil {
 		return err
 	}
@@ -162,38 +169,38 @@ func (s *Sender) save() error {
 	return s.file.Sync()
 }
 
-func (s *Sender) tell(err error) {
+func (s *Sender) logDeliveryState(err error) {
 	if err != nil {
-		s.config.Logger.Warn("webhook: events wait, and are sent as soon as possible", "error", err)
+		s.config.Logger.Warn("webhook: delivery failed; events are queued and will be retried", "error", err)
 		return
 	}
-	s.config.Logger.Info("webhook: all events were sent")
+	s.config.Logger.Info("webhook: delivery has recovered; all queued events were sent")
 }
 
-// catchUp sends all events that the node knows.
-func (s *Sender) catchUp(ctx context.Context) error {
+// sendPending sends all retained events after the current position.
+func (s *Sender) sendPending(ctx context.Context) error {
 	log := s.config.Log()
 	if last := log.LastEvent(); s.sent > last { // the cluster was restored from a backup
 		s.sent = last
 	}
 	for e := range log.Events(s.sent) {
 		if e.Seq > s.sent+1 { // each project evicts its own events, so gaps can be anywhere
-			if err := s.tellMissed(ctx, s.sent+1, e.Seq-1); err != nil {
+			if err := s.reportMissedEvents(ctx, s.sent+1, e.Seq-1); err != nil {
 				return err
 			}
 		}
-		if s.wants(e.Kind) {
+		if s.isSubscribed(e.Kind) {
 			data, err := s.config.Data(e)
 			if err != nil {
 				return err
 			}
-			if err := s.post(ctx, fmt.Sprintf("%d-%d", e.Seq, e.At), e.Kind, time.Unix(0, e.At), data); err != nil {
+			if err := s.postMessage(ctx, fmt.Sprintf("%d-%d", e.Seq, e.At), e.Kind, time.Unix(0, e.At), data); err != nil {
 				return err
 			}
 		}
 		s.sent = e.Seq
-		if s.wants(e.Kind) || s.sent-s.saved >= unsaved {
-			if err := s.save(); err != nil {
+		if s.isSubscribed(e.Kind) || s.sent-s.saved >= maxUnsavedEvents {
+			if err := s.savePosition(); err != nil {
 				return err
 			}
 		}
@@ -201,33 +208,34 @@ func (s *Sender) catchUp(ctx context.Context) error {
 	return nil
 }
 
-// tellMissed says which events are forgotten: the receiver did not answer for that long.
-func (s *Sender) tellMissed(ctx context.Context, from, to uint64) error {
+// reportMissedEvents tells the receiver about a range of events that were evicted before they could
+// be delivered.
+func (s *Sender) reportMissedEvents(ctx context.Context, from, to uint64) error {
 	data, err := json.Marshal(struct {
 		Message string `json:"message"`
 	}{fmt.Sprintf("events %d to %d were not sent, and the cluster no longer has them", from, to)})
 	if err != nil {
 		return err
 	}
-	if err := s.post(ctx, fmt.Sprintf("missed-%d-%d", from, to), "events.missed", time.Now(), data); err != nil {
+	if err := s.postMessage(ctx, fmt.Sprintf("missed-%d-%d", from, to), "events.missed", time.Now(), data); err != nil {
 		return err
 	}
 	s.sent = to
-	return s.save()
+	return s.savePosition()
 }
 
-func (s *Sender) wants(kind string) bool {
+func (s *Sender) isSubscribed(kind string) bool {
 	return len(s.config.Kinds) == 0 || slices.ContainsFunc(s.config.Kinds, func(pattern string) bool { return Matches(pattern, kind) })
 }
 
-// Matches reports whether a pattern such as pool.* has a kind of events.
+// Matches reports whether an event kind matches a pattern such as pool.*.
 func Matches(pattern, kind string) bool {
 	ok, err := path.Match(pattern, kind)
 	return ok && err == nil
 }
 
-// post returns nil when the receiver has taken the message.
-func (s *Sender) post(ctx context.Context, id, kind string, at time.Time, data json.RawMessage) error {
+// postMessage makes one attempt to deliver a message. It returns nil if the receiver accepts it.
+func (s *Sender) postMessage(ctx context.Context, id, kind string, at time.Time, data json.RawMessage) error {
 	body, err := json.Marshal(struct {
 		Type      string          `json:"type"`
 		Timestamp time.Time       `json:"timestamp"`
@@ -236,28 +244,29 @@ func (s *Sender) post(ctx context.Context, id, kind string, at time.Time, data j
 	if err != nil {
 		return err
 	}
-	answer, err := s.send(ctx, id, body)
+	response, err := s.sendSignedRequest(ctx, id, body)
 	if wrapped, ok := errors.AsType[*url.Error](err); ok {
-		err = wrapped.Err // without the URL, which may be secret
+		err = wrapped.Err // omit the URL, which may be secret
 	}
 	if err != nil {
 		return err
 	}
-	defer answer.Body.Close()
-	_, _ = io.CopyN(io.Discard, answer.Body, 64<<10) // so that the connection can be used again
-	if answer.StatusCode == http.StatusGone {
+	defer response.Body.Close()
+	_, _ = io.CopyN(io.Discard, response.Body, 64<<10) // drain the body so that the connection can be reused
+	if response.StatusCode == http.StatusGone {
 		return ErrGone
 	}
-	if answer.StatusCode/100 != 2 {
-		s.retryAfter = parseRetryAfter(answer.Header.Get("Retry-After"))
-		return fmt.Errorf("the receiver answers %s: %w", answer.Status, cairn.ErrUnavailable)
+	if response.StatusCode/100 != 2 {
+		s.retryAfter = parseRetryAfter(response.Header.Get("Retry-After"))
+		return fmt.Errorf("the receiver responded %s: %w", response.Status, cairn.ErrUnavailable)
 	}
-	s.pause = s.config.Pause
+	s.backoff = s.config.Pause
 	s.config.Report(nil)
 	return nil
 }
 
-// parseRetryAfter reads seconds or a date (RFC 9110, section 10.2.3). Anything else is 0.
+// parseRetryAfter parses a number of seconds or a date (RFC 9110, section 10.2.3). It returns 0 for
+// an invalid value.
 func parseRetryAfter(value string) time.Duration {
 	if seconds, err := strconv.ParseUint(value, 10, 32); err == nil || errors.Is(err, strconv.ErrRange) {
 		return min(time.Duration(seconds)*time.Second, maxRetryAfter)
@@ -268,7 +277,7 @@ func parseRetryAfter(value string) time.Duration {
 	return 0
 }
 
-func (s *Sender) send(ctx context.Context, id string, body []byte) (*http.Response, error) {
+func (s *Sender) sendSignedRequest(ctx context.Context, id string, body []byte) (*http.Response, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, s.config.URL, bytes.NewReader(body))
 	if err != nil {
 		return nil, err

@@ -22,10 +22,10 @@ import (
 
 const secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSwMfKQ9r8GKYqr"
 
-// history are events that a node knows.
-type history []*cairn.Event
+// fakeLog implements Log with a slice of events.
+type fakeLog []*cairn.Event
 
-func (h history) Events(after uint64) iter.Seq[*cairn.Event] {
+func (h fakeLog) Events(after uint64) iter.Seq[*cairn.Event] {
 	return func(yield func(*cairn.Event) bool) {
 		for _, e := range h {
 			if e.Seq > after && !yield(e) {
@@ -35,31 +35,31 @@ func (h history) Events(after uint64) iter.Seq[*cairn.Event] {
 	}
 }
 
-func (h history) FirstEvent() uint64 { return h[0].Seq }
-func (h history) LastEvent() uint64  { return h[len(h)-1].Seq }
+func (h fakeLog) FirstEvent() uint64 { return h[0].Seq }
+func (h fakeLog) LastEvent() uint64  { return h[len(h)-1].Seq }
 
-// stage is a sender and its receiver, which refuses as many messages as it is told to.
-type stage struct {
+// fixture runs a sender against a test receiver, which can reject a given number of messages.
+type fixture struct {
 	*testing.T
 	server *httptest.Server
 	file   string
 
-	mu     sync.Mutex
-	log    history
-	refuse int
-	taken  []string
-	more   chan struct{}
-	looks  chan struct{} // the sender has saved what it did, and looks for events
+	mu          sync.Mutex
+	log         fakeLog
+	rejectCount int
+	accepted    []string
+	delivered   chan struct{}
+	polled      chan struct{} // signaled when the sender has saved its position and polls for events
 }
 
-func newStage(t *testing.T) *stage {
-	s := &stage{T: t, file: filepath.Join(t.TempDir(), "last"), more: make(chan struct{}, 100), looks: make(chan struct{}, 1)}
-	s.server = httptest.NewServer(http.HandlerFunc(s.receive))
+func newFixture(t *testing.T) *fixture {
+	s := &fixture{T: t, file: filepath.Join(t.TempDir(), "last"), delivered: make(chan struct{}, 100), polled: make(chan struct{}, 1)}
+	s.server = httptest.NewServer(http.HandlerFunc(s.handleMessage))
 	t.Cleanup(s.server.Close)
 	return s
 }
 
-func (s *stage) receive(w http.ResponseWriter, r *http.Request) {
+func (s *fixture) handleMessage(w http.ResponseWriter, r *http.Request) {
 	verifier, err := standardwebhooks.NewWebhook(secret)
 	body, readErr := io.ReadAll(r.Body)
 	if err != nil || readErr != nil || verifier.Verify(body, r.Header) != nil {
@@ -74,17 +74,18 @@ func (s *stage) receive(w http.ResponseWriter, r *http.Request) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.refuse > 0 {
-		s.refuse--
+	if s.rejectCount > 0 {
+		s.rejectCount--
 		http.Error(w, "not now", http.StatusInternalServerError)
 		return
 	}
-	s.taken = append(s.taken, r.Header.Get("webhook-id")+" "+message.Type+" "+message.Data.Message)
-	s.more <- struct{}{}
+	s.accepted = append(s.accepted, r.Header.Get("webhook-id")+" "+message.Type+" "+message.Data.Message)
+	s.delivered <- struct{}{}
 }
 
-// happen adds events with the numbers from and to; every third one is of a node.
-func (s *stage) happen(from, to uint64) {
+// addEvents appends events with the sequence numbers from through to. Every third one is a node
+// event.
+func (s *fixture) addEvents(from, to uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for seq := from; seq <= to; seq++ {
@@ -96,9 +97,9 @@ func (s *stage) happen(from, to uint64) {
 	}
 }
 
-func (s *stage) known() Log {
+func (s *fixture) currentLog() Log {
 	select {
-	case s.looks <- struct{}{}:
+	case s.polled <- struct{}{}:
 	default:
 	}
 	s.mu.Lock()
@@ -106,17 +107,19 @@ func (s *stage) known() Log {
 	return s.log
 }
 
-// send runs a sender until so many messages were taken, after what happens meanwhile.
-func (s *stage) send(messages int, meanwhile func(), kinds ...string) []string {
+// runSender starts a sender, calls meanwhile, and waits until the receiver has accepted the given
+// number of messages. It returns those messages.
+func (s *fixture) runSender(messages int, meanwhile func(), kinds ...string) []string {
 	s.Helper()
 	sender, err := New(Config{
-		URL: s.server.URL, Secret: secret, Kinds: kinds, File: s.file, Log: s.known, Pause: time.Millisecond, Logger: slog.New(slog.DiscardHandler),
+		URL: s.server.URL, Secret: secret, Kinds: kinds, File: s.file, Log: s.currentLog, Pause: time.Millisecond, Logger: slog.New(slog.DiscardHandler),
 		Data: func(e *cairn.Event) ([]byte, error) { return json.Marshal(map[string]string{"message": e.Message()}) },
 	})
 	if err != nil {
 		s.Fatal(err)
 	}
-	if err := sender.open(); err != nil { // as Run does, so that what happens from here on is new
+	// Load the position before Run does, so that all events added from here on count as new.
+	if err := sender.loadPosition(); err != nil {
 		s.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
@@ -126,45 +129,47 @@ func (s *stage) send(messages int, meanwhile func(), kinds ...string) []string {
 	sender.Wake()
 	for range messages {
 		select {
-		case <-s.more:
+		case <-s.delivered:
 		case <-ctx.Done():
-			s.Fatalf("only these were sent: %q", s.taken)
+			s.Fatalf("only these were sent: %q", s.accepted)
 		}
 	}
 	select {
-	case <-s.looks:
+	case <-s.polled:
 	default:
 	}
 	sender.Wake()
-	<-s.looks
+	<-s.polled
 	cancel()
 	<-done
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	taken := s.taken
-	s.taken = nil
+	taken := s.accepted
+	s.accepted = nil
 	return taken
 }
 
-// TestSend: a new webhook hears of what happens from then on, in order, however often the receiver refuses; and goes on there after a pause.
-func TestSend(t *testing.T) {
-	s := newStage(t)
-	s.happen(1, 5)
-	s.refuse = 3
-	first := s.send(2, func() { s.happen(6, 9) }, "share.*")
+// TestNewEventsAreDeliveredInOrder checks that a new webhook receives only later events, in order,
+// even if the receiver rejects several attempts.
+func TestNewEventsAreDeliveredInOrder(t *testing.T) {
+	s := newFixture(t)
+	s.addEvents(1, 5)
+	s.rejectCount = 3
+	first := s.runSender(2, func() { s.addEvents(6, 9) }, "share.*")
 	if want := []string{"7-7 share.created event 7", "8-8 share.created event 8"}; !slices.Equal(first, want) {
 		t.Errorf("%q, want %q", first, want)
 	}
 }
 
-// TestResume: what happens while the server is stopped is sent later. What is forgotten by then is named.
-func TestResume(t *testing.T) {
-	s := newStage(t)
-	s.happen(1, 1)
-	s.send(2, func() { s.happen(2, 3) })
-	s.happen(4, 10)
+// TestResumeAfterRestart checks that events from while the sender was stopped are delivered later,
+// and that evicted events are reported as missed.
+func TestResumeAfterRestart(t *testing.T) {
+	s := newFixture(t)
+	s.addEvents(1, 1)
+	s.runSender(2, func() { s.addEvents(2, 3) })
+	s.addEvents(4, 10)
 	s.log = s.log[5:]
-	got := s.send(6, func() {})
+	got := s.runSender(6, func() {})
 	want := []string{"missed-4-5 events.missed events 4 to 5 were not sent, and the cluster no longer has them"}
 	for seq := 6; seq <= 10; seq++ {
 		kind := map[bool]string{true: "node.down", false: "share.created"}[seq%3 == 0]
@@ -175,24 +180,25 @@ func TestResume(t *testing.T) {
 	}
 }
 
-// TestGapBetweenEvents: a project evicts its own events, so older ones of other projects remain.
+// TestGapBetweenEvents checks that a gap between retained events is reported as missed. Gaps occur
+// because each project evicts its own events.
 func TestGapBetweenEvents(t *testing.T) {
-	s := newStage(t)
-	s.happen(1, 1)
-	s.send(1, func() { s.happen(2, 2) })
-	s.happen(3, 4)
-	s.happen(7, 7)
+	s := newFixture(t)
+	s.addEvents(1, 1)
+	s.runSender(1, func() { s.addEvents(2, 2) })
+	s.addEvents(3, 4)
+	s.addEvents(7, 7)
 	want := []string{
 		"3-3 node.down event 3", "4-4 share.created event 4",
 		"missed-5-6 events.missed events 5 to 6 were not sent, and the cluster no longer has them", "7-7 share.created event 7",
 	}
-	if got := s.send(4, func() {}); !slices.Equal(got, want) {
+	if got := s.runSender(4, func() {}); !slices.Equal(got, want) {
 		t.Errorf("got %q\nwant %q", got, want)
 	}
 }
 
-// TestSecret: an error about a secret does not show it.
-func TestSecret(t *testing.T) {
+// TestErrorOmitsSecret checks that the error for a malformed secret does not contain the secret.
+func TestErrorOmitsSecret(t *testing.T) {
 	if _, err := New(Config{Secret: "whsec_!hunter2"}); err == nil || err.Error() != "secret: is not whsec_ and base64: invalid" {
 		t.Error(err)
 	}
