@@ -7,18 +7,19 @@ import (
 	"strings"
 )
 
-// All costs are estimates, in seconds of wall time on two processors. docs/testing.md has the same budget.
+// All costs are estimates, in seconds of wall time on two processors. docs/testing.md has the same
+// budget.
 const (
-	alwaysCost = 1150 // the steps that always run, with every package of the project to compile
-	budget     = 2150 // the steps that are selected
+	mandatoryCost = 1150 // cost of the steps that always run, including a full compilation
+	budget        = 2150 // total cost allowed for the selected steps
 )
 
-// always lists the steps that run whatever has changed.
-func always() []string { return []string{"lint", "test", "native", "system", "demo"} }
+// mandatorySteps lists the steps that run for every change.
+func mandatorySteps() []string { return []string{"lint", "test", "native", "system", "demo"} }
 
-// shares divides the budget among the steps, so that a change of everything leaves none of them out.
-// A step without a share runs only with time that the others leave.
-func shares() map[string]int {
+// stepBudgets divides the budget among the steps, so that each of them runs even if everything has
+// changed. A step that is not listed runs only in the time that the others leave.
+func stepBudgets() map[string]int {
 	return map[string]int{
 		"race": 1050, "sweep": 120, "lab": 360, "virtual": 100, "chaos": 180, "failpoints": 105,
 		"upgrade-d41cd92": 115, "upgrade-2a9d78e": 110,
@@ -29,20 +30,22 @@ func shares() map[string]int {
 type check struct {
 	step string
 	dir  string // the package; "" if the step is not divided by package
-	// paths are files and directories whose change counts as a change of the check itself, beside its package.
+	// paths lists files and directories, in addition to the package, whose changes count as direct
+	// changes to the check.
 	paths []string
-	// roots are the packages that the check compiles. A change of their code or imports selects the sample.
+	// roots are the packages that the check compiles. A change to their code or imports selects the
+	// check at sample depth.
 	roots []string
 
 	sampleCost  int
 	fullCost    int      // 0 if the check has only one depth
-	sampleTests []string // of the lab; nil is all
+	sampleTests []string // lab tests to run at sample depth; nil means all
 }
 
 const server = "cmd/cairn"
 
-// checksOf lists everything that can be selected.
-func checksOf(t *tree) []check {
+// allChecks lists every check that a plan can select.
+func allChecks(t *tree) []check {
 	checks := []check{
 		{step: "upgrade-d41cd92", sampleCost: 115, roots: []string{server}, paths: []string{"systemtest/upgrade_test.go"}},
 		{step: "upgrade-2a9d78e", sampleCost: 110, roots: []string{server}, paths: []string{"systemtest/upgrade_test.go"}},
@@ -63,10 +66,10 @@ func checksOf(t *tree) []check {
 			c.step, c.dir, c.roots = step, dir, append(t.testRoots(dir), c.roots...)
 			checks = append(checks, c)
 		}
-		if len(p.tests) > 0 && !isBelow(dir, "systemtest") && dir != "drivers/samba" { // UNIT of the Makefile
+		if len(p.tests) > 0 && !isBelow(dir, "systemtest") && dir != "drivers/samba" { // matches UNIT in the Makefile
 			add("race", check{sampleCost: raceCost(dir)})
 		}
-		if isBelow(dir, "actors", "drivers") && slices.ContainsFunc(p.tests, isSweep) {
+		if isBelow(dir, "actors", "drivers") && slices.ContainsFunc(p.tests, isSweepTest) {
 			full := sweepCost(dir)
 			add("sweep", check{sampleCost: 3 + full/8, fullCost: 3 + full})
 		}
@@ -77,7 +80,7 @@ func checksOf(t *tree) []check {
 	return checks
 }
 
-// testRoots returns the package and what its tests import.
+// testRoots returns the package and the packages that its tests import.
 func (t *tree) testRoots(dir string) []string {
 	roots := []string{dir}
 	if p := t.packages[dir]; p != nil {
@@ -86,11 +89,12 @@ func (t *tree) testRoots(dir string) []string {
 	return roots
 }
 
-func isSweep(test string) bool {
+func isSweepTest(test string) bool {
 	return strings.Contains(test, "Crash") || strings.Contains(test, "FullDiskSweep")
 }
 
-// raceCost includes the package's part of the compilation.
+// raceCost estimates the seconds that a package's tests take with the race detector, including
+// compilation.
 func raceCost(dir string) int {
 	return 5 + map[string]int{
 		"actors/replica": 100, "fsm": 60, "drivers/lvm": 60, "drivers/btrfs": 50, "drivers/dir": 45, "cluster": 40,
@@ -104,7 +108,8 @@ func sweepCost(dir string) int {
 	return cmp.Or(map[string]int{"drivers/lvm": 200, "drivers/btrfs": 180, "drivers/dir": 140, "actors/replica": 150, "drivers/zfs": 40}[dir], 5)
 }
 
-// labCheck has the fixed sample of a package's lab tests. Three guests run at a time.
+// labCheck returns the costs and the fixed sample of a package's lab tests. The costs assume three
+// concurrent guests.
 func labCheck(dir string) check {
 	c, ok := map[string]check{
 		"actors/replica":    {sampleCost: 20, fullCost: 60, sampleTests: []string{"TestLabCopyOfShare"}},

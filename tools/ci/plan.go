@@ -17,40 +17,40 @@ const (
 	full    depth = "full"
 )
 
-// A job is a check that the change calls for.
+// A job is a check that the change affects.
 type job struct {
 	check
-	isChanged bool // the check's own files have changed, and not only its imports
+	isChanged bool // the check's own files have changed, not only its imports
 	reason    string
 	rank      string // orders jobs of equal priority
 	depth     depth
 }
 
-// A plan is a function of the tree and the change, and of nothing else.
+// A plan lists the checks to run. It depends only on the tree and the change.
 type plan struct {
 	jobs []*job
 	cost int
 }
 
-// newPlan spends the budget in three rounds. First each step runs samples within its share, changed
-// packages before importers. What remains goes to changed packages only: to the samples that did
-// not fit, and then to full depth.
+// newPlan spends the budget in three rounds. First, each step runs samples within its own budget,
+// changed packages before importers. The remainder goes to changed packages only: first to the
+// samples that did not fit, and then to full depth.
 func newPlan(t *tree, c change) *plan {
-	p := &plan{jobs: jobsFor(t, c)}
-	shares := shares()
+	p := &plan{jobs: affectedJobs(t, c)}
+	budgets := stepBudgets()
 	for _, j := range p.jobs {
-		if j.sampleCost <= shares[j.step] && p.spend(j.sampleCost) {
-			shares[j.step] -= j.sampleCost
+		if j.sampleCost <= budgets[j.step] && p.trySpend(j.sampleCost) {
+			budgets[j.step] -= j.sampleCost
 			j.depth = sample
 		}
 	}
 	for _, j := range p.jobs {
-		if j.isChanged && j.depth == omitted && p.spend(j.sampleCost) {
+		if j.isChanged && j.depth == omitted && p.trySpend(j.sampleCost) {
 			j.depth = sample
 		}
 	}
 	for _, j := range p.jobs {
-		if j.depth == sample && (j.fullCost == 0 || j.isChanged && p.spend(j.fullCost-j.sampleCost)) {
+		if j.depth == sample && (j.fullCost == 0 || j.isChanged && p.trySpend(j.fullCost-j.sampleCost)) {
 			j.depth = full
 		}
 	}
@@ -58,7 +58,7 @@ func newPlan(t *tree, c change) *plan {
 	return p
 }
 
-func (p *plan) spend(cost int) bool {
+func (p *plan) trySpend(cost int) bool {
 	if p.cost+cost > budget {
 		return false
 	}
@@ -66,21 +66,21 @@ func (p *plan) spend(cost int) bool {
 	return true
 }
 
-// jobsFor returns the affected checks in order of priority: packages with more changed files come
-// first. Among equals a digest of the package's content decides, so that no name is always last.
-func jobsFor(t *tree, c change) []*job {
+// affectedJobs returns the affected checks in order of priority. Packages with more changed files
+// come first. A digest of the package's content breaks ties, so that no package is always last.
+func affectedJobs(t *tree, c change) []*job {
 	content := map[string]string{}
 	for _, file := range slices.Sorted(maps.Keys(t.files)) {
-		if dir := t.owner(file); dir != "" {
+		if dir := t.owningPackage(file); dir != "" {
 			content[dir] += t.files[file]
 		}
 	}
 	var changed, importers []*job
-	for _, check := range checksOf(t) {
+	for _, check := range allChecks(t) {
 		j := &job{check: check, rank: fmt.Sprintf("%x", sha256.Sum256([]byte(check.step+check.dir+content[check.dir])))}
 		j.isChanged = c.packages[j.dir] > 0 ||
 			slices.ContainsFunc(c.files, func(file string) bool { return !isDocument(file) && isBelow(file, j.paths...) })
-		switch imported := t.changedImport(c, j.roots); {
+		switch imported := t.findChangedImport(c, j.roots); {
 		case j.isChanged:
 			j.reason, changed = "changed", append(changed, j)
 		case imported != "":
@@ -97,8 +97,8 @@ func jobsFor(t *tree, c change) []*job {
 	return append(changed, importers...)
 }
 
-// target is the argument for the Makefile at a depth.
-func (j *job) target(d depth) string {
+// makeTarget returns the argument that the Makefile needs to run the job at the given depth.
+func (j *job) makeTarget(d depth) string {
 	switch {
 	case j.dir == "":
 		return "all"
@@ -108,25 +108,27 @@ func (j *job) target(d depth) string {
 	return "./" + j.dir
 }
 
-// String returns the plan for .ci/run.
+// String formats the plan for .ci/run.
 func (p *plan) String() string {
 	var text string
-	for _, step := range always() {
+	for _, step := range mandatorySteps() {
 		text += step + " full all\n"
 	}
 	for _, j := range p.jobs {
 		if j.depth != omitted {
-			text += fmt.Sprintln(j.step, j.depth, j.target(j.depth))
+			text += fmt.Sprintln(j.step, j.depth, j.makeTarget(j.depth))
 		}
 	}
 	return text
 }
 
-// explain returns the plan for the log.
+// explain formats the plan and its reasons for the CI log.
 func (p *plan) explain() string {
 	var selected, left string
 	for _, j := range p.jobs {
-		line := func(d depth) string { return fmt.Sprintf("  %-16s %-6s %-40s %s\n", j.step, d, j.target(d), j.reason) }
+		line := func(d depth) string {
+			return fmt.Sprintf("  %-16s %-6s %-40s %s\n", j.step, d, j.makeTarget(d), j.reason)
+		}
 		if j.depth != omitted {
 			selected += line(j.depth)
 		}
@@ -135,5 +137,5 @@ func (p *plan) explain() string {
 		}
 	}
 	return fmt.Sprintf("always: %s\nselected:\n%sover the budget, left to `make test-all`:\n%sestimate: at most %d minutes\n",
-		strings.Join(always(), " "), cmp.Or(selected, "  nothing\n"), cmp.Or(left, "  nothing\n"), (alwaysCost+p.cost+59)/60)
+		strings.Join(mandatorySteps(), " "), cmp.Or(selected, "  nothing\n"), cmp.Or(left, "  nothing\n"), (mandatoryCost+p.cost+59)/60)
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func smallTree() *tree {
+func newSmallTree() *tree {
 	t := &tree{files: snapshot{}, packages: map[string]*goPackage{
 		"drivers/tool": {tests: []string{"TestRun"}},
 		"drivers/zfs":  {imports: []string{"drivers/tool"}, tests: []string{"TestCrashSweep"}, labTests: []string{"TestLabAdoption"}},
@@ -23,7 +23,7 @@ func smallTree() *tree {
 	return t
 }
 
-func TestSelection(t *testing.T) {
+func TestPlanSelectsAffectedChecks(t *testing.T) {
 	const (
 		servers   = "upgrade-2a9d78e full all; upgrade-d41cd92 full all"
 		zfs       = "lab full ./drivers/zfs; race full ./drivers/zfs; sweep full ./drivers/zfs"
@@ -50,20 +50,20 @@ func TestSelection(t *testing.T) {
 		"the packaging": {"deploy/packages/build", "packages full all"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			tree := smallTree()
+			tree := newSmallTree()
 			base := maps.Clone(tree.files)
 			if test.file != "" {
 				base[test.file] = "0"
 			}
 			lines := strings.Split(strings.TrimSpace(newPlan(tree, tree.changeSince(base)).String()), "\n")
-			if got := strings.Join(lines[len(always()):], "; "); got != test.want {
+			if got := strings.Join(lines[len(mandatorySteps()):], "; "); got != test.want {
 				t.Errorf("got  %s\nwant %s", got, test.want)
 			}
 		})
 	}
 }
 
-func repository(t *testing.T) *tree {
+func loadRepository(t *testing.T) *tree {
 	t.Helper()
 	if _, err := os.Stat("../../.git"); err != nil {
 		t.Skipf("not a clone: %v", err)
@@ -75,18 +75,19 @@ func repository(t *testing.T) *tree {
 	return tree
 }
 
-// TestLargestSelection plans this repository without a record.
-func TestLargestSelection(t *testing.T) {
-	tree := repository(t)
+// TestPlanForFullChangeFitsBudget plans this repository as if every file had changed. The plan must
+// fit the time limit, include every budgeted step, and be deterministic.
+func TestPlanForFullChangeFitsBudget(t *testing.T) {
+	tree := loadRepository(t)
 	p := newPlan(tree, tree.changeSince(nil))
-	cost := alwaysCost
+	cost := mandatoryCost
 	for _, j := range p.jobs {
 		switch {
 		case j.depth == omitted && j.step == "race":
 			t.Errorf("the race detector's share does not cover %s", j.dir)
 		case j.depth == omitted:
-			if !strings.Contains(strings.SplitAfter(p.explain(), "test-all")[1], j.target(full)) {
-				t.Errorf("%s %s is omitted silently", j.step, j.target(full))
+			if !strings.Contains(strings.SplitAfter(p.explain(), "test-all")[1], j.makeTarget(full)) {
+				t.Errorf("%s %s is omitted silently", j.step, j.makeTarget(full))
 			}
 		case j.depth == full:
 			cost += max(j.sampleCost, j.fullCost)
@@ -97,7 +98,7 @@ func TestLargestSelection(t *testing.T) {
 	if cost > 55*60 {
 		t.Errorf("the plan takes %d s", cost)
 	}
-	for step := range shares() {
+	for step := range stepBudgets() {
 		if !strings.Contains(p.String(), "\n"+step+" ") {
 			t.Errorf("step %s is not selected", step)
 		}
@@ -107,10 +108,11 @@ func TestLargestSelection(t *testing.T) {
 	}
 }
 
-// TestChecksNameWhatExists fails when a rename would let a check select nothing.
-func TestChecksNameWhatExists(t *testing.T) {
-	tree := repository(t)
-	for _, c := range checksOf(tree) {
+// TestChecksReferToExistingTestsAndPaths fails if a rename leaves a check with a test or path that
+// no longer exists.
+func TestChecksReferToExistingTestsAndPaths(t *testing.T) {
+	tree := loadRepository(t)
+	for _, c := range allChecks(tree) {
 		for _, name := range c.sampleTests {
 			if !slices.Contains(tree.packages[c.dir].labTests, name) {
 				t.Errorf("%s has no lab test %s", c.dir, name)
@@ -124,7 +126,7 @@ func TestChecksNameWhatExists(t *testing.T) {
 	}
 }
 
-func TestDamagedRecordIsAnError(t *testing.T) {
+func TestDamagedSnapshotIsAnError(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "passed")
 	if base, err := readSnapshot(file); base != nil || err != nil {
 		t.Errorf("missing record: %v, %v", base, err)

@@ -20,10 +20,10 @@ import (
 // A snapshot maps the path of each file to a digest of its content.
 type snapshot map[string]string
 
-// toolchain is the entry of a snapshot that holds the version of Go.
+// toolchain is the snapshot key that holds the Go version.
 const toolchain = "(go)"
 
-// readSnapshot returns nil if the file does not exist.
+// readSnapshot reads a snapshot from a JSON file. It returns nil if the file does not exist.
 func readSnapshot(file string) (s snapshot, err error) {
 	data, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -45,7 +45,7 @@ type tree struct {
 }
 
 type goPackage struct {
-	imports, testImports []string // directories
+	imports, testImports []string // directories of the imported packages
 	tests, labTests      []string // names of the test functions
 }
 
@@ -54,7 +54,7 @@ func loadTree(root string) (*tree, error) {
 	if err := t.loadPackages(root); err != nil {
 		return nil, err
 	}
-	names, err := output(root, "git", "ls-files", "-z", "--cached", "--others", "--exclude-standard")
+	names, err := commandOutput(root, "git", "ls-files", "-z", "--cached", "--others", "--exclude-standard")
 	if err != nil {
 		return nil, err
 	}
@@ -82,7 +82,7 @@ func loadTree(root string) (*tree, error) {
 }
 
 func (t *tree) loadPackages(root string) error {
-	list, err := output(root, "go", "list", "-e", "-tags", "lab", "-json=ImportPath,Module,Imports,TestImports,XTestImports", "./...")
+	list, err := commandOutput(root, "go", "list", "-e", "-tags", "lab", "-json=ImportPath,Module,Imports,TestImports,XTestImports", "./...")
 	if err != nil {
 		return err
 	}
@@ -110,7 +110,7 @@ func (t *tree) loadPackages(root string) error {
 	return nil
 }
 
-func output(dir, name string, args ...string) ([]byte, error) {
+func commandOutput(dir, name string, args ...string) ([]byte, error) {
 	command := exec.Command(name, args...)
 	command.Dir, command.Stderr = dir, os.Stderr
 	out, err := command.Output()
@@ -120,8 +120,9 @@ func output(dir, name string, args ...string) ([]byte, error) {
 	return out, nil
 }
 
-// owner returns the package that a file belongs to, or "" for a document or a file outside the packages.
-func (t *tree) owner(file string) string {
+// owningPackage returns the package that a file belongs to, or "" for a document or a file outside
+// all packages.
+func (t *tree) owningPackage(file string) string {
 	if isDocument(file) {
 		return ""
 	}
@@ -144,10 +145,10 @@ func isTestFile(file string) bool {
 
 // A change is the difference between a snapshot and the tree.
 type change struct {
-	files    []string        // added, modified or deleted
-	isGlobal bool            // the toolchain, a dependency or the way to run checks has changed
-	packages map[string]int  // how many of the files each package owns
-	code     map[string]bool // packages whose importers are affected
+	files    []string        // files that were added, modified or deleted
+	isGlobal bool            // the toolchain, a dependency or the CI setup has changed
+	packages map[string]int  // number of changed files in each package
+	code     map[string]bool // packages with changed non-test files, which affect importers
 }
 
 func (t *tree) changeSince(base snapshot) change {
@@ -165,7 +166,7 @@ func (t *tree) changeSince(base snapshot) change {
 	slices.Sort(c.files)
 	for _, file := range c.files {
 		c.isGlobal = c.isGlobal || isBelow(file, toolchain, "go.mod", "go.sum", "Makefile", ".ci", "tools/ci")
-		if dir := t.owner(file); dir != "" {
+		if dir := t.owningPackage(file); dir != "" {
 			c.packages[dir]++
 			c.code[dir] = c.code[dir] || !isTestFile(file)
 		}
@@ -178,8 +179,9 @@ func isBelow(file string, paths ...string) bool {
 	return slices.ContainsFunc(paths, func(p string) bool { return file == p || strings.HasPrefix(file, p+"/") })
 }
 
-// changedImport returns the nearest package with changed code among the roots and their imports, or "".
-func (t *tree) changedImport(c change, roots []string) string {
+// findChangedImport returns the nearest package with changed code among the roots and their
+// imports, or "".
+func (t *tree) findChangedImport(c change, roots []string) string {
 	seen := map[string]bool{}
 	for queue := slices.Clone(roots); len(queue) > 0; queue = queue[1:] {
 		dir := queue[0]
