@@ -23,10 +23,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
 
-// root is the directory of the module.
+// root is the module's root directory.
 const root = "../.."
 
-func bugs(t *testing.T) (all []*bug) {
+func loadBugs(t *testing.T) (all []*bug) {
 	t.Helper()
 	paths, err := filepath.Glob("*.patch")
 	if err != nil {
@@ -42,21 +42,22 @@ func bugs(t *testing.T) (all []*bug) {
 	return all
 }
 
-// TestEveryBugApplies: patches apply to the sources of today, the README has a row for each, and each names a test that exists.
+// TestEveryBugApplies checks that each patch applies to the current sources, has a row in the
+// README, and names an existing test.
 func TestEveryBugApplies(t *testing.T) {
 	readme, err := os.ReadFile("README.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, b := range bugs(t) {
+	for _, b := range loadBugs(t) {
 		t.Run(b.name, func(t *testing.T) {
-			if b.what == "" || b.pkg == "" || b.run == "" || b.finds == nil {
+			if b.description == "" || b.pkg == "" || b.run == "" || b.finds == nil {
 				t.Error("the header lacks Bug, Search or Finds")
 			}
-			if row := fmt.Sprintf("| `%s` | %s |", b.name, b.what); !strings.Contains(string(readme), row) {
+			if row := fmt.Sprintf("| `%s` | %s |", b.name, b.description); !strings.Contains(string(readme), row) {
 				t.Errorf("README.md has no row %q", row)
 			}
-			for name, text := range b.planted(t) {
+			for name, text := range b.patchedSources(t) {
 				if _, err := parser.ParseFile(token.NewFileSet(), name, text, 0); err != nil {
 					t.Error(err)
 				}
@@ -77,15 +78,16 @@ func TestEveryBugApplies(t *testing.T) {
 	}
 }
 
-// TestEveryBugCompiles is the other half of that: a bug that does not compile proves nothing. "sample" compiles a quarter.
+// TestEveryBugCompiles checks that the patched sources compile, because a bug that does not compile
+// proves nothing. With CAIRN_BUGS=sample it compiles a quarter of the bugs.
 func TestEveryBugCompiles(t *testing.T) {
-	which := os.Getenv("CAIRN_BUGS")
-	if which == "" {
-		t.Skip("compiles a good part of the project once for every bug: make bugs")
+	selection := os.Getenv("CAIRN_BUGS")
+	if selection == "" {
+		t.Skip("recompiles much of the project for every bug: run make bugs")
 	}
-	all := bugs(t)
-	if which == "sample" {
-		all = sample(t, all, 4)
+	all := loadBugs(t)
+	if selection == "sample" {
+		all = sampleBugs(t, all, 4)
 	}
 	for _, b := range all {
 		t.Run(b.name, func(t *testing.T) {
@@ -93,31 +95,32 @@ func TestEveryBugCompiles(t *testing.T) {
 			for _, file := range b.files {
 				packages["./"+path.Dir(file.path)] = true
 			}
-			args := append([]string{"build", "-overlay", b.overlay(t)}, slices.Sorted(maps.Keys(packages))...)
-			if out, err := command(t.Context(), root, nil, "go", args...); err != nil {
+			args := append([]string{"build", "-overlay", b.writeOverlay(t)}, slices.Sorted(maps.Keys(packages))...)
+			if out, err := runCommand(t.Context(), root, nil, "go", args...); err != nil {
 				t.Errorf("%v\n%s", err, out)
 			}
 		})
 	}
 }
 
-// TestRepro plants the bugs that CAIRN_BUGS names, or those that are soon found ("all", or an eighth of them with "sample"), and searches.
+// TestRepro plants the bugs named in CAIRN_BUGS and expects their searches to find them. The value
+// "all" selects every bug that is found quickly, and "sample" selects an eighth of those.
 func TestRepro(t *testing.T) {
-	which := os.Getenv("CAIRN_BUGS")
-	if which == "" {
-		t.Skip("every bug takes its time: make repro-NAME or make bugs")
+	selection := os.Getenv("CAIRN_BUGS")
+	if selection == "" {
+		t.Skip("slow: run make repro-NAME or make bugs")
 	}
-	all := bugs(t)
+	all := loadBugs(t)
 	budget := 10 * time.Minute
-	if which == "sample" || which == "all" {
-		all = slices.DeleteFunc(all, func(b *bug) bool { return b.found == "" })
-		if which == "sample" {
-			all = sample(t, all, 8)
+	if selection == "sample" || selection == "all" {
+		all = slices.DeleteFunc(all, func(b *bug) bool { return b.timeToFind == "" })
+		if selection == "sample" {
+			all = sampleBugs(t, all, 8)
 		}
 	} else {
-		all = slices.DeleteFunc(all, func(b *bug) bool { return !slices.Contains(strings.Split(which, ","), b.name) })
+		all = slices.DeleteFunc(all, func(b *bug) bool { return !slices.Contains(strings.Split(selection, ","), b.name) })
 		if len(all) == 0 {
-			t.Fatalf("no bug is called %s", which)
+			t.Fatalf("no bug is called %s", selection)
 		}
 	}
 	for _, b := range all {
@@ -125,8 +128,8 @@ func TestRepro(t *testing.T) {
 	}
 }
 
-// sample returns one in n of the bugs. The seed selects which.
-func sample(t *testing.T, all []*bug, n uint64) []*bug {
+// sampleBugs returns every n-th bug, starting at an offset that depends on the test seed.
+func sampleBugs(t *testing.T, all []*bug, n uint64) []*bug {
 	t.Helper()
 	seed := testseed.Get(t)
 	var some []*bug
@@ -139,47 +142,49 @@ func sample(t *testing.T, all []*bug, n uint64) []*bug {
 	return some
 }
 
-// mustBeFound runs the search, again and again if it is a short one, until it fails as it should.
+// mustBeFound reruns the bug's search with new seeds until it fails with the expected message. It
+// fails the test if that takes longer than budget.
 func (b *bug) mustBeFound(t *testing.T, budget time.Duration) {
 	search := filepath.Join(t.TempDir(), "search")
-	if out, err := command(t.Context(), root, nil, "go", "test", "-c", "-overlay", b.overlay(t), "-o", search, "./"+b.pkg); err != nil {
+	if out, err := runCommand(t.Context(), root, nil, "go", "test", "-c", "-overlay", b.writeOverlay(t), "-o", search, "./"+b.pkg); err != nil {
 		t.Fatalf("the search does not compile: %v\n%s", err, out)
 	}
-	// rapid keeps what fails beside the test, which here is no failure of these sources.
-	kept := filepath.Join(root, b.pkg, "testdata", "rapid")
-	if _, err := os.Stat(kept); errors.Is(err, fs.ErrNotExist) {
-		t.Cleanup(func() { _ = os.RemoveAll(kept) })
+	// rapid saves failing cases next to the test. Remove them, because the real sources did not
+	// cause them.
+	rapidDir := filepath.Join(root, b.pkg, "testdata", "rapid")
+	if _, err := os.Stat(rapidDir); errors.Is(err, fs.ErrNotExist) {
+		t.Cleanup(func() { _ = os.RemoveAll(rapidDir) })
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), budget)
 	defer cancel()
 	began := time.Now()
 	first := testseed.Get(t)
 	for tries := uint64(1); ; tries++ {
-		seed := first + (tries-1)*1000 // a search uses the seeds that follow its own
+		seed := first + (tries-1)*1000 // A search also uses the seeds after its own, so leave a gap.
 		env := append([]string{fmt.Sprint("CAIRN_SEED=", seed), fmt.Sprint("RAPID_SEED=", seed)}, b.env...)
-		out, err := command(ctx, filepath.Join(root, b.pkg), env, search, "-test.v", "-test.count=1", "-test.timeout=10m", "-test.run=^("+b.run+")$")
+		out, err := runCommand(ctx, filepath.Join(root, b.pkg), env, search, "-test.v", "-test.count=1", "-test.timeout=10m", "-test.run=^("+b.run+")$")
 		var failed *exec.ExitError
 		switch {
 		case ctx.Err() != nil:
-			t.Fatalf("%s: not found in %s, %d tries\n%s", b.what, budget, tries, tail(out))
+			t.Fatalf("%s: not found in %s, %d tries\n%s", b.description, budget, tries, outputTail(out))
 		case err == nil && !bytes.Contains(out, []byte("--- PASS")):
-			t.Fatalf("the search has run nothing:\n%s", tail(out))
+			t.Fatalf("the search ran no tests:\n%s", outputTail(out))
 		case err == nil:
 			continue
 		case !errors.As(err, &failed):
 			t.Fatal(err)
 		case bytes.Contains(out, []byte("test timed out")):
-			t.Fatalf("the search does not end:\n%s", tail(out))
+			t.Fatalf("the search timed out:\n%s", outputTail(out))
 		case !b.finds.Match(out):
-			t.Fatalf("the search fails, but finds something else than %q:\n%s", b.finds, out)
+			t.Fatalf("the search failed, but its output does not match %q:\n%s", b.finds, out)
 		}
-		t.Logf("%s: found in %s, try %d: %s", b.what, time.Since(began).Round(100*time.Millisecond), tries, line(out, b.finds.FindIndex(out)))
+		t.Logf("%s: found in %s, try %d: %s", b.description, time.Since(began).Round(100*time.Millisecond), tries, lineOfMatch(out, b.finds.FindIndex(out)))
 		return
 	}
 }
 
-// planted are the patched texts, by the name of the file that each stands for.
-func (b *bug) planted(t *testing.T) map[string]string {
+// patchedSources returns the contents of the patched files, keyed by path.
+func (b *bug) patchedSources(t *testing.T) map[string]string {
 	t.Helper()
 	texts := make(map[string]string)
 	for _, file := range b.files {
@@ -200,12 +205,13 @@ func (b *bug) planted(t *testing.T) map[string]string {
 	return texts
 }
 
-// overlay writes the patched files and what go build -overlay wants to know, and returns its name.
-func (b *bug) overlay(t *testing.T) string {
+// writeOverlay writes the patched files and an overlay file for go build -overlay. It returns the
+// path of the overlay file.
+func (b *bug) writeOverlay(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
 	replace := make(map[string]string)
-	for name, text := range b.planted(t) {
+	for name, text := range b.patchedSources(t) {
 		original, err := filepath.Abs(filepath.Join(root, name))
 		if err != nil {
 			t.Fatal(err)
@@ -227,20 +233,20 @@ func (b *bug) overlay(t *testing.T) string {
 	return name
 }
 
-// command runs a program and returns what it says.
-func command(ctx context.Context, dir string, env []string, name string, args ...string) ([]byte, error) {
+// runCommand runs a program and returns its combined output.
+func runCommand(ctx context.Context, dir string, env []string, name string, args ...string) ([]byte, error) {
 	c := exec.CommandContext(ctx, name, args...)
 	c.Dir, c.Env = dir, append(os.Environ(), env...)
 	c.WaitDelay = 5 * time.Second
 	return c.CombinedOutput()
 }
 
-func tail(out []byte) string {
+func outputTail(out []byte) string {
 	return string(out[max(0, len(out)-4000):])
 }
 
-// line is the line around a place.
-func line(out []byte, at []int) string {
+// lineOfMatch returns the line of out that contains the regexp match with the offsets at.
+func lineOfMatch(out []byte, at []int) string {
 	from, to := bytes.LastIndexByte(out[:at[0]], '\n')+1, bytes.IndexByte(out[at[1]:], '\n')
 	if to < 0 {
 		return string(out[from:])

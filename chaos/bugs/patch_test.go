@@ -10,30 +10,31 @@ import (
 	"strings"
 )
 
-// bug is one patch file.
+// bug is a parsed patch file.
 type bug struct {
-	name  string
-	what  string         // is wrong
-	pkg   string         // of the search, as a path from the root of the repository
-	run   string         // which tests of it
-	env   []string       // what the search is told
-	finds *regexp.Regexp // in the output of the search
-	found string         // how long that took; "" if it is too long for every day
-	files []filePatch
+	name        string
+	description string         // description of the defect
+	pkg         string         // package of the search, relative to the repository root
+	run         string         // pattern that selects the search's tests
+	env         []string       // environment variables for the search
+	finds       *regexp.Regexp // pattern that the output of the failing search must match
+	timeToFind  string         // time that the search needed; "" if too slow for routine runs
+	files       []filePatch
 }
 
 type filePatch struct {
-	path  string // from the root of the repository
+	path  string // relative to the repository root
 	hunks []hunk
 }
 
-// hunk is a place of a file: what is there, and what the bug makes of it.
+// hunk is one changed region of a file, with its lines before and after the patch.
 type hunk struct {
-	line          int // of the first one, as the patch has it
+	line          int // number of the first line, according to the patch
 	before, after []string
 }
 
-// readBug reads a patch file: lines "Key: value", then the output of git diff.
+// readBug parses a patch file, which has "Key: value" header lines followed by the output of git
+// diff.
 func readBug(path string) (*bug, error) {
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -45,7 +46,7 @@ func readBug(path string) (*bug, error) {
 		return nil, fmt.Errorf("%s: has no diff", path)
 	}
 	for _, line := range strings.Split(head, "\n") {
-		if err := b.header(line); err != nil {
+		if err := b.parseHeaderLine(line); err != nil {
 			return nil, fmt.Errorf("%s: %w", path, err)
 		}
 	}
@@ -59,17 +60,17 @@ func readBug(path string) (*bug, error) {
 	return b, nil
 }
 
-func (b *bug) header(line string) (err error) {
+func (b *bug) parseHeaderLine(line string) (err error) {
 	key, value, _ := strings.Cut(line, ": ")
 	switch key {
 	case "Bug":
-		b.what = value
+		b.description = value
 	case "Search":
 		b.pkg, b.run, _ = strings.Cut(value, " ")
 	case "Env":
 		b.env = append(b.env, value)
 	case "Found":
-		b.found = value
+		b.timeToFind = value
 	case "Finds":
 		b.finds, err = regexp.Compile(value)
 	default:
@@ -78,12 +79,12 @@ func (b *bug) header(line string) (err error) {
 	return err
 }
 
-var hunkHead = regexp.MustCompile(`^@@ -(\d+)(?:,\d+)? \+\d+(?:,\d+)? @@`)
+var hunkHeader = regexp.MustCompile(`^@@ -(\d+)(?:,\d+)? \+\d+(?:,\d+)? @@`)
 
 func readFilePatch(diff string) (filePatch, error) {
 	var p filePatch
 	for _, line := range strings.Split(strings.TrimSuffix(diff, "\n"), "\n") {
-		switch head := hunkHead.FindStringSubmatch(line); {
+		switch head := hunkHeader.FindStringSubmatch(line); {
 		case head != nil:
 			n, err := strconv.Atoi(head[1])
 			if err != nil {
@@ -93,20 +94,20 @@ func readFilePatch(diff string) (filePatch, error) {
 		case strings.HasPrefix(line, "--- a/"):
 			p.path = strings.TrimPrefix(line, "--- a/")
 		case len(p.hunks) > 0:
-			if err := p.hunks[len(p.hunks)-1].add(line); err != nil {
+			if err := p.hunks[len(p.hunks)-1].addDiffLine(line); err != nil {
 				return p, fmt.Errorf("%s: %w", p.path, err)
 			}
 		}
 	}
 	if p.path == "" || len(p.hunks) == 0 {
-		return p, fmt.Errorf("a diff of nothing: %.40q", diff)
+		return p, fmt.Errorf("diff has no path or no hunks: %.40q", diff)
 	}
 	return p, nil
 }
 
-func (h *hunk) add(line string) error {
+func (h *hunk) addDiffLine(line string) error {
 	if line == "" {
-		line = " " // an editor took it away
+		line = " " // An editor stripped the space from an empty context line.
 	}
 	switch text := line[1:]; line[0] {
 	case ' ':
@@ -116,12 +117,12 @@ func (h *hunk) add(line string) error {
 	case '+':
 		h.after = append(h.after, text)
 	default:
-		return fmt.Errorf("line %q is none of a diff", line)
+		return fmt.Errorf("line %q is not a diff line", line)
 	}
 	return nil
 }
 
-// apply returns the text with the bug. A place may have moved, but it must be there once.
+// apply returns text with the patch applied. A hunk may have moved, but it must match exactly once.
 func (p *filePatch) apply(text string) (string, error) {
 	lines := strings.Split(text, "\n")
 	for _, h := range p.hunks {
@@ -136,7 +137,7 @@ func (p *filePatch) apply(text string) (string, error) {
 			at = i
 		}
 		if at < 0 {
-			return "", fmt.Errorf("%s: the hunk of line %d does not apply any more: make the patch anew", p.path, h.line)
+			return "", fmt.Errorf("%s: the hunk of line %d no longer applies: regenerate the patch", p.path, h.line)
 		}
 		lines = slices.Replace(lines, at, at+len(h.before), h.after...)
 	}
