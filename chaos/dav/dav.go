@@ -1,6 +1,6 @@
-// Package dav is a small WebDAV client over verified TLS. The demonstration and the tests of whole clusters read and write
-// shares with it, as any client of a user would. It knows nothing of Cairn but the URL of a share; it follows no redirect and
-// repeats nothing.
+// Package dav is a small WebDAV client that uses verified TLS. The demo and the cluster tests use
+// it to read and write shares like an ordinary client. It needs only the URL of a share, follows no
+// redirects and never retries.
 package dav
 
 import (
@@ -19,15 +19,15 @@ import (
 	"time"
 )
 
-// Config says what to connect to, and as whom.
+// Config specifies the share to connect to and the credentials.
 type Config struct {
-	URL         string // of the share or the mounted snapshot
-	CA          []byte // PEM; nothing else is trusted
-	User        string // with Password: of a user rule; "" for rules by address
+	URL         string // URL of the share or mounted snapshot
+	CA          []byte // PEM certificate of the only trusted CA
+	User        string // user of an access rule; "" for address-based rules
 	Password    string
-	Connections int           // kept open at the same time; 1 if 0
-	Timeout     time.Duration // of each request, its body included; 1 minute if 0
-	Source      netip.Addr    // where connections come from; whichever the system chooses if zero
+	Connections int           // maximum number of open connections; 1 if 0
+	Timeout     time.Duration // per request, including its body; 1 minute if 0
+	Source      netip.Addr    // local address of connections; chosen by the system if zero
 }
 
 // Client reads and writes one share. It is safe for concurrent use.
@@ -37,18 +37,18 @@ type Client struct {
 	http *http.Client
 }
 
-// StatusError is an answer that says no.
+// StatusError is an HTTP response with a status other than 2xx.
 type StatusError struct {
 	Method, Path string
 	Status       int
-	Line         string // what the server says about it
+	Line         string // error message from the response body
 }
 
 func (e *StatusError) Error() string {
 	return fmt.Sprintf("%s %s: %d %s: %s", e.Method, e.Path, e.Status, http.StatusText(e.Status), e.Line)
 }
 
-// StatusOf is the HTTP status that an error carries, 0 if the server did not answer.
+// StatusOf returns the HTTP status in err, or 0 if the server did not respond.
 func StatusOf(err error) int {
 	var status *StatusError
 	if errors.As(err, &status) {
@@ -57,7 +57,7 @@ func StatusOf(err error) int {
 	return 0
 }
 
-// New makes a client; nothing is sent yet.
+// New returns a client. It does not connect until the first request.
 func New(cfg Config) (*Client, error) {
 	base, err := url.Parse(strings.TrimSuffix(cfg.URL, "/"))
 	if err != nil {
@@ -65,7 +65,7 @@ func New(cfg Config) (*Client, error) {
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(cfg.CA) {
-		return nil, fmt.Errorf("share %s: the CA is no PEM certificate", cfg.URL)
+		return nil, fmt.Errorf("share %s: the CA is not a PEM certificate", cfg.URL)
 	}
 	connections, timeout := max(cfg.Connections, 1), cfg.Timeout
 	if timeout == 0 {
@@ -81,14 +81,14 @@ func New(cfg Config) (*Client, error) {
 		dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: cfg.Source.AsSlice()}}
 		transport.DialContext = dialer.DialContext
 	}
-	c := &Client{base: base, http: &http.Client{Transport: transport, Timeout: timeout, CheckRedirect: noRedirect}}
+	c := &Client{base: base, http: &http.Client{Transport: transport, Timeout: timeout, CheckRedirect: refuseRedirect}}
 	if cfg.User != "" {
 		c.user = url.UserPassword(cfg.User, cfg.Password)
 	}
 	return c, nil
 }
 
-func noRedirect(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+func refuseRedirect(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 
 // Close closes idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
@@ -99,9 +99,10 @@ func (c *Client) Put(ctx context.Context, name string, data io.Reader, size int6
 	return err
 }
 
-// PutHeader is Put with the header of the answer, in which a server may say who has committed the file.
+// PutHeader is like Put but also returns the response header, which may identify the replica that
+// committed the file.
 func (c *Client) PutHeader(ctx context.Context, name string, data io.Reader, size int64) (http.Header, error) {
-	request, err := c.request(ctx, http.MethodPut, name, io.NopCloser(data))
+	request, err := c.newRequest(ctx, http.MethodPut, name, io.NopCloser(data))
 	if err != nil {
 		return nil, err
 	}
@@ -109,18 +110,19 @@ func (c *Client) PutHeader(ctx context.Context, name string, data io.Reader, siz
 	if size == 0 {
 		request.Body = http.NoBody
 	}
-	return c.done(request)
+	return c.sendAndDrain(request)
 }
 
-// Get opens a file. An answer that breaks off is an error of the last Read.
+// Get opens a file for reading. If the response is truncated, the last Read returns an error.
 func (c *Client) Get(ctx context.Context, name string) (io.ReadCloser, error) {
 	body, _, err := c.GetHeader(ctx, name)
 	return body, err
 }
 
-// GetHeader is Get with the header of the answer, in which a server may say what point in time the file is read from.
+// GetHeader is like Get but also returns the response header, which may report the point in time of
+// the data.
 func (c *Client) GetHeader(ctx context.Context, name string) (io.ReadCloser, http.Header, error) {
-	request, err := c.request(ctx, http.MethodGet, name, nil)
+	request, err := c.newRequest(ctx, http.MethodGet, name, nil)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -133,45 +135,45 @@ func (c *Client) GetHeader(ctx context.Context, name string) (io.ReadCloser, htt
 
 // Delete removes a file, or a directory with everything in it.
 func (c *Client) Delete(ctx context.Context, name string) error {
-	return c.simple(ctx, http.MethodDelete, name)
+	return c.sendWithoutBody(ctx, http.MethodDelete, name)
 }
 
-// Mkdir makes a directory in one that exists.
+// Mkdir creates a directory. Its parent must exist.
 func (c *Client) Mkdir(ctx context.Context, name string) error {
-	return c.simple(ctx, "MKCOL", name)
+	return c.sendWithoutBody(ctx, "MKCOL", name)
 }
 
-// Move renames a file or directory. It replaces nothing.
+// Move renames a file or directory. It fails if the destination exists.
 func (c *Client) Move(ctx context.Context, from, to string) error {
-	request, err := c.request(ctx, "MOVE", from, nil)
+	request, err := c.newRequest(ctx, "MOVE", from, nil)
 	if err != nil {
 		return err
 	}
-	request.Header.Set("Destination", c.at(to).String())
+	request.Header.Set("Destination", c.urlFor(to).String())
 	request.Header.Set("Overwrite", "F")
-	_, err = c.done(request)
+	_, err = c.sendAndDrain(request)
 	return err
 }
 
-func (c *Client) simple(ctx context.Context, method, name string) error {
-	request, err := c.request(ctx, method, name, nil)
+func (c *Client) sendWithoutBody(ctx context.Context, method, name string) error {
+	request, err := c.newRequest(ctx, method, name, nil)
 	if err != nil {
 		return err
 	}
-	_, err = c.done(request)
+	_, err = c.sendAndDrain(request)
 	return err
 }
 
-// at is the URL of a name in the share.
-func (c *Client) at(name string) *url.URL {
+// urlFor returns the URL of a path in the share.
+func (c *Client) urlFor(name string) *url.URL {
 	at := *c.base
 	at.Path = c.base.Path + path.Clean("/"+name)
 	at.RawPath = ""
 	return &at
 }
 
-func (c *Client) request(ctx context.Context, method, name string, body io.Reader) (*http.Request, error) {
-	request, err := http.NewRequestWithContext(ctx, method, c.at(name).String(), body)
+func (c *Client) newRequest(ctx context.Context, method, name string, body io.Reader) (*http.Request, error) {
+	request, err := http.NewRequestWithContext(ctx, method, c.urlFor(name).String(), body)
 	if err != nil {
 		return nil, fmt.Errorf("%s %s: %w", method, name, err)
 	}
@@ -182,31 +184,31 @@ func (c *Client) request(ctx context.Context, method, name string, body io.Reade
 	return request, nil
 }
 
-// send returns an answer that says yes.
+// send sends a request and returns the response. A status other than 2xx becomes a *StatusError.
 func (c *Client) send(request *http.Request) (*http.Response, error) {
 	response, err := c.http.Do(request)
 	if err != nil {
-		return nil, err // names method and URL itself
+		return nil, err // The error already names the method and URL.
 	}
 	if response.StatusCode/100 == 2 {
 		return response, nil
 	}
 	defer response.Body.Close()
-	line, _ := io.ReadAll(io.LimitReader(response.Body, 1000)) // what arrives of it is enough
+	line, _ := io.ReadAll(io.LimitReader(response.Body, 1000)) // A partial error message is good enough.
 	return nil, &StatusError{
 		Method: request.Method, Path: request.URL.Path, Status: response.StatusCode, Line: strings.TrimSpace(string(line)),
 	}
 }
 
-// done sends and reads the answer to its end, so that the connection can be used again.
-func (c *Client) done(request *http.Request) (http.Header, error) {
+// sendAndDrain sends a request and reads the whole response, so that the connection can be reused.
+func (c *Client) sendAndDrain(request *http.Request) (http.Header, error) {
 	response, err := c.send(request)
 	if err != nil {
 		return nil, err
 	}
 	defer response.Body.Close()
 	if _, err := io.Copy(io.Discard, response.Body); err != nil {
-		return nil, fmt.Errorf("%s %s: answer: %w", request.Method, request.URL.Path, err)
+		return nil, fmt.Errorf("%s %s: read response: %w", request.Method, request.URL.Path, err)
 	}
 	return response.Header, nil
 }

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/net/webdav"
 )
 
-// serve runs a WebDAV server that lets in nobody but alice.
-func serve(t *testing.T, handler http.Handler) Config {
+// startServer starts a WebDAV server that accepts only the user alice.
+func startServer(t *testing.T, handler http.Handler) Config {
 	t.Helper()
 	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if user, password, _ := r.BasicAuth(); user != "alice" || password != "secret" {
@@ -28,7 +28,7 @@ func serve(t *testing.T, handler http.Handler) Config {
 	return Config{URL: server.URL + "/shares/s1/", CA: ca, User: "alice", Password: "secret"}
 }
 
-func connect(t *testing.T, cfg Config) *Client {
+func newTestClient(t *testing.T, cfg Config) *Client {
 	t.Helper()
 	client, err := New(cfg)
 	if err != nil {
@@ -38,13 +38,13 @@ func connect(t *testing.T, cfg Config) *Client {
 	return client
 }
 
-func memory() *webdav.Handler {
+func newMemoryHandler() *webdav.Handler {
 	return &webdav.Handler{Prefix: "/shares/s1", FileSystem: webdav.NewMemFS(), LockSystem: webdav.NewMemLS()}
 }
 
-func TestRoundTrip(t *testing.T) {
-	client, ctx := connect(t, serve(t, memory())), t.Context()
-	const name = "a dir/100% ü?#.txt" // every character that a URL could misread
+func TestPutGetMoveDeleteList(t *testing.T) {
+	client, ctx := newTestClient(t, startServer(t, newMemoryHandler())), t.Context()
+	const name = "a dir/100% ü?#.txt" // contains characters that need escaping in a URL
 	data := bytes.Repeat([]byte("x"), 100_000)
 	if err := client.Mkdir(ctx, "a dir"); err != nil {
 		t.Fatal(err)
@@ -84,34 +84,35 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-func TestRefusals(t *testing.T) {
-	cfg := serve(t, memory())
+func TestAuthAndStatusErrors(t *testing.T) {
+	cfg := startServer(t, newMemoryHandler())
 	ctx := t.Context()
-	if err := connect(t, cfg).Delete(ctx, "absent"); StatusOf(err) != http.StatusNotFound {
-		t.Errorf("delete of what is absent: %v, want 404", err)
+	if err := newTestClient(t, cfg).Delete(ctx, "absent"); StatusOf(err) != http.StatusNotFound {
+		t.Errorf("delete of a missing file: %v, want 404", err)
 	}
 	wrong := cfg
 	wrong.Password = "guess"
-	if err := connect(t, wrong).Mkdir(ctx, "d"); StatusOf(err) != http.StatusUnauthorized || !strings.Contains(err.Error(), "who are you?") {
+	if err := newTestClient(t, wrong).Mkdir(ctx, "d"); StatusOf(err) != http.StatusUnauthorized || !strings.Contains(err.Error(), "who are you?") {
 		t.Errorf("wrong password: %v, want 401 with the server's line", err)
 	}
-	other := serve(t, memory())
+	other := startServer(t, newMemoryHandler())
 	cfg.CA = nil
 	if _, err := New(cfg); err == nil {
-		t.Error("a client without a CA was made: it would trust nobody, or everybody")
+		t.Error("New accepted a configuration without a CA")
 	}
 	other.URL = strings.Replace(other.URL, "127.0.0.1", "localhost", 1)
-	if err := connect(t, other).Mkdir(ctx, "d"); err == nil || StatusOf(err) != 0 {
+	if err := newTestClient(t, other).Mkdir(ctx, "d"); err == nil || StatusOf(err) != 0 {
 		t.Errorf("certificate for another name: %v, want no connection", err)
 	}
 }
 
-// TestListThatEndsEarly: half a list must not look like a whole one, because what it lacks would count as deleted.
-func TestListThatEndsEarly(t *testing.T) {
+// TestListRejectsTruncatedResponse checks that a partial listing is an error. Otherwise the missing
+// files would look deleted.
+func TestListRejectsTruncatedResponse(t *testing.T) {
 	const whole = `<?xml version="1.0"?><D:multistatus xmlns:D="DAV:"><D:response><D:href>/shares/s1/a</D:href>` +
 		`<D:propstat><D:prop><D:resourcetype></D:resourcetype><D:getcontentlength>7</D:getcontentlength></D:prop><D:status>HTTP/1.1 200 OK</D:status></D:propstat></D:response></D:multistatus>`
 	answer := whole
-	client := connect(t, serve(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	client := newTestClient(t, startServer(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusMultiStatus)
 		_, _ = io.WriteString(w, answer)
 	})))
@@ -121,13 +122,13 @@ func TestListThatEndsEarly(t *testing.T) {
 	for _, cut := range []int{0, len(whole) / 2, strings.Index(whole, "</D:multistatus>")} {
 		answer = whole[:cut]
 		if tree, err := client.List(t.Context()); err == nil {
-			t.Errorf("the first %d bytes of a list were taken for all of it: %v", cut, tree)
+			t.Errorf("List accepted the first %d bytes as a complete listing: %v", cut, tree)
 		}
 	}
 }
 
-func TestLock(t *testing.T) {
-	client, ctx := connect(t, serve(t, memory())), t.Context()
+func TestLockRefreshUnlock(t *testing.T) {
+	client, ctx := newTestClient(t, startServer(t, newMemoryHandler())), t.Context()
 	token, err := client.Lock(ctx, "file", time.Minute)
 	if err != nil {
 		t.Fatal(err)
@@ -145,7 +146,7 @@ func TestLock(t *testing.T) {
 		t.Error(err)
 	}
 	if err := client.Refresh(ctx, "file", token, time.Minute); StatusOf(err) != http.StatusPreconditionFailed {
-		t.Errorf("refresh of a lock that is given up: %v, want 412", err)
+		t.Errorf("refresh of a released lock: %v, want 412", err)
 	}
 	if err := client.Put(ctx, "file", strings.NewReader("x"), 1); err != nil {
 		t.Errorf("after the lock: %v", err)

@@ -10,14 +10,14 @@ import (
 	"strings"
 )
 
-// Tree is what a share holds: the sizes of its files, and its directories, by slash-separated path without the root.
+// Tree lists the file sizes and directories of a share, keyed by slash-separated relative path.
 type Tree struct {
 	Files map[string]int64
 	Dirs  map[string]bool
 }
 
-// wanted are the two properties that a Tree is made of.
-const wanted = `<?xml version="1.0"?><propfind xmlns="DAV:"><prop><resourcetype/><getcontentlength/></prop></propfind>`
+// propfindBody requests the two properties that List needs to build a Tree.
+const propfindBody = `<?xml version="1.0"?><propfind xmlns="DAV:"><prop><resourcetype/><getcontentlength/></prop></propfind>`
 
 // response is one resource in a multistatus (RFC 4918, section 14.24).
 type response struct {
@@ -30,26 +30,27 @@ type response struct {
 
 // List walks the whole share in one request.
 func (c *Client) List(ctx context.Context) (Tree, error) {
-	request, err := c.request(ctx, "PROPFIND", "/", strings.NewReader(wanted))
+	request, err := c.newRequest(ctx, "PROPFIND", "/", strings.NewReader(propfindBody))
 	if err != nil {
 		return Tree{}, err
 	}
 	request.Header.Set("Depth", "infinity")
 	request.Header.Set("Content-Type", "application/xml")
-	answer, err := c.send(request)
+	resp, err := c.send(request)
 	if err != nil {
 		return Tree{}, err
 	}
-	defer answer.Body.Close()
+	defer resp.Body.Close()
 	tree := Tree{Files: map[string]int64{}, Dirs: map[string]bool{}}
-	if err := c.decode(answer.Body, tree); err != nil {
+	if err := c.decodeMultistatus(resp.Body, tree); err != nil {
 		return Tree{}, fmt.Errorf("list %s: %w", c.base, err)
 	}
 	return tree, nil
 }
 
-// decode reads the resources one by one. A list that does not end properly is an error: its rest is not known.
-func (c *Client) decode(body io.Reader, tree Tree) error {
+// decodeMultistatus adds each resource in body to tree. A truncated response is an error, because
+// the remaining resources are unknown.
+func (c *Client) decodeMultistatus(body io.Reader, tree Tree) error {
 	decoder := xml.NewDecoder(body)
 	complete := false
 	for {
@@ -70,14 +71,14 @@ func (c *Client) decode(body io.Reader, tree Tree) error {
 			if err := decoder.DecodeElement(&r, &element); err != nil {
 				return err
 			}
-			if err := c.enter(r, tree); err != nil {
+			if err := c.addToTree(r, tree); err != nil {
 				return err
 			}
 		}
 	}
 }
 
-func (c *Client) enter(r response, tree Tree) error {
+func (c *Client) addToTree(r response, tree Tree) error {
 	href, err := url.Parse(r.Href)
 	if err != nil {
 		return err
