@@ -1,14 +1,16 @@
-// Package disk puts a directory behind a file system in user space that fails on demand, as a disk does: it becomes slow, it
-// hangs, it refuses to write, and it loses what was written and not synced when power fails, or tears the last write. Reads of
-// what is there are answered throughout, as from a cache, unless a page of it is just being written.
+// Package disk exposes a directory through a FUSE file system that injects disk faults. Writes can
+// be slow, hang or fail, and a simulated power failure discards unsynced data or tears the last
+// write. Reads always succeed, as if served from a cache, unless the page is being written.
 //
-// The process that mounts a disk answers for it, so it had better not use it: were it killed while one of its threads waits for an answer, it
-// would not end, and neither would the mount. It reads below instead.
+// The process that mounts a disk also serves its FUSE requests, so it should access the backing
+// directory instead of the mount. If the process were killed while one of its threads waited for
+// its own response, it would never exit and the mount would remain.
 //
-// It knows nothing of what is stored there. It needs root and /dev/fuse. What it loses is data of files: directories are kept as
-// they are, and syncfs is not seen, because the kernel does not tell a file system in user space of it: it neither waits nor fails. What
-// depends on those is tested on images of a real file system. Nor are there ioctls, and with them project quotas and FICLONE;
-// files without a name (O_TMPFILE); and times of access, which are as the directory below keeps them.
+// The package needs root and /dev/fuse, and does not interpret the stored data. Only file data can
+// be lost; directory changes always persist. The kernel does not forward syncfs to FUSE, so syncfs
+// never blocks or fails. Code that depends on either is tested on images of a real file system.
+// Ioctls (and so project quotas and FICLONE) and O_TMPFILE are not supported. Access times are
+// those of the backing directory.
 package disk
 
 import (
@@ -21,39 +23,40 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 )
 
-// Fault is what happens to everything that changes the disk. The zero value is a healthy one.
+// Fault is applied to every operation that modifies the disk. The zero value is a healthy disk.
 type Fault struct {
-	Delay time.Duration // of every change
-	Hang  bool          // changes wait until another fault is set, or none
-	Err   syscall.Errno // what changes fail with
+	Delay time.Duration // delay added to each modification
+	Hang  bool          // modifications block until the next call of Set
+	Err   syscall.Errno // error that modifications return
 }
 
-// names is how long the kernel need not ask where a name leads: nobody renames or removes below what servers use. Attributes it always asks for, for Lose
-// changes files.
-const names = time.Hour
+// entryCacheTimeout is how long the kernel may cache name lookups. It can be long because no code
+// renames or removes files in use in the backing directory. Attributes are never cached, because
+// DropUnsynced modifies the backing files.
+const entryCacheTimeout = time.Hour
 
-// Disk is one directory behind a mount point. It is safe for concurrent use.
+// Disk is a backing directory exposed at a mount point. It is safe for concurrent use.
 type Disk struct {
 	server *fuse.Server
 
 	mu      sync.Mutex
 	fault   Fault
-	changed chan struct{}        // closed when there is another fault
-	dirty   map[uint64]*unsynced // nil: nothing is ever lost
+	changed chan struct{}       // closed when the fault changes
+	dirty   map[uint64]*undoLog // undo logs by inode; nil if the disk never loses data
 }
 
-// Mount shows the directory backing at the directory at, which must both be there.
+// Mount exposes the directory backing at the mount point at. Both directories must exist.
 func Mount(backing, at string) (*Disk, error) {
-	return show(&Disk{changed: make(chan struct{}), dirty: map[uint64]*unsynced{}}, backing, at)
+	return mountFUSE(&Disk{changed: make(chan struct{}), dirty: map[uint64]*undoLog{}}, backing, at)
 }
 
-// MountLasting is Mount for a disk that never loses anything: what writes replace is not kept, however much of it is never synced, or by
-// syncfs alone.
+// MountLasting is like Mount, but the disk never loses data. It keeps no undo log, so it suits
+// writers that never sync or that only use syncfs.
 func MountLasting(backing, at string) (*Disk, error) {
-	return show(&Disk{changed: make(chan struct{})}, backing, at)
+	return mountFUSE(&Disk{changed: make(chan struct{})}, backing, at)
 }
 
-func show(d *Disk, backing, at string) (*Disk, error) {
+func mountFUSE(d *Disk, backing, at string) (*Disk, error) {
 	var stat syscall.Stat_t
 	if err := syscall.Stat(backing, &stat); err != nil {
 		return nil, fmt.Errorf("disk %s: %w", backing, err)
@@ -61,11 +64,11 @@ func show(d *Disk, backing, at string) (*Disk, error) {
 	root := &fs.LoopbackRoot{Path: backing, Dev: stat.Dev}
 	top := &node{LoopbackNode: &fs.LoopbackNode{RootData: root}, disk: d}
 	root.RootNode = top
-	keep := names
+	entryTimeout := entryCacheTimeout
 	server, err := fs.Mount(at, top, &fs.Options{
 		MountOptions:    fuse.MountOptions{DirectMountStrict: true, FsName: backing, Name: "cairn-disk", MaxWrite: 1 << 20},
 		NullPermissions: true,
-		EntryTimeout:    &keep,
+		EntryTimeout:    &entryTimeout,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("disk %s: mount: %w", at, err)
@@ -74,7 +77,8 @@ func show(d *Disk, backing, at string) (*Disk, error) {
 	return d, nil
 }
 
-// Set injects a fault in place of the one before; the zero Fault heals the disk. What hung then goes on as the new fault says.
+// Set replaces the current fault. The zero Fault heals the disk. Blocked operations continue under
+// the new fault.
 func (d *Disk) Set(fault Fault) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -83,7 +87,7 @@ func (d *Disk) Set(fault Fault) {
 	d.changed = make(chan struct{})
 }
 
-// Close heals the disk and takes the mount away. Nobody may use it any more.
+// Close heals and unmounts the disk. No process may still be using it.
 func (d *Disk) Close() error {
 	d.Set(Fault{})
 	if err := d.server.Unmount(); err != nil {
@@ -92,14 +96,15 @@ func (d *Disk) Close() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for ino, u := range d.dirty {
-		_ = u.file.Close() // everything stays as it was written
+		_ = u.file.Close() // Unsynced writes stay in the file.
 		delete(d.dirty, ino)
 	}
 	return nil
 }
 
-// suffer is what every change goes through first. As with a real disk no signal to the caller ends it.
-func (d *Disk) suffer() syscall.Errno {
+// applyFault delays, blocks or fails a modification according to the current fault. As on a real
+// disk, a signal cannot interrupt the wait.
+func (d *Disk) applyFault() syscall.Errno {
 	for {
 		d.mu.Lock()
 		fault, changed := d.fault, d.changed
@@ -107,15 +112,15 @@ func (d *Disk) suffer() syscall.Errno {
 		if fault.Err != 0 {
 			return fault.Err
 		}
-		var over <-chan time.Time
+		var delayElapsed <-chan time.Time
 		if !fault.Hang {
 			if fault.Delay == 0 {
 				return 0
 			}
-			over = time.After(fault.Delay)
+			delayElapsed = time.After(fault.Delay)
 		}
 		select {
-		case <-over:
+		case <-delayElapsed:
 			return 0
 		case <-changed:
 		}

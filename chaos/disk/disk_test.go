@@ -13,18 +13,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func mount(t *testing.T) (d *Disk, backing, at string) {
+func mountTestDisk(t *testing.T) (d *Disk, backing, at string) {
 	t.Helper()
-	return mountBy(t, Mount)
+	return mountTestDiskWith(t, Mount)
 }
 
-func mountBy(t *testing.T, by func(backing, at string) (*Disk, error)) (d *Disk, backing, at string) {
+func mountTestDiskWith(t *testing.T, mountFunc func(backing, at string) (*Disk, error)) (d *Disk, backing, at string) {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("mounts a file system: run as root")
 	}
 	backing, at = t.TempDir(), t.TempDir()
-	d, err := by(backing, at)
+	d, err := mountFunc(backing, at)
 	if err != nil {
 		t.Skipf("no FUSE here: %v", err)
 	}
@@ -43,33 +43,34 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func TestLose(t *testing.T) {
+func TestDropUnsyncedRevertsWrites(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		torn  bool
 		after func(f *os.File) error
 		want  []byte
 	}{
-		{"synced", false, func(f *os.File) error { return write(f, 0, 'b', 4096, true) }, fill('b', 4096)},
-		{"overwritten", false, func(f *os.File) error { return write(f, 0, 'b', 4096, false) }, fill('a', 4096)},
+		{"synced", false, func(f *os.File) error { return writePattern(f, 0, 'b', 4096, true) }, repeatByte('b', 4096)},
+		{"overwritten", false, func(f *os.File) error { return writePattern(f, 0, 'b', 4096, false) }, repeatByte('a', 4096)},
 		{"twice", false, func(f *os.File) error {
-			return errors.Join(write(f, 0, 'b', 2048, false), write(f, 1024, 'c', 2048, false))
-		}, fill('a', 4096)},
-		{"appended", false, func(f *os.File) error { return write(f, 4096, 'b', 4096, false) }, fill('a', 4096)},
-		{"torn", true, func(f *os.File) error { return write(f, 0, 'b', 4096, false) }, append(fill('b', 2048), fill('a', 2048)...)},
-		{"torn at the end", true, func(f *os.File) error { return write(f, 4096, 'b', 4096, false) }, append(fill('a', 4096), fill('b', 2048)...)},
+			return errors.Join(writePattern(f, 0, 'b', 2048, false), writePattern(f, 1024, 'c', 2048, false))
+		}, repeatByte('a', 4096)},
+		{"appended", false, func(f *os.File) error { return writePattern(f, 4096, 'b', 4096, false) }, repeatByte('a', 4096)},
+		{"torn", true, func(f *os.File) error { return writePattern(f, 0, 'b', 4096, false) }, append(repeatByte('b', 2048), repeatByte('a', 2048)...)},
+		{"torn at the end", true, func(f *os.File) error { return writePattern(f, 4096, 'b', 4096, false) }, append(repeatByte('a', 4096), repeatByte('b', 2048)...)},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			d, backing, dir := mount(t)
+			d, backing, dir := mountTestDisk(t)
 			path := filepath.Join(dir, "file")
 			f, err := os.Create(path)
 			must(t, err)
-			must(t, write(f, 0, 'a', 4096, true))
+			must(t, writePattern(f, 0, 'a', 4096, true))
 			must(t, c.after(f))
 			must(t, f.Close())
 			_, err = d.Lose(c.torn)
 			must(t, err)
-			got, err := os.ReadFile(filepath.Join(backing, "file")) // the kernel still has the pages of the mount
+			// Bypass the mount, whose pages the kernel still caches.
+			got, err := os.ReadFile(filepath.Join(backing, "file"))
 			must(t, err)
 			if !bytes.Equal(got, c.want) {
 				t.Errorf("%d bytes that begin with %.1q and end with %.1q, want %d", len(got), got, got[max(0, len(got)-1):], len(c.want))
@@ -78,18 +79,19 @@ func TestLose(t *testing.T) {
 	}
 }
 
-func fill(b byte, n int) []byte { return bytes.Repeat([]byte{b}, n) }
+func repeatByte(b byte, n int) []byte { return bytes.Repeat([]byte{b}, n) }
 
-func write(f *os.File, at int64, b byte, n int, sync bool) error {
-	if _, err := f.WriteAt(fill(b, n), at); err != nil || !sync {
+func writePattern(f *os.File, at int64, b byte, n int, sync bool) error {
+	if _, err := f.WriteAt(repeatByte(b, n), at); err != nil || !sync {
 		return err
 	}
 	return f.Sync()
 }
 
-// TestFaults: each fault is met by what changes the disk, by nothing else, and is over when it is healed.
-func TestFaults(t *testing.T) {
-	d, _, dir := mount(t)
+// TestFaultsAffectOnlyModifications checks that each fault affects every kind of modification,
+// spares reads, and ends when the disk is healed.
+func TestFaultsAffectOnlyModifications(t *testing.T) {
+	d, _, dir := mountTestDisk(t)
 	path := filepath.Join(dir, "file")
 	must(t, os.WriteFile(path, []byte("before"), 0o600))
 	for _, change := range []struct {
@@ -108,7 +110,7 @@ func TestFaults(t *testing.T) {
 			}
 			return errors.Join(f.Sync(), f.Close())
 		}},
-		{"cut off", func() error { return os.Truncate(path, 6) }},
+		{"truncate", func() error { return os.Truncate(path, 6) }},
 		{"change mode", func() error { return os.Chmod(path, 0o640) }},
 		{"change owner", func() error { return os.Chown(path, 1, 1) }},
 		{"change times", func() error { return os.Chtimes(path, time.Unix(1, 0), time.Unix(2, 0)) }},
@@ -117,12 +119,12 @@ func TestFaults(t *testing.T) {
 		{"make pipe", func() error { return unix.Mknod(filepath.Join(dir, "pipe"), unix.S_IFIFO|0o600, 0) }},
 		{"set attribute", func() error { return unix.Lsetxattr(path, "user.a", []byte("b"), 0) }},
 		{"remove attribute", func() error { return unix.Lremovexattr(path, "user.a") }},
-		{"exchange", func() error { return exchange(filepath.Join(dir, "symbolic"), filepath.Join(dir, "hard")) }},
+		{"exchange", func() error { return renameExchange(filepath.Join(dir, "symbolic"), filepath.Join(dir, "hard")) }},
 		{"allocate", func() error {
-			return with(path, func(fd int) error { return unix.Fallocate(fd, unix.FALLOC_FL_KEEP_SIZE, 0, 8192) })
+			return withWritableFD(path, func(fd int) error { return unix.Fallocate(fd, unix.FALLOC_FL_KEEP_SIZE, 0, 8192) })
 		}},
 		{"write in place", func() error {
-			return with(filepath.Join(dir, "moved"), func(fd int) error { return all(unix.Pwrite(fd, []byte("before"), 0)) })
+			return withWritableFD(filepath.Join(dir, "moved"), func(fd int) error { return discardCount(unix.Pwrite(fd, []byte("before"), 0)) })
 		}},
 		{"copy within the kernel", func() error { return copyRange(path, filepath.Join(dir, "moved")) }},
 	} {
@@ -160,12 +162,13 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-func exchange(a, b string) error {
+func renameExchange(a, b string) error {
 	return unix.Renameat2(unix.AT_FDCWD, a, unix.AT_FDCWD, b, unix.RENAME_EXCHANGE)
 }
 
-// with opens a file without truncating it, which would be a change of its own.
-func with(path string, do func(fd int) error) error {
+// withWritableFD calls do with a writable descriptor of the file. It avoids O_TRUNC, which would be
+// a modification itself.
+func withWritableFD(path string, do func(fd int) error) error {
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		return err
@@ -173,25 +176,26 @@ func with(path string, do func(fd int) error) error {
 	return errors.Join(do(int(f.Fd())), f.Close())
 }
 
-func all(_ int, err error) error { return err }
+func discardCount(_ int, err error) error { return err }
 
-// copyRange copies without reading and writing, as Go does where it can.
+// copyRange copies data with copy_file_range, as Go does where possible.
 func copyRange(from, to string) error {
 	in, err := os.Open(from)
 	if err != nil {
 		return err
 	}
 	defer in.Close()
-	return with(to, func(fd int) error { return all(unix.CopyFileRange(int(in.Fd()), nil, fd, nil, 6, 0)) })
+	return withWritableFD(to, func(fd int) error { return discardCount(unix.CopyFileRange(int(in.Fd()), nil, fd, nil, 6, 0)) })
 }
 
-// TestWhatPoolsNeed: what a pool on directories does works as on the file system below, and what is said not to be there is not.
-func TestWhatPoolsNeed(t *testing.T) {
-	d, backing, dir := mountBy(t, MountLasting)
+// TestSupportsDirPoolOperations checks that the operations of a dir pool behave as on the backing
+// file system, and that the operations documented as unsupported fail.
+func TestSupportsDirPoolOperations(t *testing.T) {
+	d, backing, dir := mountTestDiskWith(t, MountLasting)
 	a, b := filepath.Join(dir, "a"), filepath.Join(dir, "b")
 	must(t, os.WriteFile(a, []byte("a"), 0o600))
 	must(t, os.WriteFile(b, []byte("b"), 0o600))
-	must(t, exchange(a, b))
+	must(t, renameExchange(a, b))
 	if err := unix.Renameat2(unix.AT_FDCWD, a, unix.AT_FDCWD, b, unix.RENAME_NOREPLACE); !errors.Is(err, fs.ErrExist) {
 		t.Errorf("a rename that must not replace: %v", err)
 	}
@@ -212,21 +216,22 @@ func TestWhatPoolsNeed(t *testing.T) {
 	if at.Blocks*uint64(at.Frsize) != below.Blocks*uint64(below.Frsize) {
 		t.Errorf("a disk of %d blocks, want %d", at.Blocks, below.Blocks)
 	}
-	must(t, with(b, func(fd int) error { return unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB) }))
+	must(t, withWritableFD(b, func(fd int) error { return unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB) }))
 	in, err := os.Open(a)
 	must(t, err)
 	defer in.Close()
-	if err := with(b, func(fd int) error { return unix.IoctlFileClone(fd, int(in.Fd())) }); err == nil {
-		t.Error("blocks are shared, which the package says is not there")
+	if err := withWritableFD(b, func(fd int) error { return unix.IoctlFileClone(fd, int(in.Fd())) }); err == nil {
+		t.Error("FICLONE succeeded, but is documented as unsupported")
 	}
 	if _, err := d.Lose(false); err == nil {
 		t.Error("a lasting disk has lost what was not synced")
 	}
 }
 
-// TestReplacedFile: a name that is replaced all the time is there all the time, for who opens it and for who looks at it.
-func TestReplacedFile(t *testing.T) {
-	_, _, dir := mountBy(t, MountLasting)
+// TestReplacedFileNeverDisappears checks that stat and open always find a file that is continuously
+// replaced by rename.
+func TestReplacedFileNeverDisappears(t *testing.T) {
+	_, _, dir := mountTestDiskWith(t, MountLasting)
 	name, other := filepath.Join(dir, "name"), filepath.Join(dir, "other")
 	must(t, os.WriteFile(name, []byte("content"), 0o600))
 	stop, done := make(chan struct{}), make(chan error, 1)
@@ -244,17 +249,18 @@ func TestReplacedFile(t *testing.T) {
 			}
 		}
 	}()
-	for look := range 500 {
+	for attempt := range 500 {
 		if _, err := os.Stat(name); errors.Is(err, fs.ErrNotExist) {
-			t.Errorf("look %d: %v", look, err)
+			t.Errorf("stat %d: %v", attempt, err)
 		}
 		if got, err := os.ReadFile(name); errors.Is(err, fs.ErrNotExist) || err == nil && string(got) != "content" {
-			t.Errorf("read %d: %q (%v)", look, got, err)
+			t.Errorf("read %d: %q (%v)", attempt, got, err)
 		}
 		if t.Failed() {
 			break
 		}
 	}
 	close(stop)
-	must(t, <-done) // with a thread that waits for its own answer this process would not end
+	// Wait for the writer: this process cannot exit while a thread waits for its own FUSE response.
+	must(t, <-done)
 }

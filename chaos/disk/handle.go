@@ -18,42 +18,44 @@ type handle struct {
 
 // Write implements fs.FileWriter.
 func (h *handle) Write(ctx context.Context, data []byte, at int64) (uint32, syscall.Errno) {
-	if errno := h.disk.suffer(); errno != 0 {
+	if errno := h.disk.applyFault(); errno != 0 {
 		return 0, errno
 	}
-	if err := h.disk.writing(h.file, data, at); err != nil {
+	if err := h.disk.recordWrite(h.file, data, at); err != nil {
 		return 0, fs.ToErrno(err)
 	}
 	return h.LoopbackFile.Write(ctx, data, at)
 }
 
-// Writev implements fs.FileWritever: what comes in pieces is one write.
+// Writev implements fs.FileWritever. It joins the buffers into a single write.
 func (h *handle) Writev(ctx context.Context, data [][]byte, at int64) (uint32, syscall.Errno) {
 	return h.Write(ctx, bytes.Join(data, nil), at)
 }
 
-// Ioctl implements fs.FileIoctler: there are none, since nothing tells those that change something.
+// Ioctl implements fs.FileIoctler. It rejects every ioctl, because it cannot tell which ones modify
+// the disk.
 func (h *handle) Ioctl(context.Context, uint32, uint64, []byte, []byte) (int32, syscall.Errno) {
 	return 0, syscall.ENOTTY
 }
 
 // Fsync implements fs.FileFsyncer.
 func (h *handle) Fsync(ctx context.Context, _ uint32) syscall.Errno {
-	if errno := h.disk.suffer(); errno != 0 {
+	if errno := h.disk.applyFault(); errno != 0 {
 		return errno
 	}
-	return fs.ToErrno(h.disk.synced(h.file))
+	return fs.ToErrno(h.disk.markSynced(h.file))
 }
 
 // Allocate implements fs.FileAllocater.
 func (h *handle) Allocate(ctx context.Context, at, size uint64, mode uint32) syscall.Errno {
-	if errno := h.disk.suffer(); errno != 0 {
+	if errno := h.disk.applyFault(); errno != 0 {
 		return errno
 	}
 	return h.LoopbackFile.Allocate(ctx, at, size, mode)
 }
 
-// PassthroughFd implements fs.FilePassthroughFder: the kernel must not write past us.
+// PassthroughFd implements fs.FilePassthroughFder. It disables passthrough, which would let writes
+// bypass fault injection.
 func (h *handle) PassthroughFd() (int, bool) { return 0, false }
 
 type directoryHandle interface {

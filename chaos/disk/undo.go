@@ -9,30 +9,30 @@ import (
 	"syscall"
 )
 
-// sector is what a real disk writes whole.
-const sector = 512
+// sectorSize is the number of bytes that a real disk writes atomically.
+const sectorSize = 512
 
-// unsynced is how to take back what was written to a file since it was synced last.
-type unsynced struct {
-	file   *os.File // of its own, to read and write
-	size   int64    // when it was synced
-	before []piece  // what the writes replaced, oldest first
-	last   piece    // the newest write
+// undoLog records how to revert the writes to a file since its last sync.
+type undoLog struct {
+	file   *os.File // separate read-write descriptor of the file
+	size   int64    // file size at the last sync
+	before []extent // overwritten data, oldest first
+	last   extent   // the newest write
 }
 
-type piece struct {
+type extent struct {
 	at   int64
 	data []byte
 }
 
-// writing notes what a write is going to replace.
-func (d *Disk) writing(file *os.File, data []byte, at int64) error {
+// recordWrite saves the data that a write is about to overwrite in the file's undo log.
+func (d *Disk) recordWrite(file *os.File, data []byte, at int64) error {
 	if d.dirty == nil {
 		return nil
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	u, err := d.unsynced(file)
+	u, err := d.undoLogFor(file)
 	if err != nil {
 		return err
 	}
@@ -41,12 +41,12 @@ func (d *Disk) writing(file *os.File, data []byte, at int64) error {
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	u.before = append(u.before, piece{at, old[:n]})
-	u.last = piece{at, slices.Clone(data)}
+	u.before = append(u.before, extent{at, old[:n]})
+	u.last = extent{at, slices.Clone(data)}
 	return nil
 }
 
-func (d *Disk) unsynced(file *os.File) (*unsynced, error) {
+func (d *Disk) undoLogFor(file *os.File) (*undoLog, error) {
 	info, err := file.Stat()
 	if err != nil {
 		return nil, err
@@ -59,13 +59,13 @@ func (d *Disk) unsynced(file *os.File) (*unsynced, error) {
 	if err != nil {
 		return nil, err
 	}
-	u := &unsynced{file: own, size: info.Size()}
+	u := &undoLog{file: own, size: info.Size()}
 	d.dirty[ino] = u
 	return u, nil
 }
 
-// synced forgets how to take back what was written.
-func (d *Disk) synced(file *os.File) error {
+// markSynced discards the file's undo log, which makes its writes durable.
+func (d *Disk) markSynced(file *os.File) error {
 	if d.dirty == nil {
 		return nil
 	}
@@ -84,11 +84,12 @@ func (d *Disk) synced(file *os.File) error {
 	return u.file.Close()
 }
 
-// Lose takes back what was written and not synced, as if power had failed; torn leaves half of the newest write to each file,
-// up to a whole sector. It returns how many files have lost something. Whoever wrote must be dead.
+// DropUnsynced simulates a power failure by reverting all unsynced writes. If torn is set, it keeps
+// the first half of each file's newest write, rounded down to whole sectors. It returns the number
+// of affected files. The writing process must have exited.
 func (d *Disk) Lose(torn bool) (files int, err error) {
 	if d.dirty == nil {
-		return 0, errors.New("disk: lose: it was mounted as one that loses nothing")
+		return 0, errors.New("disk: lose: a disk mounted with MountLasting cannot lose data")
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -99,7 +100,7 @@ func (d *Disk) Lose(torn bool) (files int, err error) {
 			failed = append(failed, err)
 		}
 		failed = append(failed, u.file.Truncate(u.size))
-		if half := len(u.last.data) / 2 / sector * sector; torn && half > 0 {
+		if half := len(u.last.data) / 2 / sectorSize * sectorSize; torn && half > 0 {
 			_, err := u.file.WriteAt(u.last.data[:half], u.last.at)
 			failed = append(failed, err)
 		}
