@@ -1,10 +1,10 @@
-// Package failpoint ends the process with SIGKILL at a point of the code that a test has named. It is compiled only into the
-// test binary that `make failpoints` builds: in the product a point is a comment, `// failpoint: NAME`, which the program in
-// overlay turns into a call of this package.
+// Package failpoint kills the process with SIGKILL at a point in the code that a test selects. It
+// is linked only into the test binary that `make failpoints` builds. In the product a failpoint is
+// a comment, `// failpoint: NAME`, which the overlay command turns into a call of this package.
 //
-// It knows nothing of what it kills. It talks to the test through files in one directory, because the process may be any server
-// of a cluster, or a command that runs for a moment. Its state is global to the process: the calls stand in code that must not
-// carry anything for it.
+// The package communicates with the test through files in one directory, because the process may be
+// any server of a cluster or a short-lived command. Its state is global, so that the instrumented
+// code does not have to pass it around.
 package failpoint
 
 import (
@@ -16,56 +16,60 @@ import (
 	"syscall"
 )
 
-// Variable names the environment variable with the directory; without it nothing happens at any point.
+// Variable is the environment variable that names the control directory. If it is unset, failpoints
+// do nothing.
 const Variable = "CAIRN_FAILPOINTS"
 
-// Files of the directory.
+// Names of the files in the control directory.
 const (
-	// Armed holds the name of one point. Of all the processes the first that reaches it takes the file away and dies.
+	// Armed is the file that names the armed failpoint. The first process to reach that failpoint
+	// renames the file and kills itself.
 	Armed = "armed"
-	// Killed is the beginning of the name that the file has then; the number of the process follows.
+	// Killed is the prefix of the Armed file's new name. The PID of the killed process follows it.
 	Killed = "killed-"
-	// Reached lists the points that were reached, one a line, each once for every process.
+	// Reached is the file that lists the failpoints reached, one per line and once per process.
 	Reached = "reached"
 )
 
 var (
 	dir  = os.Getenv(Variable)
-	seen sync.Map // names of points
+	seen sync.Map // names of the failpoints that this process has reached
 )
 
-// At is a point.
+// At records that the named failpoint was reached, and kills the process if that failpoint is
+// armed.
 func At(name string) {
 	if dir == "" {
 		return
 	}
-	if _, again := seen.LoadOrStore(name, true); !again {
-		note(name)
+	if _, reached := seen.LoadOrStore(name, true); !reached {
+		recordReached(name)
 	}
 	armed := filepath.Join(dir, Armed)
 	if text, err := os.ReadFile(armed); err != nil || string(text) != name {
-		return // not this one, or somebody else has just died of it
+		return // This failpoint is not armed, or another process has just triggered it.
 	}
 	if os.Rename(armed, filepath.Join(dir, fmt.Sprint(Killed, os.Getpid()))) != nil {
 		return
 	}
 	_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
-	select {} // until the signal is there
+	select {} // Block until the signal arrives.
 }
 
-// In is the point name-value of several.
+// In is like At for a family of failpoints. The failpoint is called name-value.
 func In(name string, value any) { At(name + "-" + Spell(fmt.Sprint(value))) }
 
-// Spell writes a value as it stands in the name of a point.
+// Spell formats a value for use in a failpoint name, replacing spaces with hyphens.
 func Spell(value string) string { return strings.ReplaceAll(value, " ", "-") }
 
-func note(name string) {
+func recordReached(name string) {
 	file, err := os.OpenFile(filepath.Join(dir, Reached), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
 	if err == nil {
 		_, err = file.WriteString(name + "\n")
 	}
 	if err != nil {
-		panic(fmt.Sprintf("failpoint %s: %v", name, err)) // a test that does not see what is reached would prove nothing
+		// A test that cannot see which failpoints were reached would prove nothing.
+		panic(fmt.Sprintf("failpoint %s: %v", name, err))
 	}
-	_ = file.Close() // a line in the page cache is all that is needed
+	_ = file.Close() // The line only needs to reach the page cache.
 }

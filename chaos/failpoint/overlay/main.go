@@ -1,8 +1,11 @@
-// Command overlay turns the comments `// failpoint: NAME` of this module into calls, in copies that `go build -overlay` compiles
-// instead of the sources. It is run at the root of the module:
+// Command overlay turns this module's `// failpoint: NAME` comments into calls. It writes the
+// result to copies that `go build -overlay` compiles instead of the sources. Run it in the module
+// root:
 //
-//	go run ./chaos/failpoint/overlay                  lists the points
-//	go run ./chaos/failpoint/overlay bin/.failpoints  also writes the copies there (go looks into no directory with such a name), and bin/.failpoints/overlay.json
+//	go run ./chaos/failpoint/overlay                  # lists the failpoints
+//	go run ./chaos/failpoint/overlay bin/.failpoints  # also writes the copies and overlay.json there
+//
+// The directory name starts with a dot so that the go command ignores it.
 package main
 
 import (
@@ -25,11 +28,11 @@ func run(args []string) error {
 	if err != nil {
 		return err
 	}
-	sources, err := find(root)
+	sources, err := findSources(root)
 	if err != nil {
 		return err
 	}
-	points, err := list(sources)
+	points, err := listFailpoints(sources)
 	if err != nil {
 		return err
 	}
@@ -39,11 +42,12 @@ func run(args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
-	return write(root, args[0], sources)
+	return writeOverlay(root, args[0], sources)
 }
 
-// list sorts the points. One that is named twice could not be told from the other.
-func list(sources []source) ([]string, error) {
+// listFailpoints returns the sorted failpoint names. It rejects duplicates, which a test could not
+// tell apart.
+func listFailpoints(sources []source) ([]string, error) {
 	var points []string
 	for _, s := range sources {
 		points = append(points, s.points...)
@@ -51,13 +55,13 @@ func list(sources []source) ([]string, error) {
 	slices.Sort(points)
 	for i := 1; i < len(points); i++ {
 		if points[i] == points[i-1] {
-			return nil, fmt.Errorf("failpoint %s: is there twice", points[i])
+			return nil, fmt.Errorf("failpoint %s: is defined twice", points[i])
 		}
 	}
 	return points, nil
 }
 
-func write(root, dir string, sources []source) error {
+func writeOverlay(root, dir string, sources []source) error {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return err

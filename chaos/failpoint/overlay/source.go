@@ -13,28 +13,28 @@ import (
 	"github.com/cairn-storage/cairn/chaos/failpoint"
 )
 
-// Points stand alone on their lines, in one of these forms:
+// A failpoint comment is alone on its line and has one of these forms:
 //
-//	// failpoint: NAME                         a point, named FOLDER.NAME
-//	// failpoint: NAME(EXPRESSION) VALUE ...   one point for each value, named FOLDER.NAME-VALUE, with - for _
-//	// failpoint: set STATEMENT                a statement of the test binary: what would take too long to reach otherwise
+//	// failpoint: NAME                         one failpoint, named FOLDER.NAME
+//	// failpoint: NAME(EXPRESSION) VALUE ...   one per value, named FOLDER.NAME-VALUE, with - for _
+//	// failpoint: set STATEMENT                a test-only statement, to reach code sooner
 var (
-	comment = regexp.MustCompile(`^(\s*)// failpoint: (.*)$`)
-	single  = regexp.MustCompile(`^[a-z][a-z-]*$`)
-	several = regexp.MustCompile(`^([a-z][a-z-]*)\((\S+)\)((?: \S+)+)$`)
+	commentPattern = regexp.MustCompile(`^(\s*)// failpoint: (.*)$`)
+	singlePattern  = regexp.MustCompile(`^[a-z][a-z-]*$`)
+	familyPattern  = regexp.MustCompile(`^([a-z][a-z-]*)\((\S+)\)((?: \S+)+)$`)
 )
 
-const runtime = `; import "github.com/cairn-storage/cairn/chaos/failpoint"`
+const failpointImport = `; import "github.com/cairn-storage/cairn/chaos/failpoint"`
 
-// source is a Go file with points.
+// source is a Go file that contains failpoints.
 type source struct {
-	path   string // relative to the root of the module
+	path   string // relative to the module root
 	points []string
-	text   []byte // with calls instead of comments, on the same lines
+	text   []byte // file content with the comments replaced by calls
 }
 
-// find reads all sources below root that have points.
-func find(root string) ([]source, error) {
+// findSources reads and rewrites all Go files below root that contain failpoints.
+func findSources(root string) ([]source, error) {
 	var found []source
 	err := filepath.WalkDir(root, func(name string, entry fs.DirEntry, err error) error {
 		switch {
@@ -53,23 +53,24 @@ func find(root string) ([]source, error) {
 		if err != nil {
 			return err
 		}
-		s, err := rewrite(filepath.ToSlash(inside), string(text))
+		s, err := rewriteSource(filepath.ToSlash(inside), string(text))
 		found = append(found, s)
 		return err
 	})
 	return found, err
 }
 
-// rewrite turns comments into calls. Every line stays where it is, so that what the test binary logs fits the source.
-func rewrite(name, text string) (source, error) {
+// rewriteSource turns failpoint comments into calls. It preserves line numbers, so that the test
+// binary's logs match the source.
+func rewriteSource(name, text string) (source, error) {
 	s := source{path: name}
 	lines, calls := strings.Split(text, "\n"), 0
 	for i, line := range lines {
-		match := comment.FindStringSubmatch(line)
+		match := commentPattern.FindStringSubmatch(line)
 		if match == nil {
 			continue
 		}
-		statement, points, err := statement(path.Dir(name), match[2])
+		statement, points, err := parseDirective(path.Dir(name), match[2])
 		if err != nil {
 			return s, fmt.Errorf("%s:%d: %w", name, i+1, err)
 		}
@@ -80,7 +81,7 @@ func rewrite(name, text string) (source, error) {
 	if calls > 0 {
 		for i, line := range lines {
 			if strings.HasPrefix(line, "package ") {
-				lines[i] += runtime
+				lines[i] += failpointImport
 				break
 			}
 		}
@@ -89,17 +90,17 @@ func rewrite(name, text string) (source, error) {
 	return s, nil
 }
 
-func statement(folder, what string) (statement string, points []string, err error) {
-	if set, ok := strings.CutPrefix(what, "set "); ok {
+func parseDirective(folder, directive string) (statement string, points []string, err error) {
+	if set, ok := strings.CutPrefix(directive, "set "); ok {
 		return set, nil, nil
 	}
-	if single.MatchString(what) {
-		name := folder + "." + what
+	if singlePattern.MatchString(directive) {
+		name := folder + "." + directive
 		return fmt.Sprintf("failpoint.At(%q)", name), []string{name}, nil
 	}
-	match := several.FindStringSubmatch(what)
+	match := familyPattern.FindStringSubmatch(directive)
 	if match == nil {
-		return "", nil, fmt.Errorf("failpoint %q: is neither a name nor a name with values", what)
+		return "", nil, fmt.Errorf("failpoint %q: is neither a name nor a name with values", directive)
 	}
 	name := folder + "." + match[1]
 	for value := range strings.FieldsSeq(match[3]) {

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-const before = `// Package x is a test.
+const sampleSource = `// Package x is a test.
 package x
 
 import "os"
@@ -22,9 +22,10 @@ func f(op string) error {
 }
 `
 
-// TestRewrite: comments become calls on the same lines, and the file is still Go.
-func TestRewrite(t *testing.T) {
-	s, err := rewrite("a/x/x.go", before)
+// TestRewriteKeepsLineNumbers checks that comments become calls on the same lines and that the
+// result parses.
+func TestRewriteKeepsLineNumbers(t *testing.T) {
+	s, err := rewriteSource("a/x/x.go", sampleSource)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,24 +45,25 @@ func TestRewrite(t *testing.T) {
 	}
 }
 
-func TestRefused(t *testing.T) {
+func TestInvalidFailpointsAreRejected(t *testing.T) {
 	for _, what := range []string{"", "Upper", "two words", "name(op)", "name(op, x) a"} {
-		if _, err := rewrite("x.go", "package x\n\n// failpoint: "+what+"\n"); err == nil {
-			t.Errorf("failpoint %q was taken", what)
+		if _, err := rewriteSource("x.go", "package x\n\n// failpoint: "+what+"\n"); err == nil {
+			t.Errorf("failpoint %q was accepted", what)
 		}
 	}
-	if _, err := list([]source{{points: []string{"a.b"}}, {points: []string{"a.b"}}}); err == nil {
-		t.Error("a name that is there twice was taken")
+	if _, err := listFailpoints([]source{{points: []string{"a.b"}}, {points: []string{"a.b"}}}); err == nil {
+		t.Error("a duplicate name was accepted")
 	}
 }
 
-// TestThisModule: its comments can all be turned into calls, and there are as many points as the tests of them promise.
-func TestThisModule(t *testing.T) {
-	sources, err := find("../../..")
+// TestModuleFailpointsAreValid checks that every failpoint comment in this module can be rewritten,
+// and that there are at least 60 failpoints.
+func TestModuleFailpointsAreValid(t *testing.T) {
+	sources, err := findSources("../../..")
 	if err != nil {
 		t.Fatal(err)
 	}
-	points, err := list(sources)
+	points, err := listFailpoints(sources)
 	if err != nil {
 		t.Fatal(err)
 	}
