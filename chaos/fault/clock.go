@@ -8,29 +8,31 @@ import (
 	"github.com/cairn-storage/cairn/chaos/local"
 )
 
-// clock kills a server and starts it with other monotonic clocks, which are ahead of those that it had, or behind. Afterwards it keeps them, and
-// so they go back when the next such fault draws less; or it is killed once more, and they go back to the machine's.
-func clock(_ context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error) {
+// shiftClock kills a server and restarts it with a random offset on its monotonic clocks. Healing
+// either restarts the server with the machine's clocks or keeps the offset. If the offset is kept,
+// a later clock fault with a smaller offset moves the clocks backwards.
+func shiftClock(_ context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error) {
 	units := []time.Duration{time.Second, time.Minute, time.Hour}
 	ahead := time.Duration(1+random.IntN(120)) * units[random.IntN(len(units))]
-	back := random.IntN(2) == 0
-	w.Log("%s: its monotonic clocks are %s ahead of the machine's, and were %s; back afterwards: %t", target.Name, ahead, target.Clock(), back)
+	resetOnHeal := random.IntN(2) == 0
+	w.Log("%s: monotonic clock offset is %s (was %s); reset on heal: %t", target.Name, ahead, target.Clock(), resetOnHeal)
 	heal := func(ctx context.Context) error {
-		if back {
-			if err := turn(target, 0); err != nil {
+		if resetOnHeal {
+			if err := restartWithClockOffset(target, 0); err != nil {
 				return err
 			}
-			back = false
+			resetOnHeal = false
 		}
-		if err := revive(target); err != nil {
+		if err := ensureRunning(target); err != nil {
 			return err
 		}
-		return w.Cluster.AwaitUp(ctx, target) // the one that was killed may have had the pool for a moment longer
+		// The killed process may still have held the pool when the new one started.
+		return w.Cluster.AwaitUp(ctx, target)
 	}
-	return heal, turn(target, ahead)
+	return heal, restartWithClockOffset(target, ahead)
 }
 
-func turn(s *local.Server, ahead time.Duration) error {
+func restartWithClockOffset(s *local.Server, ahead time.Duration) error {
 	if err := s.Kill(); err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
-// Package fault is what a chaos run does to a cluster of real servers: each fault is a row of a table, with what it needs, how
-// it is done, and how it is healed. What a fault chooses it chooses from the random source that it is given. The package knows
-// processes, the network and disks; it knows nothing of clients and checks.
+// Package fault injects faults into a cluster of real servers. Each fault is a table row with its
+// requirements and a function that injects and heals it. A fault makes all its choices with the
+// random source that it is given. The package handles processes, the network and disks, and does
+// not depend on clients or checks.
 package fault
 
 import (
@@ -17,17 +18,18 @@ import (
 	"github.com/cairn-storage/cairn/rpc/client"
 )
 
-// World is what faults are done to.
+// World is the environment that faults are injected into.
 type World struct {
-	Cluster *local.Cluster // nil: somebody else's cluster, of which only the API is known
+	Cluster *local.Cluster // nil for an external cluster, where only the API is available
 	Network *network.Network
 	Disks   *Disks
-	Tools   []string // that servers of its own run and that can be made to fail
-	Clocks  bool     // servers of its own can have monotonic clocks of their own
-	// Versions are the program that all servers begin with, and a later version of it; nil: they keep theirs.
+	Tools   []string // names of the servers' tools that can be made to fail
+	Clocks  bool     // whether each server can have its own monotonic clocks
+	// Versions lists the executable that all servers start with, followed by a later version. It is
+	// nil if servers never change version.
 	Versions []string
 	API      *client.Client
-	Guest    string // the name of the node whose disk may be taken away; "" is none
+	Guest    string // name of the node whose disks may be wiped; "" if none
 	Log      func(format string, args ...any)
 
 	mu    sync.Mutex
@@ -35,10 +37,10 @@ type World struct {
 	wiped bool
 }
 
-// Needs is what a fault cannot be done without.
+// Needs is a set of requirements that a fault has of its environment.
 type Needs uint16
 
-// What there may be.
+// Requirements of faults. Needs.String describes each one.
 const (
 	NeedsAPI     Needs = 0
 	NeedsServers Needs = 1 << iota
@@ -59,58 +61,60 @@ type Fault struct {
 	Name  string
 	About string
 	Needs Needs
-	// Least and Most are how long it lasts.
+	// Least and Most are the minimum and maximum duration of the fault.
 	Least, Most time.Duration
-	// Inject does it to a server, if it is one that has a target, and returns what ends it. An error means that it was not done.
+	// Inject applies the fault, to target if the fault affects a single server, and returns a
+	// function that heals it. An error means that the injection failed.
 	Inject func(ctx context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error)
 }
 
-// Heal ends a fault. It may fail, and is then tried again.
+// Heal ends a fault. The caller retries it if it fails.
 type Heal func(ctx context.Context) error
 
-// Table is all kinds of faults.
+// Table returns all kinds of faults.
 func Table() []Fault {
 	return []Fault{
-		{"kill", "kill -9 of a server, started again", NeedsServers, 100 * time.Millisecond, 8 * time.Second, kill},
-		{"pause", "SIGSTOP of a server for less than its lease", NeedsServers, 100 * time.Millisecond, 1500 * time.Millisecond, pause},
-		{"stall", "SIGSTOP of a server for longer than its lease", NeedsServers, 3 * time.Second, 8 * time.Second, pause},
-		{"restart", "every server stopped and started, one after the other", NeedsServers, 0, 0, restart},
-		{"transfer", "the leadership moved five times in a row", NeedsAPI, 0, 0, transfer},
-		{"drain", "a node gives its active replicas away, and takes new ones again", NeedsAPI, time.Second, 4 * time.Second, drain},
-		{"partition", "a server and all others do not reach each other", NeedsNetwork, time.Second, 8 * time.Second, partition(true, true)},
-		{"mute", "others do not hear a server", NeedsNetwork, time.Second, 8 * time.Second, partition(true, false)},
-		{"deaf", "a server does not hear others", NeedsNetwork, time.Second, 8 * time.Second, partition(false, true)},
-		{"loss", "10 to 40 of 100 packets between a server and all others are lost", NeedsNetwork, 2 * time.Second, 8 * time.Second, loss},
-		{"latency", "what a server and all others send to each other comes 20 to 500 ms later", NeedsDelay, 2 * time.Second, 8 * time.Second, latency},
-		{"full-pool", "the disk of a pool is full", NeedsDisks, time.Second, 6 * time.Second, full((*local.Server).PoolFiles)},
-		{"full-log", "the disk of a raft log is full; a server that ended by it is started again", NeedsDisks, time.Second, 6 * time.Second, full(logSpace)},
-		{"hang", "the disk of a raft log hangs", NeedsFailing, time.Second, 6 * time.Second, failing(ofLog, hangs)},
-		{"io-error", "the disk of a raft log refuses writes; a server that ended by it is started again", NeedsFailing, time.Second, 6 * time.Second, failing(ofLog, refuses)},
-		{"slow-disk", "the disk of a raft log takes 5 to 200 ms longer for every change", NeedsFailing, 2 * time.Second, 8 * time.Second, failing(ofLog, slow)},
-		{"power", "kill -9 of a server, whose raft log loses what was not synced, or half of the last write", NeedsFailing, 100 * time.Millisecond, 4 * time.Second, power},
-		{"pool-slow", "the disk of a pool takes 5 to 200 ms longer for every change", NeedsFailing, 2 * time.Second, 8 * time.Second, failing(ofPool, slow)},
-		{"pool-hang", "the disk of a pool hangs", NeedsFailing, time.Second, 8 * time.Second, failing(ofPool, hangs)},
-		{"pool-error", "the disk of a pool refuses changes", NeedsFailing | NeedsDirectories, time.Second, 8 * time.Second, failing(ofPool, refuses)},
-		{"nfs-kill", "kill -9 of a server's Ganesha, which the server starts again", NeedsNFS, 100 * time.Millisecond, 2 * time.Second, killNFS},
+		{"kill", "kill -9 of a server, which is then restarted", NeedsServers, 100 * time.Millisecond, 8 * time.Second, killServer},
+		{"pause", "SIGSTOP of a server for less than its lease", NeedsServers, 100 * time.Millisecond, 1500 * time.Millisecond, pauseServer},
+		{"stall", "SIGSTOP of a server for longer than its lease", NeedsServers, 3 * time.Second, 8 * time.Second, pauseServer},
+		{"restart", "a rolling restart of all servers", NeedsServers, 0, 0, restartAllServers},
+		{"transfer", "five leadership transfers in a row", NeedsAPI, 0, 0, transferLeadership},
+		{"drain", "a node is drained of its active replicas, and then undrained", NeedsAPI, time.Second, 4 * time.Second, drainNode},
+		{"partition", "a server is partitioned from all others", NeedsNetwork, time.Second, 8 * time.Second, injectPartition(true, true)},
+		{"mute", "packets from a server to all others are dropped", NeedsNetwork, time.Second, 8 * time.Second, injectPartition(true, false)},
+		{"deaf", "packets from all others to a server are dropped", NeedsNetwork, time.Second, 8 * time.Second, injectPartition(false, true)},
+		{"loss", "10 to 40 percent of the packets between a server and all others are lost", NeedsNetwork, 2 * time.Second, 8 * time.Second, injectPacketLoss},
+		{"latency", "packets between a server and all others are delayed by 20 to 500 ms", NeedsDelay, 2 * time.Second, 8 * time.Second, injectLatency},
+		{"full-pool", "the disk of a pool is full", NeedsDisks, time.Second, 6 * time.Second, fillDisk((*local.Server).PoolFiles)},
+		{"full-log", "the disk of a raft log is full; the server is restarted if it exits", NeedsDisks, time.Second, 6 * time.Second, fillDisk(logBackingDir)},
+		{"hang", "the disk of a raft log hangs", NeedsFailing, time.Second, 6 * time.Second, injectDiskFault(logDisks, hangFault)},
+		{"io-error", "the disk of a raft log fails writes; the server is restarted if it exits", NeedsFailing, time.Second, 6 * time.Second, injectDiskFault(logDisks, ioErrorFault)},
+		{"slow-disk", "the disk of a raft log takes 5 to 200 ms longer for every change", NeedsFailing, 2 * time.Second, 8 * time.Second, injectDiskFault(logDisks, delayFault)},
+		{"power", "kill -9 of a server, whose raft log loses unsynced data or half of the last write", NeedsFailing, 100 * time.Millisecond, 4 * time.Second, cutPower},
+		{"pool-slow", "the disk of a pool takes 5 to 200 ms longer for every change", NeedsFailing, 2 * time.Second, 8 * time.Second, injectDiskFault(poolDisks, delayFault)},
+		{"pool-hang", "the disk of a pool hangs", NeedsFailing, time.Second, 8 * time.Second, injectDiskFault(poolDisks, hangFault)},
+		{"pool-error", "the disk of a pool fails writes", NeedsFailing | NeedsDirectories, time.Second, 8 * time.Second, injectDiskFault(poolDisks, ioErrorFault)},
+		{"nfs-kill", "kill -9 of a server's Ganesha, which the server restarts", NeedsNFS, 100 * time.Millisecond, 2 * time.Second, killNFS},
 		{"nfs-pause", "SIGSTOP of a server's Ganesha", NeedsNFS, 100 * time.Millisecond, 6 * time.Second, pauseNFS},
-		{"tool-hang", "a storage tool of a server hangs: its btrfs, nft or ip", NeedsTools, time.Second, 15 * time.Second, ails(toolHangs)},
-		{"tool-fail", "a storage tool of a server does nothing, and fails with a message that nobody knows", NeedsTools, time.Second, 6 * time.Second, ails(toolFails)},
-		{"tool-die", "a storage tool of a server is killed after 1 to 30 ms, or when it has done everything", NeedsTools, time.Second, 6 * time.Second, ails(toolDies)},
-		{"clock", "kill -9 of a server, started again with monotonic clocks that are up to five days ahead of the others', or go back", NeedsClocks, time.Second, 6 * time.Second, clock},
-		{"version", "a server ends, and starts again with either version; the first one keeps the earlier, so that there is a way back", NeedsVersions, 100 * time.Millisecond, 4 * time.Second, version},
-		{"rejoin", "a node is removed and joins again with empty disks; two machines race with one token", NeedsGuest, 0, 0, rejoin},
+		{"tool-hang", "a storage tool of a server hangs: its btrfs, nft or ip", NeedsTools, time.Second, 15 * time.Second, injectToolFault(makeToolHang)},
+		{"tool-fail", "a storage tool of a server does nothing and fails with an unknown message", NeedsTools, time.Second, 6 * time.Second, injectToolFault(makeToolFail)},
+		{"tool-die", "a storage tool of a server is killed after 1 to 30 ms, or after finishing its work", NeedsTools, time.Second, 6 * time.Second, injectToolFault(makeToolDie)},
+		{"clock", "kill -9 of a server, restarted with monotonic clocks that jump up to five days ahead, or backwards", NeedsClocks, time.Second, 6 * time.Second, shiftClock},
+		{"version", "a server restarts with either version; the first server keeps the earlier one, so that a downgrade stays possible", NeedsVersions, 100 * time.Millisecond, 4 * time.Second, switchVersion},
+		{"rejoin", "a node is removed and joins again with empty disks; two machines race with one token", NeedsGuest, 0, 0, removeAndRejoin},
 	}
 }
 
-// Lasting reports whether the fault harms the cluster for as long as it is not healed, so that the
+// IsPersistent reports whether the fault harms the cluster until it is healed, so that the
 // cluster's health must show it.
 func (f Fault) Lasting() bool {
 	return slices.Contains([]string{"kill", "stall", "partition", "mute", "full-pool", "full-log", "hang", "io-error", "pool-hang", "pool-error"}, f.Name)
 }
 
-// Choose returns the kinds with the names, all if there are none, that can be done here, and why others cannot.
+// Choose returns the named faults that this environment supports, and the reason for each one that
+// it does not. If names is empty, it considers all faults.
 func (w *World) Choose(names []string) (chosen []Fault, cannot []string) {
-	has := w.has()
+	has := w.satisfiedNeeds()
 	for _, f := range Table() {
 		if len(names) > 0 && !slices.Contains(names, f.Name) {
 			continue
@@ -124,7 +128,7 @@ func (w *World) Choose(names []string) (chosen []Fault, cannot []string) {
 	return chosen, cannot
 }
 
-// Names are those of all kinds.
+// Names returns the names of all kinds of faults.
 func Names() []string {
 	var names []string
 	for _, f := range Table() {
@@ -133,7 +137,7 @@ func Names() []string {
 	return names
 }
 
-func (w *World) has() Needs {
+func (w *World) satisfiedNeeds() Needs {
 	has := NeedsAPI
 	if w.Cluster != nil {
 		has |= NeedsServers
@@ -189,25 +193,25 @@ func (n Needs) String() string {
 	return strings.Join(all, " and ")
 }
 
-// Joins is which machines have tried to join, and whether they are in; Wiped, whether a disk was taken away.
+// Joins returns all join attempts and their results.
 func (w *World) Joins() []model.Join {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.Clone(w.joins)
 }
 
-// Wiped reports whether a disk was taken away.
+// Wiped reports whether a node's disks were wiped.
 func (w *World) Wiped() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.wiped
 }
 
-func (w *World) joined(j model.Join) {
+func (w *World) recordJoin(j model.Join) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.joins = append(w.joins, j)
 }
 
-// none ends a fault that is over when it has been done.
-func none(context.Context) error { return nil }
+// healNothing is the Heal of a fault that ends as soon as it is injected.
+func healNothing(context.Context) error { return nil }

@@ -18,8 +18,9 @@ import (
 	"github.com/cairn-storage/cairn/chaos/network"
 )
 
-// TestChoose: what cannot be done is said with the reason, and never chosen; a name that is none is an error.
-func TestChoose(t *testing.T) {
+// TestChooseSkipsUnsupportedFaults checks that Choose never selects an unsupported fault and
+// reports the reason.
+func TestChooseSkipsUnsupportedFaults(t *testing.T) {
 	servers, failing := &local.Cluster{}, &Disks{logs: map[string]*disk.Disk{"n1": nil}, pools: map[string]*disk.Disk{"n1": nil}}
 	for _, test := range []struct {
 		name   string
@@ -28,7 +29,7 @@ func TestChoose(t *testing.T) {
 		chosen string
 		cannot string
 	}{
-		{"somebody else's cluster", &World{}, []string{"transfer", "kill"}, "transfer", "kill: needs server processes of its own"},
+		{"external cluster", &World{}, []string{"transfer", "kill"}, "transfer", "kill: needs server processes of its own"},
 		{"without root", &World{Cluster: servers}, []string{"kill", "partition", "hang"}, "kill", "partition: needs network namespaces"},
 		{"without a device", &World{Cluster: servers, Network: &network.Network{NoLatency: fs.ErrNotExist}}, []string{"loss", "latency"}, "loss", "latency: needs network namespaces and /dev/net/tun"},
 		{"without NFS", &World{Cluster: servers}, []string{"kill", "nfs-kill"}, "kill", "nfs-kill: needs servers of its own that serve NFS"},
@@ -41,7 +42,7 @@ func TestChoose(t *testing.T) {
 		{"disks that cannot fail", &World{Cluster: servers, Disks: &Disks{}}, []string{"full-log", "hang"}, "full-log", "hang: needs a file system in user space"},
 		{"pools that cannot fail", &World{Cluster: servers, Disks: &Disks{}}, []string{"full-pool", "pool-error"}, "full-pool", "pool-error: needs a file system in user space"},
 		{"pools on directories", &World{Cluster: servers, Disks: failing}, []string{"pool-hang", "pool-error"}, "pool-hang,pool-error", ""},
-		{"pools on btrfs", &World{Cluster: prepared(t, local.Config{Clients: netip.MustParseAddr("10.78.0.0")}), Disks: failing}, []string{"pool-hang", "pool-error"}, "pool-hang", "pool-error: needs pools on directories"},
+		{"pools on btrfs", &World{Cluster: newUnstartedCluster(t, local.Config{Clients: netip.MustParseAddr("10.78.0.0")}), Disks: failing}, []string{"pool-hang", "pool-error"}, "pool-hang", "pool-error: needs pools on directories"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			chosen, cannot := test.world.Choose(test.names)
@@ -59,8 +60,8 @@ func TestChoose(t *testing.T) {
 	}
 }
 
-// prepared is a cluster of one server, which is not started.
-func prepared(t *testing.T, cfg local.Config) *local.Cluster {
+// newUnstartedCluster returns a cluster with one configured server that is not running.
+func newUnstartedCluster(t *testing.T, cfg local.Config) *local.Cluster {
 	t.Helper()
 	cfg.Dir, cfg.Executable = t.TempDir(), "/bin/true"
 	c, err := local.New(cfg)
@@ -73,13 +74,14 @@ func prepared(t *testing.T, cfg local.Config) *local.Cluster {
 	return c
 }
 
-// TestPools: each fault of a pool's disk is met by who changes the pool, not by the disk of the raft log nor by who looks at what is in the pool,
-// and it is over when it is healed. Of a disk that was taken away nothing is left.
-func TestPools(t *testing.T) {
+// TestPoolFaultsAffectOnlyPoolWrites checks that each pool disk fault affects writes to the pool
+// until it is healed, but affects neither the Raft log's disk nor listing the pool. It also checks
+// that a replaced disk is empty.
+func TestPoolFaultsAffectOnlyPoolWrites(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("mounts file systems: run as root")
 	}
-	w := &World{Cluster: prepared(t, local.Config{})}
+	w := &World{Cluster: newUnstartedCluster(t, local.Config{})}
 	s := w.Cluster.Server("n1")
 	var err error
 	if w.Disks, err = Mount(t.Context(), w.Cluster.Servers()); err != nil {
@@ -96,7 +98,9 @@ func TestPools(t *testing.T) {
 	}
 	for _, c := range []struct {
 		fault string
-		meets func(took time.Duration, err error) bool // nil: the change does not end while the fault lasts
+		// isExpected checks the result of a write. It is nil if the write must block during the
+		// fault.
+		isExpected func(took time.Duration, err error) bool
 	}{
 		{"pool-slow", func(took time.Duration, err error) bool { return err == nil && took >= 5*time.Millisecond }},
 		{"pool-error", func(_ time.Duration, err error) bool { return errors.Is(err, syscall.EIO) }},
@@ -109,8 +113,8 @@ func TestPools(t *testing.T) {
 		}
 		began, changed := time.Now(), make(chan error, 1)
 		go func() { changed <- os.Mkdir(filepath.Join(s.PoolDir(), c.fault), 0o700) }()
-		if c.meets != nil {
-			if err := <-changed; !c.meets(time.Since(began), err) {
+		if c.isExpected != nil {
+			if err := <-changed; !c.isExpected(time.Since(began), err) {
 				t.Errorf("%s: a change took %s (%v)", c.fault, time.Since(began), err)
 			}
 		}
@@ -118,9 +122,9 @@ func TestPools(t *testing.T) {
 			t.Errorf("%s: the disk of the raft log: %v", c.fault, err)
 		}
 		if _, err := s.Everything(); err != nil {
-			t.Errorf("%s: a look at the pool: %v", c.fault, err)
+			t.Errorf("%s: listing the pool: %v", c.fault, err)
 		}
-		if c.meets == nil {
+		if c.isExpected == nil {
 			select {
 			case err := <-changed:
 				t.Errorf("%s: a change has ended: %v", c.fault, err)
@@ -131,7 +135,7 @@ func TestPools(t *testing.T) {
 		if err := heal(t.Context()); err != nil {
 			t.Errorf("%s is not over: %v", c.fault, err)
 		}
-		if c.meets == nil {
+		if c.isExpected == nil {
 			if err := <-changed; err != nil {
 				t.Errorf("%s: after it was healed: %v", c.fault, err)
 			}

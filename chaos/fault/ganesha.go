@@ -14,24 +14,25 @@ import (
 	"github.com/cairn-storage/cairn/chaos/local"
 )
 
-// killNFS ends a server's Ganesha. That there is none just now is no error: the server starts one again later and later.
+// killNFS kills a server's Ganesha. It is not an error if none is running, because the server
+// restarts Ganesha with increasing backoff.
 func killNFS(_ context.Context, _ *World, target *local.Server, _ *rand.Rand) (Heal, error) {
 	_, err := signalNFS(target, syscall.SIGKILL)
-	return none, err
+	return healNothing, err
 }
 
-// pauseNFS stops a server's Ganesha for a while.
+// pauseNFS suspends a server's Ganesha with SIGSTOP until the fault is healed.
 func pauseNFS(_ context.Context, _ *World, target *local.Server, _ *rand.Rand) (Heal, error) {
 	pid, err := signalNFS(target, syscall.SIGSTOP)
 	return func(context.Context) error {
 		if pid == 0 || !isGanesha(target, pid) {
-			return nil // it has ended meanwhile
+			return nil // Ganesha has already exited.
 		}
-		return ignoreEnded(syscall.Kill(pid, syscall.SIGCONT))
+		return ignoreNoSuchProcess(syscall.Kill(pid, syscall.SIGCONT))
 	}, err
 }
 
-// signalNFS sends a signal to a server's Ganesha, and returns the number of the process; 0 if there is none.
+// signalNFS sends a signal to a server's Ganesha and returns its PID, or 0 if none is running.
 func signalNFS(target *local.Server, signal syscall.Signal) (pid int, err error) {
 	text, err := os.ReadFile(filepath.Join(target.DataDir(), "ganesha", "ganesha.pid"))
 	if errors.Is(err, os.ErrNotExist) {
@@ -41,9 +42,9 @@ func signalNFS(target *local.Server, signal syscall.Signal) (pid int, err error)
 	}
 	pid, err = strconv.Atoi(strings.TrimSpace(string(text)))
 	if err != nil || !isGanesha(target, pid) {
-		return 0, nil // it is starting, or has ended and its number may be somebody else's
+		return 0, nil // Ganesha is starting, or has exited and its PID may have been reused.
 	}
-	return pid, ignoreEnded(syscall.Kill(pid, signal))
+	return pid, ignoreNoSuchProcess(syscall.Kill(pid, signal))
 }
 
 // isGanesha reports whether a process is that server's Ganesha.
@@ -52,7 +53,7 @@ func isGanesha(s *local.Server, pid int) bool {
 	return err == nil && strings.Contains(string(command), filepath.Join(s.DataDir(), "ganesha"))
 }
 
-func ignoreEnded(err error) error {
+func ignoreNoSuchProcess(err error) error {
 	if errors.Is(err, syscall.ESRCH) {
 		return nil
 	}

@@ -12,16 +12,17 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// mountPool puts an empty disk over the pool, whatever is there: what can fail over what can be full. With NFS it is btrfs, whose image lies on
-// what can fail.
+// mountPool mounts an empty disk over the pool, hiding any previous content. The disk is a
+// fault-injecting FUSE layer over a small tmpfs. With NFS, the pool is a btrfs whose image is
+// stored on that disk.
 func (d *Disks) mountPool(ctx context.Context, s *local.Server) error {
 	below, at := s.PoolDir()+".space", s.PoolDir()
 	if s.NFSHost != "" {
 		at += ".disk"
 	}
-	err := errors.Join(os.MkdirAll(at, 0o700), d.memory(below, poolBytes))
+	err := errors.Join(os.MkdirAll(at, 0o700), d.mountTmpfs(below, poolBytes))
 	if err == nil {
-		err = d.show(s, d.pools, disk.MountLasting, below, at)
+		err = d.mountFaultLayer(s, d.pools, disk.MountLasting, below, at)
 	}
 	if err != nil {
 		return fmt.Errorf("disk of the pool of %s: %w", s.Name, err)
@@ -30,14 +31,15 @@ func (d *Disks) mountPool(ctx context.Context, s *local.Server) error {
 		s.PoolSpace = below
 		return nil
 	}
-	d.away = append(d.away, func() error { return syscall.Unmount(s.PoolDir(), 0) })
+	d.unmounts = append(d.unmounts, func() error { return syscall.Unmount(s.PoolDir(), 0) })
 	return d.mountBtrfs(ctx, at, s.PoolDir())
 }
 
-// mountBtrfs puts a btrfs over dir, whose image is in a directory in memory: under a new name, since mkfs.btrfs takes none that a mounted file
-// system has, below this one, too. Data and metadata are mixed, so that a pool that was full has room for both again.
-func (d *Disks) mountBtrfs(ctx context.Context, memory, dir string) error {
-	file, err := os.CreateTemp(memory, "image-")
+// mountBtrfs creates a btrfs image in imageDir and mounts it on dir. The image gets a unique name,
+// because mkfs.btrfs rejects the name of a mounted image, even a hidden one. Data and metadata
+// share block groups, so that a pool that was full regains space for both.
+func (d *Disks) mountBtrfs(ctx context.Context, imageDir, dir string) error {
+	file, err := os.CreateTemp(imageDir, "image-")
 	if err != nil {
 		return fmt.Errorf("disk of a pool: %w", err)
 	}
@@ -45,14 +47,14 @@ func (d *Disks) mountBtrfs(ctx context.Context, memory, dir string) error {
 	if err := errors.Join(file.Truncate(poolBytes), file.Close()); err != nil {
 		return fmt.Errorf("disk of a pool: %w", err)
 	}
-	if err := d.do(ctx, "mkfs.btrfs", "-q", "--mixed", image); err != nil {
+	if err := d.runCommand(ctx, "mkfs.btrfs", "-q", "--mixed", image); err != nil {
 		return err
 	}
-	return d.do(ctx, "mount", "-o", "loop,noatime", image, dir)
+	return d.runCommand(ctx, "mount", "-o", "loop,noatime", image, dir)
 }
 
-// CheckBtrfs returns why there can be no btrfs on a loop device; nil if there can. dir is a directory for it, and for what
-// it leaves behind.
+// CheckBtrfs returns an error if this machine cannot mount a btrfs on a loop device. It uses dir as
+// scratch space and leaves the image there.
 func CheckBtrfs(ctx context.Context, dir string) error {
 	d := &Disks{tools: tool.NewMachine()}
 	if err := d.mountBtrfs(ctx, dir, dir); err != nil {

@@ -16,18 +16,18 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// rejoin has the guest give away what it is active for, removes it from the cluster, takes what was on its disks away, and lets it
-// join again; another machine tries the same token at the same time.
-func rejoin(ctx context.Context, w *World, _ *local.Server, _ *rand.Rand) (Heal, error) {
+// removeAndRejoin drains the guest node, removes it from the cluster, wipes its disks and joins it
+// again. A second machine concurrently tries to join with the same token.
+func removeAndRejoin(ctx context.Context, w *World, _ *local.Server, _ *rand.Rand) (Heal, error) {
 	guest := w.Cluster.Server(w.Guest)
 	heal := func(ctx context.Context) error {
 		if guest.Running() {
 			return nil
 		}
-		return w.bringBack(ctx, guest)
+		return w.rejoinWithEmptyDisks(ctx, guest)
 	}
-	if err := w.empty(ctx, guest); err != nil {
-		return func(context.Context) error { return revive(guest) }, err
+	if err := w.drainAndWait(ctx, guest); err != nil {
+		return func(context.Context) error { return ensureRunning(guest) }, err
 	}
 	if err := guest.Kill(); err != nil {
 		return heal, err
@@ -35,8 +35,8 @@ func rejoin(ctx context.Context, w *World, _ *local.Server, _ *rand.Rand) (Heal,
 	return heal, heal(ctx)
 }
 
-// empty waits until no share is served by the guest.
-func (w *World) empty(ctx context.Context, guest *local.Server) error {
+// drainAndWait drains the guest node and waits until it has no active replica.
+func (w *World) drainAndWait(ctx context.Context, guest *local.Server) error {
 	if _, err := w.API.Nodes().DrainNode(ctx, &cairnv1.DrainNodeRequest{Node: guest.Name}); err != nil {
 		return err
 	}
@@ -51,37 +51,38 @@ func (w *World) empty(ctx context.Context, guest *local.Server) error {
 	})
 }
 
-// bringBack is each step of the way from a member that is dead to one with empty disks; it may be begun again at any of them.
-func (w *World) bringBack(ctx context.Context, guest *local.Server) error {
+// rejoinWithEmptyDisks removes the stopped guest node, wipes it, joins it again and starts it. It
+// can be retried after a failure at any step.
+func (w *World) rejoinWithEmptyDisks(ctx context.Context, guest *local.Server) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	_, err := w.API.Nodes().RemoveNode(ctx, &cairnv1.RemoveNodeRequest{Node: guest.Name, Force: true})
 	if err != nil && !errors.Is(err, cairn.ErrNotFound) {
 		return fmt.Errorf("remove %s: %w", guest.Name, err)
 	}
-	if err := w.wipe(ctx, guest); err != nil {
+	if err := w.wipeDisks(ctx, guest); err != nil {
 		return err
 	}
-	if err := w.dropTokens(ctx, guest.Name); err != nil {
+	if err := w.deleteJoinTokens(ctx, guest.Name); err != nil {
 		return err
 	}
-	answer, err := w.API.Nodes().CreateNodeToken(ctx, &cairnv1.CreateNodeTokenRequest{Name: guest.Name})
+	resp, err := w.API.Nodes().CreateNodeToken(ctx, &cairnv1.CreateNodeTokenRequest{Name: guest.Name})
 	if err != nil {
 		return fmt.Errorf("token for %s: %w", guest.Name, err)
 	}
-	if err := w.race(ctx, guest, answer); err != nil {
-		_, gone := w.API.Nodes().DeleteNodeToken(ctx, &cairnv1.DeleteNodeTokenRequest{Id: answer.GetId()})
-		return errors.Join(err, gone)
+	if err := w.raceToJoin(ctx, guest, resp); err != nil {
+		_, deleteErr := w.API.Nodes().DeleteNodeToken(ctx, &cairnv1.DeleteNodeTokenRequest{Id: resp.GetId()})
+		return errors.Join(err, deleteErr)
 	}
 	return guest.Start()
 }
 
-func (w *World) wipe(ctx context.Context, guest *local.Server) error {
+func (w *World) wipeDisks(ctx context.Context, guest *local.Server) error {
 	w.mu.Lock()
 	w.wiped = true
 	w.mu.Unlock()
 	dirs := []string{guest.DataDir(), guest.PoolDir()}
-	if w.Disks != nil { // of a pool on btrfs nobody but its tool takes snapshots away
+	if w.Disks != nil { // Only the btrfs tool can delete btrfs snapshots, so mount a new pool instead.
 		if err := w.Disks.mountPool(ctx, guest); err != nil {
 			return fmt.Errorf("wipe: %w", err)
 		}
@@ -101,8 +102,8 @@ func (w *World) wipe(ctx context.Context, guest *local.Server) error {
 	return nil
 }
 
-// dropTokens takes back what an earlier attempt has left.
-func (w *World) dropTokens(ctx context.Context, name string) error {
+// deleteJoinTokens deletes the node's join tokens that an earlier attempt left behind.
+func (w *World) deleteJoinTokens(ctx context.Context, name string) error {
 	tokens, err := w.API.Nodes().ListNodeTokens(ctx, &cairnv1.ListNodeTokensRequest{})
 	if err != nil {
 		return err
@@ -118,9 +119,10 @@ func (w *World) dropTokens(ctx context.Context, name string) error {
 	return nil
 }
 
-// race has the guest and an impostor of the same name join with the same token. If the impostor is first the guest cannot come back
-// this time; the impostor never starts, so the cluster has not heard of it, and the next attempt begins with a new token.
-func (w *World) race(ctx context.Context, guest *local.Server, token *cairnv1.CreateNodeTokenResponse) error {
+// raceToJoin joins the guest and an impostor with the same name concurrently, using one token. If
+// the impostor wins, this attempt fails. The impostor never starts and so never announces itself,
+// and the next attempt uses a new token.
+func (w *World) raceToJoin(ctx context.Context, guest *local.Server, token *cairnv1.CreateNodeTokenResponse) error {
 	impostor, remove, err := guest.Impostor()
 	if err != nil {
 		return err
@@ -135,12 +137,12 @@ func (w *World) race(ctx context.Context, guest *local.Server, token *cairnv1.Cr
 	for i, machine := range []*local.Server{guest, impostor} {
 		group.Go(func() {
 			errs[i] = w.Cluster.Enrol(ctx, machine, token.GetToken())
-			w.joined(model.Join{Token: token.GetId(), Machine: machine.Dir, Joined: errs[i] == nil})
+			w.recordJoin(model.Join{Token: token.GetId(), Machine: machine.Dir, Joined: errs[i] == nil})
 		})
 	}
 	group.Wait()
 	if errs[0] != nil {
-		return fmt.Errorf("%s joins again: %w", guest.Name, errs[0])
+		return fmt.Errorf("rejoin %s: %w", guest.Name, errs[0])
 	}
 	return nil
 }

@@ -14,37 +14,37 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func kill(_ context.Context, _ *World, target *local.Server, _ *rand.Rand) (Heal, error) {
+func killServer(_ context.Context, _ *World, target *local.Server, _ *rand.Rand) (Heal, error) {
 	if err := target.Kill(); err != nil {
 		return nil, err
 	}
-	return func(context.Context) error { return revive(target) }, nil
+	return func(context.Context) error { return ensureRunning(target) }, nil
 }
 
-// revive starts a server unless it runs.
-func revive(s *local.Server) error {
+// ensureRunning starts a server unless it is already running.
+func ensureRunning(s *local.Server) error {
 	if s.Running() {
 		return nil
 	}
 	return s.Start()
 }
 
-func pause(_ context.Context, _ *World, target *local.Server, _ *rand.Rand) (Heal, error) {
+func pauseServer(_ context.Context, _ *World, target *local.Server, _ *rand.Rand) (Heal, error) {
 	if err := target.Signal(syscall.SIGSTOP); err != nil {
 		return nil, err
 	}
 	return func(context.Context) error { return target.Signal(syscall.SIGCONT) }, nil
 }
 
-// stopTimeout is how long a server may take to end when it is asked to.
+// stopTimeout is how long a server may take to shut down gracefully.
 const stopTimeout = 30 * time.Second
 
-func restart(ctx context.Context, w *World, _ *local.Server, _ *rand.Rand) (Heal, error) {
+func restartAllServers(ctx context.Context, w *World, _ *local.Server, _ *rand.Rand) (Heal, error) {
 	servers := w.Cluster.Servers()
 	heal := func(context.Context) error {
 		var errs []error
 		for _, s := range servers {
-			errs = append(errs, revive(s))
+			errs = append(errs, ensureRunning(s))
 		}
 		return errors.Join(errs...)
 	}
@@ -53,7 +53,7 @@ func restart(ctx context.Context, w *World, _ *local.Server, _ *rand.Rand) (Heal
 		err := s.Stop(stop)
 		cancel()
 		if err == nil {
-			err = revive(s)
+			err = ensureRunning(s)
 		}
 		if err == nil {
 			err = w.Cluster.AwaitUp(ctx, s)
@@ -65,42 +65,44 @@ func restart(ctx context.Context, w *World, _ *local.Server, _ *rand.Rand) (Heal
 	return heal, nil
 }
 
-// version stops or kills a server, and has it run either version from then on. With the upgrade of the last server the cluster would begin to write what
-// earlier versions cannot read, so the first one is never upgraded.
-func version(ctx context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error) {
-	program, end := w.Versions[random.IntN(len(w.Versions))], target.Stop
+// switchVersion stops or kills a server and selects a random version for its next start. It never
+// upgrades the first server: once all servers were upgraded, the cluster would write data that
+// earlier versions cannot read.
+func switchVersion(ctx context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error) {
+	program, stop := w.Versions[random.IntN(len(w.Versions))], target.Stop
 	if random.IntN(2) == 0 {
-		end = func(context.Context) error { return target.Kill() }
+		stop = func(context.Context) error { return target.Kill() }
 	}
 	if target == w.Cluster.Servers()[0] {
 		program = w.Versions[0]
 	}
-	heal := func(context.Context) error { return revive(target) }
+	heal := func(context.Context) error { return ensureRunning(target) }
 	ctx, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()
-	if err := end(ctx); err != nil {
+	if err := stop(ctx); err != nil {
 		return heal, err
 	}
 	target.Use(program)
 	return heal, nil
 }
 
-// transfers is how often a storm moves the leadership.
+// transfers is the number of leadership transfers in one "transfer" fault.
 const transfers = 5
 
-func transfer(ctx context.Context, w *World, _ *local.Server, _ *rand.Rand) (Heal, error) {
+func transferLeadership(ctx context.Context, w *World, _ *local.Server, _ *rand.Rand) (Heal, error) {
 	for range transfers {
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		_, err := w.API.Cluster().TransferLeadership(ctx, &cairnv1.TransferLeadershipRequest{})
 		cancel()
 		if err != nil {
-			w.Log("transfer of the leadership: %v", err) // refused in the middle of an election, which is the point
+			// A rejection during an election is expected.
+			w.Log("transfer of the leadership: %v", err)
 		}
 	}
-	return none, nil
+	return healNothing, nil
 }
 
-func drain(ctx context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error) {
+func drainNode(ctx context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error) {
 	name, err := w.nodeName(ctx, target, random)
 	if err != nil {
 		return nil, err
@@ -108,7 +110,7 @@ func drain(ctx context.Context, w *World, target *local.Server, random *rand.Ran
 	heal := func(ctx context.Context) error {
 		_, err := w.API.Nodes().DrainNode(ctx, &cairnv1.DrainNodeRequest{Node: name, Undo: true})
 		if errors.Is(err, cairn.ErrNotFound) {
-			return nil // it was removed meanwhile
+			return nil // The node has been removed.
 		}
 		return err
 	}
@@ -116,20 +118,21 @@ func drain(ctx context.Context, w *World, target *local.Server, random *rand.Ran
 	return heal, err
 }
 
-// nodeName is the target's, or one that is drawn where the servers are somebody else's.
+// nodeName returns the target's name, or the name of a random node if the cluster is external.
 func (w *World) nodeName(ctx context.Context, target *local.Server, random *rand.Rand) (string, error) {
 	if target != nil {
 		return target.Name, nil
 	}
-	answer, err := w.API.Nodes().ListNodes(ctx, &cairnv1.ListNodesRequest{})
+	resp, err := w.API.Nodes().ListNodes(ctx, &cairnv1.ListNodesRequest{})
 	if err != nil {
 		return "", err
 	}
-	return answer.GetNodes()[random.IntN(len(answer.GetNodes()))].GetName(), nil
+	return resp.GetNodes()[random.IntN(len(resp.GetNodes()))].GetName(), nil
 }
 
-// partition cuts what the target says to others, or what it hears from them, or both.
-func partition(mute, deaf bool) func(context.Context, *World, *local.Server, *rand.Rand) (Heal, error) {
+// injectPartition returns an injector that drops the target's outgoing packets (mute), incoming
+// packets (deaf), or both.
+func injectPartition(mute, deaf bool) func(context.Context, *World, *local.Server, *rand.Rand) (Heal, error) {
 	return func(ctx context.Context, w *World, target *local.Server, _ *rand.Rand) (Heal, error) {
 		var others []string
 		for _, other := range w.Cluster.Servers() {
@@ -141,22 +144,23 @@ func partition(mute, deaf bool) func(context.Context, *World, *local.Server, *ra
 	}
 }
 
-func loss(ctx context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error) {
-	return between(ctx, w, target, w.Network.Lose, 10+random.IntN(31))
+func injectPacketLoss(ctx context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error) {
+	return impairLinks(ctx, w, target, w.Network.Lose, 10+random.IntN(31))
 }
 
-func latency(ctx context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error) {
-	return between(ctx, w, target, w.Network.Delay, time.Duration(20+random.IntN(481))*time.Millisecond)
+func injectLatency(ctx context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error) {
+	return impairLinks(ctx, w, target, w.Network.Delay, time.Duration(20+random.IntN(481))*time.Millisecond)
 }
 
-// between sets something of both ways between the target and every other server; zero ends it.
-func between[T any](ctx context.Context, w *World, target *local.Server, set func(ctx context.Context, from, to string, much T) error, much T) (Heal, error) {
-	all := func(ctx context.Context, much T) error {
+// impairLinks calls set with amount for both directions between the target and every other server.
+// Healing calls set with zero.
+func impairLinks[T any](ctx context.Context, w *World, target *local.Server, set func(ctx context.Context, from, to string, amount T) error, amount T) (Heal, error) {
+	setAll := func(ctx context.Context, amount T) error {
 		for _, other := range w.Cluster.Servers() {
 			if other == target {
 				continue
 			}
-			if err := errors.Join(set(ctx, target.Host, other.Host, much), set(ctx, other.Host, target.Host, much)); err != nil {
+			if err := errors.Join(set(ctx, target.Host, other.Host, amount), set(ctx, other.Host, target.Host, amount)); err != nil {
 				return err
 			}
 		}
@@ -164,6 +168,6 @@ func between[T any](ctx context.Context, w *World, target *local.Server, set fun
 	}
 	return func(ctx context.Context) error {
 		var zero T
-		return all(ctx, zero)
-	}, all(ctx, much)
+		return setAll(ctx, zero)
+	}, setAll(ctx, amount)
 }

@@ -16,9 +16,11 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// standIn is a program in the place of a tool. Beside it lies what is wrong with the tool, if anything is. If that is a pipe, the read of it
-// hangs until it is taken away, and finds nothing then. The tool never outlives what runs it: Cairn has that killed with itself.
-const standIn = `#!/bin/sh
+// wrapperScript runs in place of a tool and injects the fault described in the adjacent ".fault"
+// file, if there is one. If that file is a FIFO, the read blocks until the fault is healed and then
+// returns nothing. The tool never outlives the wrapper, which Cairn arranges to be killed when the
+// server exits.
+const wrapperScript = `#!/bin/sh
 [ -e "$0.fault" ] || exec %[1]s "$@"
 fault=
 read -r fault after <"$0.fault"
@@ -30,8 +32,9 @@ esac
 exec %[1]s "$@"
 `
 
-// LayTools gives servers that serve NFS, before their first start, storage tools that hang, fail and die on demand: those of their pools, of
-// their gate, and of their service addresses. It returns the tools' names; none where something is not installed that this takes.
+// InstallToolWrappers installs fault-injecting wrappers for the tools that NFS servers run for
+// pools, the packet filter fence and service addresses. Call it before the servers first start. It
+// returns the tools' names, or nil if a program that the wrappers need is missing.
 func LayTools(servers []*local.Server) ([]string, error) {
 	for _, needed := range []string{"timeout", "setpriv"} {
 		if _, err := tool.Find(needed); errors.Is(err, cairn.ErrNotSupported) {
@@ -47,7 +50,7 @@ func LayTools(servers []*local.Server) ([]string, error) {
 			return nil, err
 		}
 		for _, s := range servers {
-			if err := layTool(filepath.Join(s.ToolDir(), name), real); err != nil {
+			if err := writeToolWrapper(filepath.Join(s.ToolDir(), name), real); err != nil {
 				return nil, fmt.Errorf("tools of %s: %w", s.Name, err)
 			}
 		}
@@ -55,47 +58,50 @@ func LayTools(servers []*local.Server) ([]string, error) {
 	return names, nil
 }
 
-func layTool(path, real string) error {
+func writeToolWrapper(path, real string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
 	quoted := "'" + strings.ReplaceAll(real, "'", `'\''`) + "'"
-	return os.WriteFile(path, fmt.Appendf(nil, standIn, quoted), 0o755)
+	return os.WriteFile(path, fmt.Appendf(nil, wrapperScript, quoted), 0o755)
 }
 
-// ailment is what is wrong with the tool that stands at path.
-func ailment(path string) string { return path + ".fault" }
+// faultFile returns the path of the file that describes the fault of the wrapper at path.
+func faultFile(path string) string { return path + ".fault" }
 
-// ails has something be wrong with one of a server's tools. One time of four the server is killed and started besides, so that it has
-// such a tool when it takes over what it has left.
-func ails(what func(path string, random *rand.Rand) error) func(context.Context, *World, *local.Server, *rand.Rand) (Heal, error) {
+// injectToolFault returns an injector that breaks one of the target's tools. One time in four it
+// also kills and restarts the server, so that crash recovery runs with the broken tool.
+func injectToolFault(writeFault func(path string, random *rand.Rand) error) func(context.Context, *World, *local.Server, *rand.Rand) (Heal, error) {
 	return func(_ context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error) {
-		name, starts := w.Tools[random.IntN(len(w.Tools))], random.IntN(4) == 0
-		w.Log("%s: the tool is %s; started anew meanwhile: %t", target.Name, name, starts)
-		path := ailment(filepath.Join(target.ToolDir(), name))
+		name, restarts := w.Tools[random.IntN(len(w.Tools))], random.IntN(4) == 0
+		w.Log("%s: the broken tool is %s; server restarted: %t", target.Name, name, restarts)
+		path := faultFile(filepath.Join(target.ToolDir(), name))
 		heal := func(ctx context.Context) error {
-			if err := cure(path); err != nil {
+			if err := clearToolFault(path); err != nil {
 				return err
 			}
-			if err := revive(target); err != nil || !starts {
+			if err := ensureRunning(target); err != nil || !restarts {
 				return err
 			}
-			return w.Cluster.AwaitUp(ctx, target) // it may be about to end because of the tool
+			return w.Cluster.AwaitUp(ctx, target) // The broken tool may still make the server exit.
 		}
-		err := what(path, random)
-		if err == nil && starts {
+		err := writeFault(path, random)
+		if err == nil && restarts {
 			err = errors.Join(target.Kill(), target.Start())
 		}
 		return heal, err
 	}
 }
 
-func toolHangs(path string, _ *rand.Rand) error { return syscall.Mkfifo(path, 0o600) }
+func makeToolHang(path string, _ *rand.Rand) error { return syscall.Mkfifo(path, 0o600) }
 
-func toolFails(path string, _ *rand.Rand) error { return os.WriteFile(path, []byte("fails\n"), 0o600) }
+func makeToolFail(path string, _ *rand.Rand) error {
+	return os.WriteFile(path, []byte("fails\n"), 0o600)
+}
 
-// toolDies: somewhere on its way, or when it has done everything and nobody knows.
-func toolDies(path string, random *rand.Rand) error {
+// makeToolDie arranges for the tool to be killed, either midway or after it has finished but before
+// it reports success.
+func makeToolDie(path string, random *rand.Rand) error {
 	how := "done"
 	if random.IntN(2) == 0 {
 		how = fmt.Sprintf("dies 0.%03d", 1+random.IntN(30))
@@ -103,8 +109,9 @@ func toolDies(path string, random *rand.Rand) error {
 	return os.WriteFile(path, []byte(how+"\n"), 0o600)
 }
 
-// cure takes away what is wrong with a tool. What hangs goes on when the pipe has a writer; what comes later finds no pipe.
-func cure(path string) error {
+// clearToolFault removes a tool's fault file. Opening a FIFO for writing unblocks the waiting
+// wrappers, and later ones find no file.
+func clearToolFault(path string) error {
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil

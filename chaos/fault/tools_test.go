@@ -18,17 +18,18 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// standing is a tool that tells what it is given and makes a file, behind a program that stands in for it.
-type standing struct {
+// wrappedTool is a fake tool behind a fault-injecting wrapper. The tool echoes its input and then
+// creates a marker file.
+type wrappedTool struct {
 	t          *testing.T
 	path, done string
 }
 
-func newStanding(t *testing.T) *standing {
+func newWrappedTool(t *testing.T) *wrappedTool {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "it's a directory")
-	s := &standing{t, filepath.Join(dir, "tools", "tool"), filepath.Join(dir, "done")}
-	if err := layTool(s.path, filepath.Join(dir, "tool")); err != nil {
+	s := &wrappedTool{t, filepath.Join(dir, "tools", "tool"), filepath.Join(dir, "done")}
+	if err := writeToolWrapper(s.path, filepath.Join(dir, "tool")); err != nil {
 		t.Fatal(err)
 	}
 	tool := fmt.Sprintf("#!/bin/sh\necho \"$# $1\"\ncat\n: > \"%s\"\n", s.done)
@@ -38,28 +39,28 @@ func newStanding(t *testing.T) *standing {
 	return s
 }
 
-func (s *standing) ails(what func(string, *rand.Rand) error) {
+func (s *wrappedTool) setFault(what func(string, *rand.Rand) error) {
 	s.t.Helper()
-	if err := what(ailment(s.path), rand.New(rand.NewPCG(1, 1))); err != nil {
+	if err := what(faultFile(s.path), rand.New(rand.NewPCG(1, 1))); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-func (s *standing) run(ctx context.Context) (string, error) {
+func (s *wrappedTool) run(ctx context.Context) (string, error) {
 	result, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: s.path, Args: []string{"an argument"}, Stdin: []byte("and more")})
 	return string(result.Stdout), err
 }
 
-// works makes sure that the tool is run as if nothing stood before it.
-func (s *standing) works() {
+// checkRunsNormally checks that the wrapper passes arguments, input and output through unchanged.
+func (s *wrappedTool) checkRunsNormally() {
 	s.t.Helper()
 	if out, err := s.run(s.t.Context()); out != "1 an argument\nand more" || err != nil {
-		s.t.Errorf("a tool with which nothing is wrong says %q, %v", out, err)
+		s.t.Errorf("a tool without a fault returned %q, %v", out, err)
 	}
 }
 
-// hasRun reports whether the tool got to its end, once.
-func (s *standing) hasRun() bool {
+// hasRun reports whether the tool ran to completion since the last call.
+func (s *wrappedTool) hasRun() bool {
 	err := os.Remove(s.done)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		s.t.Fatal(err)
@@ -67,9 +68,10 @@ func (s *standing) hasRun() bool {
 	return err == nil
 }
 
-// TestTools: what a fault does to a tool is what Cairn sees of it, and ends with the fault.
-func TestTools(t *testing.T) {
-	always := func(text string) func(string, *rand.Rand) error {
+// TestToolFaultsSetExitStatus checks the exit status that Cairn sees for each tool fault, and that
+// the tool works again after healing.
+func TestToolFaultsSetExitStatus(t *testing.T) {
+	fixedFault := func(text string) func(string, *rand.Rand) error {
 		return func(path string, _ *rand.Rand) error { return os.WriteFile(path, []byte(text), 0o600) }
 	}
 	for _, test := range []struct {
@@ -78,15 +80,15 @@ func TestTools(t *testing.T) {
 		want tool.ExitError
 		runs bool
 	}{
-		{"fails", toolFails, tool.ExitError{Code: 1}, false},
-		{"dies at once", always("dies 0.000001\n"), tool.ExitError{Code: -1, Signal: syscall.SIGKILL}, false},
-		{"dies when it has done everything", always("done\n"), tool.ExitError{Code: -1, Signal: syscall.SIGKILL}, true},
+		{"fails", makeToolFail, tool.ExitError{Code: 1}, false},
+		{"dies at once", fixedFault("dies 0.000001\n"), tool.ExitError{Code: -1, Signal: syscall.SIGKILL}, false},
+		{"dies when it has done everything", fixedFault("done\n"), tool.ExitError{Code: -1, Signal: syscall.SIGKILL}, true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			s := newStanding(t)
-			s.works()
+			s := newWrappedTool(t)
+			s.checkRunsNormally()
 			s.hasRun()
-			s.ails(test.ails)
+			s.setFault(test.ails)
 			_, err := s.run(t.Context())
 			var exit *tool.ExitError
 			if !errors.As(err, &exit) || exit.Code != test.want.Code || exit.Signal != test.want.Signal {
@@ -95,18 +97,19 @@ func TestTools(t *testing.T) {
 			if s.hasRun() != test.runs {
 				t.Errorf("the tool got to its end: %t, want %t", !test.runs, test.runs)
 			}
-			if err := errors.Join(cure(ailment(s.path)), cure(ailment(s.path))); err != nil {
+			if err := errors.Join(clearToolFault(faultFile(s.path)), clearToolFault(faultFile(s.path))); err != nil {
 				t.Error(err)
 			}
-			s.works()
+			s.checkRunsNormally()
 		})
 	}
 }
 
-// TestToolHangs: a tool does nothing while it hangs, is killed at its deadline, and goes on when that is over.
-func TestToolHangs(t *testing.T) {
-	s := newStanding(t)
-	s.ails(toolHangs)
+// TestHangingToolTimesOutOrResumes checks that a hanging tool has no effect, is killed at its
+// deadline, and resumes when the fault is healed.
+func TestHangingToolTimesOutOrResumes(t *testing.T) {
+	s := newWrappedTool(t)
+	s.setFault(makeToolHang)
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	if _, err := s.run(ctx); !errors.Is(err, cairn.ErrTimeout) || s.hasRun() {
@@ -126,21 +129,21 @@ func TestToolHangs(t *testing.T) {
 	if s.hasRun() {
 		t.Error("a tool that hangs has run")
 	}
-	if err := cure(ailment(s.path)); err != nil {
+	if err := clearToolFault(faultFile(s.path)); err != nil {
 		t.Fatal(err)
 	}
 	if err := hanging.Wait(); err != nil || !s.hasRun() {
-		t.Errorf("a tool that hung went on with %v", err)
+		t.Errorf("the tool resumed with %v", err)
 	}
-	s.works()
+	s.checkRunsNormally()
 }
 
-// TestToolDies: it dies on its way, and when it has done everything.
-func TestToolDies(t *testing.T) {
+// TestToolDiesMidwayOrAfterFinishing checks that makeToolDie chooses both ways of killing a tool.
+func TestToolDiesMidwayOrAfterFinishing(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "ailment")
 	seen := map[string]bool{}
 	for seed := range uint64(20) {
-		if err := toolDies(path, rand.New(rand.NewPCG(seed, 1))); err != nil {
+		if err := makeToolDie(path, rand.New(rand.NewPCG(seed, 1))); err != nil {
 			t.Fatal(err)
 		}
 		text, err := os.ReadFile(path)
