@@ -17,17 +17,18 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// AdminFile is the client configuration that `cairn cluster init` made.
+// AdminFile returns the path of the client configuration that `cairn cluster init` created.
 func (c *Cluster) AdminFile() string { return filepath.Join(c.config.Dir, "admin.toml") }
 
-// ClientConfig is the administrator's, for the given servers, or for those that run if none is given.
+// ClientConfig returns the administrator's configuration for the given servers, or for all running
+// servers if none is given.
 func (c *Cluster) ClientConfig(servers ...*Server) (client.Config, error) {
 	cfg, err := client.LoadConfig(c.AdminFile())
 	if err != nil {
 		return cfg, err
 	}
 	if len(servers) == 0 {
-		servers = c.running()
+		servers = c.runningServers()
 	}
 	cfg.Addresses = nil
 	for _, s := range servers {
@@ -36,7 +37,7 @@ func (c *Cluster) ClientConfig(servers ...*Server) (client.Config, error) {
 	return cfg, nil
 }
 
-func (c *Cluster) running() []*Server {
+func (c *Cluster) runningServers() []*Server {
 	var running []*Server
 	for _, s := range c.Servers() {
 		if s.Running() {
@@ -46,9 +47,9 @@ func (c *Cluster) running() []*Server {
 	return running
 }
 
-// clientFile writes a client configuration for the servers. Its name is made from the content, so that commands that run at
-// the same time do not disturb each other.
-func (c *Cluster) clientFile(servers []*Server) (string, error) {
+// writeClientConfig writes a client configuration for the servers and returns its path. The file
+// name is a hash of the content, so concurrent commands do not interfere.
+func (c *Cluster) writeClientConfig(servers []*Server) (string, error) {
 	cfg, err := c.ClientConfig(servers...)
 	if err != nil {
 		return "", err
@@ -67,14 +68,14 @@ func (c *Cluster) clientFile(servers []*Server) (string, error) {
 	return path, nil
 }
 
-// CA is the certificate, PEM, that the cluster's servers are verified against.
+// CA returns the PEM certificate that verifies the cluster's servers.
 func (c *Cluster) CA() ([]byte, error) {
 	cfg, err := client.LoadConfig(c.AdminFile())
 	return cfg.CA, err
 }
 
-// API returns the administrator's connection to the given servers, or to those that run if none is given. It is kept while the configuration stays
-// the same, and works again when the servers do.
+// API returns an administrator client for the given servers, or for all running servers if none is
+// given. Clients are cached by configuration and reconnect when servers restart.
 func (c *Cluster) API(servers ...*Server) (*client.Client, error) {
 	cfg, err := c.ClientConfig(servers...)
 	if err != nil {
@@ -93,31 +94,31 @@ func (c *Cluster) API(servers ...*Server) (*client.Client, error) {
 	return api, err
 }
 
-// lookTimeout bounds one question to one server.
-func (c *Cluster) lookTimeout() time.Duration {
+// queryTimeout returns the timeout for one request to one server.
+func (c *Cluster) queryTimeout() time.Duration {
 	return 2 * time.Second * time.Duration(max(1, c.config.Patience))
 }
 
-// Status asks one server how it sees the cluster; that needs no quorum.
+// Status returns one server's view of the cluster. It does not need a quorum.
 func (c *Cluster) Status(ctx context.Context, s *Server) (*cairnv1.GetClusterStatusResponse, error) {
 	if !s.Running() {
-		return nil, s.ended()
+		return nil, s.exitedError()
 	}
 	api, err := c.API(s)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.lookTimeout())
+	ctx, cancel := context.WithTimeout(ctx, c.queryTimeout())
 	defer cancel()
 	return api.Cluster().GetClusterStatus(ctx, &cairnv1.GetClusterStatusRequest{})
 }
 
-// Leader waits until all running servers see the same leader, which runs, and returns it.
+// Leader waits until all running servers agree on a running leader, and returns it.
 func (c *Cluster) Leader(ctx context.Context) (*Server, error) {
 	var leader *Server
 	err := Await(ctx, "one leader", func(ctx context.Context) (bool, error) {
 		seen := ""
-		for _, s := range c.running() {
+		for _, s := range c.runningServers() {
 			status, err := c.Status(ctx, s)
 			if err != nil {
 				return false, err
@@ -133,22 +134,22 @@ func (c *Cluster) Leader(ctx context.Context) (*Server, error) {
 	return leader, err
 }
 
-// AwaitUp waits until the cluster says that the server is a member and up. A process that ends first is an error with the
-// reason from its log.
+// AwaitUp waits until the cluster reports the server as a member that is up. If the process exits
+// first, the error includes the last line of its log.
 func (c *Cluster) AwaitUp(ctx context.Context, s *Server) error {
 	return Await(ctx, "server "+s.Name+" to be up", func(ctx context.Context) (bool, error) {
 		if !s.Running() {
-			return false, Fatal(s.ended())
+			return false, Fatal(s.exitedError())
 		}
 		node, err := c.Node(ctx, s, s.Name)
 		return node.GetState() == "up" && node.GetRaftRole() != "", err
 	})
 }
 
-// AwaitVoters waits until all running servers see exactly so many voters, the leader included.
+// AwaitVoters waits until all running servers see exactly n voters, including the leader.
 func (c *Cluster) AwaitVoters(ctx context.Context, n int) error {
 	return Await(ctx, fmt.Sprintf("%d voters", n), func(ctx context.Context) (bool, error) {
-		for _, s := range c.running() {
+		for _, s := range c.runningServers() {
 			status, err := c.Status(ctx, s)
 			if err != nil {
 				return false, err
@@ -161,7 +162,7 @@ func (c *Cluster) AwaitVoters(ctx context.Context, n int) error {
 	})
 }
 
-// Voters are the names of the members that vote.
+// Voters returns the names of the voting members.
 func Voters(status *cairnv1.GetClusterStatusResponse) []string {
 	var voters []string
 	for _, m := range status.GetMembers() {
@@ -172,41 +173,41 @@ func Voters(status *cairnv1.GetClusterStatusResponse) []string {
 	return voters
 }
 
-// Node asks a server about a node.
+// Node fetches the named node from server s.
 func (c *Cluster) Node(ctx context.Context, s *Server, name string) (*cairnv1.Node, error) {
 	api, err := c.API(s)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.lookTimeout())
+	ctx, cancel := context.WithTimeout(ctx, c.queryTimeout())
 	defer cancel()
-	answer, err := api.Nodes().GetNode(ctx, &cairnv1.GetNodeRequest{Node: name})
-	return answer.GetNode(), err
+	resp, err := api.Nodes().GetNode(ctx, &cairnv1.GetNodeRequest{Node: name})
+	return resp.GetNode(), err
 }
 
-// AwaitServed waits until a share is available and healthy, and its node has done everything that is wanted of it.
+// AwaitServed waits until a share is available and healthy, and all its replicas have converged.
 func (c *Cluster) AwaitServed(ctx context.Context, share string) error {
 	return Await(ctx, "share "+share+" to be served", func(ctx context.Context) (bool, error) {
-		running := c.running()
+		running := c.runningServers()
 		if len(running) == 0 {
-			return false, Fatal(errors.New("no server runs"))
+			return false, Fatal(errors.New("no server is running"))
 		}
 		api, err := c.API(running[0])
 		if err != nil {
 			return false, err
 		}
-		ctx, cancel := context.WithTimeout(ctx, c.lookTimeout())
+		ctx, cancel := context.WithTimeout(ctx, c.queryTimeout())
 		defer cancel()
-		answer, err := api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: share})
+		resp, err := api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: share})
 		if err != nil {
 			return false, err
 		}
-		for _, replica := range answer.GetShare().GetReplicas() {
+		for _, replica := range resp.GetShare().GetReplicas() {
 			if !replica.GetSettled() || replica.GetFault() != nil {
-				return false, fmt.Errorf("the replica on %s has something to do yet (fault: %v)", replica.GetNode(), replica.GetFault())
+				return false, fmt.Errorf("the replica on %s has not converged yet (fault: %v)", replica.GetNode(), replica.GetFault())
 			}
 		}
-		return answer.GetShare().GetManilaStatus() == "available" && answer.GetShare().GetFault() == nil, nil
+		return resp.GetShare().GetManilaStatus() == "available" && resp.GetShare().GetFault() == nil, nil
 	})
 }
 
@@ -218,27 +219,29 @@ type State struct {
 	Leader string
 }
 
-// Agree waits until all running servers have applied the same entry, and returns their state there. Two digests at the same
-// entry are an error at once: waiting does not mend that.
+// Agree waits until all running servers have applied the same log entry, and returns their state at
+// that entry. It fails immediately if two digests differ at the same entry, because waiting cannot
+// fix that.
 func (c *Cluster) Agree(ctx context.Context) (State, error) {
-	return c.awaitEntries(ctx, "all servers at the same entry", func(oldest, newest uint64) bool { return oldest == newest })
+	return c.awaitAppliedIndexes(ctx, "all servers at the same entry", func(oldest, newest uint64) bool { return oldest == newest })
 }
 
-// catchUp waits until all running servers have the entries that any of them has now. While clients write, they hardly ever agree.
-func (c *Cluster) catchUp(ctx context.Context) error {
+// awaitCatchUp waits until all running servers have applied the newest entry that any of them has
+// at the time of the call. Unlike Agree, it works while clients keep writing.
+func (c *Cluster) awaitCatchUp(ctx context.Context) error {
 	var target uint64
-	_, err := c.awaitEntries(ctx, "all servers to catch up", func(oldest, newest uint64) bool {
+	_, err := c.awaitAppliedIndexes(ctx, "all servers to catch up", func(oldest, newest uint64) bool {
 		target = cmp.Or(target, newest)
 		return oldest >= target
 	})
 	return err
 }
 
-func (c *Cluster) awaitEntries(ctx context.Context, what string, enough func(oldest, newest uint64) bool) (State, error) {
+func (c *Cluster) awaitAppliedIndexes(ctx context.Context, what string, enough func(oldest, newest uint64) bool) (State, error) {
 	var state State
 	err := Await(ctx, what, func(ctx context.Context) (bool, error) {
 		seen := map[uint64]State{}
-		for _, s := range c.running() {
+		for _, s := range c.runningServers() {
 			status, err := c.Status(ctx, s)
 			if err != nil {
 				return false, err
@@ -255,7 +258,7 @@ func (c *Cluster) awaitEntries(ctx context.Context, what string, enough func(old
 	return state, err
 }
 
-// EmptyBin has the data of all deleted shares deleted now.
+// EmptyBin immediately purges all shares in the recycle bin.
 func (c *Cluster) EmptyBin(ctx context.Context) error {
 	api, err := c.API(c.Servers()...)
 	if err != nil {
@@ -263,8 +266,8 @@ func (c *Cluster) EmptyBin(ctx context.Context) error {
 	}
 	deleted, err := api.Shares().ListShares(ctx, &cairnv1.ListSharesRequest{Project: "*", Deleted: true})
 	for _, s := range deleted.GetShares() {
-		_, refused := api.Shares().DeleteShare(ctx, &cairnv1.DeleteShareRequest{Share: s.GetId(), Now: true})
-		err = errors.Join(err, refused)
+		_, deleteErr := api.Shares().DeleteShare(ctx, &cairnv1.DeleteShareRequest{Share: s.GetId(), Now: true})
+		err = errors.Join(err, deleteErr)
 	}
 	return err
 }

@@ -11,15 +11,17 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// SetClock has the server's monotonic clocks, CLOCK_BOOTTIME too, be that many whole seconds ahead of the machine's, from its next start on.
-// Whether that is possible CheckClocks says.
-func (s *Server) SetClock(ahead time.Duration) { s.ahead.Store(int64(ahead)) }
+// SetClock sets how far the server's CLOCK_MONOTONIC and CLOCK_BOOTTIME are ahead of the machine's,
+// in whole seconds. It takes effect at the next start. CheckClocks reports whether the machine
+// supports this.
+func (s *Server) SetClock(ahead time.Duration) { s.clockOffset.Store(int64(ahead)) }
 
-// Clock is how far ahead they are from the next start on.
-func (s *Server) Clock() time.Duration { return time.Duration(s.ahead.Load()) }
+// Clock returns the offset that SetClock set.
+func (s *Server) Clock() time.Duration { return time.Duration(s.clockOffset.Load()) }
 
-// withClock is a command with such clocks. It is one process, as without.
-func withClock(ahead time.Duration, name string, args []string) (string, []string) {
+// withClockOffset wraps a command so that its monotonic clocks are ahead by the given duration. The
+// wrapper executes the command without forking.
+func withClockOffset(ahead time.Duration, name string, args []string) (string, []string) {
 	if ahead == 0 {
 		return name, args
 	}
@@ -27,32 +29,33 @@ func withClock(ahead time.Duration, name string, args []string) (string, []strin
 	return "unshare", append([]string{"--time", "--monotonic", seconds, "--boottime", seconds, "--", name}, args...)
 }
 
-// CheckClocks returns why processes here cannot have monotonic clocks of their own; nil if they can. It looks at the clock of one: there are
-// kernels that make the namespace, and do not move a process into it when that becomes another program.
+// CheckClocks returns an error if processes on this machine cannot have their own monotonic clocks.
+// It reads the clock of a test process, because some kernels create the time namespace but do not
+// move the process into it on exec.
 func CheckClocks(ctx context.Context) error {
 	const ahead = 24 * time.Hour
 	text, err := os.ReadFile("/proc/uptime")
 	if err != nil {
 		return fmt.Errorf("clocks: %w", err)
 	}
-	ours, err := uptime(text)
+	ours, err := parseUptime(text)
 	if err != nil {
 		return err
 	}
-	name, args := withClock(ahead, "cat", []string{"/proc/uptime"})
+	name, args := withClockOffset(ahead, "cat", []string{"/proc/uptime"})
 	result, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: name, Args: args})
 	if err != nil {
 		return fmt.Errorf("clocks: %w", err)
 	}
-	theirs, err := uptime(result.Stdout)
+	theirs, err := parseUptime(result.Stdout)
 	if err == nil && theirs-ours < ahead {
 		err = fmt.Errorf("clocks: in a time namespace that is %s ahead, a process is %s ahead", ahead, theirs-ours)
 	}
 	return err
 }
 
-// uptime is CLOCK_BOOTTIME as whoever has read this file sees it.
-func uptime(text []byte) (time.Duration, error) {
+// parseUptime returns CLOCK_BOOTTIME from the content of /proc/uptime.
+func parseUptime(text []byte) (time.Duration, error) {
 	seconds, _, _ := strings.Cut(string(text), " ")
 	d, err := time.ParseDuration(seconds + "s")
 	if err != nil {

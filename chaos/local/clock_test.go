@@ -9,10 +9,11 @@ import (
 	"time"
 )
 
-// TestClock: a server that is started with another clock has it, is the process that it would be without, and goes back when it is told to.
-func TestClock(t *testing.T) {
+// TestSetClockOffsetsServerClock checks that a server starts with the configured clock offset, that
+// no extra process is forked, and that the offset can be reduced again.
+func TestSetClockOffsetsServerClock(t *testing.T) {
 	if err := CheckClocks(t.Context()); err != nil {
-		t.Skipf("no clocks of their own: %v", err)
+		t.Skipf("time namespaces are unavailable: %v", err)
 	}
 	dir := t.TempDir()
 	program := filepath.Join(dir, "program")
@@ -22,7 +23,7 @@ func TestClock(t *testing.T) {
 	}
 	s := &Server{Name: "n1", Dir: dir, Log: filepath.Join(dir, "log"), executable: program}
 	for _, ahead := range []time.Duration{0, 90 * time.Minute, time.Minute, 0} {
-		before := uptimeHere(t)
+		before := machineUptime(t)
 		s.SetClock(ahead)
 		if err := os.WriteFile(s.Log, nil, 0o600); err != nil {
 			t.Fatal(err)
@@ -40,20 +41,20 @@ func TestClock(t *testing.T) {
 		if lines := strings.Fields(string(text)); lines[len(lines)-1] != fmt.Sprint(s.Pid()) {
 			t.Errorf("the program is process %s, the server %d", lines[len(lines)-1], s.Pid())
 		}
-		there, err := uptime(text)
-		if after := uptimeHere(t); err != nil || there-ahead < before || there-ahead > after {
-			t.Errorf("%s ahead of %s to %s it is %s, %v", ahead, before, after, there, err)
+		serverUptime, err := parseUptime(text)
+		if after := machineUptime(t); err != nil || serverUptime-ahead < before || serverUptime-ahead > after {
+			t.Errorf("offset %s from machine uptime %s to %s: server uptime is %s, %v", ahead, before, after, serverUptime, err)
 		}
 	}
 }
 
-func uptimeHere(t *testing.T) time.Duration {
+func machineUptime(t *testing.T) time.Duration {
 	t.Helper()
 	text, err := os.ReadFile("/proc/uptime")
 	if err != nil {
 		t.Fatal(err)
 	}
-	d, err := uptime(text)
+	d, err := parseUptime(text)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,24 +13,25 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Failover is what it took to get over the loss of a leader.
+// Failover describes how the cluster recovered from the loss of its leader.
 type Failover struct {
 	Old, New *Server
-	// Took is the time from the kill to the answer of the first write that began after it.
+	// Took is the time from the kill until the first write sent after it was acknowledged.
 	Took     time.Duration
-	Attempts int // writes that failed before
+	Attempts int // number of failed writes before the first success
 }
 
 const (
-	// attemptTimeout bounds one attempt of a write; the next one has the same token.
+	// attemptTimeout limits one write attempt. The retry uses the same idempotency token.
 	attemptTimeout = 500 * time.Millisecond
 	attemptPause   = 5 * time.Millisecond
-	// failoverTimeout is when a cluster that takes no write counts as broken.
+	// failoverTimeout is how long a cluster may reject writes before it counts as broken.
 	failoverTimeout = 30 * time.Second
 )
 
-// KillLeader kills the leader with SIGKILL and writes metadata of a share through every server that is left, each attempt
-// repeated with its token, until one write is committed. It checks that the write can be read and that the term has risen.
+// KillLeader kills the leader with SIGKILL and writes share metadata through every surviving server
+// until one write commits. Retries reuse their idempotency token. It then checks that the write is
+// readable and that the term has increased.
 func (c *Cluster) KillLeader(ctx context.Context, share string) (Failover, error) {
 	ctx, cancel := context.WithTimeout(ctx, failoverTimeout)
 	defer cancel()
@@ -42,7 +43,7 @@ func (c *Cluster) KillLeader(ctx context.Context, share string) (Failover, error
 	if err != nil {
 		return Failover{}, err
 	}
-	writers, err := c.writers(ctx, share, old)
+	writers, err := c.newWriters(ctx, share, old)
 	if err != nil {
 		return Failover{}, err
 	}
@@ -50,7 +51,7 @@ func (c *Cluster) KillLeader(ctx context.Context, share string) (Failover, error
 	if err := old.Kill(); err != nil {
 		return Failover{}, err
 	}
-	first, attempts := firstWrite(ctx, writers)
+	first, attempts := awaitFirstWrite(ctx, writers)
 	result := Failover{Old: old, Took: first.at.Sub(killed), Attempts: attempts}
 	if first.server == nil {
 		return result, fmt.Errorf("no write was committed in %s after the leader was killed; the last error: %w", failoverTimeout, first.err)
@@ -62,19 +63,19 @@ func (c *Cluster) KillLeader(ctx context.Context, share string) (Failover, error
 	return result, c.checkWrite(ctx, first, share, before.GetTerm())
 }
 
-// writer writes through one server.
+// writer updates share metadata through one server.
 type writer struct {
 	server *Server
 	api    *client.Client
 	share  string
-	value  string // that it writes
+	value  string // metadata value to write
 }
 
-// writers makes one for every server that runs, without the leader. Each has written once, so that no connection has to be
-// made while the time is taken.
-func (c *Cluster) writers(ctx context.Context, share string, leader *Server) ([]writer, error) {
+// newWriters returns a writer for every running server except the leader. Each writer has already
+// written once, so that the measurement excludes connection setup.
+func (c *Cluster) newWriters(ctx context.Context, share string, leader *Server) ([]writer, error) {
 	var writers []writer
-	for i, s := range c.running() {
+	for i, s := range c.runningServers() {
 		if s == leader {
 			continue
 		}
@@ -92,30 +93,31 @@ func (c *Cluster) writers(ctx context.Context, share string, leader *Server) ([]
 	return writers, nil
 }
 
-// key is the metadata that is written.
-func (w writer) key() string { return "failover-" + w.server.Name }
+// metadataKey returns the metadata key that this writer sets.
+func (w writer) metadataKey() string { return "failover-" + w.server.Name }
 
 func (w writer) write(ctx context.Context, token string) error {
 	_, err := w.api.Shares().UpdateShare(ctx, &cairnv1.UpdateShareRequest{
-		Mutation: &cairnv1.Mutation{Token: token}, Share: w.share, SetMetadata: map[string]string{w.key(): w.value},
+		Mutation: &cairnv1.Mutation{Token: token}, Share: w.share, SetMetadata: map[string]string{w.metadataKey(): w.value},
 	})
 	return err
 }
 
-// written is the first write that was committed. server is nil if none was.
-type written struct {
+// committedWrite is the first write that committed after the kill. Its server is nil if none did.
+type committedWrite struct {
 	writer
 	at  time.Time
 	err error
 }
 
-// firstWrite returns when the first of the writers has had its answer, with the number of failed attempts of all.
-func firstWrite(ctx context.Context, writers []writer) (written, int) {
+// awaitFirstWrite runs all writers until one succeeds. It returns that write and the total number
+// of failed attempts.
+func awaitFirstWrite(ctx context.Context, writers []writer) (committedWrite, int) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var mu sync.Mutex
 	var group sync.WaitGroup
-	var first written
+	var first committedWrite
 	attempts := 0
 	for _, w := range writers {
 		group.Go(func() {
@@ -128,7 +130,7 @@ func firstWrite(ctx context.Context, writers []writer) (written, int) {
 				mu.Lock()
 				switch {
 				case err == nil && first.server == nil:
-					first = written{writer: w, at: at}
+					first = committedWrite{writer: w, at: at}
 					cancel()
 				case err != nil && ctx.Err() == nil:
 					attempts, first.err = attempts+1, err
@@ -142,7 +144,7 @@ func firstWrite(ctx context.Context, writers []writer) (written, int) {
 	return first, attempts
 }
 
-// Pause returns after d, or when ctx ends.
+// Pause sleeps for d or until ctx is done.
 func Pause(ctx context.Context, d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -152,18 +154,19 @@ func Pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-// checkWrite reads, linearizably and from every server that is left, what was written.
-func (c *Cluster) checkWrite(ctx context.Context, w written, share string, oldTerm uint64) error {
-	for _, s := range c.running() {
+// checkWrite checks that a linearizable read on every surviving server returns the write, and that
+// the term is above oldTerm.
+func (c *Cluster) checkWrite(ctx context.Context, w committedWrite, share string, oldTerm uint64) error {
+	for _, s := range c.runningServers() {
 		api, err := c.API(s)
 		if err != nil {
 			return err
 		}
-		answer, err := api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: share})
+		resp, err := api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: share})
 		if err != nil {
 			return fmt.Errorf("read through %s after the failover: %w", s.Name, err)
 		}
-		if got := answer.GetShare().GetMetadata()[w.key()]; got != w.value {
+		if got := resp.GetShare().GetMetadata()[w.metadataKey()]; got != w.value {
 			return fmt.Errorf("%s does not have the write that %s has acknowledged: %q, want %q", s.Name, w.server.Name, got, w.value)
 		}
 		status, err := c.Status(ctx, s)

@@ -1,8 +1,9 @@
-// Package local runs a cluster of real server processes on this machine the way an operator would: a configuration file for
-// each server, `cairn cluster init`, join tokens, `cairn node join` and `cairn server`. Servers can be stopped, killed,
-// paused and started again. The demonstration, the tests of whole clusters and the failover benchmark stand on it.
+// Package local runs a cluster of real server processes on this machine as an operator would, with
+// a configuration file per server, `cairn cluster init`, join tokens, `cairn node join` and `cairn
+// server`. Servers can be stopped, killed, paused and restarted. The demo, the cluster tests and
+// the failover benchmark use it.
 //
-// It knows the command line, the API, and which names a "dir" pool keeps for itself; nothing else of what is behind them.
+// The package depends only on the command line, the API, and the names that a "dir" pool reserves.
 package local
 
 import (
@@ -23,56 +24,59 @@ import (
 	"github.com/cairn-storage/cairn/rpc/client"
 )
 
-// Config says what to run.
+// Config describes the cluster to run.
 type Config struct {
-	Dir        string // for everything that the cluster writes; must be there
+	Dir        string // existing directory for all files of the cluster
 	Executable string // the cairn binary
-	PoolSize   string // of each server's pool, such as "10GiB"; "" is the whole file system
-	// Base is the address before the first server's, whoever made a network for them; without it they have free ones of the
-	// loopback network.
+	PoolSize   string // size of each server's pool, such as "10GiB"; "" for the whole file system
+	// Base is the address just before the first server's, in a network that the caller has created.
+	// If it is unset, servers use free loopback addresses.
 	Base netip.Addr
-	// Clients is the address before the first server's in a network of clients of NFS. With it every server has a Ganesha there, and its
-	// pool is on btrfs: of a directory nobody can make snapshots while clients write over NFS.
+	// Clients is the address just before the first server's in the NFS client network. If it is
+	// set, every server runs Ganesha on that network and uses a btrfs pool, because a plain
+	// directory cannot be snapshotted while clients write over NFS.
 	Clients netip.Addr
-	// FirstRelease: configurations have only what the first release knows.
+	// FirstRelease restricts configuration files to the keys that the first release supports.
 	FirstRelease bool
-	// Patience is that of the cluster, 1 if it is 0.
+	// Patience is the factor that scales the cluster's timeouts. Zero means 1.
 	Patience int
-	// Launcher is an optional shell script that starts servers and commands: it changes the
-	// environment, and then executes its arguments.
+	// Launcher is an optional shell script that starts servers and commands. It changes the
+	// environment and then executes its arguments.
 	Launcher string
 }
 
-// Cluster is a number of servers. Its methods may be called concurrently, except Start, Join and Close.
+// Cluster is a set of server processes. Its methods are safe for concurrent use, except Start, Join
+// and Close.
 type Cluster struct {
 	config Config
 	base   uint32 // the servers' addresses are base+1, base+2, …
 	tools  tool.Runner
-	// repository is a part of the configuration of servers, see AddRepository.
+	// repository is the backup section of the server configuration. AddRepository sets it.
 	repository string
 
 	mu      sync.Mutex
 	servers []*Server
-	clients map[string]*client.Client // by addresses
+	clients map[string]*client.Client // cached clients, keyed by configuration
 }
 
-// New prepares a cluster without servers.
+// New returns a cluster that has no servers yet.
 func New(cfg Config) (*Cluster, error) {
 	base, err := uint32(0), error(nil)
 	if cfg.Base.Is4() {
 		base = binary.BigEndian.Uint32(cfg.Base.AsSlice())
-	} else if base, err = freeBase(); err != nil {
+	} else if base, err = findFreeLoopbackBase(); err != nil {
 		return nil, err
 	}
 	return &Cluster{config: cfg, base: base, tools: tool.NewMachine(), clients: map[string]*client.Client{}}, nil
 }
 
-// freeBase finds 254 addresses of the loopback network that nobody listens on. With an address of its own a server needs no
-// search for ports, and while it is down nobody's outgoing connection takes them.
-func freeBase() (uint32, error) {
+// findFreeLoopbackBase finds a block of 254 unused loopback addresses. A server with its own
+// address can use fixed ports, and no outgoing connection takes those ports while the server is
+// down.
+func findFreeLoopbackBase() (uint32, error) {
 	for range 100 {
 		base := 127<<24 | (64+rand.Uint32N(64))<<16 | rand.Uint32N(256)<<8
-		listener, err := net.Listen("tcp", net.JoinHostPort(hostAt(base+1), apiPort))
+		listener, err := net.Listen("tcp", net.JoinHostPort(formatIPv4(base+1), apiPort))
 		if err != nil {
 			continue
 		}
@@ -81,11 +85,11 @@ func freeBase() (uint32, error) {
 	return 0, errors.New("loopback network: no free addresses in 127.64.0.0/10")
 }
 
-func hostAt(address uint32) string {
+func formatIPv4(address uint32) string {
 	return net.IP(binary.BigEndian.AppendUint32(nil, address)).String()
 }
 
-// Servers returns all servers in the order in which they were made, dead ones included.
+// Servers returns all servers in creation order, including stopped ones.
 func (c *Cluster) Servers() []*Server {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -102,8 +106,9 @@ func (c *Cluster) Server(name string) *Server {
 	return nil
 }
 
-// voters is how many of n members vote: five at most, and of more than two an odd number. The others only hold the state.
-func voters(n int) int {
+// expectedVoters returns how many of n members vote: at most five, and an odd number if n exceeds
+// two. The other members only replicate the state.
+func expectedVoters(n int) int {
 	switch n = min(n, 5); n {
 	case 4:
 		return 3
@@ -112,8 +117,8 @@ func voters(n int) int {
 	}
 }
 
-// Start makes a cluster of n servers, all up, with as many voters as there can be. Servers that have been prepared are the
-// first of them.
+// Start creates a cluster of n servers, using already prepared ones first. It waits until all are
+// up and the cluster has the expected number of voters.
 func (c *Cluster) Start(ctx context.Context, n int) error {
 	for len(c.Servers()) < n {
 		if _, err := c.Prepare(); err != nil {
@@ -121,21 +126,23 @@ func (c *Cluster) Start(ctx context.Context, n int) error {
 		}
 	}
 	for i, s := range c.Servers() {
-		if err := c.admit(ctx, s, i == 0); err != nil {
+		if err := c.addMember(ctx, s, i == 0); err != nil {
 			return err
 		}
 	}
-	return c.AwaitVoters(ctx, voters(n))
+	return c.AwaitVoters(ctx, expectedVoters(n))
 }
 
-// The exit codes of a command that the cluster could not carry out now, or maybe has, as when its leader has just changed. Joining can be repeated.
+// Exit codes of a command that failed temporarily or has an unknown outcome, for example after a
+// leader change. A join can be retried after either.
 const (
-	timeout     = 6
-	unavailable = 7
+	exitTimeout     = 6
+	exitUnavailable = 7
 )
 
-// admit makes a prepared server a member, the first one by making the cluster, and starts it.
-func (c *Cluster) admit(ctx context.Context, s *Server, first bool) error {
+// addMember adds a prepared server to the cluster and starts it. If first is set, it initializes
+// the cluster instead of joining.
+func (c *Cluster) addMember(ctx context.Context, s *Server, first bool) error {
 	if first {
 		if err := c.Tool(ctx, nil, "cluster", "init", "--config", s.File, "--out", c.AdminFile(), "--patience", strconv.Itoa(max(1, c.config.Patience))); err != nil {
 			return err
@@ -147,8 +154,8 @@ func (c *Cluster) admit(ctx context.Context, s *Server, first bool) error {
 		}
 		if err := Await(ctx, s.Name+" to join", func(ctx context.Context) (bool, error) {
 			err := c.Enrol(ctx, s, token)
-			var ended *tool.ExitError
-			if err != nil && !(errors.As(err, &ended) && (ended.Code == timeout || ended.Code == unavailable)) {
+			var exitErr *tool.ExitError
+			if err != nil && !(errors.As(err, &exitErr) && (exitErr.Code == exitTimeout || exitErr.Code == exitUnavailable)) {
 				err = Fatal(err)
 			}
 			return err == nil, err
@@ -162,16 +169,17 @@ func (c *Cluster) admit(ctx context.Context, s *Server, first bool) error {
 	return c.AwaitUp(ctx, s)
 }
 
-// Join makes one more server, which may be a voter or not.
+// Join adds a new server to the cluster and starts it. The server may or may not become a voter.
 func (c *Cluster) Join(ctx context.Context) (*Server, error) {
 	s, err := c.Prepare()
 	if err != nil {
 		return nil, err
 	}
-	return s, c.admit(ctx, s, false)
+	return s, c.addMember(ctx, s, false)
 }
 
-// Revive starts a dead server again and waits until it is up, votes, and has caught up with the others.
+// Revive restarts a stopped server. It waits until the server is up and has caught up, and the
+// cluster has the expected number of voters.
 func (c *Cluster) Revive(ctx context.Context, s *Server) error {
 	if err := s.Start(); err != nil {
 		return err
@@ -179,19 +187,20 @@ func (c *Cluster) Revive(ctx context.Context, s *Server) error {
 	if err := c.AwaitUp(ctx, s); err != nil {
 		return err
 	}
-	if err := c.AwaitVoters(ctx, voters(len(c.running()))); err != nil {
+	if err := c.AwaitVoters(ctx, expectedVoters(len(c.runningServers()))); err != nil {
 		return err
 	}
-	return c.catchUp(ctx)
+	return c.awaitCatchUp(ctx)
 }
 
-// Use selects the program for later commands and new servers, and returns the previous one.
+// UseExecutable selects the executable for later commands and new servers, and returns the previous
+// one.
 func (c *Cluster) Use(executable string) (previous string) {
 	previous, c.config.Executable = c.config.Executable, executable
 	return previous
 }
 
-// Prepare writes the configuration of one more server, which is not a member of anything yet.
+// Prepare writes the configuration of a new server without joining or starting it.
 func (c *Cluster) Prepare() (*Server, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -199,12 +208,12 @@ func (c *Cluster) Prepare() (*Server, error) {
 	name := fmt.Sprintf("n%d", number)
 	dir := filepath.Join(c.config.Dir, name)
 	s := &Server{
-		Name: name, Host: hostAt(c.base + uint32(number)), Dir: dir,
+		Name: name, Host: formatIPv4(c.base + uint32(number)), Dir: dir,
 		File: filepath.Join(dir, "cairn.toml"), Log: filepath.Join(dir, "server.log"), executable: c.config.Executable, repository: c.repository,
 		launcher: c.config.Launcher,
 	}
 	if clients := c.config.Clients; clients.Is4() {
-		s.NFSHost = hostAt(binary.BigEndian.Uint32(clients.AsSlice()) + uint32(number))
+		s.NFSHost = formatIPv4(binary.BigEndian.Uint32(clients.AsSlice()) + uint32(number))
 	}
 	if err := s.writeConfig(c.config); err != nil {
 		return nil, err
@@ -213,7 +222,7 @@ func (c *Cluster) Prepare() (*Server, error) {
 	return s, nil
 }
 
-// Token makes a join token with the command line.
+// Token creates a join token with the command line.
 func (c *Cluster) Token(ctx context.Context, name string) (string, error) {
 	out, err := c.Run(ctx, "node", "token", "create", "--name", name)
 	if err != nil {
@@ -222,27 +231,28 @@ func (c *Cluster) Token(ctx context.Context, name string) (string, error) {
 	return string(firstLine(out)), nil
 }
 
-// Enrol has a prepared server join with a token; it is not started.
+// Enrol joins a prepared server to the cluster with a token. It does not start the server.
 func (c *Cluster) Enrol(ctx context.Context, s *Server, token string) error {
 	return c.Tool(ctx, []byte(token), "node", "join", "-", "--config", s.File)
 }
 
-// Tool runs the command line without a client configuration, as the commands need it that work on a server's own.
+// Tool runs the command line without a client configuration. It is for commands that take a
+// server's configuration instead.
 func (c *Cluster) Tool(ctx context.Context, stdin []byte, args ...string) error {
 	name, args := withLauncher(c.config.Launcher, c.config.Executable, args)
 	_, err := c.tools.Run(ctx, tool.Cmd{Name: name, Args: args, Stdin: stdin})
 	return err
 }
 
-// Run runs the command line as the administrator, against all servers that are running, and returns its stdout. A command
-// that does not succeed is a *tool.ExitError.
+// Run runs the command line as the administrator against all running servers and returns its
+// stdout. If the command fails, the error is a *tool.ExitError.
 func (c *Cluster) Run(ctx context.Context, args ...string) ([]byte, error) {
 	return c.RunAt(ctx, nil, args...)
 }
 
-// RunAt is Run against the given servers only, dead ones included.
+// RunAt is like Run but uses only the given servers, even if they are stopped.
 func (c *Cluster) RunAt(ctx context.Context, servers []*Server, args ...string) ([]byte, error) {
-	file, err := c.clientFile(servers)
+	file, err := c.writeClientConfig(servers)
 	if err != nil {
 		return nil, err
 	}
@@ -251,7 +261,7 @@ func (c *Cluster) RunAt(ctx context.Context, servers []*Server, args ...string) 
 	return result.Stdout, err
 }
 
-// Close ends every server at once and closes all connections. What they wrote stays.
+// Close kills all servers and closes all clients. It leaves the servers' files in place.
 func (c *Cluster) Close() error {
 	var errs []error
 	for _, s := range c.Servers() {
@@ -266,7 +276,8 @@ func (c *Cluster) Close() error {
 	return errors.Join(errs...)
 }
 
-// AwaitEmptyPools waits until no object is left in any pool. What was deleted cannot be restored then.
+// AwaitEmptyPools waits until no pool contains an object. It empties the recycle bin, so deleted
+// shares cannot be restored afterwards.
 func (c *Cluster) AwaitEmptyPools(ctx context.Context) error {
 	return Await(ctx, "empty pools", func(ctx context.Context) (bool, error) {
 		if err := c.EmptyBin(ctx); err != nil {
@@ -286,17 +297,19 @@ func (c *Cluster) AwaitEmptyPools(ctx context.Context) error {
 }
 
 const (
-	// A condition is looked at every pollInterval. One that takes long to look at is looked at less often, since the looks must not be
-	// what keeps it from coming true; but pollLimit later at most: a look that waited for a server may find it at once.
-	pollInterval, pollShare, pollLimit = 50 * time.Millisecond, 4, 500 * time.Millisecond
-	// patience is how long nothing takes that works, not even on an emulated processor that others use, too.
-	patience = 6 * time.Minute
+	// Await polls every pollInterval. After a slow check it waits pollBackoffFactor times the
+	// check's duration, so that polling does not starve the cluster. maxPollInterval caps that
+	// wait, because a check that blocked on a server may succeed immediately next time.
+	pollInterval, pollBackoffFactor, maxPollInterval = 50 * time.Millisecond, 4, 500 * time.Millisecond
+	// maxWait exceeds the duration of any working operation, even on a shared, emulated processor.
+	maxWait = 6 * time.Minute
 )
 
-// Await looks until the condition holds. When ctx ends first, or patience, the error says what was waited for and what
-// the last look found. An error of the condition is a look that tells nothing, such as a server that does not answer yet.
+// Await polls until condition returns true. If ctx is done or six minutes pass first, the error
+// names what was awaited and includes the condition's last error. Errors from condition, such as a
+// server that does not respond yet, cause a retry unless they are wrapped with Fatal.
 func Await(ctx context.Context, what string, condition func(ctx context.Context) (bool, error)) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
 	var last error
 	for {
@@ -306,19 +319,19 @@ func Await(ctx context.Context, what string, condition func(ctx context.Context)
 			return nil
 		}
 		if ctx.Err() == nil {
-			last = err // that the time is up is no news
+			last = err // Keep the real cause instead of the context's error.
 		}
 		var fatal *fatalError
 		if errors.As(err, &fatal) {
 			return fmt.Errorf("%s: %w", what, fatal.error)
 		}
-		if Pause(ctx, min(max(pollInterval, pollShare*time.Since(began)), pollLimit)); ctx.Err() != nil {
+		if Pause(ctx, min(max(pollInterval, pollBackoffFactor*time.Since(began)), maxPollInterval)); ctx.Err() != nil {
 			return fmt.Errorf("waiting for %s: %w", what, errors.Join(ctx.Err(), last))
 		}
 	}
 }
 
-// Fatal marks an error of a condition that waiting will not mend.
+// Fatal wraps an error so that Await returns it instead of retrying.
 func Fatal(err error) error { return &fatalError{err} }
 
 type fatalError struct{ error }

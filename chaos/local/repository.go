@@ -9,10 +9,11 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Repository is the name by which servers know the repository for backups.
+// Repository is the name of the backup repository in the servers' configuration.
 const Repository = "offsite"
 
-// AddRepository makes a repository of restic beside the servers. Those that are prepared afterwards know it. cairn.ErrNotSupported if this machine has no restic.
+// AddRepository creates a restic repository in the cluster's directory and configures it on servers
+// that are prepared afterwards. It returns cairn.ErrNotSupported if restic is not installed.
 func (c *Cluster) AddRepository(ctx context.Context) error {
 	dir, password := filepath.Join(c.config.Dir, Repository), filepath.Join(c.config.Dir, Repository+".password")
 	if err := os.WriteFile(password, []byte("secret\n"), 0o600); err != nil {

@@ -17,7 +17,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Every server has the same ports, on an address of its own.
+// All servers use the same ports, each on its own address.
 const (
 	apiPort    = "7450"
 	gossipPort = "7451"
@@ -25,51 +25,54 @@ const (
 	nbdPort    = "10809"
 )
 
-// Server is one server process with its files. The process may come and go.
+// Server is one server with its files. Its process can be stopped and restarted.
 type Server struct {
 	Name string
-	Host string // its loopback address
-	// NFSHost is its address in the network of clients of NFS; "": it has no NFS server, and its pool is a directory.
+	Host string // IP address of the server
+	// NFSHost is the server's address in the NFS client network. If it is empty, the server does
+	// not serve NFS and its pool is a directory.
 	NFSHost string
-	// PoolSpace is where this process looks at what is in the pool, if it answers for the pool's file system itself; "": in PoolDir.
+	// PoolSpace is the pool's backing directory, if this process serves the pool over FUSE. If it
+	// is empty, this process reads PoolDir directly.
 	PoolSpace string
-	Dir       string // of everything below
-	File      string // configuration
+	Dir       string // directory that contains all files of the server
+	File      string // path of the configuration file
 	Log       string
 
-	executable string
-	launcher   string                       // see Config.Launcher
-	repository string                       // see AddRepository
-	ahead      atomic.Int64                 // see SetClock
-	process    atomic.Pointer[tool.Process] // the one that was started last; nil before
+	executable  string
+	launcher    string                       // see Config.Launcher
+	repository  string                       // see AddRepository
+	clockOffset atomic.Int64                 // see SetClock
+	process     atomic.Pointer[tool.Process] // most recently started process; nil before the first start
 }
 
-// Address is where the server answers gRPC.
+// Address returns the server's gRPC address.
 func (s *Server) Address() string { return net.JoinHostPort(s.Host, apiPort) }
 
-// HTTPAddress is where the server answers WebDAV.
+// HTTPAddress returns the server's WebDAV address.
 func (s *Server) HTTPAddress() string { return net.JoinHostPort(s.Host, httpPort) }
 
-// Zone is the server's failure domain, which it has for itself.
+// Zone returns the server's failure domain. Each server has its own.
 func (s *Server) Zone() string { return "zone-" + s.Name }
 
-// Disk is the directory for the data directory alone: where a test mounts a file system.
+// Disk returns the parent of the data directory, where a test can mount a file system.
 func (s *Server) Disk() string { return filepath.Join(s.Dir, "disk") }
 
-// DataDir holds identity and Raft log.
+// DataDir returns the directory that contains the node's identity and Raft log.
 func (s *Server) DataDir() string { return filepath.Join(s.Disk(), "data") }
 
-// ToolDir is where programs lie that the server is to run in the place of the machine's, if there are any.
+// ToolDir returns the first directory in the server's PATH. Programs placed there override the
+// machine's.
 func (s *Server) ToolDir() string { return filepath.Join(s.Dir, "tools") }
 
-// PoolDir is the server's only pool, named "data".
+// PoolDir returns the directory of the server's only pool, which is named "data".
 func (s *Server) PoolDir() string { return filepath.Join(s.Dir, "pool") }
 
-// PoolFiles is where this process finds what is in the pool.
+// PoolFiles returns the directory in which this process can safely read the pool's contents.
 func (s *Server) PoolFiles() string { return cmp.Or(s.PoolSpace, s.PoolDir()) }
 
-// Impostor is another machine that claims to be this server: the same name and addresses, and disks of its own. It is never to be
-// started. remove takes its files away.
+// Impostor prepares a second machine with this server's name and addresses but its own disks. The
+// impostor must never be started. Calling remove deletes its files.
 func (s *Server) Impostor() (impostor *Server, remove func() error, err error) {
 	dir, err := os.MkdirTemp(filepath.Dir(s.Dir), s.Name+"-impostor-")
 	if err != nil {
@@ -110,20 +113,21 @@ zone = %q
 	return nil
 }
 
-// Use has the server run another program from the next start on, as an upgrade does.
+// Use selects the executable for the server's next start, as an upgrade does.
 func (s *Server) Use(executable string) { s.executable = executable }
 
-// Start starts the process; what it says goes to the end of Log. Of a server that runs it is an error.
+// Start starts the process and appends its output to Log. It fails if the server is already
+// running.
 func (s *Server) Start() error {
 	if s.Running() {
-		return fmt.Errorf("server %s: runs already", s.Name)
+		return fmt.Errorf("server %s: is already running", s.Name)
 	}
 	log, err := os.OpenFile(s.Log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return fmt.Errorf("server %s: %w", s.Name, err)
 	}
 	defer log.Close() // the child has its own descriptor
-	name, args := withClock(s.Clock(), s.executable, []string{"server", "--config", s.File})
+	name, args := withClockOffset(s.Clock(), s.executable, []string{"server", "--config", s.File})
 	name, args = withLauncher(s.launcher, name, args)
 	process, err := tool.Start(tool.Spec{
 		Name: name, Args: args, Env: []string{"PATH=" + s.ToolDir() + ":" + os.Getenv("PATH")}, Stdout: log, Stderr: log, OwnGroup: true,
@@ -142,10 +146,10 @@ func withLauncher(script, name string, args []string) (string, []string) {
 	return "sh", append([]string{script, name}, args...)
 }
 
-// Started reports whether there has been a process.
+// Started reports whether the server has ever been started.
 func (s *Server) Started() bool { return s.process.Load() != nil }
 
-// Running reports whether the process is there.
+// Running reports whether the server's process is alive.
 func (s *Server) Running() bool {
 	process := s.process.Load()
 	if process == nil {
@@ -159,10 +163,10 @@ func (s *Server) Running() bool {
 	}
 }
 
-// Pid is the number of the process that was started last.
+// Pid returns the PID of the most recently started process.
 func (s *Server) Pid() int { return s.process.Load().Pid() }
 
-// Kill ends the process with SIGKILL and waits for its end.
+// Kill sends SIGKILL and waits for the process to exit.
 func (s *Server) Kill() error {
 	if !s.Running() {
 		return nil
@@ -173,7 +177,7 @@ func (s *Server) Kill() error {
 // Signal sends a signal, such as SIGSTOP, to the process.
 func (s *Server) Signal(signal syscall.Signal) error { return s.process.Load().Signal(signal) }
 
-// Stop asks the process to end and waits until it has, or ctx ends.
+// Stop sends SIGTERM and waits until the process exits or ctx is done.
 func (s *Server) Stop(ctx context.Context) error {
 	if !s.Running() {
 		return nil
@@ -184,13 +188,14 @@ func (s *Server) Stop(ctx context.Context) error {
 	return s.Wait(ctx)
 }
 
-// Wait waits for the end of the process. An exit code other than 0 is an error with the last line of the log.
+// Wait waits for the process to exit. For a nonzero exit code it returns an error that includes the
+// last log line.
 func (s *Server) Wait(ctx context.Context) error {
 	process := s.process.Load()
 	select {
 	case <-process.Done():
 	case <-ctx.Done():
-		return fmt.Errorf("server %s: has not ended: %w", s.Name, ctx.Err())
+		return fmt.Errorf("server %s: has not exited: %w", s.Name, ctx.Err())
 	}
 	if err := process.Wait(); err != nil {
 		return fmt.Errorf("server %s: %w; its log ends with: %s", s.Name, err, s.LastLine())
@@ -198,12 +203,12 @@ func (s *Server) Wait(ctx context.Context) error {
 	return nil
 }
 
-// ended is the error of a server that should be running.
-func (s *Server) ended() error {
-	return fmt.Errorf("server %s: has ended; its log ends with: %s", s.Name, s.LastLine())
+// exitedError returns the error for a server that has exited unexpectedly.
+func (s *Server) exitedError() error {
+	return fmt.Errorf("server %s: has exited; its log ends with: %s", s.Name, s.LastLine())
 }
 
-// LastLine is the end of the log: where a server says why it gave up.
+// LastLine returns the last line of the log, where a server reports why it exited.
 func (s *Server) LastLine() string {
 	data, err := os.ReadFile(s.Log)
 	if err != nil {
@@ -218,18 +223,19 @@ func firstLine(text []byte) []byte {
 	return bytes.TrimSpace(line)
 }
 
-// Objects lists what lies in the pool, finished or not, besides the pool's own mark.
+// Objects lists the complete and incomplete objects in the pool, excluding the pool's ownership
+// tag.
 func (s *Server) Objects() ([]string, error) {
 	var objects []string
 	for _, dir := range []string{"", workDir} {
 		entries, err := os.ReadDir(filepath.Join(s.PoolFiles(), dir))
 		if errors.Is(err, fs.ErrNotExist) && dir != "" {
-			continue // nothing has been made or removed yet
+			continue // The pool has not created its work directory yet.
 		} else if err != nil {
 			return nil, fmt.Errorf("pool of %s: %w", s.Name, err)
 		}
 		for _, entry := range entries {
-			if name := filepath.Join(dir, entry.Name()); name != workDir && name != poolMark {
+			if name := filepath.Join(dir, entry.Name()); name != workDir && name != poolTagFile {
 				objects = append(objects, name)
 			}
 		}
@@ -237,22 +243,23 @@ func (s *Server) Objects() ([]string, error) {
 	return objects, nil
 }
 
-// SnapshotDir is where the files of a snapshot are.
+// SnapshotDir returns the directory that contains a snapshot's files.
 func (s *Server) SnapshotDir(replica, snapshot string) string {
 	dir := filepath.Join(s.PoolFiles(), replica, "snapshots", snapshot)
 	if s.NFSHost != "" {
-		dir = filepath.Join(dir, "files") // on btrfs it has uploads in progress beside them
+		dir = filepath.Join(dir, "files") // On btrfs, a snapshot also contains unfinished uploads.
 	}
 	return dir
 }
 
-// What packages drivers/dir and drivers/btrfs keep in the root of a pool for themselves.
+// Names that drivers/dir and drivers/btrfs reserve in the root of a pool.
 const (
-	poolMark = ".cairn-pool"
-	workDir  = ".cairn-work"
+	poolTagFile = ".cairn-pool"
+	workDir     = ".cairn-work"
 )
 
-// Everything lists replicas, what each holds beside its data as replica/snapshots/snapshot, and whatever else is in the pool. Sorted.
+// ListPoolContents returns the sorted paths of all objects in the pool and of their snapshots and
+// work files, such as replica/snapshots/snapshot.
 func (s *Server) Everything() ([]string, error) {
 	all, err := s.Objects()
 	if err != nil {
@@ -275,7 +282,8 @@ func (s *Server) Everything() ([]string, error) {
 	return all, nil
 }
 
-// Inside lists what lies in a directory of an object, with the whole path in the pool. An object without it holds nothing.
+// Inside lists the entries in one subdirectory of an object, as paths relative to the pool. A
+// missing subdirectory counts as empty.
 func (s *Server) Inside(object, dir string) ([]string, error) {
 	entries, err := os.ReadDir(filepath.Join(s.PoolFiles(), object, dir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
