@@ -2,7 +2,7 @@ package model
 
 import "time"
 
-// Final is what was found after everything had been healed.
+// Final is the cluster state observed after all faults were healed.
 type Final struct {
 	States    []StateAt
 	Transient []Transient
@@ -16,83 +16,86 @@ type Final struct {
 	Groups    []GroupCut
 }
 
-// StateAt is the replicated state as one node has it.
+// StateAt identifies one node's replicated state at a log index.
 type StateAt struct {
 	Node     string
 	Index    uint64
 	Digest   string
-	Diverged bool // the node itself says that others differ
+	Diverged bool // the node itself reports that its state differs from other nodes'
 }
 
-// Transient is a state that has to end by itself, as it was seen after healing.
+// Transient is a transitional state, observed after healing, that must end without intervention.
 type Transient struct {
 	Resource string
 	State    string
-	For      time.Duration // from healing, or from when it was first seen, to when it was last seen
+	For      time.Duration // time from healing, or from the first observation, to the last one
 }
 
-// Contents is what one share holds in the end: sums by path.
+// Contents is the final content of one share, as checksums by path.
 type Contents struct {
 	Share string
 	Files map[string]string
-	// Kept is what snapshots hold that earlier active replicas left, of all nodes together.
+	// Kept has the checksums of the files in the share's diverged snapshots on all nodes.
 	Kept map[string]string
-	// DiskLost says that a disk with a replica was taken away meanwhile, and with it maybe what was kept on it.
+	// DiskLost is set if a disk with a replica was wiped during the run, which may have destroyed
+	// diverged snapshots.
 	DiskLost bool
 }
 
-// Listing is a request for the names in a share that was read just before, at a cluster at rest.
+// Listing is the result of listing a share that was just read successfully on an idle cluster.
 type Listing struct {
 	Share string
-	Fault string // why there is no whole answer; "" if there is
+	Fault string // error of the request; "" if the listing was complete
 }
 
-// Copy is a snapshot, acknowledged as available, on the node of one replica.
+// Copy is one replica's instance of a snapshot that was reported as available.
 type Copy struct {
 	Share, Snapshot, Node string
 	Counts                bool   // the replica is active or in sync
-	Sum                   string // of everything in it; "" if it is not there
+	Sum                   string // checksum of the whole snapshot; "" if it is missing
 }
 
-// GroupCut is a snapshot of a group that was said to be available: the numbers of the records in all of its members together. They were
-// written to the members in turn, each only after the one before was answered.
+// GroupCut lists the record numbers in all members of an available group snapshot. The records were
+// written to the members round-robin, each only after the previous one was acknowledged.
 type GroupCut struct {
 	Snapshot string
 	Records  []int64
 }
 
-// Pool is what lies on one node's disk, and what the rows say should.
+// Pool lists the objects on one node's disk (Have) and those that the replicated state expects
+// there (Want).
 type Pool struct {
 	Node       string
 	Have, Want []string
 }
 
-// Probe is one client trying one share.
+// Probe is the result of one client's attempt to access one share.
 type Probe struct {
 	Share, Who  string
-	Granted     string // "rw", "ro" or ""
-	Read, Write bool   // what it could do
+	Granted     string // granted access level: "rw", "ro" or ""
+	Read, Write bool   // whether reading and writing succeeded
 }
 
-// Event is one line of the history that the cluster keeps.
+// Event is one entry of the cluster's event log.
 type Event struct {
 	Seq, Index uint64
-	At         time.Duration // when it was decided, by the leader's clock, since the run began
+	At         time.Duration // time of the decision by the leader's clock, relative to the start of the run
 	Kind       string
 	Project    string
 	Resource   string
 	Message    string
 }
 
-// Stream is what one watcher saw, over all its connections: each resumes where the last ended.
+// Stream contains the events that one watcher received. After each reconnect, the watcher resumes
+// from the last event.
 type Stream struct {
 	Watcher string
-	After   uint64 // where it began
+	After   uint64 // sequence number after which the watcher started
 	Events  []Event
-	Newest  uint64 // the newest event there is, when it was ended
+	Newest  uint64 // sequence number of the cluster's newest event when the watcher stopped
 }
 
-// Join is a machine that used a token.
+// Join is one machine's attempt to join with a token.
 type Join struct {
 	Token, Machine string
 	Joined         bool

@@ -1,66 +1,74 @@
-// Package model is what a chaos run remembers and what may be made of it: the history of operations, acknowledgements and
-// faults, and for each kind of resource a sequential model of what the API may answer. Both are plain values. The package knows
-// neither clients nor servers; whoever runs a cluster, real or simulated, fills a History in.
+// Package model defines the history that a chaos run records: operations, acknowledgements and
+// faults. It also has a sequential model of the legal API responses for each kind of resource. Both
+// are plain values that depend on neither clients nor servers. The code that runs a real or
+// simulated cluster fills in a History.
 package model
 
 import "time"
 
-// Kind says what was asked for. The part before the dot chooses the model.
+// Kind is the type of an operation. The part before the dot selects the model.
 type Kind string
 
-// Of a slot: the shares of one project, which a few clients use together, and their snapshots. Changes name what they change
-// by ID: a name is resolved before a command is made, so by name they are two steps and not one.
+// Operations on a slot, which is one project's shares and snapshots, used concurrently by a few
+// clients. Mutations identify their target by ID. A mutation by name would not be atomic, because
+// the server resolves the name before it builds the command. The comment on each kind lists the
+// Input fields that it uses.
 const (
-	CreateShare    Kind = "share.create"    // Name, Value, Size
-	GetShare       Kind = "share.get"       // Name or ID
-	ListShares     Kind = "share.list"      //
-	UpdateShare    Kind = "share.update"    // ID, Value
-	RenameShare    Kind = "share.rename"    // ID, Name
-	ResizeShare    Kind = "share.resize"    // ID, Size
-	DeleteShare    Kind = "share.delete"    // ID
-	CreateSnapshot Kind = "snapshot.create" // ID of the share, Name
-	ListSnapshots  Kind = "snapshot.list"   // ID of the share
-	DeleteSnapshot Kind = "snapshot.delete" // ID of the snapshot
+	CreateShare    Kind = "share.create" // uses Input.Name, Value and Size
+	GetShare       Kind = "share.get"    // uses Input.Name or ID
+	ListShares     Kind = "share.list"
+	UpdateShare    Kind = "share.update"    // uses Input.ID and Value
+	RenameShare    Kind = "share.rename"    // uses Input.ID and Name
+	ResizeShare    Kind = "share.resize"    // uses Input.ID and Size
+	DeleteShare    Kind = "share.delete"    // uses Input.ID
+	CreateSnapshot Kind = "snapshot.create" // uses Input.ID (the share) and Name
+	ListSnapshots  Kind = "snapshot.list"   // uses Input.ID (the share)
+	DeleteSnapshot Kind = "snapshot.delete" // uses Input.ID (the snapshot)
 )
 
-// Of a set: named values, such as types, limits of a project, open join tokens, or the access rules of one share. An entry may
-// be shown as leaving for a while after it has been removed.
+// Operations on a set of named values, such as share types, a project's limits, unused join tokens,
+// or a share's access rules. A removed entry may still be listed as Leaving for a while.
 const (
-	Put     Kind = "set.put"     // Name, Value; refused with "already exists" if the name has another value
-	Try     Kind = "set.try"     // Name, Value; as Set, or refused as Put is: versions differ
-	Add     Kind = "set.add"     // Name; the value is the ID that it gets; refused with "already exists" if there is one
-	Set     Kind = "set.set"     // Name, Value; never refused with EXISTS
-	Get     Kind = "set.get"     // Name
-	List    Kind = "set.list"    //
-	Remove  Kind = "set.remove"  // Name, and with an ID only if that is its value
-	Replace Kind = "set.replace" // Items are the whole set
+	Put Kind = "set.put" // stores Value under Name; fails with Exists if the name has another value
+	Try Kind = "set.try" // acts like Set or like Put, depending on the server version
+	// Add takes a Name and stores the assigned ID as its value. It fails with Exists if the name is
+	// in use.
+	Add     Kind = "set.add"
+	Set     Kind = "set.set" // stores Value under Name; never fails with Exists
+	Get     Kind = "set.get" // reads the value of Name
+	List    Kind = "set.list"
+	Remove  Kind = "set.remove"  // removes Name; if ID is set, it must equal the value
+	Replace Kind = "set.replace" // replaces the whole set with Items
 )
 
-// Other is the beginning of kinds that no model describes: they are remembered, and must only not be answered with nonsense.
+// Other is the prefix of kinds that have no model. Such operations are recorded and only checked
+// for unexpected errors.
 const Other = "other."
 
-// Outcome says whether what an operation did is known.
+// Outcome indicates whether the effect of an operation is known.
 type Outcome string
 
-// Outcomes.
+// Possible outcomes of an operation.
 const (
-	Known   Outcome = "known"   // answered: done or refused
-	Unknown Outcome = "unknown" // may have been carried out, may be yet, or never
+	Known   Outcome = "known"   // the server completed or rejected the operation
+	Unknown Outcome = "unknown" // the operation may have taken effect, may do so later, or never
 )
 
-// Operation is one request and its answer.
+// Operation is one request and its response.
 type Operation struct {
 	Client   int
 	Kind     Kind
-	Resource string // one history each: operations on different resources are independent
+	Resource string // operations on different resources are checked independently
 	Call     time.Duration
-	Return   time.Duration // both since the run began; of an unknown outcome: when the client gave up
-	Input    Input
-	Output   Output
-	Outcome  Outcome
+	// Call and Return are relative to the start of the run. For an unknown outcome, Return is when
+	// the client gave up.
+	Return  time.Duration
+	Input   Input
+	Output  Output
+	Outcome Outcome
 }
 
-// Input is what was asked; Kind says which fields count.
+// Input contains the arguments of a request. The Kind determines which fields are used.
 type Input struct {
 	ID    string
 	Name  string
@@ -69,19 +77,20 @@ type Input struct {
 	Items []Item
 }
 
-// Output is what was answered. A refusal is the name of a sentinel error, such as "not found"; it certainly changed nothing.
+// Output is the response to a request. Refusal is the text of a sentinel error, such as "not
+// found", and guarantees that nothing changed.
 type Output struct {
 	Refusal string
-	ID      string // of what was created
-	Items   []Item // what was shown; of a list in order of name
+	ID      string // ID of the created resource
+	Items   []Item // returned resources; lists are sorted by name
 }
 
-// Item is a resource as it was shown.
+// Item is a resource as the API returned it.
 type Item struct {
 	Name, ID, Value string
 	Size            int64
 	Epoch           uint64
-	Leaving         bool // it is being deleted
+	Leaving         bool // the resource is being deleted
 }
 
 // Protocols whose acknowledgements carry no epoch.
@@ -90,54 +99,58 @@ const (
 	NBD = "nbd"
 )
 
-// Ack is a record that the data path acknowledged: whatever was written under Path before was not, or not under this sum.
+// Ack is a record write that the data path acknowledged. No earlier write to Path was acknowledged
+// with the same checksum.
 type Ack struct {
 	Share    string
 	Path     string
-	Record   uint64 // counts up per share
+	Record   uint64 // sequence number within the share
 	Sum      string
-	Protocol string // that it came over; see Signed
-	Node     string // that committed it, in Epoch; "" and 0 where the answer did not say
+	Protocol string // protocol of the write; see HasEpoch
+	Node     string // node that committed the write in Epoch; "" and 0 if not reported
 	Epoch    uint64
 	Call     time.Duration
 	Return   time.Duration
 }
 
-// Signed reports whether the answer should say who gave it, and in which epoch. Only WebDAV has a place for that.
+// HasEpoch reports whether the acknowledgement should identify the committing node and epoch. Only
+// WebDAV responses can carry them.
 func (a Ack) Signed() bool { return a.Protocol != NFS && a.Protocol != NBD }
 
-// Hold is a lock that a client took on a file of a share.
+// Hold is a lock that a client took on a file in a share.
 type Hold struct {
 	Share  string
 	Path   string
-	Call   time.Duration // of the request for the lock
+	Call   time.Duration // when the lock was requested
 	Return time.Duration
-	// Broken is what went against the lock, such as that another client could save the file; "" if nothing did.
+	// Broken describes how the lock was violated, for example that another client could save the
+	// file. It is empty if the lock held.
 	Broken string
-	At     time.Duration // of that
+	At     time.Duration // when the violation was observed
 }
 
 // Takeover is a change of a share's active replica.
 type Takeover struct {
 	Share   string
-	From    uint64 // the newest epoch before in which a write was acknowledged
+	From    uint64 // newest earlier epoch in which a write was acknowledged
 	Planned bool
-	// LeftBehind is how much time of writes the cluster said stays behind; 0 of a planned one.
+	// LeftBehind is the window of writes that the cluster reported as possibly lost. It is 0 for a
+	// planned promotion.
 	LeftBehind time.Duration
-	// At is the last moment at which the old active one can have written, since the run began: of a failover when its node was
-	// declared down.
+	// At is the last moment at which the old active replica can have accepted a write, relative to
+	// the start of the run. For a failover, that is when its node was declared down.
 	At time.Duration
 }
 
-// Fault is something that was done to the cluster.
+// Fault records one injected fault.
 type Fault struct {
-	Kind   string // such as "kill"
-	Target string // such as "n1", or "n1->n2"
+	Kind   string // name of the fault, such as "kill"
+	Target string // affected node or link, such as "n1" or "n1->n2"
 	From   time.Duration
-	To     time.Duration // healed
+	To     time.Duration // when the fault was healed
 }
 
-// History is everything that a run remembers.
+// History is everything that a run records.
 type History struct {
 	Operations []Operation
 	Acks       []Ack

@@ -5,16 +5,16 @@ import (
 	"strings"
 )
 
-// State is the state of one resource in the model that the kinds of its operations belong to. The zero State is that of a
-// resource that nobody has used yet.
+// State is the modelled state of one resource. The kinds of the resource's operations select the
+// model. The zero State is an unused resource.
 type State struct {
 	slot slot
 	set  set
 }
 
-// Step is one operation as if it happened in one moment: the state after it, and whether it may have been answered so in
-// this one. Of an unknown outcome it is carried out as far as it can be; that it never was is the same as that it was after
-// everything else.
+// Step applies an operation atomically. It returns the new state and whether the operation's
+// response is legal in s. An operation with an unknown outcome is applied if possible. The case
+// that it never ran needs no handling, because that is equivalent to ordering it last.
 func (s State) Step(op Operation) (State, bool) {
 	var ok bool
 	known := op.Outcome == Known
@@ -26,30 +26,30 @@ func (s State) Step(op Operation) (State, bool) {
 	return s, ok
 }
 
-// Equal reports whether nobody can tell the states apart.
+// Equal reports whether the two states are indistinguishable.
 func (s State) Equal(other State) bool { return s.slot.equal(other.slot) && s.set.equal(other.set) }
 
-// String is for people.
+// String formats the state for reports.
 func (s State) String() string { return strings.TrimSpace(s.slot.String() + " " + s.set.String()) }
 
-// String is for people, such as "share.update id v=7: done".
+// String formats the operation for reports, such as "share.update id v=7: done".
 func (o Operation) String() string {
-	var asked []string
+	var args []string
 	for _, part := range []string{o.Input.ID, o.Input.Name, o.Input.Value} {
 		if part != "" {
-			asked = append(asked, part)
+			args = append(args, part)
 		}
 	}
 	if o.Input.Size != 0 {
-		asked = append(asked, fmt.Sprint(o.Input.Size))
+		args = append(args, fmt.Sprint(o.Input.Size))
 	}
 	for _, item := range o.Input.Items {
-		asked = append(asked, item.Name+"="+item.Value)
+		args = append(args, item.Name+"="+item.Value)
 	}
-	return fmt.Sprintf("%s %s: %s", o.Kind, strings.Join(asked, " "), o.answer())
+	return fmt.Sprintf("%s %s: %s", o.Kind, strings.Join(args, " "), o.formatResponse())
 }
 
-func (o Operation) answer() string {
+func (o Operation) formatResponse() string {
 	switch {
 	case o.Outcome == Unknown:
 		return "outcome unknown"

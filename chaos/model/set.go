@@ -6,12 +6,12 @@ import (
 	"strings"
 )
 
-// set is the state of the model of named values. It is never changed, only replaced. Entries are in order of name.
+// set is the immutable state of the model of named values. Its entries are sorted by name.
 type set struct{ entries []entry }
 
 type entry struct {
 	name, value string
-	leaving     bool // removed, and some node has not enforced it yet
+	leaving     bool // removed, but not yet enforced by every node
 }
 
 func (s set) equal(other set) bool { return slices.Equal(s.entries, other.entries) }
@@ -24,8 +24,9 @@ func (s set) String() string {
 	return strings.Join(all, " ")
 }
 
-// find returns the entry of that name, if it is one that counts, and its place.
-func (s set) find(name string) (value string, there bool, at int) {
+// find returns the named entry's value, whether it exists and is not being removed, and its index
+// or -1.
+func (s set) find(name string) (value string, exists bool, at int) {
 	at, found := slices.BinarySearchFunc(s.entries, name, func(e entry, name string) int { return strings.Compare(e.name, name) })
 	if !found {
 		return "", false, -1
@@ -33,7 +34,7 @@ func (s set) find(name string) (value string, there bool, at int) {
 	return s.entries[at].value, !s.entries[at].leaving, at
 }
 
-func (s set) put(name, value string, leaving bool) set {
+func (s set) withEntry(name, value string, leaving bool) set {
 	next := slices.Clone(s.entries)
 	at, found := slices.BinarySearchFunc(next, name, func(e entry, name string) int { return strings.Compare(e.name, name) })
 	if !found {
@@ -44,57 +45,60 @@ func (s set) put(name, value string, leaving bool) set {
 }
 
 func (s set) step(kind Kind, in Input, out Output, known bool) (set, bool) {
-	value, there, at := s.find(in.Name)
+	value, exists, at := s.find(in.Name)
 	if known && out.Refusal != "" {
 		switch out.Refusal {
 		case NotFound:
-			there = there && (in.ID == "" || in.ID == value) // one whose ID nobody has been told may be another
-			return s, (kind == Get || kind == Remove) && !there
+			// An entry with an unobserved ID may not be the requested one.
+			exists = exists && (in.ID == "" || in.ID == value)
+			return s, (kind == Get || kind == Remove) && !exists
 		case Exists:
-			return s, there && (kind == Add || (kind == Put || kind == Try) && value != in.Value)
+			return s, exists && (kind == Add || (kind == Put || kind == Try) && value != in.Value)
 		}
 		return s, true
 	}
 	switch kind {
 	case Put:
-		if there && value != in.Value {
+		if exists && value != in.Value {
 			return s, !known
 		}
-		return s.put(in.Name, in.Value, false), true
+		return s.withEntry(in.Name, in.Value, false), true
 	case Add:
-		if there {
+		if exists {
 			return s, !known
 		}
-		return s.put(in.Name, out.ID, false), true
+		return s.withEntry(in.Name, out.ID, false), true
 	case Set, Try:
-		return s.put(in.Name, in.Value, false), true
+		return s.withEntry(in.Name, in.Value, false), true
 	case Get:
-		return s, there && len(out.Items) == 1 && out.Items[0].Value == value
+		return s, exists && len(out.Items) == 1 && out.Items[0].Value == value
 	case List:
-		return s.list(out.Items)
+		return s.applyList(out.Items)
 	case Remove:
-		if at < 0 || !hits(value, in.ID) {
+		if at < 0 || !matchesID(value, in.ID) {
 			return s, !known
 		}
-		return s.put(in.Name, value, true), true
+		return s.withEntry(in.Name, value, true), true
 	case Replace:
-		return s.replace(in.Items), true
+		return s.applyReplace(in.Items), true
 	}
 	return s, false
 }
 
-// hits reports whether a request that names an ID, or none, is about an entry with the value. "" is an ID that nobody has seen yet.
-func hits(value, id string) bool { return id == "" || value == "" || value == id }
+// matchesID reports whether a request for id can refer to an entry with the given value. An empty
+// id matches any entry, and an empty value is an ID that no client has observed yet.
+func matchesID(value, id string) bool { return id == "" || value == "" || value == id }
 
-// list is the state if these are all entries that count. What is leaving may be shown or not.
-func (s set) list(items []Item) (set, bool) {
+// applyList reports whether items is a legal listing and returns the resulting state. Entries that
+// are being removed are optional.
+func (s set) applyList(items []Item) (set, bool) {
 	for _, item := range items {
-		value, there, _ := s.find(item.Name)
-		if item.Leaving == there || there && !hits(value, item.Value) {
+		value, exists, _ := s.find(item.Name)
+		if item.Leaving == exists || exists && !matchesID(value, item.Value) {
 			return s, false
 		}
-		if there && value == "" {
-			s = s.put(item.Name, item.Value, false)
+		if exists && value == "" {
+			s = s.withEntry(item.Name, item.Value, false)
 		}
 	}
 	for _, e := range s.entries {
@@ -105,13 +109,13 @@ func (s set) list(items []Item) (set, bool) {
 	return s, true
 }
 
-func (s set) replace(items []Item) set {
+func (s set) applyReplace(items []Item) set {
 	next := s
 	for _, e := range s.entries {
-		next = next.put(e.name, e.value, true)
+		next = next.withEntry(e.name, e.value, true)
 	}
 	for _, item := range items {
-		next = next.put(item.Name, item.Value, false)
+		next = next.withEntry(item.Name, item.Value, false)
 	}
 	return next
 }

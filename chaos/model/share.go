@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// Refusals are the names of the sentinel errors that the models tell apart; every other one may always be answered, and
-// changed nothing.
+// Texts of the sentinel errors that the models distinguish. Any other rejection is always legal and
+// changes nothing.
 const (
 	NotFound     = "not found"
 	Exists       = "already exists"
@@ -16,28 +16,29 @@ const (
 	Precondition = "precondition not met"
 )
 
-// shareRow is a share of a slot. A row whose ID is "" was made by a request without an answer: nobody has seen it yet.
+// shareRow is a share in a slot. An empty ID means that the create request got no response and no
+// client has observed the share yet.
 type shareRow struct {
 	id, name, value string
 	size            int64
-	pending         []int64 // sizes that were asked for since size was seen, in this order
-	epoch           uint64  // at least
-	leaving         bool    // its node may be done with the deletion at any time
+	pendingSizes    []int64 // sizes requested since size was observed, in order
+	epoch           uint64  // lower bound of the share's epoch
+	deleting        bool    // the share is being deleted and may disappear at any time
 	snapshots       []snapshotRow
 }
 
 type snapshotRow struct {
 	id, name string
-	leaving  bool
+	deleting bool
 }
 
-// slot is the state of the model of shares. It is never changed, only replaced.
+// slot is the immutable state of the model of shares.
 type slot struct{ rows []shareRow }
 
 func (s slot) equal(other slot) bool {
 	return slices.EqualFunc(s.rows, other.rows, func(a, b shareRow) bool {
-		return a.id == b.id && a.name == b.name && a.value == b.value && a.size == b.size && a.epoch == b.epoch && a.leaving == b.leaving &&
-			slices.Equal(a.pending, b.pending) && slices.Equal(a.snapshots, b.snapshots)
+		return a.id == b.id && a.name == b.name && a.value == b.value && a.size == b.size && a.epoch == b.epoch && a.deleting == b.deleting &&
+			slices.Equal(a.pendingSizes, b.pendingSizes) && slices.Equal(a.snapshots, b.snapshots)
 	})
 }
 
@@ -49,8 +50,9 @@ func (s slot) String() string {
 	return strings.Join(rows, " ")
 }
 
-// by finds a row; -1 if there is none.
-func (s slot) by(id, name string) int {
+// indexOf returns the index of the share with the given ID, or with the given name if id is empty.
+// It returns -1 if there is none.
+func (s slot) indexOf(id, name string) int {
 	return slices.IndexFunc(s.rows, func(r shareRow) bool {
 		if id != "" {
 			return r.id == id
@@ -59,153 +61,159 @@ func (s slot) by(id, name string) int {
 	})
 }
 
-func (s slot) with(i int, change func(*shareRow)) slot {
+func (s slot) withUpdatedRow(i int, change func(*shareRow)) slot {
 	next := slot{slices.Clone(s.rows)}
 	row := &next.rows[i]
-	row.pending, row.snapshots = slices.Clone(row.pending), slices.Clone(row.snapshots)
+	row.pendingSizes, row.snapshots = slices.Clone(row.pendingSizes), slices.Clone(row.snapshots)
 	change(row)
 	return next
 }
 
-func (s slot) without(i int) slot {
+func (s slot) withoutRow(i int) slot {
 	if i < 0 {
 		return s
 	}
 	return slot{slices.Delete(slices.Clone(s.rows), i, i+1)}
 }
 
-// add keeps rows in order of name, so that equal states are equal slices.
-func (s slot) add(row shareRow) slot {
+// withNewRow returns the state with row added. Rows stay sorted by name, so that equal states have
+// equal slices.
+func (s slot) withNewRow(row shareRow) slot {
 	next := slot{append(slices.Clone(s.rows), row)}
-	return next.sorted()
+	return next.sortByName()
 }
 
-func (s slot) sorted() slot {
+func (s slot) sortByName() slot {
 	slices.SortFunc(s.rows, func(a, b shareRow) int { return strings.Compare(a.name, b.name) })
 	return s
 }
 
-// gone is the state in which the row i, which is being deleted, or none at all, is not there.
-func (s slot) gone(i int) (slot, bool) {
+// observeAbsent returns the state without row i. It reports whether the absence is legal, which
+// requires that i is negative or the share is being deleted.
+func (s slot) observeAbsent(i int) (slot, bool) {
 	if i < 0 {
 		return s, true
 	}
-	return s.without(i), s.rows[i].leaving
+	return s.withoutRow(i), s.rows[i].deleting
 }
 
-// step is one operation at one moment: whether it may have been answered so, and the state after it. What nodes do in the
-// background, such as the end of a deletion, shows in answers, and is taken to have happened just before.
+// step applies an operation atomically, and returns the new state and whether the response is
+// legal. Background work, such as a finished deletion, is assumed to have happened just before the
+// response that reveals it.
 func (s slot) step(kind Kind, in Input, out Output, known bool) (slot, bool) {
 	if known && out.Refusal != "" {
-		return s.refuse(kind, in, out.Refusal)
+		return s.applyRejection(kind, in, out.Refusal)
 	}
 	switch kind {
 	case CreateShare:
-		return s.create(in, out, known)
+		return s.applyCreate(in, out, known)
 	case GetShare:
 		if len(out.Items) != 1 || in.ID != "" && out.Items[0].ID != in.ID || in.ID == "" && out.Items[0].Name != in.Name {
 			return s, false
 		}
-		return s.see(out.Items[0])
+		return s.observeShare(out.Items[0])
 	case ListShares:
-		return s.list(out.Items)
+		return s.applyList(out.Items)
 	}
-	i := s.by(in.ID, "")
+	i := s.indexOf(in.ID, "")
 	if kind == DeleteSnapshot {
-		i = s.holder(in.ID)
+		i = s.indexOfSnapshotOwner(in.ID)
 	}
-	if i < 0 || s.rows[i].leaving && kind != DeleteShare && kind != ListSnapshots {
-		return s, !known // what is not there cannot have been changed
+	if i < 0 || s.rows[i].deleting && kind != DeleteShare && kind != ListSnapshots {
+		return s, !known // A missing share cannot have been changed successfully.
 	}
 	switch kind {
 	case UpdateShare:
-		return s.with(i, func(r *shareRow) { r.value = in.Value }), true
+		return s.withUpdatedRow(i, func(r *shareRow) { r.value = in.Value }), true
 	case RenameShare:
-		return s.rename(i, in.Name, known)
+		return s.applyRename(i, in.Name, known)
 	case ResizeShare:
-		return s.with(i, func(r *shareRow) { r.pending = append(r.pending, in.Size) }), true
+		return s.withUpdatedRow(i, func(r *shareRow) { r.pendingSizes = append(r.pendingSizes, in.Size) }), true
 	case DeleteShare:
-		if slices.ContainsFunc(s.rows[i].snapshots, func(r snapshotRow) bool { return !r.leaving }) {
+		if slices.ContainsFunc(s.rows[i].snapshots, func(r snapshotRow) bool { return !r.deleting }) {
 			return s, !known
 		}
-		return s.with(i, func(r *shareRow) { r.leaving, r.snapshots = true, nil }), true
+		return s.withUpdatedRow(i, func(r *shareRow) { r.deleting, r.snapshots = true, nil }), true
 	case CreateSnapshot:
-		return s.snapshot(i, in, out, known)
+		return s.applyCreateSnapshot(i, in, out, known)
 	case ListSnapshots:
-		return s.listSnapshots(i, out.Items)
+		return s.applyListSnapshots(i, out.Items)
 	case DeleteSnapshot:
-		return s.with(i, func(r *shareRow) {
+		return s.withUpdatedRow(i, func(r *shareRow) {
 			at := slices.IndexFunc(r.snapshots, func(r snapshotRow) bool { return r.id == in.ID })
-			r.snapshots[at].leaving = true
+			r.snapshots[at].deleting = true
 		}), true
 	}
 	return s, false
 }
 
-// holder is the share that has a snapshot of that ID.
-func (s slot) holder(snapshot string) int {
+// indexOfSnapshotOwner returns the index of the share that has the snapshot with the given ID, or
+// -1.
+func (s slot) indexOfSnapshotOwner(snapshot string) int {
 	return slices.IndexFunc(s.rows, func(r shareRow) bool {
 		return slices.ContainsFunc(r.snapshots, func(r snapshotRow) bool { return r.id == snapshot })
 	})
 }
 
-func (s slot) create(in Input, out Output, known bool) (slot, bool) {
-	i := s.by("", in.Name)
-	if i >= 0 && !s.rows[i].leaving {
-		row := s.rows[i] // the same wish again is answered with what it has made
+func (s slot) applyCreate(in Input, out Output, known bool) (slot, bool) {
+	i := s.indexOf("", in.Name)
+	if i >= 0 && !s.rows[i].deleting {
+		row := s.rows[i] // An identical create request returns the existing share.
 		if !known {
 			return s, true
 		}
-		if row.value != in.Value || row.size != in.Size && !slices.Contains(row.pending, in.Size) || row.id != "" && row.id != out.ID {
+		if row.value != in.Value || row.size != in.Size && !slices.Contains(row.pendingSizes, in.Size) || row.id != "" && row.id != out.ID {
 			return s, false
 		}
-		return s.with(i, func(r *shareRow) { r.id = out.ID }), true
+		return s.withUpdatedRow(i, func(r *shareRow) { r.id = out.ID }), true
 	}
-	if out.ID != "" && s.by(out.ID, "") >= 0 {
+	if out.ID != "" && s.indexOf(out.ID, "") >= 0 {
 		return s, false
 	}
-	return s.without(i).add(shareRow{id: out.ID, name: in.Name, value: in.Value, size: in.Size}), true
+	return s.withoutRow(i).withNewRow(shareRow{id: out.ID, name: in.Name, value: in.Value, size: in.Size}), true
 }
 
-func (s slot) rename(i int, name string, known bool) (slot, bool) {
-	j := s.by("", name)
+func (s slot) applyRename(i int, name string, known bool) (slot, bool) {
+	j := s.indexOf("", name)
 	if j >= 0 && j != i {
-		if !s.rows[j].leaving {
+		if !s.rows[j].deleting {
 			return s, !known
 		}
 		id := s.rows[i].id
-		s = s.without(j)
-		i = s.by(id, "")
+		s = s.withoutRow(j)
+		i = s.indexOf(id, "")
 	}
-	return s.with(i, func(r *shareRow) { r.name = name }).sorted(), true
+	return s.withUpdatedRow(i, func(r *shareRow) { r.name = name }).sortByName(), true
 }
 
-// see is the state if the share is as the item shows it.
-func (s slot) see(item Item) (slot, bool) {
-	i := s.by(item.ID, "")
+// observeShare reports whether item is a legal view of a share, and returns the state updated with
+// it.
+func (s slot) observeShare(item Item) (slot, bool) {
+	i := s.indexOf(item.ID, "")
 	if i < 0 {
-		if i = s.by("", item.Name); i < 0 || s.rows[i].id != "" {
+		if i = s.indexOf("", item.Name); i < 0 || s.rows[i].id != "" {
 			return s, false
 		}
 	}
 	row := s.rows[i]
-	at := slices.Index(row.pending, item.Size)
-	if row.name != item.Name || row.value != item.Value || row.leaving != item.Leaving || item.Epoch < row.epoch || at < 0 && row.size != item.Size {
+	at := slices.Index(row.pendingSizes, item.Size)
+	if row.name != item.Name || row.value != item.Value || row.deleting != item.Leaving || item.Epoch < row.epoch || at < 0 && row.size != item.Size {
 		return s, false
 	}
-	return s.with(i, func(r *shareRow) {
+	return s.withUpdatedRow(i, func(r *shareRow) {
 		r.id, r.size, r.epoch = item.ID, item.Size, item.Epoch
 		if row.size != item.Size {
-			r.pending = r.pending[at+1:]
+			r.pendingSizes = r.pendingSizes[at+1:]
 		}
 	}), true
 }
 
-// list is the state if these are all shares of the slot.
-func (s slot) list(items []Item) (slot, bool) {
+// applyList reports whether items is a legal listing of all shares in the slot, and returns the
+// resulting state.
+func (s slot) applyList(items []Item) (slot, bool) {
 	for _, item := range items {
 		var ok bool
-		if s, ok = s.see(item); !ok {
+		if s, ok = s.observeShare(item); !ok {
 			return s, false
 		}
 	}
@@ -213,21 +221,21 @@ func (s slot) list(items []Item) (slot, bool) {
 		if slices.ContainsFunc(items, func(item Item) bool { return item.ID == s.rows[i].id }) {
 			continue
 		}
-		if !s.rows[i].leaving {
+		if !s.rows[i].deleting {
 			return s, false
 		}
-		s = s.without(i)
+		s = s.withoutRow(i)
 	}
 	return s, true
 }
 
-func (s slot) snapshot(i int, in Input, out Output, known bool) (slot, bool) {
+func (s slot) applyCreateSnapshot(i int, in Input, out Output, known bool) (slot, bool) {
 	row := s.rows[i]
 	at := slices.IndexFunc(row.snapshots, func(r snapshotRow) bool { return r.name == in.Name })
-	if at >= 0 && !row.snapshots[at].leaving {
+	if at >= 0 && !row.snapshots[at].deleting {
 		return s, !known
 	}
-	return s.with(i, func(r *shareRow) {
+	return s.withUpdatedRow(i, func(r *shareRow) {
 		if at >= 0 {
 			r.snapshots = slices.Delete(r.snapshots, at, at+1)
 		}
@@ -240,12 +248,13 @@ func sortSnapshots(rows []snapshotRow) {
 	slices.SortFunc(rows, func(a, b snapshotRow) int { return strings.Compare(a.name, b.name) })
 }
 
-// listSnapshots is the state if these are all snapshots of the share.
-func (s slot) listSnapshots(i int, items []Item) (slot, bool) {
+// applyListSnapshots reports whether items is a legal listing of the snapshots of share i, and
+// returns the resulting state.
+func (s slot) applyListSnapshots(i int, items []Item) (slot, bool) {
 	row, seen := s.rows[i], []snapshotRow{}
 	for _, item := range items {
 		at := slices.IndexFunc(row.snapshots, func(r snapshotRow) bool {
-			return r.name == item.Name && r.leaving == item.Leaving && (r.id == item.ID || r.id == "")
+			return r.name == item.Name && r.deleting == item.Leaving && (r.id == item.ID || r.id == "")
 		})
 		if at < 0 {
 			return s, false
@@ -253,19 +262,20 @@ func (s slot) listSnapshots(i int, items []Item) (slot, bool) {
 		seen = append(seen, snapshotRow{item.ID, item.Name, item.Leaving})
 	}
 	for _, r := range row.snapshots {
-		if !r.leaving && !slices.ContainsFunc(seen, func(other snapshotRow) bool { return other.name == r.name }) {
+		if !r.deleting && !slices.ContainsFunc(seen, func(other snapshotRow) bool { return other.name == r.name }) {
 			return s, false
 		}
 	}
 	sortSnapshots(seen)
-	return s.with(i, func(r *shareRow) { r.snapshots = seen }), true
+	return s.withUpdatedRow(i, func(r *shareRow) { r.snapshots = seen }), true
 }
 
-// refuse is the state in which the request is refused so.
-func (s slot) refuse(kind Kind, in Input, refusal string) (slot, bool) {
-	i := s.by(in.ID, in.Name)
+// applyRejection reports whether the request may be rejected with the given error, and returns the
+// resulting state.
+func (s slot) applyRejection(kind Kind, in Input, refusal string) (slot, bool) {
+	i := s.indexOf(in.ID, in.Name)
 	if in.ID != "" && kind == DeleteSnapshot {
-		i = s.holder(in.ID)
+		i = s.indexOfSnapshotOwner(in.ID)
 	}
 	switch refusal {
 	case NotFound:
@@ -273,37 +283,37 @@ func (s slot) refuse(kind Kind, in Input, refusal string) (slot, bool) {
 		case CreateShare:
 			return s, false
 		case DeleteSnapshot:
-			return s.snapshotGone(i, in.ID)
+			return s.observeSnapshotAbsent(i, in.ID)
 		}
-		return s.gone(i)
+		return s.observeAbsent(i)
 	case Exists:
-		return s, s.taken(kind, i, in.Name)
+		return s, s.isNameTaken(kind, i, in.Name)
 	case InUse:
 		return s, kind != DeleteShare || i >= 0 && len(s.rows[i].snapshots) > 0
 	case Precondition:
-		return s, kind != UpdateShare && kind != RenameShare || i >= 0 && s.rows[i].leaving
+		return s, kind != UpdateShare && kind != RenameShare || i >= 0 && s.rows[i].deleting
 	}
 	return s, true
 }
 
-func (s slot) snapshotGone(i int, id string) (slot, bool) {
-	if i < 0 || s.rows[i].leaving {
+func (s slot) observeSnapshotAbsent(i int, id string) (slot, bool) {
+	if i < 0 || s.rows[i].deleting {
 		return s, true
 	}
 	at := slices.IndexFunc(s.rows[i].snapshots, func(r snapshotRow) bool { return r.id == id })
-	if !s.rows[i].snapshots[at].leaving {
+	if !s.rows[i].snapshots[at].deleting {
 		return s, false
 	}
-	return s.with(i, func(r *shareRow) { r.snapshots = slices.Delete(r.snapshots, at, at+1) }), true
+	return s.withUpdatedRow(i, func(r *shareRow) { r.snapshots = slices.Delete(r.snapshots, at, at+1) }), true
 }
 
-// taken reports whether the name that the request wants is another one's.
-func (s slot) taken(kind Kind, i int, name string) bool {
+// isNameTaken reports whether another share or snapshot already has the requested name.
+func (s slot) isNameTaken(kind Kind, i int, name string) bool {
 	switch kind {
 	case CreateShare:
 		return i >= 0
 	case RenameShare:
-		j := s.by("", name)
+		j := s.indexOf("", name)
 		return j >= 0 && j != i
 	case CreateSnapshot:
 		return i >= 0 && slices.ContainsFunc(s.rows[i].snapshots, func(r snapshotRow) bool { return r.name == name })
