@@ -5,18 +5,19 @@ import (
 	"fmt"
 )
 
-// ClientBase is the address before the first server's in the network of clients; this process has ClientGate.
+// Addresses in the client network. ClientBase is the address just before the first server's, and
+// ClientGate belongs to this process.
 const (
 	ClientBase = "10.78.0.0"
 	ClientGate = "10.78.0.254"
 	ClientBits = "/24"
 )
 
-// ClientInterface is a server's in the network of clients.
+// ClientInterface is the name of each server's interface in the client network.
 const ClientInterface = "clients"
 
-// Clients connects the servers and this process to one more network, of clients alone: in it addresses may move from one server to
-// another, and nothing is lost, whatever is between the servers.
+// Clients connects the servers and this process to a separate client network. Addresses in it can
+// move between servers, and faults between servers do not affect it.
 func (n *Network) Clients(ctx context.Context, servers int) error {
 	const bridge = "clients"
 	commands := [][]string{
@@ -35,5 +36,5 @@ func (n *Network) Clients(ctx context.Context, servers int) error {
 	return n.All(ctx, commands)
 }
 
-// ClientAddress is that of the i-th server, from 1 on, in the network of clients.
+// ClientAddress returns the address of the i-th server in the client network, counting from 1.
 func ClientAddress(i int) string { return fmt.Sprintf("10.78.0.%d", i) }

@@ -11,20 +11,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Latency is made in this process: the kernel hands it what is to be late, through a device, and gets it back after a while. Packets
-// that are under way when a latency ends are still late.
+// This process adds latency itself: the kernel routes packets to a TUN device, and the process
+// writes them back after a delay. Packets in flight when a latency fault ends are still delayed.
 
 const (
 	device       = "late"
-	deviceTable  = "7" // of routes, for what is late
+	deviceTable  = "7" // routing table for delayed packets
 	returnedRule = "1000"
-	delayedRule  = "1001" // after those of Drop, which count down from the first one
+	delayedRule  = "1001" // evaluated after returnedRule, so packets are delayed only once
 	maxPacket    = 64 << 10
-	headerBytes  = 20 // of IPv4, without options
+	headerBytes  = 20 // size of an IPv4 header without options
 )
 
-// openDevice makes the device.
-func openDevice() (*os.File, error) {
+// openTUN creates the TUN device that delays packets.
+func openTUN() (*os.File, error) {
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("/dev/net/tun: %w", err)
@@ -41,14 +41,15 @@ func openDevice() (*os.File, error) {
 	return os.NewFile(uintptr(fd), device), nil
 }
 
-// sendOn has what comes back from the device sent on to where it was to go, and everything that gets into it held.
-func (n *Network) sendOn(ctx context.Context, file *os.File) error {
+// startDelayLoop routes packets that return from the TUN device to their destination, and starts
+// delayPackets.
+func (n *Network) startDelayLoop(ctx context.Context, file *os.File) error {
 	err := n.All(ctx, [][]string{
 		{"ip", "link", "set", device, "up"},
 		{"ip", "route", "add", "default", "dev", device, "table", deviceTable},
 		{"ip", "rule", "add", "priority", returnedRule, "iif", device, "lookup", "main"},
 	})
-	for _, name := range []string{"all", device} { // its packets come from where no route leads
+	for _, name := range []string{"all", device} { // No route leads back to the packets' source through this device.
 		if err == nil {
 			err = os.WriteFile("/proc/sys/net/ipv4/conf/"+name+"/rp_filter", []byte("0"), 0o600)
 		}
@@ -57,12 +58,13 @@ func (n *Network) sendOn(ctx context.Context, file *os.File) error {
 		_ = file.Close()
 		return fmt.Errorf("network: device %s: %w", device, err)
 	}
-	go n.hold(file)
+	go n.delayPackets(file)
 	return nil
 }
 
-// hold gives packets back when they are late enough, for as long as the device is there.
-func (n *Network) hold(file *os.File) {
+// delayPackets writes each packet back to the device after its link's delay. It returns when the
+// device is closed.
+func (n *Network) delayPackets(file *os.File) {
 	buffer := make([]byte, maxPacket)
 	for {
 		size, err := file.Read(buffer)
@@ -73,16 +75,17 @@ func (n *Network) hold(file *os.File) {
 			continue
 		}
 		packet := slices.Clone(buffer[:size])
-		way := [2]netip.Addr{netip.AddrFrom4([4]byte(packet[12:16])), netip.AddrFrom4([4]byte(packet[16:20]))}
+		link := [2]netip.Addr{netip.AddrFrom4([4]byte(packet[12:16])), netip.AddrFrom4([4]byte(packet[16:20]))}
 		n.mu.Lock()
-		late := n.delays[way]
+		delay := n.delays[link]
 		n.mu.Unlock()
-		time.AfterFunc(late, func() { _, _ = file.Write(packet) }) // one that is lost is one of the things that happen
+		// A failed write is just packet loss, which servers must tolerate.
+		time.AfterFunc(delay, func() { _, _ = file.Write(packet) })
 	}
 }
 
-// Delay has everything that one server sends to another come so much later; 0 ends that.
-func (n *Network) Delay(ctx context.Context, from, to string, late time.Duration) error {
+// Delay sets the latency of packets from one server to another. Zero removes it.
+func (n *Network) Delay(ctx context.Context, from, to string, delay time.Duration) error {
 	source, err := netip.ParseAddr(from)
 	if err != nil {
 		return fmt.Errorf("network: %w", err)
@@ -93,15 +96,15 @@ func (n *Network) Delay(ctx context.Context, from, to string, late time.Duration
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	way := [2]netip.Addr{source, destination}
-	before := n.delays[way]
-	n.delays[way] = late
+	link := [2]netip.Addr{source, destination}
+	before := n.delays[link]
+	n.delays[link] = delay
 	switch {
-	case (before > 0) == (late > 0):
+	case (before > 0) == (delay > 0):
 		return nil
-	case late > 0:
-		return n.do(ctx, "ip", "rule", "add", "priority", delayedRule, "from", from, "to", to, "lookup", deviceTable)
+	case delay > 0:
+		return n.runCommand(ctx, "ip", "rule", "add", "priority", delayedRule, "from", from, "to", to, "lookup", deviceTable)
 	default:
-		return n.do(ctx, "ip", "rule", "del", "priority", delayedRule, "from", from, "to", to, "lookup", deviceTable)
+		return n.runCommand(ctx, "ip", "rule", "del", "priority", delayedRule, "from", from, "to", to, "lookup", deviceTable)
 	}
 }

@@ -1,9 +1,11 @@
-// Package network makes a network of namespaces for servers on one machine: each server has a namespace and an address of its
-// own, and all are connected to this process, which forwards and can be told to lose or to delay what one sends to another. This process
-// itself always reaches everybody, as clients do which are on the same side of a partition as the server that they use.
+// Package network connects servers on one machine through network namespaces. Each server has its
+// own namespace and address. This process routes between them and can drop or delay their packets.
+// It can always reach every server itself, like a client on the same side of a partition as its
+// server.
 //
-// It changes the network and mount namespaces that it runs in, so those have to be of the caller's own making: the kernel takes
-// everything away when the last process in them ends. It knows iproute2 and nft, and nothing of the servers.
+// The package modifies the current network and mount namespaces, so the caller must run in private
+// ones. The kernel cleans up when the last process in them exits. The package uses iproute2 and
+// nft, and does not depend on the servers.
 package network
 
 import (
@@ -20,47 +22,49 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Base is the address before the first server's; this process has Gate.
+// Addresses in the server network. Base is the address just before the first server's, and Gate
+// belongs to this process.
 const (
 	Base = "10.77.0.0"
 	Gate = "10.77.0.254"
 )
 
-// Network is the wires between servers. It may be used concurrently.
+// Network controls the links between servers. It is safe for concurrent use.
 type Network struct {
-	NoLatency error // why none can be made here; nil if it can
+	NoLatency error // why latency cannot be injected; nil if it can
 	tools     tool.Runner
 
 	mu     sync.Mutex
 	cuts   map[*[]Wire]bool
-	losses map[Wire]int                    // percent
+	losses map[Wire]int                    // packet loss in percent
 	delays map[[2]netip.Addr]time.Duration // by source and destination
 }
 
-// Prepare gives the namespaces that this process runs in what every network of servers needs: a place for the names of other
-// namespaces, and loopback.
+// Prepare sets up the current namespaces for a server network. It mounts a private /run for
+// namespace names and enables loopback.
 func Prepare(ctx context.Context) (*Network, error) {
 	n := &Network{tools: tool.NewMachine(), cuts: map[*[]Wire]bool{}, losses: map[Wire]int{}, delays: map[[2]netip.Addr]time.Duration{}}
-	if err := syscall.Mount("tmpfs", "/run", "tmpfs", 0, ""); err != nil { // where ip keeps its names
+	if err := syscall.Mount("tmpfs", "/run", "tmpfs", 0, ""); err != nil { // ip stores namespace names here.
 		return nil, fmt.Errorf("network: private /run: %w", err)
 	}
-	return n, n.do(ctx, "ip", "link", "set", "lo", "up")
+	return n, n.runCommand(ctx, "ip", "link", "set", "lo", "up")
 }
 
-// New prepares a network and connects that many servers, called n1 and so on, each to this process alone.
+// New prepares a network with the given number of servers, named n1, n2 and so on. Each server has
+// a direct link only to this process.
 func New(ctx context.Context, servers int) (*Network, error) {
 	n, err := Prepare(ctx)
 	if err != nil {
 		return nil, err
 	}
 	for i := 1; i <= servers; i++ {
-		if err := n.connect(ctx, i); err != nil {
+		if err := n.connectServer(ctx, i); err != nil {
 			return nil, err
 		}
 	}
-	var late *os.File
-	if late, n.NoLatency = openDevice(); n.NoLatency == nil { // a container may have namespaces, and no such device
-		if err := n.sendOn(ctx, late); err != nil {
+	var tun *os.File
+	if tun, n.NoLatency = openTUN(); n.NoLatency == nil { // A container may support namespaces but not TUN.
+		if err := n.startDelayLoop(ctx, tun); err != nil {
 			return nil, err
 		}
 	}
@@ -70,10 +74,10 @@ func New(ctx context.Context, servers int) (*Network, error) {
 	return n, nil
 }
 
-// Address is that of the i-th server, from 1 on.
+// Address returns the address of the i-th server, counting from 1.
 func Address(i int) string { return fmt.Sprintf("10.77.0.%d", i) }
 
-func (n *Network) connect(ctx context.Context, i int) error {
+func (n *Network) connectServer(ctx context.Context, i int) error {
 	name, here := fmt.Sprintf("n%d", i), fmt.Sprintf("to-n%d", i)
 	return n.All(ctx, [][]string{
 		{"ip", "netns", "add", name},
@@ -89,12 +93,12 @@ func (n *Network) connect(ctx context.Context, i int) error {
 	})
 }
 
-// Sources gives this process that many more addresses, from which clients may connect.
+// Sources adds count local addresses that clients can connect from, and returns them.
 func (n *Network) Sources(ctx context.Context, count int) ([]string, error) {
 	var all []string
 	for i := 1; i <= count; i++ {
 		address := netip.AddrFrom4([4]byte{10, 77, 1, byte(i)}).String()
-		if err := n.do(ctx, "ip", "addr", "add", address+"/32", "dev", "lo"); err != nil {
+		if err := n.runCommand(ctx, "ip", "addr", "add", address+"/32", "dev", "lo"); err != nil {
 			return nil, err
 		}
 		all = append(all, address)
@@ -102,60 +106,64 @@ func (n *Network) Sources(ctx context.Context, count int) ([]string, error) {
 	return all, nil
 }
 
-// Wrap writes a program of that name into dir that runs a server in the namespace of its name, and everything else here.
+// Wrap writes a wrapper script for executable to dir/name and returns its path. The script runs the
+// server command in that server's namespace, and other commands in the current one.
 func Wrap(executable, dir, name string) (string, error) {
-	ip, err := tool.Find("ip") // not the server's own, which may be one that fails
+	ip, err := tool.Find("ip") // Use an absolute path, because the server's PATH may have a faulty ip.
 	if err != nil {
 		return "", fmt.Errorf("network: %w", err)
 	}
 	program := filepath.Join(dir, name)
-	script := "#!/bin/sh\n[ \"$1\" = server ] || exec " + quote(executable) + " \"$@\"\n" +
-		"exec " + quote(ip) + " netns exec \"$(basename \"$(dirname \"$3\")\")\" " + quote(executable) + " \"$@\"\n"
+	script := "#!/bin/sh\n[ \"$1\" = server ] || exec " + shellQuote(executable) + " \"$@\"\n" +
+		"exec " + shellQuote(ip) + " netns exec \"$(basename \"$(dirname \"$3\")\")\" " + shellQuote(executable) + " \"$@\"\n"
 	if err := os.WriteFile(program, []byte(script), 0o700); err != nil {
 		return "", fmt.Errorf("network: %w", err)
 	}
 	return program, nil
 }
 
-func quote(path string) string { return "'" + strings.ReplaceAll(path, "'", `'\''`) + "'" }
+func shellQuote(path string) string { return "'" + strings.ReplaceAll(path, "'", `'\''`) + "'" }
 
-// Wire is one direction between two servers: the addresses of who sends and of who hears it.
+// Wire is a one-way link between two servers, identified by their addresses.
 type Wire struct{ From, To string }
 
-// Around are the wires from a server, which is mute without them, and those to it, without which it is deaf.
-func Around(server string, others []string, mute, deaf bool) []Wire {
+// WiresOf returns the links from server to the others if outgoing is set, and the reverse links if
+// incoming is set.
+func Around(server string, others []string, outgoing, incoming bool) []Wire {
 	var wires []Wire
 	for _, other := range others {
-		if mute {
+		if outgoing {
 			wires = append(wires, Wire{server, other})
 		}
-		if deaf {
+		if incoming {
 			wires = append(wires, Wire{other, server})
 		}
 	}
 	return wires
 }
 
-// Cut has everything lost that is sent on these wires until mend is called, which can be repeated. It has to be called also after an error: of
-// a command that was killed nobody knows what it has done.
-func (n *Network) Cut(ctx context.Context, wires []Wire) (mend func(context.Context) error, err error) {
+// Cut drops all packets on the given links until heal is called. Calling heal repeatedly is safe.
+// The caller must call it even after an error, because a killed nft may still have installed the
+// rules.
+func (n *Network) Cut(ctx context.Context, wires []Wire) (heal func(context.Context) error, err error) {
 	cut := &wires
 	return func(ctx context.Context) error {
-		return n.drop(ctx, func() { delete(n.cuts, cut) })
-	}, n.drop(ctx, func() { n.cuts[cut] = true })
+		return n.updateDropRules(ctx, func() { delete(n.cuts, cut) })
+	}, n.updateDropRules(ctx, func() { n.cuts[cut] = true })
 }
 
-// Lose has so many of a hundred packets lost, at random, that one server sends to another; 0 ends that.
+// Lose randomly drops the given percentage of packets from one server to another. Zero stops the
+// loss.
 func (n *Network) Lose(ctx context.Context, from, to string, percent int) error {
-	return n.drop(ctx, func() {
+	return n.updateDropRules(ctx, func() {
 		if n.losses[Wire{from, to}] = percent; percent == 0 {
 			delete(n.losses, Wire{from, to})
 		}
 	})
 }
 
-// drop changes what is lost, and has the kernel follow.
-func (n *Network) drop(ctx context.Context, change func()) error {
+// updateDropRules calls change under the lock and then replaces the kernel's nftables drop rules.
+func (n *Network) updateDropRules(ctx context.Context, change func()) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	change()
@@ -174,17 +182,17 @@ func (n *Network) drop(ctx context.Context, change func()) error {
 	return err
 }
 
-// All runs commands until one fails.
+// RunCommands runs commands in order and stops at the first failure.
 func (n *Network) All(ctx context.Context, commands [][]string) error {
 	for _, command := range commands {
-		if err := n.do(ctx, command...); err != nil {
+		if err := n.runCommand(ctx, command...); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (n *Network) do(ctx context.Context, command ...string) error {
+func (n *Network) runCommand(ctx context.Context, command ...string) error {
 	_, err := n.tools.Run(ctx, tool.Cmd{Name: command[0], Args: command[1:]})
 	return err
 }
