@@ -1,8 +1,9 @@
-// Package nfs is what a chaos run needs to have shares over NFS on a machine whose kernel has no NFS: a small client of NFSv4.0 in this
-// process, which knows of a write whether it is stable, and the list of mounts by which a Ganesha finds the subvolumes of btrfs.
+// Package nfs lets a chaos run use NFS shares on a machine without kernel NFS support. It provides
+// a small in-process NFSv4.0 client that verifies that writes are stable, and the mount table
+// through which Ganesha finds btrfs subvolumes.
 //
-// The tools of libnfs would not do as a client: nfs-cp asks for a COMMIT when it closes the file, does not look what comes of it, and ends
-// with 0 (utils/nfs-cp.c, free_file_context, in 4.0.0 and since).
+// The libnfs tools are unsuitable as a client: nfs-cp sends a COMMIT on close, ignores the result,
+// and exits with 0 (utils/nfs-cp.c, free_file_context, since 4.0.0).
 package nfs
 
 import (
@@ -24,112 +25,115 @@ const (
 
 	accessWrite   = 2
 	denyNothing   = 0
-	create        = 1
-	unchecked     = 0 // create the file, or take the one that is there
+	openCreate    = 1
+	unchecked     = 0 // create the file, or open it if it exists
 	claimNull     = 0
 	confirmOpen   = 2
-	modeBit       = 1 << (33 - 32) // of the second word of attributes
-	fileSync      = 2              // data and metadata are stable before the answer
+	modeBit       = 1 << (33 - 32) // bit in the second word of the attribute bitmap
+	fileSync      = 2              // data and metadata are stable before the reply
 	stateBytes    = 16
 	verifierBytes = 8
 )
 
 const (
-	chunk = 64 << 10
-	pause = 100 * time.Millisecond // before a server that has asked for patience is asked again
+	chunkSize  = 64 << 10
+	retryDelay = 100 * time.Millisecond // wait after NFS4ERR_DELAY or NFS4ERR_GRACE
 )
 
-// Config says what to reach, and as whom.
+// Config specifies the share to connect to and the client's identity.
 type Config struct {
 	Address string        // host:port of the server
-	Path    string        // of the share
-	Name    string        // of the client, which is nobody else's
-	Timeout time.Duration // of each call; what nobody answers would be waited for without end
+	Path    string        // export path of the share
+	Name    string        // unique name of the client
+	Timeout time.Duration // limit for each call, which could otherwise block forever
 }
 
-// Client reads and writes the files in a share's root. Its connection is kept until something goes wrong. One call at a time.
+// Client reads and writes files in a share's root directory. It reuses its connection until an
+// error occurs. It is not safe for concurrent use.
 type Client struct {
 	config Config
 	path   []string
-	conn   *compound.Conn // nil: the next call connects
-	id     []byte         // that the server has given this client
-	boots  uint64         // how often it has connected: as a machine that was started again, which holds nothing
-	serial uint32         // of what it has opened and closed since
+	conn   *compound.Conn // nil while disconnected; the next call connects
+	id     []byte         // client ID assigned by the server
+	// boots counts connections. Each one looks to the server like a rebooted client without state.
+	boots uint64
+	seqID uint32 // sequence ID for OPEN and CLOSE on this connection
 }
 
-// New makes a client; nothing is sent yet.
+// New returns a client. It does not connect until the first call.
 func New(cfg Config) *Client {
 	return &Client{config: cfg, path: strings.Split(strings.Trim(cfg.Path, "/"), "/")}
 }
 
-// Close ends the connection.
+// Close closes the connection.
 func (c *Client) Close() {
 	if c.conn != nil {
-		_ = c.conn.Close() // nothing is under way
+		_ = c.conn.Close() // No call is in flight.
 		c.conn = nil
 	}
 }
 
-// Put writes a whole file, and returns nil if the server says that all of it is on disk (FILE_SYNC). While the server is in its period of
-// grace it waits. What broke off is not repeated: it may have been carried out.
+// Put writes a whole file and returns nil only if the server reports all of it as stable
+// (FILE_SYNC). It waits while the server is in its grace period. It does not retry an interrupted
+// call, which may have taken effect.
 func (c *Client) Put(ctx context.Context, name string, content []byte) error {
-	return c.do(ctx, "write of "+name, func(ctx context.Context) error {
-		state, err := c.open(ctx, name)
+	return c.runWithRetry(ctx, "write of "+name, func(ctx context.Context) error {
+		state, err := c.createAndOpen(ctx, name)
 		if err != nil {
 			return err
 		}
-		for at := 0; at < len(content); at += chunk {
-			if err := c.write(ctx, name, state, at, content[at:min(at+chunk, len(content))]); err != nil {
+		for at := 0; at < len(content); at += chunkSize {
+			if err := c.write(ctx, name, state, at, content[at:min(at+chunkSize, len(content))]); err != nil {
 				return err
 			}
 		}
-		_, err = c.call(ctx, c.at(name, compound.Op(opClose).U32(c.serial).Raw(state)))
-		c.serial++
+		_, err = c.call(ctx, c.opsOnFile(name, compound.Op(opClose).U32(c.seqID).Raw(state)))
+		c.seqID++
 		return err
 	})
 }
 
 func (c *Client) write(ctx context.Context, name string, state []byte, at int, data []byte) error {
-	answer, err := c.call(ctx, c.at(name, compound.Op(opWrite).Raw(state).U64(uint64(at)).U32(fileSync).Opaque(string(data))))
+	reply, err := c.call(ctx, c.opsOnFile(name, compound.Op(opWrite).Raw(state).U64(uint64(at)).U32(fileSync).Opaque(string(data))))
 	if err != nil {
 		return err
 	}
-	in := decoder{answer, nil}
+	in := decoder{reply, nil}
 	if count, committed := in.u32(), in.u32(); in.err != nil || int(count) != len(data) || committed != fileSync {
 		return fmt.Errorf("%d of %d bytes are written, committed: %d: %w", count, len(data), committed, errors.Join(in.err, ErrAnswer))
 	}
 	return nil
 }
 
-// open makes a file and opens it.
-func (c *Client) open(ctx context.Context, name string) (state []byte, err error) {
-	open := compound.Op(opOpen).U32(c.serial).U32(accessWrite).U32(denyNothing).Raw(c.id).Opaque(c.config.Name)
-	open.U32(create).U32(unchecked).U32(2).U32(0).U32(modeBit).U32(4).U32(0o644) // with a mode and no other attribute
+// createAndOpen creates a file and opens it for writing.
+func (c *Client) createAndOpen(ctx context.Context, name string) (state []byte, err error) {
+	open := compound.Op(opOpen).U32(c.seqID).U32(accessWrite).U32(denyNothing).Raw(c.id).Opaque(c.config.Name)
+	open.U32(openCreate).U32(unchecked).U32(2).U32(0).U32(modeBit).U32(4).U32(0o644) // Set only the mode attribute.
 	open.U32(claimNull).Opaque(name)
-	answer, err := c.call(ctx, append(compound.Walk(c.path...), open))
-	c.serial++
+	reply, err := c.call(ctx, append(compound.Walk(c.path...), open))
+	c.seqID++
 	if err != nil {
 		return nil, err
 	}
-	in := decoder{answer, nil}
+	in := decoder{reply, nil}
 	state = in.bytes(stateBytes)
-	in.bytes(4 + 8 + 8) // what has become of the directory
+	in.bytes(4 + 8 + 8) // Skip the directory's change info.
 	if in.u32()&confirmOpen == 0 || in.err != nil {
 		return state, in.err
 	}
-	answer, err = c.call(ctx, c.at(name, compound.Op(opOpenConfirm).Raw(state).U32(c.serial)))
-	c.serial++
-	in = decoder{answer, err}
+	reply, err = c.call(ctx, c.opsOnFile(name, compound.Op(opOpenConfirm).Raw(state).U32(c.seqID)))
+	c.seqID++
+	in = decoder{reply, err}
 	return in.bytes(stateBytes), in.err
 }
 
 // Get reads a whole file.
 func (c *Client) Get(ctx context.Context, name string) (content []byte, err error) {
-	err = c.do(ctx, "read of "+name, func(ctx context.Context) error {
+	err = c.runWithRetry(ctx, "read of "+name, func(ctx context.Context) error {
 		content = nil
 		for {
-			answer, err := c.call(ctx, c.at(name, compound.Op(opRead).Raw(make([]byte, stateBytes)).U64(uint64(len(content))).U32(chunk)))
-			in := decoder{answer, err}
+			reply, err := c.call(ctx, c.opsOnFile(name, compound.Op(opRead).Raw(make([]byte, stateBytes)).U64(uint64(len(content))).U32(chunkSize)))
+			in := decoder{reply, err}
 			end := in.u32() != 0
 			data := in.opaque()
 			if in.err != nil {
@@ -145,13 +149,14 @@ func (c *Client) Get(ctx context.Context, name string) (content []byte, err erro
 
 // List returns the names of everything in the share's root.
 func (c *Client) List(ctx context.Context) (names []string, err error) {
-	err = c.do(ctx, "list", func(ctx context.Context) error {
+	err = c.runWithRetry(ctx, "list", func(ctx context.Context) error {
 		names = nil
 		cookie, verifier := uint64(0), make([]byte, verifierBytes)
 		for {
-			list := compound.Op(opReaddir).U64(cookie).Raw(verifier).U32(chunk).U32(chunk).U32(0) // and no attributes
-			answer, err := c.call(ctx, append(compound.Walk(c.path...), list))
-			in := decoder{answer, err}
+			// Request no attributes.
+			list := compound.Op(opReaddir).U64(cookie).Raw(verifier).U32(chunkSize).U32(chunkSize).U32(0)
+			reply, err := c.call(ctx, append(compound.Walk(c.path...), list))
+			in := decoder{reply, err}
 			verifier = in.bytes(verifierBytes)
 			for in.u32() != 0 {
 				cookie = in.u64()
@@ -167,17 +172,17 @@ func (c *Client) List(ctx context.Context) (names []string, err error) {
 	return names, err
 }
 
-// at are an operation on a file, and those that lead there.
-func (c *Client) at(name string, op *compound.Args) []*compound.Args {
+// opsOnFile returns the lookups that select the named file, followed by op.
+func (c *Client) opsOnFile(name string, op *compound.Args) []*compound.Args {
 	return append(compound.Walk(append(c.path[:len(c.path):len(c.path)], name)...), op)
 }
 
-// errWait is the answer of a server that has done nothing and wants to be asked again.
-var errWait = errors.New("the server asks for patience")
+// errRetryLater means that the server did not execute the request and wants the client to retry.
+var errRetryLater = errors.New("the server asks the client to retry later")
 
-// do connects if need be and does something, again for as long as the server asks for patience. After any failure the connection is given up, and
-// with it what the server holds for this client.
-func (c *Client) do(ctx context.Context, what string, do func(ctx context.Context) error) error {
+// runWithRetry connects if necessary and calls do, retrying while the server returns errRetryLater.
+// After any failure it closes the connection, which abandons the client's state on the server.
+func (c *Client) runWithRetry(ctx context.Context, what string, do func(ctx context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, c.config.Timeout)
 	defer cancel()
 	for {
@@ -189,13 +194,14 @@ func (c *Client) do(ctx context.Context, what string, do func(ctx context.Contex
 			return nil
 		}
 		c.Close()
-		if !errors.Is(err, errWait) || !wait(ctx) {
+		if !errors.Is(err, errRetryLater) || !sleepBeforeRetry(ctx) {
 			return fmt.Errorf("nfs: %s at %s: %w", what, c.config.Address, err)
 		}
 	}
 }
 
-// connect introduces the client to the server, as one that was started anew.
+// connect opens a connection if there is none, and registers with the server as a newly booted
+// client.
 func (c *Client) connect(ctx context.Context) (err error) {
 	if c.conn != nil {
 		return nil
@@ -203,11 +209,11 @@ func (c *Client) connect(ctx context.Context) (err error) {
 	if c.conn, err = compound.Dial(ctx, c.config.Address); err != nil {
 		return err
 	}
-	c.boots, c.serial = c.boots+1, 0
-	known := compound.Op(opSetClientID).U64(c.boots).Opaque(c.config.Name)
-	known.U32(0x40000000).Opaque("tcp").Opaque("0.0.0.0.0.0").U32(1) // nowhere to be called back
-	answer, err := c.call(ctx, []*compound.Args{known})
-	in := decoder{answer, err}
+	c.boots, c.seqID = c.boots+1, 0
+	setClientID := compound.Op(opSetClientID).U64(c.boots).Opaque(c.config.Name)
+	setClientID.U32(0x40000000).Opaque("tcp").Opaque("0.0.0.0.0.0").U32(1) // The client has no callback address.
+	reply, err := c.call(ctx, []*compound.Args{setClientID})
+	in := decoder{reply, err}
 	c.id = in.bytes(8)
 	confirm := in.bytes(verifierBytes)
 	if in.err != nil {
@@ -218,20 +224,20 @@ func (c *Client) connect(ctx context.Context) (err error) {
 }
 
 func (c *Client) call(ctx context.Context, ops []*compound.Args) ([]byte, error) {
-	answer, status, err := c.conn.Call(ctx, ops...)
+	reply, status, err := c.conn.Call(ctx, ops...)
 	switch {
 	case err != nil:
 		return nil, err
 	case status == compound.Delay || status == statusGrace:
-		return nil, fmt.Errorf("NFSv4 status %d: %w", status, errWait)
+		return nil, fmt.Errorf("NFSv4 status %d: %w", status, errRetryLater)
 	case status != compound.OK:
 		return nil, fmt.Errorf("NFSv4 status %d: %w", status, ErrAnswer)
 	}
-	return answer, nil
+	return reply, nil
 }
 
-func wait(ctx context.Context) bool {
-	timer := time.NewTimer(pause)
+func sleepBeforeRetry(ctx context.Context) bool {
+	timer := time.NewTimer(retryDelay)
 	defer timer.Stop()
 	select {
 	case <-ctx.Done():
@@ -241,10 +247,11 @@ func wait(ctx context.Context) bool {
 	}
 }
 
-// ErrAnswer means that the server has refused something, or answered nonsense. After any other error it can be asked again.
-var ErrAnswer = errors.New("the server's answer is no success")
+// ErrAnswer means that the server rejected a request or sent a malformed reply. Any other error can
+// be retried.
+var ErrAnswer = errors.New("the server's reply is an error or malformed")
 
-// decoder takes an answer apart (RFC 4506). After the first error it returns nothing.
+// decoder parses an XDR reply (RFC 4506). After the first error it returns zero values.
 type decoder struct {
 	rest []byte
 	err  error
@@ -252,7 +259,7 @@ type decoder struct {
 
 func (d *decoder) bytes(n int) []byte {
 	if d.err == nil && (n < 0 || n > len(d.rest)) {
-		d.err = fmt.Errorf("answer is cut off: %d bytes of %d: %w", len(d.rest), n, ErrAnswer)
+		d.err = fmt.Errorf("reply is truncated: %d bytes of %d: %w", len(d.rest), n, ErrAnswer)
 	}
 	if d.err != nil {
 		return nil

@@ -11,31 +11,32 @@ import (
 )
 
 const (
-	walked    = 2 // operations that lead to the root of the share
+	lookupOps = 2 // number of operations that select the share's root
 	unstable  = 0
 	statusBad = 5
 )
 
-// answer is what a scripted server says to one call; nil: it ends the connection instead.
-type answer []byte
+// scriptedReply is the fake server's reply to one call. A nil reply closes the connection instead.
+type scriptedReply []byte
 
-// said is the success of so many operations, the last of which answers with more than that.
-func said(ops int, more encoder) answer {
-	m := args().u32(0).opaque("").u32(uint32(ops))
+// successReply returns a reply in which ops operations succeed and the last one has the result
+// lastResult.
+func successReply(ops int, lastResult encoder) scriptedReply {
+	m := newEncoder().u32(0).opaque("").u32(uint32(ops))
 	for range ops {
 		m = m.u32(0).u32(0)
 	}
-	return answer(m.raw(more))
+	return scriptedReply(m.raw(lastResult))
 }
 
-func refused(status uint32) answer {
-	return answer(args().u32(status).opaque("").u32(0))
+func errorReply(status uint32) scriptedReply {
+	return scriptedReply(newEncoder().u32(status).opaque("").u32(0))
 }
 
-// encoder writes what decoder reads.
+// encoder builds XDR data.
 type encoder []byte
 
-func args() encoder { return nil }
+func newEncoder() encoder { return nil }
 
 func (e encoder) raw(data []byte) encoder { return append(e, data...) }
 func (e encoder) u32(n uint32) encoder    { return binary.BigEndian.AppendUint32(e, n) }
@@ -44,8 +45,10 @@ func (e encoder) opaque(text string) encoder {
 	return e.u32(uint32(len(text))).raw([]byte(text)).raw(make([]byte, (4-len(text)%4)%4))
 }
 
-// serve answers calls on any number of connections with the script, and returns a client of it and how many calls there were.
-func serve(t *testing.T, script ...answer) (*Client, func() int) {
+// startScriptedServer starts a server that sends the scripted replies in order, across connections.
+// It returns a client, and a function that stops the server and returns the number of answered
+// calls.
+func startScriptedServer(t *testing.T, script ...scriptedReply) (*Client, func() int) {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -59,7 +62,7 @@ func serve(t *testing.T, script ...answer) (*Client, func() int) {
 			if err != nil {
 				return
 			}
-			for answerCall(conn, &script) {
+			for replyToCall(conn, &script) {
 				calls++
 			}
 			_ = conn.Close()
@@ -74,7 +77,7 @@ func serve(t *testing.T, script ...answer) (*Client, func() int) {
 	}
 }
 
-func answerCall(conn net.Conn, script *[]answer) bool {
+func replyToCall(conn net.Conn, script *[]scriptedReply) bool {
 	var head [4]byte
 	if _, err := io.ReadFull(conn, head[:]); err != nil {
 		return false
@@ -88,38 +91,39 @@ func answerCall(conn net.Conn, script *[]answer) bool {
 	if next == nil {
 		return false
 	}
-	reply := args().raw(call[:4]).u32(1).u32(0).u32(0).u32(0).u32(0).raw(next)
+	reply := newEncoder().raw(call[:4]).u32(1).u32(0).u32(0).u32(0).u32(0).raw(next)
 	_, err := conn.Write(append(binary.BigEndian.AppendUint32(nil, 1<<31|uint32(len(reply))), reply...))
 	return err == nil
 }
 
-// TestPut: a record is acknowledged when the server says of all of it that it is stable, and of nothing less. A server that asks for patience
-// is asked again; what may have been carried out is not repeated.
-func TestPut(t *testing.T) {
-	hello := []answer{said(1, args().u64(7).u64(8)), said(1, args())}
-	opened := said(walked+1, args().raw(make([]byte, stateBytes+20)).u32(0))
-	confirm := said(walked+1, args().raw(make([]byte, stateBytes+20)).u32(confirmOpen))
-	written := func(count, committed uint32) answer {
-		return said(walked+2, args().u32(count).u32(committed).u64(0))
+// TestPutRequiresStableWrite checks that Put succeeds only if the server reports all data as
+// stable. Put must retry during the grace period, but must not repeat a call that may have taken
+// effect.
+func TestPutRequiresStableWrite(t *testing.T) {
+	hello := []scriptedReply{successReply(1, newEncoder().u64(7).u64(8)), successReply(1, newEncoder())}
+	opened := successReply(lookupOps+1, newEncoder().raw(make([]byte, stateBytes+20)).u32(0))
+	confirm := successReply(lookupOps+1, newEncoder().raw(make([]byte, stateBytes+20)).u32(confirmOpen))
+	written := func(count, committed uint32) scriptedReply {
+		return successReply(lookupOps+2, newEncoder().u32(count).u32(committed).u64(0))
 	}
-	done := said(walked+2, args())
+	done := successReply(lookupOps+2, newEncoder())
 	for name, test := range map[string]struct {
-		script []answer
+		script []scriptedReply
 		ok     bool
 		calls  int
 	}{
 		"stable":                    {append(hello, opened, written(4, fileSync), done), true, 5},
-		"stable, after a confirm":   {append(hello, confirm, said(walked+2, args().raw(make([]byte, stateBytes))), written(4, fileSync), done), true, 6},
+		"stable, after a confirm":   {append(hello, confirm, successReply(lookupOps+2, newEncoder().raw(make([]byte, stateBytes))), written(4, fileSync), done), true, 6},
 		"in the server's memory":    {append(hello, opened, written(4, unstable), done), false, 4},
 		"half of it":                {append(hello, opened, written(2, fileSync), done), false, 4},
-		"refused":                   {append(hello, opened, refused(statusBad)), false, 4},
+		"refused":                   {append(hello, opened, errorReply(statusBad)), false, 4},
 		"no answer":                 {append(hello, opened, nil), false, 3},
-		"half an answer":            {append(hello, opened, said(walked+2, args().u32(4))), false, 4},
-		"not closed":                {append(hello, opened, written(4, fileSync), refused(statusBad)), false, 5},
-		"after the period of grace": {slices.Concat(hello, []answer{refused(uint32(statusGrace))}, hello, []answer{opened, written(4, fileSync), done}), true, 8},
+		"half an answer":            {append(hello, opened, successReply(lookupOps+2, newEncoder().u32(4))), false, 4},
+		"not closed":                {append(hello, opened, written(4, fileSync), errorReply(statusBad)), false, 5},
+		"after the period of grace": {slices.Concat(hello, []scriptedReply{errorReply(uint32(statusGrace))}, hello, []scriptedReply{opened, written(4, fileSync), done}), true, 8},
 	} {
 		t.Run(name, func(t *testing.T) {
-			client, calls := serve(t, slices.Clone(test.script)...)
+			client, calls := startScriptedServer(t, slices.Clone(test.script)...)
 			err := client.Put(t.Context(), "record", []byte("data"))
 			if (err == nil) != test.ok {
 				t.Errorf("%v, want success: %t", err, test.ok)
@@ -131,13 +135,14 @@ func TestPut(t *testing.T) {
 	}
 }
 
-// TestDecoder: after what is cut off nothing is made up.
-func TestDecoder(t *testing.T) {
-	in := decoder{rest: args().u32(1).opaque("abc").u64(2)}
+// TestDecoderRejectsTruncatedInput checks that the decoder reports truncated input and returns only
+// zero values afterwards.
+func TestDecoderRejectsTruncatedInput(t *testing.T) {
+	in := decoder{rest: newEncoder().u32(1).opaque("abc").u64(2)}
 	if n, text, long := in.u32(), string(in.opaque()), in.u64(); n != 1 || text != "abc" || long != 2 || in.err != nil || len(in.rest) != 0 {
 		t.Errorf("%d %q %d, %d bytes left: %v", n, text, long, len(in.rest), in.err)
 	}
-	for name, data := range map[string][]byte{"nothing": nil, "a long text": args().u32(1<<32 - 1).u32(0), "no padding": args().opaque("abc")[:7]} {
+	for name, data := range map[string][]byte{"nothing": nil, "a long text": newEncoder().u32(1<<32 - 1).u32(0), "no padding": newEncoder().opaque("abc")[:7]} {
 		in := decoder{rest: data}
 		if in.opaque(); !errors.Is(in.err, ErrAnswer) {
 			t.Errorf("%s: %v", name, in.err)

@@ -14,8 +14,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Subvolumes are what a Ganesha that was built without libbtrfsutil, as Debian's is, does not see for itself: it serves what the list of
-// mounts has, and of that the program reads /etc/mtab. Here that is a file, with the data of every replica as if it were mounted.
+// Subvolumes lists btrfs subvolumes in /etc/mtab as if they were mounted. A Ganesha built without
+// libbtrfsutil, such as Debian's, cannot detect subvolumes and serves only the file systems in
+// /etc/mtab.
 type Subvolumes struct {
 	pools []string
 	stop  context.CancelFunc
@@ -23,11 +24,12 @@ type Subvolumes struct {
 	err   error
 }
 
-// listEvery is how old the list may be: a replica is made, and Ganesha told to serve it, in little more.
-const listEvery = 10 * time.Millisecond
+// refreshInterval is how often /etc/mtab is updated. It is short because Ganesha exports a replica
+// very soon after its creation.
+const refreshInterval = 10 * time.Millisecond
 
-// ListSubvolumes keeps the list for pools on btrfs. It puts a copy of /etc, in dir, in the place of /etc, so the mount namespace has to be
-// of the caller's own making.
+// ListSubvolumes keeps /etc/mtab up to date with the replicas in the given btrfs pools. It copies
+// /etc to dir and mounts the copy over /etc, so the caller must run in a private mount namespace.
 func ListSubvolumes(ctx context.Context, dir string, pools []string) (*Subvolumes, error) {
 	if _, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "cp", Args: []string{"-a", "/etc/.", dir}}); err != nil {
 		return nil, fmt.Errorf("copy of /etc: %w", err)
@@ -41,19 +43,19 @@ func ListSubvolumes(ctx context.Context, dir string, pools []string) (*Subvolume
 	}
 	s := &Subvolumes{pools: pools}
 	ctx, s.stop = context.WithCancel(context.WithoutCancel(ctx))
-	s.group.Go(func() { s.err = s.keep(ctx, string(mounts)) })
+	s.group.Go(func() { s.err = s.maintainMtab(ctx, string(mounts)) })
 	return s, nil
 }
 
-// Close ends it, and says what has gone wrong.
+// Close stops the updates, restores /etc, and returns any error that occurred.
 func (s *Subvolumes) Close() error {
 	s.stop()
 	s.group.Wait()
 	return errors.Join(s.err, syscall.Unmount("/etc", syscall.MNT_DETACH))
 }
 
-func (s *Subvolumes) keep(ctx context.Context, mounts string) error {
-	ticker := time.NewTicker(listEvery)
+func (s *Subvolumes) maintainMtab(ctx context.Context, mounts string) error {
+	ticker := time.NewTicker(refreshInterval)
 	defer ticker.Stop()
 	for last := ""; ctx.Err() == nil; {
 		var text strings.Builder
