@@ -1,5 +1,5 @@
-// Package report shows a chaos run to people: one page without anything outside of it, and a few lines for a terminal. It knows
-// facts and verdicts, and nothing of how they came about.
+// Package report renders the result of a chaos run as a self-contained HTML page or as a short text
+// summary. It depends only on the recorded facts and verdicts.
 package report
 
 import (
@@ -16,9 +16,9 @@ import (
 	"github.com/cairn-storage/cairn/chaos/validate"
 )
 
-// Run is what is shown.
+// Run is the data that a report displays.
 type Run struct {
-	Title    string // such as the command that repeats it
+	Title    string // page title, such as the command that repeats the run
 	Plan     []string
 	Cannot   []string
 	Notes    []string
@@ -30,36 +30,36 @@ type Run struct {
 //go:embed page.html
 var page string
 
-// HTML writes the page.
+// HTML writes the report as an HTML page.
 func HTML(out io.Writer, r Run) error {
 	parsed, err := template.New("page").Parse(page)
 	if err != nil {
 		return fmt.Errorf("report: %w", err)
 	}
-	if err := parsed.Execute(out, view(r)); err != nil {
+	if err := parsed.Execute(out, newPageData(r)); err != nil {
 		return fmt.Errorf("report: %w", err)
 	}
 	return nil
 }
 
-// Text writes the verdicts, a line for each check and each violation.
+// Text writes the verdicts, with one line for each check and each violation.
 func Text(out io.Writer, r Run) error {
 	var b strings.Builder
-	for _, f := range failovers(r.History) {
+	for _, f := range measureFailovers(r.History) {
 		fmt.Fprintf(&b, "          %s: %s (%s): no acknowledged write for %s\n", f.Share, f.After, f.How, f.Gap)
 	}
-	fmt.Fprintf(&b, "records: %s\n", strings.Join(records(r.History.Acks), ", "))
+	fmt.Fprintf(&b, "records: %s\n", strings.Join(formatAckCounts(r.History.Acks), ", "))
 	for _, v := range r.Verdicts {
 		verdict := "ok"
 		if len(v.Violations) > 0 {
 			verdict = fmt.Sprintf("%d VIOLATIONS", len(v.Violations))
 		} else if v.Looked == 0 {
-			verdict = "nothing to look at"
+			verdict = "nothing to check"
 		}
 		fmt.Fprintf(&b, "%-18s %7d facts  %s\n", v.Check, v.Looked, verdict)
 		for i, violation := range v.Violations {
-			if i == most {
-				fmt.Fprintf(&b, "    … and %d more\n", len(v.Violations)-most)
+			if i == maxPrintedViolations {
+				fmt.Fprintf(&b, "    … and %d more\n", len(v.Violations)-maxPrintedViolations)
 				break
 			}
 			fmt.Fprintf(&b, "    %s\n", violation)
@@ -69,38 +69,39 @@ func Text(out io.Writer, r Run) error {
 	return err
 }
 
-// most is how many violations of one check a terminal gets.
-const most = 10
+// maxPrintedViolations is the number of violations that Text prints per check.
+const maxPrintedViolations = 10
 
-// failover is how long nobody could write at a change of roles.
+// failover describes the write outage during one change of the active replica.
 type failover struct {
 	Share string
-	After string // what has ended
+	After string // epoch or time after which the change happened
 	How   string
 	Gap   time.Duration
 }
 
-// records is how many were acknowledged, by protocol.
-func records(acks []model.Ack) []string {
+// formatAckCounts returns the number of acknowledged records for each protocol, as text.
+func formatAckCounts(acks []model.Ack) []string {
 	counts := map[string]int{}
 	for _, ack := range acks {
 		counts["over "+ack.Protocol]++
 	}
-	return texts(counts)
+	return formatCounts(counts)
 }
 
-// ofOldCopy reports whether a write was acknowledged before a change of roles: by its epoch or, where the answer does not say it, by its time.
-func ofOldCopy(ack model.Ack, t model.Takeover) bool {
+// isBeforeTakeover reports whether the old active replica acknowledged the write. It compares
+// epochs, or times if the acknowledgement has no epoch.
+func isBeforeTakeover(ack model.Ack, t model.Takeover) bool {
 	if !ack.Signed() {
 		return ack.Return <= t.At
 	}
 	return ack.Epoch <= t.From
 }
 
-func failovers(h model.History) []failover {
+func measureFailovers(h model.History) []failover {
 	var all []failover
 	for _, t := range h.Takeovers {
-		f := failover{Share: t.Share, After: "after " + round(t.At).String(), How: "failover, up to " + t.LeftBehind.String() + " left behind"}
+		f := failover{Share: t.Share, After: "after " + roundToMillisecond(t.At).String(), How: "failover, up to " + t.LeftBehind.String() + " left behind"}
 		if t.From > 0 {
 			f.After = fmt.Sprintf("after epoch %d", t.From)
 		}
@@ -111,7 +112,7 @@ func failovers(h model.History) []failover {
 		for _, ack := range h.Acks {
 			switch {
 			case ack.Share != t.Share:
-			case ofOldCopy(ack, t):
+			case isBeforeTakeover(ack, t):
 				last = max(last, ack.Return)
 			default:
 				first = min(first, ack.Return)
@@ -125,21 +126,21 @@ func failovers(h model.History) []failover {
 	return all
 }
 
-// lane is a row of the time line.
+// lane is a row of the timeline.
 type lane struct {
 	Name  string
 	Y     int
 	Spans []span
 }
 
-// span is a mark on it. Positions are in units of the picture.
+// span is a bar on the timeline. Its position and width are in SVG units.
 type span struct {
 	X, W  float64
 	Class string
 	Title string
 }
 
-type shown struct {
+type pageData struct {
 	Run
 	Failovers []failover
 	Lanes     []lane
@@ -156,8 +157,8 @@ const (
 	laneHeight = 22
 )
 
-func view(r Run) shown {
-	s := shown{Run: r, Failovers: failovers(r.History), Width: width}
+func newPageData(r Run) pageData {
+	s := pageData{Run: r, Failovers: measureFailovers(r.History), Width: width}
 	end := time.Second
 	for _, op := range r.History.Operations {
 		end = max(end, op.Return)
@@ -171,13 +172,13 @@ func view(r Run) shown {
 		lanes[name] = append(lanes[name], span{x(from), max(1.5, x(to)-x(from)), class, title})
 	}
 	for _, f := range r.History.Faults {
-		add("fault: "+f.Target, "fault", fmt.Sprintf("%s of %s, %s to %s", f.Kind, f.Target, round(f.From), round(f.To)), f.From, f.To)
+		add("fault: "+f.Target, "fault", fmt.Sprintf("%s of %s, %s to %s", f.Kind, f.Target, roundToMillisecond(f.From), roundToMillisecond(f.To)), f.From, f.To)
 	}
 	for _, t := range r.History.Takeovers {
-		add("roles: "+t.Share, "takeover", fmt.Sprintf("epoch %d ends at %s, planned: %t, left behind: %s", t.From, round(t.At), t.Planned, t.LeftBehind), t.At, t.At)
+		add("roles: "+t.Share, "takeover", fmt.Sprintf("epoch %d ends at %s, planned: %t, left behind: %s", t.From, roundToMillisecond(t.At), t.Planned, t.LeftBehind), t.At, t.At)
 	}
 	for _, a := range r.History.Acks {
-		add("writes: "+a.Share, fmt.Sprintf("epoch%d", a.Epoch%6), fmt.Sprintf("record %d over %s by %q in epoch %d, %s to %s", a.Record, a.Protocol, a.Node, a.Epoch, round(a.Call), round(a.Return)), a.Call, a.Return)
+		add("writes: "+a.Share, fmt.Sprintf("epoch%d", a.Epoch%6), fmt.Sprintf("record %d over %s by %q in epoch %d, %s to %s", a.Record, a.Protocol, a.Node, a.Epoch, roundToMillisecond(a.Call), roundToMillisecond(a.Return)), a.Call, a.Return)
 	}
 	counts := map[string]int{}
 	for _, op := range r.History.Operations {
@@ -188,9 +189,9 @@ func view(r Run) shown {
 			class = "refused"
 		}
 		counts[string(op.Kind)+" "+class]++
-		add("api: "+family(op.Resource), class, fmt.Sprintf("client %d, %s to %s: %s", op.Client, round(op.Call), round(op.Return), op), op.Call, op.Return)
+		add("api: "+resourceKind(op.Resource), class, fmt.Sprintf("client %d, %s to %s: %s", op.Client, roundToMillisecond(op.Call), roundToMillisecond(op.Return), op), op.Call, op.Return)
 	}
-	s.Lanes, s.Counts, s.Records = sorted(lanes), texts(counts), records(r.History.Acks)
+	s.Lanes, s.Counts, s.Records = layOutLanes(lanes), formatCounts(counts), formatAckCounts(r.History.Acks)
 	s.Height = (len(s.Lanes) + 1) * laneHeight
 	for at := time.Duration(0); at < end; at += max(time.Second, (end / 20).Round(time.Second)) {
 		s.Ticks = append(s.Ticks, span{X: x(at), Title: at.String()})
@@ -201,8 +202,9 @@ func view(r Run) shown {
 	return s
 }
 
-// family is the kind of a resource: what is before its name.
-func family(resource string) string {
+// resourceKind returns the part of a resource name before the slash, or "slots" for a slot's
+// project.
+func resourceKind(resource string) string {
 	kind, _, named := strings.Cut(resource, "/")
 	if !named && strings.Contains(kind, "-slot-") {
 		return "slots"
@@ -210,9 +212,9 @@ func family(resource string) string {
 	return kind
 }
 
-func round(d time.Duration) time.Duration { return d.Round(time.Millisecond) }
+func roundToMillisecond(d time.Duration) time.Duration { return d.Round(time.Millisecond) }
 
-func sorted(lanes map[string][]span) []lane {
+func layOutLanes(lanes map[string][]span) []lane {
 	var all []lane
 	for name, spans := range lanes {
 		all = append(all, lane{Name: name, Spans: spans})
@@ -227,7 +229,7 @@ func sorted(lanes map[string][]span) []lane {
 	return all
 }
 
-func texts(counts map[string]int) []string {
+func formatCounts(counts map[string]int) []string {
 	var all []string
 	for what, n := range counts {
 		all = append(all, fmt.Sprintf("%s: %d", what, n))

@@ -10,9 +10,9 @@ import (
 	"github.com/cairn-storage/cairn/chaos/validate"
 )
 
-// TestReport: the page and the text say what is wrong, what happened, and how long nobody could write; the page needs nothing from
-// outside.
-func TestReport(t *testing.T) {
+// TestReportShowsViolationsFaultsAndOutages checks the content of the HTML and text reports, and
+// that the page loads no external resources.
+func TestReportShowsViolationsFaultsAndOutages(t *testing.T) {
 	run := Run{
 		Title: "cairn chaos run --seed 7", Plan: []string{"kill of n1"}, Cannot: []string{"hang: needs root"},
 		History: model.History{
@@ -51,7 +51,7 @@ func TestReport(t *testing.T) {
 			t.Errorf("the page refers to something outside: %q", outside)
 		}
 	}
-	for _, want := range []string{"docs: after epoch 1 (failover, up to 70ms left behind): no acknowledged write for 2s", "home: after 3s (failover, up to 1s left behind): no acknowledged write for 5s", "records: over nfs: 3, over webdav: 2", "1 VIOLATIONS", "slot: is <wrong>", "nothing to look at"} {
+	for _, want := range []string{"docs: after epoch 1 (failover, up to 70ms left behind): no acknowledged write for 2s", "home: after 3s (failover, up to 1s left behind): no acknowledged write for 5s", "records: over nfs: 3, over webdav: 2", "1 VIOLATIONS", "slot: is <wrong>", "nothing to check"} {
 		if !strings.Contains(text.String(), want) {
 			t.Errorf("the text does not have %q:\n%s", want, &text)
 		}
