@@ -18,9 +18,10 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// lookAtDisks compares the disks with the rows. What no row wants has the limit of all transitions, from when everything was healed,
-// to go: an upload ends when its server notices that the client is gone, and what a deletion has left is swept.
-func (r *run) lookAtDisks(ctx context.Context, healed time.Duration, f *model.Final) error {
+// inspectDisks compares the pools' contents with the replicated state. Orphaned objects may remain
+// until the settle limit after healing, because servers need time to notice abandoned uploads and
+// to clean up after deletions.
+func (r *run) inspectDisks(ctx context.Context, healed time.Duration, f *model.Final) error {
 	for {
 		shares, err := r.world.API.Shares().ListShares(ctx, &cairnv1.ListSharesRequest{Project: "*"})
 		if err != nil {
@@ -34,58 +35,60 @@ func (r *run) lookAtDisks(ctx context.Context, healed time.Duration, f *model.Fi
 		if err != nil {
 			return err
 		}
-		if f.Pools, err = r.pools(slices.Concat(shares.GetShares(), deleted.GetShares()), snapshots.GetSnapshots()); err != nil {
+		if f.Pools, err = r.collectPools(slices.Concat(shares.GetShares(), deleted.GetShares()), snapshots.GetSnapshots()); err != nil {
 			return err
 		}
-		if strays(f.Pools) && r.traffic.Now()-healed < r.Limits.Settle && ctx.Err() == nil {
+		if hasOrphans(f.Pools) && r.traffic.Now()-healed < r.Limits.Settle && ctx.Err() == nil {
 			local.Pause(ctx, 250*time.Millisecond)
 			continue
 		}
-		if err := r.copies(f, shares.GetShares(), snapshots.GetSnapshots()); err != nil {
+		if err := r.collectSnapshotCopies(f, shares.GetShares(), snapshots.GetSnapshots()); err != nil {
 			return err
 		}
-		if err := r.groupCuts(ctx, f, shares.GetShares(), snapshots.GetSnapshots()); err != nil {
+		if err := r.collectGroupSnapshots(ctx, f, shares.GetShares(), snapshots.GetSnapshots()); err != nil {
 			return err
 		}
-		return r.kept(f, shares.GetShares(), snapshots.GetSnapshots())
+		return r.collectDivergedRecords(f, shares.GetShares(), snapshots.GetSnapshots())
 	}
 }
 
-// pools is what lies on each server's disk, and what should.
-func (r *run) pools(shares []*cairnv1.Share, snapshots []*cairnv1.Snapshot) (pools []model.Pool, err error) {
+// collectPools returns the actual and the expected objects in each server's pool.
+func (r *run) collectPools(shares []*cairnv1.Share, snapshots []*cairnv1.Snapshot) (pools []model.Pool, err error) {
 	have := map[string][]string{}
 	for _, s := range r.world.Cluster.Servers() {
-		if have[s.Name], err = objects(s); err != nil {
+		if have[s.Name], err = listPoolObjects(s); err != nil {
 			return nil, err
 		}
 	}
-	want := r.wanted(shares, snapshots, have)
+	want := r.expectedObjects(shares, snapshots, have)
 	for _, s := range r.world.Cluster.Servers() {
 		pools = append(pools, model.Pool{Node: s.Name, Have: have[s.Name], Want: want[s.Name]})
 	}
 	return pools, nil
 }
 
-// strays reports whether anything lies in a pool that no row wants there.
-func strays(pools []model.Pool) bool {
+// hasOrphans reports whether any pool contains an object that the replicated state does not expect.
+func hasOrphans(pools []model.Pool) bool {
 	return slices.ContainsFunc(pools, func(p model.Pool) bool {
 		return slices.ContainsFunc(p.Have, func(name string) bool { return !slices.Contains(p.Want, name) })
 	})
 }
 
-// syncPoint begins the names of the snapshots that Cairn cuts for itself; they have no rows.
-const syncPoint = "sync-"
+// syncPointPrefix starts the names of replication sync points, which have no rows in the replicated
+// state.
+const syncPointPrefix = "sync-"
 
-// objects is everything in a pool but the snapshots that Cairn cuts for itself.
-func objects(s *local.Server) ([]string, error) {
+// listPoolObjects returns the contents of a server's pool, excluding sync points.
+func listPoolObjects(s *local.Server) ([]string, error) {
 	all, err := s.Everything()
 	return slices.DeleteFunc(all, func(name string) bool {
-		return strings.Contains(name, "/") && strings.HasPrefix(filepath.Base(name), syncPoint)
+		return strings.Contains(name, "/") && strings.HasPrefix(filepath.Base(name), syncPointPrefix)
 	}), err
 }
 
-// wanted is what has a row. A diverged snapshot is wanted where it is, since its rows say no more than that it is somewhere.
-func (r *run) wanted(shares []*cairnv1.Share, snapshots []*cairnv1.Snapshot, have map[string][]string) map[string][]string {
+// expectedObjects returns, by node, the objects that the replicated state expects. A diverged
+// snapshot is expected wherever it is found, because its row does not name a replica.
+func (r *run) expectedObjects(shares []*cairnv1.Share, snapshots []*cairnv1.Snapshot, have map[string][]string) map[string][]string {
 	want := map[string][]string{}
 	for _, share := range shares {
 		for _, replica := range share.GetReplicas() {
@@ -95,7 +98,7 @@ func (r *run) wanted(shares []*cairnv1.Share, snapshots []*cairnv1.Snapshot, hav
 				if snap.GetShare() != share.GetId() {
 					continue
 				}
-				if there := slices.Contains(have[replica.GetNode()], path); there || !snap.GetDiverged() && replica.GetState() != "out_of_sync" {
+				if exists := slices.Contains(have[replica.GetNode()], path); exists || !snap.GetDiverged() && replica.GetState() != "out_of_sync" {
 					want[replica.GetNode()] = append(want[replica.GetNode()], path)
 				}
 			}
@@ -104,10 +107,11 @@ func (r *run) wanted(shares []*cairnv1.Share, snapshots []*cairnv1.Snapshot, hav
 	return want
 }
 
-// copies sums up every copy of the snapshots that were said to be available.
-func (r *run) copies(f *model.Final, shares []*cairnv1.Share, snapshots []*cairnv1.Snapshot) error {
+// collectSnapshotCopies adds to f a checksum for every replica's instance of each snapshot that was
+// reported as available.
+func (r *run) collectSnapshotCopies(f *model.Final, shares []*cairnv1.Share, snapshots []*cairnv1.Snapshot) error {
 	for _, share := range r.traffic.Shares() {
-		row := find(shares, share.ID)
+		row := findShare(shares, share.ID)
 		for _, name := range r.traffic.Cuts(share) {
 			i := slices.IndexFunc(snapshots, func(s *cairnv1.Snapshot) bool { return s.GetShare() == share.ID && s.GetName() == name })
 			if i < 0 {
@@ -115,7 +119,7 @@ func (r *run) copies(f *model.Final, shares []*cairnv1.Share, snapshots []*cairn
 				continue
 			}
 			for _, replica := range row.GetReplicas() {
-				sum, err := sumTree(r.snapshotDir(replica, snapshots[i]))
+				sum, err := treeChecksum(r.snapshotDir(replica, snapshots[i]))
 				if err != nil {
 					return err
 				}
@@ -126,7 +130,7 @@ func (r *run) copies(f *model.Final, shares []*cairnv1.Share, snapshots []*cairn
 	return nil
 }
 
-func find(shares []*cairnv1.Share, id string) *cairnv1.Share {
+func findShare(shares []*cairnv1.Share, id string) *cairnv1.Share {
 	for _, share := range shares {
 		if share.GetId() == id {
 			return share
@@ -139,15 +143,15 @@ func (r *run) snapshotDir(replica *cairnv1.Replica, snap *cairnv1.Snapshot) stri
 	return r.world.Cluster.Server(replica.GetNode()).SnapshotDir(replica.GetId(), snap.GetId())
 }
 
-// kept adds what diverged snapshots hold.
-func (r *run) kept(f *model.Final, shares []*cairnv1.Share, snapshots []*cairnv1.Snapshot) error {
+// collectDivergedRecords adds the records in diverged snapshots to f.
+func (r *run) collectDivergedRecords(f *model.Final, shares []*cairnv1.Share, snapshots []*cairnv1.Snapshot) error {
 	for i, share := range r.traffic.Shares() {
 		for _, snap := range snapshots {
 			if snap.GetShare() != share.ID || !snap.GetDiverged() {
 				continue
 			}
-			for _, replica := range find(shares, share.ID).GetReplicas() {
-				files, err := recordSums(share, r.snapshotDir(replica, snap))
+			for _, replica := range findShare(shares, share.ID).GetReplicas() {
+				files, err := recordChecksums(share, r.snapshotDir(replica, snap))
 				if err != nil {
 					return err
 				}
@@ -160,10 +164,10 @@ func (r *run) kept(f *model.Final, shares []*cairnv1.Share, snapshots []*cairnv1
 	return nil
 }
 
-// recordSums are those of what a snapshot holds of a share: files, or records on a disk.
-func recordSums(share *traffic.Share, dir string) (map[string]string, error) {
+// recordChecksums returns the checksums of the records in a snapshot of a file share or volume.
+func recordChecksums(share *traffic.Share, dir string) (map[string]string, error) {
 	if share.Protocol != cairn.ProtocolNBD {
-		return sums(dir)
+		return fileChecksums(dir)
 	}
 	disk, err := os.ReadFile(filepath.Join(dir, "disk"))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -178,8 +182,8 @@ func recordSums(share *traffic.Share, dir string) (map[string]string, error) {
 	return found, nil
 }
 
-// sums are those of all files below dir, by path; nil if it does not exist.
-func sums(dir string) (map[string]string, error) {
+// fileChecksums returns the checksums of all files below dir by path, or nil if dir does not exist.
+func fileChecksums(dir string) (map[string]string, error) {
 	root, err := os.OpenRoot(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -202,9 +206,9 @@ func sums(dir string) (map[string]string, error) {
 	return files, nil
 }
 
-// sumTree is one sum of a whole tree; "" if it does not exist.
-func sumTree(dir string) (string, error) {
-	files, err := sums(dir)
+// treeChecksum returns one checksum for all files below dir, or "" if dir does not exist.
+func treeChecksum(dir string) (string, error) {
+	files, err := fileChecksums(dir)
 	if files == nil || err != nil {
 		return "", err
 	}

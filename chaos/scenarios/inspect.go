@@ -18,8 +18,8 @@ import (
 
 func newRandom(seed uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, 1)) }
 
-// leader is the server that leads, by the word of any that runs; nil if nobody knows.
-func (r *run) leader(ctx context.Context) *local.Server {
+// findLeader returns the leader according to the first server that knows one, or nil.
+func (r *run) findLeader(ctx context.Context) *local.Server {
 	for _, s := range r.world.Cluster.Servers() {
 		if status, err := r.world.Cluster.Status(ctx, s); err == nil && status.GetLeader() != "" {
 			return r.world.Cluster.Server(status.GetLeader())
@@ -28,33 +28,34 @@ func (r *run) leader(ctx context.Context) *local.Server {
 	return nil
 }
 
-// active is the server that serves a share, which is chosen by a place; nil if nobody knows.
-func (r *run) active(ctx context.Context, place int) *local.Server {
+// findActiveServer returns the server with the active replica of the share selected by index, or
+// nil if that is unknown.
+func (r *run) findActiveServer(ctx context.Context, index int) *local.Server {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	shares := r.traffic.Shares()
-	answer, err := r.world.API.Shares().GetShare(ctx, &cairnv1.GetShareRequest{
-		Share: shares[place%len(shares)].ID, Read: &cairnv1.Read{Stale: true},
+	resp, err := r.world.API.Shares().GetShare(ctx, &cairnv1.GetShareRequest{
+		Share: shares[index%len(shares)].ID, Read: &cairnv1.Read{Stale: true},
 	})
-	if err != nil || len(answer.GetShare().GetReplicas()) == 0 {
+	if err != nil || len(resp.GetShare().GetReplicas()) == 0 {
 		return nil
 	}
-	return r.world.Cluster.Server(answer.GetShare().GetReplicas()[0].GetNode())
+	return r.world.Cluster.Server(resp.GetShare().GetReplicas()[0].GetNode())
 }
 
-// inspect waits until the cluster is at rest, and looks at everything.
-func (r *run) inspect(ctx context.Context, healed time.Duration) error {
-	r.say("everything is healed; waiting for rest")
+// convergeAndInspect waits for the cluster to converge and collects its final state.
+func (r *run) convergeAndInspect(ctx context.Context, healed time.Duration) error {
+	r.logf("all faults are healed; waiting for the cluster to converge")
 	f := &r.result.Final
 	r.result.History = r.traffic.History()
 	if err := r.traffic.Rest(ctx); err != nil {
-		f.Transient = append(f.Transient, model.Transient{Resource: "the cluster", State: "not at rest: " + err.Error(), For: r.traffic.Now() - healed})
-		return nil // that is the verdict
+		f.Transient = append(f.Transient, model.Transient{Resource: "the cluster", State: "not converged: " + err.Error(), For: r.traffic.Now() - healed})
+		return nil // The "settled" check reports this as a violation.
 	}
-	f.Transient = r.settle(ctx, healed)
+	f.Transient = r.awaitConvergence(ctx, healed)
 	for _, t := range f.Transient {
 		if t.For > r.Limits.Settle {
-			r.say("%s is still %s", t.Resource, t.State)
+			r.logf("%s is still %s", t.Resource, t.State)
 		}
 	}
 	f.Joins = r.world.Joins()
@@ -62,51 +63,52 @@ func (r *run) inspect(ctx context.Context, healed time.Duration) error {
 	if f.Streams, err = r.traffic.Streams(ctx); err != nil {
 		return err
 	}
-	if f.States, err = r.states(ctx); err != nil {
+	if f.States, err = r.collectNodeStates(ctx); err != nil {
 		return err
 	}
 	for {
 		found := *f
-		err := r.look(ctx, healed, &found)
+		err := r.collectFinalState(ctx, healed, &found)
 		if !errors.Is(err, cairn.ErrUnavailable) {
 			*f = found
 			return err
 		}
 		lost := model.Transient{Resource: "the cluster", State: "not answering: " + err.Error(), For: r.traffic.Now() - healed}
 		if f.Transient = append(f.Transient, lost); lost.For > r.Limits.Settle {
-			return nil // that is the verdict
+			return nil // The "settled" check reports this as a violation.
 		}
 	}
 }
 
-// look reads everything, and tries what clients can do.
-func (r *run) look(ctx context.Context, healed time.Duration, f *model.Final) error {
+// collectFinalState reads all shares, probes the access rules and inspects the disks.
+func (r *run) collectFinalState(ctx context.Context, healed time.Duration, f *model.Final) error {
 	if err := r.readShares(ctx, healed, f); err != nil {
 		return err
 	}
 	if r.world.Cluster == nil {
 		return nil
 	}
-	if err := r.probe(ctx, healed, f); err != nil {
+	if err := r.probeAccess(ctx, healed, f); err != nil {
 		return err
 	}
-	return r.lookAtDisks(ctx, healed, f)
+	return r.inspectDisks(ctx, healed, f)
 }
 
-// settle watches what is in transition until nothing is, or for longer than the limit.
-func (r *run) settle(ctx context.Context, healed time.Duration) []model.Transient {
+// awaitConvergence polls until no resource is in a transitional state or the settle limit has
+// passed. It returns the transitional states that it observed.
+func (r *run) awaitConvergence(ctx context.Context, healed time.Duration) []model.Transient {
 	limit := r.Limits.Settle + r.Limits.Settle/4
 	seen := map[string]model.Transient{}
 	for {
-		moving, err := r.moving(ctx)
+		unsettled, err := r.unsettledResources(ctx)
 		since := r.traffic.Now() - healed
 		if err != nil {
-			moving = map[string]string{"the cluster": "not answering: " + err.Error()}
+			unsettled = map[string]string{"the cluster": "not answering: " + err.Error()}
 		}
-		for resource, state := range moving {
+		for resource, state := range unsettled {
 			seen[resource] = model.Transient{Resource: resource, State: state, For: since}
 		}
-		if len(moving) == 0 || since > limit || ctx.Err() != nil {
+		if len(unsettled) == 0 || since > limit || ctx.Err() != nil {
 			var all []model.Transient
 			for _, t := range seen {
 				all = append(all, t)
@@ -120,18 +122,18 @@ func (r *run) settle(ctx context.Context, healed time.Duration) []model.Transien
 	}
 }
 
-// moving is the state of everything that is not at rest, by resource.
-func (r *run) moving(ctx context.Context) (map[string]string, error) {
+// unsettledResources returns the state of each resource that has not converged, keyed by resource.
+func (r *run) unsettledResources(ctx context.Context) (map[string]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	moving := map[string]string{}
+	unsettled := map[string]string{}
 	nodes, err := r.world.API.Nodes().ListNodes(ctx, &cairnv1.ListNodesRequest{})
 	if err != nil {
 		return nil, err
 	}
 	for _, n := range nodes.GetNodes() {
 		if n.GetState() != "up" || n.GetDraining() {
-			moving["node/"+n.GetName()] = fmt.Sprintf("%s, draining %t", n.GetState(), n.GetDraining())
+			unsettled["node/"+n.GetName()] = fmt.Sprintf("%s, draining %t", n.GetState(), n.GetDraining())
 		}
 	}
 	shares, err := r.world.API.Shares().ListShares(ctx, &cairnv1.ListSharesRequest{Project: "*"})
@@ -140,14 +142,14 @@ func (r *run) moving(ctx context.Context) (map[string]string, error) {
 	}
 	for _, s := range shares.GetShares() {
 		if s.GetManilaStatus() != "available" || s.GetFault() != nil {
-			moving["share/"+s.GetId()] = fmt.Sprintf("%s (%s)", s.GetManilaStatus(), s.GetFault().GetMessage())
+			unsettled["share/"+s.GetId()] = fmt.Sprintf("%s (%s)", s.GetManilaStatus(), s.GetFault().GetMessage())
 		}
 		for _, replica := range s.GetReplicas() {
 			if r.traffic.Readable(s) && replica.GetState() == "in_sync" && len(replica.GetLocations()) == 0 {
-				moving["replica/"+replica.GetId()] = "not to be read on " + replica.GetNode()
+				unsettled["replica/"+replica.GetId()] = "not readable on " + replica.GetNode()
 			}
 			if !replica.GetSettled() || replica.GetState() == "out_of_sync" || replica.GetFault() != nil {
-				moving["replica/"+replica.GetId()] = fmt.Sprintf("%s on %s, settled %t (%s)", replica.GetState(), replica.GetNode(), replica.GetSettled(), replica.GetFault().GetMessage())
+				unsettled["replica/"+replica.GetId()] = fmt.Sprintf("%s on %s, settled %t (%s)", replica.GetState(), replica.GetNode(), replica.GetSettled(), replica.GetFault().GetMessage())
 			}
 		}
 	}
@@ -157,31 +159,32 @@ func (r *run) moving(ctx context.Context) (map[string]string, error) {
 	}
 	for _, s := range snapshots.GetSnapshots() {
 		if s.GetStatus() != "available" || s.GetFault() != nil {
-			moving["snapshot/"+s.GetId()] = fmt.Sprintf("%s (%s)", s.GetStatus(), s.GetFault().GetMessage())
+			unsettled["snapshot/"+s.GetId()] = fmt.Sprintf("%s (%s)", s.GetStatus(), s.GetFault().GetMessage())
 		}
 	}
-	return moving, r.movingRules(ctx, moving)
+	return unsettled, r.addUnsettledRules(ctx, unsettled)
 }
 
-func (r *run) movingRules(ctx context.Context, moving map[string]string) error {
+func (r *run) addUnsettledRules(ctx context.Context, unsettled map[string]string) error {
 	rules, err := r.world.API.Access().ListAccess(ctx, &cairnv1.ListAccessRequest{Target: &cairnv1.AccessTarget{Share: r.traffic.Rules()}})
 	for _, rule := range rules.GetRules() {
 		if rule.GetState() != "active" {
-			moving["rule/"+rule.GetId()] = rule.GetState()
+			unsettled["rule/"+rule.GetId()] = rule.GetState()
 		}
 	}
 	return err
 }
 
-// states asks every node for its state until all have applied the same entry.
-func (r *run) states(ctx context.Context) ([]model.StateAt, error) {
+// collectNodeStates polls every node until all have applied the same log entry. It returns all
+// observed states.
+func (r *run) collectNodeStates(ctx context.Context) ([]model.StateAt, error) {
 	var all []model.StateAt
-	ask := func(ctx context.Context) (map[uint64]bool, error) {
+	queryNodes := func(ctx context.Context) (map[uint64]bool, error) {
 		indexes := map[uint64]bool{}
 		if r.world.Cluster == nil {
 			status, err := r.world.API.Cluster().GetClusterStatus(ctx, &cairnv1.GetClusterStatusRequest{})
 			if err == nil {
-				all = append(all, stateOf(status))
+				all = append(all, stateFromStatus(status))
 				indexes[status.GetAppliedIndex()] = true
 			}
 			return indexes, err
@@ -191,26 +194,27 @@ func (r *run) states(ctx context.Context) ([]model.StateAt, error) {
 			if err != nil {
 				return nil, fmt.Errorf("%s: %w", s.Name, err)
 			}
-			all = append(all, stateOf(status))
+			all = append(all, stateFromStatus(status))
 			indexes[status.GetAppliedIndex()] = true
 		}
 		return indexes, nil
 	}
 	return all, local.Await(ctx, "all servers at the same entry", func(ctx context.Context) (bool, error) {
-		indexes, err := ask(ctx)
+		indexes, err := queryNodes(ctx)
 		return err == nil && len(indexes) == 1, err
 	})
 }
 
-func stateOf(s *cairnv1.GetClusterStatusResponse) model.StateAt {
+func stateFromStatus(s *cairnv1.GetClusterStatusResponse) model.StateAt {
 	return model.StateAt{Node: s.GetAnsweredBy(), Index: s.GetAppliedIndex(), Digest: s.GetDigest(), Diverged: s.GetDiverged()}
 }
 
-// patiently looks until it succeeds, which it must once the cluster is at rest: after the limit for that no other look is begun.
-func (r *run) patiently(ctx context.Context, what string, look func(ctx context.Context) error) error {
+// retryUntilSettleLimit calls attempt until it succeeds, which it must on a converged cluster. It
+// starts no new attempt after the settle limit.
+func (r *run) retryUntilSettleLimit(ctx context.Context, what string, attempt func(ctx context.Context) error) error {
 	began := r.traffic.Now()
 	return local.Await(ctx, what, func(ctx context.Context) (bool, error) {
-		err := look(ctx)
+		err := attempt(ctx)
 		if err != nil && r.traffic.Now()-began > r.Limits.Settle {
 			err = local.Fatal(err)
 		}
@@ -218,40 +222,41 @@ func (r *run) patiently(ctx context.Context, what string, look func(ctx context.
 	})
 }
 
-// readShares reads every record through some door. A share that cannot be read at first has not come to rest.
+// readShares reads every record of every share. A share whose first read fails is recorded as not
+// yet converged.
 func (r *run) readShares(ctx context.Context, healed time.Duration, f *model.Final) error {
 	for i, share := range r.traffic.Shares() {
-		doors, err := r.traffic.Doors(ctx, share)
+		endpoints, err := r.traffic.Doors(ctx, share)
 		if err != nil {
 			return err
 		}
 		var files map[string]string
 		broken := false
-		err = r.patiently(ctx, "the whole content of share "+share.Name, func(ctx context.Context) error {
-			if files, err = traffic.Read(ctx, doors[i%len(doors)]); err != nil {
+		err = r.retryUntilSettleLimit(ctx, "the whole content of share "+share.Name, func(ctx context.Context) error {
+			if files, err = traffic.Read(ctx, endpoints[i%len(endpoints)]); err != nil {
 				broken = true
-				r.note("share %s: a read broke off: %v", share.Name, err)
+				r.addNote("share %s: read failed: %v", share.Name, err)
 			}
 			return err
 		})
 		if broken {
-			f.Transient = append(f.Transient, model.Transient{Resource: "share/" + share.Name, State: "not to be read", For: r.traffic.Now() - healed})
+			f.Transient = append(f.Transient, model.Transient{Resource: "share/" + share.Name, State: "not readable", For: r.traffic.Now() - healed})
 		}
 		if err != nil {
-			continue // the verdict is that nobody has looked what it holds
+			continue // The "nothing lost" check reports the share as unread.
 		}
-		f.Lists = append(f.Lists, lists(ctx, share.Name, doors)...)
+		f.Lists = append(f.Lists, listRepeatedly(ctx, share.Name, endpoints)...)
 		f.Shares = append(f.Shares, model.Contents{Share: share.Name, Files: files, Kept: map[string]string{}, DiskLost: r.world.Wiped() || r.world.Cluster == nil})
 	}
 	return nil
 }
 
-// lists asks for the names in a share again and again, through one door after the other.
-func lists(ctx context.Context, share string, doors []traffic.Door) (all []model.Listing) {
+// listRepeatedly lists a share many times, rotating through its endpoints.
+func listRepeatedly(ctx context.Context, share string, endpoints []traffic.Door) (all []model.Listing) {
 	const times = 30
 	for n := range times {
 		l := model.Listing{Share: share}
-		if _, err := doors[n%len(doors)].List(ctx); err != nil {
+		if _, err := endpoints[n%len(endpoints)].List(ctx); err != nil {
 			l.Fault = err.Error()
 		}
 		all = append(all, l)
@@ -259,12 +264,12 @@ func lists(ctx context.Context, share string, doors []traffic.Door) (all []model
 	return all
 }
 
-// failedOver is what the event of a failover says.
-var failedOver = regexp.MustCompile(`node (\S+) takes over from node (\S+); up to (\S+) of writes`)
+// failoverMessage matches the message of a share.failover event.
+var failoverMessage = regexp.MustCompile(`node (\S+) takes over from node (\S+); up to (\S+) of writes`)
 
-// takeovers reads the changes of roles from the events, and their epochs from what the copies acknowledged: a promotion that a failover
-// cuts short has no event.
-func takeovers(streams []model.Stream, shares []*traffic.Share, acks []model.Ack) []model.Takeover {
+// extractTakeovers returns the changes of active replica found in the events. It takes their epochs
+// from the acknowledged writes, because a promotion that a failover interrupts has no event.
+func extractTakeovers(streams []model.Stream, shares []*traffic.Share, acks []model.Ack) []model.Takeover {
 	down := map[string]time.Duration{}
 	var all []model.Takeover
 	if len(streams) == 0 {
@@ -277,17 +282,17 @@ func takeovers(streams []model.Stream, shares []*traffic.Share, acks []model.Ack
 				name = share.Name
 			}
 		}
-		said := failedOver.FindStringSubmatch(event.Message)
+		match := failoverMessage.FindStringSubmatch(event.Message)
 		switch {
 		case event.Kind == "node.down":
 			down[strings.TrimPrefix(event.Resource, "node/")] = event.At
 		case name == "":
 		case event.Kind == "share.promoted":
 			all = append(all, model.Takeover{Share: name, From: epochAt(acks, name, event.At), Planned: true, At: event.At})
-		case event.Kind == "share.failover" && said != nil:
+		case event.Kind == "share.failover" && match != nil:
 			t := model.Takeover{Share: name, At: event.At}
-			t.LeftBehind, _ = time.ParseDuration(said[3]) // 0 excuses nothing
-			if at, known := down[said[2]]; known {
+			t.LeftBehind, _ = time.ParseDuration(match[3]) // If parsing fails, a window of 0 permits no loss.
+			if at, known := down[match[2]]; known {
 				t.At = at
 			}
 			t.From = epochAt(acks, name, t.At)
@@ -297,7 +302,8 @@ func takeovers(streams []model.Stream, shares []*traffic.Share, acks []model.Ack
 	return all
 }
 
-// epochAt is the newest epoch of a share in which a write was acknowledged that began before.
+// epochAt returns the share's newest epoch among the acknowledged writes that started before the
+// given time.
 func epochAt(acks []model.Ack, share string, at time.Duration) (epoch uint64) {
 	for _, ack := range acks {
 		if ack.Share == share && ack.Call < at {

@@ -10,9 +10,9 @@ import (
 	"github.com/cairn-storage/cairn/chaos/traffic"
 )
 
-// TestTakeovers: what a failover leaves behind is of the epoch that acknowledged it, also when that epoch began with a promotion that the
-// failover cut short, of which there is no event.
-func TestTakeovers(t *testing.T) {
+// TestTakeoverEpochComesFromAcks checks that a failover is attributed to the epoch of the last
+// acknowledged write, even if that epoch began with an interrupted promotion that has no event.
+func TestTakeoverEpochComesFromAcks(t *testing.T) {
 	event := func(at time.Duration, kind, resource, message string) model.Event {
 		return model.Event{At: at * time.Second, Kind: kind, Resource: resource, Project: "chaos-1-data", Message: message}
 	}
@@ -27,7 +27,7 @@ func TestTakeovers(t *testing.T) {
 		event(9, "share.promoted", "share/other", "share other is served by node n2"),
 	}
 	acks := []model.Ack{ack(1, 1), ack(2, 3), ack(3, 4), ack(4, 7)}
-	got := takeovers([]model.Stream{{Events: events}}, []*traffic.Share{{Name: "share-0"}}, acks)
+	got := extractTakeovers([]model.Stream{{Events: events}}, []*traffic.Share{{Name: "share-0"}}, acks)
 	want := []model.Takeover{
 		{Share: "share-0", From: 1, Planned: true, At: 2 * time.Second},
 		{Share: "share-0", From: 3, LeftBehind: 3 * time.Second, At: 5 * time.Second},

@@ -18,23 +18,24 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// serviceAddress is that of the share over NFS, in the network of clients.
+// serviceAddress is the NFS share's floating address in the client network.
 const serviceAddress = "10.78.0.200"
 
-// chooseNFS says, before there are servers, whether they are to serve NFS. If that is wanted and cannot be, it says why.
-func (r *run) chooseNFS(ctx context.Context) bool {
+// shouldServeNFS reports whether NFS is both requested and supported. If it is requested but
+// unsupported, the reason is added to the result.
+func (r *run) shouldServeNFS(ctx context.Context) bool {
 	if !slices.Contains(r.Protocols, string(cairn.ProtocolNFS)) {
 		return false
 	}
-	if why := r.noNFS(ctx); why != nil {
+	if why := r.checkNFSSupport(ctx); why != nil {
 		r.result.Cannot = append(r.result.Cannot, fmt.Sprintf("records over NFS: %v", why))
 		return false
 	}
 	return true
 }
 
-// noNFS is what keeps servers here from serving NFS; nil if nothing does.
-func (r *run) noNFS(ctx context.Context) error {
+// checkNFSSupport returns an error if servers on this machine cannot serve NFS.
+func (r *run) checkNFSSupport(ctx context.Context) error {
 	if !r.Isolated {
 		return errors.New("needs servers of its own, and root")
 	}
@@ -51,13 +52,13 @@ func (r *run) noNFS(ctx context.Context) error {
 	return err
 }
 
-// layNFS makes the network of clients, and has the servers that are prepared next serve NFS in it.
-func (r *run) layNFS(ctx context.Context, config *local.Config) error {
+// setUpClientNetwork creates the client network and configures the servers to serve NFS on it.
+func (r *run) setUpClientNetwork(ctx context.Context, config *local.Config) error {
 	config.Clients = netip.MustParseAddr(network.ClientBase)
 	return r.world.Network.Clients(ctx, r.Nodes)
 }
 
-// listSubvolumes has the servers' Ganeshas find what is in their pools.
+// listSubvolumes starts listing the pools' subvolumes in /etc/mtab, so that Ganesha can find them.
 func (r *run) listSubvolumes(ctx context.Context) error {
 	dir := filepath.Join(r.Dir, "etc")
 	if err := os.Mkdir(dir, 0o755); err != nil {
@@ -72,8 +73,8 @@ func (r *run) listSubvolumes(ctx context.Context) error {
 	return err
 }
 
-// nfsTraffic is where clients find the share over NFS; nil if there is none.
-func (r *run) nfsTraffic() *traffic.NFS {
+// nfsTrafficConfig returns the addresses at which clients reach the NFS share, or nil without NFS.
+func (r *run) nfsTrafficConfig() *traffic.NFS {
 	if r.subvolumes == nil {
 		return nil
 	}

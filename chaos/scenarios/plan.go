@@ -1,5 +1,6 @@
-// Package scenarios runs chaos: from one seed it decides what faults happen to whom and when, lets clients work meanwhile, heals
-// everything, looks at what is left, and has it judged. It is the only package below chaos that knows all others.
+// Package scenarios executes a chaos run. It derives a schedule of faults from a seed, injects them
+// while clients work, heals them, collects the final state and validates it. It is the only package
+// below chaos that depends on all the others.
 package scenarios
 
 import (
@@ -10,7 +11,8 @@ import (
 	"github.com/cairn-storage/cairn/chaos/fault"
 )
 
-// Victim says whom a fault happens to: who leads at that moment, who serves the share at that place, or the server at that place.
+// Victim selects the target of a fault: the current leader, the server with the active replica of
+// the share at index Place, or the server at index Place.
 type Victim struct {
 	Role  string // "leader", "active" or ""
 	Place int
@@ -23,14 +25,16 @@ func (v Victim) String() string {
 	return fmt.Sprintf("server %d", v.Place+1)
 }
 
-// Step is one fault that is planned.
+// Step is one planned fault.
 type Step struct {
-	At     time.Duration // not before, since the clients began; and not before the one before it was healed
+	// At is the earliest start, relative to the start of traffic. The previous fault must also have
+	// been healed.
+	At     time.Duration
 	Fault  fault.Fault
 	Victim Victim
-	Hold   time.Duration // before it is healed
-	Seed   uint64        // of what the fault itself chooses
-	With   *Step         // happens to another server at the same time; nil
+	Hold   time.Duration // how long the fault lasts before it is healed
+	Seed   uint64        // seed for the fault's own random choices
+	With   *Step         // concurrent fault on another server; nil if none
 }
 
 func (s Step) String() string {
@@ -41,31 +45,32 @@ func (s Step) String() string {
 	return text
 }
 
-// Plan decides, from the seed alone, what happens to that many servers in that time.
+// Plan returns the schedule of faults for a cluster size and run duration. It is deterministic for
+// a given seed.
 func Plan(seed uint64, nodes int, duration time.Duration, faults []fault.Fault) []Step {
 	random := rand.New(rand.NewPCG(seed, 0xfa))
 	if len(faults) == 0 {
 		return nil
 	}
 	var plan []Step
-	at := between(random, 500*time.Millisecond, 2*time.Second)
+	at := randomDuration(random, 500*time.Millisecond, 2*time.Second)
 	for at < duration {
-		step := one(random, nodes, faults)
+		step := randomStep(random, nodes, faults)
 		step.At = at
 		if nodes >= 5 && step.Fault.Needs != fault.NeedsAPI && step.Fault.Most > 0 && random.IntN(100) < 40 {
-			if other := one(random, nodes, faults); other.Fault.Most > 0 {
+			if other := randomStep(random, nodes, faults); other.Fault.Most > 0 {
 				step.With = &other
 			}
 		}
 		plan = append(plan, step)
-		at += step.Hold + between(random, 500*time.Millisecond, 4*time.Second)
+		at += step.Hold + randomDuration(random, 500*time.Millisecond, 4*time.Second)
 	}
 	return plan
 }
 
-func one(random *rand.Rand, nodes int, faults []fault.Fault) Step {
+func randomStep(random *rand.Rand, nodes int, faults []fault.Fault) Step {
 	step := Step{Fault: faults[random.IntN(len(faults))], Victim: Victim{Place: random.IntN(nodes)}, Seed: random.Uint64()}
-	step.Hold = between(random, step.Fault.Least, step.Fault.Most)
+	step.Hold = randomDuration(random, step.Fault.Least, step.Fault.Most)
 	switch random.IntN(10) {
 	case 0, 1, 2:
 		step.Victim.Role = "leader"
@@ -75,9 +80,9 @@ func one(random *rand.Rand, nodes int, faults []fault.Fault) Step {
 	return step
 }
 
-func between(random *rand.Rand, least, most time.Duration) time.Duration {
-	if most <= least {
-		return least
+func randomDuration(random *rand.Rand, shortest, longest time.Duration) time.Duration {
+	if longest <= shortest {
+		return shortest
 	}
-	return least + time.Duration(random.Int64N(int64(most-least)))
+	return shortest + time.Duration(random.Int64N(int64(longest-shortest)))
 }

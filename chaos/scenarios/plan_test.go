@@ -8,8 +8,9 @@ import (
 	"github.com/cairn-storage/cairn/chaos/fault"
 )
 
-// TestPlan: a seed decides everything that is planned, another one something else, and all of it lies in the time of the run.
-func TestPlan(t *testing.T) {
+// TestPlanIsDeterministicPerSeed checks that equal seeds give equal plans, different seeds give
+// different plans, and all steps start within the run.
+func TestPlanIsDeterministicPerSeed(t *testing.T) {
 	const duration = 10 * time.Minute
 	plan := func(seed uint64) string {
 		text := ""

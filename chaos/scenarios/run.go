@@ -23,38 +23,42 @@ import (
 	"github.com/cairn-storage/cairn/rpc/client"
 )
 
-// Config is a run.
+// Config describes a chaos run.
 type Config struct {
 	Seed       uint64
-	Nodes      int           // of a cluster of its own
-	Duration   time.Duration // of the traffic
-	Faults     []string      // names; all that can be done if empty
+	Nodes      int           // number of servers to start
+	Duration   time.Duration // how long the clients run
+	Faults     []string      // names of the faults to inject; all supported ones if empty
 	NoFaults   bool
-	Protocols  []string // that records are written over; WebDAV always is one of them
-	Dir        string   // for the servers of its own; must be there and empty
+	Protocols  []string // protocols for writing records; WebDAV is always used
+	Dir        string   // existing empty directory for the servers' files
 	Executable string   // the cairn binary
-	Earlier    string   // an earlier version of it, from the first release on: servers begin with that, and some change versions. "": all run Executable
-	// Isolated says that this process has network and mount namespaces of its own, as root: then networks and disks can fail.
+	// Earlier is the binary of an earlier release. Servers start with it, and some change version
+	// during the run. If it is empty, all servers run Executable.
+	Earlier string
+	// Isolated indicates that this process runs as root in private network and mount namespaces,
+	// which network and disk faults require.
 	Isolated bool
-	// External is a cluster that runs already; nil: one of its own.
+	// External is the client configuration of an existing cluster. If it is nil, the run starts its
+	// own.
 	External *client.Config
 	Limits   validate.Limits
-	Out      io.Writer // gets a line for whatever happens
+	Out      io.Writer // receives progress messages
 }
 
-// Result is what came of it.
+// Result is the outcome of a chaos run.
 type Result struct {
 	Config   Config
 	Plan     []Step
-	Cannot   []string // what was not done or not checked, and why
-	Notes    []string // what went otherwise than it should without being a violation
+	Cannot   []string // skipped faults and checks, with reasons
+	Notes    []string // anomalies that are not violations
 	History  model.History
 	Final    model.Final
 	Verdicts []validate.Verdict
 	Began    time.Time
 }
 
-// Violations are those of all checks.
+// Violations returns the total number of violations in all checks.
 func (r Result) Violations() int {
 	n := 0
 	for _, v := range r.Verdicts {
@@ -63,7 +67,7 @@ func (r Result) Violations() int {
 	return n
 }
 
-// run is one in progress.
+// run is the state of a chaos run in progress.
 type run struct {
 	Config
 	world   *fault.World
@@ -71,22 +75,24 @@ type run struct {
 	api     client.Config
 	result  *Result
 	mu      sync.Mutex
-	// subvolumes is what Ganeshas find the pools' data by; nil without NFS.
+	// subvolumes lists the pools' subvolumes for Ganesha. It is nil without NFS.
 	subvolumes *nfs.Subvolumes
 	visibility validate.Verdict
 }
 
-// overhead is how long a run may take beyond its traffic and its rest: to make the cluster, heal it, and look at everything.
+// overhead is the time allowed for creating, healing and inspecting the cluster, in addition to the
+// traffic duration and the settle limit.
 const overhead = 5 * time.Minute
 
-// Run does it all. An error means that the run could not be made or be finished; what is wrong with the cluster is in the result.
+// Run executes a chaos run. An error means that the run could not start or finish. Violations by
+// the cluster are reported in the result.
 func Run(ctx context.Context, cfg Config) (result Result, err error) {
 	limit := cfg.Duration + cfg.Limits.Settle + overhead
-	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("run: not over after %s", limit))
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("run: not finished after %s", limit))
 	defer cancel()
 	r := &run{Config: cfg, result: &Result{Config: cfg, Began: time.Now()}}
 	defer func() { err = errors.Join(err, r.close(ctx)) }()
-	if err := r.lay(ctx); err != nil {
+	if err := r.setUpCluster(ctx); err != nil {
 		return *r.result, err
 	}
 	faults, cannot := r.world.Choose(cfg.Faults)
@@ -95,12 +101,12 @@ func Run(ctx context.Context, cfg Config) (result Result, err error) {
 		faults = nil
 	}
 	r.result.Plan = Plan(cfg.Seed, cfg.Nodes, cfg.Duration, faults)
-	if err := r.makeTraffic(ctx); err != nil {
+	if err := r.setUpTraffic(ctx); err != nil {
 		return *r.result, err
 	}
-	r.say("%d clients' worth of traffic for %s, %d faults", r.slots()*2, cfg.Duration, len(r.result.Plan))
+	r.logf("%d clients' worth of traffic for %s, %d faults", r.slotCount()*2, cfg.Duration, len(r.result.Plan))
 	r.traffic.Start(ctx)
-	err = r.disturb(ctx)
+	err = r.injectPlannedFaults(ctx)
 	if err == nil {
 		err = r.checkVisibility(ctx, faults)
 	}
@@ -109,14 +115,14 @@ func Run(ctx context.Context, cfg Config) (result Result, err error) {
 	if err != nil {
 		return *r.result, err
 	}
-	if err := r.inspect(ctx, healed); err != nil {
+	if err := r.convergeAndInspect(ctx, healed); err != nil {
 		return *r.result, err
 	}
-	r.judge()
+	r.computeVerdicts()
 	return *r.result, nil
 }
 
-func (r *run) say(format string, args ...any) {
+func (r *run) logf(format string, args ...any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	at := time.Since(r.result.Began)
@@ -126,20 +132,20 @@ func (r *run) say(format string, args ...any) {
 	fmt.Fprintf(r.Out, "%8.3fs  %s\n", at.Seconds(), fmt.Sprintf(format, args...))
 }
 
-func (r *run) note(format string, args ...any) {
-	r.say(format, args...)
+func (r *run) addNote(format string, args ...any) {
+	r.logf(format, args...)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.result.Notes = append(r.result.Notes, fmt.Sprintf(format, args...))
 }
 
-// lay makes the cluster.
-func (r *run) lay(ctx context.Context) error {
-	r.world = &fault.World{Log: r.note}
-	overNFS := r.chooseNFS(ctx)
+// setUpCluster creates and starts the cluster, or selects the external one.
+func (r *run) setUpCluster(ctx context.Context) error {
+	r.world = &fault.World{Log: r.addNote}
+	overNFS := r.shouldServeNFS(ctx)
 	if r.External != nil {
 		r.api = *r.External
-		r.result.Cannot = append(r.result.Cannot, "disks and rows, snapshots on disks, what is kept, rules from other addresses: not looked at, since the servers are somebody else's")
+		r.result.Cannot = append(r.result.Cannot, "disks and rows, snapshots on disks, diverged data, rules from other addresses: not checked on an existing cluster")
 		return nil
 	}
 	programs := []string{r.Executable}
@@ -164,7 +170,7 @@ func (r *run) lay(ctx context.Context) error {
 		r.world.Versions = programs
 	}
 	if overNFS {
-		if err := r.layNFS(ctx, &config); err != nil {
+		if err := r.setUpClientNetwork(ctx, &config); err != nil {
 			return err
 		}
 	}
@@ -189,7 +195,7 @@ func (r *run) lay(ctx context.Context) error {
 			return err
 		}
 	}
-	r.layClocks(ctx)
+	r.detectClockSupport(ctx)
 	if r.Nodes >= 4 {
 		r.world.Guest = r.world.Cluster.Servers()[r.Nodes-1].Name
 	}
@@ -200,41 +206,45 @@ func (r *run) lay(ctx context.Context) error {
 	return err
 }
 
-// layClocks finds out whether servers can have clocks of their own. If they cannot, the faults that need that are not done; why, is said.
-func (r *run) layClocks(ctx context.Context) {
+// detectClockSupport enables clock faults if servers can have their own monotonic clocks. Otherwise
+// it adds the reason to the result.
+func (r *run) detectClockSupport(ctx context.Context) {
 	if !r.Isolated {
 		return
 	}
 	if err := local.CheckClocks(ctx); err != nil {
-		r.result.Cannot = append(r.result.Cannot, fmt.Sprintf("clocks of the servers' own: %v", err))
+		r.result.Cannot = append(r.result.Cannot, fmt.Sprintf("per-server clocks: %v", err))
 		return
 	}
 	r.world.Clocks = true
 }
 
-// sources are how many addresses access rules are about.
-const sources = 3
+// sourceCount is the number of client addresses used in access rules.
+const sourceCount = 3
 
-func (r *run) slots() int { return 3 }
+func (r *run) slotCount() int { return 3 }
 
-func (r *run) makeTraffic(ctx context.Context) error {
+func (r *run) setUpTraffic(ctx context.Context) error {
 	cfg := traffic.Config{
-		API: r.api, Prefix: fmt.Sprintf("chaos-%d", r.Seed), Seed: r.Seed, Slots: r.slots(), Shares: 2, Replicas: min(r.Nodes, 3), Pause: 120 * time.Millisecond,
-		NFS: r.nfsTraffic(), Volume: slices.Contains(r.Protocols, string(cairn.ProtocolNBD)), FirstRelease: r.Earlier != "",
+		API: r.api, Prefix: fmt.Sprintf("chaos-%d", r.Seed), Seed: r.Seed, Slots: r.slotCount(), Shares: 2, Replicas: min(r.Nodes, 3), Pause: 120 * time.Millisecond,
+		NFS: r.nfsTrafficConfig(), Volume: slices.Contains(r.Protocols, string(cairn.ProtocolNBD)), FirstRelease: r.Earlier != "",
 	}
 	switch {
 	case r.External != nil:
-		cfg.Sources = []string{"192.0.2.1", "192.0.2.2", "192.0.2.3"} // nobody's: rules are changed, and not tried
+		// These documentation addresses belong to no client, so their rules are changed but not
+		// probed.
+		cfg.Sources = []string{"192.0.2.1", "192.0.2.2", "192.0.2.3"}
 	case r.world.Network != nil:
 		var err error
-		if cfg.Sources, err = r.world.Network.Sources(ctx, sources); err != nil {
+		if cfg.Sources, err = r.world.Network.Sources(ctx, sourceCount); err != nil {
 			return err
 		}
 	default:
 		cfg.Sources = []string{"127.9.0.1", "127.9.0.2", "127.9.0.3"}
 	}
 	if r.world.Guest != "" {
-		cfg.Guest, cfg.Zone = r.world.Guest, r.world.Cluster.Servers()[0].Zone() // what has one copy must not be where a disk is taken away
+		// Keep unreplicated shares off the node whose disks get wiped.
+		cfg.Guest, cfg.Zone = r.world.Guest, r.world.Cluster.Servers()[0].Zone()
 	}
 	var err error
 	if r.traffic, err = traffic.New(ctx, cfg); err != nil {
@@ -244,17 +254,18 @@ func (r *run) makeTraffic(ctx context.Context) error {
 	return nil
 }
 
-// disturb does what is planned, and returns when the time is up and everything is healed.
-func (r *run) disturb(ctx context.Context) error {
+// injectPlannedFaults executes the plan. It returns when the run's duration has passed and all
+// faults are healed.
+func (r *run) injectPlannedFaults(ctx context.Context) error {
 	for _, step := range r.result.Plan {
 		local.Pause(ctx, step.At-r.traffic.Now())
-		first := r.victim(ctx, step.Victim, nil)
+		first := r.resolveVictim(ctx, step.Victim, nil)
 		var group sync.WaitGroup
 		var errs [2]error
-		group.Go(func() { errs[0] = r.fault(ctx, step, first, holdFor(step)) })
+		group.Go(func() { errs[0] = r.injectAndHeal(ctx, step, first, sleepForStep(step)) })
 		if step.With != nil {
 			group.Go(func() {
-				errs[1] = r.fault(ctx, *step.With, r.victim(ctx, step.With.Victim, first), holdFor(*step.With))
+				errs[1] = r.injectAndHeal(ctx, *step.With, r.resolveVictim(ctx, step.With.Victim, first), sleepForStep(*step.With))
 			})
 		}
 		group.Wait()
@@ -269,23 +280,23 @@ func (r *run) disturb(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// healTimeout is when a fault that cannot be ended ends the run.
+// healTimeout limits one attempt to inject or heal a fault.
 const healTimeout = 2 * time.Minute
 
-// holdFor waits for as long as the plan lets a fault last.
-func holdFor(step Step) func(context.Context) {
+// sleepForStep returns a function that sleeps for the step's planned duration.
+func sleepForStep(step Step) func(context.Context) {
 	return func(ctx context.Context) { local.Pause(ctx, step.Hold) }
 }
 
-// fault injects one fault, calls hold, and heals it.
-func (r *run) fault(ctx context.Context, step Step, target *local.Server, hold func(context.Context)) error {
-	f := model.Fault{Kind: step.Fault.Name, Target: r.target(step.Fault, target), From: r.traffic.Now()}
-	r.say("%s: %s", f.Target, f.Kind)
+// injectAndHeal injects one fault, calls hold, and heals the fault.
+func (r *run) injectAndHeal(ctx context.Context, step Step, target *local.Server, hold func(context.Context)) error {
+	f := model.Fault{Kind: step.Fault.Name, Target: r.targetName(step.Fault, target), From: r.traffic.Now()}
+	r.logf("%s: %s", f.Target, f.Kind)
 	within, cancel := context.WithTimeout(ctx, healTimeout)
 	defer cancel()
 	heal, err := step.Fault.Inject(within, r.world, target, newRandom(step.Seed))
 	if err != nil {
-		r.note("%s of %s was not done completely: %v", f.Kind, f.Target, err)
+		r.addNote("%s of %s was not fully injected: %v", f.Kind, f.Target, err)
 	} else {
 		hold(ctx)
 	}
@@ -302,23 +313,24 @@ func (r *run) fault(ctx context.Context, step Step, target *local.Server, hold f
 	}
 	f.To = r.traffic.Now()
 	r.traffic.Fault(f)
-	r.say("%s: %s is over", f.Target, f.Kind)
+	r.logf("%s: %s is over", f.Target, f.Kind)
 	return nil
 }
 
-// target names what a fault happens to.
-func (r *run) target(f fault.Fault, victim *local.Server) string {
+// targetName returns the name of a fault's target for logs and reports.
+func (r *run) targetName(f fault.Fault, victim *local.Server) string {
 	switch {
 	case f.Needs == fault.NeedsGuest:
 		return r.world.Guest
-	case victim == nil || f.Most == 0: // over when it has been done: of all servers
+	case victim == nil || f.Most == 0: // Instantaneous faults affect all servers.
 		return "the cluster"
 	}
 	return victim.Name
 }
 
-// victim is who that is now, but not the server besides, which has a fault already. Of somebody else's cluster it is nobody.
-func (r *run) victim(ctx context.Context, v Victim, besides *local.Server) *local.Server {
+// resolveVictim returns the server that v currently selects, avoiding exclude, which already has a
+// fault. It returns nil for an external cluster.
+func (r *run) resolveVictim(ctx context.Context, v Victim, exclude *local.Server) *local.Server {
 	if r.world.Cluster == nil {
 		return nil
 	}
@@ -326,23 +338,24 @@ func (r *run) victim(ctx context.Context, v Victim, besides *local.Server) *loca
 	chosen := servers[v.Place]
 	switch v.Role {
 	case "leader":
-		if s := r.leader(ctx); s != nil {
+		if s := r.findLeader(ctx); s != nil {
 			chosen = s
 		}
 	case "active":
-		if s := r.active(ctx, v.Place); s != nil {
+		if s := r.findActiveServer(ctx, v.Place); s != nil {
 			chosen = s
 		}
 	}
 	for i := range servers {
-		if chosen == besides {
+		if chosen == exclude {
 			chosen = servers[(v.Place+i)%len(servers)]
 		}
 	}
 	return chosen
 }
 
-// close leaves nothing behind in somebody else's cluster, however the run has ended.
+// close releases the run's resources. It removes all test objects from an external cluster, even
+// after a failed run.
 func (r *run) close(ctx context.Context) error {
 	var errs []error
 	if r.traffic != nil && r.External != nil {
@@ -357,7 +370,7 @@ func (r *run) close(ctx context.Context) error {
 	if r.world != nil && r.world.Cluster != nil {
 		errs = append(errs, r.world.Cluster.Close())
 	}
-	if r.subvolumes != nil { // it looks into the pools
+	if r.subvolumes != nil { // Stop reading the pools before they are unmounted.
 		errs = append(errs, r.subvolumes.Close())
 	}
 	if r.world != nil && r.world.Disks != nil {
@@ -366,18 +379,18 @@ func (r *run) close(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-func (r *run) judge() {
-	r.result.History.Takeovers = takeovers(r.result.Final.Streams, r.traffic.Shares(), r.result.History.Acks)
+func (r *run) computeVerdicts() {
+	r.result.History.Takeovers = extractTakeovers(r.result.Final.Streams, r.traffic.Shares(), r.result.History.Acks)
 	r.result.Verdicts = validate.All(r.result.History, r.result.Final, r.Limits)
 	answers := validate.Verdict{Check: "answers", Looked: len(r.result.History.Operations)}
-	for _, odd := range r.traffic.Odd() {
-		answers.Violations = append(answers.Violations, validate.Violation{Subject: "a client was told", Message: odd})
+	for _, message := range r.traffic.Odd() {
+		answers.Violations = append(answers.Violations, validate.Violation{Subject: "unexpected error", Message: message})
 	}
-	r.result.Verdicts = append(r.result.Verdicts, answers, r.visibility, r.panics())
+	r.result.Verdicts = append(r.result.Verdicts, answers, r.visibility, r.checkForPanics())
 }
 
-// panics looks for what servers say only when something is broken beyond repair.
-func (r *run) panics() validate.Verdict {
+// checkForPanics searches the servers' logs for panics, fatal errors and data races.
+func (r *run) checkForPanics() validate.Verdict {
 	v := validate.Verdict{Check: "no panics"}
 	if r.world.Cluster == nil {
 		return v

@@ -14,23 +14,23 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// checkVisibility injects one more fault, chosen by the seed, and does not heal it before the
-// cluster reports a new condition for it. The planned faults are too short for that.
+// checkVisibility injects one more fault, chosen by the seed, and heals it only after the cluster
+// reports a new health condition for it. The planned faults are too short for this check.
 func (r *run) checkVisibility(ctx context.Context, faults []fault.Fault) error {
 	r.visibility = validate.Verdict{Check: "faults are visible"}
 	lasting := slices.DeleteFunc(slices.Clone(faults), func(f fault.Fault) bool { return !f.Lasting() })
-	if len(lasting) == 0 || r.Earlier != "" { // earlier versions report no health
+	if len(lasting) == 0 || r.Earlier != "" { // Earlier versions do not report health.
 		return nil
 	}
 	step := Step{Fault: lasting[newRandom(r.Seed).IntN(len(lasting))], Seed: r.Seed}
-	target := r.victim(ctx, Victim{Role: "active"}, nil)
+	target := r.resolveVictim(ctx, Victim{Role: "active"}, nil)
 	began := time.Now()
-	return r.fault(ctx, step, target, func(ctx context.Context) {
+	return r.injectAndHeal(ctx, step, target, func(ctx context.Context) {
 		r.visibility.Looked++
 		err := local.Await(ctx, "a health condition", func(ctx context.Context) (bool, error) {
-			c, err := r.conditionOf(ctx, target.Name, began)
+			c, err := r.findNewCondition(ctx, target.Name, began)
 			if c != nil {
-				r.say("%s is %s: %s", c.GetResource(), c.GetHealth(), c.GetMessage())
+				r.logf("%s is %s: %s", c.GetResource(), c.GetHealth(), c.GetMessage())
 			}
 			return c != nil, err
 		})
@@ -42,16 +42,17 @@ func (r *run) checkVisibility(ctx context.Context, faults []fault.Fault) error {
 	})
 }
 
-// conditionOf returns a condition that concerns the node and began after the given time, or nil.
-func (r *run) conditionOf(ctx context.Context, node string, after time.Time) (*pb.Condition, error) {
+// findNewCondition returns a health condition that concerns the node and started after the given
+// time, or nil.
+func (r *run) findNewCondition(ctx context.Context, node string, after time.Time) (*pb.Condition, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	answer, err := r.world.API.Cluster().GetHealth(ctx, &pb.GetHealthRequest{})
-	for _, c := range answer.GetConditions() {
-		since, _ := time.Parse(time.RFC3339, c.GetSince()) // an unknown start is before any time
-		// A node that is down stays down from an earlier fault if this one began before it was back.
+	resp, err := r.world.API.Cluster().GetHealth(ctx, &pb.GetHealthRequest{})
+	for _, c := range resp.GetConditions() {
+		since, _ := time.Parse(time.RFC3339, c.GetSince()) // An unknown start counts as the zero time.
+		// A node-down condition may date from an earlier fault if the node had not yet recovered.
 		isNew := since.After(after) || c.GetReason() == string(cairn.ReasonNodeDown)
-		// The text of a replica's or snapshot's fault is the driver's, which does not know the node.
+		// Replica and snapshot fault messages come from the driver and do not name the node.
 		isFault := c.GetReason() == string(cairn.ReasonReplicaFault) || c.GetReason() == string(cairn.ReasonSnapshotFault)
 		namesNode := strings.Contains(c.GetResource()+" "+c.GetMessage(), node) && c.GetReason() != string(cairn.ReasonStandbyOutOfSync)
 		if isNew && (isFault || namesNode) {
