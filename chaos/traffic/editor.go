@@ -11,86 +11,90 @@ import (
 	"github.com/cairn-storage/cairn/chaos/model"
 )
 
-// editor has one document open at a time, and so locked: it saves it again and again, through whichever node, and closes it.
+// editor simulates a document editor. It locks one file at a time, saves it repeatedly through
+// random nodes, and unlocks it.
 type editor struct {
-	actor
-	share *Share
-	doors []Door
-	made  int
-	open  model.Hold
-	token string // of the lock on what is open; "" if nothing is
+	worker
+	share         *Share
+	endpoints     []Door
+	documentCount int
+	lock          model.Hold
+	token         string // lock token of the open file; "" if none is open
 }
 
-// lockTime is longer than a run.
-const lockTime = time.Hour
+// lockTimeout is longer than any run, so locks never expire.
+const lockTimeout = time.Hour
 
 func (t *Traffic) addEditor(ctx context.Context, share *Share) error {
-	a, err := t.actor()
+	a, err := t.newWorker()
 	if err != nil {
 		return err
 	}
-	e := &editor{actor: a, share: share}
-	if e.doors, err = t.Doors(ctx, share); err != nil {
+	e := &editor{worker: a, share: share}
+	if e.endpoints, err = t.Doors(ctx, share); err != nil {
 		return err
 	}
 	t.runs = append(t.runs, func(ctx context.Context) {
-		e.turns(ctx, e.turn)
+		e.runLoop(ctx, e.runRandomOp)
 		if e.token != "" {
-			e.close()
+			e.closeDocument()
 		}
 	})
 	return nil
 }
 
-func (e *editor) turn(ctx context.Context) {
-	door, ok := e.doors[e.random.IntN(len(e.doors))].(webDoor)
+func (e *editor) runRandomOp(ctx context.Context) {
+	endpoint, ok := e.endpoints[e.random.IntN(len(e.endpoints))].(webdavEndpoint)
 	switch {
 	case !ok:
 		return
 	case e.token == "":
-		e.begin(ctx, door.Client)
-	case e.chance(20):
-		if err := e.save(ctx, door.Client, ""); err == nil {
-			e.broken("another client could save it")
+		e.openDocument(ctx, endpoint.Client)
+	case e.withProbability(20):
+		if err := e.save(ctx, endpoint.Client, ""); err == nil {
+			e.recordViolation("another client could save it")
 		}
-	case e.chance(5):
-		_ = door.Unlock(ctx, e.open.Path, e.token) // if that was not answered nobody knows whether it is locked
-		e.close()
+	case e.withProbability(5):
+		// If the unlock fails, the lock's state is unknown, so stop tracking it either way.
+		_ = endpoint.Unlock(ctx, e.lock.Path, e.token)
+		e.closeDocument()
 	default:
-		// While an earlier attempt is still under way the lock is not free for another one. Whether it is held at all, refreshing it tells.
-		if err := e.save(ctx, door.Client, e.token); dav.StatusOf(err) != http.StatusPreconditionFailed {
+		// A save also fails while an earlier attempt still uses the lock. Only a refresh shows
+		// whether the lock is lost.
+		if err := e.save(ctx, endpoint.Client, e.token); dav.StatusOf(err) != http.StatusPreconditionFailed {
 			return
 		}
-		if err := door.Refresh(ctx, e.open.Path, e.token, lockTime); dav.StatusOf(err) == http.StatusPreconditionFailed {
-			e.broken("its holder was told that it is not locked")
+		if err := endpoint.Refresh(ctx, e.lock.Path, e.token, lockTimeout); dav.StatusOf(err) == http.StatusPreconditionFailed {
+			e.recordViolation("its holder was told that it is not locked")
 		}
 	}
 }
 
-// begin opens a document of a new name: of an attempt that was not answered nobody knows whether it has left a lock.
-func (e *editor) begin(ctx context.Context, door *dav.Client) {
-	e.made++
-	e.open = model.Hold{Share: e.share.Name, Path: fmt.Sprintf("document-%d-%d", e.number, e.made), Call: e.Now()}
-	token, err := door.Lock(ctx, e.open.Path, lockTime)
+// openDocument locks a file with a new name each time, because an attempt without a response may
+// have left a lock behind.
+func (e *editor) openDocument(ctx context.Context, endpoint *dav.Client) {
+	e.documentCount++
+	e.lock = model.Hold{Share: e.share.Name, Path: fmt.Sprintf("document-%d-%d", e.number, e.documentCount), Call: e.Now()}
+	token, err := endpoint.Lock(ctx, e.lock.Path, lockTimeout)
 	if err == nil {
-		e.token, e.open.Return = token, e.Now()
+		e.token, e.lock.Return = token, e.Now()
 	}
 }
 
-func (e *editor) save(ctx context.Context, door *dav.Client, token string) error {
-	content := []byte(fmt.Sprintf("%s at %s\n", e.open.Path, e.Now()))
+func (e *editor) save(ctx context.Context, endpoint *dav.Client, token string) error {
+	content := []byte(fmt.Sprintf("%s at %s\n", e.lock.Path, e.Now()))
 	if token == "" {
-		return door.Put(ctx, e.open.Path, bytes.NewReader(content), int64(len(content)))
+		return endpoint.Put(ctx, e.lock.Path, bytes.NewReader(content), int64(len(content)))
 	}
-	return door.PutLocked(ctx, e.open.Path, token, bytes.NewReader(content), int64(len(content)))
+	return endpoint.PutLocked(ctx, e.lock.Path, token, bytes.NewReader(content), int64(len(content)))
 }
 
-func (e *editor) broken(how string) {
-	e.open.Broken, e.open.At = how, e.Now()
-	e.close()
+func (e *editor) recordViolation(how string) {
+	e.lock.Broken, e.lock.At = how, e.Now()
+	e.closeDocument()
 }
 
-func (e *editor) close() {
-	e.hold(e.open)
+func (e *editor) closeDocument() {
+	e.addLock(e.lock)
 	e.token = ""
 }

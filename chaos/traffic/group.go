@@ -14,19 +14,22 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// groupName is the name of the group. Its members have one copy each, so nothing that was acknowledged is ever left behind.
+// groupName is the name of the test group. Its members are unreplicated, so no failover can lose an
+// acknowledged write.
 const groupName = "team"
 
-// single is the type of the members.
-func (t *Traffic) single() string { return t.config.Prefix + "-single" }
+// unreplicatedType returns the name of the group members' share type.
+func (t *Traffic) unreplicatedType() string { return t.config.Prefix + "-single" }
 
-// Group is the ID of the group whose members records were written to in turn; "" if there is none.
+// Group returns the ID of the group whose members receive records round-robin, or "" if there is
+// none.
 func (t *Traffic) Group() string { return t.group }
 
-// makeGroup makes a group of three shares, on different nodes where there are enough, and those who use it.
-func (t *Traffic) makeGroup(ctx context.Context, admin *client.Client) error {
+// createGroup creates a group of three shares, on different nodes if possible, and the clients that
+// use it.
+func (t *Traffic) createGroup(ctx context.Context, admin *client.Client) error {
 	_, err := admin.Types().CreateType(ctx, &cairnv1.CreateTypeRequest{Type: &cairnv1.ShareType{
-		Name: t.single(), Format: string(cairn.FormatFiles), Specs: map[string]string{"snapshot_support": "true"},
+		Name: t.unreplicatedType(), Format: string(cairn.FormatFiles), Specs: map[string]string{"snapshot_support": "true"},
 	}})
 	if err != nil {
 		return fmt.Errorf("share type: %w", err)
@@ -41,115 +44,117 @@ func (t *Traffic) makeGroup(ctx context.Context, admin *client.Client) error {
 			zones = append(zones, node.GetZone())
 		}
 	}
-	create := &cairnv1.CreateGroupRequest{Project: t.project(), Name: groupName}
-	w := &inTurn{next: 1}
+	create := &cairnv1.CreateGroupRequest{Project: t.dataProject(), Name: groupName}
+	w := &roundRobinWriter{next: 1}
 	for i := range 3 {
-		share, doors, err := t.makeMember(ctx, admin, i, zones[i%len(zones)])
+		share, endpoints, err := t.createGroupMember(ctx, admin, i, zones[i%len(zones)])
 		if err != nil {
 			return err
 		}
-		create.Members, w.members = append(create.Members, share.ID), append(w.members, doors)
+		create.Members, w.members = append(create.Members, share.ID), append(w.members, endpoints)
 	}
-	answer, err := admin.Groups().CreateGroup(ctx, create)
+	resp, err := admin.Groups().CreateGroup(ctx, create)
 	if err != nil {
 		return fmt.Errorf("group: %w", err)
 	}
-	t.group = answer.GetGroup().GetId()
+	t.group = resp.GetGroup().GetId()
 	_, err = admin.Snapshots().SetSchedule(ctx, &cairnv1.SetScheduleRequest{Target: "group/" + t.group, When: "1m", Keep: "2"})
 	if err != nil {
 		return fmt.Errorf("schedule of the group: %w", err)
 	}
-	if w.actor, err = t.actor(); err != nil {
+	if w.worker, err = t.newWorker(); err != nil {
 		return err
 	}
 	w.pause /= 4
-	k := &groupKeeper{group: t.group, members: create.GetMembers(), guest: t.config.Guest}
-	if k.actor, err = t.actor(); err != nil {
+	k := &groupAdmin{group: t.group, members: create.GetMembers(), guest: t.config.Guest}
+	if k.worker, err = t.newWorker(); err != nil {
 		return err
 	}
 	k.pause *= 10
-	t.runs = append(t.runs, func(ctx context.Context) { w.turns(ctx, w.turn) }, func(ctx context.Context) { k.turns(ctx, k.turn) })
+	t.runs = append(t.runs, func(ctx context.Context) { w.runLoop(ctx, w.writeNextRecord) }, func(ctx context.Context) { k.runLoop(ctx, k.runRandomOp) })
 	return nil
 }
 
-// makeMember makes a share with one copy, and returns the ways to it. With NFS all members but the first are over NFS: then some writes over NFS follow
-// others that another node has answered.
-func (t *Traffic) makeMember(ctx context.Context, admin *client.Client, number int, zone string) (share *Share, doors []Door, err error) {
-	request := &cairnv1.CreateShareRequest{Name: fmt.Sprintf("member-%d", number), Type: t.single(), Zone: zone, Replicas: 1}
+// createGroupMember creates an unreplicated share and returns its endpoints. With NFS, all members
+// but the first use NFS, so that some NFS writes follow writes that another node acknowledged.
+func (t *Traffic) createGroupMember(ctx context.Context, admin *client.Client, number int, zone string) (share *Share, endpoints []Door, err error) {
+	request := &cairnv1.CreateShareRequest{Name: fmt.Sprintf("member-%d", number), Type: t.unreplicatedType(), Zone: zone, Replicas: 1}
 	if t.config.NFS != nil && number > 0 {
 		request.Protocol = string(cairn.ProtocolNFS)
 	}
-	if share, err = t.makeShare(ctx, admin, request); err != nil {
+	if share, err = t.createShare(ctx, admin, request); err != nil {
 		return nil, nil, err
 	}
 	if err := t.allowWriter(ctx, admin, share); err != nil {
 		return nil, nil, err
 	}
-	if share.Protocol == cairn.ProtocolNFS { // what has one copy has no address of its own
-		return share, t.sideDoors(share, 3*knockTimeout), nil
+	if share.Protocol == cairn.ProtocolNFS { // An unreplicated share has no service address.
+		return share, t.directNFSEndpoints(share, 3*nodeProbeTimeout), nil
 	}
-	doors, err = t.Doors(ctx, share)
-	return share, doors, err
+	endpoints, err = t.Doors(ctx, share)
+	return share, endpoints, err
 }
 
-// inTurn writes numbered files to the members of the group in turn, each only after the one before was answered.
-type inTurn struct {
-	actor
+// roundRobinWriter writes numbered files to the group's members in rotation, each only after the
+// previous one was acknowledged.
+type roundRobinWriter struct {
+	worker
 	members [][]Door
 	next    int64
 }
 
-func (w *inTurn) turn(ctx context.Context) {
+func (w *roundRobinWriter) writeNextRecord(ctx context.Context) {
 	at := int(w.next) % len(w.members)
-	doors := w.members[at]
-	if _, err := doors[0].Put(ctx, strconv.FormatInt(w.next, 10), []byte("x")); err == nil {
+	endpoints := w.members[at]
+	if _, err := endpoints[0].Put(ctx, strconv.FormatInt(w.next, 10), []byte("x")); err == nil {
 		w.next++
-	} else { // it is written again, through the next door
-		w.members[at] = slices.Concat(doors[1:], doors[:1])
+	} else { // Retry the same record through the next endpoint.
+		w.members[at] = slices.Concat(endpoints[1:], endpoints[:1])
 	}
 }
 
-// groupKeeper cuts and deletes snapshots of the group, and moves its members to other pools.
-type groupKeeper struct {
-	actor
-	group   string
-	members []string
-	guest   string
-	cuts    []string // oldest first
-	made    int
+// groupAdmin creates and deletes group snapshots, and moves members to other pools.
+type groupAdmin struct {
+	worker
+	group         string
+	members       []string
+	guest         string
+	snapshots     []string // names of the group's snapshots, oldest first
+	snapshotCount int
 }
 
-func (k *groupKeeper) turn(ctx context.Context) {
-	if k.chance(30) {
-		k.other(ctx, "move", k.move)
+func (k *groupAdmin) runRandomOp(ctx context.Context) {
+	if k.withProbability(30) {
+		k.runUncheckedOp(ctx, "move", k.moveRandomMember)
 		return
 	}
-	k.made++
-	name := fmt.Sprintf("cut-%d", k.made)
-	op := k.other(ctx, "group snapshot", func(ctx context.Context) error {
+	k.snapshotCount++
+	name := fmt.Sprintf("cut-%d", k.snapshotCount)
+	op := k.runUncheckedOp(ctx, "group snapshot", func(ctx context.Context) error {
 		_, err := k.api.Groups().CreateGroupSnapshot(ctx, &cairnv1.CreateGroupSnapshotRequest{Group: k.group, Name: name})
 		return err
 	})
 	if op.Outcome == model.Known && op.Output.Refusal == "" {
-		k.cuts = append(k.cuts, name)
+		k.snapshots = append(k.snapshots, name)
 	}
-	if len(k.cuts) > keep {
-		k.other(ctx, "group unsnapshot", func(ctx context.Context) error {
-			_, err := k.api.Groups().DeleteGroupSnapshot(ctx, &cairnv1.DeleteGroupSnapshotRequest{Group: k.group, Snapshot: k.cuts[0]})
+	if len(k.snapshots) > retainedSnapshots {
+		k.runUncheckedOp(ctx, "group unsnapshot", func(ctx context.Context) error {
+			_, err := k.api.Groups().DeleteGroupSnapshot(ctx, &cairnv1.DeleteGroupSnapshotRequest{Group: k.group, Snapshot: k.snapshots[0]})
 			return err
 		})
-		k.cuts = k.cuts[1:]
+		k.snapshots = k.snapshots[1:]
 	}
 }
 
-// move moves a member to any pool but those of the guest, whose disks are taken away.
-func (k *groupKeeper) move(ctx context.Context) error {
-	answer, err := k.api.Pools().ListPools(ctx, &cairnv1.ListPoolsRequest{})
+// moveRandomMember moves a member to a random pool. It avoids the guest node, whose disks get
+// wiped.
+func (k *groupAdmin) moveRandomMember(ctx context.Context) error {
+	resp, err := k.api.Pools().ListPools(ctx, &cairnv1.ListPoolsRequest{})
 	if err != nil {
 		return err
 	}
 	var pools []string
-	for _, pool := range answer.GetPools() {
+	for _, pool := range resp.GetPools() {
 		if pool.GetNode() != k.guest {
 			pools = append(pools, pool.GetName())
 		}
@@ -158,7 +163,9 @@ func (k *groupKeeper) move(ctx context.Context) error {
 	return err
 }
 
-// Rest ends what goes on without clients: the schedule of the group, and moves of its members. A move that has changed roles comes to its end by itself.
+// StopBackgroundWork removes the group's snapshot schedule, cancels moves of its members, and waits
+// for them to end. A move that has already switched roles cannot be cancelled and runs to
+// completion.
 func (t *Traffic) Rest(ctx context.Context) error {
 	if t.group == "" {
 		return nil
@@ -167,12 +174,12 @@ func (t *Traffic) Rest(ctx context.Context) error {
 		if _, err := t.API().Snapshots().SetSchedule(ctx, &cairnv1.SetScheduleRequest{Target: "group/" + t.group}); err != nil {
 			return false, err
 		}
-		answer, err := t.API().Tasks().ListTasks(ctx, &cairnv1.ListTasksRequest{Project: t.project(), Running: true})
+		resp, err := t.API().Tasks().ListTasks(ctx, &cairnv1.ListTasksRequest{Project: t.dataProject(), Running: true})
 		if err != nil {
 			return false, err
 		}
 		moves := 0
-		for _, task := range answer.GetTasks() {
+		for _, task := range resp.GetTasks() {
 			if task.GetKind() != string(cairn.TaskMove) {
 				continue
 			}

@@ -1,6 +1,7 @@
-// Package traffic is the clients of a chaos run: they use every kind of thing that the API offers, write numbered records to
-// shares, follow the events, and remember all of it as a history. A client never concludes anything from an answer but what to
-// ask next. The package knows the API and WebDAV; it knows nothing of faults, nor of what the answers should be.
+// Package traffic implements the clients of a chaos run. They exercise every kind of API resource,
+// write numbered records to shares, follow events, and record everything in a history. A client
+// uses a response only to choose its next request. The package depends on the API and the data
+// protocols, but not on faults or on the expected responses.
 package traffic
 
 import (
@@ -15,32 +16,32 @@ import (
 	"github.com/cairn-storage/cairn/chaos/model"
 )
 
-// Record is what clients remember. It may be used concurrently.
+// Record collects the history of all clients. It is safe for concurrent use.
 type Record struct {
-	began time.Time // with both clocks
+	began time.Time // start of the run, with wall and monotonic clock readings
 
-	mu      sync.Mutex
-	history model.History
-	odd     []string
+	mu         sync.Mutex
+	history    model.History
+	unexpected []string
 }
 
-// NewRecord begins one now.
+// NewRecord returns an empty Record whose clock starts now.
 func NewRecord() *Record { return &Record{began: time.Now()} }
 
-// Now is the time since the run began.
+// Now returns the time since the start of the run.
 func (r *Record) Now() time.Duration { return time.Since(r.began) }
 
-// On is a time of the wall clock as the time since the run began.
+// SinceStart converts a wall-clock time to the time since the start of the run.
 func (r *Record) On(wall time.Time) time.Duration { return wall.Sub(r.began.Round(0)) }
 
-// Fault adds what was done to the cluster.
+// Fault adds an injected fault to the history.
 func (r *Record) Fault(f model.Fault) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.history.Faults = append(r.history.Faults, f)
 }
 
-// History is a copy of what has been remembered.
+// History returns a copy of the recorded history.
 func (r *Record) History() model.History {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -49,71 +50,78 @@ func (r *Record) History() model.History {
 	return h
 }
 
-// Odd lists answers that no client should ever get, such as an internal error.
+// UnexpectedErrors returns the errors that no client should ever receive, such as internal errors.
 func (r *Record) Odd() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.Clone(r.odd)
+	return slices.Clone(r.unexpected)
 }
 
-func (r *Record) ack(a model.Ack) {
+func (r *Record) addAck(a model.Ack) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.history.Acks = append(r.history.Acks, a)
 }
 
-func (r *Record) hold(h model.Hold) {
+func (r *Record) addLock(h model.Hold) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.history.Holds = append(r.history.Holds, h)
 }
 
-// attempts bounds one operation, the repetitions of the client library included.
-const attempts = 6 * time.Second
+// operationTimeout limits one operation, including the client library's retries.
+const operationTimeout = 6 * time.Second
 
-// do runs one operation and remembers it. The output is that of an operation that was done.
-func (r *Record) do(ctx context.Context, op model.Operation, call func(ctx context.Context) (model.Output, error)) model.Operation {
-	ctx, cancel := context.WithTimeout(ctx, attempts)
+// runAndRecord runs one operation and adds it to the history. The output of call is kept only if it
+// succeeds.
+func (r *Record) runAndRecord(ctx context.Context, op model.Operation, call func(ctx context.Context) (model.Output, error)) model.Operation {
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	op.Call = r.Now()
 	out, err := call(ctx)
 	op.Return, op.Outcome, op.Output = r.Now(), model.Known, out
 	if err != nil {
 		op.Output = model.Output{}
-		op.Output.Refusal, op.Outcome = refusal(err)
+		op.Output.Refusal, op.Outcome = classifyError(err)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err != nil && op.Outcome == model.Known && op.Output.Refusal == "" {
-		r.odd = append(r.odd, op.String()+": "+err.Error())
+		r.unexpected = append(r.unexpected, op.String()+": "+err.Error())
 		op.Outcome = model.Unknown
 	}
 	r.history.Operations = append(r.history.Operations, op)
 	return op
 }
 
-// expected are the refusals that a client has to expect which does not wait for what it has asked for.
-var expected = []error{
+// expectedErrors are the rejections that a client can get if it does not wait for its earlier
+// requests to complete.
+var expectedErrors = []error{
 	cairn.ErrNotFound, cairn.ErrExists, cairn.ErrBusy, cairn.ErrPrecondition, cairn.ErrInUse, cairn.ErrInvalid, cairn.ErrQuota, cairn.ErrCapacity,
 	cairn.ErrNoSpace, cairn.ErrUnavailable, cairn.ErrStale,
-	cairn.ErrNotSupported, // by a node whose tools do not answer: it cannot keep clients from a share over NFS, say
+	// A node whose tools hang returns ErrNotSupported, for example because it cannot fence an NFS
+	// share.
+	cairn.ErrNotSupported,
 }
 
-// carriedOut is in an answer of "not found" that is no refusal: what was changed is gone again before it could be shown. Of what it
-// was nothing is known, so it counts as an unknown outcome.
+// carriedOut marks a "not found" error that is not a rejection: the request succeeded, but the
+// resource was deleted before the server could return it. The result is unavailable, so the outcome
+// counts as unknown.
 const carriedOut = "the request was carried out"
 
-// refusal is the name of the sentinel in an error that certainly changed nothing; "" of a known outcome is an error that nobody expects.
-func refusal(err error) (string, model.Outcome) {
-	for _, open := range []error{cairn.ErrUnknownOutcome, cairn.ErrTimeout, context.DeadlineExceeded, context.Canceled} {
-		if errors.Is(err, open) {
+// classifyError returns the outcome of a failed operation and, for a rejection that changed
+// nothing, the text of its sentinel error. An empty text with a known outcome means an unexpected
+// error.
+func classifyError(err error) (string, model.Outcome) {
+	for _, ambiguous := range []error{cairn.ErrUnknownOutcome, cairn.ErrTimeout, context.DeadlineExceeded, context.Canceled} {
+		if errors.Is(err, ambiguous) {
 			return "", model.Unknown
 		}
 	}
 	if strings.Contains(err.Error(), carriedOut) {
 		return "", model.Unknown
 	}
-	for _, sentinel := range expected {
+	for _, sentinel := range expectedErrors {
 		if errors.Is(err, sentinel) {
 			return sentinel.Error(), model.Known
 		}

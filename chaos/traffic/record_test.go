@@ -11,8 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/chaos/model"
 )
 
-// TestOutcomes: only what certainly had no effect is a refusal, and what nobody expects is remembered as such.
-func TestOutcomes(t *testing.T) {
+// TestErrorClassification checks that only errors that guarantee no effect count as rejections, and
+// that unexpected errors are recorded.
+func TestErrorClassification(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		err     error
@@ -23,33 +24,33 @@ func TestOutcomes(t *testing.T) {
 		{"done", nil, model.Known, "", 0},
 		{"refused", fmt.Errorf("share a: %w", cairn.ErrNotFound), model.Known, "not found", 0},
 		{"nothing was changed", fmt.Errorf("no leader: %w", cairn.ErrUnavailable), model.Known, "unavailable", 0},
-		{"nobody knows", fmt.Errorf("leadership lost: %w", cairn.ErrUnknownOutcome), model.Unknown, "", 0},
+		{"unknown outcome", fmt.Errorf("leadership lost: %w", cairn.ErrUnknownOutcome), model.Unknown, "", 0},
 		{"late", fmt.Errorf("a call: %w", cairn.ErrTimeout), model.Unknown, "", 0},
 		{"interrupted", context.Canceled, model.Unknown, "", 0},
 		{"done, and gone again", fmt.Errorf("type a: the request was carried out, and it is gone since: %w", cairn.ErrNotFound), model.Unknown, "", 0},
 		{"nonsense", errors.New("index out of range"), model.Unknown, "", 1},
-		{"nobody asked for that", fmt.Errorf("a row: %w", cairn.ErrCorrupt), model.Unknown, "", 1},
+		{"unexpected sentinel", fmt.Errorf("a row: %w", cairn.ErrCorrupt), model.Unknown, "", 1},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			r := NewRecord()
-			op := r.do(t.Context(), model.Operation{Kind: model.Get}, func(context.Context) (model.Output, error) { return model.Output{ID: "x"}, test.err })
+			op := r.runAndRecord(t.Context(), model.Operation{Kind: model.Get}, func(context.Context) (model.Output, error) { return model.Output{ID: "x"}, test.err })
 			if op.Outcome != test.outcome || op.Output.Refusal != test.refusal || (op.Output.ID == "x") != (test.err == nil) || len(r.Odd()) != test.odd {
-				t.Errorf("%+v, odd %v", op, r.Odd())
+				t.Errorf("%+v, unexpected errors %v", op, r.Odd())
 			}
 			if h := r.History(); len(h.Operations) != 1 || h.Operations[0].Return < h.Operations[0].Call {
-				t.Errorf("remembered: %+v", h.Operations)
+				t.Errorf("recorded: %+v", h.Operations)
 			}
 		})
 	}
 }
 
-// TestRecordsOn: half a record is none, and what a volume holds beside records is not taken for one.
-func TestRecordsOn(t *testing.T) {
-	disk := make([]byte, 4*placeSize)
-	copy(disk, placed("record-0", []byte("first")))
-	copy(disk[placeSize:], placed("record-1", bytes.Repeat([]byte("x"), 4000)))
-	copy(disk[2*placeSize:], placed("record-2", bytes.Repeat([]byte("y"), 4000))[:2048]) // cut off
-	copy(disk[3*placeSize:], "CRN1 and something else")
+// TestRecordsOnSkipsTornRecords checks that RecordsOn ignores torn records and unrelated data.
+func TestRecordsOnSkipsTornRecords(t *testing.T) {
+	disk := make([]byte, 4*blockSize)
+	copy(disk, encodeRecordBlock("record-0", []byte("first")))
+	copy(disk[blockSize:], encodeRecordBlock("record-1", bytes.Repeat([]byte("x"), 4000)))
+	copy(disk[2*blockSize:], encodeRecordBlock("record-2", bytes.Repeat([]byte("y"), 4000))[:2048]) // torn record
+	copy(disk[3*blockSize:], "CRN1 and something else")
 	found := RecordsOn(disk)
 	if len(found) != 2 || string(found["record-0"]) != "first" || len(found["record-1"]) != 4000 {
 		t.Errorf("found %d records: %q", len(found), found["record-0"])

@@ -11,75 +11,76 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// turns repeats what a client does.
-func (a *actor) turns(ctx context.Context, turn func(ctx context.Context)) {
-	for a.rest(ctx) {
-		turn(ctx)
+// runLoop calls step repeatedly, with random pauses, until ctx is done.
+func (a *worker) runLoop(ctx context.Context, step func(ctx context.Context)) {
+	for a.sleepBetweenOps(ctx) {
+		step(ctx)
 	}
 }
 
-// set does one operation on a set.
-func (a *actor) set(ctx context.Context, resource string, kind model.Kind, in model.Input, call func(context.Context) (model.Output, error)) model.Operation {
-	return a.do(ctx, model.Operation{Client: a.number, Kind: kind, Resource: resource, Input: in}, call)
+// runSetOp runs and records one operation of the set model.
+func (a *worker) runSetOp(ctx context.Context, resource string, kind model.Kind, in model.Input, call func(context.Context) (model.Output, error)) model.Operation {
+	return a.runAndRecord(ctx, model.Operation{Client: a.number, Kind: kind, Resource: resource, Input: in}, call)
 }
 
-func done(err error) (model.Output, error) { return model.Output{}, err }
+func emptyOutput(err error) (model.Output, error) { return model.Output{}, err }
 
-// types creates, reads and deletes share types.
-func (a *actor) types(prefix string) func(context.Context) {
+// typeWorkload returns a function that randomly creates, reads or deletes a share type.
+func (a *worker) typeWorkload(prefix string) func(context.Context) {
 	service, n := a.api.Types(), 0
 	return func(ctx context.Context) {
 		in := model.Input{Name: fmt.Sprintf("%s-type-%d", prefix, a.random.IntN(2))}
 		resource := "type/" + in.Name
 		switch dice := a.random.IntN(10); {
 		case dice < 5:
-			a.set(ctx, resource, model.Get, in, func(ctx context.Context) (model.Output, error) {
-				answer, err := service.GetType(ctx, &cairnv1.GetTypeRequest{Name: in.Name})
-				return model.Output{Items: []model.Item{{Name: in.Name, Value: answer.GetType().GetSpecs()["chaos:v"]}}}, err
+			a.runSetOp(ctx, resource, model.Get, in, func(ctx context.Context) (model.Output, error) {
+				resp, err := service.GetType(ctx, &cairnv1.GetTypeRequest{Name: in.Name})
+				return model.Output{Items: []model.Item{{Name: in.Name, Value: resp.GetType().GetSpecs()["chaos:v"]}}}, err
 			})
 		case dice < 8:
 			n++
 			in.Value = fmt.Sprintf("%d-%d", a.number, n)
-			a.set(ctx, resource, model.Put, in, func(ctx context.Context) (model.Output, error) {
+			a.runSetOp(ctx, resource, model.Put, in, func(ctx context.Context) (model.Output, error) {
 				_, err := service.CreateType(ctx, &cairnv1.CreateTypeRequest{Type: &cairnv1.ShareType{
 					Name: in.Name, Format: "files", Specs: map[string]string{"chaos:v": in.Value},
 				}})
-				return done(err)
+				return emptyOutput(err)
 			})
 		default:
-			a.set(ctx, resource, model.Remove, in, func(ctx context.Context) (model.Output, error) {
+			a.runSetOp(ctx, resource, model.Remove, in, func(ctx context.Context) (model.Output, error) {
 				_, err := service.DeleteType(ctx, &cairnv1.DeleteTypeRequest{Name: in.Name})
-				return done(err)
+				return emptyOutput(err)
 			})
 		}
 	}
 }
 
-// quotas changes one limit of a project at a time and reads all.
-func (a *actor) quotas(project string) func(context.Context) {
+// quotaWorkload returns a function that randomly changes one limit of a project or reads all of
+// them.
+func (a *worker) quotaWorkload(project string) func(context.Context) {
 	service, n := a.api.Quotas(), int64(0)
 	return func(ctx context.Context) {
-		if a.chance(50) {
-			a.set(ctx, "quota/"+project, model.List, model.Input{}, func(ctx context.Context) (model.Output, error) {
-				answer, err := service.GetQuota(ctx, &cairnv1.GetQuotaRequest{Project: project})
-				return model.Output{Items: limits(answer.GetQuota().GetLimits())}, err
+		if a.withProbability(50) {
+			a.runSetOp(ctx, "quota/"+project, model.List, model.Input{}, func(ctx context.Context) (model.Output, error) {
+				resp, err := service.GetQuota(ctx, &cairnv1.GetQuotaRequest{Project: project})
+				return model.Output{Items: limitsToItems(resp.GetQuota().GetLimits())}, err
 			})
 			return
 		}
 		n++
 		limit := n*100 + int64(a.number)
 		in, request := model.Input{Name: "bytes", Value: strconv.FormatInt(limit, 10)}, &cairnv1.SetQuotaRequest{Project: project, Bytes: &limit}
-		if a.chance(50) {
+		if a.withProbability(50) {
 			in.Name, request.Bytes, request.Shares = "shares", nil, &limit
 		}
-		a.set(ctx, "quota/"+project, model.Set, in, func(ctx context.Context) (model.Output, error) {
+		a.runSetOp(ctx, "quota/"+project, model.Set, in, func(ctx context.Context) (model.Output, error) {
 			_, err := service.SetQuota(ctx, request)
-			return done(err)
+			return emptyOutput(err)
 		})
 	}
 }
 
-func limits(amounts *cairnv1.Amounts) []model.Item {
+func limitsToItems(amounts *cairnv1.Amounts) []model.Item {
 	var items []model.Item
 	for _, limit := range []struct {
 		name  string
@@ -92,17 +93,18 @@ func limits(amounts *cairnv1.Amounts) []model.Item {
 	return items
 }
 
-// tokens makes, lists and takes back join tokens for a machine that never comes.
-func (a *actor) tokens(machine string) func(context.Context) {
+// tokenWorkload returns a function that randomly creates, lists or deletes join tokens for a
+// machine that never joins.
+func (a *worker) tokenWorkload(machine string) func(context.Context) {
 	service, id := a.api.Nodes(), ""
 	return func(ctx context.Context) {
 		in := model.Input{Name: machine}
 		switch dice := a.random.IntN(10); {
 		case dice < 4:
-			op := a.set(ctx, "token/"+machine, model.List, model.Input{}, func(ctx context.Context) (model.Output, error) {
-				answer, err := service.ListNodeTokens(ctx, &cairnv1.ListNodeTokensRequest{})
+			op := a.runSetOp(ctx, "token/"+machine, model.List, model.Input{}, func(ctx context.Context) (model.Output, error) {
+				resp, err := service.ListNodeTokens(ctx, &cairnv1.ListNodeTokensRequest{})
 				var out model.Output
-				for _, token := range answer.GetTokens() {
+				for _, token := range resp.GetTokens() {
 					if token.GetName() == machine {
 						out.Items = append(out.Items, model.Item{Name: machine, Value: token.GetId()})
 					}
@@ -113,56 +115,59 @@ func (a *actor) tokens(machine string) func(context.Context) {
 				id = op.Output.Items[0].Value
 			}
 		case dice < 7 || id == "":
-			a.set(ctx, "token/"+machine, model.Add, in, func(ctx context.Context) (model.Output, error) {
-				answer, err := service.CreateNodeToken(ctx, &cairnv1.CreateNodeTokenRequest{Name: machine, TtlSeconds: 24 * 60 * 60})
-				return model.Output{ID: answer.GetId()}, err
+			a.runSetOp(ctx, "token/"+machine, model.Add, in, func(ctx context.Context) (model.Output, error) {
+				resp, err := service.CreateNodeToken(ctx, &cairnv1.CreateNodeTokenRequest{Name: machine, TtlSeconds: 24 * 60 * 60})
+				return model.Output{ID: resp.GetId()}, err
 			})
 		default:
 			in.ID = id
-			a.set(ctx, "token/"+machine, model.Remove, in, func(ctx context.Context) (model.Output, error) {
+			a.runSetOp(ctx, "token/"+machine, model.Remove, in, func(ctx context.Context) (model.Output, error) {
 				_, err := service.DeleteNodeToken(ctx, &cairnv1.DeleteNodeTokenRequest{Id: in.ID})
-				return done(err)
+				return emptyOutput(err)
 			})
 		}
 	}
 }
 
-// rules changes the access rules of a share, for clients at the given addresses. Only one client may change those of a share: it
-// names them by address, which is resolved before the command is made. Allowing an address again is of the given kind: Set, but Try where a server may run
-// the first release, which refuses another level.
-func (a *actor) rules(share string, sources []string, allow model.Kind, changes bool) func(context.Context) {
+// accessRuleWorkload returns a function that lists a share's access rules or, if changes is set,
+// modifies them for the given addresses. Only one client may modify a share's rules, because the
+// server resolves an address to a rule before it builds the command. The kind allow models a
+// repeated grant: Set, or Try if a server may run the first release, which rejects a different
+// level.
+func (a *worker) accessRuleWorkload(share string, sources []string, allow model.Kind, changes bool) func(context.Context) {
 	service, target := a.api.Access(), &cairnv1.AccessTarget{Share: share}
 	return func(ctx context.Context) {
 		in := model.Input{Name: sources[a.random.IntN(len(sources))], Value: []string{"rw", "ro"}[a.random.IntN(2)]}
 		dice := a.random.IntN(10)
 		switch {
 		case !changes || dice < 4:
-			a.set(ctx, "rules/"+share, model.List, model.Input{}, func(ctx context.Context) (model.Output, error) {
-				answer, err := service.ListAccess(ctx, &cairnv1.ListAccessRequest{Target: target})
-				return model.Output{Items: granted(answer.GetRules())}, err
+			a.runSetOp(ctx, "rules/"+share, model.List, model.Input{}, func(ctx context.Context) (model.Output, error) {
+				resp, err := service.ListAccess(ctx, &cairnv1.ListAccessRequest{Target: target})
+				return model.Output{Items: rulesToItems(resp.GetRules())}, err
 			})
 		case dice < 7:
-			a.set(ctx, "rules/"+share, allow, in, func(ctx context.Context) (model.Output, error) {
+			a.runSetOp(ctx, "rules/"+share, allow, in, func(ctx context.Context) (model.Output, error) {
 				_, err := service.AllowAccess(ctx, &cairnv1.AllowAccessRequest{Target: target, Kind: "ip", Who: in.Name, Level: in.Value})
-				return done(err)
+				return emptyOutput(err)
 			})
 		case dice < 9:
-			a.set(ctx, "rules/"+share, model.Remove, model.Input{Name: in.Name}, func(ctx context.Context) (model.Output, error) {
+			a.runSetOp(ctx, "rules/"+share, model.Remove, model.Input{Name: in.Name}, func(ctx context.Context) (model.Output, error) {
 				_, err := service.DenyAccess(ctx, &cairnv1.DenyAccessRequest{Target: target, Kind: "ip", Who: in.Name})
-				return done(err)
+				return emptyOutput(err)
 			})
 		default:
 			whole := &cairnv1.SetAccessRequest{Target: target, Rules: []*cairnv1.AccessRule{{Kind: "ip", Who: in.Name, Level: in.Value}}}
-			a.set(ctx, "rules/"+share, model.Replace, model.Input{Items: []model.Item{{Name: in.Name, Value: in.Value}}}, func(ctx context.Context) (model.Output, error) {
+			a.runSetOp(ctx, "rules/"+share, model.Replace, model.Input{Items: []model.Item{{Name: in.Name, Value: in.Value}}}, func(ctx context.Context) (model.Output, error) {
 				_, err := service.SetAccess(ctx, whole)
-				return done(err)
+				return emptyOutput(err)
 			})
 		}
 	}
 }
 
-// granted shows rules as entries: those that are on their way out are leaving.
-func granted(rules []*cairnv1.AccessRule) []model.Item {
+// rulesToItems converts access rules to model items. Rules that are being revoked are marked as
+// Leaving.
+func rulesToItems(rules []*cairnv1.AccessRule) []model.Item {
 	var items []model.Item
 	for _, rule := range rules {
 		items = append(items, model.Item{Name: rule.GetWho(), Value: rule.GetLevel(), Leaving: rule.GetState() == "denying" || rule.GetState() == "queued_to_deny"})

@@ -17,18 +17,20 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// Records have places on a volume by their number. Each begins with a header: a magic number, the lengths of name and content, and the content's
-// sum, by which half a record is told from a whole one.
+// Each record occupies the fixed-size block of the volume that its number selects. A block starts
+// with a header: a magic number, the lengths of the name and content, and the content's checksum,
+// which detects torn records.
 const (
-	placeSize    = 8 << 10
-	placeMagic   = 0x43524e31
-	headerSize   = 4 + 2 + 2 + 16
-	scanned      = 128 // places that are read at once
-	attachedHost = "chaos"
+	blockSize     = 8 << 10
+	blockMagic    = 0x43524e31
+	headerSize    = 4 + 2 + 2 + 16
+	blocksPerRead = 128 // number of blocks per read request
+	attachedHost  = "chaos"
 )
 
-// volumeDoor leads to the records on a volume, as a host would that attaches it again when it is gone.
-type volumeDoor struct {
+// volumeEndpoint accesses the records on a volume over NBD. Like a host, it reattaches the volume
+// after losing the connection.
+type volumeEndpoint struct {
 	api   *client.Client
 	share *Share
 	ca    *x509.CertPool
@@ -37,26 +39,27 @@ type volumeDoor struct {
 	client *nbd.Client // nil while there is no connection
 }
 
-func (t *Traffic) volumeDoor(share *Share) (Door, error) {
+func (t *Traffic) newVolumeEndpoint(share *Share) (Door, error) {
 	ca := x509.NewCertPool()
 	if !ca.AppendCertsFromPEM(t.config.API.CA) {
 		return nil, errors.New("the CA of the cluster has no certificate")
 	}
-	door := &volumeDoor{api: t.API(), share: share, ca: ca}
-	t.doors = append(t.doors, door)
-	return door, nil
+	endpoint := &volumeEndpoint{api: t.API(), share: share, ca: ca}
+	t.endpoints = append(t.endpoints, endpoint)
+	return endpoint, nil
 }
 
-// use has do use the volume. An error ends the connection: what became of a request is not known.
-func (d *volumeDoor) use(ctx context.Context, do func(*nbd.Client) error) error {
+// withConnection attaches the volume if necessary and calls do. After an error it closes the
+// connection, because the request's outcome is unknown.
+func (d *volumeEndpoint) withConnection(ctx context.Context, do func(*nbd.Client) error) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.client == nil {
-		answer, err := d.api.Volumes().AttachVolume(ctx, &cairnv1.AttachVolumeRequest{Volume: d.share.ID, Host: attachedHost})
+		resp, err := d.api.Volumes().AttachVolume(ctx, &cairnv1.AttachVolumeRequest{Volume: d.share.ID, Host: attachedHost})
 		if err != nil {
 			return err
 		}
-		urls := answer.GetAttachment().GetUrls()
+		urls := resp.GetAttachment().GetUrls()
 		if len(urls) == 0 {
 			return fmt.Errorf("volume %s: is not served: %w", d.share.Name, cairn.ErrUnavailable)
 		}
@@ -72,37 +75,38 @@ func (d *volumeDoor) use(ctx context.Context, do func(*nbd.Client) error) error 
 	return err
 }
 
-// Put implements Door.
-func (d *volumeDoor) Put(ctx context.Context, name string, content []byte) (By, error) {
+// Put implements Endpoint.
+func (d *volumeEndpoint) Put(ctx context.Context, name string, content []byte) (By, error) {
 	at, err := strconv.ParseInt(strings.TrimPrefix(name, recordPrefix), 10, 64)
-	if err != nil || headerSize+len(name)+len(content) > placeSize {
-		return By{}, fmt.Errorf("%s: has no place on a volume", name)
+	if err != nil || headerSize+len(name)+len(content) > blockSize {
+		return By{}, fmt.Errorf("%s: cannot be stored in a block of the volume", name)
 	}
-	return By{}, d.use(ctx, func(c *nbd.Client) error {
-		if (at+1)*placeSize > c.Size {
+	return By{}, d.withConnection(ctx, func(c *nbd.Client) error {
+		if (at+1)*blockSize > c.Size {
 			return fmt.Errorf("%s: %w", name, cairn.ErrNoSpace)
 		}
-		return c.Write(placed(name, content), at*placeSize)
+		return c.Write(encodeRecordBlock(name, content), at*blockSize)
 	})
 }
 
-func placed(name string, content []byte) []byte {
-	p := binary.BigEndian.AppendUint32(make([]byte, 0, placeSize), placeMagic)
+func encodeRecordBlock(name string, content []byte) []byte {
+	p := binary.BigEndian.AppendUint32(make([]byte, 0, blockSize), blockMagic)
 	p = binary.BigEndian.AppendUint16(p, uint16(len(name)))
 	p = binary.BigEndian.AppendUint16(p, uint16(len(content)))
 	p = append(append(append(p, Sum(content)...), name...), content...)
-	return p[:placeSize]
+	return p[:blockSize]
 }
 
-// RecordsOn returns the whole records on a volume, or a part of one from the beginning of a place.
+// RecordsOn returns the intact records in a volume image. A partial image must start at a block
+// boundary.
 func RecordsOn(disk []byte) map[string][]byte {
 	found := map[string][]byte{}
-	for ; len(disk) >= placeSize; disk = disk[placeSize:] {
-		if binary.BigEndian.Uint32(disk) != placeMagic {
+	for ; len(disk) >= blockSize; disk = disk[blockSize:] {
+		if binary.BigEndian.Uint32(disk) != blockMagic {
 			continue
 		}
 		name, size := int(binary.BigEndian.Uint16(disk[4:])), int(binary.BigEndian.Uint16(disk[6:]))
-		if headerSize+name+size > placeSize {
+		if headerSize+name+size > blockSize {
 			continue
 		}
 		content := disk[headerSize+name:][:size]
@@ -113,18 +117,18 @@ func RecordsOn(disk []byte) map[string][]byte {
 	return found
 }
 
-// Get implements Door.
-func (d *volumeDoor) Get(ctx context.Context, name string) ([]byte, error) {
-	all, err := d.all(ctx)
-	if content, there := all[name]; there || err != nil {
+// Get implements Endpoint.
+func (d *volumeEndpoint) Get(ctx context.Context, name string) ([]byte, error) {
+	all, err := d.readAllRecords(ctx)
+	if content, ok := all[name]; ok || err != nil {
 		return content, err
 	}
 	return nil, fmt.Errorf("%s: %w", name, cairn.ErrNotFound)
 }
 
-// List implements Door.
-func (d *volumeDoor) List(ctx context.Context) ([]string, error) {
-	all, err := d.all(ctx)
+// List implements Endpoint.
+func (d *volumeEndpoint) List(ctx context.Context) ([]string, error) {
+	all, err := d.readAllRecords(ctx)
 	names := make([]string, 0, len(all))
 	for name := range all {
 		names = append(names, name)
@@ -132,14 +136,14 @@ func (d *volumeDoor) List(ctx context.Context) ([]string, error) {
 	return names, err
 }
 
-// all reads every place that a record can be in.
-func (d *volumeDoor) all(ctx context.Context) (map[string][]byte, error) {
+// readAllRecords reads every block that may contain a record.
+func (d *volumeEndpoint) readAllRecords(ctx context.Context) (map[string][]byte, error) {
 	var disk []byte
-	err := d.use(ctx, func(c *nbd.Client) error {
-		end := min(c.Size/placeSize, int64(d.share.records.Load())+1) * placeSize
+	err := d.withConnection(ctx, func(c *nbd.Client) error {
+		end := min(c.Size/blockSize, int64(d.share.records.Load())+1) * blockSize
 		disk = make([]byte, end)
-		for at := int64(0); at < end; at += scanned * placeSize {
-			if err := c.Read(disk[at:min(at+scanned*placeSize, end)], at); err != nil {
+		for at := int64(0); at < end; at += blocksPerRead * blockSize {
+			if err := c.Read(disk[at:min(at+blocksPerRead*blockSize, end)], at); err != nil {
 				return err
 			}
 		}
@@ -148,8 +152,8 @@ func (d *volumeDoor) all(ctx context.Context) (map[string][]byte, error) {
 	return RecordsOn(disk), err
 }
 
-// Close implements Door.
-func (d *volumeDoor) Close() {
+// Close implements Endpoint.
+func (d *volumeEndpoint) Close() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.client != nil {

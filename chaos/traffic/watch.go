@@ -8,56 +8,56 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// watcher follows all events, and resumes where it was whenever its stream ends.
+// watcher follows the cluster's events, and resumes after the last one whenever its stream breaks.
 type watcher struct {
-	actor
+	worker
 	stream model.Stream
 	seen   uint64
 }
 
-// run follows until the context ends.
+// run follows events until ctx is done.
 func (w *watcher) run(ctx context.Context) {
-	for w.rest(ctx) {
-		w.follow(ctx, func() bool { return ctx.Err() == nil })
+	for w.sleepBetweenOps(ctx) {
+		w.followEvents(ctx, func() bool { return ctx.Err() == nil })
 	}
 }
 
-// finish follows until everything has been seen that there is.
-func (w *watcher) finish(ctx context.Context) error {
+// catchUp follows events until the watcher has received the newest one.
+func (w *watcher) catchUp(ctx context.Context) error {
 	for {
-		answer, err := w.api.Events().ListEvents(ctx, &cairnv1.ListEventsRequest{Project: "*", After: w.seen, PageSize: 1})
+		resp, err := w.api.Events().ListEvents(ctx, &cairnv1.ListEventsRequest{Project: "*", After: w.seen, PageSize: 1})
 		if err == nil {
-			w.stream.Newest = answer.GetNewest()
+			w.stream.Newest = resp.GetNewest()
 			ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
-			w.follow(ctx, func() bool { return w.seen < w.stream.Newest })
+			w.followEvents(ctx, func() bool { return w.seen < w.stream.Newest })
 			cancel()
 			if w.seen >= w.stream.Newest {
 				return nil
 			}
 		}
-		if !w.rest(ctx) {
+		if !w.sleepBetweenOps(ctx) {
 			return err
 		}
 	}
 }
 
-func (w *watcher) follow(ctx context.Context, goOn func() bool) {
+func (w *watcher) followEvents(ctx context.Context, shouldContinue func() bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := w.api.Events().FollowEvents(ctx, &cairnv1.FollowEventsRequest{After: w.seen, Project: "*"})
-	for err == nil && goOn() {
+	for err == nil && shouldContinue() {
 		var next *cairnv1.FollowEventsResponse
 		if next, err = stream.Recv(); err == nil {
-			w.note(next)
+			w.recordEvent(next)
 		}
 	}
 }
 
-func (w *watcher) note(next *cairnv1.FollowEventsResponse) {
+func (w *watcher) recordEvent(next *cairnv1.FollowEventsResponse) {
 	if e := next.GetEvent(); e != nil {
 		at, err := time.Parse(time.RFC3339Nano, e.GetAt())
 		if err != nil {
-			at = time.Time{} // shows in the report as a time that is absurd
+			at = time.Time{} // The report will show an obviously wrong time.
 		}
 		w.stream.Events = append(w.stream.Events, model.Event{
 			Seq: e.GetSeq(), Index: e.GetIndex(), At: w.On(at), Kind: e.GetKind(), Project: e.GetProject(), Resource: e.GetResource(), Message: e.GetMessage(),
