@@ -6,15 +6,16 @@ import (
 	"github.com/cairn-storage/cairn/chaos/model"
 )
 
-// DisksAndRows checks that no object is on a disk without a row that wants it there, and that no row is without its object.
+// DisksAndRows checks that the objects on each disk are exactly those that the replicated state
+// expects.
 func DisksAndRows(pools []model.Pool) []Violation {
 	var found []Violation
 	for _, pool := range pools {
-		for _, name := range difference(pool.Have, pool.Want) {
-			found = append(found, violation(pool.Node, "%s is on its disk, and no row wants it there", name))
+		for _, name := range setDifference(pool.Have, pool.Want) {
+			found = append(found, newViolation(pool.Node, "%s is on its disk, but no row refers to it", name))
 		}
-		for _, name := range difference(pool.Want, pool.Have) {
-			found = append(found, violation(pool.Node, "%s is not on its disk, and a row says so", name))
+		for _, name := range setDifference(pool.Want, pool.Have) {
+			found = append(found, newViolation(pool.Node, "%s is not on its disk, but a row refers to it", name))
 		}
 	}
 	return found
@@ -26,11 +27,11 @@ func SameState(states []model.StateAt) []Violation {
 	first := map[uint64]model.StateAt{}
 	for _, s := range states {
 		if s.Diverged {
-			found = append(found, violation(s.Node, "says that nodes differ at the same entry"))
+			found = append(found, newViolation(s.Node, "says that nodes differ at the same entry"))
 		}
 		other, known := first[s.Index]
 		if known && other.Digest != s.Digest {
-			found = append(found, violation(s.Node, "has digest %s at entry %d, and node %s has %s", s.Digest, s.Index, other.Node, other.Digest))
+			found = append(found, newViolation(s.Node, "has digest %s at entry %d, and node %s has %s", s.Digest, s.Index, other.Node, other.Digest))
 		}
 		if !known {
 			first[s.Index] = s
@@ -39,18 +40,18 @@ func SameState(states []model.StateAt) []Violation {
 	return found
 }
 
-// Settled checks that what is in transition ends within the limit when nothing is broken any more.
+// Settled checks that every transitional state ends within limit after all faults are healed.
 func Settled(transient []model.Transient, limit time.Duration) []Violation {
 	var found []Violation
 	for _, t := range transient {
 		if t.For > limit {
-			found = append(found, violation(t.Resource, "is still %s %s after everything was healed", t.State, t.For.Round(time.Millisecond)))
+			found = append(found, newViolation(t.Resource, "is still %s %s after everything was healed", t.State, t.For.Round(time.Millisecond)))
 		}
 	}
 	return found
 }
 
-// ListsWhole checks that a share which can be read goes on being read: at rest no answer may break off.
+// ListsWhole checks that no listing of a readable share fails on an idle cluster.
 func ListsWhole(lists []model.Listing) []Violation {
 	broken := map[string][]string{}
 	for _, l := range lists {
@@ -60,27 +61,27 @@ func ListsWhole(lists []model.Listing) []Violation {
 	}
 	var found []Violation
 	for share, faults := range broken {
-		found = append(found, violation("share "+share, "%d lists are not whole at a cluster at rest, such as: %s", len(faults), faults[0]))
+		found = append(found, newViolation("share "+share, "%d lists failed on an idle cluster, for example: %s", len(faults), faults[0]))
 	}
-	return ordered(found)
+	return sortBySubject(found)
 }
 
-// RulesHold checks that clients can do what they were granted and nothing else.
+// RulesHold checks that clients have exactly the access that they were granted.
 func RulesHold(probes []model.Probe) []Violation {
 	var found []Violation
 	for _, p := range probes {
 		if read := p.Granted != ""; read != p.Read {
-			found = append(found, violation(p.Share, "%s is granted %q, and reading is possible: %t", p.Who, p.Granted, p.Read))
+			found = append(found, newViolation(p.Share, "%s is granted %q, and reading is possible: %t", p.Who, p.Granted, p.Read))
 		}
 		if write := p.Granted == "rw"; write != p.Write {
-			found = append(found, violation(p.Share, "%s is granted %q, and writing is possible: %t", p.Who, p.Granted, p.Write))
+			found = append(found, newViolation(p.Share, "%s is granted %q, and writing is possible: %t", p.Who, p.Granted, p.Write))
 		}
 	}
 	return found
 }
 
-// Events checks that every watcher saw all events from where it began, in order and without gaps or repetitions, however often its
-// connection broke, and that all saw the same ones.
+// Events checks that every watcher received all events since its start, in order and without gaps
+// or duplicates, even across reconnects. It also checks that all watchers received the same events.
 func Events(streams []model.Stream) []Violation {
 	var found []Violation
 	seen := map[uint64]model.Event{}
@@ -88,26 +89,26 @@ func Events(streams []model.Stream) []Violation {
 		last := model.Event{Seq: stream.After}
 		for _, event := range stream.Events {
 			if event.Seq != last.Seq+1 {
-				found = append(found, violation(stream.Watcher, "saw event %d after event %d", event.Seq, last.Seq))
+				found = append(found, newViolation(stream.Watcher, "saw event %d after event %d", event.Seq, last.Seq))
 			}
 			if event.Index < last.Index {
-				found = append(found, violation(stream.Watcher, "saw event %d of entry %d after one of entry %d", event.Seq, event.Index, last.Index))
+				found = append(found, newViolation(stream.Watcher, "saw event %d of entry %d after one of entry %d", event.Seq, event.Index, last.Index))
 			}
 			last = event
 			other, known := seen[event.Seq]
 			if known && other != event {
-				found = append(found, violation(stream.Watcher, "saw event %d as %+v, another watcher as %+v", event.Seq, event, other))
+				found = append(found, newViolation(stream.Watcher, "saw event %d as %+v, another watcher as %+v", event.Seq, event, other))
 			}
 			seen[event.Seq] = event
 		}
 		if last.Seq < stream.Newest {
-			found = append(found, violation(stream.Watcher, "ended at event %d of %d", last.Seq, stream.Newest))
+			found = append(found, newViolation(stream.Watcher, "ended at event %d of %d", last.Seq, stream.Newest))
 		}
 	}
 	return found
 }
 
-// TokensOnce checks that of all machines with the same token at most one has joined.
+// TokensOnce checks that at most one machine joined with each token.
 func TokensOnce(joins []model.Join) []Violation {
 	var found []Violation
 	winner := map[string]string{}
@@ -117,7 +118,7 @@ func TokensOnce(joins []model.Join) []Violation {
 		}
 		other, taken := winner[j.Token]
 		if taken && other != j.Machine {
-			found = append(found, violation(j.Token, "let %s in, and %s too", other, j.Machine))
+			found = append(found, newViolation(j.Token, "let %s in, and %s too", other, j.Machine))
 		}
 		winner[j.Token] = j.Machine
 	}

@@ -14,9 +14,10 @@ import (
 	"github.com/cairn-storage/cairn/chaos/model"
 )
 
-// Linearizable checks that the operations on each resource can be put into one order in which every answer is right, and in which what
-// was answered before another request began comes before it. An outcome that is not known may have happened at any time from
-// the request on, or never. If the check of a resource takes longer than limit, that is a violation: nobody knows.
+// Linearizable checks that the operations on each resource have a sequential order that explains
+// all responses and respects real time. An operation with an unknown outcome may take effect at any
+// time after its call, or never. A resource whose check exceeds limit counts as a violation,
+// because it is unverified.
 func Linearizable(operations []model.Operation, limit time.Duration) []Violation {
 	parts := map[string][]porcupine.Operation{}
 	for _, op := range operations {
@@ -25,8 +26,8 @@ func Linearizable(operations []model.Operation, limit time.Duration) []Violation
 		}
 		end := int64(op.Return)
 		if op.Outcome == model.Unknown {
-			if reads(op.Kind) {
-				continue // a look without an answer says nothing
+			if isRead(op.Kind) {
+				continue // A read without a response carries no information.
 			}
 			end = math.MaxInt64
 		}
@@ -36,14 +37,14 @@ func Linearizable(operations []model.Operation, limit time.Duration) []Violation
 	}
 	var found []Violation
 	for _, resource := range slices.Sorted(maps.Keys(parts)) {
-		if v := linearizable(resource, parts[resource], limit); v != nil {
+		if v := checkResourceHistory(resource, parts[resource], limit); v != nil {
 			found = append(found, *v)
 		}
 	}
 	return found
 }
 
-func reads(kind model.Kind) bool {
+func isRead(kind model.Kind) bool {
 	switch kind {
 	case model.GetShare, model.ListShares, model.ListSnapshots, model.Get, model.List:
 		return true
@@ -51,27 +52,28 @@ func reads(kind model.Kind) bool {
 	return false
 }
 
-func linearizable(resource string, history []porcupine.Operation, limit time.Duration) *Violation {
-	result, info := porcupine.CheckOperationsVerbose(sequential, history, limit)
+func checkResourceHistory(resource string, history []porcupine.Operation, limit time.Duration) *Violation {
+	result, info := porcupine.CheckOperationsVerbose(sequentialModel, history, limit)
 	var v Violation
 	switch result {
 	case porcupine.Ok:
 		return nil
 	case porcupine.Unknown:
-		v = violation(resource, "not decided within %s: %d operations", limit, len(history))
+		v = newViolation(resource, "not decided within %s: %d operations", limit, len(history))
 	default:
-		v = violation(resource, "no order of its %d operations explains their answers; %s", len(history), stuck(history, info))
+		v = newViolation(resource, "no order of its %d operations explains their responses; %s", len(history), describeFirstUnexplained(history, info))
 	}
 	var page bytes.Buffer
-	if err := porcupine.Visualize(sequential, info, &page); err != nil {
+	if err := porcupine.Visualize(sequentialModel, info, &page); err != nil {
 		v.Message += fmt.Sprintf("; no picture: %v", err)
 	}
 	v.Picture = page.Bytes()
 	return &v
 }
 
-// stuck names the first operation that the longest explanation leaves out.
-func stuck(history []porcupine.Operation, info porcupine.LinearizationInfo) string {
+// describeFirstUnexplained describes the first operation that the longest partial linearization
+// omits.
+func describeFirstUnexplained(history []porcupine.Operation, info porcupine.LinearizationInfo) string {
 	var longest []porcupine.Operation
 	for _, partial := range info.PartialLinearizationsOperations() {
 		for _, order := range partial {
@@ -84,21 +86,21 @@ func stuck(history []porcupine.Operation, info porcupine.LinearizationInfo) stri
 	for _, op := range longest {
 		done := op.Input.(model.Operation)
 		state, _ = state.Step(done)
-		explained[key(done)] = true
+		explained[operationKey(done)] = true
 	}
 	first := model.Operation{Return: math.MaxInt64}
 	for _, op := range history {
-		if o := op.Input.(model.Operation); !explained[key(o)] && o.Outcome == model.Known && o.Return < first.Return {
+		if o := op.Input.(model.Operation); !explained[operationKey(o)] && o.Outcome == model.Known && o.Return < first.Return {
 			first = o
 		}
 	}
-	return fmt.Sprintf("after %d of them it is {%s}, and not explained is client %d, %s to %s: %s",
+	return fmt.Sprintf("after %d of them the state is {%s}, and the first unexplained operation is from client %d, %s to %s: %s",
 		len(longest), state, first.Client, first.Call.Round(time.Microsecond), first.Return.Round(time.Microsecond), first)
 }
 
-func key(o model.Operation) string { return fmt.Sprint(o.Client, o.Call, o.Kind) }
+func operationKey(o model.Operation) string { return fmt.Sprint(o.Client, o.Call, o.Kind) }
 
-var sequential = porcupine.Model{
+var sequentialModel = porcupine.Model{
 	Init: func() any { return model.State{} },
 	Step: func(state, input, _ any) (bool, any) {
 		next, ok := state.(model.State).Step(input.(model.Operation))

@@ -7,24 +7,26 @@ import (
 	"github.com/cairn-storage/cairn/chaos/model"
 )
 
-// InOrder judges numbered records that one writer has sent, each only after the one before was answered: whoever has one has all before it. It
-// returns the newest.
+// InOrder checks that the record numbers have no gaps from 1 on, and returns the highest. One
+// writer sends each record only after the previous one was acknowledged, so a consistent snapshot
+// contains a prefix of them.
 func InOrder(records []int64) (newest int64, err error) {
-	there := slices.Compact(slices.Sorted(slices.Values(records)))
-	for i, n := range there {
+	sorted := slices.Compact(slices.Sorted(slices.Values(records)))
+	for i, n := range sorted {
 		if n != int64(i)+1 {
-			return there[len(there)-1], fmt.Errorf("it holds record %d, and not record %d, which was answered before it was sent", there[len(there)-1], i+1)
+			return sorted[len(sorted)-1], fmt.Errorf("it holds record %d, and not record %d, which was answered before it was sent", sorted[len(sorted)-1], i+1)
 		}
 	}
-	return int64(len(there)), nil
+	return int64(len(sorted)), nil
 }
 
-// OneMoment checks that no snapshot of a group holds a record without all before it.
+// GroupSnapshotsConsistent checks that no group snapshot contains a record without all earlier
+// records.
 func OneMoment(cuts []model.GroupCut) []Violation {
 	var found []Violation
 	for _, cut := range cuts {
 		if _, err := InOrder(cut.Records); err != nil {
-			found = append(found, violation("group snapshot "+cut.Snapshot, "%v", err))
+			found = append(found, newViolation("group snapshot "+cut.Snapshot, "%v", err))
 		}
 	}
 	return found

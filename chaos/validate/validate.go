@@ -1,5 +1,5 @@
-// Package validate judges what a chaos run remembers: each check is a function from facts to violations, and asks nobody. It
-// does not know where the facts come from.
+// Package validate checks the recorded facts of a chaos run. Each check is a pure function from
+// facts to violations, so it works for both real and simulated clusters.
 package validate
 
 import (
@@ -9,30 +9,30 @@ import (
 	"github.com/cairn-storage/cairn/chaos/model"
 )
 
-// Violation is a promise that was not kept.
+// Violation describes a broken guarantee.
 type Violation struct {
-	Subject string // what it is about, such as a share
+	Subject string // affected resource, such as a share
 	Message string
-	Picture []byte // a page (HTML) that shows it, if there is one
+	Picture []byte // optional HTML visualization
 }
 
 func (v Violation) String() string { return v.Subject + ": " + v.Message }
 
-func violation(subject, format string, args ...any) Violation {
+func newViolation(subject, format string, args ...any) Violation {
 	return Violation{Subject: subject, Message: fmt.Sprintf(format, args...)}
 }
 
-// Verdict is what a check found.
+// Verdict is the result of one check.
 type Verdict struct {
 	Check      string
-	Looked     int // how many facts it had: a check without any says nothing
+	Looked     int // number of facts checked; with none, the check proves nothing
 	Violations []Violation
 }
 
-// Limits are how long things may take.
+// Limits are the time limits that the checks apply.
 type Limits struct {
-	Linear time.Duration // to check one resource; running out of it counts as a failure
-	Settle time.Duration // from healing until nothing is in transition any more
+	Linear time.Duration // time limit for one resource's linearizability check; exceeding it is a violation
+	Settle time.Duration // time after healing within which all transitional states must end
 }
 
 // All runs every check.
@@ -47,7 +47,7 @@ func All(h model.History, f model.Final, l Limits) []Verdict {
 	}
 	return []Verdict{
 		{"linearizable", len(h.Operations), Linearizable(h.Operations, l.Linear)},
-		{"one writer", len(signed(h.Acks)), OneWriter(h.Acks)},
+		{"one writer", len(acksWithEpoch(h.Acks)), OneWriter(h.Acks)},
 		{"nothing lost", len(h.Acks), NothingLost(h.Acks, h.Takeovers, f.Shares)},
 		{"locks hold", len(h.Holds), LocksHold(h.Holds, h.Takeovers)},
 		{"snapshots whole", len(f.Copies), SnapshotsWhole(f.Copies)},
